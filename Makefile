@@ -27,7 +27,7 @@ SLOW := TestEveryFailpoint|TestPrometheusReadsACluster|TestDoctorMendsFaults|Tes
 # What `make check` tests: packages without I/O, and the import rules.
 PURE := ./cmd ./overlay ./overlay/address ./overlay/agent ./overlay/health ./overlay/ipam ./overlay/names ./overlay/plan ./overlay/services ./overlay/tunnel ./overlay/wire ./cluster/state ./gossip/table ./datapath ./cmd/heddle/doctor
 
-.PHONY: help build test units machines check e2e slow vm mutants soak sim demo demo-shell bench figures install uninstall packages release clean fmt setup reporter need-go need-build need-root
+.PHONY: help build generate test units machines check e2e slow vm mutants soak sim demo demo-shell bench figures install uninstall packages release clean fmt setup reporter need-go need-build need-root
 
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1|/p' $(MAKEFILE_LIST) | while IFS='|' read -r t d; do printf '%-11s %s\n' "$$t" "$$d"; done
@@ -35,6 +35,9 @@ help: ## list the targets
 build: need-go ## build bin/heddle (static) and bin/heddle-demo
 	$(BUILD) -o bin/heddle ./cmd/heddle
 	$(BUILD) -o bin/heddle-demo ./e2e/demo
+
+generate: need-go ## compile the fast path's eBPF programs anew (clang 14)
+	$(GO) generate ./datapath/...
 
 check: reporter ## format, vet, staticcheck, import rules, pure tests, CLI for darwin and windows
 	@bad=$$($(TOOL) gofumpt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "make fmt would change: $$bad"; exit 1; }
