@@ -27,7 +27,7 @@ import (
 const (
 	previous      = "88a9634ffd8edb67f6174ce803359cfcfd57db42"
 	previousLevel = 5
-	level         = 8 // of this build
+	level         = 9 // of this build
 	sealedLevel   = 3 // with which encrypted networks came in
 )
 

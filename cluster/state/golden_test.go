@@ -152,10 +152,10 @@ func TestGolden(t *testing.T) {
 	if len(kinds) != 25 {
 		t.Errorf("the story has %d kinds of command", len(kinds))
 	}
-	golden(t, "commands-level8.jsonl", log.Bytes())
-	golden(t, "snapshot-level8.json", snapshot(t, s))
-	golden(t, "facts-level8.json", factsText(t, s.FactsFor(nid("w1"))))
-	if got := snapshot(t, replay(t, "commands-level8.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
+	golden(t, "commands-level9.jsonl", log.Bytes())
+	golden(t, "snapshot-level9.json", snapshot(t, s))
+	golden(t, "facts-level9.json", factsText(t, s.FactsFor(nid("w1"))))
+	if got := snapshot(t, replay(t, "commands-level9.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
 		t.Errorf("what was kept gives %s", got)
 	}
 }

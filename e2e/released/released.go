@@ -3,6 +3,6 @@
 package released
 
 const (
-	Commit = "92b9b1369b5e248df786321e1c56474ca7a931ea"
-	Level  = 7 // the feature level that it reads
+	Commit = "30a73cf9b315c5a7716a7afd61a34e38a090a1d5"
+	Level  = 8 // the feature level that it reads
 )
