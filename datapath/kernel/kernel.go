@@ -15,6 +15,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime/trace"
 	"sync/atomic"
 	"time"
 
@@ -139,6 +140,9 @@ func (k *Kernel) Apply(ctx context.Context, op datapath.Op) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	if trace.IsEnabled() {
+		defer trace.StartRegion(ctx, fmt.Sprintf("%T", op)).End()
+	}
 	err := k.apply(op)
 	if err == nil || datapath.FaultOf(err) != "" {
 		return err
@@ -153,6 +157,7 @@ func (k *Kernel) Apply(ctx context.Context, op datapath.Op) error {
 // ApplyEntries does operations on forwarding and neighbour entries, no two of them on the same,
 // many at once. The Nth error is of the Nth operation, and like one of Apply.
 func (k *Kernel) ApplyEntries(ctx context.Context, ops []datapath.Op) []error {
+	defer trace.StartRegion(ctx, "datapath entries").End()
 	return k.links.ApplyEntries(ops, func(op datapath.Op) error { return k.Apply(ctx, op) })
 }
 

@@ -102,7 +102,7 @@ func (b *bench) warm(ctx context.Context) error {
 	}
 	host := b.c.Host(5)
 	api := client(host)
-	var atAPI, atCLI, more []float64
+	var atAPI, atCLI []float64
 	for i := range b.n {
 		name := fmt.Sprintf("warm-%d", i)
 		for _, way := range []struct {
@@ -125,18 +125,39 @@ func (b *bench) warm(ctx context.Context) error {
 				return err
 			}
 		}
-		more = append(more, atCLI[i]-atAPI[i])
 	}
 	b.add(figure{
 		Name: "attach with a warm lease, 6 participants", Unit: "ms",
-		Want: []want{atMost(median, 10), atMost(p99, 30)}, Swarm: "322*",
+		Want: []want{atMost(median, 6), atMost(p99, 15)}, Swarm: "322*",
 	}, atAPI)
 	b.add(figure{
-		Name: "the command line's own cost of an attach", Unit: "ms",
-		Note: "starting the program in the host included; " +
-			"pairs of `heddle attach` and an attach at the API",
-	}, more)
-	return undo()
+		Name: "the same as typed, with the program's own start", Unit: "ms",
+		Note: "in turns with those at the API", Want: []want{atMost(median, 12)},
+	}, atCLI)
+	return errors.Join(b.version(ctx), undo())
+}
+
+// version measures the program's own start, in turns with that of a program which does nothing.
+func (b *bench) version(ctx context.Context) error {
+	run := func(args ...string) (float64, error) {
+		return timed(func() error { return b.c.Host(5).Run(ctx, args...) })
+	}
+	var least []float64
+	s, err := repeat(b.n, func(int) (float64, error) {
+		ms, err := run("true")
+		if least = append(least, ms); err != nil {
+			return 0, err
+		}
+		return run("heddle", "version")
+	})
+	if err != nil {
+		return err
+	}
+	b.add(figure{
+		Name: "`heddle version`", Unit: "ms", Want: []want{atMost(median, 5)},
+		Note: fmt.Sprintf("`true` takes %s ms", number(medianOf(least))),
+	}, s)
+	return nil
 }
 
 // convergence measures from the endpoint's last forwarding entry on its own node to the

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"net/netip"
+	"runtime/trace"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -19,6 +20,7 @@ import (
 func (a *Agent) Attach(
 	ctx context.Context, r overlay.AttachRequest,
 ) (reply overlay.AttachReply, err error) {
+	defer trace.StartRegion(ctx, "attach").End()
 	if err := r.Validate(); err != nil {
 		return reply, err
 	}
@@ -102,6 +104,7 @@ type attaching struct {
 func (a *Agent) createEndpoint(
 	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, t target,
 ) (at attaching, err error) {
+	defer trace.StartRegion(ctx, "attach: plan").End()
 	r.MAC = a.leases.chooseMAC(id, r)
 	for {
 		var busy chan struct{}
@@ -294,14 +297,18 @@ func (st *state) record(at *attaching) (err error) {
 func (a *Agent) realise(ctx context.Context, at attaching) (silent []string, err error) {
 	told := make(chan error, 1)
 	go func() { // ends before realise does
+		saving := trace.StartRegion(ctx, "attach: save")
 		err := a.save(at.change)
+		saving.End()
 		if err == nil && at.synced != nil {
 			// Who is told may send at once. A workload that can't resolve the sender then asks
 			// again a whole second later.
 			err = a.waitForRemoteEntries(ctx, at)
 		}
 		if err == nil {
+			pushing := trace.StartRegion(ctx, "attach: push")
 			silent, err = a.records.publish(ctx, at.statement)
+			pushing.End()
 		}
 		told <- err
 	}()
