@@ -26,11 +26,12 @@ var namespaceSysctls = []sysctl.Setting{
 // settings are a namespace's: it forwards if it has an uplink. No redirects are sent to
 // workloads, whose gateway is the right way.
 func settings(n datapath.Namespace) []sysctl.Setting {
-	forward := "0"
+	all, forward := slices.Clip(namespaceSysctls), "0"
 	if n.Uplink != "" {
-		forward = "1"
+		// loose, whatever the host has: clients of other nodes come by the bridge, not the uplink
+		all, forward = append(all, "net/ipv4/conf/all/rp_filter=2"), "1"
 	}
-	return append(slices.Clip(namespaceSysctls), sysctl.Setting("net/ipv4/ip_forward="+forward),
+	return append(all, sysctl.Setting("net/ipv4/ip_forward="+forward),
 		sysctl.Setting("net/ipv4/conf/all/send_redirects=0"),
 		sysctl.Setting("net/ipv6/conf/all/forwarding="+forward))
 }
