@@ -76,10 +76,9 @@ type socket struct {
 	inode string
 }
 
-// statesOf are the states of sockets that wait: of TCP (proc_net_tcp in the kernel's documentation)
-// also that of a connection which is about to begin, and is listed among those that listen by older
-// kernels.
-var statesOf = map[string][]string{"tcp": {"0A", "03"}, "udp": {"07"}, "sctp": {"10"}}
+// waitingState is the state of sockets that wait (proc_net_tcp in the kernel's documentation). A
+// half-open connection is no sign of one: it may outlive its listener by half a minute.
+var waitingState = map[string]string{"tcp": "0A", "udp": "07", "sctp": "10"}
 
 // eachSocket reads the calling thread's namespace, as long as fn wants more of a file.
 func eachSocket(proto string, fn func(socket) bool) {
@@ -108,7 +107,7 @@ func inetSockets(proto string, r io.Reader, fn func(socket) bool) {
 			continue
 		}
 		at := datapath.Port{Proto: proto, Port: uint16(port), At: boundTo(addr)}
-		if !fn(socket{at, slices.Contains(statesOf[proto], fields[state]), fields[inode]}) {
+		if !fn(socket{at, fields[state] == waitingState[proto], fields[inode]}) {
 			return
 		}
 	}
@@ -133,7 +132,7 @@ func sctpSockets(proto string, r io.Reader, fn func(socket) bool) {
 			}
 			if !fn(socket{
 				datapath.Port{Proto: proto, Port: uint16(number), At: a},
-				slices.Contains(statesOf[proto], fields[state]), fields[inode],
+				fields[state] == waitingState[proto], fields[inode],
 			}) {
 				return
 			}
