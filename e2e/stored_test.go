@@ -48,6 +48,7 @@ func TestStoredFormat(t *testing.T) {
 	if *store {
 		makeStored(t)
 	}
+	dir := t.TempDir() // outlives the hosts, which run what is in it
 	w := startHosts(t, cluster.Config{Managers: 3, Workers: 2})
 	for _, h := range w.Hosts() {
 		if err := h.StopDaemon(); err != nil {
@@ -55,6 +56,12 @@ func TestStoredFormat(t *testing.T) {
 		}
 	}
 	said := w.unpack(storedFile)
+	// Tokens, certificates and keys age: whatever the date is, the hosts were off for an hour.
+	stored, err := time.Parse(time.RFC3339, fmt.Sprint(said["token ls"][0]["Created"]))
+	if err != nil {
+		t.Fatal(err)
+	}
+	w.setClock(dir, time.Until(stored.Add(time.Hour)), w.Hosts()...)
 	for _, h := range w.Hosts() {
 		w.sh(h, "echo 5bca2e8e-0000-4000-8000-000000000001 > /run/boot && mount --bind /run/boot /proc/sys/kernel/random/boot_id")
 		if err := h.StartDaemon(); err != nil {
