@@ -19,13 +19,18 @@ func (w engines) has(h *lab.Host, names ...string) {
 	w.t.Helper()
 	begin := time.Now()
 	w.soon(5*time.Second, fmt.Sprintf("Docker on %s has the networks %q", h.Name(), names), func(ctx context.Context) error {
-		said, err := w.on[h].Do(ctx, "network", "ls", "-f", "driver=heddle", "--format", "{{.Name}}")
-		if got := slices.Sorted(slices.Values(strings.Fields(said))); err == nil && !slices.Equal(got, names) {
-			err = fmt.Errorf("it has %q", got)
-		}
-		return err
+		return w.hasNow(ctx, h, names)
 	})
 	w.t.Logf("%s has %q after %v", h.Name(), names, time.Since(begin).Round(time.Millisecond))
+}
+
+// hasNow is nil where exactly these networks of ours, which are sorted, are in a host's engine.
+func (w engines) hasNow(ctx context.Context, h *lab.Host, names []string) error {
+	said, err := w.on[h].Do(ctx, "network", "ls", "-f", "driver=heddle", "--format", "{{.Name}}")
+	if got := slices.Sorted(slices.Values(strings.Fields(said))); err == nil && !slices.Equal(got, names) {
+		err = fmt.Errorf("it has %q, not %q", got, names)
+	}
+	return err
 }
 
 // Networks of one node alone are in its engine, in a cluster or not, and in no other.

@@ -3,12 +3,14 @@
 package e2e
 
 import (
+	"context"
 	"flag"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/guide"
@@ -87,9 +89,14 @@ func (w world) shell(host, line string) string {
 // shell asks Docker for nothing before it has the networks that heddle has: readers type slower than that.
 func (w engines) shell(host, line string) string {
 	if h := w.called(host); strings.HasPrefix(line, "docker ") {
-		if names, err := w.Do(w.t.Context(), h, "network", "ls", "--format", "{{.Name}}"); err == nil {
-			w.has(h, slices.Sorted(slices.Values(strings.Fields(names)))...)
-		}
+		w.soon(5*time.Second, "Docker on "+host+" has heddle's networks", func(ctx context.Context) error {
+			// Each time anew: one that Docker has made gets its name in heddle a moment later.
+			names, err := w.Do(ctx, h, "network", "ls", "--format", "{{.Name}}")
+			if err != nil {
+				return ctx.Err() // where heddle lists none, there is nothing to wait for
+			}
+			return w.hasNow(ctx, h, slices.Sorted(slices.Values(strings.Fields(names))))
+		})
 	}
 	return w.world.shell(host, line)
 }
