@@ -15,7 +15,7 @@ import (
 // answer there, as the host's own programs do, also where the kernel is strict about who comes by what.
 func TestAnswersLeaveByTheWayOfTheQuestion(t *testing.T) {
 	n, _, _, w2 := published(t)
-	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Ns: []int{1}})
+	wanted := n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Ns: []int{1}})
 	host := hostPath(n.host)
 	tellsWho(t, host, "host", 7001)
 	router := n.Workload(t, "router")
@@ -39,6 +39,8 @@ func TestAnswersLeaveByTheWayOfTheQuestion(t *testing.T) {
 		ip(t, host, six, "route", "add", "default", "via", w.router, "dev", "eth1", "table", "100")
 		ip(t, host, six, "rule", "add", "from", w.host, "table", "100")
 	}
+	// The host's own programs answer at once, published ports when the loop has heard of the link.
+	becomes(t, "forwarding by the new link", func() bool { return len(n.wrong(t, &wanted)) == 0 })
 	ask := func(proto string, from, to netip.AddrPort) (who string, err error) {
 		d := net.Dialer{Timeout: 500 * time.Millisecond, LocalAddr: net.TCPAddrFromAddrPort(from)}
 		if proto == "udp" {
