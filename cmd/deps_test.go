@@ -41,7 +41,7 @@ var homes = map[string][]string{
 	"github.com/vishvananda/netns":      {"datapath/netns"},
 	"github.com/mdlayher/netlink":       {"datapath/nft"},
 	"github.com/google/nftables":        {"datapath/nft", "datapath/hostinfo"},
-	"github.com/cilium/ebpf":            {"datapath/sockets"},
+	"github.com/cilium/ebpf":            {"datapath/sockets", "datapath/fastpath"},
 	"golang.zx2c4.com/wireguard/wgctrl": {"datapath/wireguard", "datapath/rtnl"},
 	"golang.zx2c4.com/wireguard/device": {"datapath/wireguard"},
 	"golang.zx2c4.com/wireguard/conn":   {"datapath/wireguard"},

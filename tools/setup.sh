@@ -21,6 +21,17 @@ command -v mke2fs >/dev/null || missing="$missing e2fsprogs"
 command -v iperf3 >/dev/null || missing="$missing iperf3"
 command -v promtool >/dev/null || missing="$missing prometheus"
 command -v chromium >/dev/null || missing="$missing chromium"
+command -v clang-14 >/dev/null || missing="$missing clang-14"
+command -v llvm-strip-14 >/dev/null || missing="$missing llvm-14"
+[ -e /usr/include/bpf/bpf_helpers.h ] || missing="$missing libbpf-dev linux-libc-dev"
+[ -x /usr/lib/cni/portmap ] || missing="$missing containernetworking-plugins"
+# Debian 12's Podman has no network plugins, its cnitool no GC, and its compose is of version 1.
+newer=/opt/heddle-tests
+if [ ! -x $newer/bin/podman ]; then
+	command -v micromamba >/dev/null || { echo "The tests need micromamba, for a newer Podman; install it" >&2; exit 1; }
+	micromamba create -q -y -p $newer -c conda-forge podman=5.8 netavark=1.17 docker-compose
+fi
+[ -x $newer/go/cnitool ] || GOBIN=$newer/go go install github.com/containernetworking/cni/cnitool@v1.3.1
 [ -n "$missing" ] || exit 0
 if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
 	echo "installing$missing"

@@ -1,0 +1,103 @@
+package fastpath
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/rtnl"
+)
+
+// attacher gives links their programs, during one round. Without objects it takes them away.
+type attacher struct {
+	places  netns.Places
+	host    *rtnl.Conn
+	objects *objects
+	repairs int // programs that others had removed
+}
+
+// network attaches to the links of a network that are up; to its uplink only for the second stage.
+// The ports that had their programs before are looked at again if it is to verify them.
+func (t *attacher) network(n *network, before attached, secondStage, verify bool) *attached {
+	a := &attached{of: n, ports: make(map[link]int32, len(n.ports))}
+	c, err := rtnl.Open(t.places.Path(n.ns), 0)
+	if err != nil {
+		return a // the reconciler says why
+	}
+	defer c.Close()
+	// attach is the index of a link when it has its program, which it had under the index was.
+	attach := func(c *rtnl.Conn, name string, was int32, h hook, program string, vni uint32) int32 {
+		l, err := c.LinkByName(name)
+		if err != nil || !l.Up || !l.Ours() {
+			return 0
+		}
+		if err := t.attach(c, l.Index, was, h, program, vni); err != nil {
+			if !errors.Is(err, unix.ENODEV) {
+				a.err = cmp.Or(a.err, fmt.Errorf("%s: %w", name, err))
+			}
+			return 0
+		}
+		return l.Index
+	}
+	a.device = attach(c, n.device.name, before.device, either, vxlanProgram, n.vxlan.VNI)
+	for _, p := range n.ports {
+		if a.ports[p] = before.ports[p]; verify || a.ports[p] == 0 {
+			a.ports[p] = attach(c, p.name, a.ports[p], either, portProgram, n.vxlan.VNI)
+		}
+	}
+	if n.hasUplink() && (secondStage || t.objects == nil) {
+		near := attach(c, n.uplink.name, before.uplink, both, uplinkProgram, 0)
+		far := attach(t.host, n.uplink.peer.Name, before.hostEnd, both, uplinkProgram, 0)
+		if near != 0 && far != 0 {
+			a.uplink, a.hostEnd = near, far
+		}
+	}
+	return a
+}
+
+func (t *attacher) attach(c *rtnl.Conn, link, was int32, h hook, program string, vni uint32) error {
+	p, err := t.objects.program(program, vni)
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	changed, err := h(c, link, p)
+	if changed && err == nil && link == was {
+		t.repairs++
+	}
+	return err
+}
+
+// underlay attaches to the host's link, unless others have a program there: that may want to see
+// VXLAN as it comes.
+func (t *attacher) underlay(u underlay, was int32) error {
+	ours, others, err := tcxPrograms(t.host, u.Index)
+	ours.Close()
+	if len(others) > 0 {
+		return fmt.Errorf("%s has the eBPF program %q at its ingress", u.Link, others[0])
+	}
+	if err != nil {
+		return err
+	}
+	return t.attach(t.host, u.Index, was, tcx, underlayProgram, 0)
+}
+
+// leaveUnderlays detaches from all links of the host but one, and but heddle's own.
+func (t *attacher) leaveUnderlays(but int32) error {
+	links, err := t.host.Links()
+	for _, l := range links {
+		if l.Index != but && !l.Ours() {
+			_, failed := tcx(t.host, l.Index, nil)
+			err = errors.Join(err, rtnl.Gone(failed))
+		}
+	}
+	return err
+}
+
+func openHost(places netns.Places) (*rtnl.Conn, error) {
+	return rtnl.Open(places.Path(datapath.NS{}), 0)
+}

@@ -1,0 +1,327 @@
+// The programs of the fast path, all at the ingress of links. They carry what is plainly in order.
+// All else goes on, untouched, to the source guard, the allow-set and the bridge, which decide.
+//
+//   first stage:   port → VXLAN device            VXLAN device → workload      port → workload
+//   second stage:  port → uplink → underlay       underlay → uplink → workload
+//
+// A program can't redirect into another namespace but across a veth: hence the uplink.
+
+#include <stdbool.h>
+#include <linux/bpf.h>
+#include <linux/if_ether.h>
+#include <linux/if_packet.h>
+#include <linux/in.h>
+#include <linux/ip.h>
+#include <linux/ipv6.h>
+#include <linux/pkt_cls.h>
+#include <linux/udp.h>
+#include <bpf/bpf_endian.h>
+#include <bpf/bpf_helpers.h>
+
+#include "maps.h"
+
+#define INLINE static __always_inline
+#define PASS TC_ACT_UNSPEC // also TCX_NEXT
+
+// Flags of bpf_skb_adjust_room that Debian 12's headers lack.
+#define DECAP_L3_IPV4 (1ULL << 7)
+#define DECAP_L3_IPV6 (1ULL << 8)
+#define DECAP_L4_UDP (1ULL << 10)
+
+#define AF_INET 2
+#define IPV4 bpf_htons(ETH_P_IP)
+#define IPV6 bpf_htons(ETH_P_IPV6)
+#define FRAGMENT bpf_htons(0x3fff)        // "more fragments", and the offset
+#define VXLAN_FLAGS bpf_htonl(0x08000000) // the VNI is valid
+
+enum { ECN_ECT0 = 2, ECN_CE = 3 };
+enum { DHCP_CLIENT = 68, DHCP6_CLIENT = 546 };
+enum { ECHO_REQUEST6 = 128, ECHO_REPLY6 = 129 };
+
+// Marks of frames that cross an uplink, with a link in cb[0] and a next hop in cb[1]. Nobody else
+// can send these: a veth clears the mark of what is sent across it.
+enum { FOR_PORT = 0x68640001, FOR_UNDERLAY = 0x68640002 };
+
+struct ethernet {
+	__u16 to[3], from[3];
+	__be16 type;
+};
+
+// What VXLAN puts between the link's header and a workload's packet (RFC 7348, section 5).
+struct tunnel {
+	struct iphdr ip;
+	struct udphdr udp;
+	__be32 flags, vni;
+	struct ethernet inner;
+};
+#define OVERHEAD 50 // its bytes, without padding
+
+// The network of heddle_port and heddle_vxlan, which are loaded once for each: before Linux 6.13 a
+// program can't ask in which namespace it runs.
+volatile const __u32 network_vni = 0;
+
+// find copies how frames get to a MAC, unless that is unknown or has expired.
+INLINE bool find(__u32 vni, const __u16 *mac, struct destination *to)
+{
+	__u32 first = 0;
+	__u64 *until = bpf_map_lookup_elem(&expiry, &first);
+	if (!until || *until < bpf_ktime_get_coarse_ns())
+		return false;
+	struct station key = {vni, {mac[0], mac[1], mac[2]}};
+	struct destination *found = bpf_map_lookup_elem(&destinations, &key);
+	if (!found)
+		return false;
+	*to = *found;
+	// A hash table uses a deleted element again at once, also while it is read here.
+	barrier();
+	struct station *s = &found->station;
+	return s->vni == vni && s->mac[0] == mac[0] && s->mac[1] == mac[1] && s->mac[2] == mac[2];
+}
+
+INLINE void count(struct count *c, struct __sk_buff *skb, __u32 headers)
+{
+	c->packets++;
+	c->bytes += skb->len - headers;
+}
+
+// fits says whether a bridge would forward the frame, which has some bytes before its IP header.
+INLINE bool fits(struct __sk_buff *skb, __u32 headers, struct destination *to)
+{
+	return skb->gso_size || skb->len - headers <= to->mtu;
+}
+
+INLINE int to_workload(struct __sk_buff *skb, __u32 port)
+{
+	bpf_skb_change_type(skb, PACKET_HOST); // it came in for another MAC than the link's
+	return bpf_redirect_peer(port, 0);
+}
+
+INLINE int deliver(struct __sk_buff *skb, struct destination *to)
+{
+	struct traffic *t = bpf_map_lookup_elem(&traffic, &to->station.vni);
+	if (t)
+		count(&t->delivered, skb, 0);
+	return to_workload(skb, to->link);
+}
+
+// checksum is that of RFC 1071: 0 for a header that has the right one.
+INLINE __u16 checksum(struct iphdr *ip)
+{
+	__u32 sum = 0;
+#pragma unroll
+	for (int i = 0; i < sizeof(*ip) / 2; i++)
+		sum += ((__u16 *)ip)[i];
+	sum = (sum & 0xffff) + (sum >> 16);
+	return ~(sum + (sum >> 16));
+}
+
+// The source ports of a VXLAN device: the local ports of a new namespace.
+enum { FIRST_PORT = 32768, PORTS = 28231 };
+
+// port_number is which of them a frame's flow has.
+INLINE __u32 port_number(struct __sk_buff *skb)
+{
+	return (__u64)bpf_get_hash_recalc(skb) * PORTS >> 32;
+}
+
+// to_vxlan has the device choose that port, too, so that routers and network cards keep a flow in
+// order whichever stage its frames take. Kernels scale the hash to PORTS or to one more
+// (udp_flow_src_port); with the least hash of a port both come to the same.
+INLINE int to_vxlan(struct __sk_buff *skb, __u32 device)
+{
+	__u32 least = ((__u64)port_number(skb) << 32) / PORTS + 1;
+	bpf_set_hash(skb, least ^ least << 16); // which the kernel undoes
+	return bpf_redirect(device, 0);
+}
+
+// encapsulate puts VXLAN's headers on, or leaves the frame as it is.
+INLINE bool encapsulate(
+	struct __sk_buff *skb, struct destination *to, struct ethernet *inner, __u8 ecn)
+{
+	__u32 length = skb->len - ETH_HLEN + OVERHEAD;
+	if (skb->gso_size || length > to->path_mtu)
+		return false;
+	struct tunnel t = {
+		.ip = {
+			.version = 4, .ihl = 5, .ttl = 64, .protocol = IPPROTO_UDP,
+			.tos = ecn == ECN_CE ? ECN_ECT0 : ecn, // RFC 3168, section 9.1.1
+			.tot_len = bpf_htons(length), .id = bpf_get_prandom_u32(),
+			.saddr = to->local, .daddr = to->vtep,
+		},
+		.udp = {.dest = to->udp_port, .len = bpf_htons(length - sizeof(t.ip))},
+		.flags = VXLAN_FLAGS, .vni = bpf_htonl(network_vni << 8), .inner = *inner,
+	};
+	t.ip.check = checksum(&t.ip);
+	t.udp.source = bpf_htons(FIRST_PORT + port_number(skb));
+	__u64 how = BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 | BPF_F_ADJ_ROOM_ENCAP_L4_UDP |
+		BPF_F_ADJ_ROOM_ENCAP_L2_ETH | BPF_F_ADJ_ROOM_ENCAP_L2(ETH_HLEN);
+	if (bpf_skb_adjust_room(skb, OVERHEAD, BPF_ADJ_ROOM_MAC, how))
+		return false;
+	bpf_skb_store_bytes(skb, ETH_HLEN, &t, OVERHEAD, BPF_F_RECOMPUTE_CSUM); // into that room
+	return true;
+}
+
+// ordinary4 and ordinary6 say whether the source guard would ask nothing of a packet but its
+// source, and read that. Neighbour discovery, DHCP, fragments and options are not ordinary.
+INLINE bool ordinary4(struct iphdr *ip, void *end, struct source *from, __u8 *ecn)
+{
+	struct udphdr *udp = (void *)(ip + 1);
+	if ((void *)(udp + 1) > end || ip->version != 4 || ip->ihl != 5 || ip->frag_off & FRAGMENT)
+		return false;
+	from->ip[2] = bpf_htonl(0xffff);
+	from->ip[3] = ip->saddr;
+	*ecn = ip->tos & ECN_CE;
+	return ip->protocol != IPPROTO_UDP || udp->dest != bpf_htons(DHCP_CLIENT);
+}
+
+INLINE bool ordinary6(
+	struct ipv6hdr *ip, void *end, __u32 length, struct source *from, __u8 *ecn)
+{
+	struct udphdr *udp = (void *)(ip + 1);
+	if ((void *)(udp + 1) > end || ip->version != 6 ||
+		bpf_ntohs(ip->payload_len) + sizeof(*ip) > length)
+		return false;
+	from->is6 = true;
+	__builtin_memcpy(from->ip, &ip->saddr, sizeof(from->ip));
+	*ecn = ip->flow_lbl[0] >> 4 & ECN_CE;
+	__u8 type = *(__u8 *)udp;
+	return ip->nexthdr == IPPROTO_TCP ||
+		(ip->nexthdr == IPPROTO_UDP && udp->dest != bpf_htons(DHCP6_CLIENT)) ||
+		(ip->nexthdr == IPPROTO_ICMPV6 && (type == ECHO_REQUEST6 || type == ECHO_REPLY6));
+}
+
+INLINE bool may_send(struct source *from)
+{
+	__u32 *ip = from->ip;
+	struct folded_source key = {from->vni, from->port, ip[0] ^ ip[1] ^ ip[2] ^ ip[3]};
+	__u64 *is = (void *)from, *may = bpf_map_lookup_elem(&sources, &key);
+	return may && is[0] == may[0] && is[1] == may[1] && is[2] == may[2] && is[3] == may[3];
+}
+
+// heddle_port takes what a workload sends.
+SEC("tc") int heddle_port(struct __sk_buff *skb)
+{
+	void *data = (void *)(long)skb->data, *end = (void *)(long)skb->data_end;
+	void *ip = data + ETH_HLEN;
+	if (ip > end || skb->vlan_present)
+		return PASS;
+	struct ethernet eth = *(struct ethernet *)data;
+	struct source from = {network_vni, skb->ifindex, {eth.from[0], eth.from[1], eth.from[2]}};
+	__u8 ecn = 0;
+	bool ordinary = (eth.type == IPV4 && ordinary4(ip, end, &from, &ecn)) ||
+		(eth.type == IPV6 && ordinary6(ip, end, skb->len - ETH_HLEN, &from, &ecn));
+	struct destination to;
+	if (!ordinary || !find(network_vni, eth.to, &to) || !fits(skb, ETH_HLEN, &to) ||
+		!may_send(&from))
+		return PASS;
+	if (to.flags & LOCAL)
+		return to.flags & ISOLATED || to.link == from.port ? PASS : deliver(skb, &to);
+	if (!to.uplink || !encapsulate(skb, &to, &eth, ecn))
+		return to_vxlan(skb, to.link);
+	struct traffic *t = bpf_map_lookup_elem(&traffic, &to.station.vni);
+	if (t)
+		count(&t->encapsulated, skb, OVERHEAD);
+	skb->mark = FOR_UNDERLAY;
+	skb->cb[0] = to.underlay;
+	skb->cb[1] = to.next_hop;
+	return bpf_redirect_peer(to.uplink, 0);
+}
+
+// for_workload finds the local port that a bridge would give a frame from another node.
+INLINE bool for_workload(__u32 vni, struct ethernet *eth, struct destination *to)
+{
+	bool unicast = !(*(__u8 *)eth->from & 1) && eth->from[0] | eth->from[1] | eth->from[2];
+	return unicast && (eth->type == IPV4 || eth->type == IPV6) && find(vni, eth->to, to) &&
+		to->flags & LOCAL;
+}
+
+// heddle_vxlan takes what the VXLAN device has received.
+SEC("tc") int heddle_vxlan(struct __sk_buff *skb)
+{
+	struct ethernet *eth = (void *)(long)skb->data;
+	struct destination to;
+	if ((void *)(eth + 1) > (void *)(long)skb->data_end || skb->vlan_present ||
+		!for_workload(network_vni, eth, &to) || !fits(skb, ETH_HLEN, &to))
+		return PASS;
+	return deliver(skb, &to);
+}
+
+// is_vxlan says whether a packet of some bytes is whole, and plain VXLAN.
+INLINE bool is_vxlan(struct tunnel *t, __u32 length)
+{
+	return t->ip.protocol == IPPROTO_UDP && t->flags == VXLAN_FLAGS &&
+		!(t->vni & bpf_htonl(0xff)) && t->ip.version == 4 && t->ip.ihl == 5 &&
+		!(t->ip.frag_off & FRAGMENT) && !checksum(&t->ip) &&
+		bpf_ntohs(t->ip.tot_len) == length && bpf_ntohs(t->udp.len) == length - sizeof(t->ip);
+}
+
+// decapsulate takes VXLAN's headers off, or leaves the frame as it is. Most kernels refuse that
+// for one that stands for many (GRO). The outer UDP checksum is not verified, as RFC 7348 allows.
+INLINE bool decapsulate(struct __sk_buff *skb, struct tunnel *t)
+{
+	__u64 how = BPF_F_ADJ_ROOM_NO_CSUM_RESET;
+	how |= t->inner.type == IPV4 ? DECAP_L3_IPV4 : DECAP_L3_IPV6;
+	if (skb->gso_size)
+		how |= DECAP_L4_UDP | BPF_F_ADJ_ROOM_FIXED_GSO;
+	if (bpf_skb_adjust_room(skb, -OVERHEAD, BPF_ADJ_ROOM_MAC, how))
+		return false;
+	bpf_csum_level(skb, BPF_CSUM_LEVEL_DEC); // what the card has verified first was the outer one
+	bpf_skb_store_bytes(skb, 0, &t->inner, ETH_HLEN, BPF_F_INVALIDATE_HASH);
+	return true;
+}
+
+// would_overtake says whether a frame that was left to the VXLAN device may still wait in its
+// queue. The clock's step is 10 ms at most.
+INLINE bool would_overtake(__u64 passed_at, __u64 now)
+{
+	return now - passed_at <= 10 * 1000 * 1000;
+}
+
+// heddle_underlay takes what comes to the link with the host's data-path address.
+SEC("tc") int heddle_underlay(struct __sk_buff *skb)
+{
+	struct tunnel t;
+	if (skb->protocol != IPV4 || skb->pkt_type != PACKET_HOST || skb->vlan_present ||
+		bpf_skb_load_bytes(skb, ETH_HLEN, &t, OVERHEAD) || !is_vxlan(&t, skb->len - ETH_HLEN))
+		return PASS;
+	struct sender from = {bpf_ntohl(t.vni) >> 8, t.ip.saddr};
+	struct destination to;
+	if (!bpf_map_lookup_elem(&senders, &from) || !for_workload(from.vni, &t.inner, &to) ||
+		!to.uplink || to.local != t.ip.daddr || to.udp_port != t.udp.dest ||
+		!fits(skb, ETH_HLEN + OVERHEAD, &to))
+		return PASS;
+	__u32 flow = bpf_ntohs(t.udp.source) % FLOWS;
+	__u64 now = bpf_ktime_get_coarse_ns(), *passed_at = bpf_map_lookup_elem(&passed, &flow);
+	if (!passed_at)
+		return PASS;
+	bool congested = (t.ip.tos & ECN_CE) == ECN_CE; // the kernel carries that mark inwards
+	if (congested || would_overtake(*passed_at, now) || !decapsulate(skb, &t)) {
+		if (congested || skb->gso_size)
+			*passed_at = now;
+		return PASS;
+	}
+	struct traffic *counted = bpf_map_lookup_elem(&traffic, &from.vni);
+	if (counted) {
+		count(&counted->decapsulated, skb, 0);
+		count(&counted->delivered, skb, 0);
+	}
+	skb->mark = FOR_PORT;
+	skb->cb[0] = to.link;
+	return bpf_redirect_peer(to.uplink, 0);
+}
+
+// heddle_uplink, at both ends, sends on what has crossed. It looks nothing up, so that no change
+// of a map can strand a frame half-way.
+SEC("tc") int heddle_uplink(struct __sk_buff *skb)
+{
+	__u32 mark = skb->mark, link = skb->cb[0];
+	if (mark != FOR_PORT && mark != FOR_UNDERLAY)
+		return PASS;
+	skb->mark = 0;
+	if (mark == FOR_PORT)
+		return to_workload(skb, link);
+	struct bpf_redir_neigh hop = {.nh_family = AF_INET, .ipv4_nh = skb->cb[1]};
+	return bpf_redirect_neigh(link, &hop, sizeof(hop), 0);
+}
+
+char _license[] SEC("license") = "Apache-2.0";

@@ -1,0 +1,177 @@
+package fastpath
+
+import (
+	"math"
+	"net/netip"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
+)
+
+// The keys and values of the maps. bpf/maps.h says what they mean.
+type (
+	source struct {
+		VNI  uint32
+		Port int32
+		MAC  datapath.MAC
+		Is6  uint16
+		IP   [16]byte
+	}
+	foldedSource struct {
+		VNI  uint32
+		Port int32
+		IP   [4]byte
+	}
+	station struct {
+		VNI  uint32
+		MAC  datapath.MAC
+		Zero uint16
+	}
+	destination struct {
+		Station       station
+		Link          int32
+		Flags, MTU    uint16
+		Uplink        int32
+		Local         [4]byte
+		UDPPort       [2]byte
+		PathMTU       uint16
+		Underlay      int32
+		VTEP, NextHop [4]byte
+	}
+	sender struct {
+		VNI  uint32
+		VTEP [4]byte
+	}
+	member  = uint8 // the value of a map that is a set
+	count   struct{ Packets, Bytes uint64 }
+	traffic struct{ Delivered, Encapsulated, Decapsulated count }
+)
+
+const isLocal, isIsolated = 1, 2 // flags of a destination
+
+// view is all that the entries follow from.
+type view struct {
+	want     *datapath.Config
+	networks map[datapath.NS]*network
+	attached map[datapath.NS]*attached
+	underlay underlay
+}
+
+// underlay is the host's part of the second stage. Without one it is zero, but for the reason.
+type underlay struct {
+	hostinfo.Underlay
+	local    netip.AddrPort
+	obstacle error
+}
+
+// onSecondStage says whether frames of a network pass the host's IP stack by.
+func (v view) onSecondStage(a *attached) bool {
+	return a.uplink != 0 && v.underlay.Index != 0 && v.underlay.local.Addr() == a.of.vxlan.Local
+}
+
+// port is a local one that has its program.
+type port struct {
+	index    int32
+	isolated bool
+}
+
+func (v view) ports() map[datapath.LinkKey]port {
+	all := map[datapath.LinkKey]port{}
+	for ns, a := range v.attached {
+		for l, index := range a.ports {
+			if index != 0 {
+				all[datapath.LinkKey{NS: ns, Name: l.name}] = port{index, l.isolated}
+			}
+		}
+	}
+	return all
+}
+
+// sources are the addresses that the source guards allow. What a workload routes for others is left
+// to its guard, and so is all that the host sends as a workload, which the guard must mark.
+func (v view) sources(ports map[datapath.LinkKey]port) (all []entry[foldedSource, source]) {
+	taken := map[foldedSource]bool{}
+	for _, g := range v.want.SourceGuards {
+		p, has := ports[g.Key()]
+		if !has || g.Host {
+			continue
+		}
+		for _, ip := range g.IPs {
+			s := source{VNI: v.networks[g.NS].vxlan.VNI, Port: p.index, MAC: g.MAC, IP: ip.As16()}
+			if ip.Is6() {
+				s.Is6 = 1
+			}
+			if key := s.folded(); !taken[key] {
+				taken[key] = true
+				all = append(all, entry[foldedSource, source]{key, s})
+			}
+		}
+	}
+	return all
+}
+
+func (s source) folded() foldedSource {
+	f := foldedSource{VNI: s.VNI, Port: s.Port}
+	for i, b := range s.IP {
+		f.IP[i%len(f.IP)] ^= b
+	}
+	return f
+}
+
+// destinations are the forwarding entries.
+func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, destination] {
+	all := make([]entry[station, destination], 0, len(v.want.FDB))
+	var d destination
+	var last *datapath.FDBEntry
+	for i := range v.want.FDB {
+		f := &v.want.FDB[i]
+		if last == nil || f.VTEP != last.VTEP || f.At() != last.At() { // most differ by MAC alone
+			d, last = v.destination(f, ports), f
+		}
+		if d.Station.MAC = f.MAC; d.Link != 0 {
+			all = append(all, entry[station, destination]{d.Station, d})
+		}
+	}
+	return all
+}
+
+// destination is where an entry leads; its Link is 0 where that has no program.
+func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port) (d destination) {
+	n, a := v.networks[f.NS], v.attached[f.NS]
+	if a == nil {
+		return d
+	}
+	d.Station.VNI, d.MTU = n.vxlan.VNI, clamp(n.mtu)
+	if v.onSecondStage(a) {
+		d.Local, d.UDPPort = n.vxlan.Local.As4(), bigEndian(n.vxlan.Port)
+	}
+	if !f.VTEP.IsValid() {
+		p := ports[f.At()]
+		if d.Link, d.Flags = p.index, isLocal; p.isolated {
+			d.Flags |= isIsolated
+		}
+		if v.onSecondStage(a) {
+			d.Uplink = a.hostEnd
+		}
+		return d
+	}
+	d.Link = a.device
+	if hop, routed := v.underlay.Hops[f.VTEP]; routed && v.onSecondStage(a) {
+		d.Uplink, d.Underlay, d.VTEP = a.uplink, v.underlay.Index, f.VTEP.As4()
+		d.NextHop, d.PathMTU = hop.Next.As4(), clamp(hop.MTU)
+	}
+	return d
+}
+
+// senders are the members of the host's allow-set to which there is a route.
+func (v view) senders() (all []entry[sender, member]) {
+	for _, a := range allowedOnHost(v.want) {
+		if _, routed := v.underlay.Hops[a.Source]; routed {
+			all = append(all, entry[sender, member]{key: sender{a.VNI, a.Source.As4()}})
+		}
+	}
+	return all
+}
+
+func bigEndian(n uint16) [2]byte { return [2]byte{byte(n >> 8), byte(n)} }
+func clamp(mtu int) uint16       { return uint16(min(mtu, math.MaxUint16)) }

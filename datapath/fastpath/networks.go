@@ -1,0 +1,109 @@
+package fastpath
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// network is an overlay, by the links that get programs. It does not change: when other links are
+// wanted, another takes its place.
+type network struct {
+	ns     datapath.NS
+	vxlan  datapath.VXLANAttr
+	mtu    int
+	device link
+	uplink link // zero where the network stays on the first stage
+	ports  []link
+}
+
+// link is what decides whether a link is made anew, and so gets another index.
+type link struct {
+	name     string
+	peer     datapath.LinkKey
+	isolated bool
+}
+
+func (n *network) isEncrypted() bool { return n.vxlan.Underlay != datapath.NS{} }
+func (n *network) hasUplink() bool   { return n.uplink != link{} }
+
+// sameButPorts says whether two networks have the same VXLAN device and uplink.
+func (n *network) sameButPorts(o *network) bool {
+	return o != nil && n.vxlan == o.vxlan && n.device == o.device && n.uplink == o.uplink
+}
+
+// networksOf are the overlays of a Config. Those that have not changed are taken from before.
+func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapath.NS]*network {
+	all := map[datapath.NS]*network{}
+	for i := range c.Links {
+		if l := &c.Links[i]; l.Kind == datapath.VXLAN {
+			all[l.NS] = &network{ns: l.NS, vxlan: l.VXLAN, mtu: l.MTU, device: link{name: l.Name}}
+		}
+	}
+	for i := range c.Links {
+		l := &c.Links[i]
+		veth := link{l.Name, l.Peer.Key(), l.Port.Isolated}
+		switch n := all[l.NS]; {
+		case n == nil || l.Kind != datapath.Veth:
+		case l.Master != "":
+			n.ports = append(n.ports, veth)
+		case l.Peer.NS == datapath.NS{} && !n.isEncrypted():
+			n.uplink = veth
+		}
+	}
+	for ns, n := range all {
+		if o := before[ns]; n.sameButPorts(o) && n.mtu == o.mtu && slices.Equal(n.ports, o.ports) {
+			all[ns] = o
+		}
+	}
+	return all
+}
+
+// tunnelEnds are this host's end of VXLAN in the clear, which is not valid where there is none, and
+// the sorted addresses of the other nodes.
+func tunnelEnds(
+	c *datapath.Config, networks map[datapath.NS]*network,
+) (local netip.AddrPort, nodes []netip.Addr) {
+	for _, n := range networks {
+		if n.hasUplink() {
+			local = netip.AddrPortFrom(n.vxlan.Local, n.vxlan.Port)
+		}
+	}
+	for _, a := range allowedOnHost(c) {
+		nodes = append(nodes, a.Source)
+	}
+	slices.SortFunc(nodes, netip.Addr.Compare)
+	return local, slices.Compact(nodes)
+}
+
+func allowedOnHost(c *datapath.Config) []datapath.Allow {
+	for _, f := range c.Filters {
+		if f.NS == (datapath.NS{}) {
+			return f.Allowed
+		}
+	}
+	return nil
+}
+
+// attached are the indexes of those links of a network that have their programs; 0 is none.
+type attached struct {
+	of              *network
+	device          int32
+	uplink, hostEnd int32
+	ports           map[link]int32
+	err             error // why some have none
+}
+
+// within is what still holds when a network has taken the place of a.of, or nil.
+func (a *attached) within(n *network) *attached {
+	if !a.of.sameButPorts(n) {
+		return nil
+	}
+	kept := *a
+	kept.ports = make(map[link]int32, len(n.ports))
+	for _, p := range n.ports {
+		kept.ports[p] = a.ports[p]
+	}
+	return &kept
+}

@@ -1,0 +1,38 @@
+package fastpath
+
+import (
+	"bytes"
+	"encoding/binary"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/cilium/ebpf"
+)
+
+func TestTheObjectMatchesItsSource(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "fastpath.o")
+	if out, err := exec.Command("bpf/compile.sh", file).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	if compiled, err := os.ReadFile(file); !bytes.Equal(compiled, object) {
+		t.Errorf("bpf/fastpath.o is not what its source gives (%v); type `make generate`", err)
+	}
+}
+
+func TestTypesAreAsLongAsTheMapsHaveThem(t *testing.T) {
+	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for name, of := range map[string][2]any{
+		"sources": {foldedSource{}, source{}}, "senders": {sender{}, member(0)},
+		"destinations": {station{}, destination{}},
+		trafficMap:     {uint32(0), traffic{}}, expiryMap: {uint32(0), uint64(0)},
+	} {
+		if m := spec.Maps[name]; int(m.KeySize) != binary.Size(of[0]) || int(m.ValueSize) != binary.Size(of[1]) {
+			t.Errorf("%v does not fit %T and %T", m, of[0], of[1])
+		}
+	}
+}

@@ -1,0 +1,182 @@
+package fastpath
+
+import (
+	"bytes"
+	"crypto/sha256"
+	_ "embed"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"time"
+
+	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
+)
+
+//go:generate bpf/compile.sh bpf/fastpath.o
+
+//go:embed bpf/fastpath.o
+var object []byte
+
+// Object is the compiled programs, as an ELF file.
+func Object() []byte { return bytes.Clone(object) }
+
+// Names in the object.
+const (
+	programPrefix   = "heddle_"
+	portProgram     = "heddle_port"
+	vxlanProgram    = "heddle_vxlan"
+	uplinkProgram   = "heddle_uplink"
+	underlayProgram = "heddle_underlay"
+
+	expiryMap, trafficMap = "expiry", "traffic"
+)
+
+// objects are the maps and programs of one version. They are pinned as DIR/DIGEST/MAP and
+// DIR/DIGEST/VNI/PROGRAM, where VNI 0 has those that serve all networks.
+type objects struct {
+	dir  string
+	spec *ebpf.CollectionSpec
+	maps map[string]*ebpf.Map
+}
+
+// errNoFS is wrapped by the error of a host without a file system for eBPF.
+var errNoFS = errors.New("nothing can be pinned")
+
+// openObjects adopts those that are pinned, or makes them. It removes those of other versions.
+func openObjects(dir string, elf []byte) (*objects, error) {
+	var fs unix.Statfs_t
+	if err := unix.Statfs(filepath.Dir(dir), &fs); err != nil || fs.Type != unix.BPF_FS_MAGIC {
+		return nil, fmt.Errorf("%w at %s; type `mount -t bpf bpf %[2]s`",
+			errNoFS, filepath.Dir(dir))
+	}
+	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(elf))
+	if err != nil {
+		return nil, fmt.Errorf("read the programs: %w", err)
+	}
+	digest := fmt.Sprintf("%.8x", sha256.Sum256(elf))
+	o := &objects{filepath.Join(dir, digest), spec, map[string]*ebpf.Map{}}
+	if !o.arePinned() {
+		if err := errors.Join(os.RemoveAll(dir), os.MkdirAll(o.dir, 0o700)); err != nil {
+			return nil, err
+		}
+	}
+	for _, name := range o.mapNames() {
+		m := spec.Maps[name].Copy()
+		m.Pinning = ebpf.PinByName
+		o.maps[name], err = ebpf.NewMapWithOptions(m, ebpf.MapOptions{PinPath: o.dir})
+		if err != nil {
+			o.close()
+			return nil, refusal(err)
+		}
+	}
+	trial, err := o.program(portProgram, 0)
+	if err != nil {
+		o.close()
+		return nil, err
+	}
+	return o, trial.Close()
+}
+
+// refusal says in one line why the kernel has not taken a map or a program.
+func refusal(err error) error {
+	if v, is := errors.AsType[*ebpf.VerifierError](err); is && len(v.Log) > 0 {
+		return fmt.Errorf("the verifier refuses the programs, which need Linux 5.11: %w", v)
+	}
+	if errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) {
+		return errors.New("the kernel does not permit eBPF: it is locked down, " +
+			"or the daemon lacks CAP_BPF")
+	}
+	return fmt.Errorf("the kernel refuses the programs: %w", err)
+}
+
+// mapNames are those of the maps that all programs share.
+func (o *objects) mapNames() (names []string) {
+	for name := range o.spec.Maps {
+		if name[0] != '.' { // as sections with constants are named
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+func (o *objects) arePinned() bool {
+	for _, name := range o.mapNames() {
+		if _, err := os.Stat(filepath.Join(o.dir, name)); err != nil {
+			return false
+		}
+	}
+	return true
+}
+
+func (o *objects) close() {
+	for _, m := range o.maps {
+		m.Close()
+	}
+}
+
+// program is one of a network, as it is pinned or newly loaded. The caller closes it. Where there
+// are no objects it is nil.
+func (o *objects) program(name string, vni uint32) (*ebpf.Program, error) {
+	if o == nil {
+		return nil, nil
+	}
+	pin := filepath.Join(o.dir, fmt.Sprint(vni), name)
+	if p, err := ebpf.LoadPinnedProgram(pin, nil); !errors.Is(err, os.ErrNotExist) {
+		return p, err
+	}
+	spec := o.spec.Copy()
+	spec.Programs = map[string]*ebpf.ProgramSpec{name: spec.Programs[name]}
+	if err := spec.Variables["network_vni"].Set(vni); err != nil {
+		return nil, err
+	}
+	c, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: o.maps})
+	if err != nil {
+		return nil, refusal(err)
+	}
+	defer c.Close()
+	err = errors.Join(os.MkdirAll(filepath.Dir(pin), 0o700), c.Programs[name].Pin(pin))
+	if err != nil {
+		return nil, fmt.Errorf("pin %s: %w", name, err)
+	}
+	// It fails where the network is counted already.
+	_ = o.maps[trafficMap].Update(vni, []traffic{}, ebpf.UpdateNoExist)
+	return c.DetachProgram(name), nil
+}
+
+// keepOnly removes the programs and counters of all other networks.
+func (o *objects) keepOnly(vnis map[uint32]bool) error {
+	pins, err := os.ReadDir(o.dir)
+	for _, pin := range pins {
+		if vni, _ := strconv.ParseUint(pin.Name(), 10, 24); vni != 0 && !vnis[uint32(vni)] {
+			_ = o.maps[trafficMap].Delete(uint32(vni)) // which may have had no room for it
+			err = errors.Join(err, os.RemoveAll(filepath.Join(o.dir, pin.Name())))
+		}
+	}
+	return err
+}
+
+// renew lets the programs work for some time from now.
+func renew(expiry *ebpf.Map, d time.Duration) error {
+	var now unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
+		return err
+	}
+	return expiry.Put(uint32(0), uint64(now.Nano()+d.Nanoseconds()))
+}
+
+// expire has the programs pass everything on. Should it fail, they do so when their time is up.
+func expire(expiry *ebpf.Map) { _ = expiry.Put(uint32(0), uint64(0)) }
+
+// expireAll does that for whichever versions are pinned.
+func expireAll(dir string) {
+	pins, _ := filepath.Glob(filepath.Join(dir, "*", expiryMap))
+	for _, pin := range pins {
+		if m, err := ebpf.LoadPinnedMap(pin, nil); err == nil {
+			expire(m)
+			m.Close()
+		}
+	}
+}

@@ -1,0 +1,280 @@
+package kernel
+
+import (
+	"bytes"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
+	bpf "github.com/cilium/ebpf/link"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/datapath/rtnl"
+)
+
+func indexOf(t *testing.T, path, name string) int {
+	t.Helper()
+	i, err := in(t, path, func() (*net.Interface, error) { return net.InterfaceByName(name) })
+	must(t, err)
+	return i.Index
+}
+
+// tcxIDs are those of the programs at a link's ingress; none where the kernel lacks tcx.
+func tcxIDs(t *testing.T, path, name string) (ids []ebpf.ProgramID) {
+	at := bpf.QueryOptions{Target: indexOf(t, path, name), Attach: ebpf.AttachTCXIngress}
+	if found, err := in(t, path, func() (*bpf.QueryResult, error) { return bpf.QueryPrograms(at) }); err == nil {
+		for _, p := range found.Programs {
+			ids = append(ids, p.ID)
+		}
+	}
+	return ids
+}
+
+// programs are the IDs of those on a node's links, by where they are, and how to remove each.
+func (n *fastNode) programs(t *testing.T) (ids map[string]ebpf.ProgramID, removals map[string]func()) {
+	ids, removals = map[string]ebpf.ProgramID{}, map[string]func(){}
+	for _, path := range []string{hostPath(n.host), n.network()} {
+		c, err := rtnl.Open(path, 0)
+		must(t, err)
+		defer c.Close()
+		links, err := c.Links()
+		must(t, err)
+		for _, l := range links {
+			if id, _, _ := c.IngressFilters(l.Index); id != 0 {
+				ids["clsact of "+l.Name] = ebpf.ProgramID(id)
+				removals["clsact of "+l.Name] = func() { run(t, path, "tc", "filter", "del", "dev", l.Name, "ingress") }
+			}
+			for _, id := range tcxIDs(t, path, l.Name) {
+				ids["tcx of "+l.Name] = id
+				removals["tcx of "+l.Name] = func() {
+					p, err := ebpf.NewProgramFromID(id)
+					must(t, err)
+					defer p.Close()
+					inside(t, path, func() error {
+						return bpf.RawDetachProgram(bpf.RawDetachProgramOptions{Target: int(l.Index), Program: p, Attach: ebpf.AttachTCXIngress})
+					})
+				}
+			}
+		}
+	}
+	return ids, removals
+}
+
+func (n *fastNode) pinnedMap(t *testing.T, name string) *ebpf.Map {
+	t.Helper()
+	pins, _ := filepath.Glob(filepath.Join(n.pins, "*", name))
+	if len(pins) != 1 {
+		t.Fatalf("pinned are %v", pins)
+	}
+	m, err := ebpf.LoadPinnedMap(pins[0], nil)
+	must(t, err)
+	t.Cleanup(func() { m.Close() })
+	return m
+}
+
+func TestFastPathIsRepairedWithoutLoss(t *testing.T) {
+	l := newFastLab(t, bestStage())
+	defer l.endless(t)()
+	before, harms := l.b.programs(t)
+	if want := map[fastpath.Stage]int{fastpath.FirstStage: 2, fastpath.SecondStage: 7}[bestStage()]; len(harms) != want {
+		t.Fatalf("programs are %v, want %d", before, want)
+	}
+	for _, name := range []string{"sources", "destinations"} {
+		harms["an entry of "+name] = func() {
+			m := l.b.pinnedMap(t, name)
+			key, err := m.NextKeyBytes(nil)
+			must(t, err)
+			must(t, m.Delete(key))
+		}
+	}
+	repairs := uint64(0)
+	for name, harm := range harms {
+		harm()
+		if !datagram(t, l.one, l.far, l.far.IPv6(), 9, surely) || !datagram(t, l.far, l.one, l.one.IPv6(), 9, surely) {
+			t.Errorf("without %s a datagram is lost", name)
+		}
+		must(t, l.b.fast.Sync(t.Context()))
+		repairs++
+		if now, _ := l.b.programs(t); fmt.Sprint(now) != fmt.Sprint(before) || l.b.loop.Status().Drift["fast path"] != repairs {
+			t.Fatalf("after %s: programs %v, were %v; repairs %v, want %d", name, now, before, l.b.loop.Status().Drift, repairs)
+		}
+	}
+	must(t, os.RemoveAll(l.b.pins))
+	must(t, l.b.fast.Sync(t.Context()))
+	l.b.pinnedMap(t, "expiry")
+	if got := l.stageTaken(t, l.far.IPv4(), 9); got != bestStage() {
+		t.Errorf("after the loss of its pins it takes stage %d", got)
+	}
+}
+
+func TestFastPathFindsLinksThatWereMadeAnew(t *testing.T) {
+	l := newFastLab(t, bestStage())
+	for _, name := range []string{"e3", "vx0", "up0"} {
+		ip(t, l.b.network(), "link", "del", name)
+		becomes(t, name+" is back", func() bool { d, err := l.b.loop.Plan(t.Context()); return err == nil && len(d) == 0 })
+		becomes(t, "the fast path by "+name, func() bool {
+			return datagram(t, l.far, l.one, l.one.IPv4(), 9, briefly) && datagram(t, l.one, l.far, l.far.IPv4(), 9, briefly) &&
+				l.stageTaken(t, l.far.IPv4(), 9) == bestStage()
+		})
+	}
+}
+
+// Links that an older heddle has made have no clsact, and would lose frames while they got one.
+func TestFastPathOnLinksWithoutClsact(t *testing.T) {
+	l := newFastLab(t, fastpath.Off)
+	for _, name := range []string{"e3", "vx0", "up0"} {
+		run(t, l.b.network(), "tc", "qdisc", "del", "dev", name, "clsact")
+	}
+	defer l.endless(t)()
+	for _, n := range []*fastNode{l.a, l.b} {
+		n.stopFast()
+		n.startFast(t, fastpath.Object())
+	}
+	want := map[fastpath.Stage]string{fastpath.FirstStage: "an older heddle", fastpath.SecondStage: "second stage"}[bestStage()]
+	if path := l.b.path(); !strings.Contains(path.String(), want) || l.stageTaken(t, l.far.IPv4(), 9) != path.Stage {
+		t.Errorf("the path is %v, want %s, and that frames take it", path, want)
+	}
+}
+
+func TestFastPathOverRestarts(t *testing.T) {
+	l := newFastLab(t, bestStage())
+	n, end := l.b, l.endless(t)
+	defer end()
+	first, _ := n.programs(t)
+	restart := func(object []byte, want fastpath.Stage) map[string]ebpf.ProgramID {
+		t.Helper()
+		n.stopFast()
+		n.startFast(t, object)
+		if got := l.stageTaken(t, l.far.IPv4(), 9); got != want {
+			t.Errorf("it takes stage %d, want %d: %v", got, want, n.path())
+		}
+		ids, _ := n.programs(t)
+		return ids
+	}
+	if same := restart(fastpath.Object(), bestStage()); fmt.Sprint(same) != fmt.Sprint(first) {
+		t.Errorf("the programs were %v, and are %v", first, same)
+	}
+	upgraded := restart(append(fastpath.Object(), 0), bestStage())
+	for at, id := range first {
+		if upgraded[at] == id || upgraded[at] == 0 {
+			t.Errorf("after an upgrade %s has program %d, and had %d", at, upgraded[at], id)
+		}
+	}
+	n.pinnedMap(t, "expiry") // of one version
+	if left := restart(nil, fastpath.Off); len(left) > 0 {
+		t.Errorf("turned off, it leaves %v", left)
+	}
+	restart(fastpath.Object(), bestStage())
+	if drift := n.loop.Status().Drift; len(drift) > 0 {
+		t.Errorf("counted as repairs: %v", drift)
+	}
+	end()
+	n.want(t, datapath.Config{})
+	must(t, n.fast.Sync(t.Context()))
+	if _, err := os.Stat(n.pins); err == nil || len(tcxIDs(t, hostPath(n.host), "eth0")) > 0 {
+		t.Error("pins or a program outlast the last network")
+	}
+}
+
+func TestFastPathThatCannotBeHad(t *testing.T) {
+	l := newFastLab(t, bestStage())
+	defer l.endless(t)()
+	call := func(helper byte) []byte { return []byte{0x85, 0, 0, 0, helper, 0, 0, 0} }
+	for _, c := range []struct {
+		pins, reason string
+		object       []byte
+	}{
+		// as to Linux 5.10, which does not know that helper
+		{l.b.pins, "verifier refuses", bytes.ReplaceAll(fastpath.Object(), call(byte(asm.FnKtimeGetCoarseNs)), call(255))},
+		{filepath.Join(t.TempDir(), "pins"), "mount -t bpf", fastpath.Object()},
+	} {
+		l.b.stopFast()
+		l.b.log.Reset()
+		l.b.pins = c.pins
+		l.b.startFast(t, c.object)
+		must(t, l.b.fast.Sync(t.Context()))
+		path := l.b.path()
+		left, _ := l.b.programs(t)
+		l.b.stopFast()
+		if !path.IsFault() || !strings.Contains(path.String(), c.reason) || strings.Count(l.b.log.String(), c.reason) != 1 || len(left) > 0 {
+			t.Errorf("%v, with the programs %v; want %q, and once in the log:\n%s", path, left, c.reason, &l.b.log)
+		}
+	}
+}
+
+// Whoever has a say on the underlay keeps it.
+func TestSecondStageGivesWay(t *testing.T) {
+	l := newFastLab(t, bestStage())
+	host, free := hostPath(l.b.host), l.b.path().String()
+	run(t, host, "tc", "qdisc", "add", "dev", "eth0", "ingress")
+	defer l.endless(t)()
+	chain := func(hook, rules string) string {
+		return "nft 'table inet other { chain c { type filter hook " + hook + " priority 0; " + rules + "; }; }'"
+	}
+	const noTable = "nft delete table inet other"
+	for _, c := range []struct{ do, undo, reason string }{
+		{chain("input", "udp dport 4789 counter"), noTable, "inet other c"},
+		{chain("output", "udp dport { 4000-5000 } meta mark set 1"), noTable, "inet other c"},
+		{chain("input", "policy drop; ct state untracked accept"), noTable, "inet other c"},
+		{chain("prerouting", "counter tcp dport 22 drop"), noTable, "inet other c"},
+		{chain("input", "tcp dport 22 drop; udp dport 53 drop; iifname lo accept"), noTable, ""},
+		{chain("prerouting", "ip daddr 172.17.0.2 iifname != docker0 drop"), noTable, ""},
+		{chain("forward", "policy drop"), noTable, ""},
+		{"ip rule add from 10.99.0.2 table 7", "ip rule del table 7", "ip rule"},
+		{"ip xfrm policy add dst 10.99.0.1 dir out", "ip xfrm policy flush", "IPsec"},
+		{"tc filter add dev eth0 ingress bpf bytecode '1,6 0 0 0'", "tc filter del dev eth0 ingress", "tc filter"},
+		{"ip route add 10.99.0.1 nexthop dev eth0 nexthop via 10.99.0.1", "ip route del 10.99.0.1", "one next hop"},
+	} {
+		run(t, host, "sh", "-ec", c.do)
+		if c.reason == "" {
+			if must(t, l.b.fast.Sync(t.Context())); l.b.path().String() != free {
+				t.Errorf("%s: %v", c.do, l.b.path())
+			}
+		} else {
+			becomes(t, c.do, func() bool { return strings.Contains(l.b.path().String(), c.reason) })
+			if got := l.stageTaken(t, l.far.IPv4(), 9); got != fastpath.FirstStage {
+				t.Errorf("%s: it takes stage %d", c.do, got)
+			}
+		}
+		run(t, host, "sh", "-ec", c.undo)
+		becomes(t, c.undo, func() bool { return l.b.path().String() == free })
+	}
+	if bestStage() < fastpath.SecondStage {
+		return
+	}
+	other, err := ebpf.NewProgram(&ebpf.ProgramSpec{Name: "other_cni", Type: ebpf.SchedCLS, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, -1), asm.Return()}})
+	must(t, err)
+	defer other.Close()
+	at := bpf.TCXOptions{Interface: indexOf(t, host, "eth0"), Program: other, Attach: ebpf.AttachTCXIngress}
+	link, err := in(t, host, func() (bpf.Link, error) { return bpf.AttachTCX(at) })
+	must(t, err)
+	defer link.Close()
+	must(t, l.b.fast.Sync(t.Context()))
+	if ids := tcxIDs(t, host, "eth0"); !strings.Contains(l.b.path().String(), "other_cni") || len(ids) != 1 {
+		t.Errorf("beside another's program: %v, with %v", l.b.path(), ids)
+	}
+}
+
+func TestFastPathWithAFullMap(t *testing.T) {
+	l := newFastLab(t, bestStage())
+	l.a.stopFast()
+	l.a.stop() // so that the entries need not be in the FDB, which would take long
+	c, room := l.a.o.Open(), int(l.a.pinnedMap(t, "destinations").MaxEntries())
+	many := make([]datapath.FDBEntry, room)
+	for i := range many {
+		many[i] = datapath.FDBEntry{NS: l.a.o.NS(), Link: "vx0", MAC: datapath.MAC{6, 3: byte(i >> 16), byte(i >> 8), byte(i)}, VTEP: vtep(1)}
+	}
+	c.FDB = append(many, c.FDB...)
+	*l.a.loop.Wanted() = c
+	l.a.startFast(t, fastpath.Object())
+	if s := l.a.fast.Status(); s.LeftOut != 3 || s.Host.Stage != bestStage() {
+		t.Errorf("%+v, want 3 left out", s)
+	}
+	transfer(t, l.one, l.far, l.far.IPv4())
+}

@@ -1,0 +1,360 @@
+package kernel
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/cilium/ebpf"
+	bpf "github.com/cilium/ebpf/link"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/datapathtest"
+	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/e2e/frames"
+)
+
+// fastNode is a node whose fast path runs.
+type fastNode struct {
+	*node
+	fast     *fastpath.Loop
+	pins     string
+	log      bytes.Buffer // to be read after stopFast
+	stopFast func()
+}
+
+func (n *fastNode) startFast(t *testing.T, object []byte) {
+	t.Helper()
+	cfg := fastpath.Config{Places: n.places, Dir: n.pins, Object: object}
+	n.fast = fastpath.New(n.loop, n.Kernel, cfg, slog.New(slog.NewTextHandler(&n.log, nil)))
+	ctx, cancel := context.WithCancel(t.Context())
+	var running sync.WaitGroup
+	running.Go(func() { n.fast.Run(ctx) })
+	n.stopFast = func() { cancel(); running.Wait() }
+	t.Cleanup(n.stopFast)
+	must(t, n.fast.Sync(ctx))
+}
+
+// want sets a Config as a daemon does, and waits for the reconciler alone.
+func (n *fastNode) want(t *testing.T, c datapath.Config) {
+	t.Helper()
+	gen := n.loop.Set(c)
+	n.fast.Update()
+	must(t, n.loop.Wait(t.Context(), gen, "n1"))
+}
+
+func (n *fastNode) path() fastpath.Path { return n.fast.Status().Networks[n.o.NS()] }
+func (n *fastNode) network() string     { return n.dir.Path("heddle-n1") }
+
+// bestStage is what this kernel allows.
+func bestStage() fastpath.Stage {
+	if _, err := bpf.QueryPrograms(bpf.QueryOptions{Target: 1, Attach: ebpf.AttachTCXIngress}); err != nil {
+		return fastpath.FirstStage
+	}
+	return fastpath.SecondStage
+}
+
+// fastLab has the endpoints one and beside on a, and far on b. A third host is no member.
+type fastLab struct {
+	a, b             *fastNode
+	stranger         *host
+	one, beside, far datapathtest.Endpoint
+}
+
+func newFastLab(t *testing.T, stage fastpath.Stage) *fastLab {
+	hosts := underlay(t, 3)
+	a, b := twoNodes(t, hosts)
+	l := &fastLab{
+		a: &fastNode{node: a, pins: pinnedAt(t)}, b: &fastNode{node: b, pins: pinnedAt(t)}, stranger: hosts[2],
+		one:    datapathtest.Endpoint{N: 1, NS: a.Workload(t, "w1")},
+		beside: datapathtest.Endpoint{N: 2, NS: a.Workload(t, "w2")},
+		far:    datapathtest.Endpoint{N: 3, NS: b.Workload(t, "w3")},
+	}
+	a.o.Endpoints = []datapathtest.Endpoint{l.one, l.beside, {N: 3, VTEP: vtep(1)}}
+	b.o.Endpoints = []datapathtest.Endpoint{{N: 1, VTEP: vtep(0)}, {N: 2, VTEP: vtep(0)}, l.far}
+	for _, n := range []*fastNode{l.a, l.b} {
+		must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.Open()), "n1"))
+		object := fastpath.Object()
+		switch stage {
+		case fastpath.Off:
+			object = nil
+		case fastpath.FirstStage:
+			ip(t, hostPath(n.host), "rule", "add", "from", "192.0.2.1", "table", "7")
+		}
+		if n.startFast(t, object); n.path().Stage != stage {
+			t.Fatalf("the path is %v, want %v", n.path(), fastpath.Path{Stage: stage})
+		}
+	}
+	return l
+}
+
+func onEachStage(t *testing.T, test func(*testing.T, *fastLab, fastpath.Stage)) {
+	for stage := range bestStage() + 1 {
+		t.Run(fastpath.Path{Stage: stage}.String(), func(t *testing.T) { test(t, newFastLab(t, stage), stage) })
+	}
+}
+
+// datagram sends one of some bytes, and says whether it has come whole within a time.
+func datagram(t *testing.T, from, to datapathtest.Endpoint, at netip.Addr, size int, within time.Duration) bool {
+	t.Helper()
+	own := map[bool]netip.Addr{true: from.IPv4(), false: from.IPv6()}[at.Is4()]
+	out, in := udp(t, from.NS.Path, netip.AddrPortFrom(own, 0)), udp(t, to.NS.Path, netip.AddrPortFrom(at, 0))
+	defer out.Close()
+	defer in.Close()
+	sent, got := make([]byte, size), make([]byte, size+1)
+	rand.Read(sent)
+	_, err := out.WriteTo(sent, in.LocalAddr())
+	must(t, err)
+	in.SetReadDeadline(time.Now().Add(within))
+	n, _ := in.Read(got)
+	return bytes.Equal(got[:max(n, 0)], sent)
+}
+
+const surely, briefly = 5 * time.Second, 100 * time.Millisecond
+
+// stageTaken is the stage by which a datagram from one comes to far, by what the programs count.
+func (l *fastLab) stageTaken(t *testing.T, at netip.Addr, size int) fastpath.Stage {
+	t.Helper()
+	ns := l.a.o.NS()
+	a, b := l.a.fast.Traffic(ns), l.b.fast.Traffic(ns)
+	if !datagram(t, l.one, l.far, at, size, surely) {
+		t.Fatalf("%d bytes to %s are lost", size, at)
+	}
+	switch now := l.b.fast.Traffic(ns); {
+	case l.a.fast.Traffic(ns).Device.SentPackets > a.Device.SentPackets && now.Device.ReceivedPackets > b.Device.ReceivedPackets:
+		return fastpath.SecondStage
+	case now.Ports.SentPackets > b.Ports.SentPackets:
+		return fastpath.FirstStage
+	}
+	return fastpath.Off
+}
+
+// transfer sends a megabyte by TCP, which must come whole.
+func transfer(t *testing.T, from, to datapathtest.Endpoint, at netip.Addr) {
+	t.Helper()
+	l, err := in(t, to.NS.Path, func() (net.Listener, error) { return net.Listen("tcp", netip.AddrPortFrom(at, 0).String()) })
+	must(t, err)
+	defer l.Close()
+	out, err := in(t, from.NS.Path, func() (net.Conn, error) { return net.DialTimeout("tcp", l.Addr().String(), surely) })
+	must(t, err)
+	sent := make([]byte, 1<<20)
+	rand.Read(sent)
+	out.SetDeadline(time.Now().Add(4 * surely))
+	go func() { out.Write(sent); out.Close() }()
+	c, err := l.Accept()
+	must(t, err)
+	defer c.Close()
+	c.SetDeadline(time.Now().Add(4 * surely))
+	if got, err := io.ReadAll(c); !bytes.Equal(got, sent) {
+		t.Errorf("to %s: %d of %d bytes have come, %v", at, len(got), len(sent), err)
+	}
+}
+
+func TestFastPathCarries(t *testing.T) {
+	onEachStage(t, func(t *testing.T, l *fastLab, stage fastpath.Stage) {
+		for at, most := range map[netip.Addr]int{l.far.IPv4(): 1450 - 28, l.far.IPv6(): 1450 - 48} {
+			for _, size := range []int{1, most} {
+				if got := l.stageTaken(t, at, size); got != stage {
+					t.Errorf("%d bytes to %s take stage %d", size, at, got)
+				}
+			}
+		}
+		for _, to := range []datapathtest.Endpoint{l.beside, l.far} {
+			for _, at := range []netip.Addr{to.IPv4(), to.IPv6()} {
+				if !datagram(t, l.one, to, at, 20_000, surely) {
+					t.Errorf("fragments to %s are lost", at)
+				}
+				transfer(t, l.one, to, at)
+				if _, _, err := asks(t, l.one.NS.Path, "udp", netip.AddrPortFrom(at, 9).String()); !strings.Contains(fmt.Sprint(err), "refused") {
+					t.Errorf("a closed port of %s: %v", at, err)
+				}
+			}
+		}
+	})
+}
+
+// Between veths a frame that stands for many stays whole, and nobody sums anything. Here the sender
+// must do both, and the receiver verifies the sums, or puts segments together again.
+func TestFastPathWithoutOffloads(t *testing.T) {
+	l := newFastLab(t, bestStage())
+	for _, gro := range []string{"off", "on"} {
+		for _, n := range []*fastNode{l.a, l.b} {
+			run(t, hostPath(n.host), "ethtool", "-K", "eth0", "tx", "off", "rx", "off", "gro", gro)
+		}
+		for _, at := range []netip.Addr{l.far.IPv4(), l.far.IPv6()} {
+			becomes(t, "the best stage", func() bool { return l.stageTaken(t, at, 999) == bestStage() })
+			transfer(t, l.one, l.far, at)
+		}
+	}
+}
+
+// The programs' headers are those of the VXLAN device, but for identification and checksums.
+func TestFastPathSendsWhatTheKernelWould(t *testing.T) {
+	l := newFastLab(t, bestStage())
+	to := udp(t, l.far.NS.Path, netip.AddrPortFrom(l.far.IPv4(), testPort))
+	from := udp(t, l.one.NS.Path, netip.AddrPortFrom(l.one.IPv4(), testPort))
+	raw, err := from.SyscallConn()
+	must(t, err)
+	wire := capture(t, hostPath(l.b.host), "eth0")
+	headers := func() (all []string) {
+		for _, tos := range []int{0, 1, 2, 3, 0xb8} {
+			raw.Control(func(fd uintptr) { must(t, unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_TOS, tos)) })
+			exchange(t, from, to, netip.AddrPortFrom(l.far.IPv4(), testPort))
+		}
+		for _, f := range wire() {
+			if bytes.HasSuffix(f, []byte("ping")) {
+				all = append(all, fmt.Sprintf("%x %x %x %x\n", f[:18], f[20:24], f[26:40], f[42:66]))
+			}
+		}
+		return all
+	}
+	fast := headers()
+	ip(t, hostPath(l.a.host), "rule", "add", "from", "192.0.2.1", "table", "7")
+	must(t, l.a.fast.Sync(t.Context()))
+	if slow := headers(); len(slow) != 5 || !slices.Equal(fast, slow) {
+		t.Errorf("the programs send\n%s\nthe kernel\n%s", fast, slow)
+	}
+}
+
+func TestFastPathForgeries(t *testing.T) {
+	onEachStage(t, func(t *testing.T, l *fastLab, _ fastpath.Stage) {
+		from, want := rawSocket(t, l.one.NS.Path, "eth0"), l.a.dropped(t, "e1")
+		for _, ends := range [][2]datapathtest.Endpoint{{l.beside, l.far}, {l.far, l.beside}} {
+			other, third := station(ends[0]), station(ends[1]) // no gateway, whom the programs don't know
+			at := map[bool]int{true: rawSocket(t, ends[0].NS.Path, "eth0"), false: rawSocket(t, ends[1].NS.Path, "eth0")}
+			for _, f := range frames.From(station(l.one), other, third) {
+				_, err := unix.Write(from, f.Bytes)
+				must(t, err)
+				switch to := at[bytes.Equal(f.Bytes[:6], other.MAC)]; {
+				case f.Kind != "":
+					if want[datapath.Forgery(f.Kind)]++; sees(to, f.Bytes, 0) {
+						t.Errorf("%s has passed", f.Name)
+					}
+				case ends[0] == l.beside || strings.HasPrefix(f.Name, "IPv"): // for far the bridge answers much itself
+					if !sees(to, f.Bytes, time.Second) {
+						t.Errorf("%s has not passed", f.Name)
+					}
+				}
+				if got := l.a.dropped(t, "e1"); !maps.Equal(got, want) {
+					t.Errorf("%s: counters %v, want %v", f.Name, got, want)
+					want = got
+				}
+			}
+		}
+		victim := udp(t, l.one.NS.Path, netip.AddrPortFrom(l.one.IPv4(), testPort))
+		stranger := udp(t, hostPath(l.stranger), netip.AddrPortFrom(vtep(2), 0))
+		_, err := stranger.WriteToUDPAddrPort(vxlanPacket(l.a.o.VNI, innerFrame(l.one, "forged")), netip.AddrPortFrom(vtep(0), datapathtest.Port))
+		must(t, err)
+		becomes(t, "a stranger's frame is counted", func() bool { n, _, _ := l.a.Denied(); return n == 1 })
+		victim.SetReadDeadline(time.Now().Add(briefly))
+		if _, err := victim.Read(make([]byte, 9)); err == nil {
+			t.Error("a stranger's frame has passed")
+		}
+	})
+}
+
+// What is no longer wanted ends as soon as it does on the kernel's own way.
+func TestFastPathFollowsWhatIsWanted(t *testing.T) {
+	l := newFastLab(t, bestStage())
+	for _, c := range []struct {
+		name     string
+		from, to datapathtest.Endpoint
+		change   func(*datapath.Config)
+	}{
+		{"an address", l.one, l.far, func(c *datapath.Config) { c.SourceGuards[0].IPs = []netip.Addr{l.one.IPv6()} }},
+		{"a member", l.far, l.one, func(c *datapath.Config) { c.Filters[0].Allowed = nil }},
+		{"a forwarding entry", l.one, l.far, func(c *datapath.Config) { c.FDB = c.FDB[:2] }},
+		{"the node of an entry", l.one, l.far, func(c *datapath.Config) { c.FDB[2].VTEP = vtep(2) }},
+		{"talk between ports", l.one, l.beside, func(c *datapath.Config) { c.Links[2].Port.Isolated, c.Links[3].Port.Isolated = true, true }},
+	} {
+		l.a.want(t, l.a.o.Open())
+		must(t, l.a.fast.Sync(t.Context()))
+		if !datagram(t, c.from, c.to, c.to.IPv4(), 9, surely) {
+			t.Fatalf("with %s nothing passes", c.name)
+		}
+		without := l.a.o.Open()
+		c.change(&without)
+		l.a.want(t, without)
+		for _, when := range []string{"at once", "later"} {
+			if datagram(t, c.from, c.to, c.to.IPv4(), 9, briefly) {
+				t.Errorf("without %s a datagram passes %s", c.name, when)
+			}
+			must(t, l.a.fast.Sync(t.Context()))
+		}
+	}
+}
+
+func TestFastPathFollowsMTUsAndRoutes(t *testing.T) {
+	l := newFastLab(t, bestStage())
+	a, b, router := hostPath(l.a.host), hostPath(l.b.host), hostPath(l.stranger)
+	takes := func(size int, want fastpath.Stage) {
+		t.Helper()
+		must(t, l.a.fast.Sync(t.Context()))
+		must(t, l.b.fast.Sync(t.Context()))
+		if got := l.stageTaken(t, l.far.IPv4(), size); got != want {
+			t.Errorf("%d bytes take stage %d, want %d: %v", size, got, want, l.a.path())
+		}
+	}
+	run(t, router, "sh", "-c", "cd /proc/sys/net/ipv4; echo 1 >ip_forward; echo 0 | tee conf/*/send_redirects")
+	routed := sniff(t, router, "eth0")
+	ip(t, a, "route", "add", vtep(1).String(), "via", vtep(2).String(), "mtu", "1000")
+	if takes(922, bestStage()); len(routed()) != 2 {
+		t.Error("the frame has not passed the router")
+	}
+	datagram(t, l.one, l.far, l.far.IPv4(), 923, briefly) // the VXLAN device tells the workload
+	takes(923, fastpath.FirstStage)                       // in fragments
+	ip(t, l.one.NS.Path, "route", "flush", "cache")
+
+	ip(t, a, "link", "add", "jumbo", "mtu", "9000", "type", "veth", "peer", "name", "jumbo", "mtu", "9000", "netns", b)
+	for i, n := range []*fastNode{l.a, l.b} {
+		run(t, hostPath(n.host), "sh", "-ec", fmt.Sprintf("ip addr flush eth0; ip addr add %s/24 dev jumbo; ip link set jumbo up", vtep(i)))
+		c := n.o.Open()
+		for i := range c.Links {
+			if c.Links[i].MTU = 8950; c.Links[i].Kind == datapath.Veth {
+				c.Links[i].Peer.MTU = 8950
+			}
+		}
+		n.want(t, c)
+	}
+	takes(8950-28, bestStage())
+	if left := tcxIDs(t, a, "eth0"); len(left) > 0 {
+		t.Errorf("the former underlay has the programs %v", left)
+	}
+}
+
+// endless sends numbered datagrams between one and far until the result is called, which fails the
+// test unless each has come.
+func (l *fastLab) endless(t *testing.T) (end func()) {
+	ends := [2]*net.UDPConn{udp(t, l.one.NS.Path, netip.AddrPortFrom(l.one.IPv4(), 0)), udp(t, l.far.NS.Path, netip.AddrPortFrom(l.far.IPv4(), 0))}
+	ctx, cancel := context.WithCancel(t.Context())
+	var sending sync.WaitGroup
+	sending.Go(func() {
+		tick := time.NewTicker(200 * time.Microsecond)
+		defer tick.Stop()
+		got := make([]byte, 4)
+		for n := uint32(0); ctx.Err() == nil; n++ {
+			<-tick.C
+			from, to := ends[n%2], ends[1-n%2]
+			from.WriteTo(binary.BigEndian.AppendUint32(nil, n), to.LocalAddr())
+			to.SetReadDeadline(time.Now().Add(surely))
+			if _, err := to.Read(got); err != nil || binary.BigEndian.Uint32(got) != n {
+				t.Errorf("datagram %d is lost: %v", n, err)
+				return
+			}
+		}
+	})
+	return func() { cancel(); sending.Wait() }
+}
