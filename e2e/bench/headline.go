@@ -51,6 +51,10 @@ var headlines = []headline{
 		"UDP packets of 64 bytes over IPv4, against a VXLAN by hand",
 	},
 	{
+		"requests and responses, the same", "traffic",
+		"requests and responses over IPv4, against a VXLAN by hand",
+	},
+	{
 		"TCP throughput of encrypted networks, as a share of wireguard-go by hand", "encrypted",
 		"encrypted: TCP throughput over IPv4, against a VXLAN by hand",
 	},

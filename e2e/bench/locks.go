@@ -25,8 +25,8 @@ var lockVariants = []struct{ name, nft string }{
 	{"the whole lock", `true`},
 }
 
-// locks measures what the rules on a port cost each packet: bursts of flows through ports with
-// more and with fewer of them, in turns.
+// locks measures what the rules on a port cost each packet that the fast path leaves to them:
+// bursts of flows through ports with more and with fewer of them, in turns.
 func (b *bench) locks(ctx context.Context) error {
 	here, there := b.c.Host(1), b.c.Host(2)
 	if err := client(here).createNetwork(
@@ -61,6 +61,7 @@ func (b *bench) locks(ctx context.Context) error {
 	defer here.ContinueDaemon()
 	for i, v := range lockVariants {
 		change := strings.ReplaceAll("set -e; "+v.nft, "$T", "netdev heddle-"+ports[i])
+		change = "tc qdisc del dev " + ports[i] + " clsact; " + change // the fast path, if any
 		if err := here.Run(
 			ctx, "ip", "netns", "exec", rows[0].Namespace, "sh", "-c", change,
 		); err != nil {

@@ -6,6 +6,9 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
+	"strings"
+	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
@@ -24,7 +27,38 @@ func (b *bench) traffic(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return b.against(ctx, ours, hand, "", map[string]float64{tcp: 0.95, udp: 0.88})
+	if err := b.awaitFastPath(ctx, "second stage"); err != nil {
+		return err
+	}
+	least := map[string]float64{tcp: 1, udp: 1.35, roundTrips: 1.2}
+	if err := b.against(ctx, ours, hand, "", least); err != nil {
+		return err
+	}
+	const firewall = "table ip other { chain in { type filter hook input priority 0; accept; }; }"
+	for _, h := range b.c.Hosts()[:2] {
+		if err := h.Run(ctx, "nft", firewall); err != nil {
+			return err
+		}
+	}
+	if err := b.awaitFastPath(ctx, "first stage"); err != nil {
+		return err
+	}
+	delete(ours.addr, ipv6)
+	return b.against(ctx, ours, hand, "behind a firewall of one rule: ", nil)
+}
+
+// awaitFastPath waits until all nodes are on a stage, unless their kernel is too old for it.
+func (b *bench) awaitFastPath(ctx context.Context, stage string) error {
+	return cluster.Eventually(ctx, 10*time.Second, func(ctx context.Context) error {
+		var nodes []struct{ Name, FastPath string }
+		err := cluster.Daemon(b.c.Host(1)).Get(ctx, "/v1/nodes", &nodes)
+		for _, n := range nodes {
+			if !strings.HasPrefix(n.FastPath, stage) && !strings.Contains(n.FastPath, "Linux") {
+				return fmt.Errorf("the fast path of %s is %q, not %s", n.Name, n.FastPath, stage)
+			}
+		}
+		return err
+	})
 }
 
 // encrypted compares an encrypted overlay with a VXLAN over wireguard-go made by hand. Of what
@@ -68,8 +102,9 @@ func (b *bench) flowOver(ctx context.Context, network string) (ours way, mtu int
 }
 
 const (
-	tcp = "TCP throughput"
-	udp = "UDP packets of 64 bytes"
+	tcp        = "TCP throughput"
+	udp        = "UDP packets of 64 bytes"
+	roundTrips = "requests and responses"
 )
 
 // against enters what a way carries, and its ratios to another. The names of the figures get the
@@ -80,7 +115,11 @@ func (b *bench) against(
 	for _, k := range []struct {
 		name, unit string
 		open       func(way, family) (flow, error)
-	}{{tcp, "Gbit/s", way.stream}, {udp, "1,000/s", way.packets}} {
+	}{
+		{tcp, "Gbit/s", way.stream},
+		{udp, "1,000/s", way.packets},
+		{roundTrips, "1,000/s", way.requests},
+	} {
 		for _, f := range []family{ipv4, ipv6} {
 			if _, wanted := least[k.name]; !w.addr[f].IsValid() || least != nil && !wanted {
 				continue
@@ -94,15 +133,15 @@ func (b *bench) against(
 			if err != nil {
 				return fmt.Errorf("%s over %s: %w", k.name, f, err)
 			}
-			ratios := r.ratios()
+			ratios := slices.Sorted(slices.Values(r.ratios()))
 			low, high := medianInterval(ratios)
 			name := fmt.Sprintf("%s%s over %s", prefix, k.name, f)
 			ratio := figure{
 				Name: name + ", against " + other.name, Unit: "ratio",
-				Note: fmt.Sprintf(
-					"pairs in turns; the median's 95 %% interval is %.3f to %.3f; %s: %s %s", low,
-					high, other.name, number(medianOf(r.hand)), k.unit,
-				),
+				Note: fmt.Sprintf("pairs in turns; quartiles %.2f and %.2f; "+
+					"the median's 95 %% interval is %.3f to %.3f; %s: %s %s",
+					ratios[len(ratios)/4], ratios[3*len(ratios)/4], low, high,
+					other.name, number(medianOf(r.hand)), k.unit),
 			}
 			if least != nil {
 				ratio.Want = []want{atLeast(median, least[k.name])}

@@ -71,6 +71,39 @@ func (b *bench) vip(ctx context.Context) error {
 			b.add(figure{Name: name, Unit: k.unit}, ours)
 		}
 	}
+	return b.vipPackets(ctx, direct)
+}
+
+// vipPackets compares UDP, which rules translate, with the direct way. Its network is another,
+// since these rules would cost TCP, too.
+func (b *bench) vipPackets(ctx context.Context, direct way) error {
+	if err := client(b.c.Host(1)).createNetwork(ctx, "packets"); err != nil {
+		return err
+	}
+	by, err := b.between(ctx, "packets", "datagrams", "packets")
+	if err != nil {
+		return err
+	}
+	by.via, err = b.serviceAs(ctx, map[string]any{
+		"network": "packets", "name": "packets", "mode": "vip",
+		"ports": []map[string]any{
+			{"proto": "udp", "port": flowPort, "target": flowPort},
+			{"proto": "tcp", "port": flowPort, "target": flowPort},
+		},
+	})
+	if err != nil {
+		return err
+	}
+	if err := inForce(ctx, b.c.Host(1), "datagrams", by.via[ipv4]); err != nil {
+		return err
+	}
+	r, err := inTurns(ctx, pairs, func() (flow, error) { return by.packets(ipv4) },
+		func() (flow, error) { return direct.packets(ipv4) })
+	if err != nil {
+		return err
+	}
+	name := udp + " over IPv4 by a service's address, against the way without"
+	b.add(figure{Name: name, Unit: "ratio", Note: "pairs in turns"}, r.ratios())
 	return nil
 }
 
