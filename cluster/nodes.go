@@ -209,8 +209,8 @@ func (ns *nodes) nodeRow(n overlay.Node, votes map[overlay.NodeID]bool) overlay.
 	if n.ID == ns.Self {
 		r.Status, r.Version = "ready", ns.Hello.Version
 	}
-	if said, ok := ns.Observer.Record(n.ID); ok && said.WireGuard != nil {
-		r.Encryption = said.WireGuard.Kind
+	if said, ok := ns.Observer.Record(n.ID); ok {
+		r.Complete(said)
 	}
 	switch leader, _ := ns.voters.Leader(); {
 	case n.Role != overlay.Manager:

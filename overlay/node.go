@@ -74,6 +74,8 @@ type NodeRecord struct {
 	Routes    []netip.Prefix `json:"routes,omitempty"`
 	WireGuard *WireGuard     `json:"wireguard,omitempty"` // nil where the node can't encrypt
 	Hello     Hello          `json:"hello"`
+	// for people: the stage of its fast path, and why it is not the next
+	FastPath string `json:"fastPath,omitempty"`
 }
 
 // MaxRoutes bounds what a node record says of a host's routes.

@@ -23,6 +23,15 @@ type NodeRow struct {
 	Encryption string            `json:",omitempty"`
 	Self       bool              `json:",omitempty"`
 	Labels     map[string]string `json:",omitempty"`
+	// "second stage"; or "first stage" or "off", and after a colon why
+	FastPath string `json:",omitempty"`
+}
+
+// Complete adds what a node says of itself.
+func (r *NodeRow) Complete(said NodeRecord) {
+	if r.FastPath = said.FastPath; said.WireGuard != nil {
+		r.Encryption = said.WireGuard.Kind
+	}
 }
 
 // NetworkRow is a row of `network ls` and, whole, `network inspect`. Namespace, Bridge and

@@ -19,7 +19,7 @@ func daemonCmd(c *cli) *cobra.Command {
 		Use: "daemon", Short: "Run heddle on this node", Args: noArgs,
 		Long: `Run heddle on this node until it is stopped. Workloads keep their networks when it stops.
 The configuration file has the flags' names as keys, and socket-group, docker-plugin, docker-socket,
-podman-socket and search-domains; flags go before it.`,
+podman-socket, search-domains and fast-path; flags go before it.`,
 	}
 	def := daemon.DefaultConfig()
 	fs := cmd.Flags()
@@ -101,7 +101,7 @@ func readConfig(file string, named bool) (daemon.Config, error) {
 			"configuration %s has an unknown key %q; use data-dir, socket, socket-group, "+
 				"log-level, control-port, gossip-port, wireguard-port, metrics-address, "+
 				"metrics-certificate, metrics-key, dashboard-token-file, docker-plugin, "+
-				"docker-socket, podman-socket and search-domains",
+				"docker-socket, podman-socket, search-domains and fast-path",
 			file, extra[0].String())
 	}
 	return cfg, nil

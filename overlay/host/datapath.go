@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/balance"
+	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/overlay/plan"
@@ -21,12 +22,14 @@ import (
 type Datapath struct {
 	Kernel     *kernel.Kernel
 	Reconciler *reconcile.Loop
+	FastPath   *fastpath.Loop
 	Balancer   *balance.Loop
 }
 
 func (k Datapath) Set(c datapath.Config) uint64 {
 	gen := k.Reconciler.Set(c)
 	k.Balancer.Set(c.Balancers)
+	k.FastPath.Update()
 	return gen
 }
 

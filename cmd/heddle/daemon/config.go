@@ -38,6 +38,8 @@ type Config struct {
 	PodmanSocket string `toml:"podman-socket"`
 	// workloads look for names in the domains in which the host does
 	SearchDomains bool `toml:"search-domains"`
+	// frames between workloads of overlays are carried by eBPF where that can be had
+	FastPath bool `toml:"fast-path"`
 	// TCP, as "10.0.0.5:5380": where anybody may read this node's metrics; "" is nowhere
 	MetricsAddress string `toml:"metrics-address"`
 	// PEM files with which that address speaks TLS; "" is in the clear
@@ -54,7 +56,7 @@ func DefaultConfig() Config {
 		ControlPort: 5377, GossipPort: 5378, WireGuardPort: 5379,
 		DockerPlugin: dockerplugin.DefaultSocket, DockerSocket: "/run/docker.sock",
 		PodmanSocket:  "/run/podman/podman.sock",
-		SearchDomains: true,
+		SearchDomains: true, FastPath: true,
 	}
 }
 

@@ -80,8 +80,8 @@ func (m *member) nodeRows() []overlay.NodeRow {
 			Self: id == m.cred.Identity().Node,
 		}
 		r.Status, r.Version = seen.Peer(id)
-		if said, ok := m.gossip.Load().Record(id); ok && said.WireGuard != nil {
-			r.Encryption = said.WireGuard.Kind
+		if said, ok := m.gossip.Load().Record(id); ok {
+			r.Complete(said)
 		}
 		if row.Role == overlay.Manager {
 			r.ManagerStatus = "Unreachable"

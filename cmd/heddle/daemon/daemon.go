@@ -76,6 +76,7 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 // everything behind it works. What has begun ends in the reverse order.
 func (d *Daemon) run(ctx context.Context) error {
 	d.tasks.start("kernel state", d.loop.Run)
+	d.tasks.start("fast path", d.fastPath.Run)
 	d.tasks.start("service addresses", d.balance.Run)
 	d.tasks.start("firewall", d.watchFirewall)
 	d.tasks.start("kernel features", d.checkKernel)
@@ -84,6 +85,7 @@ func (d *Daemon) run(ctx context.Context) error {
 		return err
 	}
 	d.tasks.start("host's addresses", d.watchHost)
+	d.tasks.start("fast path in the record", d.tellFastPath)
 	d.tasks.start("copies of this node", d.giveWay)
 	d.tasks.start("traffic", d.meter.Run)
 	d.tasks.start("history", d.heedHistory)

@@ -17,7 +17,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	n := doctor.Node{
 		Version: d.version, DataDir: d.cfg.DataDir, Kernel: d.kernel, Reconciler: d.loop,
 		Balancer: d.balance, Servers: d.servers, Zones: d.resolver.Zones(),
-		Engines: d.engineProblems(),
+		Engines: d.engineProblems(), FastPath: d.fastPath.Status(),
 	}
 	n.FreeSubnet = func(v4 bool) netip.Prefix {
 		p, _ := dockerNode{node{d}}.Subnet(v4, nil)

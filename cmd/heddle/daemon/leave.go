@@ -98,7 +98,7 @@ func (d *membership) clean(ctx context.Context) error {
 	if e := d.goOnAlone(); e != nil {
 		return errors.Join(err, e)
 	}
-	return errors.Join(err, d.settled(ctx))
+	return errors.Join(err, d.settled(ctx), d.fastPath.Sync(ctx))
 }
 
 func workloadNames(eps []overlay.Endpoint) string {

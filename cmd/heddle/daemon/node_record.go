@@ -4,6 +4,7 @@ package daemon
 
 import (
 	"context"
+	"fmt"
 	"net/netip"
 	"reflect"
 	"sync"
@@ -15,6 +16,9 @@ import (
 
 // routesEvery is between two records that differ in routes alone.
 const routesEvery = 30 * time.Second
+
+// fastPathLength bounds what a record says of the fast path, in characters: it is to fit a packet.
+const fastPathLength = 100
 
 // nodeRecord is what this node says of itself to all others.
 type nodeRecord struct {
@@ -49,8 +53,9 @@ func (r *nodeRecord) describe() (said overlay.NodeRecord, row overlay.Node, err 
 		V: 1, Place: m.facts().Place, Node: row.ID, Name: row.Name, MTU: mtu,
 		Routes: routes[:min(len(routes), overlay.MaxRoutes)],
 		Hello:  d.hello(), WireGuard: m.tunnels.Says(),
-		Control: netip.AddrPortFrom(m.at.Advertise, d.cfg.ControlPort),
-		Gossip:  netip.AddrPortFrom(m.at.Advertise, d.cfg.GossipPort),
+		FastPath: fmt.Sprintf("%.*s", fastPathLength, d.fastPath.Status().Host),
+		Control:  netip.AddrPortFrom(m.at.Advertise, d.cfg.ControlPort),
+		Gossip:   netip.AddrPortFrom(m.at.Advertise, d.cfg.GossipPort),
 	}
 	if m.at.DataPath.Is4() {
 		said.DataPath4 = m.at.DataPath

@@ -64,7 +64,7 @@ func forRoot(h http.HandlerFunc) http.HandlerFunc {
 // counted is what metrics are read from.
 func (d *Daemon) counted() metrics.Node {
 	n := metrics.Node{
-		Version: d.version, Kernel: d.kernel, Reconciler: d.loop, Resolver: d.resolver,
+		Version: d.version, Kernel: d.countingKernel(), Reconciler: d.loop, Resolver: d.resolver,
 		Connections: d.eachConnections, Own: d.own.Rows(),
 	}
 	if a, err := d.agent(); err == nil {

@@ -16,6 +16,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/datapath/balance"
+	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/datapath/sockets"
@@ -39,6 +40,7 @@ type parts struct {
 	disk     diskLock
 	kernel   *kernel.Kernel
 	loop     *reconcile.Loop
+	fastPath *fastpath.Loop
 	balance  *balance.Loop
 	sockets  *sockets.Sockets
 	servers  *dns.Servers // the host's
@@ -74,6 +76,7 @@ func openParts(cfg Config, version string, log *slog.Logger, t *tasks) (*parts, 
 		return nil, err
 	}
 	t.start("repairs", p.tellRepairs)
+	p.fastPath = p.newFastPath()
 	p.sockets = sockets.New(p.kernel, programsDir)
 	p.balance = balance.New(host.BalancerKernel{Kernel: p.kernel}, p.sockets, balance.Config{}, log)
 	p.resolver = resolver.New(resolver.Config{
@@ -185,7 +188,9 @@ func (p *parts) fail(what string, err error) {
 }
 
 func (p *parts) datapath() host.Datapath {
-	return host.Datapath{Kernel: p.kernel, Reconciler: p.loop, Balancer: p.balance}
+	return host.Datapath{
+		Kernel: p.kernel, Reconciler: p.loop, FastPath: p.fastPath, Balancer: p.balance,
+	}
 }
 
 func (p *parts) drivers() host.Drivers { return host.Drivers{Places: p.plugins, Kernel: p.kernel} }

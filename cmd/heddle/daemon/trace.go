@@ -59,6 +59,7 @@ func (n node) TraceEnd(
 	}
 	end := trace.Node{
 		Name: a.Name, Kernel: n.kernel, Reconciler: n.loop, Agent: a, Zones: n.resolver.Zones(),
+		FastPath: n.fastPath.Status(),
 	}
 	if m := n.current(); m != nil {
 		end.Nodes, end.Claims = m.facts().Nodes, m.gossip.Load().Claims

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -57,6 +58,7 @@ func Findings(r Readings) []overlay.Finding {
 			out = append(out, check(*r.Workloads)...)
 		}
 	}
+	out = append(out, fastPath(r.FastPath)...)
 	out = append(out, engines(r)...)
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
 	slices.SortStableFunc(out, func(a, b overlay.Finding) int {
@@ -143,7 +145,8 @@ type Readings struct {
 	Removed string
 	Engines []string // what stands between heddle and the host's container engines
 
-	Kernel    *Kernel    // nil without a daemon, as what follows
+	Kernel    *Kernel // nil without a daemon, as what follows
+	FastPath  *fastpath.Status
 	Workloads *Workloads // of this node
 	Cluster   *Cluster   // nil outside of one
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/balance"
+	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/reconcile"
 	"github.com/heddle-net/heddle/gossip"
@@ -33,6 +34,7 @@ type Node struct {
 	DataDir    string
 	Kernel     *kernel.Kernel
 	Reconciler *reconcile.Loop
+	FastPath   fastpath.Status
 	Balancer   *balance.Loop
 	Servers    *dns.Servers                      // the host's name servers
 	Zones      map[overlay.NetworkID]*names.Zone // of this node's workloads
@@ -75,7 +77,7 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 	if x.want == nil {
 		x.want = &datapath.Config{}
 	}
-	r := Readings{Removed: n.Removed, Engines: n.Engines}
+	r := Readings{Removed: n.Removed, Engines: n.Engines, FastPath: &n.FastPath}
 	name, _ := os.Hostname()
 	var ports []datapath.Port
 	var f overlay.Facts

@@ -84,7 +84,7 @@ func (r *reading) readBackends(c agent.Counts, self overlay.NodeID) {
 // side is where a link of a network's namespace leads, "" for one inside.
 func side(link string) string {
 	switch {
-	case link == plan.DeviceName:
+	case strings.HasPrefix(link, plan.DeviceName):
 		return "nodes"
 	case link == plan.UplinkName, link == plan.SegmentName:
 		return "outside"

@@ -14,6 +14,7 @@ import (
 
 	"github.com/heddle-net/heddle/cmd/heddle/doctor"
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/datapath/probe"
@@ -30,6 +31,7 @@ type Node struct {
 	Name       string
 	Kernel     *kernel.Kernel
 	Reconciler *reconcile.Loop
+	FastPath   fastpath.Status
 	Agent      *agent.Agent
 	Zones      map[overlay.NetworkID]*names.Zone // of this node's workloads
 
@@ -137,6 +139,9 @@ func (e eye) network() datapath.NS {
 func (e eye) look(ctx context.Context) (out tracing.EndReply) {
 	r := e.r
 	e.underlay()
+	if path, isOverlay := e.FastPath.Networks[e.network()]; isOverlay {
+		r.FastPath = &path
+	}
 	var wg sync.WaitGroup
 	wg.Go(func() { e.probe(ctx, &out) })
 	wg.Go(func() { e.compare(ctx) })

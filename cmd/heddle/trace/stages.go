@@ -11,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/cmd/heddle/doctor"
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/fastpath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/tracing"
@@ -30,6 +31,7 @@ type Reading struct {
 	Way      hostinfo.Way           // by which the workload sends to the other
 	Firewall []doctor.RefusingChain // the workload's own
 	Guarded  uint64                 // frames that its source guard has dropped meanwhile
+	FastPath *fastpath.Path         // of the network; nil where that is no overlay
 	Differs  Differences
 	Unread   string // why it is not known what differs
 
@@ -136,7 +138,8 @@ func (r Reading) out() []tracing.Stage {
 		all = append(all, r.object("neighbour",
 			fmt.Sprintf("%s is at %s", r.Other.Addr, r.Other.MAC), r.Differs.Neighbor))
 	}
-	all = append(all, r.link(r.passage(atWorkload, 0)), r.guard(), r.bridge())
+	all = append(all, r.link(r.passage(atWorkload, 0)), r.guard())
+	all = append(append(all, r.fastPath()...), r.bridge())
 	switch {
 	case r.Outside:
 		return append(all, r.uplink(r.passage(atDevice, 0)), r.forwarding(),
@@ -181,6 +184,16 @@ func (r Reading) in() (all []tracing.Stage) {
 		all = append(all, r.listener())
 	}
 	return all
+}
+
+// fastPath says which of the places after it the frames pass by, where they can.
+func (r Reading) fastPath() []tracing.Stage {
+	if r.FastPath == nil || r.Outside {
+		return nil
+	}
+	s := r.stage("fast path", "")
+	s.Found = r.FastPath.String()
+	return []tracing.Stage{s}
 }
 
 // bridge is the network's, with the workload's port, which is down with its interface.
@@ -276,6 +289,9 @@ func (r Reading) guard() tracing.Stage {
 func (r Reading) tunnel(probe int) tracing.Stage {
 	s := r.object("tunnel", fmt.Sprintf("vxlan0, VNI %d", r.VNI), r.Differs.Device)
 	s.Probe = r.passage(atDevice, probe)
+	if s.Probe == tracing.Missed && r.FastPath != nil && r.FastPath.Stage == fastpath.SecondStage {
+		s.Probe = "" // it need not come here
+	}
 	return s
 }
 

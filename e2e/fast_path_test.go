@@ -1,0 +1,76 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+)
+
+// A node goes from each path to the others under traffic, and says where it is.
+func TestTheFastPath(t *testing.T) {
+	t.Parallel()
+	w := start(t, cluster.Config{Managers: 1, Workers: 1})
+	a, b := w.Host(1), w.Host(2)
+	net := w.network(a, "--ipv6")
+	w.attach(a, "web", net)
+	db := w.attach(b, "db", net)
+	var rows []cluster.Network
+	w.decode(b, &rows, "network", "inspect", net)
+	passesBy := func(link string, want bool, within time.Duration) {
+		t.Helper()
+		sent := fmt.Sprintf("$(ip netns exec %s cat /sys/class/net/%s/statistics/tx_packets)", rows[0].Namespace, link)
+		w.soon(within, fmt.Sprintf("frames pass %s by: %v", link, want), func(ctx context.Context) error {
+			return b.Run(ctx, "sh", "-ec", fmt.Sprintf("was=%s; ip netns exec db ping -q -c 10 -i 0.01 %s; test $((%[1]s - was)) %[3]s 10",
+				sent, w.endpoint(a, "web").IPv4.Addr(), map[bool]string{true: "-lt", false: "-ge"}[want]))
+		})
+	}
+	port := "ep-" + db.ID[:12]
+	is := func(stage, why string) {
+		t.Helper()
+		w.soon(5*time.Second, "node inspect", func(ctx context.Context) error {
+			said, err := w.Do(ctx, a, "node", "inspect", b.Name(), "--format", "{{.FastPath}}")
+			if !strings.HasPrefix(said, stage) || !strings.Contains(said, why) {
+				return fmt.Errorf("it says %q (%v), want %s, %s", said, err, stage, why)
+			}
+			return nil
+		})
+		passesBy(port, stage != "off", 5*time.Second)
+		passesBy("vxlan0", stage == "second stage", 5*time.Second)
+		for command, said := range map[string]string{"doctor": fmt.Sprint(w.examine(b)), "trace": w.ok(b, "trace", "-v", "db", "web")} {
+			if !strings.Contains(said, why) {
+				t.Errorf("%s does not say %q:\n%s", command, why, said)
+			}
+		}
+	}
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	defer w.stream(a, "web", addrs(db)...)()
+	is("second stage", "second stage")
+
+	w.sh(b, "iptables-nft -A INPUT -p udp --dport 4789 -j ACCEPT")
+	is("first stage", "ip filter INPUT")
+	w.sh(b, "nft delete table ip filter; umount /sys/fs/bpf")
+	is("off", "mount -t bpf")
+	w.sh(b, "mount -t bpf bpf /sys/fs/bpf")
+	is("second stage", "second stage")
+
+	must(b.KillDaemon())
+	passesBy("vxlan0", true, 5*time.Second)
+	passesBy(port, false, 15*time.Second) // the maps have expired
+	file := filepath.Join(t.TempDir(), "heddle.toml")
+	must(os.WriteFile(file, []byte("fast-path = false\n"), 0o600))
+	must(b.StartDaemon("--config", file))
+	is("off", "fast-path is false")
+}
