@@ -35,6 +35,7 @@ type Config struct {
 	Neighbors      []Neighbor
 	FDB            []FDBEntry
 	Routes         []Route
+	Rules          []Rule
 	WGPeers        []WGPeer
 	Filters        []Filter
 	Egress         Egress

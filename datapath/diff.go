@@ -40,11 +40,13 @@ func Diff(have *State, want *Config) []Op {
 	d.addFDB()
 	d.upLinks()
 	d.addRoutes()
+	d.addRules()
 	d.addPublishedPorts()
 	d.announce()
 
 	d.delPublishedPorts()
 	d.delAddresses()
+	d.delRules()
 	d.delRoutes()
 	d.delWGPeers()
 	d.delFDB()

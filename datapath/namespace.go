@@ -2,6 +2,7 @@ package datapath
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 )
 
@@ -68,6 +69,7 @@ func (o DelNamespace) apply(s *State) {
 	delete(s.PublishedPorts, o.NS())
 	delete(s.Served, o.NS())
 	s.dropRoutes(LinkKey{o.NS(), Nowhere}, false)
+	maps.DeleteFunc(s.Rules, func(k RuleKey, _ Rule) bool { return k.NS == o.NS() })
 	for k := range s.Behind {
 		if k.NS == o.NS() {
 			delete(s.Behind, k)

@@ -21,6 +21,7 @@ var objects = []object{
 	rows(func(s *State) *map[NeighborKey]Neighbor { return &s.Neighbors }),
 	rows(func(s *State) *map[FDBKey]FDBEntry { return &s.FDB }),
 	rows(func(s *State) *map[RouteKey]Route { return &s.Routes }),
+	rows(func(s *State) *map[RuleKey]Rule { return &s.Rules }),
 	rows(func(s *State) *map[WGPeerKey]WGPeerState { return &s.WGPeers }),
 	egress,
 	publishedPorts,

@@ -23,6 +23,7 @@ type PublishedPorts struct {
 	Within    []netip.Prefix // all that it may lead to
 	Workloads PortForwards   // ports of workloads of this node
 	Services  PortForwards   // ports of services
+	Callers   Callers
 
 	// Partial says that Services may lack something: what stands of it stays.
 	Partial bool
@@ -52,6 +53,8 @@ type PortForward struct {
 	// have. 0 is one.
 	Count uint16
 	To    []Backend
+	// Hides says that Sources count also for backends on nodes that could see the client.
+	Hides bool
 }
 
 // last is the last port of a range.
@@ -70,7 +73,7 @@ type Source struct {
 }
 
 // PublishedPortsState is which port forwards stand, by digest. "" is none.
-type PublishedPortsState struct{ Workloads, Services string }
+type PublishedPortsState struct{ Workloads, Services, Callers string }
 
 // publishedPorts is what a State has of them.
 var publishedPorts = object{
@@ -84,6 +87,9 @@ var publishedPorts = object{
 		for ns, e := range s.PublishedPorts {
 			out = append(out,
 				fmt.Sprintf("entrance %s workloads %s services %s", ns, e.Workloads, e.Services))
+			if e.Callers != "" {
+				out = append(out, fmt.Sprintf("entrance %s callers %s", ns, e.Callers))
+			}
 		}
 		return out
 	},
@@ -104,6 +110,12 @@ func (e PublishedPorts) digest(p PortForwards) string {
 		if row.Count > 1 {
 			fmt.Fprintln(h, row.Count)
 		}
+		if row.Hides {
+			fmt.Fprintln(h, "hides")
+		}
+	}
+	if e.Callers.Device != "" {
+		fmt.Fprintln(h, e.Callers.Device, e.Callers.Local)
 	}
 	if len(p.Kept) > 0 {
 		fmt.Fprintln(h, p.Kept)
@@ -114,7 +126,7 @@ func (e PublishedPorts) digest(p PortForwards) string {
 
 // State is what stands when the published ports do.
 func (e PublishedPorts) State() PublishedPortsState {
-	return PublishedPortsState{e.digest(e.Workloads), e.digest(e.Services)}
+	return PublishedPortsState{e.digest(e.Workloads), e.digest(e.Services), e.Callers.digest()}
 }
 
 // Leads is where a flow to a port is led, or may have been before: by new flows of the family, or
@@ -159,7 +171,7 @@ func (d *differ) addPublishedPorts() {
 		keeps := e.Partial && have.Services != "" && have.Services != Altered
 		if op := (SetPublishedPorts{
 			e, have.Workloads != want.Workloads, have.Services != want.Services && !keeps,
-		}); op.Workload || op.Service {
+		}); op.Workload || op.Service || have.Callers != want.Callers {
 			d.do(op)
 		}
 	}
@@ -193,7 +205,7 @@ type Port struct {
 }
 
 // SetPublishedPorts writes the port forwards of workloads, of services or of both, and ends flows
-// that lead where none of them do.
+// that lead where none of them do. The rules for callers are written where they differ.
 type SetPublishedPorts struct {
 	PublishedPorts
 	Workload, Service bool
@@ -209,6 +221,7 @@ func (o SetPublishedPorts) apply(s *State) {
 	if o.Service {
 		have.Services = want.Services
 	}
+	have.Callers = want.Callers
 	s.PublishedPorts[o.NS] = have
 	if have == (PublishedPortsState{}) {
 		delete(s.PublishedPorts, o.NS)

@@ -9,7 +9,7 @@ import (
 // Nowhere is the link of a route that refuses.
 const Nowhere = "lo"
 
-// Route is a unicast route in the main table. Key: (NS, Link, Prefix, Metric). Setting one
+// Route is a unicast route. Key: (NS, Link, Prefix, Metric, Mark). Setting one
 // replaces another link's of that prefix and metric. One for a loopback address is a local route,
 // by which the kernel takes what was translated to that address from what comes by the link: the
 // loopback's own route counts there alone.
@@ -17,8 +17,9 @@ type Route struct {
 	NS     NS
 	Link   string // or Nowhere: what is meant can't be reached, whatever shorter prefixes have
 	Prefix netip.Prefix
-	Via    netip.Addr // the next hop, on the link; zero: what is meant is on the link itself
+	Via    netip.Addr // the next hop, which may be IPv6 for IPv4 too; zero: it is on the link
 	Metric int        // lower is better; no other route of that prefix has it
+	Mark   uint16     // of the packets that take it, by a Rule; 0: it is in the main table
 	Owner  Owner
 }
 
@@ -27,11 +28,14 @@ func (r Route) text() string {
 	if r.Via.IsValid() {
 		via = fmt.Sprintf(" via %s", r.Via)
 	}
+	if r.Mark != 0 {
+		via += fmt.Sprintf(" mark %d", r.Mark)
+	}
 	return fmt.Sprintf("%s/%s %s%s metric %d", r.NS, r.Link, r.Prefix, via, r.Metric)
 }
 
 // Key is the route's key.
-func (r Route) Key() RouteKey { return RouteKey{r.NS, r.Link, r.Prefix, r.Metric} }
+func (r Route) Key() RouteKey { return RouteKey{r.NS, r.Link, r.Prefix, r.Metric, r.Mark} }
 
 // At is the link that it is on.
 func (r Route) At() LinkKey { return LinkKey{r.NS, r.Link} }
@@ -48,6 +52,7 @@ type RouteKey struct {
 	Link   string
 	Prefix netip.Prefix
 	Metric int
+	Mark   uint16
 }
 
 // SetRoute adds or replaces a route.
@@ -57,7 +62,7 @@ func (o SetRoute) String() string { return "set route " + o.text() }
 
 func (o SetRoute) apply(s *State) {
 	for k := range s.Routes {
-		if k.NS == o.NS && k.Prefix == o.Prefix && k.Metric == o.Metric {
+		if k.NS == o.NS && k.Prefix == o.Prefix && k.Metric == o.Metric && k.Mark == o.Mark {
 			delete(s.Routes, k)
 		}
 	}
@@ -106,14 +111,18 @@ func (d *differ) delRoutes() {
 		ns     NS
 		prefix netip.Prefix
 		metric int
+		mark   uint16
 	}
 	taken := map[place]bool{}
 	for _, r := range d.want.Routes {
-		taken[place{r.NS, r.Prefix, r.Metric}] = true
+		taken[place{r.NS, r.Prefix, r.Metric, r.Mark}] = true
 	}
 	for _, r := range old {
 		flushed := r.Prefix.Addr().Is4() && d.flushed[r.At()]
-		if d.stays(r.At()) && !flushed && !taken[place{r.NS, r.Prefix, r.Metric}] {
+		// connections to a backend that is not heard of yet depend on their route
+		unheard := d.partial[r.NS] && r.Mark == 0 && d.have.Links[r.At()].Kind == VXLAN
+		if d.stays(r.At()) && !flushed && !unheard &&
+			!taken[place{r.NS, r.Prefix, r.Metric, r.Mark}] {
 			d.do(DelRoute{r})
 		}
 	}
@@ -122,7 +131,7 @@ func (d *differ) delRoutes() {
 func compareRoutes(a, b RouteKey) int {
 	return cmp.Or(compareLinks(LinkKey{a.NS, a.Link}, LinkKey{b.NS, b.Link}),
 		a.Prefix.Addr().Compare(b.Prefix.Addr()), cmp.Compare(a.Prefix.Bits(), b.Prefix.Bits()),
-		cmp.Compare(a.Metric, b.Metric))
+		cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Mark, b.Mark))
 }
 
 // RouteNews is of a route that is heddle's.

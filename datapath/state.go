@@ -17,6 +17,7 @@ type State struct {
 	Neighbors      map[NeighborKey]Neighbor
 	FDB            map[FDBKey]FDBEntry
 	Routes         map[RouteKey]Route
+	Rules          map[RuleKey]Rule
 	WGPeers        map[WGPeerKey]WGPeerState
 	Filters        map[NS]FilterState
 	Egress         Egress // zero also where a part of it is missing

@@ -110,6 +110,13 @@ func (r *reader) readOwn(name string, h *namespace) error {
 	if _, wanted := r.want.namespaces[name]; wanted && !r.want.near[ns] {
 		return nil // a workload's: its interfaces are read as far ends
 	}
+	rules, err := h.RoutingRules(ns)
+	if err != nil {
+		return err
+	}
+	for _, k := range rules {
+		r.s.Rules[k] = datapath.Rule{RuleKey: k, Owner: n.Owner}
+	}
 	return r.readNS(ns, h, true)
 }
 

@@ -38,6 +38,9 @@ func (k *Kernel) setPublishedPorts(op datapath.SetPublishedPorts) error {
 	if err != nil {
 		return err
 	}
+	if err := c.SetCallers(op.PublishedPorts); err != nil {
+		return err
+	}
 	return c.EndMisled(op.PublishedPorts)
 }
 

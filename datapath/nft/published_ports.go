@@ -49,8 +49,12 @@ import (
 //		chain prerouting { type nat hook prerouting priority dstnat - 1
 //			iifname "uplink" jump ports
 //		}
+//		chain sources { oifname != "uplink" snat ip to ip daddr map { 10.20.0.7 : 10.20.0.1 } }
 //		chain postrouting { type nat hook postrouting priority srcnat - 1
-//			oifname "br0" snat ip to ip daddr map { 10.20.0.7 : 10.20.0.1 }
+//			ip saddr LOCAL goto sources
+//			meta l4proto tcp ct original proto-dst 8081 goto sources  # a port that hides clients
+//			oifname "vxlan0" ct status dnat accept                    # the client's address stays
+//			goto sources
 //		}
 //	}
 //
@@ -62,6 +66,7 @@ const (
 	workloadsTable = tableName + "-publish"
 	servicesTable  = tableName + "-ingress"
 	portsChain     = "ports"
+	sourcesChain   = "sources"
 	localAddress   = unix.RTN_LOCAL
 )
 
@@ -103,9 +108,16 @@ func portForwardTable(
 			append(linkIs(expr.MetaKeyIIFNAME, WholeName(e.From)), jump...))
 	}
 	if len(p.Sources) > 0 {
+		w.t.chains = append(w.t.chains,
+			chain{name: sourcesChain, rules: w.sources(e.From, p.Sources)})
 		at("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
-			w.sources(e.Bridge, p.Sources)...)
+			hiding(e.Callers, p.Ports)...)
 	}
+	return w.finish(digest)
+}
+
+// finish is the table, with the text by which standing knows it.
+func (w *portForwardWriter) finish(digest string) table {
 	rules := 0
 	for _, ch := range w.t.chains {
 		rules += len(ch.rules)
@@ -240,11 +252,8 @@ func (f inetFamily) here(p datapath.PortForward) []expr.Any {
 func (w *portForwardWriter) ranged(
 	f inetFamily, p datapath.PortForward, to []netip.AddrPort,
 ) []expr.Any {
-	rule := slices.Concat(proto(f.proto), f.here(p), carries(protoNumber(p.Proto)), []expr.Any{
-		portTo(1), &expr.Range{
-			Op: expr.CmpOpEq, Register: 1, FromData: be(p.Port), ToData: be(p.Port + p.Count - 1),
-		},
-	})
+	rule := slices.Concat(proto(f.proto), f.here(p), carries(protoNumber(p.Proto)),
+		[]expr.Any{portTo(1), among(p.Port, p.Count)})
 	if len(to) == 1 {
 		rule = append(rule, &expr.Immediate{Register: 1, Data: to[0].Addr().AsSlice()})
 	} else {
@@ -297,8 +306,36 @@ func (w *portForwardWriter) balanced(
 		})
 }
 
+// hiding are the rules that send those to the chain of sources whose address is not kept.
+func hiding(c datapath.Callers, ports []datapath.PortForward) (rules [][]expr.Any) {
+	hide := &expr.Verdict{Kind: expr.VerdictGoto, Chain: sourcesChain}
+	if c.Device == "" {
+		return [][]expr.Any{{hide}}
+	}
+	for _, p := range c.Local {
+		rules = append(rules, append(from(p), hide))
+	}
+	for _, p := range ports {
+		if p.Hides {
+			called := &expr.Ct{Key: expr.CtKeyPROTODST, Register: 1, Direction: expr.CtDirOriginal}
+			rules = append(rules, slices.Concat(proto(familyOf(p.At).proto),
+				carries(protoNumber(p.Proto)), []expr.Any{called, among(p.Port, p.Count), hide}))
+		}
+	}
+	return append(rules, slices.Concat(linkIs(expr.MetaKeyOIFNAME, WholeName(c.Device)), published,
+		verdict(expr.VerdictAccept)), []expr.Any{hide})
+}
+
+// among matches the port in register 1 with a range; a count of 0 is one.
+func among(first, count uint16) expr.Any {
+	return &expr.Range{
+		Op: expr.CmpOpEq, Register: 1, FromData: be(first), ToData: be(first + max(1, count) - 1),
+	}
+}
+
 // sources are the rules that translate who comes.
-func (w *portForwardWriter) sources(bridge string, sources []datapath.Source) (rules [][]expr.Any) {
+func (w *portForwardWriter) sources(uplink string, sources []datapath.Source) (rules [][]expr.Any) {
+	inward := linkBegins(expr.MetaKeyOIFNAME, WholeName(uplink), expr.CmpOpNeq)
 	for _, f := range families {
 		var elements []nftables.SetElement
 		for _, s := range sources {
@@ -309,15 +346,14 @@ func (w *portForwardWriter) sources(bridge string, sources []datapath.Source) (r
 			}
 		}
 		if len(elements) > 0 {
-			rules = append(rules, slices.Concat(linkIs(expr.MetaKeyOIFNAME, WholeName(bridge)),
-				proto(f.proto), []expr.Any{
-					&expr.Payload{
-						DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: f.at,
-						Len: f.bytes,
-					},
-					w.lookup(f.address(), f.address(), elements),
-					&expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(f.proto), RegAddrMin: 1},
-				}))
+			rules = append(rules, slices.Concat(inward, proto(f.proto), []expr.Any{
+				&expr.Payload{
+					DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: f.at,
+					Len: f.bytes,
+				},
+				w.lookup(f.address(), f.address(), elements),
+				&expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(f.proto), RegAddrMin: 1},
+			}))
 		}
 	}
 	return rules
@@ -426,17 +462,16 @@ func (c *Conn) PublishedPorts() (is datapath.PublishedPortsState, err error) {
 	if is.Workloads, err = c.standing(workloadsTable); err == nil {
 		is.Services, err = c.standing(servicesTable)
 	}
+	if err == nil {
+		is.Callers, err = c.standing(callersTable)
+	}
 	return is, err
 }
 
 // standing is the digest in the comments of a table's rules, if all of them are there and no
 // others; "" where there is no table.
 func (c *Conn) standing(name string) (digest string, err error) {
-	inet := func(typ uint16) *netlink.Message {
-		return netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|typ, 0,
-			netlink.Netfilter(unix.NFPROTO_INET, 0)).
-			Str(unix.NFTA_TABLE_NAME, name)
-	}
+	inet := func(typ uint16) *netlink.Message { return table{name: name}.message(typ, 0) }
 	if err := c.Get(inet(unix.NFT_MSG_GETTABLE), func([]byte) {}); err != nil {
 		if errors.Is(err, unix.ENOENT) {
 			return "", nil

@@ -35,11 +35,8 @@ func routeAnswers(e datapath.Egress) []chain {
 		}[f.is4()]
 		backend := &expr.Ct{Key: keys[0], Register: 1, Direction: expr.CtDirReply}
 		called := &expr.Ct{Key: keys[1], Register: 1, Direction: expr.CtDirOriginal}
-		answer := slices.Concat(proto(f.proto), []expr.Any{
-			&expr.Ct{Key: expr.CtKeyDIRECTION, Register: 1},
-			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{expr.CtDirReply}},
-			backend,
-		}, inPrefix(pool, expr.CmpOpEq))
+		answer := slices.Concat(proto(f.proto), direction(expr.CtDirReply), []expr.Any{backend},
+			inPrefix(pool, expr.CmpOpEq))
 		outside := append([]expr.Any{
 			&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.at, Len: f.bytes},
 		}, inPrefix(pool, expr.CmpOpNeq)...)
@@ -52,7 +49,7 @@ func routeAnswers(e datapath.Egress) []chain {
 }
 
 // setSource writes register 1 into the header.
-func (f inetFamily) setSource() expr.Any {
+func (f inetFamily) setSource() *expr.Payload {
 	const checksum = 10 // of IPv4's header; IPv6's has none
 	w := &expr.Payload{
 		OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atNetwork,

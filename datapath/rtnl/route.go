@@ -1,6 +1,7 @@
 package rtnl
 
 import (
+	"encoding/binary"
 	"fmt"
 	"net/netip"
 
@@ -48,7 +49,15 @@ func newRoute(typ uint16, link int32, r datapath.Route, protocol byte) *netlink.
 	if r.Prefix.Bits() > 0 {
 		m.Bytes(unix.RTA_DST, r.Prefix.Addr().AsSlice())
 	}
-	if typ == unix.RTM_NEWROUTE && r.Via.IsValid() {
+	if r.Mark != 0 {
+		m.U32(unix.RTA_TABLE, tableOf(r.Mark))
+	}
+	switch {
+	case typ != unix.RTM_NEWROUTE || !r.Via.IsValid():
+	case r.Via.Is6() && r.Prefix.Addr().Is4(): // struct rtvia
+		m.Bytes(unix.RTA_VIA,
+			append(binary.NativeEndian.AppendUint16(nil, unix.AF_INET6), r.Via.AsSlice()...))
+	default:
 		m.Bytes(unix.RTA_GATEWAY, r.Via.AsSlice())
 	}
 	return m
@@ -84,6 +93,8 @@ func ParseRoute(b []byte) (r Route, ok bool) {
 			dst, _ = netip.AddrFromSlice(v)
 		case unix.RTA_GATEWAY:
 			r.via, _ = netip.AddrFromSlice(v)
+		case unix.RTA_VIA:
+			r.via, _ = netip.AddrFromSlice(v[min(2, len(v)):])
 		case unix.RTA_PREFSRC:
 			r.Source, _ = netip.AddrFromSlice(v)
 		case unix.RTA_OIF:
@@ -118,7 +129,8 @@ func (r *Route) Row(ns datapath.NS, link string) (row datapath.Route, ok bool) {
 	table := r.Table == unix.RT_TABLE_MAIN || r.Table == unix.RT_TABLE_LOCAL
 	kind := r.Kind == unix.RTN_UNICAST || r.Kind == unix.RTN_LOCAL || r.Kind == unix.RTN_UNREACHABLE
 	row = datapath.Route{NS: ns, Link: link, Prefix: r.Prefix, Via: r.via, Metric: r.metric}
-	return row, r.Ours() && table && kind && link != ""
+	row.Mark = markOf(r.Table)
+	return row, r.Ours() && (table || row.Mark != 0) && kind && link != ""
 }
 
 // Routes are those of the namespace, of all its tables.

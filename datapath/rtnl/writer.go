@@ -29,6 +29,10 @@ func (w *Writer) Apply(op datapath.Op) error {
 		return w.route(unix.RTM_NEWROUTE, op.Route)
 	case datapath.DelRoute:
 		return Gone(w.route(unix.RTM_DELROUTE, op.Route))
+	case datapath.SetRule:
+		return w.rule(unix.RTM_NEWRULE, op.Rule)
+	case datapath.DelRule:
+		return Gone(w.rule(unix.RTM_DELRULE, op.Rule))
 	case datapath.DelLink:
 		return w.delLink(op.Link)
 	case datapath.SetAddress:

@@ -70,6 +70,7 @@ func (p *publisher) network(
 		}
 	}
 	e.Workloads.Sources = p.elsewhere(n, local)
+	e.Callers = v.callers(c, ns, n)
 	e.Services.Sources = v.through(c, ns, e.Owner, n, local)
 	return e
 }

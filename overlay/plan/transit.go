@@ -95,7 +95,7 @@ func (v View) serves(s *services.Service) (ports []opened) {
 
 // through wants routes to those backends of a network that are on other nodes, through the
 // namespaces there, which know how the answers come back. It answers as whom those are seen that
-// take them.
+// take them, unless they keep their own address.
 func (v View) through(
 	c *datapath.Config, ns datapath.NS, owner datapath.Owner, n Network, local []Endpoint,
 ) (out []datapath.Source) {
@@ -121,11 +121,15 @@ func (v View) through(
 				}
 				own[ip] = true // once, though it serves more than one
 				six := yes(ip.Is6())
-				c.Routes = append(c.Routes, datapath.Route{
+				route := datapath.Route{
 					NS: ns, Link: BridgeName,
 					Prefix: netip.PrefixFrom(ip, ip.BitLen()), Via: via[six], Metric: routeMetric,
 					Owner: owner,
-				})
+				}
+				if v.answersThroughSelf(b.Node) {
+					route.Link, route.Via = DeviceName, nextHop(b.Node)
+				}
+				c.Routes = append(c.Routes, route)
 				out = append(out, datapath.Source{Of: ip, As: self[six]})
 			}
 		}

@@ -1,0 +1,123 @@
+package nft
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// The table by which a network's namespace answers a client through the node that the client has
+// called (decision 33). As nft would print it, for one family:
+//
+//	table inet heddle-callers {
+//		chain zone { type filter hook prerouting priority raw
+//			iifname != "br0" accept
+//			ip saddr { TRANSIT, … } accept
+//			ct original zone set ether saddr map { MAC : 2, … }
+//		}
+//		chain answers { type filter hook prerouting priority mangle
+//			ct zone != 0 ct direction reply meta mark set ct zone
+//		}
+//		chain errors { type route hook output priority mangle
+//			# the caller has this namespace's other addresses too, and would drop what has them
+//			ct zone != 0 ct direction reply meta mark set ct zone ip saddr set OWN_TRANSIT
+//		}
+//		chain routed { type filter hook postrouting priority mangle
+//			ct zone == 0 accept
+//			oifname "uplink" drop  # its caller is gone
+//			meta mark set 0        # or the host's own rules would route the VXLAN packet by it
+//		}
+//	}
+const callersTable = tableName + "-callers"
+
+func callersRules(e datapath.PublishedPorts, digest string) table {
+	w := portForwardWriter{t: table{name: callersTable}}
+	if digest == "" {
+		return w.t
+	}
+	zone := &expr.Ct{Key: expr.CtKeyZONE, Register: 1}
+	zoned := func(op expr.CmpOp) []expr.Any {
+		return []expr.Any{zone, &expr.Cmp{Op: op, Register: 1, Data: make([]byte, 2)}}
+	}
+	mark := &expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1}
+	answer := slices.Concat(zoned(expr.CmpOpNeq), direction(expr.CtDirReply), []expr.Any{zone, mark})
+	mangle := *nftables.ChainPriorityMangle
+	own := chain{"errors", nftables.ChainTypeRoute, nftables.ChainHookOutput, mangle, nil}
+	for _, a := range e.Callers.Self {
+		own.rules = append(own.rules, slices.Concat(proto(familyOf(a).proto), answer, sentBy(a)))
+	}
+	zones := w.zones(e)
+	w.t.chains = []chain{
+		filterChain("zone", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw, zones...),
+		filterChain("answers", nftables.ChainHookPrerouting, mangle, answer),
+		own,
+		filterChain("routed", nftables.ChainHookPostrouting, mangle,
+			append(zoned(expr.CmpOpEq), verdict(expr.VerdictAccept)...),
+			append(linkIs(expr.MetaKeyOIFNAME, WholeName(e.From)), verdict(expr.VerdictDrop)...),
+			[]expr.Any{&expr.Immediate{Register: 1, Data: make([]byte, 4)}, mark}),
+	}
+	return w.finish(digest)
+}
+
+// zones are the rules that give the connections of each caller a zone of their own.
+func (w *portForwardWriter) zones(e datapath.PublishedPorts) (rules [][]expr.Any) {
+	accept := verdict(expr.VerdictAccept)
+	rules = append(rules,
+		append(linkBegins(expr.MetaKeyIIFNAME, WholeName(e.Bridge), expr.CmpOpNeq), accept...))
+	var zones []nftables.SetElement
+	transit := map[inetFamily][]nftables.SetElement{}
+	for _, n := range e.Callers.Nodes {
+		zones = append(zones, nftables.SetElement{
+			Key: n.MAC[:], Val: binary.NativeEndian.AppendUint16(nil, n.Mark),
+		})
+		for _, a := range n.Transit {
+			f := familyOf(a)
+			transit[f] = append(transit[f], nftables.SetElement{Key: a.AsSlice()})
+		}
+	}
+	for _, f := range families {
+		rules = append(rules, slices.Concat(proto(f.proto),
+			[]expr.Any{f.source(), w.has(f.address(), transit[f])}, accept))
+	}
+	short := nftables.TypeInteger
+	short.Bytes = 2
+	return append(rules, []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: atLink, Offset: 6, Len: 6},
+		w.lookup(nftables.TypeEtherAddr, short, zones), setOriginalZone{},
+	})
+}
+
+// source puts a packet's source address into register 1.
+func (f inetFamily) source() expr.Any {
+	return &expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.at - f.bytes, Len: f.bytes}
+}
+
+// sentBy gives a packet another source address.
+func sentBy(a netip.Addr) []expr.Any {
+	write := familyOf(a).setSource()
+	write.CsumFlags = unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR
+	return []expr.Any{&expr.Immediate{Register: 1, Data: a.AsSlice()}, write}
+}
+
+// direction matches packets of one direction of their connection.
+func direction(d byte) []expr.Any {
+	return []expr.Any{
+		&expr.Ct{Key: expr.CtKeyDIRECTION, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{d}},
+	}
+}
+
+// SetCallers writes or deletes a namespace's table for callers, unless it is as wanted.
+func (c *Conn) SetCallers(e datapath.PublishedPorts) error {
+	want := e.State().Callers
+	if have, err := c.standing(callersTable); err != nil || have == want {
+		return err
+	}
+	return c.replace(callersRules(e, want))
+}

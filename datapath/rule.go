@@ -1,0 +1,91 @@
+package datapath
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+)
+
+// Rule is a routing rule: packets of one family that have a mark take the routes of that mark.
+// The one for no mark spares all other packets the rest. Key: (NS, IPv6, Mark).
+type Rule struct {
+	RuleKey
+	Owner Owner
+}
+
+// RuleKey is the key of a routing rule.
+type RuleKey struct {
+	NS   NS
+	IPv6 bool
+	Mark uint16
+}
+
+func (k RuleKey) text() string {
+	if k.IPv6 {
+		return fmt.Sprintf("%s IPv6 mark %d", k.NS, k.Mark)
+	}
+	return fmt.Sprintf("%s IPv4 mark %d", k.NS, k.Mark)
+}
+
+// Key is the rule's key.
+func (r Rule) Key() RuleKey { return r.RuleKey }
+
+// At is the namespace.
+func (r Rule) At() LinkKey { return LinkKey{NS: r.NS} }
+
+// For is the owner.
+func (r Rule) For() Owner   { return r.Owner }
+func (Rule) object() string { return "rule" }
+func (r Rule) line() string { return "rule " + r.text() }
+func (Rule) same(Rule) bool { return true }
+
+// SetRule adds a routing rule.
+type SetRule struct{ Rule }
+
+func (o SetRule) String() string { return "set rule " + o.text() }
+func (o SetRule) apply(s *State) { s.Rules[o.Key()] = o.Rule }
+
+func (o SetRule) found(s *State) string {
+	_, there := s.Rules[o.Key()]
+	return foundRow(there, true, "")
+}
+
+// DelRule removes a routing rule.
+type DelRule struct{ Rule }
+
+func (o DelRule) String() string    { return "delete rule " + o.text() }
+func (o DelRule) apply(s *State)    { delete(s.Rules, o.Key()) }
+func (DelRule) found(*State) string { return notWanted }
+
+func (d *differ) addRules() {
+	for _, r := range d.want.Rules {
+		if _, there := d.have.Rules[r.Key()]; !there {
+			d.do(SetRule{r})
+		}
+	}
+}
+
+func (d *differ) delRules() {
+	for _, r := range unwanted(d.have.Rules, d.want.Rules, Rule.Key, compareRules) {
+		if !d.ending[r.NS] {
+			d.do(DelRule{r})
+		}
+	}
+}
+
+func compareRules(a, b RuleKey) int {
+	return cmp.Or(cmp.Compare(a.Mark, b.Mark), strings.Compare(a.text(), b.text()))
+}
+
+// RuleNews is of a routing rule that is heddle's.
+type RuleNews struct {
+	RuleKey
+	Gone bool
+}
+
+func (n RuleNews) Key() any { return n.RuleKey }
+
+func (n RuleNews) fits(b *knownState) bool {
+	_, there := b.Rules[n.RuleKey]
+	return there != n.Gone
+}
