@@ -67,6 +67,7 @@ type Manager struct {
 	*services
 	*keys
 	*locks
+	*addresses
 	levels  *levels
 	fences  *fences
 	clock   *clock
@@ -106,6 +107,7 @@ func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error)
 	m.services = &services{all, m.holders}
 	m.fences = &fences{consensus: all, holders: m.holders}
 	m.clock = &clock{voters: m.voters}
+	m.addresses = &addresses{consensus: all}
 	m.locks = &locks{m.voters}
 	m.keys = &keys{consensus: all, holders: m.holders}
 	m.histories = &histories{voters: m.voters, holders: m.holders}

@@ -44,6 +44,8 @@ type Facts struct {
 	Services immutable.Map[ServiceID, Service] `json:"services,omitzero"`
 	// Catalog is every network's row, for a worker, whose Networks are not all; level 5.
 	Catalog immutable.Map[NetworkID, Network] `json:"catalog,omitzero"`
+	// Floating are the floating addresses, sorted; level 9.
+	Floating []FloatingAddress `json:"floating,omitempty"`
 }
 
 // All are the cluster's networks, whoever takes part in them. Managers below level 5 tell a worker
@@ -85,6 +87,7 @@ type Delta struct {
 	GoneLeases []LeaseRow        `json:"goneLeases,omitempty"`   // Signed is empty
 	Catalog    []Network         `json:"catalog,omitempty"`
 	GoneCat    []NetworkID       `json:"goneCatalog,omitempty"`
+	Floating   []FloatingAddress `json:"floating,omitzero"` // all, if they changed; else nil
 }
 
 // LeaseRow is a signed lease with the key it is stored under.
@@ -112,6 +115,9 @@ func (d Delta) Apply(f *Facts) *Facts {
 	}
 	if d.Level != 0 {
 		n.Level = d.Level
+	}
+	if d.Floating != nil {
+		n.Floating = append([]FloatingAddress(nil), d.Floating...) // none is nil
 	}
 	if d.Params != nil {
 		n.Params = *d.Params

@@ -24,6 +24,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/election"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/tracing"
 	"github.com/heddle-net/heddle/overlay/traffic"
@@ -117,6 +118,12 @@ func (s *stub) CreateToken(context.Context, overlay.TokenRequest) (r overlay.Tok
 func (s *stub) UnlockKey(context.Context) (k calls.UnlockKey, _ error) { return k, nil }
 func (s *stub) ChangeUnlockKey(context.Context, calls.LockRequest) (k calls.UnlockKey, _ error) {
 	return k, nil
+}
+func (s *stub) Addresses(context.Context) ([]overlay.FloatingRow, error)           { return nil, nil }
+func (s *stub) RemoveAddress(context.Context, string) error                        { return nil }
+func (s *stub) Vote(context.Context, election.Request) (v election.Votes, _ error) { return v, nil }
+func (s *stub) CreateAddress(context.Context, overlay.FloatingAddress) (r overlay.FloatingRow, _ error) {
+	return r, nil
 }
 func (s *stub) Backup(context.Context) (b overlay.Backup, _ error) { return b, nil }
 func (s *stub) Keys(context.Context) ([]overlay.KeyRow, error)     { return nil, nil }
@@ -355,7 +362,7 @@ func TestRoutesByRole(t *testing.T) {
 	}
 	secrets := calls.About{Who: "nobody", Method: "GET", Path: "/v1/secrets"}
 	table, bodies := released(t)
-	for _, s := range slices.Concat(ofManager(nil), ofHolder(nil), ofReadable(nil), ofJournals(nil), []calls.Served{hello.By(nil)}) {
+	for _, s := range slices.Concat(ofManager(nil), ofHolder(nil), ofReadable(nil), ofJournals(nil), []calls.Served{hello.By(nil), vote.By(nil)}) {
 		i := slices.IndexFunc(table, func(a calls.About) bool { return a.Pattern() == s.Pattern() })
 		if i < 0 || table[i].Who != s.Who || table[i].Where != s.Where {
 			t.Errorf("testdata/released.txt lacks %s %s %s", s.Pattern(), s.Who, s.Where)

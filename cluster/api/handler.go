@@ -66,6 +66,9 @@ func NewHandler(c HandlerConfig) *Handler {
 	if w, is := c.Holder.(Witness); is {
 		ofNode = append(ofNode, holds.By(w))
 	}
+	if v, is := c.Backend.(Voter); is {
+		ofNode = append(ofNode, vote.By(v))
+	}
 	h.mux.HandleFunc("GET "+pathRemoval, h.tellRemoval)
 	h.mux.HandleFunc("GET "+pathLed, h.tellLed)
 	for _, s := range ofNode {

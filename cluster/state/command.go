@@ -58,6 +58,9 @@ var commands = []kind{
 
 	{"set-unlock-key", SetUnlockKey{}, lockResult, 7, "locking the managers' disks"},
 
+	{"create-floating", CreateFloating{}, floatingResult, 9, "making a floating address"},
+	{"remove-floating", RemoveFloating{}, floatingResult, 9, "removing a floating address"},
+
 	// Reserved, so that no other command takes its name: recover.
 }
 

@@ -31,7 +31,7 @@ func (s *State) FactsFor(node overlay.NodeID) *overlay.Facts {
 	if !member {
 		return f
 	}
-	f.GossipKeys, f.Nodes = t.GossipKeys, t.nodes.share()
+	f.GossipKeys, f.Nodes, f.Floating = t.GossipKeys, t.nodes.share(), t.Floating
 	seen := map[overlay.NetworkID]overlay.Network{}
 	put := func(id overlay.NetworkID) {
 		n := t.networks.m[id]
@@ -137,6 +137,8 @@ func (w *watcher) row(k key) {
 	case tParams:
 		p := t.Params
 		w.d.Params = &p
+	case tFloating:
+		w.d.Floating = append([]overlay.FloatingAddress{}, t.Floating...)
 	case tLevel:
 		w.d.Level = t.level
 		w.keys()

@@ -116,6 +116,9 @@ func story() []Command {
 		UpdateParams{RotateKeys: overlay.MinCycle, RotateCA: overlay.Never},
 		UpdateNode{Node: nid("w1"), Labels: map[string]string{"rack": "a4", "ssd": ""}},
 		UpdateNode{Node: nid("w1"), DropLabels: []string{"ssd"}},
+		CreateFloating{overlay.FloatingAddress{Address: addr("192.0.2.50"), Interface: "eth1", NodeLabels: map[string]string{"rack": "a4"}}},
+		CreateFloating{overlay.FloatingAddress{Address: addr("2001:db8::50")}},
+		RemoveFloating{addr("2001:db8::50")},
 		network4("green"),
 		UpdateService{servID("db"), overlay.ServiceUpdate{Networks: []overlay.NetworkID{netID("green")}}},
 		UpdateService{servID("web"), overlay.ServiceUpdate{Networks: []overlay.NetworkID{netID("green")}, DropNetworks: []overlay.NetworkID{netID("blue")}}},
@@ -149,7 +152,7 @@ func TestGolden(t *testing.T) {
 		}
 		kinds[kindOf(c).name] = true
 	}
-	if len(kinds) != 25 {
+	if len(kinds) != len(commands) {
 		t.Errorf("the story has %d kinds of command", len(kinds))
 	}
 	golden(t, "commands-level9.jsonl", log.Bytes())

@@ -26,7 +26,7 @@ func anyCommand(t *rapid.T) Command {
 	tok := rapid.SampledFrom(someTokens).Draw(t, "token")
 	role := rapid.SampledFrom([]overlay.Role{overlay.Worker, overlay.Worker, overlay.Manager}).Draw(t, "role")
 	newToken := changed(token(tok, role), func(n *NewToken) { n.Uses = rapid.IntRange(0, 2).Draw(t, "uses") })
-	switch k := rapid.IntRange(0, 48).Draw(t, "kind"); k {
+	switch k := rapid.IntRange(0, 49).Draw(t, "kind"); k {
 	case 0:
 		return CreateToken{newToken}
 	case 1:
@@ -88,6 +88,12 @@ func anyCommand(t *rapid.T) Command {
 		return UpdateService{servID(rapid.SampledFrom(someServices).Draw(t, "service")), u}
 	case 31, 32, 33:
 		return RemoveService{servID(rapid.SampledFrom(someServices).Draw(t, "service"))}
+	case 49:
+		a := addr(rapid.SampledFrom([]string{"192.0.2.50", "2001:db8::50", "127.0.0.1"}).Draw(t, "floating"))
+		if rapid.Bool().Draw(t, "remove") {
+			return RemoveFloating{a}
+		}
+		return CreateFloating{overlay.FloatingAddress{Address: a}}
 	case 36:
 		return SetUnlockKey{rapid.SampledFrom([][]byte{nil, seed("unlock key"), seed("another")}).Draw(t, "unlock key")}
 	case 34, 35:

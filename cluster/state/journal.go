@@ -27,6 +27,7 @@ const (
 	tService
 	tUnpublished // a service that was on every node; it is gone, or is only where its network is
 	tIngress     // a network that gets its first service on every node, or loses its last
+	tFloating    // all floating addresses
 )
 
 // key names a row that changed.

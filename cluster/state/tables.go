@@ -69,6 +69,8 @@ type cluster struct {
 	Made     overlay.KeyTimes `json:"made,omitzero"`       // see made
 	// Ends has, for epochs that are over, the last entry that this history has of them.
 	Ends map[uint64]uint64 `json:"ends,omitempty"`
+
+	Floating []overlay.FloatingAddress `json:"floating,omitempty"` // sorted; level 9
 }
 
 // member is what the state keeps of a node for itself.

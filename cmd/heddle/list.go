@@ -29,6 +29,7 @@ type matcher[T any] func(row T, value string) bool
 type list[T any] struct {
 	short   string // help
 	id      func(T) string
+	wholeID bool // its beginning alone names nothing
 	columns []column[T]
 	filters map[string]matcher[T]
 	// what the filter of this key needs; done when it is given
@@ -75,7 +76,7 @@ func (l list[T]) verb(
 		missing := err // of the rows
 		rows = slices.DeleteFunc(rows, func(row T) bool { return !l.passes(row, filters) })
 		id := shorten
-		if whole {
+		if whole || l.wholeID {
 			id = func(s string) string { return s }
 		}
 		switch {

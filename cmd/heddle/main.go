@@ -100,7 +100,7 @@ func (c *cli) root() *cobra.Command {
 	root := group("heddle", "Overlay networks for the workloads of any Linux hosts",
 		daemonCmd(c), versionCmd(c), initCmd(c), joinCmd(c), leaveCmd(c), statusCmd(c),
 		doctorCmd(c), traceCmd(c), eventsCmd(c), tokenCmd(c), nodeCmd(c), recoverCmd(c),
-		backupCmd(c), restoreCmd(c),
+		backupCmd(c), restoreCmd(c), addressCmd(c),
 		networkCmd(c), serviceCmd(c), updateCmd(c), attachCmd(c), detachCmd(c), endpointCmd(c),
 		resolveCmd(c), runCmd(c), caCmd(c), keyCmd(c), wireguardCmd(c),
 		unlockCmd(c), unlockKeyCmd(c), contextCmd(c), dialStdioCmd(c),

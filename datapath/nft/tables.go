@@ -3,6 +3,8 @@
 //
 // Most are written whole, by the nf_tables library (table). What is many, or changes often, goes
 // over a socket that stays open (Conn): source guards, and the balancers of workloads.
+//
+// It is one thing because all tables are made of the same matches, and go over the same sockets.
 package nft
 
 import (

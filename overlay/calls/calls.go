@@ -22,6 +22,7 @@ type Networks interface {
 // Cluster answers for a cluster.
 type Cluster interface {
 	Networks
+	Addresses
 	UpdateCluster(context.Context, overlay.ClusterUpdate) (overlay.Params, error)
 
 	Services(context.Context) ([]overlay.ServiceRow, error)

@@ -96,6 +96,7 @@ func Of(c Cluster) []Served {
 		endpoints.By(c), updateCluster.By(c),
 		services.By(c), service.By(c),
 		createService.By(c), updateService.By(c), removeService.By(c),
+		addresses.By(c), createAddress.By(c), removeAddress.By(c),
 		nodes.By(c), updateNode.By(c), removeNode.By(c),
 		tokens.By(c), createToken.By(c), rotateTokens.By(c), revokeToken.By(c),
 		unlockKey.By(c), changeUnlockKey.By(c), keys.By(c), replaceKeys.By(c), backup.By(c),

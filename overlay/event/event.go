@@ -14,6 +14,7 @@ const (
 	Endpoint Kind = "endpoint"
 	Service  Kind = "service"
 	Backend  Kind = "backend" // of a service, in its rotation or out of it
+	Address  Kind = "address" // a floating one
 	Kernel   Kind = "kernel"  // what heddle has there
 )
 
@@ -26,6 +27,7 @@ var Actions = map[Kind][]string{
 	Endpoint: {"attached", "detached", "lost"},
 	Service:  {"created", "updated", "removed"},
 	Backend:  {"in", "out"},
+	Address:  {"taken", "released"},
 	Kernel:   {"repaired"},
 }
 

@@ -26,7 +26,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	n.Agent, _ = d.agent()
 	_, why := d.shutOut()
 	if m := d.current(); m != nil {
-		n.Cluster = m.examined()
+		n.Cluster, n.Floating = m.examined(), m.floating.Problems()
 		if _, in := m.self(); !in {
 			why = errRemoved
 		}

@@ -93,7 +93,7 @@ func (d *membership) clean(ctx context.Context) error {
 	d.removed, d.why = nil, nil
 	d.mu.Unlock()
 	d.disk.set(pki.DiskLock{}, nil)
-	err := errors.Join(d.store.Leave(), cluster.Forget(d.raftDir()),
+	err := errors.Join(d.store.Leave(), cluster.Forget(d.raftDir()), d.segment().Clear(),
 		disk.RemoveAsides(d.cfg.DataDir)) // which hold keys
 	if e := d.goOnAlone(); e != nil {
 		return errors.Join(err, e)

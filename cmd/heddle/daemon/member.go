@@ -17,6 +17,7 @@ import (
 	"github.com/heddle-net/heddle/gossip"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
+	"github.com/heddle-net/heddle/overlay/floating"
 	"github.com/heddle-net/heddle/overlay/ownnetworks"
 	"github.com/heddle-net/heddle/overlay/rotation"
 	"github.com/heddle-net/heddle/overlay/store"
@@ -39,6 +40,8 @@ type member struct {
 	tunnels *rotation.Rotator
 	agent   *agent.Agent
 	holder  atomic.Pointer[agent.Agent] // the same, for managers, who may ask before it is there
+
+	floating *floating.Keeper
 
 	record  *nodeRecord
 	trusted atomic.Pointer[trusted]
@@ -138,6 +141,7 @@ func (m *member) build(first *overlay.Facts) error {
 	c.Facts = ownnetworks.Facts{Networks: m.d.own, Cluster: m.facts}
 	c.Control = ownnetworks.Control{Networks: m.d.own, Cluster: controlOf{m}}
 	c.Peers = ownnetworks.Peers{Peers: g, Own: m.d.own}
+	m.floating = newFloating(m)
 	m.agent, err = agent.New(c)
 	m.holder.Store(m.agent)
 	return err
@@ -168,6 +172,8 @@ func (m *member) run() {
 	m.tasks.start("certificate", m.renew)
 	m.tasks.start("address", m.register)
 	m.tasks.start("node record", m.record.reassert)
+	m.tasks.start("votes for floating addresses", m.floating.Candidate.Run)
+	m.tasks.start("floating addresses", m.floating.Run)
 	m.role.follow(context.Background())
 }
 

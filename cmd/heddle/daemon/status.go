@@ -190,6 +190,7 @@ func (d *Daemon) problems(
 		out = append(out, d.datapath().Obstacles(true, m.ports()...)...)
 	}
 	out = append(out, d.engineProblems()...)
+	out = append(out, m.floating.Problems()...)
 	errs := d.loop.Status().Errors
 	for _, owner := range slices.Sorted(maps.Keys(errs)) {
 		out = append(out, strings.ReplaceAll(errs[owner].Error(), "\n", "; "))

@@ -60,6 +60,7 @@ func Findings(r Readings) []overlay.Finding {
 	}
 	out = append(out, fastPath(r.FastPath)...)
 	out = append(out, engines(r)...)
+	out = append(out, floating(r)...)
 	rank := map[overlay.Verdict]int{overlay.Problem: 0, overlay.Warning: 1, overlay.Good: 2}
 	slices.SortStableFunc(out, func(a, b overlay.Finding) int {
 		return rank[a.Verdict] - rank[b.Verdict]
@@ -70,6 +71,13 @@ func Findings(r Readings) []overlay.Finding {
 func engines(r Readings) (out findings) {
 	for _, p := range r.Engines {
 		out.add("container engine", overlay.Problem, "", "%s", p)
+	}
+	return out
+}
+
+func floating(r Readings) (out findings) {
+	for _, p := range r.Floating {
+		out.add("floating address", overlay.Problem, "heddle address ls", "%s", p)
 	}
 	return out
 }
@@ -142,8 +150,9 @@ type Readings struct {
 	Daemon  string // why no daemon answers; "" where one does
 	Process int    // that is a daemon all the same, or 0
 	// that this node was removed from its cluster, and what to do; "" where it was not
-	Removed string
-	Engines []string // what stands between heddle and the host's container engines
+	Removed  string
+	Floating []string // what is wrong with floating addresses
+	Engines  []string // what stands between heddle and the host's container engines
 
 	Kernel    *Kernel // nil without a daemon, as what follows
 	FastPath  *fastpath.Status

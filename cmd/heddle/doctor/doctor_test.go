@@ -132,6 +132,7 @@ func TestFindings(t *testing.T) {
 		{"an unread disk", func(r *Readings) { r.Host.Size = 0 }, overlay.Warning, "disk", "can't be read", ""},
 		{"no more watches", func(r *Readings) { r.Host.Inotify = "too many open files" }, overlay.Problem, "inotify", "too many", "max_user_instances"},
 		{"a small buffer", func(r *Readings) { r.Host.Buffer = 106496 }, overlay.Warning, "netlink buffer", "104 KiB", "net.core.rmem_max=4194304"},
+		{"a floating address that nobody holds", func(r *Readings) { r.Floating = []string{"no node holds it"} }, overlay.Problem, "floating address", "no node", "heddle address ls"},
 		{"a network that Docker can't have", func(r *Readings) { r.Engines = []string{"network app can't be used"} }, overlay.Problem, "container engine", "network app", ""},
 		{"legacy rules", func(r *Readings) { r.Host.Legacy = []string{"ip filter"} }, overlay.Warning, "iptables-legacy", "ip filter", "iptables-legacy-save"},
 

@@ -39,6 +39,7 @@ type Node struct {
 	Servers    *dns.Servers                      // the host's name servers
 	Zones      map[overlay.NetworkID]*names.Zone // of this node's workloads
 	Agent      *agent.Agent                      // nil while the node has no networks
+	Floating   []string                          // as in Readings
 	Engines    []string                          // as in Readings
 	Removed    string                            // as in Readings
 	// that a network could have; the zero value where there is none
@@ -77,7 +78,9 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 	if x.want == nil {
 		x.want = &datapath.Config{}
 	}
-	r := Readings{Removed: n.Removed, Engines: n.Engines, FastPath: &n.FastPath}
+	r := Readings{
+		Removed: n.Removed, Engines: n.Engines, Floating: n.Floating, FastPath: &n.FastPath,
+	}
 	name, _ := os.Hostname()
 	var ports []datapath.Port
 	var f overlay.Facts

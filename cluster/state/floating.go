@@ -1,0 +1,70 @@
+package state
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// CreateFloating adds a floating address. Who holds it is not part of the state. Apply answers a
+// [FloatingResult].
+type CreateFloating struct{ overlay.FloatingAddress }
+
+func (c CreateFloating) apply(t *tables, _ uint64) (ref, error) {
+	if err := c.Validate(); err != nil {
+		return ref{}, err
+	}
+	at, there := findFloating(t.Floating, c.Address)
+	if there {
+		return ref{}, overlay.Errorf(overlay.Exists,
+			"%s is a floating address already; `heddle address ls` shows it", c.Address)
+	}
+	if len(t.Floating) >= overlay.MaxFloating {
+		return ref{}, overlay.Errorf(overlay.Invalid, "the cluster has %d floating addresses, "+
+			"which is the most; remove one with `heddle address rm`", overlay.MaxFloating)
+	}
+	for _, n := range t.nodes.m {
+		if n.Control.Addr() == c.Address {
+			return ref{}, overlay.Errorf(overlay.InUse,
+				"%s is a node's own address; use one that no machine has", c.Address)
+		}
+	}
+	t.Floating = slices.Insert(slices.Clone(t.Floating), at, c.FloatingAddress)
+	t.changed(key{table: tFloating})
+	return ref{}, nil
+}
+
+// RemoveFloating takes a floating address away. Apply answers a [FloatingResult].
+type RemoveFloating struct {
+	Address netip.Addr `json:"address"`
+}
+
+func (c RemoveFloating) apply(t *tables, _ uint64) (ref, error) {
+	at, there := findFloating(t.Floating, c.Address)
+	if !there {
+		return ref{}, overlay.Errorf(overlay.NotFound,
+			"%s is no floating address; `heddle address ls` lists them", c.Address)
+	}
+	t.Floating = slices.Concat(t.Floating[:at], t.Floating[at+1:])
+	t.changed(key{table: tFloating})
+	return ref{}, nil
+}
+
+func findFloating(all []overlay.FloatingAddress, a netip.Addr) (at int, there bool) {
+	return slices.BinarySearchFunc(all, a,
+		func(f overlay.FloatingAddress, a netip.Addr) int { return f.Address.Compare(a) })
+}
+
+// FloatingResult says that the floating addresses are others.
+type FloatingResult struct{ Revision uint64 }
+
+func floatingResult(t *tables, _ ref) (any, error) { return FloatingResult{t.revision}, nil }
+
+// Floating is facts with the floating addresses and the nodes alone. Unlike a View it makes no
+// later change of a network or service dearer, however often it is asked for.
+func (s *State) Floating() *overlay.Facts {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return &overlay.Facts{Floating: s.t.Floating, Nodes: s.t.nodes.share()}
+}

@@ -1,0 +1,132 @@
+package nft
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/userdata"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+// The host's tables for a floating address ADDR:
+//
+//	table arp heddle-floating {
+//		chain rules { type filter hook output priority filter
+//			arp saddr ip ADDR arp operation reply drop
+//			arp saddr ip ADDR arp saddr ip set OWN
+//		}
+//	}
+//	table ip heddle-floating { # and ip6: the family inet has no dup
+//		chain rules { type filter hook prerouting priority mangle
+//			ip daddr ADDR iif LINK ip ttl > 1 tcp flags ! syn ct state new,invalid
+//				dup to FORMER device LINK drop
+//		}
+//	}
+const floatingTable = tableName + "-floating"
+
+// SilenceARP keeps the kernel from claiming floating addresses, as it would any of the host's on
+// any link. For IPv6 it claims only those of the link on which it is asked.
+func (t *Tables) SilenceARP(all []datapath.Floating) error {
+	const operation, sender, reply, output = 6, 14, uint16(2), 1 // RFC 826; NF_ARP_OUT
+	var rules [][]expr.Any
+	for _, f := range all {
+		if !f.Address.Is4() {
+			continue
+		}
+		claims := is(atNetwork, sender, f.Address.AsSlice())
+		rules = append(rules,
+			slices.Concat(claims, is(atNetwork, operation, be(reply)), verdict(expr.VerdictDrop)),
+			append(claims, &expr.Immediate{Register: 1, Data: f.Own.AsSlice()}, &expr.Payload{
+				OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atNetwork,
+				Offset: sender, Len: 4,
+			}))
+	}
+	return t.setFloating(nftables.TableFamilyARP,
+		filterChain("rules", nftables.ChainHookRef(output), 0, rules...))
+}
+
+// PassOn sends what belongs to TCP connections that began at the former holder of a floating
+// address on to that one, which answers the client itself.
+func (t *Tables) PassOn(all []datapath.Floating) (err error) {
+	for _, family := range families {
+		var rules [][]expr.Any
+		for _, f := range all {
+			if f.Address.Is4() == family.is4() && f.Former.BitLen() == f.Address.BitLen() {
+				rules = append(rules, passOnRule(f.Address, f.Former, f.Index))
+			}
+		}
+		err = errors.Join(err, t.setFloating(nftables.TableFamily(family.proto), filterChain(
+			"rules", nftables.ChainHookPrerouting, *nftables.ChainPriorityMangle, rules...)))
+	}
+	return err
+}
+
+func passOnRule(a, former netip.Addr, index int32) []expr.Any {
+	const flags, syn = 13, 2
+	hops := uint32(7) // dup counts them down, but would not stop at none
+	if a.Is4() {
+		hops = 8
+	}
+	link := binary.NativeEndian.AppendUint32(nil, uint32(index))
+	return slices.Concat(is(atNetwork, familyOf(a).at, a.AsSlice()), carries(unix.IPPROTO_TCP),
+		ctBits(expr.CtKeySTATE, expr.CtStateBitNEW|expr.CtStateBitINVALID, expr.CmpOpNeq),
+		[]expr.Any{
+			&expr.Payload{DestRegister: 1, Base: atTransport, Offset: flags, Len: 1},
+			&expr.Bitwise{
+				SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn}, Xor: []byte{0},
+			},
+			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{0}},
+			&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: hops, Len: 1},
+			&expr.Cmp{Op: expr.CmpOpGt, Register: 1, Data: []byte{1}},
+			&expr.Meta{Key: expr.MetaKeyIIF, Register: 1},
+			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: link},
+			&expr.Immediate{Register: 1, Data: former.AsSlice()},
+			&expr.Immediate{Register: 2, Data: link},
+			&expr.Dup{RegAddr: 1, RegDev: 2, IsRegDevSet: true},
+		}, verdict(expr.VerdictDrop))
+}
+
+// setFloating makes a chain the whole table of a family, unless it is. Without rules there is none.
+func (t *Tables) setFloating(family nftables.TableFamily, ch chain) error {
+	sum := sha256.New()
+	for _, e := range slices.Concat(ch.rules...) {
+		fmt.Fprint(sum, e)
+	}
+	comment := userdata.AppendString(nil, userdata.TypeComment,
+		fmt.Sprintf("heddle floating %.8x", sum.Sum(nil)))
+	nt := &nftables.Table{Name: floatingTable, Family: family}
+	nc := &nftables.Chain{
+		Name: ch.name, Table: nt, Type: ch.kind, Hooknum: ch.hook, Priority: &ch.priority,
+	}
+	return t.In(nil, func(c *nftables.Conn) error {
+		there, err := c.GetRules(nt, nc)
+		if absent(err) != nil {
+			return fmt.Errorf("list the rules of %s: %w", floatingTable, err)
+		}
+		if slices.EqualFunc(there, ch.rules, func(r *nftables.Rule, _ []expr.Any) bool {
+			return slices.Equal(r.UserData, comment)
+		}) {
+			return nil
+		}
+		c.DelTable(c.AddTable(nt))
+		if len(ch.rules) > 0 {
+			c.AddTable(nt)
+			c.AddChain(nc)
+		}
+		for _, exprs := range ch.rules {
+			c.AddRule(&nftables.Rule{Table: nt, Chain: nc, Exprs: exprs, UserData: comment})
+		}
+		if err := c.Flush(); err != nil {
+			return fmt.Errorf("write the table %s: %w", floatingTable, explainNFT(err))
+		}
+		return nil
+	})
+}

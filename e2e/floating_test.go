@@ -1,0 +1,285 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+// floated is a cluster of three managers that may hold two floating addresses, a worker with the
+// backend of port 80, and a client in no cluster.
+type floated struct {
+	world
+	worker, client *lab.Host
+}
+
+var floatingIPs = []netip.Addr{netip.MustParseAddr("192.168.77.240"), netip.MustParseAddr("fd77::f0")}
+
+func TestFloatingAddresses(t *testing.T) {
+	t.Parallel()
+	w := startHosts(t, cluster.Config{Managers: 3, Workers: 1, Spare: 1, Lab: lab.Config{IPv6: true}})
+	m, f := w.Host(1), floated{w, w.Host(4), w.Host(5)}
+	w.ok(m, "init", "--advertise-addr", m.Addr().String())
+	for i, role := range []string{"manager", "manager", "worker"} {
+		w.ok(w.Host(i+2), "join", m.Addr().String(), "--token", w.ok(m, "token", "create", role, "-q"))
+		w.ok(m, "node", "update", w.Host(i+1).Name(), "--label-add", "edge=yes")
+	}
+	w.ok(m, "network", "create", "net", "--ipv6")
+	w.ok(m, "service", "create", "shop", "--network", "net", "--publish", "80:8080", "--publish", "80:8080/udp")
+	w.backend(f.worker, "web1", "net")
+	for _, a := range floatingIPs {
+		w.ok(m, "address", "create", a.String(), "--node-label", "edge=yes")
+	}
+	for _, step := range []struct {
+		name string
+		run  func(floated)
+	}{
+		{"published ports", floated.served},
+		{"what is refused", floated.refusals},
+		{"drain", floated.drain},
+		{"restart", floated.restart},
+		{"a holder that is cut off or hangs", floated.fenced},
+		{"announcements that are lost", floated.repeated},
+		{"a second cluster", floated.secondCluster},
+		{"removal", floated.removal},
+	} {
+		if !t.Run(step.name, func(t *testing.T) { f.t = t; step.run(f) }) {
+			return
+		}
+	}
+}
+
+func (w world) must(err error) {
+	w.t.Helper()
+	if err != nil {
+		w.t.Fatal(err)
+	}
+}
+
+// stdout is what a line of the shell prints, which must succeed.
+func (w world) stdout(h *lab.Host, line string) string {
+	w.t.Helper()
+	out, err := h.Output(w.t.Context(), "sh", "-c", line)
+	w.must(err)
+	return strings.TrimSpace(out)
+}
+
+func (f floated) mac(h *lab.Host) string { return f.stdout(h, "cat /sys/class/net/eth0/address") }
+
+// holder waits until the client's neighbour table leads an address to a manager, but not to one.
+func (f floated) holder(a netip.Addr, but *lab.Host) (is *lab.Host) {
+	f.t.Helper()
+	f.must(eventually(f.t.Context(), 10*time.Second, func(context.Context) error {
+		entry := f.stdout(f.client, "ip neigh show "+a.String())
+		for _, is = range f.Managers() {
+			if is != but && strings.Contains(entry, f.mac(is)) {
+				return nil
+			}
+		}
+		return fmt.Errorf("the client has %q", entry)
+	}))
+	return is
+}
+
+// answerers are the managers that answer when the client asks who has an address.
+func (f floated) answerers(a netip.Addr) (names []string) {
+	f.t.Helper()
+	claims := "arp saddr ip " + a.String()
+	if a.Is6() {
+		claims = "icmpv6 type nd-neighbor-advert ip6 saddr " + a.String()
+	}
+	seen := f.stdout(f.client, fmt.Sprintf(`nft 'table netdev seen { set by { type ether_addr; flags dynamic; };
+		chain in { type filter hook ingress device eth0 priority 0; %s add @by { ether saddr }; }; }' &&
+		ip neigh flush to %[2]s && { ping -c 2 -i 0.2 -W 2 %[2]s; nft list set netdev seen by; nft delete table netdev seen; }`, claims, a))
+	for _, h := range f.Managers() {
+		if strings.Contains(seen, f.mac(h)) {
+			names = append(names, h.Name())
+		}
+	}
+	return names
+}
+
+func (f floated) served() {
+	for _, a := range floatingIPs {
+		for _, proto := range []string{"tcp", "udp"} {
+			f.soon(10*time.Second, proto+" to "+a.String(), func(context.Context) error {
+				if got := f.greets(f.client, onHost, a, "-n", "1", "-proto", proto); got.By["web1"] != 1 {
+					return fmt.Errorf("%+v", got)
+				}
+				return nil
+			})
+		}
+		f.soon(10*time.Second, "the list", func(ctx context.Context) error {
+			got, err := f.Do(ctx, f.Host(1), "address", "ls", "-f", "address="+a.String(), "--format", "{{.Node}} {{len .Standby}}")
+			if want := f.holder(a, nil).Name() + " 2"; got != want {
+				return fmt.Errorf("%q, %v; want %q", got, err, want)
+			}
+			return nil
+		})
+	}
+}
+
+func (f floated) refusals() {
+	m := f.Host(1)
+	for _, a := range []netip.Addr{f.client.Addr(), f.client.Addr6()} {
+		f.refused(m, 1, []string{"in use", f.mac(f.client)}, "address", "create", a.String())
+	}
+	f.refused(m, 1, []string{"node's own"}, "address", "create", m.Addr().String())
+	f.refused(m, 1, []string{"already"}, "address", "create", floatingIPs[0].String())
+	f.refused(m, 2, []string{"can't be"}, "address", "create", "224.0.0.1")
+	f.refused(f.worker, 1, []string{"on a manager"}, "address", "create", "192.168.77.241")
+	if said := f.stdout(m, "heddle address create 198.51.100.7 2>&1"); !strings.Contains(said, "subnet of no link") {
+		f.t.Errorf("of an address of another network it says %q", said)
+	}
+	f.ok(m, "address", "rm", "198.51.100.7")
+	if got := f.ok(m, "address", "ls", "-q"); got != "192.168.77.240\nfd77::f0" {
+		f.t.Errorf("the addresses are %q", got)
+	}
+}
+
+// unnoticed does something while the client makes connection after connection, and talks by one
+// that stands. None may fail, and no first packet be sent again, which takes a second.
+func (f floated) unnoticed(a netip.Addr, do func()) {
+	f.t.Helper()
+	talk := func(c net.Conn) error {
+		_ = c.SetDeadline(time.Now().Add(5 * time.Second))
+		_, err := c.Write([]byte("?"))
+		if err == nil {
+			_, err = c.Read(make([]byte, 200))
+		}
+		return err
+	}
+	resent := func() string { return f.stdout(f.client, "nstat -asz TcpExtTCPSynRetrans") }
+	before, at := resent(), netip.AddrPortFrom(a, 80).String()
+	ctx, stop := context.WithCancel(f.t.Context())
+	defer stop()
+	begun, ended := make(chan struct{}), make(chan error, 1)
+	go func() {
+		ended <- lab.InNetNS(f.client.Path("/proc/1/ns/net"), func() error {
+			standing, err := net.DialTimeout("tcp", at, 5*time.Second)
+			if close(begun); err != nil {
+				return err
+			}
+			defer standing.Close()
+			for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
+				c, err := net.DialTimeout("tcp", at, 5*time.Second)
+				if err == nil {
+					err = talk(c)
+					c.Close()
+				}
+				if err != nil {
+					return fmt.Errorf("a new connection: %w", err)
+				}
+			}
+			return talk(standing)
+		})
+	}()
+	select {
+	case <-begun:
+		do()
+	case err := <-ended:
+		f.t.Fatal(err)
+	}
+	stop()
+	if err := <-ended; err != nil || resent() != before {
+		f.t.Errorf("%s: %v; before %s, now %s", a, err, before, resent())
+	}
+}
+
+func (f floated) drain() {
+	for _, a := range floatingIPs {
+		old := f.holder(a, nil)
+		f.unnoticed(a, func() {
+			f.ok(old, "node", "update", old.Name(), "--availability", "drain")
+			f.holder(a, old)
+		})
+		if told := f.ok(old, "events", "--since", "1m", "--until", "0s", "--filter", "kind=address"); !strings.Contains(told, "availability is drain") {
+			f.t.Errorf("the events are %q", told)
+		}
+		f.ok(old, "node", "update", old.Name(), "--availability", "active")
+		f.served()
+	}
+}
+
+func (f floated) restart() {
+	a := floatingIPs[0]
+	old := f.holder(a, nil)
+	f.unnoticed(a, func() {
+		f.must(old.KillDaemon())
+		f.holder(a, old)
+		f.must(old.StartDaemon())
+		f.served()
+	})
+}
+
+// In both cases the old holder is still on the client's segment, and its kernel has the address.
+func (f floated) fenced() {
+	alone := func(old *lab.Host) {
+		for _, a := range floatingIPs {
+			next := f.holder(a, old)
+			if got := f.answerers(a); !slices.Equal(got, []string{next.Name()}) {
+				f.t.Errorf("%v answer for %s, which has gone from %s to %s", got, a, old.Name(), next.Name())
+			}
+		}
+	}
+	old := f.holder(floatingIPs[0], nil)
+	others := slices.DeleteFunc(slices.Clone(f.Managers()), func(h *lab.Host) bool { return h == old })
+	f.must(f.Partition([]*lab.Host{old}, others))
+	alone(old)
+	f.must(f.Heal())
+	f.served()
+
+	old = f.holder(floatingIPs[0], nil)
+	f.must(old.PauseDaemon())
+	defer func() { f.must(old.ContinueDaemon()); f.served() }()
+	alone(old)
+}
+
+func (f floated) repeated() {
+	a := floatingIPs[0]
+	old := f.holder(a, nil)
+	f.sh(f.client, fmt.Sprintf(`ip neigh change %[1]s dev eth0 nud reachable && nft 'table arp deaf { chain in { type filter hook input priority 0;
+		arp saddr ip %[1]s arp saddr ether != %[2]s numgen inc mod 1000 < 3 drop; }; }'`, a, f.mac(old)))
+	f.must(f.Cut(old))
+	f.holder(a, old)
+	f.sh(f.client, "nft delete table arp deaf")
+	f.must(f.Heal())
+	f.served()
+}
+
+func (f floated) secondCluster() {
+	f.ok(f.client, "init", "--advertise-addr", f.client.Addr().String())
+	for _, a := range floatingIPs {
+		f.refused(f.client, 1, []string{"in use", f.mac(f.holder(a, nil))}, "address", "create", a.String())
+	}
+	f.ok(f.client, "address", "create", "192.168.77.241")
+	f.sh(f.worker, "ping -c 1 -w 10 192.168.77.241")
+	f.ok(f.client, "leave", "--force")
+	f.hasNone(f.client)
+}
+
+func (f floated) removal() {
+	f.ok(f.Host(1), "address", "rm", floatingIPs[0].String(), floatingIPs[1].String())
+	f.hasNone(f.Managers()...)
+}
+
+func (f floated) hasNone(hosts ...*lab.Host) {
+	for _, h := range hosts {
+		f.soon(5*time.Second, h.Name(), func(context.Context) error {
+			if has := f.stdout(h, "nft list tables; ip addr show lo"); strings.Contains(has, "floating") || strings.Contains(has, "deprecated") {
+				return fmt.Errorf("it has %s", has)
+			}
+			return nil
+		})
+	}
+}
