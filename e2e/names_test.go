@@ -158,8 +158,8 @@ func TestServicesAreFoundByName(t *testing.T) {
 	w.answers(a, "client", "NOERROR", "tasks.shop")
 	w.answers(a, "client", "NOERROR "+strings.Join(both, " "), "flat")
 	w.answers(a, "client", "NOERROR "+strings.Join(both, " "), "tasks.flat."+net+".heddle.internal")
-	w.answers(a, "client", fmt.Sprintf("NOERROR 0 0 80 shop.%s.heddle.internal.", net), "-type", "SRV", "_http._tcp.shop")
-	w.answers(a, "client", fmt.Sprintf("NOERROR 0 0 8080 one.%[1]s.heddle.internal. 0 0 8080 two.%[1]s.heddle.internal.", net), "-type", "SRV", "_http._tcp.flat")
+	w.answers(a, "client", fmt.Sprintf("NOERROR 0 1 80 shop.%s.heddle.internal.", net), "-type", "SRV", "_http._tcp.shop")
+	w.answers(a, "client", fmt.Sprintf("NOERROR 0 1 8080 one.%[1]s.heddle.internal. 0 1 8080 two.%[1]s.heddle.internal.", net), "-type", "SRV", "_http._tcp.flat")
 	w.ok(b, "detach", "two")
 	w.answers(a, "client", "NOERROR "+one, "flat")
 }

@@ -13,6 +13,8 @@ const (
 	graceTime = 10 * time.Second
 	// for all to acknowledge that an endpoint leaves, and so send it nothing new
 	aloneTime = time.Second
+	// for proxies to ask for the backends again; longer than an answer of DNS holds
+	proxyTime = 3 * time.Second
 
 	atOnce = -time.Second // a grace that leaves not even the time to say so
 )
@@ -92,7 +94,16 @@ func (a *Agent) announceLeaving(life context.Context, s statement) ([]string, er
 // finishLeaving waits until no connection stands, or the grace ends, and takes the endpoint off.
 // When the agent stops before, the next start goes on.
 func (a *Agent) finishLeaving(life context.Context, e *endpoint, l *leaving, end time.Time) error {
+	var stays time.Time
+	_ = a.do(life, func(st *state) {
+		if st.planner.table.Zones()[e.Network].HasProxy() {
+			stays = time.Now().Add(proxyTime)
+		}
+	})
 	probes.Grace{End: end, Shortened: l.shortened}.Await(life, func() (bool, error) {
+		if time.Now().Before(stays) {
+			return true, nil
+		}
 		return a.Workloads.Connected(e.Namespace, e.IPs)
 	}, func(err error) {
 		a.Log.Warn("the connections of a workload can't be seen; it goes at the end of its grace",

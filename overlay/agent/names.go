@@ -62,6 +62,7 @@ func (e *endpoint) nameEntry() names.Endpoint {
 	return names.Endpoint{
 		ID: e.ID, Network: e.Network, Workload: e.Workload, IPs: e.IPs, Aliases: e.Aliases,
 		Namespace: e.Namespace, Make: e.Make, Guest: e.AddressesNotKept, Host: e.Host,
+		Labels: e.Labels, Health: e.Health,
 		Priority: e.Priority, Named: e.state == overlay.EndpointReady &&
 			e.Health != overlay.HealthLeaving,
 	}

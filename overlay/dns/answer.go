@@ -245,6 +245,7 @@ func (q *query) fillPorts(r *msg.Msg, a *names.Asker, port, proto, service strin
 		r.Answer = append(r.Answer,
 			&msg.SRV{
 				Hdr: header4(q.Question[0].Name, msg.TypeSRV, ttl), Port: p.Port,
+				Weight: 1, // HAProxy sends nothing to a server of weight 0
 				Target: p.Target + ".",
 			})
 		r.Extra = appendAddrs(r.Extra, p.Target+".", msg.TypeANY, p.IPs)

@@ -44,7 +44,9 @@ type Endpoint struct {
 	Workload  string
 	IPs       []netip.Addr
 	Aliases   []string
-	Named     bool // it has names; else it may ask alone
+	Labels    map[string]string
+	Health    string // as in overlay.Record
+	Named     bool   // it has names; else it may ask alone
 	Namespace datapath.NS
 	// the name under /run/netns of a namespace that heddle has made for it; "" where
 	// it was given one

@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package resolver is where workloads ask for names: it keeps the sockets at which they do, and the
-// files that send them there. overlay/dns answers.
+// files that send them there. overlay/dns answers. Traefik asks here for its routes, too.
 package resolver
 
 import (
@@ -35,6 +35,7 @@ type Resolver struct {
 
 	mu        sync.Mutex
 	listeners map[overlay.NetworkID]*listener
+	proxies   map[datapath.NS]*routeServer
 	files     resolvFiles
 	told      string // what failed last, so that it is told once
 	served    sync.WaitGroup
@@ -109,6 +110,7 @@ func (r *Resolver) Follow() {
 	for id, a := range inContainers {
 		errs = errors.Join(errs, r.listenInContainer(id, a, t))
 	}
+	errs = errors.Join(errs, r.followProxies(t.Proxies("traefik")))
 	var search []string
 	if r.cfg.Search {
 		search = r.cfg.Servers.Search()
@@ -123,7 +125,7 @@ func (r *Resolver) tell(err error) {
 		text = err.Error()
 	}
 	if text != r.told && err != nil {
-		r.cfg.Log.Error("some workloads can't ask for names; trying again", "err", err)
+		r.cfg.Log.Error("some workloads can't ask for names or routes; trying again", "err", err)
 	}
 	r.told = text
 }
@@ -141,6 +143,7 @@ func (r *Resolver) Close() {
 			}
 		}
 	}
+	_ = r.followProxies(nil)
 	r.served.Wait()
 	r.server.Close()
 	for _, l := range r.listeners {

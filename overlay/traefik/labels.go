@@ -1,0 +1,170 @@
+package traefik
+
+import (
+	_ "embed"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+	"unicode"
+)
+
+//go:embed options.txt
+var optionsText string
+
+// optionTypes has the type of each option, by its path without the element's name.
+var optionTypes = sync.OnceValue(func() map[string]string {
+	types := map[string]string{}
+	for line := range strings.Lines(optionsText) {
+		if f := strings.Fields(line); f[0] != "#" {
+			for _, name := range f[2:] {
+				types[f[0]+"."+name] = f[1]
+			}
+		}
+	}
+	return types
+})
+
+// element names a router, service or middleware.
+type element struct{ proto, kind, name string }
+
+// section is a part of Traefik's configuration. Its values are sections, lists and strings:
+// Traefik reads numbers and the like from those.
+type section = map[string]any
+
+var (
+	labelForm = regexp.MustCompile(`^(?i:traefik)\.(\w+)\.(\w+)\.([\w-]+)\.(.+)$`)
+	usersName = regexp.MustCompile(`^[\w-]+$`)
+	index     = regexp.MustCompile(`\[\d+\]`)
+)
+
+// isRoute says whether a label is about a router, service or middleware.
+func isRoute(key string) bool {
+	return slices.ContainsFunc([]string{"traefik.http.", "traefik.tcp.", "traefik.udp."},
+		func(p string) bool { return len(key) >= len(p) && strings.EqualFold(key[:len(p)], p) })
+}
+
+// parse makes elements of the labels that are about routes.
+func parse(labels map[string]string) (map[element]section, error) {
+	all := map[element]section{}
+	for _, key := range slices.Sorted(maps.Keys(labels)) {
+		if !isRoute(key) {
+			continue
+		}
+		if err := parseOne(all, key, labels[key]); err != nil {
+			return nil, fmt.Errorf("label %q: %w", key, err)
+		}
+	}
+	for _, s := range all {
+		makeLists(s)
+	}
+	return all, nil
+}
+
+var errUnknown = errors.New("heddle does not know this option; " +
+	"if Traefik does, set it by Traefik's file provider")
+
+func parseOne(all map[element]section, key, text string) error {
+	m := labelForm.FindStringSubmatch(key)
+	if m == nil {
+		return errUnknown
+	}
+	e := element{strings.ToLower(m[1]), strings.ToLower(m[2]), m[3]}
+	path, typ := option(e, strings.Split(m[4], "."))
+	v, err := value(typ, text)
+	if err != nil || v == nil {
+		return err
+	}
+	if all[e] == nil {
+		all[e] = section{}
+	}
+	in, last := below(all[e], path[:len(path)-1]...), path[len(path)-1]
+	switch {
+	case in == nil || in[last] != nil && typ != "section":
+		return errors.New("another label sets the same")
+	case in[last] == nil:
+		in[last] = v
+	}
+	return nil
+}
+
+// option finds an option's type, or "". Its path is in lower case, but for the user's own names.
+func option(e element, parts []string) (path []string, typ string) {
+	for known := len(parts); known > 0; known-- {
+		begin := strings.ToLower(strings.Join(parts[:known], "."))
+		typ = optionTypes()[e.proto+"."+e.kind+"."+index.ReplaceAllString(begin, "[]")+
+			strings.Repeat(".*", len(parts)-known)]
+		if typ != "" {
+			return append(strings.Split(begin, "."), parts[known:]...), typ
+		}
+		if !usersName.MatchString(parts[known-1]) {
+			break
+		}
+	}
+	return nil, ""
+}
+
+// value is what a label's text stands for; nil is a section that is switched off.
+func value(typ, text string) (any, error) {
+	const separator = '║' // by which Traefik's reader tells the items of a list apart
+	if strings.ContainsFunc(text, func(r rune) bool {
+		return !unicode.IsPrint(r) && r != '\n' && r != '\t' || r == separator
+	}) {
+		return nil, fmt.Errorf("%q has a character that Traefik can't read", text)
+	}
+	on, notBool := strconv.ParseBool(text)
+	number, notNumber := strconv.ParseInt(text, 10, 64)
+	_, notTime := time.ParseDuration(text)
+	switch {
+	case typ == "":
+		return nil, errUnknown
+	case typ == "list":
+		items := strings.Split(text, ",")
+		for i := range items {
+			items[i] = strings.TrimSpace(items[i])
+		}
+		return items, nil
+	case typ == "section" && (on || text == ""):
+		return section{}, nil
+	case (typ == "bool" || typ == "section") && notBool != nil:
+		return nil, fmt.Errorf("%q is neither true nor false", text)
+	case typ == "section":
+		return nil, nil
+	case (typ == "number" || typ == "time") && notNumber == nil:
+		return strconv.FormatInt(number, 10), nil
+	case typ == "number", typ == "time" && notTime != nil:
+		return nil, fmt.Errorf("%q is no %s", text, typ)
+	}
+	return text, nil
+}
+
+// below is the section at a path, which is made if need be; nil where something else stands there.
+func below(s section, path ...string) section {
+	for _, name := range path {
+		if s[name] == nil {
+			s[name] = section{}
+		}
+		if s, _ = s[name].(section); s == nil {
+			return nil
+		}
+	}
+	return s
+}
+
+// makeLists turns NAME[0], NAME[1] and so on into a list NAME.
+func makeLists(s section) {
+	for _, key := range slices.Sorted(maps.Keys(s)) {
+		inner, _ := s[key].(section)
+		makeLists(inner)
+		if name, _, is := strings.Cut(key, "["); is {
+			list, _ := s[name].([]section)
+			s[name] = append(list, inner)
+			delete(s, key)
+		}
+	}
+}

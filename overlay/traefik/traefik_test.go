@@ -1,0 +1,98 @@
+package traefik
+
+import (
+	"encoding/json"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// web is a service with a server at 10.0.0.N, if N is not 0, and labels without their "traefik.".
+func web(n byte, labels ...string) source {
+	s := source{"service", "web", map[string]string{"traefik.enable": "true"}, []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}}, nil}
+	if n != 0 {
+		s.servers = []netip.Addr{netip.AddrFrom4([4]byte{10, 0, 0, n})}
+	}
+	for _, l := range labels {
+		k, v, _ := strings.Cut(l, "=")
+		s.labels["traefik."+k] = v
+	}
+	return s
+}
+
+const rule = "http.routers.r.rule=R"
+
+// written is the configuration as JSON without its quotes.
+func written(t *testing.T, all ...source) (config, problems string) {
+	c, p := merge(all)
+	b, err := json.Marshal(c)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return strings.ReplaceAll(string(b), `"`, ""), strings.Join(p, "\n")
+}
+
+func TestLabelsBecomeRoutes(t *testing.T) {
+	for want, from := range map[string][]source{
+		"{http:{routers:{r:{rule:R,service:r}},services:{r:{loadbalancer:{servers:[{url:http://10.0.0.1:8080},{url:http://10.0.0.2:8080}]}}}}}": {web(1, rule), web(2, rule)},
+
+		"r:{loadbalancer:{passhostheader:true}}":      {web(0, rule)},
+		"entrypoints:[a,b]":                           {web(1, "HTTP.Routers.r.entryPoints=a, b")},
+		"tls:{}":                                      {web(1, "http.routers.r.tls=true")},
+		"{rule:R,service:r}":                          {web(1, rule, "http.routers.r.tls=false")},
+		"tls:{domains:[{main:a},{sans:[b]}]}":         {web(1, "http.routers.r.tls=true", "http.routers.r.tls.domains[0].main=a", "http.routers.r.tls.domains[1].sans=b")},
+		"customrequestheaders:{X-Mine:a,b}":           {web(1, "http.middlewares.m.headers.customRequestHeaders.X-Mine=a,b")},
+		"{http:{routers:{r:{service:api@internal}}}}": {web(1, "http.routers.r.service=api@internal")},
+		"servers:[{address:10.0.0.1:53}]":             {web(1, "udp.services.s.loadbalancer.server.port=53")},
+
+		"service:s}},services:{s:{loadbalancer:{servers:[{url:h2c://10.0.0.1:81}]}}": {web(1, rule, "http.services.s.loadbalancer.server.port=81", "http.services.s.loadbalancer.server.scheme=h2c")},
+	} {
+		if got, problems := written(t, from...); !strings.Contains(got, want) || problems != "" {
+			t.Errorf("got %s %s, want %s", got, problems, want)
+		}
+	}
+}
+
+func TestAWrongLabelCostsItsOwnRoutesAlone(t *testing.T) {
+	want, _ := written(t, web(1, rule))
+	for labels, problem := range map[string]string{
+		"enable=false":                                  "",
+		"enable=":                                       "traefik.enable=true",
+		"http.routers.x.middleware=auth":                "does not know",
+		"http.routers":                                  "does not know",
+		"http.routers.x.priority=high":                  "no number",
+		"http.routers.x.tls=yes":                        "neither true nor false",
+		"http.routers.x.RULE=b":                         "the same",
+		"http.routers.x.service=\x7f":                   "character",
+		"http.middlewares.x.ratelimit.period=1day":      "no time",
+		"udp.routers.x.entrypoints=dns":                 "which port",
+		"tcp.services.x.loadbalancer.server.port=65536": "which port",
+
+		"http.services.x.loadbalancer.server.scheme=http://other/":                              "scheme",
+		"http.services.a.loadbalancer.server.port=1 http.services.b.loadbalancer.server.port=2": "several services",
+	} {
+		got, problems := written(t, web(1, rule), web(2, append(strings.Fields(labels), "http.routers.x.rule=X")...))
+		if got != want || !strings.Contains(problems, problem) || (problem == "") != (problems == "") {
+			t.Errorf("%q: %s, %s", labels, got, problems)
+		}
+	}
+}
+
+func TestWhatIsDisputedIsLeftOut(t *testing.T) {
+	got, problems := written(t, web(1, rule), web(2, rule+"2"))
+	if strings.Contains(got, "routers") || !strings.Contains(problems, "traefik.http.routers.r is left out") {
+		t.Errorf("%s, %s", got, problems)
+	}
+}
+
+func FuzzLabels(f *testing.F) {
+	f.Add("http.middlewares.m.plugin.a.b=1", "http.middlewares.m.plugin.a.b.c=2")
+	f.Add("tcp.routers.r.tls.domains[].main=a", "tcp.routers.r.tls=false")
+	f.Fuzz(func(t *testing.T, a, b string) {
+		if got, problems := written(t, web(1, a, b)); problems != "" && got != "{}" {
+			t.Errorf("%s in spite of %s", got, problems)
+		}
+	})
+}
