@@ -278,6 +278,9 @@ func (n *Node) handlePacket(f frame) {
 			n.count("acknowledgements refused: of nothing that this node has sent to theirs")
 		}
 	case kindPush:
+		if !fillLeases(f.Networks, n.records.trust()) {
+			return
+		}
 		n.records.merge("", f.Networks)
 		n.whenApplied(func() { n.answer(f) })
 	case kindNodes:

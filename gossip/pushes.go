@@ -58,6 +58,7 @@ type push struct {
 	id      uint64
 	network overlay.NetworkID
 	claims  []overlay.Claim
+	short   []byte  // for the first try, or nil: see shortPush
 	packs   []*push // those that it goes out for
 	waits   map[overlay.NodeID]bool
 	streams map[overlay.NodeID]bool // one of these is on its way, or waits for its turn
@@ -171,14 +172,10 @@ func (s *pushes) sendQueued() {
 			<-s.turns
 			return
 		}
-		b, err := json.Marshal(frame{
-			V: version, Kind: kindPush, From: s.self,
-			Networks: []part{{
-				Network: p.network,
-				Batches: []batch{encodeBatch(
-					table.Batch{Owner: s.self, Claims: p.claims}, s.records.trust())},
-			}},
-		})
+		trust := s.records.trust()
+		all := encodeBatch(table.Batch{Owner: s.self, Claims: p.claims}, trust)
+		p.short = shortPush(p.network, all, trust)
+		b, err := json.Marshal(pushFrame(p.network, all))
 		if err != nil {
 			s.log.Error("encode a push", "network", p.network, "err", err)
 		}
@@ -188,6 +185,13 @@ func (s *pushes) sendQueued() {
 			continue
 		}
 		s.life.begin(func() { s.deliver(p, b, sync.OnceFunc(func() { <-s.turns })) })
+	}
+}
+
+func pushFrame(network overlay.NetworkID, b batch) frame {
+	return frame{
+		V: version, Kind: kindPush, From: b.Owner,
+		Networks: []part{{Network: network, Batches: []batch{b}}},
 	}
 }
 
@@ -232,6 +236,7 @@ func (s *pushes) deliver(p *push, b []byte, sent func()) {
 	for wait := retryFirst; ; wait = min(2*wait, retryMost) {
 		s.skipBehind(p)
 		s.send(p, b)
+		p.short = nil
 		again := time.NewTimer(wait)
 		select {
 		case <-p.done:
@@ -298,6 +303,10 @@ func (s *pushes) send(p *push, b []byte) {
 	}
 	for _, to := range s.waiting(p) {
 		if !s.nodes.gossipAddress(to).IsValid() {
+			continue
+		}
+		if p.short != nil && s.nodes.readsShortPushes(to) {
+			s.members.send(to, numbered(p.short, s.number(p.id, to)))
 			continue
 		}
 		s.mu.Lock()
