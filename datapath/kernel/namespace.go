@@ -232,7 +232,7 @@ func (k *Kernel) namespace(
 	}
 	list := settings(n)
 	holds := false
-	err := netns.Do(h.File, func() error {
+	err := netns.Visit(h.File, func() error {
 		holds = !slices.ContainsFunc(list, func(s sysctl.Setting) bool { return !s.Holds() })
 		return nil
 	})

@@ -100,7 +100,7 @@ func (k *Kernel) watchIn(ns datapath.NS, h *rtnl.Conn) (*watcher, error) {
 		links:  map[int32]rtnl.Link{},
 		closed: make(chan struct{}), file: h.File, command: k.wireguard,
 	}
-	err := netns.Do(h.File, func() error {
+	err := netns.Visit(h.File, func() error {
 		for protocol, list := range groups {
 			s, err := netlink.Listen(protocol, list...)
 			if err != nil {

@@ -27,7 +27,7 @@ func (d Dir) Path(name string) string { return filepath.Join(string(d), name) }
 
 // Open opens the namespace at path. With an inode, it must be the one that is meant.
 func Open(path string, inode uint64) (*os.File, error) {
-	f, err := os.Open(path)
+	f, err := open(path)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, datapath.Errorf(datapath.NoNamespace,
 			"namespace %s does not exist; start the workload, or detach it", path)
@@ -45,6 +45,15 @@ func Open(path string, inode uint64) (*os.File, error) {
 		return nil, err
 	}
 	return f, nil
+}
+
+// open is os.Open without the five system calls by which that tries the poller.
+func open(path string) (*os.File, error) {
+	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), path), nil
 }
 
 // Inode is the inode of the namespace at path, which tells it from every other that exists.
@@ -104,7 +113,7 @@ func Visit(ns *os.File, fn func() error) error {
 // visit runs fn inside a namespace, and says whether the calling thread is back where it was.
 func visit(ns *os.File, fn func() error) (back bool, err error) {
 	// The process's own is that of its first thread, which may have been left elsewhere.
-	home, err := os.Open("/proc/thread-self/ns/net")
+	home, err := open("/proc/thread-self/ns/net")
 	if err != nil {
 		return true, fmt.Errorf("open the own namespace: %w", err)
 	}

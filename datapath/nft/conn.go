@@ -1,10 +1,8 @@
 package nft
 
 import (
-	"errors"
 	"fmt"
 	"os"
-	"syscall"
 
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
@@ -31,7 +29,7 @@ type Conn struct {
 // Open opens the socket of an open namespace. What is done by it is heddle's own.
 func (t *Tables) Open(ns *os.File) (*Conn, error) {
 	c := &Conn{own: &t.low.own}
-	err := netns.Do(ns, func() (err error) {
+	err := netns.Visit(ns, func() (err error) {
 		c.Conn, err = netlink.Dial(unix.NETLINK_NETFILTER)
 		return err
 	})
@@ -101,39 +99,8 @@ func (c *Conn) transactAt(generation uint32, messages ...*netlink.Message) error
 		b = m.AppendTo(b, flags, 0)
 	}
 	b = netlink.Request(unix.NFNL_MSG_BATCH_END, 0, head).AppendTo(b, 0, 0)
-	if err := unix.Sendto(c.FD(), b, 0,
-		&unix.SockaddrNetlink{Family: unix.AF_NETLINK}); err != nil {
+	if err := c.Send(b); err != nil {
 		return fmt.Errorf("send to nf_tables: %w", err)
 	}
-	return outcome(c.FD())
-}
-
-// outcome is what the kernel says to a transaction: it has said all when the sending returns.
-func outcome(fd int) (err error) {
-	buf, said := make([]byte, 1<<16), false
-	for {
-		n, _, rerr := unix.Recvfrom(fd, buf, unix.MSG_DONTWAIT)
-		if errors.Is(rerr, unix.EAGAIN) {
-			break
-		}
-		if rerr != nil {
-			return fmt.Errorf("nf_tables: %w", rerr)
-		}
-		list, rerr := syscall.ParseNetlinkMessage(buf[:n])
-		if rerr != nil {
-			return fmt.Errorf("nf_tables: %w", rerr)
-		}
-		for _, m := range list {
-			if m.Header.Type == unix.NLMSG_ERROR && len(m.Data) >= 4 {
-				said = true
-				if errno := int32(netlink.U32(m.Data)); errno != 0 && err == nil {
-					err = unix.Errno(-errno)
-				}
-			}
-		}
-	}
-	if err == nil && !said {
-		err = errors.New("nf_tables did not answer")
-	}
-	return err
+	return c.Outcome()
 }

@@ -214,7 +214,7 @@ func (w *Writer) prepareChild(h *Conn, l datapath.Link) error {
 	list := append(farEndSysctls(l.Name),
 		sysctl.Setting("net/ipv4/conf/"+l.Name+"/arp_notify=1"),
 		sysctl.Setting("net/ipv6/conf/"+l.Name+"/ndisc_notify=1"))
-	return netns.Do(h.File, func() error { return sysctl.Write(list) })
+	return netns.Visit(h.File, func() error { return sysctl.Write(list) })
 }
 
 // upChild sets a link up, and returns when frames pass, unless its parent has no carrier.

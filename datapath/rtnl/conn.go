@@ -36,7 +36,7 @@ func Open(path string, inode uint64) (*Conn, error) {
 	}
 	h := &Conn{File: f, index: map[string]int32{}}
 	if h.Inode, err = netns.InodeOf(f); err == nil {
-		err = netns.Do(f, func() (err error) {
+		err = netns.Visit(f, func() (err error) {
 			h.Conn, err = netlink.Dial(unix.NETLINK_ROUTE)
 			return err
 		})

@@ -51,7 +51,7 @@ func (w *Writer) AddLink(l datapath.Link) error {
 		if far, err = w.in(l.Peer.NS); err != nil {
 			return err
 		}
-		m.Nest(unix.IFLA_LINKINFO, func() { vethInfo(m, l.Peer, far) })
+		oneQueue(m).Nest(unix.IFLA_LINKINFO, func() { vethInfo(m, l.Peer, far) })
 	default:
 		return fmt.Errorf("link kind %q is unknown", l.Kind)
 	}
@@ -123,6 +123,12 @@ func vxlanLocal(m *netlink.Message, a netip.Addr) {
 	}
 }
 
+// oneQueue asks for as many queues as a veth uses anyway. Else the kernel makes one for each
+// processor, and waits for an RCU grace period to take them out of use.
+func oneQueue(m *netlink.Message) *netlink.Message {
+	return m.U32(unix.IFLA_NUM_TX_QUEUES, 1).U32(unix.IFLA_NUM_RX_QUEUES, 1)
+}
+
 func vethInfo(m *netlink.Message, p datapath.Peer, far *Conn) {
 	m.Str(unix.IFLA_INFO_KIND, "veth")
 	m.Nest(unix.IFLA_INFO_DATA, func() {
@@ -130,7 +136,7 @@ func vethInfo(m *netlink.Message, p datapath.Peer, far *Conn) {
 			m.Raw(ifinfo(0, 0, 0))
 			m.Str(unix.IFLA_IFNAME, p.Name).U32(unix.IFLA_MTU, uint32(p.MTU)).
 				Bytes(unix.IFLA_ADDRESS, p.MAC[:])
-			m.U32(unix.IFLA_NET_NS_FD, uint32(far.File.Fd()))
+			oneQueue(m).U32(unix.IFLA_NET_NS_FD, uint32(far.File.Fd()))
 		})
 	})
 }
@@ -304,7 +310,7 @@ func (w *Writer) prepareFarEnd(l datapath.Link, far *Conn) error {
 	if err := far.Do(m); err != nil {
 		return err
 	}
-	return netns.Do(far.File, func() error { return sysctl.Write(farEndSysctls(p.Name)) })
+	return netns.Visit(far.File, func() error { return sysctl.Write(farEndSysctls(p.Name)) })
 }
 
 func farEndSysctls(name string) []sysctl.Setting {

@@ -32,8 +32,7 @@ func Write(list []Setting) error {
 			continue
 		}
 		path, value := s.Cut()
-		if err := os.WriteFile(path, []byte(value), 0); err != nil &&
-			!errors.Is(err, os.ErrNotExist) {
+		if err := write(path, value); err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("write %s: %w", path, err)
 		}
 	}
@@ -52,6 +51,17 @@ func (s Setting) Holds() bool {
 	path, value := s.Cut()
 	is, err := read(path)
 	return errors.Is(err, os.ErrNotExist) || err == nil && is == value
+}
+
+// write is os.WriteFile without the poller, which takes longer than the writing.
+func write(path, value string) error {
+	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	_, err = unix.Write(fd, []byte(value))
+	return err
 }
 
 // read reads a short file. It is done often: os.ReadFile takes twice as long.
