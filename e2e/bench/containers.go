@@ -67,6 +67,11 @@ func (b *bench) starting(ctx context.Context, e engine) error {
 	if err != nil {
 		return err
 	}
+	rows := b.figures[len(b.figures)-4:]
+	b.add(figure{
+		Name: "docker run, network part, against a bridge of Docker's", Unit: "ratio",
+		Note: "of the medians above", Want: []want{atMost(median, 1)},
+	}, []float64{rows[0].Median / rows[2].Median})
 	return b.together(ctx, e)
 }
 
