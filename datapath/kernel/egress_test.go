@@ -7,7 +7,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
+	"github.com/heddle-net/heddle/datapath/netns"
 	"github.com/heddle-net/heddle/datapath/sysctl"
 )
 
@@ -89,6 +91,10 @@ func TestNothingForTheNetworkLeavesIt(t *testing.T) {
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.Open()), "n1", e.Owner()))
 	n.stop() // nobody repairs
 	ns, uplink := n.dir.Path("heddle-n1"), capture(t, hostPath(n.host), "hd-n1")
+	// rp_filter drops what comes by a link without addresses, and would hide what the guard does
+	must(t, netns.Places{}.Do(datapath.NS{Path: ns}, func() error {
+		return sysctl.Write([]sysctl.Setting{"net/ipv4/conf/all/rp_filter=0", "net/ipv4/conf/br0/rp_filter=0"})
+	}))
 	for _, way := range []struct{ from, to, subnet, gateway string }{
 		{e.IPv4().String(), "10.64.0.77", "10.64.0.0/16", "10.64.255.254"}, {e.IPv6().String(), "fd00:64::77", "fd00:64::/64", "fd00:64::ffff"},
 	} {
