@@ -3,6 +3,7 @@
 PREFIX  ?= /usr/local
 DESTDIR ?=
 PROGRAM ?= bin/heddle
+CLIENT  ?= $(PROGRAM)-client
 GO      ?= go
 RUN     ?= .
 ROUNDS  ?= 20
@@ -32,8 +33,9 @@ PURE := ./cmd ./overlay ./overlay/address ./overlay/agent ./overlay/health ./ove
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## /\1|/p' $(MAKEFILE_LIST) | while IFS='|' read -r t d; do printf '%-11s %s\n' "$$t" "$$d"; done
 
-build: need-go ## build bin/heddle (static) and bin/heddle-demo
+build: need-go ## build bin/heddle (static), bin/heddle-client (the same without the daemon) and bin/heddle-demo
 	$(BUILD) -o bin/heddle ./cmd/heddle
+	$(BUILD) -tags client -o bin/heddle-client ./cmd/heddle
 	$(BUILD) -o bin/heddle-demo ./e2e/demo
 
 generate: need-go ## compile the fast path's eBPF programs anew (clang 14)
@@ -42,6 +44,7 @@ generate: need-go ## compile the fast path's eBPF programs anew (clang 14)
 check: reporter ## format, vet, staticcheck, import rules, pure tests, CLI for darwin and windows
 	@bad=$$($(TOOL) gofumpt -l $$(git ls-files '*.go')); test -z "$$bad" || { echo "make fmt would change: $$bad"; exit 1; }
 	$(GO) vet ./...
+	$(GO) vet -tags client ./cmd/heddle
 	$(GO) vet -C tools ./...
 	$(GO) test -C tools ./...
 	$(TOOL) staticcheck ./...
@@ -95,7 +98,12 @@ figures: bench ## the same, and write them into docs/figures.md
 	bin/heddle-bench -run '^$$' -json bin/bench.json -write docs/figures.md
 
 install: need-build ## install what build has made, with unit, example configuration, and files that keep network managers off (PREFIX, DESTDIR)
+ifeq ($(wildcard $(CLIENT)),)
 	install -D -m 755 $(PROGRAM) $(DESTDIR)$(PREFIX)/bin/heddle
+else
+	install -D -m 755 $(PROGRAM) $(DESTDIR)$(PREFIX)/libexec/heddle/heddle
+	install -D -m 755 $(CLIENT) $(DESTDIR)$(PREFIX)/bin/heddle
+endif
 	install -d $(DESTDIR)$(PREFIX)/lib/systemd/system
 	for unit in heddle heddle-attach@ heddle-backup; do \
 		sed 's,/usr/local/bin,$(PREFIX)/bin,' deploy/systemd/$$unit.service > $(DESTDIR)$(PREFIX)/lib/systemd/system/$$unit.service || exit; done
@@ -110,7 +118,7 @@ install: need-build ## install what build has made, with unit, example configura
 
 uninstall: ## remove what install has put there, but not configuration and state
 	rm -f $(DESTDIR)$(PREFIX)/bin/heddle $(addprefix $(DESTDIR)$(PREFIX)/lib/systemd/system/heddle,.service -attach@.service -backup.service -backup.timer)
-	rm -rf $(DESTDIR)$(PREFIX)/share/heddle
+	rm -rf $(DESTDIR)$(PREFIX)/share/heddle $(DESTDIR)$(PREFIX)/libexec/heddle
 	rm -f $(DESTDIR)$(PREFIX)/lib/systemd/network/00-heddle.network $(DESTDIR)$(PREFIX)/lib/systemd/network/00-heddle.link
 	test -e $(DESTDIR)/usr/bin/heddle || rm -f $(DESTDIR)/usr/lib/NetworkManager/conf.d/heddle.conf # a package has it, too
 	@echo 'Left in place: $(DESTDIR)/etc/heddle and $(DESTDIR)/var/lib/heddle'

@@ -48,7 +48,7 @@ func host(t *testing.T, programs ...string) string {
 		t.Fatal(err)
 	}
 	root := t.TempDir()
-	for _, dir := range []string{"bin", "usr/bin", "dev", "run/systemd/system", "var/lib/heddle", "etc/heddle", "package"} {
+	for _, dir := range []string{"bin", "usr/bin", "usr/libexec/heddle", "dev", "run/systemd/system", "var/lib/heddle", "etc/heddle", "package"} {
 		if err := os.MkdirAll(filepath.Join(root, dir), 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -60,7 +60,7 @@ func host(t *testing.T, programs ...string) string {
 			t.Fatal(err)
 		}
 	}
-	for _, p := range append(programs, "heddle") {
+	for _, p := range append(programs, "heddle", "../libexec/heddle/heddle") {
 		write(t, filepath.Join(root, "usr/bin", p), answers, 0o755)
 	}
 	if err := os.CopyFS(filepath.Join(root, "package"), os.DirFS("package")); err != nil {

@@ -13,6 +13,7 @@ import (
 func TestUninstall(t *testing.T) {
 	root, program := t.TempDir(), filepath.Join(t.TempDir(), "heddle")
 	write(t, program, "#!/bin/sh\n", 0o755)
+	write(t, program+"-client", "#!/bin/sh\n", 0o755)
 	run := func(target string) {
 		t.Helper()
 		cmd := exec.Command("make", "-C", "..", target, "PROGRAM="+program, "DESTDIR="+root, "PREFIX=/opt/heddle")

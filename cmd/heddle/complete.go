@@ -51,10 +51,20 @@ var flagValues = map[string][]string{
 	"scope":     {overlay.ScopeCluster, overlay.ScopeNode},
 }
 
-// complete gives a command, and those below it, what TAB offers. Without a daemon that is nothing.
-func (t *target) complete(cmd *cobra.Command) {
-	for _, sub := range cmd.Commands() {
-		t.complete(sub)
+// complete has TAB offer names and values. Other commands don't wait until that is prepared.
+func (t *target) complete(root *cobra.Command) {
+	verbs := slices.Clone(root.Commands()) // without those that cobra adds
+	root.PersistentPreRun = func(cmd *cobra.Command, _ []string) {
+		if cmd.Name() == cobra.ShellCompRequestCmd {
+			t.offer(root, verbs)
+		}
+	}
+}
+
+// offer gives a command, and those below it, what TAB offers. Without a daemon that is nothing.
+func (t *target) offer(cmd *cobra.Command, below []*cobra.Command) {
+	for _, sub := range below {
+		t.offer(sub, sub.Commands())
 	}
 	ofShell := strings.Contains(cmd.Use, "FILE") || strings.Contains(cmd.Use, "CMD")
 	if !cmd.HasSubCommands() && len(cmd.ValidArgs) == 0 && !ofShell {

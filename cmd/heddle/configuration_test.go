@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/cmd/heddle/daemon"
+	"github.com/heddle-net/heddle/cmd/heddle/config"
 )
 
 const (
@@ -62,7 +62,7 @@ func keyTable(t *testing.T) string {
 	}
 	var b strings.Builder
 	b.WriteString("| key | default | flag | what |\n|---|---|---|---|\n")
-	defaults := reflect.ValueOf(daemon.DefaultConfig())
+	defaults := reflect.ValueOf(config.Default())
 	for i := range defaults.NumField() {
 		key := defaults.Type().Field(i).Tag.Get("toml")
 		value := fmt.Sprint(defaults.Field(i))

@@ -9,7 +9,7 @@ import (
 	"github.com/BurntSushi/toml"
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/cmd/heddle/daemon"
+	"github.com/heddle-net/heddle/cmd/heddle/config"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -21,9 +21,9 @@ func daemonCmd(c *cli) *cobra.Command {
 The configuration file has the flags' names as keys, and socket-group, docker-plugin, docker-socket,
 podman-socket, search-domains and fast-path; flags go before it.`,
 	}
-	def := daemon.DefaultConfig()
+	def := config.Default()
 	fs := cmd.Flags()
-	fs.StringVar(&d.file, "config", daemon.DefaultConfigFile,
+	fs.StringVar(&d.file, "config", config.DefaultFile,
 		"configuration `file`; need not exist where it is not named")
 	fs.StringVar(&d.DataDir, "data-dir", def.DataDir, "`directory` of the node's state")
 	fs.StringVar(&d.LogLevel, "log-level", def.LogLevel, "`level`: debug, info, warn or error")
@@ -60,11 +60,11 @@ podman-socket, search-domains and fast-path; flags go before it.`,
 // daemonFlags are the flags' values. They count where the flag is given.
 type daemonFlags struct {
 	file string
-	daemon.Config
+	config.Config
 }
 
 // config is the file's configuration with what the flags say instead.
-func (d daemonFlags) config(given func(flag string) bool) (daemon.Config, error) {
+func (d daemonFlags) config(given func(flag string) bool) (config.Config, error) {
 	cfg, err := readConfig(d.file, given("config"))
 	if err != nil {
 		return cfg, err
@@ -86,8 +86,8 @@ func override[T any](given bool, to *T, value T) {
 }
 
 // readConfig reads the file over the defaults. One that was not asked for may be missing.
-func readConfig(file string, named bool) (daemon.Config, error) {
-	cfg := daemon.DefaultConfig()
+func readConfig(file string, named bool) (config.Config, error) {
+	cfg := config.Default()
 	meta, err := toml.DecodeFile(file, &cfg)
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && !named:

@@ -6,11 +6,11 @@ import (
 	"context"
 	"log/slog"
 
-	"github.com/heddle-net/heddle/cmd/heddle/daemon"
+	"github.com/heddle-net/heddle/cmd/heddle/config"
 	"github.com/heddle-net/heddle/overlay"
 )
 
-func runDaemon(context.Context, daemon.Config, *slog.Logger) error { return notLinux("daemon") }
+func runDaemon(context.Context, config.Config, *slog.Logger) error { return notLinux("daemon") }
 
 // mayRun leaves the word to runDaemon.
 func mayRun() error { return nil }

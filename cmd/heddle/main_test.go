@@ -8,7 +8,7 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/heddle-net/heddle/cmd/heddle/daemon"
+	"github.com/heddle-net/heddle/cmd/heddle/config"
 	"github.com/heddle-net/heddle/overlay/dockerplugin"
 )
 
@@ -65,23 +65,23 @@ func TestHelpOnStdout(t *testing.T) {
 
 // Flags go before the file, the file before the defaults.
 func TestDaemonConfig(t *testing.T) {
-	file := daemon.Config{DataDir: "/srv/heddle", Socket: "/run/heddle/other.sock", SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: dockerplugin.DefaultSocket, DockerSocket: "/run/other.sock"}
-	flags := daemonFlags{"testdata/good.toml", daemon.Config{DataDir: "/data", Socket: "/s", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3}}
+	file := config.Config{DataDir: "/srv/heddle", Socket: "/run/heddle/other.sock", SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: dockerplugin.DefaultSocket, DockerSocket: "/run/other.sock"}
+	flags := daemonFlags{"testdata/good.toml", config.Config{DataDir: "/data", Socket: "/s", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3}}
 	cases := []struct {
 		name  string
 		file  string
 		given string
-		want  daemon.Config
+		want  config.Config
 	}{
-		{"defaults", "testdata/nosuch.toml", "", daemon.DefaultConfig()},
+		{"defaults", "testdata/nosuch.toml", "", config.Default()},
 		{"file", "testdata/good.toml", "", file},
 		{
 			"all flags", "testdata/good.toml", "config socket data-dir log-level control-port gossip-port wireguard-port",
-			daemon.Config{DataDir: "/data", Socket: "/s", SocketGroup: "heddle", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3, DockerPlugin: dockerplugin.DefaultSocket, DockerSocket: "/run/other.sock"},
+			config.Config{DataDir: "/data", Socket: "/s", SocketGroup: "heddle", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3, DockerPlugin: dockerplugin.DefaultSocket, DockerSocket: "/run/other.sock"},
 		},
 		{
 			"one flag", "testdata/good.toml", "data-dir",
-			daemon.Config{DataDir: "/data", Socket: file.Socket, SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: dockerplugin.DefaultSocket, DockerSocket: "/run/other.sock"},
+			config.Config{DataDir: "/data", Socket: file.Socket, SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: dockerplugin.DefaultSocket, DockerSocket: "/run/other.sock"},
 		},
 	}
 	for _, tc := range cases {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/cmd/heddle/daemon"
+	"github.com/heddle-net/heddle/cmd/heddle/config"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -91,7 +91,7 @@ func (c *cli) borrowDaemon(cmd *cobra.Command) (stop func(), err error) {
 	if err := mayRun(); err != nil {
 		return nil, err
 	}
-	flags := daemonFlags{daemon.DefaultConfigFile, daemon.Config{Socket: c.target.socket}}
+	flags := daemonFlags{config.DefaultFile, config.Config{Socket: c.target.socket}}
 	cfg, err := flags.config(func(flag string) bool { return flag == "socket" })
 	if err != nil {
 		return nil, err

@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
-	"github.com/heddle-net/heddle/cmd/heddle/daemon"
+	"github.com/heddle-net/heddle/cmd/heddle/config"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -51,7 +51,7 @@ func TestWhatWasReleasedIsStillOffered(t *testing.T) {
 func offered() []string {
 	lines := map[string]bool{}
 	addCommands(lines, (&cli{env: func(string) string { return "" }}).root())
-	keys := reflect.TypeOf(daemon.Config{})
+	keys := reflect.TypeOf(config.Config{})
 	for i := range keys.NumField() {
 		lines[fmt.Sprintf("key %s: %s", keys.Field(i).Tag.Get("toml"), keys.Field(i).Type)] = true
 	}

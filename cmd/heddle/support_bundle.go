@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/cmd/heddle/daemon"
+	"github.com/heddle-net/heddle/cmd/heddle/config"
 	"github.com/heddle-net/heddle/cmd/heddle/support"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/local"
@@ -47,7 +47,7 @@ it; - is stdout.`,
 		}
 		write := func(w io.Writer) error {
 			return support.Write(cmd.Context(), w, c.now(),
-				append(daemonParts(client), support.Host(daemon.DefaultConfig().DataDir)...))
+				append(daemonParts(client), support.Host(config.Default().DataDir)...))
 		}
 		if path == "-" {
 			return write(c.out)

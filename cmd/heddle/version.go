@@ -23,6 +23,9 @@ type versionRow struct {
 
 func thisVersion() versionRow {
 	v := versionRow{version, commit, runtime.Version(), runtime.GOOS, runtime.GOARCH}
+	if version != "" && commit != "" {
+		return v
+	}
 	if info, ok := debug.ReadBuildInfo(); ok {
 		v.complete(info)
 	}
@@ -33,7 +36,7 @@ func thisVersion() versionRow {
 }
 
 // pseudo is a version that Go has made of a commit without a tag: its last part is the commit.
-var pseudo = regexp.MustCompile(`[-.]\d{14}-([0-9a-f]{12})(\+.*)?$`)
+const pseudo = `[-.]\d{14}-([0-9a-f]{12})(\+.*)?$`
 
 // complete fills in what was not linked in from what the Go command has noted.
 func (v *versionRow) complete(info *debug.BuildInfo) {
@@ -45,7 +48,10 @@ func (v *versionRow) complete(info *debug.BuildInfo) {
 			v.Commit = s.Value
 		}
 	}
-	if m := pseudo.FindStringSubmatch(v.Version); m != nil && v.Commit == "" {
+	if v.Commit != "" {
+		return
+	}
+	if m := regexp.MustCompile(pseudo).FindStringSubmatch(v.Version); m != nil {
 		v.Commit = m[1]
 	}
 }

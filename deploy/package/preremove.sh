@@ -17,7 +17,8 @@ echo "heddle is stopped. Workloads keep their networks until the next boot, the 
 echo "and its identity stays in /var/lib/heddle."
 if [ "$1" = remove ]; then
 	if [ -d /var/lib/heddle ]; then # a purge needs the program to clean up
-		ln -f /usr/bin/heddle /var/lib/heddle/program 2>/dev/null || cp /usr/bin/heddle /var/lib/heddle/program
+		whole=/usr/libexec/heddle/heddle
+		ln -f $whole /var/lib/heddle/program 2>/dev/null || cp $whole /var/lib/heddle/program
 	fi
 	echo "This ends all of it: apt-get purge heddle"
 else

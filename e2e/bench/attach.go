@@ -93,6 +93,9 @@ func (b *bench) everywhere(
 	}, nil
 }
 
+// installed is the program that packages and `make install` call heddle.
+const installed = "heddle-client"
+
 // warm measures attaches from a lease, told to five other participants; and, turn by turn, the
 // same typed on the command line.
 func (b *bench) warm(ctx context.Context) error {
@@ -112,7 +115,7 @@ func (b *bench) warm(ctx context.Context) error {
 			{func() error { _, err := api.attach(ctx, name, "warm"); return err }, &atAPI},
 			{
 				func() error {
-					return host.Run(ctx, "heddle", "attach", name, "--network", "warm")
+					return host.Run(ctx, installed, "attach", name, "--network", "warm")
 				}, &atCLI,
 			},
 		} {
@@ -139,24 +142,22 @@ func (b *bench) warm(ctx context.Context) error {
 
 // version measures the program's own start, in turns with that of a program which does nothing.
 func (b *bench) version(ctx context.Context) error {
-	run := func(args ...string) (float64, error) {
-		return timed(func() error { return b.c.Host(5).Run(ctx, args...) })
-	}
-	var least []float64
-	s, err := repeat(b.n, func(int) (float64, error) {
-		ms, err := run("true")
-		if least = append(least, ms); err != nil {
-			return 0, err
+	took := map[string][]float64{}
+	for range b.n {
+		for _, program := range []string{"true", installed, "heddle"} {
+			ms, err := timed(func() error { return b.c.Host(5).Run(ctx, program, "version") })
+			if err != nil {
+				return err
+			}
+			took[program] = append(took[program], ms)
 		}
-		return run("heddle", "version")
-	})
-	if err != nil {
-		return err
 	}
 	b.add(figure{
-		Name: "`heddle version`", Unit: "ms", Want: []want{atMost(median, 5)},
-		Note: fmt.Sprintf("`true` takes %s ms", number(medianOf(least))),
-	}, s)
+		Name: "`heddle version`, as packages install it", Unit: "ms",
+		Want: []want{atMost(median, 5)},
+		Note: fmt.Sprintf("`true` takes %s ms", number(medianOf(took["true"]))),
+	}, took[installed])
+	b.add(figure{Name: "`heddle version`, as `go install` builds it", Unit: "ms"}, took["heddle"])
 	return nil
 }
 

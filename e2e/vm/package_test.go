@@ -164,7 +164,7 @@ func (w world) goesBack(h *vm.Host) {
 func (w world) changesHands(h *vm.Host) {
 	w.t.Helper()
 	w.says(h, "dpkg -i "+newRelease+"/*.deb", "built by hand")
-	if runs := w.runs(h); runs != "/usr/local/bin/heddle" {
+	if runs := w.runs(h); runs != "/usr/local/libexec/heddle/heddle" {
 		w.t.Errorf("beside a heddle that was built by hand there runs %q", runs)
 	}
 	removal, err := exec.Command("make", "-s", "-n", "-C", "../..", "uninstall").Output()
@@ -173,7 +173,7 @@ func (w world) changesHands(h *vm.Host) {
 	}
 	w.ok(h, "sh", "-ec", string(removal))
 	w.ok(h, "sh", "-ec", "systemctl daemon-reload && systemctl restart heddle")
-	if runs := w.runs(h); runs != "/usr/bin/heddle" {
+	if runs := w.runs(h); runs != "/usr/libexec/heddle/heddle" {
 		w.t.Errorf("with the package alone there runs %q", runs)
 	}
 	if state := w.ok(h, "systemctl", "is-enabled", "heddle"); state != "enabled" {

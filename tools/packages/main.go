@@ -64,10 +64,11 @@ func run(out string, platforms []string) error {
 		if system == "windows" {
 			program += ".exe"
 		}
-		ld := fmt.Sprintf("-s -w -buildid= -X main.version=%s -X main.commit=%s", r.version, r.commit)
-		if err := call([]string{"CGO_ENABLED=0", "GOOS=" + system, "GOARCH=" + arch},
-			"go", "build", "-trimpath", "-buildvcs=false", "-ldflags", ld, "-o", program, "./cmd/heddle",
-		); err != nil {
+		err := r.build(system, arch, "", program)
+		if err == nil && system == "linux" {
+			err = r.build(system, arch, "client", program+"-client") // where `make install` looks
+		}
+		if err != nil {
 			return err
 		}
 		if err := r.pack(system, arch, program, tmp); err != nil {
@@ -75,6 +76,12 @@ func run(out string, platforms []string) error {
 		}
 	}
 	return r.finish()
+}
+
+func (r release) build(system, arch, tags, program string) error {
+	ld := fmt.Sprintf("-s -w -buildid= -X main.version=%s -X main.commit=%s", r.version, r.commit)
+	return call([]string{"CGO_ENABLED=0", "GOOS=" + system, "GOARCH=" + arch}, "go", "build",
+		"-trimpath", "-buildvcs=false", "-tags="+tags, "-ldflags", ld, "-o", program, "./cmd/heddle")
 }
 
 // pack writes all files of one platform.
@@ -97,7 +104,22 @@ func (r release) pack(system, arch, program, tmp string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(r.packages(arch, files), r.archive(system, arch, files), r.image(arch, files))
+	one := withoutClient(files, program)
+	return errors.Join(r.packages(arch, files), r.archive(system, arch, one), r.image(arch, one))
+}
+
+// withoutClient has the whole program in the client's place: people copy that one file out of
+// archives and images.
+func withoutClient(files []file, program string) (out []file) {
+	for _, f := range files {
+		if f.name == "usr/bin/heddle" {
+			f.source = program
+		}
+		if f.name != "usr/libexec/heddle/heddle" {
+			out = append(out, f)
+		}
+	}
+	return out
 }
 
 // describe reads the version from git: that of the tag, or what Go calls a commit without one.

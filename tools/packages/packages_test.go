@@ -21,6 +21,9 @@ func small(t *testing.T) string {
 	if err := call(nil, "go", "build", "-trimpath", "-o", program, source); err != nil {
 		t.Fatal(err)
 	}
+	if err := os.WriteFile(program+"-client", []byte("the client"), 0o755); err != nil {
+		t.Fatal(err)
+	}
 	return program
 }
 
@@ -93,6 +96,11 @@ func TestARelease(t *testing.T) {
 	if again := sums(t, write(t, tree, program)); again != got {
 		t.Errorf("the same commit gives\n%sand then\n%s", got, again)
 	}
+	whole, _ := os.ReadFile(program)
+	archived, err := exec.Command("tar", "-xzOf", first.path("linux", "amd64", "tar.gz"), "usr/bin/heddle").Output()
+	if err != nil || string(archived) != string(whole) {
+		t.Errorf("the archive's heddle is not the whole program: %.20q, %v", archived, err)
+	}
 	if _, err := exec.LookPath("dpkg-deb"); err != nil {
 		t.Log("no dpkg here: the deb is not opened")
 		return
@@ -107,7 +115,7 @@ func TestARelease(t *testing.T) {
 		t.Error(err)
 	}
 	for _, name := range []string{
-		"usr/bin/heddle", "etc/heddle/heddle.toml", "usr/lib/systemd/system/heddle.service",
+		"usr/bin/heddle", "usr/libexec/heddle/heddle", "etc/heddle/heddle.toml", "usr/lib/systemd/system/heddle.service",
 		"usr/lib/NetworkManager/conf.d/heddle.conf", "usr/share/man/man1/heddle.1.gz", "usr/share/doc/heddle/copyright",
 	} {
 		if !strings.Contains(string(out), "./"+name+"\n") {

@@ -87,7 +87,7 @@ func TestTheMetricsAddressIsOne(t *testing.T) {
 		"10.0.0.1": false, "web:5380": false, ":0": false, ":http": false, ":65536": false,
 		":5377": false, "127.0.0.1:5378": false, // the managers', and gossip's
 	} {
-		c := DefaultConfig()
+		c := config.Default()
 		c.MetricsAddress = at
 		if err := c.Validate(); (err == nil) != good {
 			t.Errorf("%q: %v", at, err)

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 
+	"github.com/heddle-net/heddle/cmd/heddle/config"
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/store"
@@ -16,7 +17,7 @@ import (
 // free makes sure that nobody holds this node's ports, before anything is changed. VXLAN devices
 // of others may have the data path's: they share it.
 func (d *membership) free(at store.Addresses, dataPath uint16) error {
-	inFile := func(option string) string { return "set " + option + " in " + DefaultConfigFile }
+	inFile := func(option string) string { return "set " + option + " in " + config.DefaultFile }
 	for _, p := range []struct {
 		datapath.Port
 		where   netip.Addr

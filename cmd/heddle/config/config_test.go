@@ -1,4 +1,4 @@
-package daemon
+package config
 
 import (
 	"strings"
@@ -28,7 +28,7 @@ func TestConfigValidate(t *testing.T) {
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
-			c := DefaultConfig()
+			c := Default()
 			tc.change(&c)
 			err := c.Validate()
 			if tc.says == nil {

@@ -1,6 +1,6 @@
-// Package daemon joins all parts of heddle into the process that runs on every node. It is one
-// thing because each part needs those before it at the start, and all end in the reverse order.
-package daemon
+// Package config is what a daemon is told before it is in a cluster: the keys of its file, their
+// defaults, and what they may be.
+package config
 
 import (
 	"log/slog"
@@ -16,8 +16,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// DefaultConfigFile is read when it exists and no other file is named.
-const DefaultConfigFile = "/etc/heddle/heddle.toml"
+// DefaultFile is read when it exists and no other file is named.
+const DefaultFile = "/etc/heddle/heddle.toml"
 
 // Config is what a daemon needs to know before it is in a cluster. The keys of the file are
 // the names of the flags. What holds for a whole cluster is an argument of init.
@@ -49,8 +49,8 @@ type Config struct {
 	DashboardTokenFile string `toml:"dashboard-token-file"`
 }
 
-// DefaultConfig is the configuration of a daemon that is told nothing.
-func DefaultConfig() Config {
+// Default is the configuration of a daemon that is told nothing.
+func Default() Config {
 	return Config{
 		DataDir: "/var/lib/heddle", Socket: local.DefaultSocket, LogLevel: "info",
 		ControlPort: 5377, GossipPort: 5378, WireGuardPort: 5379,

@@ -1,0 +1,49 @@
+//go:build linux
+
+package e2e
+
+import (
+	"debug/buildinfo"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+)
+
+// What `make install` calls heddle is the client. It does all that the whole program does.
+func TestTheInstalledClient(t *testing.T) {
+	t.Parallel()
+	w := start(t, cluster.Config{Managers: 1})
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	h, root := w.Host(1), t.TempDir()
+	if out, err := exec.Command("make", "-C", "..", "install", "PREFIX=", "DESTDIR="+root).CombinedOutput(); err != nil {
+		t.Fatalf("make install: %v\n%s", err, out)
+	}
+	client, whole := filepath.Join(root, "bin/heddle"), filepath.Join(root, "libexec/heddle/heddle")
+	info, err := buildinfo.ReadFile(client)
+	must(err)
+	for _, m := range info.Deps {
+		if regexp.MustCompile(`hashicorp|prometheus|ebpf|nftables|miekg|wireguard`).MatchString(m.Path) {
+			t.Errorf("each command waits for the start of %s, which only the daemon needs", m.Path)
+		}
+	}
+	h.Install(client)
+	defer h.Install("")
+	must(h.StopDaemon())
+	if out, err := h.Output(t.Context(), "heddle", "doctor", "-v"); !strings.Contains(out, "kernel") {
+		t.Errorf("without a daemon, doctor says %q: %v", out, err)
+	}
+	must(h.StartDaemon())
+	w.attach(h, "web", w.network(h))
+	must(os.Remove(whole))
+	w.refused(h, 1, []string{whole, "install heddle again"}, "daemon")
+}
