@@ -34,7 +34,8 @@ func Run(ctx context.Context, log *slog.Logger) error {
 }
 
 func carry(ctx context.Context, log *slog.Logger, ready *os.File) error {
-	link, err := openTunnel()
+	bind := watchedBind{conn.NewDefaultBind(), &backlog{}}
+	link, err := openTunnel(bind.backlog)
 	if err != nil {
 		return err
 	}
@@ -52,7 +53,7 @@ func carry(ctx context.Context, log *slog.Logger, ready *os.File) error {
 		return fmt.Errorf("listen on the socket of %s: %w", name, err)
 	}
 	defer l.Close()
-	dev := device.NewDevice(link, conn.NewDefaultBind(), &device.Logger{
+	dev := device.NewDevice(link, bind, &device.Logger{
 		Verbosef: device.DiscardLogf,
 		Errorf:   func(format string, args ...any) { log.Error(fmt.Sprintf(format, args...)) },
 	})
@@ -97,7 +98,7 @@ type tunnel struct {
 	events chan tun.Event
 }
 
-func openTunnel() (*tunnel, error) {
+func openTunnel(b *backlog) (*tunnel, error) {
 	ns, err := unix.IoctlRetInt(tunFD, unix.SIOCGSKNS)
 	if err != nil {
 		return nil, datapath.Errorf(datapath.Unsupported,
@@ -112,7 +113,7 @@ func openTunnel() (*tunnel, error) {
 		return err
 	})
 	if err == nil {
-		t.Device, _, err = tun.CreateUnmonitoredTUNFromFD(tunFD)
+		t.Device, err = openBatched(tunFD, b)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("open the link: %w", err)
@@ -156,13 +157,4 @@ func (t *tunnel) look() {
 	case t.events <- tun.EventMTUUpdate:
 	default:
 	}
-}
-
-// Read ends in the usual way when the link was deleted.
-func (t *tunnel) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
-	n, err := t.Device.Read(bufs, sizes, offset)
-	if err != nil && errors.Is(t.ask(), unix.ENODEV) {
-		err = os.ErrClosed
-	}
-	return n, err
 }
