@@ -3,6 +3,8 @@ package cluster
 import (
 	"context"
 	"time"
+
+	"github.com/heddle-net/heddle/wake"
 )
 
 const (
@@ -25,7 +27,9 @@ func (m *Manager) duties(ctx context.Context) error {
 		{"free the addresses of removed nodes", m.fences.lift},
 		{"replace the cluster's keys", m.keys.replace},
 	}
+	var pace wake.Pace
 	for {
+		pace.Wait(ctx)
 		changed := m.state.Changed(m.state.View().Revision)
 		leader := m.raft.LeaderChanged()
 		m.raft.DropRevoked()

@@ -1,4 +1,5 @@
-// Package wake has the signal by which one goroutine lets another look again.
+// Package wake has the signal by which one goroutine lets another look again, and the pace at
+// which that one does.
 package wake
 
 // Signal says that there is something to look at. Whoever looks receives from it. However often it

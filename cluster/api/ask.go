@@ -145,7 +145,7 @@ func (c *Client) one(
 		return nil, err
 	}
 	req.Header.Set(headerRequest, id)
-	resp, err := c.trans.RoundTrip(req)
+	resp, err := c.roundTrip(manager, req)
 	if err != nil {
 		return nil, fmt.Errorf("manager %s: %w", manager.Short(), err)
 	}

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/pki"
@@ -25,6 +26,10 @@ const (
 	dialTimeout = 2 * time.Second
 	pauseMin    = 50 * time.Millisecond // between two rounds over the managers
 	pauseMax    = 400 * time.Millisecond
+
+	// keptConnections to one node serve as many requests at a time. Each further one pays for a
+	// handshake, which costs several times as much as a write.
+	keptConnections = 128
 )
 
 // Manager is where a manager answers.
@@ -54,6 +59,7 @@ type Client struct {
 
 	self  overlay.NodeID
 	trans *http.Transport
+	own   atomic.Pointer[Handler] // see SetOwn
 
 	mu       sync.Mutex
 	managers []Manager // the first is asked first
@@ -76,7 +82,7 @@ func newTransport(
 	client func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool),
 ) *http.Transport {
 	return &http.Transport{
-		MaxIdleConnsPerHost: 8,
+		MaxIdleConnsPerHost: keptConnections,
 		IdleConnTimeout:     2 * time.Minute,
 		DialTLSContext: func(ctx context.Context, _, hostport string) (net.Conn, error) {
 			id := overlay.NodeID(strings.TrimSuffix(hostport, ":443"))

@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/wire"
+	"github.com/heddle-net/heddle/wake"
 )
 
 const (
@@ -54,6 +55,7 @@ func watch(
 		place = first.Place
 	}
 	beat := true
+	var pace wake.Pace
 	for {
 		changed := s.Changed(has.Entry)
 		if d, ok := nextSince(s, place, has, node); ok {
@@ -61,7 +63,7 @@ func watch(
 				return
 			}
 			has = History{d.Revision, d.Digest}
-			continue
+			pace.Wait(r.Context())
 		}
 		if beat {
 			b := s.Beat()

@@ -244,6 +244,7 @@ func (w *Watcher) followLocal(ctx context.Context, s Source, swap <-chan struct{
 	tick := time.NewTicker(silence / 3)
 	defer tick.Stop()
 	health := newHealth()
+	var pace wake.Pace
 	for {
 		f := w.Facts()
 		changed := s.Changed(since(f))
@@ -251,7 +252,7 @@ func (w *Watcher) followLocal(ctx context.Context, s Source, swap <-chan struct{
 			if err := w.take(d); err != nil {
 				return err
 			}
-			continue
+			pace.Wait(ctx)
 		}
 		b := s.Beat()
 		w.setSource(w.Self, b)
