@@ -77,7 +77,8 @@ type Store struct {
 // Open opens or makes the file. It fails when another process has it open. A file of another node
 // than owner, by the identity in it, is as good as damaged, if its copy is the owner's.
 func Open(path string, owner overlay.NodeID) (*Store, error) {
-	if owner != copyOwner(path) {
+	ofCopy := copyOwner(path)
+	if owner != ofCopy {
 		owner = "" // it may be the identity's file that is another's
 	}
 	db, why, err := disk.Restore(path, sound(owner))
@@ -94,7 +95,7 @@ func Open(path string, owner overlay.NodeID) (*Store, error) {
 	}
 	// A disk that is full or read-only keeps no daemon from starting.
 	_ = s.sumAll()
-	if copyOwner(path) == "" {
+	if ofCopy == "" || why != nil { // a copy that was damaged, too, is gone
 		_ = disk.Copy(db)
 	}
 	go s.copy()
@@ -272,11 +273,7 @@ func (s *Store) Load() (agent.Saved, error) {
 				out.Endpoints = append(out.Endpoints, r)
 				return overlay.CheckVersion("disk", r.V)
 			}),
-			tx.Bucket(statements).ForEach(func(_, b []byte) error {
-				var r records.Statement
-				out.Records = append(out.Records, r)
-				return json.Unmarshal(b, &out.Records[len(out.Records)-1])
-			}),
+			loadStatements(tx, &out.Records),
 			tx.Bucket(counters).ForEach(func(k, b []byte) error {
 				var c records.Counter
 				err := json.Unmarshal(b, &c)

@@ -150,11 +150,8 @@ func sound(owner overlay.NodeID) func(*bbolt.DB) error {
 		return db.View(func(tx *bbolt.Tx) error {
 			known := summed(tx)
 			if err := each(tx, func(bucket, k, v []byte) error {
-				sum := []byte(nil)
-				if known {
-					sum = tx.Bucket(sums).Get(sumKey(bucket, k))
-				}
-				if !json.Valid(v) || (known && string(sum) != string(sumOf(v))) {
+				if known && string(tx.Bucket(sums).Get(sumKey(bucket, k))) != string(sumOf(v)) ||
+					!known && !json.Valid(v) {
 					return fmt.Errorf("%w: %s %q is not as it was written", disk.ErrDamaged,
 						bucket, k)
 				}

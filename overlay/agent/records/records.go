@@ -5,11 +5,12 @@
 package records
 
 import (
+	"bytes"
 	"crypto/ed25519"
-	"encoding/json"
 	"maps"
 	"net/netip"
 	"slices"
+	"strconv"
 
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -31,9 +32,15 @@ type Statement struct {
 
 // Version orders the statements of one network.
 func (s Statement) Version() overlay.Version {
-	var r overlay.Record
-	_ = json.Unmarshal(s.Signed.Body, &r)
-	return r.Version()
+	return overlay.Version{Incarnation: s.number(`"incarnation":`), Number: s.number(`"number":`)}
+}
+
+// number is what follows a key in the record, or 0. This node has encoded it, with the version
+// before all that people name; to decode the whole takes fifty times as long.
+func (s Statement) number(key string) uint64 {
+	_, rest, _ := bytes.Cut(s.Signed.Body, []byte(key))
+	n, _ := strconv.ParseUint(string(rest[:max(0, bytes.IndexAny(rest, ",}"))]), 10, 64)
+	return n
 }
 
 // Signer is as whom this node signs its records of a network.
