@@ -30,9 +30,18 @@ func (b *bench) create(ctx context.Context) error {
 	return nil
 }
 
-// creates measures eight clients of one manager that make networks as fast as they are made.
+// creates measures clients of one manager that make networks as fast as they are made.
 func (b *bench) creates(ctx context.Context) error {
-	clients, hangUp := programs(b.c.Host(1), 8)
+	few := figure{Want: []want{atLeast(median, 1000)}, Swarm: "202*"}
+	if err := b.createsBy(ctx, 8, few); err != nil {
+		return err
+	}
+	return b.createsBy(ctx, 64, figure{Want: []want{atLeast(median, 3000)}})
+}
+
+// createsBy completes the figure of n clients.
+func (b *bench) createsBy(ctx context.Context, n int, f figure) error {
+	clients, hangUp := programs(b.c.Host(1), n)
 	defer hangUp()
 	s, err := repeat(max(5, b.n/20), func(int) (float64, error) {
 		const each = 400
@@ -47,11 +56,9 @@ func (b *bench) creates(ctx context.Context) error {
 		return each / took * 1000, share(clients, each,
 			func(a *api, i int) error { return a.removeNetwork(ctx, name(i)) })
 	})
-	b.add(figure{
-		Name: "network creates with 8 clients", Unit: "1/s", Want: []want{atLeast(median, 1000)},
-		Swarm: "202*",
-		Note:  "at one manager's socket; a sample is 400 creates",
-	}, s)
+	f.Name, f.Unit = fmt.Sprintf("network creates with %d clients", n), "1/s"
+	f.Note = "at one manager's socket; a sample is 400 creates"
+	b.add(f, s)
 	return err
 }
 

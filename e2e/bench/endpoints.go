@@ -42,7 +42,7 @@ func (b *bench) endpoints(ctx context.Context) error {
 	}
 	b.add(figure{
 		Name: "a node with 10,000 endpoints starts → all are programmed on another", Unit: "ms",
-		Want: []want{atMost(most, 2000)},
+		Want: []want{atMost(most, 1000)},
 		Note: "to the last of 40,000 entries in the kernel; each node checks 10,000 signatures, " +
 			"both on these cores",
 	}, []float64{ms(last.Sub(begin))})

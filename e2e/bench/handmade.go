@@ -27,8 +27,8 @@ func handmade(ctx context.Context, a, b *lab.Host, mtu int) (way, error) {
 	return handmadeWay(a, b), nil
 }
 
-// handmadeSealed is handmade over wireguard-go, whose device is in a namespace that is the
-// VXLAN's underlay.
+// handmadeSealed is handmade over WireGuard, whose device is in a namespace that is the VXLAN's
+// underlay. As with heddle it is the kernel's where that has one, else wireguard-go.
 func handmadeSealed(ctx context.Context, a, b *lab.Host, mtu int) (way, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -39,7 +39,7 @@ func handmadeSealed(ctx context.Context, a, b *lab.Host, mtu int) (way, error) {
 	for i, h := range hosts {
 		key, err := h.Output(ctx, "sh", "-ec", wireguardByHand, "sh", program)
 		if err != nil {
-			return way{}, fmt.Errorf("start wireguard-go: %w", err)
+			return way{}, fmt.Errorf("make a WireGuard device: %w", err)
 		}
 		keys[i] = strings.TrimSpace(key)
 	}
@@ -51,15 +51,17 @@ func handmadeSealed(ctx context.Context, a, b *lab.Host, mtu int) (way, error) {
 				"nodad\nip -n hand-wg link set hand0 mtu 1440 up\n", inner[i]) +
 			handmadeSide("-n hand-wg", inner[i], inner[1-i], 1+i, 2-i, mtu)
 		if err := h.Run(ctx, "sh", "-ec", lines); err != nil {
-			return way{}, fmt.Errorf("make a VXLAN over wireguard-go by hand: %w", err)
+			return way{}, fmt.Errorf("make a VXLAN over WireGuard by hand: %w", err)
 		}
 	}
 	return handmadeWay(a, b), nil
 }
 
+// wireguardByHand gives wireguard-go a session of its own, as heddle's has: the scheduler may share
+// the processors by sessions.
 const wireguardByHand = `
 ip netns add hand-wg
-"$1" hand0 >/dev/null 2>&1
+ip link add hand0 type wireguard 2>/dev/null || setsid -w "$1" hand0 >/dev/null 2>&1
 key=$(wg genkey)
 echo "$key" | wg set hand0 listen-port 51820 private-key /dev/stdin
 echo "$key" | wg pubkey
