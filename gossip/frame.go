@@ -86,7 +86,11 @@ type record struct {
 func encodeBatch(b table.Batch, trust overlay.Trust) batch {
 	out := batch{Owner: b.Owner, UpTo: b.UpTo}
 	at := map[string]int{}
-	for _, c := range b.Claims {
+	for n, c := range b.Claims {
+		if n > 0 && bytes.Equal(c.Lease.Sig, b.Claims[n-1].Lease.Sig) {
+			out.Records = append(out.Records, record{c.Signed, out.Records[n-1].Lease})
+			continue
+		}
 		lease := trust.CurrentLease(c.Lease, c.Record.Network, c.Record.Owner)
 		d := lease.Digest()
 		i, ok := at[d]

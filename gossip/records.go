@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"encoding/json"
 	"maps"
 	"math/rand/v2"
@@ -22,6 +23,7 @@ type records struct {
 	nodes     *directory
 	counters  *counters
 	revisions *revisions
+	check     checker
 	bulk      sync.Mutex // one large batch at a time is checked
 
 	mu       sync.Mutex
@@ -157,17 +159,18 @@ func (r *records) state(
 ) ([]overlay.Claim, error) {
 	trust := r.trust()
 	lease = trust.CurrentLease(lease, network, r.self)
-	l, err := trust.CheckLease(lease)
-	if err != nil {
-		return nil, err
+	l := r.check.lease(trust, lease)
+	if l.err != nil {
+		return nil, l.err
 	}
-	var claims []overlay.Claim
-	for _, s := range signed {
-		c, err := trust.CheckRecordUnder(s, lease, l)
-		if err != nil {
-			return nil, err
+	claims, errs := make([]overlay.Claim, len(signed)), make([]error, len(signed))
+	inParts(len(signed), func(from, to int) {
+		for i := from; i < to; i++ {
+			claims[i], errs[i] = trust.CheckOwnRecord(signed[i], lease, l.Lease)
 		}
-		claims = append(claims, c)
+	})
+	if err := cmp.Or(errs...); err != nil {
+		return nil, err
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -201,41 +204,24 @@ func (r *records) merge(from overlay.NodeID, parts []part) (late bool) {
 	return late
 }
 
-// mergeBatch checks a batch record by record. What does not pass is counted and changes nothing.
+// mergeBatch checks the records of a batch. What does not pass is counted and changes nothing.
 // A batch with a refused record does not move the mark past it. After a cut two exchanges often
 // bring the same: of many records, those that the first has brought are not checked again.
 func (r *records) mergeBatch(from overlay.NodeID, network overlay.NetworkID, b batch) {
-	trust := r.trust()
 	if len(b.Leases) > len(b.Records) {
 		r.counters.refused("record", from, overlay.Errorf(overlay.Invalid,
 			"%d leases for %d records", len(b.Leases), len(b.Records)))
 		return
 	}
-	leases := make([]overlay.Lease, len(b.Leases))
-	bad := make([]error, len(b.Leases))
-	for i, s := range b.Leases {
-		leases[i], bad[i] = trust.CheckLease(s)
-	}
-	in, whole := table.Batch{Owner: b.Owner, UpTo: b.UpTo}, true
-	bulk := len(b.Records) >= bulkSize
-	if bulk {
+	if len(b.Records) >= bulkSize {
 		r.bulk.Lock()
 		defer r.bulk.Unlock()
+		b.Records = r.unknown(network, b)
 	}
-	for _, s := range b.Records {
-		if bulk && r.isKnown(network, b.Owner, s.Signed) {
-			continue
-		}
-		if s.Lease < 0 || s.Lease >= len(leases) {
-			r.counters.count("records refused: " + string(overlay.Invalid))
-			whole = false
-			continue
-		}
-		err := bad[s.Lease]
-		var c overlay.Claim
-		if err == nil {
-			c, err = trust.CheckRecordUnder(s.Signed, b.Leases[s.Lease], leases[s.Lease])
-		}
+	claims, errs := r.check.records(r.trust(), b)
+	in, whole := table.Batch{Owner: b.Owner, UpTo: b.UpTo, Claims: claims[:0]}, true
+	for i, c := range claims {
+		err := errs[i]
 		if err == nil && (c.Record.Network != network || c.Record.Owner != b.Owner) {
 			err = overlay.Errorf(overlay.Denied, "record: not of its batch's network and owner")
 		}
@@ -254,20 +240,28 @@ func (r *records) mergeBatch(from overlay.NodeID, network overlay.NetworkID, b b
 	}
 }
 
-// isKnown says whether a record that was not checked yet could bring nothing new.
-func (r *records) isKnown(network overlay.NetworkID, owner overlay.NodeID, s overlay.Signed) bool {
-	var said struct { // what is looked at of an overlay.Record
-		Endpoint    overlay.EndpointID `json:"endpoint"`
-		Incarnation uint64             `json:"incarnation"`
-		Number      uint64             `json:"number"`
+// unknown are the records of a batch, not checked yet, that may bring something new.
+func (r *records) unknown(network overlay.NetworkID, b batch) (out []record) {
+	for i, s := range b.Records {
+		var said struct { // what is looked at of an overlay.Record
+			Endpoint    overlay.EndpointID `json:"endpoint"`
+			Incarnation uint64             `json:"incarnation"`
+			Number      uint64             `json:"number"`
+		}
+		err := json.Unmarshal(s.Body, &said)
+		v := overlay.Version{Incarnation: said.Incarnation, Number: said.Number}
+		r.mu.Lock()
+		held := r.table.Holds(network, b.Owner, said.Endpoint, v)
+		newest := r.table.Newest(network, b.Owner)
+		r.mu.Unlock()
+		if v.Compare(newest) > 0 { // so are those that follow, which need not be read twice
+			return append(out, b.Records[i:]...)
+		}
+		if err != nil || !held {
+			out = append(out, s)
+		}
 	}
-	if json.Unmarshal(s.Body, &said) != nil {
-		return false
-	}
-	v := overlay.Version{Incarnation: said.Incarnation, Number: said.Number}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.table.Holds(network, owner, said.Endpoint, v)
+	return out
 }
 
 // mergeClaims takes checked claims into the table, if this node follows the network. An error says
@@ -381,7 +375,8 @@ func (r *records) learnParticipants(from overlay.NodeID, parts []part) {
 		if p.Lease == nil {
 			continue
 		}
-		l, err := trust.CheckLease(*p.Lease)
+		l := r.check.lease(trust, *p.Lease)
+		err := l.err
 		if err == nil && (l.Network != p.Network || l.Node != from) {
 			err = overlay.Errorf(overlay.Denied,
 				"lease: not of the network that it is given for, or not of who gives it")

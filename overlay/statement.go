@@ -5,6 +5,8 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
+
+	"github.com/heddle-net/heddle/overlay/signatures"
 )
 
 // Domain separates the kinds of signed statement, so that a signature over one can't be
@@ -111,13 +113,32 @@ func Sign(d Domain, key ed25519.PrivateKey, body any) (Signed, error) {
 
 // verify checks the signature and the version, then decodes the body into v.
 func (s Signed) verify(d Domain, pub ed25519.PublicKey, v any) error {
+	if err := s.checkSignature(d, pub); err != nil {
+		return err
+	}
+	return s.Decode(d, v)
+}
+
+func (s Signed) checkSignature(d Domain, pub ed25519.PublicKey) error {
 	if len(s.Body) > MaxStatement {
 		return Errorf(Invalid, "%s of %d bytes is too long", d, len(s.Body))
 	}
 	if len(pub) != ed25519.PublicKeySize || !ed25519.Verify(pub, toSign(d, s.Body), s.Sig) {
 		return Errorf(Denied, "%s: wrong signature", d)
 	}
-	return s.Decode(d, v)
+	return nil
+}
+
+// allSigned is checkSignature for many at once. It does not tell which one fails.
+func allSigned(d Domain, pub ed25519.PublicKey, all []Signed) bool {
+	batch := make([]signatures.Signed, len(all))
+	for i, s := range all {
+		if len(s.Body) > MaxStatement {
+			return false
+		}
+		batch[i] = signatures.Signed{Message: toSign(d, s.Body), Signature: s.Sig}
+	}
+	return signatures.AllValid(pub, batch)
 }
 
 // Decode reads the body without checking the signature: for statements that were checked

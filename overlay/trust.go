@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"crypto/ed25519"
+	"encoding/json"
 	"net/netip"
 	"slices"
 	"strings"
@@ -146,8 +147,42 @@ func (t Trust) CheckRecord(rec, lease Signed) (Claim, error) {
 
 // CheckRecordUnder is CheckRecord for a lease that CheckLease has passed already.
 func (t Trust) CheckRecordUnder(rec, lease Signed, l Lease) (Claim, error) {
+	if err := rec.checkSignature(DomainRecord, l.Key); err != nil {
+		return Claim{}, err
+	}
+	return t.claim(rec, lease, l)
+}
+
+// CheckRecordsUnder is CheckRecordUnder for many, and faster. The Nth claim or error is of the Nth
+// record.
+func (t Trust) CheckRecordsUnder(all []Signed, lease Signed, l Lease) ([]Claim, []error) {
+	check := t.CheckRecordUnder
+	if len(all) > 1 && allSigned(DomainRecord, l.Key, all) {
+		check = t.claim
+	}
+	claims, errs := make([]Claim, len(all)), make([]error, len(all))
+	for i, rec := range all {
+		claims[i], errs[i] = check(rec, lease, l)
+	}
+	return claims, errs
+}
+
+// CheckOwnRecord is CheckRecordUnder for a record that this node has signed itself: of the
+// signature it checks only that it names the lease's key.
+func (t Trust) CheckOwnRecord(rec, lease Signed, l Lease) (Claim, error) {
+	if rec.Key != KeyIDOf(l.Key) {
+		return Claim{}, Errorf(Denied, "record: not signed by the key of its lease")
+	}
+	return t.claim(rec, lease, l)
+}
+
+// claim checks all of a record but its signature.
+func (t Trust) claim(rec, lease Signed, l Lease) (Claim, error) {
 	var r Record
-	if err := rec.verify(DomainRecord, l.Key, &r); err != nil {
+	if json.Unmarshal(rec.Body, &r) != nil { // Decode reads twice, to blame an unknown version
+		return Claim{}, rec.Decode(DomainRecord, &r)
+	}
+	if err := CheckVersion(string(DomainRecord), r.V); err != nil {
 		return Claim{}, err
 	}
 	if err := t.here(DomainRecord, r.Place); err != nil {

@@ -10,6 +10,7 @@
 package table
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -223,17 +224,22 @@ func (t *Table) Missing(n overlay.NetworkID, theirs Digest) []Batch {
 	for _, id := range slices.Sorted(maps.Keys(owners)) {
 		o, has := owners[id], theirs[id]
 		b := Batch{Owner: id, UpTo: o.upTo()}
+		var newer []*overlay.Claim // claims are large: they are copied once
 		for _, c := range o.claims {
 			if c.Record.Version().Compare(has) > 0 {
-				b.Claims = append(b.Claims, *c)
+				newer = append(newer, c)
 			}
 		}
-		if len(b.Claims) == 0 && b.UpTo.Compare(has) <= 0 {
+		if len(newer) == 0 && b.UpTo.Compare(has) <= 0 {
 			continue
 		}
-		slices.SortFunc(b.Claims, func(x, y overlay.Claim) int {
-			return x.Record.Version().Compare(y.Record.Version())
+		slices.SortFunc(newer, func(x, y *overlay.Claim) int { // all are of one incarnation
+			return cmp.Compare(x.Record.Number, y.Record.Number)
 		})
+		b.Claims = slices.Grow(b.Claims, len(newer))
+		for _, c := range newer {
+			b.Claims = append(b.Claims, *c)
+		}
 		out = append(out, b)
 	}
 	return out
