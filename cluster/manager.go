@@ -203,6 +203,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	})
 	defer h.Close()
 	defer m.holders.Close()
+	m.Client.SetOwn(h)
+	defer m.Client.SetOwn(nil)
 	g, gctx := errgroup.WithContext(serveCtx)
 	g.Go(func() error { return api.Serve(gctx, m.Port.Listener(pki.ALPNAPI), h, m.Log) })
 	g.Go(func() error { return api.ServeJoin(gctx, m.Port.Listener(pki.ALPNJoin), h, m.Log) })
