@@ -20,6 +20,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/names"
 )
 
+const (
+	// LabelEnable must be true for the other labels to count.
+	LabelEnable = "traefik.enable"
+	// Incomplete is its value where some of a container's labels did not fit into its record.
+	Incomplete = "incomplete"
+)
+
 // source is a service or a workload with its labels.
 type source struct {
 	kind, name string
@@ -111,7 +118,11 @@ func merge(all []source) (config section, problems []string) {
 // elements are those of a source, with the servers of its services. One wrong label costs all of
 // them: it may be the one that asks for a password.
 func (from source) elements() (map[element]section, map[element][]section, error) {
-	if on, err := strconv.ParseBool(from.labels["traefik.enable"]); err != nil {
+	if from.labels[LabelEnable] == Incomplete {
+		return nil, nil, errors.New("its labels are too long for heddle; move some options to a " +
+			"service, or to Traefik's file provider")
+	}
+	if on, err := strconv.ParseBool(from.labels[LabelEnable]); err != nil {
 		return nil, nil, errors.New("it lacks the label traefik.enable=true")
 	} else if !on {
 		return nil, nil, nil

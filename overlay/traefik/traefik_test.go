@@ -59,6 +59,7 @@ func TestAWrongLabelCostsItsOwnRoutesAlone(t *testing.T) {
 	want, _ := written(t, web(1, rule))
 	for labels, problem := range map[string]string{
 		"enable=false":                                  "",
+		"enable=incomplete":                             "too long",
 		"enable=":                                       "traefik.enable=true",
 		"http.routers.x.middleware=auth":                "does not know",
 		"http.routers":                                  "does not know",
