@@ -33,6 +33,16 @@ type Endpoint struct {
 	Container ContainerRef `json:"Container,omitzero"` // that it follows; on its own node alone
 }
 
+// Addresses are those that it has, IPv4 first.
+func (e Endpoint) Addresses() (all []netip.Prefix) {
+	for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {
+		if p.IsValid() {
+			all = append(all, p)
+		}
+	}
+	return all
+}
+
 // ContainerRef is a container of an engine on the node.
 type ContainerRef struct {
 	Engine string `json:"engine,omitempty"` // its socket
@@ -131,6 +141,8 @@ type AttachRequest struct {
 	GwPriority int `json:"gwPriority,omitempty"`
 
 	Publish []Publish `json:"publish,omitempty"` // ports of this host that lead to the workload
+	// the caller listens at those ports to keep them free, as Podman does: that is no conflict
+	PortsReserved bool `json:"portsReserved,omitempty"`
 	// of what its network allows; a repeated request replaces what was allowed before
 	Allow Allowance `json:"allow,omitzero"`
 	// of this endpoint alone; a command runs as this node's root
@@ -185,6 +197,26 @@ type AttachReply struct {
 	Silent   []string `json:"silent,omitempty"` // participants that have not acknowledged in time
 	// what stands in the workload's way on this host, each with what to type
 	Warnings []string `json:"warnings,omitempty"`
+	Settings Settings `json:"settings,omitzero"`
+}
+
+// Settings are what a workload has in a network beside its addresses, for container runtimes,
+// which report them and write the resolv.conf themselves.
+type Settings struct {
+	Gateways     []netip.Addr `json:"gateways,omitempty"`     // at most one of each family
+	DefaultRoute bool         `json:"defaultRoute,omitempty"` // one leads through the network
+	Nameservers  []netip.Addr `json:"nameservers,omitempty"`
+	Search       []string     `json:"search,omitempty"`
+}
+
+// Gateway is the one for an address of the workload, or the zero Addr.
+func (s Settings) Gateway(of netip.Addr) netip.Addr {
+	for _, g := range s.Gateways {
+		if g.Is4() == of.Is4() {
+			return g
+		}
+	}
+	return netip.Addr{}
 }
 
 // Validate checks what can be checked without the network.

@@ -25,7 +25,7 @@ func main() {
 	config, _ := os.UserConfigDir() // a service has none, and no contexts
 	c := &cli{in: os.Stdin, out: os.Stdout, err: os.Stderr, env: os.Getenv, now: time.Now}
 	c.target.contexts = contexts(config)
-	code := c.run(ctx, os.Args[1:])
+	code := c.start(ctx, os.Args[0], os.Args[1:])
 	stop()
 	os.Exit(code)
 }
@@ -104,7 +104,7 @@ func (c *cli) root() *cobra.Command {
 		networkCmd(c), serviceCmd(c), updateCmd(c), attachCmd(c), detachCmd(c), endpointCmd(c),
 		resolveCmd(c), runCmd(c), caCmd(c), keyCmd(c), wireguardCmd(c),
 		unlockCmd(c), unlockKeyCmd(c), contextCmd(c), dialStdioCmd(c),
-		dashboardCmd(c), supportBundleCmd(c))
+		dashboardCmd(c), supportBundleCmd(c), cniCmd(c), podmanCmd(c))
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetIn(c.in)
 	root.SetOut(c.out)

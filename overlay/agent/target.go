@@ -91,7 +91,7 @@ func (c *common) lookAt(t *target, r overlay.AttachRequest) (err error) {
 		t.session = r.Session
 		t.start, err = c.Processes.Started(r.Session)
 	}
-	if err == nil && len(r.Publish) > 0 {
+	if err == nil && len(r.Publish) > 0 && !r.PortsReserved {
 		t.bound, err = c.Datapath.Bound()
 	}
 	if err == nil && r.Host {

@@ -4,10 +4,12 @@ package daemon
 
 import (
 	"context"
+	"net/netip"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/names"
 	"github.com/heddle-net/heddle/overlay/socket"
 )
 
@@ -35,7 +37,29 @@ func (n node) Attach(
 	if err != nil {
 		return reply, err
 	}
-	return a.Attach(ctx, r)
+	reply, err = a.Attach(ctx, r)
+	if def, known := (dockerNode{n}).Network(reply.Endpoint.NetworkID); known {
+		reply.Settings = settingsOf(def, reply.Endpoint)
+	}
+	return reply, err
+}
+
+// settingsOf are the gateways and resolvers of an endpoint. Another's driver decides on its own.
+func settingsOf(n overlay.Network, e overlay.Endpoint) (s overlay.Settings) {
+	if n.HasNoLinks() || n.HasPluginDriver() {
+		return s
+	}
+	for _, p := range e.Addresses() {
+		if sub, ok := n.SubnetOf(p.Addr()); ok && !n.IsReachedByRoutes() {
+			s.Gateways = append(s.Gateways, sub.Gateway)
+		}
+	}
+	s.DefaultRoute = !n.Internal && e.Namespace != "" // the host keeps its own
+	s.Nameservers, s.Search = s.Gateways, []string{names.Domain}
+	if n.IsOnHostSegment() {
+		s.Nameservers = []netip.Addr{names.Loopback}
+	}
+	return s
 }
 
 // Detach passes a detach on to the agent.
