@@ -140,11 +140,15 @@ func (f *Follower) Problems() []string {
 // Run follows the engine until ctx ends. An engine that is absent or ends is looked for again.
 func (f *Follower) Run(ctx context.Context) {
 	defer f.Close()
-	for ctx.Err() == nil {
+	for failedBefore := false; ctx.Err() == nil; {
 		var problems []string
-		if err := f.follow(ctx); err != nil && !errors.Is(err, ErrAbsent) && ctx.Err() == nil {
+		err := f.follow(ctx)
+		failed := err != nil && !errors.Is(err, ErrAbsent) && ctx.Err() == nil
+		// An engine that ends while it is asked fails once, and without delay.
+		if failed && (failedBefore || errors.Is(err, context.DeadlineExceeded)) {
 			problems = []string{err.Error()}
 		}
+		failedBefore = failed
 		f.setProblems(f.shows, problems)
 		f.setProblems(f.names, nil)
 		select {
