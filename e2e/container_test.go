@@ -68,6 +68,53 @@ func TestAContainerIsAttached(t *testing.T) {
 	w.isGone(a, "job")
 }
 
+// A container has networks from Docker and by hand beside each other, whichever came first.
+func TestAContainerIsConnectedBothWays(t *testing.T) {
+	t.Parallel()
+	hosts := start(t, cluster.Config{Managers: 1, Workers: 1})
+	w := hosts.dock(hosts.Workers())
+	m, a := w.Host(1), w.Host(2)
+	for _, n := range []string{"blue", "green", "red"} {
+		w.shown(n)
+		w.attach(m, "in-"+n, n)
+	}
+	has := func(networks ...string) {
+		t.Helper()
+		w.isIn(a, "job", networks...)
+		for _, n := range networks {
+			w.resolves(a, "job", "in-"+n, w.endpoint(m, "in-"+n).IPv4.Addr())
+			w.docker(a, "exec", "job", "ping", "-c", "1", "-W", "5", "in-"+n)
+		}
+	}
+	w.docker(a, "network", "create", "--internal", "dockers")
+	w.runs(a, "job", "dockers")
+	w.ok(a, "attach", "--container", "job", "--network", "blue")
+	w.docker(a, "network", "connect", "green", "job")
+	has("blue", "green")
+	w.refused(a, 1, []string{"in network green already"}, "attach", "twice", "--container", "job", "--network", "green")
+	w.ok(a, "network", "connect", "red", "job")
+	has("blue", "green", "red")
+	w.docker(a, "stop", "job")
+	w.docker(a, "start", "job")
+	has("blue", "green", "red")
+	w.docker(a, "network", "disconnect", "green", "job")
+	w.docker(a, "network", "connect", "blue", "job") // which takes the place of the one by hand
+	w.soon(patience, "the workload has Docker's address", func(context.Context) error {
+		if e := w.endpoint(a, "job"); e.IPv4.Addr() != w.addr(a, "job", "blue") {
+			return fmt.Errorf("it is %+v", e)
+		}
+		return nil
+	})
+	has("blue", "red")
+	w.ok(a, "network", "disconnect", "red", "job")
+	has("blue")
+	w.ok(a, "network", "connect", "green", "job")
+	w.sh(a, "docker stop job && docker network connect green job && docker start job")
+	has("blue", "green")
+	w.docker(a, "rm", "-f", "job")
+	w.isIn(a, "job")
+}
+
 // podman is a command line of Podman that keeps everything in the host's /run.
 func podman(args ...string) []string {
 	return append([]string{

@@ -219,7 +219,6 @@ func TestDockerContainers(t *testing.T) {
 	})
 	t.Run("several networks", func(t *testing.T) {
 		w := of(t)
-		w.refused(b, 1, []string{"`docker network connect walled app-near`"}, "attach", "--container", "app-near", "--network", "walled")
 		w.docker(b, "network", "connect", "walled", "app-near")
 		w.docker(b, "exec", "app-near", "ping", "-c", "1", "-W", "1", w.addr(a, "walled-far", "walled").String())
 		w.docker(b, "network", "disconnect", "walled", "app-near")

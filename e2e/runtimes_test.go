@@ -251,6 +251,7 @@ func byPodman(w world, m, a *lab.Host, second string) {
 	w.prints(a, "podman inspect web", `"IPAddress": "10.70.0.201"`)
 	w.prints(m, "heddle resolve shop --network app", "10.70.0.201")
 	w.servesRoot(m, a, 8080)
+	w.sh(a, "heddle network connect "+second+" web && podman exec web ip link show heddle0 && heddle network disconnect "+second+" web")
 	w.sh(a, "podman network connect "+second+" web && podman stop -t 0 web && podman start web")
 	w.isIn(a, "web", "app", second)
 	w.servesRoot(m, a, 8080)

@@ -52,6 +52,7 @@ type ContainerRef struct {
 // Description is what a workload is called and behind, once that is known of one that stands.
 type Description struct {
 	Name      string
+	Container string                   // its ID: what follows it may have the name, too
 	Endpoints map[EndpointID]Described // all that the workload has on the node
 }
 
@@ -119,6 +120,8 @@ type AttachRequest struct {
 	Service string            `json:"service,omitempty"`
 	Labels  map[string]string `json:"labels,omitempty"`
 	IfName  string            `json:"ifname,omitempty"` // "" is the first free eth0, eth1, …
+	// an engine counts eth0, eth1, … there without looking: the default is heddle0, heddle1, …
+	BesideEngine bool `json:"-"`
 	// path of a namespace; without any target, where the workload is already, else
 	// /run/netns/NAME is made
 	Netns string `json:"netns,omitempty"`

@@ -29,7 +29,7 @@ that speak CNI find the network under its own name.`,
 	confDir := fs.String("conf-dir", "/etc/cni/net.d", "`directory` of its configurations")
 	force := fs.BoolP("force", "f", false, "replace a configuration list that was changed")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		n, err := c.networkToInstall(cmd, network)
+		n, err := networkToInstall(c, cmd, network)
 		if err != nil {
 			return err
 		}
@@ -41,7 +41,7 @@ that speak CNI find the network under its own name.`,
 		if err != nil {
 			return err
 		}
-		if err := c.linkPlugin(filepath.Join(*binDir, cni.Type)); err != nil {
+		if err := linkPlugin(c, filepath.Join(*binDir, cni.Type)); err != nil {
 			return err
 		}
 		path := filepath.Join(*confDir, "heddle-"+n.Name+".conflist")

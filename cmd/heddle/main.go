@@ -25,7 +25,7 @@ func main() {
 	config, _ := os.UserConfigDir() // a service has none, and no contexts
 	c := &cli{in: os.Stdin, out: os.Stdout, err: os.Stderr, env: os.Getenv, now: time.Now}
 	c.target.contexts = contexts(config)
-	code := c.start(ctx, os.Args[0], os.Args[1:])
+	code := runAs(ctx, c, os.Args[0], os.Args[1:])
 	stop()
 	os.Exit(code)
 }

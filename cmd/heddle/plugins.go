@@ -17,21 +17,21 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// start runs the program as what the path says that it was called by: a plugin of a container
+// runAs runs the program as what the path says that it was called by: a plugin of a container
 // runtime, or the command line. It returns the exit code.
-func (c *cli) start(ctx context.Context, path string, args []string) int {
+func runAs(ctx context.Context, c *cli, path string, args []string) int {
 	switch {
 	case filepath.Base(path) == cni.Type:
-		return cni.Run(ctx, c.asPlugin(args))
+		return cni.Run(ctx, asPlugin(c, args))
 	case filepath.Base(filepath.Dir(path)) == netavarkDir:
-		return netavark.Run(ctx, c.asPlugin(args))
+		return netavark.Run(ctx, asPlugin(c, args))
 	}
 	return c.run(ctx, args)
 }
 
 // asPlugin is the process as a plugin sees it. That asks this host's daemon, whatever context its
 // user has.
-func (c *cli) asPlugin(args []string) execplugin.Process {
+func asPlugin(c *cli, args []string) execplugin.Process {
 	return execplugin.Process{
 		Args: args, Env: c.env, In: c.in, Out: c.out, Version: thisVersion().Version,
 		Node: func(socket string) execplugin.Node {
@@ -42,7 +42,7 @@ func (c *cli) asPlugin(args []string) execplugin.Process {
 
 // linkPlugin makes path a symbolic link to this program, so that an upgrade reaches the plugin,
 // and prints it. A link that leads elsewhere is replaced.
-func (c *cli) linkPlugin(path string) error {
+func linkPlugin(c *cli, path string) error {
 	program, err := os.Executable()
 	if err != nil {
 		return err
@@ -67,7 +67,7 @@ func (c *cli) linkPlugin(path string) error {
 }
 
 // networkToInstall asks this host's daemon for the network that --network names.
-func (c *cli) networkToInstall(cmd *cobra.Command, ref string) (n overlay.NetworkRow, err error) {
+func networkToInstall(c *cli, cmd *cobra.Command, ref string) (n overlay.NetworkRow, err error) {
 	if ref == "" {
 		return n, usagef(cmd, "%s needs a network; add --network, `heddle network ls` lists them",
 			verb(cmd))
@@ -78,7 +78,8 @@ func (c *cli) networkToInstall(cmd *cobra.Command, ref string) (n overlay.Networ
 	n, err = send(c, cmd, (*local.Client).Network, ref)
 	if n.Driver == overlay.DriverHost || n.Driver == overlay.DriverNone {
 		return n, overlay.Errorf(overlay.Unsupported,
-			"network %s (driver %s) has no interface for a container; use another", n.Name, n.Driver)
+			"network %s (driver %s) has no interface for a container; use another", n.Name,
+			n.Driver)
 	}
 	return n, err
 }

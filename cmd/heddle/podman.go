@@ -28,7 +28,7 @@ for one that uses CNI there is "heddle cni install".`,
 		if err := c.target.needsHost(verb(cmd)); err != nil {
 			return err
 		}
-		return c.linkPlugin(filepath.Join(*dir, "heddle"))
+		return linkPlugin(c, filepath.Join(*dir, "heddle"))
 	}
 	return group("podman", "Use networks with Podman", cmd)
 }

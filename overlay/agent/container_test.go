@@ -95,6 +95,7 @@ func TestReattach(t *testing.T) {
 			t.Errorf("while the container does not run: %+v", got)
 		}
 		for _, pid := range []int{8, 8, 9} { // the last time nobody has seen that it ended
+			w.set(func() { w.inodes[processNS(pid-1)] = gone })
 			if err := a.Reattach(t.Context(), ref, pid); err != nil {
 				t.Fatal(err)
 			}

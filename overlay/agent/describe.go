@@ -47,7 +47,7 @@ func (st *state) makeWayForName(d overlay.Description) (busy chan struct{}, err 
 		case !described && e.Workload != d.Name, e.leaving != nil:
 		case e.changing != nil:
 			return e.changing, nil
-		case described:
+		case described, d.Container != "" && e.Container.ID == d.Container:
 		case e.state == overlay.EndpointLost && e.Container.ID == "":
 			st.dropLost(e)
 		default:

@@ -38,8 +38,8 @@ func (all endpoints) changing(id overlay.NetworkID, workload string) chan struct
 	return nil
 }
 
-// chooseIfName is the name asked for, or the first ethN, on the host heddleN, that is free in the
-// namespace.
+// chooseIfName is the name asked for, or the first ethN, on the host and beside an engine heddleN,
+// that is free in the namespace.
 func (all endpoints) chooseIfName(r overlay.AttachRequest, t target) (string, error) {
 	taken := map[string]bool{}
 	for _, name := range t.links {
@@ -59,7 +59,7 @@ func (all endpoints) chooseIfName(r overlay.AttachRequest, t target) (string, er
 		return r.IfName, nil
 	}
 	base := "eth"
-	if t.Host {
+	if t.Host || r.BesideEngine {
 		base = "heddle"
 	}
 	for i := 0; ; i++ {

@@ -64,8 +64,8 @@ type Container struct {
 	ID      string
 	Name    string
 	Running bool
-	PID     int // of a running one; in the answer of Container alone, like the next
-	Host    bool
+	PID     int    // of a running one; in the answer of Container alone, like the next
+	Mode    string // of its network: "host", "none", or what the engine has else
 	// why it did not start when the engine last tried, of one that the engine is to keep running
 	Failure string
 	Labels  map[string]string
@@ -215,7 +215,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 	}
 	return Container{
 		ID: r.ID, Name: strings.TrimPrefix(r.Name, "/"), Running: r.State.Running, PID: r.State.Pid,
-		Host: r.HostConfig.NetworkMode == "host", Failure: r.State.Error,
+		Mode: r.HostConfig.NetworkMode, Failure: r.State.Error,
 		Labels: r.Config.Labels, Places: r.NetworkSettings.places(),
 	}, err
 }

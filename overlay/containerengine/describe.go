@@ -35,7 +35,8 @@ func describe(
 	}
 	for _, c := range containers {
 		d, news := overlay.Description{
-			Name: workload(c), Endpoints: map[overlay.EndpointID]overlay.Described{},
+			Name: workload(c), Container: c.ID,
+			Endpoints: map[overlay.EndpointID]overlay.Described{},
 		}, false
 		for _, e := range in[c.ID] {
 			id := e.Labels[dockerplugin.LabelEndpoint]

@@ -361,6 +361,10 @@ func (f *Follower) named(ctx context.Context, problem func(error)) {
 			problem(f.detach(ctx, e))
 		}
 	}
+	if err := f.detachReplaced(ctx, own); err != nil {
+		problem(err)
+		return
+	}
 	news, problems := describe(containers, f.places, own)
 	for _, p := range problems {
 		problem(errors.New(p))
@@ -373,6 +377,26 @@ func (f *Follower) named(ctx context.Context, problem func(error)) {
 		}
 		cancel()
 	}
+}
+
+// detachReplaced takes off what was attached to a container by hand in a network that it has from
+// Docker by now, which has connected it while it did not run.
+func (f *Follower) detachReplaced(ctx context.Context, dockers []overlay.Endpoint) error {
+	has := map[string][]overlay.NetworkID{}
+	for _, e := range dockers {
+		if id := f.places[e.Labels[dockerplugin.LabelEndpoint]].container; id != "" {
+			has[id] = append(has[id], e.NetworkID)
+		}
+	}
+	own, err := f.workloads.Endpoints(ctx)
+	for _, e := range own {
+		if slices.Contains(has[e.Container.ID], e.NetworkID) {
+			f.log.Info("Docker has connected a container to a network in which it was by hand; "+
+				"that endpoint is detached", "workload", e.Name, "network", e.NetworkName)
+			err = errors.Join(err, f.detach(ctx, e))
+		}
+	}
+	return err
 }
 
 // locate finds the containers of Docker's endpoints. While a container starts, or gets a further

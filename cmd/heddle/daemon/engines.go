@@ -6,12 +6,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"sync"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/containerengine"
 	"github.com/heddle-net/heddle/overlay/dockerplugin"
+	"github.com/heddle-net/heddle/overlay/execplugin"
 	"github.com/heddle-net/heddle/overlay/wire"
 )
 
@@ -58,6 +58,9 @@ func (d *Daemon) engineProblems() (out []string) {
 
 // contained finds the container that a request names, in the first engine that has it.
 func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error {
+	if r.Container.ID == "" && r.Connect {
+		return d.connected(ctx, r)
+	}
 	if r.Container.ID == "" {
 		return nil
 	}
@@ -81,14 +84,11 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 		case !c.Running:
 			return overlay.Errorf(overlay.NotFound,
 				"container %s does not run; start it first", c.Name)
-		case c.Host:
+		case c.Mode == "host":
 			return overlay.Errorf(overlay.Invalid, "container %s has the host's own network; "+
 				"attach the host with `heddle attach %s --host`", c.Name, r.Network)
-		case d.byDocker(ctx, c):
-			return overlay.Errorf(overlay.Invalid, "container %s has its networks of heddle from "+
-				"Docker; add one with `docker network connect %s %s`", c.Name, r.Network, c.Name)
 		}
-		r.Name, r.PID = cmp.Or(r.Name, c.Name), c.PID
+		r.Name, r.PID, r.BesideEngine = cmp.Or(r.Name, c.Name), c.PID, c.Mode != "none"
 		r.Container = overlay.ContainerRef{Engine: f.Socket, ID: c.ID}
 		return nil
 	}
@@ -96,15 +96,32 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 		"no container engine of this host has a container %s; %s", r.Container.ID, hint)
 }
 
-// byDocker says whether a container is in a network of heddle's by Docker's own means.
-func (d *Daemon) byDocker(ctx context.Context, c containerengine.Container) bool {
-	own, _ := d.endpoints(ctx) // a node without any has an error
-	return slices.ContainsFunc(own, func(e overlay.Endpoint) bool {
-		id := e.Labels[dockerplugin.LabelEndpoint]
-		return id != "" && slices.ContainsFunc(c.Places, func(p containerengine.Place) bool {
-			return p.EndpointID == id
-		})
-	})
+// connected completes the request for a further network of a workload that is a container: it
+// follows the container, where an engine that heddle asks has it.
+func (d *Daemon) connected(ctx context.Context, r *overlay.AttachRequest) error {
+	if err := r.Validate(); err != nil {
+		return err
+	}
+	own, _ := d.endpoints(ctx) // the attach tells of an error
+	for _, e := range own {
+		id := cmp.Or(e.Container.ID, e.Labels[execplugin.LabelContainer])
+		if e.Labels[dockerplugin.LabelEndpoint] != "" {
+			id = e.Name
+		}
+		if e.Name != r.Name || id == "" {
+			continue
+		}
+		r.BesideEngine = true
+		following := *r
+		following.Connect, following.Container.ID = false, id
+		err := d.contained(ctx, &following)
+		if overlay.KindOf(err) == overlay.NotFound {
+			return nil
+		}
+		*r = following
+		return err
+	}
+	return nil
 }
 
 // engineSide is heddle as the follower of a container engine sees it.

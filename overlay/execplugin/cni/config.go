@@ -117,7 +117,8 @@ func (c config) request(env func(string) string) (r overlay.AttachRequest, err e
 	runtime := c.RuntimeConfig
 	r = overlay.AttachRequest{
 		Name:    workloadName(env(envContainer), args),
-		Network: c.Network, Netns: env(envNetns), Service: cmp.Or(args["HEDDLE_SERVICE"], c.Service),
+		Network: c.Network, Netns: env(envNetns),
+		Service: cmp.Or(args["HEDDLE_SERVICE"], c.Service),
 		Aliases: execplugin.Aliases(append(runtime.Aliases[c.Name],
 			args["NERDCTL_CNI_DHCP_HOSTNAME"], args["NOMAD_GROUP_NAME"])),
 	}
