@@ -92,3 +92,57 @@ func TestCompose(t *testing.T) {
 		})
 	}
 }
+
+// ordinaryProject says nothing of heddle but the driver's name.
+const ordinaryProject = `
+x-busybox: &busybox {image: busybox, pull_policy: never, stop_signal: SIGKILL}
+services:
+  db:
+    <<: *busybox
+    command: httpd -f -h /etc
+    healthcheck: {test: "wget -qO- http://db/hostname", interval: 1s, retries: 30}
+  web:
+    <<: *busybox
+    command: sh -c "wget -qO- http://db/hostname && exec httpd -f -h /etc"
+    scale: 2
+    depends_on:
+      db: {condition: service_healthy}
+networks:
+  default:
+    driver: heddle
+`
+
+// finds waits until a container is told so many different addresses for a name, and each has a web server.
+func (w engines) finds(h *lab.Host, container, name string, addresses int) {
+	w.t.Helper()
+	script := fmt.Sprintf(`set -e; for a in $(nslookup -type=a %s | awk '/^Address: /{print $2}' | sort -u); do timeout 3 wget -qO- http://$a/hostname; done`, name)
+	w.soon(2*patience, fmt.Sprintf("%s finds %d of %s", container, addresses, name), func(ctx context.Context) error {
+		said, err := w.on[h].Do(ctx, "exec", container, "sh", "-c", script)
+		if err == nil && len(strings.Fields(said)) != addresses {
+			err = fmt.Errorf("they are %q", said)
+		}
+		return err
+	})
+}
+
+// One file runs on two hosts, by a compose of today. Its services are one across them.
+func TestOneComposeFileOnTwoHosts(t *testing.T) {
+	t.Parallel()
+	w := docked(t)
+	a, b := w.Host(2), w.Host(3)
+	const compose = newer + "/bin/docker-compose -p shop -f /run/shop.yml "
+	w.put(a, "/run/shop.yml", ordinaryProject)
+	w.put(b, "/run/shop.yml", ordinaryProject)
+	w.sh(a, compose+"up -d")
+	w.has(b, "shop_default")
+	w.sh(b, compose+"up -d --no-deps web")
+	w.finds(a, "shop-db-1", "web", 4)
+	w.finds(b, "shop-web-1", "db", 1)
+	w.sh(a, compose+"up -d --scale web=3")
+	w.finds(b, "shop-web-1", "web", 5)
+	w.sh(b, compose+"down")
+	w.finds(a, "shop-db-1", "web", 3)
+	w.sh(a, compose+"down")
+	w.has(a)
+	w.has(b)
+}

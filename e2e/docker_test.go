@@ -229,8 +229,8 @@ func TestDockerContainers(t *testing.T) {
 		w.haveNameServers(b) // of a it tells that a name is too long
 		w.inOrder(b, "with Docker")
 	})
-	t.Run("without --ipam-driver", func(t *testing.T) {
-		_, err := w.on[a].Do(t.Context(), "network", "create", "-d", "heddle", "bad")
+	t.Run("a segment without --ipam-driver", func(t *testing.T) {
+		_, err := w.on[a].Do(t.Context(), "network", "create", "-d", "heddle", "-o", "driver=macvlan", "bad")
 		if err == nil || !strings.Contains(err.Error(), "add --ipam-driver heddle") {
 			t.Errorf("it was not refused: %v", err)
 		}

@@ -104,7 +104,7 @@ func (c *cli) root() *cobra.Command {
 		networkCmd(c), serviceCmd(c), updateCmd(c), attachCmd(c), detachCmd(c), endpointCmd(c),
 		resolveCmd(c), runCmd(c), caCmd(c), keyCmd(c), wireguardCmd(c),
 		unlockCmd(c), unlockKeyCmd(c), contextCmd(c), dialStdioCmd(c),
-		dashboardCmd(c), supportBundleCmd(c), cniCmd(c), podmanCmd(c))
+		dashboardCmd(c), supportBundleCmd(c), cniCmd(c), podmanCmd(c), swarmCmd(c))
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetIn(c.in)
 	root.SetOut(c.out)

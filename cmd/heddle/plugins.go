@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/containerengine"
 	"github.com/heddle-net/heddle/overlay/execplugin"
 	"github.com/heddle-net/heddle/overlay/execplugin/cni"
 	"github.com/heddle-net/heddle/overlay/execplugin/netavark"
@@ -25,6 +26,12 @@ func runAs(ctx context.Context, c *cli, path string, args []string) int {
 		return cni.Run(ctx, asPlugin(c, args))
 	case filepath.Base(filepath.Dir(path)) == netavarkDir:
 		return netavark.Run(ctx, asPlugin(c, args))
+	case path == "/"+containerengine.SwarmPlugin:
+		if err := serveSwarm(ctx); err != nil {
+			c.report(err)
+			return exitFailed
+		}
+		return 0
 	}
 	return c.run(ctx, args)
 }

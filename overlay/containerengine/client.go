@@ -61,11 +61,12 @@ type Network struct {
 
 // Container is a container, running or not.
 type Container struct {
-	ID      string
-	Name    string
-	Running bool
-	PID     int    // of a running one; in the answer of Container alone, like the next
-	Mode    string // of its network: "host", "none", or what the engine has else
+	ID        string
+	Name      string
+	Running   bool
+	Unhealthy bool   // or not yet healthy, by its health check; in the answer of Containers alone
+	PID       int    // of a running one; in the answer of Container alone, like the next
+	Mode      string // of its network: "host", "none", or what the engine has else
 	// why it did not start when the engine last tried, of one that the engine is to keep running
 	Failure string
 	Labels  map[string]string
@@ -128,23 +129,32 @@ func (c *Client) Network(ctx context.Context, id string) (n Network, err error) 
 
 // CreateNetwork makes a heddle network one of the engine's, by Docker's driver protocols.
 func (c *Client) CreateNetwork(ctx context.Context, n overlay.Network) error {
-	type pool struct {
-		Subnet  netip.Prefix
-		Gateway netip.Addr
-		IPRange netip.Prefix `json:",omitzero"`
-	}
-	type ipam struct {
-		Driver  string
-		Options map[string]string
-		Config  []pool
-	}
+	return c.call(ctx, http.MethodPost, "/networks/create", requestFor(n), nil)
+}
+
+type networkRequest struct {
+	Name, Driver                                     string
+	CheckDuplicate, Internal, EnableIPv4, EnableIPv6 bool
+	ConfigOnly                                       bool `json:",omitempty"`
+	IPAM                                             ipam
+	Options, Labels                                  map[string]string
+}
+
+type ipam struct {
+	Driver  string
+	Options map[string]string
+	Config  []pool
+}
+
+type pool struct {
+	Subnet  netip.Prefix
+	Gateway netip.Addr
+	IPRange netip.Prefix `json:",omitzero"`
+}
+
+func requestFor(n overlay.Network) networkRequest {
 	id := map[string]string{dockerplugin.OptionID: string(n.ID)}
-	r := struct {
-		Name, Driver                                     string
-		CheckDuplicate, Internal, EnableIPv4, EnableIPv6 bool
-		IPAM                                             ipam
-		Options, Labels                                  map[string]string
-	}{
+	r := networkRequest{
 		Name: n.Name, Driver: Driver, CheckDuplicate: true, Internal: n.Internal,
 		EnableIPv4: n.IPv4, EnableIPv6: n.IPv6, IPAM: ipam{Driver: Driver, Options: id},
 		Options: id, Labels: n.Labels,
@@ -152,7 +162,7 @@ func (c *Client) CreateNetwork(ctx context.Context, n overlay.Network) error {
 	for _, s := range n.Subnets {
 		r.IPAM.Config = append(r.IPAM.Config, pool{s.Prefix, s.Gateway, s.Range})
 	}
-	return c.call(ctx, http.MethodPost, "/networks/create", r, nil)
+	return r
 }
 
 // RemoveNetwork removes a network. One that is gone is no error.
@@ -170,7 +180,7 @@ func (c *Client) Containers(ctx context.Context) ([]Container, error) {
 	var rows []struct {
 		ID              string `json:"Id"`
 		Names           []string
-		State           string
+		State, Status   string
 		Labels          map[string]string
 		NetworkSettings settings
 	}
@@ -180,6 +190,8 @@ func (c *Client) Containers(ctx context.Context) ([]Container, error) {
 		k := Container{
 			ID: r.ID, Running: r.State == "running" || r.State == "paused", Labels: r.Labels,
 			Places: r.NetworkSettings.places(),
+			Unhealthy: strings.HasSuffix(r.Status, "(health: starting)") ||
+				strings.HasSuffix(r.Status, "(unhealthy)"),
 		}
 		for _, name := range r.Names { // links of other containers to it are /other/name
 			if name = strings.TrimPrefix(name, "/"); !strings.Contains(name, "/") {
@@ -226,10 +238,11 @@ func (c *Client) Start(ctx context.Context, id string) error {
 }
 
 // Watch signals each time that a network or container comes, goes, starts, ends or gets another
-// name, and once when it begins, until the engine ends or ctx does.
+// name or health, and once when it begins, until the engine ends or ctx does.
 func (c *Client) Watch(ctx context.Context, changed func()) error {
 	filter := `{"type":["network","container"],"event":` +
-		`["create","connect","disconnect","destroy","remove","rename","start","die"]}`
+		`["create","connect","disconnect","destroy","remove","rename","start","die",` +
+		`"health_status"]}`
 	resp, err := c.do(ctx, http.MethodGet, "/events?filters="+url.QueryEscape(filter), nil)
 	if err != nil {
 		return err
@@ -268,7 +281,10 @@ const maxRefusal = 64 << 10
 // do sends a request without a version in its path, which every engine answers by its newest.
 func (c *Client) do(ctx context.Context, method, path string, body any) (*http.Response, error) {
 	var b bytes.Buffer
-	if body != nil {
+	mediaType := "application/json"
+	if tar, is := body.(archive); is {
+		b, mediaType = *bytes.NewBuffer(tar), "application/x-tar"
+	} else if body != nil {
 		if err := json.NewEncoder(&b).Encode(body); err != nil {
 			return nil, overlay.Errorf(overlay.Internal,
 				"encode a request to the container engine: %w", err)
@@ -278,7 +294,7 @@ func (c *Client) do(ctx context.Context, method, path string, body any) (*http.R
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Internal, "%w", err)
 	}
-	req.Header.Set("Content-Type", "application/json")
+	req.Header.Set("Content-Type", mediaType)
 	resp, err := c.http.Do(req)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
 		return nil, fmt.Errorf("%w at %s", ErrAbsent, c.Socket)

@@ -63,6 +63,9 @@ func workload(c Container) string { return overlay.ShortName(c.Name) }
 // aliases are a container's further names in a network, as far as they are names. Of those that DNS
 // can't have it has the short form, which is told.
 func aliases(c Container, more []string) (out, short []string) {
+	if c.Running && !c.Unhealthy { // from when Swarm itself tells of a task
+		more = append(slices.Clip(more), c.Labels[swarmService])
+	}
 	for _, a := range append([]string{c.Name, c.Labels[composeService]}, more...) {
 		name := overlay.ShortAlias(a)
 		if overlay.ValidateAlias(name) != nil {

@@ -445,7 +445,7 @@ func (f *Follower) search(ctx context.Context) error {
 	defer cancel()
 	engine, err := f.Client.Networks(ctx)
 	for _, n := range engine {
-		if n.Driver != Driver {
+		if n.Driver != Driver && n.Driver != swarmDriver {
 			continue
 		}
 		n, err := f.Network(ctx, n.ID)

@@ -131,7 +131,7 @@ func (d *Driver) Close() {
 // Handler serves both protocols.
 func (d *Driver) Handler() http.Handler {
 	m := http.NewServeMux()
-	d.greet(m)
+	greet(m)
 	answer(d, m, "NetworkDriver.CreateNetwork", d.createNetwork)
 	answer(d, m, "NetworkDriver.DeleteNetwork", d.deleteNetwork)
 	answer(d, m, "NetworkDriver.CreateEndpoint", d.createEndpoint)
@@ -149,7 +149,7 @@ func (d *Driver) Handler() http.Handler {
 
 // greet serves the methods whose answer is always the same, whatever is asked. Most are asked
 // without a body.
-func (d *Driver) greet(m *http.ServeMux) {
+func greet(m *http.ServeMux) {
 	for method, reply := range map[string]any{
 		"Plugin.Activate": map[string][]string{
 			"Implements": {"NetworkDriver", "IpamDriver"},
@@ -182,6 +182,7 @@ func answer[R any](
 	m.HandleFunc("POST /"+method, func(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(r.Context(), maxTime)
 		defer cancel()
+		ctx = context.WithValue(ctx, swarmKey{}, r.Header.Get(swarmHeader) != "")
 		begin := time.Now()
 		q, err := decode[R](http.MaxBytesReader(w, r.Body, maxBody))
 		var reply any

@@ -218,7 +218,7 @@ func known(t testing.TB) (*node, *Driver) {
 
 func TestRefusals(t *testing.T) {
 	for _, tc := range []struct{ method, body, says string }{
-		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","IPv4Data":[{"AddressSpace":"LocalDefault","Pool":"172.17.0.0/16"}]}`, "add --ipam-driver heddle"},
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","Options":{"com.docker.network.generic":{"heddle.id":"a1"}},"IPv4Data":[{"AddressSpace":"LocalDefault","Pool":"172.17.0.0/16"}]}`, "add --ipam-driver heddle"},
 		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","Options":{"com.docker.network.generic":{"heddle.id":"b2"}}}`, `"b2" is not known`},
 		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","IPv4Data":[{"AddressSpace":"heddle","Pool":"10.1.0.0/24"}]}`, "create the network again"},
 		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","Options":{"com.docker.network.generic":{"driver":"host"}}}`, "use one of these"},

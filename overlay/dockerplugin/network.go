@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
 type networkRequest struct {
@@ -42,16 +43,20 @@ func (d *Driver) createNetwork(ctx context.Context, r networkRequest) (any, erro
 			return struct{}{}, err
 		}
 	}
+	options := texts(r.Options["com.docker.network.generic"])
+	id := overlay.NetworkID(options[OptionID])
+	if id == "" && BySwarm(ctx) {
+		return nil, errMadeBySwarm
+	}
 	data := append(r.IPv4Data, r.IPv6Data...)
+	canHalve := id == "" && !(overlay.NetworkSpec{Driver: options["driver"]}).IsOnHostSegment()
 	for _, a := range data {
-		if a.AddressSpace != addressSpace {
+		if a.AddressSpace != addressSpace && (a.AddressSpace != engineSpace || !canHalve) {
 			return nil, overlay.Errorf(overlay.Invalid,
 				"the network needs addresses that no two hosts give out twice; "+
 					"add --ipam-driver heddle")
 		}
 	}
-	options := texts(r.Options["com.docker.network.generic"])
-	id := overlay.NetworkID(options[OptionID])
 	if id != "" {
 		if _, known := d.node.Network(id); !known {
 			return nil, unknown(string(id))
@@ -141,13 +146,16 @@ func (d *Driver) specOf(
 					"add --subnet and --gateway, and --ip-range with a part of it that "+
 					"nobody else gives out", spec.Parent())
 		}
-		pools, spec.Subnets = append(pools, ref), append(spec.Subnets, s)
+		spec.Subnets = append(spec.Subnets, s)
+		if ref != "" {
+			pools = append(pools, ref)
+		}
 	}
 	return spec, pools, spec.Validate()
 }
 
 // claim finds the pool that the engine has asked for, for a network that it makes now, and whether
-// heddle has chosen the subnet.
+// heddle has chosen the subnet. A subnet of the engine's own IPAM driver has no pool.
 func (d *Driver) claim(a addressData) (ref string, s overlay.Subnet, chosen bool, err error) {
 	prefix, err := overlay.ParsePrefix("subnet", a.Pool)
 	if err != nil {
@@ -161,7 +169,9 @@ func (d *Driver) claim(a addressData) (ref string, s overlay.Subnet, chosen bool
 		}
 	}
 	d.mu.Unlock()
-	if !found {
+	if a.AddressSpace == engineSpace {
+		ref, s, chosen = "", halved(prefix, a.Gateway), false
+	} else if !found {
 		return "", s, false, overlay.Errorf(overlay.NotFound,
 			"subnet %s was not asked for, or too long ago; create the network again", prefix)
 	}
@@ -179,6 +189,17 @@ func (d *Driver) claim(a addressData) (ref string, s overlay.Subnet, chosen bool
 	return ref, s, chosen, nil
 }
 
+// engineSpace marks the addresses of the engine's own IPAM driver.
+const engineSpace = "LocalDefault"
+
+// halved is a subnet of that driver. It gives this host's containers the lowest addresses that are
+// free, and knows of no other host: so heddle's come from the upper half.
+func halved(p netip.Prefix, gateway string) overlay.Subnet {
+	g, _ := netip.ParsePrefix(gateway) // without one the subnet gets the usual
+	upper := netip.PrefixFrom(ipam.PrefixRange(p).Last, p.Bits()+1).Masked()
+	return overlay.Subnet{Prefix: p, Gateway: g.Addr(), Range: upper}
+}
+
 // networkOf is which network a Docker network is.
 func (d *Driver) networkOf(docker string) (overlay.NetworkID, bool) {
 	d.mu.Lock()
@@ -190,7 +211,8 @@ func (d *Driver) networkOf(docker string) (overlay.NetworkID, bool) {
 type networkID struct{ NetworkID string }
 
 // deleteNetwork forgets a Docker network. With the last one that is a network of the cluster, this
-// network is removed, too, unless that was what the engine was told.
+// network is removed, too, unless that was what the engine was told. A swarm deletes its own on a
+// host with the last task there, which means nothing.
 func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 	id, known := d.networkOf(r.NetworkID)
 	if !known {
@@ -204,7 +226,7 @@ func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 		}
 	}
 	d.mu.Unlock()
-	if _, stands := d.node.Network(id); stands && others == 0 {
+	if _, stands := d.node.Network(id); stands && others == 0 && !BySwarm(ctx) {
 		if err := d.node.RemoveNetwork(ctx, id); err != nil &&
 			overlay.KindOf(err) != overlay.NotFound {
 			return nil, err

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dockerplugin"
 	"github.com/heddle-net/heddle/overlay/host"
 	"github.com/heddle-net/heddle/overlay/ipam"
 	"github.com/heddle-net/heddle/overlay/ownnetworks"
@@ -23,7 +24,9 @@ type dockerNode struct{ node }
 func (n dockerNode) Attach(
 	ctx context.Context, r overlay.AttachRequest,
 ) (overlay.AttachReply, error) {
-	r.Sandbox = socket.SeenByCaller(ctx, r.Sandbox)
+	if !dockerplugin.BySwarm(ctx) {
+		r.Sandbox = socket.SeenByCaller(ctx, r.Sandbox)
+	}
 	return n.node.Attach(ctx, r)
 }
 
