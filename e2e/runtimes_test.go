@@ -77,6 +77,7 @@ func (w world) usePodman(h *lab.Host, backend string) {
 // useContainerd starts containerd on a host.
 func (w world) useContainerd(h *lab.Host) {
 	w.t.Helper()
+	w.sh(h, "rm -f /etc/cni/net.d/*podman*") // ctr takes the first
 	w.put(h, "/run/lab/containerd.toml", "version = 2\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n")
 	p, err := h.Start(lab.Command{Args: []string{"containerd", "-c", "/run/lab/containerd.toml"}, Notify: true})
 	if err != nil {
@@ -225,7 +226,6 @@ func cniRounds(w world, _, a *lab.Host) {
 
 func byContainerd(w world, m, a *lab.Host) {
 	w.useContainerd(a)
-	w.sh(a, "rm -f /etc/cni/net.d/*podman*") // ctr takes the first
 	w.sh(a, "ctr run --rm --cni --cgroup '' --rootfs /run/root job /bin/ping -c 1 -W 5 "+w.endpoint(m, "far").IPv4.Addr().String())
 }
 
@@ -241,6 +241,8 @@ func byPodmanWithNetavark(w world, m, a *lab.Host) {
 	w.sh(a, "podman network create -d heddle --subnet 10.71.0.0/16 --ip-range 10.71.3.0/24 made")
 	w.prints(m, "heddle network inspect made", "10.71.0.0/16", "10.71.3.0/24")
 	w.prints(a, "podman network create -d heddle -o colour=red bad", "Error", "colour")
+	w.sh(a, "podman run -d --name job --network app:service=store --mac-address 02:00:00:00:00:07 busybox sleep 1000")
+	w.prints(a, "heddle endpoint ls --local --format '{{.Service}} {{.MAC}}'; podman rm -f -t 0 job", "store 02:00:00:00:00:07")
 	byPodman(w, m, a, "made")
 }
 

@@ -81,7 +81,7 @@ func (l *loop) inNamespace(ctx context.Context, path string) (all []Row, err err
 // name its namespace by different paths. The target gets the path that is known already, since
 // routes and services are planned by it. In one network Docker's endpoint counts: one by hand
 // is refused, or detached. Docker would ask again at each start for what it was refused.
-func (a *Agent) shareNamespace(ctx context.Context, t *target, r overlay.AttachRequest) error {
+func shareNamespace(ctx context.Context, a *Agent, t *target, r overlay.AttachRequest) error {
 	byHand := r.Container.ID != ""
 	if !byHand && r.Sandbox == "" && r.Netns == "" {
 		return nil

@@ -59,7 +59,7 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 		t.Make = r.Name
 		t.NS.Path = datapath.Namespace{Name: r.Name}.NS().Path
 	}
-	if err := a.shareNamespace(ctx, &t, r); err != nil {
+	if err := shareNamespace(ctx, a, &t, r); err != nil {
 		return t, err
 	}
 	if err := a.lookAt(&t, r); err != nil {

@@ -59,7 +59,7 @@ func (d *Daemon) engineProblems() (out []string) {
 // contained finds the container that a request names, in the first engine that has it.
 func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error {
 	if r.Container.ID == "" && r.Connect {
-		return d.connected(ctx, r)
+		return connected(ctx, d, r)
 	}
 	if r.Container.ID == "" {
 		return nil
@@ -98,7 +98,7 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 
 // connected completes the request for a further network of a workload that is a container: it
 // follows the container, where an engine that heddle asks has it.
-func (d *Daemon) connected(ctx context.Context, r *overlay.AttachRequest) error {
+func connected(ctx context.Context, d *Daemon, r *overlay.AttachRequest) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}

@@ -1,0 +1,118 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+// Each row of the page "Ways in" makes a workload that another host reaches, and that gets and loses a further network.
+func TestWaysIn(t *testing.T) {
+	t.Parallel()
+	page, err := os.ReadFile("../docs/guide/ways-in.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	rows := regexp.MustCompile("(?m)^\\| \\[?([^]|]+)[^|]*\\|(.*`.*)$").FindAllStringSubmatch(string(page), -1)
+	if len(rows) < 10 {
+		t.Fatalf("the page has only %d rows", len(rows))
+	}
+	hosts := start(t, cluster.Config{Managers: 1, Workers: 1})
+	m, a := hosts.Host(1), hosts.Host(2)
+	hosts.forRuntimes(a)
+	d := hosts.dock(hosts.Workers())
+	d.shown("app")
+	d.shown("more")
+	d.attach(m, "far", "app")
+	d.attach(m, "further", "more")
+	seen := map[string]bool{}
+	for _, row := range rows {
+		what := strings.TrimSpace(row[1])
+		t.Run(what, func(t *testing.T) {
+			w := world{hosts.Cluster, t, hosts.judges}
+			w.prepareWay(a, what)
+			for _, quoted := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(row[2], -1) {
+				w.typeWay(a, quoted[1])
+			}
+			e := w.newEndpoint(a, "app", seen)
+			w.reaches(m, "far", e)
+			w.ok(a, "network", "connect", "more", e.Name)
+			w.reaches(m, "further", w.newEndpoint(a, "more", seen))
+			w.ok(a, "network", "disconnect", "more", e.Name)
+			w.isIn(a, e.Name, "app")
+			w.ok(a, "detach", e.Name)
+		})
+	}
+}
+
+// prepareWay gives a host what the reader of a row has already.
+func (w world) prepareWay(h *lab.Host, what string) {
+	atEnd := func(line string) { w.t.Cleanup(func() { _ = h.Run(context.Background(), "sh", "-c", line) }) }
+	switch what {
+	case "Compose":
+		w.put(h, "/run/compose.yml", "services: {job: {image: busybox, command: sleep 1000}}\nnetworks: {default: {external: true, name: app}}\n")
+	case "a service of Swarm":
+		w.sh(h, "docker swarm init --data-path-port 4790 --advertise-addr "+h.Addr().String())
+		atEnd("docker plugin rm -f heddle-swarm")
+	case "a container that runs already":
+		w.sh(h, "docker run -d --name web busybox sleep 1000")
+	case "containerd":
+		w.useContainerd(h)
+		atEnd("ctr task rm -f job")
+	case "Podman with CNI":
+		w.usePodman(h, "cni")
+	case "Podman with netavark":
+		w.usePodman(h, "netavark")
+	case "a network namespace":
+		w.sh(h, "ip netns add box")
+	}
+}
+
+// typeWay runs a command of the page, with what this host has for its placeholders.
+func (w world) typeWay(h *lab.Host, command string) {
+	w.t.Helper()
+	line := strings.NewReplacer(
+		"IMAGE job", "--cgroup '' --rootfs /run/root job /bin/sleep 1000",
+		"app-swarm IMAGE", "app-swarm --no-resolve-image busybox sleep 1000",
+		"IMAGE", "busybox sleep 1000", "PROGRAM", "sleep 1000",
+		"docker compose", newer+"/bin/docker-compose -f /run/compose.yml",
+	).Replace(command)
+	if !strings.HasSuffix(command, "PROGRAM") {
+		w.sh(h, line)
+		return
+	}
+	p, err := h.Start(lab.Command{Args: strings.Fields(line)})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.t.Cleanup(func() { _ = p.Signal(unix.SIGTERM); <-p.Done() })
+}
+
+// newEndpoint waits until a host has an endpoint in a network that was not seen yet, with its name and in its place.
+func (w world) newEndpoint(h *lab.Host, network string, seen map[string]bool) (e cluster.Endpoint) {
+	w.t.Helper()
+	if err := eventually(w.t.Context(), 2*patience, func(ctx context.Context) error {
+		var all []cluster.Endpoint
+		err := cluster.Daemon(h).Get(ctx, "/v1/endpoints?local=1", &all)
+		for _, e = range all {
+			if e.Network == network && e.State == "ready" && !seen[e.ID] && !strings.HasPrefix(e.Name, "docker-") && !strings.HasPrefix(e.Interface, "heddle-") {
+				seen[e.ID] = true
+				return nil
+			}
+		}
+		return errors.Join(err, errors.New("there is no new endpoint"))
+	}); err != nil {
+		w.t.Fatal(err)
+	}
+	return e
+}
