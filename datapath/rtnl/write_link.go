@@ -70,6 +70,7 @@ func (w *Writer) AddLink(l datapath.Link) error {
 			return err
 		}
 	}
+	w.AddClsact(l)
 	return writeLink(h, l)
 }
 
