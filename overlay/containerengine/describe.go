@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dockerplugin"
+	"github.com/heddle-net/heddle/overlay/traefik"
 )
 
 // composeService is the label by which docker compose says which service a container is of.
@@ -91,8 +93,21 @@ const maxLabels = 2 << 10
 // labels are those of a container for its workload, which is known to Docker as an endpoint.
 func labels(of map[string]string, endpoint string) map[string]string {
 	out := fitting(of)
+	for k := range of { // the one that is missing may ask for a password
+		if _, fits := out[k]; !fits && labelRank(k) == 0 && out[traefik.LabelEnable] != "" {
+			out[traefik.LabelEnable] = traefik.Incomplete
+		}
+	}
 	out[dockerplugin.LabelEndpoint] = endpoint
 	return out
+}
+
+// labelRank is 0 for labels that a proxy's routes depend on, which go before all others.
+func labelRank(key string) int {
+	if strings.HasPrefix(strings.ToLower(key), "traefik.") {
+		return 0
+	}
+	return 1
 }
 
 // fitting are labels of the engine's: the short ones first, as far as they fit beside one of
@@ -101,7 +116,7 @@ func fitting(of map[string]string) map[string]string {
 	out, size := map[string]string{}, 0
 	length := func(k string) int { return len(k) + len(of[k]) }
 	short := slices.SortedFunc(maps.Keys(of), func(a, b string) int {
-		return cmp.Or(cmp.Compare(length(a), length(b)), cmp.Compare(a, b))
+		return cmp.Or(labelRank(a)-labelRank(b), length(a)-length(b), cmp.Compare(a, b))
 	})
 	for _, k := range short {
 		if size += length(k); size <= maxLabels && len(out) < overlay.MaxLabels-1 &&
