@@ -34,6 +34,10 @@ func TestFloatingAddresses(t *testing.T) {
 		w.ok(w.Host(i+2), "join", m.Addr().String(), "--token", w.ok(m, "token", "create", role, "-q"))
 		w.ok(m, "node", "update", w.Host(i+1).Name(), "--label-add", "edge=yes")
 	}
+	for _, h := range w.Managers() {
+		w.touch(h)
+		w.sh(h, "echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter")
+	}
 	w.ok(m, "network", "create", "net", "--ipv6")
 	w.ok(m, "service", "create", "shop", "--network", "net", "--publish", "80:8080", "--publish", "80:8080/udp")
 	w.backend(f.worker, "web1", "net")

@@ -43,6 +43,9 @@ type webProxy struct {
 
 func (w world) webProxy(h *lab.Host, name, language string, args ...string) *webProxy {
 	program, err := exec.LookPath(name)
+	if err != nil { // Debian has no Traefik: tools/setup.sh puts it there
+		program, err = exec.LookPath("/opt/heddle-traefik/bin/" + name)
+	}
 	if err != nil && os.Getenv("CI") == "" {
 		w.t.Skip(err)
 	}

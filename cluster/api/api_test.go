@@ -119,6 +119,7 @@ func (s *stub) UnlockKey(context.Context) (k calls.UnlockKey, _ error) { return 
 func (s *stub) ChangeUnlockKey(context.Context, calls.LockRequest) (k calls.UnlockKey, _ error) {
 	return k, nil
 }
+
 func (s *stub) Addresses(context.Context) ([]overlay.FloatingRow, error)           { return nil, nil }
 func (s *stub) RemoveAddress(context.Context, string) error                        { return nil }
 func (s *stub) Vote(context.Context, election.Request) (v election.Votes, _ error) { return v, nil }

@@ -138,6 +138,10 @@ func (c *Candidate) Run(ctx context.Context) error {
 // lost packet holds up no more than its own.
 const mostAsking = 4
 
+// askTime is longer than a vote counts: a request that is given up takes its connection with it,
+// and new ones would load a manager that is slow already.
+const askTime = 2 * time.Second
+
 // canvass asks all managers once, and says when to do so again; 0 is when there are bids.
 func (c *Candidate) canvass(ctx context.Context, requests *sync.WaitGroup) time.Duration {
 	c.mu.Lock()
@@ -166,7 +170,7 @@ func (c *Candidate) canvass(ctx context.Context, requests *sync.WaitGroup) time.
 		}
 		c.asking[m]++
 		requests.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, counted)
+			ctx, cancel := context.WithTimeout(ctx, askTime)
 			defer cancel()
 			votes, _ := c.ask(ctx, m, r) // who does not answer gives none
 			c.count(m, r.Number, now, votes)
@@ -176,7 +180,7 @@ func (c *Candidate) canvass(ctx context.Context, requests *sync.WaitGroup) time.
 }
 
 // pause is how long a node that stands by waits between two requests.
-func pause(rank int) time.Duration { return Tick * time.Duration(1+2*rank) }
+func pause(rank int) time.Duration { return Tick * time.Duration(max(1, 2*rank)) }
 
 // bidOf is the bid as it is sent. Where votes are split, all but the first in rank give theirs back
 // at once; that one does so in the end, too, since it may not reach enough managers.
