@@ -1,0 +1,275 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+// outside is the namespace of a client that is in no cluster.
+func (b *bench) outside() string { return b.c.Spare()[0].Path("/proc/1/ns/net") }
+
+func publishing(port int) []map[string]any {
+	return []map[string]any{{"proto": "tcp", "port": port, "target": flowPort, "mode": "ingress"}}
+}
+
+// publish makes a service at a port of every node, for the workloads that name it and those that
+// backendOn makes.
+func (b *bench) publish(ctx context.Context, network, name string, port int) error {
+	_, err := b.serviceAs(ctx, map[string]any{
+		"network": network, "name": name, "mode": "vip", "publish": publishing(port),
+		"selector": map[string]string{"tier": "all"},
+	})
+	return err
+}
+
+// backendOn attaches a workload that takes connections until the listener is closed.
+func backendOn(ctx context.Context, h *lab.Host, network string) (net.Listener, error) {
+	if _, err := client(h).attachAs(ctx, map[string]any{
+		"name": "backend", "network": network, "labels": map[string]string{"tier": "all"},
+	}); err != nil {
+		return nil, err
+	}
+	return acceptIn(h.Path("/run/netns/backend"))
+}
+
+func acceptIn(ns string) (l net.Listener, err error) {
+	if err := lab.InNetNS(ns, func() (err error) {
+		l, err = net.Listen("tcp4", fmt.Sprint(":", flowPort))
+		return err
+	}); err != nil {
+		return nil, err
+	}
+	go func() {
+		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
+			c.Close()
+		}
+	}()
+	return l, nil
+}
+
+// reached returns when the client has had a connection to a port at each address.
+func (b *bench) reached(port int, at ...netip.Addr) error {
+	return lab.InNetNS(b.outside(), func() error {
+		for end := time.Now().Add(30 * time.Second); len(at) > 0; {
+			c, err := net.DialTimeout("tcp", fmt.Sprint(at[0], ":", port), 10*time.Millisecond)
+			switch {
+			case err == nil:
+				c.Close()
+				at = at[1:]
+			case time.Now().After(end):
+				return err
+			default:
+				time.Sleep(time.Millisecond)
+			}
+		}
+		return nil
+	})
+}
+
+// ingress measures a published port through another node against the backend's own.
+func (b *bench) ingress(ctx context.Context) error {
+	if err := client(b.c.Host(1)).createNetwork(ctx, "ingress"); err != nil {
+		return err
+	}
+	hop, err := b.between(ctx, "ingress", "front", "front")
+	if err = errors.Join(err, b.publish(ctx, "ingress", "front", flowPort)); err != nil {
+		return err
+	}
+	l, err := acceptIn(hop.to)
+	if err != nil {
+		return err
+	}
+	other, own := b.c.Host(1).Addr(), b.c.Host(2).Addr()
+	if err := errors.Join(b.reached(flowPort, other, own), l.Close()); err != nil {
+		return err
+	}
+	by := func(node netip.Addr) way {
+		return way{
+			from: b.outside(), to: hop.to, addr: hop.addr, via: map[family]netip.Addr{ipv4: node},
+		}
+	}
+	r, err := inTurns(ctx, pairs/4, func() (flow, error) { return by(other).stream(ipv4) },
+		func() (flow, error) { return by(own).stream(ipv4) })
+	if err != nil {
+		return err
+	}
+	b.addThrough(tcp, "Gbit/s", 0.9, r)
+	if r, err = connectInTurns(ctx, by(other), by(own)); err != nil {
+		return err
+	}
+	b.addThrough("connections", "1,000/s", 0.8, r)
+	return b.oneMoreHop(ctx, by(other), by(own), hop)
+}
+
+func (b *bench) addThrough(what, unit string, least float64, r rates) {
+	name := what + " to a published port through another node"
+	b.add(figure{
+		Name: name + ", against the backend's node", Unit: "ratio",
+		Want: []want{atLeast(median, least)},
+		Note: "pairs in turns; the sender's core does the work of all hosts on the way",
+	}, r.ratios())
+	b.add(figure{Name: name, Unit: unit}, r.ours)
+}
+
+// connectInTurns makes connections by two ways that lead to one listener.
+func connectInTurns(ctx context.Context, through, straight way) (rates, error) {
+	listener, _, err := listenIn(through.to, through.addr[ipv4])
+	if err != nil {
+		return rates{}, err
+	}
+	defer unix.Close(listener)
+	by := func(w way) func() (flow, error) {
+		return func() (flow, error) {
+			return flow{out: -1, in: -1, send: func(_, _ int) (float64, error) {
+				return connectAll(w.from, listener, sockaddr(w.via[ipv4]))
+			}}, nil
+		}
+	}
+	return inTurns(ctx, pairs/4, by(through), by(straight))
+}
+
+// oneMoreHop compares a round trip through another node with the sum of its two parts.
+func (b *bench) oneMoreHop(ctx context.Context, through, straight, hop way) error {
+	var with [2]rates
+	for i, part := range []way{straight, hop} {
+		r, err := inTurns(ctx, pairs/4, func() (flow, error) { return through.requests(ipv4) },
+			func() (flow, error) { return part.requests(ipv4) })
+		if err != nil {
+			return err
+		}
+		with[i] = r
+	}
+	ratios, hops, times := with[0].ratios(), with[1].ratios(), with[0].ours
+	for i := range ratios { // a ratio of rates is the part's share of the time
+		ratios[i], times[i] = 1/(ratios[i]+hops[i]), 1000/times[i]
+	}
+	const name = "request and response at a published port through another node"
+	b.add(figure{
+		Name: name + ", against the backend's node and one hop", Unit: "ratio",
+		Want: []want{atMost(median, 1)},
+		Note: "a hop is a round trip between workloads of the two nodes",
+	}, ratios)
+	b.add(figure{Name: name, Unit: "us"}, times)
+	return nil
+}
+
+// ports measures how soon all nodes answer at one more published port, among many.
+func (b *bench) ports(ctx context.Context) error {
+	const services, backends, first = 100, 10, 8000
+	manager := client(b.c.Host(1))
+	if err := manager.createNetwork(ctx, "ports", "10.214.0.0/16", "fd00:214::/64"); err != nil {
+		return err
+	}
+	for _, h := range b.c.Workers()[:backends] {
+		l, err := backendOn(ctx, h, "ports")
+		if err != nil {
+			return err
+		}
+		defer l.Close()
+	}
+	for i := range services {
+		if err := b.publish(ctx, "ports", fmt.Sprint("s", i), first+i); err != nil {
+			return err
+		}
+	}
+	var nodes []netip.Addr
+	for _, h := range slices.Concat(b.c.Managers(), b.c.Workers()) {
+		nodes = append(nodes, h.Addr())
+	}
+	if err := b.reached(first+services-1, nodes...); err != nil {
+		return err
+	}
+	took, err := repeat(min(services, max(5, b.n/10)), func(i int) (float64, error) {
+		port := first + services + i
+		// for what nodes still do after the last change
+		if err := pause(ctx, time.After(time.Second/2)); err != nil {
+			return 0, err
+		}
+		return timed(func() error {
+			if _, err := manager.Call(ctx, http.MethodPatch, fmt.Sprint("/v1/services/s", i),
+				map[string]any{"publish": publishing(port)}); err != nil {
+				return err
+			}
+			return b.reached(port, nodes...)
+		})
+	})
+	b.add(figure{
+		Name: fmt.Sprintf("a port is published → all %d nodes answer, beside %d ports of %d "+
+			"backends", len(nodes), services, backends),
+		Unit: "ms", Want: []want{atMost(median, 100)}, Note: "all nodes share this machine's cores",
+	}, took)
+	return err
+}
+
+// floating pulls the cable of the manager that holds a floating address, be it the leader or not,
+// and measures until a published port answers there again.
+func (b *bench) floating(ctx context.Context) error {
+	address, first := netip.MustParseAddr("192.168.77.240"), b.c.Host(1)
+	if err := client(first).createNetwork(ctx, "floating"); err != nil {
+		return err
+	}
+	l, err := backendOn(ctx, b.c.Workers()[0], "floating")
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	if err := errors.Join(b.publish(ctx, "floating", "web", flowPort), first.Run(ctx, "sh", "-ec",
+		`for n in n1 n2 n3; do heddle node update $n --label-add edge=yes; done
+		heddle address create --node-label edge=yes `+address.String())); err != nil {
+		return err
+	}
+	took, err := repeat(max(5, b.n/5), func(int) (float64, error) {
+		holder, err := b.settledHolder(ctx)
+		if err = errors.Join(err, b.reached(flowPort, address)); err != nil {
+			return 0, err
+		}
+		took, err := timed(func() error {
+			return errors.Join(b.c.Cut(holder), b.reached(flowPort, address))
+		})
+		return took, errors.Join(err, b.c.Lab.Join(holder))
+	})
+	b.add(figure{
+		Name: "a floating address's node is cut off → a published port answers there again",
+		Unit: "ms", Want: []want{atMost(p99, 1000)},
+	}, took)
+	return err
+}
+
+// settledHolder waits until each manager sees one of them hold the floating address and the others
+// stand by, and then for some part of the time between two votes.
+func (b *bench) settledHolder(ctx context.Context) (holder *lab.Host, err error) {
+	err = cluster.Eventually(ctx, 20*time.Second, func(ctx context.Context) error {
+		for _, h := range b.c.Managers() {
+			var rows []struct {
+				Node    string
+				Standby []string
+			}
+			err := client(h).Get(ctx, "/v1/addresses?stale=1", &rows)
+			if err != nil || len(rows) != 1 || rows[0].Node == "" || len(rows[0].Standby) != 2 {
+				return errors.Join(err, fmt.Errorf("%s sees %v", h.Name(), rows))
+			}
+			if rows[0].Node == h.Name() {
+				holder = h
+			}
+		}
+		if holder == nil {
+			return errors.New("the address has moved meanwhile")
+		}
+		return nil
+	})
+	return holder, errors.Join(err, pause(ctx, time.After(rand.N(time.Second/2))))
+}
