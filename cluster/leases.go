@@ -131,7 +131,7 @@ func (p *pressing) press(ctx context.Context, asker overlay.NodeID, r api.GrantR
 		for _, id := range batch {
 			g.Go(func() error {
 				p.ask(ctx, id, overlay.ReleaseRequest{
-					Network: p.network.ID, Addrs: r.Addrs, Want: max(1, r.Want),
+					Network: p.network.ID, Addrs: r.Addrs, Want: max(1, r.Want), Move: r.Move,
 				})
 				return nil
 			})

@@ -21,6 +21,7 @@ type Link struct {
 	VXLAN     VXLANAttr     // Kind VXLAN
 	WireGuard WireGuardAttr // Kind WireGuard
 	Peer      Peer          // Kind Veth: the far end
+	Tap       TapAttr       // Kind Tap
 	Child     Child         // Kinds VLAN, Macvlan and IPvlan
 
 	// Handed are the addresses that somebody gives a link of Kind Macvlan or IPvlan who takes it
@@ -64,6 +65,7 @@ const (
 	VLAN      Kind = "vlan"      // IEEE 802.1Q; one of its name that others have made does as well
 	Macvlan   Kind = "macvlan"   // in a workload's namespace; without a MAC it has its parent's
 	IPvlan    Kind = "ipvlan"    // likewise
+	Tap       Kind = "tap"       // of a virtual machine
 )
 
 // VXLANAttr are the attributes of a VXLAN device (RFC 7348). Learning is always off.
@@ -140,6 +142,9 @@ func (l LinkState) String() string {
 		if l.VXLAN.Underlay != (NS{}) {
 			fmt.Fprintf(&b, " over %s", l.VXLAN.Underlay)
 		}
+	}
+	if l.Kind == Tap {
+		fmt.Fprintf(&b, " redirect %q user %d", l.Tap.Redirect, l.Tap.User)
 	}
 	if l.Kind == WireGuard {
 		fmt.Fprintf(&b, " port %d", l.WireGuard.Port)
@@ -231,7 +236,7 @@ func (o DelLink) apply(s *State) {
 
 func (DelLink) found(*State) string { return notWanted }
 
-var kindOrder = []Kind{WireGuard, Bridge, VXLAN, Veth, VLAN, Macvlan, IPvlan}
+var kindOrder = []Kind{WireGuard, Bridge, VXLAN, Veth, Tap, VLAN, Macvlan, IPvlan}
 
 func (d *differ) addLinks() {
 	for i := range d.want.Links {
@@ -283,7 +288,7 @@ func mustReplace(have, want *Link) bool {
 		h.Local = w.Local
 	}
 	return have.Kind != want.Kind || h != w || have.Child != want.Child ||
-		have.Peer.Key() != want.Peer.Key() && !have.Peer.Handed
+		have.Peer.Key() != want.Peer.Key() && !have.Peer.Handed || isAnotherTap(have, want)
 }
 
 func (d *differ) deleteLink(l Link) {

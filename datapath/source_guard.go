@@ -22,7 +22,10 @@ type SourceGuard struct {
 	IPs []netip.Addr
 	// Host says that the workload is the host itself, whose programs may send VXLAN only by way of
 	// this port.
-	Host  bool
+	Host bool
+	// VM says that the workload is a virtual machine. What it asks DHCP servers and routers was
+	// answered at its tap, and goes no further; its ARP and neighbour discovery are bounded.
+	VM    bool
 	Owner Owner
 
 	// Sources are those for whom the workload routes: their IPv4 and IPv6 passes from its MAC, too,
@@ -44,6 +47,7 @@ const (
 	ForgedDHCP  Forgery = "dhcp"  // what DHCP and DHCPv6 servers send to clients
 	ForgedVLAN  Forgery = "vlan"  // frames with a tag of IEEE 802.1Q or 802.1ad
 	ForgedOther Forgery = "other" // neither IPv4 nor ARP nor IPv6
+	Flooded     Forgery = "flood" // too much ARP or neighbour discovery of a virtual machine
 )
 
 // Key is the port's key.
@@ -57,7 +61,8 @@ func (l SourceGuard) For() Owner   { return l.Owner }
 func (SourceGuard) object() string { return "lock" }
 func (l SourceGuard) line() string { return "lock " + l.String() }
 func (l SourceGuard) same(o SourceGuard) bool {
-	return l.MAC == o.MAC && l.Host == o.Host && l.Out == o.Out && slices.Equal(l.IPs, o.IPs) &&
+	return l.MAC == o.MAC && l.Host == o.Host && l.Out == o.Out && l.VM == o.VM &&
+		slices.Equal(l.IPs, o.IPs) &&
 		slices.Equal(l.Sources, o.Sources) && slices.Equal(l.Except, o.Except) ||
 		l.Allows() == o.Allows() // in another order, perhaps: that takes longer to see
 }
@@ -78,6 +83,9 @@ func (l SourceGuard) Allows() string {
 	}
 	if l.Host {
 		out += " host"
+	}
+	if l.VM {
+		out += " vm"
 	}
 	if l.Out {
 		out += " out"

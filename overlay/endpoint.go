@@ -31,6 +31,8 @@ type Endpoint struct {
 	// beside its own addresses; on its own node alone
 	Allow     Allowance    `json:"Allow,omitzero"`
 	Container ContainerRef `json:"Container,omitzero"` // that it follows; on its own node alone
+	// a virtual machine: Interface is its tap, and Namespace is "vm:NAME"; on its own node alone
+	VM bool `json:"VM,omitempty"`
 }
 
 // Addresses are those that it has, IPv4 first.
@@ -139,6 +141,9 @@ type AttachRequest struct {
 	// starts, and detached when it is removed. Without a name the workload has the container's.
 	Container ContainerRef `json:"container,omitzero"`
 
+	// Tap makes the workload a virtual machine. One of its name on another node is taken over.
+	Tap Tap `json:"tap,omitzero"`
+
 	// GwPriority chooses among the networks of a workload: the default route goes through the one
 	// with the highest, of several with the same through the one whose name is first.
 	GwPriority int `json:"gwPriority,omitempty"`
@@ -200,7 +205,9 @@ type AttachReply struct {
 	Silent   []string `json:"silent,omitempty"` // participants that have not acknowledged in time
 	// what stands in the workload's way on this host, each with what to type
 	Warnings []string `json:"warnings,omitempty"`
-	Settings Settings `json:"settings,omitzero"`
+	// the node from which a virtual machine was taken over
+	MovedFrom string   `json:"movedFrom,omitempty"`
+	Settings  Settings `json:"settings,omitzero"`
 }
 
 // Settings are what a workload has in a network beside its addresses, for container runtimes,
@@ -268,7 +275,7 @@ func (r AttachRequest) Validate() error {
 			return Errorf(Invalid, "%s is to be probed at which port? add --health-port", r.Name)
 		}
 	}
-	if err := r.Allow.Validate(); err != nil {
+	if err := cmp.Or(r.validateTap(), r.Allow.Validate()); err != nil {
 		return err
 	}
 	return ValidatePublish(r.Publish, "")

@@ -93,6 +93,8 @@ type ReleaseRequest struct {
 	Network NetworkID    `json:"network"`
 	Addrs   []netip.Addr `json:"addrs,omitempty"`
 	Want    int          `json:"want,omitempty"`
+	// the virtual machine that has Addrs, and is to be detached for another node
+	Move string `json:"move,omitempty"`
 }
 
 // ReleaseReply is the answer: the node's signed Release, if it gives anything, and the

@@ -29,6 +29,7 @@ type Record struct {
 	// of Health: Unix seconds by the owner's clock, for people
 	Since int64   `json:"since,omitempty"`
 	Taken []Taken `json:"taken,omitempty"` // of what its network allows, outside of the lease
+	VM    bool    `json:"vm,omitempty"`    // a virtual machine, which another node may take over
 	// a tombstone: the endpoint is gone; IPs and names are empty
 	Deleted bool   `json:"deleted,omitempty"`
 	Lease   string `json:"lease,omitempty"` // digest of the lease that covers IPs

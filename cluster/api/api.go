@@ -165,6 +165,7 @@ type GrantRequest struct {
 	Addrs   []netip.Addr `json:"addrs,omitempty"`
 	Spare   bool         `json:"spare,omitempty"` // for the reserve: nobody is pressed for it
 	Bare    bool         `json:"bare,omitempty"`  // none: the node takes part without an address
+	Move    string       `json:"move,omitempty"`  // the virtual machine whose Addrs are taken over
 }
 
 // GrantReply is a network with all its leases at a revision.

@@ -33,12 +33,17 @@ without --netns, --pid or --host, heddle makes the namespace /run/netns/NAME and
 at detach. When attach has returned, the other nodes of the network know the workload.
 
 A container of Docker or Podman (--container) stays attached until it is removed: each time it
-starts it has the same addresses again. Without NAME the workload has the container's name.`,
+starts it has the same addresses again. Without NAME the workload has the container's name.
+
+A virtual machine (--tap) gets a tap on this host, and its addresses by DHCP. Its card must have
+the MAC that is printed. One of that name on another node is taken over, with its addresses.`,
 		Example: `  heddle attach web --network blue
   heddle attach db --network blue --pid 4711 --ip 10.64.0.7
-  heddle attach --container web --network blue`,
+  heddle attach --container web --network blue
+  heddle attach vm1 --network blue --tap tap0`,
 	}
 	f.add(cmd)
+	tapFlags(cmd.Flags(), &f.r.Tap)
 	word(cmd.Flags(), &f.r.Container.ID, "container", "name|id",
 		"running container of Docker or Podman that is the workload", nonEmpty)
 	cmd.Flags().BoolVar(&f.r.Host, "host", false,
@@ -162,6 +167,9 @@ func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.Endpo
 		c.note("warning: node %s has not acknowledged %s yet; until it does, it may not reach it",
 			node, r.Name)
 	}
+	if reply.MovedFrom != "" {
+		c.note("%s was taken over from node %s", r.Name, reply.MovedFrom)
+	}
 	for _, w := range reply.Warnings {
 		c.note("warning: %s", w)
 	}
@@ -179,9 +187,12 @@ func endpointLine(e overlay.Endpoint) string {
 	if e.Interface != "" {
 		s += "  " + e.Interface
 	}
-	if e.Namespace == "" {
+	switch {
+	case e.VM:
+		s += " for MAC " + e.MAC.String()
+	case e.Namespace == "":
 		s += " on this host"
-	} else {
+	default:
 		s += " in " + e.Namespace
 	}
 	if len(e.Publish) > 0 {

@@ -16,6 +16,7 @@ func networkConnect(c *cli) *cobra.Command {
 		Example: "  heddle network connect green web --gw-priority 1",
 	}
 	f.addPlace(cmd)
+	tapFlags(cmd.Flags(), &f.r.Tap)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		f.r.Network, f.r.Connect = args[0], true
 		r, err := f.request(cmd, args[1])

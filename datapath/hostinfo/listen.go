@@ -28,7 +28,7 @@ const askEvery = time.Second
 func (h *Host) Listen(
 	ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced),
 ) error {
-	socket, err := h.listenAt(at)
+	socket, err := listenAt(h.places, at, arp.Filter)
 	if err != nil {
 		return fmt.Errorf("listen for addresses on %s/%s: %w", at.NS, at.Link, err)
 	}
@@ -65,10 +65,12 @@ func (h *Host) Listen(
 	return ctx.Err()
 }
 
-// listenAt opens a socket for what a bridge is told of addresses, and for questions. It does not
+// listenAt opens a socket at a link, for the frames that a filter picks and to send. It does not
 // hear what the host sends.
-func (h *Host) listenAt(at datapath.ListenPoint) (socket *os.File, err error) {
-	f, err := h.places.Open(at.NS)
+func listenAt(
+	places netns.Places, at datapath.ListenPoint, filter []unix.SockFilter,
+) (socket *os.File, err error) {
+	f, err := places.Open(at.NS)
 	if err != nil {
 		return nil, err
 	}
@@ -87,7 +89,7 @@ func (h *Host) listenAt(at datapath.ListenPoint) (socket *os.File, err error) {
 		const ignoreOutgoing = 23 // PACKET_IGNORE_OUTGOING
 		return errors.Join(
 			unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
-				&unix.SockFprog{Len: uint16(len(arp.Filter)), Filter: &arp.Filter[0]}),
+				&unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
 			unix.SetsockoptInt(fd, unix.SOL_PACKET, ignoreOutgoing, 1),
 			unix.Bind(fd, &unix.SockaddrLinklayer{
 				Protocol: network16(unix.ETH_P_ALL), Ifindex: link.Index,

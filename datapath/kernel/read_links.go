@@ -37,6 +37,10 @@ func (r *reader) addLink(
 		if err := r.readWireGuard(h, &row); err != nil {
 			return err
 		}
+	case datapath.Tap:
+		if err := r.readTap(h, l, &row.Link); err != nil {
+			return err
+		}
 	case datapath.Veth:
 		if want := r.want.links[row.Key()]; want != nil && want.Kind == datapath.Veth {
 			if err := r.readFarEnd(&row, want.Peer, l); err != nil {
@@ -49,6 +53,20 @@ func (r *reader) addLink(
 	}
 	r.s.Links[row.Key()] = row
 	return nil
+}
+
+// readTap fills in a tap's attributes, and its veth if it is joined with the wanted one.
+func (r *reader) readTap(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) error {
+	row.Tap = l.Tap
+	want := r.want.links[row.Key()]
+	if want == nil || want.Kind != datapath.Tap {
+		return nil
+	}
+	joined, err := h.AreJoined(l, want.Tap.Redirect)
+	if joined {
+		row.Tap.Redirect = want.Tap.Redirect
+	}
+	return err
 }
 
 // elsewhere is the underlay of a VXLAN device that is none of those that may be wanted.

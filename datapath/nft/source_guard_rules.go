@@ -44,7 +44,7 @@ const (
 type guardRule struct {
 	kind      datapath.Forgery
 	match     []expr.Any
-	continues bool // there is no verdict
+	continues bool // no verdict is added
 }
 
 // hostPriority tells what the host itself sends as a workload from what its programs forge: the
@@ -76,6 +76,9 @@ func guardRules(l datapath.SourceGuard) (rules []guardRule) {
 		}
 	}
 
+	if l.VM {
+		rules = vmRules(l.MAC)
+	}
 	if l.Host {
 		rules = append(rules, guardRule{continues: true, match: []expr.Any{
 			&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, hostPriority)},
@@ -112,6 +115,31 @@ func guardRules(l datapath.SourceGuard) (rules []guardRule) {
 	add(datapath.ForgedIP, is(atLink, 12, be(uint16(typeIPv4))))
 	add(datapath.ForgedOther, isNot(atLink, 12, be(uint16(typeIPv6))))
 	return append(rules, guardRules6(l.MAC, append(ip6, l.MAC.LinkLocal()), routed(l, 6, 8))...)
+}
+
+// Of ARP, and of neighbour discovery, a virtual machine may send so many frames.
+const resolveRate, resolveBurst = 200, 1000 // a second, and at once
+
+// vmRules come first for a virtual machine.
+func vmRules(mac datapath.MAC) []guardRule {
+	answered := func(etherType uint16, match ...[]expr.Any) guardRule { // and so not counted
+		return guardRule{continues: true, match: slices.Concat(slices.Concat(match...),
+			is(atLink, 6, be(mac[:], etherType)), verdict(expr.VerdictDrop))}
+	}
+	bounded := func(match ...[]expr.Any) guardRule {
+		return guardRule{kind: datapath.Flooded, match: append(slices.Concat(match...), &expr.Limit{
+			Type: expr.LimitTypePkts, Rate: resolveRate, Unit: expr.LimitTimeSecond, Over: true,
+			Burst: resolveBurst,
+		})}
+	}
+	icmp := carries(unix.IPPROTO_ICMPV6)
+	return []guardRule{
+		answered(typeIPv4, to(67), begins4()),
+		answered(typeIPv6, to(547), whole6()),
+		answered(typeIPv6, icmp, messages(routerSolicit, routerSolicit), whole6()),
+		bounded(is(atLink, 12, be(uint16(typeARP)))),
+		bounded(icmp, messages(neighborSolicit, neighborAdvert)),
+	}
 }
 
 // routed matches those of one version of IP for whom a workload routes, one after the other, at an

@@ -33,6 +33,7 @@ type Link struct {
 	MAC                 datapath.MAC
 	MTU                 int
 	VXLAN               datapath.VXLANAttr
+	Tap                 datapath.TapAttr // but for Redirect
 	Port                datapath.PortFlags
 	Child               datapath.Child // but for its parent, whose index is peer
 	altered             bool           // a setting that heddle always turns off is on
@@ -103,9 +104,7 @@ func (l *Link) parseInfo(b []byte) {
 	for t, v := range netlink.Attributes(b) {
 		switch t {
 		case unix.IFLA_INFO_KIND:
-			if l.Kind = netlink.Text(v); l.Kind == TunKind {
-				l.Kind = string(datapath.WireGuard) // as far as can be seen
-			}
+			l.Kind = netlink.Text(v)
 		case unix.IFLA_INFO_DATA:
 			data = v
 		case unix.IFLA_INFO_SLAVE_DATA:
@@ -114,6 +113,8 @@ func (l *Link) parseInfo(b []byte) {
 	}
 	l.Port, l.altered = portFlags(port)
 	switch datapath.Kind(l.Kind) {
+	case TunKind:
+		l.parseTun(data)
 	case datapath.Bridge:
 		l.parseBridge(data)
 	case datapath.VXLAN:

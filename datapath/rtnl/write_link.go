@@ -19,6 +19,8 @@ func (w *Writer) AddLink(l datapath.Link) error {
 	switch l.Kind {
 	case datapath.WireGuard:
 		return w.addWireGuard(l)
+	case datapath.Tap:
+		return w.addTap(l)
 	case datapath.VLAN, datapath.Macvlan, datapath.IPvlan:
 		return w.addChild(l)
 	}
@@ -205,6 +207,8 @@ func (w *Writer) SetLink(l datapath.Link) error {
 	switch l.Kind {
 	case datapath.WireGuard:
 		return w.setWireGuard(l)
+	case datapath.Tap:
+		return w.setTap(l)
 	case datapath.VLAN, datapath.Macvlan, datapath.IPvlan:
 		return w.setChild(l)
 	}

@@ -32,6 +32,7 @@ type Endpoint struct {
 	Driver, Scope, Health               string
 	NodeID, NetworkID                   string
 	IPv4, IPv6                          netip.Prefix
+	VM                                  bool
 	Interface, Namespace                string
 	Allow                               *struct{ Addresses []netip.Addr } // nil: nothing
 }

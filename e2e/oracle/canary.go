@@ -96,7 +96,7 @@ func Ready(ctx context.Context, c *cluster.Cluster) (Cages, error) {
 			return nil, err
 		}
 		for _, e := range s.Endpoints {
-			if e.State != "ready" || e.Namespace == "" {
+			if e.State != "ready" || e.Namespace == "" || e.VM {
 				continue
 			}
 			cages[h] = append(cages[h],

@@ -188,7 +188,7 @@ func (n *node) wants() (lines []string) {
 	}
 	for _, e := range n.live {
 		ns := spaceOf(e.NetworkID)
-		if e.NodeID == n.Node {
+		if e.NodeID == n.Node && !e.VM {
 			lines = append(lines, fmt.Sprintf("%s: %s of %s is %s, up", e.Namespace, e.Interface,
 				e.Name, e.MAC))
 			for _, p := range prefixes(e) {

@@ -50,6 +50,9 @@ func readSpaces(
 		paths[n] = "/run/netns/" + n
 	}
 	for _, e := range endpoints {
+		if e.VM {
+			continue
+		}
 		if paths[e.Namespace] = e.Namespace; e.Namespace == "" { // the host's own
 			paths[e.Namespace] = "/proc/self/ns/net"
 		}

@@ -35,6 +35,9 @@ var programs = map[string]func(args []string) error{
 	"nameserver": nameserver,
 	"answer":     answer,
 	"greet":      greet,
+	"guest":      guest,
+	"flood":      flood,
+	"pour":       pour,
 	"driver":     driver,
 }
 

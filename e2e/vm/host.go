@@ -36,6 +36,9 @@ type Host struct {
 	memory int
 	disk   *os.File
 
+	namespace string // of a guest's qemu
+	cards     []Card // of a guest
+
 	console screen
 	link    *link
 	ended   chan struct{} // closed when qemu has ended
@@ -155,8 +158,11 @@ func (h *Host) qemu(disk, agent, cable *os.File) *exec.Cmd {
 		"-drive", "if=virtio,format=raw,cache=unsafe,file=/proc/self/fd/3",
 		"-device", "virtio-serial-pci", "-chardev", "socket,id=agent,fd=4", "-device",
 		"virtserialport,chardev=agent,name="+portName,
-		"-netdev", "socket,id=cable,fd=5", "-device", "virtio-net-pci,netdev=cable,mac="+h.mac(),
 		"-device", "virtio-rng-pci")
+	cmd.Args = append(cmd.Args, h.cardArgs()...)
+	if h.namespace != "" {
+		cmd = exec.Command("nsenter", append([]string{"--net=" + h.namespace}, cmd.Args...)...)
+	}
 	cmd.ExtraFiles = []*os.File{disk, agent, cable}
 	cmd.Stdout, cmd.Stderr = &h.console, &h.console
 	cmd.SysProcAttr = &syscall.SysProcAttr{

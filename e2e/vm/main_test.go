@@ -18,11 +18,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
 func TestMain(m *testing.M) {
+	lab.Main()
 	vm.Main()
 	probe.Main()
 	code := m.Run()

@@ -166,6 +166,10 @@ func (w *world) Refill(ctx context.Context, id overlay.NetworkID) (NetworkLeases
 	return w.Grant(ctx, string(id), 0, nil, overlay.MAC{})
 }
 
+func (w *world) Move(ctx context.Context, id overlay.NetworkID, _ string, addrs []netip.Addr) (NetworkLeases, error) {
+	return w.Grant(ctx, string(id), 0, addrs, overlay.MAC{})
+}
+
 // Release takes what a valid release gives back out of the lease.
 func (w *world) Release(_ context.Context, s overlay.Signed) (NetworkLeases, error) {
 	w.mu.Lock()

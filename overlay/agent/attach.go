@@ -33,6 +33,10 @@ func (a *Agent) Attach(
 	if err != nil {
 		return reply, err
 	}
+	if reply.MovedFrom, err = moveHere(ctx, a, id, &r, t); err != nil {
+		return reply, err
+	}
+	defer func() { err = explainMove(err, r, reply.MovedFrom) }()
 	var at attaching
 	for tries := 1; ; tries++ {
 		if at, err = a.createEndpoint(ctx, id, r, t); err != nil {
@@ -183,16 +187,16 @@ func (st *state) planEndpoint(
 func (st *state) check(n *network, r overlay.AttachRequest, t target) (old *endpoint, err error) {
 	asked := admission.Attach{
 		AttachRequest: r, Network: &n.def, Place: t.Place, NodeName: st.Name,
-		Node: st.Facts.Facts().Nodes[st.Self], Routes: t.routes,
+		Node: st.Facts.Facts().Nodes[st.Self], Routes: t.routes, Links: t.links,
 		MACHolder: func(mac overlay.MAC) string {
-			return n.remoteHolderOfMAC(st.common, mac)
+			return macHolder(st.common, n, r, mac)
 		},
 	}
 	for _, e := range st.endpoints {
 		if e.state != overlay.EndpointLost {
 			asked.Neighbors = append(asked.Neighbors, admission.Neighbor{
 				Workload: e.Workload, Network: &st.network(e.Network).def, Namespace: e.Namespace,
-				Host: e.Host, MAC: e.MAC,
+				Host: e.Host, MAC: e.MAC, Tap: e.Tap.Name,
 			})
 		}
 		if e.Network == n.def.ID && e.Workload == r.Name {
@@ -261,6 +265,8 @@ func (st *state) allocate(
 	}
 	if t.Handover {
 		e.HostIfName, e.AddressesNotKept = handoverIfName(e.ID), true
+	} else if t.NS.IsVM() {
+		e.Tap, e.IfName = r.Tap, r.Tap.Name
 	} else if !n.def.HasNoLinks() {
 		e.IfName, err = st.endpoints.chooseIfName(r, t)
 	}

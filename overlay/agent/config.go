@@ -25,6 +25,9 @@ type Control interface {
 	// is told the MAC that is to be behind them, where that is not zero.
 	Grant(ctx context.Context, network string, want int, addrs []netip.Addr,
 		mac overlay.MAC) (NetworkLeases, error)
+	// Move is Grant for the addresses of a virtual machine on another node, which detaches it.
+	Move(ctx context.Context, network overlay.NetworkID, vm string,
+		addrs []netip.Addr) (NetworkLeases, error)
 	// Hear waits for a moment for the facts of a network that was granted.
 	Hear(ctx context.Context, network overlay.NetworkID)
 	// Refill is Grant for the reserve: it gives nothing where few addresses are left.

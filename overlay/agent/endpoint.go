@@ -37,12 +37,17 @@ func (e *endpoint) place() admission.Place {
 	return admission.Place{NS: e.Namespace, Make: e.Make, Host: e.Host}
 }
 
+// hasGivenNamespace says whether it is in a namespace that somebody else has made, and may end.
+func (e *endpoint) hasGivenNamespace() bool {
+	return e.Make == "" && !e.Host && !e.Namespace.IsVM()
+}
+
 // planned is the endpoint as a plan has it.
 func (e *endpoint) planned() plan.Endpoint {
 	return plan.Endpoint{
 		ID: e.ID, Network: e.Network, MAC: e.MAC, IPs: e.IPs, Allow: e.Allow, Taken: e.Taken,
 		Namespace: e.Namespace, Make: e.Make, Host: e.Host, IfName: e.IfName, Handed: e.HostIfName,
-		Priority: e.Priority, Publish: e.Publish, Leaves: e.Leaving != 0,
+		Priority: e.Priority, Publish: e.Publish, Leaves: e.Leaving != 0, Tap: e.Tap,
 	}
 }
 
@@ -52,6 +57,7 @@ func (e *endpoint) record() overlay.Record {
 		Endpoint: e.ID, Workload: e.Workload, MAC: e.MAC, IPs: e.IPs,
 		Names:   append([]string{e.Workload}, e.Aliases...),
 		Service: e.Service, Labels: e.Labels, Health: e.Health, Since: e.Since, Taken: e.Taken,
+		VM: e.Namespace.IsVM(),
 	}
 }
 
@@ -80,7 +86,7 @@ func (e *endpoint) request(pid int) overlay.AttachRequest {
 // isAsked says whether a repeated request asks for the endpoint as it is, as far as it says how.
 func (e *endpoint) isAsked(r overlay.AttachRequest, t target) bool {
 	return e.Namespace == t.NS && e.Make == t.Make && e.PID == t.session &&
-		(r.IfName == "" || r.IfName == e.IfName) &&
+		(r.IfName == "" || r.IfName == e.IfName) && (r.Tap == overlay.Tap{} || r.Tap == e.Tap) &&
 		ports.Same(r.Publish, e.Publish) && (r.MAC.IsZero() || r.MAC == e.MAC) &&
 		!slices.ContainsFunc(named(r), func(ip netip.Addr) bool {
 			return !slices.Contains(e.IPs, ip)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 	"github.com/heddle-net/heddle/overlay/health"
@@ -41,6 +42,9 @@ func (st *state) updateHealthChecks(e *endpoint) {
 		return
 	}
 	at := probes.Endpoint{ID: e.ID, Namespace: e.Namespace, IPs: e.IPs, Stated: e.Health}
+	if e.Namespace.IsVM() { // from its gateway
+		at.Namespace = datapath.Namespace{Name: overlay.Network{ID: e.Network}.NamespaceName()}.NS()
+	}
 	if now, known := st.health.Follow(st.life, at, e.healthChecks(st.Facts.Facts())); known &&
 		now != e.Health {
 		// else another cause of the same

@@ -101,7 +101,7 @@ func (a *Agent) finishLeaving(life context.Context, e *endpoint, l *leaving, end
 		}
 	})
 	probes.Grace{End: end, Shortened: l.shortened}.Await(life, func() (bool, error) {
-		if time.Now().Before(stays) {
+		if time.Now().Before(stays) || e.Namespace.IsVM() { // whose connections can't be seen
 			return true, nil
 		}
 		return a.Workloads.Connected(e.Namespace, e.IPs)
@@ -137,7 +137,7 @@ func (st *state) resumeLeaving() {
 		if latest := time.Now().Add(overlay.MaxGrace); end.After(latest) { // the clock was set back
 			end = latest
 		}
-		if !e.Host && e.Make == "" && e.Boot != st.Boot { // nothing is left of it
+		if e.hasGivenNamespace() && e.Boot != st.Boot { // nothing is left of it
 			end = time.Now()
 		}
 		l := &leaving{shortened: make(chan time.Time, 1), done: make(chan struct{})}

@@ -18,7 +18,7 @@ const keepTime = 10 * time.Minute // for which a lost workload's addresses are k
 // namespace of that run may have left its number to another.
 func (st *state) markLostAfterReboot() {
 	for _, e := range st.endpoints {
-		if e.state != overlay.EndpointLost && e.Make == "" && !e.Host && e.Boot != st.Boot &&
+		if e.state != overlay.EndpointLost && e.hasGivenNamespace() && e.Boot != st.Boot &&
 			e.Leaving == 0 {
 			st.markLost(e)
 		}
@@ -31,8 +31,7 @@ func (a *Agent) watchNamespaces(ctx context.Context) {
 		given := map[overlay.EndpointID]datapath.NS{}
 		_ = a.do(ctx, func(st *state) {
 			for id, e := range st.endpoints {
-				if e.state == overlay.EndpointReady && e.Make == "" && !e.Host &&
-					e.HostIfName == "" {
+				if e.state == overlay.EndpointReady && e.hasGivenNamespace() && e.HostIfName == "" {
 					given[id] = e.Namespace
 				}
 			}

@@ -24,6 +24,9 @@ const followEvery = time.Second
 // updateNames makes the names of a view those that are answered.
 func (p *planner) updateNames(st *state, v plan.View) {
 	in := p.nameInput(st)
+	for i, e := range in.Own {
+		in.Own[i].Card.MTU = v.Networks[e.Network].MTU
+	}
 	for _, n := range v.Networks {
 		if n.HasNoLinks() || n.HasPluginDriver() {
 			continue // nobody can ask in it
@@ -65,6 +68,7 @@ func (e *endpoint) nameEntry() names.Endpoint {
 		Labels: e.Labels, Health: e.Health,
 		Priority: e.Priority, Named: e.state == overlay.EndpointReady &&
 			e.Health != overlay.HealthLeaving,
+		Card: names.Card{Tap: e.Tap.Name, MAC: e.MAC},
 	}
 }
 

@@ -15,6 +15,11 @@ const tidyEvery = 20 * time.Second // between two looks at leases and records
 func (a *Agent) Release(
 	ctx context.Context, r overlay.ReleaseRequest,
 ) (reply overlay.ReleaseReply, err error) {
+	if r.Move != "" {
+		if err := moveAway(ctx, a, r); err != nil {
+			return reply, err
+		}
+	}
 	reply.InUse = map[netip.Addr]string{}
 	reply.Release, err = a.leases.release(ctx, r.Network,
 		func(st *state, n *network) (runs []overlay.GrantedRange) {

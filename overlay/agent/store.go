@@ -79,6 +79,9 @@ type Row struct {
 	// when its grace ends, in Unix milliseconds; 0: it does not leave
 	Leaving int64 `json:"leaving,omitempty"`
 
+	// Tap is that of a virtual machine, whose Namespace is a datapath.VM.
+	Tap overlay.Tap `json:"tap,omitzero"`
+
 	// Container is what the endpoint follows: while that does not run, the endpoint is lost, and
 	// stays so.
 	Container overlay.ContainerRef `json:"container,omitzero"`

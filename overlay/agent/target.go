@@ -25,7 +25,7 @@ type target struct {
 // findTarget finds where the request's workload is, and looks there, outside the loop. A workload
 // is in one place: a further network finds it where it is.
 func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t target, err error) {
-	named := r.Host || r.PID != 0 || r.Netns != "" || r.Sandbox != ""
+	named := r.Host || r.PID != 0 || r.Netns != "" || r.Sandbox != "" || r.Tap.Name != ""
 	var there *target
 	had := false
 	if err := a.do(ctx, func(st *state) { there, had = st.endpoints.target(r.Name) }); err != nil {
@@ -43,6 +43,8 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 			r.Name, r.Name, r.Network)
 	case there != nil && !named && r.Session == 0:
 		t = *there
+	case r.Tap.Name != "":
+		t.NS = datapath.VM(r.Name)
 	case r.Host:
 		t.Host = true
 	case r.Sandbox != "":
@@ -74,7 +76,11 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 
 // lookAt finds out what an attach needs to know of its target.
 func (c *common) lookAt(t *target, r overlay.AttachRequest) (err error) {
-	if t.Make == "" && !t.Handover {
+	if t.NS.IsVM() { // its tap is on the host
+		if t.links, err = c.Datapath.LinkNames(datapath.NS{}); err != nil {
+			return err
+		}
+	} else if t.Make == "" && !t.Handover {
 		if !t.Host {
 			if t.NS.Inode, err = c.Datapath.Inode(t.NS.Path); err != nil {
 				return err

@@ -13,9 +13,10 @@ import (
 // Asker is who asks: what is in one namespace. It sees the networks that it is in.
 type Asker struct {
 	Namespace datapath.NS
-	Host      bool   // the host itself
-	Backed    bool   // it has a resolver of its own for what heddle does not know
-	Make      string // as in Endpoint
+	Host      bool       // the host itself
+	Backed    bool       // it has a resolver of its own for what heddle does not know
+	Make      string     // as in Endpoint
+	Endpoints []Endpoint // its own, that of the default route first
 	table     *Table
 	zones     []*Zone // that of the default route first
 }
@@ -87,7 +88,7 @@ func (a *Asker) each(name string, try func(z *Zone, name string) (found bool)) {
 // workloads of that name or alias. A name may be known and have none.
 func (a *Asker) Addrs(name string) (ips []netip.Addr, known bool) {
 	a.each(name, func(z *Zone, name string) bool {
-		now, is := a.table.addrs(z, name)
+		now, is := a.addrs(z, name)
 		ips, known = now, known || is
 		return len(ips) > 0
 	})
@@ -110,16 +111,22 @@ func (a *Asker) Parent(name string) (is bool) {
 	return is
 }
 
-func (t *Table) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
+// usesVIP says whether it reaches a service by the service's own address. That is translated in a
+// workload's namespace, which a virtual machine does not have.
+func (a *Asker) usesVIP(s *services.Service) bool {
+	return len(s.VIPs) > 0 && s.Mode == overlay.ModeVIP && !a.Namespace.IsVM()
+}
+
+func (a *Asker) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
 	if s := z.service(name); s != nil {
-		if s.Mode == overlay.ModeVIP && len(s.VIPs) > 0 {
+		if a.usesVIP(s) {
 			return slices.Clone(s.VIPs), true
 		}
 		return rotation(s), true
 	}
 	for r := range z.called(name) {
 		known = true
-		if !t.out[r.Owner] {
+		if !a.table.out[r.Owner] {
 			ips = append(ips, r.IPs...)
 		}
 	}
@@ -226,7 +233,7 @@ func (a *Asker) Ports(port, proto, service string) (ports []Port, known bool) {
 			if strings.ToLower(p.Name) != port || p.Proto != proto || p.Name == "" {
 				continue
 			}
-			if !tasks && s.Mode == overlay.ModeVIP && len(s.VIPs) > 0 {
+			if !tasks && a.usesVIP(s) {
 				ports = append(ports, Port{z.full(s.Name), p.Port, s.VIPs})
 				continue
 			}

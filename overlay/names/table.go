@@ -54,6 +54,14 @@ type Endpoint struct {
 	Guest    bool // a container engine has made its namespace, and answers there itself, too
 	Host     bool // the host itself is the workload
 	Priority int  // as in plan.Endpoint
+	Card     Card
+}
+
+// Card is what else it takes to tell a virtual machine where it is, and where it asks.
+type Card struct {
+	Tap string
+	MAC overlay.MAC
+	MTU int // in bytes
 }
 
 // Table is what is known at one moment.
@@ -120,7 +128,7 @@ func (t *Table) ask() {
 			}
 			return rank(a).Compare(rank(b))
 		})
-		a := &Asker{Namespace: ns, Host: all[0].Host, Make: all[0].Make, table: t}
+		a := &Asker{Namespace: ns, Host: all[0].Host, Make: all[0].Make, Endpoints: all, table: t}
 		t.places[ns] = a
 		for _, e := range all {
 			if e.Guest {

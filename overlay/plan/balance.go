@@ -80,6 +80,9 @@ func vip(s *services.Service) *datapath.VIP {
 func balance(c *datapath.Config, v View, rank map[overlay.EndpointID]int) {
 	byNS := map[datapath.NS][]Endpoint{}
 	for _, e := range v.Local {
+		if e.Namespace.IsVM() {
+			continue
+		}
 		if _, known := v.Networks[e.Network]; known && (e.Handed == "" || e.Namespace.Inode != 0) {
 			byNS[e.Namespace] = append(byNS[e.Namespace], e)
 		}

@@ -60,6 +60,10 @@ func port(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint) {
 		NS: e.Namespace, Name: e.IfName, MAC: datapath.MAC(e.MAC), MTU: mtu,
 		Owner: owner,
 	}
+	vm := e.Namespace.IsVM() // its frames come from a program of the host
+	if vm {
+		far = tap(c, ns, e, far)
+	}
 	if e.Handed != "" {
 		far.NS, far.Name, far.Handed = datapath.NS{}, e.Handed, true
 	}
@@ -72,7 +76,7 @@ func port(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint) {
 		Peer: far,
 	})
 	for _, ip := range e.IPs {
-		if s, ok := n.SubnetOf(ip); ok && !far.Handed {
+		if s, ok := n.SubnetOf(ip); ok && !far.Handed && !vm {
 			c.Addresses = append(c.Addresses, datapath.Address{
 				NS: e.Namespace, Link: e.IfName,
 				Prefix: netip.PrefixFrom(ip, s.Prefix.Bits()), Owner: owner,
@@ -85,7 +89,7 @@ func port(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint) {
 	}
 	c.SourceGuards = append(c.SourceGuards, sourceGuard(n, e, datapath.SourceGuard{
 		NS: ns, Link: name,
-		MAC: datapath.MAC(e.MAC), Host: e.Host, Owner: owner,
+		MAC: datapath.MAC(e.MAC), Host: e.Host || vm, VM: vm, Owner: owner,
 	}))
 	c.FDB = append(c.FDB, datapath.FDBEntry{
 		NS: ns, Link: name, MAC: datapath.MAC(e.MAC),

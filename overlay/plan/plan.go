@@ -66,6 +66,7 @@ type Endpoint struct {
 	Leaves bool // it is being detached: nothing new comes by its published ports
 	Allow  overlay.Allowance
 	Taken  []overlay.Taken
+	Tap    overlay.Tap // of a virtual machine
 }
 
 // NamespaceOwner owns a namespace that heddle makes for a workload: it serves all the

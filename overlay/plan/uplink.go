@@ -99,7 +99,7 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 
 // leave wants an endpoint's default routes, through the gateway of its network.
 func leave(c *datapath.Config, n Network, e Endpoint, rank int) {
-	if n.Internal || e.Host || e.Handed != "" {
+	if n.Internal || e.Host || e.Handed != "" || e.Namespace.IsVM() {
 		return
 	}
 	for _, ip := range e.IPs {

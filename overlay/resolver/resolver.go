@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/kernel"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dhcp"
 	"github.com/heddle-net/heddle/overlay/dns"
 	"github.com/heddle-net/heddle/overlay/names"
 )
@@ -37,6 +38,7 @@ type Resolver struct {
 	listeners map[overlay.NetworkID]*listener
 	proxies   map[datapath.NS]*routeServer
 	files     resolvFiles
+	dhcp      *dhcp.Server
 	told      string // what failed last, so that it is told once
 	served    sync.WaitGroup
 }
@@ -56,6 +58,7 @@ func New(c Config) *Resolver {
 	return &Resolver{
 		cfg: c, counts: counts, server: dns.NewServer(c.Servers, counts, c.Log),
 		listeners: map[overlay.NetworkID]*listener{}, files: resolvFiles{dir: netnsEtc},
+		dhcp: dhcp.NewServer(c.Kernel),
 	}
 }
 
@@ -115,6 +118,7 @@ func (r *Resolver) Follow() {
 	if r.cfg.Search {
 		search = r.cfg.Servers.Search()
 	}
+	errs = errors.Join(errs, r.dhcp.Follow(cards(t, search)))
 	r.tell(errors.Join(errs, r.cfg.Store.rest(), r.files.write(t, search)))
 }
 
@@ -144,6 +148,7 @@ func (r *Resolver) Close() {
 		}
 	}
 	_ = r.followProxies(nil)
+	r.dhcp.Close()
 	r.served.Wait()
 	r.server.Close()
 	for _, l := range r.listeners {

@@ -106,10 +106,16 @@ func (m *Meter) count(all []overlay.Endpoint) (out []Counters) {
 		if e.Interface == "" || e.State != overlay.EndpointReady {
 			continue
 		}
+		if e.VM {
+			e.Namespace = "" // its tap is on the host
+		}
 		if links[e.Namespace] == nil {
 			links[e.Namespace], _ = m.kernel.LinkTraffic(datapath.NS{Path: e.Namespace})
 		}
 		if t, ok := links[e.Namespace][e.Interface]; ok {
+			if e.VM { // and receives what it sends
+				t.ReceivedBytes, t.SentBytes = t.SentBytes, t.ReceivedBytes
+			}
 			out = append(out, Counters{
 				Endpoint: e.ID, Received: t.ReceivedBytes, Sent: t.SentBytes,
 			})

@@ -36,7 +36,7 @@ func (m *Membership) tryFrames(
 	var wg sync.WaitGroup
 	tried, carried := 0, false
 	for _, from := range eps {
-		if from.State != overlay.EndpointReady || from.Namespace == "" ||
+		if from.State != overlay.EndpointReady || from.Namespace == "" || from.VM ||
 			m.Facts.Networks.At(from.NetworkID).Encrypted != encrypted {
 			continue
 		}

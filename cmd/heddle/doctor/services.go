@@ -45,9 +45,9 @@ func (l workloadReader) services(
 	for id, z := range l.zones {
 		client := slices.IndexFunc(l.endpoints, func(e overlay.Endpoint) bool {
 			return e.NetworkID == id && e.State == overlay.EndpointReady && e.Namespace != "" &&
-				!slices.ContainsFunc(unresponsive, func(s UnresponsiveWorkload) bool {
-					return s.Name == e.Name
-				})
+				!e.VM && !slices.ContainsFunc(unresponsive, func(s UnresponsiveWorkload) bool {
+				return s.Name == e.Name
+			})
 		})
 		for _, s := range z.Services() {
 			wg.Go(func() {

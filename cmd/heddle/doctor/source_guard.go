@@ -21,6 +21,7 @@ type Forged struct {
 	Frames            uint64       // with addresses that are not its own
 	Addrs             []netip.Addr // the first of those
 	MACs              uint64       // frames with another MAC
+	CardMAC           overlay.MAC  // that a virtual machine is to have; zero for others
 }
 
 // forged is what workloads of this node have sent that is not theirs. What is somebody else's no
@@ -33,6 +34,9 @@ func (l workloadReader) forged() (out []Forged) {
 		f := Forged{
 			Workload: e.Name, Network: e.NetworkName, Allow: e.Allow,
 			MACs: dropped[datapath.ForgedMAC],
+		}
+		if e.VM {
+			f.CardMAC = e.MAC
 		}
 		f.Frames = dropped[datapath.ForgedIP] + dropped[datapath.ForgedARP] +
 			dropped[datapath.ForgedND]
@@ -83,7 +87,11 @@ func forged(w Workloads) (out findings) {
 				"are not its own, %s: %d frames were dropped; where it should, allow it",
 				f.Workload, f.Network, overlay.Several(texts(f.Addrs)), f.Frames)
 		}
-		if f.MACs > 0 {
+		if f.MACs > 0 && !f.CardMAC.IsZero() {
+			out.add(name, overlay.Warning, "", "%s in network %s sends with a MAC that is not "+
+				"its own: %d frames were dropped; give its card the MAC %s",
+				f.Workload, f.Network, f.MACs, f.CardMAC)
+		} else if f.MACs > 0 {
 			out.add(name, overlay.Warning, "", "%s in network %s sends with a MAC that is not "+
 				"its own: %d frames were dropped; who is behind it needs an attach of its own",
 				f.Workload, f.Network, f.MACs)

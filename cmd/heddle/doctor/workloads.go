@@ -161,7 +161,7 @@ func (l workloadReader) unresponsive(ctx context.Context) (tried int, out []Unre
 	slots := make(chan struct{}, tryWidth)
 	for _, e := range l.endpoints {
 		z := l.zones[e.NetworkID]
-		if e.State != overlay.EndpointReady || e.Namespace == "" || z == nil ||
+		if e.State != overlay.EndpointReady || e.Namespace == "" || e.VM || z == nil ||
 			z.IsOnHostSegment() || len(z.Subnets) == 0 {
 			continue
 		}

@@ -67,6 +67,11 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 	if i < 0 {
 		return out, overlay.Errorf(overlay.NotFound, "no such workload is on %s any more", n.Name)
 	}
+	if eps[i].VM {
+		return out, overlay.Errorf(overlay.Unsupported, "%s is a virtual machine, which trace "+
+			"can't look into; watch it with `tcpdump -i %s` on %s", eps[i].Name, eps[i].Interface,
+			n.Name)
+	}
 	r := Reading{Node: n.Name, Network: eps[i].NetworkName, Port: q.Own}
 	r.Here = Workload{
 		Name: eps[i].Name, Addr: address(eps[i], q.Six), Link: eps[i].Interface,

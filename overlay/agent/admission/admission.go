@@ -24,6 +24,9 @@ func (p Place) String() string {
 	if p.Host {
 		return "the host itself"
 	}
+	if p.NS.IsVM() {
+		return "a virtual machine"
+	}
 	return p.NS.Path
 }
 
@@ -42,6 +45,7 @@ type Neighbor struct {
 	Namespace datapath.NS
 	Host      bool
 	MAC       overlay.MAC
+	Tap       string // of a virtual machine
 }
 
 // Attach is an attach, with what the rules look at.
@@ -53,6 +57,7 @@ type Attach struct {
 	Node      overlay.Node
 	Neighbors []Neighbor     // the workload's own in other networks among them
 	Routes    []netip.Prefix // that the host has, where it is to be attached itself
+	Links     []string       // that the host has, where a tap is to be made
 	// who else has a MAC of the network: a workload of another node, or heddle
 	MACHolder func(overlay.MAC) string
 }
@@ -68,7 +73,7 @@ func (a Attach) Check() error {
 // CheckNew refuses what can't come anew.
 func (a Attach) CheckNew() error {
 	return a.obey(hasActiveNode, hasPort, reachesOneNetwork, canBeHandedOver, hasOwnMAC,
-		leavesRoutes)
+		leavesRoutes, hasTap)
 }
 
 func (a Attach) obey(rules ...rule) error {

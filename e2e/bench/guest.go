@@ -1,0 +1,247 @@
+//go:build linux
+
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/e2e/vm"
+)
+
+func vmRequest(name, network, tap string) map[string]any {
+	return map[string]any{"name": name, "network": network, "tap": map[string]string{"name": tap}}
+}
+
+// move has two workers take a virtual machine over from each other.
+func (b *bench) move(ctx context.Context) error {
+	third, request := b.c.Host(1), vmRequest("moves", "move", "tap9")
+	if err := client(third).createNetwork(ctx, "move"); err != nil {
+		return err
+	}
+	if _, err := client(third).attach(ctx, "caller", "move"); err != nil {
+		return err
+	}
+	var e cluster.Endpoint
+	attach := func(h *lab.Host) (err error) {
+		e, err = client(h).attachAs(ctx, request)
+		return err
+	}
+	if err := errors.Join(attach(b.c.Host(2)), attach(b.c.Host(3))); err != nil { // both enter
+		return err
+	}
+	machine, whole := e, []float64(nil)
+	reached, err := repeat(b.n/2, func(i int) (float64, error) {
+		to := b.c.Host(2 + i%2)
+		if err := cluster.Eventually(ctx, stalled*time.Second, func(ctx context.Context) error {
+			return to.Run(ctx, "test", "!", "-e", "/sys/class/net/tap9") // the last move is over
+		}); err != nil {
+			return 0, err
+		}
+		begin := time.Now()
+		attached := anywhere(0, func() error {
+			took, err := timed(func() error { return attach(to) })
+			whole = append(whole, took)
+			return err
+		})
+		at, err := arrivalAtTap(third.Path("/run/netns/caller"), to, machine)
+		return ms(at.Sub(begin)), errors.Join(<-attached, err)
+	})
+	b.add(figure{
+		Name: "a virtual machine moves: others reach it", Unit: "ms",
+		Want: []want{atMost(p99, 100)},
+		Note: "from the request on the new host until a third host's packet is at the tap",
+	}, reached)
+	b.add(figure{
+		Name: "a virtual machine moves: attach returns", Unit: "ms",
+		Note: "it waits for the old host, too, which deletes two links first",
+	}, whole)
+	return err
+}
+
+// awaitTap opens a host's tap as soon as it is there.
+func awaitTap(h *lab.Host, name string) (fd int, err error) {
+	for range stalled * 1000 {
+		if _, err = os.Stat(h.Path("/sys/class/net/" + name)); err == nil {
+			break
+		}
+		time.Sleep(time.Millisecond)
+	}
+	if err == nil {
+		err = lab.InNetNS(h.Path("/proc/1/ns/net"), func() (err error) {
+			fd, err = probe.OpenTap(name, unix.IFF_MULTI_QUEUE)
+			return err
+		})
+	}
+	return fd, err
+}
+
+// arrivalAtTap sends from a namespace until something of it can be read at an endpoint's tap.
+func arrivalAtTap(from string, h *lab.Host, e cluster.Endpoint) (at time.Time, err error) {
+	tap, err := awaitTap(h, e.Interface)
+	if err != nil {
+		return at, err
+	}
+	defer unix.Close(tap)
+	out, err := socketIn(from, unix.AF_INET, unix.SOCK_DGRAM)
+	if err != nil {
+		return at, err
+	}
+	defer unix.Close(out)
+	text, frame := []byte("where are you?"), make([]byte, 1500)
+	for range stalled * 1000 {
+		if err := unix.Sendto(out, text, 0, sockaddr(e.IPv4.Addr())); err != nil {
+			return at, err
+		}
+		if n, _ := unix.Poll([]unix.PollFd{{Fd: int32(tap), Events: unix.POLLIN}}, 1); n == 1 {
+			if _, err := unix.Read(tap, frame); err != nil || bytes.Contains(frame, text) {
+				return time.Now(), err
+			}
+		}
+	}
+	return at, errors.New("nothing comes to the tap")
+}
+
+// plainBridge joins a tap and a namespace as a person does, with the overlay's MTU.
+const plainBridge = `
+for f in /proc/sys/net/bridge/bridge-nf-call-*; do test ! -e $f || echo 0 >$f; done
+ip netns add plain
+ip link add plain0 up type bridge
+ip tuntap add tap1 mode tap multi_queue vnet_hdr
+ip link set tap1 master plain0 up
+ip link add plain1 master plain0 up type veth peer name eth0 mtu 1450 netns plain
+ip -n plain addr add 10.200.0.2/24 dev eth0
+ip -n plain link set eth0 up
+`
+
+const plainCard = `
+ip link set eth1 mtu 1450 up
+ip addr add 10.200.0.1/24 dev eth1
+/lib/systemd/systemd-networkd-wait-online -4 -i eth0:routable
+`
+
+// guest compares two cards of one Debian guest: at heddle's tap, and at a plain bridge. Each sends
+// to a namespace on the guest's host.
+func (b *bench) guest(ctx context.Context) error {
+	h := b.c.Host(2)
+	if err := client(h).createNetwork(ctx, "guest"); err != nil {
+		return err
+	}
+	sink, err := client(h).attach(ctx, "sink", "guest")
+	if err != nil {
+		return err
+	}
+	e, err := client(h).attachAs(ctx, vmRequest("guest", "guest", "tap0"))
+	if err = errors.Join(err, h.Run(ctx, "sh", "-ec", plainBridge)); err != nil {
+		return err
+	}
+	l, err := vm.NewGuest(ctx)
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	g := l.Hosts()[0]
+	if err := g.BootAt(ctx, h.Path("/proc/1/ns/net"), vm.Card{Tap: "tap0", MAC: e.MAC},
+		vm.Card{Tap: "tap1", MAC: "52:54:00:00:02:01"}); err != nil {
+		return err
+	}
+	if err := g.Run(ctx, "sh", "-ec", plainCard); err != nil {
+		return err
+	}
+	return b.compareCards(ctx, guestWay{g, h.Path("/run/netns/sink"), sink.IPv4.Addr()},
+		guestWay{g, h.Path("/run/netns/plain"), netip.MustParseAddr("10.200.0.2")})
+}
+
+func (b *bench) compareCards(ctx context.Context, ours, plain guestWay) error {
+	for _, k := range []struct {
+		name, unit string
+		rate       func(guestWay, context.Context) (float64, error)
+	}{{tcp, "Gbit/s", guestWay.stream}, {udp, "1,000/s", guestWay.packets}} {
+		by := func(w guestWay) func() (flow, error) {
+			send := func(int, int) (float64, error) { return k.rate(w, ctx) }
+			return func() (flow, error) { return flow{out: -1, in: -1, send: send}, nil }
+		}
+		var r rates
+		if err := r.round(ctx, pairs/4, by(ours), by(plain)); err != nil {
+			return fmt.Errorf("%s: %w", k.name, err)
+		}
+		b.add(figure{
+			Name: "guest: " + k.name + ", against a plain bridge", Unit: "ratio",
+			Note: fmt.Sprintf("pairs in turns; the emulated processor bounds both; "+
+				"a plain bridge: %s %s", number(medianOf(r.hand)), k.unit),
+		}, r.ratios())
+		b.add(figure{Name: "guest: " + k.name, Unit: k.unit}, r.ours)
+	}
+	return nil
+}
+
+// guestWay leads from a guest to an address in the namespace at a path.
+type guestWay struct {
+	from *vm.Host
+	to   string
+	addr netip.Addr
+}
+
+const pourTime = 200 * time.Millisecond
+
+func (w guestWay) pour(ctx context.Context, to net.Addr, size int) error {
+	return w.from.Run(ctx, vm.Program, probe.Command, "pour", "-size", fmt.Sprint(size),
+		"-for", pourTime.String(), to.Network(), to.String())
+}
+
+// stream is the Gbit that arrive in a second.
+func (w guestWay) stream(ctx context.Context) (rate float64, err error) {
+	var l net.Listener
+	if err := lab.InNetNS(w.to, func() (err error) {
+		l, err = net.ListenTCP("tcp", &net.TCPAddr{IP: w.addr.AsSlice()})
+		return err
+	}); err != nil {
+		return 0, err
+	}
+	read := anywhere(0, func() error {
+		c, err := l.Accept()
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		begin := time.Now()
+		_ = c.SetDeadline(begin.Add(stalled * time.Second))
+		n, err := io.Copy(io.Discard, c)
+		rate = 8e-9 * float64(n) / time.Since(begin).Seconds()
+		return err
+	})
+	err = errors.Join(w.pour(ctx, l.Addr(), streamChunk), l.Close(), <-read)
+	return rate, err
+}
+
+// packets is the 1,000 packets that arrive in a second.
+func (w guestWay) packets(ctx context.Context) (rate float64, err error) {
+	var c *net.UDPConn
+	if err := lab.InNetNS(w.to, func() (err error) {
+		c, err = net.ListenUDP("udp", &net.UDPAddr{IP: w.addr.AsSlice()})
+		return err
+	}); err != nil {
+		return 0, err
+	}
+	read := anywhere(0, func() error {
+		for b := make([]byte, payload); ; rate += 1e-3 / pourTime.Seconds() {
+			if _, err := c.Read(b); err != nil {
+				return nil // closed
+			}
+		}
+	})
+	err = errors.Join(w.pour(ctx, c.LocalAddr(), payload), c.Close(), <-read)
+	return rate, err
+}

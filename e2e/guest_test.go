@@ -1,0 +1,272 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
+)
+
+// guests is a cluster with the network app, the workload client on its manager, and the virtual machine vm1
+// on a. A namespace "guest" behind a process that carries frames stands in for the machine.
+type guests struct {
+	world
+	m, a, b    *lab.Host
+	vm, client cluster.Endpoint
+}
+
+func TestGuests(t *testing.T) {
+	t.Parallel()
+	w := start(t, cluster.Config{Managers: 1, Workers: 2})
+	g := guests{world: w, m: w.Host(1), a: w.Host(2), b: w.Host(3)}
+	w.ok(g.m, "network", "create", "app", "--subnet", "10.71.0.0/24,fd00:71::/64")
+	g.client = w.attach(g.m, "client", "app")
+	g.vm = w.attach(g.a, "vm1", "app", "--tap", "tap0", "--alias", "db", "-p", "8071:80")
+	for _, h := range w.Workers() {
+		w.sh(h, "ip netns add guest")
+		t.Cleanup(func() { _ = h.Run(context.Background(), "ip", "netns", "del", "guest") })
+	}
+	g.boot(g.a, g.vm, "eth0")
+	for _, step := range []struct {
+		name string
+		run  func(guests)
+	}{
+		{"place", guests.hasItsPlace},
+		{"refusals", guests.refusals},
+		{"guard", guests.isGuarded},
+		{"connect", guests.connects},
+		{"repair", guests.isRepaired},
+		{"move", guests.moves},
+	} {
+		t.Run(step.name, func(t *testing.T) { g.t = t; step.run(g) })
+	}
+}
+
+// boot gives the stand-in a card at an endpoint's tap, and answers what DHCP has told it. busybox has no
+// client of DHCPv6, so that this address is set by hand.
+func (g guests) boot(h *lab.Host, e cluster.Endpoint, dev string, flags ...string) string {
+	g.t.Helper()
+	g.serveBy(h, probe.Args("guest", append(flags, e.Interface, "/run/netns/guest", dev)...))
+	g.sh(h, fmt.Sprintf("ip -n guest link set %s address %s up", dev, e.MAC))
+	if e.IPv6.IsValid() {
+		g.sh(h, fmt.Sprintf("ip -n guest addr add %s dev %s nodad", e.IPv6, dev))
+	}
+	return g.lease(h, dev)
+}
+
+func (g guests) lease(h *lab.Host, dev string) string {
+	g.t.Helper()
+	script := g.t.TempDir() + "/dhcp"
+	if err := os.WriteFile(script, []byte(`#!/bin/sh
+test $1 = bound || exit 0
+ip link set $interface mtu $mtu
+ip addr replace $ip/$mask dev $interface
+test -z "$router" || ip route replace default via $router
+echo "$hostname $ip/$mask router=$router dns=$dns mtu=$mtu $domain"
+`), 0o755); err != nil {
+		g.t.Fatal(err)
+	}
+	out, err := h.Output(g.t.Context(), in("guest", []string{"busybox", "udhcpc", "-nqf", "-T1", "-t10", "-i", dev, "-s", script})...)
+	if err != nil {
+		g.t.Fatal(err)
+	}
+	return strings.TrimSpace(out)
+}
+
+func (g guests) hasItsPlace() {
+	want := fmt.Sprintf("vm1 %s router=10.71.0.1 dns=10.71.0.1 mtu=1450 heddle.internal", g.vm.IPv4)
+	if got := g.lease(g.a, "eth0"); got != want {
+		g.t.Errorf("DHCP says %q, want %q", got, want)
+	}
+	g.soon(10*time.Second, "a router is advertised", func(ctx context.Context) error {
+		return g.a.Run(ctx, "sh", "-c", "ip -n guest -6 route | grep 'default via fe80::'")
+	})
+	g.reaches(g.m, "client", g.vm)
+	g.names(g.m, "client", "vm1", g.vm)
+	if err := g.ping(g.a, "guest", g.b.Addr()); err != nil {
+		g.t.Error("the way out:", err)
+	}
+	g.serveIn(g.a, "guest")
+	if err := g.b.Run(g.t.Context(), probe.Args("fetch", fmt.Sprintf("http://%s:8071/bulk", g.a.Addr()))...); err != nil {
+		g.t.Error("its published port:", err)
+	}
+	if got := g.forged(g.a); len(got) > 0 {
+		g.t.Errorf("honest frames count as forged: %v", got)
+	}
+	g.haveNameServers(g.a)
+	g.inOrder(g.a, "with a virtual machine")
+}
+
+func (g guests) refusals() {
+	g.sh(g.a, "ip tuntap add theirs mode tap")
+	defer g.sh(g.a, "ip link del theirs")
+	defer g.ok(g.a, "network", "rm", "none", "host")
+	before := g.shell(g.a.Name(), "ls /sys/class/net")
+	for _, c := range []struct {
+		line string
+		code int
+		says string
+	}{
+		{"attach vm2 --network app --tap theirs", 1, "another program's"},
+		{"attach vm2 --network app --tap tap0", 1, "vm1 has tap tap0"},
+		{"attach vm2 --network app --tap hd-1", 1, "heddle's own"},
+		{"attach vm2 --network none --tap tap2", 1, "has no taps"},
+		{"attach vm2 --network host --tap tap2", 1, "has no taps"},
+		{"attach vm2 --network app --tap tap%d", 2, "no interface name"},
+		{"attach vm2 --network app --tap tap2 --pid 1", 2, "leave out"},
+		{"attach vm2 --network app --tap tap2 --health-cmd true", 2, "use --health"},
+		{"attach vm2 --network app --tap tap2 --tap-user nemo", 2, "no user"},
+		{"attach vm2 --network app --tap-single-queue", 2, "add --tap"},
+		{"attach vm1 --network app --tap tap2", 1, "attached .* already"},
+		{"attach vm1 --network app --host", 1, "virtual machine"},
+	} {
+		g.refused(g.a, c.code, []string{c.says}, strings.Fields(c.line)...)
+	}
+	g.ok(g.a, "attach", "vm1", "--network", "app", "--tap", "tap0", "-p", "8071:80")
+	if after := g.shell(g.a.Name(), "ls /sys/class/net"); after != before {
+		g.t.Errorf("the links were\n%sand are\n%s", before, after)
+	}
+	ctx, cancel := context.WithTimeout(g.t.Context(), 10*time.Second)
+	defer cancel()
+	g.isRefusal(g.a.Run(ctx, probe.Args("guest", "-user", "1000", "tap0", "/run/netns/guest", "eth9")...), 1, []string{"not permitted"})
+	if said := g.shell(g.m.Name(), "heddle trace client vm1"); !strings.Contains(said, "virtual machine") {
+		g.t.Errorf("trace says:\n%s", said)
+	}
+}
+
+func (g guests) isGuarded() {
+	beside := g.attach(g.a, "beside", "app")
+	station := func(e cluster.Endpoint) string {
+		return fmt.Sprintf("%s,%s,%s", e.MAC, e.IPv4.Addr(), e.IPv6.Addr())
+	}
+	send := func(name string, args ...string) {
+		g.sh(g.a, strings.Join(in("guest", probe.Args(name, args...)), " "))
+		g.reaches(g.a, "guest", beside) // which comes after all that
+	}
+	send("spoof", "-me", station(g.vm), "-other", station(beside), "-gateway", "02:68:65:64:00:01,10.71.0.1,fd00:71::1")
+	dropped := g.forged(g.a)
+	for _, kind := range strings.Fields("mac ip arp nd ra dhcp vlan other") {
+		if dropped[kind] == 0 {
+			g.t.Errorf("nothing of the kind %s was dropped: %v", kind, dropped)
+		}
+	}
+	g.finds(g.a, "source guard", "warning", "give its card the MAC "+g.vm.MAC)
+	g.sh(g.a, fmt.Sprint("ip -n guest link set eth0 txqueuelen ", probe.FloodFrames+1000))
+	for i, ip := range addrs(g.vm) {
+		send("flood", "eth0", ip.String())
+		if got, least := g.forged(g.a)["flood"], (i+1)*probe.FloodFrames*8/10; got < uint64(least) {
+			g.t.Errorf("%d frames of floods were dropped, want at least %d", got, least)
+		}
+	}
+}
+
+// A further network, in which the machine stands behind a service.
+func (g guests) connects() {
+	g.ok(g.m, "network", "create", "back", "--subnet", "10.72.0.0/24")
+	g.ok(g.m, "service", "create", "api", "--network", "back", "--port", "80", "--health", "tcp")
+	g.refused(g.a, 1, []string{"add --tap"}, "network", "connect", "back", "vm1")
+	g.ok(g.a, "network", "connect", "back", "vm1", "--tap", "tap1", "--tap-single-queue", "--tap-user", "1000", "--service", "api")
+	e := g.endpointIn(g.a, "vm1", "back")
+	if got := g.boot(g.a, e, "eth1", "-single", "-user", "1000"); !strings.Contains(got, e.IPv4.String()+" router= ") {
+		g.t.Errorf("the second card is told %q", got)
+	}
+	g.serveIn(g.a, "guest")
+	g.attach(g.b, "user", "back")
+	g.soon(20*time.Second, "the service leads to the machine", func(context.Context) error {
+		if health := g.endpointIn(g.a, "vm1", "back").Health; health != "healthy" {
+			return errors.New(health)
+		}
+		_, err := g.fetches(g.b, "user", "api")
+		return err
+	})
+	if got := g.asks(g.a, "guest", "-server", "10.71.0.1", "api"); !strings.Contains(got, e.IPv4.Addr().String()) {
+		g.t.Errorf("to the machine the service is %q, not its backend", got)
+	}
+	g.ok(g.a, "network", "disconnect", "back", "vm1", "--grace", "0")
+	g.sh(g.a, "! ip link show tap1")
+	g.reaches(g.m, "client", g.vm)
+}
+
+func (g guests) isRepaired() {
+	for _, damage := range []string{
+		"ip link set tap0 down", "ip link del heddlev" + g.vm.ID[:8], "tc qdisc del dev tap0 clsact; ip link set tap0 mtu 1300",
+	} {
+		g.sh(g.a, damage)
+		g.soon(10*time.Second, damage, func(context.Context) error { return g.ping(g.m, "client", g.vm.IPv4.Addr()) })
+	}
+	g.lease(g.a, "eth0")
+	end := g.stream(g.m, "client", g.vm.IPv4.Addr())
+	g.restartDaemon(g.a)
+	g.lease(g.a, "eth0")
+	end()
+}
+
+func (g guests) moves() {
+	move := []string{"attach", "vm1", "--network", "app", "--tap", "tap0"}
+	g.refused(g.b, 1, []string{"in use by vm1"}, "attach", "vm2", "--network", "app", "--tap", "tap0", "--ip", g.vm.IPv4.Addr().String())
+	g.refused(g.b, 1, []string{"on node n2"}, append(move, "--ip", "10.71.0.222")...)
+	g.refused(g.b, 1, []string{"another program's"}, "attach", "vm1", "--network", "app", "--tap", "eth0")
+	g.stopAll(g.a)
+	g.refused(g.b, 1, []string{"n2 does not answer"}, move...)
+	g.startAll(g.a)
+	g.isBack(g.a)
+	g.reaches(g.m, "client", g.vm)
+
+	g.ok(g.b, move...)
+	e := g.endpoint(g.b, "vm1")
+	if e.MAC != g.vm.MAC || e.IPv4 != g.vm.IPv4 || e.IPv6 != g.vm.IPv6 || g.endpoint(g.a, "vm1").Name != "" {
+		g.t.Fatalf("%+v has become %+v and %+v", g.vm, e, g.endpoint(g.a, "vm1"))
+	}
+	g.boot(g.b, e, "eth0")
+	g.reaches(g.m, "client", e)
+	g.names(g.m, "client", "db", e)
+
+	g.ok(g.a, move...)
+	g.stopAll(g.a)
+	g.reboots(g.a)
+	g.sh(g.a, "ip link del tap0")
+	g.startAll(g.a)
+	g.isBack(g.a)
+	g.sh(g.a, "ip netns add guest")
+	g.soon(10*time.Second, "the tap is back", func(ctx context.Context) error { return g.a.Run(ctx, "ip", "link", "show", "tap0") })
+	g.boot(g.a, e, "eth0")
+	g.reaches(g.m, "client", e)
+}
+
+// Nothing stays of taps that come and go: no link, no rule, no descriptor. -rounds 20 has a thousand.
+func TestTapsLeaveNothing(t *testing.T) {
+	t.Parallel()
+	w := start(t, cluster.Config{Managers: 1})
+	h := w.Host(1)
+	net := w.network(h, "-d", "bridge", "--ipv6")
+	w.attach(h, "stays", net, "--tap", "tap1")
+	count := func() map[string]string {
+		return map[string]string{
+			"links":          w.shell(h.Name(), "ls /sys/class/net"),
+			"packet sockets": w.shell(h.Name(), "wc -l </proc/net/packet"),
+			"open taps":      w.shell(h.Name(), "ls -l /proc/[0-9]*/fd 2>&1 | grep -c /dev/net/tun"),
+			"tables":         w.shell(h.Name(), "ip -all netns exec nft list tables"),
+		}
+	}
+	before := count()
+	for range 50 * *rounds {
+		w.ok(h, "attach", "vm1", "--network", net, "--tap", "tap0")
+		w.ok(h, "detach", "vm1")
+	}
+	w.soon(5*time.Second, "all is as before", func(context.Context) error {
+		if after := count(); !maps.Equal(after, before) {
+			return fmt.Errorf("%v has become %v", before, after)
+		}
+		return nil
+	})
+}

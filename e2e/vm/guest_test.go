@@ -1,0 +1,88 @@
+//go:build linux
+
+package vm_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/dockerd"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/vm"
+)
+
+// Debian under qemu learns all by DHCP and router advertisements. A container on another host reaches it by
+// name: where it began, on the host that it has moved to, and after a reboot.
+func TestDebianGuest(t *testing.T) {
+	if why := vm.Missing(); why != "" {
+		t.Skip(why)
+	}
+	ctx := t.Context()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	l, err := vm.NewGuest(ctx)
+	must(err)
+	defer l.Close()
+	c, err := cluster.New(ctx, t.Name(), cluster.Config{Managers: 1, Workers: 2})
+	must(err)
+	defer c.Close()
+	w, guest, engine := world{Lab: l, t: t}, l.Hosts()[0], dockerd.New(c.Host(1))
+	defer engine.Close()
+	must(engine.Start(ctx))
+	must(engine.ImportBusybox(ctx))
+	must(c.Host(1).Run(ctx, "heddle", "network", "create", "app", "--subnet", "10.71.0.0/24,fd00:71::/64"))
+	docker := func(args ...string) func(context.Context) error {
+		return func(ctx context.Context) error { _, err := engine.Do(ctx, args...); return err }
+	}
+	w.soon(time.Minute, "Docker has the network", docker("network", "inspect", "app"))
+	must(docker("run", "-d", "--name", "web", "--network", "app", dockerd.Busybox, "sleep", "3600")(ctx))
+
+	const mac = "52:54:00:71:00:09"
+	bootOn := func(h *lab.Host, flags ...string) {
+		t.Helper()
+		must(h.Run(ctx, append([]string{"heddle", "attach", "vm1", "--network", "app", "--tap", "tap0"}, flags...)...))
+		must(guest.BootAt(ctx, h.Path("/proc/1/ns/net"), vm.Card{Tap: "tap0", MAC: mac}))
+	}
+	isInPlace := func(when string) {
+		t.Helper()
+		w.soon(time.Minute, when, func(ctx context.Context) error {
+			has, err := guest.Output(ctx, "sh", "-c", "ip addr show eth0 -tentative; ip route; ip -6 route; cat /run/systemd/netif/links/*")
+			for _, want := range []string{
+				"10.71.0.200/24", "fd00:71::200/128", "mtu 1450", "default via 10.71.0.1", "fd00:71::/64 dev eth0",
+				"default via fe80::68:65ff:fe64:1", "DNS=10.71.0.1 fd00:71::1", "DOMAINS=heddle.internal",
+			} {
+				if err == nil && !strings.Contains(has, want) {
+					err = fmt.Errorf("the guest lacks %q:\n%s", want, has)
+				}
+			}
+			return err
+		})
+		for _, family := range []string{"-4", "-6"} {
+			must(docker("exec", "web", "busybox", "ping", family, "-c1", "-W10", "-s1400", "vm1")(ctx))
+		}
+		// The image has nothing that writes the resolver down.
+		w.ok(guest, "sh", "-ec", "echo nameserver fd00:71::1 >/etc/resolv.conf; ping -c1 web; ping -c1 fe80::68:65ff:fe64:1%eth0")
+	}
+	bootOn(c.Host(2), "--mac", mac, "--ip", "10.71.0.200", "--ip6", "fd00:71::200")
+	isInPlace("at first")
+	must(guest.PullPlug())
+	bootOn(c.Host(3))
+	isInPlace("after the move")
+	must(guest.Reboot(ctx))
+	isInPlace("after the reboot")
+	var s cluster.Status
+	must(c.JSON(ctx, c.Host(3), &s, "status", "--format", "json"))
+	for name, n := range s.Counters {
+		if strings.Contains(name, "forged") {
+			t.Errorf("the guest is honest, but %s: %d", name, n)
+		}
+	}
+}

@@ -1,0 +1,157 @@
+//go:build linux
+
+package dhcp
+
+import (
+	"encoding/hex"
+	"flag"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/insomniacslk/dhcp/dhcpv4"
+	"github.com/insomniacslk/dhcp/dhcpv6"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+var update = flag.Bool("update", false, "write testdata/answers.txt")
+
+var card = Card{
+	Tap: "tap0", Hostname: "vm1", MAC: datapath.MAC{2, 5: 9}, GatewayMAC: datapath.MAC{2, 5: 1}, MTU: 1450,
+	Search: []string{"heddle.internal", "example.org"},
+	V4:     Family{netip.MustParsePrefix("10.0.0.9/24"), netip.MustParseAddr("10.0.0.1"), true},
+	V6:     Family{netip.MustParsePrefix("fd00::9/64"), netip.MustParseAddr("fd00::1"), true},
+}
+
+// machine makes frames that go the other way.
+var machine = Card{MAC: card.GatewayMAC, GatewayMAC: card.MAC}
+
+func ask4(kind dhcpv4.MessageType, with ...dhcpv4.Modifier) []byte {
+	q, _ := dhcpv4.New(append(with, dhcpv4.WithMessageType(kind), dhcpv4.WithHwAddr(card.MAC[:]), dhcpv4.WithTransactionID([4]byte{7}))...)
+	return machine.datagram(netip.MustParseAddrPort("0.0.0.0:68"), netip.MustParseAddrPort("255.255.255.255:67"), q.ToBytes())
+}
+
+func ask6(kind dhcpv6.MessageType, addr string, with ...dhcpv6.Modifier) []byte {
+	q, _ := dhcpv6.NewMessage(append(with, dhcpv6.WithIANA(dhcpv6.OptIAAddress{IPv6Addr: net.ParseIP(addr)}),
+		dhcpv6.WithClientID(&dhcpv6.DUIDLL{HWType: 1, LinkLayerAddr: card.MAC[:]}))...)
+	q.MessageType, q.TransactionID = kind, [3]byte{7}
+	return machine.datagram(netip.MustParseAddrPort("[fe80::9]:546"), netip.MustParseAddrPort("[ff02::1:2]:547"), q.ToBytes())
+}
+
+var questions = []struct {
+	name  string
+	frame []byte
+}{
+	{"discover", ask4(dhcpv4.MessageTypeDiscover)},
+	{"renew", ask4(dhcpv4.MessageTypeRequest, dhcpv4.WithClientIP(net.IP{10, 0, 0, 9}))},
+	{"request of another's address", ask4(dhcpv4.MessageTypeRequest, dhcpv4.WithOption(dhcpv4.OptRequestedIPAddress(net.IP{10, 0, 0, 8})))},
+	{"inform", ask4(dhcpv4.MessageTypeInform)},
+	{"release", ask4(dhcpv4.MessageTypeRelease)},
+	{"solicit", ask6(dhcpv6.MessageTypeSolicit, "::")},
+	{"rapid solicit", ask6(dhcpv6.MessageTypeSolicit, "::", dhcpv6.WithRapidCommit)},
+	{"renew of another's address", ask6(dhcpv6.MessageTypeRenew, "fd00::8")},
+	{"confirm", ask6(dhcpv6.MessageTypeConfirm, "fd00::9")},
+	{"confirm of another's address", ask6(dhcpv6.MessageTypeConfirm, "fd00::8")},
+	{"a server's advertise", ask6(dhcpv6.MessageTypeAdvertise, "::")},
+	{"router solicitation", machine.frame(card.MAC.LinkLocal(), netip.IPv6LinkLocalAllRouters(), unix.IPPROTO_ICMPV6, 2, []byte{routerSolicitation, 7: 0})},
+}
+
+func TestAnswers(t *testing.T) {
+	var got strings.Builder
+	for _, q := range questions {
+		frame := card.answer(q.frame)
+		text := hex.Dump(frame)
+		p, _ := parse(frame)
+		if r, err := dhcpv4.FromBytes(p.body); err == nil && p.port == clientPort4 {
+			text = r.Summary()
+		} else if r, err := dhcpv6.FromBytes(p.body); err == nil && p.port == clientPort6 {
+			text = r.Summary()
+		}
+		fmt.Fprintf(&got, "# %s\n%s\n", q.name, text)
+
+		other, bare := card, card
+		other.MAC[5]++
+		bare.V4, bare.V6 = Family{}, Family{}
+		if other.answer(q.frame) != nil || bare.answer(q.frame) != nil {
+			t.Errorf("%s is answered to another MAC, or without an address", q.name)
+		}
+	}
+	const golden = "testdata/answers.txt"
+	if *update {
+		if err := os.WriteFile(golden, []byte(got.String()), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want, err := os.ReadFile(golden)
+	if diff := cmp.Diff(string(want), got.String()); err != nil || diff != "" {
+		t.Errorf("-update writes %s: %v\n%s", golden, err, diff)
+	}
+}
+
+// Whatever a machine sends, it gets no address but its own.
+func FuzzAnswer(f *testing.F) {
+	for _, q := range questions {
+		f.Add(q.frame)
+	}
+	f.Fuzz(func(t *testing.T, frame []byte) {
+		switch p, _ := parse(card.answer(frame[:min(len(frame), maxFrame)])); p.port {
+		case clientPort4:
+			r, err := dhcpv4.FromBytes(p.body)
+			if err != nil || !r.YourIPAddr.IsUnspecified() && r.YourIPAddr.String() != "10.0.0.9" {
+				t.Fatal(r, err)
+			}
+		case clientPort6:
+			r, err := dhcpv6.MessageFromBytes(p.body)
+			if err != nil {
+				t.Fatal(err)
+			}
+			for _, ia := range r.Options.IANA() {
+				for _, a := range ia.Options.Addresses() {
+					if a.ValidLifetime > 0 && a.IPv6Addr.String() != "fd00::9" {
+						t.Fatal(r)
+					}
+				}
+			}
+		}
+	})
+}
+
+// oneTap is a socket in place of a tap's.
+type oneTap struct{ *os.File }
+
+func (o oneTap) ListenAtTap(string, datapath.Owner, []unix.SockFilter) (*os.File, error) {
+	return o.File, nil
+}
+
+func TestAFloodIsAnsweredSlowly(t *testing.T) {
+	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s, vm := NewServer(oneTap{os.NewFile(uintptr(fds[0]), "tap")}), os.NewFile(uintptr(fds[1]), "machine")
+	defer vm.Close()
+	defer s.Close()
+	c := card
+	c.V6 = Family{} // so that nothing comes unasked
+	if err := s.Follow(map[datapath.Owner]*Card{"e": &c}); err != nil {
+		t.Fatal(err)
+	}
+	begun := time.Now()
+	_ = vm.SetDeadline(begun.Add(time.Minute))
+	for range 21 {
+		_, _ = vm.Write(questions[0].frame)
+		if _, err := vm.Read(make([]byte, maxFrame)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if took := time.Since(begun); took < 100*time.Millisecond {
+		t.Errorf("21 questions were answered in %s: more than 200 a second", took)
+	}
+}

@@ -1,0 +1,104 @@
+//go:build linux
+
+package dhcp
+
+import (
+	"cmp"
+	"encoding/binary"
+	"net/netip"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/arp"
+)
+
+const (
+	ethernetSize, ipv4Size, ipv6Size, udpSize = 14, 20, 40, 8 // of headers, in bytes
+
+	maxFrame = ethernetSize + 1500 // longer questions are not answered
+	hopLimit = 255
+
+	serverPort4, clientPort4                = 67, 68
+	serverPort6, clientPort6                = 547, 546
+	routerSolicitation, routerAdvertisement = 133, 134
+)
+
+// filter picks what may be a question, as a classic BPF program for whole frames.
+var filter = []unix.SockFilter{
+	0:  {Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: 12},
+	1:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.ETH_P_IP, Jf: 2},
+	2:  {Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: ethernetSize + ipv4Size + 2},
+	3:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: serverPort4, Jt: 7, Jf: 8},
+	4:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.ETH_P_IPV6, Jf: 7},
+	5:  {Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: ethernetSize + 6},
+	6:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.IPPROTO_ICMPV6, Jt: 2},
+	7:  {Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: ethernetSize + ipv6Size + 2},
+	8:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: serverPort6, Jt: 2, Jf: 3},
+	9:  {Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: ethernetSize + ipv6Size},
+	10: {Code: unix.BPF_JMP | unix.BPF_JEQ, K: routerSolicitation, Jf: 1},
+	11: {Code: unix.BPF_RET, K: maxFrame},
+	12: {Code: unix.BPF_RET},
+}
+
+// packet is a datagram of UDP or a router solicitation.
+type packet struct {
+	mac            datapath.MAC
+	from           netip.Addr
+	port           uint16 // that it is for
+	body           []byte
+	solicitsRouter bool
+}
+
+// parse reads a frame without options and extension headers. Checksums are not looked at: machines
+// leave them to the tap.
+func parse(frame []byte) (p packet, ok bool) {
+	if len(frame) < ethernetSize+ipv6Size+udpSize {
+		return p, false
+	}
+	p.mac = datapath.MAC(frame[6:])
+	var proto byte
+	b := frame[ethernetSize:]
+	switch t := binary.BigEndian.Uint16(frame[12:]); {
+	case t == unix.ETH_P_IP && b[0] == 0x45:
+		proto, p.from, b = b[9], netip.AddrFrom4([4]byte(b[12:])), b[ipv4Size:]
+	case t == unix.ETH_P_IPV6:
+		proto, p.from, b = b[6], netip.AddrFrom16([16]byte(b[8:])), b[ipv6Size:]
+		p.solicitsRouter = proto == unix.IPPROTO_ICMPV6 && b[0] == routerSolicitation
+	}
+	size := int(binary.BigEndian.Uint16(b[4:]))
+	if proto != unix.IPPROTO_UDP || size < udpSize || size > len(b) {
+		return p, p.solicitsRouter
+	}
+	p.port, p.body = binary.BigEndian.Uint16(b[2:]), b[udpSize:size]
+	return p, true
+}
+
+// be puts numbers and bytes side by side as they are sent.
+func be(parts ...any) (b []byte) {
+	for _, p := range parts {
+		b, _ = binary.Append(b, binary.BigEndian, p)
+	}
+	return b
+}
+
+// datagram is a frame of UDP from the gateway to the card.
+func (c *Card) datagram(from, to netip.AddrPort, body []byte) []byte {
+	return c.frame(from.Addr(), to.Addr(), unix.IPPROTO_UDP, 6,
+		be(from.Port(), to.Port(), uint16(udpSize+len(body)), uint16(0), body))
+}
+
+// frame is one from the gateway to the card. It writes the checksum into body, at an offset.
+func (c *Card) frame(from, to netip.Addr, proto byte, checksumAt int, body []byte) []byte {
+	addrs, size := slices.Concat(from.AsSlice(), to.AsSlice()), uint16(len(body))
+	sum := arp.Checksum(be(addrs, uint16(proto), size, body, make([]byte, size%2)))
+	binary.BigEndian.PutUint16(body[checksumAt:], cmp.Or(sum, 0xffff))
+	if from.Is6() {
+		return be(c.MAC, c.GatewayMAC, uint16(unix.ETH_P_IPV6), uint32(6<<28), size,
+			[]byte{proto, hopLimit}, addrs, body)
+	}
+	header := be(uint16(0x4500), ipv4Size+size, uint32(0), []byte{hopLimit, proto, 0, 0}, addrs)
+	binary.BigEndian.PutUint16(header[10:], arp.Checksum(header))
+	return be(c.MAC, c.GatewayMAC, uint16(unix.ETH_P_IP), header, body)
+}

@@ -1,0 +1,111 @@
+//go:build linux
+
+package dhcp
+
+import (
+	"math"
+	"net/netip"
+
+	"github.com/insomniacslk/dhcp/dhcpv6"
+	"github.com/insomniacslk/dhcp/iana"
+	"github.com/insomniacslk/dhcp/rfc1035label"
+	"golang.org/x/sys/unix"
+)
+
+// answer6 is the frame that answers a message of DHCPv6, or nil (RFC 8415, section 18.3).
+func (c *Card) answer6(from netip.Addr, message []byte) []byte {
+	q, err := dhcpv6.MessageFromBytes(message)
+	if err != nil {
+		return nil
+	}
+	r := &dhcpv6.Message{MessageType: dhcpv6.MessageTypeReply, TransactionID: q.TransactionID}
+	if id := q.GetOneOption(dhcpv6.OptionClientID); id != nil {
+		r.AddOption(id)
+	}
+	// the same on all nodes: a machine that has moved renews where it is
+	r.AddOption(dhcpv6.OptServerID(
+		&dhcpv6.DUIDLL{HWType: iana.HWTypeEthernet, LinkLayerAddr: c.GatewayMAC[:]}))
+	switch asked := q.Options.OneIANA(); q.MessageType {
+	case dhcpv6.MessageTypeSolicit:
+		if q.GetOneOption(dhcpv6.OptionRapidCommit) != nil {
+			dhcpv6.WithRapidCommit(r)
+		} else {
+			r.MessageType = dhcpv6.MessageTypeAdvertise
+			dhcpv6.WithPreference(math.MaxUint8)(r) // no other server is to be waited for
+		}
+		c.fill6(r, asked)
+	case dhcpv6.MessageTypeRequest, dhcpv6.MessageTypeRenew, dhcpv6.MessageTypeRebind:
+		c.fill6(r, asked)
+	case dhcpv6.MessageTypeInformationRequest:
+		c.fill6(r, nil)
+	case dhcpv6.MessageTypeConfirm:
+		status := &dhcpv6.OptStatusCode{StatusCode: iana.StatusSuccess}
+		if asked != nil && len(c.withdrawn(asked)) > 0 {
+			status.StatusCode = iana.StatusNotOnLink
+		}
+		r.AddOption(status)
+	case dhcpv6.MessageTypeRelease, dhcpv6.MessageTypeDecline:
+		r.AddOption(&dhcpv6.OptStatusCode{StatusCode: iana.StatusSuccess})
+	default:
+		return nil
+	}
+	return c.datagram(netip.AddrPortFrom(c.GatewayMAC.LinkLocal(), serverPort6),
+		netip.AddrPortFrom(from, clientPort6), r.ToBytes())
+}
+
+// fill6 puts the card's settings into a reply, and its address if one is asked for.
+func (c *Card) fill6(r *dhcpv6.Message, asked *dhcpv6.OptIANA) {
+	dhcpv6.WithDNS(c.V6.Gateway.AsSlice())(r)
+	dhcpv6.WithDomainSearchList(c.Search...)(r)
+	if asked == nil {
+		return
+	}
+	given := &dhcpv6.OptIANA{IaId: asked.IaId, T1: renewTime, T2: rebindTime}
+	given.Options.Options = append(dhcpv6.Options{&dhcpv6.OptIAAddress{
+		IPv6Addr: c.V6.Address.Addr().AsSlice(), PreferredLifetime: leaseTime,
+		ValidLifetime: leaseTime,
+	}}, c.withdrawn(asked)...)
+	r.AddOption(given)
+}
+
+// withdrawn are the addresses that a machine names and that are not its own, without lifetimes.
+func (c *Card) withdrawn(asked *dhcpv6.OptIANA) (all dhcpv6.Options) {
+	for _, a := range asked.Options.Addresses() {
+		if !a.IPv6Addr.Equal(c.V6.Address.Addr().AsSlice()) && !a.IPv6Addr.IsUnspecified() {
+			all.Add(&dhcpv6.OptIAAddress{IPv6Addr: a.IPv6Addr})
+		}
+	}
+	return all
+}
+
+// advertisement is the router's (RFC 4861, section 4.2; RFC 8106). It sends the machine to DHCPv6
+// for its address: one that it made up itself would not pass the source guard.
+func (c *Card) advertisement() []byte {
+	const (
+		managed, other, onLink                    = 0x80, 0x40, 0x80
+		linkAddress, prefix, mtu, servers, search = 1, 3, 5, 25, 31
+	)
+	var routerSeconds uint16
+	if c.V6.Default {
+		routerSeconds = math.MaxUint16 // RFC 8319
+	}
+	seconds, subnet := uint32(leaseTime.Seconds()), c.V6.Address.Masked()
+	body := be([]byte{routerAdvertisement, 0, 0, 0, 0, managed | other}, routerSeconds, uint64(0),
+		option(linkAddress, c.GatewayMAC),
+		option(mtu, uint16(0), uint32(c.MTU)),
+		option(prefix, []byte{byte(subnet.Bits()), onLink}, seconds, seconds, uint32(0),
+			subnet.Addr().As16()),
+		option(servers, uint16(0), seconds, c.V6.Gateway.As16()),
+		option(search, uint16(0), seconds, (&rfc1035label.Labels{Labels: c.Search}).ToBytes()))
+	return c.frame(c.GatewayMAC.LinkLocal(), netip.IPv6LinkLocalAllNodes(), unix.IPPROTO_ICMPV6, 2,
+		body)
+}
+
+// option is one of neighbour discovery, in units of 8 bytes.
+func option(kind byte, parts ...any) []byte {
+	value := be(parts...)
+	b := make([]byte, (2+len(value)+7)&^7)
+	b[0], b[1] = kind, byte(len(b)/8)
+	copy(b[2:], value)
+	return b
+}
