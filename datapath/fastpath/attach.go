@@ -29,13 +29,22 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 		return a // the reconciler says why
 	}
 	defer c.Close()
+	device, deviceErr := t.objects.program(vxlanProgram, n.vxlan.VNI)
+	defer device.Close()
+	port, portErr := t.objects.program(portProgram, n.vxlan.VNI)
+	defer port.Close()
+	uplink, uplinkErr := t.objects.program(uplinkProgram, 0)
+	defer uplink.Close()
+	if a.err = cmp.Or(deviceErr, portErr, uplinkErr); a.err != nil {
+		return a
+	}
 	// attach is the index of a link when it has its program, which it had under the index was.
-	attach := func(c *rtnl.Conn, name string, was int32, h hook, program string, vni uint32) int32 {
+	attach := func(c *rtnl.Conn, name string, was int32, h hook, p program) int32 {
 		l, err := c.LinkByName(name)
 		if err != nil || !l.Up || !l.Ours() {
 			return 0
 		}
-		if err := t.attach(c, l.Index, was, h, program, vni); err != nil {
+		if err := t.attach(c, l.Index, was, h, p); err != nil {
 			if !errors.Is(err, unix.ENODEV) {
 				a.err = cmp.Or(a.err, fmt.Errorf("%s: %w", name, err))
 			}
@@ -43,15 +52,15 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 		}
 		return l.Index
 	}
-	a.device = attach(c, n.device.name, before.device, either, vxlanProgram, n.vxlan.VNI)
+	a.device = attach(c, n.device.name, before.device, either, device)
 	for _, p := range n.ports {
 		if a.ports[p] = before.ports[p]; verify || a.ports[p] == 0 {
-			a.ports[p] = attach(c, p.name, a.ports[p], either, portProgram, n.vxlan.VNI)
+			a.ports[p] = attach(c, p.name, a.ports[p], either, port)
 		}
 	}
 	if n.hasUplink() && (secondStage || t.objects == nil) {
-		near := attach(c, n.uplink.name, before.uplink, both, uplinkProgram, 0)
-		far := attach(t.host, n.uplink.peer.Name, before.hostEnd, both, uplinkProgram, 0)
+		near := attach(c, n.uplink.name, before.uplink, both, uplink)
+		far := attach(t.host, n.uplink.peer.Name, before.hostEnd, both, uplink)
 		if near != 0 && far != 0 {
 			a.uplink, a.hostEnd = near, far
 		}
@@ -59,12 +68,7 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 	return a
 }
 
-func (t *attacher) attach(c *rtnl.Conn, link, was int32, h hook, program string, vni uint32) error {
-	p, err := t.objects.program(program, vni)
-	if err != nil {
-		return err
-	}
-	defer p.Close()
+func (t *attacher) attach(c *rtnl.Conn, link, was int32, h hook, p program) error {
 	changed, err := h(c, link, p)
 	if changed && err == nil && link == was {
 		t.repairs++
@@ -83,7 +87,12 @@ func (t *attacher) underlay(u underlay, was int32) error {
 	if err != nil {
 		return err
 	}
-	return t.attach(t.host, u.Index, was, tcx, underlayProgram, 0)
+	p, err := t.objects.program(underlayProgram, 0)
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	return t.attach(t.host, u.Index, was, tcx, p)
 }
 
 // leaveUnderlays detaches from all links of the host but one, and but heddle's own.
@@ -91,7 +100,7 @@ func (t *attacher) leaveUnderlays(but int32) error {
 	links, err := t.host.Links()
 	for _, l := range links {
 		if l.Index != but && !l.Ours() {
-			_, failed := tcx(t.host, l.Index, nil)
+			_, failed := tcx(t.host, l.Index, program{})
 			err = errors.Join(err, rtnl.Gone(failed))
 		}
 	}

@@ -13,53 +13,61 @@ import (
 	"github.com/heddle-net/heddle/datapath/rtnl"
 )
 
-// hook makes a program heddle's at the ingress of a link, behind those of others, or with nil none.
+// program is one that is loaded. The zero value is none.
+type program struct {
+	*ebpf.Program
+	id ebpf.ProgramID
+}
+
+func (p program) isNone() bool { return p.id == 0 }
+
+// hook makes a program heddle's at the ingress of a link, behind those of others; none detaches.
 // It says whether it had to change something. A program stays as long as its link does.
-type hook func(c *rtnl.Conn, link int32, p *ebpf.Program) (changed bool, err error)
+type hook func(c *rtnl.Conn, link int32, p program) (changed bool, err error)
 
 // clsact is a filter of traffic control.
-func clsact(c *rtnl.Conn, link int32, p *ebpf.Program) (bool, error) {
+func clsact(c *rtnl.Conn, link int32, p program) (bool, error) {
 	have, _, err := c.IngressFilters(link)
 	switch {
-	case err != nil || ebpf.ProgramID(have) == idOf(p):
+	case err != nil || ebpf.ProgramID(have) == p.id:
 		return false, err
-	case p == nil:
+	case p.isNone():
 		return true, c.DelIngressFilter(link)
 	}
 	return true, c.SetIngressFilter(link, p.FD())
 }
 
 // tcx is the hook of a link that is shared with others, since it leaves the link's qdiscs alone.
-func tcx(c *rtnl.Conn, link int32, p *ebpf.Program) (bool, error) {
+func tcx(c *rtnl.Conn, link int32, p program) (bool, error) {
 	have, _, err := tcxPrograms(c, link)
 	defer have.Close()
-	if p == nil && errors.Is(err, errNoTCX) {
+	if p.isNone() && errors.Is(err, errNoTCX) {
 		return false, nil
 	}
-	if err != nil || idOf(have) == idOf(p) {
+	if err != nil || have.id == p.id {
 		return false, err
 	}
 	return true, netns.Do(c.File, func() error {
-		if p == nil {
+		if p.isNone() {
 			return bpflink.RawDetachProgram(bpflink.RawDetachProgramOptions{
-				Target: int(link), Program: have, Attach: ebpf.AttachTCXIngress,
+				Target: int(link), Program: have.Program, Attach: ebpf.AttachTCXIngress,
 			})
 		}
 		where := bpflink.Tail()
-		if have != nil {
-			where = bpflink.ReplaceProgram(have)
+		if !have.isNone() {
+			where = bpflink.ReplaceProgram(have.Program)
 		}
 		return bpflink.RawAttachProgram(bpflink.RawAttachProgramOptions{
-			Target: int(link), Program: p, Attach: ebpf.AttachTCXIngress, Anchor: where,
+			Target: int(link), Program: p.Program, Attach: ebpf.AttachTCXIngress, Anchor: where,
 		})
 	})
 }
 
 // either is the hook of ports and VXLAN devices: clsact where a link has it, since to attach by tcx
 // waits for an RCU grace period under the lock that every other change of a link needs.
-func either(c *rtnl.Conn, link int32, p *ebpf.Program) (bool, error) {
+func either(c *rtnl.Conn, link int32, p program) (bool, error) {
 	changed, failed := clsact(c, link, p)
-	if failed == nil && p != nil {
+	if failed == nil && !p.isNone() {
 		return changed, nil
 	}
 	changed, err := tcx(c, link, p)
@@ -72,7 +80,7 @@ func either(c *rtnl.Conn, link int32, p *ebpf.Program) (bool, error) {
 
 // both is the hook of uplinks. A frame that has crossed one is lost unless a program sends it on,
 // so that one with clsact has a second, for when somebody removes the first.
-func both(c *rtnl.Conn, link int32, p *ebpf.Program) (bool, error) {
+func both(c *rtnl.Conn, link int32, p program) (bool, error) {
 	first, err := tcx(c, link, p)
 	if err != nil {
 		return first, err
@@ -83,9 +91,9 @@ func both(c *rtnl.Conn, link int32, p *ebpf.Program) (bool, error) {
 
 var errNoTCX = errors.New("the kernel lacks tcx, which came with Linux 6.6")
 
-// tcxPrograms are heddle's program at a link's ingress, which the caller closes, or nil, and the
+// tcxPrograms are heddle's program at a link's ingress, which the caller closes, or none, and the
 // names of others'.
-func tcxPrograms(c *rtnl.Conn, link int32) (ours *ebpf.Program, others []string, err error) {
+func tcxPrograms(c *rtnl.Conn, link int32) (ours program, others []string, err error) {
 	var found *bpflink.QueryResult
 	err = netns.Visit(c.File, func() (err error) {
 		found, err = bpflink.QueryPrograms(
@@ -93,10 +101,10 @@ func tcxPrograms(c *rtnl.Conn, link int32) (ours *ebpf.Program, others []string,
 		return err
 	})
 	if errors.Is(err, unix.EINVAL) || errors.Is(err, ebpf.ErrNotSupported) {
-		return nil, nil, errNoTCX
+		return ours, nil, errNoTCX
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("list the programs of a link: %w", err)
+		return ours, nil, fmt.Errorf("list the programs of a link: %w", err)
 	}
 	for _, at := range found.Programs {
 		p, err := ebpf.NewProgramFromID(at.ID)
@@ -107,23 +115,12 @@ func tcxPrograms(c *rtnl.Conn, link int32) (ours *ebpf.Program, others []string,
 		if info, err := p.Info(); err == nil {
 			name = info.Name
 		}
-		if ours == nil && strings.HasPrefix(name, programPrefix) {
-			ours = p
+		if ours.isNone() && strings.HasPrefix(name, programPrefix) {
+			ours = program{p, at.ID}
 			continue
 		}
 		others = append(others, name)
 		p.Close()
 	}
 	return ours, others, nil
-}
-
-// idOf is 0 for nil.
-func idOf(p *ebpf.Program) (id ebpf.ProgramID) {
-	if p == nil {
-		return 0
-	}
-	if info, err := p.Info(); err == nil {
-		id, _ = info.ID()
-	}
-	return id
 }

@@ -6,9 +6,12 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
+	"strings"
 	"testing"
 
 	"github.com/cilium/ebpf"
+	"golang.org/x/sys/unix"
 )
 
 func TestTheObjectMatchesItsSource(t *testing.T) {
@@ -18,6 +21,30 @@ func TestTheObjectMatchesItsSource(t *testing.T) {
 	}
 	if compiled, err := os.ReadFile(file); !bytes.Equal(compiled, object) {
 		t.Errorf("bpf/fastpath.o is not what its source gives (%v); type `make generate`", err)
+	}
+}
+
+func TestAKernelThatPermitsNoPrograms(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root: mounts a file system")
+	}
+	dir := t.TempDir()
+	if err := unix.Mount("bpf", dir, "bpf", 0, ""); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Unmount(dir, 0)
+	refused := make(chan error)
+	go func() {
+		runtime.LockOSThread() // for good: the thread loses its capabilities
+		var none [2]unix.CapUserData
+		err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &none[0])
+		if err == nil {
+			_, err = openObjects(filepath.Join(dir, "pins"), object)
+		}
+		refused <- err
+	}()
+	if err := <-refused; err == nil || !strings.Contains(err.Error(), "does not permit eBPF") {
+		t.Errorf("it says: %v", err)
 	}
 }
 

@@ -118,11 +118,23 @@ func (o *objects) close() {
 }
 
 // program is one of a network, as it is pinned or newly loaded. The caller closes it. Where there
-// are no objects it is nil.
-func (o *objects) program(name string, vni uint32) (*ebpf.Program, error) {
+// are no objects it is none.
+func (o *objects) program(name string, vni uint32) (p program, err error) {
 	if o == nil {
-		return nil, nil
+		return p, nil
 	}
+	if p.Program, err = o.load(name, vni); err != nil {
+		return p, err
+	}
+	info, err := p.Info()
+	if err != nil {
+		return program{}, errors.Join(err, p.Close())
+	}
+	p.id, _ = info.ID()
+	return p, nil
+}
+
+func (o *objects) load(name string, vni uint32) (*ebpf.Program, error) {
 	pin := filepath.Join(o.dir, fmt.Sprint(vni), name)
 	if p, err := ebpf.LoadPinnedProgram(pin, nil); !errors.Is(err, os.ErrNotExist) {
 		return p, err

@@ -17,14 +17,15 @@ type scope int
 const (
 	newLinks     scope = iota
 	theHost            // its firewall and routes
-	someNetworks       // the programs of sweptNetworks of them, in turns; at times the maps
+	someNetworks       // the programs of sweptNetworks of them, in turns, and the maps
 	everything
 )
 
 const (
 	sweptNetworks = 16
-	retryTime     = time.Minute // after the kernel has refused
-	readShare     = 1000        // of all time, one part at most is spent on reading maps
+	retryTime     = time.Minute      // after the kernel has refused
+	readShare     = 200              // of so much time, one part is spent on verifying programs and maps
+	longestPause  = 30 * time.Second // between two times, however long they take
 	unknownLink   = -1
 )
 
@@ -37,7 +38,7 @@ type worker struct {
 	nodes        []netip.Addr // for which the underlay was read
 	swept        int          // networks so far
 	nextTry      time.Time
-	nextRead     time.Time // of the maps
+	nextRead     time.Time // of programs and maps
 	lastRepair   time.Time // by the reconciler
 	told, warned string    // the host's path, and its last fault
 }
@@ -83,10 +84,13 @@ func (w *worker) round(ctx context.Context, s scope) {
 	if _ = w.reconciler.Wait(ctx, w.reconciler.Status().Set); ctx.Err() != nil {
 		return
 	}
-	w.keepNetworks(t, v, s, u.Index != 0)
-	if begun := time.Now(); s == everything || s == someNetworks && begun.After(w.nextRead) {
+	begun := time.Now()
+	if s == someNetworks && begun.Before(w.nextRead) {
+		s = theHost
+	}
+	if w.keepNetworks(t, v, s, u.Index != 0); s >= someNetworks {
 		t.repairs += w.forwarding.repair()
-		w.nextRead = begun.Add(readShare * time.Since(begun))
+		w.nextRead = begun.Add(min(readShare*time.Since(begun), longestPause))
 	}
 	w.reconciler.CountDrift("fast path", t.repairs)
 	if err := w.forwarding.renew(); err != nil {
