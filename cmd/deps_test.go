@@ -56,7 +56,7 @@ var homes = map[string][]string{
 }
 
 // pure packages hold no goroutine, clock, randomness or I/O.
-var pure = []string{"overlay", "overlay/agent/admission", "overlay/agent/disputes", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/health", "overlay/ipam", "overlay/names", "overlay/plan", "overlay/services", "overlay/tunnel", "cluster/state", "gossip/table", "datapath"}
+var pure = []string{"overlay", "overlay/agent/admission", "overlay/agent/disputes", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/health", "overlay/ipam", "overlay/names", "overlay/plan", "overlay/services", "overlay/traefik", "overlay/tunnel", "cluster/state", "gossip/table", "datapath"}
 
 var impure = []string{
 	"os", "io/fs", "io/ioutil", "syscall", "log", "log/slog", "math/rand", "math/rand/v2", "crypto/rand",

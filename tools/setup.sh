@@ -25,12 +25,21 @@ command -v clang-14 >/dev/null || missing="$missing clang-14"
 command -v llvm-strip-14 >/dev/null || missing="$missing llvm-14"
 [ -e /usr/include/bpf/bpf_helpers.h ] || missing="$missing libbpf-dev linux-libc-dev"
 [ -x /usr/lib/cni/portmap ] || missing="$missing containernetworking-plugins"
-# Debian 12's Podman has no network plugins, its cnitool no GC, and its compose is of version 1.
+command -v caddy >/dev/null || missing="$missing caddy"
+command -v haproxy >/dev/null || missing="$missing haproxy"
+
+# conda PREFIX PROGRAM PACKAGE... installs from conda-forge, unless the program is there.
+conda() {
+	prefix=$1 program=$2
+	shift 2
+	[ ! -x "$prefix/bin/$program" ] || return 0
+	command -v micromamba >/dev/null || { echo "The tests need micromamba, for $program; install it" >&2; exit 1; }
+	micromamba create -q -y -p "$prefix" -c conda-forge "$@"
+}
+# Debian 12 has no Traefik. Its Podman has no network plugins, its cnitool no GC, and its compose is of version 1.
 newer=/opt/heddle-tests
-if [ ! -x $newer/bin/podman ]; then
-	command -v micromamba >/dev/null || { echo "The tests need micromamba, for a newer Podman; install it" >&2; exit 1; }
-	micromamba create -q -y -p $newer -c conda-forge podman=5.8 netavark=1.17 docker-compose
-fi
+conda /opt/heddle-traefik traefik traefik=3.7
+conda $newer podman podman=5.8 netavark=1.17 docker-compose
 [ -x $newer/go/cnitool ] || GOBIN=$newer/go go install github.com/containernetworking/cni/cnitool@v1.3.1
 [ -n "$missing" ] || exit 0
 if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then

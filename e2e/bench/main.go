@@ -146,6 +146,9 @@ func stages() []stage {
 			{"containers", (*bench).containers},
 			{"bridges", (*bench).bridges},
 		}},
+		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"ingress", (*bench).ingress}}},
+		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ports}}},
+		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"address", (*bench).floating}}},
 		{cluster.Config{}, []step{
 			{"swarm", (*bench).swarm},
 			{"machine", (*bench).machine},
