@@ -118,6 +118,21 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 	_, err = a.manager.Grant(asks, api.GrantRequest{Network: "sealed"})
 	want("a lease for a node that would not encrypt",
 		err, overlay.Unsupported, "network sealed is encrypted", "heddle 0.1.0")
+	few := overlay.ServiceRequest{Network: "closed", ServiceSpec: overlay.ServiceSpec{
+		Name: "few", Mode: overlay.ModeVIP,
+		Policy: overlay.Policy{AllowFrom: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}},
+	}}
+	want("--allow-from beside a node that would let everybody call", a.do("POST", "/v1/services", few, nil),
+		overlay.Unsupported, "who may call", "waits for old")
+	a.view.says(old, hello)
+	closed := overlay.NetworkSpec{Name: "closed", Driver: overlay.DriverOverlay, IPv4: true}
+	if err := a.do("POST", "/v1/networks", closed, nil); err != nil {
+		t.Error(err)
+	}
+	if err := a.do("POST", "/v1/services", few, nil); err != nil {
+		t.Error(err)
+	}
+	a.view.says(old, before())
 	promote := func(ref string) error {
 		return a.do("PATCH", "/v1/nodes/"+ref, overlay.NodeUpdate{Role: overlay.Manager}, nil)
 	}

@@ -70,6 +70,9 @@ func (ss *services) CreateService(
 	if err := r.ValidateTargets(); err != nil {
 		return overlay.ServiceRow{}, err
 	}
+	if err := ss.heeded(r.Policy); err != nil {
+		return overlay.ServiceRow{}, err
+	}
 	if err := ss.tunnelled(r.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
@@ -155,6 +158,9 @@ func (ss *services) UpdateService(
 	if err := u.Validate(); err != nil {
 		return overlay.ServiceRow{}, err
 	}
+	if err := ss.heeded(u.Policy.Apply(overlay.Policy{})); err != nil {
+		return overlay.ServiceRow{}, err
+	}
 	if err := ss.tunnelled(u.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
@@ -228,6 +234,20 @@ func (ss *services) readable(
 	return published, nil // what else is too new the state refuses
 }
 
+// heeded refuses a policy while a node may run a build that would pass over it, and so let
+// everybody call. Those builds hide clients as it is.
+func (ss *services) heeded(p overlay.Policy) error {
+	if p.HideClient = false; p.IsZero() {
+		return nil
+	}
+	nodes := slices.Collect(maps.Values(ss.state.View().Nodes))
+	if behind := overlay.Behind(overlay.IngressLevel, nodes, ss.Observer.Record); len(behind) > 0 {
+		slices.Sort(behind)
+		return overlay.Waits(overlay.SettingPolicy, overlay.IngressLevel, behind)
+	}
+	return nil
+}
+
 func hasSCTP(own []overlay.ServicePort, published []overlay.Publish) bool {
 	return slices.ContainsFunc(own, func(p overlay.ServicePort) bool {
 		return p.Proto == "sctp"
@@ -239,6 +259,16 @@ func hasSCTP(own []overlay.ServicePort, published []overlay.Publish) bool {
 func speaksSCTP(v *state.View, id overlay.NetworkID) bool {
 	for _, s := range v.Services() {
 		if s.Network == id && hasSCTP(s.Ports, s.Publish) {
+			return true
+		}
+	}
+	return false
+}
+
+// limitsCallers says whether a service of a network lets not everybody call.
+func limitsCallers(v *state.View, id overlay.NetworkID) bool {
+	for _, s := range v.Services() {
+		if s.Network == id && len(s.Policy.AllowFrom) > 0 {
 			return true
 		}
 	}

@@ -17,7 +17,7 @@ type Balancer struct {
 
 // Served are the VIPs of a network, for all who are in it.
 type Served struct {
-	Network string // its ID
+	Network string // its ID, or that of the one endpoint in it that they are for
 	VIPs    []*VIP // sorted by service, no address twice
 }
 
@@ -83,7 +83,7 @@ func WithoutTCP(vips []*VIP) (out []*VIP) {
 type VIPPort struct {
 	Proto    string // "tcp", "udp" or "sctp"
 	Port     uint16
-	Backends []netip.AddrPort // sorted
+	Backends []netip.AddrPort // sorted; one with a higher weight stands several times
 	Kept     []netip.AddrPort // sorted
 }
 

@@ -54,7 +54,21 @@ type PortForward struct {
 	Count uint16
 	To    []Backend
 	// Hides says that Sources count also for backends on nodes that could see the client.
-	Hides bool
+	Hides    bool
+	ByClient bool      // the backend follows from the client's address, by AffinityList
+	Allow    AllowFrom // of the host's, which has one backend
+}
+
+// AllowFrom is who may call a port of the host, besides its own programs.
+type AllowFrom struct {
+	Service string         // its ID, by which calls are counted
+	From    []netip.Prefix // none is everybody
+}
+
+// AllowCounts is what was counted by the AllowFrom of a service.
+type AllowCounts struct {
+	Allowed uint64 // connections and UDP flows
+	Denied  uint64 // packets
 }
 
 // last is the last port of a range.
@@ -64,6 +78,7 @@ func (p PortForward) last() uint16 { return p.Port + max(1, p.Count) - 1 }
 type Backend struct {
 	At     netip.AddrPort
 	Leaves bool // flows that stand go on, and no new ones come
+	Weight int  // its share, against those of the others; 0 is 1
 }
 
 // Source is as whom those are seen who come to an address that answers others elsewhere.
@@ -110,8 +125,8 @@ func (e PublishedPorts) digest(p PortForwards) string {
 		if row.Count > 1 {
 			fmt.Fprintln(h, row.Count)
 		}
-		if row.Hides {
-			fmt.Fprintln(h, "hides")
+		if row.Hides || row.ByClient || len(row.Allow.From) > 0 {
+			fmt.Fprintln(h, row.Hides, row.ByClient, row.Allow)
 		}
 	}
 	if e.Callers.Device != "" {

@@ -40,6 +40,7 @@ func TestClientAddress(t *testing.T) {
 	s.step("repair", func(s site) {
 		for _, harm := range []string{
 			"nft delete table inet heddle-callers", "ip route flush table 100002; ip -6 route flush table 100003",
+			"ip rule del pref 101", "ip -6 rule del pref 101",
 			"sysctl -qw net.ipv4.conf.br0.rp_filter=1 net.ipv4.conf.all.rp_filter=1",
 		} {
 			s.inNetworks(m, harm)
@@ -92,6 +93,15 @@ func (s site) smallPathBehindNAT() {
 		ip route add 203.0.113.2 dev home mtu lock 1300; ip route add 2001:db8:113::2 dev home mtu lock 1300
 		sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
 		nft 'add table inet home; add chain inet home out { type nat hook postrouting priority 100; }; add rule inet home out iifname home masquerade'`)
+	s.downloadsAt(1300)
+	for _, client := range []netip.Addr{s.client.Addr(), s.client.Addr6()} { // and the called node's own
+		s.sh(s.Host(2), fmt.Sprintf("ip route add %s dev eth0 mtu lock 1290", client))
+	}
+	s.downloadsAt(1290)
+}
+
+// downloadsAt fails the test unless the backend learns the MTU of the way through n2.
+func (s site) downloadsAt(mtu int) {
 	for _, at := range []netip.Addr{s.Host(2).Addr(), s.Host(2).Addr6()} {
 		c := s.call("tcp", at, 8080)
 		c.ns = netOf(s.client, "home")
@@ -106,7 +116,7 @@ func (s site) smallPathBehindNAT() {
 		}
 	}
 	for _, client := range []netip.Addr{s.client.Addr(), s.client.Addr6()} {
-		s.sh(s.Host(1), fmt.Sprintf("ip -n web route get %s | grep 'mtu 1300'", client))
+		s.sh(s.Host(1), fmt.Sprintf("ip -n web route get %s | grep 'mtu %d'", client, mtu))
 	}
 }
 
@@ -238,6 +248,7 @@ func TestClientAddressOverAnUpgrade(t *testing.T) {
 	install(m, this)
 	install(a, this)
 	s.sees(true, s.calls(8080, m)...)
+	s.refused(m, 1, []string{"who may call", "waits for n3"}, "service", "update", "shop", "--allow-from", "192.0.2.0/24")
 	install(b, this)
 	s.sees(true, s.calls(8080, m, a, b)...)
 	still("when all are new")

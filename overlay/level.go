@@ -13,8 +13,8 @@ const Level = 9
 // Features are, for people, what this build's level brings to a cluster.
 const Features = "rules for a service's traffic, and floating addresses"
 
-// IngressLevel is the feature level with which these came in: the client's address through any node,
-// rules for a service's traffic, and floating addresses.
+// IngressLevel is the feature level with which these came in: the client's address through any
+// node, rules for a service's traffic, and floating addresses.
 const IngressLevel = 9
 
 // Level is the highest feature level that a build reads. The first builds said nothing of it.

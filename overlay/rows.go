@@ -125,7 +125,10 @@ type ServiceRow struct {
 	Updated   uint64 // Raft index of its last change
 	Backends  []BackendRow
 	// where its published ports do not lead to it; said when they are new
-	Kept []KeptPort `json:",omitempty"`
+	Kept   []KeptPort `json:",omitempty"`
+	Policy Policy     `json:",omitzero"`
+	// of the node that answers; managers do not know them
+	AllowCounts AllowCounts `json:",omitzero"`
 }
 
 // KeptPort is a published port that stays with a program of a node.

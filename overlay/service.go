@@ -33,6 +33,7 @@ type ServiceSpec struct {
 	Health   Health            `json:"health,omitzero"`
 	Publish  []Publish         `json:"publish,omitempty"`
 	Labels   map[string]string `json:"labels,omitempty"`
+	Policy   Policy            `json:"policy,omitzero"`
 }
 
 // EndpointMode is what a service's name stands for.
@@ -62,6 +63,8 @@ type Health struct {
 	Timeout  time.Duration `json:"timeout"`
 	Rise     int           `json:"rise"` // successes in a row after which it is healthy
 	Fall     int           `json:"fall"` // failures in a row after which it is not
+	// a probe by HTTP begins with a PROXY header; it follows from the Policy of a service
+	Proxied bool `json:"-"`
 }
 
 // HealthKind is a way to probe.
@@ -150,6 +153,9 @@ func (s ServiceSpec) Validate() error {
 					p, s.Name)
 			}
 		}
+	}
+	if err := s.Policy.validate(); err != nil {
+		return err
 	}
 	if err := s.Health.validate(s); err != nil {
 		return err

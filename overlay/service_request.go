@@ -35,8 +35,9 @@ type ServiceUpdate struct {
 	Labels     map[string]string `json:"labels,omitempty"`     // to set
 	DropLabels []string          `json:"dropLabels,omitempty"` // to take away
 	// to be in too, with an address of its own in each, and to be in no more: names or IDs; level 8
-	Networks     []NetworkID `json:"networks,omitempty"`
-	DropNetworks []NetworkID `json:"dropNetworks,omitempty"`
+	Networks     []NetworkID  `json:"networks,omitempty"`
+	DropNetworks []NetworkID  `json:"dropNetworks,omitempty"`
+	Policy       PolicyUpdate `json:"policy,omitzero"`
 }
 
 // Moves says whether the service changes networks.
@@ -46,7 +47,8 @@ func (u ServiceUpdate) Moves() bool { return len(u.Networks)+len(u.DropNetworks)
 // service is found by Apply.
 func (u ServiceUpdate) Validate() error {
 	if len(u.Ports)+len(u.DropPorts)+len(u.Publish)+len(u.DropPublish)+len(u.Labels)+
-		len(u.DropLabels) == 0 && u.Selector == nil && u.Health == nil && !u.Moves() {
+		len(u.DropLabels) == 0 && u.Selector == nil && u.Health == nil && !u.Moves() &&
+		u.Policy.IsZero() {
 		return Errorf(Invalid,
 			"the update of the service changes nothing; say what it should change")
 	}
@@ -64,6 +66,9 @@ func (u ServiceUpdate) Validate() error {
 		}
 	}
 	if err := ValidatePublish(u.Publish, PublishIngress, PublishLocal); err != nil {
+		return err
+	}
+	if err := u.Policy.Apply(Policy{}).validate(); err != nil {
 		return err
 	}
 	if err := validateLabels(u.Selector); err != nil {
@@ -94,6 +99,7 @@ func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
 		}
 	}
 	s.Ports, s.Publish = append(s.Ports, u.Ports...), append(s.Publish, u.Publish...)
+	s.Policy = u.Policy.Apply(s.Policy)
 	if u.Selector != nil {
 		s.Selector = u.Selector
 	}

@@ -28,7 +28,10 @@ type CreateService struct {
 
 func (c CreateService) later() []need {
 	doing, is := overlay.NewPorts(c.Spec.Ports, c.Spec.Publish)
-	return []need{{overlay.PortsLevel, is, doing}}
+	return []need{
+		{overlay.PortsLevel, is, doing},
+		{overlay.IngressLevel, !c.Spec.Policy.IsZero(), overlay.SettingPolicy},
+	}
 }
 
 func (c CreateService) apply(t *tables, index uint64) (ref, error) {
@@ -106,6 +109,7 @@ func (c UpdateService) later() []need {
 	return []need{
 		{overlay.PortsLevel, is, doing},
 		{8, c.Update.Moves(), "having a service in several networks, or in another"},
+		{overlay.IngressLevel, !c.Update.Policy.IsZero(), overlay.SettingPolicy},
 	}
 }
 

@@ -22,6 +22,7 @@ type serviceFlags struct {
 	publish          [][]overlay.Publish
 	selector, labels []pair[string]
 	health           healthFlags
+	policy           policyFlags
 }
 
 func (f *serviceFlags) add(fs *pflag.FlagSet) {
@@ -42,6 +43,7 @@ func (f *serviceFlags) add(fs *pflag.FlagSet) {
 		parseHealth)
 	repeated(fs, &f.publish, "publish", "port", "port of hosts that leads to it, "+publishHelp,
 		parseServicePublish)
+	f.policy.add(fs)
 	repeated(fs, &f.labels, "label", "key=value", "label of the service", parseLabel)
 }
 
@@ -55,7 +57,11 @@ func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.Service
 		return r, usagef(cmd,
 			"service create needs a network; add --network, `heddle network ls` lists them")
 	}
-	var err error
+	policy, err := f.policy.update()
+	if err != nil {
+		return r, usage(cmd, err)
+	}
+	r.Policy = policy.Apply(r.Policy)
 	if r.Health, err = f.health.health(cmd); err != nil {
 		return r, err
 	}
@@ -74,8 +80,8 @@ func serviceCreate(c *cli) *cobra.Command {
 		Long: `Make a service in a network and print its ID. Behind it is what was attached with --service
 NAME, and what has all labels of --selector. Its name, and with --endpoint-mode vip its
 addresses, lead to those of them that are healthy. A port published as ingress is on every
-node; local (or host, Docker's word) is on nodes where a backend runs, which then sees the
-client's address.`,
+node; local (or host, Docker's word) is on nodes where a backend runs. Either way backends
+see the client's address.`,
 		Example: `  heddle service create shop --network blue --port 80:8080 --health http:/ready
   heddle service create dns --network blue --port 53/udp --port 53/tcp --publish 53:53/udp`,
 	}
@@ -93,6 +99,7 @@ client's address.`,
 		c.printf("%s\n", row.ID)
 		if !quiet {
 			c.noteService(row)
+			notePolicy(c, row, f.policy.u)
 		}
 		return nil
 	}

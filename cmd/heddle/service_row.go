@@ -26,6 +26,9 @@ type serviceRow struct {
 	Created   uint64
 	Updated   uint64
 	Backends  []overlay.BackendRow
+
+	Policy      policyRow           `json:",omitzero"`
+	AllowCounts overlay.AllowCounts `json:",omitzero"`
 }
 
 type portRow struct {
@@ -61,7 +64,7 @@ func newServiceRow(s overlay.ServiceRow) serviceRow {
 		ID: s.ID, Name: s.Name, Network: s.Network, NetworkID: s.NetworkID, Mode: s.Mode,
 		VIPs:  orEmpty(s.VIPs),
 		Ports: make([]portRow, len(s.Ports)), Publish: publishRows(s.Publish), Selector: s.Selector,
-		Health: newHealthRow(s.Health),
+		Health: newHealthRow(s.Health), Policy: newPolicyRow(s.Policy), AllowCounts: s.AllowCounts,
 		Labels: s.Labels, Created: s.Created, Updated: s.Updated, Backends: orEmpty(s.Backends),
 	}
 	for i, p := range s.Ports {

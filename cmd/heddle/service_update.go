@@ -15,11 +15,11 @@ func serviceUpdate(c *cli) *cobra.Command {
 	var f serviceUpdateFlags
 	cmd := &cobra.Command{
 		Use:   "update SERVICE",
-		Short: "Change a service's ports, networks, probes, selector and labels",
+		Short: "Change a service's ports, networks, probes, balancing, selector and labels",
 		Args:  serviceRefs(oneArg("SERVICE")),
 		Long: `Change a service's ports, networks, probes, selector and labels. Its name, mode and addresses
 stay. What is taken away goes before the rest comes: both together replace. --health is given
-whole, with what else there is to say of the probes.
+whole, with what else there is to say of the probes, and so is --allow-from.
 
 With --network-add the service has its name and an address of its own in a further network, too,
 and a line of its own in heddle service ls. Behind it are workloads of that network: give them a
@@ -46,6 +46,7 @@ With --network-rm it leaves one, and what it publishes leads to the network that
 		for _, network := range u.Networks {
 			noteNoBackends(c, cmd, string(network), row.Name)
 		}
+		notePolicy(c, row, u.Policy)
 		if len(u.Publish) > 0 {
 			c.noteService(overlay.ServiceRow{Name: row.Name, Publish: row.Publish, Kept: row.Kept})
 		}
@@ -75,6 +76,7 @@ type serviceUpdateFlags struct {
 	dropPorts, dropPublish [][]overlay.ProtoPort
 	selector, labels       []pair[string]
 	health                 healthFlags
+	policy                 policyFlags
 	selectNone             bool
 }
 
@@ -97,6 +99,7 @@ func (f *serviceUpdateFlags) add(fs *pflag.FlagSet) {
 		"only what was attached with --service belongs to it")
 	f.health.add(fs, "tcp|http:/path|none",
 		"probe what is behind it, instead of as before; none probes no longer", parseNewHealth)
+	f.policy.add(fs)
 	repeated(fs, &f.labels, "label", "key=value", "label to set", parseLabel)
 	repeated(fs, &f.u.DropLabels, "label-rm", "key", "label to take away", nonEmpty)
 }
@@ -119,6 +122,9 @@ func (f *serviceUpdateFlags) update(cmd *cobra.Command) (u overlay.ServiceUpdate
 				"--selector and --no-selector contradict each other; use one of them")
 		}
 		u.Selector = map[string]string{}
+	}
+	if u.Policy, err = f.policy.update(); err != nil {
+		return u, usage(cmd, err)
 	}
 	h, err := f.health.health(cmd)
 	if err != nil {

@@ -24,6 +24,9 @@ off is named, with its likely cause and what to type. TO may also be a service, 
 port, or an address outside. It runs on any node and needs no manager; a node that does not answer
 within 5 s is named instead.
 
+FROM may be the address of a client outside, with TO a node and --port one that is published there.
+Then the nodes read its way to a backend and back.
+
 The probe is an echo request, or with --port a connection that is closed at once, or one datagram.
 The exit code is 1 when a way has a fault.`,
 		Example: "  heddle trace web db --port 5432/tcp",
@@ -65,7 +68,10 @@ func printTrace(c *cli, t tracing.Trace, verbose bool) error {
 	if t.Port.Port != 0 {
 		port = t.Port.String()
 	}
-	c.printf("%s → %s, network %s, %s\n", traceEnd(t.From), traceEnd(t.To), t.Network, port)
+	if t.Network != "" {
+		port = "network " + t.Network + ", " + port
+	}
+	c.printf("%s → %s, %s\n", traceEnd(t.From), traceEnd(t.To), port)
 	ways := []struct {
 		name string
 		way  tracing.Way

@@ -73,6 +73,7 @@ var groups = map[int][]int{
 	unix.NETLINK_ROUTE: {
 		unix.RTNLGRP_LINK, unix.RTNLGRP_NEIGH, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
 		unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE,
+		unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_IPV6_RULE,
 	},
 	unix.NETLINK_NETFILTER: {unix.NFNLGRP_NFTABLES},
 }
@@ -199,6 +200,11 @@ func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.News {
 			return w.decodeFDB(b, m.Header.Type == unix.RTM_DELNEIGH)
 		}
 		return w.decodeNeighbor(b, m.Header.Type == unix.RTM_DELNEIGH)
+	case unix.RTM_NEWRULE, unix.RTM_DELRULE:
+		if r, ours := rtnl.ParseRule(w.ns, b); ours && w.ns != (datapath.NS{}) {
+			gone := m.Header.Type == unix.RTM_DELRULE
+			return []datapath.News{datapath.RuleNews{RuleKey: r, Gone: gone}}
+		}
 	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
 		r, ok := rtnl.ParseRoute(b)
 		link, gone := w.links[r.Link].Name, m.Header.Type == unix.RTM_DELROUTE

@@ -27,18 +27,15 @@ func (k *Kernel) applyFilter(op datapath.Op) error {
 }
 
 func (k *Kernel) setPublishedPorts(op datapath.SetPublishedPorts) error {
-	ns, err := k.file(op.NS)
-	if err != nil {
-		return err
-	}
-	if err := k.Tables.SetPublishedPorts(ns, op); err != nil {
-		return err
-	}
 	c, err := k.rulesOf(op.NS)
-	if err != nil {
-		return err
+	switch {
+	case err != nil:
+	case op.NS == datapath.NS{}: // where a table of that name may be somebody else's
+		err = k.Tables.SetPublishedPorts(nil, op)
+	default:
+		err = c.SetPublishedPorts(op)
 	}
-	if err := c.SetCallers(op.PublishedPorts); err != nil {
+	if err != nil {
 		return err
 	}
 	return c.EndMisled(op.PublishedPorts)

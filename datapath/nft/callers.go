@@ -46,7 +46,8 @@ func callersRules(e datapath.PublishedPorts, digest string) table {
 		return []expr.Any{zone, &expr.Cmp{Op: op, Register: 1, Data: make([]byte, 2)}}
 	}
 	mark := &expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1}
-	answer := slices.Concat(zoned(expr.CmpOpNeq), direction(expr.CtDirReply), []expr.Any{zone, mark})
+	answer := slices.Concat(zoned(expr.CmpOpNeq), direction(expr.CtDirReply),
+		[]expr.Any{zone, mark})
 	mangle := *nftables.ChainPriorityMangle
 	own := chain{"errors", nftables.ChainTypeRoute, nftables.ChainHookOutput, mangle, nil}
 	for _, a := range e.Callers.Self {
@@ -111,13 +112,4 @@ func direction(d byte) []expr.Any {
 		&expr.Ct{Key: expr.CtKeyDIRECTION, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{d}},
 	}
-}
-
-// SetCallers writes or deletes a namespace's table for callers, unless it is as wanted.
-func (c *Conn) SetCallers(e datapath.PublishedPorts) error {
-	want := e.State().Callers
-	if have, err := c.standing(callersTable); err != nil || have == want {
-		return err
-	}
-	return c.replace(callersRules(e, want))
 }

@@ -113,6 +113,7 @@ func portForwardTable(
 		at("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
 			hiding(e.Callers, p.Ports)...)
 	}
+	w.allowFrom(p.Ports)
 	return w.finish(digest)
 }
 
@@ -247,7 +248,7 @@ func (f inetFamily) here(p datapath.PortForward) []expr.Any {
 	return toLocalAddress()
 }
 
-// ranged translates a range, to one of the backends by chance. nf_tables can't add to a port: where
+// ranged translates a range, to one of the backends. nf_tables can't add to a port: where
 // the backends' ports are others, a map has them.
 func (w *portForwardWriter) ranged(
 	f inetFamily, p datapath.PortForward, to []netip.AddrPort,
@@ -263,9 +264,8 @@ func (w *portForwardWriter) ranged(
 				Key: binary.NativeEndian.AppendUint32(nil, uint32(i)), Val: b.Addr().AsSlice(),
 			}
 		}
-		rule = append(rule, &expr.Numgen{
-			Register: 1, Modulus: uint32(len(to)), Type: unix.NFT_NG_RANDOM,
-		}, w.lookup(nftables.TypeInteger, f.address(), elements))
+		rule = append(rule, f.draw(p, len(to))...)
+		rule = append(rule, w.lookup(nftables.TypeInteger, f.address(), elements))
 	}
 	nat := &expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1}
 	if to[0].Port() != p.Port {
@@ -283,7 +283,7 @@ func (w *portForwardWriter) ranged(
 	return append(rule, nat)
 }
 
-// balanced translates to one of several backends, by chance.
+// balanced translates to one of several backends.
 func (w *portForwardWriter) balanced(
 	f inetFamily, p datapath.PortForward, to []netip.AddrPort,
 ) []expr.Any {
@@ -294,8 +294,7 @@ func (w *portForwardWriter) balanced(
 		}
 	}
 	return slices.Concat(proto(f.proto), f.here(p), carries(protoNumber(p.Proto)),
-		is(atTransport, 2, be(p.Port)), []expr.Any{
-			&expr.Numgen{Register: 1, Modulus: uint32(len(to)), Type: unix.NFT_NG_RANDOM},
+		is(atTransport, 2, be(p.Port)), f.draw(p, len(to)), []expr.Any{
 			w.lookup(nftables.TypeInteger, nftables.MustConcatSetType(f.address(),
 				nftables.TypeInetService), elements),
 			&expr.NAT{
@@ -394,14 +393,27 @@ func toLocalAddress() []expr.Any {
 	}
 }
 
-// activeBackends are the backends of a family to which new flows go.
-func activeBackends(p datapath.PortForward, v4 bool) (to []netip.AddrPort) {
-	for _, b := range p.To {
-		if !b.Leaves && b.At.Addr().Is4() == v4 {
-			to = append(to, b.At)
-		}
+// activeBackends is the list of a family from which draw takes the backend of a new flow.
+func activeBackends(p datapath.PortForward, v4 bool) []netip.AddrPort {
+	to := slices.DeleteFunc(slices.Clone(p.To), func(b datapath.Backend) bool {
+		return b.Leaves || b.At.Addr().Is4() != v4
+	})
+	if p.ByClient && len(to) > 1 {
+		return datapath.AffinityList(to)
 	}
-	return to
+	return datapath.Weighted(to)
+}
+
+// draw puts a number below n into register 1: by chance, or by the client's address.
+func (f inetFamily) draw(p datapath.PortForward, n int) []expr.Any {
+	if !p.ByClient {
+		return []expr.Any{&expr.Numgen{Register: 1, Modulus: uint32(n), Type: unix.NFT_NG_RANDOM}}
+	}
+	const seed = 0x68656464 // the same on all nodes
+	return []expr.Any{f.source(), &expr.Hash{
+		SourceRegister: 1, DestRegister: 1, Length: f.bytes, Modulus: uint32(n), Seed: seed,
+		Type: expr.HashTypeJenkins,
+	}}
 }
 
 // SetPublishedPorts writes the tables of a place that op names, or deletes those without ports.
@@ -423,6 +435,22 @@ func (t *Tables) SetPublishedPorts(ns *os.File, op datapath.SetPublishedPorts) e
 		}
 		return nil
 	})
+}
+
+// SetPublishedPorts is that of Tables for a network's namespace, whose tables change with each
+// backend. It writes the one for callers too, where that differs.
+func (c *Conn) SetPublishedPorts(op datapath.SetPublishedPorts) error {
+	have, err := c.standing(callersTable)
+	if want := op.State().Callers; err == nil && have != want {
+		err = c.replace(callersRules(op.PublishedPorts, want))
+	}
+	tables := publishedPortsTables(op.PublishedPorts)
+	for i, write := range []bool{op.Workload, op.Service} {
+		if write && err == nil {
+			err = c.replace(tables[i])
+		}
+	}
+	return err
 }
 
 // EndMisled ends the flows of a place that no longer fit its published ports.

@@ -46,7 +46,9 @@ func intervals(all []netip.Prefix) (out []nftables.SetElement) {
 			out = out[:len(out)-1]
 		}
 		last = p
-		end = behind(p)
+		if end = behind(p); !end.IsValid() { // it has the last of all addresses
+			break
+		}
 		out = append(out, nftables.SetElement{Key: end.AsSlice(), IntervalEnd: true})
 	}
 	return out

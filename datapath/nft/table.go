@@ -3,6 +3,7 @@ package nft
 import (
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -15,10 +16,11 @@ import (
 // table is a table of rules that is written whole. Its rules carry its text as a comment, which
 // tells whether it is there as heddle writes it: a rule that somebody replaces has none.
 type table struct {
-	name   string
-	text   string // names everything that the rules depend on
-	chains []chain
-	sets   []filled // and maps, that the rules look into, or fill
+	name     string
+	text     string // names everything that the rules depend on
+	chains   []chain
+	sets     []filled // and maps, that the rules look into, or fill
+	counters []string // that rules name; they go on from what those of the table before had
 }
 
 // filled is a set with what is in it at first. Its Table is set when it is written.
@@ -62,6 +64,12 @@ func (t table) write(c *nftables.Conn) error {
 	if err != nil {
 		return err
 	}
+	var counted map[string]uint64
+	if there && len(t.counters) > 0 {
+		if counted, err = t.counted(c); err != nil {
+			return err
+		}
+	}
 	nt := t.nft()
 	if there { // only then: a deletion costs a socket some 10 ms at its close
 		if err := t.mayWrite(c); err != nil {
@@ -70,6 +78,9 @@ func (t table) write(c *nftables.Conn) error {
 		c.DelTable(nt)
 	}
 	c.AddTable(nt)
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(t.counters))) {
+		c.AddObj(&nftables.CounterObj{Table: nt, Name: name, Packets: counted[name]})
+	}
 	for _, s := range t.sets {
 		s.set.Table = nt
 		if err := c.AddSet(s.set, s.elements); err != nil {

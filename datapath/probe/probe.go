@@ -36,6 +36,27 @@ const maxHeader = 64 << 10
 // HTTP returns nil when a GET of a path, which may have a query, is answered with a status of 200
 // to 399 before ctx ends. Redirects are not followed.
 func HTTP(ctx context.Context, ns datapath.NS, at netip.AddrPort, path string) error {
+	return get(ctx, at, path, func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return dial(ctx, ns, at)
+	})
+}
+
+// ProxiedHTTP is HTTP behind the header by which a proxy asks for itself: the command LOCAL of the
+// PROXY protocol, version 2 (HAProxy's proxy-protocol.txt, section 2.2).
+func ProxiedHTTP(ctx context.Context, ns datapath.NS, at netip.AddrPort, path string) error {
+	return get(ctx, at, path, func(ctx context.Context, _, _ string) (net.Conn, error) {
+		c, err := dial(ctx, ns, at)
+		if err == nil { // where this fails, so does the request
+			_, _ = c.Write([]byte("\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00"))
+		}
+		return c, err
+	})
+}
+
+func get(
+	ctx context.Context, at netip.AddrPort, path string,
+	dial func(ctx context.Context, network, addr string) (net.Conn, error),
+) error {
 	u, err := url.Parse("http://" + at.String() + path)
 	if err != nil {
 		return fmt.Errorf("path %q: %w", path, err)
@@ -46,9 +67,7 @@ func HTTP(ctx context.Context, ns datapath.NS, at netip.AddrPort, path string) e
 	}
 	r.Header.Set("User-Agent", "heddle")
 	t := &http.Transport{
-		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return dial(ctx, ns, at)
-		},
+		DialContext:       dial,
 		DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: maxHeader,
 	}
 	defer t.CloseIdleConnections()

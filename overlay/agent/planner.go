@@ -102,7 +102,7 @@ func (p *planner) network(
 	claims := remoteClaims(st.Peers, n)
 	next := plan.Network{
 		Network: n.def, Participants: withOwners(n.participants(), claims), Remote: claims,
-		Partial: !n.synced, Unsettled: !n.synced && time.Since(n.since) < settleTime,
+		Partial: !n.synced, Unsettled: n.isUnsettled(),
 	}
 	if n.def.Driver == overlay.DriverOverlay {
 		next.Remote = n.macs.Undisputed(p.disputes, n.def, claims, routers)
@@ -110,6 +110,8 @@ func (p *planner) network(
 	next.MTU = n.mtu.Follow(plan.MTU(next, v), time.Now())
 	next.Services = p.findBackends(st, n, next.Remote)
 	next.VIPs = n.services.follow(next.Services)
+	n.services.affine = n.services.affine.Follow(next.Services, v.Local)
+	next.Affine = n.services.affine
 	return next
 }
 

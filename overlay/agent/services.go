@@ -19,6 +19,8 @@ type served struct {
 	finder   services.Finder
 	found    []*services.Service // by it, at last
 	balanced plan.Balanced
+	affine   plan.Affine
+	wakes    time.Time // when the next plan is made for the sake of a slow start
 }
 
 // update takes in the services that there are.
@@ -74,8 +76,30 @@ func (p *planner) findBackends(
 			records = append(records, &r)
 		}
 	}
-	return n.services.next(records, st.Peers.Suspended())
+	in := &n.services.input
+	if in.Self, in.Now = st.Self, time.Now(); n.isUnsettled() {
+		in.Now = time.Time{}
+	}
+	found := n.services.next(records, st.Peers.Suspended())
+	n.services.awaitSlowStart(st)
+	return found
 }
+
+// awaitSlowStart has the node plan again when a backend's share grows next.
+func (s *served) awaitSlowStart(st *state) {
+	due := s.finder.Due()
+	if due.IsZero() || due.Equal(s.wakes) {
+		return
+	}
+	s.wakes = due
+	st.later(func(a *Agent) {
+		pause(a.life, time.Until(due))
+		_ = a.do(a.life, func(st *state) { st.replan() })
+	})
+}
+
+// isUnsettled says whether backends may be missing, as after a start.
+func (n *network) isUnsettled() bool { return !n.synced && time.Since(n.since) < settleTime }
 
 // servicesOf are the services of a network, or those that an endpoint is in, sorted by name.
 func servicesOf(f *overlay.Facts, id overlay.NetworkID, e *endpoint) (in []overlay.Service) {
@@ -93,10 +117,10 @@ func servicesOf(f *overlay.Facts, id overlay.NetworkID, e *endpoint) (in []overl
 }
 
 // isReachedByOthers says whether others come to an endpoint by more than its own name: by a
-// service, or by published ports.
+// service, by published ports, or by a proxy's routes.
 func (e *endpoint) isReachedByOthers(f *overlay.Facts) bool {
-	return len(e.Publish) > 0 || e.Service != "" || len(e.Labels) > 0 &&
-		len(servicesOf(f, e.Network, e)) > 0
+	return len(e.Publish) > 0 || e.Service != "" || e.Labels["traefik.enable"] == "true" ||
+		len(e.Labels) > 0 && len(servicesOf(f, e.Network, e)) > 0
 }
 
 // hasClients says whether connections to an endpoint may stand that others have begun. Nobody else

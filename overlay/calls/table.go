@@ -31,11 +31,17 @@ var (
 	createService = On(Member, Leader, "POST /v1/services",
 		"Makes a service.", With(Cluster.CreateService)).
 		Needs(func(r overlay.ServiceRequest) (int, string) {
+			if !r.Policy.IsZero() {
+				return overlay.IngressLevel, overlay.SettingPolicy
+			}
 			return publishing(r.Ports, r.Publish)
 		})
 	updateService = On(Member, Leader, "PATCH /v1/services/{ref}",
 		"Changes a service.", Change(Cluster.UpdateService)).
 		Needs(func(u overlay.ServiceUpdate) (int, string) {
+			if !u.Policy.IsZero() {
+				return overlay.IngressLevel, overlay.SettingPolicy
+			}
 			if u.Moves() {
 				return 8, "having a service in several networks, or in another,"
 			}

@@ -32,11 +32,13 @@ func Checks(r *overlay.Record, own overlay.Health, services []overlay.Service) [
 		}
 		if h := s.Health; h.Kind != overlay.HealthCmd {
 			h.Port = s.ProbePort()
+			h.Proxied = expectsProxy(s, h)
 			add(h)
 		}
 		if own.Port == 0 && own.Kind != overlay.HealthCmd {
 			own.Port = s.ProbePort()
 		}
+		own.Proxied = own.Proxied || expectsProxy(s, own)
 	}
 	add(own)
 	slices.SortFunc(all, func(a, b overlay.Health) int {
@@ -44,6 +46,15 @@ func Checks(r *overlay.Record, own overlay.Health, services []overlay.Service) [
 			cmp.Compare(a.Path, b.Path), cmp.Compare(a.Command, b.Command))
 	})
 	return all
+}
+
+// expectsProxy says whether a probe asks at a port where a service's backends expect a PROXY
+// header: one that a published port leads to.
+func expectsProxy(s overlay.Service, h overlay.Health) bool {
+	return s.Policy.ProxyProtocol && h.Kind == overlay.HealthHTTP &&
+		slices.ContainsFunc(s.Follow(), func(p overlay.Publish) bool {
+			return p.Proto == "tcp" && p.Target <= h.Port && int(h.Port-p.Target) < p.Size()
+		})
 }
 
 // Target is where an endpoint is probed: at its IPv4 address, where it has one.

@@ -22,6 +22,9 @@ func (w Workloads) Probe(
 	case overlay.HealthTCP:
 		return probe.TCP(ctx, ns, at)
 	case overlay.HealthHTTP:
+		if h.Proxied {
+			return probe.ProxiedHTTP(ctx, ns, at, h.Path)
+		}
 		return probe.HTTP(ctx, ns, at, h.Path)
 	case overlay.HealthCmd:
 		return probe.Command(ctx, ns, h.Command)

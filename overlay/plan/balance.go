@@ -16,13 +16,15 @@ type Balanced struct {
 	of   []*services.Service // sorted by ID
 	each []*datapath.VIP     // theirs; nil for those without an address
 	VIPs []*datapath.VIP     // those that there are
+
+	client netip.Addr // of the workload that they are for alone; zero: they are for all
 }
 
 // Follow is what the services as they are now, sorted by ID, make of it. What leads where it did
 // keeps its pointer.
 func (b Balanced) Follow(now []*services.Service) Balanced {
 	next := Balanced{
-		of: now, each: make([]*datapath.VIP, len(now)),
+		of: now, each: make([]*datapath.VIP, len(now)), client: b.client,
 		VIPs: make([]*datapath.VIP, 0, len(now)),
 	}
 	i := 0
@@ -35,7 +37,7 @@ func (b Balanced) Follow(now []*services.Service) Balanced {
 			v = b.each[i]
 		}
 		if i == len(b.of) || b.of[i] != s {
-			if is := vip(s); v == nil || is == nil || !v.Equal(is) {
+			if is := vip(s, b.client); v == nil || is == nil || !v.Equal(is) {
 				v = is
 			}
 		}
@@ -49,25 +51,73 @@ func (b Balanced) Follow(now []*services.Service) Balanced {
 	return next
 }
 
+// Affine are the VIPs of a network's services with affinity, for each local endpoint: they lead to
+// one backend, and count before those that all have.
+type Affine map[overlay.EndpointID]Balanced
+
+// Follow is [Balanced.Follow] for those of the endpoints that are in the services' network.
+func (a Affine) Follow(now []*services.Service, local []Endpoint) Affine {
+	var with []*services.Service
+	for _, s := range now {
+		if s.Policy.Affinity != "" {
+			with = append(with, s)
+		}
+	}
+	if len(with) == 0 {
+		return nil
+	}
+	next := Affine{}
+	for _, e := range local {
+		if b := a[e.ID]; e.Network == with[0].Network && len(e.IPs) > 0 {
+			b.client = e.IPs[0]
+			next[e.ID] = b.Follow(with)
+		}
+	}
+	return next
+}
+
+// keepTo leaves a weight only to the backend that a client keeps to.
+func keepTo(client netip.Addr, all []services.Backend, weights []int) {
+	var used []datapath.Backend
+	for i, b := range all {
+		if weights[i] > 0 {
+			used = append(used,
+				datapath.Backend{At: netip.AddrPortFrom(b.IPs[0], 0), Weight: weights[i]})
+		}
+	}
+	chosen := datapath.BackendOf(client, used).Addr()
+	for i, b := range all {
+		if b.IPs[0] != chosen {
+			weights[i] = 0
+		}
+	}
+}
+
 // vip is a service's, or nil. Connections of TCP and SCTP are left alone while their backend is
 // known at all: it ends them itself, or goes.
-func vip(s *services.Service) *datapath.VIP {
+func vip(s *services.Service, client netip.Addr) *datapath.VIP {
 	if s.Mode != overlay.ModeVIP || len(s.VIPs) == 0 {
 		return nil
+	}
+	weights := s.Weights()
+	if client.IsValid() {
+		keepTo(client, s.Backends, weights)
 	}
 	var ports []datapath.VIPPort
 	for _, port := range s.Ports {
 		p := datapath.VIPPort{Proto: port.Proto, Port: port.Port}
-		for _, b := range s.Backends {
+		var used []datapath.Backend
+		for i, b := range s.Backends {
 			for _, ip := range b.IPs {
 				switch at := netip.AddrPortFrom(ip, port.Target); {
-				case b.Used:
-					p.Backends = append(p.Backends, at)
+				case weights[i] > 0:
+					used = append(used, datapath.Backend{At: at, Weight: weights[i]})
 				case port.Proto != "udp" || b.Keeps():
 					p.Kept = append(p.Kept, at)
 				}
 			}
 		}
+		p.Backends = datapath.Weighted(used)
 		slices.SortFunc(p.Backends, netip.AddrPort.Compare)
 		slices.SortFunc(p.Kept, netip.AddrPort.Compare)
 		ports = append(ports, p)
@@ -91,6 +141,9 @@ func balance(c *datapath.Config, v View, rank map[overlay.EndpointID]int) {
 		slices.SortFunc(eps, func(a, b Endpoint) int { return rank[a.ID] - rank[b.ID] })
 		b := datapath.Balancer{NS: ns}
 		for _, e := range eps {
+			if own := v.Networks[e.Network].Affine[e.ID].VIPs; len(own) > 0 {
+				b.Served = append(b.Served, datapath.Served{Network: string(e.ID), VIPs: own})
+			}
 			b.Served = append(b.Served, datapath.Served{
 				Network: string(e.Network),
 				VIPs:    v.Networks[e.Network].VIPs,

@@ -14,7 +14,8 @@ import (
 // network with a port on every node. They follow from the managers' facts alone, so that a daemon
 // that has just started wants what stands.
 func (v View) callers(c *datapath.Config, ns datapath.NS, n Network) (out datapath.Callers) {
-	ingress := slices.ContainsFunc(n.Services, func(s *services.Service) bool { return s.Ingress() })
+	ingress := slices.ContainsFunc(n.Services,
+		func(s *services.Service) bool { return s.Ingress() })
 	if !ingress || v.mark(v.Self) == 0 {
 		return out
 	}

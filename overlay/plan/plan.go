@@ -36,7 +36,8 @@ type Network struct {
 	Remote       []*overlay.Claim    // other nodes' live endpoints
 	Services     []*services.Service // with what stands behind them
 	VIPs         []*datapath.VIP     // as Balanced has them
-	MTU          int                 // in bytes, where it is not yet what [MTU] says
+	Affine       Affine
+	MTU          int // in bytes, where it is not yet what [MTU] says
 
 	Partial bool // Remote is not yet known to be complete
 	// published ports of services stay as they are: backends may be missing in Services

@@ -110,6 +110,8 @@ type opened struct {
 	overlay.Publish
 	slot    uint16 // 0: there is none
 	service bool
+	of      overlay.ServiceID
+	policy  overlay.Policy
 	to      []datapath.Backend
 }
 
@@ -131,11 +133,12 @@ func (o opened) open(host, inner *datapath.PortForwards, near netip.Addr) {
 	}
 	inner.Ports = append(inner.Ports, datapath.PortForward{
 		Proto: o.Proto, At: near, Port: o.slot,
-		Count: o.Count, To: to,
+		Count: o.Count, To: to, Hides: o.policy.HideClient, ByClient: o.policy.Affinity != "",
 	})
 	host.Ports = append(host.Ports, datapath.PortForward{
 		Proto: o.Proto, At: cmp.Or(o.Addr, anyOf(near)), Port: o.Port, Count: o.Count,
-		To: []datapath.Backend{{At: netip.AddrPortFrom(near, o.slot), Leaves: leaves}},
+		To:    []datapath.Backend{{At: netip.AddrPortFrom(near, o.slot), Leaves: leaves}},
+		Allow: datapath.AllowFrom{Service: string(o.of), From: o.policy.AllowFrom},
 	})
 }
 

@@ -19,7 +19,11 @@ func portForwards(p datapath.PortForwards) string {
 	var out []string
 	for _, port := range p.Ports {
 		at := port.At.String()
-		out = append(out, fmt.Sprintf("%s %s %s %v", port.Proto, at, overlay.PortRange(port.Port, int(port.Count)), port.To))
+		var to []string
+		for _, b := range port.To {
+			to = append(to, fmt.Sprintf("{%s %v}", b.At, b.Leaves))
+		}
+		out = append(out, fmt.Sprintf("%s %s %s %v", port.Proto, at, overlay.PortRange(port.Port, int(port.Count)), to))
 	}
 	for _, s := range p.Sources {
 		out = append(out, fmt.Sprintf("%s sees %s", s.Of, s.As))
@@ -257,4 +261,31 @@ func TestSlots(t *testing.T) {
 			t.Fatalf("in another order: %v, %v", got, again)
 		}
 	})
+}
+
+// Connections that keep the client's address depend on the way to their backend and back.
+func TestWaysToBackendsOutliveAStart(t *testing.T) {
+	v := ingress(overlay.PublishIngress)
+	other := v.Nodes[nodeB]
+	other.Hello.Reads = map[string]overlay.Range{"level": {Min: 1, Max: overlay.IngressLevel}}
+	v.Nodes[nodeB] = other
+	have := datapath.NewState()
+	holds := func(line string) bool {
+		for _, op := range datapath.Diff(have, new(Build(v))) {
+			have.Apply(op)
+		}
+		return strings.Contains(have.String(), line)
+	}
+	const there, back = "vxlan0 10.20.0.9/32 via fe80:", "IPv4 mark 300"
+	if !holds(there) || !holds(back) {
+		t.Fatalf("at first:\n%s", have)
+	}
+	n := v.Networks[blue]
+	delete(v.Nodes, nodeB)
+	n.Remote, n.Services[0].Backends = nil, nil
+	for _, n.Partial = range []bool{true, false} {
+		if v.Networks[blue] = n; holds(there) != n.Partial || !holds(back) {
+			t.Errorf("without the backend, partial %v:\n%s", n.Partial, have)
+		}
+	}
 }

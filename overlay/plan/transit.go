@@ -75,16 +75,17 @@ func transit(
 // serves are the published ports of a service, with those of its backends that this node leads to:
 // all, or its own. Where flows that stand are kept, new ones may go elsewhere.
 func (v View) serves(s *services.Service) (ports []opened) {
+	weights := s.Weights()
 	for _, p := range s.Follow() {
-		o := opened{Publish: p, service: true}
-		for _, b := range s.Backends {
+		o := opened{Publish: p, service: true, of: s.ID, policy: s.Policy}
+		for i, b := range s.Backends {
 			if !b.Keeps() || p.Mode == overlay.PublishLocal && b.Node != v.Self {
 				continue
 			}
 			for _, ip := range b.IPs {
 				o.to = append(o.to, datapath.Backend{
 					At:     netip.AddrPortFrom(ip, p.Target),
-					Leaves: !b.Used,
+					Leaves: weights[i] == 0, Weight: weights[i],
 				})
 			}
 		}

@@ -25,7 +25,7 @@ func Services(
 	for _, s := range new(services.Finder).Next(in) {
 		r := overlay.ServiceRow{
 			ID: s.ID, Name: s.Name, NetworkID: n.ID, Network: n.Name, Mode: s.Mode, VIPs: s.VIPs,
-			Ports: s.Ports, Publish: s.Publish,
+			Ports: s.Ports, Publish: s.Publish, Policy: s.Policy,
 			Selector: s.Selector, Health: s.Health, Labels: s.Labels, Created: s.Created,
 			Updated: s.Updated, Backends: []overlay.BackendRow{},
 		}

@@ -21,6 +21,9 @@ type Input struct {
 	Records   []*overlay.Record // of the live endpoints, each once, this node's own included
 	Nodes     map[overlay.NodeID]overlay.Node
 	Suspended map[overlay.NodeID]time.Time // nodes that are taken for dead, and since when
+	Self      overlay.NodeID
+	// Now is zero while Records may lack some: what is found then is not new, and has no slow start
+	Now time.Time
 }
 
 // Service is a service and what stands behind it. It is never changed once it was found.
@@ -40,6 +43,9 @@ type Backend struct {
 	Out    Reason    // why it is out of rotation; "" where it is not
 	Detail string    // what its node says of it
 	Since  time.Time // of Out or, in rotation, of its health; zero where nobody says
+
+	local, inZone bool // it is on this node, or in its zone
+	stepsLeft     int  // of its slow start
 }
 
 // Reason is why a backend is out of rotation.
@@ -63,6 +69,8 @@ type Finder struct {
 	members map[overlay.EndpointID]*member
 	round   uint64
 	found   []*Service
+	ready   map[overlay.EndpointID]time.Time // see noteReady
+	due     map[int]time.Time                // the next step of a slow start, by service's place
 }
 
 // member is an endpoint as it was seen last.
@@ -90,9 +98,14 @@ func (j *Finder) Next(in Input) []*Service {
 		}
 	}
 	j.review(in, touched)
+	for i, due := range j.due {
+		if _, is := touched[i]; !is && (in.Now.IsZero() || !in.Now.Before(due)) {
+			touched[i] = nil
+		}
+	}
 	now := j.found
 	for i, come := range touched {
-		s := j.find(j.found[i], come)
+		s := j.find(i, come, in.Now)
 		if s == j.found[i] {
 			continue
 		}
@@ -111,6 +124,13 @@ func (j *Finder) begin(in Input) {
 	for _, s := range j.found {
 		old[s.ID] = s
 	}
+	ready := map[overlay.EndpointID]time.Time{}
+	for _, r := range in.Records {
+		if since, is := j.ready[r.Endpoint]; is {
+			ready[r.Endpoint] = since
+		}
+	}
+	j.ready, j.due = ready, map[int]time.Time{}
 	j.index, j.members, j.found = in.Index, map[overlay.EndpointID]*member{}, make([]*Service,
 		len(in.Services))
 	for i, s := range in.Services {
@@ -141,6 +161,7 @@ func (j *Finder) review(in Input, touched map[int][]*member) {
 			}
 			m = &member{Backend: b, record: r, of: in.behind(r), new: j.round}
 			j.members[r.Endpoint] = m
+			j.noteReady(b, in.Now)
 			for _, i := range m.of {
 				touched[i] = append(touched[i], m)
 			}
@@ -157,6 +178,7 @@ func (j *Finder) review(in Input, touched map[int][]*member) {
 		if m.seen != j.round {
 			touch(m)
 			delete(j.members, id)
+			delete(j.ready, id)
 		}
 	}
 }
@@ -167,8 +189,9 @@ func (m *member) selectedLike(r *overlay.Record) bool {
 		maps.Equal(m.record.Labels, r.Labels)
 }
 
-// find is a service with what stands behind it now.
-func (j *Finder) find(was *Service, come []*member) *Service {
+// find is the service at a place, with what stands behind it now.
+func (j *Finder) find(place int, come []*member, now time.Time) *Service {
+	was := j.found[place]
 	of := make([]Backend, 0, len(was.Backends)+len(come))
 	for _, b := range was.Backends {
 		if m := j.members[b.Endpoint]; m != nil && m.new != j.round {
@@ -186,6 +209,7 @@ func (j *Finder) find(was *Service, come []*member) *Service {
 	for i := range of {
 		of[i].Used = of[i].Out == "" || resort && of[i].Out == Suspended
 	}
+	j.stepSlowStarts(place, of, now)
 	if slices.EqualFunc(was.Backends, of, Backend.equal) {
 		return was
 	}
@@ -242,6 +266,9 @@ func (in Input) backend(r *overlay.Record) Backend {
 	}
 	since, suspended := in.Suspended[r.Owner]
 	node, known := in.Nodes[r.Owner]
+	zone := node.Labels[overlay.ZoneLabel]
+	b.local = r.Owner == in.Self
+	b.inZone = zone != "" && zone == in.Nodes[in.Self].Labels[overlay.ZoneLabel]
 	switch {
 	case state == overlay.HealthLeaving:
 		b.Out = Leaving
@@ -261,5 +288,6 @@ func (in Input) backend(r *overlay.Record) Backend {
 func (b Backend) equal(o Backend) bool {
 	return b.Endpoint == o.Endpoint && b.Workload == o.Workload && b.Node == o.Node &&
 		b.Used == o.Used && b.Out == o.Out &&
+		b.inZone == o.inZone && b.stepsLeft == o.stepsLeft &&
 		b.Detail == o.Detail && b.Since.Equal(o.Since) && slices.Equal(b.IPs, o.IPs)
 }

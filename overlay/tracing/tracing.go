@@ -9,7 +9,7 @@ import (
 
 // Request asks for the way between two ends.
 type Request struct {
-	From    string            `json:"from"`              // a workload, by name or address
+	From    string            `json:"from"`              // a workload, or a client's address
 	To      string            `json:"to"`                // a workload, service, node or any address
 	Network string            `json:"network,omitempty"` // where From is in several
 	Port    overlay.ProtoPort `json:"port,omitzero"`     // of To; zero: an echo request is sent
@@ -74,8 +74,11 @@ type EndRequest struct {
 	OtherMark uint16 `json:"otherMark,omitempty"`
 	// Service is the address and port of a service by which Endpoint reaches the other, too
 	Service netip.AddrPort `json:"service,omitzero"`
-	// Published is an address of the node itself, where Own is published. There is no Endpoint then
+	// Published is an address of the node itself, where Own is published
 	Published netip.Addr `json:"published,omitzero"`
+	// Client is who calls that from outside. With an Endpoint, the node Caller has led it there
+	Client netip.Addr     `json:"client,omitzero"`
+	Caller overlay.NodeID `json:"caller,omitempty"`
 }
 
 // EndReply is a node's end of a way.
@@ -84,4 +87,11 @@ type EndReply struct {
 	Answer  string  // as in Way, to the probe that the node sent
 	// Replied says that the other's probe was answered by the endpoint, or this node's from outside
 	Replied bool
+	Led     Led `json:",omitzero"`
+}
+
+// Led is how a node sends on what a client sends to a published port, for one of the backends.
+type Led struct {
+	Network  overlay.NetworkID
+	From, To netip.Addr
 }

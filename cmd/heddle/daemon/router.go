@@ -215,7 +215,9 @@ func (r router) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
 func (r router) Service(ctx context.Context, ref string) (overlay.ServiceRow, error) {
 	row, err := r.Client.Service(ctx, ref)
 	if err == nil {
-		r.own.countConnections([]overlay.ServiceRow{row})
+		one := []overlay.ServiceRow{row}
+		r.own.countConnections(one)
+		row = one[0]
 	}
 	return row, err
 }

@@ -35,11 +35,21 @@ func (d *Daemon) complete(row *overlay.NetworkRow) {
 }
 
 // countConnections adds to rows of services what this node's workloads have begun by their
-// addresses. Of a workload that has just gone there is nothing to count.
+// addresses, and what --allow-from has judged here. Of a workload that has just gone there is
+// nothing to count.
 func (d *Daemon) countConnections(all []overlay.ServiceRow) {
 	rows := map[string]*overlay.ServiceRow{}
 	for i := range all {
 		rows[string(all[i].ID)] = &all[i]
+	}
+	counts, err := d.kernel.AllowCounts()
+	if err != nil {
+		d.log.Debug("count who calls published ports", "err", err)
+	}
+	for service, n := range counts {
+		if r := rows[service]; r != nil {
+			r.AllowCounts = overlay.AllowCounts(n)
+		}
 	}
 	asked := func(service string) bool { return rows[service] != nil }
 	d.countFlows(asked, func(_ string, t datapath.Traffic) {
@@ -67,16 +77,17 @@ func (d *Daemon) countFlows(
 	if want == nil {
 		return
 	}
+	ofAsked := func(all []*datapath.VIP) []*datapath.VIP {
+		return slices.DeleteFunc(slices.Clone(all), func(v *datapath.VIP) bool {
+			return !asked(v.Service)
+		})
+	}
 	served := map[string][]*datapath.VIP{}
 	for _, b := range want.Balancers {
-		var vips []*datapath.VIP
 		for _, s := range b.Served {
-			these := slices.DeleteFunc(slices.Clone(s.VIPs), func(v *datapath.VIP) bool {
-				return !asked(v.Service)
-			})
-			served[s.Network] = these
-			vips = append(vips, these...)
+			served[s.Network] = ofAsked(s.VIPs)
 		}
+		vips := ofAsked(b.VIPs())
 		if len(vips) == 0 {
 			continue
 		}

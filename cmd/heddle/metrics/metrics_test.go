@@ -48,6 +48,14 @@ func (f *fake) Dropped(ns datapath.NS) (map[string]map[datapath.Forgery]uint64, 
 	return f.forged[ns], f.err
 }
 func (f *fake) Denied() (received, sent uint64, err error) { return 7, 1, nil }
+func (f *fake) AllowCounts() (map[string]datapath.AllowCounts, error) {
+	all := map[string]datapath.AllowCounts{}
+	for _, t := range f.flows {
+		all[t.Service] = datapath.AllowCounts{Allowed: 4, Denied: 9}
+	}
+	return all, nil
+}
+
 func (f *fake) Status() reconcile.Status {
 	return reconcile.Status{Drift: map[string]uint64{"route": 3}}
 }
@@ -168,6 +176,8 @@ func TestValuesAreThoseOfTheParts(t *testing.T) {
 		`heddle_service_backends{network="blue",service="web",state="used"} 1`,
 		`heddle_service_backends{network="blue",service="web",state="unhealthy"} 1`,
 		`heddle_service_connections_total{network="blue",service="web"} 3`,
+		`heddle_service_allowed_connections_total{network="blue",service="web"} 4`,
+		`heddle_service_denied_packets_total{network="blue",service="web"} 9`,
 		`heddle_peers{state="alive"} 1`, `heddle_peers{state="suspect"} 0`, `heddle_peers{state="dead"} 1`,
 		`heddle_gossip_refused_total{reason="invalid",what="records refused"} 2`,
 		`heddle_certificate_expiry_timestamp_seconds{certificate="ca"} 6`,

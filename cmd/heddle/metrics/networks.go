@@ -22,6 +22,10 @@ var (
 		"why names and new connections do not lead there.", "network", "service", "state")
 	connections = counter("service_connections", "Connections and UDP flows that workloads of "+
 		"this node have begun by a service's addresses.", "network", "service")
+	allowedCalls = counter("service_allowed_connections", "Connections and UDP flows that "+
+		"--allow-from has let through to a service's ports on this node.", "network", "service")
+	deniedCalls = counter("service_denied_packets", "Packets for a service's ports on this node "+
+		"that --allow-from has dropped.", "network", "service")
 )
 
 // readNetworks reads what this node has of networks, and of the services there.
@@ -54,6 +58,13 @@ func (r *reading) readNetworks(ctx context.Context, n Node, t *totals) {
 		if !c.Network.HasNoLinks() && !c.Network.HasPluginDriver() && len(c.Endpoints) > 0 {
 			ns := datapath.Namespace{Name: c.Network.NamespaceName()}.NS()
 			readTraffic(n.Kernel, ns, c.Network.Name, t)
+		}
+	}
+	judged, _ := n.Kernel.AllowCounts() // what can't be read is left out
+	for id, c := range judged {
+		if of, known := services[id]; known {
+			r.add(allowedCalls, float64(c.Allowed), of[0], of[1])
+			r.add(deniedCalls, float64(c.Denied), of[0], of[1])
 		}
 	}
 	n.Connections(func(place string, seen datapath.Traffic) {

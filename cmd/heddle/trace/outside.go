@@ -80,18 +80,27 @@ func (r Reading) hostRoute(probe tracing.Passage) tracing.Stage {
 
 // published is what stands behind a published port of this node.
 func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.EndReply) {
-	port := datapath.Port{Proto: q.Own.Proto, Port: q.Own.Port, At: q.Published}
-	p := Published{Node: n.Name, Port: q.Own, Program: n.Kernel.Program(port)}
+	var all []datapath.PublishedPorts
 	if want := n.Reconciler.Wanted(); want != nil {
-		p.To = behind(want.PublishedPorts, port)
+		all = want.PublishedPorts
 	}
-	ctx, cancel := context.WithTimeout(ctx, lookTime)
+	if q.Endpoint != "" {
+		return n.answering(ctx, q, all)
+	}
+	port := datapath.Port{Proto: q.Own.Proto, Port: q.Own.Port, At: q.Published}
+	p := Published{
+		Node: n.Name, Port: q.Own, Program: n.Kernel.Program(port), To: behind(all, port),
+	}
+	look, cancel := context.WithTimeout(ctx, lookTime)
 	defer cancel()
 	for i, b := range p.To {
-		p.To[i].Err = probe.TCP(ctx, b.Within, b.At)
+		p.To[i].Err = probe.TCP(look, b.Within, b.At)
 		if q.Own.Proto != "tcp" {
 			p.To[i].Err = nil
 		}
+	}
+	if q.Client.IsValid() {
+		return n.called(ctx, q, p, all)
 	}
 	return tracing.EndReply{In: p.stages()}
 }
@@ -109,6 +118,10 @@ type Behind struct {
 	At     netip.AddrPort
 	Within datapath.NS
 	Err    error // of a connection
+
+	uplink netip.Addr // by which the host leads into that namespace
+	allow  datapath.AllowFrom
+	hides  bool
 }
 
 // behind follows a port of the host through the namespace of its network. Workloads' ports come
@@ -124,9 +137,12 @@ func behind(all []datapath.PublishedPorts, port datapath.Port) (out []Behind) {
 					if p.NS == host.NS {
 						continue
 					}
-					next := datapath.Port{Proto: port.Proto, Port: inner.Port(), At: inner.Addr()}
+					next := datapath.Port{
+						Proto: port.Proto, Port: inner.At.Port(), At: inner.At.Addr(),
+					}
 					for _, to := range leads(of(p), next) {
-						out = append(out, Behind{At: to, Within: p.NS})
+						to.Within, to.uplink, to.allow = p.NS, next.At, inner.allow
+						out = append(out, to)
 					}
 				}
 			}
@@ -142,7 +158,7 @@ func behind(all []datapath.PublishedPorts, port datapath.Port) (out []Behind) {
 }
 
 // leads is where port forwards lead what comes to a port.
-func leads(all []datapath.PortForward, port datapath.Port) (out []netip.AddrPort) {
+func leads(all []datapath.PortForward, port datapath.Port) (out []Behind) {
 	for _, f := range all {
 		if f.Proto != port.Proto || port.Port < f.Port || port.Port >= f.Port+max(1, f.Count) ||
 			f.At.IsValid() && !f.At.IsUnspecified() && f.At != port.At {
@@ -150,8 +166,9 @@ func leads(all []datapath.PortForward, port datapath.Port) (out []netip.AddrPort
 		}
 		for _, b := range f.To {
 			to := netip.AddrPortFrom(b.At.Addr(), b.At.Port()+port.Port-f.Port)
-			if to.Addr().Is4() == port.At.Is4() && !b.Leaves && !slices.Contains(out, to) {
-				out = append(out, to)
+			if to.Addr().Is4() == port.At.Is4() && !b.Leaves &&
+				!slices.ContainsFunc(out, func(o Behind) bool { return o.At == to }) {
+				out = append(out, Behind{At: to, allow: f.Allow, hides: f.Hides})
 			}
 		}
 	}

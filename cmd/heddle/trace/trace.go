@@ -35,6 +35,9 @@ func (t Tracer) Trace(
 	if err != nil {
 		return out, err
 	}
+	if way.client.IsValid() {
+		return t.fromClient(ctx, way, known.Endpoints), nil
+	}
 	out = tracing.Trace{
 		From: way.beginning(), To: way.to, Network: way.from.NetworkName, Port: way.port,
 	}

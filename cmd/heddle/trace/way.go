@@ -26,6 +26,7 @@ type way struct {
 
 	outside netip.Addr
 	node    overlay.NodeRow // whose address that is; zero: nobody's of the cluster
+	client  netip.Addr      // who calls that node from outside, in place of from
 }
 
 func (w way) beginning() tracing.End {
@@ -43,6 +44,10 @@ func find(known overlay.Copy, r tracing.Request) (w way, err error) {
 	}
 	from := named(known.Endpoints, r.From, r.Network)
 	if len(from) == 0 {
+		if w.client, _ = netip.ParseAddr(r.From); w.client.IsValid() {
+			err := w.call(known.Nodes, r.To)
+			return w, err
+		}
 		return w, overlay.Errorf(overlay.NotFound, "there is no workload %s%s; `heddle endpoint "+
 			"ls` lists those that there are", r.From, in(r.Network))
 	}
@@ -70,20 +75,42 @@ func find(known overlay.Copy, r tracing.Request) (w way, err error) {
 			"none in common; `heddle attach` brings one into the other's", r.From,
 			overlay.Several(networks(from)), r.To, overlay.Several(networks(others)))
 	}
-	w.to = tracing.End{Name: r.To}
-	w.outside, _ = netip.ParseAddr(r.To)
-	for _, n := range known.Nodes {
-		at, _ := netip.ParseAddrPort(n.Addr)
-		if n.Name == r.To || at.Addr().IsValid() && at.Addr() == w.outside {
-			w.node, w.outside, w.to.Node = n, at.Addr(), n.Name
-		}
-	}
+	w.leave(known.Nodes, r.To)
 	if !w.outside.IsValid() {
 		return w, overlay.Errorf(overlay.NotFound, "%s is no workload or service of a network "+
 			"that %s is in, and no node; of what is outside, give the address", r.To, r.From)
 	}
 	w.to.Addr, w.six = w.outside, w.outside.Is6()
 	return w, nil
+}
+
+// leave has the way go to an address, or to that of a node.
+func (w *way) leave(nodes []overlay.NodeRow, to string) {
+	w.to = tracing.End{Name: to}
+	w.outside, _ = netip.ParseAddr(to)
+	for _, n := range nodes {
+		at, _ := netip.ParseAddrPort(n.Addr)
+		if n.Name == to || at.Addr().IsValid() && at.Addr() == w.outside {
+			w.node, w.outside, w.to.Node = n, at.Addr(), n.Name
+		}
+	}
+}
+
+// call has the way go from the client to a port of a node.
+func (w *way) call(nodes []overlay.NodeRow, to string) error {
+	if w.leave(nodes, to); w.node.ID == "" || w.port.Port == 0 {
+		return overlay.Errorf(overlay.NotFound, "there is no workload %s; for a client outside, "+
+			"name what it calls: `heddle trace %[1]s NODE --port PORT`", w.client)
+	}
+	switch w.six = w.client.Is6(); {
+	case w.outside.Is6() == w.six:
+		w.to.Addr = w.outside
+	case w.six: // the node's address of the other family is not known here
+		w.outside = netip.IPv6Unspecified()
+	default:
+		w.outside = netip.IPv4Unspecified()
+	}
+	return nil
 }
 
 // lead has the way go between two endpoints of a network.
