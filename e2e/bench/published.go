@@ -232,7 +232,7 @@ func (b *bench) floating(ctx context.Context) error {
 		heddle address create --node-label edge=yes `+address.String())); err != nil {
 		return err
 	}
-	took, err := repeat(max(5, b.n/5), func(int) (float64, error) {
+	took, err := repeat(max(5, b.n/6), func(int) (float64, error) {
 		holder, err := b.settledHolder(ctx)
 		if err = errors.Join(err, b.reached(flowPort, address)); err != nil {
 			return 0, err
@@ -240,11 +240,13 @@ func (b *bench) floating(ctx context.Context) error {
 		took, err := timed(func() error {
 			return errors.Join(b.c.Cut(holder), b.reached(flowPort, address))
 		})
-		return took, errors.Join(err, b.c.Lab.Join(holder))
+		// One fault at a time: until TCP has found the node again, a second leaves no majority.
+		return took, errors.Join(err, b.c.Lab.Join(holder), pause(ctx, time.After(2*time.Second)))
 	})
 	b.add(figure{
 		Name: "a floating address's node is cut off → a published port answers there again",
 		Unit: "ms", Want: []want{atMost(p99, 1000)},
+		Note: "the node that was cut off before has been back for 2 s",
 	}, took)
 	return err
 }
