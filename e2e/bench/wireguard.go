@@ -1,0 +1,83 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/vm"
+)
+
+// wireguard is a short run of encrypted on Debian's kernel, which has WireGuard: this program runs
+// the step in a virtual machine, with hosts in namespaces there.
+func (b *bench) wireguard(ctx context.Context) (err error) {
+	if os.Args[0] == vm.Program {
+		return b.stage(ctx, cluster.Config{Managers: 1, Workers: 1, Spare: 2},
+			[]step{{b.step, (*bench).emulatedWireGuard}})
+	}
+	if why := vm.Missing(); why != "" {
+		fmt.Fprintln(os.Stderr, "left out:", why)
+		return nil
+	}
+	l, err := vm.New(ctx, vm.Config{Hosts: 1, Memory: 1024, Files: func(root string) error {
+		wg, err := exec.LookPath("wg")
+		if err != nil {
+			return err
+		}
+		return exec.CommandContext(ctx, "cp", wg, root+"/usr/local/bin").Run()
+	}})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, l.Close()) }()
+	out, err := l.Hosts()[0].Output(ctx, "sh", "-ec", "HEDDLE=/usr/local/bin/heddle "+vm.Program+
+		" -run '^"+b.step+"$' -json /run/bench.json >&2; cat /run/bench.json")
+	if err != nil {
+		return err
+	}
+	var there report
+	err = json.Unmarshal([]byte(out), &there)
+	b.figures = append(b.figures, there.Figures...)
+	return err
+}
+
+// emulatedWireGuard is the part in the machine, where all is far slower.
+func (b *bench) emulatedWireGuard(ctx context.Context) error {
+	const pairs, size = 60, 256 << 10 // bytes of a turn
+	if _, err := b.c.Do(ctx, b.c.Host(1), "network", "create", "wg", "--encrypted"); err != nil {
+		return err
+	}
+	ours, mtu, err := b.flowOver(ctx, "wg")
+	if err != nil {
+		return err
+	}
+	hand, err := handmadeSealed(ctx, b.c.Host(3), b.c.Host(4), mtu)
+	if err != nil {
+		return err
+	}
+	send := func(out, in int) (float64, error) { return sendStream(out, in, size, anywhere) }
+	var r rates
+	err = r.round(ctx, pairs,
+		func() (flow, error) { return ours.open(ipv4, unix.SOCK_STREAM, send) },
+		func() (flow, error) { return hand.open(ipv4, unix.SOCK_STREAM, send) })
+	if err != nil {
+		return err
+	}
+	low, high := medianInterval(r.ratios())
+	b.add(figure{
+		Name: "encrypted by the kernel: TCP throughput over IPv4, against " + hand.name,
+		Unit: "ratio", Want: []want{atLeast(median, 0.95)},
+		Note: fmt.Sprintf("under qemu, which emulates the processor; pairs in turns; "+
+			"the median's 95 %% interval is %.3f to %.3f; %s: %s Mbit/s",
+			low, high, hand.name, number(1000*medianOf(r.hand))),
+	}, r.ratios())
+	return nil
+}
