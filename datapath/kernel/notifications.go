@@ -85,6 +85,7 @@ type watcher struct {
 	tables  *nft.Tables
 	held    *settingsWatch
 	sockets []*os.File
+	unshare func()              // nil unless the shared listener tells it
 	links   map[int32]rtnl.Link // as last told
 	readers sync.WaitGroup
 	closed  chan struct{}
@@ -101,8 +102,12 @@ func (k *Kernel) watchIn(ns datapath.NS, h *rtnl.Conn) (*watcher, error) {
 		links:  map[int32]rtnl.Link{},
 		closed: make(chan struct{}), file: h.File, command: k.wireguard,
 	}
+	shares := ns != (datapath.NS{}) && len(k.own) >= ownListeners
 	err := netns.Visit(h.File, func() error {
 		for protocol, list := range groups {
+			if shares && protocol == unix.NETLINK_ROUTE {
+				continue
+			}
 			s, err := netlink.Listen(protocol, list...)
 			if err != nil {
 				return err
@@ -111,6 +116,10 @@ func (k *Kernel) watchIn(ns datapath.NS, h *rtnl.Conn) (*watcher, error) {
 		}
 		return nil
 	})
+	w.mu.Lock() // nothing is told before the links are known
+	if err == nil && shares {
+		w.unshare, err = k.share(w)
+	}
 	if err == nil { // after the subscription, so that no change is missed
 		var links []rtnl.Link
 		links, err = h.Links()
@@ -118,6 +127,7 @@ func (k *Kernel) watchIn(ns datapath.NS, h *rtnl.Conn) (*watcher, error) {
 			w.links[l.Index] = l
 		}
 	}
+	w.mu.Unlock()
 	if err != nil {
 		w.close()
 		return nil, err
@@ -132,6 +142,9 @@ func (k *Kernel) watchIn(ns datapath.NS, h *rtnl.Conn) (*watcher, error) {
 }
 
 func (w *watcher) close() {
+	if w.unshare != nil {
+		w.unshare()
+	}
 	close(w.closed)
 	for _, s := range w.sockets {
 		s.Close()

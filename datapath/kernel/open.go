@@ -18,6 +18,8 @@ type namespace struct {
 	rules   *nft.Conn // nil until needed
 	watcher *watcher  // nil in namespaces of others, which must not be kept alive
 	unwatch func()    // links in namespaces of others; of the host's alone
+
+	shared *sharedListener // of the host's alone; nil until needed
 }
 
 func (n *namespace) close() {
@@ -26,6 +28,9 @@ func (n *namespace) close() {
 	}
 	if n.unwatch != nil {
 		n.unwatch()
+	}
+	if n.shared != nil {
+		n.shared.close()
 	}
 	if n.rules != nil {
 		n.rules.Close()

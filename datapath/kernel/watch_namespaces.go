@@ -152,9 +152,11 @@ func (a *foreignNamespaces) readLinks(messages []syscall.NetlinkMessage, oob []b
 
 // listenInAllNamespaces opens a socket in the host's namespace that hears of all that have a number
 // there.
-func (a *foreignNamespaces) listenInAllNamespaces(protocol, group int) (s *os.File, err error) {
+func (a *foreignNamespaces) listenInAllNamespaces(
+	protocol int, groups ...int,
+) (s *os.File, err error) {
 	err = a.places.Do(datapath.NS{}, func() (err error) {
-		s, err = netlink.Listen(protocol, group)
+		s, err = netlink.Listen(protocol, groups...)
 		return err
 	})
 	if err != nil {
@@ -187,15 +189,20 @@ func (a *foreignNamespaces) read(messages []syscall.NetlinkMessage, oob []byte) 
 
 // originOf is the namespace that a notification comes from; without a number it is the host's.
 func (a *foreignNamespaces) originOf(oob []byte) (ns datapath.NS, known bool) {
-	control, err := syscall.ParseSocketControlMessage(oob)
-	if err != nil {
-		return ns, false
+	if id, has := numberOf(oob); has {
+		return a.find(id)
 	}
+	return ns, true
+}
+
+// numberOf is that of the namespace which a notification comes from.
+func numberOf(oob []byte) (id uint32, has bool) {
+	control, _ := syscall.ParseSocketControlMessage(oob) // the kernel has made them
 	for _, c := range control {
 		if c.Header.Level == unix.SOL_NETLINK && c.Header.Type == unix.NETLINK_LISTEN_ALL_NSID &&
 			len(c.Data) >= 4 {
-			return a.find(binary.NativeEndian.Uint32(c.Data))
+			return binary.NativeEndian.Uint32(c.Data), true
 		}
 	}
-	return ns, true
+	return 0, false
 }

@@ -1,0 +1,45 @@
+package kernel
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+func TestManyNamespacesShareAListener(t *testing.T) {
+	h := newHost(t)
+	var all []datapath.Namespace
+	for i := range ownListeners + 2 {
+		all = append(all, datapath.Namespace{Name: fmt.Sprint("w", i), Owner: "o"})
+		must(t, h.Apply(t.Context(), datapath.SetNamespace{Namespace: all[i]}))
+	}
+	last, shared := all[len(all)-1], h.Kernel.host.shared
+	must(t, h.Apply(t.Context(), datapath.SetNamespace{Namespace: last})) // its watcher is replaced
+	if len(shared.watchers) != 2 || len(h.own[last.Name].watcher.sockets) != 1 {
+		t.Fatalf("%d namespaces share, the last has %v", len(shared.watchers), h.own[last.Name].watcher.sockets)
+	}
+	for _, n := range all[ownListeners-1:] {
+		ip(t, h.dir.Path(n.Name), "addr", "add", "10.9.0.1/32", "dev", "lo")
+		for told := false; !told; {
+			eventually(t, "the address in "+n.Name, h.Notified())
+			news, _ := h.TakeNotifications()
+			told = slices.ContainsFunc(news, func(one datapath.News) bool {
+				a, is := one.(datapath.AddressNews)
+				return is && a.NS == n.NS() && a.Prefix.String() == "10.9.0.1/32"
+			})
+		}
+	}
+	small(t, shared.socket)
+	shared.mu.Lock() // its reader is held up
+	run(t, h.dir.Path(last.Name), "sh", "-c", "seq -f 'addr add 10.9.1.%g dev lo' 100 | ip -batch -")
+	shared.mu.Unlock()
+	for lost := false; !lost; _, lost = h.TakeNotifications() {
+		eventually(t, "the loss", h.Notified())
+	}
+	must(t, h.Apply(t.Context(), datapath.DelNamespace{Namespace: last}))
+	if len(shared.watchers) != 1 {
+		t.Errorf("%d namespaces share after one went", len(shared.watchers))
+	}
+}
