@@ -108,8 +108,14 @@ func TestRuntimes(t *testing.T) {
 		name string
 		run  func(w world, m, a *lab.Host)
 	}{
-		{"cnitool", byCNITool}, {"chain", inAChain}, {"faults", cniFaults}, {"rounds", cniRounds},
-		{"containerd", byContainerd}, {"podman-cni", byPodmanWithCNI}, {"podman-netavark", byPodmanWithNetavark},
+		{"cnitool", byCNITool},
+		{"chain", inAChain},
+		{"faults", cniFaults},
+		{"rounds", cniRounds},
+		{"rootless", byRootless},
+		{"containerd", byContainerd},
+		{"podman-cni", byPodmanWithCNI},
+		{"podman-netavark", byPodmanWithNetavark},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := world{w.Cluster, t, w.judges}
@@ -224,6 +230,18 @@ func cniRounds(w world, _, a *lab.Host) {
 	})
 }
 
+// Rootless Podman is told what to do, and that works for a namespace which a user has made.
+func byRootless(w world, m, a *lab.Host) {
+	const nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups "
+	w.sh(a, "heddle podman install && install -d -m 700 -o 65534 -g 65534 /run/nobody")
+	w.prints(a, "cd /; HOME=/run/nobody XDG_RUNTIME_DIR=/run/nobody PATH=$PATH:"+newer+"/bin "+nobody+newer+
+		"/bin/podman --storage-driver vfs --network-backend netavark --network-config-dir /run/nobody/networks network create -d heddle app", "rootless Podman", "--pid")
+	w.sh(a, "kill $(cat /run/nobody/libpod/tmp/pause.pid)") // which keeps its user namespace
+	w.sh(a, "heddle attach job --network app --pid $("+nobody+"unshare -Urn sh -c 'sleep 1000 >/dev/null & echo $!')")
+	w.reaches(m, "far", w.endpoint(a, "job"))
+	w.ok(a, "detach", "job")
+}
+
 func byContainerd(w world, m, a *lab.Host) {
 	w.useContainerd(a)
 	w.sh(a, "ctr run --rm --cni --cgroup '' --rootfs /run/root job /bin/ping -c 1 -W 5 "+w.endpoint(m, "far").IPv4.Addr().String())
@@ -253,7 +271,8 @@ func byPodman(w world, m, a *lab.Host, second string) {
 	w.prints(a, "podman inspect web", `"IPAddress": "10.70.0.201"`)
 	w.prints(m, "heddle resolve shop --network app", "10.70.0.201")
 	w.servesRoot(m, a, 8080)
-	w.sh(a, "heddle network connect "+second+" web && podman exec web ip link show heddle0 && heddle network disconnect "+second+" web")
+	w.sh(a, "heddle network connect "+second+" web && podman exec web ip link show heddle0")
+	w.sh(a, "podman stop -t 0 web && podman start web && heddle network disconnect "+second+" web")
 	w.sh(a, "podman network connect "+second+" web && podman stop -t 0 web && podman start web")
 	w.isIn(a, "web", "app", second)
 	w.servesRoot(m, a, 8080)

@@ -45,12 +45,16 @@ func TestWaysIn(t *testing.T) {
 				w.typeWay(a, quoted[1])
 			}
 			e := w.newEndpoint(a, "app", seen)
+			defer w.ok(a, "detach", e.Name)
+			if what == "a virtual machine" { // other scenarios start one at the tap
+				w.sh(a, "ip link show tap0")
+				return
+			}
 			w.reaches(m, "far", e)
 			w.ok(a, "network", "connect", "more", e.Name)
 			w.reaches(m, "further", w.newEndpoint(a, "more", seen))
 			w.ok(a, "network", "disconnect", "more", e.Name)
 			w.isIn(a, e.Name, "app")
-			w.ok(a, "detach", e.Name)
 		})
 	}
 }

@@ -111,3 +111,17 @@ func TestReattach(t *testing.T) {
 		}
 	})
 }
+
+// A runtime may start a container again before anybody has seen that its old namespace is gone.
+func TestAttachRightAfterTheNamespaceWent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		a, stop := start(t, w)
+		defer stop()
+		first := attachIn(t, a, "web", "/c1")
+		w.set(func() { w.inodes["/c1"] = gone })
+		if again := attachIn(t, a, "web", "/c2"); again.IPv4 != first.IPv4 || again.Namespace != "/c2" {
+			t.Errorf("it is %+v, and was %+v", again, first)
+		}
+	})
+}

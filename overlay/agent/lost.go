@@ -27,25 +27,29 @@ func (st *state) markLostAfterReboot() {
 
 // watchNamespaces looks for endpoints whose namespace is gone or replaced.
 func (a *Agent) watchNamespaces(ctx context.Context) {
-	every(ctx, probes.NamespacesEvery, func() {
-		given := map[overlay.EndpointID]datapath.NS{}
-		_ = a.do(ctx, func(st *state) {
-			for id, e := range st.endpoints {
-				if e.state == overlay.EndpointReady && e.hasGivenNamespace() && e.HostIfName == "" {
-					given[id] = e.Namespace
+	every(ctx, probes.NamespacesEvery, func() { a.noticeGone(ctx, "") })
+}
+
+// noticeGone looks once at the namespaces of a workload, or of all for "".
+func (l *loop) noticeGone(ctx context.Context, workload string) {
+	given := map[overlay.EndpointID]datapath.NS{}
+	_ = l.do(ctx, func(st *state) {
+		for id, e := range st.endpoints {
+			if e.state == overlay.EndpointReady && e.hasGivenNamespace() && e.HostIfName == "" &&
+				(workload == "" || e.Workload == workload) {
+				given[id] = e.Namespace
+			}
+		}
+	})
+	if gone := probes.Missing(given, l.Datapath.Inode); len(gone) > 0 {
+		_ = l.do(ctx, func(st *state) {
+			for _, id := range gone {
+				if e := st.endpoints[id]; e != nil && e.Namespace == given[id] {
+					st.namespaceGone(e)
 				}
 			}
 		})
-		if gone := probes.Missing(given, a.Datapath.Inode); len(gone) > 0 {
-			_ = a.do(ctx, func(st *state) {
-				for _, id := range gone {
-					if e := st.endpoints[id]; e != nil && e.Namespace == given[id] {
-						st.namespaceGone(e)
-					}
-				}
-			})
-		}
-	})
+	}
 }
 
 // namespaceGone takes in that the namespace of an endpoint is gone, unless something is under way
