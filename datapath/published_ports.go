@@ -2,10 +2,12 @@ package datapath
 
 import (
 	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
 	"io"
 	"net/netip"
 	"slices"
+	"strconv"
 )
 
 // PublishedPorts leads what comes to ports of a place further: from the host's published ports to
@@ -120,8 +122,14 @@ func (e PublishedPorts) digest(p PortForwards) string {
 	}
 	h := sha256.New()
 	fmt.Fprintln(h, e.From, e.Bridge)
+	var b []byte
 	for _, row := range p.Ports {
-		fmt.Fprintln(h, row.Proto, row.At, row.Port, row.To)
+		fmt.Fprintln(h, row.Proto, row.At, row.Port, len(row.To))
+		for _, to := range row.To { // thousands at each change, for which fmt is too slow
+			b, _ = to.At.AppendBinary(b[:0])
+			b = strconv.AppendBool(binary.AppendVarint(b, int64(to.Weight)), to.Leaves)
+			h.Write(b)
+		}
 		if row.Count > 1 {
 			fmt.Fprintln(h, row.Count)
 		}
@@ -160,6 +168,39 @@ func (e PublishedPorts) Leads(proto string, to netip.AddrPort) (backends []Backe
 		}
 	}
 	return backends
+}
+
+// OnlyAdds says whether the ports differ from earlier ones by nothing that could end a flow: by
+// further ports or backends, but for those of UDP, or by how new flows are shared out.
+func (e PublishedPorts) OnlyAdds(was PublishedPorts) bool {
+	return !was.Partial && !e.Partial && e.State() != was.State() &&
+		e.Workloads.onlyAdds(was.Workloads) && e.Services.onlyAdds(was.Services)
+}
+
+func (p PortForwards) onlyAdds(was PortForwards) bool {
+	type way struct {
+		front Front
+		count uint16
+		to    netip.AddrPort
+	}
+	ways := func(of PortForwards) (all map[way]bool) { // true: new flows of UDP take it
+		all = map[way]bool{}
+		for _, f := range of.Ports {
+			for _, b := range f.To {
+				w := way{Front{f.At, f.Proto, f.Port}, f.Count, b.At}
+				all[w] = f.Proto == "udp" && !b.Leaves
+			}
+		}
+		return all
+	}
+	old := ways(was)
+	for w, udp := range ways(p) {
+		if udp && !old[w] {
+			return false
+		}
+		delete(old, w)
+	}
+	return len(old) == 0 && slices.Equal(p.Kept, was.Kept)
 }
 
 // Keeps says whether new flows to a port go to a program of the place's own.

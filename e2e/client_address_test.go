@@ -43,6 +43,7 @@ func TestClientAddress(t *testing.T) {
 			"ip rule del pref 101", "ip -6 rule del pref 101",
 			"sysctl -qw net.ipv4.conf.br0.rp_filter=1 net.ipv4.conf.all.rp_filter=1",
 		} {
+			s.t.Log(harm)
 			s.inNetworks(m, harm)
 			s.sees(true, s.calls(8080, s.Workers()...)...)
 		}

@@ -24,6 +24,8 @@ type Conn struct {
 	// source guards as they were at a generation, nil before the first
 	known   map[string]*GuardTable
 	knownAt uint32
+	// the published ports that all flows fit; nil where that is not known
+	fitting *datapath.PublishedPorts
 }
 
 // Open opens the socket of an open namespace. What is done by it is heddle's own.

@@ -453,9 +453,16 @@ func (c *Conn) SetPublishedPorts(op datapath.SetPublishedPorts) error {
 	return err
 }
 
-// EndMisled ends the flows of a place that no longer fit its published ports.
-func (c *Conn) EndMisled(e datapath.PublishedPorts) error {
-	return conntrack.End(c.Conn, e.NS, func(f conntrack.Flow) bool { return isMisled(f, e) })
+// EndMisled ends the flows of a place that no longer fit its published ports. To list them takes
+// milliseconds, which it spares where it can.
+func (c *Conn) EndMisled(e datapath.PublishedPorts) (err error) {
+	if c.fitting == nil || !e.OnlyAdds(*c.fitting) {
+		err = conntrack.End(c.Conn, e.NS, func(f conntrack.Flow) bool { return isMisled(f, e) })
+	}
+	if c.fitting = &e; err != nil {
+		c.fitting = nil
+	}
+	return err
 }
 
 // isMisled says whether a flow is to be ended for the sake of published ports: where it leads none
