@@ -88,6 +88,8 @@ func (ls *leases) understood(node overlay.NodeID, n overlay.Network) error {
 	// it would take it for TCP
 	case level < overlay.PortsLevel && speaksSCTP(ls.state.View(), n.ID):
 		return refused("a service of network %s has a port of SCTP", n.Name)
+	case level < overlay.IngressLevel && limitsCallers(ls.state.View(), n.ID):
+		return refused("a service of network %s has --allow-from", n.Name)
 	}
 	return nil
 }

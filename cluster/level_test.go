@@ -133,6 +133,8 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 		t.Error(err)
 	}
 	a.view.says(old, before())
+	_, err = a.manager.Grant(asks, api.GrantRequest{Network: "closed"})
+	want("a lease for such a node", err, overlay.Unsupported, "has --allow-from", "heddle 0.1.0")
 	promote := func(ref string) error {
 		return a.do("PATCH", "/v1/nodes/"+ref, overlay.NodeUpdate{Role: overlay.Manager}, nil)
 	}

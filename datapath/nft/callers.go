@@ -90,7 +90,8 @@ func (w *portForwardWriter) zones(e datapath.PublishedPorts) (rules [][]expr.Any
 	short.Bytes = 2
 	return append(rules, []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: atLink, Offset: 6, Len: 6},
-		w.lookup(nftables.TypeEtherAddr, short, zones), setOriginalZone{},
+		w.lookup(nftables.TypeEtherAddr, short, zones),
+		setOriginalZone{},
 	})
 }
 
