@@ -47,6 +47,8 @@ var homes = map[string][]string{
 	"golang.zx2c4.com/wireguard/conn":   {"datapath/wireguard"},
 	"golang.zx2c4.com/wireguard/ipc":    {"datapath/wireguard"},
 	"golang.zx2c4.com/wireguard/tun":    {"datapath/wireguard"},
+	"filippo.io/edwards25519":           {"overlay/signatures"},
+	"github.com/insomniacslk/dhcp":      {"overlay/dhcp"},
 	"github.com/spf13/cobra":            {"cmd"},
 	"github.com/prometheus":             {"cmd/heddle/metrics"},
 
@@ -56,7 +58,7 @@ var homes = map[string][]string{
 }
 
 // pure packages hold no goroutine, clock, randomness or I/O.
-var pure = []string{"overlay", "overlay/agent/admission", "overlay/agent/disputes", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/health", "overlay/ipam", "overlay/names", "overlay/plan", "overlay/services", "overlay/traefik", "overlay/tunnel", "cluster/state", "gossip/table", "datapath"}
+var pure = []string{"overlay", "overlay/agent/admission", "overlay/agent/disputes", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/health", "overlay/ipam", "overlay/names", "overlay/plan", "overlay/services", "overlay/signatures", "overlay/traefik", "overlay/tunnel", "cluster/state", "gossip/table", "datapath"}
 
 var impure = []string{
 	"os", "io/fs", "io/ioutil", "syscall", "log", "log/slog", "math/rand", "math/rand/v2", "crypto/rand",

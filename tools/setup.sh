@@ -25,6 +25,7 @@ command -v clang-14 >/dev/null || missing="$missing clang-14"
 command -v llvm-strip-14 >/dev/null || missing="$missing llvm-14"
 [ -e /usr/include/bpf/bpf_helpers.h ] || missing="$missing libbpf-dev linux-libc-dev"
 [ -x /usr/lib/cni/portmap ] || missing="$missing containernetworking-plugins"
+command -v nebula >/dev/null || missing="$missing nebula"
 command -v caddy >/dev/null || missing="$missing caddy"
 command -v haproxy >/dev/null || missing="$missing haproxy"
 

@@ -110,6 +110,7 @@ func stages() []stage {
 			{"creates", (*bench).creates},
 			{"attach-first", (*bench).first},
 			{"attach-warm", (*bench).warm},
+			{"cni", (*bench).cni},
 			{"convergence", (*bench).convergence},
 			{"leader", (*bench).leader},
 			{"restart", (*bench).restart},
@@ -149,8 +150,14 @@ func stages() []stage {
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"ingress", (*bench).ingress}}},
 		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ports}}},
 		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"address", (*bench).floating}}},
+		{cluster.Config{Managers: 1, Workers: 2}, []step{
+			{"move", (*bench).move},
+			{"guest", (*bench).guest},
+		}},
 		{cluster.Config{}, []step{
 			{"swarm", (*bench).swarm},
+			{"nebula", (*bench).nebula},
+			{"wireguard", (*bench).wireguard},
 			{"machine", (*bench).machine},
 		}},
 	}

@@ -143,7 +143,7 @@ func (b *bench) against(
 					ratios[len(ratios)/4], ratios[3*len(ratios)/4], low, high,
 					other.name, number(medianOf(r.hand)), k.unit),
 			}
-			if least != nil {
+			if least[k.name] > 0 {
 				ratio.Want = []want{atLeast(median, least[k.name])}
 			}
 			b.add(ratio, ratios)
