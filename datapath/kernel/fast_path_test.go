@@ -88,10 +88,10 @@ func newFastLab(t *testing.T, stage fastpath.Stage) *fastLab {
 	for _, n := range []*fastNode{l.a, l.b} {
 		must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.Open()), "n1"))
 		object := fastpath.Object()
-		switch stage {
-		case fastpath.Off:
+		switch {
+		case stage == fastpath.Off:
 			object = nil
-		case fastpath.FirstStage:
+		case stage < bestStage():
 			ip(t, hostPath(n.host), "rule", "add", "from", "192.0.2.1", "table", "7")
 		}
 		if n.startFast(t, object); n.path().Stage != stage {
