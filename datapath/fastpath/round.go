@@ -24,7 +24,7 @@ const (
 const (
 	sweptNetworks = 16
 	retryTime     = time.Minute      // after the kernel has refused
-	readShare     = 200              // of so much time, one part is spent on verifying programs and maps
+	readShare     = 200              // one part of so many is spent on verifying
 	longestPause  = 30 * time.Second // between two times, however long they take
 	unknownLink   = -1
 )

@@ -100,7 +100,10 @@ type step struct {
 	run  func(*bench, context.Context) error
 }
 
-func stages() []stage {
+func stages() []stage { return append(controlStages(), trafficStages()...) }
+
+// controlStages measure how long changes take.
+func controlStages() []stage {
 	return []stage{
 		{cluster.Config{Managers: 3, Workers: 3}, []step{
 			{"disk", (*bench).disk},
@@ -131,6 +134,12 @@ func stages() []stage {
 			{"names", (*bench).names},
 			{"endpoints", (*bench).endpoints},
 		}},
+	}
+}
+
+// trafficStages measure what workloads and their clients get, and what others give them.
+func trafficStages() []stage {
+	return []stage{
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 2}, []step{
 			{"traffic", (*bench).traffic},
 			{"locks", (*bench).locks},
