@@ -162,13 +162,17 @@ func (s site) restartsCutNothing() {
 	still("in the end")
 }
 
+// The client has no flows through other nodes, which would have some of its ports at the backend.
 func (s site) manyFlowsOfOneClient() {
+	const client = "198.51.100.65"
+	s.sh(s.client, "ip addr add "+client+" dev lo")
+	s.sh(s.Host(2), "ip route add "+client+" via "+s.client.Addr().String())
 	to := net.UDPAddrFromAddrPort(netip.AddrPortFrom(s.Host(2).Addr(), 8080))
 	s.must(lab.InNetNS(netOf(s.client, ""), func() error {
 		for first := 536; first < 1<<16; first += 100 { // so many fit into the backend's socket
 			var some []net.Conn
 			for port := first; port < first+100; port++ {
-				c, err := net.DialUDP("udp", &net.UDPAddr{Port: port}, to)
+				c, err := net.DialUDP("udp", &net.UDPAddr{IP: net.ParseIP(client), Port: port}, to)
 				if err != nil {
 					return err
 				}
@@ -179,7 +183,7 @@ func (s site) manyFlowsOfOneClient() {
 			for _, c := range some {
 				_ = c.SetDeadline(time.Now().Add(2 * time.Second))
 				n, err := c.Read(b)
-				if c.Close(); string(b[:n]) != "web "+s.client.Addr().String() {
+				if c.Close(); string(b[:n]) != "web "+client {
 					return fmt.Errorf("%s is answered with %q: %v", c.LocalAddr(), b[:n], err)
 				}
 			}

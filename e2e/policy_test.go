@@ -123,6 +123,9 @@ func (s site) sharesByWeight() {
 	s.set("--weight", "web1=9")
 	s.gets("web1", 82, 97, s.waysIn(b)...)
 	s.set("--slow-start", "9s", "--weight", "web1=1,web3=2")
+	s.must(b.StopDaemon()) // what a daemon finds when it starts is not new
+	s.must(b.StartDaemon())
+	s.behind(b, "shop", "n2", "web2", "used", "")
 	s.gets("web1", 35, 65, s.waysIn(b)...)
 	s.shopBackend(b, "web3")
 	s.gets("web3", 1, 25, s.waysIn(b)[0])

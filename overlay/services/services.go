@@ -68,6 +68,7 @@ type Finder struct {
 	index   *Index
 	members map[overlay.EndpointID]*member
 	round   uint64
+	settled bool // the last Input had all records
 	found   []*Service
 	ready   map[overlay.EndpointID]time.Time // see noteReady
 	due     map[int]time.Time                // the next step of a slow start, by service's place
@@ -98,6 +99,7 @@ func (j *Finder) Next(in Input) []*Service {
 		}
 	}
 	j.review(in, touched)
+	j.settled = !in.Now.IsZero()
 	for i, due := range j.due {
 		if _, is := touched[i]; !is && (in.Now.IsZero() || !in.Now.Before(due)) {
 			touched[i] = nil

@@ -64,12 +64,12 @@ func (j *Finder) stepSlowStarts(place int, of []Backend, now time.Time) {
 }
 
 // noteReady notes since when this node knows a backend to be in rotation. Clocks of other nodes do
-// not count, and what is there at the first look has been for long.
+// not count, and what is there at the first look at all records has been for long.
 func (j *Finder) noteReady(b Backend, now time.Time) {
 	switch _, was := j.ready[b.Endpoint]; {
 	case b.Out != "":
 		delete(j.ready, b.Endpoint)
-	case j.round == 1:
+	case !j.settled:
 		j.ready[b.Endpoint] = time.Time{}
 	case !was:
 		j.ready[b.Endpoint] = now

@@ -42,6 +42,7 @@ func TestSlowStart(t *testing.T) {
 	in := Input{Services: []overlay.Service{service("web")}}
 	in.Services[0].Policy.SlowStart = 9 * time.Second
 	var f Finder
+	f.Next(in) // of a daemon that has heard of nobody yet
 	for _, c := range []struct {
 		second, due int64
 		health      string
