@@ -29,15 +29,19 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 		return a // the reconciler says why
 	}
 	defer c.Close()
-	device, deviceErr := t.objects.program(vxlanProgram, n.vxlan.VNI)
-	defer device.Close()
-	port, portErr := t.objects.program(portProgram, n.vxlan.VNI)
-	defer port.Close()
-	uplink, uplinkErr := t.objects.program(uplinkProgram, 0)
-	defer uplink.Close()
-	if a.err = cmp.Or(deviceErr, portErr, uplinkErr); a.err != nil {
+	var device, port, uplink program
+	if device, a.err = t.objects.program(vxlanProgram, n.vxlan.VNI); a.err != nil {
 		return a
 	}
+	defer device.Close()
+	if port, a.err = t.objects.program(portProgram, n.vxlan.VNI); a.err != nil {
+		return a
+	}
+	defer port.Close()
+	if uplink, a.err = t.objects.program(uplinkProgram, 0); a.err != nil {
+		return a
+	}
+	defer uplink.Close()
 	// attach is the index of a link when it has its program, which it had under the index was.
 	attach := func(c *rtnl.Conn, name string, was int32, h hook, p program) int32 {
 		l, err := c.LinkByName(name)

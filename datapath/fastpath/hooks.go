@@ -40,12 +40,15 @@ func clsact(c *rtnl.Conn, link int32, p program) (bool, error) {
 // tcx is the hook of a link that is shared with others, since it leaves the link's qdiscs alone.
 func tcx(c *rtnl.Conn, link int32, p program) (bool, error) {
 	have, _, err := tcxPrograms(c, link)
-	defer have.Close()
 	if p.isNone() && errors.Is(err, errNoTCX) {
 		return false, nil
 	}
-	if err != nil || have.id == p.id {
+	if err != nil {
 		return false, err
+	}
+	defer have.Close()
+	if have.id == p.id {
+		return false, nil
 	}
 	return true, netns.Do(c.File, func() error {
 		if p.isNone() {
