@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+
 )
 
 // Members of the socket's group, and whoever can't be told, don't look into the daemon.
