@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-
+	"github.com/heddle-net/heddle/cmd/heddle/config"
 )
 
 // Members of the socket's group, and whoever can't be told, don't look into the daemon.
