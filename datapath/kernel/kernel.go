@@ -54,6 +54,7 @@ type Kernel struct {
 	links     *rtnl.Writer
 
 	host   *namespace
+	spare  netns.Spare
 	own    map[string]*namespace      // namespaces that heddle made, by name
 	guests map[datapath.NS]*namespace // namespaces of others, open until CloseForeign
 	// names in Places.Named that are known not to be heddle's, by inode
@@ -118,6 +119,7 @@ func New(cfg Config) *Kernel {
 // Close closes what is open. The kernel's objects stay.
 func (k *Kernel) Close() {
 	k.CloseForeign()
+	k.spare.Drop()
 	k.settings.close()
 	for name, n := range k.own {
 		n.close()

@@ -38,7 +38,7 @@ func settings(n datapath.Namespace) []sysctl.Setting {
 
 func (k *Kernel) setNamespace(n datapath.Namespace) error {
 	prepare := func() error { return prepareNamespace(n) }
-	err := k.places.Named.Make(n.Name, prepare)
+	err := k.spare.Make(k.places.Named, n.Name, prepare)
 	made := err == nil
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return err
@@ -218,6 +218,9 @@ func (k *Kernel) dropOwn(name string) {
 		k.settings.forget(datapath.Namespace{Name: name}.NS())
 		h.close()
 		delete(k.own, name)
+	}
+	if len(k.own) == 0 {
+		k.spare.Drop()
 	}
 }
 

@@ -1,0 +1,46 @@
+package netns
+
+import (
+	"errors"
+	"os"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestSpare(t *testing.T) {
+	if os.Getuid() != 0 {
+		t.Skip("needs root: makes network namespaces")
+	}
+	d := Dir(t.TempDir())
+	defer unix.Unmount(string(d), unix.MNT_DETACH)
+	var s Spare
+	defer s.Drop()
+	var prepared uint64
+	prepare := func() (err error) { prepared, err = Inode("/proc/thread-self/ns/net"); return err }
+	ready := func() *os.File { s.making.Wait(); return s.ns }
+	if err := s.Make(d, "first", prepare); err != nil {
+		t.Fatal(err)
+	}
+	defer d.Remove("first")
+
+	spare, _ := InodeOf(ready())
+	err := s.Make(d, "second", prepare)
+	defer d.Remove("second")
+	if named, _ := Inode(d.Path("second")); err != nil || named != spare || prepared != spare {
+		t.Errorf("%d was ready, %d is prepared, %d has the name: %v", spare, prepared, named, err)
+	}
+	ready()
+	if err := s.Make(d, "second", prepare); !errors.Is(err, os.ErrExist) {
+		t.Errorf("a name that is taken: %v", err)
+	}
+	ready()
+	err = s.Make(d, "third", func() error { return unix.EIO })
+	if _, missing := os.Stat(d.Path("third")); !errors.Is(err, unix.EIO) || missing == nil {
+		t.Errorf("one that could not be prepared: %v; its name: %v", err, missing)
+	}
+	last := ready()
+	if s.Drop(); last.Close() == nil {
+		t.Error("Drop leaves it open")
+	}
+}
