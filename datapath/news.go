@@ -18,16 +18,16 @@ type TableNews struct {
 // SettingsNews says that a setting of the kernel's under /proc/sys that held does not any more.
 type SettingsNews struct{ NS NS }
 
-// NeedsRead says whether any of the news is not what a state has, so that the kernel must be
-// read again. What heddle itself has done is no surprise, nor what others do with links of theirs.
-func NeedsRead(s *State, news []News) bool {
+// Surprises are the news that are not what a state has, so that the kernel must be read again. What
+// heddle itself has done is no surprise, nor what others do with links of theirs.
+func Surprises(s *State, news []News) (out []News) {
 	b := knownState{State: s}
 	for _, n := range news {
 		if !n.fits(&b) {
-			return true
+			out = append(out, n)
 		}
 	}
-	return false
+	return out
 }
 
 // knownState is a state with what is looked up in it often.

@@ -148,7 +148,7 @@ func TestSurprising(t *testing.T) {
 		{"another's name", NamespaceNews{"web"}, false},
 		{"a table", TableNews{in, "heddle"}, true},
 	} {
-		if got := NeedsRead(s, []News{tc.news}); got != tc.want {
+		if got := len(Surprises(s, []News{tc.news})) > 0; got != tc.want {
 			t.Errorf("%s: surprising is %v", tc.name, got)
 		}
 	}

@@ -206,13 +206,13 @@ func TestLinksOfOthersNamespacesAreHeardOf(t *testing.T) {
 	must(t, err)
 	h.CloseForeign()
 	time.Sleep(100 * time.Millisecond)
-	if news, lost := h.TakeNotifications(); lost || datapath.NeedsRead(have, news) {
+	if news, lost := h.TakeNotifications(); lost || len(datapath.Surprises(have, news)) > 0 {
 		t.Errorf("what heddle itself has made is a surprise: %v", news)
 	}
 	ip(t, one.NS.Path, "link", "del", "eth0")
 	for end := time.Now().Add(time.Second); ; {
 		news, _ := h.TakeNotifications()
-		if datapath.NeedsRead(have, news) {
+		if len(datapath.Surprises(have, news)) > 0 {
 			return
 		}
 		if time.Now().After(end) {

@@ -186,7 +186,8 @@ func (l *Loop) Run(ctx context.Context) error {
 	settle := time.NewTimer(0)
 	<-settle.C
 	defer settle.Stop()
-	settling := false
+	settling, putOff := false, false
+	var worked time.Time // when the last round ended
 	for {
 		select {
 		case <-ctx.Done():
@@ -201,6 +202,11 @@ func (l *Loop) Run(ctx context.Context) error {
 			w.plan(p)
 			continue
 		case <-settle.C:
+			if putOff = !putOff && time.Since(worked) < newsLag; putOff {
+				w.takeNews()
+				settle.Reset(newsLag)
+				continue
+			}
 			settling = false
 			if !w.surprised() {
 				continue
@@ -209,5 +215,6 @@ func (l *Loop) Run(ctx context.Context) error {
 		case <-timer.C:
 		}
 		timer.Reset(w.round(ctx))
+		worked = time.Now()
 	}
 }

@@ -3,6 +3,8 @@ package reconcile
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -15,6 +17,9 @@ type worker struct {
 	nextRead time.Time
 	calm     time.Time     // until when news is left alone: a reading costs what it reads
 	retry    time.Duration // until the next attempt; 0 while all is well
+
+	surprises []datapath.News // that wait for newsSettle
+	lost      bool            // some news is missing
 }
 
 // round brings the kernel to the wanted state once, and says when to come again at the
@@ -28,6 +33,7 @@ func (w *worker) round(ctx context.Context) time.Duration {
 		return w.cfg.Resync
 	}
 	begun := time.Now()
+	w.takeNews()
 	r := w.attempt(ctx, want)
 	if r.doubt && w.retry == 0 { // the mirror was wrong: look, and try once more
 		w.nextRead = time.Time{}
@@ -54,6 +60,8 @@ const (
 	// newsSettle is how long news waits for what belongs to it: the last word on each object
 	// counts, and most of it tells of what this loop has done itself.
 	newsSettle = 50 * time.Millisecond
+	// newsLag is how long the last news of a round may take to be read.
+	newsLag = 5 * time.Millisecond
 	// readShare bounds the time that is spent on reading because of news: one part of so many.
 	readShare = 10
 )
@@ -61,12 +69,31 @@ const (
 // surprised says whether notifications tell of anything but what the mirror has, so that the
 // kernel is to be read.
 func (w *worker) surprised() bool {
-	news, lost := w.kernel.TakeNotifications()
-	if w.mirror == nil || !lost && !datapath.NeedsRead(w.mirror, news) {
-		return false
+	w.takeNews()
+	is := w.lost || len(w.surprises) > 0
+	if w.lost, w.surprises = false, nil; is {
+		w.nextRead = time.Time{}
 	}
-	w.nextRead = time.Time{}
-	return true
+	return is
+}
+
+// takeNews keeps the last word on each object, where the mirror has something else. It is due
+// before each round: of much that goes with a link the kernel tells nothing, so that the news of
+// its making would be a surprise afterwards.
+func (w *worker) takeNews() {
+	news, lost := w.kernel.TakeNotifications()
+	if w.mirror == nil {
+		return
+	}
+	earlier := map[any]datapath.News{}
+	for _, n := range w.surprises {
+		earlier[n.Key()] = n
+	}
+	for i := 0; i < len(news) && len(earlier) > 0; i++ {
+		delete(earlier, news[i].Key())
+	}
+	w.surprises = datapath.Surprises(w.mirror, slices.AppendSeq(news, maps.Values(earlier)))
+	w.lost = w.lost || lost
 }
 
 // result is what one attempt has come to.
