@@ -238,8 +238,9 @@ func (c *Client) Start(ctx context.Context, id string) error {
 }
 
 // Watch signals each time that a network or container comes, goes, starts, ends or gets another
-// name or health, and once when it begins, until the engine ends or ctx does.
-func (c *Client) Watch(ctx context.Context, changed func()) error {
+// name or health, and once when it begins, until the engine ends or ctx does. The action is the
+// engine's word for it.
+func (c *Client) Watch(ctx context.Context, changed func(action string)) error {
 	filter := `{"type":["network","container"],"event":` +
 		`["create","connect","disconnect","destroy","remove","rename","start","die",` +
 		`"health_status"]}`
@@ -248,14 +249,14 @@ func (c *Client) Watch(ctx context.Context, changed func()) error {
 		return err
 	}
 	defer resp.Body.Close()
-	changed()
+	changed("")
 	for d := json.NewDecoder(resp.Body); ; {
-		var e struct{}
+		var e struct{ Action string }
 		if err := d.Decode(&e); err != nil {
 			return overlay.Errorf(overlay.Unavailable,
 				"the events of the container engine at %s ended: %w", c.Socket, err)
 		}
-		changed()
+		changed(e.Action)
 	}
 }
 

@@ -195,7 +195,13 @@ func (f *Follower) follow(ctx context.Context) error {
 			})
 		})
 	}
-	err = f.Watch(ctx, func() { f.shows.news.Send(); f.names.news.Send() })
+	err = f.Watch(ctx, func(action string) {
+		// These change no network, and to list them all would slow down a container's start.
+		if action != "connect" && action != "start" {
+			f.shows.news.Send()
+		}
+		f.names.news.Send()
+	})
 	f.log.Debug("the container engine is not followed any more", "err", err)
 	return nil
 }
@@ -404,18 +410,20 @@ func (f *Follower) detachReplaced(ctx context.Context, dockers []overlay.Endpoin
 func (f *Follower) locate(
 	ctx context.Context, containers []Container, own []overlay.Endpoint,
 ) error {
-	there, new := map[string]bool{}, false
+	there, new := map[string]bool{}, map[overlay.NetworkID]bool{}
 	for _, e := range own {
 		id := e.Labels[dockerplugin.LabelEndpoint]
 		there[id] = true
 		if e.State == overlay.EndpointLost {
 			delete(f.places, id) // the engine may have it no more
 		}
-		new = new || f.places[id].container == ""
+		if f.places[id].container == "" {
+			new[e.NetworkID] = true
+		}
 	}
 	maps.DeleteFunc(f.places, func(id string, _ place) bool { return !there[id] })
-	if new {
-		if err := f.search(ctx); err != nil {
+	if len(new) > 0 {
+		if err := f.search(ctx, new); err != nil {
 			return err
 		}
 	}
@@ -439,12 +447,16 @@ func (f *Follower) locate(
 	return nil
 }
 
-// search looks for containers in all networks of ours.
-func (f *Follower) search(ctx context.Context) error {
+// search looks for containers in those of the engine's networks that may stand for some of ours.
+func (f *Follower) search(ctx context.Context, in map[overlay.NetworkID]bool) error {
 	ctx, cancel := context.WithTimeout(ctx, callTime)
 	defer cancel()
 	engine, err := f.Client.Networks(ctx)
+	ours := maps.Collect(f.networks.Networks())
 	for _, n := range engine {
+		if id, known := of(n, ours); known && !in[id] {
+			continue
+		}
 		if n.Driver != Driver && n.Driver != swarmDriver {
 			continue
 		}

@@ -33,6 +33,7 @@ type daemon struct {
 	containers map[string]map[string]any
 	refuse     string // why no network can be made
 	events     chan string
+	inspected  []string // networks
 }
 
 func (d *daemon) handler() http.Handler {
@@ -66,7 +67,10 @@ func (d *daemon) handler() http.Handler {
 		}
 	})
 	m.HandleFunc("GET /networks", locked(func(w http.ResponseWriter, r *http.Request) { say(w, 200, slices.Collect(maps.Values(d.networks))) }))
-	m.HandleFunc("GET /networks/{id}", locked(func(w http.ResponseWriter, r *http.Request) { say(w, 200, d.networks[r.PathValue("id")]) }))
+	m.HandleFunc("GET /networks/{id}", locked(func(w http.ResponseWriter, r *http.Request) {
+		d.inspected = append(d.inspected, r.PathValue("id"))
+		say(w, 200, d.networks[r.PathValue("id")])
+	}))
 	m.HandleFunc("POST /networks/create", locked(func(w http.ResponseWriter, r *http.Request) {
 		var n map[string]any
 		_ = json.NewDecoder(r.Body).Decode(&n)
@@ -274,7 +278,7 @@ func TestFollow(t *testing.T) {
 	// A container is starting, then runs.
 	h.mu.Lock()
 	d.mu.Lock()
-	h.own = []overlay.Endpoint{{ID: "e1", Name: "docker-d1", Labels: map[string]string{dockerplugin.LabelEndpoint: "d1"}}}
+	h.own = []overlay.Endpoint{{ID: "e1", NetworkID: green, Name: "docker-d1", Labels: map[string]string{dockerplugin.LabelEndpoint: "d1"}}}
 	d.networks[typed]["Containers"] = map[string]any{"ep-d1": map[string]string{"EndpointID": "d1"}}
 	d.mu.Unlock()
 	h.mu.Unlock()
@@ -289,6 +293,9 @@ func TestFollow(t *testing.T) {
 	d.events <- "connect"
 	eventually(t, h, d, "the container's name", func() bool { return h.own[0].Name == "web" && h.own[0].Service == "store" })
 	d.mu.Lock()
+	if slices.Contains(d.inspected, "id-blue") {
+		t.Error("the container was looked for in another network than its own")
+	}
 	d.containers["c1"]["Is"] = "running"
 	d.containers["c1"]["At"] = map[string]any{"Networks": map[string]any{"app": map[string]any{"EndpointID": "d1", "Aliases": []string{"shop"}}}}
 	d.mu.Unlock()
