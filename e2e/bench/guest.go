@@ -42,6 +42,11 @@ func (b *bench) move(ctx context.Context) error {
 	if err := errors.Join(attach(b.c.Host(2)), attach(b.c.Host(3))); err != nil { // both enter
 		return err
 	}
+	// The caller knows the MAC: an ARP request that falls into a move is repeated after a second.
+	caller := third.Path("/run/netns/caller")
+	if _, err := arrivalAtTap(caller, b.c.Host(3), e); err != nil {
+		return err
+	}
 	machine, whole := e, []float64(nil)
 	reached, err := repeat(b.n/2, func(i int) (float64, error) {
 		to := b.c.Host(2 + i%2)
@@ -56,7 +61,7 @@ func (b *bench) move(ctx context.Context) error {
 			whole = append(whole, took)
 			return err
 		})
-		at, err := arrivalAtTap(third.Path("/run/netns/caller"), to, machine)
+		at, err := arrivalAtTap(caller, to, machine)
 		return ms(at.Sub(begin)), errors.Join(<-attached, err)
 	})
 	b.add(figure{
