@@ -20,13 +20,15 @@ BUILD   := $(GO) build -trimpath -ldflags '$(LDFLAGS)'
 TOOL    := $(GO) tool -modfile=tools/go.mod
 
 # Scenarios under qemu that take minutes on an emulated processor: `make vm` has them, `make test` has not.
-LONG := TestDriversOfOneNode|TestContainersAfterAReboot|TestGuide|TestWhileTheManagerIsOff|TestLifeOfAPackage|TestTheDaemonInAContainer|TestFirewalldLetsPublishedPortsThrough
+LONG := TestDriversOfOneNode|TestContainersAfterAReboot|TestGuide|TestWhileTheManagerIsOff|TestLifeOfAPackage|TestTheDaemonInAContainer|TestFirewalldLetsPublishedPortsThrough|TestDebianGuest
 
 # Scenarios of e2e that `make test` has no time for: `make slow` has them.
 SLOW := TestEveryFailpoint|TestPrometheusReadsACluster|TestDoctorMendsFaults|TestFromSwarm|TestMixedVersions|TestDockerContainers|TestDockerRestarts|TestEnginesHaveTheirNodesNetworks|TestContainersAreOnTheHostsSegment
+SLOW := $(SLOW)|TestTheFastPath|TestClientAddressOverAnUpgrade|TestServicePolicy|TestFloatingAddresses|TestWebProxiesFollowAService
+SLOW := $(SLOW)|TestRuntimes|TestWaysIn|TestAStackOfSwarm|TestOneComposeFileOnTwoHosts|TestAContainerIsConnectedBothWays|TestGuests|TestTapsLeaveNothing
 
 # What `make check` tests: packages without I/O, and the import rules.
-PURE := ./cmd ./overlay ./overlay/address ./overlay/agent ./overlay/health ./overlay/ipam ./overlay/names ./overlay/plan ./overlay/services ./overlay/tunnel ./overlay/wire ./cluster/state ./gossip/table ./datapath ./cmd/heddle/doctor
+PURE := ./cmd ./overlay ./overlay/address ./overlay/agent ./overlay/health ./overlay/ipam ./overlay/names ./overlay/plan ./overlay/services ./overlay/signatures ./overlay/traefik ./overlay/tunnel ./overlay/wire ./cluster/state ./gossip/table ./datapath ./cmd/heddle/doctor
 
 .PHONY: help build generate test units machines check e2e slow vm mutants soak sim demo demo-shell bench figures install uninstall packages release clean fmt setup reporter need-go need-build need-root
 
@@ -76,7 +78,7 @@ mutants: need-go ## break heddle on purpose in many ways, each of which the test
 	bin/mutants '$(RUN)'
 
 soak: build setup reporter ## the scenarios of faults, each repeated ROUNDS times (root)
-	bin/testreport -count=1 -v -timeout 80m -run 'TestClientsAmidFaults|TestRestartsAreNotNoticed|TestTheMTUFollowsTheUnderlay' ./e2e -rounds $(ROUNDS)
+	bin/testreport -count=1 -v -timeout 80m -run 'TestClientsAmidFaults|TestRestartsAreNotNoticed|TestTheMTUFollowsTheUnderlay|TestTapsLeaveNothing|TestRuntimes' ./e2e -rounds $(ROUNDS)
 
 sim: need-go ## print the figures of gossip with 1,000 nodes, simulated
 	$(GO) test -count=1 -v -timeout 10m -run TestFigures ./gossip -participants 1000 -endpoints 1000
