@@ -78,12 +78,12 @@ func (f *forwarding) setUnderlay(u underlay) {
 	f.write()
 }
 
-// setAttached notes what was found of networks, unless they have changed meanwhile.
+// setAttached notes what was found of networks, unless they have lost a link meanwhile.
 func (f *forwarding) setAttached(found []*attached) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, a := range found {
-		if f.view.networks[a.of.ns] == a.of {
+		if n := f.view.networks[a.of.ns]; n != nil && n.origin == a.of.origin {
 			f.view.attached[a.of.ns] = a
 		}
 	}

@@ -16,6 +16,7 @@ type network struct {
 	device link
 	uplink link // zero where the network stays on the first stage
 	ports  []link
+	origin *network // the earliest from which it has come without losing a link
 }
 
 // link is what decides whether a link is made anew, and so gets another index.
@@ -31,6 +32,20 @@ func (n *network) hasUplink() bool   { return n.uplink != link{} }
 // sameButPorts says whether two networks have the same VXLAN device and uplink.
 func (n *network) sameButPorts(o *network) bool {
 	return o != nil && n.vxlan == o.vxlan && n.device == o.device && n.uplink == o.uplink
+}
+
+// includes says whether a network has all links of another, in the same order.
+func (n *network) includes(o *network) bool {
+	if !n.sameButPorts(o) {
+		return false
+	}
+	missing := o.ports
+	for _, p := range n.ports {
+		if len(missing) > 0 && missing[0] == p {
+			missing = missing[1:]
+		}
+	}
+	return len(missing) == 0
 }
 
 // networksOf are the overlays of a Config. Those that have not changed are taken from before.
@@ -53,8 +68,13 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 		}
 	}
 	for ns, n := range all {
-		if o := before[ns]; n.sameButPorts(o) && n.mtu == o.mtu && slices.Equal(n.ports, o.ports) {
+		switch o := before[ns]; {
+		case !n.includes(o):
+			n.origin = n
+		case len(n.ports) == len(o.ports) && n.mtu == o.mtu:
 			all[ns] = o
+		default:
+			n.origin = o.origin
 		}
 	}
 	return all
