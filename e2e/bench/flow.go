@@ -121,10 +121,13 @@ func (w way) sockets(f family, kind int) (out, in int, err error) {
 		unix.Close(in)
 		return 0, 0, err
 	}
-	err = unix.Connect(out, to)
+	err = again(func() error { return unix.Connect(out, to) })
 	if err == nil && kind == unix.SOCK_STREAM {
 		listener := in
-		in, _, err = unix.Accept4(listener, unix.SOCK_CLOEXEC)
+		err = again(func() (err error) {
+			in, _, err = unix.Accept4(listener, unix.SOCK_CLOEXEC)
+			return err
+		})
 		unix.Close(listener)
 	}
 	if err != nil {
