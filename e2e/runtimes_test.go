@@ -212,6 +212,9 @@ func cniFaults(w world, _, a *lab.Host) {
 func cniRounds(w world, _, a *lab.Host) {
 	w.ok(a, "attach", "stays", "--network", "app") // and so does the network
 	defer w.ok(a, "detach", "stays")
+	w.soon(patience, "the uplink has its link-local address", func(ctx context.Context) error {
+		return a.Run(ctx, "sh", "-c", "ip -6 route show table local | grep 'local fe80.* hd-' && ! ip -6 addr show tentative | grep .")
+	})
 	const inside = `for n in /run/netns/heddle-*; do nsenter --net=$n sh -c 'ip -o link; bridge fdb; nft -s list ruleset'; done | wc -w`
 	before, words := w.inventory(a), w.shell(a.Name(), inside)
 	w.sh(a, fmt.Sprintf(`set -e; for i in $(seq %d); do
