@@ -89,7 +89,7 @@ func licences(program string) ([]byte, error) {
 	var b bytes.Buffer
 	add := func(what, dir string) error {
 		found := 0
-		for _, pattern := range []string{"LICEN[CS]E*", "COPYING*", "NOTICE*"} {
+		for _, pattern := range []string{"LICEN[CS]E*", "licen[cs]e", "COPYING*", "NOTICE*"} {
 			files, _ := filepath.Glob(filepath.Join(dir, pattern))
 			for _, f := range files {
 				text, err := os.ReadFile(f)
