@@ -213,6 +213,9 @@ func (b *bench) cut(ctx context.Context) error {
 	s, err := repeat(max(1, b.n/33), func(i int) (float64, error) {
 		name := func(what string) string { return fmt.Sprintf("cut-%s-%d", what, i) }
 		old, err := there.attach(ctx, name("old"), "cut")
+		if err == nil { // an attach does not wait for a node that is still taken for dead
+			_, err = watchers[off].wait(ctx, time.Minute, []string{old.MAC}, nil)
+		}
 		if err != nil {
 			return 0, err
 		}
