@@ -165,6 +165,7 @@ func trafficStages() []stage {
 		}},
 		{cluster.Config{}, []step{
 			{"swarm", (*bench).swarm},
+			{"swarm-ingress", (*bench).swarmIngress},
 			{"nebula", (*bench).nebula},
 			{"wireguard", (*bench).wireguard},
 			{"machine", (*bench).machine},
