@@ -253,6 +253,9 @@ func TestClientAddressOverAnUpgrade(t *testing.T) {
 	install(m, this)
 	install(a, this)
 	s.sees(true, s.calls(8080, m)...)
+	s.soon(10*time.Second, "the managers have feature level 9", func(ctx context.Context) error {
+		return m.Run(ctx, "sh", "-c", "test $(heddle status --format '{{.Level}}') -ge 9")
+	})
 	s.refused(m, 1, []string{"who may call", "waits for n3"}, "service", "update", "shop", "--allow-from", "192.0.2.0/24")
 	install(b, this)
 	s.sees(true, s.calls(8080, m, a, b)...)
