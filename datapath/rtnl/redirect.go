@@ -36,8 +36,7 @@ func words(all ...uint32) (b []byte) {
 //	tc filter replace dev FROM ingress pref 1 handle 800::800 u32 match u32 0 0 \
 //		action mirred egress redirect dev TO
 func redirect(h *Conn, from, to int32) error {
-	err := h.Do(netlink.Request(unix.RTM_NEWQDISC, unix.NLM_F_CREATE|unix.NLM_F_EXCL,
-		tcmsg(from, clsactHandle, clsactParent, 0)).Str(tcaKind, "clsact"))
+	err := h.Do(newClsact(from))
 	if err == nil || errors.Is(err, unix.EEXIST) {
 		err = h.Do(redirectFilter(from, to))
 	}
@@ -50,9 +49,8 @@ func redirect(h *Conn, from, to int32) error {
 
 func redirectFilter(from, to int32) *netlink.Message {
 	const first = 1
-	allProtocols := uint32(binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL}))
 	m := netlink.Request(unix.RTM_NEWTFILTER, unix.NLM_F_CREATE|unix.NLM_F_REPLACE,
-		tcmsg(from, firstU32, ingressParent, first<<16|allProtocols))
+		ingressFilter(from, firstU32, first))
 	return m.Str(tcaKind, "u32").Nest(tcaOptions, func() {
 		m.Bytes(u32Selector, []byte{u32Terminal, 15: 0}) // without keys it matches all
 		m.Nest(u32Actions, func() {

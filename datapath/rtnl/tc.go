@@ -26,17 +26,21 @@ const filterPriority, filterHandle = 0xffff, 1
 
 // tcmsg is struct tcmsg.
 func tcmsg(link int32, handle, parent, info uint32) []byte {
-	b := make([]byte, 4, sizeofTcMsg)
-	for _, v := range []uint32{uint32(link), handle, parent, info} {
-		b = binary.NativeEndian.AppendUint32(b, v)
-	}
-	return b
+	return words(0, uint32(link), handle, parent, info)
 }
 
-func ownFilter(link int32) []byte {
-	all := binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL})
-	return tcmsg(link, filterHandle, ingressParent, filterPriority<<16|uint32(all))
+func newClsact(link int32) *netlink.Message {
+	return netlink.Request(unix.RTM_NEWQDISC, unix.NLM_F_CREATE|unix.NLM_F_EXCL,
+		tcmsg(link, clsactHandle, clsactParent, 0)).Str(tcaKind, "clsact")
 }
+
+// ingressFilter is the header of a filter for all protocols.
+func ingressFilter(link int32, handle, priority uint32) []byte {
+	all := binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL})
+	return tcmsg(link, handle, ingressParent, priority<<16|uint32(all))
+}
+
+func ownFilter(link int32) []byte { return ingressFilter(link, filterHandle, filterPriority) }
 
 // IngressFilters are the ID of the eBPF program in heddle's filter at a link's ingress, or 0, and
 // the kinds of others' filters there.
@@ -66,8 +70,7 @@ func (h *Conn) IngressFilters(link int32) (program uint32, others []string, err 
 func (w *Writer) AddClsact(l datapath.Link) {
 	add := func(at datapath.LinkKey) {
 		if h, i, err := w.linkIn(at.NS, at.Name); err == nil {
-			_ = h.Do(netlink.Request(unix.RTM_NEWQDISC, unix.NLM_F_CREATE|unix.NLM_F_EXCL,
-				tcmsg(i, clsactHandle, clsactParent, 0)).Str(tcaKind, "clsact"))
+			_ = h.Do(newClsact(i))
 		}
 	}
 	switch {
