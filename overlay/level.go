@@ -8,14 +8,18 @@ import (
 // Level is the highest feature level that this build reads. The managers' state has a level,
 // which rises when all of them read the next one; what came in with a level is written, and
 // asked of others, from then on.
-const Level = 9
+const Level = 10
 
 // Features are, for people, what this build's level brings to a cluster.
-const Features = "rules for a service's traffic, and floating addresses"
+const Features = "a configurable transit subnet, and new network and service options"
 
 // IngressLevel is the feature level with which these came in: the client's address through any
 // node, rules for a service's traffic, and floating addresses.
 const IngressLevel = 9
+
+// CoexistenceLevel is the feature level that added the configurable transit subnet, and the
+// network and service options that match Docker's behaviour.
+const CoexistenceLevel = 10
 
 // Level is the highest feature level that a build reads. The first builds said nothing of it.
 func (h Hello) Level() int { return max(1, h.Reads["level"].Max) }
