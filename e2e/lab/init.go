@@ -287,8 +287,14 @@ func makeHost(cfg setup) error {
 	if err := mount(cfg.Data, "/var/lib/heddle", "", unix.MS_BIND, ""); err != nil {
 		return err
 	}
+	// With systemd-resolved this is a symbolic link into /run, which is empty here.
+	if err := os.RemoveAll("/etc/resolv.conf"); err != nil {
+		return err
+	}
 	for file, text := range map[string]string{
 		"/etc/hostname": cfg.Name + "\n", "/etc/hosts": cfg.Hosts,
+		// The switch refuses queries. With a loopback address Docker would use public resolvers.
+		"/etc/resolv.conf":                             "nameserver " + addr4(254).Addr().String() + "\n",
 		"/proc/sys/net/ipv6/conf/all/disable_ipv6":     "0",
 		"/proc/sys/net/ipv6/conf/default/disable_ipv6": "0",
 	} {
