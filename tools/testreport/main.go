@@ -1,11 +1,6 @@
-// Testreport runs `go test` with its arguments and prints its closing lines: a line for each
-// package, the whole output of tests that failed, why tests were skipped, and which took long. It fails when
-// go test does, when no test ran, and, with CI=true, when a test was skipped.
-//
-// With -again as its first argument, and -- before the packages, tests that failed are judged once more, each
-// alone: what they promise within a time is promised on a machine that is not overloaded, and tests that run
-// beside each other overload a small one. Their first output is shown all the same. More than a few failures
-// are no matter of load.
+// Testreport runs `go test` once with its arguments and prints a summary: a line for each package,
+// the output of failed tests, the reason for each skip, and the slowest tests. It fails if go test
+// fails, if no test matched, or, with CI=true, if a test was skipped.
 package main
 
 import (
@@ -15,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/exec"
 	"slices"
@@ -32,51 +28,30 @@ type event struct {
 }
 
 type report struct {
-	out     io.Writer
-	output  map[string][]string // by package and test, until its result is known
-	results map[string]string   // the last pass, fail or skip, by package and test
-	ended   map[string]bool     // packages whose tests came to their end, though some failed
-	broken  bool                // others failed too: by a panic, a time limit, or before any test
-	slow    []event             // tests of slowTime or more
+	out    io.Writer
+	output map[string][]string // by package and test, until its result is known
+	counts map[string]int      // by result: pass, fail or skip
+	slow   []event             // tests of slowTime or more
 }
 
-const (
-	slowTime = 30 // seconds that a test may take without being named
-	maxAgain = 5  // tests that are judged once more
-)
+const slowTime = 30 // seconds after which a test is listed as slow
 
 func newReport(out io.Writer) *report {
-	return &report{out: out, output: map[string][]string{}, results: map[string]string{}, ended: map[string]bool{}}
+	return &report{out: out, output: map[string][]string{}, counts: map[string]int{}}
 }
 
 func main() {
 	r := newReport(os.Stdout)
-	err := r.judge(os.Args[1:])
+	err := r.run(os.Args[1:])
 	r.slowest()
-	fmt.Printf("%d passed, %d failed, %d skipped\n", r.count("pass"), r.count("fail"), r.count("skip"))
+	fmt.Printf("%d passed, %d failed, %d skipped\n", r.counts["pass"], r.counts["fail"], r.counts["skip"])
 	if why := r.verdict(os.Getenv("CI") == "true"); err != nil || why != "" {
 		fmt.Fprintln(os.Stderr, "FAIL", why)
 		os.Exit(1)
 	}
 }
 
-// judge runs go test, and with -again a few tests that failed once more.
-func (r *report) judge(args []string) error {
-	if len(args) == 0 || args[0] != "-again" {
-		return r.run(args)
-	}
-	flags, packages := args[1:], []string(nil)
-	if i := slices.Index(flags, "--"); i >= 0 {
-		flags, packages = flags[:i:i], flags[i+1:]
-	}
-	err := r.run(append(flags, packages...))
-	if failed := r.failures(); !r.broken && len(failed) > 0 && len(failed) <= maxAgain {
-		return r.again(flags, failed)
-	}
-	return err
-}
-
-// run runs go test and takes in what it says.
+// run runs go test and records its results.
 func (r *report) run(args []string) error {
 	cmd := exec.Command("go", append([]string{"test", "-json"}, args...)...)
 	cmd.Stderr = os.Stderr
@@ -90,53 +65,7 @@ func (r *report) run(args []string) error {
 	return errors.Join(r.read(pipe), cmd.Wait())
 }
 
-// failures are the tests that failed, with their packages, but for those that are part of another.
-func (r *report) failures() (all []string) {
-	for key, result := range r.results {
-		if result == "fail" && key == whole(key) {
-			all = append(all, key)
-		}
-	}
-	slices.Sort(all)
-	return all
-}
-
-// whole is the test, with its package, of which one is a part.
-func whole(key string) string {
-	pkg, test, _ := strings.Cut(key, " ")
-	test, _, _ = strings.Cut(test, "/")
-	return pkg + " " + test
-}
-
-// again runs tests that failed once more, each alone, and goes by what comes of that.
-func (r *report) again(flags, failed []string) (err error) {
-	for key := range r.results {
-		if slices.Contains(failed, whole(key)) {
-			delete(r.results, key)
-		}
-	}
-	for _, key := range failed {
-		pkg, test, _ := strings.Cut(key, " ")
-		fmt.Fprintln(r.out, "once more, alone:", test)
-		if e := r.run(append(flags, "-run", "^"+test+"$", "-parallel", "1", pkg)); e != nil {
-			err = e
-			continue
-		}
-		fmt.Fprintln(r.out, "failed beside others, passed alone:", test)
-	}
-	return err
-}
-
-func (r *report) count(result string) (n int) {
-	for _, is := range r.results {
-		if is == result {
-			n++
-		}
-	}
-	return n
-}
-
-// slowest names the tests that take long, so that it shows what the whole run's time goes into.
+// slowest lists the slow tests, slowest first.
 func (r *report) slowest() {
 	slices.SortFunc(r.slow, func(a, b event) int { return cmp.Compare(b.Elapsed, a.Elapsed) })
 	for _, e := range r.slow {
@@ -146,11 +75,11 @@ func (r *report) slowest() {
 
 func (r *report) verdict(ci bool) string {
 	switch {
-	case r.count("fail") > 0:
+	case r.counts["fail"] > 0:
 		return "tests failed"
-	case r.count("pass") == 0:
+	case r.counts["pass"]+r.counts["skip"] == 0:
 		return "no test ran"
-	case ci && r.count("skip") > 0:
+	case ci && r.counts["skip"] > 0:
 		return "tests were skipped, which CI does not allow"
 	}
 	return ""
@@ -181,9 +110,6 @@ func (r *report) take(e event) {
 	case "build-output":
 		fmt.Fprint(r.out, e.Output)
 	case "output":
-		if e.Test == "" && e.Output == "FAIL\n" {
-			r.ended[e.Package] = true
-		}
 		if e.Test != "" {
 			r.output[key] = append(r.output[key], e.Output)
 		} else if e.Output != "PASS\n" && !strings.Contains(e.Output, "[no test files]") {
@@ -191,20 +117,38 @@ func (r *report) take(e event) {
 		}
 	case "pass", "fail", "skip":
 		if e.Test == "" {
-			r.broken = r.broken || e.Action == "fail" && !r.ended[e.Package]
+			if e.Action == "fail" {
+				r.unfinished(e.Package)
+			}
 			return
 		}
 		if e.Elapsed >= slowTime && !strings.Contains(e.Test, "/") {
 			r.slow = append(r.slow, e)
 		}
-		r.results[key] = e.Action
+		r.counts[e.Action]++
 		if e.Action != "pass" {
-			for _, s := range r.output[key] {
-				if !strings.HasPrefix(s, "=== ") {
-					fmt.Fprint(r.out, s)
-				}
-			}
+			r.print(key)
 		}
 		delete(r.output, key)
+	}
+}
+
+// unfinished fails the tests of a package that ended without a result, as after a timeout.
+func (r *report) unfinished(pkg string) {
+	for _, key := range slices.Sorted(maps.Keys(r.output)) {
+		if test, ok := strings.CutPrefix(key, pkg+" "); ok {
+			fmt.Fprintf(r.out, "--- FAIL: %s (did not finish)\n", test)
+			r.print(key)
+			r.counts["fail"]++
+			delete(r.output, key)
+		}
+	}
+}
+
+func (r *report) print(key string) {
+	for _, line := range r.output[key] {
+		if !strings.HasPrefix(line, "=== ") {
+			fmt.Fprint(r.out, line)
+		}
 	}
 }

@@ -50,7 +50,7 @@ func TestFailuresAreShownWhole(t *testing.T) {
 	}
 }
 
-func TestASecondLook(t *testing.T) {
+func TestNoFailureIsHidden(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{"go.mod": "module p\n", "p_test.go": `package p
 
@@ -59,14 +59,14 @@ import (
 	"testing"
 )
 
-func TestBusy(t *testing.T) {
+func TestFailsOnce(t *testing.T) {
 	t.Run("part", func(t *testing.T) {
 		if os.Mkdir("seen", 0o700) == nil {
-			t.Error("too late")
+			t.Error("first run")
 		}
 	})
 }
-func TestBroken(t *testing.T) { t.Error("wrong") }
+func TestExit(t *testing.T)  { t.Log("last words"); os.Exit(3) }
 func TestFine(t *testing.T)   {}
 func TestPanic(t *testing.T)  { panic("gone") }
 `} {
@@ -76,23 +76,20 @@ func TestPanic(t *testing.T)  { panic("gone") }
 	}
 	t.Chdir(dir)
 	for _, c := range []struct {
-		run, verdict string
-		counts       [3]int // passed, failed, skipped
-		says         string
+		run, count, output string
+		failed             int
 	}{
-		{"Busy|Fine", "", [3]int{3, 0, 0}, "failed beside others, passed alone: TestBusy\n"},
-		{"Busy|Fine|Broken", "tests failed", [3]int{3, 1, 0}, "failed beside others, passed alone: TestBusy\n"},
-		{"Fine|Panic", "tests failed", [3]int{1, 1, 0}, ""},
+		{"Fine|FailsOnce", "1", "first run", 2},
+		{"Fine|FailsOnce", "2", "first run", 2},
+		{"Fine|Panic", "1", "gone", 1},
+		{"Fine|Exit", "1", "last words", 1},
 	} {
 		_ = os.Remove("seen")
 		var b strings.Builder
 		r := newReport(&b)
-		err := r.judge([]string{"-again", "-count=1", "-run", c.run, "--", "."})
-		if got := [3]int{r.count("pass"), r.count("fail"), r.count("skip")}; got != c.counts || r.verdict(false) != c.verdict || (err == nil) != (c.verdict == "") {
-			t.Errorf("%s: %v, %q, %v; want %v, %q", c.run, got, r.verdict(false), err, c.counts, c.verdict)
-		}
-		if out := b.String(); !strings.Contains(out, c.says) || strings.Contains(out, "passed alone: TestBroken") || strings.Contains(out, "once more") != (c.says != "") {
-			t.Errorf("%s: it says\n%s", c.run, out)
+		err := r.run([]string{"-count", c.count, "-run", c.run, "."})
+		if err == nil || r.counts["fail"] != c.failed || !strings.Contains(b.String(), c.output) {
+			t.Errorf("%+v: error %v, results %v, output:\n%s", c, err, r.counts, &b)
 		}
 	}
 }
