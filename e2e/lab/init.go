@@ -76,6 +76,7 @@ func (s *supervisor) run() {
 	os.Setenv("PATH", cfg.Path) // for LookPath
 	s.env = []string{
 		"PATH=" + cfg.Path, "HOME=/root", "USER=root", "LANG=C.UTF-8", "TERM=" + os.Getenv("TERM"),
+		"GORACE=atexit_sleep_ms=0 log_path=" + filepath.Join(filepath.Dir(cfg.Data), raceLog),
 		"HOSTNAME=" + cfg.Name,
 	}
 	s.tell(event{What: up})

@@ -159,7 +159,8 @@ func (l *Lab) Hosts() []*Host { return l.hosts }
 // Dir is the lab's directory on the disk; Close removes it.
 func (l *Lab) Dir() string { return l.dir }
 
-// Close ends all hosts and removes everything. It may be called more than once.
+// Close stops all hosts and removes their files. It returns an error if a process built with the
+// race detector reported a data race. It may be called more than once.
 func (l *Lab) Close() error {
 	started := false
 	for _, h := range l.hosts {
@@ -172,7 +173,7 @@ func (l *Lab) Close() error {
 	if l.sw != nil {
 		l.sw.Close()
 	}
-	err := os.RemoveAll(l.dir)
+	err := errors.Join(l.dataRaces(), os.RemoveAll(l.dir))
 	l.lock.Close()
 	return err
 }
