@@ -1,55 +1,86 @@
 #!/bin/sh
-# Installs what the tests need and the machine lacks, or says the line to type.
+# Usage: setup.sh core|all
+# Lists and installs the missing tools for `make test` (core) or `make test-all` (all).
 set -eu
+PATH=$PATH:/usr/sbin:/sbin
 missing=
-command -v ip >/dev/null || missing="$missing iproute2"
-command -v ping >/dev/null || missing="$missing iputils-ping"
-command -v nft >/dev/null || missing="$missing nftables"
-command -v iptables-nft >/dev/null || missing="$missing iptables"
-command -v dockerd >/dev/null || missing="$missing docker.io"
-command -v docker-compose >/dev/null || missing="$missing docker-compose"
-command -v podman >/dev/null || missing="$missing podman"
-command -v curl >/dev/null || missing="$missing curl"
-command -v ethtool >/dev/null || missing="$missing ethtool"
-command -v openssl >/dev/null || missing="$missing openssl"
-command -v busybox >/dev/null || missing="$missing busybox-static"
-[ -x /usr/sbin/sshd ] || missing="$missing openssh-server"
-command -v ssh >/dev/null || missing="$missing openssh-client"
-command -v wg >/dev/null || missing="$missing wireguard-tools"
-command -v mke2fs >/dev/null || missing="$missing e2fsprogs"
-[ "$(uname -m)" != x86_64 ] || command -v qemu-system-x86_64 >/dev/null || missing="$missing qemu-system-x86"
-command -v iperf3 >/dev/null || missing="$missing iperf3"
-command -v promtool >/dev/null || missing="$missing prometheus"
-command -v chromium >/dev/null || missing="$missing chromium"
-command -v clang-14 >/dev/null || missing="$missing clang-14"
-command -v llvm-strip-14 >/dev/null || missing="$missing llvm-14"
-[ -e /usr/include/bpf/bpf_helpers.h ] || missing="$missing libbpf-dev linux-libc-dev"
-[ -x /usr/lib/cni/portmap ] || missing="$missing containernetworking-plugins"
-command -v nebula >/dev/null || missing="$missing nebula"
-command -v caddy >/dev/null || missing="$missing caddy"
-command -v haproxy >/dev/null || missing="$missing haproxy"
 
-# conda PREFIX PROGRAM PACKAGE... installs from conda-forge, unless the program is there.
+# need PROGRAM|FILE PACKAGE adds a Debian package unless the program or file exists.
+need() {
+	case $1 in
+	/*) [ -e "$1" ] ;;
+	*) command -v "$1" >/dev/null ;;
+	esac || missing="$missing $2"
+}
+
+install_missing() {
+	[ -n "$missing" ] || return 0
+	if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
+		echo "Some tests need these Debian packages or their equivalents:$missing" >&2
+		return 0
+	fi
+	echo "Installing with apt-get:$missing"
+	export DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 # do not start services
+	apt-get -qq update
+	# shellcheck disable=SC2086
+	apt-get -qq install -y --no-install-recommends $missing >/dev/null
+}
+
+# conda PREFIX PROGRAM PACKAGE... installs from conda-forge unless the program exists.
 conda() {
 	prefix=$1 program=$2
 	shift 2
 	[ ! -x "$prefix/bin/$program" ] || return 0
-	command -v micromamba >/dev/null || { echo "The tests need micromamba, for $program; install it" >&2; exit 1; }
+	command -v micromamba >/dev/null || { echo "micromamba not found; install it, since $program comes from conda-forge" >&2; exit 1; }
+	echo "Installing from conda-forge into $prefix: $*"
 	micromamba create -q -y -p "$prefix" -c conda-forge "$@"
 }
-# Debian 12 has no Traefik. Its Podman has no network plugins, its cnitool no GC, and its compose is of version 1.
+
+need ip iproute2
+need ping iputils-ping
+need nft nftables
+need iptables-nft iptables
+need ethtool ethtool
+need sysctl procps
+need curl curl
+need openssl openssl
+need wg wireguard-tools
+need busybox busybox-static
+if [ "${1:-core}" = core ]; then
+	install_missing
+	exit
+fi
+
+need gcc gcc
+need /usr/include/stdio.h libc6-dev
+need python3 python3
+need dockerd docker.io
+need podman podman
+need /usr/lib/cni/portmap containernetworking-plugins
+need ufw ufw
+need dnsmasq dnsmasq-base
+need musl-gcc musl-tools
+need sshd openssh-server
+need ssh openssh-client
+need mke2fs e2fsprogs
+[ "$(uname -m)" != x86_64 ] || need qemu-system-x86_64 qemu-system-x86
+need iperf3 iperf3
+need promtool prometheus
+need chromium chromium
+need clang-14 clang-14
+need llvm-strip-14 llvm-14
+need /usr/include/bpf/bpf_helpers.h libbpf-dev
+need nebula nebula
+need caddy caddy
+need haproxy haproxy
+install_missing
+
+# Debian 12 has no Traefik, its Podman has no network plugins, and its cnitool has no GC command.
 newer=/opt/heddle-tests
 conda /opt/heddle-traefik traefik traefik=3.7
 conda $newer podman podman=5.8 netavark=1.17 docker-compose
-[ -x $newer/go/cnitool ] || GOBIN=$newer/go go install github.com/containernetworking/cni/cnitool@v1.3.1
-[ -n "$missing" ] || exit 0
-if [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null; then
-	echo "installing$missing"
-	export DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 # no service is started
-	apt-get -qq update
-	# shellcheck disable=SC2086
-	apt-get -qq install -y --no-install-recommends $missing >/dev/null
-else
-	echo "The tests need more programs. Type as root: apt-get install$missing" >&2
-	exit 1
+if [ ! -x $newer/go/cnitool ]; then
+	echo "Installing cnitool into $newer/go"
+	GOBIN=$newer/go go install github.com/containernetworking/cni/cnitool@v1.3.1
 fi
+"$(dirname "$0")/install-docker.sh"
