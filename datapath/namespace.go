@@ -16,6 +16,10 @@ type Namespace struct {
 	// whose address they hide (masquerade). Without one nothing is forwarded.
 	Uplink string
 
+	// Isolated restricts forwarding to packets that enter or leave through the uplink, so that
+	// workloads cannot reach each other through their gateway.
+	Isolated bool
+
 	// Names are the addresses of this namespace at which workloads ask for names. What one of them
 	// asks is bounded. Where there is an uplink, and so connections are tracked, questions are not.
 	Names List[netip.Addr]
@@ -39,6 +43,9 @@ func (n Namespace) line() string {
 	s := fmt.Sprintf("namespace %s owner %s", n.Name, n.Owner)
 	if n.Uplink != "" {
 		s += " uplink " + n.Uplink
+	}
+	if n.Isolated {
+		s += " isolated"
 	}
 	if !n.Names.IsEmpty() {
 		s += " names " + n.Names.String()

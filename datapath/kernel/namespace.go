@@ -229,7 +229,9 @@ func (k *Kernel) dropOwn(name string) {
 func (k *Kernel) namespace(
 	h *rtnl.Conn, name string, lo rtnl.Link, want datapath.Namespace,
 ) (datapath.Namespace, error) {
-	n := datapath.Namespace{Name: name, Owner: lo.Owner(), Uplink: want.Uplink, Names: want.Names}
+	n := datapath.Namespace{
+		Name: name, Owner: lo.Owner(), Uplink: want.Uplink, Isolated: want.Isolated, Names: want.Names,
+	}
 	if !lo.Up {
 		n.Owner = ""
 	}

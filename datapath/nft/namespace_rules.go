@@ -35,6 +35,9 @@ const (
 //		chain forward { type filter hook forward priority -10
 //			oifname UPLINK ct state invalid,untracked drop
 //		}
+//		chain isolate { type filter hook forward priority -10  # only if Isolated
+//			iifname != UPLINK oifname != UPLINK drop
+//		}
 //		# chain output, chain resets: see keepConnections
 //		chain asked { type filter hook prerouting priority raw
 //			ip daddr GATEWAY th dport 53
@@ -55,6 +58,13 @@ func namespaceRules(n datapath.Namespace) table {
 			filterChain("forward", nftables.ChainHookForward, forwardPriority,
 				slices.Concat(leaves, untracked(), verdict(expr.VerdictDrop))),
 		}, keepConnections()...)
+	}
+	if n.Isolated {
+		t.text += " isolated"
+		t.chains = append(t.chains, filterChain("isolate", nftables.ChainHookForward, forwardPriority,
+			slices.Concat(linkBegins(expr.MetaKeyIIFNAME, WholeName(n.Uplink), expr.CmpOpNeq),
+				linkBegins(expr.MetaKeyOIFNAME, WholeName(n.Uplink), expr.CmpOpNeq),
+				verdict(expr.VerdictDrop))))
 	}
 	if n.Names.IsEmpty() {
 		return t

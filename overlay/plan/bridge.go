@@ -18,7 +18,7 @@ func bridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns datapat
 		Partial: n.Partial,
 	}
 	if !n.Internal {
-		space.Uplink = UplinkName
+		space.Uplink, space.Isolated = UplinkName, !n.Mingles()
 	}
 	c.Namespaces = append(c.Namespaces, space)
 	ns, mtu = space.NS(), cmp.Or(n.MTU, MTU(n, v))
