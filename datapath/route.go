@@ -21,6 +21,10 @@ type Route struct {
 	Metric int        // lower is better; no other route of that prefix has it
 	Mark   uint16     // of the packets that take it, by a Rule; 0: it is in the main table
 	Owner  Owner
+
+	// Pinned puts the route in the local table, which the kernel consults before any routing rule
+	// that a VPN client installs.
+	Pinned bool
 }
 
 func (r Route) text() string {
@@ -30,6 +34,9 @@ func (r Route) text() string {
 	}
 	if r.Mark != 0 {
 		via += fmt.Sprintf(" mark %d", r.Mark)
+	}
+	if r.Pinned {
+		via += " pinned"
 	}
 	return fmt.Sprintf("%s/%s %s%s metric %d", r.NS, r.Link, r.Prefix, via, r.Metric)
 }

@@ -18,16 +18,18 @@ import (
 // stays as it is. As nft would print them, for one family:
 //
 //	chain route { type filter hook prerouting priority 300
-//		ct direction reply ct reply ip saddr POOL4 ip daddr != POOL4 fib daddr type != local
-//			ip saddr set ct original ip daddr
+//		iifname "hd-*" ct direction reply ct reply ip saddr POOL4 ip daddr != POOL4
+//			fib daddr type != local ip saddr set ct original ip daddr
 //	}
-//	chain routed { type filter hook postrouting priority mangle
-//		ct direction reply ct reply ip saddr POOL4 ip saddr set ct reply ip saddr
+//	chain routed { type filter hook forward priority raw
+//		iifname "hd-*" ct direction reply ct reply ip saddr POOL4 ip saddr set ct reply ip saddr
 //	}
 func routeAnswers(e datapath.Egress) []chain {
 	const last = 300 // after firewalld, which drops what seems to come from the host itself
 	route := filterChain("route", nftables.ChainHookPrerouting, last)
-	routed := filterChain("routed", nftables.ChainHookPostrouting, *nftables.ChainPriorityMangle)
+	// Restore the source before any firewall sees it: Tailscale, for one, drops forwarded packets
+	// that come from the host's own VPN address.
+	routed := filterChain("routed", nftables.ChainHookForward, *nftables.ChainPriorityRaw)
 	for _, pool := range []netip.Prefix{e.Pool4, e.Pool6} {
 		f := familyOf(pool.Addr())
 		keys := map[bool][2]expr.CtKey{
@@ -35,8 +37,8 @@ func routeAnswers(e datapath.Egress) []chain {
 		}[f.is4()]
 		backend := &expr.Ct{Key: keys[0], Register: 1, Direction: expr.CtDirReply}
 		called := &expr.Ct{Key: keys[1], Register: 1, Direction: expr.CtDirOriginal}
-		answer := slices.Concat(proto(f.proto), direction(expr.CtDirReply), []expr.Any{backend},
-			inPrefix(pool, expr.CmpOpEq))
+		answer := slices.Concat(linkIs(expr.MetaKeyIIFNAME, e.Uplinks), proto(f.proto),
+			direction(expr.CtDirReply), []expr.Any{backend}, inPrefix(pool, expr.CmpOpEq))
 		outside := append([]expr.Any{
 			&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.at, Len: f.bytes},
 		}, inPrefix(pool, expr.CmpOpNeq)...)

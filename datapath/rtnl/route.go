@@ -11,6 +11,10 @@ import (
 	"github.com/heddle-net/heddle/datapath/netlink"
 )
 
+// protoPinned marks pinned routes. It differs from protoHeddle so that, after a downgrade, an
+// earlier release does not keep trying to delete them from the main table.
+const protoPinned = protoHeddle + 1
+
 // route adds or replaces, or deletes, a route. Its protocol says that it is heddle's.
 func (w *Writer) route(typ uint16, r datapath.Route) error {
 	h, i, err := w.linkIn(r.NS, r.Link)
@@ -27,6 +31,9 @@ func newRoute(typ uint16, link int32, r datapath.Route, protocol byte) *netlink.
 		byte(unix.RTN_UNICAST)
 	if r.Prefix.Addr().IsLoopback() {
 		table, kind = unix.RT_TABLE_LOCAL, unix.RTN_LOCAL
+	}
+	if r.Pinned {
+		table, protocol = unix.RT_TABLE_LOCAL, protoPinned
 	}
 	if r.Link == datapath.Nowhere {
 		kind = unix.RTN_UNREACHABLE
@@ -83,6 +90,10 @@ func ParseRoute(b []byte) (r Route, ok bool) {
 		return r, false
 	}
 	r.Table, r.protocol, r.Kind = uint32(b[4]), b[5], b[7]
+	if netlink.U32(b[8:])&unix.RTM_F_CLONED != 0 {
+		// A cached path MTU inherits the protocol of its route, but belongs to the kernel.
+		r.protocol = unix.RTPROT_UNSPEC
+	}
 	dst := netip.IPv4Unspecified()
 	if b[0] == unix.AF_INET6 {
 		dst = netip.IPv6Unspecified()
@@ -119,7 +130,9 @@ func (r *Route) Connected() bool {
 		r.Table == unix.RT_TABLE_MAIN
 }
 
-func (r *Route) Ours() bool { return r.protocol == protoHeddle }
+func (r *Route) Ours() bool { return r.protocol == protoHeddle || r.isPinned() }
+
+func (r *Route) isPinned() bool { return r.protocol == protoPinned && r.Table == unix.RT_TABLE_LOCAL }
 
 // Row is a route that is heddle's, over a link of that name; ok is false for others.
 func (r *Route) Row(ns datapath.NS, link string) (row datapath.Route, ok bool) {
@@ -129,7 +142,7 @@ func (r *Route) Row(ns datapath.NS, link string) (row datapath.Route, ok bool) {
 	table := r.Table == unix.RT_TABLE_MAIN || r.Table == unix.RT_TABLE_LOCAL
 	kind := r.Kind == unix.RTN_UNICAST || r.Kind == unix.RTN_LOCAL || r.Kind == unix.RTN_UNREACHABLE
 	row = datapath.Route{NS: ns, Link: link, Prefix: r.Prefix, Via: r.via, Metric: r.metric}
-	row.Mark = markOf(r.Table)
+	row.Mark, row.Pinned = markOf(r.Table), r.isPinned()
 	return row, r.Ours() && (table || row.Mark != 0) && kind && link != ""
 }
 

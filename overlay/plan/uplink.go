@@ -68,6 +68,9 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 		c.Routes = append(c.Routes, datapath.Route{
 			NS: ns, Link: UplinkName,
 			Prefix: anywhere(pool.Addr()), Via: first, Metric: routeMetric, Owner: owner,
+		}, datapath.Route{
+			Link: far, Prefix: netip.PrefixFrom(first.Next(), first.BitLen()), Pinned: true,
+			Metric: routeMetric, Owner: owner,
 		})
 	}
 	// By this the host's programs get answers from published ports of ::1. No two uplinks have one
