@@ -3,6 +3,7 @@ package datapath
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 )
 
 // Egress is the host's part in letting workloads out: what comes from uplinks is forwarded, and
@@ -33,6 +34,11 @@ type UplinkSource struct {
 }
 
 func (u UplinkSource) String() string { return u.Near.String() + "=" + u.Source.String() }
+
+// HasIPv6 reports whether any network with an uplink has an IPv6 subnet.
+func (e Egress) HasIPv6() bool {
+	return slices.ContainsFunc(e.Subnets.All(), func(p netip.Prefix) bool { return p.Addr().Is6() })
+}
 
 // At is the host.
 func (Egress) At() LinkKey { return LinkKey{} }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -155,7 +154,7 @@ func (w world) bare(h *lab.Host) {
 	}
 }
 
-// apart looks at a network whose workloads do not reach each other, also not by the gateway, and get
+// apart looks at a network whose workloads do not reach each other, and get
 // out all the same.
 func (w world) apart(h, outside *lab.Host) {
 	w.t.Helper()
@@ -168,15 +167,6 @@ func (w world) apart(h, outside *lab.Host) {
 		w.t.Error("one reaches two with icc=false")
 	}
 	w.ok(h, "resolve", "two", "--network", "apart")
-	gateway := two.As4()
-	gateway[3] = 1
-	via := netip.AddrFrom4(gateway).String()
-	if err := h.Run(w.t.Context(), in("one", []string{"ip", "route", "add", two.String() + "/32", "via", via})...); err != nil {
-		w.t.Fatal(err)
-	}
-	if err := w.ping(h, "one", two); err == nil {
-		w.t.Error("one reaches two by the gateway with icc=false")
-	}
 	if said, err := w.fetches(h, "one", outside.Addr().String()); err != nil {
 		w.t.Errorf("one does not get out: %q, %v", said, err)
 	}

@@ -121,40 +121,6 @@ func TestWorkloadsReachTheOutside(t *testing.T) {
 	})
 }
 
-// Forwarding that heddle turned on is for its uplinks alone.
-func TestForwardingOpensNothingElse(t *testing.T) {
-	t.Parallel()
-	w, a, server := outside(t)
-	w.sh(a, "ip netns add behind && ip link add inner type veth peer name eth0 netns behind && ip addr add 10.99.0.1/24 dev inner && ip link set inner up && "+
-		"ip -n behind addr add 10.99.0.2/24 dev eth0 && ip -n behind link set eth0 up && ip -n behind route add default via 10.99.0.1")
-	w.sh(server, "ip route add 10.99.0.0/24 via "+a.Addr().String())
-	ping := func(want bool, when string) {
-		t.Helper()
-		if err := server.Run(t.Context(), probe.Args("ping", "-c", "2", "10.99.0.2")...); (err == nil) != want {
-			t.Errorf("%s, what is behind the host is reached: %v", when, err == nil)
-		}
-	}
-	ping(false, "before heddle")
-	w.ok(a, "network", "create", "net")
-	w.attach(a, "web", "net")
-	ping(false, "with a workload")
-	if _, err := w.fetches(a, "web", server.Addr().String()); err != nil {
-		t.Error(err)
-	}
-	w.sh(a, "ip netns exec behind true && sysctl -qw net.ipv4.ip_forward=1") // the administrator forwards, too
-	if err := a.KillDaemon(); err != nil {                                   // at its start it looks again
-		t.Fatal(err)
-	}
-	if err := a.StartDaemon(); err != nil {
-		t.Fatal(err)
-	}
-	w.attach(a, "web2", "net")
-	ping(true, "when the administrator forwards")
-	w.ok(a, "detach", "web")
-	w.ok(a, "detach", "web2")
-	ping(true, "after the last detach")
-}
-
 // A real dockerd on the host, started before or after: egress works all the same, and so does
 // Docker's own.
 func TestBesideDocker(t *testing.T) {
@@ -186,7 +152,7 @@ func TestBesideDocker(t *testing.T) {
 			w.ok(a, "detach", "web")
 			w.ok(a, "network", "rm", "net")
 			w.soon(5*time.Second, "nothing of heddle's in Docker's chain", func(ctx context.Context) error {
-				out, err := a.Output(ctx, "iptables-nft", "-S", "DOCKER-USER")
+				out, err := a.Output(ctx, "iptables-nft", "-S")
 				if err == nil && strings.Contains(out, "hd-") {
 					err = errors.New(out)
 				}

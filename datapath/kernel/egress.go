@@ -21,6 +21,15 @@ const (
 	raAlways  = "2"
 )
 
+// Writing forwardAll6 also sets the default for new links, even if forwarding was already enabled.
+// heddle resets that default, so that sentinel6 holds until another process enables forwarding
+// (docs/decisions/0038).
+const (
+	forwardAll6  sysctl.Setting = "net/ipv6/conf/all/forwarding=1"
+	sentinel6    sysctl.Setting = "net/ipv6/conf/default/forwarding=0"
+	noForwarding sysctl.Setting = "net/ipv4/conf/all/forwarding=0"
+)
+
 func acceptRA(link, value string) sysctl.Setting {
 	return sysctl.Setting("net/ipv6/conf/" + link + "/accept_ra=" + value)
 }
@@ -78,7 +87,7 @@ func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
 	p.host = host.File
 	err = netns.Do(p.host, func() error {
 		p.forward4(links, had)
-		p.forward6(links, had)
+		p.forward6(links, had, e.HasIPv6())
 		return nil
 	})
 	return p, err
@@ -86,7 +95,10 @@ func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
 
 // forward4 has IPv4 forwarded by all links with an address.
 func (p *egressPlan) forward4(links []hostLink, had nft.ForwardingGuards) {
-	all := sysctl.Setting("net/ipv4/conf/all/forwarding=1").Holds()
+	all := !noForwarding.Is()
+	if !all { // watched but never written: the guards are removed when it changes
+		p.settings = append(p.settings, noForwarding)
+	}
 	for _, l := range links {
 		if l.uplink {
 			for _, s := range uplinkSysctls(l.name) {
@@ -94,34 +106,61 @@ func (p *egressPlan) forward4(links []hostLink, had nft.ForwardingGuards) {
 			}
 			continue
 		}
-		if !l.has4 && !l.has6 {
-			continue
-		}
-		if written := p.want(forwarding(l.name)); !all &&
-			(written || slices.Contains(had.Links, l.name)) {
+		written := (l.has4 || l.has6) && p.want(forwarding(l.name))
+		if !all && (written || slices.Contains(had.Links, l.name)) {
 			p.guards.Links = append(p.guards.Links, l.name)
 		}
 	}
 	slices.Sort(p.guards.Links)
 }
 
-// forward6 has IPv6 forwarded, if a link has an address of it.
-func (p *egressPlan) forward6(links []hostLink, had nft.ForwardingGuards) {
-	p.guards.All6, p.guards.RA = had.All6, had.RA
-	some := slices.ContainsFunc(links, func(l hostLink) bool { return l.has6 && !l.uplink })
-	forward := sysctl.Setting("net/ipv6/conf/all/forwarding=1")
-	if some && !had.All6 && !forward.Holds() {
+// forward6 enables IPv6 forwarding if both a network and the host have IPv6.
+func (p *egressPlan) forward6(links []hostLink, had nft.ForwardingGuards, needed bool) {
+	needed = needed && slices.ContainsFunc(links, func(l hostLink) bool { return l.has6 && !l.uplink })
+	enable := needed && !forwardAll6.Holds()
+	switch {
+	case had.All6 && !isTakenOver6(had):
+		p.guards.All6, p.guards.RA, p.guards.Sentinel6 = true, had.RA, had.Sentinel6 && !enable
+	case had.All6:
+		p.missing = append(p.missing, restoreRA(links, had)...)
+	case enable:
 		p.guards.All6, p.guards.RA = true, withRA(links, raAlways)
 	}
-	// else others forward, and have chosen what the host does with advertisements
 	if p.guards.All6 {
 		for _, name := range append(withRA(links, raOnHosts), withRA(links, raAlways)...) {
 			p.want(acceptRA(name, raAlways))
 		}
+		if enable || forwardAll6.Is() {
+			p.settings = append(p.settings, sentinel6)
+		}
 	}
-	if some {
-		p.want(forward)
+	if needed {
+		p.want(forwardAll6)
 	}
+	if p.guards.All6 && !p.guards.Sentinel6 {
+		p.missing = append(p.missing, sentinel6)
+		// A link's own setting only selects router behaviour in neighbour discovery.
+		for _, l := range links {
+			if asHost := sysctl.Setting("net/ipv6/conf/" + l.name + "/forwarding=0"); asHost.Is() {
+				p.missing = append(p.missing, asHost)
+			}
+		}
+	}
+}
+
+// isTakenOver6 reports whether another process enabled IPv6 forwarding after heddle did.
+func isTakenOver6(had nft.ForwardingGuards) bool {
+	return had.Sentinel6 && !sentinel6.Holds() && forwardAll6.Is()
+}
+
+// restoreRA returns the settings that undo heddle's changes to accept_ra.
+func restoreRA(links []hostLink, had nft.ForwardingGuards) (back []sysctl.Setting) {
+	for _, name := range withRA(links, raAlways) {
+		if !slices.Contains(had.RA, name) {
+			back = append(back, acceptRA(name, raOnHosts))
+		}
+	}
+	return back
 }
 
 // forwarding has IPv4 that comes in by a link forwarded.
@@ -195,6 +234,13 @@ func (g egress) set(e datapath.Egress) error {
 	if err := netns.Do(p.host, func() error { return sysctl.Write(p.missing) }); err != nil {
 		return err
 	}
+	// Recorded only now, so that a crash between the writes is not mistaken for a takeover.
+	if p.guards.All6 && !p.guards.Sentinel6 {
+		p.guards.Sentinel6 = true
+		if err := g.tables.SetEgress(e, p.guards); err != nil {
+			return err
+		}
+	}
 	g.settings.hold(datapath.NS{}, place{p.host, p.settings})
 	return g.tables.LetUplinksPass(e.Uplinks)
 }
@@ -245,18 +291,18 @@ func (g egress) del() error {
 	if err != nil {
 		return err
 	}
-	var back []sysctl.Setting
-	for _, name := range had.Links {
-		back = append(back, sysctl.Setting("net/ipv4/conf/"+name+"/forwarding=0"))
-	}
 	err = netns.Do(host.File, func() error {
-		if had.All6 {
-			back = append(back, "net/ipv6/conf/all/forwarding=0")
-			for _, name := range withRA(links, raAlways) {
-				if !slices.Contains(had.RA, name) {
-					back = append(back, acceptRA(name, raOnHosts))
-				}
+		var back []sysctl.Setting
+		if noForwarding.Is() {
+			for _, name := range had.Links {
+				back = append(back, sysctl.Setting("net/ipv4/conf/"+name+"/forwarding=0"))
 			}
+		}
+		if had.All6 {
+			if !isTakenOver6(had) {
+				back = append(back, "net/ipv6/conf/all/forwarding=0")
+			}
+			back = append(back, restoreRA(links, had)...)
 		}
 		return sysctl.Write(back)
 	})

@@ -318,9 +318,11 @@ func (w *watcher) decodeFDB(b []byte, gone bool) []datapath.News {
 	return []datapath.News{datapath.FDBNews{FDBEntry: f, Self: e.Self, Gone: gone}}
 }
 
-// decodeTable tells of changes of heddle's tables that are not heddle's own.
+// decodeTable reports changes by other processes to heddle's tables and to the iptables chains
+// that it shares with them.
 func (w *watcher) decodeTable(m syscall.NetlinkMessage) []datapath.News {
-	if table := nft.TableOf(m); nft.IsOurs(table) && !w.tables.Did(m.Header.Pid) {
+	shared := w.ns == (datapath.NS{}) && nft.AffectsAcceptRules(m)
+	if table := nft.TableOf(m); (shared || nft.IsOurs(table)) && !w.tables.Did(m.Header.Pid) {
 		return []datapath.News{datapath.TableNews{NS: w.ns, Table: table}}
 	}
 	return nil

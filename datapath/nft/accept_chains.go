@@ -3,123 +3,138 @@ package nft
 import (
 	"fmt"
 	"slices"
+	"syscall"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
+	"github.com/google/nftables/xt"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath/netlink"
 )
 
-// An accept in heddle's own table does not undo a drop in another's. Docker gives others a
-// chain of their own, DOCKER-USER: two marked rules there let uplinks through. The rules have
-// no more than iptables can print.
+// Docker sets the policy of the iptables FORWARD chain to DROP, which an accept in heddle's own
+// table cannot override. On such a host heddle keeps two rules at the end of FORWARD, so that they
+// override the policy and no rule (docs/decisions/0037):
+//
+//	-A FORWARD -i hd-+ -m comment --comment "heddle uplinks" -j ACCEPT
+//	-A FORWARD -o hd-+ -m comment --comment "heddle uplinks" -j ACCEPT
 const (
-	doorChain = "DOCKER-USER"
-	doorTable = "filter"
-	doorMark  = "heddle door"
+	iptablesFilter  = "filter"
+	iptablesForward = "FORWARD"
+	dockerUser      = "DOCKER-USER"
+
+	acceptComment    = "heddle uplinks"
+	oldAcceptComment = "heddle door" // earlier releases put these rules first in DOCKER-USER
 )
 
-// acceptChain is a chain that lacks heddle's rules.
-type acceptChain struct{ family nftables.TableFamily }
+var acceptKeys = []expr.MetaKey{expr.MetaKeyIIFNAME, expr.MetaKeyOIFNAME}
 
-func (d acceptChain) table() *nftables.Table {
-	return &nftables.Table{Name: doorTable, Family: d.family}
+// acceptChanges are the changes that put heddle's accept rules in place.
+type acceptChanges struct {
+	remove   []*nftables.Rule
+	appendTo []*nftables.Chain
 }
 
-func (d acceptChain) chain() *nftables.Chain {
-	return &nftables.Chain{Name: doorChain, Table: d.table()}
-}
+func (a acceptChanges) isEmpty() bool { return len(a.remove) == 0 && len(a.appendTo) == 0 }
 
-// ours are heddle's rules in the chain.
-func (d acceptChain) ours(c *nftables.Conn) ([]*nftables.Rule, error) {
-	rules, err := c.GetRules(d.table(), d.chain())
-	if err != nil {
-		return nil, fmt.Errorf("list rules of %s: %w", doorChain, err)
-	}
-	return slices.DeleteFunc(rules, func(r *nftables.Rule) bool {
-		comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
-		return comment != doorMark
-	}), nil
-}
-
-// acceptChains are the chains that there are for such rules.
-func acceptChains(c *nftables.Conn) (out []acceptChain, err error) {
+// planAcceptRules reads the iptables chains of both families and returns the changes they need.
+// Without egress, all of heddle's rules are removed.
+func planAcceptRules(c *nftables.Conn, egress bool) (a acceptChanges, err error) {
 	chains, err := c.ListChains()
 	if err != nil {
-		return nil, fmt.Errorf("list chains: %w", err)
+		return a, fmt.Errorf("list chains: %w", err)
 	}
-	for _, ch := range chains {
-		if ch.Name == doorChain && ch.Table.Name == doorTable &&
-			(ch.Table.Family == nftables.TableFamilyIPv4 ||
-				ch.Table.Family == nftables.TableFamilyIPv6) {
-			out = append(out, acceptChain{ch.Table.Family})
-		}
-	}
-	return out, nil
-}
-
-func chainsWithoutRules(c *nftables.Conn) (out []acceptChain, err error) {
-	all, err := acceptChains(c)
-	for _, d := range all {
-		rules, err := d.ours(c)
-		if err != nil {
-			return nil, err
-		}
-		if len(rules) != 2 {
-			out = append(out, d)
-		}
-	}
-	return out, err
-}
-
-// LetUplinksPass adds the rules where they are missing.
-func (t *Tables) LetUplinksPass(uplinks string) error {
-	return t.In(nil, func(c *nftables.Conn) error {
-		closed, err := chainsWithoutRules(c)
-		if err != nil || len(closed) == 0 {
-			return err
-		}
-		return addAcceptRules(c, closed, uplinks)
+	chains = slices.DeleteFunc(chains, func(ch *nftables.Chain) bool {
+		return !isSharedChain(ch.Table.Family, ch.Table.Name, ch.Name)
 	})
+	for _, ch := range chains {
+		rules, err := c.GetRules(ch.Table, ch)
+		if err != nil {
+			return a, fmt.Errorf("list rules of %s: %w", ch.Name, err)
+		}
+		ours := slices.DeleteFunc(slices.Clone(rules), func(r *nftables.Rule) bool {
+			comment := ruleComment(r)
+			return comment != acceptComment && comment != oldAcceptComment
+		})
+		hasDocker := slices.ContainsFunc(chains, func(other *nftables.Chain) bool {
+			return other.Name == dockerUser && other.Table.Family == ch.Table.Family
+		})
+		if egress && hasDocker && ch.Policy != nil && *ch.Policy == nftables.ChainPolicyDrop {
+			if len(ours) == len(acceptKeys) && slices.Equal(ours, rules[len(rules)-len(ours):]) {
+				continue
+			}
+			a.appendTo = append(a.appendTo, ch)
+		}
+		a.remove = append(a.remove, ours...)
+	}
+	return a, nil
 }
 
-func addAcceptRules(c *nftables.Conn, closed []acceptChain, uplinks string) error {
-	for _, d := range closed {
-		old, err := d.ours(c)
-		if err != nil {
-			return err
-		}
-		for _, r := range old {
-			if err := c.DelRule(r); err != nil {
-				return err
+// isSharedChain reports whether a chain is one of the iptables chains that the accept rules
+// depend on.
+func isSharedChain(family nftables.TableFamily, table, chain string) bool {
+	return (family == nftables.TableFamilyIPv4 || family == nftables.TableFamilyIPv6) &&
+		table == iptablesFilter && (chain == iptablesForward || chain == dockerUser)
+}
+
+// AffectsAcceptRules reports whether a notification is about a change after which the accept rules
+// may have to be added, moved or removed.
+func AffectsAcceptRules(m syscall.NetlinkMessage) bool {
+	var chain uint16
+	switch m.Header.Type & 0xff {
+	case unix.NFT_MSG_NEWRULE, unix.NFT_MSG_DELRULE:
+		chain = unix.NFTA_RULE_CHAIN
+	case unix.NFT_MSG_NEWCHAIN, unix.NFT_MSG_DELCHAIN:
+		chain = unix.NFTA_CHAIN_NAME
+	default:
+		return false
+	}
+	table := TableOf(m)
+	return table != "" && isSharedChain(nftables.TableFamily(m.Data[0]), table,
+		netlink.Text(netlink.Attribute(m.Data[netlink.NetfilterSize:], chain)))
+}
+
+// ruleComment returns a rule's comment. iptables-restore stores it as a match, not as user data.
+func ruleComment(r *nftables.Rule) string {
+	for _, e := range r.Exprs {
+		if m, ok := e.(*expr.Match); ok {
+			if comment, ok := m.Info.(*xt.Comment); ok {
+				return string(*comment)
 			}
 		}
-		for _, key := range []expr.MetaKey{expr.MetaKeyIIFNAME, expr.MetaKeyOIFNAME} {
-			c.InsertRule(&nftables.Rule{
-				Table: d.table(), Chain: d.chain(), UserData: userdata.AppendString(
-					nil, userdata.TypeComment, doorMark),
+	}
+	comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
+	return comment
+}
+
+// LetUplinksPass puts the accept rules in place for the links whose names start with uplinks.
+func (t *Tables) LetUplinksPass(uplinks string) error {
+	return t.In(nil, func(c *nftables.Conn) error { return setAcceptRules(c, uplinks) })
+}
+
+// setAcceptRules uses one transaction, so that moving the rules loses no packet. If uplinks is
+// empty, it removes them.
+func setAcceptRules(c *nftables.Conn, uplinks string) error {
+	changes, err := planAcceptRules(c, uplinks != "")
+	if err != nil {
+		return err
+	}
+	for _, r := range changes.remove {
+		if err := c.DelRule(r); err != nil {
+			return err
+		}
+	}
+	for _, ch := range changes.appendTo {
+		for _, key := range acceptKeys {
+			c.AddRule(&nftables.Rule{
+				Table: ch.Table, Chain: ch,
+				UserData: userdata.AppendString(nil, userdata.TypeComment, acceptComment),
 				Exprs: slices.Concat(linkIs(key, uplinks), []expr.Any{&expr.Counter{}},
 					verdict(expr.VerdictAccept)),
 			})
 		}
 	}
 	return c.Flush()
-}
-
-func delAcceptRules(c *nftables.Conn) error {
-	all, err := acceptChains(c)
-	if err != nil {
-		return err
-	}
-	for _, d := range all {
-		rules, err := d.ours(c)
-		if err != nil {
-			return err
-		}
-		for _, r := range rules {
-			if err := c.DelRule(r); err != nil {
-				return err
-			}
-		}
-	}
-	return absent(c.Flush())
 }

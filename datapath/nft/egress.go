@@ -24,8 +24,8 @@ import (
 //			oifname "hd-*" ip saddr { SUBNET, … } masquerade
 //			# for each of Sources
 //			ip saddr NEAR oifname != "hd-*" snat to SOURCE
-//			ip saddr POOL4 oifname != "hd-*" masquerade
-//			ip6 saddr POOL6 oifname != "hd-*" masquerade
+//			iifname "hd-*" ip saddr POOL4 oifname != "hd-*" masquerade
+//			iifname "hd-*" ip6 saddr POOL6 oifname != "hd-*" masquerade
 //			# a workload comes by a published port
 //			ip saddr POOL4 oifname "hd-*" ct status dnat masquerade
 //			ip6 saddr POOL6 oifname "hd-*" ct status dnat masquerade
@@ -43,12 +43,10 @@ import (
 //			iifname "hd-*" oifname INSIDE drop
 //			# nobody calls in otherwise
 //			oifname "hd-*" ct state != established,related ct status != dnat drop
-//			iifname LINK oifname != "hd-*" ct state new ct status != dnat drop
-//			meta nfproto ipv6 iifname != "hd-*" oifname != "hd-*" ct state new
-//				ct status != dnat drop
 //		}
 //		# chain output, chain resets: see keepConnections
 //		# chain route, chain routed: see routeAnswers
+//		# chain guard, chain guard-forward, chain guard-bridges: see ForwardingGuards
 //	}
 //	table inet heddle-localnet {
 //		chain prerouting { type filter hook prerouting priority raw
@@ -56,11 +54,6 @@ import (
 //			ip daddr 127.0.0.0/8 iifname != "lo" drop
 //		}
 //	}
-//
-// The last two are guards: they stand where heddle itself turned forwarding on, the third for
-// each such link (IPv4 forwards by the link that a packet came in on), the fourth for IPv6
-// (which has one switch for all). What Docker or others forward is theirs: they turn the
-// switch for all of IPv4, and then the guards go.
 const (
 	egressTable     = "heddle-egress"
 	masquerading    = "postrouting"
@@ -68,23 +61,20 @@ const (
 	ctStatusDNAT    = 1 << 5 // IPS_DST_NAT
 )
 
-// ForwardingGuards are where heddle has turned forwarding on.
-type ForwardingGuards struct {
-	Links []string // by which IPv4 is forwarded
-	All6  bool     // IPv6 is, which has one switch for all
-	RA    []string // links that took router advertisements already as a host must that forwards
-}
-
 func egressRules(e datapath.Egress, g ForwardingGuards) table {
-	t := table{name: egressTable, text: fmt.Sprintf("egress %s/%s %s %s 3%s guards %s %v %s%s",
-		e.Uplinks, e.Inside, e.Pool4, e.Pool6, digest(e.Sources.String()+" "+e.Subnets.String()),
+	version := "4" + digest(e.Sources.String()+" "+e.Subnets.String())
+	if g.Sentinel6 {
+		version += sentinelMark
+	}
+	t := table{name: egressTable, text: fmt.Sprintf("egress %s/%s %s %s %s guards %s %v %s%s",
+		e.Uplinks, e.Inside, e.Pool4, e.Pool6, version,
 		strings.Join(g.Links, ","), g.All6, raMark, strings.Join(g.RA, ","))}
 	nat := t.egressNAT(e)
-	t.chains = append([]chain{
+	t.chains = slices.Concat([]chain{
 		natChain(masquerading, nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource,
 			nat...),
-		filterChain("forward", nftables.ChainHookForward, forwardPriority, forwardRules(e, g)...),
-	}, append(keepConnections(), routeAnswers(e)...)...)
+		filterChain("forward", nftables.ChainHookForward, forwardPriority, forwardRules(e)...),
+	}, keepConnections(), routeAnswers(e), g.chains(e.Uplinks))
 	return t
 }
 
@@ -111,7 +101,8 @@ func (t *table) egressNAT(e datapath.Egress) (rules [][]expr.Any) {
 		}
 	}
 	for _, pool := range []netip.Prefix{e.Pool4, e.Pool6} {
-		add(from(pool), outside, masquerade)
+		// The IPv4 pool is link-local, so other links may use the same addresses.
+		add(linkIs(expr.MetaKeyIIFNAME, e.Uplinks), from(pool), outside, masquerade)
 		add(from(pool), inside, published, masquerade)
 	}
 	for _, own := range loopbacks {
@@ -121,13 +112,12 @@ func (t *table) egressNAT(e datapath.Egress) (rules [][]expr.Any) {
 }
 
 // forwardRules are those about what the host forwards.
-func forwardRules(e datapath.Egress, g ForwardingGuards) (rules [][]expr.Any) {
+func forwardRules(e datapath.Egress) (rules [][]expr.Any) {
 	drop := func(match ...[]expr.Any) {
 		rules = append(rules, slices.Concat(append(match, verdict(expr.VerdictDrop))...))
 	}
 	const in, out = expr.MetaKeyIIFNAME, expr.MetaKeyOIFNAME
 	comes, goes := linkIs(in, e.Uplinks), linkIs(out, e.Uplinks)
-	outside := linkBegins(out, e.Uplinks, expr.CmpOpNeq)
 	drop(comes, untracked())
 	drop(goes, untracked())
 	drop(comes, goes, unpublished)
@@ -135,14 +125,6 @@ func forwardRules(e datapath.Egress, g ForwardingGuards) (rules [][]expr.Any) {
 	drop(goes, ctBits(expr.CtKeySTATE, known, expr.CmpOpEq), unpublished)
 	for _, name := range e.Inside.All() {
 		drop(comes, linkIs(out, WholeName(name)))
-	}
-	begins := ctBits(expr.CtKeySTATE, expr.CtStateBitNEW, expr.CmpOpNeq)
-	for _, name := range g.Links {
-		drop(proto(unix.NFPROTO_IPV4), linkIs(in, WholeName(name)), outside, begins, unpublished)
-	}
-	if g.All6 {
-		elsewhere := linkBegins(in, e.Uplinks, expr.CmpOpNeq)
-		drop(proto(unix.NFPROTO_IPV6), elsewhere, outside, begins, unpublished)
 	}
 	return rules
 }
@@ -212,6 +194,7 @@ func standingGuards(c *nftables.Conn) (g ForwardingGuards, err error) {
 	if at < 5 || len(words) < at+3 {
 		return g, nil
 	}
+	g.Sentinel6 = strings.HasSuffix(words[at-1], sentinelMark)
 	words = words[at+1 : len(words)-1]
 	if ra, is := strings.CutPrefix(words[len(words)-1], raMark); is { // not of the first builds
 		g.RA, words = strings.Split(ra, ","), words[:len(words)-1]
@@ -223,7 +206,10 @@ func standingGuards(c *nftables.Conn) (g ForwardingGuards, err error) {
 	return g, nil
 }
 
-const raMark = "ra:" // no link's name has a colon
+const (
+	raMark       = "ra:" // no link's name has a colon
+	sentinelMark = "+"   // follows the version, which earlier releases do not parse
+)
 
 // loopbacks are the addresses by which the host's programs talk to each other.
 var loopbacks = [2]netip.Prefix{
@@ -249,8 +235,8 @@ func (t *Tables) EgressStands(e datapath.Egress, g ForwardingGuards) (stands boo
 				return err
 			}
 		}
-		closed, err := chainsWithoutRules(c)
-		stands = len(closed) == 0
+		changes, err := planAcceptRules(c, true)
+		stands = changes.isEmpty()
 		return err
 	})
 	return stands, err
@@ -259,7 +245,7 @@ func (t *Tables) EgressStands(e datapath.Egress, g ForwardingGuards) (stands boo
 // DelEgress deletes all rules for egress.
 func (t *Tables) DelEgress() error {
 	return t.In(nil, func(c *nftables.Conn) error {
-		if err := delAcceptRules(c); err != nil {
+		if err := setAcceptRules(c, ""); err != nil {
 			return err
 		}
 		return errors.Join(table{name: egressTable}.remove(c), localnetRules().remove(c))

@@ -1,0 +1,79 @@
+package nft
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// ForwardingGuards record the forwarding that heddle enabled on the host.
+type ForwardingGuards struct {
+	Links []string // links on which heddle enabled IPv4 forwarding
+	All6  bool     // heddle enabled IPv6 forwarding, which is one setting for the whole host
+	RA    []string // links that had accept_ra=2 before that
+
+	// Sentinel6 is set once heddle has reset net.ipv6.conf.default.forwarding to 0. From then on,
+	// a value of 1 means that the administrator enabled IPv6 forwarding too.
+	Sentinel6 bool
+}
+
+// NFT_META_IIFKIND and NFT_META_OIFKIND, which the nftables library lacks.
+const metaInKind, metaOutKind expr.MetaKey = 26, 27
+
+// chains returns the chains that drop unrelated traffic which the host routes only because heddle
+// enabled forwarding:
+//
+//	chain guard {
+//		iifname "hd-*" accept;  oifname "hd-*" accept
+//		ip daddr 224.0.0.0/4 accept;  ip6 daddr ff00::/8 accept  # has its own setting
+//		ct state established,related accept
+//		meta nfproto ipv4 iifname LINK drop
+//		meta nfproto ipv6 ct status != dnat drop
+//	}
+//	chain guard-forward { type filter hook forward priority -10
+//		meta iifkind "bridge" meta oifkind "bridge" accept
+//		goto guard
+//	}
+//	chain guard-bridges { type filter hook postrouting priority -10
+//		# the host's own neighbour discovery is untracked
+//		meta iifkind "bridge" meta oifkind "bridge" ct state != untracked goto guard
+//	}
+//
+// With br_netfilter, the forward hook cannot distinguish a bridged frame from a routed packet.
+// The postrouting hook can: only the routed packet has an input interface there.
+func (g ForwardingGuards) chains(uplinks string) []chain {
+	if len(g.Links) == 0 && !g.All6 {
+		return nil
+	}
+	accept, drop := verdict(expr.VerdictAccept), verdict(expr.VerdictDrop)
+	guard := chain{name: "guard"}
+	add := func(parts ...[]expr.Any) { guard.rules = append(guard.rules, slices.Concat(parts...)) }
+	add(linkIs(expr.MetaKeyIIFNAME, uplinks), accept)
+	add(linkIs(expr.MetaKeyOIFNAME, uplinks), accept)
+	for _, multicast := range []string{"224.0.0.0/4", "ff00::/8"} {
+		p := netip.MustParsePrefix(multicast)
+		add(within(p, familyOf(p.Addr()).at), accept)
+	}
+	add(ctBits(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED, expr.CmpOpNeq), accept)
+	for _, name := range g.Links {
+		add(proto(unix.NFPROTO_IPV4), linkIs(expr.MetaKeyIIFNAME, WholeName(name)), drop)
+	}
+	if g.All6 {
+		// A container engine that finds forwarding enabled may never write the setting itself.
+		add(proto(unix.NFPROTO_IPV6), unpublished, drop)
+	}
+	bridge := WholeName("bridge")
+	bridges := slices.Concat(linkIs(metaInKind, bridge), linkIs(metaOutKind, bridge))
+	tracked := ctBits(expr.CtKeySTATE, expr.CtStateBitUNTRACKED, expr.CmpOpEq)
+	toGuard := []expr.Any{&expr.Verdict{Kind: expr.VerdictGoto, Chain: guard.name}}
+	return []chain{
+		guard,
+		filterChain("guard-forward", nftables.ChainHookForward, forwardPriority,
+			slices.Concat(bridges, accept), toGuard),
+		filterChain("guard-bridges", nftables.ChainHookPostrouting, forwardPriority,
+			slices.Concat(bridges, tracked, toGuard)),
+	}
+}
