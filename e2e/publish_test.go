@@ -120,7 +120,7 @@ func (w world) portsBehindOtherFirewalls(h, client *lab.Host) {
 	if said, err := w.get(client, "", at); err == nil {
 		w.t.Errorf("the firewall lets %q through: the test is blind", said)
 	}
-	if said := w.ok(h, "status", "--format", "{{.Problems}}"); !strings.Contains(said, "iptables -I FORWARD -o hd-+ -j ACCEPT") {
+	if said := w.ok(h, "status", "--format", "{{.Problems}}"); !strings.Contains(said, "iptables -A FORWARD -o hd-+ -j ACCEPT") {
 		w.t.Errorf("status says %q", said)
 	}
 	w.sh(h, "for t in iptables-nft ip6tables-nft; do $t -N DOCKER-USER; $t -I FORWARD -j DOCKER-USER; done")

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 
 	"github.com/google/nftables"
@@ -57,9 +58,6 @@ func (w firewall) droppingRules(
 	ch *nftables.Chain, ports []datapath.Port,
 ) (out []string, err error) {
 	what := directionOf(ch)
-	if what == "" {
-		return nil, nil
-	}
 	for _, p := range ports {
 		if otherFamily(ch, p) {
 			continue
@@ -70,8 +68,8 @@ func (w firewall) droppingRules(
 		}
 		if r != nil {
 			out = append(out, fmt.Sprintf(
-				"a rule in the chain `%s` drops what %s; type `nft delete rule %s handle %d`",
-				chainName(in), passes(what, p), chainName(in), r.Handle))
+				"a rule in the chain `%s` drops what %s; type `%s`",
+				chainName(in), passes(what, p), w.unblockPortCommand(ch, in, r, p)))
 		}
 	}
 	return out, nil
@@ -100,9 +98,10 @@ func (w firewall) droppingRule(
 		case v.Kind == expr.VerdictAccept:
 			return nil, nil, true, nil
 		case v.Kind == expr.VerdictReturn:
-			return nil, nil, holds == maybe, nil
+			// In a called chain, the caller's remaining rules still apply.
+			return nil, nil, holds == maybe && depth == depthMost, nil
 		case v.Kind == expr.VerdictJump || v.Kind == expr.VerdictGoto:
-			called := w.byName[chainName(&nftables.Chain{Table: ch.Table, Name: v.Chain})]
+			called := w.calledBy(r)
 			if called == nil || depth == 0 {
 				return nil, nil, true, nil
 			}
@@ -117,7 +116,7 @@ func (w firewall) droppingRule(
 	return nil, nil, false, nil
 }
 
-const depthMost = 4 // of chains that call each other
+const depthMost = 8 // of chains that call each other
 
 // holds says whether a rule's conditions hold for all that is for a port; maybe where one is not
 // understood.
@@ -130,13 +129,19 @@ const (
 )
 
 func (w firewall) matchesRule(r *nftables.Rule, p datapath.Port) holds {
+	return allConditions(r, func(exprs []expr.Any) (holds, int) { return w.condition(r, exprs, p) })
+}
+
+// allConditions combines the conditions of a rule. first evaluates the first condition in a list of
+// expressions, and returns how many of them it used.
+func allConditions(r *nftables.Rule, first func([]expr.Any) (holds, int)) holds {
 	all := yes
 	for i := 0; i < len(r.Exprs); i++ {
 		switch r.Exprs[i].(type) {
 		case *expr.Counter, *expr.Log, *expr.Verdict, *expr.Reject, *expr.Target:
 			continue
 		}
-		switch holds, used := w.condition(r, r.Exprs[i:], p); holds {
+		switch holds, used := first(r.Exprs[i:]); holds {
 		case no:
 			return no
 		case maybe:
@@ -191,6 +196,12 @@ func (w firewall) condition(
 	case *expr.Meta:
 		switch e.Key {
 		case expr.MetaKeyL4PROTO:
+			if set, ok := next[*expr.Lookup](exprs); ok {
+				if slices.ContainsFunc(w.elements(r, set), func(s nftables.SetElement) bool { return proto(s.Key) }) == set.Invert {
+					return no, 2
+				}
+				return yes, 2
+			}
 			return equal(true, proto)
 		case expr.MetaKeyNFPROTO:
 			return equal(p.At.IsValid(), func(d []byte) bool { return d[0] == rtnl.Family(p.At) })
@@ -212,6 +223,12 @@ func (w firewall) condition(
 		// IPv4's protocol
 		case e.Base == expr.PayloadBaseNetworkHeader && e.Offset == 9 && e.Len == 1:
 			return equal(true, proto)
+		// source and destination port in one comparison, as in ufw's rule for DHCP
+		case e.Base == expr.PayloadBaseTransportHeader && e.Offset == 0 && e.Len == 4:
+			if with, ok := next[*expr.Cmp](exprs); ok && with.Op == expr.CmpOpEq &&
+				len(with.Data) == 4 && binary.BigEndian.Uint16(with.Data[2:]) != p.Port {
+				return no, 2
+			}
 		case e.Base == expr.PayloadBaseTransportHeader && e.Offset == 2 && e.Len == 2 &&
 			len(exprs) > 1:
 			return w.portCondition(r, exprs[1:], binary.BigEndian.AppendUint16(nil, p.Port))
@@ -251,11 +268,11 @@ func (w firewall) ctCondition(
 
 // matchCondition judges one of iptables' own.
 func matchCondition(m *expr.Match, p datapath.Port) holds {
-	ports := func(proto string, to [2]uint16, whole bool) holds {
+	ports := func(proto string, to [2]uint16, inverted, whole bool) holds {
 		switch {
-		case proto != p.Proto || whole && (p.Port < to[0] || p.Port > to[1]):
+		case proto != p.Proto || !inverted && (p.Port < to[0] || p.Port > to[1]):
 			return no
-		case whole:
+		case whole && !inverted:
 			return yes
 		}
 		return maybe
@@ -270,10 +287,14 @@ func matchCondition(m *expr.Match, p datapath.Port) holds {
 	all := [2]uint16{0, 0xffff}
 	switch i := m.Info.(type) {
 	case *xt.Udp:
-		return ports("udp", i.DstPorts, i.InvFlags == 0 && i.SrcPorts == all)
+		return ports("udp", i.DstPorts, i.InvFlags != 0, i.SrcPorts == all)
 	case *xt.Tcp:
-		return ports("tcp", i.DstPorts, i.InvFlags == 0 && i.SrcPorts == all && i.FlagsMask == 0 &&
+		return ports("tcp", i.DstPorts, i.InvFlags != 0, i.SrcPorts == all && i.FlagsMask == 0 &&
 			i.Option == 0)
+	case *xt.Unknown:
+		if m.Name == "multiport" && m.Rev == 1 {
+			return multiportCondition(*i, p.Port)
+		}
 	case *xt.ConntrackMtinfo1:
 		return state(i.ConntrackMtinfoBase, uint16(i.StateMask))
 	case *xt.ConntrackMtinfo2:
@@ -285,6 +306,24 @@ func matchCondition(m *expr.Match, p datapath.Port) holds {
 		return yes
 	}
 	return maybe
+}
+
+// multiportCondition evaluates a struct xt_multiport_v1, which ufw uses for lists of ports.
+func multiportCondition(info []byte, port uint16) holds {
+	const destination, maxPorts = 1, 15            // XT_MULTIPORT_DESTINATION, XT_MULTI_PORTS
+	const ports, startsRange, inverted = 2, 32, 47 // offsets
+	if len(info) <= inverted || info[0] != destination {
+		return maybe
+	}
+	at := func(i int) uint16 { return binary.NativeEndian.Uint16(info[ports+2*i:]) }
+	listed := false
+	for i := range min(int(info[1]), maxPorts) {
+		listed = listed || port == at(i) || info[startsRange+i] != 0 && at(i) < port && port < at(i+1)
+	}
+	if listed == (info[inverted] != 0) {
+		return no
+	}
+	return yes
 }
 
 // portCondition judges what a port is compared with: a set, or one or two limits.

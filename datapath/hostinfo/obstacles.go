@@ -6,12 +6,14 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/nft"
+	"github.com/heddle-net/heddle/datapath/rtnl"
 )
 
 // Obstacles are chains of others that drop, unless a rule says otherwise, what heddle needs: one
@@ -19,12 +21,13 @@ import (
 // the traffic through all the same. ICMP, which has no ports, is asked for by port 0 of "icmp" or
 // "ipv6-icmp". Any goroutine may ask.
 func (h *Host) Obstacles(e datapath.Egress, ports ...datapath.Port) (out []string, err error) {
+	outside := sync.OnceValues(h.defaultLink)
 	err = h.tables.In(nil, func(c *nftables.Conn) error {
 		chains, err := c.ListChains()
 		if err != nil {
 			return fmt.Errorf("list chains: %w", err)
 		}
-		w := firewall{c: c, uplinks: e.Uplinks, byName: map[string]*nftables.Chain{}}
+		w := firewall{c: c, byName: map[string]*nftables.Chain{}}
 		for _, ch := range chains {
 			w.byName[chainName(ch)] = ch
 		}
@@ -33,20 +36,32 @@ func (h *Host) Obstacles(e datapath.Egress, ports ...datapath.Port) (out []strin
 				nft.IsOurs(ch.Table.Name) {
 				continue
 			}
-			for _, judge := range []func(*nftables.Chain, []datapath.Port) ([]string, error){
-				w.obstaclesIn, w.droppingRules,
-			} {
-				lines, err := judge(ch, ports)
-				if err != nil {
-					return err
+			var lines []string
+			if directionOf(ch) != "" {
+				lines, err = w.portObstacles(ch, ports)
+			} else if e.Uplinks != "" && *ch.Hooknum == *nftables.ChainHookForward &&
+				ch.Table.Family != nftables.TableFamilyBridge {
+				var link rtnl.Link
+				if link, err = outside(); err == nil {
+					lines, err = w.forwardObstacles(ch, e, link)
 				}
-				out = append(out, lines...)
 			}
+			if err != nil {
+				return err
+			}
+			out = append(out, lines...)
 		}
 		return nil
 	})
 	slices.Sort(out)
-	return out, err
+	// One ufw command covers both families.
+	seen := map[string]bool{}
+	return slices.DeleteFunc(out, func(line string) bool {
+		_, problem, _ := strings.Cut(line, "` drops ")
+		repeated := seen[problem]
+		seen[problem] = true
+		return repeated
+	}), err
 }
 
 // LegacyTables are iptables' own tables of before nf_tables, which heddle does not read.
@@ -76,112 +91,72 @@ func chainName(ch *nftables.Chain) string {
 
 // firewall judges others' base chains.
 type firewall struct {
-	c       *nftables.Conn
-	uplinks string
-	byName  map[string]*nftables.Chain
+	c      *nftables.Conn
+	byName map[string]*nftables.Chain
 }
 
-// obstaclesIn are the lines about a chain that stands in the way.
-func (w firewall) obstaclesIn(ch *nftables.Chain, ports []datapath.Port) (out []string, err error) {
-	forward, what := ch.Table.Family != nftables.TableFamilyNetdev &&
-		*ch.Hooknum == *nftables.ChainHookForward, directionOf(ch)
-	if !forward && what == "" || forward && w.uplinks == "" {
-		return nil, nil
+// chainIn returns a chain of a table, or nil.
+func (w firewall) chainIn(t *nftables.Table, name string) *nftables.Chain {
+	return w.byName[chainName(&nftables.Chain{Table: t, Name: name})]
+}
+
+// calledBy returns the target of a rule's jump or goto, or nil.
+func (w firewall) calledBy(r *nftables.Rule) *nftables.Chain {
+	if v, ok := last(r).(*expr.Verdict); ok && v.Chain != "" {
+		return w.chainIn(r.Table, v.Chain)
+	}
+	return nil
+}
+
+func dropsByPolicy(ch *nftables.Chain) bool {
+	return ch.Policy != nil && *ch.Policy == nftables.ChainPolicyDrop
+}
+
+// portObstacles returns a line for each rule or policy by which a base chain blocks a port.
+func (w firewall) portObstacles(ch *nftables.Chain, ports []datapath.Port) (out []string, err error) {
+	if out, err = w.droppingRules(ch, ports); err != nil {
+		return nil, err
 	}
 	rules, err := w.c.GetRules(ch.Table, ch)
 	if err != nil {
 		return nil, fmt.Errorf("list rules of %s: %w", chainName(ch), err)
 	}
-	drops := ch.Policy != nil && *ch.Policy == nftables.ChainPolicyDrop
-	if n := len(rules); n > 0 {
-		drops = drops || refusesAll(rules[n-1])
-	}
-	if !drops {
-		return nil, nil
-	}
-	if forward {
-		ok, err := w.letsThrough(ch, rules, w.acceptsUplinks, 3)
-		if ok || err != nil {
-			return nil, err
-		}
-		return []string{
-			fmt.Sprintf("the chain `%s` drops what workloads send out; type `%s`", chainName(ch),
-				w.acceptForwardCommand(ch)),
-		}, nil
+	if !dropsByPolicy(ch) && (len(rules) == 0 || !refusesAll(rules[len(rules)-1])) {
+		return out, nil
 	}
 	for _, p := range ports {
 		if otherFamily(ch, p) {
 			continue
 		}
-		ok, err := w.letsThrough(ch, rules, func(r *nftables.Rule) bool {
-			return accepts(r) &&
-				w.matchesRule(r, p) != no
-		}, 3)
+		ok, err := w.mayAccept(ch, p, depthMost)
 		if err != nil {
 			return nil, err
 		}
 		if !ok {
 			out = append(out, fmt.Sprintf("the chain `%s` drops what %s; type `%s`", chainName(ch),
-				passes(what, p), acceptPortCommand(ch, p)))
+				passes(directionOf(ch), p), w.allowPortCommand(ch, p)))
 		}
 	}
 	return out, nil
 }
 
-// tool is the iptables that a chain is of, or "" where nft is the word.
-func tool(ch *nftables.Chain) string {
-	switch {
-	case ch.Table.Name != "filter" || ch.Table.Family == nftables.TableFamilyINet:
-		return ""
-	case ch.Table.Family == nftables.TableFamilyIPv6:
-		return "ip6tables"
+// mayAccept reports whether a chain, or one that it calls, has a rule that may accept a port.
+func (w firewall) mayAccept(ch *nftables.Chain, p datapath.Port, depth int) (bool, error) {
+	rules, err := w.c.GetRules(ch.Table, ch)
+	if err != nil {
+		return false, fmt.Errorf("list rules of %s: %w", chainName(ch), err)
 	}
-	return "iptables"
-}
-
-func (w firewall) acceptForwardCommand(ch *nftables.Chain) string {
-	if t := tool(ch); t != "" {
-		return fmt.Sprintf("%s -I FORWARD -i %s+ -j ACCEPT && %s -I FORWARD -o %s+ -j ACCEPT", t,
-			w.uplinks, t, w.uplinks)
-	}
-	return fmt.Sprintf("nft insert rule %s iifname \"%s*\" accept && nft insert rule %s oifname "+
-		"\"%s*\" accept", chainName(ch), w.uplinks, chainName(ch), w.uplinks)
-}
-
-func acceptPortCommand(ch *nftables.Chain, p datapath.Port) string {
-	switch t := tool(ch); {
-	case t != "" && p.Port == 0:
-		return fmt.Sprintf("%s -I %s -p %s -j ACCEPT", t, ch.Name, p.Proto)
-	case p.Port == 0:
-		return fmt.Sprintf("nft insert rule %s meta l4proto %s accept", chainName(ch), p.Proto)
-	case t != "":
-		return fmt.Sprintf("%s -I %s -p %s --dport %d -j ACCEPT", t, ch.Name, p.Proto, p.Port)
-	}
-	return fmt.Sprintf("nft insert rule %s %s dport %d accept", chainName(ch), p.Proto, p.Port)
-}
-
-// letsThrough looks for an accepting rule in a chain and in those that it calls.
-func (w firewall) letsThrough(
-	ch *nftables.Chain, rules []*nftables.Rule, passes func(*nftables.Rule) bool, depth int,
-) (bool, error) {
 	for _, r := range rules {
-		if passes(r) {
+		if w.matchesRule(r, p) == no {
+			continue
+		}
+		if accepts(r) {
 			return true, nil
 		}
-		v, ok := last(r).(*expr.Verdict)
-		if !ok || depth == 0 || (v.Kind != expr.VerdictJump && v.Kind != expr.VerdictGoto) {
-			continue
-		}
-		called := w.byName[chainName(&nftables.Chain{Table: ch.Table, Name: v.Chain})]
-		if called == nil {
-			continue
-		}
-		more, err := w.c.GetRules(called.Table, called)
-		if err != nil {
-			return false, fmt.Errorf("list rules of %s: %w", chainName(called), err)
-		}
-		if ok, err := w.letsThrough(called, more, passes, depth-1); ok || err != nil {
-			return ok, err
+		if called := w.calledBy(r); called != nil && depth > 0 {
+			if ok, err := w.mayAccept(called, p, depth-1); ok || err != nil {
+				return ok, err
+			}
 		}
 	}
 	return false, nil
@@ -220,29 +195,6 @@ func refuses(e expr.Any) bool {
 func accepts(r *nftables.Rule) bool {
 	v, ok := last(r).(*expr.Verdict)
 	return ok && v.Kind == expr.VerdictAccept
-}
-
-// acceptsUplinks says whether a rule accepts what comes from uplinks, or from anywhere.
-func (w firewall) acceptsUplinks(r *nftables.Rule) bool {
-	if !accepts(r) {
-		return false
-	}
-	asks := false
-	for i, e := range r.Exprs {
-		switch e := e.(type) {
-		case *expr.Meta:
-			if e.Key == expr.MetaKeyIIFNAME && i+1 < len(r.Exprs) {
-				cmp, ok := r.Exprs[i+1].(*expr.Cmp)
-				return ok && cmp.Op == expr.CmpOpEq &&
-					strings.HasPrefix(w.uplinks, strings.TrimRight(string(cmp.Data), "\x00"))
-			}
-			asks = true
-		case *expr.Counter, *expr.Verdict:
-		default:
-			asks = true
-		}
-	}
-	return !asks
 }
 
 func (w firewall) matchesPort(r *nftables.Rule, e expr.Any, port []byte) bool {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/datapathtest"
 )
 
 // Rules of others, in nft's own words, and whether they drop what comes to 4789/udp on eth0. What is
@@ -129,5 +130,42 @@ func TestIptablesRulesThatDrop(t *testing.T) {
 	iptables("-I INPUT -p udp -m udp --dport 4000:5000 -j REJECT")
 	if got := lines(); !strings.Contains(got, "a rule in the chain `ip filter INPUT` drops") {
 		t.Errorf("got %q", got)
+	}
+}
+
+// Forward chains are evaluated in rule order, and the suggested command removes the obstacle.
+func TestForwardObstacles(t *testing.T) {
+	h := underlay(t, 1)[0]
+	path := hostPath(h)
+	ip(t, path, "route", "replace", "default", "dev", "eth0")
+	obstacles := func() string {
+		out, err := h.Host.Obstacles(datapathtest.Overlay{ID: "n1"}.Open().Egress)
+		must(t, err)
+		return strings.Join(out, "\n")
+	}
+	const both = "drops egress from workloads and connections to published ports;"
+	for _, tt := range []struct{ rules, want string }{
+		{"policy drop", both},
+		{`reject; iifname "hd-*" accept; oifname "hd-*" accept`, both},
+		{"policy drop; ct state established accept; iifname docker0 accept; ip protocol icmp accept", both},
+		{`policy drop; iifname "hd-*" accept`, "drops connections to published ports;"},
+		{"policy drop; ct status dnat accept; ip saddr 10.88.0.0/16 accept", "drops egress from workloads;"},
+		{"policy drop; ip saddr 169.254.128.0/17 accept; ip daddr 169.254.0.0/16 accept", ""},
+		{"policy drop; oif eth0 accept; iif eth0 accept", ""},
+		{`policy drop; iifname "hd-*" tcp dport 443 accept; tcp dport 8080 accept`, ""},
+		{"iifname eth0 ip saddr != 192.0.2.1 drop", ""},
+		{"ip saddr 192.0.2.1 return; iifname eth0 drop", ""},
+	} {
+		run(t, path, "nft", "flush ruleset; table inet f { chain c { type filter hook forward priority 0; "+tt.rules+"; }; }")
+		got := obstacles()
+		if !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
+			t.Errorf("%s: got %q, want %q", tt.rules, got, tt.want)
+		}
+		if _, fix, ok := strings.Cut(got, "; type `"); ok {
+			run(t, path, "sh", "-c", strings.TrimSuffix(fix, "`"))
+			if left := obstacles(); left != "" {
+				t.Errorf("%s: after %s: %s", tt.rules, fix, left)
+			}
+		}
 	}
 }

@@ -282,6 +282,9 @@ func firewall(k Kernel) (out findings) {
 	}
 	for _, line := range k.Obstacles {
 		found, mend := cut(line)
+		if strings.HasPrefix(mend, "nft ") || strings.HasPrefix(mend, "ip") {
+			found += " (save the ruleset after the fix, or a reboot undoes it)"
+		}
 		out.add(name, overlay.Problem, mend, "%s", found)
 	}
 	for _, line := range k.EchoObstacles {
