@@ -57,6 +57,9 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	}
 	for ns, p := range places {
 		for _, s := range p.settings {
+			if s == noForwarding || s == sentinel6 {
+				continue // the administrator may change these
+			}
 			_, value := s.Cut()
 			other := strings.TrimSuffix(string(s), value) + map[string]string{"0": "1", "1": "0", "2": "1"}[value]
 			change(ns, sysctl.Setting(other), s)
