@@ -10,6 +10,10 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
+// A shorter prefix is part of a default route: VPN clients such as OpenVPN install 0.0.0.0/1 and
+// 128.0.0.0/1, which would otherwise leave no subnet free.
+const minSubnetBits = 8
+
 // Routes are the destinations that the host routes by its main table, without the default
 // routes, heddle's own, and those within another, sorted by length, then address.
 func (h *Host) Routes() ([]netip.Prefix, error) {
@@ -31,7 +35,7 @@ func (h *Host) Routes() ([]netip.Prefix, error) {
 	for _, r := range routes {
 		dst := r.Prefix.Addr()
 		if r.Table == unix.RT_TABLE_MAIN && r.Kind == unix.RTN_UNICAST && !ours[r.Link] &&
-			r.Prefix.Bits() > 0 &&
+			r.Prefix.Bits() >= minSubnetBits &&
 			!dst.IsLinkLocalUnicast() && !dst.IsMulticast() {
 			all = append(all, r.Prefix.Masked())
 		}

@@ -70,6 +70,8 @@ func TestTheHostsAddressesAreSeen(t *testing.T) {
 	ip(t, hostPath(h), "route", "add", "10.77.0.128/25", "dev", "more")
 	ip(t, hostPath(h), "route", "add", "172.16.0.0/12", "dev", "more")
 	ip(t, hostPath(h), "route", "add", "default", "dev", "more")
+	ip(t, hostPath(h), "route", "add", "0.0.0.0/1", "dev", "more")
+	ip(t, hostPath(h), "route", "add", "128.0.0.0/1", "dev", "more")
 	eventually(t, "an address", seen)
 	routes, err := k.Host.Routes()
 	must(t, err)
