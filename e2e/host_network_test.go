@@ -60,6 +60,9 @@ func (w world) blockedHTTP(h *lab.Host, workload string, addresses ...string) {
 func (w world) awaitShell(h *lab.Host, condition string) {
 	w.t.Helper()
 	w.soon(time.Minute, condition, func(ctx context.Context) error { return h.Run(ctx, "sh", "-ec", condition) })
+	if w.t.Failed() {
+		w.t.FailNow()
+	}
 }
 
 func TestAdministratorRulesWin(t *testing.T) {
