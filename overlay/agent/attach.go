@@ -6,6 +6,7 @@ import (
 	"runtime/trace"
 	"time"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/admission"
 	"github.com/heddle-net/heddle/overlay/agent/leases"
@@ -45,7 +46,7 @@ func (a *Agent) Attach(
 		wire.Waiting(ctx, "the kernel and the other participants")
 		if at.there { // whoever asked first may have had no answer, and the others no news
 			reply.Silent, err = a.records.publish(ctx, at.statement)
-			err = first(a.Datapath.Wait(ctx, at.gen, owners(at.e)...), err)
+			err = first(a.Datapath.Wait(ctx, at.gen, at.owners...), err)
 			break
 		}
 		if reply.Silent, err = a.realise(ctx, at); err == nil {
@@ -67,13 +68,13 @@ func (a *Agent) Attach(
 
 // warnings are what may keep an endpoint from being of use.
 func (c *common) warnings(at attaching) (all []string) {
-	n := at.n.def
+	n := at.def
 	// later ones would tell the same
 	if at.first && !n.HasNoLinks() && !n.IsOnHostSegment() && !n.HasPluginDriver() {
 		all = c.Datapath.Obstacles(!n.Internal, dataPathPorts(n, c.Facts.Facts(),
 			c.Tunnels.Tunnels())...)
 	}
-	for _, p := range ports.Unreached(n, at.e.Publish) {
+	for _, p := range ports.Unreached(n, at.publish) {
 		all = append(all, ports.Nowhere(n, p))
 	}
 	return all
@@ -92,8 +93,14 @@ func dataPathPorts(n overlay.Network, f *overlay.Facts, t plan.Tunnels) []uint16
 
 // attaching is an attach under way: the endpoint, and what must be made durable and told.
 type attaching struct {
+	// e and n belong to the loop. Code outside it reads the copies below.
 	e *endpoint
 	n *network
+
+	def     overlay.Network
+	owners  []datapath.Owner
+	publish []overlay.Publish
+
 	statement
 	gen    uint64
 	synced <-chan struct{} // nil when this node holds the others' records
@@ -113,8 +120,11 @@ func (a *Agent) createEndpoint(
 	for {
 		var busy chan struct{}
 		err = a.leases.with(ctx, id, r, func(st *state) (err error) {
-			if busy = st.endpoints.changing(id, r.Name); busy == nil {
-				at, err = st.planEndpoint(id, r, t)
+			if busy = st.endpoints.changing(id, r.Name); busy != nil {
+				return nil
+			}
+			if at, err = st.planEndpoint(id, r, t); err == nil {
+				at.def, at.owners, at.publish = at.n.def, owners(at.e), at.e.Publish
 			}
 			return err
 		})
@@ -318,9 +328,9 @@ func (a *Agent) realise(ctx context.Context, at attaching) (silent []string, err
 		}
 		told <- err
 	}()
-	err = a.Datapath.Wait(ctx, at.gen, owners(at.e)...)
-	if err = first(<-told, err); err == nil && at.n.def.HasPluginDriver() {
-		wire.Waiting(ctx, "the driver "+at.n.def.Driver)
+	err = a.Datapath.Wait(ctx, at.gen, at.owners...)
+	if err = first(<-told, err); err == nil && at.def.HasPluginDriver() {
+		wire.Waiting(ctx, "the driver "+at.def.Driver)
 		err = a.links.create(ctx, at.e, at.named)
 	}
 	if err != nil {
@@ -354,7 +364,7 @@ func (a *Agent) waitForRemoteEntries(ctx context.Context, at attaching) error {
 	if err := a.do(ctx, func(st *state) { gen = st.replan() }); err != nil {
 		return err
 	}
-	return a.Datapath.Wait(ctx, gen, owners(at.e)...)
+	return a.Datapath.Wait(ctx, gen, at.owners...)
 }
 
 // undoAttach takes back an attach that failed: nothing half-made stays.

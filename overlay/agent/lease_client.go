@@ -33,11 +33,15 @@ type leaseClient struct {
 func (l *leaseClient) enter(
 	ctx context.Context, r overlay.AttachRequest,
 ) (overlay.NetworkID, error) {
-	var n *network
-	if err := l.do(ctx, func(st *state) { n = st.findNetwork(r.Network) }); err != nil {
+	var id overlay.NetworkID
+	if err := l.do(ctx, func(st *state) {
+		if n := st.findNetwork(r.Network); n != nil {
+			id = n.def.ID
+		}
+	}); err != nil {
 		return "", err
 	}
-	if n == nil {
+	if id == "" {
 		g, err := l.Control.Grant(ctx, r.Network, 0, named(r), r.MAC)
 		if err != nil {
 			return "", err
@@ -47,13 +51,13 @@ func (l *leaseClient) enter(
 			l.Control.Hear(ctx, g.Network.ID)
 		}
 		if err := l.do(ctx, func(st *state) {
-			n = st.updateNetwork(g)
+			id = st.updateNetwork(g).def.ID
 			st.applyFacts()
 		}); err != nil {
 			return "", err
 		}
 	}
-	return n.def.ID, nil
+	return id, nil
 }
 
 // with repeats a step in the loop while the lease has no address for it, and asks for more
@@ -227,12 +231,13 @@ func (l *leaseClient) returnIdle(ctx context.Context, id overlay.NetworkID) {
 // chooseMAC is the MAC that a workload gets in such a network, which its driver may want to know
 // with the first request for an address; zero where that is open.
 func (l *leaseClient) chooseMAC(id overlay.NetworkID, r overlay.AttachRequest) (mac overlay.MAC) {
-	mac = r.MAC
-	n := l.lent(id)
-	if n == nil || !mac.IsZero() || n.def.HasNoMACs() {
-		return mac
+	if !r.MAC.IsZero() {
+		return r.MAC
 	}
 	_ = l.do(context.Background(), func(st *state) {
+		if n := st.networks[id]; n == nil || !n.def.HasRemoteIPAM() || n.def.HasNoMACs() {
+			return
+		}
 		mac = overlay.MACFrom(random[[6]byte](st.Random))
 		for _, e := range st.endpoints {
 			if e.Network == id && e.Workload == r.Name {
