@@ -17,7 +17,7 @@ import (
 
 // Two projects of docker compose: the first makes the network, and the second, on another host, uses it.
 const (
-	makesNetwork = `version: "2.4"
+	makesNetwork = `
 services:
   web:
     image: ` + dockerd.Busybox + `
@@ -30,7 +30,7 @@ networks:
     driver: heddle
     ipam: {driver: heddle}
 `
-	usesNetwork = `version: "2.4"
+	usesNetwork = `
 services:
   job:
     image: ` + dockerd.Busybox + `
@@ -48,7 +48,7 @@ networks:
 func (w engines) compose(h *lab.Host, project string, args ...string) {
 	w.t.Helper()
 	file := "/run/" + project + ".yml"
-	if err := h.Run(w.t.Context(), append([]string{"docker-compose", "--no-ansi", "-p", project, "-f", file}, args...)...); err != nil {
+	if err := h.Run(w.t.Context(), append([]string{"docker", "compose", "-p", project, "-f", file}, args...)...); err != nil {
 		w.t.Fatal(err)
 	}
 }
@@ -68,8 +68,8 @@ func TestCompose(t *testing.T) {
 		w.compose(a, "shop", "up", "-d")
 		w.has(b, "shop_app")
 		w.compose(b, "jobs", "up", "-d")
-		w.resolves(b, "jobs_job_1", "web", w.addr(a, "shop_web_1", "shop_app"))
-		w.resolves(a, "shop_web_1", "job", w.addr(b, "jobs_job_1", "shop_app"))
+		w.resolves(b, "jobs-job-1", "web", w.addr(a, "shop-web-1", "shop_app"))
+		w.resolves(a, "shop-web-1", "job", w.addr(b, "jobs-job-1", "shop_app"))
 		w.compose(a, "shop", "up", "-d", "--scale", "web=3")
 		w.soon(5*time.Second, "all of a service are known elsewhere", func(ctx context.Context) error {
 			said, err := w.Do(ctx, m, "resolve", "web", "--network", "shop_app")
@@ -130,7 +130,7 @@ func TestOneComposeFileOnTwoHosts(t *testing.T) {
 	t.Parallel()
 	w := docked(t)
 	a, b := w.Host(2), w.Host(3)
-	const compose = newer + "/bin/docker-compose -p shop -f /run/shop.yml "
+	const compose = "docker compose -p shop -f /run/shop.yml "
 	w.put(a, "/run/shop.yml", ordinaryProject)
 	w.put(b, "/run/shop.yml", ordinaryProject)
 	w.sh(a, compose+"up -d")

@@ -35,7 +35,7 @@ func TestComposeBehindUFW(t *testing.T) {
 	testenv.NeedTools(t, "ufw", "dnsmasq")
 	w := docked(t)
 	client, a, b := w.Host(1), w.Host(2), w.Host(3)
-	const compose = newer + "/bin/docker-compose -p home -f /run/home.yml "
+	const compose = "docker compose -p home -f /run/home.yml "
 	w.serve(client)
 	for _, h := range w.Workers() {
 		w.enableUFW(h)

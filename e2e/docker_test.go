@@ -29,6 +29,7 @@ type engines struct {
 // docked is a cluster of a manager and two workers, which run dockerd.
 func docked(t *testing.T, options ...string) engines {
 	t.Helper()
+	needDocker(t)
 	w := start(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{IPv6: true}})
 	return w.dock(w.Workers(), options...)
 }
@@ -36,14 +37,30 @@ func docked(t *testing.T, options ...string) engines {
 // dock starts dockerd on hosts, the first with options.
 func (w world) dock(hosts []*lab.Host, options ...string) engines {
 	w.t.Helper()
+	return w.dockWith(hosts, func(h *lab.Host) *dockerd.Engine {
+		if h != hosts[0] {
+			return dockerd.New(h)
+		}
+		return dockerd.New(h, options...)
+	})
+}
+
+// needDocker skips the test unless Docker is installed.
+func needDocker(t *testing.T) {
+	t.Helper()
 	if err := dockerd.Missing(); err != nil {
-		w.t.Skip(err)
+		t.Skip(err)
 	}
+}
+
+// dockWith starts the engine that newEngine returns for each host.
+func (w world) dockWith(hosts []*lab.Host, newEngine func(*lab.Host) *dockerd.Engine) engines {
+	w.t.Helper()
+	needDocker(w.t)
 	d := engines{w, map[*lab.Host]*dockerd.Engine{}}
 	g, ctx := errgroup.WithContext(w.t.Context())
 	for _, h := range hosts {
-		e := dockerd.New(h, options...)
-		options = nil
+		e := newEngine(h)
 		d.on[h] = e
 		w.touch(h)
 		w.t.Cleanup(func() {

@@ -125,6 +125,7 @@ func TestWorkloadsReachTheOutside(t *testing.T) {
 // Docker's own.
 func TestBesideDocker(t *testing.T) {
 	t.Parallel()
+	needDocker(t)
 	for _, first := range []string{"docker", "heddle"} {
 		t.Run(first+" first", func(t *testing.T) {
 			w, a, server := outside(t)

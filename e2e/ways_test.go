@@ -89,7 +89,7 @@ func (w world) typeWay(h *lab.Host, command string) {
 		"IMAGE job", "--cgroup '' --rootfs /run/root job /bin/sleep 1000",
 		"app-swarm IMAGE", "app-swarm --no-resolve-image busybox sleep 1000",
 		"IMAGE", "busybox sleep 1000", "PROGRAM", "sleep 1000",
-		"docker compose", newer+"/bin/docker-compose -f /run/compose.yml",
+		"docker compose", "docker compose -f /run/compose.yml",
 	).Replace(command)
 	if !strings.HasSuffix(command, "PROGRAM") {
 		w.sh(h, line)

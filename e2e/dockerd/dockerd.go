@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package dockerd runs Docker's engine on the hosts of a lab. It needs the programs dockerd,
-// containerd, runc and docker, as Debian's docker.io brings them.
+// Package dockerd runs Docker Engine on the hosts of a lab: by default the release that
+// tools/install-docker.sh unpacks, with the system's runc.
 package dockerd
 
 import (
@@ -28,10 +28,12 @@ const (
 	dataRoot = "/var/lib/heddle/docker" // on the lab's disk
 )
 
-// Missing is an error that names the package to install when the machine has no dockerd.
+// Missing returns an error if a program that the default engine needs is not installed.
 func Missing() error {
-	if _, err := exec.LookPath("dockerd"); err != nil {
-		return errors.New("dockerd is not installed; apt-get install docker.io")
+	for _, program := range []string{lab.DockerPrefix + "/usr/sbin/dockerd", "runc", "busybox"} {
+		if _, err := exec.LookPath(program); err != nil {
+			return fmt.Errorf("requires %s; `make test-all` installs it", program)
+		}
 	}
 	return nil
 }
@@ -40,6 +42,10 @@ func Missing() error {
 // disk; what Docker has in /run and /etc is the host's own.
 type Engine struct {
 	*rest.Client
+	// System selects the dockerd, containerd and CLI of the machine's docker.io package. Set it
+	// before Start.
+	System bool
+
 	host    *lab.Host
 	options []string
 	apart   bool   // in a mount namespace of its own
@@ -83,6 +89,7 @@ func (e *Engine) Start(ctx context.Context) error {
 		"dockerd", "--data-root=" + dataRoot, "--storage-driver=overlay2", "--bridge=none",
 		"--userland-proxy=false", "--cgroup-parent=" + e.group,
 	}, e.options...)
+	args = e.command(args)
 	if e.apart {
 		args = append([]string{"sh", "-c", apart, "sh"}, args...)
 	}
@@ -99,6 +106,14 @@ func (e *Engine) Start(ctx context.Context) error {
 			err, e.LogEnd(2000))
 	}
 	return nil
+}
+
+// command returns a command line that finds the programs of the selected Docker release.
+func (e *Engine) command(args []string) []string {
+	if e.System {
+		return append([]string{"env", "PATH=" + lab.SystemPath}, args...)
+	}
+	return args
 }
 
 // LogFile is where dockerd's output goes, on this machine.
@@ -188,7 +203,7 @@ func removeGroup(group string) error {
 // Do runs the program docker on the host and returns what it printed, without the last
 // newline.
 func (e *Engine) Do(ctx context.Context, args ...string) (string, error) {
-	out, err := e.host.Output(ctx, append([]string{"docker"}, args...)...)
+	out, err := e.host.Output(ctx, e.command(append([]string{"docker"}, args...))...)
 	return strings.TrimSpace(out), err
 }
 

@@ -8,6 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -16,8 +17,9 @@ func TestMain(m *testing.M) {
 }
 
 func TestContainersOutliveACrash(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes namespaces")
+	testenv.NeedRoot(t)
+	if err := dockerd.Missing(); err != nil {
+		t.Skip(err)
 	}
 	l, err := lab.New(t.Context(), t.Name(), lab.Config{})
 	if err != nil {

@@ -50,7 +50,7 @@ func newHost(l *Lab, n int, cfg Config) (*Host, error) {
 	for i := range cfg.Hosts {
 		hosts += fmt.Sprintf("%s n%d\n", addr4(i+1).Addr(), i+1)
 	}
-	path := "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+	path := dockerPath + ":" + SystemPath
 	if cfg.Bin != "" {
 		path = cfg.Bin + ":" + path
 	}

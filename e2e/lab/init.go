@@ -77,7 +77,7 @@ func (s *supervisor) run() {
 	s.env = []string{
 		"PATH=" + cfg.Path, "HOME=/root", "USER=root", "LANG=C.UTF-8", "TERM=" + os.Getenv("TERM"),
 		"GORACE=atexit_sleep_ms=0 log_path=" + filepath.Join(filepath.Dir(cfg.Data), raceLog),
-		"HOSTNAME=" + cfg.Name,
+		"HOSTNAME=" + cfg.Name, "DOCKER_CONFIG=" + dockerConfig,
 	}
 	s.tell(event{What: up})
 	for {
@@ -268,6 +268,9 @@ func makeHost(cfg setup) error {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
 			return err
 		}
+	}
+	if err := configureDockerCLI(); err != nil {
+		return err
 	}
 	for _, dir := range []string{"/etc", "/var/lib"} {
 		if err := mountPrivate(dir); err != nil {

@@ -82,6 +82,7 @@ func Leftovers(before, after map[string]int) (lines []string) {
 
 // Marked says whether a line of an inventory has a name that only heddle gives.
 func Marked(line string) bool {
+	line = strings.ReplaceAll(line, lab.DockerPrefix, "")
 	return strings.Contains(line, "heddle") || strings.Contains(line, "hd-") ||
 		strings.Contains(line, heldNamespace)
 }
