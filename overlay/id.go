@@ -97,17 +97,6 @@ func validateForm(what, name string) error {
 // OwnPrefix begins the names of the namespaces, links and tables that heddle makes for itself.
 const OwnPrefix = "heddle-"
 
-// ValidateNewName is ValidateName for what is made now: names that heddle uses itself are refused.
-// What has one already keeps it.
-func ValidateNewName(what, name string) error {
-	if strings.HasPrefix(name, OwnPrefix) {
-		return Errorf(Invalid,
-			"%s name %q is not possible: heddle names what is its own %s…; choose another", what,
-			name, OwnPrefix)
-	}
-	return ValidateName(what, name)
-}
-
 // Find resolves ref among things that have an ID and a name: a name first, then an ID, then
 // a unique prefix of an ID. what is the word for the thing, for the message.
 func Find[T any](what, ref string, things []T, key func(T) (id, name string)) (T, error) {

@@ -196,7 +196,7 @@ func (s NetworkSpec) ValidateNew() error {
 		return Errorf(Invalid, "host_ipv4 and host_ipv6 are addresses of one host, "+
 			"and network %q is on every node; leave them out, or --scope cluster", s.Name)
 	}
-	return cmp.Or(ValidateNewName("network", s.Name), s.Validate())
+	return s.Validate()
 }
 
 // validateForeign checks what the driver's program is not asked about. Whether there is one is

@@ -32,6 +32,10 @@ namespace. A workload that is attached already gets a further interface where it
 without --netns, --pid or --host, heddle makes the namespace /run/netns/NAME and removes it
 at detach. When attach has returned, the other nodes of the network know the workload.
 
+Repeat --network to attach several networks; if one fails, none is added. Each --ip and --ip6
+applies to the network that contains the address, and --publish to the network that provides
+the default route.
+
 A container of Docker or Podman (--container) stays attached until it is removed: each time it
 starts it has the same addresses again. Without NAME the workload has the container's name.
 
@@ -39,6 +43,7 @@ A virtual machine (--tap) gets a tap on this host, and its addresses by DHCP. It
 the MAC that is printed. One of that name on another node is taken over, with its addresses.`,
 		Example: `  heddle attach web --network blue
   heddle attach db --network blue --pid 4711 --ip 10.64.0.7
+  heddle attach proxy --network front --network back
   heddle attach --container web --network blue
   heddle attach vm1 --network blue --tap tap0`,
 	}
@@ -51,40 +56,41 @@ the MAC that is printed. One of that name on another node is taken over, with it
 	c.target.hostLetter(cmd.Flags())
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print the endpoint's ID alone")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		r, err := f.request(cmd, strings.Join(args, ""))
-		if err == nil && (r.Netns != "" || r.PID != 0) {
+		requests, err := f.requests(c, cmd, strings.Join(args, ""))
+		if err == nil && (f.r.Netns != "" || f.r.PID != 0) {
 			err = c.target.needsHost("attach with --netns or --pid")
 		}
 		if err != nil {
 			return err
 		}
-		e, err := c.attach(cmd, r)
-		if err != nil {
-			return err
+		attached, err := c.attachAll(cmd, requests)
+		for _, e := range attached {
+			if quiet {
+				c.printf("%s\n", e.ID)
+			} else {
+				c.printf("%s\n", endpointLine(e))
+			}
 		}
-		if quiet {
-			c.printf("%s\n", e.ID)
-			return nil
-		}
-		c.printf("%s\n", endpointLine(e))
-		return nil
+		return err
 	}
 	return cmd
 }
 
 // attachFlags are the flags that attach, run and network connect share.
 type attachFlags struct {
-	r       overlay.AttachRequest
-	labels  []pair[string]
-	publish [][]overlay.Publish
-	health  healthFlags
-	command string // of the health
+	r         overlay.AttachRequest
+	networks  []string
+	ips, ips6 []netip.Addr
+	labels    []pair[string]
+	publish   [][]overlay.Publish
+	health    healthFlags
+	command   string // of the health
 }
 
 func (f *attachFlags) add(cmd *cobra.Command) {
 	fs := cmd.Flags()
-	word(fs, &f.r.Network, "network", "network", "network to attach to, by name or ID (required)",
-		nonEmpty)
+	repeated(fs, &f.networks, "network", "network", "network to attach to, by name or ID; required",
+		trimmed(nonEmpty))
 	f.addPlace(cmd)
 	word(fs, &f.r.Netns, "netns", "path|name",
 		"namespace of the workload; a name is of one in /run/netns", parseNetns)
@@ -94,8 +100,10 @@ func (f *attachFlags) add(cmd *cobra.Command) {
 // addPlace adds the flags that say what a workload's place in a network is like.
 func (f *attachFlags) addPlace(cmd *cobra.Command) {
 	fs := cmd.Flags()
-	word(fs, &f.r.IP, "ip", "ip", "IPv4 address; default a free one", overlay.ParseAddr)
-	word(fs, &f.r.IP6, "ip6", "ip", "IPv6 address; default a free one", overlay.ParseAddr)
+	repeated(fs, &f.ips, "ip", "ip", "IPv4 address, one for each network; default a free one",
+		trimmed(overlay.ParseAddr))
+	repeated(fs, &f.ips6, "ip6", "ip", "IPv6 address, one for each network; default a free one",
+		trimmed(overlay.ParseAddr))
 	word(fs, &f.r.MAC, "mac", "mac", "MAC address; default a random one", parseMAC)
 	wordList(fs, &f.r.Aliases, "alias", "name", "further name of the workload in the network",
 		parseAlias)
@@ -123,10 +131,11 @@ func (f *attachFlags) addPlace(cmd *cobra.Command) {
 		"through the one with the highest `number`, then through the first by name")
 }
 
-// request is what the flags ask for.
+// request returns the request for a single network.
 func (f *attachFlags) request(cmd *cobra.Command, name string) (overlay.AttachRequest, error) {
 	f.r.Name, f.r.Labels, f.r.Publish = name, toMap(f.labels),
 		overlay.Singly(slices.Concat(f.publish...))
+	f.r.Network, f.r.IP, f.r.IP6 = lastOf(f.networks), lastOf(f.ips), lastOf(f.ips6)
 	if f.r.Network == "" {
 		return f.r, usagef(cmd, "%s needs a network; add --network, `heddle network ls` lists them",
 			verb(cmd))

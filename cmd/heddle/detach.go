@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -11,18 +12,26 @@ import (
 
 func detachCmd(c *cli) *cobra.Command {
 	var r overlay.DetachRequest
+	var networks []string
 	cmd := &cobra.Command{
 		Use: "detach NAME", Short: "Take a workload off its networks", Args: oneArg("NAME"),
 		Long: `Take a workload off its networks. What is in a service leaves first: when the other nodes send
 it nothing new, its connections have a grace, and it goes when the last of them has ended. A
 second detach with a shorter grace cuts that short.`,
 	}
-	word(cmd.Flags(), &r.Network, "network", "network",
-		"network to leave, by name or ID; default all", nonEmpty)
+	repeated(cmd.Flags(), &networks, "network", "network",
+		"network to leave, by name or ID; default all", trimmed(nonEmpty))
 	addGrace(cmd, &r.Grace)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r.Name = args[0]
-		err := c.detach(cmd, r)
+		if len(networks) == 0 {
+			networks = []string{""}
+		}
+		var failures []error
+		for _, r.Network = range unique(networks) {
+			failures = append(failures, c.detach(cmd, r))
+		}
+		err := errors.Join(failures...)
 		if err == nil {
 			c.printf("%s\n", r.Name)
 		}

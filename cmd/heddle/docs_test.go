@@ -19,7 +19,7 @@ func TestDocs(t *testing.T) {
 	b.WriteString("# heddle on the command line\n\n" +
 		"Written from the program by `go test ./cmd/heddle -update`; change the text there.\n\n" +
 		"Flags stand before or after arguments. A network, node, endpoint or service is named by name, ID or the beginning of its ID.\n" +
-		"Networks and workloads get no names that begin with heddle-, which are heddle's own. Flags for addresses and subnets take several\n" +
+		"If a single-value flag is repeated, the last value is used and a warning is printed. Flags for addresses and subnets take several\n" +
 		"with commas between them.\n" +
 		"Exit codes: 0 done, 1 failed, 2 a command line that can't be meant; `run` ends with its command's. Every error is one line on stderr.\n")
 	root := (&cli{env: func(string) string { return "" }}).root()

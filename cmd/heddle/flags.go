@@ -14,6 +14,8 @@ type flagValue struct {
 	set  func(text string) error
 	kind string // shown in the help as the value's place
 	text string
+	// replacedKeys is nil unless the flag accepts several values.
+	replacedKeys func() []string
 }
 
 func (f *flagValue) String() string { return f.text }
@@ -43,16 +45,19 @@ func parsed[T any](
 func word[T any](
 	fs *pflag.FlagSet, to *T, name, kind, help string, parse func(option, s string) (T, error),
 ) {
-	parsed(fs, to, name, kind, help, func(option, s string) (T, error) {
-		return parse(option, strings.TrimSpace(s))
-	})
+	parsed(fs, to, name, kind, help, trimmed(parse))
+}
+
+// trimmed returns a parser that ignores white space around the value.
+func trimmed[T any](parse func(option, s string) (T, error)) func(option, s string) (T, error) {
+	return func(option, s string) (T, error) { return parse(option, strings.TrimSpace(s)) }
 }
 
 // wordList adds a flag for several of them: behind commas, or each in a flag of its own.
 func wordList[T any](
 	fs *pflag.FlagSet, to *[]T, name, kind, help string, parse func(option, s string) (T, error),
 ) {
-	fs.Var(&flagValue{kind: kind, set: func(s string) error {
+	fs.Var(&flagValue{kind: kind, replacedKeys: replacedKeys(name, to), set: func(s string) error {
 		all, err := each(parse)("--"+name, s)
 		*to = append(*to, all...)
 		return err
@@ -87,7 +92,7 @@ func repeatedP[T any](
 	fs *pflag.FlagSet, to *[]T, name, letter, kind, help string,
 	parse func(option, s string) (T, error),
 ) {
-	fs.VarP(&flagValue{kind: kind, set: func(s string) error {
+	fs.VarP(&flagValue{kind: kind, replacedKeys: replacedKeys(name, to), set: func(s string) error {
 		v, err := parse("--"+name, s)
 		*to = append(*to, v)
 		return err
@@ -146,11 +151,6 @@ func parseMAC(option, s string) (overlay.MAC, error) {
 
 func parseName(what string) func(option, s string) (string, error) {
 	return func(_, s string) (string, error) { return s, overlay.ValidateName(what, s) }
-}
-
-// parseNewName reads the name that a thing is to have from now on.
-func parseNewName(what string) func(option, s string) (string, error) {
-	return func(_, s string) (string, error) { return s, overlay.ValidateNewName(what, s) }
 }
 
 func parseRole(option, s string) (overlay.Role, error) {

@@ -50,6 +50,7 @@ const (
 func (c *cli) run(ctx context.Context, args []string) int {
 	root := c.root()
 	root.SetArgs(args)
+	c.warnOfRepeatedFlags(root, args)
 	defer c.target.hangUp()
 	err := root.ExecuteContext(ctx)
 	if err == nil {

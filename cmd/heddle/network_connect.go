@@ -18,12 +18,12 @@ func networkConnect(c *cli) *cobra.Command {
 	f.addPlace(cmd)
 	tapFlags(cmd.Flags(), &f.r.Tap)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		f.r.Network, f.r.Connect = args[0], true
-		r, err := f.request(cmd, args[1])
+		f.networks, f.r.Connect = args[:1], true
+		requests, err := f.requests(c, cmd, args[1])
 		if err != nil {
 			return err
 		}
-		e, err := c.attach(cmd, r)
+		e, err := c.attach(cmd, requests[0])
 		if err == nil {
 			c.printf("%s\n", endpointLine(e))
 		}

@@ -27,7 +27,7 @@ the first subnet that has one.`,
   heddle network update blue --allow-address 10.20.0.50 --allow-source 192.168.50.0/24`,
 	}
 	fs := cmd.Flags()
-	word(fs, &name, "name", "name", "name to have from now on", parseNewName("network"))
+	word(fs, &name, "name", "name", "name to have from now on", parseName("network"))
 	repeated(fs, &f.labels, "label", "key=value", "label to set", parseLabel)
 	repeated(fs, &drop, "label-rm", "key", "label to take away", nonEmpty)
 	f.addressFlags(fs)

@@ -60,21 +60,23 @@ stand before the command; what is behind it is its own.`,
 		if name == "" {
 			name = workloadName(args[0], os.Getpid())
 		}
-		r, err := f.request(cmd, name)
+		f.r.Session = os.Getpid() // when this process is gone, the daemon detaches
+		requests, err := f.requests(c, cmd, name)
 		if err != nil {
 			return err
 		}
-		r.Session = os.Getpid() // when this process is gone, the daemon detaches
 		program, err := exec.LookPath(args[0])
 		if err != nil {
 			return startError(args[0], err)
 		}
-		e, err := c.attach(cmd, r)
+		attached, err := c.attachAll(cmd, requests)
 		if err != nil {
 			return err
 		}
-		code, err := c.runIn(cmd.Context(), cmp.Or(e.Namespace, hostNetwork), program, args)
-		c.detachAfter(cmd, e)
+		code, err := c.runIn(cmd.Context(), cmp.Or(attached[0].Namespace, hostNetwork), program, args)
+		for _, e := range attached {
+			c.detachAfter(cmd, e)
+		}
 		if err != nil {
 			return err
 		}
@@ -93,7 +95,7 @@ func (f *attachFlags) checkCommand(cmd *cobra.Command, args []string) error {
 		return usagef(cmd, "run needs a command, as in heddle run --network blue ping 10.64.0.2")
 	}
 	network := func(a string) bool { return strings.HasPrefix(a, "--network") }
-	if f.r.Network == "" && slices.ContainsFunc(args, network) {
+	if len(f.networks) == 0 && slices.ContainsFunc(args, network) {
 		return usagef(cmd, "--network stands behind %s, whose flag it would be; "+
 			"write heddle run --network NETWORK %s …", args[0], args[0])
 	}
@@ -135,7 +137,7 @@ func workloadName(command string, pid int) string {
 	const longest = 63
 	suffix := "-" + strconv.Itoa(pid)
 	base := strings.TrimLeft(notInName.ReplaceAllString(filepath.Base(command), "-"), "_.-")
-	if base == "" || strings.HasPrefix(base+suffix, overlay.OwnPrefix) {
+	if base == "" {
 		base = "run"
 	}
 	return base[:min(len(base), longest-len(suffix))] + suffix

@@ -8,6 +8,7 @@ package oracle
 import (
 	"context"
 	"os"
+	"regexp"
 	"strings"
 
 	"github.com/heddle-net/heddle/e2e/lab"
@@ -67,11 +68,13 @@ func in(ns string, args ...string) []string {
 	return append([]string{"ip", "netns", "exec", ns}, args...)
 }
 
+var ownNamespace = regexp.MustCompile(`^heddle-([0-9a-f]{12}|wg)$`)
+
 // overlays are the names of the namespaces that heddle has for networks on a host.
 func overlays(h *lab.Host) (names []string, err error) {
 	files, err := os.ReadDir(h.Path("/run/netns"))
 	for _, f := range files {
-		if strings.HasPrefix(f.Name(), "heddle-") {
+		if ownNamespace.MatchString(f.Name()) {
 			names = append(names, f.Name())
 		}
 	}

@@ -13,19 +13,14 @@ import (
 // endpoints are this node's own.
 type endpoints map[overlay.EndpointID]*endpoint
 
-// target is where a workload is attached, or nil, and whether the node has had one of that name at
-// all.
-func (all endpoints) target(workload string) (t *target, had bool) {
+// target returns where a workload is attached, or nil.
+func (all endpoints) target(workload string) *target {
 	for _, e := range all {
-		if e.Workload != workload {
-			continue
-		}
-		had = true
-		if e.state != overlay.EndpointLost && e.leaving == nil {
-			t = &target{Place: e.place(), session: e.PID, start: e.Started}
+		if e.Workload == workload && e.state != overlay.EndpointLost && e.leaving == nil {
+			return &target{Place: e.place(), session: e.PID, start: e.Started}
 		}
 	}
-	return t, had
+	return nil
 }
 
 // changing is the end of what is being done with a workload in a network, or nil.

@@ -189,17 +189,27 @@ func TestAWorkloadIsInOnePlace(t *testing.T) {
 	}
 }
 
-// A container is called what its engine calls it, and what has a name of heddle's own already keeps
-// it.
-func TestANameThatIsThere(t *testing.T) {
+// Only a name whose namespace would be one of heddle's own is refused.
+func TestNamesWithHeddlePrefix(t *testing.T) {
 	w := newWorld()
+	w.size = 8
 	a, _ := start(t, w)
-	r := overlay.AttachRequest{Name: "heddle-web", Network: "blue", PID: 7, Container: overlay.ContainerRef{Engine: "/docker.sock", ID: "c1"}}
-	if _, err := a.Attach(t.Context(), r); err != nil {
-		t.Fatal(err)
+	for _, r := range []overlay.AttachRequest{
+		{Name: "heddle-web", Network: "blue"},
+		{Name: "heddle-wg0", Network: "blue"},
+		{Name: "heddle-wg", Network: "blue", PID: 7},
+	} {
+		if _, err := a.Attach(t.Context(), r); err != nil {
+			t.Errorf("attach %s: %v", r.Name, err)
+		}
 	}
-	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: r.Name, Network: "blue"}); err != nil {
-		t.Errorf("attached again: %v", err)
+	for _, r := range []overlay.AttachRequest{
+		{Name: "heddle-b10000000000", Network: "blue"},
+		{Name: "x", Network: "blue", Netns: "/var/run/netns/./heddle-wg"},
+	} {
+		if _, err := a.Attach(t.Context(), r); overlay.KindOf(err) != overlay.Invalid {
+			t.Errorf("attach %+v: got %v, want an invalid request", r, err)
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"path"
 	"regexp"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -30,14 +31,8 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 		a.noticeGone(ctx, r.Name)
 	}
 	var there *target
-	had := false
-	if err := a.do(ctx, func(st *state) { there, had = st.endpoints.target(r.Name) }); err != nil {
+	if err := a.do(ctx, func(st *state) { there = st.endpoints.target(r.Name) }); err != nil {
 		return t, err
-	}
-	if !had && r.Container.ID == "" { // a container has the name that its engine knows
-		if err := overlay.ValidateNewName("workload", r.Name); err != nil {
-			return t, err
-		}
 	}
 	switch {
 	case there == nil && r.Connect:
@@ -63,6 +58,9 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 	default:
 		t.Make = r.Name
 		t.NS.Path = datapath.Namespace{Name: r.Name}.NS().Path
+		if ours(t.NS.Path) {
+			return t, overlay.Errorf(overlay.Invalid, "cannot create namespace %s: heddle reserves that name for its own use; choose another workload name, or pass an existing namespace with --netns", t.NS.Path)
+		}
 	}
 	if err := shareNamespace(ctx, a, &t, r); err != nil {
 		return t, err
@@ -115,8 +113,9 @@ func (c *common) lookAt(t *target, r overlay.AttachRequest) (err error) {
 // processNS is the path of the network namespace of a process.
 func processNS(pid int) string { return fmt.Sprintf("/proc/%d/ns/net", pid) }
 
-// ours says whether a namespace is one in which heddle keeps what is its own.
-func ours(path string) bool { return ownNamespace.MatchString(path) }
+// ours reports whether a path is reserved for the namespace of a network or of the WireGuard
+// devices.
+func ours(ns string) bool { return ownNamespace.MatchString(path.Clean(ns)) }
 
 var ownNamespace = regexp.MustCompile(
-	"^" + datapath.Namespace{Name: overlay.OwnPrefix}.NS().Path + "([0-9a-f]{12}|wg)$")
+	"^(/var)?" + datapath.Namespace{Name: overlay.OwnPrefix}.NS().Path + "([0-9a-f]{12}|wg)$")
