@@ -9,7 +9,6 @@ import (
 	"context"
 	"os"
 	"regexp"
-	"strings"
 
 	"github.com/heddle-net/heddle/e2e/lab"
 )
