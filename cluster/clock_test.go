@@ -19,9 +19,19 @@ func (h *host) asksOnly(m *host) {
 func TestAllCertificatesHaveExpired(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
+	// The leader's clock jumps last, because that makes it compare the clocks.
 	for _, h := range hosts {
-		h.clock.Store(int64(100 * day))
+		if h != l {
+			h.clock.Store(int64(100 * day))
+		}
+	}
+	l.clock.Store(int64(100 * day))
+	for _, h := range hosts {
 		h.client.Close()
+		g, err := api.Greet(t.Context(), l.cred, h.id.Node, h.port.Addr())
+		if err != nil || g.Ahead.Abs() > time.Minute {
+			t.Errorf("%s: clock is ahead of the leader's by %v, want about 0: %v", h.name, g.Ahead, err)
+		}
 	}
 	for i, h := range hosts {
 		if !h.cred.NeedsRenewal() {

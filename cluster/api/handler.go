@@ -115,7 +115,11 @@ func (h *Handler) Close() {
 	}
 }
 
-func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) { h.mux.ServeHTTP(w, r) }
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	// Greet compares this header with the caller's Credentials.Now, so it must use the same clock.
+	w.Header().Set("Date", h.Credentials.Now().UTC().Format(http.TimeFormat))
+	h.mux.ServeHTTP(w, r)
+}
 
 type peerKey struct{}
 
