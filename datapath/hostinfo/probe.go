@@ -69,7 +69,9 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 // Way is how a namespace sends to an address.
 type Way struct {
 	Link string // "" where a route drops it, or there is none
-	Sink string // the kind of a route that drops it, as ip-route(8) has it
+	Sink string // blackhole, unreachable or prohibit, if a route or routing rule drops the packets
+	// SinkRoute is the dropping route in ip-route(8) syntax. It is empty for a routing rule.
+	SinkRoute string `json:",omitempty"`
 }
 
 // WayTo asks the routing of a namespace.
@@ -80,11 +82,13 @@ func (t Tracer) WayTo(ns datapath.NS, a netip.Addr) (w Way, err error) {
 	}
 	defer c.Close()
 	r, err := c.RouteTo(a)
-	if err != nil {
-		return w, fmt.Errorf("look up the route to %s: %w", a, err)
+	if w.Sink = sinkKind(r, err); w.Sink != "" && a.IsValid() {
+		routes, err := c.Routes()
+		w.SinkRoute = sinkRoute(routes, w.Sink, a)
+		return w, err
 	}
-	if w.Sink = sinkKinds[r.Kind]; w.Sink != "" {
-		return w, nil
+	if err != nil {
+		return Way{}, fmt.Errorf("look up the route to %s: %w", a, err)
 	}
 	links, err := c.Links()
 	for _, l := range links {

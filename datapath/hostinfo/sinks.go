@@ -1,6 +1,8 @@
 package hostinfo
 
 import (
+	"errors"
+	"fmt"
 	"net/netip"
 
 	"golang.org/x/sys/unix"
@@ -20,6 +22,36 @@ type Sink struct {
 var sinkKinds = map[byte]string{
 	unix.RTN_BLACKHOLE: "blackhole", unix.RTN_UNREACHABLE: "unreachable",
 	unix.RTN_PROHIBIT: "prohibit",
+}
+
+// sinkKind returns the type of the route or rule that dropped a route lookup, or "". The kernel
+// reports each type as an error code instead of returning the route.
+func sinkKind(r rtnl.Route, err error) string {
+	switch {
+	case errors.Is(err, unix.EINVAL):
+		r.Kind = unix.RTN_BLACKHOLE
+	case errors.Is(err, unix.EHOSTUNREACH):
+		r.Kind = unix.RTN_UNREACHABLE
+	case errors.Is(err, unix.EACCES):
+		r.Kind = unix.RTN_PROHIBIT
+	}
+	return sinkKinds[r.Kind]
+}
+
+// sinkRoute returns the most specific route of a type that covers an address, in ip-route(8)
+// syntax, or "" if there is none.
+func sinkRoute(routes []rtnl.Route, kind string, a netip.Addr) (route string) {
+	bits := -1
+	for _, r := range routes {
+		if sinkKinds[r.Kind] != kind || !r.Prefix.Contains(a) || r.Prefix.Bits() <= bits {
+			continue
+		}
+		bits, route = r.Prefix.Bits(), fmt.Sprint(kind, " ", r.Prefix)
+		if r.Table != unix.RT_TABLE_MAIN {
+			route += fmt.Sprint(" table ", r.Table)
+		}
+	}
+	return route
 }
 
 // Sinks are the routes of others in a namespace by which nothing gets to some of the addresses in

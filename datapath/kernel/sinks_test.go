@@ -5,9 +5,11 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
 )
 
 // Routes that drop what is for 10.61.0.0/24 and fd00:61::/64, which a link has.
@@ -37,6 +39,33 @@ func TestSinks(t *testing.T) {
 			t.Errorf("%v: %v, %v; want %s", tt.route, got, err, tt.want)
 		}
 		ip(t, ns.Path, append([]string{"route", "del"}, tt.route...)...)
+	}
+}
+
+// The kernel answers a route lookup with a different error for each type of dropping route.
+func TestWayToNamesTheDroppingRoute(t *testing.T) {
+	h := underlay(t, 1)[0]
+	ns := h.Workload(t, "web")
+	ip(t, ns.Path, "link", "set", "lo", "up")
+	ip(t, ns.Path, "rule", "add", "to", "10.64.0.0/16", "lookup", "100")
+	for _, tt := range []struct{ add, to, kind, route string }{
+		{"route add blackhole 10.0.0.0/8", "10.61.0.9", "blackhole", "blackhole 10.0.0.0/8"},
+		{"route add blackhole 10.61.0.8/29", "10.61.0.9", "blackhole", "blackhole 10.61.0.8/29"},
+		{"route add unreachable 10.62.0.9", "10.62.0.9", "unreachable", "unreachable 10.62.0.9/32"},
+		{"route add prohibit 10.64.0.0/16 table 100", "10.64.0.1", "prohibit", "prohibit 10.64.0.0/16 table 100"},
+		{"route add prohibit fd00:61::/80", "fd00:61::9", "prohibit", "prohibit fd00:61::/80"},
+		{"route add blackhole fd00:62::9", "fd00:62::9", "blackhole", "blackhole fd00:62::9/128"},
+		{"route add unreachable fd00:63::/64", "fd00:63::9", "unreachable", "unreachable fd00:63::/64"},
+		{"rule add to 192.0.2.0/24 blackhole", "192.0.2.1", "blackhole", ""},
+	} {
+		ip(t, ns.Path, strings.Fields(tt.add)...)
+		got, err := hostinfo.Tracer{Host: h.Host}.WayTo(ns, netip.MustParseAddr(tt.to))
+		if want := (hostinfo.Way{Sink: tt.kind, SinkRoute: tt.route}); got != want || err != nil {
+			t.Errorf("after ip %s: got %+v, %v; want %+v", tt.add, got, err, want)
+		}
+	}
+	if got, _ := (hostinfo.Tracer{Host: h.Host}).WayTo(ns, netip.MustParseAddr("198.51.100.1")); got != (hostinfo.Way{}) {
+		t.Errorf("without a route: got %+v", got)
 	}
 }
 

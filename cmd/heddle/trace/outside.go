@@ -67,8 +67,7 @@ func (r Reading) hostRoute(probe tracing.Passage) tracing.Stage {
 			"gateway to it, or a rule of the host drops it", r.Out.Link, r.Other.Addr)
 		s.Mend = fmt.Sprintf("ip neigh show dev %s   # FAILED is who does not answer", r.Out.Link)
 	case r.Out.Sink != "":
-		s.Found, s.Verdict = "a "+r.Out.Sink+" route drops it", overlay.Problem
-		s.Mend = fmt.Sprintf("ip route del %s %s", r.Out.Sink, r.Other.Addr)
+		s = dropped(s, r.Out, "")
 	case r.Out.Link == "lo":
 		s.Found = "the address is this host's own"
 	case r.Out.Link == "":

@@ -228,6 +228,20 @@ func (r Reading) firewall(out bool) tracing.Stage {
 	return s
 }
 
+// dropped returns the stage with the route or routing rule that drops its packets. enter is the
+// command prefix that enters the namespace.
+func dropped(s tracing.Stage, w hostinfo.Way, enter string) tracing.Stage {
+	s.Verdict = overlay.Problem
+	if w.SinkRoute == "" {
+		s.Found = fmt.Sprintf("dropped by a routing rule of type %s", w.Sink)
+		s.Mend = enter + "ip rule show   # or ip -6 rule show; delete the rule of that type"
+		return s
+	}
+	s.Found = fmt.Sprintf("dropped by the route `%s`", w.SinkRoute)
+	s.Mend = enter + "ip route del " + w.SinkRoute
+	return s
+}
+
 func (r Reading) route() tracing.Stage {
 	s := r.stage("route", fmt.Sprintf("%s by %s", r.Other.Addr, r.Here.Link))
 	mend := fmt.Sprintf("%sip route replace %s dev %s", r.Here.Enter, r.Other.Addr, r.Here.Link)
@@ -235,8 +249,7 @@ func (r Reading) route() tracing.Stage {
 	case r.Here.State != "up": // without its interface it has none
 		s.Found, s.Verdict = "none while the interface is not up", ""
 	case r.Way.Sink != "":
-		s.Found, s.Verdict = "a "+r.Way.Sink+" route drops it", overlay.Problem
-		s.Mend = fmt.Sprintf("%sip route del %s %s", r.Here.Enter, r.Way.Sink, r.Other.Addr)
+		s = dropped(s, r.Way, r.Here.Enter)
 	case r.Way.Link == "":
 		s.Found, s.Verdict = "there is none", overlay.Problem
 		s.Mend = mend
@@ -304,8 +317,7 @@ func (r Reading) underlay() tracing.Stage {
 		s.Found, s.Verdict = "it is not known where "+r.Peer+" takes frames", overlay.Problem
 		s.Mend = "heddle doctor   # on " + r.Peer
 	case r.Out.Sink != "":
-		s.Found, s.Verdict = "a "+r.Out.Sink+" route drops it", overlay.Problem
-		s.Mend = fmt.Sprintf("ip route del %s %s", r.Out.Sink, r.VTEP)
+		s = dropped(s, r.Out, "")
 	case r.Out.Link == "":
 		s.Found, s.Verdict = "there is no route", overlay.Problem
 	case r.Encrypted:
