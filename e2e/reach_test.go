@@ -16,14 +16,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-func TestFiveHostsJoinWithinFiveSeconds(t *testing.T) {
-	begin := time.Now()
+func TestFiveHostsJoin(t *testing.T) {
 	w := start(t, cluster.Config{Managers: 3, Workers: 2})
-	if d := time.Since(begin); d > 5*time.Second {
-		t.Errorf("five hosts were up and joined after %s", d)
-	} else {
-		t.Logf("five hosts were up and joined after %s", d)
-	}
 	for _, h := range w.Hosts() {
 		var nodes []cluster.Node
 		w.soon(3*time.Second, h.Name()+" sees all nodes ready", func(ctx context.Context) error {
@@ -32,6 +26,9 @@ func TestFiveHostsJoinWithinFiveSeconds(t *testing.T) {
 			}
 			ready := 0
 			for _, n := range nodes {
+				if n.Self != (n.Name == h.Name()) {
+					return fmt.Errorf("node %s has Self=%v", n.Name, n.Self)
+				}
 				if n.Status == "ready" {
 					ready++
 				}

@@ -12,6 +12,7 @@ import (
 
 type Node struct {
 	ID, Name, Addr, Role, Status, Availability, ManagerStatus, Version string
+	Self                                                               bool
 }
 
 type Network struct {

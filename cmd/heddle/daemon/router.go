@@ -190,6 +190,19 @@ func (r router) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	return all, nil
 }
 
+// Nodes returns the managers' list of nodes, with this node marked.
+func (r router) Nodes(ctx context.Context) ([]overlay.NodeRow, error) {
+	m, err := r.own.joined()
+	if err != nil {
+		return nil, err
+	}
+	all, err := r.Client.Nodes(ctx)
+	for i := range all {
+		all[i].Self = all[i].ID == m.cred.Identity().Node
+	}
+	return all, err
+}
+
 // UpdateNode has this node change where it is, and the managers change the rest.
 func (r router) UpdateNode(
 	ctx context.Context, ref string, u overlay.NodeUpdate,
