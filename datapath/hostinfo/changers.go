@@ -2,6 +2,7 @@ package hostinfo
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -69,7 +70,22 @@ func (h *Host) Changers(ctx context.Context, spaces []datapath.NS) ([]Changer, e
 	}
 	mu.Lock()
 	defer mu.Unlock()
-	return begun.changers(by), nil
+	return begun.changers(by, h.inodes(append(slices.Clip(spaces), datapath.NS{}))), nil
+}
+
+// inodes returns the inode numbers of those namespaces that exist.
+func (h *Host) inodes(spaces []datapath.NS) (out []uint64) {
+	for _, ns := range spaces {
+		f, err := h.places.Open(ns)
+		if err != nil {
+			continue
+		}
+		if inode, err := netns.InodeOf(f); err == nil {
+			out = append(out, inode)
+		}
+		f.Close()
+	}
+	return out
 }
 
 // deletions are the notifications among which deletions are.
@@ -122,6 +138,7 @@ type processes map[int]process
 type process struct {
 	parent  int
 	command string // its words, each with a NUL behind it
+	netns   uint64 // inode of its network namespace; 0 if that could not be read
 }
 
 const (
@@ -151,6 +168,7 @@ func processesUntil(ctx context.Context) (processes, error) {
 		young = slices.DeleteFunc(young, func(pid int) bool {
 			p, there := readProcess(pid)
 			if there && p.command != "" {
+				p.netns = cmp.Or(p.netns, out[pid].netns) // it may have just exited
 				out[pid] = p
 			}
 			return !there
@@ -184,6 +202,7 @@ func readProcess(pid int) (p process, there bool) {
 	p.parent, _ = strconv.Atoi(words[1])
 	command, err := os.ReadFile(dir + "/cmdline")
 	p.command = string(command)
+	p.netns, _ = netns.Inode(dir + "/ns/net")
 	return p, err == nil
 }
 
@@ -192,10 +211,10 @@ var tools = []string{
 	"ip", "bridge", "nft", "iptables", "ip6tables", "iptables-restore", "ip6tables-restore", "tc",
 }
 
-// changers are the programs behind deletions by some port IDs of netlink, which are process IDs
-// mostly. The kernel leaves out that of who deletes a forwarding entry or a namespace: it is taken
-// for one of the tools.
-func (all processes) changers(ports []int) (out []Changer) {
+// changers returns the processes behind the netlink port IDs of deletions, which are usually PIDs.
+// The kernel omits the port ID when an FDB entry or a namespace is deleted. Such a deletion is
+// attributed to the networking tools that ran in one of the watched namespaces.
+func (all processes) changers(ports []int, watched []uint64) (out []Changer) {
 	unknown := !slices.ContainsFunc(ports, func(port int) bool {
 		_, err := os.Stat("/proc/" + strconv.Itoa(port))
 		_, seen := all[port]
@@ -203,7 +222,7 @@ func (all processes) changers(ports []int) (out []Changer) {
 	})
 	for pid, p := range all {
 		program, _, _ := strings.Cut(p.command, "\x00")
-		if unknown && slices.Contains(tools, filepath.Base(program)) {
+		if unknown && slices.Contains(watched, p.netns) && slices.Contains(tools, filepath.Base(program)) {
 			ports = append(ports, pid)
 		}
 	}
