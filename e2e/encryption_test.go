@@ -105,7 +105,9 @@ func TestWithoutEncryptionThereIsNoAttach(t *testing.T) {
 		t.Fatal(err)
 	}
 	if strings.Contains(w.ok(c, "node", "inspect", c.Name()), "kernel") {
-		t.Skip("this kernel has WireGuard, which can't be taken from it")
+		// The kernel's WireGuard cannot be taken away, and does not need /dev/net/tun.
+		w.reaches(a, "a", w.attach(c, "c", "sealed"))
+		return
 	}
 	w.attach(c, "p", "plain")
 	w.refused(c, 1, []string{"WireGuard", "/dev/net/tun"}, "attach", "c", "--network", "sealed")

@@ -259,13 +259,22 @@ func TestWireGuardPortIsTaken(t *testing.T) {
 	becomes(t, "the device", func() bool { return n.loop.Wait(t.Context(), gen, datapathtest.Tunnels.Owner) == nil })
 }
 
+// startUserspace starts two hosts that use wireguard-go even if the kernel has WireGuard.
+func startUserspace(t *testing.T) *sealed {
+	hosts := underlay(t, 2)
+	for _, h := range hosts {
+		h.links.UserspaceWireGuard = true
+	}
+	return startSealed(t, hosts)
+}
+
 // A process that hangs is replaced.
 func TestProcessHangs(t *testing.T) {
-	s := startSealed(t, underlay(t, 2))
+	s := startUserspace(t)
 	n := s.nodes[0]
 	p, there := wireguard.Find(n.o.Tunnel(0))
 	if !there {
-		t.Skip("this kernel has WireGuard: there is no process")
+		t.Fatal("no wireguard-go process is running")
 	}
 	running := n.links.Reap()
 	if !slices.Contains(running, p.PID) || slices.Contains(running, -1) { // which is all children, whoever waits for them
@@ -290,12 +299,12 @@ func TestProcessHangs(t *testing.T) {
 
 // A process that carries packets while it owes an answer does not hang.
 func TestASlowProcessLives(t *testing.T) {
-	s := startSealed(t, underlay(t, 2))
+	s := startUserspace(t)
 	n := s.nodes[0]
 	name := n.o.Tunnel(0)
 	p, there := wireguard.Find(name)
 	if !there {
-		t.Skip("this kernel has WireGuard: there is no process")
+		t.Fatal("no wireguard-go process is running")
 	}
 	f, err := netns.Open(n.dir.Path(datapathtest.Tunnels.Name), 0)
 	must(t, err)

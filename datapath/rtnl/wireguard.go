@@ -45,9 +45,10 @@ func (w *Writer) addWireGuard(l datapath.Link) error {
 		return err
 	}
 	delete(h.index, l.Name)
-	err = addFrom(host, h, l.Name, newWireGuard(l.Name).
-		U32(unix.IFLA_NET_NS_FD, uint32(h.File.Fd())))
-	if errors.Is(err, unix.EOPNOTSUPP) {
+	if !w.UserspaceWireGuard {
+		err = addFrom(host, h, l.Name, newWireGuard(l.Name).U32(unix.IFLA_NET_NS_FD, uint32(h.File.Fd())))
+	}
+	if w.UserspaceWireGuard || errors.Is(err, unix.EOPNOTSUPP) {
 		err = w.startWireGuard(l, host, h)
 	}
 	if err != nil {

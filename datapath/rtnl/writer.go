@@ -12,6 +12,9 @@ import (
 // Writer makes, changes and deletes what rtnetlink and WireGuard have, in the namespaces that in
 // opens. It is for one goroutine.
 type Writer struct {
+	// UserspaceWireGuard selects wireguard-go even if the kernel has WireGuard.
+	UserspaceWireGuard bool
+
 	in       func(datapath.NS) (*Conn, error)
 	command  []string // carries packets of WireGuard devices where the kernel can't
 	children []int    // processes of such devices that this one has started
