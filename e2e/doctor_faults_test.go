@@ -34,7 +34,7 @@ func again(line string) string {
 
 // scored are three managers and a host besides, and what may befall them.
 func scored(t *testing.T) (world, []trouble) {
-	old := build(t, previous)
+	old := build(t, format1)
 	w := startHosts(t, cluster.Config{Managers: 3, Spare: 1})
 	a, b, c, d := w.Host(1), w.Host(2), w.Host(3), w.Host(4)
 	runs := func(file string, hosts ...*lab.Host) {
@@ -95,7 +95,7 @@ func scored(t *testing.T) (world, []trouble) {
 		{name: "conntrack is full", at: a, works: within("web") + ping(b.Addr().String()), make: strings.Join(probe.Args("flows", "1000000"), " "), says: "connections of at most", end: strings.Join(probe.Args("flows", "0"), " ")},
 		{name: "WireGuard is blocked", trace: "safe vault", lost: "underlay on n1: by WireGuard", at: a, works: within("safe") + ping(vault), on: b, make: "nft 'table inet other { chain in { type filter hook input priority 0; udp dport 5379 drop; }; }'", says: "WireGuard does not pass", end: "nft delete table inet other"},
 		{name: "a full disk", at: c, works: "head -c 1M /dev/zero > /var/lib/heddle/try && rm /var/lib/heddle/try", begin: func(w world) { w.crampedDisk(c) }, make: "head -c 1G /dev/zero > /var/log/app.log 2>/dev/null || true", says: "are free for /var/lib/heddle"},
-		{name: "a blackhole route", trace: "self far", lost: "route on n1: there is none", at: a, works: ping(far), make: "ip route add blackhole " + far, says: "drops what self sends to network blue"},
+		{name: "a blackhole route", trace: "self far", lost: "route on n1: dropped by the route `blackhole", at: a, works: ping(far), make: "ip route add blackhole " + far, says: "drops what self sends to network blue"},
 		{name: "the same subnet on the host", trace: "self far", lost: "route on n1: by side", at: a, works: ping(far), make: "ip link add side type bridge && ip link set side up && ip addr add " + far[:strings.LastIndex(far, ".")] + ".100/25 dev side", says: "on side", end: "ip link del side"},
 		{name: "two hosts with one address", trace: "db web", lost: "node on n1", at: b, works: within("db") + ping(w.endpoint(a, "web").IPv4.Addr().String()), on: d, make: "ip addr add " + b.Addr().String() + "/24 dev eth0 && " + strings.Join(probe.Args("announce", "eth0", b.Addr().String()), " "), says: "another machine", fill: "LINK=eth0"},
 		{name: "a cloned node", at: d, begin: func(w world) {

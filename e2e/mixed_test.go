@@ -19,19 +19,20 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/released"
+	"github.com/heddle-net/heddle/overlay"
 )
 
-// previous is the commit that was released last: what operators run when they upgrade to this one.
-// Each release moves it on. What waits for a feature level is looked at while that commit has a lower
-// one than this build.
-const (
-	previous      = "88a9634ffd8edb67f6174ce803359cfcfd57db42"
-	previousLevel = 5
-	level         = 9 // of this build
-	sealedLevel   = 3 // with which encrypted networks came in
-)
+// release is a released commit and the highest feature level that it supports.
+type release struct {
+	commit string
+	level  int
+}
 
-// build makes the program of a commit, as the Makefile does, and returns its file.
+// releases are the versions from which a rolling upgrade must work.
+var releases = []release{{format1, 5}, {released.Commit, released.Level}}
+
+// build compiles heddle at a commit and returns the path of the binary.
 func build(t *testing.T, commit string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -44,7 +45,7 @@ func build(t *testing.T, commit string) string {
 		}
 	}
 	if exec.Command("git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
-		t.Fatalf("the history here lacks commit %s, the build that this one must live with; fetch it: git fetch --unshallow", commit)
+		t.Skipf("requires commit %s; run `git fetch --unshallow`", commit)
 	}
 	src, file := filepath.Join(dir, "src"), filepath.Join(dir, "bin", "heddle")
 	run("..", `mkdir "$2" && git archive "$1" | tar -x -C "$2"`, commit, src)
@@ -56,6 +57,7 @@ func build(t *testing.T, commit string) string {
 // them make networks and attach to them.
 type upgrading struct {
 	world
+	from    release
 	program string
 	busy    map[*lab.Host]*sync.Mutex // held while the host's daemon is away
 	done    map[*lab.Host]int         // rounds of churn
@@ -63,18 +65,28 @@ type upgrading struct {
 	stage   int
 }
 
-// A cluster goes over to this build from the one before: workers, followers, the leader. At no
-// time does anybody lack anything that worked before, and in the end what is new works.
+// During a rolling upgrade (workers, then followers, then the leader) everything that worked
+// before keeps working, and afterwards the new features work.
 func TestMixedVersions(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
+	for _, from := range releases {
+		t.Run(from.commit[:7], func(t *testing.T) {
+			t.Parallel()
+			rollingUpgrade(t, from)
+		})
+	}
+}
+
+func rollingUpgrade(t *testing.T, from release) {
 	dir, err := cluster.Bin()
 	if err != nil {
 		t.Fatal(err)
 	}
-	old := build(t, previous)
+	old := build(t, from.commit)
 	w := &upgrading{
 		world:   start(t, cluster.Config{Managers: 3, Workers: 1, Spare: 2, Lab: lab.Config{Bin: filepath.Dir(old)}}),
+		from:    from,
 		program: filepath.Join(dir, "heddle"), busy: map[*lab.Host]*sync.Mutex{}, done: map[*lab.Host]int{},
 	}
 	worker, late, last := w.Host(4), w.Host(5), w.Host(6)
@@ -127,8 +139,8 @@ func TestMixedVersions(t *testing.T) {
 	})
 
 	via := w.Host(1).Addr().String()
-	behind := []string{fmt.Sprintf("n6 .*reads level %d", previousLevel), "upgrade heddle there"}
-	if previousLevel < level {
+	behind := []string{fmt.Sprintf("n6 .*reads level %d", from.level), "upgrade heddle there"}
+	if from.level < overlay.Level {
 		w.refused(last, 1, behind, "join", via, "--token", w.ok(w.Host(1), "token", "create", "manager", "-q"))
 	}
 	w.ok(last, "join", via, "--token", w.ok(w.Host(1), "token", "create", "worker", "-q"))
@@ -136,12 +148,12 @@ func TestMixedVersions(t *testing.T) {
 	w.meet("an old worker of new managers", w.Hosts())
 	w.soon(5*time.Second, "the managers know what n6 runs", func(ctx context.Context) error {
 		version, err := w.Do(ctx, worker, "node", "ls", "--filter", "name=n6", "--format", "{{.Version}}")
-		if err == nil && version != previous[:7] {
+		if err == nil && version != from.commit[:7] {
 			err = fmt.Errorf("n6 runs %q", version)
 		}
 		return err
 	})
-	if previousLevel < level {
+	if from.level < overlay.Level {
 		w.refused(w.Host(1), 1, behind, "node", "promote", "n6")
 		w.refused(w.Host(1), 1, behind, "ca", "rotate")
 	}
@@ -273,19 +285,16 @@ func (w *upgrading) meet(stage string, hosts []*lab.Host) {
 // waits fails the test unless a host says that the new feature level waits for these managers.
 func (w *upgrading) waits(h *lab.Host, managers ...string) {
 	w.t.Helper()
-	if previousLevel == level {
+	if w.from.level == overlay.Level {
 		return
 	}
 	words := []string{"upgrade heddle there"}
 	for _, name := range managers {
-		words = append(words, fmt.Sprintf(`%s \(heddle %s, reads level %d\)`, name, previous[:7], previousLevel))
-	}
-	if previousLevel < sealedLevel {
-		w.refused(h, 1, append([]string{fmt.Sprint("feature level ", sealedLevel)}, words...), "network", "create", "sealed", "--encrypted")
+		words = append(words, fmt.Sprintf(`%s \(heddle %s, reads level %d\)`, name, w.from.commit[:7], w.from.level))
 	}
 	var s cluster.Status
 	w.decode(h, &s, "status", "--format", "json")
-	for _, word := range append(words, fmt.Sprint("feature level ", level)) {
+	for _, word := range append(words, fmt.Sprint("feature level ", overlay.Level)) {
 		if said := strings.Join(s.Problems, "\n"); !regexp.MustCompile(word).MatchString(said) {
 			w.t.Errorf("the status of %s does not say %q: %s", h.Name(), word, said)
 		}

@@ -1,8 +1,7 @@
-// Package released names what operators run when they upgrade to this tree's build. The tests
-// upgrade from it and go back to it; each release moves it on.
+// Package released identifies the latest release. The tests upgrade from it and downgrade to it.
 package released
 
 const (
-	Commit = "30a73cf9b315c5a7716a7afd61a34e38a090a1d5"
-	Level  = 8 // the feature level that it reads
+	Commit = "70a99a4426e9b68d84ed04ff94dc8e83bf4bf8a2"
+	Level  = 9 // the highest feature level that it supports
 )
