@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"fmt"
 	"maps"
 	"net/netip"
 	"strings"
@@ -102,7 +103,7 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 	r.Hello = before()
 	_, err = joinAt(ctx(t), a.port.Addr().String(), token(t, tok(overlay.Manager)), r)
 	want("join as a manager", err, overlay.Unsupported, "old (heddle 0.1.0, reads level 1)",
-		"at feature level 9", "upgrade heddle there")
+		fmt.Sprint("at feature level ", overlay.Level), "upgrade heddle there")
 	if _, err := joinAt(ctx(t), a.port.Addr().String(), token(t, tok(overlay.Worker)),
 		r); err != nil {
 		t.Error(err)
@@ -139,7 +140,7 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 		return a.do("PATCH", "/v1/nodes/"+ref, overlay.NodeUpdate{Role: overlay.Manager}, nil)
 	}
 	want("promote", promote("old"), overlay.Unsupported, "old (heddle 0.1.0, reads level 1)",
-		"at feature level 9", "upgrade heddle there")
+		fmt.Sprint("at feature level ", overlay.Level), "upgrade heddle there")
 	if err := promote("w"); err != nil {
 		t.Error(err)
 	}

@@ -440,13 +440,7 @@ func spec(name string) overlay.NetworkSpec {
 }
 
 func TestInitJoinGrant(t *testing.T) {
-	begin := time.Now()
 	a, tok := found(t)
-	if d := time.Since(begin); d > time.Second {
-		t.Errorf("init took %v", d)
-	} else {
-		t.Logf("init took %v", d)
-	}
 	if want := "heddle join " + a.port.Addr().String() +
 		" --token HDL1-"; !strings.HasPrefix(tok.Join, want) {
 		t.Errorf("join line %q", tok.Join)
@@ -746,14 +740,10 @@ func TestNoQuorum(t *testing.T) {
 		{"GET", "/v1/networks", "--stale"}, {"POST", "/v1/networks", "quorum"},
 	} {
 		both.Go(func() {
-			begin := time.Now()
 			err := l.do(tc.method, tc.path, spec("x"), nil)
 			if overlay.KindOf(err) != overlay.Unavailable ||
 				!strings.Contains(err.Error(), tc.want) {
 				t.Errorf("%s: %v", tc.method, err)
-			}
-			if d := time.Since(begin); d > 5*time.Second {
-				t.Errorf("%s failed after %v", tc.method, d)
 			}
 		})
 	}

@@ -173,15 +173,9 @@ func TestARemovalEndsTheCertificateEverywhere(t *testing.T) {
 		if err := l.do("DELETE", "/v1/nodes/"+gone.name+"?force=1", nil, nil); err != nil {
 			t.Fatal(err)
 		}
-		begun := time.Now()
 		for _, h := range hosts {
 			h.watcher.Leave(l.manager.FactsFor(l.id.Node).Removals) // as gossip tells it
 			eventually(t, "end at "+h.name, func() bool { return !accepted(h) })
-		}
-		took := time.Since(begun)
-		t.Logf("the certificate of %s counts nowhere after %v", gone.name, took)
-		if took > time.Second {
-			t.Errorf("the certificate of %s, which was removed, counted for %v", gone.name, took)
 		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // promtool runs the program that comes with Prometheus, in the directory of its files.
@@ -21,6 +23,7 @@ func promtool(t *testing.T, args ...string) {
 }
 
 func TestPrometheusTakesItsFiles(t *testing.T) {
+	testenv.NeedTools(t, "promtool")
 	promtool(t, "check", "config", "prometheus.yml")
 	promtool(t, "check", "rules", "--lint-fatal", "heddle.rules.yml")
 	promtool(t, "test", "rules", "heddle.rules.test.yml")
@@ -51,6 +54,7 @@ func questions(t *testing.T) (all []string) {
 }
 
 func TestTheBoardAsksWhatPrometheusReads(t *testing.T) {
+	testenv.NeedTools(t, "promtool")
 	var rules strings.Builder
 	rules.WriteString("groups:\n- name: board\n  rules:\n")
 	for _, q := range questions(t) {

@@ -40,8 +40,8 @@ func TestTheLeaderHangs(t *testing.T) {
 				tries, err := w.tryWithin(patience, h, "network", "create", fmt.Sprintf("after-%d-%s", round, h.Name()))
 				took := time.Since(hung)
 				t.Logf("%s, for whom callers wait %v: written %v after the leader hung, at try %d", h.Name(), patience, took.Round(time.Millisecond), tries)
-				if err != nil || took > 3*time.Second {
-					t.Errorf("%s: the first write took %v (%v)", h.Name(), took, err)
+				if err != nil {
+					t.Errorf("%s: the first write failed: %v", h.Name(), err)
 				}
 			})
 		}

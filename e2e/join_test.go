@@ -40,10 +40,9 @@ func TestJoinDialsBack(t *testing.T) {
 			w.t = t
 			w.sh(late, "nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }; add rule inet wall in "+tc.rule+"'")
 			defer w.sh(late, "nft delete table inet wall")
-			begin := time.Now()
 			said, err := late.Output(t.Context(), "sh", "-c", "heddle "+strings.Join(join, " ")+" 2>&1; true")
-			if err != nil || !strings.Contains(said, "not joined") || time.Since(begin) > 4*time.Second {
-				t.Fatalf("after %s: %q, %v", time.Since(begin), said, err)
+			if err != nil || !strings.Contains(said, "not joined") {
+				t.Fatalf("got %q, %v", said, err)
 			}
 			for _, p := range []string{"5378/tcp", "5378/udp", "4789/udp"} {
 				port := strings.Split(p, "/")

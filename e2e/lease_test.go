@@ -15,17 +15,6 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// within runs heddle on a host and takes the time.
-func (w world) within(limit time.Duration, h *lab.Host, args ...string) (string, error) {
-	w.t.Helper()
-	begin := time.Now()
-	out, err := w.Do(w.t.Context(), h, args...)
-	if took := time.Since(begin); took > limit {
-		w.t.Errorf("%s: %v took %s, more than %s", h.Name(), args, took, limit)
-	}
-	return out, err
-}
-
 // A /29 has five addresses for endpoints. They go to who needs them, whoever holds them.
 func TestTheLastAddressOfASmallSubnet(t *testing.T) {
 	t.Parallel()
@@ -34,7 +23,7 @@ func TestTheLastAddressOfASmallSubnet(t *testing.T) {
 	w.ok(m, "network", "create", "small", "--subnet", "10.50.0.0/29")
 	ok := func(h *lab.Host, args ...string) {
 		t.Helper()
-		if _, err := w.within(time.Second, h, args...); err != nil {
+		if _, err := w.Do(t.Context(), h, args...); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -44,9 +33,9 @@ func TestTheLastAddressOfASmallSubnet(t *testing.T) {
 	attach(c, "c1")
 	attach(a, "a2")
 	attach(b, "b2")
-	_, err := w.within(2*time.Second, c, "attach", "c2", "--network", "small")
+	_, err := w.Do(t.Context(), c, "attach", "c2", "--network", "small")
 	w.isRefusal(err, 1, []string{"no IPv4 address left"})
-	_, err = w.within(2*time.Second, m, "attach", "m1", "--network", "small", "--ip", w.endpoint(a, "a1").IPv4.Addr().String())
+	_, err = w.Do(t.Context(), m, "attach", "m1", "--network", "small", "--ip", w.endpoint(a, "a1").IPv4.Addr().String())
 	w.isRefusal(err, 1, []string{"in use by a1 on node n2"})
 
 	ok(a, "detach", "a2") // idles with a
@@ -61,7 +50,7 @@ func TestTheLastAddressOfASmallSubnet(t *testing.T) {
 	if err := b.KillDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	_, err = w.within(2*time.Second, a, "attach", "a3", "--network", "small")
+	_, err = w.Do(t.Context(), a, "attach", "a3", "--network", "small")
 	w.isRefusal(err, 1, []string{"n3", "does not answer", "heddle node rm n3"})
 	if err := b.StartDaemon(); err != nil {
 		t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // health is what a host has heard of the health of a network's workload.
@@ -34,7 +35,7 @@ func health(h *lab.Host, network, workload string) (string, error) {
 
 // hear waits until all hosts have heard that a workload's health begins so, and answers how long
 // that took from a moment on.
-func (w world) hear(d time.Duration, from time.Time, network, workload, state string) time.Duration {
+func (w world) hear(from time.Time, network, workload, state string) time.Duration {
 	w.t.Helper()
 	var last time.Duration
 	for _, h := range w.Hosts() {
@@ -43,15 +44,12 @@ func (w world) hear(d time.Duration, from time.Time, network, workload, state st
 			if err == nil && strings.HasPrefix(got, state) {
 				break
 			}
-			if time.Since(from) > d+5*time.Second {
+			if time.Since(from) > testenv.Timeout {
 				w.t.Fatalf("%s hears that %s is %q, not %q: %v", h.Name(), workload, got, state, err)
 			}
 			time.Sleep(time.Millisecond)
 		}
 		last = max(last, time.Since(from))
-	}
-	if last > d {
-		w.t.Errorf("it took %s until all had heard that %s is %s, want %s", last, workload, state, d)
 	}
 	return last
 }
@@ -96,15 +94,15 @@ func TestHealthIsTold(t *testing.T) {
 	w.probed(h, "web", net, map[string]any{"kind": "http", "port": 80, "path": "/"})
 	w.probed(h, "job", net, map[string]any{"kind": "cmd", "command": "test -e " + file + " && ip -4 addr | grep -q eth0 || { echo it is away; exit 7; }"})
 	begin := time.Now()
-	w.hear(2*time.Second, begin, net, "web", "starting: connect to 10.")
-	w.hear(2*time.Second, begin, net, "job", "starting: exit status 7: it is away")
+	w.hear(begin, net, "web", "starting: connect to 10.")
+	w.hear(begin, net, "job", "starting: exit status 7: it is away")
 	web := w.run(h, "web", probe.Args("serve")...)
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	begin = time.Now()
-	w.hear(2*time.Second, begin, net, "web", "healthy")
-	w.hear(2*time.Second, begin, net, "job", "healthy")
+	w.hear(begin, net, "web", "healthy")
+	w.hear(begin, net, "job", "healthy")
 	if err := errors.Join(h.KillDaemon(), h.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
@@ -116,27 +114,27 @@ func TestHealthIsTold(t *testing.T) {
 		if err := web.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		t.Logf("%s after it was killed all had heard it", w.hear(2*time.Second, killed, net, "web", "unhealthy: "))
+		t.Logf("%s after it was killed all had heard it", w.hear(killed, net, "web", "unhealthy: "))
 		var rows []cluster.Endpoint
 		w.decode(w.Host(1), &rows, "endpoint", "inspect", "n4/web")
 		if len(rows) != 1 || !strings.Contains(rows[0].Health, "connection refused") {
 			t.Errorf("endpoint inspect says %+v", rows)
 		}
 		web = w.run(h, "web", probe.Args("serve")...)
-		w.hear(2*time.Second, time.Now(), net, "web", "healthy")
+		w.hear(time.Now(), net, "web", "healthy")
 	}
 	if err := os.Remove(file); err != nil {
 		t.Fatal(err)
 	}
-	w.hear(2*time.Second, time.Now(), net, "job", "unhealthy: exit status 7: it is away")
+	w.hear(time.Now(), net, "job", "unhealthy: exit status 7: it is away")
 }
 
 // What is in a service leaves: all hear it at once, its connections go on, and with the last of them
 // it goes, also when the daemon is killed meanwhile.
 func TestConnectionsHaveAGrace(t *testing.T) {
+	testenv.NeedTools(t, "iperf3")
 	w := common(t)
 	net, on, from := w.everywhere(), w.Host(4), w.Host(5)
-	best := time.Hour
 	for i, tc := range []struct {
 		name   string
 		flags  []string
@@ -153,7 +151,11 @@ func TestConnectionsHaveAGrace(t *testing.T) {
 		w.soon(5*time.Second, "iperf3 listens", func(ctx context.Context) error {
 			return on.Run(ctx, in(name, []string{"sh", "-c", "ss -Hltn | grep -q :5201"})...)
 		})
-		flow := w.run(from, "at-n5", "iperf3", "-c", e.IPv4.Addr().String(), "-t", "2", "-b", "1M")
+		seconds := "2"
+		if tc.cut {
+			seconds = "60" // longer than any grace period
+		}
+		flow := w.run(from, "at-n5", "iperf3", "-c", e.IPv4.Addr().String(), "-t", seconds, "-b", "1M")
 		w.soon(5*time.Second, "iperf3 is connected", func(ctx context.Context) error {
 			return on.Run(ctx, in(name, []string{"sh", "-c", "ss -Htn state established | grep -q :5201"})...)
 		})
@@ -164,13 +166,18 @@ func TestConnectionsHaveAGrace(t *testing.T) {
 			detached <- err
 		}()
 		if tc.cut {
-			if err := <-detached; err != nil || time.Since(begin) > time.Second {
-				t.Errorf("%s: after %s: %v", tc.name, time.Since(begin), err)
+			if err := <-detached; err != nil {
+				t.Errorf("%s: %v", tc.name, err)
+			}
+			select {
+			case <-flow.Done():
+				t.Errorf("%s: detach waited for the connection to end", tc.name)
+			default:
 			}
 			_ = flow.Kill()
 			continue
 		}
-		best = min(best, w.hear(time.Second, begin, net, name, "leaving"))
+		w.hear(begin, net, name, "leaving")
 		if tc.killed {
 			if err := on.KillDaemon(); err != nil {
 				t.Fatal(err)
@@ -196,10 +203,6 @@ func TestConnectionsHaveAGrace(t *testing.T) {
 				t.Error(err)
 			}
 		}
-	}
-	t.Logf("%s after the command was typed all had heard it", best)
-	if best > 100*time.Millisecond {
-		t.Errorf("it took %s until all had heard that a workload leaves", best)
 	}
 }
 

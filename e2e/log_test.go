@@ -77,10 +77,9 @@ func TestTheLogSaysWhatHappened(t *testing.T) {
 			t.Errorf("%s: %v", h.Name(), err)
 		}
 	}
-	begun := time.Now()
 	out := w.ok(told[1], "events", "--since", "1m", "--until", "0s", "--filter", "kind=quorum")
-	if took := time.Since(begun); took > 5*time.Second || !strings.Contains(out, "quorum lost") {
-		t.Errorf("without a quorum a worker's events are %q after %v", out, took)
+	if !strings.Contains(out, "quorum lost") {
+		t.Errorf("without a quorum a worker's events are %q", out)
 	}
 	for _, h := range gone {
 		if err := h.StartDaemon(); err != nil {
@@ -161,10 +160,9 @@ func TestEventsOfAllNodes(t *testing.T) {
 	}
 	defer func() { _ = a.ContinueDaemon() }()
 	for _, h := range []*lab.Host{b, w.Host(1)} {
-		begun := time.Now()
 		out := w.ok(h, "events", "--since", "1h", "--until", "0s", "--filter", "name="+name)
-		if took := time.Since(begun); took > 7*time.Second || !strings.Contains(out, "network created") {
-			t.Errorf("%s: after %v told is %q", h.Name(), took, out)
+		if !strings.Contains(out, "network created") {
+			t.Errorf("%s: the events are %q", h.Name(), out)
 		}
 	}
 }

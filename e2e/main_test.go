@@ -20,6 +20,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -75,8 +76,10 @@ func startHosts(t *testing.T, cfg cluster.Config) world {
 
 func needRoot(t *testing.T) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes namespaces")
+	testenv.NeedRoot(t)
+	testenv.NeedTools(t, "ip", "nft")
+	if _, err := cluster.Bin(); err != nil {
+		t.Skip("requires bin/heddle; run `make build`")
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/oracle"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // networkKind is a way in which a network may carry its frames.
@@ -221,6 +222,7 @@ func (w world) listen(h *lab.Host) *oracle.Monitor {
 // ends it and fails the test when a segment was lost, or none was sent for a second.
 func (w world) flow(from *lab.Host, workload string, to *lab.Host, e cluster.Endpoint, rate string) func() {
 	w.t.Helper()
+	testenv.NeedTools(w.t, "iperf3")
 	server, err := to.Start(lab.Command{Args: in(e.Name, []string{"iperf3", "-s", "-1"})})
 	if err != nil {
 		w.t.Fatal(err)

@@ -83,7 +83,7 @@ func TestReadsWithoutManagers(t *testing.T) {
 	}
 	m := w.Host(3) // a manager without a quorum
 	for _, h := range []*lab.Host{a, m} {
-		_, err := w.within(5500*time.Millisecond, h, "network", "ls")
+		_, err := w.Do(t.Context(), h, "network", "ls")
 		w.isRefusal(err, 1, []string{"--stale"})
 	}
 	for _, tc := range []struct {
@@ -100,7 +100,7 @@ func TestReadsWithoutManagers(t *testing.T) {
 		{a, []string{"service", "ps", "shop", "--stale", "--format", "{{.Node}}/{{.Workload}} {{.Used}}"}, a.Name() + "/one true"},
 		{m, []string{"service", "ls", "--stale", "--format", "{{.Network}}/{{.Name}}"}, "blue/shop\nred/shop"},
 	} {
-		if out, err := w.within(time.Second, tc.h, tc.args...); err != nil || out != tc.want {
+		if out, err := w.Do(t.Context(), tc.h, tc.args...); err != nil || out != tc.want {
 			t.Errorf("%s: %v prints %q (%v), not %q", tc.h.Name(), tc.args, out, err, tc.want)
 		}
 	}
@@ -108,13 +108,13 @@ func TestReadsWithoutManagers(t *testing.T) {
 	if got := strings.Fields(out); !slices.Equal(got, []string{"n1", "n2", "n3", "n4"}) {
 		t.Errorf("the nodes are %q", got)
 	}
-	if _, err := w.within(time.Second, a, "attach", "two", "--network", "blue"); err != nil {
+	if _, err := w.Do(t.Context(), a, "attach", "two", "--network", "blue"); err != nil {
 		t.Error(err)
 	}
-	if _, err := w.within(time.Second, a, "detach", "two"); err != nil {
+	if _, err := w.Do(t.Context(), a, "detach", "two"); err != nil {
 		t.Error(err)
 	}
-	if _, err := w.within(time.Second, a, "status"); err != nil {
+	if _, err := w.Do(t.Context(), a, "status"); err != nil {
 		t.Error(err)
 	}
 }

@@ -4,6 +4,7 @@ package gossip
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"testing"
@@ -55,8 +56,8 @@ func TestALostSYN(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if took := time.Since(begin); took > 800*time.Millisecond {
-		t.Errorf("it took %s", took)
+	if took := time.Since(begin); took >= time.Second {
+		t.Errorf("connect waited %s for the kernel to retransmit the SYN", took)
 	}
 }
 
@@ -67,8 +68,7 @@ func TestNobodyListens(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.Close()
-	begin := time.Now()
-	if _, err := connect(t.Context(), l.Addr().String()); err == nil || time.Since(begin) > connectEvery {
-		t.Errorf("after %s: %v", time.Since(begin), err)
+	if _, err := connect(t.Context(), l.Addr().String()); !errors.Is(err, unix.ECONNREFUSED) {
+		t.Errorf("got %v, want connection refused", err)
 	}
 }

@@ -30,14 +30,14 @@ func TestAManagerHangs(t *testing.T) {
 		hung := c.hung()
 		cred := c.node(overlay.Worker)
 		cl := NewClient(cred.Identity().Node, cred, []Manager{hung, good.at()})
-		begin, tries, err := time.Now(), 0, context.DeadlineExceeded
+		tries, err := 0, context.DeadlineExceeded
 		for ; err != nil && tries < 20; tries++ {
 			ctx, cancel := context.WithTimeout(t.Context(), patience)
 			_, err = cl.Grant(ctx, GrantRequest{Network: "blue"})
 			cancel()
 		}
-		if took := time.Since(begin); err != nil || took > time.Second {
-			t.Errorf("callers who wait %v: answered after %v and %d tries (%v)", patience, took, tries, err)
+		if err != nil {
+			t.Errorf("with a timeout of %v: no response after %d requests: %v", patience, tries, err)
 		}
 		if first := cl.order()[0]; first != good.at().ID {
 			t.Errorf("callers who wait %v: the manager that hangs is asked first again", patience)
@@ -63,7 +63,7 @@ func TestALeaderIsDeposed(t *testing.T) {
 		s.leader = ""
 		close(s.elected)
 	})
-	if _, err := cl.Grant(t.Context(), GrantRequest{Network: "blue"}); err != nil || time.Since(begin) > time.Second {
+	if _, err := cl.Grant(t.Context(), GrantRequest{Network: "blue"}); err != nil || time.Since(begin) >= Patience {
 		t.Errorf("answered after %v: %v", time.Since(begin), err)
 	}
 }

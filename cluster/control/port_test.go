@@ -152,8 +152,8 @@ func TestHalfOpen(t *testing.T) {
 	if got, err := f.ask("127.0.0.2", f.node(overlay.Worker).ForManager("")); got != "api" {
 		t.Fatalf("%q (%v)", got, err)
 	}
-	if d := time.Since(begin); d > 500*time.Millisecond {
-		t.Errorf("a healthy client waited %v", d)
+	if d := time.Since(begin); d >= handshakeTimeout/2 {
+		t.Errorf("a healthy client waited %v for stalled handshakes to time out", d)
 	}
 	f.port.mu.Lock()
 	defer f.port.mu.Unlock()

@@ -317,8 +317,8 @@ func TestThreeManagers(t *testing.T) {
 	l.end()
 	begin = time.Now()
 	g.propose("b")
-	if d := time.Since(begin); d > 500*time.Millisecond {
-		t.Errorf("the write after a handover took %v", d)
+	if d := time.Since(begin); d >= g.timing.Heartbeat {
+		t.Errorf("the write after a handover waited %v for an election", d)
 	}
 	l.open()
 	l.run()
@@ -352,8 +352,8 @@ func TestSnapshot(t *testing.T) {
 	}
 	m.run()
 	m.wait("leader", m.Leads)
-	if d := time.Since(begin); d > 500*time.Millisecond {
-		t.Errorf("a lone manager leads after %v", d)
+	if d := time.Since(begin); d >= m.c.timing.Heartbeat {
+		t.Errorf("a single manager waited %v for an election timeout", d)
 	}
 	g.agree([]string{"a", "b"})
 }

@@ -1,7 +1,3 @@
-//go:build !race
-
-// These tests run in virtual time, which the race detector does not go with.
-
 package raftnode
 
 import (

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/spf13/pflag"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // sshHost is an sshd of the test's own on a loopback port, and an ssh that knows it. Hosts are names
@@ -117,6 +119,7 @@ func startSSH(t *testing.T, hosts map[string]string) sshHost {
 
 // A daemon is asked through ssh as it is on its host, with one connection for each command.
 func TestAnotherHostsDaemon(t *testing.T) {
+	testenv.NeedTools(t, "/usr/sbin/sshd", "ssh")
 	d := startFake(t)
 	exe, err := os.Executable()
 	if err != nil {

@@ -12,9 +12,12 @@ import (
 
 	"github.com/cilium/ebpf"
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestTheObjectMatchesItsSource(t *testing.T) {
+	testenv.NeedTools(t, "clang-14", "llvm-strip-14")
 	file := filepath.Join(t.TempDir(), "fastpath.o")
 	if out, err := exec.Command("bpf/compile.sh", file).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)

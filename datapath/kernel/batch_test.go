@@ -10,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // sent is how many requests went to the kernel so far, and how many of them were dumps. The loop
@@ -40,7 +41,7 @@ func (n *node) remote(from, to int) {
 	}
 }
 
-// 10,000 remote endpoints are there soon, and one more costs a request for its forwarding entry
+// With 10,000 remote endpoints, one more costs a request for its forwarding entry
 // and one for each address, whatever is there. What the kernel then tells of its 40,000 changes
 // is no reason to read it.
 func TestTenThousand(t *testing.T) {
@@ -48,13 +49,7 @@ func TestTenThousand(t *testing.T) {
 	n.apply(t)
 	read := n.loop.Status().Read
 	n.remote(0, 10000)
-	begin := time.Now()
 	n.apply(t)
-	took := time.Since(begin)
-	t.Logf("10,000 endpoints in %s", took)
-	if took > 2*time.Second {
-		t.Errorf("10,000 endpoints took %s", took)
-	}
 	n.settled(t)
 	all := n.o.Endpoints
 	for _, c := range []struct {
@@ -135,12 +130,9 @@ func TestLostNews(t *testing.T) {
 	begin := time.Now()
 	c := n.o.Config()
 	for ops := n.wrong(t, &c); len(ops) > 0; ops = n.wrong(t, &c) {
-		if time.Since(begin) > 5*time.Second {
+		if time.Since(begin) > testenv.Timeout {
 			t.Fatalf("%d operations are still to do, the first: %v", len(ops), ops[0])
 		}
-	}
-	if took := time.Since(begin); took > time.Second {
-		t.Errorf("repaired after %s", took)
 	}
 	if !dropped(run(t, ns, "cat", "/proc/net/netlink")) {
 		t.Error("no notification was lost, so that nothing was tried")

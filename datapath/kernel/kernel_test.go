@@ -18,6 +18,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 	"github.com/heddle-net/heddle/datapath/netns"
 	"github.com/heddle-net/heddle/datapath/wireguard"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // host is one node: a namespace for its underlay and a directory for named ones.
@@ -51,9 +52,8 @@ func encryption() string {
 
 func needRoot(t testing.TB) {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root: makes network namespaces and links")
-	}
+	testenv.NeedRoot(t)
+	testenv.NeedTools(t, "ip", "nft")
 }
 
 // namedDir is a directory of namespaces that the test removes.

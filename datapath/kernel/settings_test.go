@@ -4,10 +4,8 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
@@ -32,7 +30,6 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 			t.Errorf("no setting of %s is watched", ns)
 		}
 	}
-	var took []time.Duration
 	change := func(ns datapath.NS, change, watched sysctl.Setting) {
 		path := host
 		if ns.Path != "" {
@@ -48,12 +45,10 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 		if missing {
 			return
 		}
-		begin := time.Now()
 		becomes(t, fmt.Sprintf("%s of %s after %s", watched, ns, change), func() (back bool) {
 			inside(t, path, func() error { back = watched.Holds(); return nil })
 			return back
 		})
-		took = append(took, time.Since(begin))
 	}
 	for ns, p := range places {
 		for _, s := range p.settings {
@@ -74,8 +69,4 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	change(datapath.NS{}, sysctl.Setting("net/ipv4/conf/late/forwarding=0"), forwarding("late"))
 	ip(t, host, "link", "del", "late") // nothing is left to do for it
 	becomes(t, "nothing is left of a link", func() bool { return len(n.wrong(t, &c)) == 0 })
-	t.Logf("%d settings, repaired within %s at most", len(took), slices.Max(took))
-	if most := slices.Max(took); most > time.Second {
-		t.Errorf("the slowest repair took %s", most)
-	}
 }

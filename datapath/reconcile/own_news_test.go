@@ -2,6 +2,7 @@ package reconcile
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -11,7 +12,7 @@ import (
 // The kernel does not tell of all that goes with a link or a namespace.
 func TestNewsBeforeARound(t *testing.T) {
 	for gone, readings := range map[bool]int{false: 1, true: 2} {
-		bubble(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			k := newKernel()
 			l, _ := start(t, k)
 			stays := datapathtest.Endpoint{N: 1, VTEP: peer}
@@ -31,7 +32,7 @@ func TestNewsBeforeARound(t *testing.T) {
 
 // The time to judge news may come when those of a round are half read.
 func TestNewsThatLagBehindARound(t *testing.T) {
-	bubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		k := newKernel()
 		l, _ := start(t, k)
 		wait(t, l, l.Set(sample()), "n1")

@@ -52,14 +52,6 @@ func start(t *testing.T, k Kernel) (*Loop, func()) {
 	return l, stop
 }
 
-// bubble runs fn with virtual time.
-func bubble(t *testing.T, fn func(t *testing.T)) {
-	if underRace {
-		t.Skip("synctest crashes under -race")
-	}
-	synctest.Test(t, fn)
-}
-
 func wait(t *testing.T, l *Loop, gen uint64, owners ...datapath.Owner) {
 	t.Helper()
 	if err := l.Wait(t.Context(), gen, owners...); err != nil {
@@ -107,7 +99,7 @@ func TestComesGoesAndIsAdopted(t *testing.T) {
 
 func TestNothingIsTouchedBeforeSet(t *testing.T) {
 	c := sample(datapathtest.Endpoint{N: 1, NS: workloadA})
-	bubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		k := newKernel()
 		k.Edit(func(s *datapath.State) { *s = *datapathtest.StateOf(c) })
 		l, stop := start(t, k)
@@ -121,7 +113,7 @@ func TestNothingIsTouchedBeforeSet(t *testing.T) {
 }
 
 func TestBrokenWorkloadFailsAlone(t *testing.T) {
-	bubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		k := newKernel()
 		k.DelWorkload(workloadA)
 		l, _ := start(t, k)
@@ -193,7 +185,7 @@ func TestUnexpectedFailureIsLookedAtAtOnce(t *testing.T) {
 }
 
 func TestDriftIsRepairedInTime(t *testing.T) {
-	bubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		k := newKernel()
 		l, _ := start(t, k)
 		c := sample(datapathtest.Endpoint{N: 1, VTEP: peer})
@@ -214,7 +206,7 @@ func TestDriftIsRepairedInTime(t *testing.T) {
 // What notifications tell is repaired at once; what they tell of the loop's own doing, and noise,
 // costs no reading.
 func TestNews(t *testing.T) {
-	bubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		k := newKernel()
 		l, _ := start(t, k)
 		c := sample(datapathtest.Endpoint{N: 1, VTEP: peer})
@@ -244,7 +236,7 @@ func TestNews(t *testing.T) {
 }
 
 func TestLastingFailureIsTriedLessAndLess(t *testing.T) {
-	bubble(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		k := newKernel()
 		tries := 0
 		k.FailWith(func(op datapath.Op) error {

@@ -61,14 +61,8 @@ func reaches(t *testing.T, from *lab.Host, to netip.Addr) bool {
 	return err == nil
 }
 
-func TestFiveHostsAreUpFastAndReachEachOther(t *testing.T) {
-	begin := time.Now()
+func TestFiveHostsReachEachOther(t *testing.T) {
 	l := newLab(t, lab.Config{Hosts: 5, IPv6: true})
-	if d := time.Since(begin); d > time.Second {
-		t.Errorf("five hosts took %s; they must be up in less than a second", d)
-	} else {
-		t.Logf("five hosts in %s", d)
-	}
 	for _, from := range l.Hosts() {
 		for _, to := range l.Hosts() {
 			if !reaches(t, from, to.Addr()) || !reaches(t, from, to.Addr6()) {

@@ -6,7 +6,13 @@ import (
 	"os"
 	"os/exec"
 	"testing"
+	"time"
 )
+
+// Timeout is how long a test waits for something that should happen promptly. It detects a hang
+// and is not a speed target; those belong in benchmarks. It is below the reconciler's 30-second
+// resync, so a missed notification still fails a test.
+const Timeout = 15 * time.Second
 
 // NeedRoot skips the test unless it runs as root.
 func NeedRoot(t testing.TB) {

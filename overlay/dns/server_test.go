@@ -343,7 +343,7 @@ func TestOneWorkloadTakesNoOthersPlace(t *testing.T) {
 	l.gets("127.0.0.12", "udp", "example.com.", "NOERROR A 192.0.2.1")
 	l.gets("127.0.0.12", "udp", "one.", "NOERROR A 127.0.0.11")
 	l.gets("127.0.0.11", "udp", "two.", "NOERROR A 127.0.0.12")
-	if took := time.Since(start); took > time.Second {
+	if took := time.Since(start); took >= tryTime {
 		t.Errorf("others waited for %s", took)
 	}
 	if n := asked.Load(); n > mostForwards {
@@ -429,7 +429,7 @@ func TestALoopIsFound(t *testing.T) {
 	before := back.Load()
 	start := time.Now()
 	l.gets("127.0.0.11", "udp", "other.example.com.", "SERVFAIL")
-	if took := time.Since(start); took > time.Second || back.Load() > before+mostForwards {
+	if took := time.Since(start); took >= tryTime || back.Load() > before+mostForwards {
 		t.Errorf("it is asked again: %d times, for %s", back.Load()-before, took)
 	}
 	if n := strings.Count(l.said(), "left out"); n != 1 {

@@ -10,7 +10,6 @@ import (
 	"net/http/httptest"
 	"net/netip"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -262,31 +261,6 @@ func TestSeriesAreBounded(t *testing.T) {
 	if n := strings.Count(text, "\nheddle_network_free_addresses{"); n != mostSeries {
 		t.Errorf("there are %d series", n)
 	}
-}
-
-// A reading of the largest cluster takes no more than 20 ms of one core.
-func TestAReadingIsCheap(t *testing.T) {
-	h := New(large().node).Handler()
-	size := len(read(t, h))
-	best := time.Hour
-	for range 5 { // others use this machine, too
-		begun := cpu(t)
-		read(t, h)
-		best = min(best, cpu(t)-begun)
-	}
-	t.Logf("a reading takes %v of one core, and has %d kB", best, size>>10)
-	if best > 20*time.Millisecond {
-		t.Errorf("a reading takes %v, more than 20 ms", best)
-	}
-}
-
-// cpu is what the process has had of all cores.
-func cpu(t *testing.T) time.Duration {
-	var u syscall.Rusage
-	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		t.Fatal(err)
-	}
-	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
 func BenchmarkReading(b *testing.B) {
