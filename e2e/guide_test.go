@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/guide"
 	"github.com/heddle-net/heddle/e2e/lab"
 )
@@ -60,7 +61,8 @@ func replay(t *testing.T, some func(page string) bool) {
 			}
 			run := w.shell
 			if strings.Contains(string(page), "# docker ") {
-				run = w.dock(w.Hosts()).shell
+				// With the default bridge, as readers have it: Docker warns at each start otherwise.
+				run = w.dockWith(w.Hosts(), func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") }).shell
 			}
 			got := guide.Replay(string(page), run)
 			if got == string(page) {

@@ -21,5 +21,9 @@ func configureDockerCLI() error {
 	if err := os.Mkdir(dockerConfig, 0o755); err != nil {
 		return err
 	}
+	// Podman reads this file too, and fails without it.
+	if err := os.WriteFile(dockerConfig+"/config.json", []byte("{}\n"), 0o644); err != nil {
+		return err
+	}
 	return os.Symlink(DockerPrefix+"/usr/libexec/docker/cli-plugins", dockerConfig+"/cli-plugins")
 }
