@@ -65,11 +65,12 @@ fetch() {
 	esac || fail "$releases/$1 could not be fetched whole; nothing is installed"
 }
 
-# package gives a file to the package manager, which keeps a configuration that was changed.
+# package gives a file to the package manager, which keeps a configuration that was changed. The packages are not
+# signed, which apk and RPM 6 refuse by default; main has verified the checksum.
 package() {
 	case $1 in
 	*.deb) dpkg --force-confold -i "./$1" ;;
-	*.rpm) rpm -U --replacepkgs --oldpackage "./$1" ;;
+	*.rpm) rpm -U --nosignature --replacepkgs --oldpackage "./$1" ;;
 	*.apk) apk add --allow-untrusted "./$1" ;;
 	esac </dev/null >&2 || fail "the package manager refused $1, as it says above"
 }

@@ -12,6 +12,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // site is a host with package managers that only note what they are asked, and a release.
@@ -36,6 +38,7 @@ exit 0
 `
 
 func newSite(t *testing.T, programs ...string) *site {
+	testenv.NeedTools(t, "curl")
 	dir := t.TempDir()
 	s := &site{t: t, path: filepath.Join(dir, "bin"), release: filepath.Join(dir, "release"), done: filepath.Join(dir, "done")}
 	for _, d := range []string{s.path, s.release} {
@@ -75,6 +78,7 @@ func (s *site) install(shell []string, from string, args ...string) (says, done 
 }
 
 func TestTheInstaller(t *testing.T) {
+	testenv.NeedTools(t, "/bin/bash", "/bin/busybox")
 	deb, dash := newSite(t, "dpkg"), []string{"/bin/sh"}
 	served := httptest.NewServer(http.FileServer(http.Dir(deb.release)))
 	defer served.Close()
@@ -100,7 +104,7 @@ func TestTheInstaller(t *testing.T) {
 		want  string
 		shell []string // that such a distribution has
 	}{
-		"rpm": {"rpm -U --replacepkgs --oldpackage ./heddle_1.2.3_linux_amd64.rpm", []string{"/bin/bash", "--posix"}},
+		"rpm": {"rpm -U --nosignature --replacepkgs --oldpackage ./heddle_1.2.3_linux_amd64.rpm", []string{"/bin/bash", "--posix"}},
 		"apk": {"apk add --allow-untrusted ./heddle_1.2.3_linux_amd64.apk", []string{"/bin/busybox", "sh"}},
 	} {
 		s := newSite(t, manager)

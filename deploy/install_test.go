@@ -49,6 +49,9 @@ func TestInstallCopiesWhatIsBuilt(t *testing.T) {
 		"opt/heddle/share/heddle/attached.conf":                "NetworkNamespacePath",
 		"opt/heddle/share/heddle/heddle.rules.yml":             "HeddleNoLeader",
 		"opt/heddle/share/heddle/grafana.json":                 "heddle_endpoints",
+		"opt/heddle/lib/sysctl.d/00-heddle.conf":               "gc_thresh3",
+		"usr/lib/firewalld/services/heddle.xml":                "<service>",
+		"etc/ufw/applications.d/heddle":                        "[heddle]",
 		"etc/heddle/heddle.toml":                               "data-dir",
 	} {
 		if b, err := os.ReadFile(filepath.Join(root, file)); err != nil || !strings.Contains(string(b), part) {

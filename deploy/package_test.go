@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/heddle-net/heddle/internal/testenv"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -39,6 +40,8 @@ esac
 // host is a root directory with busybox and what a distribution has beside it.
 func host(t *testing.T, programs ...string) string {
 	t.Helper()
+	testenv.NeedRoot(t)
+	testenv.NeedTools(t, "busybox")
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
 		t.Fatal(err)
@@ -148,6 +151,32 @@ func TestAPackageMeetsAnotherHeddle(t *testing.T) {
 				t.Errorf("it says\n%s\nand does\n%s", says, done)
 			}
 		})
+	}
+}
+
+// The limits are plain files in the test's root directory.
+func TestPackageRaisesOnlyDefaultNeighborLimits(t *testing.T) {
+	root := host(t, "systemctl")
+	limits := map[string]struct{ before, after string }{
+		"ipv4/neigh/default/gc_thresh2": {"512\n", "49152\n"},
+		"ipv4/neigh/default/gc_thresh3": {"1024\n", "65536\n"},
+		"ipv6/neigh/default/gc_thresh2": {"2048\n", "2048\n"},
+		"ipv6/neigh/default/gc_thresh3": {"200000\n", "200000\n"},
+	}
+	for name, limit := range limits {
+		file := filepath.Join(root, "proc/sys/net", name)
+		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
+			t.Fatal(err)
+		}
+		write(t, file, limit.before, 0o644)
+	}
+	if says, _, ok := runScript(t, root, "postinstall 1", ""); !ok {
+		t.Fatal(says)
+	}
+	for name, limit := range limits {
+		if got, err := os.ReadFile(filepath.Join(root, "proc/sys/net", name)); string(got) != limit.after {
+			t.Errorf("%s is %q (%v), want %q", name, got, err, limit.after)
+		}
 	}
 }
 

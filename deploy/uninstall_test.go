@@ -41,7 +41,8 @@ func TestUninstall(t *testing.T) {
 	write(t, packaged, "", 0o755)
 	run("uninstall")
 	want := []string{
-		"etc/heddle", "etc/heddle/heddle.toml", "opt/heddle", "usr/bin/heddle", "usr/lib/NetworkManager/conf.d/heddle.conf",
+		"etc/heddle", "etc/heddle/heddle.toml", "etc/ufw/applications.d/heddle", "opt/heddle", "usr/bin/heddle",
+		"usr/lib/NetworkManager/conf.d/heddle.conf", "usr/lib/firewalld/services/heddle.xml",
 	}
 	if got := left(); !slices.Equal(got, want) {
 		t.Errorf("beside a package it leaves %q, want %q", got, want)
@@ -50,7 +51,8 @@ func TestUninstall(t *testing.T) {
 		t.Fatal(err)
 	}
 	run("uninstall")
-	if got := left(); !slices.Equal(got, want[:3]) {
-		t.Errorf("it leaves %q, want %q", got, want[:3])
+	want = []string{"etc/heddle", "etc/heddle/heddle.toml", "opt/heddle"}
+	if got := left(); !slices.Equal(got, want) {
+		t.Errorf("it leaves %q, want %q", got, want)
 	}
 }

@@ -13,6 +13,12 @@ say() { echo "heddle: $*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
 systemd() { [ -d /run/systemd/system ]; }
 
+# raise replaces the kernel's default of a neighbor table limit, as sysctl.d/00-heddle.conf does from the next boot on.
+# Any other value was chosen by the administrator. In a container the file is missing or read-only.
+raise() {
+	[ "$(cat "$1" 2>/dev/null)" != "$2" ] || { echo "$3" >"$1"; } 2>/dev/null || true
+}
+
 upgrade=
 case "$1:$2" in
 abort-upgrade:*) exit 0 ;; # the other version was refused, and nothing has changed
@@ -22,6 +28,10 @@ if [ -e /var/lib/heddle/program ]; then # it was removed, which has kept this, a
 	rm /var/lib/heddle/program
 	upgrade=
 fi
+for family in ipv4 ipv6; do
+	raise "/proc/sys/net/$family/neigh/default/gc_thresh3" 1024 65536
+	raise "/proc/sys/net/$family/neigh/default/gc_thresh2" 512 49152
+done
 if systemd; then
 	systemctl daemon-reload
 fi

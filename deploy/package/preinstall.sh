@@ -3,7 +3,7 @@
 # manager whose cluster has gone on to what this build can't read.
 set -e
 
-reads=9 # the highest feature level that this build reads
+reads=10 # the highest feature level that this build reads
 
 kernel=$(uname -r)
 major=${kernel%%.*}

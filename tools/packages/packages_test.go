@@ -117,6 +117,7 @@ func TestARelease(t *testing.T) {
 	for _, name := range []string{
 		"usr/bin/heddle", "usr/libexec/heddle/heddle", "etc/heddle/heddle.toml", "usr/lib/systemd/system/heddle.service",
 		"usr/lib/NetworkManager/conf.d/heddle.conf", "usr/share/man/man1/heddle.1.gz", "usr/share/doc/heddle/copyright",
+		"etc/ufw/applications.d/heddle", "usr/lib/firewalld/services/heddle.xml", "usr/lib/sysctl.d/00-heddle.conf",
 	} {
 		if !strings.Contains(string(out), "./"+name+"\n") {
 			t.Errorf("the deb lacks %s:\n%s", name, out)
