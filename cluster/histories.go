@@ -219,12 +219,19 @@ func (h *histories) hear(ctx context.Context, node overlay.NodeID, entry uint64)
 func (h *histories) Learn(ctx context.Context, l api.Late) (revision uint64, err error) {
 	c := state.Learn{Node: l.Node, Held: l.Held}
 	c.Held.Told = nil // what was removed since is not known from who was away
+	if h.state.Level() < overlay.CoexistenceLevel {
+		c.Held.Settings, c.Held.Checkpoint = nil, overlay.Signed{}
+	}
 	r, news, err := h.state.TryLearn(c)
+	if len(r.Reverted) > 0 {
+		h.Log.Warn("a node that was unreachable during recovery holds changes that were reverted",
+			"node", l.Node, "reverted", r.Reverted)
+	}
 	if err != nil || !news {
 		return 0, err
 	}
 	h.Log.Warn("a node was away when the last epoch ended; what it holds is taken over", "node",
-		l.Node, "learned", r.Learned, "lost", r.Lost)
+		l.Node, "learned", r.Learned, "updated", r.Updated, "lost", r.Lost)
 	done, err := propose[state.NodeResult](ctx, h.consensus, "learn", c)
 	return done.Revision, err
 }

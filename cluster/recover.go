@@ -28,6 +28,7 @@ func AskOthers(
 	held, nodes := map[overlay.NodeID]overlay.Held{}, maps.Clone(f.Nodes)
 	asked := map[overlay.NodeID]bool{all.Self(): true}
 	delete(nodes, all.Self())
+	var complete uint64 // the highest revision at which a node has returned all its networks
 	for len(nodes) > 0 {
 		for id := range nodes {
 			asked[id] = true
@@ -45,8 +46,14 @@ func AskOthers(
 					return nil
 				}
 				mu.Lock()
+				more := since > 0 && h.Told != nil && (h.Settings == nil || h.Told.Revision > complete)
+				mu.Unlock()
+				more = more && addUpdates(wait, all, id, since, &h)
+				mu.Lock()
 				defer mu.Unlock()
-				held[id] = h
+				if held[id] = h; more {
+					complete = max(complete, h.Told.Revision)
+				}
 				for other, n := range h.Nodes {
 					if !asked[other] {
 						named[other] = n
@@ -59,6 +66,23 @@ func AskOthers(
 		nodes = named
 	}
 	return held
+}
+
+// addUpdates adds the objects that may have been updated after a revision, and reports whether the
+// node returned them. A network does not record its last change, and older versions return only
+// newly created services, so this takes a request for the node's whole state.
+func addUpdates(
+	ctx context.Context, all *api.Holders, id overlay.NodeID, since uint64, h *overlay.Held,
+) bool {
+	whole, err := all.Held(ctx, id, 0)
+	if err != nil {
+		return false
+	}
+	maps.DeleteFunc(whole.Services, func(_ overlay.ServiceID, s overlay.Service) bool {
+		return max(s.Created, s.Updated) <= since
+	})
+	h.Networks, h.Services = whole.Networks, whole.Services
+	return true
 }
 
 // Logged is the revision to which this manager's log leads. Without a quorum the manager itself

@@ -38,6 +38,10 @@ func TestRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.ok(a, "network", "create", "late")
+	w.ok(a, "service", "update", "shop", "--allow-from", "198.51.100.0/24", "--publish-add", "8081:80")
+	w.ok(a, "network", "update", "net", "--label", "team=loom")
+	w.ok(m, "node", "update", b.Name(), "--label-add", "zone=east")
+	w.ok(m, "token", "create", "worker", "-q")
 	third := w.attach(b, "late", "late")
 	w.ok(guest, "join", m.Addr().String(), "--token", token)
 	w.ok(guest, "leave")
@@ -59,6 +63,18 @@ func TestRestore(t *testing.T) {
 	says := w.ok(fresh, "restore", "/run/cluster", "--yes")
 	if !strings.Contains(says, "epoch 2") || !strings.Contains(says, "n1, n2, n3: do not answer") {
 		t.Errorf("it says %s", says)
+	}
+	for _, want := range []string{"Updated from other nodes: node " + b.Name() + ", network net, service net/shop\n", "Reverted: the creation of join token"} {
+		if !strings.Contains(says, want) {
+			t.Errorf("the output lacks %q: %s", want, says)
+		}
+	}
+	for _, c := range [][3]string{
+		{"service", "shop", "198.51.100.0/24"}, {"service", "shop", "8081"}, {"network", "net", "loom"}, {"node", b.Name(), "east"},
+	} {
+		if out := w.ok(fresh, c[0], "inspect", c[1]); !strings.Contains(out, c[2]) {
+			t.Errorf("%s %s has lost %s: %s", c[0], c[1], c[2], out)
+		}
 	}
 	w.soon(10*time.Second, "a write through a worker", func(ctx context.Context) error {
 		_, err := w.Do(ctx, a, "network", "create", "after")

@@ -46,6 +46,8 @@ type Facts struct {
 	Catalog immutable.Map[NetworkID, Network] `json:"catalog,omitzero"`
 	// Floating are the floating addresses, sorted; level 9.
 	Floating []FloatingAddress `json:"floating,omitempty"`
+	// Checkpoint is a signed [Checkpoint]; level 10.
+	Checkpoint Signed `json:"checkpoint,omitzero"`
 }
 
 // All are the cluster's networks, whoever takes part in them. Managers below level 5 tell a worker
@@ -87,7 +89,8 @@ type Delta struct {
 	GoneLeases []LeaseRow        `json:"goneLeases,omitempty"`   // Signed is empty
 	Catalog    []Network         `json:"catalog,omitempty"`
 	GoneCat    []NetworkID       `json:"goneCatalog,omitempty"`
-	Floating   []FloatingAddress `json:"floating,omitzero"` // all, if they changed; else nil
+	Floating   []FloatingAddress `json:"floating,omitzero"`   // all, if they changed; else nil
+	Checkpoint Signed            `json:"checkpoint,omitzero"` // if it changed
 }
 
 // LeaseRow is a signed lease with the key it is stored under.
@@ -121,6 +124,9 @@ func (d Delta) Apply(f *Facts) *Facts {
 	}
 	if d.Params != nil {
 		n.Params = *d.Params
+	}
+	if d.Checkpoint.Body != nil {
+		n.Checkpoint = d.Checkpoint
 	}
 	n.Nodes = changed(f.Nodes, d.Nodes, func(r Node) NodeID { return r.ID }, d.GoneNodes)
 	if len(d.Removals) > 0 {

@@ -113,4 +113,7 @@ type Params struct {
 	// stays where that is zero. Level 7.
 	RotateKeys Cycle `json:"rotateKeys,omitzero"`
 	RotateCA   Cycle `json:"rotateCA,omitzero"`
+
+	// TransitSubnet holds the nodes' IPv4 transit addresses. If unset, it is 100.64.0.0/16. Level 10.
+	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
 }

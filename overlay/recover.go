@@ -18,6 +18,10 @@ type Recovery struct {
 	// Gone are networks and services that were removed after that entry, as others know.
 	Gone []string
 	Lost []string // what they know that could not be taken over, each with what to do
+	// Updated are the existing objects for which another node's newer version was adopted.
+	Updated []string `json:",omitempty"`
+	// Reverted are later changes that could not be verified or applied, each with a remedy.
+	Reverted []string `json:",omitempty"`
 }
 
 // Learned counts what was taken over from other nodes.
@@ -35,6 +39,9 @@ type Held struct {
 	Ring     []RingKey             `json:"ring,omitempty"`   // by which all that was signed
 	// Told is nil where the node's facts are not later, or do not have every network.
 	Told *Told `json:"told,omitempty"`
+	// Settings and Checkpoint accompany Told. Versions before level 10 send neither.
+	Settings   *ClusterSettings `json:"settings,omitempty"`
+	Checkpoint Signed           `json:"checkpoint,omitzero"`
 }
 
 // Told is what there was at a revision: what it lacks was removed.
@@ -42,6 +49,7 @@ type Told struct {
 	Revision uint64             `json:"revision"`
 	Networks map[NetworkID]bool `json:"networks"` // true: all its services are in Services
 	Services map[ServiceID]bool `json:"services"`
+	Digest   string             `json:"digest,omitempty"` // of the history up to Revision; level 10
 }
 
 // Lacks says whether a network of a revision was removed.
@@ -68,7 +76,7 @@ func (f *Facts) HeldSince(revision uint64) Held {
 			h.Removals[id] = s
 		}
 	}
-	told := &Told{f.Revision, map[NetworkID]bool{}, map[ServiceID]bool{}}
+	told := &Told{f.Revision, map[NetworkID]bool{}, map[ServiceID]bool{}, f.Digest}
 	for id, n := range f.All() {
 		// Of a manager, or one takes part.
 		told.Networks[id] = f.Catalog.Len() == 0 || len(f.Leases[id]) > 0
@@ -78,7 +86,7 @@ func (f *Facts) HeldSince(revision uint64) Held {
 	}
 	for id, s := range f.Services.All() {
 		told.Services[id] = true
-		if s.Created > revision {
+		if max(s.Created, s.Updated) > revision {
 			h.Services[id] = s
 		}
 	}
@@ -86,7 +94,8 @@ func (f *Facts) HeldSince(revision uint64) Held {
 		h.AddLeases(leases, revision)
 	}
 	if f.Revision > revision && f.Level >= 5 { // with which workers are told of all networks
-		h.Told = told
+		settings := NewClusterSettings(f.Params, f.Floating, f.Nodes, f.All(), f.Services.All())
+		h.Told, h.Settings, h.Checkpoint = told, &settings, f.Checkpoint
 	}
 	return h
 }

@@ -82,6 +82,8 @@ type ClusterUpdate struct {
 	// instead of the old; 0 leaves those; level 7
 	RotateKeys Cycle `json:"rotateKeys,omitzero"`
 	RotateCA   Cycle `json:"rotateCA,omitzero"`
+	// replaces the subnet of the nodes' IPv4 transit addresses; level 10
+	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
 }
 
 // IPAMRow has Docker's shape.
@@ -224,6 +226,8 @@ type InitRequest struct {
 	Pools          []netip.Prefix `json:"pools,omitempty"`
 	PoolMaskLength int            `json:"poolMaskLength,omitempty"` // of the IPv4 pools
 	Autolock       bool           `json:"autolock,omitempty"`       // lock the managers' disks
+	// subnet of the nodes' IPv4 transit addresses; default 247.104.0.0/16
+	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
 }
 
 // JoinRequest brings this node into a cluster.

@@ -21,6 +21,7 @@ const (
 	DomainRecord     Domain = "record"      // by the owner's node key
 	DomainRelease    Domain = "release"     // by the key of the lease's node
 	DomainRingKey    Domain = "ring-key"    // by the CA's key
+	DomainCheckpoint Domain = "checkpoint"  // by the cluster signing key
 )
 
 // Range is a range of format versions, both ends included.
@@ -45,8 +46,8 @@ func Reads() map[string]Range {
 	return map[string]Range{
 		string(DomainLease): one, string(DomainIdentity): one, string(DomainRemoval): one,
 		string(DomainNodeRecord): one, string(DomainRecord): one, string(DomainRelease): one,
-		string(DomainRingKey): one,
-		"command":             one, "snapshot": one, "facts": one, "api": one, "join": one,
+		string(DomainRingKey): one, string(DomainCheckpoint): one,
+		"command": one, "snapshot": one, "facts": one, "api": one, "join": one,
 		"gossip": one, "local": one, "disk": one, "backup": one, "level": {1, Level},
 		"floor": one, // of a record; earlier builds pass it on and do not look at it
 	}

@@ -32,6 +32,7 @@ func (s *State) FactsFor(node overlay.NodeID) *overlay.Facts {
 		return f
 	}
 	f.GossipKeys, f.Nodes, f.Floating = t.GossipKeys, t.nodes.share(), t.Floating
+	f.Checkpoint = t.signedCheckpoint()
 	seen := map[overlay.NetworkID]overlay.Network{}
 	put := func(id overlay.NetworkID) {
 		n := t.networks.m[id]
@@ -106,6 +107,9 @@ func (s *State) Since(rev uint64, node overlay.NodeID) (overlay.Delta, bool) {
 		w.row(k)
 	}
 	w.sort()
+	if t.CheckpointIndex > rev {
+		d.Checkpoint = t.signedCheckpoint()
+	}
 	return d, true
 }
 

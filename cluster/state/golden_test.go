@@ -122,6 +122,7 @@ func story() []Command {
 		network4("green"),
 		UpdateService{servID("db"), overlay.ServiceUpdate{Networks: []overlay.NetworkID{netID("green")}}},
 		UpdateService{servID("web"), overlay.ServiceUpdate{Networks: []overlay.NetworkID{netID("green")}, DropNetworks: []overlay.NetworkID{netID("blue")}}},
+		UpdateParams{TransitSubnet: overlay.DefaultTransitSubnet},
 		RemoveNetwork{netID("red")}, // refused
 	}
 }
@@ -155,10 +156,10 @@ func TestGolden(t *testing.T) {
 	if len(kinds) != len(commands) {
 		t.Errorf("the story has %d kinds of command", len(kinds))
 	}
-	golden(t, "commands-level9.jsonl", log.Bytes())
-	golden(t, "snapshot-level9.json", snapshot(t, s))
-	golden(t, "facts-level9.json", factsText(t, s.FactsFor(nid("w1"))))
-	if got := snapshot(t, replay(t, "commands-level9.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
+	golden(t, "commands-level10.jsonl", log.Bytes())
+	golden(t, "snapshot-level10.json", snapshot(t, s))
+	golden(t, "facts-level10.json", factsText(t, s.FactsFor(nid("w1"))))
+	if got := snapshot(t, replay(t, "commands-level10.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
 		t.Errorf("what was kept gives %s", got)
 	}
 }

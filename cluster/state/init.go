@@ -67,6 +67,9 @@ func (c Init) validate() error {
 	case c.Params.DataPathPort == 0:
 		return bad("there is no data-path port; use 4789")
 	}
+	if err := checkTransit(c.Params); err != nil {
+		return err
+	}
 	return checkPools(c.Params)
 }
 

@@ -16,6 +16,11 @@ type Learn struct {
 	Held overlay.Held   `json:"held"`
 }
 
+func (c Learn) later() []need {
+	verifiable := c.Held.Settings != nil || c.Held.Checkpoint.Body != nil
+	return []need{{overlay.CoexistenceLevel, verifiable, "verifying a returning node's state"}}
+}
+
 func (c Learn) apply(t *tables, index uint64) (ref, error) {
 	_, next, err := c.learned(t.file(), index)
 	if err != nil {
@@ -32,13 +37,18 @@ func (c Learn) apply(t *tables, index uint64) (ref, error) {
 func (c Learn) learned(f snapshotFile, index uint64) (*learning, *tables, error) {
 	f.Applied = index
 	l := &learning{snapshotFile: &f, late: c.Node}
+	// Managers of every version must apply an entry identically.
+	l.enabled, l.unattended = f.Level >= overlay.CoexistenceLevel, true
+	l.examineLate(c.Node, c.Held)
 	l.learn(map[overlay.NodeID]overlay.Held{c.Node: l.lacked(c.Held)})
 	next, err := f.tables()
 	if err != nil {
 		return nil, nil, overlay.Errorf(overlay.Invalid, "take over what node %s holds: %w",
 			c.Node.Short(), err)
 	}
+	l.updateServices(next)
 	l.serve(next)
+	l.listUnverified(next)
 	return l, next, nil
 }
 
@@ -82,7 +92,8 @@ func (l *learning) lacked(h overlay.Held) overlay.Held {
 		return !l.lacks(n.Created)
 	})
 	maps.DeleteFunc(out.Services, func(_ overlay.ServiceID, s overlay.Service) bool {
-		return !l.lacks(s.Created)
+		_, known := l.Services[s.ID]
+		return !l.lacks(s.Created) && !(l.enabled && known && l.lacks(s.Updated))
 	})
 	for _, s := range h.Leases {
 		var of overlay.Lease
@@ -124,8 +135,17 @@ func differing(t, next *tables) (keys []key) {
 		}
 	}
 	for id, s := range next.services.m {
-		if _, there := t.services.m[id]; !there {
+		old, there := t.services.m[id]
+		if !there || old.Updated != s.Updated {
 			keys = append(keys, key{table: tService, service: id, network: s.Network})
+		}
+		if there && old.Ingress() && !s.Ingress() {
+			keys = append(keys, key{table: tUnpublished, service: id})
+		}
+	}
+	for id := range t.ingress {
+		if next.ingress[id] == 0 {
+			keys = append(keys, key{table: tIngress, network: id})
 		}
 	}
 	for id := range next.ingress {

@@ -74,7 +74,7 @@ func TestNothingNewAtTheFirstLevel(t *testing.T) {
 			}
 			e, err := Encode(w.s.View().Level, "", c)
 			if fields[kindOf(c).name] == nil {
-				if new, ok := errors.AsType[*TooNew](err); !ok || !slices.Contains([]int{2, 4, 5, 6, 7, 8, 9}, new.Level) || new.Doing == "" {
+				if new, ok := errors.AsType[*TooNew](err); !ok || !slices.Contains([]int{2, 4, 5, 6, 7, 8, 9, 10}, new.Level) || new.Doing == "" {
 					t.Fatalf("%s, which the first level has not, is written: %s %v", kindOf(c).name, e, err)
 				}
 				continue
@@ -131,7 +131,7 @@ func fieldsOf(t tb, b []byte) map[string]bool {
 
 // TestLaterLevels holds logs, snapshots and facts that builds of the levels between the first and this wrote.
 func TestLaterLevels(t *testing.T) {
-	for _, level := range []string{"level2", "level3", "level4", "level5", "level6", "level7", "level8"} {
+	for _, level := range []string{"level2", "level3", "level4", "level5", "level6", "level7", "level8", "level9"} {
 		s := replay(t, "commands-"+level+".jsonl")
 		for name, got := range map[string][]byte{"snapshot-" + level + ".json": snapshot(t, s), "facts-" + level + ".json": factsText(t, s.FactsFor(nid("w1")))} {
 			if want := append(bytes.Join(kept(t, name), []byte("\n")), '\n'); !bytes.Equal(bytes.TrimSpace(got), bytes.TrimSpace(want)) {
@@ -211,12 +211,12 @@ func TestTheLevelRises(t *testing.T) {
 			t.Errorf("level %d makes %+v, revision %d", lower, res, w.s.View().Revision)
 		}
 	}
-	for _, odd := range []string{`{"v":1,"level":2,"kind":"set-level","body":{"level":10}}`, `{"v":1,"level":2,"kind":"set-level","body":{"level":0}}`} {
+	for _, odd := range []string{`{"v":1,"level":2,"kind":"set-level","body":{"level":99}}`, `{"v":1,"level":2,"kind":"set-level","body":{"level":0}}`} {
 		w.index++
 		_, err := w.s.Apply(w.index, []byte(odd))
 		wantErr(t, err, overlay.Invalid, "unknown")
 	}
-	if _, err := w.s.Apply(w.index+1, []byte(`{"v":1,"level":10,"kind":"set-level","body":{"level":10}}`)); !Fatal(err) {
+	if _, err := w.s.Apply(w.index+1, []byte(`{"v":1,"level":99,"kind":"set-level","body":{"level":99}}`)); !Fatal(err) {
 		t.Errorf("a level that this build does not read: %v", err)
 	}
 	restored := New()

@@ -95,6 +95,9 @@ func (c Join) apply(t *tables, index uint64) (ref, error) {
 	if again {
 		return ref{Node: row.ID}, nil
 	}
+	if err := t.checkTransitRoom(); err != nil {
+		return ref{}, err
+	}
 	if err := t.takeIn(c.Node, tok.Role, tok.ID, index); err != nil {
 		return ref{}, err
 	}

@@ -17,12 +17,15 @@ type UpdateParams struct {
 	// RotateKeys and RotateCA are there instead of the old; 0 leaves those. Level 7.
 	RotateKeys overlay.Cycle `json:"rotateKeys,omitzero"`
 	RotateCA   overlay.Cycle `json:"rotateCA,omitzero"`
+	// TransitSubnet replaces the current one if it is set. Level 10.
+	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
 }
 
 func (c UpdateParams) later() []need {
 	return []need{
 		{6, c.Publishable != nil, "listing the ports that workers may publish"},
 		{7, c.RotateKeys != 0 || c.RotateCA != 0, "replacing keys after a time"},
+		{overlay.CoexistenceLevel, c.TransitSubnet.IsValid(), overlay.ChangingTransit},
 	}
 }
 
@@ -41,6 +44,15 @@ func (c UpdateParams) apply(t *tables, _ uint64) (ref, error) {
 	if err := checkPools(next.Params); err != nil {
 		return ref{}, err
 	}
+	next.Params.TransitSubnet = cmp.Or(c.TransitSubnet, next.Params.TransitSubnet)
+	if err := checkTransit(next.Params); err != nil {
+		return ref{}, err
+	}
+	if c.TransitSubnet.IsValid() {
+		if err := t.checkNewTransit(c.TransitSubnet); err != nil {
+			return ref{}, err
+		}
+	}
 	for _, err := range []error{
 		c.Publishable.Validate(), c.RotateKeys.Validate(), c.RotateCA.Validate(),
 	} {
@@ -53,7 +65,8 @@ func (c UpdateParams) apply(t *tables, _ uint64) (ref, error) {
 	}
 	next.Params.RotateKeys = cmp.Or(c.RotateKeys, next.Params.RotateKeys)
 	next.Params.RotateCA = cmp.Or(c.RotateCA, next.Params.RotateCA)
-	if len(c.AddPools) > 0 || c.Publishable != nil || c.RotateKeys != 0 || c.RotateCA != 0 {
+	if len(c.AddPools) > 0 || c.Publishable != nil || c.RotateKeys != 0 || c.RotateCA != 0 ||
+		c.TransitSubnet.IsValid() {
 		t.setCluster(next)
 		t.changed(key{table: tParams})
 	}

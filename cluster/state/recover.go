@@ -44,6 +44,7 @@ func (s *State) Recover(a Alone) (overlay.Recovery, error) {
 	if a.SetBack && newest == f.Applied {
 		return overlay.Recovery{}, ErrCurrent
 	}
+	base, edited, witnesses := s.divergence(a)
 	if f.Level >= digestLevel {
 		f.Ends = clonedWith(f.Ends, overlay.EpochOf(f.Applied), s.common(a.Forked), true)
 	}
@@ -52,17 +53,26 @@ func (s *State) Recover(a Alone) (overlay.Recovery, error) {
 	l := &learning{
 		snapshotFile: &f, Recovery: overlay.Recovery{Epoch: overlay.EpochOf(f.Applied)},
 		forked: a.Forked, changed: s.changed(),
+		merging: merging{
+			enabled: true, base: base, edited: edited, now: a.Now,
+			unattended: a.SetBack || a.Forked,
+		},
 	}
-	l.learn(l.resigned(a.Held))
+	held := l.resigned(a.Held)
+	l.examine(held, witnesses)
+	l.learn(held)
 	t, err := f.tables()
 	if err != nil {
 		return overlay.Recovery{}, fmt.Errorf("take over what other nodes know: %w", err)
 	}
+	l.updateServices(t)
 	l.serve(t)
+	l.listUnverified(t)
 	if err := l.remain(t, a); err != nil {
 		return overlay.Recovery{}, err
 	}
 	t.changes = nil
+	t.renewCheckpoint()
 	t.digest = t.nextDigest()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,13 +86,15 @@ func (s *State) Recover(a Alone) (overlay.Recovery, error) {
 type learning struct {
 	*snapshotFile
 	overlay.Recovery
+	merging
 	removed []overlay.NodeID // since
 	late    overlay.NodeID   // see Learn
 	forked  bool
-	changed map[key]bool // rows that this manager knows of, though they may be gone
-	told    overlay.Told // the newest that others were told
+	changed map[key]bool    // rows that this manager knows of, though they may be gone
+	told    overlay.Told    // the newest that others were told
+	tolds   []*overlay.Told // of every node: only a network's participants see all its services
 
-	services []overlay.Service // that others know of, the newest word first
+	services []heldService // that others know of, the newest word first
 }
 
 // common is the last entry that others may have as well, as far as this state can tell.
@@ -110,9 +122,14 @@ func (l *learning) learn(held map[overlay.NodeID]overlay.Held) {
 		names[n.Name] = true
 	}
 	l.forget(held)
+	l.adoptSettings()
+	l.updateNetworks()
 	trust := overlay.Trust{Place: l.Place, Ring: l.Ring}
 	newest := map[overlay.NetworkID]map[overlay.NodeID]lease{}
 	// The newest word comes first: what it has counts.
+	for id := range l.reshaped { // their leases may contain addresses that are now reserved
+		newest[id] = map[overlay.NodeID]lease{}
+	}
 	for _, id := range slices.SortedFunc(maps.Keys(held), func(a, b overlay.NodeID) int {
 		return cmp.Or(cmp.Compare(held[b].Revision, held[a].Revision), cmp.Compare(a, b))
 	}) {
@@ -123,14 +140,15 @@ func (l *learning) learn(held map[overlay.NodeID]overlay.Held) {
 			}
 		}
 		for _, n := range sorted(h.Nodes) {
-			l.node(n, names)
+			l.node(l.verifiedNode(n, id), names)
 		}
 		for _, n := range sorted(h.Networks) {
 			l.network(n)
 		}
 		for _, s := range sorted(h.Services) {
-			if !l.changed[key{table: tService, service: s.ID, network: s.Network}] {
-				l.services = append(l.services, s)
+			_, known := l.Services[s.ID]
+			if known || !l.changed[key{table: tService, service: s.ID, network: s.Network}] {
+				l.services = append(l.services, heldService{s, id})
 			}
 		}
 		for _, s := range h.Leases {
@@ -152,8 +170,12 @@ func (l *learning) learn(held map[overlay.NodeID]overlay.Held) {
 // forget drops what was removed since, by what another node was told last. Where this manager has
 // written meanwhile that would take what it made.
 func (l *learning) forget(held map[overlay.NodeID]overlay.Held) {
-	for _, h := range held {
-		if h.Told != nil && h.Told.Revision > l.told.Revision && !l.forked {
+	for _, h := range sorted(held) {
+		if h.Told == nil || l.forked {
+			continue
+		}
+		l.tolds = append(l.tolds, h.Told)
+		if h.Told.Revision > l.told.Revision {
 			l.told = *h.Told
 		}
 	}
@@ -185,7 +207,7 @@ func (l *learning) lose(format string, args ...any) {
 	}
 }
 
-// node takes over a node that came in since, as a worker.
+// node takes over a node that joined since.
 func (l *learning) node(n overlay.Node, names map[string]bool) {
 	_, known := l.Nodes[n.ID]
 	_, out := l.Removals[n.ID]
@@ -197,7 +219,9 @@ func (l *learning) node(n overlay.Node, names map[string]bool) {
 		l.lose("node %s: run `heddle leave --force` on it, then join again", n.Name)
 		return
 	}
-	n.Role, n.Index = overlay.Worker, l.Applied
+	if n.Index = l.Applied; !l.enabled {
+		n.Role = overlay.Worker
+	}
 	l.Nodes[n.ID], l.Members[n.ID], names[n.Name] = n, member{Name: n.Name}, true
 	l.NextNumber = max(l.NextNumber, n.Number+1)
 	l.Learned.Nodes++
@@ -248,11 +272,11 @@ func (l *learning) freeVNI(taken map[uint32]bool) uint32 {
 
 // serve takes over services that were made since.
 func (l *learning) serve(t *tables) {
-	for _, s := range l.services {
-		if _, known := t.services.m[s.ID]; known || !l.there(s) {
+	for _, s := range l.newestServices() {
+		if _, known := l.Services[s.ID]; known || t.services.m[s.ID] != nil || !l.there(s.Service) {
 			continue
 		}
-		if err := t.restoreService(s.ID, s); err != nil {
+		if err := t.restoreService(s.ID, l.verifiedService(t, s, nil)); err != nil {
 			l.lose("service %s (%v): make it again with `heddle service create`", s.Name, err)
 			continue
 		}
@@ -262,8 +286,13 @@ func (l *learning) serve(t *tables) {
 
 // there says whether a service was not removed since, as far as others were told.
 func (l *learning) there(s overlay.Service) bool {
-	return s.Created > l.told.Revision || l.told.Services[s.ID] ||
-		(!l.told.Networks[s.Network] && !l.told.Lacks(s.Network, s.Created))
+	return !slices.ContainsFunc(l.tolds, func(t *overlay.Told) bool { return removedAt(t, s) })
+}
+
+// removedAt reports whether a node's state shows that the service was removed.
+func removedAt(t *overlay.Told, s overlay.Service) bool {
+	return s.Created <= t.Revision && !t.Services[s.ID] &&
+		(t.Networks[s.Network] || t.Lacks(s.Network, s.Created))
 }
 
 // lease is one with its signature.
@@ -304,7 +333,7 @@ func (l *learning) leases(id overlay.NetworkID, newer map[overlay.NodeID]lease) 
 		all[l.late] = here
 		learned++
 	}
-	if learned == 0 {
+	if learned == 0 && !l.reshaped[id] {
 		return
 	}
 	l.Learned.Leases += learned

@@ -52,5 +52,8 @@ func resigned(h overlay.Held, trust overlay.Trust, key ed25519.PrivateKey) overl
 			h.Leases[i] = s.Resigned(overlay.DomainLease, key)
 		}
 	}
+	if _, err := trust.CheckCheckpoint(h.Checkpoint); err == nil {
+		h.Checkpoint = h.Checkpoint.Resigned(overlay.DomainCheckpoint, key)
+	}
 	return h
 }

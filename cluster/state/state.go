@@ -1,6 +1,7 @@
 package state
 
 import (
+	"slices"
 	"sync"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -71,6 +72,9 @@ func (s *State) Answered(req string) (bool, error) {
 // advanceRevision makes what Apply has changed the newest revision.
 func (s *State) advanceRevision() {
 	s.t.revision = s.t.applied
+	if slices.ContainsFunc(s.t.changes, key.inCheckpoint) {
+		s.t.renewCheckpoint()
+	}
 	s.t.digest = s.t.nextDigest()
 	s.journal.add(s.t.revision, s.t.digest, s.t.changes)
 	s.t.changes = nil

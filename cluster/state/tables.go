@@ -43,6 +43,8 @@ type tables struct {
 	// ingress counts the services of a network that are published on every node; none is no entry.
 	ingress map[overlay.NetworkID]int
 
+	checkpoint overlay.Signed // cached; see signedCheckpoint
+
 	changes []key // of the command that is being applied
 }
 
@@ -71,6 +73,9 @@ type cluster struct {
 	Ends map[uint64]uint64 `json:"ends,omitempty"`
 
 	Floating []overlay.FloatingAddress `json:"floating,omitempty"` // sorted; level 9
+
+	// CheckpointIndex is the index of the last change that a checkpoint covers; level 10.
+	CheckpointIndex uint64 `json:"checkpointIndex,omitempty"`
 }
 
 // member is what the state keeps of a node for itself.

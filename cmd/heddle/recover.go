@@ -137,11 +137,17 @@ func (c *cli) printRecovery(r overlay.Recovery) {
 		c.printf("Learned from others: nodes %d, networks %d, leases %d, services %d\n", l.Nodes,
 			l.Networks, l.Leases, l.Services)
 	}
+	if len(r.Updated) > 0 {
+		c.printf("Updated from other nodes: %s\n", strings.Join(r.Updated, ", "))
+	}
 	if len(r.Gone) > 0 {
 		c.printf("Removed since, as others know: %s\n", strings.Join(r.Gone, ", "))
 	}
 	for _, s := range r.Lost {
 		c.printf("Lost: %s\n", s)
+	}
+	for _, s := range r.Reverted {
+		c.printf("Reverted: %s\n", s)
 	}
 	c.printf("Changes that no node in reach knows of are lost.\n")
 }

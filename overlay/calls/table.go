@@ -138,6 +138,9 @@ func updating(u overlay.NetworkUpdate) (level int, what string) {
 }
 
 func updatingCluster(u overlay.ClusterUpdate) (level int, what string) {
+	if u.TransitSubnet.IsValid() {
+		return overlay.CoexistenceLevel, overlay.ChangingTransit
+	}
 	if u.RotateKeys != 0 || u.RotateCA != 0 {
 		return overlay.KeysLevel, "replacing keys after a time"
 	}

@@ -57,7 +57,8 @@ func (m *member) setBack() *cluster.Manager {
 		return nil
 	}
 	m.log.Warn("this manager's disk was set back; it goes on with what other nodes know",
-		"epoch", r.Epoch, "learned", r.Learned, "silent", r.Silent, "lost", r.Lost)
+		"epoch", r.Epoch, "learned", r.Learned, "silent", r.Silent, "lost", r.Lost,
+		"updated", r.Updated, "reverted", r.Reverted)
 	return manager
 }
 

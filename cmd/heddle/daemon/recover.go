@@ -165,7 +165,8 @@ func (m *member) beginAgain(
 		return r, err
 	}
 	d.log.Warn("this manager goes on alone", "epoch", r.Epoch, "removed", r.Removed,
-		"demoted", r.Demoted, "learned", r.Learned, "lost", r.Lost)
+		"demoted", r.Demoted, "learned", r.Learned, "lost", r.Lost,
+		"updated", r.Updated, "reverted", r.Reverted)
 	if err := failpoint.At("recover/answer"); err != nil {
 		return r, err
 	}

@@ -1,0 +1,104 @@
+package state
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/ipam"
+)
+
+// updateNetworks applies later changes to the networks that this state has.
+func (l *learning) updateNetworks() {
+	if !l.enabled || l.late != "" {
+		return
+	}
+	l.reshaped = map[overlay.NetworkID]bool{}
+	specs, claimed := map[overlay.NetworkID]overlay.NetworkSpec{}, map[overlay.NetworkID]overlay.NetworkSpec{}
+	for _, n := range sorted(l.Networks) {
+		id, old := n.Network.ID, n.Network.NetworkSpec
+		specs[id] = old
+		if l.forked && len(l.witnesses) > 0 && n.Network.Created <= l.base &&
+			l.witnesses[0].Told.Lacks(id, n.Network.Created) {
+			l.revert("the removal of network %s; run `heddle network rm %[1]s`", old.Name)
+		}
+		i := slices.IndexFunc(l.witnesses, func(w witness) bool { return w.Networks[id].ID == id })
+		if i < 0 {
+			continue
+		}
+		w := l.witnesses[i]
+		claimed[id] = w.Networks[id].NetworkSpec
+		if l.edited[key{table: tNetwork, network: id}] {
+			continue
+		}
+		if next, err := ipam.Update(old, l.networkUpdate(n.Network, w)); err == nil {
+			specs[id] = next
+		}
+	}
+	l.undoClashingRenames(specs)
+	for _, n := range sorted(l.Networks) {
+		id := n.Network.ID
+		if !sameJSON(n.Network.NetworkSpec, specs[id]) {
+			n.Network.NetworkSpec = specs[id]
+			l.Networks[id], l.reshaped[id] = n, true
+			l.update("network " + n.Network.Name)
+		}
+		if want, held := claimed[id]; held {
+			if diff := changedFields(withoutAux(specs[id]), withoutAux(want)); diff != "" {
+				l.revert("network %s: %s; set it again with `heddle network update`", n.Network.Name, diff)
+			}
+		}
+	}
+}
+
+// networkUpdate returns the update that leads from old to the node's version. Going through an
+// update limits the node to what `network update` can do.
+func (l *learning) networkUpdate(old overlay.Network, w witness) overlay.NetworkUpdate {
+	next := w.Networks[old.ID]
+	u := overlay.NetworkUpdate{Name: next.Name, Labels: next.Labels, Parents: next.Parents}
+	for _, label := range slices.Sorted(maps.Keys(old.Labels)) {
+		if _, kept := next.Labels[label]; !kept {
+			u.DropLabels = append(u.DropLabels, label)
+		}
+	}
+	if len(next.Subnets) > len(old.Subnets) {
+		u.Subnets = next.Subnets[len(old.Subnets):]
+	}
+	// A worker may withdraw an allowance, but only a manager may grant one.
+	u.Disallow, u.Allow = old.Allow.Without(next.Allow), next.Allow.Without(old.Allow)
+	if !l.trusted[w.node] {
+		var verified overlay.Allowance
+		if l.settings != nil {
+			verified = l.settings.Allow[old.ID]
+		}
+		u.Allow = u.Allow.Within(verified)
+	}
+	return u
+}
+
+// undoClashingRenames restores old names until all names are unique. Names may have been swapped,
+// so renames cannot be checked one at a time.
+func (l *learning) undoClashingRenames(specs map[overlay.NetworkID]overlay.NetworkSpec) {
+	for clash := true; clash; {
+		clash = false
+		uses := map[string]int{}
+		for _, s := range specs {
+			uses[s.Name]++
+		}
+		for id, s := range specs {
+			if old := l.Networks[id].Network.Name; uses[s.Name] > 1 && s.Name != old {
+				s.Name, clash = old, true
+				specs[id] = s
+			}
+		}
+	}
+}
+
+// withoutAux returns the spec without reserved addresses, which change only with Allow.
+func withoutAux(s overlay.NetworkSpec) overlay.NetworkSpec {
+	s.Subnets = slices.Clone(s.Subnets)
+	for i := range s.Subnets {
+		s.Subnets[i].Aux = nil
+	}
+	return s
+}

@@ -1,0 +1,128 @@
+package state
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// heldService is a version of a service and the node that holds it.
+type heldService struct {
+	overlay.Service
+	from overlay.NodeID
+}
+
+// newestServices returns the versions that nodes hold, most recently updated first.
+func (l *learning) newestServices() []heldService {
+	if !l.enabled {
+		return l.services
+	}
+	return slices.SortedStableFunc(slices.Values(l.services), func(a, b heldService) int {
+		return cmp.Compare(b.Updated, a.Updated)
+	})
+}
+
+// updateServices applies later changes to the services that this state has.
+func (l *learning) updateServices(t *tables) {
+	if !l.enabled {
+		return
+	}
+	newer := l.newerServices(t)
+	// Ports may have moved between services, so all old versions release theirs first.
+	for _, s := range newer {
+		t.unindexService(t.services.m[s.ID])
+	}
+	var failed []*overlay.Service
+	for _, s := range newer {
+		old := t.services.m[s.ID]
+		if err := t.restoreService(s.ID, l.verifiedService(t, s, old.Publish)); err != nil {
+			l.revert("service %s: %s (%v); set it again with `heddle service update`", t.title(s.ID),
+				changedFields(old.ServiceSpec, s.ServiceSpec), err)
+			failed = append(failed, old)
+			continue
+		}
+		l.update("service " + t.title(s.ID))
+	}
+	for _, old := range failed {
+		if err := t.restoreService(old.ID, *old); err != nil {
+			delete(t.services.m, old.ID)
+			l.lose("service %s (%v): make it again with `heddle service create`", old.Name, err)
+		}
+	}
+	l.unpublishVanished(t)
+}
+
+// newerServices returns the newest version of each existing service that was updated after base.
+func (l *learning) newerServices(t *tables) (newer []heldService) {
+	seen := map[overlay.ServiceID]bool{}
+	for _, s := range l.newestServices() {
+		old := t.services.m[s.ID]
+		if old == nil || seen[s.ID] || s.Network != old.Network || s.Updated <= l.base {
+			continue
+		}
+		if l.forked && !slices.ContainsFunc(l.witnesses, func(w witness) bool { return w.node == s.from }) {
+			continue
+		}
+		seen[s.ID] = true
+		if !l.edited[key{table: tService, service: s.ID, network: s.Network}] && s.Updated > old.Updated {
+			newer = append(newer, s)
+			continue
+		}
+		// Both histories have changed it.
+		if diff := changedFields(old.ServiceSpec, s.ServiceSpec); diff != "" && l.forked {
+			l.revert("service %s: %s; set it again with `heddle service update`", t.title(s.ID), diff)
+		}
+	}
+	return newer
+}
+
+// unpublishVanished handles services that a newer node should hold and does not. Every node holds an
+// ingress service, so it was either removed or unpublished. Only the network's participants know
+// which, and both close its ingress ports.
+func (l *learning) unpublishVanished(t *tables) {
+	if len(l.witnesses) == 0 || l.witnesses[0].Told == nil {
+		return
+	}
+	told := l.witnesses[0].Told
+	for _, s := range sorted(t.services.m) {
+		switch {
+		case told.Services[s.ID] || s.Updated > told.Revision:
+		case l.forked:
+			removed := slices.ContainsFunc(l.witnesses, func(w witness) bool { return removedAt(w.Told, *s) })
+			if s.Updated <= l.base && (s.Ingress() || removed) {
+				l.revert("the removal or unpublishing of service %s; check `heddle service ls`", t.title(s.ID))
+			}
+		case s.Ingress():
+			next := *s
+			next.Publish = slices.DeleteFunc(slices.Clone(s.Publish), func(p overlay.Publish) bool {
+				return p.Mode == overlay.PublishIngress
+			})
+			t.replaceService(s, &next)
+			l.revert("a change to service %s that no reachable node holds (its ingress ports stay closed); update or remove the service again", t.title(s.ID))
+		}
+	}
+}
+
+// verifiedService returns the service without the published ports that its holder could not have
+// added. had is what the service published before.
+func (l *learning) verifiedService(
+	t *tables, s heldService, had []overlay.Publish,
+) overlay.Service {
+	if !l.enabled {
+		return s.Service
+	}
+	if l.settings != nil {
+		had = slices.Concat(had, l.settings.Ports[s.ID])
+	}
+	s.Publish = slices.DeleteFunc(slices.Clone(s.Publish), func(p overlay.Publish) bool {
+		_, listener := t.listener(p)
+		if slices.Contains(had, p) ||
+			listener == "" && (l.trusted[s.from] || t.Params.WorkerMayPublish(p)) {
+			return false
+		}
+		l.revert("published port %d/%s of service %s (cannot be verified); add it again with `heddle service update --publish-add`", p.Port, p.Proto, s.Name)
+		return true
+	})
+	return s.Service
+}
