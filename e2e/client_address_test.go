@@ -78,8 +78,14 @@ func (s site) errorsComeBack() {
 	for _, web := range addrs(s.endpoint(m, "web")) {
 		at := map[bool]netip.Addr{true: a.Addr(), false: a.Addr6()}[web.Is4()]
 		s.inNetworks(m, "ip route add prohibit "+web.String())
-		if _, _, err := s.call("udp", at, 8080).ask(); !errors.Is(err, syscall.EHOSTUNREACH) && !errors.Is(err, syscall.EACCES) {
-			s.t.Errorf("%s, which its own node does not reach: %v", web, err)
+		requests := 1
+		if web.Is6() {
+			requests = 20 // more than the burst of the per-client ICMPv6 limit, which must be off
+		}
+		for range requests {
+			if _, _, err := s.call("udp", at, 8080).ask(); !errors.Is(err, syscall.EHOSTUNREACH) && !errors.Is(err, syscall.EACCES) {
+				s.t.Errorf("%s, which its own node does not reach: %v", web, err)
+			}
 		}
 		s.inNetworks(m, "ip route del prohibit "+web.String())
 	}
