@@ -137,6 +137,8 @@ type host struct {
 	holder  *keeper
 	clock   atomic.Int64 // nanoseconds that it goes fast
 
+	watching atomic.Bool // set once watcher is, which TLS handshakes read concurrently
+
 	ctx     context.Context
 	stop    context.CancelFunc
 	running sync.WaitGroup
@@ -168,7 +170,7 @@ func newHost(t *testing.T, name string) *host {
 }
 
 func (h *host) facts() *overlay.Facts {
-	if h.watcher == nil {
+	if !h.watching.Load() {
 		return nil
 	}
 	return h.watcher.Facts()
@@ -182,7 +184,7 @@ func (h *host) enter(id pki.Identity, at netip.AddrPort, managers []api.Manager)
 	h.id = id
 	var err error
 	if h.cred, err = pki.NewCredentials(id,
-		pki.RevokedBy(h.facts, func(revision uint64) bool { return h.watcher.Lacks(revision) }),
+		pki.RevokedBy(h.facts, func(revision uint64) bool { return h.watching.Load() && h.watcher.Lacks(revision) }),
 		h.now); err != nil {
 		h.t.Fatal(err)
 	}
@@ -213,6 +215,7 @@ func (h *host) watch(first *overlay.Facts) {
 	if err != nil {
 		h.t.Fatal(err)
 	}
+	h.watching.Store(true)
 	h.running.Go(func() { _ = h.watcher.Run(h.ctx) })
 }
 
