@@ -71,7 +71,7 @@ func TestLifeOfAPackage(t *testing.T) {
 	}
 	w.ok(w.one, "sh", "-ec", "umount /var/lib/heddle && rmdir /var/lib/heddle") // the other's stays a disk of its own
 	for _, h := range w.Hosts() {
-		w.ok(h, "sh", "-ec", "mkdir -p /usr/local/bin /usr/local/libexec /usr/local/lib/systemd/network /usr/local/lib/systemd/system /usr/local/share; touch /usr/share/doc/other")
+		w.ok(h, "sh", "-ec", "mkdir -p /usr/local/bin /usr/local/libexec /usr/local/lib/sysctl.d /usr/local/lib/systemd/network /usr/local/lib/systemd/system /usr/local/share; touch /usr/share/doc/other")
 	}
 	before := map[*vm.Host]string{w.one: w.all(w.one), w.two: w.all(w.two)}
 
