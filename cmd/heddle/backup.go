@@ -187,7 +187,7 @@ func (c *cli) readBackup(path string, s secrets) (b readable, err error) {
 		return b, overlay.Errorf(overlay.Denied, "%s is not encrypted, so anybody may have "+
 			"written it; leave out the key if you know who did", path)
 	}
-	keys, err := s.open(c, f.Lock)
+	keys, err := s.open(c, f.Header)
 	if err != nil {
 		return b, err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/cmd/heddle/config"
+	"github.com/heddle-net/heddle/cmd/heddle/textfile"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -88,7 +89,11 @@ func override[T any](given bool, to *T, value T) {
 // readConfig reads the file over the defaults. One that was not asked for may be missing.
 func readConfig(file string, named bool) (config.Config, error) {
 	cfg := config.Default()
-	meta, err := toml.DecodeFile(file, &cfg)
+	var meta toml.MetaData
+	text, err := textfile.Read(file)
+	if err == nil {
+		meta, err = toml.Decode(text, &cfg)
+	}
 	switch {
 	case errors.Is(err, fs.ErrNotExist) && !named:
 		return cfg, nil

@@ -1,13 +1,13 @@
 package main
 
 import (
-	"bufio"
 	"io"
 	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/cmd/heddle/textfile"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -78,16 +78,16 @@ func (c *cli) readToken(cmd *cobra.Command, token, file string) (string, error) 
 			"join needs --token or --token-file; a manager makes a token with `heddle "+
 				"token create worker`")
 	}
-	return strings.TrimSpace(token), nil
+	return strings.TrimSpace(textfile.Decode([]byte(token))), nil // it may come from $(cat FILE)
 }
 
 func (c *cli) tokenFrom(cmd *cobra.Command, name string, r io.Reader) (string, error) {
-	const longest = 4096 // bytes of a line; a token is much shorter
-	line, err := bufio.NewReader(io.LimitReader(r, longest)).ReadString('\n')
-	if err != nil && err != io.EOF {
+	raw, err := textfile.ReadLine(r)
+	if err != nil {
 		return "", overlay.Errorf(overlay.Invalid, "read the token from %s: %w", name, err)
 	}
-	if line = strings.TrimSpace(line); line == "" {
+	line := strings.TrimSpace(textfile.FirstLine(raw))
+	if line == "" {
 		return "", usagef(cmd, "there is no token in %s", name)
 	}
 	return line, nil

@@ -1,18 +1,23 @@
 package main
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
+	"unicode/utf16"
+	"unicode/utf8"
 
 	"filippo.io/age"
 	"github.com/spf13/pflag"
 	"golang.org/x/term"
 
 	"github.com/heddle-net/heddle/cluster/backup"
+	"github.com/heddle-net/heddle/cmd/heddle/textfile"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -29,9 +34,9 @@ func (s *secrets) flags(fs *pflag.FlagSet) {
 		"`file` with a secret key of age, for a backup that was made with --recipient")
 }
 
-// open is what opens a backup that is locked so.
-func (s secrets) open(c *cli, lock backup.Lock) ([]age.Identity, error) {
-	switch {
+// open returns the keys to try on a backup.
+func (s secrets) open(c *cli, h backup.Header) ([]age.Identity, error) {
+	switch lock := h.Lock; {
 	case lock == backup.Open:
 		return nil, nil
 	case lock == backup.Keys && s.identity == "":
@@ -39,33 +44,88 @@ func (s secrets) open(c *cli, lock backup.Lock) ([]age.Identity, error) {
 			"the backup was made with --recipient; name the file that has the secret key, "+
 				"with --identity FILE")
 	case lock == backup.Keys:
-		text, err := secretFile(s.identity)
+		raw, err := secretFile(s.identity)
 		if err != nil {
 			return nil, err
 		}
-		keys, err := age.ParseIdentities(strings.NewReader(text))
+		var text strings.Builder
+		for line := range strings.Lines(textfile.Decode(raw)) {
+			text.WriteString(strings.TrimSpace(line) + "\n")
+		}
+		keys, err := age.ParseIdentities(strings.NewReader(text.String()))
 		if err != nil { // which may have a part of the key
 			return nil, overlay.Errorf(overlay.Invalid, "%s has no secret key of age, as "+
 				"age-keygen makes them", s.identity)
 		}
 		return keys, nil
 	}
-	text, err := c.passphrase(s.passphrase, false)
+	text, raw, err := c.readPassphrase(s.passphrase, false)
 	if err != nil {
 		return nil, err
 	}
-	key, err := age.NewScryptIdentity(text)
-	return []age.Identity{key}, err
+	var keys []age.Identity
+	for _, candidate := range passphraseCandidates(text, raw, h.Level) {
+		key, err := age.NewScryptIdentity(candidate)
+		if err != nil {
+			return nil, err
+		}
+		keys = append(keys, key)
+	}
+	if len(keys) == 0 {
+		return nil, errEmptyPassphrase
+	}
+	return keys, nil
 }
 
-// passphrase reads one from a file, or asks for it; twice where it is a new one.
-func (c *cli) passphrase(file string, fresh bool) (text string, err error) {
+// passphraseCandidates returns the passphrases to try, most likely first. Versions before feature
+// level 10 used the bytes of the file's first line as they were. Their backups open with that file,
+// and with the typed passphrase if the file came from Notepad or PowerShell.
+func passphraseCandidates(text string, raw []byte, level int) (out []string) {
+	undecoded := func(raw []byte) string {
+		line, _, _ := strings.Cut(string(raw), "\n")
+		return strings.TrimSuffix(line, "\r")
+	}
+	all := []string{text, undecoded(raw), strings.TrimSpace(text)}
+	if text != "" && level < overlay.CoexistenceLevel {
+		all = append(all, "\ufeff"+text)
+		for _, end := range []string{"\r\n", ""} {
+			var file []byte
+			for _, unit := range utf16.Encode([]rune("\ufeff" + text + end)) {
+				file = binary.LittleEndian.AppendUint16(file, unit)
+			}
+			all = append(all, undecoded(file))
+		}
+	}
+	for _, candidate := range all {
+		if candidate != "" && !slices.Contains(out, candidate) {
+			out = append(out, candidate)
+		}
+	}
+	return out
+}
+
+var errEmptyPassphrase = overlay.Errorf(overlay.Invalid, "the passphrase is empty")
+
+// passphrase returns the passphrase from a file or the terminal, where a fresh one is asked for twice.
+func (c *cli) passphrase(file string, fresh bool) (string, error) {
+	text, _, err := c.readPassphrase(file, fresh)
+	if err == nil && text == "" {
+		err = errEmptyPassphrase
+	}
+	return text, err
+}
+
+// readPassphrase also returns the undecoded input, and warns about characters that are hard to type.
+func (c *cli) readPassphrase(file string, fresh bool) (text string, raw []byte, err error) {
 	switch {
 	case file == "-":
-		text, err = firstLine(c.in)
+		if raw, err = textfile.ReadLine(c.in); err != nil {
+			err = fmt.Errorf("read the passphrase: %w", err)
+		}
+		text = textfile.FirstLine(raw)
 	case file != "":
-		text, err = secretFile(file)
-		text, _, _ = strings.Cut(text, "\n")
+		raw, err = secretFile(file)
+		text = textfile.FirstLine(raw)
 	default:
 		if text, err = c.secret("Passphrase of the backup: "); err == nil && fresh && text != "" {
 			var again string
@@ -74,28 +134,16 @@ func (c *cli) passphrase(file string, fresh bool) (text string, err error) {
 				err = overlay.Errorf(overlay.Invalid, "the two passphrases differ")
 			}
 		}
+		text = strings.TrimSuffix(text, "\r")
 	}
-	if text = strings.TrimSuffix(text, "\r"); err == nil && text == "" {
-		err = overlay.Errorf(overlay.Invalid, "the passphrase is empty")
+	switch {
+	case err != nil:
+	case text != strings.TrimSpace(text):
+		c.note("warning: the passphrase has leading or trailing spaces, which are part of it")
+	case fresh && !utf8.ValidString(text):
+		c.note("warning: the passphrase is not valid UTF-8, so it cannot be typed; keep a copy of the file, or save it as UTF-8")
 	}
-	return text, err
-}
-
-// firstLine reads no further than it must: what follows may be an answer.
-func firstLine(r io.Reader) (string, error) {
-	var line []byte
-	for b := make([]byte, 1); ; {
-		n, err := r.Read(b)
-		if n == 1 && b[0] != '\n' {
-			line = append(line, b[0])
-		}
-		if err == io.EOF || n == 1 && b[0] == '\n' {
-			return string(line), nil
-		}
-		if err != nil {
-			return "", fmt.Errorf("read the passphrase: %w", err)
-		}
-	}
+	return text, raw, err
 }
 
 // terminal is where somebody can be asked, if that is so.
@@ -121,19 +169,19 @@ func (c *cli) secret(prompt string) (string, error) {
 }
 
 // secretFile reads a file that nobody but its owner may read. A pipe is nobody else's.
-func secretFile(path string) (string, error) {
+func secretFile(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	defer f.Close()
 	st, err := f.Stat()
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	mode := st.Mode()
 	if mode.IsRegular() && mode.Perm()&0o077 != 0 && runtime.GOOS != "windows" {
-		return "", overlay.Errorf(overlay.Denied, "others than its owner can use %s (mode %04o); "+
+		return nil, overlay.Errorf(overlay.Denied, "others than its owner can use %s (mode %04o); "+
 			"run `chmod 600 %[1]s`, and change the secret if they could read it", path, mode.Perm())
 	}
 	const most = 1 << 20
@@ -141,7 +189,7 @@ func secretFile(path string) (string, error) {
 	if err == nil && len(text) > most {
 		err = errors.New(path + " is too long for a secret")
 	}
-	return string(text), err
+	return text, err
 }
 
 // recipient reads a public key of age.

@@ -2,9 +2,12 @@ package main
 
 import (
 	"context"
+	"fmt"
+	"strings"
 
 	"github.com/spf13/cobra"
 
+	"github.com/heddle-net/heddle/cmd/heddle/textfile"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/local"
@@ -37,7 +40,11 @@ func (c *cli) unlockKey() (string, error) {
 	if _, is := c.terminal(); is {
 		return c.secret("Unlock key: ")
 	}
-	return firstLine(c.in)
+	raw, err := textfile.ReadLine(c.in)
+	if err != nil {
+		return "", fmt.Errorf("read the unlock key: %w", err)
+	}
+	return strings.TrimSpace(textfile.FirstLine(raw)), nil
 }
 
 func unlockKeyCmd(c *cli) *cobra.Command {

@@ -10,6 +10,7 @@ import (
 	"path"
 	"slices"
 	"strconv"
+	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dockerplugin"
@@ -148,13 +149,13 @@ func (c Config) WireGuardPorts() []uint16 {
 	return []uint16{c.WireGuardPort, c.WireGuardPort + wireGuardStep}
 }
 
-// Level is LogLevel as slog knows it.
+// Level returns LogLevel, which is case-insensitive, as a slog level.
 func (c Config) Level() (slog.Level, error) {
 	levels := map[string]slog.Level{
 		"debug": slog.LevelDebug, "info": slog.LevelInfo, "warn": slog.LevelWarn,
-		"error": slog.LevelError,
+		"warning": slog.LevelWarn, "error": slog.LevelError,
 	}
-	l, ok := levels[c.LogLevel]
+	l, ok := levels[strings.ToLower(strings.TrimSpace(c.LogLevel))]
 	if !ok {
 		return 0, overlay.Errorf(overlay.Invalid,
 			"log-level %q is unknown; use debug, info, warn or error", c.LogLevel)

@@ -3,16 +3,16 @@
 package daemon
 
 import (
-	"bytes"
 	"context"
 	"crypto/tls"
 	"errors"
 	"net"
 	"net/http"
-	"os"
+	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/cmd/heddle/dashboard"
+	"github.com/heddle-net/heddle/cmd/heddle/textfile"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -83,23 +83,31 @@ func (d *Daemon) serveWeb(ctx context.Context, h http.Handler) error {
 
 // certificate reads the files for each greeting: who renews them need not tell the daemon.
 func (d *Daemon) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-	c, err := tls.LoadX509KeyPair(d.cfg.MetricsCertificate, d.cfg.MetricsKey)
+	cert, err := textfile.Read(d.cfg.MetricsCertificate)
+	if err != nil {
+		return nil, err
+	}
+	key, err := textfile.Read(d.cfg.MetricsKey)
+	if err != nil {
+		return nil, err
+	}
+	c, err := tls.X509KeyPair([]byte(cert), []byte(key))
 	return &c, err
 }
 
 // dashboard is the page for those who know the token.
 func (d *Daemon) dashboard(ctx context.Context) (http.Handler, error) {
-	token, err := os.ReadFile(d.cfg.DashboardTokenFile)
+	token, err := textfile.Read(d.cfg.DashboardTokenFile)
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Invalid, "%w; write a token into that file, as by "+
 			"`openssl rand -hex 16`, and restart heddle", err)
 	}
-	if token = bytes.TrimSpace(token); len(token) < shortestToken {
+	if token = strings.TrimSpace(token); len(token) < shortestToken {
 		return nil, overlay.Errorf(overlay.Invalid, "the token in %s has %d characters; make one "+
 			"that has %d or more, as by `openssl rand -hex 16`, and restart heddle",
 			d.cfg.DashboardTokenFile, len(token), shortestToken)
 	}
 	own := local.NewClient(d.cfg.Socket)
 	context.AfterFunc(ctx, own.Close)
-	return dashboard.NewHandler(dashboard.FromDaemon(own), dashboard.ByToken(string(token))), nil
+	return dashboard.NewHandler(dashboard.FromDaemon(own), dashboard.ByToken(token)), nil
 }
