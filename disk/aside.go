@@ -12,9 +12,10 @@ import (
 )
 
 const (
-	asideMark = ".damaged-"
-	asideTime = "2006-01-02T150405Z"
-	asideKept = 3 // of each file: one that is damaged again and again must not fill the disk
+	asideMark   = ".damaged-"
+	missingMark = ".missing-"
+	asideTime   = "2006-01-02T150405Z"
+	asideKept   = 3 // of each file: one that is damaged again and again must not fill the disk
 )
 
 // Aside is what was put aside, since it was damaged.
@@ -22,6 +23,8 @@ type Aside struct {
 	File string // what it was called when it was in use
 	Path string
 	When time.Time
+	// Missing reports that the file did not exist. Path is then an empty marker.
+	Missing bool
 }
 
 // PutAside renames a damaged file or directory, so that its place is free and nothing is lost.
@@ -33,6 +36,19 @@ func PutAside(path string, now time.Time) (string, error) {
 	if err := os.Rename(path, to); err != nil {
 		return "", fmt.Errorf("put %s aside: %w", path, err)
 	}
+	return to, pruneAsides(path)
+}
+
+// NoteMissing records that a file was missing and had to be restored, so that Asides reports it.
+func NoteMissing(path string, now time.Time) error {
+	if err := os.WriteFile(path+missingMark+now.UTC().Format(asideTime), nil, 0o600); err != nil {
+		return err
+	}
+	return pruneAsides(path)
+}
+
+// pruneAsides removes all but the newest asides of a file.
+func pruneAsides(path string) error {
 	var errs []error
 	kept := 0
 	for _, a := range Asides(filepath.Dir(path)) {
@@ -43,17 +59,18 @@ func PutAside(path string, now time.Time) (string, error) {
 			errs = append(errs, os.RemoveAll(a.Path))
 		}
 	}
-	return to, errors.Join(errs...)
+	return errors.Join(errs...)
 }
 
 // Asides are all that was put aside in a directory, the newest first.
 func Asides(dir string) (out []Aside) {
 	entries, _ := os.ReadDir(dir) // one that can't be read has none
 	for _, e := range entries {
-		file, when, ok := strings.Cut(e.Name(), asideMark)
-		at, err := time.Parse(asideTime, when)
-		if ok && err == nil {
-			out = append(out, Aside{file, filepath.Join(dir, e.Name()), at})
+		for _, mark := range []string{asideMark, missingMark} {
+			file, when, ok := strings.Cut(e.Name(), mark)
+			if at, err := time.Parse(asideTime, when); ok && err == nil {
+				out = append(out, Aside{file, filepath.Join(dir, e.Name()), at, mark == missingMark})
+			}
 		}
 	}
 	slices.SortFunc(out, func(a, b Aside) int {

@@ -24,6 +24,7 @@ func Restore(path string, sound func(*bbolt.DB) error) (db *bbolt.DB, why, err e
 	aside, err := PutAside(path, time.Now())
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
+		_ = NoteMissing(path, time.Now()) // the caller reports why in any case
 	case ReadOnly(err) && copied > 0:
 		db, err = openSound(path+copyMark, copied, sound)
 		return db, why, err

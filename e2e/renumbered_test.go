@@ -54,6 +54,9 @@ func TestAllHostsAreRenumbered(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	if out, _ := w.Do(t.Context(), a, "doctor"); !strings.Contains(out, "heddle node update "+a.Name()+" --nodes") {
+		t.Errorf("doctor does not mention --nodes: %s", out)
+	}
 	w.ok(a, "node", "update", a.Name(), "--nodes", strings.Join(new[1:], ","))
 	w.soon(15*time.Second, "a write", func(ctx context.Context) error {
 		_, err := w.Do(ctx, a, "network", "create", "after")

@@ -6,7 +6,9 @@ import (
 	"errors"
 	"io/fs"
 	"log/slog"
+	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/cluster/pki"
@@ -85,6 +87,22 @@ func TestADamagedFileIsNoLoss(t *testing.T) {
 			saved, err := p.store.Load()
 			if err != nil || len(saved.Endpoints) != 1 || saved.Endpoints[0].ID != anyEndpoint {
 				t.Errorf("%s %s: its workloads are %+v, %v", file, d.Name, saved.Endpoints, err)
+			}
+			p.store.Close()
+		}
+	}
+}
+
+func TestStatusReportsARestoredFile(t *testing.T) {
+	for _, file := range []string{"identity.json", "node.db"} {
+		k := newKept(t)
+		if err := os.Remove(filepath.Join(k.dir, file)); err != nil {
+			t.Fatal(err)
+		}
+		for range 2 { // the notice outlasts a restart
+			p, id, err := k.open(t)
+			if got := p.damages(); err != nil || !id.Equal(k.id) || len(got) != 1 || !strings.Contains(got[0], file+" was missing") {
+				t.Errorf("without %s the problems are %q, %v", file, got, err)
 			}
 			p.store.Close()
 		}

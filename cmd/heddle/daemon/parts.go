@@ -168,6 +168,10 @@ func (p *parts) loadIdentity() (pki.Identity, error) {
 	if !known {
 		return id, fs.ErrNotExist
 	}
+	if errors.Is(err, fs.ErrNotExist) {
+		p.log.Error("the identity file is missing; restoring it from node.db", "file", path)
+		_ = disk.NoteMissing(path, time.Now()) // if the disk takes no writes, the next error says so
+	}
 	if err := kept.Save(path); err != nil {
 		p.log.Error("write the node's identity anew; it goes on with that of its store", "err", err)
 	}

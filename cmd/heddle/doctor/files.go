@@ -22,7 +22,11 @@ var meant = map[string]string{
 func Damages(dataDir string) []overlay.Finding {
 	var out findings
 	for _, a := range disk.Asides(dataDir) {
-		if what, known := meant[a.File]; known {
+		if what, known := meant[a.File]; known && a.Missing {
+			out.add("files", overlay.Warning, "rm "+a.Path,
+				"%s was missing and was restored from this node's own copy at %s. Find out what deleted it, then remove this notice",
+				a.File, a.When.Format(time.RFC3339))
+		} else if known {
 			out.add("files", overlay.Warning, "rm -r "+a.Path,
 				"%s was damaged, and put aside at %s: %s. Remove it when nobody needs it",
 				a.File, a.When.Format(time.RFC3339), what)

@@ -37,6 +37,8 @@ func (p Peer) revive() string {
 
 func peers(c Cluster) (out findings) {
 	var there []string
+	// A node that reaches any other learns new addresses through gossip.
+	isolated := !slices.ContainsFunc(c.Peers, func(p Peer) bool { return !p.gone() })
 	for _, p := range c.Peers {
 		if !p.gone() {
 			there = append(there, p.Name)
@@ -53,6 +55,9 @@ func peers(c Cluster) (out findings) {
 			if c.Leader != "" { // else nothing can be removed
 				mend = fmt.Sprintf("heddle node rm %s   # if it is gone for good", p.Name)
 			}
+		}
+		if isolated {
+			found += fmt.Sprintf(". If all hosts have new addresses, name some of them with `heddle node update %s --nodes ADDRESS,...`", c.Self)
 		}
 		out.add("peers", overlay.Problem, mend, "%s", found)
 	}
