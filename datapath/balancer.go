@@ -13,6 +13,8 @@ import (
 type Balancer struct {
 	NS     NS
 	Served []Served // where two networks have a VIP of the same address, that of the first counts
+	// PerPacket disables socket-level balancing: nftables rules translate TCP as well.
+	PerPacket bool
 }
 
 // Served are the VIPs of a network, for all who are in it.
@@ -80,6 +82,9 @@ func WithoutTCP(vips []*VIP) (out []*VIP) {
 // VIPPort is a port of a VIP. A new connection, or UDP flow, goes to one of the Backends of its own
 // family, each as likely as another; without any it is refused at once, as is what is for a port
 // that is none. Flows go on while their backend is among Backends or Kept; others end.
+//
+// Port 0 stands for every port of the protocol that has no VIPPort of its own. Its backends have
+// port 0 too, and the destination port is not translated.
 type VIPPort struct {
 	Proto    string // "tcp", "udp" or "sctp"
 	Port     uint16
@@ -160,6 +165,15 @@ func (v *VIP) At(f Front) (p VIPPort, ok bool) {
 		}
 	}
 	return p, false
+}
+
+// Keeps reports whether a flow from a front of the VIP to a backend may continue.
+func (v *VIP) Keeps(f Front, backend netip.AddrPort) bool {
+	if p, ok := v.At(f); ok {
+		return p.Keeps(backend)
+	}
+	p, _ := v.At(Front{Addr: f.Addr, Proto: f.Proto})
+	return backend.Port() == f.Port && p.Keeps(netip.AddrPortFrom(backend.Addr(), 0))
 }
 
 // Behind are the backends of a front, which are of its family.

@@ -3,6 +3,7 @@
 //
 // TCP is led to backends where a socket connects, for all namespaces at once, if the kernel can do
 // that. The rest, and without it everything, takes rules in each namespace, which see each packet.
+// So does TCP in a namespace that forwards packets, because those come from no socket there.
 //
 // Each namespace has a keeper of its own, so that neither a large load nor one that fails holds up
 // the others, or anything else: not a start, not an attachment. What changes is written alone, all
@@ -51,6 +52,11 @@ type Kernel interface {
 	// Watch calls changed when rules in a namespace that was opened have changed, with their
 	// generation then, or 0 when it may be another namespace. With lost some calls are missing.
 	Watch(ctx context.Context, changed func(ns datapath.NS, generation uint32, lost bool)) error
+	// Forwards reports whether a namespace routes packets of other namespaces or machines.
+	Forwards(datapath.NS) (bool, error)
+	// WatchForwarding calls changed when that may have changed in a namespace that was opened, or,
+	// with lost, in any namespace.
+	WatchForwarding(ctx context.Context, changed func(ns datapath.NS, lost bool)) error
 	// Forget says that a namespace is of no more interest.
 	Forget(datapath.NS)
 }
@@ -155,7 +161,7 @@ func (l *Loop) ask() {
 		}
 		vips := b.VIPs()
 		rest := vips
-		if l.byRules == nil {
+		if l.byRules == nil && !b.PerPacket {
 			rest = datapath.WithoutTCP(vips)
 		}
 		k.ask(vips, rest, false)
@@ -274,7 +280,12 @@ func (l *Loop) Run(ctx context.Context) error {
 	defer l.sockets.Close()
 	defer l.work.Wait()
 	l.run = ctx
-	l.work.Go(func() { l.watch(ctx) })
+	l.work.Go(func() {
+		l.watch(ctx, func() error { return l.kernel.Watch(ctx, l.rulesChanged) })
+	})
+	l.work.Go(func() {
+		l.watch(ctx, func() error { return l.kernel.WatchForwarding(ctx, l.forwardingChanged) })
+	})
 	sweep := time.NewTicker(l.cfg.Sweep)
 	defer sweep.Stop()
 	look := time.NewTicker(glance)
@@ -322,28 +333,45 @@ func (l *Loop) lookAtAll() {
 	for ns, k := range all {
 		l.sockets.Forget(ns)
 		k.hear(0)
+		k.recheckForwarding()
 	}
 }
 
-// watch passes news on to the keepers.
-func (l *Loop) watch(ctx context.Context) {
+// rulesChanged passes a change of rules on to the namespace's keeper.
+func (l *Loop) rulesChanged(ns datapath.NS, generation uint32, lost bool) {
+	if lost {
+		l.lookAtAll()
+		return
+	}
+	l.mu.Lock()
+	k := l.keepers[ns]
+	l.mu.Unlock()
+	if k != nil {
+		k.hear(generation)
+	}
+	if generation == 0 {
+		l.sockets.Forget(ns)
+		l.wake.Send()
+	}
+}
+
+// forwardingChanged has the namespace's keeper, or all keepers, check forwarding again.
+func (l *Loop) forwardingChanged(ns datapath.NS, lost bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if lost {
+		for _, k := range l.keepers {
+			k.recheckForwarding()
+		}
+	} else if k := l.keepers[ns]; k != nil {
+		k.recheckForwarding()
+	}
+}
+
+// watch runs a watcher until ctx ends, and restarts it when it fails.
+func (l *Loop) watch(ctx context.Context, watcher func() error) {
 	for ctx.Err() == nil {
-		err := l.kernel.Watch(ctx, func(ns datapath.NS, generation uint32, lost bool) {
-			if lost {
-				l.lookAtAll()
-				return
-			}
-			l.mu.Lock()
-			k := l.keepers[ns]
-			l.mu.Unlock()
-			if k != nil {
-				k.hear(generation)
-			}
-			if generation == 0 {
-				l.sockets.Forget(ns)
-				l.wake.Send()
-			}
-		})
+		err := watcher()
 		if ctx.Err() != nil {
 			return
 		}

@@ -73,6 +73,13 @@ func (w *world) Inode(ns datapath.NS) (uint64, error) {
 
 func (w *world) Forget(datapath.NS) {}
 
+func (w *world) Forwards(datapath.NS) (bool, error) { return false, nil }
+
+func (w *world) WatchForwarding(ctx context.Context, _ func(datapath.NS, bool)) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
 func (w *world) Watch(ctx context.Context, changed func(datapath.NS, uint32, bool)) error {
 	w.mu.Lock()
 	w.changed = changed

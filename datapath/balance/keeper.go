@@ -28,6 +28,8 @@ type keeper struct {
 	look  bool   // others may have changed something
 	known uint32 // generation that stand is of; 0 is none
 	next  uint32 // generation that is being made; 0 is none
+	// forwards is up to date
+	checked bool
 
 	// The keeper's goroutine owns the rest.
 	rules  Rules // nil while closed
@@ -40,6 +42,8 @@ type keeper struct {
 	calm   time.Time                // until when others' changes are left alone
 	fails  int                      // in a row
 	told   bool                     // of them
+
+	forwards bool // the namespace routes packets, so TCP needs rules too
 }
 
 func newKeeper(l *Loop, ns datapath.NS) *keeper {
@@ -74,6 +78,43 @@ func (k *keeper) hear(generation uint32) {
 	k.look = true
 	k.wake.Send()
 }
+
+// recheckForwarding notes that the namespace may have started to forward packets.
+func (k *keeper) recheckForwarding() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.checked {
+		k.checked = false
+		k.wake.Send()
+	}
+}
+
+// checkForwarding updates forwards.
+func (k *keeper) checkForwarding(ctx context.Context) error {
+	if !acquire(ctx, k.quick) {
+		return ctx.Err()
+	}
+	defer freeSlot(k.quick)
+	if err := k.open(); err != nil { // changes are reported from here on
+		return err
+	}
+	k.setChecked(true) // first, so that a change during the check causes another
+	var err error
+	if k.forwards, err = k.kernel.Forwards(k.ns); err != nil {
+		k.setChecked(false)
+	}
+	return err
+}
+
+func (k *keeper) setChecked(checked bool) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.checked = checked
+}
+
+// hasTCPRules reports whether the namespace has rules for TCP. Connections depend on them, so they
+// stay as long as the namespace.
+func (k *keeper) hasTCPRules() bool { return slices.ContainsFunc(k.stand, (*datapath.VIP).HasTCP) }
 
 func (k *keeper) settled() (bool, error) {
 	k.mu.Lock()
@@ -211,13 +252,23 @@ func (k *keeper) goAway(ctx context.Context) error {
 
 // bring makes what stands what is wanted, the newest, and says which that was.
 func (k *keeper) bring(ctx context.Context) (asked uint64, err error) {
-	for refused := 0; ; {
+	// justChecked keeps a stream of link changes from starving the other steps.
+	for refused, justChecked := 0, false; ; {
 		k.mu.Lock()
+		if !k.checked && !k.leave && !slices.Equal(k.want, k.rest) && !k.hasTCPRules() &&
+			!justChecked {
+			asked, justChecked = k.asked, true
+			k.mu.Unlock()
+			if err := k.checkForwarding(ctx); err != nil {
+				return asked, err
+			}
+			continue
+		}
+		justChecked = false
 		want, look := k.rest, k.look && !time.Now().Before(k.calm)
 		asked, k.look = k.asked, k.look && !look
 		known := k.known != 0
-		if slices.ContainsFunc(k.stand, (*datapath.VIP).HasTCP) {
-			// connections depend on the rules for TCP: they stay as long as the namespace
+		if k.forwards || k.hasTCPRules() {
 			want = k.want
 		}
 		if k.leave {
@@ -298,7 +349,8 @@ func (k *keeper) open() (err error) {
 		return err
 	}
 	if inode := k.rules.Inode(); inode != k.inode { // a namespace of heddle's was made anew
-		k.inode = inode
+		k.inode, k.forwards = inode, false
+		k.setChecked(false)
 		k.know(0, 0)
 	}
 	return nil

@@ -416,6 +416,8 @@ func TestDamagedBalancer(t *testing.T) {
 		"flush ruleset",
 		"flush table inet heddle-services",
 		"flush chain inet heddle-services output",
+		"flush chain inet heddle-services prerouting",
+		"flush chain inet heddle-services services",
 		"flush chain inet heddle-services spread4-2",
 		"add element inet heddle-services backends4 { 10.9.0.100 . tcp . 80 . 7 : 10.9.0.66 . 80 }",
 		"flush map inet heddle-services backends6",

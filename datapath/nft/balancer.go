@@ -204,7 +204,6 @@ func (b *Balancer) Flush(now []*datapath.VIP, gone []netip.Addr) error {
 		if at[f.Front.Addr] == nil && !without[f.Front.Addr] {
 			return false
 		}
-		p, _ := at[f.Front.Addr].At(f.Front)
-		return !p.Keeps(f.Backend)
+		return !at[f.Front.Addr].Keeps(f.Front, f.Backend)
 	})
 }

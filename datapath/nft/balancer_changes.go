@@ -103,11 +103,14 @@ func (w *frontWriter) messages(
 		if is {
 			continue
 		}
-		rule, err := newRule(name, pickBackend(s.family, s.backends), spreadComment(name))
-		if err != nil {
-			return nil, err
+		all = append(all, newChain(name))
+		for _, r := range spreadRules(s.family, s.backends) {
+			rule, err := newRule(name, r.exprs, r.comment)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, rule)
 		}
-		all = append(all, newChain(name), rule)
 	}
 	list := func(typ uint16, sets map[string][]setElement) {
 		for set, elements := range sets {

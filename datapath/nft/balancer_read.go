@@ -19,7 +19,7 @@ type balancerState struct {
 	table   bool                // is there
 	ours    bool                // a rule in it is heddle's
 	strange bool                // something in it is not
-	hooked  bool                // a chain is, as wanted
+	hooked  int                 // base chains that are attached as wanted
 	rules   map[string][]string // comments, by chain
 	fronts  map[datapath.Front]int
 	slots   map[datapath.Front]map[int]netip.AddrPort
@@ -94,11 +94,12 @@ func (t *balancerState) addChain(b []byte) {
 	name, hook := netlink.Text(netlink.Attribute(b, unix.NFTA_CHAIN_NAME)),
 		netlink.Attribute(b, unix.NFTA_CHAIN_HOOK)
 	t.rules[name] = nil
-	if name == balancerChain {
-		t.hooked = netlink.Text(netlink.Attribute(b, unix.NFTA_CHAIN_TYPE)) == "nat" &&
-			netlink.BE32(netlink.Attribute(
-				hook, unix.NFTA_HOOK_HOOKNUM)) == unix.NF_INET_LOCAL_OUT &&
-			netlink.BE32(netlink.Attribute(hook, unix.NFTA_HOOK_PRIORITY)) == dstNAT
+	for _, h := range balancerHooks {
+		if name == h.chain && netlink.Text(netlink.Attribute(b, unix.NFTA_CHAIN_TYPE)) == "nat" &&
+			netlink.BE32(netlink.Attribute(hook, unix.NFTA_HOOK_HOOKNUM)) == h.hook &&
+			netlink.BE32(netlink.Attribute(hook, unix.NFTA_HOOK_PRIORITY)) == balancerPriority {
+			t.hooked++
+		}
 	}
 }
 
@@ -179,14 +180,14 @@ func (t *balancerState) isIntact() bool {
 	for chain, comments := range t.rules {
 		right, shared := want[chain]
 		if !shared {
-			right = []string{spreadComment(chain)}
+			right = spreadComments(chain)
 		}
 		if !slices.Equal(comments, right) {
 			return false
 		}
 		delete(want, chain)
 	}
-	if len(want) > 0 || !t.hooked || t.strange {
+	if len(want) > 0 || t.hooked < len(balancerHooks) || t.strange {
 		return false
 	}
 	backends := 0

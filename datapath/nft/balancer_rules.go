@@ -26,8 +26,11 @@ import (
 //			type ipv4_addr . inet_proto . inet_service . mark : ipv4_addr . inet_service
 //			elements = { VIP . tcp . 80 . 0 : BACKEND . 8080, VIP . tcp . 80 . 1 : … } }
 //		set vips4 { type ipv4_addr; elements = { VIP } }
-//		chain output { type nat hook output priority dstnat
+//		chain output { type nat hook output priority dstnat + 10; jump services }
+//		chain prerouting { type nat hook prerouting priority dstnat + 10; jump services }
+//		chain services {
 //			ip daddr . meta l4proto . th dport vmap @ports4
+//			ip daddr . meta l4proto . th dport & 0 vmap @ports4  # port 0: all other ports
 //			ip daddr @vips4 goto refuse
 //		}
 //		chain refuse {
@@ -36,6 +39,7 @@ import (
 //		}
 //		chain spread4-2 {
 //			dnat ip to ip daddr . meta l4proto . th dport . numgen random mod 2 map @backends4
+//			dnat ip to ip daddr . meta l4proto . th dport & 0 . numgen random mod 2 map @backends4
 //		}
 //	}
 //
@@ -47,14 +51,22 @@ import (
 // that a workload reaches itself too.
 const (
 	balancerTable = tableName + "-services"
-	balancerChain = "output"
+	balancerChain = "services"
 	refuseChain   = "refuse"
 	spreadChain   = "spread" // begins the names of chains for numbers of backends
 	// to be raised when the rules change, so that standing ones are written anew
-	balancerVersion = 1
+	balancerVersion = 2
 
-	dstNAT = 1<<32 - 100 // the priority of NAT of destinations, -100, as it is sent
+	// -90 as it is sent. The workload's own DNAT and REDIRECT rules, at -100, take precedence, so a
+	// transparent proxy sees the virtual IP.
+	balancerPriority = 1<<32 - 90
 )
+
+// balancerHooks are the base chains: for the workload's own packets, and for those it forwards.
+var balancerHooks = []struct {
+	chain string
+	hook  uint32
+}{{"output", unix.NF_INET_LOCAL_OUT}, {"prerouting", unix.NF_INET_PRE_ROUTING}}
 
 // inetFamily is what differs between IPv4 and IPv6.
 type inetFamily struct {
@@ -162,19 +174,30 @@ func backendsOf(f inetFamily, chain string) (n int, ok bool) {
 	return n, ok && err == nil && chain == backendChain(f, n)
 }
 
-func spreadComment(chain string) string {
-	return fmt.Sprintf("heddle services %d.%s", balancerVersion, chain)
-}
-
-// pickBackend leads to one of some backends.
-func pickBackend(f inetFamily, backends int) []expr.Any {
-	return append(f.front(),
+// spreadRules returns the rules of the chain that picks one of a number of backends: the first for
+// a port that has its own entry, the second for all other ports, which it does not translate.
+func spreadRules(f inetFamily, backends int) []balancerRule {
+	chain := backendChain(f, backends)
+	pick := []expr.Any{
 		&expr.Numgen{Register: f.next + 2, Modulus: uint32(backends), Type: unix.NFT_NG_RANDOM},
 		&expr.Lookup{SourceRegister: 1, DestRegister: 1, IsDestRegSet: true, SetName: f.backends},
-		&expr.NAT{
-			Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegAddrMax: 1,
-			RegProtoMin: f.next, RegProtoMax: f.next, Specified: true,
-		})
+	}
+	address := expr.NAT{
+		Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegAddrMax: 1,
+	}
+	port := address
+	port.RegProtoMin, port.RegProtoMax, port.Specified = f.next, f.next, true
+	comments := spreadComments(chain)
+	return []balancerRule{
+		{chain, slices.Concat(f.front(), pick, []expr.Any{&port}), comments[0]},
+		{chain, slices.Concat(f.anyPortFront(), pick, []expr.Any{&address}), comments[1]},
+	}
+}
+
+// spreadComments returns the comments of the rules that spreadRules returns for a chain.
+func spreadComments(chain string) []string {
+	comment := fmt.Sprintf("heddle services %d.%s", balancerVersion, chain)
+	return []string{comment, comment + " any port"}
 }
 
 // destination puts a packet's destination address into register 1, and front its front.
@@ -191,16 +214,26 @@ func (f inetFamily) front() []expr.Any {
 		&expr.Payload{DestRegister: f.next + 1, Base: atTransport, Offset: 2, Len: 2})
 }
 
-// sharedRule is a rule that all VIPs have in common.
-type sharedRule struct {
+// anyPortFront is front with port 0. It masks the port because nft cannot list a constant in a
+// concatenation.
+func (f inetFamily) anyPortFront() []expr.Any {
+	return append(f.front(), &expr.Bitwise{
+		SourceRegister: f.next + 1, DestRegister: f.next + 1, Len: 2,
+		Mask: make([]byte, 2), Xor: make([]byte, 2),
+	})
+}
+
+// balancerRule is a rule of the balancer's table.
+type balancerRule struct {
 	chain   string
 	exprs   []expr.Any
 	comment string
 }
 
-func sharedRules() (rules []sharedRule) {
+// sharedRules returns the rules that all VIPs have in common.
+func sharedRules() (rules []balancerRule) {
 	add := func(chain string, exprs ...expr.Any) {
-		rules = append(rules, sharedRule{
+		rules = append(rules, balancerRule{
 			chain, exprs, fmt.Sprintf("heddle services %d.%d", balancerVersion, len(rules)),
 		})
 	}
@@ -212,22 +245,25 @@ func sharedRules() (rules []sharedRule) {
 	// without a rule of NAT no connection is tracked, and what is not tracked gets into no chain of
 	// NAT
 	for _, f := range families {
-		add(backendChain(f, 1), pickBackend(f, 1)...)
+		rules = append(rules, spreadRules(f, 1)...)
 	}
 	for _, f := range families {
-		add(balancerChain, append(f.front(), &expr.Lookup{
-			SourceRegister: 1, IsDestRegSet: true, SetName: f.ports,
-		})...)
+		ports := &expr.Lookup{SourceRegister: 1, IsDestRegSet: true, SetName: f.ports}
+		add(balancerChain, append(f.front(), ports)...)
+		add(balancerChain, append(f.anyPortFront(), ports)...)
 	}
 	for _, f := range families {
 		add(balancerChain, append(f.destination(), &expr.Lookup{SourceRegister: 1, SetName: f.vips},
 			&expr.Verdict{Kind: expr.VerdictGoto, Chain: refuseChain})...)
 	}
+	for _, h := range balancerHooks {
+		add(h.chain, &expr.Verdict{Kind: expr.VerdictJump, Chain: balancerChain})
+	}
 	return rules
 }
 
 func isShared(chain string) bool {
-	return slices.ContainsFunc(sharedRules(), func(r sharedRule) bool { return r.chain == chain })
+	return slices.ContainsFunc(sharedRules(), func(r balancerRule) bool { return r.chain == chain })
 }
 
 // inet starts a message to nf_tables about heddle's table of services. In messages of all kinds the
@@ -250,13 +286,15 @@ func sharedMessages() (all []*netlink.Message, err error) {
 				BE32(unix.NFTA_SET_DATA_LEN, f.bytes+4)),
 			newSet(f.vips, 3*i+2, 0, f.kind, f.bytes))
 	}
-	hooked := newChain(balancerChain).Str(unix.NFTA_CHAIN_TYPE, "nat")
-	hooked.Nest(unix.NFTA_CHAIN_HOOK|unix.NLA_F_NESTED, func() {
-		hooked.BE32(unix.NFTA_HOOK_HOOKNUM, unix.NF_INET_LOCAL_OUT).BE32(unix.NFTA_HOOK_PRIORITY,
-			dstNAT)
-	})
 	all = append(all, newChain(refuseChain), newChain(backendChain(families[0], 1)),
-		newChain(backendChain(families[1], 1)), hooked)
+		newChain(backendChain(families[1], 1)), newChain(balancerChain))
+	for _, h := range balancerHooks {
+		m := newChain(h.chain).Str(unix.NFTA_CHAIN_TYPE, "nat")
+		m.Nest(unix.NFTA_CHAIN_HOOK|unix.NLA_F_NESTED, func() {
+			m.BE32(unix.NFTA_HOOK_HOOKNUM, h.hook).BE32(unix.NFTA_HOOK_PRIORITY, balancerPriority)
+		})
+		all = append(all, m)
+	}
 	for _, r := range sharedRules() {
 		m, err := newRule(r.chain, r.exprs, r.comment)
 		if err != nil {

@@ -24,7 +24,7 @@ func mustDo(t testing.TB, err error) {
 // raise balancerVersion, or nodes keep the old ones when heddle is upgraded, and then write here
 // what this test says.
 func TestBalancerVersion(t *testing.T) {
-	const version, rules = 1, "3012908bf4408c04"
+	const version, rules = 2, "9841d0a12fc3d139"
 	all := sha256.New()
 	put := func(exprs []expr.Any) {
 		for _, e := range exprs {
@@ -37,7 +37,9 @@ func TestBalancerVersion(t *testing.T) {
 		put(r.exprs)
 	}
 	for _, f := range families {
-		put(pickBackend(f, 7))
+		for _, r := range spreadRules(f, 7) {
+			put(r.exprs)
+		}
 	}
 	if got := fmt.Sprintf("%x", all.Sum(nil)[:8]); got != rules || balancerVersion != version {
 		t.Errorf("the rules of balancerVersion %d are %s; those of version %d are %s",

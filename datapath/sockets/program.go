@@ -40,12 +40,14 @@ var ipv4 = int64(int32(binary.NativeEndian.Uint32([]byte{0, 0, 0xff, 0xff})))
 //	for (i = 0; i < mostNetworks && *network; i++, network++) {
 //		if (!lookup(slots, {*network, 0, address, 0})) continue;
 //		slot = lookup(slots, {*network, port, address, 0});
+//		if (!slot) slot = lookup(slots, {*network, 0, address, 0}); // all other ports
 //		if (!slot || !slot->count) { set_retval(-ECONNREFUSED); return 0; }
-//		other = lookup(slots, {*network, port, address, random() % slot->count});
+//		other = lookup(slots, {*network, the port found, address, random() % slot->count});
 //		if (other) slot = other;
 //		slot->flows++;
 //		if ((peer = storage(socket))) *peer = {address, port};
-//		address = slot->address, port = slot->port;
+//		address = slot->address;
+//		if (slot->port) port = slot->port;
 //		return 1;
 //	}
 //	forget(socket);
@@ -100,8 +102,13 @@ func connect(six bool, t *tables) (is asm.Instructions) {
 	)
 	lookup(t.slots, stackKey)
 	do(
+		asm.JNE.Imm(asm.R0, 0, "port"),
+		asm.StoreImm(asm.RFP, stackKey+keyPort, 0, asm.Word),
+	)
+	lookup(t.slots, stackKey)
+	do(
 		asm.JEq.Imm(asm.R0, 0, "refuse"),
-		asm.Mov.Reg(asm.R7, asm.R0), // the slot
+		asm.Mov.Reg(asm.R7, asm.R0).WithSymbol("port"), // the slot
 		asm.LoadMem(asm.R8, asm.R7, slotCount, asm.Word),
 		asm.JEq.Imm(asm.R8, 0, "refuse"),
 		asm.FnGetPrandomU32.Call(),
@@ -122,7 +129,7 @@ func connect(six bool, t *tables) (is asm.Instructions) {
 		asm.StoreMem(asm.R0, slotAddr, asm.R1, asm.DWord),
 		asm.LoadMem(asm.R1, asm.RFP, stackKey+keyAddr+8, asm.DWord),
 		asm.StoreMem(asm.R0, slotAddr+8, asm.R1, asm.DWord),
-		asm.LoadMem(asm.R1, asm.RFP, stackKey+keyPort, asm.Word),
+		asm.LoadMem(asm.R1, asm.R6, ctxPort, asm.Word),
 		asm.StoreMem(asm.R0, slotPort, asm.R1, asm.Word),
 		asm.Mov.Imm(asm.R0, 1).WithSymbol("lead"),
 	)
@@ -177,7 +184,8 @@ func loadAddr(six bool, to int16) (is asm.Instructions) {
 	return is
 }
 
-// storeAddr makes the address and port that a register points to the context's.
+// storeAddr makes the address and port that a register points to the context's. If that port is 0,
+// it jumps to "go on" and leaves the context's port unchanged.
 func storeAddr(six bool, from asm.Register) (is asm.Instructions) {
 	if six {
 		for i := int16(0); i < 16; i += 4 {
@@ -189,5 +197,6 @@ func storeAddr(six bool, from asm.Register) (is asm.Instructions) {
 			asm.StoreMem(asm.R6, ctxIP4, asm.R1, asm.Word))
 	}
 	return append(is, asm.LoadMem(asm.R1, from, slotPort, asm.Word),
+		asm.JEq.Imm(asm.R1, 0, "go on"),
 		asm.StoreMem(asm.R6, ctxPort, asm.R1, asm.Word))
 }

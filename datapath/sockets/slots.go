@@ -12,7 +12,7 @@ import (
 )
 
 // key is of the Nth backend of a VIP's port. Port 0 says that a network has the VIP,
-// whatever its ports.
+// whatever its ports; it has backends if the VIP forwards all ports.
 type key struct {
 	Bits    uint32 // that count: all
 	Network [8]byte

@@ -92,6 +92,9 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 	served, spaces, places := map[[8]byte][]*datapath.VIP{}, map[cookie]space{},
 		map[datapath.NS]space{}
 	for _, b := range all {
+		if b.PerPacket {
+			continue
+		}
 		in, n := space{}, 0
 		for _, of := range b.Served {
 			if len(of.VIPs) == 0 {
@@ -212,8 +215,7 @@ func (s *Sockets) End() (more bool, err error) {
 		err = s.kernel.EndConnections(ns, s.tables.peers.FD(),
 			func(value []byte, peer netip.AddrPort) bool {
 				front := frontOf(value)
-				p, _ := at[front.Addr].At(front)
-				return !p.Keeps(peer)
+				return !at[front.Addr].Keeps(front, peer)
 			})
 		break
 	}
