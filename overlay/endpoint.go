@@ -208,6 +208,8 @@ type AttachReply struct {
 	// the node from which a virtual machine was taken over
 	MovedFrom string   `json:"movedFrom,omitempty"`
 	Settings  Settings `json:"settings,omitzero"`
+	// the node knows no service of the requested name in the network
+	UnknownService bool `json:"unknownService,omitempty"`
 }
 
 // Settings are what a workload has in a network beside its addresses, for container runtimes,

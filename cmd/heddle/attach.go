@@ -182,6 +182,9 @@ func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.Endpo
 	for _, w := range reply.Warnings {
 		c.note("warning: %s", w)
 	}
+	if reply.UnknownService {
+		c.warnUnknownService(cmd, reply.Endpoint)
+	}
 	return reply.Endpoint, err
 }
 

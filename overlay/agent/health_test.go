@@ -109,11 +109,20 @@ func TestHealth(t *testing.T) {
 		w.set(func() { w.sick["/w1"] = "refused" })
 		attachTo(t, a, "web", "w1", "/w1")
 		state("attached", `"starting"`, "starting", "w1 starting")
-		time.Sleep(time.Minute)
+		time.Sleep(25 * time.Second)
 		state("it does not start", `"starting: refused"`, "starting: refused", "w1 starting")
+		time.Sleep(10 * time.Second)
+		state("it never starts", `"unhealthy: refused"`, "unhealthy: refused", "w1 unhealthy")
+		if got := a.ServiceProblems(t.Context()); len(got) != 1 ||
+			!strings.Contains(got[0], "has no working backend") {
+			t.Errorf("problems without a working backend: %q", got)
+		}
 		w.set(func() { delete(w.sick, "/w1") })
 		time.Sleep(550 * time.Millisecond)
 		state("it starts", `"healthy"`, "healthy", "w1")
+		if got := a.ServiceProblems(t.Context()); len(got) > 0 {
+			t.Errorf("problems with a working backend: %q", got)
+		}
 		time.Sleep(time.Minute)
 		w.set(func() { w.sick["/w1"] = "refused\nby all" })
 		time.Sleep(1100 * time.Millisecond)

@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -91,9 +92,9 @@ func Begin(h overlay.Health, v Verdict) *Course {
 func (c *Course) Verdict() Verdict { return c.verdict }
 
 // Take takes a probe's result in, "" for a success and else what failed, and says whether the
-// verdict has changed. The first success makes a starting endpoint healthy. It stays starting while
-// there is none, and the cause is told once it has failed as often as others may. Another cause
-// takes its place when it has come as often in a row.
+// verdict has changed. The first success makes a starting endpoint healthy. Until then, or until
+// [Course.EndStart], it stays starting, and gets a cause after as many failures as make a healthy
+// endpoint unhealthy. Another cause replaces it after as many occurrences in a row.
 func (c *Course) Take(failed string) (changed bool) {
 	before := c.verdict
 	if c.same++; failed != c.last {
@@ -128,6 +129,20 @@ func (c *Course) Take(failed string) (changed bool) {
 		c.against = 0
 	}
 	return c.verdict != before
+}
+
+// StartPeriod is how long an endpoint may fail its check before it counts as unhealthy instead of
+// starting.
+const StartPeriod = 30 * time.Second
+
+// EndStart makes a starting endpoint that has a cause unhealthy, and reports whether it did. Call
+// it after each result once StartPeriod has passed.
+func (c *Course) EndStart() (changed bool) {
+	if c.verdict.State != overlay.HealthStarting || c.verdict.Cause == "" {
+		return false
+	}
+	c.verdict.State, c.against = overlay.HealthUnhealthy, 0
+	return true
 }
 
 // Sum is the health that an endpoint is stated with by the verdicts of all its checks, in their

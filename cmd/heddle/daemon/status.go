@@ -189,6 +189,7 @@ func (d *Daemon) problems(
 	if s.Networks > 0 {
 		out = append(out, d.datapath().Obstacles(true, m.ports()...)...)
 	}
+	out = append(out, m.agent.ServiceProblems(ctx)...)
 	out = append(out, d.engineProblems()...)
 	out = append(out, m.floating.Problems()...)
 	errs := d.loop.Status().Errors

@@ -34,7 +34,7 @@ func brokenService(s overlay.ServiceRow) string {
 		why = append(why, b.Workload+" is "+b.Out)
 	}
 	if len(why) == 0 {
-		return ""
+		return "has no backends"
 	}
 	if len(why) > 3 {
 		why = append(why[:3], "…")

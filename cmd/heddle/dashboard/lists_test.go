@@ -32,7 +32,7 @@ func TestBroken(t *testing.T) {
 			"unhealthy: connection refused",
 		},
 		{brokenEndpoint(overlay.Endpoint{State: overlay.EndpointLost}), "its namespace is gone"},
-		{brokenService(overlay.ServiceRow{}), ""},
+		{brokenService(overlay.ServiceRow{}), "has no backends"},
 		{
 			brokenService(overlay.ServiceRow{Backends: []overlay.BackendRow{
 				{Workload: "a", Out: "unhealthy"}, {Workload: "b", Used: true},

@@ -106,7 +106,7 @@ func (p *Health) Wait() { p.tasks.Wait() }
 func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check {
 	ctx, stop := context.WithCancel(ctx)
 	c := &check{what: h, verdict: health.Stated(e.Stated), stop: stop}
-	course := health.Begin(h, c.verdict)
+	course, began := health.Begin(h, c.verdict), time.Now()
 	p.tasks.Go(func() {
 		defer stop()
 		for heard := false; ctx.Err() == nil; {
@@ -114,7 +114,11 @@ func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check
 			if ctx.Err() != nil {
 				return
 			}
-			if course.Take(failed) || !heard && failed == "" {
+			changed := course.Take(failed)
+			if time.Since(began) >= health.StartPeriod && course.EndStart() {
+				changed = true
+			}
+			if changed || !heard && failed == "" {
 				heard = true
 				p.mu.Lock()
 				c.verdict, c.heard = course.Verdict(), true

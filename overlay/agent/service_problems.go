@@ -1,0 +1,61 @@
+package agent
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services"
+)
+
+// ServiceProblems returns a line for each service in this node's networks that has no working
+// backend, and for each local workload that names a service that does not exist.
+func (a *Agent) ServiceProblems(ctx context.Context) (lines []string) {
+	_ = a.do(ctx, func(st *state) {
+		for _, n := range st.networks {
+			// Backends are tracked only while the network is set up on this node.
+			if st.endpoints.inNetwork(n.def.ID) && !n.isUnsettled() {
+				lines = append(lines, withoutBackends(n.def.Name, n.services.found)...)
+			}
+		}
+		for _, e := range st.endpoints {
+			n := st.network(e.Network)
+			if e.state == overlay.EndpointReady && e.namesUnknownService(n) {
+				lines = append(lines, fmt.Sprintf(
+					"workload %s names service %q, which does not exist in network %s; check the name with `heddle service ls`",
+					e.Workload, e.Service, n.def.Name))
+			}
+		}
+	})
+	slices.Sort(lines)
+	return lines
+}
+
+// namesUnknownService reports whether the endpoint names a service that its network does not have.
+func (e *endpoint) namesUnknownService(n *network) bool {
+	return e.Service != "" && !slices.ContainsFunc(n.services.found,
+		func(s *services.Service) bool { return s.Name == e.Service })
+}
+
+// inNetwork reports whether a ready endpoint is in the network.
+func (all endpoints) inNetwork(id overlay.NetworkID) bool {
+	for _, e := range all {
+		if e.Network == id && e.state == overlay.EndpointReady {
+			return true
+		}
+	}
+	return false
+}
+
+// withoutBackends returns a line for each service that has no active backend.
+func withoutBackends(network string, all []*services.Service) (lines []string) {
+	for _, s := range all {
+		if !slices.ContainsFunc(s.Backends, func(b services.Backend) bool { return b.Used }) {
+			lines = append(lines, fmt.Sprintf(
+				"service %s in network %s has no working backend; run `heddle service ps %[2]s/%[1]s`",
+				s.Name, network))
+		}
+	}
+	return lines
+}
