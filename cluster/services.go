@@ -64,10 +64,8 @@ func (ss *services) CreateService(
 	if err := ss.mayPublish(ctx, r.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
+	r.ServiceSpec = r.WithProbePort()
 	if err := r.Validate(); err != nil {
-		return overlay.ServiceRow{}, err
-	}
-	if err := r.ValidateTargets(); err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	if err := ss.heeded(r.Policy); err != nil {
@@ -172,11 +170,10 @@ func (ss *services) UpdateService(
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if next, err := u.Apply(s.ServiceSpec); err == nil &&
-		s.ValidateTargets() == nil { // an error of Apply is the state's to tell
-		if err := next.ValidateTargets(); err != nil {
-			return overlay.ServiceRow{}, err
-		}
+	if u.Health != nil {
+		next, _ := u.Apply(s.ServiceSpec) // the state machine reports the error
+		next.Health = *u.Health
+		u.Health = new(next.WithProbePort().Health)
 	}
 	res, err := propose[state.ServiceResult](ctx, ss.consensus, "service",
 		state.UpdateService{ID: s.ID, Update: u})

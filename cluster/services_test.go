@@ -220,7 +220,7 @@ func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 	}
 }
 
-// A published port follows the service's own; one that leads to no port of the service is refused.
+// A published target is a port of the service, also for its health check.
 func TestPublishedPortsLeadSomewhere(t *testing.T) {
 	a, _ := found(t)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
@@ -234,18 +234,19 @@ func TestPublishedPortsLeadSomewhere(t *testing.T) {
 		t.Error(err)
 	}
 	r.Name, r.Publish[0].Port, r.Publish[0].Target = "odd", 8089, 81
-	const says = `published port 8089:81/tcp leads to port 81, which service "odd" does not have; it has 80:8080/tcp`
-	if err := a.do("POST", "/v1/services", r, nil); overlay.KindOf(err) != overlay.Invalid ||
-		err.Error() != says {
-		t.Errorf("%v, want %s", err, says)
+	if err := a.do("POST", "/v1/services", r, nil); err != nil {
+		t.Errorf("a target that is not a declared port: %v", err)
 	}
-	u := overlay.ServiceUpdate{
-		DropPorts: []overlay.ProtoPort{{Proto: "tcp", Port: 80}},
-		Ports:     []overlay.ServicePort{{Proto: "tcp", Port: 90, Target: 8080}},
+	r.Name, r.Ports, r.Publish[0].Port = "bare", nil, 8090
+	r.Health = overlay.Health{Kind: overlay.HealthTCP}
+	var row overlay.ServiceRow
+	if err := a.do("POST", "/v1/services", r, &row); err != nil || row.Health.Port != 81 {
+		t.Errorf("health check on port %d, %v; want 81", row.Health.Port, err)
 	}
-	if err := a.do("PATCH", "/v1/services/web", u, nil); overlay.KindOf(err) != overlay.Invalid ||
-		!strings.Contains(err.Error(), "8088:80/tcp leads to port 80") {
-		t.Errorf("a published port loses what it follows: %v", err)
+	u := overlay.ServiceUpdate{Health: &overlay.Health{Kind: overlay.HealthHTTP, Path: "/"}}
+	if err := a.do("PATCH", "/v1/services/bare", u, &row); err != nil ||
+		row.Health.Port != 81 || row.Health.Kind != overlay.HealthHTTP {
+		t.Errorf("updated health check %+v, %v; want HTTP on port 81", row.Health, err)
 	}
 }
 
@@ -275,14 +276,9 @@ func TestPublishedPortsThatStayTheHosts(t *testing.T) {
 	}
 	u := overlay.ServiceUpdate{
 		Publish: []overlay.Publish{
-			{Port: 22, Target: 80, Proto: "udp", Mode: overlay.PublishLocal},
+			{Port: 23, Target: 80, Proto: "tcp", Mode: overlay.PublishLocal},
 		},
 	}
-	if err := a.do("PATCH", "/v1/services/web", u,
-		&updated); overlay.KindOf(err) != overlay.Invalid { // it has no port of UDP
-		t.Error(err)
-	}
-	u.Publish[0].Proto, u.Publish[0].Port = "tcp", 23
 	if err := a.do("PATCH", "/v1/services/web", u, &updated); err != nil || len(updated.Kept) != 1 {
 		t.Errorf("%+v %v", updated.Kept, err)
 	}

@@ -5,7 +5,6 @@ import (
 	"math"
 	"net/netip"
 	"slices"
-	"strings"
 )
 
 // Publish is a port of hosts that leads to a port of workloads, or a range of them that
@@ -215,31 +214,4 @@ func (s ServiceSpec) Follow() (out []Publish) {
 func (s ServiceSpec) listens(proto string, port uint16) bool {
 	return slices.ContainsFunc(s.Ports,
 		func(p ServicePort) bool { return p.Proto == proto && p.Target == port })
-}
-
-// ValidateTargets refuses a published port that leads to none of the service's, in a service that
-// has some. Ranges may lead to any: a service's own ports are none.
-func (s ServiceSpec) ValidateTargets() error {
-	if len(s.Ports) == 0 {
-		return nil
-	}
-	for _, p := range s.Publish {
-		if p.Size() > 1 {
-			continue
-		}
-		var there []string
-		found := false
-		for _, own := range s.Ports {
-			found = found ||
-				own.Proto == p.Proto && (own.Port == p.Target || own.Target == p.Target)
-			there = append(there, own.String())
-		}
-		if found {
-			continue
-		}
-		return Errorf(Invalid,
-			"published port %s leads to port %d, which service %q does not have; it has %s", p,
-			p.Target, s.Name, strings.Join(there, ", "))
-	}
-	return nil
 }

@@ -68,11 +68,4 @@ func TestPortsLeadWhereTheServicesDo(t *testing.T) {
 	if got, want := fmt.Sprint(s.Follow()), "[1:80/tcp 10-11:79-80/tcp 12:80/tcp 13:8082/tcp 14:83/tcp 1:5/udp]"; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}
-	if err := s.ValidateTargets(); err != nil {
-		t.Error(err)
-	}
-	s.Publish = append(s.Publish, Publish{Port: 9, Target: 9, Proto: "tcp"})
-	if err := s.ValidateTargets(); err == nil || err.Error() != `published port 9:9/tcp leads to port 9, which service "web" does not have; it has 80:8080/tcp, 81:80/tcp, 82:8082/tcp, 82:5/udp` {
-		t.Error(err)
-	}
 }

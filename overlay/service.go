@@ -240,19 +240,6 @@ func (h Health) ValidateHealth() error {
 	return nil
 }
 
-// ProbePort is the port that a service's probes go to; 0 where it has none.
-func (s ServiceSpec) ProbePort() uint16 {
-	if s.Health.Port != 0 {
-		return s.Health.Port
-	}
-	for _, p := range s.Ports {
-		if p.Proto == "tcp" {
-			return p.Target
-		}
-	}
-	return 0
-}
-
 // Ingress says whether the service is on every node.
 func (s ServiceSpec) Ingress() bool {
 	return slices.ContainsFunc(s.Publish, func(p Publish) bool { return p.Mode == PublishIngress })

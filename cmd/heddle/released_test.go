@@ -80,13 +80,14 @@ func addCommands(lines map[string]bool, cmd *cobra.Command) {
 	}
 	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		line := fmt.Sprintf("flag %s --%s", cmd.CommandPath(), f.Name)
-		if f.Shorthand != "" {
-			line += " -" + f.Shorthand
-		}
+		value := ""
 		if f.NoOptDefVal == "" {
-			line += " VALUE"
+			value = " VALUE"
 		}
-		lines[line] = true
+		lines[line+value] = true // a released flag may get a shorthand later
+		if f.Shorthand != "" {
+			lines[line+" -"+f.Shorthand+value] = true
+		}
 	})
 	for _, sub := range cmd.Commands() {
 		addCommands(lines, sub)

@@ -26,7 +26,7 @@ func serviceCmd(c *cli) *cobra.Command {
 			text("NETWORK", func(r row) string { return r.Network }),
 			text("MODE", func(r row) string { return string(r.Mode) }),
 			text("VIP", func(r row) string { return listed(r.VIPs) }),
-			text("PORTS", func(r row) string { return listed(r.Ports) }),
+			text("PORTS", forwardedPorts),
 			text("BACKENDS", usedBackends),
 			text("PUBLISHED", func(r row) string { return published(r.Publish) }),
 		},

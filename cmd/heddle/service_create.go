@@ -29,7 +29,8 @@ func (f *serviceFlags) add(fs *pflag.FlagSet) {
 	word(fs, &f.r.Network, "network", "network",
 		"network of the service, by name or ID (required)", nonEmpty)
 	repeated(fs, &f.ports, "port", "port", "port of the service's addresses as [name:]80[:8080]["+
-		overlay.ProtocolForm+"]; the second is where the workloads listen", each(parseServicePort))
+		overlay.ProtocolForm+"]; the second is where the workloads listen; default all ports",
+		each(parseServicePort))
 	wordList(fs, &f.r.VIPs, "vip", "ip",
 		"address of the service, one of each family; default free ones", overlay.ParseAddr)
 	f.r.Mode = overlay.ModeVIP
@@ -41,8 +42,8 @@ func (f *serviceFlags) add(fs *pflag.FlagSet) {
 	f.health.add(fs, "tcp|http:/path",
 		"probe what is behind it: it takes a connection, or answers GET with 200 to 399",
 		parseHealth)
-	repeated(fs, &f.publish, "publish", "port", "port of hosts that leads to it, "+publishHelp,
-		parseServicePublish)
+	repeatedP(fs, &f.publish, "publish", "p", "port",
+		"host port to forward to the service, "+publishHelp, parseServicePublish)
 	f.policy.add(fs)
 	repeated(fs, &f.labels, "label", "key=value", "label of the service", parseLabel)
 }
@@ -65,6 +66,7 @@ func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.Service
 	if r.Health, err = f.health.health(cmd); err != nil {
 		return r, err
 	}
+	r.ServiceSpec = r.WithProbePort()
 	if err := r.Validate(); err != nil {
 		return r, usage(cmd, err)
 	}
@@ -81,8 +83,12 @@ func serviceCreate(c *cli) *cobra.Command {
 NAME, and what has all labels of --selector. Its name, and with --endpoint-mode vip its
 addresses, lead to those of them that are healthy. A port published as ingress is on every
 node; local (or host, Docker's word) is on nodes where a backend runs. Either way backends
-see the client's address.`,
-		Example: `  heddle service create shop --network blue --port 80:8080 --health http:/ready
+see the client's address.
+
+Without --port, the virtual IP forwards all ports. With --port, it forwards those ports and
+the targets of the published ports.`,
+		Example: `  heddle service create web --network blue -p 8080:80
+  heddle service create shop --network blue --port 80:8080 --health http:/ready
   heddle service create dns --network blue --port 53/udp --port 53/tcp --publish 53:53/udp`,
 	}
 	f.add(cmd.Flags())

@@ -102,6 +102,39 @@ func orEmpty[T any](all []T) []T {
 	return all
 }
 
+// forwardedPorts returns the PORTS cell of a service: what its virtual IPs forward.
+func forwardedPorts(r serviceRow) string {
+	if r.Mode != overlay.ModeVIP {
+		return listed(r.Ports)
+	}
+	if len(r.Ports) == 0 {
+		return "all"
+	}
+	var spec overlay.ServiceSpec
+	for _, p := range r.Ports {
+		spec.Ports = append(spec.Ports, overlay.ServicePort(p))
+	}
+	for _, p := range r.Publish {
+		spec.Publish = append(spec.Publish, overlay.Publish(p))
+	}
+	var cells []string
+	var implied []overlay.Publish // so that consecutive ports are shown as a range
+	for i, p := range spec.VirtualPorts() {
+		switch {
+		case i < len(r.Ports):
+			cells = append(cells, portRow(p).String())
+		case p.Port == overlay.AnyPort:
+			cells = append(cells, "all/"+p.Proto)
+		default:
+			implied = append(implied, overlay.Publish{Proto: p.Proto, Port: p.Port, Target: p.Port})
+		}
+	}
+	for _, p := range overlay.Ranges(implied) {
+		cells = append(cells, overlay.PortRange(p.Port, p.Size())+"/"+p.Proto)
+	}
+	return strings.Join(cells, ", ")
+}
+
 func (p portRow) String() string {
 	s := strconv.Itoa(int(p.Port))
 	if p.Target != p.Port {

@@ -102,9 +102,9 @@ func labels(of map[string]string, endpoint string) map[string]string {
 	return out
 }
 
-// labelRank is 0 for labels that a proxy's routes depend on, which go before all others.
+// labelRank is 0 for labels that a proxy depends on, which go before all others.
 func labelRank(key string) int {
-	if strings.HasPrefix(strings.ToLower(key), "traefik.") {
+	if strings.HasPrefix(strings.ToLower(key), "traefik.") || key == overlay.LabelSocketBalancing {
 		return 0
 	}
 	return 1

@@ -104,7 +104,7 @@ func vip(s *services.Service, client netip.Addr) *datapath.VIP {
 		keepTo(client, s.Backends, weights)
 	}
 	var ports []datapath.VIPPort
-	for _, port := range s.Ports {
+	for _, port := range s.VirtualPorts() {
 		p := datapath.VIPPort{Proto: port.Proto, Port: port.Port}
 		var used []datapath.Backend
 		for i, b := range s.Backends {
@@ -141,6 +141,8 @@ func balance(c *datapath.Config, v View, rank map[overlay.EndpointID]int) {
 		slices.SortFunc(eps, func(a, b Endpoint) int { return rank[a.ID] - rank[b.ID] })
 		b := datapath.Balancer{NS: ns}
 		for _, e := range eps {
+			b.PerPacket = b.PerPacket ||
+				!overlay.SocketBalancing(e.Labels, v.Networks[e.Network].Labels)
 			if own := v.Networks[e.Network].Affine[e.ID].VIPs; len(own) > 0 {
 				b.Served = append(b.Served, datapath.Served{Network: string(e.ID), VIPs: own})
 			}

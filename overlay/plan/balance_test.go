@@ -101,6 +101,30 @@ func TestWhatAVIPLeadsToKeepsItsPointer(t *testing.T) {
 	}
 }
 
+func TestSocketBalancingLabel(t *testing.T) {
+	for _, c := range []struct {
+		workload, network string
+		perPacket         bool
+	}{{"", "", false}, {"false", "", true}, {"", "off", true}, {"true", "false", false}} {
+		labels := func(value string) map[string]string {
+			if value == "" {
+				return nil
+			}
+			return map[string]string{overlay.LabelSocketBalancing: value}
+		}
+		var n Network
+		n.Labels = labels(c.network)
+		var config datapath.Config
+		balance(&config, View{
+			Networks: map[overlay.NetworkID]Network{"blue": n},
+			Local:    []Endpoint{{Network: "blue", Labels: labels(c.workload)}},
+		}, nil)
+		if got := config.Balancers[0].PerPacket; got != c.perPacket {
+			t.Errorf("%+v: per packet is %v", c, got)
+		}
+	}
+}
+
 // Every workload's namespace has a balancer, with the VIPs of its networks, each address once.
 func TestBalancersOfWorkloads(t *testing.T) {
 	const green = overlay.NetworkID("b2000000000000000000000000000000")

@@ -68,6 +68,7 @@ type Endpoint struct {
 	Allow  overlay.Allowance
 	Taken  []overlay.Taken
 	Tap    overlay.Tap // of a virtual machine
+	Labels map[string]string
 }
 
 // NamespaceOwner owns a namespace that heddle makes for a workload: it serves all the

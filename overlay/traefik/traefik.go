@@ -60,7 +60,7 @@ func sources(proxy *names.Asker) (all []source) {
 			if !counts(string(cmp.Or(s.Origin, s.ID)), s.Labels) {
 				continue
 			}
-			from := source{"service", s.Name, s.Labels, s.Ports, nil}
+			from := source{"service", s.Name, s.Labels, s.KnownPorts(), nil}
 			for _, b := range s.Backends {
 				if b.Used {
 					from.servers = append(from.servers, b.IPs[0])

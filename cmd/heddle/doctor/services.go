@@ -103,7 +103,7 @@ func (l workloadReader) backends(ctx context.Context, s *services.Service, from 
 
 // probed is where backends of a service are expected to take connections; none of one by UDP.
 func probed(s *services.Service) (at overlay.ProtoPort) {
-	for _, p := range s.Ports {
+	for _, p := range s.KnownPorts() {
 		if p.Proto == "tcp" {
 			return overlay.ProtoPort{Proto: p.Proto, Port: p.Target}
 		}

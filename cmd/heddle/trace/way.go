@@ -123,7 +123,14 @@ func (w *way) lead(from, to overlay.Endpoint) {
 // choose takes the first backend of a service that is in rotation, and the port where it listens.
 func (w *way) choose(from overlay.Endpoint, s overlay.ServiceRow, all []overlay.Endpoint) error {
 	w.from, w.to = from, tracing.End{Name: s.Name}
-	i := slices.IndexFunc(s.Ports, func(p overlay.ServicePort) bool {
+	spec := overlay.ServiceSpec{Ports: s.Ports, Publish: s.Publish}
+	ports := spec.KnownPorts()
+	if w.port.Port != 0 && slices.Contains(spec.VirtualPorts(),
+		overlay.ServicePort{Proto: w.port.Proto, Port: overlay.AnyPort}) {
+		ports = append(ports,
+			overlay.ServicePort{Proto: w.port.Proto, Port: w.port.Port, Target: w.port.Port})
+	}
+	i := slices.IndexFunc(ports, func(p overlay.ServicePort) bool {
 		return w.port.Port == 0 || p.Proto == w.port.Proto && p.Port == w.port.Port
 	})
 	if i < 0 && w.port.Port != 0 {
@@ -147,8 +154,8 @@ func (w *way) choose(from overlay.Endpoint, s overlay.ServiceRow, all []overlay.
 		}
 		w.lead(from, all[e])
 		if i >= 0 {
-			w.port = overlay.ProtoPort{Proto: s.Ports[i].Proto, Port: s.Ports[i].Target}
-			w.reach(s, s.Ports[i])
+			w.port = overlay.ProtoPort{Proto: ports[i].Proto, Port: ports[i].Target}
+			w.reach(s, ports[i])
 		}
 		stage.Verdict, stage.Mend = overlay.Good, ""
 		stage.Found = fmt.Sprintf("%s on %s, one of %d", b.Workload, b.Node, len(s.Backends))
