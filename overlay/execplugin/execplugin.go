@@ -4,6 +4,8 @@ package execplugin
 
 import (
 	"context"
+	"crypto/sha256"
+	"encoding/hex"
 	"errors"
 	"io"
 	"net/netip"
@@ -91,12 +93,38 @@ func (a Attachment) Attach(
 		if other.Container != a.Container || e.State == overlay.EndpointLost {
 			continue
 		}
+		if unique := a.withUniqueName(r); e.Name == unique.Name {
+			r = unique
+		}
 		r.Name = e.Name // the container may have been renamed
 		if other != a && len(e.Publish) > 0 {
 			r.Publish = nil // runtimes name all ports for each of a container's networks
 		}
 	}
-	return n.Attach(ctx, r)
+	// The daemon decides first, because it notices if the holder of the name has just ended.
+	reply, err = n.Attach(ctx, r)
+	if overlay.KindOf(err) == overlay.Exists && a.isNameTaken(ctx, n, r.Name) {
+		return n.Attach(ctx, a.withUniqueName(r))
+	}
+	return reply, err
+}
+
+// isNameTaken reports whether another live workload of the node has the name.
+func (a Attachment) isNameTaken(ctx context.Context, n Node, name string) bool {
+	own, _ := n.Endpoints(ctx, true) // on failure the caller reports the original conflict
+	return slices.ContainsFunc(own, func(e overlay.Endpoint) bool {
+		return e.Name == name && e.State != overlay.EndpointLost &&
+			AttachmentOf(e).Container != a.Container
+	})
+}
+
+// withUniqueName returns the request with a name that depends on the container's ID, and with the
+// original name as an alias. Runtimes identify containers by ID, so their names can collide.
+func (a Attachment) withUniqueName(r overlay.AttachRequest) overlay.AttachRequest {
+	sum := sha256.Sum256([]byte(a.Container))
+	r.Aliases = Aliases(append(slices.Clone(r.Aliases), r.Name))
+	r.Name = overlay.ShortName(r.Name + "-" + hex.EncodeToString(sum[:4]))
+	return r
 }
 
 // Detach takes the endpoint off. It is no error that there is none.

@@ -62,6 +62,16 @@ func (n *node) Endpoints(context.Context, bool) ([]overlay.Endpoint, error) {
 }
 
 func (n *node) Network(_ context.Context, ref string) (row overlay.NetworkRow, err error) {
+	if ref == "full" || ref == "extended" {
+		row.Name, row.IPAM.Config = ref, []overlay.IPAMConfigRow{
+			{Subnet: netip.MustParsePrefix("10.0.0.0/29"), Addresses: 5, InUse: 5},
+			{Subnet: netip.MustParsePrefix("fd00::/64"), Addresses: 1 << 60, InUse: 5},
+		}
+		if ref == "extended" {
+			row.IPAM.Config = append(row.IPAM.Config, overlay.IPAMConfigRow{Subnet: netip.MustParsePrefix("10.0.1.0/29"), Addresses: 5, InUse: 4})
+		}
+		return row, nil
+	}
 	if ref != "app" {
 		return row, overlay.Errorf(overlay.NotFound, "no such network")
 	}

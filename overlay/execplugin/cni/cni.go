@@ -195,10 +195,31 @@ func (c *call) status(ctx context.Context) (any, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if _, err := c.node.Network(ctx, conf.Network); overlay.KindOf(err) == overlay.NotFound {
+	n, err := c.node.Network(ctx, conf.Network)
+	if overlay.KindOf(err) == overlay.NotFound {
 		return nil, fail(codeUnavailable, "%s", err)
 	}
+	if family := exhaustedFamily(n); err == nil && family != "" {
+		return nil, fail(codeUnavailable, "network %s has no free %s address; add a subnet with `heddle network update %[1]s --subnet CIDR`", n.Name, family)
+	}
 	return nil, nil
+}
+
+// exhaustedFamily returns "IPv4" or "IPv6" if all of the network's subnets of that family are full,
+// and "" otherwise. A container needs one address of each family that the network has.
+func exhaustedFamily(n overlay.NetworkRow) string {
+	for _, family := range []string{"IPv4", "IPv6"} {
+		var full, free bool
+		for _, s := range n.IPAM.Config {
+			if s.Subnet.Addr().Is4() == (family == "IPv4") && s.Addresses > 0 {
+				full, free = full || s.InUse >= s.Addresses, free || s.InUse < s.Addresses
+			}
+		}
+		if full && !free {
+			return family
+		}
+	}
+	return ""
 }
 
 // Codes of errors. From 100 on they are a plugin's own.

@@ -120,7 +120,7 @@ func (c config) request(env func(string) string) (r overlay.AttachRequest, err e
 		Network: c.Network, Netns: env(envNetns),
 		Service: cmp.Or(args["HEDDLE_SERVICE"], c.Service),
 		Aliases: execplugin.Aliases(append(runtime.Aliases[c.Name],
-			args["NERDCTL_CNI_DHCP_HOSTNAME"], args["NOMAD_GROUP_NAME"])),
+			args["NERDCTL_CNI_DHCP_HOSTNAME"], args["NOMAD_GROUP_NAME"], qualifiedPodName(args))),
 	}
 	for _, p := range runtime.PortMappings {
 		r.Publish = append(r.Publish, overlay.Publish{
@@ -138,12 +138,23 @@ func (c config) request(env func(string) string) (r overlay.AttachRequest, err e
 }
 
 // workloadName is what a runtime calls a container: Podman says it as Kubernetes does. Others tell
-// an ID alone, which is cut as they show it.
+// an ID alone, which is cut as they show it. nerdctl puts its containerd namespace before the ID.
 func workloadName(id string, args map[string]string) string {
-	if len(id) == 64 && strings.Trim(id, "0123456789abcdef") == "" {
-		id = id[:12]
+	if hex := id[strings.LastIndex(id, "-")+1:]; len(hex) == 64 &&
+		strings.Trim(hex, "0123456789abcdef") == "" {
+		id = hex[:12]
 	}
 	return overlay.ShortName(cmp.Or(args["HEDDLE_NAME"], args["K8S_POD_NAME"], id))
+}
+
+// qualifiedPodName returns POD.NAMESPACE for a Kubernetes pod, and "" for other containers. Podman
+// passes the container's name as both values.
+func qualifiedPodName(args map[string]string) string {
+	pod, namespace := args["K8S_POD_NAME"], args["K8S_POD_NAMESPACE"]
+	if pod == "" || namespace == "" || pod == namespace {
+		return ""
+	}
+	return pod + "." + namespace
 }
 
 // ConfigList is the file that gives runtimes a network by its own name. Those that know no
