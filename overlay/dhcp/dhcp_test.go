@@ -45,6 +45,10 @@ func ask6(kind dhcpv6.MessageType, addr string, with ...dhcpv6.Modifier) []byte 
 	return machine.datagram(netip.MustParseAddrPort("[fe80::9]:546"), netip.MustParseAddrPort("[ff02::1:2]:547"), q.ToBytes())
 }
 
+func toServer(mac datapath.MAC) dhcpv6.Modifier {
+	return dhcpv6.WithServerID(&dhcpv6.DUIDLL{HWType: 1, LinkLayerAddr: mac[:]})
+}
+
 var questions = []struct {
 	name  string
 	frame []byte
@@ -56,9 +60,14 @@ var questions = []struct {
 	{"release", ask4(dhcpv4.MessageTypeRelease)},
 	{"solicit", ask6(dhcpv6.MessageTypeSolicit, "::")},
 	{"rapid solicit", ask6(dhcpv6.MessageTypeSolicit, "::", dhcpv6.WithRapidCommit)},
-	{"renew of another's address", ask6(dhcpv6.MessageTypeRenew, "fd00::8")},
+	{"renew of another's address", ask6(dhcpv6.MessageTypeRenew, "fd00::8", toServer(card.GatewayMAC))},
 	{"confirm", ask6(dhcpv6.MessageTypeConfirm, "fd00::9")},
 	{"confirm of another's address", ask6(dhcpv6.MessageTypeConfirm, "fd00::8")},
+	{"solicit with a prefix", ask6(dhcpv6.MessageTypeSolicit, "::", dhcpv6.WithIAPD([4]byte{3: 1}))},
+	{"solicit with a server identifier", ask6(dhcpv6.MessageTypeSolicit, "::", toServer(card.GatewayMAC))},
+	{"request without a server identifier", ask6(dhcpv6.MessageTypeRequest, "fd00::9")},
+	{"request to another server", ask6(dhcpv6.MessageTypeRequest, "fd00::9", toServer(datapath.MAC{2, 5: 2}))},
+	{"information request with an address", ask6(dhcpv6.MessageTypeInformationRequest, "fd00::9")},
 	{"a server's advertise", ask6(dhcpv6.MessageTypeAdvertise, "::")},
 	{"router solicitation", machine.frame(card.MAC.LinkLocal(), netip.IPv6LinkLocalAllRouters(), unix.IPPROTO_ICMPV6, 2, []byte{routerSolicitation, 7: 0})},
 }

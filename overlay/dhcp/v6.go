@@ -15,16 +15,16 @@ import (
 // answer6 is the frame that answers a message of DHCPv6, or nil (RFC 8415, section 18.3).
 func (c *Card) answer6(from netip.Addr, message []byte) []byte {
 	q, err := dhcpv6.MessageFromBytes(message)
-	if err != nil {
+	// the same on all nodes: a machine that has moved renews where it is
+	server := &dhcpv6.DUIDLL{HWType: iana.HWTypeEthernet, LinkLayerAddr: c.GatewayMAC[:]}
+	if err != nil || !hasValidIdentifiers(q, server) {
 		return nil
 	}
 	r := &dhcpv6.Message{MessageType: dhcpv6.MessageTypeReply, TransactionID: q.TransactionID}
 	if id := q.GetOneOption(dhcpv6.OptionClientID); id != nil {
 		r.AddOption(id)
 	}
-	// the same on all nodes: a machine that has moved renews where it is
-	r.AddOption(dhcpv6.OptServerID(
-		&dhcpv6.DUIDLL{HWType: iana.HWTypeEthernet, LinkLayerAddr: c.GatewayMAC[:]}))
+	r.AddOption(dhcpv6.OptServerID(server))
 	switch asked := q.Options.OneIANA(); q.MessageType {
 	case dhcpv6.MessageTypeSolicit:
 		if q.GetOneOption(dhcpv6.OptionRapidCommit) != nil {
@@ -34,8 +34,10 @@ func (c *Card) answer6(from netip.Addr, message []byte) []byte {
 			dhcpv6.WithPreference(math.MaxUint8)(r) // no other server is to be waited for
 		}
 		c.fill6(r, asked)
+		refusePrefixes(r, q)
 	case dhcpv6.MessageTypeRequest, dhcpv6.MessageTypeRenew, dhcpv6.MessageTypeRebind:
 		c.fill6(r, asked)
+		refusePrefixes(r, q)
 	case dhcpv6.MessageTypeInformationRequest:
 		c.fill6(r, nil)
 	case dhcpv6.MessageTypeConfirm:
@@ -51,6 +53,31 @@ func (c *Card) answer6(from netip.Addr, message []byte) []byte {
 	}
 	return c.datagram(netip.AddrPortFrom(c.GatewayMAC.LinkLocal(), serverPort6),
 		netip.AddrPortFrom(from, clientPort6), r.ToBytes())
+}
+
+// hasValidIdentifiers reports whether a server may answer the message (RFC 8415, section 16).
+func hasValidIdentifiers(q *dhcpv6.Message, server dhcpv6.DUID) bool {
+	hasClient, addressee := q.Options.ClientID() != nil, q.Options.ServerID()
+	switch q.MessageType {
+	case dhcpv6.MessageTypeSolicit, dhcpv6.MessageTypeConfirm, dhcpv6.MessageTypeRebind:
+		return hasClient && addressee == nil
+	case dhcpv6.MessageTypeInformationRequest:
+		return (addressee == nil || server.Equal(addressee)) && q.Options.OneIANA() == nil &&
+			q.Options.OneIATA() == nil && q.Options.OneIAPD() == nil
+	}
+	return hasClient && server.Equal(addressee)
+}
+
+// refusePrefixes answers requests for prefix delegation with NoPrefixAvail (RFC 8415, section
+// 18.3.9), so that a client does not keep waiting for one.
+func refusePrefixes(r, q *dhcpv6.Message) {
+	const most = 8 // keeps the reply within the minimum MTU
+	requests := q.Options.IAPD()
+	for _, asked := range requests[:min(len(requests), most)] {
+		refusal := &dhcpv6.OptIAPD{IaId: asked.IaId}
+		refusal.Options.Add(&dhcpv6.OptStatusCode{StatusCode: iana.StatusNoPrefixAvail})
+		r.AddOption(refusal)
+	}
 }
 
 // fill6 puts the card's settings into a reply, and its address if one is asked for.
