@@ -79,6 +79,7 @@ func TestCompose(t *testing.T) {
 			return err
 		})
 		w.compose(b, "jobs", "down")
+		w.usedBy("shop_app", a)
 		w.compose(a, "shop", "down")
 		w.has(a)
 		w.has(b)
@@ -142,6 +143,7 @@ func TestOneComposeFileOnTwoHosts(t *testing.T) {
 	w.finds(b, "shop-web-1", "web", 5)
 	w.sh(b, compose+"down")
 	w.finds(a, "shop-db-1", "web", 3)
+	w.usedBy("shop_default", a)
 	w.sh(a, compose+"down")
 	w.has(a)
 	w.has(b)

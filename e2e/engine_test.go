@@ -108,6 +108,7 @@ func TestEnginesHaveTheNetworks(t *testing.T) {
 	w.ok(m, "network", "update", "typed", "--name", "other")
 	w.has(a, "app", "other")
 	w.has(b, "app", "other")
+	w.usedBy("other") // the rename has replaced the network that b created
 	w.docker(a, "network", "rm", "other")
 	w.has(b, "app")
 	w.docker(b, "network", "rm", "app") // Docker does not care that the driver refuses

@@ -54,6 +54,10 @@ type Network struct {
 	Driver  string
 	Options map[string]string
 	Labels  map[string]string
+	IPAM    struct {
+		Driver string
+		Config []struct{ Subnet, IPRange string }
+	}
 
 	// by container ID; in the answer of Network alone
 	Containers map[string]struct{ EndpointID string }
@@ -80,6 +84,8 @@ type Place struct {
 	NetworkID  string   // "" of a container that was never started
 	EndpointID string   // "" while the container does not run
 	Aliases    []string // in the answer of Container alone
+	// DNSNames has the host name and the short ID, which Aliases has lacked since Docker 26.
+	DNSNames []string
 }
 
 type settings struct {
@@ -128,8 +134,44 @@ func (c *Client) Network(ctx context.Context, id string) (n Network, err error) 
 }
 
 // CreateNetwork makes a heddle network one of the engine's, by Docker's driver protocols.
-func (c *Client) CreateNetwork(ctx context.Context, n overlay.Network) error {
-	return c.call(ctx, http.MethodPost, "/networks/create", requestFor(n), nil)
+// It returns the engine's ID of the network.
+func (c *Client) CreateNetwork(ctx context.Context, n overlay.Network) (string, error) {
+	var created Network
+	err := c.call(ctx, http.MethodPost, "/networks/create", requestFor(n), &created)
+	return created.ID, err
+}
+
+// Reconnect connects a stopped container to the network that now has the name of one of its
+// networks, with the endpoint settings that the user gave it.
+func (c *Client) Reconnect(ctx context.Context, container, network string) error {
+	type endpointConfig struct {
+		IPAMConfig     json.RawMessage `json:",omitempty"`
+		Links, Aliases []string
+		DriverOpts     map[string]string
+		GwPriority     int
+	}
+	var r struct {
+		Config          struct{ MacAddress string }
+		HostConfig      struct{ NetworkMode string }
+		NetworkSettings struct{ Networks map[string]endpointConfig }
+	}
+	if err := c.call(ctx, http.MethodGet, "/containers/"+url.PathEscape(container)+"/json", nil, &r); err != nil {
+		return err
+	}
+	config, connected := r.NetworkSettings.Networks[network]
+	if !connected {
+		return nil
+	}
+	// Docker discards the MAC address when it connects a stopped container, and shows only the one
+	// for the first network.
+	if r.Config.MacAddress != "" && r.HostConfig.NetworkMode == network {
+		if config.DriverOpts == nil {
+			config.DriverOpts = map[string]string{}
+		}
+		config.DriverOpts[dockerplugin.OptionMAC] = r.Config.MacAddress
+	}
+	return c.call(ctx, http.MethodPost, "/networks/"+url.PathEscape(network)+"/connect",
+		map[string]any{"Container": container, "EndpointConfig": config}, nil)
 }
 
 type networkRequest struct {
@@ -157,7 +199,7 @@ func requestFor(n overlay.Network) networkRequest {
 	r := networkRequest{
 		Name: n.Name, Driver: Driver, CheckDuplicate: true, Internal: n.Internal,
 		EnableIPv4: n.IPv4, EnableIPv6: n.IPv6, IPAM: ipam{Driver: Driver, Options: id},
-		Options: id, Labels: n.Labels,
+		Options: id, Labels: userLabels(n.Labels),
 	}
 	for _, s := range n.Subnets {
 		r.IPAM.Config = append(r.IPAM.Config, pool{s.Prefix, s.Gateway, s.Range})

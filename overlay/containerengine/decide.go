@@ -17,10 +17,10 @@ type Steps struct {
 	Create []overlay.Network // in the engine
 	Gone   []Network         // in the engine, of networks that the cluster has not
 	Old    []Network         // in the engine, by a name that their network has no more
-	// in the engine, made here by a name that another network has got first
-	Second   []Network
-	Problems []string                   // what stands in the way of others, one line each
-	Has      map[overlay.NetworkID]bool // what the engine has of the cluster's, by any name
+	// Duplicates are to be replaced by the existing network of their name. Conflicts cannot be.
+	Duplicates, Conflicts []Conflict
+	Problems              []string                       // what stands in the way of others, one line each
+	Has                   map[overlay.NetworkID][]string // the engine's IDs of the cluster's networks
 }
 
 // Decide compares the networks of the cluster, and of this node alone, with the engine's. A network
@@ -32,10 +32,10 @@ func Decide(
 	cluster map[overlay.NetworkID]overlay.Network, engine []Network, containers []Container,
 	six bool,
 ) Steps {
-	s := Steps{Name: map[overlay.NetworkID]Network{}, Has: map[overlay.NetworkID]bool{}}
-	names := map[string]overlay.NetworkID{}
-	for id, n := range cluster {
-		names[n.Name] = id
+	s := Steps{Name: map[overlay.NetworkID]Network{}, Has: map[overlay.NetworkID][]string{}}
+	names := map[string]overlay.Network{}
+	for _, n := range cluster {
+		names[n.Name] = n
 	}
 	byName, views := map[string]Network{}, map[overlay.NetworkID][]Network{}
 	for _, e := range engine {
@@ -43,7 +43,7 @@ func Decide(
 		id, there := of(e, cluster)
 		switch {
 		case there:
-			views[id], s.Has[id] = append(views[id], e), true
+			views[id], s.Has[id] = append(views[id], e), append(s.Has[id], e.ID)
 		case e.Driver == Driver:
 			s.Gone = append(s.Gone, e)
 		}
@@ -53,7 +53,7 @@ func Decide(
 		if n.HasNoLinks() || !n.IPv4 && !six {
 			continue
 		}
-		if from := n.Labels[dockerplugin.LabelNetwork]; from != "" && n.Name == Provisional(from) {
+		if isUnnamed(n) {
 			s.name(n, views[id], names, containers)
 			continue
 		}
@@ -100,23 +100,26 @@ func of(e Network, cluster map[overlay.NetworkID]overlay.Network) (overlay.Netwo
 	return "", false
 }
 
-// name gives a network the name that its maker typed. Only the engine where that was knows it. When
-// two hosts make a network by one name at once, one of them gives way.
+// isUnnamed reports whether a network that was created through Docker still has its provisional name.
+func isUnnamed(n overlay.Network) bool {
+	from := n.Labels[dockerplugin.LabelNetwork]
+	return from != "" && n.Name == Provisional(from)
+}
+
+// name gives a network the name that it has in the engine that created it, unless the name is
+// taken: two hosts created it at once, or it was removed and created again while others used it.
 func (s *Steps) name(
-	n overlay.Network, views []Network, names map[string]overlay.NetworkID, containers []Container,
+	n overlay.Network, views []Network, names map[string]overlay.Network, containers []Container,
 ) {
 	for _, e := range views {
 		if other, taken := names[e.Name]; taken {
-			if !holds(containers, e) {
-				s.Second = append(s.Second, e)
-				continue
+			c := Conflict{Engine: e, New: n, Existing: other, Differences: differences(n, e, other)}
+			running := slices.DeleteFunc(slices.Clone(containers), func(c Container) bool { return !c.Running })
+			if len(c.Differences) == 0 && !holds(running, e) {
+				s.Duplicates = append(s.Duplicates, c)
+			} else {
+				s.Conflicts = append(s.Conflicts, c)
 			}
-			s.Problems = append(s.Problems,
-				fmt.Sprintf("containers in network %s of this host don't reach the cluster's "+
-					"network %s (%s), which was made elsewhere in the same moment; "+
-					"remove them and start them again, or keep both networks by `heddle network "+
-					"update %s --name NAME`",
-					e.Name, e.Name, other.Short(), n.Name))
 			continue
 		}
 		if err := overlay.ValidateName("network", e.Name); err != nil {

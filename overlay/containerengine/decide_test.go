@@ -40,6 +40,9 @@ func TestDecide(t *testing.T) {
 	six := of4(blue, "six", "10.1.0.0/24")
 	six.IPv4 = false
 	anon := made(of4(blue, Provisional(typed), "10.1.0.0/24"))
+	anon.Labels[dockerplugin.LabelAutoSubnets] = "10.1.0.0/24"
+	encrypted := anon
+	encrypted.Encrypted = true
 	here := Network{ID: typed, Name: "app", Driver: Driver}
 	for _, tt := range []struct {
 		name       string
@@ -62,12 +65,13 @@ func TestDecide(t *testing.T) {
 		{name: "made here, and gone", engine: []Network{here}, want: "gone app"},
 		{
 			name: "made on two hosts by one name", cluster: []overlay.Network{anon, of4(green, "app", "10.2.0.0/24")}, engine: []Network{here},
-			containers: []Container{{Places: []Place{{NetworkID: "1"}}}}, want: "second app",
+			containers: []Container{{Places: []Place{{NetworkID: typed}}}}, want: "replace app",
 		},
 		{
 			name: "made on two hosts by one name, and held by a container", cluster: []overlay.Network{anon, of4(green, "app", "10.2.0.0/24")}, engine: []Network{here},
-			containers: []Container{{Places: []Place{{NetworkID: typed}}}}, problem: "don't reach the cluster's network app (920000000000)",
+			containers: []Container{{Running: true, Places: []Place{{NetworkID: typed}}}}, problem: "app already exists in the cluster",
 		},
+		{name: "created again with other settings", cluster: []overlay.Network{encrypted, of4(green, "app", "10.2.0.0/24")}, engine: []Network{here}, problem: "(encrypted: true instead of false)"},
 		{name: "a name that none can have", cluster: []overlay.Network{anon}, engine: []Network{{ID: typed, Name: strings.Repeat("x", 64), Driver: Driver}}, problem: "at most 63"},
 		{name: "renamed", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "create azure"},
 		{name: "renamed, and there by both", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)}, want: "old blue"},
@@ -112,8 +116,11 @@ func TestDecide(t *testing.T) {
 			for _, n := range s.Old {
 				got = append(got, "old "+n.Name)
 			}
-			for _, n := range s.Second {
-				got = append(got, "second "+n.Name)
+			for _, c := range s.Duplicates {
+				got = append(got, "replace "+c.Engine.Name)
+			}
+			for _, c := range s.Conflicts {
+				s.Problems = append(s.Problems, c.Error())
 			}
 			if strings.Join(got, ", ") != tt.want {
 				t.Errorf("steps are %q, want %q", got, tt.want)

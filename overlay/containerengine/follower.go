@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -38,9 +39,12 @@ type Networks interface {
 	Networks() iter.Seq2[overlay.NetworkID, overlay.Network]
 	// AskNetworks asks the managers for all, with no more than their names and labels.
 	AskNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error)
-	NameNetwork(
-		ctx context.Context, id overlay.NetworkID, name string, labels map[string]string,
-	) error
+	// UpdateNetwork returns the network's labels after the update.
+	UpdateNetwork(context.Context, overlay.NetworkID, overlay.NetworkUpdate) (map[string]string, error)
+	// RemoveIfUnused removes a network that was created through Docker, unless another host needs it.
+	RemoveIfUnused(context.Context, overlay.NetworkID) error
+	// Self returns this node's ID and name, which are empty outside a cluster.
+	Self() (overlay.NodeID, string)
 }
 
 // Workloads are this node's own.
@@ -62,10 +66,12 @@ type Follower struct {
 	log       *slog.Logger
 	shows     *side
 	names     *side
-	// networks that the engine has had: zero, or since when it has them no more. Of shows
-	missed map[overlay.NetworkID]time.Time
-	places map[string]place // of Docker's endpoints, by their IDs. Of names
-	facts  wake.Signal      // the cluster's networks may have changed
+	usage     *side
+	mirrors   map[overlay.NetworkID]mirror // owned by shows
+	destroyed atomic.Pointer[time.Time]    // when the engine last reported a removal
+	pass      atomic.Pointer[pass]
+	places    map[string]place // of Docker's endpoints, by their IDs. Of names
+	facts     wake.Signal      // the cluster's networks may have changed
 }
 
 // side is one half of the work, which does not wait for the other: the engine may ask others before
@@ -105,7 +111,7 @@ func NewFollower(socket string, n Networks, w Workloads, log *slog.Logger) *Foll
 	return &Follower{
 		Client: NewClient(socket), networks: n, workloads: w, log: log.With("engine", socket),
 		shows: newSide(), names: newSide(), places: map[string]place{},
-		missed: map[overlay.NetworkID]time.Time{}, facts: wake.New(),
+		usage: newSide(), mirrors: map[overlay.NetworkID]mirror{}, facts: wake.New(),
 	}
 }
 
@@ -115,15 +121,22 @@ func (f *Follower) Wake() { f.facts.Send() }
 // heed has the engine asked when facts have changed that were about networks, until ctx ends.
 func (f *Follower) heed(ctx context.Context) {
 	var known map[overlay.NetworkID]string
+	var knownUsers map[overlay.NetworkID]int
 	for {
-		names := map[overlay.NetworkID]string{}
+		names, users := map[overlay.NetworkID]string{}, map[overlay.NetworkID]int{}
 		for id, n := range f.networks.Networks() {
 			names[id] = n.Name
+			if n.Labels[dockerplugin.LabelNetwork] != "" {
+				users[id] = len(dockerplugin.OtherUsers(n.Labels, ""))
+			}
+		}
+		if !maps.Equal(knownUsers, users) {
+			f.usage.news.Send()
 		}
 		if !maps.Equal(known, names) {
 			f.shows.news.Send()
 		}
-		known = names
+		known, knownUsers = names, users
 		select {
 		case <-ctx.Done():
 			return
@@ -167,6 +180,7 @@ func (f *Follower) follow(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	var sides sync.WaitGroup
+	defer f.setPass(nil)
 	defer sides.Wait()
 	defer cancel()
 	minor, err := strconv.Atoi(strings.TrimPrefix(v.API, "1."))
@@ -186,6 +200,7 @@ func (f *Follower) follow(ctx context.Context) error {
 				f.shown(ctx, minor >= sixMinor, problem)
 			})
 		})
+		sides.Go(func() { f.align(ctx, f.usage, f.recordUsage) })
 		sides.Go(func() { f.heed(ctx) })
 		sides.Go(func() { f.revive(ctx) })
 		sides.Go(func() {
@@ -196,9 +211,15 @@ func (f *Follower) follow(ctx context.Context) error {
 		})
 	}
 	err = f.Watch(ctx, func(action string) {
+		if action == "destroy" {
+			f.destroyed.Store(new(time.Now()))
+		}
 		// These change no network, and to list them all would slow down a container's start.
 		if action != "connect" && action != "start" {
 			f.shows.news.Send()
+		}
+		if action != "start" && action != "die" && !strings.HasPrefix(action, "health_status") {
+			f.usage.news.Send()
 		}
 		f.names.news.Send()
 	})
@@ -235,100 +256,6 @@ func (f *Follower) align(
 			f.setProblems(s, problems)
 		}
 	}
-}
-
-// shown brings the engine's networks in line with the cluster's; with six also those that
-// have IPv6 alone.
-func (f *Follower) shown(ctx context.Context, six bool, problem func(error)) {
-	call, cancel := context.WithTimeout(ctx, callTime)
-	defer cancel()
-	containers, err := f.Containers(call)
-	if err != nil {
-		problem(err)
-		return
-	}
-	engine, err := f.Client.Networks(call)
-	if err != nil {
-		problem(err)
-		return
-	}
-	steps := Decide(maps.Collect(f.networks.Networks()), engine, containers, six)
-	if len(steps.Gone) > 0 { // this node may not have heard yet of what its engine has made
-		known, err := f.networks.AskNetworks(call)
-		if err != nil {
-			f.log.Debug("no manager says whether networks are gone that the engine has", "err", err)
-		}
-		steps.Gone = slices.DeleteFunc(steps.Gone, func(e Network) bool {
-			_, there := of(e, known)
-			return there || err != nil
-		})
-	}
-	for _, p := range steps.Problems {
-		problem(errors.New(p))
-	}
-	for _, id := range slices.Sorted(maps.Keys(steps.Name)) {
-		problem(f.networks.NameNetwork(call, id, steps.Name[id].Name,
-			fitting(steps.Name[id].Labels)))
-	}
-	for _, n := range f.lacking(steps) {
-		if err := f.create(ctx, n); err != nil {
-			problem(fmt.Errorf("network %s can't be used by containers of this host: %w", n.Name,
-				err))
-		}
-	}
-	for _, n := range steps.Second {
-		f.log.Warn("another host made a network by the same name in the same moment; "+
-			"this host's, in which nobody is, gives way to it", "network", n.Name)
-	}
-	for _, n := range slices.Concat(steps.Gone, steps.Old, steps.Second) {
-		if err := f.remove(ctx, n); err != nil {
-			problem(fmt.Errorf(
-				"network %s is no more, but this host's container engine keeps it: %w", n.Name, err,
-			))
-		}
-	}
-}
-
-// lacking are the networks to create. What the engine had before somebody may just be removing
-// there: the managers hear of that last, so that it has a moment.
-func (f *Follower) lacking(s Steps) []overlay.Network {
-	maps.DeleteFunc(f.missed, func(id overlay.NetworkID, _ time.Time) bool {
-		return !slices.ContainsFunc(s.Create, func(n overlay.Network) bool { return n.ID == id })
-	})
-	for id := range s.Has {
-		f.missed[id] = time.Time{}
-	}
-	return slices.DeleteFunc(s.Create, func(n overlay.Network) bool {
-		since, had := f.missed[n.ID]
-		if !had || s.Has[n.ID] {
-			return false
-		}
-		if since.IsZero() {
-			since = time.Now()
-			f.missed[n.ID] = since
-		}
-		return time.Since(since) < settleTime
-	})
-}
-
-func (f *Follower) create(ctx context.Context, n overlay.Network) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
-	defer cancel()
-	err := f.CreateNetwork(ctx, n)
-	if err == nil {
-		f.log.Info("containers of this host can use a network", "network", n.Name)
-	}
-	return err
-}
-
-func (f *Follower) remove(ctx context.Context, n Network) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
-	defer cancel()
-	err := f.RemoveNetwork(ctx, n.ID)
-	if err == nil {
-		f.log.Info("a network is gone from the container engine, too", "network", n.Name)
-	}
-	return err
 }
 
 // both are this node's endpoints that are of a kind and, where there are any, the engine's
@@ -440,7 +367,7 @@ func (f *Follower) locate(
 		}
 		for _, at := range c.Places {
 			if at.EndpointID == id {
-				f.places[id] = place{p.container, at.Aliases, true}
+				f.places[id] = place{p.container, slices.Concat(at.Aliases, at.DNSNames), true}
 			}
 		}
 	}

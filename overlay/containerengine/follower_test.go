@@ -1,6 +1,7 @@
 package containerengine
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -149,15 +150,27 @@ func (h *heddle) AskNetworks(context.Context) (map[overlay.NetworkID]overlay.Net
 	return maps.Clone(h.cluster), nil
 }
 
-func (h *heddle) NameNetwork(_ context.Context, id overlay.NetworkID, name string, labels map[string]string) error {
+func (h *heddle) UpdateNetwork(_ context.Context, id overlay.NetworkID, u overlay.NetworkUpdate) (_ map[string]string, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	n := h.cluster[id]
-	n.Name = name
-	maps.Copy(n.Labels, labels)
+	n.Name = cmp.Or(u.Name, n.Name)
+	n.Labels, err = overlay.Relabelled(n.Labels, u.DropLabels, u.Labels)
 	h.cluster[id] = n
+	return n.Labels, err
+}
+
+func (h *heddle) RemoveIfUnused(_ context.Context, id overlay.NetworkID) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(dockerplugin.OtherUsers(h.cluster[id].Labels, "self")) > 0 {
+		return overlay.Errorf(overlay.InUse, "in use")
+	}
+	delete(h.cluster, id)
 	return nil
 }
+
+func (h *heddle) Self() (overlay.NodeID, string) { return "self", "n1" }
 
 func (h *heddle) Endpoints(context.Context) ([]overlay.Endpoint, error) {
 	h.mu.Lock()
@@ -297,10 +310,10 @@ func TestFollow(t *testing.T) {
 		t.Error("the container was looked for in another network than its own")
 	}
 	d.containers["c1"]["Is"] = "running"
-	d.containers["c1"]["At"] = map[string]any{"Networks": map[string]any{"app": map[string]any{"EndpointID": "d1", "Aliases": []string{"shop"}}}}
+	d.containers["c1"]["At"] = map[string]any{"Networks": map[string]any{"app": map[string]any{"EndpointID": "d1", "Aliases": []string{"shop"}, "DNSNames": []string{"web", "shop", "webhost"}}}}
 	d.mu.Unlock()
 	d.events <- "start"
-	eventually(t, h, d, "its alias", func() bool { return slices.Equal(h.own[0].Aliases, []string{"shop"}) })
+	eventually(t, h, d, "its alias", func() bool { return slices.Equal(h.own[0].Aliases, []string{"shop", "webhost"}) })
 
 	// Docker has forgotten the endpoint while nobody listened.
 	h.mu.Lock()

@@ -29,9 +29,17 @@ const (
 	// OptionID is the option, of driver and IPAM driver, that says which network a
 	// Docker network is.
 	OptionID = "heddle.id"
+	// OptionMAC is the endpoint option for a MAC address that the engine does not pass on itself.
+	OptionMAC = "heddle.mac-address"
 	// LabelNetwork is the label of a network that was made from Docker, with the
 	// Docker network's ID.
 	LabelNetwork = "docker.network"
+	// LabelAutoSubnets lists, until a network has its name, the subnets that heddle chose for it.
+	LabelAutoSubnets = "docker.auto-subnets"
+	// LabelIgnoredOptions lists the com.docker.network.* options that have no effect on a network.
+	LabelIgnoredOptions = "docker.ignored-options"
+	// LabelInterfacePrefix replaces "eth" in the names of containers' interfaces.
+	LabelInterfacePrefix = "docker.interface-prefix"
 	// LabelEndpoint is the label of a container's endpoint, with the ID that it has in Docker.
 	LabelEndpoint = "docker.endpoint"
 
@@ -50,8 +58,14 @@ type Node interface {
 	// CreateNetwork and RemoveNetwork ask the managers.
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkID, error)
 	RemoveNetwork(context.Context, overlay.NetworkID) error
-	// Subnet is a subnet for a new network, beside all that this node knows.
-	Subnet(v4 bool, beside []netip.Prefix) (netip.Prefix, error)
+	// UpdateNetwork returns the network's labels after the update.
+	UpdateNetwork(context.Context, overlay.NetworkID, overlay.NetworkUpdate) (map[string]string, error)
+	// Self returns this node's ID and name, which are empty outside a cluster.
+	Self() (overlay.NodeID, string)
+	// Removed reports whether a node has been removed from the cluster.
+	Removed(overlay.NodeID) bool
+	// Subnet returns a free subnet of the given prefix length, or of the default one if bits is 0.
+	Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error)
 
 	// Reserve keeps an address of a network, the one asked for or any, until it is returned or a
 	// container is attached by it.
@@ -61,6 +75,8 @@ type Node interface {
 	Detach(context.Context, overlay.DetachRequest) (overlay.DetachReply, error)
 	// Publish makes ports of this host lead to an endpoint, and no others.
 	Publish(context.Context, overlay.EndpointID, []overlay.Publish) error
+	// HoldPorts keeps others from binding these TCP ports of the host, and releases all others.
+	HoldPorts(map[netip.AddrPort]bool)
 	Endpoints(context.Context) ([]overlay.Endpoint, error)
 }
 
@@ -89,6 +105,8 @@ type Driver struct {
 	node  Node
 	store Store
 	log   *slog.Logger
+
+	holding sync.Mutex // serializes holdPorts
 
 	mu        sync.Mutex // guards what follows; not held while the node is asked
 	state     State

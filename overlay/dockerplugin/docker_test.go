@@ -27,6 +27,7 @@ type node struct {
 	networks map[overlay.NetworkID]overlay.Network
 	used     map[netip.Addr]bool
 	attached map[overlay.EndpointID]overlay.Endpoint
+	held     map[netip.AddrPort]bool
 	state    State
 	down     error // what managers answer
 	dies     error // before it hears that a network was made
@@ -67,9 +68,27 @@ func (n *node) RemoveNetwork(_ context.Context, id overlay.NetworkID) error {
 	return nil
 }
 
-func (n *node) Subnet(v4 bool, beside []netip.Prefix) (netip.Prefix, error) {
+func (n *node) UpdateNetwork(_ context.Context, id overlay.NetworkID, u overlay.NetworkUpdate) (_ map[string]string, err error) {
+	if n.down != nil {
+		return nil, n.down
+	}
+	def := n.networks[id]
+	def.Labels, err = overlay.Relabelled(def.Labels, u.DropLabels, u.Labels)
+	n.networks[id] = def
+	return def.Labels, err
+}
+
+func (n *node) HoldPorts(ports map[netip.AddrPort]bool) { n.held = ports }
+
+func (n *node) Self() (overlay.NodeID, string) { return "self", "n1" }
+func (n *node) Removed(id overlay.NodeID) bool { return id == "removed" }
+
+func (n *node) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
 	pool := []netip.Prefix{netip.MustParsePrefix("10.64.0.0/11"), netip.MustParsePrefix("fd00:64::/48")}
-	p, _ := ipam.NextSubnet(pool, v4, map[bool]int{true: 24, false: 64}[v4], &ipam.Set{}, beside)
+	if bits == 0 {
+		bits = map[bool]int{true: 24, false: 64}[v4]
+	}
+	p, _ := ipam.NextSubnet(pool, v4, bits, &ipam.Set{}, beside)
 	return p, nil
 }
 
@@ -208,7 +227,7 @@ const (
 func known(t testing.TB) (*node, *Driver) {
 	n := newNode()
 	s := overlay.Subnet{Prefix: netip.MustParsePrefix("10.9.0.0/24"), Gateway: netip.MustParseAddr("10.9.0.1"), Aux: map[string]netip.Addr{"x": netip.MustParseAddr("10.9.0.5")}}
-	n.networks["a1"] = overlay.Network{ID: "a1", NetworkSpec: overlay.NetworkSpec{Name: "app", Subnets: []overlay.Subnet{s}}}
+	n.networks["a1"] = overlay.Network{ID: "a1", NetworkSpec: overlay.NetworkSpec{Name: "app", Driver: overlay.DriverOverlay, Labels: map[string]string{LabelNetwork: net1}, Subnets: []overlay.Subnet{s}}}
 	d := driver(t, n)
 	if code, said := ask(t, d, "NetworkDriver.CreateNetwork", `{"NetworkID":"`+net1+`","Options":{"com.docker.network.generic":{"heddle.id":"a1"}},"IPv4Data":[{"AddressSpace":"heddle","Pool":"10.9.0.0/24"}]}`); code != 200 {
 		t.Fatal(said)
@@ -236,6 +255,8 @@ func TestRefusals(t *testing.T) {
 		{"NetworkDriver.ProgramExternalConnectivity", `{"EndpointID":"` + ep1 + `","Options":{"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8000,"HostPortEnd":8010}]}}`, "from 8000-8010"},
 		{"IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24","Options":{"heddle.id":"b2"}}`, `"b2" is not known`},
 		{"IpamDriver.RequestPool", `{"Pool":"10.8.0.0/24","Options":{"heddle.id":"a1"}}`, "no subnet 10.8.0.0/24"},
+		{"IpamDriver.RequestPool", `{"Pool":"0.0.0.0/31"}`, "use /8 to /30"},
+		{"IpamDriver.RequestPool", `{"Pool":"0.0.0.0/0"}`, "needs a prefix length"},
 		{"IpamDriver.RequestPool", `{"Pool":"ten"}`, "no subnet; write it as"},
 		{"IpamDriver.RequestPool", `{"Pool":"10.8.0.0/31"}`, "use /8 to /30"},
 		{"IpamDriver.RequestAddress", `{"PoolID":"x"}`, "not heddle's"},

@@ -1,6 +1,7 @@
 package dockerplugin
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"net/netip"
@@ -17,6 +18,7 @@ type endpoint struct {
 	ip, ip6 netip.Addr
 	mac     overlay.MAC
 	allow   overlay.Allowance
+	prefix  string // of the interface's name, if the endpoint asks for one
 }
 
 type endpointRequest struct {
@@ -30,8 +32,11 @@ type endpointRequest struct {
 	SandboxKey string // where the container's namespace will be
 	Options    struct {
 		Ports []portMap `json:"com.docker.network.portmap"`
-		// IPv4Alone is true where another endpoint of the container has the default route of IPv6.
-		IPv4Alone any `json:"com.docker.network.driver.private.no_proxy_6to4"`
+		// SplitGateways is true if different endpoints have the IPv4 and IPv6 default routes. Docker 28
+		// sets it for both of them, Docker 29 only for the IPv4 one.
+		SplitGateways any         `json:"com.docker.network.driver.private.no_proxy_6to4"`
+		Ifname        string      `json:"com.docker.network.endpoint.ifname"`
+		MAC           overlay.MAC `json:"heddle.mac-address"` // OptionMAC
 		// AllowAddress and AllowSource are --driver-opt of `docker network connect`, lists with
 		// commas or blanks.
 		AllowAddress string `json:"allow-address"`
@@ -50,6 +55,11 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 	}
 	e := endpoint{network: id}
 	var err error
+	if r.Options.Ifname != "" {
+		if e.prefix, err = prefixForName(r.Options.Ifname); err != nil {
+			return nil, err
+		}
+	}
 	if e.allow.Addresses, err = listOf(
 		"allow-address", r.Options.AllowAddress, overlay.ParseAddr,
 	); err != nil {
@@ -87,7 +97,7 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 		// only what the engine has left open may be answered
 		var random [6]byte
 		_, _ = rand.Read(random[:])
-		e.mac = overlay.MACFrom(random)
+		e.mac = cmp.Or(r.Options.MAC, overlay.MACFrom(random))
 		reply["Interface"] = map[string]string{"MacAddress": e.mac.String()}
 	}
 	d.mu.Lock()
@@ -140,7 +150,8 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	}
 	def, _ := d.node.Network(e.network)
 	answer := joinReply{DisableGatewayService: true}
-	answer.InterfaceName.SrcName, answer.InterfaceName.DstPrefix = reply.Endpoint.Interface, "eth"
+	answer.InterfaceName.SrcName = reply.Endpoint.Interface
+	answer.InterfaceName.DstPrefix = cmp.Or(e.prefix, def.Labels[LabelInterfacePrefix], "eth")
 	if def.Internal {
 		return answer, nil
 	}
@@ -187,6 +198,9 @@ func (d *Driver) leave(ctx context.Context, r endpointRequest) (any, error) {
 		var atOnce time.Duration // its program has ended, or is to lose the network now
 		_, err = d.node.Detach(ctx,
 			overlay.DetachRequest{Name: e.Name, Network: string(e.NetworkID), Grace: &atOnce})
+		if len(e.Publish) > 0 {
+			d.holdPorts(ctx)
+		}
 		// one that is not found has got another name meanwhile
 		if overlay.KindOf(err) != overlay.NotFound || err == nil {
 			return struct{}{}, err

@@ -94,12 +94,19 @@ func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
 		return nil, overlay.Errorf(overlay.Invalid, "network %s has no subnet %s of that family; "+
 			"`heddle network inspect %s` lists what it has", n.Name, r.Pool, n.Name)
 	}
+	bits := 0
+	if asked.Prefix.Addr().IsUnspecified() { // 0.0.0.0/26 asks for any subnet of that size
+		bits, asked.Prefix = asked.Prefix.Bits(), netip.Prefix{}
+		if bits == 0 || asked.Range.IsValid() {
+			return nil, overlay.Errorf(overlay.Invalid, "subnet %s asks for any subnet of a size, which needs a prefix length and no --ip-range; use 0.0.0.0/26, for example", r.Pool)
+		}
+	}
 	if asked.Prefix.IsValid() { // the engine asks for a gateway next, which not every subnet has
 		if err := asked.Validate(); err != nil {
 			return nil, err
 		}
 	}
-	return d.newPool(asked, !r.V6)
+	return d.newPool(asked, !r.V6, bits)
 }
 
 func unknown(ref string) error {
@@ -108,7 +115,7 @@ func unknown(ref string) error {
 }
 
 // newPool keeps a subnet for the network that the engine is about to make.
-func (d *Driver) newPool(s overlay.Subnet, v4 bool) (any, error) {
+func (d *Driver) newPool(s overlay.Subnet, v4 bool, bits int) (any, error) {
 	d.mu.Lock()
 	var beside []netip.Prefix
 	for ref, p := range d.pools {
@@ -127,7 +134,10 @@ func (d *Driver) newPool(s overlay.Subnet, v4 bool) (any, error) {
 	chosen := !s.Prefix.IsValid()
 	if chosen {
 		var err error
-		if s.Prefix, err = d.node.Subnet(v4, beside); err != nil {
+		if s.Prefix, err = d.node.Subnet(v4, bits, beside); err != nil {
+			return nil, err
+		}
+		if err := s.Validate(); err != nil {
 			return nil, err
 		}
 	}

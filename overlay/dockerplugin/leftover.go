@@ -50,13 +50,18 @@ func (d *Driver) made(docker string, id overlay.NetworkID, pools []string) error
 	})
 }
 
-// Tidy removes networks of which the engine has not heard that they were made, until ctx ends.
+// Tidy runs until ctx ends. It removes networks whose creation the engine never heard of, and keeps
+// the held ports current when endpoints change without a call from the engine, as after a restart.
 func (d *Driver) Tidy(ctx context.Context) {
-	for {
+	for retry := time.Second; ; retry = min(2*retry, forsaken) {
+		wait := forsaken
+		if !d.holdPorts(ctx) {
+			wait = retry
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(forsaken):
+		case <-time.After(wait):
 			d.removeForsaken(ctx)
 		}
 	}

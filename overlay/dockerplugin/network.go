@@ -2,13 +2,18 @@ package dockerplugin
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
+
+const maxLabelValue = 256 // see overlay.ValidateLabel
 
 type networkRequest struct {
 	NetworkID string
@@ -127,12 +132,14 @@ func (d *Driver) specOf(
 				"not of %.60q; use one of these", v)
 	}
 	delete(options, "driver")
-	if v, there := options["encrypted"]; there {
-		spec.Encrypted = v != "false"
-		delete(options, "encrypted")
+	ignored, err := applyOptions(&spec, options)
+	if err != nil {
+		return spec, nil, err
 	}
-	if len(options) > 0 {
-		spec.Options = overlay.Plain(spec.Driver, options)
+	if len(ignored) > 0 {
+		list := strings.Join(ignored, " ")
+		spec.Labels[LabelIgnoredOptions] = list[:min(len(list), maxLabelValue)]
+		d.log.Warn("ignoring com.docker.network.* options that have no effect on this network", "network", spec.Name, "options", list)
 	}
 	onSegment := spec.IsOnHostSegment() && spec.Parent() != "" && !spec.IsReachedByRoutes()
 	for _, a := range data {
@@ -145,6 +152,9 @@ func (d *Driver) specOf(
 				"the network is on the segment of %s, whose subnet and router it needs; "+
 					"add --subnet and --gateway, and --ip-range with a part of it that "+
 					"nobody else gives out", spec.Parent())
+		}
+		if chosen {
+			spec.Labels[LabelAutoSubnets] = strings.TrimSpace(spec.Labels[LabelAutoSubnets] + " " + s.Prefix.String())
 		}
 		spec.Subnets = append(spec.Subnets, s)
 		if ref != "" {
@@ -210,29 +220,36 @@ func (d *Driver) networkOf(docker string) (overlay.NetworkID, bool) {
 
 type networkID struct{ NetworkID string }
 
-// deleteNetwork forgets a Docker network. With the last one that is a network of the cluster, this
-// network is removed, too, unless that was what the engine was told. A swarm deletes its own on a
-// host with the last task there, which means nothing.
+// deleteNetwork forgets a Docker network and, if no other one stands for the same heddle network,
+// calls RemoveIfUnused. Docker deletes its network whatever the reply is. Swarm deletes its own
+// with a host's last task, which says nothing about the heddle network.
 func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 	id, known := d.networkOf(r.NetworkID)
 	if !known {
 		return struct{}{}, nil
 	}
 	d.mu.Lock()
-	others := 0
+	others, named := 0, slices.Collect(maps.Keys(d.state.Named))
 	for k, n := range d.state.Networks {
 		if n == id && k != r.NetworkID {
 			others++
 		}
 	}
 	d.mu.Unlock()
-	if _, stands := d.node.Network(id); stands && others == 0 && !BySwarm(ctx) {
-		if err := d.node.RemoveNetwork(ctx, id); err != nil &&
-			overlay.KindOf(err) != overlay.NotFound {
-			return nil, err
-		}
+	var err error
+	if others == 0 && !BySwarm(ctx) {
+		err = d.RemoveIfUnused(ctx, id)
 	}
-	return struct{}{}, d.change(func(s *State) {
+	if overlay.KindOf(err) == overlay.InUse {
+		d.log.Info("keeping a network that was removed from Docker", "reason", err)
+		err = nil
+	}
+	// Stopped containers keep their static addresses for as long as the network exists.
+	stale := slices.DeleteFunc(named, func(n overlay.NetworkID) bool {
+		_, exists := d.node.Network(n)
+		return exists
+	})
+	return struct{}{}, errors.Join(err, d.change(func(s *State) {
 		delete(s.Networks, r.NetworkID)
 		if others > 0 {
 			return
@@ -242,6 +259,8 @@ func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 				delete(s.Pools, ref)
 			}
 		}
-		delete(s.Named, id)
-	})
+		for _, n := range stale {
+			delete(s.Named, n)
+		}
+	}))
 }

@@ -24,6 +24,9 @@ func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if len(ports) > 0 {
+		defer d.holdPorts(ctx)
+	}
 	all, err := d.node.Endpoints(ctx)
 	if err != nil {
 		return nil, err
@@ -36,12 +39,13 @@ func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
 			"endpoint %.12s is not attached; start the container again", r.EndpointID)
 	}
 	e, has := all[i], [2]bool{}
+	split, v4 := r.Options.SplitGateways == true, e.IPv4.IsValid()
 	for _, other := range all {
 		if other.ID == e.ID || other.Namespace != e.Namespace || len(other.Publish) == 0 {
 			continue
 		}
-		if r.Options.IPv4Alone == true { // it may have had both until now
-			if err := d.node.Publish(ctx, other.ID, ofFamily(other.Publish, false)); err != nil {
+		if split { // the other endpoint may have had both until now
+			if err := d.node.Publish(ctx, other.ID, ofFamily(other.Publish, !v4)); err != nil {
 				return nil, err
 			}
 			continue
@@ -51,7 +55,9 @@ func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
 		}
 	}
 	switch {
-	case r.Options.IPv4Alone == true || has == [2]bool{false, true}:
+	case split:
+		ports = ofFamily(ports, v4)
+	case has == [2]bool{false, true}:
 		ports = ofFamily(ports, true)
 	case has == [2]bool{true, false}:
 		ports = ofFamily(ports, false)
@@ -83,6 +89,7 @@ func (d *Driver) conceal(ctx context.Context, r endpointRequest) (any, error) {
 	if err != nil || !there || len(e.Publish) == 0 {
 		return struct{}{}, err
 	}
+	defer d.holdPorts(ctx)
 	return struct{}{}, d.node.Publish(ctx, e.ID, nil)
 }
 

@@ -71,3 +71,37 @@ func TestRangesOfContainers(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 }
+
+// Docker 28 sets no_proxy_6to4 for the IPv6-only endpoint too. Docker 29 does not.
+func TestPortsWithSingleFamilyNetworks(t *testing.T) {
+	const split = `"com.docker.network.driver.private.no_proxy_6to4":true,`
+	for name, calls := range map[string][][2]string{
+		"Docker 28, IPv4 first": {{"four", ""}, {"four", split}, {"six", split}},
+		"Docker 28, IPv6 first": {{"six", ""}, {"four", split}},
+		"Docker 29":             {{"four", ""}, {"four", split}, {"six", ""}},
+	} {
+		n := newNode()
+		d := driver(t, n)
+		for id, r := range map[string]overlay.AttachRequest{"four": {IP: netip.MustParseAddr("10.1.0.2")}, "six": {IP6: netip.MustParseAddr("fd00::2")}} {
+			r.Name, r.Sandbox, r.Labels = "docker-"+id, "/run/docker/netns/c1", map[string]string{LabelEndpoint: id}
+			if _, err := n.Attach(t.Context(), r); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, c := range calls {
+			body := fmt.Sprintf(`{"EndpointID":%q,"Options":{%s"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8080}]}}`, c[0], c[1])
+			if code, reply := ask(t, d, "NetworkDriver.ProgramExternalConnectivity", body); code != 200 {
+				t.Fatal(reply)
+			}
+		}
+		if len(n.held) != 2 || !n.held[netip.MustParseAddrPort("0.0.0.0:8080")] || !n.held[netip.MustParseAddrPort("[::]:8080")] {
+			t.Errorf("%s: held ports are %v", name, n.held)
+		}
+		for _, e := range n.attached {
+			want := map[string]string{"docker-four": "[0.0.0.0:8080:80/tcp]", "docker-six": "[[::]:8080:80/tcp]"}[e.Name]
+			if got := fmt.Sprint(e.Publish); got != want {
+				t.Errorf("%s: %s publishes %s, want %s", name, e.Name, got, want)
+			}
+		}
+	}
+}

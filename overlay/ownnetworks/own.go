@@ -6,6 +6,7 @@
 package ownnetworks
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"encoding/hex"
 	"fmt"
@@ -173,29 +174,30 @@ func (n *Networks) complete(
 	spec overlay.NetworkSpec, routes []netip.Prefix,
 ) (overlay.NetworkSpec, error) {
 	return ipam.Complete(spec, func(v4 bool, beside []netip.Prefix) (netip.Prefix, error) {
-		return n.free(v4, slices.Concat(beside, routes))
+		return n.free(v4, 0, slices.Concat(beside, routes))
 	})
 }
 
 // Subnet is one that a network of this node could have, beside what the host routes.
-func (n *Networks) Subnet(v4 bool, beside []netip.Prefix) (netip.Prefix, error) {
+// If bits is 0, it has the default size.
+func (n *Networks) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
 	routes, err := n.Routes()
 	if err != nil {
 		return netip.Prefix{}, err
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.free(v4, slices.Concat(beside, routes))
+	return n.free(v4, bits, slices.Concat(beside, routes))
 }
 
 // free is the first subnet of the pool that neither another network has nor what it
 // is to be beside.
-func (n *Networks) free(v4 bool, beside []netip.Prefix) (netip.Prefix, error) {
+func (n *Networks) free(v4 bool, length int, beside []netip.Prefix) (netip.Prefix, error) {
 	pool, bits, example := Pool4, bits4, "10.20.0.0/16"
 	if !v4 {
 		pool, bits, example = n.pool6(), bits6, "fd00:20::/64"
 	}
-	p, ok := ipam.NextSubnet([]netip.Prefix{pool}, v4, bits, n.used(), beside)
+	p, ok := ipam.NextSubnet([]netip.Prefix{pool}, v4, cmp.Or(length, bits), n.used(), beside)
 	if !ok {
 		return p, overlay.Errorf(overlay.Exhausted,
 			"no subnet of %s is free beside what this host routes; name one with --subnet %s", pool,

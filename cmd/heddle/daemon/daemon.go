@@ -26,6 +26,7 @@ type Daemon struct {
 	*membership
 	docker  *dockerplugin.Driver
 	engines []*containerengine.Follower
+	held    heldPorts // for Docker's containers
 	meter   *traffic.Meter
 	tasks   tasks
 }

@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"maps"
@@ -26,6 +27,11 @@ func (n dockerNode) Attach(
 ) (overlay.AttachReply, error) {
 	if !dockerplugin.BySwarm(ctx) {
 		r.Sandbox = socket.SeenByCaller(ctx, r.Sandbox)
+		for _, f := range n.engines {
+			if err := f.Admit(ctx, overlay.NetworkID(r.Network)); err != nil {
+				return overlay.AttachReply{}, err
+			}
+		}
 	}
 	return n.node.Attach(ctx, r)
 }
@@ -110,6 +116,35 @@ func (n dockerNode) RemoveNetwork(ctx context.Context, id overlay.NetworkID) err
 	return n.router().RemoveNetwork(ctx, string(id))
 }
 
+// UpdateNetwork changes a network and returns its labels.
+func (n dockerNode) UpdateNetwork(
+	ctx context.Context, id overlay.NetworkID, u overlay.NetworkUpdate,
+) (map[string]string, error) {
+	row, err := n.router().UpdateNetwork(ctx, string(id), u)
+	return row.Labels, err
+}
+
+// RemoveIfUnused removes a network that was created through Docker, unless another host needs it.
+func (n dockerNode) RemoveIfUnused(ctx context.Context, id overlay.NetworkID) error {
+	return n.docker.RemoveIfUnused(ctx, id)
+}
+
+// Self returns this node's ID and name, which are empty outside a cluster.
+func (n dockerNode) Self() (overlay.NodeID, string) {
+	m := n.current()
+	if m == nil {
+		return "", ""
+	}
+	id := m.cred.Identity().Node
+	return id, m.facts().NodeName(id)
+}
+
+// Removed reports whether a node has been removed from the cluster.
+func (n dockerNode) Removed(id overlay.NodeID) bool {
+	m := n.current()
+	return m != nil && m.facts().Removed(id)
+}
+
 // Endpoints are this node's.
 func (n dockerNode) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	return n.endpoints(ctx)
@@ -118,9 +153,9 @@ func (n dockerNode) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 // Subnet is one of the cluster's pools, or in no cluster of this node's own, beside what this host
 // routes and the networks that it knows. Another host may choose the same at the same moment:
 // networks may have equal subnets.
-func (n dockerNode) Subnet(v4 bool, beside []netip.Prefix) (netip.Prefix, error) {
+func (n dockerNode) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
 	if n.current() == nil {
-		return n.ownSubnet(v4, beside)
+		return n.ownSubnet(v4, bits, beside)
 	}
 	f, err := n.facts()
 	if err != nil {
@@ -136,9 +171,10 @@ func (n dockerNode) Subnet(v4 bool, beside []netip.Prefix) (netip.Prefix, error)
 			used.Add(ipam.PrefixRange(s.Prefix))
 		}
 	}
-	bits := f.Params.PoolBits4
-	if !v4 {
-		bits = f.Params.PoolBits6
+	if v4 {
+		bits = cmp.Or(bits, f.Params.PoolBits4)
+	} else {
+		bits = cmp.Or(bits, f.Params.PoolBits6)
 	}
 	p, ok := ipam.NextSubnet(f.Params.Pools, v4, bits, &used, slices.Concat(beside, routes))
 	if !ok {
@@ -166,6 +202,20 @@ func (n dockerNode) Return(ctx context.Context, id overlay.NetworkID, ip netip.A
 		return err
 	}
 	return a.Return(ctx, id, ip)
+}
+
+// HoldPorts keeps others from binding these TCP ports of the host, and releases all others.
+func (n dockerNode) HoldPorts(ports map[netip.AddrPort]bool) { n.held.set(ports) }
+
+// awaitEngines waits until this host's container engines have been offered a new network. One that
+// Docker itself is creating is not waited for.
+func (d *Daemon) awaitEngines(ctx context.Context, n overlay.NetworkRow) {
+	if n.Labels[dockerplugin.LabelNetwork] != "" {
+		return
+	}
+	for _, f := range d.engines {
+		f.Await(ctx, n.ID)
+	}
 }
 
 // Publish makes ports of this host lead to an endpoint.

@@ -20,7 +20,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 		Engines: d.engineProblems(), FastPath: d.fastPath.Status(),
 	}
 	n.FreeSubnet = func(v4 bool) netip.Prefix {
-		p, _ := dockerNode{node{d}}.Subnet(v4, nil)
+		p, _ := dockerNode{node{d}}.Subnet(v4, 0, nil)
 		return p
 	}
 	n.Agent, _ = d.agent()

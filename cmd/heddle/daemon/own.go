@@ -84,7 +84,7 @@ func (d *Daemon) fit(s overlay.NetworkSpec) (overlay.NetworkSpec, error) {
 }
 
 // ownSubnet is one for a network that this node, in no cluster, is about to make for itself.
-func (d *Daemon) ownSubnet(v4 bool, beside []netip.Prefix) (netip.Prefix, error) {
+func (d *Daemon) ownSubnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
 	d.change.Lock()
 	defer d.change.Unlock()
 	if d.current() == nil {
@@ -92,7 +92,7 @@ func (d *Daemon) ownSubnet(v4 bool, beside []netip.Prefix) (netip.Prefix, error)
 			return netip.Prefix{}, err
 		}
 	}
-	return d.own.Subnet(v4, beside)
+	return d.own.Subnet(v4, bits, beside)
 }
 
 // ownNetwork is the definition of a network of this node's own.

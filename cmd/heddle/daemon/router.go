@@ -127,7 +127,12 @@ func (r router) Network(ctx context.Context, ref string) (overlay.NetworkRow, er
 func (r router) CreateNetwork(
 	ctx context.Context, s overlay.NetworkSpec,
 ) (row overlay.NetworkRow, err error) {
-	defer r.own.wakeEngines()
+	defer func() {
+		r.own.wakeEngines()
+		if err == nil {
+			r.own.awaitEngines(ctx, row)
+		}
+	}()
 	const join = "make one with `heddle init`, join one with `heddle join HOST --token T`"
 	switch {
 	case s.Scope() == overlay.ScopeNode:

@@ -1,0 +1,37 @@
+package containerengine
+
+import (
+	"context"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// pass is a finished attempt to bring the engine's networks in line with the cluster's.
+type pass struct {
+	networks map[overlay.NetworkID]overlay.Network
+	replaced chan struct{} // closed when a later pass has finished, or the engine has gone
+}
+
+// setPass records the latest pass, or nil if no engine is being followed.
+func (f *Follower) setPass(p *pass) {
+	if old := f.pass.Swap(p); old != nil {
+		close(old.replaced)
+	}
+}
+
+// Await waits briefly until the engine has been offered a new network, so that the next Docker
+// command can use it. It returns at once if no engine is running.
+func (f *Follower) Await(ctx context.Context, id overlay.NetworkID) {
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	for p := f.pass.Load(); p != nil; p = f.pass.Load() {
+		if _, offered := p.networks[id]; offered {
+			return
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-p.replaced:
+		}
+	}
+}
