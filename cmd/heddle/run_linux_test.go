@@ -38,6 +38,9 @@ func (d *fakeDaemon) process(t *testing.T, args ...string) (cmd *exec.Cmd, stdou
 	if err != nil {
 		t.Fatal(err)
 	}
+	// Order the test's writes to the fake before the requests of the other process.
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	cmd = exec.Command(exe, args...)
 	cmd.Env = append(os.Environ(), asHeddle+"=1", "HEDDLE_SOCKET="+d.socket)
 	stdout, stderr = &bytes.Buffer{}, &bytes.Buffer{}
