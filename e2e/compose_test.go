@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/lab"
@@ -71,7 +70,7 @@ func TestCompose(t *testing.T) {
 		w.resolves(b, "jobs-job-1", "web", w.addr(a, "shop-web-1", "shop_app"))
 		w.resolves(a, "shop-web-1", "job", w.addr(b, "jobs-job-1", "shop_app"))
 		w.compose(a, "shop", "up", "-d", "--scale", "web=3")
-		w.soon(5*time.Second, "all of a service are known elsewhere", func(ctx context.Context) error {
+		w.soon(patience, "all of a service are known elsewhere", func(ctx context.Context) error {
 			said, err := w.Do(ctx, m, "resolve", "web", "--network", "shop_app")
 			if err == nil && len(strings.Fields(said)) != 3 {
 				err = fmt.Errorf("they are %q", said)
@@ -83,7 +82,7 @@ func TestCompose(t *testing.T) {
 		w.compose(a, "shop", "down")
 		w.has(a)
 		w.has(b)
-		w.soon(5*time.Second, "nothing is left", func(ctx context.Context) error {
+		w.soon(patience, "nothing is left", func(ctx context.Context) error {
 			for _, args := range [][]string{{"endpoint", "ls", "-q"}, {"network", "ls", "-q"}} {
 				if said, err := w.Do(ctx, m, args...); err != nil || said != "" {
 					return fmt.Errorf("%s: %q, %v", slices.Concat(args), said, err)

@@ -112,7 +112,7 @@ func (w engines) shown(name string, flags ...string) {
 	w.t.Helper()
 	w.ok(w.Host(1), append([]string{"network", "create", name}, flags...)...)
 	for _, h := range w.Workers() {
-		w.soon(5*time.Second, "Docker on "+h.Name()+" has network "+name, func(ctx context.Context) error {
+		w.soon(patience, "Docker on "+h.Name()+" has network "+name, func(ctx context.Context) error {
 			_, err := w.on[h].Do(ctx, "network", "inspect", name)
 			return err
 		})
@@ -122,7 +122,7 @@ func (w engines) shown(name string, flags ...string) {
 // resolves fails the test unless a container finds a name at an address.
 func (w engines) resolves(h *lab.Host, container, name string, want netip.Addr) {
 	w.t.Helper()
-	w.soon(5*time.Second, container+" asks for "+name, func(ctx context.Context) error {
+	w.soon(patience, container+" asks for "+name, func(ctx context.Context) error {
 		out, err := w.on[h].Do(ctx, "exec", container, "nslookup", "-type=a", name)
 		if err == nil && !strings.Contains(out, "Address: "+want.String()) {
 			err = errors.New(out)
@@ -201,7 +201,7 @@ func TestDockerContainers(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, way := range []struct{ client, host netip.Addr }{{w.Host(1).Addr(), a.Addr()}, {w.Host(1).Addr6(), a.Addr6()}} {
-			w.soon(5*time.Second, "a port of "+way.host.String(), func(ctx context.Context) error {
+			w.soon(patience, "a port of "+way.host.String(), func(ctx context.Context) error {
 				out, err := w.Host(1).Output(ctx, probe.Args("fetch", "-timeout", "1s", "http://"+netip.AddrPortFrom(way.host, 8080).String())...)
 				if err == nil && !strings.Contains(out, "asked by "+way.client.String()+"\n") {
 					err = errors.New(out)
@@ -226,7 +226,7 @@ func TestDockerContainers(t *testing.T) {
 		vip := rows[0].VIPs[0]
 		w.resolves(b, "app-near", "shop", vip)
 		answers := []string{"sh", "-c", "echo GET /busybox | nc -w 1 " + vip.String() + " 80 | grep -q HTTP"}
-		w.soon(5*time.Second, "a service of containers", func(ctx context.Context) error {
+		w.soon(patience, "a service of containers", func(ctx context.Context) error {
 			_, err := w.on[b].Do(ctx, append([]string{"exec", "app-near"}, answers...)...)
 			return err
 		})
@@ -317,7 +317,7 @@ func TestDockerRestarts(t *testing.T) {
 	gone := make(chan error, 1)
 	go func() { _, err := engine.Do(t.Context(), "rm", "-f", "lives"); gone <- err }()
 	must(a.StartDaemon(), <-gone)
-	w.soon(5*time.Second, "the endpoint of a container that is gone", func(context.Context) error {
+	w.soon(patience, "the endpoint of a container that is gone", func(context.Context) error {
 		if out := w.ok(a, "endpoint", "ls", "--local", "-q"); out != "" {
 			return errors.New(out)
 		}

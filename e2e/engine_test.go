@@ -18,7 +18,7 @@ import (
 func (w engines) has(h *lab.Host, names ...string) {
 	w.t.Helper()
 	begin := time.Now()
-	w.soon(5*time.Second, fmt.Sprintf("Docker on %s has the networks %q", h.Name(), names), func(ctx context.Context) error {
+	w.soon(patience, fmt.Sprintf("Docker on %s has the networks %q", h.Name(), names), func(ctx context.Context) error {
 		return w.hasNow(ctx, h, names)
 	})
 	w.t.Logf("%s has %q after %v", h.Name(), names, time.Since(begin).Round(time.Millisecond))
@@ -83,7 +83,7 @@ func TestEnginesHaveTheNetworks(t *testing.T) {
 	w.has(a, "app")
 	w.has(b, "app")
 	w.docker(a, "run", "-d", "--name", "web", "--network", "app", "--network-alias", "shop", "--label", "team=loom", dockerd.Busybox, "sleep", "1000")
-	w.soon(5*time.Second, "the container's name and alias are known elsewhere", func(ctx context.Context) error {
+	w.soon(patience, "the container's name and alias are known elsewhere", func(ctx context.Context) error {
 		for _, name := range []string{"web", "shop"} {
 			if said, err := w.Do(ctx, m, "resolve", name, "--network", "app"); err != nil || !strings.Contains(said, w.addr(a, "web", "app").String()) {
 				return fmt.Errorf("%s is %q, %v", name, said, err)
@@ -93,7 +93,7 @@ func TestEnginesHaveTheNetworks(t *testing.T) {
 	})
 	w.refused(m, 1, []string{"in use by n2/web"}, "network", "rm", "app")
 	w.docker(a, "rename", "web", "page")
-	w.soon(5*time.Second, "its new name", func(ctx context.Context) error {
+	w.soon(patience, "its new name", func(ctx context.Context) error {
 		_, err := w.Do(ctx, m, "resolve", "page", "--network", "app")
 		return err
 	})
@@ -132,7 +132,7 @@ func TestEnginesHaveTheNetworks(t *testing.T) {
 	w.docker(a, "network", "create", "taken")
 	w.ok(m, "network", "create", "taken")
 	w.has(b, "late", "taken")
-	w.soon(5*time.Second, "status names the network that is in the way", func(ctx context.Context) error {
+	w.soon(patience, "status names the network that is in the way", func(ctx context.Context) error {
 		said, err := w.Do(ctx, a, "status")
 		if err == nil && !strings.Contains(said, "network taken can't be used by containers of this host") {
 			err = fmt.Errorf("it says %s", said)
