@@ -119,7 +119,7 @@ func (s *routeServer) routes(a *names.Asker) (config []byte, problems []string) 
 	routes, problems := traefik.Routes(a)
 	for _, p := range problems {
 		if _, told := slices.BinarySearch(s.problems, p); !told {
-			s.resolver.cfg.Log.Warn("a route is kept from Traefik", "why", p)
+			s.resolver.cfg.Log.Warn("invalid Traefik labels", "why", p)
 		}
 	}
 	config, _ = json.Marshal(routes) // maps, lists and strings

@@ -36,28 +36,43 @@ type source struct {
 }
 
 // Routes is the configuration for a proxy, from what is in its networks, to be sent as JSON; and a
-// sentence for each thing that is left out.
+// sorted list of problems.
 func Routes(proxy *names.Asker) (config map[string]any, problems []string) {
-	return merge(sources(proxy))
+	all, mismatches := sources(proxy)
+	config, problems = merge(all)
+	problems = append(problems, mismatches...)
+	slices.Sort(problems)
+	return config, problems
 }
 
-// sources have labels about routes. Each counts in the first of the proxy's networks that it is in,
-// or in the one that it names.
-func sources(proxy *names.Asker) (all []source) {
-	seen := map[string]bool{}
+// sources returns the services and workloads that have route labels. Each is reached through the
+// network that its label names, or else through the first network that it shares with the proxy. As
+// in Traefik's Docker provider, a label that names none of the proxy's networks is only a warning.
+func sources(proxy *names.Asker) (all []source, problems []string) {
+	seen, skipped := map[string]bool{}, map[string]string{}
 	for _, z := range proxy.Zones() {
-		counts := func(id string, labels map[string]string) bool {
-			in := cmp.Or(labels["traefik.swarm.network"], labels["traefik.docker.network"], z.Name)
-			for key := range labels {
-				if isRoute(key) && in == z.Name && !seen[id] {
-					seen[id] = true
-					return true
-				}
+		counts := func(id, name string, labels map[string]string) bool {
+			if seen[id] || !slices.ContainsFunc(slices.Collect(maps.Keys(labels)), isRoute) {
+				return false
 			}
-			return false
+			in := cmp.Or(labels["traefik.swarm.network"], labels["traefik.docker.network"], z.Name)
+			known := slices.ContainsFunc(proxy.Zones(), func(z *names.Zone) bool { return z.Name == in })
+			enabled, _ := strconv.ParseBool(labels[LabelEnable])
+			if known && in != z.Name {
+				if enabled {
+					skipped[id] = fmt.Sprintf("%s has no routes: it has no working endpoint in network %q, which its network label names", name, in)
+				}
+				return false
+			}
+			if !known && enabled {
+				problems = append(problems, fmt.Sprintf("%s has an invalid network label: the proxy is not in network %q; using network %s", name, in, z.Name))
+			}
+			seen[id] = true
+			delete(skipped, id)
+			return true
 		}
 		for _, s := range z.Services() {
-			if !counts(string(cmp.Or(s.Origin, s.ID)), s.Labels) {
+			if !counts(string(cmp.Or(s.Origin, s.ID)), "service "+s.Name, s.Labels) {
 				continue
 			}
 			from := source{"service", s.Name, s.Labels, s.KnownPorts(), nil}
@@ -69,12 +84,12 @@ func sources(proxy *names.Asker) (all []source) {
 			all = append(all, from)
 		}
 		for _, r := range proxy.Working(z) {
-			if counts(string(r.Owner)+"/"+r.Workload, r.Labels) {
+			if counts(string(r.Owner)+"/"+r.Workload, "workload "+r.Workload, r.Labels) {
 				all = append(all, source{"workload", r.Workload, r.Labels, nil, r.IPs[:1]})
 			}
 		}
 	}
-	return all
+	return all, slices.AppendSeq(problems, maps.Values(skipped))
 }
 
 // merge joins the elements of all sources. Those of one name must be equal, as for Traefik itself;
