@@ -104,15 +104,46 @@ INLINE int deliver(struct __sk_buff *skb, struct destination *to)
 	return to_workload(skb, to->link);
 }
 
-// checksum is that of RFC 1071: 0 for a header that has the right one.
+// sum adds up 16-bit words for a checksum (RFC 1071).
+INLINE __u32 sum(void *words, int bytes)
+{
+	__u32 total = 0;
+#pragma unroll
+	for (int i = 0; i < bytes / 2; i++)
+		total += ((__u16 *)words)[i];
+	return total;
+}
+
+// fold turns a sum into a checksum.
+INLINE __u16 fold(__u32 total)
+{
+	total = (total & 0xffff) + (total >> 16);
+	return ~(total + (total >> 16));
+}
+
+// checksum returns 0 for a header that has the right one.
 INLINE __u16 checksum(struct iphdr *ip)
 {
-	__u32 sum = 0;
-#pragma unroll
-	for (int i = 0; i < sizeof(*ip) / 2; i++)
-		sum += ((__u16 *)ip)[i];
-	sum = (sum & 0xffff) + (sum >> 16);
-	return ~(sum + (sum >> 16));
+	return fold(sum(ip, sizeof(*ip)));
+}
+
+// packet_sum returns the sum of a whole TCP or UDP packet without reading its payload, or 0 if that
+// is not possible. Once its checksum is filled in, possibly by the NIC, a segment sums to the
+// complement of its pseudo-header, whose addresses cancel those of the IP header. This is the
+// kernel's local checksum offload (Documentation/networking/checksum-offloads.rst).
+INLINE __u32 packet_sum(__u32 before_addresses, __u8 protocol, __u16 length, struct udphdr *udp)
+{
+	if (protocol != IPPROTO_TCP &&
+		(protocol != IPPROTO_UDP || !udp->check || bpf_ntohs(udp->len) != length))
+		return 0;
+	return before_addresses + (__u16)~bpf_htons(protocol) + (__u16)~bpf_htons(length);
+}
+
+// udp_checksum returns the outer checksum, given the sum of the inner IP packet.
+INLINE __u16 udp_checksum(struct tunnel *t, __u32 inner_sum)
+{
+	__u32 pseudo = sum(&t->ip.saddr, 8) + bpf_htons(IPPROTO_UDP) + t->udp.len;
+	return fold(pseudo + sum(&t->udp, OVERHEAD - sizeof(t->ip)) + inner_sum) ?: 0xffff;
 }
 
 // The source ports of a VXLAN device: the local ports of a new namespace.
@@ -124,19 +155,26 @@ INLINE __u32 port_number(struct __sk_buff *skb)
 	return (__u64)bpf_get_hash_recalc(skb) * PORTS >> 32;
 }
 
-// to_vxlan has the device choose that port, too, so that routers and network cards keep a flow in
-// order whichever stage its frames take. Kernels scale the hash to PORTS or to one more
-// (udp_flow_src_port); with the least hash of a port both come to the same.
+// set_flow_hash sets the hash from which the VXLAN device derives that port, too. Both stages set it,
+// so that qdiscs, routers and NICs keep a flow in order whichever stage its frames take. Kernels
+// scale the hash to PORTS or to one more (udp_flow_src_port); with the least hash of a port both
+// come to the same.
+INLINE void set_flow_hash(struct __sk_buff *skb, __u32 port)
+{
+	__u32 least = ((__u64)port << 32) / PORTS + 1;
+	bpf_set_hash(skb, least ^ least << 16); // which the kernel undoes
+}
+
 INLINE int to_vxlan(struct __sk_buff *skb, __u32 device)
 {
-	__u32 least = ((__u64)port_number(skb) << 32) / PORTS + 1;
-	bpf_set_hash(skb, least ^ least << 16); // which the kernel undoes
+	set_flow_hash(skb, port_number(skb));
 	return bpf_redirect(device, 0);
 }
 
 // encapsulate puts VXLAN's headers on, or leaves the frame as it is.
 INLINE bool encapsulate(
-	struct __sk_buff *skb, struct destination *to, struct ethernet *inner, __u8 ecn)
+	struct __sk_buff *skb, struct destination *to, struct ethernet *inner, __u8 ecn,
+	__u32 inner_sum)
 {
 	__u32 length = skb->len - ETH_HLEN + OVERHEAD;
 	if (skb->gso_size || length > to->path_mtu)
@@ -152,18 +190,25 @@ INLINE bool encapsulate(
 		.flags = VXLAN_FLAGS, .vni = bpf_htonl(network_vni << 8), .inner = *inner,
 	};
 	t.ip.check = checksum(&t.ip);
-	t.udp.source = bpf_htons(FIRST_PORT + port_number(skb));
+	__u32 port = port_number(skb);
+	t.udp.source = bpf_htons(FIRST_PORT + port);
+	// The VXLAN device sends a checksum, and the receiver's GRO treats packets without one as
+	// another flow, which may overtake this one.
+	if (inner_sum)
+		t.udp.check = udp_checksum(&t, inner_sum);
 	__u64 how = BPF_F_ADJ_ROOM_ENCAP_L3_IPV4 | BPF_F_ADJ_ROOM_ENCAP_L4_UDP |
 		BPF_F_ADJ_ROOM_ENCAP_L2_ETH | BPF_F_ADJ_ROOM_ENCAP_L2(ETH_HLEN);
 	if (bpf_skb_adjust_room(skb, OVERHEAD, BPF_ADJ_ROOM_MAC, how))
 		return false;
 	bpf_skb_store_bytes(skb, ETH_HLEN, &t, OVERHEAD, BPF_F_RECOMPUTE_CSUM); // into that room
+	set_flow_hash(skb, port);
 	return true;
 }
 
 // ordinary4 and ordinary6 say whether the source guard would ask nothing of a packet but its
 // source, and read that. Neighbour discovery, DHCP, fragments and options are not ordinary.
-INLINE bool ordinary4(struct iphdr *ip, void *end, struct source *from, __u8 *ecn)
+INLINE bool ordinary4(
+	struct iphdr *ip, void *end, __u32 length, struct source *from, __u8 *ecn, __u32 *total)
 {
 	struct udphdr *udp = (void *)(ip + 1);
 	if ((void *)(udp + 1) > end || ip->version != 4 || ip->ihl != 5 || ip->frag_off & FRAGMENT)
@@ -171,11 +216,13 @@ INLINE bool ordinary4(struct iphdr *ip, void *end, struct source *from, __u8 *ec
 	from->ip[2] = bpf_htonl(0xffff);
 	from->ip[3] = ip->saddr;
 	*ecn = ip->tos & ECN_CE;
+	if (bpf_ntohs(ip->tot_len) == length)
+		*total = packet_sum(sum(ip, 12), ip->protocol, length - sizeof(*ip), udp);
 	return ip->protocol != IPPROTO_UDP || udp->dest != bpf_htons(DHCP_CLIENT);
 }
 
 INLINE bool ordinary6(
-	struct ipv6hdr *ip, void *end, __u32 length, struct source *from, __u8 *ecn)
+	struct ipv6hdr *ip, void *end, __u32 length, struct source *from, __u8 *ecn, __u32 *total)
 {
 	struct udphdr *udp = (void *)(ip + 1);
 	if ((void *)(udp + 1) > end || ip->version != 6 ||
@@ -184,6 +231,8 @@ INLINE bool ordinary6(
 	from->is6 = true;
 	__builtin_memcpy(from->ip, &ip->saddr, sizeof(from->ip));
 	*ecn = ip->flow_lbl[0] >> 4 & ECN_CE;
+	if (bpf_ntohs(ip->payload_len) + sizeof(*ip) == length)
+		*total = packet_sum(sum(ip, 8), ip->nexthdr, length - sizeof(*ip), udp);
 	__u8 type = *(__u8 *)udp;
 	return ip->nexthdr == IPPROTO_TCP ||
 		(ip->nexthdr == IPPROTO_UDP && udp->dest != bpf_htons(DHCP6_CLIENT)) ||
@@ -208,15 +257,16 @@ SEC("tc") int heddle_port(struct __sk_buff *skb)
 	struct ethernet eth = *(struct ethernet *)data;
 	struct source from = {network_vni, skb->ifindex, {eth.from[0], eth.from[1], eth.from[2]}};
 	__u8 ecn = 0;
-	bool ordinary = (eth.type == IPV4 && ordinary4(ip, end, &from, &ecn)) ||
-		(eth.type == IPV6 && ordinary6(ip, end, skb->len - ETH_HLEN, &from, &ecn));
+	__u32 length = skb->len - ETH_HLEN, total = 0;
+	bool ordinary = (eth.type == IPV4 && ordinary4(ip, end, length, &from, &ecn, &total)) ||
+		(eth.type == IPV6 && ordinary6(ip, end, length, &from, &ecn, &total));
 	struct destination to;
 	if (!ordinary || !find(network_vni, eth.to, &to) || !fits(skb, ETH_HLEN, &to) ||
 		!may_send(&from))
 		return PASS;
 	if (to.flags & LOCAL)
 		return to.flags & ISOLATED || to.link == from.port ? PASS : deliver(skb, &to);
-	if (!to.uplink || !encapsulate(skb, &to, &eth, ecn))
+	if (!to.uplink || !encapsulate(skb, &to, &eth, ecn, total))
 		return to_vxlan(skb, to.link);
 	struct traffic *t = bpf_map_lookup_elem(&traffic, &to.station.vni);
 	if (t)
