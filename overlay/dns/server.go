@@ -74,6 +74,13 @@ func NewServerInside(ns datapath.NS, u Upstream, c *Counts, log *slog.Logger) *S
 	return s
 }
 
+// Clone returns a server with the same upstream and the current names, which is closed separately.
+func (s *Server) Clone() *Server {
+	c := NewServerInside(s.inside, s.upstream, s.counts, s.log)
+	c.Answer(s.table.Load())
+	return c
+}
+
 // asker is who asks in a network from an address.
 func (s *Server) asker(network overlay.NetworkID, from netip.Addr) *names.Asker {
 	if s.inside == (datapath.NS{}) {

@@ -64,36 +64,31 @@ func (r *Resolver) forStandalone(ns datapath.NS) *listener {
 	return &listener{
 		server:    dns.NewServerInside(ns, r.cfg.Servers, r.counts, r.cfg.Log),
 		temporary: ns.Inode != 0,
+		redirect:  &redirect{ns: ns, from: netip.AddrPortFrom(names.Loopback, dnsPort)},
 	}
 }
 
-// listenInContainer answers in a container before Docker's resolver. The caller holds mu.
-func (r *Resolver) listenInContainer(id overlay.NetworkID, a *names.Asker, t *names.Table) error {
-	err := r.listen(id, a.Namespace, []netip.Addr{dockerResolver.Addr()}, a.Partial(),
-		func(ns datapath.NS) *listener {
-			return &listener{server: r.serverInside(ns)}
-		})
-	l := r.listeners[id]
-	if l == nil {
-		return err
-	}
-	l.server.Answer(t)
-	if err != nil || l.redirected {
-		return err
-	}
-	err = r.cfg.Kernel.RedirectResolver(a.Namespace, dockerResolver)
-	l.redirected = err == nil
-	return err
+// forContainer returns a listener that answers ahead of Docker's resolver.
+func (r *Resolver) forContainer(ns datapath.NS) *listener {
+	return &listener{server: r.serverInside(ns), redirect: &redirect{ns: ns, from: dockerResolver}}
+}
+
+// forwardFrom holds the source addresses of queries that are forwarded to Docker's resolver. From
+// 127.0.0.1 they could share a conntrack entry with a query of the container that uses the same
+// source port, and one of the two would reach the wrong resolver.
+var forwardFrom = map[string]net.Addr{
+	"udp": &net.UDPAddr{IP: names.Loopback.AsSlice()},
+	"tcp": &net.TCPAddr{IP: names.Loopback.AsSlice()},
 }
 
 // serverInside answers in one container.
 func (r *Resolver) serverInside(ns datapath.NS) *dns.Server {
-	dialer := net.Dialer{Control: func(_, _ string, c syscall.RawConn) (err error) {
+	mark := func(_, _ string, c syscall.RawConn) (err error) {
 		cerr := c.Control(func(fd uintptr) {
 			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, nft.EngineMark)
 		})
 		return errors.Join(err, cerr)
-	}}
+	}
 	return dns.NewServerInside(ns, dns.Behind{
 		At: dockerResolver,
 		Dial: func(ctx context.Context, network string, at netip.AddrPort) (c net.Conn, err error) {
@@ -102,6 +97,7 @@ func (r *Resolver) serverInside(ns datapath.NS) *dns.Server {
 				return nil, err
 			}
 			defer f.Close()
+			dialer := net.Dialer{Control: mark, LocalAddr: forwardFrom[network]}
 			err = netns.Do(f, func() (err error) {
 				c, err = dialer.DialContext(ctx, network, at.String())
 				return err

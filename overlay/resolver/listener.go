@@ -18,12 +18,14 @@ import (
 
 // listener is where the workloads of a network ask, or one that has a resolver of its own.
 type listener struct {
-	server     *dns.Server
-	inode      uint64 // of the namespace
-	since      time.Time
-	sockets    map[string]*socket // by their names in the store
-	serving    bool
-	redirected bool // the rule stands by which a container asks here before its own resolver
+	server  *dns.Server
+	inode   uint64 // of the namespace
+	since   time.Time
+	sockets map[string]*socket // by their names in the store
+	serving bool
+
+	// redirect is set if the sockets are in a workload's namespace, where they use ephemeral ports.
+	redirect *redirect
 
 	// temporary sockets end with the daemon: they would keep a namespace that others have made.
 	temporary bool
@@ -73,10 +75,16 @@ func (r *Resolver) listen(
 			err = errors.Join(err, r.open(l, id, ns, proto, a))
 		}
 	}
+	if l.redirect != nil {
+		l.server.Answer(r.table.Load()) // before the first waiting query is read
+	}
 	if l.serving = l.serving || !partial || time.Since(l.since) >= holdTime; l.serving {
 		for _, s := range l.sockets {
 			r.serve(l.server, id, s)
 		}
+	}
+	if err == nil && l.redirect != nil {
+		err = r.maintainRedirect(id, l)
 	}
 	return err
 }
@@ -88,8 +96,11 @@ func (r *Resolver) forNetwork(datapath.NS) *listener { return &listener{server: 
 func (r *Resolver) open(
 	l *listener, id overlay.NetworkID, ns *os.File, proto string, at netip.Addr,
 ) error {
-	b := at.As16()
-	name := fmt.Sprintf("dns-%s-%s-%x", id, proto, b)
+	name, port := socketName(id, proto, at), uint16(dnsPort)
+	if l.redirect != nil {
+		// After a downgrade, an earlier release must not mistake it for a socket on port 53.
+		name, port = name+"-redirected", 0
+	}
 	if l.sockets[name] != nil {
 		return nil
 	}
@@ -105,7 +116,7 @@ func (r *Resolver) open(
 	}
 	if f == nil {
 		var err error
-		if f, err = netns.Listen(ns, proto, netip.AddrPortFrom(at, dnsPort)); err != nil {
+		if f, err = netns.Listen(ns, proto, netip.AddrPortFrom(at, port)); err != nil {
 			return err
 		}
 		if !l.temporary {
@@ -114,23 +125,36 @@ func (r *Resolver) open(
 			}
 		}
 	}
+	s, err := newSocket(f, proto)
+	if err == nil {
+		l.sockets[name] = s
+	}
+	return err
+}
+
+// socketName returns the name of a socket on port 53 in the FDStore.
+func socketName(id overlay.NetworkID, proto string, at netip.Addr) string {
+	return fmt.Sprintf("dns-%s-%s-%x", id, proto, at.As16())
+}
+
+// newSocket converts a file to a socket, and closes the file.
+func newSocket(f *os.File, proto string) (*socket, error) {
 	defer f.Close()
 	s := &socket{}
 	if proto == "udp" {
 		c, err := net.FilePacketConn(f)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		s.packets = c.(*net.UDPConn)
 	} else {
 		streams, err := net.FileListener(f)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		s.streams = streams.(*net.TCPListener)
 	}
-	l.sockets[name] = s
-	return nil
+	return s, nil
 }
 
 // serve answers at a socket until it is closed, once. The caller holds mu.
@@ -150,6 +174,9 @@ func (r *Resolver) serve(by *dns.Server, id overlay.NetworkID, s *socket) {
 
 // remove closes a network's sockets for good. The caller holds mu.
 func (r *Resolver) remove(l *listener) (err error) {
+	if l.redirect != nil {
+		err = r.removeRedirect(l)
+	}
 	for name, s := range l.sockets {
 		s.close()
 		err = errors.Join(err, r.cfg.Store.remove(name))

@@ -106,12 +106,10 @@ func (r *Resolver) Follow() {
 	for id, a := range alone {
 		err := r.listen(id, a.Namespace, a.Servers(), a.Partial(), r.forStandalone)
 		errs = errors.Join(errs, err)
-		if l := r.listeners[id]; l != nil {
-			l.server.Answer(t)
-		}
 	}
 	for id, a := range inContainers {
-		errs = errors.Join(errs, r.listenInContainer(id, a, t))
+		at := []netip.Addr{dockerResolver.Addr()}
+		errs = errors.Join(errs, r.listen(id, a.Namespace, at, a.Partial(), r.forContainer))
 	}
 	errs = errors.Join(errs, r.followProxies(t.Proxies("traefik")))
 	var search []string
