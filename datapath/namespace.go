@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"strings"
 )
 
 // Namespace is a namespace that heddle makes, marks and removes: /run/netns/NAME. Loopback
@@ -28,6 +29,13 @@ type Namespace struct {
 	// known yet, as after a start: those that are not wanted stay until they are.
 	Partial bool
 }
+
+// WorkloadOwnerPrefix starts the owner of a namespace that heddle creates for a workload.
+const WorkloadOwnerPrefix = "workload/"
+
+// IsWorkload reports whether a workload runs in the namespace. Its sysctls then belong to the
+// workload: heddle only initializes them.
+func (n Namespace) IsWorkload() bool { return strings.HasPrefix(string(n.Owner), WorkloadOwnerPrefix) }
 
 // NS is how links name the namespace.
 func (n Namespace) NS() NS { return NS{Path: "/run/netns/" + n.Name} }

@@ -25,6 +25,10 @@ type Route struct {
 	// Pinned puts the route in the local table, which the kernel consults before any routing rule
 	// that a VPN client installs.
 	Pinned bool
+
+	// WithLink marks a route that is only added when heddle creates its link or sets it up.
+	// Otherwise a container engine provides an equivalent one.
+	WithLink bool
 }
 
 func (r Route) text() string {
@@ -101,7 +105,7 @@ func (d *differ) addRoutes() {
 	for _, r := range d.want.Routes {
 		link := r.At()
 		have, ok := d.have.Routes[r.Key()]
-		if !ok || !have.same(r) || d.isNewLink(link) || down[link] ||
+		if !ok && !r.WithLink || ok && !have.same(r) || d.isNewLink(link) || down[link] ||
 			r.Prefix.Addr().Is4() && d.flushed[link] {
 			d.do(SetRoute{r})
 		}

@@ -23,10 +23,18 @@ var namespaceSysctls = []sysctl.Setting{
 	"net/ipv6/conf/default/accept_ra=0",
 }
 
+// Replies to a client of another node leave by the bridge on which they arrived. Each one draws on
+// that client's ICMPv6 allowance for a redirect, which would starve the errors that it needs. The
+// global ICMP limit still applies.
+const noICMPv6Limit sysctl.Setting = "net/ipv6/icmp/ratelimit=0"
+
 // settings are a namespace's: it forwards if it has an uplink. No redirects are sent to
 // workloads, whose gateway is the right way.
 func settings(n datapath.Namespace) []sysctl.Setting {
 	all, forward := slices.Clip(namespaceSysctls), "0"
+	if !n.IsWorkload() {
+		all = append(all, noICMPv6Limit)
+	}
 	if n.Uplink != "" {
 		// loose, whatever the host has: clients of other nodes come by the bridge, not the uplink
 		all, forward = append(all, "net/ipv4/conf/all/rp_filter=2"), "1"
@@ -38,6 +46,10 @@ func settings(n datapath.Namespace) []sysctl.Setting {
 
 func (k *Kernel) setNamespace(n datapath.Namespace) error {
 	prepare := func() error { return prepareNamespace(n) }
+	repair := prepare
+	if n.IsWorkload() {
+		repair = func() error { return rtnl.MarkLoopback(n.Owner) }
+	}
 	err := k.spare.Make(k.places.Named, n.Name, prepare)
 	made := err == nil
 	if err != nil && !errors.Is(err, os.ErrExist) {
@@ -55,7 +67,7 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 					"choose another name", n.Name, n.Name)
 		}
 		if err == nil {
-			err = netns.Do(h.File, prepare)
+			err = netns.Do(h.File, repair)
 		}
 		if err != nil {
 			h.Close()
@@ -65,7 +77,9 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 	if err := k.keep(n.Name, h); err != nil {
 		return err
 	}
-	k.settings.hold(n.NS(), place{h.File, settings(n)})
+	if h.Workload = n.IsWorkload(); !h.Workload {
+		k.settings.hold(n.NS(), place{h.File, settings(n)})
+	}
 	if made && n.Uplink == "" && n.Names.IsEmpty() {
 		return nil
 	}
@@ -232,8 +246,12 @@ func (k *Kernel) namespace(
 	n := datapath.Namespace{
 		Name: name, Owner: lo.Owner(), Uplink: want.Uplink, Isolated: want.Isolated, Names: want.Names,
 	}
+	h.Workload = n.IsWorkload()
 	if !lo.Up {
 		n.Owner = ""
+	}
+	if h.Workload {
+		return n, nil
 	}
 	list := settings(n)
 	holds := false

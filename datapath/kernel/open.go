@@ -57,6 +57,7 @@ func (k *Kernel) in(ns datapath.NS) (*namespace, error) {
 	if err != nil {
 		return nil, err
 	}
+	h.Workload = true
 	k.guests[ns] = &namespace{Conn: h}
 	return k.guests[ns], nil
 }

@@ -51,6 +51,7 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 		return nil, err
 	}
 	r.claimFarEnds()
+	r.excuseDisabledIPv6(want)
 	r.nameOwners()
 	return r.s, nil
 }

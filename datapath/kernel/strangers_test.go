@@ -136,21 +136,6 @@ func TestFilterIsRepaired(t *testing.T) {
 	}
 }
 
-// TestWorkloadWithoutIPv6: a runtime has switched IPv6 off by default, as Docker does.
-func TestWorkloadWithoutIPv6(t *testing.T) {
-	n := newNode(t)
-	ns := n.Workload(t, "w1")
-	inside(t, ns.Path, func() error {
-		return sysctl.Write([]sysctl.Setting{"net/ipv6/conf/default/disable_ipv6=1", "net/ipv6/conf/all/disable_ipv6=1"})
-	})
-	e := datapathtest.Endpoint{N: 1, NS: ns}
-	n.o.Endpoints = []datapathtest.Endpoint{e}
-	n.apply(t, e.Owner())
-	if out := ip(t, ns.Path, "-6", "addr", "show", "dev", "eth0"); !strings.Contains(out, "fd00:64::1/64") || strings.Contains(strings.Split(out, "fe80")[0], "tentative") {
-		t.Errorf("IPv6 address is not usable:\n%s", out)
-	}
-}
-
 func TestNamespaceSettings(t *testing.T) {
 	n := newNode(t)
 	n.apply(t)

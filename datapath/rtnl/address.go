@@ -9,8 +9,6 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/netlink"
-	"github.com/heddle-net/heddle/datapath/netns"
-	"github.com/heddle-net/heddle/datapath/sysctl"
 )
 
 const (
@@ -90,8 +88,10 @@ func (w *Writer) setAddress(a datapath.Address) error {
 	if a.Prefix.Addr().Is6() {
 		// IPv6 was switched off meanwhile
 		if errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM) {
-			if werr := netns.Do(h.File,
-				func() error { return sysctl.Write(farEndSysctls(a.Link)) }); werr != nil {
+			if h.HasDisabledIPv6(a.Link) {
+				return nil
+			}
+			if werr := h.writeSysctls(a.Link, false); werr != nil {
 				return werr
 			}
 			err = h.Do(m)
@@ -164,7 +164,9 @@ func (w *Writer) delAddress(a datapath.Address) error {
 		return Gone(err)
 	}
 	ip := a.Prefix.Addr().AsSlice()
-	return Gone(h.Do(netlink.Request(unix.RTM_DELADDR, 0,
-		ifaddr(Family(a.Prefix.Addr()), a.Prefix.Bits(), i)).
-		Bytes(unix.IFA_LOCAL, ip).Bytes(unix.IFA_ADDRESS, ip)))
+	return h.keepingSecondaries(a.Link, func() error {
+		return Gone(h.Do(netlink.Request(unix.RTM_DELADDR, 0,
+			ifaddr(Family(a.Prefix.Addr()), a.Prefix.Bits(), i)).
+			Bytes(unix.IFA_LOCAL, ip).Bytes(unix.IFA_ADDRESS, ip)))
+	})
 }

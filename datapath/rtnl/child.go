@@ -9,7 +9,6 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/netlink"
-	"github.com/heddle-net/heddle/datapath/netns"
 	"github.com/heddle-net/heddle/datapath/sysctl"
 )
 
@@ -97,9 +96,11 @@ func (w *Writer) addChild(l datapath.Link) error {
 		}
 	}
 	if came {
-		return w.setChild(l)
+		if err := w.setChild(l); err != nil {
+			return err
+		}
 	}
-	return w.prepareChild(h, l)
+	return w.prepareChild(h, l, true)
 }
 
 // has says whether a wanted link is there already: somebody for whom it was made has brought it.
@@ -198,12 +199,12 @@ func (w *Writer) setChild(l datapath.Link) error {
 	if err := h.change(l.Name, mac, mtu, nil); err != nil {
 		return err
 	}
-	return w.prepareChild(h, l)
+	return w.prepareChild(h, l, false)
 }
 
 // prepareChild marks the link. One of a workload tells the segment when it comes up which MAC is
 // behind its addresses now.
-func (w *Writer) prepareChild(h *Conn, l datapath.Link) error {
+func (w *Writer) prepareChild(h *Conn, l datapath.Link, created bool) error {
 	if err := h.Do(netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(0, 0, 0)).
 		Str(unix.IFLA_IFNAME, l.Name).Str(unix.IFLA_IFALIAS, mark+string(l.Owner))); err != nil {
 		return err
@@ -211,10 +212,9 @@ func (w *Writer) prepareChild(h *Conn, l datapath.Link) error {
 	if !l.InWorkload() {
 		return nil
 	}
-	list := append(farEndSysctls(l.Name),
+	return h.writeSysctls(l.Name, created,
 		sysctl.Setting("net/ipv4/conf/"+l.Name+"/arp_notify=1"),
 		sysctl.Setting("net/ipv6/conf/"+l.Name+"/ndisc_notify=1"))
-	return netns.Visit(h.File, func() error { return sysctl.Write(list) })
 }
 
 // upChild sets a link up, and returns when frames pass, unless its parent has no carrier.

@@ -22,6 +22,9 @@ type Conn struct {
 	*netlink.Conn
 	File  *os.File
 	Inode uint64
+	// Workload is set for a workload's namespace, whose sysctls heddle must not override.
+	Workload bool
+
 	index map[string]int32 // of links, as last seen
 	// packets is a socket to send frames by, 0 before the first. To close one takes the kernel
 	// some 20 ms, so that it stays open.

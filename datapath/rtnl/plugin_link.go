@@ -7,8 +7,6 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/netlink"
-	"github.com/heddle-net/heddle/datapath/netns"
-	"github.com/heddle-net/heddle/datapath/sysctl"
 )
 
 // Take brings a link of the host's that another program has made into a workload's namespace, with
@@ -36,11 +34,15 @@ func Take(host, in *Conn, g datapath.PluginLink) error {
 			return fmt.Errorf("set the MAC of %s: %w", g.As, err)
 		}
 	}
-	if err := netns.Do(in.File,
-		func() error { return sysctl.Write(farEndSysctls(g.As)) }); err != nil {
+	in.Workload = g.NS != datapath.NS{}
+	if err := in.writeSysctls(g.As, true); err != nil {
 		return err
 	}
+	noIPv6 := in.HasDisabledIPv6(g.As)
 	for _, p := range g.Prefixes {
+		if noIPv6 && p.Addr().Is6() {
+			continue
+		}
 		if err := in.Do(newAddress(i, p)); err != nil {
 			return fmt.Errorf("give %s the address %s: %w", g.As, p, err)
 		}
@@ -49,6 +51,9 @@ func Take(host, in *Conn, g datapath.PluginLink) error {
 		return fmt.Errorf("set %s up: %w", g.As, err)
 	}
 	for _, r := range g.Routes {
+		if noIPv6 && r.Prefix.Addr().Is6() {
+			continue
+		}
 		// it is not the reconciler's
 		if err := in.Do(newRoute(unix.RTM_NEWROUTE, i, r, unix.RTPROT_STATIC)); err != nil {
 			return fmt.Errorf("route %s over %s: %w", r.Prefix, g.As, err)

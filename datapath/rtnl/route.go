@@ -21,7 +21,11 @@ func (w *Writer) route(typ uint16, r datapath.Route) error {
 	if err != nil {
 		return err
 	}
-	return h.Do(newRoute(typ, i, r, protoHeddle))
+	err = h.Do(newRoute(typ, i, r, protoHeddle))
+	if err != nil && r.Prefix.Addr().Is6() && h.HasDisabledIPv6(r.Link) {
+		return nil
+	}
+	return err
 }
 
 // newRoute is the request that adds or replaces, or deletes, a route over a link. protocol says

@@ -12,7 +12,6 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/netlink"
 	"github.com/heddle-net/heddle/datapath/netns"
-	"github.com/heddle-net/heddle/datapath/sysctl"
 )
 
 func (w *Writer) AddLink(l datapath.Link) error {
@@ -68,7 +67,7 @@ func (w *Writer) AddLink(l datapath.Link) error {
 	}
 	if far != nil {
 		delete(far.index, l.Peer.Name)
-		if err := w.prepareFarEnd(l, far); err != nil {
+		if err := far.prepareFarEnd(l.Peer, true); err != nil {
 			return err
 		}
 	}
@@ -233,7 +232,7 @@ func (w *Writer) SetLink(l datapath.Link) error {
 		if err := far.change(l.Peer.Name, l.Peer.MAC, l.Peer.MTU, nil); err != nil {
 			return err
 		}
-		if err := w.prepareFarEnd(l, far); err != nil {
+		if err := far.prepareFarEnd(l.Peer, false); err != nil {
 			return err
 		}
 	}
@@ -306,24 +305,14 @@ func hasIPv6() bool {
 	return err == nil
 }
 
-// prepareFarEnd marks a workload's interface and turns IPv6 on and router advertisements
-// off for it.
-func (w *Writer) prepareFarEnd(l datapath.Link, far *Conn) error {
-	p := l.Peer
+// prepareFarEnd marks the far end of a veth and writes its sysctls.
+func (h *Conn) prepareFarEnd(p datapath.Peer, created bool) error {
 	m := netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(0, 0, 0)).Str(unix.IFLA_IFNAME, p.Name).
 		Str(unix.IFLA_IFALIAS, mark+string(p.Owner))
-	if err := far.Do(m); err != nil {
+	if err := h.Do(m); err != nil {
 		return err
 	}
-	return netns.Visit(far.File, func() error { return sysctl.Write(farEndSysctls(p.Name)) })
-}
-
-func farEndSysctls(name string) []sysctl.Setting {
-	return []sysctl.Setting{
-		sysctl.Setting("net/ipv6/conf/" + name + "/disable_ipv6=0"),
-		sysctl.Setting("net/ipv6/conf/" + name + "/accept_ra=0"),
-		sysctl.Setting("net/ipv4/conf/" + name + "/promote_secondaries=1"),
-	}
+	return h.writeSysctls(p.Name, created)
 }
 
 func (h *Conn) setUp(name string) error {

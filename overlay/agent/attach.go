@@ -259,6 +259,8 @@ func (st *state) allocate(
 	}
 	if err := st.reclaiming(n, func(used leases.Used) (err error) {
 		asked := leases.Ask{Workload: r.Name, IP: r.IP, IP6: r.IP6, Kept: kept.IPs}
+		// Docker requests no IPv6 address for a container that has IPv6 disabled.
+		asked.NoIPv6 = t.Handover && r.IP.IsValid() && !r.IP6.IsValid()
 		e.IPs, err = n.held.Choose(n.def, asked, used, time.Now())
 		return err
 	}); err != nil {

@@ -90,6 +90,7 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 		}
 		r.Name, r.PID, r.BesideEngine = cmp.Or(r.Name, c.Name), c.PID, c.Mode != "none"
 		r.Container = overlay.ContainerRef{Engine: f.Socket, ID: c.ID}
+		d.undoIPv6Default(ctx, r.Container, c.PID)
 		return nil
 	}
 	return overlay.Errorf(overlay.NotFound,
@@ -144,13 +145,6 @@ func (e engineSide) Reattach(ctx context.Context, c overlay.ContainerRef, pid in
 	if err != nil {
 		return err
 	}
+	e.undoIPv6Default(ctx, c, pid)
 	return a.Reattach(ctx, c, pid)
-}
-
-func (e engineSide) NameNetwork(
-	ctx context.Context, id overlay.NetworkID, name string, labels map[string]string,
-) error {
-	u := overlay.NetworkUpdate{Name: name, Labels: labels}
-	_, err := e.router().UpdateNetwork(ctx, string(id), u)
-	return err
 }

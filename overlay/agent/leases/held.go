@@ -102,6 +102,7 @@ type Ask struct {
 	Workload string
 	IP, IP6  netip.Addr
 	Kept     []netip.Addr // that were kept for its name
+	NoIPv6   bool         // the workload has IPv6 disabled
 }
 
 // Choose picks one address of each family of a network: the one asked for, the one kept for the
@@ -112,6 +113,9 @@ func (h *Held) Choose(
 	for _, v4 := range []bool{true, false} {
 		asked, flag := a.IP, "--ip"
 		if !v4 {
+			if a.NoIPv6 {
+				continue
+			}
 			asked, flag = a.IP6, "--ip6"
 		}
 		i := slices.IndexFunc(a.Kept, func(ip netip.Addr) bool { return ip.Is4() == v4 })

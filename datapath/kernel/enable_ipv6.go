@@ -1,0 +1,14 @@
+package kernel
+
+import (
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/sysctl"
+)
+
+// EnableIPv6ByDefault enables IPv6 on the links that are created in a namespace from now on. Any
+// goroutine may call it.
+func (k *Kernel) EnableIPv6ByDefault(ns datapath.NS) error {
+	return k.places.Do(ns, func() error {
+		return sysctl.Write([]sysctl.Setting{"net/ipv6/conf/default/disable_ipv6=0"})
+	})
+}

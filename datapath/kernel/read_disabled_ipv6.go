@@ -1,0 +1,24 @@
+package kernel
+
+import "github.com/heddle-net/heddle/datapath"
+
+// excuseDisabledIPv6 reports the wanted IPv6 addresses and routes of a link as present while its
+// workload has IPv6 disabled there. They are neither drift nor an error, and the first reading after
+// the workload enables IPv6 restores them.
+func (r *reader) excuseDisabledIPv6(want *datapath.Config) {
+	disabled := func(at datapath.LinkKey) bool {
+		h, err := r.k.in(at.NS)
+		return err == nil && h.HasDisabledIPv6(at.Name)
+	}
+	for _, a := range want.Addresses {
+		if _, there := r.s.Addresses[a.Key()]; !there && a.Prefix.Addr().Is6() && disabled(a.At()) {
+			r.s.Addresses[a.Key()] = a
+		}
+	}
+	for _, route := range want.Routes {
+		_, there := r.s.Routes[route.Key()]
+		if !there && !route.WithLink && route.Prefix.Addr().Is6() && disabled(route.At()) {
+			r.s.Routes[route.Key()] = route
+		}
+	}
+}
