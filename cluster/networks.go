@@ -59,6 +59,9 @@ func (ns *networks) CreateNetwork(
 	if err := ns.beside(s, ""); err != nil {
 		return overlay.NetworkRow{}, err
 	}
+	if err := ns.avoidsTransit(s.Subnets); err != nil {
+		return overlay.NetworkRow{}, err
+	}
 	if err := overlay.ValidateReserve(s.Labels); err != nil {
 		return overlay.NetworkRow{}, err
 	}
@@ -125,6 +128,9 @@ func (ns *networks) UpdateNetwork(
 	if err := overlay.ValidateReserve(u.Labels); err != nil {
 		return overlay.NetworkRow{}, err
 	}
+	if err := ns.avoidsTransit(u.Subnets); err != nil {
+		return overlay.NetworkRow{}, err
+	}
 	n, err := ns.findNetwork(ref)
 	if err != nil {
 		return overlay.NetworkRow{}, err
@@ -160,13 +166,18 @@ func (ns *networks) UpdateNetwork(
 	return overlay.NetworkRow{}, nil
 }
 
-// UpdateCluster adds address pools, and says which ports workers may publish, and how old keys get.
+// UpdateCluster changes the cluster's settings.
 func (ns *networks) UpdateCluster(
 	ctx context.Context, u overlay.ClusterUpdate,
 ) (overlay.Params, error) {
+	if u.TransitSubnet.IsValid() {
+		if err := ns.mayChangeTransit(); err != nil {
+			return overlay.Params{}, err
+		}
+	}
 	res, err := propose[state.ParamsResult](ctx, ns.consensus, "params", state.UpdateParams{
 		AddPools: u.AddPools, Publishable: u.Publishable,
-		RotateKeys: u.RotateKeys, RotateCA: u.RotateCA,
+		RotateKeys: u.RotateKeys, RotateCA: u.RotateCA, TransitSubnet: u.TransitSubnet,
 	})
 	return res.Params, err
 }

@@ -23,6 +23,9 @@ func updateCmd(c *cli) *cobra.Command {
 			"12h or never", overlay.ParseCycle)
 	word(cmd.Flags(), &u.RotateCA, "rotate-ca", "time",
 		"after what time the CA is replaced, as 365d; never by default", overlay.ParseCycle)
+	word(cmd.Flags(), &u.TransitSubnet, "transit-subnet", "cidr",
+		"unused IPv4 subnet for the nodes' transit addresses; connections that use one are reset",
+		overlay.ParsePrefix)
 	var lock bool
 	cmd.Flags().BoolVar(&lock, "autolock", false,
 		"encrypt what managers keep on their disks, as init --autolock does; =false ends that")
@@ -33,12 +36,13 @@ func updateCmd(c *cli) *cobra.Command {
 				return err
 			}
 		}
-		if len(u.AddPools) == 0 && u.Publishable == nil && u.RotateKeys == 0 && u.RotateCA == 0 {
+		if len(u.AddPools) == 0 && u.Publishable == nil && u.RotateKeys == 0 && u.RotateCA == 0 &&
+			!u.TransitSubnet.IsValid() {
 			if locks {
 				return nil
 			}
 			return usagef(cmd, "update changes nothing without --default-addr-pool, "+
-				"--publishable-ports, --rotate-keys, --rotate-ca or --autolock")
+				"--publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet or --autolock")
 		}
 		p, err := send(c, cmd, (*local.Client).UpdateCluster, u)
 		if err != nil {
@@ -55,6 +59,12 @@ func updateCmd(c *cli) *cobra.Command {
 		}
 		if u.RotateCA != 0 {
 			c.printf("the CA is replaced %s\n", every(p.RotateCA))
+		}
+		if u.TransitSubnet.IsValid() {
+			if p.TransitSubnet != u.TransitSubnet { // an older daemon drops the field
+				return overlay.Errorf(overlay.Unsupported, "cannot change the transit subnet: the daemon does not support it; upgrade and restart heddle")
+			}
+			c.printf("the transit subnet is %s\n", p.TransitSubnet)
 		}
 		return nil
 	}

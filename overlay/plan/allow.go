@@ -14,8 +14,6 @@ import (
 var notRouted = []netip.Prefix{
 	netip.MustParsePrefix("0.0.0.0/8"), netip.MustParsePrefix("127.0.0.0/8"),
 	netip.MustParsePrefix("169.254.0.0/16"), netip.MustParsePrefix("224.0.0.0/3"),
-	// more nodes there won't be, and carriers and VPNs use the rest
-	netip.PrefixFrom(transitPool4.Addr(), 16),
 	netip.MustParsePrefix("::/8"), netip.MustParsePrefix("fe80::/10"),
 	netip.MustParsePrefix("ff00::/8"), netip.MustParsePrefix("fd68:6564:646c::/48"),
 }
@@ -29,6 +27,9 @@ func sourceGuard(n Network, e Endpoint, l datapath.SourceGuard) datapath.SourceG
 			l.Except = append(l.Except, s.Prefix)
 		}
 		l.Except = append(l.Except, notRouted...)
+		if !slices.ContainsFunc(notRouted, n.transit.Overlaps) {
+			l.Except = append(l.Except, n.transit)
+		}
 	}
 	return l
 }

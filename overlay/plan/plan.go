@@ -23,10 +23,12 @@ type View struct {
 	Networks     map[overlay.NetworkID]Network
 	Local        []Endpoint // this node's own endpoints
 	// what nodes say of themselves, this one included
-	Nodes     map[overlay.NodeID]overlay.NodeRecord
-	Numbers   map[overlay.NodeID]uint32 // nodes' numbers in the cluster
-	Tunnels   Tunnels
-	Listening []datapath.Port // what programs of this host listen at, in one order
+	Nodes   map[overlay.NodeID]overlay.NodeRecord
+	Numbers map[overlay.NodeID]uint32 // nodes' numbers in the cluster
+	// TransitSubnet holds the nodes' IPv4 transit addresses; unset is overlay.LegacyTransitSubnet.
+	TransitSubnet netip.Prefix
+	Tunnels       Tunnels
+	Listening     []datapath.Port // what programs of this host listen at, in one order
 }
 
 // Network is what a node knows of a network that is to stand on it.
@@ -46,7 +48,8 @@ type Network struct {
 	// node
 	Linger bool
 
-	uplink int // which pair of addresses its uplink has; Build works it out
+	uplink  int          // which pair of addresses its uplink has; Build works it out
+	transit netip.Prefix // Build copies it from the View
 }
 
 // Endpoint is one of this node's own endpoints.
@@ -113,7 +116,7 @@ func Build(v View) datapath.Config {
 		if !ok || n.Driver == overlay.DriverOverlay && !v.Nodes[v.Self].DataPath().IsValid() {
 			continue // the facts that describe it are still on their way
 		}
-		n.uplink = pairs[id]
+		n.uplink, n.transit = pairs[id], v.transitSubnet()
 		for _, e := range eps {
 			if e.Make != "" && !made[e.Make] {
 				made[e.Make] = true

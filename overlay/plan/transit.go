@@ -1,7 +1,7 @@
 package plan
 
 import (
-	"encoding/binary"
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -11,31 +11,22 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// Transit addresses are those of participants' namespaces themselves, by node number: what one
-// sends into a network on behalf of others comes from there, and finds its way back. They are in no
-// subnet.
-var (
-	transitPool4 = netip.MustParsePrefix("100.64.0.0/10")
-	transitPool6 = netip.MustParsePrefix("fd68:6564:646c:74::/64")
-)
-
-// transitAddrs are a node's, of both families; none where its number is not known.
-func (v View) transitAddrs(id overlay.NodeID) []netip.Addr {
-	n, known := v.Numbers[id]
-	if !known || n >= 1<<22 {
-		return nil
-	}
-	return []netip.Addr{numbered(transitPool4, n), numbered(transitPool6, n)}
+// transitSubnet returns the IPv4 subnet of the nodes' transit addresses.
+func (v View) transitSubnet() netip.Prefix {
+	return cmp.Or(v.TransitSubnet, overlay.LegacyTransitSubnet)
 }
 
-// numbered is the nth address of a pool.
-func numbered(pool netip.Prefix, n uint32) netip.Addr {
-	b := pool.Addr().As16()
-	binary.BigEndian.PutUint32(b[12:], binary.BigEndian.Uint32(b[12:])+n)
-	if a := netip.AddrFrom16(b); pool.Addr().Is6() {
-		return a
+// transitAddrs returns a node's IPv4 and IPv6 transit addresses, or nil if it has none. They belong
+// to the network's namespace on that node, which uses them as the source of what it sends on behalf
+// of others.
+func (v View) transitAddrs(id overlay.NodeID) []netip.Addr {
+	n, known := v.Numbers[id]
+	four, fits := overlay.TransitAddr(v.transitSubnet(), n)
+	if !known || !fits {
+		return nil
 	}
-	return netip.AddrFrom16(b).Unmap()
+	six, _ := overlay.TransitAddr(overlay.TransitSubnet6, n)
+	return []netip.Addr{four, six}
 }
 
 // transit wants the ways to other participants' namespaces. Each address is a route of its own, so

@@ -38,6 +38,7 @@ type Cluster struct {
 	Ports   Ports
 	Peers   []Peer
 	Uplinks []Way
+	Transit Transit
 }
 
 // Ports are this cluster's.
@@ -58,7 +59,7 @@ func (n Node) readCluster(ctx context.Context, m *Membership, x kernelReader) Cl
 	if m.ManagerErr != nil {
 		c.Role = strings.ReplaceAll(m.ManagerErr.Error(), "\n", "; ")
 	}
-	c.Link = x.readLink(m.DataPath)
+	c.Link, c.Transit = x.readLink(m.DataPath), m.readTransit(x)
 	for link, a := range x.uplinks() {
 		c.Uplinks = append(c.Uplinks, x.way("what workloads send out", a.Prefix.Addr(), link))
 	}

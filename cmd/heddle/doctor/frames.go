@@ -11,7 +11,6 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/plan"
 )
 
 // Frames are tries over the data path, from a workload here to one there. Summed ones have their
@@ -80,10 +79,14 @@ func (m *Membership) tryFrames(
 func (m *Membership) carries(
 	ctx context.Context, x kernelReader, n overlay.Network, peer overlay.Node,
 ) bool {
-	v4 := n.Subnets[0].Prefix.Addr().Is4()
+	subnet := overlay.TransitSubnet6
+	if n.Subnets[0].Prefix.Addr().Is4() {
+		subnet = m.transitSubnet()
+	}
+	from, _ := overlay.TransitAddr(subnet, m.self().Number)
+	to, _ := overlay.TransitAddr(subnet, peer.Number)
 	ns := datapath.Namespace{Name: n.NamespaceName()}.NS()
-	got, err := x.kernel.TryFrames(ctx, ns, plan.End(m.self().Number, v4),
-		plan.End(peer.Number, v4))
+	got, err := x.kernel.TryFrames(ctx, ns, from, to)
 	return err == nil && got.Echo
 }
 

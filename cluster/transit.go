@@ -1,0 +1,31 @@
+package cluster
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// mayChangeTransit returns an error while any node, workers included, runs a version that would
+// ignore a new transit subnet.
+func (ns *networks) mayChangeTransit() error {
+	nodes := slices.Collect(maps.Values(ns.state.View().Nodes))
+	behind := overlay.Behind(overlay.CoexistenceLevel, nodes, ns.Observer.Record)
+	if len(behind) == 0 {
+		return nil
+	}
+	slices.Sort(behind)
+	return overlay.Waits(overlay.ChangingTransit, overlay.CoexistenceLevel, behind)
+}
+
+// avoidsTransit returns an error if a subnet overlaps the configured transit subnet.
+func (ns *networks) avoidsTransit(subnets []overlay.Subnet) error {
+	transit := ns.state.View().Params.TransitSubnet
+	for _, s := range subnets {
+		if s.Prefix.Overlaps(transit) {
+			return overlay.Errorf(overlay.Invalid, "invalid subnet %s: it overlaps the cluster's transit subnet %s; use another, or run `heddle update --transit-subnet CIDR`", s.Prefix, transit)
+		}
+	}
+	return nil
+}
