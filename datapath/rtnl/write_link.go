@@ -315,11 +315,6 @@ func (h *Conn) prepareFarEnd(p datapath.Peer, created bool) error {
 	return h.writeSysctls(p.Name, created)
 }
 
-func (h *Conn) setUp(name string) error {
-	return h.Do(netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(0, unix.IFF_UP, unix.IFF_UP)).
-		Str(unix.IFLA_IFNAME, name))
-}
-
 func (w *Writer) UpLink(l datapath.Link) error {
 	h, err := w.in(l.NS)
 	if err != nil {
