@@ -111,6 +111,7 @@ func TestRuntimes(t *testing.T) {
 		{"cnitool", byCNITool},
 		{"chain", inAChain},
 		{"faults", cniFaults},
+		{"same-name", cniSameName},
 		{"rounds", cniRounds},
 		{"rootless", byRootless},
 		{"containerd", byContainerd},
@@ -206,6 +207,29 @@ func cniFaults(w world, _, a *lab.Host) {
 	})
 	// Without its cache cnitool has no DEL to repeat.
 	w.sh(a, "rm -r /var/lib/cni/results/* && "+cnitool("gc", "app", "job")+" && ! ip -n job link show eth0 && ip netns del job")
+}
+
+// Pods of one name in two Kubernetes namespaces both start, and each has a name of its own.
+func cniSameName(w world, m, a *lab.Host) {
+	call := func(verb, namespace string) string {
+		return fmt.Sprintf(`echo '{"cniVersion": "1.1.0", "name": "app", "network": "app"}' |
+			CNI_COMMAND=%s CNI_CONTAINERID=id-%[2]s CNI_NETNS=/run/netns/%[2]s CNI_IFNAME=eth0 \
+			CNI_ARGS='K8S_POD_NAME=heddle-db;K8S_POD_NAMESPACE=%[2]s' /opt/cni/bin/heddle-cni`, verb, namespace)
+	}
+	namespaces := []string{"staging", "prod"}
+	for _, ns := range namespaces {
+		w.sh(a, "ip netns add "+ns+" && "+call("ADD", ns)+" && "+call("ADD", ns))
+	}
+	for _, ns := range namespaces {
+		var result struct {
+			IPs []struct{ Address netip.Prefix }
+		}
+		if out := w.shell(a.Name(), call("ADD", ns)); json.Unmarshal([]byte(out), &result) != nil || len(result.IPs) == 0 {
+			w.t.Fatalf("ADD returned %s", out)
+		}
+		w.prints(m, "heddle resolve heddle-db."+ns+" --network app", result.IPs[0].Address.Addr().String())
+		w.sh(a, call("DEL", ns)+" && ip netns del "+ns)
+	}
 }
 
 // cniRounds adds and deletes 20 containers for each of -rounds.

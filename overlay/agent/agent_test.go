@@ -423,8 +423,13 @@ func (w *world) Connected(ns datapath.NS, _ []netip.Addr) (bool, error) {
 // start runs an agent in w until the test ends or stop is called.
 func start(t testing.TB, w *world) (a *Agent, stop func()) {
 	t.Helper()
+	return startWithStore(t, w, w)
+}
+
+func startWithStore(t testing.TB, w *world, store Store) (a *Agent, stop func()) {
+	t.Helper()
 	a, err := New(Config{
-		Self: self, Name: "ay", Key: nodeKey, Boot: w.boot, Facts: factsOf{w}, Control: w, Peers: w, Tunnels: tunnelsOf{w}, Datapath: w, Processes: w, Workloads: w, Resolver: w, Store: w,
+		Self: self, Name: "ay", Key: nodeKey, Boot: w.boot, Facts: factsOf{w}, Control: w, Peers: w, Tunnels: tunnelsOf{w}, Datapath: w, Processes: w, Workloads: w, Resolver: w, Store: store,
 		Random: func(b []byte) {
 			w.drawn++
 			b[0], b[1], b[len(b)-1] = byte(w.drawn), byte(w.drawn>>8), byte(w.drawn>>16)

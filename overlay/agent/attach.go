@@ -247,7 +247,7 @@ func (st *state) allocate(
 	if lost == nil {
 		e.ID = overlay.NewID[overlay.EndpointID](random[[16]byte](st.Random))
 	}
-	if e.MAC.IsZero() {
+	if e.MAC.IsZero() && !st.isMACInUse(n, r, kept.MAC) {
 		e.MAC = kept.MAC
 	}
 	if e.MAC.IsZero() && !n.def.HasNoMACs() {
@@ -257,6 +257,7 @@ func (st *state) allocate(
 		n.held.Unreserve(r.IP)
 		n.held.Unreserve(r.IP6)
 	}
+	st.reclaimRequested(n, r.Name, named(r))
 	if err := st.reclaiming(n, func(used leases.Used) (err error) {
 		asked := leases.Ask{Workload: r.Name, IP: r.IP, IP6: r.IP6, Kept: kept.IPs}
 		// Docker requests no IPv6 address for a container that has IPv6 disabled.

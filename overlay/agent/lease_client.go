@@ -65,6 +65,9 @@ func (l *leaseClient) enter(
 func (l *leaseClient) with(
 	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, step func(*state) error,
 ) error {
+	if err := l.awaitDeadEndpoints(ctx, id); err != nil {
+		return err
+	}
 	defer l.lock(id)()
 	for range 3 {
 		var refill chan struct{}

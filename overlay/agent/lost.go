@@ -18,8 +18,7 @@ const keepTime = 10 * time.Minute // for which a lost workload's addresses are k
 // namespace of that run may have left its number to another.
 func (st *state) markLostAfterReboot() {
 	for _, e := range st.endpoints {
-		if e.state != overlay.EndpointLost && e.hasGivenNamespace() && e.Boot != st.Boot &&
-			e.Leaving == 0 {
+		if e.state != overlay.EndpointLost && e.diedInReboot(st.Boot) && e.Leaving == 0 {
 			st.markLost(e)
 		}
 	}

@@ -20,6 +20,9 @@ func (a *Agent) Release(
 			return reply, err
 		}
 	}
+	if err := a.awaitDeadEndpoints(ctx, r.Network); err != nil {
+		return reply, err
+	}
 	reply.InUse = map[netip.Addr]string{}
 	reply.Release, err = a.leases.release(ctx, r.Network,
 		func(st *state, n *network) (runs []overlay.GrantedRange) {

@@ -53,7 +53,7 @@ func (a *Agent) reserve(
 			return err
 		}
 		if asked.IsValid() { // what is kept for a name goes to who needs it now
-			st.reclaimLostAddresses(n, 0, []netip.Addr{asked})
+			st.reclaimRequested(n, "", []netip.Addr{asked})
 		}
 		err := st.reclaiming(n, func(used leases.Used) (err error) {
 			ip, err = n.held.Reserve(n.def, v4, asked, used, time.Now())

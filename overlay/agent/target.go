@@ -27,9 +27,7 @@ type target struct {
 // is in one place: a further network finds it where it is.
 func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t target, err error) {
 	named := r.Host || r.PID != 0 || r.Netns != "" || r.Sandbox != "" || r.Tap.Name != ""
-	if r.Netns != "" { // a runtime may start a container again before the next look
-		a.noticeGone(ctx, r.Name)
-	}
+	a.noticeDeadHolders(ctx, r)
 	var there *target
 	if err := a.do(ctx, func(st *state) { there = st.endpoints.target(r.Name) }); err != nil {
 		return t, err

@@ -1,0 +1,81 @@
+package agent
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// A dead endpoint is kept so that a workload of the same name gets the same addresses. This file
+// ensures that it never blocks a workload that requests something that it held.
+
+// diedInReboot reports whether the endpoint depends on a namespace or a process of an earlier boot.
+func (e *endpoint) diedInReboot(boot string) bool {
+	return e.Boot != boot && (e.hasGivenNamespace() || e.PID != 0)
+}
+
+// noticeDeadHolders finds workloads that ended since the last periodic check and may hold something
+// that the request needs. A runtime can replace a container faster than that.
+func (l *loop) noticeDeadHolders(ctx context.Context, r overlay.AttachRequest) {
+	if len(named(r)) > 0 || !r.MAC.IsZero() || len(r.Publish) > 0 {
+		l.noticeGone(ctx, "")
+		return
+	}
+	l.noticeGone(ctx, r.Name)
+}
+
+// awaitDeadEndpoints waits until the loss of dead endpoints is on disk, because their addresses
+// cannot be reassigned before that. Runtimes start containers right after the daemon has started.
+func (l *loop) awaitDeadEndpoints(ctx context.Context, id overlay.NetworkID) error {
+	for {
+		var busy chan struct{}
+		if err := l.do(ctx, func(st *state) {
+			for _, e := range st.endpoints {
+				// An endpoint that was draining holds its name and ports in every network.
+				if e.changing != nil && (e.Network == id && e.state == overlay.EndpointLost ||
+					e.leaving != nil && e.diedInReboot(st.Boot)) {
+					busy = e.changing
+				}
+			}
+		}); err != nil || busy == nil {
+			return err
+		}
+		if err := await(ctx, busy, "the removal of a dead endpoint"); err != nil {
+			return err
+		}
+	}
+}
+
+// reclaimRequested drops the lost endpoints that hold one of the requested addresses, in the
+// network or on its segment. It keeps the endpoint that has the requester's name and network.
+func (st *state) reclaimRequested(n *network, workload string, addrs []netip.Addr) {
+	requested := func(ip netip.Addr) bool { return slices.Contains(addrs, ip) }
+	for id, o := range st.networks {
+		if len(addrs) == 0 || o != n && !onSameSegment(n.def, o.def) {
+			continue
+		}
+		for _, e := range st.endpoints.lost(id) {
+			if (o != n || e.Workload != workload) && slices.ContainsFunc(e.IPs, requested) {
+				st.dropLost(e)
+			}
+		}
+	}
+}
+
+// onSameSegment reports whether two networks share a parent interface, and so its addresses.
+func onSameSegment(a, b overlay.Network) bool {
+	return a.IsOnHostSegment() && b.IsOnHostSegment() && a.Parent() != "" &&
+		a.Parent() == b.Parent()
+}
+
+// isMACInUse reports whether a live endpoint of the network, on any node, has the MAC address.
+func (st *state) isMACInUse(n *network, r overlay.AttachRequest, mac overlay.MAC) bool {
+	for _, e := range st.endpoints {
+		if e.Network == n.def.ID && e.MAC == mac && e.state != overlay.EndpointLost {
+			return true
+		}
+	}
+	return macHolder(st.common, n, r, mac) != ""
+}

@@ -1,0 +1,110 @@
+package agent
+
+import (
+	"net/netip"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// demanding returns a request that names everything that an endpoint can hold.
+func demanding(name string) overlay.AttachRequest {
+	return overlay.AttachRequest{
+		Name: name, Network: "blue", Netns: "/pod", IfName: "net1", Aliases: []string{"shop"},
+		IP: netip.MustParseAddr("10.20.0.3"), IP6: netip.MustParseAddr("fd00:20::3"),
+		MAC: overlay.MAC{2, 0, 0, 0, 0, 7}, Publish: []overlay.Publish{{Port: 8080, Target: 80, Proto: "tcp"}},
+	}
+}
+
+func mustAttach(t *testing.T, a *Agent, r overlay.AttachRequest) overlay.Endpoint {
+	t.Helper()
+	reply, err := a.Attach(t.Context(), r)
+	if err != nil {
+		t.Fatalf("attach %s: %v", r.Name, err)
+	}
+	return reply.Endpoint
+}
+
+// delayedStore makes the loss of an endpoint reach the disk after its successor has asked.
+type delayedStore struct{ Store }
+
+func (s delayedStore) Save(c Change) error {
+	time.Sleep(100 * time.Millisecond)
+	return s.Store.Save(c)
+}
+
+func TestSuccessorAfterReboot(t *testing.T) {
+	predecessors := map[string]func(*testing.T, *world, *Agent){
+		"container": func(t *testing.T, _ *world, a *Agent) { mustAttach(t, a, demanding("old")) },
+		"heddle run": func(t *testing.T, _ *world, a *Agent) {
+			r := demanding("old")
+			r.Netns, r.Session = "", 4711
+			mustAttach(t, a, r)
+		},
+	}
+	for kind, attachPredecessor := range predecessors {
+		for _, name := range []string{"old", "new"} {
+			t.Run(kind+"/"+name, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					w := newWorld()
+					a, stop := start(t, w)
+					attachPredecessor(t, w, a)
+					stop()
+					w.boot = "b2"
+					a, stop = startWithStore(t, w, delayedStore{w})
+					defer stop()
+					r := demanding(name)
+					if e := mustAttach(t, a, r); e.IPv4.Addr() != r.IP || e.MAC != r.MAC || len(e.Publish) != 1 {
+						t.Errorf("got %+v, want %+v", e, r)
+					}
+					stop()
+					if len(w.saved.Endpoints) != 1 || w.saved.Endpoints[0].Workload != name {
+						t.Errorf("stored endpoints: %+v", w.saved.Endpoints)
+					}
+				})
+			})
+		}
+	}
+}
+
+// Docker reserves an address before it creates the endpoint.
+func TestReserveAfterReboot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		a, stop := start(t, w)
+		old := mustAttach(t, a, demanding("old"))
+		stop()
+		w.boot = "b2"
+		a, stop = startWithStore(t, w, delayedStore{w})
+		defer stop()
+		if _, err := a.Reserve(t.Context(), blue, true, old.IPv4.Addr()); err != nil {
+			t.Error(err)
+		}
+	})
+}
+
+func TestSuccessorBeforeTheLossIsNoticed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld()
+		a, stop := start(t, w)
+		defer stop()
+		mustAttach(t, a, demanding("old"))
+		w.set(func() { w.inodes["/pod"] = 8 })
+		mustAttach(t, a, demanding("new"))
+	})
+}
+
+func TestLostEndpointReturnsAfterItsMACWasTaken(t *testing.T) {
+	w := newWorld()
+	a, stop := start(t, w)
+	old := mustAttach(t, a, overlay.AttachRequest{Name: "old", Network: "blue", Netns: "/old", MAC: overlay.MAC{2, 5: 7}})
+	stop()
+	w.boot = "b2"
+	a, _ = start(t, w)
+	mustAttach(t, a, overlay.AttachRequest{Name: "new", Network: "blue", MAC: old.MAC})
+	if e := attachIn(t, a, "old", "/old"); e.MAC == old.MAC || e.IPv4 != old.IPv4 {
+		t.Errorf("got %s and %s, want %s and a new MAC", e.IPv4, e.MAC, old.IPv4)
+	}
+}
