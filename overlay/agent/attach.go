@@ -62,6 +62,7 @@ func (a *Agent) Attach(
 	a.listener.Update(ctx, r.Allow.Addresses)
 	_ = a.do(context.WithoutCancel(ctx), func(st *state) {
 		reply.Endpoint = st.row(at.e, st.network(at.e.Network))
+		reply.UnknownService = at.e.namesUnknownService(st.network(at.e.Network))
 	})
 	return reply, err
 }
