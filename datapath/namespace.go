@@ -14,7 +14,7 @@ type Namespace struct {
 	Owner Owner
 
 	// Uplink is the link on which packets are forwarded out of this namespace, and behind
-	// whose address they hide (masquerade). Without one nothing is forwarded.
+	// whose address they hide (masquerade). Without one only guests are forwarded.
 	Uplink string
 
 	// Isolated restricts forwarding to packets that enter or leave through the uplink, so that
@@ -24,6 +24,8 @@ type Namespace struct {
 	// Names are the addresses of this namespace at which workloads ask for names. What one of them
 	// asks is bounded. Where there is an uplink, and so connections are tracked, questions are not.
 	Names List[netip.Addr]
+
+	Guests Guests
 
 	// Partial says that the forwarding and neighbour entries of this namespace are not all
 	// known yet, as after a start: those that are not wanted stay until they are.
@@ -57,6 +59,9 @@ func (n Namespace) line() string {
 	}
 	if !n.Names.IsEmpty() {
 		s += " names " + n.Names.String()
+	}
+	if !n.Guests.Addrs.IsEmpty() {
+		s += " guests " + n.Guests.Addrs.String()
 	}
 	return s
 }

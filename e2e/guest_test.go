@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"os"
 	"strings"
 	"testing"
@@ -43,6 +44,7 @@ func TestGuests(t *testing.T) {
 	}{
 		{"place", guests.hasItsPlace},
 		{"refusals", guests.refusals},
+		{"virtual IPs", guests.usesVIPs},
 		{"guard", guests.isGuarded},
 		{"connect", guests.connects},
 		{"repair", guests.isRepaired},
@@ -189,12 +191,62 @@ func (g guests) connects() {
 		_, err := g.fetches(g.b, "user", "api")
 		return err
 	})
-	if got := g.asks(g.a, "guest", "-server", "10.71.0.1", "api"); !strings.Contains(got, e.IPv4.Addr().String()) {
-		g.t.Errorf("to the machine the service is %q, not its backend", got)
+	vip := g.service(g.m, "back/api").VIPs[0]
+	if got := g.asks(g.a, "guest", "-server", "10.71.0.1", "api"); !strings.Contains(got, vip.String()) {
+		g.t.Errorf("the service resolves to %q for the machine, want %s", got, vip)
 	}
+	g.soon(20*time.Second, "the machine reaches itself by the virtual IP", func(context.Context) error {
+		_, err := g.fetches(g.a, "guest", vip.String())
+		return err
+	})
 	g.ok(g.a, "network", "disconnect", "back", "vm1", "--grace", "0")
 	g.sh(g.a, "! ip link show tap1")
 	g.reaches(g.m, "client", g.vm)
+}
+
+// The machine reaches local and remote backends by virtual IP, and they see its own address.
+func (g guests) usesVIPs() {
+	g.ok(g.m, "network", "create", "closed", "--internal", "--subnet", "10.73.0.0/24,fd00:73::/64")
+	g.ok(g.a, "network", "connect", "closed", "vm1", "--tap", "tap2")
+	closed := g.endpointIn(g.a, "vm1", "closed")
+	g.boot(g.a, closed, "eth2")
+	for network, c := range map[string]struct {
+		vm    cluster.Endpoint
+		flags []string
+	}{"app": {g.vm, []string{"-p", "8072:8080"}}, "closed": {closed, nil}} {
+		vips := g.vip(g.m, network, c.flags...)
+		near, _ := g.backend(g.a, "near-"+network, network)
+		far, _ := g.backend(g.b, "far-"+network, network)
+		for i, vip := range vips {
+			for _, proto := range []string{"tcp", "udp"} {
+				g.soon(30*time.Second, fmt.Sprint(vip, " by ", proto), func(context.Context) error {
+					if got := g.greets(g.a, inside("guest"), vip, "-n", "1", "-proto", proto); len(got.Errors) > 0 {
+						return fmt.Errorf("%+v", got)
+					}
+					got := g.greets(g.a, inside("guest"), vip, "-n", "20", "-proto", proto)
+					if len(got.By) != 2 || got.From[addrs(c.vm)[i].String()] != 20 {
+						return fmt.Errorf("%+v", got)
+					}
+					return nil
+				})
+			}
+		}
+		for _, vip := range vips {
+			args := probe.Args("greet", "-n", "1", netip.AddrPortFrom(vip, 81).String())
+			if out, _ := g.a.Output(g.t.Context(), in("guest", args)...); !strings.Contains(out, "refused") {
+				g.t.Errorf("a closed port of %s: %s", vip, out)
+			}
+		}
+		for _, backend := range []cluster.Endpoint{near, far} { // direct connections still work
+			for _, ip := range addrs(backend) {
+				g.answeredBy(g.a, "guest", "tcp", netip.AddrPortFrom(ip, 8080), backend.Name)
+			}
+		}
+		g.reaches(g.b, far.Name, c.vm)
+	}
+	g.inOrder(g.a, "with a virtual machine and services")
+	g.sh(g.a, "for ns in $(ls /run/netns); do ip netns exec $ns nft list ruleset; done | grep 'table bridge heddle-guests'")
+	g.ok(g.a, "network", "disconnect", "closed", "vm1", "--grace", "0")
 }
 
 func (g guests) isRepaired() {

@@ -123,8 +123,12 @@ func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, des
 	all := make([]entry[station, destination], 0, len(v.want.FDB))
 	var d destination
 	var last *datapath.FDBEntry
+	bridged := v.guestPorts()
 	for i := range v.want.FDB {
 		f := &v.want.FDB[i]
+		if !f.VTEP.IsValid() && bridged[f.At()] {
+			continue
+		}
 		if last == nil || f.VTEP != last.VTEP || f.At() != last.At() { // most differ by MAC alone
 			d, last = v.destination(f, ports), f
 		}
@@ -133,6 +137,23 @@ func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, des
 		}
 	}
 	return all
+}
+
+// guestPorts returns the ports of virtual machines that use virtual IPs. Frames for them must cross
+// the bridge, which diverts the replies of backends.
+func (v view) guestPorts() map[datapath.LinkKey]bool {
+	balanced, ports := map[datapath.NS]bool{}, map[datapath.LinkKey]bool{}
+	for _, n := range v.want.Namespaces {
+		if !n.Guests.Addrs.IsEmpty() {
+			balanced[n.NS()] = true
+		}
+	}
+	for _, g := range v.want.SourceGuards {
+		if g.VM && balanced[g.NS] {
+			ports[g.Key()] = true
+		}
+	}
+	return ports
 }
 
 // destination is where an entry leads; its Link is 0 where that has no program.

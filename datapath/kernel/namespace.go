@@ -28,14 +28,14 @@ var namespaceSysctls = []sysctl.Setting{
 // global ICMP limit still applies.
 const noICMPv6Limit sysctl.Setting = "net/ipv6/icmp/ratelimit=0"
 
-// settings are a namespace's: it forwards if it has an uplink. No redirects are sent to
+// settings are a namespace's: it forwards if it has an uplink or guests. No redirects are sent to
 // workloads, whose gateway is the right way.
 func settings(n datapath.Namespace) []sysctl.Setting {
 	all, forward := slices.Clip(namespaceSysctls), "0"
 	if !n.IsWorkload() {
 		all = append(all, noICMPv6Limit)
 	}
-	if n.Uplink != "" {
+	if n.Forwards() {
 		// loose, whatever the host has: clients of other nodes come by the bridge, not the uplink
 		all, forward = append(all, "net/ipv4/conf/all/rp_filter=2"), "1"
 	}
@@ -245,6 +245,7 @@ func (k *Kernel) namespace(
 ) (datapath.Namespace, error) {
 	n := datapath.Namespace{
 		Name: name, Owner: lo.Owner(), Uplink: want.Uplink, Isolated: want.Isolated, Names: want.Names,
+		Guests: want.Guests,
 	}
 	h.Workload = n.IsWorkload()
 	if !lo.Up {

@@ -47,7 +47,8 @@ const (
 //		chain told { type filter hook output priority raw; ip saddr GATEWAY th sport 53 notrack }
 //	}
 //
-// Without an uplink nothing is tracked, and the first rule of asked is all there is.
+// With guests it has guestChains too.
+// Without an uplink or guests nothing is tracked, and the first rule of asked is all there is.
 func namespaceRules(n datapath.Namespace) table {
 	t := table{name: tableName, text: "2 uplink " + n.Uplink}
 	if n.Uplink != "" {
@@ -58,6 +59,13 @@ func namespaceRules(n datapath.Namespace) table {
 			filterChain("forward", nftables.ChainHookForward, forwardPriority,
 				slices.Concat(leaves, untracked(), verdict(expr.VerdictDrop))),
 		}, keepConnections()...)
+	}
+	if !n.Guests.Addrs.IsEmpty() {
+		t.text += fmt.Sprintf(" guests %.8x", sha256.Sum256([]byte(n.Guests.Addrs.String())))
+		t.chains = append(t.chains, guestChains(n.Guests)...)
+		if n.Uplink == "" {
+			t.chains = append(t.chains, keepConnections()...)
+		}
 	}
 	if n.Isolated {
 		t.text += " isolated"
@@ -91,14 +99,14 @@ func questionChains(n datapath.Namespace) []chain {
 		f, at := askFamilies[ip.Is4()], ip.AsSlice()
 		question := slices.Concat(proto(f.proto), is(atNetwork, f.to, at), is(atTransport, 2, port))
 		asked.rules = append(asked.rules, slices.Concat(question, f.tooMany()))
-		if n.Uplink != "" {
+		if n.Forwards() {
 			answer := slices.Concat(proto(f.proto), is(atNetwork, f.from, at),
 				is(atTransport, 0, port))
 			asked.rules = append(asked.rules, slices.Concat(question, notrack))
 			told.rules = append(told.rules, slices.Concat(answer, notrack))
 		}
 	}
-	if n.Uplink == "" {
+	if !n.Forwards() {
 		return []chain{asked}
 	}
 	return []chain{asked, told}
@@ -109,7 +117,12 @@ func (t *Tables) SetNamespaceRules(ns *os.File, n datapath.Namespace) error {
 	if n.Uplink == "" && n.Names.IsEmpty() {
 		return t.In(ns, removeNamespaceRules)
 	}
-	return t.In(ns, namespaceRules(n).write)
+	return t.In(ns, func(c *nftables.Conn) error {
+		if err := setGuestReplyRules(c, n.Guests); err != nil {
+			return fmt.Errorf("write the nftables bridge table for virtual machines: %w", err)
+		}
+		return namespaceRules(n).write(c)
+	})
 }
 
 // removeNamespaceRules leaves a table of the same name that is a filter's, as that of tunnels.
@@ -133,6 +146,9 @@ func (t *Tables) NamespaceRulesStand(ns *os.File, n datapath.Namespace) (stand b
 	}
 	err = t.In(ns, func(c *nftables.Conn) (err error) {
 		stand, err = namespaceRules(n).stands(c)
+		if stand && !n.Guests.Addrs.IsEmpty() {
+			stand, err = guestReplyRules(n.Guests).stands(c)
+		}
 		return err
 	})
 	return stand, err

@@ -17,6 +17,7 @@ import (
 // tells whether it is there as heddle writes it: a rule that somebody replaces has none.
 type table struct {
 	name     string
+	bridge   bool   // of the family bridge instead of inet
 	text     string // names everything that the rules depend on
 	chains   []chain
 	sets     []filled // and maps, that the rules look into, or fill
@@ -55,6 +56,9 @@ func (t table) comment(chain, rule int) string {
 }
 
 func (t table) nft() *nftables.Table {
+	if t.bridge {
+		return &nftables.Table{Name: t.name, Family: nftables.TableFamilyBridge}
+	}
 	return &nftables.Table{Name: t.name, Family: nftables.TableFamilyINet}
 }
 
@@ -106,7 +110,7 @@ func (t table) write(c *nftables.Conn) error {
 // comments are those of the rules that are there, chain by chain; nil where a chain is missing
 // or one is too many.
 func (t table) comments(c *nftables.Conn) ([]string, error) {
-	all, err := c.ListChainsOfTableFamily(nftables.TableFamilyINet)
+	all, err := c.ListChainsOfTableFamily(t.nft().Family)
 	if err != nil {
 		return nil, explainNFT(fmt.Errorf("list chains: %w", err))
 	}
@@ -157,7 +161,7 @@ func (t table) stands(c *nftables.Conn) (bool, error) {
 
 // there says whether a table of the name is there, whoever made it.
 func (t table) there(c *nftables.Conn) (bool, error) {
-	tables, err := c.ListTablesOfFamily(nftables.TableFamilyINet)
+	tables, err := c.ListTablesOfFamily(t.nft().Family)
 	if err != nil {
 		return false, explainNFT(fmt.Errorf("list tables: %w", err))
 	}
@@ -175,7 +179,7 @@ func (t table) mayWrite(c *nftables.Conn) error {
 	if err != nil || !there {
 		return err
 	}
-	chains, err := c.ListChainsOfTableFamily(nftables.TableFamilyINet)
+	chains, err := c.ListChainsOfTableFamily(t.nft().Family)
 	if err != nil {
 		return fmt.Errorf("list chains: %w", err)
 	}

@@ -111,15 +111,12 @@ func (a *Asker) Parent(name string) (is bool) {
 	return is
 }
 
-// usesVIP says whether it reaches a service by the service's own address. That is translated in a
-// workload's namespace, which a virtual machine does not have.
-func (a *Asker) usesVIP(s *services.Service) bool {
-	return len(s.VIPs) > 0 && s.Mode == overlay.ModeVIP && !a.Namespace.IsVM()
-}
+// usesVIP reports whether a service's name resolves to its virtual IPs.
+func usesVIP(s *services.Service) bool { return len(s.VIPs) > 0 && s.Mode == overlay.ModeVIP }
 
 func (a *Asker) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
 	if s := z.service(name); s != nil {
-		if a.usesVIP(s) {
+		if usesVIP(s) {
 			return slices.Clone(s.VIPs), true
 		}
 		return rotation(s), true
@@ -233,7 +230,7 @@ func (a *Asker) Ports(port, proto, service string) (ports []Port, known bool) {
 			if strings.ToLower(p.Name) != port || p.Proto != proto || p.Name == "" {
 				continue
 			}
-			if !tasks && a.usesVIP(s) {
+			if !tasks && usesVIP(s) {
 				ports = append(ports, Port{z.full(s.Name), p.Port, s.VIPs})
 				continue
 			}

@@ -143,17 +143,21 @@ func balance(c *datapath.Config, v View, rank map[overlay.EndpointID]int) {
 		for _, e := range eps {
 			b.PerPacket = b.PerPacket ||
 				!overlay.SocketBalancing(e.Labels, v.Networks[e.Network].Labels)
-			if own := v.Networks[e.Network].Affine[e.ID].VIPs; len(own) > 0 {
-				b.Served = append(b.Served, datapath.Served{Network: string(e.ID), VIPs: own})
-			}
-			b.Served = append(b.Served, datapath.Served{
-				Network: string(e.Network),
-				VIPs:    v.Networks[e.Network].VIPs,
-			})
+			b.Served = append(b.Served, v.Networks[e.Network].vipsFor(e)...)
 		}
 		c.Balancers = append(c.Balancers, b)
 	}
+	balanceForGuests(c, v)
 	slices.SortFunc(c.Balancers, func(a, b datapath.Balancer) int {
 		return strings.Compare(a.NS.Path, b.NS.Path)
 	})
+}
+
+// vipsFor returns the network's VIPs for an endpoint: its own for services with affinity, then those
+// that all endpoints share.
+func (n Network) vipsFor(e Endpoint) (all []datapath.Served) {
+	if own := n.Affine[e.ID].VIPs; len(own) > 0 {
+		all = append(all, datapath.Served{Network: string(e.ID), VIPs: own})
+	}
+	return append(all, datapath.Served{Network: string(e.Network), VIPs: n.VIPs})
 }

@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"math"
 	"net/netip"
 	"slices"
 
@@ -56,7 +55,7 @@ func (v View) callers(c *datapath.Config, ns datapath.NS, n Network) (out datapa
 // mark is that of the connections that a node brings: its number, or 0 where that is too high for a
 // zone of connection tracking.
 func (v View) mark(id overlay.NodeID) uint16 {
-	if n := v.Numbers[id]; n <= math.MaxUint16 {
+	if n := v.Numbers[id]; n < datapath.GuestMark {
 		return uint16(n)
 	}
 	return 0

@@ -1,0 +1,163 @@
+package nft
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+const (
+	guestsTable = tableName + "-guests"
+	// divertedMark is the mark of the frames that the bridge diverts into the IP stack.
+	divertedMark = 0x68640003
+
+	// A pair must outlast an idle TCP connection in connection tracking, which is five days.
+	pairTimeout = 6 * 24 * time.Hour
+	mostPairs   = 1 << 18
+
+	icmpRedirect                         = 5
+	ndRouterSolicitation, ndRedirect     = 133, 137 // the range of neighbour discovery
+	bridgePriority                       = -200     // NF_BR_PRI_FILTER_BRIDGED
+	beforeSourceNAT, afterDestinationNAT = 90, -80
+)
+
+// guestChains returns the chains that a network's namespace has for its guests, in addition to a
+// balancer. As nft would print them, for one family:
+//
+//	chain guests { type filter hook prerouting priority -80
+//		ip saddr GUEST ct status dnat ct direction original meta mark set GUEST_MARK
+//	}
+//	chain guest-sources { type nat hook postrouting priority srcnat - 10
+//		ip saddr GUEST ip daddr GUEST masquerade  # a guest that is its own backend
+//		meta mark { GUEST_MARK, DIVERTED } snat ip to ip saddr  # no SNAT for published ports
+//	}
+//	chain redirects { type filter hook output priority -10; icmp type redirect drop }
+func guestChains(g datapath.Guests) []chain {
+	const dnatStatus = 1 << 5 // IPS_DST_NAT
+	requests := filterChain("guests", nftables.ChainHookPrerouting, afterDestinationNAT)
+	sources := natChain("guest-sources", nftables.ChainHookPostrouting, beforeSourceNAT)
+	for _, ip := range g.Addrs.All() {
+		sent := from(netip.PrefixFrom(ip, ip.BitLen()))
+		requests.rules = append(requests.rules, slices.Concat(sent,
+			ctBits(expr.CtKeySTATUS, dnatStatus, expr.CmpOpNeq), direction(expr.CtDirOriginal),
+			setPacketMark(datapath.GuestMark)))
+		sources.rules = append(sources.rules, slices.Concat(sent,
+			is(atNetwork, familyOf(ip).at, ip.AsSlice()), []expr.Any{&expr.Masq{}}))
+	}
+	for _, f := range families {
+		for _, mark := range []uint32{datapath.GuestMark, divertedMark} {
+			sources.rules = append(sources.rules, slices.Concat(proto(f.proto), hasPacketMark(mark),
+				[]expr.Any{f.source(), &expr.NAT{
+					Type: expr.NATTypeSourceNAT, Family: uint32(f.proto), RegAddrMin: 1,
+				}}))
+		}
+	}
+	drop := verdict(expr.VerdictDrop)
+	return []chain{requests, sources, filterChain("redirects", nftables.ChainHookOutput,
+		forwardPriority,
+		slices.Concat(carries(unix.IPPROTO_ICMP), is(atTransport, 0, []byte{icmpRedirect}), drop),
+		slices.Concat(carries(unix.IPPROTO_ICMPV6), is(atTransport, 0, []byte{ndRedirect}), drop))}
+}
+
+// guestReplyRules returns the table that diverts replies. A backend sends them straight to the
+// guest's MAC, so the bridge would forward them untranslated. The table learns which guest uses
+// which backend, and does not depend on either, so that it is not rewritten while flows need it. It
+// matches addresses only, to include fragments and ICMP errors. As nft would print it, for one
+// family:
+//
+//	table bridge heddle-guests {
+//		set pairs4 { type ipv4_addr . ipv4_addr; flags dynamic,timeout; timeout 6d }
+//		chain requests { type filter hook output priority filter
+//			meta mark GUEST_MARK update @pairs4 { ip daddr . ip saddr }
+//			meta mark GUEST_MARK meta mark set 0
+//		}
+//		chain replies { type filter hook prerouting priority filter
+//			icmpv6 type 133-137 accept  # neighbour discovery cannot be routed
+//			ip saddr . ip daddr @pairs4
+//				meta mark set DIVERTED meta pkttype set host ether daddr set GATEWAY
+//		}
+//	}
+func guestReplyRules(g datapath.Guests) table {
+	t := table{name: guestsTable, bridge: true, text: "1 guests " + g.GatewayMAC.String()}
+	requests := filterChain("requests", nftables.ChainHookOutput, bridgePriority)
+	replies := filterChain("replies", nftables.ChainHookPrerouting, bridgePriority,
+		slices.Concat(carries(unix.IPPROTO_ICMPV6), []expr.Any{
+			&expr.Payload{DestRegister: 1, Base: atTransport, Len: 1},
+			&expr.Range{
+				Op: expr.CmpOpEq, Register: 1,
+				FromData: []byte{ndRouterSolicitation}, ToData: []byte{ndRedirect},
+			},
+		}, verdict(expr.VerdictAccept)))
+	for _, f := range families {
+		set, etherType := "pairs"+f.number, uint16(unix.ETH_P_IPV6)
+		if f.is4() {
+			etherType = unix.ETH_P_IP
+		}
+		t.sets = append(t.sets, filled{set: &nftables.Set{
+			Name: set, KeyType: nftables.MustConcatSetType(f.address(), f.address()),
+			Dynamic: true, HasTimeout: true, Timeout: pairTimeout, Size: mostPairs,
+		}})
+		pair := func(first, second uint32) []expr.Any {
+			return []expr.Any{
+				&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1},
+				&expr.Cmp{Register: 1, Data: be(etherType)},
+				&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: first, Len: f.bytes},
+				&expr.Payload{DestRegister: f.next, Base: atNetwork, Offset: second, Len: f.bytes},
+			}
+		}
+		source, destination := f.at-f.bytes, f.at
+		requests.rules = append(requests.rules, slices.Concat(hasPacketMark(datapath.GuestMark),
+			pair(destination, source), []expr.Any{&expr.Dynset{
+				SrcRegKey: 1, SetName: set, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE),
+			}}))
+		replies.rules = append(replies.rules, slices.Concat(pair(source, destination),
+			[]expr.Any{&expr.Lookup{SourceRegister: 1, SetName: set}}, setPacketMark(divertedMark),
+			[]expr.Any{
+				&expr.Immediate{Register: 1, Data: []byte{unix.PACKET_HOST}},
+				&expr.Meta{Key: expr.MetaKeyPKTTYPE, SourceRegister: true, Register: 1},
+				&expr.Immediate{Register: 1, Data: g.GatewayMAC[:]},
+				&expr.Payload{
+					OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atLink,
+					Len: uint32(len(g.GatewayMAC)),
+				},
+			}))
+	}
+	// Otherwise the host's routing rules would see the mark on the VXLAN packet.
+	requests.rules = append(requests.rules,
+		append(hasPacketMark(datapath.GuestMark), setPacketMark(0)...))
+	t.chains = []chain{requests, replies}
+	return t
+}
+
+// setGuestReplyRules writes that table unless it is there, or removes it if there are no guests.
+func setGuestReplyRules(c *nftables.Conn, g datapath.Guests) error {
+	t := guestReplyRules(g)
+	if g.Addrs.IsEmpty() {
+		return t.remove(c)
+	}
+	if stands, err := t.stands(c); err != nil || stands {
+		return err
+	}
+	return t.write(c)
+}
+
+func hasPacketMark(mark uint32) []expr.Any {
+	return []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+		&expr.Cmp{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, mark)},
+	}
+}
+
+func setPacketMark(mark uint32) []expr.Any {
+	return []expr.Any{
+		&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, mark)},
+		&expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1},
+	}
+}

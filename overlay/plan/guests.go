@@ -1,0 +1,69 @@
+package plan
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services"
+)
+
+// balanceForGuests adds a balancer to the namespace of each network that has virtual IPs and local
+// virtual machines, which have no namespace of their own (decision 44).
+func balanceForGuests(c *datapath.Config, v View) {
+	guests := map[overlay.NetworkID][]Endpoint{}
+	for _, e := range v.Local {
+		if e.Namespace.IsVM() && len(v.Networks[e.Network].VIPs) > 0 {
+			guests[e.Network] = append(guests[e.Network], e)
+		}
+	}
+	for i := range c.Namespaces {
+		space := &c.Namespaces[i]
+		id := overlay.NetworkID(space.Owner)
+		if len(guests[id]) == 0 {
+			continue
+		}
+		slices.SortFunc(guests[id], func(a, b Endpoint) int { return cmp.Compare(a.ID, b.ID) })
+		space.Guests.GatewayMAC = GatewayMAC
+		for _, e := range guests[id] {
+			space.Guests.Addrs = space.Guests.Addrs.With(e.IPs...)
+		}
+		// The guests share the rules, and so the backend that affinity picks for the first.
+		c.Balancers = append(c.Balancers, datapath.Balancer{
+			NS: space.NS(), PerPacket: true, Served: v.Networks[id].vipsFor(guests[id][0]),
+		})
+		routeGuests(c, space.NS(), v.Networks[id])
+	}
+}
+
+// routeGuests adds what brings the guests' packets for virtual IPs to the network's namespace, and
+// from there onto its bridge.
+func routeGuests(c *datapath.Config, ns datapath.NS, n Network) {
+	owner := datapath.Owner(n.ID)
+	for _, vip := range n.VIPs {
+		for _, a := range vip.Addrs { // so that the gateway answers ARP and neighbour solicitations
+			c.Addresses = append(c.Addresses, datapath.Address{
+				NS: ns, Link: BridgeName, Prefix: netip.PrefixFrom(a, a.BitLen()), Owner: owner,
+			})
+		}
+	}
+	if !slices.ContainsFunc(n.Services, func(s *services.Service) bool { return s.Ingress() }) {
+		return
+	}
+	// The main table's routes to the backends of published ports bypass the bridge, which must see
+	// a request in order to divert its replies.
+	for _, s := range n.Subnets {
+		rule := datapath.Rule{Owner: owner, RuleKey: datapath.RuleKey{
+			NS: ns, IPv6: s.Prefix.Addr().Is6(), Mark: datapath.GuestMark,
+		}}
+		if !slices.Contains(c.Rules, rule) {
+			c.Rules = append(c.Rules, rule)
+		}
+		c.Routes = append(c.Routes, datapath.Route{
+			NS: ns, Link: BridgeName, Prefix: s.Prefix, Mark: datapath.GuestMark,
+			Metric: routeMetric, Owner: owner,
+		})
+	}
+}

@@ -1,0 +1,40 @@
+package plan
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/services"
+)
+
+// A network's namespace balances only while the network has both a local guest and a virtual IP.
+func TestBalanceForGuests(t *testing.T) {
+	vips := Balanced{}.Follow([]*services.Service{served("100", both, backend(2, ""))}).VIPs
+	ip := netip.MustParseAddr("10.20.0.7")
+	for name, c := range map[string]struct {
+		ns   datapath.NS
+		vips []*datapath.VIP
+		want bool
+	}{
+		"guest":     {datapath.VM("vm"), vips, true},
+		"no VIP":    {datapath.VM("vm"), nil, false},
+		"container": {datapath.NS{Path: "/run/netns/web"}, vips, false},
+	} {
+		config := datapath.Config{Namespaces: []datapath.Namespace{{Name: "blue", Owner: "blue"}}}
+		balanceForGuests(&config, View{
+			Networks: map[overlay.NetworkID]Network{"blue": {VIPs: c.vips}},
+			Local:    []Endpoint{{Network: "blue", Namespace: c.ns, IPs: []netip.Addr{ip}}},
+		})
+		for what, got := range map[string]bool{
+			"a guest":    config.Namespaces[0].Guests.Addrs == datapath.ListOf(ip),
+			"a balancer": len(config.Balancers) == 1 && config.Balancers[0].PerPacket,
+			"the VIP":    len(config.Addresses) == 1 && config.Addresses[0].Prefix.String() == "10.20.0.100/32",
+		} {
+			if got != c.want {
+				t.Errorf("%s: the namespace has %s: %v, want %v", name, what, got, c.want)
+			}
+		}
+	}
+}
