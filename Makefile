@@ -69,8 +69,9 @@ test-extended: build setup-all reporter ## run what `make test` omits: third-par
 	$(MAKE) slow
 	$(MAKE) vm
 
+# -cpu 1: with several threads, timers in a testing/synctest bubble can crash the race detector.
 race: setup-all reporter ## run the unit tests, and the daemon in the core scenarios, with the race detector (root)
-	CGO_ENABLED=1 $(TEST) -race -short -timeout 15m -skip $(THIRD_PARTY) $(PACKAGES)
+	CGO_ENABLED=1 $(TEST) -race -short -cpu 1 -timeout 15m -skip $(THIRD_PARTY) $(PACKAGES)
 	CGO_ENABLED=1 $(BUILD) -race -o bin/race/heddle ./cmd/heddle
 	HEDDLE=$(CURDIR)/bin/race/heddle $(TEST) -timeout 20m -parallel 2 -run $(CORE) ./e2e
 

@@ -1,3 +1,8 @@
+//go:build !race
+
+// The simulations in virtual time take minutes with the race detector. It covers the tests that use
+// real sockets instead.
+
 package gossip
 
 import (

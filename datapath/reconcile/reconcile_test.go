@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -238,10 +239,10 @@ func TestNews(t *testing.T) {
 func TestLastingFailureIsTriedLessAndLess(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKernel()
-		tries := 0
+		var tries atomic.Int64
 		k.FailWith(func(op datapath.Op) error {
 			if op.For() == "endpoint1" {
-				tries++
+				tries.Add(1)
 				return errors.New("input/output error")
 			}
 			return nil
@@ -254,7 +255,7 @@ func TestLastingFailureIsTriedLessAndLess(t *testing.T) {
 		}
 		wait(t, l, gen, "endpoint2")
 		time.Sleep(10 * time.Minute)
-		if tries > 60 || k.Reads() > 60 || tries < 20 {
+		if tries := tries.Load(); tries > 60 || k.Reads() > 60 || tries < 20 {
 			t.Errorf("%d tries, %d readings in ten minutes", tries, k.Reads())
 		}
 		k.FailWith(nil)
