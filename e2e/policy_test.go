@@ -43,7 +43,7 @@ func TestServicePolicy(t *testing.T) {
 		still := s.standing(calls...)
 		s.set("--hide-client")
 		s.sees(false, calls...)
-		s.traced(s.client.Addr(), "sees 100.64.0.")
+		s.traced(s.client.Addr(), "sees 247.104.0.")
 		still("hidden")
 		s.set("--hide-client=false")
 		s.sees(true, calls...)

@@ -24,6 +24,9 @@ The last line of the output is the command that brings in another host.`,
 		overlay.ParsePrefix)
 	fs.IntVar(&r.PoolMaskLength, "default-addr-pool-mask-length", 24,
 		"prefix `length` of the IPv4 subnets from the pool")
+	word(fs, &r.TransitSubnet, "transit-subnet", "cidr",
+		"unused IPv4 subnet for the nodes' transit addresses; default "+
+			overlay.DefaultTransitSubnet.String(), overlay.ParsePrefix)
 	fs.BoolVar(&r.Autolock, "autolock", false,
 		"encrypt what managers keep on their disks: after a restart each has to be unlocked")
 	fs.BoolVarP(&quiet, "quiet", "q", false, "print the join command alone")

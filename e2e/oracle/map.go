@@ -159,6 +159,7 @@ const sealed = "heddle-wg"
 // aside are the addresses of uplinks and of namespaces themselves, which are nobody's endpoint.
 var aside = []netip.Prefix{
 	netip.MustParsePrefix("169.254.128.0/17"), netip.MustParsePrefix("100.64.0.0/10"),
+	netip.MustParsePrefix("247.104.0.0/16"),
 	netip.MustParsePrefix("fd68:6564:646c::/48"), netip.MustParsePrefix("fe80::fc00:0:0:0/72"),
 }
 

@@ -70,6 +70,7 @@ func (p *planner) view(st *state) plan.View {
 		Numbers:  make(map[overlay.NodeID]uint32, len(f.Nodes)),
 		Networks: map[overlay.NetworkID]plan.Network{}, Listening: p.listening.Ports(),
 	}
+	v.TransitSubnet = f.Params.ActiveTransitSubnet(v.Nodes)
 	for id, node := range f.Nodes {
 		v.Numbers[id] = node.Number
 	}

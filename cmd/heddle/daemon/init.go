@@ -3,6 +3,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -43,6 +44,9 @@ func (d *membership) Init(
 		return reply, err
 	}
 	params.DataPath6 = at.DataPath.Is6()
+	if params.TransitSubnet.Contains(at.Advertise) {
+		return reply, overlay.Errorf(overlay.Invalid, "transit subnet %s contains this host's address %s; set an unused range with --transit-subnet", params.TransitSubnet, at.Advertise)
+	}
 	if err := d.free(at, params.DataPathPort); err != nil {
 		return reply, err
 	}
@@ -137,7 +141,10 @@ const (
 func parameters(r overlay.InitRequest) (p overlay.Params, err error) {
 	p = overlay.Params{
 		DataPathPort: defaultDataPathPort, Pools: r.Pools, PoolBits4: defaultMask4,
-		PoolBits6: mask6,
+		PoolBits6: mask6, TransitSubnet: cmp.Or(r.TransitSubnet, overlay.DefaultTransitSubnet),
+	}
+	if err := overlay.ValidateTransitSubnet(p.TransitSubnet); err != nil {
+		return p, err
 	}
 	if r.DataPathPort != 0 {
 		p.DataPathPort = r.DataPathPort
