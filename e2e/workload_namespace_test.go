@@ -36,7 +36,7 @@ func (w engines) inContainer(h *lab.Host, container string, args []string) []str
 func TestDNSServerInContainer(t *testing.T) {
 	t.Parallel()
 	needDocker(t)
-	testenv.NeedTools(t, "dnsmasq")
+	testenv.NeedTools(t, "dnsmasq", "nft")
 	current, err := cluster.Bin()
 	if err != nil {
 		t.Fatal(err)
@@ -104,6 +104,9 @@ func TestDNSServerInContainer(t *testing.T) {
 	w.must(err)
 	defer func() { _ = server.Kill() }()
 	ask := strings.Join(in("pihole", probe.Args("ask", "-tcp", "-server", self.String())), " ")
+	w.awaitShell(a, ask+" pihole.heddle.internal | grep -F "+self.String())
+	w.sh(a, "ip netns exec pihole nft delete table inet heddle-names")
+	w.awaitShell(a, "ip netns exec pihole nft list table inet heddle-names")
 	w.awaitShell(a, ask+" pihole.heddle.internal | grep -F "+self.String())
 }
 

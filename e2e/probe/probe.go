@@ -39,6 +39,7 @@ var programs = map[string]func(args []string) error{
 	"flood":      flood,
 	"pour":       pour,
 	"driver":     driver,
+	"states":     states,
 }
 
 // Args is the command line of a probe: this program's path, Command, name and arguments. The

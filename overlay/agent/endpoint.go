@@ -48,7 +48,7 @@ func (e *endpoint) planned() plan.Endpoint {
 		ID: e.ID, Network: e.Network, MAC: e.MAC, IPs: e.IPs, Allow: e.Allow, Taken: e.Taken,
 		Namespace: e.Namespace, Make: e.Make, Host: e.Host, IfName: e.IfName, Handed: e.HostIfName,
 		Priority: e.Priority, Publish: e.Publish, Leaves: e.Leaving != 0, Tap: e.Tap,
-		Labels: e.Labels,
+		Labels: e.Labels, EngineRoutes: e.AddressesNotKept,
 	}
 }
 

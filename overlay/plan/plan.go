@@ -72,12 +72,14 @@ type Endpoint struct {
 	Taken  []overlay.Taken
 	Tap    overlay.Tap // of a virtual machine
 	Labels map[string]string
+
+	EngineRoutes bool // its container engine adds the default route
 }
 
 // NamespaceOwner owns a namespace that heddle makes for a workload: it serves all the
 // workload's endpoints, so that none of them can own it.
 func NamespaceOwner(workload string) datapath.Owner {
-	return datapath.Owner("workload/" + workload)
+	return datapath.Owner(datapath.WorkloadOwnerPrefix + workload)
 }
 
 // links wants what a network consists of by its driver. It says whether that takes frames of other

@@ -112,7 +112,7 @@ func leave(c *datapath.Config, n Network, e Endpoint, rank int) {
 			}
 			c.Routes = append(c.Routes, datapath.Route{
 				NS: e.Namespace, Link: e.IfName, Prefix: anywhere(ip), Via: s.Gateway,
-				Metric: routeMetric + rank, Owner: datapath.Owner(e.ID),
+				Metric: routeMetric + rank, Owner: datapath.Owner(e.ID), WithLink: e.EngineRoutes,
 			})
 		}
 	}
