@@ -138,7 +138,7 @@ func TestChangedComposeNetwork(t *testing.T) {
 
 func TestDockerOptions(t *testing.T) {
 	t.Parallel()
-	w := docked(t)
+	w := docked(t, "--userland-proxy=true")
 	m, a, b := w.Host(1), w.Host(2), w.Host(3)
 	w.sh(a, "docker network create -d heddle --ipam-driver heddle -o com.docker.network.bridge.name=br-app "+
 		"-o com.docker.network.enable_ipv6=false -o com.docker.network.container_iface_prefix=net four")
@@ -171,7 +171,8 @@ func TestDockerOptions(t *testing.T) {
 	w.sh(a, onBridge)
 
 	// Docker's bridge has the IPv4 route, and heddle the IPv6 one.
-	w.runs(a, "mixed", "dockers", "--network", "six", "-p", "8106:80")
+	w.runs(a, "mixed", "dockers", "-p", "8106:80")
+	w.docker(a, "network", "connect", "six", "mixed")
 	w.docker(a, "exec", "mixed", "httpd", "-h", "/etc")
 	for _, host := range []string{a.Addr().String(), "[" + a.Addr6().String() + "]"} {
 		w.awaitShell(m, "curl -sSf -m 5 http://"+host+":8106/hostname")

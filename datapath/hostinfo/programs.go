@@ -52,12 +52,16 @@ func socketsAt(p datapath.Port) (inodes []string) {
 }
 
 // Bound are the ports of the host at which programs wait for whoever comes. Any goroutine may call
-// it.
+// it. An IPv4 wildcard socket has the address 0.0.0.0. An IPv6 one, which may accept both families,
+// has the zero address.
 func (h *Host) Bound() (out []datapath.Port, err error) {
 	err = h.places.Do(datapath.NS{}, func() error {
 		for _, proto := range []string{"tcp", "udp", "sctp"} {
 			eachSocket(proto, func(s socket) bool {
 				if s.at.Port != 0 && s.waits {
+					if s.ipv4 && !s.at.At.IsValid() {
+						s.at.At = netip.IPv4Unspecified()
+					}
 					out = append(out, s.at)
 				}
 				// those that listen come first, and connections may be many
@@ -74,6 +78,7 @@ type socket struct {
 	at    datapath.Port
 	waits bool // for whoever comes: it listens, or is connected to nobody
 	inode string
+	ipv4  bool // an AF_INET socket of TCP or UDP
 }
 
 // waitingState is the state of sockets that wait (proc_net_tcp in the kernel's documentation). A
@@ -107,7 +112,7 @@ func inetSockets(proto string, r io.Reader, fn func(socket) bool) {
 			continue
 		}
 		at := datapath.Port{Proto: proto, Port: uint16(port), At: boundTo(addr)}
-		if !fn(socket{at, fields[state] == waitingState[proto], fields[inode]}) {
+		if !fn(socket{at, fields[state] == waitingState[proto], fields[inode], len(addr) == hex.EncodedLen(4)}) {
 			return
 		}
 	}
@@ -132,7 +137,7 @@ func sctpSockets(proto string, r io.Reader, fn func(socket) bool) {
 			}
 			if !fn(socket{
 				datapath.Port{Proto: proto, Port: uint16(number), At: a},
-				fields[state] == waitingState[proto], fields[inode],
+				fields[state] == waitingState[proto], fields[inode], false,
 			}) {
 				return
 			}

@@ -51,6 +51,7 @@ func (a *Agent) Keeps(wanted []overlay.Publish) (kept []overlay.KeptPort, err er
 	}
 	seen := map[overlay.ProtoPort]bool{}
 	for _, b := range bound {
+		b = ports.Widened(b)
 		at := overlay.ProtoPort{Proto: b.Proto, Port: b.Port}
 		if seen[at] || len(kept) == maxKept || !slices.ContainsFunc(wanted,
 			(overlay.Publish{Proto: b.Proto, Port: b.Port, Addr: b.At}).Clashes) {

@@ -2,6 +2,7 @@ package ports
 
 import (
 	"cmp"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -22,12 +23,22 @@ type sighting struct {
 	last   time.Time
 }
 
+// Widened returns a listener on 0.0.0.0 as one on all addresses. A service yields such a port in
+// both families, so that the host's name does not lead to two different servers.
+func Widened(p datapath.Port) datapath.Port {
+	if p.At.IsUnspecified() {
+		p.At = netip.Addr{}
+	}
+	return p
+}
+
 // Look takes in what is bound now, and says which ports count since, and which do no more. At the
 // first look all do.
 func (l Listening) Look(
 	now time.Time, bound []datapath.Port, first bool,
 ) (changed []datapath.Port) {
 	for _, p := range bound {
+		p = Widened(p)
 		s := l[p]
 		switch {
 		case s == nil:
