@@ -78,6 +78,11 @@ ip -n inner route add default via 172.31.9.1; ip -n inner route add default via 
 		t.Errorf("no rules for TCP without socket-level balancing:\n%s", rules)
 	}
 
+	w.ok(a, "network", "update", "net", "--label", "heddle.socket-balancing=false")
+	w.soon(30*time.Second, "the network's label reaches its workloads", func(ctx context.Context) error {
+		return b.Run(ctx, "sh", "-c", "ip netns exec web nft list ruleset | grep -F '. tcp . 8080'")
+	})
+
 	said := w.shell(b.Name(), "heddle attach typo --network net --service shpo 2>&1 && heddle status")
 	for _, want := range []string{`did you mean "shop"?`, `workload typo names service "shpo"`} {
 		if !strings.Contains(said, want) {
