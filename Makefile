@@ -69,7 +69,8 @@ test-extended: build setup-all reporter ## run what `make test` omits: third-par
 	$(MAKE) slow
 	$(MAKE) vm
 
-# -cpu 1: with several threads, timers in a testing/synctest bubble can crash the race detector.
+# -cpu 1: with several threads, timers in a testing/synctest bubble can crash the race detector
+# (https://go.dev/issue/78156).
 race: setup-all reporter ## run the unit tests, and the daemon in the core scenarios, with the race detector (root)
 	CGO_ENABLED=1 $(TEST) -race -short -cpu 1 -timeout 15m -skip $(THIRD_PARTY) $(PACKAGES)
 	CGO_ENABLED=1 $(BUILD) -race -o bin/race/heddle ./cmd/heddle

@@ -340,9 +340,14 @@ func (w *world) Unclaimed(_ string, ip netip.Addr) error {
 }
 func (w *world) LinkNames(datapath.NS) ([]string, error) { return w.links, nil }
 func (w *world) Err(datapath.Owner) error                { return nil }
-func (w *world) Bound() ([]datapath.Port, error)         { return w.bound, nil }
 func (w *world) Program(datapath.Port) string            { return "nginx (PID 7)" }
 func (w *world) Obstacles(bool, ...uint16) []string      { return w.obstacles }
+
+func (w *world) Bound() ([]datapath.Port, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.bound, nil
+}
 
 func (w *world) Load() (Saved, error) { w.mu.Lock(); defer w.mu.Unlock(); return w.saved, nil }
 func (w *world) Save(c Change) error {

@@ -5,9 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/netip"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -109,7 +111,7 @@ func TestLongTextsAreCut(t *testing.T) {
 }
 
 // logger writes lines without their time.
-func logger(j *journal.Journal, to *bytes.Buffer, level slog.Level) *slog.Logger {
+func logger(j *journal.Journal, to io.Writer, level slog.Level) *slog.Logger {
 	return slog.New(j.Handler(slog.NewTextHandler(to, &slog.HandlerOptions{
 		Level: level, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 			if a.Key == slog.TimeKey {
@@ -189,10 +191,18 @@ level=WARN msg="no answer; trying again" node=n1 repeated=39
 	})
 }
 
+// lineCounter counts the lines written to it, also by timers.
+type lineCounter struct{ atomic.Int64 }
+
+func (c *lineCounter) Write(b []byte) (int, error) {
+	c.Add(int64(bytes.Count(b, []byte("\n"))))
+	return len(b), nil
+}
+
 // Who knocks again and again, or from everywhere, fills neither the log nor the journal.
 func TestRefusalsAreCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var out bytes.Buffer
+		var out lineCounter
 		j := journal.New(journal.Kept)
 		log := logger(j, &out, slog.LevelInfo)
 		for i := range 3000 {
@@ -203,7 +213,7 @@ func TestRefusalsAreCounted(t *testing.T) {
 			journal.Refused(log, from, errors.New("EOF"))
 		}
 		got, _, _ := names(j, journal.Position{})
-		if lines := strings.Count(out.String(), "\n"); lines != 1025 || len(got) != lines {
+		if lines := int(out.Load()); lines != 1025 || len(got) != lines {
 			t.Errorf("%d lines and %d events, want 1025", lines, len(got))
 		}
 		time.Sleep(3 * time.Hour)
