@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"sync"
 	"sync/atomic"
@@ -200,6 +201,7 @@ func (h *histories) hear(ctx context.Context, node overlay.NodeID, entry uint64)
 	}
 	var revision uint64
 	if err == nil {
+		addUpdates(ctx, h.holders, node, end, &held)
 		revision, err = h.Client.Learn(ctx, api.Late{Node: node, Held: held})
 	}
 	if err != nil {
@@ -232,6 +234,10 @@ func (h *histories) Learn(ctx context.Context, l api.Late) (revision uint64, err
 	}
 	h.Log.Warn("a node was away when the last epoch ended; what it holds is taken over", "node",
 		l.Node, "learned", r.Learned, "updated", r.Updated, "lost", r.Lost)
+	c.Held.Networks = maps.Clone(c.Held.Networks)
+	for _, n := range h.state.View().Networks() { // they were needed only for the comparison
+		delete(c.Held.Networks, n.ID)
+	}
 	done, err := propose[state.NodeResult](ctx, h.consensus, "learn", c)
 	return done.Revision, err
 }

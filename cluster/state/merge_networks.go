@@ -10,7 +10,7 @@ import (
 
 // updateNetworks applies later changes to the networks that this state has.
 func (l *learning) updateNetworks() {
-	if !l.enabled || l.late != "" {
+	if !l.enabled {
 		return
 	}
 	l.reshaped = map[overlay.NetworkID]bool{}
@@ -28,7 +28,8 @@ func (l *learning) updateNetworks() {
 		}
 		w := l.witnesses[i]
 		claimed[id] = w.Networks[id].NetworkSpec
-		if l.edited[key{table: tNetwork, network: id}] {
+		// A network does not record its last change, so a late node's version may be the older one.
+		if l.late != "" || l.edited[key{table: tNetwork, network: id}] {
 			continue
 		}
 		if next, err := ipam.Update(old, l.networkUpdate(n.Network, w)); err == nil {

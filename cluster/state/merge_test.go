@@ -231,7 +231,8 @@ func TestLearnAdoptsServiceUpdates(t *testing.T) {
 	learn := Learn{nid("w1"), heldBy(live, "w1")[nid("w1")]}
 	learn.Held.Told = nil
 	r, _, err := backup.s.TryLearn(learn)
-	if err != nil || !strings.Contains(strings.Join(r.Reverted, "\n"), "node w1: labels=") {
+	all := strings.Join(r.Reverted, "\n")
+	if err != nil || !strings.Contains(all, "node w1: labels=") || !strings.Contains(all, `network red: name="green"`) {
 		t.Errorf("the result is %+v, %v", r, err)
 	}
 	backup.do(learn)
