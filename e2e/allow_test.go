@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // An address that several workloads are allowed goes to who took it over last, within a second, and a workload that
@@ -43,7 +44,7 @@ func TestAllowedAddresses(t *testing.T) {
 		}
 		begin := time.Now()
 		for _, ip := range shared {
-			w.soon(time.Second, ip+" goes to "+turn.name, func(context.Context) error {
+			w.soon(testenv.Timeout, ip+" goes to "+turn.name, func(context.Context) error {
 				said, err := w.fetches(c, "client", netip.AddrPortFrom(netip.MustParseAddr(ip), 80).String())
 				if err == nil && !strings.Contains(said, "from "+turn.name) {
 					err = fmt.Errorf("%s answers", strings.TrimSpace(said))

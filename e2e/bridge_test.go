@@ -8,10 +8,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A host in no cluster has networks of its own. What passes in them, between them and out of them is
@@ -72,7 +72,7 @@ func TestANodeAloneHasBridgeNetworks(t *testing.T) {
 	if err := h.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(5*time.Second, "the endpoints are as before", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the endpoints are as before", func(ctx context.Context) error {
 		if after, err := w.Do(ctx, h, "endpoint", "ls", "--format", "json"); err != nil || after != before {
 			return fmt.Errorf("they were %s and are %s, %w", before, after, err)
 		}
@@ -81,7 +81,7 @@ func TestANodeAloneHasBridgeNetworks(t *testing.T) {
 	works("after a restart")
 
 	w.inNetwork(h, "here", "ip link del br0")
-	w.soon(5*time.Second, "a bridge that was deleted is back", func(context.Context) error {
+	w.soon(testenv.Timeout, "a bridge that was deleted is back", func(context.Context) error {
 		return errors.Join(w.ping(h, "web", addrs(db)...), w.ping(h, "db", addrs(web)...))
 	})
 	if said, err := w.fetches(h, "web", outside.Addr().String()); err != nil {

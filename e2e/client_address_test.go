@@ -16,6 +16,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A backend on n1 sees the client's address, whichever node the client calls.
@@ -208,7 +209,7 @@ func (s site) callerIsRemoved() {
 	s.must(err)
 	defer conn.Close()
 	s.ok(m, "node", "rm", "--force", b.Name())
-	s.soon(10*time.Second, "one way back in each network", func(ctx context.Context) error {
+	s.soon(testenv.Timeout, "one way back in each network", func(ctx context.Context) error {
 		return m.Run(ctx, "sh", "-c", "for n in /run/netns/heddle-????????????; do [ $(nsenter --net=$n ip rule show pref 101 | wc -l) = 1 ] || exit; done")
 	})
 	if by, _, err := askOver(conn); err == nil {
@@ -259,7 +260,7 @@ func TestClientAddressOverAnUpgrade(t *testing.T) {
 	install(m, this)
 	install(a, this)
 	s.sees(true, s.calls(8080, m)...)
-	s.soon(10*time.Second, "the managers have feature level 9", func(ctx context.Context) error {
+	s.soon(testenv.Timeout, "the managers have feature level 9", func(ctx context.Context) error {
 		return m.Run(ctx, "sh", "-c", "test $(heddle status --format '{{.Level}}') -ge 9")
 	})
 	s.refused(m, 1, []string{"who may call", "waits for n3"}, "service", "update", "shop", "--allow-from", "192.0.2.0/24")

@@ -6,13 +6,13 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A container that runs gets a network, and has it with the same addresses each time that it runs,
@@ -34,7 +34,7 @@ func TestAContainerIsAttached(t *testing.T) {
 	first := w.endpoint(a, "job")
 	meets := func(after string) {
 		t.Helper()
-		w.soon(10*time.Second, "the container is attached after "+after, func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the container is attached after "+after, func(ctx context.Context) error {
 			c, err := e.Container(ctx, "job")
 			want := first
 			want.Namespace = fmt.Sprintf("/proc/%d/ns/net", c.State.Pid)
@@ -145,14 +145,14 @@ func TestAContainerOfPodmanIsAttached(t *testing.T) {
 	}
 	do("run", "-d", "--name", "job", "--network", "none", "--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024", "--rootfs", "/run/podman/root", "sleep", "1000")
 	t.Cleanup(func() { _ = a.Run(context.Background(), podman("rm", "-f", "-t", "0", "job")...) })
-	w.soon(5*time.Second, "the container is attached", func(ctx context.Context) error { // once the service listens
+	w.soon(testenv.Timeout, "the container is attached", func(ctx context.Context) error { // once the service listens
 		_, err := w.Do(ctx, a, "attach", "--container", "job", "--network", "net")
 		return err
 	})
 	first := w.endpoint(a, "job")
 	w.reaches(m, "far", first)
 	do("restart", "-t", "0", "job")
-	w.soon(5*time.Second, "it is attached again", func(context.Context) error {
+	w.soon(testenv.Timeout, "it is attached again", func(context.Context) error {
 		if is := w.endpoint(a, "job"); is.State != "ready" || is.Namespace == first.Namespace || is.IPv4 != first.IPv4 || is.IPv6 != first.IPv6 {
 			return fmt.Errorf("it is %+v, and was %+v", is, first)
 		}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // smallDisk starts a host's daemon again on a disk of its own of 16 MiB. full fills it, and free
@@ -68,7 +69,7 @@ func TestAWorkersDiskIsFull(t *testing.T) {
 	if err := w.SetMTU(b, 1400); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(5*time.Second, "others know of it what it could not write", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "others know of it what it could not write", func(ctx context.Context) error {
 		out, err := a.Output(ctx, in("a", []string{"cat", "/sys/class/net/eth0/mtu"})...)
 		if err == nil && strings.TrimSpace(out) != "1350" {
 			err = fmt.Errorf("the MTU is %s, want 1350", strings.TrimSpace(out))
@@ -114,14 +115,14 @@ func TestAManagersDiskIsFull(t *testing.T) {
 	if out := w.ok(m, "status"); !strings.Contains(out, "no space left") {
 		t.Errorf("status does not say why: %s", out)
 	}
-	w.soon(5*time.Second, "a write without it, asked there", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a write without it, asked there", func(ctx context.Context) error {
 		_, err := w.Do(ctx, m, "network", "create", "after")
 		return err
 	})
 	created["after"] = true
 	done()
 	free()
-	w.soon(10*time.Second, "it is a manager again, and has all that was accepted", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "it is a manager again, and has all that was accepted", func(ctx context.Context) error {
 		out, err := w.Do(ctx, m, "network", "ls", "--stale", "--format", "{{.Name}}")
 		for name := range created {
 			if err == nil && !strings.Contains(out+"\n", name+"\n") {
@@ -137,7 +138,7 @@ func TestAManagersDiskIsFull(t *testing.T) {
 // manages waits until a host's status has nothing against its being a manager.
 func (w world) manages(m *lab.Host) {
 	w.t.Helper()
-	w.soon(15*time.Second, m.Name()+" runs its manager again", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, m.Name()+" runs its manager again", func(ctx context.Context) error {
 		out, err := w.Do(ctx, m, "status")
 		if err == nil && strings.Contains(out, "should be one") {
 			err = errors.New(out)
@@ -166,7 +167,7 @@ func TestTheOnlyManagersDiskIsFull(t *testing.T) {
 		return err
 	})
 	free()
-	w.soon(10*time.Second, "a write, with room again", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a write, with room again", func(ctx context.Context) error {
 		_, err := w.Do(ctx, m, "network", "create", "after")
 		return err
 	})

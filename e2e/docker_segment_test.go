@@ -9,11 +9,11 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // Containers of a macvlan network that was made in Docker are machines on the host's segment. What heddle
@@ -40,7 +40,7 @@ func TestContainersAreOnTheHostsSegment(t *testing.T) {
 	}
 	works := func(when string) {
 		t.Helper()
-		w.soon(5*time.Second, when+" all reach each other", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, when+" all reach each other", func(ctx context.Context) error {
 			return errors.Join(
 				outside.Run(ctx, "ping", "-c", "1", "-W", "1", web.String()),
 				errOf(d.on[h].Do(ctx, "exec", "web", "ping", "-c", "1", "-W", "1", "db")),
@@ -91,7 +91,7 @@ func TestContainersAreOnTheHostsSegment(t *testing.T) {
 	}
 	d.docker(h, "rm", "-f", "web", "db")
 	d.docker(h, "network", "rm", "lan")
-	w.soon(5*time.Second, "nothing is left behind", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "nothing is left behind", func(ctx context.Context) error {
 		links, err := h.Output(ctx, "ip", "-o", "link", "show", "type", "macvlan")
 		if err == nil && links != "" || w.ok(h, "endpoint", "ls", "-q") != "" {
 			err = fmt.Errorf("there is still %s", links)
@@ -100,13 +100,13 @@ func TestContainersAreOnTheHostsSegment(t *testing.T) {
 	})
 
 	w.lan(h, "ours") // one that was made here is there, too
-	w.soon(5*time.Second, "Docker has the network", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "Docker has the network", func(ctx context.Context) error {
 		return errOf(d.on[h].Do(ctx, "network", "inspect", "ours"))
 	})
 	d.docker(h, "run", "--rm", "--network", "ours", dockerd.Busybox, "ping", "-c", "1", "-W", "1", outside.Addr().String())
 
 	w.ok(h, "network", "create", "whole", "-d", "macvlan", "-o", "parent=eth0", "--subnet", "192.168.77.0/29") // the hosts have .1 and .2 there
-	w.soon(5*time.Second, "Docker has the whole segment's network", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "Docker has the whole segment's network", func(ctx context.Context) error {
 		return errOf(d.on[h].Do(ctx, "network", "inspect", "whole"))
 	})
 	if ip := strings.TrimSpace(d.docker(h, "run", "--rm", "--network", "whole", dockerd.Busybox, "hostname", "-i")); ip != "192.168.77.3" {

@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // examine runs heddle doctor on a host, and checks that its exit code is as its findings are.
@@ -62,7 +63,7 @@ func (w world) inOrderWithin(d time.Duration, h *lab.Host, when string) {
 // finds is the finding of a name that says a word, once there is one.
 func (w world) finds(h *lab.Host, name, verdict, word string) (found cluster.Finding) {
 	w.t.Helper()
-	w.soon(8*time.Second, h.Name()+" finds "+name, func(context.Context) error {
+	w.soon(testenv.Timeout, h.Name()+" finds "+name, func(context.Context) error {
 		d := w.examine(h)
 		i := slices.IndexFunc(d.Findings, func(f cluster.Finding) bool {
 			return f.Name == name && f.Verdict == verdict && strings.Contains(f.Found, word)
@@ -224,7 +225,7 @@ func TestDoctorNamesFaults(t *testing.T) {
 		var each sync.WaitGroup
 		for _, f := range faults {
 			each.Go(func() {
-				w.soon(8*time.Second, f.name+" "+when, func(ctx context.Context) error {
+				w.soon(testenv.Timeout, f.name+" "+when, func(ctx context.Context) error {
 					if err := f.host.Run(ctx, "sh", "-c", f.works); (err == nil) != works {
 						return fmt.Errorf("`%s`: %v", f.works, err)
 					}
@@ -241,7 +242,7 @@ func TestDoctorNamesFaults(t *testing.T) {
 	all("is there", false)
 	mend := map[string]string{}
 	for _, h := range []*lab.Host{a, b} {
-		w.soon(10*time.Second, "all is named on "+h.Name(), func(context.Context) (err error) {
+		w.soon(testenv.Timeout, "all is named on "+h.Name(), func(context.Context) (err error) {
 			d := w.examine(h)
 			for _, f := range faults {
 				i := slices.IndexFunc(d.Findings, func(is cluster.Finding) bool { return is.Name == f.finding && strings.Contains(is.Found, f.says) })

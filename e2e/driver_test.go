@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A driver that heddle does not know is a Docker plugin's: a program of its own that makes interfaces,
@@ -49,7 +50,7 @@ func TestAnotherProgramsDriver(t *testing.T) {
 		t.Errorf("after a restart the driver is asked for %v", after[len(before):])
 	}
 	w.sh(h, "ip -n web link del tst0")
-	w.soon(5*time.Second, "an interface that was deleted is back", func(context.Context) error { return w.ping(h, "web", addrs(db)...) })
+	w.soon(testenv.Timeout, "an interface that was deleted is back", func(context.Context) error { return w.ping(h, "web", addrs(db)...) })
 
 	w.ok(h, "network", "create", "odd", "-d", "tester", "--subnet", "10.73.0.0/24", "-o", "refuse=Join")
 	before = p.calls()

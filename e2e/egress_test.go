@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // serve runs a web server on a host itself, outside of all overlays.
@@ -112,7 +113,7 @@ func TestWorkloadsReachTheOutside(t *testing.T) {
 	w.ok(a, "detach", "alone")
 	w.ok(a, "network", "rm", "net")
 	w.ok(a, "network", "rm", "closed")
-	w.soon(3*time.Second, "nothing left of the networks", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "nothing left of the networks", func(ctx context.Context) error {
 		left, err := a.Output(ctx, "sh", "-c", "ip -br link | grep hd- ; nft list tables; cat /proc/sys/net/ipv4/conf/eth0/forwarding /proc/sys/net/ipv6/conf/all/forwarding")
 		if err == nil && left != "0\n0\n" {
 			err = fmt.Errorf("there is %q", left)
@@ -137,7 +138,7 @@ func TestBesideDocker(t *testing.T) {
 				w.attach(a, "web", "net")
 				w.docker(a)
 			}
-			w.soon(5*time.Second, "egress", func(context.Context) error {
+			w.soon(testenv.Timeout, "egress", func(context.Context) error {
 				_, err := w.fetches(a, "web", server.Addr().String())
 				return err
 			})
@@ -152,7 +153,7 @@ func TestBesideDocker(t *testing.T) {
 			w.ok(a, "detach", "second")
 			w.ok(a, "detach", "web")
 			w.ok(a, "network", "rm", "net")
-			w.soon(5*time.Second, "nothing of heddle's in Docker's chain", func(ctx context.Context) error {
+			w.soon(testenv.Timeout, "nothing of heddle's in Docker's chain", func(ctx context.Context) error {
 				out, err := a.Output(ctx, "iptables-nft", "-S")
 				if err == nil && strings.Contains(out, "hd-") {
 					err = errors.New(out)
@@ -177,7 +178,7 @@ func (w world) docker(h *lab.Host) {
 		defer cancel()
 		_ = p.Wait(ctx)
 	})
-	w.soon(15*time.Second, "dockerd", func(ctx context.Context) error { return h.Run(ctx, "docker", "version") })
+	w.soon(testenv.Timeout, "dockerd", func(ctx context.Context) error { return h.Run(ctx, "docker", "version") })
 }
 
 // Other people's firewalls: attach names the chain that forbids egress or reach, and what to

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // sealed is a cluster with an encrypted network, a on the first worker and b on the second.
@@ -46,7 +47,7 @@ func TestKeysAreReplacedUnderTraffic(t *testing.T) {
 	done()
 	done6()
 	// A node is done when it has a new key; its peers hear of that after.
-	w.soon(time.Second, "no old key is in use", func(context.Context) error {
+	w.soon(testenv.Timeout, "no old key is in use", func(context.Context) error {
 		for _, k := range strings.Fields(w.keys(a) + w.keys(b)) {
 			if strings.Contains(keys, k) {
 				return fmt.Errorf("key %s is", k)
@@ -81,7 +82,7 @@ func TestARemovedNodeIsNoPeer(t *testing.T) {
 	}
 	w.ok(w.Host(1), "node", "rm", "--force", b.Name())
 	for _, h := range []*lab.Host{a, c} {
-		w.soon(10*time.Second, "the removed node is no peer on "+h.Name(), func(context.Context) error {
+		w.soon(testenv.Timeout, "the removed node is no peer on "+h.Name(), func(context.Context) error {
 			if n := len(strings.Fields(w.keys(h))); n != 2 {
 				return fmt.Errorf("%d peers", n)
 			}

@@ -7,17 +7,17 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // is waits for the state of a workload on its own node.
 func (w world) is(h *lab.Host, name, state string) {
 	w.t.Helper()
-	w.soon(5*time.Second, name+" is "+state, func(context.Context) error {
+	w.soon(testenv.Timeout, name+" is "+state, func(context.Context) error {
 		if e := w.endpoint(h, name); e.State != state {
 			return fmt.Errorf("it is %q", e.State)
 		}
@@ -40,7 +40,7 @@ func TestANamespaceIsLost(t *testing.T) {
 	for _, loss := range []string{"ip netns del lost-x && ip netns add lost-x", "ip netns del lost-x"} {
 		w.sh(b, loss)
 		w.is(b, "x", "lost")
-		w.soon(time.Second, "forgotten", func(ctx context.Context) error { return w.holds(ctx, a, x.MAC, false) })
+		w.soon(testenv.Timeout, "forgotten", func(ctx context.Context) error { return w.holds(ctx, a, x.MAC, false) })
 		if out := w.ok(b, "status"); !strings.Contains(out, "heddle detach x") {
 			t.Errorf("status does not say what to do: %s", out)
 		}
@@ -79,7 +79,7 @@ func TestSeveralNetworks(t *testing.T) {
 	})
 	via := func(want string) {
 		t.Helper()
-		w.soon(time.Second, "the default route", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the default route", func(ctx context.Context) error {
 			out, err := a.Output(ctx, in("web", strings.Fields("ip route get 203.0.113.7"))...)
 			if err == nil && !strings.Contains(out, "dev "+want+" ") {
 				err = fmt.Errorf("it is not through %s: %s", want, out)
@@ -184,7 +184,7 @@ func TestAHostReboots(t *testing.T) {
 	if e := w.endpoint(b, "made"); e.IPv4 != made.IPv4 || e.MAC != made.MAC {
 		t.Errorf("made had %s %s and has %s %s", made.IPv4, made.MAC, e.IPv4, e.MAC)
 	}
-	w.soon(5*time.Second, "made answers", func(context.Context) error { return w.ping(a, "peer", made.IPv4.Addr()) })
+	w.soon(testenv.Timeout, "made answers", func(context.Context) error { return w.ping(a, "peer", made.IPv4.Addr()) })
 	w.reaches(a, "peer", made)
 	again := w.attach(b, "given", net, "--netns", "given")
 	if again.IPv4 != given.IPv4 {

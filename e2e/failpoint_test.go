@@ -21,6 +21,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // way leads a cluster to steps, one after the other, in the cluster as the ways before have left it.
@@ -173,7 +174,7 @@ func (w *walk) end(name string, way way) {
 	}
 	over := make(chan struct{})
 	go func() { defer close(over); way.to(w) }()
-	w.soon(15*time.Second, "the step "+name, func(context.Context) error {
+	w.soon(testenv.Timeout, "the step "+name, func(context.Context) error {
 		for _, h := range w.hosts {
 			if w.reached(h) {
 				w.over.Store(true)
@@ -285,7 +286,7 @@ func (w *walk) again(h *lab.Host) {
 // promote makes a worker of the second host, then a manager again.
 func (w *walk) promote() {
 	for _, to := range []struct{ do, role string }{{"demote", "worker"}, {"promote", "manager"}} {
-		w.soon(15*time.Second, to.do, func(ctx context.Context) error {
+		w.soon(testenv.Timeout, to.do, func(ctx context.Context) error {
 			if _, err := w.Do(ctx, w.Host(1), "node", to.do, "n2"); err != nil {
 				return err
 			}
@@ -302,7 +303,7 @@ func (w *walk) promote() {
 
 // votes waits until a manager has its vote.
 func (w *walk) votes(name string) {
-	w.soon(15*time.Second, name+" votes", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, name+" votes", func(ctx context.Context) error {
 		var rows []cluster.Node
 		err := w.JSON(ctx, w.Host(1), &rows, "node", "inspect", name)
 		if err == nil && rows[0].ManagerStatus != "Leader" && rows[0].ManagerStatus != "Reachable" {
@@ -360,7 +361,7 @@ func (w *walk) forget() {
 	}
 	w.sh(h, "truncate -s 5000 /var/lib/heddle/raft/raft.db")
 	_ = h.StartDaemon() // which may end amid that
-	w.soon(15*time.Second, "the step, and a manager again", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the step, and a manager again", func(ctx context.Context) error {
 		var st cluster.Status
 		err := cluster.Daemon(h).Get(ctx, "/v1/status", &st)
 		if said := strings.Join(st.Problems, "\n"); err == nil && (!w.passed() || strings.Contains(said, "should be one")) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A node goes from each path to the others under traffic, and says where it is.
@@ -35,7 +36,7 @@ func TestTheFastPath(t *testing.T) {
 	port := "ep-" + db.ID[:12]
 	is := func(stage, why string) {
 		t.Helper()
-		w.soon(5*time.Second, "node inspect", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "node inspect", func(ctx context.Context) error {
 			said, err := w.Do(ctx, a, "node", "inspect", b.Name(), "--format", "{{.FastPath}}")
 			if !strings.HasPrefix(said, stage) || !strings.Contains(said, why) {
 				return fmt.Errorf("it says %q (%v), want %s, %s", said, err, stage, why)

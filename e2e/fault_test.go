@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestTheLeaderIsKilled(t *testing.T) {
@@ -37,7 +38,7 @@ func TestTheLeaderIsKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 		killed := time.Now()
-		w.soon(3*time.Second, "the next write", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the next write", func(ctx context.Context) error {
 			_, err := w.Do(ctx, a, "network", "create", fmt.Sprintf("after-%d", round))
 			return err
 		})
@@ -50,7 +51,7 @@ func TestTheLeaderIsKilled(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.role(a, leader.Name(), "manager")
-		w.soon(10*time.Second, "the old leader follows", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the old leader follows", func(ctx context.Context) error {
 			out, err := w.Do(ctx, leader, "network", "ls", "--format", "{{.Name}}")
 			if err == nil && !strings.Contains(out, fmt.Sprintf("after-%d", round)) {
 				err = fmt.Errorf("it lists %q", out)
@@ -91,7 +92,7 @@ func TestAllManagersAreGone(t *testing.T) {
 	if err := errors.Join(b.KillDaemon(), a.KillDaemon(), a.StartDaemon()); err != nil { // nobody tells a what b hosts
 		t.Fatal(err)
 	}
-	w.soon(5*time.Second, "a takes b for dead", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a takes b for dead", func(ctx context.Context) error {
 		out, err := w.Do(ctx, a, "status")
 		if err == nil && !regexp.MustCompile(b.Name()+" .* dead").MatchString(out) {
 			err = fmt.Errorf("status says %s", out)
@@ -108,7 +109,7 @@ func TestAllManagersAreGone(t *testing.T) {
 	if err := w.Host(1).StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(10*time.Second, "a write after the manager's return", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a write after the manager's return", func(ctx context.Context) error {
 		_, err := w.Do(ctx, a, "network", "create", "other")
 		return err
 	})
@@ -147,7 +148,7 @@ func TestTheDaemonIsKilledInTheMiddleOfAnAttach(t *testing.T) {
 		if err := b.StartDaemon(); err != nil {
 			t.Fatal(err)
 		}
-		w.soon(5*time.Second, name+" is whole or gone", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, name+" is whole or gone", func(ctx context.Context) error {
 			e := w.endpoint(b, name)
 			if e.Name == "" {
 				if _, err := os.Stat(b.Path("/run/netns/" + name)); err == nil {
@@ -198,7 +199,7 @@ func TestAWorkerIsCutOffAndComesBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		healed := time.Now()
-		w.soon(time.Second, "both sides know of both", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "both sides know of both", func(ctx context.Context) error {
 			return errors.Join(w.holds(ctx, b, newA.MAC, true), w.holds(ctx, a, newB.MAC, true), w.holds(ctx, b, gone.MAC, false))
 		})
 		t.Logf("both sides know of both %s after the healing", time.Since(healed).Round(time.Millisecond))
@@ -228,7 +229,7 @@ func (w world) mourns(h *lab.Host, node string) {
 // suspends waits until a host has suspended the names and addresses of another, or has not.
 func (w world) suspends(h *lab.Host, node string, want bool) {
 	w.t.Helper()
-	w.soon(3*time.Second, fmt.Sprintf("%s suspends %s: %v", h.Name(), node, want), func(ctx context.Context) error {
+	w.soon(testenv.Timeout, fmt.Sprintf("%s suspends %s: %v", h.Name(), node, want), func(ctx context.Context) error {
 		var s cluster.Status
 		if err := w.JSON(ctx, h, &s, "status", "--format", "json"); err != nil {
 			return err
@@ -305,7 +306,7 @@ func TestNodesEndEqual(t *testing.T) {
 		}
 		return errors.Join(errs...)
 	})
-	w.soon(5*time.Second, "all know the MTU of n4", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "all know the MTU of n4", func(ctx context.Context) error {
 		out, err := a.Output(ctx, in("keep-n2", []string{"cat", "/sys/class/net/eth0/mtu"})...)
 		if err == nil && strings.TrimSpace(out) != "1350" {
 			err = fmt.Errorf("it is %s on n2, want 1350", strings.TrimSpace(out))
@@ -332,7 +333,7 @@ func TestAttachWorksWithPacketLoss(t *testing.T) {
 	if err := w.Heal(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(5*time.Second, "the workload attached under loss is reached", func(context.Context) error {
+	w.soon(testenv.Timeout, "the workload attached under loss is reached", func(context.Context) error {
 		return w.ping(a, "a", late.IPv4.Addr())
 	})
 }
@@ -362,7 +363,7 @@ func TestTheKernelIsRepaired(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		w.soon(time.Second, "repaired "+net, func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "repaired "+net, func(ctx context.Context) error {
 			out, err := b.Output(ctx, in(n[0].Namespace, []string{"sh", "-c", "bridge fdb show dev " + n[0].Device + "; ip neigh show nud permanent"})...)
 			if err == nil && strings.Count(out, onA.MAC) != 4 {
 				return fmt.Errorf("%s", out)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // floated is a cluster of three managers that may hold two floating addresses, a worker with the
@@ -83,7 +84,7 @@ func (f floated) mac(h *lab.Host) string { return f.stdout(h, "cat /sys/class/ne
 // holder waits until the client's neighbour table leads an address to a manager, but not to one.
 func (f floated) holder(a netip.Addr, but *lab.Host) (is *lab.Host) {
 	f.t.Helper()
-	f.must(eventually(f.t.Context(), 10*time.Second, func(context.Context) error {
+	f.must(eventually(f.t.Context(), testenv.Timeout, func(context.Context) error {
 		entry := f.stdout(f.client, "ip neigh show "+a.String())
 		for _, is = range f.Managers() {
 			if is != but && strings.Contains(entry, f.mac(is)) {
@@ -116,14 +117,14 @@ func (f floated) answerers(a netip.Addr) (names []string) {
 func (f floated) served() {
 	for _, a := range floatingIPs {
 		for _, proto := range []string{"tcp", "udp"} {
-			f.soon(10*time.Second, proto+" to "+a.String(), func(context.Context) error {
+			f.soon(testenv.Timeout, proto+" to "+a.String(), func(context.Context) error {
 				if got := f.greets(f.client, onHost, a, "-n", "1", "-proto", proto); got.By["web1"] != 1 {
 					return fmt.Errorf("%+v", got)
 				}
 				return nil
 			})
 		}
-		f.soon(10*time.Second, "the list", func(ctx context.Context) error {
+		f.soon(testenv.Timeout, "the list", func(ctx context.Context) error {
 			got, err := f.Do(ctx, f.Host(1), "address", "ls", "-f", "address="+a.String(), "--format", "{{.Node}} {{len .Standby}}")
 			if want := f.holder(a, nil).Name() + " 2"; got != want {
 				return fmt.Errorf("%q, %v; want %q", got, err, want)
@@ -279,7 +280,7 @@ func (f floated) removal() {
 
 func (f floated) hasNone(hosts ...*lab.Host) {
 	for _, h := range hosts {
-		f.soon(5*time.Second, h.Name(), func(context.Context) error {
+		f.soon(testenv.Timeout, h.Name(), func(context.Context) error {
 			if has := f.stdout(h, "nft list tables; ip addr show lo"); strings.Contains(has, "floating") || strings.Contains(has, "deprecated") {
 				return fmt.Errorf("it has %s", has)
 			}

@@ -10,11 +10,11 @@ import (
 	"maps"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // What a workload forges is dropped and counted by kind on its own node; what it sends honestly is
@@ -36,7 +36,7 @@ func TestForgingWorkload(t *testing.T) {
 	}
 	everybody()
 	w.sh(a, "ip -n forger link set eth0 down && ip -n forger addr del "+forger.IPv6.String()+" dev eth0 2>/dev/null; ip -n forger link set eth0 up")
-	w.soon(5*time.Second, "repaired", func(context.Context) (err error) {
+	w.soon(testenv.Timeout, "repaired", func(context.Context) (err error) {
 		for _, ip := range addrs(forger) {
 			err = errors.Join(err, w.ping(b, "far", ip))
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // guests is a cluster with the network app, the workload client on its manager, and the virtual machine vm1
@@ -90,7 +91,7 @@ func (g guests) hasItsPlace() {
 	if got := g.lease(g.a, "eth0"); got != want {
 		g.t.Errorf("DHCP says %q, want %q", got, want)
 	}
-	g.soon(10*time.Second, "a router is advertised", func(ctx context.Context) error {
+	g.soon(testenv.Timeout, "a router is advertised", func(ctx context.Context) error {
 		return g.a.Run(ctx, "sh", "-c", "ip -n guest -6 route | grep 'default via fe80::'")
 	})
 	g.reaches(g.m, "client", g.vm)
@@ -254,7 +255,7 @@ func (g guests) isRepaired() {
 		"ip link set tap0 down", "ip link del heddlev" + g.vm.ID[:8], "tc qdisc del dev tap0 clsact; ip link set tap0 mtu 1300",
 	} {
 		g.sh(g.a, damage)
-		g.soon(10*time.Second, damage, func(context.Context) error { return g.ping(g.m, "client", g.vm.IPv4.Addr()) })
+		g.soon(testenv.Timeout, damage, func(context.Context) error { return g.ping(g.m, "client", g.vm.IPv4.Addr()) })
 	}
 	g.lease(g.a, "eth0")
 	end := g.stream(g.m, "client", g.vm.IPv4.Addr())
@@ -290,7 +291,7 @@ func (g guests) moves() {
 	g.startAll(g.a)
 	g.isBack(g.a)
 	g.sh(g.a, "ip netns add guest")
-	g.soon(10*time.Second, "the tap is back", func(ctx context.Context) error { return g.a.Run(ctx, "ip", "link", "show", "tap0") })
+	g.soon(testenv.Timeout, "the tap is back", func(ctx context.Context) error { return g.a.Run(ctx, "ip", "link", "show", "tap0") })
 	g.boot(g.a, e, "eth0")
 	g.reaches(g.m, "client", e)
 }
@@ -315,7 +316,7 @@ func TestTapsLeaveNothing(t *testing.T) {
 		w.ok(h, "attach", "vm1", "--network", net, "--tap", "tap0")
 		w.ok(h, "detach", "vm1")
 	}
-	w.soon(5*time.Second, "all is as before", func(context.Context) error {
+	w.soon(testenv.Timeout, "all is as before", func(context.Context) error {
 		if after := count(); !maps.Equal(after, before) {
 			return fmt.Errorf("%v has become %v", before, after)
 		}

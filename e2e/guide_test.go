@@ -10,12 +10,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/guide"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 var updateGuide = flag.Bool("update-guide", false, "write what the guide's commands print into its pages")
@@ -91,7 +91,7 @@ func (w world) shell(host, line string) string {
 // shell asks Docker for nothing before it has the networks that heddle has: readers type slower than that.
 func (w engines) shell(host, line string) string {
 	if h := w.called(host); strings.HasPrefix(line, "docker ") {
-		w.soon(5*time.Second, "Docker on "+host+" has heddle's networks", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "Docker on "+host+" has heddle's networks", func(ctx context.Context) error {
 			// Each time anew: one that Docker has made gets its name in heddle a moment later.
 			names, err := w.Do(ctx, h, "network", "ls", "--format", "{{.Name}}")
 			if err != nil {

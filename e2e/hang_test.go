@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // The leader's daemon stands still: its connections stay open, and nothing answers. The first write
@@ -49,7 +50,7 @@ func TestTheLeaderHangs(t *testing.T) {
 		if err := leader.ContinueDaemon(); err != nil {
 			t.Fatal(err)
 		}
-		w.soon(10*time.Second, "the old leader follows", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the old leader follows", func(ctx context.Context) error {
 			_, err := w.Do(ctx, leader, "network", "inspect", fmt.Sprintf("after-%d-%s", round, w.Host(5).Name()))
 			return err
 		})

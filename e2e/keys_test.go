@@ -13,6 +13,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // key is one of the cluster's, as a manager or a node's status tells it.
@@ -52,7 +53,7 @@ func TestAllKeysAreReplaced(t *testing.T) {
 		_, err := w.Do(t.Context(), others[0], "ca", "rotate")
 		rotated <- err
 	}()
-	w.soon(10*time.Second, "the new CA waits for "+off.Name(), func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the new CA waits for "+off.Name(), func(ctx context.Context) error {
 		var keys []key
 		err := cluster.Daemon(others[1]).Get(ctx, "/v1/cluster/keys", &keys)
 		if err == nil && !slices.ContainsFunc(keys, func(k key) bool {
@@ -75,7 +76,7 @@ func TestAllKeysAreReplaced(t *testing.T) {
 	if _, err := cluster.Daemon(others[0]).Call(t.Context(), "POST", "/v1/cluster/keys", change); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(10*time.Second, "the signing key and the gossip key are new", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the signing key and the gossip key are new", func(ctx context.Context) error {
 		return w.replaced(ctx, others[1])
 	})
 	t.Logf("the other keys are new after %v", time.Since(begun).Round(time.Millisecond))
@@ -84,14 +85,14 @@ func TestAllKeysAreReplaced(t *testing.T) {
 	if err := errors.Join(b.KillDaemon(), b.StartDaemon(), leader.StartDaemon(), off.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(10*time.Second, "who was off hears of what came meanwhile", func(context.Context) error {
+	w.soon(testenv.Timeout, "who was off hears of what came meanwhile", func(context.Context) error {
 		return w.ping(off, "old", later.IPv4.Addr())
 	})
 	w.reaches(a, "a", w.attach(off, "back", "net"))
 	stop()
 	done()
 	for _, h := range w.Hosts() {
-		w.soon(10*time.Second, h.Name()+" knows the new keys", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, h.Name()+" knows the new keys", func(ctx context.Context) error {
 			var s struct{ Keys []key }
 			err := w.JSON(ctx, h, &s, "status", "--format", "json")
 			if err == nil && (len(s.Keys) != 3 || slices.ContainsFunc(s.Keys, func(k key) bool {

@@ -148,7 +148,7 @@ func TestConnectionsHaveAGrace(t *testing.T) {
 		name := fmt.Sprint("web", i)
 		e := w.attach(on, name, net, "--service", "shop")
 		w.run(on, name, "iperf3", "-s", "-1")
-		w.soon(5*time.Second, "iperf3 listens", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "iperf3 listens", func(ctx context.Context) error {
 			return on.Run(ctx, in(name, []string{"sh", "-c", "ss -Hltn | grep -q :5201"})...)
 		})
 		seconds := "2"
@@ -156,7 +156,7 @@ func TestConnectionsHaveAGrace(t *testing.T) {
 			seconds = "60" // longer than any grace period
 		}
 		flow := w.run(from, "at-n5", "iperf3", "-c", e.IPv4.Addr().String(), "-t", seconds, "-b", "1M")
-		w.soon(5*time.Second, "iperf3 is connected", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "iperf3 is connected", func(ctx context.Context) error {
 			return on.Run(ctx, in(name, []string{"sh", "-c", "ss -Htn state established | grep -q :5201"})...)
 		})
 		begin := time.Now()
@@ -191,7 +191,7 @@ func TestConnectionsHaveAGrace(t *testing.T) {
 			t.Errorf("%s: the connection was cut after %s: %v", tc.name, time.Since(begin), err)
 		}
 		ended := time.Now()
-		w.soon(5*time.Second, tc.name+": it goes", func(context.Context) error {
+		w.soon(testenv.Timeout, tc.name+": it goes", func(context.Context) error {
 			if e := w.endpoint(on, name); e.Name != "" {
 				return fmt.Errorf("%+v", e)
 			}
@@ -215,7 +215,7 @@ func TestADrainedNodeTakesNothingNew(t *testing.T) {
 	w.t.Cleanup(func() {
 		_, _ = w.Do(context.Background(), w.Host(1), "node", "update", "--availability", "active", "n5")
 	})
-	w.soon(2*time.Second, "it has heard that", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "it has heard that", func(ctx context.Context) error {
 		if _, err := w.Do(ctx, h, "attach", "new", "--network", net); err == nil {
 			_, _ = w.Do(ctx, h, "detach", "new")
 			return fmt.Errorf("it attaches")
@@ -225,7 +225,7 @@ func TestADrainedNodeTakesNothingNew(t *testing.T) {
 	w.refused(h, 1, []string{"n5", "drain", "--availability active"}, "attach", "new", "--network", net)
 	w.reaches(w.Host(4), "at-n4", w.endpoint(h, "at-n5"))
 	w.ok(w.Host(1), "node", "update", "--availability", "active", "n5")
-	w.soon(2*time.Second, "it attaches again", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "it attaches again", func(ctx context.Context) error {
 		_, err := w.Do(ctx, h, "attach", "new", "--network", net)
 		return err
 	})

@@ -9,10 +9,10 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // Where the cluster wants it, a manager's disk is encrypted, and after a restart the manager waits for the
@@ -33,7 +33,7 @@ func TestManagersAreLocked(t *testing.T) {
 	w.attach(a, "a", "a-network-of-secret-name")
 	done := w.stream(a, "a", e.IPv4.Addr())
 	for _, h := range w.Hosts() {
-		w.soon(10*time.Second, h.Name()+"'s disk is encrypted", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, h.Name()+"'s disk is encrypted", func(ctx context.Context) error {
 			out, _ := h.Output(ctx, "grep", "-rlaE", "a-network-of-secret-name|caKey", stateDir+"/raft", stateDir+"/identity.json")
 			identity, err := os.ReadFile(h.Path(stateDir + "/identity.json"))
 			if err == nil && (out != "" || !strings.Contains(string(identity), "sealed")) {
@@ -59,7 +59,7 @@ func TestManagersAreLocked(t *testing.T) {
 	if err := unlock(b, key); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(10*time.Second, "it is a manager again", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "it is a manager again", func(ctx context.Context) error {
 		out, err := w.Do(ctx, b, "network", "ls", "--format", "{{.Name}}")
 		if err == nil && !strings.Contains(out, "meanwhile") {
 			err = errors.New(out)
@@ -73,7 +73,7 @@ func TestManagersAreLocked(t *testing.T) {
 		t.Errorf("the new key is %s", next)
 	}
 	w.ok(a, "update", "--autolock=false")
-	w.soon(10*time.Second, "a disk that is open again", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a disk that is open again", func(ctx context.Context) error {
 		identity, err := os.ReadFile(b.Path(stateDir + "/identity.json"))
 		if err == nil && strings.Contains(string(identity), "sealed") {
 			err = errors.New("it is locked")

@@ -13,16 +13,16 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // logged waits until a host's daemon has said what it must since a place in its log. It may say some
 // other things, each of all once, and nothing else.
 func logged(ctx context.Context, h *lab.Host, since int, must, may []string) error {
-	return cluster.Eventually(ctx, 15*time.Second, func(context.Context) error {
+	return cluster.Eventually(ctx, testenv.Timeout, func(context.Context) error {
 		rest := h.DaemonLog()[since:]
 		var bad []error
 		for i, p := range slices.Concat(must, may) {
@@ -58,7 +58,7 @@ func TestTheLogSaysWhatHappened(t *testing.T) {
 	}
 	told, since := []*lab.Host{leader, w.Workers()[0]}, map[*lab.Host]int{}
 	for _, h := range told {
-		w.soon(5*time.Second, "the log of "+h.Name()+" says who leads", func(context.Context) error {
+		w.soon(testenv.Timeout, "the log of "+h.Name()+" says who leads", func(context.Context) error {
 			if !strings.Contains(h.DaemonLog(), "leads the managers") {
 				return errors.New("it does not")
 			}
@@ -123,7 +123,7 @@ func TestEventsOfAllNodes(t *testing.T) {
 	hears := func(news ...string) {
 		t.Helper()
 		want = append(want, news...)
-		w.soon(5*time.Second, "the events of another node", func(context.Context) error {
+		w.soon(testenv.Timeout, "the events of another node", func(context.Context) error {
 			text, err := os.ReadFile(heard.Name())
 			lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 			if err == nil && (len(lines) != len(want) || !slices.EqualFunc(lines, want, strings.HasSuffix)) {
@@ -139,7 +139,7 @@ func TestEventsOfAllNodes(t *testing.T) {
 	if err := a.Run(t.Context(), "sh", "-c", "for ns in $(ip netns | grep -o '^heddle-[^ ]*'); do ip netns exec $ns nft flush ruleset; done"); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(5*time.Second, "who changed the kernel's rules", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "who changed the kernel's rules", func(ctx context.Context) error {
 		out, err := w.Do(ctx, w.Host(1), "events", "--since", "10s", "--until", "0s", "--filter", "kind=repaired", "--filter", "node="+a.Name())
 		if err == nil && !strings.Contains(out, "by=nft") {
 			err = fmt.Errorf("told is %q", out)

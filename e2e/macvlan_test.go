@@ -8,10 +8,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // alone is a host whose own networks go with the test, and which is in a cluster then: one that was in none
@@ -87,7 +87,7 @@ func TestWorkloadsAreOnTheHostsSegment(t *testing.T) {
 	if err := h.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(5*time.Second, "the endpoints are as before", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the endpoints are as before", func(ctx context.Context) error {
 		if after, err := w.Do(ctx, h, "endpoint", "ls", "--format", "json"); err != nil || after != before {
 			return fmt.Errorf("they were %s and are %s, %w", before, after, err)
 		}
@@ -101,7 +101,7 @@ func TestWorkloadsAreOnTheHostsSegment(t *testing.T) {
 	if err := h.Run(t.Context(), in("web", []string{"ip", "link", "del", "eth0"})...); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(5*time.Second, "an interface that was deleted is back", func(context.Context) error {
+	w.soon(testenv.Timeout, "an interface that was deleted is back", func(context.Context) error {
 		return errors.Join(w.ping(h, "web", addrs(db)...), w.ping(h, "db", addrs(web)...))
 	})
 	works("after a repair")

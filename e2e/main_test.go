@@ -179,7 +179,7 @@ func (w world) network(h *lab.Host, flags ...string) string {
 	w.ok(h, append([]string{"network", "create", name}, flags...)...)
 	w.t.Cleanup(func() {
 		w.judge()
-		err := eventually(context.Background(), 5*time.Second, func(ctx context.Context) error {
+		err := eventually(context.Background(), testenv.Timeout, func(ctx context.Context) error {
 			_, err := w.Do(ctx, h, "network", "rm", name)
 			return err
 		})

@@ -12,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestTokens(t *testing.T) {
@@ -82,7 +83,7 @@ func TestAManagerThatIsNotThereIsNamed(t *testing.T) {
 	if err := w.Heal(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(5*time.Second, "the join after the network is healed", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the join after the network is healed", func(ctx context.Context) error {
 		_, err := w.Do(ctx, w.Host(2), "join", "192.168.77.1", "--token", token)
 		return err
 	})
@@ -135,12 +136,12 @@ func TestNodesComeAndGo(t *testing.T) {
 	if err := lost.KillDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(15*time.Second, "the killed node is removed", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the killed node is removed", func(ctx context.Context) error {
 		_, err := w.Do(ctx, m, "node", "rm", lost.Name())
 		return err
 	})
 	w.nodes(m, 3)
-	w.soon(3*time.Second, "the removed node's entries go", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the removed node's entries go", func(ctx context.Context) error {
 		out, err := m.Output(ctx, "sh", "-c", "for n in $(ls /run/netns | grep heddle-); do ip netns exec $n bridge fdb show; done")
 		if err == nil && strings.Contains(out, gone.MAC) {
 			err = fmt.Errorf("%s", out)
@@ -169,7 +170,7 @@ func TestARemovedNodeStartsAndLeaves(t *testing.T) {
 	w.attach(m, "observer", net)
 	w.attach(out, "there", net)
 	w.ok(m, "node", "rm", "--force", out.Name())
-	w.soon(3*time.Second, "the node hears of it", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the node hears of it", func(ctx context.Context) error {
 		s, err := w.Do(ctx, out, "status")
 		if err == nil && !strings.Contains(s, "was removed") {
 			err = fmt.Errorf("%s", s)
@@ -188,7 +189,7 @@ func TestARemovedNodeStartsAndLeaves(t *testing.T) {
 	if s := w.ok(out, "status"); !strings.Contains(s, "was removed") || !strings.Contains(s, "leave --force") {
 		t.Errorf("status says %s", s)
 	}
-	w.soon(3*time.Second, "the overlays go", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the overlays go", func(ctx context.Context) error {
 		return out.Run(ctx, "sh", "-c", "! ls /run/netns | grep heddle-")
 	})
 	w.ok(out, "leave", "--force")
@@ -204,14 +205,14 @@ func TestAPromotionOutlivesSilentManagers(t *testing.T) {
 	m, b := w.Host(1), w.Host(2)
 	w.sh(b, `nft 'add table inet silent; add chain inet silent out { type filter hook output priority 0; }; add rule inet silent out tcp dport 5377 ct state new drop'`)
 	w.ok(m, "node", "promote", b.Name())
-	w.soon(10*time.Second, "the first try fails", func(context.Context) error {
+	w.soon(testenv.Timeout, "the first try fails", func(context.Context) error {
 		if !strings.Contains(b.DaemonLog(), "get a certificate for this node's role") {
 			return errors.New("not yet")
 		}
 		return nil
 	})
 	w.sh(b, "nft delete table inet silent")
-	w.soon(10*time.Second, "the node is a manager that is reached", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the node is a manager that is reached", func(ctx context.Context) error {
 		var rows []cluster.Node
 		err := w.JSON(ctx, m, &rows, "node", "inspect", b.Name())
 		if err == nil && rows[0].ManagerStatus != "Reachable" {
@@ -231,7 +232,7 @@ func TestTheLastManagerDoesNotLeave(t *testing.T) {
 // nodes waits until a host lists so many nodes.
 func (w world) nodes(h *lab.Host, want int) {
 	w.t.Helper()
-	w.soon(5*time.Second, "the list of nodes", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the list of nodes", func(ctx context.Context) error {
 		var rows []cluster.Node
 		if err := w.JSON(ctx, h, &rows, "node", "ls", "--format", "json"); err != nil {
 			return err
@@ -246,7 +247,7 @@ func (w world) nodes(h *lab.Host, want int) {
 // role waits until a node has a role, and, as a manager, is reachable.
 func (w world) role(ask *lab.Host, name, want string) {
 	w.t.Helper()
-	w.soon(10*time.Second, name+" as "+want, func(ctx context.Context) error {
+	w.soon(testenv.Timeout, name+" as "+want, func(ctx context.Context) error {
 		var rows []cluster.Node
 		if err := w.JSON(ctx, ask, &rows, "node", "inspect", name); err != nil {
 			return err

@@ -17,12 +17,12 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // metrics are what a daemon answers with at its socket, by the series.
@@ -114,7 +114,7 @@ func (w world) measures(manager, worker *lab.Host) {
 	}
 	dump := worker.Path("/run/heddle/goroutines.txt")
 	defer os.Remove(dump) // it is whose who asked for it
-	w.soon(5*time.Second, "what goroutines do is written", func(context.Context) error {
+	w.soon(testenv.Timeout, "what goroutines do is written", func(context.Context) error {
 		text, err := os.ReadFile(dump)
 		if err == nil && !strings.Contains(string(text), "reconcile.(*Loop).Run") {
 			err = fmt.Errorf("it has %.200q", text)
@@ -192,7 +192,7 @@ func TestPrometheusReadsACluster(t *testing.T) {
 	var answers []struct {
 		Data struct{ Result []struct{ Value [2]any } }
 	}
-	w.soon(15*time.Second, "Prometheus has read both daemons twice", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "Prometheus has read both daemons twice", func(ctx context.Context) error {
 		err := ask(ctx, &answers, query(`count(count_over_time(heddle_manager_connected[1m]) > 1)`))
 		if err == nil && (len(answers[0].Data.Result) != 1 || answers[0].Data.Result[0].Value[1] != "2") {
 			err = fmt.Errorf("it has %v", answers)

@@ -20,6 +20,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/released"
+	"github.com/heddle-net/heddle/internal/testenv"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -119,12 +120,12 @@ func rollingUpgrade(t *testing.T, from release) {
 	w.waits(followers[1], leader.Name())
 
 	w.upgrade(leader)
-	w.soon(10*time.Second, "the new feature level comes by itself", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the new feature level comes by itself", func(ctx context.Context) error {
 		_, err := w.Do(ctx, worker, "network", "create", "sealed", "--encrypted")
 		return err
 	})
 	for _, h := range w.Hosts()[:5] {
-		w.soon(3*time.Second, h.Name()+" waits for nobody", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, h.Name()+" waits for nobody", func(ctx context.Context) error {
 			var s cluster.Status
 			if err := w.JSON(ctx, h, &s, "status", "--format", "json"); err != nil || len(s.Problems) == 0 {
 				return err
@@ -133,7 +134,7 @@ func rollingUpgrade(t *testing.T, from release) {
 		})
 	}
 	w.meet("all new", w.Hosts()[:5])
-	w.soon(10*time.Second, "another CA, by which older workers join, too", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "another CA, by which older workers join, too", func(ctx context.Context) error {
 		_, err := w.Do(ctx, w.Host(1), "ca", "rotate")
 		return err
 	})
@@ -146,7 +147,7 @@ func rollingUpgrade(t *testing.T, from release) {
 	w.ok(last, "join", via, "--token", w.ok(w.Host(1), "token", "create", "worker", "-q"))
 	w.ok(last, "attach", "w-n6", "--network", "blue")
 	w.meet("an old worker of new managers", w.Hosts())
-	w.soon(5*time.Second, "the managers know what n6 runs", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the managers know what n6 runs", func(ctx context.Context) error {
 		version, err := w.Do(ctx, worker, "node", "ls", "--filter", "name=n6", "--format", "{{.Version}}")
 		if err == nil && version != from.commit[:7] {
 			err = fmt.Errorf("n6 runs %q", version)
@@ -209,7 +210,7 @@ func (w *upgrading) round(h *lab.Host, name string) error {
 			return err
 		}
 	}
-	return eventually(ctx, 5*time.Second, func(ctx context.Context) error { // the managers may not know yet that it is empty
+	return eventually(ctx, testenv.Timeout, func(ctx context.Context) error { // the managers may not know yet that it is empty
 		_, err := w.Do(ctx, h, "network", "rm", name)
 		return err
 	})
@@ -241,7 +242,7 @@ func (w *upgrading) upgrade(h *lab.Host) {
 // split is the leader and the other managers.
 func (w *upgrading) split() (leader *lab.Host, followers []*lab.Host) {
 	w.t.Helper()
-	w.soon(5*time.Second, "a leader", func(ctx context.Context) (err error) {
+	w.soon(testenv.Timeout, "a leader", func(ctx context.Context) (err error) {
 		leader, err = w.Leader(ctx, w.Host(4))
 		return err
 	})
@@ -265,7 +266,7 @@ func (w *upgrading) meet(stage string, hosts []*lab.Host) {
 		name := fmt.Sprintf("s%d-%s", w.stage, h.Name())
 		w.ok(h, "attach", name, "--network", "blue")
 		e := w.endpoint(h, name)
-		w.soon(5*time.Second, stage, func(context.Context) error { // who was too busy to acknowledge is named, and follows
+		w.soon(testenv.Timeout, stage, func(context.Context) error { // who was too busy to acknowledge is named, and follows
 			err := w.ping(h, e.Name, all...)
 			for _, other := range hosts {
 				err = errors.Join(err, w.ping(other, stands[other].Name, e.IPv4.Addr()))

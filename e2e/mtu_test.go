@@ -14,6 +14,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // The MTU of a network follows the underlay's under its live endpoints: a packet of just that size
@@ -116,7 +117,7 @@ func TestIPv6OverASmallUnderlay(t *testing.T) {
 	e := w.attach(b, "b", "net")
 	w.under(1320, a, b)
 	for workload, h := range map[string]*lab.Host{"a": a, "b": b} {
-		w.soon(5*time.Second, "the MTU of "+workload, func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the MTU of "+workload, func(ctx context.Context) error {
 			return h.Run(ctx, in(workload, []string{"grep", "-qx", "1280", "/sys/class/net/eth0/mtu"})...)
 		})
 	}
@@ -133,6 +134,6 @@ func TestIPv6OverASmallUnderlay(t *testing.T) {
 		w.ok(a, append([]string{"network", "create", k.name}, k.flags...)...)
 		w.attach(a, k.name, k.name)
 		to := addrs(w.attach(b, k.name, k.name))
-		w.soon(time.Second, "a packet that passes whole in "+k.name, func(context.Context) error { return w.whole(a, k.name, 1250, to) })
+		w.soon(testenv.Timeout, "a packet that passes whole in "+k.name, func(context.Context) error { return w.whole(a, k.name, 1250, to) })
 	}
 }

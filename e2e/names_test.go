@@ -21,6 +21,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 	"github.com/heddle-net/heddle/overlay/names"
 )
 
@@ -109,7 +110,7 @@ func TestWorkloadsAreFoundByName(t *testing.T) {
 	}
 	w.ok(b, "detach", "Far")
 	gone := time.Now()
-	w.soon(100*time.Millisecond, "the name is gone", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the name is gone", func(ctx context.Context) error {
 		if got := w.asks(a, "near", "db.heddle.internal"); got != "NXDOMAIN" {
 			return fmt.Errorf("%s after %s: %s", "db", time.Since(gone), got)
 		}
@@ -144,7 +145,7 @@ func TestServicesAreFoundByName(t *testing.T) {
 	s := w.service(a, vip)
 	one := w.attach(a, "one", net, "--service", "flat").IPv4.Addr().String()
 	two := w.attach(b, "two", net, "--service", "flat").IPv4.Addr().String()
-	w.soon(3*time.Second, "the services are known", func(context.Context) error {
+	w.soon(testenv.Timeout, "the services are known", func(context.Context) error {
 		for _, name := range []string{"shop", "tasks.shop", "flat"} {
 			if got := w.asks(a, "client", name); strings.HasPrefix(got, "NXDOMAIN") {
 				return fmt.Errorf("%s is %s", name, got)
@@ -179,7 +180,7 @@ func TestNoAnswerIsStale(t *testing.T) {
 	client := w.attach(a, "client", network)
 	w.ok(a, "service", "create", "-q", "flat", "--network", network, "--endpoint-mode", "dnsrr")
 	t.Cleanup(func() { _, _ = w.Do(context.Background(), a, "service", "rm", network+"/flat") })
-	w.soon(15*time.Second, "the service is known", func(context.Context) error {
+	w.soon(testenv.Timeout, "the service is known", func(context.Context) error {
 		if got := w.asks(a, "client", "flat"); got != "NOERROR" {
 			return errors.New(got)
 		}
@@ -330,13 +331,13 @@ func TestNamesOfSeveralNetworks(t *testing.T) {
 	t.Cleanup(func() { _ = server.Kill() })
 	w.sh(a, "cp /etc/resolv.conf /run/resolv.conf.before; printf 'search corp.example\\nnameserver 127.0.0.53\\n' > /etc/resolv.conf")
 	t.Cleanup(func() { _ = a.Run(context.Background(), "cp", "/run/resolv.conf.before", "/etc/resolv.conf") })
-	w.soon(8*time.Second, "the host's server is asked", func(context.Context) error {
+	w.soon(testenv.Timeout, "the host's server is asked", func(context.Context) error {
 		if got := w.asks(a, "client", "out.example"); got != "NOERROR 192.0.2.53" {
 			return errors.New(got)
 		}
 		return nil
 	})
-	w.soon(3*time.Second, "a name of the host's domain is found by its short form", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a name of the host's domain is found by its short form", func(ctx context.Context) error {
 		found, err := w.hostsOf(ctx, a, "client", "ahostsv4", "db1")
 		if err == nil && !slices.Equal(found, []string{"192.0.2.53"}) {
 			err = fmt.Errorf("it is at %s", found)

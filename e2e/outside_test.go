@@ -16,6 +16,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // site is a cluster of three nodes and a host outside of it, from which the test itself calls.
@@ -158,7 +159,7 @@ func askOver(c net.Conn) (by, seen string, err error) {
 func (s site) sees(client bool, calls ...siteCall) {
 	s.t.Helper()
 	for _, c := range calls {
-		s.must(eventually(s.t.Context(), 10*time.Second, func(context.Context) error {
+		s.must(eventually(s.t.Context(), testenv.Timeout, func(context.Context) error {
 			_, seen, err := c.ask()
 			if err == nil && client != (seen == s.client.Addr().String() || seen == s.client.Addr6().String()) {
 				err = fmt.Errorf("%s is seen as %s", c, seen)

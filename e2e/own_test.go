@@ -8,10 +8,10 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A node's own networks go on through all that happens to its membership, and no packet is lost in them.
@@ -100,7 +100,7 @@ func TestOwnNetworksOutliveAMembership(t *testing.T) {
 
 	w.ok(h, "attach", "web", "--network", "blue")
 	w.ok(m, "node", "rm", "--force", h.Name())
-	w.soon(3*time.Second, "the node hears of it", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the node hears of it", func(ctx context.Context) error {
 		if s, err := w.Do(ctx, h, "status"); err != nil || !strings.Contains(s, "was removed") {
 			return fmt.Errorf("%s, %w", s, err)
 		}

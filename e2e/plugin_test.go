@@ -8,10 +8,10 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // plugin is a Docker plugin of the tests' own on a host, a network and IPAM driver.
@@ -49,7 +49,7 @@ func (p *plugin) start() {
 		p.t.Fatal(err)
 	}
 	p.seen = 0
-	p.soon(5*time.Second, "the plugin listens", func(context.Context) error {
+	p.soon(testenv.Timeout, "the plugin listens", func(context.Context) error {
 		if len(p.lines()) == 0 {
 			return errors.New("not yet")
 		}

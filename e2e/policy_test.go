@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A service has the backends web1 on n1 and web2 on n2; a workload on each node asks it too.
@@ -79,7 +80,7 @@ func (s site) waysIn(h *lab.Host) []siteCall {
 func (s site) gets(backend string, least, most int, calls ...siteCall) {
 	s.t.Helper()
 	for _, c := range calls {
-		s.soon(10*time.Second, fmt.Sprintf("%s gets %d to %d by %s", backend, least, most, c), func(context.Context) error {
+		s.soon(testenv.Timeout, fmt.Sprintf("%s gets %d to %d by %s", backend, least, most, c), func(context.Context) error {
 			got, err := c.spread(100)
 			if err == nil && (got[backend] < least || got[backend] > most) {
 				err = fmt.Errorf("it is %v", got)
@@ -140,7 +141,7 @@ func (s site) clientsKeepTheirBackend() {
 	s.set("--affinity", "client")
 	s.refused(b, 1, []string{"--affinity", "--prefer"}, "service", "update", "shop", "--prefer", "local")
 	agreed := func() (of map[byte]string) {
-		s.must(eventually(s.t.Context(), 10*time.Second, func(context.Context) error {
+		s.must(eventually(s.t.Context(), testenv.Timeout, func(context.Context) error {
 			of = map[byte]string{}
 			for client := byte(1); client <= 90; client++ {
 				for i, h := range s.nodes() {
@@ -160,7 +161,7 @@ func (s site) clientsKeepTheirBackend() {
 	before := agreed()
 	for _, c := range append(s.waysIn(b), s.call("tcp", b.Addr6(), 8080)) {
 		// a port of UDP that is drawn again meets its old flow
-		s.soon(5*time.Second, "one backend by "+c.String(), func(context.Context) error {
+		s.soon(testenv.Timeout, "one backend by "+c.String(), func(context.Context) error {
 			if got, err := c.spread(30); len(got) != 1 {
 				return fmt.Errorf("it is %v: %v", got, err)
 			}
@@ -190,7 +191,7 @@ func (s site) onlyTheAllowedCall() {
 	s.must(err)
 	defer stands.Close()
 	s.set("--allow-from", "198.51.100.0/25,255.0.0.0/8")
-	s.soon(10*time.Second, "a connection that stands is cut off", func(context.Context) error {
+	s.soon(testenv.Timeout, "a connection that stands is cut off", func(context.Context) error {
 		if _, _, err := askOver(stands); err == nil {
 			return errors.New("it is answered")
 		}

@@ -10,11 +10,11 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // get fetches a page on a host itself, or in a workload where one is named.
@@ -124,7 +124,7 @@ func (w world) portsBehindOtherFirewalls(h, client *lab.Host) {
 		w.t.Errorf("status says %q", said)
 	}
 	w.sh(h, "for t in iptables-nft ip6tables-nft; do $t -N DOCKER-USER; $t -I FORWARD -j DOCKER-USER; done")
-	w.soon(3*time.Second, "published ports through Docker's chain", func(context.Context) error {
+	w.soon(testenv.Timeout, "published ports through Docker's chain", func(context.Context) error {
 		_, err := w.get(client, "", at)
 		return err
 	})
@@ -153,7 +153,7 @@ func TestIngress(t *testing.T) {
 
 	both := func(from *lab.Host, workload, at string) {
 		t.Helper()
-		w.soon(4*time.Second, "both backends at "+at, func(context.Context) error {
+		w.soon(testenv.Timeout, "both backends at "+at, func(context.Context) error {
 			seen := map[string]bool{}
 			for range 30 {
 				said, err := w.get(from, workload, at)
@@ -205,7 +205,7 @@ func TestIngress(t *testing.T) {
 	}
 
 	w.sh(b, "nft flush ruleset; for n in /run/netns/heddle-*; do nsenter --net=$n nft flush ruleset; done")
-	w.soon(2*time.Second, "rules that were flushed", func(context.Context) error {
+	w.soon(testenv.Timeout, "rules that were flushed", func(context.Context) error {
 		_, err := w.get(a, "", b.Addr().String()+":8080")
 		return err
 	})
@@ -228,13 +228,13 @@ func TestIngress(t *testing.T) {
 		w.answered(b, "", m.Addr().String()+":8080", "web2", "")
 	}
 	w.ok(m, "service", "update", "shop", "--publish-rm", "8080")
-	w.soon(2*time.Second, "the port closed", func(context.Context) error {
+	w.soon(testenv.Timeout, "the port closed", func(context.Context) error {
 		if said, err := w.get(a, "", b.Addr().String()+":8080"); err == nil {
 			return errors.New(said)
 		}
 		return nil
 	})
-	w.soon(3*time.Second, "nothing of the network on a node that has nothing there", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "nothing of the network on a node that has nothing there", func(ctx context.Context) error {
 		out, err := b.Output(ctx, "sh", "-c", "ls /run/netns | grep heddle-; ip -br link | grep hd-; nft list tables")
 		if err == nil && strings.TrimSpace(out) != "" {
 			err = errors.New(out)
@@ -253,7 +253,7 @@ func TestIngress(t *testing.T) {
 
 	w.serve(b) // a program of the host, at port 80, has it from then on
 	for at, from := range map[string]*lab.Host{b.Addr().String(): m, "127.0.0.1": b} {
-		w.soon(4*time.Second, "the host's own program at "+at, func(context.Context) error {
+		w.soon(testenv.Timeout, "the host's own program at "+at, func(context.Context) error {
 			said, err := w.get(from, "", at)
 			if err == nil && !strings.HasPrefix(said, "from outside") {
 				err = errors.New(said)
@@ -279,7 +279,7 @@ func (w world) asked(from, backend, at *lab.Host, network string) {
 	w.run(backend, by, probe.Args("answer", "-name", by)...)
 	for _, addr := range []netip.Addr{at.Addr(), at.Addr6()} {
 		for _, proto := range []string{"tcp", "udp"} {
-			w.soon(5*time.Second, fmt.Sprintf("%s of %s by %s", addr, network, proto), func(context.Context) error {
+			w.soon(testenv.Timeout, fmt.Sprintf("%s of %s by %s", addr, network, proto), func(context.Context) error {
 				if got := w.greets(from, onHost, addr, "-n", "20", "-timeout", "500ms", "-proto", proto); got.By[by] != 20 {
 					return fmt.Errorf("it is %+v", got)
 				}

@@ -9,18 +9,18 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestFiveHostsJoin(t *testing.T) {
 	w := start(t, cluster.Config{Managers: 3, Workers: 2})
 	for _, h := range w.Hosts() {
 		var nodes []cluster.Node
-		w.soon(3*time.Second, h.Name()+" sees all nodes ready", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, h.Name()+" sees all nodes ready", func(ctx context.Context) error {
 			if err := w.JSON(ctx, h, &nodes, "node", "ls", "--format", "json"); err != nil {
 				return err
 			}
@@ -147,7 +147,7 @@ func TestNothingIsLearnedOrFlooded(t *testing.T) {
 		}
 	}
 	w.ok(w.Host(1), "detach", "a")
-	w.soon(time.Second, "the entries go with the workload", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the entries go with the workload", func(ctx context.Context) error {
 		if fdb := show("bridge", "fdb", "show", "dev", n.Device); strings.Contains(fdb, a.MAC) {
 			return fmt.Errorf("%s", fdb)
 		}
@@ -222,7 +222,7 @@ func TestRunCleansUp(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.soon(5*time.Second, c.name+" is attached", func(context.Context) error {
+		w.soon(testenv.Timeout, c.name+" is attached", func(context.Context) error {
 			if w.endpoint(h, c.name).State != "ready" {
 				return fmt.Errorf("not ready")
 			}
@@ -239,7 +239,7 @@ func TestRunCleansUp(t *testing.T) {
 // isGone fails the test unless the workload and its namespace go away soon.
 func (w world) isGone(h *lab.Host, name string) {
 	w.t.Helper()
-	w.soon(3*time.Second, name+" is gone", func(context.Context) error {
+	w.soon(testenv.Timeout, name+" is gone", func(context.Context) error {
 		if e := w.endpoint(h, name); e.Name != "" {
 			return fmt.Errorf("the endpoint is there: %+v", e)
 		}
@@ -297,7 +297,7 @@ func TestStatusShowsPeersPortsAndProbes(t *testing.T) {
 			t.Errorf("status does not name port %s: %s", p, ports)
 		}
 	}
-	w.soon(10*time.Second, "each peer has been probed", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "each peer has been probed", func(ctx context.Context) error {
 		if err := w.JSON(ctx, w.Host(5), &s, "status", "--format", "json"); err != nil {
 			return err
 		}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // Two of three managers are gone for good, and the third had not heard their last word. It goes on
@@ -63,7 +64,7 @@ func TestRecover(t *testing.T) {
 	} else if !strings.Contains(out, "epoch 2") || !strings.Contains(out, "networks 2") {
 		t.Errorf("it says %s", out)
 	}
-	w.soon(5*time.Second, "a write through a worker", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a write through a worker", func(ctx context.Context) error {
 		_, err := w.Do(ctx, a, "network", "create", "after")
 		return err
 	})
@@ -91,7 +92,7 @@ func TestRecover(t *testing.T) {
 
 	// Who was silent comes back with what it alone was leased.
 	w.startAll(silent)
-	w.soon(10*time.Second, "the silent node's word", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the silent node's word", func(ctx context.Context) error {
 		out, err := w.Do(ctx, a, "network", "inspect", "lonely", "--format", "{{range .Participants}}{{.Name}}{{end}}")
 		if err == nil && out != silent.Name() {
 			err = fmt.Errorf("%q take part", out)
@@ -111,7 +112,7 @@ func TestRecover(t *testing.T) {
 		}
 	}
 	for _, h := range lost {
-		w.soon(15*time.Second, h.Name()+" says how to join again", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, h.Name()+" says how to join again", func(ctx context.Context) error {
 			out, err := w.Do(ctx, h, "status")
 			if err == nil && !strings.Contains(out, "heddle leave --force") {
 				err = fmt.Errorf("it says %s", out)
@@ -181,7 +182,7 @@ func TestTheOnlyManagerIsSetBack(t *testing.T) {
 		w.ok(m, "network", "create", fmt.Sprint("beyond", i))
 	}
 	w.startAll(a, b)
-	w.soon(10*time.Second, "what only the workers knew", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "what only the workers knew", func(ctx context.Context) error {
 		_, err := w.Do(ctx, m, "network", "inspect", "later", "beyond5")
 		return err
 	})

@@ -10,9 +10,9 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // All hosts get other addresses while none can tell another: one that is told the new ones leads back.
@@ -41,7 +41,7 @@ func TestAllHostsAreRenumbered(t *testing.T) {
 	}
 	all.Wait()
 	for i, h := range w.Hosts() {
-		w.soon(15*time.Second, "the host's own new address", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the host's own new address", func(ctx context.Context) error {
 			out, err := w.Do(ctx, h, "status", "--format", "{{.Addr}}")
 			if err == nil && out != new[i] {
 				err = errors.New(out)
@@ -58,12 +58,12 @@ func TestAllHostsAreRenumbered(t *testing.T) {
 		t.Errorf("doctor does not mention --nodes: %s", out)
 	}
 	w.ok(a, "node", "update", a.Name(), "--nodes", strings.Join(new[1:], ","))
-	w.soon(15*time.Second, "a write", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a write", func(ctx context.Context) error {
 		_, err := w.Do(ctx, a, "network", "create", "after")
 		return err
 	})
-	w.soon(5*time.Second, "answers", func(context.Context) error { return w.ping(a, "a", e.IPv4.Addr()) })
-	w.soon(5*time.Second, "rows of the new addresses", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "answers", func(context.Context) error { return w.ping(a, "a", e.IPv4.Addr()) })
+	w.soon(testenv.Timeout, "rows of the new addresses", func(ctx context.Context) error {
 		out, err := w.Do(ctx, b, "node", "ls", "--format", "{{.Addr}}")
 		if err == nil && out != strings.Join(new, ":5377\n")+":5377" {
 			err = errors.New(out)
@@ -86,7 +86,7 @@ func TestANodeIsGivenAnotherAddress(t *testing.T) {
 	if said := w.ok(a, "node", "update", a.Name(), "--advertise-addr", "192.168.77.120"); !strings.Contains(said, "192.168.77.120") {
 		t.Errorf("it says %q", said)
 	}
-	w.soon(5*time.Second, "its row has the new address", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "its row has the new address", func(ctx context.Context) error {
 		at, err := w.Do(ctx, m, "node", "inspect", a.Name(), "--format", "{{.Addr}}")
 		if err == nil && at != "192.168.77.120:5377" {
 			err = errors.New(at)

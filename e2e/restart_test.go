@@ -51,7 +51,7 @@ func TestRestartsAreNotNoticed(t *testing.T) {
 		}
 	}
 	for _, h := range []*lab.Host{a, b} {
-		w.soon(5*time.Second, "the host's own addresses are settled", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the host's own addresses are settled", func(ctx context.Context) error {
 			return h.Run(ctx, "sh", "-c", "! ip -6 addr show tentative | grep .")
 		})
 	}
@@ -181,7 +181,7 @@ func (w world) restartDaemon(h *lab.Host) {
 // isBack waits until a host has its endpoints, its peers and, where there is one, a manager.
 func (w world) isBack(h *lab.Host) {
 	w.t.Helper()
-	w.soon(5*time.Second, h.Name()+" is back", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, h.Name()+" is back", func(ctx context.Context) error {
 		var s cluster.Status
 		if err := w.JSON(ctx, h, &s, "status", "--format", "json"); err != nil {
 			return err
@@ -228,7 +228,7 @@ func (w world) flow(from *lab.Host, workload string, to *lab.Host, e cluster.End
 		w.t.Fatal(err)
 	}
 	w.t.Cleanup(func() { _ = server.Kill() })
-	w.soon(5*time.Second, "iperf3 listens", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "iperf3 listens", func(ctx context.Context) error {
 		return to.Run(ctx, in(e.Name, []string{"sh", "-c", "ss -Hltn | grep -q :5201"})...)
 	})
 	said, err := os.CreateTemp(w.t.TempDir(), "iperf")
@@ -278,7 +278,7 @@ func (w world) flow(from *lab.Host, workload string, to *lab.Host, e cluster.End
 // the sender's patience. The sender must be at rest.
 func (w world) arrived(from *lab.Host, sender string, to *lab.Host, receiver string) {
 	w.t.Helper()
-	w.soon(5*time.Second, "all segments from "+sender+" have arrived", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "all segments from "+sender+" have arrived", func(ctx context.Context) error {
 		sent, err := segments(ctx, from, sender, "dst", "data_segs_out:")
 		if err != nil {
 			return err
@@ -314,6 +314,6 @@ func segments(ctx context.Context, h *lab.Host, workload, side, count string) (s
 func (w world) hears(all []*oracle.Monitor) {
 	w.t.Helper()
 	for _, m := range all {
-		w.soon(5*time.Second, "the monitors are heard", func(ctx context.Context) error { return m.Provoke(ctx) })
+		w.soon(testenv.Timeout, "the monitors are heard", func(ctx context.Context) error { return m.Provoke(ctx) })
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // All managers are gone for good. A new host goes on by a backup, and by what the workers know that
@@ -76,7 +77,7 @@ func TestRestore(t *testing.T) {
 			t.Errorf("%s %s has lost %s: %s", c[0], c[1], c[2], out)
 		}
 	}
-	w.soon(10*time.Second, "a write through a worker", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a write through a worker", func(ctx context.Context) error {
 		_, err := w.Do(ctx, a, "network", "create", "after")
 		return err
 	})
@@ -108,7 +109,7 @@ func TestRestore(t *testing.T) {
 		}
 	}
 	for _, h := range w.Managers() {
-		w.soon(15*time.Second, h.Name()+" says how to join again", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, h.Name()+" says how to join again", func(ctx context.Context) error {
 			out, err := w.Do(ctx, h, "status")
 			if err == nil && !strings.Contains(out, "heddle leave --force") {
 				err = fmt.Errorf("it says %s", out)

@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // service is a service as the managers list it, asked on a host.
@@ -27,7 +28,7 @@ func (w world) service(h *lab.Host, ref string) cluster.Service {
 func (w world) behind(h *lab.Host, ref, node, workload, state, detail string) {
 	w.t.Helper()
 	line := "{{.Node}}/{{.Workload}} {{if .Used}}used{{end}}{{.Out}} {{.Detail}}"
-	w.soon(3*time.Second, fmt.Sprintf("%s of %s is %s", workload, ref, state), func(ctx context.Context) error {
+	w.soon(testenv.Timeout, fmt.Sprintf("%s of %s is %s", workload, ref, state), func(ctx context.Context) error {
 		out, err := w.Do(ctx, h, "service", "ps", ref, "--format", line)
 		want := strings.TrimSpace(fmt.Sprintf("%s/%s %s %s", node, workload, state, detail))
 		if err == nil && !slices.ContainsFunc(strings.Split(out, "\n"), func(l string) bool { return strings.HasPrefix(l, want) }) {
@@ -140,7 +141,7 @@ func (w shopping) backendsAreJudged(m, a *lab.Host) {
 	w.behind(a, "shop", "n2", "web2", "used", "")
 
 	held := w.run(a, "web1", "bash", "-c", "exec 3<>/dev/tcp/"+w.endpoint(m, "web2").IPv4.Addr().String()+"/8080; sleep 60")
-	w.soon(3*time.Second, "web2 has a connection", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "web2 has a connection", func(ctx context.Context) error {
 		return m.Run(ctx, in("web2", []string{"sh", "-c", "ss -Htn state established | grep -q :8080"})...)
 	})
 	gone := make(chan error, 1)
@@ -155,7 +156,7 @@ func (w shopping) backendsAreJudged(m, a *lab.Host) {
 	if err := <-gone; err != nil {
 		w.t.Error(err)
 	}
-	w.soon(time.Second, "web2 is behind it no longer", func(context.Context) error {
+	w.soon(testenv.Timeout, "web2 is behind it no longer", func(context.Context) error {
 		if s := w.service(a, "shop"); len(s.Backends) != 1 {
 			return fmt.Errorf("behind it is %+v", s.Backends)
 		}

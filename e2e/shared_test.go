@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"net/netip"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // One definition gives each node a bridge network of its own: with a way out, no way to the others, and
@@ -84,7 +84,7 @@ func TestASharedMacvlan(t *testing.T) {
 	}
 	w.refused(w.Host(3), 1, []string{"eth7"}, "attach", "odd", "--network", net)
 	w.ok(m, "network", "update", net, "--parent", "n3=eth0")
-	w.soon(2*time.Second, "a node that has another parent now attaches", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a node that has another parent now attaches", func(ctx context.Context) error {
 		_, err := w.Do(ctx, w.Host(3), "attach", "late", "--network", net)
 		return err
 	})

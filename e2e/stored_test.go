@@ -20,6 +20,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // format1 is the commit whose stored data is format 1, and storedFile what five of its nodes stored: three
@@ -73,7 +74,7 @@ func TestStoredFormat(t *testing.T) {
 		return err
 	})
 	for line, before := range said {
-		w.soon(5*time.Second, line+" has all of before", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, line+" has all of before", func(ctx context.Context) error {
 			var now []map[string]any
 			if err := w.JSON(ctx, w.Host(1), &now, append(strings.Fields(line), "--format", "json")...); err != nil {
 				return err

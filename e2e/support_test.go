@@ -13,10 +13,10 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // secretFields are those of the managers' state that nobody else may read.
@@ -140,7 +140,7 @@ func TestDashboard(t *testing.T) {
 		t.Errorf("the page: %s", got)
 	}
 	done := w.stream(h, "client", web.IPv4.Addr())
-	w.soon(10*time.Second, "the workloads on the page", func(context.Context) error {
+	w.soon(testenv.Timeout, "the workloads on the page", func(context.Context) error {
 		sent := get("-m", "3", page+"live")
 		for _, word := range []string{`"Name":"web"`, `"Name":"client"`, `"rates":{"set"`} {
 			if !strings.Contains(sent, word) {
@@ -169,7 +169,7 @@ func TestDashboardForOtherMachines(t *testing.T) {
 	get := func(args ...string) (string, error) {
 		return other.Output(t.Context(), append([]string{"curl", "-sk", "-c", dir + "/jar", "-b", dir + "/jar"}, args...)...)
 	}
-	w.soon(5*time.Second, "metrics by TLS", func(context.Context) error {
+	w.soon(testenv.Timeout, "metrics by TLS", func(context.Context) error {
 		out, err := get(base + "metrics")
 		if err == nil && !strings.Contains(out, "heddle_build_info") {
 			err = fmt.Errorf("it says %.200q", out)

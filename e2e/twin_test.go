@@ -10,10 +10,10 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // copyState starts a host with a copy of another one's state, as a VM from a template.
@@ -80,7 +80,7 @@ func TestAHostComesBackBesideItsCopy(t *testing.T) {
 	if err := errors.Join(b.KillDaemon(), twin.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(5*time.Second, "the copy's address in the row", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the copy's address in the row", func(ctx context.Context) error {
 		at, err := w.Do(ctx, m, "node", "inspect", b.Name(), "--format", "{{.Addr}}")
 		if err == nil && !strings.HasPrefix(at, twin.Addr().String()) {
 			err = fmt.Errorf("it is at %s", at)
@@ -90,7 +90,7 @@ func TestAHostComesBackBesideItsCopy(t *testing.T) {
 	if err := b.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(5*time.Second, "the original gives way", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the original gives way", func(ctx context.Context) error {
 		out, err := w.Do(ctx, b, "status")
 		if err == nil && !strings.Contains(out, "in use at "+twin.Addr().String()) {
 			err = errors.New(out)

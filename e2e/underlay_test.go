@@ -13,6 +13,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // A cluster over IPv6 carries networks of either family; a host without it is refused.
@@ -116,7 +117,7 @@ func TestMixedMTUs(t *testing.T) {
 	w.attach(hosts[0], "w0", net)
 	is := func(h *lab.Host, workload string, mtu int) {
 		t.Helper()
-		w.soon(5*time.Second, "the MTU of "+workload, func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the MTU of "+workload, func(ctx context.Context) error {
 			out, err := h.Output(ctx, in(workload, []string{"cat", "/sys/class/net/eth0/mtu"})...)
 			if err == nil && strings.TrimSpace(out) != fmt.Sprint(mtu) {
 				err = fmt.Errorf("it is %s, want %d", strings.TrimSpace(out), mtu)
@@ -184,9 +185,9 @@ func TestAHostGetsAnotherAddress(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, addr := range addrs(e) {
-			w.soon(5*time.Second, "answers from "+to, func(context.Context) error { return w.ping(a, "a", addr) })
+			w.soon(testenv.Timeout, "answers from "+to, func(context.Context) error { return w.ping(a, "a", addr) })
 		}
-		w.soon(5*time.Second, "answers from "+to+" over WireGuard", func(context.Context) error { return w.ping(a, "a-sealed", es.IPv4.Addr()) })
+		w.soon(testenv.Timeout, "answers from "+to+" over WireGuard", func(context.Context) error { return w.ping(a, "a-sealed", es.IPv4.Addr()) })
 		for _, gap := range []time.Duration{gap4(), gap6()} {
 			t.Logf("%s moved to %s: no answers for %s", h.Name(), to, gap)
 			if gap > 5*time.Second {
@@ -195,7 +196,7 @@ func TestAHostGetsAnotherAddress(t *testing.T) {
 		}
 	}
 	move(b, "192.168.77.101") // who is asked
-	w.soon(5*time.Second, "its row has the new address", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "its row has the new address", func(ctx context.Context) error {
 		out, err := w.Do(ctx, m, "node", "inspect", b.Name(), "--format", "{{.Addr}}")
 		if err == nil && out != "192.168.77.101:5377" {
 			err = fmt.Errorf("it is %s", out)
@@ -212,7 +213,7 @@ func TestAHostGetsAnotherAddress(t *testing.T) {
 	if err := m.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(10*time.Second, "all rows have the new addresses", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "all rows have the new addresses", func(ctx context.Context) error {
 		out, err := w.Do(ctx, m, "node", "ls", "--format", "{{.Name}} {{.Addr}} {{.Status}}")
 		want := fmt.Sprintf("n1 %s:5377 ready\nn2 192.168.77.102:5377 ready\nn3 192.168.77.103:5377 ready", m.Addr())
 		if err == nil && out != want {
@@ -221,7 +222,7 @@ func TestAHostGetsAnotherAddress(t *testing.T) {
 		return err
 	})
 	move(m, "192.168.77.104") // the only manager
-	w.soon(10*time.Second, "a write after the manager has moved", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a write after the manager has moved", func(ctx context.Context) error {
 		_, err := w.Do(ctx, a, "network", "create", "after")
 		return err
 	})
@@ -255,7 +256,7 @@ func TestAnAddressIsClaimedByTwoNodes(t *testing.T) {
 	w.reaches(a, "a", e)
 	done()
 	w.sh(c, "ip addr add 10.9.9.10/32 dev side && ip addr del "+b.Addr().String()+"/32 dev side")
-	w.soon(5*time.Second, "the conflict is over", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the conflict is over", func(ctx context.Context) error {
 		out, err := w.Do(ctx, a, "status")
 		if err == nil && strings.Contains(out, "both say") {
 			err = fmt.Errorf("%s", out)

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/heddle-net/heddle/e2e/cluster"
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // rounds is how often faults are repeated; `make soak` asks for more.
@@ -54,7 +54,7 @@ func TestANetworkIsUpdated(t *testing.T) {
 	w.reaches(a, "three", two)
 	w.reaches(m, "two", three)
 	// Two subnets of one segment meet through the gateway, which is where the sender is.
-	w.soon(time.Second, "one reaches two", func(context.Context) error { return w.ping(a, "one", two.IPv4.Addr()) })
+	w.soon(testenv.Timeout, "one reaches two", func(context.Context) error { return w.ping(a, "one", two.IPv4.Addr()) })
 	if out := w.ok(a, "network", "inspect", "blue", "--format", "{{.Labels}}"); out != "map[tier:front]" {
 		t.Errorf("the labels are %s", out)
 	}

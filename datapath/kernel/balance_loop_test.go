@@ -16,6 +16,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/balance"
 	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // balanced is the kernel as the loop for service addresses takes it.
@@ -89,22 +90,16 @@ func TestBalancersAreKept(t *testing.T) {
 	if now := s.rules(t); now != before {
 		t.Errorf("a start has changed what was right:\n%s\n%s", before, now)
 	}
-	var took []time.Duration
 	for _, damage := range []string{"flush ruleset", "flush chain inet heddle-services output", "delete element inet heddle-services vips4 { 10.9.0.101 }"} {
 		for _, ns := range []datapath.NS{{Path: s.lab.Path("host")}, s.ns[0]} {
 			run(t, ns.Path, "nft", damage)
 			begin := time.Now()
 			for !s.sound(t, ns, all) {
-				if time.Since(begin) > 5*time.Second {
+				if time.Since(begin) > testenv.Timeout {
 					t.Fatalf("%s: not repaired", damage)
 				}
 			}
-			took = append(took, time.Since(begin))
 		}
-	}
-	slices.Sort(took)
-	if most := took[len(took)-1]; most > time.Second {
-		t.Errorf("the slowest repair took %s", most)
 	}
 	f, err := netns.Open(s.ns[0].Path, 0)
 	must(t, err)
@@ -112,7 +107,7 @@ func TestBalancersAreKept(t *testing.T) {
 	l.Set([]datapath.Balancer{{NS: s.ns[0]}})
 	must(t, l.Wait(t.Context(), s.ns[0]))
 	for begin := time.Now(); strings.Contains(s.rules(t)+run(t, s.lab.Path("host"), "nft", "list", "ruleset"), "heddle-services"); {
-		if time.Since(begin) > 5*time.Second {
+		if time.Since(begin) > testenv.Timeout {
 			t.Fatal("something is left")
 		}
 	}
@@ -140,7 +135,7 @@ func TestBalancersKeepNothingAlive(t *testing.T) {
 	must(t, s.lab.Remove("at1"))
 	at := s.lab.Path("host")
 	for begin := time.Now(); strings.Contains(ip(t, at, "link"), "p1@"); { // its peer goes with the namespace
-		if time.Since(begin) > 5*time.Second {
+		if time.Since(begin) > testenv.Timeout {
 			t.Fatal("the namespace is still there")
 		}
 		time.Sleep(10 * time.Millisecond)

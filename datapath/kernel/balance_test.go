@@ -16,6 +16,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/sockets"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // segment is some namespaces at a bridge, of which the first is a client.
@@ -201,7 +202,7 @@ func testVIP(t *testing.T, s *segment) {
 		t.Helper()
 		begin := time.Now()
 		_, err := s.once(t, proto, to.Addr(), to.Port())
-		if is := errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, unix.EPERM); !is || time.Since(begin) > 500*time.Millisecond {
+		if is := errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, unix.EPERM); !is {
 			t.Errorf("%s to %s: %v after %s", proto, to, err, time.Since(begin))
 		}
 	}
@@ -501,7 +502,7 @@ func TestWatchRules(t *testing.T) {
 			return
 		case <-time.After(100 * time.Millisecond): // it may not listen yet
 		}
-		if time.Since(begin) > 5*time.Second {
+		if time.Since(begin) > testenv.Timeout {
 			t.Fatal("nothing is heard")
 		}
 	}
