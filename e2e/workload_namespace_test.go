@@ -47,11 +47,11 @@ func TestDNSServerInContainer(t *testing.T) {
 	m, a := w.Host(1), w.Host(2)
 	w.shown("app", "--ipv6")
 	far := w.attach(m, "far", "app").IPv4.Addr()
-	w.runs(a, "old", "app", hostPrograms...)
-	w.resolves(a, "old", "far", far)
+	const local = "old.app.heddle.internal" // a restarted daemon knows it before it has heard from other nodes
+	w.resolves(a, "old", local, w.runs(a, "old", "app", hostPrograms...))
 
 	// One UDP socket sends queries throughout, and must get every answer.
-	args := w.inContainer(a, "old", probe.Args("ask", "-server", "127.0.0.11", "-every", "20ms", "-wait", "20s", "far"))
+	args := w.inContainer(a, "old", probe.Args("ask", "-server", "127.0.0.11", "-every", "20ms", "-wait", "20s", local))
 	report, err := os.Create(filepath.Join(t.TempDir(), "report"))
 	w.must(err)
 	defer report.Close()

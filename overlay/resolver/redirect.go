@@ -16,8 +16,9 @@ import (
 const (
 	// redirectCheck is how often a redirect is verified: a workload may flush its ruleset.
 	redirectCheck = 10 * time.Second
-	// drainTime is how long a socket on port 53 is read before it is closed.
-	drainTime = 100 * time.Millisecond
+	// An old socket on port 53 is closed once it has been idle for drainIdle, or after drainLimit.
+	drainIdle  = 200 * time.Millisecond
+	drainLimit = 2 * time.Second
 )
 
 // redirect is the state of the DNAT rule that leads a workload's queries to a listener in its own
@@ -81,16 +82,26 @@ func (r *Resolver) takeOldSockets(id overlay.NetworkID, at netip.Addr) map[strin
 func (r *Resolver) drain(id overlay.NetworkID, l *listener, s *socket) {
 	server := l.server.Clone()
 	r.served.Go(func() {
-		if end := time.Now().Add(drainTime); s.packets != nil {
-			_ = s.packets.SetReadDeadline(end)
-			server.ServePackets(id, s.packets)
+		if s.packets != nil {
+			server.ServePackets(id, drainingConn{s.packets, time.Now().Add(drainLimit)})
 		} else {
-			_ = s.streams.SetDeadline(end)
+			_ = s.streams.SetDeadline(time.Now().Add(drainIdle))
 			server.ServeStreams(id, s.streams)
 		}
 		server.Close() // waits for forwarded queries
 		s.close()
 	})
+}
+
+// drainingConn is a socket whose reads time out once it is idle, or at end.
+type drainingConn struct {
+	*net.UDPConn
+	end time.Time
+}
+
+func (c drainingConn) ReadFromUDPAddrPort(b []byte) (int, netip.AddrPort, error) {
+	_ = c.SetReadDeadline(time.Now().Add(min(drainIdle, time.Until(c.end))))
+	return c.UDPConn.ReadFromUDPAddrPort(b)
 }
 
 // removeRedirect returns DNS to Docker's resolver, if the workload outlives its last heddle
