@@ -156,6 +156,8 @@ func rollingUpgrade(t *testing.T, from release) {
 	})
 	if from.level < overlay.Level {
 		w.refused(w.Host(1), 1, behind, "node", "promote", "n6")
+	}
+	if from.level < overlay.KeysLevel {
 		w.refused(w.Host(1), 1, behind, "ca", "rotate")
 	}
 	w.upgrade(last)
