@@ -244,27 +244,3 @@ func TestGoInstallTakesTheModule(t *testing.T) {
 		}
 	}
 }
-
-// eachFile calls do for each Go source file of the product.
-func eachFile(root fs.FS, do func(name string, text []byte) error) error {
-	return fs.WalkDir(root, ".", func(name string, d fs.DirEntry, err error) error {
-		base := path.Base(name)
-		switch {
-		case err != nil:
-			return err
-		case d.IsDir():
-			hidden := name != "." && strings.HasPrefix(base, ".")
-			if hidden || base == "testdata" || name == "tools" || name == "bin" {
-				return fs.SkipDir
-			}
-			return nil
-		case !strings.HasSuffix(base, ".go") || strings.HasSuffix(base, "_test.go"):
-			return nil
-		}
-		text, err := fs.ReadFile(root, name)
-		if err != nil {
-			return err
-		}
-		return do(name, text)
-	})
-}
