@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-const faultsPage = "../docs/faults.md"
+const faultsPage = "../docs/failure-modes.md"
 
 var faults = flag.Bool("faults", false, "write what is measured into "+faultsPage)
 

@@ -19,7 +19,7 @@ import (
 // Each row of the page "Ways in" makes a workload that another host reaches, and that gets and loses a further network.
 func TestWaysIn(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../docs/guide/ways-in.md")
+	page, err := os.ReadFile("../docs/guide/attaching-workloads.md")
 	if err != nil {
 		t.Fatal(err)
 	}
