@@ -10,7 +10,7 @@ set -eu
 
 source=https://github.com/heddle-net/heddle
 releases=${HEDDLE_RELEASES:-$source/releases/latest/download}
-manual="build it yourself: $source#build-it-yourself"
+manual="build it yourself: $source#quick-start"
 
 export HEDDLE_HOST='' HEDDLE_SOCKET="${HEDDLE_SOCKET:-/run/heddle/heddle.sock}" # this host's, whatever context is in use
 

@@ -11,14 +11,14 @@ import (
 const Level = 10
 
 // Features are, for people, what this build's level brings to a cluster.
-const Features = "a configurable transit subnet, and new network and service options"
+const Features = "a configurable transit subnet and verified recovery"
 
 // IngressLevel is the feature level with which these came in: the client's address through any
 // node, rules for a service's traffic, and floating addresses.
 const IngressLevel = 9
 
-// CoexistenceLevel is the feature level that added the configurable transit subnet, and the
-// network and service options that match Docker's behaviour.
+// CoexistenceLevel is the feature level that added the configurable transit subnet and the signed
+// checkpoints that recovery verifies.
 const CoexistenceLevel = 10
 
 // Level is the highest feature level that a build reads. The first builds said nothing of it.

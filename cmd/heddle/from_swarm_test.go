@@ -13,9 +13,8 @@ func TestCommandsFromSwarm(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tables, _, _ := strings.Cut(string(page), "\n## A stack moves")
 	tried := 0
-	for _, m := range regexp.MustCompile("`heddle ([^`]+)`").FindAllStringSubmatch(tables, -1) {
+	for _, m := range regexp.MustCompile("`heddle ([^`]+)`").FindAllStringSubmatch(string(page), -1) {
 		root := (&cli{env: func(string) string { return "" }}).root()
 		cmd, args, err := root.Find(strings.Fields(m[1]))
 		if err == nil {
