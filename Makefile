@@ -107,7 +107,7 @@ demo-shell: need-root build ## run the demo and open a shell on one of its hosts
 bench: need-root build ## run the benchmarks and write bin/bench.json; RUN=REGEXP selects steps (root)
 	$(BUILD) -o bin/heddle-bench ./e2e/bench
 	$(BUILD) -o bin/wireguard-go golang.zx2c4.com/wireguard
-	$(BUILD) -o bin/heddle-crowd ./cmd/heddle-crowd
+	$(BUILD) -o bin/heddle-crowd ./internal/cmd/heddle-crowd
 	$(GO) build -C tools -o ../bin/packages ./packages
 	bin/heddle-bench -run '$(RUN)' -json bin/bench.json
 

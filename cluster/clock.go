@@ -5,8 +5,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/cluster/rpc"
 )
 
 // clockEvery is between two looks at the other managers' clocks.
@@ -40,7 +40,7 @@ func (c *clock) yield(ctx context.Context) error {
 		asked.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, askTime)
 			defer cancel()
-			if g, err := api.Greet(ctx, c.Credentials, m.ID, at); err == nil {
+			if g, err := rpc.Greet(ctx, c.Credentials, m.ID, at); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				ahead = append(ahead, g.Ahead)

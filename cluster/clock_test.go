@@ -4,14 +4,14 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 )
 
 const day = 24 * time.Hour
 
 // asksOnly has a host ask one manager alone, by new connections.
 func (h *host) asksOnly(m *host) {
-	h.client.SetManagers([]api.Manager{{ID: m.id.Node, Control: m.port.Addr()}})
+	h.client.SetManagers([]rpc.Manager{{ID: m.id.Node, Control: m.port.Addr()}})
 	h.client.Close()
 }
 
@@ -28,7 +28,7 @@ func TestAllCertificatesHaveExpired(t *testing.T) {
 	l.clock.Store(int64(100 * day))
 	for _, h := range hosts {
 		h.client.Close()
-		g, err := api.Greet(t.Context(), l.cred, h.id.Node, h.port.Addr())
+		g, err := rpc.Greet(t.Context(), l.cred, h.id.Node, h.port.Addr())
 		if err != nil || g.Ahead.Abs() > time.Minute {
 			t.Errorf("%s: clock is ahead of the leader's by %v, want about 0: %v", h.name, g.Ahead, err)
 		}

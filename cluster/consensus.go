@@ -7,8 +7,8 @@ import (
 	"net/netip"
 	"slices"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/raftnode"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -44,7 +44,7 @@ func (s machine) Snapshot() (raftnode.SnapshotWriter, error) {
 
 // requestOf is the ID of a step of the request that ctx belongs to, or "".
 func requestOf(ctx context.Context, step string) string {
-	if req := api.RequestOf(ctx); req != "" {
+	if req := rpc.RequestOf(ctx); req != "" {
 		return req + " " + step
 	}
 	return ""

@@ -3,7 +3,7 @@ package cluster
 import (
 	"github.com/heddle-net/heddle/cluster/raftnode"
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/histogram"
+	"github.com/heddle-net/heddle/internal/histogram"
 )
 
 // Counts are what a manager has counted, and what the managers' state has.

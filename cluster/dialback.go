@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -36,14 +36,14 @@ const (
 // DialBack tries the ports of a node that wants to join. Who has no valid token is dialled by
 // nobody: Join tells it why.
 func (ts *tokens) DialBack(
-	ctx context.Context, r api.JoinRequest, source netip.Addr,
-) (api.JoinReply, error) {
+	ctx context.Context, r rpc.JoinRequest, source netip.Addr,
+) (rpc.JoinReply, error) {
 	v := ts.state.View()
 	if ts.showToken(ctx, r.Secret, source) != nil || len(r.Probe) != probeSize {
-		return api.JoinReply{}, nil
+		return rpc.JoinReply{}, nil
 	}
 	if p := v.Params; r.DataPath.IsValid() && r.DataPath.Addr().Is6() != p.DataPath6 {
-		return api.JoinReply{}, overlay.Errorf(overlay.Denied,
+		return rpc.JoinReply{}, overlay.Errorf(overlay.Denied,
 			"the data path %s is not of the cluster's family; "+
 				"give an address of the other with --data-path-addr",
 			r.DataPath.Addr())
@@ -64,7 +64,7 @@ func (ts *tokens) DialBack(
 		})
 	}
 	wg.Wait()
-	reply := api.JoinReply{V: 1, Manager: v.Nodes[ts.Self].Name, Source: source}
+	reply := rpc.JoinReply{V: 1, Manager: v.Nodes[ts.Self].Name, Source: source}
 	for _, t := range tries {
 		if t.Err != "" {
 			reply.Blocked = append(reply.Blocked, t)
@@ -75,18 +75,18 @@ func (ts *tokens) DialBack(
 
 // dialable are the ports of a joining node that a manager may dial: heddle's own, at addresses from
 // which the node was seen.
-func (ts *tokens) dialable(v *state.View, r api.JoinRequest) (out []api.Blocked) {
+func (ts *tokens) dialable(v *state.View, r rpc.JoinRequest) (out []rpc.Blocked) {
 	gossips := r.Gossip.Port() == defaultGossipPort
 	for _, n := range v.Nodes {
 		gossips = gossips || n.Gossip.Port() == r.Gossip.Port()
 	}
 	if gossips && ts.guests.seen(r.Secret, r.Gossip.Addr(), ts.Now()) {
-		out = append(out, api.Blocked{Proto: "tcp", Addr: r.Gossip},
-			api.Blocked{Proto: "udp", Addr: r.Gossip})
+		out = append(out, rpc.Blocked{Proto: "tcp", Addr: r.Gossip},
+			rpc.Blocked{Proto: "udp", Addr: r.Gossip})
 	}
 	if r.DataPath.Port() == v.Params.DataPathPort &&
 		ts.guests.seen(r.Secret, r.DataPath.Addr(), ts.Now()) {
-		out = append(out, api.Blocked{Proto: "udp", Addr: r.DataPath})
+		out = append(out, rpc.Blocked{Proto: "udp", Addr: r.DataPath})
 	}
 	return out
 }

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -94,7 +94,7 @@ func TestAManagerDialsBackToTheCallerAlone(t *testing.T) {
 			}
 		}
 	}
-	c, err := api.DialJoin(ctx(t), a.port.Addr().String(), token(t, tok.Token))
+	c, err := rpc.DialJoin(ctx(t), a.port.Addr().String(), token(t, tok.Token))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"github.com/heddle-net/heddle/wake"
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
 const (

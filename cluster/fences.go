@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -15,7 +15,7 @@ import (
 // fences keep the addresses of removed nodes from others, until nobody sends to them any more.
 type fences struct {
 	*consensus
-	holders *api.Holders
+	holders *rpc.Holders
 	seen    map[overlay.NodeID]*fence // by the removed node
 }
 

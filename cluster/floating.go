@@ -5,10 +5,10 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/election"
+	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
 
 // addresses has the floating addresses, and this manager's votes on who holds them.
@@ -17,11 +17,11 @@ type addresses struct {
 	voter election.Voter
 }
 
-var _ api.Voter = (*Manager)(nil)
+var _ rpc.Voter = (*Manager)(nil)
 
 // Vote answers the bids of the node that calls.
 func (as *addresses) Vote(ctx context.Context, r election.Request) (election.Votes, error) {
-	return as.voter.Vote(as.state.Floating(), api.CallerOf(ctx).Node, r), nil
+	return as.voter.Vote(as.state.Floating(), rpc.CallerOf(ctx).Node, r), nil
 }
 
 // Addresses are the floating addresses, with what nodes have told this manager of them.

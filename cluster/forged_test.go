@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -75,7 +75,7 @@ func isRefused(t *testing.T, m *host, id pki.Identity) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	client := api.NewClient(id.Node, cred, []api.Manager{{ID: m.id.Node, Control: m.port.Addr()}})
+	client := rpc.NewClient(id.Node, cred, []rpc.Manager{{ID: m.id.Node, Control: m.port.Addr()}})
 	defer client.Close()
 	stranger := &host{t: t, client: client}
 	for _, r := range []struct{ method, path string }{

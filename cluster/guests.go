@@ -8,11 +8,11 @@ import (
 	"sync"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
-	"github.com/heddle-net/heddle/overlay/journal"
+	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
 const (
@@ -72,13 +72,13 @@ func (ts *tokens) checkToken(ctx context.Context, secret []byte) error {
 
 // Terms is what a node with a token must know before it joins.
 func (ts *tokens) Terms(
-	ctx context.Context, r api.TermsRequest, source netip.Addr,
-) (api.Terms, error) {
+	ctx context.Context, r rpc.TermsRequest, source netip.Addr,
+) (rpc.Terms, error) {
 	if err := ts.showToken(ctx, r.Secret, source); err != nil {
-		return api.Terms{}, err
+		return rpc.Terms{}, err
 	}
 	p := ts.state.View().Params
-	return api.Terms{V: 1, DataPathPort: p.DataPathPort, DataPath6: p.DataPath6, Source: source},
+	return rpc.Terms{V: 1, DataPathPort: p.DataPathPort, DataPath6: p.DataPath6, Source: source},
 		nil
 }
 

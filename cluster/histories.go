@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -25,7 +25,7 @@ const hearTime = 2 * time.Second
 // heard.
 type histories struct {
 	*voters
-	holders *api.Holders
+	holders *rpc.Holders
 
 	setBack atomic.Bool
 
@@ -34,9 +34,9 @@ type histories struct {
 }
 
 // History is api.Source's.
-func (h *histories) History(entry uint64) api.History {
+func (h *histories) History(entry uint64) rpc.History {
 	at, digest := h.state.DigestAt(entry)
-	return api.History{Entry: at, Digest: digest}
+	return rpc.History{Entry: at, Digest: digest}
 }
 
 // compare ends this manager when its state is not that of the others.
@@ -91,12 +91,12 @@ func (h *histories) agree(ctx context.Context) error {
 // remember looks at what this node itself has heard of its only manager, whose log alone may have
 // been set back.
 func (h *histories) remember(ctx context.Context) {
-	w, is := h.Holder.(api.Witness)
+	w, is := h.Holder.(rpc.Witness)
 	if !is || h.WasSetBack() {
 		return
 	}
 	if held, err := w.Held(ctx, math.MaxUint64); err == nil { // else the node is starting
-		_ = h.Meet(ctx, h.Self, api.History{Entry: held.Revision})
+		_ = h.Meet(ctx, h.Self, rpc.History{Entry: held.Revision})
 	}
 }
 
@@ -104,8 +104,8 @@ func (h *histories) remember(ctx context.Context) {
 // out.
 func (h *histories) ask(
 	ctx context.Context, managers []overlay.Node, entry uint64,
-) map[overlay.NodeID]api.History {
-	said := map[overlay.NodeID]api.History{}
+) map[overlay.NodeID]rpc.History {
+	said := map[overlay.NodeID]rpc.History{}
 	var mu sync.Mutex
 	var asked sync.WaitGroup
 	for _, m := range managers {
@@ -129,7 +129,7 @@ func (h *histories) ask(
 // outvoted says whether a manager is the one that is wrong: more than half of all have said one
 // other thing, or, where there are two, the leader has.
 func outvoted(
-	own api.History, said map[overlay.NodeID]api.History, leader overlay.NodeID, all int,
+	own rpc.History, said map[overlay.NodeID]rpc.History, leader overlay.NodeID, all int,
 ) bool {
 	count := map[string]int{}
 	for id, s := range said {
@@ -146,7 +146,7 @@ func outvoted(
 
 // Meet is api.Source's. Where this is the only manager, a node that has heard something else of it
 // knows more than its disk.
-func (h *histories) Meet(ctx context.Context, node overlay.NodeID, has api.History) error {
+func (h *histories) Meet(ctx context.Context, node overlay.NodeID, has rpc.History) error {
 	v := h.state.View()
 	if has.Entry == 0 || overlay.EpochOf(has.Entry) != overlay.EpochOf(v.Revision) {
 		h.hear(ctx, node, has.Entry)
@@ -202,7 +202,7 @@ func (h *histories) hear(ctx context.Context, node overlay.NodeID, entry uint64)
 	var revision uint64
 	if err == nil {
 		addUpdates(ctx, h.holders, node, end, &held)
-		revision, err = h.Client.Learn(ctx, api.Late{Node: node, Held: held})
+		revision, err = h.Client.Learn(ctx, rpc.Late{Node: node, Held: held})
 	}
 	if err != nil {
 		h.Log.Warn("a node was away when the last epoch ended, and what it holds can't be taken "+
@@ -218,7 +218,7 @@ func (h *histories) hear(ctx context.Context, node overlay.NodeID, entry uint64)
 }
 
 // Learn is api.Backend's.
-func (h *histories) Learn(ctx context.Context, l api.Late) (revision uint64, err error) {
+func (h *histories) Learn(ctx context.Context, l rpc.Late) (revision uint64, err error) {
 	c := state.Learn{Node: l.Node, Held: l.Held}
 	c.Held.Told = nil // what was removed since is not known from who was away
 	if h.state.Level() < overlay.CoexistenceLevel {

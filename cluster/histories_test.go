@@ -8,8 +8,8 @@ import (
 	"math"
 	"testing"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/raftnode"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -80,12 +80,12 @@ func TestANodeKnowsMore(t *testing.T) {
 	if err := a.manager.Meet(ctx(t), "w", at); err != nil || a.manager.WasSetBack() {
 		t.Errorf("a node that knows as much: %v", err)
 	}
-	if err := a.manager.Meet(ctx(t), "w", api.History{Entry: at.Entry, Digest: "other"}); err == nil || !a.manager.WasSetBack() {
+	if err := a.manager.Meet(ctx(t), "w", rpc.History{Entry: at.Entry, Digest: "other"}); err == nil || !a.manager.WasSetBack() {
 		t.Error("a node of another history is told differences")
 	}
 	a.manager.setBack.Store(false)
 	later := a.manager.raft.Stats().Last + 9
-	if err := a.manager.Meet(ctx(t), "w", api.History{Entry: later}); err == nil || !a.manager.WasSetBack() {
+	if err := a.manager.Meet(ctx(t), "w", rpc.History{Entry: later}); err == nil || !a.manager.WasSetBack() {
 		t.Error("a node that has heard more is told differences")
 	}
 	a.manager.setBack.Store(false)
@@ -95,7 +95,7 @@ func TestANodeKnowsMore(t *testing.T) {
 	}
 	join(t, a, "n2", tok.Token)
 	later = a.manager.raft.Stats().Last + 3
-	if err := a.manager.Meet(ctx(t), "w", api.History{Entry: later}); err != nil || a.manager.WasSetBack() {
+	if err := a.manager.Meet(ctx(t), "w", rpc.History{Entry: later}); err != nil || a.manager.WasSetBack() {
 		t.Errorf("one of two managers: %v", err)
 	}
 	if ahead := a.manager.Ahead(); len(ahead) != 1 || ahead[0] != "w" {
@@ -112,16 +112,16 @@ func TestANodeKnowsMore(t *testing.T) {
 }
 
 func TestOutvoted(t *testing.T) {
-	said := func(digests ...string) map[overlay.NodeID]api.History {
-		all := map[overlay.NodeID]api.History{}
+	said := func(digests ...string) map[overlay.NodeID]rpc.History {
+		all := map[overlay.NodeID]rpc.History{}
 		for i, d := range digests {
-			all[overlay.NodeID(rune('a'+i))] = api.History{Entry: 7, Digest: d}
+			all[overlay.NodeID(rune('a'+i))] = rpc.History{Entry: 7, Digest: d}
 		}
 		return all
 	}
 	for _, tc := range []struct {
 		name   string
-		said   map[overlay.NodeID]api.History
+		said   map[overlay.NodeID]rpc.History
 		leader overlay.NodeID
 		all    int
 		want   bool
@@ -135,9 +135,9 @@ func TestOutvoted(t *testing.T) {
 		{"of two the leader is right", said("y"), "a", 2, true},
 		{"and this one leads", said("y"), "me", 2, false},
 		{"an older build says nothing", said("", ""), "a", 3, false},
-		{"who is not so far says nothing of this entry", map[overlay.NodeID]api.History{"a": {Entry: 5, Digest: "y"}}, "a", 2, false},
+		{"who is not so far says nothing of this entry", map[overlay.NodeID]rpc.History{"a": {Entry: 5, Digest: "y"}}, "a", 2, false},
 	} {
-		if got := outvoted(api.History{Entry: 7, Digest: "x"}, tc.said, tc.leader, tc.all); got != tc.want {
+		if got := outvoted(rpc.History{Entry: 7, Digest: "x"}, tc.said, tc.leader, tc.all); got != tc.want {
 			t.Errorf("%s: %v", tc.name, got)
 		}
 	}

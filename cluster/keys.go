@@ -13,10 +13,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/failpoint"
+	"github.com/heddle-net/heddle/internal/failpoint"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -31,7 +31,7 @@ const (
 // they need for it.
 type keys struct {
 	*consensus
-	holders *api.Holders
+	holders *rpc.Holders
 
 	mu   sync.Mutex
 	have keyholders

@@ -14,7 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/ipam"
@@ -30,15 +30,15 @@ const (
 // leases gives addresses to nodes, and takes them back.
 type leases struct {
 	*consensus
-	holders *api.Holders
+	holders *rpc.Holders
 }
 
 // Grant leases addresses to the calling node. Where none are left, or a named one is another's, the
 // holders are asked for what idles with them.
 func (ls *leases) Grant(
-	ctx context.Context, r api.GrantRequest,
-) (reply api.GrantReply, err error) {
-	node := api.CallerOf(ctx).Node
+	ctx context.Context, r rpc.GrantRequest,
+) (reply rpc.GrantReply, err error) {
+	node := rpc.CallerOf(ctx).Node
 	n, err := ls.findNetwork(r.Network)
 	if err != nil {
 		return reply, err
@@ -53,7 +53,7 @@ func (ls *leases) Grant(
 		}
 		res, err := propose[state.GrantResult](ctx, ls.consensus, fmt.Sprint("grant ", try), g)
 		if err == nil {
-			return api.GrantReply{
+			return rpc.GrantReply{
 				Network: res.Network, Leases: res.Leases, Revision: res.Revision,
 			}, nil
 		}
@@ -97,8 +97,8 @@ func (ls *leases) understood(node overlay.NodeID, n overlay.Network) error {
 // Release takes back what the calling node gives up.
 func (ls *leases) Release(
 	ctx context.Context, s overlay.Signed,
-) (reply api.GrantReply, err error) {
-	node := api.CallerOf(ctx).Node
+) (reply rpc.GrantReply, err error) {
+	node := rpc.CallerOf(ctx).Node
 	res, err := propose[state.GrantResult](ctx, ls.consensus, "release", state.ReleaseAddresses{
 		Release: s, Now: ls.Now().Unix(),
 	})
@@ -109,7 +109,7 @@ func (ls *leases) Release(
 		return reply, overlay.Errorf(overlay.NotFound, "node %s has no lease in network %s",
 			node.Short(), res.Network.Name)
 	}
-	return api.GrantReply{Network: res.Network, Leases: res.Leases, Revision: res.Revision}, nil
+	return rpc.GrantReply{Network: res.Network, Leases: res.Leases, Revision: res.Revision}, nil
 }
 
 // pressing asks the holders of a network's addresses for idle ones.
@@ -126,7 +126,7 @@ type pressing struct {
 }
 
 // press returns when something was freed; else its error says what stands in the way.
-func (p *pressing) press(ctx context.Context, asker overlay.NodeID, r api.GrantRequest) error {
+func (p *pressing) press(ctx context.Context, asker overlay.NodeID, r rpc.GrantRequest) error {
 	p.used = map[netip.Addr]string{}
 	for batch := range slices.Chunk(p.holders(asker, r.Addrs), askWidth) {
 		var g errgroup.Group

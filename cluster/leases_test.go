@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -119,7 +119,7 @@ func (k *keeper) set(f func(*keeper)) {
 // leases makes a host the holder of addresses of network small, a /29 with five.
 func (h *host) leases(want int) (l overlay.Lease) {
 	h.t.Helper()
-	g, err := h.client.Grant(ctx(h.t), api.GrantRequest{Network: "small", Want: want})
+	g, err := h.client.Grant(ctx(h.t), rpc.GrantRequest{Network: "small", Want: want})
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -148,7 +148,7 @@ func TestATightSubnetIsUsedToItsLastAddress(t *testing.T) {
 	a.leases(1) // .2
 	b.leases(4) // .3 to .6
 	at := func(i byte) netip.Addr { return netip.AddrFrom4([4]byte{10, 9, 0, i}) }
-	ask := func(r api.GrantRequest) (string, error) {
+	ask := func(r rpc.GrantRequest) (string, error) {
 		r.Network = "small"
 		g, err := c.client.Grant(ctx(t), r)
 		if err != nil {
@@ -160,7 +160,7 @@ func TestATightSubnetIsUsedToItsLastAddress(t *testing.T) {
 		}
 		return fmt.Sprint(l.Grants[len(l.Grants)-1].First), nil
 	}
-	refused := func(what string, r api.GrantRequest, parts ...string) {
+	refused := func(what string, r rpc.GrantRequest, parts ...string) {
 		t.Helper()
 		_, err := ask(r)
 		if err == nil {
@@ -172,32 +172,32 @@ func TestATightSubnetIsUsedToItsLastAddress(t *testing.T) {
 			}
 		}
 	}
-	if _, err := ask(api.GrantRequest{Spare: true}); overlay.KindOf(err) != overlay.NotFound ||
+	if _, err := ask(rpc.GrantRequest{Spare: true}); overlay.KindOf(err) != overlay.NotFound ||
 		b.holder.asked > 0 {
 		t.Errorf("a reserve was wanted, and b was asked %d times: %v", b.holder.asked, err)
 	}
-	refused("everything is in use", api.GrantRequest{Want: 1}, "all are leased")
+	refused("everything is in use", rpc.GrantRequest{Want: 1}, "all are leased")
 
 	b.holder.set(func(k *keeper) { k.idle = []netip.Addr{at(5)} })
-	if got, err := ask(api.GrantRequest{Want: 1}); err != nil || got != "10.9.0.5" {
+	if got, err := ask(rpc.GrantRequest{Want: 1}); err != nil || got != "10.9.0.5" {
 		t.Errorf("the one that idles with b: %s, %v", got, err)
 	}
-	refused("in use, by name", api.GrantRequest{Addrs: []netip.Addr{at(4)}}, "leased to node n2")
+	refused("in use, by name", rpc.GrantRequest{Addrs: []netip.Addr{at(4)}}, "leased to node n2")
 	b.holder.set(func(k *keeper) { k.used = map[netip.Addr]string{at(4): "web"} })
-	refused("in use, by name", api.GrantRequest{Addrs: []netip.Addr{at(4)}}, "10.9.0.4",
+	refused("in use, by name", rpc.GrantRequest{Addrs: []netip.Addr{at(4)}}, "10.9.0.4",
 		"in use by web on node n2")
 	b.holder.set(func(k *keeper) { k.idle = []netip.Addr{at(6)} })
-	if got, err := ask(api.GrantRequest{Addrs: []netip.Addr{at(6)}}); err != nil ||
+	if got, err := ask(rpc.GrantRequest{Addrs: []netip.Addr{at(6)}}); err != nil ||
 		got != "10.9.0.6" {
 		t.Errorf("one that idles with b, by name: %s, %v", got, err)
 	}
 	a.holder.set(func(k *keeper) { k.idle = []netip.Addr{at(2)} })
-	if got, err := ask(api.GrantRequest{}); err != nil || got != "10.9.0.2" {
+	if got, err := ask(rpc.GrantRequest{}); err != nil || got != "10.9.0.2" {
 		t.Errorf("one that idles with the manager itself: %s, %v", got, err)
 	}
 	b.end()
-	refused("b is stopped", api.GrantRequest{Want: 1}, "n2", "does not answer", "heddle node rm n2")
-	refused("b is stopped", api.GrantRequest{Addrs: []netip.Addr{at(3)}}, "10.9.0.3", "n2",
+	refused("b is stopped", rpc.GrantRequest{Want: 1}, "n2", "does not answer", "heddle node rm n2")
+	refused("b is stopped", rpc.GrantRequest{Addrs: []netip.Addr{at(3)}}, "10.9.0.3", "n2",
 		"does not answer", "heddle node rm n2")
 }
 
@@ -207,7 +207,7 @@ func TestAHolderThatHangs(t *testing.T) {
 	small(a)
 	b.leases(5)
 	b.holder.set(func(k *keeper) { k.silent = true })
-	_, err := a.client.Grant(ctx(t), api.GrantRequest{Network: "small", Want: 1})
+	_, err := a.client.Grant(ctx(t), rpc.GrantRequest{Network: "small", Want: 1})
 	if err == nil || !strings.Contains(err.Error(), "heddle node rm n2") {
 		t.Errorf("got %v, want the manager's refusal before the client times out", err)
 	}

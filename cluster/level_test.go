@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -65,12 +65,12 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 		return tok.Token
 	}
 	w := join(t, a, "w", tok(overlay.Worker))
-	if _, err := w.client.Grant(ctx(t), api.GrantRequest{
+	if _, err := w.client.Grant(ctx(t), rpc.GrantRequest{
 		Network: "small", Spare: true,
 	}); err != nil {
 		t.Fatal(err)
 	}
-	_, err := a.client.Grant(ctx(t), api.GrantRequest{Network: "small"})
+	_, err := a.client.Grant(ctx(t), rpc.GrantRequest{Network: "small"})
 	want("the last address is another's", err, overlay.Exhausted, "no IPv4 address left")
 	want("an encrypted network",
 		a.do("POST", "/v1/networks",
@@ -115,8 +115,8 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 	if err := a.do("POST", "/v1/networks", sealed, nil); err != nil {
 		t.Error(err)
 	}
-	asks := api.WithCaller(ctx(t), api.Caller{Node: old.id.Node})
-	_, err = a.manager.Grant(asks, api.GrantRequest{Network: "sealed"})
+	asks := rpc.WithCaller(ctx(t), rpc.Caller{Node: old.id.Node})
+	_, err = a.manager.Grant(asks, rpc.GrantRequest{Network: "sealed"})
 	want("a lease for a node that would not encrypt",
 		err, overlay.Unsupported, "network sealed is encrypted", "heddle 0.1.0")
 	few := overlay.ServiceRequest{Network: "closed", ServiceSpec: overlay.ServiceSpec{
@@ -134,7 +134,7 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 		t.Error(err)
 	}
 	a.view.says(old, before())
-	_, err = a.manager.Grant(asks, api.GrantRequest{Network: "closed"})
+	_, err = a.manager.Grant(asks, rpc.GrantRequest{Network: "closed"})
 	want("a lease for such a node", err, overlay.Unsupported, "has --allow-from", "heddle 0.1.0")
 	promote := func(ref string) error {
 		return a.do("PATCH", "/v1/nodes/"+ref, overlay.NodeUpdate{Role: overlay.Manager}, nil)

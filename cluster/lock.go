@@ -5,7 +5,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/raftnode"
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/disk/locked"
+	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
@@ -14,7 +14,7 @@ type locks struct{ *voters }
 
 // UnlockKey is the key that opens the managers' disks after a restart.
 func (ls *locks) UnlockKey(context.Context) (k calls.UnlockKey, err error) {
-	if key := locked.Key(ls.state.View().UnlockKey); len(key) > 0 {
+	if key := autolock.Key(ls.state.View().UnlockKey); len(key) > 0 {
 		k.Key = key.Text()
 	}
 	return k, nil
@@ -24,9 +24,9 @@ func (ls *locks) UnlockKey(context.Context) (k calls.UnlockKey, err error) {
 func (ls *locks) ChangeUnlockKey(
 	ctx context.Context, r calls.LockRequest,
 ) (k calls.UnlockKey, err error) {
-	var key locked.Key
+	var key autolock.Key
 	if !r.Open {
-		key = locked.NewKey()
+		key = autolock.NewKey()
 	}
 	_, err = propose[state.LockResult](ctx, ls.consensus, "lock", state.SetUnlockKey{Key: key})
 	if err != nil {
@@ -37,10 +37,10 @@ func (ls *locks) ChangeUnlockKey(
 
 // DiskKey is the key with which this manager's disk is to be locked, or nil, by the managers' word
 // of a revision.
-func (ls *locks) DiskKey() (key locked.Key, revision uint64) {
+func (ls *locks) DiskKey() (key autolock.Key, revision uint64) {
 	v := ls.state.View()
 	return v.UnlockKey, v.Revision
 }
 
 // LockDisk encrypts what this manager has of the managers' log, and will have.
-func (ls *locks) LockDisk(lock *locked.Lock) error { return raftnode.SetLock(ls.raft, lock) }
+func (ls *locks) LockDisk(lock *autolock.Lock) error { return raftnode.SetLock(ls.raft, lock) }

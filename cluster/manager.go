@@ -17,12 +17,12 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/control"
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/raftnode"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/disk/locked"
+	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -43,13 +43,13 @@ type Observer interface {
 // Config is what a manager works with. All fields are required.
 type Config struct {
 	Self        overlay.NodeID
-	Dir         string       // for the Raft log and snapshots
-	Lock        *locked.Lock // with which they are encrypted, or nil
+	Dir         string         // for the Raft log and snapshots
+	Lock        *autolock.Lock // with which they are encrypted, or nil
 	Credentials *pki.Credentials
 	Port        *control.Port
-	Client      *api.Client // of this node, to tell the leader that it is ready
+	Client      *rpc.Client // of this node, to tell the leader that it is ready
 	Observer    Observer
-	Holder      api.Holder // of this node
+	Holder      rpc.Holder // of this node
 	Hello       overlay.Hello
 	Now         func() time.Time
 	Log         *slog.Logger
@@ -71,11 +71,11 @@ type Manager struct {
 	levels  *levels
 	fences  *fences
 	clock   *clock
-	holders *api.Holders
+	holders *rpc.Holders
 	*histories
 }
 
-var _ api.Backend = (*Manager)(nil)
+var _ rpc.Backend = (*Manager)(nil)
 
 // Open opens the manager's log. It starts nothing; Close a manager that is not run.
 func Open(c Config) (*Manager, error) {
@@ -99,7 +99,7 @@ func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error)
 		voters:    &voters{consensus: all, raft: raft},
 		tokens:    &tokens{consensus: all},
 		levels:    &levels{consensus: all},
-		holders:   api.NewHolders(c.Credentials, c.Holder, all.address),
+		holders:   rpc.NewHolders(c.Credentials, c.Holder, all.address),
 	}
 	m.nodes = &nodes{all, m.voters, m.tokens, m.levels}
 	m.leases = &leases{all, m.holders}
@@ -197,7 +197,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		raftDone <- m.raft.Run(raftCtx)
 		stopServing()
 	}()
-	h := api.NewHandler(api.HandlerConfig{
+	h := rpc.NewHandler(rpc.HandlerConfig{
 		Credentials: m.Credentials, Hello: m.Hello, Holder: m.Holder, Backend: m,
 		Address: m.address,
 	})
@@ -206,8 +206,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	m.Client.SetOwn(h)
 	defer m.Client.SetOwn(nil)
 	g, gctx := errgroup.WithContext(serveCtx)
-	g.Go(func() error { return api.Serve(gctx, m.Port.Listener(pki.ALPNAPI), h, m.Log) })
-	g.Go(func() error { return api.ServeJoin(gctx, m.Port.Listener(pki.ALPNJoin), h, m.Log) })
+	g.Go(func() error { return rpc.Serve(gctx, m.Port.Listener(pki.ALPNAPI), h, m.Log) })
+	g.Go(func() error { return rpc.ServeJoin(gctx, m.Port.Listener(pki.ALPNJoin), h, m.Log) })
 	g.Go(func() error { return m.announce(gctx) })
 	g.Go(func() error { return m.duties(gctx) })
 	g.Go(func() error { return m.compare(gctx) })
@@ -220,11 +220,11 @@ func (m *Manager) Run(ctx context.Context) error {
 // until ctx ends or a manager takes over.
 func ServeWorker(
 	ctx context.Context, l net.Listener, cred *pki.Credentials, hello overlay.Hello,
-	holder api.Holder, log *slog.Logger,
+	holder rpc.Holder, log *slog.Logger,
 ) error {
-	h := api.NewHandler(api.HandlerConfig{Credentials: cred, Hello: hello, Holder: holder})
+	h := rpc.NewHandler(rpc.HandlerConfig{Credentials: cred, Hello: hello, Holder: holder})
 	defer h.Close()
-	return api.Serve(ctx, l, h, log)
+	return rpc.Serve(ctx, l, h, log)
 }
 
 // FactsFor is api.Source's; nil before the cluster is made.

@@ -17,12 +17,12 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/control"
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/wire"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -130,8 +130,8 @@ type host struct {
 	id      pki.Identity
 	cred    *pki.Credentials
 	port    *control.Port
-	client  *api.Client
-	watcher *api.Watcher
+	client  *rpc.Client
+	watcher *rpc.Watcher
 	view    *view
 	manager *Manager
 	holder  *keeper
@@ -180,7 +180,7 @@ func (h *host) facts() *overlay.Facts {
 func (h *host) now() time.Time { return time.Now().Add(time.Duration(h.clock.Load())) }
 
 // enter opens the control port of a member and starts what every node runs.
-func (h *host) enter(id pki.Identity, at netip.AddrPort, managers []api.Manager) {
+func (h *host) enter(id pki.Identity, at netip.AddrPort, managers []rpc.Manager) {
 	h.id = id
 	var err error
 	if h.cred, err = pki.NewCredentials(id,
@@ -191,7 +191,7 @@ func (h *host) enter(id pki.Identity, at netip.AddrPort, managers []api.Manager)
 	if h.port, err = control.Listen(at, h.cred, logger()); err != nil {
 		h.t.Fatal(err)
 	}
-	h.client = api.NewClient(h.cred.Identity().Node, h.cred, managers)
+	h.client = rpc.NewClient(h.cred.Identity().Node, h.cred, managers)
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.running.Go(func() { _ = h.port.Run(h.ctx) })
 	h.t.Cleanup(h.end)
@@ -209,7 +209,7 @@ func (h *host) end() {
 
 func (h *host) watch(first *overlay.Facts) {
 	var err error
-	h.watcher, err = api.NewWatcher(api.WatcherConfig{
+	h.watcher, err = rpc.NewWatcher(rpc.WatcherConfig{
 		Self: h.id.Node, Client: h.client, Store: &memory{}, First: first, Log: logger(),
 	})
 	if err != nil {
@@ -292,7 +292,7 @@ func foundAt(t *testing.T, level int, says overlay.Hello) (*host, overlay.TokenR
 		t.Fatal(err)
 	}
 	f.init.Level = level
-	h.enter(f.Identity, at, []api.Manager{{ID: h.id.Node, Control: at}})
+	h.enter(f.Identity, at, []rpc.Manager{{ID: h.id.Node, Control: at}})
 	h.openManager()
 	if err := h.manager.Bootstrap(f); err != nil {
 		t.Fatal(err)
@@ -356,7 +356,7 @@ func join(t *testing.T, via *host, name, tok string) *host {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.enter(id, at, api.Managers(&reply.Facts))
+	h.enter(id, at, rpc.Managers(&reply.Facts))
 	h.watch(&reply.Facts)
 	if reply.Node.Role == overlay.Manager {
 		h.openManager()
@@ -368,8 +368,8 @@ func join(t *testing.T, via *host, name, tok string) *host {
 	return h
 }
 
-func (h *host) request(at netip.AddrPort) api.JoinRequest {
-	return api.JoinRequest{
+func (h *host) request(at netip.AddrPort) rpc.JoinRequest {
+	return rpc.JoinRequest{
 		Node: h.id.Node, Key: h.id.Public(), Name: h.name, Control: at,
 		Gossip: netip.AddrPortFrom(at.Addr(), 5378), Hello: hello,
 	}
@@ -386,7 +386,7 @@ func (h *host) do(method, path string, in, out any) error {
 		return err
 	}
 	defer resp.Body.Close()
-	return wire.Decode(resp, out)
+	return httpjson.Decode(resp, out)
 }
 
 func eventually(t *testing.T, what string, ok func() bool) {
@@ -453,7 +453,7 @@ func TestInitJoinGrant(t *testing.T) {
 	if err := b.do("POST", "/v1/networks", spec("blue"), &net); err != nil {
 		t.Fatal(err)
 	}
-	g, err := b.client.Grant(ctx(t), api.GrantRequest{Network: "blue"})
+	g, err := b.client.Grant(ctx(t), rpc.GrantRequest{Network: "blue"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -585,7 +585,7 @@ func TestFollowersForward(t *testing.T) {
 		if h == l {
 			continue
 		}
-		h.client.SetManagers([]api.Manager{{ID: h.id.Node, Control: h.port.Addr()}}) // itself alone
+		h.client.SetManagers([]rpc.Manager{{ID: h.id.Node, Control: h.port.Addr()}}) // itself alone
 		name := fmt.Sprintf("net%d", i)
 		if err := h.do("POST", "/v1/networks", spec(name), nil); err != nil {
 			t.Fatal(err)
@@ -705,11 +705,11 @@ func TestPromoteDemoteLeave(t *testing.T) {
 
 // joinAt dials one manager and asks to be taken in.
 func joinAt(
-	ctx context.Context, at string, token pki.Token, r api.JoinRequest,
-) (api.JoinReply, error) {
-	c, err := api.DialJoin(ctx, at, token)
+	ctx context.Context, at string, token pki.Token, r rpc.JoinRequest,
+) (rpc.JoinReply, error) {
+	c, err := rpc.DialJoin(ctx, at, token)
 	if err != nil {
-		return api.JoinReply{}, err
+		return rpc.JoinReply{}, err
 	}
 	defer c.Close()
 	return c.Join(ctx, r)
@@ -765,19 +765,19 @@ func TestRemovingIsRepeatable(t *testing.T) {
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
 	}
-	me := api.Caller{Node: a.id.Node, Role: overlay.Manager}
+	me := rpc.Caller{Node: a.id.Node, Role: overlay.Manager}
 	for what, remove := range map[string]func(context.Context) error{
 		"network": func(ctx context.Context) error { return a.manager.RemoveNetwork(ctx, "blue") },
 		"node": func(ctx context.Context) error {
-			return a.manager.RemoveNode(api.WithCaller(ctx, me), "n2", true)
+			return a.manager.RemoveNode(rpc.WithCaller(ctx, me), "n2", true)
 		},
 	} {
 		for range 2 {
-			if err := remove(api.WithRequest(ctx(t), "first "+what)); err != nil {
+			if err := remove(rpc.WithRequest(ctx(t), "first "+what)); err != nil {
 				t.Errorf("%s: %v", what, err)
 			}
 		}
-		if err := remove(api.WithRequest(ctx(t),
+		if err := remove(rpc.WithRequest(ctx(t),
 			"another "+what)); overlay.KindOf(err) != overlay.NotFound {
 			t.Errorf("%s, by another request: %v", what, err)
 		}

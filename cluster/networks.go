@@ -7,11 +7,11 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/calls/rows"
 	"github.com/heddle-net/heddle/overlay/ipam"
-	"github.com/heddle-net/heddle/overlay/rows"
 )
 
 // networks makes, changes and removes networks, and lists them and their endpoints.
@@ -121,7 +121,7 @@ func (ns *networks) UpdateNetwork(
 	ctx context.Context, ref string, u overlay.NetworkUpdate,
 ) (overlay.NetworkRow, error) {
 	// Who may make networks could else have a workload speak for others in one of somebody else's.
-	if !u.Allow.IsZero() && api.CallerOf(ctx).Role != overlay.Manager {
+	if !u.Allow.IsZero() && rpc.CallerOf(ctx).Role != overlay.Manager {
 		return overlay.NetworkRow{}, overlay.Errorf(overlay.Denied, "what workloads of a network "+
 			"are allowed is not a worker's to change; run the command on a manager")
 	}
@@ -159,7 +159,7 @@ func (ns *networks) UpdateNetwork(
 		}
 		// an address may idle in a node's lease
 		p := pressing{leases: ns.leases, network: n, try: try, refused: err}
-		if err := p.press(ctx, "", api.GrantRequest{Addrs: u.Allow.Addresses}); err != nil {
+		if err := p.press(ctx, "", rpc.GrantRequest{Addrs: u.Allow.Addresses}); err != nil {
 			return overlay.NetworkRow{}, err
 		}
 	}

@@ -5,8 +5,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -20,7 +20,7 @@ type nodes struct {
 }
 
 // Join takes a node in and makes its certificate.
-func (ns *nodes) Join(ctx context.Context, r api.JoinRequest) (reply api.JoinReply, err error) {
+func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (reply rpc.JoinReply, err error) {
 	if err := overlay.CheckVersion("join", r.V); err != nil {
 		return reply, err
 	}
@@ -59,46 +59,46 @@ func (ns *nodes) Join(ctx context.Context, r api.JoinRequest) (reply api.JoinRep
 	if err != nil {
 		return reply, err
 	}
-	return api.JoinReply{
+	return rpc.JoinReply{
 		V: 1, Node: res.Node, Certificate: cert, Facts: *ns.state.FactsFor(r.Node), Hello: ns.Hello,
 	}, nil
 }
 
 // certify makes the certificate that goes with a row.
-func (ns *nodes) certify(row overlay.Node, revision uint64) (api.Certificate, error) {
+func (ns *nodes) certify(row overlay.Node, revision uint64) (rpc.Certificate, error) {
 	v := ns.state.View()
 	ca, err := pki.LoadCA(v.CA, v.CAKey)
 	if err != nil {
-		return api.Certificate{}, err
+		return rpc.Certificate{}, err
 	}
 	der, err := ca.Sign(pki.Subject{
 		Place: v.Place, Node: row.ID, Role: row.Role, Revision: revision,
 	}, row.Key, ns.Now())
-	return api.Certificate{Place: v.Place, Cert: der, CA: v.CA, Former: v.Former}, err
+	return rpc.Certificate{Place: v.Place, Cert: der, CA: v.CA, Former: v.Former}, err
 }
 
 // Renew makes a certificate for the key and the role of the calling node's row.
-func (ns *nodes) Renew(ctx context.Context) (api.Certificate, error) {
-	v, node := ns.state.View(), api.CallerOf(ctx).Node
+func (ns *nodes) Renew(ctx context.Context) (rpc.Certificate, error) {
+	v, node := ns.state.View(), rpc.CallerOf(ctx).Node
 	row, ok := v.Nodes[node]
 	if !ok {
-		return api.Certificate{}, overlay.Errorf(overlay.NotFound, "node %s is not in the cluster",
+		return rpc.Certificate{}, overlay.Errorf(overlay.NotFound, "node %s is not in the cluster",
 			node.Short())
 	}
 	return ns.certify(row, v.Revision)
 }
 
 // UpdateSelf changes where the calling node answers.
-func (ns *nodes) UpdateSelf(ctx context.Context, a api.Addresses) (overlay.Node, error) {
+func (ns *nodes) UpdateSelf(ctx context.Context, a rpc.Addresses) (overlay.Node, error) {
 	res, err := propose[state.NodeResult](ctx, ns.consensus, "self", state.UpdateNode{
-		Node: api.CallerOf(ctx).Node, Control: a.Control, Gossip: a.Gossip,
+		Node: rpc.CallerOf(ctx).Node, Control: a.Control, Gossip: a.Gossip,
 	})
 	return res.Node, err
 }
 
 // Leave takes the calling node out, which has no endpoints.
 func (ns *nodes) Leave(ctx context.Context) error {
-	row, ok := ns.state.View().Nodes[api.CallerOf(ctx).Node]
+	row, ok := ns.state.View().Nodes[rpc.CallerOf(ctx).Node]
 	if !ok {
 		return nil
 	}
@@ -120,7 +120,7 @@ func (ns *nodes) RemoveNode(ctx context.Context, ref string, force bool) error {
 	if err != nil {
 		return err
 	}
-	if row.ID == api.CallerOf(ctx).Node {
+	if row.ID == rpc.CallerOf(ctx).Node {
 		return overlay.Errorf(overlay.Invalid, "node %s is this node; run `heddle leave` here",
 			row.Name)
 	}

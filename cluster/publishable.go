@@ -3,14 +3,14 @@ package cluster
 import (
 	"context"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // mayPublish refuses a worker ports that are not on the cluster's list: a service takes them on
 // nodes that are not the worker's. Managers may publish any.
 func (ss *services) mayPublish(ctx context.Context, ports []overlay.Publish) error {
-	if api.CallerOf(ctx).Role == overlay.Manager {
+	if rpc.CallerOf(ctx).Role == overlay.Manager {
 		return nil
 	}
 	list := ss.state.View().Params.Publishable

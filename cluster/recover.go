@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -23,7 +23,7 @@ var ErrCurrent = state.ErrCurrent
 // the managers' word that is later than a revision. Who does not answer within a moment is left
 // out.
 func AskOthers(
-	ctx context.Context, all *api.Holders, f *overlay.Facts, since uint64,
+	ctx context.Context, all *rpc.Holders, f *overlay.Facts, since uint64,
 ) map[overlay.NodeID]overlay.Held {
 	held, nodes := map[overlay.NodeID]overlay.Held{}, maps.Clone(f.Nodes)
 	asked := map[overlay.NodeID]bool{all.Self(): true}
@@ -72,7 +72,7 @@ func AskOthers(
 // node returned them. A network does not record its last change, and older versions return only
 // newly created services, so this takes a request for the node's whole state.
 func addUpdates(
-	ctx context.Context, all *api.Holders, id overlay.NodeID, since uint64, h *overlay.Held,
+	ctx context.Context, all *rpc.Holders, id overlay.NodeID, since uint64, h *overlay.Held,
 ) bool {
 	whole, err := all.Held(ctx, id, 0)
 	if err != nil {

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/control"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -55,7 +55,7 @@ func TestRestore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.enter(id, at, []api.Manager{{ID: id.Node, Control: at}})
+	h.enter(id, at, []rpc.Manager{{ID: id.Node, Control: at}})
 	h.openManager()
 	r, err := h.manager.Restore(saved, self, a)
 	if err != nil || r.Epoch != 2 || strings.Join(r.Removed, " ") != "n1" {

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -43,7 +43,7 @@ func load(t *testing.T, hosts []*host) (down func(*host), stop func()) {
 					t.Errorf("%s is refused by the managers: %v", from.name, err)
 				}
 				for _, to := range hosts {
-					_, err := api.Greet(ctx, from.cred, to.id.Node, to.port.Addr())
+					_, err := rpc.Greet(ctx, from.cred, to.id.Node, to.port.Addr())
 					if err != nil && ctx.Err() == nil && !isDown(to) && !isDown(from) {
 						t.Errorf("%s is refused by %s: %v", from.name, to.name, err)
 					}
@@ -126,7 +126,7 @@ func TestAllKeysAreReplacedUnderLoad(t *testing.T) {
 	}
 
 	back := newHost(t, "away")
-	back.enter(away.id, at, api.Managers(before))
+	back.enter(away.id, at, rpc.Managers(before))
 	back.watch(before)
 	back.runWorker()
 	if err := back.do("GET", "/v1/nodes", nil, nil); err != nil {
@@ -139,7 +139,7 @@ func TestAllKeysAreReplacedUnderLoad(t *testing.T) {
 	fresh := join(t, next, "fresh", tok.Token)
 	for _, h := range []*host{back, fresh, slow} {
 		for _, to := range []*host{back, fresh, slow, next} {
-			if _, err := api.Greet(ctx(t), h.cred, to.id.Node, to.port.Addr()); err != nil {
+			if _, err := rpc.Greet(ctx(t), h.cred, to.id.Node, to.port.Addr()); err != nil {
 				t.Errorf("%s is refused by %s: %v", h.name, to.name, err)
 			}
 		}
@@ -164,7 +164,7 @@ func TestARemovalEndsTheCertificateEverywhere(t *testing.T) {
 	for _, gone := range []*host{join(t, l, "worker", tok.Token), manager} {
 		hosts = slices.DeleteFunc(hosts, func(h *host) bool { return h == gone })
 		accepted := func(h *host) bool {
-			_, err := api.Greet(ctx(t), gone.cred, h.id.Node, h.port.Addr())
+			_, err := rpc.Greet(ctx(t), gone.cred, h.id.Node, h.port.Addr())
 			return err == nil
 		}
 		for _, h := range hosts {

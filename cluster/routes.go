@@ -8,7 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/rows"
+	"github.com/heddle-net/heddle/overlay/calls/rows"
 )
 
 // maxAvoid bounds the routes that a command carries. Nodes mostly have the same ones.

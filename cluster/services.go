@@ -11,16 +11,16 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/rows"
+	"github.com/heddle-net/heddle/overlay/calls/rows"
 )
 
 // services makes, changes, removes and lists services.
 type services struct {
 	*consensus
-	holders *api.Holders
+	holders *rpc.Holders
 }
 
 func (ss *services) findService(ref string) (*overlay.Service, error) {

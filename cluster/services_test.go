@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -44,7 +44,7 @@ func TestServices(t *testing.T) {
 		b.do("POST", "/v1/networks", spec("red"), &red)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := b.client.Grant(ctx(t), api.GrantRequest{Network: "blue"}); err != nil {
+	if _, err := b.client.Grant(ctx(t), rpc.GrantRequest{Network: "blue"}); err != nil {
 		t.Fatal(err)
 	}
 	a.view.behind(blue.ID, "web", b.id.Node, 2, "healthy")
@@ -213,8 +213,8 @@ func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 		t.Error(err)
 	}
 	a.view.says(b, before())
-	asks := api.WithCaller(ctx(t), api.Caller{Node: b.id.Node})
-	_, err := a.manager.Grant(asks, api.GrantRequest{Network: "blue"})
+	asks := rpc.WithCaller(ctx(t), rpc.Caller{Node: b.id.Node})
+	_, err := a.manager.Grant(asks, rpc.GrantRequest{Network: "blue"})
 	if overlay.KindOf(err) != overlay.Unsupported {
 		t.Errorf("an old node enters a network with SCTP: %v", err)
 	}
@@ -292,7 +292,7 @@ func TestServiceRequestsAreRepeatable(t *testing.T) {
 	}
 	var ids []overlay.ServiceID
 	for range 2 {
-		r, err := a.manager.CreateService(api.WithRequest(ctx(t), "create"), web("blue"))
+		r, err := a.manager.CreateService(rpc.WithRequest(ctx(t), "create"), web("blue"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -300,7 +300,7 @@ func TestServiceRequestsAreRepeatable(t *testing.T) {
 		u := overlay.ServiceUpdate{
 			Ports: []overlay.ServicePort{{Proto: "udp", Port: 53, Target: 53}},
 		}
-		if r, err = a.manager.UpdateService(api.WithRequest(ctx(t), "update"), "web",
+		if r, err = a.manager.UpdateService(rpc.WithRequest(ctx(t), "update"), "web",
 			u); err != nil || len(r.Ports) != 2 {
 			t.Fatalf("%+v %v", r, err)
 		}
@@ -309,11 +309,11 @@ func TestServiceRequestsAreRepeatable(t *testing.T) {
 		t.Errorf("two services %v were made of one request", ids)
 	}
 	for range 2 {
-		if err := a.manager.RemoveService(api.WithRequest(ctx(t), "remove"), "web"); err != nil {
+		if err := a.manager.RemoveService(rpc.WithRequest(ctx(t), "remove"), "web"); err != nil {
 			t.Error(err)
 		}
 	}
-	if err := a.manager.RemoveService(api.WithRequest(ctx(t), "again"),
+	if err := a.manager.RemoveService(rpc.WithRequest(ctx(t), "again"),
 		"web"); overlay.KindOf(err) != overlay.NotFound {
 		t.Errorf("by another request: %v", err)
 	}

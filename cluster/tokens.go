@@ -9,9 +9,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/control"
 	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/overlay"
 )
@@ -110,7 +110,7 @@ func (ts *tokens) newToken(
 	_, _ = rand.Read(id[:]) // never fails
 	v, now := ts.state.View(), ts.Now()
 	tok := pki.NewToken(v.CA)
-	if request := api.RequestOf(ctx); request != "" {
+	if request := rpc.RequestOf(ctx); request != "" {
 		ca, err := pki.LoadCA(v.CA, v.CAKey)
 		if err != nil {
 			return state.NewToken{}, "", err

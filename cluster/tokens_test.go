@@ -3,24 +3,24 @@ package cluster
 import (
 	"testing"
 
-	"github.com/heddle-net/heddle/cluster/api"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // A request for a token whose answer was lost is answered by the token that was made, which works.
 func TestATokenIsAskedForTwice(t *testing.T) {
 	a, _ := found(t)
-	first, err := a.manager.CreateToken(api.WithRequest(ctx(t), "one"),
+	first, err := a.manager.CreateToken(rpc.WithRequest(ctx(t), "one"),
 		overlay.TokenRequest{Role: overlay.Worker})
 	if err != nil {
 		t.Fatal(err)
 	}
-	again, err := a.manager.CreateToken(api.WithRequest(ctx(t), "one"),
+	again, err := a.manager.CreateToken(rpc.WithRequest(ctx(t), "one"),
 		overlay.TokenRequest{Role: overlay.Worker})
 	if err != nil || again.Token != first.Token || again.Row.ID != first.Row.ID {
 		t.Errorf("asked again: another token (%v)", err)
 	}
-	other, err := a.manager.CreateToken(api.WithRequest(ctx(t), "two"),
+	other, err := a.manager.CreateToken(rpc.WithRequest(ctx(t), "two"),
 		overlay.TokenRequest{Role: overlay.Worker})
 	if err != nil || other.Token == first.Token {
 		t.Errorf("another request gets the same token (%v)", err)

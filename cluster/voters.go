@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/heddle-net/heddle/cluster/api"
 	"github.com/heddle-net/heddle/cluster/raftnode"
+	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/cluster/state"
-	"github.com/heddle-net/heddle/failpoint"
+	"github.com/heddle-net/heddle/internal/failpoint"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -30,9 +30,9 @@ func (vs *voters) Leader() (overlay.NodeID, bool)   { return vs.raft.Leader(), v
 func (vs *voters) LeaderChanged() <-chan struct{}   { return vs.raft.LeaderChanged() }
 func (vs *voters) Verify(ctx context.Context) error { return vs.raft.VerifyLeader(ctx) }
 
-func (vs *voters) Beat() api.Beat {
+func (vs *voters) Beat() rpc.Beat {
 	s := vs.raft.Stats()
-	b := api.Beat{Leader: s.Leader, Commit: s.Commit, Age: s.Contact.Milliseconds()}
+	b := rpc.Beat{Leader: s.Leader, Commit: s.Commit, Age: s.Contact.Milliseconds()}
 	if s.Contact < 0 {
 		b.Age = -1
 	}
@@ -76,24 +76,24 @@ func (vs *voters) Admit(ctx context.Context) error {
 
 // ManagerForgot takes the vote of the calling manager, whose log is gone, and says which entry did
 // so, or a later one. It gets its vote again as a new manager does.
-func (vs *voters) ManagerForgot(ctx context.Context) (api.Learner, error) {
-	node := api.CallerOf(ctx).Node
+func (vs *voters) ManagerForgot(ctx context.Context) (rpc.Learner, error) {
+	node := rpc.CallerOf(ctx).Node
 	servers, err := vs.raft.Servers()
 	if err != nil {
-		return api.Learner{}, err
+		return rpc.Learner{}, err
 	}
 	if slices.Contains(servers, raftnode.Server{ID: node, Voter: true}) {
 		vs.Log.Warn("a manager has lost its log; it has no vote until it has caught up",
 			"node", node)
 		if err := vs.raft.Demote(ctx, node); err != nil {
-			return api.Learner{}, err
+			return rpc.Learner{}, err
 		}
 	}
 	if err := vs.raft.VerifyLeader(ctx); err != nil {
-		return api.Learner{}, err
+		return rpc.Learner{}, err
 	}
 	_, after, err := vs.raft.Configured(ctx)
-	return api.Learner{After: after}, err
+	return rpc.Learner{After: after}, err
 }
 
 // announce tells the leader that this manager is ready, whenever it has no vote. Its log may say
@@ -105,7 +105,7 @@ func (vs *voters) announce(ctx context.Context) error {
 		_, err := vs.raft.Servers()
 		if err == nil && (!votes || vs.raft.Leader() == "") {
 			if err = failpoint.At("promote/ready"); err == nil {
-				err = vs.Client.ManagerReady(ctx, api.Ready{Last: vs.raft.Stats().Last})
+				err = vs.Client.ManagerReady(ctx, rpc.Ready{Last: vs.raft.Stats().Last})
 			}
 			if err != nil && ctx.Err() == nil && !votes && !warned {
 				warned = true
@@ -126,8 +126,8 @@ func (vs *voters) announce(ctx context.Context) error {
 
 // ManagerReady gives the calling manager, which runs Raft, the log, and its vote when it has nearly
 // all of it.
-func (vs *voters) ManagerReady(ctx context.Context, r api.Ready) error {
-	node := api.CallerOf(ctx).Node
+func (vs *voters) ManagerReady(ctx context.Context, r rpc.Ready) error {
+	node := rpc.CallerOf(ctx).Node
 	row, ok := vs.state.View().Nodes[node]
 	if !ok || row.Role != overlay.Manager {
 		return overlay.Errorf(overlay.Denied, "node %s is no manager", node.Short())

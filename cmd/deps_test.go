@@ -19,17 +19,18 @@ import (
 
 const module = "github.com/heddle-net/heddle/"
 
-// never lists, for each room, the rooms that it must not import.
+// never lists the directories that each directory must not import, subdirectories included.
 var never = map[string][]string{
-	"overlay":   {"cluster", "gossip", "cmd", "e2e"},
-	"cluster":   {"gossip", "datapath", "cmd", "e2e"},
-	"gossip":    {"cluster", "datapath", "cmd", "e2e"},
-	"datapath":  {"overlay", "cluster", "gossip", "cmd", "e2e"},
-	"cmd":       {"e2e"},
-	"e2e":       {"overlay", "cluster", "gossip", "datapath", "cmd"},
-	"wake":      {"overlay", "cluster", "gossip", "datapath", "cmd", "e2e"},
-	"failpoint": {"overlay", "cluster", "gossip", "datapath", "cmd", "e2e"},
-	"histogram": {"overlay", "cluster", "gossip", "datapath", "cmd", "e2e"},
+	"overlay":            {"cluster", "gossip", "cmd", "e2e"},
+	"cluster":            {"gossip", "datapath", "cmd", "e2e"},
+	"gossip":             {"cluster", "datapath", "cmd", "e2e"},
+	"datapath":           {"overlay", "cluster", "gossip", "cmd", "e2e"},
+	"cmd":                {"e2e"},
+	"internal":           {"cmd", "e2e"},
+	"e2e":                {"overlay", "cluster", "gossip", "datapath", "cmd"},
+	"internal/wake":      {"overlay", "cluster", "gossip", "datapath"},
+	"internal/failpoint": {"overlay", "cluster", "gossip", "datapath"},
+	"internal/histogram": {"overlay", "cluster", "gossip", "datapath"},
 }
 
 // homes lists where a library may be imported. A prefix stands for all packages below it.
@@ -37,12 +38,12 @@ var homes = map[string][]string{
 	"github.com/hashicorp/raft":         {"cluster/raftnode"},
 	"github.com/hashicorp/raft-boltdb":  {"cluster/raftnode"},
 	"github.com/hashicorp/memberlist":   {"gossip"},
-	"github.com/vishvananda/netlink":    {"datapath/netlink", "datapath/conntrack"},
-	"github.com/vishvananda/netns":      {"datapath/netns"},
-	"github.com/mdlayher/netlink":       {"datapath/nft"},
-	"github.com/google/nftables":        {"datapath/nft", "datapath/hostinfo"},
-	"github.com/cilium/ebpf":            {"datapath/sockets", "datapath/fastpath"},
-	"golang.zx2c4.com/wireguard/wgctrl": {"datapath/wireguard", "datapath/rtnl"},
+	"github.com/vishvananda/netlink":    {"datapath/linux/netlink", "datapath/linux/conntrack"},
+	"github.com/vishvananda/netns":      {"datapath/linux/netns"},
+	"github.com/mdlayher/netlink":       {"datapath/linux/nft"},
+	"github.com/google/nftables":        {"datapath/linux/nft", "datapath/hostinfo"},
+	"github.com/cilium/ebpf":            {"datapath/lb/socketlb", "datapath/fastpath"},
+	"golang.zx2c4.com/wireguard/wgctrl": {"datapath/wireguard", "datapath/linux/rtnl"},
 	"golang.zx2c4.com/wireguard/device": {"datapath/wireguard"},
 	"golang.zx2c4.com/wireguard/conn":   {"datapath/wireguard"},
 	"golang.zx2c4.com/wireguard/ipc":    {"datapath/wireguard"},
@@ -50,20 +51,22 @@ var homes = map[string][]string{
 	"filippo.io/edwards25519":           {"overlay/signatures"},
 	"github.com/insomniacslk/dhcp":      {"overlay/dhcp"},
 	"github.com/spf13/cobra":            {"cmd"},
-	"github.com/prometheus":             {"cmd/heddle/metrics"},
+	"github.com/prometheus":             {"internal/diag/metrics"},
 
-	module + "datapath/netlink": {"datapath"},
-	module + "datapath/rtnl":    {"datapath"},
-	module + "datapath/sysctl":  {"datapath"},
+	module + "internal/daemon":        {"cmd", "internal/daemon", "internal/cmd"},
+	module + "internal/diag":          {"cmd", "internal/daemon", "internal/diag"},
+	module + "datapath/linux/netlink": {"datapath"},
+	module + "datapath/linux/rtnl":    {"datapath"},
+	module + "datapath/linux/sysctl":  {"datapath"},
 }
 
 // pure packages hold no goroutine, clock, randomness or I/O.
-var pure = []string{"overlay", "overlay/agent/admission", "overlay/agent/disputes", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/health", "overlay/ipam", "overlay/names", "overlay/plan", "overlay/services", "overlay/signatures", "overlay/traefik", "overlay/tunnel", "cluster/state", "gossip/table", "datapath"}
+var pure = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/ipam", "overlay/dns/zone", "overlay/plan", "overlay/services", "overlay/signatures", "overlay/services/traefik", "overlay/plan/tunnel", "cluster/state", "gossip/table", "datapath"}
 
 var impure = []string{
 	"os", "io/fs", "io/ioutil", "syscall", "log", "log/slog", "math/rand", "math/rand/v2", "crypto/rand",
 	"net/http", "net/rpc", "golang.org/x/sys", "go.etcd.io/bbolt", "unsafe", "plugin",
-	module + "failpoint",
+	module + "internal/failpoint",
 }
 
 // allowed lists what a pure package may use of packages that also reach the outside.
@@ -119,7 +122,6 @@ func checkFile(set *token.FileSet, pkg string, f *ast.File) (bad []string) {
 	report := func(n ast.Node, format string, args ...any) {
 		bad = append(bad, fmt.Sprintf("%s: %s", set.Position(n.Pos()), fmt.Sprintf(format, args...)))
 	}
-	room, _, _ := strings.Cut(pkg, "/")
 	isPure := slices.Contains(pure, pkg)
 	partly := map[string]string{} // name in this file of a package of which a part is allowed
 	for _, i := range f.Imports {
@@ -129,9 +131,10 @@ func checkFile(set *token.FileSet, pkg string, f *ast.File) (bad []string) {
 			continue
 		}
 		if ours, ok := strings.CutPrefix(p, module); ok {
-			to, _, _ := strings.Cut(ours, "/")
-			if slices.Contains(never[room], to) {
-				report(i, "%s must not import %s", pkg, ours)
+			for dir, banned := range never {
+				if within(pkg, dir) && slices.ContainsFunc(banned, func(b string) bool { return within(ours, b) }) {
+					report(i, "%s must not import %s", pkg, ours)
+				}
 			}
 		}
 		for lib, where := range homes {
@@ -181,24 +184,24 @@ func within(p, parent string) bool { return p == parent || strings.HasPrefix(p, 
 func TestEveryRuleFailsWhenBroken(t *testing.T) {
 	src := func(imports, body string) string { return "package p\nimport (\n" + imports + "\n)\n" + body + "\n" }
 	for _, c := range []struct{ name, file, text, want string }{
-		{"overlay knows cluster", "overlay/agent/a.go", src(`"`+module+`cluster/api"`, ""), "overlay/agent must not import cluster/api"},
+		{"overlay knows cluster", "overlay/agent/a.go", src(`"`+module+`cluster/rpc"`, ""), "overlay/agent must not import cluster/rpc"},
 		{"overlay knows gossip", "overlay/a.go", src(`"`+module+`gossip"`, ""), "overlay must not import gossip"},
 		{"cluster knows gossip", "cluster/a.go", src(`"`+module+`gossip/table"`, ""), "cluster must not import gossip/table"},
 		{"gossip knows cluster", "gossip/a.go", src(`"`+module+`cluster"`, ""), "gossip must not import cluster"},
 		{"cluster knows datapath", "cluster/a.go", src(`"`+module+`datapath"`, ""), "cluster must not import datapath"},
 		{"datapath knows overlay", "datapath/kernel/a.go", src(`"`+module+`overlay"`, ""), "datapath/kernel must not import overlay"},
-		{"overlay knows cmd", "overlay/local/a.go", src(`"`+module+`cmd/heddle/daemon"`, ""), "overlay/local must not import cmd"},
+		{"overlay imports the daemon", "overlay/local/a.go", src(`"`+module+`internal/daemon"`, ""), "belongs in cmd"},
 		{"e2e knows overlay", "e2e/lab/a.go", src(`"`+module+`overlay"`, ""), "e2e/lab must not import overlay"},
-		{"wake knows overlay", "wake/a.go", src(`"`+module+`overlay"`, ""), "wake must not import overlay"},
+		{"wake knows overlay", "internal/wake/a.go", src(`"`+module+`overlay"`, ""), "wake must not import overlay"},
 		{"raft outside", "cluster/a.go", src(`"github.com/hashicorp/raft"`, ""), "belongs in cluster/raftnode"},
 		{"raft-boltdb outside", "cluster/state/a.go", src(`"github.com/hashicorp/raft-boltdb/v2"`, ""), "belongs in cluster/raftnode"},
 		{"memberlist outside", "overlay/agent/a.go", src(`"github.com/hashicorp/memberlist"`, ""), "belongs in gossip"},
-		{"netlink outside", "cmd/heddle/daemon/a.go", src(`n "github.com/vishvananda/netlink"`, ""), "belongs in datapath/netlink"},
-		{"nftables outside", "datapath/a.go", src(`"github.com/google/nftables/expr"`, ""), "belongs in datapath/nft"},
+		{"netlink outside", "internal/daemon/a.go", src(`n "github.com/vishvananda/netlink"`, ""), "belongs in datapath/linux/netlink"},
+		{"nftables outside", "datapath/a.go", src(`"github.com/google/nftables/expr"`, ""), "belongs in datapath/linux/nft"},
 		{"wgctrl outside", "datapath/kernel/a.go", src(`"golang.zx2c4.com/wireguard/wgctrl/wgtypes"`, ""), "belongs in datapath/wireguard"},
-		{"rtnetlink outside", "overlay/host/a.go", src(`"`+module+`datapath/rtnl"`, ""), "belongs in datapath"},
+		{"rtnetlink outside", "overlay/agent/host/a.go", src(`"`+module+`datapath/linux/rtnl"`, ""), "belongs in datapath"},
 		{"wireguard-go outside", "datapath/kernel/a.go", src(`"golang.zx2c4.com/wireguard/device"`, ""), "belongs in datapath/wireguard"},
-		{"client_golang outside", "overlay/dns/a.go", src(`"github.com/prometheus/client_golang/prometheus"`, ""), "belongs in cmd/heddle/metrics"},
+		{"client_golang outside", "overlay/dns/a.go", src(`"github.com/prometheus/client_golang/prometheus"`, ""), "belongs in internal/diag/metrics"},
 		{"goroutine", "overlay/plan/a.go", src("", "func f() { go f() }"), "must not start a goroutine"},
 		{"clock", "gossip/table/a.go", src(`"time"`, "var f = time.Now"), "must not use time.Now"},
 		{"renamed clock", "gossip/table/a.go", src(`clock "time"`, "func f() { clock.Sleep(1) }"), "must not use time.Sleep"},
@@ -219,13 +222,13 @@ func TestEveryRuleFailsWhenBroken(t *testing.T) {
 		})
 	}
 	good := fstest.MapFS{
-		"overlay/a.go":          {Data: []byte(src(`"net"; "net/netip"; "time"`, "var _ net.HardwareAddr; var _ netip.Addr; const x = time.Second"))},
-		"overlay/plan/a.go":     {Data: []byte(src(`"`+module+`overlay"; "`+module+`datapath"`, ""))},
-		"cluster/raftnode/a.go": {Data: []byte(src(`"github.com/hashicorp/raft"; "time"`, "var f = time.Now"))},
-		"cmd/heddle/a.go":       {Data: []byte(src(`"`+module+`overlay"; "`+module+`cluster"; "`+module+`gossip"`, ""))},
-		"overlay/a_test.go":     {Data: []byte("not even Go")},
-		"overlay/testdata/x.go": {Data: []byte("nor this")},
-		"datapath/netlink/a.go": {Data: []byte(src(`"github.com/vishvananda/netlink"`, ""))},
+		"overlay/a.go":                {Data: []byte(src(`"net"; "net/netip"; "time"`, "var _ net.HardwareAddr; var _ netip.Addr; const x = time.Second"))},
+		"overlay/plan/a.go":           {Data: []byte(src(`"`+module+`overlay"; "`+module+`datapath"`, ""))},
+		"cluster/raftnode/a.go":       {Data: []byte(src(`"github.com/hashicorp/raft"; "time"`, "var f = time.Now"))},
+		"cmd/heddle/a.go":             {Data: []byte(src(`"`+module+`overlay"; "`+module+`cluster"; "`+module+`gossip"`, ""))},
+		"overlay/a_test.go":           {Data: []byte("not even Go")},
+		"overlay/testdata/x.go":       {Data: []byte("nor this")},
+		"datapath/linux/netlink/a.go": {Data: []byte(src(`"github.com/vishvananda/netlink"`, ""))},
 	}
 	if bad, files, err := check(good); err != nil || len(bad) > 0 || files != 5 {
 		t.Errorf("what is allowed: %q, %d files, %v", bad, files, err)

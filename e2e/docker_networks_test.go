@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/dockerd"
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/dockerplugin"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 // networkRow returns what the managers know of a network.
@@ -37,7 +37,7 @@ func (w engines) usedBy(network string, hosts ...*lab.Host) {
 	}
 	w.soon(patience, fmt.Sprintf("network %s is used by %v", network, want), func(ctx context.Context) error {
 		row, err := w.networkRow(ctx, network)
-		if got := slices.Sorted(maps.Values(dockerplugin.OtherUsers(row.Labels, ""))); err == nil && !slices.Equal(got, want) {
+		if got := slices.Sorted(maps.Values(docker.OtherUsers(row.Labels, ""))); err == nil && !slices.Equal(got, want) {
 			err = fmt.Errorf("it is used by %v", got)
 		}
 		return err
@@ -144,7 +144,7 @@ func TestDockerOptions(t *testing.T) {
 		"-o com.docker.network.enable_ipv6=false -o com.docker.network.container_iface_prefix=net four")
 	w.shown("six", "--ipv4=false", "--ipv6")
 	w.has(b, "four", "six")
-	w.prints(m, "heddle network inspect four", dockerplugin.LabelIgnoredOptions, "bridge.name")
+	w.prints(m, "heddle network inspect four", docker.LabelIgnoredOptions, "bridge.name")
 
 	at := w.runs(a, "db", "four", "--hostname", "dbhost", "--network", "six", "-p", "8104:80")
 	w.docker(a, "exec", "db", "httpd", "-h", "/etc")

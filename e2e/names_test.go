@@ -22,7 +22,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
 	"github.com/heddle-net/heddle/internal/testenv"
-	"github.com/heddle-net/heddle/overlay/names"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 // hostsOf are the addresses that the C library finds for a name in a workload.
@@ -267,7 +267,7 @@ func TestAFloodOfQuestions(t *testing.T) {
 	net := w.network(a)
 	loud := w.attach(a, "loud", net)
 	w.attach(a, "quiet", net)
-	flood, err := a.Start(lab.Command{Args: in("loud", probe.Args("load", "-rate", "100000", "-for", "5s", gateway(loud.IPv4), "quiet."+names.Domain))})
+	flood, err := a.Start(lab.Command{Args: in("loud", probe.Args("load", "-rate", "100000", "-for", "5s", gateway(loud.IPv4), "quiet."+zone.Domain))})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -275,7 +275,7 @@ func TestAFloodOfQuestions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	asks, err := a.Start(lab.Command{Args: in("quiet", probe.Args("ask", "-every", "5ms", "-wait", "1s", "loud."+names.Domain)), Stdout: said, Stderr: said})
+	asks, err := a.Start(lab.Command{Args: in("quiet", probe.Args("ask", "-every", "5ms", "-wait", "1s", "loud."+zone.Domain)), Stdout: said, Stderr: said})
 	if err != nil {
 		t.Fatal(err)
 	}

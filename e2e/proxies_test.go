@@ -186,7 +186,7 @@ func TestWebProxiesFollowAService(t *testing.T) {
 // everyOption makes services whose labels have all options that heddle lets through. If Traefik
 // can't read one, it takes no change from then on.
 func (w world) everyOption(m *lab.Host) (services []string) {
-	table, err := os.ReadFile("../overlay/traefik/options.txt")
+	table, err := os.ReadFile("../overlay/services/traefik/options.txt")
 	w.must(err)
 	values := map[string]string{"text": "http", "list": "a,b", "number": "2", "bool": "true", "section": "true", "time": "1m"}
 	var labels []string

@@ -17,8 +17,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/wake"
 )
 
 // lan is a network in memory for virtual time. Packets are late, lost, doubled and out of order as

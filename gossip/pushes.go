@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/gossip/table"
-	"github.com/heddle-net/heddle/histogram"
+	"github.com/heddle-net/heddle/internal/histogram"
 	"github.com/heddle-net/heddle/overlay"
 )
 

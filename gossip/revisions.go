@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/heddle-net/heddle/wake"
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
 // maxOwed is how many acknowledgements wait for this node's kernel.

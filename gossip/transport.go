@@ -15,7 +15,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/journal"
+	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
 // Protocols on the gossip port's TCP side, told apart by ALPN.

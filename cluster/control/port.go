@@ -16,7 +16,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/journal"
+	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
 const (

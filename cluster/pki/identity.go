@@ -15,7 +15,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/heddle-net/heddle/disk"
+	"github.com/heddle-net/heddle/internal/disk"
 	"github.com/heddle-net/heddle/overlay"
 )
 

@@ -3,14 +3,14 @@ package pki
 import (
 	"encoding/json"
 
-	"github.com/heddle-net/heddle/disk/locked"
+	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // DiskLock is how a node's secrets lie on its disk. The zero value leaves them as they are.
 type DiskLock struct {
-	Lock *locked.Lock
-	Key  locked.Key // opens the lock; nil: it lies open beside them
+	Lock *autolock.Lock
+	Key  autolock.Key // opens the lock; nil: it lies open beside them
 	// Revision is that of the managers' word that wants it so.
 	Revision uint64
 }
@@ -35,7 +35,7 @@ func (id Identity) Under(d DiskLock) Identity {
 }
 
 // Unlock is what Under was given.
-func (id Identity) Unlock(key locked.Key) (Identity, DiskLock, error) {
+func (id Identity) Unlock(key autolock.Key) (Identity, DiskLock, error) {
 	d := DiskLock{Revision: id.LockRevision}
 	if len(id.Lock) == 0 {
 		return id, d, nil
@@ -44,7 +44,7 @@ func (id Identity) Unlock(key locked.Key) (Identity, DiskLock, error) {
 		d.Key = key
 	}
 	var err error
-	if d.Lock, err = locked.Open(id.Lock, key); err == nil && id.Locked() {
+	if d.Lock, err = autolock.Open(id.Lock, key); err == nil && id.Locked() {
 		var b []byte
 		if b, err = d.Lock.Unseal(id.Sealed); err == nil {
 			id, err = ParseIdentity(b)

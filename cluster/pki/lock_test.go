@@ -6,14 +6,14 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/heddle-net/heddle/disk/locked"
+	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 func TestALockedIdentity(t *testing.T) {
 	id := newCluster(t, "c1").node(overlay.Manager, 1, now).Identity()
-	lock, key := locked.New(), locked.NewKey()
-	of := func(key locked.Key) DiskLock { return DiskLock{lock, key, 7} }
+	lock, key := autolock.New(), autolock.NewKey()
+	of := func(key autolock.Key) DiskLock { return DiskLock{lock, key, 7} }
 	path := filepath.Join(t.TempDir(), "identity.json")
 	kept := func(id Identity) Identity {
 		t.Helper()
@@ -26,7 +26,7 @@ func TestALockedIdentity(t *testing.T) {
 		}
 		return got
 	}
-	for name, key := range map[string]locked.Key{"locked": key, "open": nil} {
+	for name, key := range map[string]autolock.Key{"locked": key, "open": nil} {
 		got := kept(id.Under(of(key)))
 		if !got.Member() || got.Node != id.Node || got.Cluster != id.Cluster || got.Locked() != (key != nil) {
 			t.Errorf("%s: the disk tells %+v", name, got)
@@ -41,7 +41,7 @@ func TestALockedIdentity(t *testing.T) {
 	if b, _ := json.Marshal(sealed); bytes.Contains(b, secret[1:len(secret)-1]) {
 		t.Error("the key can be read")
 	}
-	if _, _, err := sealed.Unlock(locked.NewKey()); overlay.KindOf(err) != overlay.Denied {
+	if _, _, err := sealed.Unlock(autolock.NewKey()); overlay.KindOf(err) != overlay.Denied {
 		t.Errorf("another unlock key: %v", err)
 	}
 	if again := sealed.Under(of(key)); !again.Equal(sealed) {

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	"github.com/heddle-net/heddle/disk/disktest"
+	"github.com/heddle-net/heddle/internal/disk/disktest"
 )
 
 func TestAnIdentityIsOnTheDisk(t *testing.T) {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/disk"
+	"github.com/heddle-net/heddle/internal/disk"
 )
 
 // Rewrite has the next Open go on with a log on which a write has failed.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/failpoint"
+	"github.com/heddle-net/heddle/internal/failpoint"
 )
 
 // A manager that has lost its log has forgotten what it acknowledged, and whom it voted for. If it

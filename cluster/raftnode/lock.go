@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 	"go.etcd.io/bbolt"
 
-	"github.com/heddle-net/heddle/disk"
-	"github.com/heddle-net/heddle/disk/locked"
+	"github.com/heddle-net/heddle/internal/disk"
+	"github.com/heddle-net/heddle/internal/disk/autolock"
 )
 
 // lockedLog is a log whose commands are encrypted where it has a lock, which it can get while it is
@@ -22,7 +22,7 @@ type lockedLog struct {
 	path string
 	mu   sync.RWMutex // held to replace the file
 	file store
-	lock *locked.Lock
+	lock *autolock.Lock
 }
 
 func (s *lockedLog) FirstIndex() (uint64, error) { return read(s, store.FirstIndex) }
@@ -79,7 +79,7 @@ func (s *lockedLog) StoreLogs(all []*raft.Log) error {
 }
 
 // sealed are entries as the disk has them.
-func sealed(all []*raft.Log, lock *locked.Lock) []*raft.Log {
+func sealed(all []*raft.Log, lock *autolock.Lock) []*raft.Log {
 	if lock == nil {
 		return all
 	}
@@ -94,7 +94,7 @@ func sealed(all []*raft.Log, lock *locked.Lock) []*raft.Log {
 
 // setLock writes the file anew with its commands encrypted, so that nothing of before stays in it.
 // mark is that of the log.
-func (s *lockedLog) setLock(lock *locked.Lock, m *mark) error {
+func (s *lockedLog) setLock(lock *autolock.Lock, m *mark) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	next := s.path + ".new"
@@ -120,7 +120,7 @@ func (s *lockedLog) setLock(lock *locked.Lock, m *mark) error {
 
 const copiedAtOnce = 256 // entries
 
-func (s *lockedLog) copyTo(path string, lock *locked.Lock) error {
+func (s *lockedLog) copyTo(path string, lock *autolock.Lock) error {
 	_ = os.Remove(path) // of a copy that was not finished
 	to, err := openFile(path)
 	if err != nil {
@@ -172,10 +172,10 @@ type lockedSnapshots struct {
 	raft.SnapshotStore
 	dir  string
 	mu   sync.Mutex
-	lock *locked.Lock
+	lock *autolock.Lock
 }
 
-func (s *lockedSnapshots) locked() *locked.Lock {
+func (s *lockedSnapshots) locked() *autolock.Lock {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.lock
@@ -211,7 +211,7 @@ func (s *lockedSnapshots) Create(
 // lockedSink encrypts a snapshot when it is whole.
 type lockedSink struct {
 	raft.SnapshotSink
-	lock  *locked.Lock
+	lock  *autolock.Lock
 	plain bytes.Buffer
 }
 
@@ -225,7 +225,7 @@ func (s *lockedSink) Close() error {
 }
 
 // setLock writes the newest snapshot anew, encrypted, and removes the others.
-func (s *lockedSnapshots) setLock(lock *locked.Lock) error {
+func (s *lockedSnapshots) setLock(lock *autolock.Lock) error {
 	old, err := s.List()
 	if err != nil || len(old) == 0 {
 		s.mu.Lock()
@@ -262,7 +262,7 @@ func (s *lockedSnapshots) setLock(lock *locked.Lock) error {
 var keyLock = []byte("heddle/lock")
 
 // SetLock encrypts what a manager has on its disk from now on, and what it has there already.
-func SetLock(n *Node, lock *locked.Lock) error {
+func SetLock(n *Node, lock *autolock.Lock) error {
 	if name, err := n.store.Get(keyLock); err == nil && string(name) == lock.Name() {
 		return nil
 	}

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/heddle-net/heddle/disk/locked"
+	"github.com/heddle-net/heddle/internal/disk/autolock"
 )
 
 // What a manager has on its disk can be read with its lock alone, also what it had before, and it goes
@@ -18,7 +18,7 @@ func TestLock(t *testing.T) {
 	g.up()
 	const secret = "the secret key of a CA"
 	g.propose(secret)
-	m, lock := g.leader(), locked.New()
+	m, lock := g.leader(), autolock.New()
 	holds := func() bool {
 		t.Helper()
 		found := false

@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/disk"
-	"github.com/heddle-net/heddle/disk/disktest"
+	"github.com/heddle-net/heddle/internal/disk"
+	"github.com/heddle-net/heddle/internal/disk/disktest"
 )
 
 // written is a lone manager that has taken some commands and ended.

@@ -9,7 +9,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/heddle-net/heddle/disk"
+	"github.com/heddle-net/heddle/internal/disk"
 )
 
 // mark keeps the number of the log's newest transaction, so that a log is recognised that is older

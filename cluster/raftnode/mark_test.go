@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/heddle-net/heddle/disk"
+	"github.com/heddle-net/heddle/internal/disk"
 )
 
 // replace puts what one directory holds in the place of another's.

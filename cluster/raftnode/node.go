@@ -20,18 +20,18 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/heddle-net/heddle/cluster/pki"
-	"github.com/heddle-net/heddle/disk"
-	"github.com/heddle-net/heddle/disk/locked"
-	"github.com/heddle-net/heddle/failpoint"
-	"github.com/heddle-net/heddle/histogram"
+	"github.com/heddle-net/heddle/internal/disk"
+	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/internal/failpoint"
+	"github.com/heddle-net/heddle/internal/histogram"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // Config is what a node works with. Fields without a comment about a default are required.
 type Config struct {
 	Self        overlay.NodeID
-	Dir         string       // for the log and snapshots; made when missing
-	Lock        *locked.Lock // with which they are encrypted; nil: they are not
+	Dir         string         // for the log and snapshots; made when missing
+	Lock        *autolock.Lock // with which they are encrypted; nil: they are not
 	State       State
 	Credentials *pki.Credentials
 	// Listen takes Raft's share of the control port; Run closes what it returns.

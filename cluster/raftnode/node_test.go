@@ -24,7 +24,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster/control"
 	"github.com/heddle-net/heddle/cluster/pki"
-	"github.com/heddle-net/heddle/disk/locked"
+	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -93,7 +93,7 @@ type member struct {
 	state *journal
 	hung  chan struct{} // while open, the disk hangs
 	full  atomic.Pointer[error]
-	lock  *locked.Lock
+	lock  *autolock.Lock
 	stop  func() error
 	ended chan error
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/heddle-net/heddle/cluster/pki"
-	"github.com/heddle-net/heddle/failpoint"
+	"github.com/heddle-net/heddle/internal/failpoint"
 	"github.com/heddle-net/heddle/overlay"
 )
 

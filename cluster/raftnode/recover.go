@@ -7,7 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/failpoint"
+	"github.com/heddle-net/heddle/internal/failpoint"
 )
 
 // Recover makes this node the only manager of what its log and snapshots say, for good. It is for a

@@ -3,7 +3,7 @@ package raftnode
 import (
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/failpoint"
+	"github.com/heddle-net/heddle/internal/failpoint"
 )
 
 // steps is a store before and after whose writes a test may stop the process.

@@ -12,8 +12,8 @@ import (
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
-	"github.com/heddle-net/heddle/disk"
-	"github.com/heddle-net/heddle/histogram"
+	"github.com/heddle-net/heddle/internal/disk"
+	"github.com/heddle-net/heddle/internal/histogram"
 	"github.com/heddle-net/heddle/overlay"
 )
 

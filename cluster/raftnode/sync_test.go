@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/heddle-net/heddle/disk/disktest"
+	"github.com/heddle-net/heddle/internal/disk/disktest"
 )
 
 func TestAnEntryIsOnTheDisk(t *testing.T) {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/cmd/heddle/remote"
+	"github.com/heddle-net/heddle/internal/sshdial"
 )
 
 // contextRow is a named daemon.
@@ -51,7 +51,7 @@ func contextCreate(c *cli) *cobra.Command {
 		if c.target.host == "" {
 			return usagef(cmd, "context create needs a host; add --host ssh://user@host")
 		}
-		if _, err := remote.Parse("--host", c.target.host); err != nil {
+		if _, err := sshdial.Parse("--host", c.target.host); err != nil {
 			return usage(cmd, err)
 		}
 		err := c.target.contexts.add(args[0], c.target.host)

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/heddle-net/heddle/cmd/heddle/remote"
+	"github.com/heddle-net/heddle/internal/sshdial"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -42,21 +42,21 @@ func (dir contexts) file(name string) (string, error) {
 }
 
 // host is where a context's daemon is.
-func (dir contexts) host(name string) (remote.Host, error) {
+func (dir contexts) host(name string) (sshdial.Host, error) {
 	path, err := dir.file(name)
 	if err != nil {
-		return remote.Host{}, err
+		return sshdial.Host{}, err
 	}
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return remote.Host{}, overlay.Errorf(overlay.NotFound, "there is no context %s; `heddle "+
+		return sshdial.Host{}, overlay.Errorf(overlay.NotFound, "there is no context %s; `heddle "+
 			"context ls` lists them, and `heddle context use %s` goes back to this host", name,
 			thisHost)
 	}
 	if err != nil {
-		return remote.Host{}, err
+		return sshdial.Host{}, err
 	}
-	return remote.Parse(path, strings.TrimSpace(string(text)))
+	return sshdial.Parse(path, strings.TrimSpace(string(text)))
 }
 
 // names are those of all contexts that have a file.

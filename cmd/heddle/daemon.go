@@ -9,8 +9,8 @@ import (
 	"github.com/BurntSushi/toml"
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/cmd/heddle/config"
-	"github.com/heddle-net/heddle/cmd/heddle/textfile"
+	"github.com/heddle-net/heddle/internal/daemon/config"
+	"github.com/heddle-net/heddle/internal/textfile"
 	"github.com/heddle-net/heddle/overlay"
 )
 

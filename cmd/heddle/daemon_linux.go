@@ -6,11 +6,11 @@ import (
 	"context"
 	"log/slog"
 
-	"github.com/heddle-net/heddle/cmd/heddle/config"
-	"github.com/heddle-net/heddle/cmd/heddle/daemon"
-	"github.com/heddle-net/heddle/cmd/heddle/doctor"
+	"github.com/heddle-net/heddle/internal/daemon"
+	"github.com/heddle-net/heddle/internal/daemon/config"
+	"github.com/heddle-net/heddle/internal/diag/doctor"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/journal"
+	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
 // mayRun refuses where the daemon can't work, before it reads anything.

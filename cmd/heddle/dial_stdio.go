@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/heddle-net/heddle/cmd/heddle/remote"
+	"github.com/heddle-net/heddle/internal/sshdial"
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
@@ -25,7 +25,7 @@ func dialStdioCmd(c *cli) *cobra.Command {
 		}
 		defer conn.Close()
 		defer context.AfterFunc(cmd.Context(), func() { conn.Close() })()
-		if _, err := fmt.Fprintln(c.out, remote.Greeting); err != nil {
+		if _, err := fmt.Fprintln(c.out, sshdial.Greeting); err != nil {
 			return err
 		}
 		go func() { // until the daemon has closed, or with the process

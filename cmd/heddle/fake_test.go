@@ -17,7 +17,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/heddle-net/heddle/disk/locked"
+	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/event"
@@ -176,7 +176,7 @@ func (d *fakeDaemon) Recover(context.Context, overlay.RecoverRequest) (overlay.R
 }
 
 func (d *fakeDaemon) Unlock(_ context.Context, r local.UnlockRequest) error {
-	_, err := locked.ParseKey(r.Key)
+	_, err := autolock.ParseKey(r.Key)
 	return err
 }
 

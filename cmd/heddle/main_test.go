@@ -8,8 +8,8 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/heddle-net/heddle/cmd/heddle/config"
-	"github.com/heddle-net/heddle/overlay/dockerplugin"
+	"github.com/heddle-net/heddle/internal/daemon/config"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 // asHeddle makes the test's binary the program itself, for tests that need a process.
@@ -65,7 +65,7 @@ func TestHelpOnStdout(t *testing.T) {
 
 // Flags go before the file, the file before the defaults.
 func TestDaemonConfig(t *testing.T) {
-	file := config.Config{DataDir: "/srv/heddle", Socket: "/run/heddle/other.sock", SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: dockerplugin.DefaultSocket, DockerSocket: "/run/other.sock"}
+	file := config.Config{DataDir: "/srv/heddle", Socket: "/run/heddle/other.sock", SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/other.sock"}
 	flags := daemonFlags{"testdata/good.toml", config.Config{DataDir: "/data", Socket: "/s", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3}}
 	cases := []struct {
 		name  string
@@ -77,11 +77,11 @@ func TestDaemonConfig(t *testing.T) {
 		{"file", "testdata/good.toml", "", file},
 		{
 			"all flags", "testdata/good.toml", "config socket data-dir log-level control-port gossip-port wireguard-port",
-			config.Config{DataDir: "/data", Socket: "/s", SocketGroup: "heddle", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3, DockerPlugin: dockerplugin.DefaultSocket, DockerSocket: "/run/other.sock"},
+			config.Config{DataDir: "/data", Socket: "/s", SocketGroup: "heddle", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3, DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/other.sock"},
 		},
 		{
 			"one flag", "testdata/good.toml", "data-dir",
-			config.Config{DataDir: "/data", Socket: file.Socket, SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: dockerplugin.DefaultSocket, DockerSocket: "/run/other.sock"},
+			config.Config{DataDir: "/data", Socket: file.Socket, SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/other.sock"},
 		},
 	}
 	for _, tc := range cases {

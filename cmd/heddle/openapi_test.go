@@ -14,10 +14,10 @@ import (
 
 	"github.com/google/jsonschema-go/jsonschema"
 
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/local"
-	"github.com/heddle-net/heddle/overlay/wire"
 )
 
 const apiFile = "../../docs/openapi.json"
@@ -218,7 +218,7 @@ func TestReleasedRequests(t *testing.T) {
 	}
 	d := startFake(t)
 	c := http.Client{Transport: &http.Transport{
-		DisableKeepAlives: true, DialContext: wire.Unix(d.socket),
+		DisableKeepAlives: true, DialContext: httpjson.Unix(d.socket),
 	}}
 	asked := map[string]bool{}
 	m, _ := messages()

@@ -11,11 +11,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/containerengine"
-	"github.com/heddle-net/heddle/overlay/execplugin"
-	"github.com/heddle-net/heddle/overlay/execplugin/cni"
-	"github.com/heddle-net/heddle/overlay/execplugin/netavark"
 	"github.com/heddle-net/heddle/overlay/local"
+	"github.com/heddle-net/heddle/overlay/plugin"
+	"github.com/heddle-net/heddle/overlay/plugin/cni"
+	"github.com/heddle-net/heddle/overlay/plugin/containerengine"
+	"github.com/heddle-net/heddle/overlay/plugin/netavark"
 )
 
 // runAs runs the program as what the path says that it was called by: a plugin of a container
@@ -38,10 +38,10 @@ func runAs(ctx context.Context, c *cli, path string, args []string) int {
 
 // asPlugin is the process as a plugin sees it. That asks this host's daemon, whatever context its
 // user has.
-func asPlugin(c *cli, args []string) execplugin.Process {
-	return execplugin.Process{
+func asPlugin(c *cli, args []string) plugin.Process {
+	return plugin.Process{
 		Args: args, Env: c.env, In: c.in, Out: c.out, Version: thisVersion().Version,
-		Node: func(socket string) execplugin.Node {
+		Node: func(socket string) plugin.Node {
 			return local.NewClient(cmp.Or(socket, c.env("HEDDLE_SOCKET"), local.DefaultSocket))
 		},
 	}

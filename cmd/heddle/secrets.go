@@ -17,7 +17,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/heddle-net/heddle/cluster/backup"
-	"github.com/heddle-net/heddle/cmd/heddle/textfile"
+	"github.com/heddle-net/heddle/internal/textfile"
 	"github.com/heddle-net/heddle/overlay"
 )
 

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/containerengine"
-	"github.com/heddle-net/heddle/overlay/dockerplugin"
+	"github.com/heddle-net/heddle/overlay/plugin/containerengine"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
 func swarmCmd(c *cli) *cobra.Command {
@@ -78,13 +78,13 @@ func staticProgram() ([]byte, error) {
 // serveSwarm is the program of the plugin, in the file system that Docker has made for it. It ends
 // with ctx.
 func serveSwarm(ctx context.Context) error {
-	_ = os.Remove(dockerplugin.DefaultSocket) // of its last run
-	l, err := net.Listen("unix", dockerplugin.DefaultSocket)
+	_ = os.Remove(docker.DefaultSocket) // of its last run
+	l, err := net.Listen("unix", docker.DefaultSocket)
 	if err != nil {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { l.Close() })()
-	if err := http.Serve(l, dockerplugin.Forwarder(containerengine.SwarmTarget)); ctx.Err() == nil {
+	if err := http.Serve(l, docker.Forwarder(containerengine.SwarmTarget)); ctx.Err() == nil {
 		return err
 	}
 	return nil

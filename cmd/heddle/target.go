@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"github.com/heddle-net/heddle/cmd/heddle/remote"
+	"github.com/heddle-net/heddle/internal/sshdial"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/local"
 )
@@ -47,19 +47,19 @@ func (t *target) hostLetter(fs *pflag.FlagSet) {
 }
 
 // chosen is the host whose daemon is asked.
-func (t *target) chosen() (remote.Host, error) {
+func (t *target) chosen() (sshdial.Host, error) {
 	name, err := t.contextInUse()
 	switch {
 	case err != nil:
-		return remote.Host{}, err
+		return sshdial.Host{}, err
 	case name != thisHost || t.context != "":
 		return t.contextHost(name)
 	case t.host != "":
-		return remote.Parse("--host", t.host)
+		return sshdial.Parse("--host", t.host)
 	case t.env("HEDDLE_HOST") != "" && !t.flagSet.Changed("socket"):
-		return remote.Parse("HEDDLE_HOST", t.env("HEDDLE_HOST"))
+		return sshdial.Parse("HEDDLE_HOST", t.env("HEDDLE_HOST"))
 	}
-	return remote.Host{Socket: t.socket}, nil
+	return sshdial.Host{Socket: t.socket}, nil
 }
 
 // contextInUse goes through what says whom to ask, in Docker's order: flags, HEDDLE_HOST,
@@ -79,9 +79,9 @@ func (t *target) contextInUse() (string, error) {
 	return cmp.Or(t.env("HEDDLE_CONTEXT"), t.contexts.current()), nil
 }
 
-func (t *target) contextHost(name string) (remote.Host, error) {
+func (t *target) contextHost(name string) (sshdial.Host, error) {
 	if name == thisHost {
-		return remote.Host{Socket: t.socket}, nil
+		return sshdial.Host{Socket: t.socket}, nil
 	}
 	return t.contexts.host(name)
 }

@@ -9,7 +9,7 @@ import (
 	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/wake"
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
 // Kernel holds state in memory. Its methods may be called from any goroutine.

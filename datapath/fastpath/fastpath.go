@@ -16,9 +16,9 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
-	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/reconcile"
-	"github.com/heddle-net/heddle/wake"
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
 const (

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
 // HostAddr is an address of the host with its link.

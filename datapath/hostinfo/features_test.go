@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
 func TestReleases(t *testing.T) {

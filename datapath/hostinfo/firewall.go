@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netlink"
-	"github.com/heddle-net/heddle/datapath/nft"
-	"github.com/heddle-net/heddle/datapath/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
 // Netdev chains number their hooks on their own.

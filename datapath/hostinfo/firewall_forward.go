@@ -10,9 +10,9 @@ import (
 	"github.com/google/nftables/expr"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netlink"
-	"github.com/heddle-net/heddle/datapath/nft"
-	"github.com/heddle-net/heddle/datapath/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
 // forwardedFlow is a new TCP connection between an uplink and the outside.

@@ -6,7 +6,7 @@ import (
 	"os"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/sysctl"
+	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
 // Links are the host's links, by name, with their addresses. Any goroutine may call it.

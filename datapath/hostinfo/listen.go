@@ -16,7 +16,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/arp"
-	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
 // askEvery is how often Listen asks for each address.

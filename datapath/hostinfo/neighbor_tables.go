@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netlink"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // NeighborTable is ARP's or ND's table: the kernel has one for all namespaces.

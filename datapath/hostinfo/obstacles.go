@@ -12,8 +12,8 @@ import (
 	"github.com/google/nftables/expr"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/nft"
-	"github.com/heddle-net/heddle/datapath/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
 // Obstacles are chains of others that drop, unless a rule says otherwise, what heddle needs: one

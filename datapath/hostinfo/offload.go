@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netlink"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // Offload is what a device can do by itself.

@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
 // Program names the process that has a port of the host open, as in "dnsmasq (PID 812)", or is ""

@@ -9,7 +9,7 @@ import (
 	"github.com/google/nftables/expr"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/nft"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
 // Refuser is a chain of others that drops or rejects some of what passes it, as nft(8) names it.

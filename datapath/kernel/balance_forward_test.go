@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/balance"
-	"github.com/heddle-net/heddle/datapath/sockets"
-	"github.com/heddle-net/heddle/datapath/sysctl"
+	"github.com/heddle-net/heddle/datapath/lb"
+	"github.com/heddle-net/heddle/datapath/lb/socketlb"
+	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
 // anyPortVIP forwards all ports to the given seats, except frontPort, which goes to seat 2.
@@ -83,8 +83,8 @@ func TestVIPForwardsAllPorts(t *testing.T) {
 
 // balanceWithSockets runs the balancer for one namespace as the daemon does.
 func (s *segment) balanceWithSockets(t *testing.T, b datapath.Balancer) {
-	l := balance.New(balanced{s.Kernel}, sockets.New(s.Kernel, pinnedAt(t)),
-		balance.Config{Sweep: time.Hour}, slog.New(slog.DiscardHandler))
+	l := lb.New(balanced{s.Kernel}, socketlb.New(s.Kernel, pinnedAt(t)),
+		lb.Config{Sweep: time.Hour}, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
 	go func() { done <- l.Run(ctx) }()

@@ -14,16 +14,16 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/balance"
-	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/lb"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // balanced is the kernel as the loop for service addresses takes it.
 type balanced struct{ *Kernel }
 
-func (b balanced) Open(ns datapath.NS) (balance.Rules, error) { return b.OpenBalancer(ns) }
-func (b balanced) Forget(ns datapath.NS)                      { b.ForgetRules(ns) }
+func (b balanced) Open(ns datapath.NS) (lb.Rules, error) { return b.OpenBalancer(ns) }
+func (b balanced) Forget(ns datapath.NS)                 { b.ForgetRules(ns) }
 func (b balanced) Watch(ctx context.Context, changed func(datapath.NS, uint32, bool)) error {
 	return b.WatchRules(ctx, changed)
 }
@@ -37,8 +37,8 @@ func (noSockets) End() (bool, error)                             { return false,
 func (noSockets) Close()                                         {}
 func (noSockets) Harmed() bool                                   { return false }
 
-func startBalance(t testing.TB, h *host) (l *balance.Loop, stop func()) {
-	l = balance.New(balanced{h.Kernel}, noSockets{}, balance.Config{}, slog.New(slog.DiscardHandler))
+func startBalance(t testing.TB, h *host) (l *lb.Loop, stop func()) {
+	l = lb.New(balanced{h.Kernel}, noSockets{}, lb.Config{}, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {

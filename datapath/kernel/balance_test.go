@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/sockets"
+	"github.com/heddle-net/heddle/datapath/lb/socketlb"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
@@ -23,7 +23,7 @@ import (
 type segment struct {
 	*host
 	ns      []datapath.NS
-	sockets *sockets.Sockets // lead TCP, unless nil
+	sockets *socketlb.Sockets // lead TCP, unless nil
 }
 
 func newSegment(t testing.TB, h *host, n int) *segment {

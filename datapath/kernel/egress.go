@@ -8,10 +8,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netns"
-	"github.com/heddle-net/heddle/datapath/nft"
-	"github.com/heddle-net/heddle/datapath/rtnl"
-	"github.com/heddle-net/heddle/datapath/sysctl"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
 // A host that forwards IPv6 takes router advertisements by raAlways alone: without it the host's

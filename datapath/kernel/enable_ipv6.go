@@ -2,7 +2,7 @@ package kernel
 
 import (
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/sysctl"
+	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
 // EnableIPv6ByDefault enables IPv6 on the links that are created in a namespace from now on. Any

@@ -20,10 +20,10 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
-	"github.com/heddle-net/heddle/datapath/netlink"
-	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 	"github.com/heddle-net/heddle/datapath/reconcile"
-	"github.com/heddle-net/heddle/datapath/rtnl"
 )
 
 // underlay joins hosts by a bridge in a namespace of its own; the Nth has 10.99.0.N+1.

@@ -23,10 +23,10 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/hostinfo"
-	"github.com/heddle-net/heddle/datapath/netns"
-	"github.com/heddle-net/heddle/datapath/nft"
-	"github.com/heddle-net/heddle/datapath/rtnl"
-	"github.com/heddle-net/heddle/datapath/sockdiag"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
 )
 
 // Config says where this node is. The zero value is the daemon's own namespace.

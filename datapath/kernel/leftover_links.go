@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netns"
-	"github.com/heddle-net/heddle/datapath/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
 // findLeftoverLinks looks once through all network namespaces that a process or a mount keeps for

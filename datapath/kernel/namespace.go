@@ -6,9 +6,9 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netns"
-	"github.com/heddle-net/heddle/datapath/rtnl"
-	"github.com/heddle-net/heddle/datapath/sysctl"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
 // namespaceSysctls are what every namespace of heddle's has: no packet filter of the host

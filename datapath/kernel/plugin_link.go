@@ -2,7 +2,7 @@ package kernel
 
 import (
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
 // Take brings a link of a network driver's into a workload's namespace. Any goroutine may call it.

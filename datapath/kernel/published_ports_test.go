@@ -15,7 +15,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
-	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
 // in runs fn in a namespace and returns what it makes.

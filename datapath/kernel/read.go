@@ -6,7 +6,7 @@ import (
 	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
 // Read is everything that the kernel holds of heddle's. It changes nothing.

@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
 // readFilters reads the host's filter, and those of namespaces where one is wanted.

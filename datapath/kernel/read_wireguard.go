@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/rtnl"
+	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/sockets"
+	"github.com/heddle-net/heddle/datapath/lb/socketlb"
 )
 
 // inBothWays runs a test where sockets lead TCP, and where rules do.
@@ -20,7 +20,7 @@ func inBothWays(t *testing.T, test func(*testing.T, *segment)) {
 	t.Run("rules", func(t *testing.T) { test(t, newSegment(t, newHost(t), 3)) })
 	t.Run("sockets", func(t *testing.T) {
 		s := newSegment(t, newHost(t), 3)
-		s.sockets = sockets.New(s.Kernel, pinnedAt(t))
+		s.sockets = socketlb.New(s.Kernel, pinnedAt(t))
 		t.Cleanup(s.sockets.Close)
 		test(t, s)
 	})
@@ -51,7 +51,7 @@ func (s *segment) lead(t testing.TB, all ...datapath.Balancer) {
 // may have the same addresses; of two that a workload is in the first counts.
 func TestSocketsSeeVIPs(t *testing.T) {
 	s := newSegment(t, newHost(t), 3)
-	s.sockets = sockets.New(s.Kernel, pinnedAt(t))
+	s.sockets = socketlb.New(s.Kernel, pinnedAt(t))
 	defer s.sockets.Close()
 	for i := range 3 {
 		s.serve(t, i)
@@ -117,7 +117,7 @@ func askAs(to netip.Addr) (string, error) {
 func TestSocketsOutliveTheDaemon(t *testing.T) {
 	s := newSegment(t, newHost(t), 2)
 	dir := pinnedAt(t)
-	s.sockets = sockets.New(s.Kernel, dir)
+	s.sockets = socketlb.New(s.Kernel, dir)
 	s.serve(t, 1)
 	vips := []*datapath.VIP{newVIP(100, 1)}
 	wanted := datapath.Balancer{NS: s.ns[0], Served: []datapath.Served{{Network: "blue", VIPs: vips}}}
@@ -133,7 +133,7 @@ func TestSocketsOutliveTheDaemon(t *testing.T) {
 	works("at first")
 	s.sockets.Close()
 	works("without a daemon")
-	s.sockets = sockets.New(s.Kernel, dir)
+	s.sockets = socketlb.New(s.Kernel, dir)
 	s.lead(t, wanted)
 	works("after a start")
 	if got := s.sockets.Traffic("blue", vips); len(got) != 1 || got[0] != (datapath.Traffic{Service: "s100", Backend: seat(1, false), Flows: asked}) {
@@ -154,7 +154,7 @@ func TestSocketsOutliveTheDaemon(t *testing.T) {
 	works("when others have removed all")
 	s.sockets.Close()
 	works("and without a daemon again")
-	s.sockets = sockets.New(s.Kernel, dir)
+	s.sockets = socketlb.New(s.Kernel, dir)
 	s.lead(t, datapath.Balancer{NS: s.ns[0]})
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
 		t.Errorf("something is left: %v", err)
@@ -167,7 +167,7 @@ func TestSocketsOutliveTheDaemon(t *testing.T) {
 // While backends come and go nobody is refused, and nobody is led elsewhere.
 func TestSocketsAreLedAmidChanges(t *testing.T) {
 	s := newSegment(t, newHost(t), 3)
-	s.sockets = sockets.New(s.Kernel, pinnedAt(t))
+	s.sockets = socketlb.New(s.Kernel, pinnedAt(t))
 	defer s.sockets.Close()
 	for i := range 3 {
 		s.serve(t, i)

@@ -13,7 +13,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath/arp"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
-	"github.com/heddle-net/heddle/datapath/sysctl"
+	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
 const rst = 1 << 2 // in TCP's flags (RFC 9293)

@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/nft"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
 // applyFilter does an operation on the allow-set of an underlay.

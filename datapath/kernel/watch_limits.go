@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/heddle-net/heddle/datapath/netlink"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // Listening is what stands between heddle and the kernel's notifications.

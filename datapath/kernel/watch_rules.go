@@ -2,8 +2,8 @@ package kernel
 
 import (
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netns"
-	"github.com/heddle-net/heddle/datapath/nft"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
 // OpenBalancer opens a namespace for its balancer, and tells of changes of rules there from then

@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netns"
-	"github.com/heddle-net/heddle/datapath/sysctl"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/heddle-net/heddle/datapath/netlink"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // ownListeners is how many namespaces of heddle's have a socket of their own for rtnetlink's

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath/datapathtest"
-	"github.com/heddle-net/heddle/datapath/sysctl"
+	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
 // A second interface of the host has a routing table of its own, as clouds set it up. Published ports

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
 // TCP returns nil when a connection to an address is taken in the namespace before ctx ends. The

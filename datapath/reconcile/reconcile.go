@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/wake"
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
 // Kernel is what the loop needs of the kernel. It is used by the loop's goroutine alone.

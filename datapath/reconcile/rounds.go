@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/heddle-net/heddle/histogram"
+	"github.com/heddle-net/heddle/internal/histogram"
 )
 
 // Round is one comparison of the kernel with what is wanted, and what was done about it.

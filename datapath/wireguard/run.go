@@ -16,7 +16,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/netns"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
 // Run carries the packets of the link that this process was handed, until the link or the socket

@@ -19,13 +19,13 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/agent/allowed"
-	"github.com/heddle-net/heddle/overlay/agent/disputes"
+	"github.com/heddle-net/heddle/overlay/agent/conflicts"
 	"github.com/heddle-net/heddle/overlay/agent/ports"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 	"github.com/heddle-net/heddle/overlay/agent/records"
-	"github.com/heddle-net/heddle/wake"
+	"github.com/heddle-net/heddle/overlay/agent/sharedip"
 )
 
 // Agent is one node's agent. Its methods may be called from any goroutine: what the node knows, the
@@ -36,7 +36,7 @@ type Agent struct {
 	leases   leaseClient
 	records  recordPublisher
 	links    pluginLinks
-	listener *allowed.Listener
+	listener *sharedip.Listener
 }
 
 // loop runs what others want to see or change of the state.
@@ -85,8 +85,8 @@ func New(c Config) (*Agent, error) {
 	}
 	a.health = &probes.Health{Probe: c.Workloads.Probe, Changed: a.healthChanged}
 	a.processes = &probes.Processes{Ended: c.Processes.Ended, Gone: a.processEnded, Log: c.Log}
-	a.listener = allowed.New(allowed.Listener{
-		Wanted: func(ctx context.Context) (at allowed.Wanted, err error) {
+	a.listener = sharedip.New(sharedip.Listener{
+		Wanted: func(ctx context.Context) (at sharedip.Wanted, err error) {
 			err = a.do(ctx, func(st *state) { at = st.listenAt() })
 			return at, err
 		},
@@ -102,7 +102,7 @@ func newState(a *Agent, saved Saved) *state {
 		endpoints: endpoints{}, networks: map[overlay.NetworkID]*network{},
 		planner: planner{
 			listening: ports.Listening{},
-			disputes:  disputes.NewReport(a.Self, &overlay.Facts{}),
+			disputes:  conflicts.NewReport(a.Self, &overlay.Facts{}),
 		},
 	}
 	for _, row := range saved.Endpoints {

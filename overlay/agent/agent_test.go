@@ -20,8 +20,8 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/records"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/immutable"
-	"github.com/heddle-net/heddle/overlay/names"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
@@ -83,7 +83,7 @@ type world struct {
 	sick      map[string]string // what is wrong with workloads, by their namespaces
 	probed    map[string]int    // how often they were probed
 	following time.Duration     // that the resolver takes to follow
-	table     *names.Table      // what the resolver answers from
+	table     *zone.Table       // what the resolver answers from
 	connected func(path string) (bool, error)
 	claimed   []netip.Addr // by machines on a segment
 	claims    []*overlay.Claim
@@ -386,8 +386,8 @@ func (w *world) Save(c Change) error {
 	return nil
 }
 
-func (w *world) Answer(t *names.Table) { w.mu.Lock(); defer w.mu.Unlock(); w.table = t }
-func (w *world) Follow()               { time.Sleep(w.following) }
+func (w *world) Answer(t *zone.Table) { w.mu.Lock(); defer w.mu.Unlock(); w.table = t }
+func (w *world) Follow()              { time.Sleep(w.following) }
 
 func (w *world) Started(pid int) (uint64, error) { return uint64(pid) * 10, nil }
 func (w *world) Ended(ctx context.Context, _ int, _ uint64) error {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/agent/allowed"
+	"github.com/heddle-net/heddle/overlay/agent/sharedip"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
@@ -26,8 +26,8 @@ func (e *endpoint) allow(to overlay.Allowance) bool {
 }
 
 // listenAt is where to listen for who has addresses that workloads here are allowed.
-func (st *state) listenAt() allowed.Wanted {
-	out := allowed.Wanted{}
+func (st *state) listenAt() sharedip.Wanted {
+	out := sharedip.Wanted{}
 	for _, e := range st.endpoints {
 		n := st.network(e.Network)
 		mine := e.Allow.Within(n.def.Allow).Addresses
@@ -57,7 +57,7 @@ func (st *state) listenAt() allowed.Wanted {
 }
 
 // takeOver takes in what workloads of a network have said of addresses that they are allowed.
-func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, said allowed.Said) {
+func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, said sharedip.Said) {
 	for {
 		var busy chan struct{}
 		if a.do(ctx, func(st *state) { busy = st.takeOver(id, said) }) != nil || busy == nil {
@@ -71,7 +71,7 @@ func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, said allowed
 
 // takeOver states those of this node's endpoints anew whose addresses change by what was said. It
 // returns the end of what is under way with one of them, and has done nothing then.
-func (st *state) takeOver(id overlay.NetworkID, said allowed.Said) (busy chan struct{}) {
+func (st *state) takeOver(id overlay.NetworkID, said sharedip.Said) (busy chan struct{}) {
 	n := st.network(id)
 	var local []plan.Endpoint
 	for _, e := range st.endpoints {

@@ -7,12 +7,12 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/admission"
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 	"github.com/heddle-net/heddle/overlay/agent/ports"
 	"github.com/heddle-net/heddle/overlay/plan"
-	"github.com/heddle-net/heddle/overlay/wire"
 )
 
 // Attach gives a workload a place in a network: it is checked, gets its addresses, is recorded and
@@ -29,7 +29,7 @@ func (a *Agent) Attach(
 	if err != nil {
 		return reply, err
 	}
-	wire.Waiting(ctx, "a manager to lease addresses of network "+r.Network)
+	httpjson.Waiting(ctx, "a manager to lease addresses of network "+r.Network)
 	id, err := a.leases.enter(ctx, r)
 	if err != nil {
 		return reply, err
@@ -43,7 +43,7 @@ func (a *Agent) Attach(
 		if at, err = a.createEndpoint(ctx, id, r, t); err != nil {
 			return reply, err
 		}
-		wire.Waiting(ctx, "the kernel and the other participants")
+		httpjson.Waiting(ctx, "the kernel and the other participants")
 		if at.there { // whoever asked first may have had no answer, and the others no news
 			reply.Silent, err = a.records.publish(ctx, at.statement)
 			err = first(a.Datapath.Wait(ctx, at.gen, at.owners...), err)
@@ -135,7 +135,7 @@ func (a *Agent) createEndpoint(
 		if busy == nil || err != nil {
 			return at, err
 		}
-		wire.Waiting(ctx, "what is under way with "+r.Name)
+		httpjson.Waiting(ctx, "what is under way with "+r.Name)
 		if err := await(ctx, busy, "what is under way with "+r.Name); err != nil {
 			return at, err
 		}
@@ -334,7 +334,7 @@ func (a *Agent) realise(ctx context.Context, at attaching) (silent []string, err
 	}()
 	err = a.Datapath.Wait(ctx, at.gen, at.owners...)
 	if err = first(<-told, err); err == nil && at.def.HasPluginDriver() {
-		wire.Waiting(ctx, "the driver "+at.def.Driver)
+		httpjson.Waiting(ctx, "the driver "+at.def.Driver)
 		err = a.links.create(ctx, at.e, at.named)
 	}
 	if err != nil {

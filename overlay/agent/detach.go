@@ -9,10 +9,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 	"github.com/heddle-net/heddle/overlay/agent/records"
-	"github.com/heddle-net/heddle/overlay/wire"
 )
 
 // Detach takes a workload off a network, or off all without one. What is in a service leaves first:
@@ -106,10 +106,10 @@ func (a *Agent) removeEndpoint(
 		}
 		switch {
 		case l != nil:
-			wire.Waiting(ctx, "the connections of "+e.Workload+" to end")
+			httpjson.Waiting(ctx, "the connections of "+e.Workload+" to end")
 			return l.await(ctx, e.Workload)
 		case busy == nil:
-			wire.Waiting(ctx, "the other participants to forget "+e.Workload)
+			httpjson.Waiting(ctx, "the other participants to forget "+e.Workload)
 			return nil, a.deleteEndpoint(ctx, e)
 		}
 		if err := await(ctx, busy, "what is under way with "+e.Workload); err != nil {

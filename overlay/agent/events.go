@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay/event"
-	"github.com/heddle-net/heddle/overlay/journal"
+	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
 // eventOf is what has happened to an endpoint.

@@ -7,7 +7,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
-	"github.com/heddle-net/heddle/overlay/health"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // healthChecks are those that an endpoint is to pass.

@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/probes"
-	"github.com/heddle-net/heddle/overlay/journal"
+	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
 const keepTime = 10 * time.Minute // for which a lost workload's addresses are kept for its name

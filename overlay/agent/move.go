@@ -7,8 +7,8 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/wire"
 )
 
 // moveHere takes a virtual machine over from the node that has it in a network, if any does: that
@@ -30,7 +30,7 @@ func moveHere(
 		return "", first(e, err)
 	}
 	from = a.Facts.Facts().NodeName(was.Owner)
-	wire.Waiting(ctx, "node "+from+" to give up "+r.Name)
+	httpjson.Waiting(ctx, "node "+from+" to give up "+r.Name)
 	g, err := a.Control.Move(ctx, id, r.Name, was.IPs)
 	if err != nil {
 		return "", overlay.Errorf(overlay.KindOf(err), "take %s (%s) over from node %s: %w", r.Name,

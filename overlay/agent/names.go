@@ -5,14 +5,14 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/names"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
 // Resolver answers the questions of workloads.
 type Resolver interface {
 	// Answer is told what to answer from now on. It returns at once.
-	Answer(*names.Table)
+	Answer(*zone.Table)
 	// Follow opens and closes what workloads ask, as the newest table has it: when it returns,
 	// those whose network stands in the kernel can ask. What fails is tried again by the next call.
 	Follow()
@@ -31,7 +31,7 @@ func (p *planner) updateNames(st *state, v plan.View) {
 		if n.HasNoLinks() || n.HasPluginDriver() {
 			continue // nobody can ask in it
 		}
-		in.Networks = append(in.Networks, names.Network{
+		in.Networks = append(in.Networks, zone.Network{
 			Network: n.Network, Claims: n.Remote,
 			Services: n.Services, Partial: n.Partial,
 		})
@@ -42,8 +42,8 @@ func (p *planner) updateNames(st *state, v plan.View) {
 }
 
 // nameInput are what this node says itself, and whose endpoints have no names.
-func (p *planner) nameInput(st *state) names.Input {
-	in := names.Input{Self: st.Self, Out: map[overlay.NodeID]bool{}}
+func (p *planner) nameInput(st *state) zone.Input {
+	in := zone.Input{Self: st.Self, Out: map[overlay.NodeID]bool{}}
 	for id := range st.Peers.Suspended() {
 		in.Out[id] = true
 	}
@@ -61,14 +61,14 @@ func (p *planner) nameInput(st *state) names.Input {
 }
 
 // nameEntry is the endpoint as names have it: from when it stands until it leaves it has some.
-func (e *endpoint) nameEntry() names.Endpoint {
-	return names.Endpoint{
+func (e *endpoint) nameEntry() zone.Endpoint {
+	return zone.Endpoint{
 		ID: e.ID, Network: e.Network, Workload: e.Workload, IPs: e.IPs, Aliases: e.Aliases,
 		Namespace: e.Namespace, Make: e.Make, Guest: e.AddressesNotKept, Host: e.Host,
 		Labels: e.Labels, Health: e.Health,
 		Priority: e.Priority, Named: e.state == overlay.EndpointReady &&
 			e.Health != overlay.HealthLeaving,
-		Card: names.Card{Tap: e.Tap.Name, MAC: e.MAC},
+		Card: zone.Card{Tap: e.Tap.Name, MAC: e.MAC},
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/agent/disputes"
+	"github.com/heddle-net/heddle/overlay/agent/conflicts"
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 	"github.com/heddle-net/heddle/overlay/agent/records"
 	"github.com/heddle-net/heddle/overlay/plan"
@@ -55,7 +55,7 @@ type network struct {
 	reclaiming bool // addresses are asked for that workloads have, and the lease lacks
 	compared   bool // the lease is as it was when it was compared with what workloads have
 	mtu        plan.HeldMTU
-	macs       disputes.MACs
+	macs       conflicts.MACs
 }
 
 // network is the entry of an ID, made when it is missing.

@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/agent/disputes"
+	"github.com/heddle-net/heddle/overlay/agent/conflicts"
 	"github.com/heddle-net/heddle/overlay/agent/ports"
-	"github.com/heddle-net/heddle/overlay/names"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
@@ -17,9 +17,9 @@ import (
 // answers.
 type planner struct {
 	planned   planned
-	table     *names.Table
-	keys      disputes.Keys
-	disputes  *disputes.Report // of the newest view
+	table     *zone.Table
+	keys      conflicts.Keys
+	disputes  *conflicts.Report // of the newest view
 	listening ports.Listening
 }
 
@@ -62,7 +62,7 @@ func (a *Agent) confirmApplied(ctx context.Context) {
 // view gathers what a plan needs.
 func (p *planner) view(st *state) plan.View {
 	f, before := st.Facts.Facts(), p.disputes
-	p.disputes = disputes.NewReport(st.Self, f)
+	p.disputes = conflicts.NewReport(st.Self, f)
 	v := plan.View{
 		Self: st.Self, DataPathPort: f.Params.DataPathPort, Underlay: st.Underlay,
 		Tunnels:  st.Tunnels.Tunnels(),

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/names"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 // Resolve answers what the workloads of a network would be told of a name. It asks nobody.
@@ -33,7 +33,7 @@ func (p *planner) lookUpName(st *state, r overlay.ResolveRequest) ([]netip.Addr,
 		return nil, err
 	}
 	network := asker.Zones()[0].Name
-	short, _ := names.Below(strings.TrimSuffix(strings.ToLower(r.Name), "."))
+	short, _ := zone.Below(strings.TrimSuffix(strings.ToLower(r.Name), "."))
 	ips, known := asker.Addrs(short)
 	switch {
 	case len(ips) > 0:
@@ -54,7 +54,7 @@ func (p *planner) lookUpName(st *state, r overlay.ResolveRequest) ([]netip.Addr,
 
 // askerIn asks in a network by name, ID or prefix: one in which this node takes part, or on
 // managers any.
-func (p *planner) askerIn(st *state, ref string) (*names.Asker, error) {
+func (p *planner) askerIn(st *state, ref string) (*zone.Asker, error) {
 	known := map[overlay.NetworkID]*network{}
 	for id, n := range st.networks {
 		if _, leased := n.leases[st.Self]; leased {
@@ -84,9 +84,9 @@ func (p *planner) askerIn(st *state, ref string) (*names.Asker, error) {
 	}
 	claims := remoteClaims(st.Peers, n)
 	in := p.nameInput(st)
-	in.Networks = []names.Network{{
+	in.Networks = []zone.Network{{
 		Network: n.def, Claims: claims,
 		Services: p.findBackends(st, n, claims), Partial: !n.synced,
 	}}
-	return (*names.Table)(nil).Next(in).In(id), nil
+	return (*zone.Table)(nil).Next(in).In(id), nil
 }

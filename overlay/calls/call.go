@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/wire"
 )
 
 // Who is the least that a call asks of who makes it.
@@ -154,9 +154,9 @@ func (c Client) ask(ctx context.Context, a *About, to To, in, out any) (err erro
 		out = nil
 	}
 	if a.Stream {
-		return wire.ReadStream(resp, c.Waiting, out)
+		return httpjson.ReadStream(resp, c.Waiting, out)
 	}
-	return wire.Decode(resp, out)
+	return httpjson.Decode(resp, out)
 }
 
 // Served is a call as its server has it.
@@ -179,7 +179,7 @@ func (s Served) Read(
 ) (run func(context.Context) (any, error), unknown error) {
 	in, do := s.begin()
 	if s.In != any(None{}) {
-		if unknown = wire.Read(body, in); unknown != nil {
+		if unknown = httpjson.Read(body, in); unknown != nil {
 			if in, do = s.begin(); json.Unmarshal(body, in) != nil {
 				return nil, unknown
 			}

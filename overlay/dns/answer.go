@@ -12,7 +12,7 @@ import (
 
 	msg "github.com/miekg/dns"
 
-	"github.com/heddle-net/heddle/overlay/names"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 const (
@@ -42,7 +42,7 @@ type query struct {
 
 // answer replies to a question of a workload, or says what else becomes of it. limit is the size of
 // the longest reply where the question names none: 512 by UDP (RFC 1035), and what fits by TCP.
-func answer(a *names.Asker, raw []byte, udp bool) (reply []byte, q *query, what outcome) {
+func answer(a *zone.Asker, raw []byte, udp bool) (reply []byte, q *query, what outcome) {
 	if len(raw) < header || raw[2]&0x80 != 0 {
 		return nil, nil, drop
 	}
@@ -112,7 +112,7 @@ func (q *query) pack(r *msg.Msg) []byte {
 }
 
 // resolve makes the reply to a well-formed question.
-func (q *query) resolve(a *names.Asker) (*msg.Msg, outcome) {
+func (q *query) resolve(a *zone.Asker) (*msg.Msg, outcome) {
 	r := q.reply()
 	r.Rcode = msg.RcodeRefused
 	if q.Opcode != msg.OpcodeQuery {
@@ -129,7 +129,7 @@ func (q *query) resolve(a *names.Asker) (*msg.Msg, outcome) {
 		return r, replied
 	}
 	name := strings.TrimSuffix(strings.ToLower(asked.Name), ".")
-	short, below := names.Below(name)
+	short, below := zone.Below(name)
 	r.Rcode, r.Authoritative = msg.RcodeSuccess, true
 	ours := q.fill(r, a, short)
 	switch {
@@ -155,13 +155,13 @@ func (q *query) resolve(a *names.Asker) (*msg.Msg, outcome) {
 }
 
 // parent says whether names of heddle's are below one.
-func parent(a *names.Asker, name string) bool {
+func parent(a *zone.Asker, name string) bool {
 	p, is := reversedPrefix(name)
 	return is && a.Near(p) || a.Parent(name)
 }
 
 // mayBeOurs says whether a name without the domain could be one of heddle's.
-func mayBeOurs(a *names.Asker, name string) bool {
+func mayBeOurs(a *zone.Asker, name string) bool {
 	if !strings.Contains(name, ".") {
 		return true
 	}
@@ -175,8 +175,8 @@ func mayBeOurs(a *names.Asker, name string) bool {
 
 func authority() msg.RR {
 	return &msg.SOA{
-		Hdr: header4(names.Domain+".", msg.TypeSOA, ttlNot), Ns: names.Domain + ".",
-		Mbox:   "hostmaster." + names.Domain + ".",
+		Hdr: header4(zone.Domain+".", msg.TypeSOA, ttlNot), Ns: zone.Domain + ".",
+		Mbox:   "hostmaster." + zone.Domain + ".",
 		Serial: 1, Refresh: 60, Retry: 60, Expire: 60, Minttl: ttlNot,
 	}
 }
@@ -187,7 +187,7 @@ func header4(name string, kind uint16, ttl uint32) msg.RR_Header {
 
 // fill puts what is known of a name, in lower case and without the domain, into a reply. It says
 // whether the name is known at all.
-func (q *query) fill(r *msg.Msg, a *names.Asker, name string) (known bool) {
+func (q *query) fill(r *msg.Msg, a *zone.Asker, name string) (known bool) {
 	asked := q.Question[0]
 	if ip, ok := reversed(name); ok {
 		all, ours := a.Names(ip)
@@ -233,7 +233,7 @@ func shuffle(all []msg.RR) {
 }
 
 // fillPorts answers for a named port of a service, with the addresses of where it is.
-func (q *query) fillPorts(r *msg.Msg, a *names.Asker, port, proto, service string) (known bool) {
+func (q *query) fillPorts(r *msg.Msg, a *zone.Asker, port, proto, service string) (known bool) {
 	ports, is := a.Ports(port, proto, service)
 	if !is || len(ports) == 0 {
 		return false

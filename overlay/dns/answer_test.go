@@ -11,7 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/names"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
@@ -24,20 +24,20 @@ func ips(all ...string) (out []netip.Addr) {
 	return out
 }
 
-func networkOf(id overlay.NetworkID, name, prefix string, internal bool) names.Network {
+func networkOf(id overlay.NetworkID, name, prefix string, internal bool) zone.Network {
 	p := netip.MustParsePrefix(prefix)
-	return names.Network{Network: overlay.Network{ID: id, NetworkSpec: overlay.NetworkSpec{Name: name, Internal: internal, Subnets: []overlay.Subnet{
+	return zone.Network{Network: overlay.Network{ID: id, NetworkSpec: overlay.NetworkSpec{Name: name, Internal: internal, Subnets: []overlay.Subnet{
 		{Prefix: p, Gateway: p.Addr().Next()}, {Prefix: netip.MustParsePrefix("fd00::/64"), Gateway: netip.MustParseAddr("fd00::1")},
 	}}}}
 }
 
-func own(id string, n overlay.NetworkID, workload string, at ...string) names.Endpoint {
-	return names.Endpoint{ID: overlay.EndpointID(id), Network: n, Workload: workload, IPs: ips(at...), Named: true, Namespace: datapath.NS{Path: workload}}
+func own(id string, n overlay.NetworkID, workload string, at ...string) zone.Endpoint {
+	return zone.Endpoint{ID: overlay.EndpointID(id), Network: n, Workload: workload, IPs: ips(at...), Named: true, Namespace: datapath.NS{Path: workload}}
 }
 
 // input has a network that leads out and one that does not, with a workload "here" in the first and
 // "shut" in the second.
-func input() names.Input {
+func input() zone.Input {
 	b, w := networkOf(blue, "blue", "10.1.0.0/24", false), networkOf(walled, "walled", "10.3.0.0/24", true)
 	var many []services.Backend
 	for i := range 200 {
@@ -49,14 +49,14 @@ func input() names.Input {
 		}}, Backends: []services.Backend{{Workload: "w1", IPs: ips("10.1.0.21"), Used: true}, {Workload: "w2", IPs: ips("10.1.0.22")}}},
 		{Service: overlay.Service{ServiceSpec: overlay.ServiceSpec{Name: "many", Mode: overlay.ModeDNSRR}}, Backends: many},
 	}
-	return names.Input{Self: "a1", Networks: []names.Network{b, w}, Own: []names.Endpoint{
+	return zone.Input{Self: "a1", Networks: []zone.Network{b, w}, Own: []zone.Endpoint{
 		own("1", blue, "here", "10.1.0.5", "fd00::5"), own("2", blue, "four", "10.1.0.6"), own("5", blue, "api.v2", "10.1.0.8"), own("3", walled, "shut", "10.3.0.5"),
 		{ID: "4", Network: blue, Workload: "host", IPs: ips("10.1.0.7"), Host: true, Named: true},
 	}}
 }
 
-func askerOf(in names.Input, n overlay.NetworkID, ip string) *names.Asker {
-	return (*names.Table)(nil).Next(in).Asker(n, netip.MustParseAddr(ip))
+func askerOf(in zone.Input, n overlay.NetworkID, ip string) *zone.Asker {
+	return (*zone.Table)(nil).Next(in).Asker(n, netip.MustParseAddr(ip))
 }
 
 // said is a reply in short: its code, what it answers, sorted, and the kinds of what else is in it.
@@ -92,7 +92,7 @@ func said(t *testing.T, reply []byte, what outcome) string {
 }
 
 func TestAnswers(t *testing.T) {
-	table := (*names.Table)(nil).Next(input())
+	table := (*zone.Table)(nil).Next(input())
 	here, shut := table.Asker(blue, netip.MustParseAddr("10.1.0.5")), table.Asker(walled, netip.MustParseAddr("10.3.0.5"))
 	host := table.Asker(blue, netip.MustParseAddr("10.1.0.7"))
 	late := input()
@@ -100,7 +100,7 @@ func TestAnswers(t *testing.T) {
 	for _, tc := range []struct {
 		name string
 		kind uint16
-		by   *names.Asker
+		by   *zone.Asker
 		want string
 	}{
 		{"here.", msg.TypeA, here, "NOERROR A 10.1.0.5"},
@@ -248,7 +248,7 @@ func TestMalformedQuestions(t *testing.T) {
 // Whatever is asked, the reply is well-formed: it unpacks and is the same when packed again, fits, is
 // to the same question, and is no longer than what was asked warrants.
 func FuzzAnswer(f *testing.F) {
-	table := (*names.Table)(nil).Next(input())
+	table := (*zone.Table)(nil).Next(input())
 	here := table.Asker(blue, netip.MustParseAddr("10.1.0.5"))
 	for _, name := range []string{"here.", "many.", "_http._tcp.web.", "5.0.1.10.in-addr.arpa.", "nobody.heddle.internal.", `a\.b\000c.heddle.internal.`} {
 		for _, kind := range []uint16{msg.TypeA, msg.TypeANY, msg.TypeSRV, msg.TypePTR} {

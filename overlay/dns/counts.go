@@ -6,7 +6,7 @@ import (
 
 	msg "github.com/miekg/dns"
 
-	"github.com/heddle-net/heddle/histogram"
+	"github.com/heddle-net/heddle/internal/histogram"
 )
 
 // Counts are of workloads' questions. The zero value has none.

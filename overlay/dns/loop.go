@@ -9,13 +9,13 @@ import (
 
 	msg "github.com/miekg/dns"
 
-	"github.com/heddle-net/heddle/overlay/names"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 // LoopDomain is below the domain, and nobody's: each of the host's servers is asked now and then
 // for a name there that nobody else knows. If that is asked for here, the server leads back, as one
 // that runs in a workload and forwards to its own resolver.
-const LoopDomain = "loop." + names.Domain
+const LoopDomain = "loop." + zone.Domain
 
 const (
 	tokenBytes = 16

@@ -18,7 +18,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/names"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 const (
@@ -52,7 +52,7 @@ type Server struct {
 	inside   datapath.NS // of the workload that alone asks; zero for one of a network
 	counts   *Counts
 	log      *slog.Logger
-	table    atomic.Pointer[names.Table]
+	table    atomic.Pointer[zone.Table]
 	bounds   bounds
 	ctx      context.Context // of what is forwarded
 	cancel   context.CancelFunc
@@ -82,7 +82,7 @@ func (s *Server) Clone() *Server {
 }
 
 // asker is who asks in a network from an address.
-func (s *Server) asker(network overlay.NetworkID, from netip.Addr) *names.Asker {
+func (s *Server) asker(network overlay.NetworkID, from netip.Addr) *zone.Asker {
 	if s.inside == (datapath.NS{}) {
 		return s.table.Load().Asker(network, from)
 	}
@@ -96,7 +96,7 @@ func (s *Server) asker(network overlay.NetworkID, from netip.Addr) *names.Asker 
 }
 
 // Answer makes t what is answered from.
-func (s *Server) Answer(t *names.Table) { s.table.Store(t) }
+func (s *Server) Answer(t *zone.Table) { s.table.Store(t) }
 
 // Close ends what is under way, which has a moment for it. Nothing is served any more by then.
 func (s *Server) Close() {

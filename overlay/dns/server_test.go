@@ -19,7 +19,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/overlay/names"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -60,7 +60,7 @@ func newLab(t *testing.T, upstreams ...msg.HandlerFunc) *lab {
 	b := networkOf(blue, "blue", "127.0.0.0/24", false)
 	one, two := own("1", blue, "one", "127.0.0.11"), own("2", blue, "two", "127.0.0.12")
 	one.Namespace, two.Namespace = datapath.NS{Path: "one"}, datapath.NS{Path: "two"}
-	l.server.Answer((*names.Table)(nil).Next(names.Input{Self: "a1", Networks: []names.Network{b}, Own: []names.Endpoint{one, two}}))
+	l.server.Answer((*zone.Table)(nil).Next(zone.Input{Self: "a1", Networks: []zone.Network{b}, Own: []zone.Endpoint{one, two}}))
 	c, tcp := listen(t, "127.0.0.1", 0)
 	l.at = c.LocalAddr().String()
 	var serving sync.WaitGroup

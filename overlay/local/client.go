@@ -13,10 +13,10 @@ import (
 	"net/url"
 	"syscall"
 
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/traffic"
-	"github.com/heddle-net/heddle/overlay/wire"
 )
 
 // DefaultSocket is where the daemon listens unless it is told otherwise.
@@ -38,7 +38,7 @@ type Client struct {
 
 // NewClient makes a client of the daemon at a unix socket. It does not connect.
 func NewClient(socket string) *Client {
-	c := newClient(&http.Transport{DialContext: wire.Unix(socket)})
+	c := newClient(&http.Transport{DialContext: httpjson.Unix(socket)})
 	c.socket = socket
 	return c
 }
@@ -62,7 +62,7 @@ func (c *Client) Close() { c.http.CloseIdleConnections() }
 
 // Dial connects to the daemon at a unix socket. Its errors are those of a client's calls.
 func Dial(ctx context.Context, socket string) (net.Conn, error) {
-	conn, err := wire.Unix(socket)(ctx, "", "")
+	conn, err := httpjson.Unix(socket)(ctx, "", "")
 	if err != nil {
 		return nil, NewClient(socket).unreachable(err)
 	}
@@ -78,7 +78,7 @@ func (c *Client) send(
 		return nil, overlay.Errorf(overlay.Internal, "%w", err)
 	}
 	if c.Waiting != nil {
-		req = wire.AskInterim(req, c.Waiting)
+		req = httpjson.AskInterim(req, c.Waiting)
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {

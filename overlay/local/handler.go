@@ -4,9 +4,9 @@ import (
 	"net/http"
 	"slices"
 
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
-	"github.com/heddle-net/heddle/overlay/wire"
 )
 
 // NewHandler serves a node's local API.
@@ -16,20 +16,20 @@ func NewHandler(n Node) http.Handler {
 		m.HandleFunc(c.Pattern(), func(w http.ResponseWriter, r *http.Request) { answer(w, r, c) })
 	}
 	m.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		wire.Write(w, nil, overlay.Errorf(overlay.NotFound, "%s %s is not part of this daemon's "+
+		httpjson.Write(w, nil, overlay.Errorf(overlay.NotFound, "%s %s is not part of this daemon's "+
 			"API; are heddle and its daemon of one version?", r.Method, r.URL.Path))
 	})
-	return wire.Interim(m)
+	return httpjson.Interim(m)
 }
 
 func answer(w http.ResponseWriter, r *http.Request, c calls.Served) {
-	limit := int64(wire.MaxBody)
+	limit := int64(httpjson.MaxBody)
 	if c.Long {
-		limit = wire.MaxState
+		limit = httpjson.MaxState
 	}
-	body, err := wire.BodyWithin(limit, w, r)
+	body, err := httpjson.BodyWithin(limit, w, r)
 	if err != nil {
-		wire.Write(w, nil, err)
+		httpjson.Write(w, nil, err)
 		return
 	}
 	run, err := c.Read(r, body)
@@ -38,11 +38,11 @@ func answer(w http.ResponseWriter, r *http.Request, c calls.Served) {
 	}
 	switch {
 	case err != nil:
-		wire.Write(w, nil, err)
+		httpjson.Write(w, nil, err)
 	case c.Stream:
-		wire.Stream(w, r, run)
+		httpjson.Stream(w, r, run)
 	default:
 		v, err := run(r.Context())
-		wire.Write(w, v, err)
+		httpjson.Write(w, v, err)
 	}
 }

@@ -3,12 +3,12 @@ package local
 import (
 	"context"
 
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/tracing"
 	"github.com/heddle-net/heddle/overlay/traffic"
-	"github.com/heddle-net/heddle/overlay/wire"
 )
 
 // Node is what the daemon does for its own node. All methods may be called concurrently.
@@ -124,14 +124,14 @@ func rotating(ctx context.Context, n Node, _ calls.To, _ struct{}) (none calls.N
 }
 
 func examining(ctx context.Context, n Node, _ calls.To, _ calls.None) (overlay.Diagnosis, error) {
-	wire.Waiting(ctx, "this host to be examined")
+	httpjson.Waiting(ctx, "this host to be examined")
 	return n.Doctor(ctx)
 }
 
 func examiningAll(
 	ctx context.Context, n Node, to calls.To, _ calls.None,
 ) ([]overlay.Diagnosis, error) {
-	wire.Waiting(ctx, "the nodes to be examined")
+	httpjson.Waiting(ctx, "the nodes to be examined")
 	return n.DoctorOf(ctx, to.Query.Get("node"))
 }
 

@@ -3,9 +3,9 @@ package local
 import (
 	"context"
 
+	"github.com/heddle-net/heddle/internal/httpjson"
 	"github.com/heddle-net/heddle/overlay/calls"
 	"github.com/heddle-net/heddle/overlay/tracing"
-	"github.com/heddle-net/heddle/overlay/wire"
 )
 
 var traced = calls.On(calls.User, calls.Here, "POST /v1/trace",
@@ -14,7 +14,7 @@ var traced = calls.On(calls.User, calls.Here, "POST /v1/trace",
 func tracingEnds(
 	ctx context.Context, n Node, _ calls.To, r tracing.Request,
 ) (tracing.Trace, error) {
-	wire.Waiting(ctx, "the nodes at both ends")
+	httpjson.Waiting(ctx, "the nodes at both ends")
 	return n.Trace(ctx, r)
 }
 

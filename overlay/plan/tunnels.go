@@ -8,7 +8,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/tunnel"
+	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 )
 
 // Names of what carries encrypted networks.

@@ -7,7 +7,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/tunnel"
+	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 )
 
 // sealedView is view with an encrypted network. All three nodes have WireGuard.

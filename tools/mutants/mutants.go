@@ -7,9 +7,9 @@ var mutants = []mutant{
 		"./cluster/raftnode TestAnEntryIsOnTheDisk",
 	},
 	{
-		"a node forgets its workloads when the power fails", "disk/open.go",
+		"a node forgets its workloads when the power fails", "internal/disk/open.go",
 		[]string{"NoFreelistSync: true,", "NoFreelistSync: true, NoSync: true,"},
-		"./overlay/store TestWhatIsSavedIsOnTheDisk",
+		"./overlay/agent/store TestWhatIsSavedIsOnTheDisk",
 	},
 	{
 		"an identity is not synced", "cluster/pki/identity.go",
@@ -37,9 +37,9 @@ var mutants = []mutant{
 		"./cluster/raftnode TestALostLogIsFound",
 	},
 	{
-		"a torn file is opened", "disk/open.go",
+		"a torn file is opened", "internal/disk/open.go",
 		[]string{"return damaged(examine(f, st.Size()))", "return nil"},
-		"./disk TestDamageIsAnError",
+		"./internal/disk TestDamageIsAnError",
 	},
 	{
 		"a leader whose disk hangs goes on leading", "cluster/raftnode/node.go",
@@ -102,9 +102,9 @@ var mutants = []mutant{
 		"./cluster/state TestRecover",
 	},
 	{
-		"facts go back", "cluster/api/watcher.go",
+		"facts go back", "cluster/rpc/watcher.go",
 		[]string{"next.Revision < old.Revision", "false"},
-		"./cluster/api TestFactsNeverGoBack",
+		"./cluster/rpc TestFactsNeverGoBack",
 	},
 	{
 		"a record counts for addresses outside its lease", "overlay/trust.go",
@@ -137,9 +137,9 @@ var mutants = []mutant{
 		"./overlay/agent/leases TestAnAddressIsOneWorkloads",
 	},
 	{
-		"a locked disk can be read", "overlay/store/store.go",
+		"a locked disk can be read", "overlay/agent/store/store.go",
 		[]string{"return s.lock.Load().Seal(value)", "return value"},
-		"./overlay/store TestLock",
+		"./overlay/agent/store TestLock",
 	},
 	{
 		"what a former CA has signed is believed", "cluster/pki/verify.go",

@@ -14,7 +14,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
-	"github.com/heddle-net/heddle/overlay/health"
+	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
 // maxProbing bounds the probes that are under way at the same time.

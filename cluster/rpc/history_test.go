@@ -1,0 +1,42 @@
+package rpc
+
+import (
+	"context"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// Who has heard other things of the managers than they say now gets everything anew: differences would
+// not fit. A manager that has to learn from a node first tells it nothing.
+func TestWatchFromAnotherHistory(t *testing.T) {
+	c := newCluster(t)
+	m := c.serve(overlay.Manager, newStub())
+	m.facts.Digest = "here"
+	m.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
+	had := func(digest string) *disk {
+		lost := overlay.Node{ID: nodeID(2), Name: "lost", Index: 4}
+		return &disk{f: &overlay.Facts{
+			V: 1, Level: 1, Reads: overlay.Level, Place: place, Revision: 5, Digest: digest, Nodes: map[overlay.NodeID]overlay.Node{lost.ID: lost},
+		}}
+	}
+	w, _ := watching(t, c.node(overlay.Worker), had("there"), nil, m)
+	eventually(t, "the manager's facts alone", func() bool {
+		f := w.Facts()
+		return f.Digest == "here" && len(f.Nodes) == 1 && f.Nodes[nodeID(1)].Name == "a"
+	})
+	m.put(6, overlay.Node{ID: nodeID(3), Name: "c"})
+	eventually(t, "differences from then on", func() bool { return len(w.Facts().Nodes) == 2 })
+
+	same, _ := watching(t, c.node(overlay.Worker), had("unwelcome"), nil, m)
+	eventually(t, "the manager's word that it waits", func() bool {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.met["unwelcome"] > 1
+	})
+	if f := same.Facts(); f.Revision != 5 || f.Nodes[nodeID(2)].Name != "lost" {
+		t.Errorf("it was told revision %d", f.Revision)
+	}
+}
+
+func (s *stub) Learn(context.Context, Late) (uint64, error) { return 0, nil }

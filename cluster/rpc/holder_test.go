@@ -1,0 +1,48 @@
+package rpc
+
+import (
+	"context"
+	"net/netip"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/heddle-net/heddle/cluster/control"
+	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// talker is a node that answers at a length that nobody asked for.
+type talker struct{ Holder }
+
+func (talker) Release(context.Context, overlay.ReleaseRequest) (overlay.ReleaseReply, error) {
+	return overlay.ReleaseReply{InUse: map[netip.Addr]string{netip.MustParseAddr("10.0.0.1"): strings.Repeat("x", 2<<20)}}, nil
+}
+
+// answering serves a node's answers until the test's end, and returns where it is found.
+func answering(t *testing.T, c HandlerConfig) func(overlay.NodeID) (netip.AddrPort, bool) {
+	t.Helper()
+	port, err := control.Listen(netip.MustParseAddrPort("127.0.0.1:0"), c.Credentials, quiet)
+	if err != nil {
+		t.Fatal(err)
+	}
+	h := NewHandler(c)
+	ctx, cancel := context.WithCancel(context.Background())
+	var all sync.WaitGroup
+	api := port.Listener(pki.ALPNAPI)
+	all.Go(func() { _ = Serve(ctx, api, h, quiet) })
+	all.Go(func() { _ = port.Run(ctx) })
+	t.Cleanup(func() { cancel(); all.Wait(); h.Close() })
+	return func(overlay.NodeID) (netip.AddrPort, bool) { return port.Addr(), true }
+}
+
+// What a node answers a manager is read as far as its bound.
+func TestANodeThatTalksWithoutEnd(t *testing.T) {
+	c := newCluster(t)
+	cred := c.node(overlay.Worker)
+	asks := NewHolders(c.node(overlay.Manager), nil, answering(t, HandlerConfig{Credentials: cred, Holder: talker{}, Address: c.address}))
+	defer asks.Close()
+	if _, err := asks.Of(cred.Identity().Node).Release(t.Context(), overlay.ReleaseRequest{}); overlay.KindOf(err) != overlay.Exhausted {
+		t.Errorf("%v", err)
+	}
+}

@@ -1,0 +1,51 @@
+package rpc
+
+import (
+	"context"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/event"
+)
+
+// Journals are what a node remembers of what has happened.
+type Journals interface {
+	// Events are those that the node has seen itself.
+	Events(context.Context, event.Request) (event.Page, error)
+	// ClusterEvents are those of all nodes. Managers alone have them.
+	ClusterEvents(context.Context, event.Request) (event.Page, error)
+}
+
+var (
+	events = calls.On(calls.Operator, calls.Here, "POST /v1/node/events", // level 8
+		"Tells what the node has seen happen.", calls.With(Journals.Events))
+	clusterEvents = calls.On(calls.Member, calls.Here, "POST /v1/cluster/events", // level 8
+		"Tells what has happened in the cluster.", calls.With(Journals.ClusterEvents))
+)
+
+func ofJournals(j Journals) []calls.Served {
+	return []calls.Served{events.By(j), clusterEvents.By(j)}
+}
+
+// Journal is what another node remembers. Each call takes ReadTime at most.
+func (h *Holders) Journal(node overlay.NodeID) Journals {
+	return journal{calls.Client{Send: h.upTo(maxRead, node)}}
+}
+
+type journal struct{ calls.Client }
+
+func (j journal) Events(ctx context.Context, r event.Request) (event.Page, error) {
+	return j.ask(ctx, events, r)
+}
+
+func (j journal) ClusterEvents(ctx context.Context, r event.Request) (event.Page, error) {
+	return j.ask(ctx, clusterEvents, r)
+}
+
+func (j journal) ask(
+	ctx context.Context, c *calls.Call[Journals, event.Request, event.Page], r event.Request,
+) (event.Page, error) {
+	ctx, cancel := context.WithTimeout(ctx, ReadTime)
+	defer cancel()
+	return c.Ask(ctx, j.Client, calls.To{}, r)
+}

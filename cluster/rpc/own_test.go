@@ -1,0 +1,51 @@
+package rpc
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// granter leads, and grants as the network's name says.
+type granter struct {
+	*stub
+	free chan struct{}
+}
+
+func (granter) Leader() (overlay.NodeID, bool) { return "x", true }
+
+func (g granter) Grant(ctx context.Context, r GrantRequest) (GrantReply, error) {
+	switch r.Network {
+	case "hangs":
+		<-g.free
+	case "panics":
+		panic("no luck")
+	case "missing":
+		return GrantReply{}, overlay.Errorf(overlay.NotFound, "no such network")
+	}
+	return g.stub.Grant(ctx, r)
+}
+
+// No port is open here.
+func TestALeaderAsksItself(t *testing.T) {
+	cred := newCluster(t).node(overlay.Manager)
+	self := cred.Identity().Node
+	synctest.Test(t, func(t *testing.T) {
+		g := granter{newStub(), make(chan struct{})}
+		defer close(g.free)
+		c := NewClient(self, cred, []Manager{{ID: self}})
+		c.SetOwn(NewHandler(HandlerConfig{Credentials: cred, Backend: g}))
+		if _, err := c.Grant(t.Context(), GrantRequest{Network: "blue"}); err != nil || g.grants[0] != self {
+			t.Fatalf("granted to %v: %v", g.grants, err)
+		}
+		for network, want := range map[string]overlay.Kind{
+			"missing": overlay.NotFound, "hangs": overlay.Unavailable, "panics": overlay.Unavailable,
+		} {
+			if _, err := c.Grant(t.Context(), GrantRequest{Network: network}); overlay.KindOf(err) != want {
+				t.Errorf("%s: %v, want %s", network, err, want)
+			}
+		}
+	})
+}

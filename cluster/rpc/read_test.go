@@ -1,0 +1,73 @@
+package rpc
+
+import (
+	"context"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/calls"
+)
+
+// shown is a node that needs long for its answer, and tells what it knows when there is no more time.
+type shown struct{ holder }
+
+func (s shown) Doctor(ctx context.Context) (d overlay.Diagnosis, _ error) {
+	select {
+	case <-time.After(time.Minute):
+	case <-ctx.Done():
+		d.Name = "w"
+	}
+	return d, nil
+}
+
+// A manager reads a worker, and no worker what is a manager's to know. Older nodes are named.
+func TestNodesReadEachOther(t *testing.T) {
+	c := newCluster(t)
+	w, old := c.node(overlay.Worker), c.node(overlay.Worker)
+	at := map[*pki.Credentials]func(overlay.NodeID) (netip.AddrPort, bool){
+		w:   answering(t, HandlerConfig{Credentials: w, Holder: holder{}}),
+		old: answering(t, HandlerConfig{Credentials: old, Holder: struct{ Holder }{holder{}}}),
+	}
+	for _, tt := range []struct {
+		by   overlay.Role
+		of   *pki.Credentials
+		want overlay.Kind
+	}{{overlay.Manager, w, ""}, {overlay.Worker, w, overlay.Denied}, {overlay.Manager, old, overlay.Unsupported}} {
+		asks := NewHolders(c.node(tt.by), nil, at[tt.of])
+		_, err := asks.Read(tt.of.Identity().Node).Doctor(t.Context())
+		if (err == nil) != (tt.want == "") || err != nil && overlay.KindOf(err) != tt.want {
+			t.Errorf("%s: %v, want %q", tt.by, err, tt.want)
+		}
+		asks.Close()
+	}
+}
+
+// Who reads a node that hangs waits for five seconds, and one that is slow tells in time what it knows.
+func TestNobodyWaitsForAHungNode(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		begun := time.Now()
+		hangs := reader{"w", calls.Client{Send: func(ctx context.Context, _, _ string, _ []byte) (*http.Response, error) {
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}}}
+		if _, err := hangs.Doctor(t.Context()); overlay.KindOf(err) != overlay.Unavailable || time.Since(begun) != ReadTime {
+			t.Errorf("after %v: %v", time.Since(begun), err)
+		}
+		c := newCluster(t)
+		h := NewHandler(HandlerConfig{Credentials: c.node(overlay.Worker), Holder: shown{}})
+		defer h.Close()
+		r, w := httptest.NewRequest(doctor.Method, doctor.Path, nil), httptest.NewRecorder()
+		begun = time.Now()
+		h.ServeHTTP(w, r.WithContext(context.WithValue(t.Context(), peerKey{}, peer{c.node(overlay.Manager).Subject(), true})))
+		if !strings.Contains(w.Body.String(), `"Name":"w"`) || time.Since(begun) >= ReadTime {
+			t.Errorf("after %v: %s", time.Since(begun), w.Body)
+		}
+	})
+}

@@ -1,0 +1,33 @@
+package rpc
+
+import (
+	"context"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// Changes without a pause go out together, and beats between them.
+func TestAStreamOfManyChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, out := newStub(), httptest.NewRecorder()
+		ctx, cancel := context.WithTimeout(t.Context(), 5100*time.Millisecond)
+		defer cancel()
+		go func() {
+			for rev := range uint64(5000) {
+				s.put(rev+1, overlay.Node{ID: nodeID(1)})
+				time.Sleep(time.Millisecond)
+			}
+		}()
+		watch(out, httptest.NewRequestWithContext(ctx, "GET", pathWatch, nil), s, nodeID(1), overlay.Hello{}, nil)
+		told := out.Body.String()
+		deltas, beats := strings.Count(told, `{"delta"`), strings.Count(told, `{"beat"`)
+		if last := strings.Contains(told, ":5000"); deltas > 300 || beats < 5 || !last {
+			t.Errorf("5,000 changes in 5 s: %d deltas, %d beats; the last is told: %v", deltas, beats, last)
+		}
+	})
+}

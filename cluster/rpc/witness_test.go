@@ -1,0 +1,114 @@
+package rpc
+
+import (
+	"context"
+	"crypto/ed25519"
+	"net/netip"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// witness is a worker that knows of removals.
+type witness struct {
+	holder
+	removals map[overlay.NodeID]overlay.Signed
+}
+
+func (w witness) Held(_ context.Context, since uint64) (overlay.Held, error) {
+	return overlay.Held{Revision: since + 1}, nil
+}
+
+func (w witness) Removal(n overlay.NodeID) (s overlay.Signed, out bool) {
+	s, out = w.removals[n]
+	return s, out
+}
+
+func removal(t *testing.T, node overlay.NodeID, index uint64) overlay.Signed {
+	t.Helper()
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	s, err := overlay.Sign(overlay.DomainRemoval, key, overlay.Removal{V: 1, Place: place, Node: node, Index: index})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+// A manager that was removed learns it from a worker, which tells it nothing else; others learn that
+// there is nothing.
+func TestAWorkerTellsARemovedManager(t *testing.T) {
+	c := newCluster(t)
+	old, good, cred := c.node(overlay.Manager), c.node(overlay.Manager), c.node(overlay.Worker)
+	gone := old.Identity().Node
+	at := answering(t, HandlerConfig{
+		Credentials: cred, Holder: witness{removals: map[overlay.NodeID]overlay.Signed{gone: removal(t, gone, 7)}},
+	})
+	c.mu.Lock()
+	c.removed[gone] = true
+	c.mu.Unlock()
+	worker := cred.Identity().Node
+
+	asks := NewHolders(old, nil, at)
+	defer asks.Close()
+	var r overlay.Removal
+	s, out, err := asks.Removal(t.Context(), worker)
+	if err != nil || !out || s.Decode(overlay.DomainRemoval, &r) != nil || r.Node != gone {
+		t.Errorf("the removed manager is told %+v, %v, %v", r, out, err)
+	}
+	if _, err := asks.Held(t.Context(), worker, 1); err == nil {
+		t.Error("the removed manager is told what the worker holds")
+	}
+	asks = NewHolders(good, nil, at)
+	defer asks.Close()
+	if _, out, err := asks.Removal(t.Context(), worker); out || err != nil {
+		t.Errorf("another manager is told that it was removed: %v", err)
+	}
+	if held, err := asks.Held(t.Context(), worker, 41); err != nil || held.Revision != 42 {
+		t.Errorf("another manager is told %+v, %v", held, err)
+	}
+}
+
+// A manager of an earlier build is there, and is not taken for lost.
+func TestAnOlderManagerHoldsNothing(t *testing.T) {
+	c := newCluster(t)
+	older := c.serve(overlay.Manager, newStub())
+	asks := NewHolders(c.node(overlay.Manager), nil, func(overlay.NodeID) (netip.AddrPort, bool) { return older.port.Addr(), true })
+	defer asks.Close()
+	if held, err := asks.Held(t.Context(), older.cred.Identity().Node, 1); err != nil || held.Revision != 0 {
+		t.Errorf("it answers %+v, %v", held, err)
+	}
+	older.stop()
+	if _, err := asks.Held(t.Context(), older.cred.Identity().Node, 1); err == nil {
+		t.Error("it answers after its end")
+	}
+}
+
+// A node leaves managers when it hears that the cluster went on without them. A removal of its own
+// epoch managers tell, but for the one that was removed.
+func TestLeavesManagersOfAnEarlierEpoch(t *testing.T) {
+	c := newCluster(t)
+	old, next := c.serve(overlay.Manager, newStub()), c.serve(overlay.Manager, newStub())
+	gone, later := old.cred.Identity().Node, overlay.NextEpoch(5)
+	old.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
+	w, _ := watching(t, c.node(overlay.Worker), &disk{}, &overlay.Facts{V: 1, Level: 1, Place: place}, old, next)
+	eventually(t, "old facts", func() bool { return w.Facts().Revision == 5 })
+	other := next.cred.Identity().Node
+	w.Leave(map[overlay.NodeID]overlay.Signed{other: removal(t, other, 6)})
+	if w.Facts().Removed(other) {
+		t.Error("a removal of this epoch counts before the managers tell it")
+	}
+	next.put(later, overlay.Node{ID: nodeID(1), Name: "b"})
+	c.mu.Lock()
+	c.removed[gone] = true // as the facts say from now on
+	c.mu.Unlock()
+	w.Leave(map[overlay.NodeID]overlay.Signed{gone: removal(t, gone, later)})
+	if !w.Facts().Removed(gone) {
+		t.Error("the removal does not count")
+	}
+	eventually(t, "facts of the next epoch", func() bool { return w.Facts().Revision == later })
+	eventually(t, "another manager", func() bool { from, _ := w.Source(); return from == other })
+	w.Leave(map[overlay.NodeID]overlay.Signed{other: removal(t, other, later+1)})
+	if !w.Facts().Removed(other) {
+		t.Error("who was removed is followed until it says so itself")
+	}
+}

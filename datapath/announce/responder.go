@@ -1,0 +1,122 @@
+package announce
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/arp"
+)
+
+type responder struct {
+	address netip.Addr
+	mac     datapath.MAC
+	frames  *os.File
+	group   *os.File // keeps the link in the group at which an IPv6 address is asked for
+	rival   atomic.Pointer[datapath.MAC]
+	reading sync.WaitGroup
+}
+
+// Respond answers those who ask for an address on a segment, each time that may says so.
+func (Host) Respond(
+	a netip.Addr, on datapath.Segment, may func() bool,
+) (datapath.Responder, error) {
+	r := &responder{address: a, mac: on.MAC}
+	if err := r.open(on.Index); err != nil {
+		r.Close()
+		return nil, fmt.Errorf("listen on %s: %w", on.Link, err)
+	}
+	r.reading.Go(func() { r.read(may) })
+	return r, nil
+}
+
+func (r *responder) open(link int32) error {
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return err
+	}
+	r.frames = os.NewFile(uintptr(fd), "packet socket")
+	proto := uint16(unix.ETH_P_ARP)
+	if r.address.Is6() {
+		proto = unix.ETH_P_IPV6
+		err = errors.Join(r.join(link),
+			unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{
+				Len: uint16(len(arp.NeighborFilter)), Filter: &arp.NeighborFilter[0],
+			}))
+	}
+	return errors.Join(err, unix.Bind(fd, &unix.SockaddrLinklayer{
+		Protocol: binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, proto)),
+		Ifindex:  int(link),
+	}))
+}
+
+// join enters the address's solicited-node group (RFC 4291, section 2.7.1), and tells switches so.
+func (r *responder) join(link int32) error {
+	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	r.group = os.NewFile(uintptr(fd), "multicast socket")
+	a := r.address.As16()
+	return unix.SetsockoptIPv6Mreq(fd, unix.IPPROTO_IPV6, unix.IPV6_JOIN_GROUP, &unix.IPv6Mreq{
+		Multiaddr: [16]byte{0xff, 2, 11: 1, 0xff, a[13], a[14], a[15]}, Interface: uint32(link),
+	})
+}
+
+// read works until the socket is closed.
+func (r *responder) read(may func() bool) {
+	raw, closed := r.frames.SyscallConn()
+	for b := make([]byte, 128); closed == nil; {
+		var n int
+		var from unix.Sockaddr
+		closed = raw.Read(func(fd uintptr) bool {
+			var err error
+			n, from, err = unix.Recvfrom(int(fd), b, 0)
+			return err != unix.EAGAIN
+		})
+		// Frames of other VLANs come as those for other hosts.
+		if at, ok := from.(*unix.SockaddrLinklayer); !ok || at.Pkttype == unix.PACKET_OTHERHOST {
+			continue
+		}
+		if a, ok := arp.Read(b[:n]); ok && a.IP == r.address && a.MAC != r.mac {
+			r.rival.Store(&a.MAC)
+		}
+		if answer := arp.Answer(b[:n], r.address, r.mac); answer != nil && may() {
+			_ = r.send(answer) // who gets none asks again
+		}
+	}
+}
+
+func (r *responder) send(frame []byte) error {
+	_, err := r.frames.Write(frame)
+	if errors.Is(err, unix.ENOBUFS) { // lost, as it may be on the wire
+		return nil
+	}
+	return err
+}
+
+func (r *responder) Probe() error { return r.send(arp.Ask(r.address, netip.Addr{}, r.mac)) }
+
+func (r *responder) Announce() error {
+	frame, _ := arp.Tell(r.address, r.mac)
+	return r.send(frame)
+}
+
+func (r *responder) Rival() (mac datapath.MAC, heard bool) {
+	if m := r.rival.Swap(nil); m != nil {
+		return *m, true
+	}
+	return mac, false
+}
+
+func (r *responder) Close() {
+	_, _ = r.frames.Close(), r.group.Close() // either may be nil
+	r.reading.Wait()
+}

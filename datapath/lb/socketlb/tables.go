@@ -1,0 +1,227 @@
+package socketlb
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
+	"github.com/cilium/ebpf/btf"
+	"github.com/cilium/ebpf/link"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+)
+
+const (
+	mostNetworks   = 16      // with services, that a workload may be in
+	mostNamespaces = 1 << 14 // of workloads
+	mostSlots      = 1 << 17 // 6,000 services of 10 backends of both families
+)
+
+// space are the networks of a namespace, by number, in order of precedence.
+type space [mostNetworks][8]byte
+
+// cookie is a network namespace's.
+type cookie struct {
+	Bits uint32 // that count: all
+	ID   [8]byte
+}
+
+func cookieOf(id uint64) cookie {
+	return cookie{64, [8]byte(binary.NativeEndian.AppendUint64(nil, id))}
+}
+
+// tables are the maps that the programs share. Those that change are tries, of which whole keys are
+// looked up: what a program has found in one stays as it is while it looks. In a hash table it may
+// be another key's a moment later.
+type tables struct {
+	spaces *ebpf.Map // cookie: space
+	slots  *ebpf.Map // key: slot
+	peers  *ebpf.Map // a socket: the VIP that it was connected to, with its port
+}
+
+// openTables takes those that are pinned, or makes them.
+func openTables(dir string) (*tables, error) {
+	var fs unix.Statfs_t
+	if err := unix.Statfs(filepath.Dir(dir), &fs); err != nil || fs.Type != unix.BPF_FS_MAGIC {
+		return nil, datapath.Errorf(datapath.Unsupported,
+			"nothing can be pinned at %s; type `mount -t bpf bpf %[1]s`", filepath.Dir(dir))
+	}
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	word := &btf.Int{Name: "int", Size: 4}
+	t := &tables{}
+	for _, m := range []struct {
+		to   **ebpf.Map
+		spec ebpf.MapSpec
+	}{
+		{
+			&t.spaces,
+			ebpf.MapSpec{
+				Name: "spaces", Type: ebpf.LPMTrie, KeySize: 12, ValueSize: 8 * mostNetworks,
+				MaxEntries: mostNamespaces,
+			},
+		},
+		{
+			&t.slots,
+			ebpf.MapSpec{
+				Name: "slots", Type: ebpf.LPMTrie, KeySize: 36, ValueSize: 32,
+				MaxEntries: mostSlots,
+			},
+		},
+		{
+			&t.peers,
+			ebpf.MapSpec{
+				Name: "peers", Type: ebpf.SkStorage, KeySize: 4, ValueSize: 20, Key: word,
+				Value: &btf.Array{Index: word, Type: word, Nelems: 5},
+			},
+		},
+	} {
+		m.spec.Flags, m.spec.Pinning = unix.BPF_F_NO_PREALLOC, ebpf.PinByName
+		made, err := ebpf.NewMapWithOptions(&m.spec, ebpf.MapOptions{PinPath: dir})
+		if errors.Is(err, ebpf.ErrMapIncompatible) { // another version's
+			if err = os.Remove(filepath.Join(dir, m.spec.Name)); err == nil {
+				made, err = ebpf.NewMapWithOptions(&m.spec, ebpf.MapOptions{PinPath: dir})
+			}
+		}
+		if err != nil {
+			t.close()
+			return nil, fmt.Errorf("make the map %s: %w", m.spec.Name, err)
+		}
+		*m.to = made
+	}
+	return t, nil
+}
+
+func (t *tables) close() {
+	if t != nil {
+		for _, m := range []*ebpf.Map{t.spaces, t.slots, t.peers} {
+			m.Close() // nil too
+		}
+	}
+}
+
+// read is what the maps hold.
+func (t *tables) read() (slots, map[cookie]space, error) {
+	all, k, s := slots{}, key{}, slot{}
+	i := t.slots.Iterate()
+	for i.Next(&k, &s) {
+		s.Flows = 0
+		all[k] = s
+	}
+	spaces, c, in := map[cookie]space{}, cookie{}, space{}
+	j := t.spaces.Iterate()
+	for j.Next(&c, &in) {
+		spaces[c] = in
+	}
+	return all, spaces, errors.Join(i.Err(), j.Err())
+}
+
+const pinnedMaps = 3
+
+// hooks are where the programs are attached, by the names of their pins.
+var hooks = []struct {
+	name string
+	at   ebpf.AttachType
+	code func(six bool, t *tables) asm.Instructions
+	six  bool
+}{
+	{"connect4", ebpf.AttachCGroupInet4Connect, connect, false},
+	{"connect6", ebpf.AttachCGroupInet6Connect, connect, true},
+	{"getpeername4", ebpf.AttachCgroupInet4GetPeername, getpeername, false},
+	{"getpeername6", ebpf.AttachCgroupInet6GetPeername, getpeername, true},
+}
+
+// attach puts the programs in the place of those that are attached, if any are.
+func attach(t *tables, dir string) (links []link.Link, err error) {
+	defer func() {
+		if err != nil {
+			for _, l := range links {
+				l.Close()
+			}
+			links = nil
+		}
+	}()
+	root, err := cgroups()
+	if err != nil {
+		return nil, err
+	}
+	for _, h := range hooks {
+		p, err := ebpf.NewProgram(&ebpf.ProgramSpec{
+			Name: "heddle_" + h.name, Type: ebpf.CGroupSockAddr, AttachType: h.at,
+			Instructions: h.code(h.six, t),
+		})
+		if err != nil {
+			return links, datapath.Errorf(datapath.Unsupported,
+				"this kernel takes no program for %s, as Linux 6.1 does: %w", h.name, err)
+		}
+		defer p.Close()
+		pin := filepath.Join(dir, h.name)
+		l, err := link.LoadPinnedLink(pin, nil)
+		if err == nil && l.Update(p) != nil { // somebody has detached it
+			l.Close()
+			err = os.Remove(pin)
+		} else if err == nil {
+			links = append(links, l)
+			continue
+		}
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return links, err
+		}
+		if l, err = link.AttachCgroup(link.CgroupOptions{
+			Path: root, Attach: h.at, Program: p,
+		}); err != nil {
+			return links, fmt.Errorf("attach %s: %w", h.name, err)
+		}
+		links = append(links, l)
+		if err := l.Pin(pin); err != nil {
+			return links, fmt.Errorf("pin %s: %w", h.name, err)
+		}
+	}
+	return links, nil
+}
+
+// detach takes the programs away at once: one that is no longer pinned may go on for a moment.
+func detach(dir string) error {
+	for _, h := range hooks {
+		l, err := link.LoadPinnedLink(filepath.Join(dir, h.name), nil)
+		if errors.Is(err, os.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		err = l.Detach()
+		l.Close()
+		if err != nil {
+			return fmt.Errorf("detach %s: %w", h.name, err)
+		}
+	}
+	return nil
+}
+
+// cgroups is the root of the host's cgroups of version 2.
+func cgroups() (string, error) {
+	b, err := os.ReadFile("/proc/1/cgroup")
+	if err != nil {
+		return "", err
+	}
+	if strings.Contains(string(b), "\n0::/..") || strings.HasPrefix(string(b), "0::/..") {
+		return "", datapath.Errorf(datapath.Unsupported,
+			"the daemon sees its own cgroups alone; run it in the host's cgroup namespace")
+	}
+	for _, dir := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/unified"} {
+		var fs unix.Statfs_t
+		if err := unix.Statfs(dir, &fs); err == nil && fs.Type == unix.CGROUP2_SUPER_MAGIC {
+			return dir, nil
+		}
+	}
+	return "", datapath.Errorf(datapath.Unsupported,
+		"no cgroups of version 2 are mounted at /sys/fs/cgroup")
+}

@@ -1,0 +1,121 @@
+// Package conntrack ends flows that the kernel's connection tracking has.
+package conntrack
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"github.com/vishvananda/netlink/nl"
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
+)
+
+// Flow is a connection, or what UDP has of one.
+type Flow struct {
+	Front   datapath.Front // what it was for
+	Backend netip.AddrPort // who answers
+	From    netip.AddrPort // who began it
+	Answers netip.AddrPort // whom the backend answers
+	orig    []byte         // the tuple that it began with, as an attribute's value
+	id      []byte
+}
+
+// End ends those flows of a namespace that is picks. The connection is netfilter's there.
+func End(c *netlink.Conn, ns datapath.NS, is func(Flow) bool) error {
+	any, err := hasFlows(c, ns)
+	if err != nil || !any {
+		return err
+	}
+	var old []Flow
+	err = c.Dump(netlink.Request(subsystem|nl.IPCTNL_MSG_CT_GET, 0,
+		netlink.Netfilter(unix.AF_UNSPEC, 0)),
+		func() { old = nil }, func(m []byte) {
+			if f, ok := parseFlow(m); ok && is(f) {
+				old = append(old, f)
+			}
+		})
+	if err != nil {
+		return fmt.Errorf("list the flows in %s: %w", ns, err)
+	}
+	for _, f := range old {
+		family := uint8(unix.NFPROTO_IPV4)
+		if f.Front.Addr.Is6() {
+			family = unix.NFPROTO_IPV6
+		}
+		m := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_DELETE, 0, netlink.Netfilter(family, 0)).
+			Bytes(nl.CTA_TUPLE_ORIG|unix.NLA_F_NESTED, f.orig).Bytes(nl.CTA_ID, f.id)
+		if err := c.Do(m); err != nil && !errors.Is(err, unix.ENOENT) {
+			return fmt.Errorf("end a flow in %s: %w", ns, err)
+		}
+	}
+	return nil
+}
+
+// hasFlows says whether there are any. To list none takes as long as to list the whole host's.
+func hasFlows(c *netlink.Conn, ns datapath.NS) (any bool, err error) {
+	const stats, entries = 5, 1 // IPCTNL_MSG_CT_GET_STATS, CTA_STATS_GLOBAL_ENTRIES
+	err = c.Get(netlink.Request(subsystem|stats, 0, netlink.Netfilter(unix.AF_UNSPEC, 0)),
+		func(m []byte) {
+			any = len(m) > netlink.NetfilterSize &&
+				netlink.BE32(netlink.Attribute(m[netlink.NetfilterSize:], entries)) > 0
+		})
+	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) {
+		return false, datapath.Errorf(datapath.Unsupported,
+			"this kernel can't end flows to backends that are gone: %w; load the module "+
+				"nf_conntrack_netlink", err)
+	}
+	if err != nil {
+		return false, fmt.Errorf("count the flows in %s: %w", ns, err)
+	}
+	return any, nil
+}
+
+// Protocols are the protocols that have ports, by their numbers.
+var Protocols = map[byte]string{
+	unix.IPPROTO_TCP: "tcp", unix.IPPROTO_UDP: "udp", unix.IPPROTO_SCTP: "sctp",
+}
+
+const subsystem = unix.NFNL_SUBSYS_CTNETLINK << 8
+
+// parseFlow reads a flow of a protocol with ports: what it was for, and who answers.
+func parseFlow(b []byte) (f Flow, ok bool) {
+	if len(b) < netlink.NetfilterSize {
+		return f, false
+	}
+	f.orig, f.id = netlink.Attribute(b[netlink.NetfilterSize:], nl.CTA_TUPLE_ORIG),
+		netlink.Attribute(b[netlink.NetfilterSize:], nl.CTA_ID)
+	from, to, proto := parseTuple(f.orig)
+	f.From = from
+	f.Backend, f.Answers, _ = parseTuple(netlink.Attribute(b[netlink.NetfilterSize:],
+		nl.CTA_TUPLE_REPLY))
+	f.Front = datapath.Front{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
+	return f, f.Front.Proto != "" && to.IsValid() && f.Backend.IsValid()
+}
+
+func parseTuple(b []byte) (from, to netip.AddrPort, proto byte) {
+	ips, ports := netlink.Attribute(b, nl.CTA_TUPLE_IP), netlink.Attribute(b, nl.CTA_TUPLE_PROTO)
+	addr := func(typ4, typ6 uint16) netip.Addr {
+		v := netlink.Attribute(ips, typ4)
+		if v == nil {
+			v = netlink.Attribute(ips, typ6)
+		}
+		a, _ := netip.AddrFromSlice(v)
+		return a
+	}
+	port := func(typ uint16) uint16 {
+		if v := netlink.Attribute(ports, typ); len(v) == 2 {
+			return uint16(v[0])<<8 | uint16(v[1])
+		}
+		return 0
+	}
+	if n := netlink.Attribute(ports, nl.CTA_PROTO_NUM); len(n) == 1 {
+		proto = n[0]
+	}
+	return netip.AddrPortFrom(addr(nl.CTA_IP_V4_SRC, nl.CTA_IP_V6_SRC),
+			port(nl.CTA_PROTO_SRC_PORT)),
+		netip.AddrPortFrom(addr(nl.CTA_IP_V4_DST, nl.CTA_IP_V6_DST), port(nl.CTA_PROTO_DST_PORT)),
+		proto
+}

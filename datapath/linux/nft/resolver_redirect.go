@@ -1,0 +1,118 @@
+package nft
+
+import (
+	"encoding/binary"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/conntrack"
+)
+
+// EngineMark is on packets that are for Docker's own resolver in a container's namespace, and not
+// for who stands before it.
+const EngineMark = 0x68646e73
+
+// ResolverRedirect sends the DNS queries that a workload addresses to a loopback address to other
+// ports of that address, so that port 53 stays free for the workload's own DNS server. Packets with
+// EngineMark are exempt. As nft would print it, and the same for tcp:
+//
+//	table inet heddle-names {
+//		chain output { type nat hook output priority dstnat - 1
+//			ip daddr 127.0.0.11 udp dport 53 meta mark != 0x68646e73 dnat ip to 127.0.0.11:PORT
+//		}
+//		chain drain { type filter hook output priority raw; ip saddr 127.0.0.11 udp sport 53 notrack }
+//	}
+//
+// The chain drain is for an upgrade from a release that listened on port 53. A tracked reply from the
+// old socket would claim the client's flow for that port again.
+type ResolverRedirect struct {
+	From     netip.AddrPort
+	UDP, TCP uint16
+}
+
+// RedirectResolver installs the redirect in a namespace, unless it is already there.
+func (t *Tables) RedirectResolver(ns datapath.NS, r ResolverRedirect) error {
+	return t.changeRedirect(ns, r, func(c *nftables.Conn) (bool, error) {
+		if stands, err := r.table().stands(c); err != nil || stands {
+			return false, err
+		}
+		return true, r.table().write(c)
+	})
+}
+
+// RemoveResolverRedirect removes the redirect for an address from a namespace.
+func (t *Tables) RemoveResolverRedirect(ns datapath.NS, from netip.AddrPort) error {
+	r := ResolverRedirect{From: from}
+	return t.changeRedirect(ns, r, func(c *nftables.Conn) (bool, error) {
+		return true, r.table().remove(c)
+	})
+}
+
+// changeRedirect runs change and, if that changed anything, deletes the UDP flows that lead to
+// another port than r's. A client that keeps its socket, such as nginx, would never leave them.
+func (t *Tables) changeRedirect(
+	ns datapath.NS, r ResolverRedirect, change func(*nftables.Conn) (changed bool, err error),
+) error {
+	f, err := t.places.Open(ns)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	var changed bool
+	err = t.In(f, func(c *nftables.Conn) (err error) {
+		changed, err = change(c)
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("failed to update the DNS redirect in %s: %w", ns, err)
+	}
+	if !changed {
+		return nil
+	}
+	c, err := t.Open(f)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	front := datapath.Front{Addr: r.From.Addr(), Proto: "udp", Port: r.From.Port()}
+	err = conntrack.End(c.Conn, ns, func(f conntrack.Flow) bool {
+		return f.Front == front && f.Backend.Port() != r.UDP
+	})
+	if datapath.FaultOf(err) == datapath.Unsupported {
+		return nil // the flows time out instead
+	}
+	return err
+}
+
+func (r ResolverRedirect) table() table {
+	resolver, ports := r.From, map[string]uint16{"udp": r.UDP, "tcp": r.TCP}
+	here := familyOf(resolver.Addr())
+	ch := natChain("output", nftables.ChainHookOutput, *nftables.ChainPriorityNATDest-1)
+	for _, p := range []string{"udp", "tcp"} {
+		ch.rules = append(ch.rules,
+			slices.Concat(proto(here.proto), is(atNetwork, here.at, resolver.Addr().AsSlice()),
+				carries(protoNumber(p)), is(atTransport, 2, be(resolver.Port())), []expr.Any{
+					&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+					&expr.Cmp{
+						Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(
+							nil, EngineMark),
+					},
+					&expr.Immediate{Register: 1, Data: resolver.Addr().AsSlice()},
+					&expr.Immediate{Register: 2, Data: be(ports[p])},
+					&expr.NAT{
+						Type: expr.NATTypeDestNAT, Family: uint32(here.proto), RegAddrMin: 1,
+						RegProtoMin: 2, Specified: true,
+					},
+				}))
+	}
+	drain := filterChain("drain", nftables.ChainHookOutput, *nftables.ChainPriorityRaw,
+		slices.Concat(from(netip.PrefixFrom(resolver.Addr(), resolver.Addr().BitLen())),
+			carries(protoNumber("udp")), is(atTransport, 0, be(resolver.Port())), []expr.Any{&expr.Notrack{}}))
+	text := fmt.Sprintf("names 2 %s udp %d tcp %d", resolver, r.UDP, r.TCP)
+	return table{name: tableName + "-names", text: text, chains: []chain{ch, drain}}
+}

@@ -1,0 +1,65 @@
+package rtnl
+
+import (
+	"fmt"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
+)
+
+// setUp sets a link up. When it returns, the link has its IPv6 addresses and their subnet routes.
+//
+// The kernel creates the routes of an IPv6 address when its link comes up, with allocations that
+// cannot wait for memory (GFP_ATOMIC in fixup_permanent_addr). If one fails, the request still
+// succeeds, but the subnet route or the address is missing, and a route through a gateway in that
+// subnet is refused with EHOSTUNREACH. Explicit requests wait for memory and report errors.
+func (h *Conn) setUp(name string) error {
+	before, err := h.staticIPv6(name)
+	if err != nil {
+		return err
+	}
+	if err := h.Do(netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(0, unix.IFF_UP, unix.IFF_UP)).
+		Str(unix.IFLA_IFNAME, name)); err != nil {
+		return err
+	}
+	return h.ensureIPv6(before)
+}
+
+// staticIPv6 returns the addresses that newAddress has added to a link that is still down.
+func (h *Conn) staticIPv6(name string) ([]Addr, error) {
+	l, err := h.LinkByName(name)
+	if err != nil || l.Up {
+		return nil, err
+	}
+	all, err := h.Addresses()
+	return slices.DeleteFunc(all, func(a Addr) bool {
+		return a.Index != l.Index || !a.Prefix.Addr().Is6() ||
+			a.Flags&(unix.IFA_F_NODAD|unix.IFA_F_NOPREFIXROUTE) != unix.IFA_F_NODAD
+	}), err
+}
+
+// ensureIPv6 adds the addresses and subnet routes that are missing from a link that is up.
+func (h *Conn) ensureIPv6(want []Addr) error {
+	if len(want) == 0 {
+		return nil
+	}
+	have, err := h.Addresses()
+	if err != nil {
+		return err
+	}
+	for _, a := range want {
+		same := func(o Addr) bool { return o.Index == a.Index && o.Prefix == a.Prefix }
+		if !slices.ContainsFunc(have, same) {
+			err = h.Do(newAddress(a.Index, a.Prefix).U8(ifaProto, a.proto))
+		}
+		if err == nil {
+			err = h.connect(a.Index, a.Prefix)
+		}
+		if err != nil {
+			return fmt.Errorf("restore address %s: %w", a.Prefix, err)
+		}
+	}
+	return nil
+}

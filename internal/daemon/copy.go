@@ -1,0 +1,99 @@
+//go:build linux
+
+package daemon
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
+	"github.com/heddle-net/heddle/overlay/calls/rows"
+)
+
+// Copy is what this node holds of the cluster, and its own networks. It asks nobody.
+func (n node) Copy(context.Context) (c overlay.Copy, err error) {
+	m, err := n.joined()
+	if err != nil {
+		return c, err
+	}
+	f, g := m.facts(), m.gossip.Load()
+	c = overlay.Copy{
+		Revision: f.Revision, Age: -1, Networks: []overlay.NetworkRow{},
+		Nodes: m.nodeRows(), Endpoints: []overlay.Endpoint{}, Services: []overlay.ServiceRow{},
+	}
+	if at := m.watcher.Heard(); !at.IsZero() {
+		c.Age = time.Since(at)
+	}
+	add := func(row overlay.NetworkRow) {
+		n.complete(&row)
+		c.Networks = append(c.Networks, row)
+		c.Endpoints = append(c.Endpoints, row.Endpoints...)
+	}
+	of := map[overlay.NetworkID][]overlay.Service{}
+	for _, s := range f.Services.All() {
+		of[s.Network] = append(of[s.Network], s)
+	}
+	for id, k := range n.knownNetworks(m) {
+		claims := g.Claims(id)
+		add(rows.Network(k.Network, f.Nodes, k.Leases, claims))
+		c.Services = append(c.Services,
+			rows.Services(k.Network, of[id], f.Nodes, claims, g.Suspended())...)
+	}
+	for _, row := range n.own.Rows() {
+		add(row)
+	}
+	slices.SortFunc(c.Networks, func(a, b overlay.NetworkRow) int {
+		return strings.Compare(a.Name, b.Name)
+	})
+	rows.Sort(c.Endpoints)
+	rows.SortServices(c.Services)
+	n.countConnections(c.Services)
+	return c, nil
+}
+
+// knownNetworks are the cluster's. What this node was granted may be newer than the facts.
+func (n node) knownNetworks(m *member) map[overlay.NetworkID]agent.NetworkLeases {
+	f, known := m.facts(), map[overlay.NetworkID]agent.NetworkLeases{}
+	for id, def := range f.Networks.All() {
+		known[id] = agent.NetworkLeases{Network: def, Leases: f.Leases[id], Revision: f.Revision}
+	}
+	for _, here := range m.agent.Granted() {
+		id := here.Network.ID
+		if known[id].Revision < here.Revision && !n.own.Has(string(id)) {
+			known[id] = here
+		}
+	}
+	return known
+}
+
+// nodeRows are the cluster's nodes as this one sees them.
+func (m *member) nodeRows() []overlay.NodeRow {
+	_, beat := m.watcher.Source()
+	seen, all := observer{m}, []overlay.NodeRow{}
+	for id, row := range m.facts().Nodes {
+		r := overlay.NodeRow{
+			ID: id, Name: row.Name, Addr: row.Control.String(), Role: row.Role,
+			Availability: row.Availability, Number: row.Number, Labels: row.Labels,
+			Self: id == m.cred.Identity().Node,
+		}
+		r.Status, r.Version = seen.Peer(id)
+		if said, ok := m.gossip.Load().Record(id); ok {
+			r.Complete(said)
+		}
+		if row.Role == overlay.Manager {
+			r.ManagerStatus = "Unreachable"
+			if r.Status == "ready" {
+				r.ManagerStatus = "Reachable"
+			}
+			if id == beat.Leader {
+				r.ManagerStatus = "Leader"
+			}
+		}
+		all = append(all, r)
+	}
+	slices.SortFunc(all, func(a, b overlay.NodeRow) int { return strings.Compare(a.Name, b.Name) })
+	return all
+}

@@ -1,0 +1,54 @@
+//go:build linux
+
+package daemon
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+
+	"github.com/heddle-net/heddle/cluster/raftnode"
+	"github.com/heddle-net/heddle/internal/diag/doctor"
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// Doctor looks for what is wrong on this node.
+func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
+	n := doctor.Node{
+		Version: d.version, DataDir: d.cfg.DataDir, Kernel: d.kernel, Reconciler: d.loop,
+		Balancer: d.balance, Servers: d.servers, Zones: d.resolver.Zones(),
+		Engines: d.engineProblems(), FastPath: d.fastPath.Status(),
+	}
+	n.FreeSubnet = func(v4 bool) netip.Prefix {
+		p, _ := dockerNode{node{d}}.Subnet(v4, 0, nil)
+		return p
+	}
+	n.Agent, _ = d.agent()
+	_, why := d.shutOut()
+	if m := d.current(); m != nil {
+		n.Cluster, n.Floating = m.examined(), m.floating.Problems()
+		if _, in := m.self(); !in {
+			why = errRemoved
+		}
+	}
+	if why != nil {
+		n.Removed = why.Error()
+	}
+	return doctor.Examine(ctx, n), nil
+}
+
+// examined is what doctor looks at of a member.
+func (m *member) examined() *doctor.Membership {
+	f, cfg := m.facts(), m.d.cfg
+	from, beat := m.watcher.Source()
+	return &doctor.Membership{
+		Facts: f, Follows: from, Leader: beat.Leader, Behind: m.behind(overlay.Level),
+		ManagerErr: m.role.problem(), StandsStill: errors.Is(m.role.problem(), raftnode.ErrDiffers),
+		Ahead: m.ahead(), Gossip: m.gossip.Load(), Credentials: m.cred,
+		DataPath: m.at.Local(), FramePorts: m.ports(),
+		Ports: doctor.Ports{
+			Control: cfg.ControlPort, Gossip: cfg.GossipPort, DataPath: f.Params.DataPathPort,
+			WireGuard: cfg.WireGuardPort,
+		},
+	}
+}

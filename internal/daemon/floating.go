@@ -1,0 +1,19 @@
+//go:build linux
+
+package daemon
+
+import (
+	"github.com/heddle-net/heddle/datapath/announce"
+	"github.com/heddle-net/heddle/overlay/floatingip"
+	"github.com/heddle-net/heddle/overlay/floatingip/election"
+)
+
+// segment is the host, as floating addresses need it.
+func (p *parts) segment() announce.Host { return announce.Host{Tables: p.kernel.Tables} }
+
+func newFloating(m *member) *floatingip.Keeper {
+	return &floatingip.Keeper{
+		Self: m.cred.Identity().Node, Facts: m.watcher, Host: m.d.segment(), Log: m.log,
+		Candidate: election.NewCandidate(m.others.Vote),
+	}
+}

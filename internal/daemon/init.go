@@ -1,0 +1,182 @@
+//go:build linux
+
+package daemon
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"net/netip"
+	"time"
+
+	"github.com/heddle-net/heddle/cluster"
+	"github.com/heddle-net/heddle/cluster/pki"
+	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/internal/daemon/advertise"
+	"github.com/heddle-net/heddle/internal/httpjson"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/store"
+	"github.com/heddle-net/heddle/overlay/calls"
+)
+
+// Init makes a cluster of this node.
+func (d *membership) Init(
+	ctx context.Context, r overlay.InitRequest,
+) (reply overlay.MemberReply, err error) {
+	end, err := d.beginChange()
+	if err != nil {
+		return reply, err
+	}
+	defer end()
+	if err := d.outside(); err != nil {
+		return reply, err
+	}
+	defer func() { err = errors.Join(err, d.stayAlone()) }()
+	params, err := parameters(r)
+	if err != nil {
+		return reply, err
+	}
+	at, err := d.addresses(advertise.Request{
+		Command: "init", Advertise: r.AdvertiseAddr, Listen: r.ListenAddr, DataPath: r.DataPathAddr,
+	})
+	if err != nil {
+		return reply, err
+	}
+	params.DataPath6 = at.DataPath.Is6()
+	if params.TransitSubnet.Contains(at.Advertise) {
+		return reply, overlay.Errorf(overlay.Invalid, "transit subnet %s contains this host's address %s; set an unused range with --transit-subnet", params.TransitSubnet, at.Advertise)
+	}
+	if err := d.free(at, params.DataPathPort); err != nil {
+		return reply, err
+	}
+	name, err := nodeName()
+	if err != nil {
+		return reply, err
+	}
+	id, err := d.identity()
+	if err != nil {
+		return reply, err
+	}
+	control := netip.AddrPortFrom(at.Advertise, d.cfg.ControlPort)
+	f, err := cluster.Found(id, cluster.Founding{
+		Name: name, Control: control, Params: params,
+		Gossip: netip.AddrPortFrom(at.Advertise, d.cfg.GossipPort),
+	}, time.Now())
+	if err != nil {
+		return reply, err
+	}
+	var token overlay.TokenReply
+	err = d.begin(ctx, f.Identity, at,
+		func(m *cluster.Manager) error { return m.Bootstrap(f) },
+		func(m *cluster.Manager, ctx context.Context) (err error) {
+			token, err = m.Init(ctx, f)
+			return err
+		})
+	if err != nil {
+		return reply, err
+	}
+	reply = overlay.MemberReply{Node: id.Node, Role: overlay.Manager, Join: token.Join}
+	if r.Autolock {
+		reply.UnlockKey, err = lockDisks(ctx, d.current().role.running())
+	}
+	return reply, err
+}
+
+// begin starts a cluster's only manager, which open gives its log, and all that a member runs. led
+// returns when it leads. When that fails nothing stays.
+func (d *membership) begin(
+	ctx context.Context, id pki.Identity, at store.Addresses,
+	open func(*cluster.Manager) error, led func(*cluster.Manager, context.Context) error,
+) (err error) {
+	if err := cluster.Forget(d.raftDir()); err != nil { // of one that failed half-way
+		return err
+	}
+	control := netip.AddrPortFrom(at.Advertise, d.cfg.ControlPort)
+	m, err := openMember(d, id, at, []rpc.Manager{{ID: id.Node, Control: control}})
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil {
+			m.stop()
+			err = errors.Join(err, cluster.Forget(d.raftDir()), d.store.Leave())
+		}
+	}()
+	first, err := m.role.open()
+	if err != nil {
+		return err
+	}
+	if err := open(first); err != nil {
+		return errors.Join(err, first.Close())
+	}
+	m.answer(first)
+	httpjson.Waiting(ctx, "the first manager to lead")
+	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	if err := led(first, ctx); err != nil {
+		return err
+	}
+	return d.settle(m, first.FactsFor(id.Node))
+}
+
+// lockDisks locks the disks of a new cluster's managers, and returns the key that opens them.
+func lockDisks(ctx context.Context, first *cluster.Manager) (string, error) {
+	k, err := first.ChangeUnlockKey(ctx, calls.LockRequest{})
+	if err != nil {
+		err = overlay.Errorf(overlay.KindOf(err), "the cluster is made, but its managers' disks "+
+			"are not locked: %w; run `heddle update --autolock`", err)
+	}
+	return k.Key, err
+}
+
+// Defaults of a cluster.
+const (
+	defaultDataPathPort = 4789 // IANA's for VXLAN, RFC 7348
+	defaultMask4        = 24
+	mask6               = 64
+)
+
+// parameters are what a cluster is made with: the request's, or the defaults.
+func parameters(r overlay.InitRequest) (p overlay.Params, err error) {
+	p = overlay.Params{
+		DataPathPort: defaultDataPathPort, Pools: r.Pools, PoolBits4: defaultMask4,
+		PoolBits6: mask6, TransitSubnet: cmp.Or(r.TransitSubnet, overlay.DefaultTransitSubnet),
+	}
+	if err := overlay.ValidateTransitSubnet(p.TransitSubnet); err != nil {
+		return p, err
+	}
+	if r.DataPathPort != 0 {
+		p.DataPathPort = r.DataPathPort
+	}
+	if r.PoolMaskLength != 0 {
+		p.PoolBits4 = r.PoolMaskLength
+	}
+	var has4, has6 bool
+	for _, pool := range p.Pools {
+		bits := mask6
+		if has4 = has4 || pool.Addr().Is4(); pool.Addr().Is4() {
+			bits = p.PoolBits4
+		} else {
+			has6 = true
+		}
+		if pool.Masked() != pool || pool.Bits() > bits {
+			return p, overlay.Errorf(overlay.Invalid, "--default-addr-pool %s can't be cut into "+
+				"/%d subnets; write a larger network address like 10.64.0.0/11", pool, bits)
+		}
+	}
+	if !has4 {
+		p.Pools = append(p.Pools, netip.MustParsePrefix("10.64.0.0/11"))
+	}
+	if !has6 {
+		var ula [16]byte // RFC 4193: 40 random bits behind fd
+		_, _ = rand.Read(ula[1:6])
+		ula[0] = 0xfd
+		p.Pools = append(p.Pools, netip.PrefixFrom(netip.AddrFrom16(ula), 48))
+	}
+	if p.PoolBits4 < 9 || p.PoolBits4 > 29 {
+		return p, overlay.Errorf(overlay.Invalid,
+			"--default-addr-pool-mask-length %d is no length of a subnet; use 9 to 29", p.PoolBits4)
+	}
+	return p, nil
+}

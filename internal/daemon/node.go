@@ -1,0 +1,97 @@
+//go:build linux
+
+package daemon
+
+import (
+	"context"
+	"net/netip"
+
+	"github.com/heddle-net/heddle/internal/unixhttp"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/calls"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/local"
+)
+
+// node answers the local API.
+type node struct{ *Daemon }
+
+var _ local.Node = node{}
+
+// Attach passes an attach on to the agent.
+func (n node) Attach(
+	ctx context.Context, r overlay.AttachRequest,
+) (reply overlay.AttachReply, err error) {
+	if r.Health.Kind == overlay.HealthCmd && !unixhttp.ByRoot(ctx) {
+		return reply, overlay.Errorf(overlay.Denied, "the health command of %s would run as "+
+			"root: only root may name one; attach it as root, or have it probed by tcp "+
+			"or http", r.Name)
+	}
+	if err := n.predefined(ctx, r.Network); err != nil {
+		return reply, err
+	}
+	if err := n.contained(ctx, &r); err != nil {
+		return reply, err
+	}
+	a, err := n.agent()
+	if err != nil {
+		return reply, err
+	}
+	reply, err = a.Attach(ctx, r)
+	if def, known := (dockerNode{n}).Network(reply.Endpoint.NetworkID); known {
+		reply.Settings = settingsOf(def, reply.Endpoint)
+	}
+	return reply, err
+}
+
+// settingsOf are the gateways and resolvers of an endpoint. Another's driver decides on its own.
+func settingsOf(n overlay.Network, e overlay.Endpoint) (s overlay.Settings) {
+	if n.HasNoLinks() || n.HasPluginDriver() {
+		return s
+	}
+	for _, p := range e.Addresses() {
+		if sub, ok := n.SubnetOf(p.Addr()); ok && !n.IsReachedByRoutes() {
+			s.Gateways = append(s.Gateways, sub.Gateway)
+		}
+	}
+	s.DefaultRoute = !n.Internal && e.Namespace != "" // the host keeps its own
+	s.Nameservers, s.Search = s.Gateways, []string{zone.Domain}
+	if n.IsOnHostSegment() {
+		s.Nameservers = []netip.Addr{zone.Loopback}
+	}
+	return s
+}
+
+// Detach passes a detach on to the agent.
+func (n node) Detach(
+	ctx context.Context, r overlay.DetachRequest,
+) (reply overlay.DetachReply, err error) {
+	a, err := n.agent()
+	if err != nil {
+		return reply, err
+	}
+	return a.Detach(ctx, r)
+}
+
+// Resolve answers from the names that this node knows.
+func (n node) Resolve(
+	ctx context.Context, r overlay.ResolveRequest,
+) (reply overlay.ResolveReply, err error) {
+	a, err := n.agent()
+	if err != nil {
+		return reply, err
+	}
+	return a.Resolve(ctx, r)
+}
+
+// RotateKeys replaces this node's WireGuard keys.
+func (n node) RotateKeys(ctx context.Context) error {
+	m, err := n.joined()
+	if err != nil {
+		return err
+	}
+	return m.tunnels.Rotate(ctx)
+}
+
+// Cluster answers for this node's own networks and for the cluster.
+func (n node) Cluster() calls.Cluster { return n.router() }

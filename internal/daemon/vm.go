@@ -1,0 +1,20 @@
+//go:build linux
+
+package daemon
+
+import (
+	"context"
+	"net/netip"
+
+	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
+)
+
+// Move asks the managers for the addresses of a virtual machine that another node has.
+func (c controlOf) Move(
+	ctx context.Context, network overlay.NetworkID, vm string, addrs []netip.Addr,
+) (agent.NetworkLeases, error) {
+	return c.granted(ctx)(
+		c.client.Grant(ctx, rpc.GrantRequest{Network: string(network), Addrs: addrs, Move: vm}))
+}

@@ -1,0 +1,75 @@
+package metrics
+
+import (
+	"bytes"
+	"flag"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+var update = flag.Bool("update", false, "write the guide's list of metrics")
+
+const (
+	guide     = "../../../docs/guide/metrics.md"
+	listBegin = "<!-- metrics: written by go test ./internal/diag/metrics -update -->\n"
+	listEnd   = "<!-- end of metrics -->\n"
+)
+
+// The guide has every metric with its labels and what it means.
+func TestTheGuideListsAllMetrics(t *testing.T) {
+	page, err := os.ReadFile(guide)
+	if err != nil {
+		t.Fatal(err)
+	}
+	before, rest, begins := bytes.Cut(page, []byte(listBegin))
+	list, after, ends := bytes.Cut(rest, []byte(listEnd))
+	if !begins || !ends {
+		t.Fatalf("%s has no place for its list, between %q and %q", guide, listBegin, listEnd)
+	}
+	got := table(read(t, New(large().node).Handler()))
+	switch {
+	case got == string(list):
+	case *update:
+		anew := string(before) + listBegin + got + listEnd + string(after)
+		if err := os.WriteFile(guide, []byte(anew), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	default:
+		t.Errorf("%s differs; go test ./internal/diag/metrics -update writes it anew. It should have:\n%s", guide, got)
+	}
+}
+
+// table lists heddle's metrics in a text of them.
+func table(text string) string {
+	types := map[string]string{}
+	for _, m := range regexp.MustCompile(`(?m)^# TYPE (heddle_\S+) (\w+)$`).FindAllStringSubmatch(text, -1) {
+		types[m[1]] = m[2]
+	}
+	var b strings.Builder
+	b.WriteString("| metric | labels | what |\n|---|---|---|\n")
+	for _, m := range regexp.MustCompile(`(?m)^# HELP (heddle_\S+) (.+)$`).FindAllStringSubmatch(text, -1) {
+		name, help := m[1], strings.ReplaceAll(m[2], `\"`, `"`)
+		seen := map[string]bool{}
+		for _, s := range regexp.MustCompile(`(?m)^`+name+`(?:_bucket)?\{(.*)\}`).FindAllStringSubmatch(text, -1) {
+			for _, l := range regexp.MustCompile(`(\w+)="`).FindAllStringSubmatch(s[1], -1) {
+				seen[l[1]] = l[1] != "le"
+			}
+		}
+		var labels []string
+		for l, is := range seen {
+			if is {
+				labels = append(labels, "`"+l+"`")
+			}
+		}
+		slices.Sort(labels)
+		if types[name] == "histogram" {
+			help += " A histogram."
+		}
+		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", name, strings.Join(labels, ", "), help)
+	}
+	return b.String()
+}

@@ -1,0 +1,378 @@
+//go:build linux
+
+package trace
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/datapath/kernel"
+	"github.com/heddle-net/heddle/datapath/probe"
+	"github.com/heddle-net/heddle/datapath/reconcile"
+	"github.com/heddle-net/heddle/internal/diag/doctor"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/plan"
+	"github.com/heddle-net/heddle/overlay/tracing"
+)
+
+// Node is a daemon that runs, by the parts that are looked at.
+type Node struct {
+	Name       string
+	Kernel     *kernel.Kernel
+	Reconciler *reconcile.Loop
+	FastPath   fastpath.Status
+	Agent      *agent.Agent
+	Zones      map[overlay.NetworkID]*zone.Zone // of this node's workloads
+
+	// Outside of a cluster there is none of these.
+	Nodes    map[overlay.NodeID]overlay.Node
+	Claims   func(overlay.NetworkID) []*overlay.Claim
+	DataPath netip.Addr // this host's own
+	Ports    []uint16   // UDP, by which frames come in
+}
+
+// lookTime is how long probes are sent and looked for at most: TCP repeats its first segment after
+// a second.
+const lookTime = 1500 * time.Millisecond
+
+// compareTime is how long the reconciler is waited for, which may be busy with somebody who undoes
+// what it does.
+const compareTime = 2500 * time.Millisecond
+
+// graceTime is how long the other's probe is looked for when this node's was answered: then frames
+// pass both ways.
+const graceTime = 300 * time.Millisecond
+
+// End reads the end of a way that is on this node, while both ends send probes, and judges it.
+func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndReply, err error) {
+	if q.Published.IsValid() {
+		return n.published(ctx, q), nil
+	}
+	eps, err := n.Agent.Endpoints(ctx)
+	if err != nil {
+		return out, err
+	}
+	i := slices.IndexFunc(eps, func(e overlay.Endpoint) bool { return e.ID == q.Endpoint })
+	if i < 0 {
+		return out, overlay.Errorf(overlay.NotFound, "no such workload is on %s any more", n.Name)
+	}
+	if eps[i].VM {
+		return out, overlay.Errorf(overlay.Unsupported, "%s is a virtual machine, which trace "+
+			"can't look into; watch it with `tcpdump -i %s` on %s", eps[i].Name, eps[i].Interface,
+			n.Name)
+	}
+	r := Reading{Node: n.Name, Network: eps[i].NetworkName, Port: q.Own}
+	r.Here = Workload{
+		Name: eps[i].Name, Addr: address(eps[i], q.Six), Link: eps[i].Interface,
+		Enter: doctor.Enter(eps[i].Namespace),
+	}
+	if z := n.Zones[eps[i].NetworkID]; z != nil {
+		r.Internal = z.Internal
+		for _, s := range z.Subnets {
+			r.Subnets = append(r.Subnets, s.Prefix)
+		}
+	}
+	r.Service = q.Service
+	if q.Outside.IsValid() {
+		r.Outside, r.Other.Addr = true, q.Outside
+	} else {
+		r.Other, r.Peer = n.other(eps, eps[i].NetworkID, q)
+	}
+	if !r.Other.Addr.IsValid() {
+		return tracing.EndReply{Out: []tracing.Stage{unknown(r, q.Other)}}, nil
+	}
+	e := eye{n, eps[i], q, &r}
+	return e.look(ctx), nil
+}
+
+// other is the other end, by what this node knows, and the name of its node.
+func (n Node) other(
+	eps []overlay.Endpoint, in overlay.NetworkID, q tracing.EndRequest,
+) (w Workload, node string) {
+	for _, e := range eps {
+		if e.ID == q.Other {
+			return Workload{Name: e.Name, Addr: address(e, q.Six), MAC: datapath.MAC(e.MAC)}, n.Name
+		}
+	}
+	if n.Claims == nil {
+		return w, ""
+	}
+	for _, c := range n.Claims(in) {
+		if c.Record.Endpoint != q.Other || c.Record.Deleted {
+			continue
+		}
+		w = Workload{Name: c.Record.Workload, MAC: datapath.MAC(c.Record.MAC)}
+		for _, ip := range c.Record.IPs {
+			if ip.Is6() == q.Six {
+				w.Addr = ip
+			}
+		}
+		return w, n.Nodes[c.Record.Owner].Name
+	}
+	return w, ""
+}
+
+// eye looks at one end.
+type eye struct {
+	Node
+	here overlay.Endpoint
+	q    tracing.EndRequest
+	r    *Reading
+}
+
+func (e eye) host() hostinfo.Tracer { return hostinfo.Tracer{Host: e.Kernel.Host} }
+
+func (e eye) ns() datapath.NS { return datapath.NS{Path: e.here.Namespace} }
+
+// network is the namespace of the endpoint's network.
+func (e eye) network() datapath.NS {
+	return datapath.Namespace{Name: overlay.Network{ID: e.here.NetworkID}.NamespaceName()}.NS()
+}
+
+// look reads all at once.
+func (e eye) look(ctx context.Context) (out tracing.EndReply) {
+	r := e.r
+	e.underlay()
+	if path, isOverlay := e.FastPath.Networks[e.network()]; isOverlay {
+		r.FastPath = &path
+	}
+	var wg sync.WaitGroup
+	wg.Go(func() { e.probe(ctx, &out) })
+	wg.Go(func() { e.compare(ctx) })
+	wg.Go(func() {
+		r.Here.State, _ = e.host().LinkState(e.ns(), r.Here.Link)
+		r.Way, _ = e.host().WayTo(e.ns(), r.Other.Addr)
+	})
+	wg.Go(func() {
+		refusers, _ := e.Kernel.Refusers(e.ns())
+		for _, c := range refusers {
+			r.Firewall = append(r.Firewall, doctor.RefusingChain(c))
+		}
+	})
+	if r.Port.Port != 0 {
+		wg.Go(func() {
+			r.Listens, _ = e.host().Listens(e.ns(),
+				datapath.Port{Proto: r.Port.Proto, Port: r.Port.Port, At: r.Here.Addr})
+		})
+	}
+	switch {
+	case r.Outside:
+		wg.Go(func() { r.Obstacles, _ = e.Kernel.Obstacles(plan.Egress()) })
+	case r.VTEP.IsValid():
+		wg.Go(func() { e.hostWay(ctx) })
+	}
+	if q := e.q.Service; q.IsValid() {
+		wg.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, lookTime)
+			defer cancel()
+			r.ServiceErr = probe.TCP(ctx, e.ns(), q)
+		})
+	}
+	wg.Wait()
+	r.Answer = out.Answer
+	// A program need not answer a datagram that it does not understand.
+	out.Replied = out.Replied || e.q.Own.Proto == "udp" && r.Listens && len(r.Firewall) == 0 &&
+		r.saw(atWorkload, 1).Probe
+	out.Out, out.In = r.out(), r.in()
+	return out
+}
+
+// underlay finds by which link frames for the other end leave the host, if they do.
+func (e eye) underlay() {
+	r, want := e.r, e.Reconciler.Wanted()
+	if want != nil {
+		for _, l := range want.Links {
+			if l.InWorkload() && l.Owner == datapath.Owner(e.here.ID) {
+				r.Segment = l.Child.Parent.Name
+			}
+		}
+	}
+	if r.Segment != "" {
+		return
+	}
+	if r.Outside {
+		r.Out, _ = e.host().WayTo(datapath.NS{}, r.Other.Addr)
+		return
+	}
+	if want == nil || r.Peer == e.Name {
+		return
+	}
+	for _, f := range want.FDB {
+		if f.NS == e.network() && f.Link == plan.DeviceName && f.MAC == r.Other.MAC {
+			r.VTEP = f.VTEP
+		}
+	}
+	for _, l := range want.Links {
+		if l.NS == e.network() && l.Kind == datapath.VXLAN {
+			r.VNI, r.Encrypted = l.VXLAN.VNI, l.VXLAN.Underlay != datapath.NS{}
+			r.Outer = l.VXLAN.Underlay
+		}
+	}
+	if r.VTEP.IsValid() {
+		r.Out, _ = e.host().WayTo(r.Outer, r.VTEP)
+	}
+}
+
+// Places where probes are looked for.
+const (
+	atWorkload = iota
+	atPort
+	atDevice // by which a network's frames leave its namespace: for other nodes, or for outside
+	atHost   // where they leave the host
+)
+
+// lookouts are those places.
+func (e eye) lookouts() []hostinfo.Lookout {
+	r := e.r
+	at := []hostinfo.Lookout{
+		atWorkload: {NS: e.ns(), Link: r.Here.Link},
+		atPort:     {NS: e.network(), Link: plan.PortName(e.here.ID)},
+	}
+	switch {
+	case r.Segment != "":
+		return []hostinfo.Lookout{at[atWorkload], {}, {}, {Link: r.Segment}}
+	case r.Outside:
+		at = append(at, hostinfo.Lookout{Link: plan.UplinkHostName(e.here.NetworkID)})
+		if r.Out.Link != "lo" { // else the address is this host's own
+			at = append(at, hostinfo.Lookout{Link: r.Out.Link})
+		}
+	case r.VTEP.IsValid():
+		at = append(at, hostinfo.Lookout{NS: e.network(), Link: plan.DeviceName}, hostinfo.Lookout{
+			NS: r.Outer, Link: r.Out.Link, Wrapped: hostinfo.InVXLAN(r.VTEP),
+		})
+	}
+	return at
+}
+
+// probe sends one, and looks for it and for the other's where they pass.
+func (e eye) probe(ctx context.Context, out *tracing.EndReply) {
+	ctx, cancel := context.WithTimeout(ctx, lookTime)
+	defer cancel()
+	r := e.r
+	own := hostinfo.Probe{From: r.Here.Addr, To: r.Other.Addr, Proto: "icmp", Mark: e.q.Mark}
+	others := hostinfo.Probe{From: own.To, To: own.From, Proto: "icmp", Mark: e.q.OtherMark}
+	if e.q.Port.Port != 0 {
+		own.Proto = e.q.Port.Proto
+	}
+	if e.q.Own.Port != 0 {
+		others.Proto = e.q.Own.Proto
+	}
+	before := e.guarded()
+	var sent sync.WaitGroup
+	r.Seen = e.host().Watch(ctx, e.lookouts(), []hostinfo.Probe{own, others}, func() {
+		sent.Go(func() {
+			out.Answer = answer(e.host().SendProbe(ctx, e.ns(), own, e.q.Port.Port))
+			if out.Answer == answered || out.Answer == refused {
+				time.AfterFunc(graceTime, cancel)
+			}
+		})
+	}, func(s hostinfo.Sightings) bool {
+		w := s[atWorkload]
+		return w != nil && w[0].Answer && (w[1].Answer || r.Outside)
+	})
+	sent.Wait()
+	r.Guarded = e.guarded() - before
+	out.Replied = r.saw(atWorkload, 1).Answer
+	if r.Outside {
+		out.Replied = r.saw(atDevice, 0).Answer || r.saw(atHost, 0).Answer
+	}
+	if r.Segment != "" {
+		r.SegmentState, _ = e.host().LinkState(datapath.NS{}, r.Segment)
+	}
+}
+
+// guarded is how many frames of the endpoint its source guard has dropped.
+func (e eye) guarded() (n uint64) {
+	all, _ := e.Kernel.Dropped(e.network())
+	for _, dropped := range all[plan.PortName(e.here.ID)] {
+		n += dropped
+	}
+	return n
+}
+
+func answer(err error) string {
+	switch {
+	case err == nil:
+		return answered
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return refused
+	}
+	if cause, is := errors.AsType[syscall.Errno](err); is {
+		return "it can't be sent: " + cause.Error()
+	}
+	return err.Error()
+}
+
+// compare asks what of the endpoint's way is not as wanted in the kernel.
+func (e eye) compare(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, compareTime)
+	defer cancel()
+	r := e.r
+	all, err := e.Reconciler.Plan(ctx)
+	if err != nil {
+		r.Unread = err.Error()
+		return
+	}
+	ns, port := e.network().String(), plan.PortName(e.here.ID)
+	allowed := datapath.Allow{Source: r.VTEP, VNI: r.VNI}.String()
+	uplink := plan.UplinkHostName(e.here.NetworkID)
+	for _, d := range all {
+		text := d.Found + ": heddle would " + d.Do
+		switch {
+		case d.Where == ns, d.Where == ns+"/"+plan.BridgeName && d.Kind == "link":
+			r.Differs.Bridge = text
+		case d.Where == ns+"/"+port:
+			r.Differs.Port = text
+		case d.Where == ns+"/"+plan.BridgeName && d.Kind == "neighbor" &&
+			has(d.Do, r.Other.Addr.String()):
+			r.Differs.Neighbor = text
+		case d.Where == ns+"/"+plan.DeviceName && d.Kind == "link":
+			r.Differs.Device = text
+		case d.Where == ns+"/"+plan.DeviceName && has(d.Do, r.Other.MAC.String()):
+			r.Differs.Entry = text
+		case d.Where == ns+"/"+plan.UplinkName, d.Where == "host/"+uplink, d.Kind == "egress":
+			r.Differs.Uplink = text
+		case d.Kind == "filter" && d.Where == r.Outer.String() &&
+			(d.Found == "missing" || has(d.Do, allowed)):
+			r.Differs.Allow = text
+		}
+	}
+}
+
+// hostWay finds rules of others that drop frames, and the largest packet that reaches the other
+// node.
+func (e eye) hostWay(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, lookTime)
+	defer cancel()
+	r := e.r
+	link, mtu, err := e.Kernel.LinkMTU(e.DataPath)
+	if err != nil {
+		return
+	}
+	of := e.Ports[:1] // VXLAN's; WireGuard's come after it
+	if r.Encrypted {
+		of = e.Ports[1:]
+	}
+	var ports []datapath.Port
+	for _, p := range of {
+		ports = append(ports, datapath.Port{Proto: "udp", Port: p, At: e.DataPath, Link: link})
+	}
+	if r.Obstacles, err = e.Kernel.Obstacles(datapath.Egress{}, ports...); err != nil {
+		r.Obstacles = []string{fmt.Sprintf("the host's rules can't be read: %v", err)}
+	}
+	if !r.Encrypted {
+		r.MTU = mtu
+		r.Passed, _ = e.Kernel.Sizes(ctx, r.VTEP, doctor.Sizes(mtu))
+	}
+}

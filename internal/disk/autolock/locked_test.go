@@ -1,0 +1,70 @@
+package autolock
+
+import (
+	"bytes"
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+func TestSeal(t *testing.T) {
+	secret := []byte(`{"caKey":"very secret"}`)
+	l := New()
+	for _, b := range [][]byte{secret, {0, 1, 2}, nil, bytes.Repeat(secret, 1000)} {
+		s := l.Seal(b)
+		if len(b) > 0 && bytes.Contains(s, b) {
+			t.Errorf("%.40q can be read", s)
+		}
+		if got, err := l.Unseal(s); err != nil || !bytes.Equal(got, b) {
+			t.Errorf("%.40q came back as %.40q: %v", b, got, err)
+		}
+	}
+	var none *Lock
+	if got := none.Seal(secret); !bytes.Equal(got, secret) {
+		t.Errorf("without a lock it is %q", got)
+	}
+	if got, err := l.Unseal(secret); err != nil || !bytes.Equal(got, secret) {
+		t.Errorf("what was never encrypted is %q: %v", got, err)
+	}
+	s := l.Seal(secret)
+	for name, other := range map[string]*Lock{"no lock": nil, "another lock": New()} {
+		if _, err := other.Unseal(s); err == nil {
+			t.Errorf("%s opens it", name)
+		}
+	}
+	s[len(s)/2] ^= 1
+	if _, err := l.Unseal(s); err == nil {
+		t.Error("a flipped bit is not found")
+	}
+}
+
+func TestUnlockKey(t *testing.T) {
+	l, k := New(), NewKey()
+	s := l.Seal([]byte("secret"))
+	for name, of := range map[string]struct{ made, used Key }{"locked": {k, k}, "open": {nil, nil}, "open, with a key": {nil, k}} {
+		same, err := Open(l.Kept(of.made), of.used)
+		if err != nil {
+			t.Errorf("%s: %v", name, err)
+		} else if got, err := same.Unseal(s); string(got) != "secret" {
+			t.Errorf("%s: %q %v", name, got, err)
+		}
+	}
+	for name, k := range map[string]Key{"no key": nil, "another key": NewKey()} {
+		if _, err := Open(l.Kept(NewKey()), k); overlay.KindOf(err) != overlay.Denied {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+	if got, err := ParseKey(" " + strings.ToLower(k.Text()) + "\n"); err != nil || !bytes.Equal(got, k) {
+		t.Errorf("%v %v", got, err)
+	}
+	for _, bad := range []string{"", "SWMKEY-1-abc", k.Text()[1:], k.Text() + "A", k.Text()[:len(k.Text())-1]} {
+		if _, err := ParseKey(bad); overlay.KindOf(err) != overlay.Invalid {
+			t.Errorf("%q: %v", bad, err)
+		}
+	}
+	if strings.Contains(fmt.Sprint(k), k.Text()[12:20]) {
+		t.Error("a log would show the key")
+	}
+}

@@ -1,0 +1,46 @@
+package httpjson
+
+import (
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"time"
+)
+
+// What an answer waits for is known before the answer, to those who ask for it.
+func TestInterim(t *testing.T) {
+	told := make(chan string, 1)
+	s := httptest.NewServer(Interim(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		Waiting(r.Context(), "a manager")
+		if r.URL.Path == "/told" {
+			select {
+			case what := <-told:
+				if what != "a manager" {
+					t.Errorf("the client was told of %q", what)
+				}
+			case <-time.After(10 * time.Second):
+				t.Error("the client was told nothing")
+			}
+		}
+		Write(w, 7, nil)
+	})))
+	defer s.Close()
+	for _, path := range []string{"/told", "/plain"} {
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, s.URL+path, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if path == "/told" {
+			r = AskInterim(r, func(what string) { told <- what })
+		}
+		resp, err := s.Client().Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var n int
+		if err := Decode(resp, &n); err != nil || n != 7 || resp.Header.Get(waitingHeader) != "" {
+			t.Errorf("%s: %d, %v, %v", path, n, err, resp.Header)
+		}
+		resp.Body.Close()
+	}
+}

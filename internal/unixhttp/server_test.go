@@ -1,0 +1,71 @@
+//go:build linux
+
+package unixhttp
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// Requests that are under way when the daemon stops have whole answers, also one that waits for what does not come.
+// Whoever comes later is refused before it has sent anything, so that it can send it again.
+func TestAStopCutsNoAnswer(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "plugin.sock")
+	l, err := Listen(path, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	begun, goOn := make(chan struct{}), make(chan struct{})
+	ctx, stop := context.WithCancel(t.Context())
+	h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		begun <- struct{}{}
+		if r.URL.Path == "/slow" {
+			<-goOn
+		} else {
+			<-r.Context().Done()
+		}
+		fmt.Fprint(w, "whole")
+	})
+	done := make(chan error, 1)
+	go func() {
+		done <- ServeWhole(ctx, l, h, 100*time.Millisecond, slog.New(slog.DiscardHandler))
+	}()
+	conns := map[string]net.Conn{"/slow": nil, "/stuck": nil}
+	for what := range conns {
+		c, err := net.Dial("unix", path)
+		if err == nil {
+			_, err = fmt.Fprintf(c, "POST %s HTTP/1.1\r\nHost: heddle\r\n\r\n", what)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		conns[what] = c
+		<-begun
+	}
+	stop()
+	for !errors.Is(err, syscall.ECONNREFUSED) {
+		var c net.Conn
+		if c, err = net.Dial("unix", path); err == nil {
+			c.Close()
+		}
+	}
+	close(goOn)
+	for what, c := range conns {
+		if r, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || r.StatusCode != http.StatusOK || !r.Close {
+			t.Errorf("the answer to %s is %+v, %v", what, r, err)
+		}
+	}
+	if err := <-done; err != nil {
+		t.Error(err)
+	}
+}

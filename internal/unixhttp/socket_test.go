@@ -1,0 +1,55 @@
+//go:build linux
+
+package unixhttp
+
+import (
+	"bufio"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// A client of a host with too much to do may be a minute between its connection and its request.
+func TestAClientTakesItsTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		l := oneConn{make(chan net.Conn, 1), make(chan struct{})}
+		l.conns <- far
+		srv := newServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }), slog.New(slog.DiscardHandler))
+		go func() { _ = srv.Serve(l) }()
+		defer srv.Close()
+		time.Sleep(time.Minute)
+		if _, err := fmt.Fprint(near, "GET / HTTP/1.1\r\nHost: heddle\r\n\r\n"); err != nil {
+			t.Fatal(err)
+		}
+		if r, err := http.ReadResponse(bufio.NewReader(near), nil); err != nil || r.StatusCode != http.StatusNoContent {
+			t.Errorf("the answer is %v, %v", r, err)
+		}
+	})
+}
+
+// oneConn is a listener that accepts what is in conns.
+type oneConn struct {
+	conns  chan net.Conn
+	closed chan struct{}
+}
+
+func (l oneConn) Accept() (net.Conn, error) {
+	select {
+	case c := <-l.conns:
+		return c, nil
+	case <-l.closed:
+		return nil, net.ErrClosed
+	}
+}
+
+func (l oneConn) Close() error {
+	close(l.closed)
+	return nil
+}
+
+func (l oneConn) Addr() net.Addr { return &net.UnixAddr{Name: "heddle.sock", Net: "unix"} }

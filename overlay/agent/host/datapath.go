@@ -1,0 +1,127 @@
+//go:build linux
+
+// Package host is what an agent needs of the host that it runs on: the datapath, the processes and
+// namespaces of workloads, and the network drivers of others. Errors have the kinds that users see.
+package host
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/datapath/kernel"
+	"github.com/heddle-net/heddle/datapath/lb"
+	"github.com/heddle-net/heddle/datapath/reconcile"
+	"github.com/heddle-net/heddle/overlay/plan"
+)
+
+// Datapath brings the kernel to a wanted state and answers what it holds.
+type Datapath struct {
+	Kernel     *kernel.Kernel
+	Reconciler *reconcile.Loop
+	FastPath   *fastpath.Loop
+	Balancer   *lb.Loop
+}
+
+func (k Datapath) Set(c datapath.Config) uint64 {
+	gen := k.Reconciler.Set(c)
+	k.Balancer.Set(c.Balancers)
+	k.FastPath.Update()
+	return gen
+}
+
+// balanceTime is how long is waited for service addresses: most changes take a tenth of it, and a
+// large load holds up nobody.
+const balanceTime = 50 * time.Millisecond
+
+// Wait waits also, for a moment, for the service addresses in the owners' namespaces, or without
+// owners in all.
+func (k Datapath) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner) error {
+	if err := k.Reconciler.Wait(ctx, gen, owners...); err != nil {
+		return WithKind(err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, balanceTime)
+	defer cancel()
+	var namespaces []datapath.NS
+	c := k.Reconciler.Wanted()
+	for _, l := range c.Links {
+		if slices.Contains(owners, l.Owner) && l.Owner == l.Peer.Owner && !l.Peer.Handed {
+			namespaces = append(namespaces, l.Peer.NS)
+		}
+	}
+	if len(owners) == 0 {
+		for _, b := range c.Balancers {
+			namespaces = append(namespaces, b.NS)
+		}
+	}
+	// what stands in the way of a service is not the endpoint's
+	_ = k.Balancer.Wait(ctx, namespaces...)
+	return nil
+}
+
+// BalancerKernel is the kernel as the loop for service addresses takes it.
+type BalancerKernel struct{ *kernel.Kernel }
+
+func (b BalancerKernel) Open(ns datapath.NS) (lb.Rules, error) { return b.OpenBalancer(ns) }
+func (b BalancerKernel) Forget(ns datapath.NS)                 { b.ForgetRules(ns) }
+func (b BalancerKernel) Watch(ctx context.Context, changed func(datapath.NS, uint32, bool)) error {
+	return b.WatchRules(ctx, changed)
+}
+
+func (k Datapath) Inode(path string) (uint64, error) {
+	i, err := k.Kernel.Inode(datapath.NS{Path: path})
+	return i, WithKind(err)
+}
+
+func (k Datapath) LinkNames(ns datapath.NS) ([]string, error) {
+	names, err := k.Kernel.LinkNames(ns)
+	return names, WithKind(err)
+}
+
+func (k Datapath) LinkOf(path string, owner datapath.Owner) (datapath.NS, string, error) {
+	ns, link, err := k.Kernel.LinkOf(path, owner)
+	return lastingPath(ns), link, WithKind(err)
+}
+
+func (k Datapath) Routes() ([]netip.Prefix, error) {
+	r, err := k.Kernel.Routes()
+	return r, WithKind(err)
+}
+
+func (k Datapath) Listen(
+	ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced),
+) error {
+	return k.Kernel.Listen(ctx, at, heard)
+}
+
+func (k Datapath) Unclaimed(link string, ip netip.Addr) error {
+	return WithKind(k.Kernel.RefuseClaimed(link, ip))
+}
+
+func (k Datapath) Bound() ([]datapath.Port, error) {
+	p, err := k.Kernel.Bound()
+	return p, WithKind(err)
+}
+
+func (k Datapath) Program(p datapath.Port) string { return k.Kernel.Program(p) }
+
+func (k Datapath) Err(o datapath.Owner) error { return WithKind(k.Reconciler.Status().Errors[o]) }
+
+func (k Datapath) Obstacles(egress bool, ports ...uint16) []string {
+	var e datapath.Egress
+	if egress {
+		e = plan.Egress()
+	}
+	var udp []datapath.Port
+	for _, p := range ports {
+		udp = append(udp, datapath.Port{Proto: "udp", Port: p})
+	}
+	lines, err := k.Kernel.Obstacles(e, udp...)
+	if err != nil {
+		return []string{"the host's firewall can't be read: " + err.Error()}
+	}
+	return lines
+}

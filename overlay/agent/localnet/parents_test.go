@@ -1,0 +1,57 @@
+package localnet
+
+import (
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+func TestNetworksShareAParent(t *testing.T) {
+	n := open(t, &disk{})
+	on := func(driver, parent, mode, part string) overlay.NetworkSpec {
+		s := spec(strings.ReplaceAll(driver+parent+mode+part, "/", "-"))
+		s.Driver, s.IPv6, s.Options = driver, false, map[string]string{"parent": parent, "mode": mode}
+		if mode == "" {
+			delete(s.Options, "mode")
+		}
+		s.Subnets = []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.5.0.0/24"), Range: netip.MustParsePrefix(part)}}
+		return s
+	}
+	for _, tt := range []struct {
+		spec overlay.NetworkSpec
+		says string
+	}{
+		{on("macvlan", "eth0", "", "10.5.0.0/26"), ""},
+		{on("macvlan", "eth0", "private", "10.5.0.64/26"), ""},
+		{on("macvlan", "eth0", "bridge", "10.5.0.32/27"), "--ip-range"},
+		{on("macvlan", "eth0.10", "", "10.5.0.0/26"), ""},
+		{on("ipvlan", "eth0", "", "10.5.0.128/26"), "use driver macvlan"},
+		{on("ipvlan", "eth1", "l3", "10.5.0.0/26"), ""},
+		{on("ipvlan", "eth1", "l2", "10.5.0.64/26"), "mode=l3 and flag=bridge"},
+	} {
+		_, err := n.Create(tt.spec)
+		if (err == nil) != (tt.says == "") || err != nil && !strings.Contains(err.Error(), tt.says) {
+			t.Errorf("%s: %v, want %q", tt.spec.Name, err, tt.says)
+		}
+	}
+	more := overlay.NetworkUpdate{Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.5.1.0/24")}}}
+	first, second := on("macvlan", "eth0", "", "10.5.0.0/26").Name, on("macvlan", "eth0", "private", "10.5.0.64/26").Name
+	if _, err := n.Update(first, more); err != nil {
+		t.Error(err)
+	}
+	if _, err := n.Update(second, more); err == nil || !strings.Contains(err.Error(), "--ip-range") {
+		t.Errorf("a subnet that another network there gives out is added: %v", err)
+	}
+
+	if row, err := n.Update(first, overlay.NetworkUpdate{Parents: overlay.Parents{overlay.OtherNodes: "eth2"}}); err != nil || row.Options["parent"] != "eth2" {
+		t.Errorf("it is to stand on eth2: %v, %v", row.Options, err)
+	}
+	if _, err := n.Update(first, overlay.NetworkUpdate{Parents: overlay.Parents{"n1": "eth2"}}); err == nil || !strings.Contains(err.Error(), "--parent eth0") {
+		t.Errorf("the parent of another node: %v", err)
+	}
+	if _, err := n.Update(first, overlay.NetworkUpdate{Parents: overlay.Parents{overlay.OtherNodes: "eth1"}}); err == nil || !strings.Contains(err.Error(), "use driver ipvlan") {
+		t.Errorf("beside an ipvlan network: %v", err)
+	}
+}

@@ -1,0 +1,72 @@
+package sharedip
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan"
+)
+
+// Who says unasked that it has an address takes it over; who answers gets it where nobody does.
+func TestTaken(t *testing.T) {
+	ip, now := netip.MustParseAddr("10.1.0.50"), time.UnixMilli(5000)
+	allow := overlay.Allowance{Addresses: []netip.Addr{ip}}
+	n := overlay.Network{NetworkSpec: overlay.NetworkSpec{Allow: allow}}
+	one, two := overlay.MAC{2, 1}, overlay.MAC{2, 2}
+	for _, tt := range []struct {
+		name    string
+		has     overlay.Taken // what the first has
+		by      overlay.MAC
+		unasked bool
+		want    overlay.EndpointID // whose addresses change
+		turn    uint64
+	}{
+		{"the first answers", overlay.Taken{}, one, false, "e1", 5000},
+		{"the second answers, too", overlay.Taken{IP: ip, Turn: 7}, two, false, "", 0},
+		{"the second takes it over", overlay.Taken{IP: ip, Turn: 7}, two, true, "e2", 5000},
+		{
+			"it does so by a clock that is behind",
+			overlay.Taken{IP: ip, Turn: 9000},
+			two, true, "e2",
+			9001,
+		},
+		{
+			"the first is quiet, and the second answers",
+			overlay.Taken{IP: ip, Turn: 7, Quiet: true},
+			two, false, "e2", 5000,
+		},
+		{
+			"a stranger takes it over",
+			overlay.Taken{IP: ip, Turn: 7},
+			overlay.MAC{2, 3},
+			true, "",
+			0,
+		},
+	} {
+		local := []plan.Endpoint{
+			{ID: "e1", MAC: one, Allow: allow},
+			{ID: "e2", MAC: two, Allow: allow},
+		}
+		if tt.has.Turn > 0 {
+			local[0].Taken = []overlay.Taken{tt.has}
+		}
+		said := Said{
+			All:   []datapath.Announced{{IP: ip, MAC: datapath.MAC(tt.by), Unasked: tt.unasked}},
+			Quiet: func(netip.Addr, overlay.MAC) bool { return false },
+		}
+		got := said.Taken(n, local, nil, now)
+		if tt.want == "" {
+			if len(got) > 0 {
+				t.Errorf("%s: %v", tt.name, got)
+			}
+			continue
+		}
+		if all := got[tt.want]; len(got) != 1 || len(all) != 1 || all[0].Turn != tt.turn ||
+			all[0].IP != ip {
+			t.Errorf("%s: %v, want %s to have it at turn %d", tt.name, got, tt.want, tt.turn)
+		}
+	}
+}

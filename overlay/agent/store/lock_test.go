@@ -1,0 +1,77 @@
+package store
+
+import (
+	"bytes"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan/tunnel"
+)
+
+// What a locked disk has can be read with its lock alone, also what was written before there was one.
+func TestLock(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "node.db")
+	secret := []byte("a gossip key, which is a secret.")
+	f := &overlay.Facts{V: 1, Revision: 7, GossipKeys: [][]byte{secret}}
+	open := func() *Store {
+		t.Helper()
+		s, err := Open(path, "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		return s
+	}
+	s := open()
+	do := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	plain := []byte("YSBnb3NzaXAga2V5LCB3aGljaCBpcyBhIHNlY3JldC4=") // base64 of it
+	holds := func() bool {
+		t.Helper()
+		do(s.Close()) // the copy is as new then
+		found := false
+		files, _ := filepath.Glob(path + "*")
+		for _, file := range files {
+			b, err := os.ReadFile(file)
+			do(err)
+			found = found || bytes.Contains(b, plain)
+		}
+		s = open()
+		return found
+	}
+	for range 3 {
+		do(s.SaveFacts(f))
+		do(s.SaveTunnelKeys(tunnel.Keys{}))
+	}
+	if !holds() {
+		t.Fatal("the test does not see a secret that is there")
+	}
+	lock := autolock.New()
+	do(s.SetLock(lock))
+	if holds() {
+		t.Error("the secret can be read")
+	}
+	if _, err := s.LoadFacts(); err == nil {
+		t.Error("the facts can be read without the lock")
+	}
+	do(s.SetLock(lock))
+	got, err := s.LoadFacts()
+	do(err)
+	if got.Revision != 7 || !bytes.Equal(got.GossipKeys[0], secret) {
+		t.Errorf("the facts are %+v", got)
+	}
+	do(s.SaveFacts(f))
+	if holds() {
+		t.Error("what is written later can be read")
+	}
+	if s.Replaced != nil {
+		t.Error(s.Replaced)
+	}
+	do(s.Close())
+}

@@ -1,0 +1,555 @@
+// Package store keeps what a node must find again after a restart, in one bbolt file: its
+// own endpoints and records, the last facts, and what other nodes said of themselves.
+package store
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"go.etcd.io/bbolt"
+
+	"github.com/heddle-net/heddle/internal/disk"
+	"github.com/heddle-net/heddle/internal/disk/autolock"
+	"github.com/heddle-net/heddle/internal/wake"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
+	"github.com/heddle-net/heddle/overlay/agent/localnet"
+	"github.com/heddle-net/heddle/overlay/agent/records"
+	"github.com/heddle-net/heddle/overlay/plan/tunnel"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+)
+
+// Buckets of the file, and the keys in the one for single values.
+var (
+	endpoints  = []byte("endpoints") // endpoint ID → agent.Row
+	statements = []byte("records")   // network ID + endpoint ID → records.Statement
+	counters   = []byte("counters")  // network ID → records.Counter
+	networks   = []byte("networks")  // network ID → agent.Grant
+	barred     = []byte("barred")    // network ID → []overlay.Grant
+	single     = []byte("single")
+
+	keyVersion   = []byte("v")
+	keyFacts     = []byte("facts")
+	keyNodes     = []byte("nodes")
+	keyNumber    = []byte("number")
+	keyAddresses = []byte("addresses")
+	keyTunnels   = []byte("wireguard")
+	keyOwn       = []byte("own")
+	keyDocker    = []byte("docker")
+	keyIdentity  = []byte("identity")
+	keyLock      = []byte("lock") // the name of the lock with which all secrets are encrypted
+)
+
+// secrets are encrypted where the node has a lock. Its identity is so already.
+var secrets = [][]byte{keyFacts, keyTunnels}
+
+var buckets = [][]byte{endpoints, statements, counters, networks, barred, single}
+
+const idLen = 32 // of any ID (see overlay.ValidID)
+
+// version is the version of the file's layout (format "disk").
+const version = 1
+
+// Store is an open file. It is safe for concurrent use; every write is on the disk when it
+// returns. A copy of the file follows it, and takes its place when it is damaged.
+type Store struct {
+	// Replaced says why the copy took the place of the file when it was opened, or is nil.
+	Replaced error
+
+	path    string
+	lock    atomic.Pointer[autolock.Lock]
+	facts   atomic.Pointer[overlay.Facts] // as they are in the file, once they were read or written
+	mu      sync.RWMutex                  // held to replace db
+	db      *bbolt.DB
+	changed wake.Signal
+	end     sync.Once
+	stop    chan struct{}
+	copied  chan struct{} // closed when the last copy is made
+}
+
+// Open opens or makes the file. It fails when another process has it open. A file of another node
+// than owner, by the identity in it, is as good as damaged, if its copy is the owner's.
+func Open(path string, owner overlay.NodeID) (*Store, error) {
+	ofCopy := copyOwner(path)
+	if owner != ofCopy {
+		owner = "" // it may be the identity's file that is another's
+	}
+	db, why, err := disk.Restore(path, sound(owner))
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{
+		Replaced: why, path: path, db: db, changed: wake.New(), stop: make(chan struct{}),
+		copied: make(chan struct{}),
+	}
+	if err := s.prepare(); err != nil {
+		db.Close()
+		return nil, err
+	}
+	// A disk that is full or read-only keeps no daemon from starting.
+	_ = s.sumAll()
+	if ofCopy == "" || why != nil { // a copy that was damaged, too, is gone
+		_ = disk.Copy(db)
+	}
+	go s.copy()
+	return s, nil
+}
+
+// A copy is made so long after a change, and at most so much of the time.
+const (
+	copyAfter = time.Second
+	copyShare = 20
+)
+
+// copy keeps the copy until Close. One that fails is made after the next change.
+func (s *Store) copy() {
+	defer close(s.copied)
+	pause := copyAfter
+	for {
+		select {
+		case <-s.changed:
+		case <-s.stop:
+			select {
+			case <-s.changed:
+			default:
+				return
+			}
+		}
+		select {
+		case <-time.After(pause):
+		case <-s.stop:
+		}
+		begun := time.Now()
+		s.mu.RLock()
+		_ = disk.Copy(s.db)
+		s.mu.RUnlock()
+		pause = max(copyAfter, copyShare*time.Since(begun))
+	}
+}
+
+func (s *Store) prepare() error {
+	if s.prepared() {
+		return nil // a full disk keeps no daemon from starting
+	}
+	return s.update(func(tx *bbolt.Tx) error {
+		for _, b := range append(buckets, sums) {
+			if _, err := tx.CreateBucketIfNotExists(b); err != nil {
+				return err
+			}
+		}
+		v := version
+		if b := tx.Bucket(single).Get(keyVersion); b != nil {
+			if err := json.Unmarshal(b, &v); err != nil {
+				return overlay.Errorf(overlay.Internal,
+					"the node's store has no readable version: %w", err)
+			}
+		}
+		if err := overlay.CheckVersion("disk", v); err != nil {
+			return err
+		}
+		return put(tx, single, keyVersion, v)
+	})
+}
+
+// prepared says whether the file has this layout already.
+func (s *Store) prepared() (ok bool) {
+	_ = s.view(func(tx *bbolt.Tx) error {
+		ok = true
+		for _, b := range buckets {
+			ok = ok && tx.Bucket(b) != nil
+		}
+		var v int
+		ok = ok && json.Unmarshal(tx.Bucket(single).Get(keyVersion), &v) == nil && v == version
+		return nil
+	})
+	return ok
+}
+
+// unwritten is the error of a write that failed.
+func (s *Store) unwritten(what string, err error) error {
+	advice := "look at that disk"
+	if errors.Is(err, syscall.ENOSPC) {
+		advice = "free space there, then try again"
+	}
+	return overlay.Errorf(overlay.Internal, "write %s to %s: %w; %s", what, s.path, err, advice)
+}
+
+// Close closes the file, when the copy has what it has.
+func (s *Store) Close() error {
+	s.end.Do(func() { close(s.stop) })
+	<-s.copied
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.db.Close()
+}
+
+// SaveIdentity keeps this node's identity, for when its file is damaged.
+func (s *Store) SaveIdentity(id json.RawMessage) error { return s.save(keyIdentity, id) }
+
+// LoadIdentity is what SaveIdentity kept, or nil.
+func (s *Store) LoadIdentity() (id json.RawMessage, err error) {
+	err = s.get(keyIdentity, &id)
+	return id, err
+}
+
+// Leave forgets a cluster, with all that was in its networks. The node's own stay.
+func (s *Store) Leave() error {
+	o, err := s.LoadOwn()
+	if err != nil {
+		return err
+	}
+	mine := map[overlay.NetworkID]bool{}
+	for _, n := range o.Networks {
+		mine[n.ID] = true
+	}
+	err = s.update(func(tx *bbolt.Tx) error {
+		return errors.Join(
+			sift(tx, single, func(k, _ []byte) bool {
+				return bytes.Equal(k, keyVersion) || bytes.Equal(k, keyOwn)
+			}),
+			sift(tx, endpoints, func(_, b []byte) bool {
+				var r agent.Row
+				return json.Unmarshal(b, &r) == nil && mine[r.Network]
+			}),
+			sift(tx, statements,
+				func(k, _ []byte) bool { return mine[overlay.NetworkID(k[:min(len(k), idLen)])] }),
+			sift(tx, counters, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }),
+			sift(tx, networks, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }),
+			sift(tx, barred, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }))
+	})
+	if err != nil {
+		return overlay.Errorf(overlay.Internal, "clear the node's store: %w", err)
+	}
+	s.UseLock(nil)
+	s.facts.Store(nil)
+	return nil
+}
+
+// sift keeps what passes in a bucket.
+func sift(tx *bbolt.Tx, bucket []byte, keep func(k, v []byte) bool) error {
+	var drop [][]byte
+	_ = tx.Bucket(bucket).ForEach(func(k, v []byte) error {
+		if !keep(k, v) {
+			drop = append(drop, k)
+		}
+		return nil
+	})
+	for _, k := range drop {
+		if err := remove(tx, bucket, k); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func put(tx *bbolt.Tx, bucket, key []byte, v any) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return err
+	}
+	return set(tx, bucket, key, b)
+}
+
+// Load reads the node's own endpoints.
+func (s *Store) Load() (agent.Saved, error) {
+	out := agent.Saved{
+		Counters: map[overlay.NetworkID]records.Counter{},
+		Released: map[overlay.NetworkID][]overlay.GrantedRange{},
+	}
+	err := s.view(func(tx *bbolt.Tx) error {
+		return errors.Join(
+			tx.Bucket(endpoints).ForEach(func(_, b []byte) error {
+				var r agent.Row
+				if err := json.Unmarshal(b, &r); err != nil {
+					return err
+				}
+				out.Endpoints = append(out.Endpoints, r)
+				return overlay.CheckVersion("disk", r.V)
+			}),
+			loadStatements(tx, &out.Records),
+			tx.Bucket(counters).ForEach(func(k, b []byte) error {
+				var c records.Counter
+				err := json.Unmarshal(b, &c)
+				out.Counters[overlay.NetworkID(k)] = c
+				return err
+			}),
+			tx.Bucket(networks).ForEach(func(_, b []byte) error {
+				var g agent.NetworkLeases
+				err := json.Unmarshal(b, &g)
+				out.Networks = append(out.Networks, g)
+				return err
+			}),
+			tx.Bucket(barred).ForEach(func(k, b []byte) error {
+				var runs []overlay.GrantedRange
+				err := json.Unmarshal(b, &runs)
+				out.Released[overlay.NetworkID(k)] = runs
+				return err
+			}))
+	})
+	if err != nil {
+		return out, overlay.Errorf(overlay.Internal, "read the node's own endpoints: %w", err)
+	}
+	return out, nil
+}
+
+// Save makes a change of the node's own endpoints durable, all of it or nothing.
+func (s *Store) Save(c agent.Change) error {
+	err := s.update(func(tx *bbolt.Tx) error {
+		if c.Forget {
+			return forget(tx, c.Network)
+		}
+		for _, id := range c.Delete {
+			if err := remove(tx, endpoints, []byte(id)); err != nil {
+				return err
+			}
+		}
+		if c.Put != nil {
+			if err := put(tx, endpoints, []byte(c.Put.ID), c.Put); err != nil {
+				return err
+			}
+		}
+		for _, r := range c.Records {
+			if err := putRecord(tx, r); err != nil {
+				return err
+			}
+		}
+		if c.Floor != (overlay.Version{}) {
+			if err := sink(tx, c.Network, c.Floor); err != nil {
+				return err
+			}
+		}
+		if c.Released != nil {
+			if err := put(tx, barred, []byte(c.Network), *c.Released); err != nil {
+				return err
+			}
+		}
+		if c.Grant != nil {
+			if err := put(tx, networks, []byte(c.Network), c.Grant); err != nil {
+				return err
+			}
+		}
+		return raise(tx, c.Network, c.Counter)
+	})
+	if err != nil {
+		return s.unwritten("the node's endpoints", err)
+	}
+	return nil
+}
+
+// putRecord keeps the higher version: changes made at the same time may be saved in any order.
+func putRecord(tx *bbolt.Tx, r records.Statement) error {
+	key := []byte(string(r.Network) + string(r.Endpoint))
+	if b := tx.Bucket(statements).Get(key); b != nil {
+		var old records.Statement
+		if err := json.Unmarshal(b, &old); err != nil {
+			return err
+		}
+		if old.Version().Compare(r.Version()) > 0 {
+			return nil
+		}
+	}
+	return put(tx, statements, key, r)
+}
+
+// sink drops a network's records up to a version.
+func sink(tx *bbolt.Tx, id overlay.NetworkID, floor overlay.Version) error {
+	var drop [][]byte
+	c := tx.Bucket(statements).Cursor()
+	for k, b := c.Seek([]byte(id)); bytes.HasPrefix(k, []byte(id)); k, b = c.Next() {
+		var r records.Statement
+		if err := json.Unmarshal(b, &r); err != nil {
+			return err
+		}
+		if r.Version().Compare(floor) <= 0 {
+			drop = append(drop, k)
+		}
+	}
+	for _, k := range drop {
+		if err := remove(tx, statements, k); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// raise keeps the higher counter: changes made at the same time may be saved in any order.
+func raise(tx *bbolt.Tx, id overlay.NetworkID, c records.Counter) error {
+	var old records.Counter
+	if b := tx.Bucket(counters).Get([]byte(id)); b != nil {
+		if err := json.Unmarshal(b, &old); err != nil {
+			return err
+		}
+	}
+	if overlay.Version(old).Compare(overlay.Version(c)) >= 0 {
+		return nil
+	}
+	return put(tx, counters, []byte(id), c)
+}
+
+func forget(tx *bbolt.Tx, id overlay.NetworkID) error {
+	for _, b := range [][]byte{counters, networks, barred} {
+		if err := remove(tx, b, []byte(id)); err != nil {
+			return err
+		}
+	}
+	var drop [][2][]byte
+	_ = tx.Bucket(statements).ForEach(func(k, _ []byte) error {
+		if overlay.NetworkID(k[:len(id)]) == id {
+			drop = append(drop, [2][]byte{statements, k}, [2][]byte{endpoints, k[len(id):]})
+		}
+		return nil
+	})
+	for _, d := range drop {
+		if err := remove(tx, d[0], d[1]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SaveFacts keeps the newest facts.
+func (s *Store) SaveFacts(f *overlay.Facts) error {
+	err := s.save(keyFacts, f)
+	if err == nil {
+		s.facts.Store(f)
+	}
+	return err
+}
+
+// LoadFacts is the newest facts that were kept, or nil.
+func (s *Store) LoadFacts() (*overlay.Facts, error) {
+	if f := s.facts.Load(); f != nil {
+		return f, nil
+	}
+	var f *overlay.Facts
+	if err := s.get(keyFacts, &f); err != nil || f == nil {
+		return nil, err
+	}
+	if err := overlay.CheckVersion("facts", f.V); err != nil {
+		return nil, err
+	}
+	s.facts.Store(f)
+	return f, nil
+}
+
+// SaveNodes keeps what other nodes said of themselves, so that they are found again when no
+// manager answers.
+func (s *Store) SaveNodes(n map[overlay.NodeID]overlay.SignedNode) error {
+	return s.save(keyNodes, n)
+}
+
+// LoadNodes is what SaveNodes kept.
+func (s *Store) LoadNodes() (n map[overlay.NodeID]overlay.SignedNode, err error) {
+	err = s.get(keyNodes, &n)
+	return n, err
+}
+
+// NextNumber counts this node's own node records, from 1 or from what is above. A number that it
+// gives with an error may come again.
+func (s *Store) NextNumber(above uint64) (n uint64, err error) {
+	if err := s.get(keyNumber, &n); err != nil {
+		return 0, err
+	}
+	n = max(n, above) + 1
+	return n, s.save(keyNumber, n)
+}
+
+// SaveTunnelKeys keeps this node's WireGuard keys.
+func (s *Store) SaveTunnelKeys(k tunnel.Keys) error { return s.save(keyTunnels, k) }
+
+// LoadTunnelKeys is what SaveTunnelKeys kept, or nil.
+func (s *Store) LoadTunnelKeys() (k *tunnel.Keys, err error) {
+	err = s.get(keyTunnels, &k)
+	return k, err
+}
+
+// SaveOwn keeps this node's own networks.
+func (s *Store) SaveOwn(o localnet.State) error { return s.save(keyOwn, o) }
+
+// LoadOwn is what SaveOwn kept.
+func (s *Store) LoadOwn() (o localnet.State, err error) {
+	if err := s.get(keyOwn, &o); err != nil || o.V == 0 {
+		return o, err
+	}
+	return o, overlay.CheckVersion("disk", o.V)
+}
+
+// SaveDocker keeps which networks Docker's are.
+func (s *Store) SaveDocker(d docker.State) error { return s.save(keyDocker, d) }
+
+// LoadDocker is what SaveDocker kept.
+func (s *Store) LoadDocker() (d docker.State, err error) {
+	if err := s.get(keyDocker, &d); err != nil || d.V == 0 {
+		return d, err
+	}
+	return d, overlay.CheckVersion("disk", d.V)
+}
+
+func (s *Store) save(key []byte, v any) error {
+	b, err := json.Marshal(v) // before the transaction, for which others wait
+	if err == nil {
+		err = s.update(func(tx *bbolt.Tx) error { return set(tx, single, key, s.sealed(key, b)) })
+	}
+	if err != nil {
+		return s.unwritten(string(key), err)
+	}
+	return nil
+}
+
+func (s *Store) sealed(key, value []byte) []byte {
+	if slices.ContainsFunc(secrets, func(k []byte) bool { return bytes.Equal(k, key) }) {
+		return s.lock.Load().Seal(value)
+	}
+	return value
+}
+
+func (s *Store) get(key []byte, v any) error {
+	err := s.view(func(tx *bbolt.Tx) error {
+		b, err := s.lock.Load().Unseal(tx.Bucket(single).Get(key))
+		if b == nil || err != nil {
+			return err
+		}
+		return json.Unmarshal(b, v)
+	})
+	if err != nil {
+		return overlay.Errorf(overlay.Internal, "read %s from the node's disk: %w", key, err)
+	}
+	return nil
+}
+
+// Addresses are where this node answers, as it was told at init or join.
+type Addresses struct {
+	Advertise netip.Addr `json:"advertise"` // control and gossip, for others
+	Listen    netip.Addr `json:"listen"`    // what the ports bind to
+	DataPath  netip.Addr `json:"dataPath"`  // VTEP, for others
+	// Underlay is what this host itself calls DataPath, where that is translated on the way (1:1
+	// NAT).
+	Underlay netip.Addr `json:"underlay,omitzero"`
+	// The links that have Advertise, and Local, or had them last.
+	Link     string `json:"link,omitempty"`
+	DataLink string `json:"dataLink,omitempty"`
+}
+
+// Local is this host's own address for the data path.
+func (a Addresses) Local() netip.Addr {
+	if a.Underlay.IsValid() {
+		return a.Underlay
+	}
+	return a.DataPath
+}
+
+// SaveAddresses keeps the node's addresses.
+func (s *Store) SaveAddresses(a Addresses) error { return s.save(keyAddresses, a) }
+
+// LoadAddresses is what SaveAddresses kept.
+func (s *Store) LoadAddresses() (a Addresses, err error) {
+	err = s.get(keyAddresses, &a)
+	return a, err
+}

@@ -1,0 +1,59 @@
+//go:build linux
+
+package wgkeys
+
+import (
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plan/tunnel"
+)
+
+// A peer that replaces its key at the same time begins a session with a device that is about to get
+// a new one: it is dead as soon as the device has it, and nothing may go by it.
+func TestASessionWithTheOldKeyIsNoneWithTheNew(t *testing.T) {
+	start := time.Now()
+	tun := &Rotator{
+		cfg:     Config{Ports: make([]uint16, 2), Log: slog.New(slog.DiscardHandler)},
+		renewed: make(chan struct{}),
+	}
+	tun.use(tunnel.New(start, drawKey))
+	tun.told, tun.since = tun.public, tun.keys.Made
+	old := tun.public[0]
+
+	peer := overlay.NodeRecord{WireGuard: &overlay.WireGuard{}}
+	peer.WireGuard.Tunnels[0].Key = overlay.WireGuardKey{1}
+	stands := func(own overlay.WireGuardKey, handshake, now time.Time) bool {
+		seen := []hostinfo.Session{
+			{
+				Link: "heddle-wg0", Own: datapath.PublicKey(own), Key: datapath.PublicKey{1},
+				Handshake: handshake,
+			},
+		}
+		tun.noteNewKeys(seen, now)
+		s := sessionsByNode(seen, tun.says(), map[overlay.NodeID]overlay.NodeRecord{"peer": peer},
+			tun.since, nil, now)["peer"]
+		return s.Made[0] == tunnel.Between(tun.says(), *peer.WireGuard, 0)
+	}
+	next := tun.keys
+	next.Private[0], next.Made[0] = drawKey(), start.Add(time.Second)
+	tun.use(next)
+	late := start.Add(2 * time.Second) // a handshake, before the device has the new key
+	stands(old, late, start.Add(3*time.Second))
+	if says := tun.says().Tunnels[0]; says.Key != old || !says.Leaving {
+		t.Errorf("others are told %+v before the device has the new key", says)
+	}
+	if stands(tun.public[0], late, start.Add(4*time.Second)) {
+		t.Error("a session with the old key counts as one with the new")
+	}
+	if says := tun.says().Tunnels[0]; says.Key != tun.public[0] || says.Leaving {
+		t.Errorf("others are told %+v when the device has the new key", says)
+	}
+	if !stands(tun.public[0], start.Add(5*time.Second), start.Add(6*time.Second)) {
+		t.Error("a session with the new key does not count")
+	}
+}

@@ -1,0 +1,108 @@
+//go:build linux
+
+package resolver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"path"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/dns"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+)
+
+// dockerResolver is Docker's own in each container. heddle stands before it and asks it what it
+// does not know itself: see docs/decisions.
+var dockerResolver = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 11}), dnsPort)
+
+// containers are those of Docker's engine that may ask, by names for their listeners.
+func containers(t *zone.Table) map[overlay.NetworkID]*zone.Asker {
+	all := map[overlay.NetworkID]*zone.Asker{}
+	for _, a := range t.Askers() {
+		byHand := strings.HasSuffix(path.Dir(a.Namespace.Path), "/docker/netns")
+		if a.Namespace.Inode != 0 && (t.Guest(a.Namespace) || byHand) {
+			all[containerID(a)] = a
+		}
+	}
+	return all
+}
+
+// containerID names the listener of a container. Paths in /proc end alike.
+func containerID(a *zone.Asker) overlay.NetworkID {
+	if strings.HasPrefix(a.Namespace.Path, "/proc/") {
+		return overlay.NetworkID(fmt.Sprint("inode-", a.Namespace.Inode))
+	}
+	return overlay.NetworkID(path.Base(a.Namespace.Path))
+}
+
+// standalone are workloads that have no gateway of heddle's to ask, and no other resolver, by names
+// for them.
+func standalone(t *zone.Table) map[overlay.NetworkID]*zone.Asker {
+	all, inContainers := map[overlay.NetworkID]*zone.Asker{}, containers(t)
+	for _, a := range t.Askers() {
+		if a.Alone() && inContainers[containerID(a)] != a {
+			all[overlay.NetworkID(fmt.Sprintf("in-%s-%d", path.Base(a.Namespace.Path),
+				a.Namespace.Inode))] = a
+		}
+	}
+	return all
+}
+
+// forStandalone is the listener of a workload that asks in its own namespace.
+func (r *Resolver) forStandalone(ns datapath.NS) *listener {
+	return &listener{
+		server:    dns.NewServerInside(ns, r.cfg.Servers, r.counts, r.cfg.Log),
+		temporary: ns.Inode != 0,
+		redirect:  &redirect{ns: ns, from: netip.AddrPortFrom(zone.Loopback, dnsPort)},
+	}
+}
+
+// forContainer returns a listener that answers ahead of Docker's resolver.
+func (r *Resolver) forContainer(ns datapath.NS) *listener {
+	return &listener{server: r.serverInside(ns), redirect: &redirect{ns: ns, from: dockerResolver}}
+}
+
+// forwardFrom holds the source addresses of queries that are forwarded to Docker's resolver. From
+// 127.0.0.1 they could share a conntrack entry with a query of the container that uses the same
+// source port, and one of the two would reach the wrong resolver.
+var forwardFrom = map[string]net.Addr{
+	"udp": &net.UDPAddr{IP: zone.Loopback.AsSlice()},
+	"tcp": &net.TCPAddr{IP: zone.Loopback.AsSlice()},
+}
+
+// serverInside answers in one container.
+func (r *Resolver) serverInside(ns datapath.NS) *dns.Server {
+	mark := func(_, _ string, c syscall.RawConn) (err error) {
+		cerr := c.Control(func(fd uintptr) {
+			err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, nft.EngineMark)
+		})
+		return errors.Join(err, cerr)
+	}
+	return dns.NewServerInside(ns, dns.Behind{
+		At: dockerResolver,
+		Dial: func(ctx context.Context, network string, at netip.AddrPort) (c net.Conn, err error) {
+			f, err := netns.Open(ns.Path, ns.Inode)
+			if err != nil {
+				return nil, err
+			}
+			defer f.Close()
+			dialer := net.Dialer{Control: mark, LocalAddr: forwardFrom[network]}
+			err = netns.Do(f, func() (err error) {
+				c, err = dialer.DialContext(ctx, network, at.String())
+				return err
+			})
+			return c, err
+		},
+	}, r.counts, r.cfg.Log)
+}

@@ -1,0 +1,128 @@
+//go:build linux
+
+package resolver
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/net/netutil"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+	"github.com/heddle-net/heddle/overlay/services/traefik"
+)
+
+const (
+	// routesPort is where Traefik asks for its routes, at names.Loopback in its own namespace:
+	// nobody else gets there, so that it needs no secret.
+	routesPort = 5382
+
+	// Bounds of what a workload can make the daemon do.
+	routesConnections = 8
+	routesTime        = 10 * time.Second
+	routesKept        = 100 * time.Millisecond // before they are made anew
+)
+
+// routeServer answers one Traefik.
+type routeServer struct {
+	http.Server
+	resolver *Resolver
+	in       datapath.NS
+
+	mu       sync.Mutex
+	from     *zone.Asker
+	made     time.Time
+	config   []byte
+	problems []string
+}
+
+// followProxies has a server in the namespace of each Traefik, and no others. The caller holds mu.
+func (r *Resolver) followProxies(proxies []*zone.Asker) (errs error) {
+	old := r.proxies
+	r.proxies = map[datapath.NS]*routeServer{}
+	for _, a := range proxies {
+		ns := a.Namespace
+		if s := old[ns]; s != nil {
+			r.proxies[ns] = s
+			delete(old, ns)
+		}
+		if r.proxies[ns] == nil {
+			errs = errors.Join(errs, r.serveRoutes(ns))
+		}
+	}
+	for _, s := range old {
+		_ = s.Close()
+	}
+	return errs
+}
+
+func (r *Resolver) serveRoutes(in datapath.NS) error {
+	ns, err := netns.Places{}.Open(in)
+	if f := datapath.FaultOf(err); f == datapath.NoNamespace || f == datapath.Replaced {
+		return nil // not yet, or not any more
+	}
+	if err != nil {
+		return err
+	}
+	defer ns.Close()
+	f, err := netns.Listen(ns, "tcp", netip.AddrPortFrom(zone.Loopback, routesPort))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	l, err := net.FileListener(f)
+	if err != nil {
+		return err
+	}
+	s := &routeServer{resolver: r, in: in}
+	s.Handler, s.ReadTimeout, s.WriteTimeout, s.MaxHeaderBytes = s, routesTime, routesTime, 1<<14
+	r.proxies[in] = s
+	r.served.Go(func() { _ = s.Serve(netutil.LimitListener(l, routesConnections)) })
+	return nil
+}
+
+func (s *routeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	a := s.resolver.table.Load().Inside(s.in)
+	if a == nil || a.Partial() { // Traefik keeps what it has
+		http.Error(w, "not all workloads are known yet", http.StatusServiceUnavailable)
+		return
+	}
+	switch config, problems := s.routes(a); r.URL.Path {
+	case "/traefik":
+		w.Header().Set("Content-Type", "application/json")
+		_, _ = w.Write(config)
+	case "/problems":
+		for _, p := range problems {
+			fmt.Fprintln(w, p)
+		}
+	default:
+		http.Error(w, "there are /traefik and /problems", http.StatusNotFound)
+	}
+}
+
+// routes are the newest. Each problem is logged when it appears.
+func (s *routeServer) routes(a *zone.Asker) (config []byte, problems []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if a == s.from || time.Since(s.made) < routesKept {
+		return s.config, s.problems
+	}
+	routes, problems := traefik.Routes(a)
+	for _, p := range problems {
+		if _, told := slices.BinarySearch(s.problems, p); !told {
+			s.resolver.cfg.Log.Warn("invalid Traefik labels", "why", p)
+		}
+	}
+	config, _ = json.Marshal(routes) // maps, lists and strings
+	s.from, s.made, s.config, s.problems = a, time.Now(), config, problems
+	return config, problems
+}

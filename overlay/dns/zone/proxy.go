@@ -1,0 +1,49 @@
+package zone
+
+import (
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// LabelProxy marks a workload as a proxy, which keeps a list of backends of its own. Its value says
+// which program it is.
+const LabelProxy = "heddle.proxy"
+
+// Proxies are the askers on this node whose LabelProxy has a value.
+func (t *Table) Proxies(program string) (all []*Asker) {
+	for _, e := range t.own {
+		if e.Labels[LabelProxy] == program && t.zones[e.Network] != nil {
+			all = append(all, t.places[e.Namespace])
+		}
+	}
+	return all
+}
+
+// HasProxy says whether a proxy is in the network, on any node. The zone may be nil.
+func (z *Zone) HasProxy() bool {
+	return z != nil && (slices.ContainsFunc(z.own, func(e Endpoint) bool {
+		return e.Labels[LabelProxy] != ""
+	}) || slices.ContainsFunc(z.claims, func(c *overlay.Claim) bool {
+		return c.Record.Labels[LabelProxy] != ""
+	}))
+}
+
+// Working are the workloads in one of the asker's networks that may get new connections.
+func (a *Asker) Working(z *Zone) (all []*overlay.Record) {
+	for _, e := range z.own {
+		r := e.record(a.table.self)
+		r.Labels, r.Health = e.Labels, e.Health
+		all = append(all, r)
+	}
+	for _, c := range z.claims {
+		if c.Record.Owner != a.table.self {
+			all = append(all, &c.Record)
+		}
+	}
+	return slices.DeleteFunc(all, func(r *overlay.Record) bool {
+		state, _ := overlay.SplitHealth(r.Health)
+		return len(r.IPs) == 0 || a.table.out[r.Owner] ||
+			state != "" && state != overlay.HealthHealthy
+	})
+}

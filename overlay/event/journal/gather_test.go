@@ -1,0 +1,112 @@
+package journal_test
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/event"
+	"github.com/heddle-net/heddle/overlay/event/journal"
+)
+
+// node is one with a journal.
+type node struct {
+	*journal.Journal
+	name    string
+	manager bool
+	hangs   bool
+	asked   int
+}
+
+func (n *node) tell(name, scope string) {
+	n.Add(event.Event{Time: time.Now(), Node: n.name, Name: name, Scope: scope})
+}
+
+func (n *node) source() journal.Source {
+	return journal.Source{Name: n.name, Manager: n.manager, Read: func(ctx context.Context, r event.Request) (event.Page, error) {
+		n.asked++
+		if n.hangs {
+			<-ctx.Done()
+			return event.Page{}, ctx.Err()
+		}
+		return n.Answer(ctx, r)
+	}}
+}
+
+// A manager tells what all managers see once, and what each node alone knows; from before its own
+// daemon began, too.
+func TestGathering(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		start := time.Now()
+		others := map[overlay.NodeID]journal.Source{}
+		begin := func(name string, manager bool) *node {
+			n := &node{Journal: journal.New(journal.Kept), name: name, manager: manager}
+			if name != "m1" {
+				others[overlay.NodeID(name)] = n.source()
+			}
+			return n
+		}
+		all := func(name string, nodes ...*node) { // what all managers see
+			for _, n := range nodes {
+				n.tell(name, overlay.ScopeCluster)
+			}
+			time.Sleep(time.Second)
+		}
+		m2, w := begin("m2", true), begin("w", false)
+		all("before", m2, w)
+		w.tell("web", overlay.ScopeNode)
+		time.Sleep(time.Second)
+		m1, hung := begin("m1", true), begin("hung", false)
+		hung.hangs = true
+		all("first", m1, m2, w)
+		g := journal.NewGatherer(m1.source(), func() map[overlay.NodeID]journal.Source { return others })
+		defer g.Close()
+
+		begun := time.Now()
+		r := event.Request{Since: start, Wait: time.Second}
+		ask := func(want string) {
+			t.Helper()
+			page, err := g.Answer(t.Context(), r)
+			var got []string
+			for _, e := range page.Events {
+				got = append(got, e.Node+":"+e.Name)
+			}
+			if err != nil || strings.Join(got, " ") != want {
+				t.Errorf("%v: told %q, want %q", err, got, want)
+			}
+			if fmt.Sprint(page.Silent) != "[hung]" {
+				t.Errorf("silent are %s", page.Silent)
+			}
+			r.After = page.Next
+		}
+		ask("m2:before w:web m1:first")
+		if took := time.Since(begun); took > 4*time.Second {
+			t.Errorf("with a node that hangs the answer took %v", took)
+		}
+		ask("")
+		w.tell("db", overlay.ScopeNode)
+		time.Sleep(time.Millisecond)
+		ask("w:db")
+		all("second", m1, m2, w)
+		ask("m1:second")
+
+		r = event.Request{Since: time.Now()}
+		ask("") // who asks for less has the same
+		r = event.Request{Since: start.Add(-time.Hour)}
+		ask("m2:before w:web m1:first w:db m1:second") // and who asks for more has it read anew
+
+		time.Sleep(5 * time.Minute)
+		synctest.Wait()
+		asked := w.asked
+		time.Sleep(5 * time.Minute)
+		if w.asked != asked {
+			t.Error("nodes are asked although nobody wants to know")
+		}
+		w.tell("late", overlay.ScopeNode)
+		ask("w:late") // who comes back goes on where it was
+	})
+}

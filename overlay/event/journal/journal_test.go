@@ -1,0 +1,221 @@
+package journal_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/netip"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/event"
+	"github.com/heddle-net/heddle/overlay/event/journal"
+)
+
+func add(j *journal.Journal, from, to int) {
+	for i := from; i < to; i++ {
+		j.Add(event.Event{Name: fmt.Sprint(i), Time: time.Now()})
+	}
+}
+
+// names reads all that there is.
+func names(j *journal.Journal, at journal.Position) (out []string, next journal.Position, lost uint64) {
+	done, cancel := context.WithCancel(context.Background())
+	cancel()
+	for {
+		events, next, n := j.Read(done, at)
+		lost += n
+		if len(events) == 0 {
+			return out, next, lost
+		}
+		for _, e := range events {
+			out = append(out, e.Name)
+		}
+		at = next
+	}
+}
+
+// Who reads slowly is told how many events are gone, and misses no other.
+func TestASlowReaderIsToldWhatItLost(t *testing.T) {
+	j := journal.New(1000)
+	add(j, 0, 10)
+	got, at, lost := names(j, journal.Position{})
+	if fmt.Sprint(got) != "[0 1 2 3 4 5 6 7 8 9]" || lost != 0 {
+		t.Fatalf("%s, %d lost", got, lost)
+	}
+	add(j, 10, 1210)
+	if got, at, lost = names(j, at); len(got) != 1000 || got[0] != "210" || lost != 200 {
+		t.Errorf("%d events from %s on, %d lost; want 1000 from 210 on, 200 lost", len(got), got[0], lost)
+	}
+	if got, _, lost = names(j, at); len(got) > 0 || lost != 0 {
+		t.Errorf("read again: %s, %d lost", got, lost)
+	}
+	if got, _, lost = names(j, journal.Position{}); len(got) != 1000 || lost != 0 {
+		t.Errorf("from the beginning: %d events, %d lost", len(got), lost)
+	}
+}
+
+func TestAReaderWaits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		j, begun := journal.New(10), time.Now()
+		go func() {
+			time.Sleep(time.Second)
+			add(j, 0, 1)
+		}()
+		if events, _, _ := j.Read(t.Context(), journal.Position{}); len(events) != 1 || time.Since(begun) != time.Second {
+			t.Errorf("%d events after %v", len(events), time.Since(begun))
+		}
+	})
+}
+
+// A position that another journal gave, as that of a daemon before its restart, counts by its time.
+func TestPositionOfAnotherJournal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		before, after := journal.New(10), journal.New(10)
+		add(before, 0, 3)
+		add(after, 0, 3)
+		time.Sleep(time.Second)
+		add(before, 3, 4)
+		_, at, _ := names(before, journal.Position{})
+		time.Sleep(time.Second)
+		add(after, 4, 6)
+		at, err := journal.ParsePosition(at.String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, _, lost := names(after, at); fmt.Sprint(got) != "[4 5]" || lost != 0 {
+			t.Errorf("%s, %d lost", got, lost)
+		}
+	})
+	for _, bad := range []string{"x", "a.b.c", "a.1", "a.1.2.3", "a.-1.2"} {
+		if _, err := journal.ParsePosition(bad); overlay.KindOf(err) != overlay.Invalid {
+			t.Errorf("%q: %v", bad, err)
+		}
+	}
+}
+
+func TestLongTextsAreCut(t *testing.T) {
+	j := journal.New(1)
+	j.Add(event.Event{Name: strings.Repeat("ä", 1<<20), Attributes: map[string]string{"reason": strings.Repeat("x", 1<<20)}})
+	events, _, _ := j.Read(t.Context(), journal.Position{})
+	if e := events[0]; len(e.Name) > 500 || len(e.Attributes["reason"]) != 500 || !strings.HasSuffix(e.Name, "ä…") {
+		t.Errorf("kept are %d and %d bytes: %.20q…", len(e.Name), len(e.Attributes["reason"]), e.Name)
+	}
+}
+
+// logger writes lines without their time.
+func logger(j *journal.Journal, to io.Writer, level slog.Level) *slog.Logger {
+	return slog.New(j.Handler(slog.NewTextHandler(to, &slog.HandlerOptions{
+		Level: level, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+			if a.Key == slog.TimeKey {
+				return slog.Attr{}
+			}
+			return a
+		},
+	})))
+}
+
+// An event is one line of the log and one row of the journal, which does not go by the log's level.
+func TestSaidOnceHeardTwice(t *testing.T) {
+	dead := event.Event{
+		Kind: event.Node, Action: "dead", ID: "ab12", Name: "n3", Scope: overlay.ScopeCluster,
+		Attributes: map[string]string{"addr": "10.0.0.3"},
+	}
+	came := event.Event{Kind: event.Endpoint, Action: "attached", Name: "web"}
+	for _, tt := range []struct {
+		level slog.Level
+		want  string
+	}{
+		{slog.LevelDebug, `level=WARN msg="node n3 is dead" event="node dead" name=n3 id=ab12 addr=10.0.0.3
+level=DEBUG msg=attached workload=web event="endpoint attached" name=web
+`},
+		{slog.LevelInfo, `level=WARN msg="node n3 is dead" event="node dead" name=n3 id=ab12 addr=10.0.0.3
+`},
+		{slog.LevelError, ""},
+	} {
+		var out bytes.Buffer
+		j := journal.New(10)
+		log := logger(j, &out, tt.level)
+		log.Warn("node n3 is dead", journal.Event(dead))
+		log.With("workload", "web").Info("attached", journal.Common(came))
+		if out.String() != tt.want {
+			t.Errorf("level %s: the log has\n%swant\n%s", tt.level, out.String(), tt.want)
+		}
+		events, _, _ := j.Read(t.Context(), journal.Position{})
+		if len(events) != 2 || events[0].Name != "n3" || events[0].Time.IsZero() ||
+			events[0].Scope != overlay.ScopeCluster || events[1].Name != "web" || events[1].Scope != overlay.ScopeNode {
+			t.Errorf("level %s: the journal has %+v", tt.level, events)
+		}
+	}
+}
+
+// What is said again and again is counted. Events are not: each has happened.
+func TestRepeatsAreCounted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out bytes.Buffer
+		j := journal.New(10)
+		log := logger(j, &out, slog.LevelInfo)
+		for i := range 100 {
+			log.Warn("no answer; trying again", "node", "n1")
+			if i%50 == 0 {
+				log.Warn("no answer; trying again", "node", fmt.Sprint("m", i))
+				log.Info("it flaps", journal.Event(event.Event{Kind: event.Node}))
+			}
+			time.Sleep(990 * time.Millisecond)
+		}
+		time.Sleep(time.Hour)
+		synctest.Wait()
+		const want = `level=WARN msg="no answer; trying again" node=n1
+level=WARN msg="no answer; trying again" node=m0
+level=INFO msg="it flaps" event="node "
+level=WARN msg="no answer; trying again" node=m50
+level=INFO msg="it flaps" event="node "
+level=WARN msg="no answer; trying again" node=n1 repeated=60
+level=WARN msg="no answer; trying again" node=n1 repeated=39
+`
+		if out.String() != want {
+			t.Errorf("the log has\n%swant\n%s", out.String(), want)
+		}
+		out.Reset()
+		log.Warn("no answer; trying again", "node", "n1")
+		if !strings.Contains(out.String(), "node=n1") {
+			t.Error("what was forgotten is not told again")
+		}
+	})
+}
+
+// lineCounter counts the lines written to it, also by timers.
+type lineCounter struct{ atomic.Int64 }
+
+func (c *lineCounter) Write(b []byte) (int, error) {
+	c.Add(int64(bytes.Count(b, []byte("\n"))))
+	return len(b), nil
+}
+
+// Who knocks again and again, or from everywhere, fills neither the log nor the journal.
+func TestRefusalsAreCounted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out lineCounter
+		j := journal.New(journal.Kept)
+		log := logger(j, &out, slog.LevelInfo)
+		for i := range 3000 {
+			from := netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})
+			for range 3 {
+				journal.Refused(log, from, overlay.Errorf(overlay.Denied, "it is of another cluster"))
+			}
+			journal.Refused(log, from, errors.New("EOF"))
+		}
+		got, _, _ := names(j, journal.Position{})
+		if lines := int(out.Load()); lines != 1025 || len(got) != lines {
+			t.Errorf("%d lines and %d events, want 1025", lines, len(got))
+		}
+		time.Sleep(3 * time.Hour)
+	})
+}

@@ -1,0 +1,195 @@
+package floatingip
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/floatingip/election"
+)
+
+// site is two nodes a and b and their manager, in virtual time. Its lock guards the hosts, too.
+type site struct {
+	sync.Mutex
+	t     *testing.T
+	facts *overlay.Facts
+	down  bool // the manager
+	a, b  *host
+}
+
+func locked[T any](s *site, get func() T) T {
+	s.Lock()
+	defer s.Unlock()
+	return get()
+}
+
+func (s *site) Facts() *overlay.Facts { return locked(s, func() *overlay.Facts { return s.facts }) }
+
+func (s *site) Await(ctx context.Context, _ func(*overlay.Facts) bool) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// host is a kernel, and its one responder.
+type host struct {
+	*site
+	keeper         *Keeper
+	own            netip.Addr
+	absent, broken error
+	rival, flows   bool
+	may            func() bool
+	accepted       []datapath.Floating
+}
+
+func (h *host) Locate(netip.Addr, string) (datapath.Segment, error) {
+	return datapath.Segment{Own: h.own}, locked(h.site, func() error { return h.absent })
+}
+
+func (h *host) Respond(_ netip.Addr, _ datapath.Segment, may func() bool) (datapath.Responder, error) {
+	return locked(h.site, func() *host { h.may = may; return h }), nil
+}
+
+func (h *host) Accept(all []datapath.Floating) error {
+	return locked(h.site, func() error { h.accepted = all; return h.broken })
+}
+
+func (h *host) HasFlows(netip.Addr) (bool, error) {
+	return locked(h.site, func() bool { return h.flows }), nil
+}
+
+func (h *host) Rival() (datapath.MAC, bool) {
+	return datapath.MAC{2, 5: 7}, locked(h.site, func() bool { return h.rival })
+}
+func (*host) Accepted() ([]netip.Addr, error)  { return nil, nil }
+func (*host) PassOn([]datapath.Floating) error { return nil }
+func (*host) Probe() error                     { return nil }
+func (*host) Announce() error                  { return nil }
+func (*host) Close()                           {}
+
+// onSite runs a test from when a holds the address. It has the lock, but for while time passes.
+func onSite(t *testing.T, test func(s *site)) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &site{t: t, facts: &overlay.Facts{
+			Floating: []overlay.FloatingAddress{{Address: netip.MustParseAddr("192.0.2.50")}},
+			Nodes:    map[overlay.NodeID]overlay.Node{"m": {Role: overlay.Manager}},
+		}}
+		s.Lock()
+		defer s.Unlock()
+		var voter election.Voter
+		var running sync.WaitGroup
+		t.Cleanup(running.Wait)
+		start := func(id overlay.NodeID) *host {
+			s.set(id, overlay.Active)
+			c := election.NewCandidate(func(_ context.Context, _ overlay.NodeID, r election.Request) (election.Votes, error) {
+				if locked(s, func() bool { return s.down }) {
+					return nil, errors.New("down")
+				}
+				return voter.Vote(s.Facts(), id, r), nil
+			})
+			h := &host{site: s, own: netip.AddrFrom4([4]byte{192, 0, 2, id[0]})}
+			h.keeper = &Keeper{Self: id, Facts: s, Candidate: c, Host: h, Log: slog.New(slog.DiscardHandler)}
+			running.Go(func() { _ = c.Run(t.Context()) })
+			running.Go(func() { _ = h.keeper.Run(t.Context()) })
+			return h
+		}
+		s.a = start("a")
+		s.after(2*time.Second, "a")
+		s.b = start("b")
+		s.after(time.Second, "a")
+		test(s)
+	})
+}
+
+func (s *site) set(id overlay.NodeID, to overlay.Availability) {
+	f := *s.facts
+	f.Nodes = maps.Clone(f.Nodes)
+	f.Nodes[id], s.facts = overlay.Node{Availability: to}, &f
+}
+
+// after lets time pass, and checks who answers then.
+func (s *site) after(d time.Duration, want overlay.NodeID) {
+	s.t.Helper()
+	s.Unlock()
+	time.Sleep(d)
+	synctest.Wait()
+	s.Lock()
+	var got overlay.NodeID
+	for _, h := range []*host{s.a, s.b} {
+		if h != nil && h.may != nil && h.may() {
+			got += h.keeper.Self
+		}
+	}
+	if got != want {
+		s.t.Fatalf("%q answers, want %q", got, want)
+	}
+}
+
+func (h *host) complains(of string) {
+	h.t.Helper()
+	if got := strings.Join(h.keeper.Problems(), "\n"); !strings.Contains(got, of) || of == "" && got != "" {
+		h.t.Errorf("the problems of %s are %q, want %q", h.keeper.Self, got, of)
+	}
+}
+
+func TestADrainedNodeWaitsForAnotherAndForItsConnections(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.set("b", overlay.Pause)
+		s.after(time.Second, "a")
+		s.set("a", overlay.Drain)
+		s.after(time.Second, "a")
+		s.set("b", overlay.Active)
+		s.a.flows = true
+		s.after(time.Second, "b")
+		if s.after(time.Minute, "b"); len(s.a.accepted) != 1 || s.b.accepted[0].Former != s.a.own {
+			s.t.Errorf("with connections: %v, %v", s.a.accepted, s.b.accepted)
+		}
+		s.a.flows = false
+		if s.after(2*finishEvery, "b"); len(s.a.accepted) != 0 || s.b.accepted[0].Former.IsValid() {
+			s.t.Errorf("without: %v, %v", s.a.accepted, s.b.accepted)
+		}
+	})
+}
+
+func TestWithoutManagersTheKernelAloneGoesOn(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.down = true
+		s.after(election.Term, "")
+		if s.after(time.Minute, ""); len(s.a.accepted) != 1 {
+			s.t.Error("the last holder takes no packets")
+		}
+		s.a.complains("most of the managers")
+		s.b.complains("most of the managers")
+	})
+}
+
+func TestWhoCannotHoldItGivesItUp(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.a.absent = errors.New("eth1: no carrier")
+		s.after(time.Second, "b")
+		s.a.absent, s.b.broken = nil, errors.New("no table")
+		s.after(2*time.Second, "a")
+		s.b.complains("no table")
+	})
+}
+
+func TestAMachineThatComesLaterIsNamed(t *testing.T) {
+	onSite(t, func(s *site) {
+		s.a.rival, s.b.rival = true, true
+		s.after(time.Second, "a")
+		s.a.complains("02:00:00:00:00:07")
+		s.a.absent = errors.New("eth1: down")
+		s.after(10*time.Second, "")
+		s.b.rival = false
+		s.after(2*retryAfter, "b")
+		s.b.complains("")
+	})
+}

@@ -1,0 +1,95 @@
+package containerengine
+
+import (
+	"context"
+	"maps"
+	"strings"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+)
+
+// Conflict is a network created in this engine whose name belongs to another of heddle's networks.
+type Conflict struct {
+	Engine      Network
+	New         overlay.Network // what Engine stands for; it still has its provisional name
+	Existing    overlay.Network
+	Differences []string // empty for a duplicate, which Existing can replace
+}
+
+func (c Conflict) Error() string {
+	name := c.Existing.Name
+	if len(c.Differences) == 0 {
+		return "network " + name + " already exists in the cluster, and heddle replaces this host's duplicate when no container runs on it; stop any that do, and run the command again"
+	}
+	return "network " + name + " already exists with other settings than were requested (" + strings.Join(c.Differences, ", ") + ") and cannot be changed while it is in use; remove the containers and workloads that use it on every host (`docker compose down`), run `heddle network rm " + name + "` if it remains, and start again, or give the new network another name"
+}
+
+// Admit returns an error if a container must not start on a network, because Docker knows the
+// network by a name that belongs to another one. Docker's protocol carries no names, so the driver
+// cannot refuse such a network when it is created.
+//
+// If the engine or the managers do not answer, the container is admitted: the network has the
+// requested settings, and Docker's API is unavailable while it restarts containers at boot.
+func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
+	if f.networks == nil {
+		return nil
+	}
+	cluster, known := f.awaitNetwork(ctx, id)
+	if !known || !isUnnamed(cluster[id]) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	ask, stop := context.WithTimeout(ctx, askTime)
+	defer stop()
+	engine, err := f.Client.Networks(ask)
+	if err != nil {
+		return nil
+	}
+	steps := Decide(cluster, engine, nil, true)
+	e, free := steps.Name[id]
+	for _, c := range append(steps.Conflicts, steps.Duplicates...) {
+		if c.New.ID != id {
+			continue
+		}
+		// The last user of the old network may have gone since Docker tried to remove it.
+		if len(c.Differences) == 0 || f.networks.RemoveIfUnused(ctx, c.Existing.ID) != nil {
+			return overlay.Errorf(overlay.Exists, "%w", c)
+		}
+		e, free = c.Engine, true
+	}
+	if free && overlay.KindOf(f.name(ctx, cluster[id], e)) == overlay.Exists {
+		return overlay.Errorf(overlay.Exists, "another host created a network named %s at the same time; run the command again", e.Name)
+	}
+	return nil
+}
+
+// awaitNetwork returns the networks that this node knows, and reports whether id is among them. A
+// network that was just created may take a moment to arrive from the managers.
+func (f *Follower) awaitNetwork(ctx context.Context, id overlay.NetworkID) (map[overlay.NetworkID]overlay.Network, bool) {
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	for {
+		cluster := maps.Collect(f.networks.Networks())
+		if _, known := cluster[id]; known {
+			return cluster, true
+		}
+		select {
+		case <-ctx.Done():
+			return nil, false
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+}
+
+// name gives a network the name and labels that it has in the engine that created it.
+func (f *Follower) name(ctx context.Context, n overlay.Network, e Network) error {
+	u := overlay.NetworkUpdate{Name: e.Name, Labels: networkLabels(e), DropLabels: []string{docker.LabelAutoSubnets}}
+	if self, name := f.networks.Self(); n.Scope() == overlay.ScopeCluster {
+		u.Labels[docker.UsageLabel(self)] = name
+	}
+	_, err := f.networks.UpdateNetwork(ctx, n.ID, u)
+	return err
+}

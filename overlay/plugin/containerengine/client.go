@@ -1,0 +1,370 @@
+package containerengine
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"net/netip"
+	"net/url"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/heddle-net/heddle/internal/httpjson"
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+)
+
+// Client speaks the HTTP API of Docker's engine, from 20.10 on, or Podman's that is compatible with
+// it, at a unix socket. All methods may be called concurrently.
+type Client struct {
+	Socket string // its path
+	http   http.Client
+}
+
+// NewClient makes a client of the engine at a unix socket. It does not connect.
+func NewClient(socket string) *Client {
+	c := &Client{Socket: socket}
+	c.http.Transport = &http.Transport{
+		DialContext: httpjson.Unix(socket),
+		// a socket-activated engine ends when nobody is connected
+		IdleConnTimeout: 10 * time.Second,
+	}
+	return c
+}
+
+// Close ends connections that idle.
+func (c *Client) Close() { c.http.CloseIdleConnections() }
+
+// Version is what an engine says of itself.
+type Version struct {
+	API    string // the newest version of the API that it speaks, as 1.41
+	Podman bool
+}
+
+// Network is one of the engine's networks.
+type Network struct {
+	ID      string `json:"Id"`
+	Name    string
+	Driver  string
+	Options map[string]string
+	Labels  map[string]string
+	IPAM    struct {
+		Driver string
+		Config []struct{ Subnet, IPRange string }
+	}
+
+	// by container ID; in the answer of Network alone
+	Containers map[string]struct{ EndpointID string }
+}
+
+// Container is a container, running or not.
+type Container struct {
+	ID        string
+	Name      string
+	Running   bool
+	Unhealthy bool   // or not yet healthy, by its health check; in the answer of Containers alone
+	PID       int    // of a running one; in the answer of Container alone, like the next
+	Mode      string // of its network: "host", "none", or what the engine has else
+	// why it did not start when the engine last tried, of one that the engine is to keep running
+	Failure string
+	Labels  map[string]string
+	Places  []Place
+}
+
+// Place is a container's place in one of the engine's networks.
+type Place struct {
+	// as it was named when the container was made: by name, or by ID or the beginning of one
+	Network    string
+	NetworkID  string   // "" of a container that was never started
+	EndpointID string   // "" while the container does not run
+	Aliases    []string // in the answer of Container alone
+	// DNSNames has the host name and the short ID, which Aliases has lacked since Docker 26.
+	DNSNames []string
+}
+
+type settings struct {
+	Networks map[string]*Place
+}
+
+func (s settings) places() (all []Place) {
+	for name, p := range s.Networks {
+		if p != nil {
+			p.Network = name
+			all = append(all, *p)
+		}
+	}
+	return all
+}
+
+// Version asks what the engine is. It looks at the head of an answer: the list of versions takes
+// Podman seconds.
+func (c *Client) Version(ctx context.Context) (Version, error) {
+	resp, err := c.do(ctx, http.MethodGet, "/_ping", nil)
+	if err != nil {
+		return Version{}, err
+	}
+	defer resp.Body.Close()
+	v := Version{
+		API: resp.Header.Get("Api-Version"), Podman: resp.Header.Get("Libpod-Api-Version") != "",
+	}
+	if v.API == "" {
+		return v, overlay.Errorf(overlay.Unsupported,
+			"what answers at %s is no container engine; name the engine's socket in heddle.toml",
+			c.Socket)
+	}
+	return v, nil
+}
+
+// Networks lists the engine's networks.
+func (c *Client) Networks(ctx context.Context) (all []Network, err error) {
+	err = c.call(ctx, http.MethodGet, "/networks", nil, &all)
+	return all, err
+}
+
+// Network is one network with its containers, also those that are just starting.
+func (c *Client) Network(ctx context.Context, id string) (n Network, err error) {
+	err = c.call(ctx, http.MethodGet, "/networks/"+url.PathEscape(id), nil, &n)
+	return n, err
+}
+
+// CreateNetwork makes a heddle network one of the engine's, by Docker's driver protocols.
+// It returns the engine's ID of the network.
+func (c *Client) CreateNetwork(ctx context.Context, n overlay.Network) (string, error) {
+	var created Network
+	err := c.call(ctx, http.MethodPost, "/networks/create", requestFor(n), &created)
+	return created.ID, err
+}
+
+// Reconnect connects a stopped container to the network that now has the name of one of its
+// networks, with the endpoint settings that the user gave it.
+func (c *Client) Reconnect(ctx context.Context, container, network string) error {
+	type endpointConfig struct {
+		IPAMConfig     json.RawMessage `json:",omitempty"`
+		Links, Aliases []string
+		DriverOpts     map[string]string
+		GwPriority     int
+	}
+	var r struct {
+		Config          struct{ MacAddress string }
+		HostConfig      struct{ NetworkMode string }
+		NetworkSettings struct{ Networks map[string]endpointConfig }
+	}
+	if err := c.call(ctx, http.MethodGet, "/containers/"+url.PathEscape(container)+"/json", nil, &r); err != nil {
+		return err
+	}
+	config, connected := r.NetworkSettings.Networks[network]
+	if !connected {
+		return nil
+	}
+	// Docker discards the MAC address when it connects a stopped container, and shows only the one
+	// for the first network.
+	if r.Config.MacAddress != "" && r.HostConfig.NetworkMode == network {
+		if config.DriverOpts == nil {
+			config.DriverOpts = map[string]string{}
+		}
+		config.DriverOpts[docker.OptionMAC] = r.Config.MacAddress
+	}
+	return c.call(ctx, http.MethodPost, "/networks/"+url.PathEscape(network)+"/connect",
+		map[string]any{"Container": container, "EndpointConfig": config}, nil)
+}
+
+type networkRequest struct {
+	Name, Driver                                     string
+	CheckDuplicate, Internal, EnableIPv4, EnableIPv6 bool
+	ConfigOnly                                       bool `json:",omitempty"`
+	IPAM                                             ipam
+	Options, Labels                                  map[string]string
+}
+
+type ipam struct {
+	Driver  string
+	Options map[string]string
+	Config  []pool
+}
+
+type pool struct {
+	Subnet  netip.Prefix
+	Gateway netip.Addr
+	IPRange netip.Prefix `json:",omitzero"`
+}
+
+func requestFor(n overlay.Network) networkRequest {
+	id := map[string]string{docker.OptionID: string(n.ID)}
+	r := networkRequest{
+		Name: n.Name, Driver: Driver, CheckDuplicate: true, Internal: n.Internal,
+		EnableIPv4: n.IPv4, EnableIPv6: n.IPv6, IPAM: ipam{Driver: Driver, Options: id},
+		Options: id, Labels: userLabels(n.Labels),
+	}
+	for _, s := range n.Subnets {
+		r.IPAM.Config = append(r.IPAM.Config, pool{s.Prefix, s.Gateway, s.Range})
+	}
+	return r
+}
+
+// RemoveNetwork removes a network. One that is gone is no error.
+func (c *Client) RemoveNetwork(ctx context.Context, id string) error {
+	err := c.call(ctx, http.MethodDelete, "/networks/"+url.PathEscape(id), nil, nil)
+	if overlay.KindOf(err) == overlay.NotFound {
+		return nil
+	}
+	return err
+}
+
+// Containers lists all containers, also those that don't run. It answers while one of them starts,
+// with what that was before.
+func (c *Client) Containers(ctx context.Context) ([]Container, error) {
+	var rows []struct {
+		ID              string `json:"Id"`
+		Names           []string
+		State, Status   string
+		Labels          map[string]string
+		NetworkSettings settings
+	}
+	err := c.call(ctx, http.MethodGet, "/containers/json?all=1", nil, &rows)
+	var all []Container
+	for _, r := range rows {
+		k := Container{
+			ID: r.ID, Running: r.State == "running" || r.State == "paused", Labels: r.Labels,
+			Places: r.NetworkSettings.places(),
+			Unhealthy: strings.HasSuffix(r.Status, "(health: starting)") ||
+				strings.HasSuffix(r.Status, "(unhealthy)"),
+		}
+		for _, name := range r.Names { // links of other containers to it are /other/name
+			if name = strings.TrimPrefix(name, "/"); !strings.Contains(name, "/") {
+				k.Name = name
+			}
+		}
+		all = append(all, k)
+	}
+	return all, err
+}
+
+// Container looks into one container, by name or ID. Docker answers no sooner than a container that
+// is starting has started.
+func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
+	var r struct {
+		ID    string `json:"Id"`
+		Name  string
+		State struct {
+			Running       bool
+			Pid           int
+			Status, Error string
+		}
+		Config     struct{ Labels map[string]string }
+		HostConfig struct {
+			NetworkMode   string
+			RestartPolicy struct{ Name string }
+		}
+		NetworkSettings settings
+	}
+	err := c.call(ctx, http.MethodGet, "/containers/"+url.PathEscape(ref)+"/json", nil, &r)
+	if p := r.HostConfig.RestartPolicy.Name; r.State.Status != "exited" || p == "" || p == "no" {
+		r.State.Error = ""
+	}
+	return Container{
+		ID: r.ID, Name: strings.TrimPrefix(r.Name, "/"), Running: r.State.Running, PID: r.State.Pid,
+		Mode: r.HostConfig.NetworkMode, Failure: r.State.Error,
+		Labels: r.Config.Labels, Places: r.NetworkSettings.places(),
+	}, err
+}
+
+// Start starts a container.
+func (c *Client) Start(ctx context.Context, id string) error {
+	return c.call(ctx, http.MethodPost, "/containers/"+url.PathEscape(id)+"/start", nil, nil)
+}
+
+// Watch signals each time that a network or container comes, goes, starts, ends or gets another
+// name or health, and once when it begins, until the engine ends or ctx does. The action is the
+// engine's word for it.
+func (c *Client) Watch(ctx context.Context, changed func(action string)) error {
+	filter := `{"type":["network","container"],"event":` +
+		`["create","connect","disconnect","destroy","remove","rename","start","die",` +
+		`"health_status"]}`
+	resp, err := c.do(ctx, http.MethodGet, "/events?filters="+url.QueryEscape(filter), nil)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	changed("")
+	for d := json.NewDecoder(resp.Body); ; {
+		var e struct{ Action string }
+		if err := d.Decode(&e); err != nil {
+			return overlay.Errorf(overlay.Unavailable,
+				"the events of the container engine at %s ended: %w", c.Socket, err)
+		}
+		changed(e.Action)
+	}
+}
+
+func (c *Client) call(ctx context.Context, method, path string, body, reply any) error {
+	resp, err := c.do(ctx, method, path, body)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if reply == nil {
+		return nil
+	}
+	if err := json.NewDecoder(resp.Body).Decode(reply); err != nil {
+		return overlay.Errorf(overlay.Unavailable,
+			"the container engine at %s gives no answer that can be read: %w", c.Socket, err)
+	}
+	return nil
+}
+
+// maxRefusal bounds what is read of an error's text.
+const maxRefusal = 64 << 10
+
+// do sends a request without a version in its path, which every engine answers by its newest.
+func (c *Client) do(ctx context.Context, method, path string, body any) (*http.Response, error) {
+	var b bytes.Buffer
+	mediaType := "application/json"
+	if tar, is := body.(archive); is {
+		b, mediaType = *bytes.NewBuffer(tar), "application/x-tar"
+	} else if body != nil {
+		if err := json.NewEncoder(&b).Encode(body); err != nil {
+			return nil, overlay.Errorf(overlay.Internal,
+				"encode a request to the container engine: %w", err)
+		}
+	}
+	req, err := http.NewRequestWithContext(ctx, method, "http://engine"+path, &b)
+	if err != nil {
+		return nil, overlay.Errorf(overlay.Internal, "%w", err)
+	}
+	req.Header.Set("Content-Type", mediaType)
+	resp, err := c.http.Do(req)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
+		return nil, fmt.Errorf("%w at %s", ErrAbsent, c.Socket)
+	}
+	if err != nil {
+		return nil, overlay.Errorf(overlay.Unavailable, "ask the container engine at %s: %w",
+			c.Socket, err)
+	}
+	if resp.StatusCode < 300 {
+		return resp, nil
+	}
+	defer resp.Body.Close()
+	text, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal))
+	var said struct{ Message string }
+	if json.Unmarshal(text, &said) != nil || said.Message == "" {
+		said.Message = resp.Status
+	}
+	kind := map[int]overlay.Kind{
+		http.StatusNotFound: overlay.NotFound, http.StatusConflict: overlay.Exists,
+		http.StatusForbidden: overlay.InUse, http.StatusBadRequest: overlay.Invalid,
+	}[resp.StatusCode]
+	if kind == "" {
+		kind = overlay.Unavailable
+	}
+	return nil, overlay.Errorf(kind, "the container engine says: %s",
+		strings.ReplaceAll(strings.TrimSpace(said.Message), "\n", "; "))
+}
+
+// ErrAbsent says that no engine listens.
+var ErrAbsent = overlay.Errorf(overlay.Unavailable, "no container engine answers")

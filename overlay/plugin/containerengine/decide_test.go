@@ -1,0 +1,204 @@
+package containerengine
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+)
+
+const (
+	blue  = overlay.NetworkID("b1000000000000000000000000000000")
+	green = overlay.NetworkID("92000000000000000000000000000000")
+	typed = "0123456789abcdef" // Docker's ID of a network that somebody made there
+)
+
+func of4(id overlay.NetworkID, name, subnet string) overlay.Network {
+	p := netip.MustParsePrefix(subnet)
+	return overlay.Network{ID: id, NetworkSpec: overlay.NetworkSpec{Name: name, Driver: overlay.DriverOverlay, IPv4: true, Subnets: []overlay.Subnet{{Prefix: p, Gateway: p.Addr().Next()}}}}
+}
+
+// made is a network that came by this or another host's Docker.
+func made(n overlay.Network) overlay.Network {
+	n.Labels = map[string]string{docker.LabelNetwork: typed}
+	return n
+}
+
+// view is the engine's network for one of the cluster's.
+func view(id string, name string, of overlay.NetworkID) Network {
+	return Network{ID: id, Name: name, Driver: Driver, Options: map[string]string{docker.OptionID: string(of)}}
+}
+
+func bridge(id, name string) Network { return Network{ID: id, Name: name, Driver: "bridge"} }
+
+func TestDecide(t *testing.T) {
+	six := of4(blue, "six", "10.1.0.0/24")
+	six.IPv4 = false
+	anon := made(of4(blue, Provisional(typed), "10.1.0.0/24"))
+	anon.Labels[docker.LabelAutoSubnets] = "10.1.0.0/24"
+	encrypted := anon
+	encrypted.Encrypted = true
+	here := Network{ID: typed, Name: "app", Driver: Driver}
+	for _, tt := range []struct {
+		name       string
+		cluster    []overlay.Network
+		engine     []Network
+		containers []Container
+		six        bool
+		want       string // what Steps say, in the order of its fields
+		problem    string
+	}{
+		{name: "nothing"},
+		{name: "a new network", cluster: []overlay.Network{of4(blue, "blue", "10.1.0.0/24")}, engine: []Network{bridge("1", "bridge")}, want: "create blue"},
+		{name: "one that is there", cluster: []overlay.Network{of4(blue, "blue", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}},
+		{name: "one that is gone", engine: []Network{view("1", "blue", blue), bridge("2", "bridge")}, want: "gone blue"},
+		{name: "one that was made again by its name", cluster: []overlay.Network{of4(green, "blue", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "gone blue"},
+		{name: "made here, without a name yet", cluster: []overlay.Network{anon}, engine: []Network{here}, want: "name app"},
+		{name: "made elsewhere, without a name yet", cluster: []overlay.Network{anon}},
+		{name: "made here, named", cluster: []overlay.Network{made(of4(blue, "app", "10.1.0.0/24"))}, engine: []Network{here}},
+		{name: "made elsewhere, named", cluster: []overlay.Network{made(of4(blue, "app", "10.1.0.0/24"))}, want: "create app"},
+		{name: "made here, and gone", engine: []Network{here}, want: "gone app"},
+		{
+			name: "made on two hosts by one name", cluster: []overlay.Network{anon, of4(green, "app", "10.2.0.0/24")}, engine: []Network{here},
+			containers: []Container{{Places: []Place{{NetworkID: typed}}}}, want: "replace app",
+		},
+		{
+			name: "made on two hosts by one name, and held by a container", cluster: []overlay.Network{anon, of4(green, "app", "10.2.0.0/24")}, engine: []Network{here},
+			containers: []Container{{Running: true, Places: []Place{{NetworkID: typed}}}}, problem: "app already exists in the cluster",
+		},
+		{name: "created again with other settings", cluster: []overlay.Network{encrypted, of4(green, "app", "10.2.0.0/24")}, engine: []Network{here}, problem: "(encrypted: true instead of false)"},
+		{name: "a name that none can have", cluster: []overlay.Network{anon}, engine: []Network{{ID: typed, Name: strings.Repeat("x", 64), Driver: Driver}}, problem: "at most 63"},
+		{name: "renamed", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "create azure"},
+		{name: "renamed, and there by both", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)}, want: "old blue"},
+		{
+			name: "renamed, and held by a container", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
+			containers: []Container{{Places: []Place{{NetworkID: "1"}}}},
+		},
+		{
+			name: "renamed, and held by a container that was never started", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
+			containers: []Container{{Places: []Place{{Network: "blue"}}}},
+		},
+		{
+			name: "renamed, and held by one that names it by its ID", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1a2b", "blue", blue), view("2", "azure", blue)},
+			containers: []Container{{Places: []Place{{Network: "1a"}}}},
+		},
+		{
+			name: "renamed, and a container is in another of the old name", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
+			containers: []Container{{Places: []Place{{Network: "blue", NetworkID: "7"}}}}, want: "old blue",
+		},
+		{name: "a name that is taken", cluster: []overlay.Network{of4(blue, "app", "10.1.0.0/24")}, engine: []Network{bridge("1234567890abcdef", "app")}, problem: "(driver bridge); rename ours with `heddle network update app --name NAME`, or remove that one with `docker network rm 1234567890ab`"},
+		{name: "a subnet of the engine's own", cluster: []overlay.Network{of4(blue, "app", "172.17.5.0/24")}, engine: []Network{bridge("1", "bridge")}, want: "create app"},
+		{name: "IPv6 alone", cluster: []overlay.Network{six}, six: true, want: "create six"},
+		{name: "IPv6 alone, in an engine without", cluster: []overlay.Network{six}},
+		{name: "equal subnets of two of ours", cluster: []overlay.Network{of4(blue, "blue", "10.1.0.0/24"), of4(green, "green", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "create green"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			cluster := map[overlay.NetworkID]overlay.Network{}
+			for _, n := range tt.cluster {
+				cluster[n.ID] = n
+			}
+			s := Decide(cluster, tt.engine, tt.containers, tt.six)
+			var got []string
+			for _, id := range slices.Sorted(maps.Keys(s.Name)) {
+				got = append(got, "name "+s.Name[id].Name)
+			}
+			for _, n := range s.Create {
+				got = append(got, "create "+n.Name)
+			}
+			for _, n := range s.Gone {
+				got = append(got, "gone "+n.Name)
+			}
+			for _, n := range s.Old {
+				got = append(got, "old "+n.Name)
+			}
+			for _, c := range s.Duplicates {
+				got = append(got, "replace "+c.Engine.Name)
+			}
+			for _, c := range s.Conflicts {
+				s.Problems = append(s.Problems, c.Error())
+			}
+			if strings.Join(got, ", ") != tt.want {
+				t.Errorf("steps are %q, want %q", got, tt.want)
+			}
+			if said := strings.Join(s.Problems, "\n"); (tt.problem == "") != (said == "") || !strings.Contains(said, tt.problem) || len(s.Problems) > 1 {
+				t.Errorf("problems are %q, want %q", said, tt.problem)
+			}
+		})
+	}
+}
+
+func TestDescribe(t *testing.T) {
+	endpoint := func(id, name, at string) overlay.Endpoint {
+		return overlay.Endpoint{ID: overlay.EndpointID(id), Name: name, Labels: map[string]string{docker.LabelEndpoint: at}}
+	}
+	own := []overlay.Endpoint{endpoint("e1", "docker-d1", "d1"), endpoint("e2", "web", "d2"), endpoint("e3", "docker-d3", "d3"), {ID: "e4", Name: "web"}}
+	places := map[string]place{"d1": {container: "c1", aliases: []string{"shop", "web", "c1", "not a name"}}, "d2": {container: "c1"}}
+	long := strings.Repeat("x", 300)
+	containers := []Container{{ID: "c1", Name: "web", Labels: map[string]string{composeService: "front", LabelService: "store", "long": long}}, {ID: "c2", Name: "other"}}
+	all, problems := describe(containers, places, own)
+	if len(problems) > 0 {
+		t.Errorf("problems are %q", problems)
+	}
+	if len(all) != 1 || all[0].Name != "web" || len(all[0].Endpoints) != 2 {
+		t.Fatalf("descriptions are %+v", all)
+	}
+	want := "{[c1 front shop] map[com.docker.compose.service:front docker.endpoint:d1 heddle.service:store] store}"
+	if got := fmt.Sprint(all[0].Endpoints["e1"]); got != want {
+		t.Errorf("e1 is %s, want %s", got, want)
+	}
+	if err := all[0].Validate(); err != nil {
+		t.Error(err)
+	}
+	many := map[string]string{"tier": "front"}
+	for i := range 100 {
+		many[fmt.Sprint("org.example.", i)] = long[:100]
+	}
+	if got := labels(many, "d1"); got["tier"] != "front" || len(got) < 10 || len(got) > 25 {
+		t.Errorf("of many labels there are %d: %v", len(got), got)
+	}
+	for i := range own {
+		if is, ours := all[0].Endpoints[own[i].ID]; ours {
+			own[i].Name, own[i].Aliases, own[i].Labels, own[i].Service = all[0].Name, is.Aliases, is.Labels, is.Service
+		}
+	}
+	if again, _ := describe(containers, places, own); len(again) != 0 {
+		t.Errorf("what is so already is said again: %+v", again)
+	}
+}
+
+// A container may have names that DNS can't have, and longer ones than a workload. It is found by their short forms.
+func TestDescribeLongNames(t *testing.T) {
+	x := strings.Repeat("x", 70)
+	const short = "-c71bd109" // of 70 x
+	dotted := strings.Repeat("kafka.", 12) + "example"
+	for _, tt := range []struct {
+		name    string
+		aliases []string
+		want    string // workload, aliases
+		problem string
+	}{
+		{"web", []string{dotted}, "web [" + dotted + "]", ""},
+		{x, []string{"shop"}, x[:54] + short + " [shop]", "find container " + x + " as " + x[:54] + short + ", not as " + x},
+		{"web", []string{x, x + ".example"}, "web [" + x[:54] + short + " " + x[:54] + short + ".example]", "as " + x[:54] + short + ".example, not as " + x + ".example"},
+		{dotted, nil, overlay.ShortName(dotted) + " [" + dotted + "]", ""},
+	} {
+		own := []overlay.Endpoint{{ID: "e1", Name: "docker-d1", Labels: map[string]string{docker.LabelEndpoint: "d1"}}, {ID: "e2", Name: "docker-d2", Labels: map[string]string{docker.LabelEndpoint: "d2"}}}
+		at := place{container: "c1", aliases: tt.aliases}
+		all, problems := describe([]Container{{ID: "c1", Name: tt.name}}, map[string]place{"d1": at, "d2": at}, own)
+		if len(all) != 1 || all[0].Validate() != nil {
+			t.Errorf("%s: the descriptions are %v", tt.name, all)
+			continue
+		}
+		if got := fmt.Sprint(all[0].Name, " ", all[0].Endpoints["e2"].Aliases); got != tt.want {
+			t.Errorf("%s: it is %s, want %s", tt.name, got, tt.want)
+		}
+		if said := strings.Join(problems, "\n"); (said == "") != (tt.problem == "") || !strings.Contains(said, tt.problem) {
+			t.Errorf("%s: the problems are %s, want %q", tt.name, said, tt.problem)
+		}
+	}
+}

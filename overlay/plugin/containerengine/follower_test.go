@@ -1,0 +1,430 @@
+package containerengine
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"iter"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"go.uber.org/goleak"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+)
+
+func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// daemon is an engine in memory, by the answers that Docker 20.10 gives.
+type daemon struct {
+	mu         sync.Mutex
+	api        string
+	podman     bool
+	networks   map[string]map[string]any // by ID
+	containers map[string]map[string]any
+	refuse     string // why no network can be made
+	events     chan string
+	inspected  []string // networks
+}
+
+func (d *daemon) handler() http.Handler {
+	m := http.NewServeMux()
+	say := func(w http.ResponseWriter, status int, v any) {
+		w.WriteHeader(status)
+		_ = json.NewEncoder(w).Encode(v)
+	}
+	locked := func(f http.HandlerFunc) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) { d.mu.Lock(); defer d.mu.Unlock(); f(w, r) }
+	}
+	m.HandleFunc("GET /_ping", func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("Api-Version", d.api)
+		if d.podman {
+			w.Header().Set("Libpod-Api-Version", "4.1.1")
+		}
+	})
+	m.HandleFunc("GET /events", func(w http.ResponseWriter, r *http.Request) {
+		_ = http.NewResponseController(w).Flush()
+		for {
+			select {
+			case e := <-d.events:
+				if e == "end" {
+					return
+				}
+				say(w, 200, map[string]string{"Action": e})
+				_ = http.NewResponseController(w).Flush()
+			case <-r.Context().Done():
+				return
+			}
+		}
+	})
+	m.HandleFunc("GET /networks", locked(func(w http.ResponseWriter, r *http.Request) { say(w, 200, slices.Collect(maps.Values(d.networks))) }))
+	m.HandleFunc("GET /networks/{id}", locked(func(w http.ResponseWriter, r *http.Request) {
+		d.inspected = append(d.inspected, r.PathValue("id"))
+		say(w, 200, d.networks[r.PathValue("id")])
+	}))
+	m.HandleFunc("POST /networks/create", locked(func(w http.ResponseWriter, r *http.Request) {
+		var n map[string]any
+		_ = json.NewDecoder(r.Body).Decode(&n)
+		if d.refuse != "" {
+			say(w, 500, map[string]string{"message": d.refuse})
+			return
+		}
+		n["Id"] = fmt.Sprint("id-", n["Name"])
+		d.networks[n["Id"].(string)] = n
+		say(w, 201, map[string]any{"Id": n["Id"]})
+	}))
+	m.HandleFunc("DELETE /networks/{id}", locked(func(w http.ResponseWriter, r *http.Request) {
+		delete(d.networks, r.PathValue("id"))
+		w.WriteHeader(204)
+	}))
+	m.HandleFunc("GET /containers/json", locked(func(w http.ResponseWriter, r *http.Request) {
+		var rows []map[string]any
+		for id, c := range d.containers {
+			rows = append(rows, map[string]any{"Id": id, "Names": []string{"/x/link", "/" + c["Name"].(string)}, "State": c["Is"], "Labels": c["Labels"], "NetworkSettings": c["In"]})
+		}
+		say(w, 200, rows)
+	}))
+	m.HandleFunc("GET /containers/{id}/json", locked(func(w http.ResponseWriter, r *http.Request) {
+		c, there := d.containers[r.PathValue("id")]
+		if !there {
+			say(w, 404, map[string]string{"message": "No such container: " + r.PathValue("id")})
+			return
+		}
+		say(w, 200, map[string]any{
+			"Id": r.PathValue("id"), "Name": "/" + c["Name"].(string), "NetworkSettings": c["At"],
+			"State":      map[string]any{"Running": c["Is"] == "running", "Status": c["Is"], "Pid": c["Pid"], "Error": c["Error"]},
+			"HostConfig": map[string]any{"RestartPolicy": map[string]any{"Name": c["Restart"]}},
+		})
+	}))
+	m.HandleFunc("POST /containers/{id}/start", locked(func(w http.ResponseWriter, r *http.Request) {
+		d.containers[r.PathValue("id")]["Is"] = "running"
+		w.WriteHeader(204)
+	}))
+	return m
+}
+
+// serve opens the engine's socket; end closes it, as when the engine ends.
+func (d *daemon) serve(t *testing.T, socket string) (end func()) {
+	t.Helper()
+	l, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := &http.Server{Handler: d.handler()}
+	done := make(chan struct{})
+	go func() { defer close(done); _ = srv.Serve(l) }()
+	return sync.OnceFunc(func() { _ = srv.Close(); <-done })
+}
+
+// heddle is a node as the follower sees it.
+type heddle struct {
+	mu       sync.Mutex
+	cluster  map[overlay.NetworkID]overlay.Network
+	late     overlay.NetworkID // that the managers know and this node does not yet
+	own      []overlay.Endpoint
+	returned int
+	detached []string
+}
+
+func (h *heddle) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	all := maps.Clone(h.cluster)
+	delete(all, h.late)
+	return maps.All(all)
+}
+
+func (h *heddle) AskNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return maps.Clone(h.cluster), nil
+}
+
+func (h *heddle) UpdateNetwork(_ context.Context, id overlay.NetworkID, u overlay.NetworkUpdate) (_ map[string]string, err error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	n := h.cluster[id]
+	n.Name = cmp.Or(u.Name, n.Name)
+	n.Labels, err = overlay.Relabelled(n.Labels, u.DropLabels, u.Labels)
+	h.cluster[id] = n
+	return n.Labels, err
+}
+
+func (h *heddle) RemoveIfUnused(_ context.Context, id overlay.NetworkID) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(docker.OtherUsers(h.cluster[id].Labels, "self")) > 0 {
+		return overlay.Errorf(overlay.InUse, "in use")
+	}
+	delete(h.cluster, id)
+	return nil
+}
+
+func (h *heddle) Self() (overlay.NodeID, string) { return "self", "n1" }
+
+func (h *heddle) Endpoints(context.Context) ([]overlay.Endpoint, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(h.own), nil
+}
+
+func (h *heddle) Describe(_ context.Context, d overlay.Description) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for i, e := range h.own {
+		if is, ours := d.Endpoints[e.ID]; ours {
+			h.own[i].Name, h.own[i].Aliases, h.own[i].Labels, h.own[i].Service = d.Name, is.Aliases, is.Labels, is.Service
+		}
+	}
+	return nil
+}
+
+func (h *heddle) Reattach(_ context.Context, _ overlay.ContainerRef, pid int) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.returned = pid
+	return nil
+}
+
+func (h *heddle) Detach(_ context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.detached = append(h.detached, r.Name)
+	h.own = slices.DeleteFunc(h.own, func(e overlay.Endpoint) bool { return e.Name == r.Name })
+	return overlay.DetachReply{}, nil
+}
+
+func (h *heddle) Release(ctx context.Context, e overlay.Endpoint) error {
+	_, err := h.Detach(ctx, overlay.DetachRequest{Name: e.Name})
+	return err
+}
+
+// eventually waits for a condition that is looked at under both locks.
+func eventually(t *testing.T, h *heddle, d *daemon, what string, is func() bool) {
+	t.Helper()
+	for end := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) {
+		h.mu.Lock()
+		d.mu.Lock()
+		ok := is()
+		d.mu.Unlock()
+		h.mu.Unlock()
+		if ok {
+			return
+		}
+		if time.Now().After(end) {
+			t.Fatalf("%s does not come about: the engine has %v, the node %+v", what, d.networks, h.own)
+		}
+	}
+}
+
+func follow(t *testing.T, socket string, h *heddle) *Follower {
+	t.Helper()
+	f := NewFollower(socket, h, h, slog.New(slog.DiscardHandler))
+	ctx, cancel := context.WithCancel(context.Background())
+	done := make(chan struct{})
+	go func() { defer close(done); f.Run(ctx) }()
+	t.Cleanup(func() { cancel(); <-done })
+	return f
+}
+
+// An engine that comes late, ends and comes back has the cluster's networks each time, and containers
+// are called what they are called there.
+func TestFollow(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "docker.sock")
+	d := &daemon{api: "1.41", networks: map[string]map[string]any{}, containers: map[string]map[string]any{}, events: make(chan string)}
+	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: of4(blue, "blue", "10.1.0.0/24")}}
+	f := follow(t, socket, h)
+	end := d.serve(t, socket)
+	defer func() { end() }()
+	eventually(t, h, d, "the network", func() bool { return d.networks["id-blue"] != nil })
+	if got, _ := json.Marshal(d.networks["id-blue"]); string(got) != `{"CheckDuplicate":true,"Driver":"heddle","EnableIPv4":true,"EnableIPv6":false,"IPAM":{"Config":[{"Gateway":"10.1.0.1","Subnet":"10.1.0.0/24"}],"Driver":"heddle","Options":{"heddle.id":"b1000000000000000000000000000000"}},"Id":"id-blue","Internal":false,"Labels":null,"Name":"blue","Options":{"heddle.id":"b1000000000000000000000000000000"}}` {
+		t.Errorf("the engine was asked for %s", got)
+	}
+
+	// Somebody makes one here; the managers know it before this node does.
+	h.mu.Lock()
+	d.mu.Lock()
+	h.cluster[green], h.late = made(of4(green, Provisional(typed), "10.2.0.0/24")), green
+	d.networks[typed] = map[string]any{"Id": typed, "Name": "app", "Driver": Driver, "Labels": map[string]string{"tier": "front"}}
+	d.mu.Unlock()
+	h.mu.Unlock()
+	d.events <- "create"
+	d.events <- "create" // the first was acted on by then
+	h.mu.Lock()
+	h.late = ""
+	h.mu.Unlock()
+	f.Wake()
+	eventually(t, h, d, "the name", func() bool {
+		return h.cluster[green].Name == "app" && h.cluster[green].Labels["tier"] == "front" && d.networks[typed] != nil
+	})
+
+	// Somebody removes it there. While the managers are being told it is not made again; then, since they
+	// refuse, it is.
+	h.mu.Lock()
+	d.mu.Lock()
+	here := d.networks[typed]
+	delete(d.networks, typed)
+	d.mu.Unlock()
+	h.mu.Unlock()
+	begin := time.Now()
+	d.events <- "disconnect"
+	d.events <- "destroy"
+	eventually(t, h, d, "the network's return", func() bool { return d.networks["id-app"] != nil })
+	if took := time.Since(begin); took < settleTime {
+		t.Errorf("it is back after %v", took)
+	}
+	d.mu.Lock()
+	delete(d.networks, "id-app")
+	d.networks[typed] = here
+	d.mu.Unlock()
+
+	// A container is starting, then runs.
+	h.mu.Lock()
+	d.mu.Lock()
+	h.own = []overlay.Endpoint{{ID: "e1", NetworkID: green, Name: "docker-d1", Labels: map[string]string{docker.LabelEndpoint: "d1"}}}
+	d.networks[typed]["Containers"] = map[string]any{"ep-d1": map[string]string{"EndpointID": "d1"}}
+	d.mu.Unlock()
+	h.mu.Unlock()
+	d.events <- "create" // of another, while this one has an endpoint and is not in it
+	d.events <- "create"
+	h.mu.Lock()
+	d.mu.Lock()
+	d.networks[typed]["Containers"] = map[string]any{"c1": map[string]string{"EndpointID": "d1"}}
+	d.containers["c1"] = map[string]any{"Name": "web", "Is": "created", "Labels": map[string]string{LabelService: "store"}}
+	d.mu.Unlock()
+	h.mu.Unlock()
+	d.events <- "connect"
+	eventually(t, h, d, "the container's name", func() bool { return h.own[0].Name == "web" && h.own[0].Service == "store" })
+	d.mu.Lock()
+	if slices.Contains(d.inspected, "id-blue") {
+		t.Error("the container was looked for in another network than its own")
+	}
+	d.containers["c1"]["Is"] = "running"
+	d.containers["c1"]["At"] = map[string]any{"Networks": map[string]any{"app": map[string]any{"EndpointID": "d1", "Aliases": []string{"shop"}, "DNSNames": []string{"web", "shop", "webhost"}}}}
+	d.mu.Unlock()
+	d.events <- "start"
+	eventually(t, h, d, "its alias", func() bool { return slices.Equal(h.own[0].Aliases, []string{"shop", "webhost"}) })
+
+	// Docker has forgotten the endpoint while nobody listened.
+	h.mu.Lock()
+	d.mu.Lock()
+	h.own[0].State = overlay.EndpointLost
+	delete(d.networks[typed], "Containers")
+	d.mu.Unlock()
+	h.mu.Unlock()
+	d.events <- "die"
+	eventually(t, h, d, "the end of the workload", func() bool { return len(h.own) == 0 })
+
+	end()
+	h.mu.Lock()
+	delete(h.cluster, blue)
+	h.mu.Unlock()
+	end = d.serve(t, socket)
+	eventually(t, h, d, "the end of a network while there was no engine", func() bool { return d.networks["id-blue"] == nil })
+	d.mu.Lock()
+	d.refuse = "no plugin"
+	d.mu.Unlock()
+	h.mu.Lock()
+	h.cluster[blue] = of4(blue, "azure", "10.1.0.0/24")
+	h.mu.Unlock()
+	f.Wake()
+	eventually(t, h, d, "a problem", func() bool {
+		return strings.Contains(strings.Join(f.Problems(), ""), "network azure can't be used by containers of this host: the container engine says: no plugin")
+	})
+	d.mu.Lock()
+	d.refuse = ""
+	d.mu.Unlock()
+	d.events <- "any"
+	eventually(t, h, d, "the end of the problem", func() bool { return d.networks["id-azure"] != nil && len(f.Problems()) == 0 })
+}
+
+// What the engine was to start, and could not without heddle, starts when heddle is back, and nothing else does.
+func TestFollowRevives(t *testing.T) {
+	const gone = `legacy plugin: Post "http://%2Frun%2Fdocker%2Fplugins%2Fheddle.sock/Plugin.Activate": connection refused`
+	in := map[string]any{"Networks": map[string]any{"blue": map[string]string{"NetworkID": "id-blue"}}}
+	d := &daemon{api: "1.41", events: make(chan string), containers: map[string]map[string]any{
+		"c1": {"Name": "c1", "Is": "exited", "In": in, "Error": gone, "Restart": "always"},
+		"c2": {"Name": "c2", "Is": "exited", "In": in, "Error": `plugin "heddle" not found`, "Restart": "unless-stopped"},
+		"c3": {"Name": "c3", "Is": "exited", "In": in, "Error": gone, "Restart": "no"},
+		"c4": {"Name": "c4", "Is": "created", "In": in, "Error": gone, "Restart": "always"}, // has never run
+		"c5": {"Name": "c5", "Is": "exited", "In": in, "Error": "no such file", "Restart": "always"},
+		"c6": {"Name": "c6", "Is": "exited", "In": in, "Restart": "always"}, // was stopped
+	}}
+	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: of4(blue, "blue", "10.1.0.0/24")}}
+	h.own = []overlay.Endpoint{
+		{ID: "e1", Name: "c1", Labels: map[string]string{docker.LabelEndpoint: "d1"}},
+		{ID: "e6", Name: "c6", Labels: map[string]string{docker.LabelEndpoint: "d6"}},
+	}
+	d.networks = map[string]map[string]any{"id-blue": {"Id": "id-blue", "Name": "blue", "Driver": Driver, "Options": map[string]any{docker.OptionID: blue}}}
+	socket := filepath.Join(t.TempDir(), "docker.sock")
+	defer d.serve(t, socket)()
+	f := NewFollower(socket, h, h, slog.New(slog.DiscardHandler))
+	defer f.Close()
+	f.revive(t.Context())
+	var run []string
+	for id, c := range d.containers {
+		if c["Is"] == "running" {
+			run = append(run, id)
+		}
+	}
+	if slices.Sort(run); !slices.Equal(run, []string{"c1", "c2"}) || !slices.Equal(h.detached, []string{"c1"}) {
+		t.Errorf("it starts %v, and %v is released before", run, h.detached)
+	}
+}
+
+// What was attached by hand follows its container, for as long as there is one.
+func TestFollowContainers(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "podman.sock")
+	d := &daemon{api: "1.40", podman: true, containers: map[string]map[string]any{"c1": {"Name": "web", "Is": "running", "Pid": 7}}, events: make(chan string)}
+	h := &heddle{own: []overlay.Endpoint{
+		{ID: "e1", Name: "web", Container: overlay.ContainerRef{Engine: socket, ID: "c1"}},
+		{ID: "e2", Name: "other", Container: overlay.ContainerRef{Engine: "/another", ID: "c2"}},
+	}}
+	defer d.serve(t, socket)()
+	follow(t, socket, h)
+	eventually(t, h, d, "the container's process", func() bool { return h.returned == 7 })
+	d.mu.Lock()
+	d.containers["c1"]["Pid"] = 8
+	d.mu.Unlock()
+	d.events <- "start"
+	eventually(t, h, d, "its next process", func() bool { return h.returned == 8 })
+	d.mu.Lock()
+	delete(d.containers, "c1")
+	d.mu.Unlock()
+	d.events <- "destroy"
+	eventually(t, h, d, "its end", func() bool { return slices.Equal(h.detached, []string{"web"}) && len(h.own) == 1 })
+}
+
+func TestNoEngine(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "other.sock")
+	l, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprintln(w, "hello") })}
+	done := make(chan struct{})
+	go func() { defer close(done); _ = srv.Serve(l) }()
+	defer func() { _ = srv.Close(); <-done }()
+	h := &heddle{}
+	f := follow(t, socket, h)
+	eventually(t, h, &daemon{}, "a problem", func() bool { return strings.Contains(strings.Join(f.Problems(), ""), "is no container engine") })
+}
+
+func TestOldEngine(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "docker.sock")
+	d := &daemon{api: "1.40", events: make(chan string)}
+	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: of4(blue, "blue", "10.1.0.0/24")}}
+	defer d.serve(t, socket)()
+	f := follow(t, socket, h)
+	eventually(t, h, d, "a problem", func() bool { return strings.Contains(strings.Join(f.Problems(), ""), "too old") })
+}

@@ -1,0 +1,176 @@
+package containerengine
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+)
+
+// restoreDelay is how long a network that was removed from the engine, and that stays in the
+// cluster, is left out. Compose changes a network by removing it and creating it again at once.
+const restoreDelay = 50 * time.Millisecond
+
+// mirror is what the follower remembers of a network that its engine has or had.
+type mirror struct {
+	ids     []string  // its IDs in the engine, which stopped containers may still refer to
+	seen    time.Time // when the engine last listed it
+	missing time.Time // since when the engine has not had it, or zero
+}
+
+func (f *Follower) list(ctx context.Context) ([]Network, []Container, error) {
+	containers, err := f.Containers(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	engine, err := f.Client.Networks(ctx)
+	return engine, containers, err
+}
+
+// shown brings the engine's networks in line with the cluster's, including IPv6-only ones if six
+// is set.
+func (f *Follower) shown(ctx context.Context, six bool, problem func(error)) {
+	call, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	engine, containers, err := f.list(call)
+	if err != nil {
+		problem(err)
+		return
+	}
+	cluster := maps.Collect(f.networks.Networks())
+	defer f.setPass(&pass{cluster, make(chan struct{})})
+	steps := Decide(cluster, engine, containers, six)
+	if len(steps.Gone) > 0 { // this node may not have heard yet of what its engine has made
+		known, err := f.networks.AskNetworks(call)
+		if err != nil {
+			f.log.Debug("no manager says whether networks are gone that the engine has", "err", err)
+		}
+		steps.Gone = slices.DeleteFunc(steps.Gone, func(e Network) bool {
+			_, there := of(e, known)
+			return there || err != nil
+		})
+	}
+	for _, p := range steps.Problems {
+		problem(errors.New(p))
+	}
+	for _, c := range steps.Conflicts {
+		problem(c)
+	}
+	for _, id := range slices.Sorted(maps.Keys(steps.Name)) {
+		problem(f.name(call, cluster[id], steps.Name[id]))
+	}
+	f.remember(cluster, steps.Has)
+	for _, c := range steps.Duplicates {
+		problem(f.replace(ctx, c))
+	}
+	for _, n := range steps.Create {
+		if renamed := len(steps.Has[n.ID]) > 0; renamed || f.isDue(n) {
+			problem(f.create(ctx, n))
+		}
+	}
+	for _, n := range slices.Concat(steps.Gone, steps.Old) {
+		if err := f.remove(ctx, n); err != nil {
+			problem(fmt.Errorf(
+				"network %s is no more, but this host's container engine keeps it: %w", n.Name, err,
+			))
+		}
+	}
+}
+
+// remember notes the engine's ID of each network, and forgets networks that no longer exist.
+func (f *Follower) remember(cluster map[overlay.NetworkID]overlay.Network, has map[overlay.NetworkID][]string) {
+	maps.DeleteFunc(f.mirrors, func(id overlay.NetworkID, _ mirror) bool {
+		_, exists := cluster[id]
+		return !exists
+	})
+	for id, ids := range has {
+		f.mirrors[id] = mirror{ids: ids, seen: time.Now()}
+	}
+}
+
+// isDue reports whether a network that the engine lacks is to be created now. One that was just
+// removed from the engine may be about to leave the cluster too.
+func (f *Follower) isDue(n overlay.Network) bool {
+	m, had := f.mirrors[n.ID]
+	if !had {
+		return true
+	}
+	if m.missing.IsZero() {
+		m.missing = time.Now()
+		f.mirrors[n.ID] = m
+	}
+	left := settleTime - time.Since(m.missing)
+	self, _ := f.networks.Self()
+	stays := n.Labels[docker.LabelNetwork] == "" || len(docker.OtherUsers(n.Labels, self)) > 0
+	// The engine stops listing a network before its removal has finished.
+	if at := f.destroyed.Load(); stays && at != nil && at.After(m.seen) {
+		left = min(left, restoreDelay-time.Since(*at))
+	}
+	if left > 0 {
+		time.AfterFunc(left, f.shows.news.Send)
+	}
+	return left <= 0
+}
+
+// create creates a network in the engine. If the engine had it before, the stopped containers that
+// were connected to it are connected again: Docker looks their networks up by ID.
+func (f *Follower) create(ctx context.Context, n overlay.Network) error {
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	id, err := f.CreateNetwork(ctx, n)
+	if err != nil {
+		return fmt.Errorf("network %s can't be used by containers of this host: %w", n.Name, err)
+	}
+	f.log.Info("containers of this host can use a network", "network", n.Name)
+	old := f.mirrors[n.ID].ids
+	f.mirrors[n.ID] = mirror{ids: []string{id}, seen: time.Now()}
+	if len(old) == 0 {
+		return nil
+	}
+	containers, err := f.Containers(ctx)
+	for _, c := range containers {
+		if !c.Running && slices.ContainsFunc(c.Places, func(p Place) bool {
+			return p.Network == n.Name && slices.Contains(old, p.NetworkID)
+		}) {
+			err = errors.Join(err, f.Reconnect(ctx, c.ID, n.Name))
+		}
+	}
+	if err != nil {
+		f.log.Warn("cannot reconnect stopped containers to a restored network; use `docker network connect`", "network", n.Name, "err", err)
+	}
+	return nil
+}
+
+// replace puts an existing network in the place of its duplicate, and gives it the duplicate's labels.
+func (f *Follower) replace(ctx context.Context, c Conflict) error {
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	n := c.Existing
+	f.log.Info("a network with this name and these settings already exists; using it", "network", n.Name)
+	if u, changed := relabel(n, c.Engine); changed {
+		var err error
+		if n.Labels, err = f.networks.UpdateNetwork(ctx, n.ID, u); err != nil {
+			return fmt.Errorf("cannot update the labels of network %s: %w", n.Name, err)
+		}
+	}
+	if err := f.RemoveNetwork(ctx, c.Engine.ID); err != nil {
+		return fmt.Errorf("cannot replace this host's duplicate of network %s: %w", n.Name, err)
+	}
+	f.mirrors[n.ID] = mirror{ids: append(f.mirrors[n.ID].ids, c.Engine.ID)}
+	return f.create(ctx, n)
+}
+
+func (f *Follower) remove(ctx context.Context, n Network) error {
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	err := f.RemoveNetwork(ctx, n.ID)
+	if err == nil {
+		f.log.Info("a network is gone from the container engine, too", "network", n.Name)
+	}
+	return err
+}

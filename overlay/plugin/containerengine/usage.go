@@ -1,0 +1,65 @@
+package containerengine
+
+import (
+	"context"
+	"maps"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin/docker"
+)
+
+// maxUsers bounds the usage labels of a network. One is enough to keep it, and further hosts add
+// theirs when there is room.
+const maxUsers = 8
+
+// usageUpdates returns the label changes that record which networks this host needs: those that
+// were created in its engine, and those that its containers, running or not, are connected to.
+// Only networks created through Docker are labelled, since Docker cannot remove the others.
+func usageUpdates(
+	cluster map[overlay.NetworkID]overlay.Network, engine []Network, containers []Container,
+	self overlay.NodeID, name string,
+) map[overlay.NetworkID]overlay.NetworkUpdate {
+	needed := map[overlay.NetworkID]bool{}
+	for _, e := range engine {
+		if id, ok := of(e, cluster); ok && (cluster[id].Labels[docker.LabelNetwork] == e.ID || holds(containers, e)) {
+			needed[id] = true
+		}
+	}
+	key, updates := docker.UsageLabel(self), map[overlay.NetworkID]overlay.NetworkUpdate{}
+	for id, n := range cluster {
+		if n.Labels[docker.LabelNetwork] == "" || n.Scope() != overlay.ScopeCluster || isUnnamed(n) {
+			continue
+		}
+		switch _, recorded := n.Labels[key]; {
+		case recorded && !needed[id]:
+			updates[id] = overlay.NetworkUpdate{DropLabels: []string{key}}
+		case !recorded && needed[id] && len(docker.OtherUsers(n.Labels, self)) < maxUsers:
+			updates[id] = overlay.NetworkUpdate{Labels: map[string]string{key: name}}
+		}
+	}
+	return updates
+}
+
+// recordUsage applies usageUpdates. Failures are only logged: they are expected while no manager
+// is reachable, and the next pass tries again.
+func (f *Follower) recordUsage(ctx context.Context, _ func(error)) {
+	self, name := f.networks.Self()
+	cluster := maps.Collect(f.networks.Networks())
+	maps.DeleteFunc(cluster, func(_ overlay.NetworkID, n overlay.Network) bool {
+		return n.Labels[docker.LabelNetwork] == ""
+	})
+	if self == "" || len(cluster) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTime)
+	defer cancel()
+	engine, containers, err := f.list(ctx)
+	if err != nil {
+		return // shown reports it
+	}
+	for id, u := range usageUpdates(cluster, engine, containers, self, name) {
+		if _, err := f.networks.UpdateNetwork(ctx, id, u); err != nil {
+			f.log.Debug("cannot record this host's use of a network", "network", cluster[id].Name, "err", err)
+		}
+	}
+}

@@ -1,0 +1,567 @@
+package docker
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/http/httptest"
+	"net/netip"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/ipam"
+)
+
+// node is a cluster in memory, and the disk of its one node.
+type node struct {
+	networks map[overlay.NetworkID]overlay.Network
+	used     map[netip.Addr]bool
+	attached map[overlay.EndpointID]overlay.Endpoint
+	held     map[netip.AddrPort]bool
+	state    State
+	down     error // what managers answer
+	dies     error // before it hears that a network was made
+	last     int   // number that was given to something
+	said     []string
+}
+
+func newNode() *node {
+	return &node{networks: map[overlay.NetworkID]overlay.Network{}, used: map[netip.Addr]bool{}, attached: map[overlay.EndpointID]overlay.Endpoint{}}
+}
+
+func (n *node) Network(id overlay.NetworkID) (overlay.Network, bool) {
+	def, known := n.networks[id]
+	return def, known
+}
+
+func (n *node) AskNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error) {
+	return n.networks, n.down
+}
+
+func (n *node) CreateNetwork(_ context.Context, s overlay.NetworkSpec) (overlay.NetworkID, error) {
+	if n.down != nil {
+		return "", n.down
+	}
+	id := overlay.NetworkID(fmt.Sprintf("%032x", len(n.networks)+1))
+	n.networks[id] = overlay.Network{ID: id, NetworkSpec: s}
+	b, _ := json.Marshal(s)
+	n.said = append(n.said, "create "+string(b))
+	return id, n.dies
+}
+
+func (n *node) RemoveNetwork(_ context.Context, id overlay.NetworkID) error {
+	if n.down != nil {
+		return n.down
+	}
+	delete(n.networks, id)
+	n.said = append(n.said, "remove "+string(id))
+	return nil
+}
+
+func (n *node) UpdateNetwork(_ context.Context, id overlay.NetworkID, u overlay.NetworkUpdate) (_ map[string]string, err error) {
+	if n.down != nil {
+		return nil, n.down
+	}
+	def := n.networks[id]
+	def.Labels, err = overlay.Relabelled(def.Labels, u.DropLabels, u.Labels)
+	n.networks[id] = def
+	return def.Labels, err
+}
+
+func (n *node) HoldPorts(ports map[netip.AddrPort]bool) { n.held = ports }
+
+func (n *node) Self() (overlay.NodeID, string) { return "self", "n1" }
+func (n *node) Removed(id overlay.NodeID) bool { return id == "removed" }
+
+func (n *node) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
+	pool := []netip.Prefix{netip.MustParsePrefix("10.64.0.0/11"), netip.MustParsePrefix("fd00:64::/48")}
+	if bits == 0 {
+		bits = map[bool]int{true: 24, false: 64}[v4]
+	}
+	p, _ := ipam.NextSubnet(pool, v4, bits, &ipam.Set{}, beside)
+	return p, nil
+}
+
+func (n *node) Reserve(_ context.Context, id overlay.NetworkID, v4 bool, asked netip.Addr) (netip.Addr, error) {
+	for _, s := range n.networks[id].Subnets {
+		if s.Prefix.Addr().Is4() != v4 {
+			continue
+		}
+		if asked.IsValid() {
+			if n.used[asked] {
+				return asked, overlay.Errorf(overlay.Exists, "%s is in use", asked)
+			}
+			n.used[asked] = true
+			return asked, nil
+		}
+		for a := s.Prefix.Addr().Next(); ; a = a.Next() {
+			if !n.used[a] && a != s.Gateway {
+				n.used[a] = true
+				return a, nil
+			}
+		}
+	}
+	return asked, overlay.Errorf(overlay.NotFound, "no such subnet")
+}
+
+func (n *node) Return(_ context.Context, _ overlay.NetworkID, a netip.Addr) error {
+	delete(n.used, a)
+	return nil
+}
+
+func (n *node) Attach(_ context.Context, r overlay.AttachRequest) (overlay.AttachReply, error) {
+	n.last++
+	id := overlay.EndpointID(fmt.Sprintf("%032x", n.last))
+	n.said = append(n.said, fmt.Sprintf("attach %s to %s at %s %s, %s in %s", r.Name, r.Network, r.IP, r.IP6, r.Labels, r.Sandbox))
+	e := overlay.Endpoint{ID: id, Name: r.Name, NetworkID: overlay.NetworkID(r.Network), Labels: r.Labels, Interface: "heddle-" + r.Name[7:], Namespace: r.Sandbox, Allow: r.Allow}
+	for ip, to := range map[netip.Addr]*netip.Prefix{r.IP: &e.IPv4, r.IP6: &e.IPv6} {
+		if ip.IsValid() {
+			*to = netip.PrefixFrom(ip, ip.BitLen())
+		}
+	}
+	n.attached[id] = e
+	return overlay.AttachReply{Endpoint: e}, nil
+}
+
+func (n *node) Detach(_ context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
+	n.said = append(n.said, "detach "+r.Name)
+	maps.DeleteFunc(n.attached, func(_ overlay.EndpointID, e overlay.Endpoint) bool { return e.Name == r.Name })
+	return overlay.DetachReply{}, nil
+}
+
+func (n *node) Publish(_ context.Context, id overlay.EndpointID, ports []overlay.Publish) error {
+	e := n.attached[id]
+	e.Publish = ports
+	n.attached[id] = e
+	n.said = append(n.said, fmt.Sprintf("publish %s at %s", ports, e.Name))
+	return nil
+}
+
+func (n *node) Endpoints(context.Context) ([]overlay.Endpoint, error) {
+	return slices.Collect(maps.Values(n.attached)), nil
+}
+
+func (n *node) SaveDocker(s State) error   { n.state = s; return nil }
+func (n *node) LoadDocker() (State, error) { return n.state, nil }
+
+// ask sends a request as the engine does, and returns the answer.
+func ask(t testing.TB, d *Driver, method, body string) (int, string) {
+	t.Helper()
+	w := httptest.NewRecorder()
+	d.Handler().ServeHTTP(w, httptest.NewRequest("POST", "/"+method, strings.NewReader(body)))
+	return w.Code, strings.TrimSpace(w.Body.String())
+}
+
+func driver(t testing.TB, n *node) *Driver {
+	t.Helper()
+	d, err := New(n, n, slog.New(slog.DiscardHandler))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+var random = regexp.MustCompile(`[0-9a-f]{16}/|[0-9a-f:]{17}"`) // pools and MACs
+
+// What Docker 20.10.24 sends while networks and containers come and go, was recorded. Its pools are
+// called "p/SUBNET" there.
+func TestConversation(t *testing.T) {
+	requests, err := os.ReadFile("testdata/requests.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	n := newNode()
+	d := driver(t, n)
+	pools := map[string]string{}
+	var out bytes.Buffer
+	for line := range strings.Lines(string(requests)) {
+		method, body, _ := strings.Cut(strings.TrimSpace(line), " ")
+		for recorded, pool := range pools {
+			body = strings.ReplaceAll(body, recorded, pool)
+		}
+		code, answer := ask(t, d, method, body)
+		if method == "IpamDriver.RequestPool" {
+			var p poolReply
+			if err := json.Unmarshal([]byte(answer), &p); err != nil {
+				t.Fatal(err)
+			}
+			pools["p/"+p.Pool] = p.PoolID
+		}
+		for _, s := range n.said {
+			fmt.Fprintf(&out, "\t%s\n", s)
+		}
+		n.said = n.said[:0]
+		fmt.Fprintf(&out, "%s: %d %s\n", method, code, random.ReplaceAllString(answer, "RANDOM"))
+	}
+	const file = "testdata/answers.txt"
+	if os.Getenv("UPDATE") != "" {
+		if err := os.WriteFile(file, out.Bytes(), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	want, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if d := cmp.Diff(string(want), out.String()); d != "" {
+		t.Errorf("the answers differ from %s (UPDATE=1 rewrites it):\n%s", file, d)
+	}
+}
+
+const (
+	net1 = "b36ba0131096f3450e67743a5d52e5d1bff987ca8ed6565732eb4e744abd0da8"
+	ep1  = "4413cef49c526e64842e35eb81782dab72d10b76d63239334fe2a2aa8d2e0fe9"
+)
+
+// known is a driver with one network that is known to the engine as net1.
+func known(t testing.TB) (*node, *Driver) {
+	n := newNode()
+	s := overlay.Subnet{Prefix: netip.MustParsePrefix("10.9.0.0/24"), Gateway: netip.MustParseAddr("10.9.0.1"), Aux: map[string]netip.Addr{"x": netip.MustParseAddr("10.9.0.5")}}
+	n.networks["a1"] = overlay.Network{ID: "a1", NetworkSpec: overlay.NetworkSpec{Name: "app", Driver: overlay.DriverOverlay, Labels: map[string]string{LabelNetwork: net1}, Subnets: []overlay.Subnet{s}}}
+	d := driver(t, n)
+	if code, said := ask(t, d, "NetworkDriver.CreateNetwork", `{"NetworkID":"`+net1+`","Options":{"com.docker.network.generic":{"heddle.id":"a1"}},"IPv4Data":[{"AddressSpace":"heddle","Pool":"10.9.0.0/24"}]}`); code != 200 {
+		t.Fatal(said)
+	}
+	return n, d
+}
+
+func TestRefusals(t *testing.T) {
+	for _, tc := range []struct{ method, body, says string }{
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","Options":{"com.docker.network.generic":{"heddle.id":"a1"}},"IPv4Data":[{"AddressSpace":"LocalDefault","Pool":"172.17.0.0/16"}]}`, "add --ipam-driver heddle"},
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","Options":{"com.docker.network.generic":{"heddle.id":"b2"}}}`, `"b2" is not known`},
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","IPv4Data":[{"AddressSpace":"heddle","Pool":"10.1.0.0/24"}]}`, "create the network again"},
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","Options":{"com.docker.network.generic":{"driver":"host"}}}`, "use one of these"},
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":"../x"}`, "no ID"},
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":`, "not what Docker's engine sends"},
+		{"NetworkDriver.CreateNetwork", `{} {}`, "more follows"},
+		{"NetworkDriver.CreateNetwork", `[1]`, "not what Docker's engine sends"},
+		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"3897befe2464","EndpointID":"` + ep1 + `"}`, "not known to heddle"},
+		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"x"}`, "no ID"},
+		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"}`, "no address"},
+		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `","Interface":{"Address":"10.9.0.2"}}`, "no address with"},
+		{"NetworkDriver.Join", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `","SandboxKey":"/x"}`, "start the container again"},
+		{"NetworkDriver.ProgramExternalConnectivity", `{"EndpointID":"` + ep1 + `"}`, "start the container again"},
+		{"NetworkDriver.ProgramExternalConnectivity", `{"EndpointID":"` + ep1 + `","Options":{"com.docker.network.portmap":[{"Proto":33,"Port":80}]}}`, "tcp, udp and sctp"},
+		{"NetworkDriver.ProgramExternalConnectivity", `{"EndpointID":"` + ep1 + `","Options":{"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8000,"HostPortEnd":8010}]}}`, "from 8000-8010"},
+		{"IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24","Options":{"heddle.id":"b2"}}`, `"b2" is not known`},
+		{"IpamDriver.RequestPool", `{"Pool":"10.8.0.0/24","Options":{"heddle.id":"a1"}}`, "no subnet 10.8.0.0/24"},
+		{"IpamDriver.RequestPool", `{"Pool":"0.0.0.0/31"}`, "use /8 to /30"},
+		{"IpamDriver.RequestPool", `{"Pool":"0.0.0.0/0"}`, "needs a prefix length"},
+		{"IpamDriver.RequestPool", `{"Pool":"ten"}`, "no subnet; write it as"},
+		{"IpamDriver.RequestPool", `{"Pool":"10.8.0.0/31"}`, "use /8 to /30"},
+		{"IpamDriver.RequestAddress", `{"PoolID":"x"}`, "not heddle's"},
+		{"IpamDriver.RequestAddress", `{"PoolID":"b2/10.9.0.0/24"}`, "make it again with -d heddle"},
+		{"IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.8.0.1"}`, "not in subnet"},
+		{"IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.9","Options":{"RequestAddressType":"com.docker.network.gateway"}}`, "is 10.9.0.1, not"},
+	} {
+		n, d := known(t)
+		code, said := ask(t, d, tc.method, tc.body)
+		var e struct{ Err string }
+		if err := json.Unmarshal([]byte(said), &e); code == 200 || err != nil || !strings.Contains(e.Err, tc.says) || strings.Contains(e.Err, "\n") {
+			t.Errorf("%s %s: %d %s; want an error that says %q", tc.method, tc.body, code, said, tc.says)
+		}
+		if len(n.attached)+len(n.used) > 0 || len(n.networks) != 1 {
+			t.Errorf("%s %s left something half-made", tc.method, tc.body)
+		}
+	}
+}
+
+// What is gone already may be taken away again: the engine repeats what had no answer.
+func TestRepeatedAndUnknown(t *testing.T) {
+	n, d := known(t)
+	for _, r := range []struct{ method, body string }{
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":"` + net1 + `"}`},
+		{"NetworkDriver.Leave", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"}`},
+		{"NetworkDriver.DeleteEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"}`},
+		{"NetworkDriver.RevokeExternalConnectivity", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"}`},
+		{"NetworkDriver.DeleteNetwork", `{"NetworkID":"3897befe2464"}`},
+		{"IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.8"}`},
+		{"IpamDriver.ReleasePool", `{"PoolID":"nobody's"}`},
+	} {
+		for range 2 {
+			if code, said := ask(t, d, r.method, r.body); code != 200 {
+				t.Errorf("%s %s: %s", r.method, r.body, said)
+			}
+		}
+	}
+	if len(n.networks) != 1 {
+		t.Error("a network was removed")
+	}
+}
+
+// When a call breaks off, the engine makes it again with an empty body. That asks for nothing, least of all for
+// whatever heddle would choose.
+func TestACallThatBrokeOff(t *testing.T) {
+	for _, method := range []string{
+		"NetworkDriver.CreateNetwork", "NetworkDriver.DeleteNetwork", "NetworkDriver.CreateEndpoint", "NetworkDriver.DeleteEndpoint",
+		"NetworkDriver.Join", "NetworkDriver.Leave", "NetworkDriver.ProgramExternalConnectivity", "NetworkDriver.RevokeExternalConnectivity",
+		"IpamDriver.RequestPool", "IpamDriver.ReleasePool", "IpamDriver.RequestAddress", "IpamDriver.ReleaseAddress",
+	} {
+		_, d := known(t)
+		for _, body := range []string{"", "\n"} {
+			if code, said := ask(t, d, method, body); code == 200 || !strings.Contains(said, "give the command again") {
+				t.Errorf("%s %q: %d %s", method, body, code, said)
+			}
+		}
+		if len(d.pools) > 0 {
+			t.Errorf("%s: there is a pool that nobody asked for", method)
+		}
+	}
+}
+
+// With no manager, and after a restart, the engine gets what it needs at its start, and containers go.
+func TestWithoutManagers(t *testing.T) {
+	n, _ := known(t)
+	n.down = overlay.Errorf(overlay.Unavailable, "no manager answers")
+	d := driver(t, n)
+	for _, r := range []struct{ method, body string }{
+		{"Plugin.Activate", ""},
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":"` + net1 + `"}`},
+		{"IpamDriver.RequestPool", `{"Options":{"heddle.id":"a1"}}`},
+		{"IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Options":{"RequestAddressType":"com.docker.network.gateway"}}`},
+		{"IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.5"}`},
+		{"IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`},
+		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `","Interface":{"Address":"10.9.0.2/24"}}`},
+		{"NetworkDriver.Join", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `","SandboxKey":"/run/docker/netns/x"}`},
+		{"NetworkDriver.DeleteEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"}`},
+	} {
+		if code, said := ask(t, d, r.method, r.body); code != 200 {
+			t.Errorf("%s %s: %s", r.method, r.body, said)
+		}
+	}
+	if len(n.attached) > 0 {
+		t.Error("the endpoint stays")
+	}
+	if code, said := ask(t, d, "NetworkDriver.DeleteNetwork", `{"NetworkID":"`+net1+`"}`); code == 200 || !strings.Contains(said, "no manager") {
+		t.Errorf("the network was removed without a manager: %s", said)
+	}
+}
+
+// When the daemon dies before it has answered that a network is made, the engine's next request goes on with that
+// network. Without one it is removed.
+func TestDeathAmidACreation(t *testing.T) {
+	const request = `{"NetworkID":"` + net1 + `","IPv4Data":[{"AddressSpace":"heddle","Pool":"10.9.0.0/24"}]}`
+	for _, again := range []bool{true, false} {
+		n := newNode()
+		d := driver(t, n)
+		var p poolReply
+		_, said := ask(t, d, "IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24"}`)
+		if err := json.Unmarshal([]byte(said), &p); err != nil {
+			t.Fatal(err)
+		}
+		_, _ = ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"`+p.PoolID+`","Options":{"RequestAddressType":"com.docker.network.gateway"}}`)
+		n.dies = overlay.Errorf(overlay.Unavailable, "killed")
+		if code, said := ask(t, d, "NetworkDriver.CreateNetwork", request); code == 200 || len(n.networks) != 1 {
+			t.Fatal(said, n.networks)
+		}
+		d = driver(t, n)
+		if again {
+			if code, said := ask(t, d, "NetworkDriver.CreateNetwork", request); code != 200 {
+				t.Error(said)
+			}
+			if code, said := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"`+p.PoolID+`"}`); code != 200 {
+				t.Error(said)
+			}
+		}
+		d.removeForsaken(t.Context())
+		if len(n.networks) != 1 {
+			t.Error("it was removed at once")
+		}
+		for docker, m := range d.state.Making {
+			d.state.Making[docker] = Making{m.Since.Add(-forsaken), m.Pools}
+		}
+		d.removeForsaken(t.Context())
+		if want := map[bool]int{true: 1}[again]; len(n.networks) != want || len(d.state.Making) > 0 {
+			t.Errorf("asked again: %t: there are %v, and in the making %v", again, n.networks, d.state.Making)
+		}
+	}
+}
+
+// On a segment that is there heddle makes up no subnet. A container without a MAC of its own is given none,
+// and one behind the host a way out that needs no router.
+func TestOnASegment(t *testing.T) {
+	for _, tc := range []struct{ driver, mode, subnet, refused, mac, way string }{
+		{"macvlan", "", "", "add --subnet and --gateway", "", ""},
+		{"macvlan", "", "10.9.0.0/24", "", `"MacAddress"`, `"Gateway":"10.9.0.1"`},
+		{"ipvlan", "", "10.9.0.0/24", "", `{}`, `"Gateway":"10.9.0.1"`},
+		{"ipvlan", "l3", "", "", `{}`, `"StaticRoutes":[{"Destination":"0.0.0.0/0","RouteType":1,`},
+	} {
+		d := driver(t, newNode())
+		must := func(method, body, says string) (answer string) {
+			t.Helper()
+			if _, answer = ask(t, d, method, body); !strings.Contains(answer, says) {
+				t.Errorf("%+v: %s: %s; want %s", tc, method, answer, says)
+			}
+			return answer
+		}
+		var p poolReply
+		if err := json.Unmarshal([]byte(must("IpamDriver.RequestPool", `{"Pool":"`+tc.subnet+`"}`, "PoolID")), &p); err != nil {
+			t.Fatal(err)
+		}
+		must("IpamDriver.RequestAddress", `{"PoolID":"`+p.PoolID+`","Options":{"RequestAddressType":"com.docker.network.gateway"}}`, "Address")
+		options := `{"driver":"` + tc.driver + `","parent":"eth0"}`
+		if tc.mode != "" {
+			options = strings.Replace(options, "{", `{"ipvlan_mode":"`+tc.mode+`",`, 1)
+		}
+		must("NetworkDriver.CreateNetwork", `{"NetworkID":"`+net1+`","Options":{"com.docker.network.generic":`+options+`},"IPv4Data":[{"AddressSpace":"heddle","Pool":"`+p.Pool+`"}]}`, tc.refused)
+		if tc.refused != "" {
+			continue
+		}
+		at := strings.Replace(p.Pool, ".0/", ".7/", 1)
+		must("NetworkDriver.CreateEndpoint", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","Interface":{"Address":"`+at+`"}}`, tc.mac)
+		must("NetworkDriver.Join", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","SandboxKey":"/x"}`, tc.way)
+	}
+}
+
+// What --driver-opt allows a container is asked of heddle with its place in the network.
+func TestAllowances(t *testing.T) {
+	n := newNode()
+	d := driver(t, n)
+	var p poolReply
+	_, answer := ask(t, d, "IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24"}`)
+	if err := json.Unmarshal([]byte(answer), &p); err != nil {
+		t.Fatal(err)
+	}
+	ask(t, d, "NetworkDriver.CreateNetwork", `{"NetworkID":"`+net1+`","IPv4Data":[{"AddressSpace":"heddle","Pool":"`+p.Pool+`"}]}`)
+	create := func(options string) string {
+		_, answer := ask(t, d, "NetworkDriver.CreateEndpoint", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","Interface":{"Address":"10.9.0.2/24"},"Options":`+options+`}`)
+		return answer
+	}
+	if got := create(`{"allow-source":"192.168.50"}`); !strings.Contains(got, `allow-source \"192.168.50\" is no subnet`) {
+		t.Errorf("half a subnet: %s", got)
+	}
+	create(`{"allow-address":"10.9.0.50 10.9.0.51","allow-source":"192.168.50.0/24"}`)
+	ask(t, d, "NetworkDriver.Join", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","SandboxKey":"/x"}`)
+	for _, e := range n.attached {
+		if fmt.Sprint(e.Allow) == "{[10.9.0.50 10.9.0.51] [192.168.50.0/24]}" {
+			return
+		}
+	}
+	t.Errorf("attached are %+v", n.attached)
+}
+
+// The engine does not say for which container it asks. One that is started again has its address again.
+func TestAnAddressComesBack(t *testing.T) {
+	after := func(pause time.Duration) string {
+		_, d := known(t)
+		_, _ = ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
+		_, _ = ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
+		_, _ = ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.2"}`)
+		_, _ = ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.3"}`)
+		for i := range d.returned {
+			d.returned[i].At = d.returned[i].At.Add(-pause)
+		}
+		_, said := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
+		return said
+	}
+	for _, pause := range []time.Duration{0, 30 * time.Second} { // of a restart, and of a host that boots
+		if said := after(pause); !strings.Contains(said, "10.9.0.3/24") {
+			t.Errorf("%s later: %s", pause, said)
+		}
+	}
+	if said := after(backTime + time.Second); !strings.Contains(said, "10.9.0.2/24") {
+		t.Errorf("long after: %s", said)
+	}
+}
+
+// What the engine could not return, since heddle was away, is for the container's next start all the same.
+func TestAnAddressComesBackUnasked(t *testing.T) {
+	n, d := known(t)
+	at := netip.MustParsePrefix("10.9.0.7/24")
+	e := overlay.Endpoint{ID: "e1", Name: "web", NetworkID: "a1", IPv4: at, Labels: map[string]string{LabelEndpoint: ep1}}
+	n.attached[e.ID] = e
+	if err := d.Release(t.Context(), e); err != nil || len(n.attached) > 0 {
+		t.Fatalf("%v, and %v is attached", err, n.attached)
+	}
+	if _, said := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(said, at.String()) {
+		t.Errorf("the next has %s", said)
+	}
+}
+
+// A host that is switched off stops its containers, and starts them when it is on again.
+func TestAnAddressOutlivesTheNode(t *testing.T) {
+	n, d := known(t)
+	for _, step := range [][2]string{{"RequestAddress", ""}, {"RequestAddress", ""}, {"ReleaseAddress", "10.9.0.3"}} {
+		if code, said := ask(t, d, "IpamDriver."+step[0], `{"PoolID":"a1/10.9.0.0/24","Address":"`+step[1]+`"}`); code != 200 {
+			t.Fatal(said)
+		}
+	}
+	d.Close()
+	n.used = map[netip.Addr]bool{}
+	d, err := New(n, n, d.log)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, said := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(said, "10.9.0.3/24") {
+		t.Errorf("the container had 10.9.0.3, and now %s", said)
+	}
+}
+
+// Containers that name their address get it, whatever starts first when the host has booted.
+func TestANamedAddressIsLeftToItsContainer(t *testing.T) {
+	n, d := known(t)
+	request := func(named string) string {
+		t.Helper()
+		code, said := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+named+`"}`)
+		if code != 200 {
+			t.Fatal(said)
+		}
+		var reply struct{ Address netip.Prefix }
+		if err := json.Unmarshal([]byte(said), &reply); err != nil {
+			t.Fatal(err)
+		}
+		return reply.Address.Addr().String()
+	}
+	any, named := request(""), request("10.9.0.3")
+	for range 2 { // the engine starts again, and then the node, too
+		for _, a := range []string{any, named} {
+			if code, said := ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+a+`"}`); code != 200 {
+				t.Fatal(said)
+			}
+		}
+		first, second := request(""), request("")
+		if first != any || second == named {
+			t.Errorf("two containers have %s and %s; %s is the first one's, and another has named %s", first, second, any, named)
+		}
+		request(named)
+		if code, said := ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+second+`"}`); code != 200 {
+			t.Fatal(said)
+		}
+		d.returned = nil
+		var err error
+		if d, err = New(n, n, d.log); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func FuzzRequests(f *testing.F) {
+	requests, err := os.ReadFile("testdata/requests.txt")
+	if err != nil {
+		f.Fatal(err)
+	}
+	for line := range strings.Lines(string(requests)) {
+		method, body, _ := strings.Cut(strings.TrimSpace(line), " ")
+		f.Add(method, strings.ReplaceAll(body, "p/", "a1/"))
+	}
+	f.Fuzz(func(t *testing.T, method, body string) {
+		if !regexp.MustCompile(`^[A-Za-z]+\.[A-Za-z]+$`).MatchString(method) {
+			t.Skip()
+		}
+		_, d := known(t)
+		code, said := ask(t, d, method, body)
+		if code != 404 && !json.Valid([]byte(said)) {
+			t.Errorf("%s %q: %s", method, body, said)
+		}
+	})
+}

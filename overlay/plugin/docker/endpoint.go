@@ -1,0 +1,233 @@
+package docker
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"net/netip"
+	"path"
+	"strings"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// endpoint is one that the engine has made. It is attached when a container joins it.
+type endpoint struct {
+	network overlay.NetworkID
+	ip, ip6 netip.Addr
+	mac     overlay.MAC
+	allow   overlay.Allowance
+	prefix  string // of the interface's name, if the endpoint asks for one
+}
+
+type endpointRequest struct {
+	NetworkID  string
+	EndpointID string
+	Interface  struct {
+		Address     string // with its subnet's length, also the next
+		AddressIPv6 string
+		MacAddress  string
+	}
+	SandboxKey string // where the container's namespace will be
+	Options    struct {
+		Ports []portMap `json:"com.docker.network.portmap"`
+		// SplitGateways is true if different endpoints have the IPv4 and IPv6 default routes. Docker 28
+		// sets it for both of them, Docker 29 only for the IPv4 one.
+		SplitGateways any         `json:"com.docker.network.driver.private.no_proxy_6to4"`
+		Ifname        string      `json:"com.docker.network.endpoint.ifname"`
+		MAC           overlay.MAC `json:"heddle.mac-address"` // OptionMAC
+		// AllowAddress and AllowSource are --driver-opt of `docker network connect`, lists with
+		// commas or blanks.
+		AllowAddress string `json:"allow-address"`
+		AllowSource  string `json:"allow-source"`
+	}
+}
+
+func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, error) {
+	id, known := d.networkOf(r.NetworkID)
+	if !known {
+		return nil, overlay.Errorf(overlay.NotFound,
+			"Docker network %.12s is not known to heddle; remove it and make it again", r.NetworkID)
+	}
+	if err := checkID("endpoint", r.EndpointID); err != nil {
+		return nil, err
+	}
+	e := endpoint{network: id}
+	var err error
+	if r.Options.Ifname != "" {
+		if e.prefix, err = prefixForName(r.Options.Ifname); err != nil {
+			return nil, err
+		}
+	}
+	if e.allow.Addresses, err = listOf(
+		"allow-address", r.Options.AllowAddress, overlay.ParseAddr,
+	); err != nil {
+		return nil, err
+	}
+	if e.allow.Sources, err = listOf(
+		"allow-source", r.Options.AllowSource, overlay.ParsePrefix,
+	); err != nil {
+		return nil, err
+	}
+	for _, a := range []struct {
+		text string
+		to   *netip.Addr
+	}{{r.Interface.Address, &e.ip}, {r.Interface.AddressIPv6, &e.ip6}} {
+		if a.text == "" {
+			continue
+		}
+		p, err := netip.ParsePrefix(a.text)
+		if err != nil {
+			return nil, overlay.Errorf(overlay.Invalid,
+				"%.60q is no address with its subnet's length", a.text)
+		}
+		*a.to = p.Addr()
+	}
+	if !e.ip.IsValid() && !e.ip6.IsValid() {
+		return nil, overlay.Errorf(overlay.Invalid,
+			"the container has no address; make the Docker network with --ipam-driver heddle")
+	}
+	reply := map[string]any{}
+	if r.Interface.MacAddress != "" {
+		if err := e.mac.UnmarshalText([]byte(r.Interface.MacAddress)); err != nil {
+			return nil, err
+		}
+	} else if def, _ := d.node.Network(id); !def.HasNoMACs() {
+		// only what the engine has left open may be answered
+		var random [6]byte
+		_, _ = rand.Read(random[:])
+		e.mac = cmp.Or(r.Options.MAC, overlay.MACFrom(random))
+		reply["Interface"] = map[string]string{"MacAddress": e.mac.String()}
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if _, there := d.endpoints[r.EndpointID]; there {
+		return nil, overlay.Errorf(overlay.Exists,
+			"endpoint %.12s is there already; start the container again", r.EndpointID)
+	}
+	d.endpoints[r.EndpointID] = e
+	return reply, nil
+}
+
+// listOf reads the words of an option.
+func listOf[T any](
+	option, text string, parse func(option, s string) (T, error),
+) (all []T, err error) {
+	for _, w := range strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' }) {
+		v, err := parse(option, w)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, v)
+	}
+	return all, nil
+}
+
+// join attaches a container whose namespace is not there yet: the engine takes the
+// interface into it.
+func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
+	d.mu.Lock()
+	e, made := d.endpoints[r.EndpointID]
+	d.mu.Unlock()
+	switch {
+	case !made:
+		return nil, overlay.Errorf(overlay.NotFound,
+			"endpoint %.12s is not known to heddle, which may have been started anew; "+
+				"start the container again", r.EndpointID)
+	case !path.IsAbs(r.SandboxKey) || strings.ContainsRune(r.SandboxKey, 0):
+		return nil, overlay.Errorf(overlay.Invalid,
+			"the engine does not say where the container's namespace will be, but %.60q",
+			r.SandboxKey)
+	}
+	reply, err := d.node.Attach(ctx, overlay.AttachRequest{
+		Name: "docker-" + r.EndpointID[:12], Network: string(e.network), IP: e.ip, IP6: e.ip6,
+		MAC: e.mac, Allow: e.allow, Sandbox: r.SandboxKey,
+		Labels: map[string]string{LabelEndpoint: r.EndpointID},
+	})
+	if err != nil {
+		return nil, err
+	}
+	def, _ := d.node.Network(e.network)
+	answer := joinReply{DisableGatewayService: true}
+	answer.InterfaceName.SrcName = reply.Endpoint.Interface
+	answer.InterfaceName.DstPrefix = cmp.Or(e.prefix, def.Labels[LabelInterfacePrefix], "eth")
+	if def.Internal {
+		return answer, nil
+	}
+	for _, way := range []struct {
+		ip    netip.Addr
+		all   string
+		reply *string
+	}{{e.ip, "0.0.0.0/0", &answer.Gateway}, {e.ip6, "::/0", &answer.GatewayIPv6}} {
+		s, ok := def.SubnetOf(way.ip)
+		switch {
+		case ok && def.IsReachedByRoutes():
+			answer.StaticRoutes = append(answer.StaticRoutes,
+				staticRoute{Destination: way.all, RouteType: onLink})
+		case ok:
+			*way.reply = s.Gateway.String()
+		}
+	}
+	return answer, nil
+}
+
+// attached finds a container's endpoint, whatever it is called by now.
+func (d *Driver) attached(
+	ctx context.Context, docker string,
+) (e overlay.Endpoint, there bool, err error) {
+	all, err := d.node.Endpoints(ctx)
+	for _, e := range all {
+		if e.Labels[LabelEndpoint] == docker {
+			return e, true, nil
+		}
+	}
+	return e, false, err
+}
+
+func (d *Driver) leave(ctx context.Context, r endpointRequest) (any, error) {
+	if r.EndpointID == "" {
+		return nil, overlay.Errorf(overlay.Invalid,
+			"the engine does not say which endpoint is to go")
+	}
+	for {
+		e, there, err := d.attached(ctx, r.EndpointID)
+		if err != nil || !there {
+			return struct{}{}, err
+		}
+		var atOnce time.Duration // its program has ended, or is to lose the network now
+		_, err = d.node.Detach(ctx,
+			overlay.DetachRequest{Name: e.Name, Network: string(e.NetworkID), Grace: &atOnce})
+		if len(e.Publish) > 0 {
+			d.holdPorts(ctx)
+		}
+		// one that is not found has got another name meanwhile
+		if overlay.KindOf(err) != overlay.NotFound || err == nil {
+			return struct{}{}, err
+		}
+	}
+}
+
+// Release does what the engine would have asked for when a container ended, had it found heddle: it
+// detaches the endpoint, and keeps the addresses for the next container that starts.
+func (d *Driver) Release(ctx context.Context, e overlay.Endpoint) error {
+	_, err := d.leave(ctx, endpointRequest{EndpointID: e.Labels[LabelEndpoint]})
+	for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {
+		if err == nil && p.IsValid() {
+			d.offer(e.NetworkID, p.Addr())
+		}
+	}
+	return err
+}
+
+// deleteEndpoint forgets an endpoint, which is detached unless it was by leave.
+func (d *Driver) deleteEndpoint(ctx context.Context, r endpointRequest) (any, error) {
+	reply, err := d.leave(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	delete(d.endpoints, r.EndpointID)
+	return reply, nil
+}

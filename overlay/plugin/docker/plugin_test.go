@@ -1,0 +1,255 @@
+package docker
+
+import (
+	"cmp"
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io"
+	"math/big"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// places has a plugin that answers each method by a table, and keeps what it is asked.
+func places(t *testing.T, answers map[string]string) (p Places, asked func() []string) {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "plugins") // short enough for a socket's path
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	var mu sync.Mutex // an answer that nobody waits for may still be under way
+	var all []string
+	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		b, _ := io.ReadAll(r.Body)
+		method := strings.TrimPrefix(r.URL.Path, "/")
+		mu.Lock()
+		all = append(all, strings.TrimSpace(method+" "+string(b)))
+		mu.Unlock()
+		answer := cmp.Or(answers[method], "{}")
+		if answer == "hangs" {
+			<-r.Context().Done()
+			return
+		}
+		if strings.Contains(answer, `"Err"`) {
+			w.WriteHeader(http.StatusInternalServerError)
+		}
+		fmt.Fprint(w, answer)
+	})
+	l, err := net.Listen("unix", filepath.Join(dir, "byname.sock"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	byName := httptest.NewUnstartedServer(handler)
+	byName.Listener = l
+	byName.Start()
+	t.Cleanup(byName.Close)
+	for _, file := range []string{"0a1b/managed.sock", "0a1b/twice.sock", "2c3d/twice.sock"} {
+		at := filepath.Join(dir, file)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(at), 0o700), os.Symlink(filepath.Join(dir, "byname.sock"), at)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	byAddr, sealed := httptest.NewServer(handler), httptest.NewTLSServer(handler)
+	t.Cleanup(byAddr.Close)
+	t.Cleanup(sealed.Close)
+	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	stranger := &x509.Certificate{SerialNumber: big.NewInt(1), IsCA: true, BasicConstraintsValid: true, NotAfter: time.Now().Add(time.Hour)}
+	other, err := x509.CreateCertificate(rand.Reader, stranger, stranger, key.Public(), key)
+	if err != nil {
+		t.Fatal(err)
+	}
+	of := func(ca string) string {
+		return fmt.Sprintf(`{"Addr":%q,"TLSConfig":{"CAFile":%q}}`, sealed.URL, filepath.Join(dir, ca))
+	}
+	pemOf := func(der []byte) string {
+		return string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+	}
+	for name, text := range map[string]string{
+		"own.pem": pemOf(sealed.Certificate().Raw), "signed.json": of("own.pem"),
+		"other.pem": pemOf(other), "strange.json": of("other.pem"), "unnamed.json": fmt.Sprintf(`{"Addr":%q}`, sealed.URL),
+		"spec.spec": strings.Replace(byAddr.URL, "http", "tcp", 1) + "\n",
+		"json.json": fmt.Sprintf(`{"Name":"json","Addr":%q,"TLSConfig":{"InsecureSkipVerify":true}}`, sealed.URL),
+		"gone.spec": "unix://" + filepath.Join(dir, "gone"),
+		"odd.spec":  "nowhere",
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return NewPlaces(dir, dir), func() []string {
+		mu.Lock()
+		defer mu.Unlock()
+		return slices.Clone(all)
+	}
+}
+
+func TestPluginsAreFound(t *testing.T) {
+	p, _ := places(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`})
+	for name, says := range map[string]string{
+		"byname": "", "spec": "", "json": "", "gone": "does not answer Plugin.Activate", "odd": "unix:///path", "none": "start it",
+		"managed": "", "twice": "disable all but one",
+		"signed": "", "strange": "/other.pem: ", "unnamed": "the host's own CAs: ",
+	} {
+		_, err := p.Find(t.Context(), name, "NetworkDriver")
+		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
+			t.Errorf("%s: %v, want %q", name, err, says)
+		}
+	}
+	if _, err := p.Find(t.Context(), "byname", "IpamDriver"); err == nil || !strings.Contains(err.Error(), "is no IpamDriver") {
+		t.Errorf("a network driver does for another: %v", err)
+	}
+}
+
+// A plugin that hangs is waited for once, and asked again later. Others are asked meanwhile.
+func TestAPluginHangs(t *testing.T) {
+	p, asked := places(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`, "NetworkDriver.DeleteNetwork": "hangs"})
+	plugin, err := p.Find(t.Context(), "byname", "NetworkDriver")
+	if err != nil {
+		t.Fatal(err)
+	}
+	plugin.patience = 20 * time.Millisecond
+	if err := plugin.DeleteNetwork(t.Context(), "n1"); err == nil || !strings.Contains(err.Error(), "does not answer") {
+		t.Errorf("it is waited for: %v", err)
+	}
+	before := len(asked())
+	if _, err := p.Find(t.Context(), "byname", "NetworkDriver"); err == nil || !strings.Contains(err.Error(), "is asked again in 30s") || len(asked()) > before {
+		t.Errorf("the next does not hear that it hangs: %v", err)
+	}
+	if _, err := p.Find(t.Context(), "spec", "NetworkDriver"); err != nil {
+		t.Errorf("another plugin: %v", err)
+	}
+	p.hung.since["byname"] = time.Now().Add(-hungTime)
+	if _, err := p.Find(t.Context(), "byname", "NetworkDriver"); err != nil {
+		t.Errorf("it is not asked again: %v", err)
+	}
+}
+
+// What a driver has made goes when a later step fails, and what it says is passed on in one line.
+func TestJoinIsUndone(t *testing.T) {
+	made := Endpoint{ID: "e1", MAC: overlay.MAC{2, 0, 0, 0, 0, 1}, Addrs: []netip.Prefix{netip.MustParsePrefix("10.1.0.5/24"), netip.MustParsePrefix("fd00::5/64")}, Namespace: "/run/netns/web"}
+	for _, tt := range []struct {
+		join string
+		says string
+		asks string
+	}{
+		{`{"InterfaceName":{"SrcName":"v1","DstPrefix":"eth"},"Gateway":"10.1.0.1","StaticRoutes":[{"Destination":"10.9.0.0/16","RouteType":1,"NextHop":"x"}]}`, "", "CreateEndpoint Join"},
+		{`{"Err":"no room\nin the\tbridge"}`, "refuses NetworkDriver.Join: no room in the bridge", "CreateEndpoint Join DeleteEndpoint"},
+		{`{}`, "names no interface", "CreateEndpoint Join Leave DeleteEndpoint"},
+		{`{"InterfaceName":{"SrcName":"v1"},"Gateway":"up"}`, "which is none", "CreateEndpoint Join Leave DeleteEndpoint"},
+		{`what`, "can be read", "CreateEndpoint Join DeleteEndpoint"},
+	} {
+		p, asked := places(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`, "NetworkDriver.Join": tt.join})
+		plugin, err := p.Find(t.Context(), "byname", "NetworkDriver")
+		if err != nil {
+			t.Fatal(err)
+		}
+		i, err := plugin.Join(t.Context(), "n1", made)
+		if (err == nil) != (tt.says == "") || err != nil && (!strings.Contains(err.Error(), tt.says) || strings.Contains(err.Error(), "\n")) {
+			t.Errorf("%s: %v, want %q", tt.join, err, tt.says)
+		}
+		var methods []string
+		for _, a := range asked()[1:] {
+			method, _, _ := strings.Cut(strings.TrimPrefix(a, "NetworkDriver."), " ")
+			methods = append(methods, method)
+		}
+		if got := strings.Join(methods, " "); got != tt.asks {
+			t.Errorf("%s: it was asked for %s, want %s", tt.join, got, tt.asks)
+		}
+		if want := []Route{{Prefix: netip.MustParsePrefix("10.9.0.0/16")}, {netip.MustParsePrefix("0.0.0.0/0"), netip.MustParseAddr("10.1.0.1")}}; err == nil && !slices.Equal(i.Routes, want) {
+			t.Errorf("the routes are %v", i.Routes)
+		}
+	}
+}
+
+// An IPAM driver's pool comes with its gateway, or goes back.
+func TestPoolsAreLent(t *testing.T) {
+	for _, tt := range []struct {
+		pool, address string
+		says          string // "" is a subnet by 10.1.0.9
+		asks          string
+	}{
+		{`{"PoolID":"p","Pool":"10.1.0.0/24","Data":{"com.docker.network.gateway":"10.1.0.9/24"}}`, "", "", ""},
+		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Address":"10.1.0.9/24"}`, "", "RequestAddress"},
+		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Err":"none\nleft"}`, "refuses IpamDriver.RequestAddress: none left", "RequestAddress ReleasePool"},
+		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Error":"none\nleft"}`, "refuses IpamDriver.RequestAddress: none left", "RequestAddress ReleasePool"},
+		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Address":"up"}`, "which is none", "RequestAddress ReleasePool"},
+		{`{"PoolID":"p","Pool":"fd00::/64"}`, "", "none of the family", "ReleasePool"},
+	} {
+		p, asked := places(t, map[string]string{
+			"Plugin.Activate": `{"Implements":["IpamDriver"]}`, "IpamDriver.GetDefaultAddressSpaces": `{"LocalDefaultAddressSpace":"here"}`,
+			"IpamDriver.RequestPool": tt.pool, "IpamDriver.RequestAddress": tt.address,
+		})
+		plugin, err := p.Find(t.Context(), "byname", "IpamDriver")
+		if err != nil {
+			t.Fatal(err)
+		}
+		id, s, err := plugin.RequestPool(overlay.Subnet{}, true, map[string]string{"k": "v"})
+		if (err == nil) != (tt.says == "") || err != nil && !strings.Contains(err.Error(), tt.says) {
+			t.Errorf("%s: %v, want %q", tt.pool, err, tt.says)
+		}
+		if err == nil && (id != "p" || s.Prefix.String() != "10.1.0.0/24" || s.Gateway.String() != "10.1.0.9") {
+			t.Errorf("%s: it is %s, %+v", tt.pool, id, s)
+		}
+		if want := `IpamDriver.RequestPool {"AddressSpace":"here","Pool":"","SubPool":"","Options":{"k":"v"},"V6":false}`; asked()[3] != want {
+			t.Errorf("it is asked %s, want %s", asked()[3], want)
+		}
+		var methods []string
+		for _, a := range asked()[4:] {
+			method, _, _ := strings.Cut(strings.TrimPrefix(a, "IpamDriver."), " ")
+			methods = append(methods, method)
+		}
+		if got := strings.Join(methods, " "); got != tt.asks {
+			t.Errorf("%s: then it is asked for %s, want %s", tt.pool, got, tt.asks)
+		}
+	}
+}
+
+// An IPAM driver hears the MAC, and after a start what it has given before, where it wants that.
+func TestCapabilitiesOfLenders(t *testing.T) {
+	s := overlay.Subnet{Prefix: netip.MustParsePrefix("10.1.0.0/24"), Gateway: netip.MustParseAddr("10.1.0.1")}
+	given := netip.MustParseAddr("10.1.0.7")
+	for _, tt := range []struct{ can, mac, replay string }{
+		{"", "null", ""},
+		{`{"RequiresMACAddress":true,"RequiresRequestReplay":true}`, `{"com.docker.network.endpoint.macaddress":"02:00:00:00:00:01"}`, "GetDefaultAddressSpaces RequestPool RequestAddress RequestAddress"},
+	} {
+		p, asked := places(t, map[string]string{
+			"Plugin.Activate": `{"Implements":["IpamDriver"]}`, "IpamDriver.GetCapabilities": tt.can,
+			"IpamDriver.RequestPool": `{"PoolID":"q","Pool":"10.1.0.0/24"}`, "IpamDriver.RequestAddress": `{"Address":"10.1.0.7/24"}`,
+		})
+		plugin, err := p.Find(t.Context(), "byname", "IpamDriver")
+		if err == nil {
+			_, err = plugin.RequestAddress("p", netip.Addr{}, overlay.MAC{2, 0, 0, 0, 0, 1})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if said := asked()[2]; !strings.Contains(said, `"Options":`+tt.mac) {
+			t.Errorf("%s: it is asked %s", tt.can, said)
+		}
+		now, err := plugin.Replay("p", s, nil, []netip.Addr{given})
+		var methods []string
+		for _, a := range asked()[3:] {
+			method, _, _ := strings.Cut(strings.TrimPrefix(a, "IpamDriver."), " ")
+			methods = append(methods, method)
+		}
+		if got := strings.Join(methods, " "); err != nil || got != tt.replay || (now == "q") != (tt.replay != "") {
+			t.Errorf("%s: at a start it is asked for %q, and answers %s, %v", tt.can, got, now, err)
+		}
+	}
+}

@@ -1,0 +1,127 @@
+package docker
+
+import (
+	"cmp"
+	"context"
+	"net/netip"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+type portMap struct {
+	Proto       int // as IP has it
+	Port        uint16
+	HostIP      string
+	HostPort    uint16
+	HostPortEnd uint16
+}
+
+// publish makes the container's published ports lead to it. Of its networks, the engine names those
+// with a default route: from Docker 28 on one for IPv4 and one for IPv6, each with all ports.
+func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
+	ports, err := published(r.Options.Ports)
+	if err != nil {
+		return nil, err
+	}
+	if len(ports) > 0 {
+		defer d.holdPorts(ctx)
+	}
+	all, err := d.node.Endpoints(ctx)
+	if err != nil {
+		return nil, err
+	}
+	i := slices.IndexFunc(all, func(e overlay.Endpoint) bool {
+		return e.Labels[LabelEndpoint] == r.EndpointID
+	})
+	if i < 0 {
+		return nil, overlay.Errorf(overlay.NotFound,
+			"endpoint %.12s is not attached; start the container again", r.EndpointID)
+	}
+	e, has := all[i], [2]bool{}
+	split, v4 := r.Options.SplitGateways == true, e.IPv4.IsValid()
+	for _, other := range all {
+		if other.ID == e.ID || other.Namespace != e.Namespace || len(other.Publish) == 0 {
+			continue
+		}
+		if split { // the other endpoint may have had both until now
+			if err := d.node.Publish(ctx, other.ID, ofFamily(other.Publish, !v4)); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		for i, ip := range []netip.Prefix{other.IPv4, other.IPv6} {
+			has[i] = has[i] || ip.IsValid() && len(ofFamily(other.Publish, i == 0)) > 0
+		}
+	}
+	switch {
+	case split:
+		ports = ofFamily(ports, v4)
+	case has == [2]bool{false, true}:
+		ports = ofFamily(ports, true)
+	case has == [2]bool{true, false}:
+		ports = ofFamily(ports, false)
+	}
+	if len(ports) == 0 && len(e.Publish) == 0 {
+		return struct{}{}, nil
+	}
+	return struct{}{}, d.node.Publish(ctx, e.ID, ports)
+}
+
+// ofFamily are the ports at the host's addresses of one family.
+func ofFamily(ports []overlay.Publish, v4 bool) (out []overlay.Publish) {
+	for _, p := range ports {
+		if !p.Addr.IsValid() {
+			p.Addr = netip.IPv6Unspecified()
+			if v4 {
+				p.Addr = netip.IPv4Unspecified()
+			}
+		}
+		if p.Addr.Is4() == v4 {
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+func (d *Driver) conceal(ctx context.Context, r endpointRequest) (any, error) {
+	e, there, err := d.attached(ctx, r.EndpointID)
+	if err != nil || !there || len(e.Publish) == 0 {
+		return struct{}{}, err
+	}
+	defer d.holdPorts(ctx)
+	return struct{}{}, d.node.Publish(ctx, e.ID, nil)
+}
+
+// published are ports as heddle has them. The engine names each port of a range.
+func published(all []portMap) (out []overlay.Publish, err error) {
+	for _, m := range all {
+		p := overlay.Publish{
+			Port: m.HostPort, Target: m.Port,
+			Proto: map[int]string{6: "tcp", 17: "udp", 132: "sctp"}[m.Proto],
+		}
+		if p.Proto == "" {
+			return nil, overlay.Errorf(overlay.Unsupported,
+				"port %d is of IP protocol %d, and heddle publishes tcp, "+
+					"udp and sctp; leave it out", m.Port, m.Proto)
+		}
+		if m.HostPortEnd > m.HostPort {
+			return nil, overlay.Errorf(overlay.Unsupported,
+				"heddle does not choose a port for the container's %d from %d-%d; name one, "+
+					"or leave the host's port out for any that is free", m.Port, m.HostPort,
+				m.HostPortEnd)
+		}
+		if m.HostIP != "" {
+			if p.Addr, err = overlay.ParseAddr("--publish", m.HostIP); err != nil {
+				return nil, err
+			}
+		}
+		out = append(out, p)
+	}
+	slices.SortStableFunc(out, func(a, b overlay.Publish) int {
+		return cmp.Or(cmp.Compare(a.Proto, b.Proto), a.Addr.Compare(b.Addr),
+			cmp.Compare(a.Target, b.Target), cmp.Compare(a.Port, b.Port))
+	})
+	out = overlay.Ranges(out)
+	return out, overlay.ValidatePublish(out, "")
+}

@@ -1,0 +1,107 @@
+package docker
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// container is one with an endpoint in an IPv4 network and one in a network of both families.
+func container(t *testing.T) (n *node, publish func(endpoint int, options string)) {
+	t.Helper()
+	n = newNode()
+	d := driver(t, n)
+	for i, r := range []overlay.AttachRequest{{IP: netip.MustParseAddr("10.1.0.2")}, {IP: netip.MustParseAddr("10.2.0.2"), IP6: netip.MustParseAddr("fd00::2")}} {
+		r.Name, r.Sandbox, r.Labels = fmt.Sprint("docker-", i), "/run/docker/netns/c1", map[string]string{LabelEndpoint: fmt.Sprint("ep", i)}
+		if _, err := n.Attach(t.Context(), r); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return n, func(endpoint int, options string) {
+		t.Helper()
+		body := fmt.Sprintf(`{"EndpointID":"ep%d","Options":{%s"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8080,"HostPortEnd":8080}]}}`, endpoint, options)
+		if code, said := ask(t, d, "NetworkDriver.ProgramExternalConnectivity", body); code != 200 {
+			t.Fatal(said)
+		}
+	}
+}
+
+// From Docker 28 on the default routes of IPv4 and IPv6 may be through two networks of a container. The engine names
+// both, with all ports, in whatever order they come.
+func TestPortsByTwoNetworks(t *testing.T) {
+	const ipv4Alone = `"com.docker.network.driver.private.no_proxy_6to4":true,`
+	type call struct {
+		endpoint int
+		options  string
+	}
+	for want, calls := range map[string][]call{
+		"8080:80/tcp [::]:8080:80/tcp":         {{0, ""}, {1, ""}},
+		"0.0.0.0:8080:80/tcp [::]:8080:80/tcp": {{1, ""}, {1, ""}, {0, ipv4Alone}},
+	} {
+		n, publish := container(t)
+		for _, c := range calls {
+			publish(c.endpoint, c.options)
+		}
+		var got []string
+		for _, e := range n.attached {
+			for _, p := range e.Publish {
+				got = append(got, p.String())
+			}
+		}
+		slices.Sort(got)
+		if strings.Join(got, " ") != want {
+			t.Errorf("after %v: %s, want %s", calls, got, want)
+		}
+	}
+}
+
+// The engine names each port of a range by itself.
+func TestRangesOfContainers(t *testing.T) {
+	var all []portMap
+	for i := range uint16(10000) {
+		all = append(all, portMap{Proto: 17, Port: 39999 - i, HostPort: 39999 - i, HostPortEnd: 39999 - i})
+	}
+	all = append(all, portMap{Proto: 132, Port: 3868, HostPort: 3868})
+	got, err := published(all)
+	if err != nil || fmt.Sprint(got) != "[3868:3868/sctp 30000-39999:30000-39999/udp]" {
+		t.Errorf("%v, %v", got, err)
+	}
+}
+
+// Docker 28 sets no_proxy_6to4 for the IPv6-only endpoint too. Docker 29 does not.
+func TestPortsWithSingleFamilyNetworks(t *testing.T) {
+	const split = `"com.docker.network.driver.private.no_proxy_6to4":true,`
+	for name, calls := range map[string][][2]string{
+		"Docker 28, IPv4 first": {{"four", ""}, {"four", split}, {"six", split}},
+		"Docker 28, IPv6 first": {{"six", ""}, {"four", split}},
+		"Docker 29":             {{"four", ""}, {"four", split}, {"six", ""}},
+	} {
+		n := newNode()
+		d := driver(t, n)
+		for id, r := range map[string]overlay.AttachRequest{"four": {IP: netip.MustParseAddr("10.1.0.2")}, "six": {IP6: netip.MustParseAddr("fd00::2")}} {
+			r.Name, r.Sandbox, r.Labels = "docker-"+id, "/run/docker/netns/c1", map[string]string{LabelEndpoint: id}
+			if _, err := n.Attach(t.Context(), r); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for _, c := range calls {
+			body := fmt.Sprintf(`{"EndpointID":%q,"Options":{%s"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8080}]}}`, c[0], c[1])
+			if code, reply := ask(t, d, "NetworkDriver.ProgramExternalConnectivity", body); code != 200 {
+				t.Fatal(reply)
+			}
+		}
+		if len(n.held) != 2 || !n.held[netip.MustParseAddrPort("0.0.0.0:8080")] || !n.held[netip.MustParseAddrPort("[::]:8080")] {
+			t.Errorf("%s: held ports are %v", name, n.held)
+		}
+		for _, e := range n.attached {
+			want := map[string]string{"docker-four": "[0.0.0.0:8080:80/tcp]", "docker-six": "[[::]:8080:80/tcp]"}[e.Name]
+			if got := fmt.Sprint(e.Publish); got != want {
+				t.Errorf("%s: %s publishes %s, want %s", name, e.Name, got, want)
+			}
+		}
+	}
+}

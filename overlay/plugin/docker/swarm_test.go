@@ -1,0 +1,39 @@
+package docker
+
+import (
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestForwarder(t *testing.T) {
+	socket := filepath.Join(t.TempDir(), "heddle.sock")
+	answers := func(method, body string, code int, says string) {
+		t.Helper()
+		w := httptest.NewRecorder()
+		Forwarder(socket).ServeHTTP(w, httptest.NewRequest("POST", "/NetworkDriver."+method, strings.NewReader(body)))
+		if w.Code != code || !strings.Contains(w.Body.String(), says) {
+			t.Errorf("%s: %d %s, want %d %s", method, w.Code, w.Body, code, says)
+		}
+	}
+	network := `{"NetworkID":"` + net1 + `"}`
+	answers("GetCapabilities", "", 200, "local")
+	answers("DeleteNetwork", network, 500, "no heddle daemon answers")
+
+	n, d := known(t)
+	l, err := net.Listen("unix", socket)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := &httptest.Server{Listener: l, Config: &http.Server{Handler: d.Handler()}}
+	s.Start()
+	defer s.Close()
+	answers("DeleteNetwork", network, 200, "{}")
+	answers("CreateNetwork", network, 500, "heddle swarm install")
+	if len(n.networks) != 1 {
+		t.Errorf("after a swarm has deleted its network, heddle has %v", n.networks)
+	}
+}

@@ -1,0 +1,27 @@
+package docker
+
+import "testing"
+
+func TestDeleteNetworkKeepsWhatOthersNeed(t *testing.T) {
+	for name, tc := range map[string]struct {
+		labels map[string]string
+		kept   bool
+	}{
+		"created with heddle":    {nil, true},
+		"used by this host":      {map[string]string{LabelNetwork: net1, UsageLabel("self"): "n1"}, false},
+		"used by another host":   {map[string]string{LabelNetwork: net1, UsageLabel("self"): "n1", UsageLabel("other"): "n2"}, true},
+		"used by a removed node": {map[string]string{LabelNetwork: net1, UsageLabel("removed"): "n3"}, false},
+	} {
+		n, d := known(t)
+		def := n.networks["a1"]
+		def.Labels = tc.labels
+		n.networks["a1"] = def
+		if code, reply := ask(t, d, "NetworkDriver.DeleteNetwork", `{"NetworkID":"`+net1+`"}`); code != 200 {
+			t.Errorf("%s: %s", name, reply)
+		}
+		def, kept := n.networks["a1"]
+		if kept != tc.kept || def.Labels[UsageLabel("self")] != "" || len(n.state.Networks) > 0 {
+			t.Errorf("%s: kept = %t, want %t; labels %v, state %v", name, kept, tc.kept, def.Labels, n.state.Networks)
+		}
+	}
+}

@@ -1,0 +1,159 @@
+// Package netavark is heddle as a network driver of Podman, by version 1.0.0 of netavark's plugin
+// API.
+package netavark
+
+import (
+	"context"
+	"encoding/json"
+	"net/netip"
+	"strings"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/plugin"
+)
+
+// Run answers one call, and returns the exit code. Errors go to p.Out, too.
+func Run(ctx context.Context, p plugin.Process) (code int) {
+	ctx, cancel := context.WithTimeout(ctx, plugin.Timeout)
+	defer cancel()
+	reply, err := answer(ctx, p)
+	if err != nil {
+		reply, code = map[string]string{"error": err.Error()}, 1
+	}
+	if reply != nil && json.NewEncoder(p.Out).Encode(reply) != nil {
+		return 1
+	}
+	return code
+}
+
+func answer(ctx context.Context, p plugin.Process) (any, error) {
+	is := func(verb string, args int) bool { return len(p.Args) == 1+args && p.Args[0] == verb }
+	switch uid := p.Env("_CONTAINERS_ROOTLESS_UID"); {
+	case is("info", 0):
+		return map[string]string{"version": p.Version, "api_version": "1.0.0"}, nil
+	case uid != "" && uid != "0":
+		return nil, overlay.Errorf(overlay.Unsupported, "rootless Podman keeps its namespaces "+
+			"where heddle does not see them; run podman as root, or have root attach the running "+
+			"container with `heddle attach NAME --network NETWORK --pid PID`")
+	case is("create", 0):
+		return create(ctx, p)
+	case is("setup", 1):
+		return setup(ctx, p)
+	case is("teardown", 1):
+		c, err := readContainer(p)
+		if err != nil {
+			return nil, err
+		}
+		return nil, c.attachment().Detach(ctx, p.Node(c.Network.Options[optionSocket]))
+	}
+	return nil, overlay.Errorf(overlay.Invalid,
+		"Podman calls this plugin with create, setup NETNS, teardown NETNS or info")
+}
+
+// read decodes the request into each of to. Fields that are not known are of a later Podman.
+func read(p plugin.Process, to ...any) error {
+	b, err := p.Input()
+	if err != nil {
+		return err
+	}
+	for _, v := range to {
+		if err := json.Unmarshal(b, v); err != nil {
+			return overlay.Errorf(overlay.Invalid, "the request is not what Podman sends: %.200s",
+				err)
+		}
+	}
+	return nil
+}
+
+// container is the request of setup and teardown.
+type container struct {
+	ID    string `json:"container_id"`
+	Name  string `json:"container_name"`
+	Ports []struct {
+		Addr     netip.Addr `json:"host_ip"`
+		Port     uint16     `json:"host_port"`
+		Target   uint16     `json:"container_port"`
+		Protocol string     // or several, with commas
+		Range    uint16
+	} `json:"port_mappings"`
+	Network network
+	Place   struct {
+		Aliases []string
+		IfName  string                   `json:"interface_name"`
+		IPs     []string                 `json:"static_ips"`
+		MAC     string                   `json:"static_mac"`
+		Options struct{ Service string } // of --network NAME:service=SERVICE
+	} `json:"network_options"`
+}
+
+func readContainer(p plugin.Process) (c container, err error) {
+	if err := read(p, &c); err != nil {
+		return c, err
+	}
+	if c.ID == "" || c.Network.Name == "" || c.Place.IfName == "" {
+		return c, overlay.Errorf(overlay.Invalid, "the request is not what Podman sends: it needs "+
+			"container_id, network.name and network_options.interface_name")
+	}
+	return c, nil
+}
+
+func (c container) attachment() plugin.Attachment {
+	return plugin.Attachment{
+		Network: "netavark/" + c.Network.Name, Container: c.ID, IfName: c.Place.IfName,
+	}
+}
+
+// published are the container's ports. An internal network leaves them to its other networks.
+func (c container) published() (all []overlay.Publish) {
+	if c.Network.Internal {
+		return nil
+	}
+	for _, p := range c.Ports {
+		for proto := range strings.SplitSeq(p.Protocol, ",") {
+			all = append(all, overlay.Publish{
+				Addr: p.Addr, Port: p.Port, Target: p.Target, Count: p.Range,
+				Proto: plugin.Protocol(proto),
+			})
+		}
+	}
+	return overlay.Ranges(all)
+}
+
+func setup(ctx context.Context, p plugin.Process) (any, error) {
+	c, err := readContainer(p)
+	if err != nil {
+		return nil, err
+	}
+	r := overlay.AttachRequest{
+		Name: overlay.ShortName(c.Name), Network: c.Network.Name, Netns: p.Args[1],
+		Aliases: plugin.Aliases(c.Place.Aliases), Service: c.Place.Options.Service,
+		Publish: c.published(),
+	}
+	if err := plugin.SetAddresses(&r, c.Place.MAC, c.Place.IPs); err != nil {
+		return nil, err
+	}
+	reply, err := c.attachment().Attach(ctx, p.Node(c.Network.Options[optionSocket]), r)
+	if err != nil {
+		return nil, err
+	}
+	return status(reply), nil
+}
+
+// status is the answer to setup: what `podman inspect` shows, and the container's resolv.conf has.
+func status(reply overlay.AttachReply) any {
+	type address struct {
+		IPNet   netip.Prefix `json:"ipnet"`
+		Gateway netip.Addr   `json:"gateway,omitzero"`
+	}
+	e, s := reply.Endpoint, reply.Settings
+	var all []address
+	for _, p := range e.Addresses() {
+		all = append(all, address{p, s.Gateway(p.Addr())})
+	}
+	return map[string]any{
+		"dns_search_domains": s.Search, "dns_server_ips": s.Nameservers,
+		"interfaces": map[string]any{
+			e.Interface: map[string]any{"mac_address": e.MAC.String(), "subnets": all},
+		},
+	}
+}
