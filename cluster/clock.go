@@ -52,7 +52,6 @@ func (c *clock) yield(ctx context.Context) error {
 	if !is {
 		return nil
 	}
-	c.Log.Error("this host's clock is off; another manager is to lead. Set it, as with "+
-		"`timedatectl set-ntp true`", "ahead", -off.Round(time.Second))
+	c.Log.Error("this host's clock is off; another manager is to lead. Set it, as with `timedatectl set-ntp true`", "ahead", -off.Round(time.Second))
 	return c.raft.Transfer(ctx)
 }

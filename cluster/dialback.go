@@ -44,8 +44,7 @@ func (ts *tokens) DialBack(
 	}
 	if p := v.Params; r.DataPath.IsValid() && r.DataPath.Addr().Is6() != p.DataPath6 {
 		return rpc.JoinReply{}, overlay.Errorf(overlay.Denied,
-			"the data path %s is not of the cluster's family; "+
-				"give an address of the other with --data-path-addr",
+			"the data path %s is not of the cluster's family; give an address of the other with --data-path-addr",
 			r.DataPath.Addr())
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTime)

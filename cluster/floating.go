@@ -58,8 +58,7 @@ func (as *addresses) CreateAddress(
 		if err := as.RemoveAddress(ctx, a.Address.String()); err != nil {
 			return row, err
 		}
-		return row, overlay.Errorf(overlay.InUse, "%s is in use by the machine with the MAC %s; "+
-			"take it from there, or use another address", a.Address, row.InUseBy)
+		return row, overlay.Errorf(overlay.InUse, "%s is in use by the machine with the MAC %s; take it from there, or use another address", a.Address, row.InUseBy)
 	}
 }
 

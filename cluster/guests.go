@@ -66,8 +66,7 @@ func (ts *tokens) checkToken(ctx context.Context, secret []byte) error {
 		}
 	}
 	return overlay.Errorf(overlay.Denied,
-		"the join token is unknown here, used up, expired or revoked; "+
-			"make one with `heddle token create worker` on a manager")
+		"the join token is unknown here, used up, expired or revoked; make one with `heddle token create worker` on a manager")
 }
 
 // Terms is what a node with a token must know before it joins.

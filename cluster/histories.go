@@ -83,9 +83,7 @@ func (h *histories) agree(ctx context.Context) error {
 			name = m.Name
 		}
 	}
-	return h.raft.StandStill(fmt.Sprintf("after entry %d of their log its state is not that of "+
-		"the others; `heddle node demote %s`, then `heddle node promote %s`, gives it theirs "+
-		"(where no manager leads, after `heddle recover` on another one)", own.Entry, name, name))
+	return h.raft.StandStill(fmt.Sprintf("after entry %d of their log its state is not that of the others; `heddle node demote %s`, then `heddle node promote %s`, gives it theirs (where no manager leads, after `heddle recover` on another one)", own.Entry, name, name))
 }
 
 // remember looks at what this node itself has heard of its only manager, whose log alone may have
@@ -166,11 +164,9 @@ func (h *histories) Meet(ctx context.Context, node overlay.NodeID, has rpc.Histo
 		return nil
 	case only && (mine.Entry == has.Entry || h.raft.Stats().Last < has.Entry):
 		h.setBack.Store(true)
-		return overlay.Errorf(overlay.Unavailable, "node %s has heard more of this manager than "+
-			"it knows: it takes that over first", node.Short())
+		return overlay.Errorf(overlay.Unavailable, "node %s has heard more of this manager than it knows: it takes that over first", node.Short())
 	case mine.Entry == has.Entry:
-		h.Log.Warn("a node has heard other things of the managers than these; it is told "+
-			"everything anew", "node", node, "revision", has.Entry)
+		h.Log.Warn("a node has heard other things of the managers than these; it is told everything anew", "node", node, "revision", has.Entry)
 		return nil
 	}
 	h.mu.Lock()
@@ -205,8 +201,7 @@ func (h *histories) hear(ctx context.Context, node overlay.NodeID, entry uint64)
 		revision, err = h.Client.Learn(ctx, rpc.Late{Node: node, Held: held})
 	}
 	if err != nil {
-		h.Log.Warn("a node was away when the last epoch ended, and what it holds can't be taken "+
-			"over: others may get its addresses", "node", node, "err", err)
+		h.Log.Warn("a node was away when the last epoch ended, and what it holds can't be taken over: others may get its addresses", "node", node, "err", err)
 		return
 	}
 	if revision > 0 {

@@ -172,8 +172,7 @@ func (ks *keys) held(ctx context.Context, v *state.View, step state.KeyStep) boo
 	ks.have.are, ks.have.lack = are, lack
 	ks.mu.Unlock()
 	if len(lack) > 0 && waited > keyPatience && ctx.Err() == nil {
-		ks.Log.Warn("the "+step.Key+" is replaced without nodes that do not answer; "+
-			"they get the new one from a manager",
+		ks.Log.Warn("the "+step.Key+" is replaced without nodes that do not answer; they get the new one from a manager",
 			"nodes", lack)
 		return true
 	}

@@ -161,9 +161,7 @@ func (p *pressing) press(ctx context.Context, asker overlay.NodeID, r rpc.GrantR
 			p.refused, holder, p.silent[0])
 	}
 	return overlay.Errorf(overlay.Exhausted,
-		"network %s has no address left that is known to be free; "+
-			"node %s holds some and does not answer: wait for it, `heddle node rm %s` if it is "+
-			"gone, or add a subnet with `heddle network update %s --subnet CIDR`",
+		"network %s has no address left that is known to be free; node %s holds some and does not answer: wait for it, `heddle node rm %s` if it is gone, or add a subnet with `heddle network update %s --subnet CIDR`",
 		p.network.Name, holder, p.silent[0], p.network.Name)
 }
 

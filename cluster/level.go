@@ -45,8 +45,7 @@ func (ls *levels) admit(
 	level := ls.state.Level()
 	if behind := overlay.Behind(level, []overlay.Node{n}, said); len(behind) > 0 {
 		return overlay.Errorf(overlay.Unsupported,
-			"node %s can't be a manager of this cluster, which is at feature level %d; "+
-				"upgrade heddle there first, or let it be a worker",
+			"node %s can't be a manager of this cluster, which is at feature level %d; upgrade heddle there first, or let it be a worker",
 			behind[0], level)
 	}
 	return join()

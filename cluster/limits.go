@@ -17,6 +17,5 @@ func room(what string, have, most int) error {
 		return nil
 	}
 	return overlay.Errorf(overlay.Exhausted,
-		"the cluster has %d %ss, and takes in no more than %d; remove some with `heddle %s rm`, "+
-			"or make another cluster", have, what, most, what)
+		"the cluster has %d %ss, and takes in no more than %d; remove some with `heddle %s rm`, or make another cluster", have, what, most, what)
 }

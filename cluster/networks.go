@@ -39,8 +39,7 @@ func (ns *networks) Network(_ context.Context, ref string) (overlay.NetworkRow, 
 	row := ns.noted(n)
 	if !n.Encrypted && n.Driver == overlay.DriverOverlay {
 		row.Notes = append(row.Notes,
-			"not encrypted: a host on the underlay that forges the source address of a "+
-				"participant can send into it; make it with --encrypted where that matters")
+			"not encrypted: a host on the underlay that forges the source address of a participant can send into it; make it with --encrypted where that matters")
 	}
 	return row, nil
 }
@@ -122,8 +121,7 @@ func (ns *networks) UpdateNetwork(
 ) (overlay.NetworkRow, error) {
 	// Who may make networks could else have a workload speak for others in one of somebody else's.
 	if !u.Allow.IsZero() && rpc.CallerOf(ctx).Role != overlay.Manager {
-		return overlay.NetworkRow{}, overlay.Errorf(overlay.Denied, "what workloads of a network "+
-			"are allowed is not a worker's to change; run the command on a manager")
+		return overlay.NetworkRow{}, overlay.Errorf(overlay.Denied, "what workloads of a network are allowed is not a worker's to change; run the command on a manager")
 	}
 	if err := overlay.ValidateReserve(u.Labels); err != nil {
 		return overlay.NetworkRow{}, err
@@ -197,8 +195,7 @@ func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
 	defer cancel()
 	if err := ns.Observer.Refresh(wait, slices.Collect(maps.Keys(v.Leases(n.ID)))); err != nil {
 		return overlay.Errorf(overlay.InUse,
-			"a participant of network %s does not say whether it has endpoints in it (%w); "+
-				"start it, or `heddle node rm` it if it is gone",
+			"a participant of network %s does not say whether it has endpoints in it (%w); start it, or `heddle node rm` it if it is gone",
 			n.Name, err)
 	}
 	if ends := ns.endpoints(v, n); len(ends) > 0 {

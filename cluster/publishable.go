@@ -24,9 +24,7 @@ func (ss *services) mayPublish(ctx context.Context, ports []overlay.Publish) err
 		}
 		if !list.Has(want) {
 			return overlay.Errorf(overlay.Denied,
-				"workers may publish services at the ports %s alone, and not at %s; "+
-					"ask for it on a manager, or put it on the list there with "+
-					"`heddle update --publishable-ports %s`",
+				"workers may publish services at the ports %s alone, and not at %s; ask for it on a manager, or put it on the list there with `heddle update --publishable-ports %s`",
 				list, overlay.PortList{want}, list.With(want))
 		}
 	}

@@ -104,8 +104,7 @@ func (ss *services) serving(ref string) (overlay.Network, error) {
 	n, err := ss.findNetwork(ref)
 	if err == nil && !n.SpansNodes() {
 		err = overlay.Errorf(overlay.Unsupported,
-			"network %s is one of each node (driver %s), where workloads of different nodes do "+
-				"not reach each other; make the service in another network",
+			"network %s is one of each node (driver %s), where workloads of different nodes do not reach each other; make the service in another network",
 			n.Name, n.Driver)
 	}
 	return n, err
@@ -200,8 +199,7 @@ func (ss *services) tunnelled(ports []overlay.Publish) error {
 		for _, w := range r.WireGuard.Tunnels {
 			if slices.ContainsFunc(ports, func(p overlay.Publish) bool { return p.Has(w.Port) }) {
 				return overlay.Errorf(overlay.Exists,
-					"port %d/udp is where WireGuard of node %s listens; "+
-						"take another, or 0 for a free one",
+					"port %d/udp is where WireGuard of node %s listens; take another, or 0 for a free one",
 					w.Port, n.Name)
 			}
 		}

@@ -183,8 +183,7 @@ func (vs *voters) dropDemoted(ctx context.Context) error {
 func (vs *voters) demote(ctx context.Context, row overlay.Node, verb string) error {
 	if row.Role == overlay.Manager && len(vs.state.View().Managers()) == 1 {
 		return overlay.Errorf(overlay.InUse,
-			"node %s is the last manager; promote another with `heddle node promote`, or end the "+
-				"cluster with `heddle leave --force` on it",
+			"node %s is the last manager; promote another with `heddle node promote`, or end the cluster with `heddle leave --force` on it",
 			row.Name)
 	}
 	servers, err := vs.raft.Servers()

@@ -24,14 +24,10 @@ func TestOthersVXLANOnTheSamePort(t *testing.T) {
 	for i, h := range []*lab.Host{a, b} {
 		peer := []*lab.Host{b, a}[i]
 		// Swarm: made in the host's namespace, moved to one of its own; it learns and asks.
-		w.sh(h, fmt.Sprintf("ip netns add swarm && ip link add vx-001001 type vxlan id 4097 dstport 4789 local %s remote %s proxy l2miss l3miss && "+
-			"ip link set vx-001001 netns swarm && ip -n swarm addr add 10.250.0.%d/24 dev vx-001001 && ip -n swarm link set vx-001001 address 02:42:0a:fa:00:0%d && "+
-			"ip -n swarm link set vx-001001 up && ip -n swarm neigh add 10.250.0.%d lladdr 02:42:0a:fa:00:0%d dev vx-001001 nud permanent",
+		w.sh(h, fmt.Sprintf("ip netns add swarm && ip link add vx-001001 type vxlan id 4097 dstport 4789 local %s remote %s proxy l2miss l3miss && ip link set vx-001001 netns swarm && ip -n swarm addr add 10.250.0.%d/24 dev vx-001001 && ip -n swarm link set vx-001001 address 02:42:0a:fa:00:0%d && ip -n swarm link set vx-001001 up && ip -n swarm neigh add 10.250.0.%d lladdr 02:42:0a:fa:00:0%d dev vx-001001 nud permanent",
 			h.Addr(), peer.Addr(), i+1, i+1, 2-i, 2-i))
 		// flannel: in the host's namespace, with static entries and routes.
-		w.sh(h, fmt.Sprintf("ip link add flannel.1 address 02:f1:00:00:00:0%d type vxlan id 1 dstport 4789 local %s nolearning && ip addr add 10.244.%d.0/32 dev flannel.1 && "+
-			"ip link set flannel.1 up && bridge fdb append 02:f1:00:00:00:0%d dev flannel.1 dst %s && ip neigh add 10.244.%d.0 lladdr 02:f1:00:00:00:0%d dev flannel.1 nud permanent && "+
-			"ip route add 10.244.%d.0/24 via 10.244.%d.0 dev flannel.1 onlink",
+		w.sh(h, fmt.Sprintf("ip link add flannel.1 address 02:f1:00:00:00:0%d type vxlan id 1 dstport 4789 local %s nolearning && ip addr add 10.244.%d.0/32 dev flannel.1 && ip link set flannel.1 up && bridge fdb append 02:f1:00:00:00:0%d dev flannel.1 dst %s && ip neigh add 10.244.%d.0 lladdr 02:f1:00:00:00:0%d dev flannel.1 nud permanent && ip route add 10.244.%d.0/24 via 10.244.%d.0 dev flannel.1 onlink",
 			i+1, h.Addr(), i+1, 2-i, peer.Addr(), 2-i, 2-i, 2-i, 2-i))
 	}
 	swarm := w.streamBy(a, 10*time.Millisecond, []netip.Addr{netip.MustParseAddr("10.250.0.2")}, func(args []string) []string { return in("swarm", args) })

@@ -140,8 +140,7 @@ func TestDockerOptions(t *testing.T) {
 	t.Parallel()
 	w := docked(t, "--userland-proxy=true")
 	m, a, b := w.Host(1), w.Host(2), w.Host(3)
-	w.sh(a, "docker network create -d heddle --ipam-driver heddle -o com.docker.network.bridge.name=br-app "+
-		"-o com.docker.network.enable_ipv6=false -o com.docker.network.container_iface_prefix=net four")
+	w.sh(a, "docker network create -d heddle --ipam-driver heddle -o com.docker.network.bridge.name=br-app -o com.docker.network.enable_ipv6=false -o com.docker.network.container_iface_prefix=net four")
 	w.shown("six", "--ipv4=false", "--ipv6")
 	w.has(b, "four", "six")
 	w.prints(m, "heddle network inspect four", docker.LabelIgnoredOptions, "bridge.name")

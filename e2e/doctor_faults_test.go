@@ -86,8 +86,7 @@ func scored(t *testing.T) (world, []trouble) {
 		}},
 		{name: "bridge-nf is on", at: a, works: "ip netns exec " + overlay + " sysctl -n net.bridge.bridge-nf-call-iptables | grep 0", make: "ip netns exec " + overlay + " sysctl -w net.bridge.bridge-nf-call-iptables=1", heals: "namespace"},
 		{
-			name: "rp_filter is strict", trace: "web db", lost: "node on n2: it has not answered", at: a, works: within("web") + ping(db), make: "ip link add side link eth0 type macvlan mode bridge && sysctl -qw net.ipv4.conf.side.arp_ignore=1 && ip link set side up && " +
-				"ip neigh add " + b.Addr().String() + " lladdr " + w.macOf(b) + " dev side nud permanent && ip route add " + b.Addr().String() + " dev side src " + a.Addr().String() + " && sysctl -qw net.ipv4.conf.eth0.rp_filter=1",
+			name: "rp_filter is strict", trace: "web db", lost: "node on n2: it has not answered", at: a, works: within("web") + ping(db), make: "ip link add side link eth0 type macvlan mode bridge && sysctl -qw net.ipv4.conf.side.arp_ignore=1 && ip link set side up && ip neigh add " + b.Addr().String() + " lladdr " + w.macOf(b) + " dev side nud permanent && ip route add " + b.Addr().String() + " dev side src " + a.Addr().String() + " && sysctl -qw net.ipv4.conf.eth0.rp_filter=1",
 			says: "it is strict on eth0", end: "ip link del side; sysctl -qw net.ipv4.conf.eth0.rp_filter=0",
 		},
 		{name: "checksum offload is broken", trace: "web db --port 80", lost: "underlay on n1", at: a, works: within("web") + "timeout 3 busybox wget -q -O /dev/null http://" + db + "/hostname", make: brokenCard(a, w.macOf(a)), says: "while a device fills in the checksum inside VXLAN", end: wholeCard(a)},
@@ -166,8 +165,7 @@ func (w world) mostNeighbors() string {
 
 // brokenCard puts a network card between a host and its switch that fills in checksums wrongly.
 func brokenCard(h *lab.Host, mac string) string {
-	return fmt.Sprintf("ip netns add card && ip link set eth0 netns card name wire && ip link add eth0 address %s type veth peer name port netns card && "+
-		"ip -n card link set port up && ip -n card link set wire up && %s && (ip netns exec card %s >/run/card.log 2>&1 &)", mac, settle(h), strings.Join(probe.Args("spoil", "port", "wire"), " "))
+	return fmt.Sprintf("ip netns add card && ip link set eth0 netns card name wire && ip link add eth0 address %s type veth peer name port netns card && ip -n card link set port up && ip -n card link set wire up && %s && (ip netns exec card %s >/run/card.log 2>&1 &)", mac, settle(h), strings.Join(probe.Args("spoil", "port", "wire"), " "))
 }
 
 // wholeCard takes it away again.
@@ -186,8 +184,7 @@ func (w world) crampedDisk(h *lab.Host) {
 	if err := h.StopDaemon(); err != nil {
 		w.t.Fatal(err)
 	}
-	w.sh(h, "mkdir /run/small && mount -t tmpfs -o size=600m tmpfs /run/small && mkdir /run/small/log && cp -a /var/lib/heddle /run/small/ && "+
-		"mount --bind /run/small/heddle /var/lib/heddle && mount --bind /run/small/log /var/log")
+	w.sh(h, "mkdir /run/small && mount -t tmpfs -o size=600m tmpfs /run/small && mkdir /run/small/log && cp -a /var/lib/heddle /run/small/ && mount --bind /run/small/heddle /var/lib/heddle && mount --bind /run/small/log /var/log")
 	if err := h.StartDaemon(); err != nil {
 		w.t.Fatal(err)
 	}

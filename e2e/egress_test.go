@@ -142,8 +142,7 @@ func TestBesideDocker(t *testing.T) {
 				_, err := w.fetches(a, "web", server.Addr().String())
 				return err
 			})
-			w.sh(a, "ip netns add box && ip link add box0 type veth peer name eth0 netns box && ip link set box0 master docker0 up && "+
-				"ip -n box addr add 172.17.0.2/16 dev eth0 && ip -n box link set eth0 up && ip -n box route add default via 172.17.0.1")
+			w.sh(a, "ip netns add box && ip link add box0 type veth peer name eth0 netns box && ip link set box0 master docker0 up && ip -n box addr add 172.17.0.2/16 dev eth0 && ip -n box link set eth0 up && ip -n box route add default via 172.17.0.1")
 			if said, err := w.fetches(a, "box", server.Addr().String()); err != nil || !strings.Contains(said, a.Addr().String()) {
 				t.Errorf("what is on Docker's bridge gets %q, %v", said, err)
 			}
@@ -198,13 +197,11 @@ func TestOtherFirewalls(t *testing.T) {
 		},
 		{"iptables, FORWARD", "iptables-nft -P FORWARD DROP", "iptables-nft -P FORWARD ACCEPT; iptables-nft -F FORWARD", "ip filter FORWARD", false},
 		{
-			"nftables, input", "nft 'add table inet other; add chain inet other in { type filter hook input priority 0; policy drop; } ; " +
-				"add rule inet other in tcp dport 5377 accept; add rule inet other in th dport 5378 accept; add rule inet other in ct state established,related accept'",
+			"nftables, input", "nft 'add table inet other; add chain inet other in { type filter hook input priority 0; policy drop; } ; add rule inet other in tcp dport 5377 accept; add rule inet other in th dport 5378 accept; add rule inet other in ct state established,related accept'",
 			"nft delete table inet other", "inet other in", true,
 		},
 		{
-			"iptables, INPUT that rejects in the end", "iptables-nft -A INPUT -p tcp --dport 5377:5378 -j ACCEPT; iptables-nft -A INPUT -p udp --dport 5378 -j ACCEPT; " +
-				"iptables-nft -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT; iptables-nft -A INPUT -j REJECT",
+			"iptables, INPUT that rejects in the end", "iptables-nft -A INPUT -p tcp --dport 5377:5378 -j ACCEPT; iptables-nft -A INPUT -p udp --dport 5378 -j ACCEPT; iptables-nft -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT; iptables-nft -A INPUT -j REJECT",
 			"iptables-nft -F INPUT", "ip filter INPUT", true,
 		},
 	} {

@@ -78,8 +78,7 @@ func TestAdministratorRulesWin(t *testing.T) {
 	port := bothFamilies(h, 8080)
 
 	// The rule exists before heddle's, behind a saved rule of an earlier release.
-	iptables("$t -N DOCKER-USER; $t -A DOCKER-USER -i eth0 -j REJECT; $t -A FORWARD -j DOCKER-USER; $t -P FORWARD DROP; " +
-		"$t -I DOCKER-USER -o hd-+ -m comment --comment 'heddle door' -j ACCEPT")
+	iptables("$t -N DOCKER-USER; $t -A DOCKER-USER -i eth0 -j REJECT; $t -A FORWARD -j DOCKER-USER; $t -P FORWARD DROP; $t -I DOCKER-USER -o hd-+ -m comment --comment 'heddle door' -j ACCEPT")
 	w.blockedHTTP(client, "", port...)
 	// Allowlists usually RETURN for the allowed clients.
 	iptables("$t -I DOCKER-USER -i eth0 -j RETURN")

@@ -130,14 +130,11 @@ func TestJoinThroughNAT(t *testing.T) {
 	t.Parallel()
 	w, m, late, token := founded(t, lab.Config{})
 	const outside = "192.168.77.200"
-	w.sh(late, "ip addr flush dev eth0 scope global; ip addr add 10.5.5.2/24 dev eth0; ip route add 192.168.77.0/24 dev eth0 src 10.5.5.2; "+
-		"ip addr add "+outside+"/32 dev lo; "+ // answers for the translator, which is this host's own kernel
+	w.sh(late, "ip addr flush dev eth0 scope global; ip addr add 10.5.5.2/24 dev eth0; ip route add 192.168.77.0/24 dev eth0 src 10.5.5.2; ip addr add "+outside+"/32 dev lo; "+ // answers for the translator, which is this host's own kernel
 		"nft 'add table ip nat; add chain ip nat out { type nat hook postrouting priority 100; }; add rule ip nat out oifname eth0 ip saddr 10.5.5.2 snat to "+outside+"'")
 	join := []string{"join", m.Addr().String(), "--token", token}
 	w.refused(late, 1, []string{"10.5.5.2", outside, "does not traverse NAT", "--advertise-addr"}, join...)
-	w.sh(late, "nft delete table ip nat; nft 'add table ip one; "+
-		"add chain ip one in { type filter hook prerouting priority -400; }; add rule ip one in ip daddr "+outside+" ip daddr set 10.5.5.2; "+
-		"add chain ip one out { type filter hook postrouting priority 400; }; add rule ip one out oifname eth0 ip saddr 10.5.5.2 ip saddr set "+outside+"'")
+	w.sh(late, "nft delete table ip nat; nft 'add table ip one; add chain ip one in { type filter hook prerouting priority -400; }; add rule ip one in ip daddr "+outside+" ip daddr set 10.5.5.2; add chain ip one out { type filter hook postrouting priority 400; }; add rule ip one out oifname eth0 ip saddr 10.5.5.2 ip saddr set "+outside+"'")
 	w.ok(late, append(join, "--advertise-addr", outside)...)
 	w.ok(m, "network", "create", "net", "--ipv6")
 	a := w.attach(m, "a", "net")

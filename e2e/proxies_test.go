@@ -202,8 +202,7 @@ func (w world) everyOption(m *lab.Host) (services []string) {
 	}
 	for some := range slices.Chunk(labels, 30) {
 		services = append(services, fmt.Sprint("options", len(services)))
-		w.sh(m, "set -f; heddle service create --network blue --port 80 --port 80/udp --selector traefik.enable=true "+
-			"--label traefik.enable=true "+services[len(services)-1]+" "+strings.Join(some, " "))
+		w.sh(m, "set -f; heddle service create --network blue --port 80 --port 80/udp --selector traefik.enable=true --label traefik.enable=true "+services[len(services)-1]+" "+strings.Join(some, " "))
 	}
 	return services
 }

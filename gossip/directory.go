@@ -96,10 +96,7 @@ func (d *directory) Conflicts() (lines []string) {
 	for a, ids := range d.addresses {
 		for _, late := range ids[1:] {
 			first, second := d.nameOf(ids[0]), d.nameOf(late)
-			lines = append(lines, fmt.Sprintf("nodes %s and %s both say that they are at %s; "+
-				"%s had it first and keeps it; give %s another address, "+
-				"or remove %s with `heddle node rm %s` if it is gone for good: "+
-				"until then the workloads of %s are out of reach",
+			lines = append(lines, fmt.Sprintf("nodes %s and %s both say that they are at %s; %s had it first and keeps it; give %s another address, or remove %s with `heddle node rm %s` if it is gone for good: until then the workloads of %s are out of reach",
 				first, second, a, first, second, first, first, second))
 		}
 	}

@@ -166,8 +166,7 @@ func (n *Node) exchange(ctx context.Context, id overlay.NodeID, patience time.Du
 		}
 		before = held
 	}
-	return overlay.Errorf(overlay.Unavailable, "node %s and this one have more for each other "+
-		"than they take in: records are refused; look at the log of both", id.Short())
+	return overlay.Errorf(overlay.Unavailable, "node %s and this one have more for each other than they take in: records are refused; look at the log of both", id.Short())
 }
 
 // holding is what a node says that it holds.
@@ -222,8 +221,7 @@ func (n *Node) round(
 		}
 		held, more = [2]holding{holdingOf(ours), holdingOf(theirs)}, theirs.More || give.More
 		if late { // after an absence; what is missing must not go from the kernel
-			return overlay.Errorf(overlay.Unavailable, "what node %s tells is signed by a key "+
-				"that no manager has told this node yet", id.Short())
+			return overlay.Errorf(overlay.Unavailable, "what node %s tells is signed by a key that no manager has told this node yet", id.Short())
 		}
 		return nil
 	})

@@ -115,8 +115,7 @@ func listen(c Config) (*transport, error) {
 
 func portError(proto string, a netip.AddrPort, err error) error {
 	return overlay.Errorf(overlay.InUse,
-		"listen on gossip port %d/%s: %w; stop what holds it (`ss -lpn sport = :%d` names it), "+
-			"or set gossip-port", a.Port(), proto, err, a.Port())
+		"listen on gossip port %d/%s: %w; stop what holds it (`ss -lpn sport = :%d` names it), or set gossip-port", a.Port(), proto, err, a.Port())
 }
 
 func (t *transport) readPackets() {
@@ -259,8 +258,7 @@ type memberStream struct {
 
 func (m *memberStream) Read(b []byte) (int, error) {
 	if m.left == 0 {
-		return 0, overlay.Errorf(overlay.Invalid, "node %s sends more than the %d bytes that a "+
-			"list of members may have", m.peer.Short(), maxMembership)
+		return 0, overlay.Errorf(overlay.Invalid, "node %s sends more than the %d bytes that a list of members may have", m.peer.Short(), maxMembership)
 	}
 	n, err := m.stream.Read(b[:min(len(b), m.left)])
 	m.left -= n

@@ -73,8 +73,7 @@ func (a Allowance) Within(n Allowance) (out Allowance) {
 func (a Allowance) Validate() error {
 	if len(a.Addresses) > MaxAllowed || len(a.Sources) > MaxAllowed {
 		return Errorf(Invalid,
-			"%d addresses and %d sources are allowed, and at most %d of each can be; "+
-				"join sources to wider ones", len(a.Addresses), len(a.Sources), MaxAllowed)
+			"%d addresses and %d sources are allowed, and at most %d of each can be; join sources to wider ones", len(a.Addresses), len(a.Sources), MaxAllowed)
 	}
 	for _, ip := range a.Addresses {
 		if !ip.IsValid() || ip.Is4In6() || ip.Zone() != "" || !ip.IsGlobalUnicast() {

@@ -266,8 +266,7 @@ func (r AttachRequest) Validate() error {
 		return Errorf(Invalid,
 			"--mac %s is a group address; clear the lowest bit of its first byte", r.MAC)
 	case len(r.IfName) > 15 || !ifNameOK(r.IfName):
-		return Errorf(Invalid, "--ifname %q is no interface name; use at most 15 letters, "+
-			"digits, '_', '.' and '-'", r.IfName)
+		return Errorf(Invalid, "--ifname %q is no interface name; use at most 15 letters, digits, '_', '.' and '-'", r.IfName)
 	}
 	if r.Health.Kind != "" {
 		if err := r.Health.ValidateHealth(); err != nil {

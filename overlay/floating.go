@@ -23,8 +23,7 @@ func (f FloatingAddress) Validate() error {
 	odd := func(r rune) bool { return r <= ' ' || r > '~' || r == '/' || r == ':' }
 	switch a := f.Address; {
 	case !a.IsGlobalUnicast() || a.Is4In6() || a.Zone() != "":
-		return Errorf(Invalid, "%s can't be a floating address; use a free one of the hosts' own "+
-			"network, as 192.168.1.50", a)
+		return Errorf(Invalid, "%s can't be a floating address; use a free one of the hosts' own network, as 192.168.1.50", a)
 	case len(f.Interface) > longestLink || strings.ContainsFunc(f.Interface, odd):
 		return Errorf(Invalid, "%.40q is no name of a link; `ip link` lists them", f.Interface)
 	}

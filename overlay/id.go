@@ -88,8 +88,7 @@ func validateForm(what, name string) error {
 	case name == "":
 		return Errorf(Invalid, "a %s needs a name", what)
 	case !nameForm.MatchString(name):
-		return Errorf(Invalid, "%s name %q is not valid; use letters, digits, '_', '.' and '-', "+
-			"and begin with a letter or digit", what, name)
+		return Errorf(Invalid, "%s name %q is not valid; use letters, digits, '_', '.' and '-', and begin with a letter or digit", what, name)
 	}
 	return nil
 }

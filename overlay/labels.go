@@ -20,8 +20,7 @@ func validateLabels(labels map[string]string) error {
 // ValidateLabel checks one label.
 func ValidateLabel(key, value string) error {
 	if key == "" || len(key) > 128 || len(value) > 256 {
-		return Errorf(Invalid, "label %.40q is not valid; use a key of 1 to 128 and a value of "+
-			"at most 256 characters", key)
+		return Errorf(Invalid, "label %.40q is not valid; use a key of 1 to 128 and a value of at most 256 characters", key)
 	}
 	return nil
 }

@@ -141,14 +141,12 @@ func (s NetworkSpec) Validate() error {
 	case DriverBridge, DriverMacvlan, DriverIPvlan:
 		if s.Encrypted {
 			return Errorf(Invalid,
-				"network %q stays on its node, where nothing is to be encrypted; "+
-					"leave out --encrypted, or use -d overlay", s.Name)
+				"network %q stays on its node, where nothing is to be encrypted; leave out --encrypted, or use -d overlay", s.Name)
 		}
 	case DriverHost, DriverNone:
 		if s.IPv4 || s.IPv6 || len(s.Subnets) > 0 || len(s.Options) > 0 || s.Internal ||
 			s.Encrypted {
-			return Errorf(Invalid, "driver %s gives workloads no addresses and changes nothing; "+
-				"network %q can have a name and labels alone", s.Driver, s.Name)
+			return Errorf(Invalid, "driver %s gives workloads no addresses and changes nothing; network %q can have a name and labels alone", s.Driver, s.Name)
 		}
 		return validateLabels(s.Labels)
 	default:
@@ -193,8 +191,7 @@ func (s NetworkSpec) ValidateNew() error {
 		return Errorf(Invalid, "network %s is that of driver %s, as in Docker; choose another name",
 			s.Name, s.Name)
 	case s.Shared && (s.Source(true).IsValid() || s.Source(false).IsValid()):
-		return Errorf(Invalid, "host_ipv4 and host_ipv6 are addresses of one host, "+
-			"and network %q is on every node; leave them out, or --scope cluster", s.Name)
+		return Errorf(Invalid, "host_ipv4 and host_ipv6 are addresses of one host, and network %q is on every node; leave them out, or --scope cluster", s.Name)
 	}
 	return s.Validate()
 }
@@ -204,11 +201,9 @@ func (s NetworkSpec) ValidateNew() error {
 func (s NetworkSpec) validateForeign() error {
 	switch {
 	case !s.HasPluginDriver() || ValidateName("driver", s.Driver) != nil || s.Driver == "heddle":
-		return Errorf(Invalid, "network driver %q is unknown; use -d overlay, bridge, macvlan, "+
-			"ipvlan, host or none, or the name of a Docker plugin", s.Driver)
+		return Errorf(Invalid, "network driver %q is unknown; use -d overlay, bridge, macvlan, ipvlan, host or none, or the name of a Docker plugin", s.Driver)
 	case s.Shared || s.Encrypted:
-		return Errorf(Invalid, "networks of the plugin %s are of this node, "+
-			"as far as heddle knows; leave out --scope and --encrypted", s.Driver)
+		return Errorf(Invalid, "networks of the plugin %s are of this node, as far as heddle knows; leave out --scope and --encrypted", s.Driver)
 	}
 	return nil
 }
@@ -216,13 +211,11 @@ func (s NetworkSpec) validateForeign() error {
 func (s NetworkSpec) validateIPAM() error {
 	switch {
 	case !s.HasRemoteIPAM() && len(s.IPAM.Options) > 0:
-		return Errorf(Invalid, "network %q has options for an IPAM driver, and none; "+
-			"add --ipam-driver, or leave out --ipam-opt", s.Name)
+		return Errorf(Invalid, "network %q has options for an IPAM driver, and none; add --ipam-driver, or leave out --ipam-opt", s.Name)
 	case !s.HasRemoteIPAM():
 		return nil
 	case s.Scope() == ScopeCluster || s.HasNoLinks():
-		return Errorf(Invalid, "the addresses of network %q are heddle's to give; "+
-			"leave out --ipam-driver, which is for networks of this node alone", s.Name)
+		return Errorf(Invalid, "the addresses of network %q are heddle's to give; leave out --ipam-driver, which is for networks of this node alone", s.Name)
 	case s.IPAM.Driver == "heddle":
 		return Errorf(Invalid,
 			"heddle gives network %q its addresses as it is; leave out --ipam-driver", s.Name)
@@ -233,17 +226,13 @@ func (s NetworkSpec) validateIPAM() error {
 func (s NetworkSpec) validateShared() error {
 	switch {
 	case !s.Shared && len(s.Parents) > 0:
-		return Errorf(Invalid, "network %q is this node's own and has one parent; "+
-			"name it without a node, as in --parent eth0, or add --scope cluster", s.Name)
+		return Errorf(Invalid, "network %q is this node's own and has one parent; name it without a node, as in --parent eth0, or add --scope cluster", s.Name)
 	case s.Shared && s.HasNoLinks():
-		return Errorf(Invalid, "networks of driver %s are the same on every node as it "+
-			"is; leave out --scope", s.Driver)
+		return Errorf(Invalid, "networks of driver %s are the same on every node as it is; leave out --scope", s.Driver)
 	case s.Shared && !s.IsOnHostSegment() && len(s.Parents) > 0:
-		return Errorf(Invalid, "a network of driver %s stands on no link of a node; "+
-			"leave out --parent, or use -d macvlan", s.Driver)
+		return Errorf(Invalid, "a network of driver %s stands on no link of a node; leave out --parent, or use -d macvlan", s.Driver)
 	case s.Shared && s.IsOnHostSegment() && (len(s.Parents) == 0 || s.Parent() != ""):
-		return Errorf(Invalid, "network %q stands on a link of each node; "+
-			"name them with --parent, as in --parent node1=eth0 --parent 'en*'", s.Name)
+		return Errorf(Invalid, "network %q stands on a link of each node; name them with --parent, as in --parent node1=eth0 --parent 'en*'", s.Name)
 	}
 	return s.Parents.validate()
 }

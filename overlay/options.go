@@ -34,8 +34,7 @@ var options = map[string]map[string]option{
 		"mtu": mtuOption, "parent": parentOption,
 		"mode": {
 			"macvlan_mode",
-			oneOf("vepa leaves it to the switch who reaches whom, "+
-				"passthru takes the parent for one workload", "bridge", "private", "vepa",
+			oneOf("vepa leaves it to the switch who reaches whom, passthru takes the parent for one workload", "bridge", "private", "vepa",
 				"passthru"),
 		},
 	},
@@ -43,8 +42,7 @@ var options = map[string]map[string]option{
 		"mtu": mtuOption, "parent": parentOption,
 		"mode": {
 			"ipvlan_mode",
-			oneOf("by l2 workloads are on the parent's segment, by l3 behind this host, "+
-				"by l3s behind its firewall, too", "l2", "l3", "l3s"),
+			oneOf("by l2 workloads are on the parent's segment, by l3 behind this host, by l3s behind its firewall, too", "l2", "l3", "l3s"),
 		},
 		"flag": {
 			"ipvlan_flag",
@@ -69,9 +67,7 @@ func checkMTU(_, v string) error {
 func checkMasquerade(name, v string) error {
 	if v != "true" {
 		return Errorf(Invalid,
-			"option %s=%q is not possible: subnets of bridge networks may be the same, "+
-				"so that they are not known outside; use -d ipvlan -o mode=l3, "+
-				"whose workloads are reached at their own addresses", name, v)
+			"option %s=%q is not possible: subnets of bridge networks may be the same, so that they are not known outside; use -d ipvlan -o mode=l3, whose workloads are reached at their own addresses", name, v)
 	}
 	return nil
 }
@@ -105,8 +101,7 @@ func shorter(link string) string {
 	if !ok {
 		return ""
 	}
-	return fmt.Sprintf("; make one with a shorter name, and use that: "+
-		"ip link add link %s name vlan%d up type vlan id %d", base, tag, tag)
+	return fmt.Sprintf("; make one with a shorter name, and use that: ip link add link %s name vlan%d up type vlan id %d", base, tag, tag)
 }
 
 func oneOf(why string, values ...string) func(name, value string) error {

@@ -69,8 +69,7 @@ func (p Parents) validate() error {
 	for node, link := range p {
 		_, bad := path.Match(link, "")
 		if link == "" || len(link) > 64 || bad != nil || strings.ContainsAny(link, "/ ") {
-			return Errorf(Invalid, "parent %q is no link; write it as eth0, eth0.10 for a VLAN, "+
-				"or en* for the first that is called so", link)
+			return Errorf(Invalid, "parent %q is no link; write it as eth0, eth0.10 for a VLAN, or en* for the first that is called so", link)
 		}
 		if node != OtherNodes && strings.ContainsAny(link, `*?[`) {
 			return Errorf(Invalid,

@@ -61,8 +61,7 @@ func (p Policy) validate() error {
 	case p.Affinity != "" && p.Affinity != AffinityClient:
 		return Errorf(Invalid, "--affinity %.40q is unknown; use client or none", p.Affinity)
 	case p.Affinity != "" && (p.Prefer != "" || p.SlowStart != 0):
-		return Errorf(Invalid, "--affinity keeps a client with one backend, and --prefer and "+
-			"--slow-start would send it to others; use one or the other")
+		return Errorf(Invalid, "--affinity keeps a client with one backend, and --prefer and --slow-start would send it to others; use one or the other")
 	case p.SlowStart != 0 && (p.SlowStart < time.Second || p.SlowStart > time.Hour):
 		return Errorf(Invalid, "--slow-start %s is out of range; use 1s to 1h, or 0", p.SlowStart)
 	case len(p.Weights) > maxWeights:

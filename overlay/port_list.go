@@ -35,8 +35,7 @@ func ParsePortList(option, text string) (PortList, error) {
 		first, err := strconv.ParseUint(strings.TrimSpace(from), 10, 16)
 		last, err2 := strconv.ParseUint(strings.TrimSpace(to), 10, 16)
 		if err != nil || err2 != nil || first == 0 || last < first {
-			return nil, Errorf(Invalid, "%s %q: %q is neither a port nor a range of them; "+
-				"write it as 80,443,1024-65535, or none", option, text, part)
+			return nil, Errorf(Invalid, "%s %q: %q is neither a port nor a range of them; write it as 80,443,1024-65535, or none", option, text, part)
 		}
 		all = append(all, PortSpan{uint16(first), uint16(last)})
 	}
@@ -62,8 +61,7 @@ func (l PortList) With(more ...PortSpan) PortList {
 func (l PortList) Validate() error {
 	for i, s := range l {
 		if s.First == 0 || s.Last < s.First || i > 0 && int(s.First) <= int(l[i-1].Last)+1 {
-			return Errorf(Invalid, "the ports %d-%d are no range, or not in order; "+
-				"write them as 80,443,1024-65535", s.First, s.Last)
+			return Errorf(Invalid, "the ports %d-%d are no range, or not in order; write them as 80,443,1024-65535", s.First, s.Last)
 		}
 	}
 	return nil

@@ -113,15 +113,13 @@ func NewPorts(own []ServicePort, published []Publish) (doing string, is bool) {
 		slices.ContainsFunc(published, func(p Publish) bool {
 			return p.Size() > 1 || p.Proto == "sctp" || p.Mode == PublishIngress && p.Addr.IsValid()
 		})
-	return "publishing more than 256 ports in a row, by SCTP, " +
-		"or on every node at the addresses of one family", is
+	return "publishing more than 256 ports in a row, by SCTP, or on every node at the addresses of one family", is
 }
 
 // ValidatePublish checks published ports. modes are those that they may have.
 func ValidatePublish(ports []Publish, modes ...PublishMode) error {
 	if len(ports) > maxPublish {
-		return Errorf(Invalid, "%d published ports are too many; use at most %d, "+
-			"or ranges as 8080-8480:80-480", len(ports), maxPublish)
+		return Errorf(Invalid, "%d published ports are too many; use at most %d, or ranges as 8080-8480:80-480", len(ports), maxPublish)
 	}
 	for i, p := range ports {
 		last := p.Size() - 1
@@ -129,14 +127,12 @@ func ValidatePublish(ports []Publish, modes ...PublishMode) error {
 		case p.Target == 0 || !slices.Contains(Protocols, p.Proto) ||
 			int(p.Target)+last > math.MaxUint16 || int(p.Port)+last > math.MaxUint16:
 			return Errorf(Invalid,
-				"published port %s is not valid; "+
-					"write [IP:]PORT:TARGET[%s] with ports of 1 to 65535", p, ProtocolForm)
+				"published port %s is not valid; write [IP:]PORT:TARGET[%s] with ports of 1 to 65535", p, ProtocolForm)
 		case !slices.Contains(modes, p.Mode):
 			return Errorf(Invalid, "publish mode %q is unknown; use mode=ingress or mode=local",
 				p.Mode)
 		case p.Mode == PublishIngress && p.Addr.IsValid() && !p.Addr.IsUnspecified():
-			return Errorf(Invalid, "published port %s names an address of one host, "+
-				"and ingress is on every node; use mode=local", p)
+			return Errorf(Invalid, "published port %s names an address of one host, and ingress is on every node; use mode=local", p)
 		}
 		for _, o := range ports[:i] {
 			if p.Clashes(o) {

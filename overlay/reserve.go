@@ -19,8 +19,7 @@ func (s NetworkSpec) Reserve() int {
 func ValidateReserve(labels map[string]string) error {
 	v, is := labels[LabelReserve]
 	if n, err := strconv.Atoi(v); is && (err != nil || n < 0 || n > maxReserve) {
-		return Errorf(Invalid, "label %s=%q is no number of workloads that each node is to be "+
-			"ready for while no manager answers; use 0 to %d", LabelReserve, v, maxReserve)
+		return Errorf(Invalid, "label %s=%q is no number of workloads that each node is to be ready for while no manager answers; use 0 to %d", LabelReserve, v, maxReserve)
 	}
 	return nil
 }

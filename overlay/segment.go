@@ -37,12 +37,10 @@ func (s NetworkSpec) On(links HostLinks) (NetworkSpec, error) {
 			func(n string) bool { return n == "lo" })
 		if i := strings.LastIndexByte(parent, '.'); i > 0 && slices.Contains(names, parent[:i]) {
 			return s, Errorf(Invalid,
-				"-o parent=%s is neither a link of this host nor a VLAN of %s; "+
-					"those are written %s.1 to %s.%d", parent, parent[:i], parent[:i], parent[:i],
+				"-o parent=%s is neither a link of this host nor a VLAN of %s; those are written %s.1 to %s.%d", parent, parent[:i], parent[:i], parent[:i],
 				maxVLAN)
 		}
-		return s, Errorf(NotFound, "this host has no link %s that network %q could stand on; "+
-			"use -o parent= with %s", parent, s.Name, list(names, "or"))
+		return s, Errorf(NotFound, "this host has no link %s that network %q could stand on; use -o parent= with %s", parent, s.Name, list(names, "or"))
 	}
 	if s.IsReachedByRoutes() || s.HasRemoteIPAM() { // an IPAM driver knows the segment
 		return s, nil
@@ -57,9 +55,7 @@ func (s NetworkSpec) On(links HostLinks) (NetworkSpec, error) {
 			return n.Prefix.Addr().Is4() == v4
 		}) {
 			return s, Errorf(Invalid,
-				"network %q is on the segment of %s, whose subnet and router it needs; "+
-					"add --subnet %s --gateway ROUTER, and --ip-range with a part of it that "+
-					"nobody else gives out", s.Name, parent, a.Masked())
+				"network %q is on the segment of %s, whose subnet and router it needs; add --subnet %s --gateway ROUTER, and --ip-range with a part of it that nobody else gives out", s.Name, parent, a.Masked())
 		}
 		for j, n := range s.Subnets {
 			if usable(n.Prefix, a.Addr()) && n.Gateway != a.Addr() {

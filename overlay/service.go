@@ -176,8 +176,7 @@ func (p ServicePort) validate() error {
 		}
 	}
 	if p.Port == 0 || p.Target == 0 || !slices.Contains(Protocols, p.Proto) {
-		return Errorf(Invalid, "port %s is not valid; write [NAME:]PORT[:TARGET][%s] with "+
-			"ports of 1 to 65535", p, ProtocolForm)
+		return Errorf(Invalid, "port %s is not valid; write [NAME:]PORT[:TARGET][%s] with ports of 1 to 65535", p, ProtocolForm)
 	}
 	return nil
 }
@@ -208,8 +207,7 @@ func (h Health) validate(s ServiceSpec) error {
 
 func commandHealth() error {
 	return Errorf(Invalid,
-		"a service's health can't be a command, which would run on other hosts; "+
-			"use attach --health-cmd there")
+		"a service's health can't be a command, which would run on other hosts; use attach --health-cmd there")
 }
 
 // ValidateHealth checks what does not depend on whose health it is.
@@ -231,8 +229,7 @@ func (h Health) ValidateHealth() error {
 			len(h.Command))
 	case d.Interval < 100*time.Millisecond || d.Interval > time.Hour ||
 		d.Timeout < 10*time.Millisecond || d.Timeout > time.Minute:
-		return Errorf(Invalid, "health interval %s or timeout %s is out of range; "+
-			"use 100ms to 1h, and 10ms to 1m", d.Interval, d.Timeout)
+		return Errorf(Invalid, "health interval %s or timeout %s is out of range; use 100ms to 1h, and 10ms to 1m", d.Interval, d.Timeout)
 	case d.Rise < 1 || d.Rise > 100 || d.Fall < 1 || d.Fall > 100:
 		return Errorf(Invalid, "health thresholds %d and %d are out of range; use 1 to 100", d.Rise,
 			d.Fall)

@@ -94,8 +94,7 @@ func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
 		missing := false
 		if s.Publish, missing = d.cut(s.Publish); missing {
 			return s, Errorf(NotFound,
-				"service %q does not publish port %s; "+
-					"`heddle service inspect %s` lists what it does", s.Name, d, s.Name)
+				"service %q does not publish port %s; `heddle service inspect %s` lists what it does", s.Name, d, s.Name)
 		}
 	}
 	s.Ports, s.Publish = append(s.Ports, u.Ports...), append(s.Publish, u.Publish...)

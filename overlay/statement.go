@@ -61,8 +61,7 @@ func (h Hello) Floors() bool { return h.Reads["floor"].Has(1) }
 // CheckVersion refuses a version of a format that this build does not read, by name.
 func CheckVersion(format string, v int) error {
 	if r := reads[format]; !r.Has(v) {
-		return Errorf(Unread, "format %s version %d is unknown here (this build reads %s); "+
-			"upgrade heddle on this node", format, v, r)
+		return Errorf(Unread, "format %s version %d is unknown here (this build reads %s); upgrade heddle on this node", format, v, r)
 	}
 	return nil
 }

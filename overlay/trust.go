@@ -256,8 +256,7 @@ func (r Record) validate() error {
 	case len(r.Health) > maxHealth || strings.ContainsFunc(r.Health, unicode.IsControl):
 		return Errorf(Invalid, "record: malformed health")
 	case len(r.Names)+len(r.LongNames) > maxNames:
-		return Errorf(Invalid, "record: an endpoint of node %s has %d names; "+
-			"at most %d are taken in", r.Owner.Short(), len(r.Names)+len(r.LongNames), maxNames)
+		return Errorf(Invalid, "record: an endpoint of node %s has %d names; at most %d are taken in", r.Owner.Short(), len(r.Names)+len(r.LongNames), maxNames)
 	}
 	for i, ip := range r.IPs {
 		if slices.Contains(r.IPs[:i], ip) {
@@ -322,8 +321,7 @@ func (r NodeRecord) validate() error {
 			r.Node.Short(), len(r.Routes), MaxRoutes)
 	case len(r.Hello.Reads) > maxFormats || len(r.Hello.Version) > maxVersion:
 		return Errorf(Invalid,
-			"node record: node %s reads %d formats, with a version of %d bytes; "+
-				"at most %d and %d are taken in", r.Node.Short(), len(r.Hello.Reads),
+			"node record: node %s reads %d formats, with a version of %d bytes; at most %d and %d are taken in", r.Node.Short(), len(r.Hello.Reads),
 			len(r.Hello.Version), maxFormats, maxVersion)
 	}
 	for _, a := range []netip.Addr{r.Gossip.Addr(), r.Control.Addr(), r.DataPath4, r.DataPath6} {

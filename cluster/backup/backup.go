@@ -141,8 +141,7 @@ func ReadHeader(r io.Reader) (*File, error) {
 		return nil, damaged(err)
 	}
 	if f.Level > state.Level {
-		return nil, overlay.Errorf(overlay.Unread, "it is of a cluster of feature level %d, and "+
-			"this build reads 1 to %d; use heddle %s or newer", f.Level, state.Level, f.Heddle)
+		return nil, overlay.Errorf(overlay.Unread, "it is of a cluster of feature level %d, and this build reads 1 to %d; use heddle %s or newer", f.Level, state.Level, f.Heddle)
 	}
 	return f, nil
 }

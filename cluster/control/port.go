@@ -50,8 +50,7 @@ func Listen(addr netip.AddrPort, c *pki.Credentials, log *slog.Logger) (*Port, e
 	tcp, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(addr))
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return nil, overlay.Errorf(overlay.InUse,
-			"control port %d/tcp is in use by another program; "+
-				"stop it (`ss -ltnp sport = :%d` shows it), or choose another port", addr.Port(),
+			"control port %d/tcp is in use by another program; stop it (`ss -ltnp sport = :%d` shows it), or choose another port", addr.Port(),
 			addr.Port())
 	}
 	if err != nil {

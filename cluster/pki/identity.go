@@ -123,8 +123,7 @@ func LoadIdentity(path string) (Identity, error) {
 	}
 	if st.Mode().Perm()&0o077 != 0 {
 		return Identity{}, overlay.Errorf(overlay.Denied,
-			"%s holds a private key but has mode %04o; run `chmod 600 %s`, "+
-				"and `heddle leave` and join again if others could read it", path, st.Mode().Perm(),
+			"%s holds a private key but has mode %04o; run `chmod 600 %s`, and `heddle leave` and join again if others could read it", path, st.Mode().Perm(),
 			path)
 	}
 	b, err := io.ReadAll(f)

@@ -261,5 +261,4 @@ func ForJoin(ca [sha256.Size]byte, now func() time.Time) *tls.Config {
 
 // ErrOtherCluster says that a manager is not of the token's cluster.
 var ErrOtherCluster = overlay.Errorf(overlay.Denied,
-	"the token is of another cluster than this manager, or older than the CAs that it knows; "+
-		"make one there with `heddle token create worker`")
+	"the token is of another cluster than this manager, or older than the CAs that it knows; make one there with `heddle token create worker`")

@@ -62,8 +62,7 @@ func ParseToken(s string) (Token, error) {
 	rest, ok := strings.CutPrefix(s, strings.ToLower(tokenPrefix))
 	if !ok {
 		return t, overlay.Errorf(overlay.Invalid,
-			"that is no join token; one begins with %s and is printed by `heddle token create "+
-				"worker` on a manager", tokenPrefix)
+			"that is no join token; one begins with %s and is printed by `heddle token create worker` on a manager", tokenPrefix)
 	}
 	ca, secret, _ := strings.Cut(rest, "-")
 	if len(ca) != caLen || len(secret) != secretLen {

@@ -29,12 +29,10 @@ func verify(leaf *x509.Certificate, by ...*x509.Certificate) (Subject, ed25519.P
 // checkDates forgives an hour of skew.
 func checkDates(leaf *x509.Certificate, now time.Time) error {
 	if now.Before(leaf.NotBefore.Add(-Skew)) {
-		return overlay.Errorf(overlay.Denied, "the manager's certificate is not valid before %s; "+
-			"set this host's clock, or the manager's", leaf.NotBefore.UTC().Format(time.RFC3339))
+		return overlay.Errorf(overlay.Denied, "the manager's certificate is not valid before %s; set this host's clock, or the manager's", leaf.NotBefore.UTC().Format(time.RFC3339))
 	}
 	if now.After(leaf.NotAfter.Add(Skew)) {
-		return overlay.Errorf(overlay.Denied, "the manager's certificate expired at %s; "+
-			"set this host's clock, or the manager's", leaf.NotAfter.UTC().Format(time.RFC3339))
+		return overlay.Errorf(overlay.Denied, "the manager's certificate expired at %s; set this host's clock, or the manager's", leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
 	return nil
 }

@@ -234,8 +234,7 @@ func (n *Node) run(ctx context.Context, trans transport) error {
 	case <-ctx.Done():
 		n.handOver(r)
 	case <-n.store.bad:
-		err = fmt.Errorf("the manager on this node stops: %w; it begins again when the disk takes "+
-			"writes", n.store.err)
+		err = fmt.Errorf("the manager on this node stops: %w; it begins again when the disk takes writes", n.store.err)
 	case <-n.fsm.bad:
 		err = fmt.Errorf("the manager on this node stops: %w", n.fsm.err)
 	}
@@ -276,8 +275,7 @@ func (v voice) AppendEntries(
 	reply *raft.AppendEntriesResponse,
 ) error {
 	if v.disk.hangs() {
-		return fmt.Errorf("the disk under this manager's log has not finished a write within %v: "+
-			"another manager should lead", stall)
+		return fmt.Errorf("the disk under this manager's log has not finished a write within %v: another manager should lead", stall)
 	}
 	return v.transport.AppendEntries(id, to, r, reply)
 }

@@ -74,8 +74,7 @@ func sound(s store, snaps raft.SnapshotStore, self overlay.NodeID) error {
 		}
 		r.Close()
 		if first > m.Index+1 {
-			return fmt.Errorf("it begins with entry %d, and the newest snapshot that can be read "+
-				"ends with %d", first, m.Index)
+			return fmt.Errorf("it begins with entry %d, and the newest snapshot that can be read ends with %d", first, m.Index)
 		}
 		return nil
 	}

@@ -211,8 +211,7 @@ func (h *Handler) outsider(s pki.Subject, need calls.Who) error {
 		return overlay.Errorf(overlay.Denied,
 			"no node %s with this key is in the cluster", s.Node.Short())
 	case need != calls.Leaver:
-		return overlay.Errorf(overlay.Denied, "node %s was removed from the cluster; run `heddle "+
-			"leave --force` on it, then join again", s.Node.Short())
+		return overlay.Errorf(overlay.Denied, "node %s was removed from the cluster; run `heddle leave --force` on it, then join again", s.Node.Short())
 	}
 	return nil
 }

@@ -70,9 +70,7 @@ func dialJoin(
 			"%s is no manager; name one (`heddle node ls` in the cluster shows them)", at)
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
-		return nil, overlay.Errorf(overlay.Unavailable, "manager %s can't be reached (%w); check "+
-			"the address, that heddle runs on %s, and that its firewall lets "+
-			"%s/tcp in", at, op.Err, host, port)
+		return nil, overlay.Errorf(overlay.Unavailable, "manager %s can't be reached (%w); check the address, that heddle runs on %s, and that its firewall lets %s/tcp in", at, op.Err, host, port)
 	}
 	return nil, overlay.Errorf(overlay.Unavailable,
 		"no heddle manager answers on %s (%w); check the address and the port", at, err)
@@ -142,8 +140,7 @@ func (c *JoinConn) send(
 	if err != nil {
 		end()
 		return nil, overlay.Errorf(overlay.Unavailable,
-			"manager %s went away in the middle of the join (%w); "+
-				"run the same command again", c.at, err)
+			"manager %s went away in the middle of the join (%w); run the same command again", c.at, err)
 	}
 	resp.Body = &closing{resp.Body, end}
 	return resp, nil

@@ -85,8 +85,7 @@ func read[In, Out any](
 	case errors.Is(err, context.DeadlineExceeded): // of the whole, or of the connection
 		err = overlay.Errorf(overlay.Unavailable, "node %s does not answer", r.node.Short())
 	case overlay.KindOf(err) == overlay.NotFound || err.Error() == errNoManager.Error():
-		err = overlay.Errorf(overlay.Unsupported, "node %s runs an older heddle that can't be "+
-			"asked this; upgrade it", r.node.Short())
+		err = overlay.Errorf(overlay.Unsupported, "node %s runs an older heddle that can't be asked this; upgrade it", r.node.Short())
 	}
 	return out, err
 }

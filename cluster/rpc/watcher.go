@@ -73,8 +73,7 @@ func NewWatcher(c WatcherConfig) (*Watcher, error) {
 			return nil, err
 		}
 		if f == nil {
-			return nil, overlay.Errorf(overlay.Internal, "this node's disk has no facts of its "+
-				"cluster; run `heddle leave --force` and join again")
+			return nil, overlay.Errorf(overlay.Internal, "this node's disk has no facts of its cluster; run `heddle leave --force` and join again")
 		}
 		w.facts = f
 	} else {
@@ -380,8 +379,7 @@ func (w *Watcher) follow(ctx context.Context, m overlay.NodeID, swap <-chan stru
 		}
 		idle.Reset(silence)
 		if e.Hello != nil && !e.Hello.Reads["facts"].Has(1) {
-			return overlay.Errorf(overlay.Unread, "manager %s speaks a form of the facts that "+
-				"this node does not read; upgrade heddle on it", m.Short())
+			return overlay.Errorf(overlay.Unread, "manager %s speaks a form of the facts that this node does not read; upgrade heddle on it", m.Short())
 		}
 		if e.Delta != nil {
 			if err := w.take(*e.Delta); err != nil {

@@ -103,8 +103,7 @@ func free(taken *ipam.Set, resting []rest) (left []rest) {
 func (l *learning) remain(t *tables, a Alone) error {
 	if slices.Contains(l.removed, a.Self) || t.nodes.m[a.Self].ID == "" {
 		return overlay.Errorf(overlay.Denied,
-			"this node was removed from the cluster; recover another manager, then run "+
-				"`heddle leave --force` here, and join again")
+			"this node was removed from the cluster; recover another manager, then run `heddle leave --force` here, and join again")
 	}
 	do := func(c Command) error {
 		_, err := c.apply(t, l.Applied)

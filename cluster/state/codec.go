@@ -95,8 +95,7 @@ func readable(format string, v, level int) error {
 		return &fatal{err}
 	}
 	if level < 1 || level > Level {
-		return fatalf("a %s has feature level %d, and this build knows 1 to %d; "+
-			"upgrade heddle on this node",
+		return fatalf("a %s has feature level %d, and this build knows 1 to %d; upgrade heddle on this node",
 			format, level, Level)
 	}
 	return nil

@@ -21,8 +21,7 @@ func (c CreateFloating) apply(t *tables, _ uint64) (ref, error) {
 			"%s is a floating address already; `heddle address ls` shows it", c.Address)
 	}
 	if len(t.Floating) >= overlay.MaxFloating {
-		return ref{}, overlay.Errorf(overlay.Invalid, "the cluster has %d floating addresses, "+
-			"which is the most; remove one with `heddle address rm`", overlay.MaxFloating)
+		return ref{}, overlay.Errorf(overlay.Invalid, "the cluster has %d floating addresses, which is the most; remove one with `heddle address rm`", overlay.MaxFloating)
 	}
 	for _, n := range t.nodes.m {
 		if n.Control.Addr() == c.Address {

@@ -47,8 +47,7 @@ func (c GrantLease) apply(t *tables, index uint64) (ref, error) {
 		return ref{}, noNode(c.Node)
 	case node.Availability != overlay.Active && !c.Bare:
 		return ref{}, overlay.Errorf(overlay.Denied,
-			"node %s takes no more endpoints (availability %s); "+
-				"`heddle node update --availability active %s` changes that",
+			"node %s takes no more endpoints (availability %s); `heddle node update --availability active %s` changes that",
 			node.Name, node.Availability, node.Name)
 	case c.Want < 0 || c.Want > MaxWant || len(c.Addrs) > MaxWant:
 		return ref{}, overlay.Errorf(overlay.Invalid, "ask for 0 to %d addresses at a time",
@@ -95,8 +94,7 @@ func (t *tables) lease(
 	})
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Exhausted,
-			"node %s holds too many separate runs of addresses in network %s; "+
-				"detach workloads there, or use another network: %w",
+			"node %s holds too many separate runs of addresses in network %s; detach workloads there, or use another network: %w",
 			node.Name, n.def.Name, err)
 	}
 	next := *n
@@ -208,9 +206,7 @@ func full(n overlay.Network, v4 bool) error {
 		family = "IPv6"
 	}
 	return overlay.Errorf(overlay.Exhausted,
-		"network %s has no %s address left: all are leased to nodes, or are those of services; "+
-			"add a subnet with `heddle network update %s --subnet CIDR`, or remove nodes that "+
-			"are gone with `heddle node rm`",
+		"network %s has no %s address left: all are leased to nodes, or are those of services; add a subnet with `heddle network update %s --subnet CIDR`, or remove nodes that are gone with `heddle node rm`",
 		n.Name, family, n.Name)
 }
 
@@ -226,8 +222,7 @@ func (t *tables) asked(node overlay.NodeID, n *network, a netip.Addr) (own bool,
 	}
 	if ipam.Reserved(s).Has(a) {
 		return false, overlay.Errorf(overlay.Invalid,
-			"address %s of network %s is its gateway, an aux address or the subnet's own; "+
-				"take another",
+			"address %s of network %s is its gateway, an aux address or the subnet's own; take another",
 			a, name)
 	}
 	if !p.used.Has(a) {
@@ -245,16 +240,14 @@ func (t *tables) asked(node overlay.NodeID, n *network, a netip.Addr) (own bool,
 		if has(grants, a) {
 			holder := t.nodes.m[id].Name
 			return false, overlay.Errorf(overlay.Exists,
-				"address %s of network %s is leased to node %s; "+
-					"take another, or `heddle node rm %s` if that node is gone",
+				"address %s of network %s is leased to node %s; take another, or `heddle node rm %s` if that node is gone",
 				a, name, holder, holder)
 		}
 	}
 	for id, grants := range n.fenced { // at most one has it
 		if has(grants, a) {
 			return false, overlay.Errorf(overlay.Exists,
-				"address %s of network %s was leased to node %s, which was removed and may still "+
-					"use it; take another",
+				"address %s of network %s was leased to node %s, which was removed and may still use it; take another",
 				a, name, t.members.m[id].Name)
 		}
 	}

@@ -39,8 +39,7 @@ func (c CreateNetwork) apply(t *tables, index uint64) (ref, error) {
 	}
 	if other, taken := t.netName[spec.Name]; taken {
 		return ref{}, overlay.Errorf(overlay.Exists,
-			"network %q exists already (%s); take another name, or remove that one with "+
-				"`heddle network rm %s`",
+			"network %q exists already (%s); take another name, or remove that one with `heddle network rm %s`",
 			spec.Name, other.Short(), spec.Name)
 	}
 	if _, taken := t.networks.m[c.ID]; taken {
@@ -80,9 +79,7 @@ func (t *tables) complete(c CreateNetwork) (overlay.NetworkSpec, error) {
 			slices.Concat(beside, c.Avoid))
 		if !ok {
 			return p, overlay.Errorf(overlay.Exhausted,
-				"no %s subnet is free in the address pools beside what nodes route; "+
-					"name one with --subnet %s, or add a pool with "+
-					"`heddle update --default-addr-pool`",
+				"no %s subnet is free in the address pools beside what nodes route; name one with --subnet %s, or add a pool with `heddle update --default-addr-pool`",
 				name, example)
 		}
 		return p, nil

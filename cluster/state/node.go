@@ -33,9 +33,7 @@ func (t *tables) takeIn(n NewNode, role overlay.Role, token string, index uint64
 	}
 	if other, taken := t.byName[n.Name]; taken {
 		return overlay.Errorf(overlay.Exists,
-			"a node named %q is in the cluster already (%s); "+
-				"give this host another name (`hostnamectl set-hostname`), or "+
-				"`heddle node rm %s` if the other is gone",
+			"a node named %q is in the cluster already (%s); give this host another name (`hostnamectl set-hostname`), or `heddle node rm %s` if the other is gone",
 			n.Name, other.Short(), n.Name)
 	}
 	id, err := t.sign(overlay.DomainIdentity, overlay.Identity{
@@ -69,21 +67,17 @@ func (c Join) apply(t *tables, index uint64) (ref, error) {
 	tok, known := t.tokens.m[t.byHash[string(c.Token)]]
 	if !known {
 		return ref{}, overlay.Errorf(overlay.Denied,
-			"the join token is unknown here; make one with `heddle token create worker` "+
-				"on a manager")
+			"the join token is unknown here; make one with `heddle token create worker` on a manager")
 	}
 	if _, out := t.removals.m[c.Node.ID]; out {
 		return ref{}, overlay.Errorf(overlay.Denied,
-			"node %s was removed from the cluster and can't come back as it is; "+
-				"run `heddle leave --force` on it and join again",
+			"node %s was removed from the cluster and can't come back as it is; run `heddle leave --force` on it and join again",
 			c.Node.ID.Short())
 	}
 	row, again := t.nodes.m[c.Node.ID]
 	if again && !row.Key.Equal(c.Node.Key) {
 		return ref{}, overlay.Errorf(overlay.Denied,
-			"node %s is in the cluster with another key; "+
-				"if this host was copied from that one, run `heddle leave --force` here "+
-				"and join again",
+			"node %s is in the cluster with another key; if this host was copied from that one, run `heddle leave --force` here and join again",
 			c.Node.ID.Short())
 	}
 	if again && t.members.m[row.ID].Token == tok.ID && !tok.Revoked { // a retry, however late

@@ -86,8 +86,7 @@ func checkPools(params overlay.Params) error {
 		}
 		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() || bits < p.Bits() || bits > most {
 			return overlay.Errorf(overlay.Invalid,
-				"address pool %s can't be cut into /%d subnets; "+
-					"use a mask length from the pool's to %d",
+				"address pool %s can't be cut into /%d subnets; use a mask length from the pool's to %d",
 				p, bits, most)
 		}
 		first := overlay.NetworkSpec{

@@ -321,8 +321,7 @@ func (l *learning) leases(id overlay.NetworkID, newer map[overlay.NodeID]lease) 
 			continue
 		}
 		if err := checkGrants(n.Network, of.Grants); err != nil {
-			l.lose("addresses of node %s in network %s: %v; add its subnet with "+
-				"`heddle network update %s --subnet CIDR`", row.Name, n.Network.Name, err,
+			l.lose("addresses of node %s in network %s: %v; add its subnet with `heddle network update %s --subnet CIDR`", row.Name, n.Network.Name, err,
 				n.Network.Name)
 			continue
 		}

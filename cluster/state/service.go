@@ -54,8 +54,7 @@ func (c CreateService) row(t *tables, index uint64) (*overlay.Service, error) {
 		return nil, noNetwork(c.Network)
 	case n.def.Driver != overlay.DriverOverlay:
 		return nil, overlay.Errorf(overlay.Invalid,
-			"network %s has driver %s, and services need an overlay network; "+
-				"host and none have no addresses of their own",
+			"network %s has driver %s, and services need an overlay network; host and none have no addresses of their own",
 			n.def.Name, n.def.Driver)
 	}
 	spec := c.Spec
@@ -64,8 +63,7 @@ func (c CreateService) row(t *tables, index uint64) (*overlay.Service, error) {
 	}
 	if other, taken := t.servName[serviceName{c.Network, spec.Name}]; taken {
 		return nil, overlay.Errorf(overlay.Exists,
-			"service %q exists in network %s already (%s); "+
-				"take another name, or remove that one with `heddle service rm %s`",
+			"service %q exists in network %s already (%s); take another name, or remove that one with `heddle service rm %s`",
 			spec.Name, n.def.Name, other.Short(), t.title(other))
 	}
 	if _, taken := t.services.m[c.ID]; taken {
@@ -297,8 +295,7 @@ func (t *tables) askedVIP(n *network, a netip.Addr, now int64) error {
 		if left := r.Until - now; left > 0 &&
 			has([]overlay.GrantedRange{{First: r.First, Last: r.Last}}, a) {
 			return overlay.Errorf(overlay.Exists,
-				"address %s of network %s was an endpoint's a moment ago, and others may still "+
-					"take it for that; take another, or try again in %d s",
+				"address %s of network %s was an endpoint's a moment ago, and others may still take it for that; take another, or try again in %d s",
 				a, n.def.Name, left)
 		}
 	}
@@ -341,8 +338,7 @@ func (t *tables) choosePorts(
 		}
 		if at, by := t.publisher(id, p, false); by != "" {
 			return nil, overlay.Errorf(overlay.Exists,
-				"port %d/%s is published by service %s already; "+
-					"take another, or leave it open for a free one",
+				"port %d/%s is published by service %s already; take another, or leave it open for a free one",
 				at, p.Proto, by)
 		}
 		if at, by := t.listener(p); by != "" {

@@ -60,8 +60,7 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 	}
 	if len(all) == 0 {
 		return ref{}, overlay.Errorf(overlay.InUse,
-			"service %q is in no other network; name one with --network-add, "+
-				"or remove the service with `heddle service rm`", next.Name)
+			"service %q is in no other network; name one with --network-add, or remove the service with `heddle service rm`", next.Name)
 	}
 	heir, err := all.heir(next, ports)
 	if err != nil {

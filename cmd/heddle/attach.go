@@ -116,19 +116,14 @@ func (f *attachFlags) addPlace(cmd *cobra.Command) {
 			"]; 80 alone takes a free one of the host's; ranges as 8080-8082:80-82",
 		each(parseWorkloadPublish))
 	allowFlags(fs, &f.r.Allow, "",
-		"further address that the workload may take by itself, as keepalived does; "+
-			"the network allows it",
-		"subnet of those for whom the workload routes, as a VPN's gateway does; "+
-			"the network allows it")
+		"further address that the workload may take by itself, as keepalived does; the network allows it",
+		"subnet of those for whom the workload routes, as a VPN's gateway does; the network allows it")
 	f.health.add(fs, "tcp|http:/path",
-		"probe the workload itself, instead of as its service asks: it takes a connection, "+
-			"or answers GET with 200 to 399", parseHealth)
-	parsed(fs, &f.command, "health-cmd", "command", "probe by a shell's command line that ends "+
-		"with 0, in the workload's namespace as root; only root may ask for it", nonEmpty)
+		"probe the workload itself, instead of as its service asks: it takes a connection, or answers GET with 200 to 399", parseHealth)
+	parsed(fs, &f.command, "health-cmd", "command", "probe by a shell's command line that ends with 0, in the workload's namespace as root; only root may ask for it", nonEmpty)
 	word(fs, &f.r.IfName, "ifname", "name",
 		"name of the interface; default the first free of eth0, eth1, …", nonEmpty)
-	fs.IntVar(&f.r.GwPriority, "gw-priority", 0, "of several networks the default route goes "+
-		"through the one with the highest `number`, then through the first by name")
+	fs.IntVar(&f.r.GwPriority, "gw-priority", 0, "of several networks the default route goes through the one with the highest `number`, then through the first by name")
 }
 
 // request returns the request for a single network.

@@ -46,8 +46,7 @@ the file gets a name with the cluster and the time.`,
 		"encrypt for the owner of a public key of age, not with a passphrase", recipient)
 	fs.BoolVar(&r.plain, "plain", false, "do not encrypt: who can read FILE owns the cluster")
 	fs.BoolVar(&r.force, "force", false, "replace FILE if it is there")
-	fs.IntVar(&r.keep, "keep", 0, "where FILE is a directory: remove the oldest backups of this "+
-		"cluster that were named so, and keep this `number`")
+	fs.IntVar(&r.keep, "keep", 0, "where FILE is a directory: remove the oldest backups of this cluster that were named so, and keep this `number`")
 	fs.BoolVar(&r.verify, "verify", false, "read FILE, and say what it holds; needs no daemon")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		dir, err := os.Stat(args[0])
@@ -176,16 +175,14 @@ func (c *cli) readBackup(path string, s secrets) (b readable, err error) {
 		defer file.Close()
 		in = file
 	} else if s.passphrase == "-" {
-		return b, overlay.Errorf(overlay.Invalid, "the backup and its passphrase can't both come "+
-			"from stdin; name a file for one of them")
+		return b, overlay.Errorf(overlay.Invalid, "the backup and its passphrase can't both come from stdin; name a file for one of them")
 	}
 	f, err := backup.ReadHeader(in)
 	if err != nil {
 		return b, fmt.Errorf("%s: %w", path, err)
 	}
 	if f.Lock == backup.Open && s != (secrets{}) {
-		return b, overlay.Errorf(overlay.Denied, "%s is not encrypted, so anybody may have "+
-			"written it; leave out the key if you know who did", path)
+		return b, overlay.Errorf(overlay.Denied, "%s is not encrypted, so anybody may have written it; leave out the key if you know who did", path)
 	}
 	keys, err := s.open(c, f.Header)
 	if err != nil {

@@ -28,8 +28,7 @@ stops nothing, and who asks again waits for the same. It runs on a manager.`,
 			return err
 		}
 		c.printf("the cluster's CA is new, and nodes have certificates by it\n")
-		c.printf("Join tokens from before still work; `heddle token rotate` replaces them. " +
-			"Make a new backup: older ones have the CA from before.\n")
+		c.printf("Join tokens from before still work; `heddle token rotate` replaces them. Make a new backup: older ones have the CA from before.\n")
 		return nil
 	}
 	return group("ca", "Manage the cluster's certificate authority", rotate)

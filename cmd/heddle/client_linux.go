@@ -33,7 +33,6 @@ func execWhole() error {
 		return overlay.Errorf(overlay.Internal, "find heddle's daemon: %w; mount /proc", err)
 	}
 	whole := filepath.Join(filepath.Dir(self), wholeProgram)
-	return overlay.Errorf(overlay.Unavailable, "start %s, which has heddle's daemon: %w; "+
-		"install heddle again, or copy that file too", whole,
+	return overlay.Errorf(overlay.Unavailable, "start %s, which has heddle's daemon: %w; install heddle again, or copy that file too", whole,
 		syscall.Exec(whole, os.Args, os.Environ()))
 }

@@ -49,8 +49,7 @@ func (dir contexts) host(name string) (sshdial.Host, error) {
 	}
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return sshdial.Host{}, overlay.Errorf(overlay.NotFound, "there is no context %s; `heddle "+
-			"context ls` lists them, and `heddle context use %s` goes back to this host", name,
+		return sshdial.Host{}, overlay.Errorf(overlay.NotFound, "there is no context %s; `heddle context ls` lists them, and `heddle context use %s` goes back to this host", name,
 			thisHost)
 	}
 	if err != nil {
@@ -85,8 +84,7 @@ func (dir contexts) add(name, host string) error {
 		return err
 	}
 	if err = writeLine(path, host, false); overlay.KindOf(err) == overlay.Exists {
-		return overlay.Errorf(overlay.Exists, "there is a context %s already; "+
-			"`heddle context rm %[1]s` removes it", name)
+		return overlay.Errorf(overlay.Exists, "there is a context %s already; `heddle context rm %[1]s` removes it", name)
 	}
 	return err
 }
@@ -118,8 +116,7 @@ func (dir contexts) remove(name string, force bool) error {
 	}
 	if name == dir.current() {
 		if !force {
-			return overlay.Errorf(overlay.InUse, "context %s is in use; "+
-				"`heddle context use %s` ends that, or add --force", name, thisHost)
+			return overlay.Errorf(overlay.InUse, "context %s is in use; `heddle context use %s` ends that, or add --force", name, thisHost)
 		}
 		if err := dir.use(thisHost); err != nil {
 			return err

@@ -103,10 +103,7 @@ func readConfig(file string, named bool) (config.Config, error) {
 	}
 	if extra := meta.Undecoded(); len(extra) > 0 {
 		return cfg, overlay.Errorf(overlay.Invalid,
-			"configuration %s has an unknown key %q; use data-dir, socket, socket-group, "+
-				"log-level, control-port, gossip-port, wireguard-port, metrics-address, "+
-				"metrics-certificate, metrics-key, dashboard-token-file, docker-plugin, "+
-				"docker-socket, podman-socket, search-domains and fast-path",
+			"configuration %s has an unknown key %q; use data-dir, socket, socket-group, log-level, control-port, gossip-port, wireguard-port, metrics-address, metrics-certificate, metrics-key, dashboard-token-file, docker-plugin, docker-socket, podman-socket, search-domains and fast-path",
 			file, extra[0].String())
 	}
 	return cfg, nil

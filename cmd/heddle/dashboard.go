@@ -57,9 +57,7 @@ part in. With -H the page is here, and shows what the other host's daemon knows.
 func parseOwnAddress(option, s string) (netip.AddrPort, error) {
 	a, err := netip.ParseAddrPort(s)
 	if err != nil || !a.Addr().IsLoopback() {
-		return a, overlay.Errorf(overlay.Invalid, "%s %q is no address of this machine alone; "+
-			"write it as 127.0.0.1:8080, and for other machines see dashboard-token in "+
-			"/etc/heddle/heddle.toml", option, s)
+		return a, overlay.Errorf(overlay.Invalid, "%s %q is no address of this machine alone; write it as 127.0.0.1:8080, and for other machines see dashboard-token in /etc/heddle/heddle.toml", option, s)
 	}
 	return a, nil
 }

@@ -41,8 +41,7 @@ second detach with a shorter grace cuts that short.`,
 }
 
 func addGrace(cmd *cobra.Command, to **time.Duration) {
-	word(cmd.Flags(), to, "grace", "time", "how long connections of what is in a service may "+
-		"last; 0 for none, default 10s", func(option, s string) (*time.Duration, error) {
+	word(cmd.Flags(), to, "grace", "time", "how long connections of what is in a service may last; 0 for none, default 10s", func(option, s string) (*time.Duration, error) {
 		d, err := time.ParseDuration(s)
 		if err != nil {
 			return nil, overlay.Errorf(overlay.Invalid, "%s %q is no time; write it as 30s or 2m",
@@ -56,8 +55,7 @@ func addGrace(cmd *cobra.Command, to **time.Duration) {
 func (c *cli) detach(cmd *cobra.Command, r overlay.DetachRequest) error {
 	reply, err := send(c, cmd, (*local.Client).Detach, r)
 	for _, node := range reply.Silent {
-		c.note("warning: node %s has not acknowledged in time that %s leaves; "+
-			"it may have sent it new connections", node, r.Name)
+		c.note("warning: node %s has not acknowledged in time that %s leaves; it may have sent it new connections", node, r.Name)
 	}
 	return err
 }

@@ -47,8 +47,7 @@ func examineCluster(c *cli, cmd *cobra.Command, f format, verbose bool) error {
 		}
 	}
 	if err == nil && bad > 0 {
-		err = &exitError{exitFailed, fmt.Errorf("problems were found: %d on %d of %d nodes; "+
-			"what mends each stands below it", problems, bad, len(all))}
+		err = &exitError{exitFailed, fmt.Errorf("problems were found: %d on %d of %d nodes; what mends each stands below it", problems, bad, len(all))}
 	}
 	return err
 }

@@ -116,8 +116,7 @@ func endpointCmd(c *cli) *cobra.Command {
 		all, err := cl.Endpoints(ctx, localOnly)
 		return endpointRows(all), err
 	})
-	lsCmd.Long = "List endpoints: what is attached where. " +
-		"Published ports are shown on the node that has them."
+	lsCmd.Long = "List endpoints: what is attached where. Published ports are shown on the node that has them."
 	lsCmd.Flags().BoolVar(&localOnly, "local", false,
 		"this node's own endpoints alone, as it knows them; needs no manager")
 	inspect := inspectCmd(c, "ENDPOINT", "Show endpoints as JSON: by ID, NAME or NODE/NAME",

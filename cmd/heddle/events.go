@@ -82,8 +82,7 @@ func parseEventFilter(option, s string) (pair[string], error) {
 			return p, nil
 		}
 	}
-	return p, overlay.Errorf(overlay.Invalid, "%s %q: there is no such kind of event; use one of "+
-		"%s, or what happens to them, as joined", option, s, fmt.Sprint(kinds))
+	return p, overlay.Errorf(overlay.Invalid, "%s %q: there is no such kind of event; use one of %s, or what happens to them, as joined", option, s, fmt.Sprint(kinds))
 }
 
 // momentLayouts are how times may be written, beside the whole form of RFC 3339. They are of this
@@ -110,8 +109,7 @@ func parseMoment(now time.Time, option, s string) (time.Time, error) {
 	sec, err := strconv.ParseInt(whole, 10, 64)
 	nano, bad := strconv.ParseUint((part + "000000000")[:9], 10, 32)
 	if err != nil || bad != nil || len(part) > 9 {
-		return time.Time{}, overlay.Errorf(overlay.Invalid, "%s %q is no time; write it as "+
-			"2006-01-02T15:04:05, in Unix seconds, or as 10m for ten minutes ago", option, s)
+		return time.Time{}, overlay.Errorf(overlay.Invalid, "%s %q is no time; write it as 2006-01-02T15:04:05, in Unix seconds, or as 10m for ten minutes ago", option, s)
 	}
 	return time.Unix(sec, int64(nano)), nil
 }

@@ -42,8 +42,7 @@ func (f *healthFlags) health(cmd *cobra.Command) (overlay.Health, error) {
 	} {
 		if f.h.Kind == "" && cmd.Flags().Changed(name) {
 			return f.h, usagef(cmd,
-				"--%s says how to probe, but nothing says to; "+
-					"add --health tcp or --health http:/path", name)
+				"--%s says how to probe, but nothing says to; add --health tcp or --health http:/path", name)
 		}
 	}
 	return f.h, nil

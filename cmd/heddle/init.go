@@ -39,8 +39,7 @@ The last line of the output is the command that brings in another host.`,
 			c.noteUnlockKey(reply.UnlockKey)
 		}
 		if !quiet {
-			c.printf("This node (%s) is the first manager of its cluster. To add a worker, "+
-				"run on its host:\n\n", reply.Node.Short())
+			c.printf("This node (%s) is the first manager of its cluster. To add a worker, run on its host:\n\n", reply.Node.Short())
 		}
 		c.printf("%s\n", reply.Join)
 		return nil

@@ -75,8 +75,7 @@ func (c *cli) readToken(cmd *cobra.Command, token, file string) (string, error) 
 	}
 	if token == "" {
 		return "", usagef(cmd,
-			"join needs --token or --token-file; a manager makes a token with `heddle "+
-				"token create worker`")
+			"join needs --token or --token-file; a manager makes a token with `heddle token create worker`")
 	}
 	return strings.TrimSpace(textfile.Decode([]byte(token))), nil // it may come from $(cat FILE)
 }

@@ -23,8 +23,6 @@ func (c *cli) noteTwoManagers(cmd *cobra.Command) {
 		}
 	}
 	if err == nil && managers == 2 {
-		c.note("warning: two managers are worse than one: networks, " +
-			"services and nodes can't change while either is down; " +
-			"make a third with `heddle node promote NODE`, or `heddle token create manager`")
+		c.note("warning: two managers are worse than one: networks, services and nodes can't change while either is down; make a third with `heddle node promote NODE`, or `heddle token create manager`")
 	}
 }

@@ -28,8 +28,7 @@ type createFlags struct {
 }
 
 func (f *createFlags) ipamFlags(fs *pflag.FlagSet, to *overlay.IPAM) {
-	fs.StringVar(&to.Driver, "ipam-driver", "", "`name` of a Docker IPAM plugin that gives "+
-		"subnets and addresses, for a network of this node alone; default heddle")
+	fs.StringVar(&to.Driver, "ipam-driver", "", "`name` of a Docker IPAM plugin that gives subnets and addresses, for a network of this node alone; default heddle")
 	repeated(fs, &f.ipam, "ipam-opt", "key=value", "option of the IPAM plugin's own", parseOption)
 }
 
@@ -52,8 +51,7 @@ A --gateway, --ip-range or --aux-address belongs to the --subnet that contains i
 	}
 	fs := cmd.Flags()
 	fs.StringVarP(&s.Driver, "driver", "d", overlay.DriverOverlay,
-		"driver `name`: overlay, of the cluster; bridge, macvlan, ipvlan, host, "+
-			"none or a Docker network plugin's, of this node alone")
+		"driver `name`: overlay, of the cluster; bridge, macvlan, ipvlan, host, none or a Docker network plugin's, of this node alone")
 	fs.StringVar(&f.scope, "scope", "", "`scope`, node or cluster; default the driver's")
 	f.parentFlag(fs)
 	f.addressFlags(fs)
@@ -66,9 +64,7 @@ A --gateway, --ip-range or --aux-address belongs to the --subnet that contains i
 	fs.BoolVar(&s.IPv6, "ipv6", false, "give it an IPv6 subnet; an IPv6 --subnet implies it")
 	repeated(fs, &f.labels, "label", "key=value", "label", parseLabel)
 	repeatedP(fs, &f.options, "opt", "o", "key=value",
-		"driver option: mtu; icc=false keeps workloads of a bridge network apart; parent=eth0, "+
-			"or eth0.10 for a VLAN, is what a macvlan or ipvlan network stands on, "+
-			"mode and flag how; Docker's names of them will do", parseOption)
+		"driver option: mtu; icc=false keeps workloads of a bridge network apart; parent=eth0, or eth0.10 for a VLAN, is what a macvlan or ipvlan network stands on, mode and flag how; Docker's names of them will do", parseOption)
 	fs.BoolVar(&attachable, "attachable", true,
 		"accepted for Docker's sake; every network is attachable")
 	fs.BoolVar(&s.Encrypted, "encrypted", false, "encrypt what travels between nodes, by WireGuard")
@@ -168,8 +164,7 @@ const (
 
 func (f *createFlags) parentFlag(fs *pflag.FlagSet) {
 	wordList(fs, &f.parents, "parent", "[node=]link",
-		"link that the network stands on, for macvlan: of a node, or of all others; "+
-			"there a pattern like en* does", parseParent)
+		"link that the network stands on, for macvlan: of a node, or of all others; there a pattern like en* does", parseParent)
 }
 
 func parseParent(option, s string) (pair[string], error) {

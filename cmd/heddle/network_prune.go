@@ -22,8 +22,7 @@ func networkPrune(c *cli, networks list[overlay.NetworkRow]) *cobra.Command {
 		Use: "prune", Short: "Remove all networks that nothing is attached to", Args: noArgs,
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false, "do not ask")
-	repeated(cmd.Flags(), &filters, "filter", "key=value", "networks to look at, as network ls "+
-		"has them", networks.parseFilter)
+	repeated(cmd.Flags(), &filters, "filter", "key=value", "networks to look at, as network ls has them", networks.parseFilter)
 	networks.completeFilter(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		rows, err := ask(c, cmd,

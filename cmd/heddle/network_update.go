@@ -48,8 +48,7 @@ the first subnet that has one.`,
 		}
 		if u.Name == "" && len(u.Labels)+len(u.DropLabels)+len(u.Subnets)+len(u.Parents) == 0 &&
 			u.Allow.IsZero() && u.Disallow.IsZero() {
-			return usagef(cmd, "network update changes nothing without --name, --label, "+
-				"--label-rm, --subnet, --parent, --allow-address or --allow-source")
+			return usagef(cmd, "network update changes nothing without --name, --label, --label-rm, --subnet, --parent, --allow-address or --allow-source")
 		}
 		row, err := ask(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.NetworkRow, error) {

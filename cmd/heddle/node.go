@@ -117,8 +117,7 @@ other addresses at once and none finds another, name some of the new ones with -
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		u.Labels = toMap(labels)
 		if !u.MovesNode() && !u.ChangesRow() {
-			return usagef(cmd, "node update changes nothing without --label-add, --label-rm, "+
-				"--availability, --role, --advertise-addr or --nodes")
+			return usagef(cmd, "node update changes nothing without --label-add, --label-rm, --availability, --role, --advertise-addr or --nodes")
 		}
 		row, err := ask(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.NodeRow, error) {
@@ -148,8 +147,7 @@ func nodeRm(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm NODE...", Aliases: []string{"remove"}, Short: "Remove nodes for good",
 		Args: someArgs("NODE"),
-		Long: "Remove nodes for good: each is refused from then on, " +
-			"and its addresses are given to\n" +
+		Long: "Remove nodes for good: each is refused from then on, and its addresses are given to\n" +
 			"others. A node that is up leaves by `heddle leave` on it, or is removed with --force.",
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false,

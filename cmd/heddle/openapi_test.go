@@ -39,9 +39,7 @@ var described = sync.OnceValues(func() (map[string]any, schemas) {
 		"openapi": "3.1.0",
 		"info": map[string]any{
 			"title": "heddle", "version": "1",
-			"description": "What a node answers at its socket, " + local.DefaultSocket + ". " +
-				"Fields that it does not know are refused. Later versions add fields to answers. " +
-				"Written from the program by `go test ./cmd/heddle -update`.",
+			"description": "What a node answers at its socket, " + local.DefaultSocket + ". Fields that it does not know are refused. Later versions add fields to answers. Written from the program by `go test ./cmd/heddle -update`.",
 		},
 		"servers": []any{
 			map[string]any{"url": "http://heddle", "description": "by the unix socket"},

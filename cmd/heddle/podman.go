@@ -22,8 +22,7 @@ for one that uses CNI there is "heddle cni install".`,
 		"`directory` among netavark_plugin_dirs of containers.conf")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if filepath.Base(*dir) != netavarkDir {
-			return usagef(cmd, "--plugin-dir must end in /%s, by which heddle knows that it is "+
-				"called as a plugin", netavarkDir)
+			return usagef(cmd, "--plugin-dir must end in /%s, by which heddle knows that it is called as a plugin", netavarkDir)
 		}
 		if err := c.target.needsHost(verb(cmd)); err != nil {
 			return err

@@ -160,8 +160,7 @@ func (s spec) publish(mode overlay.PublishMode) (p overlay.Publish, err error) {
 			return p, err
 		}
 		if !both {
-			return p, s.errorf("there is no port of the workload behind the "+
-				"address; write it as %s", s.form)
+			return p, s.errorf("there is no port of the workload behind the address; write it as %s", s.form)
 		}
 	case !both:
 		published, target = "", published

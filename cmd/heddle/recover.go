@@ -64,8 +64,7 @@ good, with what is attached there; those that answer become workers. Then promot
 		if !asked {
 			c.printRecovery(done)
 		}
-		c.printf("This manager goes on alone, in epoch %d of the cluster. "+
-			"Promote two others with `heddle node promote`.\n", done.Epoch)
+		c.printf("This manager goes on alone, in epoch %d of the cluster. Promote two others with `heddle node promote`.\n", done.Epoch)
 		return nil
 	}
 	return cmd

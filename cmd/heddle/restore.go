@@ -24,8 +24,7 @@ there: it knows more than a backup.`,
 	s.flags(fs)
 	addressFlags(fs, &r.AdvertiseAddr, &r.ListenAddr, &r.DataPathAddr)
 	fs.BoolVarP(&yes, "yes", "y", false, "do not ask")
-	fs.BoolVar(&r.Force, "force", false, "go on although managers of the cluster run, "+
-		"which have no leader")
+	fs.BoolVar(&r.Force, "force", false, "go on although managers of the cluster run, which have no leader")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		b, err := c.readBackup(args[0], s)
 		if err != nil {
@@ -41,8 +40,7 @@ there: it knows more than a backup.`,
 				return err
 			}
 			c.printRecovery(plan)
-			yes, err = c.agreed("Make this node the cluster's only manager? "+
-				"The old ones can't come back as they are.",
+			yes, err = c.agreed("Make this node the cluster's only manager? The old ones can't come back as they are.",
 				"nothing was changed: there was no answer; add --yes where nobody can be asked")
 			if err != nil || !yes {
 				return err
@@ -56,8 +54,7 @@ there: it knows more than a backup.`,
 		if !asked {
 			c.printRecovery(done)
 		}
-		c.printf("This node is the cluster's only manager, in epoch %d. "+
-			"Promote two others with `heddle node promote`.\n", done.Epoch)
+		c.printf("This node is the cluster's only manager, in epoch %d. Promote two others with `heddle node promote`.\n", done.Epoch)
 		return nil
 	}
 	return cmd

@@ -96,8 +96,7 @@ func (f *attachFlags) checkCommand(cmd *cobra.Command, args []string) error {
 	}
 	network := func(a string) bool { return strings.HasPrefix(a, "--network") }
 	if len(f.networks) == 0 && slices.ContainsFunc(args, network) {
-		return usagef(cmd, "--network stands behind %s, whose flag it would be; "+
-			"write heddle run --network NETWORK %s …", args[0], args[0])
+		return usagef(cmd, "--network stands behind %s, whose flag it would be; write heddle run --network NETWORK %s …", args[0], args[0])
 	}
 	return nil
 }

@@ -41,8 +41,7 @@ func (s secrets) open(c *cli, h backup.Header) ([]age.Identity, error) {
 		return nil, nil
 	case lock == backup.Keys && s.identity == "":
 		return nil, overlay.Errorf(overlay.Invalid,
-			"the backup was made with --recipient; name the file that has the secret key, "+
-				"with --identity FILE")
+			"the backup was made with --recipient; name the file that has the secret key, with --identity FILE")
 	case lock == backup.Keys:
 		raw, err := secretFile(s.identity)
 		if err != nil {
@@ -54,8 +53,7 @@ func (s secrets) open(c *cli, h backup.Header) ([]age.Identity, error) {
 		}
 		keys, err := age.ParseIdentities(strings.NewReader(text.String()))
 		if err != nil { // which may have a part of the key
-			return nil, overlay.Errorf(overlay.Invalid, "%s has no secret key of age, as "+
-				"age-keygen makes them", s.identity)
+			return nil, overlay.Errorf(overlay.Invalid, "%s has no secret key of age, as age-keygen makes them", s.identity)
 		}
 		return keys, nil
 	}
@@ -181,8 +179,7 @@ func secretFile(path string) ([]byte, error) {
 	}
 	mode := st.Mode()
 	if mode.IsRegular() && mode.Perm()&0o077 != 0 && runtime.GOOS != "windows" {
-		return nil, overlay.Errorf(overlay.Denied, "others than its owner can use %s (mode %04o); "+
-			"run `chmod 600 %[1]s`, and change the secret if they could read it", path, mode.Perm())
+		return nil, overlay.Errorf(overlay.Denied, "others than its owner can use %s (mode %04o); run `chmod 600 %[1]s`, and change the secret if they could read it", path, mode.Perm())
 	}
 	const most = 1 << 20
 	text, err := io.ReadAll(io.LimitReader(f, most+1))
@@ -195,8 +192,7 @@ func secretFile(path string) ([]byte, error) {
 // recipient reads a public key of age.
 func recipient(option, text string) (age.Recipient, error) {
 	if strings.HasPrefix(strings.ToUpper(text), "AGE-SECRET-KEY-") {
-		return nil, overlay.Errorf(overlay.Invalid, "%s has a secret key, which others can read "+
-			"now; make a new one, and give its public key, which begins with age1", option)
+		return nil, overlay.Errorf(overlay.Invalid, "%s has a secret key, which others can read now; make a new one, and give its public key, which begins with age1", option)
 	}
 	all, err := age.ParseRecipients(strings.NewReader(text))
 	if err != nil {

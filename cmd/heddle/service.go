@@ -154,16 +154,11 @@ func servicePs(c *cli) *cobra.Command {
 		return s.Backends, err
 	})
 	cmd.Use, cmd.Args = "ps SERVICE", serviceRefs(oneArg("SERVICE"))
-	cmd.Long = "List what is behind a service, and why it gets connections or not: " +
-		"used, starting (its\n" +
-		"probes have not succeeded yet), unhealthy (they fail), " +
-		"leaving (it is being detached), draining\n" +
-		"(its node is) or suspended (its node does not answer; " +
-		"used all the same when all others are out).\n" +
-		"CONNECTIONS is how many connections and UDP flows the workloads that are on the " +
-		"node that answers\n" +
-		"have begun to it by the service's addresses, since the rules for it were written " +
-		"there last. Those of\n" +
+	cmd.Long = "List what is behind a service, and why it gets connections or not: used, starting (its\n" +
+		"probes have not succeeded yet), unhealthy (they fail), leaving (it is being detached), draining\n" +
+		"(its node is) or suspended (its node does not answer; used all the same when all others are out).\n" +
+		"CONNECTIONS is how many connections and UDP flows the workloads that are on the node that answers\n" +
+		"have begun to it by the service's addresses, since the rules for it were written there last. Those of\n" +
 		"workloads that are gone, and what comes by published ports, are not among them."
 	return cmd
 }

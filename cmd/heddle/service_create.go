@@ -12,8 +12,7 @@ import (
 )
 
 const publishHelp = "as 8080:80[" + overlay.ProtocolForm +
-	"] or published=8080,target=80,protocol=tcp,mode=ingress|local,host_ip=IP; " +
-	"without a published port a free one is taken; ranges as 8080-8082:80-82"
+	"] or published=8080,target=80,protocol=tcp,mode=ingress|local,host_ip=IP; without a published port a free one is taken; ranges as 8080-8082:80-82"
 
 // serviceFlags are the flags that describe a new service.
 type serviceFlags struct {
@@ -35,8 +34,7 @@ func (f *serviceFlags) add(fs *pflag.FlagSet) {
 		"address of the service, one of each family; default free ones", overlay.ParseAddr)
 	f.r.Mode = overlay.ModeVIP
 	word(fs, &f.r.Mode, "endpoint-mode", "vip|dnsrr",
-		"what the name stands for: an address of the service's own, "+
-			"or those of its workloads; default vip", parseEndpointMode)
+		"what the name stands for: an address of the service's own, or those of its workloads; default vip", parseEndpointMode)
 	repeated(fs, &f.selector, "selector", "key=value",
 		"label of the workloads that belong to it; of several all", parseLabel)
 	f.health.add(fs, "tcp|http:/path",

@@ -21,8 +21,7 @@ type policyFlags struct {
 }
 
 func (f *policyFlags) add(fs *pflag.FlagSet) {
-	word(fs, &f.u.Prefer, "prefer", "local|zone|none", "use only backends on the same node, or "+
-		"on nodes with the same label zone, while one of them is healthy",
+	word(fs, &f.u.Prefer, "prefer", "local|zone|none", "use only backends on the same node, or on nodes with the same label zone, while one of them is healthy",
 		parseOrNone[overlay.Prefer])
 	word(fs, &f.u.Affinity, "affinity", "client|none",
 		"give all connections from one address the same backend", parseOrNone[overlay.Affinity])
@@ -129,8 +128,7 @@ func newPolicyRow(p overlay.Policy) policyRow {
 // notePolicy says what of a policy that was just set may not be as meant.
 func notePolicy(c *cli, s overlay.ServiceRow, set overlay.PolicyUpdate) {
 	if !set.IsZero() && s.Policy.ProxyProtocol && len(s.Policy.AllowFrom) == 0 {
-		c.note("warning: whoever calls %s can claim any address in a PROXY header; "+
-			"name the load balancer with --allow-from", s.Name)
+		c.note("warning: whoever calls %s can claim any address in a PROXY header; name the load balancer with --allow-from", s.Name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(set.Weights)) {
 		if len(s.Backends) > 0 && set.Weights[name] != 1 && !slices.ContainsFunc(s.Backends,

@@ -62,8 +62,7 @@ func noteNoBackends(c *cli, cmd *cobra.Command, network, service string) {
 			return cl.Service(ctx, network+"/"+service)
 		})
 	if err == nil && len(row.Backends) == 0 {
-		c.note("note: nothing is behind %s in network %s yet; "+
-			"run `heddle network connect %s WORKLOAD --service %s` on the hosts of its workloads",
+		c.note("note: nothing is behind %s in network %s yet; run `heddle network connect %s WORKLOAD --service %s` on the hosts of its workloads",
 			service, network, network, service)
 	}
 }

@@ -14,8 +14,7 @@ const staleFlag = "stale"
 func staleable(cmds ...*cobra.Command) {
 	for _, cmd := range cmds {
 		cmd.Flags().Bool(staleFlag, false,
-			"read this node's own copy, which may be old and lacks networks it has no part "+
-				"in; needs no manager")
+			"read this node's own copy, which may be old and lacks networks it has no part in; needs no manager")
 	}
 }
 

@@ -118,8 +118,7 @@ func following(managers []overlay.ManagerStatus) string {
 			return fmt.Sprintf("follows %s (%s)", m.Name, m.Addr)
 		}
 	}
-	return "no manager answers: what is attached goes on, " +
-		"and so do attach and detach inside the leases"
+	return "no manager answers: what is attached goes on, and so do attach and detach inside the leases"
 }
 
 // replaced is when a key is to be replaced by itself.

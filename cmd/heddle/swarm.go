@@ -69,8 +69,7 @@ func forEngine(row overlay.NetworkRow) overlay.Network {
 func staticProgram() ([]byte, error) {
 	cgo := debug.BuildSetting{Key: "CGO_ENABLED", Value: "1"}
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, cgo) {
-		return nil, overlay.Errorf(overlay.Unsupported, "this build of heddle needs the C "+
-			"library, which Docker's plugins lack; use a package, or build with CGO_ENABLED=0")
+		return nil, overlay.Errorf(overlay.Unsupported, "this build of heddle needs the C library, which Docker's plugins lack; use a package, or build with CGO_ENABLED=0")
 	}
 	return os.ReadFile("/proc/self/exe")
 }

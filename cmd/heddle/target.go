@@ -69,8 +69,7 @@ func (t *target) contextInUse() (string, error) {
 	socket := t.flagSet.Changed("socket")
 	switch {
 	case t.host != "" && t.context != "", socket && t.host+t.context != "":
-		return "", &usageError{errors.New("--host, --context and --socket exclude each other; " +
-			"use one of them"), "heddle"}
+		return "", &usageError{errors.New("--host, --context and --socket exclude each other; use one of them"), "heddle"}
 	case t.context != "":
 		return t.context, nil
 	case t.host != "", socket, t.env("HEDDLE_HOST") != "", t.env("HEDDLE_SOCKET") != "":
@@ -136,6 +135,5 @@ func (t *target) needsHost(what string) error {
 	if err != nil || host.SSH == "" {
 		return err
 	}
-	return overlay.Errorf(overlay.Unsupported, "%s needs the host itself, and this would ask %s; "+
-		"log in there, or add --context %s for this host", what, host, thisHost)
+	return overlay.Errorf(overlay.Unsupported, "%s needs the host itself, and this would ask %s; log in there, or add --context %s for this host", what, host, thisHost)
 }

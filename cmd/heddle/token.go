@@ -85,8 +85,7 @@ func tokenMaker(
 	fs := cmd.Flags()
 	fs.DurationVar(&ttl, "ttl", 0,
 		"time until it expires, 0 for never; default 24h for workers, 1h for managers")
-	fs.IntVar(&uses, "uses", 0, "`number` of hosts that may join with it, 0 for any number; "+
-		"default any for workers, 1 for managers")
+	fs.IntVar(&uses, "uses", 0, "`number` of hosts that may join with it, 0 for any number; default any for workers, 1 for managers")
 	fs.BoolVarP(&quiet, "quiet", "q", false, "print the token alone")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r := overlay.TokenRequest{Role: overlay.Role(args[0])}

@@ -60,8 +60,7 @@ that is off meanwhile is opened by the one before, so keep both until all have r
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		k, err := c.readUnlockKey(cmd)
 		if err == nil && k.Key == "" {
-			err = overlay.Errorf(overlay.NotFound, "the managers' disks are not locked; "+
-				"`heddle update --autolock` locks them")
+			err = overlay.Errorf(overlay.NotFound, "the managers' disks are not locked; `heddle update --autolock` locks them")
 		}
 		if err == nil && rotate {
 			k, err = send(c, cmd, (*local.Client).ChangeUnlockKey, calls.LockRequest{})
@@ -104,6 +103,5 @@ func (c *cli) autolock(cmd *cobra.Command, on bool) error {
 
 // noteUnlockKey shows the key to who has to keep it.
 func (c *cli) noteUnlockKey(key string) {
-	c.printf("After each restart a manager has to be unlocked by `heddle unlock`, with this key. "+
-		"Keep it where the cluster's loss does not reach it:\n\n%s\n\n", key)
+	c.printf("After each restart a manager has to be unlocked by `heddle unlock`, with this key. Keep it where the cluster's loss does not reach it:\n\n%s\n\n", key)
 }

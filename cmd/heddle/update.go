@@ -16,11 +16,9 @@ func updateCmd(c *cli) *cobra.Command {
 	wordList(cmd.Flags(), &u.AddPools, "default-addr-pool", "cidr",
 		"pool to add to those that networks get subnets from", overlay.ParsePrefix)
 	word(cmd.Flags(), &u.Publishable, "publishable-ports", "ports",
-		"ports of all nodes at which workers may publish services, as 53,80,443,1024-65535, "+
-			"or none; managers may at any", overlay.ParsePortList)
+		"ports of all nodes at which workers may publish services, as 53,80,443,1024-65535, or none; managers may at any", overlay.ParsePortList)
 	word(cmd.Flags(), &u.RotateKeys, "rotate-keys", "time",
-		"after what time the signing key and the gossip key are replaced, as 90d (the default), "+
-			"12h or never", overlay.ParseCycle)
+		"after what time the signing key and the gossip key are replaced, as 90d (the default), 12h or never", overlay.ParseCycle)
 	word(cmd.Flags(), &u.RotateCA, "rotate-ca", "time",
 		"after what time the CA is replaced, as 365d; never by default", overlay.ParseCycle)
 	word(cmd.Flags(), &u.TransitSubnet, "transit-subnet", "cidr",
@@ -41,8 +39,7 @@ func updateCmd(c *cli) *cobra.Command {
 			if locks {
 				return nil
 			}
-			return usagef(cmd, "update changes nothing without --default-addr-pool, "+
-				"--publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet or --autolock")
+			return usagef(cmd, "update changes nothing without --default-addr-pool, --publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet or --autolock")
 		}
 		p, err := send(c, cmd, (*local.Client).UpdateCluster, u)
 		if err != nil {

@@ -75,8 +75,7 @@ func either(c *rtnl.Conn, link int32, p program) (bool, error) {
 	}
 	changed, err := tcx(c, link, p)
 	if errors.Is(err, errNoTCX) {
-		err = fmt.Errorf("it takes no filter (%w): an older heddle has made it, "+
-			"or the modules sch_ingress and cls_bpf are missing", failed)
+		err = fmt.Errorf("it takes no filter (%w): an older heddle has made it, or the modules sch_ingress and cls_bpf are missing", failed)
 	}
 	return changed, err
 }

@@ -86,8 +86,7 @@ func refusal(err error) error {
 		return fmt.Errorf("the verifier refuses the programs, which need Linux 5.11: %w", v)
 	}
 	if errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) {
-		return errors.New("the kernel does not permit eBPF: it is locked down, " +
-			"or the daemon lacks CAP_BPF")
+		return errors.New("the kernel does not permit eBPF: it is locked down, or the daemon lacks CAP_BPF")
 	}
 	return fmt.Errorf("the kernel refuses the programs: %w", err)
 }

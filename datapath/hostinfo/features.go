@@ -87,8 +87,7 @@ func tryProcess() error {
 	fd, err := unix.PidfdOpen(os.Getpid(), 0)
 	if err != nil {
 		return datapath.Errorf(datapath.Unsupported,
-			"this kernel does not tell when a process ends (pidfd_open): %w; endpoints of "+
-				"workloads that ended stay until they are detached", err)
+			"this kernel does not tell when a process ends (pidfd_open): %w; endpoints of workloads that ended stay until they are detached", err)
 	}
 	return unix.Close(fd)
 }

@@ -24,12 +24,10 @@ func (k *Kernel) explainPort(l datapath.Link, err error) error {
 	switch l.Kind {
 	case datapath.VXLAN:
 		return datapath.Errorf(datapath.Taken,
-			"UDP port %d for VXLAN is taken by %s (%w); end that, or choose another with "+
-				"--data-path-port at init", l.VXLAN.Port, k.Host.Holder(l.VXLAN.Port), err)
+			"UDP port %d for VXLAN is taken by %s (%w); end that, or choose another with --data-path-port at init", l.VXLAN.Port, k.Host.Holder(l.VXLAN.Port), err)
 	case datapath.WireGuard:
 		return datapath.Errorf(datapath.Taken,
-			"UDP port %d for WireGuard is taken by %s (%w); end that, or set another "+
-				"wireguard-port in /etc/heddle/heddle.toml", l.WireGuard.Port,
+			"UDP port %d for WireGuard is taken by %s (%w); end that, or set another wireguard-port in /etc/heddle/heddle.toml", l.WireGuard.Port,
 			k.Host.Holder(l.WireGuard.Port), err)
 	}
 	return err

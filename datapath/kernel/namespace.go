@@ -63,8 +63,7 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 		lo, err := h.LinkByName("lo")
 		if err == nil && !lo.Ours() {
 			err = datapath.Errorf(datapath.Foreign,
-				"namespace %s exists and is not heddle's; remove it with `ip netns del %s`, or "+
-					"choose another name", n.Name, n.Name)
+				"namespace %s exists and is not heddle's; remove it with `ip netns del %s`, or choose another name", n.Name, n.Name)
 		}
 		if err == nil {
 			err = netns.Do(h.File, repair)

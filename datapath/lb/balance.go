@@ -189,8 +189,7 @@ func (l *Loop) lead() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err != nil && (l.byRules == nil || l.byRules.Error() != err.Error()) {
-		l.log.Warn("connections to service addresses are translated packet by "+
-			"packet, which is slower", "err", err)
+		l.log.Warn("connections to service addresses are translated packet by packet, which is slower", "err", err)
 	} else if err == nil && l.byRules != nil {
 		l.log.Info("connections to service addresses are led to a backend when they begin")
 	}
@@ -375,8 +374,7 @@ func (l *Loop) watch(ctx context.Context, watcher func() error) {
 		if ctx.Err() != nil {
 			return
 		}
-		l.log.Warn("changes of the rules for service addresses are seen late, "+
-			"at the next sweep; trying again", "err", err)
+		l.log.Warn("changes of the rules for service addresses are seen late, at the next sweep; trying again", "err", err)
 		select {
 		case <-ctx.Done():
 		case <-time.After(l.cfg.RetryMax):

@@ -102,8 +102,7 @@ func openTunnel(b *backlog) (*tunnel, error) {
 	ns, err := unix.IoctlRetInt(tunFD, unix.SIOCGSKNS)
 	if err != nil {
 		return nil, datapath.Errorf(datapath.Unsupported,
-			"no link was handed to this process (%w); the daemon starts it where the kernel has "+
-				"no WireGuard", err)
+			"no link was handed to this process (%w); the daemon starts it where the kernel has no WireGuard", err)
 	}
 	f := os.NewFile(uintptr(ns), "the namespace of the link")
 	defer f.Close()

@@ -42,8 +42,7 @@ func TUN(name string) (*os.File, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, datapath.Errorf(datapath.Unsupported,
-			"this kernel has no WireGuard, and /dev/net/tun, which heddle's own needs, cannot be "+
-				"opened: %w; load the module wireguard, or give the host /dev/net/tun", err)
+			"this kernel has no WireGuard, and /dev/net/tun, which heddle's own needs, cannot be opened: %w; load the module wireguard, or give the host /dev/net/tun", err)
 	}
 	f := os.NewFile(uintptr(fd), "/dev/net/tun")
 	request, err := unix.NewIfreq(name)

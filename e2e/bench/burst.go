@@ -26,9 +26,7 @@ func (b *bench) burst(ctx context.Context) error {
 	b.add(figure{
 		Name: "1,000 endpoints appear on one node → known to each of 10", Unit: "ms",
 		Want: []want{atMost(most, 1000)}, Swarm: "about 49,000, modelled*",
-		Note: "attached while the node's gossip is cut off; " +
-			"from its healing to the last of 4,000 entries in a kernel; " +
-			"all 11 nodes on these cores",
+		Note: "attached while the node's gossip is cut off; from its healing to the last of 4,000 entries in a kernel; all 11 nodes on these cores",
 	}, known)
 	return nil
 }

@@ -111,8 +111,7 @@ func (b *bench) starts(
 		}
 	}
 	for k, s := range kinds {
-		s.Note = fmt.Sprintf("start less one without a network, in turns; "+
-			"the whole start takes %s ms", number(medianOf(whole[k])))
+		s.Note = fmt.Sprintf("start less one without a network, in turns; the whole start takes %s ms", number(medianOf(whole[k])))
 		b.add(s.figure, part[k])
 	}
 	return nil

@@ -43,8 +43,7 @@ func (b *bench) endpoints(ctx context.Context) error {
 	b.add(figure{
 		Name: "a node with 10,000 endpoints starts → all are programmed on another", Unit: "ms",
 		Want: []want{atMost(most, 1000)},
-		Note: "to the last of 40,000 entries in the kernel; the other checks 10,000 signatures; " +
-			"both on these cores",
+		Note: "to the last of 40,000 entries in the kernel; the other checks 10,000 signatures; both on these cores",
 	}, []float64{ms(last.Sub(begin))})
 	b.add(figure{Name: "of it, first entry in the kernel → last", Unit: "ms"},
 		[]float64{ms(last.Sub(watchers[at].first(begin)))})

@@ -109,8 +109,7 @@ func (b *bench) restart(ctx context.Context) error {
 		Name: fmt.Sprintf("packets lost, daemon killed and started again %d times", b.n),
 		Unit: "packets of a stream",
 		Want: []want{atMost(most, 0)}, Swarm: "for 26 s, or for ever*",
-		Note: fmt.Sprintf("started 100 ms after the kill; echo requests every millisecond, "+
-			"one stream of each family, %d requests", all),
+		Note: fmt.Sprintf("started 100 ms after the kill; echo requests every millisecond, one stream of each family, %d requests", all),
 	}, lost)
 	b.add(figure{Name: "daemon's start → its endpoint listed as ready", Unit: "ms"}, s)
 	return undo()

@@ -184,8 +184,7 @@ func (b *bench) compareCards(ctx context.Context, ours, plain guestWay) error {
 		}
 		b.add(figure{
 			Name: "guest: " + k.name + ", against a plain bridge", Unit: "ratio",
-			Note: fmt.Sprintf("pairs in turns; the emulated processor bounds both; "+
-				"a plain bridge: %s %s", number(medianOf(r.hand)), k.unit),
+			Note: fmt.Sprintf("pairs in turns; the emulated processor bounds both; a plain bridge: %s %s", number(medianOf(r.hand)), k.unit),
 		}, r.ratios())
 		b.add(figure{Name: "guest: " + k.name, Unit: k.unit}, r.ours)
 	}

@@ -47,8 +47,7 @@ func handmadeSealed(ctx context.Context, a, b *lab.Host, mtu int) (way, error) {
 	for i, h := range hosts {
 		lines := fmt.Sprintf("wg set hand0 peer %s endpoint %s:51820 allowed-ips %s/128\n",
 			keys[1-i], hosts[1-i].Addr(), inner[1-i]) +
-			fmt.Sprintf("ip link set hand0 netns hand-wg\nip -n hand-wg addr add %s/64 dev hand0 "+
-				"nodad\nip -n hand-wg link set hand0 mtu 1440 up\n", inner[i]) +
+			fmt.Sprintf("ip link set hand0 netns hand-wg\nip -n hand-wg addr add %s/64 dev hand0 nodad\nip -n hand-wg link set hand0 mtu 1440 up\n", inner[i]) +
 			handmadeSide("-n hand-wg", inner[i], inner[1-i], 1+i, 2-i, mtu)
 		if err := h.Run(ctx, "sh", "-ec", lines); err != nil {
 			return way{}, fmt.Errorf("make a VXLAN over WireGuard by hand: %w", err)

@@ -34,8 +34,7 @@ func main() {
 	pick := flag.String("run", "", "run only the steps whose name matches this regexp")
 	list := flag.Bool("list", false, "list the steps and end")
 	jsonFile := flag.String("json", "",
-		"keep the figures in this file, beside those of other steps that it has of the same "+
-			"program and machine")
+		"keep the figures in this file, beside those of other steps that it has of the same program and machine")
 	page := flag.String("write", "", "write the figures into this page, between its markers")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, unix.SIGTERM)

@@ -55,8 +55,7 @@ func (b *bench) names(ctx context.Context) error {
 		}
 		answered = append(answered, float64(n)/nameTime)
 	}
-	note := fmt.Sprintf("one workload asks %d times a second for another's address, for %d s; "+
-		"the daemon has one processor, the asker the other", nameRate, nameTime)
+	note := fmt.Sprintf("one workload asks %d times a second for another's address, for %d s; the daemon has one processor, the asker the other", nameRate, nameTime)
 	b.add(figure{
 		Name: "questions for names, answered", Unit: "1/s",
 		Want: []want{atLeast(median, 0.99*nameRate)}, Note: note,

@@ -208,8 +208,7 @@ func (b *bench) ports(ctx context.Context) error {
 		})
 	})
 	b.add(figure{
-		Name: fmt.Sprintf("a port is published → all %d nodes answer, beside %d ports of %d "+
-			"backends", len(nodes), services, backends),
+		Name: fmt.Sprintf("a port is published → all %d nodes answer, beside %d ports of %d backends", len(nodes), services, backends),
 		Unit: "ms", Want: []want{atMost(median, 100)}, Note: "all nodes share this machine's cores",
 	}, took)
 	return err

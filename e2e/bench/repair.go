@@ -33,8 +33,7 @@ var damages = []struct{ do, repaired string }{
 	{"ip -n NS link set PORT nomaster", "ip -n NS link show PORT | grep -q 'master br0'"},
 	{
 		"ip -n NS link del vxlan0",
-		"ip -n NS neigh show ADDR nud permanent | grep -q FAR && bridge -n NS fdb show dev " +
-			"vxlan0 2>/dev/null | grep -q 'FAR dst'",
+		"ip -n NS neigh show ADDR nud permanent | grep -q FAR && bridge -n NS fdb show dev vxlan0 2>/dev/null | grep -q 'FAR dst'",
 	},
 	{"ip -n NS route flush default", "ip -n NS route show default | grep -q uplink"},
 	{"nft delete table inet heddle", "nft list chain inet heddle judge 2>/dev/null | grep -q drop"},
@@ -81,8 +80,7 @@ func (b *bench) repair(ctx context.Context) error {
 	b.add(figure{
 		Name: "deleted or changed by hand → repaired", Unit: "ms", Want: []want{atMost(p99, 1000)},
 		Swarm: "never*",
-		Note: "entries, neighbours, links, routes, tables and rules in turn; seen by ip, " +
-			"bridge and nft, whose own time is in it",
+		Note:  "entries, neighbours, links, routes, tables and rules in turn; seen by ip, bridge and nft, whose own time is in it",
 	}, s)
 	return undo()
 }

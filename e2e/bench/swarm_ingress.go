@@ -48,8 +48,7 @@ func (b *bench) swarmIngress(ctx context.Context) (err error) {
 		if err := cluster.Eventually(ctx, swarmStartTime, func(ctx context.Context) error {
 			return errors.Join(k.run(ctx, k.ours, 1), k.run(ctx, k.swarms, 1))
 		}); err != nil {
-			said, _ := hosts[0].Output(ctx, "sh", "-c", "docker service ps --no-trunc web; "+
-				"journalctl -u docker -n 12 -o cat")
+			said, _ := hosts[0].Output(ctx, "sh", "-c", "docker service ps --no-trunc web; journalctl -u docker -n 12 -o cat")
 			return fmt.Errorf("%w\n%s", err, said)
 		}
 		ratios, err := repeat(max(3, b.n/15), func(int) (float64, error) {

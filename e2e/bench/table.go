@@ -9,8 +9,7 @@ import (
 )
 
 // starred explains the star of figure.Swarm.
-const starred = "* Docker 20.10.24 with six hosts in namespaces on two cores, " +
-	"measured at another time; ms unless it says otherwise."
+const starred = "* Docker 20.10.24 with six hosts in namespaces on two cores, measured at another time; ms unless it says otherwise."
 
 // table is the report for a terminal.
 func (r report) table() string {
@@ -39,8 +38,7 @@ func (r report) markdown() string {
 		r.CPU)
 	b.WriteString(r.short())
 	b.WriteString("\n## All figures\n\n")
-	b.WriteString("| step | what | n | min | median | p99 | max | wanted | | Swarm " +
-		"|\n|---|---|--:|--:|--:|--:|--:|---|---|---|\n")
+	b.WriteString("| step | what | n | min | median | p99 | max | wanted | | Swarm |\n|---|---|--:|--:|--:|--:|--:|---|---|---|\n")
 	for _, f := range r.Figures {
 		name := f.Name + ", " + f.Unit
 		if f.Note != "" {

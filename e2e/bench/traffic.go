@@ -138,8 +138,7 @@ func (b *bench) against(
 			name := fmt.Sprintf("%s%s over %s", prefix, k.name, f)
 			ratio := figure{
 				Name: name + ", against " + other.name, Unit: "ratio",
-				Note: fmt.Sprintf("pairs in turns; quartiles %.2f and %.2f; "+
-					"the median's 95 %% interval is %.3f to %.3f; %s: %s %s",
+				Note: fmt.Sprintf("pairs in turns; quartiles %.2f and %.2f; the median's 95 %% interval is %.3f to %.3f; %s: %s %s",
 					ratios[len(ratios)/4], ratios[3*len(ratios)/4], low, high,
 					other.name, number(medianOf(r.hand)), k.unit),
 			}

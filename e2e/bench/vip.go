@@ -307,8 +307,7 @@ func (b *bench) changes(ctx context.Context) error {
 		}
 		for name, s := range map[string][]float64{"attached": came, "detached": went} {
 			f := figure{
-				Name: fmt.Sprintf("a backend is %s → in force in %d workloads of "+
-					"another node, %d services", name, clients, services), Unit: "ms",
+				Name: fmt.Sprintf("a backend is %s → in force in %d workloads of another node, %d services", name, clients, services), Unit: "ms",
 			}
 			f.measure(s)
 			medians[name] = append(medians[name], f.Median)

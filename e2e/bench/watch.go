@@ -194,8 +194,7 @@ func (w *watcher) wait(
 			return last, nil
 		}
 		if time.Now().After(end) {
-			return time.Time{}, fmt.Errorf("not all entries of %d endpoints came, "+
-				"and of %d went, within %s", len(came), len(went), d)
+			return time.Time{}, fmt.Errorf("not all entries of %d endpoints came, and of %d went, within %s", len(came), len(went), d)
 		}
 		if err := pause(ctx, time.After(5*time.Millisecond)); err != nil {
 			return time.Time{}, err

@@ -75,8 +75,7 @@ func (b *bench) emulatedWireGuard(ctx context.Context) error {
 	b.add(figure{
 		Name: "encrypted by the kernel: TCP throughput over IPv4, against " + hand.name,
 		Unit: "ratio", Want: []want{atLeast(median, 0.95)},
-		Note: fmt.Sprintf("under qemu, which emulates the processor; pairs in turns; "+
-			"the median's 95 %% interval is %.3f to %.3f; %s: %s Mbit/s",
+		Note: fmt.Sprintf("under qemu, which emulates the processor; pairs in turns; the median's 95 %% interval is %.3f to %.3f; %s: %s Mbit/s",
 			low, high, hand.name, number(1000*medianOf(r.hand))),
 	}, r.ratios())
 	return nil

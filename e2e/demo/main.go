@@ -43,10 +43,8 @@ func run(ctx context.Context, shell bool) (err error) {
 	}
 	begin := time.Now()
 	d := &demo{}
-	d.say("Five hosts come up, each with network, processes, " +
-		"/run and /var/lib/heddle of its own, on one switch.\n" +
-		"Three become managers, which agree on networks, addresses and members; " +
-		"two become workers.")
+	d.say("Five hosts come up, each with network, processes, /run and /var/lib/heddle of its own, on one switch.\n" +
+		"Three become managers, which agree on networks, addresses and members; two become workers.")
 	d.c, err = cluster.NewHosts(ctx, "demo", cluster.Config{Managers: 3, Workers: 2, Show: d.show})
 	if err != nil {
 		return err
@@ -61,8 +59,7 @@ func run(ctx context.Context, shell bool) (err error) {
 			return err
 		}
 	}
-	d.say(fmt.Sprintf("Done in %s. What was promised happened: "+
-		"a network over five hosts with one command each, reached over IPv4\n"+
+	d.say(fmt.Sprintf("Done in %s. What was promised happened: a network over five hosts with one command each, reached over IPv4\n"+
 		"and IPv6 from the first packet, and untouched by the loss of a manager.",
 		time.Since(begin).Round(100*time.Millisecond)))
 	if shell {
@@ -114,8 +111,7 @@ func (d *demo) heddle(ctx context.Context, h *lab.Host, args ...string) error {
 
 // network makes the network and a web server in it.
 func (d *demo) network(ctx context.Context) error {
-	d.say("One command makes a network for all hosts, with IPv4 and IPv6. " +
-		"`attach` gives a workload a place in it:\n" +
+	d.say("One command makes a network for all hosts, with IPv4 and IPv6. `attach` gives a workload a place in it:\n" +
 		"here a namespace of its own on " + d.server().Name() + ", in which a web server starts.")
 	if err := d.heddle(ctx, d.c.Host(1), "network", "create", "demo", "--ipv6"); err != nil {
 		return err
@@ -162,10 +158,8 @@ func (d *demo) serve(ctx context.Context, args []string) error {
 
 // fetch asks the web server from the other worker, over both families.
 func (d *demo) fetch(ctx context.Context) error {
-	d.say(fmt.Sprintf("`heddle run` on %s starts a command in a namespace of its own that is "+
-		"attached while it runs.\n"+
-		"It fetches from %s: the first packet already finds its way, "+
-		"since the address was known before attach answered.",
+	d.say(fmt.Sprintf("`heddle run` on %s starts a command in a namespace of its own that is attached while it runs.\n"+
+		"It fetches from %s: the first packet already finds its way, since the address was known before attach answered.",
 		d.client().Name(), d.server().Name()))
 	for _, url := range d.urls() {
 		if err := d.do(ctx, d.client(), append([]string{
@@ -203,10 +197,8 @@ func (d *demo) look(ctx context.Context) error {
 		return fmt.Errorf("network inspect lists %d networks, not one", len(nets))
 	}
 	n := nets[0]
-	d.say(fmt.Sprintf("And this is the kernel of %s. The network has a namespace of its own with "+
-		"a bridge and a VXLAN device. The\n"+
-		"server's MAC %s stands there with the address of %s (%s), "+
-		"and so do its addresses as neighbours: written by\n"+
+	d.say(fmt.Sprintf("And this is the kernel of %s. The network has a namespace of its own with a bridge and a VXLAN device. The\n"+
+		"server's MAC %s stands there with the address of %s (%s), and so do its addresses as neighbours: written by\n"+
 		"heddle, permanent, so that nothing has to be learned or flooded.", d.client().Name(),
 		d.web.MAC, d.server().Name(), d.server().Addr()))
 	if err := d.do(ctx, d.client(), "ip", "netns", "exec", n.Namespace, "bridge", "fdb", "show",
@@ -222,8 +214,7 @@ func (d *demo) loseLeader(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.say(fmt.Sprintf("Now the daemon of %s, which leads the managers, is killed with SIGKILL. "+
-		"Traffic does not notice, and the\n"+
+	d.say(fmt.Sprintf("Now the daemon of %s, which leads the managers, is killed with SIGKILL. Traffic does not notice, and the\n"+
 		"other managers choose a leader who takes writes.", leader.Name()))
 	if err := leader.KillDaemon(); err != nil {
 		return err
@@ -244,8 +235,7 @@ func (d *demo) loseLeader(ctx context.Context) error {
 		return fmt.Errorf("create a network without the old leader: %w", err)
 	}
 	d.say(
-		fmt.Sprintf("The next write went through %s after the kill. "+
-			"The killed daemon starts again and follows:",
+		fmt.Sprintf("The next write went through %s after the kill. The killed daemon starts again and follows:",
 			time.Since(killed).Round(10*time.Millisecond)),
 	)
 	if err := leader.StartDaemon(); err != nil {
@@ -265,10 +255,8 @@ func (d *demo) shell(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.say("You are on n1; its neighbours n2 to n5 are 192.168.77.2 to .5. Try: heddle status, " +
-		"heddle run --network demo -- sh.\n" +
-		"Leave with exit; then all of it goes away. For a shell on another host type in another " +
-		"terminal of this machine:")
+	d.say("You are on n1; its neighbours n2 to n5 are 192.168.77.2 to .5. Try: heddle status, heddle run --network demo -- sh.\n" +
+		"Leave with exit; then all of it goes away. For a shell on another host type in another terminal of this machine:")
 	for _, h := range d.c.Hosts()[1:] {
 		fmt.Printf("   PATH=%s:$PATH nsenter -a -t %s sh    # %s\n", bin,
 			strings.Split(h.Path(""), "/")[2], h.Name())

@@ -34,8 +34,7 @@ func preflight(ctx context.Context) error {
 	var fs unix.Statfs_t
 	if err := unix.Statfs("/var/tmp", &fs); err == nil && fs.Bavail*uint64(fs.Bsize) < needRoom {
 		lacks = append(lacks,
-			fmt.Errorf("/var/tmp has %d MB free and the hosts' state needs %d; "+
-				"set HEDDLE_LAB_DIR to a directory with room", fs.Bavail*uint64(fs.Bsize)>>20,
+			fmt.Errorf("/var/tmp has %d MB free and the hosts' state needs %d; set HEDDLE_LAB_DIR to a directory with room", fs.Bavail*uint64(fs.Bsize)>>20,
 				needRoom>>20))
 	}
 	if len(lacks) == 0 {

@@ -90,8 +90,7 @@ func (h *Host) setAddr(a netip.Addr) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	to := netip.PrefixFrom(a, h.addr.Bits())
-	err := h.ip(fmt.Sprintf("addr del %s dev eth0\naddr add %s dev eth0\nroute "+
-		"replace default via %s\n", h.addr, to, addr4(254).Addr()))
+	err := h.ip(fmt.Sprintf("addr del %s dev eth0\naddr add %s dev eth0\nroute replace default via %s\n", h.addr, to, addr4(254).Addr()))
 	if err != nil {
 		return fmt.Errorf("lab: change the address of %s: %w", h.Name(), err)
 	}
@@ -113,8 +112,7 @@ func (l *Lab) fault(change func(*faults)) error {
 // rules is the switch's whole table, in nft's language.
 func (f faults) rules() string {
 	var b strings.Builder
-	b.WriteString("table bridge faults\ndelete table bridge faults\ntable bridge faults " +
-		"{\nchain forward {\n")
+	b.WriteString("table bridge faults\ndelete table bridge faults\ntable bridge faults {\nchain forward {\n")
 	b.WriteString("type filter hook forward priority 0; policy accept;\n")
 	for _, c := range f.cuts {
 		fmt.Fprintf(&b, "iifname %s oifname %s %scounter drop\n", set(c.from), set(c.to), c.what)

@@ -192,8 +192,7 @@ func addr6(i int) netip.Prefix {
 // wire makes the switch and one cable to each host.
 func (l *Lab) wire(cfg Config) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "link set lo up\nlink add br0 address 02:77:00:00:00:fe type bridge "+
-		"forward_delay 0 mcast_snooping 0\n")
+	fmt.Fprintf(&b, "link set lo up\nlink add br0 address 02:77:00:00:00:fe type bridge forward_delay 0 mcast_snooping 0\n")
 	fmt.Fprintf(&b, "addr add %s dev br0\nlink set br0 up\n", addr4(254))
 	for _, h := range l.hosts {
 		fmt.Fprintf(&b, "link add %s mtu %d type veth peer name eth0 mtu %d netns %s\n", h.port(),
@@ -207,8 +206,7 @@ func (l *Lab) wire(cfg Config) error {
 		return fmt.Errorf("make the switch: %w", err)
 	}
 	for _, h := range l.hosts {
-		s := fmt.Sprintf("link set lo up\naddr add %s dev eth0\nlink set eth0 up\nroute "+
-			"add default via %s\n", addr4(h.n), addr4(254).Addr())
+		s := fmt.Sprintf("link set lo up\naddr add %s dev eth0\nlink set eth0 up\nroute add default via %s\n", addr4(h.n), addr4(254).Addr())
 		if cfg.IPv6 {
 			s += fmt.Sprintf("addr add %s dev eth0 nodad\n", addr6(h.n))
 		}

@@ -98,8 +98,7 @@ func (m *Monitor) End(ctx context.Context) {
 // that silence means something.
 func (m *Monitor) Provoke(ctx context.Context) error {
 	for _, r := range m.runs {
-		lines := "nft add table ip oracle && nft delete table ip oracle && ip link set lo mtu " +
-			"65535 && ip link set lo mtu 65536"
+		lines := "nft add table ip oracle && nft delete table ip oracle && ip link set lo mtu 65535 && ip link set lo mtu 65536"
 		if err := m.h.Run(ctx, in(r.ns, "sh", "-c", lines)...); err != nil {
 			return err
 		}

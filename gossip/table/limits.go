@@ -30,13 +30,11 @@ func (t *Table) room(c *overlay.Claim, share int) error {
 	switch {
 	case old == nil && len(o.claims) >= MaxRecords/share:
 		return overlay.Errorf(overlay.Exhausted,
-			"node %s has %d records in network %s, of endpoints and of those that went lately; "+
-				"at most %d are taken in", r.Owner.Short(), len(o.claims), r.Network.Short(),
+			"node %s has %d records in network %s, of endpoints and of those that went lately; at most %d are taken in", r.Owner.Short(), len(o.claims), r.Network.Short(),
 			MaxRecords/share)
 	case more > 0 && t.sizes[r.Owner]+more > MaxSize/share:
 		return overlay.Errorf(overlay.Exhausted,
-			"the records of node %s take %d MiB of memory; at most %d MiB are taken in: "+
-				"use fewer labels", r.Owner.Short(), t.sizes[r.Owner]>>20, MaxSize/share>>20)
+			"the records of node %s take %d MiB of memory; at most %d MiB are taken in: use fewer labels", r.Owner.Short(), t.sizes[r.Owner]>>20, MaxSize/share>>20)
 	}
 	return nil
 }

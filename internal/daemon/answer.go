@@ -146,8 +146,7 @@ func show(
 	for _, a := range slices.Compact([]netip.Addr{at.Advertise, at.DataPath}) {
 		if a != t.Source && c.Show(ctx, a) != nil {
 			warnings = append(warnings,
-				fmt.Sprintf("manager %s does not see this node at %s, "+
-					"and has not tried whether the others reach it there; `heddle doctor` tries it",
+				fmt.Sprintf("manager %s does not see this node at %s, and has not tried whether the others reach it there; `heddle doctor` tries it",
 					c.Manager(), a))
 		}
 	}
@@ -156,10 +155,7 @@ func show(
 
 func behindNAT(manager string, seen, me netip.Addr) error {
 	return overlay.Errorf(overlay.Denied,
-		"this node says that it is at %s, and manager %s sees it at %s: "+
-			"heddle does not traverse NAT; "+
-			"give the address that the others reach with --advertise-addr (1:1 NAT), "+
-			"or put the nodes into one network", me, manager, seen)
+		"this node says that it is at %s, and manager %s sees it at %s: heddle does not traverse NAT; give the address that the others reach with --advertise-addr (1:1 NAT), or put the nodes into one network", me, manager, seen)
 }
 
 // unreachable is why a node that a manager can't dial back was not taken in: a line for each port,
@@ -183,9 +179,7 @@ func (d *membership) unreachable(r rpc.JoinReply, said rpc.JoinRequest, seen boo
 			if b.Err == "refused" {
 				line += " by a firewall, or by another host that has this address"
 			}
-			line += fmt.Sprintf(": no chain on this host is seen to drop it; "+
-				"look at the firewalls between, or type `nft insert rule inet filter input "+
-				"%s dport %d accept`", port.Proto, port.Port)
+			line += fmt.Sprintf(": no chain on this host is seen to drop it; look at the firewalls between, or type `nft insert rule inet filter input %s dport %d accept`", port.Proto, port.Port)
 		}
 		lines = append(lines, line)
 	}

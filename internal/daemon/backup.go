@@ -22,8 +22,7 @@ func (r router) Backup(ctx context.Context) (b overlay.Backup, err error) {
 			names = append(names, n.Name)
 		}
 		slices.Sort(names)
-		return b, overlay.Errorf(overlay.Denied, "this node is a worker and lacks the managers' "+
-			"state; run `heddle backup` on a manager: %s", overlay.Several(names))
+		return b, overlay.Errorf(overlay.Denied, "this node is a worker and lacks the managers' state; run `heddle backup` on a manager: %s", overlay.Several(names))
 	}
 	b, err = r.Client.Backup(ctx)
 	switch overlay.KindOf(err) {

@@ -40,8 +40,7 @@ const (
 // Privileged refuses to run without the rights that a daemon needs.
 func Privileged() error {
 	if os.Geteuid() != 0 {
-		return overlay.Errorf(overlay.Denied, "the daemon changes the kernel's network and needs "+
-			"root; run it with sudo, or as the systemd unit heddle.service")
+		return overlay.Errorf(overlay.Denied, "the daemon changes the kernel's network and needs root; run it with sudo, or as the systemd unit heddle.service")
 	}
 	return nil
 }

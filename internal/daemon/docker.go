@@ -103,9 +103,7 @@ func (n dockerNode) CreateNetwork(
 	ctx context.Context, s overlay.NetworkSpec,
 ) (overlay.NetworkID, error) {
 	if s.Driver == overlay.DriverOverlay && n.inNoCluster() {
-		return "", overlay.Errorf(overlay.NotMember, "this host is in no cluster; make one with "+
-			"`heddle init`, join one with `heddle join HOST --token T`, or add -o driver=bridge "+
-			"for a network of this host alone")
+		return "", overlay.Errorf(overlay.NotMember, "this host is in no cluster; make one with `heddle init`, join one with `heddle join HOST --token T`, or add -o driver=bridge for a network of this host alone")
 	}
 	made, err := n.router().CreateNetwork(ctx, s)
 	return made.ID, err
@@ -178,8 +176,7 @@ func (n dockerNode) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Pref
 	}
 	p, ok := ipam.NextSubnet(f.Params.Pools, v4, bits, &used, slices.Concat(beside, routes))
 	if !ok {
-		return p, overlay.Errorf(overlay.Exhausted, "no subnet is free in the address pools "+
-			"beside what this host routes; name one with --subnet 10.20.0.0/16")
+		return p, overlay.Errorf(overlay.Exhausted, "no subnet is free in the address pools beside what this host routes; name one with --subnet 10.20.0.0/16")
 	}
 	return p, nil
 }

@@ -74,8 +74,7 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 		c, err := f.Container(ctx, r.Container.ID)
 		switch {
 		case errors.Is(err, containerengine.ErrAbsent) && f.Socket == d.cfg.PodmanSocket:
-			hint = "`docker ps` lists Docker's, and Podman answers after " +
-				"`systemctl enable --now podman.socket`"
+			hint = "`docker ps` lists Docker's, and Podman answers after `systemctl enable --now podman.socket`"
 			continue
 		case errors.Is(err, containerengine.ErrAbsent), overlay.KindOf(err) == overlay.NotFound:
 			continue
@@ -85,8 +84,7 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 			return overlay.Errorf(overlay.NotFound,
 				"container %s does not run; start it first", c.Name)
 		case c.Mode == "host":
-			return overlay.Errorf(overlay.Invalid, "container %s has the host's own network; "+
-				"attach the host with `heddle attach %s --host`", c.Name, r.Network)
+			return overlay.Errorf(overlay.Invalid, "container %s has the host's own network; attach the host with `heddle attach %s --host`", c.Name, r.Network)
 		}
 		r.Name, r.PID, r.BesideEngine = cmp.Or(r.Name, c.Name), c.PID, c.Mode != "none"
 		r.Container = overlay.ContainerRef{Engine: f.Socket, ID: c.ID}

@@ -50,8 +50,7 @@ func (m *member) setBack() *cluster.Manager {
 	}, netip.AddrPortFrom(m.at.Advertise, m.d.cfg.ControlPort))
 	if err != nil {
 		if !errors.Is(err, cluster.ErrCurrent) {
-			m.log.Error("this manager's disk was set back, and what others know "+
-				"can't be taken over", "err", err)
+			m.log.Error("this manager's disk was set back, and what others know can't be taken over", "err", err)
 		}
 		_ = manager.Close()
 		return nil
@@ -85,8 +84,7 @@ func (m *member) takeOver(ctx context.Context) {
 	if manager := m.role.running(); manager == nil || !manager.WasSetBack() {
 		return
 	}
-	m.log.Warn("this manager's disk was set back, and it has written since; it goes on with what " +
-		"other nodes know")
+	m.log.Warn("this manager's disk was set back, and it has written since; it goes on with what other nodes know")
 	alone := cluster.Alone{Self: m.cred.Identity().Node, Now: time.Now().Unix(), Forked: true}
 	var err error
 	if alone.Held, err = m.askAll(ctx, 0); err == nil {

@@ -124,8 +124,7 @@ func (d *membership) begin(
 func lockDisks(ctx context.Context, first *cluster.Manager) (string, error) {
 	k, err := first.ChangeUnlockKey(ctx, calls.LockRequest{})
 	if err != nil {
-		err = overlay.Errorf(overlay.KindOf(err), "the cluster is made, but its managers' disks "+
-			"are not locked: %w; run `heddle update --autolock`", err)
+		err = overlay.Errorf(overlay.KindOf(err), "the cluster is made, but its managers' disks are not locked: %w; run `heddle update --autolock`", err)
 	}
 	return k.Key, err
 }
@@ -161,8 +160,7 @@ func parameters(r overlay.InitRequest) (p overlay.Params, err error) {
 			has6 = true
 		}
 		if pool.Masked() != pool || pool.Bits() > bits {
-			return p, overlay.Errorf(overlay.Invalid, "--default-addr-pool %s can't be cut into "+
-				"/%d subnets; write a larger network address like 10.64.0.0/11", pool, bits)
+			return p, overlay.Errorf(overlay.Invalid, "--default-addr-pool %s can't be cut into /%d subnets; write a larger network address like 10.64.0.0/11", pool, bits)
 		}
 	}
 	if !has4 {

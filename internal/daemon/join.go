@@ -177,8 +177,7 @@ func (d *membership) awaitOthers(ctx context.Context, m *member) (warnings []str
 	httpjson.Waiting(ctx, "the first other member to answer")
 	if !m.ready(ctx) {
 		warnings = append(warnings,
-			fmt.Sprintf("this node → others, %d/tcp and %d/udp: nobody answers yet; "+
-				"open these ports on the other nodes, and look at `heddle status`",
+			fmt.Sprintf("this node → others, %d/tcp and %d/udp: nobody answers yet; open these ports on the other nodes, and look at `heddle status`",
 				d.cfg.GossipPort, d.cfg.GossipPort))
 	}
 	return slices.Concat(warnings, m.gossip.Load().Conflicts(), d.own.Twins(m.names()))

@@ -77,8 +77,7 @@ func (m *member) renew(ctx context.Context) error {
 				m.log.Warn("renew this node's certificate; trying again", "err", err)
 			case m.cred.NeedsRenewal():
 				pause = clocksTime
-				m.log.Warn("this node's new certificate is not valid today by its clock: that " +
-					"and the leader's are far apart; `heddle doctor` says which one is off")
+				m.log.Warn("this node's new certificate is not valid today by its clock: that and the leader's are far apart; `heddle doctor` says which one is off")
 			}
 		}
 		select {

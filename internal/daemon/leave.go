@@ -29,8 +29,7 @@ func (d *membership) Leave(ctx context.Context, force bool) error {
 	defer end()
 	switch _, why := d.shutOut(); {
 	case why == errLocked && !force:
-		return overlay.Errorf(overlay.NotMember, "this manager's disk is locked, so that it can't "+
-			"tell the others: run `heddle unlock` first, or add --force")
+		return overlay.Errorf(overlay.NotMember, "this manager's disk is locked, so that it can't tell the others: run `heddle unlock` first, or add --force")
 	case why != nil:
 		return d.clean(ctx)
 	}

@@ -17,8 +17,7 @@ import (
 // Where the cluster wants it, what is secret on a manager's disk is encrypted, and after a restart
 // somebody has to unlock it. Until then the node is no member. Its workloads go on as they are.
 
-var errLocked = overlay.Errorf(overlay.NotMember, "this manager's disk is locked, as the cluster "+
-	"wants it; its workloads go on as they are: run `heddle unlock`")
+var errLocked = overlay.Errorf(overlay.NotMember, "this manager's disk is locked, as the cluster wants it; its workloads go on as they are: run `heddle unlock`")
 
 // diskLock is how this node's secrets lie on its disk.
 type diskLock struct {

@@ -105,8 +105,7 @@ func (d *membership) joined() (*member, error) {
 		return nil, why
 	}
 	return nil, overlay.Errorf(overlay.NotMember,
-		"this node is in no cluster; make one with `heddle init`, "+
-			"or join one with `heddle join HOST --token T`")
+		"this node is in no cluster; make one with `heddle init`, or join one with `heddle join HOST --token T`")
 }
 
 var errRemoved = overlay.Errorf(overlay.NotMember,
@@ -114,9 +113,7 @@ var errRemoved = overlay.Errorf(overlay.NotMember,
 
 // errNoFacts is of a node that has lost its store and the copy of it.
 var errNoFacts = overlay.Errorf(overlay.NotMember,
-	"this node has lost what it knew of its cluster, and no longer finds the managers (node.db, "+
-		"and its copy); its workloads go on as they are: run `heddle leave --force`, "+
-		"then join again")
+	"this node has lost what it knew of its cluster, and no longer finds the managers (node.db, and its copy); its workloads go on as they are: run `heddle leave --force`, then join again")
 
 // shutOut is why this node is not in the cluster that it has not left, and who it is there, or nil.
 func (d *membership) shutOut() (*pki.Identity, error) {

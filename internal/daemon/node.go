@@ -23,9 +23,7 @@ func (n node) Attach(
 	ctx context.Context, r overlay.AttachRequest,
 ) (reply overlay.AttachReply, err error) {
 	if r.Health.Kind == overlay.HealthCmd && !unixhttp.ByRoot(ctx) {
-		return reply, overlay.Errorf(overlay.Denied, "the health command of %s would run as "+
-			"root: only root may name one; attach it as root, or have it probed by tcp "+
-			"or http", r.Name)
+		return reply, overlay.Errorf(overlay.Denied, "the health command of %s would run as root: only root may name one; attach it as root, or have it probed by tcp or http", r.Name)
 	}
 	if err := n.predefined(ctx, r.Network); err != nil {
 		return reply, err

@@ -39,8 +39,7 @@ func (r *nodeRecord) describe() (said overlay.NodeRecord, row overlay.Node, err 
 	}
 	_, mtu, err := d.kernel.LinkMTU(m.at.Local())
 	if err != nil {
-		m.log.Warn("the data-path address is on no interface of this host; "+
-			"overlays reach nobody until it is back", "addr", m.at.Local(), "err", err)
+		m.log.Warn("the data-path address is on no interface of this host; overlays reach nobody until it is back", "addr", m.at.Local(), "err", err)
 		if mtu = r.said.MTU; mtu == 0 {
 			mtu = 1500
 		}
@@ -74,8 +73,7 @@ func (r *nodeRecord) state(said overlay.NodeRecord, row overlay.Node, above uint
 	case err != nil:
 		// The disk may be full, and others must learn where this node is all the same. Should the
 		// number come again after the next start, with something else under it, they say so.
-		r.m.log.Error("keep the number of this node's record; "+
-			"it goes on with one of which the disk knows nothing", "err", err)
+		r.m.log.Error("keep the number of this node's record; it goes on with one of which the disk knows nothing", "err", err)
 	}
 	r.said, r.number, r.at = said, number, time.Now()
 	said.Number = number
@@ -110,9 +108,7 @@ func (r *nodeRecord) update(theirs uint64) error {
 		return err
 	}
 	if r.number != 0 && theirs >= r.number {
-		r.m.log.Warn("others hold another record of this node than it remembers; it states itself "+
-			"anew. Was its disk set back? If it was copied to another host, run "+
-			"`heddle leave --force` there and join again", "theirs", theirs, "own", r.number)
+		r.m.log.Warn("others hold another record of this node than it remembers; it states itself anew. Was its disk set back? If it was copied to another host, run `heddle leave --force` there and join again", "theirs", theirs, "own", r.number)
 		return r.state(now, row, theirs)
 	}
 	if reflect.DeepEqual(now, r.said) {

@@ -37,8 +37,7 @@ func (n node) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis, er
 	}
 	nodes := m.nodeRows()
 	if self, _ := m.self(); self.Role != overlay.Manager {
-		return nil, overlay.Errorf(overlay.Denied, "%s is a worker, and what other hosts are like "+
-			"is for managers alone; ask on one of them: %s", self.Name, managersAmong(nodes))
+		return nil, overlay.Errorf(overlay.Denied, "%s is a worker, and what other hosts are like is for managers alone; ask on one of them: %s", self.Name, managersAmong(nodes))
 	}
 	if ref != "" {
 		one, err := overlay.Find("node", ref, nodes,

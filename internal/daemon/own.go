@@ -48,8 +48,7 @@ func (d ownNetworks) CreateNetwork(
 	defer d.change.Unlock()
 	if m := d.current(); m != nil {
 		if id := m.names()[s.Name]; id != "" {
-			return row, overlay.Errorf(overlay.Exists, "the cluster has a network %q already "+
-				"(%s); choose another name for this node's own", s.Name, id.Short())
+			return row, overlay.Errorf(overlay.Exists, "the cluster has a network %q already (%s); choose another name for this node's own", s.Name, id.Short())
 		}
 	} else if err := d.openLone(); err != nil {
 		return row, err

@@ -203,8 +203,7 @@ func (p *parts) drivers() host.Drivers { return host.Drivers{Places: p.plugins, 
 func (p *parts) lender(name string) (localnet.IPAM, error) {
 	d, err := p.plugins.Find(context.Background(), name, "IpamDriver")
 	if overlay.KindOf(err) == overlay.NotFound {
-		return nil, overlay.Errorf(overlay.NotFound, "the IPAM driver %s is not there: "+
-			"no Docker plugin of that name is in /run/docker/plugins; start it", name)
+		return nil, overlay.Errorf(overlay.NotFound, "the IPAM driver %s is not there: no Docker plugin of that name is in /run/docker/plugins; start it", name)
 	}
 	return d, err
 }

@@ -74,8 +74,7 @@ func quorate(err error) error {
 	if err != nil {
 		return err
 	}
-	return overlay.Errorf(overlay.InUse, "the managers have a quorum, so nothing is lost; "+
-		"`heddle node rm` takes out one that is gone")
+	return overlay.Errorf(overlay.InUse, "the managers have a quorum, so nothing is lost; `heddle node rm` takes out one that is gone")
 }
 
 // askAll has all nodes, this one among them, say what they know that is later than a revision.
@@ -112,8 +111,7 @@ func (m *member) outvoted(a cluster.Alone) error {
 		return nil
 	}
 	slices.Sort(up)
-	return overlay.Errorf(overlay.InUse, "the managers %s run, which is more than half of all %d: "+
-		"they agree when they reach each other; `heddle doctor` on them says what is in the way",
+	return overlay.Errorf(overlay.InUse, "the managers %s run, which is more than half of all %d: they agree when they reach each other; `heddle doctor` on them says what is in the way",
 		overlay.Several(up), len(all))
 }
 

@@ -32,8 +32,7 @@ func (d *Daemon) remark(row *overlay.NetworkRow) {
 	for _, a := range sources {
 		if a.IsValid() && !links.Has(a) {
 			row.Notes = append(row.Notes,
-				fmt.Sprintf("this host has no address %s, behind which workloads of this network "+
-					"are to hide outside: until it has, nothing answers them there", a))
+				fmt.Sprintf("this host has no address %s, behind which workloads of this network are to hide outside: until it has, nothing answers them there", a))
 		}
 	}
 }

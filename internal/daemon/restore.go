@@ -185,8 +185,7 @@ func askSaved(
 	for begun := time.Now(); ; {
 		led, running := survey(ctx, all, &f)
 		if len(led) > 0 {
-			return nil, overlay.Errorf(overlay.InUse, "the cluster lives: %s reach managers that "+
-				"have a leader; to go back to the backup, stop the daemon on all managers first",
+			return nil, overlay.Errorf(overlay.InUse, "the cluster lives: %s reach managers that have a leader; to go back to the backup, stop the daemon on all managers first",
 				overlay.Several(slices.Sorted(maps.Values(led))))
 		}
 		held := cluster.AskOthers(ctx, all, &f, saved.Revision)
@@ -204,10 +203,7 @@ func askSaved(
 		}
 		names := overlay.Several(slices.Sorted(maps.Values(running)))
 		if time.Since(begun) > giveUpTime {
-			return nil, overlay.Errorf(overlay.InUse, "%s run, and don't follow this node. Either "+
-				"they reach managers that have no leader: `heddle recover` on one of those loses "+
-				"less than a backup. Or the cluster's CA was replaced after the backup: they have "+
-				"to join anew. --force goes on without them", names)
+			return nil, overlay.Errorf(overlay.InUse, "%s run, and don't follow this node. Either they reach managers that have no leader: `heddle recover` on one of those loses less than a backup. Or the cluster's CA was replaced after the backup: they have to join anew. --force goes on without them", names)
 		}
 		httpjson.Waiting(ctx, names+" to see that no manager is left")
 		select {

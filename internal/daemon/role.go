@@ -60,9 +60,7 @@ func (r *role) open() (*cluster.Manager, error) {
 		err = errors.Join(raftnode.ErrLost, manager.Close())
 	}
 	if errors.Is(err, raftnode.ErrLost) {
-		return nil, fmt.Errorf("%w; this is the cluster's only manager, and nobody else has its "+
-			"log: run `heddle restore FILE` with a backup, or `heddle leave --force` and begin "+
-			"anew", err)
+		return nil, fmt.Errorf("%w; this is the cluster's only manager, and nobody else has its log: run `heddle restore FILE` with a backup, or `heddle leave --force` and begin anew", err)
 	}
 	return manager, err
 }
@@ -150,8 +148,7 @@ func (r *role) has(manager *cluster.Manager, failed error) {
 	r.manager, r.ended = manager, failed
 	r.mu.Unlock()
 	if failed != nil && !known {
-		r.m.log.Error("no manager runs on this node, which should be one; it goes on as a worker, "+
-			"and tries again", "err", failed)
+		r.m.log.Error("no manager runs on this node, which should be one; it goes on as a worker, and tries again", "err", failed)
 	}
 	switch {
 	case r.m.watcher == nil:

@@ -139,8 +139,7 @@ func (r router) CreateNetwork(
 		return r.own.CreateNetwork(ctx, s)
 	case r.own.own.Has(s.Name):
 		return row, overlay.Errorf(overlay.Exists,
-			"this node has a network %q of its own; choose another name for the cluster's, "+
-				"or remove that with `heddle network rm %s`", s.Name, s.Name)
+			"this node has a network %q of its own; choose another name for the cluster's, or remove that with `heddle network rm %s`", s.Name, s.Name)
 	case r.own.inNoCluster() && s.Shared:
 		return row, overlay.Errorf(overlay.NotMember,
 			"--scope cluster needs a cluster, and this node is in none; %s, or leave it out", join)
@@ -245,8 +244,7 @@ func (r router) CreateService(
 ) (row overlay.ServiceRow, err error) {
 	if r.own.has(s.Network) {
 		return row, overlay.Errorf(overlay.Unsupported,
-			"network %s is this node's own, and services are the cluster's; "+
-				"use a network of driver overlay", s.Network)
+			"network %s is this node's own, and services are the cluster's; use a network of driver overlay", s.Network)
 	}
 	return r.Client.CreateService(ctx, s)
 }

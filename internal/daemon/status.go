@@ -157,12 +157,10 @@ func (d *Daemon) problems(
 			strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	if ahead := m.ahead(); len(ahead) > 0 {
-		out = append(out, fmt.Sprintf("%s heard more of the managers than they know: their disks "+
-			"were set back; `heddle doctor` says what to do", overlay.Several(ahead)))
+		out = append(out, fmt.Sprintf("%s heard more of the managers than they know: their disks were set back; `heddle doctor` says what to do", overlay.Several(ahead)))
 	}
 	if from, _ := m.watcher.Source(); from == "" {
-		out = append(out, "no manager answers: networks and leases can't change; "+
-			"workloads and their addresses go on")
+		out = append(out, "no manager answers: networks and leases can't change; workloads and their addresses go on")
 	}
 	for _, p := range s.Peers {
 		if p.State == "dead" {
@@ -181,8 +179,7 @@ func (d *Daemon) problems(
 	for _, e := range s.Endpoints {
 		if e.State == overlay.EndpointLost && e.Container.ID == "" {
 			out = append(out,
-				fmt.Sprintf("the namespace of workload %s (%s) is gone; "+
-					"its addresses are kept for 10 minutes: attach it again, or `heddle detach %s`",
+				fmt.Sprintf("the namespace of workload %s (%s) is gone; its addresses are kept for 10 minutes: attach it again, or `heddle detach %s`",
 					e.Name, e.Namespace, e.Name))
 		}
 	}

@@ -48,13 +48,11 @@ func (n node) TraceEnd(
 	}
 	if by := rpc.CallerOf(ctx); by.Node != "" {
 		if r.Outside.IsValid() && by.Role == overlay.Worker {
-			return reply, overlay.Errorf(overlay.Denied, "no worker has another node send "+
-				"something outside; run `heddle trace` there, or on a manager")
+			return reply, overlay.Errorf(overlay.Denied, "no worker has another node send something outside; run `heddle trace` there, or on a manager")
 		}
 		defer n.followed.Add(-1)
 		if n.followed.Add(1) > mostFollowed {
-			return reply, overlay.Errorf(overlay.Unavailable, "%d ways are traced here for other "+
-				"nodes at the moment; try again", mostFollowed)
+			return reply, overlay.Errorf(overlay.Unavailable, "%d ways are traced here for other nodes at the moment; try again", mostFollowed)
 		}
 	}
 	end := trace.Node{

@@ -18,8 +18,7 @@ import (
 // that answers there. The other one stands still, if it can before it has said a word to others.
 
 func errInUse(at netip.AddrPort) error {
-	return overlay.Errorf(overlay.NotMember, "this node's identity is in use at %s; "+
-		"run `heddle leave --force`, then join", at.Addr())
+	return overlay.Errorf(overlay.NotMember, "this node's identity is in use at %s; run `heddle leave --force`, then join", at.Addr())
 }
 
 // inUse is an error where another host answers as this node at one of some addresses: that of its

@@ -99,12 +99,10 @@ func (d *Daemon) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 func (d *Daemon) dashboard(ctx context.Context) (http.Handler, error) {
 	token, err := textfile.Read(d.cfg.DashboardTokenFile)
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Invalid, "%w; write a token into that file, as by "+
-			"`openssl rand -hex 16`, and restart heddle", err)
+		return nil, overlay.Errorf(overlay.Invalid, "%w; write a token into that file, as by `openssl rand -hex 16`, and restart heddle", err)
 	}
 	if token = strings.TrimSpace(token); len(token) < shortestToken {
-		return nil, overlay.Errorf(overlay.Invalid, "the token in %s has %d characters; make one "+
-			"that has %d or more, as by `openssl rand -hex 16`, and restart heddle",
+		return nil, overlay.Errorf(overlay.Invalid, "the token in %s has %d characters; make one that has %d or more, as by `openssl rand -hex 16`, and restart heddle",
 			d.cfg.DashboardTokenFile, len(token), shortestToken)
 	}
 	own := local.NewClient(d.cfg.Socket)

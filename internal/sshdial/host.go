@@ -44,8 +44,7 @@ func Parse(option, text string) (h Host, err error) {
 	}
 	if u.User != nil {
 		if _, has := u.User.Password(); has {
-			return Host{}, overlay.Errorf(overlay.Invalid, "%s has a password, which others can "+
-				"read there; leave it out, ssh asks for it", option)
+			return Host{}, overlay.Errorf(overlay.Invalid, "%s has a password, which others can read there; leave it out, ssh asks for it", option)
 		}
 		h.SSH = u.User.Username() + "@" + h.SSH
 	}

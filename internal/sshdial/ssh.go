@@ -152,13 +152,11 @@ func explain(h Host, code int, said string) error {
 	_, own, ours := strings.Cut("\n"+said, "\nheddle: ")
 	switch {
 	case code == sshFailed && strings.Contains(said, "Host key verification failed"):
-		return overlay.Errorf(overlay.Denied, "ssh does not know the key by which %s answers; "+
-			"if it is the host's, take it over by `ssh %s`; ssh says: %s", h, h.SSH, words)
+		return overlay.Errorf(overlay.Denied, "ssh does not know the key by which %s answers; if it is the host's, take it over by `ssh %s`; ssh says: %s", h, h.SSH, words)
 	case code == sshFailed:
 		return overlay.Errorf(overlay.Unavailable, "ssh does not get to %s: %s", h, words)
 	case code == notFound:
-		return overlay.Errorf(overlay.Unavailable, "%s has no heddle in the PATH of its ssh; "+
-			"install it there; ssh says: %s", h, words)
+		return overlay.Errorf(overlay.Unavailable, "%s has no heddle in the PATH of its ssh; install it there; ssh says: %s", h, words)
 	case strings.Contains(own, `no verb "dial-stdio"`):
 		return overlay.Errorf(overlay.Unsupported,
 			"the heddle of %s can't be asked from elsewhere yet; upgrade it there", h)

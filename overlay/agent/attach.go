@@ -222,8 +222,7 @@ func (st *state) check(n *network, r overlay.AttachRequest, t target) (old *endp
 	}
 	if !old.isAsked(r, t) {
 		return nil, overlay.Errorf(overlay.Exists,
-			"%s is attached to network %s already (%s in %s), and not as it is asked for now; "+
-				"detach it first, or take another name", r.Name, n.def.Name, old.IfName,
+			"%s is attached to network %s already (%s in %s), and not as it is asked for now; detach it first, or take another name", r.Name, n.def.Name, old.IfName,
 			old.place())
 	}
 	return old, nil

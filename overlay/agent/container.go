@@ -108,8 +108,7 @@ func shareNamespace(ctx context.Context, a *Agent, t *target, r overlay.AttachRe
 				Name: e.Workload, Network: string(e.Network), Grace: new(time.Duration),
 			})
 		case byHand && e.Container.ID == "":
-			return overlay.Errorf(overlay.Exists, "the container is in network %s already, as "+
-				"workload %s with interface %s; disconnect that first", asked.Name, e.Workload,
+			return overlay.Errorf(overlay.Exists, "the container is in network %s already, as workload %s with interface %s; disconnect that first", asked.Name, e.Workload,
 				e.IfName)
 		}
 	}

@@ -52,8 +52,7 @@ func (st *state) makeWayForName(d overlay.Description) (busy chan struct{}, err 
 			st.dropLost(e)
 		default:
 			return nil, overlay.Errorf(overlay.Exists,
-				"this node has a workload %s already (in network %s); detach it, "+
-					"or give one of them another name", d.Name, st.network(e.Network).def.Name)
+				"this node has a workload %s already (in network %s); detach it, or give one of them another name", d.Name, st.network(e.Network).def.Name)
 		}
 	}
 	return nil, nil

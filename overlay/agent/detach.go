@@ -30,8 +30,7 @@ func (a *Agent) Detach(
 	if len(gone) == 0 {
 		if r.Network != "" {
 			return reply, overlay.Errorf(overlay.NotFound,
-				"%s is not attached to network %s on this node; "+
-					"`heddle endpoint ls --local` lists what is", r.Name, r.Network)
+				"%s is not attached to network %s on this node; `heddle endpoint ls --local` lists what is", r.Name, r.Network)
 		}
 		return reply, overlay.Errorf(overlay.NotFound,
 			"%s is not attached on this node; `heddle endpoint ls --local` lists what is", r.Name)

@@ -48,8 +48,7 @@ func (all endpoints) chooseIfName(r overlay.AttachRequest, t target) (string, er
 	if r.IfName != "" {
 		if taken[r.IfName] {
 			return "", overlay.Errorf(overlay.Exists,
-				"%s has an interface %s already, which this attach did not make; "+
-					"choose another with --ifname", t.Place, r.IfName)
+				"%s has an interface %s already, which this attach did not make; choose another with --ifname", t.Place, r.IfName)
 		}
 		return r.IfName, nil
 	}

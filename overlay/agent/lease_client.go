@@ -92,8 +92,7 @@ func (l *leaseClient) with(
 			return err
 		}
 	}
-	return overlay.Errorf(overlay.Exhausted, "network %s has no address left for this node; "+
-		"add a subnet with `heddle network update %s --subnet CIDR`, or detach something",
+	return overlay.Errorf(overlay.Exhausted, "network %s has no address left for this node; add a subnet with `heddle network update %s --subnet CIDR`, or detach something",
 		r.Network, r.Network)
 }
 
@@ -284,8 +283,7 @@ func (l *leaseClient) enterIngress(
 		g, err := l.Control.Enter(ctx, id)
 		if err != nil && ctx.Err() == nil && !told {
 			told = true
-			l.Log.Warn("enter the network of a service that is published on every node; "+
-				"trying again", "network", name, "err", err)
+			l.Log.Warn("enter the network of a service that is published on every node; trying again", "network", name, "err", err)
 		}
 		over := false
 		if l.do(ctx, func(st *state) {

@@ -161,8 +161,7 @@ func (l *leaving) await(ctx context.Context, workload string) ([]string, error) 
 		return l.silent, l.err
 	case <-ctx.Done():
 		return nil, overlay.Errorf(overlay.Unavailable,
-			"gave up waiting for the connections of %s to end: %w; it is out of rotation, "+
-				"and goes when they have ended or its grace is over (--grace 0 ends it)", workload,
+			"gave up waiting for the connections of %s to end: %w; it is out of rotation, and goes when they have ended or its grace is over (--grace 0 ends it)", workload,
 			context.Cause(ctx))
 	}
 }

@@ -61,8 +61,7 @@ func planMove(st *state, n *network, r *overlay.AttachRequest, t target) (*overl
 		return nil, err
 	}
 	if !inherit(r, was) {
-		return nil, overlay.Errorf(overlay.Exists, "%s is on node %s with %s; leave these flags "+
-			"out to move it here, or detach it there", r.Name, st.Facts.Facts().NodeName(was.Owner),
+		return nil, overlay.Errorf(overlay.Exists, "%s is on node %s with %s; leave these flags out to move it here, or detach it there", r.Name, st.Facts.Facts().NodeName(was.Owner),
 			placeFlags(*r))
 	}
 	if len(r.Publish) == 0 {

@@ -111,8 +111,7 @@ func (st *state) startNewIncarnations() {
 		if n.def.ID == "" || !leased || !n.records.IsForgotten(stated) {
 			continue
 		}
-		st.Log.Warn("others hold more of this node's records than it remembers; "+
-			"was its disk set back? its endpoints are stated anew",
+		st.Log.Warn("others hold more of this node's records than it remembers; was its disk set back? its endpoints are stated anew",
 			"network", n.def.Name, "theirs", stated, "own", overlay.Version(n.records.Counter()))
 		c := n.change()
 		n.restate(st.common, &c, func(by records.Signer) ([]records.Statement, error) {

@@ -41,15 +41,12 @@ func (p *planner) lookUpName(st *state, r overlay.ResolveRequest) ([]netip.Addr,
 		return ips, nil
 	case known:
 		return nil, overlay.Errorf(overlay.Unavailable,
-			"%s has no address in network %s: nothing of that name is in rotation; "+
-				"`heddle node ls` and `heddle endpoint ls` show the states", r.Name, network)
+			"%s has no address in network %s: nothing of that name is in rotation; `heddle node ls` and `heddle endpoint ls` show the states", r.Name, network)
 	case asker.Partial():
 		return nil, overlay.Errorf(overlay.Unavailable,
-			"%s is not known yet in network %s: this node has not heard from the other "+
-				"participants since it started; try again", r.Name, network)
+			"%s is not known yet in network %s: this node has not heard from the other participants since it started; try again", r.Name, network)
 	}
-	return nil, overlay.Errorf(overlay.NotFound, "there is no %s in network %s; "+
-		"`heddle endpoint ls --filter network=%s` lists the workloads", r.Name, network, network)
+	return nil, overlay.Errorf(overlay.NotFound, "there is no %s in network %s; `heddle endpoint ls --filter network=%s` lists the workloads", r.Name, network, network)
 }
 
 // askerIn asks in a network by name, ID or prefix: one in which this node takes part, or on
@@ -72,8 +69,7 @@ func (p *planner) askerIn(st *state, ref string) (*zone.Asker, error) {
 	n, err := findAmong(st.Facts.Facts(), ref, slices.Collect(maps.Values(known)))
 	if overlay.KindOf(err) == overlay.NotFound {
 		return nil, overlay.Errorf(overlay.NotFound,
-			"network %s has had no workload on this node, which therefore doesn't know its "+
-				"names; ask on a node that has one, or on a manager", ref)
+			"network %s has had no workload on this node, which therefore doesn't know its names; ask on a node that has one, or on a manager", ref)
 	}
 	if err != nil {
 		return nil, err

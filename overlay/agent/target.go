@@ -67,8 +67,7 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 		return t, err
 	}
 	if there != nil && (there.NS != t.NS || there.Host != t.Host) {
-		return t, overlay.Errorf(overlay.Exists, "%s is attached already, in %s; "+
-			"detach it first, or take another name", r.Name, there.Place)
+		return t, overlay.Errorf(overlay.Exists, "%s is attached already, in %s; detach it first, or take another name", r.Name, there.Place)
 	}
 	return t, err
 }
@@ -86,9 +85,7 @@ func (c *common) lookAt(t *target, r overlay.AttachRequest) (err error) {
 			}
 			if host, err := c.Datapath.Inode(""); err != nil || host == t.NS.Inode {
 				return cmp.Or(err, overlay.Errorf(overlay.Invalid,
-					"%s is the host's own network namespace; attach the host itself with `heddle "+
-						"attach %s --network %s --host`, or name a workload that has a namespace "+
-						"of its own", t.NS.Path, r.Name, r.Network))
+					"%s is the host's own network namespace; attach the host itself with `heddle attach %s --network %s --host`, or name a workload that has a namespace of its own", t.NS.Path, r.Name, r.Network))
 			}
 		}
 		if t.links, err = c.Datapath.LinkNames(t.NS); err != nil {

@@ -48,8 +48,7 @@ func reclaimAddresses(a *Agent, n *network, id overlay.NetworkID, lost []netip.A
 		err := a.leases.request(a.life, id, 0, []netip.Addr{ip}, overlay.MAC{})
 		if err != nil && a.life.Err() == nil {
 			again = again || overlay.KindOf(err) == overlay.Unavailable
-			a.Log.Warn("the managers do not know that a workload here has an address, and it "+
-				"can't be had again", "network", id, "address", ip, "err", err)
+			a.Log.Warn("the managers do not know that a workload here has an address, and it can't be had again", "network", id, "address", ip, "err", err)
 		}
 	}
 	_ = a.do(a.life, func(st *state) {
@@ -76,8 +75,7 @@ func unleasedLines(st *state) (lines []string) {
 		n := st.networks[e.Network]
 		for _, ip := range e.IPs {
 			if n != nil && !n.held.Has(ip) {
-				lines = append(lines, fmt.Sprintf("workload %s has address %s of network %s, "+
-					"which is not leased to this node any more; detach it, and attach it again",
+				lines = append(lines, fmt.Sprintf("workload %s has address %s of network %s, which is not leased to this node any more; detach it, and attach it again",
 					e.Workload, ip, n.def.Name))
 			}
 		}

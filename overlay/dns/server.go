@@ -165,8 +165,7 @@ func (s *Server) heed(q *query) {
 		return
 	}
 	if at, news := s.upstream.Heard(strings.ToLower(q.Question[0].Name)); news {
-		s.log.Warn("a name server of this host asks workloads' resolver what it is asked "+
-			"by it; it is left out", "server", at)
+		s.log.Warn("a name server of this host asks workloads' resolver what it is asked by it; it is left out", "server", at)
 	}
 }
 

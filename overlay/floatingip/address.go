@@ -64,8 +64,7 @@ type address struct {
 type conflict datapath.MAC
 
 func (c conflict) Error() string {
-	return fmt.Sprintf("the machine with the MAC %s answers for it; take it from there, or use "+
-		"another address", datapath.MAC(c))
+	return fmt.Sprintf("the machine with the MAC %s answers for it; take it from there, or use another address", datapath.MAC(c))
 }
 
 // advance does what comes before the kernel is written.
@@ -247,8 +246,7 @@ func (a *address) problem() string {
 	case a.trouble != nil:
 		return a.trouble.Error()
 	case time.Since(a.served) > unservedTime:
-		return "no node is known to hold it; it needs most of the managers, and a node on its " +
-			"network: see `heddle address ls`"
+		return "no node is known to hold it; it needs most of the managers, and a node on its network: see `heddle address ls`"
 	}
 	return ""
 }

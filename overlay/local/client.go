@@ -97,11 +97,9 @@ func (c *Client) unreachable(err error) error {
 		if group := groupOf(c.socket); group != "" {
 			who = "or as a member of its group " + group + ", who may"
 		}
-		return overlay.Errorf(overlay.Denied, "no permission on the daemon's socket %s; "+
-			"run this as root, %s change everything in the cluster", c.socket, who)
+		return overlay.Errorf(overlay.Denied, "no permission on the daemon's socket %s; run this as root, %s change everything in the cluster", c.socket, who)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return overlay.Errorf(overlay.Unavailable, "%w on %s; start it with "+
-			"`systemctl start heddle`, or by hand with `heddle daemon`", ErrNoDaemon, c.socket)
+		return overlay.Errorf(overlay.Unavailable, "%w on %s; start it with `systemctl start heddle`, or by hand with `heddle daemon`", ErrNoDaemon, c.socket)
 	}
 	return overlay.Errorf(overlay.Unavailable, "ask the daemon on %s: %w",
 		cmp.Or(c.socket, "its host"), err)

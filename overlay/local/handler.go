@@ -16,8 +16,7 @@ func NewHandler(n Node) http.Handler {
 		m.HandleFunc(c.Pattern(), func(w http.ResponseWriter, r *http.Request) { answer(w, r, c) })
 	}
 	m.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		httpjson.Write(w, nil, overlay.Errorf(overlay.NotFound, "%s %s is not part of this daemon's "+
-			"API; are heddle and its daemon of one version?", r.Method, r.URL.Path))
+		httpjson.Write(w, nil, overlay.Errorf(overlay.NotFound, "%s %s is not part of this daemon's API; are heddle and its daemon of one version?", r.Method, r.URL.Path))
 	})
 	return httpjson.Interim(m)
 }

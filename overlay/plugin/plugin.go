@@ -53,8 +53,7 @@ type Process struct {
 func (p Process) Input() ([]byte, error) {
 	b, err := io.ReadAll(io.LimitReader(p.In, maxInput+1))
 	if len(b) > maxInput {
-		return nil, overlay.Errorf(overlay.Invalid, "the request has more than %d MiB; "+
-			"send a shorter one", maxInput>>20)
+		return nil, overlay.Errorf(overlay.Invalid, "the request has more than %d MiB; send a shorter one", maxInput>>20)
 	}
 	return b, err
 }
@@ -169,8 +168,7 @@ func SetAddresses(r *overlay.AttachRequest, mac string, ips []string) error {
 			to = &r.IP
 		}
 		if to.IsValid() && *to != ip {
-			return overlay.Errorf(overlay.Invalid, "a container has one address of each family "+
-				"in a network; ask for either %s or %s", *to, ip)
+			return overlay.Errorf(overlay.Invalid, "a container has one address of each family in a network; ask for either %s or %s", *to, ip)
 		}
 		*to = ip
 	}

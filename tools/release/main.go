@@ -119,8 +119,7 @@ func upgradesFrom(last string) error {
 		return err
 	}
 	if m := commit.FindSubmatch(text); m == nil || string(m[1]) != want {
-		return fmt.Errorf("the tests do not upgrade from %s, the last release; "+
-			"write its commit, %s, into %s", last, want, releasedFile)
+		return fmt.Errorf("the tests do not upgrade from %s, the last release; write its commit, %s, into %s", last, want, releasedFile)
 	}
 	return nil
 }

@@ -101,8 +101,7 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 				continue
 			}
 			if n == mostNetworks {
-				return nil, fmt.Errorf("the workload in %s is in more than %d "+
-					"networks with services", b.NS, mostNetworks)
+				return nil, fmt.Errorf("the workload in %s is in more than %d networks with services", b.NS, mostNetworks)
 			}
 			in[n] = number(of.Network)
 			served[in[n]] = of.VIPs

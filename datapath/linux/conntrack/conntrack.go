@@ -64,8 +64,7 @@ func hasFlows(c *netlink.Conn, ns datapath.NS) (any bool, err error) {
 		})
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) {
 		return false, datapath.Errorf(datapath.Unsupported,
-			"this kernel can't end flows to backends that are gone: %w; load the module "+
-				"nf_conntrack_netlink", err)
+			"this kernel can't end flows to backends that are gone: %w; load the module nf_conntrack_netlink", err)
 	}
 	if err != nil {
 		return false, fmt.Errorf("count the flows in %s: %w", ns, err)

@@ -37,8 +37,7 @@ func Open(path string, inode uint64) (*os.File, error) {
 	}
 	ino, err := InodeOf(f)
 	if err == nil && inode != 0 && ino != inode {
-		err = datapath.Errorf(datapath.Replaced, "another namespace stands at %s than the one "+
-			"that was attached; detach the workload and attach it again", path)
+		err = datapath.Errorf(datapath.Replaced, "another namespace stands at %s than the one that was attached; detach the workload and attach it again", path)
 	}
 	if err != nil {
 		f.Close()

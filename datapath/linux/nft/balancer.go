@@ -79,8 +79,7 @@ func (b *Balancer) Read(want []*datapath.VIP) (datapath.Standing, error) {
 		}
 		if t.foreign() {
 			return s, datapath.Errorf(datapath.Foreign,
-				"nftables table `inet %s` in %s is not heddle's; rename it, or remove it with "+
-					"`nft delete table inet %s`", balancerTable, b.ns, balancerTable)
+				"nftables table `inet %s` in %s is not heddle's; rename it, or remove it with `nft delete table inet %s`", balancerTable, b.ns, balancerTable)
 		}
 		t.compare(want, &s)
 		return s, nil

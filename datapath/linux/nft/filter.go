@@ -232,8 +232,7 @@ func explainNFT(err error) error {
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EPROTONOSUPPORT) ||
 		errors.Is(err, unix.EAFNOSUPPORT) {
 		return datapath.Errorf(datapath.Unsupported,
-			"this kernel lacks nf_tables for inet with notrack: %w; load the modules nf_tables, "+
-				"nft_ct and nf_conntrack", err)
+			"this kernel lacks nf_tables for inet with notrack: %w; load the modules nf_tables, nft_ct and nf_conntrack", err)
 	}
 	return err
 }
@@ -259,8 +258,7 @@ func findTable(c *nftables.Conn, r ruleset) (bool, error) {
 			}
 		}
 		return false, datapath.Errorf(datapath.Foreign,
-			"nftables table `inet %s` is not heddle's; rename it, or remove it with `nft delete "+
-				"table inet %s`", tableName, tableName)
+			"nftables table `inet %s` is not heddle's; rename it, or remove it with `nft delete table inet %s`", tableName, tableName)
 	}
 	return false, nil
 }

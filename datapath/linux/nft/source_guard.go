@@ -80,8 +80,7 @@ func explainGuard(err error) error {
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EPROTONOSUPPORT) ||
 		errors.Is(err, unix.EAFNOSUPPORT) {
 		return datapath.Errorf(datapath.Unsupported,
-			"this kernel lacks nf_tables for netdev, by which workloads are kept from forging "+
-				"addresses: %w; load the module nf_tables", err)
+			"this kernel lacks nf_tables for netdev, by which workloads are kept from forging addresses: %w; load the module nf_tables", err)
 	}
 	return err
 }

@@ -203,8 +203,7 @@ func (t table) mayWrite(c *nftables.Conn) error {
 	if rules == 0 {
 		return nil
 	}
-	return datapath.Errorf(datapath.Foreign, "nftables table `inet %s` is not heddle's; rename "+
-		"it, or remove it with `nft delete table inet %s`", t.name, t.name)
+	return datapath.Errorf(datapath.Foreign, "nftables table `inet %s` is not heddle's; rename it, or remove it with `nft delete table inet %s`", t.name, t.name)
 }
 
 // remove deletes the table, if it is there and heddle's.

@@ -98,8 +98,7 @@ func (w *Writer) setAddress(a datapath.Address) error {
 		}
 		if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) {
 			return datapath.Errorf(datapath.Unsupported,
-				"this kernel has no IPv6, so %s cannot be set (%w); boot without ipv6.disable=1, "+
-					"or use a network without IPv6", a.Prefix, err)
+				"this kernel has no IPv6, so %s cannot be set (%w); boot without ipv6.disable=1, or use a network without IPv6", a.Prefix, err)
 		}
 		if err == nil {
 			return h.waitAddresses(a.Link)

@@ -122,8 +122,7 @@ func (w *Writer) parentOf(l datapath.Link) (*Conn, Link, error) {
 	p, err := h.LinkByName(at.Name)
 	if errors.Is(err, unix.ENODEV) {
 		return nil, p, datapath.Errorf(datapath.NoParent,
-			"this host has no link %s, which %s is to stand on; `ip link` lists those that "+
-				"there are", at.Name, l.Name)
+			"this host has no link %s, which %s is to stand on; `ip link` lists those that there are", at.Name, l.Name)
 	}
 	return h, p, err
 }
@@ -160,17 +159,14 @@ func (w *Writer) explainChild(l datapath.Link, h, in *Conn, parent Link, refusal
 			parent.Name, master, refusal)
 	case errors.Is(refusal, unix.EBUSY):
 		return datapath.Errorf(datapath.Taken,
-			"link %s has links of another kind on it (%w): macvlan and ipvlan can't share a "+
-				"parent; use another one, or one VLAN for each", parent.Name, refusal)
+			"link %s has links of another kind on it (%w): macvlan and ipvlan can't share a parent; use another one, or one VLAN for each", parent.Name, refusal)
 	case errors.Is(refusal, unix.EINVAL) && l.Kind == datapath.Macvlan &&
 		l.Child.Mode == "passthru":
 		return datapath.Errorf(datapath.Taken,
-			"link %s is in use by other macvlan links, and passthru takes it alone (%w); detach "+
-				"those, or use another parent", parent.Name, refusal)
+			"link %s is in use by other macvlan links, and passthru takes it alone (%w); detach those, or use another parent", parent.Name, refusal)
 	case errors.Is(refusal, unix.EINVAL) && l.Kind == datapath.Macvlan:
 		return datapath.Errorf(datapath.Taken,
-			"link %s is in use by a macvlan link in mode passthru, which takes it alone (%w); "+
-				"detach that, or use another parent", parent.Name, refusal)
+			"link %s is in use by a macvlan link in mode passthru, which takes it alone (%w); detach that, or use another parent", parent.Name, refusal)
 	}
 	return refusal
 }

@@ -28,15 +28,13 @@ func (h *Conn) RefuseClaimed(parent Link, ips []netip.Addr, self int32) error {
 	}
 	if own.IsValid() {
 		return datapath.Errorf(datapath.Claimed,
-			"address %s is this host's own; keep it from workloads with --aux-address or "+
-				"--ip-range", own)
+			"address %s is this host's own; keep it from workloads with --aux-address or --ip-range", own)
 	}
 	ip, by, err := h.Claimant(parent, ips)
 	if err != nil || !ip.IsValid() {
 		return err
 	}
-	return datapath.Errorf(datapath.Claimed, "address %s is in use by %s on the segment of %s; "+
-		"keep it from workloads with --aux-address or --ip-range, or take it from there", ip, by,
+	return datapath.Errorf(datapath.Claimed, "address %s is in use by %s on the segment of %s; keep it from workloads with --aux-address or --ip-range, or take it from there", ip, by,
 		parent.Name)
 }
 

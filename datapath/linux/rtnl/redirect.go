@@ -41,8 +41,7 @@ func redirect(h *Conn, from, to int32) error {
 		err = h.Do(redirectFilter(from, to))
 	}
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP) {
-		return datapath.Errorf(datapath.Unsupported, "this kernel can't connect a tap: "+
-			"%w; load the modules sch_ingress, cls_u32 and act_mirred", err)
+		return datapath.Errorf(datapath.Unsupported, "this kernel can't connect a tap: %w; load the modules sch_ingress, cls_u32 and act_mirred", err)
 	}
 	return err
 }

@@ -47,8 +47,7 @@ func (w *Writer) addTap(l datapath.Link) error {
 		request.SetUint16(request.Uint16() | unix.IFF_MULTI_QUEUE)
 	}
 	if err = unix.IoctlIfreq(fd, unix.TUNSETIFF, request); errors.Is(err, unix.EBUSY) {
-		return datapath.Errorf(datapath.Foreign, "link %s of this host is another program's (%w); "+
-			"delete it, or name another with --tap", l.Name, err)
+		return datapath.Errorf(datapath.Foreign, "link %s of this host is another program's (%w); delete it, or name another with --tap", l.Name, err)
 	}
 	if err == nil { // one without an owner is open to all users
 		err = unix.IoctlSetInt(fd, unix.TUNSETOWNER, int(l.Tap.User))

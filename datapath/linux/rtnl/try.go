@@ -46,8 +46,7 @@ func TryIPv6() error {
 		Bytes(unix.IFA_LOCAL, ip).Bytes(unix.IFA_ADDRESS, ip))
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT) {
 		return datapath.Errorf(datapath.Unsupported,
-			"this kernel has no IPv6: %w; boot without ipv6.disable=1, or use networks "+
-				"without IPv6", err)
+			"this kernel has no IPv6: %w; boot without ipv6.disable=1, or use networks without IPv6", err)
 	}
 	return err
 }

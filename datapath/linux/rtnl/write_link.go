@@ -165,8 +165,7 @@ func (w *Writer) explainAdd(l datapath.Link, h, far *Conn, refusal error) error 
 		}
 	}
 	if l.Kind == datapath.VXLAN {
-		return datapath.Errorf(datapath.Taken, "VNI %d on UDP port %d is taken by a VXLAN device "+
-			"that is not heddle's (%w); remove that device", l.VXLAN.VNI, l.VXLAN.Port, refusal)
+		return datapath.Errorf(datapath.Taken, "VNI %d on UDP port %d is taken by a VXLAN device that is not heddle's (%w); remove that device", l.VXLAN.VNI, l.VXLAN.Port, refusal)
 	}
 	return refusal
 }
@@ -175,8 +174,7 @@ func takenName(h *Conn, ns datapath.NS, there Link, owner datapath.Owner, refusa
 	switch {
 	case !there.Ours():
 		return datapath.Errorf(datapath.Foreign,
-			"link %s in namespace %s is not heddle's (%w); rename or delete it, or choose "+
-				"another interface name", there.Name, ns, refusal)
+			"link %s in namespace %s is not heddle's (%w); rename or delete it, or choose another interface name", there.Name, ns, refusal)
 	case there.Owner() != owner: // another endpoint's, which may be on its way out
 		return fmt.Errorf("link %s in namespace %s is there for %s: %w", there.Name, ns,
 			there.alias, refusal)

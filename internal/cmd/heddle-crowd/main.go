@@ -30,8 +30,7 @@ func main() {
 
 func run(args []string) error {
 	if len(args) != 3 {
-		return fmt.Errorf("usage: heddle-crowd DATA-DIR NETWORK COUNT, " +
-			"where the node takes part in the network")
+		return fmt.Errorf("usage: heddle-crowd DATA-DIR NETWORK COUNT, where the node takes part in the network")
 	}
 	count, err := strconv.Atoi(args[2])
 	if err != nil {

@@ -54,8 +54,7 @@ func Choose(r Request, host []Candidate) (a store.Addresses, err error) {
 		if r.Six != nil {
 			if fit = family(host, *r.Six); len(fit) == 0 {
 				return a, overlay.Errorf(overlay.Invalid,
-					"the data path of this cluster is %s, and "+
-						"this host has no global %[1]s address; give it one", familyName(*r.Six))
+					"the data path of this cluster is %s, and this host has no global %[1]s address; give it one", familyName(*r.Six))
 			}
 		}
 		a.DataPath, err = byFlag(r.Command, "--data-path-addr", r.DataPath, fit)

@@ -79,15 +79,12 @@ func (c Config) Validate() error {
 	case c.DockerPlugin != "" &&
 		(!path.IsAbs(c.DockerPlugin) || len(c.DockerPlugin) > maxSocketPath):
 		return overlay.Errorf(overlay.Invalid,
-			"docker-plugin %q is no absolute path of at most %d bytes; "+
-				"write it as %s, or \"\" for none", c.DockerPlugin, maxSocketPath,
+			"docker-plugin %q is no absolute path of at most %d bytes; write it as %s, or \"\" for none", c.DockerPlugin, maxSocketPath,
 			docker.DefaultSocket)
 	case c.DockerSocket != "" && !path.IsAbs(c.DockerSocket):
-		return overlay.Errorf(overlay.Invalid, "docker-socket %q is not an absolute path; "+
-			"write it as /run/docker.sock, or as \"\" to leave Docker alone", c.DockerSocket)
+		return overlay.Errorf(overlay.Invalid, "docker-socket %q is not an absolute path; write it as /run/docker.sock, or as \"\" to leave Docker alone", c.DockerSocket)
 	case c.PodmanSocket != "" && !path.IsAbs(c.PodmanSocket):
-		return overlay.Errorf(overlay.Invalid, "podman-socket %q is not an absolute path; "+
-			"write it as /run/podman/podman.sock, or as \"\" to leave Podman alone", c.PodmanSocket)
+		return overlay.Errorf(overlay.Invalid, "podman-socket %q is not an absolute path; write it as /run/podman/podman.sock, or as \"\" to leave Podman alone", c.PodmanSocket)
 	case c.ControlPort == 0:
 		return overlay.Errorf(overlay.Invalid,
 			"control-port 0 is no port; use 1 to 65535, 5377 if nothing else has it")
@@ -96,8 +93,7 @@ func (c Config) Validate() error {
 			"gossip-port 0 is no port; use 1 to 65535, 5378 if nothing else has it")
 	case c.WireGuardPort == 0 || c.WireGuardPort > math.MaxUint16-wireGuardStep:
 		return overlay.Errorf(overlay.Invalid,
-			"wireguard-port %d does not do, since the next but one is used too; use 1 to 65533, "+
-				"5379 if nothing else has it", c.WireGuardPort)
+			"wireguard-port %d does not do, since the next but one is used too; use 1 to 65533, 5379 if nothing else has it", c.WireGuardPort)
 	case slices.Contains(c.WireGuardPorts(), c.GossipPort):
 		return overlay.Errorf(overlay.Invalid,
 			"wireguard-port %d takes %d too, which is the gossip-port; give them different ports",
@@ -121,8 +117,7 @@ func (c Config) validateMetrics() error {
 		return overlay.Errorf(overlay.Invalid,
 			"metrics-certificate and metrics-key go together; name both files, or none")
 	case c.DashboardTokenFile != "" && (!encrypted || c.MetricsAddress == ""):
-		return overlay.Errorf(overlay.Invalid, "dashboard-token-file needs metrics-address, "+
-			"metrics-certificate and metrics-key: the page is shown there, and never in the clear")
+		return overlay.Errorf(overlay.Invalid, "dashboard-token-file needs metrics-address, metrics-certificate and metrics-key: the page is shown there, and never in the clear")
 	case c.MetricsAddress == "":
 		return nil
 	}
@@ -130,8 +125,7 @@ func (c Config) validateMetrics() error {
 	port, bad := strconv.ParseUint(text, 10, 16)
 	if _, no := netip.ParseAddr(host); err != nil || bad != nil || port == 0 ||
 		host != "" && no != nil {
-		return overlay.Errorf(overlay.Invalid, "metrics-address %q is no address with a port; "+
-			"write it as 127.0.0.1:5380, or as :5380 for all of this host's", c.MetricsAddress)
+		return overlay.Errorf(overlay.Invalid, "metrics-address %q is no address with a port; write it as 127.0.0.1:5380, or as :5380 for all of this host's", c.MetricsAddress)
 	}
 	if uint16(port) == c.ControlPort || uint16(port) == c.GossipPort {
 		return overlay.Errorf(overlay.Invalid,

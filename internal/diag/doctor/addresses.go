@@ -100,16 +100,13 @@ func overlaps(w Workloads) (out findings) {
 			}
 			out.add(name, overlay.Warning, "heddle network create NAME --subnet "+next+
 				"   # and attach the workloads there",
-				"this host has %s on %s, and network %s has %s: its workloads don't reach what is "+
-					"behind that link", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
+				"this host has %s on %s, and network %s has %s: its workloads don't reach what is behind that link", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
 		case o.LeadsOut:
 			out.add(name, overlay.Problem, "heddle detach "+o.Self,
-				"this host has %s on %s, and as %s it is in network %s, which has %s: it reaches "+
-					"only one of them", o.Addr.Masked(), o.Link, o.Self, o.Network, o.Subnet)
+				"this host has %s on %s, and as %s it is in network %s, which has %s: it reaches only one of them", o.Addr.Masked(), o.Link, o.Self, o.Network, o.Subnet)
 		default:
 			out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev %s", o.Addr, o.Link),
-				"this host has %s on %s, and network %s, in which it is, has %s: what it sends to "+
-					"workloads goes out there", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
+				"this host has %s on %s, and network %s, in which it is, has %s: what it sends to workloads goes out there", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
 		}
 	}
 	return out
@@ -171,8 +168,7 @@ func duplicateAddresses(w Workloads) (out findings) {
 	const name = "workloads' addresses"
 	for _, t := range w.DuplicateAddresses {
 		out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev %s", t.Addr, t.Link),
-			"this host has %s on %s, which is the address of %s: what programs here send there "+
-				"stays here", t.Addr.Addr(), t.Link, t.Workload)
+			"this host has %s on %s, which is the address of %s: what programs here send there stays here", t.Addr.Addr(), t.Link, t.Workload)
 	}
 	for _, c := range w.Clashes { // without its own address the host may be out of reach
 		out.add(name, overlay.Problem,

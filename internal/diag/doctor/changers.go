@@ -86,14 +86,12 @@ func removals(k Kernel) (out findings) {
 		if c.Unit != "" {
 			mend = "systemctl stop " + c.Unit
 		}
-		out.add(name, overlay.Problem, mend, "`%s` (process %d) removes what heddle has in the "+
-			"kernel again and again (%s): it is put back each time, and missing in between",
+		out.add(name, overlay.Problem, mend, "`%s` (process %d) removes what heddle has in the kernel again and again (%s): it is put back each time, and missing in between",
 			strings.ReplaceAll(c.Command, "`", "'"), c.PID, what)
 	}
 	if len(out) == 0 {
 		out.add(name, overlay.Problem, "heddle doctor   # again, until it catches the program",
-			"something removes what heddle has in the kernel again and again (%s), and was not "+
-				"seen doing it", what)
+			"something removes what heddle has in the kernel again and again (%s), and was not seen doing it", what)
 	}
 	return out
 }

@@ -144,8 +144,7 @@ func (c Cluster) quorum(name string) findings {
 }
 
 // upgrade installs the newest release over an older one.
-const upgrade = "curl -fsSL https://github.com/heddle-net/heddle/releases/latest/download/" +
-	"install.sh | sudo sh"
+const upgrade = "curl -fsSL https://github.com/heddle-net/heddle/releases/latest/download/install.sh | sudo sh"
 
 func level(c Cluster) findings {
 	if len(c.Behind) > 0 && c.Level < overlay.Level {
@@ -176,8 +175,7 @@ func certificate(c Cluster) findings {
 	if q := c.quorum(name); c.Leader == "" {
 		mend = q[0].Mend
 	}
-	return finding(name, verdict, mend, "this node's ends on %s, and could not be renewed for "+
-		"weeks: managers renew it, as soon as more than half of them run",
+	return finding(name, verdict, mend, "this node's ends on %s, and could not be renewed for weeks: managers renew it, as soon as more than half of them run",
 		c.Expires.Format(time.DateOnly))
 }
 
@@ -188,10 +186,8 @@ func addresses(c Cluster) (out findings) {
 			"%s: no overlay reaches another node", c.Link.Err)
 	}
 	if c.Link.Claimant != "" {
-		out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev LINK   # on the machine "+
-			"whose link has the MAC %s", c.Link.Addr, c.Link.Claimant),
-			"another machine on the segment of %s has %s, too: what is for this node goes there "+
-				"at times", c.Link.Name, c.Link.Addr)
+		out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev LINK   # on the machine whose link has the MAC %s", c.Link.Addr, c.Link.Claimant),
+			"another machine on the segment of %s has %s, too: what is for this node goes there at times", c.Link.Name, c.Link.Addr)
 	}
 	for _, line := range c.Conflicts {
 		out.add(name, overlay.Problem, "", "%s", line)
@@ -228,8 +224,7 @@ func clocks(c Cluster) (out findings) {
 	}
 	others, off := pki.OffClock(ahead, len(ahead)+1, near)
 	if off {
-		out.add(name, verdict(others), "timedatectl set-ntp true", "this node's is off by %s: "+
-			"those of most others agree with each other", others.Abs().Round(time.Second))
+		out.add(name, verdict(others), "timedatectl set-ntp true", "this node's is off by %s: those of most others agree with each other", others.Abs().Round(time.Second))
 	}
 	for _, p := range c.Peers {
 		apart := p.Ahead - others

@@ -11,10 +11,8 @@ import (
 
 // meant says of each file of a node what it was, and how the node went on without it.
 var meant = map[string]string{
-	"raft": "the managers' log on this node. It comes anew from the other managers, and this one " +
-		"votes again when it has it",
-	"node.db": "this node's workloads, and its copy of what the cluster agreed on. The node goes " +
-		"on with the copy that it keeps beside it",
+	"raft":          "the managers' log on this node. It comes anew from the other managers, and this one votes again when it has it",
+	"node.db":       "this node's workloads, and its copy of what the cluster agreed on. The node goes on with the copy that it keeps beside it",
 	"identity.json": "who this node is. The node goes on with what node.db has of it",
 }
 

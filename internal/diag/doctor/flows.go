@@ -42,8 +42,7 @@ func flows(k Kernel) (out findings) {
 		switch {
 		case f.Limit == 0: // there is none
 		case f.There >= f.Limit/100*95:
-			out.add(name, overlay.Problem, mend, "%s tracks %d connections of at most %d: new "+
-				"ones are dropped when it is full", f.Of, f.There, f.Limit)
+			out.add(name, overlay.Problem, mend, "%s tracks %d connections of at most %d: new ones are dropped when it is full", f.Of, f.There, f.Limit)
 		case f.There >= f.Limit/100*80:
 			out.add(name, overlay.Warning, mend, "%s tracks %d connections of at most %d", f.Of,
 				f.There, f.Limit)

@@ -155,13 +155,11 @@ func frames(c Cluster, at uint16, carrier string, of func(Peer) *Frames) (out fi
 		case f.Carried:
 			out.add("workloads", overlay.Problem,
 				fmt.Sprintf("heddle doctor   # on %s, which looks into %s", p.Name, f.To),
-				"%s on %s answers to nothing that %s sends, though the network carries frames "+
-					"there and back", f.To, p.Name, f.From)
+				"%s on %s answers to nothing that %s sends, though the network carries frames there and back", f.To, p.Name, f.From)
 		default:
 			out.add(name, overlay.Problem,
 				open(p),
-				"nothing that %s sends is answered by %s on %s, neither to echo requests nor by "+
-					"TCP or UDP: %s does not pass, there or back", f.From, f.To, p.Name, carrier)
+				"nothing that %s sends is answered by %s on %s, neither to echo requests nor by TCP or UDP: %s does not pass, there or back", f.From, f.To, p.Name, carrier)
 		}
 	}
 	if len(out) == 0 && len(there) == 0 {
@@ -197,8 +195,7 @@ func checksums(c Cluster) (out findings) {
 			fmt.Sprintf(
 				"ethtool -K %s tx-checksum-ip-generic off   # here; if that does not help, on %s",
 				c.Link.Name, p.Name),
-			"%s not pass from %s to %s on %s while a device fills in the checksum inside VXLAN, "+
-				"but with one by the kernel", bad, f.From, f.To, p.Name)
+			"%s not pass from %s to %s on %s while a device fills in the checksum inside VXLAN, but with one by the kernel", bad, f.From, f.To, p.Name)
 	}
 	if len(out) == 0 && len(there) == 0 {
 		return nil

@@ -67,8 +67,7 @@ func damages(h Host) findings { return h.Damages }
 func inotify(h Host) findings {
 	if h.Inotify != "" {
 		return finding("inotify", overlay.Problem, "sysctl -w fs.inotify.max_user_instances=1024",
-			"no more directories can be watched (%s): a daemon that starts now can't keep "+
-				"namespaces", h.Inotify)
+			"no more directories can be watched (%s): a daemon that starts now can't keep namespaces", h.Inotify)
 	}
 	return finding("inotify", overlay.Good, "", "directories can be watched")
 }
@@ -77,8 +76,7 @@ func notifications(h Host) findings {
 	if h.Buffer < h.BufferWant {
 		return finding("netlink buffer", overlay.Warning,
 			fmt.Sprintf("sysctl -w net.core.rmem_max=%d", h.BufferWant),
-			"%d KiB for the kernel's notifications, of %d: some are lost when much changes, and "+
-				"repairs are late by up to 30 s", h.Buffer>>10, h.BufferWant>>10)
+			"%d KiB for the kernel's notifications, of %d: some are lost when much changes, and repairs are late by up to 30 s", h.Buffer>>10, h.BufferWant>>10)
 	}
 	return finding("netlink buffer", overlay.Good, "", "%d KiB for the kernel's notifications",
 		h.Buffer>>10)
@@ -90,8 +88,7 @@ func legacyTables(h Host) findings {
 	}
 	return finding("iptables-legacy", overlay.Warning,
 		"iptables-legacy-save; ip6tables-legacy-save",
-		"rules of before nf_tables may be loaded (%s), which heddle does not read: look there if "+
-			"a port does not answer", strings.Join(h.Legacy, ", "))
+		"rules of before nf_tables may be loaded (%s), which heddle does not read: look there if a port does not answer", strings.Join(h.Legacy, ", "))
 }
 
 // nameServers are asked for all names that are not heddle's.
@@ -110,8 +107,7 @@ func nameServers(h Host) (out findings) {
 			out.add(name, overlay.Warning,
 				fmt.Sprintf(`sed -i '/nameserver.*%s\b/d' /etc/resolv.conf`,
 					strings.ReplaceAll(s.At.String(), ".", `\.`)),
-				"%s, which /etc/resolv.conf names, is of no use (%s): workloads wait for it "+
-					"before they hear of others' names", s.At, s.Err)
+				"%s, which /etc/resolv.conf names, is of no use (%s): workloads wait for it before they hear of others' names", s.At, s.Err)
 		case s.At == resolved:
 			out.add(name, overlay.Warning, "systemctl restart systemd-resolved",
 				"systemd-resolved does not answer (%s): workloads find no names but heddle's",
@@ -119,8 +115,7 @@ func nameServers(h Host) (out findings) {
 		default:
 			out.add(name, overlay.Warning,
 				"echo nameserver ADDRESS > /etc/resolv.conf   # of one that answers",
-				"%s, which /etc/resolv.conf names, is of no use (%s): workloads find no names "+
-					"but heddle's", s.At, s.Err)
+				"%s, which /etc/resolv.conf names, is of no use (%s): workloads find no names but heddle's", s.At, s.Err)
 		}
 	}
 	if len(good) == 0 {

@@ -216,8 +216,7 @@ func kernelState(k Kernel) (out findings) {
 		}
 	}
 	if drift > 0 {
-		out.add(name, overlay.Warning, "", "%d objects are not as wanted; heddle repairs them "+
-			"when it is told of the change, or within 30 s", drift)
+		out.add(name, overlay.Warning, "", "%d objects are not as wanted; heddle repairs them when it is told of the change, or within 30 s", drift)
 	}
 	return out.orGood(name, "all of %d objects are as wanted", k.Objects)
 }
@@ -237,8 +236,7 @@ func bridgeFilter(k Kernel) (out findings) {
 		setting = strings.ReplaceAll(setting, "/", ".")
 		out.add("bridge-nf", overlay.Warning,
 			fmt.Sprintf("ip netns exec %s sysctl -w %s=0", ns, setting),
-			"%s is on in %s: bridged frames pass a packet filter and are slower, or dropped; "+
-				"heddle turns it off within a second", setting, ns)
+			"%s is on in %s: bridged frames pass a packet filter and are slower, or dropped; heddle turns it off within a second", setting, ns)
 	}
 	return out.orGood("bridge-nf", "off in the namespaces of networks (%d)", k.Overlays)
 }
@@ -259,12 +257,9 @@ func neighbors(k Kernel) (out findings) {
 			family, limit, family, limit/2)
 		switch {
 		case n.There*10 >= n.Limit*9:
-			out.add(name, overlay.Problem, mend, "%d of at most %d entries are there, of all "+
-				"namespaces together: workloads lose contact when it is full", n.There, n.Limit)
+			out.add(name, overlay.Problem, mend, "%d of at most %d entries are there, of all namespaces together: workloads lose contact when it is full", n.There, n.Limit)
 		case n.There+n.Coming > n.Limit:
-			out.add(name, overlay.Warning, mend, "%d entries are there, and %d may come if each "+
-				"workload here talks to all of its networks: more than the limit of %d for all "+
-				"namespaces", n.There, n.Coming, n.Limit)
+			out.add(name, overlay.Warning, mend, "%d entries are there, and %d may come if each workload here talks to all of its networks: more than the limit of %d for all namespaces", n.There, n.Coming, n.Limit)
 		default:
 			out.add(name, overlay.Good, "",
 				"%d of at most %d entries, and at most %d to come from workloads here", n.There,
@@ -319,14 +314,12 @@ func parents(k Kernel) (out findings) {
 				continue
 			}
 			out.add(name, overlay.Warning, "heddle network update NETWORK --parent LINK",
-				"there is no link %s, on which workloads are to stand: those that stand on it "+
-					"under another name go on, and no more can come", link)
+				"there is no link %s, on which workloads are to stand: those that stand on it under another name go on, and no more can come", link)
 		case "down":
 			out.add(name, overlay.Problem, "ip link set "+link+" up",
 				"link %s, on which workloads stand, is down", link)
 		case "no carrier":
-			out.add(name, overlay.Problem, "", "link %s, on which workloads stand, has no "+
-				"carrier: look at its cable, and at what it is plugged into", link)
+			out.add(name, overlay.Problem, "", "link %s, on which workloads stand, has no carrier: look at its cable, and at what it is plugged into", link)
 		}
 	}
 	return out.orGood(name, "workloads stand on %s, where frames pass", strings.Join(names, ", "))

@@ -86,8 +86,7 @@ func networkd(h Host) findings {
 						`printf '[Match]\nName=%s\n\n[Link]\nUnmanaged=yes\n' `+
 							`> /etc/systemd/network/00-heddle.network && networkctl reload`,
 						strings.Join(patterns(link), " ")),
-					"%s is for heddle's links too, such as %s: networkd would set their "+
-						"addresses and routes", f.Path, link)
+					"%s is for heddle's links too, such as %s: networkd would set their addresses and routes", f.Path, link)
 			}
 			break // the first that matches counts
 		}
@@ -138,8 +137,7 @@ func networkManager(h Host) findings {
 					`printf '[device-heddle]\nmatch-device=interface-name:%s\nmanaged=0\n' `+
 						`> /etc/NetworkManager/conf.d/heddle.conf && nmcli general reload`,
 					strings.Join(patterns(link), ";interface-name:")),
-				"it runs and is not told to leave heddle's links alone, such as %s: it may set "+
-					"addresses on them", link)
+				"it runs and is not told to leave heddle's links alone, such as %s: it may set addresses on them", link)
 		}
 	}
 	return finding(name, overlay.Good, "", "leaves heddle's links alone")

@@ -110,16 +110,13 @@ func packetSizes(c Cluster) (out findings) {
 			out.add(name, overlay.Warning, "", "to %s: %s", p.Name, p.SizesErr)
 		case len(p.Passed) == 0:
 			out.add(name, overlay.Warning, open(p),
-				"%s (%s) does not answer to echo requests, so that it is not known which "+
-					"packets pass", p.Name, p.Record.DataPath())
+				"%s (%s) does not answer to echo requests, so that it is not known which packets pass", p.Name, p.Record.DataPath())
 		case slices.Contains(p.Passed, p.Full):
 			whole = append(whole, p.Name)
 		default:
 			most := slices.Max(p.Passed)
-			out.add(name, overlay.Problem, fmt.Sprintf("ip link set %s mtu %d   # here, and on "+
-				"%s its link; or raise it on what lies between", c.Link.Name, most, p.Name),
-				"packets of %d bytes reach %s and come back, those of %d, which both links say "+
-					"they carry, do not: large packets vanish", most, p.Name, p.Full)
+			out.add(name, overlay.Problem, fmt.Sprintf("ip link set %s mtu %d   # here, and on %s its link; or raise it on what lies between", c.Link.Name, most, p.Name),
+				"packets of %d bytes reach %s and come back, those of %d, which both links say they carry, do not: large packets vanish", most, p.Name, p.Full)
 		}
 	}
 	if len(out) == 0 && len(whole) == 0 {
@@ -132,8 +129,7 @@ func linkMTUs(c Cluster) (out findings) {
 	if c.Link.MTU == 0 {
 		return nil
 	}
-	const small = "%d on %s, and networks need %d: their largest packets go by it in pieces, " +
-		"or not at all"
+	const small = "%d on %s, and networks need %d: their largest packets go by it in pieces, or not at all"
 	if need := plan.LeastUnderlay(c.Link.Addr); c.Link.MTU < need {
 		out = finding("link MTU", overlay.Problem,
 			fmt.Sprintf("ip link set %s mtu 1500", c.Link.Name), small, c.Link.MTU, c.Link.Name,
@@ -189,8 +185,7 @@ func reversePath(c Cluster) (out findings) {
 		if w.Strict && w.Back != "" && w.Back != w.In {
 			out.add("rp_filter", overlay.Problem,
 				fmt.Sprintf("sysctl -w net.ipv4.conf.%s.rp_filter=2", w.In),
-				"it is strict on %s, and the host would answer %s (%s) by %s: what comes from "+
-					"there is dropped", w.In, w.Of, w.Addr, w.Back)
+				"it is strict on %s, and the host would answer %s (%s) by %s: what comes from there is dropped", w.In, w.Of, w.Addr, w.Back)
 		}
 	}
 	if strict {

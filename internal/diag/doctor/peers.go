@@ -29,8 +29,7 @@ func (p Peer) revive() string {
 	case refused && p.State != "alive":
 		return startIt + p.Name
 	case refused || p.State == "alive" || len(p.Passed) > 0:
-		return fmt.Sprintf("heddle doctor   # on %s, which names what drops it there, or says "+
-			"that heddle does not run", p.Name)
+		return fmt.Sprintf("heddle doctor   # on %s, which names what drops it there, or says that heddle does not run", p.Name)
 	}
 	return ""
 }

@@ -111,22 +111,18 @@ func (x kernelReader) missingAddresses() (out []string) {
 func publishedPorts(k Kernel) (out findings) {
 	const name = "published ports"
 	for _, s := range k.HiddenPrograms {
-		out.add(name, overlay.Warning, "", "port %d/%s leads to %s, so that nobody reaches %s, "+
-			"which listens there too; publish another port, or have it listen at another",
+		out.add(name, overlay.Warning, "", "port %d/%s leads to %s, so that nobody reaches %s, which listens there too; publish another port, or have it listen at another",
 			s.Port.Port, s.Port.Proto, s.Leads, cmp.Or(s.Program, "a program of this host"))
 	}
 	for _, s := range k.KeptByPrograms {
-		out.add(name, overlay.Warning, "", "port %d/%s of %s stays with %s on this node; publish "+
-			"another port, or end that program",
+		out.add(name, overlay.Warning, "", "port %d/%s of %s stays with %s on this node; publish another port, or end that program",
 			s.Port.Port, s.Port.Proto, s.Leads, cmp.Or(s.Program, "a program of this host"))
 	}
 	for _, at := range k.MissingAddresses {
-		out.add(name, overlay.Warning, "", "nobody reaches %s, since no link of this host has "+
-			"the address; publish the port at another, or at none", at)
+		out.add(name, overlay.Warning, "", "nobody reaches %s, since no link of this host has the address; publish the port at another, or at none", at)
 	}
 	for _, r := range k.PublishedTwice {
-		out.add(name, overlay.Warning, "", "port %d/%s leads to a workload of this node here, "+
-			"and by all other nodes to %s; publish one of them at another port", r.Port.Port,
+		out.add(name, overlay.Warning, "", "port %d/%s leads to a workload of this node here, and by all other nodes to %s; publish one of them at another port", r.Port.Port,
 			r.Port.Proto, r.Leads)
 	}
 	return out.orGood(name, "no program of this host listens at one")

@@ -83,17 +83,14 @@ func forged(w Workloads) (out findings) {
 	const name = "source guard"
 	for _, f := range w.Forged {
 		if f.Frames > 0 && len(f.Addrs) > 0 {
-			out.add(name, overlay.Warning, f.mend(), "%s in network %s sends with addresses that "+
-				"are not its own, %s: %d frames were dropped; where it should, allow it",
+			out.add(name, overlay.Warning, f.mend(), "%s in network %s sends with addresses that are not its own, %s: %d frames were dropped; where it should, allow it",
 				f.Workload, f.Network, overlay.Several(texts(f.Addrs)), f.Frames)
 		}
 		if f.MACs > 0 && !f.CardMAC.IsZero() {
-			out.add(name, overlay.Warning, "", "%s in network %s sends with a MAC that is not "+
-				"its own: %d frames were dropped; give its card the MAC %s",
+			out.add(name, overlay.Warning, "", "%s in network %s sends with a MAC that is not its own: %d frames were dropped; give its card the MAC %s",
 				f.Workload, f.Network, f.MACs, f.CardMAC)
 		} else if f.MACs > 0 {
-			out.add(name, overlay.Warning, "", "%s in network %s sends with a MAC that is not "+
-				"its own: %d frames were dropped; who is behind it needs an attach of its own",
+			out.add(name, overlay.Warning, "", "%s in network %s sends with a MAC that is not its own: %d frames were dropped; who is behind it needs an attach of its own",
 				f.Workload, f.Network, f.MACs)
 		}
 	}

@@ -52,8 +52,7 @@ func unresponsive(w Workloads) (out findings) {
 	for _, s := range w.Unresponsive {
 		if len(s.Firewall) == 0 {
 			out.add(name, overlay.Warning, s.Enter+"iptables-legacy-save",
-				"%s answers to nothing, not even to its own host, and no rules of nf_tables "+
-					"explain it; look for older ones there", s.Name)
+				"%s answers to nothing, not even to its own host, and no rules of nf_tables explain it; look for older ones there", s.Name)
 			continue
 		}
 		var chains, mend []string

@@ -7,20 +7,14 @@ import (
 )
 
 var (
-	connected = gauge("manager_connected", "Whether a manager answers this node: without one "+
-		"nothing of the cluster can be changed, and workloads go on.")
-	revision = gauge("facts_revision", "Newest change of the cluster that this node knows.")
-	peers    = gauge("peers", "Other nodes by what this one sees of them: \"alive\", \"suspect\", "+
-		"\"dead\" or \"unknown\".", "state")
-	refused = counter("gossip_refused", "What other nodes said and this one did not take in, or "+
-		"could not.", "what", "reason")
-	convergence = durations("convergence", "Time from a change of this node's endpoints until all "+
-		"nodes concerned had it in their kernels. What took over 2 seconds is above all buckets.")
+	connected   = gauge("manager_connected", "Whether a manager answers this node: without one nothing of the cluster can be changed, and workloads go on.")
+	revision    = gauge("facts_revision", "Newest change of the cluster that this node knows.")
+	peers       = gauge("peers", "Other nodes by what this one sees of them: \"alive\", \"suspect\", \"dead\" or \"unknown\".", "state")
+	refused     = counter("gossip_refused", "What other nodes said and this one did not take in, or could not.", "what", "reason")
+	convergence = durations("convergence", "Time from a change of this node's endpoints until all nodes concerned had it in their kernels. What took over 2 seconds is above all buckets.")
 
-	certificate = gauge("certificate_expiry_timestamp_seconds", "When a certificate ends: the "+
-		"\"node\"'s own, which is renewed by itself, and the cluster's \"ca\".", "certificate")
-	keys = gauge("key_due_timestamp_seconds", "When a key of the cluster is replaced by itself: "+
-		"\"ca\", \"signing\" or \"gossip\".", "key")
+	certificate = gauge("certificate_expiry_timestamp_seconds", "When a certificate ends: the \"node\"'s own, which is renewed by itself, and the cluster's \"ca\".", "certificate")
+	keys        = gauge("key_due_timestamp_seconds", "When a key of the cluster is replaced by itself: \"ca\", \"signing\" or \"gossip\".", "key")
 )
 
 // readCluster reads what a node has in a cluster.

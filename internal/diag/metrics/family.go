@@ -40,8 +40,7 @@ func durations(name, help string, labels ...string) *family {
 var (
 	build = gauge("build_info", "The version that runs; always 1.", "version")
 
-	omitted = gauge("omitted_series", "Series that are left out, since their metric has more than "+
-		"1,000: of gauges the highest, of counters the lowest.")
+	omitted = gauge("omitted_series", "Series that are left out, since their metric has more than 1,000: of gauges the highest, of counters the lowest.")
 )
 
 // reading is what was read for one answer.

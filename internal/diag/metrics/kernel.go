@@ -3,15 +3,10 @@ package metrics
 import "github.com/heddle-net/heddle/datapath"
 
 var (
-	nodeDropped = counter("dropped_packets", "Packets to or from VXLAN's port that this node has "+
-		"dropped: \"stranger\" is of a host that does not take part, \"program\" of a program of "+
-		"this host that is not heddle.", "reason")
-	repairs = counter("repairs", "Objects in the kernel that others had changed or removed, and "+
-		"that were put right, by kind.", "kind")
-	unapplied = gauge("unapplied_owners", "Networks, endpoints and others that lack something in "+
-		"the kernel; `heddle status` says why.")
-	rounds = durations("reconcile", "Time to compare the kernel with what is wanted, and to do "+
-		"what was missing.")
+	nodeDropped = counter("dropped_packets", "Packets to or from VXLAN's port that this node has dropped: \"stranger\" is of a host that does not take part, \"program\" of a program of this host that is not heddle.", "reason")
+	repairs     = counter("repairs", "Objects in the kernel that others had changed or removed, and that were put right, by kind.", "kind")
+	unapplied   = gauge("unapplied_owners", "Networks, endpoints and others that lack something in the kernel; `heddle status` says why.")
+	rounds      = durations("reconcile", "Time to compare the kernel with what is wanted, and to do what was missing.")
 )
 
 // readKernel reads what concerns the kernel as a whole.
@@ -30,17 +25,11 @@ func (r *reading) readKernel(n Node) {
 }
 
 var (
-	received = counter("network_receive_bytes", "Bytes that a network has received on this node: "+
-		"from \"workloads\" here, other \"nodes\", or \"outside\".", "network", "side")
-	receivedPackets = counter("network_receive_packets", "Packets that a network has received on "+
-		"this node, as heddle_network_receive_bytes_total has them.", "network", "side")
-	sent = counter("network_transmit_bytes", "Bytes that a network has sent on this node: to "+
-		"\"workloads\" here, other \"nodes\", or \"outside\".", "network", "side")
-	sentPackets = counter("network_transmit_packets", "Packets that a network has sent on this "+
-		"node, as heddle_network_transmit_bytes_total has them.", "network", "side")
-	networkDropped = counter("network_dropped_packets", "Packets that a network has dropped on "+
-		"this node. \"link\" is by a link, for any reason; \"forged_…\" is what a workload sent "+
-		"in another's name, by what was forged.", "network", "reason")
+	received        = counter("network_receive_bytes", "Bytes that a network has received on this node: from \"workloads\" here, other \"nodes\", or \"outside\".", "network", "side")
+	receivedPackets = counter("network_receive_packets", "Packets that a network has received on this node, as heddle_network_receive_bytes_total has them.", "network", "side")
+	sent            = counter("network_transmit_bytes", "Bytes that a network has sent on this node: to \"workloads\" here, other \"nodes\", or \"outside\".", "network", "side")
+	sentPackets     = counter("network_transmit_packets", "Packets that a network has sent on this node, as heddle_network_transmit_bytes_total has them.", "network", "side")
+	networkDropped  = counter("network_dropped_packets", "Packets that a network has dropped on this node. \"link\" is by a link, for any reason; \"forged_…\" is what a workload sent in another's name, by what was forged.", "network", "reason")
 )
 
 // readTraffic reads what a network has carried on this node.

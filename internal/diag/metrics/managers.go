@@ -6,11 +6,9 @@ var (
 	leader  = gauge("raft_leader", "Whether this manager leads.")
 	term    = gauge("raft_term", "Raft's term; it grows with each election.")
 	commit  = gauge("raft_commit_index", "Newest entry of the managers' log that is agreed on.")
-	contact = gauge("raft_leader_contact_seconds", "Time since this manager heard of the leader; "+
-		"infinite where it never did.")
-	commits = durations("raft_commit", "Time until the managers had agreed on a change that this "+
-		"one proposed.")
-	writes = durations("raft_write", "Time of a write to the disk under the managers' log.")
+	contact = gauge("raft_leader_contact_seconds", "Time since this manager heard of the leader; infinite where it never did.")
+	commits = durations("raft_commit", "Time until the managers had agreed on a change that this one proposed.")
+	writes  = durations("raft_write", "Time of a write to the disk under the managers' log.")
 
 	allNodes    = gauge("nodes", "Nodes of the cluster. Only managers tell it.")
 	allNetworks = gauge("networks", "Networks of the cluster. Only managers tell it.")

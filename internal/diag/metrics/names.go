@@ -1,11 +1,8 @@
 package metrics
 
 var (
-	answers = durations("name_answer", "Time to answer workloads' questions for names, by who "+
-		"knew: \"heddle\", or \"others\" that it has asked.", "source")
-	failures = counter("name_failures", "Workloads' questions for names without a useful answer: "+
-		"\"partial\" while this node does not know all names yet, \"unanswered\" by other name "+
-		"servers, \"limit\" above what one workload may ask.", "reason")
+	answers  = durations("name_answer", "Time to answer workloads' questions for names, by who knew: \"heddle\", or \"others\" that it has asked.", "source")
+	failures = counter("name_failures", "Workloads' questions for names without a useful answer: \"partial\" while this node does not know all names yet, \"unanswered\" by other name servers, \"limit\" above what one workload may ask.", "reason")
 )
 
 // readNames reads what became of workloads' questions.

@@ -11,21 +11,14 @@ import (
 )
 
 var (
-	endpoints = gauge("endpoints", "Workloads' endpoints on this node, by state as in "+
-		"`heddle endpoint ls`.", "network", "state")
-	leased = gauge("network_leased_addresses", "Addresses of a network that this node holds for "+
-		"its workloads.", "network")
-	free = gauge("network_free_addresses", "IPv4 addresses of a network that are nobody's. Every "+
-		"manager tells it of the cluster's networks, every node of its own.", "network")
+	endpoints = gauge("endpoints", "Workloads' endpoints on this node, by state as in `heddle endpoint ls`.", "network", "state")
+	leased    = gauge("network_leased_addresses", "Addresses of a network that this node holds for its workloads.", "network")
+	free      = gauge("network_free_addresses", "IPv4 addresses of a network that are nobody's. Every manager tells it of the cluster's networks, every node of its own.", "network")
 
-	backends = gauge("service_backends", "Endpoints of this node behind a service: \"used\", or "+
-		"why names and new connections do not lead there.", "network", "service", "state")
-	connections = counter("service_connections", "Connections and UDP flows that workloads of "+
-		"this node have begun by a service's addresses.", "network", "service")
-	allowedCalls = counter("service_allowed_connections", "Connections and UDP flows that "+
-		"--allow-from has let through to a service's ports on this node.", "network", "service")
-	deniedCalls = counter("service_denied_packets", "Packets for a service's ports on this node "+
-		"that --allow-from has dropped.", "network", "service")
+	backends     = gauge("service_backends", "Endpoints of this node behind a service: \"used\", or why names and new connections do not lead there.", "network", "service", "state")
+	connections  = counter("service_connections", "Connections and UDP flows that workloads of this node have begun by a service's addresses.", "network", "service")
+	allowedCalls = counter("service_allowed_connections", "Connections and UDP flows that --allow-from has let through to a service's ports on this node.", "network", "service")
+	deniedCalls  = counter("service_denied_packets", "Packets for a service's ports on this node that --allow-from has dropped.", "network", "service")
 )
 
 // readNetworks reads what this node has of networks, and of the services there.

@@ -94,8 +94,7 @@ func (n Node) reversePath(r Reading, at netip.Addr) tracing.Stage {
 	}
 	all, own := "net/ipv4/conf/all/rp_filter", "net/ipv4/conf/"+link+"/rp_filter"
 	if is, _ := n.Kernel.Settings(datapath.NS{}, all, own); max(is[all], is[own]) == "1" {
-		s.Found = fmt.Sprintf("it is strict on %s, and the host would answer by %s: what the "+
-			"client sends by %[1]s is dropped", link, r.Out.Link)
+		s.Found = fmt.Sprintf("it is strict on %s, and the host would answer by %s: what the client sends by %[1]s is dropped", link, r.Out.Link)
 		s.Verdict, s.Mend = overlay.Problem, "sysctl -w "+own+"=2"
 	}
 	return s

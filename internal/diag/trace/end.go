@@ -68,8 +68,7 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 		return out, overlay.Errorf(overlay.NotFound, "no such workload is on %s any more", n.Name)
 	}
 	if eps[i].VM {
-		return out, overlay.Errorf(overlay.Unsupported, "%s is a virtual machine, which trace "+
-			"can't look into; watch it with `tcpdump -i %s` on %s", eps[i].Name, eps[i].Interface,
+		return out, overlay.Errorf(overlay.Unsupported, "%s is a virtual machine, which trace can't look into; watch it with `tcpdump -i %s` on %s", eps[i].Name, eps[i].Interface,
 			n.Name)
 	}
 	r := Reading{Node: n.Name, Network: eps[i].NetworkName, Port: q.Own}

@@ -170,8 +170,7 @@ func lost(between []tracing.Stage) string {
 	case from.Probe != tracing.Arrived:
 		return "nothing is sent"
 	case from.Node != to.Node:
-		return fmt.Sprintf("the probe leaves %s and does not come to %s: what lies between the "+
-			"hosts drops it; let frames pass there, from %[1]s to %[2]s", from.Node, to.Node)
+		return fmt.Sprintf("the probe leaves %s and does not come to %s: what lies between the hosts drops it; let frames pass there, from %[1]s to %[2]s", from.Node, to.Node)
 	}
 	return noFurther
 }

@@ -63,8 +63,7 @@ func (r Reading) hostRoute(probe tracing.Passage) tracing.Stage {
 	switch {
 	case probe == tracing.Missed && r.passage(atDevice, 0) == tracing.Arrived && !r.away():
 		s.Verdict = overlay.Problem
-		s.Found = fmt.Sprintf("nothing leaves by %s: nobody there answers for %s, or for the "+
-			"gateway to it, or a rule of the host drops it", r.Out.Link, r.Other.Addr)
+		s.Found = fmt.Sprintf("nothing leaves by %s: nobody there answers for %s, or for the gateway to it, or a rule of the host drops it", r.Out.Link, r.Other.Addr)
 		s.Mend = fmt.Sprintf("ip neigh show dev %s   # FAILED is who does not answer", r.Out.Link)
 	case r.Out.Sink != "":
 		s = dropped(s, r.Out, "")

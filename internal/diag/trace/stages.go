@@ -323,14 +323,12 @@ func (r Reading) underlay() tracing.Stage {
 	case r.Encrypted:
 		s.Found = "by WireGuard, " + r.Out.Link
 	case len(r.Passed) == 0:
-		s.Found = fmt.Sprintf("by %s; %s answers to no echo requests, so that it is not known "+
-			"which packets pass", r.Out.Link, r.Peer)
+		s.Found = fmt.Sprintf("by %s; %s answers to no echo requests, so that it is not known which packets pass", r.Out.Link, r.Peer)
 	default:
 		most := slices.Max(r.Passed)
 		s.Found = fmt.Sprintf("by %s, packets of %d bytes pass", r.Out.Link, most)
 		if most < r.MTU {
-			s.Found += fmt.Sprintf(", and those of %d, which the link says that it carries, do "+
-				"not: large packets vanish", r.MTU)
+			s.Found += fmt.Sprintf(", and those of %d, which the link says that it carries, do not: large packets vanish", r.MTU)
 			s.Verdict = overlay.Problem
 			s.Mend = fmt.Sprintf("ip link set %s mtu %d", r.Out.Link, most)
 		}

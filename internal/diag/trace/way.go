@@ -48,8 +48,7 @@ func find(known overlay.Copy, r tracing.Request) (w way, err error) {
 			err := w.call(known.Nodes, r.To)
 			return w, err
 		}
-		return w, overlay.Errorf(overlay.NotFound, "there is no workload %s%s; `heddle endpoint "+
-			"ls` lists those that there are", r.From, in(r.Network))
+		return w, overlay.Errorf(overlay.NotFound, "there is no workload %s%s; `heddle endpoint ls` lists those that there are", r.From, in(r.Network))
 	}
 	w.from = from[0]
 	others := named(known.Endpoints, r.To, "")
@@ -71,14 +70,12 @@ func find(known overlay.Copy, r tracing.Request) (w way, err error) {
 		}
 	}
 	if len(others) > 0 {
-		return w, overlay.Errorf(overlay.NotFound, "%s is in network %s, and %s in %s: they have "+
-			"none in common; `heddle attach` brings one into the other's", r.From,
+		return w, overlay.Errorf(overlay.NotFound, "%s is in network %s, and %s in %s: they have none in common; `heddle attach` brings one into the other's", r.From,
 			overlay.Several(networks(from)), r.To, overlay.Several(networks(others)))
 	}
 	w.leave(known.Nodes, r.To)
 	if !w.outside.IsValid() {
-		return w, overlay.Errorf(overlay.NotFound, "%s is no workload or service of a network "+
-			"that %s is in, and no node; of what is outside, give the address", r.To, r.From)
+		return w, overlay.Errorf(overlay.NotFound, "%s is no workload or service of a network that %s is in, and no node; of what is outside, give the address", r.To, r.From)
 	}
 	w.to.Addr, w.six = w.outside, w.outside.Is6()
 	return w, nil
@@ -99,8 +96,7 @@ func (w *way) leave(nodes []overlay.NodeRow, to string) {
 // call has the way go from the client to a port of a node.
 func (w *way) call(nodes []overlay.NodeRow, to string) error {
 	if w.leave(nodes, to); w.node.ID == "" || w.port.Port == 0 {
-		return overlay.Errorf(overlay.NotFound, "there is no workload %s; for a client outside, "+
-			"name what it calls: `heddle trace %[1]s NODE --port PORT`", w.client)
+		return overlay.Errorf(overlay.NotFound, "there is no workload %s; for a client outside, name what it calls: `heddle trace %[1]s NODE --port PORT`", w.client)
 	}
 	switch w.six = w.client.Is6(); {
 	case w.outside.Is6() == w.six:
@@ -134,8 +130,7 @@ func (w *way) choose(from overlay.Endpoint, s overlay.ServiceRow, all []overlay.
 		return w.port.Port == 0 || p.Proto == w.port.Proto && p.Port == w.port.Port
 	})
 	if i < 0 && w.port.Port != 0 {
-		return overlay.Errorf(overlay.NotFound, "the service %s has no port %s; `heddle service "+
-			"update %[1]s --port-add %[2]s` gives it one", s.Name, w.port)
+		return overlay.Errorf(overlay.NotFound, "the service %s has no port %s; `heddle service update %[1]s --port-add %[2]s` gives it one", s.Name, w.port)
 	}
 	stage := tracing.Stage{
 		Name: "service", Node: from.NodeName, Wanted: "a backend in rotation", Found: "it has none",

@@ -45,8 +45,7 @@ func ParseKey(s string) (Key, error) {
 	body, ok := strings.CutPrefix(strings.ToUpper(strings.TrimSpace(s)), keyMark)
 	k, err := base.DecodeString(body)
 	if !ok || err != nil || len(k) != keySize {
-		return nil, overlay.Errorf(overlay.Invalid, "that is no unlock key; one begins with %s, "+
-			"and `heddle unlock-key` shows it on any manager that runs", keyMark)
+		return nil, overlay.Errorf(overlay.Invalid, "that is no unlock key; one begins with %s, and `heddle unlock-key` shows it on any manager that runs", keyMark)
 	}
 	return k, nil
 }
@@ -92,8 +91,7 @@ func Open(kept []byte, k Key) (*Lock, error) {
 		}
 		var err error
 		if data, err = gcm(k).Open(nil, nil, kept, nil); err != nil || len(data) != keySize {
-			return nil, overlay.Errorf(overlay.Denied, "the unlock key is not that of this disk; "+
-				"where it was changed while this manager was off, the one before counts here")
+			return nil, overlay.Errorf(overlay.Denied, "the unlock key is not that of this disk; where it was changed while this manager was off, the one before counts here")
 		}
 	}
 	return lockOf(data), nil

@@ -118,9 +118,7 @@ func (r *Report) addMAC(n overlay.Network, c *overlay.Record, whose string) {
 		return
 	}
 	node := r.facts.NodeName(c.Owner)
-	r.lines[at] = fmt.Sprintf("%s on %s is said to have MAC %s in network %s, "+
-		"which %s had first and keeps: nothing reaches %s; attach it again without --mac, "+
-		"or if the node lies remove it with `heddle node rm %s`",
+	r.lines[at] = fmt.Sprintf("%s on %s is said to have MAC %s in network %s, which %s had first and keeps: nothing reaches %s; attach it again without --mac, or if the node lies remove it with `heddle node rm %s`",
 		c.Workload, node, c.MAC, n.Name, whose, c.Workload, node)
 }
 
@@ -147,10 +145,7 @@ func (k *Keys) Undisputed(
 	k.takeIn(nodes)
 	for _, d := range k.holders.settle(r.number) {
 		first, second := r.facts.NodeName(d.first), r.facts.NodeName(d.late)
-		r.lines[claimant{node: d.late}] = fmt.Sprintf("nodes %s and %s both say that they have "+
-			"the WireGuard key %s; %s had it first and keeps it: "+
-			"%s is out of reach in encrypted networks; give it another with `heddle key rotate` "+
-			"there, or if it lies remove it with `heddle node rm %s`",
+		r.lines[claimant{node: d.late}] = fmt.Sprintf("nodes %s and %s both say that they have the WireGuard key %s; %s had it first and keeps it: %s is out of reach in encrypted networks; give it another with `heddle key rotate` there, or if it lies remove it with `heddle node rm %s`",
 			first, second, d.what, first, second, second)
 		if d.late == r.self {
 			d.late = d.first

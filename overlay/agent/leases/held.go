@@ -165,8 +165,7 @@ func (h *Held) pick(
 // refuse refuses an address that another has, or that is not leased.
 func (h *Held) refuse(n overlay.Network, asked netip.Addr, workload string, used Used) error {
 	if by := h.holder(asked, used); by != "" && by != workload {
-		return overlay.Errorf(overlay.Exists, "address %s of network %s is in use by %s on this "+
-			"node; take another or detach that", asked, n.Name, by)
+		return overlay.Errorf(overlay.Exists, "address %s of network %s is in use by %s on this node; take another or detach that", asked, n.Name, by)
 	}
 	if _, ok := h.usable().Granted(asked); !ok {
 		return ErrNotLeased

@@ -146,8 +146,7 @@ func pick(o Network, want uint64, addrs []netip.Addr) ([]ipam.Range, error) {
 				o.Name, o.Name)
 		case ipam.Reserved(s).Has(a):
 			return nil, overlay.Errorf(overlay.Invalid,
-				"%s is no address for a workload in network %s: it is its gateway, "+
-					"an aux address, or the subnet's own; take another", a, o.Name)
+				"%s is no address for a workload in network %s: it is its gateway, an aux address, or the subnet's own; take another", a, o.Name)
 		}
 		named[family(a)] = true
 		if !used.Has(a) {
@@ -171,8 +170,7 @@ func pick(o Network, want uint64, addrs []netip.Addr) ([]ipam.Range, error) {
 		runs := ipam.Pick(subnets, used, n)
 		if len(runs) == 0 && !named[f] {
 			return nil, overlay.Errorf(overlay.Exhausted,
-				"no address of %s is left in network %s; detach workloads, "+
-					"or add a subnet with `heddle network update %s --subnet CIDR`",
+				"no address of %s is left in network %s; detach workloads, or add a subnet with `heddle network update %s --subnet CIDR`",
 				subnets[0].Prefix, o.Name, o.Name)
 		}
 		out = append(out, runs...)

@@ -85,8 +85,7 @@ func (n *Networks) pool(
 		defer driver.ReleasePool(pool, given) // an error is the driver's loss
 	}
 	return "", given, overlay.Errorf(overlay.Exhausted,
-		"the IPAM driver %s gives %s, which this host routes already or has in another network, "+
-			"as all that it gave before; name a subnet with --subnet", spec.IPAM.Driver,
+		"the IPAM driver %s gives %s, which this host routes already or has in another network, as all that it gave before; name a subnet with --subnet", spec.IPAM.Driver,
 		given.Prefix)
 }
 
@@ -240,8 +239,7 @@ func ask(
 		case !s.Prefix.Contains(a) || named.IsValid() && a != named:
 			_ = driver.ReleaseAddress(o.Pools[i], a) // the first error says more
 			return a, overlay.Errorf(overlay.Internal,
-				"the IPAM driver %s gives %s, which is not what it was asked for in subnet %s of "+
-					"network %s; look at its log, or leave out --ip", o.IPAM.Driver, a, s.Prefix,
+				"the IPAM driver %s gives %s, which is not what it was asked for in subnet %s of network %s; look at its log, or leave out --ip", o.IPAM.Driver, a, s.Prefix,
 				o.Name)
 		}
 		return a, nil

@@ -130,8 +130,7 @@ func (n *Networks) create(spec overlay.NetworkSpec, pools []string) (overlay.Net
 	defer n.mu.Unlock()
 	if _, err := n.find(spec.Name); err == nil {
 		return overlay.NetworkRow{}, overlay.Errorf(overlay.Exists,
-			"network %q is there already; choose another name, "+
-				"or remove it with `heddle network rm %s`", spec.Name, spec.Name)
+			"network %q is there already; choose another name, or remove it with `heddle network rm %s`", spec.Name, spec.Name)
 	}
 	spec.Internal = spec.Internal || spec.IsOnHostSegment() && spec.Parent() == ""
 	if spec, err = n.complete(spec, routes); err != nil {
@@ -248,8 +247,7 @@ func (n *Networks) Update(ref string, u overlay.NetworkUpdate) (overlay.NetworkR
 	}
 	if o := n.state.Networks[i]; o.HasRemoteIPAM() && len(u.Subnets) > 0 {
 		return overlay.NetworkRow{}, overlay.Errorf(overlay.Unsupported,
-			"network %s keeps the subnets that it has from the IPAM driver %s; "+
-				"make another network", o.Name, o.IPAM.Driver)
+			"network %s keeps the subnets that it has from the IPAM driver %s; make another network", o.Name, o.IPAM.Driver)
 	}
 	next := n.next()
 	for _, a := range u.Allow.Addresses {
@@ -358,9 +356,7 @@ func (n *Networks) Twins(theirs map[string]overlay.NetworkID) (out []string) {
 	for _, o := range n.state.Networks {
 		if id, both := theirs[o.Name]; both {
 			out = append(out,
-				fmt.Sprintf("both this node and the cluster have a network %s: "+
-					"here the name means the node's own, and the cluster's is found by its ID "+
-					"%s; give one of them another name", o.Name, id.Short()))
+				fmt.Sprintf("both this node and the cluster have a network %s: here the name means the node's own, and the cluster's is found by its ID %s; give one of them another name", o.Name, id.Short()))
 		}
 	}
 	return out
@@ -441,8 +437,7 @@ func (n *Networks) factsOf(s State) (*overlay.Facts, error) {
 			})
 		if err != nil {
 			return nil, overlay.Errorf(overlay.Exhausted,
-				"network %s is in use by too many separate runs of addresses; detach workloads, "+
-					"or use another network: %w", o.Name, err)
+				"network %s is in use by too many separate runs of addresses; detach workloads, or use another network: %w", o.Name, err)
 		}
 		networks[o.ID] = o.Network
 		f.Leases[o.ID] = map[overlay.NodeID]overlay.Signed{self: lease}

@@ -45,8 +45,7 @@ func (a Ask) Reachable() error {
 	for _, p := range Unreached(a.Network, a.Ports) {
 		if !p.Addr.IsUnspecified() {
 			return overlay.Errorf(overlay.Invalid,
-				"port %d can't be published at %s, since network %s has no %s; "+
-					"name another address of this host, or none", p.Port, p.Addr, a.Network.Name,
+				"port %d can't be published at %s, since network %s has no %s; name another address of this host, or none", p.Port, p.Addr, a.Network.Name,
 				family(p.Addr))
 		}
 	}
@@ -59,15 +58,13 @@ func (a Ask) Choose() (out []overlay.Publish, err error) {
 	n := a.Network
 	if len(a.Ports) > 0 && n.IsOnHostSegment() && n.Parent() != "" {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"%s is on the segment of %s itself in network %s, "+
-				"where others reach all its ports at its own address; leave out --publish",
+			"%s is on the segment of %s itself in network %s, where others reach all its ports at its own address; leave out --publish",
 			a.Workload,
 			n.Parent(), n.Name)
 	}
 	if len(a.Ports) > 0 && n.Internal {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"network %s is internal, so that nothing from outside reaches it; "+
-				"attach %s to another network to publish its ports", n.Name, a.Workload)
+			"network %s is internal, so that nothing from outside reaches it; attach %s to another network to publish its ports", n.Name, a.Workload)
 	}
 	held := slices.Clip(a.Held)
 	for _, p := range overlay.Ranges(a.Ports) {
@@ -82,8 +79,7 @@ func (a Ask) Choose() (out []overlay.Publish, err error) {
 		if p.Port == 0 {
 			if p.Port = freePort(p, a.Kept, holder); p.Port == 0 {
 				return nil, overlay.Errorf(overlay.Exhausted,
-					"the ports %d to %d of this host have no room to publish %s/%s of %s at; "+
-						"name another", overlay.FirstDynamicPort, overlay.LastDynamicPort,
+					"the ports %d to %d of this host have no room to publish %s/%s of %s at; name another", overlay.FirstDynamicPort, overlay.LastDynamicPort,
 					overlay.PortRange(p.Target, p.Size()), p.Proto, a.Workload)
 			}
 		} else if h := holder(p.Port); h != nil {
@@ -110,8 +106,7 @@ func (a Ask) name(h Holder) string {
 
 // Nowhere tells of a port that is unreached.
 func Nowhere(n overlay.Network, p overlay.Publish) string {
-	return fmt.Sprintf("published port %s leads nowhere, since network %s has no %s; "+
-		"leave out its address for all that the network has",
+	return fmt.Sprintf("published port %s leads nowhere, since network %s has no %s; leave out its address for all that the network has",
 		p, n.Name, family(p.Addr))
 }
 

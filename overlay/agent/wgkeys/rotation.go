@@ -364,8 +364,7 @@ func (r *Rotator) step(now time.Time) (changed bool, err error) {
 		return false, err
 	}
 	for _, id := range late {
-		r.cfg.Log.Warn("a WireGuard key was replaced while a peer still used it; "+
-			"it follows when it hears of the new one", "node", id)
+		r.cfg.Log.Warn("a WireGuard key was replaced while a peer still used it; it follows when it hears of the new one", "node", id)
 	}
 	r.use(next)
 	return true, nil

@@ -13,8 +13,7 @@ func Hides(subnet, route netip.Prefix, who string) string {
 	if route.Bits() < subnet.Bits() {
 		part = "part of "
 	}
-	return fmt.Sprintf("subnet %s hides %s%s, which %s routes: "+
-		"workloads of this network can't reach that; choose another subnet if they should", subnet,
+	return fmt.Sprintf("subnet %s hides %s%s, which %s routes: workloads of this network can't reach that; choose another subnet if they should", subnet,
 		part, route, who)
 }
 
@@ -30,8 +29,7 @@ func Overlaps(n overlay.Network, others []overlay.Network) []string {
 		return nil
 	}
 	return []string{
-		fmt.Sprintf("it has addresses that others have, too: %s; no workload can be in both: "+
-			"where one should, make the network again with another --subnet",
+		fmt.Sprintf("it has addresses that others have, too: %s; no workload can be in both: where one should, make the network again with another --subnet",
 			overlay.Several(names)),
 	}
 }
@@ -41,8 +39,7 @@ func Overlaps(n overlay.Network, others []overlay.Network) []string {
 func notes(n overlay.Network) (out []string) {
 	if name := n.Options["name"]; name != "" && n.Driver == overlay.DriverBridge {
 		out = append(out,
-			fmt.Sprintf("the bridge %s is br0 in a namespace of its own, "+
-				"where the host's rules and routes do not meet it: ip -n %s link", name,
+			fmt.Sprintf("the bridge %s is br0 in a namespace of its own, where the host's rules and routes do not meet it: ip -n %s link", name,
 				n.NamespaceName()))
 	}
 	parent := n.Parent()
@@ -59,24 +56,19 @@ func notes(n overlay.Network) (out []string) {
 	switch how {
 	case "bridge":
 		out = append(out,
-			fmt.Sprintf("this host does not reach its own workloads here, nor they the host, "+
-				"until it has a place of its own: heddle attach this-host --network %s --host",
+			fmt.Sprintf("this host does not reach its own workloads here, nor they the host, until it has a place of its own: heddle attach this-host --network %s --host",
 				n.Name))
 	case "private":
 		out = append(out,
 			"no two workloads of this host reach each other here, nor the host itself")
 	case "vepa":
 		out = append(out,
-			fmt.Sprintf("workloads of this host reach each other here only where the switch that "+
-				"%s is plugged into sends their frames back (hairpin mode, reflective relay)",
+			fmt.Sprintf("workloads of this host reach each other here only where the switch that %s is plugged into sends their frames back (hairpin mode, reflective relay)",
 				parent))
 	case "passthru":
 		out = append(out,
-			fmt.Sprintf("one workload has all of %s, with its MAC; "+
-				"the host itself does not get out by it meanwhile", parent))
+			fmt.Sprintf("one workload has all of %s, with its MAC; the host itself does not get out by it meanwhile", parent))
 	}
 	return append(out,
-		"workloads are kept to their addresses by rules in their own namespaces, "+
-			"which one with CAP_NET_ADMIN can remove; nothing keeps other machines on the "+
-			"segment from taking them")
+		"workloads are kept to their addresses by rules in their own namespaces, which one with CAP_NET_ADMIN can remove; nothing keeps other machines on the segment from taking them")
 }

@@ -65,8 +65,7 @@ func TestResolvFiles(t *testing.T) {
 	}
 	first := &resolvFiles{dir: dir}
 	write(first, "web", "other", "old")
-	want := "# by heddle for workload web; it changes with its networks\nsearch heddle.internal " +
-		"corp.example\nnameserver 10.1.0.1\nnameserver fd00::1\n"
+	want := "# by heddle for workload web; it changes with its networks\nsearch heddle.internal corp.example\nnameserver 10.1.0.1\nnameserver fd00::1\n"
 	if got := file("web"); got != want {
 		t.Errorf("web has %q, want %q", got, want)
 	}

@@ -75,9 +75,8 @@ func (s *Story) managers(now Look, tell func(Change)) {
 	if s.led = now.At; s.lost {
 		s.lost = false
 		tell(Change{
-			Sentence: "the managers have a quorum again: " +
-				"networks, services and nodes can be changed",
-			Event: event.Event{Kind: event.Quorum, Action: "back"},
+			Sentence: "the managers have a quorum again: networks, services and nodes can be changed",
+			Event:    event.Event{Kind: event.Quorum, Action: "back"},
 		})
 	}
 	if s.leader != now.Leader {
@@ -114,15 +113,13 @@ func noQuorum(now Look) (sentence string, known bool) {
 	case 2*len(silent) >= len(all):
 		why = fmt.Sprintf("the managers have no quorum: of %d, these do not answer: %s", len(all),
 			overlay.Several(silent))
-		do = "start heddle there; where they are lost for good, type `heddle recover` on a " +
-			"manager that is left"
+		do = "start heddle there; where they are lost for good, type `heddle recover` on a manager that is left"
 	default:
 		known = false
 		why = "no manager leads the others"
 		do = "if that lasts, type `heddle doctor` on the managers"
 	}
-	return why + ". Workloads, their names and services go on, and so do attach and detach " +
-		"inside the leases; networks, services and nodes can't be changed. What to do: " + do, known
+	return why + ". Workloads, their names and services go on, and so do attach and detach inside the leases; networks, services and nodes can't be changed. What to do: " + do, known
 }
 
 // health is what was told of a node, and what is seen of it since when.
@@ -167,9 +164,7 @@ func answers(n overlay.Node, p overlay.PeerStatus) Change {
 		c.Sentence = "node " + n.Name + " does not answer; others are asked for it"
 	case "dead":
 		c.Action, c.Bad = "dead", true
-		c.Sentence = "node " + n.Name + " is dead: its workloads are left out of names and " +
-			"services while there are others. Look at heddle there; if it is gone for good, type " +
-			"`heddle node rm " + n.Name + "`"
+		c.Sentence = "node " + n.Name + " is dead: its workloads are left out of names and services while there are others. Look at heddle there; if it is gone for good, type `heddle node rm " + n.Name + "`"
 	default:
 		c.Action, c.Sentence = "returned", "node "+n.Name+" answers again"
 	}

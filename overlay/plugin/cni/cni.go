@@ -78,8 +78,7 @@ func (c *call) answer(ctx context.Context) (_ any, err error) {
 	name := c.Env("CNI_COMMAND")
 	command, known := commands[name]
 	if !known && name != "VERSION" {
-		return nil, fail(codeEnvironment, "CNI_COMMAND %.20q is unknown; container runtimes call "+
-			"this plugin with ADD, DEL, CHECK, GC, STATUS or VERSION", name)
+		return nil, fail(codeEnvironment, "CNI_COMMAND %.20q is unknown; container runtimes call this plugin with ADD, DEL, CHECK, GC, STATUS or VERSION", name)
 	}
 	if c.input, err = c.Input(); err != nil {
 		return nil, fail(codeIO, "%s", err)
@@ -91,8 +90,7 @@ func (c *call) answer(ctx context.Context) (_ any, err error) {
 	case err != nil:
 		return nil, err
 	case !slices.Contains(Versions, v) || v < command.since:
-		return nil, fail(codeVersion, "%s is not answered for cniVersion %.20q; use one from "+
-			"%s up to %s", name, v, command.since, slices.Max(Versions))
+		return nil, fail(codeVersion, "%s is not answered for cniVersion %.20q; use one from %s up to %s", name, v, command.since, slices.Max(Versions))
 	case c.head.Name == "":
 		return nil, fail(codeConfig, `the configuration has no "name"; `+useInstall)
 	}
@@ -147,8 +145,7 @@ func (c *call) check(ctx context.Context) (any, error) {
 		return plugin.AttachmentOf(e) == a
 	})
 	if i < 0 {
-		return nil, fail(codeContainer, "container %s has no interface %s in network %s; "+
-			"start it again", a.Container, a.IfName, conf.Network)
+		return nil, fail(codeContainer, "container %s has no interface %s in network %s; start it again", a.Container, a.IfName, conf.Network)
 	}
 	e := own[i]
 	if e.State != overlay.EndpointReady {
@@ -159,8 +156,7 @@ func (c *call) check(ctx context.Context) (any, error) {
 		if !slices.ContainsFunc(conf.PrevResult.IPs, func(a address) bool {
 			return a.Address == p
 		}) {
-			return nil, fail(codeOther, "%s has the address %s, which prevResult lacks; "+
-				"start the container again", e.Name, p)
+			return nil, fail(codeOther, "%s has the address %s, which prevResult lacks; start the container again", e.Name, p)
 		}
 	}
 	return nil, nil

@@ -64,8 +64,7 @@ func parseConfig(input []byte) (c config, err error) {
 	}
 	for _, k := range slices.Sorted(maps.Keys(all)) {
 		if !slices.Contains(keys, k) && !strings.HasPrefix(k, "cni.dev/") {
-			return c, fail(codeField, "%.60q: %.60s is unknown to %s; its keys are network, "+
-				"service, socket and dns", k, all[k], Type)
+			return c, fail(codeField, "%.60q: %.60s is unknown to %s; its keys are network, service, socket and dns", k, all[k], Type)
 		}
 	}
 	switch {
@@ -97,8 +96,7 @@ func checkEnvironment(env func(string) string) error {
 	link := overlay.AttachRequest{Name: "any", Network: "any", IfName: env(envIfName)}
 	switch {
 	case len(id) > 256 || overlay.ValidateName("container", overlay.ShortName(id)) != nil:
-		return fail(codeEnvironment, "%s %.70q is not valid; use at most 256 letters, digits, "+
-			"'_', '.' and '-'", envContainer, id)
+		return fail(codeEnvironment, "%s %.70q is not valid; use at most 256 letters, digits, '_', '.' and '-'", envContainer, id)
 	case link.Validate() != nil:
 		return fail(codeEnvironment, "%s %.30q is not valid; use a name as eth0", envIfName,
 			link.IfName)

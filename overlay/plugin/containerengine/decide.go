@@ -71,10 +71,7 @@ func Decide(
 		}
 		if e, taken := byName[n.Name]; taken {
 			s.Problems = append(s.Problems,
-				fmt.Sprintf("network %s can't be used by containers of this host: "+
-					"the container engine has another network of that name (driver %s); "+
-					"rename ours with `heddle network update %s --name NAME`, "+
-					"or remove that one with `docker network rm %s`",
+				fmt.Sprintf("network %s can't be used by containers of this host: the container engine has another network of that name (driver %s); rename ours with `heddle network update %s --name NAME`, or remove that one with `docker network rm %s`",
 					n.Name, e.Driver, n.Name, e.ID[:min(len(e.ID), shortID)]))
 			continue
 		}
@@ -124,8 +121,7 @@ func (s *Steps) name(
 		}
 		if err := overlay.ValidateName("network", e.Name); err != nil {
 			s.Problems = append(s.Problems,
-				fmt.Sprintf("network %s can't have its name in the cluster: %s; "+
-					"give it another with `heddle network update %s --name NAME`", n.Name, err,
+				fmt.Sprintf("network %s can't have its name in the cluster: %s; give it another with `heddle network update %s --name NAME`", n.Name, err,
 					n.Name))
 			continue
 		}

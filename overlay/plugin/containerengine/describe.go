@@ -75,8 +75,7 @@ func aliases(c Container, more []string) (out, short []string) {
 		}
 		if name != a {
 			short = append(short,
-				fmt.Sprintf("workloads find container %s as %s, not as %s: "+
-					"between two dots a name has at most 63 characters; give it a shorter one",
+				fmt.Sprintf("workloads find container %s as %s, not as %s: between two dots a name has at most 63 characters; give it a shorter one",
 					c.Name, name, a))
 		}
 		if name != workload(c) && !slices.Contains(out, name) && len(out) < overlay.MaxAliases {

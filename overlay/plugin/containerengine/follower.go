@@ -188,9 +188,7 @@ func (f *Follower) follow(ctx context.Context) error {
 	case !v.Podman && (err != nil || minor < oldestMinor):
 		f.setProblems(f.shows,
 			[]string{
-				fmt.Sprintf("the container engine at %s is too old for heddle (API %s); "+
-					"upgrade it to Docker 20.10 or later, "+
-					"or leave it alone by the socket's line in heddle.toml", f.Socket, v.API),
+				fmt.Sprintf("the container engine at %s is too old for heddle (API %s); upgrade it to Docker 20.10 or later, or leave it alone by the socket's line in heddle.toml", f.Socket, v.API),
 			})
 	case f.networks == nil, v.Podman: // which has no such drivers
 		sides.Go(func() { f.align(ctx, f.names, f.attached) })
@@ -324,8 +322,7 @@ func (f *Follower) detachReplaced(ctx context.Context, dockers []overlay.Endpoin
 	own, err := f.workloads.Endpoints(ctx)
 	for _, e := range own {
 		if slices.Contains(has[e.Container.ID], e.NetworkID) {
-			f.log.Info("Docker has connected a container to a network in which it was by hand; "+
-				"that endpoint is detached", "workload", e.Name, "network", e.NetworkName)
+			f.log.Info("Docker has connected a container to a network in which it was by hand; that endpoint is detached", "workload", e.Name, "network", e.NetworkName)
 			err = errors.Join(err, f.detach(ctx, e))
 		}
 	}

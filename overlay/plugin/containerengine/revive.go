@@ -33,8 +33,7 @@ func (f *Follower) revive(ctx context.Context) {
 			err = f.Start(ctx, c.ID)
 		}
 		if err != nil {
-			f.log.Warn("start a container that the engine could not start while heddle was "+
-				"away; it is left to you", "container", c.Name, "err", err)
+			f.log.Warn("start a container that the engine could not start while heddle was away; it is left to you", "container", c.Name, "err", err)
 			continue
 		}
 		f.log.Info("started a container that the engine could not start while heddle was away",

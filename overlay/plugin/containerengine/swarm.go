@@ -103,8 +103,7 @@ func (c *Client) createOnce(
 	case i < 0:
 		return c.call(ctx, http.MethodPost, "/networks/create", request, nil)
 	case !right(all[i]):
-		return overlay.Errorf(overlay.Exists, "Docker has a network %s that stands for another; "+
-			"remove it with `docker network rm %s`", name, name)
+		return overlay.Errorf(overlay.Exists, "Docker has a network %s that stands for another; remove it with `docker network rm %s`", name, name)
 	}
 	return nil
 }

@@ -37,8 +37,7 @@ func (h *hung) refuse(name string) error {
 	if left <= 0 {
 		return nil
 	}
-	return overlay.Errorf(overlay.Unavailable, "the plugin %s hangs: it did not answer in time, "+
-		"and is asked again in %s; look at its log, or start it anew", name,
+	return overlay.Errorf(overlay.Unavailable, "the plugin %s hangs: it did not answer in time, and is asked again in %s; look at its log, or start it anew", name,
 		left.Round(time.Second))
 }
 
@@ -132,8 +131,7 @@ func (p *Plugin) exchange(ctx context.Context, method string, ask, answer any) e
 		}
 		if _, untrusted := errors.AsType[*tls.CertificateVerificationError](err); untrusted {
 			return overlay.Errorf(overlay.Unavailable,
-				"the plugin %s shows a certificate that does not pass by %s: %w; renew it, "+
-					"or name the CA that signed it as CAFile in the plugin's JSON file",
+				"the plugin %s shows a certificate that does not pass by %s: %w; renew it, or name the CA that signed it as CAFile in the plugin's JSON file",
 				p.Name, cmp.Or(p.ca, "the host's own CAs"), err)
 		}
 		return p.silent(method, err)

@@ -225,8 +225,7 @@ func decode[R any](body io.Reader) (q R, err error) {
 	dec := json.NewDecoder(body)
 	if err = dec.Decode(&q); errors.Is(err, io.EOF) {
 		return q, overlay.Errorf(overlay.Unavailable,
-			"heddle was away amid this request, and Docker's engine repeats it without saying "+
-				"what it asks for; give the command again")
+			"heddle was away amid this request, and Docker's engine repeats it without saying what it asks for; give the command again")
 	}
 	if err == nil {
 		if _, more := dec.Token(); more != io.EOF {

@@ -133,8 +133,7 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	switch {
 	case !made:
 		return nil, overlay.Errorf(overlay.NotFound,
-			"endpoint %.12s is not known to heddle, which may have been started anew; "+
-				"start the container again", r.EndpointID)
+			"endpoint %.12s is not known to heddle, which may have been started anew; start the container again", r.EndpointID)
 	case !path.IsAbs(r.SandboxKey) || strings.ContainsRune(r.SandboxKey, 0):
 		return nil, overlay.Errorf(overlay.Invalid,
 			"the engine does not say where the container's namespace will be, but %.60q",

@@ -71,8 +71,7 @@ func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
 		}
 		if asked.Prefix.Addr().Is4() == r.V6 {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"subnet %s is of the other family than the engine says; "+
-					"leave --subnet out, or ask again", r.Pool)
+				"subnet %s is of the other family than the engine says; leave --subnet out, or ask again", r.Pool)
 		}
 	}
 	if r.SubPool != "" {
@@ -91,8 +90,7 @@ func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
 					nil
 			}
 		}
-		return nil, overlay.Errorf(overlay.Invalid, "network %s has no subnet %s of that family; "+
-			"`heddle network inspect %s` lists what it has", n.Name, r.Pool, n.Name)
+		return nil, overlay.Errorf(overlay.Invalid, "network %s has no subnet %s of that family; `heddle network inspect %s` lists what it has", n.Name, r.Pool, n.Name)
 	}
 	bits := 0
 	if asked.Prefix.Addr().IsUnspecified() { // 0.0.0.0/26 asks for any subnet of that size
@@ -192,8 +190,7 @@ func (d *Driver) find(id string) (ref string, n overlay.NetworkID, s overlay.Sub
 		}
 	}
 	return ref, n, s, overlay.Errorf(overlay.NotFound,
-		"heddle has no network with the address pool %.60q; remove the Docker network, "+
-			"and make it again with -d heddle", id)
+		"heddle has no network with the address pool %.60q; remove the Docker network, and make it again with -d heddle", id)
 }
 
 // requestAddress gives an address: a network's gateway, or one for a container.
@@ -236,8 +233,7 @@ func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, err
 			asked)
 	case n == "":
 		return nil, overlay.Errorf(overlay.Invalid,
-			"subnet %s is heddle's, but the Docker network has another driver; "+
-				"make it again with -d heddle", s.Prefix)
+			"subnet %s is heddle's, but the Docker network has another driver; make it again with -d heddle", s.Prefix)
 	case gateway && asked.IsValid() && asked != s.Gateway:
 		return nil, overlay.Errorf(overlay.Invalid,
 			"the gateway of subnet %s is %s, not %s; leave out --gateway", s.Prefix, s.Gateway,

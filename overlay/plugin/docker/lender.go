@@ -28,8 +28,7 @@ func (p *Plugin) RequestPool(
 	if given.Prefix, err = netip.ParsePrefix(reply.Pool); err != nil ||
 		given.Prefix.Addr().Is4() != v4 {
 		return "", given, overlay.Errorf(overlay.Internal,
-			"the plugin %s gives the subnet %.60q, "+
-				"which is none of the family asked for; look at its log", p.Name, reply.Pool)
+			"the plugin %s gives the subnet %.60q, which is none of the family asked for; look at its log", p.Name, reply.Pool)
 	}
 	if own := reply.Data[gatewayType]; own != "" && !s.Gateway.IsValid() {
 		given.Gateway, err = p.addr(own)

@@ -58,8 +58,7 @@ func (d *Driver) createNetwork(ctx context.Context, r networkRequest) (any, erro
 	for _, a := range data {
 		if a.AddressSpace != addressSpace && (a.AddressSpace != engineSpace || !canHalve) {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"the network needs addresses that no two hosts give out twice; "+
-					"add --ipam-driver heddle")
+				"the network needs addresses that no two hosts give out twice; add --ipam-driver heddle")
 		}
 	}
 	if id != "" {
@@ -128,8 +127,7 @@ func (d *Driver) specOf(
 		spec.Driver = v
 	default:
 		return spec, nil, overlay.Errorf(overlay.Unsupported,
-			"containers get interfaces of heddle's drivers overlay, bridge, macvlan and ipvlan, "+
-				"not of %.60q; use one of these", v)
+			"containers get interfaces of heddle's drivers overlay, bridge, macvlan and ipvlan, not of %.60q; use one of these", v)
 	}
 	delete(options, "driver")
 	ignored, err := applyOptions(&spec, options)
@@ -149,9 +147,7 @@ func (d *Driver) specOf(
 		}
 		if chosen && onSegment {
 			return spec, nil, overlay.Errorf(overlay.Invalid,
-				"the network is on the segment of %s, whose subnet and router it needs; "+
-					"add --subnet and --gateway, and --ip-range with a part of it that "+
-					"nobody else gives out", spec.Parent())
+				"the network is on the segment of %s, whose subnet and router it needs; add --subnet and --gateway, and --ip-range with a part of it that nobody else gives out", spec.Parent())
 		}
 		if chosen {
 			spec.Labels[LabelAutoSubnets] = strings.TrimSpace(spec.Labels[LabelAutoSubnets] + " " + s.Prefix.String())

@@ -100,15 +100,13 @@ func (p Places) named(name string) (*Plugin, error) {
 	switch len(managed) {
 	case 0:
 		return nil, overlay.Errorf(overlay.NotFound,
-			"driver %q is none of heddle's (overlay, bridge, macvlan, ipvlan, host, none), "+
-				"and no Docker plugin of that name is in %s or %s; start it, or use another", name,
+			"driver %q is none of heddle's (overlay, bridge, macvlan, ipvlan, host, none), and no Docker plugin of that name is in %s or %s; start it, or use another", name,
 			p.sockets, strings.Join(p.specs, " or "))
 	case 1:
 		return newPlugin(name, "unix://"+managed[0], nil)
 	}
 	return nil, overlay.Errorf(overlay.Invalid,
-		"%d plugins that Docker runs have a socket %s.sock (%s); "+
-			"disable all but one with `docker plugin disable`", len(managed), name,
+		"%d plugins that Docker runs have a socket %s.sock (%s); disable all but one with `docker plugin disable`", len(managed), name,
 		strings.Join(managed, ", "))
 }
 

@@ -102,13 +102,11 @@ func published(all []portMap) (out []overlay.Publish, err error) {
 		}
 		if p.Proto == "" {
 			return nil, overlay.Errorf(overlay.Unsupported,
-				"port %d is of IP protocol %d, and heddle publishes tcp, "+
-					"udp and sctp; leave it out", m.Port, m.Proto)
+				"port %d is of IP protocol %d, and heddle publishes tcp, udp and sctp; leave it out", m.Port, m.Proto)
 		}
 		if m.HostPortEnd > m.HostPort {
 			return nil, overlay.Errorf(overlay.Unsupported,
-				"heddle does not choose a port for the container's %d from %d-%d; name one, "+
-					"or leave the host's port out for any that is free", m.Port, m.HostPort,
+				"heddle does not choose a port for the container's %d from %d-%d; name one, or leave the host's port out for any that is free", m.Port, m.HostPort,
 				m.HostPortEnd)
 		}
 		if m.HostIP != "" {

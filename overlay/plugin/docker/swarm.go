@@ -42,6 +42,4 @@ func Forwarder(socket string) http.Handler {
 }
 
 // errMadeBySwarm refuses a network that a swarm makes without saying which of heddle's it is.
-var errMadeBySwarm = overlay.Errorf(overlay.Unsupported, "a swarm can't make a network of "+
-	"heddle's; type `heddle swarm install --network NAME` on each host and use NAME-swarm as an "+
-	"external network, or do without Swarm by `heddle service create`")
+var errMadeBySwarm = overlay.Errorf(overlay.Unsupported, "a swarm can't make a network of heddle's; type `heddle swarm install --network NAME` on each host and use NAME-swarm as an external network, or do without Swarm by `heddle service create`")

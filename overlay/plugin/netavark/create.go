@@ -68,8 +68,7 @@ func create(ctx context.Context, p plugin.Process) (any, error) {
 		return nil, err
 	}
 	if what := n.difference(spec, row); what != "" {
-		return nil, overlay.Errorf(overlay.Exists, "heddle has a network %s already, without %s; "+
-			"leave that out to use it as it is, or choose another name", row.Name, what)
+		return nil, overlay.Errorf(overlay.Exists, "heddle has a network %s already, without %s; leave that out to use it as it is, or choose another name", row.Name, what)
 	}
 	var subnets []subnet
 	for _, s := range row.IPAM.Config {
@@ -103,8 +102,7 @@ func findOrCreate(
 // spec is the network that a user has asked Podman for.
 func (n network) spec() (s overlay.NetworkSpec, err error) {
 	if len(n.Routes)+len(n.Nameservers) > 0 || n.IPAM.Driver != "" && n.IPAM.Driver != "none" {
-		return s, overlay.Errorf(overlay.Unsupported, "heddle gives containers their addresses, "+
-			"routes and resolver; leave out --ipam-driver, --route and --dns")
+		return s, overlay.Errorf(overlay.Unsupported, "heddle gives containers their addresses, routes and resolver; leave out --ipam-driver, --route and --dns")
 	}
 	encrypted, said := n.Options["encrypted"]
 	s = overlay.NetworkSpec{

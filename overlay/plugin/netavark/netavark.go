@@ -32,9 +32,7 @@ func answer(ctx context.Context, p plugin.Process) (any, error) {
 	case is("info", 0):
 		return map[string]string{"version": p.Version, "api_version": "1.0.0"}, nil
 	case uid != "" && uid != "0":
-		return nil, overlay.Errorf(overlay.Unsupported, "rootless Podman keeps its namespaces "+
-			"where heddle does not see them; run podman as root, or have root attach the running "+
-			"container with `heddle attach NAME --network NETWORK --pid PID`")
+		return nil, overlay.Errorf(overlay.Unsupported, "rootless Podman keeps its namespaces where heddle does not see them; run podman as root, or have root attach the running container with `heddle attach NAME --network NETWORK --pid PID`")
 	case is("create", 0):
 		return create(ctx, p)
 	case is("setup", 1):
@@ -91,8 +89,7 @@ func readContainer(p plugin.Process) (c container, err error) {
 		return c, err
 	}
 	if c.ID == "" || c.Network.Name == "" || c.Place.IfName == "" {
-		return c, overlay.Errorf(overlay.Invalid, "the request is not what Podman sends: it needs "+
-			"container_id, network.name and network_options.interface_name")
+		return c, overlay.Errorf(overlay.Invalid, "the request is not what Podman sends: it needs container_id, network.name and network_options.interface_name")
 	}
 	return c, nil
 }

@@ -66,8 +66,7 @@ func parse(labels map[string]string) (map[element]section, error) {
 	return all, nil
 }
 
-var errUnknown = errors.New("heddle does not know this option; " +
-	"if Traefik does, set it by Traefik's file provider")
+var errUnknown = errors.New("heddle does not know this option; if Traefik does, set it by Traefik's file provider")
 
 func parseOne(all map[element]section, key, text string) error {
 	m := labelForm.FindStringSubmatch(key)

@@ -109,8 +109,7 @@ func merge(all []source) (config section, problems []string) {
 				elements[e], first[e] = s, from
 			} else if !disputed[e] && !reflect.DeepEqual(s, elements[e]) {
 				disputed[e] = true
-				problems = append(problems, fmt.Sprintf("traefik.%s.%s.%s is left out: %s %s and "+
-					"%s %s say different things of it; rename one", e.proto, e.kind, e.name,
+				problems = append(problems, fmt.Sprintf("traefik.%s.%s.%s is left out: %s %s and %s %s say different things of it; rename one", e.proto, e.kind, e.name,
 					other.kind, other.name, from.kind, from.name))
 			}
 		}
@@ -134,8 +133,7 @@ func merge(all []source) (config section, problems []string) {
 // them: it may be the one that asks for a password.
 func (from source) elements() (map[element]section, map[element][]section, error) {
 	if from.labels[LabelEnable] == Incomplete {
-		return nil, nil, errors.New("its labels are too long for heddle; move some options to a " +
-			"service, or to Traefik's file provider")
+		return nil, nil, errors.New("its labels are too long for heddle; move some options to a service, or to Traefik's file provider")
 	}
 	if on, err := strconv.ParseBool(from.labels[LabelEnable]); err != nil {
 		return nil, nil, errors.New("it lacks the label traefik.enable=true")
@@ -178,8 +176,7 @@ func serviceFor(router element, all map[element]section) (name string, _ error) 
 			continue
 		}
 		if name != "" {
-			return "", fmt.Errorf("its labels have several services; say which by "+
-				"traefik.%s.routers.%s.service", router.proto, router.name)
+			return "", fmt.Errorf("its labels have several services; say which by traefik.%s.routers.%s.service", router.proto, router.name)
 		}
 		name = e.name
 	}
@@ -203,8 +200,7 @@ func (from source) serversOf(e element, balancer section) (servers []section, _ 
 	}
 	port, err := strconv.ParseUint(text, 10, 16)
 	if err != nil || port == 0 {
-		return nil, fmt.Errorf("say at which port, of 1 to 65535, it listens by the label "+
-			"traefik.%s.services.%s.loadbalancer.server.port", e.proto, e.name)
+		return nil, fmt.Errorf("say at which port, of 1 to 65535, it listens by the label traefik.%s.services.%s.loadbalancer.server.port", e.proto, e.name)
 	}
 	scheme, _ := server["scheme"].(string)
 	if !slices.Contains([]string{"", "http", "https", "h2c"}, scheme) {
