@@ -22,11 +22,11 @@ type lone struct {
 
 // openLone starts the agent of a node in no cluster. Called with change held, or before
 // anybody can call.
-func (d *membership) openLone() error {
-	if d.alone() != nil {
+func (ms *membership) openLone() error {
+	if ms.alone() != nil {
 		return nil
 	}
-	id, err := d.identity()
+	id, err := ms.core.identity()
 	if err != nil {
 		return err
 	}
@@ -34,60 +34,60 @@ func (d *membership) openLone() error {
 	if err != nil {
 		return err
 	}
-	c, err := d.agentConfig(id, name)
+	c, err := ms.core.agentConfig(id, name)
 	if err != nil {
 		return err
 	}
-	c.Facts, c.Control = localnet.Facts{Networks: d.own}, localnet.Control{Networks: d.own}
-	c.Peers, c.Tunnels = localnet.Peers{Peers: localnet.Nobody{}, Own: d.own}, noTunnels{}
-	l := &lone{tasks: tasks{failed: d.fail}}
+	c.Facts, c.Control = localnet.Facts{Networks: ms.core.own}, localnet.Control{Networks: ms.core.own}
+	c.Peers, c.Tunnels = localnet.Peers{Peers: localnet.Nobody{}, Own: ms.core.own}, noTunnels{}
+	l := &lone{tasks: tasks{failed: ms.core.fail}}
 	if l.agent, err = agent.New(c); err != nil {
 		return err
 	}
 	l.tasks.start("agent", l.agent.Run)
-	d.mu.Lock()
-	d.lone = l
-	d.mu.Unlock()
+	ms.mu.Lock()
+	ms.lone = l
+	ms.mu.Unlock()
 	return nil
 }
 
 // goOnAlone is what a node does that is in no cluster, or no more: it goes on with the networks of
 // its own, and what else is in the kernel goes.
-func (d *membership) goOnAlone() error {
-	if d.own.Any() {
-		return d.openLone()
+func (ms *membership) goOnAlone() error {
+	if ms.core.own.Any() {
+		return ms.openLone()
 	}
-	d.resolver.Clear()
-	d.loop.Set(datapath.Config{})
+	ms.core.resolver.Clear()
+	ms.core.loop.Set(datapath.Config{})
 	return nil
 }
 
 // settled returns when the kernel has what a node in no cluster wants of it, and nothing else.
-func (d *membership) settled(ctx context.Context) error {
-	if l := d.alone(); l != nil {
+func (ms *membership) settled(ctx context.Context) error {
+	if l := ms.alone(); l != nil {
 		return l.agent.Settled(ctx)
 	}
-	return host.WithKind(d.loop.Wait(ctx, d.loop.Set(datapath.Config{})))
+	return host.WithKind(ms.core.loop.Wait(ctx, ms.core.loop.Set(datapath.Config{})))
 }
 
 // closeLone ends it. The kernel's state stays.
-func (d *membership) closeLone() {
-	if l := d.alone(); l != nil {
+func (ms *membership) closeLone() {
+	if l := ms.alone(); l != nil {
 		l.stop()
-		d.mu.Lock()
-		d.lone = nil
-		d.mu.Unlock()
+		ms.mu.Lock()
+		ms.lone = nil
+		ms.mu.Unlock()
 	}
 }
 
 // stayAlone goes on as before where a node has made way for a cluster that it did not get into.
 // Called with change held.
-func (d *membership) stayAlone() error {
-	if l := d.alone(); l == nil || !l.over {
+func (ms *membership) stayAlone() error {
+	if l := ms.alone(); l == nil || !l.over {
 		return nil
 	}
-	d.closeLone()
-	return d.goOnAlone()
+	ms.closeLone()
+	return ms.goOnAlone()
 }
 
 func (l *lone) stop() {
@@ -96,18 +96,18 @@ func (l *lone) stop() {
 }
 
 // alone is what this node runs while it is in no cluster, or nil.
-func (d *membership) alone() *lone {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.lone
+func (ms *membership) alone() *lone {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	return ms.lone
 }
 
 // agent is the one that answers for this node, or an error that says why there is none.
-func (d *membership) agent() (*agent.Agent, error) {
-	if l := d.alone(); l != nil {
+func (ms *membership) agent() (*agent.Agent, error) {
+	if l := ms.alone(); l != nil {
 		return l.agent, nil
 	}
-	m, err := d.joined()
+	m, err := ms.joined()
 	if err != nil {
 		return nil, err
 	}

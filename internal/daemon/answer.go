@@ -111,7 +111,7 @@ func termsOf(ctx context.Context, c *rpc.JoinConn) (t terms, err error) {
 }
 
 // ask sends the join request, and answers the manager that dials this node back meanwhile.
-func (d *membership) ask(
+func (ms *membership) ask(
 	ctx context.Context, c *rpc.JoinConn, at store.Addresses, t terms, r rpc.JoinRequest,
 ) (rpc.JoinReply, error) {
 	if t.none() {
@@ -119,7 +119,7 @@ func (d *membership) ask(
 	}
 	r.Probe = make([]byte, 16)
 	_, _ = rand.Read(r.Probe)
-	a, dataPath, err := answer(at, d.cfg.GossipPort, t.DataPathPort, r.Probe)
+	a, dataPath, err := answer(at, ms.core.cfg.GossipPort, t.DataPathPort, r.Probe)
 	if err != nil {
 		return rpc.JoinReply{}, err
 	}
@@ -127,7 +127,7 @@ func (d *membership) ask(
 	r.DataPath = dataPath
 	reply, err := c.Join(ctx, r)
 	if err == nil && len(reply.Blocked) > 0 {
-		err = d.unreachable(reply, r, t.Source.IsValid())
+		err = ms.unreachable(reply, r, t.Source.IsValid())
 	}
 	return reply, err
 }
@@ -161,7 +161,7 @@ func behindNAT(manager string, seen, me netip.Addr) error {
 // unreachable is why a node that a manager can't dial back was not taken in: a line for each port,
 // with the firewall's own words where the firewall is this host's. seen says that the manager has
 // seen the node at the addresses that it dialled.
-func (d *membership) unreachable(r rpc.JoinReply, said rpc.JoinRequest, seen bool) error {
+func (ms *membership) unreachable(r rpc.JoinReply, said rpc.JoinRequest, seen bool) error {
 	me := said.Gossip.Addr()
 	if r.Source.IsValid() && !seen && r.Source != me && r.Source != said.DataPath.Addr() {
 		return behindNAT(r.Manager, r.Source, me)
@@ -171,7 +171,7 @@ func (d *membership) unreachable(r rpc.JoinReply, said rpc.JoinRequest, seen boo
 		port := datapath.Port{Proto: b.Proto, Port: b.Addr.Port()}
 		line := fmt.Sprintf("%s → this node, %s %d/%s: %s", r.Manager, b.Addr.Addr(), port.Port,
 			port.Proto, b.Err)
-		walls, err := d.kernel.Obstacles(datapath.Egress{}, port)
+		walls, err := ms.core.kernel.Obstacles(datapath.Egress{}, port)
 		switch {
 		case err == nil && len(walls) > 0:
 			line += ": " + strings.Join(walls, "; ")

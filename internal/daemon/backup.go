@@ -12,7 +12,7 @@ import (
 // Backup is the managers' state as their leader has it. Where none gives it, it is what the manager
 // on this node has.
 func (r router) Backup(ctx context.Context) (b overlay.Backup, err error) {
-	m, err := r.own.joined()
+	m, err := r.d.membership.joined()
 	if err != nil {
 		return b, err
 	}

@@ -139,5 +139,5 @@ func (c *contact) keep() error {
 	if !changed {
 		return nil
 	}
-	return c.m.d.store.SaveNodes(nodes)
+	return c.m.core.store.SaveNodes(nodes)
 }

@@ -14,8 +14,8 @@ import (
 )
 
 // Copy is what this node holds of the cluster, and its own networks. It asks nobody.
-func (n node) Copy(context.Context) (c overlay.Copy, err error) {
-	m, err := n.joined()
+func (d *Daemon) Copy(context.Context) (c overlay.Copy, err error) {
+	m, err := d.membership.joined()
 	if err != nil {
 		return c, err
 	}
@@ -28,7 +28,7 @@ func (n node) Copy(context.Context) (c overlay.Copy, err error) {
 		c.Age = time.Since(at)
 	}
 	add := func(row overlay.NetworkRow) {
-		n.complete(&row)
+		d.complete(&row)
 		c.Networks = append(c.Networks, row)
 		c.Endpoints = append(c.Endpoints, row.Endpoints...)
 	}
@@ -36,13 +36,13 @@ func (n node) Copy(context.Context) (c overlay.Copy, err error) {
 	for _, s := range f.Services.All() {
 		of[s.Network] = append(of[s.Network], s)
 	}
-	for id, k := range n.knownNetworks(m) {
+	for id, k := range d.knownNetworks(m) {
 		claims := g.Claims(id)
 		add(rows.Network(k.Network, f.Nodes, k.Leases, claims))
 		c.Services = append(c.Services,
 			rows.Services(k.Network, of[id], f.Nodes, claims, g.Suspended())...)
 	}
-	for _, row := range n.own.Rows() {
+	for _, row := range d.core.own.Rows() {
 		add(row)
 	}
 	slices.SortFunc(c.Networks, func(a, b overlay.NetworkRow) int {
@@ -50,19 +50,19 @@ func (n node) Copy(context.Context) (c overlay.Copy, err error) {
 	})
 	rows.Sort(c.Endpoints)
 	rows.SortServices(c.Services)
-	n.countConnections(c.Services)
+	d.countConnections(c.Services)
 	return c, nil
 }
 
 // knownNetworks are the cluster's. What this node was granted may be newer than the facts.
-func (n node) knownNetworks(m *member) map[overlay.NetworkID]agent.NetworkLeases {
+func (d *Daemon) knownNetworks(m *member) map[overlay.NetworkID]agent.NetworkLeases {
 	f, known := m.facts(), map[overlay.NetworkID]agent.NetworkLeases{}
 	for id, def := range f.Networks.All() {
 		known[id] = agent.NetworkLeases{Network: def, Leases: f.Leases[id], Revision: f.Revision}
 	}
 	for _, here := range m.agent.Granted() {
 		id := here.Network.ID
-		if known[id].Revision < here.Revision && !n.own.Has(string(id)) {
+		if known[id].Revision < here.Revision && !d.core.own.Has(string(id)) {
 			known[id] = here
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	sd "github.com/coreos/go-systemd/v22/daemon"
@@ -23,12 +24,15 @@ import (
 
 // Daemon is the process: its parts, the cluster that it is in, and who asks of it.
 type Daemon struct {
-	*membership
-	docker  *docker.Driver
-	engines []*containerengine.Follower
-	held    heldPorts // for Docker's containers
-	meter   *meter.Meter
-	tasks   tasks
+	core       *core
+	membership *membership
+	docker     *docker.Driver
+	engines    []*containerengine.Follower
+	held       heldPorts // for Docker's containers
+	meter      *meter.Meter
+	tasks      tasks
+
+	followed atomic.Int32 // traces in progress on behalf of other nodes
 }
 
 // How long requests that are under way may go on when the daemon stops. Then they fail.
@@ -56,48 +60,49 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 	}
 	var d Daemon
 	defer d.tasks.stop()
-	p, err := openParts(cfg, version, log, &d.tasks)
+	p, err := openCore(cfg, version, log, &d.tasks)
 	if err != nil {
 		return err
 	}
-	if d.membership, err = newMembership(p, node{&d}, d.wakeEngines); err != nil {
+	d.core = p
+	if d.membership, err = newMembership(p, &d, d.wakeEngines); err != nil {
 		return err
 	}
-	if d.docker, err = docker.New(dockerNode{node{&d}}, p.store, log); err != nil {
+	if d.docker, err = docker.New(dockerNode{&d}, p.store, log); err != nil {
 		return err
 	}
 	d.tasks.atStop(d.docker.Close)
-	d.engines = newEngines(&d)
-	d.meter = meter.New(d.kernel, d.ownEndpoints)
+	d.engines = d.newEngines()
+	d.meter = meter.New(d.core.kernel, d.endpoints)
 	return d.run(ctx)
 }
 
 // run starts all that the daemon does, each with what it needs before it. The socket appears when
 // everything behind it works. What has begun ends in the reverse order.
 func (d *Daemon) run(ctx context.Context) error {
-	d.tasks.start("kernel state", d.loop.Run)
-	d.tasks.start("fast path", d.fastPath.Run)
-	d.tasks.start("service addresses", d.balance.Run)
+	d.tasks.start("kernel state", d.core.loop.Run)
+	d.tasks.start("fast path", d.core.fastPath.Run)
+	d.tasks.start("service addresses", d.core.balance.Run)
 	d.tasks.start("firewall", d.watchFirewall)
 	d.tasks.start("kernel features", d.checkKernel)
 	d.tasks.atStop(d.membership.stop)
-	if err := d.resume(); err != nil {
+	if err := d.membership.resume(); err != nil {
 		return err
 	}
-	d.tasks.start("host's addresses", d.watchHost)
+	d.tasks.start("host's addresses", d.membership.watchHost)
 	d.tasks.start("fast path in the record", d.tellFastPath)
-	d.tasks.start("copies of this node", d.giveWay)
+	d.tasks.start("copies of this node", d.membership.giveWay)
 	d.tasks.start("traffic", d.meter.Run)
 	d.tasks.start("history", d.heedHistory)
 	d.tasks.start("others' IPAM drivers", func(ctx context.Context) error {
-		d.own.Replay(ctx)
+		d.core.own.Replay(ctx)
 		return nil
 	})
-	l, err := unixhttp.Listen(d.cfg.Socket, d.cfg.SocketGroup)
+	l, err := unixhttp.Listen(d.core.cfg.Socket, d.core.cfg.SocketGroup)
 	if err != nil {
 		return err
 	}
-	answers := d.observe(local.NewHandler(node{d}))
+	answers := d.observe(local.NewHandler(d))
 	if l := d.listenDocker(); l != nil {
 		d.tasks.start("Docker's plugin", func(ctx context.Context) error {
 			return d.serveDocker(ctx, l)
@@ -105,13 +110,13 @@ func (d *Daemon) run(ctx context.Context) error {
 	}
 	d.tasks.atStop(d.followEngines())
 	d.tasks.start("local API", func(ctx context.Context) error {
-		return unixhttp.Serve(ctx, l, answers, apiStop, d.log)
+		return unixhttp.Serve(ctx, l, answers, apiStop, d.core.log)
 	})
-	d.log.Info("ready", "socket", d.cfg.Socket, "member", d.current() != nil, "version", d.version)
+	d.core.log.Info("ready", "socket", d.core.cfg.Socket, "member", d.membership.current() != nil, "version", d.core.version)
 	_, _ = sd.SdNotify(false, sd.SdNotifyReady)
 	select {
 	case <-ctx.Done():
-	case err = <-d.failed:
+	case err = <-d.core.failed:
 	}
 	_, _ = sd.SdNotify(false, sd.SdNotifyStopping)
 	return err
@@ -121,7 +126,7 @@ func (d *Daemon) run(ctx context.Context) error {
 func (d *Daemon) checkKernel(context.Context) error {
 	for _, f := range hostinfo.Features() {
 		if f.Err != nil {
-			d.log.Error("the kernel lacks something that heddle needs", "what", f.Name,
+			d.core.log.Error("the kernel lacks something that heddle needs", "what", f.Name,
 				"err", f.Err)
 		}
 	}
@@ -131,17 +136,17 @@ func (d *Daemon) checkKernel(context.Context) error {
 // watchFirewall has the kernel read again when others change the chains of the firewall.
 func (d *Daemon) watchFirewall(ctx context.Context) error {
 	for {
-		err := d.kernel.WatchChains(ctx, d.loop.Doubt)
+		err := d.core.kernel.WatchChains(ctx, d.core.loop.Doubt)
 		if ctx.Err() != nil {
 			return nil
 		}
-		d.log.Warn("changes of the host's firewall are seen late, at the next sweep; trying again",
+		d.core.log.Warn("changes of the host's firewall are seen late, at the next sweep; trying again",
 			"err", err)
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(10 * time.Second):
-			d.loop.Doubt()
+			d.core.loop.Doubt()
 		}
 	}
 }
@@ -150,12 +155,12 @@ func (d *Daemon) watchFirewall(ctx context.Context) error {
 // not wanted, or can't be had. Its file stays: an engine that finds nobody there tries again for
 // half a minute.
 func (d *Daemon) listenDocker() net.Listener {
-	if d.cfg.DockerPlugin == "" {
+	if d.core.cfg.DockerPlugin == "" {
 		return nil
 	}
-	l, err := unixhttp.Listen(d.cfg.DockerPlugin, "")
+	l, err := unixhttp.Listen(d.core.cfg.DockerPlugin, "")
 	if err != nil {
-		d.log.Error("Docker's containers get no networks of heddle", "err", err)
+		d.core.log.Error("Docker's containers get no networks of heddle", "err", err)
 		return nil
 	}
 	return l
@@ -166,8 +171,8 @@ func (d *Daemon) serveDocker(ctx context.Context, l net.Listener) error {
 	var tidy sync.WaitGroup
 	defer tidy.Wait()
 	tidy.Go(func() { d.docker.Tidy(ctx) })
-	if err := unixhttp.ServeWhole(ctx, l, d.docker.Handler(), dockerStop, d.log); err != nil {
-		d.log.Error("Docker's containers get no networks of heddle any more", "err", err)
+	if err := unixhttp.ServeWhole(ctx, l, d.docker.Handler(), dockerStop, d.core.log); err != nil {
+		d.core.log.Error("Docker's containers get no networks of heddle any more", "err", err)
 	}
 	return nil
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // dockerNode is the node as Docker's engine sees it.
-type dockerNode struct{ node }
+type dockerNode struct{ d *Daemon }
 
 // Attach attaches a container whose namespace the engine is about to make.
 func (n dockerNode) Attach(
@@ -27,25 +27,25 @@ func (n dockerNode) Attach(
 ) (overlay.AttachReply, error) {
 	if !docker.BySwarm(ctx) {
 		r.Sandbox = unixhttp.SeenByCaller(ctx, r.Sandbox)
-		for _, f := range n.engines {
+		for _, f := range n.d.engines {
 			if err := f.Admit(ctx, overlay.NetworkID(r.Network)); err != nil {
 				return overlay.AttachReply{}, err
 			}
 		}
 	}
-	return n.node.Attach(ctx, r)
+	return n.d.Attach(ctx, r)
 }
 
 // facts are what the node knows, in a cluster or alone.
 func (n dockerNode) facts() (*overlay.Facts, error) {
-	if n.alone() != nil {
-		return localnet.Facts{Networks: n.own}.Facts(), nil
+	if n.d.membership.alone() != nil {
+		return localnet.Facts{Networks: n.d.core.own}.Facts(), nil
 	}
-	m, err := n.joined()
+	m, err := n.d.membership.joined()
 	if err != nil {
 		return nil, err
 	}
-	return localnet.Facts{Networks: n.own, Cluster: m.facts}.Facts(), nil
+	return localnet.Facts{Networks: n.d.core.own, Cluster: m.facts}.Facts(), nil
 }
 
 // Network is a network that this node knows. What it takes part in may be newer than the facts.
@@ -57,7 +57,7 @@ func (n dockerNode) Network(id overlay.NetworkID) (overlay.Network, bool) {
 	if def, known := f.Network(id); known {
 		return def, true
 	}
-	a, err := n.agent()
+	a, err := n.d.membership.agent()
 	if err != nil {
 		return overlay.Network{}, false
 	}
@@ -82,14 +82,14 @@ func (n dockerNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
 func (n dockerNode) AskNetworks(
 	ctx context.Context,
 ) (map[overlay.NetworkID]overlay.Network, error) {
-	if n.current() == nil {
-		n.change.Lock()
-		defer n.change.Unlock()
+	if n.d.membership.current() == nil {
+		n.d.membership.change.Lock()
+		defer n.d.membership.change.Unlock()
 	}
-	if n.current() == nil {
+	if n.d.membership.current() == nil {
 		return maps.Collect(n.Networks()), nil
 	}
-	rows, err := n.router().networks(ctx)
+	rows, err := n.d.router().networks(ctx)
 	all := map[overlay.NetworkID]overlay.Network{}
 	for _, r := range rows {
 		spec := overlay.NetworkSpec{Name: r.Name, Labels: r.Labels}
@@ -102,34 +102,34 @@ func (n dockerNode) AskNetworks(
 func (n dockerNode) CreateNetwork(
 	ctx context.Context, s overlay.NetworkSpec,
 ) (overlay.NetworkID, error) {
-	if s.Driver == overlay.DriverOverlay && n.inNoCluster() {
+	if s.Driver == overlay.DriverOverlay && n.d.inNoCluster() {
 		return "", overlay.Errorf(overlay.NotMember, "this host is in no cluster; make one with `heddle init`, join one with `heddle join HOST --token T`, or add -o driver=bridge for a network of this host alone")
 	}
-	made, err := n.router().CreateNetwork(ctx, s)
+	made, err := n.d.router().CreateNetwork(ctx, s)
 	return made.ID, err
 }
 
 // RemoveNetwork asks the managers to remove one.
 func (n dockerNode) RemoveNetwork(ctx context.Context, id overlay.NetworkID) error {
-	return n.router().RemoveNetwork(ctx, string(id))
+	return n.d.router().RemoveNetwork(ctx, string(id))
 }
 
 // UpdateNetwork changes a network and returns its labels.
 func (n dockerNode) UpdateNetwork(
 	ctx context.Context, id overlay.NetworkID, u overlay.NetworkUpdate,
 ) (map[string]string, error) {
-	row, err := n.router().UpdateNetwork(ctx, string(id), u)
+	row, err := n.d.router().UpdateNetwork(ctx, string(id), u)
 	return row.Labels, err
 }
 
 // RemoveIfUnused removes a network that was created through Docker, unless another host needs it.
 func (n dockerNode) RemoveIfUnused(ctx context.Context, id overlay.NetworkID) error {
-	return n.docker.RemoveIfUnused(ctx, id)
+	return n.d.docker.RemoveIfUnused(ctx, id)
 }
 
 // Self returns this node's ID and name, which are empty outside a cluster.
 func (n dockerNode) Self() (overlay.NodeID, string) {
-	m := n.current()
+	m := n.d.membership.current()
 	if m == nil {
 		return "", ""
 	}
@@ -139,27 +139,27 @@ func (n dockerNode) Self() (overlay.NodeID, string) {
 
 // Removed reports whether a node has been removed from the cluster.
 func (n dockerNode) Removed(id overlay.NodeID) bool {
-	m := n.current()
+	m := n.d.membership.current()
 	return m != nil && m.facts().Removed(id)
 }
 
 // Endpoints are this node's.
 func (n dockerNode) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
-	return n.endpoints(ctx)
+	return n.d.endpoints(ctx)
 }
 
 // Subnet is one of the cluster's pools, or in no cluster of this node's own, beside what this host
 // routes and the networks that it knows. Another host may choose the same at the same moment:
 // networks may have equal subnets.
 func (n dockerNode) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
-	if n.current() == nil {
-		return n.ownSubnet(v4, bits, beside)
+	if n.d.membership.current() == nil {
+		return n.d.ownSubnet(v4, bits, beside)
 	}
 	f, err := n.facts()
 	if err != nil {
 		return netip.Prefix{}, err
 	}
-	routes, err := n.kernel.Routes()
+	routes, err := n.d.core.kernel.Routes()
 	if err != nil {
 		return netip.Prefix{}, host.WithKind(err)
 	}
@@ -185,7 +185,7 @@ func (n dockerNode) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Pref
 func (n dockerNode) Reserve(
 	ctx context.Context, id overlay.NetworkID, v4 bool, asked netip.Addr,
 ) (netip.Addr, error) {
-	a, err := n.agent()
+	a, err := n.d.membership.agent()
 	if err != nil {
 		return netip.Addr{}, err
 	}
@@ -194,7 +194,7 @@ func (n dockerNode) Reserve(
 
 // Return gives such an address back.
 func (n dockerNode) Return(ctx context.Context, id overlay.NetworkID, ip netip.Addr) error {
-	a, err := n.agent()
+	a, err := n.d.membership.agent()
 	if err != nil {
 		return err
 	}
@@ -202,7 +202,7 @@ func (n dockerNode) Return(ctx context.Context, id overlay.NetworkID, ip netip.A
 }
 
 // HoldPorts keeps others from binding these TCP ports of the host, and releases all others.
-func (n dockerNode) HoldPorts(ports map[netip.AddrPort]bool) { n.held.set(ports) }
+func (n dockerNode) HoldPorts(ports map[netip.AddrPort]bool) { n.d.held.set(ports) }
 
 // awaitEngines waits until this host's container engines have been offered a new network. One that
 // Docker itself is creating is not waited for.
@@ -219,9 +219,14 @@ func (d *Daemon) awaitEngines(ctx context.Context, n overlay.NetworkRow) {
 func (n dockerNode) Publish(
 	ctx context.Context, id overlay.EndpointID, ports []overlay.Publish,
 ) error {
-	a, err := n.agent()
+	a, err := n.d.membership.agent()
 	if err != nil {
 		return err
 	}
 	return a.Publish(ctx, id, ports)
+}
+
+// Detach detaches a container.
+func (n dockerNode) Detach(ctx context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
+	return n.d.Detach(ctx, r)
 }

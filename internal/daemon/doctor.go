@@ -15,17 +15,17 @@ import (
 // Doctor looks for what is wrong on this node.
 func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	n := doctor.Node{
-		Version: d.version, DataDir: d.cfg.DataDir, Kernel: d.kernel, Reconciler: d.loop,
-		Balancer: d.balance, Servers: d.servers, Zones: d.resolver.Zones(),
-		Engines: d.engineProblems(), FastPath: d.fastPath.Status(),
+		Version: d.core.version, DataDir: d.core.cfg.DataDir, Kernel: d.core.kernel, Reconciler: d.core.loop,
+		Balancer: d.core.balance, Servers: d.core.servers, Zones: d.core.resolver.Zones(),
+		Engines: d.engineProblems(), FastPath: d.core.fastPath.Status(),
 	}
 	n.FreeSubnet = func(v4 bool) netip.Prefix {
-		p, _ := dockerNode{node{d}}.Subnet(v4, 0, nil)
+		p, _ := dockerNode{d}.Subnet(v4, 0, nil)
 		return p
 	}
-	n.Agent, _ = d.agent()
-	_, why := d.shutOut()
-	if m := d.current(); m != nil {
+	n.Agent, _ = d.membership.agent()
+	_, why := d.membership.shutOut()
+	if m := d.membership.current(); m != nil {
 		n.Cluster, n.Floating = m.examined(), m.floating.Problems()
 		if _, in := m.self(); !in {
 			why = errRemoved
@@ -39,7 +39,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 
 // examined is what doctor looks at of a member.
 func (m *member) examined() *doctor.Membership {
-	f, cfg := m.facts(), m.d.cfg
+	f, cfg := m.facts(), m.core.cfg
 	from, beat := m.watcher.Source()
 	return &doctor.Membership{
 		Facts: f, Follows: from, Leader: beat.Leader, Behind: m.behind(overlay.Level),

@@ -20,10 +20,10 @@ func (d *Daemon) undoIPv6Default(ctx context.Context, c overlay.ContainerRef, pi
 		}
 		unasked, err := f.DisablesIPv6Unasked(ctx, c.ID)
 		if unasked {
-			err = d.kernel.EnableIPv6ByDefault(datapath.NS{Path: fmt.Sprintf("/proc/%d/ns/net", pid)})
+			err = d.core.kernel.EnableIPv6ByDefault(datapath.NS{Path: fmt.Sprintf("/proc/%d/ns/net", pid)})
 		}
 		if err != nil && ctx.Err() == nil {
-			d.log.Warn("failed to enable IPv6 in a container", "container", c.ID, "err", err)
+			d.core.log.Warn("failed to enable IPv6 in a container", "container", c.ID, "err", err)
 		}
 	}
 }

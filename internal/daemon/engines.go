@@ -16,17 +16,17 @@ import (
 )
 
 // newEngines makes the followers of the container engines that the configuration names.
-func newEngines(d *Daemon) (all []*containerengine.Follower) {
-	side := engineSide{dockerNode{node{d}}}
-	if d.cfg.DockerSocket != "" {
+func (d *Daemon) newEngines() (all []*containerengine.Follower) {
+	side := dockerNode{d}
+	if d.core.cfg.DockerSocket != "" {
 		var networks containerengine.Networks // none where Docker has no driver for them
-		if d.cfg.DockerPlugin != "" {
+		if d.core.cfg.DockerPlugin != "" {
 			networks = side
 		}
-		all = append(all, containerengine.NewFollower(d.cfg.DockerSocket, networks, side, d.log))
+		all = append(all, containerengine.NewFollower(d.core.cfg.DockerSocket, networks, side, d.core.log))
 	}
-	if d.cfg.PodmanSocket != "" {
-		all = append(all, containerengine.NewFollower(d.cfg.PodmanSocket, nil, side, d.log))
+	if d.core.cfg.PodmanSocket != "" {
+		all = append(all, containerengine.NewFollower(d.core.cfg.PodmanSocket, nil, side, d.core.log))
 	}
 	return all
 }
@@ -59,7 +59,7 @@ func (d *Daemon) engineProblems() (out []string) {
 // contained finds the container that a request names, in the first engine that has it.
 func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error {
 	if r.Container.ID == "" && r.Connect {
-		return connected(ctx, d, r)
+		return d.connected(ctx, r)
 	}
 	if r.Container.ID == "" {
 		return nil
@@ -73,7 +73,7 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 	for _, f := range d.engines {
 		c, err := f.Container(ctx, r.Container.ID)
 		switch {
-		case errors.Is(err, containerengine.ErrAbsent) && f.Socket == d.cfg.PodmanSocket:
+		case errors.Is(err, containerengine.ErrAbsent) && f.Socket == d.core.cfg.PodmanSocket:
 			hint = "`docker ps` lists Docker's, and Podman answers after `systemctl enable --now podman.socket`"
 			continue
 		case errors.Is(err, containerengine.ErrAbsent), overlay.KindOf(err) == overlay.NotFound:
@@ -97,7 +97,7 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 
 // connected completes the request for a further network of a workload that is a container: it
 // follows the container, where an engine that heddle asks has it.
-func connected(ctx context.Context, d *Daemon, r *overlay.AttachRequest) error {
+func (d *Daemon) connected(ctx context.Context, r *overlay.AttachRequest) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}
@@ -123,26 +123,23 @@ func connected(ctx context.Context, d *Daemon, r *overlay.AttachRequest) error {
 	return nil
 }
 
-// engineSide is heddle as the follower of a container engine sees it.
-type engineSide struct{ dockerNode }
-
-func (e engineSide) Release(ctx context.Context, at overlay.Endpoint) error {
-	return e.docker.Release(ctx, at)
+func (n dockerNode) Release(ctx context.Context, at overlay.Endpoint) error {
+	return n.d.docker.Release(ctx, at)
 }
 
-func (e engineSide) Describe(ctx context.Context, what overlay.Description) error {
-	a, err := e.agent()
+func (n dockerNode) Describe(ctx context.Context, what overlay.Description) error {
+	a, err := n.d.membership.agent()
 	if err != nil {
 		return err
 	}
 	return a.Describe(ctx, what)
 }
 
-func (e engineSide) Reattach(ctx context.Context, c overlay.ContainerRef, pid int) error {
-	a, err := e.agent()
+func (n dockerNode) Reattach(ctx context.Context, c overlay.ContainerRef, pid int) error {
+	a, err := n.d.membership.agent()
 	if err != nil {
 		return err
 	}
-	e.undoIPv6Default(ctx, c, pid)
+	n.d.undoIPv6Default(ctx, c, pid)
 	return a.Reattach(ctx, c, pid)
 }

@@ -19,7 +19,7 @@ const epochEvery = time.Second
 // whose disk was set back has to go on in the next epoch itself.
 func (m *member) heedEpoch(ctx context.Context) error {
 	all := rpc.NewHolders(m.cred, nil, m.controlAt)
-	all.At = netip.AddrPortFrom(m.at.Advertise, m.d.cfg.ControlPort)
+	all.At = netip.AddrPortFrom(m.at.Advertise, m.core.cfg.ControlPort)
 	defer all.Close()
 	tick := time.NewTicker(epochEvery)
 	defer tick.Stop()
@@ -30,7 +30,7 @@ func (m *member) heedEpoch(ctx context.Context) error {
 		}
 		m.watcher.Leave(out)
 		if manager := m.role.running(); manager != nil && manager.WasSetBack() {
-			m.d.past.Send()
+			m.membership.past.Send()
 		}
 		select {
 		case <-ctx.Done():

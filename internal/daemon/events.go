@@ -17,10 +17,10 @@ import (
 )
 
 // Events tells what has happened in the cluster, by a manager, or on this node alone.
-func (n node) Events(ctx context.Context, r event.Request) (event.Page, error) {
-	m := n.current()
+func (d *Daemon) Events(ctx context.Context, r event.Request) (event.Page, error) {
+	m := d.membership.current()
 	if r.Local || m == nil {
-		return ownEvents(ctx, n.membership, r)
+		return d.membership.ownEvents(ctx, r)
 	}
 	ctx, cancel := context.WithTimeout(ctx, eventsTime)
 	defer cancel()
@@ -28,7 +28,7 @@ func (n node) Events(ctx context.Context, r event.Request) (event.Page, error) {
 	if err == nil || overlay.KindOf(err) == overlay.Invalid {
 		return page, err
 	}
-	page, err = ownEvents(ctx, n.membership, r)
+	page, err = d.membership.ownEvents(ctx, r)
 	page.Alone = "no manager answers"
 	return page, err
 }
@@ -37,10 +37,10 @@ func (n node) Events(ctx context.Context, r event.Request) (event.Page, error) {
 const eventsTime = 4500 * time.Millisecond
 
 // ownEvents are those that this node has seen.
-func ownEvents(ctx context.Context, d *membership, r event.Request) (event.Page, error) {
-	page, err := journal.Of(d.log).Answer(ctx, r)
+func (ms *membership) ownEvents(ctx context.Context, r event.Request) (event.Page, error) {
+	page, err := journal.Of(ms.core.log).Answer(ctx, r)
 	name, _ := nodeName()
-	if m := d.current(); m != nil {
+	if m := ms.current(); m != nil {
 		name = m.facts().NodeName(m.cred.Identity().Node)
 	}
 	for i := range page.Events {
@@ -58,7 +58,7 @@ type clusterEvents struct {
 func newClusterEvents(m *member) *clusterEvents {
 	e := &clusterEvents{m: m}
 	own := func(ctx context.Context, r event.Request) (event.Page, error) {
-		return ownEvents(ctx, m.d, r)
+		return m.membership.ownEvents(ctx, r)
 	}
 	e.all = journal.NewGatherer(journal.Source{Read: own}, e.others)
 	return e
@@ -99,11 +99,9 @@ func (e *clusterEvents) others() map[overlay.NodeID]journal.Source {
 	return out
 }
 
-var _ rpc.Journals = holderOf{}
-
 // Events are those that this node has seen.
 func (h holderOf) Events(ctx context.Context, r event.Request) (event.Page, error) {
-	return ownEvents(ctx, h.m.d, r)
+	return h.m.membership.ownEvents(ctx, r)
 }
 
 // ClusterEvents are those of all nodes, where this one is a manager.

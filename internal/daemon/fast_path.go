@@ -12,12 +12,12 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-func (p *parts) newFastPath() *fastpath.Loop {
+func (c *core) newFastPath() *fastpath.Loop {
 	cfg := fastpath.Config{Dir: programsDir + "-fastpath"}
-	if p.cfg.FastPath {
+	if c.cfg.FastPath {
 		cfg.Object = fastpath.Object()
 	}
-	return fastpath.New(p.loop, p.kernel, cfg, p.log)
+	return fastpath.New(c.loop, c.kernel, cfg, c.log)
 }
 
 // tellFastPath keeps the node's record in step with the path that its frames take.
@@ -26,8 +26,8 @@ func (d *Daemon) tellFastPath(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-d.fastPath.Changed():
-			d.look()
+		case <-d.core.fastPath.Changed():
+			d.membership.look()
 		}
 	}
 }
@@ -40,11 +40,11 @@ type countingKernel struct {
 }
 
 // countingKernel is one for a single reading.
-func (p *parts) countingKernel() countingKernel {
+func (c *core) countingKernel() countingKernel {
 	host := sync.OnceValues(func() (map[string]datapath.LinkTraffic, error) {
-		return p.kernel.LinkTraffic(datapath.NS{})
+		return c.kernel.LinkTraffic(datapath.NS{})
 	})
-	return countingKernel{p.kernel, p.fastPath, host}
+	return countingKernel{c.kernel, c.fastPath, host}
 }
 
 func (k countingKernel) LinkTraffic(ns datapath.NS) (map[string]datapath.LinkTraffic, error) {

@@ -29,9 +29,9 @@ type kept struct {
 	id       pki.Identity
 }
 
-func (k kept) open(t *testing.T) (*parts, pki.Identity, error) {
+func (k kept) open(t *testing.T) (*core, pki.Identity, error) {
 	t.Helper()
-	p := &parts{cfg: Config{DataDir: k.dir}, log: slog.New(slog.DiscardHandler)}
+	p := &core{cfg: Config{DataDir: k.dir}, log: slog.New(slog.DiscardHandler)}
 	if err := p.openStore(); err != nil {
 		t.Fatal(err)
 	}

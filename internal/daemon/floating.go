@@ -9,11 +9,11 @@ import (
 )
 
 // segment is the host, as floating addresses need it.
-func (p *parts) segment() announce.Host { return announce.Host{Tables: p.kernel.Tables} }
+func (c *core) segment() announce.Host { return announce.Host{Tables: c.kernel.Tables} }
 
-func newFloating(m *member) *floatingip.Keeper {
+func (m *member) newFloating() *floatingip.Keeper {
 	return &floatingip.Keeper{
-		Self: m.cred.Identity().Node, Facts: m.watcher, Host: m.d.segment(), Log: m.log,
+		Self: m.cred.Identity().Node, Facts: m.watcher, Host: m.core.segment(), Log: m.log,
 		Candidate: election.NewCandidate(m.others.Vote),
 	}
 }

@@ -47,7 +47,7 @@ func (m *member) setBack() *cluster.Manager {
 	}
 	r, err := manager.Recover(cluster.Alone{
 		Self: self, Now: time.Now().Unix(), Held: held, SetBack: true,
-	}, netip.AddrPortFrom(m.at.Advertise, m.d.cfg.ControlPort))
+	}, netip.AddrPortFrom(m.at.Advertise, m.core.cfg.ControlPort))
 	if err != nil {
 		if !errors.Is(err, cluster.ErrCurrent) {
 			m.log.Error("this manager's disk was set back, and what others know can't be taken over", "err", err)
@@ -68,10 +68,10 @@ func (d *Daemon) heedHistory(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-d.past:
+		case <-d.membership.past:
 		}
-		if end, err := d.beginChange(); err == nil { // else it is sent again
-			if m := d.current(); m != nil {
+		if end, err := d.membership.beginChange(); err == nil { // else it is sent again
+			if m := d.membership.current(); m != nil {
 				m.takeOver(ctx)
 			}
 			end()
@@ -88,7 +88,7 @@ func (m *member) takeOver(ctx context.Context) {
 	alone := cluster.Alone{Self: m.cred.Identity().Node, Now: time.Now().Unix(), Forked: true}
 	var err error
 	if alone.Held, err = m.askAll(ctx, 0); err == nil {
-		_, err = m.d.goOn(ctx, m, alone)
+		_, err = m.membership.goOn(ctx, m, alone)
 	}
 	if err != nil && ctx.Err() == nil {
 		m.log.Error("take over what other nodes know of this manager", "err", err)

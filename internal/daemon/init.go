@@ -21,23 +21,23 @@ import (
 )
 
 // Init makes a cluster of this node.
-func (d *membership) Init(
+func (ms *membership) Init(
 	ctx context.Context, r overlay.InitRequest,
 ) (reply overlay.MemberReply, err error) {
-	end, err := d.beginChange()
+	end, err := ms.beginChange()
 	if err != nil {
 		return reply, err
 	}
 	defer end()
-	if err := d.outside(); err != nil {
+	if err := ms.outside(); err != nil {
 		return reply, err
 	}
-	defer func() { err = errors.Join(err, d.stayAlone()) }()
+	defer func() { err = errors.Join(err, ms.stayAlone()) }()
 	params, err := parameters(r)
 	if err != nil {
 		return reply, err
 	}
-	at, err := d.addresses(advertise.Request{
+	at, err := ms.addresses(advertise.Request{
 		Command: "init", Advertise: r.AdvertiseAddr, Listen: r.ListenAddr, DataPath: r.DataPathAddr,
 	})
 	if err != nil {
@@ -47,27 +47,18 @@ func (d *membership) Init(
 	if params.TransitSubnet.Contains(at.Advertise) {
 		return reply, overlay.Errorf(overlay.Invalid, "transit subnet %s contains this host's address %s; set an unused range with --transit-subnet", params.TransitSubnet, at.Advertise)
 	}
-	if err := d.free(at, params.DataPathPort); err != nil {
-		return reply, err
-	}
-	name, err := nodeName()
+	id, self, err := ms.prepareNode(at, params.DataPathPort)
 	if err != nil {
 		return reply, err
 	}
-	id, err := d.identity()
-	if err != nil {
-		return reply, err
-	}
-	control := netip.AddrPortFrom(at.Advertise, d.cfg.ControlPort)
 	f, err := cluster.Found(id, cluster.Founding{
-		Name: name, Control: control, Params: params,
-		Gossip: netip.AddrPortFrom(at.Advertise, d.cfg.GossipPort),
+		Name: self.Name, Control: self.Control, Gossip: self.Gossip, Params: params,
 	}, time.Now())
 	if err != nil {
 		return reply, err
 	}
 	var token overlay.TokenReply
-	err = d.begin(ctx, f.Identity, at,
+	err = ms.begin(ctx, f.Identity, at,
 		func(m *cluster.Manager) error { return m.Bootstrap(f) },
 		func(m *cluster.Manager, ctx context.Context) (err error) {
 			token, err = m.Init(ctx, f)
@@ -78,29 +69,29 @@ func (d *membership) Init(
 	}
 	reply = overlay.MemberReply{Node: id.Node, Role: overlay.Manager, Join: token.Join}
 	if r.Autolock {
-		reply.UnlockKey, err = lockDisks(ctx, d.current().role.running())
+		reply.UnlockKey, err = lockDisks(ctx, ms.current().role.running())
 	}
 	return reply, err
 }
 
 // begin starts a cluster's only manager, which open gives its log, and all that a member runs. led
 // returns when it leads. When that fails nothing stays.
-func (d *membership) begin(
+func (ms *membership) begin(
 	ctx context.Context, id pki.Identity, at store.Addresses,
 	open func(*cluster.Manager) error, led func(*cluster.Manager, context.Context) error,
 ) (err error) {
-	if err := cluster.Forget(d.raftDir()); err != nil { // of one that failed half-way
+	if err := cluster.Forget(ms.core.raftDir()); err != nil { // of one that failed half-way
 		return err
 	}
-	control := netip.AddrPortFrom(at.Advertise, d.cfg.ControlPort)
-	m, err := openMember(d, id, at, []rpc.Manager{{ID: id.Node, Control: control}})
+	control := netip.AddrPortFrom(at.Advertise, ms.core.cfg.ControlPort)
+	m, err := ms.openMember(id, at, []rpc.Manager{{ID: id.Node, Control: control}})
 	if err != nil {
 		return err
 	}
 	defer func() {
 		if err != nil {
 			m.stop()
-			err = errors.Join(err, cluster.Forget(d.raftDir()), d.store.Leave())
+			err = errors.Join(err, cluster.Forget(ms.core.raftDir()), ms.core.store.Leave())
 		}
 	}()
 	first, err := m.role.open()
@@ -117,7 +108,7 @@ func (d *membership) begin(
 	if err := led(first, ctx); err != nil {
 		return err
 	}
-	return d.settle(m, first.FactsFor(id.Node))
+	return ms.settle(m, first.FactsFor(id.Node))
 }
 
 // lockDisks locks the disks of a new cluster's managers, and returns the key that opens them.

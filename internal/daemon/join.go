@@ -24,8 +24,8 @@ import (
 )
 
 // addresses are those that a request means.
-func (d *membership) addresses(r advertise.Request) (at store.Addresses, err error) {
-	host, err := d.candidates()
+func (ms *membership) addresses(r advertise.Request) (at store.Addresses, err error) {
+	host, err := ms.core.candidates()
 	if err != nil {
 		return at, err
 	}
@@ -54,17 +54,17 @@ func hostPort(s string, port uint16) string {
 }
 
 // settle completes a member that has just come into a cluster, and keeps it on the disk.
-func (d *membership) settle(m *member, first *overlay.Facts) error {
-	if err := d.store.SaveAddresses(m.at); err != nil {
+func (ms *membership) settle(m *member, first *overlay.Facts) error {
+	if err := ms.core.store.SaveAddresses(m.at); err != nil {
 		return err
 	}
 	if err := m.build(first); err != nil {
 		return err
 	}
-	if err := d.saveIdentity(m.cred.Identity()); err != nil {
+	if err := ms.core.saveIdentity(m.cred.Identity()); err != nil {
 		return err
 	}
-	d.become(m)
+	ms.become(m)
 	self, _ := m.self()
 	report(m.log, changes.Change{
 		Sentence: fmt.Sprintf("this node is in cluster %.12s as a %s", first.Cluster, self.Role),
@@ -74,18 +74,18 @@ func (d *membership) settle(m *member, first *overlay.Facts) error {
 }
 
 // Join brings this node into a cluster, by the first manager that answers.
-func (d *membership) Join(
+func (ms *membership) Join(
 	ctx context.Context, r overlay.JoinRequest,
 ) (reply overlay.MemberReply, err error) {
-	end, err := d.beginChange()
+	end, err := ms.beginChange()
 	if err != nil {
 		return reply, err
 	}
 	defer end()
-	if err := d.outside(); err != nil {
+	if err := ms.outside(); err != nil {
 		return reply, err
 	}
-	defer func() { err = errors.Join(err, d.stayAlone()) }()
+	defer func() { err = errors.Join(err, ms.stayAlone()) }()
 	token, err := pki.ParseToken(r.Token)
 	if err != nil {
 		return reply, err
@@ -96,7 +96,7 @@ func (d *membership) Join(
 	}
 	var last error
 	for _, host := range r.Managers {
-		to := hostPort(host, d.cfg.ControlPort)
+		to := hostPort(host, ms.core.cfg.ControlPort)
 		httpjson.Waiting(ctx, "manager "+to)
 		c, err := rpc.DialJoin(ctx, to, token)
 		if err != nil {
@@ -111,39 +111,31 @@ func (d *membership) Join(
 			return reply, err
 		}
 		defer c.Close()
-		return d.join(ctx, c, r, t)
+		return ms.join(ctx, c, r, t)
 	}
 	return reply, last
 }
 
-func (d *membership) join(
+func (ms *membership) join(
 	ctx context.Context, c *rpc.JoinConn, r overlay.JoinRequest, t terms,
 ) (reply overlay.MemberReply, err error) {
-	at, err := d.addresses(advertise.Request{
+	at, err := ms.addresses(advertise.Request{
 		Command: "join", Found: c.Local(), Advertise: r.AdvertiseAddr, Listen: r.ListenAddr,
 		DataPath: r.DataPathAddr, Six: t.six(),
 	})
 	if err != nil {
 		return reply, err
 	}
-	if err := d.free(at, t.DataPathPort); err != nil {
-		return reply, err
-	}
-	name, err := nodeName()
-	if err != nil {
-		return reply, err
-	}
-	id, err := d.identity()
+	id, self, err := ms.prepareNode(at, t.DataPathPort)
 	if err != nil {
 		return reply, err
 	}
 	if reply.Warnings, err = show(ctx, c, at, t, r.AdvertiseAddr != ""); err != nil {
 		return reply, err
 	}
-	answer, err := d.ask(ctx, c, at, t, rpc.JoinRequest{
-		V: 1, Node: id.Node, Key: id.Public(), Name: name, Hello: d.hello(),
-		Control: netip.AddrPortFrom(at.Advertise, d.cfg.ControlPort),
-		Gossip:  netip.AddrPortFrom(at.Advertise, d.cfg.GossipPort),
+	answer, err := ms.ask(ctx, c, at, t, rpc.JoinRequest{
+		V: 1, Node: self.ID, Key: self.Key, Name: self.Name, Hello: ms.core.hello(),
+		Control: self.Control, Gossip: self.Gossip,
 	})
 	if err != nil {
 		return reply, err
@@ -151,36 +143,36 @@ func (d *membership) join(
 	if id, err = id.Joined(answer.Place, answer.Cert, answer.CA); err != nil {
 		return reply, err
 	}
-	m, err := openMember(d, id, at, rpc.Managers(&answer.Facts))
+	m, err := ms.openMember(id, at, rpc.Managers(&answer.Facts))
 	if err != nil {
 		return reply, err
 	}
 	if answer.Node.Role == overlay.Manager {
-		err = cluster.Forget(d.raftDir()) // of an earlier life
+		err = cluster.Forget(ms.core.raftDir()) // of an earlier life
 	}
 	if err == nil {
 		m.answer(nil)
-		err = d.settle(m, &answer.Facts)
+		err = ms.settle(m, &answer.Facts)
 	}
 	if err != nil {
 		m.stop()
 		return reply, err
 	}
 	reply.Node, reply.Role = id.Node, answer.Node.Role
-	reply.Warnings = append(reply.Warnings, d.awaitOthers(ctx, m)...)
+	reply.Warnings = append(reply.Warnings, ms.awaitOthers(ctx, m)...)
 	return reply, nil
 }
 
 // awaitOthers waits for the first other member to answer. It returns what may keep this one from
 // being of use.
-func (d *membership) awaitOthers(ctx context.Context, m *member) (warnings []string) {
+func (ms *membership) awaitOthers(ctx context.Context, m *member) (warnings []string) {
 	httpjson.Waiting(ctx, "the first other member to answer")
 	if !m.ready(ctx) {
 		warnings = append(warnings,
 			fmt.Sprintf("this node → others, %d/tcp and %d/udp: nobody answers yet; open these ports on the other nodes, and look at `heddle status`",
-				d.cfg.GossipPort, d.cfg.GossipPort))
+				ms.core.cfg.GossipPort, ms.core.cfg.GossipPort))
 	}
-	return slices.Concat(warnings, m.gossip.Load().Conflicts(), d.own.Twins(m.names()))
+	return slices.Concat(warnings, m.gossip.Load().Conflicts(), ms.core.own.Twins(m.names()))
 }
 
 // readyTime is how long a join waits for contact with another member, without which it is
@@ -214,4 +206,22 @@ func (m *member) ready(ctx context.Context) bool {
 		case <-tick.C:
 		}
 	}
+}
+
+// prepareNode is the common first step of init, join and restore. It checks that this node's ports
+// are free, and returns its identity and the description under which it enters the cluster.
+func (ms *membership) prepareNode(
+	at store.Addresses, dataPathPort uint16,
+) (id pki.Identity, self cluster.NewNode, err error) {
+	if err := ms.free(at, dataPathPort); err != nil {
+		return id, self, err
+	}
+	name, err := nodeName()
+	if err != nil {
+		return id, self, err
+	}
+	if id, err = ms.core.identity(); err != nil {
+		return id, self, err
+	}
+	return id, ms.core.newNode(id, name, at), nil
 }

@@ -96,7 +96,7 @@ func (m *member) newCertificate(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := m.d.saveIdentity(id); err != nil {
+	if err := m.core.saveIdentity(id); err != nil {
 		return err
 	}
 	if err := m.cred.Set(id); err != nil {

@@ -21,19 +21,19 @@ import (
 
 // Leave takes this node out of its cluster, and everything of it off the disk and the kernel. Its
 // own networks stay.
-func (d *membership) Leave(ctx context.Context, force bool) error {
-	end, err := d.beginChange()
+func (ms *membership) Leave(ctx context.Context, force bool) error {
+	end, err := ms.beginChange()
 	if err != nil {
 		return err
 	}
 	defer end()
-	switch _, why := d.shutOut(); {
+	switch _, why := ms.shutOut(); {
 	case why == errLocked && !force:
 		return overlay.Errorf(overlay.NotMember, "this manager's disk is locked, so that it can't tell the others: run `heddle unlock` first, or add --force")
 	case why != nil:
-		return d.clean(ctx)
+		return ms.clean(ctx)
 	}
-	m, err := d.joined()
+	m, err := ms.joined()
 	if err != nil {
 		return err
 	}
@@ -42,7 +42,7 @@ func (d *membership) Leave(ctx context.Context, force bool) error {
 		return err
 	}
 	eps = slices.DeleteFunc(eps, func(e overlay.Endpoint) bool {
-		return d.own.Has(string(e.NetworkID))
+		return ms.core.own.Has(string(e.NetworkID))
 	})
 	if len(eps) > 0 && !force {
 		return overlay.Errorf(overlay.InUse,
@@ -56,11 +56,11 @@ func (d *membership) Leave(ctx context.Context, force bool) error {
 		}
 	}
 	_ = m.gossip.Load().Leave(time.Second) // a hint to the others
-	d.stop()
-	if err := d.clean(ctx); err != nil {
+	ms.stop()
+	if err := ms.clean(ctx); err != nil {
 		return err
 	}
-	report(d.log, changes.Change{
+	report(ms.core.log, changes.Change{
 		Sentence: "this node has left its cluster", Event: changes.Member(self, "left"),
 	})
 	return nil
@@ -83,21 +83,21 @@ func (m *member) depart(ctx context.Context, force bool) error {
 }
 
 // clean takes away what a member leaves: identity, facts, the managers' log, kernel objects.
-func (d *membership) clean(ctx context.Context) error {
-	d.closeLone()
-	if err := os.Remove(d.identityFile()); err != nil && !errors.Is(err, fs.ErrNotExist) {
+func (ms *membership) clean(ctx context.Context) error {
+	ms.closeLone()
+	if err := os.Remove(ms.core.identityFile()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return overlay.Errorf(overlay.Internal, "remove the node's identity: %w", err)
 	}
-	d.mu.Lock()
-	d.removed, d.why = nil, nil
-	d.mu.Unlock()
-	d.disk.set(pki.DiskLock{}, nil)
-	err := errors.Join(d.store.Leave(), cluster.Forget(d.raftDir()), d.segment().Clear(),
-		disk.RemoveAsides(d.cfg.DataDir)) // which hold keys
-	if e := d.goOnAlone(); e != nil {
+	ms.mu.Lock()
+	ms.removed, ms.why = nil, nil
+	ms.mu.Unlock()
+	ms.core.disk.set(pki.DiskLock{}, nil)
+	err := errors.Join(ms.core.store.Leave(), cluster.Forget(ms.core.raftDir()), ms.core.segment().Clear(),
+		disk.RemoveAsides(ms.core.cfg.DataDir)) // which hold keys
+	if e := ms.goOnAlone(); e != nil {
 		return errors.Join(err, e)
 	}
-	return errors.Join(err, d.settled(ctx), d.fastPath.Sync(ctx))
+	return errors.Join(err, ms.settled(ctx), ms.core.fastPath.Sync(ctx))
 }
 
 func workloadNames(eps []overlay.Endpoint) string {

@@ -44,12 +44,12 @@ func (d *Daemon) Unlock(_ context.Context, r local.UnlockRequest) error {
 	if err != nil {
 		return err
 	}
-	end, err := d.beginChange()
+	end, err := d.membership.beginChange()
 	if err != nil {
 		return err
 	}
 	defer end()
-	kept, why := d.shutOut()
+	kept, why := d.membership.shutOut()
 	if why != errLocked {
 		return overlay.Errorf(overlay.Exists, "this node's disk is not locked")
 	}
@@ -57,10 +57,10 @@ func (d *Daemon) Unlock(_ context.Context, r local.UnlockRequest) error {
 	if err != nil {
 		return err
 	}
-	d.disk.set(lock, nil)
-	if err := d.resume(); err != nil {
-		d.disk.set(pki.DiskLock{}, nil)
-		d.keepOut(*kept, errLocked)
+	d.core.disk.set(lock, nil)
+	if err := d.membership.resume(); err != nil {
+		d.core.disk.set(pki.DiskLock{}, nil)
+		d.membership.keepOut(*kept, errLocked)
 		return err
 	}
 	return nil
@@ -80,7 +80,7 @@ func (r *role) heedLock() bool {
 			return false
 		}
 	}
-	if err := m.d.lockDisk(m.cred.Identity(), next, manager); err != nil {
+	if err := m.core.lockDisk(m.cred.Identity(), next, manager); err != nil {
 		m.log.Error("lock this node's disk as the managers want it; trying again", "err", err)
 		return false
 	}
@@ -88,8 +88,8 @@ func (r *role) heedLock() bool {
 }
 
 // lockDisk has the secrets on the disk, and a manager's log, lie there as is wanted.
-func (p *parts) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Manager) error {
-	old, of := p.disk.get()
+func (c *core) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Manager) error {
+	old, of := c.disk.get()
 	next.Lock = old.Lock
 	switch same := bytes.Equal(next.Key, old.Key); {
 	case same && (old.Lock == nil || manager == of):
@@ -100,11 +100,11 @@ func (p *parts) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Ma
 		next.Lock = autolock.New()
 	}
 	// The identity comes first: it has what opens all else.
-	p.disk.set(next, of)
-	if err := p.saveIdentity(id); err != nil {
+	c.disk.set(next, of)
+	if err := c.saveIdentity(id); err != nil {
 		return err
 	}
-	if err := p.store.SetLock(next.Lock); err != nil {
+	if err := c.store.SetLock(next.Lock); err != nil {
 		return err
 	}
 	if manager != nil {
@@ -112,6 +112,6 @@ func (p *parts) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Ma
 			return err
 		}
 	}
-	p.disk.set(next, manager)
+	c.disk.set(next, manager)
 	return nil
 }

@@ -64,7 +64,7 @@ func (r *role) standIn(
 			}
 		})
 	}
-	err := cluster.ServeWorker(ctx, l, r.m.cred, r.m.d.hello(), holderOf{r.m.d.shown, r.m}, r.m.log)
+	err := cluster.ServeWorker(ctx, l, r.m.cred, r.m.core.hello(), holderOf{r.m.membership.shown, r.m}, r.m.log)
 	if err != nil && ctx.Err() == nil {
 		r.m.log.Error("answer on the control port", "err", err)
 	}
@@ -113,11 +113,11 @@ func (r *role) reopen(ctx context.Context) (*cluster.Manager, error) {
 	}
 	done := make(chan opened, 1)
 	go func() { // ends when the disk answers
-		if err := disk.Writable(r.m.d.cfg.DataDir); err != nil {
+		if err := disk.Writable(r.m.core.cfg.DataDir); err != nil {
 			done <- opened{nil, fmt.Errorf("the disk takes no writes: %w", err)}
 			return
 		}
-		if err := raftnode.Rewrite(r.m.d.raftDir()); err != nil {
+		if err := raftnode.Rewrite(r.m.core.raftDir()); err != nil {
 			done <- opened{nil, err}
 			return
 		}
@@ -153,7 +153,7 @@ func (r *role) anew(ctx context.Context, lost error) (*cluster.Manager, error) {
 	if err := failpoint.At("return/demoted"); err != nil {
 		return nil, err
 	}
-	aside, err := disk.PutAside(m.d.raftDir(), time.Now())
+	aside, err := disk.PutAside(m.core.raftDir(), time.Now())
 	if err == nil {
 		err = failpoint.At("return/aside")
 	}

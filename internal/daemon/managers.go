@@ -13,7 +13,7 @@ import (
 )
 
 // controlOf lets the agent ask the managers.
-type controlOf struct{ *member }
+type controlOf struct{ m *member }
 
 // factsTime is how long an attach waits for what the managers tell of a network besides its lease.
 const factsTime = time.Second
@@ -22,7 +22,7 @@ func (c controlOf) Grant(
 	ctx context.Context, network string, want int, addrs []netip.Addr, _ overlay.MAC,
 ) (agent.NetworkLeases, error) {
 	return c.granted(ctx)(
-		c.client.Grant(ctx, rpc.GrantRequest{Network: network, Want: want, Addrs: addrs}))
+		c.m.client.Grant(ctx, rpc.GrantRequest{Network: network, Want: want, Addrs: addrs}))
 }
 
 // granted passes on what the managers grant when this node can check it. One that was away while
@@ -33,9 +33,9 @@ func (c controlOf) granted(
 	return func(g rpc.GrantReply, err error) (agent.NetworkLeases, error) {
 		ctx, cancel := context.WithTimeout(ctx, factsTime)
 		defer cancel()
-		_ = c.watcher.Await(ctx, func(f *overlay.Facts) bool {
+		_ = c.m.watcher.Await(ctx, func(f *overlay.Facts) bool {
 			return err != nil ||
-				overlay.Trust{Ring: f.Ring}.Signs(g.Leases[c.cred.Identity().Node])
+				overlay.Trust{Ring: f.Ring}.Signs(g.Leases[c.m.cred.Identity().Node])
 		})
 		return agent.NetworkLeases(g), err
 	}
@@ -47,29 +47,29 @@ func (c controlOf) granted(
 func (c controlOf) Hear(ctx context.Context, id overlay.NetworkID) {
 	ctx, cancel := context.WithTimeout(ctx, factsTime)
 	defer cancel()
-	err := c.watcher.Await(ctx,
-		func(f *overlay.Facts) bool { return f.Leases[id][c.cred.Identity().Node].Body != nil })
+	err := c.m.watcher.Await(ctx,
+		func(f *overlay.Facts) bool { return f.Leases[id][c.m.cred.Identity().Node].Body != nil })
 	if err != nil {
-		c.log.Debug("the managers tell nothing of a network yet", "network", id)
+		c.m.log.Debug("the managers tell nothing of a network yet", "network", id)
 	}
 }
 
 func (c controlOf) Refill(
 	ctx context.Context, network overlay.NetworkID,
 ) (agent.NetworkLeases, error) {
-	return c.granted(ctx)(c.client.Grant(ctx,
-		rpc.GrantRequest{Network: string(network), Spare: c.facts().Level >= 2}))
+	return c.granted(ctx)(c.m.client.Grant(ctx,
+		rpc.GrantRequest{Network: string(network), Spare: c.m.facts().Level >= 2}))
 }
 
 func (c controlOf) Enter(
 	ctx context.Context, network overlay.NetworkID,
 ) (agent.NetworkLeases, error) {
 	return c.granted(ctx)(
-		c.client.Grant(ctx, rpc.GrantRequest{Network: string(network), Bare: true}))
+		c.m.client.Grant(ctx, rpc.GrantRequest{Network: string(network), Bare: true}))
 }
 
 func (c controlOf) Release(ctx context.Context, s overlay.Signed) (agent.NetworkLeases, error) {
-	g, err := c.client.Release(ctx, s)
+	g, err := c.m.client.Release(ctx, s)
 	return agent.NetworkLeases(g), err
 }
 
@@ -79,6 +79,18 @@ type holderOf struct {
 	rpc.Readable
 	m *member
 }
+
+// The rpc handler discovers these interfaces with type assertions, so a missing method would
+// silently disable its routes.
+var (
+	_ rpc.Witness  = holderOf{}
+	_ rpc.Readable = holderOf{}
+	_ rpc.Journals = holderOf{}
+	_ interface {
+		Led() bool
+		Meet(rpc.Manager)
+	} = holderOf{}
+)
 
 func (h holderOf) Release(
 	ctx context.Context, r overlay.ReleaseRequest,
@@ -117,8 +129,6 @@ func (h holderOf) Keeps(_ context.Context, ports []overlay.Publish) ([]overlay.K
 	}
 	return a.Keeps(ports)
 }
-
-var _ rpc.Witness = holderOf{}
 
 func (h holderOf) Held(_ context.Context, since uint64) (overlay.Held, error) {
 	a := h.m.holder.Load()

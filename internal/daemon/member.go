@@ -26,20 +26,21 @@ import (
 // member is what a node runs while it is in a cluster. It is built in the order of its
 // fields, each from what came before, and stopped in the reverse.
 type member struct {
-	d       *membership
-	log     *slog.Logger
-	at      store.Addresses
-	cred    *pki.Credentials
-	port    *control.Port
-	client  *rpc.Client
-	others  *rpc.Holders // all nodes, to read them
-	events  *clusterEvents
-	role    *role
-	watcher *rpc.Watcher
-	gossip  atomic.Pointer[gossip.Node] // a manager asks for it before it is there
-	tunnels *wgkeys.Rotator
-	agent   *agent.Agent
-	holder  atomic.Pointer[agent.Agent] // the same, for managers, who may ask before it is there
+	core       *core
+	membership *membership
+	log        *slog.Logger
+	at         store.Addresses
+	cred       *pki.Credentials
+	port       *control.Port
+	client     *rpc.Client
+	others     *rpc.Holders // all nodes, to read them
+	events     *clusterEvents
+	role       *role
+	watcher    *rpc.Watcher
+	gossip     atomic.Pointer[gossip.Node] // a manager asks for it before it is there
+	tunnels    *wgkeys.Rotator
+	agent      *agent.Agent
+	holder     atomic.Pointer[agent.Agent] // the same, for managers, who may ask before it is there
 
 	floating *floatingip.Keeper
 
@@ -58,15 +59,15 @@ type trusted struct {
 }
 
 // openMember opens the control port with an identity. It starts nothing.
-func openMember(
-	d *membership, id pki.Identity, at store.Addresses, managers []rpc.Manager,
+func (ms *membership) openMember(
+	id pki.Identity, at store.Addresses, managers []rpc.Manager,
 ) (m *member, err error) {
-	m = &member{d: d, log: d.log, at: at, tasks: tasks{failed: d.fail}}
+	m = &member{core: ms.core, membership: ms, log: ms.core.log, at: at, tasks: tasks{failed: ms.core.fail}}
 	m.role, m.record = &role{m: m}, &nodeRecord{m: m}
-	if m.cred, err = pki.NewCredentials(id, revokedAt(m), time.Now); err != nil {
+	if m.cred, err = pki.NewCredentials(id, m.revokedAt(), time.Now); err != nil {
 		return nil, err
 	}
-	m.port, err = control.Listen(netip.AddrPortFrom(at.Listen, d.cfg.ControlPort), m.cred, d.log)
+	m.port, err = control.Listen(netip.AddrPortFrom(at.Listen, ms.core.cfg.ControlPort), m.cred, ms.core.log)
 	if err != nil {
 		return nil, err
 	}
@@ -83,7 +84,7 @@ func openMember(
 
 // revokedAt judges certificates by the facts, and by removals that others tell: a manager that was
 // removed does not pass on its own.
-func revokedAt(m *member) func(pki.Subject) bool {
+func (m *member) revokedAt() func(pki.Subject) bool {
 	byFacts := pki.RevokedBy(m.facts,
 		func(revision uint64) bool { return m.watcher.Lacks(revision) })
 	return func(s pki.Subject) bool {
@@ -97,7 +98,7 @@ func (m *member) build(first *overlay.Facts) error {
 	id := m.cred.Identity()
 	var err error
 	m.watcher, err = rpc.NewWatcher(rpc.WatcherConfig{
-		Self: id.Node, Client: m.client, Store: m.d.store, First: first, Log: m.log,
+		Self: id.Node, Client: m.client, Store: m.core.store, First: first, Log: m.log,
 	})
 	if err != nil {
 		return err
@@ -105,10 +106,10 @@ func (m *member) build(first *overlay.Facts) error {
 	f := m.facts()
 	g, err := gossip.New(gossip.Config{
 		Self: id.Node, Label: f.Cluster, Keys: f.GossipKeys,
-		Bind:      netip.AddrPortFrom(m.at.Listen, m.d.cfg.GossipPort),
-		Advertise: netip.AddrPortFrom(m.at.Advertise, m.d.cfg.GossipPort),
+		Bind:      netip.AddrPortFrom(m.at.Listen, m.core.cfg.GossipPort),
+		Advertise: netip.AddrPortFrom(m.at.Advertise, m.core.cfg.GossipPort),
 		Server:    m.cred.PeerServer, Client: m.cred.PeerClient, Peer: pki.Peer, Trust: m.trust,
-		Hello: m.d.hello(), Log: m.log,
+		Hello: m.core.hello(), Log: m.log,
 	})
 	if err != nil {
 		return err
@@ -116,13 +117,13 @@ func (m *member) build(first *overlay.Facts) error {
 	m.gossip.Store(g)
 	m.tasks.atStop(func() { _ = g.Close() }) // in case it never runs
 	m.tunnels, err = wgkeys.Open(wgkeys.Config{
-		Kernel: m.d.kernel, Store: m.d.store, Ports: m.d.cfg.WireGuardPorts(), Log: m.log,
+		Kernel: m.core.kernel, Store: m.core.store, Ports: m.core.cfg.WireGuardPorts(), Log: m.log,
 		Nodes: g.Nodes, Announce: func() error { return m.record.update(0) },
 	})
 	if err != nil {
 		return err
 	}
-	others, err := m.d.store.LoadNodes()
+	others, err := m.core.store.LoadNodes()
 	if err != nil {
 		return err
 	}
@@ -130,18 +131,18 @@ func (m *member) build(first *overlay.Facts) error {
 	if err := m.record.update(0); err != nil {
 		return err
 	}
-	if l := m.d.alone(); l != nil {
+	if l := m.membership.alone(); l != nil {
 		l.stop() // what it has is taken over from the disk
 	}
-	c, err := m.d.agentConfig(id, f.Nodes[id.Node].Name)
+	c, err := m.core.agentConfig(id, f.Nodes[id.Node].Name)
 	if err != nil {
 		return err
 	}
 	c.Underlay, c.Tunnels = m.at.Underlay, m.tunnels
-	c.Facts = localnet.Facts{Networks: m.d.own, Cluster: m.facts}
-	c.Control = localnet.Control{Networks: m.d.own, Cluster: controlOf{m}}
-	c.Peers = localnet.Peers{Peers: g, Own: m.d.own}
-	m.floating = newFloating(m)
+	c.Facts = localnet.Facts{Networks: m.core.own, Cluster: m.facts}
+	c.Control = localnet.Control{Networks: m.core.own, Cluster: controlOf{m}}
+	c.Peers = localnet.Peers{Peers: g, Own: m.core.own}
+	m.floating = m.newFloating()
 	m.agent, err = agent.New(c)
 	m.holder.Store(m.agent)
 	return err
@@ -225,8 +226,8 @@ func (m *member) follow(ctx context.Context) error {
 		if !m.role.follow(ctx) || !m.role.heedLock() {
 			again = time.After(roleEvery)
 		}
-		m.d.own.News.Send()
-		m.d.news()
+		m.core.own.News.Send()
+		m.membership.news()
 		select {
 		case <-ctx.Done():
 			return nil

@@ -15,13 +15,13 @@ import (
 )
 
 // watchHost keeps what this node says of itself true while the host's addresses change.
-func (d *membership) watchHost(ctx context.Context) error {
+func (ms *membership) watchHost(ctx context.Context) error {
 	for {
-		err := d.kernel.WatchHost(ctx, d.look)
+		err := ms.core.kernel.WatchHost(ctx, ms.look)
 		if ctx.Err() != nil {
 			return nil
 		}
-		d.log.Warn("changes of the host's addresses are not seen; trying again", "err", err)
+		ms.core.log.Warn("changes of the host's addresses are not seen; trying again", "err", err)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -31,27 +31,27 @@ func (d *membership) watchHost(ctx context.Context) error {
 }
 
 // look compares the host's addresses with what this node says of itself.
-func (d *membership) look() {
-	d.change.Lock() // what changes during a join is seen after it
-	defer d.change.Unlock()
-	m := d.current()
+func (ms *membership) look() {
+	ms.change.Lock() // what changes during a join is seen after it
+	defer ms.change.Unlock()
+	m := ms.current()
 	if m == nil {
 		return
 	}
-	at, err := d.follow(m.at)
+	at, err := ms.follow(m.at)
 	if err == nil && at != m.at {
-		err = d.move(m, at)
+		err = ms.move(m, at)
 	} else if err == nil {
 		err = m.record.update(0)
 	}
 	if err != nil {
-		d.log.Error("follow the host's addresses; trying again", "err", err)
+		ms.core.log.Error("follow the host's addresses; trying again", "err", err)
 	}
 }
 
 // follow is where this node answers, by the addresses that the host has now.
-func (d *membership) follow(at store.Addresses) (store.Addresses, error) {
-	host, err := d.candidates()
+func (ms *membership) follow(at store.Addresses) (store.Addresses, error) {
+	host, err := ms.core.candidates()
 	if err != nil {
 		return at, err
 	}
@@ -60,22 +60,22 @@ func (d *membership) follow(at store.Addresses) (store.Addresses, error) {
 
 // move goes on at other addresses. Everything that has the old ones in it is built anew, as at a
 // start of the daemon; the kernel's state stays.
-func (d *membership) move(m *member, at store.Addresses) error {
-	if err := d.store.SaveAddresses(at); err != nil {
+func (ms *membership) move(m *member, at store.Addresses) error {
+	if err := ms.core.store.SaveAddresses(at); err != nil {
 		return err
 	}
 	if at.Advertise == m.at.Advertise && at.Local() == m.at.Local() {
 		return nil // a link has another name
 	}
-	d.log.Info("the host's addresses have changed; this node moves", "advertise", at.Advertise,
+	ms.core.log.Info("the host's addresses have changed; this node moves", "advertise", at.Advertise,
 		"was", m.at.Advertise, "data-path", at.Local(), "data-path-was", m.at.Local())
 	m.stop()
-	err := d.enter(m.cred.Identity())
-	if err == nil && d.current() == nil {
-		err = d.goOnAlone()
+	err := ms.enter(m.cred.Identity())
+	if err == nil && ms.current() == nil {
+		err = ms.goOnAlone()
 	}
 	if err != nil {
-		d.fail("move to "+at.Advertise.String(), err)
+		ms.core.fail("move to "+at.Advertise.String(), err)
 	}
 	return nil
 }
@@ -89,8 +89,8 @@ func (m *member) register(ctx context.Context) error {
 	defer tick.Stop()
 	for {
 		here := rpc.Addresses{
-			Control: netip.AddrPortFrom(m.at.Advertise, m.d.cfg.ControlPort),
-			Gossip:  netip.AddrPortFrom(m.at.Advertise, m.d.cfg.GossipPort),
+			Control: netip.AddrPortFrom(m.at.Advertise, m.core.cfg.ControlPort),
+			Gossip:  netip.AddrPortFrom(m.at.Advertise, m.core.cfg.GossipPort),
 		}
 		row, ok := m.self()
 		moved := ok && (row.Control != here.Control || row.Gossip != here.Gossip)
@@ -119,8 +119,8 @@ func (m *member) where(id overlay.NodeID) (netip.AddrPort, bool) {
 }
 
 // candidates are the host's addresses that others might reach it by.
-func (p *parts) candidates() (all []advertise.Candidate, err error) {
-	found, err := p.kernel.GlobalAddrs()
+func (c *core) candidates() (all []advertise.Candidate, err error) {
+	found, err := c.kernel.GlobalAddrs()
 	for _, a := range found {
 		all = append(all, advertise.Candidate{Link: a.Link, Addr: a.Addr})
 	}

@@ -13,30 +13,50 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// node answers the local API.
-type node struct{ *Daemon }
+var _ local.Node = (*Daemon)(nil)
 
-var _ local.Node = node{}
+// Init creates a cluster with this node as its first manager.
+func (d *Daemon) Init(ctx context.Context, r overlay.InitRequest) (overlay.MemberReply, error) {
+	return d.membership.Init(ctx, r)
+}
+
+// Join adds this node to an existing cluster.
+func (d *Daemon) Join(ctx context.Context, r overlay.JoinRequest) (overlay.MemberReply, error) {
+	return d.membership.Join(ctx, r)
+}
+
+// Leave removes this node from its cluster.
+func (d *Daemon) Leave(ctx context.Context, force bool) error { return d.membership.Leave(ctx, force) }
+
+// Recover forces a new single-manager cluster after quorum loss.
+func (d *Daemon) Recover(ctx context.Context, r overlay.RecoverRequest) (overlay.Recovery, error) {
+	return d.membership.Recover(ctx, r)
+}
+
+// Restore recreates a cluster from a backup.
+func (d *Daemon) Restore(ctx context.Context, r overlay.RestoreRequest) (overlay.Recovery, error) {
+	return d.membership.Restore(ctx, r)
+}
 
 // Attach passes an attach on to the agent.
-func (n node) Attach(
+func (d *Daemon) Attach(
 	ctx context.Context, r overlay.AttachRequest,
 ) (reply overlay.AttachReply, err error) {
 	if r.Health.Kind == overlay.HealthCmd && !unixhttp.ByRoot(ctx) {
 		return reply, overlay.Errorf(overlay.Denied, "the health command of %s would run as root: only root may name one; attach it as root, or have it probed by tcp or http", r.Name)
 	}
-	if err := n.predefined(ctx, r.Network); err != nil {
+	if err := d.predefined(ctx, r.Network); err != nil {
 		return reply, err
 	}
-	if err := n.contained(ctx, &r); err != nil {
+	if err := d.contained(ctx, &r); err != nil {
 		return reply, err
 	}
-	a, err := n.agent()
+	a, err := d.membership.agent()
 	if err != nil {
 		return reply, err
 	}
 	reply, err = a.Attach(ctx, r)
-	if def, known := (dockerNode{n}).Network(reply.Endpoint.NetworkID); known {
+	if def, known := (dockerNode{d}).Network(reply.Endpoint.NetworkID); known {
 		reply.Settings = settingsOf(def, reply.Endpoint)
 	}
 	return reply, err
@@ -61,10 +81,10 @@ func settingsOf(n overlay.Network, e overlay.Endpoint) (s overlay.Settings) {
 }
 
 // Detach passes a detach on to the agent.
-func (n node) Detach(
+func (d *Daemon) Detach(
 	ctx context.Context, r overlay.DetachRequest,
 ) (reply overlay.DetachReply, err error) {
-	a, err := n.agent()
+	a, err := d.membership.agent()
 	if err != nil {
 		return reply, err
 	}
@@ -72,10 +92,10 @@ func (n node) Detach(
 }
 
 // Resolve answers from the names that this node knows.
-func (n node) Resolve(
+func (d *Daemon) Resolve(
 	ctx context.Context, r overlay.ResolveRequest,
 ) (reply overlay.ResolveReply, err error) {
-	a, err := n.agent()
+	a, err := d.membership.agent()
 	if err != nil {
 		return reply, err
 	}
@@ -83,8 +103,8 @@ func (n node) Resolve(
 }
 
 // RotateKeys replaces this node's WireGuard keys.
-func (n node) RotateKeys(ctx context.Context) error {
-	m, err := n.joined()
+func (d *Daemon) RotateKeys(ctx context.Context) error {
+	m, err := d.membership.joined()
 	if err != nil {
 		return err
 	}
@@ -92,4 +112,4 @@ func (n node) RotateKeys(ctx context.Context) error {
 }
 
 // Cluster answers for this node's own networks and for the cluster.
-func (n node) Cluster() calls.Cluster { return n.router() }
+func (d *Daemon) Cluster() calls.Cluster { return d.router() }

@@ -32,29 +32,29 @@ type nodeRecord struct {
 
 // describe is what this node has to say of itself: where it is and what it can do.
 func (r *nodeRecord) describe() (said overlay.NodeRecord, row overlay.Node, err error) {
-	m, d := r.m, r.m.d
+	m := r.m
 	row, ok := m.self()
 	if !ok {
 		return said, row, errRemoved
 	}
-	_, mtu, err := d.kernel.LinkMTU(m.at.Local())
+	_, mtu, err := m.core.kernel.LinkMTU(m.at.Local())
 	if err != nil {
 		m.log.Warn("the data-path address is on no interface of this host; overlays reach nobody until it is back", "addr", m.at.Local(), "err", err)
 		if mtu = r.said.MTU; mtu == 0 {
 			mtu = 1500
 		}
 	}
-	routes, err := d.kernel.Routes()
+	routes, err := m.core.kernel.Routes()
 	if err != nil {
 		return said, row, host.WithKind(err)
 	}
 	said = overlay.NodeRecord{
 		V: 1, Place: m.facts().Place, Node: row.ID, Name: row.Name, MTU: mtu,
 		Routes: routes[:min(len(routes), overlay.MaxRoutes)],
-		Hello:  d.hello(), WireGuard: m.tunnels.Says(),
-		FastPath: fmt.Sprintf("%.*s", fastPathLength, d.fastPath.Status().Host),
-		Control:  netip.AddrPortFrom(m.at.Advertise, d.cfg.ControlPort),
-		Gossip:   netip.AddrPortFrom(m.at.Advertise, d.cfg.GossipPort),
+		Hello:  m.core.hello(), WireGuard: m.tunnels.Says(),
+		FastPath: fmt.Sprintf("%.*s", fastPathLength, m.core.fastPath.Status().Host),
+		Control:  netip.AddrPortFrom(m.at.Advertise, m.core.cfg.ControlPort),
+		Gossip:   netip.AddrPortFrom(m.at.Advertise, m.core.cfg.GossipPort),
 	}
 	if m.at.DataPath.Is4() {
 		said.DataPath4 = m.at.DataPath
@@ -66,7 +66,7 @@ func (r *nodeRecord) describe() (said overlay.NodeRecord, row overlay.Node, err 
 
 // state says it under the next number, which is above another. The caller holds mu.
 func (r *nodeRecord) state(said overlay.NodeRecord, row overlay.Node, above uint64) error {
-	number, err := r.m.d.store.NextNumber(max(r.number, above))
+	number, err := r.m.core.store.NextNumber(max(r.number, above))
 	switch {
 	case number == 0:
 		return err

@@ -43,7 +43,7 @@ func TestOnlyRootNamesAHealthCommand(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		_, err = node{&Daemon{membership: &membership{}}}.Attach(unixhttp.WithCaller(t.Context(), c), r)
+		_, err = (&Daemon{membership: &membership{}}).Attach(unixhttp.WithCaller(t.Context(), c), r)
 		c.Close()
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("user %d: %v, want %q", uid, err, want)

@@ -31,7 +31,7 @@ func (d *Daemon) observe(api http.Handler) http.Handler {
 		return nil
 	})
 	d.tasks.start("goroutines on demand", d.dumpGoroutines)
-	if d.cfg.MetricsAddress != "" {
+	if d.core.cfg.MetricsAddress != "" {
 		d.tasks.start("metrics", func(ctx context.Context) error {
 			return d.showMetrics(ctx, counts.Handler())
 		})
@@ -64,13 +64,13 @@ func forRoot(h http.HandlerFunc) http.HandlerFunc {
 // counted is what metrics are read from.
 func (d *Daemon) counted() metrics.Node {
 	n := metrics.Node{
-		Version: d.version, Kernel: d.countingKernel(), Reconciler: d.loop, Resolver: d.resolver,
-		Connections: d.eachConnections, Own: d.own.Rows(),
+		Version: d.core.version, Kernel: d.core.countingKernel(), Reconciler: d.core.loop, Resolver: d.core.resolver,
+		Connections: d.eachConnections, Own: d.core.own.Rows(),
 	}
-	if a, err := d.agent(); err == nil {
+	if a, err := d.membership.agent(); err == nil {
 		n.Agent, n.Self = a, a.Self
 	}
-	m := d.current()
+	m := d.membership.current()
 	if m == nil {
 		return n
 	}
@@ -92,7 +92,7 @@ func (d *Daemon) dumpGoroutines(ctx context.Context) error {
 	asked := make(chan os.Signal, 1)
 	signal.Notify(asked, syscall.SIGUSR1)
 	defer signal.Stop(asked)
-	path := filepath.Join(filepath.Dir(d.cfg.Socket), goroutinesFile)
+	path := filepath.Join(filepath.Dir(d.core.cfg.Socket), goroutinesFile)
 	for {
 		select {
 		case <-ctx.Done():
@@ -102,16 +102,16 @@ func (d *Daemon) dumpGoroutines(ctx context.Context) error {
 		var all bytes.Buffer
 		_ = runtime.Lookup("goroutine").WriteTo(&all, 2) // to memory
 		if err := os.WriteFile(path, all.Bytes(), 0o600); err != nil {
-			d.log.Error("write what each goroutine does", "err", err)
+			d.core.log.Error("write what each goroutine does", "err", err)
 			continue
 		}
-		d.log.Info("what each goroutine does is written", "file", path)
+		d.core.log.Info("what each goroutine does is written", "file", path)
 	}
 }
 
 // showRounds shows the slowest rounds of the loop that keeps the kernel as wanted.
 func (d *Daemon) showRounds(w http.ResponseWriter, _ *http.Request) {
-	_, slowest := d.loop.Rounds()
+	_, slowest := d.core.loop.Rounds()
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "BEGAN\tTOOK\tREADING\tOPERATIONS\tERRORS")
 	for _, r := range slowest {

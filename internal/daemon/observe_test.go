@@ -34,9 +34,9 @@ func TestTheMetricsAddressHasMetricsAlone(t *testing.T) {
 	}
 	at := l.Addr().String()
 	l.Close()
-	d := &Daemon{membership: &membership{parts: &parts{
+	d := &Daemon{core: &core{
 		cfg: Config{MetricsAddress: at}, log: slog.New(slog.DiscardHandler),
-	}}}
+	}}
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() {

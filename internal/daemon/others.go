@@ -7,6 +7,8 @@ import (
 	"strings"
 	"sync"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
@@ -14,24 +16,10 @@ import (
 // askedAtOnce is how many nodes are read at the same time.
 const askedAtOnce = 64
 
-// onEach does something for each of some nodes, and returns when it is done for all.
-func onEach(nodes []overlay.NodeRow, do func(i int, n overlay.NodeRow)) {
-	turn := make(chan struct{}, askedAtOnce)
-	var all sync.WaitGroup
-	for i, n := range nodes {
-		turn <- struct{}{}
-		all.Go(func() {
-			defer func() { <-turn }()
-			do(i, n)
-		})
-	}
-	all.Wait()
-}
-
 // DoctorOf looks for what is wrong on the node that ref names, or on all. One that does not answer
 // has that as a problem.
-func (n node) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis, error) {
-	m, err := n.joined()
+func (d *Daemon) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis, error) {
+	m, err := d.membership.joined()
 	if err != nil {
 		return nil, err
 	}
@@ -48,17 +36,23 @@ func (n node) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis, er
 		nodes = []overlay.NodeRow{one}
 	}
 	out := make([]overlay.Diagnosis, len(nodes))
-	onEach(nodes, func(i int, row overlay.NodeRow) {
-		var err error
-		if row.Self {
-			out[i], err = n.Doctor(ctx)
-		} else {
-			out[i], err = m.others.Read(row.ID).Doctor(ctx)
-		}
-		if err != nil {
-			out[i] = silent(row, err)
-		}
-	})
+	var g errgroup.Group
+	g.SetLimit(askedAtOnce)
+	for i, row := range nodes {
+		g.Go(func() error {
+			var err error
+			if row.Self {
+				out[i], err = d.Doctor(ctx)
+			} else {
+				out[i], err = m.others.Read(row.ID).Doctor(ctx)
+			}
+			if err != nil {
+				out[i] = silent(row, err)
+			}
+			return nil
+		})
+	}
+	_ = g.Wait() // errors are reported as findings
 	return out, nil
 }
 
@@ -84,9 +78,9 @@ func silent(n overlay.NodeRow, err error) overlay.Diagnosis {
 
 // AllTraffic is what the workloads of this node receive and send and, on a manager, those of all
 // nodes that answer.
-func (n node) AllTraffic(ctx context.Context) ([]traffic.Reading, error) {
-	own, err := n.Traffic(ctx)
-	m := n.current()
+func (d *Daemon) AllTraffic(ctx context.Context) ([]traffic.Reading, error) {
+	own, err := d.Traffic(ctx)
+	m := d.membership.current()
 	if err != nil || m == nil {
 		return []traffic.Reading{own}, err
 	}
@@ -97,15 +91,21 @@ func (n node) AllTraffic(ctx context.Context) ([]traffic.Reading, error) {
 	defer cancel()
 	var mu sync.Mutex
 	all := []traffic.Reading{own}
-	onEach(m.nodeRows(), func(_ int, row overlay.NodeRow) {
+	var g errgroup.Group
+	g.SetLimit(askedAtOnce)
+	for _, row := range m.nodeRows() {
 		if row.Self || row.Status != "ready" {
-			return
+			continue
 		}
-		if t, err := m.others.Read(row.ID).Traffic(ctx); err == nil {
-			mu.Lock()
-			defer mu.Unlock()
-			all = append(all, t)
-		}
-	})
+		g.Go(func() error {
+			if t, err := m.others.Read(row.ID).Traffic(ctx); err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				all = append(all, t)
+			}
+			return nil
+		})
+	}
+	_ = g.Wait() // unreachable nodes are omitted
 	return all, nil
 }

@@ -17,55 +17,55 @@ import (
 
 // ownNetworks are the networks of this node's own, with what the daemon adds: others' drivers, the
 // links of the host, and notes.
-type ownNetworks struct{ *Daemon }
+type ownNetworks struct{ d *Daemon }
 
 // Networks are all, without notes.
-func (d ownNetworks) Networks(context.Context) ([]overlay.NetworkRow, error) {
-	return d.own.Rows(), nil
+func (o ownNetworks) Networks(context.Context) ([]overlay.NetworkRow, error) {
+	return o.d.core.own.Rows(), nil
 }
 
-func (d ownNetworks) Network(_ context.Context, ref string) (overlay.NetworkRow, error) {
-	row, err := d.own.Row(ref)
+func (o ownNetworks) Network(_ context.Context, ref string) (overlay.NetworkRow, error) {
+	row, err := o.d.core.own.Row(ref)
 	if err == nil {
-		d.remarkSubnets(&row)
+		o.d.remarkSubnets(&row)
 	}
 	return row, err
 }
 
-func (d ownNetworks) CreateNetwork(
+func (o ownNetworks) CreateNetwork(
 	ctx context.Context, s overlay.NetworkSpec,
 ) (row overlay.NetworkRow, err error) {
 	if err := s.ValidateNew(); err != nil {
 		return row, err
 	}
-	defer func() { d.tellOwn(row, "created", err) }()
+	defer func() { o.tellOwn(row, "created", err) }()
 	if s.HasPluginDriver() {
-		if _, err := d.drivers().Find(ctx, s.Driver, host.NetworkDriver); err != nil {
+		if _, err := o.d.core.drivers().Find(ctx, s.Driver, host.NetworkDriver); err != nil {
 			return row, err
 		}
 	}
-	d.change.Lock()
-	defer d.change.Unlock()
-	if m := d.current(); m != nil {
+	o.d.membership.change.Lock()
+	defer o.d.membership.change.Unlock()
+	if m := o.d.membership.current(); m != nil {
 		if id := m.names()[s.Name]; id != "" {
 			return row, overlay.Errorf(overlay.Exists, "the cluster has a network %q already (%s); choose another name for this node's own", s.Name, id.Short())
 		}
-	} else if err := d.openLone(); err != nil {
+	} else if err := o.d.membership.openLone(); err != nil {
 		return row, err
 	}
-	if s, err = d.fit(s); err != nil {
+	if s, err = o.d.fit(s); err != nil {
 		return row, err
 	}
-	if row, err = d.own.Create(s); err != nil {
+	if row, err = o.d.core.own.Create(s); err != nil {
 		return row, err
 	}
 	if !s.HasPluginDriver() {
-		d.remark(&row)
-		d.remarkSubnets(&row)
+		o.d.remark(&row)
+		o.d.remarkSubnets(&row)
 		return row, nil
 	}
-	if err = d.drivers().Create(ctx, d.ownNetwork(row.ID)); err != nil {
-		err = errors.Join(err, d.own.Remove(string(row.ID)))
+	if err = o.d.core.drivers().Create(ctx, o.d.ownNetwork(row.ID)); err != nil {
+		err = errors.Join(err, o.d.core.own.Remove(string(row.ID)))
 	}
 	return row, err
 }
@@ -75,7 +75,7 @@ func (d *Daemon) fit(s overlay.NetworkSpec) (overlay.NetworkSpec, error) {
 	if !s.IsOnHostSegment() || s.Parent() == "" {
 		return s, nil
 	}
-	links, err := d.kernel.Links()
+	links, err := d.core.kernel.Links()
 	if err != nil {
 		return s, host.WithKind(err)
 	}
@@ -84,72 +84,72 @@ func (d *Daemon) fit(s overlay.NetworkSpec) (overlay.NetworkSpec, error) {
 
 // ownSubnet is one for a network that this node, in no cluster, is about to make for itself.
 func (d *Daemon) ownSubnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
-	d.change.Lock()
-	defer d.change.Unlock()
-	if d.current() == nil {
-		if err := d.openLone(); err != nil {
+	d.membership.change.Lock()
+	defer d.membership.change.Unlock()
+	if d.membership.current() == nil {
+		if err := d.membership.openLone(); err != nil {
 			return netip.Prefix{}, err
 		}
 	}
-	return d.own.Subnet(v4, bits, beside)
+	return d.core.own.Subnet(v4, bits, beside)
 }
 
 // ownNetwork is the definition of a network of this node's own.
 func (d *Daemon) ownNetwork(id overlay.NetworkID) overlay.Network {
-	return localnet.Facts{Networks: d.own}.Facts().Networks.At(id)
+	return localnet.Facts{Networks: d.core.own}.Facts().Networks.At(id)
 }
 
 // UpdateNetwork changes a network. Subnets that it gets are fitted to its parent.
-func (d ownNetworks) UpdateNetwork(
+func (o ownNetworks) UpdateNetwork(
 	_ context.Context, ref string, u overlay.NetworkUpdate,
 ) (row overlay.NetworkRow, err error) {
-	if row, err = d.own.Row(ref); err != nil {
+	if row, err = o.d.core.own.Row(ref); err != nil {
 		return row, err
 	}
-	s := d.ownNetwork(row.ID).NetworkSpec
+	s := o.d.ownNetwork(row.ID).NetworkSpec
 	had := len(s.Subnets)
 	s.Subnets = slices.Concat(s.Subnets, u.Subnets)
 	if len(u.Subnets) > 0 || len(u.Parents) > 0 {
-		if s, err = d.fit(s.Moved(u.Parents)); err != nil {
+		if s, err = o.d.fit(s.Moved(u.Parents)); err != nil {
 			return row, err
 		}
 		u.Subnets = s.Subnets[had:]
 	}
-	row, err = d.own.Update(ref, u)
-	if d.tellOwn(row, "updated", err); err == nil {
-		d.remark(&row)
-		d.remarkSubnets(&row)
+	row, err = o.d.core.own.Update(ref, u)
+	if o.tellOwn(row, "updated", err); err == nil {
+		o.d.remark(&row)
+		o.d.remarkSubnets(&row)
 	}
 	return row, err
 }
 
 // RemoveNetwork removes a network. Its driver forgets it first, if that is another's.
-func (d ownNetworks) RemoveNetwork(ctx context.Context, ref string) error {
-	row, err := d.own.Row(ref)
+func (o ownNetworks) RemoveNetwork(ctx context.Context, ref string) error {
+	row, err := o.d.core.own.Row(ref)
 	if err != nil {
 		return err
 	}
-	n, empty := d.ownNetwork(row.ID), len(row.Endpoints) == 0
+	n, empty := o.d.ownNetwork(row.ID), len(row.Endpoints) == 0
 	if n.HasRemoteIPAM() && empty { // once the network is gone, nobody asks its IPAM driver again
-		_, err := d.lender(n.IPAM.Driver)
+		_, err := o.d.core.lender(n.IPAM.Driver)
 		if err != nil && overlay.KindOf(err) != overlay.NotFound {
 			return err
 		}
 	}
 	if n.HasPluginDriver() && empty {
-		if err := d.drivers().Remove(ctx, n); err != nil {
+		if err := o.d.core.drivers().Remove(ctx, n); err != nil {
 			return err
 		}
 	}
-	err = d.own.Remove(string(row.ID))
-	d.tellOwn(row, "removed", err)
+	err = o.d.core.own.Remove(string(row.ID))
+	o.tellOwn(row, "removed", err)
 	return err
 }
 
 // tellOwn tells what has happened to a network, unless it failed.
-func (d ownNetworks) tellOwn(row overlay.NetworkRow, action string, err error) {
+func (o ownNetworks) tellOwn(row overlay.NetworkRow, action string, err error) {
 	if err == nil {
-		d.log.Info("a network of this node's own was "+action, journal.Event(event.Event{
+		o.d.core.log.Info("a network of this node's own was "+action, journal.Event(event.Event{
 			Kind: event.Network, Action: action, ID: string(row.ID), Name: row.Name,
 			Attributes: map[string]string{"driver": row.Driver},
 		}))
@@ -167,21 +167,21 @@ func (m *member) names() map[string]overlay.NetworkID {
 
 // has says whether a name, an ID or the beginning of one means a network of this node's own. What
 // is a name in the cluster is no beginning of an ID.
-func (d ownNetworks) has(ref string) bool {
-	if d.own.Has(ref) {
+func (o ownNetworks) has(ref string) bool {
+	if o.d.core.own.Has(ref) {
 		return true
 	}
-	if _, err := d.own.Row(ref); err != nil {
+	if _, err := o.d.core.own.Row(ref); err != nil {
 		return false
 	}
-	m := d.current()
+	m := o.d.membership.current()
 	return m == nil || m.names()[ref] == ""
 }
 
 // predefined makes the networks host and none when somebody asks for them, as Docker has them.
 func (d *Daemon) predefined(ctx context.Context, name string) error {
 	s := overlay.NetworkSpec{Name: name, Driver: name}
-	if !s.HasNoLinks() || d.own.Has(name) {
+	if !s.HasNoLinks() || d.core.own.Has(name) {
 		return nil
 	}
 	_, err := ownNetworks{d}.CreateNetwork(ctx, s)
@@ -192,19 +192,19 @@ func (d *Daemon) predefined(ctx context.Context, name string) error {
 }
 
 // Endpoints are those in this node's own networks.
-func (d ownNetworks) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
-	if !d.own.Any() {
+func (o ownNetworks) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
+	if !o.d.core.own.Any() {
 		return []overlay.Endpoint{}, nil
 	}
-	eps, err := d.endpoints(ctx)
+	eps, err := o.d.endpoints(ctx)
 	return slices.DeleteFunc(eps, func(e overlay.Endpoint) bool {
-		return !d.own.Has(string(e.NetworkID))
+		return !o.d.core.own.Has(string(e.NetworkID))
 	}), err
 }
 
 // endpoints are this node's, in any network.
 func (d *Daemon) endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
-	a, err := d.agent()
+	a, err := d.membership.agent()
 	if err != nil {
 		return nil, err
 	}

@@ -32,7 +32,7 @@ import (
 )
 
 // parts are what a node has in a cluster and in none: they last through init, join and leave.
-type parts struct {
+type core struct {
 	cfg      Config
 	version  string
 	log      *slog.Logger
@@ -54,95 +54,95 @@ type parts struct {
 const programsDir = "/sys/fs/bpf/heddle"
 
 // openParts makes all but own. What is open until the daemon ends is among its tasks.
-func openParts(cfg Config, version string, log *slog.Logger, t *tasks) (*parts, error) {
-	p := &parts{
+func openCore(cfg Config, version string, log *slog.Logger, t *tasks) (*core, error) {
+	c := &core{
 		cfg: cfg, version: version, log: log,
 		servers: dns.NewServers(), plugins: docker.EnginePlaces(),
 		failed: make(chan error, 1),
 	}
-	t.failed = p.fail
+	t.failed = c.fail
 	left := resolver.OpenFDStore() // before others open much
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
 		return nil, overlay.Errorf(overlay.Internal, "make the data directory: %w", err)
 	}
-	if err := p.openStore(); err != nil {
+	if err := c.openStore(); err != nil {
 		return nil, err
 	}
-	t.atStop(func() { p.store.Close() })
-	p.kernel = kernel.New(kernel.Config{})
-	t.atStop(p.kernel.Close)
+	t.atStop(func() { c.store.Close() })
+	c.kernel = kernel.New(kernel.Config{})
+	t.atStop(c.kernel.Close)
 	var err error
-	if p.loop, err = reconcile.New(p.kernel, reconcile.Config{}, log); err != nil {
+	if c.loop, err = reconcile.New(c.kernel, reconcile.Config{}, log); err != nil {
 		return nil, err
 	}
-	t.start("repairs", p.tellRepairs)
-	p.fastPath = p.newFastPath()
-	p.sockets = socketlb.New(p.kernel, programsDir)
-	p.balance = lb.New(host.BalancerKernel{Kernel: p.kernel}, p.sockets, lb.Config{}, log)
-	p.resolver = resolver.New(resolver.Config{
-		Kernel: p.kernel, Servers: p.servers, Search: cfg.SearchDomains, Store: left, Log: log,
+	t.start("repairs", c.tellRepairs)
+	c.fastPath = c.newFastPath()
+	c.sockets = socketlb.New(c.kernel, programsDir)
+	c.balance = lb.New(host.BalancerKernel{Kernel: c.kernel}, c.sockets, lb.Config{}, log)
+	c.resolver = resolver.New(resolver.Config{
+		Kernel: c.kernel, Servers: c.servers, Search: cfg.SearchDomains, Store: left, Log: log,
 	})
-	t.atStop(p.resolver.Close)
-	return p, nil
+	t.atStop(c.resolver.Close)
+	return c, nil
 }
 
 // openStore opens what the node keeps, or the copy of it.
-func (p *parts) openStore() (err error) {
-	owner, _ := pki.LoadIdentity(p.identityFile()) // what is wrong with it is seen later
-	p.store, err = store.Open(filepath.Join(p.cfg.DataDir, "node.db"), owner.Node)
-	if err == nil && p.store.Replaced != nil {
-		p.log.Error("the node's store was damaged; the node goes on with its copy",
-			"err", p.store.Replaced)
+func (c *core) openStore() (err error) {
+	owner, _ := pki.LoadIdentity(c.identityFile()) // what is wrong with it is seen later
+	c.store, err = store.Open(filepath.Join(c.cfg.DataDir, "node.db"), owner.Node)
+	if err == nil && c.store.Replaced != nil {
+		c.log.Error("the node's store was damaged; the node goes on with its copy",
+			"err", c.store.Replaced)
 	}
 	return err
 }
 
-func (p *parts) identityFile() string { return filepath.Join(p.cfg.DataDir, "identity.json") }
-func (p *parts) raftDir() string      { return filepath.Join(p.cfg.DataDir, "raft") }
+func (c *core) identityFile() string { return filepath.Join(c.cfg.DataDir, "identity.json") }
+func (c *core) raftDir() string      { return filepath.Join(c.cfg.DataDir, "raft") }
 
 // identity is this node's ID and key, drawn the first time.
-func (p *parts) identity() (pki.Identity, error) {
-	id, err := p.loadIdentity()
+func (c *core) identity() (pki.Identity, error) {
+	id, err := c.loadIdentity()
 	if !errors.Is(err, fs.ErrNotExist) {
 		return id, err
 	}
 	if id, err = pki.NewIdentity(); err != nil {
 		return id, err
 	}
-	return id, p.saveIdentity(id)
+	return id, c.saveIdentity(id)
 }
 
 // saveIdentity keeps who this node is in a file, and for when that is damaged in the node's store.
-func (p *parts) saveIdentity(id pki.Identity) error {
-	lock, _ := p.disk.get()
+func (c *core) saveIdentity(id pki.Identity) error {
+	lock, _ := c.disk.get()
 	id = id.Under(lock)
-	if err := id.Save(p.identityFile()); err != nil {
+	if err := id.Save(c.identityFile()); err != nil {
 		return err
 	}
-	p.copyIdentity(id)
+	c.copyIdentity(id)
 	return nil
 }
 
-func (p *parts) copyIdentity(id pki.Identity) {
-	lock, _ := p.disk.get()
+func (c *core) copyIdentity(id pki.Identity) {
+	lock, _ := c.disk.get()
 	b, err := json.Marshal(id.Under(lock))
 	if err == nil {
-		err = p.store.SaveIdentity(b)
+		err = c.store.SaveIdentity(b)
 	}
 	if err != nil {
-		p.log.Warn("keep a copy of this node's identity", "err", err)
+		c.log.Warn("keep a copy of this node's identity", "err", err)
 	}
 }
 
 // loadIdentity is who this node is, by its file or, where that is damaged, missing or another's, by
 // the node's store. It is fs.ErrNotExist for a node that is nobody yet.
-func (p *parts) loadIdentity() (pki.Identity, error) {
-	path := p.identityFile()
+func (c *core) loadIdentity() (pki.Identity, error) {
+	path := c.identityFile()
 	id, err := pki.LoadIdentity(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, disk.ErrDamaged) {
 		return id, err
 	}
-	b, e := p.store.LoadIdentity()
+	b, e := c.store.LoadIdentity()
 	kept, known := pki.Identity{}, false
 	if e == nil && b != nil {
 		kept, e = pki.ParseIdentity(b)
@@ -150,7 +150,7 @@ func (p *parts) loadIdentity() (pki.Identity, error) {
 	}
 	if err == nil && (!known || (id.Node == kept.Node && !kept.Issued().After(id.Issued()))) {
 		if !known || !kept.Equal(id) {
-			p.copyIdentity(id)
+			c.copyIdentity(id)
 		}
 		return id, nil
 	}
@@ -160,7 +160,7 @@ func (p *parts) loadIdentity() (pki.Identity, error) {
 	}
 	if errors.Is(err, disk.ErrDamaged) {
 		aside, e := disk.PutAside(path, time.Now())
-		p.log.Error("the node's identity is put aside", "err", err, "aside", aside, "known", known)
+		c.log.Error("the node's identity is put aside", "err", err, "aside", aside, "known", known)
 		if e != nil && !disk.ReadOnly(e) {
 			return id, errors.Join(err, e)
 		}
@@ -169,39 +169,39 @@ func (p *parts) loadIdentity() (pki.Identity, error) {
 		return id, fs.ErrNotExist
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		p.log.Error("the identity file is missing; restoring it from node.db", "file", path)
+		c.log.Error("the identity file is missing; restoring it from node.db", "file", path)
 		_ = disk.NoteMissing(path, time.Now()) // if the disk takes no writes, the next error says so
 	}
 	if err := kept.Save(path); err != nil {
-		p.log.Error("write the node's identity anew; it goes on with that of its store", "err", err)
+		c.log.Error("write the node's identity anew; it goes on with that of its store", "err", err)
 	}
 	return kept, nil
 }
 
 // hello is what this build tells others of itself.
-func (p *parts) hello() overlay.Hello {
-	return overlay.Hello{Version: p.version, Reads: overlay.Reads()}
+func (c *core) hello() overlay.Hello {
+	return overlay.Hello{Version: c.version, Reads: overlay.Reads()}
 }
 
 // fail ends the daemon because of a part that it can't do without.
-func (p *parts) fail(what string, err error) {
+func (c *core) fail(what string, err error) {
 	select {
-	case p.failed <- fmt.Errorf("%s: %w", what, err):
+	case c.failed <- fmt.Errorf("%s: %w", what, err):
 	default:
 	}
 }
 
-func (p *parts) datapath() host.Datapath {
+func (c *core) datapath() host.Datapath {
 	return host.Datapath{
-		Kernel: p.kernel, Reconciler: p.loop, FastPath: p.fastPath, Balancer: p.balance,
+		Kernel: c.kernel, Reconciler: c.loop, FastPath: c.fastPath, Balancer: c.balance,
 	}
 }
 
-func (p *parts) drivers() host.Drivers { return host.Drivers{Places: p.plugins, Kernel: p.kernel} }
+func (c *core) drivers() host.Drivers { return host.Drivers{Places: c.plugins, Kernel: c.kernel} }
 
 // lender finds another's IPAM driver.
-func (p *parts) lender(name string) (localnet.IPAM, error) {
-	d, err := p.plugins.Find(context.Background(), name, "IpamDriver")
+func (c *core) lender(name string) (localnet.IPAM, error) {
+	d, err := c.plugins.Find(context.Background(), name, "IpamDriver")
 	if overlay.KindOf(err) == overlay.NotFound {
 		return nil, overlay.Errorf(overlay.NotFound, "the IPAM driver %s is not there: no Docker plugin of that name is in /run/docker/plugins; start it", name)
 	}
@@ -209,12 +209,12 @@ func (p *parts) lender(name string) (localnet.IPAM, error) {
 }
 
 // agentConfig is what any agent of this node works with. What is left is the cluster's.
-func (p *parts) agentConfig(id pki.Identity, name string) (agent.Config, error) {
+func (c *core) agentConfig(id pki.Identity, name string) (agent.Config, error) {
 	return agent.Config{
-		Self: id.Node, Name: name, Key: id.Key, Boot: host.BootID(), Datapath: p.datapath(),
-		Processes: host.Processes{}, Workloads: host.Workloads{Kernel: p.kernel},
-		Drivers: p.drivers(), Resolver: p.resolver, Store: p.store, Random: random, Log: p.log,
-	}, p.own.Be(localnet.Self{ID: id.Node, Name: name, Key: id.Key})
+		Self: id.Node, Name: name, Key: id.Key, Boot: host.BootID(), Datapath: c.datapath(),
+		Processes: host.Processes{}, Workloads: host.Workloads{Kernel: c.kernel},
+		Drivers: c.drivers(), Resolver: c.resolver, Store: c.store, Random: random, Log: c.log,
+	}, c.own.Be(localnet.Self{ID: id.Node, Name: name, Key: id.Key})
 }
 
 func random(b []byte) { _, _ = rand.Read(b) }

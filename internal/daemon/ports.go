@@ -16,23 +16,23 @@ import (
 
 // free makes sure that nobody holds this node's ports, before anything is changed. VXLAN devices
 // of others may have the data path's: they share it.
-func (d *membership) free(at store.Addresses, dataPath uint16) error {
+func (ms *membership) free(at store.Addresses, dataPath uint16) error {
 	inFile := func(option string) string { return "set " + option + " in " + config.DefaultFile }
 	for _, p := range []struct {
 		datapath.Port
 		where   netip.Addr
 		instead string
 	}{
-		{datapath.Port{Proto: "tcp", Port: d.cfg.ControlPort}, at.Listen, inFile("control-port")},
-		{datapath.Port{Proto: "tcp", Port: d.cfg.GossipPort}, at.Listen, inFile("gossip-port")},
-		{datapath.Port{Proto: "udp", Port: d.cfg.GossipPort}, at.Listen, inFile("gossip-port")},
+		{datapath.Port{Proto: "tcp", Port: ms.core.cfg.ControlPort}, at.Listen, inFile("control-port")},
+		{datapath.Port{Proto: "tcp", Port: ms.core.cfg.GossipPort}, at.Listen, inFile("gossip-port")},
+		{datapath.Port{Proto: "udp", Port: ms.core.cfg.GossipPort}, at.Listen, inFile("gossip-port")},
 		{
-			datapath.Port{Proto: "udp", Port: d.cfg.WireGuardPorts()[0]},
+			datapath.Port{Proto: "udp", Port: ms.core.cfg.WireGuardPorts()[0]},
 			at.Local(),
 			inFile("wireguard-port"),
 		},
 		{
-			datapath.Port{Proto: "udp", Port: d.cfg.WireGuardPorts()[1]},
+			datapath.Port{Proto: "udp", Port: ms.core.cfg.WireGuardPorts()[1]},
 			at.Local(),
 			inFile("wireguard-port"),
 		},
@@ -45,7 +45,7 @@ func (d *membership) free(at store.Addresses, dataPath uint16) error {
 		err := try(p.Proto, netip.AddrPortFrom(p.where, p.Port.Port).String())
 		by := ""
 		if err != nil {
-			by = d.kernel.Program(p.Port)
+			by = ms.core.kernel.Program(p.Port)
 		}
 		if err == nil || by == "" && p.Port == (datapath.Port{Proto: "udp", Port: dataPath}) {
 			continue

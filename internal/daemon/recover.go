@@ -23,15 +23,15 @@ const quorumTime = 2 * time.Second
 
 // Recover has the manager on this node go on alone, with all that it and the nodes in reach know,
 // after the others were lost for good. The kernel's state stays.
-func (d *membership) Recover(
+func (ms *membership) Recover(
 	ctx context.Context, r overlay.RecoverRequest,
 ) (reply overlay.Recovery, err error) {
-	end, err := d.beginChange()
+	end, err := ms.beginChange()
 	if err != nil {
 		return reply, err
 	}
 	defer end()
-	m, err := d.joined()
+	m, err := ms.joined()
 	if err != nil {
 		return reply, err
 	}
@@ -66,7 +66,7 @@ func (d *membership) Recover(
 	if r.Try {
 		return manager.TryAlone(alone)
 	}
-	return d.goOn(ctx, m, alone)
+	return ms.goOn(ctx, m, alone)
 }
 
 // quorate refuses to recover a cluster whose managers answer, or is why they can't be asked.
@@ -116,13 +116,13 @@ func (m *member) outvoted(a cluster.Alone) error {
 }
 
 // goOn has the manager on this node go on alone.
-func (d *membership) goOn(
+func (ms *membership) goOn(
 	ctx context.Context, m *member, a cluster.Alone,
 ) (overlay.Recovery, error) {
 	return m.beginAgain(ctx, m.cred.Identity(),
 		func(r *role) (manager *cluster.Manager, did overlay.Recovery, err error) {
 			if manager, err = r.open(); err == nil {
-				at := netip.AddrPortFrom(m.at.Advertise, d.cfg.ControlPort)
+				at := netip.AddrPortFrom(m.at.Advertise, ms.core.cfg.ControlPort)
 				did, err = manager.Recover(a, at)
 			}
 			return manager, did, err
@@ -135,18 +135,18 @@ func (m *member) beginAgain(
 	ctx context.Context, id pki.Identity,
 	begin func(*role) (*cluster.Manager, overlay.Recovery, error),
 ) (r overlay.Recovery, err error) {
-	d := m.d
+	ms := m.membership
 	m.stop()
 	if err := failpoint.At("recover/stopped"); err != nil {
-		d.fail("recover", err)
+		ms.core.fail("recover", err)
 		return r, err
 	}
-	next, err := openMember(d, id, m.at, nil)
+	next, err := ms.openMember(id, m.at, nil)
 	if err == nil {
 		err = next.build(nil)
 	}
 	if err != nil {
-		d.fail("recover", err)
+		ms.core.fail("recover", err)
 		return r, err
 	}
 	manager, r, err := begin(next.role)
@@ -158,11 +158,11 @@ func (m *member) beginAgain(
 		manager = nil
 	}
 	next.answer(manager) // as it was, where that has failed
-	d.become(next)
+	ms.become(next)
 	if err != nil {
 		return r, err
 	}
-	d.log.Warn("this manager goes on alone", "epoch", r.Epoch, "removed", r.Removed,
+	ms.core.log.Warn("this manager goes on alone", "epoch", r.Epoch, "removed", r.Removed,
 		"demoted", r.Demoted, "learned", r.Learned, "lost", r.Lost,
 		"updated", r.Updated, "reverted", r.Reverted)
 	if err := failpoint.At("recover/answer"); err != nil {

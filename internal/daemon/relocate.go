@@ -17,15 +17,15 @@ import (
 
 // relocate changes where this node answers, by a user's word, and has it find others at new
 // addresses.
-func (d *membership) relocate(
+func (ms *membership) relocate(
 	ctx context.Context, ref string, u overlay.NodeUpdate,
 ) (row overlay.NodeRow, err error) {
-	end, err := d.beginChange()
+	end, err := ms.beginChange()
 	if err != nil {
 		return row, err
 	}
 	defer end()
-	m, err := d.joined()
+	m, err := ms.joined()
 	if err != nil {
 		return row, err
 	}
@@ -41,19 +41,19 @@ func (d *membership) relocate(
 	if u.AdvertiseAddr != "" {
 		at, err := m.readdressed(u.AdvertiseAddr)
 		if err == nil {
-			err = d.move(m, at)
+			err = ms.move(m, at)
 		}
 		if err != nil {
 			return row, err
 		}
-		if m, err = d.joined(); err != nil {
+		if m, err = ms.joined(); err != nil {
 			return row, err
 		}
 	}
 	return overlay.NodeRow{
 		ID: node.ID, Name: node.Name, Role: node.Role, Availability: node.Availability,
 		Number: node.Number, Labels: node.Labels, Self: true,
-		Addr: netip.AddrPortFrom(m.at.Advertise, d.cfg.ControlPort).String(),
+		Addr: netip.AddrPortFrom(m.at.Advertise, ms.core.cfg.ControlPort).String(),
 	}, m.meet(ctx, u.Nodes)
 }
 
@@ -71,7 +71,7 @@ func (m *member) readdressed(advertised string) (store.Addresses, error) {
 	if m.at.DataPath != m.at.Advertise {
 		r.DataPath = m.at.DataPath.String()
 	}
-	return m.d.addresses(r)
+	return m.membership.addresses(r)
 }
 
 // meet makes contact with nodes at addresses that the cluster does not know. One is enough.
@@ -80,7 +80,7 @@ func (m *member) meet(ctx context.Context, at []netip.Addr) error {
 	var all sync.WaitGroup
 	for i, a := range at {
 		all.Go(func() {
-			errs[i] = m.gossip.Load().Meet(ctx, netip.AddrPortFrom(a, m.d.cfg.GossipPort))
+			errs[i] = m.gossip.Load().Meet(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
 		})
 	}
 	all.Wait()

@@ -23,7 +23,7 @@ func (d *Daemon) remark(row *overlay.NetworkRow) {
 	for _, c := range row.IPAM.Config {
 		s.Subnets = append(s.Subnets, overlay.Subnet{Prefix: c.Subnet})
 	}
-	found, _ := d.kernel.Links() // without them the notes say what is missing
+	found, _ := d.core.kernel.Links() // without them the notes say what is missing
 	links := overlay.HostLinks(found)
 	for _, way := range s.Ways(links) {
 		row.Notes = append(row.Notes,
@@ -40,8 +40,8 @@ func (d *Daemon) remark(row *overlay.NetworkRow) {
 // remarkSubnets notes at the row of a network of this node's own what its subnets mean: which
 // routes of the host its workloads do not see, and in which networks they can't be beside it.
 func (d *Daemon) remarkSubnets(row *overlay.NetworkRow) {
-	facts := []*overlay.Facts{localnet.Facts{Networks: d.own}.Facts()}
-	if m := d.current(); m != nil {
+	facts := []*overlay.Facts{localnet.Facts{Networks: d.core.own}.Facts()}
+	if m := d.membership.current(); m != nil {
 		facts = append(facts, m.facts())
 	}
 	var others []overlay.Network
@@ -57,7 +57,7 @@ func (d *Daemon) remarkSubnets(row *overlay.NetworkRow) {
 	if row.Driver != overlay.DriverBridge || row.Internal {
 		return
 	}
-	routes, _ := d.kernel.Routes() // without them there is nothing to say
+	routes, _ := d.core.kernel.Routes() // without them there is nothing to say
 	for _, c := range row.IPAM.Config {
 		for _, r := range routes {
 			if r.Overlaps(c.Subnet) {

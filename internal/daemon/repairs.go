@@ -15,19 +15,19 @@ import (
 
 // tellRepairs tells what others have changed of heddle's in the kernel, and who it was where the
 // kernel says so, until ctx ends. What comes within a second is told together.
-func (p *parts) tellRepairs(ctx context.Context) error {
+func (c *core) tellRepairs(ctx context.Context) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for before := p.loop.Status().Drift; ; {
+	for before := c.loop.Status().Drift; ; {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
 		}
-		now := p.loop.Status().Drift
+		now := c.loop.Status().Drift
 		if !maps.Equal(before, now) {
-			p.log.Info("others had changed what heddle has in the kernel; it is repaired",
-				journal.Event(repaired(before, now, p.kernel.TakeChangers())))
+			c.log.Info("others had changed what heddle has in the kernel; it is repaired",
+				journal.Event(repaired(before, now, c.kernel.TakeChangers())))
 		}
 		before = now
 	}

@@ -31,10 +31,10 @@ func (h holderOf) Meet(m rpc.Manager) { h.m.client.Meet(m) }
 
 // Restore makes this node the only manager of a cluster that a backup has, with what the nodes in
 // reach know beside it. It is in no cluster, or in that one, as a manager that has lost its log.
-func (d *membership) Restore(
+func (ms *membership) Restore(
 	ctx context.Context, r overlay.RestoreRequest,
 ) (reply overlay.Recovery, err error) {
-	end, err := d.beginChange()
+	end, err := ms.beginChange()
 	if err != nil {
 		return reply, err
 	}
@@ -43,39 +43,32 @@ func (d *membership) Restore(
 	if err != nil {
 		return reply, err
 	}
-	if m := d.current(); m != nil && m.lacksLog() && m.place().Cluster == saved.Cluster {
+	if m := ms.current(); m != nil && m.lacksLog() && m.place().Cluster == saved.Cluster {
 		return m.restore(ctx, saved, r)
 	}
-	if err := d.outside(); err != nil {
+	if err := ms.outside(); err != nil {
 		return reply, err
 	}
-	defer func() { err = errors.Join(err, d.stayAlone()) }()
-	at, err := d.addresses(advertise.Request{
+	defer func() { err = errors.Join(err, ms.stayAlone()) }()
+	at, err := ms.addresses(advertise.Request{
 		Command: "restore FILE", Advertise: r.AdvertiseAddr, Listen: r.ListenAddr,
 		DataPath: r.DataPathAddr, Six: &saved.Params.DataPath6,
 	})
 	if err != nil {
 		return reply, err
 	}
-	if err := d.free(at, saved.Params.DataPathPort); err != nil {
-		return reply, err
-	}
-	name, err := nodeName()
+	id, self, err := ms.prepareNode(at, saved.Params.DataPathPort)
 	if err != nil {
 		return reply, err
 	}
-	id, err := d.identity()
-	if err != nil {
-		return reply, err
-	}
-	b := beginning{Saved: saved, self: d.newNode(id, name, at)}
+	b := beginning{Saved: saved, self: self}
 	if b.alone.Held, err = askSaved(ctx, saved, id, b.self.Control, r.Force); err != nil {
 		return reply, err
 	}
 	if reply, id, err = b.plan(id); err != nil || r.Try {
 		return reply, err
 	}
-	err = d.begin(ctx, id, at, func(m *cluster.Manager) error {
+	err = ms.begin(ctx, id, at, func(m *cluster.Manager) error {
 		if reply, err = m.Restore(saved, b.self, b.alone); err != nil {
 			return err
 		}
@@ -92,11 +85,11 @@ func (d *membership) Restore(
 	return reply, failpoint.At("restore/answer")
 }
 
-func (p *parts) newNode(id pki.Identity, name string, at store.Addresses) cluster.NewNode {
+func (c *core) newNode(id pki.Identity, name string, at store.Addresses) cluster.NewNode {
 	return cluster.NewNode{
 		ID: id.Node, Key: id.Public(), Name: name,
-		Control: netip.AddrPortFrom(at.Advertise, p.cfg.ControlPort),
-		Gossip:  netip.AddrPortFrom(at.Advertise, p.cfg.GossipPort),
+		Control: netip.AddrPortFrom(at.Advertise, c.cfg.ControlPort),
+		Gossip:  netip.AddrPortFrom(at.Advertise, c.cfg.GossipPort),
 	}
 }
 
@@ -130,7 +123,7 @@ func (m *member) restore(
 	ctx context.Context, saved *cluster.Saved, r overlay.RestoreRequest,
 ) (reply overlay.Recovery, err error) {
 	id := m.cred.Identity()
-	b := beginning{Saved: saved, self: m.d.newNode(id, m.facts().Nodes[id.Node].Name, m.at)}
+	b := beginning{Saved: saved, self: m.core.newNode(id, m.facts().Nodes[id.Node].Name, m.at)}
 	httpjson.Waiting(ctx, "the other nodes")
 	if b.alone.Held, err = m.askAll(ctx, saved.Revision); err != nil {
 		return reply, err
@@ -143,7 +136,7 @@ func (m *member) restore(
 	}
 	reply, err = m.beginAgain(ctx, id,
 		func(r *role) (manager *cluster.Manager, did overlay.Recovery, err error) {
-			if _, err = disk.PutAside(m.d.raftDir(), time.Now()); err == nil {
+			if _, err = disk.PutAside(m.core.raftDir(), time.Now()); err == nil {
 				manager, err = cluster.Open(r.config())
 			}
 			if err == nil {
@@ -154,7 +147,7 @@ func (m *member) restore(
 	if err != nil {
 		return reply, err
 	}
-	return reply, m.d.saveIdentity(id)
+	return reply, m.core.saveIdentity(id)
 }
 
 // giveUpTime is how long nodes may take to see that no manager is in reach. Until then they tell

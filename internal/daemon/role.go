@@ -33,11 +33,11 @@ type role struct {
 // config is what this node's manager works with.
 func (r *role) config() cluster.Config {
 	m := r.m
-	lock, _ := m.d.disk.get()
+	lock, _ := m.core.disk.get()
 	return cluster.Config{
 		Lock: lock.Lock,
-		Self: m.cred.Identity().Node, Dir: m.d.raftDir(), Credentials: m.cred, Port: m.port,
-		Client: m.client, Observer: observer{m}, Holder: holderOf{m.d.shown, m}, Hello: m.d.hello(),
+		Self: m.cred.Identity().Node, Dir: m.core.raftDir(), Credentials: m.cred, Port: m.port,
+		Client: m.client, Observer: observer{m}, Holder: holderOf{m.membership.shown, m}, Hello: m.core.hello(),
 		Now: time.Now, Log: m.log,
 	}
 }
@@ -105,11 +105,11 @@ func (r *role) follow(ctx context.Context) bool {
 				"err", err)
 			return false
 		}
-		r.m.d.copyIdentity(r.m.cred.Identity())
+		r.m.core.copyIdentity(r.m.cred.Identity())
 	}
 	if row.Role == overlay.Worker {
 		r.m.watcher.SetLocal(nil)
-		if err := raftnode.Anew(r.m.d.raftDir()); err != nil {
+		if err := raftnode.Anew(r.m.core.raftDir()); err != nil {
 			r.m.log.Error("remove the log of a manager that stood still", "err", err)
 		}
 	}

@@ -18,19 +18,20 @@ import (
 type router struct {
 	calls.Client // of the managers
 	own          ownNetworks
+	d            *Daemon
 }
 
 var _ calls.Cluster = router{}
 
 func (d *Daemon) router() router {
-	return router{calls.Client{Send: d.askManagers, Ready: d.awaitLevel}, ownNetworks{d}}
+	return router{calls.Client{Send: d.askManagers, Ready: d.awaitLevel}, ownNetworks{d}, d}
 }
 
 // askManagers sends a request to the managers, who refuse what they don't know.
 func (d *Daemon) askManagers(
 	ctx context.Context, method, target string, body []byte,
 ) (*http.Response, error) {
-	m, err := d.joined()
+	m, err := d.membership.joined()
 	if err == nil {
 		err = calls.Unknown(ctx)
 	}
@@ -48,7 +49,7 @@ func (d *Daemon) askManagers(
 
 // awaitLevel refuses a change that a manager may not know, and would call unknown.
 func (d *Daemon) awaitLevel(level int, what string) error {
-	m, err := d.joined()
+	m, err := d.membership.joined()
 	if err != nil || m.facts().Level >= level {
 		return err
 	}
@@ -67,13 +68,13 @@ func (m *member) behind(level int) []string {
 
 // inNoCluster says whether this node is in none, and was not removed from one.
 func (d *Daemon) inNoCluster() bool {
-	_, why := d.shutOut()
-	return d.current() == nil && why == nil
+	_, why := d.membership.shutOut()
+	return d.membership.current() == nil && why == nil
 }
 
 // of is who answers for a network. In no cluster that is this node, for all that are asked for.
 func (r router) of(ref string) calls.Networks {
-	if r.own.inNoCluster() || r.own.has(ref) {
+	if r.d.inNoCluster() || r.own.has(ref) {
 		return r.own
 	}
 	return r.Client
@@ -83,14 +84,14 @@ func (r router) of(ref string) calls.Networks {
 func (r router) Networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 	all, err := r.networks(ctx)
 	for i := range all {
-		r.own.complete(&all[i])
+		r.d.complete(&all[i])
 	}
 	return all, err
 }
 
 func (r router) networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 	view := calls.ViewOf(ctx)
-	if view.Own || r.own.inNoCluster() {
+	if view.Own || r.d.inNoCluster() {
 		return r.own.Networks(ctx)
 	}
 	all, err := r.ofCluster(ctx)
@@ -108,7 +109,7 @@ func (r router) networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 // ofCluster are the cluster's networks. A node that leads the managers does not ask itself over a
 // connection, which takes twice as long where there are thousands.
 func (r router) ofCluster(ctx context.Context) ([]overlay.NetworkRow, error) {
-	if m := r.own.current(); m != nil && m.role.leads() && calls.Unknown(ctx) == nil {
+	if m := r.d.membership.current(); m != nil && m.role.leads() && calls.Unknown(ctx) == nil {
 		if own := m.role.running(); own != nil && own.Verify(ctx) == nil {
 			return own.Networks(ctx)
 		}
@@ -119,7 +120,7 @@ func (r router) ofCluster(ctx context.Context) ([]overlay.NetworkRow, error) {
 func (r router) Network(ctx context.Context, ref string) (overlay.NetworkRow, error) {
 	row, err := r.of(ref).Network(ctx, ref)
 	if err == nil {
-		r.own.complete(&row)
+		r.d.complete(&row)
 	}
 	return row, err
 }
@@ -128,22 +129,22 @@ func (r router) CreateNetwork(
 	ctx context.Context, s overlay.NetworkSpec,
 ) (row overlay.NetworkRow, err error) {
 	defer func() {
-		r.own.wakeEngines()
+		r.d.wakeEngines()
 		if err == nil {
-			r.own.awaitEngines(ctx, row)
+			r.d.awaitEngines(ctx, row)
 		}
 	}()
 	const join = "make one with `heddle init`, join one with `heddle join HOST --token T`"
 	switch {
 	case s.Scope() == overlay.ScopeNode:
 		return r.own.CreateNetwork(ctx, s)
-	case r.own.own.Has(s.Name):
+	case r.d.core.own.Has(s.Name):
 		return row, overlay.Errorf(overlay.Exists,
 			"this node has a network %q of its own; choose another name for the cluster's, or remove that with `heddle network rm %s`", s.Name, s.Name)
-	case r.own.inNoCluster() && s.Shared:
+	case r.d.inNoCluster() && s.Shared:
 		return row, overlay.Errorf(overlay.NotMember,
 			"--scope cluster needs a cluster, and this node is in none; %s, or leave it out", join)
-	case r.own.inNoCluster():
+	case r.d.inNoCluster():
 		return row, overlay.Errorf(overlay.NotMember,
 			"driver %s needs a cluster, and this node is in none; %s, or use -d bridge",
 			s.Driver, join)
@@ -154,12 +155,12 @@ func (r router) CreateNetwork(
 func (r router) UpdateNetwork(
 	ctx context.Context, ref string, u overlay.NetworkUpdate,
 ) (overlay.NetworkRow, error) {
-	defer r.own.wakeEngines()
+	defer r.d.wakeEngines()
 	return r.of(ref).UpdateNetwork(ctx, ref, u)
 }
 
 func (r router) RemoveNetwork(ctx context.Context, ref string) error {
-	defer r.own.wakeEngines()
+	defer r.d.wakeEngines()
 	return r.of(ref).RemoveNetwork(ctx, ref)
 }
 
@@ -169,15 +170,15 @@ func (r router) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	view := calls.ViewOf(ctx)
 	switch {
 	case view.Local:
-		return r.own.endpoints(ctx)
-	case view.Own || r.own.inNoCluster():
+		return r.d.endpoints(ctx)
+	case view.Own || r.d.inNoCluster():
 		return r.own.Endpoints(ctx)
 	}
 	all, err := r.Client.Endpoints(ctx)
 	if err != nil || view.Stale {
 		return all, err
 	}
-	here, err := r.own.endpoints(ctx)
+	here, err := r.d.endpoints(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -186,7 +187,7 @@ func (r router) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 		switch {
 		case at >= 0:
 			all[at] = e
-		case r.own.own.Has(string(e.NetworkID)):
+		case r.d.core.own.Has(string(e.NetworkID)):
 			all = append(all, e)
 		}
 	}
@@ -196,7 +197,7 @@ func (r router) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 
 // Nodes returns the managers' list of nodes, with this node marked.
 func (r router) Nodes(ctx context.Context) ([]overlay.NodeRow, error) {
-	m, err := r.own.joined()
+	m, err := r.d.membership.joined()
 	if err != nil {
 		return nil, err
 	}
@@ -212,7 +213,7 @@ func (r router) UpdateNode(
 	ctx context.Context, ref string, u overlay.NodeUpdate,
 ) (row overlay.NodeRow, err error) {
 	if u.MovesNode() {
-		row, err = r.own.relocate(ctx, ref, u)
+		row, err = r.d.membership.relocate(ctx, ref, u)
 		u.AdvertiseAddr, u.Nodes = "", nil
 		if err != nil || !u.ChangesRow() {
 			return row, err
@@ -224,7 +225,7 @@ func (r router) UpdateNode(
 func (r router) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
 	all, err := r.Client.Services(ctx)
 	if err == nil {
-		r.own.countConnections(all)
+		r.d.countConnections(all)
 	}
 	return all, err
 }
@@ -233,7 +234,7 @@ func (r router) Service(ctx context.Context, ref string) (overlay.ServiceRow, er
 	row, err := r.Client.Service(ctx, ref)
 	if err == nil {
 		one := []overlay.ServiceRow{row}
-		r.own.countConnections(one)
+		r.d.countConnections(one)
 		row = one[0]
 	}
 	return row, err

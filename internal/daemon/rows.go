@@ -13,7 +13,7 @@ import (
 // complete adds to a network's row what this node has of it in its kernel.
 func (d *Daemon) complete(row *overlay.NetworkRow) {
 	d.remark(row)
-	a, err := d.agent()
+	a, err := d.membership.agent()
 	if err != nil || !slices.ContainsFunc(row.Participants, func(p overlay.ParticipantRow) bool {
 		return p.Node == a.Self
 	}) {
@@ -42,9 +42,9 @@ func (d *Daemon) countConnections(all []overlay.ServiceRow) {
 	for i := range all {
 		rows[string(all[i].ID)] = &all[i]
 	}
-	counts, err := d.kernel.AllowCounts()
+	counts, err := d.core.kernel.AllowCounts()
 	if err != nil {
-		d.log.Debug("count who calls published ports", "err", err)
+		d.core.log.Debug("count who calls published ports", "err", err)
 	}
 	for service, n := range counts {
 		if r := rows[service]; r != nil {
@@ -73,7 +73,7 @@ func (d *Daemon) eachConnections(each func(place string, t datapath.Traffic)) {
 func (d *Daemon) countFlows(
 	asked func(service string) bool, each func(place string, t datapath.Traffic),
 ) {
-	want := d.loop.Wanted()
+	want := d.core.loop.Wanted()
 	if want == nil {
 		return
 	}
@@ -91,9 +91,9 @@ func (d *Daemon) countFlows(
 		if len(vips) == 0 {
 			continue
 		}
-		traffic, err := d.kernel.Traffic(b.NS, vips)
+		traffic, err := d.core.kernel.Traffic(b.NS, vips)
 		if err != nil {
-			d.log.Debug("count what a workload sends to services",
+			d.core.log.Debug("count what a workload sends to services",
 				"namespace", b.NS.Path, "err", err)
 			continue
 		}
@@ -102,7 +102,7 @@ func (d *Daemon) countFlows(
 		}
 	}
 	for network, vips := range served {
-		for _, t := range d.sockets.Traffic(network, vips) {
+		for _, t := range d.core.sockets.Traffic(network, vips) {
 			each(network, t)
 		}
 	}

@@ -18,20 +18,20 @@ import (
 // Status is this node's own view. It asks nobody.
 func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 	s = overlay.Status{
-		Version: d.version, Managers: []overlay.ManagerStatus{}, Peers: []overlay.PeerStatus{},
+		Version: d.core.version, Managers: []overlay.ManagerStatus{}, Peers: []overlay.PeerStatus{},
 		Endpoints: []overlay.Endpoint{}, Counters: map[string]uint64{},
 	}
 	s.Name, _ = nodeName()
-	m := d.current()
-	s.Problems = d.damages()
-	if id, why := d.shutOut(); why != nil {
+	m := d.membership.current()
+	s.Problems = d.core.damages()
+	if id, why := d.membership.shutOut(); why != nil {
 		s.Cluster, s.Node = id.Cluster, id.Node
 		s.Problems = append([]string{why.Error()}, s.Problems...)
 	}
 	if m == nil {
-		if l := d.alone(); l != nil {
+		if l := d.membership.alone(); l != nil {
 			s.Endpoints, err = l.agent.Endpoints(ctx)
-			s.Networks = len(d.own.Rows())
+			s.Networks = len(d.core.own.Rows())
 		}
 		return s, err
 	}
@@ -46,11 +46,11 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 		s.Name, s.Role = row.Name, row.Role
 	}
 	s.Ports = []overlay.PortStatus{
-		{Port: d.cfg.ControlPort, Proto: "tcp", Use: "control"},
-		{Port: d.cfg.GossipPort, Proto: "tcp+udp", Use: "gossip"},
+		{Port: d.core.cfg.ControlPort, Proto: "tcp", Use: "control"},
+		{Port: d.core.cfg.GossipPort, Proto: "tcp+udp", Use: "gossip"},
 		{Port: f.Params.DataPathPort, Proto: "udp", Use: "data path (VXLAN)"},
 	}
-	for _, p := range d.cfg.WireGuardPorts() {
+	for _, p := range d.core.cfg.WireGuardPorts() {
 		s.Ports = append(s.Ports,
 			overlay.PortStatus{Port: p, Proto: "udp", Use: "encrypted networks (WireGuard)"})
 	}
@@ -69,7 +69,7 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 		networks[e.NetworkID] = true
 	}
 	s.Networks = len(networks)
-	d.count(m, eps, s.Counters)
+	d.core.count(m, eps, s.Counters)
 	s.Problems = append(d.problems(ctx, m, s, member), s.Problems...)
 	return s, nil
 }
@@ -92,25 +92,25 @@ func (m *member) managers(f *overlay.Facts) []overlay.ManagerStatus {
 }
 
 // count gathers what was refused, dropped and repaired.
-func (p *parts) count(m *member, eps []overlay.Endpoint, into map[string]uint64) {
+func (c *core) count(m *member, eps []overlay.Endpoint, into map[string]uint64) {
 	maps.Copy(into, m.gossip.Load().Counters())
-	for kind, n := range p.loop.Status().Drift {
+	for kind, n := range c.loop.Status().Drift {
 		into["drift repaired: "+kind] = n
 	}
-	if received, sent, err := p.kernel.Denied(); err == nil {
+	if received, sent, err := c.kernel.Denied(); err == nil {
 		into["frames dropped: not from a participant"] = received
 		into["frames dropped: VXLAN from a program of this host"] = sent
 	}
-	p.countForged(eps, into)
+	c.countForged(eps, into)
 }
 
 // countForged adds what workloads have sent that is not theirs to send.
-func (p *parts) countForged(eps []overlay.Endpoint, into map[string]uint64) {
+func (c *core) countForged(eps []overlay.Endpoint, into map[string]uint64) {
 	dropped := map[datapath.NS]map[string]map[datapath.Forgery]uint64{}
 	for _, e := range eps {
 		ns := datapath.Namespace{Name: overlay.Network{ID: e.NetworkID}.NamespaceName()}.NS()
 		if _, asked := dropped[ns]; !asked {
-			dropped[ns], _ = p.kernel.Dropped(ns) // nothing where the network does not stand
+			dropped[ns], _ = c.kernel.Dropped(ns) // nothing where the network does not stand
 		}
 		for kind, n := range dropped[ns][plan.PortName(e.ID)] {
 			if n > 0 {
@@ -126,7 +126,7 @@ func (m *member) ports() []uint16 {
 	ports := []uint16{m.facts().Params.DataPathPort}
 	for _, n := range m.facts().Networks.All() {
 		if n.Encrypted {
-			return append(ports, m.d.cfg.WireGuardPorts()...)
+			return append(ports, m.core.cfg.WireGuardPorts()...)
 		}
 	}
 	return ports
@@ -138,8 +138,8 @@ func (m *member) conflicts(ctx context.Context) []string {
 }
 
 // damages are the files of this node that were put aside, each with what to type.
-func (p *parts) damages() (out []string) {
-	for _, f := range doctor.Damages(p.cfg.DataDir) {
+func (c *core) damages() (out []string) {
+	for _, f := range doctor.Damages(c.cfg.DataDir) {
 		out = append(out, fmt.Sprintf("%s: `%s`", f.Found, f.Mend))
 	}
 	return out
@@ -175,7 +175,7 @@ func (d *Daemon) problems(
 	}
 	out = append(out, m.overdue(s.Keys)...)
 	out = append(out, m.conflicts(ctx)...)
-	out = append(out, d.own.Twins(m.names())...)
+	out = append(out, d.core.own.Twins(m.names())...)
 	for _, e := range s.Endpoints {
 		if e.State == overlay.EndpointLost && e.Container.ID == "" {
 			out = append(out,
@@ -184,17 +184,17 @@ func (d *Daemon) problems(
 		}
 	}
 	if s.Networks > 0 {
-		out = append(out, d.datapath().Obstacles(true, m.ports()...)...)
+		out = append(out, d.core.datapath().Obstacles(true, m.ports()...)...)
 	}
 	out = append(out, m.agent.ServiceProblems(ctx)...)
 	out = append(out, d.engineProblems()...)
 	out = append(out, m.floating.Problems()...)
-	errs := d.loop.Status().Errors
+	errs := d.core.loop.Status().Errors
 	for _, owner := range slices.Sorted(maps.Keys(errs)) {
 		out = append(out, strings.ReplaceAll(errs[owner].Error(), "\n", "; "))
 	}
 	var services []string
-	for ns, err := range d.balance.Errs() {
+	for ns, err := range d.core.balance.Errs() {
 		services = append(services,
 			fmt.Sprintf("workloads in %s do not reach services by their addresses: %s", ns,
 				strings.ReplaceAll(err.Error(), "\n", "; ")))

@@ -12,13 +12,13 @@ import (
 )
 
 // Trace follows probes from one end to another and back. It asks no manager.
-func (n node) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace, err error) {
-	a, err := n.agent()
+func (d *Daemon) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace, err error) {
+	a, err := d.membership.agent()
 	if err != nil {
 		return t, err
 	}
-	by := trace.Tracer{Self: a.Self, Here: n}
-	m := n.current()
+	by := trace.Tracer{Self: a.Self, Here: d}
+	m := d.membership.current()
 	if m == nil { // it has its own networks alone
 		known := overlay.Copy{}
 		if known.Endpoints, err = a.Endpoints(ctx); err != nil {
@@ -27,7 +27,7 @@ func (n node) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace, er
 		return by.Trace(ctx, known, r)
 	}
 	by.Node = m.others.Read
-	known, err := n.Copy(ctx)
+	known, err := d.Copy(ctx)
 	if err != nil {
 		return t, err
 	}
@@ -39,10 +39,10 @@ func (n node) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace, er
 const mostFollowed = 32
 
 // TraceEnd is this node's end of a way.
-func (n node) TraceEnd(
+func (d *Daemon) TraceEnd(
 	ctx context.Context, r tracing.EndRequest,
 ) (reply tracing.EndReply, err error) {
-	a, err := n.agent()
+	a, err := d.membership.agent()
 	if err != nil {
 		return reply, err
 	}
@@ -50,16 +50,16 @@ func (n node) TraceEnd(
 		if r.Outside.IsValid() && by.Role == overlay.Worker {
 			return reply, overlay.Errorf(overlay.Denied, "no worker has another node send something outside; run `heddle trace` there, or on a manager")
 		}
-		defer n.followed.Add(-1)
-		if n.followed.Add(1) > mostFollowed {
+		defer d.followed.Add(-1)
+		if d.followed.Add(1) > mostFollowed {
 			return reply, overlay.Errorf(overlay.Unavailable, "%d ways are traced here for other nodes at the moment; try again", mostFollowed)
 		}
 	}
 	end := trace.Node{
-		Name: a.Name, Kernel: n.kernel, Reconciler: n.loop, Agent: a, Zones: n.resolver.Zones(),
-		FastPath: n.fastPath.Status(),
+		Name: a.Name, Kernel: d.core.kernel, Reconciler: d.core.loop, Agent: a, Zones: d.core.resolver.Zones(),
+		FastPath: d.core.fastPath.Status(),
 	}
-	if m := n.current(); m != nil {
+	if m := d.membership.current(); m != nil {
 		end.Nodes, end.Claims = m.facts().Nodes, m.gossip.Load().Claims
 		end.DataPath, end.Ports = m.at.Local(), m.ports()
 	}

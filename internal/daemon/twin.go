@@ -49,22 +49,22 @@ func (m *member) meetsTwin(ctx context.Context, row overlay.Node) bool {
 		return true
 	}
 	select {
-	case m.d.twins <- errInUse(twin):
+	case m.membership.twins <- errInUse(twin):
 	default: // it is on its way out
 	}
 	return true
 }
 
 // giveWay has this node stand still when another host is found that has its identity.
-func (d *membership) giveWay(ctx context.Context) error {
+func (ms *membership) giveWay(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case why := <-d.twins:
-			d.change.Lock()
-			err := d.standStill(why)
-			d.change.Unlock()
+		case why := <-ms.twins:
+			ms.change.Lock()
+			err := ms.standStill(why)
+			ms.change.Unlock()
 			if err != nil {
 				return err
 			}
@@ -73,20 +73,20 @@ func (d *membership) giveWay(ctx context.Context) error {
 }
 
 // standStill ends what runs of a member. Its overlays go. Called with change held.
-func (d *membership) standStill(why error) error {
-	m := d.current()
+func (ms *membership) standStill(why error) error {
+	m := ms.current()
 	if m == nil {
 		return nil
 	}
 	m.stop()
-	d.keepOut(m.cred.Identity(), why)
-	return d.goOnAlone()
+	ms.keepOut(m.cred.Identity(), why)
+	return ms.goOnAlone()
 }
 
 // keepOut notes that this node is in its cluster no more.
-func (d *membership) keepOut(id pki.Identity, why error) {
-	d.log.Warn(why.Error(), "node", id.Node)
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.member, d.removed, d.why = nil, &id, why
+func (ms *membership) keepOut(id pki.Identity, why error) {
+	ms.core.log.Warn(why.Error(), "node", id.Node)
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	ms.member, ms.removed, ms.why = nil, &id, why
 }

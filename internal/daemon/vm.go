@@ -16,5 +16,5 @@ func (c controlOf) Move(
 	ctx context.Context, network overlay.NetworkID, vm string, addrs []netip.Addr,
 ) (agent.NetworkLeases, error) {
 	return c.granted(ctx)(
-		c.client.Grant(ctx, rpc.GrantRequest{Network: string(network), Addrs: addrs, Move: vm}))
+		c.m.client.Grant(ctx, rpc.GrantRequest{Network: string(network), Addrs: addrs, Move: vm}))
 }

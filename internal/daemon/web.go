@@ -31,10 +31,10 @@ const (
 func (d *Daemon) showMetrics(ctx context.Context, metrics http.Handler) error {
 	m := http.NewServeMux()
 	m.Handle("GET /metrics", metrics)
-	if d.cfg.DashboardTokenFile != "" {
+	if d.core.cfg.DashboardTokenFile != "" {
 		page, err := d.dashboard(ctx)
 		if err != nil {
-			d.log.Error("the dashboard is not shown", "err", err)
+			d.core.log.Error("the dashboard is not shown", "err", err)
 		} else {
 			m.Handle("/dashboard/", http.StripPrefix("/dashboard", page))
 		}
@@ -45,7 +45,7 @@ func (d *Daemon) showMetrics(ctx context.Context, metrics http.Handler) error {
 			return nil
 		}
 		if !told {
-			d.log.Error("metrics are not shown; trying again", "address", d.cfg.MetricsAddress,
+			d.core.log.Error("metrics are not shown; trying again", "address", d.core.cfg.MetricsAddress,
 				"err", err)
 			told = true
 		}
@@ -59,11 +59,11 @@ func (d *Daemon) showMetrics(ctx context.Context, metrics http.Handler) error {
 
 // serveWeb serves until ctx ends or the address is lost.
 func (d *Daemon) serveWeb(ctx context.Context, h http.Handler) error {
-	l, err := net.Listen("tcp", d.cfg.MetricsAddress)
+	l, err := net.Listen("tcp", d.core.cfg.MetricsAddress)
 	if err != nil {
 		return err
 	}
-	if d.cfg.MetricsCertificate != "" {
+	if d.core.cfg.MetricsCertificate != "" {
 		if _, err := d.certificate(nil); err != nil {
 			return errors.Join(err, l.Close())
 		}
@@ -72,7 +72,7 @@ func (d *Daemon) serveWeb(ctx context.Context, h http.Handler) error {
 			NextProtos: []string{"http/1.1"},
 		})
 	}
-	d.log.Info("metrics are shown", "address", l.Addr())
+	d.core.log.Info("metrics are shown", "address", l.Addr())
 	srv := &http.Server{
 		Handler: h, ReadTimeout: webRead, WriteTimeout: webWrite,
 		IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 1 << 14,
@@ -83,11 +83,11 @@ func (d *Daemon) serveWeb(ctx context.Context, h http.Handler) error {
 
 // certificate reads the files for each greeting: who renews them need not tell the daemon.
 func (d *Daemon) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-	cert, err := textfile.Read(d.cfg.MetricsCertificate)
+	cert, err := textfile.Read(d.core.cfg.MetricsCertificate)
 	if err != nil {
 		return nil, err
 	}
-	key, err := textfile.Read(d.cfg.MetricsKey)
+	key, err := textfile.Read(d.core.cfg.MetricsKey)
 	if err != nil {
 		return nil, err
 	}
@@ -97,15 +97,15 @@ func (d *Daemon) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 
 // dashboard is the page for those who know the token.
 func (d *Daemon) dashboard(ctx context.Context) (http.Handler, error) {
-	token, err := textfile.Read(d.cfg.DashboardTokenFile)
+	token, err := textfile.Read(d.core.cfg.DashboardTokenFile)
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Invalid, "%w; write a token into that file, as by `openssl rand -hex 16`, and restart heddle", err)
 	}
 	if token = strings.TrimSpace(token); len(token) < shortestToken {
 		return nil, overlay.Errorf(overlay.Invalid, "the token in %s has %d characters; make one that has %d or more, as by `openssl rand -hex 16`, and restart heddle",
-			d.cfg.DashboardTokenFile, len(token), shortestToken)
+			d.core.cfg.DashboardTokenFile, len(token), shortestToken)
 	}
-	own := local.NewClient(d.cfg.Socket)
+	own := local.NewClient(d.core.cfg.Socket)
 	context.AfterFunc(ctx, own.Close)
 	return dashboard.NewHandler(dashboard.FromDaemon(own), dashboard.ByToken(token)), nil
 }
