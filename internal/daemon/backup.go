@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Backup is the managers' state as their leader has it. Where none gives it, it is what the manager
-// on this node has.
+// Backup returns the leader's copy of the managers' state. If the leader cannot provide it, Backup
+// falls back to the local manager's copy.
 func (r router) Backup(ctx context.Context) (b overlay.Backup, err error) {
 	m, err := r.d.membership.joined()
 	if err != nil {
@@ -18,15 +18,15 @@ func (r router) Backup(ctx context.Context) (b overlay.Backup, err error) {
 	}
 	if row, member := m.self(); !member || row.Role != overlay.Manager {
 		var names []string
-		for _, n := range m.facts().Managers() {
+		for _, n := range m.state().Managers() {
 			names = append(names, n.Name)
 		}
 		slices.Sort(names)
-		return b, overlay.Errorf(overlay.Denied, "this node is a worker and lacks the managers' state; run `heddle backup` on a manager: %s", overlay.Several(names))
+		return b, overlay.Errorf(overlay.Denied, "cannot back up the cluster from a worker; run `heddle backup` on a manager: %s", overlay.Several(names))
 	}
 	b, err = r.Client.Backup(ctx)
 	switch overlay.KindOf(err) {
-	case overlay.Unavailable, overlay.NotFound: // as an older leader says
+	case overlay.Unavailable, overlay.NotFound: // older leaders return NotFound
 		if manager := m.role.running(); manager != nil {
 			return manager.BackupAlone()
 		}

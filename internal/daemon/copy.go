@@ -13,13 +13,14 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls/rows"
 )
 
-// Copy is what this node holds of the cluster, and its own networks. It asks nobody.
+// Copy returns this node's cached view of the cluster and its node-local networks. It makes no
+// network requests.
 func (d *Daemon) Copy(context.Context) (c overlay.Copy, err error) {
 	m, err := d.membership.joined()
 	if err != nil {
 		return c, err
 	}
-	f, g := m.facts(), m.gossip.Load()
+	f, g := m.state(), m.gossip.Load()
 	c = overlay.Copy{
 		Revision: f.Revision, Age: -1, Networks: []overlay.NetworkRow{},
 		Nodes: m.nodeRows(), Endpoints: []overlay.Endpoint{}, Services: []overlay.ServiceRow{},
@@ -28,7 +29,7 @@ func (d *Daemon) Copy(context.Context) (c overlay.Copy, err error) {
 		c.Age = time.Since(at)
 	}
 	add := func(row overlay.NetworkRow) {
-		d.complete(&row)
+		d.addLocalDetails(&row)
 		c.Networks = append(c.Networks, row)
 		c.Endpoints = append(c.Endpoints, row.Endpoints...)
 	}
@@ -42,7 +43,7 @@ func (d *Daemon) Copy(context.Context) (c overlay.Copy, err error) {
 		c.Services = append(c.Services,
 			rows.Services(k.Network, of[id], f.Nodes, claims, g.Suspended())...)
 	}
-	for _, row := range d.core.own.Rows() {
+	for _, row := range d.core.localNets.Rows() {
 		add(row)
 	}
 	slices.SortFunc(c.Networks, func(a, b overlay.NetworkRow) int {
@@ -54,34 +55,35 @@ func (d *Daemon) Copy(context.Context) (c overlay.Copy, err error) {
 	return c, nil
 }
 
-// knownNetworks are the cluster's. What this node was granted may be newer than the facts.
+// knownNetworks returns the cluster's networks. It prefers this node's grants if they are newer
+// than the cluster state.
 func (d *Daemon) knownNetworks(m *member) map[overlay.NetworkID]agent.NetworkLeases {
-	f, known := m.facts(), map[overlay.NetworkID]agent.NetworkLeases{}
+	f, known := m.state(), map[overlay.NetworkID]agent.NetworkLeases{}
 	for id, def := range f.Networks.All() {
 		known[id] = agent.NetworkLeases{Network: def, Leases: f.Leases[id], Revision: f.Revision}
 	}
 	for _, here := range m.agent.Granted() {
 		id := here.Network.ID
-		if known[id].Revision < here.Revision && !d.core.own.Has(string(id)) {
+		if known[id].Revision < here.Revision && !d.core.localNets.Has(string(id)) {
 			known[id] = here
 		}
 	}
 	return known
 }
 
-// nodeRows are the cluster's nodes as this one sees them.
+// nodeRows returns the cluster's nodes as seen from this node, sorted by name.
 func (m *member) nodeRows() []overlay.NodeRow {
 	_, beat := m.watcher.Source()
 	seen, all := observer{m}, []overlay.NodeRow{}
-	for id, row := range m.facts().Nodes {
+	for id, row := range m.state().Nodes {
 		r := overlay.NodeRow{
 			ID: id, Name: row.Name, Addr: row.Control.String(), Role: row.Role,
 			Availability: row.Availability, Number: row.Number, Labels: row.Labels,
 			Self: id == m.cred.Identity().Node,
 		}
 		r.Status, r.Version = seen.Peer(id)
-		if said, ok := m.gossip.Load().Record(id); ok {
-			r.Complete(said)
+		if record, ok := m.gossip.Load().Record(id); ok {
+			r.Complete(record)
 		}
 		if row.Role == overlay.Manager {
 			r.ManagerStatus = "Unreachable"

@@ -22,35 +22,35 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// Daemon is the process: its parts, the cluster that it is in, and who asks of it.
+// Daemon is a running heddle daemon. It implements the local API.
 type Daemon struct {
 	core       *core
 	membership *membership
 	docker     *docker.Driver
 	engines    []*containerengine.Follower
-	held       heldPorts // for Docker's containers
+	held       heldPorts // ports published by Docker containers
 	meter      *meter.Meter
 	tasks      tasks
 
-	followed atomic.Int32 // traces in progress on behalf of other nodes
+	remoteTraces atomic.Int32 // traces in progress on behalf of other nodes
 }
 
-// How long requests that are under way may go on when the daemon stops. Then they fail.
+// Grace periods for in-flight requests at shutdown.
 const (
-	apiStop    = 2 * time.Second
-	dockerStop = 5 * time.Second // of Docker's engine, which is told
+	apiGracePeriod    = 2 * time.Second
+	dockerGracePeriod = 5 * time.Second // Docker's requests still get an error response afterwards
 )
 
-// Privileged refuses to run without the rights that a daemon needs.
+// Privileged returns an error unless the process runs as root.
 func Privileged() error {
 	if os.Geteuid() != 0 {
-		return overlay.Errorf(overlay.Denied, "the daemon changes the kernel's network and needs root; run it with sudo, or as the systemd unit heddle.service")
+		return overlay.Errorf(overlay.Denied, "the daemon must run as root to configure the kernel's networking; run it with sudo, or as the systemd unit heddle.service")
 	}
 	return nil
 }
 
-// Run is the daemon, until ctx ends. It leaves the kernel's state as it is, so that traffic
-// goes on.
+// Run runs the daemon until ctx is canceled. It leaves the kernel state in place when it returns,
+// so traffic keeps flowing.
 func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) error {
 	if err := cfg.Validate(); err != nil {
 		return err
@@ -60,15 +60,15 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 	}
 	var d Daemon
 	defer d.tasks.stop()
-	p, err := openCore(cfg, version, log, &d.tasks)
+	c, err := openCore(cfg, version, log, &d.tasks)
 	if err != nil {
 		return err
 	}
-	d.core = p
-	if d.membership, err = newMembership(p, &d, d.wakeEngines); err != nil {
+	d.core = c
+	if d.membership, err = newMembership(c, &d, d.wakeEngines); err != nil {
 		return err
 	}
-	if d.docker, err = docker.New(dockerNode{&d}, p.store, log); err != nil {
+	if d.docker, err = docker.New(dockerNode{&d}, c.store, log); err != nil {
 		return err
 	}
 	d.tasks.atStop(d.docker.Close)
@@ -77,40 +77,40 @@ func Run(ctx context.Context, cfg Config, version string, log *slog.Logger) erro
 	return d.run(ctx)
 }
 
-// run starts all that the daemon does, each with what it needs before it. The socket appears when
-// everything behind it works. What has begun ends in the reverse order.
+// run starts the daemon's tasks in dependency order; they stop in reverse order. The API socket is
+// created only once everything behind it works.
 func (d *Daemon) run(ctx context.Context) error {
-	d.tasks.start("kernel state", d.core.loop.Run)
+	d.tasks.start("kernel reconciler", d.core.loop.Run)
 	d.tasks.start("fast path", d.core.fastPath.Run)
-	d.tasks.start("service addresses", d.core.balance.Run)
+	d.tasks.start("load balancer", d.core.balancer.Run)
 	d.tasks.start("firewall", d.watchFirewall)
 	d.tasks.start("kernel features", d.checkKernel)
 	d.tasks.atStop(d.membership.stop)
 	if err := d.membership.resume(); err != nil {
 		return err
 	}
-	d.tasks.start("host's addresses", d.membership.watchHost)
-	d.tasks.start("fast path in the record", d.tellFastPath)
-	d.tasks.start("copies of this node", d.membership.giveWay)
+	d.tasks.start("host address watcher", d.membership.watchHost)
+	d.tasks.start("fast path status", d.publishFastPath)
+	d.tasks.start("duplicate identity fencing", d.membership.fenceDuplicates)
 	d.tasks.start("traffic", d.meter.Run)
-	d.tasks.start("history", d.heedHistory)
-	d.tasks.start("others' IPAM drivers", func(ctx context.Context) error {
-		d.core.own.Replay(ctx)
+	d.tasks.start("rollback detection", d.watchRollback)
+	d.tasks.start("IPAM plugin replay", func(ctx context.Context) error {
+		d.core.localNets.Replay(ctx)
 		return nil
 	})
 	l, err := unixhttp.Listen(d.core.cfg.Socket, d.core.cfg.SocketGroup)
 	if err != nil {
 		return err
 	}
-	answers := d.observe(local.NewHandler(d))
+	handler := d.withDiagnostics(local.NewHandler(d))
 	if l := d.listenDocker(); l != nil {
-		d.tasks.start("Docker's plugin", func(ctx context.Context) error {
+		d.tasks.start("Docker plugin", func(ctx context.Context) error {
 			return d.serveDocker(ctx, l)
 		})
 	}
 	d.tasks.atStop(d.followEngines())
 	d.tasks.start("local API", func(ctx context.Context) error {
-		return unixhttp.Serve(ctx, l, answers, apiStop, d.core.log)
+		return unixhttp.Serve(ctx, l, handler, apiGracePeriod, d.core.log)
 	})
 	d.core.log.Info("ready", "socket", d.core.cfg.Socket, "member", d.membership.current() != nil, "version", d.core.version)
 	_, _ = sd.SdNotify(false, sd.SdNotifyReady)
@@ -122,25 +122,26 @@ func (d *Daemon) run(ctx context.Context) error {
 	return err
 }
 
-// checkKernel names what this kernel lacks. A node that ran before goes on with what there is.
+// checkKernel logs the required features that the kernel lacks. They are not fatal, so that an
+// existing node keeps running with what is available.
 func (d *Daemon) checkKernel(context.Context) error {
 	for _, f := range hostinfo.Features() {
 		if f.Err != nil {
-			d.core.log.Error("the kernel lacks something that heddle needs", "what", f.Name,
+			d.core.log.Error("required kernel feature is missing", "what", f.Name,
 				"err", f.Err)
 		}
 	}
 	return nil
 }
 
-// watchFirewall has the kernel read again when others change the chains of the firewall.
+// watchFirewall triggers a resync when another process changes the firewall's chains.
 func (d *Daemon) watchFirewall(ctx context.Context) error {
 	for {
 		err := d.core.kernel.WatchChains(ctx, d.core.loop.Doubt)
 		if ctx.Err() != nil {
 			return nil
 		}
-		d.core.log.Warn("changes of the host's firewall are seen late, at the next sweep; trying again",
+		d.core.log.Warn("failed to watch the host firewall; retrying, and relying on periodic resyncs until then",
 			"err", err)
 		select {
 		case <-ctx.Done():
@@ -151,28 +152,28 @@ func (d *Daemon) watchFirewall(ctx context.Context) error {
 	}
 }
 
-// listenDocker opens the socket at which Docker's engine finds heddle, or returns nil where it is
-// not wanted, or can't be had. Its file stays: an engine that finds nobody there tries again for
-// half a minute.
+// listenDocker opens the Docker plugin socket. It returns nil if the plugin is disabled or the
+// socket cannot be opened. The socket file is never removed, because Docker retries for 30 seconds
+// if it exists but refuses connections.
 func (d *Daemon) listenDocker() net.Listener {
 	if d.core.cfg.DockerPlugin == "" {
 		return nil
 	}
 	l, err := unixhttp.Listen(d.core.cfg.DockerPlugin, "")
 	if err != nil {
-		d.core.log.Error("Docker's containers get no networks of heddle", "err", err)
+		d.core.log.Error("failed to open the Docker plugin socket; Docker containers cannot use heddle networks", "err", err)
 		return nil
 	}
 	return l
 }
 
-// serveDocker answers Docker's engine until ctx ends.
+// serveDocker serves the Docker plugin API until ctx is canceled.
 func (d *Daemon) serveDocker(ctx context.Context, l net.Listener) error {
 	var tidy sync.WaitGroup
 	defer tidy.Wait()
 	tidy.Go(func() { d.docker.Tidy(ctx) })
-	if err := unixhttp.ServeWhole(ctx, l, d.docker.Handler(), dockerStop, d.core.log); err != nil {
-		d.core.log.Error("Docker's containers get no networks of heddle any more", "err", err)
+	if err := unixhttp.ServeWhole(ctx, l, d.docker.Handler(), dockerGracePeriod, d.core.log); err != nil {
+		d.core.log.Error("Docker plugin server failed; Docker containers can no longer attach to heddle networks", "err", err)
 	}
 	return nil
 }

@@ -1,8 +1,13 @@
-// Package daemon joins all parts of heddle into the process that runs on every node. It is one
-// thing because each part needs those before it at the start, and all end in the reverse order.
+// Package daemon assembles heddle's components into the process that runs on every node.
+//
+// A Daemon serves the local API and the Docker plugin. Its core holds the components that last as
+// long as the process, such as the store, the kernel reconciler and the DNS resolver. Its
+// membership tracks which cluster the node is in and implements init, join, leave, recover and
+// restore. A member holds the components that run only in a cluster, and its role runs the manager,
+// if the node is one.
 package daemon
 
 import "github.com/heddle-net/heddle/internal/daemon/config"
 
-// Config is what a daemon is told.
+// Config is the daemon's configuration.
 type Config = config.Config

@@ -18,10 +18,11 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// dockerNode is the node as Docker's engine sees it.
+// dockerNode adapts the daemon to the interfaces of the Docker plugin and the container engine
+// followers.
 type dockerNode struct{ d *Daemon }
 
-// Attach attaches a container whose namespace the engine is about to make.
+// Attach attaches a container whose network namespace the engine is about to create.
 func (n dockerNode) Attach(
 	ctx context.Context, r overlay.AttachRequest,
 ) (overlay.AttachReply, error) {
@@ -36,21 +37,22 @@ func (n dockerNode) Attach(
 	return n.d.Attach(ctx, r)
 }
 
-// facts are what the node knows, in a cluster or alone.
-func (n dockerNode) facts() (*overlay.Facts, error) {
-	if n.d.membership.alone() != nil {
-		return localnet.Facts{Networks: n.d.core.own}.Facts(), nil
+// state returns the cluster state, if any, merged with the node-local networks.
+func (n dockerNode) state() (*overlay.Facts, error) {
+	if n.d.membership.currentStandalone() != nil {
+		return localnet.Facts{Networks: n.d.core.localNets}.Facts(), nil
 	}
 	m, err := n.d.membership.joined()
 	if err != nil {
 		return nil, err
 	}
-	return localnet.Facts{Networks: n.d.core.own, Cluster: m.facts}.Facts(), nil
+	return localnet.Facts{Networks: n.d.core.localNets, Cluster: m.state}.Facts(), nil
 }
 
-// Network is a network that this node knows. What it takes part in may be newer than the facts.
+// Network returns a network that this node knows. It also checks the agent's grants, which may be
+// newer than the cluster state.
 func (n dockerNode) Network(id overlay.NetworkID) (overlay.Network, bool) {
-	f, err := n.facts()
+	f, err := n.state()
 	if err != nil {
 		return overlay.Network{}, false
 	}
@@ -69,16 +71,18 @@ func (n dockerNode) Network(id overlay.NetworkID) (overlay.Network, bool) {
 	return overlay.Network{}, false
 }
 
-// Networks are those that this node knows of: its own alone in no cluster.
+// Networks returns the networks that this node knows. Outside a cluster, these are its node-local
+// networks.
 func (n dockerNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
-	f, err := n.facts()
+	f, err := n.state()
 	if err != nil {
 		f = &overlay.Facts{}
 	}
 	return f.All()
 }
 
-// AskNetworks asks the managers. What this node is in counts once nothing of that is under way.
+// AskNetworks returns the current list of networks from the managers. Outside a cluster, it first
+// waits for any membership change in progress.
 func (n dockerNode) AskNetworks(
 	ctx context.Context,
 ) (map[overlay.NetworkID]overlay.Network, error) {
@@ -98,18 +102,18 @@ func (n dockerNode) AskNetworks(
 	return all, err
 }
 
-// CreateNetwork asks the managers for a network, or makes one of this node's own.
+// CreateNetwork creates a cluster or node-local network.
 func (n dockerNode) CreateNetwork(
 	ctx context.Context, s overlay.NetworkSpec,
 ) (overlay.NetworkID, error) {
 	if s.Driver == overlay.DriverOverlay && n.d.inNoCluster() {
-		return "", overlay.Errorf(overlay.NotMember, "this host is in no cluster; make one with `heddle init`, join one with `heddle join HOST --token T`, or add -o driver=bridge for a network of this host alone")
+		return "", overlay.Errorf(overlay.NotMember, "this host is not in a cluster; create one with `heddle init`, join one with `heddle join HOST --token T`, or add -o driver=bridge for a node-local network")
 	}
 	made, err := n.d.router().CreateNetwork(ctx, s)
 	return made.ID, err
 }
 
-// RemoveNetwork asks the managers to remove one.
+// RemoveNetwork removes a network.
 func (n dockerNode) RemoveNetwork(ctx context.Context, id overlay.NetworkID) error {
 	return n.d.router().RemoveNetwork(ctx, string(id))
 }
@@ -134,28 +138,28 @@ func (n dockerNode) Self() (overlay.NodeID, string) {
 		return "", ""
 	}
 	id := m.cred.Identity().Node
-	return id, m.facts().NodeName(id)
+	return id, m.state().NodeName(id)
 }
 
 // Removed reports whether a node has been removed from the cluster.
 func (n dockerNode) Removed(id overlay.NodeID) bool {
 	m := n.d.membership.current()
-	return m != nil && m.facts().Removed(id)
+	return m != nil && m.state().Removed(id)
 }
 
-// Endpoints are this node's.
+// Endpoints returns this node's endpoints.
 func (n dockerNode) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	return n.d.endpoints(ctx)
 }
 
-// Subnet is one of the cluster's pools, or in no cluster of this node's own, beside what this host
-// routes and the networks that it knows. Another host may choose the same at the same moment:
-// networks may have equal subnets.
+// Subnet picks a free subnet from the cluster's address pools, or from the node-local pools outside
+// a cluster. It avoids host routes and known networks. Another host may pick the same subnet
+// concurrently, which is harmless because networks may overlap.
 func (n dockerNode) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
 	if n.d.membership.current() == nil {
-		return n.d.ownSubnet(v4, bits, beside)
+		return n.d.localSubnet(v4, bits, beside)
 	}
-	f, err := n.facts()
+	f, err := n.state()
 	if err != nil {
 		return netip.Prefix{}, err
 	}
@@ -176,12 +180,12 @@ func (n dockerNode) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Pref
 	}
 	p, ok := ipam.NextSubnet(f.Params.Pools, v4, bits, &used, slices.Concat(beside, routes))
 	if !ok {
-		return p, overlay.Errorf(overlay.Exhausted, "no subnet is free in the address pools beside what this host routes; name one with --subnet 10.20.0.0/16")
+		return p, overlay.Errorf(overlay.Exhausted, "no free subnet in the address pools that does not overlap a host route; specify one, for example --subnet 10.20.0.0/16")
 	}
 	return p, nil
 }
 
-// Reserve keeps an address for a container.
+// Reserve reserves an address for a container.
 func (n dockerNode) Reserve(
 	ctx context.Context, id overlay.NetworkID, v4 bool, asked netip.Addr,
 ) (netip.Addr, error) {
@@ -192,7 +196,7 @@ func (n dockerNode) Reserve(
 	return a.Reserve(ctx, id, v4, asked)
 }
 
-// Return gives such an address back.
+// Return releases an address that Reserve returned.
 func (n dockerNode) Return(ctx context.Context, id overlay.NetworkID, ip netip.Addr) error {
 	a, err := n.d.membership.agent()
 	if err != nil {
@@ -201,7 +205,8 @@ func (n dockerNode) Return(ctx context.Context, id overlay.NetworkID, ip netip.A
 	return a.Return(ctx, id, ip)
 }
 
-// HoldPorts keeps others from binding these TCP ports of the host, and releases all others.
+// HoldPorts prevents other processes from binding the given TCP host ports, and releases all other
+// held ports.
 func (n dockerNode) HoldPorts(ports map[netip.AddrPort]bool) { n.d.held.set(ports) }
 
 // awaitEngines waits until this host's container engines have been offered a new network. One that
@@ -215,7 +220,7 @@ func (d *Daemon) awaitEngines(ctx context.Context, n overlay.NetworkRow) {
 	}
 }
 
-// Publish makes ports of this host lead to an endpoint.
+// Publish forwards host ports to an endpoint.
 func (n dockerNode) Publish(
 	ctx context.Context, id overlay.EndpointID, ports []overlay.Publish,
 ) error {

@@ -12,11 +12,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Doctor looks for what is wrong on this node.
+// Doctor diagnoses problems on this node.
 func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	n := doctor.Node{
 		Version: d.core.version, DataDir: d.core.cfg.DataDir, Kernel: d.core.kernel, Reconciler: d.core.loop,
-		Balancer: d.core.balance, Servers: d.core.servers, Zones: d.core.resolver.Zones(),
+		Balancer: d.core.balancer, Servers: d.core.servers, Zones: d.core.resolver.Zones(),
 		Engines: d.engineProblems(), FastPath: d.core.fastPath.Status(),
 	}
 	n.FreeSubnet = func(v4 bool) netip.Prefix {
@@ -24,9 +24,9 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 		return p
 	}
 	n.Agent, _ = d.membership.agent()
-	_, why := d.membership.shutOut()
+	_, why := d.membership.exclusion()
 	if m := d.membership.current(); m != nil {
-		n.Cluster, n.Floating = m.examined(), m.floating.Problems()
+		n.Cluster, n.Floating = m.doctorInput(), m.floating.Problems()
 		if _, in := m.self(); !in {
 			why = errRemoved
 		}
@@ -37,15 +37,15 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 	return doctor.Examine(ctx, n), nil
 }
 
-// examined is what doctor looks at of a member.
-func (m *member) examined() *doctor.Membership {
-	f, cfg := m.facts(), m.core.cfg
+// doctorInput returns the membership state that doctor checks.
+func (m *member) doctorInput() *doctor.Membership {
+	f, cfg := m.state(), m.core.cfg
 	from, beat := m.watcher.Source()
 	return &doctor.Membership{
-		Facts: f, Follows: from, Leader: beat.Leader, Behind: m.behind(overlay.Level),
+		Facts: f, Follows: from, Leader: beat.Leader, Behind: m.managersBelow(overlay.Level),
 		ManagerErr: m.role.problem(), StandsStill: errors.Is(m.role.problem(), raftnode.ErrDiffers),
-		Ahead: m.ahead(), Gossip: m.gossip.Load(), Credentials: m.cred,
-		DataPath: m.at.Local(), FramePorts: m.ports(),
+		Ahead: m.nodesAhead(), Gossip: m.gossip.Load(), Credentials: m.cred,
+		DataPath: m.addrs.Local(), FramePorts: m.dataPorts(),
 		Ports: doctor.Ports{
 			Control: cfg.ControlPort, Gossip: cfg.GossipPort, DataPath: f.Params.DataPathPort,
 			WireGuard: cfg.WireGuardPort,

@@ -15,11 +15,11 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// newEngines makes the followers of the container engines that the configuration names.
+// newEngines creates a follower for each configured container engine.
 func (d *Daemon) newEngines() (all []*containerengine.Follower) {
 	side := dockerNode{d}
 	if d.core.cfg.DockerSocket != "" {
-		var networks containerengine.Networks // none where Docker has no driver for them
+		var networks containerengine.Networks // nil if the Docker plugin is disabled
 		if d.core.cfg.DockerPlugin != "" {
 			networks = side
 		}
@@ -31,7 +31,7 @@ func (d *Daemon) newEngines() (all []*containerengine.Follower) {
 	return all
 }
 
-// followEngines begins to follow the container engines; stop ends it.
+// followEngines starts the container engine followers and returns a function that stops them.
 func (d *Daemon) followEngines() (stop func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	var all sync.WaitGroup
@@ -41,14 +41,14 @@ func (d *Daemon) followEngines() (stop func()) {
 	return func() { cancel(); all.Wait() }
 }
 
-// wakeEngines says that the cluster's networks may have changed.
+// wakeEngines notifies the followers that the networks may have changed.
 func (d *Daemon) wakeEngines() {
 	for _, f := range d.engines {
 		f.Wake()
 	}
 }
 
-// engineProblems are what stands between heddle and the container engines.
+// engineProblems returns the problems that the container engine followers report.
 func (d *Daemon) engineProblems() (out []string) {
 	for _, f := range d.engines {
 		out = append(out, f.Problems()...)
@@ -56,10 +56,11 @@ func (d *Daemon) engineProblems() (out []string) {
 	return out
 }
 
-// contained finds the container that a request names, in the first engine that has it.
-func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error {
+// resolveContainer completes r from the container that it names, using the first engine that has
+// that container.
+func (d *Daemon) resolveContainer(ctx context.Context, r *overlay.AttachRequest) error {
 	if r.Container.ID == "" && r.Connect {
-		return d.connected(ctx, r)
+		return d.resolveConnect(ctx, r)
 	}
 	if r.Container.ID == "" {
 		return nil
@@ -68,13 +69,13 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 	if err := r.Validate(); err != nil {
 		return err
 	}
-	hint := "`docker ps` or `podman ps` lists what runs, as root"
-	httpjson.Waiting(ctx, "the container engines to describe "+r.Container.ID)
+	hint := "run `docker ps` or `podman ps` as root to list running containers"
+	httpjson.Waiting(ctx, "the container engines to inspect "+r.Container.ID)
 	for _, f := range d.engines {
 		c, err := f.Container(ctx, r.Container.ID)
 		switch {
 		case errors.Is(err, containerengine.ErrAbsent) && f.Socket == d.core.cfg.PodmanSocket:
-			hint = "`docker ps` lists Docker's, and Podman answers after `systemctl enable --now podman.socket`"
+			hint = "run `docker ps` to list Docker containers, or `systemctl enable --now podman.socket` to enable the Podman API"
 			continue
 		case errors.Is(err, containerengine.ErrAbsent), overlay.KindOf(err) == overlay.NotFound:
 			continue
@@ -82,9 +83,9 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 			return err
 		case !c.Running:
 			return overlay.Errorf(overlay.NotFound,
-				"container %s does not run; start it first", c.Name)
+				"container %s is not running; start it first", c.Name)
 		case c.Mode == "host":
-			return overlay.Errorf(overlay.Invalid, "container %s has the host's own network; attach the host with `heddle attach %s --host`", c.Name, r.Network)
+			return overlay.Errorf(overlay.Invalid, "container %s uses host networking; attach the host instead with `heddle attach %s --host`", c.Name, r.Network)
 		}
 		r.Name, r.PID, r.BesideEngine = cmp.Or(r.Name, c.Name), c.PID, c.Mode != "none"
 		r.Container = overlay.ContainerRef{Engine: f.Socket, ID: c.ID}
@@ -92,16 +93,16 @@ func (d *Daemon) contained(ctx context.Context, r *overlay.AttachRequest) error 
 		return nil
 	}
 	return overlay.Errorf(overlay.NotFound,
-		"no container engine of this host has a container %s; %s", r.Container.ID, hint)
+		"container %s not found on this host; %s", r.Container.ID, hint)
 }
 
-// connected completes the request for a further network of a workload that is a container: it
-// follows the container, where an engine that heddle asks has it.
-func (d *Daemon) connected(ctx context.Context, r *overlay.AttachRequest) error {
+// resolveConnect completes a request to connect an existing workload to an additional network. If
+// the workload is a container of a configured engine, the new endpoint follows that container.
+func (d *Daemon) resolveConnect(ctx context.Context, r *overlay.AttachRequest) error {
 	if err := r.Validate(); err != nil {
 		return err
 	}
-	own, _ := d.endpoints(ctx) // the attach tells of an error
+	own, _ := d.endpoints(ctx) // Attach reports any error
 	for _, e := range own {
 		id := cmp.Or(e.Container.ID, e.Labels[plugin.LabelContainer])
 		if e.Labels[docker.LabelEndpoint] != "" {
@@ -113,7 +114,7 @@ func (d *Daemon) connected(ctx context.Context, r *overlay.AttachRequest) error 
 		r.BesideEngine = true
 		following := *r
 		following.Connect, following.Container.ID = false, id
-		err := d.contained(ctx, &following)
+		err := d.resolveContainer(ctx, &following)
 		if overlay.KindOf(err) == overlay.NotFound {
 			return nil
 		}

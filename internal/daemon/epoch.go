@@ -11,26 +11,28 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// epochEvery is how often a node looks whether the cluster went on without its managers.
-const epochEvery = time.Second
+// epochCheckInterval is how often a node checks whether the cluster was recovered without its
+// managers.
+const epochCheckInterval = time.Second
 
-// heedEpoch leaves managers that the cluster went on without. A node hears of them by gossip, which
-// is closed to them: a manager asks the nodes that it knows, one after the other. An only manager
-// whose disk was set back has to go on in the next epoch itself.
-func (m *member) heedEpoch(ctx context.Context) error {
-	all := rpc.NewHolders(m.cred, nil, m.controlAt)
-	all.At = netip.AddrPortFrom(m.at.Advertise, m.core.cfg.ControlPort)
+// watchEpoch disconnects from managers that a recovery removed from the cluster. Nodes learn of
+// removals through gossip, but removed managers are excluded from it, so a manager also polls one
+// known node at a time. watchEpoch also triggers a new epoch if this node is the only manager and
+// its disk was rolled back.
+func (m *member) watchEpoch(ctx context.Context) error {
+	all := rpc.NewHolders(m.cred, nil, m.controlAddr)
+	all.At = netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort)
 	defer all.Close()
-	tick := time.NewTicker(epochEvery)
+	tick := time.NewTicker(epochCheckInterval)
 	defer tick.Stop()
 	for {
 		out := m.gossip.Load().Removals()
-		if s, is := m.removal(ctx, all); is {
+		if s, is := m.pollRemoval(ctx, all); is {
 			out[m.cred.Identity().Node] = s
 		}
 		m.watcher.Leave(out)
 		if manager := m.role.running(); manager != nil && manager.WasSetBack() {
-			m.membership.past.Send()
+			m.membership.rolledBack.Send()
 		}
 		select {
 		case <-ctx.Done():
@@ -40,15 +42,15 @@ func (m *member) heedEpoch(ctx context.Context) error {
 	}
 }
 
-// removal asks another node whether this one was removed, if it is a manager.
-func (m *member) removal(ctx context.Context, all *rpc.Holders) (s overlay.Signed, out bool) {
+// pollRemoval asks one other node whether this node was removed. It does so only on a manager.
+func (m *member) pollRemoval(ctx context.Context, all *rpc.Holders) (s overlay.Signed, out bool) {
 	self := m.cred.Identity().Node
 	if m.role.running() == nil {
 		return s, false
 	}
-	ctx, cancel := context.WithTimeout(ctx, epochEvery)
+	ctx, cancel := context.WithTimeout(ctx, epochCheckInterval)
 	defer cancel()
-	for id := range m.facts().Nodes { // in an order that is random enough
+	for id := range m.state().Nodes { // map order is random enough
 		if id == self {
 			continue
 		}

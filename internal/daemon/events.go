@@ -16,32 +16,33 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
-// Events tells what has happened in the cluster, by a manager, or on this node alone.
+// Events returns the cluster's events, as gathered by a manager. It returns only local events if r
+// asks for that or no manager is reachable.
 func (d *Daemon) Events(ctx context.Context, r event.Request) (event.Page, error) {
 	m := d.membership.current()
 	if r.Local || m == nil {
-		return d.membership.ownEvents(ctx, r)
+		return d.membership.localEvents(ctx, r)
 	}
-	ctx, cancel := context.WithTimeout(ctx, eventsTime)
+	ctx, cancel := context.WithTimeout(ctx, eventsTimeout)
 	defer cancel()
-	page, err := m.events.answer(ctx, r)
+	page, err := m.events.query(ctx, r)
 	if err == nil || overlay.KindOf(err) == overlay.Invalid {
 		return page, err
 	}
-	page, err = d.membership.ownEvents(ctx, r)
-	page.Alone = "no manager answers"
+	page, err = d.membership.localEvents(ctx, r)
+	page.Alone = "no manager is reachable"
 	return page, err
 }
 
-// eventsTime is how long a question for events may take, whoever hangs.
-const eventsTime = 4500 * time.Millisecond
+// eventsTimeout bounds a request for events, even if other nodes hang.
+const eventsTimeout = 4500 * time.Millisecond
 
-// ownEvents are those that this node has seen.
-func (ms *membership) ownEvents(ctx context.Context, r event.Request) (event.Page, error) {
+// localEvents returns the events that this node has recorded.
+func (ms *membership) localEvents(ctx context.Context, r event.Request) (event.Page, error) {
 	page, err := journal.Of(ms.core.log).Answer(ctx, r)
 	name, _ := nodeName()
 	if m := ms.current(); m != nil {
-		name = m.facts().NodeName(m.cred.Identity().Node)
+		name = m.state().NodeName(m.cred.Identity().Node)
 	}
 	for i := range page.Events {
 		page.Events[i].Node = name
@@ -49,40 +50,40 @@ func (ms *membership) ownEvents(ctx context.Context, r event.Request) (event.Pag
 	return page, err
 }
 
-// clusterEvents are those of all nodes, as managers gather them.
+// clusterEvents provides the events of all nodes, which managers gather.
 type clusterEvents struct {
-	m   *member
-	all *journal.Gatherer
+	m        *member
+	gatherer *journal.Gatherer
 }
 
 func newClusterEvents(m *member) *clusterEvents {
 	e := &clusterEvents{m: m}
 	own := func(ctx context.Context, r event.Request) (event.Page, error) {
-		return m.membership.ownEvents(ctx, r)
+		return m.membership.localEvents(ctx, r)
 	}
-	e.all = journal.NewGatherer(journal.Source{Read: own}, e.others)
+	e.gatherer = journal.NewGatherer(journal.Source{Read: own}, e.sources)
 	return e
 }
 
-// answer is of this node, where it is a manager, or of the one that it follows.
-func (e *clusterEvents) answer(ctx context.Context, r event.Request) (event.Page, error) {
-	if e.m.holder.Load() == nil {
+// query gathers the events on a manager. On a worker, it forwards r to the connected manager.
+func (e *clusterEvents) query(ctx context.Context, r event.Request) (event.Page, error) {
+	if e.m.rpcAgent.Load() == nil {
 		return event.Page{}, errStarting
 	}
 	if e.m.role.running() != nil {
-		return e.all.Answer(ctx, r)
+		return e.gatherer.Answer(ctx, r)
 	}
 	from, _ := e.m.watcher.Source()
 	if from == "" {
-		return event.Page{}, overlay.Errorf(overlay.Unavailable, "no manager answers")
+		return event.Page{}, overlay.Errorf(overlay.Unavailable, "no manager is reachable")
 	}
-	return e.m.others.Journal(from).ClusterEvents(ctx, r)
+	return e.m.peers.Journal(from).ClusterEvents(ctx, r)
 }
 
-// others are the other nodes. Those that are suspended are not waited for.
-func (e *clusterEvents) others() map[overlay.NodeID]journal.Source {
+// sources returns an event source for every other node. Those of suspended nodes fail immediately.
+func (e *clusterEvents) sources() map[overlay.NodeID]journal.Source {
 	out := map[overlay.NodeID]journal.Source{}
-	for id, n := range e.m.facts().Nodes {
+	for id, n := range e.m.state().Nodes {
 		if id == e.m.cred.Identity().Node {
 			continue
 		}
@@ -90,30 +91,30 @@ func (e *clusterEvents) others() map[overlay.NodeID]journal.Source {
 			Name: n.Name, Manager: n.Role == overlay.Manager,
 			Read: func(ctx context.Context, r event.Request) (event.Page, error) {
 				if _, is := e.m.gossip.Load().Suspended()[id]; is {
-					return event.Page{}, overlay.Errorf(overlay.Unavailable, "it is suspended")
+					return event.Page{}, overlay.Errorf(overlay.Unavailable, "node is suspended")
 				}
-				return e.m.others.Journal(id).Events(ctx, r)
+				return e.m.peers.Journal(id).Events(ctx, r)
 			},
 		}
 	}
 	return out
 }
 
-// Events are those that this node has seen.
-func (h holderOf) Events(ctx context.Context, r event.Request) (event.Page, error) {
-	return h.m.membership.ownEvents(ctx, r)
+// Events returns the events that this node has recorded.
+func (h nodeService) Events(ctx context.Context, r event.Request) (event.Page, error) {
+	return h.m.membership.localEvents(ctx, r)
 }
 
-// ClusterEvents are those of all nodes, where this one is a manager.
-func (h holderOf) ClusterEvents(ctx context.Context, r event.Request) (event.Page, error) {
+// ClusterEvents returns the events of all nodes. It fails unless this node is a manager.
+func (h nodeService) ClusterEvents(ctx context.Context, r event.Request) (event.Page, error) {
 	if h.m.role.running() == nil {
-		return event.Page{}, overlay.Errorf(overlay.Unavailable, "this node is no manager")
+		return event.Page{}, overlay.Errorf(overlay.Unavailable, "this node is not a manager")
 	}
 	by := rpc.CallerOf(ctx)
 	for {
-		page, err := h.m.events.answer(ctx, r)
+		page, err := h.m.events.query(ctx, r)
 		all := len(page.Events)
-		page.Events = tellable(page.Events, by.Role, h.m.facts().NodeName(by.Node))
+		page.Events = visibleEvents(page.Events, by.Role, h.m.state().NodeName(by.Node))
 		if err != nil || len(page.Events) > 0 || all == 0 {
 			return page, err
 		}
@@ -121,9 +122,9 @@ func (h holderOf) ClusterEvents(ctx context.Context, r event.Request) (event.Pag
 	}
 }
 
-// tellable are the events that a node may hear of: a worker nothing of another host that is not
-// about networks.
-func tellable(all []event.Event, role overlay.Role, name string) []event.Event {
+// visibleEvents filters events for the requesting node. A worker does not see kernel repairs or
+// refused requests on other hosts.
+func visibleEvents(all []event.Event, role overlay.Role, name string) []event.Event {
 	return slices.DeleteFunc(all, func(e event.Event) bool {
 		ofHost := e.Kind == event.Kernel || e.Action == "refused"
 		return ofHost && role != overlay.Manager && e.Node != name
@@ -131,44 +132,44 @@ func tellable(all []event.Event, role overlay.Role, name string) []event.Event {
 }
 
 const (
-	lookEvery = time.Second            // at what others say of themselves
-	lookPause = 100 * time.Millisecond // between two looks, however much changes
+	snapshotInterval    = time.Second            // maximum time between snapshots
+	snapshotMinInterval = 100 * time.Millisecond // minimum time between snapshots
 )
 
-// reporter tells what happens in the cluster, as this node sees it.
+// reporter logs cluster events by comparing successive snapshots of this node's view.
 type reporter struct {
-	m     *member
-	story changes.Story
-	now   changes.Look
+	m       *member
+	tracker changes.Story
+	now     changes.Look
 
-	// when the services were looked at, and the revisions of gossip and of the facts then
-	listed          time.Time
-	revision, facts uint64
+	// When services were last listed, and the gossip and cluster state revisions at that time.
+	listed                  time.Time
+	revision, stateRevision uint64
 }
 
-// run works until ctx ends.
+// run reports changes until ctx is canceled.
 func (r *reporter) run(ctx context.Context) error {
 	for ctx.Err() == nil {
-		r.look(ctx)
-		for _, c := range r.story.Next(r.now) {
+		r.snapshot(ctx)
+		for _, c := range r.tracker.Next(r.now) {
 			report(r.m.log, c)
 		}
 		select {
-		case <-time.After(lookPause):
+		case <-time.After(snapshotMinInterval):
 		case <-ctx.Done():
 		}
-		newer, cancel := context.WithTimeout(ctx, lookEvery-lookPause)
+		newer, cancel := context.WithTimeout(ctx, snapshotInterval-snapshotMinInterval)
 		_ = r.m.watcher.Await(newer, func(f *overlay.Facts) bool { return f != r.now.Facts })
 		cancel()
 	}
 	return nil
 }
 
-// look sees how the cluster is now.
-func (r *reporter) look(ctx context.Context) {
+// snapshot records the current view of the cluster in r.now.
+func (r *reporter) snapshot(ctx context.Context) {
 	m, last, g := r.m, r.now, r.m.gossip.Load()
 	r.now = changes.Look{
-		At: time.Now(), Self: m.cred.Identity().Node, Facts: m.facts(), Peers: g.Peers(),
+		At: time.Now(), Self: m.cred.Identity().Node, Facts: m.state(), Peers: g.Peers(),
 		Services: last.Services,
 	}
 	if from, beat := m.watcher.Source(); from != "" && beat.Led() {
@@ -181,22 +182,22 @@ func (r *reporter) look(ctx context.Context) {
 	case r.now.Facts.Services.Len() == 0:
 		r.now.Services = []overlay.ServiceRow{}
 	default:
-		r.list(ctx, manager, g.Revision())
+		r.listServices(ctx, manager, g.Revision())
 	}
 }
 
-// list looks at the services, where something has changed. That costs as much as there is behind
-// them, so that it is not done for each change.
-func (r *reporter) list(ctx context.Context, manager *cluster.Manager, revision uint64) {
-	same := r.revision == revision && r.now.Facts.Revision == r.facts
-	if r.now.At.Sub(r.listed) < lookEvery || same && r.now.Services != nil {
+// listServices refreshes the services in the snapshot if anything has changed. It is rate-limited,
+// because its cost grows with the number of backends.
+func (r *reporter) listServices(ctx context.Context, manager *cluster.Manager, revision uint64) {
+	same := r.revision == revision && r.now.Facts.Revision == r.stateRevision
+	if r.now.At.Sub(r.listed) < snapshotInterval || same && r.now.Services != nil {
 		return
 	}
-	r.now.Services, _ = manager.Services(ctx) // it can't fail
-	r.listed, r.revision, r.facts = r.now.At, revision, r.now.Facts.Revision
+	r.now.Services, _ = manager.Services(ctx) // never fails
+	r.listed, r.revision, r.stateRevision = r.now.At, revision, r.now.Facts.Revision
 }
 
-// report writes a change down.
+// report logs a change as an event.
 func report(log *slog.Logger, c changes.Change) {
 	level, what := slog.LevelInfo, journal.Event(c.Event)
 	if c.Bad {

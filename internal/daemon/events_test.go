@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 )
 
-// A worker hears of other hosts what is about networks, and of its own all.
-func TestWhatWorkersAreTold(t *testing.T) {
+// A worker sees all of its own events, but only network events from other hosts.
+func TestVisibleEvents(t *testing.T) {
 	all := func() []event.Event {
 		return []event.Event{
 			{Node: "w1", Kind: event.Kernel, Action: "repaired"},
@@ -20,8 +20,8 @@ func TestWhatWorkersAreTold(t *testing.T) {
 		}
 	}
 	for role, want := range map[overlay.Role]int{overlay.Manager: 4, overlay.Worker: 2} {
-		if got := tellable(all(), role, "w1"); len(got) != want {
-			t.Errorf("a %s is told %+v", role, got)
+		if got := visibleEvents(all(), role, "w1"); len(got) != want {
+			t.Errorf("a %s sees %+v", role, got)
 		}
 	}
 }

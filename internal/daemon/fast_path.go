@@ -20,26 +20,26 @@ func (c *core) newFastPath() *fastpath.Loop {
 	return fastpath.New(c.loop, c.kernel, cfg, c.log)
 }
 
-// tellFastPath keeps the node's record in step with the path that its frames take.
-func (d *Daemon) tellFastPath(ctx context.Context) error {
+// publishFastPath updates the node record when the fast path's status changes.
+func (d *Daemon) publishFastPath(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-d.core.fastPath.Changed():
-			d.membership.look()
+			d.membership.syncAddresses()
 		}
 	}
 }
 
-// countingKernel counts what the fast path has carried as if the links had.
+// countingKernel adds traffic that bypassed links on the fast path to their counters.
 type countingKernel struct {
 	*kernel.Kernel
 	fastPath *fastpath.Loop
-	host     func() (map[string]datapath.LinkTraffic, error) // its links
+	host     func() (map[string]datapath.LinkTraffic, error) // the host's link counters
 }
 
-// countingKernel is one for a single reading.
+// countingKernel returns a countingKernel for one scrape. It caches the host's link counters.
 func (c *core) countingKernel() countingKernel {
 	host := sync.OnceValues(func() (map[string]datapath.LinkTraffic, error) {
 		return c.kernel.LinkTraffic(datapath.NS{})
@@ -53,7 +53,7 @@ func (k countingKernel) LinkTraffic(ns datapath.NS) (map[string]datapath.LinkTra
 		return nil, err
 	}
 	carried := k.fastPath.Traffic(ns)
-	if _, isOverlay := links[plan.DeviceName]; isOverlay { // apart, since they may begin anew
+	if _, isOverlay := links[plan.DeviceName]; isOverlay { // separate entries, because these counters can reset
 		links[plan.PortName("fast path")] = carried.Ports
 		links[plan.DeviceName+" fast path"] = carried.Device
 	}

@@ -22,14 +22,15 @@ const (
 	anyEndpoint = overlay.EndpointID("e1000000000000000000000000000000")
 )
 
-// kept is a node's files as a daemon leaves them, and what they held before its last changes.
-type kept struct {
+// nodeFiles is a node's data directory, with the contents of its files before and after the last
+// change.
+type nodeFiles struct {
 	dir      string
 	now, old map[string][]byte
 	id       pki.Identity
 }
 
-func (k kept) open(t *testing.T) (*core, pki.Identity, error) {
+func (k nodeFiles) open(t *testing.T) (*core, pki.Identity, error) {
 	t.Helper()
 	p := &core{cfg: Config{DataDir: k.dir}, log: slog.New(slog.DiscardHandler)}
 	if err := p.openStore(); err != nil {
@@ -39,9 +40,9 @@ func (k kept) open(t *testing.T) (*core, pki.Identity, error) {
 	return p, id, err
 }
 
-func newKept(t *testing.T) kept {
+func newNodeFiles(t *testing.T) nodeFiles {
 	t.Helper()
-	k := kept{dir: t.TempDir()}
+	k := nodeFiles{dir: t.TempDir()}
 	read := func() map[string][]byte {
 		out := map[string][]byte{}
 		for _, f := range []string{"node.db", "identity.json"} {
@@ -51,7 +52,7 @@ func newKept(t *testing.T) kept {
 	}
 	p, _, err := k.open(t)
 	if !errors.Is(err, fs.ErrNotExist) {
-		t.Fatalf("a new node: %v", err)
+		t.Fatalf("loadIdentity on a new node = %v, want fs.ErrNotExist", err)
 	}
 	if k.id, err = p.identity(); err != nil {
 		t.Fatal(err)
@@ -69,10 +70,9 @@ func newKept(t *testing.T) kept {
 	return k
 }
 
-// Whatever happens to one of a node's files, it is the same node after the next start, with its
-// workloads.
-func TestADamagedFileIsNoLoss(t *testing.T) {
-	k, other := newKept(t), newKept(t)
+// A node keeps its identity and endpoints if any one of its files is corrupted.
+func TestNodeSurvivesOneCorruptFile(t *testing.T) {
+	k, other := newNodeFiles(t), newNodeFiles(t)
 	for file, text := range map[string]string{"node.db": string(anyEndpoint), "identity.json": string(k.id.Node)} {
 		cases := append(disktest.Damages, disktest.Damage{
 			Name: "one byte flipped",
@@ -82,11 +82,11 @@ func TestADamagedFileIsNoLoss(t *testing.T) {
 			disktest.Write(t, filepath.Join(k.dir, file), d.Do(k.now[file], k.old[file], other.now[file]))
 			p, id, err := k.open(t)
 			if err != nil || !id.Equal(k.id) {
-				t.Errorf("%s %s: it is node %s, not %s: %v", file, d.Name, id.Node.Short(), k.id.Node.Short(), err)
+				t.Errorf("%s %s: got node %s, want %s: %v", file, d.Name, id.Node.Short(), k.id.Node.Short(), err)
 			}
 			saved, err := p.store.Load()
 			if err != nil || len(saved.Endpoints) != 1 || saved.Endpoints[0].ID != anyEndpoint {
-				t.Errorf("%s %s: its workloads are %+v, %v", file, d.Name, saved.Endpoints, err)
+				t.Errorf("%s %s: endpoints = %+v, %v", file, d.Name, saved.Endpoints, err)
 			}
 			p.store.Close()
 		}
@@ -95,13 +95,13 @@ func TestADamagedFileIsNoLoss(t *testing.T) {
 
 func TestStatusReportsARestoredFile(t *testing.T) {
 	for _, file := range []string{"identity.json", "node.db"} {
-		k := newKept(t)
+		k := newNodeFiles(t)
 		if err := os.Remove(filepath.Join(k.dir, file)); err != nil {
 			t.Fatal(err)
 		}
 		for range 2 { // the notice outlasts a restart
 			p, id, err := k.open(t)
-			if got := p.damages(); err != nil || !id.Equal(k.id) || len(got) != 1 || !strings.Contains(got[0], file+" was missing") {
+			if got := p.corruptFiles(); err != nil || !id.Equal(k.id) || len(got) != 1 || !strings.Contains(got[0], file+" was missing") {
 				t.Errorf("without %s the problems are %q, %v", file, got, err)
 			}
 			p.store.Close()
@@ -109,9 +109,9 @@ func TestStatusReportsARestoredFile(t *testing.T) {
 	}
 }
 
-// Without its store a node finds no manager; without all of it, it is nobody. Both start.
-func TestAllFilesAreLost(t *testing.T) {
-	k := newKept(t)
+// A node whose files are all corrupt still starts, without an identity.
+func TestNodeStartsWithAllFilesCorrupt(t *testing.T) {
+	k := newNodeFiles(t)
 	for _, f := range []string{"node.db", "node.db.copy", "identity.json"} {
 		disktest.Write(t, filepath.Join(k.dir, f), []byte("torn"))
 	}

@@ -8,12 +8,12 @@ import (
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
 
-// segment is the host, as floating addresses need it.
+// segment returns the host on which floating IPs are announced.
 func (c *core) segment() announce.Host { return announce.Host{Tables: c.kernel.Tables} }
 
 func (m *member) newFloating() *floatingip.Keeper {
 	return &floatingip.Keeper{
 		Self: m.cred.Identity().Node, Facts: m.watcher, Host: m.core.segment(), Log: m.log,
-		Candidate: election.NewCandidate(m.others.Vote),
+		Candidate: election.NewCandidate(m.peers.Vote),
 	}
 }

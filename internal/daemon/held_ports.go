@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// heldPorts keeps TCP sockets bound, without listening, so that nobody else can bind their ports.
-// Published ports are NAT rules, which bind(2) in Docker's bridge driver would not notice.
+// heldPorts keeps TCP sockets bound, without listening, so that no other process can bind their
+// ports. Published ports are NAT rules, which bind(2) in Docker's bridge driver would not notice.
 type heldPorts struct {
 	mu  sync.Mutex
 	fds map[netip.AddrPort]int

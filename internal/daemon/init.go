@@ -20,7 +20,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// Init makes a cluster of this node.
+// Init creates a cluster with this node as its first manager.
 func (ms *membership) Init(
 	ctx context.Context, r overlay.InitRequest,
 ) (reply overlay.MemberReply, err error) {
@@ -29,15 +29,15 @@ func (ms *membership) Init(
 		return reply, err
 	}
 	defer end()
-	if err := ms.outside(); err != nil {
+	if err := ms.checkNotMember(); err != nil {
 		return reply, err
 	}
-	defer func() { err = errors.Join(err, ms.stayAlone()) }()
-	params, err := parameters(r)
+	defer func() { err = errors.Join(err, ms.resumeStandalone()) }()
+	params, err := clusterParams(r)
 	if err != nil {
 		return reply, err
 	}
-	at, err := ms.addresses(advertise.Request{
+	at, err := ms.chooseAddresses(advertise.Request{
 		Command: "init", Advertise: r.AdvertiseAddr, Listen: r.ListenAddr, DataPath: r.DataPathAddr,
 	})
 	if err != nil {
@@ -58,7 +58,7 @@ func (ms *membership) Init(
 		return reply, err
 	}
 	var token overlay.TokenReply
-	err = ms.begin(ctx, f.Identity, at,
+	err = ms.bootstrap(ctx, f.Identity, at,
 		func(m *cluster.Manager) error { return m.Bootstrap(f) },
 		func(m *cluster.Manager, ctx context.Context) (err error) {
 			token, err = m.Init(ctx, f)
@@ -69,18 +69,18 @@ func (ms *membership) Init(
 	}
 	reply = overlay.MemberReply{Node: id.Node, Role: overlay.Manager, Join: token.Join}
 	if r.Autolock {
-		reply.UnlockKey, err = lockDisks(ctx, ms.current().role.running())
+		reply.UnlockKey, err = enableAutolock(ctx, ms.current().role.running())
 	}
 	return reply, err
 }
 
-// begin starts a cluster's only manager, which open gives its log, and all that a member runs. led
-// returns when it leads. When that fails nothing stays.
-func (ms *membership) begin(
+// bootstrap starts this node as a cluster's only manager. open initializes the manager's Raft log,
+// and led waits until it is the leader. On failure, bootstrap removes everything that it created.
+func (ms *membership) bootstrap(
 	ctx context.Context, id pki.Identity, at store.Addresses,
 	open func(*cluster.Manager) error, led func(*cluster.Manager, context.Context) error,
 ) (err error) {
-	if err := cluster.Forget(ms.core.raftDir()); err != nil { // of one that failed half-way
+	if err := cluster.Forget(ms.core.raftDir()); err != nil { // left by a failed attempt
 		return err
 	}
 	control := netip.AddrPortFrom(at.Advertise, ms.core.cfg.ControlPort)
@@ -101,34 +101,34 @@ func (ms *membership) begin(
 	if err := open(first); err != nil {
 		return errors.Join(err, first.Close())
 	}
-	m.answer(first)
-	httpjson.Waiting(ctx, "the first manager to lead")
+	m.serveControl(first)
+	httpjson.Waiting(ctx, "the first manager to become the leader")
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	if err := led(first, ctx); err != nil {
 		return err
 	}
-	return ms.settle(m, first.FactsFor(id.Node))
+	return ms.finishJoin(m, first.FactsFor(id.Node))
 }
 
-// lockDisks locks the disks of a new cluster's managers, and returns the key that opens them.
-func lockDisks(ctx context.Context, first *cluster.Manager) (string, error) {
+// enableAutolock enables autolock in a new cluster and returns the unlock key.
+func enableAutolock(ctx context.Context, first *cluster.Manager) (string, error) {
 	k, err := first.ChangeUnlockKey(ctx, calls.LockRequest{})
 	if err != nil {
-		err = overlay.Errorf(overlay.KindOf(err), "the cluster is made, but its managers' disks are not locked: %w; run `heddle update --autolock`", err)
+		err = overlay.Errorf(overlay.KindOf(err), "the cluster was created, but enabling autolock failed: %w; run `heddle update --autolock`", err)
 	}
 	return k.Key, err
 }
 
-// Defaults of a cluster.
+// Default cluster parameters.
 const (
-	defaultDataPathPort = 4789 // IANA's for VXLAN, RFC 7348
+	defaultDataPathPort = 4789 // IANA port for VXLAN, RFC 7348
 	defaultMask4        = 24
 	mask6               = 64
 )
 
-// parameters are what a cluster is made with: the request's, or the defaults.
-func parameters(r overlay.InitRequest) (p overlay.Params, err error) {
+// clusterParams validates the parameters in r and fills in defaults.
+func clusterParams(r overlay.InitRequest) (p overlay.Params, err error) {
 	p = overlay.Params{
 		DataPathPort: defaultDataPathPort, Pools: r.Pools, PoolBits4: defaultMask4,
 		PoolBits6: mask6, TransitSubnet: cmp.Or(r.TransitSubnet, overlay.DefaultTransitSubnet),
@@ -151,21 +151,21 @@ func parameters(r overlay.InitRequest) (p overlay.Params, err error) {
 			has6 = true
 		}
 		if pool.Masked() != pool || pool.Bits() > bits {
-			return p, overlay.Errorf(overlay.Invalid, "--default-addr-pool %s can't be cut into /%d subnets; write a larger network address like 10.64.0.0/11", pool, bits)
+			return p, overlay.Errorf(overlay.Invalid, "invalid --default-addr-pool %s: cannot be divided into /%d subnets; use a larger network address, such as 10.64.0.0/11", pool, bits)
 		}
 	}
 	if !has4 {
 		p.Pools = append(p.Pools, netip.MustParsePrefix("10.64.0.0/11"))
 	}
 	if !has6 {
-		var ula [16]byte // RFC 4193: 40 random bits behind fd
+		var ula [16]byte // RFC 4193: fd followed by 40 random bits
 		_, _ = rand.Read(ula[1:6])
 		ula[0] = 0xfd
 		p.Pools = append(p.Pools, netip.PrefixFrom(netip.AddrFrom16(ula), 48))
 	}
 	if p.PoolBits4 < 9 || p.PoolBits4 > 29 {
 		return p, overlay.Errorf(overlay.Invalid,
-			"--default-addr-pool-mask-length %d is no length of a subnet; use 9 to 29", p.PoolBits4)
+			"invalid --default-addr-pool-mask-length %d: must be between 9 and 29", p.PoolBits4)
 	}
 	return p, nil
 }

@@ -23,8 +23,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/changes"
 )
 
-// addresses are those that a request means.
-func (ms *membership) addresses(r advertise.Request) (at store.Addresses, err error) {
+// chooseAddresses resolves r against the host's addresses.
+func (ms *membership) chooseAddresses(r advertise.Request) (at store.Addresses, err error) {
 	host, err := ms.core.candidates()
 	if err != nil {
 		return at, err
@@ -32,17 +32,16 @@ func (ms *membership) addresses(r advertise.Request) (at store.Addresses, err er
 	return advertise.Choose(r, host)
 }
 
-// nodeName is the host's name, as far as a node may have it.
+// nodeName returns the hostname, and an error if it is not a valid node name.
 func nodeName() (string, error) {
 	name, err := os.Hostname()
 	if err != nil {
-		return "", overlay.Errorf(overlay.Internal, "read the host's name: %w", err)
+		return "", overlay.Errorf(overlay.Internal, "failed to get the hostname: %w", err)
 	}
 	return name, overlay.ValidateName("node", name)
 }
 
-// hostPort is a manager's address as a user types it, with the control port where none is
-// given.
+// hostPort adds port to a user-supplied address that has none.
 func hostPort(s string, port uint16) string {
 	if a, err := netip.ParseAddr(s); err == nil {
 		return netip.AddrPortFrom(a, port).String()
@@ -53,9 +52,9 @@ func hostPort(s string, port uint16) string {
 	return net.JoinHostPort(s, strconv.Itoa(int(port)))
 }
 
-// settle completes a member that has just come into a cluster, and keeps it on the disk.
-func (ms *membership) settle(m *member, first *overlay.Facts) error {
-	if err := ms.core.store.SaveAddresses(m.at); err != nil {
+// finishJoin builds, persists and starts a member that has just entered a cluster.
+func (ms *membership) finishJoin(m *member, first *overlay.Facts) error {
+	if err := ms.core.store.SaveAddresses(m.addrs); err != nil {
 		return err
 	}
 	if err := m.build(first); err != nil {
@@ -64,16 +63,16 @@ func (ms *membership) settle(m *member, first *overlay.Facts) error {
 	if err := ms.core.saveIdentity(m.cred.Identity()); err != nil {
 		return err
 	}
-	ms.become(m)
+	ms.activate(m)
 	self, _ := m.self()
 	report(m.log, changes.Change{
-		Sentence: fmt.Sprintf("this node is in cluster %.12s as a %s", first.Cluster, self.Role),
+		Sentence: fmt.Sprintf("this node joined cluster %.12s as a %s", first.Cluster, self.Role),
 		Event:    changes.Member(self, "joined"),
 	})
 	return nil
 }
 
-// Join brings this node into a cluster, by the first manager that answers.
+// Join adds this node to a cluster through the first reachable manager in r.
 func (ms *membership) Join(
 	ctx context.Context, r overlay.JoinRequest,
 ) (reply overlay.MemberReply, err error) {
@@ -82,17 +81,17 @@ func (ms *membership) Join(
 		return reply, err
 	}
 	defer end()
-	if err := ms.outside(); err != nil {
+	if err := ms.checkNotMember(); err != nil {
 		return reply, err
 	}
-	defer func() { err = errors.Join(err, ms.stayAlone()) }()
+	defer func() { err = errors.Join(err, ms.resumeStandalone()) }()
 	token, err := pki.ParseToken(r.Token)
 	if err != nil {
 		return reply, err
 	}
 	if len(r.Managers) == 0 {
 		return reply, overlay.Errorf(overlay.Invalid,
-			"join which cluster? name a manager, as in `heddle join HOST --token T`")
+			"no manager address given; run `heddle join HOST --token T`")
 	}
 	var last error
 	for _, host := range r.Managers {
@@ -103,7 +102,7 @@ func (ms *membership) Join(
 			last = err
 			continue
 		}
-		t, err := termsOf(ctx, c)
+		t, err := fetchJoinTerms(ctx, c)
 		if err != nil {
 			return reply, err
 		}
@@ -117,11 +116,11 @@ func (ms *membership) Join(
 }
 
 func (ms *membership) join(
-	ctx context.Context, c *rpc.JoinConn, r overlay.JoinRequest, t terms,
+	ctx context.Context, c *rpc.JoinConn, r overlay.JoinRequest, t joinTerms,
 ) (reply overlay.MemberReply, err error) {
-	at, err := ms.addresses(advertise.Request{
+	at, err := ms.chooseAddresses(advertise.Request{
 		Command: "join", Found: c.Local(), Advertise: r.AdvertiseAddr, Listen: r.ListenAddr,
-		DataPath: r.DataPathAddr, Six: t.six(),
+		DataPath: r.DataPathAddr, Six: t.dataPathIPv6(),
 	})
 	if err != nil {
 		return reply, err
@@ -130,10 +129,10 @@ func (ms *membership) join(
 	if err != nil {
 		return reply, err
 	}
-	if reply.Warnings, err = show(ctx, c, at, t, r.AdvertiseAddr != ""); err != nil {
+	if reply.Warnings, err = proveAddresses(ctx, c, at, t, r.AdvertiseAddr != ""); err != nil {
 		return reply, err
 	}
-	answer, err := ms.ask(ctx, c, at, t, rpc.JoinRequest{
+	answer, err := ms.requestJoin(ctx, c, at, t, rpc.JoinRequest{
 		V: 1, Node: self.ID, Key: self.Key, Name: self.Name, Hello: ms.core.hello(),
 		Control: self.Control, Gossip: self.Gossip,
 	})
@@ -148,42 +147,42 @@ func (ms *membership) join(
 		return reply, err
 	}
 	if answer.Node.Role == overlay.Manager {
-		err = cluster.Forget(ms.core.raftDir()) // of an earlier life
+		err = cluster.Forget(ms.core.raftDir()) // left by an earlier membership
 	}
 	if err == nil {
-		m.answer(nil)
-		err = ms.settle(m, &answer.Facts)
+		m.serveControl(nil)
+		err = ms.finishJoin(m, &answer.Facts)
 	}
 	if err != nil {
 		m.stop()
 		return reply, err
 	}
 	reply.Node, reply.Role = id.Node, answer.Node.Role
-	reply.Warnings = append(reply.Warnings, ms.awaitOthers(ctx, m)...)
+	reply.Warnings = append(reply.Warnings, ms.awaitPeers(ctx, m)...)
 	return reply, nil
 }
 
-// awaitOthers waits for the first other member to answer. It returns what may keep this one from
-// being of use.
-func (ms *membership) awaitOthers(ctx context.Context, m *member) (warnings []string) {
-	httpjson.Waiting(ctx, "the first other member to answer")
-	if !m.ready(ctx) {
+// awaitPeers waits for contact with another node. It returns warnings about problems that may keep
+// this node from working.
+func (ms *membership) awaitPeers(ctx context.Context, m *member) (warnings []string) {
+	httpjson.Waiting(ctx, "another node to respond")
+	if !m.awaitReady(ctx) {
 		warnings = append(warnings,
-			fmt.Sprintf("this node → others, %d/tcp and %d/udp: nobody answers yet; open these ports on the other nodes, and look at `heddle status`",
+			fmt.Sprintf("this node → other nodes, %d/tcp and %d/udp: no response yet; open these ports on the other nodes and check `heddle status`",
 				ms.core.cfg.GossipPort, ms.core.cfg.GossipPort))
 	}
-	return slices.Concat(warnings, m.gossip.Load().Conflicts(), ms.core.own.Twins(m.names()))
+	return slices.Concat(warnings, m.gossip.Load().Conflicts(), ms.core.localNets.Twins(m.networkNames()))
 }
 
-// readyTime is how long a join waits for contact with another member, without which it is
-// still a join: `heddle status` shows who answers.
-const readyTime = 5 * time.Second
+// readyTimeout is how long a join waits for contact with another node. The join succeeds even
+// without it; `heddle status` shows which nodes are reachable.
+const readyTimeout = 5 * time.Second
 
-// ready waits until this node is in contact and, as a manager, has its vote. False says that it
-// waited in vain. A manager knows where all nodes are; another node may have come in at the same
-// time, and does for want of one.
-func (m *member) ready(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, readyTime)
+// awaitReady waits until this node has contacted a manager and, if it is a manager itself, has
+// become a voter. It reports whether that happened. A manager is preferred because it knows every
+// node's address. After the timeout any peer is accepted, although it may only just have joined.
+func (m *member) awaitReady(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
@@ -191,7 +190,7 @@ func (m *member) ready(ctx context.Context) bool {
 	met, manager := false, false
 	for {
 		for _, p := range m.gossip.Load().Peers() {
-			manages := m.facts().Nodes[p.Node].Role == overlay.Manager
+			manages := m.state().Nodes[p.Node].Role == overlay.Manager
 			if p.State == "alive" && !manager && (manages || !met) &&
 				m.gossip.Load().Introduce(ctx, p.Node) == nil {
 				met, manager = true, manages
@@ -213,7 +212,7 @@ func (m *member) ready(ctx context.Context) bool {
 func (ms *membership) prepareNode(
 	at store.Addresses, dataPathPort uint16,
 ) (id pki.Identity, self cluster.NewNode, err error) {
-	if err := ms.free(at, dataPathPort); err != nil {
+	if err := ms.checkPorts(at, dataPathPort); err != nil {
 		return id, self, err
 	}
 	name, err := nodeName()

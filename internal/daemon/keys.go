@@ -12,9 +12,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// takeKeys has this node go by the newest keys.
-func (m *member) takeKeys(ctx context.Context) error {
-	if err := m.takeGossipKeys(); err != nil || !m.hasOldCA() {
+// applyKeys switches this node to the newest gossip keys, and renews its certificate if the CA was
+// rotated.
+func (m *member) applyKeys(ctx context.Context) error {
+	if err := m.applyGossipKeys(); err != nil || !m.hasOldCA() {
 		return err
 	}
 	if err := m.newCertificate(ctx); err != nil {
@@ -23,61 +24,61 @@ func (m *member) takeKeys(ctx context.Context) error {
 	return failpoint.At("rotate/certificate")
 }
 
-// takeGossipKeys has gossip go on by the newest keys. Who was removed gets none, and keeps what it
-// had.
-func (m *member) takeGossipKeys() error {
-	m.keying.Lock()
-	defer m.keying.Unlock()
-	if keys := m.facts().GossipKeys; len(keys) > 0 {
+// applyGossipKeys installs the newest gossip keys. A removed node receives none and keeps its old
+// ones.
+func (m *member) applyGossipKeys() error {
+	m.gossipKeyMu.Lock()
+	defer m.gossipKeyMu.Unlock()
+	if keys := m.state().GossipKeys; len(keys) > 0 {
 		return m.gossip.Load().SetKeys(keys)
 	}
 	return nil
 }
 
-// hasOldCA says whether this node's certificate is by a CA that was replaced.
+// hasOldCA reports whether this node's certificate was issued by a CA that has been rotated.
 func (m *member) hasOldCA() bool {
-	f := m.facts()
+	f := m.state()
 	return len(f.CA) > 0 && !bytes.Equal(f.CA, m.cred.Identity().CA)
 }
 
-// overdueAfter is how long keys may take to be replaced until somebody should look at it.
+// overdueAfter is how late a key rotation can be before it is reported as a problem.
 const overdueAfter = time.Hour
 
-// overdue has a line for each of the cluster's keys that should have been replaced by itself.
-func (m *member) overdue(keys []overlay.KeyRow) (out []string) {
+// overdueKeys returns a problem for each key whose automatic rotation is overdue.
+func (m *member) overdueKeys(keys []overlay.KeyRow) (out []string) {
 	for _, k := range keys {
 		late := time.Since(k.Due)
 		if k.Due.IsZero() || late < overdueAfter {
 			continue
 		}
-		why := "`heddle key rotate` on a manager says what it waits for"
+		why := "run `heddle key rotate` on a manager to see what is blocking it"
 		if k.Key == overlay.KeyCA {
-			why = "`heddle ca rotate` on a manager says what it waits for"
+			why = "run `heddle ca rotate` on a manager to see what is blocking it"
 		}
-		out = append(out, fmt.Sprintf("the cluster's %s should have been replaced on %s; %s", k.Key,
+		out = append(out, fmt.Sprintf("rotation of the cluster's %s was due on %s; %s", k.Key,
 			k.Due.Format(time.DateOnly), why))
 	}
 	return out
 }
 
 const (
-	renewEvery = 10 * time.Second // is looked at the certificate
-	clocksTime = time.Hour        // for somebody to set a clock that is off
+	renewCheckInterval = 10 * time.Second // how often the certificate is checked
+	clockSkewBackoff   = time.Hour        // gives an operator time to fix the clock
 )
 
-// renew gets a new certificate when half of the old one's life is over, or none of it has begun, or
-// its CA was replaced.
-func (m *member) renew(ctx context.Context) error {
+// renewLoop renews the certificate when half of its lifetime has passed, when it is not yet valid,
+// or when the CA was rotated.
+func (m *member) renewLoop(ctx context.Context) error {
 	for {
-		pause := renewEvery
+		pause := renewCheckInterval
 		if m.cred.NeedsRenewal() || m.hasOldCA() {
 			err := m.newCertificate(ctx)
 			switch {
 			case err != nil:
-				m.log.Warn("renew this node's certificate; trying again", "err", err)
+				m.log.Warn("failed to renew the node certificate; retrying", "err", err)
 			case m.cred.NeedsRenewal():
-				pause = clocksTime
-				m.log.Warn("this node's new certificate is not valid today by its clock: that and the leader's are far apart; `heddle doctor` says which one is off")
+				pause = clockSkewBackoff
+				m.log.Warn("renewed certificate is not currently valid because this node's clock differs from the leader's; run `heddle doctor` to find out which is wrong")
 			}
 		}
 		select {
@@ -88,10 +89,10 @@ func (m *member) renew(ctx context.Context) error {
 	}
 }
 
-// newCertificate asks for a certificate with the node's present role.
+// newCertificate requests, saves and installs a certificate for the node's current role.
 func (m *member) newCertificate(ctx context.Context) error {
-	m.certifying.Lock()
-	defer m.certifying.Unlock()
+	m.certMu.Lock()
+	defer m.certMu.Unlock()
 	id, err := m.client.Renew(ctx, m.cred.Identity())
 	if err != nil {
 		return err
@@ -102,7 +103,7 @@ func (m *member) newCertificate(ctx context.Context) error {
 	if err := m.cred.Set(id); err != nil {
 		return err
 	}
-	m.client.Close() // its connections have the old certificate
-	m.others.Close()
+	m.client.Close() // open connections use the old certificate
+	m.peers.Close()
 	return nil
 }

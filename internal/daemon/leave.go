@@ -19,17 +19,17 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/changes"
 )
 
-// Leave takes this node out of its cluster, and everything of it off the disk and the kernel. Its
-// own networks stay.
+// Leave removes this node from its cluster, and deletes the cluster's state from the disk and the
+// kernel. Node-local networks are kept.
 func (ms *membership) Leave(ctx context.Context, force bool) error {
 	end, err := ms.beginChange()
 	if err != nil {
 		return err
 	}
 	defer end()
-	switch _, why := ms.shutOut(); {
+	switch _, why := ms.exclusion(); {
 	case why == errLocked && !force:
-		return overlay.Errorf(overlay.NotMember, "this manager's disk is locked, so that it can't tell the others: run `heddle unlock` first, or add --force")
+		return overlay.Errorf(overlay.NotMember, "cannot notify the other managers while this manager is locked; run `heddle unlock` first, or add --force")
 	case why != nil:
 		return ms.clean(ctx)
 	}
@@ -42,11 +42,11 @@ func (ms *membership) Leave(ctx context.Context, force bool) error {
 		return err
 	}
 	eps = slices.DeleteFunc(eps, func(e overlay.Endpoint) bool {
-		return ms.core.own.Has(string(e.NetworkID))
+		return ms.core.localNets.Has(string(e.NetworkID))
 	})
 	if len(eps) > 0 && !force {
 		return overlay.Errorf(overlay.InUse,
-			"workloads are attached on this node (%s); detach them, or add --force",
+			"cannot leave while workloads are attached (%s); detach them, or add --force",
 			workloadNames(eps))
 	}
 	self, member := m.self()
@@ -55,18 +55,19 @@ func (ms *membership) Leave(ctx context.Context, force bool) error {
 			return err
 		}
 	}
-	_ = m.gossip.Load().Leave(time.Second) // a hint to the others
+	_ = m.gossip.Load().Leave(time.Second) // best effort
 	ms.stop()
 	if err := ms.clean(ctx); err != nil {
 		return err
 	}
 	report(ms.core.log, changes.Change{
-		Sentence: "this node has left its cluster", Event: changes.Member(self, "left"),
+		Sentence: "this node left the cluster", Event: changes.Member(self, "left"),
 	})
 	return nil
 }
 
-// depart detaches what is left and tells the managers. With force it goes on without them.
+// depart detaches the remaining workloads and notifies the managers. With force, it ignores
+// failures.
 func (m *member) depart(ctx context.Context, force bool) error {
 	httpjson.Waiting(ctx, "the other participants")
 	if err := m.agent.Drop(ctx); err != nil && !force {
@@ -75,29 +76,29 @@ func (m *member) depart(ctx context.Context, force bool) error {
 	httpjson.Waiting(ctx, "the managers")
 	err := m.client.Leave(ctx)
 	if err != nil && force {
-		m.log.Warn("left without the managers' word; run `heddle node rm` on one of them",
+		m.log.Warn("failed to notify the managers, leaving anyway; run `heddle node rm` on a manager",
 			"err", err)
 		return nil
 	}
 	return err
 }
 
-// clean takes away what a member leaves: identity, facts, the managers' log, kernel objects.
+// clean removes a former member's identity, cluster state, Raft log and kernel objects.
 func (ms *membership) clean(ctx context.Context) error {
-	ms.closeLone()
+	ms.stopStandalone()
 	if err := os.Remove(ms.core.identityFile()); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return overlay.Errorf(overlay.Internal, "remove the node's identity: %w", err)
+		return overlay.Errorf(overlay.Internal, "failed to remove the node identity: %w", err)
 	}
 	ms.mu.Lock()
-	ms.removed, ms.why = nil, nil
+	ms.excludedID, ms.excludedErr = nil, nil
 	ms.mu.Unlock()
 	ms.core.disk.set(pki.DiskLock{}, nil)
 	err := errors.Join(ms.core.store.Leave(), cluster.Forget(ms.core.raftDir()), ms.core.segment().Clear(),
-		disk.RemoveAsides(ms.core.cfg.DataDir)) // which hold keys
-	if e := ms.goOnAlone(); e != nil {
+		disk.RemoveAsides(ms.core.cfg.DataDir)) // quarantined files contain keys
+	if e := ms.runStandalone(); e != nil {
 		return errors.Join(err, e)
 	}
-	return errors.Join(err, ms.settled(ctx), ms.core.fastPath.Sync(ctx))
+	return errors.Join(err, ms.awaitStandalone(ctx), ms.core.fastPath.Sync(ctx))
 }
 
 func workloadNames(eps []overlay.Endpoint) string {

@@ -23,48 +23,48 @@ import (
 	"github.com/heddle-net/heddle/overlay/floatingip"
 )
 
-// member is what a node runs while it is in a cluster. It is built in the order of its
-// fields, each from what came before, and stopped in the reverse.
+// member holds the components that run while the node is in a cluster. They are built in field
+// order, each from the earlier ones, and stopped in reverse order.
 type member struct {
 	core       *core
 	membership *membership
 	log        *slog.Logger
-	at         store.Addresses
+	addrs      store.Addresses
 	cred       *pki.Credentials
 	port       *control.Port
 	client     *rpc.Client
-	others     *rpc.Holders // all nodes, to read them
+	peers      *rpc.Holders // client for queries to other nodes
 	events     *clusterEvents
 	role       *role
 	watcher    *rpc.Watcher
-	gossip     atomic.Pointer[gossip.Node] // a manager asks for it before it is there
+	gossip     atomic.Pointer[gossip.Node] // atomic because the manager may read it before it is set
 	tunnels    *wgkeys.Rotator
 	agent      *agent.Agent
-	holder     atomic.Pointer[agent.Agent] // the same, for managers, who may ask before it is there
+	rpcAgent   atomic.Pointer[agent.Agent] // the agent, for RPCs that may arrive before it is set
 
 	floating *floatingip.Keeper
 
-	record  *nodeRecord
-	trusted atomic.Pointer[trusted]
-	keying  sync.Mutex // one change of gossip's keys at a time
-	tasks   tasks
+	record      *nodeRecord
+	trustCache  atomic.Pointer[trustCache]
+	gossipKeyMu sync.Mutex // serializes gossip key changes
+	tasks       tasks
 
-	certifying sync.Mutex // one change of the certificate at a time
+	certMu sync.Mutex // serializes certificate renewals
 }
 
-// trusted is the trust of the facts that it was made from.
-type trusted struct {
-	facts *overlay.Facts
+// trustCache is a Trust and the cluster state from which it was derived.
+type trustCache struct {
+	state *overlay.Facts
 	trust overlay.Trust
 }
 
-// openMember opens the control port with an identity. It starts nothing.
+// openMember creates a member and opens its control port. It does not start any tasks.
 func (ms *membership) openMember(
 	id pki.Identity, at store.Addresses, managers []rpc.Manager,
 ) (m *member, err error) {
-	m = &member{core: ms.core, membership: ms, log: ms.core.log, at: at, tasks: tasks{failed: ms.core.fail}}
+	m = &member{core: ms.core, membership: ms, log: ms.core.log, addrs: at, tasks: tasks{failed: ms.core.fail}}
 	m.role, m.record = &role{m: m}, &nodeRecord{m: m}
-	if m.cred, err = pki.NewCredentials(id, m.revokedAt(), time.Now); err != nil {
+	if m.cred, err = pki.NewCredentials(id, m.revocationCheck(), time.Now); err != nil {
 		return nil, err
 	}
 	m.port, err = control.Listen(netip.AddrPortFrom(at.Listen, ms.core.cfg.ControlPort), m.cred, ms.core.log)
@@ -73,19 +73,20 @@ func (ms *membership) openMember(
 	}
 	m.tasks.atStop(func() { _ = m.port.Close() })
 	m.client = rpc.NewClient(id.Node, m.cred, managers)
-	m.client.Where, m.client.Leads = m.where, m.role.leads
+	m.client.Where, m.client.Leads = m.gossipedControlAddr, m.role.isLeader
 	m.tasks.atStop(m.client.Close)
-	m.others = rpc.NewHolders(m.cred, nil, m.controlAt)
-	m.tasks.atStop(m.others.Close)
+	m.peers = rpc.NewHolders(m.cred, nil, m.controlAddr)
+	m.tasks.atStop(m.peers.Close)
 	m.events = newClusterEvents(m)
-	m.tasks.atStop(m.events.all.Close)
+	m.tasks.atStop(m.events.gatherer.Close)
 	return m, nil
 }
 
-// revokedAt judges certificates by the facts, and by removals that others tell: a manager that was
-// removed does not pass on its own.
-func (m *member) revokedAt() func(pki.Subject) bool {
-	byFacts := pki.RevokedBy(m.facts,
+// revocationCheck returns a function that reports whether a certificate is revoked. Besides the
+// cluster state it checks gossiped removals, because a removed manager does not relay its own
+// removal.
+func (m *member) revocationCheck() func(pki.Subject) bool {
+	byFacts := pki.RevokedBy(m.state,
 		func(revision uint64) bool { return m.watcher.Lacks(revision) })
 	return func(s pki.Subject) bool {
 		g := m.gossip.Load()
@@ -93,7 +94,8 @@ func (m *member) revokedAt() func(pki.Subject) bool {
 	}
 }
 
-// build makes the parts that need facts: the first ones, or with nil those on the disk.
+// build creates the components that depend on the cluster state. It uses first, or the saved state
+// if first is nil.
 func (m *member) build(first *overlay.Facts) error {
 	id := m.cred.Identity()
 	var err error
@@ -103,11 +105,11 @@ func (m *member) build(first *overlay.Facts) error {
 	if err != nil {
 		return err
 	}
-	f := m.facts()
+	f := m.state()
 	g, err := gossip.New(gossip.Config{
 		Self: id.Node, Label: f.Cluster, Keys: f.GossipKeys,
-		Bind:      netip.AddrPortFrom(m.at.Listen, m.core.cfg.GossipPort),
-		Advertise: netip.AddrPortFrom(m.at.Advertise, m.core.cfg.GossipPort),
+		Bind:      netip.AddrPortFrom(m.addrs.Listen, m.core.cfg.GossipPort),
+		Advertise: netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),
 		Server:    m.cred.PeerServer, Client: m.cred.PeerClient, Peer: pki.Peer, Trust: m.trust,
 		Hello: m.core.hello(), Log: m.log,
 	})
@@ -115,7 +117,7 @@ func (m *member) build(first *overlay.Facts) error {
 		return err
 	}
 	m.gossip.Store(g)
-	m.tasks.atStop(func() { _ = g.Close() }) // in case it never runs
+	m.tasks.atStop(func() { _ = g.Close() }) // in case it is never started
 	m.tunnels, err = wgkeys.Open(wgkeys.Config{
 		Kernel: m.core.kernel, Store: m.core.store, Ports: m.core.cfg.WireGuardPorts(), Log: m.log,
 		Nodes: g.Nodes, Announce: func() error { return m.record.update(0) },
@@ -127,62 +129,62 @@ func (m *member) build(first *overlay.Facts) error {
 	if err != nil {
 		return err
 	}
-	g.AddNodes(rowsFirst(others, f.Nodes))
+	g.AddNodes(orderSavedNodes(others, f.Nodes))
 	if err := m.record.update(0); err != nil {
 		return err
 	}
-	if l := m.membership.alone(); l != nil {
-		l.stop() // what it has is taken over from the disk
+	if l := m.membership.currentStandalone(); l != nil {
+		l.stop() // the new agent loads its state from the store
 	}
 	c, err := m.core.agentConfig(id, f.Nodes[id.Node].Name)
 	if err != nil {
 		return err
 	}
-	c.Underlay, c.Tunnels = m.at.Underlay, m.tunnels
-	c.Facts = localnet.Facts{Networks: m.core.own, Cluster: m.facts}
-	c.Control = localnet.Control{Networks: m.core.own, Cluster: controlOf{m}}
-	c.Peers = localnet.Peers{Peers: g, Own: m.core.own}
+	c.Underlay, c.Tunnels = m.addrs.Underlay, m.tunnels
+	c.Facts = localnet.Facts{Networks: m.core.localNets, Cluster: m.state}
+	c.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
+	c.Peers = localnet.Peers{Peers: g, Own: m.core.localNets}
 	m.floating = m.newFloating()
 	m.agent, err = agent.New(c)
-	m.holder.Store(m.agent)
+	m.rpcAgent.Store(m.agent)
 	return err
 }
 
-// answer starts the control port and what answers there. manager is one that is open already, or
-// nil.
-func (m *member) answer(manager *cluster.Manager) {
+// serveControl starts the control port and the role that serves it. manager is an already open
+// manager, or nil.
+func (m *member) serveControl(manager *cluster.Manager) {
 	if manager == nil {
-		manager = m.setBack()
+		manager = m.recoverFromRollback()
 	}
-	m.role.become(m.cred.Subject().Role, manager) // what it says before there are facts
+	m.role.become(m.cred.Subject().Role, manager) // use the certificate's role until there is cluster state
 	m.tasks.start("control port", m.port.Run)
 	m.tasks.atStop(m.role.stop)
 }
 
-// run starts what build made. An error of a part that the node can't do without ends the daemon,
-// which its supervisor starts again.
+// run starts the components that build created. If one of them fails, the daemon exits and its
+// supervisor restarts it.
 func (m *member) run() {
-	m.tasks.start("facts", m.watcher.Run)
+	m.tasks.start("cluster state", m.watcher.Run)
 	m.tasks.start("gossip", m.gossip.Load().Run)
 	m.tasks.start("agent", m.agent.Run)
 	m.tasks.start("WireGuard keys", m.tunnels.Run)
-	m.tasks.start("news", m.follow)
+	m.tasks.start("state changes", m.watchState)
 	m.tasks.start("events", (&reporter{m: m}).run)
-	m.tasks.start("contact", (&contact{m: m, kept: map[overlay.NodeID]string{}}).run)
-	m.tasks.start("epoch", m.heedEpoch)
-	m.tasks.start("certificate", m.renew)
+	m.tasks.start("peer reconnection", (&peerKeeper{m: m, saved: map[overlay.NodeID]string{}}).run)
+	m.tasks.start("epoch", m.watchEpoch)
+	m.tasks.start("certificate", m.renewLoop)
 	m.tasks.start("address", m.register)
 	m.tasks.start("node record", m.record.reassert)
-	m.tasks.start("votes for floating addresses", m.floating.Candidate.Run)
-	m.tasks.start("floating addresses", m.floating.Run)
-	m.role.follow(context.Background())
+	m.tasks.start("floating IP election", m.floating.Candidate.Run)
+	m.tasks.start("floating IPs", m.floating.Run)
+	m.role.sync(context.Background())
 }
 
-// stop ends all parts and waits for them. The kernel's state stays.
+// stop stops all components and waits for them, leaving the kernel state in place.
 func (m *member) stop() { m.tasks.stop() }
 
-// facts are the newest ones, or nil before there are any.
-func (m *member) facts() *overlay.Facts {
+// state returns the latest cluster state, or nil if there is none yet.
+func (m *member) state() *overlay.Facts {
 	if m.watcher == nil {
 		return nil
 	}
@@ -191,43 +193,43 @@ func (m *member) facts() *overlay.Facts {
 
 func (m *member) place() overlay.Place { return m.cred.Identity().Place }
 
-// trust is what the newest facts let this node check. It is made once for each.
+// trust returns the Trust for the latest cluster state. The result is cached.
 func (m *member) trust() overlay.Trust {
-	f := m.facts()
-	t := m.trusted.Load()
-	if t == nil || t.facts != f {
-		t = &trusted{f, f.Trust()}
-		m.trusted.Store(t)
+	f := m.state()
+	t := m.trustCache.Load()
+	if t == nil || t.state != f {
+		t = &trustCache{f, f.Trust()}
+		m.trustCache.Store(t)
 	}
 	return t.trust
 }
 
-// self is this node's row; ok is false when it was removed.
+// self returns this node's entry in the cluster state. ok is false if the node was removed.
 func (m *member) self() (row overlay.Node, ok bool) {
-	f, id := m.facts(), m.cred.Identity().Node
+	f, id := m.state(), m.cred.Identity().Node
 	row, ok = f.Nodes[id]
 	return row, ok && !f.Removed(id)
 }
 
-// roleEvery is how often a node tries to take on its role while the managers do not answer.
-const roleEvery = time.Second
+// roleRetryInterval is how often a node retries a role or autolock change.
+const roleRetryInterval = time.Second
 
-// follow passes on what the facts change: to gossip, to the role, to the agent.
-func (m *member) follow(ctx context.Context) error {
+// watchState propagates cluster state changes to gossip, the role and the agent.
+func (m *member) watchState(ctx context.Context) error {
 	for {
-		f, g := m.facts(), m.gossip.Load()
-		if err := m.takeGossipKeys(); err != nil {
-			m.log.Error("take over the gossip keys", "err", err)
+		f, g := m.state(), m.gossip.Load()
+		if err := m.applyGossipKeys(); err != nil {
+			m.log.Error("failed to apply the gossip keys", "err", err)
 		}
 		for _, s := range f.Removals {
-			_ = g.AddRemoval(s) // counted
+			_ = g.AddRemoval(s) // gossip counts failures
 		}
 		var again <-chan time.Time
-		if !m.role.follow(ctx) || !m.role.heedLock() {
-			again = time.After(roleEvery)
+		if !m.role.sync(ctx) || !m.role.syncAutolock() {
+			again = time.After(roleRetryInterval)
 		}
-		m.core.own.News.Send()
-		m.membership.news()
+		m.core.localNets.News.Send()
+		m.membership.onChange()
 		select {
 		case <-ctx.Done():
 			return nil

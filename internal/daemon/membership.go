@@ -15,52 +15,53 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/localnet"
 )
 
-// membership is the cluster that this node is in, or none, and what runs for that. Init, join and
-// leave change it, and so does a host that gets other addresses.
+// membership tracks which cluster this node is in, if any, and owns the member or standalone agent
+// that runs accordingly. It changes on init, join and leave, and when the host's addresses change.
 type membership struct {
-	core  *core
-	shown rpc.Readable // this node, as others read it
+	core     *core
+	readable rpc.Readable // serves other nodes' queries
 
-	news  func()      // called when the cluster's facts have changed
-	twins chan error  // size 1: why this node must give way to another host that has its identity
-	past  wake.Signal // sent while the only manager is here, and nodes have heard more of it
+	onChange   func()      // called when the cluster state has changed
+	duplicate  chan error  // capacity 1; receives the error when another host has this node's identity
+	rolledBack wake.Signal // sent while this node is the only manager and other nodes are ahead of it
 
-	asked  sync.Mutex // held while init, join or leave runs
-	change sync.Mutex // held while membership changes: by those, or with the host's addresses
+	request sync.Mutex // held during a requested change, such as init, join or leave
+	change  sync.Mutex // held during any membership change, including a change of address
 
-	mu      sync.Mutex
-	member  *member       // nil in no cluster
-	lone    *lone         // nil in a cluster, and while the node has no networks of its own
-	removed *pki.Identity // of a node that was removed and has not left; there is no member then
-	why     error         // the same, in words
+	mu          sync.Mutex
+	member      *member          // nil outside a cluster
+	standalone  *standaloneAgent // nil in a cluster, or if there are no node-local networks
+	excludedID  *pki.Identity    // set, instead of member, if the node is excluded from a cluster that it has not left
+	excludedErr error            // the reason for the exclusion
 }
 
-// newMembership loads the networks that are this node's own, which it has in any cluster.
-func newMembership(p *core, self rpc.Readable, news func()) (ms *membership, err error) {
+// newMembership creates the membership and loads the node-local networks, which are independent of
+// any cluster.
+func newMembership(c *core, self rpc.Readable, onChange func()) (ms *membership, err error) {
 	ms = &membership{
-		core: p, shown: self, news: news, twins: make(chan error, 1), past: wake.New(),
+		core: c, readable: self, onChange: onChange, duplicate: make(chan error, 1), rolledBack: wake.New(),
 	}
-	p.own, err = localnet.Open(localnet.Config{
-		Store: p.store, Routes: ms.avoided, Random: random, IPAM: p.lender,
+	c.localNets, err = localnet.Open(localnet.Config{
+		Store: c.store, Routes: ms.reservedPrefixes, Random: random, IPAM: c.findIPAM,
 		News: wake.New(),
 	})
 	return ms, err
 }
 
-// avoided is where this node's own networks are not to be: what the host routes, and a
-// cluster's pools.
-func (ms *membership) avoided() ([]netip.Prefix, error) {
+// reservedPrefixes returns the prefixes that node-local networks must avoid: the host's routes and
+// the cluster's address pools.
+func (ms *membership) reservedPrefixes() ([]netip.Prefix, error) {
 	routes, err := ms.core.datapath().Routes()
 	if m := ms.current(); m != nil {
-		routes = append(routes, m.facts().Params.Pools...)
+		routes = append(routes, m.state().Params.Pools...)
 	}
 	return routes, err
 }
 
-// resume goes on as the node was when the last daemon ended.
+// resume restores the membership that the node had when the daemon last stopped.
 func (ms *membership) resume() error {
 	ms.mu.Lock()
-	ms.removed, ms.why = nil, nil
+	ms.excludedID, ms.excludedErr = nil, nil
 	ms.mu.Unlock()
 	id, err := ms.core.loadIdentity()
 	lock, _ := ms.core.disk.get()
@@ -69,7 +70,7 @@ func (ms *membership) resume() error {
 	case err != nil:
 		return err
 	case id.Locked() && lock.Key == nil:
-		ms.keepOut(id, errLocked)
+		ms.exclude(id, errLocked)
 		return nil
 	case id.Member():
 		if id, lock, err = id.Unlock(lock.Key); err != nil {
@@ -77,14 +78,14 @@ func (ms *membership) resume() error {
 		}
 		ms.core.disk.set(lock, nil)
 		ms.core.store.UseLock(lock.Lock)
-		if err := ms.enter(id); err != nil {
+		if err := ms.startMember(id); err != nil {
 			return err
 		}
 	}
-	if _, why := ms.shutOut(); ms.current() != nil || why == errNoFacts {
-		return nil // without facts its workloads go on as they are
+	if _, why := ms.exclusion(); ms.current() != nil || why == errNoState {
+		return nil // without cluster state, leave the workloads untouched
 	}
-	return ms.goOnAlone()
+	return ms.runStandalone()
 }
 
 func (ms *membership) current() *member {
@@ -93,35 +94,36 @@ func (ms *membership) current() *member {
 	return ms.member
 }
 
-// joined is the member, or an error that says how to become one.
+// joined returns the member, or an error that explains how to become one.
 func (ms *membership) joined() (*member, error) {
 	if m := ms.current(); m != nil {
 		return m, nil
 	}
-	if _, why := ms.shutOut(); why != nil {
+	if _, why := ms.exclusion(); why != nil {
 		return nil, why
 	}
 	return nil, overlay.Errorf(overlay.NotMember,
-		"this node is in no cluster; make one with `heddle init`, or join one with `heddle join HOST --token T`")
+		"this node is not in a cluster; create one with `heddle init`, or join one with `heddle join HOST --token T`")
 }
 
 var errRemoved = overlay.Errorf(overlay.NotMember,
 	"this node was removed from the cluster; run `heddle leave --force`, then join again")
 
-// errNoFacts is of a node that has lost its store and the copy of it.
-var errNoFacts = overlay.Errorf(overlay.NotMember,
-	"this node has lost what it knew of its cluster, and no longer finds the managers (node.db, and its copy); its workloads go on as they are: run `heddle leave --force`, then join again")
+// errNoState means that the node has lost both its store and the store's copy.
+var errNoState = overlay.Errorf(overlay.NotMember,
+	"this node has lost its cluster state (node.db and its copy) and cannot find the managers, but its workloads keep running; run `heddle leave --force`, then join again")
 
-// shutOut is why this node is not in the cluster that it has not left, and who it is there, or nil.
-func (ms *membership) shutOut() (*pki.Identity, error) {
+// exclusion returns this node's identity and the reason if it is excluded from a cluster that it
+// has not left, for example because it was removed or is locked. Otherwise both are nil.
+func (ms *membership) exclusion() (*pki.Identity, error) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	return ms.removed, ms.why
+	return ms.excludedID, ms.excludedErr
 }
 
-// enter starts what a member runs, from what its disk has. Nobody speaks with a node that was
-// removed: it runs nothing of a member, and its overlays go.
-func (ms *membership) enter(id pki.Identity) error {
+// startMember starts a member from the saved state. A removed node is excluded instead, because
+// other nodes reject it: it runs no member and loses its overlays.
+func (ms *membership) startMember(id pki.Identity) error {
 	f, err := ms.core.store.LoadFacts()
 	if err != nil {
 		return err
@@ -129,12 +131,12 @@ func (ms *membership) enter(id pki.Identity) error {
 	var why error
 	switch {
 	case f == nil:
-		why = errNoFacts
+		why = errNoState
 	case f.Removed(id.Node):
 		why = errRemoved
 	}
 	if why != nil {
-		ms.keepOut(id, why)
+		ms.exclude(id, why)
 		return nil
 	}
 	at, err := ms.core.store.LoadAddresses()
@@ -142,11 +144,11 @@ func (ms *membership) enter(id pki.Identity) error {
 		return err
 	}
 	disk := netip.AddrPortFrom(at.Advertise, ms.core.cfg.ControlPort)
-	if why := inUse(id, disk, f.Nodes[id.Node].Control); why != nil {
-		ms.keepOut(id, why)
+	if why := checkDuplicate(id, disk, f.Nodes[id.Node].Control); why != nil {
+		ms.exclude(id, why)
 		return nil
 	}
-	if at, err = ms.follow(at); err != nil {
+	if at, err = ms.followAddresses(at); err != nil {
 		return err
 	}
 	m, err := ms.openMember(id, at, nil)
@@ -157,45 +159,46 @@ func (ms *membership) enter(id pki.Identity) error {
 		m.stop()
 		return err
 	}
-	m.answer(nil)
-	ms.become(m)
+	m.serveControl(nil)
+	ms.activate(m)
 	return nil
 }
 
-// become makes a member that is whole the one that answers for this node.
-func (ms *membership) become(m *member) {
+// activate starts a fully built member and makes it the current one.
+func (ms *membership) activate(m *member) {
 	m.run()
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	ms.member, ms.lone = m, nil
+	ms.member, ms.standalone = m, nil
 }
 
-// beginChange keeps init, join and leave apart; end lets the next one in.
+// beginChange fails if another requested membership change is in progress. Otherwise the caller
+// must call end when it is done.
 func (ms *membership) beginChange() (end func(), err error) {
-	if !ms.asked.TryLock() {
+	if !ms.request.TryLock() {
 		return nil, overlay.Errorf(overlay.InUse,
-			"this node is joining or leaving a cluster right now; try again when that has ended")
+			"this node is already joining or leaving a cluster; try again when that has finished")
 	}
 	ms.change.Lock()
-	return func() { ms.change.Unlock(); ms.asked.Unlock() }, nil
+	return func() { ms.change.Unlock(); ms.request.Unlock() }, nil
 }
 
-// outside refuses when this node is in a cluster. Called with change held.
-func (ms *membership) outside() error {
+// checkNotMember returns an error if this node is in a cluster. The caller must hold ms.change.
+func (ms *membership) checkNotMember() error {
 	if m := ms.current(); m != nil {
 		return overlay.Errorf(overlay.Exists,
-			"this node is in cluster %.12s already; `heddle leave` takes it out first",
+			"this node is already in cluster %.12s; run `heddle leave` first",
 			m.place().Cluster)
 	}
-	if _, why := ms.shutOut(); why != nil {
+	if _, why := ms.exclusion(); why != nil {
 		return why
 	}
 	return nil
 }
 
-// stop ends what a member runs, or a node in no cluster, and waits for it.
+// stop stops the member or the standalone agent and waits for it.
 func (ms *membership) stop() {
-	ms.closeLone()
+	ms.stopStandalone()
 	ms.mu.Lock()
 	m := ms.member
 	ms.member = nil

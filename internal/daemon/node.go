@@ -38,17 +38,17 @@ func (d *Daemon) Restore(ctx context.Context, r overlay.RestoreRequest) (overlay
 	return d.membership.Restore(ctx, r)
 }
 
-// Attach passes an attach on to the agent.
+// Attach connects a workload to a network.
 func (d *Daemon) Attach(
 	ctx context.Context, r overlay.AttachRequest,
 ) (reply overlay.AttachReply, err error) {
 	if r.Health.Kind == overlay.HealthCmd && !unixhttp.ByRoot(ctx) {
-		return reply, overlay.Errorf(overlay.Denied, "the health command of %s would run as root: only root may name one; attach it as root, or have it probed by tcp or http", r.Name)
+		return reply, overlay.Errorf(overlay.Denied, "only root may set a health command for %s, because it runs as root; attach as root, or use a tcp or http health check", r.Name)
 	}
-	if err := d.predefined(ctx, r.Network); err != nil {
+	if err := d.ensurePredefined(ctx, r.Network); err != nil {
 		return reply, err
 	}
-	if err := d.contained(ctx, &r); err != nil {
+	if err := d.resolveContainer(ctx, &r); err != nil {
 		return reply, err
 	}
 	a, err := d.membership.agent()
@@ -62,7 +62,8 @@ func (d *Daemon) Attach(
 	return reply, err
 }
 
-// settingsOf are the gateways and resolvers of an endpoint. Another's driver decides on its own.
+// settingsOf returns an endpoint's gateways and DNS settings. They are empty for third-party
+// drivers, which choose their own.
 func settingsOf(n overlay.Network, e overlay.Endpoint) (s overlay.Settings) {
 	if n.HasNoLinks() || n.HasPluginDriver() {
 		return s
@@ -72,7 +73,7 @@ func settingsOf(n overlay.Network, e overlay.Endpoint) (s overlay.Settings) {
 			s.Gateways = append(s.Gateways, sub.Gateway)
 		}
 	}
-	s.DefaultRoute = !n.Internal && e.Namespace != "" // the host keeps its own
+	s.DefaultRoute = !n.Internal && e.Namespace != "" // the host keeps its default route
 	s.Nameservers, s.Search = s.Gateways, []string{zone.Domain}
 	if n.IsOnHostSegment() {
 		s.Nameservers = []netip.Addr{zone.Loopback}
@@ -80,7 +81,7 @@ func settingsOf(n overlay.Network, e overlay.Endpoint) (s overlay.Settings) {
 	return s
 }
 
-// Detach passes a detach on to the agent.
+// Detach disconnects a workload.
 func (d *Daemon) Detach(
 	ctx context.Context, r overlay.DetachRequest,
 ) (reply overlay.DetachReply, err error) {
@@ -91,7 +92,7 @@ func (d *Daemon) Detach(
 	return a.Detach(ctx, r)
 }
 
-// Resolve answers from the names that this node knows.
+// Resolve looks up a DNS name in this node's local state.
 func (d *Daemon) Resolve(
 	ctx context.Context, r overlay.ResolveRequest,
 ) (reply overlay.ResolveReply, err error) {
@@ -102,7 +103,7 @@ func (d *Daemon) Resolve(
 	return a.Resolve(ctx, r)
 }
 
-// RotateKeys replaces this node's WireGuard keys.
+// RotateKeys rotates this node's WireGuard keys.
 func (d *Daemon) RotateKeys(ctx context.Context) error {
 	m, err := d.membership.joined()
 	if err != nil {
@@ -111,5 +112,5 @@ func (d *Daemon) RotateKeys(ctx context.Context) error {
 	return m.tunnels.Rotate(ctx)
 }
 
-// Cluster answers for this node's own networks and for the cluster.
+// Cluster returns the API for cluster objects and node-local networks.
 func (d *Daemon) Cluster() calls.Cluster { return d.router() }

@@ -14,77 +14,78 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/host"
 )
 
-// routesEvery is between two records that differ in routes alone.
-const routesEvery = 30 * time.Second
+// routesInterval is the minimum time between two records that differ only in their routes.
+const routesInterval = 30 * time.Second
 
-// fastPathLength bounds what a record says of the fast path, in characters: it is to fit a packet.
-const fastPathLength = 100
+// maxFastPathLength limits the fast path status, in characters, so that a record fits in a packet.
+const maxFastPathLength = 100
 
-// nodeRecord is what this node says of itself to all others.
+// nodeRecord publishes this node's signed description through gossip.
 type nodeRecord struct {
 	m *member
 
-	mu     sync.Mutex
-	said   overlay.NodeRecord // last, without its number
-	number uint64
-	at     time.Time
+	mu        sync.Mutex
+	last      overlay.NodeRecord // the last record published, without its number
+	number    uint64
+	published time.Time
 }
 
-// describe is what this node has to say of itself: where it is and what it can do.
-func (r *nodeRecord) describe() (said overlay.NodeRecord, row overlay.Node, err error) {
+// describe builds this node's record from its current addresses and capabilities.
+func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, err error) {
 	m := r.m
 	row, ok := m.self()
 	if !ok {
-		return said, row, errRemoved
+		return record, row, errRemoved
 	}
-	_, mtu, err := m.core.kernel.LinkMTU(m.at.Local())
+	_, mtu, err := m.core.kernel.LinkMTU(m.addrs.Local())
 	if err != nil {
-		m.log.Warn("the data-path address is on no interface of this host; overlays reach nobody until it is back", "addr", m.at.Local(), "err", err)
-		if mtu = r.said.MTU; mtu == 0 {
+		m.log.Warn("data-path address is not assigned to any interface; overlay traffic to other nodes fails until it is restored", "addr", m.addrs.Local(), "err", err)
+		if mtu = r.last.MTU; mtu == 0 {
 			mtu = 1500
 		}
 	}
 	routes, err := m.core.kernel.Routes()
 	if err != nil {
-		return said, row, host.WithKind(err)
+		return record, row, host.WithKind(err)
 	}
-	said = overlay.NodeRecord{
-		V: 1, Place: m.facts().Place, Node: row.ID, Name: row.Name, MTU: mtu,
+	record = overlay.NodeRecord{
+		V: 1, Place: m.state().Place, Node: row.ID, Name: row.Name, MTU: mtu,
 		Routes: routes[:min(len(routes), overlay.MaxRoutes)],
 		Hello:  m.core.hello(), WireGuard: m.tunnels.Says(),
-		FastPath: fmt.Sprintf("%.*s", fastPathLength, m.core.fastPath.Status().Host),
-		Control:  netip.AddrPortFrom(m.at.Advertise, m.core.cfg.ControlPort),
-		Gossip:   netip.AddrPortFrom(m.at.Advertise, m.core.cfg.GossipPort),
+		FastPath: fmt.Sprintf("%.*s", maxFastPathLength, m.core.fastPath.Status().Host),
+		Control:  netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort),
+		Gossip:   netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),
 	}
-	if m.at.DataPath.Is4() {
-		said.DataPath4 = m.at.DataPath
+	if m.addrs.DataPath.Is4() {
+		record.DataPath4 = m.addrs.DataPath
 	} else {
-		said.DataPath6 = m.at.DataPath
+		record.DataPath6 = m.addrs.DataPath
 	}
-	return said, row, nil
+	return record, row, nil
 }
 
-// state says it under the next number, which is above another. The caller holds mu.
-func (r *nodeRecord) state(said overlay.NodeRecord, row overlay.Node, above uint64) error {
+// publish signs and gossips a record with a sequence number greater than both the previous one and
+// above. The caller must hold r.mu.
+func (r *nodeRecord) publish(record overlay.NodeRecord, row overlay.Node, above uint64) error {
 	number, err := r.m.core.store.NextNumber(max(r.number, above))
 	switch {
 	case number == 0:
 		return err
 	case err != nil:
-		// The disk may be full, and others must learn where this node is all the same. Should the
-		// number come again after the next start, with something else under it, they say so.
-		r.m.log.Error("keep the number of this node's record; it goes on with one of which the disk knows nothing", "err", err)
+		// The disk may be full, but peers still need this node's address. If the number is reused
+		// for a different record after a restart, they report the conflict.
+		r.m.log.Error("failed to save the node record's sequence number; publishing anyway", "err", err)
 	}
-	r.said, r.number, r.at = said, number, time.Now()
-	said.Number = number
-	s, err := overlay.Sign(overlay.DomainNodeRecord, r.m.cred.Identity().Key, said)
+	r.last, r.number, r.published = record, number, time.Now()
+	record.Number = number
+	s, err := overlay.Sign(overlay.DomainNodeRecord, r.m.cred.Identity().Key, record)
 	if err != nil {
 		return err
 	}
 	return r.m.gossip.Load().SetSelf(overlay.SignedNode{Identity: row.Identity, Record: s})
 }
 
-// reassert says it anew when others hold a record of this node that it does not remember.
+// reassert republishes the record when peers hold one for this node that it does not recognize.
 func (r *nodeRecord) reassert(ctx context.Context) error {
 	for {
 		select {
@@ -92,14 +93,15 @@ func (r *nodeRecord) reassert(ctx context.Context) error {
 			return nil
 		case number := <-r.m.gossip.Load().Surpassed():
 			if err := r.update(number); err != nil {
-				r.m.log.Error("state this node anew", "above", number, "err", err)
+				r.m.log.Error("failed to republish the node record", "above", number, "err", err)
 			}
 		}
 	}
 }
 
-// update tells the others what has changed in this node, if anything has, and says it again where
-// they hold a record that it does not remember, with a number that it has not passed.
+// update publishes the record if it has changed. theirs is the sequence number of an unrecognized
+// record that peers hold, or 0. If this node has not passed that number, it republishes with a
+// higher one.
 func (r *nodeRecord) update(theirs uint64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -108,16 +110,16 @@ func (r *nodeRecord) update(theirs uint64) error {
 		return err
 	}
 	if r.number != 0 && theirs >= r.number {
-		r.m.log.Warn("others hold another record of this node than it remembers; it states itself anew. Was its disk set back? If it was copied to another host, run `heddle leave --force` there and join again", "theirs", theirs, "own", r.number)
-		return r.state(now, row, theirs)
+		r.m.log.Warn("peers hold an unrecognized record for this node, so its disk was rolled back or cloned; republishing. If it was cloned, run `heddle leave --force` on the clone and join again", "theirs", theirs, "own", r.number)
+		return r.publish(now, row, theirs)
 	}
-	if reflect.DeepEqual(now, r.said) {
+	if reflect.DeepEqual(now, r.last) {
 		return nil
 	}
-	before := r.said
+	before := r.last
 	before.Routes = now.Routes
-	if reflect.DeepEqual(now, before) && time.Since(r.at) < routesEvery {
+	if reflect.DeepEqual(now, before) && time.Since(r.published) < routesInterval {
 		return nil
 	}
-	return r.state(now, row, 0)
+	return r.publish(now, row, 0)
 }

@@ -17,12 +17,12 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Who may use the socket, and is not root, names no command that root runs.
+// A non-root user with access to the socket must not be able to make root run a command.
 func TestOnlyRootNamesAHealthCommand(t *testing.T) {
 	if os.Getuid() != 0 {
-		t.Skip("needs root: becomes another user")
+		t.Skip("requires root to switch to another user")
 	}
-	dir, err := os.MkdirTemp("", "heddle-caller") // t.TempDir is closed to others
+	dir, err := os.MkdirTemp("", "heddle-caller") // t.TempDir is not accessible to other users
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +37,7 @@ func TestOnlyRootNamesAHealthCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := overlay.AttachRequest{Name: "web", Network: "net", Health: overlay.Health{Kind: overlay.HealthCmd, Command: "true"}}
-	for uid, want := range map[int]string{0: "in no cluster", 65534: "only root may name one"} {
+	for uid, want := range map[int]string{0: "not in a cluster", 65534: "only root may set a health command"} {
 		go dialAs(uid, path)
 		c, err := l.Accept()
 		if err != nil {
@@ -51,7 +51,7 @@ func TestOnlyRootNamesAHealthCommand(t *testing.T) {
 	}
 }
 
-// dialAs opens a connection as a user, on a thread that ends with it.
+// dialAs connects as the given user, on a thread that exits with the goroutine.
 func dialAs(uid int, path string) {
 	runtime.LockOSThread()
 	_, _, _ = unix.RawSyscall(unix.SYS_SETRESUID, uintptr(uid), uintptr(uid), uintptr(uid))

@@ -31,29 +31,29 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// parts are what a node has in a cluster and in none: they last through init, join and leave.
+// core holds the components that last as long as the daemon, across init, join and leave.
 type core struct {
-	cfg      Config
-	version  string
-	log      *slog.Logger
-	store    *store.Store
-	disk     diskLock
-	kernel   *kernel.Kernel
-	loop     *reconcile.Loop
-	fastPath *fastpath.Loop
-	balance  *lb.Loop
-	sockets  *socketlb.Sockets
-	servers  *dns.Servers // the host's
-	resolver *resolver.Resolver
-	own      *localnet.Networks // this node's own
-	plugins  docker.Places      // of others
-	failed   chan error         // size 1: why the daemon must end
+	cfg       Config
+	version   string
+	log       *slog.Logger
+	store     *store.Store
+	disk      diskLock
+	kernel    *kernel.Kernel
+	loop      *reconcile.Loop
+	fastPath  *fastpath.Loop
+	balancer  *lb.Loop
+	sockets   *socketlb.Sockets
+	servers   *dns.Servers // the host's upstream resolvers
+	resolver  *resolver.Resolver
+	localNets *localnet.Networks // node-local networks
+	plugins   docker.Places      // where to find third-party plugins
+	failed    chan error         // capacity 1; receives the error that stops the daemon
 }
 
-// programsDir is where the programs of eBPF are pinned. Systemd mounts the file system for it.
+// programsDir is where eBPF programs are pinned. systemd mounts the file system.
 const programsDir = "/sys/fs/bpf/heddle"
 
-// openParts makes all but own. What is open until the daemon ends is among its tasks.
+// openCore creates all components except localNets, and registers their cleanup with t.
 func openCore(cfg Config, version string, log *slog.Logger, t *tasks) (*core, error) {
 	c := &core{
 		cfg: cfg, version: version, log: log,
@@ -61,9 +61,9 @@ func openCore(cfg Config, version string, log *slog.Logger, t *tasks) (*core, er
 		failed: make(chan error, 1),
 	}
 	t.failed = c.fail
-	left := resolver.OpenFDStore() // before others open much
+	left := resolver.OpenFDStore() // before other components open many descriptors
 	if err := os.MkdirAll(cfg.DataDir, 0o700); err != nil {
-		return nil, overlay.Errorf(overlay.Internal, "make the data directory: %w", err)
+		return nil, overlay.Errorf(overlay.Internal, "failed to create the data directory: %w", err)
 	}
 	if err := c.openStore(); err != nil {
 		return nil, err
@@ -75,10 +75,10 @@ func openCore(cfg Config, version string, log *slog.Logger, t *tasks) (*core, er
 	if c.loop, err = reconcile.New(c.kernel, reconcile.Config{}, log); err != nil {
 		return nil, err
 	}
-	t.start("repairs", c.tellRepairs)
+	t.start("repairs", c.reportRepairs)
 	c.fastPath = c.newFastPath()
 	c.sockets = socketlb.New(c.kernel, programsDir)
-	c.balance = lb.New(host.BalancerKernel{Kernel: c.kernel}, c.sockets, lb.Config{}, log)
+	c.balancer = lb.New(host.BalancerKernel{Kernel: c.kernel}, c.sockets, lb.Config{}, log)
 	c.resolver = resolver.New(resolver.Config{
 		Kernel: c.kernel, Servers: c.servers, Search: cfg.SearchDomains, Store: left, Log: log,
 	})
@@ -86,12 +86,12 @@ func openCore(cfg Config, version string, log *slog.Logger, t *tasks) (*core, er
 	return c, nil
 }
 
-// openStore opens what the node keeps, or the copy of it.
+// openStore opens the node's store, falling back to its copy.
 func (c *core) openStore() (err error) {
-	owner, _ := pki.LoadIdentity(c.identityFile()) // what is wrong with it is seen later
+	owner, _ := pki.LoadIdentity(c.identityFile()) // loadIdentity reports errors later
 	c.store, err = store.Open(filepath.Join(c.cfg.DataDir, "node.db"), owner.Node)
 	if err == nil && c.store.Replaced != nil {
-		c.log.Error("the node's store was damaged; the node goes on with its copy",
+		c.log.Error("node store was corrupt; continuing with its copy",
 			"err", c.store.Replaced)
 	}
 	return err
@@ -100,7 +100,7 @@ func (c *core) openStore() (err error) {
 func (c *core) identityFile() string { return filepath.Join(c.cfg.DataDir, "identity.json") }
 func (c *core) raftDir() string      { return filepath.Join(c.cfg.DataDir, "raft") }
 
-// identity is this node's ID and key, drawn the first time.
+// identity returns this node's ID and key, generating them on first use.
 func (c *core) identity() (pki.Identity, error) {
 	id, err := c.loadIdentity()
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -112,7 +112,7 @@ func (c *core) identity() (pki.Identity, error) {
 	return id, c.saveIdentity(id)
 }
 
-// saveIdentity keeps who this node is in a file, and for when that is damaged in the node's store.
+// saveIdentity writes the identity file, and a copy to the store in case the file is corrupted.
 func (c *core) saveIdentity(id pki.Identity) error {
 	lock, _ := c.disk.get()
 	id = id.Under(lock)
@@ -130,12 +130,12 @@ func (c *core) copyIdentity(id pki.Identity) {
 		err = c.store.SaveIdentity(b)
 	}
 	if err != nil {
-		c.log.Warn("keep a copy of this node's identity", "err", err)
+		c.log.Warn("failed to save a copy of the node identity", "err", err)
 	}
 }
 
-// loadIdentity is who this node is, by its file or, where that is damaged, missing or another's, by
-// the node's store. It is fs.ErrNotExist for a node that is nobody yet.
+// loadIdentity reads the identity file. If the file is corrupt, missing or from another node, it is
+// restored from the store. The error is fs.ErrNotExist if the node has no identity yet.
 func (c *core) loadIdentity() (pki.Identity, error) {
 	path := c.identityFile()
 	id, err := pki.LoadIdentity(path)
@@ -155,12 +155,12 @@ func (c *core) loadIdentity() (pki.Identity, error) {
 		return id, nil
 	}
 	if err == nil {
-		err = fmt.Errorf("%s: %w: it is of node %s or older than the store's", path,
+		err = fmt.Errorf("%s: %w: it belongs to another node or is older than the copy in node.db (node %s)", path,
 			disk.ErrDamaged, id.Node.Short())
 	}
 	if errors.Is(err, disk.ErrDamaged) {
 		aside, e := disk.PutAside(path, time.Now())
-		c.log.Error("the node's identity is put aside", "err", err, "aside", aside, "known", known)
+		c.log.Error("identity file is corrupt and was quarantined", "err", err, "aside", aside, "known", known)
 		if e != nil && !disk.ReadOnly(e) {
 			return id, errors.Join(err, e)
 		}
@@ -170,20 +170,20 @@ func (c *core) loadIdentity() (pki.Identity, error) {
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		c.log.Error("the identity file is missing; restoring it from node.db", "file", path)
-		_ = disk.NoteMissing(path, time.Now()) // if the disk takes no writes, the next error says so
+		_ = disk.NoteMissing(path, time.Now()) // if the disk is not writable, the next error reports it
 	}
 	if err := kept.Save(path); err != nil {
-		c.log.Error("write the node's identity anew; it goes on with that of its store", "err", err)
+		c.log.Error("failed to restore the identity file; using the copy in node.db", "err", err)
 	}
 	return kept, nil
 }
 
-// hello is what this build tells others of itself.
+// hello returns the version and formats that this build announces to other nodes.
 func (c *core) hello() overlay.Hello {
 	return overlay.Hello{Version: c.version, Reads: overlay.Reads()}
 }
 
-// fail ends the daemon because of a part that it can't do without.
+// fail stops the daemon because an essential component has failed.
 func (c *core) fail(what string, err error) {
 	select {
 	case c.failed <- fmt.Errorf("%s: %w", what, err):
@@ -193,28 +193,29 @@ func (c *core) fail(what string, err error) {
 
 func (c *core) datapath() host.Datapath {
 	return host.Datapath{
-		Kernel: c.kernel, Reconciler: c.loop, FastPath: c.fastPath, Balancer: c.balance,
+		Kernel: c.kernel, Reconciler: c.loop, FastPath: c.fastPath, Balancer: c.balancer,
 	}
 }
 
 func (c *core) drivers() host.Drivers { return host.Drivers{Places: c.plugins, Kernel: c.kernel} }
 
-// lender finds another's IPAM driver.
-func (c *core) lender(name string) (localnet.IPAM, error) {
+// findIPAM returns a third-party IPAM driver.
+func (c *core) findIPAM(name string) (localnet.IPAM, error) {
 	d, err := c.plugins.Find(context.Background(), name, "IpamDriver")
 	if overlay.KindOf(err) == overlay.NotFound {
-		return nil, overlay.Errorf(overlay.NotFound, "the IPAM driver %s is not there: no Docker plugin of that name is in /run/docker/plugins; start it", name)
+		return nil, overlay.Errorf(overlay.NotFound, "IPAM driver %s not found in /run/docker/plugins; start its Docker plugin", name)
 	}
 	return d, err
 }
 
-// agentConfig is what any agent of this node works with. What is left is the cluster's.
+// agentConfig returns the configuration that standalone and member agents share. The caller fills
+// in the cluster-specific fields.
 func (c *core) agentConfig(id pki.Identity, name string) (agent.Config, error) {
 	return agent.Config{
 		Self: id.Node, Name: name, Key: id.Key, Boot: host.BootID(), Datapath: c.datapath(),
 		Processes: host.Processes{}, Workloads: host.Workloads{Kernel: c.kernel},
 		Drivers: c.drivers(), Resolver: c.resolver, Store: c.store, Random: random, Log: c.log,
-	}, c.own.Be(localnet.Self{ID: id.Node, Name: name, Key: id.Key})
+	}, c.localNets.Be(localnet.Self{ID: id.Node, Name: name, Key: id.Key})
 }
 
 func random(b []byte) { _, _ = rand.Read(b) }

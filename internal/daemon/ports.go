@@ -14,9 +14,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
 
-// free makes sure that nobody holds this node's ports, before anything is changed. VXLAN devices
-// of others may have the data path's: they share it.
-func (ms *membership) free(at store.Addresses, dataPath uint16) error {
+// checkPorts returns an error if any of this node's ports is in use. It runs before anything is
+// changed. The data-path port may be shared with other VXLAN devices.
+func (ms *membership) checkPorts(at store.Addresses, dataPath uint16) error {
 	inFile := func(option string) string { return "set " + option + " in " + config.DefaultFile }
 	for _, p := range []struct {
 		datapath.Port
@@ -39,10 +39,10 @@ func (ms *membership) free(at store.Addresses, dataPath uint16) error {
 		{
 			datapath.Port{Proto: "udp", Port: dataPath},
 			at.Local(),
-			"make the cluster with another --data-path-port",
+			"create the cluster with another --data-path-port",
 		},
 	} {
-		err := try(p.Proto, netip.AddrPortFrom(p.where, p.Port.Port).String())
+		err := tryListen(p.Proto, netip.AddrPortFrom(p.where, p.Port.Port).String())
 		by := ""
 		if err != nil {
 			by = ms.core.kernel.Program(p.Port)
@@ -50,14 +50,14 @@ func (ms *membership) free(at store.Addresses, dataPath uint16) error {
 		if err == nil || by == "" && p.Port == (datapath.Port{Proto: "udp", Port: dataPath}) {
 			continue
 		}
-		return overlay.Errorf(overlay.InUse, "port %d/%s is taken by %s (%w); stop that, or %s",
-			p.Port.Port, p.Proto, cmp.Or(by, "somebody"), err, p.instead)
+		return overlay.Errorf(overlay.InUse, "port %d/%s is in use by %s (%w); stop that process, or %s",
+			p.Port.Port, p.Proto, cmp.Or(by, "another process"), err, p.instead)
 	}
 	return nil
 }
 
-// try opens and closes a port.
-func try(proto, where string) error {
+// tryListen opens and closes a port.
+func tryListen(proto, where string) error {
 	var c io.Closer
 	var err error
 	if proto == "tcp" {

@@ -17,12 +17,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// quorumTime is how long a leader is looked for. Where one is elected meanwhile, more than half of
-// the managers answer when they are asked.
-const quorumTime = 2 * time.Second
+// quorumTimeout is how long Recover looks for a leader. If one is elected later, Recover still
+// notices, because a majority of the managers responds to its queries.
+const quorumTimeout = 2 * time.Second
 
-// Recover has the manager on this node go on alone, with all that it and the nodes in reach know,
-// after the others were lost for good. The kernel's state stays.
+// Recover forces a new single-manager cluster after the other managers were permanently lost. It
+// merges the local manager's state with that of all reachable nodes, and leaves the kernel state in
+// place.
 func (ms *membership) Recover(
 	ctx context.Context, r overlay.RecoverRequest,
 ) (reply overlay.Recovery, err error) {
@@ -38,18 +39,18 @@ func (ms *membership) Recover(
 	manager := m.role.running()
 	if row, member := m.self(); !member || row.Role != overlay.Manager {
 		return reply, overlay.Errorf(overlay.Denied,
-			"this node is a worker and lacks the managers' log; run `heddle recover` on a manager")
+			"cannot recover on a worker, which has no Raft log; run `heddle recover` on a manager")
 	}
 	if manager == nil {
 		return reply, overlay.Errorf(overlay.Unavailable,
-			"the manager on this node does not run (%v); recover another one", m.role.problem())
+			"the manager on this node is not running (%v); run `heddle recover` on another manager", m.role.problem())
 	}
 	httpjson.Waiting(ctx, "the other managers")
-	quorum, cancel := context.WithTimeout(ctx, quorumTime)
+	quorum, cancel := context.WithTimeout(ctx, quorumTimeout)
 	_, err = calls.Client{Send: m.client.Do}.Nodes(quorum)
 	cancel()
 	if overlay.KindOf(err) != overlay.Unavailable {
-		return reply, quorate(err)
+		return reply, errHasQuorum(err)
 	}
 	httpjson.Waiting(ctx, "the other nodes")
 	alone := cluster.Alone{Self: m.cred.Identity().Node, Now: time.Now().Unix()}
@@ -57,51 +58,53 @@ func (ms *membership) Recover(
 	if err != nil {
 		return reply, err
 	}
-	if alone.Held, err = m.askAll(ctx, since); err != nil {
+	if alone.Held, err = m.collectState(ctx, since); err != nil {
 		return reply, err
 	}
-	if err := m.outvoted(alone); err != nil {
+	if err := m.checkNoMajority(alone); err != nil {
 		return reply, err
 	}
 	if r.Try {
 		return manager.TryAlone(alone)
 	}
-	return ms.goOn(ctx, m, alone)
+	return ms.forceNewCluster(ctx, m, alone)
 }
 
-// quorate refuses to recover a cluster whose managers answer, or is why they can't be asked.
-func quorate(err error) error {
+// errHasQuorum returns the error for recovering a cluster that has a quorum, or err if the check
+// failed.
+func errHasQuorum(err error) error {
 	if err != nil {
 		return err
 	}
-	return overlay.Errorf(overlay.InUse, "the managers have a quorum, so nothing is lost; `heddle node rm` takes out one that is gone")
+	return overlay.Errorf(overlay.InUse, "the managers have a quorum, so recovery is not needed; remove a lost manager with `heddle node rm`")
 }
 
-// askAll has all nodes, this one among them, say what they know that is later than a revision.
-func (m *member) askAll(
+// collectState returns the state after revision since from all reachable nodes, including this one.
+func (m *member) collectState(
 	ctx context.Context, since uint64,
 ) (map[overlay.NodeID]overlay.Held, error) {
-	all := rpc.NewHolders(m.cred, nil, m.controlAt)
+	all := rpc.NewHolders(m.cred, nil, m.controlAddr)
 	defer all.Close()
-	held := cluster.AskOthers(ctx, all, m.facts(), since)
-	own, err := holderOf{m: m}.Held(ctx, since)
+	held := cluster.AskOthers(ctx, all, m.state(), since)
+	own, err := nodeService{m: m}.Held(ctx, since)
 	held[all.Self()] = own
 	return held, err
 }
 
-// controlAt is where a node answers managers.
-func (m *member) controlAt(id overlay.NodeID) (netip.AddrPort, bool) {
-	if at, said := m.where(id); said {
+// controlAddr returns a node's control address, preferring its gossiped record.
+func (m *member) controlAddr(id overlay.NodeID) (netip.AddrPort, bool) {
+	if at, ok := m.gossipedControlAddr(id); ok {
 		return at, true
 	}
-	row, known := m.facts().Nodes[id]
+	row, known := m.state().Nodes[id]
 	return row.Control, known
 }
 
-// outvoted refuses to go on alone while more than half of the managers run: they agree soon.
-func (m *member) outvoted(a cluster.Alone) error {
+// checkNoMajority returns an error if a majority of the managers is running, because they can still
+// regain quorum.
+func (m *member) checkNoMajority(a cluster.Alone) error {
 	var up []string
-	all := m.facts().Managers()
+	all := m.state().Managers()
 	for _, n := range all {
 		if a.Held[n.ID].Manager {
 			up = append(up, n.Name)
@@ -111,27 +114,27 @@ func (m *member) outvoted(a cluster.Alone) error {
 		return nil
 	}
 	slices.Sort(up)
-	return overlay.Errorf(overlay.InUse, "the managers %s run, which is more than half of all %d: they agree when they reach each other; `heddle doctor` on them says what is in the way",
+	return overlay.Errorf(overlay.InUse, "managers %s are running, a majority of %d, and will regain quorum once they can reach each other; run `heddle doctor` on them to find the cause",
 		overlay.Several(up), len(all))
 }
 
-// goOn has the manager on this node go on alone.
-func (ms *membership) goOn(
+// forceNewCluster makes this node the only manager, in a new epoch.
+func (ms *membership) forceNewCluster(
 	ctx context.Context, m *member, a cluster.Alone,
 ) (overlay.Recovery, error) {
-	return m.beginAgain(ctx, m.cred.Identity(),
+	return m.restartAsSoleManager(ctx, m.cred.Identity(),
 		func(r *role) (manager *cluster.Manager, did overlay.Recovery, err error) {
 			if manager, err = r.open(); err == nil {
-				at := netip.AddrPortFrom(m.at.Advertise, ms.core.cfg.ControlPort)
+				at := netip.AddrPortFrom(m.addrs.Advertise, ms.core.cfg.ControlPort)
 				did, err = manager.Recover(a, at)
 			}
 			return manager, did, err
 		})
 }
 
-// beginAgain builds what a member runs anew, as at a start of the daemon, with a manager that is
-// alone: begin opens it, and says what it did.
-func (m *member) beginAgain(
+// restartAsSoleManager rebuilds the member, as at daemon startup, with this node as the only
+// manager. begin opens the manager and returns a report of the recovery.
+func (m *member) restartAsSoleManager(
 	ctx context.Context, id pki.Identity,
 	begin func(*role) (*cluster.Manager, overlay.Recovery, error),
 ) (r overlay.Recovery, err error) {
@@ -141,7 +144,7 @@ func (m *member) beginAgain(
 		ms.core.fail("recover", err)
 		return r, err
 	}
-	next, err := ms.openMember(id, m.at, nil)
+	next, err := ms.openMember(id, m.addrs, nil)
 	if err == nil {
 		err = next.build(nil)
 	}
@@ -157,18 +160,18 @@ func (m *member) beginAgain(
 		_ = manager.Close()
 		manager = nil
 	}
-	next.answer(manager) // as it was, where that has failed
-	ms.become(next)
+	next.serveControl(manager) // with nil, after a failure, the previous manager is reopened
+	ms.activate(next)
 	if err != nil {
 		return r, err
 	}
-	ms.core.log.Warn("this manager goes on alone", "epoch", r.Epoch, "removed", r.Removed,
+	ms.core.log.Warn("recovered as a single-manager cluster", "epoch", r.Epoch, "removed", r.Removed,
 		"demoted", r.Demoted, "learned", r.Learned, "lost", r.Lost,
 		"updated", r.Updated, "reverted", r.Reverted)
 	if err := failpoint.At("recover/answer"); err != nil {
 		return r, err
 	}
-	httpjson.Waiting(ctx, "this manager to lead")
+	httpjson.Waiting(ctx, "this manager to become the leader")
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	return r, manager.Led(ctx)

@@ -15,8 +15,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
 
-// relocate changes where this node answers, by a user's word, and has it find others at new
-// addresses.
+// relocate changes this node's advertise address at the user's request, and contacts other nodes at
+// their new addresses.
 func (ms *membership) relocate(
 	ctx context.Context, ref string, u overlay.NodeUpdate,
 ) (row overlay.NodeRow, err error) {
@@ -29,17 +29,17 @@ func (ms *membership) relocate(
 	if err != nil {
 		return row, err
 	}
-	node, err := overlay.Find("node", ref, slices.Collect(maps.Values(m.facts().Nodes)),
+	node, err := overlay.Find("node", ref, slices.Collect(maps.Values(m.state().Nodes)),
 		func(n overlay.Node) (string, string) { return string(n.ID), n.Name })
 	if err != nil {
 		return row, err
 	}
 	if node.ID != m.cred.Identity().Node {
 		return row, overlay.Errorf(overlay.Invalid,
-			"node %s alone can change where it is; run this command there", node.Name)
+			"only node %s can change its own address; run this command on that node", node.Name)
 	}
 	if u.AdvertiseAddr != "" {
-		at, err := m.readdressed(u.AdvertiseAddr)
+		at, err := m.withAdvertise(u.AdvertiseAddr)
 		if err == nil {
 			err = ms.move(m, at)
 		}
@@ -53,29 +53,30 @@ func (ms *membership) relocate(
 	return overlay.NodeRow{
 		ID: node.ID, Name: node.Name, Role: node.Role, Availability: node.Availability,
 		Number: node.Number, Labels: node.Labels, Self: true,
-		Addr: netip.AddrPortFrom(m.at.Advertise, ms.core.cfg.ControlPort).String(),
-	}, m.meet(ctx, u.Nodes)
+		Addr: netip.AddrPortFrom(m.addrs.Advertise, ms.core.cfg.ControlPort).String(),
+	}, m.contactPeers(ctx, u.Nodes)
 }
 
-// readdressed is where a node answers that is given another address. What it was told beside that
-// at init or join stays.
-func (m *member) readdressed(advertised string) (store.Addresses, error) {
-	six := m.facts().Params.DataPath6
+// withAdvertise returns the node's addresses with a new advertise address. Listen and data-path
+// addresses that were set separately at init or join are kept.
+func (m *member) withAdvertise(advertised string) (store.Addresses, error) {
+	six := m.state().Params.DataPath6
 	r := advertise.Request{
-		Command: "node update " + m.facts().Nodes[m.cred.Identity().Node].Name,
-		Found:   m.at.Local(), Advertise: advertised, Six: &six,
+		Command: "node update " + m.state().Nodes[m.cred.Identity().Node].Name,
+		Found:   m.addrs.Local(), Advertise: advertised, Six: &six,
 	}
-	if m.at.Listen != m.at.Advertise {
-		r.Listen = m.at.Listen.String()
+	if m.addrs.Listen != m.addrs.Advertise {
+		r.Listen = m.addrs.Listen.String()
 	}
-	if m.at.DataPath != m.at.Advertise {
-		r.DataPath = m.at.DataPath.String()
+	if m.addrs.DataPath != m.addrs.Advertise {
+		r.DataPath = m.addrs.DataPath.String()
 	}
-	return m.membership.addresses(r)
+	return m.membership.chooseAddresses(r)
 }
 
-// meet makes contact with nodes at addresses that the cluster does not know. One is enough.
-func (m *member) meet(ctx context.Context, at []netip.Addr) error {
+// contactPeers contacts nodes at addresses that the cluster does not know yet. It succeeds if any
+// of them responds.
+func (m *member) contactPeers(ctx context.Context, at []netip.Addr) error {
 	errs := make([]error, len(at))
 	var all sync.WaitGroup
 	for i, a := range at {

@@ -13,9 +13,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
-// tellRepairs tells what others have changed of heddle's in the kernel, and who it was where the
-// kernel says so, until ctx ends. What comes within a second is told together.
-func (c *core) tellRepairs(ctx context.Context) error {
+// reportRepairs logs an event when kernel state that another process changed has been repaired,
+// naming the process if the kernel reports it. Repairs are batched per second.
+func (c *core) reportRepairs(ctx context.Context) error {
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
 	for before := c.loop.Status().Drift; ; {
@@ -26,15 +26,15 @@ func (c *core) tellRepairs(ctx context.Context) error {
 		}
 		now := c.loop.Status().Drift
 		if !maps.Equal(before, now) {
-			c.log.Info("others had changed what heddle has in the kernel; it is repaired",
-				journal.Event(repaired(before, now, c.kernel.TakeChangers())))
+			c.log.Info("repaired kernel state that was changed externally",
+				journal.Event(repairEvent(before, now, c.kernel.TakeChangers())))
 		}
 		before = now
 	}
 }
 
-// repaired is the event of repairs by the counts before and after them.
-func repaired(before, now map[string]uint64, by []string) event.Event {
+// repairEvent builds the event from the drift counters before and after the repairs.
+func repairEvent(before, now map[string]uint64, by []string) event.Event {
 	var what []string
 	for _, kind := range slices.Sorted(maps.Keys(now)) {
 		if now[kind] > before[kind] {

@@ -23,14 +23,15 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
 
-// Led says whether managers that have a leader are in reach.
-func (h holderOf) Led() bool { return h.m.watcher != nil && h.m.watcher.Led() }
+// Led reports whether this node can reach managers that have a leader.
+func (h nodeService) Led() bool { return h.m.watcher != nil && h.m.watcher.Led() }
 
-// Meet remembers a manager, for when those that the facts name are gone.
-func (h holderOf) Meet(m rpc.Manager) { h.m.client.Meet(m) }
+// Meet remembers a manager as a fallback for those in the cluster state.
+func (h nodeService) Meet(m rpc.Manager) { h.m.client.Meet(m) }
 
-// Restore makes this node the only manager of a cluster that a backup has, with what the nodes in
-// reach know beside it. It is in no cluster, or in that one, as a manager that has lost its log.
+// Restore makes this node the only manager of the cluster in a backup, merging in newer state from
+// reachable nodes. The node must be outside any cluster, or be a manager of that cluster whose Raft
+// log is lost.
 func (ms *membership) Restore(
 	ctx context.Context, r overlay.RestoreRequest,
 ) (reply overlay.Recovery, err error) {
@@ -46,11 +47,11 @@ func (ms *membership) Restore(
 	if m := ms.current(); m != nil && m.lacksLog() && m.place().Cluster == saved.Cluster {
 		return m.restore(ctx, saved, r)
 	}
-	if err := ms.outside(); err != nil {
+	if err := ms.checkNotMember(); err != nil {
 		return reply, err
 	}
-	defer func() { err = errors.Join(err, ms.stayAlone()) }()
-	at, err := ms.addresses(advertise.Request{
+	defer func() { err = errors.Join(err, ms.resumeStandalone()) }()
+	at, err := ms.chooseAddresses(advertise.Request{
 		Command: "restore FILE", Advertise: r.AdvertiseAddr, Listen: r.ListenAddr,
 		DataPath: r.DataPathAddr, Six: &saved.Params.DataPath6,
 	})
@@ -61,14 +62,14 @@ func (ms *membership) Restore(
 	if err != nil {
 		return reply, err
 	}
-	b := beginning{Saved: saved, self: self}
-	if b.alone.Held, err = askSaved(ctx, saved, id, b.self.Control, r.Force); err != nil {
+	b := restoration{Saved: saved, self: self}
+	if b.alone.Held, err = collectForRestore(ctx, saved, id, b.self.Control, r.Force); err != nil {
 		return reply, err
 	}
 	if reply, id, err = b.plan(id); err != nil || r.Try {
 		return reply, err
 	}
-	err = ms.begin(ctx, id, at, func(m *cluster.Manager) error {
+	err = ms.bootstrap(ctx, id, at, func(m *cluster.Manager) error {
 		if reply, err = m.Restore(saved, b.self, b.alone); err != nil {
 			return err
 		}
@@ -93,15 +94,15 @@ func (c *core) newNode(id pki.Identity, name string, at store.Addresses) cluster
 	}
 }
 
-// beginning is a saved cluster as a node begins it again.
-type beginning struct {
+// restoration holds the inputs for restoring a cluster on this node.
+type restoration struct {
 	*cluster.Saved
 	self  cluster.NewNode
 	alone cluster.Alone
 }
 
-// plan says what the restore will do, and who the node is in it.
-func (b *beginning) plan(id pki.Identity) (overlay.Recovery, pki.Identity, error) {
+// plan returns what the restore will do, and this node's identity in the restored cluster.
+func (b *restoration) plan(id pki.Identity) (overlay.Recovery, pki.Identity, error) {
 	b.alone.Self, b.alone.Now = id.Node, time.Now().Unix()
 	r, revision, err := b.Try(b.self, b.alone)
 	if err == nil {
@@ -110,31 +111,31 @@ func (b *beginning) plan(id pki.Identity) (overlay.Recovery, pki.Identity, error
 	return r, id, err
 }
 
-// lacksLog says whether this node is a manager whose log is lost, and nobody leads.
+// lacksLog reports whether this node is a manager that has lost its Raft log and sees no leader.
 func (m *member) lacksLog() bool {
 	row, member := m.self()
 	return member && row.Role == overlay.Manager && m.role.running() == nil && !m.watcher.Led() &&
 		errors.Is(m.role.problem(), raftnode.ErrLost)
 }
 
-// restore gives a manager that has lost its log the state of a backup. What it knows itself counts
-// as that of other nodes, and its workloads go on.
+// restore restores a backup on a manager that has lost its Raft log. Its cached state is merged
+// like that of any other node, and its workloads keep running.
 func (m *member) restore(
 	ctx context.Context, saved *cluster.Saved, r overlay.RestoreRequest,
 ) (reply overlay.Recovery, err error) {
 	id := m.cred.Identity()
-	b := beginning{Saved: saved, self: m.core.newNode(id, m.facts().Nodes[id.Node].Name, m.at)}
+	b := restoration{Saved: saved, self: m.core.newNode(id, m.state().Nodes[id.Node].Name, m.addrs)}
 	httpjson.Waiting(ctx, "the other nodes")
-	if b.alone.Held, err = m.askAll(ctx, saved.Revision); err != nil {
+	if b.alone.Held, err = m.collectState(ctx, saved.Revision); err != nil {
 		return reply, err
 	}
-	if err := m.outvoted(b.alone); err != nil && !r.Force {
+	if err := m.checkNoMajority(b.alone); err != nil && !r.Force {
 		return reply, err
 	}
 	if reply, id, err = b.plan(id); err != nil || r.Try {
 		return reply, err
 	}
-	reply, err = m.beginAgain(ctx, id,
+	reply, err = m.restartAsSoleManager(ctx, id,
 		func(r *role) (manager *cluster.Manager, did overlay.Recovery, err error) {
 			if _, err = disk.PutAside(m.core.raftDir(), time.Now()); err == nil {
 				manager, err = cluster.Open(r.config())
@@ -150,13 +151,14 @@ func (m *member) restore(
 	return reply, m.core.saveIdentity(id)
 }
 
-// giveUpTime is how long nodes may take to see that no manager is in reach. Until then they tell
-// nothing to one that their managers don't know.
-const giveUpTime = 12 * time.Second
+// managerLossTimeout is how long nodes may take to notice that no manager is reachable. Until then
+// they do not share their state with a manager that they do not know.
+const managerLossTimeout = 12 * time.Second
 
-// askSaved has the nodes of a saved cluster say what they know that the backup does not. It is an
-// error where the cluster has a leader; where managers without one run, it can be forced.
-func askSaved(
+// collectForRestore returns the state that the nodes in a backup have gained since it was taken. It
+// fails if the cluster has a leader. It also fails if running nodes withhold their state, for
+// example because they are connected to leaderless managers, unless force is set.
+func collectForRestore(
 	ctx context.Context, saved *cluster.Saved, id pki.Identity, at netip.AddrPort, force bool,
 ) (map[overlay.NodeID]overlay.Held, error) {
 	id, err := saved.Manager(id, cluster.Anytime, time.Now())
@@ -174,15 +176,15 @@ func askSaved(
 	})
 	all.At = at
 	defer all.Close()
-	httpjson.Waiting(ctx, "the nodes of the cluster")
+	httpjson.Waiting(ctx, "the cluster's nodes")
 	for begun := time.Now(); ; {
 		led, running := survey(ctx, all, &f)
 		if len(led) > 0 {
-			return nil, overlay.Errorf(overlay.InUse, "the cluster lives: %s reach managers that have a leader; to go back to the backup, stop the daemon on all managers first",
+			return nil, overlay.Errorf(overlay.InUse, "cannot restore while the cluster is running: %s can reach managers that have a leader; to roll back to the backup, first stop the daemon on all managers",
 				overlay.Several(slices.Sorted(maps.Values(led))))
 		}
 		held := cluster.AskOthers(ctx, all, &f, saved.Revision)
-		nodes, more := later(f.Nodes, held)
+		nodes, more := mergeNodes(f.Nodes, held)
 		if f.Nodes = nodes; more {
 			continue
 		}
@@ -195,10 +197,10 @@ func askSaved(
 			return held, nil
 		}
 		names := overlay.Several(slices.Sorted(maps.Values(running)))
-		if time.Since(begun) > giveUpTime {
-			return nil, overlay.Errorf(overlay.InUse, "%s run, and don't follow this node. Either they reach managers that have no leader: `heddle recover` on one of those loses less than a backup. Or the cluster's CA was replaced after the backup: they have to join anew. --force goes on without them", names)
+		if time.Since(begun) > managerLossTimeout {
+			return nil, overlay.Errorf(overlay.InUse, "cannot restore: running nodes do not accept this manager (%s); if they are connected to managers without a leader, run `heddle recover` on one of those, which loses less than a backup; if the CA was rotated after the backup, they must rejoin; add --force to restore without them", names)
 		}
-		httpjson.Waiting(ctx, names+" to see that no manager is left")
+		httpjson.Waiting(ctx, names+" to notice that no manager is left")
 		select {
 		case <-time.After(time.Second):
 		case <-ctx.Done():
@@ -207,8 +209,8 @@ func askSaved(
 	}
 }
 
-// later are nodes with the newest rows that others have of them, and whether any is news.
-func later(
+// mergeNodes returns nodes updated with the newer entries in held, and whether there were any.
+func mergeNodes(
 	nodes map[overlay.NodeID]overlay.Node, held map[overlay.NodeID]overlay.Held,
 ) (all map[overlay.NodeID]overlay.Node, more bool) {
 	all = maps.Clone(nodes)
@@ -222,7 +224,8 @@ func later(
 	return all, more
 }
 
-// survey asks all nodes whether they run. led are those in reach of managers that have a leader.
+// survey returns the names of the nodes that can reach managers with a leader, and of all nodes
+// that are running.
 func survey(
 	ctx context.Context, all *rpc.Holders, f *overlay.Facts,
 ) (led, running map[overlay.NodeID]string) {

@@ -18,40 +18,40 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// role runs what this node's role asks for, on the control port: a manager, or the answers
-// of a worker. Roles change while the node runs.
+// role serves the control port as a manager or a worker, and switches when the node's role changes.
 type role struct {
 	m *member
 
 	mu      sync.Mutex
-	now     overlay.Role     // that runs, or ""
-	manager *cluster.Manager // that runs, or nil
-	ended   error            // why the manager that should run does not, or nil
-	end     func()           // ends what runs, and waits
+	current overlay.Role     // the running role, or ""
+	manager *cluster.Manager // the running manager, or nil
+	err     error            // why the manager is not running, or nil
+	end     func()           // stops the role and waits for it
 }
 
-// config is what this node's manager works with.
+// config returns the configuration for this node's manager.
 func (r *role) config() cluster.Config {
 	m := r.m
 	lock, _ := m.core.disk.get()
 	return cluster.Config{
 		Lock: lock.Lock,
 		Self: m.cred.Identity().Node, Dir: m.core.raftDir(), Credentials: m.cred, Port: m.port,
-		Client: m.client, Observer: observer{m}, Holder: holderOf{m.membership.shown, m}, Hello: m.core.hello(),
+		Client: m.client, Observer: observer{m}, Holder: nodeService{m.membership.readable, m}, Hello: m.core.hello(),
 		Now: time.Now, Log: m.log,
 	}
 }
 
-// open opens this node's manager. It is raftnode.ErrLost where its log can't be gone on with. That
-// of the only manager may be older than it was: what other nodes know helps then.
+// open opens this node's manager. The error is raftnode.ErrLost if its Raft log is unusable. A
+// cluster's only manager accepts an outdated log, because it can recover newer state from the other
+// nodes.
 func (r *role) open() (*cluster.Manager, error) {
 	m, c := r.m, r.config()
 	manager, err := cluster.Open(c)
-	if m.facts() == nil || r.others() {
+	if m.state() == nil || r.hasOtherManagers() {
 		return manager, err
 	}
 	if errors.Is(err, raftnode.ErrOld) {
-		m.log.Warn("the only manager goes on with an old log", "err", err)
+		m.log.Warn("Raft log is outdated; using it because this is the only manager", "err", err)
 		if err = raftnode.TakeOld(c.Dir); err == nil {
 			manager, err = cluster.Open(c)
 		}
@@ -60,28 +60,28 @@ func (r *role) open() (*cluster.Manager, error) {
 		err = errors.Join(raftnode.ErrLost, manager.Close())
 	}
 	if errors.Is(err, raftnode.ErrLost) {
-		return nil, fmt.Errorf("%w; this is the cluster's only manager, and nobody else has its log: run `heddle restore FILE` with a backup, or `heddle leave --force` and begin anew", err)
+		return nil, fmt.Errorf("%w; this is the only manager, so there is no other copy of the Raft log; run `heddle restore FILE` with a backup, or `heddle leave --force` and create a new cluster", err)
 	}
 	return manager, err
 }
 
-// others says whether the cluster has managers beside this node.
-func (r *role) others() bool {
-	f := r.m.facts()
+// hasOtherManagers reports whether the cluster has managers besides this node.
+func (r *role) hasOtherManagers() bool {
+	f := r.m.state()
 	return f != nil && slices.ContainsFunc(f.Managers(), func(n overlay.Node) bool {
 		return n.ID != r.m.cred.Identity().Node
 	})
 }
 
-// follow runs what the node's row says, or returns false when it has to be tried again. A node
-// that was removed is a worker.
-func (r *role) follow(ctx context.Context) bool {
+// sync switches to the role in the cluster state. It returns false if it must be retried. A removed
+// node runs as a worker.
+func (r *role) sync(ctx context.Context) bool {
 	row, ok := r.m.self()
 	if !ok {
 		row.Role = overlay.Worker
 	}
 	r.mu.Lock()
-	same := r.now == row.Role
+	same := r.current == row.Role
 	manager := r.manager
 	r.mu.Unlock()
 	if same {
@@ -95,13 +95,13 @@ func (r *role) follow(ctx context.Context) bool {
 		defer cancel()
 		err := r.m.newCertificate(ctx)
 		if got := r.m.cred.Subject().Role; err == nil && got != row.Role {
-			err = fmt.Errorf("the managers know it as a %s by now", got)
+			err = fmt.Errorf("the node's role has since changed to %s", got)
 		}
 		if err == nil {
 			err = failpoint.At("promote/certificate")
 		}
 		if err != nil {
-			r.m.log.Warn("get a certificate for this node's role; trying again", "role", row.Role,
+			r.m.log.Warn("failed to get a certificate for the new role; retrying", "role", row.Role,
 				"err", err)
 			return false
 		}
@@ -110,14 +110,14 @@ func (r *role) follow(ctx context.Context) bool {
 	if row.Role == overlay.Worker {
 		r.m.watcher.SetLocal(nil)
 		if err := raftnode.Anew(r.m.core.raftDir()); err != nil {
-			r.m.log.Error("remove the log of a manager that stood still", "err", err)
+			r.m.log.Error("failed to remove the Raft log of a halted manager", "err", err)
 		}
 	}
 	r.become(row.Role, nil)
 	return true
 }
 
-// become ends what runs and starts the role; manager is one that is open already, or nil.
+// become stops the current role and starts a new one. manager is an already open manager, or nil.
 func (r *role) become(to overlay.Role, manager *cluster.Manager) {
 	r.stop()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -127,28 +127,28 @@ func (r *role) become(to overlay.Role, manager *cluster.Manager) {
 		manager, failed = r.open()
 	}
 	r.mu.Lock()
-	r.now, r.end = to, func() { cancel(); <-done }
+	r.current, r.end = to, func() { cancel(); <-done }
 	r.mu.Unlock()
-	r.has(manager, failed)
+	r.setManager(manager, failed)
 	var l net.Listener
 	if manager == nil || manager.Forgot() {
-		// Taken at once: nobody who asks this node from here on is turned away.
+		// Listen before returning, so that no request is refused from now on.
 		l = r.m.port.Listener(pki.ALPNAPI)
 	}
 	go func() {
 		defer close(done)
-		r.work(ctx, to, manager, l)
+		r.serve(ctx, to, manager, l)
 	}()
 }
 
-// has notes which manager there is, or why there is none though there should be one.
-func (r *role) has(manager *cluster.Manager, failed error) {
+// setManager records the running manager, or the error that prevents it from running.
+func (r *role) setManager(manager *cluster.Manager, failed error) {
 	r.mu.Lock()
-	known := r.ended != nil && failed != nil && r.ended.Error() == failed.Error()
-	r.manager, r.ended = manager, failed
+	known := r.err != nil && failed != nil && r.err.Error() == failed.Error()
+	r.manager, r.err = manager, failed
 	r.mu.Unlock()
 	if failed != nil && !known {
-		r.m.log.Error("no manager runs on this node, which should be one; it goes on as a worker, and tries again", "err", failed)
+		r.m.log.Error("manager failed; running as a worker and retrying", "err", failed)
 	}
 	switch {
 	case r.m.watcher == nil:
@@ -159,15 +159,15 @@ func (r *role) has(manager *cluster.Manager, failed error) {
 	}
 }
 
-// running is the manager that runs, or nil.
+// running returns the running manager, or nil.
 func (r *role) running() *cluster.Manager {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.manager
 }
 
-// leads says whether the manager on this node leads the others.
-func (r *role) leads() bool {
+// isLeader reports whether this node is the Raft leader.
+func (r *role) isLeader() bool {
 	m := r.running()
 	if m == nil {
 		return false
@@ -176,18 +176,18 @@ func (r *role) leads() bool {
 	return self
 }
 
-// problem is why the manager that should run on this node does not, or nil.
+// problem returns the error that prevents this node's manager from running, or nil.
 func (r *role) problem() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.ended
+	return r.err
 }
 
-// stop ends what runs, and waits for it.
+// stop stops the current role and waits for it.
 func (r *role) stop() {
 	r.mu.Lock()
 	end := r.end
-	r.end, r.now, r.manager, r.ended = nil, "", nil, nil
+	r.end, r.current, r.manager, r.err = nil, "", nil, nil
 	r.mu.Unlock()
 	if end != nil {
 		end()

@@ -14,21 +14,22 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls/rows"
 )
 
-// router sends each call to those that it is for: this node's own networks, or the managers.
+// router dispatches API calls to the node-local networks or to the managers.
 type router struct {
-	calls.Client // of the managers
-	own          ownNetworks
+	calls.Client // sends calls to the managers
+	local        localNetworks
 	d            *Daemon
 }
 
 var _ calls.Cluster = router{}
 
 func (d *Daemon) router() router {
-	return router{calls.Client{Send: d.askManagers, Ready: d.awaitLevel}, ownNetworks{d}, d}
+	return router{calls.Client{Send: d.sendToManagers, Ready: d.requireLevel}, localNetworks{d}, d}
 }
 
-// askManagers sends a request to the managers, who refuse what they don't know.
-func (d *Daemon) askManagers(
+// sendToManagers sends a request to the managers. It rejects requests with unknown fields, as they
+// would.
+func (d *Daemon) sendToManagers(
 	ctx context.Context, method, target string, body []byte,
 ) (*http.Response, error) {
 	m, err := d.membership.joined()
@@ -47,44 +48,46 @@ func (d *Daemon) askManagers(
 	return resp, nil
 }
 
-// awaitLevel refuses a change that a manager may not know, and would call unknown.
-func (d *Daemon) awaitLevel(level int, what string) error {
+// requireLevel rejects an operation that needs a higher feature level than the cluster has, which
+// an older manager would report only as unknown.
+func (d *Daemon) requireLevel(level int, what string) error {
 	m, err := d.membership.joined()
-	if err != nil || m.facts().Level >= level {
+	if err != nil || m.state().Level >= level {
 		return err
 	}
-	if behind := m.behind(level); len(behind) > 0 {
+	if behind := m.managersBelow(level); len(behind) > 0 {
 		return overlay.Waits(what, level, behind)
 	}
 	return overlay.Errorf(overlay.Unavailable,
-		"%s needs feature level %d, which the managers agree on in a moment; try again",
+		"%s requires feature level %d, which the managers are about to enable; try again shortly",
 		what, level)
 }
 
-// behind names the managers that don't read a feature level.
-func (m *member) behind(level int) []string {
-	return overlay.Behind(level, m.facts().Managers(), m.gossip.Load().Record)
+// managersBelow returns the names of the managers that do not support a feature level.
+func (m *member) managersBelow(level int) []string {
+	return overlay.Behind(level, m.state().Managers(), m.gossip.Load().Record)
 }
 
-// inNoCluster says whether this node is in none, and was not removed from one.
+// inNoCluster reports whether this node is neither in a cluster nor excluded from one.
 func (d *Daemon) inNoCluster() bool {
-	_, why := d.membership.shutOut()
+	_, why := d.membership.exclusion()
 	return d.membership.current() == nil && why == nil
 }
 
-// of is who answers for a network. In no cluster that is this node, for all that are asked for.
-func (r router) of(ref string) calls.Networks {
-	if r.d.inNoCluster() || r.own.has(ref) {
-		return r.own
+// backendFor returns the API that handles the network ref. Outside a cluster, that is always the
+// local one.
+func (r router) backendFor(ref string) calls.Networks {
+	if r.d.inNoCluster() || r.local.has(ref) {
+		return r.local
 	}
 	return r.Client
 }
 
-// Networks are the cluster's, and this node's own with what is in them.
+// Networks returns the cluster and node-local networks, with this node's details added.
 func (r router) Networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 	all, err := r.networks(ctx)
 	for i := range all {
-		r.d.complete(&all[i])
+		r.d.addLocalDetails(&all[i])
 	}
 	return all, err
 }
@@ -92,13 +95,13 @@ func (r router) Networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 func (r router) networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 	view := calls.ViewOf(ctx)
 	if view.Own || r.d.inNoCluster() {
-		return r.own.Networks(ctx)
+		return r.local.Networks(ctx)
 	}
-	all, err := r.ofCluster(ctx)
+	all, err := r.clusterNetworks(ctx)
 	if err != nil || view.Stale {
 		return all, err
 	}
-	own, err := r.own.Networks(ctx)
+	own, err := r.local.Networks(ctx)
 	all = append(all, own...)
 	slices.SortFunc(all, func(a, b overlay.NetworkRow) int {
 		return strings.Compare(a.Name, b.Name)
@@ -106,10 +109,10 @@ func (r router) networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 	return all, err
 }
 
-// ofCluster are the cluster's networks. A node that leads the managers does not ask itself over a
-// connection, which takes twice as long where there are thousands.
-func (r router) ofCluster(ctx context.Context) ([]overlay.NetworkRow, error) {
-	if m := r.d.membership.current(); m != nil && m.role.leads() && calls.Unknown(ctx) == nil {
+// clusterNetworks returns the cluster's networks. The leader reads them directly, because an RPC to
+// itself takes twice as long with thousands of networks.
+func (r router) clusterNetworks(ctx context.Context) ([]overlay.NetworkRow, error) {
+	if m := r.d.membership.current(); m != nil && m.role.isLeader() && calls.Unknown(ctx) == nil {
 		if own := m.role.running(); own != nil && own.Verify(ctx) == nil {
 			return own.Networks(ctx)
 		}
@@ -118,9 +121,9 @@ func (r router) ofCluster(ctx context.Context) ([]overlay.NetworkRow, error) {
 }
 
 func (r router) Network(ctx context.Context, ref string) (overlay.NetworkRow, error) {
-	row, err := r.of(ref).Network(ctx, ref)
+	row, err := r.backendFor(ref).Network(ctx, ref)
 	if err == nil {
-		r.d.complete(&row)
+		r.d.addLocalDetails(&row)
 	}
 	return row, err
 }
@@ -134,19 +137,19 @@ func (r router) CreateNetwork(
 			r.d.awaitEngines(ctx, row)
 		}
 	}()
-	const join = "make one with `heddle init`, join one with `heddle join HOST --token T`"
+	const join = "create one with `heddle init`, join one with `heddle join HOST --token T`"
 	switch {
 	case s.Scope() == overlay.ScopeNode:
-		return r.own.CreateNetwork(ctx, s)
-	case r.d.core.own.Has(s.Name):
+		return r.local.CreateNetwork(ctx, s)
+	case r.d.core.localNets.Has(s.Name):
 		return row, overlay.Errorf(overlay.Exists,
-			"this node has a network %q of its own; choose another name for the cluster's, or remove that with `heddle network rm %s`", s.Name, s.Name)
+			"node-local network %q already exists; choose another name for the cluster network, or run `heddle network rm %s`", s.Name, s.Name)
 	case r.d.inNoCluster() && s.Shared:
 		return row, overlay.Errorf(overlay.NotMember,
-			"--scope cluster needs a cluster, and this node is in none; %s, or leave it out", join)
+			"--scope cluster requires a cluster, but this node is not in one; %s, or omit the flag", join)
 	case r.d.inNoCluster():
 		return row, overlay.Errorf(overlay.NotMember,
-			"driver %s needs a cluster, and this node is in none; %s, or use -d bridge",
+			"driver %s requires a cluster, but this node is not in one; %s, or use -d bridge",
 			s.Driver, join)
 	}
 	return r.Client.CreateNetwork(ctx, s)
@@ -156,23 +159,24 @@ func (r router) UpdateNetwork(
 	ctx context.Context, ref string, u overlay.NetworkUpdate,
 ) (overlay.NetworkRow, error) {
 	defer r.d.wakeEngines()
-	return r.of(ref).UpdateNetwork(ctx, ref, u)
+	return r.backendFor(ref).UpdateNetwork(ctx, ref, u)
 }
 
 func (r router) RemoveNetwork(ctx context.Context, ref string) error {
 	defer r.d.wakeEngines()
-	return r.of(ref).RemoveNetwork(ctx, ref)
+	return r.backendFor(ref).RemoveNetwork(ctx, ref)
 }
 
-// Endpoints are those that the managers see and those in this node's own networks. Of its endpoints
-// this node knows more: others know neither their ports nor interfaces.
+// Endpoints returns the endpoints that the managers know and those in node-local networks. For
+// endpoints on this node it uses the local data, because other nodes do not know their ports or
+// interfaces.
 func (r router) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	view := calls.ViewOf(ctx)
 	switch {
 	case view.Local:
 		return r.d.endpoints(ctx)
 	case view.Own || r.d.inNoCluster():
-		return r.own.Endpoints(ctx)
+		return r.local.Endpoints(ctx)
 	}
 	all, err := r.Client.Endpoints(ctx)
 	if err != nil || view.Stale {
@@ -187,7 +191,7 @@ func (r router) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 		switch {
 		case at >= 0:
 			all[at] = e
-		case r.d.core.own.Has(string(e.NetworkID)):
+		case r.d.core.localNets.Has(string(e.NetworkID)):
 			all = append(all, e)
 		}
 	}
@@ -208,7 +212,7 @@ func (r router) Nodes(ctx context.Context) ([]overlay.NodeRow, error) {
 	return all, err
 }
 
-// UpdateNode has this node change where it is, and the managers change the rest.
+// UpdateNode applies address changes locally and sends all other changes to the managers.
 func (r router) UpdateNode(
 	ctx context.Context, ref string, u overlay.NodeUpdate,
 ) (row overlay.NodeRow, err error) {
@@ -243,9 +247,9 @@ func (r router) Service(ctx context.Context, ref string) (overlay.ServiceRow, er
 func (r router) CreateService(
 	ctx context.Context, s overlay.ServiceRequest,
 ) (row overlay.ServiceRow, err error) {
-	if r.own.has(s.Network) {
+	if r.local.has(s.Network) {
 		return row, overlay.Errorf(overlay.Unsupported,
-			"network %s is this node's own, and services are the cluster's; use a network of driver overlay", s.Network)
+			"cannot create a service on node-local network %s; use a network with the overlay driver", s.Network)
 	}
 	return r.Client.CreateService(ctx, s)
 }

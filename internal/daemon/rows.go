@@ -10,9 +10,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// complete adds to a network's row what this node has of it in its kernel.
-func (d *Daemon) complete(row *overlay.NetworkRow) {
-	d.remark(row)
+// addLocalDetails adds this node's notes, devices and MTU to a network.
+func (d *Daemon) addLocalDetails(row *overlay.NetworkRow) {
+	d.addHostNotes(row)
 	a, err := d.membership.agent()
 	if err != nil || !slices.ContainsFunc(row.Participants, func(p overlay.ParticipantRow) bool {
 		return p.Node == a.Self
@@ -34,9 +34,8 @@ func (d *Daemon) complete(row *overlay.NetworkRow) {
 	}
 }
 
-// countConnections adds to rows of services what this node's workloads have begun by their
-// addresses, and what --allow-from has judged here. Of a workload that has just gone there is
-// nothing to count.
+// countConnections adds this node's counters to services: connections from local workloads to each
+// backend, and --allow-from verdicts. Workloads that have just been detached are not counted.
 func (d *Daemon) countConnections(all []overlay.ServiceRow) {
 	rows := map[string]*overlay.ServiceRow{}
 	for i := range all {
@@ -44,7 +43,7 @@ func (d *Daemon) countConnections(all []overlay.ServiceRow) {
 	}
 	counts, err := d.core.kernel.AllowCounts()
 	if err != nil {
-		d.core.log.Debug("count who calls published ports", "err", err)
+		d.core.log.Debug("failed to read source allowlist counters", "err", err)
 	}
 	for service, n := range counts {
 		if r := rows[service]; r != nil {
@@ -63,13 +62,13 @@ func (d *Daemon) countConnections(all []overlay.ServiceRow) {
 	})
 }
 
-// eachConnections tells what this node's workloads have begun by the addresses of any service.
-func (d *Daemon) eachConnections(each func(place string, t datapath.Traffic)) {
+// forEachFlowCount is countFlows for all services.
+func (d *Daemon) forEachFlowCount(each func(place string, t datapath.Traffic)) {
 	d.countFlows(func(string) bool { return true }, each)
 }
 
-// countFlows tells what this node's workloads have begun by the addresses of the services that are
-// asked for, and the place where that was counted.
+// countFlows calls each with the connection counts from local workloads to the VIPs of the selected
+// services, and with the namespace or network in which they were counted.
 func (d *Daemon) countFlows(
 	asked func(service string) bool, each func(place string, t datapath.Traffic),
 ) {
@@ -93,7 +92,7 @@ func (d *Daemon) countFlows(
 		}
 		traffic, err := d.core.kernel.Traffic(b.NS, vips)
 		if err != nil {
-			d.core.log.Debug("count what a workload sends to services",
+			d.core.log.Debug("failed to read a workload's service counters",
 				"namespace", b.NS.Path, "err", err)
 			continue
 		}

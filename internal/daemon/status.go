@@ -15,7 +15,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Status is this node's own view. It asks nobody.
+// Status returns this node's status. It makes no network requests.
 func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 	s = overlay.Status{
 		Version: d.core.version, Managers: []overlay.ManagerStatus{}, Peers: []overlay.PeerStatus{},
@@ -23,23 +23,23 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 	}
 	s.Name, _ = nodeName()
 	m := d.membership.current()
-	s.Problems = d.core.damages()
-	if id, why := d.membership.shutOut(); why != nil {
+	s.Problems = d.core.corruptFiles()
+	if id, why := d.membership.exclusion(); why != nil {
 		s.Cluster, s.Node = id.Cluster, id.Node
 		s.Problems = append([]string{why.Error()}, s.Problems...)
 	}
 	if m == nil {
-		if l := d.membership.alone(); l != nil {
+		if l := d.membership.currentStandalone(); l != nil {
 			s.Endpoints, err = l.agent.Endpoints(ctx)
-			s.Networks = len(d.core.own.Rows())
+			s.Networks = len(d.core.localNets.Rows())
 		}
 		return s, err
 	}
-	f := m.facts()
+	f := m.state()
 	id := m.cred.Identity()
 	s.Member, s.Cluster, s.Node, s.Role, s.Revision = true, id.Cluster, id.Node,
 		m.cred.Subject().Role, f.Revision
-	s.Addr, s.DataPath, s.Networks = m.at.Advertise.String(), m.at.DataPath.String(), 0
+	s.Addr, s.DataPath, s.Networks = m.addrs.Advertise.String(), m.addrs.DataPath.String(), 0
 	s.Level = f.Level
 	row, member := m.self()
 	if member {
@@ -69,12 +69,12 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 		networks[e.NetworkID] = true
 	}
 	s.Networks = len(networks)
-	d.core.count(m, eps, s.Counters)
+	d.core.addCounters(m, eps, s.Counters)
 	s.Problems = append(d.problems(ctx, m, s, member), s.Problems...)
 	return s, nil
 }
 
-// managers are the managers as this node knows them.
+// managers returns the status of the managers, sorted by name.
 func (m *member) managers(f *overlay.Facts) []overlay.ManagerStatus {
 	from, beat := m.watcher.Source()
 	rows := []overlay.ManagerStatus{}
@@ -91,8 +91,8 @@ func (m *member) managers(f *overlay.Facts) []overlay.ManagerStatus {
 	return rows
 }
 
-// count gathers what was refused, dropped and repaired.
-func (c *core) count(m *member, eps []overlay.Endpoint, into map[string]uint64) {
+// addCounters adds the counters of rejected messages, dropped frames and repairs to into.
+func (c *core) addCounters(m *member, eps []overlay.Endpoint, into map[string]uint64) {
 	maps.Copy(into, m.gossip.Load().Counters())
 	for kind, n := range c.loop.Status().Drift {
 		into["drift repaired: "+kind] = n
@@ -101,16 +101,16 @@ func (c *core) count(m *member, eps []overlay.Endpoint, into map[string]uint64) 
 		into["frames dropped: not from a participant"] = received
 		into["frames dropped: VXLAN from a program of this host"] = sent
 	}
-	c.countForged(eps, into)
+	c.addSpoofCounters(eps, into)
 }
 
-// countForged adds what workloads have sent that is not theirs to send.
-func (c *core) countForged(eps []overlay.Endpoint, into map[string]uint64) {
+// addSpoofCounters adds the number of spoofed frames dropped for each workload to into.
+func (c *core) addSpoofCounters(eps []overlay.Endpoint, into map[string]uint64) {
 	dropped := map[datapath.NS]map[string]map[datapath.Forgery]uint64{}
 	for _, e := range eps {
 		ns := datapath.Namespace{Name: overlay.Network{ID: e.NetworkID}.NamespaceName()}.NS()
 		if _, asked := dropped[ns]; !asked {
-			dropped[ns], _ = c.kernel.Dropped(ns) // nothing where the network does not stand
+			dropped[ns], _ = c.kernel.Dropped(ns) // empty if the network's namespace does not exist
 		}
 		for kind, n := range dropped[ns][plan.PortName(e.ID)] {
 			if n > 0 {
@@ -121,10 +121,10 @@ func (c *core) countForged(eps []overlay.Endpoint, into map[string]uint64) {
 	}
 }
 
-// ports are the UDP ports that frames come in by.
-func (m *member) ports() []uint16 {
-	ports := []uint16{m.facts().Params.DataPathPort}
-	for _, n := range m.facts().Networks.All() {
+// dataPorts returns the UDP ports on which overlay traffic arrives.
+func (m *member) dataPorts() []uint16 {
+	ports := []uint16{m.state().Params.DataPathPort}
+	for _, n := range m.state().Networks.All() {
 		if n.Encrypted {
 			return append(ports, m.core.cfg.WireGuardPorts()...)
 		}
@@ -132,20 +132,20 @@ func (m *member) ports() []uint16 {
 	return ports
 }
 
-// conflicts are what several nodes say they have, and one can: addresses, MACs, keys.
+// conflicts describes the addresses, MACs and keys that more than one node claims.
 func (m *member) conflicts(ctx context.Context) []string {
 	return slices.Concat(m.gossip.Load().Conflicts(), m.agent.Disputes(ctx))
 }
 
-// damages are the files of this node that were put aside, each with what to type.
-func (c *core) damages() (out []string) {
+// corruptFiles describes this node's quarantined files, each with the command to run.
+func (c *core) corruptFiles() (out []string) {
 	for _, f := range doctor.Damages(c.cfg.DataDir) {
 		out = append(out, fmt.Sprintf("%s: `%s`", f.Found, f.Mend))
 	}
 	return out
 }
 
-// problems are what an operator should look at, each with what to do.
+// problems returns the problems that need an operator's attention, with their remedies.
 func (d *Daemon) problems(
 	ctx context.Context, m *member, s overlay.Status, member bool,
 ) (out []string) {
@@ -153,38 +153,38 @@ func (d *Daemon) problems(
 		return []string{errRemoved.Error()}
 	}
 	if err := m.role.problem(); err != nil {
-		out = append(out, fmt.Sprintf("no manager runs on this node, which should be one: %s",
+		out = append(out, fmt.Sprintf("the manager on this node is not running: %s",
 			strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
-	if ahead := m.ahead(); len(ahead) > 0 {
-		out = append(out, fmt.Sprintf("%s heard more of the managers than they know: their disks were set back; `heddle doctor` says what to do", overlay.Several(ahead)))
+	if ahead := m.nodesAhead(); len(ahead) > 0 {
+		out = append(out, fmt.Sprintf("the cluster state on %s is ahead of the managers, whose disks were rolled back; run `heddle doctor` for the fix", overlay.Several(ahead)))
 	}
 	if from, _ := m.watcher.Source(); from == "" {
-		out = append(out, "no manager answers: networks and leases can't change; workloads and their addresses go on")
+		out = append(out, "no manager is reachable: networks and leases cannot be changed, but workloads keep running with their addresses")
 	}
 	for _, p := range s.Peers {
 		if p.State == "dead" {
 			out = append(out,
-				fmt.Sprintf("node %s (%s) does not answer; `heddle doctor` says what to do", p.Name,
+				fmt.Sprintf("node %s (%s) is unreachable; run `heddle doctor` for the fix", p.Name,
 					p.Addr))
 		}
 	}
-	if behind := m.behind(overlay.Level); len(behind) > 0 && m.facts().Level < overlay.Level {
-		out = append(out, fmt.Sprintf("feature level %d (%s) waits for %s; upgrade heddle there",
+	if behind := m.managersBelow(overlay.Level); len(behind) > 0 && m.state().Level < overlay.Level {
+		out = append(out, fmt.Sprintf("feature level %d (%s) is waiting for %s; upgrade heddle there",
 			overlay.Level, overlay.Features, strings.Join(behind, ", ")))
 	}
-	out = append(out, m.overdue(s.Keys)...)
+	out = append(out, m.overdueKeys(s.Keys)...)
 	out = append(out, m.conflicts(ctx)...)
-	out = append(out, d.core.own.Twins(m.names())...)
+	out = append(out, d.core.localNets.Twins(m.networkNames())...)
 	for _, e := range s.Endpoints {
 		if e.State == overlay.EndpointLost && e.Container.ID == "" {
 			out = append(out,
-				fmt.Sprintf("the namespace of workload %s (%s) is gone; its addresses are kept for 10 minutes: attach it again, or `heddle detach %s`",
+				fmt.Sprintf("the network namespace of workload %s (%s) is gone, and its addresses are kept for 10 minutes; attach it again, or run `heddle detach %s`",
 					e.Name, e.Namespace, e.Name))
 		}
 	}
 	if s.Networks > 0 {
-		out = append(out, d.core.datapath().Obstacles(true, m.ports()...)...)
+		out = append(out, d.core.datapath().Obstacles(true, m.dataPorts()...)...)
 	}
 	out = append(out, m.agent.ServiceProblems(ctx)...)
 	out = append(out, d.engineProblems()...)
@@ -194,9 +194,9 @@ func (d *Daemon) problems(
 		out = append(out, strings.ReplaceAll(errs[owner].Error(), "\n", "; "))
 	}
 	var services []string
-	for ns, err := range d.core.balance.Errs() {
+	for ns, err := range d.core.balancer.Errs() {
 		services = append(services,
-			fmt.Sprintf("workloads in %s do not reach services by their addresses: %s", ns,
+			fmt.Sprintf("workloads in %s cannot reach service VIPs: %s", ns,
 				strings.ReplaceAll(err.Error(), "\n", "; ")))
 	}
 	return append(out, slices.Sorted(slices.Values(services))...)

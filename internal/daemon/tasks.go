@@ -6,14 +6,14 @@ import (
 	"context"
 )
 
-// tasks are what runs beside each other. Each may use those that began before it: they end in the
-// reverse order, and none before the later ones have.
+// tasks is a group of goroutines that stop one at a time, in reverse start order. A task can
+// therefore depend on all tasks started before it.
 type tasks struct {
-	failed func(what string, err error) // told when one ends by itself with an error
-	ends   []func()
+	failed   func(what string, err error) // called when a task fails before it is stopped
+	cleanups []func()
 }
 
-// start runs a task until stop.
+// start runs a task in a goroutine until stop is called.
 func (t *tasks) start(what string, run func(context.Context) error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})
@@ -26,13 +26,13 @@ func (t *tasks) start(what string, run func(context.Context) error) {
 	t.atStop(func() { cancel(); <-ended })
 }
 
-// atStop has stop call end in its turn, as it ends a task that is started here.
-func (t *tasks) atStop(end func()) { t.ends = append(t.ends, end) }
+// atStop registers a cleanup function, which stop calls in the same order as it stops tasks.
+func (t *tasks) atStop(end func()) { t.cleanups = append(t.cleanups, end) }
 
-// stop ends all tasks, and waits for them.
+// stop stops all tasks and waits for them.
 func (t *tasks) stop() {
-	for i := len(t.ends) - 1; i >= 0; i-- {
-		t.ends[i]()
+	for i := len(t.cleanups) - 1; i >= 0; i-- {
+		t.cleanups[i]()
 	}
-	t.ends = nil
+	t.cleanups = nil
 }

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// What a task uses is there until it has ended.
-func TestTasksEndInTheReverseOrder(t *testing.T) {
+// A task's dependencies must keep running until it has stopped.
+func TestTasksStopInReverseOrder(t *testing.T) {
 	var ended []string
 	all := tasks{failed: func(what string, err error) { t.Errorf("%s: %v", what, err) }}
 	for _, name := range []string{"port", "role", "agent"} {
@@ -22,18 +22,18 @@ func TestTasksEndInTheReverseOrder(t *testing.T) {
 	}
 	all.atStop(func() { ended = append(ended, "socket") })
 	all.stop()
-	all.stop() // does nothing more
+	all.stop() // a second call does nothing
 	if want := []string{"socket", "agent", "role", "port"}; !slices.Equal(ended, want) {
-		t.Errorf("ended %v, want %v", ended, want)
+		t.Errorf("stop order = %v, want %v", ended, want)
 	}
 }
 
-func TestAFailedTaskIsTold(t *testing.T) {
+func TestTaskFailureIsReported(t *testing.T) {
 	failed := make(chan string, 1)
 	all := tasks{failed: func(what string, err error) { failed <- what + ": " + err.Error() }}
 	all.start("port", func(context.Context) error { return errors.New("in use") })
 	if got := <-failed; got != "port: in use" {
-		t.Errorf("told %q", got)
+		t.Errorf("reported failure = %q", got)
 	}
 	all.stop()
 }

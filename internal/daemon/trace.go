@@ -11,7 +11,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// Trace follows probes from one end to another and back. It asks no manager.
+// Trace follows probes along the forward and return paths between two ends. It does not need a
+// manager.
 func (d *Daemon) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace, err error) {
 	a, err := d.membership.agent()
 	if err != nil {
@@ -19,14 +20,14 @@ func (d *Daemon) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace,
 	}
 	by := trace.Tracer{Self: a.Self, Here: d}
 	m := d.membership.current()
-	if m == nil { // it has its own networks alone
+	if m == nil { // only node-local networks exist
 		known := overlay.Copy{}
 		if known.Endpoints, err = a.Endpoints(ctx); err != nil {
 			return t, err
 		}
 		return by.Trace(ctx, known, r)
 	}
-	by.Node = m.others.Read
+	by.Node = m.peers.Read
 	known, err := d.Copy(ctx)
 	if err != nil {
 		return t, err
@@ -34,11 +35,11 @@ func (d *Daemon) Trace(ctx context.Context, r tracing.Request) (t tracing.Trace,
 	return by.Trace(ctx, known, r)
 }
 
-// mostFollowed bounds what other nodes can have this one do: each way takes some sockets, and 20 ms
-// of a core.
-const mostFollowed = 32
+// maxRemoteTraces limits concurrent traces on behalf of other nodes. Each takes several sockets and
+// 20 ms of CPU time.
+const maxRemoteTraces = 32
 
-// TraceEnd is this node's end of a way.
+// TraceEnd runs this node's part of a trace.
 func (d *Daemon) TraceEnd(
 	ctx context.Context, r tracing.EndRequest,
 ) (reply tracing.EndReply, err error) {
@@ -48,11 +49,11 @@ func (d *Daemon) TraceEnd(
 	}
 	if by := rpc.CallerOf(ctx); by.Node != "" {
 		if r.Outside.IsValid() && by.Role == overlay.Worker {
-			return reply, overlay.Errorf(overlay.Denied, "no worker has another node send something outside; run `heddle trace` there, or on a manager")
+			return reply, overlay.Errorf(overlay.Denied, "a worker cannot make another node send probes outside the cluster; run `heddle trace` on that node or on a manager")
 		}
-		defer d.followed.Add(-1)
-		if d.followed.Add(1) > mostFollowed {
-			return reply, overlay.Errorf(overlay.Unavailable, "%d ways are traced here for other nodes at the moment; try again", mostFollowed)
+		defer d.remoteTraces.Add(-1)
+		if d.remoteTraces.Add(1) > maxRemoteTraces {
+			return reply, overlay.Errorf(overlay.Unavailable, "too many traces in progress for other nodes (limit %d); try again", maxRemoteTraces)
 		}
 	}
 	end := trace.Node{
@@ -60,8 +61,8 @@ func (d *Daemon) TraceEnd(
 		FastPath: d.core.fastPath.Status(),
 	}
 	if m := d.membership.current(); m != nil {
-		end.Nodes, end.Claims = m.facts().Nodes, m.gossip.Load().Claims
-		end.DataPath, end.Ports = m.at.Local(), m.ports()
+		end.Nodes, end.Claims = m.state().Nodes, m.gossip.Load().Claims
+		end.DataPath, end.Ports = m.addrs.Local(), m.dataPorts()
 	}
 	return end.End(ctx, r)
 }

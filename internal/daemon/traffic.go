@@ -9,10 +9,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// trafficTime is how long other nodes are waited for that are asked what passes there.
-const trafficTime = 2 * time.Second
+// trafficTimeout is how long to wait for other nodes' traffic counters.
+const trafficTimeout = 2 * time.Second
 
-// Traffic is what this node's workloads receive and send.
+// Traffic returns the traffic of this node's workloads.
 func (d *Daemon) Traffic(ctx context.Context) (traffic.Reading, error) {
 	t, err := d.meter.Read(ctx)
 	if m := d.membership.current(); m != nil {

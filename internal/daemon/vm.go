@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent"
 )
 
-// Move asks the managers for the addresses of a virtual machine that another node has.
-func (c controlOf) Move(
+// Move asks the managers to transfer a virtual machine's addresses from another node.
+func (c managerControl) Move(
 	ctx context.Context, network overlay.NetworkID, vm string, addrs []netip.Addr,
 ) (agent.NetworkLeases, error) {
 	return c.granted(ctx)(

@@ -17,47 +17,47 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// Bounds of the server at metrics-address, which anybody may reach who reaches that.
+// Limits for the server on metrics-address, which is exposed to unauthenticated clients.
 const (
-	webRead  = 5 * time.Second  // for a request to come
-	webWrite = 30 * time.Second // for an answer to go; the dashboard's goes on
-	webRetry = 10 * time.Second
+	webReadTimeout   = 5 * time.Second
+	webWriteTimeout  = 30 * time.Second // the dashboard's stream is exempt
+	webRetryInterval = 10 * time.Second
 
-	shortestToken = 20 // characters: nobody guesses those
+	minTokenLength = 20 // characters; long enough not to be guessed
 )
 
-// showMetrics answers at metrics-address with metrics and, where there is a token for it, the
-// dashboard. The address may come later than the daemon.
-func (d *Daemon) showMetrics(ctx context.Context, metrics http.Handler) error {
+// serveMetrics serves metrics on metrics-address, and the dashboard if a token is configured. It
+// retries, because the address may be assigned after the daemon starts.
+func (d *Daemon) serveMetrics(ctx context.Context, metrics http.Handler) error {
 	m := http.NewServeMux()
 	m.Handle("GET /metrics", metrics)
 	if d.core.cfg.DashboardTokenFile != "" {
 		page, err := d.dashboard(ctx)
 		if err != nil {
-			d.core.log.Error("the dashboard is not shown", "err", err)
+			d.core.log.Error("failed to enable the dashboard", "err", err)
 		} else {
 			m.Handle("/dashboard/", http.StripPrefix("/dashboard", page))
 		}
 	}
-	for told := false; ; {
+	for logged := false; ; {
 		err := d.serveWeb(ctx, m)
 		if ctx.Err() != nil {
 			return nil
 		}
-		if !told {
-			d.core.log.Error("metrics are not shown; trying again", "address", d.core.cfg.MetricsAddress,
+		if !logged {
+			d.core.log.Error("failed to serve metrics; retrying", "address", d.core.cfg.MetricsAddress,
 				"err", err)
-			told = true
+			logged = true
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(webRetry):
+		case <-time.After(webRetryInterval):
 		}
 	}
 }
 
-// serveWeb serves until ctx ends or the address is lost.
+// serveWeb serves h until ctx is canceled or the listener fails.
 func (d *Daemon) serveWeb(ctx context.Context, h http.Handler) error {
 	l, err := net.Listen("tcp", d.core.cfg.MetricsAddress)
 	if err != nil {
@@ -72,16 +72,16 @@ func (d *Daemon) serveWeb(ctx context.Context, h http.Handler) error {
 			NextProtos: []string{"http/1.1"},
 		})
 	}
-	d.core.log.Info("metrics are shown", "address", l.Addr())
+	d.core.log.Info("serving metrics", "address", l.Addr())
 	srv := &http.Server{
-		Handler: h, ReadTimeout: webRead, WriteTimeout: webWrite,
+		Handler: h, ReadTimeout: webReadTimeout, WriteTimeout: webWriteTimeout,
 		IdleTimeout: 2 * time.Minute, MaxHeaderBytes: 1 << 14,
 	}
 	defer context.AfterFunc(ctx, func() { _ = srv.Close() })()
 	return srv.Serve(l)
 }
 
-// certificate reads the files for each greeting: who renews them need not tell the daemon.
+// certificate loads the key pair on every TLS handshake, so that renewing it needs no restart.
 func (d *Daemon) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	cert, err := textfile.Read(d.core.cfg.MetricsCertificate)
 	if err != nil {
@@ -95,15 +95,15 @@ func (d *Daemon) certificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	return &c, err
 }
 
-// dashboard is the page for those who know the token.
+// dashboard returns the token-protected dashboard handler.
 func (d *Daemon) dashboard(ctx context.Context) (http.Handler, error) {
 	token, err := textfile.Read(d.core.cfg.DashboardTokenFile)
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Invalid, "%w; write a token into that file, as by `openssl rand -hex 16`, and restart heddle", err)
+		return nil, overlay.Errorf(overlay.Invalid, "%w; write a token to that file, for example with `openssl rand -hex 16`, and restart heddle", err)
 	}
-	if token = strings.TrimSpace(token); len(token) < shortestToken {
-		return nil, overlay.Errorf(overlay.Invalid, "the token in %s has %d characters; make one that has %d or more, as by `openssl rand -hex 16`, and restart heddle",
-			d.core.cfg.DashboardTokenFile, len(token), shortestToken)
+	if token = strings.TrimSpace(token); len(token) < minTokenLength {
+		return nil, overlay.Errorf(overlay.Invalid, "the token in %s is too short: %d characters, need at least %d; generate one with `openssl rand -hex 16` and restart heddle",
+			d.core.cfg.DashboardTokenFile, len(token), minTokenLength)
 	}
 	own := local.NewClient(d.core.cfg.Socket)
 	context.AfterFunc(ctx, own.Close)

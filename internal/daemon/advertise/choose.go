@@ -1,5 +1,5 @@
-// Package advertise says where a node answers: at which of its host's addresses, by what it was told
-// and by what the host has now.
+// Package advertise selects a node's advertise, listen and data-path addresses from its flags and
+// the host's current addresses.
 package advertise
 
 import (
@@ -12,29 +12,29 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
 
-// Candidate is an address of this host that others might reach it by.
+// Candidate is a host address that the node could advertise.
 type Candidate struct {
 	Link string
 	Addr netip.Addr
 }
 
-// Request is what a node was told of its addresses, as init and join have it.
+// Request holds the address options of a command such as init or join.
 type Request struct {
-	Command string     // init or join, for messages
-	Found   netip.Addr // the advertised one where it is known by other means
-	Six     *bool      // the data path's family, where the cluster has one
+	Command string     // the command, for error messages
+	Found   netip.Addr // default advertise address, if already known
+	Six     *bool      // whether the cluster's data path is IPv6; nil if unknown
 
-	Advertise, Listen, DataPath string // of the flags, or ""
+	Advertise, Listen, DataPath string // flag values, or ""
 }
 
-// Choose finds the addresses that a request means, of those that the host has.
+// Choose resolves r against the host's addresses.
 func Choose(r Request, host []Candidate) (a store.Addresses, err error) {
 	a.Advertise = r.Found
 	translated, err := netip.ParseAddr(r.Advertise)
 	here := func(c Candidate) bool { return c.Addr == translated.Unmap() }
 	switch {
 	case err == nil && r.Found.IsValid() && !slices.ContainsFunc(host, here):
-		// Not this host's: others may reach it by it all the same (1:1 NAT). A manager tries.
+		// The address is not local, but may be reachable through 1:1 NAT. A manager verifies that.
 		a.Advertise, a.Underlay = translated.Unmap(), r.Found
 	case r.Advertise != "" || !r.Found.IsValid():
 		a.Advertise, err = byFlag(r.Command, "--advertise-addr", r.Advertise, host)
@@ -54,7 +54,7 @@ func Choose(r Request, host []Candidate) (a store.Addresses, err error) {
 		if r.Six != nil {
 			if fit = family(host, *r.Six); len(fit) == 0 {
 				return a, overlay.Errorf(overlay.Invalid,
-					"the data path of this cluster is %s, and this host has no global %[1]s address; give it one", familyName(*r.Six))
+					"the cluster's data path uses %s, but this host has no global %[1]s address; assign one", familyName(*r.Six))
 			}
 		}
 		a.DataPath, err = byFlag(r.Command, "--data-path-addr", r.DataPath, fit)
@@ -65,16 +65,16 @@ func Choose(r Request, host []Candidate) (a store.Addresses, err error) {
 	return Follow(a, host), nil
 }
 
-// byFlag finds the address that a flag means: an address of this host, or an interface with
-// one address of a family. With an empty value it is the only candidate there is; several
-// are an error with a ready command for each. command is the verb and its other arguments.
+// byFlag resolves a flag's value, which is a local address, an interface name, or empty to select
+// the only candidate. If the choice is ambiguous, the error suggests a command for each candidate.
+// command is the subcommand with its other arguments.
 func byFlag(command, flag, value string, all []Candidate) (netip.Addr, error) {
 	if value == "" {
 		return only(command, flag, all)
 	}
 	if a, err := netip.ParseAddr(value); err == nil {
 		if !slices.ContainsFunc(all, func(c Candidate) bool { return c.Addr == a.Unmap() }) {
-			return a, overlay.Errorf(overlay.Invalid, "%s %s is no address of this host; it has %s",
+			return a, overlay.Errorf(overlay.Invalid, "invalid %s %s: not an address of this host, which has %s",
 				flag, value, list(all))
 		}
 		return a.Unmap(), nil
@@ -87,13 +87,13 @@ func byFlag(command, flag, value string, all []Candidate) (netip.Addr, error) {
 	}
 	if len(on) == 0 {
 		return netip.Addr{}, overlay.Errorf(overlay.Invalid,
-			"%s %q is neither an IP address nor an interface with a global one; this host has %s",
+			"invalid %s %q: not an IP address or an interface with a global address; this host has %s",
 			flag, value, list(all))
 	}
 	return only(command, flag, on)
 }
 
-// only is the one candidate. An IPv4 address goes before the IPv6 ones of the same host.
+// only returns the only candidate, preferring IPv4 over IPv6.
 func only(command, flag string, all []Candidate) (netip.Addr, error) {
 	pick := slices.DeleteFunc(slices.Clone(all), func(c Candidate) bool { return !c.Addr.Is4() })
 	if len(pick) == 0 {
@@ -102,7 +102,7 @@ func only(command, flag string, all []Candidate) (netip.Addr, error) {
 	switch len(pick) {
 	case 0:
 		return netip.Addr{}, overlay.Errorf(overlay.Invalid,
-			"this host has no global address on a real interface; give it one, or name one with %s",
+			"this host has no global address on a usable interface; assign one, or specify one with %s",
 			flag)
 	case 1:
 		return pick[0].Addr, nil

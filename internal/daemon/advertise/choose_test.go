@@ -19,7 +19,7 @@ func TestChoose(t *testing.T) {
 		value string
 		all   []Candidate
 		want  string
-		fails []string // what the error must say
+		fails []string // substrings of the error
 	}{
 		{"the only address", "", at("eth0", "192.0.2.1"), "192.0.2.1", nil},
 		{"IPv4 before IPv6", "", at("eth0", "2001:db8::1", "eth0", "192.0.2.1"), "192.0.2.1", nil},
@@ -30,7 +30,7 @@ func TestChoose(t *testing.T) {
 		{"by IPv6 address", "2001:db8::1", two, "2001:db8::1", nil},
 		{"by interface", "eth1", two, "198.51.100.1", nil},
 		{"unknown interface", "eth7", two, "", []string{"eth7", "192.0.2.1 (eth0)"}},
-		{"address of another host", "192.0.2.9", two, "", []string{"192.0.2.9", "no address of this host"}},
+		{"address of another host", "192.0.2.9", two, "", []string{"192.0.2.9", "not an address of this host"}},
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
@@ -53,7 +53,7 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-func TestAddressesOfANode(t *testing.T) {
+func TestChooseAllAddresses(t *testing.T) {
 	ip := netip.MustParseAddr
 	host := []Candidate{{"eth0", ip("192.0.2.1")}, {"eth1", ip("198.51.100.1")}, {"eth1", ip("2001:db8::1")}}
 	six := true
@@ -63,9 +63,9 @@ func TestAddressesOfANode(t *testing.T) {
 		advertise, dataPath, underlay string
 		fails                         string
 	}{
-		{"found by a manager", Request{Found: ip("192.0.2.1")}, "192.0.2.1", "192.0.2.1", "", ""},
+		{"found by connecting to a manager", Request{Found: ip("192.0.2.1")}, "192.0.2.1", "192.0.2.1", "", ""},
 		{"behind 1:1 NAT", Request{Found: ip("192.0.2.1"), Advertise: "203.0.113.1"}, "203.0.113.1", "203.0.113.1", "192.0.2.1", ""},
-		{"a data path of its own", Request{Found: ip("192.0.2.1"), DataPath: "eth1"}, "192.0.2.1", "198.51.100.1", "", ""},
+		{"separate data path", Request{Found: ip("192.0.2.1"), DataPath: "eth1"}, "192.0.2.1", "198.51.100.1", "", ""},
 		{"the cluster's family", Request{Found: ip("192.0.2.1"), Six: &six}, "192.0.2.1", "2001:db8::1", "", ""},
 		{"init with several", Request{Command: "init"}, "", "", "", "2 addresses to choose from"},
 	} {

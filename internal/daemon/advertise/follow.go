@@ -7,8 +7,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/store"
 )
 
-// Follow is where a node answers on a host that has these addresses now. An address that is gone
-// is replaced by the first of its family on the same link, or the only one there is.
+// Follow returns at, updated for the host's current addresses. An address that is gone is replaced
+// by the first one of its family on the same interface, or else by the host's only address of that
+// family.
 func Follow(at store.Addresses, host []Candidate) store.Addresses {
 	now := func(a netip.Addr, link *string) netip.Addr {
 		if i := slices.IndexFunc(host, func(c Candidate) bool { return c.Addr == a }); i >= 0 {
@@ -30,7 +31,7 @@ func Follow(at store.Addresses, host []Candidate) store.Addresses {
 		}
 		return a
 	}
-	if at.Underlay.IsValid() { // the others' addresses of this node are the translator's
+	if at.Underlay.IsValid() { // behind NAT, the advertised addresses belong to the NAT device
 		at.Underlay = now(at.Underlay, &at.DataLink)
 		return at
 	}

@@ -20,22 +20,22 @@ func TestFollow(t *testing.T) {
 	}{
 		{"nothing has changed", one("192.0.2.1", "198.51.100.1"), []Candidate{{"eth0", ip("192.0.2.1")}, {"eth1", ip("198.51.100.1")}}, one("192.0.2.1", "198.51.100.1")},
 		{"a new address on each link", one("192.0.2.1", "198.51.100.1"), []Candidate{{"eth0", ip("192.0.2.9")}, {"eth1", ip("198.51.100.9")}}, one("192.0.2.9", "198.51.100.9")},
-		{"one more beside it", one("192.0.2.1", "192.0.2.1"), []Candidate{{"eth0", ip("192.0.2.1")}, {"eth0", ip("192.0.2.9")}}, store.Addresses{
+		{"additional address", one("192.0.2.1", "192.0.2.1"), []Candidate{{"eth0", ip("192.0.2.1")}, {"eth0", ip("192.0.2.9")}}, store.Addresses{
 			Advertise: ip("192.0.2.1"), DataPath: ip("192.0.2.1"), Listen: netip.IPv6Unspecified(), Link: "eth0", DataLink: "eth0",
 		}},
-		{"gone without another", one("192.0.2.1", "198.51.100.1"), []Candidate{{"eth1", ip("198.51.100.1")}, {"eth2", ip("203.0.113.1")}}, one("192.0.2.1", "198.51.100.1")},
-		{"the family stays", one("2001:db8::1", "198.51.100.1"), []Candidate{{"eth0", ip("192.0.2.9")}, {"eth0", ip("2001:db8::9")}, {"eth1", ip("198.51.100.1")}}, one("2001:db8::9", "198.51.100.1")},
-		{"another link, with the only address", one("192.0.2.1", "192.0.2.1"), []Candidate{{"bond0", ip("192.0.2.1")}}, store.Addresses{
+		{"removed without a replacement", one("192.0.2.1", "198.51.100.1"), []Candidate{{"eth1", ip("198.51.100.1")}, {"eth2", ip("203.0.113.1")}}, one("192.0.2.1", "198.51.100.1")},
+		{"address family is kept", one("2001:db8::1", "198.51.100.1"), []Candidate{{"eth0", ip("192.0.2.9")}, {"eth0", ip("2001:db8::9")}, {"eth1", ip("198.51.100.1")}}, one("2001:db8::9", "198.51.100.1")},
+		{"only address moves to another link", one("192.0.2.1", "192.0.2.1"), []Candidate{{"bond0", ip("192.0.2.1")}}, store.Addresses{
 			Advertise: ip("192.0.2.1"), DataPath: ip("192.0.2.1"), Listen: netip.IPv6Unspecified(), Link: "bond0", DataLink: "bond0",
 		}},
 		{
-			"the ports bound to it go with it",
+			"listen address follows",
 			store.Addresses{Advertise: ip("192.0.2.1"), DataPath: ip("192.0.2.1"), Listen: ip("192.0.2.1"), Link: "eth0", DataLink: "eth0"},
 			[]Candidate{{"eth0", ip("192.0.2.9")}},
 			store.Addresses{Advertise: ip("192.0.2.9"), DataPath: ip("192.0.2.9"), Listen: ip("192.0.2.9"), Link: "eth0", DataLink: "eth0"},
 		},
 		{
-			"behind 1:1 NAT the others' address stays",
+			"external address is kept behind 1:1 NAT",
 			store.Addresses{Advertise: ip("203.0.113.1"), DataPath: ip("203.0.113.1"), Underlay: ip("192.0.2.1"), DataLink: "eth0"},
 			[]Candidate{{"eth0", ip("192.0.2.9")}},
 			store.Addresses{Advertise: ip("203.0.113.1"), DataPath: ip("203.0.113.1"), Underlay: ip("192.0.2.9"), DataLink: "eth0"},

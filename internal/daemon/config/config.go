@@ -1,5 +1,5 @@
-// Package config is what a daemon is told before it is in a cluster: the keys of its file, their
-// defaults, and what they may be.
+// Package config defines the daemon's per-host configuration: the keys of heddle.toml, their
+// defaults and their validation.
 package config
 
 import (
@@ -17,40 +17,42 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// DefaultFile is read when it exists and no other file is named.
+// DefaultFile is the configuration file that is read, if it exists, unless another is specified.
 const DefaultFile = "/etc/heddle/heddle.toml"
 
-// Config is what a daemon needs to know before it is in a cluster. The keys of the file are
-// the names of the flags. What holds for a whole cluster is an argument of init.
+// Config is the daemon's per-host configuration. Keys in the file have the same names as the flags.
+// Cluster-wide settings are passed to init instead.
 type Config struct {
-	DataDir     string `toml:"data-dir"`     // absolute path; made with mode 0700
-	Socket      string `toml:"socket"`       // absolute path of the node's API
-	SocketGroup string `toml:"socket-group"` // group that may use the socket; "" is root alone
+	DataDir     string `toml:"data-dir"`     // absolute path; created with mode 0700
+	Socket      string `toml:"socket"`       // absolute path of the local API socket
+	SocketGroup string `toml:"socket-group"` // group with access to the socket; "" for root only
 	LogLevel    string `toml:"log-level"`    // debug, info, warn or error
-	ControlPort uint16 `toml:"control-port"` // TCP: the managers' API and Raft
+	ControlPort uint16 `toml:"control-port"` // TCP, for the control API and Raft
 	GossipPort  uint16 `toml:"gossip-port"`  // TCP and UDP
-	// UDP, for encrypted networks, and the next but one
+	// WireGuardPort is the UDP port for encrypted networks. This port + 2 is also used.
 	WireGuardPort uint16 `toml:"wireguard-port"`
-	// absolute path of the socket at which Docker's engine looks for a driver; "" is none
+	// DockerPlugin is the absolute path of the Docker plugin socket, or "" to disable the plugin.
 	DockerPlugin string `toml:"docker-plugin"`
-	// of the engine that shows the cluster's networks; "" leaves Docker alone
+	// DockerSocket is the API socket of the Docker engine in which heddle's networks appear, or "".
 	DockerSocket string `toml:"docker-socket"`
-	// of the engine whose containers can be attached; "" leaves Podman alone
+	// PodmanSocket is the API socket of the Podman service whose containers can be attached, or "".
 	PodmanSocket string `toml:"podman-socket"`
-	// workloads look for names in the domains in which the host does
+	// SearchDomains applies the host's DNS search domains to workloads' queries.
 	SearchDomains bool `toml:"search-domains"`
-	// frames between workloads of overlays are carried by eBPF where that can be had
+	// FastPath enables the eBPF fast path for overlay traffic, if the kernel supports it.
 	FastPath bool `toml:"fast-path"`
-	// TCP, as "10.0.0.5:5380": where anybody may read this node's metrics; "" is nowhere
+	// MetricsAddress is the TCP address, such as "10.0.0.5:5380", on which metrics are served
+	// without authentication, or "".
 	MetricsAddress string `toml:"metrics-address"`
-	// PEM files with which that address speaks TLS; "" is in the clear
+	// MetricsCertificate and MetricsKey are PEM files that enable TLS on MetricsAddress.
 	MetricsCertificate string `toml:"metrics-certificate"`
 	MetricsKey         string `toml:"metrics-key"`
-	// a file with the token that opens the dashboard there; "" shows none
+	// DashboardTokenFile holds the token for the dashboard on MetricsAddress. "" disables the
+	// dashboard.
 	DashboardTokenFile string `toml:"dashboard-token-file"`
 }
 
-// Default is the configuration of a daemon that is told nothing.
+// Default returns the default configuration.
 func Default() Config {
 	return Config{
 		DataDir: "/var/lib/heddle", Socket: local.DefaultSocket, LogLevel: "info",
@@ -61,46 +63,46 @@ func Default() Config {
 	}
 }
 
-// maxSocketPath is what fits into sockaddr_un with its final NUL (unix(7)).
+// maxSocketPath is the longest path that fits in sockaddr_un with its trailing NUL; see unix(7).
 const maxSocketPath = 107
 
-// Validate checks what can be checked without touching the system.
+// Validate checks the configuration without accessing the system.
 func (c Config) Validate() error {
 	switch {
 	case !path.IsAbs(c.DataDir):
 		return overlay.Errorf(overlay.Invalid,
-			"data-dir %q is not an absolute path; write it as /var/lib/heddle", c.DataDir)
+			"invalid data-dir %q: must be an absolute path, such as /var/lib/heddle", c.DataDir)
 	case !path.IsAbs(c.Socket):
-		return overlay.Errorf(overlay.Invalid, "socket %q is not an absolute path; write it as %s",
+		return overlay.Errorf(overlay.Invalid, "invalid socket %q: must be an absolute path, such as %s",
 			c.Socket, local.DefaultSocket)
 	case len(c.Socket) > maxSocketPath:
 		return overlay.Errorf(overlay.Invalid,
-			"socket %q is too long for the kernel; use at most %d bytes", c.Socket, maxSocketPath)
+			"invalid socket %q: the kernel limits socket paths to %d bytes", c.Socket, maxSocketPath)
 	case c.DockerPlugin != "" &&
 		(!path.IsAbs(c.DockerPlugin) || len(c.DockerPlugin) > maxSocketPath):
 		return overlay.Errorf(overlay.Invalid,
-			"docker-plugin %q is no absolute path of at most %d bytes; write it as %s, or \"\" for none", c.DockerPlugin, maxSocketPath,
+			"invalid docker-plugin %q: must be an absolute path of at most %d bytes, such as %s, or \"\" to disable it", c.DockerPlugin, maxSocketPath,
 			docker.DefaultSocket)
 	case c.DockerSocket != "" && !path.IsAbs(c.DockerSocket):
-		return overlay.Errorf(overlay.Invalid, "docker-socket %q is not an absolute path; write it as /run/docker.sock, or as \"\" to leave Docker alone", c.DockerSocket)
+		return overlay.Errorf(overlay.Invalid, "invalid docker-socket %q: must be an absolute path, such as /run/docker.sock, or \"\" to disable it", c.DockerSocket)
 	case c.PodmanSocket != "" && !path.IsAbs(c.PodmanSocket):
-		return overlay.Errorf(overlay.Invalid, "podman-socket %q is not an absolute path; write it as /run/podman/podman.sock, or as \"\" to leave Podman alone", c.PodmanSocket)
+		return overlay.Errorf(overlay.Invalid, "invalid podman-socket %q: must be an absolute path, such as /run/podman/podman.sock, or \"\" to disable it", c.PodmanSocket)
 	case c.ControlPort == 0:
 		return overlay.Errorf(overlay.Invalid,
-			"control-port 0 is no port; use 1 to 65535, 5377 if nothing else has it")
+			"invalid control-port 0: must be between 1 and 65535 (default 5377)")
 	case c.GossipPort == 0:
 		return overlay.Errorf(overlay.Invalid,
-			"gossip-port 0 is no port; use 1 to 65535, 5378 if nothing else has it")
+			"invalid gossip-port 0: must be between 1 and 65535 (default 5378)")
 	case c.WireGuardPort == 0 || c.WireGuardPort > math.MaxUint16-wireGuardStep:
 		return overlay.Errorf(overlay.Invalid,
-			"wireguard-port %d does not do, since the next but one is used too; use 1 to 65533, 5379 if nothing else has it", c.WireGuardPort)
+			"invalid wireguard-port %d: must be between 1 and 65533, because port + 2 is also used (default 5379)", c.WireGuardPort)
 	case slices.Contains(c.WireGuardPorts(), c.GossipPort):
 		return overlay.Errorf(overlay.Invalid,
-			"wireguard-port %d takes %d too, which is the gossip-port; give them different ports",
+			"wireguard-port %d, which also uses %d, conflicts with gossip-port; use different ports",
 			c.WireGuardPort, c.WireGuardPort+wireGuardStep)
 	case c.ControlPort == c.GossipPort:
 		return overlay.Errorf(overlay.Invalid,
-			"control-port and gossip-port are both %d; give them different ports", c.ControlPort)
+			"control-port and gossip-port are both %d; use different ports", c.ControlPort)
 	}
 	if err := c.validateMetrics(); err != nil {
 		return err
@@ -109,15 +111,15 @@ func (c Config) Validate() error {
 	return err
 }
 
-// validateMetrics refuses a metrics-address that no program could listen at.
+// validateMetrics checks the metrics and dashboard settings.
 func (c Config) validateMetrics() error {
 	encrypted := c.MetricsCertificate != ""
 	switch {
 	case encrypted != (c.MetricsKey != ""):
 		return overlay.Errorf(overlay.Invalid,
-			"metrics-certificate and metrics-key go together; name both files, or none")
+			"metrics-certificate and metrics-key must be set together")
 	case c.DashboardTokenFile != "" && (!encrypted || c.MetricsAddress == ""):
-		return overlay.Errorf(overlay.Invalid, "dashboard-token-file needs metrics-address, metrics-certificate and metrics-key: the page is shown there, and never in the clear")
+		return overlay.Errorf(overlay.Invalid, "dashboard-token-file requires metrics-address, metrics-certificate and metrics-key, because the dashboard is only served over TLS")
 	case c.MetricsAddress == "":
 		return nil
 	}
@@ -125,20 +127,20 @@ func (c Config) validateMetrics() error {
 	port, bad := strconv.ParseUint(text, 10, 16)
 	if _, no := netip.ParseAddr(host); err != nil || bad != nil || port == 0 ||
 		host != "" && no != nil {
-		return overlay.Errorf(overlay.Invalid, "metrics-address %q is no address with a port; write it as 127.0.0.1:5380, or as :5380 for all of this host's", c.MetricsAddress)
+		return overlay.Errorf(overlay.Invalid, "invalid metrics-address %q: must be an IP address and port, such as 127.0.0.1:5380, or :5380 for all addresses", c.MetricsAddress)
 	}
 	if uint16(port) == c.ControlPort || uint16(port) == c.GossipPort {
 		return overlay.Errorf(overlay.Invalid,
-			"metrics-address %s has the control-port or the gossip-port; use another, such as 5380",
+			"metrics-address %s conflicts with control-port or gossip-port; use another port, such as 5380",
 			c.MetricsAddress)
 	}
 	return nil
 }
 
-// wireGuardStep is from the port of the first WireGuard device to that of the second.
+// wireGuardStep is the offset between the ports of the two WireGuard devices.
 const wireGuardStep = 2
 
-// WireGuardPorts are the UDP ports of the two WireGuard devices.
+// WireGuardPorts returns the UDP ports of the two WireGuard devices.
 func (c Config) WireGuardPorts() []uint16 {
 	return []uint16{c.WireGuardPort, c.WireGuardPort + wireGuardStep}
 }
@@ -152,7 +154,7 @@ func (c Config) Level() (slog.Level, error) {
 	l, ok := levels[strings.ToLower(strings.TrimSpace(c.LogLevel))]
 	if !ok {
 		return 0, overlay.Errorf(overlay.Invalid,
-			"log-level %q is unknown; use debug, info, warn or error", c.LogLevel)
+			"invalid log-level %q: must be debug, info, warn or error", c.LogLevel)
 	}
 	return l, nil
 }

@@ -9,7 +9,7 @@ func TestConfigValidate(t *testing.T) {
 	cases := []struct {
 		name   string
 		change func(*Config)
-		says   []string // nil: it is valid
+		says   []string // substrings of the error; nil if valid
 	}{
 		{"default", func(*Config) {}, nil},
 		{"relative data directory", func(c *Config) { c.DataDir = "state" }, []string{"data-dir", `"state"`, "/var/lib/heddle"}},
@@ -23,7 +23,7 @@ func TestConfigValidate(t *testing.T) {
 		{"no gossip port", func(c *Config) { c.GossipPort = 0 }, []string{"gossip-port"}},
 		{"one port for both", func(c *Config) { c.GossipPort = c.ControlPort }, []string{"control-port", "gossip-port", "5377"}},
 		{"metrics with half of TLS", func(c *Config) { c.MetricsKey = "/k" }, []string{"metrics-certificate and metrics-key"}},
-		{"a dashboard in the clear", func(c *Config) { c.MetricsAddress, c.DashboardTokenFile = ":5380", "/t" }, []string{"dashboard-token-file needs", "clear"}},
+		{"dashboard without TLS", func(c *Config) { c.MetricsAddress, c.DashboardTokenFile = ":5380", "/t" }, []string{"dashboard-token-file requires", "TLS"}},
 		{"log level", func(c *Config) { c.LogLevel = "loud" }, []string{"log-level", `"loud"`, "debug, info, warn or error"}},
 	}
 	for _, tc := range cases {

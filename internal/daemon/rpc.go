@@ -12,26 +12,26 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent"
 )
 
-// controlOf lets the agent ask the managers.
-type controlOf struct{ m *member }
+// managerControl implements the agent's requests to the managers.
+type managerControl struct{ m *member }
 
-// factsTime is how long an attach waits for what the managers tell of a network besides its lease.
-const factsTime = time.Second
+// stateTimeout is how long an attach waits for the cluster state to catch up with a lease.
+const stateTimeout = time.Second
 
-func (c controlOf) Grant(
+func (c managerControl) Grant(
 	ctx context.Context, network string, want int, addrs []netip.Addr, _ overlay.MAC,
 ) (agent.NetworkLeases, error) {
 	return c.granted(ctx)(
 		c.m.client.Grant(ctx, rpc.GrantRequest{Network: network, Want: want, Addrs: addrs}))
 }
 
-// granted passes on what the managers grant when this node can check it. One that was away while
-// they replaced the key that signs leases hears of the new one a moment later.
-func (c controlOf) granted(
+// granted returns a function that waits until this node can verify a grant, and then returns it. A
+// node that was offline during a signing key rotation receives the new key shortly after the grant.
+func (c managerControl) granted(
 	ctx context.Context,
 ) func(rpc.GrantReply, error) (agent.NetworkLeases, error) {
 	return func(g rpc.GrantReply, err error) (agent.NetworkLeases, error) {
-		ctx, cancel := context.WithTimeout(ctx, factsTime)
+		ctx, cancel := context.WithTimeout(ctx, stateTimeout)
 		defer cancel()
 		_ = c.m.watcher.Await(ctx, func(f *overlay.Facts) bool {
 			return err != nil ||
@@ -41,41 +41,42 @@ func (c controlOf) granted(
 	}
 }
 
-// Hear waits for the facts of a network that this node has just got a lease in: its services come
-// with them, and what is attached before them is not known to stand behind any. An attach goes on
-// without them where the manager that grants is not the one that tells, and this one is late.
-func (c controlOf) Hear(ctx context.Context, id overlay.NetworkID) {
-	ctx, cancel := context.WithTimeout(ctx, factsTime)
+// Hear waits for the cluster state of a network in which this node has just obtained a lease. That
+// state includes the network's services, and a workload attached before it arrives would not be
+// recognized as a backend. The attach proceeds after a timeout, which can occur if the manager that
+// streams the state lags behind the one that granted the lease.
+func (c managerControl) Hear(ctx context.Context, id overlay.NetworkID) {
+	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
 	defer cancel()
 	err := c.m.watcher.Await(ctx,
 		func(f *overlay.Facts) bool { return f.Leases[id][c.m.cred.Identity().Node].Body != nil })
 	if err != nil {
-		c.m.log.Debug("the managers tell nothing of a network yet", "network", id)
+		c.m.log.Debug("timed out waiting for the network's cluster state", "network", id)
 	}
 }
 
-func (c controlOf) Refill(
+func (c managerControl) Refill(
 	ctx context.Context, network overlay.NetworkID,
 ) (agent.NetworkLeases, error) {
 	return c.granted(ctx)(c.m.client.Grant(ctx,
-		rpc.GrantRequest{Network: string(network), Spare: c.m.facts().Level >= 2}))
+		rpc.GrantRequest{Network: string(network), Spare: c.m.state().Level >= 2}))
 }
 
-func (c controlOf) Enter(
+func (c managerControl) Enter(
 	ctx context.Context, network overlay.NetworkID,
 ) (agent.NetworkLeases, error) {
 	return c.granted(ctx)(
 		c.m.client.Grant(ctx, rpc.GrantRequest{Network: string(network), Bare: true}))
 }
 
-func (c controlOf) Release(ctx context.Context, s overlay.Signed) (agent.NetworkLeases, error) {
+func (c managerControl) Release(ctx context.Context, s overlay.Signed) (agent.NetworkLeases, error) {
 	g, err := c.m.client.Release(ctx, s)
 	return agent.NetworkLeases(g), err
 }
 
-// holderOf answers what managers ask of this node's leases, keys and ports, once there is an agent,
-// and what other nodes read of it.
-type holderOf struct {
+// nodeService handles RPCs from other nodes: managers' requests about this node's leases, keys and
+// ports, and read-only queries. Most fail with errStarting until the agent exists.
+type nodeService struct {
 	rpc.Readable
 	m *member
 }
@@ -83,63 +84,63 @@ type holderOf struct {
 // The rpc handler discovers these interfaces with type assertions, so a missing method would
 // silently disable its routes.
 var (
-	_ rpc.Witness  = holderOf{}
-	_ rpc.Readable = holderOf{}
-	_ rpc.Journals = holderOf{}
+	_ rpc.Witness  = nodeService{}
+	_ rpc.Readable = nodeService{}
+	_ rpc.Journals = nodeService{}
 	_ interface {
 		Led() bool
 		Meet(rpc.Manager)
-	} = holderOf{}
+	} = nodeService{}
 )
 
-func (h holderOf) Release(
+func (h nodeService) Release(
 	ctx context.Context, r overlay.ReleaseRequest,
 ) (overlay.ReleaseReply, error) {
-	a := h.m.holder.Load()
+	a := h.m.rpcAgent.Load()
 	if a == nil {
 		return overlay.ReleaseReply{}, errStarting
 	}
 	return a.Release(ctx, r)
 }
 
-func (h holderOf) Forgot(ctx context.Context, n overlay.NodeID) error {
-	a := h.m.holder.Load()
+func (h nodeService) Forgot(ctx context.Context, n overlay.NodeID) error {
+	a := h.m.rpcAgent.Load()
 	if a == nil {
 		return errStarting
 	}
 	return a.Forgot(ctx, n)
 }
 
-func (h holderOf) TakeKeys(ctx context.Context, revision uint64) error {
-	if h.m.holder.Load() == nil {
+func (h nodeService) TakeKeys(ctx context.Context, revision uint64) error {
+	if h.m.rpcAgent.Load() == nil {
 		return errStarting
 	}
 	if err := h.m.watcher.Await(ctx, func(f *overlay.Facts) bool {
 		return f.Revision >= revision
 	}); err != nil {
-		return overlay.Errorf(overlay.Unavailable, "the keys have not come here yet: %w", err)
+		return overlay.Errorf(overlay.Unavailable, "this node has not received the new keys yet: %w", err)
 	}
-	return h.m.takeKeys(ctx)
+	return h.m.applyKeys(ctx)
 }
 
-func (h holderOf) Keeps(_ context.Context, ports []overlay.Publish) ([]overlay.KeptPort, error) {
-	a := h.m.holder.Load()
+func (h nodeService) Keeps(_ context.Context, ports []overlay.Publish) ([]overlay.KeptPort, error) {
+	a := h.m.rpcAgent.Load()
 	if a == nil {
 		return nil, errStarting
 	}
 	return a.Keeps(ports)
 }
 
-func (h holderOf) Held(_ context.Context, since uint64) (overlay.Held, error) {
-	a := h.m.holder.Load()
+func (h nodeService) Held(_ context.Context, since uint64) (overlay.Held, error) {
+	a := h.m.rpcAgent.Load()
 	if a == nil {
 		return overlay.Held{}, errStarting
 	}
-	held := h.m.facts().HeldSince(since)
-	// One without a vote does not help the others to agree.
+	held := h.m.state().HeldSince(since)
+	// A non-voter does not count toward quorum.
 	manager := h.m.role.running()
 	held.Manager = manager != nil && manager.Voter()
-	for _, n := range a.Granted() { // which may be newer
+	for _, n := range a.Granted() { // grants may be newer than the cluster state
 		if n.Network.Scope() == overlay.ScopeNode {
 			continue
 		}
@@ -152,20 +153,20 @@ func (h holderOf) Held(_ context.Context, since uint64) (overlay.Held, error) {
 	return held, nil
 }
 
-func (h holderOf) Removal(n overlay.NodeID) (s overlay.Signed, out bool) {
-	if f := h.m.facts(); f != nil {
+func (h nodeService) Removal(n overlay.NodeID) (s overlay.Signed, out bool) {
+	if f := h.m.state(); f != nil {
 		s, out = f.Removals[n]
 	}
 	return s, out
 }
 
 var errStarting = overlay.Errorf(overlay.Unavailable,
-	"the daemon is starting; try again when it is up")
+	"the daemon is still starting; try again shortly")
 
-// observer tells a manager what gossip on this node sees.
+// observer gives the local manager access to this node's gossip state.
 type observer struct{ m *member }
 
-// Peer is a node's status and version.
+// Peer returns a node's status and version.
 func (o observer) Peer(id overlay.NodeID) (status, version string) {
 	g := o.m.gossip.Load()
 	if g == nil {
@@ -188,7 +189,7 @@ func (o observer) Peer(id overlay.NodeID) (status, version string) {
 	return "unknown", version
 }
 
-// Record is what a node says of itself.
+// Record returns a node's record.
 func (o observer) Record(id overlay.NodeID) (r overlay.NodeRecord, ok bool) {
 	if g := o.m.gossip.Load(); g != nil {
 		return g.Record(id)
@@ -196,7 +197,7 @@ func (o observer) Record(id overlay.NodeID) (r overlay.NodeRecord, ok bool) {
 	return r, false
 }
 
-// Claims are a network's endpoint records.
+// Claims returns a network's verified endpoint records.
 func (o observer) Claims(id overlay.NetworkID) []*overlay.Claim {
 	if g := o.m.gossip.Load(); g != nil {
 		return g.Claims(id)
@@ -204,7 +205,7 @@ func (o observer) Claims(id overlay.NetworkID) []*overlay.Claim {
 	return nil
 }
 
-// Suspended are the nodes that gossip takes for dead.
+// Suspended returns the nodes that gossip considers dead.
 func (o observer) Suspended() map[overlay.NodeID]time.Time {
 	if g := o.m.gossip.Load(); g != nil {
 		return g.Suspended()
@@ -212,7 +213,7 @@ func (o observer) Suspended() map[overlay.NodeID]time.Time {
 	return nil
 }
 
-// Refresh makes sure that what living nodes host is among the claims.
+// Refresh brings the claims of the given live nodes up to date.
 func (o observer) Refresh(ctx context.Context, nodes []overlay.NodeID) error {
 	if g := o.m.gossip.Load(); g != nil {
 		return g.Refresh(ctx, nodes)

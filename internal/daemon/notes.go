@@ -13,8 +13,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls/rows"
 )
 
-// remark notes at a network's row what this host's links mean for it.
-func (d *Daemon) remark(row *overlay.NetworkRow) {
+// addHostNotes adds notes about the routes and source addresses that a network needs on this host.
+func (d *Daemon) addHostNotes(row *overlay.NetworkRow) {
 	s := overlay.NetworkSpec{Driver: row.Driver, Options: row.Options}
 	sources := []netip.Addr{s.Source(true), s.Source(false)}
 	if !s.IsReachedByRoutes() && !sources[0].IsValid() && !sources[1].IsValid() {
@@ -23,26 +23,26 @@ func (d *Daemon) remark(row *overlay.NetworkRow) {
 	for _, c := range row.IPAM.Config {
 		s.Subnets = append(s.Subnets, overlay.Subnet{Prefix: c.Subnet})
 	}
-	found, _ := d.core.kernel.Links() // without them the notes say what is missing
+	found, _ := d.core.kernel.Links() // on error, the notes report the interfaces as missing
 	links := overlay.HostLinks(found)
 	for _, way := range s.Ways(links) {
 		row.Notes = append(row.Notes,
-			"others reach it by a route through this host, which the site's router needs: "+way)
+			"to reach this network from other hosts, add a route through this host on your router: "+way)
 	}
 	for _, a := range sources {
 		if a.IsValid() && !links.Has(a) {
 			row.Notes = append(row.Notes,
-				fmt.Sprintf("this host has no address %s, behind which workloads of this network are to hide outside: until it has, nothing answers them there", a))
+				fmt.Sprintf("SNAT source address %s is not assigned to this host; workloads in this network get no replies from outside until it is", a))
 		}
 	}
 }
 
-// remarkSubnets notes at the row of a network of this node's own what its subnets mean: which
-// routes of the host its workloads do not see, and in which networks they can't be beside it.
-func (d *Daemon) remarkSubnets(row *overlay.NetworkRow) {
-	facts := []*overlay.Facts{localnet.Facts{Networks: d.core.own}.Facts()}
+// addSubnetNotes adds notes about a node-local network's subnets: which other networks they
+// overlap, and which host routes they hide from workloads.
+func (d *Daemon) addSubnetNotes(row *overlay.NetworkRow) {
+	facts := []*overlay.Facts{localnet.Facts{Networks: d.core.localNets}.Facts()}
 	if m := d.membership.current(); m != nil {
-		facts = append(facts, m.facts())
+		facts = append(facts, m.state())
 	}
 	var others []overlay.Network
 	for _, f := range facts {
@@ -53,11 +53,11 @@ func (d *Daemon) remarkSubnets(row *overlay.NetworkRow) {
 	slices.SortFunc(others, func(a, b overlay.Network) int {
 		return strings.Compare(a.Name, b.Name)
 	})
-	row.Notes = append(row.Notes, rows.Overlaps(d.ownNetwork(row.ID), others)...)
+	row.Notes = append(row.Notes, rows.Overlaps(d.localNetwork(row.ID), others)...)
 	if row.Driver != overlay.DriverBridge || row.Internal {
 		return
 	}
-	routes, _ := d.core.kernel.Routes() // without them there is nothing to say
+	routes, _ := d.core.kernel.Routes() // on error, there is nothing to report
 	for _, c := range row.IPAM.Config {
 		for _, r := range routes {
 			if r.Overlaps(c.Subnet) {

@@ -16,17 +16,17 @@ import (
 	"github.com/heddle-net/heddle/internal/daemon/config"
 )
 
-// Members of the socket's group, and whoever can't be told, don't look into the daemon.
-func TestProfilesAreForRoot(t *testing.T) {
+// Members of the socket group and unidentified callers cannot use the debug endpoints.
+func TestProfilesRequireRoot(t *testing.T) {
 	w := httptest.NewRecorder()
-	forRoot(func(http.ResponseWriter, *http.Request) { t.Error("it was answered") })(w,
+	requireRoot(func(http.ResponseWriter, *http.Request) { t.Error("the handler was called") })(w,
 		httptest.NewRequest(http.MethodGet, "/debug/pprof/heap", nil))
 	if w.Code != http.StatusForbidden {
-		t.Errorf("it was answered with %d: %s", w.Code, w.Body)
+		t.Errorf("status = %d, want 403: %s", w.Code, w.Body)
 	}
 }
 
-// The address that others reach has metrics and nothing else.
+// The metrics address must not expose the API or the debug endpoints.
 func TestTheMetricsAddressHasMetricsAlone(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -40,7 +40,7 @@ func TestTheMetricsAddressHasMetricsAlone(t *testing.T) {
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- d.showMetrics(ctx, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		ended <- d.serveMetrics(ctx, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, "metrics")
 		}))
 	}()
@@ -83,11 +83,11 @@ func TestTheMetricsAddressHasMetricsAlone(t *testing.T) {
 	}
 }
 
-func TestTheMetricsAddressIsOne(t *testing.T) {
+func TestMetricsAddressValidation(t *testing.T) {
 	for at, good := range map[string]bool{
 		"": true, ":5380": true, "127.0.0.1:5380": true, "[fd00::1]:5380": true,
 		"10.0.0.1": false, "web:5380": false, ":0": false, ":http": false, ":65536": false,
-		":5377": false, "127.0.0.1:5378": false, // the managers', and gossip's
+		":5377": false, "127.0.0.1:5378": false, // the control and gossip ports
 	} {
 		c := config.Default()
 		c.MetricsAddress = at

@@ -18,20 +18,20 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Between two tries to run a manager that has ended.
+// Backoff limits for restarting a failed manager.
 const (
-	againMin = time.Second
-	againMax = 8 * time.Second
+	minRestartDelay = time.Second
+	maxRestartDelay = 8 * time.Second
 )
 
-// work is the manager whenever one can run, and gives the answers of a worker in between; l is for
-// them while there is no manager that can.
-func (r *role) work(
+// serve runs the manager and restarts it when it fails. While no manager can run, it serves the
+// worker API instead. l is the listener for that, or nil if manager can run immediately.
+func (r *role) serve(
 	ctx context.Context, to overlay.Role, manager *cluster.Manager, l net.Listener,
 ) {
-	for pause := againMin; ; pause = min(2*pause, againMax) {
+	for pause := minRestartDelay; ; pause = min(2*pause, maxRestartDelay) {
 		if l != nil {
-			manager = r.standIn(ctx, to, manager, l, pause)
+			manager = r.serveWorker(ctx, to, manager, l, pause)
 		}
 		if manager == nil {
 			return
@@ -42,15 +42,16 @@ func (r *role) work(
 			return
 		}
 		if time.Since(begun) > time.Minute {
-			pause = againMin / 2
+			pause = minRestartDelay / 2
 		}
-		r.has(nil, err)
+		r.setManager(nil, err)
 		manager, l = nil, r.m.port.Listener(pki.ALPNAPI)
 	}
 }
 
-// standIn gives the answers of a worker until ctx ends, or there is a manager that can run.
-func (r *role) standIn(
+// serveWorker serves the worker API until ctx is canceled or a manager is ready to run, and returns
+// that manager.
+func (r *role) serveWorker(
 	ctx context.Context, to overlay.Role, manager *cluster.Manager, l net.Listener,
 	pause time.Duration,
 ) *cluster.Manager {
@@ -59,21 +60,22 @@ func (r *role) standIn(
 	var begun sync.WaitGroup
 	if to == overlay.Manager {
 		begun.Go(func() {
-			if manager = r.begin(ctx, manager, pause); manager != nil {
+			if manager = r.awaitManager(ctx, manager, pause); manager != nil {
 				stop()
 			}
 		})
 	}
-	err := cluster.ServeWorker(ctx, l, r.m.cred, r.m.core.hello(), holderOf{r.m.membership.shown, r.m}, r.m.log)
+	err := cluster.ServeWorker(ctx, l, r.m.cred, r.m.core.hello(), nodeService{r.m.membership.readable, r.m}, r.m.log)
 	if err != nil && ctx.Err() == nil {
-		r.m.log.Error("answer on the control port", "err", err)
+		r.m.log.Error("failed to serve the control port", "err", err)
 	}
 	begun.Wait()
 	return manager
 }
 
-// begin returns a manager that can run, or nil when ctx has ended.
-func (r *role) begin(
+// awaitManager retries until a manager is ready to run, and returns it. It returns nil if ctx is
+// canceled.
+func (r *role) awaitManager(
 	ctx context.Context, manager *cluster.Manager, pause time.Duration,
 ) *cluster.Manager {
 	for ctx.Err() == nil {
@@ -85,18 +87,18 @@ func (r *role) begin(
 			if ctx.Err() != nil {
 				break
 			}
-			_ = manager.Close() // it holds nothing yet
-			r.has(nil, err)
+			_ = manager.Close() // nothing to lose yet
+			r.setManager(nil, err)
 		}
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
 			return nil
 		}
-		pause = min(2*pause, againMax)
+		pause = min(2*pause, maxRestartDelay)
 		var err error
 		if manager, err = r.reopen(ctx); ctx.Err() == nil {
-			r.has(manager, err)
+			r.setManager(manager, err)
 		}
 	}
 	if manager != nil {
@@ -105,16 +107,17 @@ func (r *role) begin(
 	return nil
 }
 
-// reopen opens the manager when the disk takes writes. It does not wait for one that hangs.
+// reopen opens the manager if the disk is writable. It returns when ctx is canceled, even if the
+// disk hangs.
 func (r *role) reopen(ctx context.Context) (*cluster.Manager, error) {
 	type opened struct {
 		manager *cluster.Manager
 		err     error
 	}
 	done := make(chan opened, 1)
-	go func() { // ends when the disk answers
+	go func() { // exits when the disk responds
 		if err := disk.Writable(r.m.core.cfg.DataDir); err != nil {
-			done <- opened{nil, fmt.Errorf("the disk takes no writes: %w", err)}
+			done <- opened{nil, fmt.Errorf("disk is not writable: %w", err)}
 			return
 		}
 		if err := raftnode.Rewrite(r.m.core.raftDir()); err != nil {
@@ -122,8 +125,8 @@ func (r *role) reopen(ctx context.Context) (*cluster.Manager, error) {
 			return
 		}
 		manager, err := r.open()
-		if errors.Is(err, raftnode.ErrLost) && r.others() {
-			manager, err = r.anew(ctx, err)
+		if errors.Is(err, raftnode.ErrLost) && r.hasOtherManagers() {
+			manager, err = r.resetLog(ctx, err)
 		}
 		done <- opened{manager, err}
 	}()
@@ -140,14 +143,15 @@ func (r *role) reopen(ctx context.Context) (*cluster.Manager, error) {
 	}
 }
 
-// anew begins without the log that was lost, which it puts aside when the others lead: as long as
-// nobody does, it may be the best that there is. Of two managers none leads without this one.
-func (r *role) anew(ctx context.Context, lost error) (*cluster.Manager, error) {
+// resetLog quarantines a lost Raft log and opens the manager with an empty one. It does so only if
+// the other managers have a leader, because until then this log may be the best remaining copy. The
+// check is skipped with two managers, since the other cannot lead without this one.
+func (r *role) resetLog(ctx context.Context, lost error) (*cluster.Manager, error) {
 	m := r.m
 	if len(m.client.Managers()) > 2 {
 		_, err := m.client.ManagerForgot(ctx)
 		if err != nil && overlay.KindOf(err) != overlay.NotFound {
-			return nil, fmt.Errorf("%w; it waits for the others, who may have it: %w", lost, err)
+			return nil, fmt.Errorf("%w; waiting for the other managers, which may have a copy: %w", lost, err)
 		}
 	}
 	if err := failpoint.At("return/demoted"); err != nil {
@@ -160,7 +164,7 @@ func (r *role) anew(ctx context.Context, lost error) (*cluster.Manager, error) {
 	if err != nil {
 		return nil, errors.Join(lost, err)
 	}
-	m.log.Error("the managers' log on this node is put aside; it comes anew from the others",
+	m.log.Error("Raft log was lost and has been quarantined; replicating it from the other managers",
 		"err", lost, "aside", aside)
 	return r.open()
 }

@@ -14,31 +14,31 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// Where the cluster wants it, what is secret on a manager's disk is encrypted, and after a restart
-// somebody has to unlock it. Until then the node is no member. Its workloads go on as they are.
+// With autolock, the secrets on a manager's disk are encrypted, and an operator must unlock them
+// after a restart. Until then the node does not act as a member, but its workloads keep running.
 
-var errLocked = overlay.Errorf(overlay.NotMember, "this manager's disk is locked, as the cluster wants it; its workloads go on as they are: run `heddle unlock`")
+var errLocked = overlay.Errorf(overlay.NotMember, "this manager is locked (autolock), but its workloads keep running; run `heddle unlock`")
 
-// diskLock is how this node's secrets lie on its disk.
+// diskLock tracks the keys with which this node's secrets are encrypted on disk.
 type diskLock struct {
-	mu  sync.Mutex
-	now pki.DiskLock
-	of  *cluster.Manager // whose log lies so, too; nil until it does
+	mu      sync.Mutex
+	now     pki.DiskLock
+	manager *cluster.Manager // whose Raft log is also encrypted with now; nil until it is
 }
 
 func (l *diskLock) set(now pki.DiskLock, of *cluster.Manager) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.now, l.of = now, of
+	l.now, l.manager = now, of
 }
 
 func (l *diskLock) get() (pki.DiskLock, *cluster.Manager) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.now, l.of
+	return l.now, l.manager
 }
 
-// Unlock goes on as the member that this node was before its restart.
+// Unlock decrypts a locked manager's secrets and resumes its membership.
 func (d *Daemon) Unlock(_ context.Context, r local.UnlockRequest) error {
 	key, err := autolock.ParseKey(r.Key)
 	if err != nil {
@@ -49,9 +49,9 @@ func (d *Daemon) Unlock(_ context.Context, r local.UnlockRequest) error {
 		return err
 	}
 	defer end()
-	kept, why := d.membership.shutOut()
+	kept, why := d.membership.exclusion()
 	if why != errLocked {
-		return overlay.Errorf(overlay.Exists, "this node's disk is not locked")
+		return overlay.Errorf(overlay.Exists, "this node is not locked")
 	}
 	_, lock, err := kept.Unlock(key)
 	if err != nil {
@@ -60,46 +60,46 @@ func (d *Daemon) Unlock(_ context.Context, r local.UnlockRequest) error {
 	d.core.disk.set(lock, nil)
 	if err := d.membership.resume(); err != nil {
 		d.core.disk.set(pki.DiskLock{}, nil)
-		d.membership.keepOut(*kept, errLocked)
+		d.membership.exclude(*kept, errLocked)
 		return err
 	}
 	return nil
 }
 
-// heedLock has this node's disk locked as the managers want it; that of a worker is open. False
-// says that it has to be tried again.
-func (r *role) heedLock() bool {
+// syncAutolock applies the cluster's autolock setting to this node's disk. A worker's disk is never
+// locked. It returns false if it must be retried.
+func (r *role) syncAutolock() bool {
 	m := r.m
 	next, manager := pki.DiskLock{}, r.running()
 	if row, _ := m.self(); row.Role == overlay.Manager {
 		if manager == nil {
 			return true
 		}
-		// The facts may come from another manager, before this one has them.
-		if next.Key, next.Revision = manager.DiskKey(); next.Revision < m.facts().Revision {
+		// The cluster state may have come from another manager before the local one applied it.
+		if next.Key, next.Revision = manager.DiskKey(); next.Revision < m.state().Revision {
 			return false
 		}
 	}
 	if err := m.core.lockDisk(m.cred.Identity(), next, manager); err != nil {
-		m.log.Error("lock this node's disk as the managers want it; trying again", "err", err)
+		m.log.Error("failed to apply the autolock setting; retrying", "err", err)
 		return false
 	}
 	return true
 }
 
-// lockDisk has the secrets on the disk, and a manager's log, lie there as is wanted.
+// lockDisk re-encrypts the identity, the store and, on a manager, the Raft log for the key in next.
 func (c *core) lockDisk(id pki.Identity, next pki.DiskLock, manager *cluster.Manager) error {
 	old, of := c.disk.get()
 	next.Lock = old.Lock
 	switch same := bytes.Equal(next.Key, old.Key); {
 	case same && (old.Lock == nil || manager == of):
 		return nil
-	case manager != nil && next.Revision < old.Revision: // of an older log, which goes on
+	case manager != nil && next.Revision < old.Revision: // the Raft log is still catching up
 		return nil
 	case next.Lock == nil:
 		next.Lock = autolock.New()
 	}
-	// The identity comes first: it has what opens all else.
+	// Save the identity first, because it holds the data key for everything else.
 	c.disk.set(next, of)
 	if err := c.saveIdentity(id); err != nil {
 		return err

@@ -13,11 +13,11 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// askedAtOnce is how many nodes are read at the same time.
-const askedAtOnce = 64
+// maxParallelQueries limits how many nodes are queried concurrently.
+const maxParallelQueries = 64
 
-// DoctorOf looks for what is wrong on the node that ref names, or on all. One that does not answer
-// has that as a problem.
+// DoctorOf diagnoses the node that ref names, or all nodes if ref is empty. An unreachable node is
+// reported as a problem.
 func (d *Daemon) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis, error) {
 	m, err := d.membership.joined()
 	if err != nil {
@@ -25,7 +25,7 @@ func (d *Daemon) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis,
 	}
 	nodes := m.nodeRows()
 	if self, _ := m.self(); self.Role != overlay.Manager {
-		return nil, overlay.Errorf(overlay.Denied, "%s is a worker, and what other hosts are like is for managers alone; ask on one of them: %s", self.Name, managersAmong(nodes))
+		return nil, overlay.Errorf(overlay.Denied, "%s is a worker, and only managers can inspect other nodes; run this command on a manager: %s", self.Name, managersAmong(nodes))
 	}
 	if ref != "" {
 		one, err := overlay.Find("node", ref, nodes,
@@ -37,17 +37,17 @@ func (d *Daemon) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis,
 	}
 	out := make([]overlay.Diagnosis, len(nodes))
 	var g errgroup.Group
-	g.SetLimit(askedAtOnce)
+	g.SetLimit(maxParallelQueries)
 	for i, row := range nodes {
 		g.Go(func() error {
 			var err error
 			if row.Self {
 				out[i], err = d.Doctor(ctx)
 			} else {
-				out[i], err = m.others.Read(row.ID).Doctor(ctx)
+				out[i], err = m.peers.Read(row.ID).Doctor(ctx)
 			}
 			if err != nil {
-				out[i] = silent(row, err)
+				out[i] = unreachableDiagnosis(row, err)
 			}
 			return nil
 		})
@@ -66,8 +66,8 @@ func managersAmong(nodes []overlay.NodeRow) string {
 	return strings.Join(names, ", ")
 }
 
-// silent is a node that says nothing of itself.
-func silent(n overlay.NodeRow, err error) overlay.Diagnosis {
+// unreachableDiagnosis returns the diagnosis for a node that could not be queried.
+func unreachableDiagnosis(n overlay.NodeRow, err error) overlay.Diagnosis {
 	return overlay.Diagnosis{
 		Name: n.Name, Version: n.Version, Member: true, Findings: []overlay.Finding{{
 			Name: "daemon", Verdict: overlay.Problem, Found: err.Error(),
@@ -76,8 +76,8 @@ func silent(n overlay.NodeRow, err error) overlay.Diagnosis {
 	}
 }
 
-// AllTraffic is what the workloads of this node receive and send and, on a manager, those of all
-// nodes that answer.
+// AllTraffic returns the traffic of this node's workloads. On a manager, it includes all reachable
+// nodes.
 func (d *Daemon) AllTraffic(ctx context.Context) ([]traffic.Reading, error) {
 	own, err := d.Traffic(ctx)
 	m := d.membership.current()
@@ -87,18 +87,18 @@ func (d *Daemon) AllTraffic(ctx context.Context) ([]traffic.Reading, error) {
 	if self, _ := m.self(); self.Role != overlay.Manager {
 		return []traffic.Reading{own}, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, trafficTime)
+	ctx, cancel := context.WithTimeout(ctx, trafficTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	all := []traffic.Reading{own}
 	var g errgroup.Group
-	g.SetLimit(askedAtOnce)
+	g.SetLimit(maxParallelQueries)
 	for _, row := range m.nodeRows() {
 		if row.Self || row.Status != "ready" {
 			continue
 		}
 		g.Go(func() error {
-			if t, err := m.others.Read(row.ID).Traffic(ctx); err == nil {
+			if t, err := m.peers.Read(row.ID).Traffic(ctx); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				all = append(all, t)

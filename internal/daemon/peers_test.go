@@ -10,9 +10,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// What the disk keeps of other nodes counts after a start, though the key is gone by which the
-// managers signed their identities then.
-func TestKeptNodesOutliveTheSigningKey(t *testing.T) {
+// Saved node records must remain valid after a restart, even if the key that signed their
+// identities has been rotated out.
+func TestSavedNodesSurviveSigningKeyRotation(t *testing.T) {
 	key := func(b byte) ed25519.PrivateKey {
 		return ed25519.NewKeyFromSeed(append(make([]byte, 31), b))
 	}
@@ -42,7 +42,7 @@ func TestKeptNodesOutliveTheSigningKey(t *testing.T) {
 		id: {ID: id, Identity: sign(overlay.DomainIdentity, now, identity)},
 	}
 	trust := overlay.Trust{Place: place, Ring: []overlay.RingKey{ring}, Nodes: rows}
-	for _, s := range rowsFirst(map[overlay.NodeID]overlay.SignedNode{id: kept}, rows) {
+	for _, s := range orderSavedNodes(map[overlay.NodeID]overlay.SignedNode{id: kept}, rows) {
 		if _, _, err := trust.CheckNode(s); err != nil {
 			t.Error(err)
 		}

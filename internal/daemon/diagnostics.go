@@ -22,18 +22,17 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// observe lets others look into the daemon: at its metrics, and by Go's own means. It answers what
-// the local API does not, and has what must run for that begin.
-func (d *Daemon) observe(api http.Handler) http.Handler {
-	counts := metrics.New(d.counted)
-	d.tasks.start("first reading of metrics", func(context.Context) error {
-		counts.Begin() // beside the start, which it would hold up
+// withDiagnostics adds the metrics and debug routes to api, and starts the tasks that they need.
+func (d *Daemon) withDiagnostics(api http.Handler) http.Handler {
+	counts := metrics.New(d.metricSources)
+	d.tasks.start("initial metrics scrape", func(context.Context) error {
+		counts.Begin() // in the background, so as not to delay startup
 		return nil
 	})
-	d.tasks.start("goroutines on demand", d.dumpGoroutines)
+	d.tasks.start("goroutine dumps", d.dumpGoroutines)
 	if d.core.cfg.MetricsAddress != "" {
 		d.tasks.start("metrics", func(ctx context.Context) error {
-			return d.showMetrics(ctx, counts.Handler())
+			return d.serveMetrics(ctx, counts.Handler())
 		})
 	}
 	m := http.NewServeMux()
@@ -42,30 +41,31 @@ func (d *Daemon) observe(api http.Handler) http.Handler {
 	for pattern, h := range map[string]http.HandlerFunc{
 		"GET /debug/pprof/": pprof.Index, "GET /debug/pprof/cmdline": pprof.Cmdline,
 		"GET /debug/pprof/profile": pprof.Profile, "GET /debug/pprof/symbol": pprof.Symbol,
-		"GET /debug/pprof/trace": pprof.Trace, "GET /debug/rounds": d.showRounds,
+		"GET /debug/pprof/trace": pprof.Trace, "GET /debug/rounds": d.serveRounds,
 	} {
-		m.HandleFunc(pattern, forRoot(h))
+		m.HandleFunc(pattern, requireRoot(h))
 	}
 	return m
 }
 
-// forRoot refuses members of the socket's group: a profile takes time of all, and shows much.
-func forRoot(h http.HandlerFunc) http.HandlerFunc {
+// requireRoot rejects non-root callers, such as members of the socket group. Profiling slows the
+// daemon down and exposes its internals.
+func requireRoot(h http.HandlerFunc) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if !unixhttp.ByRoot(r.Context()) {
 			httpjson.Write(w, nil, overlay.Errorf(overlay.Denied,
-				"only root may look into the daemon; ask as root"))
+				"permission denied: debug endpoints require root"))
 			return
 		}
 		h(w, r)
 	}
 }
 
-// counted is what metrics are read from.
-func (d *Daemon) counted() metrics.Node {
+// metricSources returns the components from which metrics are read.
+func (d *Daemon) metricSources() metrics.Node {
 	n := metrics.Node{
 		Version: d.core.version, Kernel: d.core.countingKernel(), Reconciler: d.core.loop, Resolver: d.core.resolver,
-		Connections: d.eachConnections, Own: d.core.own.Rows(),
+		Connections: d.forEachFlowCount, Own: d.core.localNets.Rows(),
 	}
 	if a, err := d.membership.agent(); err == nil {
 		n.Agent, n.Self = a, a.Self
@@ -76,7 +76,7 @@ func (d *Daemon) counted() metrics.Node {
 	}
 	from, _ := m.watcher.Source()
 	n.Member = &metrics.Member{
-		Facts: m.facts(), Connected: from != "", Gossip: m.gossip.Load(), Credentials: m.cred,
+		Facts: m.state(), Connected: from != "", Gossip: m.gossip.Load(), Credentials: m.cred,
 	}
 	if manager := m.role.running(); manager != nil {
 		n.Member.Manager = manager
@@ -84,10 +84,11 @@ func (d *Daemon) counted() metrics.Node {
 	return n
 }
 
-// goroutinesFile is beside the socket: in memory, since a disk may be what the daemon waits for.
+// goroutinesFile is written next to the socket, on tmpfs, because the daemon may be blocked on the
+// disk.
 const goroutinesFile = "goroutines.txt"
 
-// dumpGoroutines writes what each goroutine does to a file when the process gets SIGUSR1.
+// dumpGoroutines writes all goroutine stacks to a file on SIGUSR1.
 func (d *Daemon) dumpGoroutines(ctx context.Context) error {
 	asked := make(chan os.Signal, 1)
 	signal.Notify(asked, syscall.SIGUSR1)
@@ -100,17 +101,17 @@ func (d *Daemon) dumpGoroutines(ctx context.Context) error {
 		case <-asked:
 		}
 		var all bytes.Buffer
-		_ = runtime.Lookup("goroutine").WriteTo(&all, 2) // to memory
+		_ = runtime.Lookup("goroutine").WriteTo(&all, 2) // writing to a buffer cannot fail
 		if err := os.WriteFile(path, all.Bytes(), 0o600); err != nil {
-			d.core.log.Error("write what each goroutine does", "err", err)
+			d.core.log.Error("failed to write goroutine dump", "err", err)
 			continue
 		}
-		d.core.log.Info("what each goroutine does is written", "file", path)
+		d.core.log.Info("wrote goroutine dump", "file", path)
 	}
 }
 
-// showRounds shows the slowest rounds of the loop that keeps the kernel as wanted.
-func (d *Daemon) showRounds(w http.ResponseWriter, _ *http.Request) {
+// serveRounds lists the slowest reconcile passes.
+func (d *Daemon) serveRounds(w http.ResponseWriter, _ *http.Request) {
 	_, slowest := d.core.loop.Rounds()
 	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(t, "BEGAN\tTOOK\tREADING\tOPERATIONS\tERRORS")

@@ -1,0 +1,213 @@
+//go:build linux
+
+package daemon
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/host"
+	"github.com/heddle-net/heddle/overlay/agent/localnet"
+	"github.com/heddle-net/heddle/overlay/event"
+	"github.com/heddle-net/heddle/overlay/event/journal"
+)
+
+// localNetworks implements the network API for node-local networks. It adds third-party drivers,
+// parent interfaces and notes to what package localnet provides.
+type localNetworks struct{ d *Daemon }
+
+// Networks returns all node-local networks, without notes.
+func (o localNetworks) Networks(context.Context) ([]overlay.NetworkRow, error) {
+	return o.d.core.localNets.Rows(), nil
+}
+
+func (o localNetworks) Network(_ context.Context, ref string) (overlay.NetworkRow, error) {
+	row, err := o.d.core.localNets.Row(ref)
+	if err == nil {
+		o.d.addSubnetNotes(&row)
+	}
+	return row, err
+}
+
+func (o localNetworks) CreateNetwork(
+	ctx context.Context, s overlay.NetworkSpec,
+) (row overlay.NetworkRow, err error) {
+	if err := s.ValidateNew(); err != nil {
+		return row, err
+	}
+	defer func() { o.logEvent(row, "created", err) }()
+	if s.HasPluginDriver() {
+		if _, err := o.d.core.drivers().Find(ctx, s.Driver, host.NetworkDriver); err != nil {
+			return row, err
+		}
+	}
+	o.d.membership.change.Lock()
+	defer o.d.membership.change.Unlock()
+	if m := o.d.membership.current(); m != nil {
+		if id := m.networkNames()[s.Name]; id != "" {
+			return row, overlay.Errorf(overlay.Exists, "cluster network %q already exists (%s); choose another name for the node-local network", s.Name, id.Short())
+		}
+	} else if err := o.d.membership.startStandalone(); err != nil {
+		return row, err
+	}
+	if s, err = o.d.fitToParent(s); err != nil {
+		return row, err
+	}
+	if row, err = o.d.core.localNets.Create(s); err != nil {
+		return row, err
+	}
+	if !s.HasPluginDriver() {
+		o.d.addHostNotes(&row)
+		o.d.addSubnetNotes(&row)
+		return row, nil
+	}
+	if err = o.d.core.drivers().Create(ctx, o.d.localNetwork(row.ID)); err != nil {
+		err = errors.Join(err, o.d.core.localNets.Remove(string(row.ID)))
+	}
+	return row, err
+}
+
+// fitToParent adapts a network to its parent interface, if it has one.
+func (d *Daemon) fitToParent(s overlay.NetworkSpec) (overlay.NetworkSpec, error) {
+	if !s.IsOnHostSegment() || s.Parent() == "" {
+		return s, nil
+	}
+	links, err := d.core.kernel.Links()
+	if err != nil {
+		return s, host.WithKind(err)
+	}
+	return s.On(links)
+}
+
+// localSubnet picks a subnet for a node-local network that is about to be created outside a
+// cluster.
+func (d *Daemon) localSubnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
+	d.membership.change.Lock()
+	defer d.membership.change.Unlock()
+	if d.membership.current() == nil {
+		if err := d.membership.startStandalone(); err != nil {
+			return netip.Prefix{}, err
+		}
+	}
+	return d.core.localNets.Subnet(v4, bits, beside)
+}
+
+// localNetwork returns the definition of a node-local network.
+func (d *Daemon) localNetwork(id overlay.NetworkID) overlay.Network {
+	return localnet.Facts{Networks: d.core.localNets}.Facts().Networks.At(id)
+}
+
+// UpdateNetwork updates a network. Added subnets are adapted to its parent interface.
+func (o localNetworks) UpdateNetwork(
+	_ context.Context, ref string, u overlay.NetworkUpdate,
+) (row overlay.NetworkRow, err error) {
+	if row, err = o.d.core.localNets.Row(ref); err != nil {
+		return row, err
+	}
+	s := o.d.localNetwork(row.ID).NetworkSpec
+	had := len(s.Subnets)
+	s.Subnets = slices.Concat(s.Subnets, u.Subnets)
+	if len(u.Subnets) > 0 || len(u.Parents) > 0 {
+		if s, err = o.d.fitToParent(s.Moved(u.Parents)); err != nil {
+			return row, err
+		}
+		u.Subnets = s.Subnets[had:]
+	}
+	row, err = o.d.core.localNets.Update(ref, u)
+	if o.logEvent(row, "updated", err); err == nil {
+		o.d.addHostNotes(&row)
+		o.d.addSubnetNotes(&row)
+	}
+	return row, err
+}
+
+// RemoveNetwork removes a network, first from its third-party driver if it has one.
+func (o localNetworks) RemoveNetwork(ctx context.Context, ref string) error {
+	row, err := o.d.core.localNets.Row(ref)
+	if err != nil {
+		return err
+	}
+	n, empty := o.d.localNetwork(row.ID), len(row.Endpoints) == 0
+	if n.HasRemoteIPAM() && empty { // the IPAM driver is not called again once the network is gone
+		_, err := o.d.core.findIPAM(n.IPAM.Driver)
+		if err != nil && overlay.KindOf(err) != overlay.NotFound {
+			return err
+		}
+	}
+	if n.HasPluginDriver() && empty {
+		if err := o.d.core.drivers().Remove(ctx, n); err != nil {
+			return err
+		}
+	}
+	err = o.d.core.localNets.Remove(string(row.ID))
+	o.logEvent(row, "removed", err)
+	return err
+}
+
+// logEvent records an event for a node-local network if err is nil.
+func (o localNetworks) logEvent(row overlay.NetworkRow, action string, err error) {
+	if err == nil {
+		o.d.core.log.Info("node-local network "+action, journal.Event(event.Event{
+			Kind: event.Network, Action: action, ID: string(row.ID), Name: row.Name,
+			Attributes: map[string]string{"driver": row.Driver},
+		}))
+	}
+}
+
+// networkNames returns the IDs of the cluster networks that this node knows, by name.
+func (m *member) networkNames() map[string]overlay.NetworkID {
+	theirs := map[string]overlay.NetworkID{}
+	for id, n := range m.state().All() {
+		theirs[n.Name] = id
+	}
+	return theirs
+}
+
+// has reports whether ref is the name, ID or ID prefix of a node-local network. The name of a
+// cluster network takes precedence over an ID prefix.
+func (o localNetworks) has(ref string) bool {
+	if o.d.core.localNets.Has(ref) {
+		return true
+	}
+	if _, err := o.d.core.localNets.Row(ref); err != nil {
+		return false
+	}
+	m := o.d.membership.current()
+	return m == nil || m.networkNames()[ref] == ""
+}
+
+// ensurePredefined creates the Docker-style networks "host" and "none" on first use.
+func (d *Daemon) ensurePredefined(ctx context.Context, name string) error {
+	s := overlay.NetworkSpec{Name: name, Driver: name}
+	if !s.HasNoLinks() || d.core.localNets.Has(name) {
+		return nil
+	}
+	_, err := localNetworks{d}.CreateNetwork(ctx, s)
+	if overlay.KindOf(err) == overlay.Exists {
+		return nil
+	}
+	return err
+}
+
+// Endpoints returns the endpoints in node-local networks.
+func (o localNetworks) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
+	if !o.d.core.localNets.Any() {
+		return []overlay.Endpoint{}, nil
+	}
+	eps, err := o.d.endpoints(ctx)
+	return slices.DeleteFunc(eps, func(e overlay.Endpoint) bool {
+		return !o.d.core.localNets.Has(string(e.NetworkID))
+	}), err
+}
+
+// endpoints returns this node's endpoints in all networks.
+func (d *Daemon) endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
+	a, err := d.membership.agent()
+	if err != nil {
+		return nil, err
+	}
+	return a.Endpoints(ctx)
+}

@@ -1,0 +1,122 @@
+//go:build linux
+
+package daemon
+
+import (
+	"context"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay/agent"
+	"github.com/heddle-net/heddle/overlay/agent/host"
+	"github.com/heddle-net/heddle/overlay/agent/localnet"
+	"github.com/heddle-net/heddle/overlay/plan"
+)
+
+// standaloneAgent is the agent of a node that is not in a cluster. It runs while the node has
+// node-local networks. In a cluster, the member's agent manages those networks.
+type standaloneAgent struct {
+	agent   *agent.Agent
+	tasks   tasks
+	stopped bool // stopped so that a member's agent can take over
+}
+
+// startStandalone starts the standalone agent if it is not running. The caller must hold ms.change,
+// unless the daemon is still starting.
+func (ms *membership) startStandalone() error {
+	if ms.currentStandalone() != nil {
+		return nil
+	}
+	id, err := ms.core.identity()
+	if err != nil {
+		return err
+	}
+	name, err := nodeName()
+	if err != nil {
+		return err
+	}
+	c, err := ms.core.agentConfig(id, name)
+	if err != nil {
+		return err
+	}
+	c.Facts, c.Control = localnet.Facts{Networks: ms.core.localNets}, localnet.Control{Networks: ms.core.localNets}
+	c.Peers, c.Tunnels = localnet.Peers{Peers: localnet.Nobody{}, Own: ms.core.localNets}, noTunnels{}
+	l := &standaloneAgent{tasks: tasks{failed: ms.core.fail}}
+	if l.agent, err = agent.New(c); err != nil {
+		return err
+	}
+	l.tasks.start("agent", l.agent.Run)
+	ms.mu.Lock()
+	ms.standalone = l
+	ms.mu.Unlock()
+	return nil
+}
+
+// runStandalone puts a node that is not in a cluster into standalone mode: node-local networks keep
+// running, and all other kernel state is removed.
+func (ms *membership) runStandalone() error {
+	if ms.core.localNets.Any() {
+		return ms.startStandalone()
+	}
+	ms.core.resolver.Clear()
+	ms.core.loop.Set(datapath.Config{})
+	return nil
+}
+
+// awaitStandalone waits until the kernel has only the state that a standalone node needs.
+func (ms *membership) awaitStandalone(ctx context.Context) error {
+	if l := ms.currentStandalone(); l != nil {
+		return l.agent.Settled(ctx)
+	}
+	return host.WithKind(ms.core.loop.Wait(ctx, ms.core.loop.Set(datapath.Config{})))
+}
+
+// stopStandalone stops the standalone agent, leaving its kernel state in place.
+func (ms *membership) stopStandalone() {
+	if l := ms.currentStandalone(); l != nil {
+		l.stop()
+		ms.mu.Lock()
+		ms.standalone = nil
+		ms.mu.Unlock()
+	}
+}
+
+// resumeStandalone restarts the standalone agent if it was stopped for an init, join or restore
+// that then failed. The caller must hold ms.change.
+func (ms *membership) resumeStandalone() error {
+	if l := ms.currentStandalone(); l == nil || !l.stopped {
+		return nil
+	}
+	ms.stopStandalone()
+	return ms.runStandalone()
+}
+
+func (l *standaloneAgent) stop() {
+	l.stopped = true
+	l.tasks.stop()
+}
+
+// currentStandalone returns the standalone agent, or nil.
+func (ms *membership) currentStandalone() *standaloneAgent {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	return ms.standalone
+}
+
+// agent returns the standalone or the member's agent, or an error that explains why neither is
+// running.
+func (ms *membership) agent() (*agent.Agent, error) {
+	if l := ms.currentStandalone(); l != nil {
+		return l.agent, nil
+	}
+	m, err := ms.joined()
+	if err != nil {
+		return nil, err
+	}
+	return m.agent, nil
+}
+
+// noTunnels is the empty set of WireGuard tunnels of a standalone node.
+type noTunnels struct{}
+
+func (noTunnels) Tunnels() plan.Tunnels    { return plan.Tunnels{} }
+func (noTunnels) Changed() <-chan struct{} { return nil }
