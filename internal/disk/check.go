@@ -9,14 +9,14 @@ import (
 	"io"
 )
 
-// ErrDamaged says that a file is not as bbolt has written it.
-var ErrDamaged = errors.New("the file is damaged")
+// ErrDamaged means that a file is corrupt.
+var ErrDamaged = errors.New("file is corrupt")
 
-// The form of a file, from bbolt's internal/common: pages with a header, elements, then keys and
-// values. Numbers are in the machine's own order.
+// The file format, from bbolt's internal/common. A page has a header, then elements, then keys and
+// values. Integers are in native byte order.
 const (
 	headerSize  = 16 // id 8, flags 2, count 2, overflow 4
-	elementSize = 16 // of both kinds of pages
+	elementSize = 16 // in both branch and leaf pages
 	bucketSize  = 16 // root page 8, sequence 8
 	metaSize    = 64
 	minPage     = 1 << 9
@@ -25,23 +25,23 @@ const (
 	branchPage = 0x01
 	leafPage   = 0x02
 	metaPage   = 0x04
-	bucketLeaf = 0x01 // flag of a leaf's element: its value is a bucket
+	bucketLeaf = 0x01 // leaf element flag: the value is a bucket
 
-	magic   = 0xED0CDAED
-	version = 2
-	maxDeep = 64 // no tree of 2^64 keys is deeper
+	magic    = 0xED0CDAED
+	version  = 2
+	maxDepth = 64 // enough for a tree of 2^64 keys
 )
 
 var order = binary.NativeEndian
 
-// meta is the page from which everything else is found.
+// meta holds the fields of a meta page that the check needs.
 type meta struct {
 	pageSize       int64
-	root, high, tx uint64 // root page, pages in use, number of the transaction
+	root, high, tx uint64 // root page, high-water mark in pages, transaction ID
 }
 
-// newest is the valid one of a file's two meta pages, or that of the later transaction. It is zero
-// for an empty file.
+// newest returns the valid meta page with the latest transaction, or the zero value for an empty
+// file.
 func newest(f io.ReaderAt) (m meta, err error) {
 	if _, err := f.ReadAt(make([]byte, 1), 0); errors.Is(err, io.EOF) {
 		return m, nil
@@ -58,7 +58,7 @@ func newest(f io.ReaderAt) (m meta, err error) {
 		}
 	}
 	if !found {
-		return m, errors.New("neither of its first pages is valid")
+		return m, errors.New("both meta pages are invalid")
 	}
 	return m, nil
 }
@@ -82,14 +82,15 @@ func metaAt(f io.ReaderAt, off int64) (m meta, ok bool) {
 	return m, m.pageSize >= minPage && m.pageSize <= maxPage
 }
 
-// examine reads a whole file of a size, and says what bbolt would stumble over.
+// examine walks a file of the given size and returns an error for corruption that would crash
+// bbolt.
 func examine(f io.ReaderAt, size int64) error {
 	m, err := newest(f)
 	if err != nil {
 		return err
 	}
 	if int64(m.high) > size/m.pageSize {
-		return fmt.Errorf("it has %d bytes, of %d pages of %d", size, m.high, m.pageSize)
+		return fmt.Errorf("truncated to %d bytes, expected %d pages of %d bytes", size, m.high, m.pageSize)
 	}
 	c := checker{f: f, meta: m, used: make([]bool, m.high)}
 	return c.tree(m.root, nil, nil, 0)
@@ -99,16 +100,16 @@ func examine(f io.ReaderAt, size int64) error {
 type checker struct {
 	f io.ReaderAt
 	meta
-	used []bool // pages that were seen
+	used []bool // pages already visited
 }
 
-// tree checks the pages under one, whose keys are from low on and below high; nil sets no bound.
+// tree checks the subtree at page id, whose keys must be in [low, high). A nil bound is unlimited.
 func (c *checker) tree(id uint64, low, high []byte, depth int) error {
 	page, err := c.page(id)
 	if err != nil {
 		return err
 	}
-	if depth > maxDeep {
+	if depth > maxDepth {
 		return fmt.Errorf("page %d is too deep", id)
 	}
 	elements, branch, err := parse(page)
@@ -117,7 +118,7 @@ func (c *checker) tree(id uint64, low, high []byte, depth int) error {
 	}
 	for i, e := range elements {
 		if bytes.Compare(e.key, low) < 0 || (high != nil && bytes.Compare(e.key, high) >= 0) {
-			return fmt.Errorf("page %d: a key is out of place", id)
+			return fmt.Errorf("page %d: key out of range", id)
 		}
 		switch {
 		case branch:
@@ -136,30 +137,30 @@ func (c *checker) tree(id uint64, low, high []byte, depth int) error {
 	return nil
 }
 
-// bucket checks one: it is a tree of its own, or small and lies in the value itself.
+// bucket checks a bucket, which is either a separate tree or inline in value.
 func (c *checker) bucket(value []byte, depth int) error {
 	if len(value) < bucketSize {
-		return errors.New("a bucket is cut off")
+		return errors.New("truncated bucket")
 	}
 	if root := order.Uint64(value); root != 0 {
 		return c.tree(root, nil, nil, depth)
 	}
 	elements, branch, err := parse(value[bucketSize:])
 	if err != nil {
-		return fmt.Errorf("a small bucket: %w", err)
+		return fmt.Errorf("inline bucket: %w", err)
 	}
 	for _, e := range elements {
 		if branch || e.bucket {
-			return errors.New("a small bucket has others within")
+			return errors.New("inline bucket contains a branch or a nested bucket")
 		}
 	}
 	return nil
 }
 
-// page reads a page with those that it flows over into. Each may be in use once.
+// page reads a page and its overflow pages. Each page may be referenced only once.
 func (c *checker) page(id uint64) ([]byte, error) {
 	if id < 2 || id >= c.high {
-		return nil, fmt.Errorf("page %d is not there", id)
+		return nil, fmt.Errorf("page %d is out of range", id)
 	}
 	head := make([]byte, headerSize)
 	if _, err := c.f.ReadAt(head, int64(id)*c.pageSize); err != nil {
@@ -167,7 +168,7 @@ func (c *checker) page(id uint64) ([]byte, error) {
 	}
 	more := uint64(order.Uint32(head[12:]))
 	if order.Uint64(head) != id || id+more >= c.high {
-		return nil, fmt.Errorf("page %d has the header of another", id)
+		return nil, fmt.Errorf("page %d has an invalid header", id)
 	}
 	for i := id; i <= id+more; i++ {
 		if c.used[i] {
@@ -180,25 +181,25 @@ func (c *checker) page(id uint64) ([]byte, error) {
 	return b, err
 }
 
-// element is one of a page: a key with its value, or with the page that begins with it.
+// element is a key with its value in a leaf page, or with its child page in a branch page.
 type element struct {
 	key, value []byte
 	bucket     bool
 	child      uint64
 }
 
-// parse reads a page's elements, whose keys rise.
+// parse returns a page's elements and checks that their keys are in ascending order.
 func parse(page []byte) (out []element, branch bool, err error) {
 	if len(page) < headerSize {
-		return nil, false, errors.New("it is cut off")
+		return nil, false, errors.New("truncated page")
 	}
 	flags, count := order.Uint16(page[8:]), int(order.Uint16(page[10:]))
 	branch = flags == branchPage
 	if !branch && flags != leafPage {
-		return nil, false, fmt.Errorf("it is of no known kind (%#x)", flags)
+		return nil, false, fmt.Errorf("unknown page type %#x", flags)
 	}
 	if branch && count == 0 || headerSize+count*elementSize > len(page) {
-		return nil, false, fmt.Errorf("it can't have %d elements", count)
+		return nil, false, fmt.Errorf("invalid element count %d", count)
 	}
 	for i := range count {
 		at := headerSize + i*elementSize

@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// sample makes a file with large and small buckets, long values and freed pages.
+// sample returns a database with large and small buckets, long values and freed pages.
 func sample(t *testing.T) []byte {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "sample.db")
@@ -44,7 +44,7 @@ func sample(t *testing.T) []byte {
 		t.Fatal(err)
 	}
 	if tx, err := Tx(path); err != nil || tx < 20 {
-		t.Errorf("transaction %d, %v", tx, err)
+		t.Errorf("Tx = %d, %v; want at least 20", tx, err)
 	}
 	b, err := os.ReadFile(path)
 	if err != nil {
@@ -53,7 +53,7 @@ func sample(t *testing.T) []byte {
 	return b
 }
 
-// use opens a file, reads all of it, and writes.
+// use opens a database, reads all of it, and writes to it.
 func use(path string) error {
 	db, err := Open(path)
 	if err != nil {
@@ -76,7 +76,7 @@ func use(path string) error {
 	})
 }
 
-// bbolt ends the process over most of these.
+// Without the check, most of these files crash the process in bbolt.
 func TestDamageIsAnError(t *testing.T) {
 	whole := sample(t)
 	random := rand.New(rand.NewPCG(1, 2))
@@ -113,7 +113,7 @@ func TestDamageIsAnError(t *testing.T) {
 		b := changed(func(b []byte) []byte { b[at] ^= bit; return b })
 		return try(fmt.Sprintf("bit %#x of byte %d", bit, at), b)
 	}
-	for range 150 { // anywhere: it may be in a value, or in nothing, but ends no process
+	for range 150 { // a flip anywhere may go undetected, but must not crash
 		at := random.IntN(len(whole)) &^ (os.Getpagesize() - 1)
 		if random.IntN(2) == 0 {
 			at += random.IntN(400) // headers and elements
@@ -123,16 +123,16 @@ func TestDamageIsAnError(t *testing.T) {
 		_ = flipped(at, 1<<random.IntN(8))
 	}
 	pages := inUse(t, whole)
-	for range 40 { // in a page's number or its kind
+	for range 40 { // a flip in a page's ID or flags must be detected
 		page := pages[random.IntN(len(pages))]
 		at, bit := page*os.Getpagesize()+random.IntN(10), byte(1)<<random.IntN(8)
 		if flipped(at, bit) == nil {
-			t.Errorf("bit %#x of byte %d, in the header of page %d, was not found", bit, at, page)
+			t.Errorf("flipping bit %#x of byte %d, in the header of page %d, was not detected", bit, at, page)
 		}
 	}
 }
 
-// inUse are the pages of a file that hold something, without those that others flow over into.
+// inUse returns the pages that hold data, excluding overflow pages.
 func inUse(t *testing.T, whole []byte) (pages []int) {
 	t.Helper()
 	m, err := newest(bytes.NewReader(whole))

@@ -13,12 +13,12 @@ import (
 
 const copyMark = ".copy"
 
-// Restore opens a file of which Copy makes copies. Where it is damaged, missing or older than its
-// copy, it is put aside, and the copy takes its place: why says so. sound looks at what the form of
-// the file does not show; its ErrDamaged counts as that of the file.
-func Restore(path string, sound func(*bbolt.DB) error) (db *bbolt.DB, why, err error) {
-	copied, _ := Tx(path + copyMark) // 0: there is none that can be read
-	if db, why = openSound(path, copied, sound); !errors.Is(why, ErrDamaged) {
+// Restore opens a database that Copy backs up. If the file is corrupt, missing or older than its
+// copy, it is quarantined and replaced by the copy, and why gives the reason. validate checks the
+// contents; if it returns ErrDamaged, the file is treated as corrupt.
+func Restore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, why, err error) {
+	copied, _ := Tx(path + copyMark) // 0 if there is no readable copy
+	if db, why = openValid(path, copied, validate); !errors.Is(why, ErrDamaged) {
 		return db, nil, why
 	}
 	aside, err := PutAside(path, time.Now())
@@ -26,21 +26,21 @@ func Restore(path string, sound func(*bbolt.DB) error) (db *bbolt.DB, why, err e
 	case errors.Is(err, fs.ErrNotExist):
 		_ = NoteMissing(path, time.Now()) // the caller reports why in any case
 	case ReadOnly(err) && copied > 0:
-		db, err = openSound(path+copyMark, copied, sound)
+		db, err = openValid(path+copyMark, copied, validate)
 		return db, why, err
 	case err != nil:
 		return nil, why, errors.Join(why, err)
 	default:
-		why = fmt.Errorf("%w; it is kept as %s", why, aside)
+		why = fmt.Errorf("%w; quarantined as %s", why, aside)
 	}
 	if copied > 0 {
-		if err := takeCopy(path); err != nil {
-			return nil, why, fmt.Errorf("take the copy of %s: %w", path, err)
+		if err := restoreCopy(path); err != nil {
+			return nil, why, fmt.Errorf("failed to restore %s from its copy: %w", path, err)
 		}
-		if db, err = openSound(path, copied, sound); !errors.Is(err, ErrDamaged) {
+		if db, err = openValid(path, copied, validate); !errors.Is(err, ErrDamaged) {
 			return db, why, err
 		}
-		why = errors.Join(why, fmt.Errorf("its copy, too: %w", err))
+		why = errors.Join(why, fmt.Errorf("its copy is also unusable: %w", err))
 		if err := errors.Join(os.Remove(path), os.Remove(path+copyMark)); err != nil {
 			return nil, why, err
 		}
@@ -49,8 +49,8 @@ func Restore(path string, sound func(*bbolt.DB) error) (db *bbolt.DB, why, err e
 	return db, why, err
 }
 
-// openSound opens a file that is as new as its copy.
-func openSound(path string, copied uint64, sound func(*bbolt.DB) error) (*bbolt.DB, error) {
+// openValid opens and validates a database, which must be at least as new as transaction copied.
+func openValid(path string, copied uint64, validate func(*bbolt.DB) error) (*bbolt.DB, error) {
 	tx, err := Tx(path)
 	switch {
 	case copied > 0 && (errors.Is(err, fs.ErrNotExist) || (err == nil && tx == 0)):
@@ -62,13 +62,13 @@ func openSound(path string, copied uint64, sound func(*bbolt.DB) error) (*bbolt.
 	if err != nil {
 		return nil, err
 	}
-	if err := sound(db); err != nil {
+	if err := validate(db); err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), db.Close())
 	}
 	return db, nil
 }
 
-func takeCopy(path string) error {
+func restoreCopy(path string) error {
 	from, err := os.Open(path + copyMark)
 	if err != nil {
 		return err
@@ -80,7 +80,8 @@ func takeCopy(path string) error {
 	})
 }
 
-// Copy makes a copy of an open file beside it. It is not synced: a power failure spares the file.
+// Copy writes a backup next to an open database. The copy is not synced, because the original
+// survives a power failure.
 func Copy(db *bbolt.DB) error {
 	return replace(db.Path()+copyMark, func(to *os.File) error {
 		return db.View(func(tx *bbolt.Tx) error {
@@ -90,12 +91,12 @@ func Copy(db *bbolt.DB) error {
 	})
 }
 
-// Renew writes an open file anew, without what was deleted in it, and returns it, open again.
-// Its copy goes: make another.
+// Compact rewrites an open database so that no deleted data remains in it, and returns it reopened.
+// It removes the backup; call Copy to create a new one.
 func Renew(db *bbolt.DB) (*bbolt.DB, error) {
 	path := db.Path()
 	next := path + ".new"
-	_ = os.Remove(next) // of one that was not finished
+	_ = os.Remove(next) // left by an interrupted attempt
 	to, err := Open(next)
 	if err != nil {
 		return db, err
@@ -106,7 +107,7 @@ func Renew(db *bbolt.DB) (*bbolt.DB, error) {
 	if err := db.Close(); err != nil {
 		return nil, err
 	}
-	// It is newer by the number of its transactions.
+	// Compaction resets the transaction ID, so the old copy would appear newer.
 	if err = os.Remove(path + copyMark); err == nil || errors.Is(err, fs.ErrNotExist) {
 		err = os.Rename(next, path)
 	}
@@ -114,7 +115,7 @@ func Renew(db *bbolt.DB) (*bbolt.DB, error) {
 	return db, errors.Join(err, e)
 }
 
-// replace writes a file, all of it or nothing.
+// replace writes a file atomically.
 func replace(path string, write func(*os.File) error) error {
 	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -129,7 +130,7 @@ func replace(path string, write func(*os.File) error) error {
 	return err
 }
 
-// ReadCopy reads the copy of a file.
+// ReadCopy calls read with a transaction on the backup of the database at path.
 func ReadCopy(path string, read func(*bbolt.Tx) error) error {
 	o := Options()
 	o.ReadOnly = true

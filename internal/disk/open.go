@@ -1,5 +1,6 @@
-// Package disk opens what a node keeps, which may be damaged, and puts aside what is. Over a torn
-// file bbolt ends the whole process, from a goroutine of its own; here it is an error.
+// Package disk opens bbolt databases safely and quarantines corrupt files. bbolt crashes the
+// process on a corrupt file, from its own goroutine; this package checks the file first and returns
+// an error instead.
 package disk
 
 import (
@@ -17,16 +18,16 @@ import (
 )
 
 const (
-	lockTime  = time.Second // until another process must have let go of the file
-	lockEvery = 20 * time.Millisecond
+	lockTimeout      = time.Second // how long to wait for another process to release the file
+	lockPollInterval = 20 * time.Millisecond
 )
 
-// Options are what heddle's files are opened with: locked, then checked, before bbolt reads them.
-// A damaged one is ErrDamaged.
+// Options returns bbolt options that lock and check a file before bbolt reads it. Opening a corrupt
+// file fails with ErrDamaged.
 func Options() *bbolt.Options {
 	opened := false
 	return &bbolt.Options{
-		Timeout: lockTime, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType,
+		Timeout: lockTimeout, NoFreelistSync: true, FreelistType: bbolt.FreelistMapType,
 		OpenFile: func(path string, flag int, mode os.FileMode) (*os.File, error) {
 			f, err := os.OpenFile(path, flag, mode)
 			if err != nil || opened {
@@ -45,8 +46,8 @@ func Options() *bbolt.Options {
 	}
 }
 
-// Open opens or makes a file. One that can't be written, as on a read-only disk, is opened to be
-// read: its writes fail.
+// Open opens or creates a database. If the file is not writable, as on a read-only disk, it is
+// opened read-only and writes fail.
 func Open(path string) (*bbolt.DB, error) {
 	db, err := bbolt.Open(path, 0o600, Options())
 	if ReadOnly(err) {
@@ -59,26 +60,28 @@ func Open(path string) (*bbolt.DB, error) {
 	return db, Explain(path, err)
 }
 
-// ReadOnly says whether an error is that of a disk or file that can't be written.
+// ReadOnly reports whether err means that a disk or file is not writable.
 func ReadOnly(err error) bool {
 	return errors.Is(err, syscall.EROFS) || errors.Is(err, fs.ErrPermission)
 }
 
-// Explain says what an error of opening a file means.
+// WrapOpenError adds a kind and the path to an error from opening a database. It returns nil if err
+// is nil.
 func Explain(path string, err error) error {
 	if errors.Is(err, berrors.ErrTimeout) {
 		return overlay.Errorf(overlay.InUse,
-			"another heddle daemon has %s open; stop it, or use another --data-dir", path)
+			"%s is in use by another heddle daemon; stop it, or use another --data-dir", path)
 	}
 	if err != nil {
-		return overlay.Errorf(overlay.Internal, "open %s: %w", path, err)
+		return overlay.Errorf(overlay.Internal, "failed to open %s: %w", path, err)
 	}
 	return nil
 }
 
-// lock waits for the lock that bbolt takes, too: what another process is writing looks damaged.
+// lock takes the same file lock as bbolt, because a file that another process is writing would look
+// corrupt.
 func lock(f *os.File) error {
-	for end := time.Now().Add(lockTime); ; time.Sleep(lockEvery) {
+	for end := time.Now().Add(lockTimeout); ; time.Sleep(lockPollInterval) {
 		err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
 		if !errors.Is(err, syscall.EWOULDBLOCK) {
 			return err
@@ -89,8 +92,8 @@ func lock(f *os.File) error {
 	}
 }
 
-// Tx is the number of the newest transaction in a file, which only rises. It is 0 for an empty
-// file.
+// Tx returns the ID of the newest transaction in a database, or 0 for an empty file. IDs only
+// increase.
 func Tx(path string) (uint64, error) {
 	f, err := os.Open(path)
 	if err != nil {

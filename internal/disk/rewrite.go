@@ -9,9 +9,10 @@ import (
 	"path/filepath"
 )
 
-// Rewrite writes all that can be read of a file into a new one that takes its place. Where a write
-// has failed the kernel may go on to show what is not on the disk, and not try that again: who goes
-// on with the file would lose it when the power fails. A file that is not there stays so.
+// Rewrite replaces a file with a freshly written copy of its contents. After a failed write, the
+// kernel may keep serving data from the page cache that it never retries writing, so continuing
+// with the same file would lose that data on power failure. Rewrite does nothing if the file does
+// not exist.
 func Rewrite(path string) error {
 	from, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -31,12 +32,12 @@ func Rewrite(path string) error {
 		err = syncDir(filepath.Dir(path))
 	}
 	if err != nil {
-		return fmt.Errorf("write %s anew: %w", path, Explain(path, err))
+		return fmt.Errorf("failed to rewrite %s: %w", path, Explain(path, err))
 	}
 	return nil
 }
 
-// syncDir makes sure that a file that was renamed keeps its name.
+// syncDir makes renames in dir durable.
 func syncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

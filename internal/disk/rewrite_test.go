@@ -6,12 +6,11 @@ import (
 	"testing"
 )
 
-// What the kernel shows of a file after a write that failed is written to a new one, when nobody has
-// the file open.
+// Rewrite replaces a file with a new inode, but only if the file is not in use.
 func TestRewrite(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "file.db")
 	if err := Rewrite(path); err != nil {
-		t.Errorf("no file: %v", err)
+		t.Errorf("Rewrite of a missing file: %v", err)
 	}
 	if err := use(path); err != nil {
 		t.Fatal(err)
@@ -22,7 +21,7 @@ func TestRewrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	if Rewrite(path) == nil {
-		t.Error("a file that is in use is replaced")
+		t.Error("Rewrite replaced a file that is in use")
 	}
 	if err := db.Close(); err != nil {
 		t.Fatal(err)
@@ -32,7 +31,7 @@ func TestRewrite(t *testing.T) {
 	}
 	after, err := os.Stat(path)
 	if err != nil || os.SameFile(before, after) || after.Size() < before.Size() {
-		t.Errorf("it is the file from before: %v", err)
+		t.Errorf("the file was not replaced: %v", err)
 	}
 	if err := use(path); err != nil {
 		t.Error(err)

@@ -1,11 +1,11 @@
-// Package failpoint lets a test end this process, or have it fail or hang, at a named step of its
-// work. Only builds with the tag "failpoint" have that: in others At is nothing.
+// Package failpoint lets a test make the process exit, fail or hang at a named step. It is active
+// only in builds with the "failpoint" tag; otherwise At does nothing.
 //
-// A test sets a point by a file of its name, a slash in it written as "+", in the directory that
-// the variable HEDDLE_FAILPOINTS names. The file says what happens when the step is reached next:
-// "end", "fail" or "hang". It is renamed then, with ".reached" behind its name, so that nothing
-// happens twice; what hangs goes on once that file is gone, too.
+// A test sets a failpoint by creating a file in the directory $HEDDLE_FAILPOINTS. The file has the
+// failpoint's name, with "/" replaced by "+", and contains the action: "end", "fail" or "hang".
+// When the step is next reached, the file is renamed with the suffix ".reached", so that it
+// triggers only once. A hanging step resumes when that file is removed.
 //
-// The word before a name's slash says what leads to the step. e2e/failpoint_test.go does that, and
-// walks all names that it finds in the source.
+// The part of a name before the slash identifies the operation that reaches the step.
+// e2e/failpoint_test.go runs that operation for every name that it finds in the source.
 package failpoint

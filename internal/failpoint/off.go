@@ -2,8 +2,8 @@
 
 package failpoint
 
-// Enabled says whether this build has failpoints.
+// Enabled reports whether this build has failpoints.
 const Enabled = false
 
-// At is a step at which a test may stop this process. An error is what the step fails with.
+// At marks a step at which a test can inject a fault. In this build it does nothing.
 func At(string) error { return nil }

@@ -10,10 +10,11 @@ import (
 	"time"
 )
 
-// Enabled says whether this build has failpoints.
+// Enabled reports whether this build has failpoints.
 const Enabled = true
 
-// At is a step at which a test may stop this process. An error is what the step fails with.
+// At marks a step at which a test can make the process exit, fail or hang. The caller must treat an
+// error as a failure of that step.
 func At(name string) error {
 	dir := os.Getenv("HEDDLE_FAILPOINTS")
 	if dir == "" {
@@ -22,7 +23,7 @@ func At(name string) error {
 	point := filepath.Join(dir, strings.ReplaceAll(name, "/", "+"))
 	reached := point + ".reached"
 	if os.Rename(point, reached) != nil {
-		return nil // it is not set, or somebody else was here first
+		return nil // not set, or already triggered
 	}
 	do, err := os.ReadFile(reached)
 	if err != nil {
@@ -30,7 +31,7 @@ func At(name string) error {
 	}
 	switch what := strings.TrimSpace(string(do)); what {
 	case "end":
-		os.Exit(137) // as after SIGKILL: nothing more is written, and no deferred call runs
+		os.Exit(137) // like SIGKILL: no further writes or deferred calls
 	case "fail":
 		return fmt.Errorf("failpoint %s", name)
 	case "hang":
@@ -39,7 +40,7 @@ func At(name string) error {
 			_, err = os.Stat(reached)
 		}
 	default:
-		panic(fmt.Sprintf("failpoint %s: %q is none of end, fail and hang", name, what))
+		panic(fmt.Sprintf("failpoint %s: invalid action %q; use end, fail or hang", name, what))
 	}
 	return nil
 }

@@ -1,4 +1,4 @@
-// Package histogram counts how long things take, in the buckets of a histogram.
+// Package histogram provides a latency histogram with fixed buckets.
 package histogram
 
 import (
@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// bounds are the buckets' upper ends. All histograms have the same: from a write to a quick disk up
-// to what people take for a hang.
+// bounds are the upper bounds of the buckets. They range from a fast disk write to what users
+// perceive as a hang.
 var bounds = [...]time.Duration{
 	100 * time.Microsecond, 250 * time.Microsecond, 500 * time.Microsecond,
 	time.Millisecond, 2500 * time.Microsecond, 5 * time.Millisecond,
@@ -17,21 +17,20 @@ var bounds = [...]time.Duration{
 	time.Second, 2500 * time.Millisecond, 5 * time.Second, 10 * time.Second,
 }
 
-// Durations are those that were counted. The zero value has none. Any goroutine may call its
-// methods.
+// Durations is a histogram of durations. The zero value is empty. It is safe for concurrent use.
 type Durations struct {
-	in  [len(bounds) + 1]atomic.Uint64 // the last has what is above all bounds
+	in  [len(bounds) + 1]atomic.Uint64 // the last bucket is +Inf
 	sum atomic.Int64
 }
 
-// Add counts one.
+// Add records a duration.
 func (d *Durations) Add(took time.Duration) {
 	i, _ := slices.BinarySearch(bounds[:], took)
 	d.add(i, took)
 }
 
-// AddUnfinished counts what was given up after a while. It is above all bounds: nobody knows how
-// long it would have taken.
+// AddUnfinished records an operation that was abandoned after the given time. It goes in the +Inf
+// bucket, because its full duration is unknown.
 func (d *Durations) AddUnfinished(after time.Duration) { d.add(len(bounds), after) }
 
 func (d *Durations) add(bucket int, took time.Duration) {
@@ -39,14 +38,14 @@ func (d *Durations) add(bucket int, took time.Duration) {
 	d.sum.Add(int64(took))
 }
 
-// Counts are what a histogram shows.
+// Counts is a snapshot of a histogram.
 type Counts struct {
 	Count  uint64
 	Sum    time.Duration
-	Within map[time.Duration]uint64 // how many took no longer, by each bound
+	Within map[time.Duration]uint64 // cumulative count for each upper bound
 }
 
-// Counts are those so far.
+// Counts returns a snapshot of the histogram.
 func (d *Durations) Counts() Counts {
 	c := Counts{Sum: time.Duration(d.sum.Load()), Within: map[time.Duration]uint64{}}
 	for i := range d.in {

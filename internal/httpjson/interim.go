@@ -6,12 +6,12 @@ import (
 	"net/textproto"
 )
 
-// waitingHeader has what an answer waits for, in interim responses (RFC 9110, section 15.2). A
-// request has it to ask for them: not every program can read them.
+// waitingHeader carries progress messages in interim responses (RFC 9110, section 15.2). A client
+// opts in by setting it on the request, because not all clients can handle them.
 const waitingHeader = "Heddle-Waiting"
 
-// Interim lets the handlers of h say by Waiting what their answer waits for. They do so before they
-// write it, and not concurrently.
+// Interim wraps h so that calls to Waiting send interim responses. Handlers must call Waiting
+// before they write the response, and not concurrently.
 func Interim(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get(waitingHeader) != "" {
@@ -25,7 +25,8 @@ func Interim(h http.Handler) http.Handler {
 	})
 }
 
-// AskInterim is a request whose server tells waiting what the answer waits for.
+// AskInterim returns a request that opts in to interim responses and calls waiting with each
+// progress message.
 func AskInterim(r *http.Request, waiting func(what string)) *http.Request {
 	r = r.WithContext(httptrace.WithClientTrace(r.Context(), &httptrace.ClientTrace{
 		Got1xxResponse: func(_ int, h textproto.MIMEHeader) error {

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// What an answer waits for is known before the answer, to those who ask for it.
+// Clients that opt in receive progress messages before the response.
 func TestInterim(t *testing.T) {
 	told := make(chan string, 1)
 	s := httptest.NewServer(Interim(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -16,10 +16,10 @@ func TestInterim(t *testing.T) {
 			select {
 			case what := <-told:
 				if what != "a manager" {
-					t.Errorf("the client was told of %q", what)
+					t.Errorf("progress message = %q", what)
 				}
 			case <-time.After(10 * time.Second):
-				t.Error("the client was told nothing")
+				t.Error("the client received no progress message")
 			}
 		}
 		Write(w, 7, nil)

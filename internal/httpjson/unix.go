@@ -5,8 +5,8 @@ import (
 	"net"
 )
 
-// Unix is the DialContext of an http.Transport whose server is at a unix socket, whatever a URL
-// says.
+// Unix returns a DialContext function for http.Transport that connects to a Unix socket, regardless
+// of the URL's host.
 func Unix(socket string) func(ctx context.Context, _, _ string) (net.Conn, error) {
 	return func(ctx context.Context, _, _ string) (net.Conn, error) {
 		var d net.Dialer

@@ -14,10 +14,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Bounds of a request's body, in bytes.
+// Body size limits, in bytes.
 const (
 	MaxBody  = 1 << 20
-	MaxState = 64 * MaxBody // of one that has the managers' whole state
+	MaxState = 64 * MaxBody // for bodies that contain the whole cluster state
 )
 
 var status = map[overlay.Kind]int{
@@ -34,32 +34,32 @@ var status = map[overlay.Kind]int{
 	overlay.Internal:    http.StatusInternalServerError,
 }
 
-// Body is a request's whole body, of at most MaxBody bytes.
+// Body reads a request body of at most MaxBody bytes.
 func Body(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	return BodyWithin(MaxBody, w, r)
 }
 
-// BodyWithin is a request's whole body, of at most so many bytes.
+// BodyWithin reads a request body of at most limit bytes.
 func BodyWithin(limit int64, w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, limit))
 	if _, long := errors.AsType[*http.MaxBytesError](err); long {
-		err = overlay.Errorf(overlay.Invalid, "the request is longer than %d bytes", limit)
+		err = overlay.Errorf(overlay.Invalid, "request body exceeds %d bytes", limit)
 	}
 	return body, err
 }
 
-// Read decodes a request's body. Unknown fields are an error, so that a misspelt one does not pass
-// silently.
+// Read decodes a request body. Unknown fields are an error, so that misspellings are not silently
+// ignored.
 func Read(body []byte, v any) error {
 	d := json.NewDecoder(bytes.NewReader(body))
 	d.DisallowUnknownFields()
 	if err := d.Decode(v); err != nil {
-		return overlay.Errorf(overlay.Invalid, "the request can't be read: %v", err)
+		return overlay.Errorf(overlay.Invalid, "invalid request body: %v", err)
 	}
 	return nil
 }
 
-// Write answers with v as JSON, or with the error.
+// Write writes v as the JSON response, or err if it is not nil.
 func Write(w http.ResponseWriter, v any, err error) {
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
@@ -71,7 +71,7 @@ func Write(w http.ResponseWriter, v any, err error) {
 	_ = json.NewEncoder(w).Encode(v)
 }
 
-// toError is err as it travels. An error without a kind is a defect, and says so.
+// toError converts err to its wire form. An error without a kind is a bug, and is sent as Internal.
 func toError(err error) *overlay.Error {
 	e := &overlay.Error{Kind: overlay.KindOf(err), Msg: err.Error()}
 	if _, ok := status[e.Kind]; !ok {
@@ -80,38 +80,39 @@ func toError(err error) *overlay.Error {
 	return e
 }
 
-// Bound limits an answer to MaxBody bytes. It is for those of nodes that may be anybody's:
-// managers' facts are longer.
+// Bound limits a response body to MaxBody bytes. Use it for responses from untrusted nodes; cluster
+// state from managers can be larger.
 func Bound(resp *http.Response) { resp.Body = http.MaxBytesReader(nil, resp.Body, MaxBody) }
 
-// Decode reads an answer into v, which may be nil, or returns the error that it carries.
+// Decode decodes a response into v, which may be nil, or returns the error that it carries.
 func Decode(resp *http.Response, v any) error {
 	if resp.StatusCode >= 300 {
 		b, _ := io.ReadAll(io.LimitReader(resp.Body, 64<<10))
 		e := &overlay.Error{}
 		if json.Unmarshal(b, e) != nil || e.Msg == "" {
 			return overlay.Errorf(overlay.Internal,
-				"unexpected answer %s: %s", resp.Status, bytes.TrimSpace(b))
+				"unexpected response %s: %s", resp.Status, bytes.TrimSpace(b))
 		}
 		return e
 	}
-	b, err := io.ReadAll(resp.Body) // whole, so that the connection can be used again
+	b, err := io.ReadAll(resp.Body) // read it all, so that the connection can be reused
 	if v == nil {
 		return nil
 	}
 	if long, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return overlay.Errorf(overlay.Exhausted, "the answer is longer than %d bytes", long.Limit)
+		return overlay.Errorf(overlay.Exhausted, "response body exceeds %d bytes", long.Limit)
 	}
 	if err != nil {
-		return overlay.Errorf(overlay.Unavailable, "read the answer: %w", err)
+		return overlay.Errorf(overlay.Unavailable, "failed to read the response: %w", err)
 	}
 	if err := json.Unmarshal(b, v); err != nil {
-		return overlay.Errorf(overlay.Internal, "read the answer: %w", err)
+		return overlay.Errorf(overlay.Internal, "failed to decode the response: %w", err)
 	}
 	return nil
 }
 
-// event is a line of a streamed answer: what the server waits for, then one result or error.
+// event is one line of a streamed response. A stream has any number of progress messages, then one
+// result or error.
 type event struct {
 	Waiting string          `json:"waiting,omitempty"`
 	Result  json.RawMessage `json:"result,omitempty"`
@@ -120,23 +121,23 @@ type event struct {
 
 type progressKey struct{}
 
-// WithProgress gives operations below ctx a way to say what they wait for.
+// WithProgress returns a context in which Waiting calls p.
 func WithProgress(ctx context.Context, p func(string)) context.Context {
 	return context.WithValue(ctx, progressKey{}, p)
 }
 
-// Waiting tells the operation's caller what it waits for. Without a listener it does nothing.
+// Waiting reports what an operation is waiting for to the callback set by WithProgress, if any.
 func Waiting(ctx context.Context, what string) {
 	if p, ok := ctx.Value(progressKey{}).(func(string)); ok {
 		p(what)
 	}
 }
 
-// Stream runs an operation that may take long and answers line by line: what it waits for,
-// then its result or error. The status is always 200.
+// Stream runs a long operation and streams its progress, then its result or error, as lines of
+// JSON. The status code is always 200.
 func Stream(w http.ResponseWriter, r *http.Request, op func(ctx context.Context) (any, error)) {
 	w.Header().Set("Content-Type", "application/x-ndjson")
-	var mu sync.Mutex // serialises lines: op may report from its own goroutines
+	var mu sync.Mutex // op may report progress from several goroutines
 	enc := json.NewEncoder(w)
 	send := func(e event) {
 		mu.Lock()
@@ -159,8 +160,8 @@ func Stream(w http.ResponseWriter, r *http.Request, op func(ctx context.Context)
 	send(event{Result: b})
 }
 
-// ReadStream reads a streamed answer: waiting is called for each thing waited for, v gets
-// the result.
+// ReadStream reads a response written by Stream. It calls waiting for each progress message and
+// decodes the result into v.
 func ReadStream(resp *http.Response, waiting func(string), v any) error {
 	if resp.StatusCode >= 300 {
 		return Decode(resp, nil)
@@ -171,7 +172,7 @@ func ReadStream(resp *http.Response, waiting func(string), v any) error {
 		switch err := d.Decode(&e); {
 		case err != nil:
 			return overlay.Errorf(overlay.Unavailable,
-				"the daemon went away in the middle of the answer (%w); see its log", err)
+				"lost the connection to the daemon during the response: %w; check the daemon's log", err)
 		case e.Error != nil:
 			return e.Error
 		case e.Waiting != "":

@@ -11,7 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// An answer without end is read as far as its bound.
+// An endless response is read only up to the limit.
 func TestBound(t *testing.T) {
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.WriteString(w, `["`)
@@ -32,9 +32,9 @@ func TestBound(t *testing.T) {
 	s.Close()
 }
 
-// An answer is read whole, also where nobody wants it: else each request would need a connection of
-// its own, which between nodes costs a handshake.
-func TestAConnectionIsUsedAgain(t *testing.T) {
+// Decode drains the body even if the result is discarded. Otherwise every request would need a new
+// connection, and between nodes a TLS handshake.
+func TestDecodeReusesConnection(t *testing.T) {
 	opened := 0
 	s := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		Write(w, strings.Repeat("x", 64<<10), nil)
@@ -57,6 +57,6 @@ func TestAConnectionIsUsedAgain(t *testing.T) {
 	}
 	s.Close()
 	if opened != 1 {
-		t.Errorf("4 requests took %d connections", opened)
+		t.Errorf("4 requests used %d connections, want 1", opened)
 	}
 }

@@ -9,26 +9,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// caller is who has opened a connection, as the kernel noted then (unix(7), SO_PEERCRED).
+// caller identifies the process that opened a connection; see SO_PEERCRED in unix(7).
 type caller struct {
-	root bool // the socket may be open to a group
+	root bool // false for members of the socket group
 	pid  int32
 }
 
 type callerKey struct{}
 
-// WithCaller keeps who opened a connection for its requests.
+// WithCaller returns a context that carries the peer credentials of c.
 func WithCaller(ctx context.Context, c net.Conn) context.Context {
 	return context.WithValue(ctx, callerKey{}, credentials(c))
 }
 
-// callerOf is who has made a request. Who can't be told is nobody.
+// callerOf returns the caller of a request. An unidentified caller is unprivileged.
 func callerOf(ctx context.Context) caller {
 	c, _ := ctx.Value(callerKey{}).(caller)
 	return c
 }
 
-// ByRoot says whether a request came from root.
+// ByRoot reports whether a request came from root.
 func ByRoot(ctx context.Context) bool { return callerOf(ctx).root }
 
 func credentials(c net.Conn) (who caller) {

@@ -8,9 +8,9 @@ import (
 	"os"
 )
 
-// SeenByCaller is a path as the process sees it that has opened the connection of a request. An
-// engine may have mounts of its own, as in Ubuntu's snap: at the path that it tells, the host
-// has no namespace.
+// SeenByCaller translates a path in the caller's mount namespace to one that this process can open.
+// A container engine may have its own mounts, as Ubuntu's Docker snap does, so the network
+// namespace paths that it sends do not exist on the host.
 func SeenByCaller(ctx context.Context, path string) string {
 	pid := callerOf(ctx).pid
 	ours, err := os.Readlink("/proc/self/ns/mnt")

@@ -11,32 +11,33 @@ import (
 	"time"
 )
 
-// ServeWhole answers at a socket until ctx ends, and then cuts off nobody who is being answered: a
-// client that repeats what broke off may not say again what it asked for. What still takes longer
-// than patience fails.
+// ServeGracefully serves h until ctx is canceled, and then lets in-flight requests finish, because
+// a client that retries a broken request may omit its body. Requests that outlast the grace period
+// have their contexts canceled, so that they respond with an error.
 func ServeWhole(
-	ctx context.Context, l net.Listener, h http.Handler, patience time.Duration, log *slog.Logger,
+	ctx context.Context, l net.Listener, h http.Handler, grace time.Duration, log *slog.Logger,
 ) error {
-	life, giveUp := context.WithCancel(context.WithoutCancel(ctx))
-	defer giveUp()
+	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
 	srv := newServer(h, log)
 	srv.BaseContext = func(net.Listener) context.Context { return life }
-	srv.SetKeepAlivesEnabled(false) // so that no request comes while its connection is being closed
+	srv.SetKeepAlivesEnabled(false) // so that no request arrives on a closing connection
 	return serve(ctx, srv, l, func() {
-		defer time.AfterFunc(patience, giveUp).Stop()
-		shutdown(srv, 2*patience)
+		defer time.AfterFunc(grace, cancel).Stop()
+		shutdown(srv, 2*grace)
 	})
 }
 
-// Serve answers at a socket until ctx ends. What still takes longer than patience is cut off then.
+// Serve serves h until ctx is canceled. It then closes connections that outlast the grace period.
 func Serve(
-	ctx context.Context, l net.Listener, h http.Handler, patience time.Duration, log *slog.Logger,
+	ctx context.Context, l net.Listener, h http.Handler, grace time.Duration, log *slog.Logger,
 ) error {
 	srv := newServer(h, log)
-	return serve(ctx, srv, l, func() { shutdown(srv, patience) })
+	return serve(ctx, srv, l, func() { shutdown(srv, grace) })
 }
 
-// serve returns when end has, which it calls when ctx ends, or when the server has failed.
+// serve runs srv and calls end when ctx is canceled. It returns once end has returned or the server
+// has failed.
 func serve(ctx context.Context, srv *http.Server, l net.Listener, end func()) error {
 	ended := make(chan struct{})
 	defer context.AfterFunc(ctx, func() { defer close(ended); end() })()
@@ -47,19 +48,18 @@ func serve(ctx context.Context, srv *http.Server, l net.Listener, end func()) er
 	return nil
 }
 
-// shutdown waits for what is being answered, for some time.
-func shutdown(srv *http.Server, patience time.Duration) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+// shutdown waits up to grace for in-flight requests, then closes the server.
+func shutdown(srv *http.Server, grace time.Duration) {
+	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
 	if srv.Shutdown(ctx) != nil {
 		_ = srv.Close()
 	}
 }
 
-// newServer answers at a socket of this host. It has no time limits: between a client's connection
-// and its request may be many seconds on a host with too much to do, and who may connect is
-// trusted. What it logs itself is an error of heddle's, as a handler's panic: the client hears
-// nothing but the end of the connection.
+// newServer returns a server for a Unix socket. It has no timeouts, because clients are trusted and
+// can be very slow on an overloaded host. The server's own messages, such as handler panics, are
+// logged as errors, since the client only sees a closed connection.
 func newServer(h http.Handler, log *slog.Logger) *http.Server {
 	return &http.Server{
 		Handler: h, ConnContext: WithCaller,

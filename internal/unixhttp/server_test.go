@@ -16,9 +16,9 @@ import (
 	"time"
 )
 
-// Requests that are under way when the daemon stops have whole answers, also one that waits for what does not come.
-// Whoever comes later is refused before it has sent anything, so that it can send it again.
-func TestAStopCutsNoAnswer(t *testing.T) {
+// In-flight requests get complete responses at shutdown, even if they are blocked. Later clients
+// are refused before they send anything, so they can safely retry.
+func TestShutdownCompletesResponses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "plugin.sock")
 	l, err := Listen(path, "")
 	if err != nil {
@@ -62,7 +62,7 @@ func TestAStopCutsNoAnswer(t *testing.T) {
 	close(goOn)
 	for what, c := range conns {
 		if r, err := http.ReadResponse(bufio.NewReader(c), nil); err != nil || r.StatusCode != http.StatusOK || !r.Close {
-			t.Errorf("the answer to %s is %+v, %v", what, r, err)
+			t.Errorf("response to %s = %+v, %v", what, r, err)
 		}
 	}
 	if err := <-done; err != nil {

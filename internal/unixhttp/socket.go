@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package unixhttp serves HTTP at unix sockets of this host, and knows who asks there.
+// Package unixhttp serves HTTP on Unix sockets and identifies callers by their peer credentials.
 package unixhttp
 
 import (
@@ -14,29 +14,28 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Listen opens the local API's socket with mode 0600, or 0660 for a group. It takes the
-// place of a socket that nobody answers any more, in one step: whoever sees the socket can
-// use it.
+// Listen creates a Unix socket with mode 0600, or 0660 if group is set. It replaces a stale socket
+// atomically, so the path never refers to a socket that is not ready.
 func Listen(path, group string) (net.Listener, error) {
 	if c, err := net.Dial("unix", path); err == nil {
 		c.Close()
 		return nil, overlay.Errorf(overlay.InUse,
-			"another daemon answers on %s; stop it, or use another --socket", path)
+			"another daemon is listening on %s; stop it, or use another --socket", path)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return nil, overlay.Errorf(overlay.Internal, "make the socket's directory: %w", err)
+		return nil, overlay.Errorf(overlay.Internal, "failed to create the socket directory: %w", err)
 	}
 	temporary := fmt.Sprintf("%s.%d", path, os.Getpid())
 	os.Remove(temporary)
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: temporary, Net: "unix"})
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Internal, "open the socket %s: %w", path, err)
+		return nil, overlay.Errorf(overlay.Internal, "failed to listen on %s: %w", path, err)
 	}
-	l.SetUnlinkOnClose(false) // the file has another name by then
+	l.SetUnlinkOnClose(false) // the file is renamed below
 	if err := expose(temporary, path, group); err != nil {
 		l.Close()
 		os.Remove(temporary)
-		return nil, overlay.Errorf(overlay.Internal, "open the socket %s: %w", path, err)
+		return nil, overlay.Errorf(overlay.Internal, "failed to listen on %s: %w", path, err)
 	}
 	return l, nil
 }

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// A client of a host with too much to do may be a minute between its connection and its request.
-func TestAClientTakesItsTime(t *testing.T) {
+// On an overloaded host, a minute can pass between a client's connection and its request.
+func TestSlowClientIsNotTimedOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		l := oneConn{make(chan net.Conn, 1), make(chan struct{})}
@@ -27,12 +27,12 @@ func TestAClientTakesItsTime(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r, err := http.ReadResponse(bufio.NewReader(near), nil); err != nil || r.StatusCode != http.StatusNoContent {
-			t.Errorf("the answer is %v, %v", r, err)
+			t.Errorf("response = %v, %v", r, err)
 		}
 	})
 }
 
-// oneConn is a listener that accepts what is in conns.
+// oneConn is a listener that accepts the connections sent on conns.
 type oneConn struct {
 	conns  chan net.Conn
 	closed chan struct{}

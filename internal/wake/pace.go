@@ -6,17 +6,18 @@ import (
 )
 
 const (
-	paceBurst = 32                    // rounds that may follow each other at once
-	paceEvery = 20 * time.Millisecond // between rounds after those
+	paceBurst = 32                    // iterations allowed without delay
+	paceEvery = 20 * time.Millisecond // interval between iterations after a burst
 )
 
-// Pace slows down a loop that is woken all the time, so that one round takes many changes together.
-// A loop that is woken now and then never waits. The zero value is ready, for one goroutine.
+// Pace rate-limits a loop that is woken constantly, so that each iteration handles a batch of
+// changes. A loop that is woken occasionally never waits. The zero value is ready to use. It is not
+// safe for concurrent use.
 type Pace struct {
-	due time.Time // when the rounds so far would have ended, at one in paceEvery
+	due time.Time // when the iterations so far would end at one per paceEvery
 }
 
-// Wait returns when the next round may begin: after 20 ms at most, or when ctx ends.
+// Wait blocks until the next iteration may start, for at most 20 ms, or until ctx is canceled.
 func (p *Pace) Wait(ctx context.Context) {
 	now := time.Now()
 	ahead := max(0, p.due.Sub(now)) + paceEvery

@@ -1,15 +1,14 @@
-// Package wake has the signal by which one goroutine lets another look again, and the pace at
-// which that one does.
+// Package wake provides a coalescing wake-up signal and a rate limiter for event loops.
 package wake
 
-// Signal says that there is something to look at. Whoever looks receives from it. However often it
-// is sent while that one is at work, it looks once more.
+// Signal wakes the goroutine that receives from it. Any number of sends while that goroutine is
+// busy wake it once more.
 type Signal chan struct{}
 
-// New makes a signal that was not sent.
+// New returns a Signal with no pending wake-up.
 func New() Signal { return make(Signal, 1) }
 
-// Send sends the signal. It never waits, and may be called by any goroutine.
+// Send wakes the receiver. It never blocks and is safe for concurrent use.
 func (s Signal) Send() {
 	select {
 	case s <- struct{}{}:

@@ -6,7 +6,7 @@ import (
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
-func TestManySignalsAreOne(t *testing.T) {
+func TestSignalCoalesces(t *testing.T) {
 	s := wake.New()
 	for range 2 {
 		for range 3 {
@@ -15,7 +15,7 @@ func TestManySignalsAreOne(t *testing.T) {
 		<-s
 		select {
 		case <-s:
-			t.Error("three signals woke twice")
+			t.Error("three sends caused more than one wake-up")
 		default:
 		}
 	}

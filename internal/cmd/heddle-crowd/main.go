@@ -1,7 +1,7 @@
-// Command heddle-crowd is a part of the benchmark: it lets a node state endpoints that are
-// nowhere, by their thousands, without a link or a namespace. It leases their addresses and signs
-// their records as the node's daemon does, and leaves them in the node's store, while the daemon is
-// stopped; when that starts it tells the others what it finds there. It prints a MAC for each.
+// Command heddle-crowd creates thousands of synthetic endpoints for benchmarks, without interfaces
+// or namespaces. Run it while the node's daemon is stopped. It leases addresses and signs records
+// as the daemon would, and saves them in the node's store; the daemon publishes them when it
+// starts. It prints the MAC address of each endpoint.
 package main
 
 import (
@@ -30,11 +30,11 @@ func main() {
 
 func run(args []string) error {
 	if len(args) != 3 {
-		return fmt.Errorf("usage: heddle-crowd DATA-DIR NETWORK COUNT, where the node takes part in the network")
+		return fmt.Errorf("usage: heddle-crowd DATA-DIR NETWORK COUNT (the node must participate in NETWORK)")
 	}
 	count, err := strconv.Atoi(args[2])
 	if err != nil {
-		return fmt.Errorf("COUNT: %w", err)
+		return fmt.Errorf("invalid COUNT: %w", err)
 	}
 	id, err := pki.LoadIdentity(filepath.Join(args[0], "identity.json"))
 	if err != nil {
@@ -45,7 +45,7 @@ func run(args []string) error {
 		return err
 	}
 	defer disk.Close()
-	n, err := enter(disk, id, args[1], count)
+	n, err := leaseAddresses(disk, id, args[1], count)
 	if err != nil {
 		return err
 	}
@@ -56,24 +56,24 @@ func run(args []string) error {
 	return disk.Save(c)
 }
 
-// network is what the node has of one.
+// network is the node's state in one network.
 type network struct {
 	id      pki.Identity
 	counter records.Counter
 	grant   agent.NetworkLeases
-	digest  string          // of the lease
-	free    [2][]netip.Addr // of both families, in the lease and used by nobody
+	digest  string          // digest of the lease
+	free    [2][]netip.Addr // unused IPv4 and IPv6 addresses in the lease
 }
 
 const (
-	grantMost = 1024 // addresses of each family that the managers give at a time
-	// the first ones of the lease, which the daemon takes for endpoints that are attached
+	maxGrant = 1024 // most addresses per family that the managers grant at once
+	// spare is how many addresses at the start of the lease are left for real endpoints.
 	spare = 512
 )
 
-// enter takes addresses for as many endpoints.
-func enter(disk *store.Store, id pki.Identity, name string, count int) (*network, error) {
-	facts, err := disk.LoadFacts()
+// leaseAddresses leases enough addresses for count endpoints.
+func leaseAddresses(disk *store.Store, id pki.Identity, name string, count int) (*network, error) {
+	state, err := disk.LoadFacts()
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +85,7 @@ func enter(disk *store.Store, id pki.Identity, name string, count int) (*network
 	if err != nil {
 		return nil, err
 	}
-	client := rpc.NewClient(id.Node, cred, rpc.Managers(facts))
+	client := rpc.NewClient(id.Node, cred, rpc.Managers(state))
 	defer client.Close()
 	used := map[netip.Addr]bool{}
 	for _, e := range saved.Endpoints {
@@ -97,20 +97,20 @@ func enter(disk *store.Store, id pki.Identity, name string, count int) (*network
 	for missing := spare + count; missing > 0; missing = spare + count - min(len(n.free[0]),
 		len(n.free[1])) {
 		g, err := client.Grant(context.Background(),
-			rpc.GrantRequest{Network: name, Want: min(missing, grantMost)})
+			rpc.GrantRequest{Network: name, Want: min(missing, maxGrant)})
 		if err != nil {
 			return nil, err
 		}
 		n.grant, n.counter = agent.NetworkLeases(g), saved.Counters[g.Network.ID]
-		if err := n.see(used); err != nil {
+		if err := n.loadLease(used); err != nil {
 			return nil, err
 		}
 	}
 	return n, nil
 }
 
-// see takes over what the lease has.
-func (n *network) see(used map[netip.Addr]bool) error {
+// loadLease updates the digest and the free addresses from the current lease.
+func (n *network) loadLease(used map[netip.Addr]bool) error {
 	signed := n.grant.Leases[n.id.Node]
 	var lease overlay.Lease
 	if err := signed.Decode(overlay.DomainLease, &lease); err != nil {
@@ -131,7 +131,7 @@ func (n *network) see(used map[netip.Addr]bool) error {
 	return nil
 }
 
-// crowd is the change that states the endpoints.
+// crowd returns the store change that adds count endpoints.
 func (n *network) crowd(count int) (agent.Change, error) {
 	c := agent.Change{Network: n.grant.Network.ID, Grant: &n.grant}
 	for i := range count {

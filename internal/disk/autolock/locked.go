@@ -1,6 +1,6 @@
-// Package autolock encrypts what a manager keeps on its disk, for clusters that want it (autolock). A
-// disk has a data key of its own, which lies there encrypted with the cluster's unlock key: when
-// that changes, only the data key is written anew.
+// Package autolock implements encryption at rest for a manager's secrets. Each disk has its own
+// data key, which is stored encrypted with the cluster's unlock key, so rotating the unlock key
+// only rewrites the data key.
 package autolock
 
 import (
@@ -18,34 +18,34 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-const keySize = 32 // of AES-256
+const keySize = 32 // AES-256
 
-// Key is a cluster's unlock key, or nil where nothing is to be encrypted.
+// Key is a cluster's unlock key. It is nil if autolock is disabled.
 type Key []byte
 
-// NewKey draws an unlock key.
+// NewKey generates an unlock key.
 func NewKey() Key {
 	k := make(Key, keySize)
 	_, _ = rand.Read(k) // never fails
 	return k
 }
 
-const keyMark = "HDLKEY-1-"
+const keyPrefix = "HDLKEY-1-"
 
 var base = base32.StdEncoding.WithPadding(base32.NoPadding)
 
-// Text is the key as people keep it. It is a secret.
-func (k Key) Text() string { return keyMark + base.EncodeToString(k) }
+// Text returns the key in the form shown to users. The result is secret.
+func (k Key) Text() string { return keyPrefix + base.EncodeToString(k) }
 
-// String says nothing of the key, for logs.
+// String returns a placeholder, so that the key does not appear in logs.
 func (k Key) String() string { return "an unlock key" }
 
-// ParseKey reads what Text wrote, in any case and with space around it.
+// ParseKey parses the output of Text, ignoring case and surrounding whitespace.
 func ParseKey(s string) (Key, error) {
-	body, ok := strings.CutPrefix(strings.ToUpper(strings.TrimSpace(s)), keyMark)
+	body, ok := strings.CutPrefix(strings.ToUpper(strings.TrimSpace(s)), keyPrefix)
 	k, err := base.DecodeString(body)
 	if !ok || err != nil || len(k) != keySize {
-		return nil, overlay.Errorf(overlay.Invalid, "that is no unlock key; one begins with %s, and `heddle unlock-key` shows it on any manager that runs", keyMark)
+		return nil, overlay.Errorf(overlay.Invalid, "invalid unlock key: expected a key that starts with %s; run `heddle unlock-key` on a running manager to show it", keyPrefix)
 	}
 	return k, nil
 }
@@ -56,7 +56,7 @@ type Lock struct {
 	aead cipher.AEAD
 }
 
-// New draws a data key.
+// New returns a Lock with a new data key.
 func New() *Lock { return lockOf(NewKey()) }
 
 func lockOf(data []byte) *Lock {
@@ -71,10 +71,11 @@ func gcm(key []byte) cipher.AEAD {
 			return a
 		}
 	}
-	panic(err) // a key of another size
+	panic(err) // wrong key size
 }
 
-// Kept is the data key as the disk has it: encrypted with the unlock key, or open without one.
+// WrappedKey returns the data key for storing on disk: encrypted with k, or in plaintext if k is
+// nil.
 func (l *Lock) Kept(k Key) []byte {
 	if k == nil {
 		return l.data
@@ -82,50 +83,51 @@ func (l *Lock) Kept(k Key) []byte {
 	return gcm(k).Seal(nil, nil, l.data, nil)
 }
 
-// Open is the lock whose Kept is on the disk. A wrong key is Denied.
-func Open(kept []byte, k Key) (*Lock, error) {
-	data := kept
-	if len(kept) != keySize {
+// Open returns the Lock for a key that WrappedKey returned. If k is wrong, the error's kind is
+// Denied.
+func Open(wrapped []byte, k Key) (*Lock, error) {
+	data := wrapped
+	if len(wrapped) != keySize {
 		if k == nil {
 			return nil, overlay.Errorf(overlay.Denied, "the disk is locked")
 		}
 		var err error
-		if data, err = gcm(k).Open(nil, nil, kept, nil); err != nil || len(data) != keySize {
-			return nil, overlay.Errorf(overlay.Denied, "the unlock key is not that of this disk; where it was changed while this manager was off, the one before counts here")
+		if data, err = gcm(k).Open(nil, nil, wrapped, nil); err != nil || len(data) != keySize {
+			return nil, overlay.Errorf(overlay.Denied, "wrong unlock key for this disk; if the key was rotated while this manager was offline, use the previous key")
 		}
 	}
 	return lockOf(data), nil
 }
 
-// Name tells locks apart, and says nothing of the key.
+// Name returns a fingerprint that identifies the lock without revealing its key.
 func (l *Lock) Name() string {
 	sum := sha256.Sum256(l.data)
 	return hex.EncodeToString(sum[:8])
 }
 
-// sealed is how encrypted bytes are written: they may stand where JSON does.
+// sealed is the encoding of ciphertext. It is JSON, so that it can replace a JSON value.
 type sealed struct {
 	Sealed []byte `json:"sealed"`
 }
 
 var mark = []byte(`{"sealed":`)
 
-// Seal encrypts b. What is empty stays so.
+// Seal encrypts b. Empty input is returned unchanged.
 func (l *Lock) Seal(b []byte) []byte {
 	if l == nil || len(b) == 0 {
 		return b
 	}
-	out, _ := json.Marshal(sealed{l.aead.Seal(nil, nil, b, nil)}) // bytes can always be written
+	out, _ := json.Marshal(sealed{l.aead.Seal(nil, nil, b, nil)}) // cannot fail
 	return out
 }
 
-// Unseal is what Seal was given. What is not encrypted stays as it is.
+// Unseal decrypts the output of Seal. Unencrypted input is returned unchanged.
 func (l *Lock) Unseal(b []byte) ([]byte, error) {
 	if !bytes.HasPrefix(b, mark) {
 		return b, nil
 	}
 	if l == nil {
-		return nil, overlay.Errorf(overlay.Denied, "it is locked")
+		return nil, overlay.Errorf(overlay.Denied, "data is encrypted and the disk is locked")
 	}
 	var s sealed
 	err := json.Unmarshal(b, &s)
@@ -133,7 +135,7 @@ func (l *Lock) Unseal(b []byte) ([]byte, error) {
 		b, err = l.aead.Open(nil, nil, s.Sealed, nil)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("it does not open with this disk's key: %w", err)
+		return nil, fmt.Errorf("failed to decrypt with this disk's key: %w", err)
 	}
 	return b, nil
 }

@@ -15,28 +15,28 @@ func TestSeal(t *testing.T) {
 	for _, b := range [][]byte{secret, {0, 1, 2}, nil, bytes.Repeat(secret, 1000)} {
 		s := l.Seal(b)
 		if len(b) > 0 && bytes.Contains(s, b) {
-			t.Errorf("%.40q can be read", s)
+			t.Errorf("%.40q contains the plaintext", s)
 		}
 		if got, err := l.Unseal(s); err != nil || !bytes.Equal(got, b) {
-			t.Errorf("%.40q came back as %.40q: %v", b, got, err)
+			t.Errorf("round trip of %.40q = %.40q, %v", b, got, err)
 		}
 	}
 	var none *Lock
 	if got := none.Seal(secret); !bytes.Equal(got, secret) {
-		t.Errorf("without a lock it is %q", got)
+		t.Errorf("Seal with a nil Lock = %q, want the plaintext", got)
 	}
 	if got, err := l.Unseal(secret); err != nil || !bytes.Equal(got, secret) {
-		t.Errorf("what was never encrypted is %q: %v", got, err)
+		t.Errorf("Unseal of plaintext = %q, %v", got, err)
 	}
 	s := l.Seal(secret)
 	for name, other := range map[string]*Lock{"no lock": nil, "another lock": New()} {
 		if _, err := other.Unseal(s); err == nil {
-			t.Errorf("%s opens it", name)
+			t.Errorf("Unseal succeeded with %s", name)
 		}
 	}
 	s[len(s)/2] ^= 1
 	if _, err := l.Unseal(s); err == nil {
-		t.Error("a flipped bit is not found")
+		t.Error("a flipped bit was not detected")
 	}
 }
 
@@ -65,6 +65,6 @@ func TestUnlockKey(t *testing.T) {
 		}
 	}
 	if strings.Contains(fmt.Sprint(k), k.Text()[12:20]) {
-		t.Error("a log would show the key")
+		t.Error("String reveals the key")
 	}
 }

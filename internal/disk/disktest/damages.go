@@ -1,4 +1,4 @@
-// Package disktest damages files as disks and people do.
+// Package disktest simulates file corruption and sync failures in tests.
 package disktest
 
 import (
@@ -7,15 +7,15 @@ import (
 	"testing"
 )
 
-// Damage is one way in which a file is not what it was.
+// Damage is one kind of file corruption.
 type Damage struct {
 	Name string
-	// Do changes a file's content; nil removes it. old is what it held a day ago, other that of
-	// another node.
+	// Do returns the corrupted contents, or nil to remove the file. now is the current contents,
+	// old is an earlier version, and other is the same file from another node.
 	Do func(now, old, other []byte) []byte
 }
 
-// Damages are all of them but a read-only disk.
+// Damages lists the kinds of corruption to test. It does not cover read-only disks.
 var Damages = []Damage{
 	{"missing", func(_, _, _ []byte) []byte { return nil }},
 	{"empty", func(_, _, _ []byte) []byte { return []byte{} }},
@@ -27,19 +27,19 @@ var Damages = []Damage{
 	{"one day old", func(_, old, _ []byte) []byte { return old }},
 }
 
-// Flipped is a file with one bit flipped of some bytes, wherever they are: bbolt leaves old ones in
-// free pages.
+// Flipped returns now with one bit flipped in every occurrence of what. All are changed because
+// bbolt leaves stale copies in free pages.
 func Flipped(t testing.TB, now, what []byte) []byte {
 	t.Helper()
 	if !bytes.Contains(now, what) {
-		t.Fatalf("the file has no %q", what)
+		t.Fatalf("the file does not contain %q", what)
 	}
 	other := bytes.Clone(what)
 	other[len(other)/2] ^= 1
 	return bytes.ReplaceAll(now, what, other)
 }
 
-// Write makes a file hold b, or removes it.
+// Write writes b to a file, or removes the file if b is nil.
 func Write(t testing.TB, path string, b []byte) {
 	t.Helper()
 	err := os.Remove(path)
@@ -51,7 +51,7 @@ func Write(t testing.TB, path string, b []byte) {
 	}
 }
 
-// Read is what a file holds.
+// Read returns a file's contents.
 func Read(t testing.TB, path string) []byte {
 	t.Helper()
 	b, err := os.ReadFile(path)

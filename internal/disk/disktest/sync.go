@@ -1,7 +1,5 @@
 //go:build linux
 
-// Package disktest lets tests see whether what is kept is on the disk. A process that is killed
-// loses nothing of what it wrote; only a machine that loses power shows what was never synced.
 package disktest
 
 import (
@@ -17,14 +15,17 @@ import (
 
 const child = "HEDDLE_TEST_NO_SYNC"
 
-// Unsynced runs the calling test once more in a process of its own, and there use, which is given a
-// directory, and a function after which no file can be synced. An error of use is what a write must
-// have then.
+// Unsynced checks that a write is synced to disk. Killing a process cannot show that, because only
+// a power failure loses unsynced data.
+//
+// It reruns the calling test in a subprocess and calls use there with a directory and a function
+// that makes all later syncs fail. use must call that function, write, and return the write's
+// error. The test fails if the error is nil.
 func Unsynced(t *testing.T, use func(dir string, fail func()) error) {
 	t.Helper()
 	if dir := os.Getenv(child); dir != "" {
 		if err := use(dir, func() { refuseSyncs(t) }); err == nil {
-			t.Error("what is not on the disk is taken for written")
+			t.Error("the write succeeded although nothing could be synced")
 		}
 		return
 	}
@@ -35,8 +36,8 @@ func Unsynced(t *testing.T, use func(dir string, fail func()) error) {
 	}
 }
 
-// refuseSyncs has fsync(2) and fdatasync(2) fail with EIO in this process for good, by a filter as
-// seccomp(2) takes it.
+// refuseSyncs installs a seccomp(2) filter that permanently makes fsync(2) and fdatasync(2) fail
+// with EIO in this process.
 func refuseSyncs(t *testing.T) {
 	t.Helper()
 	const number = 0 // offset of the system call's number in struct seccomp_data
