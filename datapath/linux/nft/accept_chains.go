@@ -44,7 +44,7 @@ func (a acceptChanges) isEmpty() bool { return len(a.remove) == 0 && len(a.appen
 func planAcceptRules(c *nftables.Conn, egress bool) (a acceptChanges, err error) {
 	chains, err := c.ListChains()
 	if err != nil {
-		return a, fmt.Errorf("list chains: %w", err)
+		return a, fmt.Errorf("failed to list chains: %w", err)
 	}
 	chains = slices.DeleteFunc(chains, func(ch *nftables.Chain) bool {
 		return !isSharedChain(ch.Table.Family, ch.Table.Name, ch.Name)
@@ -52,7 +52,7 @@ func planAcceptRules(c *nftables.Conn, egress bool) (a acceptChanges, err error)
 	for _, ch := range chains {
 		rules, err := c.GetRules(ch.Table, ch)
 		if err != nil {
-			return a, fmt.Errorf("list rules of %s: %w", ch.Name, err)
+			return a, fmt.Errorf("failed to list the rules of chain %s: %w", ch.Name, err)
 		}
 		ours := slices.DeleteFunc(slices.Clone(rules), func(r *nftables.Rule) bool {
 			comment := ruleComment(r)
@@ -109,7 +109,7 @@ func ruleComment(r *nftables.Rule) string {
 	return comment
 }
 
-// LetUplinksPass puts the accept rules in place for the links whose names start with uplinks.
+// AcceptUplinks puts the accept rules in place for the links whose names start with uplinks.
 func (t *Tables) LetUplinksPass(uplinks string) error {
 	return t.In(nil, func(c *nftables.Conn) error { return setAcceptRules(c, uplinks) })
 }

@@ -13,14 +13,14 @@ import (
 )
 
 const (
-	allowedCounter, deniedCounter = "allowed-", "denied-" // before a service's ID
+	allowedCounter, deniedCounter = "allowed-", "denied-" // followed by a service ID
 
 	ctStatusConfirmed = 1 << 3 // IPS_CONFIRMED, which the first packet of a flow lacks
 )
 
-// allowFrom adds the chains that keep others than the allowed from the host's published ports. They
-// judge each packet that the host forwards, so also those of connections that stand, and none of
-// the host's own programs. As nft would print them, for one port and family:
+// allowFrom adds the chains that enforce source allowlists on the host's published ports. They check
+// every forwarded packet, including those of established connections, but not packets from the
+// host's own processes. As nft would print them, for one port and family:
 //
 //	chain from4-SERVICE {
 //		ip saddr != { 192.0.2.0/24, … } counter name denied-SERVICE drop
@@ -45,7 +45,7 @@ func (w *portForwardWriter) allowFrom(ports []datapath.PortForward) {
 		name := "from" + f.number + "-" + p.Allow.Service
 		if !made[name] {
 			made[name] = true
-			rules := w.judgeSource(f, p.Allow)
+			rules := w.allowlistRules(f, p.Allow)
 			w.t.chains = append(w.t.chains, chain{name: name, rules: rules})
 		}
 		forward.rules = append(forward.rules, slices.Concat(proto(f.proto),
@@ -59,12 +59,12 @@ func (w *portForwardWriter) allowFrom(ports []datapath.PortForward) {
 	}
 }
 
-func (w *portForwardWriter) judgeSource(f inetFamily, a datapath.AllowFrom) [][]expr.Any {
+func (w *portForwardWriter) allowlistRules(f inetFamily, a datapath.AllowFrom) [][]expr.Any {
 	count := func(name string) expr.Any {
 		w.t.counters = append(w.t.counters, name)
 		return &expr.Objref{Type: unix.NFT_OBJECT_COUNTER, Name: name}
 	}
-	others := w.t.comesFrom(f, a.From) // all, where none of the family is allowed
+	others := w.t.comesFrom(f, a.From) // nil, which matches everything, if no prefix is of this family
 	if others != nil {
 		others[len(others)-1].(*expr.Lookup).Invert = true
 	}
@@ -75,11 +75,11 @@ func (w *portForwardWriter) judgeSource(f inetFamily, a datapath.AllowFrom) [][]
 	}
 }
 
-// counted is how many packets the counters have that are in a table of this name.
-func (t table) counted(c *nftables.Conn) (map[string]uint64, error) {
+// counterValues returns the packet counts of the table's named counters.
+func (t table) counterValues(c *nftables.Conn) (map[string]uint64, error) {
 	all, err := c.GetObjects(t.nft())
 	if err != nil {
-		return nil, fmt.Errorf("list the counters of table %s: %w", t.name, err)
+		return nil, fmt.Errorf("failed to list the counters of table %s: %w", t.name, err)
 	}
 	packets := map[string]uint64{}
 	for _, o := range all {
@@ -90,11 +90,11 @@ func (t table) counted(c *nftables.Conn) (map[string]uint64, error) {
 	return packets, nil
 }
 
-// AllowCounts is what the host has counted at ports that not everybody may call, by service.
+// AllowCounts returns the counters of the ports that have a source allowlist, by service.
 func (t *Tables) AllowCounts() (map[string]datapath.AllowCounts, error) {
 	all := map[string]datapath.AllowCounts{}
 	return all, t.In(nil, func(c *nftables.Conn) error {
-		packets, err := table{name: servicesTable}.counted(c)
+		packets, err := table{name: servicesTable}.counterValues(c)
 		for name, n := range packets {
 			if service, is := strings.CutPrefix(name, allowedCounter); is {
 				denied := packets[deniedCounter+service]

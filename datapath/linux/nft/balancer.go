@@ -15,8 +15,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// Balancer is an open namespace, in which the rules of a balancer are read and changed. It keeps
-// the namespace alive until it is closed. It is for one goroutine.
+// Balancer reads and changes the load-balancing rules of one namespace. It keeps the namespace
+// alive until it is closed. It is not safe for concurrent use.
 type Balancer struct {
 	c     *Conn
 	ns    datapath.NS
@@ -24,7 +24,7 @@ type Balancer struct {
 	inode uint64
 }
 
-// OpenBalancer opens a namespace for its balancer.
+// OpenBalancer opens the balancer of a namespace.
 func (t *Tables) OpenBalancer(ns datapath.NS) (*Balancer, error) {
 	f, err := t.places.Open(ns)
 	if err != nil {
@@ -38,31 +38,31 @@ func (t *Tables) OpenBalancer(ns datapath.NS) (*Balancer, error) {
 		f.Close()
 		return nil, err
 	}
-	// A transaction is one datagram.
+	// A transaction must fit in one datagram.
 	_ = unix.SetsockoptInt(b.c.FD(), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, transactionMost)
 	return b, nil
 }
 
 const transactionMost = 8 << 20 // bytes
 
-// Namespace is the open namespace.
+// Namespace returns the open namespace.
 func (b *Balancer) Namespace() *os.File { return b.file }
 
-// Inode is the namespace's.
+// Inode returns the namespace's inode.
 func (b *Balancer) Inode() uint64 { return b.inode }
 
-// Close lets go of the namespace. Some 20 ms after a change it costs nothing, sooner it waits so
-// long for the kernel.
+// Close releases the namespace. Within about 20 ms of a change, it blocks until the kernel has
+// finished cleaning up.
 func (b *Balancer) Close() {
 	b.c.Close()
 	b.file.Close()
 }
 
-// Generation names the state of all rules in the namespace.
+// Generation returns the namespace's nftables generation, which changes with every transaction.
 func (b *Balancer) Generation() (uint32, error) { return b.c.generation() }
 
-// Read is what is there, compared with what is wanted. It changes nothing. A table of that name
-// which is not heddle's is an error.
+// Read returns the installed VIPs, compared with want. It fails if the table exists but is not
+// heddle's.
 func (b *Balancer) Read(want []*datapath.VIP) (datapath.Standing, error) {
 	for range 10 {
 		s := datapath.Standing{}
@@ -72,27 +72,27 @@ func (b *Balancer) Read(want []*datapath.VIP) (datapath.Standing, error) {
 		}
 		t, err := b.c.readBalancer()
 		if err != nil {
-			return s, fmt.Errorf("read the rules of services in %s: %w", b.ns, err)
+			return s, fmt.Errorf("failed to read the service rules in %s: %w", b.ns, err)
 		}
 		if now, err := b.c.generation(); err != nil || now != s.Generation {
 			continue
 		}
 		if t.foreign() {
 			return s, datapath.Errorf(datapath.Foreign,
-				"nftables table `inet %s` in %s is not heddle's; rename it, or remove it with `nft delete table inet %s`", balancerTable, b.ns, balancerTable)
+				"nftables table `inet %s` in %s was not created by heddle; rename it, or remove it with `nft delete table inet %s`", balancerTable, b.ns, balancerTable)
 		}
 		t.compare(want, &s)
 		return s, nil
 	}
 	return datapath.Standing{},
-		fmt.Errorf("read the rules of services in %s: others change rules there all the time", b.ns)
+		fmt.Errorf("failed to read the service rules in %s: another process keeps changing the ruleset", b.ns)
 }
 
-// Write does changes in one transaction, and answers the generation that it makes. It does nothing
-// when the rules of the namespace are not of the generation given. With anew it makes the table
-// first, in place of one that is there.
+// Write applies changes in one transaction and returns the new generation. If the namespace is not
+// at the given generation, it changes nothing and returns datapath.ErrOtherGeneration. If recreate
+// is set, it first replaces the table with an empty one.
 func (b *Balancer) Write(
-	generation uint32, anew bool, changes []datapath.VIPChange,
+	generation uint32, recreate bool, changes []datapath.VIPChange,
 ) (uint32, error) {
 	w := newFrontWriter()
 	for _, c := range changes {
@@ -100,7 +100,7 @@ func (b *Balancer) Write(
 	}
 	var all []*netlink.Message
 	known := b.hasChain
-	if anew {
+	if recreate {
 		var err error
 		if all, err = b.create(); err != nil {
 			return 0, err
@@ -115,39 +115,39 @@ func (b *Balancer) Write(
 		return generation, nil
 	}
 	write := func() error { return b.c.transactAt(generation, all...) }
-	if len(changes) > few {
+	if len(changes) > maxUrgentChanges {
 		err = withLowPriority(write)
 	} else {
 		err = write()
 	}
 	if errors.Is(err, unix.ERESTART) {
-		return 0, fmt.Errorf("write the rules of services in %s: %w", b.ns,
+		return 0, fmt.Errorf("failed to write the service rules in %s: %w", b.ns,
 			datapath.ErrOtherGeneration)
 	} else if err != nil {
-		return 0, explainNFT(fmt.Errorf("write the rules of services in %s: %w", b.ns, err))
+		return 0, explainNFT(fmt.Errorf("failed to write the service rules in %s: %w", b.ns, err))
 	}
-	return after(generation), nil
+	return nextGeneration(generation), nil
 }
 
-// few VIPs are changed at once, and many where a workload has just come. That takes the kernel tens
-// of milliseconds, in which others' changes come first.
-const few = 10
+// maxUrgentChanges is the most VIPs that are written at normal priority. Larger writes, such as the
+// first for a new workload, take the kernel tens of milliseconds and should not delay small ones.
+const maxUrgentChanges = 10
 
-// withLowPriority makes a call of the kernel with low priority.
+// withLowPriority runs call on a thread with low scheduling priority.
 func withLowPriority(call func() error) error {
 	done := make(chan error)
 	go func() {
-		// for good: the thread ends with the goroutine
+		// The thread is never unlocked, so it exits with the goroutine.
 		runtime.LockOSThread()
-		_ = unix.Setpriority(unix.PRIO_PROCESS, 0, 10) // without it others wait longer
+		_ = unix.Setpriority(unix.PRIO_PROCESS, 0, 10) // best effort
 		done <- call()
 	}()
 	return <-done
 }
 
-// create are the messages that make the table, in place of one that is there.
+// create returns the messages that create the table, replacing an existing one.
 func (b *Balancer) create() (all []*netlink.Message, err error) {
-	there, err := b.there()
+	there, err := b.tableExists()
 	if err != nil {
 		return nil, err
 	}
@@ -158,19 +158,19 @@ func (b *Balancer) create() (all []*netlink.Message, err error) {
 	return append(all, shared...), err
 }
 
-// Remove takes the table away, if it is there.
+// Remove deletes the table if it exists.
 func (b *Balancer) Remove() error {
-	there, err := b.there()
+	there, err := b.tableExists()
 	if err != nil || !there {
 		return err
 	}
-	if _, err := b.Read(nil); err != nil { // a stranger's
+	if _, err := b.Read(nil); err != nil { // fails if the table is not heddle's
 		return err
 	}
-	return absent(b.c.transact(inet(unix.NFT_MSG_DELTABLE, 0)))
+	return ignoreNotFound(b.c.transact(inet(unix.NFT_MSG_DELTABLE, 0)))
 }
 
-func (b *Balancer) there() (bool, error) {
+func (b *Balancer) tableExists() (bool, error) {
 	err := b.c.Get(inet(unix.NFT_MSG_GETTABLE, 0), func([]byte) {})
 	if errors.Is(err, unix.ENOENT) {
 		return false, nil
@@ -178,17 +178,17 @@ func (b *Balancer) there() (bool, error) {
 	return err == nil, explainNFT(err)
 }
 
-// after is the generation that follows.
-func after(generation uint32) uint32 {
+// nextGeneration returns the generation after the given one. The kernel skips 0.
+func nextGeneration(generation uint32) uint32 {
 	if generation++; generation == 0 {
 		generation = 1
 	}
 	return generation
 }
 
-// Flush ends the flows to the VIPs given whose backends are neither used nor kept. Then the next
-// packet of UDP begins a new one, and TCP's meets a backend that knows nothing of it and refuses
-// it.
+// Flush deletes the conntrack entries of flows to the given VIPs whose backends are neither active
+// nor draining. The next UDP packet then starts a new flow, and the next TCP segment reaches a
+// backend that resets the connection.
 func (b *Balancer) Flush(now []*datapath.VIP, gone []netip.Addr) error {
 	at, without := map[netip.Addr]*datapath.VIP{}, map[netip.Addr]bool{}
 	for _, v := range now {

@@ -11,28 +11,29 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// mostListed is how many elements are in one message, whose attributes have 64 KiB at most.
-const mostListed = 500
+// maxElementsPerMessage keeps a list of set elements within the 64 KiB limit of a netlink
+// attribute.
+const maxElementsPerMessage = 500
 
-// frontWriter gathers what changes in the sets of a balancer.
+// frontWriter collects the changes to a balancer's sets.
 type frontWriter struct {
-	gone, come map[string][]setElement // by set
-	spreads    map[string]spreading    // chains that are led to
+	deleted, added map[string][]setElement // by set
+	spreads        map[string]spreadSpec   // the chains that new elements refer to
 }
 
-// spreading is for what a chain is.
-type spreading struct {
+// spreadSpec describes a chain that picks one of a number of backends.
+type spreadSpec struct {
 	family   inetFamily
 	backends int
 }
 
 func newFrontWriter() *frontWriter {
 	return &frontWriter{
-		map[string][]setElement{}, map[string][]setElement{}, map[string]spreading{},
+		map[string][]setElement{}, map[string][]setElement{}, map[string]spreadSpec{},
 	}
 }
 
-// change gathers what has become of a VIP.
+// change collects the changes to one VIP.
 func (w *frontWriter) change(c datapath.VIPChange) {
 	fronts := c.Now.Fronts()
 	for _, f := range c.Was.Fronts() {
@@ -47,19 +48,20 @@ func (w *frontWriter) change(c datapath.VIPChange) {
 	}
 	for _, a := range c.Was.Addresses() {
 		if !c.Now.Has(a) {
-			put(w.gone, familyOf(a).vips, setElement{key: a.AsSlice()})
+			put(w.deleted, familyOf(a).vips, setElement{key: a.AsSlice()})
 		}
 	}
 	for _, a := range c.Now.Addresses() {
 		if !c.Was.Has(a) {
-			put(w.come, familyOf(a).vips, setElement{key: a.AsSlice()})
+			put(w.added, familyOf(a).vips, setElement{key: a.AsSlice()})
 		}
 	}
 }
 
 func put(to map[string][]setElement, set string, e setElement) { to[set] = append(to[set], e) }
 
-// changeFront gathers what changes in a front that was there, or is afterwards.
+// changeFront collects the changes to one front. before and after say whether it exists in the old
+// and the new state.
 func (w *frontWriter) changeFront(
 	f datapath.Front, before bool, was []netip.AddrPort, after bool, now []netip.AddrPort,
 ) {
@@ -69,29 +71,29 @@ func (w *frontWriter) changeFront(
 			continue
 		}
 		if i < len(was) {
-			put(w.gone, in.backends, setElement{key: slotKey(f, i)})
+			put(w.deleted, in.backends, setElement{key: slotKey(f, i)})
 		}
 		if i < len(now) {
-			put(w.come, in.backends, setElement{key: slotKey(f, i), data: target(now[i])})
+			put(w.added, in.backends, setElement{key: slotKey(f, i), data: target(now[i])})
 		}
 	}
 	if before && after && len(was) == len(now) {
 		return
 	}
 	if before {
-		put(w.gone, in.ports, setElement{key: frontKey(f)})
+		put(w.deleted, in.ports, setElement{key: frontKey(f)})
 	}
 	if after {
 		chain := backendChain(in, len(now))
-		put(w.come, in.ports, setElement{key: frontKey(f), chain: chain})
+		put(w.added, in.ports, setElement{key: frontKey(f), chain: chain})
 		if len(now) > 0 {
-			w.spreads[chain] = spreading{in, len(now)}
+			w.spreads[chain] = spreadSpec{in, len(now)}
 		}
 	}
 }
 
-// messages are the transaction's, but for chains that there are already. What goes comes first:
-// most of it makes room for what comes.
+// messages returns the messages of the transaction, omitting chains that already exist. Deletions
+// come first, because most of them make way for an element with the same key.
 func (w *frontWriter) messages(
 	there func(chain string) (bool, error),
 ) (all []*netlink.Message, err error) {
@@ -114,17 +116,17 @@ func (w *frontWriter) messages(
 	}
 	list := func(typ uint16, sets map[string][]setElement) {
 		for set, elements := range sets {
-			for part := range slices.Chunk(elements, mostListed) {
+			for part := range slices.Chunk(elements, maxElementsPerMessage) {
 				all = append(all, setElements(typ, set, part))
 			}
 		}
 	}
-	list(unix.NFT_MSG_DELSETELEM, w.gone)
-	list(unix.NFT_MSG_NEWSETELEM, w.come)
+	list(unix.NFT_MSG_DELSETELEM, w.deleted)
+	list(unix.NFT_MSG_NEWSETELEM, w.added)
 	return all, nil
 }
 
-// hasChain says whether the balancer's table has a chain.
+// hasChain reports whether the balancer's table has a chain.
 func (b *Balancer) hasChain(name string) (bool, error) {
 	err := b.c.Get(inet(unix.NFT_MSG_GETCHAIN, 0).Str(unix.NFTA_CHAIN_NAME, name), func([]byte) {})
 	if errors.Is(err, unix.ENOENT) {

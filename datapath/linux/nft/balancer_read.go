@@ -14,19 +14,19 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// balancerState is what nf_tables has of a balancer.
+// balancerState is the observed state of a balancer's table.
 type balancerState struct {
-	table   bool                // is there
-	ours    bool                // a rule in it is heddle's
-	strange bool                // something in it is not
-	hooked  int                 // base chains that are attached as wanted
-	rules   map[string][]string // comments, by chain
-	fronts  map[datapath.Front]int
-	slots   map[datapath.Front]map[int]netip.AddrPort
-	vips    map[netip.Addr]bool
+	table     bool                // the table exists
+	ours      bool                // it has a rule that heddle wrote
+	malformed bool                // it has a malformed element, or lacks a set
+	hooked    int                 // base chains with the correct hook
+	rules     map[string][]string // comments, by chain
+	fronts    map[datapath.Front]int
+	slots     map[datapath.Front]map[int]netip.AddrPort
+	vips      map[netip.Addr]bool
 }
 
-// readBalancer lists the table, which may be missing.
+// readBalancer reads the table, which may be missing.
 func (c *Conn) readBalancer() (*balancerState, error) {
 	t := &balancerState{
 		rules: map[string][]string{}, fronts: map[datapath.Front]int{},
@@ -49,7 +49,7 @@ func (c *Conn) readBalancer() (*balancerState, error) {
 			}
 		})
 		if errors.Is(err, unix.ENOENT) { // a set is missing
-			t.strange, err = true, nil
+			t.malformed, err = true, nil
 		}
 		return err
 	}
@@ -69,19 +69,19 @@ func (c *Conn) readBalancer() (*balancerState, error) {
 						netlink.Attribute(b, unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
 						key := netlink.Attribute(netlink.Attribute(e, unix.NFTA_SET_ELEM_KEY),
 							unix.NFTA_DATA_VALUE)
-						t.strange = !add(f, key, netlink.Attribute(e, unix.NFTA_SET_ELEM_DATA)) ||
-							t.strange
+						t.malformed = !add(f, key, netlink.Attribute(e, unix.NFTA_SET_ELEM_DATA)) ||
+							t.malformed
 					}
 				})
 			if err != nil {
-				return nil, fmt.Errorf("list %s: %w", set, err)
+				return nil, fmt.Errorf("failed to list set %s: %w", set, err)
 			}
 		}
 	}
 	return t, nil
 }
 
-// foreign says whether the table is another's: it has rules, and none of heddle's.
+// foreign reports whether the table has rules, but none that heddle wrote.
 func (t *balancerState) foreign() bool {
 	rules := 0
 	for _, list := range t.rules {
@@ -136,8 +136,8 @@ func (t *balancerState) addVIP(_ inetFamily, key, _ []byte) bool {
 	return ok
 }
 
-// compare fills in what stands. What heddle does not leave behind, such as a backend of no port,
-// makes the whole unsound.
+// compare fills in s with the installed VIPs. Anything that heddle would not have written, such as
+// a backend without a port, marks the whole table as damaged.
 func (t *balancerState) compare(want []*datapath.VIP, s *datapath.Standing) {
 	s.There, s.Sound = t.table, t.isIntact()
 	at := map[netip.Addr][]datapath.Front{}
@@ -149,7 +149,7 @@ func (t *balancerState) compare(want []*datapath.VIP, s *datapath.Standing) {
 		s.Sound = s.Sound && ok
 		switch {
 		case !s.Sound:
-		case same(v, was):
+		case sameVIP(v, was):
 			s.VIPs = append(s.VIPs, v)
 		case was != nil:
 			s.VIPs = append(s.VIPs, was)
@@ -170,8 +170,8 @@ func (t *balancerState) compare(want []*datapath.VIP, s *datapath.Standing) {
 	})
 }
 
-// isIntact says whether all chains are as heddle makes them, and each front has all of its
-// backends, and its VIP.
+// isIntact reports whether all chains are as heddle writes them, and each front has its VIP and all
+// of its backends.
 func (t *balancerState) isIntact() bool {
 	want := map[string][]string{balancerChain: nil, refuseChain: nil}
 	for _, r := range sharedRules() {
@@ -187,7 +187,7 @@ func (t *balancerState) isIntact() bool {
 		}
 		delete(want, chain)
 	}
-	if len(want) > 0 || t.hooked < len(balancerHooks) || t.strange {
+	if len(want) > 0 || t.hooked < len(balancerHooks) || t.malformed {
 		return false
 	}
 	backends := 0
@@ -209,8 +209,8 @@ func (t *balancerState) isIntact() bool {
 	return backends == 0
 }
 
-// vipAt is what is at addresses, or nil. The addresses of a service have the same ports: ok is
-// false where they don't.
+// vipAt returns the VIP that is installed at addrs, or nil. All addresses of a service must have
+// the same ports; ok is false if they do not.
 func (t *balancerState) vipAt(
 	service string, addrs []netip.Addr, at map[netip.Addr][]datapath.Front,
 ) (v *datapath.VIP, ok bool) {
@@ -245,8 +245,8 @@ func (t *balancerState) vipAt(
 	return datapath.NewVIP(service, v.Addrs, v.Ports), true
 }
 
-// same says whether a VIP is there as it would be written, and nothing more at its addresses.
-func same(v, was *datapath.VIP) bool {
+// sameVIP reports whether the installed VIP was has exactly the addresses, ports and backends of v.
+func sameVIP(v, was *datapath.VIP) bool {
 	if was == nil || len(was.Addrs) != len(v.Addrs) || len(was.Ports) != len(v.Ports) {
 		return false
 	}

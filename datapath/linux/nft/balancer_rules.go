@@ -16,8 +16,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// The rules of a balancer are in a table of their own in the workload's namespace. As nft would
-// print it, for IPv4:
+// A balancer is a table in the workload's namespace. As nft would print it, for IPv4:
 //
 //	table inet heddle-services {
 //		map ports4 { type ipv4_addr . inet_proto . inet_service : verdict;
@@ -43,22 +42,22 @@ import (
 //		}
 //	}
 //
-// All VIPs share the maps, and all that have as many backends a chain: what nf_tables does for a
-// change grows with the sets and chains of a table. What changes in a VIP is elements alone.
+// The cost of a transaction grows with the number of sets and chains in a table. So all VIPs share
+// the maps, VIPs with the same number of backends share a chain, and changing a VIP changes only
+// elements.
 //
-// Only the first packet of a flow gets here: the others follow the kernel's connection tracking. It
-// happens before anybody would look for a VIP on the segment, and the way is looked up anew, so
-// that a workload reaches itself too.
+// Only the first packet of a flow traverses these rules; conntrack translates the rest. DNAT happens
+// before address resolution and the packet is routed again, so a workload can be its own backend.
 const (
 	balancerTable = tableName + "-services"
 	balancerChain = "services"
 	refuseChain   = "refuse"
-	spreadChain   = "spread" // begins the names of chains for numbers of backends
-	// to be raised when the rules change, so that standing ones are written anew
+	spreadChain   = "spread" // prefix of the chains that pick a backend
+	// Increase balancerVersion when the rules change, so that existing tables are rewritten.
 	balancerVersion = 2
 
-	// -90 as it is sent. The workload's own DNAT and REDIRECT rules, at -100, take precedence, so a
-	// transparent proxy sees the virtual IP.
+	// -90 as an unsigned number. The workload's own DNAT and REDIRECT rules, at -100, take
+	// precedence, so a transparent proxy sees the virtual IP.
 	balancerPriority = 1<<32 - 90
 )
 
@@ -68,15 +67,15 @@ var balancerHooks = []struct {
 	hook  uint32
 }{{"output", unix.NF_INET_LOCAL_OUT}, {"prerouting", unix.NF_INET_PRE_ROUTING}}
 
-// inetFamily is what differs between IPv4 and IPv6.
+// inetFamily holds the values that differ between IPv4 and IPv6.
 type inetFamily struct {
-	ports, backends, vips string // sets
+	ports, backends, vips string // set names
 
-	number    string // ends names
+	number    string // "4" or "6", a suffix for names
 	proto     byte   // NFPROTO_*
-	at, bytes uint32 // of the destination's address in the header
-	kind      uint32 // nft's number for the address's type
-	next      uint32 // the register behind an address in register 1; others follow it
+	at, bytes uint32 // offset and length of the destination address
+	kind      uint32 // nft's data type for an address
+	next      uint32 // the first free register after an address in register 1
 }
 
 var families = [2]inetFamily{
@@ -91,8 +90,9 @@ func familyOf(a netip.Addr) inetFamily {
 	return families[1]
 }
 
-// nft's numbers for types, and how many bits of a concatenation each takes; and the kernel's flags.
-// A mark is a number of 32 bits: nft can list no map whose keys have one that may be of any size.
+// nft's data type numbers, the bits that each takes in a concatenated type, and kernel constants. A
+// backend's index is typed as a mark, a 32-bit number, because nft cannot list a map whose key
+// contains an integer of unspecified size.
 const (
 	kindProto, kindPort, kindMark = 12, 13, 19
 	kindBits                      = 6
@@ -100,7 +100,7 @@ const (
 	setMap        = 8
 	setExpression = 17 // NFTA_SET_EXPR
 	dataVerdict   = 0xffffff00
-	verdictGoto   = 1<<32 - 4 // NFT_GOTO as it is sent
+	verdictGoto   = 1<<32 - 4 // NFT_GOTO as an unsigned number
 )
 
 func protoNumber(proto string) byte {
@@ -113,12 +113,12 @@ func protoNumber(proto string) byte {
 	return unix.IPPROTO_TCP
 }
 
-// frontKey is a front as the maps have it: each part fills words of four bytes.
+// frontKey encodes a front as a map key. Each field is padded to four bytes.
 func frontKey(f datapath.Front) []byte {
 	return be(f.Addr.AsSlice(), protoNumber(f.Proto), make([]byte, 3), f.Port, uint16(0))
 }
 
-// frontOf is the opposite, of what a key begins with.
+// frontOf decodes the front at the start of a key.
 func frontOf(f inetFamily, key []byte) (out datapath.Front, ok bool) {
 	n := int(f.bytes)
 	if len(key) < n+8 {
@@ -130,13 +130,13 @@ func frontOf(f inetFamily, key []byte) (out datapath.Front, ok bool) {
 	return out, out.Proto != ""
 }
 
-// slotKey is the Nth backend of a front as the maps have it. Numgen draws a number of this host's
-// byte order.
+// slotKey returns the map key for backend n of a front. The index is in host byte order, as numgen
+// produces it.
 func slotKey(f datapath.Front, n int) []byte {
 	return binary.NativeEndian.AppendUint32(frontKey(f), uint32(n))
 }
 
-// slotOf is the opposite.
+// slotOf is the inverse of slotKey.
 func slotOf(f inetFamily, key []byte) (out datapath.Front, n int, ok bool) {
 	if len(key) != int(f.bytes)+12 {
 		return out, 0, false
@@ -145,7 +145,7 @@ func slotOf(f inetFamily, key []byte) (out datapath.Front, n int, ok bool) {
 	return out, int(netlink.U32(key[f.bytes+8:])), ok
 }
 
-// target is a backend as the maps have it, and targetOf the opposite.
+// target encodes a backend as a map value, and targetOf decodes it.
 func target(b netip.AddrPort) []byte { return be(b.Addr().AsSlice(), b.Port(), uint16(0)) }
 
 func targetOf(f inetFamily, data []byte) (b netip.AddrPort, ok bool) {
@@ -156,7 +156,7 @@ func targetOf(f inetFamily, data []byte) (b netip.AddrPort, ok bool) {
 	return netip.AddrPortFrom(a, binary.BigEndian.Uint16(data[f.bytes:])), ok
 }
 
-// backendChain is the chain for a number of backends.
+// backendChain returns the name of the chain for a number of backends.
 func backendChain(f inetFamily, backends int) string {
 	if backends == 0 {
 		return refuseChain
@@ -164,7 +164,7 @@ func backendChain(f inetFamily, backends int) string {
 	return fmt.Sprintf("%s%s-%d", spreadChain, f.number, backends)
 }
 
-// backendsOf is the number of backends that a chain is for.
+// backendsOf is the inverse of backendChain.
 func backendsOf(f inetFamily, chain string) (n int, ok bool) {
 	if chain == refuseChain {
 		return 0, true
@@ -200,7 +200,8 @@ func spreadComments(chain string) []string {
 	return []string{comment, comment + " any port"}
 }
 
-// destination puts a packet's destination address into register 1, and front its front.
+// destination loads a packet's destination address into register 1. front also loads its protocol
+// and port.
 func (f inetFamily) destination() []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1},
@@ -242,8 +243,7 @@ func sharedRules() (rules []balancerRule) {
 	add(refuseChain, &expr.Reject{
 		Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_PORT_UNREACH,
 	})
-	// without a rule of NAT no connection is tracked, and what is not tracked gets into no chain of
-	// NAT
+	// Without a NAT rule the kernel tracks no connections, and untracked packets skip NAT chains.
 	for _, f := range families {
 		rules = append(rules, spreadRules(f, 1)...)
 	}
@@ -266,22 +266,23 @@ func isShared(chain string) bool {
 	return slices.ContainsFunc(sharedRules(), func(r balancerRule) bool { return r.chain == chain })
 }
 
-// inet starts a message to nf_tables about heddle's table of services. In messages of all kinds the
-// first attribute names the table.
+// inet starts a message about the balancer's table. The first attribute is the table name in every
+// type of message.
 func inet(typ, flags uint16) *netlink.Message {
 	return netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|typ, flags,
 		netlink.Netfilter(unix.NFPROTO_INET, 0)).
 		Str(unix.NFTA_TABLE_NAME, balancerTable)
 }
 
-// sharedMessages make the table with all that VIPs have in common.
+// sharedMessages returns the messages that create the table with the sets and chains that all VIPs
+// share.
 func sharedMessages() (all []*netlink.Message, err error) {
 	all = append(all, inet(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE))
 	for i, f := range families {
 		key := f.kind<<(2*kindBits) | kindProto<<kindBits | kindPort
 		all = append(all,
 			newSet(f.ports, 3*i, setMap, key, f.bytes+8).BE32(unix.NFTA_SET_DATA_TYPE, dataVerdict),
-			counted(newSet(f.backends, 3*i+1, setMap, key<<kindBits|kindMark, f.bytes+12).
+			withCounter(newSet(f.backends, 3*i+1, setMap, key<<kindBits|kindMark, f.bytes+12).
 				BE32(unix.NFTA_SET_DATA_TYPE, f.kind<<kindBits|kindPort).
 				BE32(unix.NFTA_SET_DATA_LEN, f.bytes+4)),
 			newSet(f.vips, 3*i+2, 0, f.kind, f.bytes))
@@ -313,12 +314,12 @@ func newRule(chain string, exprs []expr.Any, comment string) (*netlink.Message, 
 	m := inet(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
 		Str(unix.NFTA_RULE_CHAIN, chain)
 	if err := addRule(m, unix.NFPROTO_INET, exprs, comment); err != nil {
-		return nil, fmt.Errorf("encode a rule of %s: %w", chain, err)
+		return nil, fmt.Errorf("failed to encode a rule of chain %s: %w", chain, err)
 	}
 	return m, nil
 }
 
-// newSet begins a set. index tells it from others of its transaction.
+// newSet starts a message that creates a set. index must be unique within the transaction.
 func newSet(name string, index int, flags, kind, length uint32) *netlink.Message {
 	return inet(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_NAME, name).
 		BE32(unix.NFTA_SET_FLAGS, flags).
@@ -326,8 +327,8 @@ func newSet(name string, index int, flags, kind, length uint32) *netlink.Message
 		BE32(unix.NFTA_SET_ID, uint32(index+1))
 }
 
-// counted has a set count the packets that find each of its elements.
-func counted(m *netlink.Message) *netlink.Message {
+// withCounter makes a set count the packets that match each element.
+func withCounter(m *netlink.Message) *netlink.Message {
 	m.Nest(setExpression|unix.NLA_F_NESTED, func() {
 		m.Str(unix.NFTA_EXPR_NAME, "counter")
 		m.Nest(unix.NFTA_EXPR_DATA|unix.NLA_F_NESTED, func() {})
@@ -335,14 +336,14 @@ func counted(m *netlink.Message) *netlink.Message {
 	return m
 }
 
-// setElement is an element of a set; of a map with what it leads to: data, or a chain.
+// setElement is an element of a set or a map. A map element has either data or a chain.
 type setElement struct {
 	key   []byte
 	data  []byte
 	chain string
 }
 
-// setElements adds elements to a set, or takes them out of it.
+// setElements returns a message that adds or deletes elements, depending on typ.
 func setElements(typ uint16, set string, list []setElement) *netlink.Message {
 	m := inet(typ, unix.NLM_F_CREATE).Str(unix.NFTA_SET_ELEM_LIST_SET, set)
 	m.Nest(unix.NFTA_SET_ELEM_LIST_ELEMENTS|unix.NLA_F_NESTED, func() {

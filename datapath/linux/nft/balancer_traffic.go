@@ -12,7 +12,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// Traffic is what the rules of a namespace have led to the backends of VIPs.
+// Traffic returns the number of flows that a namespace's rules have sent to each backend of vips.
 func (t *Tables) Traffic(ns datapath.NS, vips []*datapath.VIP) ([]datapath.Traffic, error) {
 	b, err := t.OpenBalancer(ns)
 	if err != nil {
@@ -44,15 +44,15 @@ func (t *Tables) Traffic(ns datapath.NS, vips []*datapath.VIP) ([]datapath.Traff
 				to, leads := targetOf(f, netlink.Attribute(
 					netlink.Attribute(e, unix.NFTA_SET_ELEM_DATA), unix.NFTA_DATA_VALUE))
 				if service := services[front.Addr]; is && leads && service != "" {
-					sums[backend{service, to.Addr()}] += found(e)
+					sums[backend{service, to.Addr()}] += elementPackets(e)
 				}
 			}
 		})
-		if errors.Is(err, unix.ENOENT) { // it is not there yet
+		if errors.Is(err, unix.ENOENT) { // the table does not exist yet
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("count what services get from %s: %w", ns, err)
+			return nil, fmt.Errorf("failed to read the service counters in %s: %w", ns, err)
 		}
 		for b, n := range sums {
 			all = append(all, datapath.Traffic{Service: b.service, Backend: b.addr, Flows: n})
@@ -61,8 +61,8 @@ func (t *Tables) Traffic(ns datapath.NS, vips []*datapath.VIP) ([]datapath.Traff
 	return all, nil
 }
 
-// found is how many packets have found an element of a set.
-func found(element []byte) uint64 {
+// elementPackets returns the packet counter of a set element.
+func elementPackets(element []byte) uint64 {
 	counter := netlink.Attribute(netlink.Attribute(element, unix.NFTA_SET_ELEM_EXPR),
 		unix.NFTA_EXPR_DATA)
 	if n := netlink.Attribute(counter, unix.NFTA_COUNTER_PACKETS); len(n) == 8 {

@@ -12,8 +12,8 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// The table by which a network's namespace answers a client through the node that the client has
-// called (decision 33). As nft would print it, for one family:
+// callersTable makes a network's namespace send replies back through the ingress node that the
+// client connected to (docs/decisions/0033). As nft would print it, for one family:
 //
 //	table inet heddle-callers {
 //		chain zone { type filter hook prerouting priority raw
@@ -25,12 +25,12 @@ import (
 //			ct zone != 0 ct direction reply meta mark set ct zone
 //		}
 //		chain errors { type route hook output priority mangle
-//			# the caller has this namespace's other addresses too, and would drop what has them
+//			# the ingress node shares this namespace's other addresses, and would drop them
 //			ct zone != 0 ct direction reply meta mark set ct zone ip saddr set OWN_TRANSIT
 //		}
 //		chain routed { type filter hook postrouting priority mangle
 //			ct zone == 0 accept
-//			oifname "uplink" drop  # its caller is gone
+//			oifname "uplink" drop  # the ingress node is gone
 //			meta mark set 0        # or the host's own rules would route the VXLAN packet by it
 //		}
 //	}
@@ -51,7 +51,7 @@ func callersRules(e datapath.PublishedPorts, digest string) table {
 	mangle := *nftables.ChainPriorityMangle
 	own := chain{"errors", nftables.ChainTypeRoute, nftables.ChainHookOutput, mangle, nil}
 	for _, a := range e.Callers.Self {
-		own.rules = append(own.rules, slices.Concat(proto(familyOf(a).proto), answer, sentBy(a)))
+		own.rules = append(own.rules, slices.Concat(proto(familyOf(a).proto), answer, rewriteSource(a)))
 	}
 	zones := w.zones(e)
 	w.t.chains = []chain{
@@ -66,7 +66,8 @@ func callersRules(e datapath.PublishedPorts, digest string) table {
 	return w.finish(digest)
 }
 
-// zones are the rules that give the connections of each caller a zone of their own.
+// zones returns the rules that put the connections from each ingress node in their own conntrack
+// zone.
 func (w *portForwardWriter) zones(e datapath.PublishedPorts) (rules [][]expr.Any) {
 	accept := verdict(expr.VerdictAccept)
 	rules = append(rules,
@@ -95,13 +96,13 @@ func (w *portForwardWriter) zones(e datapath.PublishedPorts) (rules [][]expr.Any
 	})
 }
 
-// source puts a packet's source address into register 1.
+// source loads a packet's source address into register 1.
 func (f inetFamily) source() expr.Any {
 	return &expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.at - f.bytes, Len: f.bytes}
 }
 
-// sentBy gives a packet another source address.
-func sentBy(a netip.Addr) []expr.Any {
+// rewriteSource sets a packet's source address.
+func rewriteSource(a netip.Addr) []expr.Any {
 	write := familyOf(a).setSource()
 	write.CsumFlags = unix.NFT_PAYLOAD_L4CSUM_PSEUDOHDR
 	return []expr.Any{&expr.Immediate{Register: 1, Data: a.AsSlice()}, write}

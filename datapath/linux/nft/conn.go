@@ -13,22 +13,20 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// Conn is a socket to nf_tables, and to connection tracking, of one namespace, that stays open.
-// Source guards and balancers are written and read by it, and flows ended: the nf_tables library
-// can't keep one for each of many namespaces (see lowDescriptors), asks for an answer to each rule,
-// and takes all expressions of all rules apart to read one comment. One caller at a time.
+// Conn is a netfilter netlink socket in one namespace, for nftables and conntrack. It is not safe
+// for concurrent use.
 type Conn struct {
 	*netlink.Conn
 	own *portIDs
 	id  uint32
-	// source guards as they were at a generation, nil before the first
-	known   map[string]*GuardTable
-	knownAt uint32
-	// the published ports that all flows fit; nil where that is not known
-	fitting *datapath.PublishedPorts
+	// guards caches the source guards as of generation guardsAt. It is nil before the first read.
+	guards   map[string]*GuardTable
+	guardsAt uint32
+	// flowsMatch holds the published ports that all flows are known to match, or nil.
+	flowsMatch *datapath.PublishedPorts
 }
 
-// Open opens the socket of an open namespace. What is done by it is heddle's own.
+// Open opens a connection in a namespace. Changes made through it are recognised as heddle's own.
 func (t *Tables) Open(ns *os.File) (*Conn, error) {
 	c := &Conn{own: &t.low.own}
 	err := netns.Visit(ns, func() (err error) {
@@ -36,17 +34,17 @@ func (t *Tables) Open(ns *os.File) (*Conn, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open nf_tables: %w", err)
+		return nil, fmt.Errorf("failed to connect to nftables: %w", err)
 	}
 	if c.id, err = c.PortID(); err != nil {
 		c.Conn.Close()
-		return nil, fmt.Errorf("open nf_tables: %w", err)
+		return nil, fmt.Errorf("failed to connect to nftables: %w", err)
 	}
 	c.own.keep(c.id)
 	return c, nil
 }
 
-// openAt opens a socket for one look at a namespace.
+// openAt opens a connection in ns. The caller must close it.
 func (t *Tables) openAt(ns datapath.NS) (*Conn, error) {
 	f, err := t.places.Open(ns)
 	if err != nil {
@@ -61,13 +59,13 @@ func (c *Conn) Close() {
 	c.own.forget(c.id)
 }
 
-// netdev starts a message to nf_tables about the family that sees what enters a device.
+// netdev starts a message about the netdev family.
 func netdev(typ, flags uint16) *netlink.Message {
 	return netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|typ, flags,
 		netlink.Netfilter(unix.NFPROTO_NETDEV, 0))
 }
 
-// addRule adds what a rule does, and its comment.
+// addRule adds a rule's expressions and comment to m.
 func addRule(m *netlink.Message, family byte, exprs []expr.Any, comment string) (err error) {
 	m.Nest(unix.NFTA_RULE_EXPRESSIONS|unix.NLA_F_NESTED, func() {
 		for _, e := range exprs {
@@ -82,10 +80,11 @@ func addRule(m *netlink.Message, family byte, exprs []expr.Any, comment string) 
 	return err
 }
 
-// transact has nf_tables do all of the messages or none.
+// transact applies the messages atomically.
 func (c *Conn) transact(messages ...*netlink.Message) error { return c.transactAt(0, messages...) }
 
-// transactAt does none where the namespace's rules are not of the generation, unless that is 0.
+// transactAt is like transact, but fails with ERESTART unless the ruleset is at the given
+// generation. A generation of 0 matches any.
 func (c *Conn) transactAt(generation uint32, messages ...*netlink.Message) error {
 	head := netlink.Netfilter(unix.AF_UNSPEC, unix.NFNL_SUBSYS_NFTABLES)
 	begin := netlink.Request(unix.NFNL_MSG_BATCH_BEGIN, 0, head)
@@ -102,7 +101,7 @@ func (c *Conn) transactAt(generation uint32, messages ...*netlink.Message) error
 	}
 	b = netlink.Request(unix.NFNL_MSG_BATCH_END, 0, head).AppendTo(b, 0, 0)
 	if err := c.Send(b); err != nil {
-		return fmt.Errorf("send to nf_tables: %w", err)
+		return fmt.Errorf("failed to send the nftables transaction: %w", err)
 	}
 	return c.Outcome()
 }

@@ -20,37 +20,37 @@ import (
 //
 //	table inet heddle-egress {
 //		chain postrouting { type nat hook postrouting priority srcnat
-//			# inside, it would be one of the network's
+//			# the source would collide with a network's subnet
 //			oifname "hd-*" ip saddr { SUBNET, … } masquerade
 //			# for each of Sources
 //			ip saddr NEAR oifname != "hd-*" snat to SOURCE
 //			iifname "hd-*" ip saddr POOL4 oifname != "hd-*" masquerade
 //			iifname "hd-*" ip6 saddr POOL6 oifname != "hd-*" masquerade
-//			# a workload comes by a published port
+//			# a workload connects to a published port
 //			ip saddr POOL4 oifname "hd-*" ct status dnat masquerade
 //			ip6 saddr POOL6 oifname "hd-*" ct status dnat masquerade
-//			# so does the host
+//			# the host connects to one on loopback
 //			ip saddr 127.0.0.0/8 oifname "hd-*" masquerade
 //			ip6 saddr ::1 oifname "hd-*" masquerade
 //		}
 //		chain forward { type filter hook forward priority -10
-//			# it would leave as it came
+//			# these packets would not be translated
 //			iifname "hd-*" ct state invalid,untracked drop
 //			oifname "hd-*" ct state invalid,untracked drop
-//			# networks do not meet here, but by published ports
+//			# networks reach each other only through published ports
 //			iifname "hd-*" oifname "hd-*" ct status != dnat drop
-//			# nor where the host itself is in one
+//			# the same for networks that the host is attached to
 //			iifname "hd-*" oifname INSIDE drop
-//			# nobody calls in otherwise
+//			# no other inbound connections
 //			oifname "hd-*" ct state != established,related ct status != dnat drop
 //		}
 //		# chain output, chain resets: see keepConnections
-//		# chain route, chain routed: see routeAnswers
+//		# chain route, chain routed: see replyRoutingChains
 //		# chain guard, chain guard-forward, chain guard-bridges: see ForwardingGuards
 //	}
 //	table inet heddle-localnet {
 //		chain prerouting { type filter hook prerouting priority raw
-//			# see uplinkSysctls
+//			# see uplinkSysctls in package kernel
 //			ip daddr 127.0.0.0/8 iifname != "lo" drop
 //		}
 //	}
@@ -74,17 +74,17 @@ func egressRules(e datapath.Egress, g ForwardingGuards) table {
 		natChain(masquerading, nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource,
 			nat...),
 		filterChain("forward", nftables.ChainHookForward, forwardPriority, forwardRules(e)...),
-	}, keepConnections(), routeAnswers(e), g.chains(e.Uplinks))
+	}, keepConnections(), replyRoutingChains(e), g.chains(e.Uplinks))
 	return t
 }
 
-// published matches connections that came by a published port, and unpublished the others.
+// published matches connections to a published port, and unpublished matches all others.
 var (
 	published   = ctBits(expr.CtKeySTATUS, ctStatusDNAT, expr.CmpOpNeq)
 	unpublished = ctBits(expr.CtKeySTATUS, ctStatusDNAT, expr.CmpOpEq)
 )
 
-// egressNAT are the rules that hide where a packet comes from.
+// egressNAT returns the SNAT and masquerade rules.
 func (t *table) egressNAT(e datapath.Egress) (rules [][]expr.Any) {
 	add := func(match ...[]expr.Any) { rules = append(rules, slices.Concat(match...)) }
 	const out = expr.MetaKeyOIFNAME
@@ -111,7 +111,7 @@ func (t *table) egressNAT(e datapath.Egress) (rules [][]expr.Any) {
 	return rules
 }
 
-// forwardRules are those about what the host forwards.
+// forwardRules returns the rules of the forward chain.
 func forwardRules(e datapath.Egress) (rules [][]expr.Any) {
 	drop := func(match ...[]expr.Any) {
 		rules = append(rules, slices.Concat(append(match, verdict(expr.VerdictDrop))...))
@@ -129,7 +129,7 @@ func forwardRules(e datapath.Egress) (rules [][]expr.Any) {
 	return rules
 }
 
-// sourceNAT matches what comes from an address, and gives it another.
+// sourceNAT returns the match and the SNAT statement for an uplink with a fixed source address.
 func sourceNAT(s datapath.UplinkSource) (rule [2][]expr.Any, ok bool) {
 	to := s.Source
 	if s.Near.Is4() != to.Is4() {
@@ -146,7 +146,7 @@ func sourceNAT(s datapath.UplinkSource) (rule [2][]expr.Any, ok bool) {
 	return rule, true
 }
 
-// digest tells texts apart that are too long for a comment; nothing has none.
+// digest returns a short hash of a text that is too long for a rule comment, or "" if s is empty.
 func digest(s string) string {
 	if s == "" {
 		return ""
@@ -154,7 +154,8 @@ func digest(s string) string {
 	return fmt.Sprintf("-%x", sha256.Sum256([]byte(s)))[:9]
 }
 
-// localnetRules are a table of their own, which comes before what it guards against.
+// localnetRules returns the table that protects the host's loopback addresses. It is separate so
+// that it can be written before route_localnet is enabled.
 func localnetRules() table {
 	return table{name: tableName + "-localnet", text: "localnet but by lo", chains: []chain{{
 		name: "prerouting", kind: nftables.ChainTypeFilter, hook: nftables.ChainHookPrerouting,
@@ -166,23 +167,23 @@ func localnetRules() table {
 	}}}
 }
 
-// ForwardingGuards reads the guards from the comment that all rules of the table for egress have,
-// whichever version wrote it, and says whether there is such a table.
+// ForwardingGuards returns the guards that are recorded in the egress table's rule comments, by
+// this or an earlier version, and whether the table exists.
 func (t *Tables) ForwardingGuards() (g ForwardingGuards, there bool, err error) {
 	err = t.In(nil, func(c *nftables.Conn) (err error) {
-		if there, err = (table{name: egressTable}).there(c); err == nil && there {
-			g, err = standingGuards(c)
+		if there, err = (table{name: egressTable}).exists(c); err == nil && there {
+			g, err = readForwardingGuards(c)
 		}
 		return err
 	})
 	return g, there, err
 }
 
-func standingGuards(c *nftables.Conn) (g ForwardingGuards, err error) {
+func readForwardingGuards(c *nftables.Conn) (g ForwardingGuards, err error) {
 	t := table{name: egressTable}
 	rules, err := c.GetRules(t.nft(), &nftables.Chain{Name: masquerading, Table: t.nft()})
 	if err != nil && !errors.Is(err, unix.ENOENT) {
-		return g, fmt.Errorf("list the rules for egress: %w", err)
+		return g, fmt.Errorf("failed to list the egress rules: %w", err)
 	}
 	if len(rules) == 0 {
 		return g, nil
@@ -196,7 +197,7 @@ func standingGuards(c *nftables.Conn) (g ForwardingGuards, err error) {
 	}
 	g.Sentinel6 = strings.HasSuffix(words[at-1], sentinelMark)
 	words = words[at+1 : len(words)-1]
-	if ra, is := strings.CutPrefix(words[len(words)-1], raMark); is { // not of the first builds
+	if ra, is := strings.CutPrefix(words[len(words)-1], raMark); is { // absent in the earliest builds
 		g.RA, words = strings.Split(ra, ","), words[:len(words)-1]
 	}
 	if len(words) == 2 {
@@ -207,16 +208,16 @@ func standingGuards(c *nftables.Conn) (g ForwardingGuards, err error) {
 }
 
 const (
-	raMark       = "ra:" // no link's name has a colon
+	raMark       = "ra:" // link names cannot contain a colon
 	sentinelMark = "+"   // follows the version, which earlier releases do not parse
 )
 
-// loopbacks are the addresses by which the host's programs talk to each other.
+// loopbacks are the IPv4 and IPv6 loopback prefixes.
 var loopbacks = [2]netip.Prefix{
 	netip.MustParsePrefix("127.0.0.0/8"), netip.MustParsePrefix("::1/128"),
 }
 
-// SetEgress writes the tables for egress. They are to stand before anything is forwarded.
+// SetEgress writes the egress tables. Call it before enabling forwarding.
 func (t *Tables) SetEgress(e datapath.Egress, g ForwardingGuards) error {
 	return t.In(nil, func(c *nftables.Conn) error {
 		if err := localnetRules().write(c); err != nil {
@@ -226,23 +227,23 @@ func (t *Tables) SetEgress(e datapath.Egress, g ForwardingGuards) error {
 	})
 }
 
-// EgressStands says whether all rules for egress are there as they would be written, others' chains
-// included.
-func (t *Tables) EgressStands(e datapath.Egress, g ForwardingGuards) (stands bool, err error) {
+// IsEgressCurrent reports whether all egress rules are up to date, including those in iptables
+// chains.
+func (t *Tables) EgressStands(e datapath.Egress, g ForwardingGuards) (current bool, err error) {
 	err = t.In(nil, func(c *nftables.Conn) error {
 		for _, t := range []table{egressRules(e, g), localnetRules()} {
-			if stands, err = t.stands(c); err != nil || !stands {
+			if current, err = t.isCurrent(c); err != nil || !current {
 				return err
 			}
 		}
 		changes, err := planAcceptRules(c, true)
-		stands = changes.isEmpty()
+		current = changes.isEmpty()
 		return err
 	})
-	return stands, err
+	return current, err
 }
 
-// DelEgress deletes all rules for egress.
+// DelEgress deletes all egress rules.
 func (t *Tables) DelEgress() error {
 	return t.In(nil, func(c *nftables.Conn) error {
 		if err := setAcceptRules(c, ""); err != nil {

@@ -16,7 +16,8 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// The table of an underlay, the host's or an inner one, as nft would print it:
+// The VTEP allowlist of an underlay, either the host's or the tunnel namespace, as nft would print
+// it:
 //
 //	table inet heddle {
 //		counter denied { }
@@ -37,26 +38,26 @@ import (
 //		chain output     { type filter hook output priority raw;      OURS goto leave }
 //	}
 //
-// where OURS is: meta l4proto udp, th dport PORT, @th,96,32 & -(MINVNI << 8) != 0. Frames are
-// judged in input, after fragments were put together (a first fragment too short to hold the
-// VNI would pass by), and so that frames which this host forwards to others are not judged.
+// where OURS is: meta l4proto udp, th dport PORT, @th,96,32 & -(MINVNI << 8) != 0. Packets are
+// checked in the input hook, after reassembly, because a first fragment that is too short to hold
+// the VNI would otherwise pass. This also leaves alone the packets that the host forwards.
 //
-// What a socket of this host sends has that socket's user: the kernel's own VXLAN frames carry at
-// most a workload's socket, which is of another namespace and has none here; or one of the host's,
-// where the host is a workload itself (hostPriority).
+// The leave chain stops local processes from sending VXLAN. Their packets have a socket owner. The
+// kernel's own VXLAN packets have none, because a workload's socket is in another namespace, unless
+// the host itself is the workload (see hostPriority).
 //
-// The VNI is read with the reserved byte behind it, in which Linux sends 0 and takes nothing
-// else, and compared by its bits: four aligned bytes and a mask take nf_tables' fast paths;
-// three bytes, or an order, would cost 2.5 % of all packets/s. In the sets' types it goes for an
-// IPv4 address, the only type of four bytes in the network's order: on one without a length, such
+// The VNI is loaded together with the reserved byte after it, which Linux requires to be 0, and is
+// compared with a mask. Four aligned bytes and a mask use nftables' fast paths; three bytes or an
+// ordered comparison would cost 2.5% of the packet rate. The sets declare the VNI as an IPv4
+// address, the only four-byte type in network byte order. With a type of unspecified length, such
 // as integer, nft aborts when it lists the host's rules.
 const (
 	tableName   = "heddle"
 	deniedName  = "denied"
 	forgedName  = "forged"
 	setMark     = "heddle"
-	vniOffset   = 12 // bytes into UDP: its header, then flags and a reserved field
-	vniBytes    = 4  // with the reserved byte behind it
+	vniOffset   = 12 // from the UDP header; after the VXLAN flags and a reserved field
+	vniBytes    = 4  // including the reserved byte after it
 	maxComment  = 128
 	judgeChain  = "judge"
 	leaveChain  = "leave"
@@ -114,8 +115,7 @@ func newRuleset(port uint16, minVNI uint32) ruleset {
 		{in, append(ours(), &expr.Verdict{Kind: expr.VerdictGoto, Chain: judgeChain})},
 		{out, append(ours(), &expr.Verdict{Kind: expr.VerdictGoto, Chain: leaveChain})},
 	} {
-		// 2 tells from the tables of builds whose sets nft can't list, so that those are written
-		// anew.
+		// The 2 forces a rewrite of tables from builds whose sets nft cannot list.
 		comment := fmt.Sprintf("heddle port %d vni %d- 2 rule %d", port, minVNI, i)
 		r.rules = append(r.rules, &nftables.Rule{
 			Table: r.table, Chain: rule.chain, Exprs: rule.exprs,
@@ -132,7 +132,8 @@ func dropAs(counter string) []expr.Any {
 	}
 }
 
-// matchOurs matches the port's frames from a VNI on, which is a power of two.
+// matchOurs matches VXLAN packets to port with a VNI of at least minVNI, which must be a power of
+// two.
 func matchOurs(port uint16, minVNI uint32) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: registerKey},
@@ -155,7 +156,8 @@ func matchOurs(port uint16, minVNI uint32) []expr.Any {
 	}
 }
 
-// accept looks (source, VNI) up; the VNI goes into the register behind the address.
+// accept accepts a packet whose source address and VNI are in set. The VNI is loaded into the
+// register after the address.
 func accept(proto byte, offset, length, vniRegister uint32, set *nftables.Set) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: registerKey},
@@ -173,7 +175,7 @@ func accept(proto byte, offset, length, vniRegister uint32, set *nftables.Set) [
 	}
 }
 
-// elements are the allowed of one family as set elements: address, VNI in 24 bits, the reserved
+// elements encodes the allowlist entries of one family: the address, the 24-bit VNI and a reserved
 // byte.
 func elements(allowed []datapath.Allow, v4 bool) []nftables.SetElement {
 	var out []nftables.SetElement
@@ -195,7 +197,7 @@ func parseElement(key []byte) (datapath.Allow, bool) {
 	return datapath.Allow{Source: a, VNI: binary.BigEndian.Uint32(key[n:]) >> 8}, ok
 }
 
-// SetFilter replaces the filter of a place in one transaction: at no time is there half of it.
+// SetFilter atomically replaces the VTEP allowlist of a namespace.
 func (t *Tables) SetFilter(ns *os.File, f datapath.Filter) error {
 	return t.In(ns, func(c *nftables.Conn) error {
 		r := newRuleset(f.Port, f.MinVNI)
@@ -210,11 +212,11 @@ func (t *Tables) SetFilter(ns *os.File, f datapath.Filter) error {
 		}
 		for i, set := range r.sets {
 			if err := c.AddSet(set, nil); err != nil {
-				return fmt.Errorf("add set %s: %w", set.Name, err)
+				return fmt.Errorf("failed to add set %s: %w", set.Name, err)
 			}
 			if e := elements(f.Allowed, i == 0); len(e) > 0 {
 				if err := c.SetAddElements(set, e); err != nil {
-					return fmt.Errorf("fill set %s: %w", set.Name, err)
+					return fmt.Errorf("failed to add elements to set %s: %w", set.Name, err)
 				}
 			}
 		}
@@ -232,17 +234,17 @@ func explainNFT(err error) error {
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EPROTONOSUPPORT) ||
 		errors.Is(err, unix.EAFNOSUPPORT) {
 		return datapath.Errorf(datapath.Unsupported,
-			"this kernel lacks nf_tables for inet with notrack: %w; load the modules nf_tables, nft_ct and nf_conntrack", err)
+			"the kernel lacks nftables support for the inet family or notrack: %w; load the modules nf_tables, nft_ct and nf_conntrack", err)
 	}
 	return err
 }
 
-// findTable says whether heddle's table is there. A table of that name that is somebody
-// else's is an error.
+// findTable reports whether the allowlist's table exists. It fails if a table of that name is not
+// heddle's.
 func findTable(c *nftables.Conn, r ruleset) (bool, error) {
 	tables, err := c.ListTablesOfFamily(nftables.TableFamilyINet)
 	if err != nil {
-		return false, explainNFT(fmt.Errorf("list tables: %w", err))
+		return false, explainNFT(fmt.Errorf("failed to list tables: %w", err))
 	}
 	for _, t := range tables {
 		if t.Name != tableName {
@@ -250,7 +252,7 @@ func findTable(c *nftables.Conn, r ruleset) (bool, error) {
 		}
 		sets, err := c.GetSets(r.table)
 		if err != nil {
-			return false, fmt.Errorf("list sets: %w", err)
+			return false, fmt.Errorf("failed to list sets: %w", err)
 		}
 		for _, s := range sets {
 			if s.Comment == setMark {
@@ -258,12 +260,12 @@ func findTable(c *nftables.Conn, r ruleset) (bool, error) {
 			}
 		}
 		return false, datapath.Errorf(datapath.Foreign,
-			"nftables table `inet %s` is not heddle's; rename it, or remove it with `nft delete table inet %s`", tableName, tableName)
+			"nftables table `inet %s` was not created by heddle; rename it, or remove it with `nft delete table inet %s`", tableName, tableName)
 	}
 	return false, nil
 }
 
-// DelFilter deletes the filter of a place.
+// DelFilter deletes the VTEP allowlist of a namespace.
 func (t *Tables) DelFilter(ns *os.File) error {
 	return t.In(ns, func(c *nftables.Conn) error {
 		r := newRuleset(0, 0)
@@ -271,11 +273,11 @@ func (t *Tables) DelFilter(ns *os.File) error {
 			return err
 		}
 		c.DelTable(r.table)
-		return absent(c.Flush())
+		return ignoreNotFound(c.Flush())
 	})
 }
 
-// Allow adds elements to the allow-set of a place, or takes them out, in one transaction.
+// Allow atomically adds entries to the VTEP allowlist of a namespace, or removes them.
 func (t *Tables) Allow(ns *os.File, f datapath.Filter, add bool) error {
 	return t.In(ns, func(c *nftables.Conn) error {
 		change := c.SetDeleteElements
@@ -293,8 +295,8 @@ func (t *Tables) Allow(ns *os.File, f datapath.Filter, add bool) error {
 	})
 }
 
-// Filter reads the filter of a place, if there is one. One whose chains or rules are not
-// as heddle writes them has port 0, so that it is made again.
+// Filter reads the VTEP allowlist of a namespace, if it has one. If its chains or rules have been
+// altered, the result has port 0, so that it is rewritten.
 func (t *Tables) Filter(ns *os.File) (f datapath.FilterState, there bool, err error) {
 	f.Allowed = map[datapath.Allow]bool{}
 	err = t.In(ns, func(c *nftables.Conn) (err error) {
@@ -302,7 +304,7 @@ func (t *Tables) Filter(ns *os.File) (f datapath.FilterState, there bool, err er
 		if !there || err != nil {
 			if fault := datapath.FaultOf(err); fault == datapath.Foreign ||
 				fault == datapath.Unsupported {
-				err = nil // whoever wants to make the table learns it
+				err = nil // SetFilter reports it
 			}
 			return err
 		}
@@ -342,14 +344,14 @@ func (t *Tables) Filter(ns *os.File) (f datapath.FilterState, there bool, err er
 	return f, there, err
 }
 
-// readComments are the comments of all rules in the order in which heddle writes them.
-// They tell its rules from others, since a replaced rule loses its comment. Rules in other
-// chains of the table add to the list.
+// readComments returns the comments of all rules, in the order in which heddle writes them, or nil
+// if the chains are not as expected. The comments identify heddle's rules, because a replaced rule
+// loses its comment.
 func readComments(c *nftables.Conn) ([]string, error) {
 	want := newRuleset(0, 0)
 	chains, err := c.ListChainsOfTableFamily(nftables.TableFamilyINet)
 	if err != nil {
-		return nil, fmt.Errorf("list chains: %w", err)
+		return nil, fmt.Errorf("failed to list chains: %w", err)
 	}
 	there := map[string]*nftables.Chain{}
 	for _, ch := range chains {
@@ -369,7 +371,7 @@ func readComments(c *nftables.Conn) ([]string, error) {
 		}
 		rules, err := c.GetRules(want.table, w)
 		if err != nil {
-			return nil, fmt.Errorf("list rules: %w", err)
+			return nil, fmt.Errorf("failed to list rules: %w", err)
 		}
 		for _, r := range rules {
 			comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
@@ -379,8 +381,9 @@ func readComments(c *nftables.Conn) ([]string, error) {
 	return out, nil
 }
 
-// Denied is how many VXLAN frames the allow-sets of the host and of other underlays have dropped
-// since their tables were made, and how many that programs of this host wanted to send.
+// Denied returns how many VXLAN packets the allowlists of the host and the given underlays have
+// dropped since their tables were created: those received from unknown VTEPs, and those that local
+// processes tried to send.
 func (t *Tables) Denied(underlays ...datapath.NS) (received, sent uint64, err error) {
 	add := func(c *nftables.Conn) error {
 		r := newRuleset(0, 0)
@@ -390,7 +393,7 @@ func (t *Tables) Denied(underlays ...datapath.NS) (received, sent uint64, err er
 		for name, n := range map[string]*uint64{deniedName: &received, forgedName: &sent} {
 			o, err := c.GetObject(&nftables.CounterObj{Table: r.table, Name: name})
 			if err != nil {
-				return fmt.Errorf("read counter %s: %w", name, err)
+				return fmt.Errorf("failed to read counter %s: %w", name, err)
 			}
 			if counter, ok := o.(*nftables.CounterObj); ok {
 				*n += counter.Packets

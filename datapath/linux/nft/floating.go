@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// The host's tables for a floating address ADDR:
+// The host's tables for a floating IP ADDR:
 //
 //	table arp heddle-floating {
 //		chain rules { type filter hook output priority filter
@@ -32,8 +32,9 @@ import (
 //	}
 const floatingTable = tableName + "-floating"
 
-// SilenceARP keeps the kernel from claiming floating addresses, as it would any of the host's on
-// any link. For IPv6 it claims only those of the link on which it is asked.
+// SilenceARP stops the kernel from claiming floating IPs in ARP, which it does for all of the
+// host's addresses on every link. IPv6 needs no rules, because the kernel answers only for the
+// addresses of the receiving link.
 func (t *Tables) SilenceARP(all []datapath.Floating) error {
 	const operation, sender, reply, output = 6, 14, uint16(2), 1 // RFC 826; NF_ARP_OUT
 	var rules [][]expr.Any
@@ -53,8 +54,8 @@ func (t *Tables) SilenceARP(all []datapath.Floating) error {
 		filterChain("rules", nftables.ChainHookRef(output), 0, rules...))
 }
 
-// PassOn sends what belongs to TCP connections that began at the former holder of a floating
-// address on to that one, which answers the client itself.
+// PassOn forwards the packets of TCP connections that began on a floating IP's previous active node
+// to that node, which replies to the client directly.
 func (t *Tables) PassOn(all []datapath.Floating) (err error) {
 	for _, family := range families {
 		var rules [][]expr.Any
@@ -71,7 +72,7 @@ func (t *Tables) PassOn(all []datapath.Floating) (err error) {
 
 func passOnRule(a, former netip.Addr, index int32) []expr.Any {
 	const flags, syn = 13, 2
-	hops := uint32(7) // dup counts them down, but would not stop at none
+	hops := uint32(7) // offset of the hop limit; dup decrements it but does not stop at zero
 	if a.Is4() {
 		hops = 8
 	}
@@ -94,7 +95,8 @@ func passOnRule(a, former netip.Addr, index int32) []expr.Any {
 		}, verdict(expr.VerdictDrop))
 }
 
-// setFloating makes a chain the whole table of a family, unless it is. Without rules there is none.
+// setFloating makes ch the only chain of a family's table, unless it already is. If ch has no
+// rules, the table is deleted.
 func (t *Tables) setFloating(family nftables.TableFamily, ch chain) error {
 	sum := sha256.New()
 	for _, e := range slices.Concat(ch.rules...) {
@@ -108,8 +110,8 @@ func (t *Tables) setFloating(family nftables.TableFamily, ch chain) error {
 	}
 	return t.In(nil, func(c *nftables.Conn) error {
 		there, err := c.GetRules(nt, nc)
-		if absent(err) != nil {
-			return fmt.Errorf("list the rules of %s: %w", floatingTable, err)
+		if ignoreNotFound(err) != nil {
+			return fmt.Errorf("failed to list the rules of table %s: %w", floatingTable, err)
 		}
 		if slices.EqualFunc(there, ch.rules, func(r *nftables.Rule, _ []expr.Any) bool {
 			return slices.Equal(r.UserData, comment)
@@ -125,7 +127,7 @@ func (t *Tables) setFloating(family nftables.TableFamily, ch chain) error {
 			c.AddRule(&nftables.Rule{Table: nt, Chain: nc, Exprs: exprs, UserData: comment})
 		}
 		if err := c.Flush(); err != nil {
-			return fmt.Errorf("write the table %s: %w", floatingTable, explainNFT(err))
+			return fmt.Errorf("failed to write table %s: %w", floatingTable, explainNFT(err))
 		}
 		return nil
 	})

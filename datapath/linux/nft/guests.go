@@ -20,7 +20,7 @@ const (
 
 	// A pair must outlast an idle TCP connection in connection tracking, which is five days.
 	pairTimeout = 6 * 24 * time.Hour
-	mostPairs   = 1 << 18
+	maxPairs    = 1 << 18
 
 	icmpRedirect                         = 5
 	ndRouterSolicitation, ndRedirect     = 133, 137 // the range of neighbour discovery
@@ -100,9 +100,9 @@ func guestReplyRules(g datapath.Guests) table {
 		if f.is4() {
 			etherType = unix.ETH_P_IP
 		}
-		t.sets = append(t.sets, filled{set: &nftables.Set{
+		t.sets = append(t.sets, tableSet{set: &nftables.Set{
 			Name: set, KeyType: nftables.MustConcatSetType(f.address(), f.address()),
-			Dynamic: true, HasTimeout: true, Timeout: pairTimeout, Size: mostPairs,
+			Dynamic: true, HasTimeout: true, Timeout: pairTimeout, Size: maxPairs,
 		}})
 		pair := func(first, second uint32) []expr.Any {
 			return []expr.Any{
@@ -136,13 +136,14 @@ func guestReplyRules(g datapath.Guests) table {
 	return t
 }
 
-// setGuestReplyRules writes that table unless it is there, or removes it if there are no guests.
+// setGuestReplyRules writes the table unless it is up to date, or removes it if there are no
+// guests.
 func setGuestReplyRules(c *nftables.Conn, g datapath.Guests) error {
 	t := guestReplyRules(g)
 	if g.Addrs.IsEmpty() {
 		return t.remove(c)
 	}
-	if stands, err := t.stands(c); err != nil || stands {
+	if current, err := t.isCurrent(c); err != nil || current {
 		return err
 	}
 	return t.write(c)

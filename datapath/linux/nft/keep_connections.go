@@ -7,19 +7,19 @@ import (
 )
 
 const (
-	flagsOfTCP = 13 // bytes into a segment (RFC 9293)
-	flagRST    = 1 << 2
+	tcpFlagsOffset = 13 // offset in the TCP header (RFC 9293)
+	flagRST        = 1 << 2
 )
 
-// untracked matches what connection tracking has no connection for, so that nobody translates it.
+// untracked matches packets that belong to no tracked connection, and so are not translated.
 func untracked() []expr.Any {
 	return ctBits(expr.CtKeySTATE, expr.CtStateBitINVALID|expr.CtStateBitUNTRACKED, expr.CmpOpNeq)
 }
 
-// keepConnections are chains of a place that translates others' connections. A segment that does
-// not fit one, as it comes late or by chance, is not translated, and so meets the place itself,
-// which has no socket for it: the reset that it answers would end the connection. What programs
-// send passes. As nft would print them:
+// keepConnections returns chains for a namespace that translates other hosts' connections. An
+// out-of-window TCP segment is not translated, so it is delivered locally, where no socket matches.
+// The kernel's reset in reply would end the real connection, so it is dropped. Resets from local
+// sockets pass. As nft would print them:
 //
 //	chain output { type filter hook output priority -10
 //		ct state invalid tcp flags rst / rst goto resets
@@ -28,7 +28,7 @@ func untracked() []expr.Any {
 func keepConnections() []chain {
 	const resets = "resets"
 	reset := append(carries(unix.IPPROTO_TCP),
-		&expr.Payload{DestRegister: 1, Base: atTransport, Offset: flagsOfTCP, Len: 1},
+		&expr.Payload{DestRegister: 1, Base: atTransport, Offset: tcpFlagsOffset, Len: 1},
 		&expr.Bitwise{
 			SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{flagRST}, Xor: []byte{0},
 		},

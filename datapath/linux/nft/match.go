@@ -19,19 +19,20 @@ func proto(p byte) []expr.Any {
 	}
 }
 
-// linkBegins compares the name of a packet's link with a beginning, or with a whole name.
+// linkBegins compares the name of a packet's interface with a prefix. Use WholeName for an exact
+// comparison.
 func linkBegins(key expr.MetaKey, name string, op expr.CmpOp) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: key, Register: 1}, &expr.Cmp{Op: op, Register: 1, Data: []byte(name)},
 	}
 }
 
-// linkIs matches what linkBegins compares.
+// linkIs matches packets whose interface name starts with begin.
 func linkIs(key expr.MetaKey, begin string) []expr.Any {
 	return linkBegins(key, begin, expr.CmpOpEq)
 }
 
-// WholeName makes a beginning of a link's name that is the whole of it.
+// WholeName pads an interface name with NULs, so that a prefix comparison matches only that name.
 func WholeName(name string) string { return name + strings.Repeat("\x00", unix.IFNAMSIZ-len(name)) }
 
 // from matches a source address.
@@ -42,7 +43,7 @@ func from(p netip.Prefix) []expr.Any {
 	return within(p, 12)
 }
 
-// within matches the address at an offset into a packet's header.
+// within matches packets whose address at offset in the IP header is in p.
 func within(p netip.Prefix, offset uint32) []expr.Any {
 	family := byte(unix.NFPROTO_IPV4)
 	if p.Addr().Is6() {
@@ -55,7 +56,7 @@ func within(p netip.Prefix, offset uint32) []expr.Any {
 	return append(append(proto(family), address), inPrefix(p, expr.CmpOpEq)...)
 }
 
-// inPrefix compares the network of the address in register 1.
+// inPrefix compares the address in register 1 with p.
 func inPrefix(p netip.Prefix, op expr.CmpOp) []expr.Any {
 	size := uint32(p.Addr().BitLen() / 8)
 	mask := make([]byte, size)
@@ -70,7 +71,7 @@ func inPrefix(p netip.Prefix, op expr.CmpOp) []expr.Any {
 	}
 }
 
-// ctBits compares bits of the connection's state or status with none.
+// ctBits masks a connection's state or status with bits, and compares the result with zero.
 func ctBits(key expr.CtKey, bits uint32, op expr.CmpOp) []expr.Any {
 	return []expr.Any{
 		&expr.Ct{Key: key, Register: 1},

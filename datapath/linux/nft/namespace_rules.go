@@ -17,17 +17,18 @@ import (
 const (
 	dnsPort = 53
 
-	askRate    = 22000 // packets a second to port 53 from one address
-	askBurst   = 2200
-	askForget  = time.Minute // after which an address that asks no more is forgotten
-	mostAskers = 4096        // a bridge has room for 1,023 workloads
+	dnsRate          = 22000 // packets per second to port 53 from one address
+	dnsBurst         = 2200
+	dnsClientTimeout = time.Minute // after which an idle client is forgotten
+	maxDNSClients    = 4096        // a bridge has at most 1,023 ports
 )
 
-// namespaceRules are the table of an overlay's namespace. What leaves by an uplink has the uplink's
-// address, so that the host never sees the overlay's. What workloads ask for names is bounded for
-// each, so that a flood from one fills no socket of all; and with the answers it is not tracked: of
-// two questions that leave one port at the same time, each of which makes an entry, one would be
-// lost. As nft would print it, for one family:
+// namespaceRules returns the table of an overlay's namespace. Egress traffic is masqueraded to the
+// uplink's address, so that the host never sees overlay addresses.
+//
+// DNS queries are rate-limited per workload, so that one cannot fill the shared socket. Queries and
+// replies are untracked: two queries sent at once from one port would race to create a conntrack
+// entry, and one would be dropped. As nft would print it, for one family:
 //
 //	table inet heddle {
 //		set askers4 { type ipv4_addr; size 4096; flags dynamic,timeout; timeout 1m }
@@ -47,8 +48,8 @@ const (
 //		chain told { type filter hook output priority raw; ip saddr GATEWAY th sport 53 notrack }
 //	}
 //
-// With guests it has guestChains too.
-// Without an uplink or guests nothing is tracked, and the first rule of asked is all there is.
+// With guests, it also has guestChains. Without an uplink or guests, nothing is tracked, and the
+// table has only the rate limit.
 func namespaceRules(n datapath.Namespace) table {
 	t := table{name: tableName, text: "2 uplink " + n.Uplink}
 	if n.Uplink != "" {
@@ -78,27 +79,28 @@ func namespaceRules(n datapath.Namespace) table {
 		return t
 	}
 	names := fmt.Sprintf("%x", sha256.Sum256([]byte(n.Names.String())))
-	t.text += " names " + names[:16] // a comment holds no more
-	for _, f := range askFamilies {
-		t.sets = append(t.sets, filled{set: &nftables.Set{
-			Name: f.set, KeyType: f.key, Dynamic: true, HasTimeout: true, Timeout: askForget,
-			Size: mostAskers,
+	t.text += " names " + names[:16] // shortened to fit in a comment
+	for _, f := range dnsFamilies {
+		t.sets = append(t.sets, tableSet{set: &nftables.Set{
+			Name: f.set, KeyType: f.key, Dynamic: true, HasTimeout: true, Timeout: dnsClientTimeout,
+			Size: maxDNSClients,
 		}})
 	}
-	t.chains = append(t.chains, questionChains(n)...)
+	t.chains = append(t.chains, dnsChains(n)...)
 	return t
 }
 
-// questionChains bound what each workload asks for names, and with an uplink track none of it.
-func questionChains(n datapath.Namespace) []chain {
+// dnsChains returns the chains that rate-limit each workload's DNS queries and, if the namespace
+// forwards, exempt them from connection tracking.
+func dnsChains(n datapath.Namespace) []chain {
 	raw := *nftables.ChainPriorityRaw
 	asked := filterChain("asked", nftables.ChainHookPrerouting, raw)
 	told := filterChain("told", nftables.ChainHookOutput, raw)
 	port, notrack := be(uint16(dnsPort)), []expr.Any{&expr.Notrack{}}
 	for _, ip := range n.Names.All() {
-		f, at := askFamilies[ip.Is4()], ip.AsSlice()
+		f, at := dnsFamilies[ip.Is4()], ip.AsSlice()
 		question := slices.Concat(proto(f.proto), is(atNetwork, f.to, at), is(atTransport, 2, port))
-		asked.rules = append(asked.rules, slices.Concat(question, f.tooMany()))
+		asked.rules = append(asked.rules, slices.Concat(question, f.rateLimit()))
 		if n.Forwards() {
 			answer := slices.Concat(proto(f.proto), is(atNetwork, f.from, at),
 				is(atTransport, 0, port))
@@ -112,24 +114,25 @@ func questionChains(n datapath.Namespace) []chain {
 	return []chain{asked, told}
 }
 
-// SetNamespaceRules writes them into an open namespace, or deletes them where there are to be none.
+// SetNamespaceRules writes the rules of a network's namespace, or deletes them if it needs none.
 func (t *Tables) SetNamespaceRules(ns *os.File, n datapath.Namespace) error {
 	if n.Uplink == "" && n.Names.IsEmpty() {
 		return t.In(ns, removeNamespaceRules)
 	}
 	return t.In(ns, func(c *nftables.Conn) error {
 		if err := setGuestReplyRules(c, n.Guests); err != nil {
-			return fmt.Errorf("write the nftables bridge table for virtual machines: %w", err)
+			return fmt.Errorf("failed to write the nftables bridge table for virtual machines: %w", err)
 		}
 		return namespaceRules(n).write(c)
 	})
 }
 
-// removeNamespaceRules leaves a table of the same name that is a filter's, as that of tunnels.
+// removeNamespaceRules deletes the table, unless it is a VTEP allowlist. That has the same name,
+// and exists in the tunnel namespace.
 func removeNamespaceRules(c *nftables.Conn) error {
 	chains, err := c.ListChainsOfTableFamily(nftables.TableFamilyINet)
 	if err != nil {
-		return explainNFT(fmt.Errorf("list chains: %w", err))
+		return explainNFT(fmt.Errorf("failed to list chains: %w", err))
 	}
 	if slices.ContainsFunc(chains, func(ch *nftables.Chain) bool {
 		return ch.Table.Name == tableName && ch.Name == judgeChain
@@ -139,45 +142,45 @@ func removeNamespaceRules(c *nftables.Conn) error {
 	return namespaceRules(datapath.Namespace{}).remove(c)
 }
 
-// NamespaceRulesStand says whether they are there as they would be written.
-func (t *Tables) NamespaceRulesStand(ns *os.File, n datapath.Namespace) (stand bool, err error) {
+// AreNamespaceRulesCurrent reports whether the rules of a network's namespace are up to date.
+func (t *Tables) NamespaceRulesStand(ns *os.File, n datapath.Namespace) (current bool, err error) {
 	if n.Uplink == "" && n.Names.IsEmpty() {
 		return true, nil
 	}
 	err = t.In(ns, func(c *nftables.Conn) (err error) {
-		stand, err = namespaceRules(n).stands(c)
-		if stand && !n.Guests.Addrs.IsEmpty() {
-			stand, err = guestReplyRules(n.Guests).stands(c)
+		current, err = namespaceRules(n).isCurrent(c)
+		if current && !n.Guests.Addrs.IsEmpty() {
+			current, err = guestReplyRules(n.Guests).isCurrent(c)
 		}
 		return err
 	})
-	return stand, err
+	return current, err
 }
 
-// askFamily is where a packet of one has its addresses, and the set of those who ask by it.
-type askFamily struct {
+// dnsFamily holds the address offsets of an IP family, and its set of DNS clients.
+type dnsFamily struct {
 	proto    byte
 	from, to uint32 // offsets
-	size     uint32 // bytes of an address
+	size     uint32 // address length
 	set      string
 	key      nftables.SetDatatype
 }
 
-var askFamilies = map[bool]askFamily{ // by whether it is IPv4
+var dnsFamilies = map[bool]dnsFamily{ // true for IPv4
 	true:  {unix.NFPROTO_IPV4, 12, 16, 4, "askers4", nftables.TypeIPAddr},
 	false: {unix.NFPROTO_IPV6, 8, 24, 16, "askers6", nftables.TypeIP6Addr},
 }
 
-// tooMany drops what an address sends above its rate.
-func (f askFamily) tooMany() []expr.Any {
+// rateLimit drops the packets that a source address sends above dnsRate.
+func (f dnsFamily) rateLimit() []expr.Any {
 	return []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.from, Len: f.size},
 		&expr.Dynset{
 			SrcRegKey: 1, SetName: f.set, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE),
 			Exprs: []expr.Any{
 				&expr.Limit{
-					Type: expr.LimitTypePkts, Rate: askRate, Over: true, Unit: expr.LimitTimeSecond,
-					Burst: askBurst,
+					Type: expr.LimitTypePkts, Rate: dnsRate, Over: true, Unit: expr.LimitTimeSecond,
+					Burst: dnsBurst,
 				},
 			},
 		},

@@ -20,9 +20,9 @@ func mustDo(t testing.TB, err error) {
 	}
 }
 
-// Balancers that stand are known by a number in their comments: whoever changes the rules must
-// raise balancerVersion, or nodes keep the old ones when heddle is upgraded, and then write here
-// what this test says.
+// Installed balancers are recognised by the version in their comments. If you change the rules,
+// increase balancerVersion, or upgraded nodes will keep the old ones. Then update the constants
+// here.
 func TestBalancerVersion(t *testing.T) {
 	const version, rules = 2, "9841d0a12fc3d139"
 	all := sha256.New()
@@ -47,10 +47,9 @@ func TestBalancerVersion(t *testing.T) {
 	}
 }
 
-// Locks that stand are known by a number in their comments: whoever changes the rules must raise
-// lockVersion, or nodes keep the old ones when heddle is upgraded, and then write here what this
-// test says.
-func TestLockVersion(t *testing.T) {
+// Installed source guards are recognised by the version in their comments. If you change the rules,
+// increase guardVersion, or upgraded nodes will keep the old ones. Then update the constants here.
+func TestGuardVersion(t *testing.T) {
 	const version, rules = 2, "9b767e070c0c8126"
 	all := sha256.New()
 	for _, r := range guardRules(datapath.SourceGuard{
@@ -65,7 +64,7 @@ func TestLockVersion(t *testing.T) {
 		}
 	}
 	if got := fmt.Sprintf("%x", all.Sum(nil)[:8]); got != rules || guardVersion != version {
-		t.Errorf("the rules of lockVersion %d are %s; those of version %d are %s", guardVersion,
+		t.Errorf("the rules of guardVersion %d are %s; those of version %d are %s", guardVersion,
 			got, version, rules)
 	}
 }
@@ -97,7 +96,7 @@ func TestIntervals(t *testing.T) {
 	}
 }
 
-// FuzzElements: whatever an element of the allow-set holds, reading it stays inside.
+// parseElement does not panic on any key.
 func FuzzElements(f *testing.F) {
 	f.Add([]byte{10, 0, 0, 1, 0, 0, 1, 0})
 	f.Fuzz(func(_ *testing.T, b []byte) { parseElement(b) })

@@ -20,8 +20,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// The tables of published ports, one of workloads' ports and one of services', as nft would print
-// one of the host's:
+// Published ports use two tables, one for the ports of workloads and one for those of services. As
+// nft would print one on the host:
 //
 //	table inet heddle-publish {
 //		chain ports {
@@ -36,7 +36,7 @@ import (
 //		chain output { type nat hook output priority dstnat - 1;  jump ports }
 //	}
 //
-// and of an overlay's namespace:
+// and in an overlay's namespace:
 //
 //	table inet heddle-publish {
 //		chain ports {
@@ -52,16 +52,16 @@ import (
 //		chain sources { oifname != "uplink" snat ip to ip daddr map { 10.20.0.7 : 10.20.0.1 } }
 //		chain postrouting { type nat hook postrouting priority srcnat - 1
 //			ip saddr LOCAL goto sources
-//			meta l4proto tcp ct original proto-dst 8081 goto sources  # a port that hides clients
-//			oifname "vxlan0" ct status dnat accept                    # the client's address stays
+//			meta l4proto tcp ct original proto-dst 8081 goto sources  # a port with SNAT
+//			oifname "vxlan0" ct status dnat accept                    # source IP preserved
 //			goto sources
 //		}
 //	}
 //
-// What the host's own programs have of services' ports returns from the chain before all this.
+// Service ports on which a host process listens return from the chain before these rules.
 //
-// All maps are anonymous, so that nobody changes one without its rule. The rules are asked about
-// the first packet of a flow alone.
+// All maps are anonymous, so that they cannot be changed without their rules. Only the first packet
+// of a flow traverses the rules.
 const (
 	workloadsTable = tableName + "-publish"
 	servicesTable  = tableName + "-ingress"
@@ -70,8 +70,8 @@ const (
 	localAddress   = unix.RTN_LOCAL
 )
 
-// publishedPortsTables are the tables of workloads' ports, and of services'. One without a chain is
-// not to be there.
+// publishedPortsTables returns the tables for the ports of workloads and of services. A table
+// without chains should not exist.
 func publishedPortsTables(e datapath.PublishedPorts) [2]table {
 	is := e.State()
 	return [2]table{
@@ -80,7 +80,8 @@ func publishedPortsTables(e datapath.PublishedPorts) [2]table {
 	}
 }
 
-// portForwardTable makes a table. Of two the one whose order is lower decides about a flow.
+// portForwardTable builds one table. order is added to its chain priorities, so the table with the
+// lower order takes precedence.
 func portForwardTable(
 	e datapath.PublishedPorts, name, digest string, p datapath.PortForwards,
 	order nftables.ChainPriority,
@@ -111,13 +112,13 @@ func portForwardTable(
 		w.t.chains = append(w.t.chains,
 			chain{name: sourcesChain, rules: w.sources(e.From, p.Sources)})
 		at("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
-			hiding(e.Callers, p.Ports)...)
+			snatSelectors(e.Callers, p.Ports)...)
 	}
 	w.allowFrom(p.Ports)
 	return w.finish(digest)
 }
 
-// finish is the table, with the text by which standing knows it.
+// finish returns the table, with the comment text that installedDigest parses.
 func (w *portForwardWriter) finish(digest string) table {
 	rules := 0
 	for _, ch := range w.t.chains {
@@ -127,12 +128,12 @@ func (w *portForwardWriter) finish(digest string) table {
 	return w.t
 }
 
-// portForwardWriter collects a table's maps.
+// portForwardWriter builds a table and its anonymous maps.
 type portForwardWriter struct{ t table }
 
 func (f inetFamily) is4() bool { return f.proto == unix.NFPROTO_IPV4 }
 
-// address is the type of an address in a map.
+// address returns the data type of the family's addresses.
 func (f inetFamily) address() nftables.SetDatatype {
 	if f.is4() {
 		return nftables.TypeIPAddr
@@ -140,7 +141,7 @@ func (f inetFamily) address() nftables.SetDatatype {
 	return nftables.TypeIP6Addr
 }
 
-// ports are the rules that translate destinations: what names an address comes first.
+// ports returns the DNAT rules. Single ports on a specific address come first.
 func (w *portForwardWriter) ports(ports []datapath.PortForward) (rules [][]expr.Any) {
 	for _, f := range families {
 		var exact, any []nftables.SetElement
@@ -184,11 +185,11 @@ func (w *portForwardWriter) ports(ports []datapath.PortForward) (rules [][]expr.
 	return rules
 }
 
-const firstRegister = 8 // of 4 bytes; register 1 is it and the three that follow
+const firstRegister = 8 // the first 4-byte register; register 1 overlaps it and the next three
 
 var protoPortKey = nftables.MustConcatSetType(nftables.TypeInetProto, nftables.TypeInetService)
 
-// protoPort puts a packet's protocol and destination port into registers, as protoPortKey has them.
+// protoPort loads a packet's protocol and destination port in the layout of protoPortKey.
 func protoPort(register uint32) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: register}, portTo(register + 1),
@@ -201,7 +202,7 @@ func portTo(register uint32) expr.Any {
 	}
 }
 
-// addressed is protoPort behind the destination address, from register 1 on.
+// addressed loads the destination address into register 1, followed by protoPort.
 func (f inetFamily) addressed() []expr.Any {
 	address := &expr.Payload{
 		DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: f.at, Len: f.bytes,
@@ -213,7 +214,7 @@ func (f inetFamily) addressedKey() nftables.SetDatatype {
 	return nftables.MustConcatSetType(f.address(), nftables.TypeInetProto, nftables.TypeInetService)
 }
 
-// kept are the rules that leave programs of the place what they listen at.
+// kept returns the rules that exempt the ports on which local processes listen.
 func (w *portForwardWriter) kept(ports []datapath.Port) (rules [][]expr.Any) {
 	var anywhere []nftables.SetElement
 	at := map[inetFamily][]nftables.SetElement{}
@@ -240,7 +241,7 @@ func (w *portForwardWriter) kept(ports []datapath.Port) (rules [][]expr.Any) {
 	return rules
 }
 
-// here matches what is for the address of a port forward.
+// here matches packets to the address of a port forward.
 func (f inetFamily) here(p datapath.PortForward) []expr.Any {
 	if p.At.IsValid() && !p.At.IsUnspecified() {
 		return is(atNetwork, f.at, p.At.AsSlice())
@@ -248,8 +249,8 @@ func (f inetFamily) here(p datapath.PortForward) []expr.Any {
 	return toLocalAddress()
 }
 
-// ranged translates a range, to one of the backends. nf_tables can't add to a port: where
-// the backends' ports are others, a map has them.
+// ranged returns the DNAT rule for a port range. nftables cannot add an offset to a port, so a map
+// is used if the backends' ports differ from the published ones.
 func (w *portForwardWriter) ranged(
 	f inetFamily, p datapath.PortForward, to []netip.AddrPort,
 ) []expr.Any {
@@ -264,7 +265,7 @@ func (w *portForwardWriter) ranged(
 				Key: binary.NativeEndian.AppendUint32(nil, uint32(i)), Val: b.Addr().AsSlice(),
 			}
 		}
-		rule = append(rule, f.draw(p, len(to))...)
+		rule = append(rule, f.pickBackend(p, len(to))...)
 		rule = append(rule, w.lookup(nftables.TypeInteger, f.address(), elements))
 	}
 	nat := &expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1}
@@ -283,7 +284,7 @@ func (w *portForwardWriter) ranged(
 	return append(rule, nat)
 }
 
-// balanced translates to one of several backends.
+// balanced returns the DNAT rule for a port with several backends.
 func (w *portForwardWriter) balanced(
 	f inetFamily, p datapath.PortForward, to []netip.AddrPort,
 ) []expr.Any {
@@ -294,7 +295,7 @@ func (w *portForwardWriter) balanced(
 		}
 	}
 	return slices.Concat(proto(f.proto), f.here(p), carries(protoNumber(p.Proto)),
-		is(atTransport, 2, be(p.Port)), f.draw(p, len(to)), []expr.Any{
+		is(atTransport, 2, be(p.Port)), f.pickBackend(p, len(to)), []expr.Any{
 			w.lookup(nftables.TypeInteger, nftables.MustConcatSetType(f.address(),
 				nftables.TypeInetService), elements),
 			&expr.NAT{
@@ -305,8 +306,9 @@ func (w *portForwardWriter) balanced(
 		})
 }
 
-// hiding are the rules that send those to the chain of sources whose address is not kept.
-func hiding(c datapath.Callers, ports []datapath.PortForward) (rules [][]expr.Any) {
+// snatSelectors returns the rules that send a flow to the SNAT chain unless its source IP is
+// preserved.
+func snatSelectors(c datapath.Callers, ports []datapath.PortForward) (rules [][]expr.Any) {
 	hide := &expr.Verdict{Kind: expr.VerdictGoto, Chain: sourcesChain}
 	if c.Device == "" {
 		return [][]expr.Any{{hide}}
@@ -325,14 +327,14 @@ func hiding(c datapath.Callers, ports []datapath.PortForward) (rules [][]expr.An
 		verdict(expr.VerdictAccept)), []expr.Any{hide})
 }
 
-// among matches the port in register 1 with a range; a count of 0 is one.
+// among matches if the port in register 1 is in a range. A count of 0 means one port.
 func among(first, count uint16) expr.Any {
 	return &expr.Range{
 		Op: expr.CmpOpEq, Register: 1, FromData: be(first), ToData: be(first + max(1, count) - 1),
 	}
 }
 
-// sources are the rules that translate who comes.
+// sources returns the SNAT rules.
 func (w *portForwardWriter) sources(uplink string, sources []datapath.Source) (rules [][]expr.Any) {
 	inward := linkBegins(expr.MetaKeyOIFNAME, WholeName(uplink), expr.CmpOpNeq)
 	for _, f := range families {
@@ -358,7 +360,8 @@ func (w *portForwardWriter) sources(uplink string, sources []datapath.Source) (r
 	return rules
 }
 
-// lookup makes a map, and puts what it has for the first register in there.
+// lookup adds an anonymous map, and returns an expression that replaces the key in register 1 with
+// its value.
 func (w *portForwardWriter) lookup(
 	key, data nftables.SetDatatype, elements []nftables.SetElement,
 ) *expr.Lookup {
@@ -369,7 +372,7 @@ func (w *portForwardWriter) lookup(
 	return look
 }
 
-// has makes a set, and matches what is in there for the first register.
+// has adds an anonymous set, and returns an expression that matches if register 1 is in it.
 func (w *portForwardWriter) has(
 	key nftables.SetDatatype, elements []nftables.SetElement,
 ) *expr.Lookup {
@@ -378,11 +381,11 @@ func (w *portForwardWriter) has(
 		KeyType: key, Concatenation: len(nftables.ConcatSetTypeElements(key)) > 1,
 		KeyByteOrder: binaryutil.BigEndian,
 	}
-	w.t.sets = append(w.t.sets, filled{set, elements})
+	w.t.sets = append(w.t.sets, tableSet{set, elements})
 	return &expr.Lookup{SourceRegister: 1, SetID: set.ID, SetName: set.Name}
 }
 
-// toLocalAddress matches what is for an address of the place's own.
+// toLocalAddress matches packets to a local address.
 func toLocalAddress() []expr.Any {
 	return []expr.Any{
 		&expr.Fib{Register: 1, ResultADDRTYPE: true, FlagDADDR: true},
@@ -393,7 +396,7 @@ func toLocalAddress() []expr.Any {
 	}
 }
 
-// activeBackends is the list of a family from which draw takes the backend of a new flow.
+// activeBackends returns the backends of one family from which pickBackend chooses for a new flow.
 func activeBackends(p datapath.PortForward, v4 bool) []netip.AddrPort {
 	to := slices.DeleteFunc(slices.Clone(p.To), func(b datapath.Backend) bool {
 		return b.Leaves || b.At.Addr().Is4() != v4
@@ -404,8 +407,9 @@ func activeBackends(p datapath.PortForward, v4 bool) []netip.AddrPort {
 	return datapath.Weighted(to)
 }
 
-// draw puts a number below n into register 1: by chance, or by the client's address.
-func (f inetFamily) draw(p datapath.PortForward, n int) []expr.Any {
+// pickBackend loads a number below n into register 1, either at random or by hashing the client's
+// address.
+func (f inetFamily) pickBackend(p datapath.PortForward, n int) []expr.Any {
 	if !p.ByClient {
 		return []expr.Any{&expr.Numgen{Register: 1, Modulus: uint32(n), Type: unix.NFT_NG_RANDOM}}
 	}
@@ -416,7 +420,7 @@ func (f inetFamily) draw(p datapath.PortForward, n int) []expr.Any {
 	}}
 }
 
-// SetPublishedPorts writes the tables of a place that op names, or deletes those without ports.
+// SetPublishedPorts writes the tables that op selects, or deletes them if they have no ports.
 func (t *Tables) SetPublishedPorts(ns *os.File, op datapath.SetPublishedPorts) error {
 	return t.In(ns, func(c *nftables.Conn) error {
 		tables := publishedPortsTables(op.PublishedPorts)
@@ -437,10 +441,10 @@ func (t *Tables) SetPublishedPorts(ns *os.File, op datapath.SetPublishedPorts) e
 	})
 }
 
-// SetPublishedPorts is that of Tables for a network's namespace, whose tables change with each
-// backend. It writes the one for callers too, where that differs.
+// SetPublishedPorts is like Tables.SetPublishedPorts, but for a network's namespace, whose tables
+// change with every backend. It also updates the table for ingress nodes.
 func (c *Conn) SetPublishedPorts(op datapath.SetPublishedPorts) error {
-	have, err := c.standing(callersTable)
+	have, err := c.installedDigest(callersTable)
 	if want := op.State().Callers; err == nil && have != want {
 		err = c.replace(callersRules(op.PublishedPorts, want))
 	}
@@ -453,37 +457,36 @@ func (c *Conn) SetPublishedPorts(op datapath.SetPublishedPorts) error {
 	return err
 }
 
-// EndMisled ends the flows of a place that no longer fit its published ports. To list them takes
-// milliseconds, which it spares where it can.
+// DeleteStaleFlows deletes the conntrack entries that no longer match the published ports. Listing
+// flows takes milliseconds, so it is skipped if ports were only added.
 func (c *Conn) EndMisled(e datapath.PublishedPorts) (err error) {
-	if c.fitting == nil || !e.OnlyAdds(*c.fitting) {
-		err = conntrack.End(c.Conn, e.NS, func(f conntrack.Flow) bool { return isMisled(f, e) })
+	if c.flowsMatch == nil || !e.OnlyAdds(*c.flowsMatch) {
+		err = conntrack.End(c.Conn, e.NS, func(f conntrack.Flow) bool { return isStale(f, e) })
 	}
-	if c.fitting = &e; err != nil {
-		c.fitting = nil
+	if c.flowsMatch = &e; err != nil {
+		c.flowsMatch = nil
 	}
 	return err
 }
 
-// isMisled says whether a flow is to be ended for the sake of published ports: where it leads none
-// of the port forwards do, or it is of UDP and stood before the port was open. The next packet
-// begins a new flow, of TCP too: it meets somebody who knows nothing of it and refuses it, instead
-// of nobody.
-func isMisled(f conntrack.Flow, e datapath.PublishedPorts) bool {
+// isStale reports whether a flow's conntrack entry must be deleted: either no port forward leads to
+// its backend any more, or it is a UDP flow from before the port was published. The next packet
+// starts a new flow. For TCP, that gets the client a reset instead of a timeout.
+func isStale(f conntrack.Flow, e datapath.PublishedPorts) bool {
 	within := func(a netip.Addr) bool {
 		return slices.ContainsFunc(e.Within, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
 	to := netip.AddrPortFrom(f.Front.Addr, f.Front.Port)
 	leads := e.Leads(f.Front.Proto, to)
 	switch {
-	case within(f.Backend.Addr()) && !within(to.Addr()): // it was led
+	case within(f.Backend.Addr()) && !within(to.Addr()): // translated
 		if e.Partial && len(leads) == 0 {
 			return false
 		}
 		return !slices.ContainsFunc(leads, func(b datapath.Backend) bool {
 			return b.At == f.Backend
 		})
-	case f.Backend == to && f.Answers == f.From: // it never was
+	case f.Backend == to && f.Answers == f.From: // not translated
 		return f.Front.Proto == "udp" && !e.Keeps(f.Front.Proto, to) &&
 			slices.ContainsFunc(leads, func(b datapath.Backend) bool {
 				return !b.Leaves && b.At.Addr().Is4() == to.Addr().Is4()
@@ -492,26 +495,26 @@ func isMisled(f conntrack.Flow, e datapath.PublishedPorts) bool {
 	return false
 }
 
-// PublishedPorts is what stands in a place.
+// PublishedPorts returns the digests of the namespace's installed tables.
 func (c *Conn) PublishedPorts() (is datapath.PublishedPortsState, err error) {
-	if is.Workloads, err = c.standing(workloadsTable); err == nil {
-		is.Services, err = c.standing(servicesTable)
+	if is.Workloads, err = c.installedDigest(workloadsTable); err == nil {
+		is.Services, err = c.installedDigest(servicesTable)
 	}
 	if err == nil {
-		is.Callers, err = c.standing(callersTable)
+		is.Callers, err = c.installedDigest(callersTable)
 	}
 	return is, err
 }
 
-// standing is the digest in the comments of a table's rules, if all of them are there and no
-// others; "" where there is no table.
-func (c *Conn) standing(name string) (digest string, err error) {
+// installedDigest returns the digest in a table's rule comments. It returns "" if the table does
+// not exist, and datapath.Altered if rules were added or removed.
+func (c *Conn) installedDigest(name string) (digest string, err error) {
 	inet := func(typ uint16) *netlink.Message { return table{name: name}.message(typ, 0) }
 	if err := c.Get(inet(unix.NFT_MSG_GETTABLE), func([]byte) {}); err != nil {
 		if errors.Is(err, unix.ENOENT) {
 			return "", nil
 		}
-		return "", explainNFT(fmt.Errorf("look for table %s: %w", name, err))
+		return "", explainNFT(fmt.Errorf("failed to look up table %s: %w", name, err))
 	}
 	var comments []string
 	err = c.Dump(inet(unix.NFT_MSG_GETRULE), func() { comments = comments[:0] }, func(b []byte) {
@@ -524,7 +527,7 @@ func (c *Conn) standing(name string) (digest string, err error) {
 		}
 	})
 	if err != nil {
-		return "", fmt.Errorf("list rules of %s: %w", name, err)
+		return "", fmt.Errorf("failed to list the rules of table %s: %w", name, err)
 	}
 	for i, comment := range comments {
 		var d string

@@ -13,8 +13,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/conntrack"
 )
 
-// EngineMark is on packets that are for Docker's own resolver in a container's namespace, and not
-// for who stands before it.
+// EngineMark marks queries that are meant for Docker's embedded resolver in a container's
+// namespace, and must not be redirected to heddle's.
 const EngineMark = 0x68646e73
 
 // ResolverRedirect sends the DNS queries that a workload addresses to a loopback address to other
@@ -38,7 +38,7 @@ type ResolverRedirect struct {
 // RedirectResolver installs the redirect in a namespace, unless it is already there.
 func (t *Tables) RedirectResolver(ns datapath.NS, r ResolverRedirect) error {
 	return t.changeRedirect(ns, r, func(c *nftables.Conn) (bool, error) {
-		if stands, err := r.table().stands(c); err != nil || stands {
+		if current, err := r.table().isCurrent(c); err != nil || current {
 			return false, err
 		}
 		return true, r.table().write(c)

@@ -15,10 +15,10 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// ErrNoEgressHook is the error of a kernel that can't judge what leaves by a link.
-var ErrNoEgressHook = errors.New("this kernel has no hook for what leaves by a link")
+// ErrNoEgressHook means that the kernel cannot filter the frames that leave a link.
+var ErrNoEgressHook = errors.New("the kernel lacks the nftables netdev egress hook")
 
-// SetSourceGuard writes a guard, in place of one that is there.
+// SetSourceGuard writes a source guard, replacing an existing one.
 func (c *Conn) SetSourceGuard(l datapath.SourceGuard) error {
 	hook := uint32(unix.NF_NETDEV_INGRESS)
 	if l.Out {
@@ -41,13 +41,13 @@ func (c *Conn) SetSourceGuard(l datapath.SourceGuard) error {
 		chain.BE32(unix.NFTA_HOOK_HOOKNUM, hook).BE32(unix.NFTA_HOOK_PRIORITY, 0).
 			Str(unix.NFTA_HOOK_DEV, l.Link)
 	})
-	all = append(all, table(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE), strangers(name), chain)
+	all = append(all, table(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE), newSpoofedSet(name), chain)
 	rules := guardRules(l)
 	for i, comment := range guardComments(l, rules) {
 		m := netdev(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
 			Str(unix.NFTA_RULE_TABLE, name).Str(unix.NFTA_RULE_CHAIN, guardChain)
 		if err := addRule(m, unix.NFPROTO_NETDEV, rules[i].exprs(), comment); err != nil {
-			return fmt.Errorf("encode rule %d: %w", i, err)
+			return fmt.Errorf("failed to encode rule %d: %w", i, err)
 		}
 		all = append(all, m)
 	}
@@ -58,15 +58,16 @@ func (c *Conn) SetSourceGuard(l datapath.SourceGuard) error {
 	return explainGuard(err)
 }
 
-// strangers is the set in which a source guard notes addresses.
-func strangers(table string) *netlink.Message {
-	const ipv6 = 8 // as nft's types are numbered, for who lists it
+// newSpoofedSet returns the message that creates the set in which a source guard records spoofed
+// addresses.
+func newSpoofedSet(table string) *netlink.Message {
+	const ipv6 = 8 // nft's data type, so that it can list the set
 	set := netdev(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_TABLE, table).
-		Str(unix.NFTA_SET_NAME, lockSet).
+		Str(unix.NFTA_SET_NAME, spoofedSet).
 		BE32(unix.NFTA_SET_FLAGS, unix.NFT_SET_EVAL).BE32(unix.NFTA_SET_KEY_TYPE, ipv6).
 		BE32(unix.NFTA_SET_KEY_LEN, 16).BE32(unix.NFTA_SET_ID, 1)
 	set.Nest(unix.NFTA_SET_DESC|unix.NLA_F_NESTED, func() {
-		set.BE32(unix.NFTA_SET_DESC_SIZE, lockSetSize)
+		set.BE32(unix.NFTA_SET_DESC_SIZE, spoofedSetSize)
 	})
 	return set
 }
@@ -80,29 +81,29 @@ func explainGuard(err error) error {
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EPROTONOSUPPORT) ||
 		errors.Is(err, unix.EAFNOSUPPORT) {
 		return datapath.Errorf(datapath.Unsupported,
-			"this kernel lacks nf_tables for netdev, by which workloads are kept from forging addresses: %w; load the module nf_tables", err)
+			"the kernel lacks nftables support for the netdev family, which is needed to prevent address spoofing: %w; load the module nf_tables", err)
 	}
 	return err
 }
 
-// Dropped is how many frames the source guards of a namespace have dropped since they were written,
-// by port and kind. Any goroutine may ask.
+// Dropped returns how many frames the source guards of a namespace have dropped since they were
+// written, by port and kind. It is safe for concurrent use.
 func (t *Tables) Dropped(ns datapath.NS) (map[string]map[datapath.Forgery]uint64, error) {
 	c, err := t.openAt(ns)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	locks, err := c.readGuards()
+	guards, err := c.readGuards()
 	out := map[string]map[datapath.Forgery]uint64{}
-	for port, l := range locks {
+	for port, l := range guards {
 		out[port] = l.dropped
 	}
 	return out, err
 }
 
-// Strangers are addresses that a port's workload has used and may not, the first few since its
-// guard was written. Any goroutine may ask.
+// Strangers returns the first few addresses that a port's workload has spoofed since its guard was
+// written. It is safe for concurrent use.
 func (t *Tables) Strangers(ns datapath.NS, port string) (all []netip.Addr, err error) {
 	c, err := t.openAt(ns)
 	if err != nil {
@@ -110,7 +111,7 @@ func (t *Tables) Strangers(ns datapath.NS, port string) (all []netip.Addr, err e
 	}
 	defer c.Close()
 	list := netdev(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_TABLE, guardPrefix+port).
-		Str(unix.NFTA_SET_ELEM_LIST_SET, lockSet)
+		Str(unix.NFTA_SET_ELEM_LIST_SET, spoofedSet)
 	err = c.Dump(list, func() { all = nil }, func(b []byte) {
 		if len(b) <= netlink.NetfilterSize {
 			return
@@ -123,7 +124,7 @@ func (t *Tables) Strangers(ns datapath.NS, port string) (all []netip.Addr, err e
 			if ok && !slices.ContainsFunc(key[4:], func(b byte) bool { return b != 0 }) {
 				a = netip.AddrFrom4([4]byte(key))
 			}
-			if ok && !a.IsUnspecified() { // who has no address yet asks for one
+			if ok && !a.IsUnspecified() { // a workload without an address sends from the unspecified one
 				all = append(all, a)
 			}
 		}
@@ -132,41 +133,42 @@ func (t *Tables) Strangers(ns datapath.NS, port string) (all []netip.Addr, err e
 	return all, err
 }
 
-// GuardTable is what nf_tables has of a source guard.
+// GuardTable is the observed state of a source guard.
 type GuardTable struct {
-	on       string   // the device that its chain sees
+	device   string   // the device that its chain is attached to
 	comments []string // of its rules
 	dropped  map[datapath.Forgery]uint64
-	stood    string // what it was found to allow
+	matched  string // the Allows string that it last matched
 }
 
-// Stands says whether the guard is there as it would be written.
+// Matches reports whether the installed guard is the desired one.
 func (l *GuardTable) Stands(want datapath.SourceGuard) bool {
 	allows := want.Allows()
-	if l.stood != allows && l.on == want.Link &&
+	if l.matched != allows && l.device == want.Link &&
 		slices.Equal(l.comments, guardComments(want, guardRules(want))) {
-		l.stood = allows
+		l.matched = allows
 	}
-	return l.stood == allows
+	return l.matched == allows
 }
 
-// SourceGuards are the tables of guards by port, but for their counters, which may be old: they are
-// read anew when there was a transaction in the namespace since, since a thousand have 30,000
-// rules. A kernel without such tables has none: whoever wants one learns of it.
+// SourceGuards returns the installed guards by port. A thousand guards have 30,000 rules, so the
+// result is cached until the next transaction in the namespace, and its counters may be stale.
+//
+// If the kernel lacks netdev tables, the result is empty; SetSourceGuard reports the error.
 func (c *Conn) SourceGuards() (all map[string]*GuardTable, err error) {
 	generation, err := c.generation()
-	if err == nil && (c.known == nil || c.knownAt != generation) {
+	if err == nil && (c.guards == nil || c.guardsAt != generation) {
 		if all, err = c.readGuards(); err == nil {
-			c.known, c.knownAt = all, generation
+			c.guards, c.guardsAt = all, generation
 		}
 	}
 	if datapath.FaultOf(explainGuard(err)) == datapath.Unsupported {
 		return nil, nil
 	}
-	return c.known, err
+	return c.guards, err
 }
 
-// generation is that of all rules in the namespace. Each transaction makes another.
+// generation returns the namespace's nftables generation, which changes with every transaction.
 func (c *Conn) generation() (g uint32, err error) {
 	err = c.Get(netdev(unix.NFT_MSG_GETGEN, 0), func(b []byte) {
 		if len(b) > netlink.NetfilterSize {
@@ -176,7 +178,7 @@ func (c *Conn) generation() (g uint32, err error) {
 	return g, err
 }
 
-// readGuards are the tables of source guards, by port.
+// readGuards reads the source guards, by port.
 func (c *Conn) readGuards() (map[string]*GuardTable, error) {
 	all := map[string]*GuardTable{}
 	list := func(typ uint16, begin func(l *GuardTable), row func(l *GuardTable, b []byte)) error {
@@ -188,7 +190,7 @@ func (c *Conn) readGuards() (map[string]*GuardTable, error) {
 			if len(b) < netlink.NetfilterSize {
 				return
 			}
-			// the table's name in all kinds
+			// The first attribute is the table name in every type of message.
 			port, is := strings.CutPrefix(
 				netlink.Text(netlink.Attribute(b[netlink.NetfilterSize:], unix.NFTA_TABLE_NAME)),
 				guardPrefix)
@@ -201,13 +203,13 @@ func (c *Conn) readGuards() (map[string]*GuardTable, error) {
 			row(all[port], b[netlink.NetfilterSize:])
 		})
 		if err != nil {
-			return fmt.Errorf("list locks: %w", err)
+			return fmt.Errorf("failed to list source guards: %w", err)
 		}
 		return nil
 	}
 	err := list(unix.NFT_MSG_GETTABLE, func(*GuardTable) {}, func(*GuardTable, []byte) {})
 	if err == nil {
-		err = list(unix.NFT_MSG_GETCHAIN, func(l *GuardTable) { l.on = "" }, (*GuardTable).addChain)
+		err = list(unix.NFT_MSG_GETCHAIN, func(l *GuardTable) { l.device = "" }, (*GuardTable).addChain)
 	}
 	if err == nil {
 		err = list(unix.NFT_MSG_GETRULE, func(l *GuardTable) { l.comments = nil; clear(l.dropped) },
@@ -220,7 +222,7 @@ func (l *GuardTable) addChain(b []byte) {
 	hook := netlink.Attribute(b, unix.NFTA_CHAIN_HOOK)
 	if netlink.Text(netlink.Attribute(b, unix.NFTA_CHAIN_NAME)) == guardChain &&
 		netlink.BE32(netlink.Attribute(hook, unix.NFTA_HOOK_PRIORITY)) == 0 {
-		l.on = netlink.Text(netlink.Attribute(hook, unix.NFTA_HOOK_DEV))
+		l.device = netlink.Text(netlink.Attribute(hook, unix.NFTA_HOOK_DEV))
 	}
 }
 

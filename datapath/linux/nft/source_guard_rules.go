@@ -14,9 +14,8 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// A source guard is a table of its own, so that one more costs the same whatever there is:
-// nf_tables checks all chains of a table at each change. As nft would print it, for one address of
-// each family:
+// Each source guard is a separate table, so that adding one takes constant time: nftables validates
+// all chains of a table on every change. As nft would print it, for one address of each family:
 //
 //	table netdev heddle-PORT {
 //		chain ingress { type filter hook ingress device PORT priority filter
@@ -29,30 +28,31 @@ import (
 //		set strangers { type ipv6_addr; size 16; flags dynamic; }
 //	}
 //
-// What most frames are comes first, and needs few steps: MAC and type are compared at once, in
-// eight bytes that lie side by side, which a tag between them would tear apart. A frame that no
-// rule accepts meets the one that says why it is dropped.
+// The rules for common frames come first and are short. The source MAC and the EtherType are
+// compared as eight adjacent bytes, which also rejects VLAN-tagged frames. A frame that no rule
+// accepts reaches a rule that counts the reason for the drop.
 const (
-	guardPrefix  = tableName + "-"
-	guardChain   = "ingress"
-	lockSet      = "strangers"
-	lockSetSize  = 16
-	guardVersion = 2 // to be raised when the rules change, so that standing guards are written anew
+	guardPrefix    = tableName + "-"
+	guardChain     = "ingress"
+	spoofedSet     = "strangers"
+	spoofedSetSize = 16
+	guardVersion   = 2 // increase when the rules change, so that existing guards are rewritten
 )
 
-// guardRule accepts what it matches, or with a kind drops and counts it.
+// guardRule accepts the frames that it matches or, if it has a kind, counts and drops them.
 type guardRule struct {
 	kind      datapath.Forgery
 	match     []expr.Any
 	continues bool // no verdict is added
 }
 
-// hostPriority tells what the host itself sends as a workload from what its programs forge: the
-// VXLAN frame keeps the program's socket, and the priority (socket(7)). One above 6 takes
-// CAP_NET_ADMIN to set; queueing disciplines treat this one like 0.
+// hostPriority distinguishes the traffic of a host that is attached as a workload from VXLAN
+// packets that its processes spoof. The encapsulated packet keeps the sender's socket and priority.
+// Setting a priority above 6 requires CAP_NET_ADMIN (socket(7)), and qdiscs treat this value like
+// 0.
 const hostPriority = 8
 
-// Ethernet and ICMPv6 types, in RFC 4861 and 3810 the latter.
+// EtherTypes, and ICMPv6 types from RFC 4861 and RFC 3810.
 const (
 	typeIPv4, typeARP, typeIPv6 = 0x0800, 0x0806, 0x86dd
 	typeVLAN, typeOuterVLAN     = 0x8100, 0x88a8
@@ -85,12 +85,12 @@ func guardRules(l datapath.SourceGuard) (rules []guardRule) {
 			&expr.Meta{Key: expr.MetaKeyPRIORITY, SourceRegister: true, Register: 1},
 		}})
 	}
-	add(datapath.ForgedDHCP, to(68), is(atLink, 12, be(uint16(typeIPv4))), begins4())
+	add(datapath.ForgedDHCP, to(68), is(atLink, 12, be(uint16(typeIPv4))), firstFragment4())
 	for _, ip := range ip4 {
 		add(accept, frame(typeIPv4), is(atNetwork, 12, ip.AsSlice()))
 	}
-	add(datapath.ForgedDHCP, to(546), whole6())
-	add(datapath.ForgedDHCP, to(546), begins6())
+	add(datapath.ForgedDHCP, to(546), unfragmented6())
+	add(datapath.ForgedDHCP, to(546), firstFragment6())
 	for _, ip := range ip6 {
 		add(accept, frame(typeIPv6), carriesNo(unix.IPPROTO_ICMPV6), from6(ip))
 	}
@@ -102,27 +102,27 @@ func guardRules(l datapath.SourceGuard) (rules []guardRule) {
 	for _, s := range routed(l, 4, 12) {
 		add(accept, frame(typeIPv4), s)
 	}
-	// a router that sends from an address on its other side asks with it, too
+	// A router may also send ARP requests from an address on its other side.
 	for _, s := range routed(l, 4, 14) {
 		add(accept, frame(typeARP), is(atNetwork, 6, be(uint16(1), l.MAC[:])), s)
 	}
 	add(datapath.ForgedVLAN, is(atLink, 12, be(uint16(typeVLAN))))
 	add(datapath.ForgedVLAN, is(atLink, 12, be(uint16(typeOuterVLAN))))
 	add(datapath.ForgedMAC, isNot(atLink, 6, l.MAC[:]))
-	rules = append(rules, noted(is(atLink, 12, be(uint16(typeARP))), atNetwork, 14, 4))
+	rules = append(rules, recordSpoofed(is(atLink, 12, be(uint16(typeARP))), atNetwork, 14, 4))
 	add(datapath.ForgedARP, is(atLink, 12, be(uint16(typeARP))))
-	rules = append(rules, noted(is(atLink, 12, be(uint16(typeIPv4))), atNetwork, 12, 4))
+	rules = append(rules, recordSpoofed(is(atLink, 12, be(uint16(typeIPv4))), atNetwork, 12, 4))
 	add(datapath.ForgedIP, is(atLink, 12, be(uint16(typeIPv4))))
 	add(datapath.ForgedOther, isNot(atLink, 12, be(uint16(typeIPv6))))
 	return append(rules, guardRules6(l.MAC, append(ip6, l.MAC.LinkLocal()), routed(l, 6, 8))...)
 }
 
-// Of ARP, and of neighbour discovery, a virtual machine may send so many frames.
-const resolveRate, resolveBurst = 200, 1000 // a second, and at once
+// The rate limit for a virtual machine's ARP frames, and separately for its neighbour discovery.
+const resolveRate, resolveBurst = 200, 1000 // frames per second, and burst size
 
-// vmRules come first for a virtual machine.
+// vmRules returns the rules that come first for a virtual machine.
 func vmRules(mac datapath.MAC) []guardRule {
-	answered := func(etherType uint16, match ...[]expr.Any) guardRule { // and so not counted
+	answered := func(etherType uint16, match ...[]expr.Any) guardRule { // heddle answers these, so the drop is not counted
 		return guardRule{continues: true, match: slices.Concat(slices.Concat(match...),
 			is(atLink, 6, be(mac[:], etherType)), verdict(expr.VerdictDrop))}
 	}
@@ -134,35 +134,35 @@ func vmRules(mac datapath.MAC) []guardRule {
 	}
 	icmp := carries(unix.IPPROTO_ICMPV6)
 	return []guardRule{
-		answered(typeIPv4, to(67), begins4()),
-		answered(typeIPv6, to(547), whole6()),
-		answered(typeIPv6, icmp, messages(routerSolicit, routerSolicit), whole6()),
+		answered(typeIPv4, to(67), firstFragment4()),
+		answered(typeIPv6, to(547), unfragmented6()),
+		answered(typeIPv6, icmp, icmpTypes(routerSolicit, routerSolicit), unfragmented6()),
 		bounded(is(atLink, 12, be(uint16(typeARP)))),
-		bounded(icmp, messages(neighborSolicit, neighborAdvert)),
+		bounded(icmp, icmpTypes(neighborSolicit, neighborAdvert)),
 	}
 }
 
-// routed matches those of one version of IP for whom a workload routes, one after the other, at an
-// offset.
+// routed returns one match for each prefix of an IP version that a workload may route for. offset
+// locates the address in the network header.
 func routed(l datapath.SourceGuard, version int, offset uint32) (out [][]expr.Any) {
 	of := func(p netip.Prefix) bool { return p.Addr().Is4() == (version == 4) }
 	var not []expr.Any
 	for _, p := range l.Except {
 		if of(p) {
-			not = append(not, begins(expr.CmpOpNeq, offset, p)...)
+			not = append(not, matchPrefix(expr.CmpOpNeq, offset, p)...)
 		}
 	}
 	for _, p := range l.Sources {
 		if of(p) {
-			out = append(out, append(begins(expr.CmpOpEq, offset, p), not...))
+			out = append(out, append(matchPrefix(expr.CmpOpEq, offset, p), not...))
 		}
 	}
 	return out
 }
 
-// begins compares the beginning of an address with a prefix, in a netdev table, which does not know
-// the family.
-func begins(op expr.CmpOp, offset uint32, p netip.Prefix) []expr.Any {
+// matchPrefix compares the address at offset with a prefix. Unlike within, it does not check the
+// family, which a netdev table does not know.
+func matchPrefix(op expr.CmpOp, offset uint32, p netip.Prefix) []expr.Any {
 	n := uint32(p.Addr().BitLen() / 8)
 	return []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: offset, Len: n},
@@ -174,8 +174,8 @@ func begins(op expr.CmpOp, offset uint32, p netip.Prefix) []expr.Any {
 	}
 }
 
-// guardRules6 are the rules for IPv6 from the MAC that is not an address's ordinary traffic. routed
-// match those for whom the workload routes.
+// guardRules6 returns the rules for IPv6 frames from the correct MAC, other than ordinary traffic
+// from the workload's addresses. routed matches the prefixes that the workload routes for.
 func guardRules6(mac datapath.MAC, own []netip.Addr, routed [][]expr.Any) (rules []guardRule) {
 	add := func(kind datapath.Forgery, match ...[]expr.Any) {
 		rules = append(rules, guardRule{kind: kind, match: slices.Concat(match...)})
@@ -188,33 +188,33 @@ func guardRules6(mac datapath.MAC, own []netip.Addr, routed [][]expr.Any) (rules
 	for _, s := range routed {
 		add(accept, carriesNo(unix.IPPROTO_ICMPV6), s)
 	}
-	rules = append(rules, noted(carriesNo(unix.IPPROTO_ICMPV6), atNetwork, 8, 16))
+	rules = append(rules, recordSpoofed(carriesNo(unix.IPPROTO_ICMPV6), atNetwork, 8, 16))
 	add(datapath.ForgedIP, carriesNo(unix.IPPROTO_ICMPV6))
 	add(datapath.ForgedRA, message(routerAdvert))
 	add(datapath.ForgedRA, message(redirect))
-	for _, ip := range own { // duplicate address detection, whose options nobody heeds
+	for _, ip := range own { // duplicate address detection, whose options receivers ignore
 		add(accept, message(neighborSolicit), from6(nowhere), is(atTransport, 8, ip.AsSlice()))
 	}
 	for _, m := range []struct {
 		first, last byte
 		bare        uint16 // length without options
 	}{{routerSolicit, routerSolicit, 8}, {neighborSolicit, neighborAdvert, 24}} {
-		// Without options, or with one alone that has the MAC: nf_tables can't look behind it. The
-		// ICMPv6 header comes first, and the hop limit is 255, as in all of these (RFC 4861, RFC
+		// Allow no option, or a single one with the workload's MAC, because nftables cannot look
+		// past it. There must be no extension header, and the hop limit must be 255 (RFC 4861, RFC
 		// 6980).
 		length := func(n uint16) []byte { return be(n, []byte{unix.IPPROTO_ICMPV6, 255}) }
 		with := m.bare + 8
-		add(datapath.ForgedND, messages(m.first, m.last), isNot(atNetwork, 4, length(m.bare)),
+		add(datapath.ForgedND, icmpTypes(m.first, m.last), isNot(atNetwork, 4, length(m.bare)),
 			isNot(atNetwork, 4, length(with)))
-		add(datapath.ForgedND, messages(m.first, m.last), is(atNetwork, 4, length(with)),
+		add(datapath.ForgedND, icmpTypes(m.first, m.last), is(atNetwork, 4, length(with)),
 			isNot(atTransport, uint32(m.bare)+2, mac[:]))
 	}
 	for _, ip := range own {
 		add(accept, message(neighborAdvert), from6(ip), is(atTransport, 8, ip.AsSlice()))
 	}
-	rules = append(rules, noted(message(neighborAdvert), atTransport, 8, 16))
+	rules = append(rules, recordSpoofed(message(neighborAdvert), atTransport, 8, 16))
 	add(datapath.ForgedND, message(neighborAdvert))
-	// before the first address is usable (RFC 3590)
+	// MLD reports are sent before the first address is usable (RFC 3590).
 	add(accept, message(listenerReport), from6(nowhere))
 	for _, ip := range own {
 		add(accept, carries(unix.IPPROTO_ICMPV6), from6(ip))
@@ -222,23 +222,23 @@ func guardRules6(mac datapath.MAC, own []netip.Addr, routed [][]expr.Any) (rules
 	for _, s := range routed {
 		add(accept, message(neighborSolicit), s)
 	}
-	add(datapath.ForgedND, messages(routerSolicit, neighborSolicit))
+	add(datapath.ForgedND, icmpTypes(routerSolicit, neighborSolicit))
 	for _, s := range routed {
 		add(accept, s)
 	}
-	rules = append(rules, noted(nil, atNetwork, 8, 16))
+	rules = append(rules, recordSpoofed(nil, atNetwork, 8, 16))
 	add(datapath.ForgedIP)
 	return rules
 }
 
-// noted keeps an address of what is about to be dropped, for people: the first few of a port. One
-// of IPv4 fills the first four bytes. It is a rule of its own, since one whose set is full ends
-// there.
-func noted(match []expr.Any, base expr.PayloadBase, offset, size uint32) guardRule {
+// recordSpoofed returns a rule that records the address of a frame that is about to be dropped, for
+// diagnostics. An IPv4 address fills the first four bytes of the key. It is a separate rule because
+// evaluation of a rule stops if its set is full.
+func recordSpoofed(match []expr.Any, base expr.PayloadBase, offset, size uint32) guardRule {
 	return guardRule{continues: true, match: append(match,
 		&expr.Immediate{Register: 1, Data: make([]byte, 16)},
 		&expr.Payload{DestRegister: 1, Base: base, Offset: offset, Len: size},
-		&expr.Dynset{SrcRegKey: 1, SetName: lockSet, Operation: uint32(unix.NFT_DYNSET_OP_ADD)},
+		&expr.Dynset{SrcRegKey: 1, SetName: spoofedSet, Operation: uint32(unix.NFT_DYNSET_OP_ADD)},
 	)}
 }
 
@@ -248,7 +248,7 @@ const (
 	atTransport = expr.PayloadBaseTransportHeader
 )
 
-// be puts numbers and bytes side by side as they are sent.
+// be concatenates numbers and bytes in network byte order.
 func be(parts ...any) (out []byte) {
 	for _, p := range parts {
 		out, _ = binary.Append(out, binary.BigEndian, p)
@@ -271,36 +271,37 @@ func compare(base expr.PayloadBase, offset uint32, op expr.CmpOp, data []byte) [
 	}
 }
 
-// messages matches ICMPv6 messages by type.
-func messages(first, last byte) []expr.Any {
+// icmpTypes matches a range of ICMPv6 types.
+func icmpTypes(first, last byte) []expr.Any {
 	return []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: atTransport, Len: 1},
 		&expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: []byte{first}, ToData: []byte{last}},
 	}
 }
 
-// to matches UDP to a port. What is no beginning of a packet may look like it.
+// to matches UDP packets to a port. A non-first fragment may match by accident.
 func to(port uint16) []expr.Any {
 	return append(is(atTransport, 2, be(port)), carries(unix.IPPROTO_UDP)...)
 }
 
-// begins4 matches what is no later fragment of an IPv4 packet.
-func begins4() []expr.Any {
+// firstFragment4 matches IPv4 packets with a fragment offset of 0.
+func firstFragment4() []expr.Any {
 	return []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: 6, Len: 2}, bits(0x1fff),
 		&expr.Cmp{Register: 1, Data: make([]byte, 2)},
 	}
 }
 
-// begins6 matches the first fragment of an IPv6 packet, and whole6 what is no fragment.
-func begins6() []expr.Any {
+// firstFragment6 matches the first fragment of an IPv6 packet, and unfragmented6 matches a packet
+// without a fragment header.
+func firstFragment6() []expr.Any {
 	return []expr.Any{
 		&expr.Exthdr{DestRegister: 1, Type: unix.IPPROTO_FRAGMENT, Offset: 2, Len: 2}, bits(0xfff8),
 		&expr.Cmp{Register: 1, Data: make([]byte, 2)},
 	}
 }
 
-func whole6() []expr.Any {
+func unfragmented6() []expr.Any {
 	return []expr.Any{
 		&expr.Exthdr{
 			DestRegister: 1, Type: unix.IPPROTO_FRAGMENT, Len: 1, Flags: unix.NFT_EXTHDR_F_PRESENT,
@@ -327,7 +328,7 @@ func carry(op expr.CmpOp, proto byte) []expr.Any {
 	}
 }
 
-// exprs are the rule as nf_tables takes it.
+// exprs returns the rule's expressions, including its counter and verdict.
 func (r guardRule) exprs() []expr.Any {
 	if r.continues {
 		return r.match
@@ -338,7 +339,8 @@ func (r guardRule) exprs() []expr.Any {
 	return append(r.match, &expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop})
 }
 
-// guardComments mark the rules of a guard: a rule that somebody replaces loses its own.
+// guardComments returns the comments that identify a guard's rules. A replaced rule loses its
+// comment.
 func guardComments(l datapath.SourceGuard, rules []guardRule) []string {
 	sum := sha256.Sum256(fmt.Append(nil, guardVersion, l.Allows()))
 	out := make([]string, len(rules))

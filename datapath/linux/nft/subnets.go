@@ -9,8 +9,8 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// comesFrom matches packets from any of the prefixes of a family, by a set of the table's; nil
-// where there is none.
+// comesFrom adds a set of the prefixes of one family to the table, and returns a match for sources
+// in it. It returns nil if there are no such prefixes.
 func (t *table) comesFrom(f inetFamily, all []netip.Prefix) []expr.Any {
 	all = slices.DeleteFunc(slices.Clone(all), func(p netip.Prefix) bool {
 		return p.Addr().Is4() != f.is4()
@@ -22,14 +22,14 @@ func (t *table) comesFrom(f inetFamily, all []netip.Prefix) []expr.Any {
 		ID: uint32(len(t.sets) + 1), Name: "__set%d", Anonymous: true, Constant: true,
 		Interval: true, KeyType: f.address(),
 	}
-	t.sets = append(t.sets, filled{set, intervals(all)})
+	t.sets = append(t.sets, tableSet{set, intervals(all)})
 	return append(proto(f.proto),
 		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.at - f.bytes, Len: f.bytes},
 		&expr.Lookup{SourceRegister: 1, SetID: set.ID, SetName: set.Name})
 }
 
-// intervals are the elements of prefixes of one family: each begins one, and what follows it ends
-// it. Two that touch are one.
+// intervals encodes prefixes of one family as the elements of an interval set: the first address of
+// each, and the address after its last. Adjacent prefixes are merged.
 func intervals(all []netip.Prefix) (out []nftables.SetElement) {
 	slices.SortFunc(all, func(a, b netip.Prefix) int {
 		return cmp.Or(a.Addr().Compare(b.Addr()), a.Bits()-b.Bits())
@@ -37,7 +37,7 @@ func intervals(all []netip.Prefix) (out []nftables.SetElement) {
 	var last netip.Prefix
 	var end netip.Addr
 	for _, p := range all {
-		if last.Overlaps(p) { // the shorter of two begins first
+		if last.Overlaps(p) { // the shorter prefix sorts first
 			continue
 		}
 		if p.Addr() != end {
@@ -46,7 +46,7 @@ func intervals(all []netip.Prefix) (out []nftables.SetElement) {
 			out = out[:len(out)-1]
 		}
 		last = p
-		if end = behind(p); !end.IsValid() { // it has the last of all addresses
+		if end = addrAfter(p); !end.IsValid() { // p ends at the highest address
 			break
 		}
 		out = append(out, nftables.SetElement{Key: end.AsSlice(), IntervalEnd: true})
@@ -54,8 +54,8 @@ func intervals(all []netip.Prefix) (out []nftables.SetElement) {
 	return out
 }
 
-// behind is the first address that follows a prefix.
-func behind(p netip.Prefix) netip.Addr {
+// addrAfter returns the first address after a prefix.
+func addrAfter(p netip.Prefix) netip.Addr {
 	b := p.Addr().AsSlice()
 	for i := p.Bits(); i < len(b)*8; i++ {
 		b[i/8] |= 0x80 >> (i % 8)

@@ -13,19 +13,20 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// table is a table of rules that is written whole. Its rules carry its text as a comment, which
-// tells whether it is there as heddle writes it: a rule that somebody replaces has none.
+// table is an nftables table that is always written as a whole. Every rule carries text in its
+// comment, which shows whether the installed table is up to date: a replaced rule loses its
+// comment.
 type table struct {
 	name     string
-	bridge   bool   // of the family bridge instead of inet
-	text     string // names everything that the rules depend on
+	bridge   bool   // family bridge instead of inet
+	text     string // identifies everything that the rules depend on
 	chains   []chain
-	sets     []filled // and maps, that the rules look into, or fill
-	counters []string // that rules name; they go on from what those of the table before had
+	sets     []tableSet // the sets and maps that the rules use
+	counters []string   // named counters, whose values survive a rewrite
 }
 
-// filled is a set with what is in it at first. Its Table is set when it is written.
-type filled struct {
+// tableSet is a set with its initial elements. Its Table is set when it is written.
+type tableSet struct {
 	set      *nftables.Set
 	elements []nftables.SetElement
 }
@@ -33,12 +34,12 @@ type filled struct {
 type chain struct {
 	name     string
 	kind     nftables.ChainType
-	hook     *nftables.ChainHook // nil: others jump to it
+	hook     *nftables.ChainHook // nil for a regular chain
 	priority nftables.ChainPriority
 	rules    [][]expr.Any
 }
 
-// natChain is one that translates addresses, and filterChain one that judges packets.
+// natChain and filterChain return base chains of those types.
 func natChain(
 	name string, hook *nftables.ChainHook, priority nftables.ChainPriority, rules ...[]expr.Any,
 ) chain {
@@ -64,19 +65,19 @@ func (t table) nft() *nftables.Table {
 
 // write replaces the table in one transaction.
 func (t table) write(c *nftables.Conn) error {
-	there, err := t.there(c)
+	there, err := t.exists(c)
 	if err != nil {
 		return err
 	}
 	var counted map[string]uint64
 	if there && len(t.counters) > 0 {
-		if counted, err = t.counted(c); err != nil {
+		if counted, err = t.counterValues(c); err != nil {
 			return err
 		}
 	}
 	nt := t.nft()
-	if there { // only then: a deletion costs a socket some 10 ms at its close
-		if err := t.mayWrite(c); err != nil {
+	if there { // avoid a needless deletion, which delays closing the socket by about 10 ms
+		if err := t.checkOwned(c); err != nil {
 			return err
 		}
 		c.DelTable(nt)
@@ -88,7 +89,7 @@ func (t table) write(c *nftables.Conn) error {
 	for _, s := range t.sets {
 		s.set.Table = nt
 		if err := c.AddSet(s.set, s.elements); err != nil {
-			return fmt.Errorf("add a set to table %s: %w", t.name, err)
+			return fmt.Errorf("failed to add a set to table %s: %w", t.name, err)
 		}
 	}
 	for i, ch := range t.chains {
@@ -107,12 +108,12 @@ func (t table) write(c *nftables.Conn) error {
 	return explainNFT(c.Flush())
 }
 
-// comments are those of the rules that are there, chain by chain; nil where a chain is missing
-// or one is too many.
+// comments returns the comments of the installed rules in chain order, or nil if the chains are not
+// as expected.
 func (t table) comments(c *nftables.Conn) ([]string, error) {
 	all, err := c.ListChainsOfTableFamily(t.nft().Family)
 	if err != nil {
-		return nil, explainNFT(fmt.Errorf("list chains: %w", err))
+		return nil, explainNFT(fmt.Errorf("failed to list chains: %w", err))
 	}
 	there := map[string]*nftables.Chain{}
 	for _, ch := range all {
@@ -132,7 +133,7 @@ func (t table) comments(c *nftables.Conn) ([]string, error) {
 		}
 		rules, err := c.GetRules(t.nft(), is)
 		if err != nil {
-			return nil, fmt.Errorf("list rules: %w", err)
+			return nil, fmt.Errorf("failed to list rules: %w", err)
 		}
 		for _, r := range rules {
 			comment, _ := userdata.GetString(r.UserData, userdata.TypeComment)
@@ -142,8 +143,8 @@ func (t table) comments(c *nftables.Conn) ([]string, error) {
 	return out, nil
 }
 
-// stands says whether the table is there as it would be written.
-func (t table) stands(c *nftables.Conn) (bool, error) {
+// isCurrent reports whether the installed table is up to date.
+func (t table) isCurrent(c *nftables.Conn) (bool, error) {
 	got, err := t.comments(c)
 	if err != nil || got == nil {
 		return false, err
@@ -159,11 +160,11 @@ func (t table) stands(c *nftables.Conn) (bool, error) {
 	return len(got) == 0, nil
 }
 
-// there says whether a table of the name is there, whoever made it.
-func (t table) there(c *nftables.Conn) (bool, error) {
+// exists reports whether a table of this name exists, whoever created it.
+func (t table) exists(c *nftables.Conn) (bool, error) {
 	tables, err := c.ListTablesOfFamily(t.nft().Family)
 	if err != nil {
-		return false, explainNFT(fmt.Errorf("list tables: %w", err))
+		return false, explainNFT(fmt.Errorf("failed to list tables: %w", err))
 	}
 	for _, o := range tables {
 		if o.Name == t.name {
@@ -173,15 +174,15 @@ func (t table) there(c *nftables.Conn) (bool, error) {
 	return false, nil
 }
 
-// mayWrite refuses to replace a table without a rule of heddle's.
-func (t table) mayWrite(c *nftables.Conn) error {
-	there, err := t.there(c)
+// checkOwned returns an error if the installed table has rules, but none that heddle wrote.
+func (t table) checkOwned(c *nftables.Conn) error {
+	there, err := t.exists(c)
 	if err != nil || !there {
 		return err
 	}
 	chains, err := c.ListChainsOfTableFamily(t.nft().Family)
 	if err != nil {
-		return fmt.Errorf("list chains: %w", err)
+		return fmt.Errorf("failed to list chains: %w", err)
 	}
 	rules := 0
 	for _, ch := range chains {
@@ -190,7 +191,7 @@ func (t table) mayWrite(c *nftables.Conn) error {
 		}
 		list, err := c.GetRules(t.nft(), ch)
 		if err != nil {
-			return fmt.Errorf("list rules: %w", err)
+			return fmt.Errorf("failed to list rules: %w", err)
 		}
 		for _, r := range list {
 			rules++
@@ -203,24 +204,24 @@ func (t table) mayWrite(c *nftables.Conn) error {
 	if rules == 0 {
 		return nil
 	}
-	return datapath.Errorf(datapath.Foreign, "nftables table `inet %s` is not heddle's; rename it, or remove it with `nft delete table inet %s`", t.name, t.name)
+	return datapath.Errorf(datapath.Foreign, "nftables table `inet %s` was not created by heddle; rename it, or remove it with `nft delete table inet %s`", t.name, t.name)
 }
 
-// remove deletes the table, if it is there and heddle's.
+// remove deletes the table if it exists. It fails if the table is not heddle's.
 func (t table) remove(c *nftables.Conn) error {
-	there, err := t.there(c)
+	there, err := t.exists(c)
 	if err != nil || !there {
 		return err
 	}
-	if err := t.mayWrite(c); err != nil {
+	if err := t.checkOwned(c); err != nil {
 		return err
 	}
 	c.DelTable(t.nft())
-	return absent(c.Flush())
+	return ignoreNotFound(c.Flush())
 }
 
-// absent makes it no error that what is to be deleted is not there.
-func absent(err error) error {
+// ignoreNotFound returns nil if err is ENOENT.
+func ignoreNotFound(err error) error {
 	if errors.Is(err, unix.ENOENT) {
 		return nil
 	}

@@ -11,8 +11,9 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// replace writes a table in the place of any of its name, in one transaction; one without chains is
-// deleted. It is for namespaces in which all is heddle's. Sets are anonymous, without intervals.
+// replace atomically replaces any table of the same name, or deletes it if t has no chains. It does
+// not check ownership, so it is only for heddle's own namespaces. Sets must be anonymous and have
+// no intervals.
 func (c *Conn) replace(t table) error {
 	create := t.message(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE)
 	all := []*netlink.Message{create, t.message(unix.NFT_MSG_DELTABLE, 0)}
@@ -27,26 +28,27 @@ func (c *Conn) replace(t table) error {
 		for j, exprs := range ch.rules {
 			m, err := t.ruleMessage(ch.name, exprs, t.comment(i, j))
 			if err != nil {
-				return fmt.Errorf("encode a rule of table %s: %w", t.name, err)
+				return fmt.Errorf("failed to encode a rule of table %s: %w", t.name, err)
 			}
 			all = append(all, m)
 		}
 	}
-	// A transaction is one datagram.
+	// A transaction must fit in one datagram.
 	_ = unix.SetsockoptInt(c.FD(), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 8*transactionMost)
 	if err := c.transact(all...); err != nil {
-		return explainNFT(fmt.Errorf("write table %s: %w", t.name, err))
+		return explainNFT(fmt.Errorf("failed to write table %s: %w", t.name, err))
 	}
 	return nil
 }
 
-// message starts one about the table, which the first attribute names in messages of all kinds.
+// message starts a message about the table. The first attribute is the table name in every type of
+// message.
 func (t table) message(typ, flags uint16) *netlink.Message {
 	return netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|typ, flags,
 		netlink.Netfilter(unix.NFPROTO_INET, 0)).Str(unix.NFTA_TABLE_NAME, t.name)
 }
 
-func (t table) setMessages(s filled) []*netlink.Message {
+func (t table) setMessages(s tableSet) []*netlink.Message {
 	m := t.message(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_NAME, s.set.Name).
 		BE32(unix.NFTA_SET_ID, s.set.ID).BE32(unix.NFTA_SET_KEY_TYPE, s.set.KeyType.GetNFTMagic()).
 		BE32(unix.NFTA_SET_KEY_LEN, s.set.KeyType.Bytes)
@@ -60,7 +62,7 @@ func (t table) setMessages(s filled) []*netlink.Message {
 		m.BE32(unix.NFTA_SET_DESC_SIZE, uint32(len(s.elements)))
 	})
 	all := []*netlink.Message{m}
-	for part := range slices.Chunk(s.elements, mostListed) {
+	for part := range slices.Chunk(s.elements, maxElementsPerMessage) {
 		m := t.message(unix.NFT_MSG_NEWSETELEM, unix.NLM_F_CREATE).
 			Str(unix.NFTA_SET_ELEM_LIST_SET, s.set.Name).
 			BE32(unix.NFTA_SET_ELEM_LIST_SET_ID, s.set.ID)
@@ -109,8 +111,8 @@ func (t table) ruleMessage(
 	return m, err
 }
 
-// setOriginalZone puts a connection's original direction into the zone in register 1. The library
-// sends no direction with a zone, so that Conn.replace alone can write it.
+// setOriginalZone sets the conntrack zone of a connection's original direction from register 1. The
+// nftables library cannot encode a direction for a zone, so only Conn.replace can write it.
 type setOriginalZone struct{ expr.Any }
 
 func (setOriginalZone) addTo(m *netlink.Message) {

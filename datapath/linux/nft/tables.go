@@ -1,10 +1,10 @@
-// Package nft writes and reads heddle's tables of nf_tables: each has a file that shows it as
-// nft(8) would print it.
+// Package nft reads and writes heddle's nftables tables. The file for each table shows it as nft(8)
+// would print it.
 //
-// Most are written whole, by the nf_tables library (table). What is many, or changes often, goes
-// over a socket that stays open (Conn): source guards, and the balancers of workloads.
-//
-// It is one thing because all tables are made of the same matches, and go over the same sockets.
+// All requests use a Conn. Most tables are encoded by github.com/google/nftables and written as a
+// whole (see table). Those that are numerous or change often, such as source guards and balancers,
+// use the library only for expressions, because it requests a reply to every rule and decodes every
+// expression to read one comment.
 package nft
 
 import (
@@ -22,8 +22,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// Tables are those of this node. What is for an open namespace, or with nil for the host's, is for
-// one goroutine; the other methods may be called by any.
+// Tables manages this node's tables. Methods that take a namespace as an *os.File, with nil for the
+// host's, must be called from one goroutine. The others are safe for concurrent use.
 type Tables struct {
 	places netns.Places
 	mu     sync.Mutex     // guards host
@@ -38,7 +38,7 @@ func NewTables(places netns.Places) *Tables {
 	return t
 }
 
-// Close closes what is open. The tables stay.
+// Close closes the host's connection. It leaves the tables in place.
 func (t *Tables) Close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -49,8 +49,8 @@ func (t *Tables) Close() {
 	t.low.close()
 }
 
-// In calls fn with a connection of an open namespace, or with nil of the host's, which stays open.
-// After an error that one is closed, since it may hold half a conversation.
+// In calls fn with a connection in the namespace ns, or in the host's if ns is nil. The host's
+// connection is reused, except after an error, when it may hold unsent requests or unread replies.
 func (t *Tables) In(ns *os.File, fn func(*nftables.Conn) error) error {
 	if ns != nil {
 		c, err := t.dial(ns)
@@ -86,19 +86,19 @@ func (t *Tables) dial(ns *os.File) (c *nftables.Conn, err error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open nf_tables: %w", err)
+		return nil, fmt.Errorf("failed to connect to nftables: %w", err)
 	}
 	return c, nil
 }
 
-// IsOurs says whether a table of that name is heddle's.
+// IsOurs reports whether a table name is one of heddle's.
 func IsOurs(table string) bool { return strings.HasPrefix(table, tableName) }
 
-// Did says whether a change was heddle's own, by the port ID of who made it.
+// IsOwnPortID reports whether a netlink port ID belongs to one of heddle's connections, and so
+// whether heddle made the change that a notification describes.
 func (t *Tables) Did(portID uint32) bool { return t.low.own.has(portID) }
 
-// TableOf is the table of which a notification tells, or "": its name comes first, whatever else is
-// told.
+// TableOf returns the name of the table that a notification is about, or "".
 func TableOf(m syscall.NetlinkMessage) string {
 	if m.Header.Type&0xff == unix.NFT_MSG_NEWGEN || len(m.Data) < netlink.NetfilterSize {
 		return ""
@@ -106,8 +106,7 @@ func TableOf(m syscall.NetlinkMessage) string {
 	return netlink.Text(netlink.Attribute(m.Data[netlink.NetfilterSize:], unix.NFTA_TABLE_NAME))
 }
 
-// GenerationOf is the generation that a transaction has made, of which a notification tells; 0 is
-// no such one.
+// GenerationOf returns the generation that a notification announces, or 0 if it is of another type.
 func GenerationOf(m syscall.NetlinkMessage) uint32 {
 	if m.Header.Type != unix.NFNL_SUBSYS_NFTABLES<<8|unix.NFT_MSG_NEWGEN ||
 		len(m.Data) < netlink.NetfilterSize {

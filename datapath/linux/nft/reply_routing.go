@@ -11,11 +11,11 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// routeAnswers are chains by which answers of published ports leave as those of the host's own
-// programs would. The kernel translates their source after it has routed them, so that rules for
-// the address that was called (ip rule add from ADDRESS) would not count. They have that address
-// while they are routed, and then again the one that is translated: what the headers sum up to
-// stays as it is. As nft would print them, for one family:
+// replyRoutingChains returns the chains that route replies from published ports like replies from
+// the host's own processes. The kernel reverses DNAT only after routing, so a policy rule for the
+// published address (ip rule add from ADDRESS) would not match. These chains set that source address
+// for the route lookup and then restore the original, which leaves the checksums valid. As nft would
+// print them, for one family:
 //
 //	chain route { type filter hook prerouting priority 300
 //		iifname "hd-*" ct direction reply ct reply ip saddr POOL4 ip daddr != POOL4
@@ -24,8 +24,8 @@ import (
 //	chain routed { type filter hook forward priority raw
 //		iifname "hd-*" ct direction reply ct reply ip saddr POOL4 ip saddr set ct reply ip saddr
 //	}
-func routeAnswers(e datapath.Egress) []chain {
-	const last = 300 // after firewalld, which drops what seems to come from the host itself
+func replyRoutingChains(e datapath.Egress) []chain {
+	const last = 300 // after firewalld, which drops packets that appear to come from the host
 	route := filterChain("route", nftables.ChainHookPrerouting, last)
 	// Restore the source before any firewall sees it: Tailscale, for one, drops forwarded packets
 	// that come from the host's own VPN address.
@@ -50,9 +50,9 @@ func routeAnswers(e datapath.Egress) []chain {
 	return []chain{route, routed}
 }
 
-// setSource writes register 1 into the header.
+// setSource writes register 1 to the source address.
 func (f inetFamily) setSource() *expr.Payload {
-	const checksum = 10 // of IPv4's header; IPv6's has none
+	const checksum = 10 // offset in the IPv4 header; IPv6 has no header checksum
 	w := &expr.Payload{
 		OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atNetwork,
 		Offset: f.at - f.bytes, Len: f.bytes,
@@ -63,7 +63,7 @@ func (f inetFamily) setSource() *expr.Payload {
 	return w
 }
 
-// notLocal matches what is for no address of the place's own.
+// notLocal matches packets that are not addressed to a local address.
 func notLocal() []expr.Any {
 	return []expr.Any{
 		&expr.Fib{Register: 1, ResultADDRTYPE: true, FlagDADDR: true},
