@@ -11,9 +11,9 @@ import (
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 )
 
-// TestAnAddressChangesHands: a workload that remembers who had an address learns at once who
-// has it now, wherever the old and the new one are, and also when it stood empty meanwhile.
-func TestAnAddressChangesHands(t *testing.T) {
+// A workload that has cached the MAC of an address learns the new MAC immediately, even if the
+// address was unused in between.
+func TestMovedAddressIsAnnounced(t *testing.T) {
 	n := newNode(t)
 	ns := n.Workload(t, "w1")
 	local := datapathtest.Endpoint{N: 1, NS: ns}
@@ -37,7 +37,7 @@ func TestAnAddressChangesHands(t *testing.T) {
 	last := remote.MAC()
 	for i, step := range []struct {
 		what string
-		over datapathtest.Overlay // that stands in between
+		over datapathtest.Overlay // the intermediate state
 	}{{"replaced", n.o}, {"gone, then there again", gone}} {
 		c := step.over.Config()
 		if err := n.loop.Wait(t.Context(), n.loop.Set(c), local.Owner()); err != nil {
@@ -56,14 +56,14 @@ func TestAnAddressChangesHands(t *testing.T) {
 			}
 		}
 		if !remembers(last) {
-			t.Fatalf("%s: the workload had forgotten it anyway", step.what)
+			t.Fatalf("%s: the old neighbour entry is already gone", step.what)
 		}
 		if err := n.loop.Wait(t.Context(), n.loop.Set(c), local.Owner()); err != nil {
 			t.Fatal(err)
 		}
 		for end := time.Now().Add(2 * time.Second); !remembers(mac); time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("%s: the workload has\n%s", step.what, ip(t, n.places.Path(ns), "neigh"))
+				t.Fatalf("%s: the neighbour entries were not updated:\n%s", step.what, ip(t, n.places.Path(ns), "neigh"))
 			}
 		}
 		last = mac

@@ -19,7 +19,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// anyPortVIP forwards all ports to the given seats, except frontPort, which goes to seat 2.
+// anyPortVIP forwards all ports to the given workloads, except frontPort, which goes to workload 2.
 func anyPortVIP(n int, seats ...int) *datapath.VIP {
 	var backends []netip.AddrPort
 	for _, b := range at(seats...) {
@@ -39,20 +39,20 @@ func eachFlow(f func(proto string, six bool)) {
 }
 
 func TestVIPForwardsAllPorts(t *testing.T) {
-	inBothWays(t, func(t *testing.T, s *segment) {
+	withEachBalancer(t, func(t *testing.T, s *segment) {
 		s.serve(t, 1)
 		s.serve(t, 2)
 		was := []*datapath.VIP{anyPortVIP(100, 1)}
-		s.hold(t, nil, was)
+		s.setVIPs(t, nil, was)
 		var open []net.Conn
 		eachFlow(func(proto string, six bool) {
-			if got, err := s.once(t, proto, seat(100, six), frontPort); !strings.HasPrefix(got, "2 ") {
+			if got, err := s.once(t, proto, segmentAddr(100, six), frontPort); !strings.HasPrefix(got, "2 ") {
 				t.Errorf("%s, IPv6 %v, the port with its own entry: %q, %v", proto, six, got, err)
 			}
-			c, err := s.dial(t, proto, seat(100, six), behindPort)
+			c, err := s.dial(t, proto, segmentAddr(100, six), backendPort)
 			must(t, err)
 			t.Cleanup(func() { c.Close() })
-			if want := netip.AddrPortFrom(seat(100, six), behindPort).String(); c.RemoteAddr().String() != want {
+			if want := netip.AddrPortFrom(segmentAddr(100, six), backendPort).String(); c.RemoteAddr().String() != want {
 				t.Errorf("the peer is %s, want %s", c.RemoteAddr(), want)
 			}
 			if got, err := ask(c); !strings.HasPrefix(got, "1 ") {
@@ -61,7 +61,7 @@ func TestVIPForwardsAllPorts(t *testing.T) {
 			open = append(open, c)
 		})
 		for _, now := range [][]*datapath.VIP{{anyPortVIP(100, 0, 1, 2)}, {anyPortVIP(100, 1)}} {
-			s.hold(t, was, now)
+			s.setVIPs(t, was, now)
 			was = now
 		}
 		for _, c := range open {
@@ -69,7 +69,7 @@ func TestVIPForwardsAllPorts(t *testing.T) {
 				t.Errorf("flow to %s after other backends came and went: %q, %v", c.RemoteAddr(), got, err)
 			}
 		}
-		s.hold(t, was, []*datapath.VIP{anyPortVIP(100, 2)})
+		s.setVIPs(t, was, []*datapath.VIP{anyPortVIP(100, 2)})
 		for _, c := range open {
 			if got, _ := ask(c); strings.HasPrefix(got, "1 ") {
 				t.Errorf("the flow to %s still reaches the removed backend", c.RemoteAddr())
@@ -83,7 +83,7 @@ func TestVIPForwardsAllPorts(t *testing.T) {
 
 // balanceWithSockets runs the balancer for one namespace as the daemon does.
 func (s *segment) balanceWithSockets(t *testing.T, b datapath.Balancer) {
-	l := lb.New(balanced{s.Kernel}, socketlb.New(s.Kernel, pinnedAt(t)),
+	l := lb.New(lbKernel{s.Kernel}, socketlb.New(s.Kernel, pinnedAt(t)),
 		lb.Config{Sweep: time.Hour}, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
@@ -120,7 +120,7 @@ func TestVIPsForForwardedTraffic(t *testing.T) {
 				}
 			}
 			first, last := func() { forward("1") }, link
-			clients := map[bool]string{false: seat(0, false).String(), true: seat(0, true).String()}
+			clients := map[bool]string{false: segmentAddr(0, false).String(), true: segmentAddr(0, true).String()}
 			forward("0")
 			if masquerade {
 				run(t, router, "nft", "add table inet own; add chain inet own out { type nat hook postrouting priority 100; }; add rule inet own out iifname in0 masquerade")
@@ -128,30 +128,30 @@ func TestVIPsForForwardedTraffic(t *testing.T) {
 				first, last = last, first
 				clients = map[bool]string{false: "10.8.0.2", true: "fd08::2"}
 				for six, client := range clients {
-					ip(t, s.ns[1].Path, "route", "add", client, "via", seat(0, six).String())
+					ip(t, s.ns[1].Path, "route", "add", client, "via", segmentAddr(0, six).String())
 				}
 			}
 			first()
 			vips := []*datapath.VIP{newVIP(100, 1), anyPortVIP(101, 1)}
 			s.balanceWithSockets(t, datapath.Balancer{NS: s.ns[0], Served: []datapath.Served{{Network: "blue", VIPs: vips}}})
-			if !s.sound(t, s.ns[0], datapath.WithoutTCP(vips)) {
+			if !s.hasVIPs(t, s.ns[0], datapath.WithoutTCP(vips)) {
 				t.Errorf("a workload that does not route has rules for TCP:\n%s", s.rules(t))
 			}
 			last()
-			for begin := time.Now(); !s.sound(t, s.ns[0], vips); time.Sleep(10 * time.Millisecond) {
+			for begin := time.Now(); !s.hasVIPs(t, s.ns[0], vips); time.Sleep(10 * time.Millisecond) {
 				if time.Since(begin) > 30*time.Second {
 					t.Fatalf("a workload that routes has no rules for TCP:\n%s", s.rules(t))
 				}
 			}
 			behind := &segment{host: s.host, ns: []datapath.NS{{Path: inner}}}
 			eachFlow(func(proto string, six bool) {
-				for n, port := range map[int]uint16{100: frontPort, 101: behindPort} {
-					if got, err := behind.once(t, proto, seat(n, six), port); got != "1 "+clients[six] {
-						t.Errorf("%s to %s: %q, %v; want client %s", proto, seat(n, six), got, err, clients[six])
+				for n, port := range map[int]uint16{100: frontPort, 101: backendPort} {
+					if got, err := behind.once(t, proto, segmentAddr(n, six), port); got != "1 "+clients[six] {
+						t.Errorf("%s to %s: %q, %v; want client %s", proto, segmentAddr(n, six), got, err, clients[six])
 					}
 				}
-				if _, err := behind.once(t, proto, seat(100, six), 81); !errors.Is(err, unix.ECONNREFUSED) {
-					t.Errorf("%s to a closed port of %s: %v", proto, seat(100, six), err)
+				if _, err := behind.once(t, proto, segmentAddr(100, six), 81); !errors.Is(err, unix.ECONNREFUSED) {
+					t.Errorf("%s to a closed port of %s: %v", proto, segmentAddr(100, six), err)
 				}
 			})
 		})
@@ -165,7 +165,7 @@ func TestPerPacketBalancing(t *testing.T) {
 	s.serve(t, 1)
 	for _, rule := range []string{
 		"add table inet proxy", "add chain inet proxy out { type nat hook output priority -100; }",
-		fmt.Sprintf("add rule inet proxy out ip daddr %s tcp dport 80 dnat ip to %s:%d", seat(100, false), seat(0, false), behindPort),
+		fmt.Sprintf("add rule inet proxy out ip daddr %s tcp dport 80 dnat ip to %s:%d", segmentAddr(100, false), segmentAddr(0, false), backendPort),
 	} {
 		run(t, s.ns[0].Path, "nft", rule)
 	}
@@ -174,8 +174,8 @@ func TestPerPacketBalancing(t *testing.T) {
 		Served: []datapath.Served{{Network: "blue", VIPs: []*datapath.VIP{newVIP(100, 1), newVIP(101, 1)}}},
 	})
 	for n, want := range map[int]string{100: "0 ", 101: "1 "} {
-		if got, err := s.once(t, "tcp", seat(n, false), frontPort); !strings.HasPrefix(got, want) {
-			t.Errorf("%s: %q, %v; want seat %s", seat(n, false), got, err, want)
+		if got, err := s.once(t, "tcp", segmentAddr(n, false), frontPort); !strings.HasPrefix(got, want) {
+			t.Errorf("%s: %q, %v; want workload %s", segmentAddr(n, false), got, err, want)
 		}
 	}
 }

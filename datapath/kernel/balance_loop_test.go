@@ -19,16 +19,16 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// balanced is the kernel as the loop for service addresses takes it.
-type balanced struct{ *Kernel }
+// lbKernel adapts Kernel to the load balancer's loop.
+type lbKernel struct{ *Kernel }
 
-func (b balanced) Open(ns datapath.NS) (lb.Rules, error) { return b.OpenBalancer(ns) }
-func (b balanced) Forget(ns datapath.NS)                 { b.ForgetRules(ns) }
-func (b balanced) Watch(ctx context.Context, changed func(datapath.NS, uint32, bool)) error {
+func (b lbKernel) Open(ns datapath.NS) (lb.Rules, error) { return b.OpenBalancer(ns) }
+func (b lbKernel) Forget(ns datapath.NS)                 { b.ForgetRules(ns) }
+func (b lbKernel) Watch(ctx context.Context, changed func(datapath.NS, uint32, bool)) error {
 	return b.WatchRules(ctx, changed)
 }
 
-// noSockets are those of a kernel without eBPF: all is left to the rules.
+// noSockets simulates a kernel without eBPF, so that nftables does all balancing.
 type noSockets struct{}
 
 func (noSockets) Set([]datapath.Balancer) ([]datapath.NS, error) { return nil, errors.ErrUnsupported }
@@ -38,7 +38,7 @@ func (noSockets) Close()                                         {}
 func (noSockets) Harmed() bool                                   { return false }
 
 func startBalance(t testing.TB, h *host) (l *lb.Loop, stop func()) {
-	l = lb.New(balanced{h.Kernel}, noSockets{}, lb.Config{}, slog.New(slog.DiscardHandler))
+	l = lb.New(lbKernel{h.Kernel}, noSockets{}, lb.Config{}, slog.New(slog.DiscardHandler))
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() {
@@ -52,7 +52,7 @@ func startBalance(t testing.TB, h *host) (l *lb.Loop, stop func()) {
 	return l, stop
 }
 
-// manyVIPs are services with backends, of one port and family each.
+// manyVIPs returns IPv4 services with one port each.
 func manyVIPs(services, backends int) (all []*datapath.VIP) {
 	for i := range services {
 		all = append(all, oneOfMany(i, backends))
@@ -68,9 +68,9 @@ func oneOfMany(i, backends int) *datapath.VIP {
 	return &datapath.VIP{Service: fmt.Sprintf("%05d", i), Addrs: []netip.Addr{netip.AddrFrom4([4]byte{10, 9, 100 + byte(i>>8), byte(i)})}, Ports: []datapath.VIPPort{p}}
 }
 
-// A start adopts what stands; what others destroy is back within a second; nothing keeps a namespace
-// of others alive; and what is not wanted any more goes.
-func TestBalancersAreKept(t *testing.T) {
+// A restart adopts the existing rules, damaged rules are repaired, and rules that are no longer
+// desired are removed.
+func TestBalancersAreAdoptedAndRepaired(t *testing.T) {
 	s := newSegment(t, newHost(t), 3)
 	s.serve(t, 1)
 	s.serve(t, 2)
@@ -79,7 +79,7 @@ func TestBalancersAreKept(t *testing.T) {
 	l, stop := startBalance(t, s.host)
 	l.Set(wanted)
 	must(t, l.Wait(t.Context(), datapath.NS{}, s.ns[0]))
-	if got, err := s.once(t, "tcp", seat(101, false), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
+	if got, err := s.once(t, "tcp", segmentAddr(101, false), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
 		t.Fatalf("%q, %v", got, err)
 	}
 	before := s.rules(t)
@@ -88,13 +88,13 @@ func TestBalancersAreKept(t *testing.T) {
 	l.Set(wanted)
 	must(t, l.Wait(t.Context(), datapath.NS{}, s.ns[0]))
 	if now := s.rules(t); now != before {
-		t.Errorf("a start has changed what was right:\n%s\n%s", before, now)
+		t.Errorf("a restart changed correct rules:\n%s\n%s", before, now)
 	}
 	for _, damage := range []string{"flush ruleset", "flush chain inet heddle-services output", "delete element inet heddle-services vips4 { 10.9.0.101 }"} {
 		for _, ns := range []datapath.NS{{Path: s.lab.Path("host")}, s.ns[0]} {
 			run(t, ns.Path, "nft", damage)
 			begin := time.Now()
-			for !s.sound(t, ns, all) {
+			for !s.hasVIPs(t, ns, all) {
 				if time.Since(begin) > testenv.Timeout {
 					t.Fatalf("%s: not repaired", damage)
 				}
@@ -108,13 +108,13 @@ func TestBalancersAreKept(t *testing.T) {
 	must(t, l.Wait(t.Context(), s.ns[0]))
 	for begin := time.Now(); strings.Contains(s.rules(t)+run(t, s.lab.Path("host"), "nft", "list", "ruleset"), "heddle-services"); {
 		if time.Since(begin) > testenv.Timeout {
-			t.Fatal("something is left")
+			t.Fatal("the balancer's table was not removed")
 		}
 	}
 }
 
-// sound says whether the VIPs, and nothing else, are in a namespace.
-func (s *segment) sound(t testing.TB, ns datapath.NS, all []*datapath.VIP) bool {
+// hasVIPs reports whether a namespace has exactly the given VIPs.
+func (s *segment) hasVIPs(t testing.TB, ns datapath.NS, all []*datapath.VIP) bool {
 	t.Helper()
 	k := New(Config{Host: s.lab.Path("host"), Netns: s.dir})
 	defer k.Close()
@@ -126,7 +126,7 @@ func (s *segment) sound(t testing.TB, ns datapath.NS, all []*datapath.VIP) bool 
 	return st.Sound && len(datapath.ChangedVIPs(st.VIPs, all)) == 0
 }
 
-// The namespace of a workload ends with the workload, whatever was read and watched in it.
+// Reading and watching a workload's namespace does not keep it alive.
 func TestBalancersKeepNothingAlive(t *testing.T) {
 	s := newSegment(t, newHost(t), 2)
 	l, _ := startBalance(t, s.host)
@@ -136,13 +136,14 @@ func TestBalancersKeepNothingAlive(t *testing.T) {
 	at := s.lab.Path("host")
 	for begin := time.Now(); strings.Contains(ip(t, at, "link"), "p1@"); { // its peer goes with the namespace
 		if time.Since(begin) > testenv.Timeout {
-			t.Fatal("the namespace is still there")
+			t.Fatal("the namespace still exists")
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
 }
 
-// A change is in force in all workloads of a node within 50 ms, with a thousand services too.
+// The target is for a change to reach all workloads of a node within 50 ms, even with 1,000
+// services.
 func BenchmarkBalancers(b *testing.B) {
 	workloads := 20
 	for _, services := range []int{10, 1000} {

@@ -19,11 +19,11 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// segment is some namespaces at a bridge, of which the first is a client.
+// segment is a set of workload namespaces on one bridge. The first is the client.
 type segment struct {
 	*host
 	ns      []datapath.NS
-	sockets *socketlb.Sockets // lead TCP, unless nil
+	sockets *socketlb.Sockets // balances TCP, unless nil
 }
 
 func newSegment(t testing.TB, h *host, n int) *segment {
@@ -45,14 +45,14 @@ func newSegment(t testing.TB, h *host, n int) *segment {
 			if six {
 				bits = "/64"
 			}
-			ip(t, ns.Path, "addr", "add", seat(i, six).String()+bits, "dev", "eth0", "nodad")
+			ip(t, ns.Path, "addr", "add", segmentAddr(i, six).String()+bits, "dev", "eth0", "nodad")
 		}
 	}
 	return s
 }
 
-// seat is the address of the Nth at the segment; 100 and up are VIPs.
-func seat(i int, six bool) netip.Addr {
+// segmentAddr returns the address of workload i. Addresses from 100 are VIPs.
+func segmentAddr(i int, six bool) netip.Addr {
 	if six {
 		return netip.AddrFrom16([16]byte{0xfd, 9, 15: byte(i)})
 	}
@@ -60,14 +60,14 @@ func seat(i int, six bool) netip.Addr {
 }
 
 const (
-	behindPort = 8080
-	frontPort  = 80
+	backendPort = 8080
+	frontPort   = 80
 )
 
-// at are the sockets of seats, of both families.
+// at returns the backend addresses of workloads, in both families.
 func at(seats ...int) (out []netip.AddrPort) {
 	for _, i := range seats {
-		out = append(out, netip.AddrPortFrom(seat(i, false), behindPort), netip.AddrPortFrom(seat(i, true), behindPort))
+		out = append(out, netip.AddrPortFrom(segmentAddr(i, false), backendPort), netip.AddrPortFrom(segmentAddr(i, true), backendPort))
 	}
 	slices.SortFunc(out, netip.AddrPort.Compare)
 	return out
@@ -80,15 +80,14 @@ func newKeepingVIP(n int, kept []netip.AddrPort, backends ...int) *datapath.VIP 
 	for _, proto := range []string{"tcp", "udp"} {
 		ports = append(ports, datapath.VIPPort{Proto: proto, Port: frontPort, Backends: at(backends...), Kept: kept})
 	}
-	return datapath.NewVIP(fmt.Sprint("s", n), []netip.Addr{seat(n, false), seat(n, true)}, ports)
+	return datapath.NewVIP(fmt.Sprint("s", n), []netip.Addr{segmentAddr(n, false), segmentAddr(n, true)}, ports)
 }
 
-// serve answers each connection and each packet at a seat with the seat's number and the address that
-// it comes from.
+// serve makes workload i reply to TCP and UDP with its number and the client's address.
 func (s *segment) serve(t testing.TB, i int) {
 	t.Helper()
 	for _, six := range []bool{false, true} {
-		local := netip.AddrPortFrom(seat(i, six), behindPort)
+		local := netip.AddrPortFrom(segmentAddr(i, six), backendPort)
 		var l net.Listener
 		inside(t, s.ns[i].Path, func() (err error) {
 			l, err = net.Listen("tcp", local.String())
@@ -107,7 +106,7 @@ func (s *segment) serve(t testing.TB, i int) {
 				if err != nil {
 					return
 				}
-				t.Cleanup(func() { c.Close() }) // its flow may have ended without a word
+				t.Cleanup(func() { c.Close() }) // the flow may have been deleted silently
 				go func() {
 					for b := make([]byte, 1); ; {
 						if _, err := c.Read(b); err != nil {
@@ -140,7 +139,7 @@ func (s *segment) dial(t testing.TB, proto string, to netip.Addr, port uint16) (
 	return c, err
 }
 
-// ask sends something by a flow, and answers which seat has answered.
+// ask sends a request on a flow and returns the reply.
 func ask(c net.Conn) (string, error) {
 	_ = c.SetDeadline(time.Now().Add(2 * time.Second))
 	if _, err := c.Write([]byte("x")); err != nil {
@@ -151,7 +150,7 @@ func ask(c net.Conn) (string, error) {
 	return string(b[:n]), err
 }
 
-// once asks by a flow of its own.
+// once sends one request on a new flow.
 func (s *segment) once(t testing.TB, proto string, to netip.Addr, port uint16) (string, error) {
 	t.Helper()
 	c, err := s.dial(t, proto, to, port)
@@ -162,11 +161,11 @@ func (s *segment) once(t testing.TB, proto string, to netip.Addr, port uint16) (
 	return ask(c)
 }
 
-// hold has the client's VIPs lead where they should, of which those in was do.
-func (s *segment) hold(t testing.TB, was, now []*datapath.VIP) {
+// setVIPs changes the client's VIPs from was to now, and verifies both states.
+func (s *segment) setVIPs(t testing.TB, was, now []*datapath.VIP) {
 	t.Helper()
 	if s.sockets != nil {
-		s.lead(t, datapath.Balancer{NS: s.ns[0], Served: []datapath.Served{{Network: "blue", VIPs: now}}})
+		s.setSockets(t, datapath.Balancer{NS: s.ns[0], Served: []datapath.Served{{Network: "blue", VIPs: now}}})
 		was, now = datapath.WithoutTCP(was), datapath.WithoutTCP(now)
 	}
 	b, err := s.OpenBalancer(s.ns[0])
@@ -175,7 +174,7 @@ func (s *segment) hold(t testing.TB, was, now []*datapath.VIP) {
 	st, err := b.Read(was)
 	must(t, err)
 	if len(was) > 0 && (!st.Sound || len(datapath.ChangedVIPs(st.VIPs, was)) > 0) {
-		t.Fatalf("sound %v, there %v", st.Sound, st.VIPs)
+		t.Fatalf("before the write: intact %v, VIPs %v", st.Sound, st.VIPs)
 	}
 	changes := datapath.ChangedVIPs(was, now)
 	_, err = b.Write(st.Generation, !st.Sound, changes)
@@ -183,21 +182,21 @@ func (s *segment) hold(t testing.TB, was, now []*datapath.VIP) {
 	st, err = b.Read(now)
 	must(t, err)
 	if !st.Sound || len(datapath.ChangedVIPs(st.VIPs, now)) > 0 {
-		t.Fatalf("after it was written: sound %v, there %v\n%s", st.Sound, st.VIPs, run(t, s.ns[0].Path, "nft", "list", "ruleset"))
+		t.Fatalf("after the write: intact %v, VIPs %v\n%s", st.Sound, st.VIPs, run(t, s.ns[0].Path, "nft", "list", "ruleset"))
 	}
 	must(t, b.Flush(now, nil))
 }
 
-// A VIP leads to its backends, those of its own family and each as often as another, itself among
-// them; and refuses what nobody serves, at once.
-func TestVIP(t *testing.T) { inBothWays(t, testVIP) }
+// A VIP balances evenly across the backends of its family, including the client itself, and
+// immediately refuses ports without a backend.
+func TestVIP(t *testing.T) { withEachBalancer(t, testVIP) }
 
 func testVIP(t *testing.T, s *segment) {
 	for i := range 3 {
 		s.serve(t, i)
 	}
 	none := []*datapath.VIP{newVIP(101)}
-	s.hold(t, nil, none)
+	s.setVIPs(t, nil, none)
 	refused := func(proto string, to netip.AddrPort) {
 		t.Helper()
 		begin := time.Now()
@@ -206,54 +205,54 @@ func testVIP(t *testing.T, s *segment) {
 			t.Errorf("%s to %s: %v after %s", proto, to, err, time.Since(begin))
 		}
 	}
-	for _, proto := range []string{"tcp", "udp"} { // nobody is behind anything
-		refused(proto, netip.AddrPortFrom(seat(101, false), frontPort))
-		refused(proto, netip.AddrPortFrom(seat(101, true), frontPort))
+	for _, proto := range []string{"tcp", "udp"} { // no VIP has a backend
+		refused(proto, netip.AddrPortFrom(segmentAddr(101, false), frontPort))
+		refused(proto, netip.AddrPortFrom(segmentAddr(101, true), frontPort))
 	}
-	s.hold(t, none, []*datapath.VIP{newVIP(100, 0, 1, 2), none[0], newVIP(102, 1)})
+	s.setVIPs(t, none, []*datapath.VIP{newVIP(100, 0, 1, 2), none[0], newVIP(102, 1)})
 	for _, proto := range []string{"tcp", "udp"} {
 		for _, six := range []bool{false, true} {
 			t.Run(fmt.Sprint(proto, " IPv6 ", six), func(t *testing.T) {
 				const tries = 300
 				by := map[string]int{}
 				for range tries {
-					got, err := s.once(t, proto, seat(100, six), frontPort)
+					got, err := s.once(t, proto, segmentAddr(100, six), frontPort)
 					must(t, err)
 					who, from, _ := strings.Cut(got, " ")
-					if from != seat(0, six).String() {
+					if from != segmentAddr(0, six).String() {
 						t.Fatalf("%s sees the client as %s", who, from)
 					}
 					by[who]++
 				}
 				if len(by) != 3 {
-					t.Errorf("answers %v", by)
+					t.Errorf("replies by backend: %v, want 3 backends", by)
 				}
 				for who, n := range by {
 					if n < tries/3/2 || n > tries/3*3/2 {
-						t.Errorf("%s has %d of %d", who, n, tries)
+						t.Errorf("backend %s got %d of %d flows", who, n, tries)
 					}
 				}
-				if got, err := s.once(t, proto, seat(102, six), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
+				if got, err := s.once(t, proto, segmentAddr(102, six), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
 					t.Errorf("one backend: %q, %v", got, err)
 				}
-				refused(proto, netip.AddrPortFrom(seat(101, six), frontPort))
-				refused(proto, netip.AddrPortFrom(seat(100, six), 81))
-				if got, err := s.once(t, proto, seat(1, six), behindPort); err != nil || !strings.HasPrefix(got, "1 ") {
-					t.Errorf("past the VIP: %q, %v", got, err)
+				refused(proto, netip.AddrPortFrom(segmentAddr(101, six), frontPort))
+				refused(proto, netip.AddrPortFrom(segmentAddr(100, six), 81))
+				if got, err := s.once(t, proto, segmentAddr(1, six), backendPort); err != nil || !strings.HasPrefix(got, "1 ") {
+					t.Errorf("direct connection: %q, %v", got, err)
 				}
 			})
 		}
 	}
 }
 
-// What goes to a VIP is counted by backend, each connection and UDP flow once.
-func TestTrafficIsCounted(t *testing.T) {
+// Traffic to a VIP is counted by backend, once for each TCP connection or UDP flow.
+func TestVIPTrafficIsCounted(t *testing.T) {
 	s := newSegment(t, newHost(t), 3)
 	vips := []*datapath.VIP{newVIP(100, 1, 2), newVIP(101, 1)}
 	if got, err := s.Tables.Traffic(s.ns[0], vips); err != nil || len(got) != 0 {
 		t.Errorf("without rules: %v, %v", got, err)
 	}
-	s.hold(t, nil, vips)
+	s.setVIPs(t, nil, vips)
 	for i := range 3 {
 		s.serve(t, i)
 	}
@@ -262,9 +261,9 @@ func TestTrafficIsCounted(t *testing.T) {
 	for _, six := range []bool{false, true} {
 		by := map[string]uint64{}
 		for i := range tries {
-			c, err := s.dial(t, []string{"tcp", "udp"}[i%2], seat(100, six), frontPort)
+			c, err := s.dial(t, []string{"tcp", "udp"}[i%2], segmentAddr(100, six), frontPort)
 			must(t, err)
-			for range 3 { // by the same flow
+			for range 3 { // on the same flow
 				got, err := ask(c)
 				must(t, err)
 				if who, _, _ := strings.Cut(got, " "); who == "1" || who == "2" {
@@ -274,9 +273,9 @@ func TestTrafficIsCounted(t *testing.T) {
 			c.Close()
 		}
 		for i, who := range []string{"1", "2"} {
-			want[datapath.Traffic{Service: "s100", Backend: seat(i+1, six), Flows: by[who] / 3}] = true
+			want[datapath.Traffic{Service: "s100", Backend: segmentAddr(i+1, six), Flows: by[who] / 3}] = true
 		}
-		want[datapath.Traffic{Service: "s101", Backend: seat(1, six)}] = true
+		want[datapath.Traffic{Service: "s101", Backend: segmentAddr(1, six)}] = true
 	}
 	got, err := s.Tables.Traffic(s.ns[0], vips)
 	must(t, err)
@@ -290,10 +289,11 @@ func TestTrafficIsCounted(t *testing.T) {
 	}
 }
 
-// A flow stays where it is while its backend is used or kept; then UDP goes elsewhere, and TCP ends.
-func TestFlowsOfBackends(t *testing.T) { inBothWays(t, testFlowsOfBackends) }
+// A flow stays on its backend while that is active or draining. Afterwards, UDP moves to another
+// backend and TCP is reset.
+func TestFlowsFollowBackendRemoval(t *testing.T) { withEachBalancer(t, testFlowsFollowBackendRemoval) }
 
-func testFlowsOfBackends(t *testing.T, s *segment) {
+func testFlowsFollowBackendRemoval(t *testing.T, s *segment) {
 	for i := range 3 {
 		s.serve(t, i)
 	}
@@ -301,11 +301,11 @@ func testFlowsOfBackends(t *testing.T, s *segment) {
 		for _, proto := range []string{"tcp", "udp"} {
 			t.Run(fmt.Sprint(proto, " IPv6 ", six), func(t *testing.T) {
 				was := []*datapath.VIP{newVIP(100, 1)}
-				s.hold(t, nil, was)
-				c, err := s.dial(t, proto, seat(100, six), frontPort)
+				s.setVIPs(t, nil, was)
+				c, err := s.dial(t, proto, segmentAddr(100, six), frontPort)
 				must(t, err)
 				defer c.Close()
-				direct, err := s.dial(t, proto, seat(1, six), behindPort)
+				direct, err := s.dial(t, proto, segmentAddr(1, six), backendPort)
 				must(t, err)
 				defer direct.Close()
 				answers := func(c net.Conn, want string) {
@@ -317,12 +317,12 @@ func testFlowsOfBackends(t *testing.T, s *segment) {
 				answers(c, "1")
 				answers(direct, "1")
 				kept := newKeepingVIP(100, at(1), 2)
-				s.hold(t, was, []*datapath.VIP{kept})
+				s.setVIPs(t, was, []*datapath.VIP{kept})
 				answers(c, "1")
-				if got, _ := s.once(t, proto, seat(100, six), frontPort); !strings.HasPrefix(got, "2 ") {
-					t.Errorf("a new one goes to %q", got)
+				if got, _ := s.once(t, proto, segmentAddr(100, six), frontPort); !strings.HasPrefix(got, "2 ") {
+					t.Errorf("a new flow went to %q, want backend 2", got)
 				}
-				s.hold(t, []*datapath.VIP{kept}, []*datapath.VIP{newVIP(100, 2)})
+				s.setVIPs(t, []*datapath.VIP{kept}, []*datapath.VIP{newVIP(100, 2)})
 				if proto == "udp" {
 					answers(c, "2")
 				} else if got, err := ask(c); !errors.Is(err, unix.ECONNRESET) && !errors.Is(err, unix.ECONNABORTED) && !errors.Is(err, io.EOF) {
@@ -338,27 +338,27 @@ func testFlowsOfBackends(t *testing.T, s *segment) {
 	}
 }
 
-// rules are the client's tables as nft prints them, with handles.
+// rules returns the client's ruleset as nft prints it, with handles.
 func (s *segment) rules(t testing.TB) string {
 	return run(t, s.ns[0].Path, "nft", "-a", "list", "ruleset")
 }
 
-// What changes is the chain that leads elsewhere, and nothing else; and what is right is not written.
+// A change rewrites only the affected elements, and correct rules are not rewritten.
 func TestVIPsAreChangedOneByOne(t *testing.T) {
 	s := newSegment(t, newHost(t), 1)
 	run(t, s.ns[0].Path, "nft", "add", "table", "inet", "mine")
 	run(t, s.ns[0].Path, "nft", "add", "chain", "inet", "mine", "out", "{ type nat hook output priority -100; }")
 	all := []*datapath.VIP{newVIP(100, 1, 2), newVIP(101, 1), newVIP(102)}
-	s.hold(t, nil, all)
+	s.setVIPs(t, nil, all)
 	before := s.rules(t)
-	s.hold(t, all, all)
+	s.setVIPs(t, all, all)
 	if now := s.rules(t); now != before {
-		t.Errorf("what was right was written again:\n%s\n%s", before, now)
+		t.Errorf("correct rules were rewritten:\n%s\n%s", before, now)
 	}
 	more := slices.Clone(all)
 	more[1] = newVIP(101, 1, 2)
 	more[1].Ports[1] = all[1].Ports[1]
-	s.hold(t, all, more)
+	s.setVIPs(t, all, more)
 	var differ []string
 	now := strings.Split(s.rules(t), "\n")
 	for _, line := range now {
@@ -368,15 +368,15 @@ func TestVIPsAreChangedOneByOne(t *testing.T) {
 	}
 	for _, line := range differ { // the maps' lines name their elements
 		if !strings.Contains(line, "10.9.0.101 . tcp . 80") && !strings.Contains(line, "fd09::65 . tcp . 80") {
-			t.Errorf("this has changed too: %s", line)
+			t.Errorf("unrelated line changed: %s", line)
 		}
 	}
 	if len(differ) == 0 || len(differ) > 8 {
 		t.Errorf("%d lines have changed:\n%s", len(differ), strings.Join(differ, "\n"))
 	}
-	s.hold(t, more, []*datapath.VIP{more[2]})
+	s.setVIPs(t, more, []*datapath.VIP{more[2]})
 	if now := s.rules(t); strings.Contains(now, "10.9.0.101") || strings.Contains(now, "10.9.0.100") {
-		t.Errorf("something is left:\n%s", now)
+		t.Errorf("removed VIPs remain:\n%s", now)
 	}
 	b, err := s.OpenBalancer(s.ns[0])
 	must(t, err)
@@ -388,7 +388,7 @@ func TestVIPsAreChangedOneByOne(t *testing.T) {
 	}
 }
 
-// A table of that name that others have made stays as it is.
+// A table of the same name that heddle did not create is left alone.
 func TestForeignBalancer(t *testing.T) {
 	s := newSegment(t, newHost(t), 1)
 	run(t, s.ns[0].Path, "nft", "add", "table", "inet", "heddle-services")
@@ -399,17 +399,17 @@ func TestForeignBalancer(t *testing.T) {
 	must(t, err)
 	defer b.Close()
 	if _, err := b.Read(nil); datapath.FaultOf(err) != datapath.Foreign {
-		t.Errorf("reading it: %v", err)
+		t.Errorf("Read() = %v, want a Foreign fault", err)
 	}
 	if err := b.Remove(); datapath.FaultOf(err) != datapath.Foreign {
-		t.Errorf("removing it: %v", err)
+		t.Errorf("Remove() = %v, want a Foreign fault", err)
 	}
 	if now := s.rules(t); now != before {
-		t.Errorf("it was changed:\n%s", now)
+		t.Errorf("the foreign table was changed:\n%s", now)
 	}
 }
 
-// Damage of any kind is seen.
+// Every kind of damage is detected and repaired.
 func TestDamagedBalancer(t *testing.T) {
 	s := newSegment(t, newHost(t), 1)
 	all := []*datapath.VIP{newVIP(100, 1, 2), newVIP(101, 1), newVIP(102)}
@@ -432,7 +432,7 @@ func TestDamagedBalancer(t *testing.T) {
 		"add chain inet heddle-services more",
 	} {
 		t.Run(damage, func(t *testing.T) {
-			s.hold(t, nil, all)
+			s.setVIPs(t, nil, all)
 			run(t, s.ns[0].Path, "nft", damage)
 			b, err := s.OpenBalancer(s.ns[0])
 			must(t, err)
@@ -440,7 +440,7 @@ func TestDamagedBalancer(t *testing.T) {
 			st, err := b.Read(all)
 			must(t, err)
 			if st.Sound && len(datapath.ChangedVIPs(st.VIPs, all)) == 0 {
-				t.Fatal("it is not seen")
+				t.Fatal("the damage was not detected")
 			}
 			_, err = b.Write(st.Generation, !st.Sound, datapath.ChangedVIPs(st.VIPs, all))
 			must(t, err)
@@ -452,8 +452,8 @@ func TestDamagedBalancer(t *testing.T) {
 	}
 }
 
-// Who writes on top of what he does not know writes nothing.
-func TestBalancerOfAnotherGeneration(t *testing.T) {
+// A write that is based on a stale generation changes nothing.
+func TestBalancerRejectsStaleGeneration(t *testing.T) {
 	s := newSegment(t, newHost(t), 1)
 	b, err := s.OpenBalancer(s.ns[0])
 	must(t, err)
@@ -467,15 +467,14 @@ func TestBalancerOfAnotherGeneration(t *testing.T) {
 	}
 	before := s.rules(t)
 	if _, err := b.Write(st.Generation, false, []datapath.VIPChange{{Now: newVIP(100, 1)}}); !errors.Is(err, datapath.ErrOtherGeneration) {
-		t.Errorf("written to another generation: %v", err)
+		t.Errorf("Write() = %v, want ErrOtherGeneration", err)
 	}
 	if s.rules(t) != before {
-		t.Error("something was written")
+		t.Error("the stale write changed the rules")
 	}
 }
 
-// Changes in namespaces of others are told, as soon as they were opened once, and nothing keeps them
-// alive.
+// Changes are reported for foreign namespaces that have been opened, and only for those.
 func TestWatchRules(t *testing.T) {
 	s := newSegment(t, newHost(t), 2)
 	b, err := s.OpenBalancer(s.ns[0])
@@ -497,13 +496,13 @@ func TestWatchRules(t *testing.T) {
 		select {
 		case n := <-heard:
 			if n.ns != s.ns[0] || n.generation == 0 {
-				t.Fatalf("heard %+v", n)
+				t.Fatalf("unexpected notification %+v", n)
 			}
 			return
-		case <-time.After(100 * time.Millisecond): // it may not listen yet
+		case <-time.After(100 * time.Millisecond): // WatchRules may not be listening yet
 		}
 		if time.Since(begin) > testenv.Timeout {
-			t.Fatal("nothing is heard")
+			t.Fatal("no notification arrived")
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// sent is how many requests went to the kernel so far, and how many of them were dumps. The loop
+// sent returns the number of netlink requests so far, and how many of them were dumps. The loop
 // must be idle.
 func (k *Kernel) sent() (requests, dumps int) {
 	all := []*namespace{k.host}
@@ -29,10 +29,10 @@ func (k *Kernel) sent() (requests, dumps int) {
 	return requests, dumps
 }
 
-// settled waits until all news of what was done was looked at.
+// settled waits until the loop has processed all notifications.
 func (n *node) settled(t *testing.T) {
 	t.Helper()
-	time.Sleep(4 * 50 * time.Millisecond) // the loop waits so long for news to settle
+	time.Sleep(4 * 50 * time.Millisecond) // four times the loop's debounce interval
 }
 
 func (n *node) remote(from, to int) {
@@ -41,9 +41,8 @@ func (n *node) remote(from, to int) {
 	}
 }
 
-// With 10,000 remote endpoints, one more costs a request for its forwarding entry
-// and one for each address, whatever is there. What the kernel then tells of its 40,000 changes
-// is no reason to read it.
+// With 10,000 remote endpoints, one more costs one request for its FDB entry and one for each
+// address. The notifications for the 40,000 entries do not trigger a read.
 func TestTenThousand(t *testing.T) {
 	n := newNode(t)
 	n.apply(t)
@@ -70,16 +69,16 @@ func TestTenThousand(t *testing.T) {
 		}
 	}
 	if n.loop.Status().Read != read {
-		t.Error("the kernel was read because of what heddle has done itself")
+		t.Error("heddle's own changes triggered a read")
 	}
 	c := n.o.Config()
-	if ops := n.wrong(t, &c); len(ops) > 0 {
-		t.Errorf("%d operations are still to do, the first: %v", len(ops), ops[0])
+	if ops := n.pendingOps(t, &c); len(ops) > 0 {
+		t.Errorf("%d operations remain, the first is %v", len(ops), ops[0])
 	}
 }
 
-// Of many operations at once each has its own error, and those that follow are done all the same.
-func TestRefusedAmongMany(t *testing.T) {
+// Each operation in a batch gets its own error, and a failure does not stop the rest.
+func TestBatchReportsEachError(t *testing.T) {
 	n := newNode(t)
 	n.apply(t)
 	n.stop()
@@ -90,9 +89,9 @@ func TestRefusedAmongMany(t *testing.T) {
 	}
 	ops := []datapath.Op{
 		set("vx0", datapath.MAC{2, 0, 0, 0, 0, 1}),
-		set("vx0", datapath.MAC{}), // no address of anybody
+		set("vx0", datapath.MAC{}), // invalid MAC
 		set("vx0", datapath.MAC{2, 0, 0, 0, 0, 3}),
-		datapath.DelNeighbor{Neighbor: datapath.Neighbor{NS: ns, Link: "br0", IP: have.IPv6()}}, // is not there
+		datapath.DelNeighbor{Neighbor: datapath.Neighbor{NS: ns, Link: "br0", IP: have.IPv6()}}, // does not exist
 		set("none", datapath.MAC{2, 0, 0, 0, 0, 5}),
 		datapath.SetNeighbor{Neighbor: datapath.Neighbor{NS: ns, Link: "br0", IP: have.IPv4(), MAC: have.MAC()}},
 	}
@@ -107,48 +106,46 @@ func TestRefusedAmongMany(t *testing.T) {
 	s, err := n.Read(t.Context(), &c)
 	must(t, err)
 	if len(s.FDB) != 2 || len(s.Neighbors) != 1 {
-		t.Errorf("the kernel holds\n%s", s)
+		t.Errorf("unexpected state:\n%s", s)
 	}
 }
 
-// What is changed while the kernel can't tell of it, as no room is left for its notifications, is
-// found as soon as it is known that some were lost.
-func TestLostNews(t *testing.T) {
+// Changes whose notifications are lost in an overrun are found as soon as the loss is reported.
+func TestResyncAfterLostNotifications(t *testing.T) {
 	n := newNode(t)
 	n.remote(0, 500)
 	n.apply(t)
 	n.settled(t)
 	ns, w := n.dir.Path("heddle-n1"), n.own["heddle-n1"].watcher
 	for _, s := range w.sockets {
-		small(t, s)
+		shrinkBuffer(t, s)
 	}
-	w.mu.Lock() // whoever reads the notifications is held up
+	w.mu.Lock() // block the reader
 	ip(t, ns, "neigh", "flush", "dev", "br0", "nud", "permanent")
 	mac := datapathtest.Endpoint{N: 1499}.MAC().String()
 	run(t, ns, "bridge", "fdb", "del", mac, "dev", "vx0", "self")
 	w.mu.Unlock()
 	begin := time.Now()
 	c := n.o.Config()
-	for ops := n.wrong(t, &c); len(ops) > 0; ops = n.wrong(t, &c) {
+	for ops := n.pendingOps(t, &c); len(ops) > 0; ops = n.pendingOps(t, &c) {
 		if time.Since(begin) > testenv.Timeout {
-			t.Fatalf("%d operations are still to do, the first: %v", len(ops), ops[0])
+			t.Fatalf("%d operations remain, the first is %v", len(ops), ops[0])
 		}
 	}
 	if !dropped(run(t, ns, "cat", "/proc/net/netlink")) {
-		t.Error("no notification was lost, so that nothing was tried")
+		t.Error("no notification was lost, so the test is ineffective")
 	}
 }
 
-// small leaves room for a few notifications in a socket.
-func small(t *testing.T, s *os.File) {
+// shrinkBuffer leaves room for only a few notifications in a socket.
+func shrinkBuffer(t *testing.T, s *os.File) {
 	raw, err := s.SyscallConn()
 	must(t, err)
 	must(t, raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF, 4096) }))
 	must(t, err)
 }
 
-// dropped says whether a line of the table of netlink sockets counts notifications that a socket
-// had no room for.
+// dropped reports whether any socket in /proc/net/netlink has dropped notifications.
 func dropped(table string) bool {
 	const drops = 8 // the column
 	for line := range strings.Lines(table) {

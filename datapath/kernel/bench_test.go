@@ -29,7 +29,8 @@ func benchNode(b *testing.B, remote int) *node {
 	return n
 }
 
-// BenchmarkAttach is Set until the interface is up and its addresses usable.
+// BenchmarkAttach measures the time from Set until the interface is up and its addresses are
+// usable.
 func BenchmarkAttach(b *testing.B) {
 	for _, made := range []bool{false, true} {
 		b.Run(map[bool]string{false: "namespace of others", true: "own namespace"}[made], func(b *testing.B) {
@@ -53,7 +54,7 @@ func BenchmarkAttach(b *testing.B) {
 	}
 }
 
-// BenchmarkRemote is Set until one remote endpoint more can be reached.
+// BenchmarkRemote measures the time from Set until an additional remote endpoint is reachable.
 func BenchmarkRemote(b *testing.B) {
 	for _, remote := range []int{10, 1000, 10000} {
 		b.Run(fmt.Sprint(remote, " there"), func(b *testing.B) {
@@ -72,7 +73,7 @@ func BenchmarkRemote(b *testing.B) {
 	}
 }
 
-// BenchmarkNetwork is Set until an empty network is there.
+// BenchmarkNetwork measures the time from Set until an empty network exists.
 func BenchmarkNetwork(b *testing.B) {
 	h := underlay(b, 1)[0]
 	n := startNode(b, h, datapathtest.Overlay{})

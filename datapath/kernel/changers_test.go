@@ -10,7 +10,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 )
 
-// A script that deletes heddle's objects by tools that end at once is named itself, and nobody else is.
+// A script that deletes heddle's objects with short-lived commands is identified, and no other
+// process is.
 func TestChangersAreNamed(t *testing.T) {
 	n := newNode(t)
 	n.o.Endpoints = []datapathtest.Endpoint{{N: 10, VTEP: vtep(1)}}

@@ -13,17 +13,17 @@ import (
 	"github.com/heddle-net/heddle/e2e/frames"
 )
 
-// onWire is a host with two workloads on one of its links.
+// onWire returns a host with two macvlan workloads on one of its links.
 func onWire(t *testing.T) (h *host, one, two datapathtest.Endpoint) {
 	h = newHost(t)
 	h.Wire(t, "wire")
 	one, two = datapathtest.Endpoint{N: 1, NS: h.Workload(t, "w1")}, datapathtest.Endpoint{N: 2, NS: h.Workload(t, "w2")}
-	h.bring(t, datapathtest.OnWire("bridge", one, two))
+	h.converge(t, datapathtest.OnWire("bridge", one, two))
 	return h, one, two
 }
 
-// bring makes the kernel hold what is wanted.
-func (h *host) bring(t *testing.T, want datapath.Config) {
+// converge applies the operations that bring the kernel to the desired state.
+func (h *host) converge(t *testing.T, want datapath.Config) {
 	t.Helper()
 	have, err := h.Read(t.Context(), &want)
 	must(t, err)
@@ -33,15 +33,15 @@ func (h *host) bring(t *testing.T, want datapath.Config) {
 	h.CloseForeign()
 }
 
-// A workload on a segment forges nothing either: what it sends is judged in its own namespace, since there
-// is no other side.
-func TestForgeriesOnASegment(t *testing.T) {
+// A macvlan workload cannot spoof either. Its frames are filtered in its own namespace, because the
+// link has no bridge side.
+func TestMacvlanSpoofingIsDropped(t *testing.T) {
 	h, one, two := onWire(t)
 	from, to := rawSocket(t, one.NS.Path, "eth0"), rawSocket(t, two.NS.Path, "eth0")
 	passed, stopped := 0, map[string]uint64{}
 	for _, f := range frames.From(station(one), station(two), station(two)) {
 		_, err := unix.Write(from, f.Bytes)
-		if f.Kind != "" && errors.Is(err, unix.ENOBUFS) { // so is who forges told
+		if f.Kind != "" && errors.Is(err, unix.ENOBUFS) { // the sender of a dropped frame gets ENOBUFS
 			err = nil
 		}
 		must(t, err)
@@ -63,16 +63,16 @@ func TestForgeriesOnASegment(t *testing.T) {
 		}
 	}
 	if passed == 0 || len(stopped) != len(all["eth0"]) {
-		t.Errorf("%d honest frames, and forged ones %v", passed, stopped)
+		t.Errorf("%d legitimate frames, spoofed frames %v", passed, stopped)
 	}
 }
 
-// A restarted daemon finds what an earlier one has left in the namespaces of workloads.
-func TestLodgersAreFound(t *testing.T) {
+// A restarted daemon finds the links that an earlier one left in workload namespaces.
+func TestLeftoverLinksAreRemoved(t *testing.T) {
 	h, one, two := onWire(t)
 	again := &host{Kernel: New(Config{Host: h.lab.Path("host"), Netns: h.dir}), dir: h.dir, lab: h.lab}
 	t.Cleanup(again.Close)
-	again.bring(t, datapathtest.OnWire("bridge", one))
+	again.converge(t, datapathtest.OnWire("bridge", one))
 	if links := ip(t, two.NS.Path, "-o", "link"); len(links) == 0 || strings.Contains(links, "eth0") {
 		t.Errorf("the second workload has %s", links)
 	}
@@ -81,7 +81,7 @@ func TestLodgersAreFound(t *testing.T) {
 	}
 }
 
-// An address that a machine on the segment has already is not taken from it, in either family.
+// An address that another machine on the segment uses is refused, in both families.
 func TestAnAddressInUseIsRefused(t *testing.T) {
 	for _, with := range []string{"ip4", "ip6"} {
 		h := newHost(t)
@@ -104,54 +104,54 @@ func TestAnAddressInUseIsRefused(t *testing.T) {
 			return nil
 		}
 		if err := refused(); datapath.FaultOf(err) != datapath.Claimed || !strings.Contains(err.Error(), strings.Split(at, "/")[0]+" is in use by") {
-			t.Errorf("%s: it is not refused: %v", with, err)
+			t.Errorf("%s: got %v, want an address conflict", with, err)
 		}
 		ip(t, other.Path, "addr", "del", at, "dev", "wire-end")
 		ip(t, host, "addr", "add", at, "dev", "wire", "nodad")
 		if err := refused(); datapath.FaultOf(err) != datapath.Claimed || !strings.Contains(err.Error(), "this host's own") {
-			t.Errorf("%s: the host's own is not refused: %v", with, err)
+			t.Errorf("%s: got %v, want a conflict with the host's address", with, err)
 		}
 		ip(t, host, "addr", "del", at, "dev", "wire")
 		if err := refused(); err != nil {
-			t.Errorf("%s: it is refused still: %v", with, err)
+			t.Errorf("%s: still refused after the address was released: %v", with, err)
 		}
 	}
 }
 
-// What stood on a link that went away stands on the one that comes back under its name.
-func TestAParentComesBack(t *testing.T) {
+// When a parent is deleted and recreated under the same name, its children are recreated on it.
+func TestChildFollowsRecreatedParent(t *testing.T) {
 	for _, mode := range []string{"bridge", "passthru"} {
 		h := newHost(t)
 		h.Wire(t, "wire")
 		want := datapathtest.OnWire(mode, datapathtest.Endpoint{N: 1, NS: h.Workload(t, "w1")})
-		h.bring(t, want)
+		h.converge(t, want)
 		ip(t, h.lab.Path("host"), "link", "del", "wire")
 		h.Wire(t, "wire")
-		h.bring(t, want)
+		h.converge(t, want)
 		time.Sleep(300 * time.Millisecond)
 		have, err := h.Read(t.Context(), &want)
 		must(t, err)
 		if ops := datapath.Diff(have, &want); len(ops) > 0 || datapath.Drift(datapathtest.StateOf(want), have)["link"] > 0 {
-			t.Errorf("%s: still to do: %v, drift %v", mode, ops, datapath.Drift(datapathtest.StateOf(want), have))
+			t.Errorf("%s: remaining operations %v, drift %v", mode, ops, datapath.Drift(datapathtest.StateOf(want), have))
 		}
 	}
 }
 
-// The MTU of what stands on a link is the link's, also when that grows.
-func TestTheMTUIsTheParents(t *testing.T) {
+// A child link follows its parent's MTU, also upwards.
+func TestChildFollowsParentMTU(t *testing.T) {
 	h, one, two := onWire(t)
 	for _, mtu := range []string{"1400", "9000", "1500"} {
 		ip(t, h.lab.Path("host"), "link", "set", "wire", "mtu", mtu)
-		h.bring(t, datapathtest.OnWire("bridge", one, two))
+		h.converge(t, datapathtest.OnWire("bridge", one, two))
 		if said := ip(t, two.NS.Path, "-o", "link", "show", "eth0"); !strings.Contains(said, " mtu "+mtu+" ") {
-			t.Errorf("with a parent of %s a workload has %s", mtu, said)
+			t.Errorf("parent MTU %s, but the workload has %s", mtu, said)
 		}
 	}
 }
 
-// What is made on a segment for somebody who takes it to a workload stays there as it is, whatever daemon
-// looks, until it is wanted where it came to, and afterwards.
-func TestTakenFromASegment(t *testing.T) {
+// A link that a container runtime moves into a workload is left alone, even across a restart, and
+// is adopted once it is desired there.
+func TestLinkMovedByRuntimeIsAdopted(t *testing.T) {
 	h := newHost(t)
 	h.Wire(t, "wire")
 	root, one := h.lab.Path("host"), datapathtest.Endpoint{N: 1, NS: h.Workload(t, "w1")}
@@ -159,9 +159,9 @@ func TestTakenFromASegment(t *testing.T) {
 	l := there.Links[0]
 	l.NS, l.Name, l.Handed = datapath.NS{}, "heddle-e1", datapath.ListOf(one.IPv4(), one.IPv6())
 	handed := datapath.Config{Links: []datapath.Link{l}}
-	h.bring(t, handed)
+	h.converge(t, handed)
 	if said := ip(t, root, "-o", "link", "show", l.Name); strings.Contains(said, "UP") {
-		t.Errorf("it was set up: %s", said)
+		t.Errorf("the link was brought up: %s", said)
 	}
 	made, err := h.Read(t.Context(), &handed)
 	must(t, err)
@@ -180,26 +180,26 @@ func TestTakenFromASegment(t *testing.T) {
 		must(t, err)
 		have.KeepUnreadable(made)
 		if ops := datapath.Diff(have, &handed); len(ops) > 0 {
-			t.Errorf("while it is on its way there is to do: %v", ops)
+			t.Errorf("operations while the link is being moved: %v", ops)
 		}
 		made = datapath.NewState()
 	}
 	if ns, name, err := h.Host.LinkOf(one.NS.Path, l.Owner); ns != one.NS || name != "eth0" || err != nil {
-		t.Errorf("it is found as %s in %s, %v", name, ns, err)
+		t.Errorf("LinkOf() = %s in %s, %v", name, ns, err)
 	}
 	for _, op := range datapath.Diff(datapath.NewState(), &there) {
 		must(t, again.Apply(t.Context(), op))
 	}
 	if now := index(); now != before {
-		t.Errorf("the interface was %s and is %s", before, now)
+		t.Errorf("the interface index changed from %s to %s", before, now)
 	}
 }
 
-// A link that somebody deletes in a namespace of others is heard of.
-func TestLinksOfOthersNamespacesAreHeardOf(t *testing.T) {
+// The deletion of a link in a foreign namespace is reported.
+func TestLinkDeletionInForeignNamespaceIsReported(t *testing.T) {
 	h, one, two := onWire(t)
 	want := datapathtest.OnWire("bridge", one, two)
-	b, err := h.OpenBalancer(one.NS) // as the loop for service addresses does
+	b, err := h.OpenBalancer(one.NS) // as the load balancer's loop does
 	must(t, err)
 	b.Close()
 	have, err := h.Read(t.Context(), &want)
@@ -207,7 +207,7 @@ func TestLinksOfOthersNamespacesAreHeardOf(t *testing.T) {
 	h.CloseForeign()
 	time.Sleep(100 * time.Millisecond)
 	if news, lost := h.TakeNotifications(); lost || len(datapath.Surprises(have, news)) > 0 {
-		t.Errorf("what heddle itself has made is a surprise: %v", news)
+		t.Errorf("heddle's own changes are reported as unexpected: %v", news)
 	}
 	ip(t, one.NS.Path, "link", "del", "eth0")
 	for end := time.Now().Add(time.Second); ; {
@@ -216,21 +216,21 @@ func TestLinksOfOthersNamespacesAreHeardOf(t *testing.T) {
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatal("nobody has heard of it")
+			t.Fatal("the deletion was not reported")
 		}
 		time.Sleep(time.Millisecond)
 	}
 }
 
-// A driver that names the wrong link does not take the host off its network.
-func TestTheHostsOwnLinkIsNotGiven(t *testing.T) {
+// A plugin that names the wrong link cannot take the host off its network.
+func TestPluginCannotTakeHostLink(t *testing.T) {
 	h := newHost(t)
 	h.Wire(t, "wire")
 	root := h.lab.Path("host")
 	ip(t, root, "addr", "add", "192.0.2.77/24", "dev", "wire")
 	g := datapath.PluginLink{Name: "wire", NS: h.Workload(t, "w1"), As: "eth0"}
 	if err := h.Take(g); datapath.FaultOf(err) != datapath.Foreign {
-		t.Errorf("it is taken: %v", err)
+		t.Errorf("Take() = %v, want a Foreign fault", err)
 	}
 	if said := ip(t, root, "addr", "show", "wire"); !strings.Contains(said, "192.0.2.77") {
 		t.Errorf("the host has %s", said)
@@ -241,17 +241,17 @@ func TestTheHostsOwnLinkIsNotGiven(t *testing.T) {
 	ip(t, root, "link", "show", "wire")
 }
 
-// The first of two workloads has all of a link in mode passthru, also where a link of the host has the name
-// that the second's is to have.
+// A parent in passthru mode is refused to a second workload, even if the host has a link with the
+// name that the second one would get.
 func TestALinkIsHadAlone(t *testing.T) {
 	h := newHost(t)
 	h.Wire(t, "wire")
 	if !strings.Contains(ip(t, h.lab.Path("host"), "-o", "link"), "eth0") {
 		h.Foreign(t, datapath.LinkKey{NS: datapath.NS{Path: h.lab.Path("host")}, Name: "eth0"})
 	}
-	h.bring(t, datapathtest.OnWire("passthru", datapathtest.Endpoint{N: 1, NS: h.Workload(t, "w1")}))
+	h.converge(t, datapathtest.OnWire("passthru", datapathtest.Endpoint{N: 1, NS: h.Workload(t, "w1")}))
 	second := datapathtest.OnWire("passthru", datapathtest.Endpoint{N: 2, NS: h.Workload(t, "w2")})
 	if err := h.Apply(t.Context(), datapath.AddLink{Link: second.Links[0]}); datapath.FaultOf(err) != datapath.Taken {
-		t.Errorf("the second is not refused: %v", err)
+		t.Errorf("second workload: got %v, want a Taken fault", err)
 	}
 }

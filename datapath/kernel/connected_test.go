@@ -9,8 +9,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// A connection counts for the address that it has, in the namespace where it is, until all that was
-// sent by it has arrived.
+// A connection counts for its own address and namespace until all of its data has been delivered.
 func TestConnected(t *testing.T) {
 	h := newHost(t)
 	ns := h.Workload(t, "web")
@@ -31,7 +30,7 @@ func TestConnected(t *testing.T) {
 		at, other    netip.Addr
 	}{
 		{"IPv4", "10.0.0.2:80", "10.0.0.3:0", four, six},
-		{"IPv4 by a socket of IPv6", "[::]:81", "10.0.0.3:0", four, six},
+		{"IPv4 on an IPv6 socket", "[::]:81", "10.0.0.3:0", four, six},
 		{"IPv6", "[fd00::2]:82", "[fd00::3]:0", six, four},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -39,7 +38,7 @@ func TestConnected(t *testing.T) {
 			var near, far net.Conn
 			inside(t, ns.Path, func() (err error) { l, err = net.Listen("tcp", tc.listen); return err })
 			defer l.Close()
-			connected(false, "who listens", ns, four, six)
+			connected(false, "only a listener", ns, four, six)
 			to := netip.AddrPortFrom(tc.at, uint16(l.Addr().(*net.TCPAddr).Port)).String()
 			inside(t, ns.Path, func() (err error) {
 				d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(tc.from))}
@@ -47,11 +46,11 @@ func TestConnected(t *testing.T) {
 				return err
 			})
 			defer near.Close()
-			connected(true, "nobody has accepted it yet", ns, four, six)
+			connected(true, "not yet accepted", ns, four, six)
 			far, err := l.Accept()
 			must(t, err)
 			defer far.Close()
-			connected(true, "it stands", ns, tc.at)
+			connected(true, "established", ns, tc.at)
 			connected(false, "another address", ns, tc.other)
 			connected(false, "no address", ns)
 			connected(false, "another namespace", datapath.NS{}, tc.at)
@@ -60,22 +59,22 @@ func TestConnected(t *testing.T) {
 			_, err = io.ReadAll(far)
 			must(t, err)
 			must(t, far.Close())
-			connected(false, "it is over", ns, four, six)
+			connected(false, "closed", ns, four, six)
 		})
 	}
-	t.Run("a packet of UDP", func(t *testing.T) {
+	t.Run("UDP datagram", func(t *testing.T) {
 		var at, from net.PacketConn
 		inside(t, ns.Path, func() (err error) { at, err = net.ListenPacket("udp", ":53"); return err })
 		defer at.Close()
 		inside(t, ns.Path, func() (err error) { from, err = net.ListenPacket("udp", "10.0.0.3:0"); return err })
 		defer from.Close()
-		connected(false, "nobody has sent one", ns, four)
+		connected(false, "none sent", ns, four)
 		_, err := from.WriteTo([]byte("?"), net.UDPAddrFromAddrPort(netip.AddrPortFrom(four, 53)))
 		must(t, err)
-		connected(true, "it waits", ns, four)
+		connected(true, "queued", ns, four)
 		_, _, err = at.ReadFrom(make([]byte, 10))
 		must(t, err)
-		connected(false, "it was read", ns, four)
+		connected(false, "read", ns, four)
 	})
 	h.EndWorkload(t, ns)
 	if _, err := h.Connected(ns, []netip.Addr{four}); datapath.FaultOf(err) != datapath.NoNamespace {

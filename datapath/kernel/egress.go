@@ -14,8 +14,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// A host that forwards IPv6 takes router advertisements by raAlways alone: without it the host's
-// own addresses and its default route would run out.
+// Values of accept_ra. A host that forwards IPv6 accepts router advertisements only with raAlways;
+// without it, the host's own addresses and default route would expire.
 const (
 	raOnHosts = "1"
 	raAlways  = "2"
@@ -34,8 +34,8 @@ func acceptRA(link, value string) sysctl.Setting {
 	return sysctl.Setting("net/ipv6/conf/" + link + "/accept_ra=" + value)
 }
 
-// withRA names the host's links that take router advertisements so. Among them may be "default",
-// which is how links that come later begin.
+// withRA returns the names of the host's links whose accept_ra is value. The result may include
+// "default", which new links inherit.
 func withRA(links []hostLink, value string) (names []string) {
 	for _, l := range append(slices.Clip(links), hostLink{name: "default"}) {
 		if acceptRA(l.name, value).Is() {
@@ -45,22 +45,22 @@ func withRA(links []hostLink, value string) (names []string) {
 	return names
 }
 
-// egress has the host forward for workloads, and takes that back.
+// egress enables and disables forwarding for workloads on the host.
 type egress struct {
 	tables   *nft.Tables
 	settings *settingsWatch
 	host     func() (*rtnl.Conn, error) // the host's namespace, which stays open
 }
 
-// egressPlan is what egress asks of the host as it is now.
+// egressPlan is the configuration that egress needs, given the host's current state.
 type egressPlan struct {
-	host     *os.File // its namespace
+	host     *os.File // the host's namespace
 	guards   nft.ForwardingGuards
-	settings []sysctl.Setting // all
-	missing  []sysctl.Setting // those that do not hold, in the order of writing
+	settings []sysctl.Setting // all settings to watch
+	missing  []sysctl.Setting // the settings to write, in order
 }
 
-// want adds a setting, and says whether it has to be written.
+// want adds a setting and reports whether it has to be written.
 func (p *egressPlan) want(s sysctl.Setting) bool {
 	p.settings = append(p.settings, s)
 	if s.Holds() {
@@ -70,7 +70,7 @@ func (p *egressPlan) want(s sysctl.Setting) bool {
 	return true
 }
 
-// plan looks at the host. Guards stay where they stand as long as they mean something.
+// plan inspects the host. Existing forwarding guards are kept for as long as they are needed.
 func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
 	had, _, err := g.tables.ForwardingGuards()
 	if err != nil {
@@ -93,7 +93,7 @@ func (g egress) plan(e datapath.Egress) (p egressPlan, err error) {
 	return p, err
 }
 
-// forward4 has IPv4 forwarded by all links with an address.
+// forward4 enables IPv4 forwarding on every link that has an address.
 func (p *egressPlan) forward4(links []hostLink, had nft.ForwardingGuards) {
 	all := !noForwarding.Is()
 	if !all { // watched but never written: the guards are removed when it changes
@@ -163,16 +163,18 @@ func restoreRA(links []hostLink, had nft.ForwardingGuards) (back []sysctl.Settin
 	return back
 }
 
-// forwarding has IPv4 that comes in by a link forwarded.
+// forwarding returns the setting that forwards IPv4 packets arriving on link.
 func forwarding(link string) sysctl.Setting {
 	return sysctl.Setting("net/ipv4/conf/" + link + "/forwarding=1")
 }
 
-// uplinkSysctls are those of the host's end of an uplink. What comes from it is forwarded, and its
-// answers reach programs of the host that went to a published port of 127.0.0.1. What others send
-// to such an address is dropped by the rules above, wherever it comes in: published ports are
-// translated before the kernel would refuse it. While they are routed, answers have the host's
-// addresses: see routeAnswers.
+// uplinkSysctls returns the settings for the host's end of an uplink. They forward its traffic, and
+// let replies reach host processes that connected to a published port on 127.0.0.1.
+//
+// The heddle-localnet table drops packets that other hosts send to a loopback address, because
+// published ports are translated before the kernel would reject them. accept_local is needed
+// because replies carry the host's address while they are routed; see replyRoutingChains in package
+// nft.
 func uplinkSysctls(link string) []sysctl.Setting {
 	of := func(name, value string) sysctl.Setting {
 		return sysctl.Setting("net/ipv4/conf/" + link + "/" + name + "=" + value)
@@ -196,11 +198,11 @@ func (g egress) prepareUplink(link string) error {
 // hostLink is a link of the host.
 type hostLink struct {
 	name               string
-	uplink, has4, has6 bool // has: a global address
+	uplink, has4, has6 bool // has4 and has6 refer to global addresses
 }
 
-// hostLinks are the host's links but for its loopback, and the ones by which it is a workload
-// itself.
+// hostLinks returns the host's links, except for loopback and the links that attach the host itself
+// as a workload.
 func hostLinks(h *rtnl.Conn, uplinks string) (out []hostLink, err error) {
 	links, err := h.Links()
 	if err != nil {
@@ -241,43 +243,43 @@ func (g egress) set(e datapath.Egress) error {
 			return err
 		}
 	}
-	g.settings.hold(datapath.NS{}, place{p.host, p.settings})
+	g.settings.watch(datapath.NS{}, watchedSettings{p.host, p.settings})
 	return g.tables.LetUplinksPass(e.Uplinks)
 }
 
 func (g egress) read(want datapath.Egress) (e datapath.Egress, err error) {
 	if want == (datapath.Egress{}) {
 		g.settings.forget(datapath.NS{})
-		_, there, err := g.tables.ForwardingGuards()
-		if there {
+		_, exists, err := g.tables.ForwardingGuards()
+		if exists {
 			e.Uplinks = "unwanted"
 		}
-		return e, supported(err)
+		return e, ignoreUnsupported(err)
 	}
 	p, err := g.plan(want)
 	if err != nil {
-		return e, supported(err)
+		return e, ignoreUnsupported(err)
 	}
-	stands, err := g.tables.EgressStands(want, p.guards)
+	current, err := g.tables.EgressStands(want, p.guards)
 	if err == nil && len(p.missing) == 0 {
-		g.settings.hold(datapath.NS{}, place{p.host, p.settings})
-		if stands {
+		g.settings.watch(datapath.NS{}, watchedSettings{p.host, p.settings})
+		if current {
 			e = want
 		}
 	}
-	return e, supported(err)
+	return e, ignoreUnsupported(err)
 }
 
-// supported makes it no error of reading that the kernel lacks something: whoever wants it learns
-// of it.
-func supported(err error) error {
+// ignoreUnsupported returns nil if err says that the kernel lacks a feature. That is not a failure
+// to read; it is reported when the feature is first used.
+func ignoreUnsupported(err error) error {
 	if datapath.FaultOf(err) == datapath.Unsupported {
 		return nil
 	}
 	return err
 }
 
-// del takes back what set did, also the forwarding that heddle turned on.
+// del undoes set, including the forwarding that heddle enabled.
 func (g egress) del() error {
 	host, err := g.host()
 	if err != nil {

@@ -13,9 +13,9 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// TestRouterAdvertisements: a host that forwards for its workloads goes on taking router
-// advertisements on every link that took them, also on links that come later or get their first
-// address by one. When the last workload is gone all is as it was.
+// A host that forwards for its workloads keeps accepting router advertisements on every link that
+// did, including links that are created or get their first address later. The settings are restored
+// after the last workload is gone.
 func TestRouterAdvertisements(t *testing.T) {
 	h := newHost(t)
 	path := hostPath(h)
@@ -62,36 +62,36 @@ func TestRouterAdvertisements(t *testing.T) {
 	ip(t, path, "addr", "del", "2001:db8::1/64", "dev", "global")
 	set(acceptRA("bare", "1"))
 	if got, err := h.egress.read(e); err != nil || got == e {
-		t.Errorf("accept_ra of a link was set back, and it stands: %v", err)
+		t.Errorf("a change to accept_ra was not detected: %v", err)
 	}
 	must(t, h.egress.set(e))
 	want("after a repair, with no address left", forwarding)
 	if got, err := h.egress.read(e); err != nil || got != e {
-		t.Errorf("it does not stand: %+v %v", got, err)
+		t.Errorf("egress is not as desired: %+v %v", got, err)
 	}
 
 	must(t, h.egress.del())
 	want("after the last workload", map[string]string{"global": "1", "bare": "1", "always": "2", "never": "0", "default": "1", "later": "1"})
 	forwards("0")
 
-	// Who forwards already has chosen what the host does with advertisements.
+	// If forwarding was already enabled, accept_ra is the administrator's choice.
 	set(sysctl.Setting("net/ipv6/conf/all/forwarding=1"))
 	must(t, h.egress.set(e))
-	want("where others forward", map[string]string{"global": "1", "bare": "1", "default": "1"})
+	want("with forwarding already enabled", map[string]string{"global": "1", "bare": "1", "default": "1"})
 	must(t, h.egress.del())
 	forwards("1")
 }
 
-// What a workload sends to its own network by way of the gateway never takes the uplink, also while
-// the bridge is without its addresses.
-func TestNothingForTheNetworkLeavesIt(t *testing.T) {
+// Packets that a workload sends to its own subnet through the gateway never leave by the uplink,
+// even while the bridge has no addresses.
+func TestSubnetTrafficNeverLeavesByUplink(t *testing.T) {
 	n := newNode(t)
 	e := datapathtest.Endpoint{N: 1, NS: n.Workload(t, "w")}
 	n.o.Endpoints = []datapathtest.Endpoint{e}
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.Open()), "n1", e.Owner()))
-	n.stop() // nobody repairs
+	n.stop() // prevent repairs
 	ns, uplink := n.dir.Path("heddle-n1"), capture(t, hostPath(n.host), "hd-n1")
-	// rp_filter drops what comes by a link without addresses, and would hide what the guard does
+	// rp_filter drops packets from a link without addresses, which would mask the guard.
 	must(t, netns.Places{}.Do(datapath.NS{Path: ns}, func() error {
 		return sysctl.Write([]sysctl.Setting{"net/ipv4/conf/all/rp_filter=0", "net/ipv4/conf/br0/rp_filter=0"})
 	}))
@@ -103,7 +103,7 @@ func TestNothingForTheNetworkLeavesIt(t *testing.T) {
 		ip(t, ns, "addr", "flush", "dev", "br0", "to", way.subnet)
 		c := udp(t, e.NS.Path, netip.AddrPortFrom(netip.MustParseAddr(way.from), 0))
 		seen := func() (leaked int) {
-			_, _ = c.WriteToUDPAddrPort([]byte(canary), netip.AddrPortFrom(netip.MustParseAddr(way.to), testPort)) // may be told that there is no way
+			_, _ = c.WriteToUDPAddrPort([]byte(canary), netip.AddrPortFrom(netip.MustParseAddr(way.to), testPort)) // may fail with "no route"
 			for _, f := range uplink() {
 				if bytes.Contains(f, []byte(canary)) {
 					leaked++
@@ -116,13 +116,13 @@ func TestNothingForTheNetworkLeavesIt(t *testing.T) {
 		}
 		ip(t, ns, "route", "del", "unreachable", way.subnet)
 		if seen() == 0 {
-			t.Errorf("nothing to %s is seen to leave without the guard: the test is blind", way.to)
+			t.Errorf("no packet to %s leaks without the guard, so the test is ineffective", way.to)
 		}
 	}
 }
 
-// What an earlier version has written of where it turned forwarding on stands, so that the last workload
-// still turns it off.
+// An earlier version's record of where it enabled forwarding is kept, so that forwarding is still
+// disabled after the last workload.
 func TestGuardsOfEarlierVersions(t *testing.T) {
 	h := newHost(t)
 	path := hostPath(h)
@@ -133,24 +133,24 @@ func TestGuardsOfEarlierVersions(t *testing.T) {
 	e := datapathtest.Overlay{ID: "n1"}.Open().Egress
 	must(t, h.egress.set(e))
 	rules := run(t, path, "nft", "list", "table", "inet", "heddle-egress")
-	for _, chain := range []string{"output", "resets"} { // which they did not have
+	for _, chain := range []string{"output", "resets"} { // earlier versions lack these
 		run(t, path, "nft", "flush", "chain", "inet", "heddle-egress", chain)
 	}
 	for _, chain := range []string{"output", "resets"} {
 		run(t, path, "nft", "delete", "chain", "inet", "heddle-egress", chain)
 	}
 	if got, err := h.egress.read(e); err != nil || got == e {
-		t.Errorf("the earlier version's rules stand: %v", err)
+		t.Errorf("the earlier version's rules count as current: %v", err)
 	}
 	must(t, h.egress.set(e))
 	if got := run(t, path, "nft", "list", "table", "inet", "heddle-egress"); got != rules || !strings.Contains(got, `iifname "lan"`) {
-		t.Errorf("the rules become\n%s\nand were\n%s", got, rules)
+		t.Errorf("got rules\n%s\nwant\n%s", got, rules)
 	}
 	must(t, h.egress.del())
 	for _, s := range []sysctl.Setting{"net/ipv4/conf/lan/forwarding=0", "net/ipv6/conf/all/forwarding=0"} {
 		inside(t, path, func() error {
 			if !s.Holds() {
-				t.Errorf("not %s again", s)
+				t.Errorf("%s was not restored", s)
 			}
 			return nil
 		})

@@ -25,7 +25,7 @@ func indexOf(t *testing.T, path, name string) int {
 	return i.Index
 }
 
-// tcxIDs are those of the programs at a link's ingress; none where the kernel lacks tcx.
+// tcxIDs returns the IDs of a link's ingress programs, or none if the kernel lacks tcx.
 func tcxIDs(t *testing.T, path, name string) (ids []ebpf.ProgramID) {
 	at := bpf.QueryOptions{Target: indexOf(t, path, name), Attach: ebpf.AttachTCXIngress}
 	if found, err := in(t, path, func() (*bpf.QueryResult, error) { return bpf.QueryPrograms(at) }); err == nil {
@@ -36,7 +36,8 @@ func tcxIDs(t *testing.T, path, name string) (ids []ebpf.ProgramID) {
 	return ids
 }
 
-// programs are the IDs of those on a node's links, by where they are, and how to remove each.
+// programs returns the IDs of the programs on a node's links, and functions that remove them, by
+// attachment point.
 func (n *fastNode) programs(t *testing.T) (ids map[string]ebpf.ProgramID, removals map[string]func()) {
 	ids, removals = map[string]ebpf.ProgramID{}, map[string]func(){}
 	for _, path := range []string{hostPath(n.host), n.network()} {
@@ -70,7 +71,7 @@ func (n *fastNode) pinnedMap(t *testing.T, name string) *ebpf.Map {
 	t.Helper()
 	pins, _ := filepath.Glob(filepath.Join(n.pins, "*", name))
 	if len(pins) != 1 {
-		t.Fatalf("pinned are %v", pins)
+		t.Fatalf("got pins %v, want one", pins)
 	}
 	m, err := ebpf.LoadPinnedMap(pins[0], nil)
 	must(t, err)
@@ -80,7 +81,7 @@ func (n *fastNode) pinnedMap(t *testing.T, name string) *ebpf.Map {
 
 func TestFastPathIsRepairedWithoutLoss(t *testing.T) {
 	l := newFastLab(t, bestStage())
-	defer l.endless(t)()
+	defer l.startTraffic(t)()
 	before, harms := l.b.programs(t)
 	if want := map[fastpath.Stage]int{fastpath.FirstStage: 2, fastpath.SecondStage: 7}[bestStage()]; len(harms) != want {
 		t.Fatalf("programs are %v, want %d", before, want)
@@ -96,7 +97,7 @@ func TestFastPathIsRepairedWithoutLoss(t *testing.T) {
 	repairs := uint64(0)
 	for name, harm := range harms {
 		harm()
-		if !datagram(t, l.one, l.far, l.far.IPv6(), 9, surely) || !datagram(t, l.far, l.one, l.one.IPv6(), 9, surely) {
+		if !datagram(t, l.one, l.far, l.far.IPv6(), 9, longTimeout) || !datagram(t, l.far, l.one, l.one.IPv6(), 9, longTimeout) {
 			t.Errorf("without %s a datagram is lost", name)
 		}
 		must(t, l.b.fast.Sync(t.Context()))
@@ -109,42 +110,42 @@ func TestFastPathIsRepairedWithoutLoss(t *testing.T) {
 	must(t, l.b.fast.Sync(t.Context()))
 	l.b.pinnedMap(t, "expiry")
 	if got := l.stageTaken(t, l.far.IPv4(), 9); got != bestStage() {
-		t.Errorf("after the loss of its pins it takes stage %d", got)
+		t.Errorf("after the pins were removed, packets take stage %d", got)
 	}
 }
 
-func TestFastPathFindsLinksThatWereMadeAnew(t *testing.T) {
+func TestFastPathFindsRecreatedLinks(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	for _, name := range []string{"e3", "vx0", "up0"} {
 		ip(t, l.b.network(), "link", "del", name)
-		becomes(t, name+" is back", func() bool { d, err := l.b.loop.Plan(t.Context()); return err == nil && len(d) == 0 })
-		becomes(t, "the fast path by "+name, func() bool {
-			return datagram(t, l.far, l.one, l.one.IPv4(), 9, briefly) && datagram(t, l.one, l.far, l.far.IPv4(), 9, briefly) &&
+		waitFor(t, name+" is back", func() bool { d, err := l.b.loop.Plan(t.Context()); return err == nil && len(d) == 0 })
+		waitFor(t, "the fast path by "+name, func() bool {
+			return datagram(t, l.far, l.one, l.one.IPv4(), 9, shortTimeout) && datagram(t, l.one, l.far, l.far.IPv4(), 9, shortTimeout) &&
 				l.stageTaken(t, l.far.IPv4(), 9) == bestStage()
 		})
 	}
 }
 
-// Links that an older heddle has made have no clsact, and would lose frames while they got one.
+// Links created by an older release have no clsact qdisc, and adding one would lose frames.
 func TestFastPathOnLinksWithoutClsact(t *testing.T) {
 	l := newFastLab(t, fastpath.Off)
 	for _, name := range []string{"e3", "vx0", "up0"} {
 		run(t, l.b.network(), "tc", "qdisc", "del", "dev", name, "clsact")
 	}
-	defer l.endless(t)()
+	defer l.startTraffic(t)()
 	for _, n := range []*fastNode{l.a, l.b} {
 		n.stopFast()
 		n.startFast(t, fastpath.Object())
 	}
 	want := map[fastpath.Stage]string{fastpath.FirstStage: "an older heddle", fastpath.SecondStage: "second stage"}[bestStage()]
 	if path := l.b.path(); !strings.Contains(path.String(), want) || l.stageTaken(t, l.far.IPv4(), 9) != path.Stage {
-		t.Errorf("the path is %v, want %s, and that frames take it", path, want)
+		t.Errorf("the path is %v, want %s and frames to take it", path, want)
 	}
 }
 
 func TestFastPathOverRestarts(t *testing.T) {
 	l := newFastLab(t, bestStage())
-	n, end := l.b, l.endless(t)
+	n, end := l.b, l.startTraffic(t)
 	defer end()
 	first, _ := n.programs(t)
 	restart := func(object []byte, want fastpath.Stage) map[string]ebpf.ProgramID {
@@ -152,13 +153,13 @@ func TestFastPathOverRestarts(t *testing.T) {
 		n.stopFast()
 		n.startFast(t, object)
 		if got := l.stageTaken(t, l.far.IPv4(), 9); got != want {
-			t.Errorf("it takes stage %d, want %d: %v", got, want, n.path())
+			t.Errorf("packets take stage %d, want %d: %v", got, want, n.path())
 		}
 		ids, _ := n.programs(t)
 		return ids
 	}
 	if same := restart(fastpath.Object(), bestStage()); fmt.Sprint(same) != fmt.Sprint(first) {
-		t.Errorf("the programs were %v, and are %v", first, same)
+		t.Errorf("the programs changed from %v to %v", first, same)
 	}
 	upgraded := restart(append(fastpath.Object(), 0), bestStage())
 	for at, id := range first {
@@ -166,9 +167,9 @@ func TestFastPathOverRestarts(t *testing.T) {
 			t.Errorf("after an upgrade %s has program %d, and had %d", at, upgraded[at], id)
 		}
 	}
-	n.pinnedMap(t, "expiry") // of one version
+	n.pinnedMap(t, "expiry") // fails unless exactly one version is pinned
 	if left := restart(nil, fastpath.Off); len(left) > 0 {
-		t.Errorf("turned off, it leaves %v", left)
+		t.Errorf("programs remain after the fast path was disabled: %v", left)
 	}
 	restart(fastpath.Object(), bestStage())
 	if drift := n.loop.Status().Drift; len(drift) > 0 {
@@ -184,13 +185,13 @@ func TestFastPathOverRestarts(t *testing.T) {
 
 func TestFastPathThatCannotBeHad(t *testing.T) {
 	l := newFastLab(t, bestStage())
-	defer l.endless(t)()
+	defer l.startTraffic(t)()
 	call := func(helper byte) []byte { return []byte{0x85, 0, 0, 0, helper, 0, 0, 0} }
 	for _, c := range []struct {
 		pins, reason string
 		object       []byte
 	}{
-		// as to Linux 5.10, which does not know that helper
+		// Simulate Linux 5.10, which lacks this helper.
 		{l.b.pins, "verifier refuses", bytes.ReplaceAll(fastpath.Object(), call(byte(asm.FnKtimeGetCoarseNs)), call(255))},
 		{filepath.Join(t.TempDir(), "pins"), "mount -t bpf", fastpath.Object()},
 	} {
@@ -208,12 +209,12 @@ func TestFastPathThatCannotBeHad(t *testing.T) {
 	}
 }
 
-// Whoever has a say on the underlay keeps it.
+// The host-stack bypass is disabled whenever it would skip the host's firewall or routing policy.
 func TestSecondStageGivesWay(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	host, free := hostPath(l.b.host), l.b.path().String()
 	run(t, host, "tc", "qdisc", "add", "dev", "eth0", "ingress")
-	defer l.endless(t)()
+	defer l.startTraffic(t)()
 	chain := func(hook, rules string) string {
 		return "nft 'table inet other { chain c { type filter hook " + hook + " priority 0; " + rules + "; }; }'"
 	}
@@ -237,13 +238,13 @@ func TestSecondStageGivesWay(t *testing.T) {
 				t.Errorf("%s: %v", c.do, l.b.path())
 			}
 		} else {
-			becomes(t, c.do, func() bool { return strings.Contains(l.b.path().String(), c.reason) })
+			waitFor(t, c.do, func() bool { return strings.Contains(l.b.path().String(), c.reason) })
 			if got := l.stageTaken(t, l.far.IPv4(), 9); got != fastpath.FirstStage {
-				t.Errorf("%s: it takes stage %d", c.do, got)
+				t.Errorf("%s: packets take stage %d", c.do, got)
 			}
 		}
 		run(t, host, "sh", "-ec", c.undo)
-		becomes(t, c.undo, func() bool { return l.b.path().String() == free })
+		waitFor(t, c.undo, func() bool { return l.b.path().String() == free })
 	}
 	if bestStage() < fastpath.SecondStage {
 		return
@@ -257,14 +258,14 @@ func TestSecondStageGivesWay(t *testing.T) {
 	defer link.Close()
 	must(t, l.b.fast.Sync(t.Context()))
 	if ids := tcxIDs(t, host, "eth0"); !strings.Contains(l.b.path().String(), "other_cni") || len(ids) != 1 {
-		t.Errorf("beside another's program: %v, with %v", l.b.path(), ids)
+		t.Errorf("with a third-party program: path %v, programs %v", l.b.path(), ids)
 	}
 }
 
 func TestFastPathWithAFullMap(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	l.a.stopFast()
-	l.a.stop() // so that the entries need not be in the FDB, which would take long
+	l.a.stop() // skip writing the FDB entries, which would be slow
 	c, room := l.a.o.Open(), int(l.a.pinnedMap(t, "destinations").MaxEntries())
 	many := make([]datapath.FDBEntry, room)
 	for i := range many {

@@ -69,7 +69,7 @@ func TestFastPathGivesAFlowOneHash(t *testing.T) {
 		_, err := c.Write(make([]byte, size))
 		must(t, err)
 		seen := map[uint32]uint32{}
-		becomes(t, "the packet is sent", func() bool {
+		waitFor(t, "the packet is sent", func() bool {
 			var length, hash uint32
 			for all := hashes.Iterate(); all.Next(&length, &hash); {
 				seen[length] = hash
@@ -93,7 +93,7 @@ func TestFastPathSendsOuterChecksums(t *testing.T) {
 	wire := capture(t, hostPath(l.b.host), "eth0")
 	for _, at := range []netip.Addr{l.far.IPv4(), l.far.IPv6()} {
 		for _, size := range []int{1, 2, 999} {
-			becomes(t, "the best stage", func() bool { return l.stageTaken(t, at, size) == bestStage() })
+			waitFor(t, "the best stage", func() bool { return l.stageTaken(t, at, size) == bestStage() })
 		}
 		transfer(t, l.one, l.far, at)
 	}

@@ -48,7 +48,7 @@ func (n *fastNode) startFast(t *testing.T, object []byte) {
 	must(t, n.fast.Sync(ctx))
 }
 
-// want sets a Config as a daemon does, and waits for the reconciler alone.
+// want sets the desired state as the daemon does, but waits only for the reconciler.
 func (n *fastNode) want(t *testing.T, c datapath.Config) {
 	t.Helper()
 	gen := n.loop.Set(c)
@@ -59,7 +59,7 @@ func (n *fastNode) want(t *testing.T, c datapath.Config) {
 func (n *fastNode) path() fastpath.Path { return n.fast.Status().Networks[n.o.NS()] }
 func (n *fastNode) network() string     { return n.dir.Path("heddle-n1") }
 
-// bestStage is what this kernel allows.
+// bestStage returns the highest stage that this kernel supports.
 func bestStage() fastpath.Stage {
 	if _, err := bpf.QueryPrograms(bpf.QueryOptions{Target: 1, Attach: ebpf.AttachTCXIngress}); err != nil {
 		return fastpath.FirstStage
@@ -67,7 +67,8 @@ func bestStage() fastpath.Stage {
 	return fastpath.SecondStage
 }
 
-// fastLab has the endpoints one and beside on a, and far on b. A third host is no member.
+// fastLab has the endpoints one and beside on node a, and far on node b. A third host is not a
+// member.
 type fastLab struct {
 	a, b             *fastNode
 	stranger         *host
@@ -107,7 +108,7 @@ func onEachStage(t *testing.T, test func(*testing.T, *fastLab, fastpath.Stage)) 
 	}
 }
 
-// datagram sends one of some bytes, and says whether it has come whole within a time.
+// datagram sends size bytes and reports whether they arrive intact in time.
 func datagram(t *testing.T, from, to datapathtest.Endpoint, at netip.Addr, size int, within time.Duration) bool {
 	t.Helper()
 	own := map[bool]netip.Addr{true: from.IPv4(), false: from.IPv6()}[at.Is4()]
@@ -123,14 +124,15 @@ func datagram(t *testing.T, from, to datapathtest.Endpoint, at netip.Addr, size 
 	return bytes.Equal(got[:max(n, 0)], sent)
 }
 
-const surely, briefly = 5 * time.Second, 100 * time.Millisecond
+const longTimeout, shortTimeout = 5 * time.Second, 100 * time.Millisecond
 
-// stageTaken is the stage by which a datagram from one comes to far, by what the programs count.
+// stageTaken returns the stage that a datagram from one to far takes, according to the programs'
+// counters.
 func (l *fastLab) stageTaken(t *testing.T, at netip.Addr, size int) fastpath.Stage {
 	t.Helper()
 	ns := l.a.o.NS()
 	a, b := l.a.fast.Traffic(ns), l.b.fast.Traffic(ns)
-	if !datagram(t, l.one, l.far, at, size, surely) {
+	if !datagram(t, l.one, l.far, at, size, longTimeout) {
 		t.Fatalf("%d bytes to %s are lost", size, at)
 	}
 	switch now := l.b.fast.Traffic(ns); {
@@ -142,28 +144,28 @@ func (l *fastLab) stageTaken(t *testing.T, at netip.Addr, size int) fastpath.Sta
 	return fastpath.Off
 }
 
-// transfer sends a megabyte by TCP, which must come whole.
+// transfer sends a megabyte over TCP and checks that it arrives intact.
 func transfer(t *testing.T, from, to datapathtest.Endpoint, at netip.Addr) {
 	t.Helper()
 	l, err := in(t, to.NS.Path, func() (net.Listener, error) { return net.Listen("tcp", netip.AddrPortFrom(at, 0).String()) })
 	must(t, err)
 	defer l.Close()
-	out, err := in(t, from.NS.Path, func() (net.Conn, error) { return net.DialTimeout("tcp", l.Addr().String(), surely) })
+	out, err := in(t, from.NS.Path, func() (net.Conn, error) { return net.DialTimeout("tcp", l.Addr().String(), longTimeout) })
 	must(t, err)
 	sent := make([]byte, 1<<20)
 	rand.Read(sent)
-	out.SetDeadline(time.Now().Add(4 * surely))
+	out.SetDeadline(time.Now().Add(4 * longTimeout))
 	go func() { out.Write(sent); out.Close() }()
 	c, err := l.Accept()
 	must(t, err)
 	defer c.Close()
-	c.SetDeadline(time.Now().Add(4 * surely))
+	c.SetDeadline(time.Now().Add(4 * longTimeout))
 	if got, err := io.ReadAll(c); !bytes.Equal(got, sent) {
-		t.Errorf("to %s: %d of %d bytes have come, %v", at, len(got), len(sent), err)
+		t.Errorf("to %s: %d of %d bytes arrived, %v", at, len(got), len(sent), err)
 	}
 }
 
-func TestFastPathCarries(t *testing.T) {
+func TestFastPathCarriesTraffic(t *testing.T) {
 	onEachStage(t, func(t *testing.T, l *fastLab, stage fastpath.Stage) {
 		for at, most := range map[netip.Addr]int{l.far.IPv4(): 1450 - 28, l.far.IPv6(): 1450 - 48} {
 			for _, size := range []int{1, most} {
@@ -174,11 +176,11 @@ func TestFastPathCarries(t *testing.T) {
 		}
 		for _, to := range []datapathtest.Endpoint{l.beside, l.far} {
 			for _, at := range []netip.Addr{to.IPv4(), to.IPv6()} {
-				if !datagram(t, l.one, to, at, 20_000, surely) {
+				if !datagram(t, l.one, to, at, 20_000, longTimeout) {
 					t.Errorf("fragments to %s are lost", at)
 				}
 				transfer(t, l.one, to, at)
-				if _, _, err := asks(t, l.one.NS.Path, "udp", netip.AddrPortFrom(at, 9).String()); !strings.Contains(fmt.Sprint(err), "refused") {
+				if _, _, err := askFrom(t, l.one.NS.Path, "udp", netip.AddrPortFrom(at, 9).String()); !strings.Contains(fmt.Sprint(err), "refused") {
 					t.Errorf("a closed port of %s: %v", at, err)
 				}
 			}
@@ -186,8 +188,8 @@ func TestFastPathCarries(t *testing.T) {
 	})
 }
 
-// Between veths a frame that stands for many stays whole, and nobody sums anything. Here the sender
-// must do both, and the receiver verifies the sums, or puts segments together again.
+// Between veths, GSO packets are not segmented and checksums are not computed. Here the sender must
+// do both, and the receiver verifies the checksums or reassembles segments with GRO.
 func TestFastPathWithoutOffloads(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	for _, gro := range []string{"off", "on"} {
@@ -195,13 +197,13 @@ func TestFastPathWithoutOffloads(t *testing.T) {
 			run(t, hostPath(n.host), "ethtool", "-K", "eth0", "tx", "off", "rx", "off", "gro", gro)
 		}
 		for _, at := range []netip.Addr{l.far.IPv4(), l.far.IPv6()} {
-			becomes(t, "the best stage", func() bool { return l.stageTaken(t, at, 999) == bestStage() })
+			waitFor(t, "the best stage", func() bool { return l.stageTaken(t, at, 999) == bestStage() })
 			transfer(t, l.one, l.far, at)
 		}
 	}
 }
 
-// The programs' headers are those of the VXLAN device, but for identification and checksums.
+// The programs write the same headers as the VXLAN device, except for the IP ID and checksums.
 func TestFastPathSendsWhatTheKernelWould(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	to := udp(t, l.far.NS.Path, netip.AddrPortFrom(l.far.IPv4(), testPort))
@@ -233,7 +235,7 @@ func TestFastPathForgeries(t *testing.T) {
 	onEachStage(t, func(t *testing.T, l *fastLab, _ fastpath.Stage) {
 		from, want := rawSocket(t, l.one.NS.Path, "eth0"), l.a.dropped(t, "e1")
 		for _, ends := range [][2]datapathtest.Endpoint{{l.beside, l.far}, {l.far, l.beside}} {
-			other, third := station(ends[0]), station(ends[1]) // no gateway, whom the programs don't know
+			other, third := station(ends[0]), station(ends[1]) // not the gateway, which the programs do not know
 			at := map[bool]int{true: rawSocket(t, ends[0].NS.Path, "eth0"), false: rawSocket(t, ends[1].NS.Path, "eth0")}
 			for _, f := range frames.From(station(l.one), other, third) {
 				_, err := unix.Write(from, f.Bytes)
@@ -243,7 +245,7 @@ func TestFastPathForgeries(t *testing.T) {
 					if want[datapath.Forgery(f.Kind)]++; sees(to, f.Bytes, 0) {
 						t.Errorf("%s has passed", f.Name)
 					}
-				case ends[0] == l.beside || strings.HasPrefix(f.Name, "IPv"): // for far the bridge answers much itself
+				case ends[0] == l.beside || strings.HasPrefix(f.Name, "IPv"): // the bridge answers ARP and ND for far
 					if !sees(to, f.Bytes, time.Second) {
 						t.Errorf("%s has not passed", f.Name)
 					}
@@ -258,16 +260,17 @@ func TestFastPathForgeries(t *testing.T) {
 		stranger := udp(t, hostPath(l.stranger), netip.AddrPortFrom(vtep(2), 0))
 		_, err := stranger.WriteToUDPAddrPort(vxlanPacket(l.a.o.VNI, innerFrame(l.one, "forged")), netip.AddrPortFrom(vtep(0), datapathtest.Port))
 		must(t, err)
-		becomes(t, "a stranger's frame is counted", func() bool { n, _, _ := l.a.Denied(); return n == 1 })
-		victim.SetReadDeadline(time.Now().Add(briefly))
+		waitFor(t, "the unknown VTEP's frame is counted", func() bool { n, _, _ := l.a.Denied(); return n == 1 })
+		victim.SetReadDeadline(time.Now().Add(shortTimeout))
 		if _, err := victim.Read(make([]byte, 9)); err == nil {
-			t.Error("a stranger's frame has passed")
+			t.Error("a frame from an unknown VTEP was delivered")
 		}
 	})
 }
 
-// What is no longer wanted ends as soon as it does on the kernel's own way.
-func TestFastPathFollowsWhatIsWanted(t *testing.T) {
+// Removing something from the desired state stops traffic as promptly as it does without the fast
+// path.
+func TestFastPathFollowsDesiredState(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	for _, c := range []struct {
 		name     string
@@ -276,20 +279,20 @@ func TestFastPathFollowsWhatIsWanted(t *testing.T) {
 	}{
 		{"an address", l.one, l.far, func(c *datapath.Config) { c.SourceGuards[0].IPs = []netip.Addr{l.one.IPv6()} }},
 		{"a member", l.far, l.one, func(c *datapath.Config) { c.Filters[0].Allowed = nil }},
-		{"a forwarding entry", l.one, l.far, func(c *datapath.Config) { c.FDB = c.FDB[:2] }},
+		{"an FDB entry", l.one, l.far, func(c *datapath.Config) { c.FDB = c.FDB[:2] }},
 		{"the node of an entry", l.one, l.far, func(c *datapath.Config) { c.FDB[2].VTEP = vtep(2) }},
-		{"talk between ports", l.one, l.beside, func(c *datapath.Config) { c.Links[2].Port.Isolated, c.Links[3].Port.Isolated = true, true }},
+		{"traffic between ports", l.one, l.beside, func(c *datapath.Config) { c.Links[2].Port.Isolated, c.Links[3].Port.Isolated = true, true }},
 	} {
 		l.a.want(t, l.a.o.Open())
 		must(t, l.a.fast.Sync(t.Context()))
-		if !datagram(t, c.from, c.to, c.to.IPv4(), 9, surely) {
+		if !datagram(t, c.from, c.to, c.to.IPv4(), 9, longTimeout) {
 			t.Fatalf("with %s nothing passes", c.name)
 		}
 		without := l.a.o.Open()
 		c.change(&without)
 		l.a.want(t, without)
 		for _, when := range []string{"at once", "later"} {
-			if datagram(t, c.from, c.to, c.to.IPv4(), 9, briefly) {
+			if datagram(t, c.from, c.to, c.to.IPv4(), 9, shortTimeout) {
 				t.Errorf("without %s a datagram passes %s", c.name, when)
 			}
 			must(t, l.a.fast.Sync(t.Context()))
@@ -314,8 +317,8 @@ func TestFastPathFollowsMTUsAndRoutes(t *testing.T) {
 	if takes(922, bestStage()); len(routed()) != 2 {
 		t.Error("the frame has not passed the router")
 	}
-	datagram(t, l.one, l.far, l.far.IPv4(), 923, briefly) // the VXLAN device tells the workload
-	takes(923, fastpath.FirstStage)                       // in fragments
+	datagram(t, l.one, l.far, l.far.IPv4(), 923, shortTimeout) // the VXLAN device reports the MTU to the workload
+	takes(923, fastpath.FirstStage)                            // in fragments
 	ip(t, l.one.NS.Path, "route", "flush", "cache")
 
 	ip(t, a, "link", "add", "jumbo", "mtu", "9000", "type", "veth", "peer", "name", "jumbo", "mtu", "9000", "netns", b)
@@ -335,9 +338,9 @@ func TestFastPathFollowsMTUsAndRoutes(t *testing.T) {
 	}
 }
 
-// endless sends numbered datagrams between one and far until the result is called, which fails the
-// test unless each has come.
-func (l *fastLab) endless(t *testing.T) (end func()) {
+// startTraffic sends numbered datagrams between one and far until end is called. The test fails if
+// any is lost.
+func (l *fastLab) startTraffic(t *testing.T) (end func()) {
 	ends := [2]*net.UDPConn{udp(t, l.one.NS.Path, netip.AddrPortFrom(l.one.IPv4(), 0)), udp(t, l.far.NS.Path, netip.AddrPortFrom(l.far.IPv4(), 0))}
 	ctx, cancel := context.WithCancel(t.Context())
 	var sending sync.WaitGroup
@@ -349,7 +352,7 @@ func (l *fastLab) endless(t *testing.T) (end func()) {
 			<-tick.C
 			from, to := ends[n%2], ends[1-n%2]
 			from.WriteTo(binary.BigEndian.AppendUint32(nil, n), to.LocalAddr())
-			to.SetReadDeadline(time.Now().Add(surely))
+			to.SetReadDeadline(time.Now().Add(longTimeout))
 			if _, err := to.Read(got); err != nil || binary.BigEndian.Uint32(got) != n {
 				t.Errorf("datagram %d is lost: %v", n, err)
 				return

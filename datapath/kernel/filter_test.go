@@ -5,9 +5,8 @@ import (
 	"testing"
 )
 
-// changeRules lists the whole rule set of a host that has heddle, as administrators and other programs
-// have it do, with every member.
-func TestNftListsTheAllowSet(t *testing.T) {
+// nft can list the host's whole ruleset, including every member of the VTEP allowlist.
+func TestNftListsVTEPAllowlist(t *testing.T) {
 	n := newNode(t)
 	n.o.Members = append(n.o.Members, vtep(2), vtep(3))
 	c := n.o.Open()

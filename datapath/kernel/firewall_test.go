@@ -10,8 +10,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 )
 
-// Rules of others, in nft's own words, and whether they drop what comes to 4789/udp on eth0. What is
-// typed then mends it.
+// Third-party rules that drop 4789/udp on eth0 are reported, and the suggested command fixes them.
 func TestRulesThatDrop(t *testing.T) {
 	h := underlay(t, 1)[0]
 	path := hostPath(h)
@@ -22,7 +21,7 @@ func TestRulesThatDrop(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		rules string
-		words string // of the line, or "" where there is none
+		words string // part of the report, or "" for none
 	}{
 		{"by port", base("udp dport 4789 drop"), "`inet other input` drops what other nodes send to 4789/udp"},
 		{"by a set of ports", base("udp dport { 53, 4789 } counter reject"), "inet other input"},
@@ -66,16 +65,16 @@ func TestRulesThatDrop(t *testing.T) {
 			if got == "" {
 				return
 			}
-			_, mend, _ := strings.Cut(got, "; type `")
-			run(t, path, append([]string{"nft"}, strings.Fields(strings.TrimPrefix(strings.TrimSuffix(mend, "`"), "nft "))...)...)
+			_, fix, _ := strings.Cut(got, "; type `")
+			run(t, path, append([]string{"nft"}, strings.Fields(strings.TrimPrefix(strings.TrimSuffix(fix, "`"), "nft "))...)...)
 			if left := lines(); left != "" {
-				t.Errorf("after %s there is %q", mend, left)
+				t.Errorf("after %s there is %q", fix, left)
 			}
 		})
 	}
 }
 
-// Rules that drop what other nodes send by ICMP, which has no ports.
+// Rules that drop ICMP from other nodes are reported, although ICMP has no ports.
 func TestRulesThatDropICMP(t *testing.T) {
 	h := underlay(t, 1)[0]
 	path := hostPath(h)
@@ -98,11 +97,11 @@ func TestRulesThatDropICMP(t *testing.T) {
 	}
 	run(t, path, "iptables-nft", "-P", "INPUT", "DROP")
 	if got := lines(); !strings.HasSuffix(got, "type `iptables -I INPUT -p icmp -j ACCEPT`") {
-		t.Errorf("of iptables' chain: %q", got)
+		t.Errorf("iptables chain: got %q", got)
 	}
 }
 
-// iptables has conditions of its own; what is said to type is in its words where the table is its.
+// iptables matches are understood, and the fix for an iptables table is an iptables command.
 func TestIptablesRulesThatDrop(t *testing.T) {
 	h := underlay(t, 1)[0]
 	path := hostPath(h)
@@ -121,11 +120,11 @@ func TestIptablesRulesThatDrop(t *testing.T) {
 	}
 	iptables(strings.TrimPrefix(open, "iptables "))
 	if got := lines(); got != "" {
-		t.Errorf("after that there is %q", got)
+		t.Errorf("after the fix: got %q", got)
 	}
 	iptables("-I INPUT -m conntrack --ctstate NEW -p udp --dport 4789 -j DROP")
 	if got := lines(); got != "" {
-		t.Errorf("of a rule that is not understood it says %q", got)
+		t.Errorf("a rule that is not understood is reported: %q", got)
 	}
 	iptables("-I INPUT -p udp -m udp --dport 4000:5000 -j REJECT")
 	if got := lines(); !strings.Contains(got, "a rule in the chain `ip filter INPUT` drops") {

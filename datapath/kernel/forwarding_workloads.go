@@ -17,7 +17,7 @@ import (
 
 // Forwards reports whether a namespace can route packets of other namespaces or machines: it has
 // two interfaces that are up, besides loopback, and forwarding is enabled. The setting is not
-// enough, because a new namespace inherits it from the host. Any goroutine may call it.
+// enough, because a new namespace inherits it from the host. It is safe for concurrent use.
 func (k *Kernel) Forwards(ns datapath.NS) (forwards bool, err error) {
 	c, err := rtnl.Open(k.places.Path(ns), ns.Inode)
 	if err != nil {
@@ -26,7 +26,7 @@ func (k *Kernel) Forwards(ns datapath.NS) (forwards bool, err error) {
 	defer c.Close()
 	links, err := c.Links()
 	if err != nil {
-		return false, fmt.Errorf("list the interfaces in %s: %w", ns, err)
+		return false, fmt.Errorf("failed to list the interfaces in %s: %w", ns, err)
 	}
 	const loopbackIndex = 1
 	var up []string
@@ -61,7 +61,7 @@ func (k *Kernel) WatchForwarding(
 	s, err := k.listenInAllNamespaces(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK,
 		unix.RTNLGRP_IPV4_NETCONF, unix.RTNLGRP_IPV6_NETCONF)
 	if err != nil {
-		return fmt.Errorf("watch forwarding: %w", err)
+		return fmt.Errorf("failed to watch forwarding settings: %w", err)
 	}
 	defer context.AfterFunc(ctx, func() { s.Close() })()
 	defer s.Close()
@@ -75,5 +75,5 @@ func (k *Kernel) WatchForwarding(
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	return fmt.Errorf("watch forwarding: %w", err)
+	return fmt.Errorf("failed to watch forwarding settings: %w", err)
 }

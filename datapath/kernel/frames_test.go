@@ -12,8 +12,9 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 )
 
-// Rules that stand for a device which drops what it should sum itself. Of TCP's first segments only
-// the kernel's own have options; of datagrams only those that it sums have 21 bytes.
+// These rules simulate a NIC that drops the packets whose checksum it should compute. Only the
+// kernel's own SYN segments have TCP options, and only the datagrams with an offloaded checksum are
+// 21 bytes long.
 const (
 	ourFrames = "udp dport 4789 @th,312,8 "         // the inner packet's protocol
 	spoilTCP  = ourFrames + "6 @th,496,4 != 5 drop" // the length of TCP's header, in words
@@ -21,7 +22,7 @@ const (
 	spoilAll  = "udp dport 4789 drop"
 )
 
-// What passes between two workloads, and what does not when something on the way drops it.
+// TryFrames reports which kinds of frames pass between two workloads.
 func TestTryFrames(t *testing.T) {
 	hosts := underlay(t, 2)
 	var nodes []*node

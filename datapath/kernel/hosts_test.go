@@ -26,7 +26,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/reconcile"
 )
 
-// underlay joins hosts by a bridge in a namespace of its own; the Nth has 10.99.0.N+1.
+// underlay returns n hosts on a bridge in a separate namespace. Host i has the address
+// 10.99.0.(i+1).
 func underlay(t testing.TB, n int) []*host {
 	t.Helper()
 	needRoot(t)
@@ -75,7 +76,7 @@ func startNode(t testing.TB, h *host, o datapathtest.Overlay) *node {
 	return &node{h, loop, stop, o}
 }
 
-// apply sets the node's network as it stands, and waits for it.
+// apply sets the node's overlay as the desired state and waits for it.
 func (n *node) apply(t testing.TB, owners ...datapath.Owner) {
 	t.Helper()
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.Config()), append(owners, "n1")...))
@@ -104,7 +105,7 @@ func udp(t testing.TB, path string, at netip.AddrPort) *net.UDPConn {
 	return c
 }
 
-// exchange sends one packet and its answer; each must come at once.
+// exchange sends one packet and its reply. Both must arrive without a retry.
 func exchange(t *testing.T, from, to *net.UDPConn, dst netip.AddrPort) (ok bool) {
 	t.Helper()
 	if _, err := from.WriteToUDPAddrPort([]byte("ping"), dst); err != nil {
@@ -124,7 +125,7 @@ func exchange(t *testing.T, from, to *net.UDPConn, dst netip.AddrPort) (ok bool)
 	}
 	from.SetReadDeadline(time.Now().Add(500 * time.Millisecond))
 	if _, _, err := from.ReadFromUDPAddrPort(b); err != nil {
-		t.Errorf("answer of %s: %v", dst, err)
+		t.Errorf("reply from %s: %v", dst, err)
 		return false
 	}
 	return true
@@ -132,7 +133,7 @@ func exchange(t *testing.T, from, to *net.UDPConn, dst netip.AddrPort) (ok bool)
 
 const testPort = 7000
 
-// capture collects the frames that pass a link, both ways.
+// capture collects the frames on a link, in both directions.
 func capture(t testing.TB, path, name string) (frames func() [][]byte) {
 	t.Helper()
 	f, err := netns.Open(path, 0)
@@ -180,8 +181,8 @@ func sniff(t testing.TB, path, name string) (frames func() [][]byte) {
 	}
 }
 
-// TestFirstPackets attaches 100 workloads, and counts first packets each way, both
-// families: no retry, no wait, no address resolution between nodes.
+// TestFirstPackets attaches 100 workloads and checks that the first packet passes in each direction
+// and family, without a retry, a delay or address resolution between nodes.
 func TestFirstPackets(t *testing.T) {
 	a, b := twoNodes(t, underlay(t, 2))
 	first := datapathtest.Endpoint{N: 1, NS: a.Workload(t, "w1")}
@@ -226,11 +227,11 @@ func TestFirstPackets(t *testing.T) {
 		}
 	}
 	if len(seen) < 400 {
-		t.Errorf("%d VXLAN packets seen; the sniffer is blind", len(seen))
+		t.Errorf("only %d VXLAN packets were captured, so the test is ineffective", len(seen))
 	}
 }
 
-// innerFrame is an Ethernet frame with a UDP packet for an endpoint.
+// innerFrame returns an Ethernet frame with a UDP packet for an endpoint.
 func innerFrame(dst datapathtest.Endpoint, payload string) []byte {
 	mac, ip := dst.MAC(), dst.IPv4().As4()
 	b := append(mac[:], 2, 0x64, 0, 0, 0, 99, 8, 0)
@@ -249,7 +250,7 @@ func vxlanPacket(vni uint32, inner []byte) []byte {
 	return append([]byte{8, 0, 0, 0, byte(vni >> 16), byte(vni >> 8), byte(vni), 0}, inner...)
 }
 
-// TestForgedFrames: what a host sends that is no member is dropped and counted.
+// VXLAN packets from a host that is not a member are dropped and counted.
 func TestForgedFrames(t *testing.T) {
 	hosts := underlay(t, 3)
 	a, b := twoNodes(t, hosts)
@@ -275,9 +276,9 @@ func TestForgedFrames(t *testing.T) {
 	b.stop()
 	_, err := member.WriteToUDPAddrPort(vxlanPacket(vni, innerFrame(e, "of a member's program")), to)
 	if _, sent, derr := b.Denied(); !errors.Is(err, unix.EPERM) || sent != 1 || derr != nil {
-		t.Errorf("a member's program sends VXLAN: %v; %d counted, %v", err, sent, derr)
+		t.Errorf("VXLAN from a process on a member: got %v, want EPERM; %d counted, %v", err, sent, derr)
 	}
-	must(t, b.Apply(t.Context(), datapath.DelFilter{})) // what follows comes from members that have been taken over
+	must(t, b.Apply(t.Context(), datapath.DelFilter{})) // the rest simulates a compromised member
 	send(stranger, vni, "forged")
 	expectDenied(1)
 	send(stranger, datapathtest.MinVNI-1, "other people's VNI")
@@ -291,7 +292,7 @@ func TestForgedFrames(t *testing.T) {
 	victim.SetReadDeadline(time.Now().Add(time.Second))
 	n, _, err := victim.ReadFromUDPAddrPort(b1)
 	if err != nil || string(b1[:n]) != "true" {
-		t.Errorf("the endpoint got %q, %v; want the member's packet alone", b1[:n], err)
+		t.Errorf("the endpoint got %q, %v; want only the member's packet", b1[:n], err)
 	}
 	a.o.Members = nil
 	a.apply(t)
@@ -299,7 +300,7 @@ func TestForgedFrames(t *testing.T) {
 	expectDenied(4)
 }
 
-// A workload that is the host itself sends from sockets of the host, which its frames keep.
+// When the host itself is a workload, its VXLAN packets carry a host socket and must still pass.
 func TestHostAsWorkload(t *testing.T) {
 	a, b := twoNodes(t, underlay(t, 2))
 	here, there := datapathtest.Endpoint{N: 1}, datapathtest.Endpoint{N: 2, NS: b.Workload(t, "w1")}
@@ -357,11 +358,11 @@ func sendFragmented(t *testing.T, path string, src, dst netip.Addr, payload []by
 	}))
 }
 
-// watch collects what rtnetlink tells about links, addresses and neighbours, from the end of the
-// detection of duplicate addresses on, which is told of, too.
+// watch counts rtnetlink notifications about links, addresses and neighbours. It first waits for
+// duplicate address detection, which causes notifications too.
 func watch(t *testing.T, path string) (events func() int) {
 	t.Helper()
-	becomes(t, "the end of address detection", func() bool { return ip(t, path, "-oneline", "addr", "show", "tentative") == "" })
+	waitFor(t, "the end of address detection", func() bool { return ip(t, path, "-oneline", "addr", "show", "tentative") == "" })
 	f, err := netns.Open(path, 0)
 	must(t, err)
 	defer f.Close()
@@ -386,7 +387,7 @@ func watch(t *testing.T, path string) (events func() int) {
 			must(t, err)
 			for _, m := range messages {
 				if _, _, permanent, ok := rtnl.ParseNeighbor(m.Data); m.Header.Type == unix.RTM_NEWNEIGH && ok && !permanent {
-					continue // address resolution goes its way
+					continue // ordinary address resolution
 				}
 				n++
 			}
@@ -394,7 +395,7 @@ func watch(t *testing.T, path string) (events func() int) {
 	}
 }
 
-// TestRestart: a daemon that starts again touches nothing that is right.
+// A restarted daemon does not touch objects that are correct.
 func TestRestart(t *testing.T) {
 	hosts := underlay(t, 2)
 	a, _ := twoNodes(t, hosts)
@@ -409,8 +410,8 @@ func TestRestart(t *testing.T) {
 	for _, p := range paths {
 		events = append(events, watch(t, p))
 	}
-	before := ruleset4(t, a.host)
-	locksBefore := run(t, a.dir.Path("heddle-n1"), "nft", "-a", "list", "ruleset") // a rule written anew has another handle
+	before := hostRuleset(t, a.host)
+	locksBefore := run(t, a.dir.Path("heddle-n1"), "nft", "-a", "list", "ruleset") // a rewritten rule gets a new handle
 	h := &host{Kernel: New(Config{Host: a.lab.Path("host"), Netns: a.dir}), dir: a.dir, lab: a.lab}
 	t.Cleanup(h.Close) // after the loop has ended
 	again := startNode(t, h, a.o)
@@ -426,7 +427,7 @@ func TestRestart(t *testing.T) {
 	if locks := run(t, a.dir.Path("heddle-n1"), "nft", "-a", "list", "ruleset"); locks != locksBefore {
 		t.Errorf("the rules of the network were\n%s\nand are\n%s", locksBefore, locks)
 	}
-	if after := ruleset4(t, a.host); !bytes.Equal(before, after) {
+	if after := hostRuleset(t, a.host); !bytes.Equal(before, after) {
 		t.Errorf("the filter changed:\n%s\n%s", before, after)
 	}
 	again.o.Endpoints = nil
@@ -440,8 +441,9 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// ruleset4 is what nf_tables says about its generation: it changes with every transaction.
-func ruleset4(t *testing.T, h *host) []byte {
+// hostRuleset returns the host's VTEP allowlist and its nftables generation, which changes with
+// every transaction.
+func hostRuleset(t *testing.T, h *host) []byte {
 	t.Helper()
 	f, _, err := h.Tables.Filter(nil)
 	must(t, err)

@@ -1,12 +1,12 @@
-// Package kernel is the one way down to Linux for the reconciler: it reads what the kernel holds of
-// heddle's objects, applies operations to them, and tells of changes. How each kind of object is
-// read and written stands in the packages beside it: rtnl has links, addresses, routes,
-// neighbours and forwarding entries, nft the tables of nf_tables; hostinfo has what is only read
-// from the host.
+// Package kernel is the reconciler's interface to Linux. It reads the observed state of heddle's
+// kernel objects, applies operations to them, and reports changes.
 //
-// A namespace in which the wanted state has a link is heddle's alone: unknown things there
-// are reported, so that they are removed. Elsewhere only what carries heddle's mark or is
-// wanted and provably heddle's is seen.
+// The encoding of each kind of object is in another package: rtnl for links, addresses, routes,
+// neighbours and FDB entries, and nft for nftables. Package hostinfo inspects the host.
+//
+// A namespace in which the desired state has a link belongs exclusively to heddle, so unknown
+// objects in it are reported and then removed. In other namespaces, an object is reported only if
+// it carries heddle's mark, or if it is desired and provably heddle's.
 package kernel
 
 import (
@@ -29,20 +29,20 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sockdiag"
 )
 
-// Config says where this node is. The zero value is the daemon's own namespace.
+// Config locates the node's namespaces. The zero value uses the daemon's own.
 type Config struct {
-	Host  string    // path of the namespace that datapath.NS{} means; "" is the daemon's
-	Netns netns.Dir // where datapath's /run/netns is; "" is there
+	Host  string    // path of the namespace that datapath.NS{} refers to; "" for the daemon's
+	Netns netns.Dir // directory of named namespaces; "" for /run/netns
 
-	// WireGuard is the command that carries a WireGuard device's packets where the kernel can't;
-	// the device's name is added. Nil is this program with the argument wireguard.
+	// WireGuard is the command that runs a userspace WireGuard device if the kernel has no
+	// WireGuard. The device name is appended. The default is this binary's wireguard subcommand.
 	WireGuard []string
 }
 
 // Kernel reads and changes this node's kernel objects. Read, Apply, ApplyEntries and CloseForeign
-// are for one goroutine; the other methods may be called by any.
+// must be called from one goroutine; the other methods are safe for concurrent use.
 type Kernel struct {
-	// The parts that others use as they are.
+	// Callers use the methods of these components directly.
 	*hostinfo.Host
 	*nft.Tables
 	sockdiag.Sockets
@@ -53,34 +53,34 @@ type Kernel struct {
 	wireguard []string
 	links     *rtnl.Writer
 
-	host   *namespace
-	spare  netns.Spare
-	own    map[string]*namespace      // namespaces that heddle made, by name
-	guests map[datapath.NS]*namespace // namespaces of others, open until CloseForeign
-	// names in Places.Named that are known not to be heddle's, by inode
-	foreign  map[string]uint64
-	lockless bool // the kernel can't judge what leaves by a link
+	host      *namespace
+	spare     netns.Spare
+	own       map[string]*namespace      // namespaces that heddle created, by name
+	workloads map[datapath.NS]*namespace // other namespaces, open until CloseForeign
+	// foreign holds the inodes of the named namespaces that are known not to be heddle's.
+	foreign      map[string]uint64
+	noEgressHook bool // the kernel lacks the netdev egress hook
 
-	// links of heddle's in workloads' namespaces, of which nothing else would tell
+	// leftoverLinks are heddle's links in workload namespaces, which a read would otherwise miss
+	// once they are no longer desired.
 	leftoverLinks map[datapath.LinkKey]bool
-	searched      bool // for what an earlier daemon left
-	// with a filter, beside the host; nil before the first
+	searched      bool // findLeftoverLinks has run
+	// underlays are the namespaces other than the host's that have a VTEP allowlist.
 	underlays atomic.Pointer[[]datapath.NS]
 
 	settings *settingsWatch
-	names    *nameWatch // nil before the first namespace of heddle's
+	names    *nameWatch // nil until heddle has a namespace
 	egress   egress
 }
 
-// New prepares access. Nothing is opened before it is needed, but for some descriptors that are
-// kept.
+// New returns a Kernel. Namespaces and sockets are opened on first use.
 func New(cfg Config) *Kernel {
 	places := netns.Places{Host: cfg.Host, Named: cmp.Or(cfg.Netns, netns.Run)}
 	if cfg.WireGuard == nil {
-		program, _ := os.Executable() // without one, starting tells
+		program, _ := os.Executable() // a failure is reported when the command is started
 		cfg.WireGuard = []string{program, "wireguard"}
 	}
-	room, tables := newNotifications(), nft.NewTables(places)
+	queue, tables := newNotifications(), nft.NewTables(places)
 	k := &Kernel{
 		Host:          hostinfo.New(places, tables, cfg.WireGuard),
 		Tables:        tables,
@@ -88,16 +88,16 @@ func New(cfg Config) *Kernel {
 		places:        places,
 		wireguard:     cfg.WireGuard,
 		own:           map[string]*namespace{},
-		guests:        map[datapath.NS]*namespace{},
+		workloads:     map[datapath.NS]*namespace{},
 		foreign:       map[string]uint64{},
 		leftoverLinks: map[datapath.LinkKey]bool{},
 
-		notifications: room,
+		notifications: queue,
 		foreignNamespaces: &foreignNamespaces{
-			places: places, news: room,
+			places: places, queue: queue,
 			changers: changers{tables: tables, seen: map[string]time.Time{}},
 		},
-		settings: newSettingsWatch(room),
+		settings: newSettingsWatch(queue),
 	}
 	k.links = rtnl.NewWriter(func(ns datapath.NS) (*rtnl.Conn, error) {
 		n, err := k.in(ns)
@@ -116,7 +116,7 @@ func New(cfg Config) *Kernel {
 	return k
 }
 
-// Close closes what is open. The kernel's objects stay.
+// Close closes all namespaces and sockets. It leaves the kernel objects in place.
 func (k *Kernel) Close() {
 	k.CloseForeign()
 	k.spare.Drop()
@@ -136,8 +136,8 @@ func (k *Kernel) Close() {
 	k.Tables.Close()
 }
 
-// Apply does one operation. An error is a *datapath.Error when its cause is known;
-// any other means that the kernel is not as it was read, and should be read again.
+// Apply performs one operation. If the cause of a failure is known, the error is a *datapath.Error.
+// Any other error means that the kernel has changed and should be read again.
 func (k *Kernel) Apply(ctx context.Context, op datapath.Op) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -150,14 +150,14 @@ func (k *Kernel) Apply(ctx context.Context, op datapath.Op) error {
 		return err
 	}
 	if errors.Is(err, unix.EPERM) {
-		return datapath.Errorf(datapath.Denied, "%s: %w; heddle needs root (CAP_NET_ADMIN)", op,
+		return datapath.Errorf(datapath.Denied, "failed to %s: %w; run heddle as root (CAP_NET_ADMIN)", op,
 			err)
 	}
-	return fmt.Errorf("%s: %w", op, err)
+	return fmt.Errorf("failed to %s: %w", op, err)
 }
 
-// ApplyEntries does operations on forwarding and neighbour entries, no two of them on the same,
-// many at once. The Nth error is of the Nth operation, and like one of Apply.
+// ApplyEntries performs a batch of operations on FDB and neighbour entries, each on a different
+// entry. It returns one error for each operation, as Apply would.
 func (k *Kernel) ApplyEntries(ctx context.Context, ops []datapath.Op) []error {
 	defer trace.StartRegion(ctx, "datapath entries").End()
 	return k.links.ApplyEntries(ops, func(op datapath.Op) error { return k.Apply(ctx, op) })

@@ -24,11 +24,12 @@ import (
 // host is one node: a namespace for its underlay and a directory for named ones.
 type host struct {
 	*Kernel
-	dir netns.Dir // of heddle's namespaces
-	lab netns.Dir // of the host's own and of workloads'
+	dir netns.Dir // holds heddle's namespaces
+	lab netns.Dir // holds the host's namespace and those of workloads
 }
 
-// TestMain is also the process of a WireGuard device, and a host that is asked what it encrypts by.
+// TestMain also lets the test binary run as a userspace WireGuard device, or print the host's
+// WireGuard implementation.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "wireguard" {
 		if err := wireguard.Run(context.Background(), slog.Default()); err != nil {
@@ -44,7 +45,7 @@ func TestMain(m *testing.M) {
 	goleak.VerifyTestMain(m)
 }
 
-// encryption is Encryption in one line.
+// encryption returns the result of Host.Encryption as one line.
 func encryption() string {
 	kind, err := (*hostinfo.Host)(nil).Encryption()
 	return fmt.Sprintf("%s, %v", kind, err)
@@ -56,7 +57,7 @@ func needRoot(t testing.TB) {
 	testenv.NeedTools(t, "ip", "nft")
 }
 
-// namedDir is a directory of namespaces that the test removes.
+// namedDir returns a directory for named namespaces that is removed after the test.
 func namedDir(t testing.TB) netns.Dir {
 	d := netns.Dir(t.TempDir())
 	t.Cleanup(func() {
@@ -75,7 +76,7 @@ func newHost(t testing.TB) *host {
 	h := &host{dir: namedDir(t), lab: namedDir(t)}
 	must(t, h.lab.Make("host", func() error { return nil }))
 	h.Kernel = New(Config{Host: h.lab.Path("host"), Netns: h.dir})
-	t.Cleanup(func() { // processes of WireGuard devices outlive whoever has started them
+	t.Cleanup(func() { // userspace WireGuard processes outlive their parent
 		if err := h.findNamespaces(); err != nil {
 			t.Error(err)
 		}
@@ -133,12 +134,13 @@ func (h *host) Wire(t *testing.T, name string) {
 	ip(t, path, "link", "set", name+"-end", "up")
 }
 
-// makes is about ipvlan, which Debian's kernel has (e2e/vm): VLANs are tried there with a whole host.
-func (h *host) makes(kind datapath.Kind) bool {
+// supports reports whether a link kind can be tested here. Only ipvlan can, on kernels that have
+// it, such as Debian's in e2e/vm. VLANs are tested there with a whole host.
+func (h *host) supports(kind datapath.Kind) bool {
 	out, _ := exec.Command("nsenter", "--net="+h.lab.Path("host"), "ip", "link", "add", "link", "lo", "name", "try", "type", "ipvlan").CombinedOutput()
 	return kind == datapath.IPvlan && !strings.Contains(string(out), "Unknown device type") && !strings.Contains(string(out), "not supported")
 }
 
 func TestCases(t *testing.T) {
-	datapathtest.Run(t, func(t *testing.T) datapathtest.Env { return newHost(t) }, newHost(t).makes)
+	datapathtest.Run(t, func(t *testing.T) datapathtest.Env { return newHost(t) }, newHost(t).supports)
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// findLeftoverLinks looks once through all network namespaces that a process or a mount keeps for
-// links that an earlier daemon has left there. Those of a daemon of another host's namespace stand
-// on its links.
+// findLeftoverLinks searches, once, every network namespace that a process or a mount keeps alive
+// for links left by an earlier daemon. It skips the links of a daemon that runs in another host
+// namespace, which it recognises by their parents.
 func (r *reader) findLeftoverLinks() {
 	k := r.k
 	if k.searched {
@@ -37,7 +37,7 @@ func (r *reader) findLeftoverLinks() {
 	for _, path := range namespacePaths() {
 		inode, err := netns.Inode(path)
 		if err != nil || known[inode] {
-			continue // it has ended meanwhile, or was looked at
+			continue // gone, or already searched
 		}
 		known[inode] = true
 		h, err := rtnl.Open(path, inode)
@@ -62,8 +62,8 @@ func (r *reader) findLeftoverLinks() {
 	}
 }
 
-// hasParentHere says whether a link in another namespace has its parent in the host's, or in one of
-// heddle's.
+// hasParentHere reports whether the parent of a link in another namespace is in the host's
+// namespace or in one of heddle's.
 func (k *Kernel) hasParentHere(h *rtnl.Conn, l rtnl.Link) bool {
 	is := func(at *namespace) bool {
 		into, err := h.LeadsInto(l, at.File)
@@ -77,7 +77,7 @@ func (k *Kernel) hasParentHere(h *rtnl.Conn, l rtnl.Link) bool {
 	return is(k.host)
 }
 
-// namespacePaths are paths of all network namespaces that can be seen from here.
+// namespacePaths returns paths to all network namespaces that are visible to this process.
 func namespacePaths() []string {
 	paths, _ := filepath.Glob("/proc/[0-9]*/ns/net")
 	mounts, _ := os.ReadFile("/proc/thread-self/mountinfo")

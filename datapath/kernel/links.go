@@ -5,7 +5,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
-// writeLink makes or changes a link.
+// writeLink creates or updates a link by calling write.
 func (k *Kernel) writeLink(l datapath.Link, write func(datapath.Link) error) error {
 	if err := write(l); err != nil {
 		return k.explainPort(l, err)
@@ -16,7 +16,7 @@ func (k *Kernel) writeLink(l datapath.Link, write func(datapath.Link) error) err
 	return nil
 }
 
-// explainPort names who has the UDP port of a device.
+// explainPort adds the process that holds a device's UDP port to an "address in use" error.
 func (k *Kernel) explainPort(l datapath.Link, err error) error {
 	if err == nil || datapath.FaultOf(err) != "" || !wireguard.IsPortTaken(err) {
 		return err
@@ -24,10 +24,10 @@ func (k *Kernel) explainPort(l datapath.Link, err error) error {
 	switch l.Kind {
 	case datapath.VXLAN:
 		return datapath.Errorf(datapath.Taken,
-			"UDP port %d for VXLAN is taken by %s (%w); end that, or choose another with --data-path-port at init", l.VXLAN.Port, k.Host.Holder(l.VXLAN.Port), err)
+			"UDP port %d for VXLAN is taken by %s (%w); stop it, or choose another port with `heddle init --data-path-port`", l.VXLAN.Port, k.Host.Holder(l.VXLAN.Port), err)
 	case datapath.WireGuard:
 		return datapath.Errorf(datapath.Taken,
-			"UDP port %d for WireGuard is taken by %s (%w); end that, or set another wireguard-port in /etc/heddle/heddle.toml", l.WireGuard.Port,
+			"UDP port %d for WireGuard is taken by %s (%w); stop it, or change wireguard-port in /etc/heddle/heddle.toml", l.WireGuard.Port,
 			k.Host.Holder(l.WireGuard.Port), err)
 	}
 	return err

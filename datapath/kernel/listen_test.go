@@ -14,7 +14,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/arp"
 )
 
-// Who has an address that its source guard allows is found: at once when it says so, else when it is asked.
+// The workload that holds a shared address is found: immediately if it announces the address, and
+// otherwise by polling.
 func TestListen(t *testing.T) {
 	n, one, two := pair(t)
 	shared := []netip.Addr{netip.MustParseAddr("10.64.0.200"), netip.MustParseAddr("fd00:64::200")}
@@ -39,7 +40,7 @@ func TestListen(t *testing.T) {
 					return
 				}
 			case <-limit:
-				t.Fatalf("%+v was not heard", want)
+				t.Fatalf("%+v was not reported", want)
 			}
 		}
 	}
@@ -56,6 +57,6 @@ func TestListen(t *testing.T) {
 	}
 	cancel()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
-		t.Errorf("it ended with %v", err)
+		t.Errorf("Listen() = %v, want context.Canceled", err)
 	}
 }

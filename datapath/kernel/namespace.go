@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// namespaceSysctls are what every namespace of heddle's has: no packet filter of the host
-// sees bridged frames, IPv6 is there and nobody can configure it.
+// namespaceSysctls apply to every namespace that heddle creates. Bridged frames bypass iptables,
+// IPv6 is enabled, and router advertisements are ignored.
 var namespaceSysctls = []sysctl.Setting{
 	"net/bridge/bridge-nf-call-iptables=0",
 	"net/bridge/bridge-nf-call-ip6tables=0",
@@ -28,15 +28,16 @@ var namespaceSysctls = []sysctl.Setting{
 // global ICMP limit still applies.
 const noICMPv6Limit sysctl.Setting = "net/ipv6/icmp/ratelimit=0"
 
-// settings are a namespace's: it forwards if it has an uplink or guests. No redirects are sent to
-// workloads, whose gateway is the right way.
+// settings returns the sysctls of a namespace. It forwards if it has an uplink or guests. It sends
+// no ICMP redirects, because workloads must keep using their gateway.
 func settings(n datapath.Namespace) []sysctl.Setting {
 	all, forward := slices.Clip(namespaceSysctls), "0"
 	if !n.IsWorkload() {
 		all = append(all, noICMPv6Limit)
 	}
 	if n.Forwards() {
-		// loose, whatever the host has: clients of other nodes come by the bridge, not the uplink
+		// Use loose mode regardless of the host: clients of other nodes arrive on the bridge, not
+		// on the uplink.
 		all, forward = append(all, "net/ipv4/conf/all/rp_filter=2"), "1"
 	}
 	return append(all, sysctl.Setting("net/ipv4/ip_forward="+forward),
@@ -63,7 +64,7 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 		lo, err := h.LinkByName("lo")
 		if err == nil && !lo.Ours() {
 			err = datapath.Errorf(datapath.Foreign,
-				"namespace %s exists and is not heddle's; remove it with `ip netns del %s`, or choose another name", n.Name, n.Name)
+				"namespace %s already exists and was not created by heddle; remove it with `ip netns del %s`, or choose another name", n.Name, n.Name)
 		}
 		if err == nil {
 			err = netns.Do(h.File, repair)
@@ -73,11 +74,11 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 			return err
 		}
 	}
-	if err := k.keep(n.Name, h); err != nil {
+	if err := k.adopt(n.Name, h); err != nil {
 		return err
 	}
 	if h.Workload = n.IsWorkload(); !h.Workload {
-		k.settings.hold(n.NS(), place{h.File, settings(n)})
+		k.settings.watch(n.NS(), watchedSettings{h.File, settings(n)})
 	}
 	if made && n.Uplink == "" && n.Names.IsEmpty() {
 		return nil
@@ -85,8 +86,9 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 	return k.Tables.SetNamespaceRules(h.File, n)
 }
 
-// keep holds a namespace of heddle's open, and reads its notifications. On an error it is closed.
-func (k *Kernel) keep(name string, h *rtnl.Conn) error {
+// adopt keeps one of heddle's namespaces open and subscribes to its notifications. It closes h on
+// failure.
+func (k *Kernel) adopt(name string, h *rtnl.Conn) error {
 	if err := k.watchNames(); err != nil {
 		h.Close()
 		return err
@@ -106,8 +108,8 @@ func (k *Kernel) keep(name string, h *rtnl.Conn) error {
 	return nil
 }
 
-// prepareNamespace makes the calling thread's namespace one of heddle's. The mark is the
-// alias of its loopback, and comes last.
+// prepareNamespace configures the calling thread's namespace and then marks it as heddle's, using
+// the alias of its loopback interface.
 func prepareNamespace(n datapath.Namespace) error {
 	if err := sysctl.Write(settings(n)); err != nil {
 		return err
@@ -115,9 +117,9 @@ func prepareNamespace(n datapath.Namespace) error {
 	return rtnl.MarkLoopback(n.Owner)
 }
 
-// delNamespace removes a namespace of heddle's. Its VXLAN and WireGuard devices and those that
-// stand on others go first: the namespace itself ends later, in a kernel worker, and until then
-// would hold their VNIs, ports and parents.
+// delNamespace removes one of heddle's namespaces. It first deletes the VXLAN, WireGuard, macvlan
+// and ipvlan devices: the kernel destroys a namespace asynchronously, and until then they would
+// hold their VNIs, ports and parents.
 func (k *Kernel) delNamespace(name string) error {
 	h := k.own[name]
 	if h == nil {
@@ -125,7 +127,7 @@ func (k *Kernel) delNamespace(name string) error {
 	}
 	defer k.dropOwn(name)
 	if inode, err := netns.Inode(k.places.Named.Path(name)); err != nil || inode != h.Inode {
-		return nil // somebody took the name away; what stands there is not heddle's
+		return nil // the name was removed, or now refers to another namespace
 	}
 	if err := k.delTunnels(h.Conn); err != nil {
 		return err
@@ -133,9 +135,9 @@ func (k *Kernel) delNamespace(name string) error {
 	return k.places.Named.Remove(name)
 }
 
-// delTunnels deletes a namespace's VXLAN and WireGuard devices and those with a parent, and with
-// the latter the VXLAN devices of other namespaces that have them as their underlay. A process that
-// carries packets keeps its namespace alive.
+// delTunnels deletes a namespace's VXLAN, WireGuard, macvlan and ipvlan devices. If it has
+// WireGuard devices, the VXLAN devices of other namespaces that use it as their underlay are
+// deleted too. A userspace WireGuard process would otherwise keep the namespace alive.
 func (k *Kernel) delTunnels(h *rtnl.Conn) error {
 	links, err := h.Links()
 	if err != nil {
@@ -186,14 +188,14 @@ func (k *Kernel) findNamespaces() error {
 	if err != nil {
 		return err
 	}
-	there := map[string]bool{}
+	exists := map[string]bool{}
 	for _, name := range names {
 		inode, err := netns.Inode(k.places.Named.Path(name))
 		if err != nil {
-			continue // removed meanwhile
+			continue // removed since it was listed
 		}
 		if h := k.own[name]; h != nil && h.Inode == inode {
-			there[name] = true
+			exists[name] = true
 			continue
 		}
 		if k.foreign[name] == inode {
@@ -209,25 +211,26 @@ func (k *Kernel) findNamespaces() error {
 			continue
 		}
 		k.dropOwn(name)
-		if err := k.keep(name, h); err != nil {
+		if err := k.adopt(name, h); err != nil {
 			return err
 		}
-		there[name] = true
+		exists[name] = true
 	}
 	for name, h := range k.own {
-		// what runs there would be without a network for good in a new one
-		if !there[name] && k.places.Named.Name(name, h.File) != nil {
+		// Restore a deleted name. A new namespace would leave the processes in the old one without
+		// a network.
+		if !exists[name] && k.places.Named.Name(name, h.File) != nil {
 			k.dropOwn(name)
 		}
 	}
 	return nil
 }
 
-// dropOwn lets go of a namespace whose name somebody took away. Its devices would
-// hold their VNIs and ports for as long as the namespace lives.
+// dropOwn closes a namespace that has lost its name. It deletes the tunnel devices, which would
+// hold their VNIs and ports for as long as the namespace exists.
 func (k *Kernel) dropOwn(name string) {
 	if h := k.own[name]; h != nil {
-		_ = k.delTunnels(h.Conn) // a namespace without a name; nobody else will
+		_ = k.delTunnels(h.Conn) // best effort: the namespace cannot be found again
 		k.settings.forget(datapath.Namespace{Name: name}.NS())
 		h.close()
 		delete(k.own, name)
@@ -237,8 +240,8 @@ func (k *Kernel) dropOwn(name string) {
 	}
 }
 
-// namespace is the row of an open namespace that is wanted with an uplink or without. Wrong
-// settings make it nobody's, so that it is prepared again.
+// namespace returns the observed state of an open namespace. If its settings or rules are wrong,
+// the result has no owner, so that the reconciler prepares it again.
 func (k *Kernel) namespace(
 	h *rtnl.Conn, name string, lo rtnl.Link, want datapath.Namespace,
 ) (datapath.Namespace, error) {
@@ -260,15 +263,15 @@ func (k *Kernel) namespace(
 		return nil
 	})
 	if holds {
-		k.settings.hold(n.NS(), place{h.File, list})
+		k.settings.watch(n.NS(), watchedSettings{h.File, list})
 	} else {
 		n.Owner = ""
 	}
 	if err != nil {
 		return n, err
 	}
-	stand, err := k.Tables.NamespaceRulesStand(h.File, n)
-	if !stand {
+	current, err := k.Tables.NamespaceRulesStand(h.File, n)
+	if !current {
 		n.Owner = ""
 	}
 	return n, err

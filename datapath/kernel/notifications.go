@@ -17,29 +17,29 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// notifications collects what notifications say, from all namespaces, until somebody takes it. What
-// the same object was before is forgotten, so that it holds one word for each.
+// notifications queues the events of all namespaces until they are taken. It keeps only the latest
+// event for each object.
 type notifications struct {
-	stirred chan struct{} // size 1
+	ready chan struct{} // capacity 1
 
-	mu   sync.Mutex
-	news map[any]datapath.News
-	lost bool
+	mu     sync.Mutex
+	events map[any]datapath.News
+	lost   bool
 
 	overruns atomic.Uint64
 }
 
 func newNotifications() *notifications {
-	return &notifications{stirred: make(chan struct{}, 1), news: map[any]datapath.News{}}
+	return &notifications{ready: make(chan struct{}, 1), events: map[any]datapath.News{}}
 }
 
-func (r *notifications) add(news []datapath.News, lost bool) {
-	if len(news) == 0 && !lost {
+func (r *notifications) add(events []datapath.News, lost bool) {
+	if len(events) == 0 && !lost {
 		return
 	}
 	r.mu.Lock()
-	for _, n := range news {
-		r.news[n.Key()] = n
+	for _, n := range events {
+		r.events[n.Key()] = n
 	}
 	r.lost = r.lost || lost
 	r.mu.Unlock()
@@ -47,28 +47,30 @@ func (r *notifications) add(news []datapath.News, lost bool) {
 		r.overruns.Add(1)
 	}
 	select {
-	case r.stirred <- struct{}{}:
+	case r.ready <- struct{}{}:
 	default:
 	}
 }
 
-// Notified signals that TakeNotifications has something. Any goroutine may call it.
-func (r *notifications) Notified() <-chan struct{} { return r.stirred }
+// Notified returns a channel that signals when TakeNotifications has events. It is safe for
+// concurrent use.
+func (r *notifications) Notified() <-chan struct{} { return r.ready }
 
-// TakeNotifications is what notifications said since the last call. With lost some are missing. Any
-// goroutine may call it.
-func (r *notifications) TakeNotifications() (news []datapath.News, lost bool) {
+// TakeNotifications returns the events since the last call, and whether any were lost. It is safe
+// for concurrent use.
+func (r *notifications) TakeNotifications() (events []datapath.News, lost bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, n := range r.news {
-		news = append(news, n)
+	for _, n := range r.events {
+		events = append(events, n)
 	}
 	lost = r.lost
-	r.news, r.lost = map[any]datapath.News{}, false // a burst's map would stay as large as it was
-	return news, lost
+	r.events, r.lost = map[any]datapath.News{}, false // a new map, to free the memory of a burst
+	return events, lost
 }
 
-// groups are the notifications that are read in each namespace of heddle's, and in the host's.
+// groups are the netlink multicast groups to join in the host's namespace and in each of heddle's,
+// by protocol.
 var groups = map[int][]int{
 	unix.NETLINK_ROUTE: {
 		unix.RTNLGRP_LINK, unix.RTNLGRP_NEIGH, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
@@ -80,25 +82,25 @@ var groups = map[int][]int{
 
 // watcher reads the notifications of one namespace until it is closed.
 type watcher struct {
-	ns      datapath.NS
-	room    *notifications
-	tables  *nft.Tables
-	held    *settingsWatch
-	sockets []*os.File
-	unshare func()              // nil unless the shared listener tells it
-	links   map[int32]rtnl.Link // as last told
-	readers sync.WaitGroup
-	closed  chan struct{}
-	file    *os.File   // the namespace
-	command []string   // of processes of WireGuard devices
-	mu      sync.Mutex // guards links and looking
-	looking bool       // at WireGuard devices
+	ns       datapath.NS
+	queue    *notifications
+	tables   *nft.Tables
+	settings *settingsWatch
+	sockets  []*os.File
+	unshare  func()              // nil unless the shared listener is used
+	links    map[int32]rtnl.Link // as of the last notification
+	readers  sync.WaitGroup
+	closed   chan struct{}
+	file     *os.File   // the namespace
+	command  []string   // runs a userspace WireGuard device
+	mu       sync.Mutex // guards links and polling
+	polling  bool       // pollWireGuard is running
 }
 
-// watchIn begins to read the notifications of an open namespace.
+// watchIn starts reading the notifications of an open namespace.
 func (k *Kernel) watchIn(ns datapath.NS, h *rtnl.Conn) (*watcher, error) {
 	w := &watcher{
-		ns: ns, room: k.notifications, tables: k.Tables, held: k.settings,
+		ns: ns, queue: k.notifications, tables: k.Tables, settings: k.settings,
 		links:  map[int32]rtnl.Link{},
 		closed: make(chan struct{}), file: h.File, command: k.wireguard,
 	}
@@ -116,11 +118,11 @@ func (k *Kernel) watchIn(ns datapath.NS, h *rtnl.Conn) (*watcher, error) {
 		}
 		return nil
 	})
-	w.mu.Lock() // nothing is told before the links are known
+	w.mu.Lock() // hold back notifications until the links are known
 	if err == nil && shares {
 		w.unshare, err = k.share(w)
 	}
-	if err == nil { // after the subscription, so that no change is missed
+	if err == nil { // list after subscribing, so that no change is missed
 		var links []rtnl.Link
 		links, err = h.Links()
 		for _, l := range links {
@@ -152,8 +154,8 @@ func (w *watcher) close() {
 	w.readers.Wait()
 }
 
-// read passes on what a socket tells. When the kernel drops something it says so once, and drops
-// all that follows until the socket was read empty: only then it is time to look what is missing.
+// read dispatches the notifications from a socket. After an overrun, the kernel reports ENOBUFS
+// once and drops every notification until the socket is drained, so the loss is reported only then.
 func (w *watcher) read(s *os.File) {
 	raw, err := s.SyscallConn()
 	if err != nil {
@@ -166,7 +168,7 @@ func (w *watcher) read(s *os.File) {
 		closed := raw.Read(func(fd uintptr) (done bool) {
 			n, err = unix.Read(int(fd), buf)
 			if err == unix.EAGAIN && lost {
-				w.room.add(nil, true)
+				w.queue.add(nil, true)
 				lost = false
 			}
 			return err != unix.EAGAIN
@@ -182,22 +184,23 @@ func (w *watcher) read(s *os.File) {
 		default:
 			messages, err := syscall.ParseNetlinkMessage(buf[:n])
 			lost = lost || err != nil
-			w.tell(messages)
+			w.dispatch(messages)
 		}
 	}
 }
 
-func (w *watcher) tell(messages []syscall.NetlinkMessage) {
-	var news []datapath.News
+func (w *watcher) dispatch(messages []syscall.NetlinkMessage) {
+	var events []datapath.News
 	w.mu.Lock()
 	for _, m := range messages {
-		news = append(news, w.decode(m)...)
+		events = append(events, w.decode(m)...)
 	}
 	w.mu.Unlock()
-	w.room.add(news, false)
+	w.queue.add(events, false)
 }
 
-// decode is what a notification says of heddle's objects, and of what stands among them.
+// decode returns the events in a notification that concern heddle's objects or the namespaces that
+// it owns.
 func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.News {
 	if t := m.Header.Type; t>>8 == unix.NFNL_SUBSYS_NFTABLES {
 		return w.decodeTable(m)
@@ -240,7 +243,7 @@ func (w *watcher) decodeLink(b []byte, gone bool) []datapath.News {
 	switch {
 	case len(b) < unix.SizeofIfInfomsg || l.Name == "":
 		return nil
-	case b[0] == unix.AF_BRIDGE: // a bridge tells of its port
+	case b[0] == unix.AF_BRIDGE: // a bridge port's attributes
 		if flags, learning, ok := rtnl.ParsePort(b); ok && !gone {
 			return []datapath.News{datapath.PortNews{Link: key, Port: flags, Altered: learning}}
 		}
@@ -249,9 +252,9 @@ func (w *watcher) decodeLink(b []byte, gone bool) []datapath.News {
 		l.Kind == "" && l.Name != "lo" && w.ns != (datapath.NS{}), fallbackDevices[l.Name]:
 		return nil
 	}
-	var news []datapath.News
+	var events []datapath.News
 	if old := w.links[l.Index]; old.Name != "" && old.Name != l.Name {
-		news = append(news, linkNews(w.ns, old, true))
+		events = append(events, linkEvent(w.ns, old, true))
 	}
 	if w.links[l.Index] = l; gone {
 		delete(w.links, l.Index)
@@ -259,10 +262,10 @@ func (w *watcher) decodeLink(b []byte, gone bool) []datapath.News {
 	if l.Kind == string(datapath.WireGuard) {
 		w.startPollingWireGuard()
 	}
-	return append(news, linkNews(w.ns, l, gone))
+	return append(events, linkEvent(w.ns, l, gone))
 }
 
-func linkNews(ns datapath.NS, l rtnl.Link, gone bool) datapath.News {
+func linkEvent(ns datapath.NS, l rtnl.Link, gone bool) datapath.News {
 	up := l.Up && (l.Kind != string(datapath.Veth) || l.Running())
 	row := datapath.Link{
 		NS: ns, Name: l.Name, Owner: l.Owner(), Kind: datapath.Kind(l.Kind), MAC: l.MAC, MTU: l.MTU,
@@ -278,19 +281,20 @@ func (w *watcher) decodeAddr(b []byte, gone bool) []datapath.News {
 	if !ok || l.Name == "" {
 		return nil
 	}
-	news := []datapath.News{
+	events := []datapath.News{
 		datapath.AddressNews{
 			Address: datapath.Address{NS: w.ns, Link: l.Name, Prefix: row.Prefix}, Gone: gone,
 		},
 	}
 	if w.ns != (datapath.NS{}) || l.Name == "lo" || l.Ours() || b[3] != unix.RT_SCOPE_UNIVERSE {
-		return news
+		return events
 	}
-	// what workloads asked for may be answered there from now on, or no more
-	if w.held.lacks(w.ns, forwarding(l.Name)) != gone {
-		news = append(news, datapath.SettingsNews{NS: w.ns})
+	// Replies to workloads may start or stop arriving on this link, so its forwarding setting has
+	// to be checked.
+	if w.settings.lacks(w.ns, forwarding(l.Name)) != gone {
+		events = append(events, datapath.SettingsNews{NS: w.ns})
 	}
-	return news
+	return events
 }
 
 func (w *watcher) decodeNeighbor(b []byte, gone bool) []datapath.News {
@@ -328,25 +332,25 @@ func (w *watcher) decodeTable(m syscall.NetlinkMessage) []datapath.News {
 	return nil
 }
 
-// nameWatch tells of names of namespaces that are taken away.
+// nameWatch reports named namespaces that are deleted or renamed.
 type nameWatch struct {
 	file *os.File
 	done chan struct{}
 }
 
-// watchNames begins to watch the directory of named namespaces, once.
+// watchNames starts watching the directory of named namespaces, unless it is already watched.
 func (k *Kernel) watchNames() error {
 	if k.names != nil {
 		return nil
 	}
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {
-		return fmt.Errorf("watch %s: %w", k.places.Named, err)
+		return fmt.Errorf("failed to watch %s: %w", k.places.Named, err)
 	}
 	if _, err := unix.InotifyAddWatch(fd, string(k.places.Named),
 		unix.IN_DELETE|unix.IN_MOVED_FROM); err != nil {
 		unix.Close(fd)
-		return fmt.Errorf("watch %s: %w", k.places.Named, err)
+		return fmt.Errorf("failed to watch %s: %w", k.places.Named, err)
 	}
 	k.names = &nameWatch{os.NewFile(uintptr(fd), "inotify"), make(chan struct{})}
 	go func(n *nameWatch) {
@@ -361,23 +365,23 @@ func (n *nameWatch) close() {
 	<-n.done
 }
 
-func (n *nameWatch) read(room *notifications) {
+func (n *nameWatch) read(queue *notifications) {
 	buf := make([]byte, 16*(unix.SizeofInotifyEvent+unix.NAME_MAX+1))
 	for {
 		c, err := n.file.Read(buf)
 		if err != nil {
 			return // closed
 		}
-		var news []datapath.News
+		var events []datapath.News
 		lost := false
 		for b := buf[:c]; len(b) >= unix.SizeofInotifyEvent; {
 			length := int(netlink.U32(b[12:]))
 			lost = lost || netlink.U32(b[4:])&unix.IN_Q_OVERFLOW != 0
 			if name := netlink.Text(b[unix.SizeofInotifyEvent:][:length]); name != "" {
-				news = append(news, datapath.NamespaceNews{Name: name})
+				events = append(events, datapath.NamespaceNews{Name: name})
 			}
 			b = b[unix.SizeofInotifyEvent+length:]
 		}
-		room.add(news, lost)
+		queue.add(events, lost)
 	}
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// namespace is an open one.
+// namespace is an open network namespace.
 type namespace struct {
 	*rtnl.Conn
 	rules   *nft.Conn // nil until needed
-	watcher *watcher  // nil in namespaces of others, which must not be kept alive
-	unwatch func()    // links in namespaces of others; of the host's alone
+	watcher *watcher  // nil in foreign namespaces, which must not be kept alive
+	unwatch func()    // stops watchLinks; host namespace only
 
-	shared *sharedListener // of the host's alone; nil until needed
+	shared *sharedListener // host namespace only; nil until needed
 }
 
 func (n *namespace) close() {
@@ -38,19 +38,19 @@ func (n *namespace) close() {
 	n.Conn.Close()
 }
 
-// in is an open namespace.
+// in returns the open namespace for ns, opening it if necessary.
 func (k *Kernel) in(ns datapath.NS) (*namespace, error) {
 	if ns.Path == "" {
 		return k.hostNamespace()
 	}
-	// one that heddle makes: its absence is no fault of others
+	// heddle creates this namespace itself, so a missing one is not reported as a fault.
 	if name, ok := netns.OwnName(ns); ok {
 		if n := k.own[name]; n != nil {
 			return n, nil
 		}
-		return nil, fmt.Errorf("namespace %s is not there: %w", name, unix.ENOENT)
+		return nil, fmt.Errorf("namespace %s not found: %w", name, unix.ENOENT)
 	}
-	if n := k.guests[ns]; n != nil {
+	if n := k.workloads[ns]; n != nil {
 		return n, nil
 	}
 	h, err := rtnl.Open(k.places.Path(ns), ns.Inode)
@@ -58,8 +58,8 @@ func (k *Kernel) in(ns datapath.NS) (*namespace, error) {
 		return nil, err
 	}
 	h.Workload = true
-	k.guests[ns] = &namespace{Conn: h}
-	return k.guests[ns], nil
+	k.workloads[ns] = &namespace{Conn: h}
+	return k.workloads[ns], nil
 }
 
 func (k *Kernel) hostNamespace() (*namespace, error) {
@@ -81,7 +81,7 @@ func (k *Kernel) hostNamespace() (*namespace, error) {
 	return k.host, nil
 }
 
-// file is an open namespace as Tables takes it: nil is the host's.
+// file returns an open namespace in the form that nft.Tables takes: nil for the host's.
 func (k *Kernel) file(ns datapath.NS) (*os.File, error) {
 	if ns == (datapath.NS{}) {
 		return nil, nil
@@ -93,7 +93,7 @@ func (k *Kernel) file(ns datapath.NS) (*os.File, error) {
 	return n.File, nil
 }
 
-// rulesIn is the socket to nf_tables of an open namespace.
+// rulesIn returns the nftables connection of an open namespace.
 func (k *Kernel) rulesIn(n *namespace) (c *nft.Conn, err error) {
 	if n.rules == nil {
 		n.rules, err = k.Tables.Open(n.File)
@@ -101,7 +101,7 @@ func (k *Kernel) rulesIn(n *namespace) (c *nft.Conn, err error) {
 	return n.rules, err
 }
 
-// rulesOf is rulesIn by name.
+// rulesOf opens a namespace and returns its nftables connection.
 func (k *Kernel) rulesOf(ns datapath.NS) (*nft.Conn, error) {
 	n, err := k.in(ns)
 	if err != nil {
@@ -110,11 +110,11 @@ func (k *Kernel) rulesOf(ns datapath.NS) (*nft.Conn, error) {
 	return k.rulesIn(n)
 }
 
-// CloseForeign closes what is open of namespaces that others made, so that they are not kept
-// alive. It is to be called after a round of operations.
+// CloseForeign closes the namespaces that heddle did not create, so that it does not keep them
+// alive. Call it after each reconcile pass.
 func (k *Kernel) CloseForeign() {
-	for ns, h := range k.guests {
+	for ns, h := range k.workloads {
 		h.close()
-		delete(k.guests, ns)
+		delete(k.workloads, ns)
 	}
 }

@@ -5,16 +5,17 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Take brings a link of a network driver's into a workload's namespace. Any goroutine may call it.
+// Take moves a link that a network plugin created into a workload's namespace. It is safe for
+// concurrent use.
 func (k *Kernel) Take(g datapath.PluginLink) error { return k.withBoth(g, rtnl.Take) }
 
-// GiveBack returns such a link to the host, under the name that its driver knows. Any goroutine may
-// call it.
+// GiveBack returns a plugin's link to the host under its original name. It is safe for concurrent
+// use.
 func (k *Kernel) GiveBack(g datapath.PluginLink) error {
 	return rtnl.Gone(k.withBoth(g, rtnl.GiveBack))
 }
 
-// withBoth opens the host's namespace and the workload's for do.
+// withBoth opens the host's namespace and the workload's, and calls do.
 func (k *Kernel) withBoth(
 	g datapath.PluginLink, do func(host, in *rtnl.Conn, g datapath.PluginLink) error,
 ) error {

@@ -18,7 +18,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// in runs fn in a namespace and returns what it makes.
+// in runs fn in a namespace and returns its result.
 func in[T any](t testing.TB, path string, fn func() (T, error)) (v T, err error) {
 	t.Helper()
 	f, err := netns.Open(path, 0)
@@ -28,8 +28,9 @@ func in[T any](t testing.TB, path string, fn func() (T, error)) (v T, err error)
 	return v, err
 }
 
-// tellsWho answers at a port of a namespace, TCP and UDP, with a name and who asks.
-func tellsWho(t testing.TB, path, name string, port uint16) {
+// serveIdentity serves a TCP and UDP port in a namespace. It replies with name and the client's
+// address.
+func serveIdentity(t testing.TB, path, name string, port uint16) {
 	t.Helper()
 	l, err := in(t, path, func() (net.Listener, error) { return net.Listen("tcp", fmt.Sprintf(":%d", port)) })
 	must(t, err)
@@ -47,7 +48,7 @@ func tellsWho(t testing.TB, path, name string, port uint16) {
 			mu.Lock()
 			open = append(open, c)
 			mu.Unlock()
-			each.Go(func() { // until one of both ends it
+			each.Go(func() { // until either side closes the connection
 				b := make([]byte, 100)
 				for {
 					if _, err := c.Read(b); err != nil {
@@ -79,21 +80,21 @@ func tellsWho(t testing.TB, path, name string, port uint16) {
 	})
 }
 
-// asker is a connection from a namespace, or what UDP has of one.
-type asker struct{ net.Conn }
+// identityClient is a TCP or UDP client of serveIdentity.
+type identityClient struct{ net.Conn }
 
-func dialFrom(t testing.TB, path, proto, to string) (asker, error) {
+func dialFrom(t testing.TB, path, proto, to string) (identityClient, error) {
 	t.Helper()
 	c, err := in(t, path, func() (net.Conn, error) { return net.DialTimeout(proto, to, time.Second) })
 	if err != nil {
-		return asker{}, err
+		return identityClient{}, err
 	}
 	t.Cleanup(func() { c.Close() })
-	return asker{c}, nil
+	return identityClient{c}, nil
 }
 
-// ask is who answers, and whom that one sees.
-func (a asker) ask() (name string, seen netip.Addr, err error) {
+// ask returns the server's name and the client address that it saw.
+func (a identityClient) ask() (name string, seen netip.Addr, err error) {
 	if _, err := a.Write([]byte("who?")); err != nil {
 		return "", seen, err
 	}
@@ -108,7 +109,7 @@ func (a asker) ask() (name string, seen netip.Addr, err error) {
 	return name, at.Addr().Unmap(), err
 }
 
-func asks(t testing.TB, path, proto, to string) (name string, seen netip.Addr, err error) {
+func askFrom(t testing.TB, path, proto, to string) (name string, seen netip.Addr, err error) {
 	t.Helper()
 	a, err := dialFrom(t, path, proto, to)
 	if err != nil {
@@ -117,7 +118,8 @@ func asks(t testing.TB, path, proto, to string) (name string, seen netip.Addr, e
 	return a.ask()
 }
 
-// published is a node whose network has two workloads that answer at port 80, and a host beside it.
+// published returns a node with two workloads that serve port 80, and the namespace of an external
+// client.
 func published(t *testing.T) (n *node, client string, w1, w2 datapath.NS) {
 	t.Helper()
 	hosts := underlay(t, 2)
@@ -131,7 +133,7 @@ func published(t *testing.T) (n *node, client string, w1, w2 datapath.NS) {
 	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NS: w1}, {N: 2, NS: w2}}
 	for name, w := range map[string]datapath.NS{"w1": w1, "w2": w2} {
 		ip(t, w.Path, "link", "set", "lo", "up")
-		tellsWho(t, w.Path, name, 80)
+		serveIdentity(t, w.Path, name, 80)
 	}
 	return n, client, w1, w2
 }
@@ -143,15 +145,15 @@ func (n *node) publish(t *testing.T, ports ...datapathtest.Published) datapath.C
 	return c
 }
 
-// A published port is reached from outside, where the client's address is kept, from the host itself by
-// any address of its own, and from workloads, also the one that it leads to.
+// A published port is reachable from outside, with the source IP preserved; from the host, on any
+// of its addresses; and from workloads, including its own backend.
 func TestPublishedPorts(t *testing.T) {
 	n, client, w1, w2 := published(t)
 	host := hostPath(n.host)
 	c := n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Ns: []int{1}},
 		datapathtest.Published{Proto: "tcp", At: vtep(0), Port: 8081, Target: 80, Ns: []int{2}, Hide: true})
-	if ops := n.wrong(t, &c); len(ops) != 0 {
-		t.Fatalf("it is to be done again: %v", ops)
+	if ops := n.pendingOps(t, &c); len(ops) != 0 {
+		t.Fatalf("operations remain: %v", ops)
 	}
 	for _, tt := range []struct{ what, from, to, seen string }{
 		{"from outside", client, "10.99.0.1:8080", "10.99.0.2"},
@@ -165,40 +167,40 @@ func TestPublishedPorts(t *testing.T) {
 		{"from itself", w1.Path, "10.99.0.1:8080", "169.254.128.0"},
 	} {
 		for _, proto := range []string{"tcp", "udp"} {
-			name, seen, err := asks(t, tt.from, proto, tt.to)
+			name, seen, err := askFrom(t, tt.from, proto, tt.to)
 			if err != nil || name != "w1" || seen.String() != tt.seen {
 				t.Errorf("%s by %s: %s answers and sees %s, %v; want w1 that sees %s", tt.what, proto, name, seen, err, tt.seen)
 			}
 		}
 	}
-	if name, seen, err := asks(t, client, "tcp", "10.99.0.1:8081"); err != nil || name != "w2" || seen.String() != "10.64.255.254" {
+	if name, seen, err := askFrom(t, client, "tcp", "10.99.0.1:8081"); err != nil || name != "w2" || seen.String() != "10.64.255.254" {
 		t.Errorf("a workload that answers elsewhere: %s answers and sees %s, %v", name, seen, err)
 	}
 	for _, to := range []string{"10.99.0.1:80", "10.99.0.1:8082", "[2001:db8::1]:8081", "127.0.0.1:8081"} {
-		if name, _, err := asks(t, host, "tcp", to); err == nil {
+		if name, _, err := askFrom(t, host, "tcp", to); err == nil {
 			t.Errorf("%s answers at %s", name, to)
 		}
 	}
 }
 
-// A range is one rule, however many ports it has, and leads to ports in the same order.
+// A port range takes one rule regardless of its size, and maps the ports in order.
 func TestPublishedRanges(t *testing.T) {
 	n, client, _, _ := published(t)
 	c := n.publish(t, datapathtest.Published{Proto: "tcp", Port: 20000, Target: 20000, Count: 40000, Ns: []int{1}},
 		datapathtest.Published{Proto: "udp", Port: 8000, Target: 1, Count: 10000, Ns: []int{1, 2}},
 		datapathtest.Published{Proto: "udp", At: vtep(0), Port: 20000, Target: 1, Count: 100, Ns: []int{2}})
-	if ops := n.wrong(t, &c); len(ops) != 0 {
-		t.Fatalf("it is to be done again: %v", ops)
+	if ops := n.pendingOps(t, &c); len(ops) != 0 {
+		t.Fatalf("operations remain: %v", ops)
 	}
 	for _, ns := range []string{hostPath(n.host), n.dir.Path("heddle-n1")} {
 		rules := run(t, ns, "nft", "-t", "list", "table", "inet", "heddle-publish")
 		if got := strings.Count(rules, " dnat "); got != 5 { // three ranges, two of them in both families
-			t.Errorf("%d rules for them in %s, want 5", got, ns)
+			t.Errorf("%d DNAT rules in %s, want 5", got, ns)
 		}
 	}
 	for _, tt := range []struct {
 		proto, to string
-		by        string // of several one
+		by        string // any one of these
 	}{
 		{"udp", "10.99.0.1:8079", "w1 w2"},
 		{"udp", "[2001:db8::1]:8079", "w1 w2"},
@@ -214,13 +216,13 @@ func TestPublishedRanges(t *testing.T) {
 		if strings.HasPrefix(tt.to, "127.") {
 			from = hostPath(n.host)
 		}
-		name, _, err := asks(t, from, tt.proto, tt.to)
+		name, _, err := askFrom(t, from, tt.proto, tt.to)
 		if !strings.Contains(tt.by, name) || (err != nil) != (tt.by == "") {
 			t.Errorf("%s %s is answered by %q, %v; want %q", tt.proto, tt.to, name, err, tt.by)
 		}
 	}
-	tellsWho(t, n.o.Endpoints[0].NS.Path, "last", 59999)
-	if name, _, err := asks(t, client, "tcp", "10.99.0.1:59999"); err != nil || name != "last" {
+	serveIdentity(t, n.o.Endpoints[0].NS.Path, "last", 59999)
+	if name, _, err := askFrom(t, client, "tcp", "10.99.0.1:59999"); err != nil || name != "last" {
 		t.Errorf("the last port of a range is answered by %q, %v", name, err)
 	}
 
@@ -228,15 +230,15 @@ func TestPublishedRanges(t *testing.T) {
 	must(t, err)
 	before, _, err := a.ask()
 	must(t, err)
-	c.PublishedPorts[0].Workloads.Ports[0].Count-- // another range: this one's flows go on
+	c.PublishedPorts[0].Workloads.Ports[0].Count-- // changing another range must not affect this flow
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
 	if after, _, err := a.ask(); err != nil || after != before {
 		t.Errorf("a flow of %s is answered by %q, %v", before, after, err)
 	}
 }
 
-// crafted is a socket for whole SCTP packets, as no kernel need know that protocol.
-func crafted(t *testing.T, path string) *net.IPConn {
+// rawSCTP returns a raw socket for SCTP packets, so that the kernel does not need SCTP support.
+func rawSCTP(t *testing.T, path string) *net.IPConn {
 	t.Helper()
 	c, err := in(t, path, func() (*net.IPConn, error) { return net.ListenIP("ip4:132", nil) })
 	must(t, err)
@@ -244,7 +246,7 @@ func crafted(t *testing.T, path string) *net.IPConn {
 	return c
 }
 
-// sctp is a packet with a first chunk alone (RFC 9260, section 3).
+// sctp returns a packet with a single chunk (RFC 9260, section 3).
 func sctp(from, to uint16, tag uint32, chunk ...byte) []byte {
 	b := binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint16(nil, from), to)
 	b = append(binary.BigEndian.AppendUint32(b, tag), 0, 0, 0, 0)
@@ -253,11 +255,12 @@ func sctp(from, to uint16, tag uint32, chunk ...byte) []byte {
 	return b
 }
 
-// A port of SCTP is one beside those of TCP and UDP, and answers find their way back.
+// An SCTP port is independent of the TCP and UDP ports with the same number, and replies reach the
+// client.
 func TestPublishedSCTP(t *testing.T) {
 	n, client, w1, _ := published(t)
 	n.publish(t, datapathtest.Published{Proto: "sctp", Port: 3868, Target: 80, Ns: []int{1}}, datapathtest.Published{Proto: "tcp", Port: 3868, Target: 80, Ns: []int{2}})
-	server, asking := crafted(t, w1.Path), crafted(t, client)
+	server, asking := rawSCTP(t, w1.Path), rawSCTP(t, client)
 	begin := []byte{1, 0, 0, 20, 0, 0, 0, 7, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1} // INIT
 	_, err := asking.WriteTo(sctp(5000, 3868, 0, begin...), &net.IPAddr{IP: net.IPv4(10, 99, 0, 1)})
 	must(t, err)
@@ -280,19 +283,19 @@ func TestPublishedSCTP(t *testing.T) {
 	_, err = server.WriteTo(sctp(80, 5000, 7, answer...), who)
 	must(t, err)
 	if who := receive(asking, 3868, 5000); who.String() != "10.99.0.1" {
-		t.Errorf("%s answers", who)
+		t.Errorf("the reply came from %s", who)
 	}
-	if name, _, err := asks(t, client, "tcp", "10.99.0.1:3868"); err != nil || name != "w2" {
-		t.Errorf("TCP of that number is answered by %q, %v", name, err)
+	if name, _, err := askFrom(t, client, "tcp", "10.99.0.1:3868"); err != nil || name != "w2" {
+		t.Errorf("the TCP port with that number is answered by %q, %v", name, err)
 	}
 }
 
-// What a program of the host listens at stays its own, for others and for the host's programs, where a
-// service is published there; at other addresses the service has the port.
+// A host process keeps a port that it listens on, for both external and local clients, even if a
+// service publishes it. On other addresses the service gets the port.
 func TestHostKeepsItsPorts(t *testing.T) {
 	n, client, _, _ := published(t)
 	host := hostPath(n.host)
-	tellsWho(t, host, "host", 8080)
+	serveIdentity(t, host, "host", 8080)
 	c := n.o.Publish(datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8000, Target: 1, Count: 100, Ns: []int{1}})
 	for i := range c.PublishedPorts {
 		c.PublishedPorts[i].Services, c.PublishedPorts[i].Workloads = c.PublishedPorts[i].Workloads, datapath.PortForwards{}
@@ -300,12 +303,12 @@ func TestHostKeepsItsPorts(t *testing.T) {
 	c.PublishedPorts[1].Services.Kept = []datapath.Port{{Proto: "tcp", Port: 8080}, {Proto: "udp", Port: 8079, At: netip.MustParseAddr("127.0.0.1")}}
 	set := func() { must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish")) }
 	set()
-	if ops := n.wrong(t, &c); len(ops) != 0 {
-		t.Fatalf("it is to be done again: %v", ops)
+	if ops := n.pendingOps(t, &c); len(ops) != 0 {
+		t.Fatalf("operations remain: %v", ops)
 	}
 	answered := func(from, proto, to, want string) {
 		t.Helper()
-		if name, _, err := asks(t, from, proto, to); name != want || (err != nil) != (want == "") {
+		if name, _, err := askFrom(t, from, proto, to); name != want || (err != nil) != (want == "") {
 			t.Errorf("%s %s is answered by %q, %v; want %q", proto, to, name, err, want)
 		}
 	}
@@ -321,9 +324,9 @@ func TestHostKeepsItsPorts(t *testing.T) {
 	answered(host, "udp", "127.0.0.1:8079", "w1")
 }
 
-// New flows go to all backends. When one goes, its flows of UDP go to another, and those of TCP end,
-// unless it only leaves; flows to others stay as they are. What was there before the port was open comes
-// in, too, and nothing after it was closed.
+// New flows go to all backends. When a backend is removed, its UDP flows move and its TCP
+// connections end; while it is only draining, they continue. Other flows are unaffected. A flow
+// that began before the port was published is forwarded too, and none is after it is unpublished.
 func TestFlowsFollowPublishedPorts(t *testing.T) {
 	n, client, _, _ := published(t)
 	of := func(backends ...int) []datapathtest.Published {
@@ -337,7 +340,7 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 	}
 	c := n.publish(t, of(1, 2)...)
 
-	open := map[string]map[string]asker{"tcp": {}, "udp": {}} // one to each backend
+	open := map[string]map[string]identityClient{"tcp": {}, "udp": {}} // one to each backend
 	for proto, by := range open {
 		for range 100 {
 			a, err := dialFrom(t, client, proto, "10.99.0.1:8080")
@@ -363,28 +366,28 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 		}
 	}
 	if name, _, err := early.ask(); err != nil {
-		t.Errorf("who came before the port was open: %s, %v", name, err)
+		t.Errorf("the flow from before the port was published: %s, %v", name, err)
 	}
 
-	for i := range c.PublishedPorts[0].Workloads.Ports { // the second one leaves
+	for i := range c.PublishedPorts[0].Workloads.Ports { // drain the second backend
 		c.PublishedPorts[0].Workloads.Ports[i].To[1].Leaves = true
 	}
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
 	for proto := range open {
-		answers("when one leaves", proto, "w1", "w1")
-		answers("when one leaves", proto, "w2", "w2")
+		answers("while w2 drains", proto, "w1", "w1")
+		answers("while w2 drains", proto, "w2", "w2")
 		for range 20 {
-			if name, _, err := asks(t, client, proto, "10.99.0.1:8080"); err != nil || name != "w1" {
+			if name, _, err := askFrom(t, client, proto, "10.99.0.1:8080"); err != nil || name != "w1" {
 				t.Fatalf("a new flow of %s goes to %q, %v", proto, name, err)
 			}
 		}
 	}
 
 	n.publish(t, of(1)...)
-	answers("when one is gone", "udp", "w2", "w1")
-	answers("when one is gone", "tcp", "w2", "")
+	answers("after w2 is removed", "udp", "w2", "w1")
+	answers("after w2 is removed", "tcp", "w2", "")
 	for proto := range open {
-		answers("when another is gone", proto, "w1", "w1")
+		answers("after w2 is removed", proto, "w1", "w1")
 	}
 
 	n.publish(t)
@@ -392,8 +395,9 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 	answers("when the port is closed", "tcp", "w1", "")
 }
 
-// A start finds what stands, and leaves it alone; so it does with what it does not know of services.
-func TestEntrancesAreAdopted(t *testing.T) {
+// A restart leaves the existing rules alone, including those of services that the daemon does not
+// know yet.
+func TestPublishedPortsAreAdopted(t *testing.T) {
 	n, client, _, _ := published(t)
 	port := datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}
 	c := n.o.Publish(port)
@@ -420,7 +424,7 @@ func TestEntrancesAreAdopted(t *testing.T) {
 	for _, c := range []datapath.Config{partial, c} {
 		must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
 		if after := rules(); after != before {
-			t.Errorf("a start changes\n%s\nto\n%s", before, after)
+			t.Errorf("a restart changed\n%s\nto\n%s", before, after)
 		}
 		if name, _, err := a.ask(); err != nil || name != "w1" {
 			t.Errorf("the connection is answered by %q, %v", name, err)
@@ -428,13 +432,13 @@ func TestEntrancesAreAdopted(t *testing.T) {
 	}
 }
 
-// By an uplink nobody reaches the host's own loopback, nor another network's uplink.
+// An uplink gives no access to the host's loopback or to another network's uplink.
 func TestUplinksLeadNowhereElse(t *testing.T) {
 	n, client, w1, _ := published(t)
 	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}})
 	host, ns := hostPath(n.host), n.dir.Path("heddle-n1")
-	tellsWho(t, host, "host", 7777)
-	if name, _, err := asks(t, host, "tcp", "127.0.0.1:7777"); err != nil || name != "host" {
+	serveIdentity(t, host, "host", 7777)
+	if name, _, err := askFrom(t, host, "tcp", "127.0.0.1:7777"); err != nil || name != "host" {
 		t.Fatalf("%q, %v", name, err)
 	}
 	ip(t, ns, "route", "add", "127.0.0.0/8", "via", "169.254.128.0", "table", "77")
@@ -443,17 +447,18 @@ func TestUplinksLeadNowhereElse(t *testing.T) {
 	for _, path := range []string{ns, w1.Path} {
 		c, err := in(t, path, func() (net.Conn, error) { return net.Dial("udp", "127.0.0.1:7777") })
 		if err == nil {
-			a := asker{c}
+			a := identityClient{c}
 			if name, _, err := a.ask(); err == nil && name == "host" {
 				t.Errorf("the host's loopback is reached from %s", path)
 			}
 			c.Close()
 		}
 	}
-	// From outside, and from workloads, only published ports are open, not the way that they go by.
+	// Only the published port is open to external clients and workloads, not the uplink address
+	// that it is forwarded to.
 	ip(t, client, "route", "add", "169.254.128.0/17", "via", "10.99.0.1")
 	for _, from := range []string{client, w1.Path} {
-		if name, _, err := asks(t, from, "tcp", "169.254.128.1:8080"); err == nil {
+		if name, _, err := askFrom(t, from, "tcp", "169.254.128.1:8080"); err == nil {
 			t.Errorf("%s answers at the uplink's own address", name)
 		}
 	}

@@ -9,10 +9,10 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Read is everything that the kernel holds of heddle's. It changes nothing.
+// Read returns the observed state of all of heddle's kernel objects, without changing them.
 func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.State, error) {
 	r := reader{
-		k: k, s: datapath.NewState(), want: indexWant(want),
+		k: k, s: datapath.NewState(), want: indexDesired(want),
 		stray: map[datapath.LinkKey]rtnl.Link{}, parents: map[datapath.LinkKey]rtnl.Link{},
 	}
 	defer k.CloseForeign()
@@ -28,7 +28,7 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 			return nil, err
 		}
 		if err := r.readOwn(name, h); err != nil {
-			return nil, fmt.Errorf("read namespace %s: %w", name, err)
+			return nil, fmt.Errorf("failed to read namespace %s: %w", name, err)
 		}
 	}
 	host, err := k.hostNamespace()
@@ -36,7 +36,7 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 		return nil, err
 	}
 	if err := r.readNS(datapath.NS{}, host, false); err != nil {
-		return nil, fmt.Errorf("read the host's namespace: %w", err)
+		return nil, fmt.Errorf("failed to read the host namespace: %w", err)
 	}
 	if err := r.readWorkloadLinks(); err != nil {
 		return nil, err
@@ -45,28 +45,28 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 		return nil, err
 	}
 	if r.s.Egress, err = k.egress.read(want.Egress); err != nil {
-		return nil, fmt.Errorf("read egress: %w", err)
+		return nil, fmt.Errorf("failed to read the egress configuration: %w", err)
 	}
 	if err := r.readAllPublishedPorts(); err != nil {
 		return nil, err
 	}
-	r.claimFarEnds()
+	r.matchStrayPeers()
 	r.excuseDisabledIPv6(want)
-	r.nameOwners()
+	r.inheritOwners()
 	return r.s, nil
 }
 
 type reader struct {
 	k    *Kernel
 	s    *datapath.State
-	want wanted
+	want desiredState
 
-	stray   map[datapath.LinkKey]rtnl.Link // veths of which nothing is wanted, or another far end
-	parents map[datapath.LinkKey]rtnl.Link // what wanted links stand on; zero where it is not there
+	stray   map[datapath.LinkKey]rtnl.Link // veths that are not desired or have the wrong peer
+	parents map[datapath.LinkKey]rtnl.Link // parents of desired links; zero if missing
 }
 
-// nameOwners gives rows without a mark of their own the owner of their link.
-func (r *reader) nameOwners() {
+// inheritOwners gives objects that carry no mark of their own the owner of their link.
+func (r *reader) inheritOwners() {
 	owner := make(map[datapath.LinkKey]datapath.Owner, 2*len(r.s.Links))
 	for _, n := range r.s.Namespaces {
 		owner[datapath.LinkKey{NS: n.NS(), Name: datapath.Nowhere}] = n.Owner
@@ -108,8 +108,8 @@ func (r *reader) readOwn(name string, h *namespace) error {
 	}
 	r.s.Namespaces[name] = n
 	ns := n.NS()
-	if _, wanted := r.want.namespaces[name]; wanted && !r.want.near[ns] {
-		return nil // a workload's: its interfaces are read as far ends
+	if _, wanted := r.want.namespaces[name]; wanted && !r.want.exclusive[ns] {
+		return nil // a workload's namespace, whose interfaces are read as veth peers
 	}
 	rules, err := h.RoutingRules(ns)
 	if err != nil {
@@ -121,7 +121,8 @@ func (r *reader) readOwn(name string, h *namespace) error {
 	return r.readNS(ns, h, true)
 }
 
-// readNS reads one namespace, where all is heddle's or only what is marked.
+// readNS reads one namespace. If whole is set, everything in it is heddle's; otherwise only marked
+// objects are.
 func (r *reader) readNS(ns datapath.NS, h *namespace, whole bool) error {
 	links, err := h.Links()
 	if err != nil {
@@ -167,9 +168,11 @@ func (r *reader) readNS(ns datapath.NS, h *namespace, whole bool) error {
 	return r.readFDB(ns, h.Conn, byIndex)
 }
 
-// readAddresses reads the addresses of some links, all of them or those that are wanted or that
-// heddle has added, and heddle's routes over these links. A wanted one without the route that the
-// kernel has made with it counts as missing: nothing in its subnet is reached.
+// readAddresses reads the addresses of links, and heddle's routes through them. Unless all is set,
+// it reads only the addresses that are desired or that heddle added.
+//
+// A desired address counts as missing if its connected route is gone, because its subnet is then
+// unreachable.
 func (r *reader) readAddresses(
 	ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link, all bool,
 ) error {
@@ -191,13 +194,13 @@ func (r *reader) readAddresses(
 	return err
 }
 
-// subnet is one that a link leads to by itself.
+// subnet identifies a connected route.
 type subnet struct {
 	link   int32
 	prefix netip.Prefix
 }
 
-// readRoutes reads heddle's routes over some links, and where these lead by themselves.
+// readRoutes reads heddle's routes through links, and returns their connected routes.
 func (r *reader) readRoutes(
 	ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link,
 ) (connected map[subnet]bool, err error) {
@@ -215,7 +218,7 @@ func (r *reader) readRoutes(
 	return connected, err
 }
 
-// readNeighbors reads permanent entries: all of them, or the wanted.
+// readNeighbors reads permanent neighbour entries: all of them, or only the desired ones.
 func (r *reader) readNeighbors(
 	ns datapath.NS, h *rtnl.Conn, names map[int32]string, all bool,
 ) error {
@@ -234,16 +237,17 @@ func (r *reader) readNeighbors(
 	return err
 }
 
-// halves are the two places of a remote forwarding entry.
-type halves struct {
+// fdbParts are the two parts of a remote FDB entry: the bridge's (master) and the VXLAN device's
+// (self).
+type fdbParts struct {
 	master bool
-	self   int // how many destinations
+	self   int // number of destinations
 	vtep   netip.Addr
 }
 
-// readFDB reads static bridge entries and those of VXLAN devices, and joins their halves.
+// readFDB reads the static entries of bridges and the entries of VXLAN devices, and joins them.
 func (r *reader) readFDB(ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link) error {
-	found := map[datapath.FDBKey]halves{}
+	found := map[datapath.FDBKey]fdbParts{}
 	err := h.EachFDBRow(func() { clear(found) }, func(row rtnl.FDBRow) {
 		l, known := links[row.Index]
 		if !known {
@@ -258,7 +262,7 @@ func (r *reader) readFDB(ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link
 		case row.Static:
 			e.master = true
 		default:
-			return // the bridge's own addresses, and what the kernel needs
+			return // the bridge's own addresses and other kernel entries
 		}
 		found[key] = e
 	})

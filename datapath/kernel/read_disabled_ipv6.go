@@ -2,8 +2,8 @@ package kernel
 
 import "github.com/heddle-net/heddle/datapath"
 
-// excuseDisabledIPv6 reports the wanted IPv6 addresses and routes of a link as present while its
-// workload has IPv6 disabled there. They are neither drift nor an error, and the first reading after
+// excuseDisabledIPv6 reports the desired IPv6 addresses and routes of a link as present while its
+// workload has IPv6 disabled there. They are neither drift nor an error, and the first read after
 // the workload enables IPv6 restores them.
 func (r *reader) excuseDisabledIPv6(want *datapath.Config) {
 	disabled := func(at datapath.LinkKey) bool {
@@ -11,13 +11,13 @@ func (r *reader) excuseDisabledIPv6(want *datapath.Config) {
 		return err == nil && h.HasDisabledIPv6(at.Name)
 	}
 	for _, a := range want.Addresses {
-		if _, there := r.s.Addresses[a.Key()]; !there && a.Prefix.Addr().Is6() && disabled(a.At()) {
+		if _, exists := r.s.Addresses[a.Key()]; !exists && a.Prefix.Addr().Is6() && disabled(a.At()) {
 			r.s.Addresses[a.Key()] = a
 		}
 	}
 	for _, route := range want.Routes {
-		_, there := r.s.Routes[route.Key()]
-		if !there && !route.WithLink && route.Prefix.Addr().Is6() && disabled(route.At()) {
+		_, exists := r.s.Routes[route.Key()]
+		if !exists && !route.WithLink && route.Prefix.Addr().Is6() && disabled(route.At()) {
 			r.s.Routes[route.Key()] = route
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// fallbackDevices are made by the kernel in every namespace and can't be deleted.
+// fallbackDevices are created by the kernel in every namespace and cannot be deleted.
 var fallbackDevices = map[string]bool{
 	"tunl0": true, "gre0": true, "gretap0": true, "erspan0": true, "sit0": true,
 	"ip6tnl0": true, "ip6gre0": true, "ip_vti0": true, "ip6_vti0": true,
@@ -43,7 +43,7 @@ func (r *reader) addLink(
 		}
 	case datapath.Veth:
 		if want := r.want.links[row.Key()]; want != nil && want.Kind == datapath.Veth {
-			if err := r.readFarEnd(&row, want.Peer, l); err != nil {
+			if err := r.readPeer(&row, want.Peer, l); err != nil {
 				return err
 			}
 		}
@@ -55,7 +55,7 @@ func (r *reader) addLink(
 	return nil
 }
 
-// readTap fills in a tap's attributes, and its veth if it is joined with the wanted one.
+// readTap fills in a tap's attributes, including its veth if it redirects to the desired one.
 func (r *reader) readTap(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) error {
 	row.Tap = l.Tap
 	want := r.want.links[row.Key()]
@@ -69,22 +69,22 @@ func (r *reader) readTap(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) error {
 	return err
 }
 
-// elsewhere is the underlay of a VXLAN device that is none of those that may be wanted.
-var elsewhere = datapath.NS{Path: "elsewhere"}
+// unknownUnderlay stands for an underlay that is neither the desired namespace nor the host's.
+var unknownUnderlay = datapath.NS{Path: "elsewhere"}
 
-// findUnderlay fills in which namespace a VXLAN device has as its underlay.
+// findUnderlay fills in the namespace that a VXLAN device uses as its underlay.
 func (r *reader) findUnderlay(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) error {
-	row.VXLAN.Underlay = elsewhere
+	row.VXLAN.Underlay = unknownUnderlay
 	candidates := []datapath.NS{{}}
 	if want := r.want.links[row.Key()]; want != nil && want.VXLAN.Underlay != (datapath.NS{}) {
 		candidates = []datapath.NS{want.VXLAN.Underlay, {}}
 	}
 	for _, ns := range candidates {
-		there, err := r.k.in(ns)
+		exists, err := r.k.in(ns)
 		if err != nil {
 			continue // the underlay is gone
 		}
-		over, err := h.LeadsInto(l, there.File)
+		over, err := h.LeadsInto(l, exists.File)
 		if err != nil {
 			return err
 		}
@@ -96,15 +96,15 @@ func (r *reader) findUnderlay(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) err
 	return nil
 }
 
-// readFarEnd fills in the peer where the wanted one is this link's far end.
-func (r *reader) readFarEnd(row *datapath.LinkState, want datapath.Peer, near rtnl.Link) error {
+// readPeer fills in a veth's peer if it is the desired one.
+func (r *reader) readPeer(row *datapath.LinkState, want datapath.Peer, near rtnl.Link) error {
 	if want.Handed {
 		row.Peer = want
 		return nil
 	}
 	h, err := r.k.in(want.NS)
 	if datapath.FaultOf(err) != "" || errors.Is(err, unix.ENOENT) {
-		return nil // making it again tells why, or makes the namespace first
+		return nil // recreating the link reports the cause, or creates the namespace first
 	}
 	if err != nil {
 		return err
@@ -132,9 +132,9 @@ func (r *reader) readFarEnd(row *datapath.LinkState, want datapath.Peer, near rt
 	return r.readNeighbors(want.NS, h.Conn, map[int32]string{far.Index: far.Name}, false)
 }
 
-// claimFarEnds finds the near ends of interfaces that stand where a wanted one is missing,
-// so that they are deleted before it is made.
-func (r *reader) claimFarEnds() {
+// matchStrayPeers finds stray veths whose peer occupies the name of a desired interface, so that
+// they are deleted before it is created.
+func (r *reader) matchStrayPeers() {
 	if len(r.stray) == 0 {
 		return
 	}
@@ -144,7 +144,7 @@ func (r *reader) claimFarEnds() {
 		}
 		h, err := r.k.in(want.Peer.NS)
 		if err != nil {
-			continue // making it tells why
+			continue // creating the link reports the cause
 		}
 		far, err := h.LinkByName(want.Peer.Name)
 		if err != nil || !far.Ours() {

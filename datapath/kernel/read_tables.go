@@ -7,7 +7,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// readFilters reads the host's filter, and those of namespaces where one is wanted.
+// readFilters reads the VTEP allowlists of the host and of the namespaces that should have one.
 func (r *reader) readFilters(want []datapath.Filter) error {
 	places := map[datapath.NS]bool{{}: true}
 	for _, f := range want {
@@ -20,11 +20,11 @@ func (r *reader) readFilters(want []datapath.Filter) error {
 		if err != nil {
 			return err
 		}
-		f, there, err := r.k.Tables.Filter(file)
+		f, exists, err := r.k.Tables.Filter(file)
 		if err != nil {
-			return fmt.Errorf("read filter of %s: %w", ns, err)
+			return fmt.Errorf("failed to read the VTEP allowlist of %s: %w", ns, err)
 		}
-		if there {
+		if exists {
 			r.k.noteUnderlay(ns)
 			r.s.Filters[ns] = f
 		}
@@ -32,7 +32,7 @@ func (r *reader) readFilters(want []datapath.Filter) error {
 	return nil
 }
 
-// readAllPublishedPorts reads the host's published ports, and those of overlays' namespaces.
+// readAllPublishedPorts reads the published ports of the host and of each network's namespace.
 func (r *reader) readAllPublishedPorts() error {
 	read := func(ns datapath.NS, n *namespace) error {
 		c, err := r.k.rulesIn(n)
@@ -41,9 +41,9 @@ func (r *reader) readAllPublishedPorts() error {
 		}
 		is, err := c.PublishedPorts()
 		switch {
-		case datapath.FaultOf(err) == datapath.Unsupported: // whoever wants it learns of it
+		case datapath.FaultOf(err) == datapath.Unsupported: // reported when a port is published
 		case err != nil:
-			return fmt.Errorf("read the entrance of %s: %w", ns, err)
+			return fmt.Errorf("failed to read the published ports of %s: %w", ns, err)
 		case is != datapath.PublishedPortsState{}:
 			r.s.PublishedPorts[ns] = is
 		}
@@ -51,8 +51,8 @@ func (r *reader) readAllPublishedPorts() error {
 	}
 	for name, h := range r.k.own {
 		ns := datapath.Namespace{Name: name}.NS()
-		if _, wanted := r.want.namespaces[name]; wanted && !r.want.near[ns] {
-			continue // a workload's
+		if _, wanted := r.want.namespaces[name]; wanted && !r.want.exclusive[ns] {
+			continue // a workload's namespace
 		}
 		if err := read(ns, h); err != nil {
 			return err
@@ -61,8 +61,8 @@ func (r *reader) readAllPublishedPorts() error {
 	return read(datapath.NS{}, r.k.host)
 }
 
-// readSourceGuards reads what guards are there. One that is not as it would be written allows
-// nothing.
+// readSourceGuards reads the source guards of a namespace. A guard that differs from the desired
+// one is reported as allowing nothing.
 func (r *reader) readSourceGuards(ns datapath.NS, n *namespace) error {
 	c, err := r.k.rulesIn(n)
 	if err != nil {
@@ -71,7 +71,7 @@ func (r *reader) readSourceGuards(ns datapath.NS, n *namespace) error {
 	guards, err := c.SourceGuards()
 	for port, is := range guards {
 		row := datapath.SourceGuard{NS: ns, Link: port}
-		if want := r.want.locks[row.Key()]; want != nil {
+		if want := r.want.guards[row.Key()]; want != nil {
 			if l, err := withLinkMAC(n, *want); err == nil && is.Stands(l) {
 				row = *want
 			}

@@ -8,11 +8,11 @@ import (
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
-// live is WireGuard's reject-after-time: a session without a handshake since is dead.
-const live = 180 * time.Second
+// rejectAfterTime is how long a WireGuard session lasts without a new handshake.
+const rejectAfterTime = 180 * time.Second
 
-// readWireGuard completes the row of a device and reads its peers. One whose process does not
-// answer is not what is wanted.
+// readWireGuard fills in a WireGuard device and reads its peers. A device whose process does not
+// respond is reported as a plain tun device, so that it is recreated.
 func (r *reader) readWireGuard(h *rtnl.Conn, row *datapath.LinkState) error {
 	t, err := h.WireGuard(r.k.wireguard)
 	if err != nil {
@@ -28,7 +28,7 @@ func (r *reader) readWireGuard(h *rtnl.Conn, row *datapath.LinkState) error {
 	}
 	for i := range d.Peers {
 		p := datapath.WGPeerState{WGPeer: wireguard.ParsePeer(row.NS, row.Name, &d.Peers[i])}
-		p.Owner, p.Live = row.Owner, time.Since(d.Peers[i].LastHandshakeTime) < live
+		p.Owner, p.Live = row.Owner, time.Since(d.Peers[i].LastHandshakeTime) < rejectAfterTime
 		r.s.WGPeers[p.ID()] = p
 	}
 	return nil

@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// readParents reads what wanted links stand on, before they are read.
+// readParents reads the parents of the desired links. It must run before the links are read.
 func (r *reader) readParents() error {
 	for _, want := range r.want.links {
 		at := want.Child.Parent
@@ -23,7 +23,7 @@ func (r *reader) readParents() error {
 			p, err = h.LinkByName(at.Name)
 		}
 		if err != nil && !errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.ENOENT) {
-			return fmt.Errorf("read link %s: %w", at.Name, err)
+			return fmt.Errorf("failed to read link %s: %w", at.Name, err)
 		}
 		r.parents[at] = p
 		if own := r.want.links[at]; own == nil || own.Kind == datapath.VLAN {
@@ -33,39 +33,39 @@ func (r *reader) readParents() error {
 	return nil
 }
 
-// readWorkloadLinks reads the links that stand in workloads' namespaces.
+// readWorkloadLinks reads heddle's links in workload namespaces.
 func (r *reader) readWorkloadLinks() error {
 	r.findLeftoverLinks()
 	for key, want := range r.want.links {
-		// the host's are read with all that is marked there
+		// readNS has already read the links in the host's namespace.
 		if want.InWorkload() && key.NS != (datapath.NS{}) {
 			r.k.leftoverLinks[key] = true
 		}
 	}
 	for key := range r.k.leftoverLinks {
-		there, err := r.readWorkloadLink(key)
-		// making it tells why, or makes the namespace first
+		exists, err := r.readWorkloadLink(key)
+		// Recreating the link reports the cause, or creates the namespace first.
 		if datapath.FaultOf(err) != "" || errors.Is(err, unix.ENOENT) {
-			there, err = false, nil
+			exists, err = false, nil
 		}
 		if err != nil {
-			return fmt.Errorf("read link %s in %s: %w", key.Name, key.NS, err)
+			return fmt.Errorf("failed to read link %s in %s: %w", key.Name, key.NS, err)
 		}
-		if !there {
+		if !exists {
 			delete(r.k.leftoverLinks, key)
 		}
 	}
-	for key, want := range r.want.locks {
-		if want.Out && r.k.lockless { // there is nothing to be done about it
+	for key, want := range r.want.guards {
+		if want.Out && r.k.noEgressHook { // this kernel cannot have the guard, so it is not drift
 			r.s.SourceGuards[key] = *want
 		}
 	}
 	return nil
 }
 
-// readWorkloadLink reads a link of heddle's in a workload's namespace, and says whether there is
-// anything of it.
-func (r *reader) readWorkloadLink(key datapath.LinkKey) (there bool, err error) {
+// readWorkloadLink reads one of heddle's links in a workload's namespace, and reports whether the
+// link or its source guard exists.
+func (r *reader) readWorkloadLink(key datapath.LinkKey) (exists bool, err error) {
 	h, err := r.k.in(key.NS)
 	if err != nil {
 		return false, err
@@ -73,10 +73,10 @@ func (r *reader) readWorkloadLink(key datapath.LinkKey) (there bool, err error) 
 	if err := r.readSourceGuards(key.NS, h); err != nil {
 		return false, err
 	}
-	_, there = r.s.SourceGuards[key]
+	_, exists = r.s.SourceGuards[key]
 	l, err := h.LinkByName(key.Name)
 	if errors.Is(err, unix.ENODEV) || err == nil && !l.Ours() {
-		return there, nil
+		return exists, nil
 	}
 	if err == nil {
 		err = r.addLink(key.NS, h.Conn, l, nil)
@@ -87,8 +87,8 @@ func (r *reader) readWorkloadLink(key datapath.LinkKey) (there bool, err error) 
 	return true, err
 }
 
-// readChild fills in what a link has of its parent's. One whose parent has another name now stands
-// where it did.
+// readChild fills in the attributes that a link derives from its parent. A link whose parent has
+// been renamed is reported with the desired parent.
 func (r *reader) readChild(row *datapath.Link, l rtnl.Link) {
 	row.Child = l.Child
 	want := r.want.links[row.Key()]

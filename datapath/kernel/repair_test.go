@@ -12,8 +12,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// wrong is what another reading of the kernel finds to do.
-func (n *node) wrong(t *testing.T, c *datapath.Config) []datapath.Op {
+// pendingOps reads the kernel independently and returns the operations that are still needed.
+func (n *node) pendingOps(t *testing.T, c *datapath.Config) []datapath.Op {
 	t.Helper()
 	k := New(Config{Host: hostPath(n.host), Netns: n.dir})
 	defer k.Close()
@@ -36,12 +36,12 @@ func TestRepairedAtOnce(t *testing.T) {
 	quiet := func(what string) {
 		t.Helper()
 		before := n.loop.Status().Read
-		time.Sleep(4 * 50 * time.Millisecond) // the loop waits so long for news to settle
+		time.Sleep(4 * 50 * time.Millisecond) // four times the loop's debounce interval
 		if n.loop.Status().Read != before {
-			t.Errorf("%s: the kernel was read because of what heddle has done itself", what)
+			t.Errorf("%s: heddle's own changes triggered a read", what)
 		}
 	}
-	quiet("after the first reading")
+	quiet("after the first read")
 	n.o.Endpoints = append(n.o.Endpoints, datapathtest.Endpoint{N: 300, VTEP: vtep(1)}, datapathtest.Endpoint{N: 301, Make: "late"})
 	c = n.o.Publish(port)
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "endpoint301"))
@@ -60,7 +60,7 @@ func TestRepairedAtOnce(t *testing.T) {
 		{"fdb to another host", func() {
 			run(t, ns, "bridge", "fdb", "replace", mac, "dev", "vx0", "dst", "10.99.0.9", "self", "permanent")
 		}},
-		{"a strange fdb entry", func() {
+		{"an unknown fdb entry", func() {
 			run(t, ns, "bridge", "fdb", "add", "02:00:00:00:00:99", "dev", "vx0", "dst", "10.99.0.9", "self", "permanent")
 		}},
 		{"neighbour", do(ns, "neigh", "del", "10.64.0.10", "dev", "br0")},
@@ -75,7 +75,7 @@ func TestRepairedAtOnce(t *testing.T) {
 		{"device out of its bridge", do(ns, "link", "set", "vx0", "nomaster")},
 		{"port flags", func() { run(t, ns, "bridge", "link", "set", "dev", "vx0", "flood", "on", "neigh_suppress", "off") }},
 		{"learning", func() { run(t, ns, "bridge", "link", "set", "dev", "vx0", "learning", "on") }},
-		{"a strange link", do(ns, "link", "add", "odd", "type", "bridge")},
+		{"an unknown link", do(ns, "link", "add", "odd", "type", "bridge")},
 		{"gateway", do(ns, "addr", "del", "10.64.255.254/16", "dev", "br0")},
 		{"route", do(ns, "route", "flush", "default")},
 		{"all routes", do(ns, "route", "flush", "table", "main")},
@@ -85,14 +85,14 @@ func TestRepairedAtOnce(t *testing.T) {
 		{"its MTU", do(made, "link", "set", "eth0", "mtu", "1300")},
 		{"its name", func() { ip(t, made, "link", "set", "eth0", "down"); ip(t, made, "link", "set", "eth0", "name", "eth7") }},
 		{"loopback down", do(ns, "link", "set", "lo", "down")},
-		{"uplink's far end", do(host, "link", "set", "hd-n1", "down")},
-		{"the allow-set's table", func() { changeRules(t, host, func(c *nftables.Conn) { c.DelTable(table) }) }},
+		{"uplink's host end", do(host, "link", "set", "hd-n1", "down")},
+		{"the allowlist's table", func() { changeRules(t, host, func(c *nftables.Conn) { c.DelTable(table) }) }},
 		{"its rules", func() { run(t, host, "nft", "flush", "chain", "inet", "heddle", "input") }},
-		{"a member of the allow-set", func() { run(t, host, "nft", "flush", "set", "inet", "heddle", "members4") }},
-		{"a lock's rules", func() { run(t, ns, "nft", "flush", "chain", "netdev", "heddle-e1", "ingress") }},
-		{"a rule before a lock's", func() { run(t, ns, "nft", "insert", "rule", "netdev", "heddle-e1", "ingress", "accept") }},
-		{"a lock", func() { run(t, ns, "nft", "delete", "table", "netdev", "heddle-e1") }},
-		{"a lock too many", func() { run(t, ns, "nft", "add", "table", "netdev", "heddle-e99") }},
+		{"a member of the allowlist", func() { run(t, host, "nft", "flush", "set", "inet", "heddle", "members4") }},
+		{"a source guard's rules", func() { run(t, ns, "nft", "flush", "chain", "netdev", "heddle-e1", "ingress") }},
+		{"a rule before a source guard's", func() { run(t, ns, "nft", "insert", "rule", "netdev", "heddle-e1", "ingress", "accept") }},
+		{"a source guard", func() { run(t, ns, "nft", "delete", "table", "netdev", "heddle-e1") }},
+		{"an extra source guard", func() { run(t, ns, "nft", "add", "table", "netdev", "heddle-e99") }},
 		{"a port of the host", func() { run(t, host, "nft", "flush", "chain", "inet", "heddle-publish", "ports") }},
 		{"backends of a port", func() { run(t, ns, "nft", "delete", "table", "inet", "heddle-publish") }},
 		{"all rules of the host", func() { run(t, host, "nft", "flush", "ruleset") }},
@@ -103,24 +103,25 @@ func TestRepairedAtOnce(t *testing.T) {
 		t.Run(d.name, func(t *testing.T) {
 			d.damage()
 			begin := time.Now()
-			if len(n.wrong(t, &c)) == 0 && d.name != "its name" {
-				t.Log("repaired before anybody could look")
+			if len(n.pendingOps(t, &c)) == 0 && d.name != "its name" {
+				t.Log("repaired before the first check")
 			}
 			for {
-				ops := n.wrong(t, &c)
+				ops := n.pendingOps(t, &c)
 				if len(ops) == 0 {
 					break
 				}
 				if time.Since(begin) > testenv.Timeout {
-					t.Fatalf("%d operations are still to do, the first: %v", len(ops), ops[0])
+					t.Fatalf("%d operations remain, the first is %v", len(ops), ops[0])
 				}
 			}
 		})
 	}
 }
 
-// Who deletes the name of a workload's namespace, or of a network's, cuts nothing off: the same one has it again.
-func TestANamespaceGetsItsNameBack(t *testing.T) {
+// Deleting the name of a workload's or a network's namespace causes no outage: the same namespace
+// gets its name back.
+func TestNamespaceNameIsRestored(t *testing.T) {
 	n := newNode(t)
 	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, Make: "made"}}
 	c := n.o.Config()
@@ -129,16 +130,16 @@ func TestANamespaceGetsItsNameBack(t *testing.T) {
 		before, err := netns.Inode(n.dir.Path(name))
 		must(t, err)
 		must(t, n.dir.Remove(name))
-		becomes(t, "the name "+name, func() bool {
+		waitFor(t, "the name "+name, func() bool {
 			now, err := netns.Inode(n.dir.Path(name))
 			return err == nil && now == before
 		})
 	}
-	if wrong := n.wrong(t, &c); len(wrong) > 0 {
-		t.Errorf("still to do: %v", wrong)
+	if wrong := n.pendingOps(t, &c); len(wrong) > 0 {
+		t.Errorf("operations remain: %v", wrong)
 	}
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(datapath.Config{})))
 	if names, err := n.dir.List(); err != nil || len(names) > 0 {
-		t.Errorf("in the end there are %v, %v", names, err)
+		t.Errorf("namespaces remain: %v, %v", names, err)
 	}
 }

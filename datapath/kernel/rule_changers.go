@@ -13,21 +13,21 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
-// changers are the programs that have changed heddle's rules. Of those who change links, addresses
-// or routes the kernel tells no name.
+// changers records the processes that changed heddle's nftables rules. The kernel does not name the
+// process that changes a link, an address or a route.
 type changers struct {
 	tables *nft.Tables
 
 	mu   sync.Mutex
-	seen map[string]time.Time // by name
-	port uint32               // of who is changing rules, until all is told of it
+	seen map[string]time.Time // by process name
+	port uint32               // netlink port ID of the transaction being reported
 }
 
-// changeAge is how long a change is taken for the cause of what is wrong then.
+// changeAge is how long a change is considered a possible cause of drift.
 const changeAge = 5 * time.Second
 
-// TakeChangers are the names of programs that have changed heddle's rules a moment ago, since the
-// last call. Any goroutine may call it.
+// TakeChangers returns the names of the processes that recently changed heddle's rules, and forgets
+// them. It is safe for concurrent use.
 func (c *changers) TakeChangers() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -37,8 +37,8 @@ func (c *changers) TakeChangers() []string {
 	return names
 }
 
-// note takes in what a notification about rules tells. Those of a transaction come one after the
-// other, and the last one names the program that has made it.
+// note records an nftables notification. The notifications of a transaction are consecutive, and
+// the last one names the process.
 func (c *changers) note(m syscall.NetlinkMessage) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -10,17 +10,17 @@ import (
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 )
 
-// Who changes heddle's rules is named, and heddle is not.
-func TestWhoChangedIt(t *testing.T) {
+// A process that changes heddle's rules is reported by name, and heddle itself is not.
+func TestRuleChangerIsNamed(t *testing.T) {
 	n := newNode(t)
 	go func() { _ = n.WatchRules(t.Context(), func(datapath.NS, uint32, bool) {}) }()
 	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NS: n.Workload(t, "w1")}}
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.Open()), "n1", "endpoint1"))
-	time.Sleep(100 * time.Millisecond) // the last notifications of that
+	time.Sleep(100 * time.Millisecond) // wait for the last notifications
 	if by := n.TakeChangers(); len(by) > 0 {
-		t.Errorf("heddle itself is called a changer: %s", by)
+		t.Errorf("heddle's own changes are attributed to %s", by)
 	}
-	becomes(t, "nft is named", func() bool {
+	waitFor(t, "nft is named", func() bool {
 		must(t, exec.Command("nsenter", "--net="+hostPath(n.host), "nft", "flush", "ruleset").Run())
 		return slices.Contains(n.TakeChangers(), "nft")
 	})

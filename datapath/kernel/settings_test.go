@@ -13,7 +13,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// Each setting that the node relies on, its own and its networks', is back within a second of a change.
+// Every sysctl that the node relies on, on the host and in its networks, is restored promptly after
+// a change.
 func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	n := newNode(t)
 	host := hostPath(n.host)
@@ -23,7 +24,7 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "endpoint1", "endpoint2"))
 
 	n.settings.mu.Lock()
-	places := maps.Clone(n.settings.places)
+	places := maps.Clone(n.settings.watched)
 	n.settings.mu.Unlock()
 	for _, ns := range []datapath.NS{{}, n.o.NS(), datapath.Namespace{Name: "made"}.NS()} {
 		if len(places[ns].settings) == 0 {
@@ -45,7 +46,7 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 		if missing {
 			return
 		}
-		becomes(t, fmt.Sprintf("%s of %s after %s", watched, ns, change), func() (back bool) {
+		waitFor(t, fmt.Sprintf("%s of %s after %s", watched, ns, change), func() (back bool) {
 			inside(t, path, func() error { back = watched.Holds(); return nil })
 			return back
 		})
@@ -60,13 +61,13 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 			change(ns, sysctl.Setting(other), s)
 		}
 	}
-	for _, link := range []string{"eth0", "hd-n1"} { // whose own setting it changes, too
+	for _, link := range []string{"eth0", "hd-n1"} { // ip_forward changes their settings too
 		inside(t, host, func() error { return sysctl.Write([]sysctl.Setting{"net/ipv4/ip_forward=1"}) }) // as Docker does
 		change(datapath.NS{}, sysctl.Setting("net/ipv4/ip_forward=0"), sysctl.Setting("net/ipv4/conf/"+link+"/forwarding=1"))
 	}
 	ip(t, host, "link", "add", "late", "type", "bridge") // a link that comes later
 	ip(t, host, "addr", "add", "10.1.0.1/24", "dev", "late")
 	change(datapath.NS{}, sysctl.Setting("net/ipv4/conf/late/forwarding=0"), forwarding("late"))
-	ip(t, host, "link", "del", "late") // nothing is left to do for it
-	becomes(t, "nothing is left of a link", func() bool { return len(n.wrong(t, &c)) == 0 })
+	ip(t, host, "link", "del", "late") // this must leave no pending operation
+	waitFor(t, "no operation remains for the deleted link", func() bool { return len(n.pendingOps(t, &c)) == 0 })
 }

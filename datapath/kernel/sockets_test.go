@@ -15,8 +15,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/lb/socketlb"
 )
 
-// inBothWays runs a test where sockets lead TCP, and where rules do.
-func inBothWays(t *testing.T, test func(*testing.T, *segment)) {
+// withEachBalancer runs a test twice: with TCP balanced by nftables, and at the socket level.
+func withEachBalancer(t *testing.T, test func(*testing.T, *segment)) {
 	t.Run("rules", func(t *testing.T) { test(t, newSegment(t, newHost(t), 3)) })
 	t.Run("sockets", func(t *testing.T) {
 		s := newSegment(t, newHost(t), 3)
@@ -26,7 +26,7 @@ func inBothWays(t *testing.T, test func(*testing.T, *segment)) {
 	})
 }
 
-// pinnedAt is a directory in a file system for eBPF, which ends with the test, and all that is pinned.
+// pinnedAt returns a directory in a bpffs that is unmounted after the test, along with its pins.
 func pinnedAt(t testing.TB) string {
 	dir := t.TempDir()
 	must(t, unix.Mount("bpf", dir, "bpf", 0, ""))
@@ -34,8 +34,8 @@ func pinnedAt(t testing.TB) string {
 	return filepath.Join(dir, "heddle")
 }
 
-// lead has sockets lead as wanted, and ends connections.
-func (s *segment) lead(t testing.TB, all ...datapath.Balancer) {
+// setSockets configures socket-level balancing and closes the connections to removed backends.
+func (s *segment) setSockets(t testing.TB, all ...datapath.Balancer) {
 	t.Helper()
 	if absent, err := s.sockets.Set(all); err != nil || len(absent) > 0 {
 		t.Fatalf("absent %v, %v", absent, err)
@@ -47,8 +47,8 @@ func (s *segment) lead(t testing.TB, all ...datapath.Balancer) {
 	}
 }
 
-// What a socket was connected to is what its program sees, also an IPv6 socket with an IPv4 address. Networks
-// may have the same addresses; of two that a workload is in the first counts.
+// An application sees the VIP as its peer, even on an IPv6 socket with an IPv4 address. If two of a
+// workload's networks have the same VIP, the first takes precedence.
 func TestSocketsSeeVIPs(t *testing.T) {
 	s := newSegment(t, newHost(t), 3)
 	s.sockets = socketlb.New(s.Kernel, pinnedAt(t))
@@ -69,8 +69,8 @@ func TestSocketsSeeVIPs(t *testing.T) {
 		{[]datapath.Served{green, blue}, 100, "2", "tcp4"},
 		{[]datapath.Served{blue, green}, 101, "2", "tcp4"},
 	} {
-		s.lead(t, datapath.Balancer{NS: s.ns[0], Served: tc.served}, datapath.Balancer{NS: s.ns[1], Served: []datapath.Served{green}})
-		for _, to := range []string{seat(tc.vip, false).String(), seat(tc.vip, true).String(), "::ffff:" + seat(tc.vip, false).String()} {
+		s.setSockets(t, datapath.Balancer{NS: s.ns[0], Served: tc.served}, datapath.Balancer{NS: s.ns[1], Served: []datapath.Served{green}})
+		for _, to := range []string{segmentAddr(tc.vip, false).String(), segmentAddr(tc.vip, true).String(), "::ffff:" + segmentAddr(tc.vip, false).String()} {
 			got := ""
 			inside(t, s.ns[0].Path, func() (err error) { got, err = askAs(netip.MustParseAddr(to)); return err })
 			if want := fmt.Sprintf("%s by %s", to, tc.by); got != want {
@@ -80,7 +80,8 @@ func TestSocketsSeeVIPs(t *testing.T) {
 	}
 }
 
-// askAs connects a socket of the address's own kind, and says who its peer is, and who answers.
+// askAs connects a socket of the address's own family, and returns its peer and the backend that
+// replied.
 func askAs(to netip.Addr) (string, error) {
 	domain, at := unix.AF_INET6, unix.Sockaddr(&unix.SockaddrInet6{Port: frontPort, Addr: to.As16()})
 	if to.Is4() {
@@ -113,7 +114,8 @@ func askAs(to netip.Addr) (string, error) {
 	return fmt.Sprintf("%s by %s", seen, who), err
 }
 
-// Without a daemon VIPs lead on. The next one goes on counting, repairs what others have taken away, and leaves nothing.
+// VIPs keep working without a daemon. The next daemon keeps the counters, repairs damage, and
+// removes everything when no VIP is left.
 func TestSocketsOutliveTheDaemon(t *testing.T) {
 	s := newSegment(t, newHost(t), 2)
 	dir := pinnedAt(t)
@@ -124,48 +126,48 @@ func TestSocketsOutliveTheDaemon(t *testing.T) {
 	asked := uint64(0)
 	works := func(when string) {
 		t.Helper()
-		if got, err := s.once(t, "tcp", seat(100, false), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
+		if got, err := s.once(t, "tcp", segmentAddr(100, false), frontPort); err != nil || !strings.HasPrefix(got, "1 ") {
 			t.Errorf("%s: %q, %v", when, got, err)
 		}
 		asked++
 	}
-	s.lead(t, wanted)
+	s.setSockets(t, wanted)
 	works("at first")
 	s.sockets.Close()
 	works("without a daemon")
 	s.sockets = socketlb.New(s.Kernel, dir)
-	s.lead(t, wanted)
-	works("after a start")
-	if got := s.sockets.Traffic("blue", vips); len(got) != 1 || got[0] != (datapath.Traffic{Service: "s100", Backend: seat(1, false), Flows: asked}) {
-		t.Errorf("it has counted %v", got)
+	s.setSockets(t, wanted)
+	works("after a restart")
+	if got := s.sockets.Traffic("blue", vips); len(got) != 1 || got[0] != (datapath.Traffic{Service: "s100", Backend: segmentAddr(1, false), Flows: asked}) {
+		t.Errorf("unexpected counters %v", got)
 	}
 	l, err := bpf.LoadPinnedLink(filepath.Join(dir, "connect4"), nil)
 	must(t, err)
 	must(t, l.Detach())
 	l.Close()
 	harmed := s.sockets.Harmed()
-	s.lead(t, wanted)
-	works("when others have detached a program")
+	s.setSockets(t, wanted)
+	works("after a program was detached")
 	must(t, os.RemoveAll(dir))
 	if !harmed || !s.sockets.Harmed() {
-		t.Error("it does not see what others have taken away")
+		t.Error("the damage was not detected")
 	}
-	s.lead(t, wanted)
-	works("when others have removed all")
+	s.setSockets(t, wanted)
+	works("after the pins were removed")
 	s.sockets.Close()
 	works("and without a daemon again")
 	s.sockets = socketlb.New(s.Kernel, dir)
-	s.lead(t, datapath.Balancer{NS: s.ns[0]})
+	s.setSockets(t, datapath.Balancer{NS: s.ns[0]})
 	if _, err := os.Stat(dir); !os.IsNotExist(err) {
-		t.Errorf("something is left: %v", err)
+		t.Errorf("the pins were not removed: %v", err)
 	}
-	if got, err := s.once(t, "tcp", seat(100, false), frontPort); err == nil {
+	if got, err := s.once(t, "tcp", segmentAddr(100, false), frontPort); err == nil {
 		t.Errorf("without services %q answers", got)
 	}
 }
 
-// While backends come and go nobody is refused, and nobody is led elsewhere.
-func TestSocketsAreLedAmidChanges(t *testing.T) {
+// While backends change, no connection is refused or sent to another service's backend.
+func TestSocketBalancingDuringChanges(t *testing.T) {
 	s := newSegment(t, newHost(t), 3)
 	s.sockets = socketlb.New(s.Kernel, pinnedAt(t))
 	defer s.sockets.Close()
@@ -195,7 +197,7 @@ func TestSocketsAreLedAmidChanges(t *testing.T) {
 	by := map[string]int{}
 	inside(t, s.ns[0].Path, func() error {
 		for range 3000 {
-			got, err := askAs(seat(100, false))
+			got, err := askAs(segmentAddr(100, false))
 			if err != nil {
 				got = err.Error()
 			}
@@ -205,7 +207,7 @@ func TestSocketsAreLedAmidChanges(t *testing.T) {
 	})
 	close(stop)
 	must(t, <-changed)
-	if len(by) != 2 || by[seat(100, false).String()+" by 0"] > 0 {
+	if len(by) != 2 || by[segmentAddr(100, false).String()+" by 0"] > 0 {
 		t.Errorf("answers: %v", by)
 	}
 }

@@ -42,7 +42,7 @@ func rawSocket(t testing.TB, path, name string) int {
 	return fd
 }
 
-// sees waits until a frame comes, or for as long as it is given.
+// sees reports whether frame arrives within wait.
 func sees(fd int, frame []byte, wait time.Duration) bool {
 	buf := make([]byte, 2000)
 	for end := time.Now().Add(wait); ; {
@@ -61,7 +61,7 @@ func station(e datapathtest.Endpoint) frames.Station {
 	return frames.Station{MAC: mac[:], IP4: e.IPv4(), IP6: e.IPv6()}
 }
 
-// pair is a node with two endpoints that have found each other.
+// pair returns a node with two endpoints.
 func pair(t *testing.T) (n *node, one, two datapathtest.Endpoint) {
 	n = newNode(t)
 	one, two = datapathtest.Endpoint{N: 1, NS: n.Workload(t, "w1")}, datapathtest.Endpoint{N: 2, NS: n.Workload(t, "w2")}
@@ -77,8 +77,7 @@ func (n *node) dropped(t *testing.T, port string) map[datapath.Forgery]uint64 {
 	return all[port]
 }
 
-// What a workload forges comes nowhere and is counted by its kind; what is its own passes, and
-// counts as nothing.
+// Spoofed frames are dropped and counted by kind. Legitimate frames pass and are not counted.
 func TestForgeries(t *testing.T) {
 	n, one, two := pair(t)
 	from, to := rawSocket(t, one.NS.Path, "eth0"), rawSocket(t, two.NS.Path, "eth0")
@@ -87,7 +86,7 @@ func TestForgeries(t *testing.T) {
 	want := n.dropped(t, "e1")
 	for kind, packets := range want {
 		if packets > 0 {
-			t.Errorf("%d frames of the kind %s were dropped before any was forged", packets, kind)
+			t.Errorf("%d frames of the kind %s were dropped before any was spoofed", packets, kind)
 		}
 	}
 	kinds := map[string]int{}
@@ -121,16 +120,16 @@ func TestForgeries(t *testing.T) {
 	must(t, err)
 	for _, a := range []netip.Addr{two.IPv4(), two.IPv6(), gateway.IP4, gateway.IP6} {
 		if !slices.Contains(strangers, a) {
-			t.Errorf("it is not told that %s was used: %v", a, strangers)
+			t.Errorf("spoofed address %s was not recorded: %v", a, strangers)
 		}
 	}
 	if others := n.dropped(t, "e2"); fmt.Sprint(others) != fmt.Sprint(map[datapath.Forgery]uint64{"mac": 0, "ip": 0, "arp": 0, "nd": 0, "ra": 0, "dhcp": 0, "vlan": 0, "other": 0}) {
-		t.Errorf("the other's port counts %v", others)
+		t.Errorf("the other port's counters are %v, want zero", others)
 	}
 }
 
-// An endpoint whose addresses change may use the new ones, and the old ones no longer.
-func TestLockFollowsAddresses(t *testing.T) {
+// After an endpoint's addresses change, it may use the new ones but not the old ones.
+func TestSourceGuardFollowsAddresses(t *testing.T) {
 	n, one, two := pair(t)
 	from, to := rawSocket(t, one.NS.Path, "eth0"), rawSocket(t, two.NS.Path, "eth0")
 	c := n.o.Config()
@@ -156,9 +155,9 @@ func TestLockFollowsAddresses(t *testing.T) {
 	}
 }
 
-// Who routes for others may send what comes from them, but neither what is a workload's nor in another's name on the
-// segment.
-func TestLockOfARouter(t *testing.T) {
+// A router may send from the prefixes that it routes, but not from a workload's address, and may
+// not answer ARP or ND for them.
+func TestSourceGuardOfRouter(t *testing.T) {
 	n, one, two := pair(t)
 	from, to := rawSocket(t, one.NS.Path, "eth0"), rawSocket(t, two.NS.Path, "eth0")
 	c, s, all := n.o.Config(), station(one), netip.MustParsePrefix

@@ -18,9 +18,9 @@ import (
 
 const rst = 1 << 2 // in TCP's flags (RFC 9293)
 
-const flagFIN, flagSYN, flagACK = 1 << 0, 1 << 1, 1 << 4 // of TCP (RFC 9293)
+const flagFIN, flagSYN, flagACK = 1 << 0, 1 << 1, 1 << 4 // TCP flags (RFC 9293)
 
-// segmentOf is a segment of TCP without options.
+// segmentOf returns a TCP segment without options.
 func segmentOf(from, to netip.AddrPort, seq, ack uint32, flags byte) []byte {
 	b := make([]byte, 20)
 	binary.BigEndian.PutUint16(b, from.Port())
@@ -46,7 +46,7 @@ func sendIP(t testing.TB, path, proto string, from, to netip.Addr, b []byte) {
 	must(t, err)
 }
 
-// What fits no connection is translated by nobody, so that it may not leave its network.
+// A packet that belongs to no connection is not masqueraded, so it must not leave its network.
 func TestStraysOfWorkloadsStayInside(t *testing.T) {
 	n, client, w1, _ := published(t)
 	n.publish(t)
@@ -72,24 +72,25 @@ func TestStraysOfWorkloadsStayInside(t *testing.T) {
 		_, err := c.WriteToUDPAddrPort([]byte(canary), netip.AddrPortFrom(tt.client, testPort))
 		must(t, err)
 		var seen [][]byte
-		becomes(t, "a datagram that leaves after them", func() bool {
+		waitFor(t, "a datagram that leaves after them", func() bool {
 			seen = append(seen, frames()...)
 			return bytes.Contains(bytes.Join(seen, nil), []byte(canary))
 		})
 		for _, f := range seen {
 			if bytes.Contains(f, tt.own.AsSlice()) || bytes.Contains(f, []byte{169, 254, 128}) {
-				t.Errorf("a frame on the host's segment names an address of the network's: % x", f)
+				t.Errorf("a frame on the host's segment has an internal address: % x", f)
 			}
 		}
 	}
 }
 
-// A segment that fits no connection, as one that comes late, ends none of a workload's, as it would end none of the host's.
-func TestStraysEndNoConnection(t *testing.T) {
+// An out-of-window segment does not reset a workload's connection, just as it would not reset the
+// host's.
+func TestStraySegmentsResetNoConnection(t *testing.T) {
 	n, client, w1, _ := published(t)
 	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}})
-	tellsWho(t, client, "client", testPort)
-	tellsWho(t, hostPath(n.host), "host", 7001)
+	serveIdentity(t, client, "client", testPort)
+	serveIdentity(t, hostPath(n.host), "host", 7001)
 	for _, tt := range []struct{ what, from, to string }{
 		{"the host's", hostPath(n.host), "10.99.0.2:7000"},
 		{"the host's, IPv6", hostPath(n.host), "[2001:db8::2]:7000"},
@@ -106,7 +107,7 @@ func TestStraysEndNoConnection(t *testing.T) {
 			_, _, err = a.ask()
 			must(t, err)
 			var last sent
-			becomes(t, "a segment that came from the host", func() bool {
+			waitFor(t, "a segment that came from the host", func() bool {
 				for _, f := range frames() {
 					if s, ok := parseSent(f); ok && s.to.Addr() != vtep(0) && s.to.Addr() != netip.MustParseAddr("2001:db8::1") {
 						last = s
@@ -114,26 +115,26 @@ func TestStraysEndNoConnection(t *testing.T) {
 				}
 				return last.to.IsValid()
 			})
-			const window = 1 << 28 // beyond any
+			const window = 1 << 28 // larger than any real window
 			for name, stray := range map[string]struct {
-				seq, ack uint32 // from what is due
+				seq, ack uint32 // offsets from the expected values
 				flags    byte
 			}{
 				"late":          {1<<32 - window, 0, flagACK},
 				"early":         {window, 0, flagACK},
-				"of the future": {0, window, flagACK},
-				"a late end":    {1<<32 - window, 0, flagACK | flagFIN},
-				"an early end":  {window, 0, flagACK | flagFIN},
-				"a late reset":  {1<<32 - window, 0, rst},
-				"an early one":  {window, 0, rst},
-				"a near one":    {1, 0, rst},
-				"a beginning":   {1, 0, flagSYN},
+				"future ACK":    {0, window, flagACK},
+				"late FIN":      {1<<32 - window, 0, flagACK | flagFIN},
+				"early FIN":     {window, 0, flagACK | flagFIN},
+				"late RST":      {1<<32 - window, 0, rst},
+				"early RST":     {window, 0, rst},
+				"in-window RST": {1, 0, rst},
+				"SYN":           {1, 0, flagSYN},
 				"without flags": {0, 0, 0},
 			} {
 				sendIP(t, client, "tcp", last.to.Addr(), last.from.Addr(), segmentOf(last.to, last.from, last.ack+stray.seq, last.next+stray.ack, stray.flags))
-				time.Sleep(20 * time.Millisecond) // an answer would be there
+				time.Sleep(20 * time.Millisecond) // long enough for a reply
 				if _, _, err := a.ask(); err != nil {
-					t.Fatalf("a segment, %s, has ended it: %v", name, err)
+					t.Fatalf("stray segment %q ended the connection: %v", name, err)
 				}
 				for _, f := range frames() {
 					if s, ok := parseSent(f); ok && s.from == last.from {
@@ -145,10 +146,10 @@ func TestStraysEndNoConnection(t *testing.T) {
 	}
 }
 
-// sent is a segment of TCP in a frame.
+// sent is a captured TCP segment.
 type sent struct {
 	from, to  netip.AddrPort
-	ack, next uint32 // what its sender waits for, and what it sends next
+	ack, next uint32 // the sequence numbers that its sender expects and sends next
 }
 
 func parseSent(f []byte) (s sent, ok bool) {
@@ -175,7 +176,7 @@ func parseSent(f []byte) (s sent, ok bool) {
 	return s, true
 }
 
-// Whoever is on the host's segment reaches no port of its loopback.
+// Other hosts on the segment cannot reach ports on the host's loopback addresses.
 func TestNobodyElseReachesTheLoopback(t *testing.T) {
 	n, client, _, _ := published(t)
 	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}},
@@ -184,20 +185,20 @@ func TestNobodyElseReachesTheLoopback(t *testing.T) {
 	ip(t, client, "addr", "del", "127.0.0.1/8", "dev", "lo")
 	ip(t, client, "route", "add", "127.0.0.0/8", "via", "10.99.0.1", "src", "10.99.0.2")
 	reached := func(proto string, port int) bool {
-		name, _, err := asks(t, client, proto, fmt.Sprintf("127.0.0.1:%d", port))
+		name, _, err := askFrom(t, client, proto, fmt.Sprintf("127.0.0.1:%d", port))
 		return err == nil && name == "w1"
 	}
-	if name, _, err := asks(t, hostPath(n.host), "udp", "127.0.0.1:8081"); err != nil || name != "w1" {
+	if name, _, err := askFrom(t, hostPath(n.host), "udp", "127.0.0.1:8081"); err != nil || name != "w1" {
 		t.Errorf("the host itself is answered by %q, %v", name, err)
 	}
 	for proto, port := range map[string]int{"tcp": 8080, "udp": 8081} {
 		if reached(proto, port) {
-			t.Errorf("127.0.0.1:%d answers the segment by %s", port, proto)
+			t.Errorf("127.0.0.1:%d is reachable from the segment over %s", port, proto)
 		}
 	}
-	n.stop() // nobody repairs
+	n.stop() // prevent repairs
 	run(t, hostPath(n.host), "nft", "delete", "table", "inet", "heddle-localnet")
 	if !reached("tcp", 8080) {
-		t.Error("nothing is reached without the guard: the test is blind")
+		t.Error("the port is unreachable without the guard too, so the test is ineffective")
 	}
 }

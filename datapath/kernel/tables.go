@@ -8,7 +8,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
-// applyFilter does an operation on the allow-set of an underlay.
+// applyFilter performs an operation on the VTEP allowlist of an underlay.
 func (k *Kernel) applyFilter(op datapath.Op) error {
 	ns, err := k.file(op.At().NS)
 	if err != nil {
@@ -30,7 +30,7 @@ func (k *Kernel) setPublishedPorts(op datapath.SetPublishedPorts) error {
 	c, err := k.rulesOf(op.NS)
 	switch {
 	case err != nil:
-	case op.NS == datapath.NS{}: // where a table of that name may be somebody else's
+	case op.NS == datapath.NS{}: // on the host, a table of this name may not be heddle's
 		err = k.Tables.SetPublishedPorts(nil, op)
 	default:
 		err = c.SetPublishedPorts(op)
@@ -54,14 +54,14 @@ func (k *Kernel) setSourceGuard(l datapath.SourceGuard) error {
 		return err
 	}
 	err = c.SetSourceGuard(l)
-	if errors.Is(err, nft.ErrNoEgressHook) { // there is nothing to be done about it
-		k.lockless = true
+	if errors.Is(err, nft.ErrNoEgressHook) { // this kernel cannot have the guard
+		k.noEgressHook = true
 		return nil
 	}
 	return err
 }
 
-// withLinkMAC is a source guard with the MAC of its link, where that has its parent's.
+// withLinkMAC fills in the MAC of a source guard whose link inherits its parent's.
 func withLinkMAC(n *namespace, l datapath.SourceGuard) (datapath.SourceGuard, error) {
 	if l.MAC != (datapath.MAC{}) {
 		return l, nil
@@ -79,8 +79,7 @@ func (k *Kernel) delSourceGuard(l datapath.SourceGuard) error {
 	return c.DelSourceGuard(l.Link)
 }
 
-// Denied is what the allow-sets of all underlays have dropped, as Tables has it. Any goroutine may
-// call it.
+// Denied returns the result of nft.Tables.Denied for all underlays. It is safe for concurrent use.
 func (k *Kernel) Denied() (received, sent uint64, err error) {
 	if all := k.underlays.Load(); all != nil {
 		return k.Tables.Denied(*all...)
@@ -88,7 +87,7 @@ func (k *Kernel) Denied() (received, sent uint64, err error) {
 	return k.Tables.Denied()
 }
 
-// noteUnderlay remembers a namespace with a filter for Denied.
+// noteUnderlay records a namespace with a VTEP allowlist, for Denied.
 func (k *Kernel) noteUnderlay(ns datapath.NS) {
 	var all []datapath.NS
 	if known := k.underlays.Load(); known != nil {

@@ -20,24 +20,24 @@ import (
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
-// becomes waits until something holds.
-func becomes(t *testing.T, what string, holds func() bool) {
+// waitFor waits until holds returns true.
+func waitFor(t *testing.T, what string, holds func() bool) {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); !holds(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("not seen within 10 s:", what)
+			t.Fatal("timed out after 10 s waiting for:", what)
 		}
 	}
 }
 
-// TestSealedRestart: a daemon that starts again under traffic adopts devices, processes and sessions,
-// and touches nothing.
-func TestSealedRestart(t *testing.T) {
-	s := startSealed(t, underlay(t, 2))
+// A daemon that restarts under traffic adopts the devices, processes and sessions without changing
+// them.
+func TestEncryptedRestart(t *testing.T) {
+	s := startEncrypted(t, underlay(t, 2))
 	s.pass(t, 0, 1) // when both sides begin a session at the same time, WireGuard tries again after 5 s
 	n := s.nodes[0]
 	flows := []*flow{s.stream(t, 0, 1, time.Millisecond), s.stream(t, 1, 0, time.Millisecond)}
-	becomes(t, "traffic", func() bool { return flows[0].got.Load() > 10 && flows[1].got.Load() > 10 })
+	waitFor(t, "traffic", func() bool { return flows[0].got.Load() > 10 && flows[1].got.Load() > 10 })
 	paths := []string{hostPath(n.host), n.dir.Path("heddle-n1"), n.dir.Path(datapathtest.Tunnels.Name), s.endpoints[0].NS.Path}
 	var events []func() int
 	var before []uint32
@@ -76,7 +76,7 @@ func TestSealedRestart(t *testing.T) {
 	}
 }
 
-// generation is what nf_tables counts its transactions by.
+// generation returns the nftables generation of a namespace, which changes with every transaction.
 func generation(t *testing.T, path string) (id uint32) {
 	t.Helper()
 	changeRules(t, path, func(c *nftables.Conn) {
@@ -87,9 +87,9 @@ func generation(t *testing.T, path string) (id uint32) {
 	return id
 }
 
-// A peer that moved is where it was last heard, whatever was wanted before.
-func TestHeardElsewhere(t *testing.T) {
-	s := startSealed(t, underlay(t, 2))
+// A peer that has roamed keeps its new endpoint, regardless of the configured one.
+func TestRoamedPeerKeepsEndpoint(t *testing.T) {
+	s := startEncrypted(t, underlay(t, 2))
 	s.pass(t, 0, 1)
 	moved := netip.MustParseAddr("10.99.0.102")
 	other := hostPath(s.nodes[1].host)
@@ -105,8 +105,8 @@ func TestHeardElsewhere(t *testing.T) {
 		must(t, err)
 		return st.WGPeers[c.WGPeers[0].ID()].Endpoint
 	}
-	becomes(t, "the peer at its new address", func() bool { return at().Addr() == moved })
-	for what, ops := range map[string][]datapath.Op{"one that starts": n.wrong(t, &c), "one that runs": nil} {
+	waitFor(t, "the peer at its new address", func() bool { return at().Addr() == moved })
+	for what, ops := range map[string][]datapath.Op{"one that starts": n.pendingOps(t, &c), "one that runs": nil} {
 		if len(ops) > 0 {
 			t.Errorf("%s would do %v", what, ops)
 		}
@@ -121,10 +121,10 @@ func TestHeardElsewhere(t *testing.T) {
 	s.pass(t, 0, 1)
 }
 
-// TestSealedForged: what a node sends that is a peer, but has no lease in the network, is dropped and
-// counted; what it sends by another's address is dropped by WireGuard.
+// Packets from a WireGuard peer that has no lease in the network are dropped and counted. WireGuard
+// itself drops those with another peer's source address.
 func TestSealedForged(t *testing.T) {
-	s := startSealed(t, underlay(t, 3))
+	s := startEncrypted(t, underlay(t, 3))
 	c := s.config(0)
 	c.Filters[0].Allowed = slices.DeleteFunc(c.Filters[0].Allowed, func(a datapath.Allow) bool { return a.Source == inner(2) })
 	s.apply(t, 0, c)
@@ -136,7 +136,7 @@ func TestSealedForged(t *testing.T) {
 		defer socket.Close()
 		raw, err := socket.SyscallConn()
 		must(t, err)
-		must(t, raw.Control(func(fd uintptr) { // what root of that node can do, past the rule that keeps its users from it
+		must(t, raw.Control(func(fd uintptr) { // root on that node can bypass the rule that stops its users
 			must(t, unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_PRIORITY, 8))
 		}))
 		_, err = socket.WriteToUDPAddrPort(vxlanPacket(vni, innerFrame(e, text)), netip.AddrPortFrom(inner(0), c.Links[1].VXLAN.Port))
@@ -144,7 +144,7 @@ func TestSealedForged(t *testing.T) {
 	}
 	denied := func(want uint64) {
 		t.Helper()
-		becomes(t, fmt.Sprintf("%d dropped frames", want), func() bool {
+		waitFor(t, fmt.Sprintf("%d dropped frames", want), func() bool {
 			n, _, err := victim.Denied()
 			must(t, err)
 			return n == want
@@ -166,10 +166,10 @@ func TestSealedForged(t *testing.T) {
 	}
 }
 
-// Keys are replaced under traffic both ways: the routes flip to the other device, the idle one gets
-// another key, and so on.
-func TestKeysAreReplaced(t *testing.T) {
-	s := startSealed(t, underlay(t, 2))
+// Keys are rotated under traffic in both directions: the routes switch to the other device, the
+// idle device gets a new key, and so on.
+func TestKeyRotation(t *testing.T) {
+	s := startEncrypted(t, underlay(t, 2))
 	configs := []datapath.Config{s.config(0), s.config(1)}
 	change := func(i int, fn func(c *datapath.Config)) {
 		c := configs[i]
@@ -178,28 +178,28 @@ func TestKeysAreReplaced(t *testing.T) {
 		configs[i] = c
 		s.apply(t, i, c)
 	}
-	// sessions are those of a device.
+	// sessions returns the sessions of a device.
 	sessions := func(i, device int) []hostinfo.Session {
 		all, err := s.nodes[i].Host.Sessions(datapathtest.Tunnels.NS())
 		must(t, err)
 		return slices.DeleteFunc(all, func(x hostinfo.Session) bool { return x.Link != s.nodes[i].o.Tunnel(device) })
 	}
-	// stand waits until both have a session of a device that has begun since.
+	// stand waits until both nodes have a session on a device that began after since.
 	stand := func(device int, since time.Time) {
 		t.Helper()
 		for i := range 2 {
-			becomes(t, "a session", func() bool {
+			waitFor(t, "a session", func() bool {
 				x := sessions(i, device)
 				return len(x) == 1 && x[0].Handshake.After(since) && x[0].Routed == (configs[i].Routes[0].Link == x[0].Link)
 			})
 		}
 	}
-	// rest waits until nothing comes by a device any more: what is under way when its key changes is lost.
+	// rest waits until a device is idle, because packets in flight are lost when its key changes.
 	rest := func(device int) {
 		t.Helper()
 		for i := range 2 {
 			last := ^uint64(0)
-			becomes(t, "a device at rest", func() bool {
+			waitFor(t, "a device at rest", func() bool {
 				before := last
 				last = sessions(i, device)[0].Received
 				return last == before
@@ -215,7 +215,7 @@ func TestKeysAreReplaced(t *testing.T) {
 	begin, rounds := time.Now(), 0
 	for generation := 1; generation <= 15; generation++ {
 		for idle := range 2 {
-			for i := range 2 { // one after the other: for a while each sends by another device
+			for i := range 2 { // in turn, so that for a while they send on different devices
 				change(i, func(c *datapath.Config) { c.Routes[0].Link = s.nodes[i].o.Tunnel(1 - idle) })
 			}
 			rest(idle)
@@ -244,7 +244,7 @@ func TestKeysAreReplaced(t *testing.T) {
 	}
 }
 
-// A port that somebody has is named with who has it; when it is free, the device comes up.
+// The error for a port in use names the process. The device comes up once the port is free.
 func TestWireGuardPortIsTaken(t *testing.T) {
 	hosts := underlay(t, 2)
 	c := udp(t, hostPath(hosts[0]), netip.MustParseAddrPort("0.0.0.0:5379"))
@@ -253,19 +253,19 @@ func TestWireGuardPortIsTaken(t *testing.T) {
 	gen := n.loop.Set(o.Sealed())
 	err := n.loop.Wait(t.Context(), gen, datapathtest.Tunnels.Owner)
 	if datapath.FaultOf(err) != datapath.Taken || !strings.Contains(err.Error(), fmt.Sprintf("(PID %d)", os.Getpid())) {
-		t.Errorf("got %v; want who has it", err)
+		t.Errorf("got %v; want an error that names this process", err)
 	}
 	c.Close()
-	becomes(t, "the device", func() bool { return n.loop.Wait(t.Context(), gen, datapathtest.Tunnels.Owner) == nil })
+	waitFor(t, "the device", func() bool { return n.loop.Wait(t.Context(), gen, datapathtest.Tunnels.Owner) == nil })
 }
 
 // startUserspace starts two hosts that use wireguard-go even if the kernel has WireGuard.
-func startUserspace(t *testing.T) *sealed {
+func startUserspace(t *testing.T) *encryptedLab {
 	hosts := underlay(t, 2)
 	for _, h := range hosts {
 		h.links.UserspaceWireGuard = true
 	}
-	return startSealed(t, hosts)
+	return startEncrypted(t, hosts)
 }
 
 // A process that hangs is replaced.
@@ -277,11 +277,11 @@ func TestProcessHangs(t *testing.T) {
 		t.Fatal("no wireguard-go process is running")
 	}
 	running := n.links.Reap()
-	if !slices.Contains(running, p.PID) || slices.Contains(running, -1) { // which is all children, whoever waits for them
-		t.Errorf("it takes note of the ends of %v, but started %d", running, p.PID)
+	if !slices.Contains(running, p.PID) || slices.Contains(running, -1) { // -1 would reap every child of this process
+		t.Errorf("it reaps %v, but started %d", running, p.PID)
 	}
 	must(t, unix.Kill(p.PID, unix.SIGSTOP))
-	becomes(t, "another process", func() bool {
+	waitFor(t, "another process", func() bool {
 		again, there := wireguard.Find(n.o.Tunnel(0))
 		return there && again.PID != p.PID
 	})
@@ -297,7 +297,7 @@ func TestProcessHangs(t *testing.T) {
 	}
 }
 
-// A process that carries packets while it owes an answer does not hang.
+// A process that is slow to respond but still carries packets is not treated as hung.
 func TestASlowProcessLives(t *testing.T) {
 	s := startUserspace(t)
 	n := s.nodes[0]
@@ -317,15 +317,15 @@ func TestASlowProcessLives(t *testing.T) {
 	flow := s.stream(t, 0, 1, time.Millisecond)
 	before := flow.got.Load()
 	must(t, tun.Ask(name, func() error {
-		becomes(t, "some seconds' traffic", func() bool { return flow.got.Load() > before+3000 })
+		waitFor(t, "some seconds' traffic", func() bool { return flow.got.Load() > before+3000 })
 		return nil
 	}))
 	if again, there := wireguard.Find(name); !there || again.PID != p.PID {
-		t.Errorf("it was %s and is %s", p, again)
+		t.Errorf("the process changed from %s to %s", p, again)
 	}
 }
 
-// What a host encrypts by is found out by trying, and an error says what to do.
+// The WireGuard implementation is found by probing, and the error says how to get one.
 func TestEncryption(t *testing.T) {
 	needRoot(t)
 	if got := encryption(); got != "kernel, <nil>" && got != "wireguard-go, <nil>" {
@@ -338,9 +338,9 @@ func TestEncryption(t *testing.T) {
 	}
 }
 
-// No process of a device outlives it, and none is left unburied.
+// No userspace process outlives its device, even as a zombie.
 func TestNoProcessIsLeft(t *testing.T) {
-	s := startSealed(t, underlay(t, 2))
+	s := startEncrypted(t, underlay(t, 2))
 	n := s.nodes[0]
 	var all []wireguard.Process
 	for i := range 2 {

@@ -8,8 +8,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 )
 
-// An uplink that had others' addresses gets new ones while it stands: its workloads have a way out as before.
-func TestUplinkGetsOtherAddresses(t *testing.T) {
+// Egress keeps working when an existing uplink is renumbered.
+func TestUplinkIsRenumbered(t *testing.T) {
 	n := newNode(t)
 	e := datapathtest.Endpoint{N: 1, NS: n.Workload(t, "w")}
 	n.o.Endpoints = []datapathtest.Endpoint{e}
@@ -34,14 +34,14 @@ func TestUplinkGetsOtherAddresses(t *testing.T) {
 	for i := range old.Routes {
 		move(&old.Routes[i].Via)
 	}
-	tellsWho(t, hostPath(n.host), "host", 9000)
+	serveIdentity(t, hostPath(n.host), "host", 9000)
 	for _, c := range []datapath.Config{old, n.o.Open()} {
 		must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", e.Owner()))
-		if wrong := n.wrong(t, &c); len(wrong) > 0 {
-			t.Errorf("it is not as wanted: %v", wrong)
+		if wrong := n.pendingOps(t, &c); len(wrong) > 0 {
+			t.Errorf("operations remain: %v", wrong)
 		}
-		if name, _, err := asks(t, e.NS.Path, "tcp", "10.99.0.1:9000"); name != "host" {
-			t.Errorf("the workload asks the host and hears %q, %v", name, err)
+		if name, _, err := askFrom(t, e.NS.Path, "tcp", "10.99.0.1:9000"); name != "host" {
+			t.Errorf("request from the workload to the host: got %q, %v", name, err)
 		}
 	}
 }

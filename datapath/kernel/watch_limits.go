@@ -8,15 +8,15 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// Listening is what stands between heddle and the kernel's notifications.
+// Listening describes the limits on receiving kernel notifications.
 type Listening struct {
 	Inotify error  // why no more directories can be watched, or nil
-	Buffer  int    // bytes that the kernel keeps for a reader that is behind
-	Wanted  int    // what heddle asks for
-	Lost    uint64 // how often more came than was kept
+	Buffer  int    // receive buffer size in bytes
+	Wanted  int    // the size that heddle requests
+	Lost    uint64 // number of overruns
 }
 
-// Listening tries what heddle needs to be told of changes.
+// Listening checks the resources that heddle needs to receive notifications.
 func (r *notifications) Listening() (l Listening, err error) {
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC)
 	if l.Inotify = err; err == nil {
@@ -35,7 +35,7 @@ func (r *notifications) Listening() (l Listening, err error) {
 	err = raw.Control(func(fd uintptr) {
 		l.Buffer, opt = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF)
 	})
-	l.Buffer /= 2 // the kernel doubles what it is asked for
+	l.Buffer /= 2 // the kernel doubles the requested size
 	l.Wanted, l.Lost = netlink.NewsBuffer, r.overruns.Load()
 	return l, errors.Join(err, opt)
 }

@@ -18,29 +18,31 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// foreignNamespaces tells of rules and links in namespaces of others. A socket in such a namespace
-// would keep it alive; one in the host's hears of all namespaces that have a number there. The
-// number does not keep a namespace alive, and goes with it.
+// foreignNamespaces reports changes to rules and links in namespaces that heddle did not create.
+//
+// A socket in such a namespace would keep it alive. Instead, a socket in the host's namespace
+// listens to every namespace that has an ID (nsid) there. An ID does not keep its namespace alive,
+// and is released with it.
 type foreignNamespaces struct {
 	places netns.Places
-	news   *notifications
+	queue  *notifications
 	changers
 
 	mu      sync.Mutex
-	numbers map[datapath.NS]number
-	changed func(ns datapath.NS, generation uint32, lost bool) // nil while nobody watches
+	ids     map[datapath.NS]nsid
+	changed func(ns datapath.NS, generation uint32, lost bool) // nil unless WatchRules is running
 }
 
-// number is what the host calls a namespace of that inode.
-type number struct {
+// nsid is the host's ID for the namespace with the given inode.
+type nsid struct {
 	id    uint32
 	inode uint64
 }
 
-// addNamespace gives a namespace a number in the host's, if it has none.
+// addNamespace assigns a namespace an ID in the host's namespace, unless it has one.
 func (a *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode uint64) error {
 	a.mu.Lock()
-	known := a.numbers[ns].inode == inode
+	known := a.ids[ns].inode == inode
 	a.mu.Unlock()
 	if ns.Path == "" || known {
 		return nil
@@ -56,14 +58,14 @@ func (a *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode ui
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.numbers == nil {
-		a.numbers = map[datapath.NS]number{}
+	if a.ids == nil {
+		a.ids = map[datapath.NS]nsid{}
 	}
-	a.numbers[ns] = number{id, inode}
+	a.ids[ns] = nsid{id, inode}
 	return nil
 }
 
-// notify passes on that something has changed in a namespace.
+// notify calls the WatchRules callback, if there is one.
 func (a *foreignNamespaces) notify(ns datapath.NS, generation uint32, lost bool) {
 	a.mu.Lock()
 	changed := a.changed
@@ -79,11 +81,11 @@ func (a *foreignNamespaces) watch(changed func(ns datapath.NS, generation uint32
 	a.changed = changed
 }
 
-// find is the namespace with a number.
+// find returns the namespace with the given ID.
 func (a *foreignNamespaces) find(id uint32) (datapath.NS, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for ns, n := range a.numbers {
+	for ns, n := range a.ids {
 		if n.id == id {
 			return ns, true
 		}
@@ -91,23 +93,24 @@ func (a *foreignNamespaces) find(id uint32) (datapath.NS, bool) {
 	return datapath.NS{}, false
 }
 
-// ForgetRules says that no balancer of a namespace is wanted any more. Any goroutine may call it.
+// ForgetRules stops reporting changes in a namespace that no longer needs a balancer. It is safe
+// for concurrent use.
 func (a *foreignNamespaces) ForgetRules(ns datapath.NS) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	delete(a.numbers, ns)
+	delete(a.ids, ns)
 }
 
-// WatchRules calls changed when rules of nf_tables have changed in a namespace that was opened by
-// Balance, with the generation that they have now, and with 0 when heddle has made the namespace,
-// until ctx ends. With lost some calls are missing, and ns and generation mean nothing. One
-// goroutine may call it at a time.
+// WatchRules calls changed whenever the nftables rules change in a namespace that OpenBalancer has
+// opened, until ctx ends. It passes the new generation, or 0 if heddle has just created the
+// namespace. If lost is set, notifications were lost and the other arguments have no meaning. Only
+// one call may run at a time.
 func (a *foreignNamespaces) WatchRules(
 	ctx context.Context, changed func(ns datapath.NS, generation uint32, lost bool),
 ) error {
 	s, err := a.listenInAllNamespaces(unix.NETLINK_NETFILTER, unix.NFNLGRP_NFTABLES)
 	if err != nil {
-		return fmt.Errorf("watch rules: %w", err)
+		return fmt.Errorf("failed to watch nftables rules: %w", err)
 	}
 	defer context.AfterFunc(ctx, func() { s.Close() })()
 	defer s.Close()
@@ -115,43 +118,42 @@ func (a *foreignNamespaces) WatchRules(
 	defer a.watch(nil)
 	if err := netlink.Receive(s, a.read,
 		func() { a.notify(datapath.NS{}, 0, true) }); ctx.Err() == nil {
-		return fmt.Errorf("watch rules: %w", err)
+		return fmt.Errorf("failed to watch nftables rules: %w", err)
 	}
 	return ctx.Err()
 }
 
-// watchLinks tells of links in workloads' namespaces that others have made, until what it returns
-// is called.
+// watchLinks reports link changes in foreign namespaces until stop is called.
 func (a *foreignNamespaces) watchLinks() (stop func(), err error) {
 	s, err := a.listenInAllNamespaces(unix.NETLINK_ROUTE, unix.RTNLGRP_LINK)
 	if err != nil {
-		return nil, fmt.Errorf("watch links: %w", err)
+		return nil, fmt.Errorf("failed to watch links: %w", err)
 	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		// until it is closed
-		_ = netlink.Receive(s, a.readLinks, func() { a.news.add(nil, true) })
+		// Receive returns when the socket is closed.
+		_ = netlink.Receive(s, a.readLinks, func() { a.queue.add(nil, true) })
 	}()
 	return func() { s.Close(); <-done }, nil
 }
 
 func (a *foreignNamespaces) readLinks(messages []syscall.NetlinkMessage, oob []byte) {
 	ns, known := a.originOf(oob)
-	if !known || ns.Inode == 0 { // the host's and heddle's own have watchers of their own
+	if !known || ns.Inode == 0 { // the host's and heddle's namespaces have their own watchers
 		return
 	}
-	var news []datapath.News
+	var events []datapath.News
 	for _, m := range messages {
 		if l := rtnl.ParseLink(m.Data); l.Kind != "" && m.Data[0] != unix.AF_BRIDGE {
-			news = append(news, linkNews(ns, l, m.Header.Type == unix.RTM_DELLINK))
+			events = append(events, linkEvent(ns, l, m.Header.Type == unix.RTM_DELLINK))
 		}
 	}
-	a.news.add(news, false)
+	a.queue.add(events, false)
 }
 
-// listenInAllNamespaces opens a socket in the host's namespace that hears of all that have a number
-// there.
+// listenInAllNamespaces opens a socket in the host's namespace that receives notifications from
+// every namespace that has an ID there.
 func (a *foreignNamespaces) listenInAllNamespaces(
 	protocol int, groups ...int,
 ) (s *os.File, err error) {
@@ -171,12 +173,12 @@ func (a *foreignNamespaces) listenInAllNamespaces(
 	}
 	if err != nil {
 		s.Close()
-		return nil, fmt.Errorf("in all namespaces: %w", err)
+		return nil, fmt.Errorf("failed to listen in all namespaces: %w", err)
 	}
 	return s, nil
 }
 
-// read passes on which namespace has a new generation.
+// read reports the namespaces whose rules have a new generation.
 func (a *foreignNamespaces) read(messages []syscall.NetlinkMessage, oob []byte) {
 	for _, m := range messages {
 		a.changers.note(m)
@@ -187,17 +189,18 @@ func (a *foreignNamespaces) read(messages []syscall.NetlinkMessage, oob []byte) 
 	}
 }
 
-// originOf is the namespace that a notification comes from; without a number it is the host's.
+// originOf returns the namespace that a notification came from. One without an ID came from the
+// host's.
 func (a *foreignNamespaces) originOf(oob []byte) (ns datapath.NS, known bool) {
-	if id, has := numberOf(oob); has {
+	if id, has := nsidOf(oob); has {
 		return a.find(id)
 	}
 	return ns, true
 }
 
-// numberOf is that of the namespace which a notification comes from.
-func numberOf(oob []byte) (id uint32, has bool) {
-	control, _ := syscall.ParseSocketControlMessage(oob) // the kernel has made them
+// nsidOf returns the namespace ID in a notification's control messages.
+func nsidOf(oob []byte) (id uint32, has bool) {
+	control, _ := syscall.ParseSocketControlMessage(oob) // the kernel's messages are well-formed
 	for _, c := range control {
 		if c.Header.Level == unix.SOL_NETLINK && c.Header.Type == unix.NETLINK_LISTEN_ALL_NSID &&
 			len(c.Data) >= 4 {

@@ -6,8 +6,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
-// OpenBalancer opens a namespace for its balancer, and tells of changes of rules there from then
-// on. Any goroutine may call it.
+// OpenBalancer opens the balancer of a namespace, and makes WatchRules report changes there from
+// now on. It is safe for concurrent use.
 func (k *Kernel) OpenBalancer(ns datapath.NS) (*nft.Balancer, error) {
 	b, err := k.Tables.OpenBalancer(ns)
 	if err != nil {
@@ -20,5 +20,5 @@ func (k *Kernel) OpenBalancer(ns datapath.NS) (*nft.Balancer, error) {
 	return b, nil
 }
 
-// Inode is that of the namespace which is at its path now.
+// Inode returns the inode of the namespace that is currently at the path of ns.
 func (k *Kernel) Inode(ns datapath.NS) (uint64, error) { return netns.Inode(k.places.Path(ns)) }

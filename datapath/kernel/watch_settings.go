@@ -13,64 +13,66 @@ import (
 )
 
 const (
-	settingsPause = 250 * time.Millisecond // between two looks
-	// the time that looks take is at most one part of so many
+	settingsPollInterval = 250 * time.Millisecond // minimum
+	// Polling takes at most 1/settingsShare of the time.
 	settingsShare = 50
 )
 
-// settingsWatch looks at settings that heddle relies on, again and again: the kernel tells of few.
+// settingsWatch polls the sysctls that heddle relies on, because the kernel sends notifications for
+// few of them.
 type settingsWatch struct {
-	room *notifications
-	stop chan struct{}
-	done sync.WaitGroup
+	queue *notifications
+	stop  chan struct{}
+	done  sync.WaitGroup
 
-	mu     sync.Mutex
-	places map[datapath.NS]place // in which they held when last seen
+	mu      sync.Mutex
+	watched map[datapath.NS]watchedSettings // namespaces that were correct when last polled
 }
 
-// place is an open namespace with its settings.
-type place struct {
+// watchedSettings are the sysctls to poll in an open namespace.
+type watchedSettings struct {
 	file     *os.File
 	settings []sysctl.Setting
 }
 
-func newSettingsWatch(room *notifications) *settingsWatch {
-	return &settingsWatch{room: room, places: map[datapath.NS]place{}}
+func newSettingsWatch(queue *notifications) *settingsWatch {
+	return &settingsWatch{queue: queue, watched: map[datapath.NS]watchedSettings{}}
 }
 
-// hold takes over what holds in a namespace, until forget. The file is the caller's.
-func (w *settingsWatch) hold(ns datapath.NS, p place) {
+// watch polls the settings of a namespace until forget is called. The caller keeps ownership of the
+// file.
+func (w *settingsWatch) watch(ns datapath.NS, p watchedSettings) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.places[ns] = p
+	w.watched[ns] = p
 	if w.stop == nil {
 		w.stop = make(chan struct{})
 		w.done.Go(w.run)
 	}
 }
 
-// add takes over more that holds in a namespace, if it has any settings.
+// add adds settings to a namespace that is already watched.
 func (w *settingsWatch) add(ns datapath.NS, more ...sysctl.Setting) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if p, there := w.places[ns]; there {
+	if p, exists := w.watched[ns]; exists {
 		p.settings = append(slices.Clip(p.settings), more...)
-		w.places[ns] = p
+		w.watched[ns] = p
 	}
 }
 
 func (w *settingsWatch) forget(ns datapath.NS) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.places, ns)
+	delete(w.watched, ns)
 }
 
-// lacks says whether a setting is not among those of a place that has some.
+// lacks reports whether a namespace is watched, but not for s.
 func (w *settingsWatch) lacks(ns datapath.NS, s sysctl.Setting) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	p, there := w.places[ns]
-	return there && !slices.Contains(p.settings, s)
+	p, exists := w.watched[ns]
+	return exists && !slices.Contains(p.settings, s)
 }
 
 func (w *settingsWatch) close() {
@@ -82,39 +84,39 @@ func (w *settingsWatch) close() {
 }
 
 func (w *settingsWatch) run() {
-	for pause := settingsPause; ; {
+	for pause := settingsPollInterval; ; {
 		select {
 		case <-w.stop:
 			return
 		case <-time.After(pause):
 		}
 		begin := time.Now()
-		w.look()
-		pause = max(settingsPause, settingsShare*time.Since(begin))
+		w.poll()
+		pause = max(settingsPollInterval, settingsShare*time.Since(begin))
 	}
 }
 
-// look tells of each place in which a setting holds no more, once.
-func (w *settingsWatch) look() {
+// poll queues one event for each namespace in which a setting has changed.
+func (w *settingsWatch) poll() {
 	w.mu.Lock()
-	all := slices.Collect(maps.Keys(w.places))
+	all := slices.Collect(maps.Keys(w.watched))
 	w.mu.Unlock()
-	var news []datapath.News
+	var events []datapath.News
 	for _, ns := range all {
-		if !w.stands(ns) {
-			news = append(news, datapath.SettingsNews{NS: ns})
+		if !w.check(ns) {
+			events = append(events, datapath.SettingsNews{NS: ns})
 		}
 	}
-	w.room.add(news, false)
+	w.queue.add(events, false)
 }
 
-// stands says whether all settings of a place hold. One in which they don't is forgotten, until
-// somebody has mended it.
-func (w *settingsWatch) stands(ns datapath.NS) (all bool) {
+// check reports whether all settings of a namespace are correct. If not, the namespace is no longer
+// watched until it has been repaired.
+func (w *settingsWatch) check(ns datapath.NS) (all bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	p, there := w.places[ns]
-	if !there {
+	p, exists := w.watched[ns]
+	if !exists {
 		return true
 	}
 	err := netns.Visit(p.file, func() error {
@@ -122,10 +124,10 @@ func (w *settingsWatch) stands(ns datapath.NS) (all bool) {
 		return nil
 	})
 	if err != nil {
-		return true // it is on its way out
+		return true // the namespace is being removed
 	}
 	if !all {
-		delete(w.places, ns)
+		delete(w.watched, ns)
 	}
 	return all
 }

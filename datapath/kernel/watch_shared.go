@@ -11,25 +11,26 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// ownListeners is how many namespaces of heddle's have a socket of their own for rtnetlink's
-// notifications. For each notification the kernel looks at all such sockets of the machine: with
-// 1,000 of them an entry takes ten times as long to write.
+// ownListeners is how many of heddle's namespaces get their own socket for rtnetlink notifications.
+// The kernel visits every such socket on the machine for each notification, so with 1,000 of them
+// an entry takes ten times as long to write.
 const ownListeners = 64
 
-// sharedListener is one socket in the host's namespace that hears of all the further ones.
+// sharedListener is one socket in the host's namespace that serves all namespaces beyond the first
+// ownListeners.
 type sharedListener struct {
 	socket *os.File
 	raw    syscall.RawConn
-	room   *notifications
+	queue  *notifications
 	reader sync.WaitGroup
 
-	mu       sync.Mutex          // held while a datagram is read and told
-	watchers map[uint32]*watcher // by the host's number for their namespaces
+	mu       sync.Mutex          // held while a datagram is read and dispatched
+	watchers map[uint32]*watcher // by namespace ID
 	buf, oob []byte
 	lost     bool
 }
 
-// share has a watcher told by the shared listener, until what it returns is called.
+// share subscribes a watcher to the shared listener until stop is called.
 func (k *Kernel) share(w *watcher) (stop func(), err error) {
 	host, err := k.hostNamespace()
 	if err != nil {
@@ -37,7 +38,7 @@ func (k *Kernel) share(w *watcher) (stop func(), err error) {
 	}
 	if host.shared == nil {
 		if host.shared, err = k.listenShared(); err != nil {
-			return nil, fmt.Errorf("watch namespaces: %w", err)
+			return nil, fmt.Errorf("failed to watch namespaces: %w", err)
 		}
 	}
 	id, err := host.Number(w.file)
@@ -52,9 +53,9 @@ func (k *Kernel) listenShared() (*sharedListener, error) {
 	if err != nil {
 		return nil, err
 	}
-	raw, _ := s.SyscallConn() // fails for no file that is open
+	raw, _ := s.SyscallConn() // cannot fail for an open file
 	l := &sharedListener{
-		socket: s, raw: raw, room: k.notifications, watchers: map[uint32]*watcher{},
+		socket: s, raw: raw, queue: k.notifications, watchers: map[uint32]*watcher{},
 		buf: make([]byte, netlink.NewsSize), oob: make([]byte, unix.CmsgSpace(4)),
 	}
 	l.reader.Go(func() {
@@ -70,7 +71,7 @@ func (l *sharedListener) close() {
 }
 
 func (l *sharedListener) add(id uint32, w *watcher) (remove func()) {
-	// What still waits may be of an earlier namespace with this number.
+	// Drain the socket first: queued messages may be from an earlier namespace with this ID.
 	const most = 1 << 17 // more than the socket holds
 	_ = l.raw.Control(func(fd uintptr) {
 		for i := 0; i < most && l.next(fd); i++ {
@@ -88,7 +89,7 @@ func (l *sharedListener) add(id uint32, w *watcher) (remove func()) {
 	}
 }
 
-// next passes on a datagram, and says whether there may be more. It tells of losses as
+// next dispatches one datagram and reports whether there may be more. It reports losses as
 // watcher.read does.
 func (l *sharedListener) next(fd uintptr) (more bool) {
 	l.mu.Lock()
@@ -96,16 +97,16 @@ func (l *sharedListener) next(fd uintptr) (more bool) {
 	n, oobn, _, _, err := unix.Recvmsg(int(fd), l.buf, l.oob, 0)
 	switch err {
 	case nil:
-		if id, has := numberOf(l.oob[:oobn]); has && l.watchers[id] != nil {
+		if id, has := nsidOf(l.oob[:oobn]); has && l.watchers[id] != nil {
 			messages, err := syscall.ParseNetlinkMessage(l.buf[:n])
 			l.lost = l.lost || err != nil
-			l.watchers[id].tell(messages)
+			l.watchers[id].dispatch(messages)
 		}
 	case unix.ENOBUFS:
 		l.lost = true
 	case unix.EINTR:
 	default:
-		l.room.add(nil, l.lost)
+		l.queue.add(nil, l.lost)
 		l.lost = false
 		return false
 	}

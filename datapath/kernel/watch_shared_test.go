@@ -31,8 +31,8 @@ func TestManyNamespacesShareAListener(t *testing.T) {
 			})
 		}
 	}
-	small(t, shared.socket)
-	shared.mu.Lock() // its reader is held up
+	shrinkBuffer(t, shared.socket)
+	shared.mu.Lock() // block the reader
 	run(t, h.dir.Path(last.Name), "sh", "-c", "seq -f 'addr add 10.9.1.%g dev lo' 100 | ip -batch -")
 	shared.mu.Unlock()
 	for lost := false; !lost; _, lost = h.TakeNotifications() {
@@ -40,6 +40,6 @@ func TestManyNamespacesShareAListener(t *testing.T) {
 	}
 	must(t, h.Apply(t.Context(), datapath.DelNamespace{Namespace: last}))
 	if len(shared.watchers) != 1 {
-		t.Errorf("%d namespaces share after one went", len(shared.watchers))
+		t.Errorf("%d namespaces share the listener after one was deleted, want 1", len(shared.watchers))
 	}
 }

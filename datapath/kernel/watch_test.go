@@ -33,8 +33,8 @@ func watched(t *testing.T, k *Kernel, watch func(context.Context, func()) error)
 	return seen
 }
 
-// Chains of others are seen, whatever else changes; heddle's own are not.
-func TestChainsAreSeen(t *testing.T) {
+// New chains are reported, except for heddle's own.
+func TestWatchChains(t *testing.T) {
 	h := underlay(t, 1)[0]
 	k := New(Config{Host: hostPath(h)})
 	defer k.Close()
@@ -46,24 +46,24 @@ func TestChainsAreSeen(t *testing.T) {
 			c.AddChain(&nftables.Chain{Name: "in", Table: tab})
 		})
 	}
-	eventually(t, "the beginning", seen)
+	eventually(t, "the initial call", seen)
 	chain("first")
-	eventually(t, "another's chain", seen)
+	eventually(t, "a foreign chain", seen)
 	chain("heddle")
-	time.Sleep(300 * time.Millisecond) // three times what a change settles for
+	time.Sleep(300 * time.Millisecond) // three times the debounce interval
 	if len(seen) > 0 {
-		t.Error("heddle's own chain was taken for another's")
+		t.Error("heddle's own chain was reported as foreign")
 	}
 	chain("other")
-	eventually(t, "another's chain", seen)
+	eventually(t, "a foreign chain", seen)
 }
 
-func TestTheHostsAddressesAreSeen(t *testing.T) {
+func TestWatchHost(t *testing.T) {
 	h := underlay(t, 1)[0]
 	k := New(Config{Host: hostPath(h)})
 	defer k.Close()
 	seen := watched(t, k, k.Host.WatchHost)
-	eventually(t, "the beginning", seen)
+	eventually(t, "the initial call", seen)
 	ip(t, hostPath(h), "link", "add", "more", "type", "veth", "peer", "name", "erom")
 	ip(t, hostPath(h), "link", "set", "more", "up")
 	ip(t, hostPath(h), "addr", "add", "10.77.0.1/24", "dev", "more")
@@ -83,7 +83,7 @@ func TestTheHostsAddressesAreSeen(t *testing.T) {
 		"172.16.0.0/12": true, "10.77.0.0/24": true, "10.77.0.128/25": false, "0.0.0.0/0": false,
 	} {
 		if got[netip.MustParsePrefix(p)] != want {
-			t.Errorf("of the routes %s, %s is one: %v", routes, p, !want)
+			t.Errorf("routes %s: contains %s = %v", routes, p, !want)
 		}
 	}
 }

@@ -7,19 +7,19 @@ import (
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
-// lookAgain is how often WireGuard devices are looked at: nobody tells of their changes.
-const lookAgain = 500 * time.Millisecond
+// wireGuardPollInterval is how often WireGuard devices are polled. They send no notifications.
+const wireGuardPollInterval = 500 * time.Millisecond
 
-// startPollingWireGuard begins to look at the namespace's WireGuard devices if there are any. mu is
-// held.
+// startPollingWireGuard starts polling the namespace's WireGuard devices, if it has any. w.mu must
+// be held.
 func (w *watcher) startPollingWireGuard() {
-	if !w.looking && len(w.devices()) > 0 {
-		w.looking = true
+	if !w.polling && len(w.devices()) > 0 {
+		w.polling = true
 		w.readers.Go(w.pollWireGuard)
 	}
 }
 
-// devices are the names of WireGuard devices. mu is held.
+// devices returns the names of the WireGuard devices. w.mu must be held.
 func (w *watcher) devices() (names []string) {
 	for _, l := range w.links {
 		if l.Kind == string(datapath.WireGuard) {
@@ -29,33 +29,33 @@ func (w *watcher) devices() (names []string) {
 	return names
 }
 
-// pollWireGuard tells how the devices are, as long as there are any. It does so whether that is
-// news or not: only who repairs them knows what was repaired since.
+// pollWireGuard reports the state of the WireGuard devices for as long as there are any. It reports
+// unchanged state too, because only the reconciler knows what it has repaired since.
 func (w *watcher) pollWireGuard() {
 	t, err := wireguard.Dial(w.file, w.command)
-	if err != nil { // the sweep will do
+	if err != nil { // the periodic resync covers them
 		return
 	}
 	defer t.Close()
-	again := time.NewTicker(lookAgain)
+	again := time.NewTicker(wireGuardPollInterval)
 	defer again.Stop()
 	for {
 		w.mu.Lock()
 		names := w.devices()
-		w.looking = len(names) > 0
+		w.polling = len(names) > 0
 		w.mu.Unlock()
 		if len(names) == 0 {
 			return
 		}
-		var news []datapath.News
+		var events []datapath.News
 		for _, name := range names {
 			n := datapath.WGNews{Link: datapath.LinkKey{NS: w.ns, Name: name}}
 			if d, err := t.Device(name); err == nil {
 				n.WireGuard, n.Peers = wireguard.ParseDevice(w.ns, d)
 			}
-			news = append(news, n)
+			events = append(events, n)
 		}
-		w.room.add(news, false)
+		w.queue.add(events, false)
 		select {
 		case <-again.C:
 		case <-w.closed:

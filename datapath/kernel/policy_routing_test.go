@@ -11,13 +11,13 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// A second interface of the host has a routing table of its own, as clouds set it up. Published ports
-// answer there, as the host's own programs do, also where the kernel is strict about who comes by what.
-func TestAnswersLeaveByTheWayOfTheQuestion(t *testing.T) {
+// A second interface has its own routing table, as is common in clouds. Replies from published
+// ports use it just as the host's own replies do, even with strict reverse path filtering.
+func TestRepliesFollowPolicyRouting(t *testing.T) {
 	n, _, _, w2 := published(t)
 	wanted := n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}, datapathtest.Published{Proto: "udp", Port: 8080, Target: 80, Ns: []int{1}})
 	host := hostPath(n.host)
-	tellsWho(t, host, "host", 7001)
+	serveIdentity(t, host, "host", 7001)
 	router := n.Workload(t, "router")
 	ip(t, host, "link", "add", "eth1", "type", "veth", "peer", "name", "eth0", "netns", router.Path)
 	ip(t, host, "route", "add", "default", "via", "10.99.0.2")
@@ -39,8 +39,8 @@ func TestAnswersLeaveByTheWayOfTheQuestion(t *testing.T) {
 		ip(t, host, six, "route", "add", "default", "via", w.router, "dev", "eth1", "table", "100")
 		ip(t, host, six, "rule", "add", "from", w.host, "table", "100")
 	}
-	// The host's own programs answer at once, published ports when the loop has heard of the link.
-	becomes(t, "forwarding by the new link", func() bool { return len(n.wrong(t, &wanted)) == 0 })
+	// Published ports work on the new link only once the loop has configured it.
+	waitFor(t, "forwarding by the new link", func() bool { return len(n.pendingOps(t, &wanted)) == 0 })
 	ask := func(proto string, from, to netip.AddrPort) (who string, err error) {
 		d := net.Dialer{Timeout: 500 * time.Millisecond, LocalAddr: net.TCPAddrFromAddrPort(from)}
 		if proto == "udp" {
@@ -51,17 +51,17 @@ func TestAnswersLeaveByTheWayOfTheQuestion(t *testing.T) {
 			return "", err
 		}
 		defer c.Close()
-		who, _, err = asker{c}.ask()
+		who, _, err = identityClient{c}.ask()
 		return who, err
 	}
-	for _, strict := range []string{"0", "1"} { // but for the second interface: what was translated has another way back
+	for _, strict := range []string{"0", "1"} { // eth1 stays loose: translated packets have another return path
 		inside(t, host, func() error {
 			return sysctl.Write([]sysctl.Setting{sysctl.Setting("net/ipv4/conf/all/rp_filter=" + strict), "net/ipv4/conf/eth1/rp_filter=2"})
 		})
 		for _, w := range ways {
 			from, to := netip.AddrPortFrom(netip.MustParseAddr(w.client), 0), netip.MustParseAddr(w.host)
-			becomes(t, "the host's own answer", func() bool { who, _ := ask("tcp", from, netip.AddrPortFrom(to, 7001)); return who == "host" })
-			if who, _, err := asks(t, w2.Path, "tcp", netip.AddrPortFrom(to, 8080).String()); who != "w1" {
+			waitFor(t, "the host's own answer", func() bool { who, _ := ask("tcp", from, netip.AddrPortFrom(to, 7001)); return who == "host" })
+			if who, _, err := askFrom(t, w2.Path, "tcp", netip.AddrPortFrom(to, 8080).String()); who != "w1" {
 				t.Errorf("rp_filter %s: %s is answered to a workload by %q, %v", strict, to, who, err)
 			}
 			for _, proto := range []string{"tcp", "udp"} {

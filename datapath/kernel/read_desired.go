@@ -4,24 +4,24 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// wanted is the wanted state by key.
-type wanted struct {
+// desiredState is the desired state, indexed by key.
+type desiredState struct {
 	links      map[datapath.LinkKey]*datapath.Link
-	locks      map[datapath.LinkKey]*datapath.SourceGuard
+	guards     map[datapath.LinkKey]*datapath.SourceGuard
 	peers      map[datapath.LinkKey]bool
-	near       map[datapath.NS]bool // namespaces with a wanted link: nothing else belongs there
+	exclusive  map[datapath.NS]bool // namespaces with a desired link, which only heddle may use
 	namespaces map[string]datapath.Namespace
 	addresses  map[datapath.AddressKey]bool
 	neighbors  map[datapath.NeighborKey]bool
-	resolved   map[datapath.LinkKey]bool // links with neighbours
+	resolved   map[datapath.LinkKey]bool // links with neighbour entries
 }
 
-func indexWant(c *datapath.Config) wanted {
-	w := wanted{
+func indexDesired(c *datapath.Config) desiredState {
+	w := desiredState{
 		links:      map[datapath.LinkKey]*datapath.Link{},
-		locks:      map[datapath.LinkKey]*datapath.SourceGuard{},
+		guards:     map[datapath.LinkKey]*datapath.SourceGuard{},
 		peers:      map[datapath.LinkKey]bool{},
-		near:       map[datapath.NS]bool{},
+		exclusive:  map[datapath.NS]bool{},
 		namespaces: map[string]datapath.Namespace{},
 		addresses:  map[datapath.AddressKey]bool{},
 		neighbors:  map[datapath.NeighborKey]bool{},
@@ -33,13 +33,13 @@ func indexWant(c *datapath.Config) wanted {
 	for i := range c.Links {
 		l := &c.Links[i]
 		w.links[l.Key()] = l
-		w.near[l.NS] = w.near[l.NS] || !l.InWorkload()
+		w.exclusive[l.NS] = w.exclusive[l.NS] || !l.InWorkload()
 		if l.Kind == datapath.Veth {
 			w.peers[l.Peer.Key()] = true
 		}
 	}
 	for i := range c.SourceGuards {
-		w.locks[c.SourceGuards[i].Key()] = &c.SourceGuards[i]
+		w.guards[c.SourceGuards[i].Key()] = &c.SourceGuards[i]
 	}
 	for _, a := range c.Addresses {
 		w.addresses[a.Key()] = true

@@ -27,7 +27,7 @@ func TestPathTo(t *testing.T) {
 		}
 	}
 	if p, err := h.Host.PathTo(netip.MustParseAddr("198.51.100.1")); err == nil {
-		t.Errorf("there is a path to nowhere: %+v", p)
+		t.Errorf("got a path to an unroutable address: %+v", p)
 	}
 }
 
@@ -42,7 +42,7 @@ func TestSettings(t *testing.T) {
 	}
 }
 
-// What the kernel says of its neighbour tables is what stands under /proc/sys.
+// The reported neighbour table limits match /proc/sys.
 func TestNeighborTables(t *testing.T) {
 	h := underlay(t, 1)[0]
 	before, err := h.Host.NeighborTables()
@@ -84,11 +84,11 @@ func TestOffloads(t *testing.T) {
 		t.Errorf("tx-fcoe-segmentation: %+v; a veth can't have it", o)
 	}
 	if _, err := h.Host.Offloads("eth9"); err == nil {
-		t.Error("a device that is not there has offloads")
+		t.Error("Offloads succeeded for a missing device")
 	}
 }
 
-// A device on the way takes less than the sender's: only what it takes passes, and nobody tells.
+// Sizes finds the path MTU even if a device on the path drops larger packets silently.
 func TestSizes(t *testing.T) {
 	hosts := underlay(t, 2)
 	ip(t, hostPath(hosts[1]), "addr", "add", "2001:db8::2/64", "dev", "eth0", "nodad")
@@ -110,11 +110,11 @@ func TestSizes(t *testing.T) {
 	ip(t, hostPath(hosts[1]), "link", "set", "eth0", "mtu", "1400")
 	for _, to := range []netip.Addr{vtep(1), netip.MustParseAddr("2001:db8::2")} {
 		if got := pass(to); !slices.Equal(got, sizes[:4]) {
-			t.Errorf("%s: with 1400 on the way %v pass", to, got)
+			t.Errorf("%s: with a path MTU of 1400, %v pass", to, got)
 		}
 	}
 	if got := pass(vtep(9)); len(got) > 0 {
-		t.Errorf("nobody is there, and answers %v", got)
+		t.Errorf("sizes %v pass to an unused address", got)
 	}
 }
 

@@ -12,8 +12,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 )
 
-// Routes that drop what is for 10.61.0.0/24 and fd00:61::/64, which a link has.
-func TestSinks(t *testing.T) {
+// Routes that drop traffic to a link's subnets are reported.
+func TestBlackholeRoutes(t *testing.T) {
 	h := underlay(t, 1)[0]
 	ns := h.Workload(t, "web")
 	ip(t, ns.Path, "link", "add", "eth0", "type", "bridge")
@@ -31,7 +31,7 @@ func TestSinks(t *testing.T) {
 		{[]string{"blackhole", "fd00:61::9"}, "[{blackhole fd00:61::9/128 254 fd00:61::/64}]"},
 		{[]string{"blackhole", "10.0.0.0/8"}, "[]"}, // the link's route is narrower
 		{[]string{"blackhole", "10.62.0.0/24"}, "[]"},
-		{[]string{"blackhole", "10.61.0.8/29", "table", "100"}, "[]"}, // which nobody asks
+		{[]string{"blackhole", "10.61.0.8/29", "table", "100"}, "[]"}, // no rule uses this table
 	} {
 		ip(t, ns.Path, append([]string{"route", "add"}, tt.route...)...)
 		got, err := h.Host.Sinks(ns, to...)
@@ -69,8 +69,8 @@ func TestWayToNamesTheDroppingRoute(t *testing.T) {
 	}
 }
 
-// Chains that refuse something on its way, in nft's own words.
-func TestRefusers(t *testing.T) {
+// Input and output chains that drop or reject packets are reported.
+func TestRejectingChains(t *testing.T) {
 	h := underlay(t, 1)[0]
 	path := hostPath(h)
 	for _, tt := range []struct{ rules, want string }{

@@ -49,8 +49,8 @@ func newNode(t *testing.T) *node {
 	return startNode(t, underlay(t, 1)[0], o)
 }
 
-// TestWhatStandsInTheWay: one line that names it; what others made is left as it is, and
-// when they have removed it the network comes up.
+// A conflicting object is named in a one-line error and left alone. The network comes up once it is
+// removed.
 func TestWhatStandsInTheWay(t *testing.T) {
 	table := &nftables.Table{Name: "heddle", Family: nftables.TableFamilyINet}
 	for _, tt := range []struct {
@@ -89,7 +89,7 @@ func TestWhatStandsInTheWay(t *testing.T) {
 				t.Errorf("got %v; want a fault %q that names %q", err, tt.fault, tt.words)
 			}
 			t.Log(err)
-			tt.remove(t, n) // fails if it is not as it was made
+			tt.remove(t, n) // fails if heddle has removed it
 			n.apply(t)
 		})
 	}
@@ -107,7 +107,7 @@ func TestUDPPortTaken(t *testing.T) {
 	n.apply(t)
 }
 
-// TestFilterIsRepaired: whatever somebody does to the table, the next reading finds it.
+// The next read detects any change to the VTEP allowlist's table.
 func TestFilterIsRepaired(t *testing.T) {
 	n := newNode(t)
 	n.apply(t)
@@ -117,8 +117,8 @@ func TestFilterIsRepaired(t *testing.T) {
 		return &nftables.Rule{Table: table, Chain: input, Exprs: []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}}}
 	}
 	for name, change := range map[string]func(c *nftables.Conn){
-		"flushed":     func(c *nftables.Conn) { c.FlushTable(table) },
-		"a rule more": func(c *nftables.Conn) { c.InsertRule(accept()) },
+		"flushed":       func(c *nftables.Conn) { c.FlushTable(table) },
+		"an extra rule": func(c *nftables.Conn) { c.InsertRule(accept()) },
 		"a chain flushed": func(c *nftables.Conn) {
 			c.FlushChain(input)
 			c.AddRule(accept())
@@ -147,7 +147,7 @@ func TestNamespaceSettings(t *testing.T) {
 	inside(t, path, func() error {
 		for _, s := range namespaceSysctls {
 			if !s.Holds() {
-				t.Errorf("not %s", s)
+				t.Errorf("%s was not restored", s)
 			}
 		}
 		return nil
@@ -157,7 +157,7 @@ func TestNamespaceSettings(t *testing.T) {
 	}
 }
 
-// TestNothingIsPinned: a namespace that others made ends when they let it go.
+// heddle keeps no descriptor that would keep a foreign namespace alive.
 func TestNothingIsPinned(t *testing.T) {
 	n := newNode(t)
 	ns := n.Workload(t, "w1")
@@ -171,8 +171,8 @@ func TestNothingIsPinned(t *testing.T) {
 			t.Errorf("%s holds %s", l, to)
 		}
 	}
-	if len(n.guests) > 0 {
-		t.Errorf("%d open handles", len(n.guests))
+	if len(n.workloads) > 0 {
+		t.Errorf("%d open handles", len(n.workloads))
 	}
 }
 
@@ -203,10 +203,10 @@ func TestHostAddresses(t *testing.T) {
 		t.Errorf("links are %v, %v", states, err)
 	}
 	if _, err := n.Host.LinkNames(datapath.NS{Path: "/nonexistent"}); datapath.FaultOf(err) != datapath.NoNamespace {
-		t.Errorf("links of no namespace: %v", err)
+		t.Errorf("links of a missing namespace: %v", err)
 	}
 	if _, _, err := n.Host.LinkMTU(vtep(9)); err == nil {
-		t.Error("a link has an address that nobody has")
+		t.Error("LinkMTU succeeded for an unassigned address")
 	}
 }
 
@@ -219,9 +219,8 @@ func TestFeatures(t *testing.T) {
 	}
 }
 
-// TestFarEndChangesHands: after a restart another endpoint wants the interface name that
-// the old one's still has.
-func TestFarEndChangesHands(t *testing.T) {
+// After a restart, a new endpoint can take the interface name that an old endpoint still has.
+func TestInterfaceNameIsReused(t *testing.T) {
 	n := newNode(t)
 	ns := n.Workload(t, "w1")
 	old := datapathtest.Endpoint{N: 1, NS: ns}
@@ -235,7 +234,7 @@ func TestFarEndChangesHands(t *testing.T) {
 	next := datapathtest.Endpoint{N: 2, NS: ns}
 	again.o.Endpoints = []datapathtest.Endpoint{next}
 	again.apply(t, next.Owner())
-	again.o.Endpoints = []datapathtest.Endpoint{next, old} // two for one name: the first keeps it
+	again.o.Endpoints = []datapathtest.Endpoint{next, old} // on a name conflict, the first keeps it
 	gen := again.loop.Set(again.o.Config())
 	must(t, again.loop.Wait(t.Context(), gen, next.Owner()))
 	if err := again.loop.Wait(t.Context(), gen, old.Owner()); err == nil {
@@ -247,11 +246,11 @@ func TestFarEndChangesHands(t *testing.T) {
 	again.stop()
 }
 
-// The host may have links of any name: ours are in other namespaces. Linux before 6.2 looks the name
-// of a link that is made elsewhere up in the namespace of the request.
+// The host may have links with the same names as heddle's, which are in other namespaces. Before
+// 6.2, Linux looks up the name of a new link in the namespace of the request.
 func TestTheHostHasALinkOfTheDevicesName(t *testing.T) {
 	n := newNode(t)
 	ip(t, hostPath(n.host), "link", "add", n.o.Config().Links[1].Name, "type", "bridge")
 	n.apply(t)
-	ip(t, hostPath(n.host), "link", "del", n.o.Config().Links[1].Name) // fails if it is not as it was made
+	ip(t, hostPath(n.host), "link", "del", n.o.Config().Links[1].Name) // fails if heddle has removed it
 }

@@ -25,9 +25,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// sealed are hosts with one encrypted network, each with one workload; the Nth has fd07::N+1
-// inside the tunnels.
-type sealed struct {
+// encryptedLab is a set of hosts in one encrypted network, with one workload each. Host i has the
+// address fd07::(i+1) inside the tunnels.
+type encryptedLab struct {
 	nodes     []*node
 	endpoints []datapathtest.Endpoint // with NS
 }
@@ -42,8 +42,8 @@ func public(k datapath.PrivateKey) datapath.PublicKey {
 	return datapath.PublicKey(wgtypes.Key(k).PublicKey())
 }
 
-func startSealed(t *testing.T, hosts []*host) *sealed {
-	s := &sealed{}
+func startEncrypted(t *testing.T, hosts []*host) *encryptedLab {
+	s := &encryptedLab{}
 	for i, h := range hosts {
 		e := datapathtest.Endpoint{N: i + 1, NS: h.Workload(t, "w")}
 		o := datapathtest.Overlay{ID: "n1", VNI: datapathtest.MinVNI + 1, Local: inner(i), Endpoints: []datapathtest.Endpoint{e}}
@@ -62,8 +62,8 @@ func startSealed(t *testing.T, hosts []*host) *sealed {
 	return s
 }
 
-// config is what a host wants.
-func (s *sealed) config(i int) datapath.Config {
+// config returns the desired state of host i.
+func (s *encryptedLab) config(i int) datapath.Config {
 	o := s.nodes[i].o
 	c := o.Sealed()
 	for j := range c.Links {
@@ -88,14 +88,14 @@ func (s *sealed) config(i int) datapath.Config {
 	return c
 }
 
-func (s *sealed) apply(t *testing.T, i int, c datapath.Config) {
+func (s *encryptedLab) apply(t *testing.T, i int, c datapath.Config) {
 	t.Helper()
 	n := s.nodes[i]
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", datapathtest.Tunnels.Owner, s.endpoints[i].Owner()))
 }
 
-// pass says that the first packets between two workloads pass, both families.
-func (s *sealed) pass(t *testing.T, i, j int) {
+// pass checks that the first packets between two workloads arrive, in both families.
+func (s *encryptedLab) pass(t *testing.T, i, j int) {
 	t.Helper()
 	for _, address := range []func(datapathtest.Endpoint) netip.Addr{datapathtest.Endpoint.IPv4, datapathtest.Endpoint.IPv6} {
 		at := func(i int) netip.AddrPort { return netip.AddrPortFrom(address(s.endpoints[i]), testPort) }
@@ -108,8 +108,8 @@ func (s *sealed) pass(t *testing.T, i, j int) {
 	}
 }
 
-func TestSealedPasses(t *testing.T) {
-	s := startSealed(t, underlay(t, 3))
+func TestEncryptedTrafficPasses(t *testing.T) {
+	s := startEncrypted(t, underlay(t, 3))
 	for i := range s.nodes {
 		for j := range s.nodes {
 			if i != j {
@@ -119,19 +119,19 @@ func TestSealedPasses(t *testing.T) {
 	}
 }
 
-// Where somebody changes a setting of the tunnels' namespace, that is put back, and who may send there stays as it was.
-func TestASettingLeavesTheFilter(t *testing.T) {
-	s := startSealed(t, underlay(t, 2))
+// A changed sysctl in the tunnel namespace is restored without affecting its VTEP allowlist.
+func TestSysctlRepairKeepsAllowlist(t *testing.T) {
+	s := startEncrypted(t, underlay(t, 2))
 	n, c, setting := s.nodes[0], s.config(0), sysctl.Setting("net/ipv4/ip_forward=0")
 	wg := n.dir.Path(datapathtest.Tunnels.Name)
 	inside(t, wg, func() error { return sysctl.Write([]sysctl.Setting{"net/ipv4/ip_forward=1"}) })
-	becomes(t, "the setting is back", func() (back bool) {
+	waitFor(t, "the setting is back", func() (back bool) {
 		inside(t, wg, func() error { back = setting.Holds(); return nil })
 		return back
 	})
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c)))
-	if wrong := n.wrong(t, &c); len(wrong) > 0 {
-		t.Errorf("after that: %v", wrong)
+	if wrong := n.pendingOps(t, &c); len(wrong) > 0 {
+		t.Errorf("operations remain: %v", wrong)
 	}
 }
 
@@ -143,7 +143,7 @@ type flow struct {
 	stop      func()
 }
 
-// lost stops the flow, and says how many packets have not come.
+// lost stops the flow and returns the number of packets that did not arrive.
 func (f *flow) lost() int64 {
 	f.stop()
 	for end := time.Now().Add(5 * time.Second); f.got.Load() < f.sent.Load() && time.Now().Before(end); {
@@ -154,7 +154,7 @@ func (f *flow) lost() int64 {
 
 // stream sends packets from one workload to another, both families, until it is stopped or the
 // test ends.
-func (s *sealed) stream(t *testing.T, i, j int, every time.Duration) *flow {
+func (s *encryptedLab) stream(t *testing.T, i, j int, every time.Duration) *flow {
 	f := &flow{}
 	var senders, receivers sync.WaitGroup
 	ctx, cancel := context.WithCancel(context.Background())
@@ -166,7 +166,7 @@ func (s *sealed) stream(t *testing.T, i, j int, every time.Duration) *flow {
 		to.SetReadDeadline(time.Time{})
 		raw, err := to.SyscallConn()
 		must(t, err)
-		must(t, raw.Control(func(fd uintptr) { // a test that is slow to read must not lose packets
+		must(t, raw.Control(func(fd uintptr) { // a slow reader must not lose packets
 			_ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 16<<20)
 		}))
 		t.Cleanup(func() { to.Close() })
@@ -194,7 +194,8 @@ func (s *sealed) stream(t *testing.T, i, j int, every time.Duration) *flow {
 
 const streamPort = 7001
 
-// clear are frames that are neither WireGuard's nor of address resolution, and those with a canary.
+// clearText returns the frames that contain the canary, or that are neither WireGuard nor address
+// resolution.
 func clearText(frames [][]byte) (out [][]byte) {
 	for _, f := range frames {
 		switch {
@@ -212,9 +213,9 @@ func clearText(frames [][]byte) (out [][]byte) {
 	return out
 }
 
-// Whatever is taken away under traffic, nothing leaves in clear text, and traffic comes back.
+// Whatever is deleted under traffic, nothing is sent in clear text, and traffic recovers.
 func TestSealedStaysSealed(t *testing.T) {
-	s := startSealed(t, underlay(t, 2))
+	s := startEncrypted(t, underlay(t, 2))
 	n, other := s.nodes[0], s.nodes[1]
 	taps := []func() [][]byte{capture(t, hostPath(n.host), "eth0"), capture(t, hostPath(other.host), "eth0")}
 	c := s.config(0)
@@ -224,7 +225,7 @@ func TestSealedStaysSealed(t *testing.T) {
 		begin, before := time.Now(), got.Load()
 		for got.Load() < before+10 {
 			if time.Since(begin) > 10*time.Second {
-				t.Fatalf("%s: no traffic; still to do: %v", what, n.wrong(t, &c))
+				t.Fatalf("%s: no traffic; remaining operations: %v", what, n.pendingOps(t, &c))
 			}
 			time.Sleep(time.Millisecond)
 		}
@@ -233,7 +234,7 @@ func TestSealedStaysSealed(t *testing.T) {
 	s.plain(t)
 	comes("not encrypted")
 	if len(clearText(taps[0]())) < 10 || len(clearText(taps[1]())) < 10 {
-		t.Fatal("the canary is not seen where nothing is encrypted: the capture is blind")
+		t.Fatal("the canary was not captured without encryption, so the test is ineffective")
 	}
 	s.apply(t, 0, c)
 	s.apply(t, 1, s.config(1))
@@ -266,7 +267,7 @@ func TestSealedStaysSealed(t *testing.T) {
 		{"the network's name", func() { must(t, n.dir.Remove("heddle-n1")) }},
 		{"peer", wgSet(wgtypes.Config{Peers: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(peer), Remove: true}}})},
 		{"all peers", wgSet(wgtypes.Config{ReplacePeers: true})},
-		{"what is the peer's", wgSet(wgtypes.Config{Peers: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(peer), ReplaceAllowedIPs: true}}})},
+		{"the peer's allowed IPs", wgSet(wgtypes.Config{Peers: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(peer), ReplaceAllowedIPs: true}}})},
 		{"preshared key", wgSet(wgtypes.Config{Peers: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(peer), PresharedKey: &key}}})},
 		{"private key", wgSet(wgtypes.Config{PrivateKey: &key})},
 		{"port", func() { port := 7777; configure(t, wg, dev, wgtypes.Config{ListenPort: &port}) }},
@@ -281,9 +282,9 @@ func TestSealedStaysSealed(t *testing.T) {
 		t.Run(d.name, func(t *testing.T) {
 			d.damage()
 			begin := time.Now()
-			for len(n.wrong(t, &c)) > 0 {
+			for len(n.pendingOps(t, &c)) > 0 {
 				if time.Since(begin) > testenv.Timeout {
-					t.Fatalf("still to do: %v", n.wrong(t, &c))
+					t.Fatalf("operations remain: %v", n.pendingOps(t, &c))
 				}
 			}
 			repaired := time.Since(begin)
@@ -298,8 +299,8 @@ func TestSealedStaysSealed(t *testing.T) {
 	}
 }
 
-// plain takes the encryption away.
-func (s *sealed) plain(t *testing.T) {
+// plain disables encryption.
+func (s *encryptedLab) plain(t *testing.T) {
 	for i, n := range s.nodes {
 		o := n.o
 		o.Local, o.Members, o.Endpoints = vtep(i), nil, slices.Clone(o.Endpoints)
@@ -324,14 +325,15 @@ func configure(t *testing.T, path, device string, c wgtypes.Config) {
 	must(t, tun.Configure(device, c))
 }
 
-// kill ends the process of a device, if one there is.
+// kill kills the userspace process of a device, if it has one.
 func kill(t *testing.T, device string) {
 	if p, there := wireguard.Find(device); there {
 		must(t, unix.Kill(p.PID, unix.SIGKILL))
 	}
 }
 
-// acceptAll is what an administrator's firewall may say, before and after heddle's.
+// acceptAll adds an administrator's firewall that accepts everything, before and after heddle's
+// chains.
 func acceptAll(t *testing.T, path string) {
 	for name, priority := range map[string]nftables.ChainPriority{"before": -500, "after": 500} {
 		changeRules(t, path, func(c *nftables.Conn) {
