@@ -38,12 +38,8 @@ func (t *Tables) OpenBalancer(ns datapath.NS) (*Balancer, error) {
 		f.Close()
 		return nil, err
 	}
-	// A transaction must fit in one datagram.
-	_ = unix.SetsockoptInt(b.c.FD(), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, transactionMost)
 	return b, nil
 }
-
-const transactionMost = 8 << 20 // bytes
 
 // Namespace returns the open namespace.
 func (b *Balancer) Namespace() *os.File { return b.file }

@@ -1,6 +1,7 @@
 package nft
 
 import (
+	"errors"
 	"fmt"
 	"os"
 
@@ -28,7 +29,7 @@ type Conn struct {
 
 // Open opens a connection in a namespace. Changes made through it are recognised as heddle's own.
 func (t *Tables) Open(ns *os.File) (*Conn, error) {
-	c := &Conn{own: &t.low.own}
+	c := &Conn{own: &t.own}
 	err := netns.Visit(ns, func() (err error) {
 		c.Conn, err = netlink.Dial(unix.NETLINK_NETFILTER)
 		return err
@@ -40,7 +41,7 @@ func (t *Tables) Open(ns *os.File) (*Conn, error) {
 		c.Conn.Close()
 		return nil, fmt.Errorf("failed to connect to nftables: %w", err)
 	}
-	c.own.keep(c.id)
+	c.own.opened(c.id)
 	return c, nil
 }
 
@@ -54,9 +55,12 @@ func (t *Tables) openAt(ns datapath.NS) (*Conn, error) {
 	return t.Open(f)
 }
 
+// Close closes the connection. It may be called more than once.
 func (c *Conn) Close() {
-	c.Conn.Close()
-	c.own.forget(c.id)
+	if c.FD() >= 0 {
+		c.Conn.Close()
+		c.own.closed(c.id)
+	}
 }
 
 // netdev starts a message about the netdev family.
@@ -100,8 +104,21 @@ func (c *Conn) transactAt(generation uint32, messages ...*netlink.Message) error
 		b = m.AppendTo(b, flags, 0)
 	}
 	b = netlink.Request(unix.NFNL_MSG_BATCH_END, 0, head).AppendTo(b, 0, 0)
-	if err := c.Send(b); err != nil {
+	err := c.Send(b)
+	if errors.Is(err, unix.EMSGSIZE) { // a transaction must fit in one datagram
+		c.growSendBuffer(len(b))
+		err = c.Send(b)
+	}
+	if err != nil {
 		return fmt.Errorf("failed to send the nftables transaction: %w", err)
 	}
 	return c.Outcome()
+}
+
+// growSendBuffer makes room for a datagram of size bytes. A failure shows in the next send.
+func (c *Conn) growSendBuffer(size int) {
+	if unix.SetsockoptInt(c.FD(), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, size) != nil {
+		// In a user namespace, the size is limited to net.core.wmem_max.
+		_ = unix.SetsockoptInt(c.FD(), unix.SOL_SOCKET, unix.SO_SNDBUF, size)
+	}
 }

@@ -33,8 +33,6 @@ func (c *Conn) replace(t table) error {
 			all = append(all, m)
 		}
 	}
-	// A transaction must fit in one datagram.
-	_ = unix.SetsockoptInt(c.FD(), unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 8*transactionMost)
 	if err := c.transact(all...); err != nil {
 		return explainNFT(fmt.Errorf("failed to write table %s: %w", t.name, err))
 	}

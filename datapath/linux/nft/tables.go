@@ -8,7 +8,6 @@
 package nft
 
 import (
-	"fmt"
 	"os"
 	"strings"
 	"sync"
@@ -26,69 +25,54 @@ import (
 // host's, must be called from one goroutine. The others are safe for concurrent use.
 type Tables struct {
 	places netns.Places
-	mu     sync.Mutex     // guards host
-	host   *nftables.Conn // nil until needed, and after an error
-	low    lowDescriptors
+	own    portIDs
+
+	mu   sync.Mutex // guards host
+	host *Conn      // nil until needed, and after an error
 }
 
-// NewTables prepares access. Some descriptors are kept from then on.
-func NewTables(places netns.Places) *Tables {
-	t := &Tables{places: places}
-	t.low.reserve() // before others take them
-	return t
-}
+// NewTables returns a Tables. Connections are opened on first use.
+func NewTables(places netns.Places) *Tables { return &Tables{places: places} }
 
 // Close closes the host's connection. It leaves the tables in place.
 func (t *Tables) Close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.host != nil {
-		t.low.closeConn(t.host)
-		t.host = nil
-	}
-	t.low.close()
+	t.closeHost()
 }
 
-// In calls fn with a connection in the namespace ns, or in the host's if ns is nil. The host's
-// connection is reused, except after an error, when it may hold unsent requests or unread replies.
-func (t *Tables) In(ns *os.File, fn func(*nftables.Conn) error) error {
+// closeHost closes the host's connection, if it is open. t.mu must be held.
+func (t *Tables) closeHost() {
+	if t.host != nil {
+		t.own.remember(t.host.id)
+		t.host.Close()
+		t.host = nil
+	}
+}
+
+// In calls fn with a connection in the namespace ns, or in the host's if ns is nil. The connection
+// is valid only until fn returns. It does not report the handles of rules that fn adds.
+func (t *Tables) In(ns *os.File, fn func(*nftables.Conn) error) (err error) {
 	if ns != nil {
-		c, err := t.dial(ns)
+		c, err := t.Open(ns)
 		if err != nil {
 			return err
 		}
-		defer t.low.closeConn(c)
-		return fn(c)
+		defer c.Close()
+		defer t.own.remember(c.id)
+		return c.withLibrary(fn)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.host == nil {
-		f, err := t.places.Open(datapath.NS{})
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		if t.host, err = t.dial(f); err != nil {
+		if t.host, err = t.openAt(datapath.NS{}); err != nil {
 			return err
 		}
 	}
-	err := fn(t.host)
-	if err != nil {
-		t.low.closeConn(t.host)
-		t.host = nil
+	if err = t.host.withLibrary(fn); err != nil {
+		t.closeHost() // it may have unread replies
 	}
 	return err
-}
-
-func (t *Tables) dial(ns *os.File) (c *nftables.Conn, err error) {
-	err = netns.Do(ns, func() (err error) {
-		c, err = t.low.dial()
-		return err
-	})
-	if err != nil {
-		return nil, fmt.Errorf("failed to connect to nftables: %w", err)
-	}
-	return c, nil
 }
 
 // IsOurs reports whether a table name is one of heddle's.
@@ -96,7 +80,7 @@ func IsOurs(table string) bool { return strings.HasPrefix(table, tableName) }
 
 // IsOwnPortID reports whether a netlink port ID belongs to one of heddle's connections, and so
 // whether heddle made the change that a notification describes.
-func (t *Tables) Did(portID uint32) bool { return t.low.own.has(portID) }
+func (t *Tables) Did(portID uint32) bool { return t.own.has(portID) }
 
 // TableOf returns the name of the table that a notification is about, or "".
 func TableOf(m syscall.NetlinkMessage) string {
