@@ -1,16 +1,16 @@
-// Package agent owns one node's view: its own endpoints, the facts that the managers have agreed on
-// and the records of other nodes. It is one thing because one loop keeps all of that, plans from it
-// and hands the plan to the datapath.
+// Package agent manages the endpoints of one node. A single event loop owns the local endpoints,
+// the node's view of the cluster state and the records of other nodes. It computes the desired
+// kernel state from them and passes it to the datapath.
 //
-// Each part decides by itself, and holds what it needs for that; the loop applies it:
+// The decisions are made in subpackages, and the loop applies them:
 //
-//   - admission: the rules by which a workload may be attached
-//   - leases: the addresses that this node holds, which one a workload gets, what goes back
-//   - records: what this node says of its endpoints, and under which number
-//   - probes: whether workloads are healthy, and what they live by is there
-//   - ports: at which ports of the host workloads are published
-//   - allowed: who has an address that several workloads are allowed
-//   - disputes: who had a MAC or a WireGuard key first
+//   - admission checks whether a workload may be attached.
+//   - leases allocates addresses from the node's lease and selects idle ones to release.
+//   - records signs and numbers the node's endpoint records.
+//   - probes runs health checks and watches processes and namespaces.
+//   - ports allocates published ports.
+//   - sharedip tracks which workload currently owns a shared address.
+//   - conflicts resolves duplicate MAC addresses and WireGuard keys.
 package agent
 
 import (
@@ -28,55 +28,56 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/sharedip"
 )
 
-// Agent is one node's agent. Its methods may be called from any goroutine: what the node knows, the
-// state, they see by do alone.
+// Agent manages the endpoints of one node. Its methods are safe for concurrent use, because they
+// access the loop's state only through do.
 type Agent struct {
 	*loop
-	run      func(context.Context) // the loop, which owns the state
+	run      func(context.Context) // the event loop, which owns the state
 	leases   leaseClient
 	records  recordPublisher
 	links    pluginLinks
 	listener *sharedip.Listener
 }
 
-// loop runs what others want to see or change of the state.
+// loop is the handle through which other goroutines run functions in the event loop.
 type loop struct {
 	*common
 	calls   chan func(*state)
 	stopped chan struct{}
-	tasks   sync.WaitGroup // what Run must see end before it returns
+	tasks   sync.WaitGroup // goroutines that Run waits for
 }
 
-// common is what both the loop and others use. Nothing of it changes once Run has begun.
+// common holds the dependencies that are used both inside and outside the loop. It is read-only
+// once Run has started.
 type common struct {
 	Config
-	life    context.Context // of the loop, for what is started in it
-	plans   wake.Signal     // planned has changed
-	renamed wake.Signal     // table has changed
+	runCtx       context.Context // canceled when the loop stops
+	planChanged  wake.Signal     // signals a change of planner.planned
+	tableChanged wake.Signal     // signals a change of planner.table
 
 	health    *probes.Health
 	processes *probes.Processes
 }
 
-// state is what the node knows: its own endpoints, and the networks in which it takes part. Its
-// methods run in the loop, one at a time, and wait for nobody.
+// state holds the node's endpoints and the networks that it participates in. Its methods run only
+// in the loop and must not block.
 type state struct {
 	*common
-	agent     *Agent // for later alone
+	agent     *Agent // used only by spawn
 	endpoints endpoints
 	networks  map[overlay.NetworkID]*network
 	removed   bool // this node was removed from its cluster
 	planner   planner
 }
 
-// New loads what the node had before. It starts nothing.
+// New returns an agent with the state loaded from c.Store. It starts no goroutines.
 func New(c Config) (*Agent, error) {
 	saved, err := c.Store.Load()
 	if err != nil {
 		return nil, err
 	}
 	l := &loop{
-		common: &common{Config: c, plans: wake.New(), renamed: wake.New()},
+		common: &common{Config: c, planChanged: wake.New(), tableChanged: wake.New()},
 		calls:  make(chan func(*state)), stopped: make(chan struct{}),
 	}
 	a := &Agent{
@@ -87,7 +88,7 @@ func New(c Config) (*Agent, error) {
 	a.processes = &probes.Processes{Ended: c.Processes.Ended, Gone: a.processEnded, Log: c.Log}
 	a.listener = sharedip.New(sharedip.Listener{
 		Wanted: func(ctx context.Context) (at sharedip.Wanted, err error) {
-			err = a.do(ctx, func(st *state) { at = st.listenAt() })
+			err = a.do(ctx, func(st *state) { at = st.listenPoints() })
 			return at, err
 		},
 		Listen: c.Datapath.Listen, Heard: a.takeOver, Log: c.Log,
@@ -112,14 +113,14 @@ func newState(a *Agent, saved Saved) *state {
 		}
 		st.endpoints[row.ID] = e
 	}
-	said := map[overlay.NetworkID][]records.Statement{}
+	stored := map[overlay.NetworkID][]records.Statement{}
 	for id := range saved.Counters {
-		said[id] = nil // no record may be left
+		stored[id] = nil // a network can have a counter but no records
 	}
 	for _, s := range saved.Records {
-		said[s.Network] = append(said[s.Network], s)
+		stored[s.Network] = append(stored[s.Network], s)
 	}
-	for id, all := range said {
+	for id, all := range stored {
 		n := st.network(id)
 		n.records = records.Load(id, saved.Counters[id], all)
 		for _, s := range n.records.All() {
@@ -132,11 +133,11 @@ func newState(a *Agent, saved Saved) *state {
 	for id, runs := range saved.Released {
 		st.network(id).held.SetReleased(runs)
 	}
-	st.adoptOwnNetworks()
+	st.adoptLocalNetworks()
 	return st
 }
 
-// Run owns the view until ctx ends. It leaves the kernel as it is.
+// Run runs the event loop until ctx is done. It leaves the kernel's configuration in place.
 func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer a.tasks.Wait()
@@ -144,10 +145,10 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer a.processes.Wait()
 	defer close(a.stopped)
 	defer cancel()
-	a.life = ctx
+	a.runCtx = ctx
 	for _, task := range []func(context.Context){
-		a.confirmApplied, a.tidyLeases, a.watchNamespaces, a.followResolver, a.links.repair,
-		a.watchListening, a.listener.Run,
+		a.confirmApplied, a.maintainLeases, a.watchNamespaces, a.syncResolver, a.links.repair,
+		a.watchHostListeners, a.listener.Run,
 	} {
 		a.background(func() { task(ctx) })
 	}
@@ -155,12 +156,12 @@ func (a *Agent) Run(ctx context.Context) error {
 	return nil
 }
 
-// run is the loop.
+// run is the event loop.
 func (st *state) run(ctx context.Context) {
-	st.restateRecords()
+	st.republishRecords()
 	st.markLostAfterReboot()
 	st.resumeLeaving()
-	st.applyFacts()
+	st.applyClusterState()
 	st.updateAllHealthChecks()
 	if bound, err := st.Datapath.Bound(); err == nil {
 		st.planner.listening.Look(time.Now(), bound, true)
@@ -171,7 +172,7 @@ func (st *state) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-st.Facts.Changed():
-			st.applyFacts()
+			st.applyClusterState()
 			st.updateAllHealthChecks()
 			st.replan()
 		case <-st.Peers.Changed():
@@ -185,7 +186,7 @@ func (st *state) run(ctx context.Context) {
 	}
 }
 
-// do runs f in the loop and waits for it. f must not keep the state.
+// do runs f in the loop and waits for it to return. f must not retain the state.
 func (l *loop) do(ctx context.Context, f func(*state)) error {
 	done := make(chan struct{})
 	select {
@@ -194,18 +195,18 @@ func (l *loop) do(ctx context.Context, f func(*state)) error {
 		return nil
 	case <-l.stopped:
 		return overlay.Errorf(overlay.Unavailable,
-			"the daemon is stopping; try again when it is up")
+			"the daemon is stopping; try again after it has restarted")
 	case <-ctx.Done():
-		return overlay.Errorf(overlay.Unavailable, "gave up: %w", ctx.Err())
+		return overlay.Errorf(overlay.Unavailable, "gave up waiting for the agent: %w", ctx.Err())
 	}
 }
 
-// background runs f beside the loop; Run waits for its end.
+// background runs f in a goroutine that Run waits for.
 func (l *loop) background(f func()) {
 	l.tasks.Go(f)
 }
 
-// save makes a change durable. Not in the loop.
+// save writes a change to disk. It must not be called from the loop.
 func (l *loop) save(c Change) error {
 	if err := l.Store.Save(c); err != nil || len(c.Delete) == 0 {
 		return err
@@ -219,7 +220,7 @@ func (l *loop) save(c Change) error {
 	})
 }
 
-// every runs f again and again until ctx ends.
+// every calls f at intervals of d until ctx is done.
 func every(ctx context.Context, d time.Duration, f func()) {
 	tick := time.NewTicker(d)
 	defer tick.Stop()
@@ -233,7 +234,7 @@ func every(ctx context.Context, d time.Duration, f func()) {
 	}
 }
 
-// pause returns after a while, or when ctx ends.
+// pause sleeps for d or until ctx is done.
 func pause(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
@@ -241,7 +242,36 @@ func pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// later runs f beside the loop, for what takes time.
-func (st *state) later(f func(*Agent)) {
+// spawn runs f outside the loop, for work that may block.
+func (st *state) spawn(f func(*Agent)) {
 	st.agent.background(func() { f(st.agent) })
+}
+
+// await waits for done to be closed. what describes the wait in the error if ctx ends first.
+func await(ctx context.Context, done <-chan struct{}, what string) error {
+	select {
+	case <-done:
+		return nil
+	case <-ctx.Done():
+		return overlay.Errorf(overlay.Unavailable, "gave up waiting for %s: %w", what, ctx.Err())
+	}
+}
+
+// first returns the first non-nil error.
+func first(errs ...error) error {
+	for _, err := range errs {
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func random[T [6]byte | [16]byte](fill func([]byte)) (b T) {
+	s := make([]byte, len(b))
+	fill(s)
+	for i := range s {
+		b[i] = s[i]
+	}
+	return b
 }

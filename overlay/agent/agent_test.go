@@ -39,66 +39,65 @@ var (
 	nodeKey = ed25519.NewKeyFromSeed([]byte(strings.Repeat("n", 32)))
 )
 
-// world is everything around an agent, in memory. Its methods are the interfaces' and may be
-// called from any goroutine.
+// world is an in-memory fake of all the agent's dependencies. It is safe for concurrent use.
 type world struct {
-	mu        sync.Mutex
-	facts     *overlay.Facts
-	factsCh   chan struct{}
-	peersCh   chan struct{}
-	grants    int         // how often the managers were asked
-	faced     overlay.MAC // that they were told last
-	size      int         // addresses of each family per grant
-	limit     int         // addresses of the network
-	lease     overlay.Lease
-	released  []overlay.Release
-	down      bool
-	config    datapath.Config
-	gen       uint64
-	broken    map[datapath.Owner]error
-	published []overlay.Signed
-	told      chan overlay.Signed // the same, for who waits for one
-	skipped   []overlay.Version
-	floors    bool // the other node goes by them
-	silent    []overlay.NodeID
-	acks      time.Duration // until all have acknowledged
-	saved     Saved
-	saveErr   error
-	slow      *slowDisk
-	syncErr   error
-	naming    time.Duration              // that SetParticipants takes
-	named     map[overlay.NetworkID]bool // by SetParticipants
-	early     bool                       // a network was asked for before
-	ended     chan struct{}
-	blind     error // of the next look at a process
-	links     []string
-	drawn     uint32 // of what is random
-	obstacles []string
-	bound     []datapath.Port // by programs of the host
-	def       overlay.Network // of blue
-	stated    overlay.Version
-	inodes    map[string]uint64 // of namespaces; default 7
-	routes    []netip.Prefix
-	boot      string
-	sick      map[string]string // what is wrong with workloads, by their namespaces
-	probed    map[string]int    // how often they were probed
-	following time.Duration     // that the resolver takes to follow
-	table     *zone.Table       // what the resolver answers from
-	connected func(path string) (bool, error)
-	claimed   []netip.Addr // by machines on a segment
-	claims    []*overlay.Claim
-	heeded    []netip.Addr                          // addresses that are listened for
-	announced chan datapath.Announced               // by workloads, of addresses
-	nodes     map[overlay.NodeID]overlay.NodeRecord // beside the two that are always there
+	mu          sync.Mutex
+	facts       *overlay.Facts
+	factsCh     chan struct{}
+	peersCh     chan struct{}
+	grants      int         // number of requests to the managers
+	grantMAC    overlay.MAC // from the last Grant
+	size        int         // addresses of each family per grant
+	limit       int         // addresses of the network
+	lease       overlay.Lease
+	released    []overlay.Release
+	down        bool
+	config      datapath.Config
+	gen         uint64
+	broken      map[datapath.Owner]error
+	published   []overlay.Signed
+	publishedCh chan overlay.Signed // receives each published record
+	skipped     []overlay.Version
+	floors      bool // the other node supports compaction
+	silent      []overlay.NodeID
+	acks        time.Duration // until all have acknowledged
+	saved       Saved
+	saveErr     error
+	slow        *slowDisk
+	syncErr     error
+	setDelay    time.Duration              // how long SetParticipants takes
+	named       map[overlay.NetworkID]bool // networks passed to SetParticipants
+	early       bool                       // Sync was called before SetParticipants
+	ended       chan struct{}
+	endedErr    error // returned by the next call to Ended
+	links       []string
+	drawn       uint32 // counter behind Random
+	obstacles   []string
+	bound       []datapath.Port // by host processes
+	def         overlay.Network // of blue
+	stated      overlay.Version
+	inodes      map[string]uint64 // of namespaces; default 7
+	routes      []netip.Prefix
+	boot        string
+	probeErrs   map[string]string // probe failures by namespace path
+	probed      map[string]int    // how often they were probed
+	followDelay time.Duration     // how long Resolver.Follow takes
+	table       *zone.Table       // the resolver's current table
+	connected   func(path string) (bool, error)
+	claimed     []netip.Addr // used by other machines on the segment
+	claims      []*overlay.Claim
+	listenedFor []netip.Addr                          // addresses passed to Listen
+	announced   chan datapath.Announced               // announcements for Listen to report
+	nodes       map[overlay.NodeID]overlay.NodeRecord // in addition to the two default nodes
 }
 
-// gone is the inode of a namespace that is not there.
+// gone is the inode of a namespace that does not exist.
 const gone = ^uint64(0)
 
 func newWorld() *world {
 	return &world{
-		def: blueNet, factsCh: make(chan struct{}, 1), peersCh: make(chan struct{}, 1), size: 4, limit: 8, ended: make(chan struct{}), told: make(chan overlay.Signed, 64), announced: make(chan datapath.Announced),
-		broken: map[datapath.Owner]error{}, sick: map[string]string{}, probed: map[string]int{}, inodes: map[string]uint64{}, boot: "b1", saved: Saved{Counters: map[overlay.NetworkID]records.Counter{}, Released: map[overlay.NetworkID][]overlay.GrantedRange{}},
+		def: blueNet, factsCh: make(chan struct{}, 1), peersCh: make(chan struct{}, 1), size: 4, limit: 8, ended: make(chan struct{}), publishedCh: make(chan overlay.Signed, 64), announced: make(chan datapath.Announced),
+		broken: map[datapath.Owner]error{}, probeErrs: map[string]string{}, probed: map[string]int{}, inodes: map[string]uint64{}, boot: "b1", saved: Saved{Counters: map[overlay.NetworkID]records.Counter{}, Released: map[overlay.NetworkID][]overlay.GrantedRange{}},
 		facts: &overlay.Facts{V: 1, Place: place, Level: overlay.Level, Params: overlay.Params{DataPathPort: 4789}, Nodes: map[overlay.NodeID]overlay.Node{
 			other: {ID: other, Name: "bee", Role: overlay.Manager},
 		}},
@@ -128,7 +127,7 @@ func (w *world) Grant(_ context.Context, ref string, want int, addrs []netip.Add
 		return NetworkLeases{}, overlay.Errorf(overlay.NotFound, "there is no network %q", ref)
 	}
 	w.grants++
-	w.faced = mac
+	w.grantMAC = mac
 	n := min(w.grants*w.size, w.limit)
 	if n == (w.grants-1)*w.size && want > 0 {
 		return NetworkLeases{}, overlay.Errorf(overlay.Exhausted, "network blue is full")
@@ -170,7 +169,7 @@ func (w *world) Move(ctx context.Context, id overlay.NetworkID, _ string, addrs 
 	return w.Grant(ctx, string(id), 0, addrs, overlay.MAC{})
 }
 
-// Release takes what a valid release gives back out of the lease.
+// Release verifies a release and removes its addresses from the lease.
 func (w *world) Release(_ context.Context, s overlay.Signed) (NetworkLeases, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -188,7 +187,7 @@ func (w *world) Release(_ context.Context, s overlay.Signed) (NetworkLeases, err
 	return w.grant(l)
 }
 
-// grant is the managers' answer with a lease. The caller holds mu.
+// grant signs l and returns it as the managers would. The caller must hold mu.
 func (w *world) grant(l overlay.Lease) (NetworkLeases, error) {
 	w.lease = l
 	s, err := overlay.Sign(overlay.DomainLease, ring, l)
@@ -199,7 +198,7 @@ func (w *world) Publish(ctx context.Context, _ overlay.NetworkID, r []overlay.Si
 	w.mu.Lock()
 	w.published = append(w.published, r...)
 	for _, s := range r {
-		w.told <- s
+		w.publishedCh <- s
 	}
 	silent, acks := w.silent, w.acks
 	w.mu.Unlock()
@@ -229,7 +228,7 @@ func (w *world) Sync(_ context.Context, id overlay.NetworkID, _ overlay.Signed) 
 }
 
 func (w *world) SetParticipants(networks map[overlay.NetworkID][]overlay.NodeID, _ []overlay.NodeID) {
-	time.Sleep(w.naming)
+	time.Sleep(w.setDelay)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.named = map[overlay.NetworkID]bool{}
@@ -307,7 +306,7 @@ func (w *world) Inode(path string) (uint64, error) {
 	return 7, nil
 }
 
-// tunnelsOf is the world as a node's WireGuard devices.
+// tunnelsOf implements Tunnels.
 type tunnelsOf struct{ w *world }
 
 func (t tunnelsOf) Tunnels() plan.Tunnels    { return plan.Tunnels{} }
@@ -319,7 +318,7 @@ func (w *world) LinkOf(path string, _ datapath.Owner) (datapath.NS, string, erro
 }
 
 func (w *world) Listen(ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced)) error {
-	w.set(func() { w.heeded = at.Addrs })
+	w.set(func() { w.listenedFor = at.Addrs })
 	heard(datapath.Announced{})
 	for {
 		select {
@@ -387,13 +386,13 @@ func (w *world) Save(c Change) error {
 }
 
 func (w *world) Answer(t *zone.Table) { w.mu.Lock(); defer w.mu.Unlock(); w.table = t }
-func (w *world) Follow()              { time.Sleep(w.following) }
+func (w *world) Follow()              { time.Sleep(w.followDelay) }
 
 func (w *world) Started(pid int) (uint64, error) { return uint64(pid) * 10, nil }
 func (w *world) Ended(ctx context.Context, _ int, _ uint64) error {
 	w.mu.Lock()
-	err := w.blind
-	w.blind = nil
+	err := w.endedErr
+	w.endedErr = nil
 	w.mu.Unlock()
 	if err != nil {
 		return err
@@ -410,7 +409,7 @@ func (w *world) Probe(_ context.Context, ns datapath.NS, _ overlay.Health, _ net
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.probed[ns.Path]++
-	if why := w.sick[ns.Path]; why != "" {
+	if why := w.probeErrs[ns.Path]; why != "" {
 		return errors.New(why)
 	}
 	return nil
@@ -483,7 +482,7 @@ func TestAttachIsLocalAfterTheFirst(t *testing.T) {
 		t.Errorf("a repeated attach made another endpoint")
 	}
 	if len(w.saved.Endpoints) != 2 || len(w.published) != 3 || string(w.published[2].Body) != string(w.published[0].Body) {
-		t.Errorf("%d endpoints saved, %d records published; want 2, and 2 of which one again", len(w.saved.Endpoints), len(w.published))
+		t.Errorf("%d endpoints saved, %d records published; want 2 and 3, the last a repeat of the first", len(w.saved.Endpoints), len(w.published))
 	}
 	var r overlay.Record
 	if err := w.published[1].Decode(overlay.DomainRecord, &r); err != nil || r.Number != 2 || r.Workload != "db" || r.Owner != self {
@@ -491,9 +490,8 @@ func TestAttachIsLocalAfterTheFirst(t *testing.T) {
 	}
 }
 
-// The first attach of a network on a node says what stands in its way; the later ones don't
-// repeat it.
-func TestObstaclesAreTold(t *testing.T) {
+// Only a network's first attach on a node warns about the host's firewall.
+func TestFirstAttachWarnsAboutFirewall(t *testing.T) {
 	w := newWorld()
 	w.obstacles = []string{"the chain `inet other forward` drops what workloads send out"}
 	a, _ := start(t, w)
@@ -536,11 +534,11 @@ func TestAddressesAreReusedLast(t *testing.T) {
 		t.Fatal(err)
 	}
 	if e := attach(t, a, "db"); e.IPv4 == gone {
-		t.Errorf("the address just given back was taken again while others were free")
+		t.Errorf("a freed address was reused while others were available")
 	}
 }
 
-func TestRefused(t *testing.T) {
+func TestAttachErrors(t *testing.T) {
 	cases := []struct {
 		name string
 		req  overlay.AttachRequest
@@ -550,24 +548,24 @@ func TestRefused(t *testing.T) {
 	}{
 		{"unknown network", overlay.AttachRequest{Name: "x", Network: "red"}, nil, overlay.NotFound, "red"},
 		{"bad name", overlay.AttachRequest{Name: "a b", Network: "blue"}, nil, overlay.Invalid, "a b"},
-		{"a name of heddle's own", overlay.AttachRequest{Name: "heddle-wg", Network: "blue"}, nil, overlay.Invalid, "choose another"},
-		{"a namespace of heddle's own", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/run/netns/heddle-b10000000000"}, nil, overlay.Invalid, "heddle's own"},
+		{"reserved name", overlay.AttachRequest{Name: "heddle-wg", Network: "blue"}, nil, overlay.Invalid, "choose another"},
+		{"reserved namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/run/netns/heddle-b10000000000"}, nil, overlay.Invalid, "heddle reserves"},
 		{"no manager", overlay.AttachRequest{Name: "x", Network: "blue"}, func(w *world) { w.down = true }, overlay.Unavailable, "no manager"},
 		{"no namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/missing"}, nil, overlay.NotFound, "/missing"},
-		{"a process of the host's own", overlay.AttachRequest{Name: "x", Network: "blue", PID: 1}, func(w *world) { w.inodes["/proc/1/ns/net"] = 1 }, overlay.Invalid, "heddle attach x --network blue --host"},
+		{"process in the host's namespace", overlay.AttachRequest{Name: "x", Network: "blue", PID: 1}, func(w *world) { w.inodes["/proc/1/ns/net"] = 1 }, overlay.Invalid, "heddle attach x --network blue --host"},
 		{"the host's own namespace", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/host"}, func(w *world) { w.inodes["/host"] = 1 }, overlay.Invalid, "--host"},
 		{"address of no subnet", overlay.AttachRequest{Name: "x", Network: "blue", IP: netip.MustParseAddr("10.99.0.1")}, nil, overlay.Invalid, "10.99.0.1"},
 		{"taken interface name", overlay.AttachRequest{Name: "x", Network: "blue", Netns: "/ns", IfName: "lan0"}, func(w *world) { w.links = []string{"lo", "lan0"} }, overlay.Exists, "lan0"},
 		{"full disk", overlay.AttachRequest{Name: "x", Network: "blue"}, func(w *world) { w.saveErr = errors.New("no space left on device") }, overlay.Internal, "no space"},
-		{"a port that a program has", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(w *world) {
+		{"port of a host process", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(w *world) {
 			w.bound = []datapath.Port{{Proto: "tcp", Port: 80, At: netip.MustParseAddr("192.0.2.1")}}
-		}, overlay.InUse, "taken by the program nginx (PID 7)"},
+		}, overlay.InUse, "in use by process nginx (PID 7)"},
 		{"a port of a service", overlay.AttachRequest{Name: "x", Network: "blue", Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp"}}}, func(w *world) {
-			// of another network: this node would take part in it because of the port
+			// Use another network, because this node enters the network of an ingress service.
 			w.facts.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{"s": {ID: "s", Network: "red", ServiceSpec: overlay.ServiceSpec{
 				Name: "web", Publish: []overlay.Publish{{Port: 80, Target: 8080, Proto: "tcp", Mode: overlay.PublishIngress}},
 			}}})
-		}, overlay.InUse, "taken by the service web"},
+		}, overlay.InUse, "in use by service web"},
 		{"kernel refuses", overlay.AttachRequest{Name: "x", Network: "blue"}, func(w *world) { w.broken["eth0"] = overlay.Errorf(overlay.Exists, "foreign eth0") }, overlay.Exists, "foreign"},
 	}
 	for _, tc := range cases {
@@ -583,18 +581,19 @@ func TestRefused(t *testing.T) {
 			}
 			rows, err := a.Endpoints(t.Context())
 			if err != nil || len(rows) != 0 || len(w.config.Links) != 0 || len(w.saved.Endpoints) != 0 {
-				t.Errorf("something half-made stays: %v %v %v", rows, w.config.Links, w.saved.Endpoints)
+				t.Errorf("the failed attach was not rolled back: %v %v %v", rows, w.config.Links, w.saved.Endpoints)
 			}
 		})
 	}
 }
 
-// What can't be taken off the disk stays, whole: the next start would bring it back.
+// An endpoint that cannot be deleted from disk stays attached, because it would reappear at the
+// next start.
 func TestDetachOnAFullDisk(t *testing.T) {
 	w := newWorld()
 	a, stop := start(t, w)
 	e := attach(t, a, "web")
-	<-w.told
+	<-w.publishedCh
 	w.set(func() { w.saveErr = errors.New("no space left on device") })
 	if err := detach(t.Context(), a, "web", ""); err == nil || !strings.Contains(err.Error(), "no space") {
 		t.Fatalf("detached: %v", err)
@@ -603,18 +602,18 @@ func TestDetachOnAFullDisk(t *testing.T) {
 		t.Errorf("%+v, %v", rows, err)
 	}
 	select {
-	case <-w.told:
-		t.Error("the others were told that it is gone")
+	case <-w.publishedCh:
+		t.Error("a tombstone was published")
 	default:
 	}
 	if want := []overlay.Version{{Incarnation: 1, Number: 2}}; !slices.Equal(w.skipped, want) {
-		t.Errorf("the others wait for what was never said: skipped are %v, want %v", w.skipped, want)
+		t.Errorf("skipped versions are %v, want %v", w.skipped, want)
 	}
 	w.set(func() { w.saveErr = nil })
 	if err := detach(t.Context(), a, "web", ""); err != nil {
 		t.Fatal(err)
 	}
-	<-w.told
+	<-w.publishedCh
 	stop()
 	again, _ := start(t, w)
 	if rows, err := again.Endpoints(t.Context()); err != nil || len(rows) > 0 {
@@ -622,7 +621,7 @@ func TestDetachOnAFullDisk(t *testing.T) {
 	}
 }
 
-func TestGivenNamespaceGetsTheNextName(t *testing.T) {
+func TestAttachPicksFreeInterfaceName(t *testing.T) {
 	w := newWorld()
 	w.links = []string{"lo", "eth0"}
 	a, _ := start(t, w)
@@ -636,7 +635,7 @@ func TestGivenNamespaceGetsTheNextName(t *testing.T) {
 	}
 }
 
-func TestAskedAddressOutsideTheLease(t *testing.T) {
+func TestRequestedAddressOutsideLease(t *testing.T) {
 	w := newWorld()
 	a, _ := start(t, w)
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", IP: netip.MustParseAddr("10.20.0.77")})
@@ -659,7 +658,7 @@ func TestSilentParticipantsAreNamed(t *testing.T) {
 	}
 }
 
-// A daemon that starts again wants exactly what it wanted before, and numbers go on.
+// After a restart, the endpoints are unchanged and record numbers continue.
 func TestRestart(t *testing.T) {
 	w := newWorld()
 	w.size = 8
@@ -670,17 +669,17 @@ func TestRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	stop()
-	w.published, w.down = nil, true // and the facts on the disk are from before the attach
+	w.published, w.down = nil, true // the cluster state also predates the attach
 	a, _ = start(t, w)
 	rows, err := a.Endpoints(t.Context())
 	if err != nil || len(rows) != 1 || rows[0].ID != before.ID || rows[0].IPv4 != before.IPv4 {
 		t.Fatalf("after a restart: %+v %v", rows, err)
 	}
 	if len(w.published) != 2 {
-		t.Errorf("%d records stated again, want the endpoint and the tombstone", len(w.published))
+		t.Errorf("republished %d records, want the endpoint and the tombstone", len(w.published))
 	}
 	if e := attach(t, a, "new"); e.IPv4.String() != "10.20.0.4/24" {
-		t.Errorf("the new endpoint has %s, want one that was not given back just before", e.IPv4)
+		t.Errorf("the new endpoint got %s, want an address that was not just freed", e.IPv4)
 	}
 	var r overlay.Record
 	if err := w.published[2].Decode(overlay.DomainRecord, &r); err != nil || r.Number != 4 {
@@ -688,21 +687,21 @@ func TestRestart(t *testing.T) {
 	}
 }
 
-// Who takes part is told before they are asked for what they hold: asked of nobody, a network would
-// seem to be empty, and what leads to the others' endpoints would go.
-func TestParticipantsAreNamedBeforeTheyAreAsked(t *testing.T) {
+// Participants must be set before Sync. Otherwise the network would look empty, and the entries for
+// remote endpoints would be removed.
+func TestParticipantsAreSetBeforeSync(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		a, stop := start(t, w)
 		attach(t, a, "web")
 		stop()
-		w.named, w.early, w.naming = nil, false, time.Millisecond
+		w.named, w.early, w.setDelay = nil, false, time.Millisecond
 		_, stop = start(t, w)
 		defer stop()
 		time.Sleep(time.Second)
 		w.set(func() {
 			if w.early || !w.named[blue] {
-				t.Error("the participants were asked before anybody knew who they are")
+				t.Error("Sync was called before SetParticipants")
 			}
 		})
 	})
@@ -719,7 +718,7 @@ func TestRemovedNetworkAndNode(t *testing.T) {
 		w.factsCh <- struct{}{}
 	}
 	tell(overlay.Facts{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}})
-	for range 2 { // the second call comes after the loop has seen the facts
+	for range 2 { // the second call runs after the loop has seen the new state
 		if _, err := a.Endpoints(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -729,7 +728,7 @@ func TestRemovedNetworkAndNode(t *testing.T) {
 	}
 }
 
-// A workload's endpoints go with its process, also when that could not be looked at first.
+// A workload is detached when its process exits, even if the first attempt to watch it failed.
 func TestSessionEnds(t *testing.T) {
 	for _, blind := range []error{nil, errors.New("too many open files")} {
 		synctest.Test(t, func(t *testing.T) { testSessionEnds(t, blind) })
@@ -738,14 +737,14 @@ func TestSessionEnds(t *testing.T) {
 
 func testSessionEnds(t *testing.T, blind error) {
 	w := newWorld()
-	w.blind = blind
+	w.endedErr = blind
 	a, stop := start(t, w)
 	defer stop()
 	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "job", Network: "blue", Session: 42}); err != nil {
 		t.Fatal(err)
 	}
 	close(w.ended)
-	for s := range w.told {
+	for s := range w.publishedCh {
 		var r overlay.Record
 		if err := s.Decode(overlay.DomainRecord, &r); err != nil {
 			t.Fatal(err)

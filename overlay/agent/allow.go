@@ -12,8 +12,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// allow replaces what an endpoint that stands is allowed, where a repeated attach names something,
-// and says whether that is news.
+// allow replaces the endpoint's allowed addresses and sources if a repeated attach specifies any.
+// It reports whether they changed.
 func (e *endpoint) allow(to overlay.Allowance) bool {
 	if to.IsZero() || e.Allow.Equal(to) || e.changing != nil {
 		return false
@@ -25,8 +25,9 @@ func (e *endpoint) allow(to overlay.Allowance) bool {
 	return true
 }
 
-// listenAt is where to listen for who has addresses that workloads here are allowed.
-func (st *state) listenAt() sharedip.Wanted {
+// listenPoints returns the networks and shared addresses for which the node must watch ARP and
+// neighbor discovery.
+func (st *state) listenPoints() sharedip.Wanted {
 	out := sharedip.Wanted{}
 	for _, e := range st.endpoints {
 		n := st.network(e.Network)
@@ -56,22 +57,22 @@ func (st *state) listenAt() sharedip.Wanted {
 	return out
 }
 
-// takeOver takes in what workloads of a network have said of addresses that they are allowed.
-func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, said sharedip.Said) {
+// takeOver applies announcements of shared addresses, waiting for endpoints that are busy.
+func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, heard sharedip.Said) {
 	for {
 		var busy chan struct{}
-		if a.do(ctx, func(st *state) { busy = st.takeOver(id, said) }) != nil || busy == nil {
+		if a.do(ctx, func(st *state) { busy = st.takeOver(id, heard) }) != nil || busy == nil {
 			return
 		}
-		if await(ctx, busy, "what is under way with a workload") != nil {
+		if await(ctx, busy, "a pending operation on a workload") != nil {
 			return
 		}
 	}
 }
 
-// takeOver states those of this node's endpoints anew whose addresses change by what was said. It
-// returns the end of what is under way with one of them, and has done nothing then.
-func (st *state) takeOver(id overlay.NetworkID, said sharedip.Said) (busy chan struct{}) {
+// takeOver republishes the local endpoints whose shared addresses change because of the
+// announcements. If one of them is busy, it does nothing and returns the channel to wait on.
+func (st *state) takeOver(id overlay.NetworkID, heard sharedip.Said) (busy chan struct{}) {
 	n := st.network(id)
 	var local []plan.Endpoint
 	for _, e := range st.endpoints {
@@ -79,7 +80,7 @@ func (st *state) takeOver(id overlay.NetworkID, said sharedip.Said) (busy chan s
 			local = append(local, e.planned())
 		}
 	}
-	taken := said.Taken(n.def, local, remoteClaims(st.Peers, n), time.Now())
+	taken := heard.Taken(n.def, local, st.remoteClaims(n), time.Now())
 	for id := range taken {
 		if busy := st.endpoints[id].changing; busy != nil {
 			return busy
@@ -88,7 +89,7 @@ func (st *state) takeOver(id overlay.NetworkID, said sharedip.Said) (busy chan s
 	for id, now := range taken {
 		e := st.endpoints[id]
 		e.Taken = now
-		st.restateEndpoint(e)
+		st.republishEndpoint(e)
 	}
 	return nil
 }

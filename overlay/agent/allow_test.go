@@ -23,8 +23,8 @@ func allowing() *world {
 	return w
 }
 
-// A workload has what its network allows, and nothing else. A repeated attach changes it where the
-// workload stands.
+// A workload may use only what its network allows. A repeated attach updates the allowance in
+// place.
 func TestAllowances(t *testing.T) {
 	w := allowing()
 	a, _ := start(t, w)
@@ -53,13 +53,13 @@ func TestAllowances(t *testing.T) {
 	}
 	_ = a.do(t.Context(), func(st *state) { st.network(blue).def.Allow = overlay.Allowance{}; st.replan() })
 	if got := guard(); strings.Contains(got, shared.String()) || strings.Contains(got, "and") {
-		t.Errorf("the network allows it no more, and the source guard %s", got)
+		t.Errorf("the network no longer allows the address, but the source guard allows %s", got)
 	}
 }
 
-// An address that several workloads are allowed goes to who says last that it has it, wherever that
-// is. Who is asked and answers gets it where nobody else does.
-func TestWhoHasAnAllowedAddress(t *testing.T) {
+// A shared address belongs to the workload that announced it last, on any node. A reply wins it
+// only if it has no responsive owner.
+func TestSharedAddressOwnership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := allowing()
 		a, stop := start(t, w)
@@ -71,12 +71,12 @@ func TestWhoHasAnAllowedAddress(t *testing.T) {
 			}
 			macs[name] = datapath.MAC(r.Endpoint.MAC)
 			w.set(func() {
-				if !slices.Contains(w.heeded, shared) {
-					t.Errorf("%s is attached, and what it says at once would be missed", name)
+				if !slices.Contains(w.listenedFor, shared) {
+					t.Errorf("Attach of %s returned before the listener was ready", name)
 				}
 			})
 		}
-		far := said(other, "far", "10.20.0.9", overlay.MAC{2, 9})
+		far := claim(other, "far", "10.20.0.9", overlay.MAC{2, 9})
 		macs["far"] = datapath.MAC(far.Record.MAC)
 		goesTo := func() (to string) {
 			w.mu.Lock()
@@ -95,7 +95,7 @@ func TestWhoHasAnAllowedAddress(t *testing.T) {
 				select {
 				case w.announced <- datapath.Announced{IP: shared, MAC: macs[name], Unasked: unasked}:
 				case <-time.After(time.Second):
-					t.Errorf("nobody hears %s", name)
+					t.Errorf("no listener received the announcement of %s", name)
 				}
 			}
 		}
@@ -109,12 +109,12 @@ func TestWhoHasAnAllowedAddress(t *testing.T) {
 			{"one answers", says("one", false), 0, "one"},
 			{"two answers, too", says("two", false), 0, "one"},
 			{"two takes it over", says("two", true), 0, "two"},
-			{"another node's workload says it has it since longer", func() {
+			{"a remote workload has an older claim", func() {
 				far.Record.Taken = []overlay.Taken{{IP: shared, Turn: 1}}
 				w.set(func() { w.claims = []*overlay.Claim{far} })
 				w.peersCh <- struct{}{}
 			}, 0, "two"},
-			{"that one takes it over, by a clock that is ahead", func() {
+			{"the remote workload takes it over with a fast clock", func() {
 				next := *far
 				next.Record.Taken = []overlay.Taken{{IP: shared, Turn: uint64(time.Now().Add(time.Hour).UnixMilli())}}
 				w.set(func() { w.claims = []*overlay.Claim{&next} })
@@ -122,13 +122,13 @@ func TestWhoHasAnAllowedAddress(t *testing.T) {
 			}, 0, "far"},
 			{"one answers still", says("one", false), 0, "far"},
 			{"one takes it over", says("one", true), 0, "one"},
-			{"one is quiet, and nobody else there", func() {}, 5 * time.Second, "one"},
+			{"one is quiet and has no rival", func() {}, 5 * time.Second, "one"},
 			{"two answers instead", says("two", false), 0, "two"},
 		} {
 			step.do()
 			time.Sleep(100*time.Millisecond + step.wait)
 			if got := goesTo(); got != step.to {
-				t.Errorf("%s: it goes to %q, want %q", step.name, got, step.to)
+				t.Errorf("%s: the owner is %q, want %q", step.name, got, step.to)
 			}
 		}
 		stop()

@@ -2,8 +2,10 @@ package agent
 
 import (
 	"context"
+	"maps"
 	"net/netip"
 	"runtime/trace"
+	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -15,9 +17,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Attach gives a workload a place in a network: it is checked, gets its addresses, is recorded and
-// made real. When it returns without error, the interface is up, its addresses are usable, and
-// every participant knows, or the reply names who has not said so in time.
+// Attach connects a workload to a network.
+//
+// When it returns without an error, the interface is up and its addresses are usable. Every
+// participant has acknowledged the endpoint's record, except for those listed in reply.Silent.
 func (a *Agent) Attach(
 	ctx context.Context, r overlay.AttachRequest,
 ) (reply overlay.AttachReply, err error) {
@@ -34,65 +37,21 @@ func (a *Agent) Attach(
 	if err != nil {
 		return reply, err
 	}
-	if reply.MovedFrom, err = moveHere(ctx, a, id, &r, t); err != nil {
-		return reply, err
-	}
-	defer func() { err = explainMove(err, r, reply.MovedFrom) }()
-	var at attaching
-	for tries := 1; ; tries++ {
-		if at, err = a.createEndpoint(ctx, id, r, t); err != nil {
-			return reply, err
-		}
-		httpjson.Waiting(ctx, "the kernel and the other participants")
-		if at.there { // whoever asked first may have had no answer, and the others no news
-			reply.Silent, err = a.records.publish(ctx, at.statement)
-			err = first(a.Datapath.Wait(ctx, at.gen, at.owners...), err)
-			break
-		}
-		if reply.Silent, err = a.realise(ctx, at); err == nil {
-			reply.Warnings = a.warnings(at)
-			break
-		}
-		a.undoAttach(at)
-		if !a.leases.noteForeign(ctx, id, at.e.IPs, err) || at.found || len(named(r)) > 0 ||
-			tries == claimedTries {
+	if t.NS.IsVM() {
+		if reply.MovedFrom, err = a.migrateVM(ctx, id, &r, t); err != nil {
 			return reply, err
 		}
 	}
-	a.listener.Update(ctx, r.Allow.Addresses)
-	_ = a.do(context.WithoutCancel(ctx), func(st *state) {
-		reply.Endpoint = st.row(at.e, st.network(at.e.Network))
-		reply.UnknownService = at.e.namesUnknownService(st.network(at.e.Network))
-	})
+	err = a.attachEndpoint(ctx, id, r, t, &reply)
+	if err != nil && reply.MovedFrom != "" {
+		err = overlay.Errorf(overlay.KindOf(err),
+			"%w; %s was already detached from node %s, so attach it again with %s",
+			err, r.Name, reply.MovedFrom, addressFlags(r))
+	}
 	return reply, err
 }
 
-// warnings are what may keep an endpoint from being of use.
-func (c *common) warnings(at attaching) (all []string) {
-	n := at.def
-	// later ones would tell the same
-	if at.first && !n.HasNoLinks() && !n.IsOnHostSegment() && !n.HasPluginDriver() {
-		all = c.Datapath.Obstacles(!n.Internal, dataPathPorts(n, c.Facts.Facts(),
-			c.Tunnels.Tunnels())...)
-	}
-	for _, p := range ports.Unreached(n, at.publish) {
-		all = append(all, ports.Nowhere(n, p))
-	}
-	return all
-}
-
-// dataPathPorts are the UDP ports that frames of a network come in by.
-func dataPathPorts(n overlay.Network, f *overlay.Facts, t plan.Tunnels) []uint16 {
-	switch {
-	case n.Driver != overlay.DriverOverlay:
-		return nil
-	case !n.Encrypted:
-		return []uint16{f.Params.DataPathPort}
-	}
-	return []uint16{t.Says.Tunnels[0].Port, t.Says.Tunnels[1].Port}
-}
-
-// attaching is an attach under way: the endpoint, and what must be made durable and told.
+// attaching is an attach in progress: the endpoint and the record to save and publish.
 type attaching struct {
 	// e and n belong to the loop. Code outside it reads the copies below.
 	e *endpoint
@@ -103,16 +62,52 @@ type attaching struct {
 	publish []overlay.Publish
 
 	statement
-	gen    uint64
-	synced <-chan struct{} // nil when this node holds the others' records
-	there  bool            // it stood before
-	found  bool            // it was lost before
-	named  bool            // its interface is
-	first  bool            // of its network on this node
+	gen         uint64
+	synced      <-chan struct{} // closed when remote records are fetched; nil if they already are
+	repeated    bool            // the request repeats an earlier attach
+	wasLost     bool            // the endpoint replaces a lost one of the same name
+	fixedIfName bool            // the request specifies the interface name
+	first       bool            // this is the network's first endpoint on the node
 }
 
-// createEndpoint makes the endpoint in the view, asking for more addresses where the lease has
-// none.
+// attachEndpoint creates and activates the endpoint, and fills in reply. If another machine on the
+// segment turns out to use an automatically chosen address, it starts over with the next one.
+func (a *Agent) attachEndpoint(
+	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, t target,
+	reply *overlay.AttachReply,
+) (err error) {
+	var at attaching
+	for tries := 1; ; tries++ {
+		if at, err = a.createEndpoint(ctx, id, r, t); err != nil {
+			return err
+		}
+		httpjson.Waiting(ctx, "the kernel and the other participants")
+		if at.repeated {
+			// The first request may have been interrupted before its record was published.
+			reply.Silent, err = a.records.publish(ctx, at.statement)
+			err = first(a.Datapath.Wait(ctx, at.gen, at.owners...), err)
+			break
+		}
+		if reply.Silent, err = a.activate(ctx, at); err == nil {
+			reply.Warnings = a.warnings(at)
+			break
+		}
+		a.undoAttach(at)
+		if !a.leases.noteForeign(ctx, id, at.e.IPs, err) || at.wasLost ||
+			len(requestedAddrs(r)) > 0 || tries == maxAddressTries {
+			return err
+		}
+	}
+	a.listener.Update(ctx, r.Allow.Addresses)
+	_ = a.do(context.WithoutCancel(ctx), func(st *state) {
+		n := st.network(at.e.Network)
+		reply.Endpoint, reply.UnknownService = st.row(at.e, n), at.e.namesUnknownService(n)
+	})
+	return err
+}
+
+// createEndpoint runs planEndpoint in the loop. It waits for pending operations on the workload,
+// and requests more addresses if the lease is exhausted.
 func (a *Agent) createEndpoint(
 	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, t target,
 ) (at attaching, err error) {
@@ -125,7 +120,7 @@ func (a *Agent) createEndpoint(
 				return nil
 			}
 			if at, err = st.planEndpoint(id, r, t); err == nil {
-				at.def, at.owners, at.publish = at.n.def, owners(at.e), at.e.Publish
+				at.def, at.owners, at.publish = at.n.def, at.e.owners(), at.e.Publish
 			}
 			return err
 		})
@@ -135,50 +130,34 @@ func (a *Agent) createEndpoint(
 		if busy == nil || err != nil {
 			return at, err
 		}
-		httpjson.Waiting(ctx, "what is under way with "+r.Name)
-		if err := await(ctx, busy, "what is under way with "+r.Name); err != nil {
+		httpjson.Waiting(ctx, "a pending operation on "+r.Name)
+		if err := await(ctx, busy, "a pending operation on "+r.Name); err != nil {
 			return at, err
 		}
 	}
 }
 
-func await(ctx context.Context, done <-chan struct{}, what string) error {
-	select {
-	case <-done:
-		return nil
-	case <-ctx.Done():
-		return overlay.Errorf(overlay.Unavailable, "gave up waiting for %s: %w", what, ctx.Err())
-	}
-}
-
-// named are the addresses that a request names.
-func named(r overlay.AttachRequest) (addrs []netip.Addr) {
-	for _, ip := range []netip.Addr{r.IP, r.IP6} {
-		if ip.IsValid() {
-			addrs = append(addrs, ip)
-		}
-	}
-	return addrs
-}
-
-// planEndpoint is what the loop does of an attach: it checks, allocates and records.
+// planEndpoint is the part of an attach that runs in the loop. It checks the request, allocates the
+// endpoint's resources and registers it.
 func (st *state) planEndpoint(
 	id overlay.NetworkID, r overlay.AttachRequest, t target,
 ) (at attaching, err error) {
 	n := st.network(id)
 	if n.def.ID == "" {
-		return at, overlay.Errorf(overlay.NotFound, "network %s was removed meanwhile", r.Network)
+		return at, overlay.Errorf(overlay.NotFound,
+			"network %s was removed during the attach",
+			r.Network)
 	}
 	r.Publish, t.Place = n.def.Bound(r.Publish), t.In(n.def)
-	old, err := st.check(n, r, t)
+	old, err := st.checkAttach(n, r, t)
 	switch {
 	case err != nil:
 		return at, err
 	case old != nil && old.state != overlay.EndpointLost:
 		if old.allow(r.Allow) {
-			st.restateEndpoint(old)
+			st.republishEndpoint(old)
 		}
-		return attaching{e: old, n: n, there: true, gen: st.replan(), statement: statement{
+		return attaching{e: old, n: n, repeated: true, gen: st.replan(), statement: statement{
 			Statement: n.records.Newest(old.ID), lease: n.leases[st.Self],
 		}}, nil
 	}
@@ -187,20 +166,20 @@ func (st *state) planEndpoint(
 		return at, err
 	}
 	at = attaching{
-		e: e, n: n, found: old != nil, named: r.IfName != "",
+		e: e, n: n, wasLost: old != nil, fixedIfName: r.IfName != "",
 		first: len(st.endpoints.used(id)) == 0,
 	}
-	return at, st.record(&at)
+	return at, st.register(&at)
 }
 
-// check refuses an attach that breaks a rule. It answers the endpoint that a repeated request
-// means, or that was lost: a workload is in a network once.
-func (st *state) check(n *network, r overlay.AttachRequest, t target) (old *endpoint, err error) {
+// checkAttach applies the admission rules. A workload has at most one endpoint per network, so it
+// also returns the existing endpoint if the request is a repeat or the endpoint was lost.
+func (st *state) checkAttach(n *network, r overlay.AttachRequest, t target) (old *endpoint, err error) {
 	asked := admission.Attach{
 		AttachRequest: r, Network: &n.def, Place: t.Place, NodeName: st.Name,
 		Node: st.Facts.Facts().Nodes[st.Self], Routes: t.routes, Links: t.links,
 		MACHolder: func(mac overlay.MAC) string {
-			return macHolder(st.common, n, r, mac)
+			return st.macHolder(n, r, mac)
 		},
 	}
 	for _, e := range st.endpoints {
@@ -220,16 +199,69 @@ func (st *state) check(n *network, r overlay.AttachRequest, t target) (old *endp
 	if old == nil || old.state == overlay.EndpointLost {
 		return old, asked.CheckNew()
 	}
-	if !old.isAsked(r, t) {
+	if option := old.differingOption(r, t); option != "" {
 		return nil, overlay.Errorf(overlay.Exists,
-			"%s is attached to network %s already (%s in %s), and not as it is asked for now; detach it first, or take another name", r.Name, n.def.Name, old.IfName,
-			old.place())
+			"workload %q is already attached to network %q (%s in %s) with a different %s; detach it first or use another name",
+			r.Name, n.def.Name, old.IfName, old.location(), option)
 	}
 	return old, nil
 }
 
-// allocate gives a new endpoint its MAC, addresses, published ports and the name of its interface:
-// those that are asked for, or that were kept for it since it was lost, or the next.
+// macHolder describes the remote workload or heddle interface that uses mac, or returns "" if there
+// is none. A migrating virtual machine does not conflict with itself.
+func (st *state) macHolder(n *network, r overlay.AttachRequest, mac overlay.MAC) string {
+	if mac.IsZero() {
+		return ""
+	}
+	if r.Tap.Name != "" {
+		if vm := st.remoteVM(n, r.Name); vm != nil && vm.MAC == mac {
+			return ""
+		}
+	}
+	for _, claim := range st.remoteClaims(n) {
+		if claim.Record.MAC == mac && claim.Record.Owner != st.Self {
+			return claim.Record.Workload + " on " + st.Facts.Facts().NodeName(claim.Record.Owner)
+		}
+	}
+	return plan.Routers(st.Peers.Nodes())[mac]
+}
+
+// differingOption returns the first option in which a repeated request differs from the endpoint,
+// or "" if it matches. Most options are compared only if the request specifies them.
+func (e *endpoint) differingOption(r overlay.AttachRequest, t target) string {
+	switch {
+	case e.Namespace != t.NS || e.Make != t.Make:
+		return "namespace"
+	case e.PID != t.session:
+		return "process"
+	case r.IfName != "" && r.IfName != e.IfName:
+		return "--ifname"
+	case r.Tap != overlay.Tap{} && r.Tap != e.Tap:
+		return "--tap"
+	case !ports.Same(r.Publish, e.Publish):
+		return "--publish"
+	case !r.MAC.IsZero() && r.MAC != e.MAC:
+		return "--mac"
+	case r.IP.IsValid() && !slices.Contains(e.IPs, r.IP):
+		return "--ip"
+	case r.IP6.IsValid() && !slices.Contains(e.IPs, r.IP6):
+		return "--ip6"
+	case len(r.Aliases) > 0 && !slices.Equal(r.Aliases, e.Aliases):
+		return "--alias"
+	case len(r.Labels) > 0 && !maps.Equal(r.Labels, e.Labels):
+		return "--label"
+	case r.Service != "" && r.Service != e.Service:
+		return "--service"
+	case r.Health.Kind != "" && r.Health.DefaultHealth() != e.Check.DefaultHealth():
+		return "--health"
+	case r.GwPriority != 0 && r.GwPriority != e.Priority:
+		return "--gw-priority"
+	}
+	return ""
+}
+
+// allocate returns a new endpoint with a MAC address, IP addresses, published ports and an
+// interface name. It prefers the requested values, then those of the lost endpoint, if any.
 func (st *state) allocate(
 	n *network, r overlay.AttachRequest, t target, lost *endpoint,
 ) (e *endpoint, err error) {
@@ -253,11 +285,11 @@ func (st *state) allocate(
 	if e.MAC.IsZero() && !n.def.HasNoMACs() {
 		e.MAC = overlay.MACFrom(random[[6]byte](st.Random))
 	}
-	if t.Handover { // its addresses were kept for it
+	if t.Handover { // the runtime reserved the addresses earlier
 		n.held.Unreserve(r.IP)
 		n.held.Unreserve(r.IP6)
 	}
-	st.reclaimRequested(n, r.Name, named(r))
+	st.reclaimRequested(n, r.Name, requestedAddrs(r))
 	if err := st.reclaiming(n, func(used leases.Used) (err error) {
 		asked := leases.Ask{Workload: r.Name, IP: r.IP, IP6: r.IP6, Kept: kept.IPs}
 		// Docker requests no IPv6 address for a container that has IPv6 disabled.
@@ -268,7 +300,7 @@ func (st *state) allocate(
 		return nil, err
 	}
 	if len(r.Publish) > 0 {
-		asked := st.portsOf(n, r, kept.Publish, t.bound)
+		asked := st.portRequest(n, r, kept.Publish, t.bound)
 		if err := asked.Reachable(); err != nil {
 			return nil, err
 		}
@@ -286,8 +318,8 @@ func (st *state) allocate(
 	return e, err
 }
 
-// record signs what others are to know of a new endpoint, and takes it into the plan.
-func (st *state) record(at *attaching) (err error) {
+// register signs the new endpoint's record and adds the endpoint to the plan.
+func (st *state) register(at *attaching) (err error) {
 	e, n := at.e, at.n
 	if len(e.healthChecks(st.Facts.Facts())) > 0 {
 		e.Health, e.Since = overlay.HealthStarting, time.Now().Unix()
@@ -296,8 +328,8 @@ func (st *state) record(at *attaching) (err error) {
 		return err
 	}
 	if n.saved != n.revision {
-		// The facts reach the disk some time later. What this endpoint needs of them must be there
-		// with it.
+		// The cluster state is saved asynchronously, so save the network and its leases together
+		// with the endpoint that depends on them.
 		at.change.Grant = &NetworkLeases{n.def, n.leases, n.revision}
 		n.saved = n.revision
 	}
@@ -312,16 +344,17 @@ func (st *state) record(at *attaching) (err error) {
 	return nil
 }
 
-// realise makes the endpoint durable, real and known, all at the same time where it can.
-func (a *Agent) realise(ctx context.Context, at attaching) (silent []string, err error) {
-	told := make(chan error, 1)
-	go func() { // ends before realise does
+// activate saves the endpoint and publishes its record while the datapath programs the kernel, then
+// marks it ready. It returns the nodes that did not acknowledge the record in time.
+func (a *Agent) activate(ctx context.Context, at attaching) (silent []string, err error) {
+	published := make(chan error, 1)
+	go func() { // finishes before activate returns
 		saving := trace.StartRegion(ctx, "attach: save")
 		err := a.save(at.change)
 		saving.End()
 		if err == nil && at.synced != nil {
-			// Who is told may send at once. A workload that can't resolve the sender then asks
-			// again a whole second later.
+			// Peers may send traffic as soon as they have the record. If the workload cannot
+			// resolve the sender's address yet, it retries only after a full second.
 			err = a.waitForRemoteEntries(ctx, at)
 		}
 		if err == nil {
@@ -329,12 +362,12 @@ func (a *Agent) realise(ctx context.Context, at attaching) (silent []string, err
 			silent, err = a.records.publish(ctx, at.statement)
 			pushing.End()
 		}
-		told <- err
+		published <- err
 	}()
 	err = a.Datapath.Wait(ctx, at.gen, at.owners...)
-	if err = first(<-told, err); err == nil && at.def.HasPluginDriver() {
-		httpjson.Waiting(ctx, "the driver "+at.def.Driver)
-		err = a.links.create(ctx, at.e, at.named)
+	if err = first(<-published, err); err == nil && at.def.HasPluginDriver() {
+		httpjson.Waiting(ctx, "driver "+at.def.Driver)
+		err = a.links.create(ctx, at.e, at.fixedIfName)
 	}
 	if err != nil {
 		return nil, err
@@ -342,20 +375,20 @@ func (a *Agent) realise(ctx context.Context, at attaching) (silent []string, err
 	a.Resolver.Follow()
 	return silent, a.do(context.WithoutCancel(ctx), func(st *state) {
 		at.e.state = overlay.EndpointReady
-		tellCommon(st, at.e, "attached")
+		st.logRoutineEvent(at.e, "attached")
 		at.e.endChange()
 		st.watch(at.e)
 		st.updateHealthChecks(at.e)
-		if at.e.isReachedByOthers(st.Facts.Facts()) {
-			st.replan() // this node's own workloads reach it, too
+		if at.e.isExposed(st.Facts.Facts()) {
+			st.replan() // make it reachable for local workloads too
 			return
 		}
-		st.planner.updateNames(st, st.planner.view(st))
+		st.updateNames(st.view())
 	})
 }
 
-// waitForRemoteEntries waits until what the participants hold of a network stands in the kernel
-// too.
+// waitForRemoteEntries waits until the other participants' endpoints have been fetched and
+// programmed into the kernel.
 func (a *Agent) waitForRemoteEntries(ctx context.Context, at attaching) error {
 	select {
 	case <-at.synced:
@@ -370,30 +403,56 @@ func (a *Agent) waitForRemoteEntries(ctx context.Context, at attaching) error {
 	return a.Datapath.Wait(ctx, gen, at.owners...)
 }
 
-// undoAttach takes back an attach that failed: nothing half-made stays.
+// warnings returns problems that may make the new endpoint unreachable.
+func (c *common) warnings(at attaching) (all []string) {
+	n := at.def
+	// Only the first attach reports firewall problems; later ones would repeat them.
+	if at.first && !n.HasNoLinks() && !n.IsOnHostSegment() && !n.HasPluginDriver() {
+		all = c.Datapath.Obstacles(!n.Internal, dataPathPorts(n, c.Facts.Facts(),
+			c.Tunnels.Tunnels())...)
+	}
+	for _, p := range ports.Unreached(n, at.publish) {
+		all = append(all, ports.Nowhere(n, p))
+	}
+	return all
+}
+
+// dataPathPorts returns the UDP ports on which the node receives the network's traffic.
+func dataPathPorts(n overlay.Network, f *overlay.Facts, t plan.Tunnels) []uint16 {
+	switch {
+	case n.Driver != overlay.DriverOverlay:
+		return nil
+	case !n.Encrypted:
+		return []uint16{f.Params.DataPathPort}
+	}
+	return []uint16{t.Says.Tunnels[0].Port, t.Says.Tunnels[1].Port}
+}
+
+// undoAttach rolls back a failed attach.
 func (a *Agent) undoAttach(at attaching) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	skipNumber(a.Peers, at.Statement)
+	a.skipRecord(at.Statement)
 	_ = a.do(ctx, func(st *state) {
-		at.n.saved = 0 // the disk may lack it
-		if at.found {
+		at.n.saved = 0 // the leases may not have been saved
+		if at.wasLost {
 			st.markLost(at.e)
 		}
 	})
-	if at.found {
+	if at.wasLost {
 		return
 	}
 	if err := a.deleteEndpoint(ctx, at.e); err != nil {
-		a.Log.Error("take back a failed attach", "endpoint", at.e.ID, "err", err)
+		a.Log.Error("failed to roll back attach", "endpoint", at.e.ID, "err", err)
 	}
 }
 
-func random[T [6]byte | [16]byte](fill func([]byte)) (b T) {
-	s := make([]byte, len(b))
-	fill(s)
-	for i := range s {
-		b[i] = s[i]
+// requestedAddrs returns the addresses that a request specifies.
+func requestedAddrs(r overlay.AttachRequest) (addrs []netip.Addr) {
+	for _, ip := range []netip.Addr{r.IP, r.IP6} {
+		if ip.IsValid() {
+			addrs = append(addrs, ip)
+		}
 	}
-	return b
+	return addrs
 }

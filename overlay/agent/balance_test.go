@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// leads is where a workload's balancer leads to, and whom it keeps.
-func (w *world) leads(netns string) (used, kept []netip.AddrPort) {
+// backends returns the active and draining backends in a namespace's load balancer.
+func (w *world) backends(netns string) (used, kept []netip.AddrPort) {
 	w.set(func() {
 		for _, b := range w.config.Balancers {
 			if b.NS.Path == netns && len(b.VIPs()) > 0 {
@@ -22,9 +22,9 @@ func (w *world) leads(netns string) (used, kept []netip.AddrPort) {
 	return used, kept
 }
 
-// A workload asks by a VIP for what is in rotation; what leaves gets nothing new, keeps what it
-// has, and is gone at the end. Nothing else makes another VIP.
-func TestWhatLeavesIsKeptByItsVIP(t *testing.T) {
+// A VIP forwards to active backends. A draining backend keeps its connections but gets no new ones,
+// and is removed in the end.
+func TestVIPKeepsDrainingBackend(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		d := &departing{world: newWorld(), t: t, busy: true}
 		d.size = 8
@@ -50,13 +50,13 @@ func TestWhatLeavesIsKeptByItsVIP(t *testing.T) {
 				}
 			}
 		})
-		if used, kept := d.leads(ns); len(used) != 2 || used[0] != at || len(kept) > 0 {
-			t.Fatalf("%s leads to %v, keeps %v", client.Name, used, kept)
+		if used, kept := d.backends(ns); len(used) != 2 || used[0] != at || len(kept) > 0 {
+			t.Fatalf("%s has active backends %v, draining %v", client.Name, used, kept)
 		}
 		d.done = d.detach("")
 		time.Sleep(time.Millisecond)
-		if used, kept := d.leads(ns); len(used) > 0 || len(kept) != 2 || kept[0] != at {
-			t.Errorf("while it leaves it leads to %v, keeps %v", used, kept)
+		if used, kept := d.backends(ns); len(used) > 0 || len(kept) != 2 || kept[0] != at {
+			t.Errorf("while draining: active %v, draining %v", used, kept)
 		}
 		time.Sleep(time.Second)
 		d.set(func() { d.busy = false })
@@ -64,8 +64,8 @@ func TestWhatLeavesIsKeptByItsVIP(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		if used, kept := d.leads(ns); len(used)+len(kept) > 0 {
-			t.Errorf("when it is gone it leads to %v, keeps %v", used, kept)
+		if used, kept := d.backends(ns); len(used)+len(kept) > 0 {
+			t.Errorf("after the detach: active %v, draining %v", used, kept)
 		}
 	})
 }

@@ -12,131 +12,130 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Facts gives the newest facts and signals when there are newer ones.
+// ClusterStateSource provides the latest cluster state and signals when it changes.
 type Facts interface {
 	Facts() *overlay.Facts
 	Changed() <-chan struct{}
 }
 
-// Control asks the managers for what must be agreed.
+// Control is the agent's client for the managers.
 type Control interface {
-	// Grant leases addresses of a network, by name, ID or prefix, to this node: want more of
-	// each family, and the addresses named. It is safe to repeat. Who lends a network its addresses
-	// is told the MAC that is to be behind them, where that is not zero.
+	// Grant leases addresses to this node: want more of each family, plus addrs. The network is a
+	// name, an ID or an ID prefix. A non-zero mac is passed to the network's IPAM plugin. Grant is
+	// safe to retry.
 	Grant(ctx context.Context, network string, want int, addrs []netip.Addr,
 		mac overlay.MAC) (NetworkLeases, error)
-	// Move is Grant for the addresses of a virtual machine on another node, which detaches it.
+	// Move is like Grant for the addresses of a virtual machine on another node. That node detaches
+	// the VM.
 	Move(ctx context.Context, network overlay.NetworkID, vm string,
 		addrs []netip.Addr) (NetworkLeases, error)
-	// Hear waits for a moment for the facts of a network that was granted.
+	// Hear waits briefly for the cluster state to include a network that was just granted.
 	Hear(ctx context.Context, network overlay.NetworkID)
-	// Refill is Grant for the reserve: it gives nothing where few addresses are left.
+	// Refill is like Grant for spare addresses. It grants none if the network is nearly full.
 	Refill(ctx context.Context, network overlay.NetworkID) (NetworkLeases, error)
-	// Enter makes this node a participant of a network without an address.
+	// Enter makes this node a participant of a network without leasing any addresses.
 	Enter(ctx context.Context, network overlay.NetworkID) (NetworkLeases, error)
-	// Release gives addresses back, by a signed overlay.Release.
+	// Release returns the addresses listed in a signed overlay.Release.
 	Release(ctx context.Context, s overlay.Signed) (NetworkLeases, error)
 }
 
-// NetworkLeases is the managers' answer: the network and all its leases at a revision.
+// NetworkLeases is a network and all of its leases at one revision.
 type NetworkLeases struct {
 	Network  overlay.Network                   `json:"network"`
 	Leases   map[overlay.NodeID]overlay.Signed `json:"leases"`
 	Revision uint64                            `json:"revision"`
 }
 
-// Peers spreads this node's records and collects the others'.
+// Peers distributes this node's records and collects those of other nodes.
 type Peers interface {
-	// Publish tells every participant and returns those that have not acknowledged when ctx
-	// ends. It returns at once when all have.
+	// Publish sends records to every participant. It returns when all have acknowledged them or ctx
+	// is done, and lists the nodes that have not.
 	Publish(ctx context.Context, network overlay.NetworkID, records []overlay.Signed,
 		lease overlay.Signed) ([]overlay.NodeID, error)
-	// Skip notes that this node says nothing more under the versions from one to another.
+	// Skip declares that this node will publish no more records in the range of versions.
 	Skip(network overlay.NetworkID, from, to overlay.Version)
-	// Sync fetches what this node lacks of the network from its participants.
+	// Sync fetches the network's missing records from its participants.
 	Sync(ctx context.Context, network overlay.NetworkID, lease overlay.Signed) error
-	// SetParticipants says who takes part in the networks that this node follows.
+	// SetParticipants sets the participants of the networks that this node tracks.
 	SetParticipants(networks map[overlay.NetworkID][]overlay.NodeID, managers []overlay.NodeID)
-	// Claims are the live endpoints of a network, this node's own included.
+	// Claims returns the live endpoints of a network, including the local ones.
 	Claims(overlay.NetworkID) []*overlay.Claim
-	// Suspended are the nodes that are taken for dead, and since when.
+	// Suspended returns the unreachable nodes and the time at which each became so.
 	Suspended() map[overlay.NodeID]time.Time
-	// Stated is the highest version of this node's own records that others held before Publish had
-	// it.
+	// Stated returns the highest version of this node's records that peers held before it was
+	// passed to Publish.
 	Stated(overlay.NetworkID) overlay.Version
 	Nodes() map[overlay.NodeID]overlay.NodeRecord
-	// Revision numbers what Claims and Nodes answer. Applied says that the kernel has what
-	// stood at a revision, so that others may rely on it.
+	// Revision identifies the current results of Claims and Nodes. Applied reports that a revision
+	// is programmed into the kernel, so that peers may rely on it.
 	Revision() uint64
 	Applied(revision uint64)
 	Changed() <-chan struct{}
 }
 
-// Tunnels are this node's WireGuard devices, as a plan needs them.
+// Tunnels provides the state of this node's WireGuard devices.
 type Tunnels interface {
 	Tunnels() plan.Tunnels
 	Changed() <-chan struct{}
 }
 
-// Datapath brings the kernel to a wanted state and answers what it holds.
+// Datapath reconciles the kernel with a desired state and inspects the host.
 type Datapath interface {
 	Set(datapath.Config) (generation uint64)
-	// Wait returns when all of the owners' objects of that generation stand, or the error of
-	// the first that can't.
+	// Wait returns when all of the owners' objects in that generation exist, or returns the error
+	// of the first one that cannot be created.
 	Wait(ctx context.Context, generation uint64, owners ...datapath.Owner) error
-	// Inode is the inode of the namespace at path, "" being the host's own.
+	// Inode returns the inode of the namespace at path. An empty path means the host's.
 	Inode(path string) (uint64, error)
 	// LinkNames lists the interfaces in a namespace.
 	LinkNames(ns datapath.NS) ([]string, error)
-	// LinkOf is an owner's link that is up in the namespace at path, and that namespace, by a path
-	// that lasts as long as it does. While there is no such link yet, the namespace comes with the
-	// error.
+	// LinkOf returns the owner's link that is up in the namespace at path, and the namespace under
+	// a path that stays valid for its lifetime. If there is no such link yet, it returns the
+	// namespace together with the error.
 	LinkOf(path string, owner datapath.Owner) (ns datapath.NS, link string, err error)
-	// Routes are the destinations that the host routes, heddle's own left out.
+	// Routes returns the destinations of the host's routes, excluding heddle's.
 	Routes() ([]netip.Prefix, error)
-	// Listen reports who in a network says that it has an address, until ctx ends. It begins with a
-	// zero value, from when on nothing is missed.
+	// Listen reports address announcements in a network until ctx is done. It first reports a zero
+	// value, after which no announcement is missed.
 	Listen(ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced)) error
-	// Unclaimed is an error where a machine on the segment of the host's link has the address.
+	// Unclaimed returns an error if another machine on the link's segment uses the address.
 	Unclaimed(link string, ip netip.Addr) error
-	// Bound are the ports that the host's programs listen at, and Program names who has one, ""
-	// where that can't be told.
+	// Bound returns the ports that host processes listen on. Program returns the name of the
+	// process that listens on a port, or "" if it is unknown.
 	Bound() ([]datapath.Port, error)
 	Program(p datapath.Port) string
-	// Err is why an owner's objects are not as wanted, or nil.
+	// Err returns the reason why an owner's objects could not be reconciled, or nil.
 	Err(datapath.Owner) error
-	// Obstacles are what other programs' firewalls on this host drop: frames of other nodes to
-	// the data-path port and, with egress, what workloads send out. One line each, with what to
-	// type.
+	// Obstacles describes host firewall rules that drop traffic to the data-path ports or, if
+	// egress is set, from workloads. Each line includes a suggested fix.
 	Obstacles(egress bool, ports ...uint16) []string
 }
 
-// Processes tells of the end of processes, for workloads that live as long as one.
+// Processes watches the processes whose exit detaches a workload.
 type Processes interface {
-	// Started is a stamp that tells a process from a later one with the same PID.
+	// Started returns a start time that distinguishes a process from a later one with its PID.
 	Started(pid int) (uint64, error)
-	// Ended returns nil once the process is gone, or ctx's error.
+	// Ended returns nil once the process has exited, or ctx's error.
 	Ended(ctx context.Context, pid int, started uint64) error
 }
 
-// Workloads looks into the namespaces of workloads. The zero NS is the host's own.
+// Workloads inspects the namespaces of workloads. The zero NS is the host's.
 type Workloads interface {
-	// Probe returns nil when what is at an address in a namespace passes a check before ctx ends,
-	// else what is wrong with it.
+	// Probe runs one health check against an address in a namespace. It returns nil if the check
+	// passes before ctx is done.
 	Probe(ctx context.Context, ns datapath.NS, h overlay.Health, at netip.AddrPort) error
-	// Connected says whether a TCP connection stands in a namespace that has one of the addresses
-	// at its end there, or a UDP packet waits there to be read. Its error is NotFound where the
-	// namespace is gone, and another where that can't be seen.
+	// Connected reports whether a namespace has an established TCP connection or an unread UDP
+	// packet on one of the local addresses. The error is NotFound if the namespace is gone.
 	Connected(ns datapath.NS, ips []netip.Addr) (bool, error)
 }
 
-// Config is what an agent works with. All fields are required.
+// Config holds the agent's dependencies. All fields are required.
 type Config struct {
 	Self overlay.NodeID
 	Name string
 	Key  ed25519.PrivateKey
-	Boot string // names this run of the kernel: namespaces of another are gone
-	// this host's own address for the data path, where others call it otherwise; else zero
+	Boot string // kernel boot ID; namespaces from another boot are gone
+	// Underlay is the host's local data-path address if the node is behind NAT, or else zero.
 	Underlay  netip.Addr
 	Facts     Facts
 	Control   Control

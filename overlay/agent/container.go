@@ -9,11 +9,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Reattach attaches what follows a container again where that runs now, by the ID of its first
-// process: with the same addresses, as it was. What stands there already stays.
+// Reattach moves the endpoints of a restarted container to the namespace of its init process, pid.
+// They keep their addresses and settings. Endpoints that are already there are unchanged.
 func (a *Agent) Reattach(ctx context.Context, container overlay.ContainerRef, pid int) error {
 	path := processNS(pid)
-	beside, err := a.inNamespace(ctx, path)
+	existing, err := a.inNamespace(ctx, path)
 	if err != nil {
 		return err
 	}
@@ -25,13 +25,13 @@ func (a *Agent) Reattach(ctx context.Context, container overlay.ContainerRef, pi
 			for _, e := range st.endpoints {
 				if e.Container != container || e.leaving != nil ||
 					e.state != overlay.EndpointLost && e.Namespace.Path == path ||
-					slices.ContainsFunc(beside, func(r Row) bool { return r.ID == e.ID }) {
+					slices.ContainsFunc(existing, func(r Row) bool { return r.ID == e.ID }) {
 					continue
 				}
 				if busy = e.changing; busy != nil {
 					return
 				}
-				// the container was faster than who looks for it
+				// The container may have restarted before its old namespace was noticed to be gone.
 				if e.state != overlay.EndpointLost {
 					st.markLost(e)
 				}
@@ -43,7 +43,7 @@ func (a *Agent) Reattach(ctx context.Context, container overlay.ContainerRef, pi
 		if busy == nil {
 			break
 		}
-		if err := await(ctx, busy, "what is under way with a container"); err != nil {
+		if err := await(ctx, busy, "a pending operation on a container"); err != nil {
 			return err
 		}
 	}
@@ -58,11 +58,12 @@ func (a *Agent) Reattach(ctx context.Context, container overlay.ContainerRef, pi
 	return nil
 }
 
-// inNamespace are the endpoints that stand in the namespace at a path, by whichever path.
+// inNamespace returns the live endpoints in the namespace at path, including those that were
+// attached under another path.
 func (l *loop) inNamespace(ctx context.Context, path string) (all []Row, err error) {
 	inode, err := l.Datapath.Inode(path)
 	if err != nil {
-		return nil, nil // it is not made yet
+		return nil, nil // the namespace does not exist yet
 	}
 	err = l.do(ctx, func(st *state) {
 		for _, e := range st.endpoints {
@@ -71,45 +72,48 @@ func (l *loop) inNamespace(ctx context.Context, path string) (all []Row, err err
 			}
 		}
 	})
-	return slices.DeleteFunc(all, func(r Row) bool { // one that is gone leaves its number to others
+	return slices.DeleteFunc(all, func(r Row) bool { // the kernel reuses inode numbers
 		now, err := l.Datapath.Inode(r.Namespace.Path)
 		return err != nil || now != inode
 	}), err
 }
 
-// shareNamespace is for a container that has networks both from its engine and by hand, which
-// name its namespace by different paths. The target gets the path that is known already, since
-// routes and services are planned by it. In one network Docker's endpoint counts: one by hand
-// is refused, or detached. Docker would ask again at each start for what it was refused.
-func shareNamespace(ctx context.Context, a *Agent, t *target, r overlay.AttachRequest) error {
-	byHand := r.Container.ID != ""
-	if !byHand && r.Sandbox == "" && r.Netns == "" {
+// shareNamespace handles a container that is attached both by its engine and manually, which use
+// different paths for its namespace. The target gets the path that is already known, because routes
+// and services are planned per path.
+//
+// If both attach it to the same network, Docker's endpoint wins and the manual one is rejected or
+// detached. Docker would otherwise repeat its failed request at every start.
+func (a *Agent) shareNamespace(ctx context.Context, t *target, r overlay.AttachRequest) error {
+	manual := r.Container.ID != ""
+	if !manual && r.Sandbox == "" && r.Netns == "" {
 		return nil
 	}
-	beside, err := a.inNamespace(ctx, t.NS.Path)
-	beside = slices.DeleteFunc(beside, func(e Row) bool {
-		return !byHand && e.Container.ID == "" && !e.AddressesNotKept
+	existing, err := a.inNamespace(ctx, t.NS.Path)
+	existing = slices.DeleteFunc(existing, func(e Row) bool {
+		return !manual && e.Container.ID == "" && !e.AddressesNotKept
 	})
-	if err != nil || len(beside) == 0 {
+	if err != nil || len(existing) == 0 {
 		return err
 	}
-	t.NS.Path = beside[0].Namespace.Path
+	t.NS.Path = existing[0].Namespace.Path
 	var asked overlay.Network
 	err = a.do(ctx, func(st *state) {
 		if n := st.findNetwork(r.Network); n != nil {
 			asked = n.def
 		}
 	})
-	for _, e := range beside {
+	for _, e := range existing {
 		switch {
 		case e.Network != asked.ID:
 		case t.Handover && e.Container.ID != "":
 			_, err = a.Detach(ctx, overlay.DetachRequest{
 				Name: e.Workload, Network: string(e.Network), Grace: new(time.Duration),
 			})
-		case byHand && e.Container.ID == "":
-			return overlay.Errorf(overlay.Exists, "the container is in network %s already, as workload %s with interface %s; disconnect that first", asked.Name, e.Workload,
-				e.IfName)
+		case manual && e.Container.ID == "":
+			return overlay.Errorf(overlay.Exists,
+				"the container is already attached to network %s as workload %s with interface %s; disconnect it first",
+				asked.Name, e.Workload, e.IfName)
 		}
 	}
 	return err

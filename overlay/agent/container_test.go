@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// What came without a name gets one, with all that others should know of it, and keeps the rest.
+// Describe updates and republishes a workload's name and metadata, and keeps everything else.
 func TestDescribe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -21,18 +21,18 @@ func TestDescribe(t *testing.T) {
 		w.set(func() { w.inodes["/c3"] = 9 })
 		attachIn(t, a, "old", "/c3")
 		for range 3 {
-			<-w.told
+			<-w.publishedCh
 		}
 		is := overlay.Described{Aliases: []string{"shop"}, Labels: map[string]string{"tier": "front"}, Service: "store"}
 		d := overlay.Description{Name: "web", Endpoints: map[overlay.EndpointID]overlay.Described{anon.ID: is, "gone": {}}}
-		for range 2 { // the second time it is as it should be
+		for range 2 { // the second call changes nothing
 			if err := a.Describe(t.Context(), d); err != nil {
 				t.Fatal(err)
 			}
 		}
-		r := record(t, <-w.told)
+		r := record(t, <-w.publishedCh)
 		if r.Endpoint != anon.ID || r.Workload != "web" || !slices.Equal(r.Names, []string{"web", "shop"}) || r.Service != "store" || r.Labels["tier"] != "front" || r.IPs[0] != anon.IPv4.Addr() {
-			t.Errorf("the others are told %+v", r)
+			t.Errorf("published %+v", r)
 		}
 		if got := w.row(t, a, "web"); got.ID != anon.ID || got.MAC != anon.MAC || got.Service != "store" {
 			t.Errorf("the workload is %+v", got)
@@ -45,11 +45,11 @@ func TestDescribe(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		d.Name = "old"
 		if err := a.Describe(t.Context(), d); err != nil || w.row(t, a, "old").ID != anon.ID {
-			t.Errorf("the name of a workload that is gone: %v", err)
+			t.Errorf("a lost workload's name: %v", err)
 		}
 		d.Name = "-"
 		if err := a.Describe(t.Context(), d); overlay.KindOf(err) != overlay.Invalid {
-			t.Errorf("a name that is none: %v", err)
+			t.Errorf("an invalid name: %v", err)
 		}
 		stop()
 		if len(w.saved.Endpoints) != 2 || !slices.ContainsFunc(w.saved.Endpoints, func(r Row) bool { return r.ID == anon.ID && r.Workload == "old" }) {
@@ -58,9 +58,8 @@ func TestDescribe(t *testing.T) {
 	})
 }
 
-// A container that starts again has its name at once, although connections of its last run may
-// still end.
-func TestDescribeByTheNameOfWhatLeaves(t *testing.T) {
+// A restarted container gets its name immediately, even while its previous endpoint is draining.
+func TestDescribeReusesNameOfDrainingEndpoint(t *testing.T) {
 	depart(t, "5s", nothing, func(d *departing) {
 		again, begin := attachIn(d.t, d.a, "docker-0123456789ab", "/again"), time.Now()
 		err := d.a.Describe(d.t.Context(), overlay.Description{Name: "w1", Endpoints: map[overlay.EndpointID]overlay.Described{again.ID: {}}})
@@ -76,8 +75,7 @@ func TestDescribeByTheNameOfWhatLeaves(t *testing.T) {
 	})
 }
 
-// What follows a container waits for it, however long that takes, and is as it was when it runs
-// again.
+// A container's endpoint is kept for as long as it is stopped, and is unchanged when it restarts.
 func TestReattach(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -92,9 +90,9 @@ func TestReattach(t *testing.T) {
 		w.set(func() { w.inodes["/proc/7/ns/net"] = gone })
 		time.Sleep(time.Hour)
 		if got := w.row(t, a, "web"); got.State != overlay.EndpointLost {
-			t.Errorf("while the container does not run: %+v", got)
+			t.Errorf("while the container is stopped: %+v", got)
 		}
-		for _, pid := range []int{8, 8, 9} { // the last time nobody has seen that it ended
+		for _, pid := range []int{8, 8, 9} { // the last restart happens before the loss is noticed
 			w.set(func() { w.inodes[processNS(pid-1)] = gone })
 			if err := a.Reattach(t.Context(), ref, pid); err != nil {
 				t.Fatal(err)
@@ -103,7 +101,7 @@ func TestReattach(t *testing.T) {
 			want.Namespace = processNS(pid)
 			if got.ID != want.ID || got.IPv4 != want.IPv4 || got.IPv6 != want.IPv6 || got.MAC != want.MAC || got.Namespace != want.Namespace || got.State != want.State ||
 				got.Interface != "net0" || !slices.Equal(got.Aliases, want.Aliases) || got.Container != ref {
-				t.Errorf("in process %d it is %+v, want %+v", pid, got, want)
+				t.Errorf("PID %d: got %+v, want %+v", pid, got, want)
 			}
 		}
 		if err := a.Reattach(t.Context(), overlay.ContainerRef{ID: "c1"}, 10); err != nil || w.row(t, a, "web").Namespace != processNS(9) {
@@ -112,8 +110,8 @@ func TestReattach(t *testing.T) {
 	})
 }
 
-// A runtime may start a container again before anybody has seen that its old namespace is gone.
-func TestAttachRightAfterTheNamespaceWent(t *testing.T) {
+// A runtime may restart a container before the agent notices that its old namespace is gone.
+func TestAttachRightAfterNamespaceDeletion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		a, stop := start(t, w)
@@ -121,7 +119,7 @@ func TestAttachRightAfterTheNamespaceWent(t *testing.T) {
 		first := attachIn(t, a, "web", "/c1")
 		w.set(func() { w.inodes["/c1"] = gone })
 		if again := attachIn(t, a, "web", "/c2"); again.IPv4 != first.IPv4 || again.Namespace != "/c2" {
-			t.Errorf("it is %+v, and was %+v", again, first)
+			t.Errorf("got %+v, previously %+v", again, first)
 		}
 	})
 }

@@ -7,15 +7,15 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// Counts are what this node has of a network that it knows.
+// Counts summarizes one network on this node.
 type Counts struct {
 	Network   overlay.Network
-	Endpoints map[overlay.EndpointState]int // of this node
-	Leased    int                           // addresses that this node holds, of both families
-	Services  []*services.Service           // with what stands behind them, as this node sees it
+	Endpoints map[overlay.EndpointState]int // local endpoints by state
+	Leased    int                           // leased addresses of both families
+	Services  []*services.Service           // with their backends, as seen by this node
 }
 
-// Counts are those of each network in which this node has an endpoint, a lease or a service.
+// Counts returns a summary of each network in which the node has an endpoint, a lease or a service.
 func (l *loop) Counts(ctx context.Context) (all []Counts, err error) {
 	err = l.do(ctx, func(st *state) {
 		at := map[overlay.NetworkID]map[overlay.EndpointState]int{}
@@ -23,7 +23,7 @@ func (l *loop) Counts(ctx context.Context) (all []Counts, err error) {
 			if at[e.Network] == nil {
 				at[e.Network] = map[overlay.EndpointState]int{}
 			}
-			at[e.Network][st.shownState(e)]++
+			at[e.Network][st.displayState(e)]++
 		}
 		for id, n := range st.networks {
 			c := Counts{

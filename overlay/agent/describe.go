@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Describe says what a workload that stands is called and behind: its endpoints are stated anew
-// where that changes them. The name must be no other workload's on this node.
+// Describe sets the name, aliases, labels and service of an attached workload, and republishes the
+// endpoints that change. No other workload on this node may have the name.
 func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 	if err := d.Validate(); err != nil {
 		return err
@@ -19,7 +19,7 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 		var busy chan struct{}
 		var err error
 		if e := a.do(ctx, func(st *state) {
-			if busy, err = st.makeWayForName(d); busy != nil || err != nil {
+			if busy, err = st.claimName(d); busy != nil || err != nil {
 				return
 			}
 			for id, is := range d.Endpoints {
@@ -31,16 +31,15 @@ func (a *Agent) Describe(ctx context.Context, d overlay.Description) error {
 		}); e != nil || err != nil || busy == nil {
 			return first(e, err)
 		}
-		if err := await(ctx, busy, "what is under way with "+d.Name); err != nil {
+		if err := await(ctx, busy, "a pending operation on "+d.Name); err != nil {
 			return err
 		}
 	}
 }
 
-// makeWayForName makes way for a description: it answers what is under way with what is described
-// or has its name, and refuses a name that another workload has. One that is lost or leaves has it
-// no more.
-func (st *state) makeWayForName(d overlay.Description) (busy chan struct{}, err error) {
+// claimName checks that the name in d is free. Lost and draining endpoints do not block it. If an
+// affected endpoint is busy, claimName returns the channel to wait on.
+func (st *state) claimName(d overlay.Description) (busy chan struct{}, err error) {
 	for id, e := range st.endpoints {
 		_, described := d.Endpoints[id]
 		switch {
@@ -52,13 +51,14 @@ func (st *state) makeWayForName(d overlay.Description) (busy chan struct{}, err 
 			st.dropLost(e)
 		default:
 			return nil, overlay.Errorf(overlay.Exists,
-				"this node has a workload %s already (in network %s); detach it, or give one of them another name", d.Name, st.network(e.Network).def.Name)
+				"workload %s already exists on this node (in network %s); detach it or use another name",
+				d.Name, st.network(e.Network).def.Name)
 		}
 	}
 	return nil, nil
 }
 
-// rename gives an endpoint its name and what goes with it.
+// rename updates an endpoint's name, aliases, labels and service.
 func (st *state) rename(e *endpoint, name string, is overlay.Described) {
 	if e.Workload == name && slices.Equal(e.Aliases, is.Aliases) &&
 		maps.Equal(e.Labels, is.Labels) && e.Service == is.Service {
@@ -68,5 +68,5 @@ func (st *state) rename(e *endpoint, name string, is overlay.Described) {
 	if e.Health == "" && len(e.healthChecks(st.Facts.Facts())) > 0 {
 		e.Health, e.Since = overlay.HealthStarting, time.Now().Unix()
 	}
-	st.restateEndpoint(e)
+	st.republishEndpoint(e)
 }

@@ -15,8 +15,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/records"
 )
 
-// Detach takes a workload off a network, or off all without one. What is in a service leaves first:
-// when all others send it nothing new, its connections have a grace. It needs no manager.
+// Detach disconnects a workload from a network, or from all networks if none is specified. A
+// service backend is drained first: once peers have stopped sending it new connections, the
+// established ones get a grace period. Detach does not need a manager.
 func (a *Agent) Detach(
 	ctx context.Context, r overlay.DetachRequest,
 ) (reply overlay.DetachReply, err error) {
@@ -30,12 +31,14 @@ func (a *Agent) Detach(
 	if len(gone) == 0 {
 		if r.Network != "" {
 			return reply, overlay.Errorf(overlay.NotFound,
-				"%s is not attached to network %s on this node; `heddle endpoint ls --local` lists what is", r.Name, r.Network)
+				"%s is not attached to network %s on this node; list local endpoints with `heddle endpoint ls --local`",
+				r.Name, r.Network)
 		}
 		return reply, overlay.Errorf(overlay.NotFound,
-			"%s is not attached on this node; `heddle endpoint ls --local` lists what is", r.Name)
+			"%s is not attached on this node; list local endpoints with `heddle endpoint ls --local`",
+			r.Name)
 	}
-	grace := graceTime
+	grace := defaultGrace
 	if r.Grace != nil {
 		grace = *r.Grace
 	}
@@ -43,7 +46,8 @@ func (a *Agent) Detach(
 	return reply, err
 }
 
-// endpointsOf are the endpoints of a workload, in the network that ref means or in all.
+// endpointsOf returns a workload's endpoints in the network ref, or in all networks if ref is
+// empty.
 func (a *Agent) endpointsOf(ctx context.Context, name, ref string) (all []*endpoint, err error) {
 	err = a.do(ctx, func(st *state) {
 		var in []*network
@@ -62,8 +66,8 @@ func (a *Agent) endpointsOf(ctx context.Context, name, ref string) (all []*endpo
 	return all, err
 }
 
-// removeEndpoints takes endpoints off beside each other, so that their graces are one. It answers
-// who has not acknowledged that they leave, and the first error.
+// removeEndpoints removes endpoints concurrently, so that their grace periods overlap. It returns
+// the nodes that did not acknowledge the drain, and the first error.
 func (a *Agent) removeEndpoints(
 	ctx context.Context, all []*endpoint, grace time.Duration,
 ) (silent []string, err error) {
@@ -78,8 +82,9 @@ func (a *Agent) removeEndpoints(
 	return slices.Compact(silent), first(errs...)
 }
 
-// removeEndpoint takes an endpoint off, once what is under way with it has ended. One that leaves
-// already does so by the shorter grace. One that is gone by then is no error.
+// removeEndpoint removes an endpoint after any pending operation on it has finished. If it is
+// already draining, the shorter grace period applies. An endpoint that is already gone is not an
+// error.
 func (a *Agent) removeEndpoint(
 	ctx context.Context, e *endpoint, grace time.Duration,
 ) ([]string, error) {
@@ -95,7 +100,7 @@ func (a *Agent) removeEndpoint(
 				l.shorten(time.Now().Add(grace))
 			} else if busy == nil {
 				e.beginChange()
-				if grace != atOnce && e.state == overlay.EndpointReady &&
+				if grace != noDrain && e.state == overlay.EndpointReady &&
 					st.endpoints.hasClients(e, st.network(e.Network), st.Facts.Facts()) {
 					l = st.startLeaving(e, grace)
 				}
@@ -105,28 +110,28 @@ func (a *Agent) removeEndpoint(
 		}
 		switch {
 		case l != nil:
-			httpjson.Waiting(ctx, "the connections of "+e.Workload+" to end")
+			httpjson.Waiting(ctx, "the connections of "+e.Workload+" to close")
 			return l.await(ctx, e.Workload)
 		case busy == nil:
-			httpjson.Waiting(ctx, "the other participants to forget "+e.Workload)
+			httpjson.Waiting(ctx, "the other participants to remove "+e.Workload)
 			return nil, a.deleteEndpoint(ctx, e)
 		}
-		if err := await(ctx, busy, "what is under way with "+e.Workload); err != nil {
+		if err := await(ctx, busy, "a pending operation on "+e.Workload); err != nil {
 			return nil, err
 		}
 	}
 }
 
-// deleteEndpoint takes an endpoint, with which the caller has begun something, off the disk, then
-// out of the view, the kernel and the others' tables. What stood stays when the disk can't be
-// written: it would come back with the next start.
+// deleteEndpoint deletes an endpoint from the disk, and then from the state, the kernel and the
+// peers. The caller must have called beginChange. If the disk cannot be written, an attached
+// endpoint is kept, because it would reappear at the next start.
 func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
-	whole := context.WithoutCancel(ctx) // what has begun is ended
-	untold := a.links.remove(whole, e)
+	uncancelable := context.WithoutCancel(ctx) // finish even if the caller gives up
+	pluginErr := a.links.remove(uncancelable, e)
 	var tombstone statement
 	var before records.Statement
 	var err error
-	if e := a.do(whole, func(st *state) {
+	if e := a.do(uncancelable, func(st *state) {
 		before = st.network(e.Network).records.Newest(e.ID)
 		if tombstone, err = st.sign(e, overlay.Record{
 			Endpoint: e.ID, Workload: e.Workload,
@@ -141,25 +146,25 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 	}); e != nil || err != nil {
 		return first(e, err)
 	}
-	unsaved := a.save(tombstone.change)
+	saveErr := a.save(tombstone.change)
 	var gen uint64
-	if e := a.do(whole, func(st *state) {
+	if e := a.do(uncancelable, func(st *state) {
 		defer e.endChange()
 		n := st.network(e.Network)
-		if unsaved != nil && e.state != overlay.EndpointPending {
+		if saveErr != nil && e.state != overlay.EndpointPending {
 			n.records.Restore(before)
-			err = unsaved
-			skipNumber(st.Peers, tombstone.Statement)
+			err = saveErr
+			st.skipRecord(tombstone.Statement)
 			return
 		}
 		st.health.Stop(e.ID)
-		if unsaved != nil { // it goes with the next change
+		if saveErr != nil { // delete the row with the next change
 			n.undeleted = append(n.undeleted, e.ID)
 		}
 		delete(st.endpoints, e.ID)
 		n.held.MarkReleased(e.IPs)
 		if e.state != overlay.EndpointPending {
-			tellCommon(st, e, "detached")
+			st.logRoutineEvent(e, "detached")
 		}
 		if e.state == overlay.EndpointReady {
 			n.linger = time.Now().Add(lingerTime)
@@ -169,21 +174,12 @@ func (a *Agent) deleteEndpoint(ctx context.Context, e *endpoint) error {
 		return first(e, err)
 	}
 	_, err = a.records.publish(ctx, tombstone)
-	err = first(err, a.Datapath.Wait(ctx, gen, owners(e)...), untold)
-	a.leases.returnIdle(whole, e.Network)
+	err = first(err, a.Datapath.Wait(ctx, gen, e.owners()...), pluginErr)
+	a.leases.returnIdle(uncancelable, e.Network)
 	return err
 }
 
-func first(errs ...error) error {
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// processEnded detaches what lived by a process.
+// processEnded detaches the workloads that were tied to a process.
 func (a *Agent) processEnded(ctx context.Context, p probes.Process) {
 	var gone []*endpoint
 	_ = a.do(ctx, func(st *state) {
@@ -198,20 +194,21 @@ func (a *Agent) processEnded(ctx context.Context, p probes.Process) {
 	}
 }
 
-// removeUntilDone tries until the endpoint is gone, as when the disk is full, or ctx ends.
+// removeUntilDone retries removing the endpoint until it succeeds or ctx is done. Removal can fail
+// if, for example, the disk is full.
 func (a *Agent) removeUntilDone(ctx context.Context, e *endpoint) {
 	for {
-		_, err := a.removeEndpoint(ctx, e, graceTime)
+		_, err := a.removeEndpoint(ctx, e, defaultGrace)
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		a.Log.Error("detach a workload whose process ended; trying again", "endpoint", e.ID, "err",
+		a.Log.Error("failed to detach workload; retrying", "endpoint", e.ID, "err",
 			err)
-		pause(ctx, tidyEvery)
+		pause(ctx, maintenanceInterval)
 	}
 }
 
-// Endpoints lists this node's own endpoints, sorted by name.
+// Endpoints returns the local endpoints, sorted by name.
 func (a *Agent) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	var rows []overlay.Endpoint
 	err := a.do(ctx, func(st *state) {
@@ -225,7 +222,7 @@ func (a *Agent) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	return rows, err
 }
 
-// Settled returns when the kernel is as the agent wants it now.
+// Settled waits until the kernel matches the current desired state.
 func (a *Agent) Settled(ctx context.Context) error {
 	var gen uint64
 	if err := a.do(ctx, func(st *state) { gen = st.replan() }); err != nil {
@@ -234,7 +231,7 @@ func (a *Agent) Settled(ctx context.Context) error {
 	return a.Datapath.Wait(ctx, gen)
 }
 
-// Drop takes all of this node's endpoints off its cluster's networks.
+// Drop detaches all local endpoints from cluster networks, without a grace period.
 func (a *Agent) Drop(ctx context.Context) error {
 	var all []*endpoint
 	if err := a.do(ctx, func(st *state) {
@@ -246,16 +243,16 @@ func (a *Agent) Drop(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
-	_, err := a.removeEndpoints(ctx, all, atOnce)
+	_, err := a.removeEndpoints(ctx, all, noDrain)
 	return err
 }
 
-// row shows an endpoint.
+// row returns the API representation of an endpoint.
 func (c *common) row(e *endpoint, n *network) overlay.Endpoint {
 	r := overlay.Endpoint{
 		ID: e.ID, Name: e.Workload, Node: c.Self, NodeName: c.Name, NetworkID: e.Network,
 		NetworkName: n.def.Name, Driver: n.def.Driver, Scope: n.def.Scope(),
-		MAC: e.MAC, State: c.shownState(e), Interface: cmp.Or(e.IfName, e.HostIfName),
+		MAC: e.MAC, State: c.displayState(e), Interface: cmp.Or(e.IfName, e.HostIfName),
 		Namespace: e.Namespace.Path, Aliases: e.Aliases, Service: e.Service, Labels: e.Labels,
 		Health: e.Health, Publish: e.Publish, Allow: e.Allow, Container: e.Container,
 		VM: e.Namespace.IsVM(),
@@ -271,10 +268,11 @@ func (c *common) row(e *endpoint, n *network) overlay.Endpoint {
 	return r
 }
 
-// shownState is an endpoint's state for people: failed, where the kernel lacks something of it.
-func (c *common) shownState(e *endpoint) overlay.EndpointState {
+// displayState returns the state shown to users, which is failed if one of a ready endpoint's
+// kernel objects could not be created.
+func (c *common) displayState(e *endpoint) overlay.EndpointState {
 	if e.state == overlay.EndpointReady {
-		for _, o := range owners(e) {
+		for _, o := range e.owners() {
 			if c.Datapath.Err(o) != nil {
 				return overlay.EndpointFailed
 			}
@@ -283,12 +281,12 @@ func (c *common) shownState(e *endpoint) overlay.EndpointState {
 	return e.state
 }
 
-// Network is a network that this node has in its kernel, and its MTU there.
+// Network returns the definition and MTU of a network that has a local endpoint.
 func (a *Agent) Network(id overlay.NetworkID) (def overlay.Network, mtu int, ok bool) {
 	_ = a.do(context.Background(), func(st *state) {
 		for _, e := range st.endpoints {
 			if e.Network == id {
-				n, there := st.planner.view(st).Networks[id]
+				n, there := st.view().Networks[id]
 				def, mtu, ok = n.Network, n.MTU, there
 				return
 			}

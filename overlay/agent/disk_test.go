@@ -12,18 +12,18 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 )
 
-// slowDisk holds writes up, each until release is closed. With err they fail then: as if the node
-// was killed before.
+// slowDisk blocks writes until release is closed. If err is set they then fail, as if the node had
+// been killed.
 type slowDisk struct {
 	hold    func(Change) bool
-	held    chan struct{} // a write has come that far
+	held    chan struct{} // receives a value for each blocked write
 	release chan struct{}
 	err     error
 }
 
 var errKilled = errors.New("killed")
 
-// slowDown holds writes up that hold picks, until free is called, with what they come to.
+// slowDown blocks the writes that hold selects until free is called with their result.
 func (w *world) slowDown(hold func(Change) bool) (held <-chan struct{}, free func(error)) {
 	d := &slowDisk{hold: hold, held: make(chan struct{}, 64), release: make(chan struct{})}
 	w.set(func() { w.slow = d })
@@ -35,8 +35,7 @@ func (w *world) slowDown(hold func(Change) bool) (held <-chan struct{}, free fun
 
 func deletes(c Change) bool { return len(c.Delete) > 0 }
 
-// A repeated attach has the first one's outcome: it does not answer before that is durable and
-// known, and when the first fails it attaches itself.
+// A repeated attach waits for the first one to finish, and does the attach itself if that fails.
 func TestARepeatedAttachWaitsForTheFirst(t *testing.T) {
 	for _, outcome := range []error{nil, errKilled} {
 		synctest.Test(t, func(t *testing.T) {
@@ -55,11 +54,11 @@ func TestARepeatedAttachWaitsForTheFirst(t *testing.T) {
 			impatient, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
 			if err := <-attach(impatient); overlay.KindOf(err) != overlay.Unavailable {
-				t.Errorf("who gives up is told %v", err)
+				t.Errorf("a caller that gives up got %v", err)
 			}
 			select {
 			case err := <-second:
-				t.Errorf("the second answered %v while the first was under way", err)
+				t.Errorf("the second attach returned %v while the first was in progress", err)
 			default:
 			}
 			free(outcome)
@@ -76,8 +75,8 @@ func TestARepeatedAttachWaitsForTheFirst(t *testing.T) {
 	}
 }
 
-// A workload that is attached again while its lost endpoint is being detached is attached.
-func TestDetachOfALostWorkloadMeetsItsAttach(t *testing.T) {
+// An attach succeeds while the workload's lost endpoint is being detached.
+func TestAttachDuringDetachOfLostEndpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.size = 8
@@ -105,9 +104,9 @@ func TestDetachOfALostWorkloadMeetsItsAttach(t *testing.T) {
 	})
 }
 
-// What was given up stays given up, whatever the node was killed between: the row of a lost
-// workload brings no address back that was given back, or another's.
-func TestAnAddressIsNotBroughtBack(t *testing.T) {
+// After a crash, a lost endpoint's row does not bring back an address that was released or
+// reassigned.
+func TestReclaimedAddressStaysReclaimedAfterCrash(t *testing.T) {
 	for name, take := range map[string]func(*testing.T, *Agent, netip.Addr){
 		"released": func(t *testing.T, a *Agent, ip netip.Addr) {
 			if r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: blue, Addrs: []netip.Addr{ip}}); err != nil || r.Release == nil {
@@ -132,16 +131,16 @@ func TestAnAddressIsNotBroughtBack(t *testing.T) {
 				a, stop = start(t, w)
 				defer stop()
 				if again := attachIn(t, a, "web", "/web2"); again.IPv4 == web.IPv4 {
-					t.Errorf("%s is back", again.IPv4)
+					t.Errorf("got the old address %s again", again.IPv4)
 				}
 			})
 		})
 	}
 }
 
-// An attach that failed, and could not be taken off the disk, leaves no row that has the address of
-// the next one.
-func TestARowThatCouldNotBeDeleted(t *testing.T) {
+// If a failed attach cannot be deleted from disk, its row does not survive alongside the next user
+// of its address.
+func TestFailedRollbackLeavesNoRow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.size, w.limit = 1, 1
@@ -156,7 +155,7 @@ func TestARowThatCouldNotBeDeleted(t *testing.T) {
 		synctest.Wait()
 		free(errKilled)
 		if err := <-failed; err == nil {
-			t.Fatal("it was attached")
+			t.Fatal("Attach succeeded")
 		}
 		w.set(func() { delete(w.broken, "eth0") })
 		attach(t, a, "next")
@@ -169,9 +168,8 @@ func TestARowThatCouldNotBeDeleted(t *testing.T) {
 	})
 }
 
-// A node that is killed when it begins a new incarnation of its records goes on with it at the next
-// start.
-func TestKilledInANewLife(t *testing.T) {
+// A node that is killed while starting a new incarnation completes it at the next start.
+func TestCrashDuringNewIncarnation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.size = 8
@@ -191,13 +189,13 @@ func TestKilledInANewLife(t *testing.T) {
 			}
 			for _, name := range []string{"web", "db", "late"} {
 				if newest[name] != 2 {
-					t.Errorf("%s was stated in life %d %s, want 2", name, newest[name], when)
+					t.Errorf("%s was published in incarnation %d %s, want 2", name, newest[name], when)
 				}
 			}
 			w.set(func() { w.published = nil })
 		}
-		attach(t, a, "late") // puts the new incarnation on the disk, and takes the old one from the others
-		all("with the first of it")
+		attach(t, a, "late") // saves the new incarnation and invalidates the old one
+		all("with its first record")
 		free(errKilled)
 		stop()
 		_, stop = start(t, w)
@@ -207,8 +205,8 @@ func TestKilledInANewLife(t *testing.T) {
 	})
 }
 
-// A lease is not cut into more pieces than a statement holds.
-func TestALeaseIsNotShredded(t *testing.T) {
+// A release does not fragment a lease into more ranges than fit in a signed message.
+func TestReleaseLimitsFragmentation(t *testing.T) {
 	w := newWorld()
 	w.size, w.limit = 240, 240
 	a, _ := start(t, w)
@@ -229,13 +227,13 @@ func TestALeaseIsNotShredded(t *testing.T) {
 	}
 	left, _ := overlay.Split(w.leased().Grants, s.Grants)
 	if len(s.Grants) < leases.MaxRuns/2 || len(s.Grants) > leases.MaxRuns || len(left) > leases.MaxRuns {
-		t.Errorf("%d runs are given up, and the lease is left with %d", len(s.Grants), len(left))
+		t.Errorf("released %d ranges, leaving %d in the lease", len(s.Grants), len(left))
 	}
 }
 
-// A detach whose asker has gone meanwhile is told all the same: nobody would tell of it later.
-func TestADetachIsToldThoughItsAskerHasGone(t *testing.T) {
-	for range 20 { // a call to the loop takes either way when its context has ended
+// The tombstone is published even if the caller gives up, because nothing would publish it later.
+func TestCanceledDetachPublishesTombstone(t *testing.T) {
+	for range 20 { // with a canceled context, do picks a select case at random
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld()
 			a, stop := start(t, w)
@@ -251,7 +249,7 @@ func TestADetachIsToldThoughItsAskerHasGone(t *testing.T) {
 			free(nil)
 			<-done
 			if len(w.published) != 1 || !record(t, w.published[0]).Deleted {
-				t.Errorf("%d records were told, want the tombstone", len(w.published))
+				t.Errorf("published %d records, want only the tombstone", len(w.published))
 			}
 		})
 	}

@@ -10,20 +10,21 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/records"
 )
 
-// endpoints are this node's own.
+// endpoints is the set of local endpoints.
 type endpoints map[overlay.EndpointID]*endpoint
 
 // target returns where a workload is attached, or nil.
 func (all endpoints) target(workload string) *target {
 	for _, e := range all {
 		if e.Workload == workload && e.state != overlay.EndpointLost && e.leaving == nil {
-			return &target{Place: e.place(), session: e.PID, start: e.Started}
+			return &target{Place: e.location(), session: e.PID, start: e.Started}
 		}
 	}
 	return nil
 }
 
-// changing is the end of what is being done with a workload in a network, or nil.
+// changing returns the channel of a pending operation on the workload's endpoint in a network, or
+// nil.
 func (all endpoints) changing(id overlay.NetworkID, workload string) chan struct{} {
 	for _, e := range all {
 		if e.Network == id && e.Workload == workload && e.changing != nil {
@@ -33,8 +34,8 @@ func (all endpoints) changing(id overlay.NetworkID, workload string) chan struct
 	return nil
 }
 
-// chooseIfName is the name asked for, or the first ethN, on the host and beside an engine heddleN,
-// that is free in the namespace.
+// chooseIfName returns the requested interface name, or else the first free ethN. On the host, and
+// in containers that an engine also attaches, the default is heddleN.
 func (all endpoints) chooseIfName(r overlay.AttachRequest, t target) (string, error) {
 	taken := map[string]bool{}
 	for _, name := range t.links {
@@ -48,7 +49,8 @@ func (all endpoints) chooseIfName(r overlay.AttachRequest, t target) (string, er
 	if r.IfName != "" {
 		if taken[r.IfName] {
 			return "", overlay.Errorf(overlay.Exists,
-				"%s has an interface %s already, which this attach did not make; choose another with --ifname", t.Place, r.IfName)
+				"%s already has an interface %s; choose another name with --ifname",
+				t.Place, r.IfName)
 		}
 		return r.IfName, nil
 	}
@@ -63,8 +65,8 @@ func (all endpoints) chooseIfName(r overlay.AttachRequest, t target) (string, er
 	}
 }
 
-// lost are the lost endpoints of a network with which nothing is under way, the one that
-// was lost first first. One that waits for its container to start is not given up.
+// lost returns the network's lost endpoints that can be dropped, oldest first. It omits those that
+// are busy or waiting for their container to restart.
 func (all endpoints) lost(id overlay.NetworkID) (out []*endpoint) {
 	for _, e := range all {
 		if e.Network == id && e.state == overlay.EndpointLost && e.changing == nil &&
@@ -78,7 +80,7 @@ func (all endpoints) lost(id overlay.NetworkID) (out []*endpoint) {
 	return out
 }
 
-// used are the addresses of this node's own endpoints in a network, and whose they are.
+// used returns the addresses of the local endpoints in a network, with their workloads.
 func (all endpoints) used(id overlay.NetworkID) leases.Used {
 	used := leases.Used{}
 	for _, e := range all {
@@ -91,8 +93,8 @@ func (all endpoints) used(id overlay.NetworkID) leases.Used {
 	return used
 }
 
-// stated are this node's endpoints in a network, as they are to be stated.
-func (all endpoints) stated(id overlay.NetworkID) (out []records.Endpoint) {
+// records returns the current records of the local endpoints in a network.
+func (all endpoints) records(id overlay.NetworkID) (out []records.Endpoint) {
 	for _, e := range all {
 		if e.Network == id {
 			out = append(out, records.Endpoint{
@@ -104,7 +106,7 @@ func (all endpoints) stated(id overlay.NetworkID) (out []records.Endpoint) {
 	return out
 }
 
-// isAlone says whether no other endpoint of this node is in an endpoint's network.
+// isAlone reports whether e is the only live local endpoint in its network.
 func (all endpoints) isAlone(e *endpoint) bool {
 	for _, o := range all {
 		if o != e && o.Network == e.Network && o.state != overlay.EndpointLost {

@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
-// eventOf is what has happened to an endpoint.
-func eventOf(st *state, e *endpoint, action string) event.Event {
+// endpointEvent returns the event for an action on an endpoint.
+func (st *state) endpointEvent(e *endpoint, action string) event.Event {
 	return event.Event{
 		Kind: event.Endpoint, Action: action, ID: string(e.ID), Name: e.Workload,
 		Attributes: map[string]string{
@@ -20,8 +20,8 @@ func eventOf(st *state, e *endpoint, action string) event.Event {
 	}
 }
 
-// tellCommon tells what workloads do all the time.
-func tellCommon(st *state, e *endpoint, action string) {
-	st.Log.LogAttrs(st.life, slog.LevelInfo, "a workload was "+action,
-		journal.Common(eventOf(st, e, action)))
+// logRoutineEvent logs a frequent event, such as an attach or a detach.
+func (st *state) logRoutineEvent(e *endpoint, action string) {
+	st.Log.LogAttrs(st.runCtx, slog.LevelInfo, "workload "+action,
+		journal.Common(st.endpointEvent(e, action)))
 }

@@ -10,62 +10,64 @@ import (
 )
 
 const (
-	// within which an interface that is handed over must be taken
-	handTime = 2 * time.Minute
-	// between two looks for it, at first; then a share of the time since
-	handLeast      = 2 * time.Millisecond
-	handShare      = 64
-	handoverPrefix = "heddle-" // begins the names of such interfaces on the host
+	// handoverTimeout is how long a runtime has to move an interface into its namespace.
+	handoverTimeout = 2 * time.Minute
+	// The polling interval starts at handoverMinPoll and grows to the elapsed time divided by
+	// handoverPollDivisor.
+	handoverMinPoll     = 2 * time.Millisecond
+	handoverPollDivisor = 64
+	handoverPrefix      = "heddle-" // name prefix of interfaces awaiting handover
 )
 
-// handoverIfName is what an endpoint's interface is called on the host, until whoever it is made
-// for takes it.
+// handoverIfName returns the name that an endpoint's interface has on the host until the runtime
+// moves it.
 func handoverIfName(id overlay.EndpointID) string { return handoverPrefix + string(id)[:8] }
 
-// watch begins to watch what an endpoint lives by: a process, and an interface that is to be taken.
+// watch starts watching an endpoint's process and, during a handover, its interface.
 //
-// It waits until an interface that was handed over is up in the workload's namespace. From then on
-// the endpoint is one like others. What else the workload needs there, names and services, it has
-// as soon as there is a namespace: its program may start right after the interface is up. One that
-// nobody takes is detached.
+// The handover is complete when the interface is up in the workload's namespace. DNS and services
+// are set up earlier, as soon as the namespace exists, because the application may start right
+// after the interface comes up. If the handover times out, the workload is detached.
 func (st *state) watch(e *endpoint) {
 	if e.PID != 0 {
-		st.processes.Watch(st.life, probes.Process{PID: e.PID, Started: e.Started})
+		st.processes.Watch(st.runCtx, probes.Process{PID: e.PID, Started: e.Started})
 	}
 	if e.HostIfName == "" {
 		return
 	}
 	path, owner := e.Namespace.Path, datapath.Owner(e.ID)
-	st.later(func(a *Agent) {
+	st.spawn(func(a *Agent) {
 		seen := uint64(0)
 		for begin := time.Now(); ; {
+			poll := min(max(handoverMinPoll, time.Since(begin)/handoverPollDivisor), time.Second)
 			select {
-			case <-a.life.Done():
+			case <-a.runCtx.Done():
 				return
-			case <-time.After(min(max(handLeast, time.Since(begin)/handShare), time.Second)):
+			case <-time.After(poll):
 			}
 			ns, link, err := a.Datapath.LinkOf(path, owner)
 			if ns.Inode != 0 && ns.Inode != seen {
 				path, seen = ns.Path, ns.Inode
-				_ = a.do(a.life, func(st *state) { e.Namespace = ns; st.replan() })
+				_ = a.do(a.runCtx, func(st *state) { e.Namespace = ns; st.replan() })
 			}
-			if err != nil && time.Since(begin) < handTime {
+			if err != nil && time.Since(begin) < handoverTimeout {
 				continue
 			}
 			if err != nil {
-				a.Log.Warn("nobody has taken the interface of a workload; it is detached",
+				a.Log.Warn("runtime did not take over the interface; detaching workload",
 					"workload", e.Workload, "namespace", path, "err", err)
-				a.removeUntilDone(a.life, e)
+				a.removeUntilDone(a.runCtx, e)
 				return
 			}
-			if a.finishHandover(a.life, e, ns, link) {
+			if a.finishHandover(a.runCtx, e, ns, link) {
 				return
 			}
 		}
 	})
 }
 
-// finishHandover notes where an endpoint's interface has come to. It says whether that is over.
+// finishHandover records the final namespace and name of an endpoint's interface. It reports false
+// if the endpoint is busy and the caller must retry.
 func (a *Agent) finishHandover(
 	ctx context.Context, e *endpoint, ns datapath.NS, link string,
 ) (over bool) {
@@ -85,8 +87,8 @@ func (a *Agent) finishHandover(
 		return over
 	}
 	if err := a.save(c); err != nil {
-		a.Log.Error("keep where a workload is; the next start looks for it again", "workload",
-			c.Put.Workload, "err", err)
+		a.Log.Error("failed to save workload's namespace; it will be looked up again at the next start",
+			"workload", c.Put.Workload, "err", err)
 	}
 	_ = a.do(context.WithoutCancel(ctx), func(st *state) { e.endChange() })
 	return true

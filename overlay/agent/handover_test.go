@@ -12,15 +12,15 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/probes"
 )
 
-// hand attaches a workload whose namespace somebody makes later.
+// hand attaches a workload whose namespace a runtime creates later.
 func hand(t *testing.T, a *Agent, name, sandbox string, ip netip.Addr) (overlay.Endpoint, error) {
 	t.Helper()
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: name, Network: "blue", IP: ip, Sandbox: sandbox})
 	return r.Endpoint, err
 }
 
-// farEnd is where the interface of an endpoint is wanted.
-func (w *world) farEnd(e overlay.Endpoint) (p datapath.Peer) {
+// workloadEnd returns the planned workload side of an endpoint's veth.
+func (w *world) workloadEnd(e overlay.Endpoint) (p datapath.Peer) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, l := range w.config.Links {
@@ -31,9 +31,9 @@ func (w *world) farEnd(e overlay.Endpoint) (p datapath.Peer) {
 	return p
 }
 
-// An interface is on the host until somebody has taken it; then the endpoint is one like others,
-// but that nothing is kept for its name.
-func TestHandedOver(t *testing.T) {
+// An interface stays on the host until the runtime moves it. The endpoint is then like any other,
+// except that its addresses are not kept when it is lost.
+func TestHandover(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.inodes["/sandbox"], w.inodes["/never"] = gone, gone
@@ -42,44 +42,44 @@ func TestHandedOver(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if p := w.farEnd(e); !p.Handed || p.NS != (datapath.NS{}) || p.Name != e.Interface || !strings.HasPrefix(p.Name, handoverPrefix) {
-			t.Errorf("before, its interface is wanted as %+v", p)
+		if p := w.workloadEnd(e); !p.Handed || p.NS != (datapath.NS{}) || p.Name != e.Interface || !strings.HasPrefix(p.Name, handoverPrefix) {
+			t.Errorf("before the handover, the interface is planned as %+v", p)
 		}
 		if _, err := hand(t, a, "idle", "/never", netip.Addr{}); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(5 * time.Second)
-		stop() // a restart goes on
+		stop() // the handover survives a restart
 		a, stop = start(t, w)
 		defer stop()
 		w.set(func() { w.inodes["/sandbox"] = 5 })
 		time.Sleep(time.Second)
-		if p := w.farEnd(e); p.Handed || p.NS != (datapath.NS{Path: "/sandbox", Inode: 5}) || p.Name != "eth0" {
-			t.Errorf("afterwards, its interface is wanted as %+v", p)
+		if p := w.workloadEnd(e); p.Handed || p.NS != (datapath.NS{Path: "/sandbox", Inode: 5}) || p.Name != "eth0" {
+			t.Errorf("after the handover, the interface is planned as %+v", p)
 		}
-		time.Sleep(handTime)
+		time.Sleep(handoverTimeout)
 		if left := w.row(t, a, "idle"); left.Name != "" {
-			t.Errorf("nobody has taken %+v", left)
+			t.Errorf("endpoint remains after the handover timed out: %+v", left)
 		}
 		w.set(func() { w.inodes["/sandbox"] = gone })
 		time.Sleep(2 * probes.NamespacesEvery)
 		if left := w.row(t, a, "job"); left.Name != "" || len(w.saved.Endpoints) > 0 {
-			t.Errorf("without its namespace there is %+v", left)
+			t.Errorf("endpoint remains without its namespace: %+v", left)
 		}
 	})
 }
 
-// Where there is no interface, none is handed over.
-func TestNotHandedOver(t *testing.T) {
+// A network without interfaces rejects a handover.
+func TestHandoverNeedsAnInterface(t *testing.T) {
 	w := newWorld()
 	w.def.Driver = overlay.DriverNone
 	a, _ := start(t, w)
 	if _, err := hand(t, a, "job", "/sandbox", netip.Addr{}); overlay.KindOf(err) != overlay.Unsupported || len(w.saved.Endpoints) > 0 {
-		t.Errorf("something was handed over: %v, %v", err, w.saved.Endpoints)
+		t.Errorf("got %v and stored endpoints %v", err, w.saved.Endpoints)
 	}
 }
 
-// An address that is kept goes to whom it is kept for, and to nobody else.
+// A reserved address goes only to the workload that it was reserved for.
 func TestReserve(t *testing.T) {
 	w := newWorld()
 	w.size = 8
@@ -106,7 +106,7 @@ func TestReserve(t *testing.T) {
 		t.Errorf("an address of no subnet: %v", err)
 	}
 	if e, err := hand(t, a, "job", "/sandbox", first); err != nil || e.IPv4.Addr() != first {
-		t.Errorf("whom it was kept for has %s, %v", e.IPv4, err)
+		t.Errorf("attach with the reserved address: got %s, %v", e.IPv4, err)
 	}
 	if err := a.Return(t.Context(), blue, first); err != nil {
 		t.Error(err)
@@ -122,11 +122,11 @@ func TestReserve(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := reserve(second.String()); err != nil {
-		t.Errorf("what was returned is not free: %v", err)
+		t.Errorf("the returned address is not free: %v", err)
 	}
 }
 
-// Ports of a standing workload change all at once, or not at all.
+// Publish changes an attached workload's ports atomically.
 func TestPublishLater(t *testing.T) {
 	w := newWorld()
 	w.bound = []datapath.Port{{Proto: "tcp", Port: 22}}
@@ -151,6 +151,6 @@ func TestPublishLater(t *testing.T) {
 		}
 	}
 	if err := a.Publish(t.Context(), "e9", nil); overlay.KindOf(err) != overlay.NotFound {
-		t.Errorf("of an endpoint that is not there: %v", err)
+		t.Errorf("unknown endpoint: got %v", err)
 	}
 }

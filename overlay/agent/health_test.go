@@ -11,7 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
-// serve makes web a service of blue, with a check where there is one.
+// serve adds the service web to network blue, with health check h.
 func (w *world) serve(h overlay.Health) {
 	id := overlay.ServiceID("5e000000000000000000000000000000")
 	w.set(func() {
@@ -40,13 +40,13 @@ func attachTo(t *testing.T, a *Agent, service, name, netns string) overlay.Endpo
 	return r.Endpoint
 }
 
-// said are the records told since the last call: their healths, or "gone".
-func (w *world) said(t *testing.T) string {
+// takePublished returns the health, or "gone", of each record published since the last call.
+func (w *world) takePublished(t *testing.T) string {
 	t.Helper()
 	var all []string
 	for {
 		select {
-		case s := <-w.told:
+		case s := <-w.publishedCh:
 			if r := record(t, s); r.Deleted {
 				all = append(all, "gone")
 			} else {
@@ -59,18 +59,18 @@ func (w *world) said(t *testing.T) string {
 	}
 }
 
-// probes counts those of what is in a namespace.
+// probes returns how often a namespace has been probed.
 func (w *world) probes(netns string) (n int) {
 	w.set(func() { n = w.probed[netns] })
 	return n
 }
 
-// rotation are the workloads of web that this node uses, and why it does not use the others.
-func rotation(t *testing.T, a *Agent) string {
+// backendStates returns the backends of web, each with the reason if it is inactive.
+func backendStates(t *testing.T, a *Agent) string {
 	t.Helper()
 	var all []string
 	if err := a.do(t.Context(), func(st *state) {
-		for _, s := range st.planner.findBackends(st, st.network(blue), st.Peers.Claims(blue)) {
+		for _, s := range st.findBackends(st.network(blue), st.Peers.Claims(blue)) {
 			for _, b := range s.Backends {
 				if b.Used != (b.Out == "") || b.Since.After(time.Now()) {
 					t.Errorf("%+v", b)
@@ -86,8 +86,8 @@ func rotation(t *testing.T, a *Agent) string {
 
 var tcp = overlay.Health{Kind: overlay.HealthTCP}
 
-// A workload is starting until its first success, out of rotation soon after it is killed, and back
-// when it is. Only what changes is told.
+// A workload is starting until its first successful check, unhealthy soon after it fails, and
+// healthy when it recovers. Only changes are published.
 func TestHealth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -96,17 +96,17 @@ func TestHealth(t *testing.T) {
 		state := func(when, told, row, inRotation string) {
 			t.Helper()
 			synctest.Wait()
-			if got := w.said(t); got != told {
-				t.Errorf("%s: told were %s, want %s", when, got, told)
+			if got := w.takePublished(t); got != told {
+				t.Errorf("%s: published %s, want %s", when, got, told)
 			}
 			if got := w.row(t, a, "w1").Health; got != row {
-				t.Errorf("%s: it is %q, want %q", when, got, row)
+				t.Errorf("%s: health is %q, want %q", when, got, row)
 			}
-			if got := rotation(t, a); got != inRotation {
-				t.Errorf("%s: in rotation is %s, want %s", when, got, inRotation)
+			if got := backendStates(t, a); got != inRotation {
+				t.Errorf("%s: backends are %s, want %s", when, got, inRotation)
 			}
 		}
-		w.set(func() { w.sick["/w1"] = "refused" })
+		w.set(func() { w.probeErrs["/w1"] = "refused" })
 		attachTo(t, a, "web", "w1", "/w1")
 		state("attached", `"starting"`, "starting", "w1 starting")
 		time.Sleep(25 * time.Second)
@@ -117,28 +117,28 @@ func TestHealth(t *testing.T) {
 			!strings.Contains(got[0], "has no working backend") {
 			t.Errorf("problems without a working backend: %q", got)
 		}
-		w.set(func() { delete(w.sick, "/w1") })
+		w.set(func() { delete(w.probeErrs, "/w1") })
 		time.Sleep(550 * time.Millisecond)
 		state("it starts", `"healthy"`, "healthy", "w1")
 		if got := a.ServiceProblems(t.Context()); len(got) > 0 {
 			t.Errorf("problems with a working backend: %q", got)
 		}
 		time.Sleep(time.Minute)
-		w.set(func() { w.sick["/w1"] = "refused\nby all" })
+		w.set(func() { w.probeErrs["/w1"] = "refused\nby all" })
 		time.Sleep(1100 * time.Millisecond)
 		state("it is killed", `"unhealthy: refused by all"`, "unhealthy: refused by all", "w1 unhealthy")
-		w.set(func() { w.sick["/w1"] = "otherwise" })
+		w.set(func() { w.probeErrs["/w1"] = "otherwise" })
 		time.Sleep(time.Minute)
 		state("it fails for another reason", `"unhealthy: otherwise"`, "unhealthy: otherwise", "w1 unhealthy")
 		stop()
 		a, stop = start(t, w)
 		time.Sleep(time.Minute)
-		state("restarted", `"unhealthy: otherwise"`, "unhealthy: otherwise", "w1 unhealthy") // by the same record
-		w.set(func() { delete(w.sick, "/w1") })
+		state("restarted", `"unhealthy: otherwise"`, "unhealthy: otherwise", "w1 unhealthy") // the same record is republished
+		w.set(func() { delete(w.probeErrs, "/w1") })
 		time.Sleep(550 * time.Millisecond)
 		state("it is back", `"healthy"`, "healthy", "w1")
 		stop()
-		w.set(func() { w.sick["/w1"] = "refused" })
+		w.set(func() { w.probeErrs["/w1"] = "refused" })
 		a, stop = start(t, w)
 		defer stop()
 		state("restarted, and its first probe failed", `"healthy"`, "healthy", "w1")
@@ -154,9 +154,9 @@ func TestHealth(t *testing.T) {
 	})
 }
 
-// A check that a service gets later puts nothing out of rotation that does not fail, and says
-// nothing before it knows.
-func TestACheckComesLater(t *testing.T) {
+// Adding a check to a service does not deactivate a working backend, and publishes nothing before
+// there is a result.
+func TestHealthCheckAddedLater(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.size = 8
@@ -167,26 +167,26 @@ func TestACheckComesLater(t *testing.T) {
 		attachTo(t, a, "web", "w2", "/w2")
 		attachTo(t, a, "other", "w3", "/w3")
 		time.Sleep(time.Second)
-		if got := w.said(t); got != `"" "" ""` {
-			t.Errorf("told were %s", got)
+		if got := w.takePublished(t); got != `"" "" ""` {
+			t.Errorf("published %s", got)
 		}
-		w.set(func() { w.sick["/w2"], w.sick["/w3"] = "refused", "refused" })
+		w.set(func() { w.probeErrs["/w2"], w.probeErrs["/w3"] = "refused", "refused" })
 		w.serve(tcp)
 		synctest.Wait()
-		if got, in := w.said(t), rotation(t, a); got != `"healthy"` || !strings.Contains(in, "w1") || !strings.Contains(in, "w2") || strings.Contains(in, "unhealthy") {
-			t.Errorf("told were %s; in rotation is %s", got, in)
+		if got, in := w.takePublished(t), backendStates(t, a); got != `"healthy"` || !strings.Contains(in, "w1") || !strings.Contains(in, "w2") || strings.Contains(in, "unhealthy") {
+			t.Errorf("published %s; backends are %s", got, in)
 		}
 		time.Sleep(550 * time.Millisecond)
-		if got := w.said(t); got != `"unhealthy: refused"` {
-			t.Errorf("told were %s", got)
+		if got := w.takePublished(t); got != `"unhealthy: refused"` {
+			t.Errorf("published %s", got)
 		}
 		if w.probes("/w3") > 0 {
-			t.Error("what is not in the service is probed")
+			t.Error("a workload outside the service was probed")
 		}
 	})
 }
 
-// A workload may have a check of its own, and is healthy when it passes all.
+// A workload is healthy when it passes both its own check and its service's.
 func TestAllChecksCount(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -201,8 +201,8 @@ func TestAllChecksCount(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		if got := w.said(t); got != `"starting" "healthy"` {
-			t.Errorf("told were %s", got)
+		if got := w.takePublished(t); got != `"starting" "healthy"` {
+			t.Errorf("published %s", got)
 		}
 		time.Sleep(101 * time.Second)
 		if n := w.probes("/w1"); n < 200+9 || n > 225+12 {
@@ -211,7 +211,7 @@ func TestAllChecksCount(t *testing.T) {
 	})
 }
 
-// A workload's probes end with it, however that goes.
+// Probes stop however the endpoint is removed.
 func TestProbesEndWithTheWorkload(t *testing.T) {
 	for name, end := range map[string]func(*testing.T, *world, *Agent){
 		"detached": func(t *testing.T, _ *world, a *Agent) {
@@ -247,7 +247,7 @@ func TestProbesEndWithTheWorkload(t *testing.T) {
 	}
 }
 
-// Others are told although the disk is full.
+// Health changes are published even if the disk is full.
 func TestHealthOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -256,16 +256,16 @@ func TestHealthOnAFullDisk(t *testing.T) {
 		defer stop()
 		attachTo(t, a, "web", "w1", "/w1")
 		time.Sleep(time.Second)
-		w.said(t)
-		w.set(func() { w.saveErr, w.sick["/w1"] = errors.New("no space left on device"), "refused" })
+		w.takePublished(t)
+		w.set(func() { w.saveErr, w.probeErrs["/w1"] = errors.New("no space left on device"), "refused" })
 		time.Sleep(time.Minute)
-		if got := w.said(t); got != `"unhealthy: refused"` {
-			t.Errorf("told were %s", got)
+		if got := w.takePublished(t); got != `"unhealthy: refused"` {
+			t.Errorf("published %s", got)
 		}
 	})
 }
 
-// A node that is given nothing more takes no new workloads, and leaves those that it has.
+// A paused or drained node rejects new workloads and keeps its existing ones.
 func TestNoNewWorkloads(t *testing.T) {
 	for _, av := range []overlay.Availability{overlay.Pause, overlay.Drain} {
 		synctest.Test(t, func(t *testing.T) {
@@ -290,12 +290,12 @@ func TestNoNewWorkloads(t *testing.T) {
 			set(av)
 			_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "w2", Network: "blue"})
 			if overlay.KindOf(err) != overlay.Denied || !strings.Contains(err.Error(), string(av)) {
-				t.Errorf("%s: a new one: %v", av, err)
+				t.Errorf("%s: attaching a new workload: %v", av, err)
 			}
 			attachTo(t, a, "web", "w1", "/w1") // again
 			want := map[overlay.Availability]string{overlay.Pause: "w1", overlay.Drain: "w1 draining"}[av]
-			if got := rotation(t, a); got != want {
-				t.Errorf("%s: in rotation is %s, want %s", av, got, want)
+			if got := backendStates(t, a); got != want {
+				t.Errorf("%s: backends are %s, want %s", av, got, want)
 			}
 			set(overlay.Active)
 			attachTo(t, a, "web", "w2", "/w2")

@@ -13,23 +13,23 @@ import (
 )
 
 const (
-	// addresses that one attach tries on a segment where others have some
-	claimedTries = 20
-	enterMost    = 10 * time.Second // between two requests to enter a network
+	// maxAddressTries limits how many addresses an attach tries when other machines on the segment
+	// already use them.
+	maxAddressTries = 20
+	maxEnterBackoff = 10 * time.Second // between attempts to enter a network
 )
 
-// leaseClient asks the managers for addresses, and gives back what idles.
+// leaseClient requests addresses from the managers and releases idle ones.
 //
-// Where a plugin's IPAM driver lends a network its addresses, the lease has those that are in
-// use, or kept for a name. An address is asked for when a workload needs it, and given back
-// when none has it.
+// If a network uses an IPAM plugin, the lease has no spare addresses. An address is requested when
+// a workload needs it, and released when it is neither in use nor kept for a lost endpoint.
 type leaseClient struct {
 	*loop
-	releasing sync.Mutex // one change of what is given back at a time
+	releasing sync.Mutex // serializes changes to the released addresses
 }
 
-// enter finds the network of a request. The first time, it takes a lease and fetches what
-// the participants know; later it asks nobody.
+// enter returns the ID of the request's network. On first use it obtains a lease and starts
+// fetching the participants' records; afterwards it makes no remote calls.
 func (l *leaseClient) enter(
 	ctx context.Context, r overlay.AttachRequest,
 ) (overlay.NetworkID, error) {
@@ -42,17 +42,17 @@ func (l *leaseClient) enter(
 		return "", err
 	}
 	if id == "" {
-		g, err := l.Control.Grant(ctx, r.Network, 0, named(r), r.MAC)
+		g, err := l.Control.Grant(ctx, r.Network, 0, requestedAddrs(r), r.MAC)
 		if err != nil {
 			return "", err
 		}
-		// what it is behind says how its health is found out
+		// Wait for the network's services, which determine the workload's health checks.
 		if r.Service != "" || len(r.Labels) > 0 {
 			l.Control.Hear(ctx, g.Network.ID)
 		}
 		if err := l.do(ctx, func(st *state) {
 			id = st.updateNetwork(g).def.ID
-			st.applyFacts()
+			st.applyClusterState()
 		}); err != nil {
 			return "", err
 		}
@@ -60,8 +60,8 @@ func (l *leaseClient) enter(
 	return id, nil
 }
 
-// with repeats a step in the loop while the lease has no address for it, and asks for more
-// between.
+// with runs step in the loop. If step fails because the lease lacks an address, with requests more
+// addresses and retries.
 func (l *leaseClient) with(
 	ctx context.Context, id overlay.NetworkID, r overlay.AttachRequest, step func(*state) error,
 ) error {
@@ -80,9 +80,9 @@ func (l *leaseClient) with(
 		}
 		switch {
 		case errors.Is(err, leases.ErrNotLeased):
-			err = l.request(ctx, id, 0, named(r), r.MAC)
+			err = l.request(ctx, id, 0, requestedAddrs(r), r.MAC)
 		case errors.Is(err, leases.ErrFull) && refill != nil:
-			err = await(ctx, refill, "a manager") // it may bring what this request needs
+			err = await(ctx, refill, "a manager") // the refill may provide an address
 		case errors.Is(err, leases.ErrFull):
 			err = l.request(ctx, id, 1, nil, r.MAC)
 		default:
@@ -92,11 +92,12 @@ func (l *leaseClient) with(
 			return err
 		}
 	}
-	return overlay.Errorf(overlay.Exhausted, "network %s has no address left for this node; add a subnet with `heddle network update %s --subnet CIDR`, or detach something",
+	return overlay.Errorf(overlay.Exhausted,
+		"network %s has no free address for this node; add a subnet with `heddle network update %s --subnet CIDR`, or detach a workload",
 		r.Network, r.Network)
 }
 
-// request asks for further addresses of a network, or for the ones named.
+// request asks the managers for want more addresses, or for addrs.
 func (l *leaseClient) request(
 	ctx context.Context, id overlay.NetworkID, want int, addrs []netip.Addr, mac overlay.MAC,
 ) error {
@@ -107,8 +108,8 @@ func (l *leaseClient) request(
 	return l.do(ctx, func(st *state) { st.updateNetwork(g) })
 }
 
-// release gives back what choose picks, in the loop, and signs the release of all that was
-// given back. Nil when that is nothing.
+// release marks the addresses that choose selects as released; choose runs in the loop. It returns
+// a signed statement of all released addresses, or nil if there are none.
 func (l *leaseClient) release(
 	ctx context.Context, id overlay.NetworkID, choose func(*state, *network) []overlay.GrantedRange,
 ) (*overlay.Signed, error) {
@@ -139,21 +140,21 @@ func (l *leaseClient) release(
 	if err == nil {
 		err = l.save(c)
 	}
-	if err != nil { // nobody has seen it: the addresses stay
+	if err != nil { // the release was never sent, so keep the addresses
 		_ = l.do(context.Background(), func(st *state) { st.network(id).held.SetReleased(before) })
 		return nil, err
 	}
 	return &s, nil
 }
 
-// shrink brings a lease back to what is in use and a reserve.
+// shrink reduces a lease to the addresses in use plus a reserve.
 func (l *leaseClient) shrink(ctx context.Context, id overlay.NetworkID) error {
 	defer l.lock(id)()
 	if err := l.forgetReleased(ctx, id); err != nil {
 		return err
 	}
-	if l.Facts.Facts().Level < 2 && l.lent(id) == nil {
-		return nil // managers that take nothing back
+	if l.Facts.Facts().Level < 2 && l.pluginIPAMNetwork(id) == nil {
+		return nil // managers below level 2 do not accept releases
 	}
 	s, err := l.release(ctx, id, func(st *state, n *network) []overlay.GrantedRange {
 		return n.held.Surplus(n.def, st.endpoints.used(id))
@@ -171,8 +172,8 @@ func (l *leaseClient) shrink(ctx context.Context, id overlay.NetworkID) error {
 	return l.forgetReleased(ctx, id)
 }
 
-// forgetReleased forgets what was given back once the lease does not have it any more: on the disk,
-// both change at once.
+// forgetReleased forgets released addresses once they have left the lease. The lease and the list
+// of released addresses are saved atomically.
 func (l *leaseClient) forgetReleased(ctx context.Context, id overlay.NetworkID) error {
 	l.releasing.Lock()
 	defer l.releasing.Unlock()
@@ -199,18 +200,19 @@ func (l *leaseClient) forgetReleased(ctx context.Context, id overlay.NetworkID) 
 	})
 }
 
-// lock keeps others from asking for such a network's addresses and from giving them back,
-// until the answer is called: what an attach has asked for idles until it is placed.
+// lock serializes address requests and releases in a network that uses an IPAM plugin, until done
+// is called. Otherwise an address requested for an attach could be released as idle before it is
+// assigned.
 func (l *leaseClient) lock(id overlay.NetworkID) (done func()) {
-	if n := l.lent(id); n != nil {
+	if n := l.pluginIPAMNetwork(id); n != nil {
 		n.remoteIPAM.Lock()
 		return n.remoteIPAM.Unlock
 	}
 	return func() {}
 }
 
-// lent is the network, if another lends its addresses.
-func (l *leaseClient) lent(id overlay.NetworkID) (lent *network) {
+// pluginIPAMNetwork returns the network if it uses an IPAM plugin, or else nil.
+func (l *leaseClient) pluginIPAMNetwork(id overlay.NetworkID) (lent *network) {
 	_ = l.do(context.Background(), func(st *state) {
 		if n := st.networks[id]; n != nil && n.def.HasRemoteIPAM() {
 			lent = n
@@ -219,19 +221,20 @@ func (l *leaseClient) lent(id overlay.NetworkID) (lent *network) {
 	return lent
 }
 
-// returnIdle gives such a network's idle addresses back at once. What fails is tried
-// again by tidy.
+// returnIdle immediately releases the idle addresses of a network that uses an IPAM plugin.
+// maintainLeases retries on failure.
 func (l *leaseClient) returnIdle(ctx context.Context, id overlay.NetworkID) {
-	if l.lent(id) == nil {
+	if l.pluginIPAMNetwork(id) == nil {
 		return
 	}
 	if err := l.shrink(context.WithoutCancel(ctx), id); err != nil {
-		l.Log.Warn("give idle addresses back; trying again", "network", id, "err", err)
+		l.Log.Warn("failed to release idle addresses; retrying", "network", id, "err", err)
 	}
 }
 
-// chooseMAC is the MAC that a workload gets in such a network, which its driver may want to know
-// with the first request for an address; zero where that is open.
+// chooseMAC returns the requested MAC address. If there is none and the network uses an IPAM
+// plugin, it picks one now, because the plugin may need it with the first address request.
+// Otherwise it returns zero.
 func (l *leaseClient) chooseMAC(id overlay.NetworkID, r overlay.AttachRequest) (mac overlay.MAC) {
 	if !r.MAC.IsZero() {
 		return r.MAC
@@ -250,8 +253,8 @@ func (l *leaseClient) chooseMAC(id overlay.NetworkID, r overlay.AttachRequest) (
 	return mac
 }
 
-// noteForeign notes addresses of a network that were refused because a machine on the
-// segment has one of them, and says whether they were.
+// noteForeign reports whether err means that another machine on the segment uses one of ips. If so,
+// it marks them to be avoided.
 func (l *leaseClient) noteForeign(
 	ctx context.Context, id overlay.NetworkID, ips []netip.Addr, err error,
 ) bool {
@@ -260,8 +263,8 @@ func (l *leaseClient) noteForeign(
 	}) == nil
 }
 
-// reclaiming takes a step that needs an address. While none is left, what is kept for a lost
-// workload's name goes to who needs it now.
+// reclaiming runs a step that needs an address. While the lease is full, it drops lost endpoints
+// one at a time to free theirs.
 func (st *state) reclaiming(n *network, step func(leases.Used) error) error {
 	for {
 		used := st.endpoints.used(n.def.ID)
@@ -274,16 +277,17 @@ func (st *state) reclaiming(n *network, step func(leases.Used) error) error {
 	}
 }
 
-// enterIngress asks until this node takes part in a network, or need not any more.
+// enterIngress retries entering a network until it succeeds or no ingress service needs it.
 func (l *leaseClient) enterIngress(
 	ctx context.Context, id overlay.NetworkID, name string, n *network,
 ) {
-	wait, told := syncFirst, false
+	wait, warned := minSyncBackoff, false
 	for {
 		g, err := l.Control.Enter(ctx, id)
-		if err != nil && ctx.Err() == nil && !told {
-			told = true
-			l.Log.Warn("enter the network of a service that is published on every node; trying again", "network", name, "err", err)
+		if err != nil && ctx.Err() == nil && !warned {
+			warned = true
+			l.Log.Warn("failed to enter the network of an ingress service; retrying",
+				"network", name, "err", err)
 		}
 		over := false
 		if l.do(ctx, func(st *state) {
@@ -296,7 +300,7 @@ func (l *leaseClient) enterIngress(
 			}
 			if over = err == nil || !hasIngressService(st.Facts.Facts(), id); over {
 				n.entering = false
-				st.applyFacts()
+				st.applyClusterState()
 				st.replan()
 			}
 		}) != nil || over {
@@ -307,13 +311,13 @@ func (l *leaseClient) enterIngress(
 			return
 		case <-time.After(wait):
 		}
-		wait = min(2*wait, enterMost)
+		wait = min(2*wait, maxEnterBackoff)
 	}
 }
 
-// addSegmentAddresses adds to the addresses in use those that this node's workloads have by other
-// networks on the same link: on a segment an address is one machine's, and a link does not hear
-// what stands on it.
+// addSegmentAddresses adds to used the addresses that local workloads have in other networks on the
+// same parent interface. Addresses must be unique on a segment, and probing from the parent does
+// not detect its own subinterfaces.
 func (st *state) addSegmentAddresses(n *network, used leases.Used) {
 	if !n.def.IsOnHostSegment() || n.def.Parent() == "" {
 		return

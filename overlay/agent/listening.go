@@ -10,12 +10,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/ports"
 )
 
-// watchListening keeps out of services' published ports what programs of this host listen at.
-func (a *Agent) watchListening(ctx context.Context) {
+// watchHostListeners polls the ports that host processes listen on, so that services do not take
+// them over.
+func (a *Agent) watchHostListeners(ctx context.Context) {
 	every(ctx, ports.ListenEvery, func() {
 		bound, err := a.Datapath.Bound()
 		if err != nil {
-			a.Log.Debug("look for programs that listen", "err", err)
+			a.Log.Debug("failed to list listening ports", "err", err)
 			return
 		}
 		_ = a.do(ctx, func(st *state) {
@@ -29,7 +30,7 @@ func (a *Agent) watchListening(ctx context.Context) {
 	})
 }
 
-// isPublished says whether a service wants a port of this host.
+// isPublished reports whether a service publishes a port that conflicts with p.
 func isPublished(f *overlay.Facts, p datapath.Port) bool {
 	own := overlay.Publish{Proto: p.Proto, Port: p.Port, Addr: p.At}
 	for _, s := range f.Services.All() {
@@ -40,10 +41,10 @@ func isPublished(f *overlay.Facts, p datapath.Port) bool {
 	return false
 }
 
-// maxKept bounds what Keeps tells: to name a program takes a look at all others.
+// maxKept limits the results of Keeps, because finding a port's process scans all processes.
 const maxKept = 16
 
-// Keeps are those of some ports at which programs of this host listen.
+// Keeps returns the ports among wanted that a host process listens on, and therefore keeps.
 func (a *Agent) Keeps(wanted []overlay.Publish) (kept []overlay.KeptPort, err error) {
 	bound, err := a.Datapath.Bound()
 	if err != nil {

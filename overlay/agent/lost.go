@@ -12,10 +12,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
-const keepTime = 10 * time.Minute // for which a lost workload's addresses are kept for its name
+const lostEndpointTTL = 10 * time.Minute // how long a lost endpoint's addresses are kept
 
-// markLostAfterReboot finds out at a start what an earlier run of the kernel has taken with it. A
-// namespace of that run may have left its number to another.
+// markLostAfterReboot marks the endpoints that did not survive a reboot as lost. Their namespaces
+// cannot be checked by inode, because the new kernel may have reused the numbers.
 func (st *state) markLostAfterReboot() {
 	for _, e := range st.endpoints {
 		if e.state != overlay.EndpointLost && e.diedInReboot(st.Boot) && e.Leaving == 0 {
@@ -24,17 +24,17 @@ func (st *state) markLostAfterReboot() {
 	}
 }
 
-// watchNamespaces looks for endpoints whose namespace is gone or replaced.
+// watchNamespaces periodically checks for namespaces that were deleted or replaced.
 func (a *Agent) watchNamespaces(ctx context.Context) {
-	every(ctx, probes.NamespacesEvery, func() { a.noticeGone(ctx, "") })
+	every(ctx, probes.NamespacesEvery, func() { a.checkNamespaces(ctx, "") })
 }
 
-// noticeGone looks once at the namespaces of a workload, or of all for "".
-func (l *loop) noticeGone(ctx context.Context, workload string) {
+// checkNamespaces checks the namespaces of one workload, or of all if workload is empty.
+func (l *loop) checkNamespaces(ctx context.Context, workload string) {
 	given := map[overlay.EndpointID]datapath.NS{}
 	_ = l.do(ctx, func(st *state) {
 		for id, e := range st.endpoints {
-			if e.state == overlay.EndpointReady && e.hasGivenNamespace() && e.HostIfName == "" &&
+			if e.state == overlay.EndpointReady && e.hasExternalNamespace() && e.HostIfName == "" &&
 				(workload == "" || e.Workload == workload) {
 				given[id] = e.Namespace
 			}
@@ -51,25 +51,25 @@ func (l *loop) noticeGone(ctx context.Context, workload string) {
 	}
 }
 
-// namespaceGone takes in that the namespace of an endpoint is gone, unless something is under way
-// with it.
+// namespaceGone handles the loss of an endpoint's namespace, unless the endpoint is busy.
 func (st *state) namespaceGone(e *endpoint) {
 	switch {
 	case e.state != overlay.EndpointReady || e.changing != nil:
-	case e.AddressesNotKept: // its engine could not tell, or has forgotten it
-		st.Log.Info("the namespace of a container is gone; it is detached", "workload", e.Workload,
+	case e.AddressesNotKept: // the engine failed to detach it
+		st.Log.Info("container's namespace is gone; detaching it", "workload", e.Workload,
 			"namespace", e.Namespace.Path, "addrs", e.IPs)
-		st.later(func(a *Agent) { a.removeUntilDone(a.life, e) })
+		st.spawn(func(a *Agent) { a.removeUntilDone(a.runCtx, e) })
 	default:
 		st.markLost(e)
 	}
 }
 
-// markLost takes an endpoint whose namespace is gone out of the others' tables and the kernel, and
-// keeps its addresses for its name. Something else that the caller has begun with it is over.
+// markLost removes an endpoint whose namespace is gone from the kernel and from the peers, but
+// keeps its addresses for a workload of the same name. It also ends any change that the caller has
+// begun.
 func (st *state) markLost(e *endpoint) {
-	st.Log.Warn("the namespace of a workload is gone; its addresses are kept for its name",
-		"namespace", e.Namespace.Path, "for", keepTime, journal.Event(eventOf(st, e, "lost")))
+	st.Log.Warn("workload's namespace is gone; keeping its addresses for a workload of the same name",
+		"namespace", e.Namespace.Path, "for", lostEndpointTTL, journal.Event(st.endpointEvent(e, "lost")))
 	if e.changing == nil {
 		e.beginChange()
 	}
@@ -80,43 +80,44 @@ func (st *state) markLost(e *endpoint) {
 	st.replan()
 	s, err := st.sign(e, overlay.Record{Endpoint: e.ID, Workload: e.Workload, Deleted: true})
 	if err != nil {
-		st.Log.Error("state that a workload is gone", "endpoint", e.ID, "err", err)
+		st.Log.Error("failed to sign tombstone of lost endpoint", "endpoint", e.ID, "err", err)
 		e.endChange()
 		return
 	}
-	st.later(func(a *Agent) {
+	st.spawn(func(a *Agent) {
 		if err := a.save(s.change); err != nil {
-			a.Log.Error("keep a lost workload's row", "endpoint", s.Endpoint, "err", err)
+			a.Log.Error("failed to save lost endpoint", "endpoint", s.Endpoint, "err", err)
 		}
-		if err := a.links.remove(a.life, e); err != nil {
-			a.Log.Warn("a driver does not forget a workload that is gone", "workload", e.Workload,
-				"err", err)
+		if err := a.links.remove(a.runCtx, e); err != nil {
+			a.Log.Warn("failed to remove lost endpoint from its network plugin",
+				"workload", e.Workload, "err", err)
 		}
 		_ = a.do(context.Background(), func(st *state) { e.endChange() })
-		if _, err := a.records.publish(a.life, s); err != nil {
-			a.Log.Error("state that a workload is gone", "endpoint", s.Endpoint, "err", err)
+		if _, err := a.records.publish(a.runCtx, s); err != nil {
+			a.Log.Error("failed to publish tombstone of lost endpoint",
+				"endpoint", s.Endpoint, "err", err)
 		}
 	})
 }
 
-// dropLost gives the addresses of a lost endpoint up. Its row goes off the disk with the next
-// change of the network, whoever makes it: who takes the addresses is never there beside it.
+// dropLost frees the addresses of a lost endpoint. Every later change to the network also deletes
+// its row, so the disk never holds both it and the next user of the addresses.
 func (st *state) dropLost(e *endpoint) {
 	n := st.network(e.Network)
 	delete(st.endpoints, e.ID)
 	n.held.MarkReleased(e.IPs)
 	n.undeleted = append(n.undeleted, e.ID)
 	c := n.change()
-	st.later(func(a *Agent) {
+	st.spawn(func(a *Agent) {
 		if err := a.save(c); err != nil {
-			a.Log.Error("forget a lost workload; it goes with the next change", "endpoint", e.ID,
-				"err", err)
+			a.Log.Error("failed to delete lost endpoint; retrying with the next change",
+				"endpoint", e.ID, "err", err)
 		}
 	})
 }
 
-// reclaimLostAddresses forsakes lost endpoints whose addresses somebody needs: those named, or as
-// many as want. It says whether there were any.
+// reclaimLostAddresses drops the lost endpoints that hold one of addrs or, if addrs is empty, up to
+// want of them. It reports whether it dropped any.
 func (st *state) reclaimLostAddresses(n *network, want int, addrs []netip.Addr) (any bool) {
 	for _, e := range st.endpoints.lost(n.def.ID) {
 		named := slices.ContainsFunc(e.IPs, func(ip netip.Addr) bool {

@@ -33,8 +33,8 @@ func (w *world) row(t *testing.T, a *Agent, name string) overlay.Endpoint {
 	return overlay.Endpoint{}
 }
 
-// A workload whose namespace goes away, or is another one under the same path, is out at once; the
-// same name gets the same addresses and MAC back within ten minutes, and others get them after.
+// A workload whose namespace is deleted or replaced is marked lost immediately. For ten minutes its
+// addresses and MAC are kept for the same name; then they are freed.
 func TestLostNamespaces(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -42,24 +42,24 @@ func TestLostNamespaces(t *testing.T) {
 		a, stop := start(t, w)
 		defer stop()
 		web, db := attachIn(t, a, "web", "/web"), attachIn(t, a, "db", "/db")
-		attach(t, a, "made") // by heddle: it is made again instead
+		attach(t, a, "made") // heddle recreates namespaces that it created
 		time.Sleep(5 * time.Second)
 		for range 3 {
-			<-w.told
+			<-w.publishedCh
 		}
 		w.set(func() { w.inodes["/web"], w.inodes["/db"], w.inodes["/run/netns/made"] = gone, 8, gone })
 		time.Sleep(2 * time.Second)
 		for _, e := range []overlay.Endpoint{web, db} {
-			r := record(t, <-w.told)
+			r := record(t, <-w.publishedCh)
 			if got := w.row(t, a, e.Name); !r.Deleted || got.State != overlay.EndpointLost || got.IPv4 != e.IPv4 {
 				t.Errorf("%s: %+v, and a record %+v", e.Name, got, r)
 			}
 		}
 		if s := w.row(t, a, "made").State; s != overlay.EndpointReady {
-			t.Errorf("the namespace that heddle made is %s", s)
+			t.Errorf("the workload in heddle's namespace is %s", s)
 		}
 		if n := len(w.wanted(web)) + len(w.wanted(db)); n != 0 {
-			t.Errorf("%d links of theirs are still wanted", n)
+			t.Errorf("%d links of lost endpoints are still planned", n)
 		}
 		if e := attach(t, a, "new"); e.IPv4 == web.IPv4 || e.IPv4 == db.IPv4 {
 			t.Errorf("another workload got %s", e.IPv4)
@@ -74,7 +74,7 @@ func TestLostNamespaces(t *testing.T) {
 			t.Errorf("after 11 minutes: %+v", got)
 		}
 		if e := attachIn(t, a, "db", "/db2"); e.IPv4 == db.IPv4 || e.ID == db.ID {
-			t.Errorf("after 11 minutes db got %s again, which rests behind all others", e.IPv4)
+			t.Errorf("after 11 minutes db got %s again, which should be allocated last", e.IPv4)
 		}
 		stop()
 		if len(w.saved.Endpoints) != 4 { // made, new, web, db
@@ -91,7 +91,7 @@ func record(t *testing.T, s overlay.Signed) (r overlay.Record) {
 	return r
 }
 
-// wanted are the names of an endpoint's links that the agent wants.
+// wanted returns the names of the links planned for an endpoint.
 func (w *world) wanted(e overlay.Endpoint) (names []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -103,8 +103,8 @@ func (w *world) wanted(e overlay.Endpoint) (names []string) {
 	return names
 }
 
-// What is kept for a name goes to who needs it when nothing else is left: the longest lost first.
-func TestLostAddressesWhenTight(t *testing.T) {
+// When the lease is full, the addresses of lost endpoints are reclaimed, oldest first.
+func TestFullLeaseReclaimsLostAddresses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.size, w.limit = 4, 4
@@ -120,7 +120,7 @@ func TestLostAddressesWhenTight(t *testing.T) {
 			}
 		}
 		if e := attach(t, a, "next"); e.IPv4 != first[0].IPv4 {
-			t.Errorf("next got %s, want what was lost first, %s", e.IPv4, first[0].IPv4)
+			t.Errorf("next got %s, want the oldest lost address %s", e.IPv4, first[0].IPv4)
 		}
 		r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: blue, Addrs: []netip.Addr{first[1].IPv4.Addr()}})
 		if err != nil || r.Release == nil {
@@ -132,8 +132,7 @@ func TestLostAddressesWhenTight(t *testing.T) {
 	})
 }
 
-// After a reboot namespaces that others made are gone, whatever stands under their paths and
-// numbers now.
+// After a reboot, external namespaces are lost even if their paths and inodes are reused.
 func TestReboot(t *testing.T) {
 	w := newWorld()
 	w.size = 8
@@ -164,8 +163,8 @@ func TestReboot(t *testing.T) {
 	}
 }
 
-// A further network finds a workload where it is; one name is in one place.
-func TestAWorkloadIsInOnePlace(t *testing.T) {
+// An attach to an additional network reuses the workload's location, and cannot specify another.
+func TestWorkloadHasOneNamespace(t *testing.T) {
 	w := newWorld()
 	w.size = 8
 	a, _ := start(t, w)
@@ -189,7 +188,7 @@ func TestAWorkloadIsInOnePlace(t *testing.T) {
 	}
 }
 
-// Only a name whose namespace would be one of heddle's own is refused.
+// A name is rejected only if its namespace would be one of heddle's own.
 func TestNamesWithHeddlePrefix(t *testing.T) {
 	w := newWorld()
 	w.size = 8
@@ -213,7 +212,7 @@ func TestNamesWithHeddlePrefix(t *testing.T) {
 	}
 }
 
-func TestTheHostItself(t *testing.T) {
+func TestAttachHost(t *testing.T) {
 	w := newWorld()
 	w.size = 8
 	w.links = []string{"lo", "eth0", "heddle0"}

@@ -12,15 +12,15 @@ import (
 
 const third = overlay.NodeID("cc000000000000000000000000000000")
 
-// said is what a node says of an endpoint.
-func said(node overlay.NodeID, endpoint, ip string, mac overlay.MAC) *overlay.Claim {
+// claim returns a node's claim for an endpoint.
+func claim(node overlay.NodeID, endpoint, ip string, mac overlay.MAC) *overlay.Claim {
 	return &overlay.Claim{Record: overlay.Record{
 		Network: blue, Owner: node, Endpoint: overlay.EndpointID(endpoint), Workload: endpoint, MAC: mac, IPs: []netip.Addr{netip.MustParseAddr(ip)},
 	}}
 }
 
-// framesGo are the nodes to which frames for a MAC go by the newest configuration.
-func (w *world) framesGo(mac overlay.MAC) (to []string) {
+// vtepsFor returns the VTEPs of the planned FDB entries for a MAC address.
+func (w *world) vtepsFor(mac overlay.MAC) (to []string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, f := range w.config.FDB {
@@ -31,8 +31,8 @@ func (w *world) framesGo(mac overlay.MAC) (to []string) {
 	return to
 }
 
-// A node that says its workload has a MAC which is another's gets none of that one's frames, and
-// both are named.
+// A node that claims a MAC address already in use receives none of its frames, and the conflict is
+// reported.
 func TestTheFirstWithAMACKeepsIt(t *testing.T) {
 	w := newWorld()
 	w.facts.Nodes[other], w.facts.Nodes[third] = overlay.Node{ID: other, Name: "bee", Number: 2}, overlay.Node{ID: third, Name: "sea", Number: 1}
@@ -40,7 +40,7 @@ func TestTheFirstWithAMACKeepsIt(t *testing.T) {
 	a, _ := start(t, w)
 	here := attach(t, a, "web")
 	db := overlay.MAC{2, 1, 1, 1, 1, 1}
-	honest := said(other, "db", "10.20.0.9", db)
+	honest := claim(other, "db", "10.20.0.9", db)
 	hear := func(claims ...*overlay.Claim) {
 		t.Helper()
 		w.set(func() { w.claims = claims })
@@ -59,8 +59,8 @@ func TestTheFirstWithAMACKeepsIt(t *testing.T) {
 		{"another node's router", routerOf(t, w, other), "192.0.2.2", "node bee itself"},
 		{"this node's router", overlay.MAC{0xfe, 0xaa}, "", "node ay itself"},
 	} {
-		hear(honest, said(third, "evil", "10.20.0.10", tt.mac))
-		if got := strings.Join(w.framesGo(tt.mac), " "); got != tt.to {
+		hear(honest, claim(third, "evil", "10.20.0.10", tt.mac))
+		if got := strings.Join(w.vtepsFor(tt.mac), " "); got != tt.to {
 			t.Errorf("%s: its frames go to %q, want %q", tt.name, got, tt.to)
 		}
 		lines := a.Disputes(t.Context())
@@ -68,17 +68,17 @@ func TestTheFirstWithAMACKeepsIt(t *testing.T) {
 			t.Errorf("%s: disputes %q", tt.name, lines)
 		}
 	}
-	hear(said(third, "evil", "10.20.0.10", db))
-	if got := w.framesGo(db); !slices.Equal(got, []string{"192.0.2.3"}) || len(a.Disputes(t.Context())) > 0 {
-		t.Errorf("when the first has gone frames go to %v, and there is a dispute: %v", got, a.Disputes(t.Context()))
+	hear(claim(third, "evil", "10.20.0.10", db))
+	if got := w.vtepsFor(db); !slices.Equal(got, []string{"192.0.2.3"}) || len(a.Disputes(t.Context())) > 0 {
+		t.Errorf("after the first claimant left, frames go to %v and disputes are %v", got, a.Disputes(t.Context()))
 	}
 	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "twin", Network: "blue", MAC: db})
-	if overlay.KindOf(err) != overlay.Exists || !strings.Contains(err.Error(), "evil on sea has --mac 02:01:01:01:01:01") {
+	if overlay.KindOf(err) != overlay.Exists || !strings.Contains(err.Error(), "evil on sea already uses --mac 02:01:01:01:01:01") {
 		t.Errorf("an attach with another's MAC: %v", err)
 	}
 }
 
-// routerOf is the MAC that a node's namespaces have.
+// routerOf returns the MAC address of a node's router.
 func routerOf(t *testing.T, w *world, id overlay.NodeID) overlay.MAC {
 	t.Helper()
 	for mac, whose := range plan.Routers(w.Nodes()) {

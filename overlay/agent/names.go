@@ -9,40 +9,40 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Resolver answers the questions of workloads.
+// Resolver is the DNS server for workloads.
 type Resolver interface {
-	// Answer is told what to answer from now on. It returns at once.
+	// Answer sets the table to answer queries from. It does not block.
 	Answer(*zone.Table)
-	// Follow opens and closes what workloads ask, as the newest table has it: when it returns,
-	// those whose network stands in the kernel can ask. What fails is tried again by the next call.
+	// Follow opens and closes DNS sockets to match the latest table. When it returns, every network
+	// that exists in the kernel is served. The next call retries any failures.
 	Follow()
 }
 
-// followEvery is how long a resolver's place may be gone unseen.
-const followEvery = time.Second
+// resolverSyncInterval bounds how long a missing DNS socket goes unnoticed.
+const resolverSyncInterval = time.Second
 
-// updateNames makes the names of a view those that are answered.
-func (p *planner) updateNames(st *state, v plan.View) {
-	in := p.nameInput(st)
+// updateNames rebuilds the DNS table from a view.
+func (st *state) updateNames(v plan.View) {
+	in := st.nameInput()
 	for i, e := range in.Own {
 		in.Own[i].Card.MTU = v.Networks[e.Network].MTU
 	}
 	for _, n := range v.Networks {
 		if n.HasNoLinks() || n.HasPluginDriver() {
-			continue // nobody can ask in it
+			continue // these networks have no DNS server
 		}
 		in.Networks = append(in.Networks, zone.Network{
 			Network: n.Network, Claims: n.Remote,
 			Services: n.Services, Partial: n.Partial,
 		})
 	}
-	p.table = p.table.Next(in)
-	st.Resolver.Answer(p.table)
-	st.renamed.Send()
+	st.planner.table = st.planner.table.Next(in)
+	st.Resolver.Answer(st.planner.table)
+	st.tableChanged.Send()
 }
 
-// nameInput are what this node says itself, and whose endpoints have no names.
-func (p *planner) nameInput(st *state) zone.Input {
+// nameInput returns the local endpoints, and the nodes whose endpoints are omitted from DNS.
+func (st *state) nameInput() zone.Input {
 	in := zone.Input{Self: st.Self, Out: map[overlay.NodeID]bool{}}
 	for id := range st.Peers.Suspended() {
 		in.Out[id] = true
@@ -60,7 +60,8 @@ func (p *planner) nameInput(st *state) zone.Input {
 	return in
 }
 
-// nameEntry is the endpoint as names have it: from when it stands until it leaves it has some.
+// nameEntry returns the endpoint's DNS entry. Its names resolve from when it is ready until it
+// starts draining.
 func (e *endpoint) nameEntry() zone.Endpoint {
 	return zone.Endpoint{
 		ID: e.ID, Network: e.Network, Workload: e.Workload, IPs: e.IPs, Aliases: e.Aliases,
@@ -72,15 +73,15 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 	}
 }
 
-// followResolver keeps the resolver with its networks.
-func (a *Agent) followResolver(ctx context.Context) {
-	tick := time.NewTicker(followEvery)
+// syncResolver keeps the resolver's sockets in sync with the networks.
+func (a *Agent) syncResolver(ctx context.Context) {
+	tick := time.NewTicker(resolverSyncInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-a.renamed:
+		case <-a.tableChanged:
 		case <-tick.C:
 		}
 		a.Resolver.Follow()

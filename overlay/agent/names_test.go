@@ -12,20 +12,20 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// told4 is what a workload is told of a name.
-func (w *world) told4(name string) string {
+// lookup returns the DNS answer that a workload gets for a name.
+func (w *world) lookup(name string) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	a := w.table.Asker(blue, netip.MustParseAddr("10.20.0.2"))
 	if a == nil {
-		return "it is a stranger"
+		return "unknown client"
 	}
 	ips, known := a.Addrs(name)
 	slices.SortFunc(ips, netip.Addr.Compare)
 	return fmt.Sprint(ips, known)
 }
 
-// A name is there when the attach returns, and gone when the detach does; what is lost has none.
+// A name resolves when Attach returns, and no longer when Detach returns.
 func TestNamesFollowEndpoints(t *testing.T) {
 	w := newWorld()
 	w.size = 8
@@ -35,35 +35,35 @@ func TestNamesFollowEndpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{"first": "[10.20.0.2 fd00:20::2] true", "web": "[10.20.0.3 fd00:20::3] true", "www": "[10.20.0.3 fd00:20::3] true", "nobody": "[] false"} {
-		if got := w.told4(name); got != want {
+		if got := w.lookup(name); got != want {
 			t.Errorf("%s is %s, want %s", name, got, want)
 		}
 	}
 	if err := detach(t.Context(), a, "web", ""); err != nil {
 		t.Fatal(err)
 	}
-	if got := w.told4("www"); got != "[] false" {
+	if got := w.lookup("www"); got != "[] false" {
 		t.Errorf("after its detach www is %s", got)
 	}
 }
 
-// The sockets at which workloads ask are open when an attach returns.
+// The DNS sockets are open when Attach returns.
 func TestAnAttachWaitsForTheResolver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
-		w.following = 20 * time.Millisecond
+		w.followDelay = 20 * time.Millisecond
 		a, stop := start(t, w)
 		defer stop()
 		begin := time.Now()
 		attach(t, a, "first")
-		if took := time.Since(begin); took < w.following {
-			t.Errorf("it has not waited: %s", took)
+		if took := time.Since(begin); took < w.followDelay {
+			t.Errorf("Attach returned after %s, before the resolver was ready", took)
 		}
 	})
 }
 
-// A node that is drained has no names; its workloads may still ask.
-func TestADrainedNodeHasNoNames(t *testing.T) {
+// A drained node's workloads are omitted from DNS but can still send queries.
+func TestDrainedNodeIsOmittedFromDNS(t *testing.T) {
 	w := newWorld()
 	a, _ := start(t, w)
 	attach(t, a, "first")
@@ -75,10 +75,10 @@ func TestADrainedNodeHasNoNames(t *testing.T) {
 	w.mu.Unlock()
 	w.factsCh <- struct{}{}
 	_, err := a.Resolve(t.Context(), overlay.ResolveRequest{Name: "first", Network: "blue"})
-	for overlay.KindOf(err) != overlay.Unavailable || err == nil { // until the facts have arrived
+	for overlay.KindOf(err) != overlay.Unavailable || err == nil { // until the loop has seen the new state
 		_, err = a.Resolve(t.Context(), overlay.ResolveRequest{Name: "first", Network: "blue"})
 	}
-	if got := w.told4("first"); got != "[] true" || !strings.Contains(err.Error(), "rotation") {
+	if got := w.lookup("first"); got != "[] true" || !strings.Contains(err.Error(), "is active") {
 		t.Errorf("first is %s; %v", got, err)
 	}
 }
@@ -94,8 +94,8 @@ func TestResolve(t *testing.T) {
 	}{
 		{"web", "blue", "", "[10.20.0.2 fd00:20::2]"},
 		{"WEB.blue.heddle.internal.", string(blue[:4]), "", "[10.20.0.2 fd00:20::2]"},
-		{"nobody", "blue", overlay.NotFound, "there is no nobody in network blue"},
-		{"web", "red", overlay.NotFound, "network red has had no workload on this node"},
+		{"nobody", "blue", overlay.NotFound, "name nobody not found in network blue"},
+		{"web", "red", overlay.NotFound, "network red: it has had no workload on this node"},
 		{"", "blue", overlay.Invalid, "is no name"},
 		{"web", "", overlay.Invalid, "--network"},
 	} {
@@ -110,7 +110,7 @@ func TestResolve(t *testing.T) {
 			t.Errorf("%q in %q: %s, %v; want %s", tc.name, tc.network, got, err, tc.want)
 		}
 	}
-	if err := detach(t.Context(), a, "web", ""); err != nil { // the network lingers, then there is a lease alone
+	if err := detach(t.Context(), a, "web", ""); err != nil { // only the lease remains once the linger time is over
 		t.Fatal(err)
 	}
 	if err := a.do(t.Context(), func(st *state) { st.networks[blue].linger = st.networks[blue].linger.Add(-lingerTime); st.replan() }); err != nil {

@@ -18,47 +18,48 @@ import (
 )
 
 const (
-	// how long a network's kernel objects outlive its last endpoint here
+	// lingerTime is how long a network's kernel objects outlive its last local endpoint.
 	lingerTime  = time.Minute
-	syncTimeout = 2 * time.Second // for what the participants hold, at a first attach
-	// until a fetch that failed is done again; doubles to syncMost
-	syncFirst = 100 * time.Millisecond
-	syncMost  = time.Second
-	// for others to say what they host, until published ports follow what is known without them
+	syncTimeout = 2 * time.Second // for fetching the participants' records
+	// The delay before retrying a failed fetch doubles from minSyncBackoff to maxSyncBackoff.
+	minSyncBackoff = 100 * time.Millisecond
+	maxSyncBackoff = time.Second
+	// settleTime is how long published ports wait for the participants' records before they use the
+	// backends known so far.
 	settleTime = 30 * time.Second
 )
 
-// network is what this node knows of a network in which it takes part.
+// network is the node's state for a network that it participates in. It is owned by the loop.
 type network struct {
-	def      overlay.Network // zero until facts or a grant describe it
+	def      overlay.Network // zero until the cluster state or a grant defines it
 	leases   map[overlay.NodeID]overlay.Signed
-	held     leases.Held  // the addresses that this node holds
-	revision uint64       // of the grant or facts that leases come from
-	saved    uint64       // the revision that the disk has
-	records  *records.Log // what this node says of its endpoints
-	// this node holds what the participants held when it began to follow
+	held     leases.Held  // this node's addresses
+	revision uint64       // revision of leases
+	saved    uint64       // revision on disk
+	records  *records.Log // this node's records
+	// synced is set once the participants' records have been fetched.
 	synced   bool
-	syncing  bool          // a fetch is under way
-	done     chan struct{} // closed at the end of that fetch
-	syncWait time.Duration // how long the last fetch that failed was left alone
-	syncNext time.Time     // not before then, after one that failed
-	// closed at the end of the refill under way; nil when there is none
-	refill    chan struct{}
-	unfilled  bool                 // no manager answered the last refill
-	undeleted []overlay.EndpointID // rows that are no more, and that the disk may still have
-	services  served
-	linger    time.Time // until when its kernel objects outlive the last endpoint
-	since     time.Time // it is known here
-	// held while addresses are asked for or given back, where another's IPAM driver lends them
+	syncing  bool          // a fetch is in progress
+	done     chan struct{} // closed when that fetch ends
+	syncWait time.Duration // current backoff after a failed fetch
+	syncNext time.Time     // earliest time for the next fetch
+	// refill is closed when the refill in progress ends. It is nil if there is none.
+	refill       chan struct{}
+	refillFailed bool                 // the last refill reached no manager
+	undeleted    []overlay.EndpointID // deleted endpoints whose rows may still be on disk
+	services     serviceState
+	linger       time.Time // when its kernel objects may be removed, if it has no endpoints
+	since        time.Time // when this entry was created
+	// remoteIPAM is held while addresses are requested from or released to an IPAM plugin.
 	remoteIPAM sync.Mutex
-	entering   bool // a lease is asked for, for the sake of a service that is on every node
-	reclaiming bool // addresses are asked for that workloads have, and the lease lacks
-	compared   bool // the lease is as it was when it was compared with what workloads have
+	entering   bool // a lease is being requested for an ingress service
+	reclaiming bool // addresses in use but missing from the lease are being requested
+	compared   bool // the current lease has been compared with the addresses in use
 	mtu        plan.HeldMTU
 	macs       conflicts.MACs
 }
 
-// network is the entry of an ID, made when it is missing.
+// network returns the entry for id, creating it if necessary.
 func (st *state) network(id overlay.NetworkID) *network {
 	n := st.networks[id]
 	if n == nil {
@@ -68,7 +69,7 @@ func (st *state) network(id overlay.NetworkID) *network {
 	return n
 }
 
-// change begins a change of the network on the disk.
+// change returns a new Change for the network that includes all unsaved deletions and records.
 func (n *network) change() Change {
 	return Change{
 		Network: n.def.ID, Counter: n.records.Counter(),
@@ -76,7 +77,8 @@ func (n *network) change() Change {
 	}
 }
 
-// hasLeft says whether this node takes part no more in a network that it was in without an address.
+// hasLeft reports whether the node participated in the network without addresses, and no longer
+// does.
 func (n *network) hasLeft(f *overlay.Facts, self overlay.NodeID) bool {
 	_, was := n.leases[self]
 	_, is := f.Leases[n.def.ID][self]
@@ -85,7 +87,7 @@ func (n *network) hasLeft(f *overlay.Facts, self overlay.NodeID) bool {
 
 func (n *network) participants() []overlay.NodeID { return slices.Sorted(maps.Keys(n.leases)) }
 
-// updateNetwork takes over a definition and its leases, unless it has newer ones.
+// updateNetwork applies a network's definition and leases, unless newer ones are known.
 func (st *state) updateNetwork(g NetworkLeases) *network {
 	n := st.network(g.Network.ID)
 	if g.Revision < n.revision {
@@ -104,13 +106,14 @@ func (st *state) updateNetwork(g NetworkLeases) *network {
 	return n
 }
 
-// applyFacts takes over newer facts and tells gossip who takes part in what.
-func (st *state) applyFacts() {
+// applyClusterState applies the latest cluster state and passes each network's participants to
+// gossip.
+func (st *state) applyClusterState() {
 	f := st.Facts.Facts()
 	if _, out := f.Removals[st.Self]; out && !st.removed {
 		st.removed = true
-		st.Log.Warn("this node was removed from the cluster; its overlays are torn down", "node",
-			st.Self)
+		st.Log.Warn("this node was removed from the cluster; tearing down its overlay networks",
+			"node", st.Self)
 	}
 	for id, leases := range f.Leases {
 		if _, member := leases[st.Self]; member {
@@ -122,14 +125,14 @@ func (st *state) applyFacts() {
 		if n.def.ID == "" || f.Since(n.def) < n.revision {
 			continue
 		}
-		_, told := f.Networks.Get(id)
-		if !takeNewLease(st, f, n) && (!told || n.hasLeft(f, st.Self)) &&
+		_, listed := f.Networks.Get(id)
+		if !st.reconcileLease(f, n) && (!listed || n.hasLeft(f, st.Self)) &&
 			f.Since(n.def) > n.revision {
 			st.forgetNetwork(id)
 		}
 	}
 	follow := map[overlay.NetworkID][]overlay.NodeID{}
-	for id, leases := range f.Leases { // a manager is told of all networks, and observes them
+	for id, leases := range f.Leases { // a manager observes all networks
 		follow[id] = slices.Sorted(maps.Keys(leases))
 	}
 	for id, n := range st.networks {
@@ -144,15 +147,15 @@ func (st *state) applyFacts() {
 	}
 	st.Peers.SetParticipants(follow, managers)
 	st.enterIngressNetworks()
-	for id, n := range st.networks { // only now is it known whom to ask
+	for id, n := range st.networks { // fetching requires the participants set above
 		if n.def.ID != "" {
 			st.fetchRecords(id)
 		}
 	}
 }
 
-// Granted are the networks in which this node has a lease, as it knows them: the answer to an
-// attach may be here before the facts are.
+// Granted returns the networks in which this node has a lease. They can be newer than the cluster
+// state, because the response to a grant may arrive first.
 func (a *Agent) Granted() (all []NetworkLeases) {
 	_ = a.do(context.Background(), func(st *state) {
 		for _, n := range st.networks {
@@ -164,25 +167,26 @@ func (a *Agent) Granted() (all []NetworkLeases) {
 	return all
 }
 
-// forgetNetwork drops a network that was removed, with what is left of it here.
+// forgetNetwork drops a removed network and its remaining endpoints.
 func (st *state) forgetNetwork(id overlay.NetworkID) {
 	for _, e := range st.endpoints {
 		if e.Network == id {
-			st.Log.Warn("the network of an endpoint was removed", "network", id, "endpoint", e.ID)
+			st.Log.Warn("dropping endpoint because its network was removed",
+				"network", id, "endpoint", e.ID)
 			st.health.Stop(e.ID)
 			delete(st.endpoints, e.ID)
 		}
 	}
 	delete(st.networks, id)
-	st.later(func(a *Agent) {
+	st.spawn(func(a *Agent) {
 		if err := a.Store.Save(Change{Network: id, Forget: true}); err != nil {
-			a.Log.Error("forget a removed network", "network", id, "err", err)
+			a.Log.Error("failed to delete removed network from disk", "network", id, "err", err)
 		}
 	})
 }
 
-// fetchRecords fetches the others' records of a network unless this node has them, until it does.
-// What only others may want stays in the kernel meanwhile.
+// fetchRecords fetches the other participants' records unless the node has them, retrying until it
+// succeeds. Meanwhile, unknown remote entries are left in the kernel.
 func (st *state) fetchRecords(id overlay.NetworkID) {
 	n := st.networks[id]
 	if n.synced || n.syncing || time.Now().Before(n.syncNext) {
@@ -190,8 +194,8 @@ func (st *state) fetchRecords(id overlay.NetworkID) {
 	}
 	n.syncing, n.done = true, make(chan struct{})
 	lease := n.leases[st.Self]
-	st.later(func(a *Agent) {
-		ctx, cancel := context.WithTimeout(a.life, syncTimeout)
+	st.spawn(func(a *Agent) {
+		ctx, cancel := context.WithTimeout(a.runCtx, syncTimeout)
 		defer cancel()
 		err := a.Peers.Sync(ctx, id, lease)
 		_ = a.do(context.Background(), func(st *state) {
@@ -205,23 +209,23 @@ func (st *state) fetchRecords(id overlay.NetworkID) {
 	})
 }
 
-// fetchRecordsLater fetches again what could not be fetched, after a pause.
+// fetchRecordsLater schedules a retry of a failed fetch.
 func (st *state) fetchRecordsLater(id overlay.NetworkID, n *network, err error) {
 	if n.syncWait == 0 {
-		st.Log.Warn("fetch what others host in a network; trying again", "network", id, "err", err)
+		st.Log.Warn("failed to fetch remote endpoints; retrying", "network", id, "err", err)
 	}
-	n.syncWait = min(max(2*n.syncWait, syncFirst), syncMost)
+	n.syncWait = min(max(2*n.syncWait, minSyncBackoff), maxSyncBackoff)
 	n.syncNext = time.Now().Add(n.syncWait)
 	pause := time.NewTimer(n.syncWait)
-	st.later(func(a *Agent) {
+	st.spawn(func(a *Agent) {
 		defer pause.Stop()
 		select {
 		case <-pause.C:
-		case <-a.life.Done():
+		case <-a.runCtx.Done():
 			return
 		}
-		_ = a.do(a.life, func(st *state) {
-			if st.networks[id] == n { // it was not removed meanwhile
+		_ = a.do(a.runCtx, func(st *state) {
+			if st.networks[id] == n { // unless it has been removed
 				st.fetchRecords(id)
 			}
 		})
@@ -243,25 +247,25 @@ func (st *state) findNetwork(ref string) *network {
 	return n
 }
 
-// refillLease refills a lease that is low, behind the attach that made it so: grant after grant, as
-// long as they bring something. Where no manager answers, tidyLeases asks again.
+// refillLease requests more addresses in the background if the lease is low, and repeats as long as
+// the lease grows. If no manager is reachable, maintainLeases retries.
 func (st *state) refillLease(n *network) {
 	if n.refill != nil || !n.held.IsLow(n.def, st.endpoints.used(n.def.ID)) {
 		return
 	}
 	done := make(chan struct{})
 	n.refill = done
-	id, size, told := n.def.ID, n.held.Size(), n.unfilled
-	st.later(func(a *Agent) {
-		g, err := a.Control.Refill(a.life, id)
+	id, size, warned := n.def.ID, n.held.Size(), n.refillFailed
+	st.spawn(func(a *Agent) {
+		g, err := a.Control.Refill(a.runCtx, id)
 		if err == nil {
-			err = a.do(a.life, func(st *state) { st.updateNetwork(g) })
+			err = a.do(a.runCtx, func(st *state) { st.updateNetwork(g) })
 		}
-		if err != nil && a.life.Err() == nil && overlay.KindOf(err) != overlay.Exhausted && !told {
-			a.Log.Warn("refill of a lease failed; trying again", "network", id, "err", err)
+		if err != nil && a.runCtx.Err() == nil && overlay.KindOf(err) != overlay.Exhausted && !warned {
+			a.Log.Warn("failed to refill lease; retrying", "network", id, "err", err)
 		}
 		_ = a.do(context.Background(), func(st *state) {
-			n.refill, n.unfilled = nil, overlay.KindOf(err) == overlay.Unavailable
+			n.refill, n.refillFailed = nil, overlay.KindOf(err) == overlay.Unavailable
 			if n.held.Size() > size {
 				st.refillLease(n)
 			}
@@ -270,10 +274,9 @@ func (st *state) refillLease(n *network) {
 	})
 }
 
-// adoptOwnNetworks takes up the networks that are this node's own, as they are now: a node that has
-// left a cluster is another one since, and nobody else remembers what it said in them. That is
-// stated anew, in a new incarnation.
-func (st *state) adoptOwnNetworks() {
+// adoptLocalNetworks loads the node-local networks. A node gets a new identity when it leaves a
+// cluster, so records signed under the old one are reissued in a new incarnation.
+func (st *state) adoptLocalNetworks() {
 	f := st.Facts.Facts()
 	for id, def := range f.Networks.All() {
 		if def.Scope() != overlay.ScopeNode {
@@ -286,15 +289,15 @@ func (st *state) adoptOwnNetworks() {
 	}
 }
 
-// isTornDown says whether a network went with the cluster that this node was removed from.
+// isTornDown reports whether n belongs to a cluster that this node was removed from.
 func (st *state) isTornDown(n *network) bool {
 	return st.removed && n.def.Scope() != overlay.ScopeNode
 }
 
-// findAmong is the one of some networks that a name, an ID or the beginning of one means. This
-// node's own come first, and the name of another network is no beginning of an ID.
+// findAmong finds a network by name, ID or ID prefix. Node-local networks take precedence. If ref
+// is the name of any other network, it is not treated as an ID prefix.
 func findAmong(f *overlay.Facts, ref string, among []*network) (*network, error) {
-	// node, cluster
+	// Sort the scope "node" before "cluster".
 	slices.SortFunc(among, func(x, y *network) int {
 		return -strings.Compare(x.def.Scope(), y.def.Scope())
 	})
@@ -306,20 +309,22 @@ func findAmong(f *overlay.Facts, ref string, among []*network) (*network, error)
 	}
 	for _, other := range f.All() {
 		if other.Name == ref {
-			return nil, overlay.Errorf(overlay.NotFound, "nothing here is in network %s", ref)
+			return nil, overlay.Errorf(overlay.NotFound,
+				"this node has no endpoints in network %s",
+				ref)
 		}
 	}
 	return n, nil
 }
 
-// withLocalParent is a definition as it is on this node: on the link that is the parent here.
+// withLocalParent returns def with the "parent" option set to this node's parent interface.
 func (c *common) withLocalParent(def, before overlay.Network) overlay.Network {
 	if len(def.Parents) == 0 {
 		return def
 	}
 	links, err := c.Datapath.LinkNames(datapath.NS{})
 	if err != nil {
-		c.Log.Warn("the links of this host can't be listed; networks stay on those that they had",
+		c.Log.Warn("failed to list host interfaces; keeping the current parent interfaces",
 			"err", err)
 		links = []string{before.Parent()}
 	}

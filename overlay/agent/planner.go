@@ -13,45 +13,45 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// planner makes from what the node knows what it wants of the kernel, and the names that it
-// answers.
+// planner holds what the loop carries from one plan to the next.
 type planner struct {
 	planned   planned
 	table     *zone.Table
 	keys      conflicts.Keys
-	disputes  *conflicts.Report // of the newest view
+	disputes  *conflicts.Report // found in the latest view
 	listening ports.Listening
 }
 
-// planned is the newest revision of the peers' records that was planned from.
+// planned is the latest revision of the peers' records that was planned, and its datapath
+// generation.
 type planned struct{ gen, revision uint64 }
 
-// replan makes the wanted kernel state from what the node knows.
+// replan recomputes the desired kernel state and the DNS table. It returns the datapath generation.
 func (st *state) replan() uint64 {
-	revision := st.Peers.Revision() // before the view is read, which may be newer
-	v := st.planner.view(st)
+	revision := st.Peers.Revision() // read first, so that the view is at least as new
+	v := st.view()
 	gen := st.Datapath.Set(plan.Build(v))
-	st.planner.updateNames(st, v)
+	st.updateNames(v)
 	if revision > st.planner.planned.revision {
 		st.planner.planned = planned{gen, revision}
-		st.plans.Send()
+		st.planChanged.Send()
 	}
 	return gen
 }
 
-// confirmApplied tells peers what of theirs the kernel has.
+// confirmApplied reports to peers which revision of their records is programmed into the kernel.
 func (a *Agent) confirmApplied(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-a.plans:
+		case <-a.planChanged:
 		}
 		var p planned
 		if a.do(ctx, func(st *state) { p = st.planner.planned }) != nil {
 			return
 		}
-		// An object that can't be made is its owner's trouble: what can be made stands.
+		// Errors in individual objects are reported to their owners; all other objects exist.
 		_ = a.Datapath.Wait(ctx, p.gen)
 		if ctx.Err() == nil {
 			a.Peers.Applied(p.revision)
@@ -59,16 +59,16 @@ func (a *Agent) confirmApplied(ctx context.Context) {
 	}
 }
 
-// view gathers what a plan needs.
-func (p *planner) view(st *state) plan.View {
-	f, before := st.Facts.Facts(), p.disputes
-	p.disputes = conflicts.NewReport(st.Self, f)
+// view returns the input for plan.Build.
+func (st *state) view() plan.View {
+	f, before := st.Facts.Facts(), st.planner.disputes
+	st.planner.disputes = conflicts.NewReport(st.Self, f)
 	v := plan.View{
 		Self: st.Self, DataPathPort: f.Params.DataPathPort, Underlay: st.Underlay,
 		Tunnels:  st.Tunnels.Tunnels(),
-		Nodes:    p.keys.Undisputed(p.disputes, st.Peers.Nodes()),
+		Nodes:    st.planner.keys.Undisputed(st.planner.disputes, st.Peers.Nodes()),
 		Numbers:  make(map[overlay.NodeID]uint32, len(f.Nodes)),
-		Networks: map[overlay.NetworkID]plan.Network{}, Listening: p.listening.Ports(),
+		Networks: map[overlay.NetworkID]plan.Network{}, Listening: st.planner.listening.Ports(),
 	}
 	v.TransitSubnet = f.Params.ActiveTransitSubnet(v.Nodes)
 	for id, node := range f.Nodes {
@@ -85,47 +85,48 @@ func (p *planner) view(st *state) plan.View {
 	for id, n := range st.networks {
 		linger := (time.Now().Before(n.linger) || n.carriesIngress(f, st.Self)) && !st.isTornDown(n)
 		if n.def.ID != "" && (busy[id] || linger) {
-			next := p.network(st, n, v, routers)
+			next := st.planNetwork(n, v, routers)
 			next.Linger = linger
 			v.Networks[id] = next
 		}
 	}
-	for node, line := range p.disputes.New(before) {
-		st.Log.Warn("a node says that it has what another had first", "node", node, "dispute", line)
+	for node, line := range st.planner.disputes.New(before) {
+		st.Log.Warn("node claims a MAC address or WireGuard key that is already in use",
+			"node", node, "dispute", line)
 	}
 	return v
 }
 
-// network is what a plan needs of a network.
-func (p *planner) network(
-	st *state, n *network, v plan.View, routers map[overlay.MAC]string,
+// planNetwork returns one network's part of the view.
+func (st *state) planNetwork(
+	n *network, v plan.View, routers map[overlay.MAC]string,
 ) plan.Network {
-	claims := remoteClaims(st.Peers, n)
+	claims := st.remoteClaims(n)
 	next := plan.Network{
 		Network: n.def, Participants: withOwners(n.participants(), claims), Remote: claims,
 		Partial: !n.synced, Unsettled: n.isUnsettled(),
 	}
 	if n.def.Driver == overlay.DriverOverlay {
-		next.Remote = n.macs.Undisputed(p.disputes, n.def, claims, routers)
+		next.Remote = n.macs.Undisputed(st.planner.disputes, n.def, claims, routers)
 	}
 	next.MTU = n.mtu.Follow(plan.MTU(next, v), time.Now())
-	next.Services = p.findBackends(st, n, next.Remote)
-	next.VIPs = n.services.follow(next.Services)
+	next.Services = st.findBackends(n, next.Remote)
+	next.VIPs = n.services.vips(next.Services)
 	n.services.affine = n.services.affine.Follow(next.Services, v.Local)
 	next.Affine = n.services.affine
 	return next
 }
 
-// remoteClaims are the endpoints in a network that workloads here may reach on other nodes.
-func remoteClaims(p Peers, n *network) []*overlay.Claim {
+// remoteClaims returns the claims in a network, or nil if it does not span nodes.
+func (st *state) remoteClaims(n *network) []*overlay.Claim {
 	if !n.def.SpansNodes() {
 		return nil
 	}
-	return p.Claims(n.def.ID)
+	return st.Peers.Claims(n.def.ID)
 }
 
-// withOwners adds the owners of claims to the participants: the lease that came with a claim may be
-// here before the facts that tell of it.
+// withOwners adds the owners of claims to the participants, because a claim and its lease may
+// arrive before the cluster state that lists the lease.
 func withOwners(participants []overlay.NodeID, claims []*overlay.Claim) []overlay.NodeID {
 	known := map[overlay.NodeID]bool{}
 	for _, id := range participants {
@@ -141,25 +142,21 @@ func withOwners(participants []overlay.NodeID, claims []*overlay.Claim) []overla
 	return slices.Sorted(maps.Keys(known))
 }
 
-// Disputes has a line for each node that says it has MACs or WireGuard keys which another had
-// first, by network, and for each workload here whose address is another node's.
+// Disputes returns a line for each node that claims MAC addresses (per network) or WireGuard keys
+// already in use, and for each local address that is no longer in this node's lease.
 func (a *Agent) Disputes(ctx context.Context) (lines []string) {
 	_ = a.do(ctx, func(st *state) {
-		lines = append(st.planner.disputes.Lines(), unleasedLines(st)...)
+		lines = append(st.planner.disputes.Lines(), st.unleasedLines()...)
 	})
 	return lines
 }
 
-// remoteHolderOfMAC is who else has the MAC of a request: a workload of another node, or heddle; ""
-// where nobody has.
-func (n *network) remoteHolderOfMAC(c *common, mac overlay.MAC) string {
-	if mac.IsZero() {
-		return ""
-	}
-	for _, claim := range remoteClaims(c.Peers, n) {
-		if claim.Record.MAC == mac && claim.Record.Owner != c.Self {
-			return claim.Record.Workload + " on " + c.Facts.Facts().NodeName(claim.Record.Owner)
+// remoteVM returns another node's record of the named virtual machine, or nil.
+func (st *state) remoteVM(n *network, name string) *overlay.Record {
+	for _, claim := range st.remoteClaims(n) {
+		if r := &claim.Record; r.VM && r.Workload == name && r.Owner != st.Self {
+			return r
 		}
 	}
-	return plan.Routers(c.Peers.Nodes())[mac]
+	return nil
 }

@@ -11,33 +11,33 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Drivers are network drivers of others, each a program of its own.
+// Drivers calls third-party network plugins.
 type Drivers interface {
-	// Join has an interface made and brings it into the workload's namespace. It answers with Link,
-	// and IfName where that was not Fixed. When it fails, nothing is left of it.
+	// Join asks the plugin to create an interface and moves it into the workload's namespace. The
+	// result has Link set, and IfName unless it was Fixed. Join cleans up after a failure.
 	Join(context.Context, overlay.Network, PluginLink) (PluginLink, error)
-	// Leave gives an interface back and has it taken away, as far as it is there.
+	// Leave returns an interface to the plugin for deletion. The interface may already be gone.
 	Leave(context.Context, overlay.Network, PluginLink) error
 }
 
-// PluginLink is a workload's interface that another's driver makes.
+// PluginLink is a workload interface that a network plugin creates.
 type PluginLink struct {
 	Endpoint  overlay.EndpointID
 	Namespace datapath.NS
 	MAC       overlay.MAC
-	Addrs     []netip.Prefix // with their subnets' lengths
-	IfName    string         // in Namespace
-	Fixed     bool           // IfName is to be that, whatever the driver would like
-	Link      string         // what it is called on the host
+	Addrs     []netip.Prefix // with the prefix lengths of their subnets
+	IfName    string         // name in Namespace
+	Fixed     bool           // IfName overrides the name that the plugin suggests
+	Link      string         // name on the host
 }
 
 const (
-	lookAfterEvery = time.Second
-	retryForeign   = 10 * time.Second // a driver that has failed is asked again
-	foreignTime    = 90 * time.Second // for all steps of a driver, which has half a minute for each
+	pluginRepairInterval = time.Second
+	pluginRetryDelay     = 10 * time.Second // before retrying a plugin that failed
+	pluginTimeout        = 90 * time.Second // for all plugin calls of one operation; each may take 30 s
 )
 
-// pluginLink is an endpoint as its driver is told of it.
+// pluginLink describes the endpoint to its network plugin.
 func (e *endpoint) pluginLink(def overlay.Network) PluginLink {
 	g := PluginLink{
 		Endpoint: e.ID, Namespace: e.Namespace, MAC: e.MAC, IfName: e.IfName,
@@ -50,11 +50,11 @@ func (e *endpoint) pluginLink(def overlay.Network) PluginLink {
 	return g
 }
 
-// pluginLinks has the interfaces made that are of plugins' drivers.
+// pluginLinks manages the interfaces that network plugins create.
 type pluginLinks struct{ *loop }
 
-// create has the driver of an endpoint's network make its interface, and keeps what that
-// is called. The caller has begun something with the endpoint.
+// create asks the network's plugin to create the endpoint's interface, and saves its name. The
+// caller must have called beginChange.
 func (p *pluginLinks) create(ctx context.Context, e *endpoint, fixed bool) error {
 	var def overlay.Network
 	var g PluginLink
@@ -64,7 +64,7 @@ func (p *pluginLinks) create(ctx context.Context, e *endpoint, fixed bool) error
 	}); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, foreignTime)
+	ctx, cancel := context.WithTimeout(ctx, pluginTimeout)
 	defer cancel()
 	g.Fixed = fixed
 	g, err := p.Drivers.Join(ctx, def, g)
@@ -83,7 +83,7 @@ func (p *pluginLinks) create(ctx context.Context, e *endpoint, fixed bool) error
 	return err
 }
 
-// remove gives an endpoint's interface back to its driver, if it has one.
+// remove returns the endpoint's interface to its plugin, if it has one.
 func (p *pluginLinks) remove(ctx context.Context, e *endpoint) error {
 	var def overlay.Network
 	var g PluginLink
@@ -96,47 +96,45 @@ func (p *pluginLinks) remove(ctx context.Context, e *endpoint) error {
 	}); err != nil || g.Link == "" {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, foreignTime)
+	ctx, cancel := context.WithTimeout(ctx, pluginTimeout)
 	defer cancel()
 	if err := p.Drivers.Leave(ctx, def, g); err != nil {
 		return overlay.Errorf(overlay.KindOf(err),
-			"%s is detached from network %s, but its driver may not know: %w", e.Workload, def.Name,
-			err)
+			"%s was detached from network %s, but notifying its driver failed: %w",
+			e.Workload, def.Name, err)
 	}
 	return nil
 }
 
-// repair makes interfaces of others' drivers again that are missing, as after a start of
-// the host.
+// repair periodically recreates missing plugin interfaces, for example after a reboot.
 func (p *pluginLinks) repair(ctx context.Context) {
 	failed := map[*endpoint]time.Time{}
-	every(ctx, lookAfterEvery, func() {
-		guests := map[*endpoint]PluginLink{}
+	every(ctx, pluginRepairInterval, func() {
+		candidates := map[*endpoint]PluginLink{}
 		_ = p.do(ctx, func(st *state) {
 			for _, e := range st.endpoints {
 				if st.network(e.Network).def.HasPluginDriver() &&
 					e.state == overlay.EndpointReady && e.changing == nil &&
-					time.Since(failed[e]) > retryForeign {
-					guests[e] = e.pluginLink(st.network(e.Network).def)
+					time.Since(failed[e]) > pluginRetryDelay {
+					candidates[e] = e.pluginLink(st.network(e.Network).def)
 				}
 			}
 		})
-		for e, g := range guests {
+		for e, g := range candidates {
 			links, err := p.Datapath.LinkNames(g.Namespace)
 			if err != nil || g.Link != "" && slices.Contains(links, g.IfName) {
-				continue // a namespace that is gone is missed, or made again
+				continue // a missing namespace is marked lost or recreated elsewhere
 			}
 			if err := p.recreate(ctx, e); err != nil && ctx.Err() == nil {
 				failed[e] = time.Now()
-				p.Log.Warn("make a workload's interface again; trying again", "workload",
+				p.Log.Warn("failed to recreate workload's interface; retrying", "workload",
 					e.Workload, "err", err)
 			}
 		}
 	})
 }
 
-// recreate makes an endpoint's interface anew. What its driver still knows of the old one
-// goes first.
+// recreate tells the plugin to delete the endpoint's old interface, then creates a new one.
 func (p *pluginLinks) recreate(ctx context.Context, e *endpoint) error {
 	begun := false
 	var gen uint64
@@ -153,7 +151,7 @@ func (p *pluginLinks) recreate(ctx context.Context, e *endpoint) error {
 		return err
 	}
 	defer func() { _ = p.do(context.Background(), func(st *state) { e.endChange() }) }()
-	_ = p.Drivers.Leave(ctx, def, g) // it may know of none
+	_ = p.Drivers.Leave(ctx, def, g) // the plugin may not know the endpoint
 	if e.Make != "" {
 		if err := p.Datapath.Wait(ctx, gen, plan.NamespaceOwner(e.Make)); err != nil {
 			return err

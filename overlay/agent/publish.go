@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/ports"
 )
 
-// portsOf is what a workload asks to publish, with who has ports of this host.
-func (st *state) portsOf(
+// portRequest returns a workload's request for published ports, along with the ports in use.
+func (st *state) portRequest(
 	n *network, r overlay.AttachRequest, kept []overlay.Publish, bound []datapath.Port,
 ) ports.Ask {
 	return ports.Ask{
@@ -19,18 +19,18 @@ func (st *state) portsOf(
 	}
 }
 
-// portHolders are the ports of this host that workloads and services have.
+// portHolders returns the host ports that workloads and services publish.
 func (st *state) portHolders() (out []ports.Holder) {
 	for _, e := range st.endpoints {
 		if e.state == overlay.EndpointLost {
-			continue // it gets others when it is found again, if need be
+			continue // if it returns, it gets other ports as necessary
 		}
 		n := st.network(e.Network).def
 		for _, p := range e.Publish {
 			if len(ports.Unreached(n, []overlay.Publish{p})) == 0 {
 				out = append(out, ports.Holder{
 					Publish: n.Opened(p),
-					By:      "the workload " + e.Workload,
+					By:      "workload " + e.Workload,
 				})
 			}
 		}
@@ -40,7 +40,7 @@ func (st *state) portHolders() (out []ports.Holder) {
 		for _, p := range s.Publish {
 			out = append(out, ports.Holder{
 				Publish: f.Networks.At(s.Network).Opened(p),
-				By: fmt.Sprintf("the service %s of network %s", s.Name,
+				By: fmt.Sprintf("service %s in network %s", s.Name,
 					f.Networks.At(s.Network).Name),
 			})
 		}
@@ -48,8 +48,7 @@ func (st *state) portHolders() (out []ports.Holder) {
 	return out
 }
 
-// carriesIngress says whether a network stands here for the sake of a service that is on every
-// node.
+// carriesIngress reports whether an ingress service needs the network on this node.
 func (n *network) carriesIngress(f *overlay.Facts, self overlay.NodeID) bool {
 	if _, in := n.leases[self]; !in || n.def.Internal {
 		return false
@@ -57,7 +56,7 @@ func (n *network) carriesIngress(f *overlay.Facts, self overlay.NodeID) bool {
 	return hasIngressService(f, n.def.ID)
 }
 
-// enterIngressNetworks takes part in the networks of services that are on every node.
+// enterIngressNetworks makes the node a participant of every network that has an ingress service.
 func (st *state) enterIngressNetworks() {
 	f := st.Facts.Facts()
 	for _, s := range f.Services.All() {
@@ -70,11 +69,11 @@ func (st *state) enterIngressNetworks() {
 			continue
 		}
 		n.entering = true
-		st.later(func(a *Agent) { a.leases.enterIngress(a.life, s.Network, def.Name, n) })
+		st.spawn(func(a *Agent) { a.leases.enterIngress(a.runCtx, s.Network, def.Name, n) })
 	}
 }
 
-// hasIngressService says whether a service of a network is on every node.
+// hasIngressService reports whether a service in the network has an ingress port.
 func hasIngressService(f *overlay.Facts, id overlay.NetworkID) bool {
 	for _, s := range f.Services.All() {
 		if s.Network == id && s.Ingress() {
@@ -84,7 +83,7 @@ func hasIngressService(f *overlay.Facts, id overlay.NetworkID) bool {
 	return false
 }
 
-// Publish makes ports of this host lead to an endpoint, and no others.
+// Publish replaces an endpoint's published ports.
 func (a *Agent) Publish(
 	ctx context.Context, id overlay.EndpointID, wanted []overlay.Publish,
 ) error {
@@ -108,14 +107,14 @@ func (a *Agent) Publish(
 				return
 			}
 			n := st.network(e.Network)
-			before, e.Publish = e.Publish, nil // its own ports are no obstacle
-			now, refused := st.portsOf(n, overlay.AttachRequest{Name: e.Workload, Publish: wanted},
+			before, e.Publish = e.Publish, nil // it may keep its own ports
+			now, refused := st.portRequest(n, overlay.AttachRequest{Name: e.Workload, Publish: wanted},
 				before, bound).Choose()
 			if err = refused; err != nil {
 				e.Publish = before
 				return
 			}
-			// Docker has a process of its own for them
+			// Only warn, because Docker serves these ports with a process of its own.
 			for _, p := range ports.Unreached(n.def, now) {
 				st.Log.Warn(ports.Nowhere(n.def, p), "workload", e.Workload)
 			}
@@ -129,12 +128,12 @@ func (a *Agent) Publish(
 			return err
 		}
 		if busy != nil {
-			if err := await(ctx, busy, "what is under way with endpoint "+id.Short()); err != nil {
+			if err := await(ctx, busy, "a pending operation on endpoint "+id.Short()); err != nil {
 				return err
 			}
 			continue
 		}
-		err := first(a.save(c), a.Datapath.Wait(ctx, gen, owners(e)...))
+		err := first(a.save(c), a.Datapath.Wait(ctx, gen, e.owners()...))
 		_ = a.do(context.WithoutCancel(ctx), func(st *state) {
 			if err != nil {
 				e.Publish = before

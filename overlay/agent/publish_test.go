@@ -31,7 +31,7 @@ func tcpPort(addr string, port, target uint16) overlay.Publish {
 	return p
 }
 
-// hostPorts are those that the host is to lead somewhere, and how many of them to new flows.
+// hostPorts returns the planned host ports, and whether each accepts new connections.
 func (w *world) hostPorts() (all map[uint16]bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -46,7 +46,7 @@ func (w *world) hostPorts() (all map[uint16]bool) {
 	return all
 }
 
-func TestWhoHasAPortKeepsIt(t *testing.T) {
+func TestPublishedPortConflicts(t *testing.T) {
 	w := newWorld()
 	w.size = 8
 	a, _ := start(t, w)
@@ -55,11 +55,11 @@ func TestWhoHasAPortKeepsIt(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		port overlay.Publish
-		says string // "" where it is free
+		says string // expected error; empty if the port is free
 	}{
-		{tcpPort("", 8080, 80), "port 8080/tcp of this host is taken by the workload web; choose another one, or end that"},
-		{tcpPort("192.0.2.2", 8080, 80), "port 8080/tcp of this host is taken by the workload web; choose another one, or end that"},
-		{tcpPort("0.0.0.0", 8443, 80), "port 8443/tcp of this host is taken by the workload web; choose another one, or end that"},
+		{tcpPort("", 8080, 80), "host port 8080/tcp is in use by workload web; choose another port or free this one"},
+		{tcpPort("192.0.2.2", 8080, 80), "host port 8080/tcp is in use by workload web; choose another port or free this one"},
+		{tcpPort("0.0.0.0", 8443, 80), "host port 8443/tcp is in use by workload web; choose another port or free this one"},
 		{tcpPort("::", 8443, 80), ""},
 		{tcpPort("192.0.2.2", 8443, 80), ""},
 		{overlay.Publish{Port: 8080, Target: 80, Proto: "udp"}, ""},
@@ -72,7 +72,7 @@ func TestWhoHasAPortKeepsIt(t *testing.T) {
 			continue
 		}
 		if tt.says != "" {
-			t.Errorf("%s was given twice", tt.port)
+			t.Errorf("%s was published twice", tt.port)
 		}
 		if err := detach(t.Context(), a, "db", ""); err != nil {
 			t.Fatal(err)
@@ -82,7 +82,7 @@ func TestWhoHasAPortKeepsIt(t *testing.T) {
 		t.Errorf("the same request again: %v", err)
 	}
 	if _, err := attachWith(t, a, "web", tcpPort("", 8081, 80)); overlay.KindOf(err) != overlay.Exists {
-		t.Errorf("other ports for what is attached: %v", err)
+		t.Errorf("repeated attach with other ports: %v", err)
 	}
 	if err := detach(t.Context(), a, "web", ""); err != nil {
 		t.Fatal(err)
@@ -92,7 +92,7 @@ func TestWhoHasAPortKeepsIt(t *testing.T) {
 	}
 }
 
-// Docker publishes the ports of a container that is in an IPv4 and an IPv6 network at both of them.
+// Docker publishes a container's ports in both its IPv4-only and its IPv6-only network.
 func TestPortsOfNetworksOfOneFamily(t *testing.T) {
 	w := newWorld()
 	w.def.IPv6, w.def.Subnets = false, blueNet.Subnets[:1]
@@ -113,7 +113,7 @@ func TestPortsOfNetworksOfOneFamily(t *testing.T) {
 		{blueNet, nil, overlay.InUse},
 	} {
 		var err error
-		if do := a.do(t.Context(), func(st *state) { _, err = st.portsOf(&network{def: tt.def}, asked, nil, tt.bound).Choose() }); do != nil {
+		if do := a.do(t.Context(), func(st *state) { _, err = st.portRequest(&network{def: tt.def}, asked, nil, tt.bound).Choose() }); do != nil {
 			t.Fatal(do)
 		}
 		if err != nil && overlay.KindOf(err) != tt.kind || err == nil && tt.kind != "" {
@@ -140,19 +140,19 @@ func TestDynamicPorts(t *testing.T) {
 		t.Errorf("after a restart: %v, %v", rows, err)
 	}
 	if p := w.hostPorts(); !p[30001] || !p[30002] || !p[30003] || len(p) != 3 {
-		t.Errorf("the host is to open %v", p)
+		t.Errorf("planned host ports are %v", p)
 	}
 }
 
-// An address that stands for all of a family is no mistake where the network lacks that: people
-// copy it.
+// A wildcard address of a family that the network lacks causes only a warning, because it is often
+// copied from examples.
 func TestAddressesOfAnotherFamily(t *testing.T) {
 	w := newWorld()
 	w.def.IPv6, w.def.Subnets = false, blueNet.Subnets[:1]
 	a, _ := start(t, w)
 	ports := []overlay.Publish{tcpPort("0.0.0.0", 8081, 80), tcpPort("::", 8081, 80)}
 	r, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Publish: ports})
-	if err != nil || len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "port [::]:8081:80/tcp leads nowhere, since network blue has no IPv6") {
+	if err != nil || len(r.Warnings) != 1 || !strings.Contains(r.Warnings[0], "port [::]:8081:80/tcp is unreachable because network blue has no IPv6") {
 		t.Errorf("%v, %v", r.Warnings, err)
 	}
 	if err := a.Publish(t.Context(), r.Endpoint.ID, append(ports, tcpPort("2001:db8::1", 8083, 80))); err != nil {
@@ -163,7 +163,8 @@ func TestAddressesOfAnotherFamily(t *testing.T) {
 	}
 }
 
-// A range is one entry, whatever its width, also of a build that had none wider than 256.
+// A port range of any width is one entry. It also matches the individual ports that older versions
+// stored.
 func TestRangesOfPorts(t *testing.T) {
 	w := newWorld()
 	w.bound = []datapath.Port{{Proto: "udp", Port: 20500}}
@@ -177,10 +178,10 @@ func TestRangesOfPorts(t *testing.T) {
 		}
 	}
 	for port, says := range map[overlay.Publish]string{
-		{Port: 39000, Target: 1, Count: 2000, Proto: "udp"}: "port 39000/udp of this host is taken by the workload web",
-		{Port: 29000, Target: 1, Count: 2000, Proto: "udp"}: "port 30000/udp of this host is taken by the workload web",
-		{Port: 20000, Target: 1, Count: 1000, Proto: "udp"}: "port 20500/udp of this host is taken by the program nginx",
-		{Target: 1, Count: 300, Proto: "udp"}:               "have no room to publish 1-300/udp",
+		{Port: 39000, Target: 1, Count: 2000, Proto: "udp"}: "port 39000/udp is in use by workload web",
+		{Port: 29000, Target: 1, Count: 2000, Proto: "udp"}: "port 30000/udp is in use by workload web",
+		{Port: 20000, Target: 1, Count: 1000, Proto: "udp"}: "port 20500/udp is in use by process nginx",
+		{Target: 1, Count: 300, Proto: "udp"}:               "to publish 1-300/udp",
 	} {
 		if _, err := attachWith(t, a, "db", port); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v; want %q", port, err, says)
@@ -192,12 +193,12 @@ func TestRangesOfPorts(t *testing.T) {
 	if old := []overlay.Publish{tcpPort("", 9000, 80), tcpPort("", 9001, 81), tcpPort("", 30007, 82)}; !ports.Same([]overlay.Publish{
 		{Port: 9000, Target: 80, Count: 2, Proto: "tcp"}, tcpPort("", 0, 82),
 	}, old) {
-		t.Error("what an earlier build kept is taken for something else")
+		t.Error("ports stored by an older version do not match the equivalent range")
 	}
 }
 
-// A program of the host has its port on this node, whatever a service publishes, also while it is
-// started anew; a client that has one for a moment takes none.
+// A host process keeps its port even if a service publishes it, and also while it restarts. A
+// client that binds the port briefly does not.
 func TestHostKeepsWhatItListensAt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -216,16 +217,16 @@ func TestHostKeepsWhatItListensAt(t *testing.T) {
 		if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Service: "shop"}); err != nil {
 			t.Fatal(err)
 		}
-		w.ingressOf(true)
+		w.setIngress(true)
 		synctest.Wait()
 		if got := kept(); !slices.Equal(got, []datapath.Port{sshd}) {
 			t.Fatalf("when the service is published: %v", got)
 		}
-		time.Sleep(ports.ListenEvery / 2) // between two looks
+		time.Sleep(ports.ListenEvery / 2) // between two polls
 		w.set(func() { w.bound = nil })
 		time.Sleep(ports.ListenRest / 2)
 		if got := kept(); len(got) != 1 {
-			t.Errorf("while sshd is started anew: %v", got)
+			t.Errorf("while sshd restarts: %v", got)
 		}
 		time.Sleep(ports.ListenRest)
 		if got := kept(); len(got) != 0 {
@@ -236,7 +237,7 @@ func TestHostKeepsWhatItListensAt(t *testing.T) {
 		w.set(func() { w.bound = nil })
 		time.Sleep(3 * ports.ListenEvery)
 		if got := kept(); len(got) != 0 {
-			t.Errorf("after a moment's client: %v", got)
+			t.Errorf("after a short-lived client: %v", got)
 		}
 		w.set(func() { w.bound = []datapath.Port{sshd} })
 		time.Sleep(3 * ports.ListenEvery)
@@ -256,9 +257,8 @@ func TestNothingIsPublishedFromAnInternalNetwork(t *testing.T) {
 	}
 }
 
-// Nothing new comes to a workload that is being detached, though it is alone; what stands has a
-// grace.
-func TestPublishedPortsClosedInTime(t *testing.T) {
+// A workload with published ports is drained even if it is alone in its network.
+func TestPublishedPortsAreDrained(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		busy := true
@@ -269,13 +269,13 @@ func TestPublishedPortsClosedInTime(t *testing.T) {
 			t.Fatal(err)
 		}
 		if p := w.hostPorts(); !p[8080] {
-			t.Fatalf("the host is to open %v", p)
+			t.Fatalf("planned host ports are %v", p)
 		}
 		done := make(chan error, 1)
 		go func() { done <- detach(t.Context(), a, "web", "") }()
 		time.Sleep(5 * time.Second)
 		if p := w.hostPorts(); p[8080] || len(p) != 1 {
-			t.Errorf("while it leaves: %v", p)
+			t.Errorf("while draining: %v", p)
 		}
 		w.set(func() { busy = false })
 		if err := <-done; err != nil {
@@ -287,8 +287,8 @@ func TestPublishedPortsClosedInTime(t *testing.T) {
 	})
 }
 
-// ingressOf puts a service into the facts that is published on every node, or takes it out.
-func (w *world) ingressOf(there bool) {
+// setIngress adds an ingress service to the cluster state, or removes it.
+func (w *world) setIngress(there bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	f := *w.facts
@@ -308,8 +308,8 @@ func (w *world) ingressOf(there bool) {
 	w.factsCh <- struct{}{}
 }
 
-// A node enters the network of a service that is published on every node, once a manager answers,
-// and has it in its kernel while the service is published.
+// A node enters an ingress service's network once a manager is reachable, and keeps it in the
+// kernel while the service exists.
 func TestEntersForIngress(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -317,30 +317,30 @@ func TestEntersForIngress(t *testing.T) {
 		_, stop := start(t, w)
 		defer stop()
 		links := func() int { w.mu.Lock(); defer w.mu.Unlock(); return len(w.config.Links) }
-		w.ingressOf(true)
+		w.setIngress(true)
 		time.Sleep(time.Minute)
 		if n := links(); n != 0 {
 			t.Fatalf("%d links without a lease", n)
 		}
 		w.set(func() { w.down = false })
-		time.Sleep(enterMost + time.Second)
+		time.Sleep(maxEnterBackoff + time.Second)
 		if links() == 0 || len(w.lease.Grants) != 0 {
 			t.Fatalf("%d links with lease %+v", links(), w.lease)
 		}
 		grants := w.grants
-		w.ingressOf(true)
+		w.setIngress(true)
 		time.Sleep(time.Minute)
 		if links() == 0 || w.grants != grants {
 			t.Errorf("%d links; managers were asked %d times more", links(), w.grants-grants)
 		}
-		w.ingressOf(false)
+		w.setIngress(false)
 		time.Sleep(time.Second)
 		if n := links(); n != 0 {
 			t.Errorf("%d links without the service", n)
 		}
-		w.set(func() { w.lease = overlay.Lease{} }) // the managers have taken it back
-		w.ingressOf(false)
-		w.ingressOf(true)
+		w.set(func() { w.lease = overlay.Lease{} }) // the managers revoked the lease
+		w.setIngress(false)
+		w.setIngress(true)
 		time.Sleep(time.Second)
 		if links() == 0 || w.grants != grants+1 {
 			t.Errorf("%d links when there is such a service again; managers were asked %d times", links(), w.grants-grants)
@@ -348,14 +348,14 @@ func TestEntersForIngress(t *testing.T) {
 	})
 }
 
-// Others who never say what they host hold up published ports for a while alone.
+// Unresponsive participants delay published ports only for settleTime.
 func TestPublishedPortsSettle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.syncErr = errors.New("nobody answers")
 		_, stop := start(t, w)
 		defer stop()
-		w.ingressOf(true)
+		w.setIngress(true)
 		partial := func() (any bool) {
 			w.mu.Lock()
 			defer w.mu.Unlock()
@@ -366,11 +366,11 @@ func TestPublishedPortsSettle(t *testing.T) {
 		}
 		time.Sleep(settleTime / 2)
 		if !partial() {
-			t.Error("ports follow what is known before others had the time to say more")
+			t.Error("ports settled before settleTime")
 		}
 		time.Sleep(settleTime)
 		if partial() {
-			t.Error("ports wait for others for ever")
+			t.Error("ports did not settle after settleTime")
 		}
 	})
 }

@@ -10,20 +10,19 @@ import (
 )
 
 const (
-	// an attach that has returned is reachable, or names who is silent
-	ackTimeout = 100 * time.Millisecond
-	saidAtOnce = 1024 // records of one push
+	// ackTimeout is how long an attach waits for peers before it reports them as silent.
+	ackTimeout       = 100 * time.Millisecond
+	publishBatchSize = 1024 // records per push
 )
 
-// statement is what this node says of an endpoint next, with the change that makes it durable. It
-// is told then.
+// statement is a signed record and the Change that saves it. It is saved before it is published.
 type statement struct {
 	records.Statement
 	change Change
 	lease  overlay.Signed
 }
 
-// sign signs what is to be said of an endpoint. Its row goes to the disk with it.
+// sign signs an endpoint's next record. The resulting change also saves the endpoint's row.
 func (st *state) sign(e *endpoint, r overlay.Record) (s statement, err error) {
 	n := st.network(e.Network)
 	if s.Statement, err = n.records.State(n.signer(st.common), r); err != nil {
@@ -35,7 +34,7 @@ func (st *state) sign(e *endpoint, r overlay.Record) (s statement, err error) {
 	return s, nil
 }
 
-// signer is as whom this node signs its records of a network.
+// signer returns the identity with which this node signs records in the network.
 func (n *network) signer(c *common) records.Signer {
 	return records.Signer{
 		Key: c.Key, Place: c.Facts.Facts().Place, Self: c.Self, Lease: n.leases[c.Self],
@@ -45,53 +44,53 @@ func (n *network) signer(c *common) records.Signer {
 	}
 }
 
-// restateEndpoint states an endpoint anew, with what has changed in its row. It is told although it
-// may not be on the disk: others should know, and a record of which this node has forgotten the
-// number is stated anew anyway.
-func (st *state) restateEndpoint(e *endpoint) {
+// republishEndpoint publishes a new record for an endpoint whose row has changed. It does so even
+// if saving fails: peers need the update, and a node that has forgotten a record's number reissues
+// its records anyway.
+func (st *state) republishEndpoint(e *endpoint) {
 	s, err := st.sign(e, e.record())
 	if err != nil {
-		st.Log.Error("state a workload anew", "endpoint", e.ID, "err", err)
+		st.Log.Error("failed to sign endpoint record", "endpoint", e.ID, "err", err)
 		return
 	}
 	e.beginChange()
 	st.replan()
-	st.later(func(a *Agent) {
+	st.spawn(func(a *Agent) {
 		if err := a.save(s.change); err != nil {
-			a.Log.Error("keep what is new of a workload", "endpoint", s.Endpoint, "err", err)
+			a.Log.Error("failed to save endpoint", "endpoint", s.Endpoint, "err", err)
 		}
 		_ = a.do(context.Background(), func(st *state) {
 			e.endChange()
 			st.updateHealthChecks(e)
 		})
-		if _, err := a.records.publish(a.life, s); err != nil {
-			a.Log.Error("state a workload anew", "endpoint", s.Endpoint, "err", err)
+		if _, err := a.records.publish(a.runCtx, s); err != nil {
+			a.Log.Error("failed to republish endpoint record", "endpoint", s.Endpoint, "err", err)
 		}
 	})
 }
 
-// restateRecords gives gossip the records that this node's disk keeps. An incarnation that had
-// begun when the node was killed goes on.
-func (st *state) restateRecords() {
+// republishRecords passes the stored records to gossip at startup. It completes a new incarnation
+// that was interrupted by a crash.
+func (st *state) republishRecords() {
 	for id, n := range st.networks {
 		lease, ok := n.leases[st.Self]
-		all := st.endpoints.stated(id)
+		all := st.endpoints.records(id)
 		half := n.records.IsHalfRestated(all)
 		if !ok || n.records.Counter().Number == 0 && !half {
 			continue
 		}
 		if half {
 			c := n.change()
-			n.restate(st.common, &c, func(by records.Signer) ([]records.Statement, error) {
+			n.reissue(st.common, &c, func(by records.Signer) ([]records.Statement, error) {
 				return n.records.Restate(by, all)
 			})
-			st.later(func(a *Agent) { a.records.saveUntilDone(a.life, c) })
+			st.spawn(func(a *Agent) { a.records.saveUntilDone(a.runCtx, c) })
 		}
-		if err := publishWithoutWaiting(st.Peers, id, n.records.All(), lease); err != nil {
-			st.Log.Error("state own endpoints again", "network", id, "err", err)
+		if err := st.publishWithoutWaiting(id, n.records.All(), lease); err != nil {
+			st.Log.Error("failed to republish stored endpoint records", "network", id, "err", err)
 			continue
 		}
-		// What the disk does not have was superseded, or never said.
+		// Versions that are not on disk were superseded or never published.
 		last := overlay.Version(n.records.Counter())
 		st.Peers.Skip(id, overlay.Version{Incarnation: last.Incarnation, Number: 1}, last)
 	}
@@ -100,10 +99,10 @@ func (st *state) restateRecords() {
 	}
 }
 
-// startNewIncarnations begins a new incarnation of this node's records in networks of which others
-// hold more of them than this node remembers, as after its disk was set back: what it said in the
-// one before does not count any more, and what stands is said again. It may have come to the same
-// numbers meanwhile, and mean something else by them.
+// startNewIncarnations starts a new incarnation in each network where peers hold newer records of
+// this node than it remembers, for example after its disk was restored from a snapshot. The node
+// may have reused those numbers for other records, so it invalidates the old incarnation and
+// reissues the records of its live endpoints.
 func (st *state) startNewIncarnations() {
 	for id, n := range st.networks {
 		stated := st.Peers.Stated(id)
@@ -111,60 +110,61 @@ func (st *state) startNewIncarnations() {
 		if n.def.ID == "" || !leased || !n.records.IsForgotten(stated) {
 			continue
 		}
-		st.Log.Warn("others hold more of this node's records than it remembers; was its disk set back? its endpoints are stated anew",
+		st.Log.Warn("peers hold newer records than this node remembers, possibly because its disk was restored from a snapshot; republishing its endpoints",
 			"network", n.def.Name, "theirs", stated, "own", overlay.Version(n.records.Counter()))
 		c := n.change()
-		n.restate(st.common, &c, func(by records.Signer) ([]records.Statement, error) {
-			return n.records.Begin(by, stated.Incarnation+1, st.endpoints.stated(id))
+		n.reissue(st.common, &c, func(by records.Signer) ([]records.Statement, error) {
+			return n.records.Begin(by, stated.Incarnation+1, st.endpoints.records(id))
 		})
-		st.later(func(a *Agent) {
-			if !a.records.saveUntilDone(a.life, c) {
-				return // the next start goes on
+		st.spawn(func(a *Agent) {
+			if !a.records.saveUntilDone(a.runCtx, c) {
+				return // the next start resumes it
 			}
 			defer func() {
 				_ = a.do(context.Background(), func(*state) {
 					n.records.Settle(c.Counter.Incarnation)
 				})
 			}()
-			wait, cancel := context.WithTimeout(a.life, ackTimeout)
+			wait, cancel := context.WithTimeout(a.runCtx, ackTimeout)
 			defer cancel()
 			if _, err := a.Peers.Publish(wait, id, records.Signed(c.Records), lease); err != nil {
-				a.Log.Error("state endpoints anew", "network", id, "err", err)
+				a.Log.Error("failed to republish endpoint records", "network", id, "err", err)
 			}
 		})
 	}
 }
 
-// restate makes a change of what is restated: all that was said in earlier incarnations goes with
-// it.
-func (n *network) restate(
+// reissue adds the records that step signs to c, which then also drops the records of earlier
+// incarnations.
+func (n *network) reissue(
 	by *common, c *Change, step func(records.Signer) ([]records.Statement, error),
 ) {
 	var err error
 	if c.Records, err = step(n.signer(by)); err != nil {
-		by.Log.Error("state endpoints anew", "network", n.def.Name, "err", err)
+		by.Log.Error("failed to sign endpoint records", "network", n.def.Name, "err", err)
 	}
 	c.Counter = n.records.Counter()
 	c.Floor = overlay.Version{Incarnation: c.Counter.Incarnation}
 }
 
-// recordPublisher tells the others what this node says of its endpoints.
+// recordPublisher publishes this node's records to its peers.
 type recordPublisher struct{ *loop }
 
-// publish tells a statement that is durable, and names who has not acknowledged it in time.
+// publish publishes a saved record. It returns the nodes that did not acknowledge it within
+// ackTimeout.
 func (p *recordPublisher) publish(ctx context.Context, s statement) (silent []string, err error) {
 	wait, cancel := context.WithTimeout(ctx, ackTimeout)
 	defer cancel()
 	return p.publishUntil(wait, s)
 }
 
-// publishUntil is publish for as long as ctx lasts. The first statement of an incarnation takes
-// away what was said before, so that what stands goes with it.
+// publishUntil is like publish but waits until ctx is done. The first record of an incarnation
+// invalidates all earlier ones, so any reissued records are sent along with it.
 func (p *recordPublisher) publishUntil(
 	ctx context.Context, s statement,
 ) (silent []string, err error) {
 	var restated []records.Statement
-	// whoever asked may have gone; it is told all the same
+	// Publish even if the caller has given up.
 	_ = p.do(context.WithoutCancel(ctx), func(st *state) {
 		if n := st.networks[s.Network]; n != nil {
 			restated = n.records.Restated()
@@ -173,7 +173,7 @@ func (p *recordPublisher) publishUntil(
 	late, err := p.Peers.Publish(ctx, s.Network, records.Signed(append(restated, s.Statement)),
 		s.lease)
 	if err != nil {
-		skipNumber(p.Peers, s.Statement)
+		p.skipRecord(s.Statement)
 	}
 	for _, node := range late {
 		silent = append(silent, p.Facts.Facts().NodeName(node))
@@ -181,34 +181,35 @@ func (p *recordPublisher) publishUntil(
 	return silent, err
 }
 
-// skipNumber notes that a record is never told: others must not wait for its number.
-func skipNumber(p Peers, record records.Statement) {
-	p.Skip(record.Network, record.Version(), record.Version())
+// skipRecord declares that a record will never be published, so that peers do not wait for it.
+func (c *common) skipRecord(record records.Statement) {
+	c.Peers.Skip(record.Network, record.Version(), record.Version())
 }
 
-// saveUntilDone tries until a change is durable, as when the disk is full, or ctx ends.
+// saveUntilDone retries saving a change, for example while the disk is full. It reports whether it
+// succeeded before ctx was done.
 func (p *recordPublisher) saveUntilDone(ctx context.Context, c Change) bool {
 	for {
 		err := p.save(c)
 		if err == nil {
 			return true
 		}
-		p.Log.Error("keep what is stated anew; trying again", "network", c.Network, "err", err)
-		if pause(ctx, tidyEvery); ctx.Err() != nil {
+		p.Log.Error("failed to save reissued records; retrying", "network", c.Network, "err", err)
+		if pause(ctx, maintenanceInterval); ctx.Err() != nil {
 			return false
 		}
 	}
 }
 
-// compact drops tombstones of a network when they are many.
+// compact drops a network's old tombstones if there are many.
 func (p *recordPublisher) compact(ctx context.Context, id overlay.NetworkID) error {
 	var done records.Compaction
 	var c Change
 	var lease overlay.Signed
 	var err error
 	if e := p.do(ctx, func(st *state) {
-		if n := st.networks[id]; n != nil && n.allReadFloors(st.common) {
-			done, err = n.records.Compact(n.signer(st.common), st.endpoints.stated(id))
+		if n := st.networks[id]; n != nil && n.allSupportCompaction(st.common) {
+			done, err = n.records.Compact(n.signer(st.common), st.endpoints.records(id))
 			c, lease = n.change(), n.leases[st.Self]
 		}
 	}); e != nil || len(done.Statements) == 0 {
@@ -219,7 +220,7 @@ func (p *recordPublisher) compact(ctx context.Context, id overlay.NetworkID) err
 		err = p.save(c)
 	}
 	if err == nil {
-		err = publishWithoutWaiting(p.Peers, id, done.Statements, lease)
+		err = p.publishWithoutWaiting(id, done.Statements, lease)
 	}
 	if err != nil {
 		p.Peers.Skip(id, c.Records[0].Version(), c.Records[len(c.Records)-1].Version())
@@ -232,26 +233,26 @@ func (p *recordPublisher) compact(ctx context.Context, id overlay.NetworkID) err
 	})
 }
 
-// allReadFloors says whether all who are told of a network go by floors: who does not, and missed a
-// tombstone, would keep what went.
-func (n *network) allReadFloors(c *common) bool {
-	told, nodes := n.participants(), c.Peers.Nodes()
+// allSupportCompaction reports whether every node that receives the network's records supports
+// compaction watermarks. One that does not would keep a deleted endpoint whose tombstone it missed.
+func (n *network) allSupportCompaction(c *common) bool {
+	receivers, nodes := n.participants(), c.Peers.Nodes()
 	for _, m := range c.Facts.Facts().Managers() {
-		told = append(told, m.ID)
+		receivers = append(receivers, m.ID)
 	}
-	return !slices.ContainsFunc(told, func(id overlay.NodeID) bool {
+	return !slices.ContainsFunc(receivers, func(id overlay.NodeID) bool {
 		return id != c.Self && !nodes[id].Hello.Floors()
 	})
 }
 
-// publishWithoutWaiting hands durable records over to be told. It waits for nobody to hear them.
-func publishWithoutWaiting(
-	p Peers, id overlay.NetworkID, all []records.Statement, lease overlay.Signed,
+// publishWithoutWaiting publishes saved records without waiting for acknowledgments.
+func (c *common) publishWithoutWaiting(
+	id overlay.NetworkID, all []records.Statement, lease overlay.Signed,
 ) error {
 	now, cancel := context.WithCancel(context.Background())
 	cancel()
-	for part := range slices.Chunk(records.Signed(all), saidAtOnce) {
-		if _, err := p.Publish(now, id, part, lease); err != nil {
+	for part := range slices.Chunk(records.Signed(all), publishBatchSize) {
+		if _, err := c.Peers.Publish(now, id, part, lease); err != nil {
 			return err
 		}
 	}

@@ -8,15 +8,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-const tidyEvery = 20 * time.Second // between two looks at leases and records
+const maintenanceInterval = 20 * time.Second // between runs of maintainLeases
 
-// Release gives back addresses that idle, for managers that ask. They are out of use on the disk
-// before the answer says so.
+// Release handles a manager's request to release idle addresses. The release is saved to disk
+// before Release returns.
 func (a *Agent) Release(
 	ctx context.Context, r overlay.ReleaseRequest,
 ) (reply overlay.ReleaseReply, err error) {
 	if r.Move != "" {
-		if err := moveAway(ctx, a, r); err != nil {
+		if err := a.migrateAway(ctx, r); err != nil {
 			return reply, err
 		}
 	}
@@ -34,21 +34,21 @@ func (a *Agent) Release(
 	return reply, err
 }
 
-// tidyLeases gives back what idles in leases for long, and again what managers have not heard of,
-// and asks for what could not be had while none answered. It drops tombstones.
-func (a *Agent) tidyLeases(ctx context.Context) {
-	every(ctx, tidyEvery, func() {
+// maintainLeases periodically expires lost endpoints, releases long-idle addresses, retries failed
+// releases and refills, and compacts tombstones.
+func (a *Agent) maintainLeases(ctx context.Context) {
+	every(ctx, maintenanceInterval, func() {
 		var ids []overlay.NetworkID
 		_ = a.do(ctx, func(st *state) {
-			st.replan() // networks that linger no more
+			st.replan() // removes networks whose linger time is over
 			for id, n := range st.networks {
 				if n.def.ID != "" {
 					for _, e := range st.endpoints.lost(id) {
-						if time.Since(time.Unix(e.Lost, 0)) >= keepTime {
+						if time.Since(time.Unix(e.Lost, 0)) >= lostEndpointTTL {
 							st.dropLost(e)
 						}
 					}
-					if n.unfilled {
+					if n.refillFailed {
 						st.refillLease(n)
 					}
 					ids = append(ids, id)
@@ -57,25 +57,24 @@ func (a *Agent) tidyLeases(ctx context.Context) {
 		})
 		for _, id := range ids {
 			if err := a.leases.shrink(ctx, id); err != nil && ctx.Err() == nil {
-				a.Log.Warn("give idle addresses back; trying again", "network", id, "err", err)
+				a.Log.Warn("failed to release idle addresses; retrying", "network", id, "err", err)
 			}
 			if err := a.records.compact(ctx, id); err != nil && ctx.Err() == nil {
-				a.Log.Warn("drop what counts no more of this node's records; trying again",
+				a.Log.Warn("failed to compact records; retrying",
 					"network", id, "err", err)
 			}
 		}
 	})
 }
 
-// Forgot returns without error when nothing in this node's kernel leads to a removed node any
-// more. While it does not have what the others host, entries stay that nobody may want, among them
-// such as lead there.
+// Forgot returns nil once the kernel has no entries that point to a removed node. It fails while
+// the node has not fetched a network's records, because stale entries are kept until then.
 func (a *Agent) Forgot(ctx context.Context, node overlay.NodeID) error {
 	var gen uint64
 	knows, partial := false, ""
 	if err := a.do(ctx, func(st *state) {
 		if _, knows = st.Facts.Facts().Removals[node]; knows {
-			v := st.planner.view(st)
+			v := st.view()
 			for _, n := range v.Networks {
 				if n.Partial {
 					partial = n.Name
@@ -88,11 +87,12 @@ func (a *Agent) Forgot(ctx context.Context, node overlay.NodeID) error {
 	}
 	switch {
 	case !knows:
-		return overlay.Errorf(overlay.Unavailable, "the removal of node %s has not come here yet",
+		return overlay.Errorf(overlay.Unavailable,
+			"this node has not yet received the removal of node %s",
 			node.Short())
 	case partial != "":
 		return overlay.Errorf(overlay.Unavailable,
-			"this node does not know yet what others host in network %s", partial)
+			"this node has not yet fetched the remote endpoints of network %s", partial)
 	}
 	return a.Datapath.Wait(ctx, gen)
 }

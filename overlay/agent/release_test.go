@@ -36,8 +36,8 @@ func (w *world) set(f func()) {
 	f()
 }
 
-// Managers of the first feature level take nothing back: what idles stays, and is used.
-func TestALeaseStaysAtTheFirstLevel(t *testing.T) {
+// Managers at feature level 1 do not accept releases, so idle addresses stay usable.
+func TestNoReleaseAtFeatureLevel1(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.size, w.limit, w.facts.Level = 72, 72, 1
@@ -50,15 +50,15 @@ func TestALeaseStaysAtTheFirstLevel(t *testing.T) {
 		_ = a.do(t.Context(), func(st *state) {
 			for _, n := range st.networks {
 				if len(n.held.Released()) > 0 {
-					t.Errorf("given back are %v", n.held.Released())
+					t.Errorf("released %v", n.held.Released())
 				}
 			}
 		})
 	})
 }
 
-// 60 attached and 55 detached: what idles goes back within two minutes, and nothing that is
-// in use.
+// After 55 of 60 workloads are detached, idle addresses are released within two minutes, and those
+// in use are not.
 func TestALeaseShrinks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -67,7 +67,7 @@ func TestALeaseShrinks(t *testing.T) {
 		kept := map[string]netip.Addr{}
 		for i := range 60 {
 			e := attach(t, a, fmt.Sprint("w", i))
-			<-w.told
+			<-w.publishedCh
 			if i%12 == 0 {
 				kept[e.Name] = e.IPv4.Addr()
 			}
@@ -81,7 +81,7 @@ func TestALeaseShrinks(t *testing.T) {
 				if err := detach(t.Context(), a, fmt.Sprint("w", i), ""); err != nil {
 					t.Fatal(err)
 				}
-				<-w.told
+				<-w.publishedCh
 			}
 		}
 		time.Sleep(2 * time.Minute)
@@ -92,33 +92,34 @@ func TestALeaseShrinks(t *testing.T) {
 		}
 		for name, ip := range kept {
 			if _, ok := w.leased().Granted(ip); !ok {
-				t.Errorf("%s was given back, and %s uses it", ip, name)
+				t.Errorf("%s was released while %s uses it", ip, name)
 			}
 		}
 		w.set(func() {
 			if n := w.saved.Networks[len(w.saved.Networks)-1].Revision; len(w.saved.Released[blue]) > 0 || n != w.lease.Index {
-				t.Errorf("given back on the disk are %v, with the lease of revision %d", w.saved.Released[blue], n)
+				t.Errorf("the disk has released addresses %v with the lease of revision %d", w.saved.Released[blue], n)
 			}
 		})
 		stop()
 		again, _ := start(t, w)
 		if e := attach(t, again, "new"); e.IPv4.Addr() == kept["w0"] {
-			t.Errorf("%s is there twice", e.IPv4)
+			t.Errorf("%s was allocated twice", e.IPv4)
 		} else if _, ok := w.leased().Granted(e.IPv4.Addr()); !ok {
 			t.Errorf("%s is not leased any more", e.IPv4)
 		}
-		<-w.told
+		<-w.publishedCh
 	})
 }
 
-// What was given back is not used, also after a restart, until the managers have heard of it.
-func TestWhatIsGivenBackIsNotUsed(t *testing.T) {
+// Released addresses are not used, even after a restart, while the managers have not yet confirmed
+// the release.
+func TestReleasedAddressesAreNotUsed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.size, w.limit = 6, 6 // .2 to .7
 		a, stop := start(t, w)
 		attach(t, a, "a")
-		<-w.told
+		<-w.publishedCh
 		r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: blue, Want: 3})
 		if err != nil || r.Release == nil {
 			t.Fatalf("%+v, %v", r, err)
@@ -128,27 +129,27 @@ func TestWhatIsGivenBackIsNotUsed(t *testing.T) {
 		a, _ = start(t, w)
 		for _, name := range []string{"b", "c"} {
 			if e := attach(t, a, name); netip.MustParseAddr("10.20.0.4").Less(e.IPv4.Addr()) {
-				t.Errorf("%s was given up, and %s has it", e.IPv4, name)
+				t.Errorf("released address %s was allocated to %s", e.IPv4, name)
 			}
-			<-w.told
+			<-w.publishedCh
 		}
 		if d, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "d", Network: "blue"}); err == nil {
-			t.Errorf("a fourth workload has %s, of three addresses", d.Endpoint.IPv4)
+			t.Errorf("a fourth workload got %s from a lease of three addresses", d.Endpoint.IPv4)
 		}
-		w.set(func() { w.down, w.limit = false, 3 }) // others have the rest
-		time.Sleep(2 * tidyEvery)
+		w.set(func() { w.down, w.limit = false, 3 }) // other nodes have leased the rest
+		time.Sleep(2 * maintenanceInterval)
 		if n := held(w.leased(), true); n != 3 {
 			t.Errorf("%d addresses are leased, want 3", n)
 		}
 		w.set(func() {
 			if len(w.saved.Released[blue]) > 0 {
-				t.Errorf("given back for ever: %v", w.saved.Released[blue])
+				t.Errorf("released addresses were never forgotten: %v", w.saved.Released[blue])
 			}
 		})
 	})
 }
 
-func TestReleaseByName(t *testing.T) {
+func TestReleaseSpecificAddresses(t *testing.T) {
 	w := newWorld()
 	w.size, w.limit = 6, 6
 	a, _ := start(t, w)
@@ -163,11 +164,11 @@ func TestReleaseByName(t *testing.T) {
 		t.Errorf("%+v, %v", s, err)
 	}
 	if r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: "c1000000000000000000000000000000", Want: 1}); err != nil || r.Release != nil {
-		t.Errorf("of a network that this node is not in: %+v, %v", r, err)
+		t.Errorf("unknown network: got %+v, %v", r, err)
 	}
 }
 
-// An address that could not be given back on the disk stays this node's.
+// If a release cannot be saved, the node keeps the address.
 func TestReleaseOnAFullDisk(t *testing.T) {
 	w := newWorld()
 	w.size, w.limit = 2, 2
@@ -181,8 +182,8 @@ func TestReleaseOnAFullDisk(t *testing.T) {
 	attach(t, a, "b")
 }
 
-// A node that does not have all of what the others host keeps entries that may lead to a removed
-// node: it does not say that it acts by the removal.
+// A node that has not fetched all remote records may have entries that point to a removed node, so
+// it does not confirm the removal.
 func TestForgot(t *testing.T) {
 	for _, partial := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
@@ -206,9 +207,8 @@ func TestForgot(t *testing.T) {
 	}
 }
 
-// What could not be fetched at a first attach is fetched soon after it can be: until then the
-// kernel keeps what nobody may want.
-func TestAFetchIsDoneAgain(t *testing.T) {
+// A failed fetch is retried promptly, because the kernel keeps stale entries until it succeeds.
+func TestFailedFetchIsRetried(t *testing.T) {
 	for _, away := range []time.Duration{0, 3 * time.Second, time.Minute} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld()
@@ -225,11 +225,11 @@ func TestAFetchIsDoneAgain(t *testing.T) {
 			attach(t, a, "web")
 			time.Sleep(away)
 			if !partial() {
-				t.Error("all of it is known")
+				t.Error("the network is not partial although the fetch failed")
 			}
 			w.set(func() { w.syncErr = nil })
 			if time.Sleep(min(100*time.Millisecond+away, time.Second)); partial() {
-				t.Errorf("after %s without an answer it is not fetched again", away)
+				t.Errorf("the fetch was not retried after an outage of %s", away)
 			}
 		})
 	}

@@ -8,9 +8,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Where another's IPAM driver lends addresses, the lease has no more than what is in use or kept
-// for a name. Who needs one asks for it, and takes none from a workload that is lost.
-func TestLentAddresses(t *testing.T) {
+// With an IPAM plugin, the lease has only the addresses that are in use or kept for a lost
+// endpoint. A new workload requests an address instead of taking a lost one.
+func TestIPAMPluginLeaseHasNoSpares(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.size, w.def.IPAM.Driver = 1, "lender"
@@ -30,8 +30,8 @@ func TestLentAddresses(t *testing.T) {
 		db := attach(t, a, "db")
 		expect("the first is lost", 2, 2)
 		w.set(func() {
-			if db.MAC.IsZero() || w.faced != db.MAC {
-				t.Errorf("an address was asked for with %s behind it, and it is %s", w.faced, db.MAC)
+			if db.MAC.IsZero() || w.grantMAC != db.MAC {
+				t.Errorf("the address was requested with MAC %s, but the endpoint has %s", w.grantMAC, db.MAC)
 			}
 		})
 		if lost := w.row(t, a, "web"); lost.State != overlay.EndpointLost || lost.IPv4 != web.IPv4 || db.IPv4 == web.IPv4 {
@@ -41,7 +41,7 @@ func TestLentAddresses(t *testing.T) {
 			t.Fatal(err)
 		}
 		expect("the second is detached", 2, 1)
-		time.Sleep(keepTime + tidyEvery)
+		time.Sleep(lostEndpointTTL + maintenanceInterval)
 		expect("the first is forgotten", 2, 0)
 	})
 }

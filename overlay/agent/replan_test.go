@@ -9,13 +9,12 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// What a change of another node's endpoint costs among 10,000 of them, until the datapath has the
-// plan.
+// BenchmarkReplanAmong10000 measures replanning after one of 10,000 remote endpoints changes.
 func BenchmarkReplanAmong10000(b *testing.B) {
 	w := newWorld()
 	first := netip.MustParseAddr("10.20.0.9")
 	for i := range 10_000 {
-		w.claims = append(w.claims, said(other, fmt.Sprintf("%032x", i), first.String(), overlay.MAC{2, 1, byte(i >> 16), byte(i >> 8), byte(i)}))
+		w.claims = append(w.claims, claim(other, fmt.Sprintf("%032x", i), first.String(), overlay.MAC{2, 1, byte(i >> 16), byte(i >> 8), byte(i)}))
 		first = first.Next()
 	}
 	a, _ := start(b, w)

@@ -10,15 +10,15 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/leases"
 )
 
-// Reserve keeps an address of a network's family, the one asked for or any, for a workload that is
-// attached by it later. A restart of the daemon forgets it.
+// Reserve sets aside an address for a workload that will be attached later: asked if it is valid,
+// or else any address of the family. Reservations do not survive a daemon restart.
 func (a *Agent) Reserve(
 	ctx context.Context, id overlay.NetworkID, v4 bool, asked netip.Addr,
 ) (ip netip.Addr, err error) {
 	for tries := 1; ; tries++ {
 		ip, segment, err := a.reserve(ctx, id, v4, asked)
-		if err != nil || asked.IsValid() || segment == "" || tries == claimedTries {
-			return ip, err // one that was asked for is refused when it is used
+		if err != nil || asked.IsValid() || segment == "" || tries == maxAddressTries {
+			return ip, err // a requested address is checked when it is used
 		}
 		if err := a.Datapath.Unclaimed(segment, ip); !a.leases.noteForeign(ctx, id,
 			[]netip.Addr{ip}, err) {
@@ -30,8 +30,8 @@ func (a *Agent) Reserve(
 	}
 }
 
-// reserve is Reserve without a look at who else has the address on a segment, the host's link to
-// which it answers.
+// reserve is like Reserve but does not probe the segment for other users of the address. It returns
+// the parent interface to probe, if any.
 func (a *Agent) reserve(
 	ctx context.Context, id overlay.NetworkID, v4 bool, asked netip.Addr,
 ) (ip netip.Addr, segment string, err error) {
@@ -47,12 +47,12 @@ func (a *Agent) reserve(
 	err = a.leases.with(ctx, id, r, func(st *state) error {
 		n := st.network(id)
 		if n.def.ID == "" {
-			return overlay.Errorf(overlay.NotFound, "network %s was removed meanwhile", id.Short())
+			return overlay.Errorf(overlay.NotFound, "network %s has been removed", id.Short())
 		}
 		if err := admission.Active(st.Facts.Facts().Nodes[st.Self], n.def); err != nil {
 			return err
 		}
-		if asked.IsValid() { // what is kept for a name goes to who needs it now
+		if asked.IsValid() { // an explicit request takes precedence over a lost endpoint
 			st.reclaimRequested(n, "", []netip.Addr{asked})
 		}
 		err := st.reclaiming(n, func(used leases.Used) (err error) {
@@ -70,7 +70,7 @@ func (a *Agent) reserve(
 	return ip, segment, err
 }
 
-// Return gives a reserved address back. An endpoint that has it keeps it.
+// Return cancels a reservation. It has no effect on an endpoint that uses the address.
 func (a *Agent) Return(ctx context.Context, id overlay.NetworkID, ip netip.Addr) error {
 	return a.do(ctx, func(st *state) {
 		if n := st.networks[id]; n != nil && n.held.Unreserve(ip) {

@@ -11,7 +11,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// Resolve answers what the workloads of a network would be told of a name. It asks nobody.
+// Resolve returns the addresses that a network's workloads would get for a DNS name. It uses only
+// local state.
 func (a *Agent) Resolve(
 	ctx context.Context, r overlay.ResolveRequest,
 ) (reply overlay.ResolveReply, err error) {
@@ -19,16 +20,16 @@ func (a *Agent) Resolve(
 		return reply, err
 	}
 	if e := a.do(ctx, func(st *state) {
-		reply.Addrs, err = st.planner.lookUpName(st, r)
+		reply.Addrs, err = st.lookUpName(r)
 	}); e != nil {
 		return reply, e
 	}
 	return reply, err
 }
 
-// lookUpName finds the addresses of a name.
-func (p *planner) lookUpName(st *state, r overlay.ResolveRequest) ([]netip.Addr, error) {
-	asker, err := p.askerIn(st, r.Network)
+// lookUpName returns the addresses of a name.
+func (st *state) lookUpName(r overlay.ResolveRequest) ([]netip.Addr, error) {
+	asker, err := st.dnsClientIn(r.Network)
 	if err != nil {
 		return nil, err
 	}
@@ -41,17 +42,21 @@ func (p *planner) lookUpName(st *state, r overlay.ResolveRequest) ([]netip.Addr,
 		return ips, nil
 	case known:
 		return nil, overlay.Errorf(overlay.Unavailable,
-			"%s has no address in network %s: nothing of that name is in rotation; `heddle node ls` and `heddle endpoint ls` show the states", r.Name, network)
+			"%s has no address in network %s: no workload of that name is active; check `heddle node ls` and `heddle endpoint ls`",
+			r.Name, network)
 	case asker.Partial():
 		return nil, overlay.Errorf(overlay.Unavailable,
-			"%s is not known yet in network %s: this node has not heard from the other participants since it started; try again", r.Name, network)
+			"%s is not yet known in network %s: this node has not heard from the other participants since it started; try again",
+			r.Name, network)
 	}
-	return nil, overlay.Errorf(overlay.NotFound, "there is no %s in network %s; `heddle endpoint ls --filter network=%s` lists the workloads", r.Name, network, network)
+	return nil, overlay.Errorf(overlay.NotFound,
+		"name %s not found in network %s; list the workloads with `heddle endpoint ls --filter network=%s`",
+		r.Name, network, network)
 }
 
-// askerIn asks in a network by name, ID or prefix: one in which this node takes part, or on
-// managers any.
-func (p *planner) askerIn(st *state, ref string) (*zone.Asker, error) {
+// dnsClientIn returns a DNS client's view of the network with the given name, ID or ID prefix. The
+// node must participate in the network or be a manager.
+func (st *state) dnsClientIn(ref string) (*zone.Asker, error) {
 	known := map[overlay.NetworkID]*network{}
 	for id, n := range st.networks {
 		if _, leased := n.leases[st.Self]; leased {
@@ -59,7 +64,7 @@ func (p *planner) askerIn(st *state, ref string) (*zone.Asker, error) {
 		}
 	}
 	f := st.Facts.Facts()
-	if f.Nodes[st.Self].Role == overlay.Manager { // it observes what it does not take part in
+	if f.Nodes[st.Self].Role == overlay.Manager { // a manager observes all networks
 		for id, def := range f.Networks.All() {
 			if known[id] == nil {
 				known[id] = &network{def: def, synced: true}
@@ -69,20 +74,21 @@ func (p *planner) askerIn(st *state, ref string) (*zone.Asker, error) {
 	n, err := findAmong(st.Facts.Facts(), ref, slices.Collect(maps.Values(known)))
 	if overlay.KindOf(err) == overlay.NotFound {
 		return nil, overlay.Errorf(overlay.NotFound,
-			"network %s has had no workload on this node, which therefore doesn't know its names; ask on a node that has one, or on a manager", ref)
+			"cannot resolve names in network %s: it has had no workload on this node; run the command on a node that has one, or on a manager",
+			ref)
 	}
 	if err != nil {
 		return nil, err
 	}
 	id := n.def.ID
-	if asker := p.table.In(id); asker != nil {
+	if asker := st.planner.table.In(id); asker != nil {
 		return asker, nil
 	}
-	claims := remoteClaims(st.Peers, n)
-	in := p.nameInput(st)
+	claims := st.remoteClaims(n)
+	in := st.nameInput()
 	in.Networks = []zone.Network{{
 		Network: n.def, Claims: claims,
-		Services: p.findBackends(st, n, claims), Partial: !n.synced,
+		Services: st.findBackends(n, claims), Partial: !n.synced,
 	}}
 	return (*zone.Table)(nil).Next(in).In(id), nil
 }

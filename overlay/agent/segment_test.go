@@ -9,36 +9,37 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// onSegment is a world whose network blue is on the host's link eth0.
+// onSegment returns a world whose network blue is a macvlan on eth0.
 func onSegment() *world {
 	w := newWorld()
 	w.def.Driver, w.def.Options = overlay.DriverMacvlan, map[string]string{"parent": "eth0"}
 	return w
 }
 
-// Others have addresses on a segment that heddle's leases know nothing of. Nobody who names none is
-// told.
-func TestAddressesOfOthersAreLeftOut(t *testing.T) {
+// Other machines on a segment may use leased addresses. An attach skips them silently unless it
+// requested one.
+func TestAttachSkipsAddressesUsedOnSegment(t *testing.T) {
 	w := onSegment()
-	for _, ip := range []string{"10.20.0.2", "10.20.0.3", "fd00:20::4", "10.20.0.5"} { // all of the first lease
+	for _, ip := range []string{"10.20.0.2", "10.20.0.3", "fd00:20::4", "10.20.0.5"} { // covers the whole first lease
 		w.claimed = append(w.claimed, netip.MustParseAddr(ip))
 	}
 	a, _ := start(t, w)
 	if got := attach(t, a, "web"); got.IPv4.String() != "10.20.0.6/24" || got.IPv6.String() != "fd00:20::6/64" {
-		t.Errorf("it has %s and %s", got.IPv4, got.IPv6)
+		t.Errorf("got addresses %s and %s", got.IPv4, got.IPv6)
 	}
 	w.set(func() { w.claimed = append(w.claimed, netip.MustParseAddr("10.20.0.7")) })
 	if ip, err := a.Reserve(t.Context(), blue, true, netip.Addr{}); ip.String() != "10.20.0.8" || err != nil {
-		t.Errorf("a container gets %s, %v", ip, err)
+		t.Errorf("Reserve returned %s, %v", ip, err)
 	}
 	_, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue", IP: w.claimed[0]})
 	if err == nil || !strings.Contains(err.Error(), "10.20.0.2 is in use") {
-		t.Errorf("an address that was asked for: %v", err)
+		t.Errorf("requesting a used address: got %v", err)
 	}
 }
 
-// A link does not hear what stands on it, so that nobody there says which addresses it has.
-func TestNetworksOnOneLinkShareItsAddresses(t *testing.T) {
+// Probing from a parent interface does not detect its own subinterfaces, so the agent must track
+// their addresses.
+func TestAddressesAreUniquePerParent(t *testing.T) {
 	w := onSegment()
 	a, _ := start(t, w)
 	err := a.do(t.Context(), func(st *state) {
@@ -50,17 +51,16 @@ func TestNetworksOnOneLinkShareItsAddresses(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := attach(t, a, "web"); got.IPv4.String() != "10.20.0.3/24" {
-		t.Errorf("it has %s", got.IPv4)
+		t.Errorf("got address %s", got.IPv4)
 	}
 	_, err = a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue", IP: netip.MustParseAddr("10.20.0.2")})
 	if err == nil || !strings.Contains(err.Error(), "in use by there in network red") {
-		t.Errorf("an address that was asked for: %v", err)
+		t.Errorf("requesting a used address: got %v", err)
 	}
 }
 
-// Where two networks have the same addresses, a workload in both would reach whoever has them in
-// one of them.
-func TestNoWorkloadIsInNetworksThatOverlap(t *testing.T) {
+// A workload cannot be attached to two networks with overlapping subnets.
+func TestAttachRejectsOverlappingNetworks(t *testing.T) {
 	w := newWorld()
 	a, _ := start(t, w)
 	there := func(subnet string) {

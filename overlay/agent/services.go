@@ -11,24 +11,24 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// served are the services of one network. What stands behind them is found again and again, at a
-// cost that grows with what has changed.
-type served struct {
-	input    services.Input
-	by       *overlay.Facts // that input was made from
-	finder   services.Finder
-	found    []*services.Service // by it, at last
-	balanced plan.Balanced
-	affine   plan.Affine
-	wakes    time.Time // when the next plan is made for the sake of a slow start
+// serviceState tracks the services of one network. Backends are recomputed incrementally for every
+// plan.
+type serviceState struct {
+	input      services.Input
+	source     *overlay.Facts // the cluster state that input was built from
+	finder     services.Finder
+	found      []*services.Service // the finder's latest result
+	balanced   plan.Balanced
+	affine     plan.Affine
+	nextReplan time.Time // when the next replan for a slow start is due
 }
 
-// update takes in the services that there are.
-func (s *served) update(f *overlay.Facts, id overlay.NetworkID) {
-	if s.by == f {
+// update loads the network's services from the cluster state.
+func (s *serviceState) update(f *overlay.Facts, id overlay.NetworkID) {
+	if s.source == f {
 		return
 	}
-	s.by = f
+	s.source = f
 	all := servicesOf(f, id, nil)
 	slices.SortFunc(all, func(x, y overlay.Service) int { return cmp.Compare(x.ID, y.ID) })
 	if !slices.EqualFunc(all, s.input.Services, func(x, y overlay.Service) bool {
@@ -38,26 +38,26 @@ func (s *served) update(f *overlay.Facts, id overlay.NetworkID) {
 	}
 }
 
-// next says what stands behind each, by the records of live endpoints.
-func (s *served) next(
+// next returns the services with their backends, given the records of live endpoints.
+func (s *serviceState) next(
 	records []*overlay.Record, suspended map[overlay.NodeID]time.Time,
 ) []*services.Service {
 	in := s.input
-	in.Records, in.Nodes, in.Suspended = records, s.by.Nodes, suspended
+	in.Records, in.Nodes, in.Suspended = records, s.source.Nodes, suspended
 	s.found = s.finder.Next(in)
 	return s.found
 }
 
-// follow are the VIPs of services, with what stands behind them.
-func (s *served) follow(found []*services.Service) []*datapath.VIP {
+// vips returns the VIPs of the services, with their backends.
+func (s *serviceState) vips(found []*services.Service) []*datapath.VIP {
 	s.balanced = s.balanced.Follow(found)
 	return s.balanced.VIPs
 }
 
-// findBackends says what stands behind the services of a network. What this node says of its own
-// endpoints holds here before others have heard it.
-func (p *planner) findBackends(
-	st *state, n *network, claims []*overlay.Claim,
+// findBackends returns a network's services with their backends. Changes to local endpoints take
+// effect here before peers have received them.
+func (st *state) findBackends(
+	n *network, claims []*overlay.Claim,
 ) []*services.Service {
 	if n.services.update(st.Facts.Facts(), n.def.ID); len(n.services.input.Services) == 0 {
 		n.services.found = nil
@@ -85,23 +85,24 @@ func (p *planner) findBackends(
 	return found
 }
 
-// awaitSlowStart has the node plan again when a backend's share grows next.
-func (s *served) awaitSlowStart(st *state) {
+// awaitSlowStart schedules a replan for when a backend's weight next increases.
+func (s *serviceState) awaitSlowStart(st *state) {
 	due := s.finder.Due()
-	if due.IsZero() || due.Equal(s.wakes) {
+	if due.IsZero() || due.Equal(s.nextReplan) {
 		return
 	}
-	s.wakes = due
-	st.later(func(a *Agent) {
-		pause(a.life, time.Until(due))
-		_ = a.do(a.life, func(st *state) { st.replan() })
+	s.nextReplan = due
+	st.spawn(func(a *Agent) {
+		pause(a.runCtx, time.Until(due))
+		_ = a.do(a.runCtx, func(st *state) { st.replan() })
 	})
 }
 
-// isUnsettled says whether backends may be missing, as after a start.
+// isUnsettled reports whether backends may be missing, as they are just after a start.
 func (n *network) isUnsettled() bool { return !n.synced && time.Since(n.since) < settleTime }
 
-// servicesOf are the services of a network, or those that an endpoint is in, sorted by name.
+// servicesOf returns the services of a network, sorted by name. If e is not nil, it returns only
+// those that select e.
 func servicesOf(f *overlay.Facts, id overlay.NetworkID, e *endpoint) (in []overlay.Service) {
 	var r overlay.Record
 	if e != nil {
@@ -116,16 +117,16 @@ func servicesOf(f *overlay.Facts, id overlay.NetworkID, e *endpoint) (in []overl
 	return in
 }
 
-// isReachedByOthers says whether others come to an endpoint by more than its own name: by a
-// service, by published ports, or by a proxy's routes.
-func (e *endpoint) isReachedByOthers(f *overlay.Facts) bool {
+// isExposed reports whether the endpoint is reachable through a service, a published port or a
+// proxy's routes, in addition to its own name.
+func (e *endpoint) isExposed(f *overlay.Facts) bool {
 	return len(e.Publish) > 0 || e.Service != "" || e.Labels["traefik.enable"] == "true" ||
 		len(e.Labels) > 0 && len(servicesOf(f, e.Network, e)) > 0
 }
 
-// hasClients says whether connections to an endpoint may stand that others have begun. Nobody else
-// comes to one without published ports where none takes part in its network.
+// hasClients reports whether the endpoint may have inbound connections to drain. Without published
+// ports, that requires another endpoint or participant in its network.
 func (all endpoints) hasClients(e *endpoint, n *network, f *overlay.Facts) bool {
 	alone := len(n.leases) <= 1 && all.isAlone(e)
-	return len(e.Publish) > 0 || !alone && e.isReachedByOthers(f)
+	return len(e.Publish) > 0 || !alone && e.isExposed(f)
 }

@@ -8,39 +8,39 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/records"
 )
 
-// Store keeps the node's own endpoints on its disk.
+// Store persists the local endpoints.
 type Store interface {
 	Load() (Saved, error)
-	// Save makes a change durable, all of it or nothing.
+	// Save writes a change to disk atomically.
 	Save(Change) error
 }
 
-// Saved is what a node knew of its own endpoints when it last ran.
+// Saved is the agent's state as it was last saved.
 type Saved struct {
 	Endpoints []Row
 	Records   []records.Statement
 	Counters  map[overlay.NetworkID]records.Counter
-	// in which this node has a lease, as it knew them last
+	// Networks are the networks in which this node has a lease.
 	Networks []NetworkLeases
-	Released map[overlay.NetworkID][]overlay.GrantedRange // of the leases, and not to be used
+	Released map[overlay.NetworkID][]overlay.GrantedRange // released addresses, which must not be used
 }
 
-// Change is one durable step: rows to keep or drop, and the records that state it. Of two records
-// of one endpoint the higher version stays, and so does the higher counter.
+// Change is one atomic update of the store. If an endpoint's record or the counter is already
+// stored with a higher version, the stored one is kept.
 type Change struct {
 	Network overlay.NetworkID
 	Counter records.Counter
-	Grant   *NetworkLeases // what is known of the network, if the disk does not have it yet
+	Grant   *NetworkLeases // the network and its leases, if not yet saved
 	Records []records.Statement
-	Floor   overlay.Version // records up to that count no more, and go
+	Floor   overlay.Version // records up to this version are deleted
 	Put     *Row
 	Delete  []overlay.EndpointID
-	// the network is gone: drop its counter and all its rows and records
+	// Forget deletes the network's counter, rows and records.
 	Forget   bool
-	Released *[]overlay.GrantedRange // replaces what was given back of the lease, if set
+	Released *[]overlay.GrantedRange // if set, replaces the released addresses
 }
 
-// Row is one of the node's own endpoints as its disk keeps it.
+// Row is the stored form of a local endpoint.
 type Row struct {
 	V         int                `json:"v"`
 	ID        overlay.EndpointID `json:"id"`
@@ -49,40 +49,40 @@ type Row struct {
 	MAC       overlay.MAC        `json:"mac"`
 	IPs       []netip.Addr       `json:"ips"`
 	Namespace datapath.NS        `json:"namespace"`
-	// name under /run/netns that heddle makes and removes
+	// Make is the name under /run/netns of a namespace that heddle creates and removes.
 	Make   string `json:"make,omitempty"`
 	IfName string `json:"ifname"`
-	// the interface's name on the host, where another's driver has made it
+	// Link is the host-side name of an interface that a network plugin created.
 	Link string `json:"link,omitempty"`
-	// the interface's name on the host, until it was taken into Namespace
+	// HostIfName is the interface's name on the host until the runtime moves it into Namespace.
 	HostIfName string `json:"handed,omitempty"`
-	// of an engine that asks for addresses anew when the workload is started again: none are
-	// kept for its name
+	// AddressesNotKept is set if the container engine requests addresses again at each start, so
+	// that none are kept for the workload's name.
 	AddressesNotKept bool              `json:"guest,omitempty"`
 	Aliases          []string          `json:"aliases,omitempty"`
 	Service          string            `json:"service,omitempty"`
 	Labels           map[string]string `json:"labels,omitempty"`
-	Publish          []overlay.Publish `json:"publish,omitempty"` // with the ports that were chosen
+	Publish          []overlay.Publish `json:"publish,omitempty"` // with the allocated host ports
 	Allow            overlay.Allowance `json:"allow,omitzero"`
 	Taken            []overlay.Taken   `json:"taken,omitempty"`
-	PID              int               `json:"pid,omitempty"` // the process whose end detaches it
+	PID              int               `json:"pid,omitempty"` // the process whose exit detaches it
 	Started          uint64            `json:"started,omitempty"`
-	Host             bool              `json:"host,omitempty"` // Namespace is the host's own
-	// of the default route through it
+	Host             bool              `json:"host,omitempty"` // Namespace is the host's
+	// Priority is the priority of the default route through this endpoint.
 	Priority int    `json:"gwPriority,omitempty"`
-	Boot     string `json:"boot,omitempty"` // in which Namespace was given
-	// when Namespace was missed, in Unix seconds; 0: it is there
+	Boot     string `json:"boot,omitempty"` // boot ID at the time of the attach
+	// Lost is when Namespace was found to be gone, in Unix seconds, or 0.
 	Lost   int64          `json:"lost,omitempty"`
-	Check  overlay.Health `json:"check,omitzero"`   // of its own, besides those of its services
-	Health string         `json:"health,omitempty"` // as it was stated last
-	Since  int64          `json:"since,omitempty"`  // of Health, in Unix seconds
-	// when its grace ends, in Unix milliseconds; 0: it does not leave
+	Check  overlay.Health `json:"check,omitzero"`   // in addition to the checks of its services
+	Health string         `json:"health,omitempty"` // as last published
+	Since  int64          `json:"since,omitempty"`  // when Health changed, in Unix seconds
+	// Leaving is the end of the grace period in Unix milliseconds, or 0 if it is not draining.
 	Leaving int64 `json:"leaving,omitempty"`
 
-	// Tap is that of a virtual machine, whose Namespace is a datapath.VM.
+	// Tap is the tap of a virtual machine, whose Namespace is a datapath.VM.
 	Tap overlay.Tap `json:"tap,omitzero"`
 
-	// Container is what the endpoint follows: while that does not run, the endpoint is lost, and
-	// stays so.
+	// Container is the container that the endpoint follows. While the container is stopped, the
+	// endpoint is lost but does not expire.
 	Container overlay.ContainerRef `json:"container,omitzero"`
 }

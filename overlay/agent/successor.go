@@ -13,17 +13,17 @@ import (
 
 // diedInReboot reports whether the endpoint depends on a namespace or a process of an earlier boot.
 func (e *endpoint) diedInReboot(boot string) bool {
-	return e.Boot != boot && (e.hasGivenNamespace() || e.PID != 0)
+	return e.Boot != boot && (e.hasExternalNamespace() || e.PID != 0)
 }
 
 // noticeDeadHolders finds workloads that ended since the last periodic check and may hold something
 // that the request needs. A runtime can replace a container faster than that.
 func (l *loop) noticeDeadHolders(ctx context.Context, r overlay.AttachRequest) {
-	if len(named(r)) > 0 || !r.MAC.IsZero() || len(r.Publish) > 0 {
-		l.noticeGone(ctx, "")
+	if len(requestedAddrs(r)) > 0 || !r.MAC.IsZero() || len(r.Publish) > 0 {
+		l.checkNamespaces(ctx, "")
 		return
 	}
-	l.noticeGone(ctx, r.Name)
+	l.checkNamespaces(ctx, r.Name)
 }
 
 // awaitDeadEndpoints waits until the loss of dead endpoints is on disk, because their addresses
@@ -77,5 +77,5 @@ func (st *state) isMACInUse(n *network, r overlay.AttachRequest, mac overlay.MAC
 			return true
 		}
 	}
-	return macHolder(st.common, n, r, mac) != ""
+	return st.macHolder(n, r, mac) != ""
 }

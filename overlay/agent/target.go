@@ -13,18 +13,18 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/admission"
 )
 
-// target is where a workload is, with what was found there.
+// target is the location of a workload and what was found there.
 type target struct {
 	admission.Place
 	links   []string        // interfaces in its namespace
-	session int             // the process whose end detaches it; 0 is none
-	start   uint64          // of that process
-	bound   []datapath.Port // that programs of this host listen at, where ports are to be published
-	routes  []netip.Prefix  // that the host has, where it is to be attached itself
+	session int             // the process whose exit detaches it, or 0
+	start   uint64          // start time of that process
+	bound   []datapath.Port // the host's listening ports, if ports are to be published
+	routes  []netip.Prefix  // the host's routes, if the host itself is to be attached
 }
 
-// findTarget finds where the request's workload is, and looks there, outside the loop. A workload
-// is in one place: a further network finds it where it is.
+// findTarget locates and inspects the request's workload, outside the loop. A workload has one
+// location, so an attach to an additional network reuses it.
 func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t target, err error) {
 	named := r.Host || r.PID != 0 || r.Netns != "" || r.Sandbox != "" || r.Tap.Name != ""
 	a.noticeDeadHolders(ctx, r)
@@ -47,33 +47,37 @@ func (a *Agent) findTarget(ctx context.Context, r overlay.AttachRequest) (t targ
 		t.NS.Path, t.Handover = r.Sandbox, true
 	case r.PID != 0:
 		t.NS.Path = processNS(r.PID)
-	case ours(r.Netns):
+	case isReservedNS(r.Netns):
 		return t, overlay.Errorf(overlay.Invalid,
-			"--netns %s is heddle's own; name the workload's, or leave it out for a new one",
+			"invalid --netns %s: heddle reserves that namespace for its own use; specify the workload's namespace, or omit --netns to create one",
 			r.Netns)
 	case r.Netns != "":
 		t.NS.Path = r.Netns
 	default:
 		t.Make = r.Name
 		t.NS.Path = datapath.Namespace{Name: r.Name}.NS().Path
-		if ours(t.NS.Path) {
-			return t, overlay.Errorf(overlay.Invalid, "cannot create namespace %s: heddle reserves that name for its own use; choose another workload name, or pass an existing namespace with --netns", t.NS.Path)
+		if isReservedNS(t.NS.Path) {
+			return t, overlay.Errorf(overlay.Invalid,
+				"cannot create namespace %s: heddle reserves that name for its own use; choose another workload name, or pass an existing namespace with --netns",
+				t.NS.Path)
 		}
 	}
-	if err := shareNamespace(ctx, a, &t, r); err != nil {
+	if err := a.shareNamespace(ctx, &t, r); err != nil {
 		return t, err
 	}
-	if err := a.lookAt(&t, r); err != nil {
+	if err := a.inspectTarget(&t, r); err != nil {
 		return t, err
 	}
 	if there != nil && (there.NS != t.NS || there.Host != t.Host) {
-		return t, overlay.Errorf(overlay.Exists, "%s is attached already, in %s; detach it first, or take another name", r.Name, there.Place)
+		return t, overlay.Errorf(overlay.Exists,
+			"%s is already attached in %s; detach it first or use another name",
+			r.Name, there.Place)
 	}
 	return t, err
 }
 
-// lookAt finds out what an attach needs to know of its target.
-func (c *common) lookAt(t *target, r overlay.AttachRequest) (err error) {
+// inspectTarget fills in the details of t that an attach needs.
+func (c *common) inspectTarget(t *target, r overlay.AttachRequest) (err error) {
 	if t.NS.IsVM() { // its tap is on the host
 		if t.links, err = c.Datapath.LinkNames(datapath.NS{}); err != nil {
 			return err
@@ -85,7 +89,8 @@ func (c *common) lookAt(t *target, r overlay.AttachRequest) (err error) {
 			}
 			if host, err := c.Datapath.Inode(""); err != nil || host == t.NS.Inode {
 				return cmp.Or(err, overlay.Errorf(overlay.Invalid,
-					"%s is the host's own network namespace; attach the host itself with `heddle attach %s --network %s --host`, or name a workload that has a namespace of its own", t.NS.Path, r.Name, r.Network))
+					"%s is the host's network namespace; attach the host with `heddle attach %s --network %s --host`, or specify a workload that has its own namespace",
+					t.NS.Path, r.Name, r.Network))
 			}
 		}
 		if t.links, err = c.Datapath.LinkNames(t.NS); err != nil {
@@ -105,12 +110,12 @@ func (c *common) lookAt(t *target, r overlay.AttachRequest) (err error) {
 	return err
 }
 
-// processNS is the path of the network namespace of a process.
+// processNS returns the path of a process's network namespace.
 func processNS(pid int) string { return fmt.Sprintf("/proc/%d/ns/net", pid) }
 
-// ours reports whether a path is reserved for the namespace of a network or of the WireGuard
-// devices.
-func ours(ns string) bool { return ownNamespace.MatchString(path.Clean(ns)) }
+// isReservedNS reports whether a path is reserved for the namespace of a network or of the
+// WireGuard devices.
+func isReservedNS(ns string) bool { return reservedNS.MatchString(path.Clean(ns)) }
 
-var ownNamespace = regexp.MustCompile(
+var reservedNS = regexp.MustCompile(
 	"^(/var)?" + datapath.Namespace{Name: overlay.OwnPrefix}.NS().Path + "([0-9a-f]{12}|wg)$")

@@ -14,18 +14,18 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/records"
 )
 
-var churn = flag.Int("churn", 3000, "workloads that come and go in TestTombstonesGo")
+var churn = flag.Int("churn", 3000, "number of workloads to attach and detach in TestTombstonesAreCompacted")
 
-// hearer is what another node holds of what it is told, where nothing is lost.
-type hearer struct {
+// peerView models the records that another node holds if no message is lost.
+type peerView struct {
 	t     *testing.T
 	most  int
 	floor overlay.Version
 	held  map[overlay.EndpointID]overlay.Record
 }
 
-// hear takes in all that was told.
-func (h *hearer) hear(w *world) {
+// receive applies all published records.
+func (h *peerView) receive(w *world) {
 	w.set(func() {
 		for _, s := range w.published {
 			var r overlay.Record
@@ -45,8 +45,8 @@ func (h *hearer) hear(w *world) {
 	h.most = max(h.most, len(h.held))
 }
 
-// standing are the workloads that it takes to stand.
-func (h *hearer) standing() (names []string) {
+// live returns the workloads that the peer considers live.
+func (h *peerView) live() (names []string) {
 	for _, r := range h.held {
 		if !r.Deleted {
 			names = append(names, r.Workload)
@@ -56,7 +56,7 @@ func (h *hearer) standing() (names []string) {
 	return names
 }
 
-// cycle attaches and detaches some workloads.
+// cycle attaches and detaches a workload n times.
 func cycle(t *testing.T, a *Agent, n int) {
 	t.Helper()
 	for range n {
@@ -67,7 +67,7 @@ func cycle(t *testing.T, a *Agent, n int) {
 	}
 }
 
-// kept is how many of its records an agent keeps.
+// kept returns the number of records in the agent's log.
 func kept(t *testing.T, a *Agent) (n int) {
 	t.Helper()
 	if err := a.do(t.Context(), func(st *state) { n = len(st.networks[blue].records.All()) }); err != nil {
@@ -76,14 +76,14 @@ func kept(t *testing.T, a *Agent) (n int) {
 	return n
 }
 
-// listen takes what is told off the channel, until the end of the test.
+// listen drains the channel of published records until the test ends.
 func (w *world) listen(t *testing.T) {
 	end := make(chan struct{})
 	var g sync.WaitGroup
 	g.Go(func() {
 		for {
 			select {
-			case <-w.told:
+			case <-w.publishedCh:
 			case <-end:
 				return
 			}
@@ -92,25 +92,25 @@ func (w *world) listen(t *testing.T) {
 	t.Cleanup(func() { close(end); g.Wait() })
 }
 
-// However many workloads come and go, what is kept of them stays small, here, on the disk and with
-// others. Nobody ever hears that one that stands is gone.
-func TestTombstonesGo(t *testing.T) {
+// Under churn, the number of records stays bounded in memory, on disk and at peers. Peers never
+// lose a live endpoint.
+func TestTombstonesAreCompacted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.floors = true
 		w.listen(t)
 		a, stop := start(t, w)
-		h := hearer{t: t, held: map[overlay.EndpointID]overlay.Record{}}
+		h := peerView{t: t, held: map[overlay.EndpointID]overlay.Record{}}
 		var want []string
 		for i := range 3 {
 			attach(t, a, fmt.Sprint("stays-", i))
 			want = append(want, fmt.Sprint("stays-", i))
 			for range *churn / 300 {
 				cycle(t, a, 100)
-				time.Sleep(tidyEvery)
+				time.Sleep(maintenanceInterval)
 				attach(t, a, "stays-0") // again
-				if h.hear(w); !slices.Equal(h.standing(), want) {
-					t.Fatalf("others hear that %v stand, want %v", h.standing(), want)
+				if h.receive(w); !slices.Equal(h.live(), want) {
+					t.Fatalf("the peer sees %v, want %v", h.live(), want)
 				}
 				w.set(func() {
 					if n := len(w.saved.Records); n > 1000 {
@@ -123,8 +123,8 @@ func TestTombstonesGo(t *testing.T) {
 		a, stop = start(t, w)
 		defer stop()
 		attach(t, a, "after")
-		if h.hear(w); !slices.Equal(h.standing(), append([]string{"after"}, want...)) {
-			t.Errorf("after a restart others hear that %v stand", h.standing())
+		if h.receive(w); !slices.Equal(h.live(), append([]string{"after"}, want...)) {
+			t.Errorf("after a restart the peer sees %v", h.live())
 		}
 		if n := kept(t, a); h.most > 2*records.KeptTombstones+200 || n > 2*records.KeptTombstones+200 {
 			t.Errorf("others held up to %d records, and this node holds %d", h.most, n)
@@ -132,28 +132,28 @@ func TestTombstonesGo(t *testing.T) {
 	})
 }
 
-// Nothing goes while one that is told does not go by floors.
-func TestTombstonesStayForWhoNeedsThem(t *testing.T) {
+// Nothing is compacted while a peer does not support compaction watermarks.
+func TestNoCompactionWithOldPeers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		w.listen(t)
 		a, stop := start(t, w)
 		defer stop()
 		cycle(t, a, 1000)
-		time.Sleep(2 * tidyEvery)
+		time.Sleep(2 * maintenanceInterval)
 		if n := kept(t, a); n != 1000 {
 			t.Errorf("%d tombstones are left of 1000", n)
 		}
 		w.set(func() { w.floors = true })
-		time.Sleep(2 * tidyEvery)
+		time.Sleep(2 * maintenanceInterval)
 		if n := kept(t, a); n > records.KeptTombstones+1 {
-			t.Errorf("%d tombstones are left, and nobody needs them", n)
+			t.Errorf("%d tombstones are left after all peers support compaction", n)
 		}
 	})
 }
 
-// What is on its way while tombstones go counts, whatever becomes of it.
-func TestTombstonesGoBesideAnAttach(t *testing.T) {
+// A compaction does not invalidate the record of an attach in progress, whether or not it succeeds.
+func TestCompactionDuringAttach(t *testing.T) {
 	for _, outcome := range []error{nil, errKilled} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld()
@@ -161,7 +161,7 @@ func TestTombstonesGoBesideAnAttach(t *testing.T) {
 			w.listen(t)
 			a, stop := start(t, w)
 			defer stop()
-			h := hearer{t: t, held: map[overlay.EndpointID]overlay.Record{}}
+			h := peerView{t: t, held: map[overlay.EndpointID]overlay.Record{}}
 			cycle(t, a, 300)
 			held, free := w.slowDown(func(c Change) bool { return c.Put != nil && c.Put.Workload == "slow" })
 			attached := make(chan error, 1)
@@ -171,29 +171,29 @@ func TestTombstonesGoBesideAnAttach(t *testing.T) {
 			}()
 			<-held
 			cycle(t, a, 300)
-			time.Sleep(2 * tidyEvery)
-			if h.hear(w); len(h.held) > 2*records.KeptTombstones+300 || len(h.standing()) > 0 {
-				t.Errorf("%d records are held of 600; %v stand", len(h.held), h.standing())
+			time.Sleep(2 * maintenanceInterval)
+			if h.receive(w); len(h.held) > 2*records.KeptTombstones+300 || len(h.live()) > 0 {
+				t.Errorf("the peer holds %d of 600 records; live: %v", len(h.held), h.live())
 			}
 			free(outcome)
 			var want []string
 			if err := <-attached; err == nil {
 				want = append(want, "slow")
 			} else if len(w.skipped) == 0 {
-				t.Error("others wait for the record that was never said")
+				t.Error("the unpublished record's version was not skipped")
 			}
 			for range 2 {
-				if h.hear(w); !slices.Equal(h.standing(), want) {
-					t.Errorf("%v stand, want %v", h.standing(), want)
+				if h.receive(w); !slices.Equal(h.live(), want) {
+					t.Errorf("live workloads are %v, want %v", h.live(), want)
 				}
 				cycle(t, a, 300)
-				time.Sleep(2 * tidyEvery)
+				time.Sleep(2 * maintenanceInterval)
 			}
 		})
 	}
 }
 
-// What can't be made durable is not said, and keeps nobody waiting for its numbers.
+// A compaction that cannot be saved is not published, and its versions are skipped.
 func TestTombstonesOnAFullDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -204,14 +204,14 @@ func TestTombstonesOnAFullDisk(t *testing.T) {
 		attach(t, a, "stays")
 		cycle(t, a, 400)
 		w.set(func() { w.published, w.saveErr = nil, errKilled })
-		time.Sleep(tidyEvery + time.Second)
+		time.Sleep(maintenanceInterval + time.Second)
 		w.set(func() {
 			if len(w.published) > 0 || len(w.skipped) != 2 {
-				t.Errorf("%d records were said, %v skipped; want none, and two", len(w.published), w.skipped)
+				t.Errorf("published %d records and skipped %v; want none published and two skipped", len(w.published), w.skipped)
 			}
 			w.saveErr = nil
 		})
-		time.Sleep(tidyEvery)
+		time.Sleep(maintenanceInterval)
 		if n := kept(t, a); n > records.KeptTombstones+2 {
 			t.Errorf("%d records are kept", n)
 		}

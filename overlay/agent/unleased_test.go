@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
-// Managers have lost this node's lease: it asks for what its workloads have. While they don't answer,
-// or another has got it, that is named, and no address is taken from the old lease.
+// If the managers lose this node's lease, it requests its workloads' addresses again. Until it has
+// them, it reports the problem and allocates nothing from the old lease.
 func TestManagersHaveLostALease(t *testing.T) {
 	w := newWorld()
 	a, _ := start(t, w)
@@ -27,19 +27,19 @@ func TestManagersHaveLostALease(t *testing.T) {
 			w.facts, w.down = &f, down
 			w.lease = overlay.Lease{V: 1, Place: place, Network: blue, Node: self, Key: nodeKey.Public().(ed25519.PublicKey)}
 		})
-		_ = a.do(t.Context(), func(st *state) { st.applyFacts() })
+		_ = a.do(t.Context(), func(st *state) { st.applyClusterState() })
 	}
 	tell(true)
 	lines := a.Disputes(t.Context())
 	if len(lines) == 0 || !strings.Contains(lines[0], "workload web has address "+web.IPv4.Addr().String()) {
-		t.Errorf("it says %q", lines)
+		t.Errorf("disputes are %q", lines)
 	}
 	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "blue"}); overlay.KindOf(err) != overlay.Unavailable {
-		t.Errorf("an attach by the old lease: %v", err)
+		t.Errorf("attach with the lost lease: %v", err)
 	}
 	for end := time.Now().Add(5 * time.Second); len(a.Disputes(t.Context())) > 0; time.Sleep(5 * time.Millisecond) {
 		if tell(false); time.Now().After(end) {
-			t.Fatalf("the address is not had again: %q", a.Disputes(t.Context()))
+			t.Fatalf("the address was not leased again: %q", a.Disputes(t.Context()))
 		}
 	}
 }

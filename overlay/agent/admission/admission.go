@@ -1,7 +1,5 @@
-// Package admission has the rules by which a workload may be attached to a network. Each refusal
-// stands beside its rule, and says what to do instead.
-//
-// It is pure.
+// Package admission checks whether a workload may be attached to a network. Each rule returns an
+// error that suggests a fix. The package performs no I/O.
 package admission
 
 import (
@@ -11,15 +9,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Place is where a workload is.
+// Place is the location of a workload.
 type Place struct {
 	NS       datapath.NS
-	Make     string // heddle makes the namespace under this name
-	Host     bool   // the host itself
-	Handover bool   // the namespace is made later, and the interface taken into it
+	Make     string // name of the namespace, if heddle creates it
+	Host     bool   // the workload is the host
+	Handover bool   // the runtime creates the namespace later and moves the interface into it
 }
 
-// String is the place in words.
+// String describes the location for error messages.
 func (p Place) String() string {
 	if p.Host {
 		return "the host itself"
@@ -30,7 +28,7 @@ func (p Place) String() string {
 	return p.NS.Path
 }
 
-// In is the place in a network: whatever is in one of driver host is in the host's own namespace.
+// In returns the effective location in network n. The host driver always uses the host's namespace.
 func (p Place) In(n overlay.Network) Place {
 	if n.Driver == overlay.DriverHost {
 		return Place{Host: true}
@@ -38,47 +36,49 @@ func (p Place) In(n overlay.Network) Place {
 	return p
 }
 
-// Neighbor is an endpoint that stands on this node.
+// Neighbor is a live endpoint on this node.
 type Neighbor struct {
 	Workload  string
 	Network   *overlay.Network
 	Namespace datapath.NS
 	Host      bool
 	MAC       overlay.MAC
-	Tap       string // of a virtual machine
+	Tap       string // set for a virtual machine
 }
 
-// Attach is an attach, with what the rules look at.
+// Attach is an attach request and the context that the rules need.
 type Attach struct {
 	overlay.AttachRequest
 	Network   *overlay.Network
 	Place     Place
 	NodeName  string
 	Node      overlay.Node
-	Neighbors []Neighbor     // the workload's own in other networks among them
-	Routes    []netip.Prefix // that the host has, where it is to be attached itself
-	Links     []string       // that the host has, where a tap is to be made
-	// who else has a MAC of the network: a workload of another node, or heddle
+	Neighbors []Neighbor     // includes the workload's endpoints in other networks
+	Routes    []netip.Prefix // the host's routes, if the host itself is to be attached
+	Links     []string       // the host's interfaces, if a tap is to be created
+	// MACHolder describes the remote workload or heddle interface that uses a MAC address, or
+	// returns "".
 	MACHolder func(overlay.MAC) string
 }
 
-// rule refuses an attach or does not.
+// A rule returns an error if it rejects the attach.
 type rule func(Attach) error
 
-// Check refuses what nothing can be in the network, whether it stands there or not.
+// Check applies the rules for every attach, including a repeated one.
 func (a Attach) Check() error {
-	return a.obey(hasWhatItNeeds, isInOnePlace, hasParent, suitsDriver, isAllowed)
+	return a.apply(checkLinklessNetwork, checkExclusiveDrivers, checkParent,
+		checkDriverOptions, checkAllowance)
 }
 
-// CheckNew refuses what can't come anew.
+// CheckNew applies the additional rules for a new endpoint.
 func (a Attach) CheckNew() error {
-	return a.obey(hasActiveNode, hasPort, reachesOneNetwork, canBeHandedOver, hasOwnMAC,
-		leavesRoutes, hasTap)
+	return a.apply(checkAvailability, checkBridgePorts, checkOverlap, checkHandover, checkMAC,
+		checkHostRoutes, checkTap)
 }
 
-func (a Attach) obey(rules ...rule) error {
-	for _, refuses := range rules {
-		if err := refuses(a); err != nil {
+func (a Attach) apply(rules ...rule) error {
+	for _, check := range rules {
+		if err := check(a); err != nil {
 			return err
 		}
 	}

@@ -22,8 +22,7 @@ func network(driver, name, subnet string) overlay.Network {
 	return n
 }
 
-// Each rule refuses what breaks it, and says what to do instead. An attach that breaks none goes
-// on.
+// Each rule rejects a violation with a helpful error, and a valid attach passes.
 func TestRules(t *testing.T) {
 	blue, red := network(overlay.DriverOverlay, "blue",
 		"10.1.0.0/24"), network(overlay.DriverOverlay, "red", "10.1.0.0/16")
@@ -42,65 +41,65 @@ func TestRules(t *testing.T) {
 		name string
 		to   overlay.Network
 		ask  func(*Attach)
-		says string // "" where it may
+		says string // part of the expected error, if any
 	}{
-		{"what nobody has", blue, func(*Attach) {}, ""},
+		{"valid attach", blue, func(*Attach) {}, ""},
 		{
-			"a port where nothing has one", none,
-			func(a *Attach) { a.Publish = []overlay.Publish{{Port: 80}} }, "no port of it can be published",
+			"published port with driver none", none,
+			func(a *Attach) { a.Publish = []overlay.Publish{{Port: 80}} }, "it is unreachable in network none",
 		},
 		{
-			"a port where all are open", host,
-			func(a *Attach) { a.Publish = []overlay.Publish{{Port: 80}} }, "leave out --publish",
+			"published port with driver host", host,
+			func(a *Attach) { a.Publish = []overlay.Publish{{Port: 80}} }, "omit --publish",
 		},
 		{
-			"an address where nothing has one", none,
-			func(a *Attach) { a.IP = netip.MustParseAddr("10.1.0.2") }, "leave out --ip",
+			"address with driver none", none,
+			func(a *Attach) { a.IP = netip.MustParseAddr("10.1.0.2") }, "omit --ip",
 		},
 		{
-			"the host in no network", none,
-			func(a *Attach) { a.Place.Host = true }, "leave out --host",
+			"host with driver none", none,
+			func(a *Attach) { a.Place.Host = true }, "omit --host",
 		},
 		{
-			"in none beside another", none,
-			func(a *Attach) { a.Neighbors = []Neighbor{at(blue)} }, "can't be in none (driver none) beside it",
+			"driver none as a second network", none,
+			func(a *Attach) { a.Neighbors = []Neighbor{at(blue)} }, "cannot also be attached to none (driver none)",
 		},
-		{"on a link that is not here", apart, func(*Attach) {}, "node ay has no link eth7"},
+		{"missing parent", apart, func(*Attach) {}, "node ay has no interface eth7"},
 		{
-			"a service in a network of one node", network(overlay.DriverBridge, "own", "10.4.0.0/24"),
-			func(a *Attach) { a.Service = "shop" }, "leave out --service",
+			"service in a node-local network", network(overlay.DriverBridge, "own", "10.4.0.0/24"),
+			func(a *Attach) { a.Service = "shop" }, "omit --service",
 		},
 		{
-			"a port where a plugin opens them", plugin,
-			func(a *Attach) { a.Publish = []overlay.Publish{{Port: 80}} }, "up to its driver weave",
+			"published port with a plugin driver", plugin,
+			func(a *Attach) { a.Publish = []overlay.Publish{{Port: 80}} }, "handled by its driver weave",
 		},
 		{
 			"an address that is not allowed", blue,
 			func(a *Attach) { a.Allow.Addresses = []netip.Addr{netip.MustParseAddr("10.1.0.9")} }, "--allow-address 10.1.0.9",
 		},
 		{
-			"on a node that takes nothing new", blue,
-			func(a *Attach) { a.Node.Availability = overlay.Drain }, "takes no more endpoints",
+			"drained node", blue,
+			func(a *Attach) { a.Node.Availability = overlay.Drain }, "does not accept new endpoints",
 		},
 		{
 			"the last port of a bridge", blue,
 			func(a *Attach) { a.Name, a.Neighbors = "db", slices.Repeat([]Neighbor{at(blue)}, 1021) }, "",
 		},
 		{
-			"one more", blue,
-			func(a *Attach) { a.Name, a.Neighbors = "db", slices.Repeat([]Neighbor{at(blue)}, 1022) }, "as a bridge of Linux has ports",
+			"full bridge", blue,
+			func(a *Attach) { a.Name, a.Neighbors = "db", slices.Repeat([]Neighbor{at(blue)}, 1022) }, "a Linux bridge has at most 1023 ports",
 		},
 		{
-			"in two networks of one address", blue,
+			"overlapping networks", blue,
 			func(a *Attach) { a.Neighbors = []Neighbor{at(red)} }, "networks red (10.1.0.0/16) and blue (10.1.0.0/24)",
 		},
 		{
 			"the gateway's MAC", blue,
-			func(a *Attach) { a.MAC = overlay.MAC(plan.GatewayMAC) }, "is the gateway's",
+			func(a *Attach) { a.MAC = overlay.MAC(plan.GatewayMAC) }, "reserved for the gateway",
 		},
 		{
 			"a neighbour's MAC", blue,
-			func(a *Attach) { a.Name, a.MAC, a.Neighbors = "db", mac, []Neighbor{at(blue)} }, "web has --mac",
+			func(a *Attach) { a.Name, a.MAC, a.Neighbors = "db", mac, []Neighbor{at(blue)} }, "web already uses --mac",
 		},
 		{
 			"a MAC of another network", blue,
@@ -108,11 +107,11 @@ func TestRules(t *testing.T) {
 		},
 		{
 			"a MAC on another node", blue,
-			func(a *Attach) { a.MAC = overlay.MAC{2, 9} }, "far on bee has --mac",
+			func(a *Attach) { a.MAC = overlay.MAC{2, 9} }, "far on bee already uses --mac",
 		},
 		{
 			"a subnet that the host routes", blue,
-			func(a *Attach) { a.Host, a.Routes = true, []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")} }, "this host routes 10.0.0.0/8",
+			func(a *Attach) { a.Host, a.Routes = true, []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")} }, "its route to 10.0.0.0/8",
 		},
 	} {
 		a := Attach{
@@ -130,7 +129,7 @@ func TestRules(t *testing.T) {
 				t.Errorf("%s: %s, want %q", tt.name, got, tt.says)
 			}
 		} else if tt.says != "" {
-			t.Errorf("%s: it may", tt.name)
+			t.Errorf("%s: the attach was allowed", tt.name)
 		}
 	}
 }

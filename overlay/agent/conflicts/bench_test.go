@@ -8,7 +8,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// What one change costs among 10,000 endpoints of others.
+// BenchmarkChangeAmong10000 measures one change among 10,000 remote endpoints.
 func BenchmarkChangeAmong10000(b *testing.B) {
 	var m MACs
 	var claims []*overlay.Claim
@@ -24,7 +24,7 @@ func BenchmarkChangeAmong10000(b *testing.B) {
 		at = (at + 7001) % len(claims)
 		c := *claims[at]
 		c.Record.MAC[1] ^= 1
-		claims = slices.Clone(claims) // as the table gives them
+		claims = slices.Clone(claims) // as the record table does
 		claims[at] = &c
 		m.Undisputed(r, overlay.Network{}, claims, nil)
 	}

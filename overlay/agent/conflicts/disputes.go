@@ -1,7 +1,7 @@
-// Package conflicts leaves a MAC with the node whose workload had it first, and a WireGuard key with
-// the node that had it first. A node that says it has another's would get what is sent to that one.
+// Package conflicts resolves duplicate claims to MAC addresses and WireGuard keys in favor of the
+// node that claimed them first. Otherwise a node could divert another node's traffic.
 //
-// It is pure, and costs in proportion to what is new.
+// The package performs no I/O, and its cost is proportional to the number of changes.
 package conflicts
 
 import (
@@ -13,29 +13,28 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Report has a line for each node that says it has what another had first.
+// Report has a line for each node that claims something already in use.
 type Report struct {
 	self  overlay.NodeID
 	facts *overlay.Facts
 	lines map[claimant]string
 }
 
-// claimant is a node that says so, of MACs of a network or without one of WireGuard keys.
+// claimant identifies a report line. The network is empty for WireGuard keys.
 type claimant struct {
 	network overlay.NetworkID
 	node    overlay.NodeID
 }
 
-// NewReport begins a report for a node.
+// NewReport returns an empty report for node self.
 func NewReport(self overlay.NodeID, f *overlay.Facts) *Report {
 	return &Report{self, f, map[claimant]string{}}
 }
 
-// Lines are all lines, sorted.
+// Lines returns the lines in sorted order.
 func (r *Report) Lines() []string { return slices.Sorted(maps.Values(r.lines)) }
 
-// New are the lines that an earlier report, which may be nil, had none of their kind for: each
-// after the name of the node.
+// New yields the node name and line of each conflict that is not in before, which may be nil.
 func (r *Report) New(before *Report) iter.Seq2[string, string] {
 	return func(yield func(node, line string) bool) {
 		for at, line := range r.lines {
@@ -49,7 +48,7 @@ func (r *Report) New(before *Report) iter.Seq2[string, string] {
 	}
 }
 
-// number is that of a node in its cluster, or the highest where it is not known.
+// number returns a node's number in the cluster, or the maximum if the node is unknown.
 func (r *Report) number(id overlay.NodeID) uint32 {
 	if n, known := r.facts.Nodes[id]; known {
 		return n.Number
@@ -57,22 +56,24 @@ func (r *Report) number(id overlay.NodeID) uint32 {
 	return ^uint32(0)
 }
 
-// MACs remembers who had the MACs of one network's workloads first. The zero value knows of none.
+// MACs tracks which node first claimed each MAC address in a network. The zero value is ready to
+// use.
 type MACs struct {
 	holders holders[overlay.MAC]
-	claims  []*overlay.Claim // that were taken in
+	claims  []*overlay.Claim // from the previous call
 }
 
-// macOf is a node's word that a workload of its own has a MAC.
+// macOf is a node's claim to a MAC address.
 type macOf struct {
 	mac  overlay.MAC
 	node overlay.NodeID
 }
 
-// Undisputed leaves out of a network's claims those of other nodes to a MAC of heddle's own, which
-// are given with whose they are, or to one that another node's workload had first.
+// Undisputed returns claims without the remote ones whose MAC address was first claimed by another
+// node or is in reserved, which maps heddle's own MAC addresses to their descriptions. It adds the
+// conflicts to r.
 func (m *MACs) Undisputed(
-	r *Report, n overlay.Network, claims []*overlay.Claim, heddles map[overlay.MAC]string,
+	r *Report, n overlay.Network, claims []*overlay.Claim, reserved map[overlay.MAC]string,
 ) []*overlay.Claim {
 	overlay.ClaimChanges(m.claims, claims, func(old, now *overlay.Claim) {
 		if old != nil && now != nil && old.Record.MAC == now.Record.MAC &&
@@ -87,19 +88,19 @@ func (m *MACs) Undisputed(
 		}
 	})
 	m.claims = claims
-	first := map[macOf]overlay.NodeID{} // who had the MAC of one that came later
+	first := map[macOf]overlay.NodeID{} // maps a later claim to the first claimant
 	for _, d := range m.holders.settle(r.number) {
 		first[macOf{d.what, d.late}] = d.first
 	}
 	taken := len(first) > 0
-	for mac := range heddles {
+	for mac := range reserved {
 		taken = taken || m.holders.has(mac)
 	}
 	if !taken {
 		return claims
 	}
 	return slices.DeleteFunc(slices.Clone(claims), func(c *overlay.Claim) bool {
-		whose, by := heddles[c.Record.MAC], first[macOf{c.Record.MAC, c.Record.Owner}]
+		whose, by := reserved[c.Record.MAC], first[macOf{c.Record.MAC, c.Record.Owner}]
 		if whose == "" && by == "" {
 			return false
 		}
@@ -111,14 +112,15 @@ func (m *MACs) Undisputed(
 	})
 }
 
-// addMAC reports a node's claim to a MAC in a network. One line for each node is enough.
+// addMAC reports a conflicting claim to a MAC address, at most once per node and network.
 func (r *Report) addMAC(n overlay.Network, c *overlay.Record, whose string) {
 	at := claimant{n.ID, c.Owner}
 	if r.lines[at] != "" {
 		return
 	}
 	node := r.facts.NodeName(c.Owner)
-	r.lines[at] = fmt.Sprintf("%s on %s is said to have MAC %s in network %s, which %s had first and keeps: nothing reaches %s; attach it again without --mac, or if the node lies remove it with `heddle node rm %s`",
+	r.lines[at] = fmt.Sprintf(
+		"%s on %s claims MAC address %s in network %s, which %s had first, so %s is unreachable; attach it again without --mac or, if the node is compromised, remove it with `heddle node rm %s`",
 		c.Workload, node, c.MAC, n.Name, whose, c.Workload, node)
 }
 
@@ -131,21 +133,22 @@ func workloadWith(claims []*overlay.Claim, of macOf) string {
 	return ""
 }
 
-// Keys remembers who had WireGuard keys first. The zero value knows of none.
+// Keys tracks which node first claimed each WireGuard key. The zero value is ready to use.
 type Keys struct {
 	holders holders[overlay.WireGuardKey]
-	said    map[overlay.NodeID][2]overlay.WireGuardKey // that were taken in
+	claimed map[overlay.NodeID][2]overlay.WireGuardKey // from the previous call
 }
 
-// Undisputed takes WireGuard from the records of nodes that say they have a key which another had
-// first: that one would be out of reach. What this node says of itself always counts here.
+// Undisputed removes the WireGuard settings of nodes that claim a key that another node had first,
+// which would otherwise become unreachable. This node's own settings are always kept.
 func (k *Keys) Undisputed(
 	r *Report, nodes map[overlay.NodeID]overlay.NodeRecord,
 ) map[overlay.NodeID]overlay.NodeRecord {
-	k.takeIn(nodes)
+	k.update(nodes)
 	for _, d := range k.holders.settle(r.number) {
 		first, second := r.facts.NodeName(d.first), r.facts.NodeName(d.late)
-		r.lines[claimant{node: d.late}] = fmt.Sprintf("nodes %s and %s both say that they have the WireGuard key %s; %s had it first and keeps it: %s is out of reach in encrypted networks; give it another with `heddle key rotate` there, or if it lies remove it with `heddle node rm %s`",
+		r.lines[claimant{node: d.late}] = fmt.Sprintf(
+			"nodes %s and %s both claim WireGuard key %s; %s had it first, so %s is unreachable in encrypted networks; run `heddle key rotate` on that node or, if it is compromised, remove it with `heddle node rm %s`",
 			first, second, d.what, first, second, second)
 		if d.late == r.self {
 			d.late = d.first
@@ -157,14 +160,14 @@ func (k *Keys) Undisputed(
 	return nodes
 }
 
-func (k *Keys) takeIn(nodes map[overlay.NodeID]overlay.NodeRecord) {
-	if k.said == nil {
-		k.said = map[overlay.NodeID][2]overlay.WireGuardKey{}
+func (k *Keys) update(nodes map[overlay.NodeID]overlay.NodeRecord) {
+	if k.claimed == nil {
+		k.claimed = map[overlay.NodeID][2]overlay.WireGuardKey{}
 	}
-	for id, was := range k.said {
+	for id, was := range k.claimed {
 		if nodes[id].WireGuard == nil {
 			k.remove(id, was)
-			delete(k.said, id)
+			delete(k.claimed, id)
 		}
 	}
 	for id, node := range nodes {
@@ -172,11 +175,11 @@ func (k *Keys) takeIn(nodes map[overlay.NodeID]overlay.NodeRecord) {
 			continue
 		}
 		now := [2]overlay.WireGuardKey{node.WireGuard.Tunnels[0].Key, node.WireGuard.Tunnels[1].Key}
-		if was := k.said[id]; was != now {
+		if was := k.claimed[id]; was != now {
 			k.holders.add(now[0], id)
 			k.holders.add(now[1], id)
 			k.remove(id, was)
-			k.said[id] = now
+			k.claimed[id] = now
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 
 const self, other, third = overlay.NodeID("aa"), overlay.NodeID("bb"), overlay.NodeID("cc")
 
-// A node that says it has another's WireGuard key is out of reach itself.
+// A node that claims another node's WireGuard key becomes unreachable itself.
 func TestTheFirstWithAKeyKeepsIt(t *testing.T) {
 	var k Keys
 	keyed := func(keys ...byte) overlay.NodeRecord {
@@ -40,7 +40,7 @@ func TestTheFirstWithAKeyKeepsIt(t *testing.T) {
 			other: keyed(1, 2),
 			self:  keyed(1, 4),
 		}, other},
-		{"they are new", map[overlay.NodeID]overlay.NodeRecord{
+		{"the keys are rotated", map[overlay.NodeID]overlay.NodeRecord{
 			other: keyed(1, 6),
 			self:  keyed(7, 8),
 		}, ""},

@@ -7,29 +7,28 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// holders remembers which node had each thing first that several say they have. A node keeps it for
-// as long as it says so. What nodes say is taken in change by change. The zero value is nothing to
-// have.
+// holders tracks which node first claimed each value. A node keeps a value for as long as it claims
+// it. Claims are added and removed incrementally, and claims to the zero K are ignored.
 type holders[K comparable] struct {
-	first  map[K]holder
-	rivals map[K][]overlay.NodeID // all that say they have it, where it was said more than once
-	gone   []dispute[K]           // what was taken back since settle, of late
-	turn   uint32                 // counts the calls of settle
+	first     map[K]holder
+	rivals    map[K][]overlay.NodeID // all claimants of values with more than one claim
+	withdrawn []dispute[K]           // claims withdrawn since the last settle
+	turn      uint32                 // number of calls to settle
 }
 
-// holder is a node that has something since a turn.
+// holder is the node that holds a value, and the turn in which it got it.
 type holder struct {
 	node  overlay.NodeID
 	since uint32
 }
 
-// dispute is a node's claim to what another had first.
+// dispute is a node's claim to a value that another node had first.
 type dispute[K comparable] struct {
 	what        K
 	first, late overlay.NodeID
 }
 
-// add notes that a node says it has something.
+// add records a node's claim to a value.
 func (h *holders[K]) add(what K, node overlay.NodeID) {
 	var nothing K
 	if what == nothing {
@@ -49,25 +48,25 @@ func (h *holders[K]) add(what K, node overlay.NodeID) {
 	}
 }
 
-// remove notes that a node takes back what it said once. It counts from settle on: the node may say
-// it again before.
+// remove withdraws a claim. It takes effect in settle, so a node that renews the claim before then
+// keeps the value.
 func (h *holders[K]) remove(what K, node overlay.NodeID) {
 	var nothing K
 	if what != nothing {
-		h.gone = append(h.gone, dispute[K]{what: what, late: node})
+		h.withdrawn = append(h.withdrawn, dispute[K]{what: what, late: node})
 	}
 }
 
-// has says whether any node has something.
+// has reports whether any node claims the value.
 func (h *holders[K]) has(what K) bool {
 	_, held := h.first[what]
 	return held
 }
 
-// settle returns what others had first. Where two come at once, as after a restart, the one with
-// the lower number is first: it joined before the other.
+// settle applies withdrawals and returns the current disputes. If claims arrive together, as after
+// a restart, the node with the lowest number wins because it joined first.
 func (h *holders[K]) settle(number func(overlay.NodeID) uint32) (late []dispute[K]) {
-	for _, g := range h.gone {
+	for _, g := range h.withdrawn {
 		if all := h.rivals[g.what]; len(all) > 0 {
 			i := slices.Index(all, g.late)
 			h.rivals[g.what] = slices.Delete(all, i, i+1)
@@ -75,7 +74,7 @@ func (h *holders[K]) settle(number func(overlay.NodeID) uint32) (late []dispute[
 			delete(h.first, g.what)
 		}
 	}
-	h.gone = nil
+	h.withdrawn = nil
 	for what, all := range h.rivals {
 		if len(all) == 0 {
 			delete(h.rivals, what)

@@ -10,9 +10,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Nodes come and go with what they say they have, in any order. Whoever has a thing keeps it until
-// it says so no more, and of those who come at once the one has it that joined first.
-func TestWhoHadItFirstKeepsIt(t *testing.T) {
+// For any order of claims and withdrawals, the holder keeps a value until it withdraws. Among
+// simultaneous claims, the node that joined first wins.
+func TestFirstClaimantWins(t *testing.T) {
 	number := func(id overlay.NodeID) uint32 { return uint32(id[0]) }
 	rapid.Check(t, func(t *rapid.T) {
 		var h holders[string]
@@ -37,7 +37,7 @@ func TestWhoHadItFirstKeepsIt(t *testing.T) {
 					}
 				}
 			}
-			if rapid.Bool().Draw(t, "the new comes first") {
+			if rapid.Bool().Draw(t, "add before remove") {
 				told(h.add, said)
 				told(h.remove, before)
 			} else {
@@ -67,7 +67,7 @@ func TestWhoHadItFirstKeepsIt(t *testing.T) {
 				got[fmt.Sprint(d.what, d.first, d.late)] = true
 			}
 			if !maps.Equal(got, want) {
-				t.Fatalf("said %v: late are %v, want %v", said, got, want)
+				t.Fatalf("claims %v: disputes are %v, want %v", said, got, want)
 			}
 		}
 	})

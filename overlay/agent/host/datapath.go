@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package host is what an agent needs of the host that it runs on: the datapath, the processes and
-// namespaces of workloads, and the network drivers of others. Errors have the kinds that users see.
+// Package host implements the agent's interfaces to the Linux host: the datapath, workload
+// processes and namespaces, and network plugins. It converts datapath errors to API error kinds.
 package host
 
 import (
@@ -18,7 +18,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Datapath brings the kernel to a wanted state and answers what it holds.
+// Datapath implements agent.Datapath.
 type Datapath struct {
 	Kernel     *kernel.Kernel
 	Reconciler *reconcile.Loop
@@ -33,17 +33,17 @@ func (k Datapath) Set(c datapath.Config) uint64 {
 	return gen
 }
 
-// balanceTime is how long is waited for service addresses: most changes take a tenth of it, and a
-// large load holds up nobody.
-const balanceTime = 50 * time.Millisecond
+// balancerTimeout bounds the wait for load balancer updates. Most take a tenth of it, and a large
+// one must not delay the caller.
+const balancerTimeout = 50 * time.Millisecond
 
-// Wait waits also, for a moment, for the service addresses in the owners' namespaces, or without
-// owners in all.
+// Wait implements agent.Datapath. It also waits briefly for the load balancers in the owners'
+// namespaces, or in all namespaces if no owners are given.
 func (k Datapath) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner) error {
 	if err := k.Reconciler.Wait(ctx, gen, owners...); err != nil {
 		return WithKind(err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, balanceTime)
+	ctx, cancel := context.WithTimeout(ctx, balancerTimeout)
 	defer cancel()
 	var namespaces []datapath.NS
 	c := k.Reconciler.Wanted()
@@ -57,12 +57,12 @@ func (k Datapath) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner
 			namespaces = append(namespaces, b.NS)
 		}
 	}
-	// what stands in the way of a service is not the endpoint's
+	// A load balancer error does not fail the endpoint.
 	_ = k.Balancer.Wait(ctx, namespaces...)
 	return nil
 }
 
-// BalancerKernel is the kernel as the loop for service addresses takes it.
+// BalancerKernel adapts a Kernel to the interface that the load balancer loop uses.
 type BalancerKernel struct{ *kernel.Kernel }
 
 func (b BalancerKernel) Open(ns datapath.NS) (lb.Rules, error) { return b.OpenBalancer(ns) }
@@ -121,7 +121,7 @@ func (k Datapath) Obstacles(egress bool, ports ...uint16) []string {
 	}
 	lines, err := k.Kernel.Obstacles(e, udp...)
 	if err != nil {
-		return []string{"the host's firewall can't be read: " + err.Error()}
+		return []string{"failed to read the host's firewall: " + err.Error()}
 	}
 	return lines
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// Drivers are network drivers of others, found where Docker's engine finds them.
+// Drivers calls third-party network plugins, which it discovers in the same way as Docker Engine.
 type Drivers struct {
 	docker.Places
 	Kernel interface {
@@ -25,10 +25,10 @@ type Drivers struct {
 	}
 }
 
-// NetworkDriver is what Docker's plugin protocol calls one.
+// NetworkDriver is the plugin type of a network driver in Docker's plugin protocol.
 const NetworkDriver = "NetworkDriver"
 
-// Create tells a network's driver of it.
+// Create creates a network in its plugin.
 func (d Drivers) Create(ctx context.Context, n overlay.Network) error {
 	p, err := d.Find(ctx, n.Driver, NetworkDriver)
 	if err != nil {
@@ -37,7 +37,7 @@ func (d Drivers) Create(ctx context.Context, n overlay.Network) error {
 	return p.CreateNetwork(ctx, n)
 }
 
-// Remove has a network's driver forget it. One that is no more has done so.
+// Remove deletes a network from its plugin. A missing plugin is not an error.
 func (d Drivers) Remove(ctx context.Context, n overlay.Network) error {
 	p, err := d.Find(ctx, n.Driver, NetworkDriver)
 	if overlay.KindOf(err) == overlay.NotFound {
@@ -65,7 +65,7 @@ func (d Drivers) Join(
 	}
 	g.Link = made.Link
 	if !g.Fixed && made.Prefix != "" {
-		g.IfName, err = d.free(g.Namespace, made.Prefix)
+		g.IfName, err = d.freeName(g.Namespace, made.Prefix)
 	}
 	if err == nil {
 		given := pluginLink(g)
@@ -77,15 +77,16 @@ func (d Drivers) Join(
 		err = WithKind(d.Kernel.Take(given))
 	}
 	if err != nil {
-		err = overlay.Errorf(overlay.KindOf(err), "bring the interface %s of driver %s into %s: %w",
+		err = overlay.Errorf(overlay.KindOf(err),
+			"failed to move interface %s of driver %s into %s: %w",
 			g.Link, n.Driver, g.Namespace.Path, err)
 		_ = d.leave(context.WithoutCancel(ctx), p, n, g)
 	}
 	return g, err
 }
 
-// free is the first name of a kind that no link in a namespace has.
-func (d Drivers) free(ns datapath.NS, prefix string) (string, error) {
+// freeName returns the first unused interface name with the prefix in a namespace.
+func (d Drivers) freeName(ns datapath.NS, prefix string) (string, error) {
 	taken, err := d.Kernel.LinkNames(ns)
 	for i := 0; ; i++ {
 		if name := fmt.Sprint(prefix, i); err != nil || !slices.Contains(taken, name) {
@@ -103,7 +104,7 @@ func (d Drivers) Leave(ctx context.Context, n overlay.Network, g agent.PluginLin
 	return d.leave(ctx, p, n, g)
 }
 
-// leave does each step, whatever became of the others.
+// leave runs every cleanup step, even if an earlier one fails.
 func (d Drivers) leave(
 	ctx context.Context, p *docker.Plugin, n overlay.Network, g agent.PluginLink,
 ) error {

@@ -18,7 +18,7 @@ var kinds = map[datapath.Fault]overlay.Kind{
 	datapath.Denied:      overlay.Denied,
 }
 
-// WithKind gives a datapath error the kind that users see.
+// WithKind wraps a datapath error with the corresponding API error kind.
 func WithKind(err error) error {
 	if err == nil {
 		return nil

@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// lastingPath names a namespace that is seen by way of another process by the first one that lives
-// in it: a container's outlives its engine.
+// lastingPath replaces a path that reaches a namespace through another process with the path of the
+// oldest process inside it, because a container's namespace outlives its engine.
 func lastingPath(ns datapath.NS) datapath.NS {
 	if ns.Inode == 0 || !strings.HasPrefix(ns.Path, "/proc/") ||
 		strings.HasSuffix(ns.Path, "/ns/net") {

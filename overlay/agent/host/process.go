@@ -15,16 +15,16 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Processes watches the processes that workloads live with.
+// Processes implements agent.Processes.
 type Processes struct{}
 
-// Started is the process's start time in clock ticks since boot (proc(5), stat field 22).
+// Started returns the process's start time in clock ticks since boot (proc(5), stat field 22).
 func (Processes) Started(pid int) (uint64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
-		return 0, overlay.Errorf(overlay.NotFound, "there is no process %d", pid)
+		return 0, overlay.Errorf(overlay.NotFound, "process %d not found", pid)
 	}
-	// The command's name, field 2, is in parentheses and may hold anything.
+	// Field 2, the command name, is in parentheses and may contain any character.
 	fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
 	const startTime = 22 - 3
 	if len(fields) <= startTime {
@@ -33,28 +33,28 @@ func (Processes) Started(pid int) (uint64, error) {
 	return strconv.ParseUint(string(fields[startTime]), 10, 64)
 }
 
-// BootID names this run of the kernel (random(4)).
+// BootID returns the kernel's boot ID (random(4)).
 func BootID() string {
-	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // where /proc lacks it, all runs are one
+	b, _ := os.ReadFile("/proc/sys/kernel/random/boot_id") // without it, reboots are not detected
 	return string(bytes.TrimSpace(b))
 }
 
-// Ended returns nil once the process that started then is gone.
+// Ended returns nil once the process with the given PID and start time has exited.
 func (p Processes) Ended(ctx context.Context, pid int, started uint64) error {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err == unix.ESRCH {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("watch process %d: %w", pid, err)
+		return fmt.Errorf("failed to watch process %d: %w", pid, err)
 	}
 	err = unix.SetNonblock(fd, true) // PIDFD_NONBLOCK would need Linux 5.10
 	f := os.NewFile(uintptr(fd), "pidfd")
 	defer f.Close()
 	if err != nil {
-		return fmt.Errorf("watch process %d: %w", pid, err)
+		return fmt.Errorf("failed to watch process %d: %w", pid, err)
 	}
-	// The descriptor holds the PID: if it has the stamp now, it is the process meant.
+	// Check the start time after opening the pidfd, in case the PID was reused.
 	if now, err := p.Started(pid); err != nil || now != started {
 		return nil
 	}
@@ -63,8 +63,8 @@ func (p Processes) Ended(ctx context.Context, pid int, started uint64) error {
 	return readable(ctx, f)
 }
 
-// readable waits on the runtime's poller until the file can be read; a pidfd can when its
-// process has ended.
+// readable waits in the runtime's poller until f is readable, which a pidfd is once its process has
+// exited.
 func readable(ctx context.Context, f *os.File) error {
 	raw, err := f.SyscallConn()
 	if err != nil {

@@ -39,8 +39,8 @@ func TestProcessEnds(t *testing.T) {
 	}
 }
 
-// A process that has another's PID is not that other one.
-func TestProcessOfAnotherTime(t *testing.T) {
+// A process that reuses a PID is not mistaken for the original.
+func TestReusedPID(t *testing.T) {
 	cmd := exec.Command("sleep", "60")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

@@ -12,7 +12,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Workloads looks into the namespaces of workloads.
+// Workloads implements agent.Workloads.
 type Workloads struct{ Kernel *kernel.Kernel }
 
 func (w Workloads) Probe(
@@ -29,7 +29,9 @@ func (w Workloads) Probe(
 	case overlay.HealthCmd:
 		return probe.Command(ctx, ns, h.Command)
 	}
-	return overlay.Errorf(overlay.Unsupported, "health check %q is unknown to this build", h.Kind)
+	return overlay.Errorf(overlay.Unsupported,
+		"health check type %q is not supported by this version",
+		h.Kind)
 }
 
 func (w Workloads) Connected(ns datapath.NS, ips []netip.Addr) (bool, error) {

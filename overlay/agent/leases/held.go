@@ -1,7 +1,7 @@
-// Package leases keeps the addresses that this node holds in a network: which one a workload gets,
-// what idles and goes back to the managers, and what was given back and is not to be used.
+// Package leases manages the addresses leased to this node in one network. It allocates them to
+// workloads, selects idle ones to release, and keeps released ones from being used.
 //
-// It is pure. Who uses which addresses is told with each question.
+// The package performs no I/O. Callers pass the addresses in use to each method.
 package leases
 
 import (
@@ -13,48 +13,48 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-const foreignTime = 10 * time.Minute // for which an address is left alone that another machine has
+const foreignAddrTTL = 10 * time.Minute // how long to avoid an address that another machine uses
 
-// reservedFor is whose an address is that nobody has yet.
+// reservedFor describes the holder of a reserved address in error messages.
 const reservedFor = "a container that is being started"
 
-// Errors of a lease that lacks what is asked for: more of it may help.
+// These errors mean that the request may succeed after the lease is extended.
 var (
 	ErrFull      = overlay.Errorf(overlay.Exhausted, "no address is left in this node's lease")
 	ErrNotLeased = overlay.Errorf(overlay.Exhausted, "the address is not in this node's lease")
 )
 
-// Used says whose each address is that this node's workloads have.
+// Used maps the addresses of local workloads to the workloads' names.
 type Used map[netip.Addr]string
 
-// Held are the addresses of one network that this node holds. The zero value has none.
+// Held is the set of addresses that this node holds in one network. The zero value is empty.
 type Held struct {
 	lease overlay.Lease
-	// runs of the lease that were given back, and are not to be used
+	// released lists ranges of the lease that were released and must not be used.
 	released []overlay.GrantedRange
-	reserved map[netip.Addr]bool      // for who is attached later
-	foreign  map[netip.Addr]time.Time // when machines on the segment were found to have them
-	// when each was last given back by a workload, in steps of clock
+	reserved map[netip.Addr]bool      // for workloads that will be attached later
+	foreign  map[netip.Addr]time.Time // when other machines on the segment were seen using them
+	// lastReleased is the value of clock when a workload last freed each address.
 	lastReleased map[netip.Addr]uint64
 	clock        uint64
-	// idle addresses above the reserve, of each family, when Surplus looked last
+	// surplus is the number of idle addresses above the reserve, per family, at the last call to
+	// Surplus.
 	surplus [2]int
 }
 
-// Update takes over the newest lease. Its index may be lower: managers whose disk was set back say
-// less than before.
+// Update replaces the lease. Its index may decrease if the managers were restored from a backup.
 func (h *Held) Update(l overlay.Lease) { h.lease = l }
 
-// Has says whether an address is in the lease.
+// Has reports whether ip is in the lease.
 func (h *Held) Has(ip netip.Addr) bool {
 	_, has := h.lease.Granted(ip)
 	return has
 }
 
-// IsEmpty says whether the lease is without addresses.
+// IsEmpty reports whether the lease has no addresses.
 func (h *Held) IsEmpty() bool { return len(h.lease.Grants) == 0 }
 
-// usable is the lease without what was given back.
+// usable returns the lease without the released addresses.
 func (h *Held) usable() overlay.Lease {
 	l := h.lease
 	if len(h.released) > 0 {
@@ -63,7 +63,7 @@ func (h *Held) usable() overlay.Lease {
 	return l
 }
 
-// holder is whose an address is, "" while it idles.
+// holder returns the user of an address, or "" if it is idle.
 func (h *Held) holder(ip netip.Addr, used Used) string {
 	if h.reserved[ip] {
 		return reservedFor
@@ -71,8 +71,8 @@ func (h *Held) holder(ip netip.Addr, used Used) string {
 	return used[ip]
 }
 
-// MarkReleased puts addresses behind all others that idle: whoever talked to them may still
-// remember their MAC.
+// MarkReleased moves freed addresses to the end of the allocation order, because neighbors may
+// still have their old MAC addresses cached.
 func (h *Held) MarkReleased(ips []netip.Addr) {
 	if h.lastReleased == nil {
 		h.lastReleased = map[netip.Addr]uint64{}
@@ -83,30 +83,30 @@ func (h *Held) MarkReleased(ips []netip.Addr) {
 	}
 }
 
-// NoteForeign notes addresses that a machine on the segment was found to have. They are left alone
-// for a while.
+// NoteForeign records that another machine on the segment uses the addresses. They are avoided for
+// foreignAddrTTL.
 func (h *Held) NoteForeign(ips []netip.Addr, now time.Time) {
 	if h.foreign == nil {
 		h.foreign = map[netip.Addr]time.Time{}
 	}
 	maps.DeleteFunc(h.foreign, func(_ netip.Addr, at time.Time) bool {
-		return now.Sub(at) > foreignTime
+		return now.Sub(at) > foreignAddrTTL
 	})
 	for _, ip := range ips {
 		h.foreign[ip] = now
 	}
 }
 
-// Ask is what a workload asks for. Addresses may be zero.
+// Request is a workload's request for addresses. IP and IP6 are optional.
 type Ask struct {
 	Workload string
 	IP, IP6  netip.Addr
-	Kept     []netip.Addr // that were kept for its name
+	Kept     []netip.Addr // addresses of its lost endpoint
 	NoIPv6   bool         // the workload has IPv6 disabled
 }
 
-// Choose picks one address of each family of a network: the one asked for, the one kept for the
-// workload, or the next.
+// Choose returns one address for each of the network's families: the requested one, the kept one,
+// or else the next idle one.
 func (h *Held) Choose(
 	n overlay.Network, a Ask, used Used, now time.Time,
 ) (ips []netip.Addr, err error) {
@@ -133,15 +133,15 @@ func (h *Held) Choose(
 			ips = append(ips, ip)
 		case asked.IsValid():
 			return nil, overlay.Errorf(overlay.Invalid,
-				"%s %s is in no subnet of network %s; `heddle network inspect %s` lists them",
+				"%s %s is not in a subnet of network %s; list the subnets with `heddle network inspect %s`",
 				flag, asked, n.Name, n.Name)
 		}
 	}
 	return ips, nil
 }
 
-// pick picks an address of the first subnet of a family that has one, and says whether there is
-// such a subnet.
+// pick returns an address from the first subnet of the family that has one. found reports whether
+// any subnet matches.
 func (h *Held) pick(
 	n overlay.Network, v4 bool, asked netip.Addr, workload string, used Used, now time.Time,
 ) (ip netip.Addr, found bool, err error) {
@@ -151,7 +151,7 @@ func (h *Held) pick(
 		}
 		found = true
 		if asked.IsValid() {
-			ip, err = asked, h.refuse(n, asked, workload, used)
+			ip, err = asked, h.checkAvailable(n, asked, workload, used)
 		} else {
 			ip, err = h.next(s, used, now)
 		}
@@ -162,10 +162,12 @@ func (h *Held) pick(
 	return ip, found, err
 }
 
-// refuse refuses an address that another has, or that is not leased.
-func (h *Held) refuse(n overlay.Network, asked netip.Addr, workload string, used Used) error {
+// checkAvailable returns an error if another workload uses the address or it is not leased.
+func (h *Held) checkAvailable(n overlay.Network, asked netip.Addr, workload string, used Used) error {
 	if by := h.holder(asked, used); by != "" && by != workload {
-		return overlay.Errorf(overlay.Exists, "address %s of network %s is in use by %s on this node; take another or detach that", asked, n.Name, by)
+		return overlay.Errorf(overlay.Exists,
+			"address %s in network %s is in use by %s on this node; choose another address or detach that workload",
+			asked, n.Name, by)
 	}
 	if _, ok := h.usable().Granted(asked); !ok {
 		return ErrNotLeased
@@ -173,13 +175,12 @@ func (h *Held) refuse(n overlay.Network, asked netip.Addr, workload string, used
 	return nil
 }
 
-// next is the idle address of a subnet that was never given back, or longest ago. What is reserved
-// for a workload is chosen by it, too.
+// next returns the subnet's least recently used idle address.
 func (h *Held) next(s overlay.Subnet, used Used, now time.Time) (best netip.Addr, err error) {
 	for _, g := range h.usable().Grants {
 		for ip := g.First; g.Has(ip); ip = ip.Next() {
 			at, foreign := h.foreign[ip]
-			if foreign && now.Sub(at) <= foreignTime || !s.Prefix.Contains(ip) ||
+			if foreign && now.Sub(at) <= foreignAddrTTL || !s.Prefix.Contains(ip) ||
 				h.holder(ip, used) != "" {
 				continue
 			}
@@ -194,8 +195,8 @@ func (h *Held) next(s overlay.Subnet, used Used, now time.Time) (best netip.Addr
 	return best, nil
 }
 
-// Reserve keeps an address of a network's family, the one asked for or the next, for a workload
-// that is attached by it later.
+// Reserve sets aside an address for a workload that will be attached later: asked if it is valid,
+// or else the next idle address of the family.
 func (h *Held) Reserve(
 	n overlay.Network, v4 bool, asked netip.Addr, used Used, now time.Time,
 ) (netip.Addr, error) {
@@ -213,7 +214,7 @@ func (h *Held) Reserve(
 	return ip, err
 }
 
-// Unreserve ends a reservation, and says whether there was one.
+// Unreserve cancels a reservation and reports whether there was one.
 func (h *Held) Unreserve(ip netip.Addr) bool {
 	reserved := h.reserved[ip]
 	delete(h.reserved, ip)

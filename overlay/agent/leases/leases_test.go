@@ -29,7 +29,7 @@ func run(first, last string) overlay.GrantedRange {
 	}
 }
 
-// holding has 10.1.0.2 to 10.1.0.5, and as many of IPv6.
+// holding returns a lease of 10.1.0.2 to 10.1.0.5 and four IPv6 addresses.
 func holding() *Held {
 	h := &Held{}
 	h.Update(overlay.Lease{Index: 2, Grants: []overlay.GrantedRange{
@@ -59,11 +59,11 @@ func TestChoose(t *testing.T) {
 			used: Used{ip("10.1.0.4"): "web", ip("fd00::4"): "web"}, want: "[10.1.0.4 fd00::4]",
 		},
 		{
-			name: "one that it had, and that is leased no more",
+			name: "a kept address that is no longer leased",
 			ask:  Ask{Kept: []netip.Addr{ip("10.1.0.9")}}, want: "[10.1.0.2 fd00::2]",
 		},
 		{
-			name: "the one that was given back longest ago", want: "[10.1.0.5 fd00::2]",
+			name: "the least recently used", want: "[10.1.0.5 fd00::2]",
 			prep: func(h *Held) {
 				h.MarkReleased([]netip.Addr{ip("10.1.0.4")})
 				h.MarkReleased([]netip.Addr{ip("10.1.0.2"), ip("10.1.0.3")})
@@ -75,11 +75,11 @@ func TestChoose(t *testing.T) {
 		{
 			name: "one that another machine had long ago", want: "[10.1.0.2 fd00::2]",
 			prep: func(h *Held) {
-				h.NoteForeign([]netip.Addr{ip("10.1.0.2")}, now.Add(-foreignTime-1))
+				h.NoteForeign([]netip.Addr{ip("10.1.0.2")}, now.Add(-foreignAddrTTL-1))
 			},
 		},
 		{
-			name: "none that was given back to the managers", want: "[10.1.0.4 fd00::2]",
+			name: "none that was released", want: "[10.1.0.4 fd00::2]",
 			prep: func(h *Held) {
 				h.Release([]overlay.GrantedRange{run("10.1.0.2", "10.1.0.3")})
 			},
@@ -90,7 +90,7 @@ func TestChoose(t *testing.T) {
 		},
 		{
 			name: "one of no subnet", ask: Ask{IP6: ip("fd01::1")},
-			want: "--ip6 fd01::1 is in no subnet of network blue",
+			want: "--ip6 fd01::1 is not in a subnet of network blue",
 		},
 		{name: "one that is not leased", ask: Ask{IP: ip("10.1.0.9")}, err: ErrNotLeased},
 		{
@@ -113,7 +113,7 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-// Whatever comes and goes, an address is one workload's, is leased, and was not given back.
+// After any sequence of operations, an allocated address is unique, leased and not released.
 func TestAnAddressIsOneWorkloads(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h, used, now := holding(), Used{}, time.Unix(1e9, 0)
@@ -146,7 +146,7 @@ func TestAnAddressIsOneWorkloads(t *testing.T) {
 			}
 			for _, ip := range ips {
 				if _, leased := h.lease.Granted(ip); !leased || used[ip] != "" || given[ip] {
-					t.Fatalf("%s is given out; leased %v, used by %q, given back %v", ip, leased,
+					t.Fatalf("allocated %s; leased %v, used by %q, released %v", ip, leased,
 						used[ip], given[ip])
 				}
 				used[ip] = fmt.Sprint("w", i)
@@ -155,13 +155,13 @@ func TestAnAddressIsOneWorkloads(t *testing.T) {
 	})
 }
 
-// What idles for one look alone stays.
+// An address is surplus only if it is idle in two consecutive calls.
 func TestSurplus(t *testing.T) {
 	h := &Held{}
 	h.Update(overlay.Lease{Grants: []overlay.GrantedRange{run("10.1.0.2", "10.1.0.31")}})
 	for i, want := range []int{0, 30 - Reserve} {
 		if got := h.Surplus(blue, nil); len(got) != want {
-			t.Errorf("look %d: %d addresses go back, want %d", i, len(got), want)
+			t.Errorf("call %d: %d surplus addresses, want %d", i, len(got), want)
 		}
 	}
 }

@@ -8,18 +8,17 @@ import (
 )
 
 const (
-	Reserve = 8  // idle addresses of a family that a lease keeps beside what it is to be ready for
-	MaxRuns = 96 // of a lease, or of what is given back: both must fit in a statement
+	Reserve = 8  // idle addresses per family to keep in addition to the headroom
+	MaxRuns = 96 // maximum ranges in a lease or release, so that it fits in a signed message
 
-	slack = 4 // fewer than that above the reserve are not worth a release
+	slack = 4 // smallest surplus worth releasing
 )
 
-// ahead is for how many more workloads a node is to be ready while no manager answers: as many as
-// it has in the network, or those that the network's label names.
-func ahead(n overlay.Network, inUse int) int { return max(inUse, n.Reserve()) }
+// headroom returns how many more workloads the node must be able to attach without a manager: as
+// many as it has in the network, or the number in the network's label if that is higher.
+func headroom(n overlay.Network, inUse int) int { return max(inUse, n.Reserve()) }
 
-// idle are the addresses of a family that nobody uses, the highest first, and the number of those
-// in use.
+// idle returns a family's unused addresses, highest first, and the number in use.
 func (h *Held) idle(v4 bool, used Used) (idle []overlay.GrantedRange, inUse int) {
 	for _, g := range h.usable().Grants {
 		for ip := g.First; ip.Is4() == v4 && g.Has(ip); ip = ip.Next() {
@@ -34,16 +33,16 @@ func (h *Held) idle(v4 bool, used Used) (idle []overlay.GrantedRange, inUse int)
 	return idle, inUse
 }
 
-// IsLow says whether the scarcer of a network's families has so few idle addresses that the lease
-// is to be refilled: half of it is in use. What another's IPAM driver lends is not kept in reserve.
+// IsLow reports whether the lease needs a refill because either family is down to its headroom.
+// Networks with an IPAM plugin keep no spare addresses.
 func (h *Held) IsLow(n overlay.Network, used Used) bool {
 	return !n.HasRemoteIPAM() && slices.ContainsFunc(n.Subnets, func(s overlay.Subnet) bool {
 		idle, inUse := h.idle(s.Prefix.Addr().Is4(), used)
-		return len(idle) <= ahead(n, inUse)
+		return len(idle) <= headroom(n, inUse)
 	})
 }
 
-// Size is the number of addresses of both families that can be used.
+// Size returns the number of usable addresses in both families.
 func (h *Held) Size() (n int) {
 	for _, g := range h.usable().Grants {
 		for ip := g.First; g.Has(ip); ip = ip.Next() {
@@ -53,8 +52,7 @@ func (h *Held) Size() (n int) {
 	return n
 }
 
-// Lacking is how many more idle addresses of a network's first family managers ask for than there
-// are.
+// Shortfall returns want minus the number of idle addresses in the network's first family.
 func (h *Held) Lacking(n overlay.Network, want int, used Used) int {
 	if len(n.Subnets) == 0 {
 		return 0
@@ -63,7 +61,8 @@ func (h *Held) Lacking(n overlay.Network, want int, used Used) int {
 	return want - len(idle)
 }
 
-// Wanted are the idle addresses that managers ask for, and who uses the others that they name.
+// Releasable returns the idle addresses that satisfy a manager's request, and the users of any
+// requested addresses that are not idle.
 func (h *Held) Wanted(
 	r overlay.ReleaseRequest, used Used,
 ) (runs []overlay.GrantedRange, inUse map[netip.Addr]string) {
@@ -88,8 +87,8 @@ func (h *Held) Wanted(
 	return runs, inUse
 }
 
-// Surplus is what idled above the reserve at this look and at the last. Where another's IPAM driver
-// lends the addresses, it is all that idles.
+// Surplus returns the idle addresses that exceeded the reserve in both this call and the previous
+// one. With an IPAM plugin, it returns all idle addresses.
 func (h *Held) Surplus(n overlay.Network, used Used) (runs []overlay.GrantedRange) {
 	for i, v4 := range []bool{true, false} {
 		idle, inUse := h.idle(v4, used)
@@ -97,7 +96,8 @@ func (h *Held) Surplus(n overlay.Network, used Used) (runs []overlay.GrantedRang
 			runs = append(runs, idle...)
 			continue
 		}
-		over := max(0, len(idle)-Reserve-2*ahead(n, inUse)) // so that a refill does not come back
+		// Keep twice the headroom, so that a refill is not released again.
+		over := max(0, len(idle)-Reserve-2*headroom(n, inUse))
 		if least := min(over, h.surplus[i]); least >= slack {
 			runs = append(runs, idle[:least]...)
 			over -= least
@@ -107,14 +107,14 @@ func (h *Held) Surplus(n overlay.Network, used Used) (runs []overlay.GrantedRang
 	return runs
 }
 
-// Released is what was given back, and is in the lease still.
+// Released returns the released addresses that are still in the lease.
 func (h *Held) Released() []overlay.GrantedRange { return h.released }
 
-// SetReleased replaces what was given back.
+// SetReleased replaces the released addresses.
 func (h *Held) SetReleased(runs []overlay.GrantedRange) { h.released = runs }
 
-// Release gives more of the lease back, as far as neither what is left nor what was given back is
-// in too many pieces then.
+// Release marks ranges as released. It skips any that would fragment the lease or the release into
+// more than MaxRuns ranges.
 func (h *Held) Release(runs []overlay.GrantedRange) {
 	released := slices.Clip(h.released)
 	for _, r := range merge(runs) {
@@ -127,14 +127,14 @@ func (h *Held) Release(runs []overlay.GrantedRange) {
 	h.released = released
 }
 
-// Unheard is what was given back and is in the lease still, and whether that is less than before:
-// managers have taken the rest.
+// PendingRelease returns the released addresses that are still in the lease. less reports whether
+// the managers have removed some since they were set.
 func (h *Held) Unheard() (left []overlay.GrantedRange, less bool) {
 	_, left = overlay.Split(h.lease.Grants, h.released)
 	return left, len(left) < len(h.released)
 }
 
-// merge puts runs together that touch, so that a statement stays short.
+// merge joins adjacent ranges to keep signed messages short.
 func merge(runs []overlay.GrantedRange) []overlay.GrantedRange {
 	slices.SortFunc(runs, func(x, y overlay.GrantedRange) int { return x.First.Compare(y.First) })
 	var out []overlay.GrantedRange

@@ -10,73 +10,73 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// Control is how an agent asks for addresses: of the node's own networks here, of
-// others the cluster.
+// Control implements agent.Control. It handles node-local networks itself and forwards other
+// requests to the cluster.
 type Control struct {
 	*Networks
-	Cluster agent.Control // nil in no cluster
+	Cluster agent.Control // nil if the node is not in a cluster
 }
 
 var _ agent.Control = Control{}
 
-// elsewhere says whether the cluster is to be asked about a network.
-func (c Control) elsewhere(ref string) bool { return c.Cluster != nil && !c.Has(ref) }
+// inCluster reports whether requests for the network must be forwarded to the cluster.
+func (c Control) inCluster(ref string) bool { return c.Cluster != nil && !c.Has(ref) }
 
-// Grant gives the agent addresses: want more of each family, a handful where that is 0, and those
-// named.
+// Grant leases addrs and want more addresses of each family. If want is 0, it chooses a default
+// number.
 func (c Control) Grant(
 	ctx context.Context, ref string, want int, addrs []netip.Addr, mac overlay.MAC,
 ) (agent.NetworkLeases, error) {
-	if c.elsewhere(ref) {
+	if c.inCluster(ref) {
 		return c.Cluster.Grant(ctx, ref, want, addrs, mac)
 	}
-	if o, ok := c.lent(ref); ok {
-		return c.lend(o, want, addrs, mac)
+	if o, ok := c.pluginIPAMNetwork(ref); ok {
+		return c.grantFromPlugin(o, want, addrs, mac)
 	}
 	return c.grow(ref, func(o Network) ([]ipam.Range, error) {
 		return pick(o, uint64(want), addrs)
 	})
 }
 
-// Hear waits for a cluster's facts. Those of the node's own networks are here.
+// Hear waits for the cluster state. It returns immediately for a node-local network.
 func (c Control) Hear(ctx context.Context, id overlay.NetworkID) {
-	if c.elsewhere(string(id)) {
+	if c.inCluster(string(id)) {
 		c.Cluster.Hear(ctx, id)
 	}
 }
 
-// Refill is a Grant for the reserve.
+// Refill leases spare addresses.
 func (c Control) Refill(ctx context.Context, id overlay.NetworkID) (agent.NetworkLeases, error) {
-	if c.elsewhere(string(id)) {
+	if c.inCluster(string(id)) {
 		return c.Cluster.Refill(ctx, id)
 	}
 	return c.grow(string(id), func(o Network) ([]ipam.Range, error) { return pick(o, 0, nil) })
 }
 
-// Enter gives nothing in the node's own networks: it is in each of them.
+// Enter leases no addresses in a node-local network, where the node is always a participant.
 func (c Control) Enter(ctx context.Context, id overlay.NetworkID) (agent.NetworkLeases, error) {
-	if c.elsewhere(string(id)) {
+	if c.inCluster(string(id)) {
 		return c.Cluster.Enter(ctx, id)
 	}
 	return c.grow(string(id), func(Network) ([]ipam.Range, error) { return nil, nil })
 }
 
-// Release takes addresses back.
+// Release removes addresses from the lease.
 func (c Control) Release(ctx context.Context, s overlay.Signed) (agent.NetworkLeases, error) {
 	var r overlay.Release
 	if err := s.Decode(overlay.DomainRelease, &r); err != nil {
 		return agent.NetworkLeases{}, err
 	}
-	if c.elsewhere(string(r.Network)) {
+	if c.inCluster(string(r.Network)) {
 		return c.Cluster.Release(ctx, s)
 	}
-	if o, ok := c.lent(string(r.Network)); ok {
-		return c.takeBack(o, r.Grants)
+	if o, ok := c.pluginIPAMNetwork(string(r.Network)); ok {
+		return c.releaseToPlugin(o, r.Grants)
 	}
 	return c.drop(string(r.Network), r.Grants)
 }
 
-// drop takes runs out of a network's grants.
+// drop removes ranges from a network's grants.
 func (n *Networks) drop(ref string, runs []overlay.GrantedRange) (agent.NetworkLeases, error) {
 	return n.change(ref, func(o *Network) (bool, error) {
 		left, taken := overlay.Split(o.Grants, runs)
@@ -85,7 +85,7 @@ func (n *Networks) drop(ref string, runs []overlay.GrantedRange) (agent.NetworkL
 	})
 }
 
-// grow adds what is picked to a network's grants.
+// grow adds the ranges that pick returns to a network's grants.
 func (n *Networks) grow(
 	ref string, pick func(Network) ([]ipam.Range, error),
 ) (agent.NetworkLeases, error) {
@@ -99,7 +99,7 @@ func (n *Networks) grow(
 	})
 }
 
-// change changes a network's grants, and answers with what stands then.
+// change modifies a network's grants and returns the resulting leases.
 func (n *Networks) change(
 	ref string, change func(*Network) (bool, error),
 ) (agent.NetworkLeases, error) {
@@ -112,7 +112,7 @@ func (n *Networks) change(
 	next := n.next()
 	changed, err := change(&next.Networks[i])
 	if err == nil && changed {
-		err = n.become(next)
+		err = n.commit(next)
 	}
 	o := n.state.Networks[i]
 	return agent.NetworkLeases{
@@ -120,9 +120,9 @@ func (n *Networks) change(
 	}, err
 }
 
-// pick chooses addresses that are not granted: those named, and of each family want, or without
-// want a handful, unless some are named and others are held. Of a family none of which is left it
-// gives an error, but for one that is named.
+// pick chooses new addresses to grant: addrs, plus want of each family. If want is 0, it adds a
+// default number, unless addrs is set and the network already has grants. An exhausted family is an
+// error unless addrs has an address in it.
 func pick(o Network, want uint64, addrs []netip.Addr) ([]ipam.Range, error) {
 	used, held := &ipam.Set{}, [2]uint64{}
 	for _, s := range o.Subnets {
@@ -142,11 +142,12 @@ func pick(o Network, want uint64, addrs []netip.Addr) ([]ipam.Range, error) {
 		switch {
 		case !in:
 			return nil, overlay.Errorf(overlay.Invalid,
-				"%s is in no subnet of network %s; `heddle network inspect %s` lists them", a,
-				o.Name, o.Name)
+				"%s is not in a subnet of network %s; list the subnets with `heddle network inspect %s`",
+				a, o.Name, o.Name)
 		case ipam.Reserved(s).Has(a):
 			return nil, overlay.Errorf(overlay.Invalid,
-				"%s is no address for a workload in network %s: it is its gateway, an aux address, or the subnet's own; take another", a, o.Name)
+				"address %s is reserved in network %s as the gateway, an auxiliary address or the subnet's own address; choose another",
+				a, o.Name)
 		}
 		named[family(a)] = true
 		if !used.Has(a) {
@@ -170,7 +171,7 @@ func pick(o Network, want uint64, addrs []netip.Addr) ([]ipam.Range, error) {
 		runs := ipam.Pick(subnets, used, n)
 		if len(runs) == 0 && !named[f] {
 			return nil, overlay.Errorf(overlay.Exhausted,
-				"no address of %s is left in network %s; detach workloads, or add a subnet with `heddle network update %s --subnet CIDR`",
+				"subnet %s of network %s has no free address; detach workloads, or add a subnet with `heddle network update %s --subnet CIDR`",
 				subnets[0].Prefix, o.Name, o.Name)
 		}
 		out = append(out, runs...)

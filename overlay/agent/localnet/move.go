@@ -8,11 +8,12 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent"
 )
 
-// Move is the cluster's affair: no other node is in the node's own networks.
+// Move forwards the request to the cluster. In a node-local network it is the same as Grant,
+// because no other node can have the VM.
 func (c Control) Move(
 	ctx context.Context, id overlay.NetworkID, vm string, addrs []netip.Addr,
 ) (agent.NetworkLeases, error) {
-	if c.elsewhere(string(id)) {
+	if c.inCluster(string(id)) {
 		return c.Cluster.Move(ctx, id, vm, addrs)
 	}
 	return c.Grant(ctx, string(id), 0, addrs, overlay.MAC{})

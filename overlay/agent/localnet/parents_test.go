@@ -42,16 +42,16 @@ func TestNetworksShareAParent(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := n.Update(second, more); err == nil || !strings.Contains(err.Error(), "--ip-range") {
-		t.Errorf("a subnet that another network there gives out is added: %v", err)
+		t.Errorf("adding a subnet that overlaps on the same parent: got %v", err)
 	}
 
 	if row, err := n.Update(first, overlay.NetworkUpdate{Parents: overlay.Parents{overlay.OtherNodes: "eth2"}}); err != nil || row.Options["parent"] != "eth2" {
-		t.Errorf("it is to stand on eth2: %v, %v", row.Options, err)
+		t.Errorf("changing the parent to eth2: got %v, %v", row.Options, err)
 	}
 	if _, err := n.Update(first, overlay.NetworkUpdate{Parents: overlay.Parents{"n1": "eth2"}}); err == nil || !strings.Contains(err.Error(), "--parent eth0") {
-		t.Errorf("the parent of another node: %v", err)
+		t.Errorf("setting another node's parent: got %v", err)
 	}
 	if _, err := n.Update(first, overlay.NetworkUpdate{Parents: overlay.Parents{overlay.OtherNodes: "eth1"}}); err == nil || !strings.Contains(err.Error(), "use driver ipvlan") {
-		t.Errorf("beside an ipvlan network: %v", err)
+		t.Errorf("sharing a parent with an ipvlan network: got %v", err)
 	}
 }

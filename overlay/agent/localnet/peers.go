@@ -11,24 +11,24 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent"
 )
 
-// Peers hold what an agent states of the node's own networks, where there is nobody else to tell,
-// and pass on the rest to those of its cluster.
+// Peers implements agent.Peers. It stores the records of node-local networks and forwards
+// everything else to the cluster.
 type Peers struct {
-	agent.Peers // the cluster's, or Nobody
+	agent.Peers // the cluster's, or NoPeers
 	Own         *Networks
 }
 
-// Publish takes the agent's records; of one endpoint the highest version stays.
+// Publish stores the records of a node-local network, keeping each endpoint's highest version.
 func (p Peers) Publish(
 	ctx context.Context, id overlay.NetworkID, records []overlay.Signed, lease overlay.Signed,
 ) ([]overlay.NodeID, error) {
 	if !p.Own.Has(string(id)) {
 		return p.Peers.Publish(ctx, id, records, lease)
 	}
-	return nil, p.Own.hold(id, records, lease)
+	return nil, p.Own.storeRecords(id, records, lease)
 }
 
-func (n *Networks) hold(
+func (n *Networks) storeRecords(
 	id overlay.NetworkID, records []overlay.Signed, lease overlay.Signed,
 ) error {
 	n.mu.Lock()
@@ -39,7 +39,7 @@ func (n *Networks) hold(
 			return err
 		}
 		if r.Endpoint == "" {
-			continue // it states a floor
+			continue // a compaction watermark
 		}
 		if n.claims[id] == nil {
 			n.claims[id] = map[overlay.EndpointID]*overlay.Claim{}
@@ -58,7 +58,7 @@ func (n *Networks) hold(
 	return nil
 }
 
-// Claims are the endpoints of a network, this node's own sorted.
+// Claims returns the endpoints of a network. Those of a node-local network are sorted by ID.
 func (p Peers) Claims(id overlay.NetworkID) []*overlay.Claim {
 	if !p.Own.Has(string(id)) {
 		return p.Peers.Claims(id)
@@ -74,7 +74,7 @@ func (n *Networks) claimsOf(id overlay.NetworkID) []*overlay.Claim {
 	})
 }
 
-// SetParticipants names the cluster's networks alone to the cluster.
+// SetParticipants forwards the participants of cluster networks only.
 func (p Peers) SetParticipants(
 	networks map[overlay.NetworkID][]overlay.NodeID, managers []overlay.NodeID,
 ) {
@@ -84,14 +84,14 @@ func (p Peers) SetParticipants(
 	p.Peers.SetParticipants(networks, managers)
 }
 
-// Skip passes on what others of a network need not wait for.
+// Skip forwards skipped versions for cluster networks only.
 func (p Peers) Skip(id overlay.NetworkID, from, to overlay.Version) {
 	if !p.Own.Has(string(id)) {
 		p.Peers.Skip(id, from, to)
 	}
 }
 
-// Sync fetches nothing of the node's own networks: all of them is here.
+// Sync fetches the records of a cluster network. A node-local network has none to fetch.
 func (p Peers) Sync(ctx context.Context, id overlay.NetworkID, lease overlay.Signed) error {
 	if p.Own.Has(string(id)) {
 		return nil
@@ -99,7 +99,7 @@ func (p Peers) Sync(ctx context.Context, id overlay.NetworkID, lease overlay.Sig
 	return p.Peers.Sync(ctx, id, lease)
 }
 
-// Nobody are the peers of a node in no cluster.
+// NoPeers implements agent.Peers for a node that is not in a cluster.
 type Nobody struct{}
 
 var _ agent.Peers = Nobody{}

@@ -10,15 +10,15 @@ import (
 )
 
 const (
-	ListenEvery = time.Second      // between two looks
-	ListenRest  = 10 * time.Second // a program that is started anew still has its ports
+	ListenEvery = time.Second      // between calls to Update
+	ListenRest  = 10 * time.Second // lets a restarting process keep its ports
 )
 
-// Listening is what programs of this host listen at. A port counts from its second look on, since
-// clients of UDP have some for a moment, and for a while after the last.
-type Listening map[datapath.Port]*sighting
+// Listening tracks the ports that host processes listen on. A port counts from the second time it
+// is seen, because UDP clients bind ports briefly, until HoldTime after the last time.
+type Listening map[datapath.Port]*portState
 
-type sighting struct {
+type portState struct {
 	counts bool
 	last   time.Time
 }
@@ -32,8 +32,8 @@ func Widened(p datapath.Port) datapath.Port {
 	return p
 }
 
-// Look takes in what is bound now, and says which ports count since, and which do no more. At the
-// first look all do.
+// Update records the currently bound ports, and returns those that started or stopped counting. If
+// first is set, they count immediately.
 func (l Listening) Look(
 	now time.Time, bound []datapath.Port, first bool,
 ) (changed []datapath.Port) {
@@ -42,7 +42,7 @@ func (l Listening) Look(
 		s := l[p]
 		switch {
 		case s == nil:
-			s = &sighting{counts: first}
+			s = &portState{counts: first}
 			l[p] = s
 		case !s.counts && s.last != now:
 			s.counts = true
@@ -62,7 +62,7 @@ func (l Listening) Look(
 	return changed
 }
 
-// Ports are those that count, in one order.
+// Ports returns the ports that count, sorted.
 func (l Listening) Ports() (all []datapath.Port) {
 	for p, s := range l {
 		if s.counts {

@@ -1,6 +1,4 @@
-// Package ports decides at which ports of this host workloads are published.
-//
-// It is pure.
+// Package ports allocates the host ports on which workloads are published. It performs no I/O.
 package ports
 
 import (
@@ -12,13 +10,13 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Holder is a port of the host and whose it is; "" is a program's.
+// Holder is a host port in use. By describes its user, and is empty for a host process.
 type Holder struct {
 	overlay.Publish
 	By string
 }
 
-// Programs are the ports that programs of the host listen at.
+// Programs converts the ports that host processes listen on to Holders.
 func Programs(bound []datapath.Port) (out []Holder) {
 	for _, b := range bound {
 		out = append(out, Holder{Publish: overlay.Publish{
@@ -29,42 +27,42 @@ func Programs(bound []datapath.Port) (out []Holder) {
 	return out
 }
 
-// Ask is what a workload of a network is to publish.
+// Request is a workload's request to publish ports.
 type Ask struct {
 	Network  overlay.Network
 	Workload string
 	Ports    []overlay.Publish
-	Kept     []overlay.Publish          // that it had before
-	Held     []Holder                   // by others
-	Program  func(datapath.Port) string // names who has a port, "" where that can't be told
+	Kept     []overlay.Publish          // ports that the workload had before
+	Held     []Holder                   // ports in use by others
+	Program  func(datapath.Port) string // returns the process on a port, or "" if unknown
 }
 
-// Reachable refuses an address that can't lead to the workload, unless it stands for all of a
-// family: it was a mistake.
+// Reachable rejects a host address of a family that the network lacks, unless it is the wildcard
+// address.
 func (a Ask) Reachable() error {
 	for _, p := range Unreached(a.Network, a.Ports) {
 		if !p.Addr.IsUnspecified() {
 			return overlay.Errorf(overlay.Invalid,
-				"port %d can't be published at %s, since network %s has no %s; name another address of this host, or none", p.Port, p.Addr, a.Network.Name,
-				family(p.Addr))
+				"cannot publish port %d on %s because network %s has no %s; specify another host address or omit it",
+				p.Port, p.Addr, a.Network.Name, family(p.Addr))
 		}
 	}
 	return nil
 }
 
-// Choose decides at which ports of this host those of a workload are: the ones asked for, else
-// those that the workload had before, else the first that are free.
+// Choose allocates the host ports: the requested ones, those that the workload had before, or else
+// the first free ones.
 func (a Ask) Choose() (out []overlay.Publish, err error) {
 	n := a.Network
 	if len(a.Ports) > 0 && n.IsOnHostSegment() && n.Parent() != "" {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"%s is on the segment of %s itself in network %s, where others reach all its ports at its own address; leave out --publish",
-			a.Workload,
-			n.Parent(), n.Name)
+			"cannot publish ports of %s: it is directly reachable on the segment of %s in network %s; omit --publish",
+			a.Workload, n.Parent(), n.Name)
 	}
 	if len(a.Ports) > 0 && n.Internal {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"network %s is internal, so that nothing from outside reaches it; attach %s to another network to publish its ports", n.Name, a.Workload)
+			"network %s is internal and cannot be reached from outside; attach %s to another network to publish its ports",
+			n.Name, a.Workload)
 	}
 	held := slices.Clip(a.Held)
 	for _, p := range overlay.Ranges(a.Ports) {
@@ -79,13 +77,13 @@ func (a Ask) Choose() (out []overlay.Publish, err error) {
 		if p.Port == 0 {
 			if p.Port = freePort(p, a.Kept, holder); p.Port == 0 {
 				return nil, overlay.Errorf(overlay.Exhausted,
-					"the ports %d to %d of this host have no room to publish %s/%s of %s at; name another", overlay.FirstDynamicPort, overlay.LastDynamicPort,
-					overlay.PortRange(p.Target, p.Size()), p.Proto, a.Workload)
+					"not enough free host ports between %d and %d to publish %s/%s of %s; specify a host port",
+					overlay.FirstDynamicPort, overlay.LastDynamicPort, overlay.PortRange(p.Target, p.Size()), p.Proto, a.Workload)
 			}
 		} else if h := holder(p.Port); h != nil {
 			return nil, overlay.Errorf(overlay.InUse,
-				"port %d/%s of this host is taken by %s; choose another one, or end that",
-				max(h.Port, p.Port), p.Proto, a.name(*h)) // the first that both want
+				"host port %d/%s is in use by %s; choose another port or free this one",
+				max(h.Port, p.Port), p.Proto, a.name(*h)) // the first port of the overlap
 		}
 		out = append(out, p)
 		held = append(held, Holder{Publish: n.Opened(p)})
@@ -93,20 +91,21 @@ func (a Ask) Choose() (out []overlay.Publish, err error) {
 	return out, nil
 }
 
-// name names who has a port.
+// name describes the user of a port.
 func (a Ask) name(h Holder) string {
 	if h.By != "" {
 		return h.By
 	}
 	if name := a.Program(datapath.Port{Proto: h.Proto, Port: h.Port}); name != "" {
-		return "the program " + name
+		return "process " + name
 	}
-	return "a program of this host"
+	return "a host process"
 }
 
-// Nowhere tells of a port that is unreached.
+// UnreachableWarning returns the warning for a port that Unreachable returned.
 func Nowhere(n overlay.Network, p overlay.Publish) string {
-	return fmt.Sprintf("published port %s leads nowhere, since network %s has no %s; leave out its address for all that the network has",
+	return fmt.Sprintf(
+		"published port %s is unreachable because network %s has no %s; omit the address to publish on the families that the network has",
 		p, n.Name, family(p.Addr))
 }
 
@@ -117,8 +116,8 @@ func family(a netip.Addr) string {
 	return "IPv6"
 }
 
-// freePort is a port that nobody has, or the first of a range, 0 where there is none: that of
-// before if it is free.
+// freePort returns a free host port, or the start of a free range, preferring the one in kept. It
+// returns 0 if there is none.
 func freePort(p overlay.Publish, kept []overlay.Publish, holder func(port uint16) *Holder) uint16 {
 	for _, k := range kept {
 		if k.Addr == p.Addr && k.Proto == p.Proto && k.Target == p.Target && k.Size() == p.Size() &&
@@ -137,8 +136,8 @@ func freePort(p overlay.Publish, kept []overlay.Publish, holder func(port uint16
 	return 0
 }
 
-// Same says whether a repeated request asks for the ports that there are. Earlier builds
-// kept ranges one by one.
+// Same reports whether a repeated request matches the published ports. Older versions stored ranges
+// as individual ports.
 func Same(asked, have []overlay.Publish) bool {
 	return slices.EqualFunc(overlay.Singly(overlay.Ranges(asked)), overlay.Singly(have),
 		func(a, h overlay.Publish) bool {
@@ -149,7 +148,7 @@ func Same(asked, have []overlay.Publish) bool {
 		})
 }
 
-// Unreached are the ports of a workload at addresses of a family that its network lacks.
+// Unreachable returns the ports whose host address is of a family that the network lacks.
 func Unreached(n overlay.Network, ports []overlay.Publish) (out []overlay.Publish) {
 	for _, p := range ports {
 		if p.Addr.IsValid() && !slices.ContainsFunc(n.Subnets, func(s overlay.Subnet) bool {

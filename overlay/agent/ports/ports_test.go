@@ -15,7 +15,7 @@ var blue = overlay.Network{NetworkSpec: overlay.NetworkSpec{
 	Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.1.0.0/24")}},
 }}
 
-// A workload gets the port that it asks for, the one that it had, or the first that nobody has.
+// A workload gets the requested port, its previous one, or the first free one.
 func TestChoose(t *testing.T) {
 	tcp := func(port uint16) overlay.Publish {
 		return overlay.Publish{Proto: "tcp", Port: port, Target: 80}
@@ -25,7 +25,7 @@ func TestChoose(t *testing.T) {
 		name string
 		ask  Ask
 		port uint16
-		says string // of the refusal, "" where there is none
+		says string // part of the expected error, if any
 	}{
 		{"the one asked for", Ask{Ports: []overlay.Publish{tcp(8080)}}, 8080, ""},
 		{"the first", Ask{Ports: []overlay.Publish{tcp(0)}}, first, ""},
@@ -38,15 +38,15 @@ func TestChoose(t *testing.T) {
 		{"another workload's", Ask{
 			Ports: []overlay.Publish{tcp(80)}, Held: []Holder{{
 				Publish: tcp(80),
-				By:      "the workload db",
+				By:      "workload db",
 			}},
-		}, 0, "taken by the workload db"},
+		}, 0, "in use by workload db"},
 		{"a program's", Ask{
 			Ports: []overlay.Publish{tcp(80)}, Held: Programs([]datapath.Port{{
 				Proto: "tcp",
 				Port:  80,
 			}}),
-		}, 0, "taken by the program nginx"},
+		}, 0, "in use by process nginx"},
 	} {
 		tt.ask.Network, tt.ask.Program = blue, func(datapath.Port) string { return "nginx" }
 		got, err := tt.ask.Choose()
@@ -61,7 +61,7 @@ func TestChoose(t *testing.T) {
 	}
 }
 
-// A port counts from the second look on, and for a while after the last.
+// A port counts from the second time it is seen until HoldTime after the last.
 func TestListening(t *testing.T) {
 	l, at := Listening{}, time.Unix(1e9, 0)
 	sshd := []datapath.Port{{Proto: "tcp", Port: 22}}
@@ -78,7 +78,7 @@ func TestListening(t *testing.T) {
 	} {
 		changed := l.Look(at.Add(step.after), step.bound, false)
 		if len(changed) != step.changed || len(l.Ports()) != step.counts {
-			t.Errorf("look %d: changed are %v, and %v count", i, changed, l.Ports())
+			t.Errorf("poll %d: changed %v, counting %v", i, changed, l.Ports())
 		}
 	}
 }

@@ -1,7 +1,5 @@
-// Package probes watches this node's workloads: whether they pass their health checks, whether the
-// processes and namespaces that they live by are there, and whether connections to them stand.
-//
-// It decides nothing: who asks is told what is seen.
+// Package probes monitors local workloads: their health checks, processes, namespaces and open
+// connections. It only reports what it observes; the agent acts on it.
 package probes
 
 import (
@@ -17,14 +15,14 @@ import (
 	"github.com/heddle-net/heddle/overlay/services/health"
 )
 
-// maxProbing bounds the probes that are under way at the same time.
+// maxProbing limits the number of concurrent probes.
 const maxProbing = 128
 
-// Health probes endpoints by their checks.
+// Health runs the health checks of endpoints.
 type Health struct {
-	// Probe returns nil when what is at an address in a namespace passes a check before ctx ends.
+	// Probe runs one check against an address in a namespace, and returns nil if it passes.
 	Probe func(ctx context.Context, ns datapath.NS, h overlay.Health, at netip.AddrPort) error
-	// Changed is told of an endpoint whose verdict is new. It may wait for a call of the other
+	// Changed is called when an endpoint's verdict changes. It may block on calls to Health's
 	// methods.
 	Changed func(context.Context, overlay.EndpointID)
 
@@ -34,15 +32,15 @@ type Health struct {
 	tasks  sync.WaitGroup
 }
 
-// check is a check of an endpoint, whose probes go on until it is stopped.
+// check is one running health check of an endpoint.
 type check struct {
 	what    overlay.Health
 	verdict health.Verdict
-	heard   bool // a probe has told what the verdict says
+	probed  bool // the verdict comes from a probe
 	stop    context.CancelFunc
 }
 
-// Endpoint is where an endpoint is probed, and the health that it was stated with last.
+// Endpoint is the target of health checks. Stated is its last published health.
 type Endpoint struct {
 	ID        overlay.EndpointID
 	Namespace datapath.NS
@@ -50,12 +48,12 @@ type Endpoint struct {
 	Stated    string
 }
 
-// Follow probes an endpoint by some checks, and by no others, until ctx ends. It returns its health
-// by what is known, and whether that is to be stated: of what was never stated nothing is said
-// before something is known.
+// Follow sets the checks of an endpoint, which run until ctx is done. It returns the endpoint's
+// current health. known is false if the health must not be published yet, because none was
+// published before and a check has no result.
 //
-// A new check goes on from what was stated: one that comes later, or a restart, puts nothing out of
-// rotation before a probe has failed.
+// A new check starts from the last published health, so adding a check or restarting the daemon
+// does not deactivate a backend before a probe fails.
 func (p *Health) Follow(
 	ctx context.Context, e Endpoint, wanted []overlay.Health,
 ) (now string, known bool) {
@@ -77,7 +75,7 @@ func (p *Health) Follow(
 			before = slices.Delete(before, i, i+1)
 		}
 		c := checks[len(checks)-1]
-		known = known && (c.heard || e.Stated != "")
+		known = known && (c.probed || e.Stated != "")
 		all = append(all, c.verdict)
 	}
 	for _, c := range before {
@@ -89,7 +87,7 @@ func (p *Health) Follow(
 	return health.Sum(all), known
 }
 
-// Stop ends the probes of an endpoint.
+// Stop stops the checks of an endpoint.
 func (p *Health) Stop(id overlay.EndpointID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -99,10 +97,10 @@ func (p *Health) Stop(id overlay.EndpointID) {
 	delete(p.checks, id)
 }
 
-// Wait returns when all probes have ended.
+// Wait waits for all checks to stop.
 func (p *Health) Wait() { p.tasks.Wait() }
 
-// start probes an endpoint by a check until that is stopped. The caller holds mu.
+// start runs a check until it is stopped. The caller must hold mu.
 func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check {
 	ctx, stop := context.WithCancel(ctx)
 	c := &check{what: h, verdict: health.Stated(e.Stated), stop: stop}
@@ -121,7 +119,7 @@ func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check
 			if changed || !heard && failed == "" {
 				heard = true
 				p.mu.Lock()
-				c.verdict, c.heard = course.Verdict(), true
+				c.verdict, c.probed = course.Verdict(), true
 				p.mu.Unlock()
 				p.Changed(ctx, e.ID)
 			}
@@ -131,7 +129,7 @@ func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check
 	return c
 }
 
-// probe says what is wrong with an endpoint by one probe, or "".
+// probe runs one probe and returns the reason why it failed, or "".
 func (p *Health) probe(ctx context.Context, e Endpoint, h overlay.Health) string {
 	select {
 	case p.slots <- struct{}{}:
@@ -147,7 +145,7 @@ func (p *Health) probe(ctx context.Context, e Endpoint, h overlay.Health) string
 	return ""
 }
 
-// pause returns after a while, or when ctx ends.
+// pause sleeps for d or until ctx is done.
 func pause(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()

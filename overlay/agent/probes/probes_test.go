@@ -17,8 +17,8 @@ import (
 
 var tcp = overlay.Health{Kind: overlay.HealthTCP, Port: 80}.DefaultHealth()
 
-// An endpoint is probed by the checks that it is followed with, and by no others. Of a new one
-// nothing is known before a probe has told; one that was stated stays so until then.
+// Follow runs exactly the given checks. Until the first result, a new endpoint's health is unknown
+// and a published health is kept.
 func TestFollow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var probed, changed atomic.Int32
@@ -40,7 +40,7 @@ func TestFollow(t *testing.T) {
 			synctest.Wait()
 			now, known := p.Follow(ctx, Endpoint{ID: "e1", Stated: stated}, checks)
 			if now != want || known != wantKnown {
-				t.Errorf("%s: it is %q, known %v; want %q, %v", when, now, known, want, wantKnown)
+				t.Errorf("%s: got %q, known %v; want %q, %v", when, now, known, want, wantKnown)
 			}
 		}
 		follow("a new one", "", []overlay.Health{tcp}, "healthy", false)
@@ -53,7 +53,7 @@ func TestFollow(t *testing.T) {
 		time.Sleep(time.Minute)
 		follow("it fails", "healthy", []overlay.Health{tcp}, "unhealthy: refused", true)
 		if n := changed.Load(); n < 2 || n > 3 {
-			t.Errorf("%d changes were told", n)
+			t.Errorf("Changed was called %d times", n)
 		}
 		follow("without checks", "unhealthy", nil, "", true)
 		before := probed.Load()
@@ -64,8 +64,7 @@ func TestFollow(t *testing.T) {
 	})
 }
 
-// The end of a process is told once, however many workloads live by it, and though it could not be
-// seen at first.
+// A process's exit is reported once, even if it is watched repeatedly and the first attempt fails.
 func TestWatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var looks, gone atomic.Int32
@@ -84,7 +83,7 @@ func TestWatch(t *testing.T) {
 		}
 		w.Wait()
 		if looks.Load() != 2 || gone.Load() != 1 {
-			t.Errorf("looked %d times, told %d times", looks.Load(), gone.Load())
+			t.Errorf("Ended was called %d times and Gone %d times, want 2 and 1", looks.Load(), gone.Load())
 		}
 	})
 }
@@ -105,20 +104,20 @@ func TestMissing(t *testing.T) {
 	} {
 		if got := Missing(map[overlay.EndpointID]datapath.NS{"e1": ns},
 			inode); len(got) == 1 != want {
-			t.Errorf("%+v: missing are %v", ns, got)
+			t.Errorf("%+v: Missing returned %v", ns, got)
 		}
 	}
 }
 
 func TestGrace(t *testing.T) {
 	for name, tt := range map[string]struct {
-		busy time.Duration // for which a connection stands
+		busy time.Duration // how long a connection stays open
 		err  error
-		cut  time.Duration // when the grace is shortened to nothing
+		cut  time.Duration // when the grace period is cut short
 		want time.Duration
 	}{
-		"no connection":         {want: lookEvery},
-		"one ends":              {busy: time.Second, want: time.Second + lookMost + lookEvery},
+		"no connection":         {want: minConnPoll},
+		"one ends":              {busy: time.Second, want: time.Second + maxConnPoll + minConnPoll},
 		"one stays":             {busy: time.Hour, want: 10 * time.Second},
 		"shortened":             {busy: time.Hour, cut: 2 * time.Second, want: 2 * time.Second},
 		"unseen":                {err: errors.New("no sock_diag"), want: 10 * time.Second},
@@ -132,7 +131,7 @@ func TestGrace(t *testing.T) {
 			Grace{begin.Add(10 * time.Second), shortened}.Await(t.Context(), func() (bool, error) {
 				return time.Since(begin) < tt.busy, tt.err
 			}, func(error) {})
-			if took := time.Since(begin); took > tt.want || took < tt.want-lookMost {
+			if took := time.Since(begin); took > tt.want || took < tt.want-maxConnPoll {
 				t.Errorf("%s: it took %s, want %s", name, took, tt.want)
 			}
 		})

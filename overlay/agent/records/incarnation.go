@@ -8,43 +8,42 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Endpoint is one of this node's own, as it is to be stated.
+// Endpoint is a local endpoint and its current record.
 type Endpoint struct {
 	Record   overlay.Record
 	Lost     bool
-	Changing bool // what was stated last may not be durable, or not be told
+	Changing bool // its latest record may not be saved or published yet
 }
 
-// IsForgotten says whether others hold more of this node's records than it remembered at its start,
-// as after its disk was set back: the same numbers may mean something else by now.
+// IsBehind reports whether peers hold a newer record of this node than it had on disk at startup,
+// as after a restore from a snapshot. The node may have reused those numbers since.
 func (l *Log) IsForgotten(stated overlay.Version) bool {
 	return stated.Compare(l.known) > 0 && stated.Incarnation >= l.counter.Incarnation
 }
 
-// Renew begins an incarnation. What was said before counts no more, and what stands is to be
-// restated.
+// Renew starts an incarnation. This invalidates all earlier records, so the records of live
+// endpoints must be reissued.
 func (l *Log) Renew(incarnation uint64) {
-	l.counter, l.restated = Counter{Incarnation: incarnation}, nil
+	l.counter, l.reissued = Counter{Incarnation: incarnation}, nil
 }
 
-// Begin begins an incarnation and restates what stands. That goes with all else that is made
-// durable or told, until Settle.
+// Begin starts an incarnation and reissues the records of live endpoints. Reissued returns them
+// until Settle is called.
 func (l *Log) Begin(by Signer, incarnation uint64, all []Endpoint) (s []Statement, err error) {
 	l.Renew(incarnation)
 	s, err = l.Restate(by, all)
-	l.restated = s
+	l.reissued = s
 	return s, err
 }
 
-// Settle notes that what was restated in an incarnation is durable and told.
+// Settle marks the reissued records of an incarnation as saved and published.
 func (l *Log) Settle(incarnation uint64) {
 	if l.counter.Incarnation == incarnation {
-		l.restated = nil
+		l.reissued = nil
 	}
 }
 
-// IsSaidByAnother says whether this node was another one when it said something in this
-// incarnation.
+// SignedByOtherNode reports whether a record of this incarnation was signed under another node ID.
 func (l *Log) IsSaidByAnother(self overlay.NodeID) bool {
 	for _, s := range l.newest {
 		var r overlay.Record
@@ -56,18 +55,18 @@ func (l *Log) IsSaidByAnother(self overlay.NodeID) bool {
 	return false
 }
 
-// IsHalfRestated says whether something that stands was stated in an earlier incarnation only.
+// NeedsReissue reports whether a live endpoint has no record in the current incarnation.
 func (l *Log) IsHalfRestated(all []Endpoint) bool { return slices.ContainsFunc(all, l.isOld) }
 
 func (l *Log) isOld(e Endpoint) bool {
 	return !e.Lost && l.newest[e.Record.Endpoint].version.Incarnation != l.counter.Incarnation
 }
 
-// Restate states what stands and is not yet stated in the incarnation, and that there is such an
-// incarnation even with nothing in it. What was said before goes. An error is of one that could not
-// be signed, and is left out.
+// Reissue drops the records of earlier incarnations and signs one for each live endpoint that then
+// has none. It adds a placeholder tombstone, so that even an empty incarnation is announced.
+// Records that cannot be signed are omitted and reported in err.
 func (l *Log) Restate(by Signer, all []Endpoint) (s []Statement, err error) {
-	maps.DeleteFunc(l.newest, func(_ overlay.EndpointID, s said) bool {
+	maps.DeleteFunc(l.newest, func(_ overlay.EndpointID, s entry) bool {
 		return s.version.Incarnation < l.counter.Incarnation
 	})
 	next := []overlay.Record{{Endpoint: by.NewID(), Deleted: true}}

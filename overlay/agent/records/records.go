@@ -1,7 +1,7 @@
-// Package records keeps what this node has said of its endpoints in a network: the newest record or
-// tombstone of each, and under which number the next one comes.
+// Package records keeps the log of this node's records in one network: the latest record or
+// tombstone of each endpoint, and the version counter.
 //
-// It is pure: it signs, and others make durable and publish what was signed.
+// The package only signs records. The caller saves and publishes them.
 package records
 
 import (
@@ -15,87 +15,88 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Counter is the version under which this node spoke last in a network.
+// Counter is the version of this node's latest record in a network.
 type Counter struct {
 	Incarnation uint64 `json:"incarnation"`
 	Number      uint64 `json:"number"`
 }
 
-// Statement is a record that this node signed: of an endpoint, or a tombstone.
+// Statement is an endpoint record or tombstone that this node signed.
 type Statement struct {
 	Network  overlay.NetworkID  `json:"network"`
 	Endpoint overlay.EndpointID `json:"endpoint"`
 	Signed   overlay.Signed     `json:"signed"`
-	// by a tombstone: not to be taken again soon
+	// Released lists the addresses that a tombstone freed, which should not be reused soon.
 	Released []netip.Addr `json:"released,omitempty"`
 }
 
-// Version orders the statements of one network.
+// Version returns the statement's version, which orders it within its network.
 func (s Statement) Version() overlay.Version {
 	return overlay.Version{Incarnation: s.number(`"incarnation":`), Number: s.number(`"number":`)}
 }
 
-// number is what follows a key in the record, or 0. This node has encoded it, with the version
-// before all that people name; to decode the whole takes fifty times as long.
+// number returns the integer that follows key in the encoded record, or 0. This is safe because
+// this node encoded the record, with the version before any user-supplied text. Decoding the whole
+// record takes 50 times as long.
 func (s Statement) number(key string) uint64 {
 	_, rest, _ := bytes.Cut(s.Signed.Body, []byte(key))
 	n, _ := strconv.ParseUint(string(rest[:max(0, bytes.IndexAny(rest, ",}"))]), 10, 64)
 	return n
 }
 
-// Signer is as whom this node signs its records of a network.
+// Signer is the identity with which this node signs records in a network.
 type Signer struct {
 	Key   ed25519.PrivateKey
 	Place overlay.Place
 	Self  overlay.NodeID
 	Lease overlay.Signed
-	NewID func() overlay.EndpointID // of a tombstone of nothing
+	NewID func() overlay.EndpointID // returns an ID for a placeholder tombstone
 }
 
-// Log is what this node has said in one network.
+// Log holds this node's records in one network.
 type Log struct {
 	network overlay.NetworkID
 	counter Counter
-	known   overlay.Version // the counter as the disk had it at the start
-	newest  map[overlay.EndpointID]said
-	// what stood when an incarnation began, until all of it is durable and told
-	restated []Statement
+	known   overlay.Version // the counter on disk at startup
+	newest  map[overlay.EndpointID]entry
+	// reissued holds the first records of a new incarnation until they are saved and published.
+	reissued []Statement
 }
 
-// said is a statement with its version, which costs some time to find out.
-type said struct {
+// entry is a statement with its version cached.
+type entry struct {
 	Statement
 	version overlay.Version
 }
 
-// Load is the log as the disk has it.
+// Load returns a log with the stored counter and statements.
 func Load(id overlay.NetworkID, c Counter, all []Statement) *Log {
 	l := &Log{
 		network: id, counter: c, known: overlay.Version(c),
-		newest: make(map[overlay.EndpointID]said, len(all)),
+		newest: make(map[overlay.EndpointID]entry, len(all)),
 	}
 	if c.Incarnation == 0 {
 		l.counter.Incarnation = 1
 	}
 	for _, s := range all {
-		l.newest[s.Endpoint] = said{s, s.Version()}
+		l.newest[s.Endpoint] = entry{s, s.Version()}
 	}
 	return l
 }
 
-// Counter is the version of the newest statement.
+// Counter returns the version of the latest statement.
 func (l *Log) Counter() Counter { return l.counter }
 
-// Newest is what was said last of an endpoint.
+// Newest returns an endpoint's latest statement.
 func (l *Log) Newest(id overlay.EndpointID) Statement { return l.newest[id].Statement }
 
-// Restated is what stood when the incarnation began. It goes with whatever is made durable or told,
-// until Settle.
-func (l *Log) Restated() []Statement { return slices.Clone(l.restated) }
+// Reissued returns the records from Begin. Until Settle, they must accompany everything that is
+// saved or published.
+func (l *Log) Restated() []Statement { return slices.Clone(l.reissued) }
 
-// All is the newest of each endpoint, in the order of their versions.
+// All returns the latest statement of each endpoint, ordered by version.
 func (l *Log) All() (all []Statement) {
-	for _, s := range slices.SortedFunc(maps.Values(l.newest), func(x, y said) int {
+	for _, s := range slices.SortedFunc(maps.Values(l.newest), func(x, y entry) int {
 		return x.version.Compare(y.version)
 	}) {
 		all = append(all, s.Statement)
@@ -103,7 +104,7 @@ func (l *Log) All() (all []Statement) {
 	return all
 }
 
-// Signed is what was signed of statements.
+// Signed returns the signed records of the statements.
 func Signed(all []Statement) (s []overlay.Signed) {
 	for _, one := range all {
 		s = append(s, one.Signed)
@@ -111,7 +112,8 @@ func Signed(all []Statement) (s []overlay.Signed) {
 	return s
 }
 
-// State signs what is to be said of an endpoint next. It must be durable before it is told.
+// Append signs an endpoint's next record and adds it to the log. It must be saved before it is
+// published.
 func (l *Log) State(by Signer, r overlay.Record) (Statement, error) {
 	s, err := l.sign(by, r)
 	if err == nil {
@@ -120,19 +122,18 @@ func (l *Log) State(by Signer, r overlay.Record) (Statement, error) {
 	return s.Statement, err
 }
 
-// sign signs a record under the next number, and does not keep it.
-func (l *Log) sign(by Signer, r overlay.Record) (said, error) {
+// sign signs a record with the next number, without adding it to the log.
+func (l *Log) sign(by Signer, r overlay.Record) (entry, error) {
 	r.V, r.Place, r.Network, r.Owner = 1, by.Place, l.network, by.Self
 	r.Incarnation, r.Number, r.Lease = l.counter.Incarnation, l.counter.Number+1, by.Lease.Digest()
 	s, err := overlay.Sign(overlay.DomainRecord, by.Key, r.SplitNames())
 	if err == nil {
 		l.counter.Number++
 	}
-	return said{Statement{Network: l.network, Endpoint: r.Endpoint, Signed: s}, r.Version()}, err
+	return entry{Statement{Network: l.network, Endpoint: r.Endpoint, Signed: s}, r.Version()}, err
 }
 
-// Restore takes back what was said of an endpoint after an earlier statement: it could not be made
-// durable.
+// Restore makes before the endpoint's latest statement again, after a newer one could not be saved.
 func (l *Log) Restore(before Statement) {
-	l.newest[before.Endpoint] = said{before, before.Version()}
+	l.newest[before.Endpoint] = entry{before, before.Version()}
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// listener is what another node holds of what it is told, where nothing is lost.
-type listener struct {
+// peer models the records that another node holds if no message is lost.
+type peer struct {
 	floor  overlay.Version
 	newest uint64 // incarnation
 	held   map[overlay.EndpointID]overlay.Record
 }
 
-func (l *listener) hear(t *rapid.T, all []Statement) {
+func (l *peer) receive(t *rapid.T, all []Statement) {
 	for _, s := range all {
 		var r overlay.Record
 		if err := s.Signed.Decode(overlay.DomainRecord, &r); err != nil {
@@ -36,8 +36,8 @@ func (l *listener) hear(t *rapid.T, all []Statement) {
 	}
 }
 
-// standing are the endpoints that it takes to stand.
-func (l *listener) standing() []overlay.EndpointID {
+// live returns the endpoints that the peer considers live.
+func (l *peer) live() []overlay.EndpointID {
 	maps.DeleteFunc(l.held, func(_ overlay.EndpointID, old overlay.Record) bool {
 		return old.Version().Compare(l.floor) <= 0 || old.Incarnation < l.newest
 	})
@@ -51,9 +51,9 @@ func (l *listener) standing() []overlay.EndpointID {
 	return ids
 }
 
-// Whatever this node says, forgets, begins anew and drops, others hold that those stand which do,
-// and neither it nor they keep more than a few tombstones.
-func TestOthersHoldWhatStands(t *testing.T) {
+// After any sequence of attaches, compactions, restarts and restores, a peer sees exactly the live
+// endpoints, and neither side keeps many tombstones.
+func TestPeerSeesLiveEndpoints(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		ids := 0
 		by := Signer{
@@ -61,7 +61,7 @@ func TestOthersHoldWhatStands(t *testing.T) {
 			NewID: func() overlay.EndpointID { ids++; return overlay.EndpointID(fmt.Sprint(ids)) },
 		}
 		l, other := Load("b1", Counter{},
-			nil), listener{held: map[overlay.EndpointID]overlay.Record{}}
+			nil), peer{held: map[overlay.EndpointID]overlay.Record{}}
 		stands := map[overlay.EndpointID]bool{}
 		all := func() (out []Endpoint) {
 			for id := range stands {
@@ -74,12 +74,12 @@ func TestOthersHoldWhatStands(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			other.hear(t, append(l.Restated(), s))
+			other.receive(t, append(l.Restated(), s))
 		}
 		for range rapid.IntRange(1, 10).Draw(t, "steps") {
 			switch rapid.SampledFrom([]string{
 				"attach", "churn", "compact", "restart",
-				"set back",
+				"restore",
 			}).Draw(t, "step") {
 			case "attach":
 				id := by.NewID()
@@ -94,36 +94,36 @@ func TestOthersHoldWhatStands(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
-				if other.hear(t, c.Statements); len(c.Statements) > 0 {
+				if other.receive(t, c.Statements); len(c.Statements) > 0 {
 					l.Compacted(c)
 				}
-				other.standing()
+				other.live()
 				if most := 2*(KeptTombstones+len(stands)) + 1; len(l.All()) > most ||
 					len(other.held) > most {
-					t.Fatalf("%d statements are kept here and %d there, of %d that stand",
+					t.Fatalf("the log has %d statements and the peer %d, for %d live endpoints",
 						len(l.All()), len(other.held), len(stands))
 				}
 			case "restart":
 				l = Load("b1", l.Counter(), l.All())
-			case "set back":
+			case "restore":
 				stated := overlay.Version(l.Counter())
 				l = Load("b1", Counter{}, nil)
 				if stated.Number == 0 {
 					continue
 				}
 				if !l.IsForgotten(stated) {
-					t.Fatalf("others hold %v, and nobody notices", stated)
+					t.Fatalf("IsBehind(%v) = false after a restore", stated)
 				}
 				s, err := l.Begin(by, stated.Incarnation+1, all())
 				if err != nil {
 					t.Fatal(err)
 				}
-				other.hear(t, s)
+				other.receive(t, s)
 				l.Settle(l.Counter().Incarnation)
 			}
-			if held, want := other.standing(), slices.Sorted(maps.Keys(stands)); !slices.Equal(held,
+			if held, want := other.live(), slices.Sorted(maps.Keys(stands)); !slices.Equal(held,
 				want) {
-				t.Fatalf("others hold that %v stand, and %v do", held, want)
+				t.Fatalf("the peer sees live endpoints %v, want %v", held, want)
 			}
 		}
 	})

@@ -7,20 +7,21 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// KeptTombstones stay: those of addresses that are not to be taken again soon.
+// KeptTombstones is the number of recent tombstones that survive a compaction, so that their
+// addresses are not reused soon.
 const KeptTombstones = 128
 
-// Compaction drops tombstones. What stands is stated again, then a record says that all up to the
-// floor counts no more: by that they go from everybody's tables, and whoever missed one drops the
-// endpoint all the same.
+// Compaction drops old tombstones. It reissues the records of live endpoints, then adds a record
+// with a watermark (Floor) that invalidates all records up to it. Every node then drops those
+// records, even the ones whose tombstone it missed.
 type Compaction struct {
-	Statements []Statement // none: it is not time
+	Statements []Statement // empty if no compaction is due
 	Floor      overlay.Version
-	said       []said
+	entries    []entry
 }
 
-// Compact signs a compaction when tombstones are many. With an error, what it has signed must not
-// be told.
+// Compact signs a compaction if there are many tombstones. If it returns an error, the statements
+// must not be published.
 func (l *Log) Compact(by Signer, all []Endpoint) (c Compaction, err error) {
 	floor, due := l.floor(all)
 	if !due {
@@ -38,13 +39,13 @@ func (l *Log) Compact(by Signer, all []Endpoint) (c Compaction, err error) {
 		if err != nil {
 			return c, err
 		}
-		c.Statements, c.said = append(c.Statements, s.Statement), append(c.said, s)
+		c.Statements, c.entries = append(c.Statements, s.Statement), append(c.entries, s)
 	}
 	c.Floor = floor
 	return c, nil
 }
 
-// floor is up to where all can be dropped, if tombstones are many.
+// floor returns the watermark for a compaction, and whether one is due.
 func (l *Log) floor(all []Endpoint) (floor overlay.Version, due bool) {
 	floor = overlay.Version(l.counter)
 	standing := map[overlay.EndpointID]bool{}
@@ -54,11 +55,11 @@ func (l *Log) floor(all []Endpoint) (floor overlay.Version, due bool) {
 			standing[id] = true
 		}
 		if v := l.newest[id].version; e.Changing && v.Incarnation == l.counter.Incarnation {
-			// it may not be durable yet, or not be told
+			// This record may not be saved or published yet.
 			floor.Number = min(floor.Number, v.Number-1)
 		}
 	}
-	if len(l.newest) < 2*(KeptTombstones+len(standing)) || len(l.restated) > 0 {
+	if len(l.newest) < 2*(KeptTombstones+len(standing)) || len(l.reissued) > 0 {
 		return floor, false
 	}
 	var gone []overlay.Version
@@ -74,18 +75,18 @@ func (l *Log) floor(all []Endpoint) (floor overlay.Version, due bool) {
 	return floor, floor.Incarnation == l.counter.Incarnation && floor.Number > 0
 }
 
-// Compacted takes over a compaction that was made durable and told, unless another incarnation has
-// begun.
+// Compacted applies a compaction that was saved and published, unless a new incarnation has
+// started.
 func (l *Log) Compacted(c Compaction) {
 	if l.counter.Incarnation != c.Floor.Incarnation {
 		return
 	}
-	for _, s := range c.said {
+	for _, s := range c.entries {
 		if l.newest[s.Endpoint].version.Compare(s.version) < 0 {
 			l.newest[s.Endpoint] = s
 		}
 	}
-	maps.DeleteFunc(l.newest, func(_ overlay.EndpointID, s said) bool {
+	maps.DeleteFunc(l.newest, func(_ overlay.EndpointID, s entry) bool {
 		return s.version.Compare(c.Floor) <= 0
 	})
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-func TestLabelsAreNoVersion(t *testing.T) {
+func TestVersionIgnoresLabels(t *testing.T) {
 	by := Signer{Key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
 	s, err := Load("n", Counter{Incarnation: 3, Number: 41}, nil).State(by, overlay.Record{
 		Workload: "number", Labels: map[string]string{"number": "7", "incarnation": `"number":8,`},

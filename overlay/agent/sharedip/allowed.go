@@ -1,6 +1,6 @@
-// Package sharedip finds out which workload has an address that several of a network are allowed, as
-// those that share a virtual address between them. Each says so itself, by ARP or neighbour
-// discovery.
+// Package sharedip determines which workload currently owns an address that several workloads are
+// allowed to use, such as a failover address. It learns this from their ARP and neighbor discovery
+// messages.
 package sharedip
 
 import (
@@ -14,14 +14,15 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Said is what workloads of a network have said of addresses, in its order.
+// Announcements is a batch of address announcements from a network's workloads, in order.
 type Said struct {
 	All   []datapath.Announced
-	Quiet func(netip.Addr, overlay.MAC) bool // who has not answered for an address for a while
+	Quiet func(netip.Addr, overlay.MAC) bool // reports whether a MAC has stopped answering for an address
 }
 
-// Taken is what those of this node's endpoints have whose addresses change by what was said: who
-// says unasked that it has one takes it over, who answers gets one that nobody answers for.
+// Taken returns the new shared addresses of each local endpoint that the announcements affect. An
+// unsolicited announcement takes an address over. A reply wins it only if it has no responsive
+// owner.
 func (s Said) Taken(
 	n overlay.Network, local []plan.Endpoint, remote []*overlay.Claim, now time.Time,
 ) map[overlay.EndpointID][]overlay.Taken {
@@ -59,7 +60,7 @@ func (s Said) Taken(
 	return out
 }
 
-// holders are who has the addresses after what was said.
+// holders returns the owner of each address after the announcements.
 func (s Said) holders(
 	n overlay.Network, here map[overlay.MAC]plan.Endpoint, before map[netip.Addr]plan.Holder,
 	now time.Time,

@@ -10,7 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Who says unasked that it has an address takes it over; who answers gets it where nobody does.
+// An unsolicited announcement takes an address over. A reply wins it only if it has no responsive
+// owner.
 func TestTaken(t *testing.T) {
 	ip, now := netip.MustParseAddr("10.1.0.50"), time.UnixMilli(5000)
 	allow := overlay.Allowance{Addresses: []netip.Addr{ip}}
@@ -18,17 +19,17 @@ func TestTaken(t *testing.T) {
 	one, two := overlay.MAC{2, 1}, overlay.MAC{2, 2}
 	for _, tt := range []struct {
 		name    string
-		has     overlay.Taken // what the first has
+		has     overlay.Taken // the first endpoint's current claim
 		by      overlay.MAC
 		unasked bool
-		want    overlay.EndpointID // whose addresses change
+		want    overlay.EndpointID // the endpoint whose addresses change
 		turn    uint64
 	}{
 		{"the first answers", overlay.Taken{}, one, false, "e1", 5000},
 		{"the second answers, too", overlay.Taken{IP: ip, Turn: 7}, two, false, "", 0},
 		{"the second takes it over", overlay.Taken{IP: ip, Turn: 7}, two, true, "e2", 5000},
 		{
-			"it does so by a clock that is behind",
+			"the second takes it over with a slow clock",
 			overlay.Taken{IP: ip, Turn: 9000},
 			two, true, "e2",
 			9001,
@@ -39,7 +40,7 @@ func TestTaken(t *testing.T) {
 			two, false, "e2", 5000,
 		},
 		{
-			"a stranger takes it over",
+			"an unknown MAC announces it",
 			overlay.Taken{IP: ip, Turn: 7},
 			overlay.MAC{2, 3},
 			true, "",

@@ -13,63 +13,64 @@ import (
 )
 
 const (
-	lookEvery = time.Second // between two looks for networks in which to listen
-	// for all that is said at once, as when a workload takes several addresses over
+	pollInterval = time.Second // between checks for networks to listen in
+	// settleTime batches announcements, as when a workload takes over several addresses.
 	settleTime = 20 * time.Millisecond
-	// without an answer, an address is another's who answers; it is asked for each second
+	// quietAfter is how long an owner may fail to answer before another workload's reply wins the
+	// address. Each address is probed once a second.
 	quietAfter = 3500 * time.Millisecond
 )
 
-// Wanted is where to listen for which addresses, by network.
+// ListenPoints holds the interface and addresses to listen for in each network.
 type Wanted map[overlay.NetworkID]datapath.ListenPoint
 
-// Listener listens in each network in which workloads of this node are allowed addresses beside
-// their own.
+// Listener watches for announcements in each network in which local workloads are allowed
+// additional addresses.
 type Listener struct {
-	// Wanted is where to listen now. An error ends the listener.
+	// Wanted returns where to listen. An error stops the listener.
 	Wanted func(context.Context) (Wanted, error)
-	// Listen reports who says that it has an address, until ctx ends. It begins with a zero value,
-	// from when on nothing is missed.
+	// Listen reports address announcements until ctx is done. It first reports a zero value, after
+	// which no announcement is missed.
 	Listen func(ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced)) error
-	// Heard takes in what was said in a network.
+	// Heard is called with each batch of announcements.
 	Heard func(context.Context, overlay.NetworkID, Said)
 	Log   *slog.Logger
 
-	asked chan chan struct{} // to look at once; closed when all are listened for
-	ended chan struct{}
+	updates chan chan struct{} // requests an immediate update; the channel sent is closed when it is done
+	ended   chan struct{}
 }
 
-// New completes a listener, which Run starts.
+// New initializes a listener. Call Run to start it.
 func New(l Listener) *Listener {
-	l.asked, l.ended = make(chan chan struct{}), make(chan struct{})
+	l.updates, l.ended = make(chan chan struct{}), make(chan struct{})
 	return &l
 }
 
-// place is where it listens in a network.
-type place struct {
+// watcher is the goroutine that listens in one network.
+type watcher struct {
 	at    string
 	stop  context.CancelFunc
-	ready chan struct{} // closed when nothing is missed
+	ready chan struct{} // closed once it is listening
 }
 
-// await returns when nothing is missed, or after a moment in which it can't listen.
-func (p place) await(ctx context.Context) {
+// await waits until the watcher is listening, for at most pollInterval.
+func (p watcher) await(ctx context.Context) {
 	select {
 	case <-p.ready:
-	case <-time.After(lookEvery):
+	case <-time.After(pollInterval):
 	case <-ctx.Done():
 	}
 }
 
-// Update returns when nothing is missed that a workload says of addresses which it is allowed by
-// now.
+// Update waits until the listener covers newly allowed addresses, so that no announcement is
+// missed.
 func (l *Listener) Update(ctx context.Context, addrs []netip.Addr) {
 	if len(addrs) == 0 {
 		return
 	}
 	done := make(chan struct{})
 	select {
-	case l.asked <- done:
+	case l.updates <- done:
 	case <-l.ended:
 		return
 	case <-ctx.Done():
@@ -82,13 +83,13 @@ func (l *Listener) Update(ctx context.Context, addrs []netip.Addr) {
 	}
 }
 
-// Run listens until ctx ends.
+// Run listens until ctx is done.
 func (l *Listener) Run(ctx context.Context) {
-	places := map[overlay.NetworkID]place{}
+	watchers := map[overlay.NetworkID]watcher{}
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer close(l.ended)
-	tick := time.NewTicker(lookEvery)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for asked := (chan struct{})(nil); ; {
 		wanted, err := l.Wanted(ctx)
@@ -96,62 +97,61 @@ func (l *Listener) Run(ctx context.Context) {
 			return
 		}
 		for id, at := range wanted {
-			old, listens := places[id]
+			old, listens := watchers[id]
 			if listens && old.at == fmt.Sprint(at) {
 				continue
 			}
 			life, stop := context.WithCancel(ctx)
-			p := place{fmt.Sprint(at), stop, make(chan struct{})}
-			places[id] = p
+			p := watcher{fmt.Sprint(at), stop, make(chan struct{})}
+			watchers[id] = p
 			all.Go(func() { l.listenIn(life, id, at, p.ready) })
-			if listens { // nothing is missed between the two
+			if listens { // overlap the two so that nothing is missed
 				p.await(ctx)
 				old.stop()
 			}
 		}
-		for id, p := range places {
+		for id, p := range watchers {
 			if _, still := wanted[id]; !still {
 				p.stop()
-				delete(places, id)
+				delete(watchers, id)
 			}
 		}
 		if asked != nil {
-			for _, p := range places {
+			for _, p := range watchers {
 				p.await(ctx)
 			}
 			close(asked)
 		}
 		asked = nil
 		select {
-		case asked = <-l.asked:
+		case asked = <-l.updates:
 		case <-tick.C:
 		case <-ctx.Done():
 		}
 	}
 }
 
-// listenIn passes on what workloads of a network say of addresses, all that comes at once together,
-// until ctx ends.
+// listenIn passes a network's announcements to Heard in batches until ctx is done.
 func (l *Listener) listenIn(
 	ctx context.Context, id overlay.NetworkID, at datapath.ListenPoint, ready chan struct{},
 ) {
-	said := make(chan datapath.Announced, 64)
+	announced := make(chan datapath.Announced, 64)
 	var reader sync.WaitGroup
 	defer reader.Wait()
-	reader.Go(func() { l.read(ctx, id, at, said, sync.OnceFunc(func() { close(ready) })) })
+	reader.Go(func() { l.read(ctx, id, at, announced, sync.OnceFunc(func() { close(ready) })) })
 	answered := map[netip.Addr]map[overlay.MAC]time.Time{}
 	for _, ip := range at.Addrs {
 		answered[ip] = map[overlay.MAC]time.Time{}
 	}
-	begun, tick := time.Now(), time.NewTicker(lookEvery)
+	begun, tick := time.Now(), time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		var all []datapath.Announced
 		select {
-		case s := <-said:
+		case s := <-announced:
 			time.Sleep(settleTime)
-			for all = append(all, s); len(said) > 0; {
-				all = append(all, <-said)
+			for all = append(all, s); len(announced) > 0; {
+				all = append(all, <-announced)
 			}
 		case <-tick.C:
 		case <-ctx.Done():
@@ -166,10 +166,11 @@ func (l *Listener) listenIn(
 	}
 }
 
-// read hands over what is said in a network until ctx ends, also when that does not stand yet.
+// read forwards a network's announcements until ctx is done. It retries if the network does not
+// exist in the kernel yet.
 func (l *Listener) read(
 	ctx context.Context, id overlay.NetworkID, at datapath.ListenPoint,
-	said chan<- datapath.Announced,
+	announced chan<- datapath.Announced,
 	ready func(),
 ) {
 	for ctx.Err() == nil {
@@ -179,15 +180,15 @@ func (l *Listener) read(
 				return
 			}
 			select {
-			case said <- s:
+			case announced <- s:
 			case <-ctx.Done():
 			}
 		})
 		select {
-		case <-time.After(lookEvery / 4):
+		case <-time.After(pollInterval / 4):
 		case <-ctx.Done():
 			return
 		}
-		l.Log.Debug("listening for addresses again", "network", id, "err", err)
+		l.Log.Debug("restarting address announcement listener", "network", id, "err", err)
 	}
 }

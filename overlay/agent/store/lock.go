@@ -8,11 +8,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// UseLock reads what is encrypted with a lock, and encrypts with it from now on; nil is none.
+// UseLock sets the key that decrypts stored secrets and encrypts new ones. nil disables encryption.
 func (s *Store) UseLock(lock *autolock.Lock) { s.lock.Store(lock) }
 
-// SetLock is UseLock, and encrypts what the file has already. It is written anew, so that
-// nothing of before stays in it.
+// SetLock is like UseLock but also re-encrypts the stored secrets. It rewrites the file so that no
+// old data remains in it.
 func (s *Store) SetLock(lock *autolock.Lock) error {
 	var name string
 	if err := s.get(keyLock, &name); err != nil || name == lock.Name() {
@@ -33,16 +33,16 @@ func (s *Store) SetLock(lock *autolock.Lock) error {
 		return nil
 	})
 	if err == nil {
-		err = s.renew()
+		err = s.rewrite()
 	}
 	if err != nil {
-		return overlay.Errorf(overlay.Internal, "encrypt %s: %w", s.path, err)
+		return overlay.Errorf(overlay.Internal, "failed to encrypt %s: %w", s.path, err)
 	}
 	return s.save(keyLock, lock.Name())
 }
 
-// renew writes the file and its copy anew.
-func (s *Store) renew() error {
+// rewrite rewrites the file and its backup copy.
+func (s *Store) rewrite() error {
 	s.mu.Lock()
 	db, err := disk.Renew(s.db)
 	if db != nil {

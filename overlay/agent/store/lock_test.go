@@ -11,7 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 )
 
-// What a locked disk has can be read with its lock alone, also what was written before there was one.
+// An encrypted store is readable only with its key, including data written before encryption.
 func TestLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "node.db")
 	secret := []byte("a gossip key, which is a secret.")
@@ -34,7 +34,7 @@ func TestLock(t *testing.T) {
 	plain := []byte("YSBnb3NzaXAga2V5LCB3aGljaCBpcyBhIHNlY3JldC4=") // base64 of it
 	holds := func() bool {
 		t.Helper()
-		do(s.Close()) // the copy is as new then
+		do(s.Close()) // brings the backup copy up to date
 		found := false
 		files, _ := filepath.Glob(path + "*")
 		for _, file := range files {
@@ -50,7 +50,7 @@ func TestLock(t *testing.T) {
 		do(s.SaveTunnelKeys(tunnel.Keys{}))
 	}
 	if !holds() {
-		t.Fatal("the test does not see a secret that is there")
+		t.Fatal("the test cannot find the unencrypted secret")
 	}
 	lock := autolock.New()
 	do(s.SetLock(lock))
@@ -58,17 +58,17 @@ func TestLock(t *testing.T) {
 		t.Error("the secret can be read")
 	}
 	if _, err := s.LoadFacts(); err == nil {
-		t.Error("the facts can be read without the lock")
+		t.Error("the cluster state can be read without the key")
 	}
 	do(s.SetLock(lock))
 	got, err := s.LoadFacts()
 	do(err)
 	if got.Revision != 7 || !bytes.Equal(got.GossipKeys[0], secret) {
-		t.Errorf("the facts are %+v", got)
+		t.Errorf("the cluster state is %+v", got)
 	}
 	do(s.SaveFacts(f))
 	if holds() {
-		t.Error("what is written later can be read")
+		t.Error("a secret written after encryption can be read")
 	}
 	if s.Replaced != nil {
 		t.Error(s.Replaced)

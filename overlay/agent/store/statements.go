@@ -10,7 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/records"
 )
 
-// loadStatements decodes them on all processors: a start waits for it, and there may be thousands.
+// loadStatements decodes the stored records in parallel, because there may be thousands and startup
+// waits for them.
 func loadStatements(tx *bbolt.Tx, to *[]records.Statement) error {
 	var values [][]byte
 	c := tx.Bucket(statements).Cursor()

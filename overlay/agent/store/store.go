@@ -1,5 +1,5 @@
-// Package store keeps what a node must find again after a restart, in one bbolt file: its
-// own endpoints and records, the last facts, and what other nodes said of themselves.
+// Package store persists a node's state in one bbolt file: its endpoints and records, the latest
+// cluster state, and the node records of its peers.
 package store
 
 import (
@@ -26,13 +26,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// Buckets of the file, and the keys in the one for single values.
+// Bucket names, and the keys in the bucket for single values.
 var (
 	endpoints  = []byte("endpoints") // endpoint ID → agent.Row
 	statements = []byte("records")   // network ID + endpoint ID → records.Statement
 	counters   = []byte("counters")  // network ID → records.Counter
-	networks   = []byte("networks")  // network ID → agent.Grant
-	barred     = []byte("barred")    // network ID → []overlay.Grant
+	networks   = []byte("networks")  // network ID → agent.NetworkLeases
+	barred     = []byte("barred")    // network ID → released []overlay.GrantedRange
 	single     = []byte("single")
 
 	keyVersion   = []byte("v")
@@ -44,44 +44,45 @@ var (
 	keyOwn       = []byte("own")
 	keyDocker    = []byte("docker")
 	keyIdentity  = []byte("identity")
-	keyLock      = []byte("lock") // the name of the lock with which all secrets are encrypted
+	keyLock      = []byte("lock") // name of the key that encrypts the secrets
 )
 
-// secrets are encrypted where the node has a lock. Its identity is so already.
+// secrets are the keys whose values are encrypted if autolock is on. The identity is already
+// encrypted.
 var secrets = [][]byte{keyFacts, keyTunnels}
 
 var buckets = [][]byte{endpoints, statements, counters, networks, barred, single}
 
-const idLen = 32 // of any ID (see overlay.ValidID)
+const idLen = 32 // length of any ID; see overlay.ValidID
 
 // version is the version of the file's layout (format "disk").
 const version = 1
 
-// Store is an open file. It is safe for concurrent use; every write is on the disk when it
-// returns. A copy of the file follows it, and takes its place when it is damaged.
+// Store is an open database file. It is safe for concurrent use, and every write is on disk when it
+// returns. The store maintains a backup copy, which replaces the file if that is corrupt.
 type Store struct {
-	// Replaced says why the copy took the place of the file when it was opened, or is nil.
+	// Replaced is the reason why Open restored the file from its backup copy, or nil.
 	Replaced error
 
 	path    string
 	lock    atomic.Pointer[autolock.Lock]
-	facts   atomic.Pointer[overlay.Facts] // as they are in the file, once they were read or written
+	facts   atomic.Pointer[overlay.Facts] // caches the stored cluster state
 	mu      sync.RWMutex                  // held to replace db
 	db      *bbolt.DB
 	changed wake.Signal
 	end     sync.Once
 	stop    chan struct{}
-	copied  chan struct{} // closed when the last copy is made
+	copied  chan struct{} // closed when the final backup copy is written
 }
 
-// Open opens or makes the file. It fails when another process has it open. A file of another node
-// than owner, by the identity in it, is as good as damaged, if its copy is the owner's.
+// Open opens or creates the file. It fails if another process has it open. A file whose identity is
+// not owner's is treated as corrupt, provided that the backup copy is owner's.
 func Open(path string, owner overlay.NodeID) (*Store, error) {
 	ofCopy := copyOwner(path)
 	if owner != ofCopy {
-		owner = "" // it may be the identity's file that is another's
+		owner = "" // the identity file may be the one that is wrong
 	}
-	db, why, err := disk.Restore(path, sound(owner))
+	db, why, err := disk.Restore(path, verify(owner))
 	if err != nil {
 		return nil, err
 	}
@@ -93,22 +94,22 @@ func Open(path string, owner overlay.NodeID) (*Store, error) {
 		db.Close()
 		return nil, err
 	}
-	// A disk that is full or read-only keeps no daemon from starting.
+	// A full or read-only disk must not prevent the daemon from starting.
 	_ = s.sumAll()
-	if ofCopy == "" || why != nil { // a copy that was damaged, too, is gone
+	if ofCopy == "" || why != nil { // the copy is missing, or may have been discarded as corrupt
 		_ = disk.Copy(db)
 	}
 	go s.copy()
 	return s, nil
 }
 
-// A copy is made so long after a change, and at most so much of the time.
+// The backup copy is written copyAfter a change, and takes at most 1/copyShare of the time.
 const (
 	copyAfter = time.Second
 	copyShare = 20
 )
 
-// copy keeps the copy until Close. One that fails is made after the next change.
+// copy updates the backup copy until Close. A failed update is retried after the next change.
 func (s *Store) copy() {
 	defer close(s.copied)
 	pause := copyAfter
@@ -136,7 +137,7 @@ func (s *Store) copy() {
 
 func (s *Store) prepare() error {
 	if s.prepared() {
-		return nil // a full disk keeps no daemon from starting
+		return nil // avoid a write, so that the daemon starts on a full disk
 	}
 	return s.update(func(tx *bbolt.Tx) error {
 		for _, b := range append(buckets, sums) {
@@ -148,7 +149,7 @@ func (s *Store) prepare() error {
 		if b := tx.Bucket(single).Get(keyVersion); b != nil {
 			if err := json.Unmarshal(b, &v); err != nil {
 				return overlay.Errorf(overlay.Internal,
-					"the node's store has no readable version: %w", err)
+					"failed to read the version of the node's store: %w", err)
 			}
 		}
 		if err := overlay.CheckVersion("disk", v); err != nil {
@@ -158,7 +159,7 @@ func (s *Store) prepare() error {
 	})
 }
 
-// prepared says whether the file has this layout already.
+// prepared reports whether the file already has the current layout.
 func (s *Store) prepared() (ok bool) {
 	_ = s.view(func(tx *bbolt.Tx) error {
 		ok = true
@@ -172,16 +173,18 @@ func (s *Store) prepared() (ok bool) {
 	return ok
 }
 
-// unwritten is the error of a write that failed.
-func (s *Store) unwritten(what string, err error) error {
-	advice := "look at that disk"
+// writeError wraps the error of a failed write with a suggested fix.
+func (s *Store) writeError(what string, err error) error {
+	advice := "check the disk"
 	if errors.Is(err, syscall.ENOSPC) {
-		advice = "free space there, then try again"
+		advice = "free some disk space and try again"
 	}
-	return overlay.Errorf(overlay.Internal, "write %s to %s: %w; %s", what, s.path, err, advice)
+	return overlay.Errorf(overlay.Internal,
+		"failed to write %s to %s: %w; %s",
+		what, s.path, err, advice)
 }
 
-// Close closes the file, when the copy has what it has.
+// Close updates the backup copy and closes the file.
 func (s *Store) Close() error {
 	s.end.Do(func() { close(s.stop) })
 	<-s.copied
@@ -190,16 +193,16 @@ func (s *Store) Close() error {
 	return s.db.Close()
 }
 
-// SaveIdentity keeps this node's identity, for when its file is damaged.
+// SaveIdentity stores a copy of the node's identity, in case the identity file becomes corrupt.
 func (s *Store) SaveIdentity(id json.RawMessage) error { return s.save(keyIdentity, id) }
 
-// LoadIdentity is what SaveIdentity kept, or nil.
+// LoadIdentity returns the stored identity, or nil.
 func (s *Store) LoadIdentity() (id json.RawMessage, err error) {
 	err = s.get(keyIdentity, &id)
 	return id, err
 }
 
-// Leave forgets a cluster, with all that was in its networks. The node's own stay.
+// Leave deletes the cluster state and everything in cluster networks. It keeps node-local networks.
 func (s *Store) Leave() error {
 	o, err := s.LoadOwn()
 	if err != nil {
@@ -211,29 +214,29 @@ func (s *Store) Leave() error {
 	}
 	err = s.update(func(tx *bbolt.Tx) error {
 		return errors.Join(
-			sift(tx, single, func(k, _ []byte) bool {
+			retain(tx, single, func(k, _ []byte) bool {
 				return bytes.Equal(k, keyVersion) || bytes.Equal(k, keyOwn)
 			}),
-			sift(tx, endpoints, func(_, b []byte) bool {
+			retain(tx, endpoints, func(_, b []byte) bool {
 				var r agent.Row
 				return json.Unmarshal(b, &r) == nil && mine[r.Network]
 			}),
-			sift(tx, statements,
+			retain(tx, statements,
 				func(k, _ []byte) bool { return mine[overlay.NetworkID(k[:min(len(k), idLen)])] }),
-			sift(tx, counters, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }),
-			sift(tx, networks, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }),
-			sift(tx, barred, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }))
+			retain(tx, counters, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }),
+			retain(tx, networks, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }),
+			retain(tx, barred, func(k, _ []byte) bool { return mine[overlay.NetworkID(k)] }))
 	})
 	if err != nil {
-		return overlay.Errorf(overlay.Internal, "clear the node's store: %w", err)
+		return overlay.Errorf(overlay.Internal, "failed to clear the node's store: %w", err)
 	}
 	s.UseLock(nil)
 	s.facts.Store(nil)
 	return nil
 }
 
-// sift keeps what passes in a bucket.
-func sift(tx *bbolt.Tx, bucket []byte, keep func(k, v []byte) bool) error {
+// retain deletes the entries of a bucket for which keep returns false.
+func retain(tx *bbolt.Tx, bucket []byte, keep func(k, v []byte) bool) error {
 	var drop [][]byte
 	_ = tx.Bucket(bucket).ForEach(func(k, v []byte) error {
 		if !keep(k, v) {
@@ -257,7 +260,7 @@ func put(tx *bbolt.Tx, bucket, key []byte, v any) error {
 	return set(tx, bucket, key, b)
 }
 
-// Load reads the node's own endpoints.
+// Load reads the local endpoints.
 func (s *Store) Load() (agent.Saved, error) {
 	out := agent.Saved{
 		Counters: map[overlay.NetworkID]records.Counter{},
@@ -294,12 +297,12 @@ func (s *Store) Load() (agent.Saved, error) {
 			}))
 	})
 	if err != nil {
-		return out, overlay.Errorf(overlay.Internal, "read the node's own endpoints: %w", err)
+		return out, overlay.Errorf(overlay.Internal, "failed to read the node's endpoints: %w", err)
 	}
 	return out, nil
 }
 
-// Save makes a change of the node's own endpoints durable, all of it or nothing.
+// Save writes a change to the local endpoints atomically.
 func (s *Store) Save(c agent.Change) error {
 	err := s.update(func(tx *bbolt.Tx) error {
 		if c.Forget {
@@ -321,7 +324,7 @@ func (s *Store) Save(c agent.Change) error {
 			}
 		}
 		if c.Floor != (overlay.Version{}) {
-			if err := sink(tx, c.Network, c.Floor); err != nil {
+			if err := dropRecordsUpTo(tx, c.Network, c.Floor); err != nil {
 				return err
 			}
 		}
@@ -335,15 +338,15 @@ func (s *Store) Save(c agent.Change) error {
 				return err
 			}
 		}
-		return raise(tx, c.Network, c.Counter)
+		return raiseCounter(tx, c.Network, c.Counter)
 	})
 	if err != nil {
-		return s.unwritten("the node's endpoints", err)
+		return s.writeError("the node's endpoints", err)
 	}
 	return nil
 }
 
-// putRecord keeps the higher version: changes made at the same time may be saved in any order.
+// putRecord keeps the higher version, because concurrent changes may be saved in any order.
 func putRecord(tx *bbolt.Tx, r records.Statement) error {
 	key := []byte(string(r.Network) + string(r.Endpoint))
 	if b := tx.Bucket(statements).Get(key); b != nil {
@@ -358,8 +361,8 @@ func putRecord(tx *bbolt.Tx, r records.Statement) error {
 	return put(tx, statements, key, r)
 }
 
-// sink drops a network's records up to a version.
-func sink(tx *bbolt.Tx, id overlay.NetworkID, floor overlay.Version) error {
+// dropRecordsUpTo deletes a network's records up to and including version floor.
+func dropRecordsUpTo(tx *bbolt.Tx, id overlay.NetworkID, floor overlay.Version) error {
 	var drop [][]byte
 	c := tx.Bucket(statements).Cursor()
 	for k, b := c.Seek([]byte(id)); bytes.HasPrefix(k, []byte(id)); k, b = c.Next() {
@@ -379,8 +382,8 @@ func sink(tx *bbolt.Tx, id overlay.NetworkID, floor overlay.Version) error {
 	return nil
 }
 
-// raise keeps the higher counter: changes made at the same time may be saved in any order.
-func raise(tx *bbolt.Tx, id overlay.NetworkID, c records.Counter) error {
+// raiseCounter keeps the higher counter, because concurrent changes may be saved in any order.
+func raiseCounter(tx *bbolt.Tx, id overlay.NetworkID, c records.Counter) error {
 	var old records.Counter
 	if b := tx.Bucket(counters).Get([]byte(id)); b != nil {
 		if err := json.Unmarshal(b, &old); err != nil {
@@ -414,7 +417,7 @@ func forget(tx *bbolt.Tx, id overlay.NetworkID) error {
 	return nil
 }
 
-// SaveFacts keeps the newest facts.
+// SaveFacts stores the cluster state.
 func (s *Store) SaveFacts(f *overlay.Facts) error {
 	err := s.save(keyFacts, f)
 	if err == nil {
@@ -423,7 +426,7 @@ func (s *Store) SaveFacts(f *overlay.Facts) error {
 	return err
 }
 
-// LoadFacts is the newest facts that were kept, or nil.
+// LoadFacts returns the stored cluster state, or nil.
 func (s *Store) LoadFacts() (*overlay.Facts, error) {
 	if f := s.facts.Load(); f != nil {
 		return f, nil
@@ -439,20 +442,20 @@ func (s *Store) LoadFacts() (*overlay.Facts, error) {
 	return f, nil
 }
 
-// SaveNodes keeps what other nodes said of themselves, so that they are found again when no
-// manager answers.
+// SaveNodes stores the peers' node records, so that the peers can be found when no manager is
+// reachable.
 func (s *Store) SaveNodes(n map[overlay.NodeID]overlay.SignedNode) error {
 	return s.save(keyNodes, n)
 }
 
-// LoadNodes is what SaveNodes kept.
+// LoadNodes returns the stored node records.
 func (s *Store) LoadNodes() (n map[overlay.NodeID]overlay.SignedNode, err error) {
 	err = s.get(keyNodes, &n)
 	return n, err
 }
 
-// NextNumber counts this node's own node records, from 1 or from what is above. A number that it
-// gives with an error may come again.
+// NextNumber returns the next sequence number for this node's node record, which is greater than
+// above. A number returned with an error may be returned again.
 func (s *Store) NextNumber(above uint64) (n uint64, err error) {
 	if err := s.get(keyNumber, &n); err != nil {
 		return 0, err
@@ -461,19 +464,19 @@ func (s *Store) NextNumber(above uint64) (n uint64, err error) {
 	return n, s.save(keyNumber, n)
 }
 
-// SaveTunnelKeys keeps this node's WireGuard keys.
+// SaveTunnelKeys stores this node's WireGuard keys.
 func (s *Store) SaveTunnelKeys(k tunnel.Keys) error { return s.save(keyTunnels, k) }
 
-// LoadTunnelKeys is what SaveTunnelKeys kept, or nil.
+// LoadTunnelKeys returns the stored WireGuard keys, or nil.
 func (s *Store) LoadTunnelKeys() (k *tunnel.Keys, err error) {
 	err = s.get(keyTunnels, &k)
 	return k, err
 }
 
-// SaveOwn keeps this node's own networks.
+// SaveOwn stores the node-local networks.
 func (s *Store) SaveOwn(o localnet.State) error { return s.save(keyOwn, o) }
 
-// LoadOwn is what SaveOwn kept.
+// LoadOwn returns the stored node-local networks.
 func (s *Store) LoadOwn() (o localnet.State, err error) {
 	if err := s.get(keyOwn, &o); err != nil || o.V == 0 {
 		return o, err
@@ -481,10 +484,10 @@ func (s *Store) LoadOwn() (o localnet.State, err error) {
 	return o, overlay.CheckVersion("disk", o.V)
 }
 
-// SaveDocker keeps which networks Docker's are.
+// SaveDocker stores the Docker plugin's state.
 func (s *Store) SaveDocker(d docker.State) error { return s.save(keyDocker, d) }
 
-// LoadDocker is what SaveDocker kept.
+// LoadDocker returns the Docker plugin's stored state.
 func (s *Store) LoadDocker() (d docker.State, err error) {
 	if err := s.get(keyDocker, &d); err != nil || d.V == 0 {
 		return d, err
@@ -493,12 +496,12 @@ func (s *Store) LoadDocker() (d docker.State, err error) {
 }
 
 func (s *Store) save(key []byte, v any) error {
-	b, err := json.Marshal(v) // before the transaction, for which others wait
+	b, err := json.Marshal(v) // outside the transaction, which blocks other writers
 	if err == nil {
 		err = s.update(func(tx *bbolt.Tx) error { return set(tx, single, key, s.sealed(key, b)) })
 	}
 	if err != nil {
-		return s.unwritten(string(key), err)
+		return s.writeError(string(key), err)
 	}
 	return nil
 }
@@ -519,25 +522,26 @@ func (s *Store) get(key []byte, v any) error {
 		return json.Unmarshal(b, v)
 	})
 	if err != nil {
-		return overlay.Errorf(overlay.Internal, "read %s from the node's disk: %w", key, err)
+		return overlay.Errorf(overlay.Internal,
+			"failed to read %s from the node's store: %w",
+			key, err)
 	}
 	return nil
 }
 
-// Addresses are where this node answers, as it was told at init or join.
+// Addresses are the node's addresses, as configured at init or join.
 type Addresses struct {
-	Advertise netip.Addr `json:"advertise"` // control and gossip, for others
-	Listen    netip.Addr `json:"listen"`    // what the ports bind to
-	DataPath  netip.Addr `json:"dataPath"`  // VTEP, for others
-	// Underlay is what this host itself calls DataPath, where that is translated on the way (1:1
-	// NAT).
+	Advertise netip.Addr `json:"advertise"` // advertised for control traffic and gossip
+	Listen    netip.Addr `json:"listen"`    // bind address
+	DataPath  netip.Addr `json:"dataPath"`  // advertised VTEP
+	// Underlay is the local address that corresponds to DataPath behind 1:1 NAT.
 	Underlay netip.Addr `json:"underlay,omitzero"`
-	// The links that have Advertise, and Local, or had them last.
+	// Link and DataLink are the interfaces that last had the Advertise and Local addresses.
 	Link     string `json:"link,omitempty"`
 	DataLink string `json:"dataLink,omitempty"`
 }
 
-// Local is this host's own address for the data path.
+// Local returns the host's local data-path address.
 func (a Addresses) Local() netip.Addr {
 	if a.Underlay.IsValid() {
 		return a.Underlay
@@ -545,10 +549,10 @@ func (a Addresses) Local() netip.Addr {
 	return a.DataPath
 }
 
-// SaveAddresses keeps the node's addresses.
+// SaveAddresses stores the node's addresses.
 func (s *Store) SaveAddresses(a Addresses) error { return s.save(keyAddresses, a) }
 
-// LoadAddresses is what SaveAddresses kept.
+// LoadAddresses returns the node's stored addresses.
 func (s *Store) LoadAddresses() (a Addresses, err error) {
 	err = s.get(keyAddresses, &a)
 	return a, err

@@ -31,13 +31,13 @@ func open(t *testing.T, path string) *Store {
 	return s
 }
 
-// stated is a record in the form in which it is signed, of a life and number.
-func stated(id overlay.NetworkID, e overlay.EndpointID, incarnation, number uint64) records.Statement {
+// statement returns an unsigned statement with the given version.
+func statement(id overlay.NetworkID, e overlay.EndpointID, incarnation, number uint64) records.Statement {
 	body, _ := json.Marshal(overlay.Record{V: 1, Network: id, Endpoint: e, Incarnation: incarnation, Number: number})
 	return records.Statement{Network: id, Endpoint: e, Signed: overlay.Signed{Body: body}}
 }
 
-// What was saved is found again, and in whatever order changes come, the higher versions stay.
+// Saved changes are loaded again, and the highest versions win regardless of order.
 func TestSaveAndLoad(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "node.db")
 	s := open(t, path)
@@ -46,13 +46,13 @@ func TestSaveAndLoad(t *testing.T) {
 	}
 	barred := []overlay.GrantedRange{}
 	for i, c := range []agent.Change{
-		{Network: blue, Counter: records.Counter{Incarnation: 1, Number: 7}, Put: row(blue, web), Records: []records.Statement{stated(blue, web, 1, 7)}},
-		{Network: blue, Counter: records.Counter{Incarnation: 1, Number: 5}, Records: []records.Statement{stated(blue, web, 1, 5)}}, // late
-		{Network: blue, Counter: records.Counter{Incarnation: 2, Number: 1}, Records: []records.Statement{stated(blue, web, 2, 1)}},
-		{Network: blue, Delete: []overlay.EndpointID{web, db}, Put: row(blue, db), Released: &barred}, // a row takes another's place
-		{Network: blue, Records: []records.Statement{stated(blue, gone, 1, 9), stated(blue, last, 2, 3)}},
-		{Network: blue, Records: []records.Statement{stated(blue, web, 2, 4)}, Floor: overlay.Version{Incarnation: 2, Number: 3}},
-		{Network: red, Put: row(red, web), Records: []records.Statement{stated(red, web, 1, 1)}},
+		{Network: blue, Counter: records.Counter{Incarnation: 1, Number: 7}, Put: row(blue, web), Records: []records.Statement{statement(blue, web, 1, 7)}},
+		{Network: blue, Counter: records.Counter{Incarnation: 1, Number: 5}, Records: []records.Statement{statement(blue, web, 1, 5)}}, // late
+		{Network: blue, Counter: records.Counter{Incarnation: 2, Number: 1}, Records: []records.Statement{statement(blue, web, 2, 1)}},
+		{Network: blue, Delete: []overlay.EndpointID{web, db}, Put: row(blue, db), Released: &barred}, // one row replaces another
+		{Network: blue, Records: []records.Statement{statement(blue, gone, 1, 9), statement(blue, last, 2, 3)}},
+		{Network: blue, Records: []records.Statement{statement(blue, web, 2, 4)}, Floor: overlay.Version{Incarnation: 2, Number: 3}},
+		{Network: red, Put: row(red, web), Records: []records.Statement{statement(red, web, 1, 1)}},
 		{Network: red, Forget: true},
 	} {
 		if err := s.Save(c); err != nil {
@@ -67,12 +67,12 @@ func TestSaveAndLoad(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := agent.Saved{
-		Endpoints: []agent.Row{*row(blue, db)}, Records: []records.Statement{stated(blue, web, 2, 4)},
+		Endpoints: []agent.Row{*row(blue, db)}, Records: []records.Statement{statement(blue, web, 2, 4)},
 		Counters: map[overlay.NetworkID]records.Counter{blue: {Incarnation: 2, Number: 1}},
 		Released: map[overlay.NetworkID][]overlay.GrantedRange{blue: {}},
 	}
 	if d := cmp.Diff(want, got); d != "" {
-		t.Errorf("what is found again differs:\n%s", d)
+		t.Errorf("loaded state differs (-want +got):\n%s", d)
 	}
 }
 
@@ -80,7 +80,7 @@ func TestNextNumber(t *testing.T) {
 	s := open(t, filepath.Join(t.TempDir(), "node.db"))
 	for _, step := range []struct{ above, want uint64 }{{0, 1}, {0, 2}, {9, 10}, {3, 11}, {0, 12}} {
 		if n, err := s.NextNumber(step.above); err != nil || n != step.want {
-			t.Errorf("above %d it gives %d, %v; want %d", step.above, n, err, step.want)
+			t.Errorf("NextNumber(%d) = %d, %v; want %d", step.above, n, err, step.want)
 		}
 	}
 }
@@ -93,7 +93,7 @@ func TestOpenTwice(t *testing.T) {
 	}
 }
 
-func TestClear(t *testing.T) {
+func TestLeave(t *testing.T) {
 	s := open(t, filepath.Join(t.TempDir(), "node.db"))
 	if n, err := s.NextNumber(0); err != nil || n != 1 {
 		t.Fatal(n, err)
@@ -105,15 +105,16 @@ func TestClear(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := s.Load(); err != nil || len(got.Endpoints) > 0 {
-		t.Errorf("after Clear: %+v, %v", got, err)
+		t.Errorf("after Leave: %+v, %v", got, err)
 	}
 	if n, err := s.NextNumber(0); err != nil || n != 1 {
-		t.Errorf("after Clear it counts %d, %v", n, err)
+		t.Errorf("after Leave, NextNumber = %d, %v", n, err)
 	}
 }
 
-// To parse the facts of thousands of networks takes long, and several ask for them when a node starts.
-func TestFactsAreParsedOnce(t *testing.T) {
+// Parsing a cluster state with thousands of networks is slow, and it is loaded several times at
+// startup.
+func TestClusterStateIsParsedOnce(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "node.db")
 	s := open(t, path)
 	if err := s.SaveFacts(&overlay.Facts{V: 1, Revision: 7}); err != nil {
@@ -131,6 +132,6 @@ func TestFactsAreParsedOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	if f, err := s.LoadFacts(); f != nil || err != nil {
-		t.Errorf("after it has left: %+v, %v", f, err)
+		t.Errorf("after Leave: %+v, %v", f, err)
 	}
 }

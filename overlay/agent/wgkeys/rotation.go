@@ -1,8 +1,8 @@
 //go:build linux
 
-// Package wgkeys keeps this node's WireGuard keys and replaces them while traffic goes on: it
-// watches the sessions of both devices, and says which peer is reached by which. overlay/plan/tunnel has
-// the rules.
+// Package wgkeys manages this node's WireGuard keys and rotates them without interrupting traffic.
+// It watches the sessions of both devices and reports which device reaches each peer. The rules are
+// in overlay/plan/tunnel.
 package wgkeys
 
 import (
@@ -28,48 +28,48 @@ import (
 )
 
 const (
-	tick        = time.Second
-	lookEvery   = 5               // ticks between two looks at the kernel while no key is replaced
-	tryEvery    = 10              // ticks between two looks whether this host can encrypt by now
-	sessionLife = 3 * time.Minute // WireGuard's Reject-After-Time
+	tick         = time.Second
+	pollTicks    = 5               // ticks between session polls outside a rotation
+	supportTicks = 10              // ticks between checks for WireGuard support
+	sessionLife  = 3 * time.Minute // WireGuard's Reject-After-Time
 )
 
-// Config is what a rotator works with.
+// Config holds the dependencies of a Rotator.
 type Config struct {
 	Kernel *kernel.Kernel
 	Store  *store.Store
-	Ports  []uint16 // UDP, of the two devices
+	Ports  []uint16 // UDP ports of the two devices
 	Log    *slog.Logger
 
-	Nodes    func() map[overlay.NodeID]overlay.NodeRecord // what nodes say of themselves
-	Announce func() error                                 // tells the others what Says has
+	Nodes    func() map[overlay.NodeID]overlay.NodeRecord // returns the current node records
+	Announce func() error                                 // publishes the result of Advertised
 }
 
-// Rotator owns this node's WireGuard keys. It replaces them when they are old or somebody asks,
-// and tells the agent which sessions stand.
+// Rotator owns this node's WireGuard keys. It rotates them when they are old or on request, and
+// reports the established sessions to the agent.
 type Rotator struct {
-	cfg     Config
-	changed wake.Signal // for the agent
-	asked   wake.Signal // for a replacement
+	cfg       Config
+	changed   wake.Signal // wakes the agent
+	requested wake.Signal // wakes Run for a rotation
 
-	mu       sync.Mutex
-	kind     string // what makes the devices; "" is nothing
-	keys     tunnel.Keys
-	public   [2]overlay.WireGuardKey // of keys
-	told     [2]overlay.WireGuardKey // those that others know: a new one once its device has it
-	since    [2]time.Time            // when they were told
-	sessions map[overlay.NodeID]tunnel.Session
-	received map[peerKey]uint64 // bytes, at the last look
-	rotation tunnel.Rotation
-	renewed  chan struct{} // closed and replaced when a replacement is done
+	mu        sync.Mutex
+	kind      string // WireGuard implementation, or "" if there is none
+	keys      tunnel.Keys
+	public    [2]overlay.WireGuardKey // derived from keys
+	announced [2]overlay.WireGuardKey // a new key is announced once its device has it
+	since     [2]time.Time            // when each key was announced
+	sessions  map[overlay.NodeID]tunnel.Session
+	received  map[peerKey]uint64 // bytes received at the last poll
+	rotation  tunnel.Rotation
+	renewed   chan struct{} // closed and replaced when a rotation completes
 
-	problem string // why this host can't encrypt; for Run alone
+	problem string // why this host cannot encrypt; used only by Run
 }
 
-// Open loads this node's keys, or makes them, and sees which sessions stand.
+// Open loads or generates this node's keys and reads the current sessions.
 func Open(c Config) (*Rotator, error) {
 	r := &Rotator{
-		cfg: c, changed: wake.New(), asked: wake.New(),
+		cfg: c, changed: wake.New(), requested: wake.New(),
 		renewed: make(chan struct{}),
 	}
 	r.tryEncryption()
@@ -80,15 +80,15 @@ func Open(c Config) (*Rotator, error) {
 	case keys != nil:
 		r.use(*keys)
 	default:
-		r.use(tunnel.New(time.Now(), drawKey))
+		r.use(tunnel.New(time.Now(), generateKey))
 		err = c.Store.SaveTunnelKeys(r.keys)
 	}
-	r.told, r.since = r.public, r.keys.Made
-	r.look()
+	r.announced, r.since = r.public, r.keys.Made
+	r.pollSessions()
 	return r, err
 }
 
-// use goes on with keys. Locked by the caller, or before others run.
+// use switches to keys. The caller must hold mu or have exclusive access.
 func (r *Rotator) use(keys tunnel.Keys) {
 	r.keys = keys
 	for i, k := range keys.Private {
@@ -96,15 +96,15 @@ func (r *Rotator) use(keys tunnel.Keys) {
 	}
 }
 
-// tryEncryption finds out whether this host can encrypt, if it could not before. It says whether
-// that has changed.
+// tryEncryption checks for WireGuard support if there was none before. It reports whether support
+// has become available.
 func (r *Rotator) tryEncryption() bool {
 	if r.kind != "" {
 		return false
 	}
 	kind, err := r.cfg.Kernel.Encryption()
 	if why := fmt.Sprint(err); err != nil && why != r.problem {
-		r.cfg.Log.Warn("this node can't take part in encrypted networks", "err", err)
+		r.cfg.Log.Warn("this node cannot participate in encrypted networks", "err", err)
 		r.problem = why
 	}
 	r.mu.Lock()
@@ -113,8 +113,8 @@ func (r *Rotator) tryEncryption() bool {
 	return kind != ""
 }
 
-// drawKey makes a private key, clamped as Curve25519 wants it (RFC 7748, section 5).
-func drawKey() (k [32]byte) {
+// generateKey returns a new private key, clamped for Curve25519 (RFC 7748, section 5).
+func generateKey() (k [32]byte) {
 	_, _ = rand.Read(k[:]) // never fails
 	k[0] &= 248
 	k[31] = k[31]&127 | 64
@@ -123,16 +123,16 @@ func drawKey() (k [32]byte) {
 
 func publicKey(private [32]byte) (pub overlay.WireGuardKey) {
 	k, err := ecdh.X25519().NewPrivateKey(private[:])
-	if err == nil { // any 32 bytes are a key
+	if err == nil { // any 32 bytes are a valid key
 		copy(pub[:], k.PublicKey().Bytes())
 	}
 	return pub
 }
 
-// says is what others are told of the devices. Locked by the caller.
-func (r *Rotator) says() overlay.WireGuard {
+// advertised returns the device settings to publish. The caller must hold mu.
+func (r *Rotator) advertised() overlay.WireGuard {
 	w := overlay.WireGuard{Kind: r.kind}
-	for i, k := range r.told {
+	for i, k := range r.announced {
 		w.Tunnels[i] = overlay.Tunnel{
 			Key: k, Port: r.cfg.Ports[i], Leaving: r.keys.Leaving[i] || k != r.public[i],
 		}
@@ -140,37 +140,37 @@ func (r *Rotator) says() overlay.WireGuard {
 	return w
 }
 
-// Says is what others are told of the devices, or nil where this node can't encrypt.
+// Advertised returns the device settings to publish, or nil if this node cannot encrypt.
 func (r *Rotator) Says() *overlay.WireGuard {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if w := r.says(); w.Kind != "" {
+	if w := r.advertised(); w.Kind != "" {
 		return &w
 	}
 	return nil
 }
 
-// Tunnels is what a plan needs of the devices.
+// Tunnels returns the state of the devices for the planner.
 func (r *Rotator) Tunnels() plan.Tunnels {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	p := plan.Tunnels{Says: r.says(), Seen: r.sessions}
+	p := plan.Tunnels{Says: r.advertised(), Seen: r.sessions}
 	for i, k := range r.keys.Private {
 		p.Keys[i] = datapath.PrivateKey(k)
 	}
 	return p
 }
 
-// Changed signals that Tunnels answers something else.
+// Changed signals that the result of Tunnels has changed.
 func (r *Rotator) Changed() <-chan struct{} { return r.changed }
 
-// Rotate replaces both keys and returns when it is done.
+// Rotate rotates both keys and waits for the rotation to complete.
 func (r *Rotator) Rotate(ctx context.Context) error {
 	r.mu.Lock()
 	r.keys.Begin(time.Now())
 	r.mu.Unlock()
-	r.asked.Send()
-	httpjson.Waiting(ctx, "peers to use the other WireGuard device while a key is replaced")
+	r.requested.Send()
+	httpjson.Waiting(ctx, "peers to switch to the other WireGuard device during key rotation")
 	for {
 		r.mu.Lock()
 		renewing, renewed := r.renewing(), r.renewed
@@ -182,46 +182,47 @@ func (r *Rotator) Rotate(ctx context.Context) error {
 		case <-renewed:
 		case <-ctx.Done():
 			return overlay.Errorf(overlay.Unavailable,
-				"gave up waiting; the keys are replaced all the same: %w", ctx.Err())
+				"gave up waiting; the key rotation continues in the background: %w", ctx.Err())
 		}
 	}
 }
 
-// Run watches the sessions and replaces keys, until ctx ends.
+// Run watches the sessions and rotates keys until ctx is done.
 func (r *Rotator) Run(ctx context.Context) error {
 	tick := time.NewTicker(tick)
 	defer tick.Stop()
 	for n := 0; ; n++ {
-		if n%lookEvery == 0 || r.moving() {
-			r.look()
+		if n%pollTicks == 0 || r.moving() {
+			r.pollSessions()
 		}
 		r.advance(time.Now())
-		if n%tryEvery == tryEvery-1 && r.tryEncryption() {
+		if n%supportTicks == supportTicks-1 && r.tryEncryption() {
 			r.announceKeys()
 		}
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-r.asked:
+		case <-r.requested:
 		case <-tick.C:
 		}
 	}
 }
 
-// renewing says whether a key is to be replaced, or was and nobody knows yet. Locked by the caller.
+// renewing reports whether a key is due to be replaced or has not been announced yet. The caller
+// must hold mu.
 func (r *Rotator) renewing() bool {
 	_, renewing := r.keys.Renewing()
-	return renewing || r.told != r.public
+	return renewing || r.announced != r.public
 }
 
-// moving says whether a peer is to be reached by another device than it is, or a key is replaced.
+// moving reports whether a rotation is in progress or a peer must switch devices.
 func (r *Rotator) moving() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.renewing() {
 		return true
 	}
-	says, nodes := r.says(), r.cfg.Nodes()
+	says, nodes := r.advertised(), r.cfg.Nodes()
 	for id, s := range r.sessions {
 		if w := nodes[id].WireGuard; w != nil {
 			if now, wanted := tunnel.Choose(says, *w, s); now != wanted || s.By != now {
@@ -232,16 +233,16 @@ func (r *Rotator) moving() bool {
 	return false
 }
 
-// look reads which sessions stand. While it can't, what was seen stays.
-func (r *Rotator) look() {
+// pollSessions reads the sessions from the kernel. On failure it keeps the previous ones.
+func (r *Rotator) pollSessions() {
 	sessions, err := r.cfg.Kernel.Sessions(plan.TunnelsNS())
 	if err != nil {
-		r.cfg.Log.Warn("read the WireGuard sessions; trying again", "err", err)
+		r.cfg.Log.Warn("failed to read WireGuard sessions; retrying", "err", err)
 		return
 	}
 	r.mu.Lock()
 	fresh := r.noteNewKeys(sessions, time.Now())
-	seen := sessionsByNode(sessions, r.says(), r.cfg.Nodes(), r.since, r.received, time.Now())
+	seen := sessionsByNode(sessions, r.advertised(), r.cfg.Nodes(), r.since, r.received, time.Now())
 	changed := !maps.EqualFunc(seen, r.sessions, tunnel.Session.Alike)
 	r.sessions, r.received = seen, map[peerKey]uint64{}
 	for _, s := range sessions {
@@ -256,36 +257,35 @@ func (r *Rotator) look() {
 	}
 }
 
-// noteNewKeys takes note of new keys that their devices have by now, and says whether there are
-// any. Others hear of them only then. So no session with a new key is older than that; one that was
-// made while the device still had the old key does not pass for one, and who hears of a key is
-// answered at once. Locked by the caller.
+// noteNewKeys marks new keys as announced once their devices have them, and reports whether there
+// were any. Announcing only then ensures that a session made with the old key is not mistaken for
+// one with the new key, and that a peer's first handshake succeeds. The caller must hold mu.
 func (r *Rotator) noteNewKeys(sessions []hostinfo.Session, now time.Time) (fresh bool) {
 	for i, key := range r.public {
 		old := func(s hostinfo.Session) bool {
 			device, _ := plan.DeviceIndex(s.Link)
 			return device == i && overlay.WireGuardKey(s.Own) != key
 		}
-		if r.told[i] != key && !slices.ContainsFunc(sessions, old) {
-			r.told[i], r.since[i], fresh = key, now, true
+		if r.announced[i] != key && !slices.ContainsFunc(sessions, old) {
+			r.announced[i], r.since[i], fresh = key, now, true
 		}
 	}
 	if fresh && !r.renewing() {
 		close(r.renewed)
 		r.renewed = make(chan struct{})
-		r.cfg.Log.Info("this node's WireGuard keys are new")
+		r.cfg.Log.Info("rotated WireGuard keys")
 	}
 	return fresh
 }
 
-// peerKey names the peer of a device.
+// peerKey identifies a peer of a device.
 type peerKey struct {
 	link string
 	key  datapath.PublicKey
 }
 
-// sessionsByNode sorts the kernel's sessions by node. One that was made before others were told of
-// this node's present key does not count. received is how much had come at the last look.
+// sessionsByNode groups the kernel's sessions by node. It ignores handshakes from before this
+// node's current key was announced. received holds the byte counters from the last poll.
 func sessionsByNode(
 	sessions []hostinfo.Session, says overlay.WireGuard,
 	nodes map[overlay.NodeID]overlay.NodeRecord,
@@ -324,12 +324,12 @@ func sessionsByNode(
 	return out
 }
 
-// advance takes the replacement of keys a step on, or begins one when they are old, and tells
-// of it.
+// advance runs the next step of a rotation, starting one if the keys are old, and announces any
+// change.
 func (r *Rotator) advance(now time.Time) {
 	changed, err := r.step(now)
 	if err != nil {
-		r.cfg.Log.Error("keep new WireGuard keys; trying again", "err", err)
+		r.cfg.Log.Error("failed to save new WireGuard keys; retrying", "err", err)
 	}
 	if !changed {
 		return
@@ -337,25 +337,25 @@ func (r *Rotator) advance(now time.Time) {
 	r.announceKeys()
 }
 
-// announceKeys tells the agent and the other nodes what is new.
+// announceKeys notifies the agent and the other nodes of a change.
 func (r *Rotator) announceKeys() {
 	r.changed.Send()
 	if err := r.cfg.Announce(); err != nil {
-		r.cfg.Log.Error("tell of new WireGuard keys; trying again", "err", err)
+		r.cfg.Log.Error("failed to announce new WireGuard keys; retrying", "err", err)
 	}
 }
 
-// step does what of it concerns this node alone. New keys are on the disk before they are used.
+// step runs the local part of advance. It saves new keys before it uses them.
 func (r *Rotator) step(now time.Time) (changed bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.told != r.public {
-		return false, nil // the last step is not done
+	if r.announced != r.public {
+		return false, nil // the previous step has not finished
 	}
 	if _, renewing := r.keys.Renewing(); !renewing && r.keys.Due(now) {
 		r.keys.Begin(now)
 	}
-	next, late, ok := r.rotation.Step(r.keys, now, r.sessions, drawKey)
+	next, late, ok := r.rotation.Step(r.keys, now, r.sessions, generateKey)
 	if !ok {
 		return false, nil
 	}
@@ -364,7 +364,8 @@ func (r *Rotator) step(now time.Time) (changed bool, err error) {
 		return false, err
 	}
 	for _, id := range late {
-		r.cfg.Log.Warn("a WireGuard key was replaced while a peer still used it; it follows when it hears of the new one", "node", id)
+		r.cfg.Log.Warn("rotated a WireGuard key that a peer was still using; the peer will reconnect when it receives the new key",
+			"node", id)
 	}
 	r.use(next)
 	return true, nil

@@ -13,16 +13,16 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 )
 
-// A peer that replaces its key at the same time begins a session with a device that is about to get
-// a new one: it is dead as soon as the device has it, and nothing may go by it.
-func TestASessionWithTheOldKeyIsNoneWithTheNew(t *testing.T) {
+// A peer that rotates at the same time may complete a handshake just before the device gets its new
+// key. That session dies with the old key and must not be used.
+func TestOldKeySessionDoesNotCountForNewKey(t *testing.T) {
 	start := time.Now()
 	tun := &Rotator{
 		cfg:     Config{Ports: make([]uint16, 2), Log: slog.New(slog.DiscardHandler)},
 		renewed: make(chan struct{}),
 	}
-	tun.use(tunnel.New(start, drawKey))
-	tun.told, tun.since = tun.public, tun.keys.Made
+	tun.use(tunnel.New(start, generateKey))
+	tun.announced, tun.since = tun.public, tun.keys.Made
 	old := tun.public[0]
 
 	peer := overlay.NodeRecord{WireGuard: &overlay.WireGuard{}}
@@ -35,23 +35,23 @@ func TestASessionWithTheOldKeyIsNoneWithTheNew(t *testing.T) {
 			},
 		}
 		tun.noteNewKeys(seen, now)
-		s := sessionsByNode(seen, tun.says(), map[overlay.NodeID]overlay.NodeRecord{"peer": peer},
+		s := sessionsByNode(seen, tun.advertised(), map[overlay.NodeID]overlay.NodeRecord{"peer": peer},
 			tun.since, nil, now)["peer"]
-		return s.Made[0] == tunnel.Between(tun.says(), *peer.WireGuard, 0)
+		return s.Made[0] == tunnel.Between(tun.advertised(), *peer.WireGuard, 0)
 	}
 	next := tun.keys
-	next.Private[0], next.Made[0] = drawKey(), start.Add(time.Second)
+	next.Private[0], next.Made[0] = generateKey(), start.Add(time.Second)
 	tun.use(next)
 	late := start.Add(2 * time.Second) // a handshake, before the device has the new key
 	stands(old, late, start.Add(3*time.Second))
-	if says := tun.says().Tunnels[0]; says.Key != old || !says.Leaving {
-		t.Errorf("others are told %+v before the device has the new key", says)
+	if says := tun.advertised().Tunnels[0]; says.Key != old || !says.Leaving {
+		t.Errorf("advertised %+v before the device has the new key", says)
 	}
 	if stands(tun.public[0], late, start.Add(4*time.Second)) {
 		t.Error("a session with the old key counts as one with the new")
 	}
-	if says := tun.says().Tunnels[0]; says.Key != tun.public[0] || says.Leaving {
-		t.Errorf("others are told %+v when the device has the new key", says)
+	if says := tun.advertised().Tunnels[0]; says.Key != tun.public[0] || says.Leaving {
+		t.Errorf("advertised %+v after the device has the new key", says)
 	}
 	if !stands(tun.public[0], start.Add(5*time.Second), start.Add(6*time.Second)) {
 		t.Error("a session with the new key does not count")

@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A node that no manager answers can attach as many more workloads to a network as it has there, and
-// as many as the network's label says. What it lacks it gets when a manager answers again.
+// Without a manager, a node can attach as many more workloads as it has in the network, or as many
+// as the network's label specifies. It refills its lease when a manager is reachable again.
 func TestACutOffNodeCanGrow(t *testing.T) {
 	for _, tt := range []struct {
 		had, more int
@@ -28,7 +28,7 @@ func TestACutOffNodeCanGrow(t *testing.T) {
 				t.Helper()
 				for i := range n {
 					attach(t, a, fmt.Sprint("w", from+i))
-					<-w.told
+					<-w.publishedCh
 				}
 			}
 			add(0, tt.had)
@@ -36,7 +36,7 @@ func TestACutOffNodeCanGrow(t *testing.T) {
 			w.set(func() { w.down = true })
 			add(tt.had, tt.more)
 			w.set(func() { w.down = false })
-			time.Sleep(2 * tidyEvery)
+			time.Sleep(2 * maintenanceInterval)
 			w.set(func() { w.down = true })
 			add(tt.had+tt.more, tt.had+tt.more)
 		})

@@ -11,19 +11,19 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// shelf is an IPAM driver with a few addresses.
-type shelf struct {
-	free []string
-	next []string // subnets of IPv4 that come before the usual one
-	said []string
-	odd  bool // its IPv6 subnet is too small, and it gives other addresses than those named
+// fakeIPAM is an IPAM plugin with a few addresses.
+type fakeIPAM struct {
+	free  []string
+	next  []string // IPv4 subnets to offer before the default one
+	calls []string
+	odd   bool // offer a too small IPv6 subnet and ignore requested addresses
 }
 
-func (s *shelf) say(format string, args ...any) {
-	s.said = append(s.said, fmt.Sprintf(format, args...))
+func (s *fakeIPAM) logCall(format string, args ...any) {
+	s.calls = append(s.calls, fmt.Sprintf(format, args...))
 }
 
-func (s *shelf) RequestPool(asked overlay.Subnet, v4 bool, _ map[string]string) (string, overlay.Subnet, error) {
+func (s *fakeIPAM) RequestPool(asked overlay.Subnet, v4 bool, _ map[string]string) (string, overlay.Subnet, error) {
 	p := "fd01::/64"
 	if asked.Prefix.IsValid() {
 		p = asked.Prefix.String()
@@ -36,62 +36,65 @@ func (s *shelf) RequestPool(asked overlay.Subnet, v4 bool, _ map[string]string) 
 	}
 	asked.Prefix = netip.MustParsePrefix(p)
 	asked.Gateway = asked.Prefix.Addr().Next()
-	s.say("pool %s", p)
+	s.logCall("pool %s", p)
 	return "p" + asked.Prefix.String(), asked, nil
 }
 
-func (s *shelf) ReleasePool(pool string, _ overlay.Subnet) error { s.say("-%s", pool); return nil }
+func (s *fakeIPAM) ReleasePool(pool string, _ overlay.Subnet) error {
+	s.logCall("-%s", pool)
+	return nil
+}
 
-func (s *shelf) RequestAddress(pool string, asked netip.Addr, _ overlay.MAC) (a netip.Addr, err error) {
+func (s *fakeIPAM) RequestAddress(pool string, asked netip.Addr, _ overlay.MAC) (a netip.Addr, err error) {
 	for i, f := range s.free {
 		if a = netip.MustParseAddr(f); netip.MustParsePrefix(pool[1:]).Contains(a) && (!asked.IsValid() || s.odd || a == asked) {
 			s.free = slices.Delete(s.free, i, i+1)
-			s.say("%s", a)
+			s.logCall("%s", a)
 			return a, nil
 		}
 	}
 	return a, errors.New("none is left")
 }
 
-func (s *shelf) Replay(pool string, n overlay.Subnet, _ map[string]string, given []netip.Addr) (string, error) {
-	s.say("again %s %v", n.Prefix, given)
+func (s *fakeIPAM) Replay(pool string, n overlay.Subnet, _ map[string]string, given []netip.Addr) (string, error) {
+	s.logCall("again %s %v", n.Prefix, given)
 	return pool + "'", nil
 }
 
-func (s *shelf) ReleaseAddress(_ string, a netip.Addr) error {
+func (s *fakeIPAM) ReleaseAddress(_ string, a netip.Addr) error {
 	s.free = append(s.free, a.String())
-	s.say("-%s", a)
+	s.logCall("-%s", a)
 	return nil
 }
 
-func lentSpec() overlay.NetworkSpec {
+func pluginSpec() overlay.NetworkSpec {
 	s := spec("lent")
 	s.IPAM.Driver = "shelf"
 	return s
 }
 
-// What an IPAM driver has given goes back when something that was to come with it does not.
-func TestWhatIsLentComesBack(t *testing.T) {
-	s, d := &shelf{free: []string{"10.1.0.5", "10.1.0.6", "fd01::5", "10.1.0.9"}}, &disk{}
+// Allocations are released to the plugin when the operation that needed them fails.
+func TestIPAMPluginAllocationsAreReleased(t *testing.T) {
+	s, d := &fakeIPAM{free: []string{"10.1.0.5", "10.1.0.6", "fd01::5", "10.1.0.9"}}, &disk{}
 	n := open(t, d)
 	n.IPAM = func(string) (IPAM, error) { return s, nil }
 	expect := func(when, want string) {
 		t.Helper()
-		if got := strings.Join(s.said, " "); got != want {
-			t.Errorf("%s: the driver is asked for %s, want %s", when, got, want)
+		if got := strings.Join(s.calls, " "); got != want {
+			t.Errorf("%s: plugin calls are %s, want %s", when, got, want)
 		}
-		s.said = nil
+		s.calls = nil
 	}
 	s.odd = true
-	if _, err := n.Create(lentSpec()); err == nil {
-		t.Error("there is a network with a subnet that can't be")
+	if _, err := n.Create(pluginSpec()); err == nil {
+		t.Error("created a network with an invalid subnet")
 	}
-	expect("a subnet is odd", "pool 10.1.0.0/24 pool fd01::/127 -p10.1.0.0/24 -pfd01::/127")
+	expect("invalid subnet", "pool 10.1.0.0/24 pool fd01::/127 -p10.1.0.0/24 -pfd01::/127")
 	s.odd = false
-	if _, err := n.Create(lentSpec()); err != nil {
+	if _, err := n.Create(pluginSpec()); err != nil {
 		t.Fatal(err)
 	}
-	expect("a network", "pool 10.1.0.0/24 pool fd01::/64")
+	expect("network created", "pool 10.1.0.0/24 pool fd01::/64")
 	c := Control{Networks: n}
 	grant := func(want int, addrs ...string) error {
 		var asked []netip.Addr
@@ -106,28 +109,28 @@ func TestWhatIsLentComesBack(t *testing.T) {
 	}
 	expect("three grants", "10.1.0.5 fd01::5 10.1.0.6")
 	if got := fmt.Sprint(d.Networks[0].Grants); !strings.Contains(got, "{10.1.0.5 10.1.0.6 ") {
-		t.Errorf("neighbours are the runs %s", got)
+		t.Errorf("adjacent addresses were not merged: %s", got)
 	}
 	n.Replay(t.Context())
-	expect("a start", "again 10.1.0.0/24 [10.1.0.5 10.1.0.6] again fd01::/64 [fd01::5]")
+	expect("after a restart", "again 10.1.0.0/24 [10.1.0.5 10.1.0.6] again fd01::/64 [fd01::5]")
 	if got := fmt.Sprint(d.Networks[0].Pools); got != "[p10.1.0.0/24' pfd01::/64']" {
-		t.Errorf("the driver calls the subnets %s now", got)
+		t.Errorf("pool IDs after replay are %s", got)
 	}
 	n.state.Networks[0].Pools = []string{"p10.1.0.0/24", "pfd01::/64"}
 	if err := grant(1); err == nil {
-		t.Error("there is an address of the family that has none left")
+		t.Error("granted an address of an exhausted family")
 	}
-	expect("one of two is refused", "10.1.0.9 -10.1.0.9")
+	expect("one family is exhausted", "10.1.0.9 -10.1.0.9")
 	s.odd = true
-	if err := grant(0, "10.1.0.20"); err == nil || !strings.Contains(err.Error(), "leave out --ip") {
-		t.Errorf("another address than the one named: %v", err)
+	if err := grant(0, "10.1.0.20"); err == nil || !strings.Contains(err.Error(), "omit --ip") {
+		t.Errorf("the plugin returns the wrong address: got %v", err)
 	}
-	expect("another address comes", "10.1.0.9 -10.1.0.9")
+	expect("wrong address returned", "10.1.0.9 -10.1.0.9")
 	if err := grant(0, "10.9.0.1"); overlay.KindOf(err) != overlay.Invalid {
-		t.Errorf("an address of no subnet: %v", err)
+		t.Errorf("address outside the subnets: got %v", err)
 	}
 	if _, err := n.Update("lent", overlay.NetworkUpdate{Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.2.0.0/24")}}}); overlay.KindOf(err) != overlay.Unsupported {
-		t.Errorf("a subnet is added: %v", err)
+		t.Errorf("adding a subnet: got %v", err)
 	}
 	release, err := overlay.Sign(overlay.DomainRelease, key, overlay.Release{V: 1, Network: d.Networks[0].ID, Node: self, Grants: []overlay.GrantedRange{{First: netip.MustParseAddr("10.1.0.5"), Last: netip.MustParseAddr("10.1.0.5"), Index: d.Networks[0].Created}}})
 	if err == nil {
@@ -139,17 +142,17 @@ func TestWhatIsLentComesBack(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	expect("the end", "-10.1.0.5 -10.1.0.6 -fd01::5 -p10.1.0.0/24 -pfd01::/64")
+	expect("network removed", "-10.1.0.5 -10.1.0.6 -fd01::5 -p10.1.0.0/24 -pfd01::/64")
 }
 
-// A subnet that an IPAM driver chooses is beside what the host routes and has, from the first one on. One that
-// somebody has named, or that is a segment's, is as it is.
-func TestLentSubnetsAreBesideOthers(t *testing.T) {
+// A subnet that the plugin chooses must not overlap the host's routes or other networks. A subnet
+// that the user specifies, or that belongs to a segment, may.
+func TestIPAMPluginSubnetsDoNotOverlap(t *testing.T) {
 	for _, tt := range []struct {
 		what   string
 		change func(*overlay.NetworkSpec)
 		next   []string
-		asks   string // "" is refused
+		asks   string // expected plugin calls; empty if creation must fail
 	}{
 		{"the second is free", func(*overlay.NetworkSpec) {}, []string{"10.8.1.0/24"}, "pool 10.8.1.0/24 pool 10.1.0.0/24 -p10.8.1.0/24"},
 		{"another network has the first", func(*overlay.NetworkSpec) {}, []string{"10.20.0.0/16", "10.8.0.0/16"}, "pool 10.20.0.0/16 pool 10.8.0.0/16 pool 10.1.0.0/24 -p10.8.0.0/16 -p10.20.0.0/16"},
@@ -157,22 +160,22 @@ func TestLentSubnetsAreBesideOthers(t *testing.T) {
 		{"a subnet is named", func(s *overlay.NetworkSpec) { s.Subnets = spec("x", "10.8.1.0/24").Subnets }, nil, "pool 10.8.1.0/24"},
 		{"a segment has it", func(s *overlay.NetworkSpec) { s.Driver, s.Options = "macvlan", map[string]string{"parent": "eth0"} }, []string{"10.8.1.0/24"}, "pool 10.8.1.0/24"},
 	} {
-		s := &shelf{next: tt.next}
+		s := &fakeIPAM{next: tt.next}
 		n := open(t, &disk{}, "10.8.0.0/16")
 		n.IPAM = func(string) (IPAM, error) { return s, nil }
 		mustCreate(t, n, spec("other", "10.20.0.0/16"))
-		lent := lentSpec()
+		lent := pluginSpec()
 		lent.IPv6 = false
 		tt.change(&lent)
 		_, err := n.Create(lent)
 		if tt.asks == "" {
-			if given := strings.Count(strings.Join(s.said, " "), "-p10.8.1.0/24"); err == nil || !strings.Contains(err.Error(), "name a subnet") || given != maxPools {
-				t.Errorf("%s: %v, and %d are back", tt.what, err, given)
+			if given := strings.Count(strings.Join(s.calls, " "), "-p10.8.1.0/24"); err == nil || !strings.Contains(err.Error(), "specify a subnet") || given != maxPools {
+				t.Errorf("%s: got %v and %d released pools", tt.what, err, given)
 			}
 			continue
 		}
-		if got := strings.Join(s.said, " "); err != nil || got != tt.asks {
-			t.Errorf("%s: the driver is asked for %s, want %s; %v", tt.what, got, tt.asks, err)
+		if got := strings.Join(s.calls, " "); err != nil || got != tt.asks {
+			t.Errorf("%s: plugin calls are %s, want %s; %v", tt.what, got, tt.asks, err)
 		}
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Another node gets an address in use only from a virtual machine that it names.
+// Another node can take an address in use only from a virtual machine that it names.
 func TestOnlyVirtualMachinesMove(t *testing.T) {
 	a, _ := start(t, newWorld())
 	at := map[string][]netip.Addr{}
@@ -25,7 +25,7 @@ func TestOnlyVirtualMachinesMove(t *testing.T) {
 		r, err := a.Release(t.Context(), overlay.ReleaseRequest{Network: blue, Addrs: at[c.addressOf], Move: c.named})
 		left, _ := a.Endpoints(t.Context())
 		if err != nil || len(left) != c.left || (r.Release != nil) != (c.left == 1) {
-			t.Errorf("%+v: %+v, %v; left are %+v", c, r, err, left)
+			t.Errorf("%+v: %+v, %v; remaining endpoints: %+v", c, r, err, left)
 		}
 	}
 }

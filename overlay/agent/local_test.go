@@ -8,14 +8,14 @@ import (
 	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
-// A short name of one network may be how the ID of another begins.
-func TestANameIsNoBeginningOfAnID(t *testing.T) {
+// A network's short name may also be a prefix of another network's ID.
+func TestNetworkNameIsNotAnIDPrefix(t *testing.T) {
 	w := newWorld()
 	a, stop := start(t, w)
 	defer stop()
 	attach(t, a, "web")
 	if err := detach(t.Context(), a, "web", "b1"); err != nil {
-		t.Errorf("by the beginning of the network's ID: %v", err)
+		t.Errorf("detach by ID prefix: %v", err)
 	}
 	attach(t, a, "web")
 	w.mu.Lock()
@@ -24,16 +24,15 @@ func TestANameIsNoBeginningOfAnID(t *testing.T) {
 	w.facts = &f
 	w.mu.Unlock()
 	if err := detach(t.Context(), a, "web", "b1"); overlay.KindOf(err) != overlay.NotFound {
-		t.Errorf("detached from another network than the one of that name: %v", err)
+		t.Errorf("Detach treated a network name as an ID prefix: %v", err)
 	}
 	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "db", Network: "b1"}); overlay.KindOf(err) != overlay.NotFound {
-		t.Errorf("attached to another network than the one of that name: %v", err)
+		t.Errorf("Attach treated a network name as an ID prefix: %v", err)
 	}
 }
 
-// What a node has said in a network of its own it says anew as another node, after it has left a
-// cluster.
-func TestAnotherNodeStatesItsOwnAnew(t *testing.T) {
+// After leaving a cluster, a node reissues its node-local records under its new identity.
+func TestNewIdentityReissuesLocalRecords(t *testing.T) {
 	w := newWorld()
 	w.def.Driver = overlay.DriverBridge
 	own := func() {
@@ -52,7 +51,7 @@ func TestAnotherNodeStatesItsOwnAnew(t *testing.T) {
 	before := attach(t, a, "web")
 	stop()
 	w.mu.Lock()
-	for i, r := range w.saved.Records { // as another node has signed them
+	for i, r := range w.saved.Records { // as if signed under the old identity
 		var said overlay.Record
 		if err := r.Signed.Decode(overlay.DomainRecord, &said); err != nil {
 			t.Fatal(err)
@@ -70,7 +69,7 @@ func TestAnotherNodeStatesItsOwnAnew(t *testing.T) {
 	defer stop()
 	rows, err := a.Endpoints(t.Context())
 	if err != nil || len(rows) != 1 || rows[0].IPv4 != before.IPv4 {
-		t.Errorf("it has %+v, %v; had %+v", rows, err, before)
+		t.Errorf("got %+v, %v; previously %+v", rows, err, before)
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -83,13 +82,12 @@ func TestAnotherNodeStatesItsOwnAnew(t *testing.T) {
 		said[r.Endpoint] = r
 	}
 	if r := said[before.ID]; r.Owner != self || r.Incarnation != 2 || r.Deleted {
-		t.Errorf("of the endpoint it says %+v", r)
+		t.Errorf("published %+v", r)
 	}
 }
 
-// What is asked for again is there, or the answer says that it is not: nothing is left out in
-// silence.
-func TestAttachesThatDiffer(t *testing.T) {
+// A repeated attach with different options fails and names the option.
+func TestRepeatedAttachWithDifferentOptions(t *testing.T) {
 	w := newWorld()
 	a, _ := start(t, w)
 	first := overlay.AttachRequest{Name: "web", Network: "blue", MAC: overlay.MAC{2, 0, 0, 0, 0, 1}, Aliases: []string{"www"}, GwPriority: 1}
@@ -102,13 +100,13 @@ func TestAttachesThatDiffer(t *testing.T) {
 	}{
 		{first, ""},
 		{overlay.AttachRequest{Name: "web"}, ""},
-		{overlay.AttachRequest{Name: "web", Aliases: []string{"shop"}}, "not as it is asked for"},
-		{overlay.AttachRequest{Name: "web", Labels: map[string]string{"a": "b"}}, "not as it is asked for"},
-		{overlay.AttachRequest{Name: "web", Service: "shop"}, "not as it is asked for"},
-		{overlay.AttachRequest{Name: "web", MAC: overlay.MAC{2, 0, 0, 0, 0, 2}}, "not as it is asked for"},
-		{overlay.AttachRequest{Name: "web", GwPriority: 2}, "not as it is asked for"},
-		{overlay.AttachRequest{Name: "web", Health: overlay.Health{Kind: overlay.HealthTCP, Port: 80}.DefaultHealth()}, "not as it is asked for"},
-		{overlay.AttachRequest{Name: "db", MAC: first.MAC}, "web has --mac"},
+		{overlay.AttachRequest{Name: "web", Aliases: []string{"shop"}}, "with a different --alias"},
+		{overlay.AttachRequest{Name: "web", Labels: map[string]string{"a": "b"}}, "with a different --label"},
+		{overlay.AttachRequest{Name: "web", Service: "shop"}, "with a different --service"},
+		{overlay.AttachRequest{Name: "web", MAC: overlay.MAC{2, 0, 0, 0, 0, 2}}, "with a different --mac"},
+		{overlay.AttachRequest{Name: "web", GwPriority: 2}, "with a different --gw-priority"},
+		{overlay.AttachRequest{Name: "web", Health: overlay.Health{Kind: overlay.HealthTCP, Port: 80}.DefaultHealth()}, "with a different --health"},
+		{overlay.AttachRequest{Name: "db", MAC: first.MAC}, "web already uses --mac"},
 	} {
 		tt.req.Network = "blue"
 		if _, err := a.Attach(t.Context(), tt.req); (err == nil) != (tt.says == "") || err != nil && !strings.Contains(err.Error(), tt.says) {
@@ -117,11 +115,11 @@ func TestAttachesThatDiffer(t *testing.T) {
 	}
 }
 
-func TestServicesAreTheClusters(t *testing.T) {
+func TestNoServicesInLocalNetworks(t *testing.T) {
 	w := newWorld()
 	w.def.Driver = overlay.DriverBridge
 	a, _ := start(t, w)
 	if _, err := a.Attach(t.Context(), overlay.AttachRequest{Name: "web", Network: "blue", Service: "shop"}); overlay.KindOf(err) != overlay.Invalid {
-		t.Errorf("a workload of a bridge is behind a service: %v", err)
+		t.Errorf("--service in a bridge network: got %v", err)
 	}
 }

@@ -11,31 +11,31 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// IPAM is another's driver, which lends networks their subnets and addresses. It has time-outs of
-// its own. What it refuses to take back counts as returned.
+// IPAM is a third-party plugin that allocates subnets and addresses. It applies its own timeouts. A
+// release that the plugin rejects counts as successful.
 type IPAM interface {
-	// RequestPool asks for a subnet: the one given, or any of the family where its Prefix is not
-	// set. It answers what the driver calls it, and the subnet with its gateway. When it fails,
-	// nothing is taken.
+	// RequestPool requests the subnet s, or any subnet of the family if s.Prefix is not set. It
+	// returns the plugin's pool ID and the subnet with its gateway. On failure, nothing stays
+	// allocated.
 	RequestPool(
 		s overlay.Subnet, v4 bool, options map[string]string,
 	) (pool string, given overlay.Subnet, err error)
-	// ReleasePool returns a subnet with its gateway and aux addresses.
+	// ReleasePool releases a subnet with its gateway and auxiliary addresses.
 	ReleasePool(pool string, s overlay.Subnet) error
-	// RequestAddress asks for an address: the one given, or any where it is not set. The MAC is
-	// what is to be behind it, as far as that is known.
+	// RequestAddress requests the address asked, or any address if it is not set. mac is the MAC
+	// address that will use it, if known.
 	RequestAddress(pool string, asked netip.Addr, mac overlay.MAC) (netip.Addr, error)
 	ReleaseAddress(pool string, a netip.Addr) error
-	// Replay tells a driver that wants it what it has given in an earlier life: a subnet, and
-	// addresses of it. It answers what the driver calls the subnet now.
+	// Replay restores a subnet and its addresses in a plugin that requires replay after a restart.
+	// It returns the current pool ID.
 	Replay(
 		pool string, s overlay.Subnet, options map[string]string, given []netip.Addr,
 	) (now string, err error)
 }
 
-// borrow completes a spec with subnets of its IPAM driver: those named, and one of each family that
-// has none. It answers what they are called there, in their order.
-func (n *Networks) borrow(
+// requestPools fills in a spec's subnets from its IPAM plugin: the specified ones, and one for each
+// enabled family that has none. It returns the pool IDs in the same order.
+func (n *Networks) requestPools(
 	spec overlay.NetworkSpec,
 ) (_ overlay.NetworkSpec, pools []string, err error) {
 	driver, err := n.IPAM(spec.IPAM.Driver)
@@ -53,8 +53,8 @@ func (n *Networks) borrow(
 		for _, s := range asks {
 			pool, given, err := n.pool(driver, spec, s, f == 0)
 			if err != nil {
-				// the first error says more
-				_ = n.giveBack(Network{Network: overlay.Network{NetworkSpec: spec}, Pools: pools})
+				// Report the original error.
+				_ = n.releaseAll(Network{Network: overlay.Network{NetworkSpec: spec}, Pools: pools})
 				return spec, nil, err
 			}
 			pools, spec.Subnets = append(pools, pool), append(spec.Subnets, given)
@@ -63,12 +63,12 @@ func (n *Networks) borrow(
 	return spec, pools, nil
 }
 
-// maxPools is how many subnets an IPAM driver may offer that this host has already.
+// maxPools limits how many conflicting subnets are requested from an IPAM plugin.
 const maxPools = 32
 
-// pool asks the driver for a subnet. One that it chooses is to be beside what this host routes and
-// has in other networks, unless the network is on a segment that is there. The others go back when
-// that is found, so that none comes twice.
+// pool requests a subnet from the plugin. A subnet that the plugin chooses must not overlap the
+// host's routes or other networks, unless the network is on an existing segment. Conflicting
+// subnets are held until the end, so that the plugin does not offer them again.
 func (n *Networks) pool(
 	driver IPAM, spec overlay.NetworkSpec, asked overlay.Subnet, v4 bool,
 ) (pool string, given overlay.Subnet, err error) {
@@ -79,28 +79,27 @@ func (n *Networks) pool(
 	for range maxPools {
 		pool, given, err = driver.RequestPool(asked, v4, spec.IPAM.Options)
 		if err != nil || asked.Prefix.IsValid() ||
-			spec.IsOnHostSegment() && !spec.IsReachedByRoutes() || n.beside(given.Prefix, routes) {
+			spec.IsOnHostSegment() && !spec.IsReachedByRoutes() || n.isFree(given.Prefix, routes) {
 			return pool, given, err
 		}
-		defer driver.ReleasePool(pool, given) // an error is the driver's loss
+		defer driver.ReleasePool(pool, given) // best effort
 	}
 	return "", given, overlay.Errorf(overlay.Exhausted,
-		"the IPAM driver %s gives %s, which this host routes already or has in another network, as all that it gave before; name a subnet with --subnet", spec.IPAM.Driver,
-		given.Prefix)
+		"IPAM driver %s offers only subnets that overlap this host's routes or networks, most recently %s; specify a subnet with --subnet",
+		spec.IPAM.Driver, given.Prefix)
 }
 
-// beside says whether a subnet shares no address with the routes, nor with the networks
-// that there are.
-func (n *Networks) beside(p netip.Prefix, routes []netip.Prefix) bool {
+// isFree reports whether p overlaps neither the routes nor an existing network.
+func (n *Networks) isFree(p netip.Prefix, routes []netip.Prefix) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	_, free := ipam.NextSubnet([]netip.Prefix{p}, p.Addr().Is4(), p.Bits(), n.used(), routes)
 	return free
 }
 
-// giveBack returns all that a network has of its IPAM driver. One that is there no
-// more wants nothing.
-func (n *Networks) giveBack(o Network) error {
+// releaseAll releases a network's addresses and subnets to its IPAM plugin. A missing plugin is not
+// an error.
+func (n *Networks) releaseAll(o Network) error {
 	if len(o.Pools) == 0 {
 		return nil
 	}
@@ -109,7 +108,7 @@ func (n *Networks) giveBack(o Network) error {
 		return nil
 	}
 	if err == nil {
-		_, err = returned(driver, o, addrs(o.Grants))
+		_, err = releaseAddrs(driver, o, addrs(o.Grants))
 	}
 	for i, pool := range o.Pools {
 		if err == nil {
@@ -119,8 +118,8 @@ func (n *Networks) giveBack(o Network) error {
 	return err
 }
 
-// returned are those of some addresses that the driver has taken back, up to the first error.
-func returned(driver IPAM, o Network, all []netip.Addr) (done []netip.Addr, err error) {
+// releaseAddrs releases addresses until the first error, and returns those that were released.
+func releaseAddrs(driver IPAM, o Network, all []netip.Addr) (done []netip.Addr, err error) {
 	for _, a := range all {
 		i := slices.IndexFunc(o.Subnets,
 			func(s overlay.Subnet) bool { return s.Prefix.Contains(a) })
@@ -141,8 +140,8 @@ func addrs(runs []overlay.GrantedRange) (all []netip.Addr) {
 	return all
 }
 
-// grants are addresses of a network as runs. They have one index, so that neighbours are in one: a
-// lease has room for some hundred.
+// grants converts addresses to ranges. All ranges have the same index so that adjacent addresses
+// merge, because a lease holds only about a hundred ranges.
 func (o Network) grants(all []netip.Addr) (runs []overlay.GrantedRange) {
 	var s ipam.Set
 	for _, a := range all {
@@ -154,8 +153,8 @@ func (o Network) grants(all []netip.Addr) (runs []overlay.GrantedRange) {
 	return runs
 }
 
-// lent is a network whose addresses are of an IPAM driver.
-func (n *Networks) lent(ref string) (o Network, ok bool) {
+// pluginIPAMNetwork returns the network if it uses an IPAM plugin.
+func (n *Networks) pluginIPAMNetwork(ref string) (o Network, ok bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	i, err := n.find(ref)
@@ -165,9 +164,9 @@ func (n *Networks) lent(ref string) (o Network, ok bool) {
 	return n.state.Networks[i], true
 }
 
-// lend grants addresses that the network's IPAM driver gives: those named, and want of each family.
-// Others may use the networks while it is asked.
-func (c Control) lend(
+// grantFromPlugin grants addresses from the network's IPAM plugin: asks, plus want of each family.
+// It does not hold mu while it calls the plugin.
+func (c Control) grantFromPlugin(
 	o Network, want int, asks []netip.Addr, mac overlay.MAC,
 ) (g agent.NetworkLeases, err error) {
 	for _, unnamed := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
@@ -190,7 +189,7 @@ func (c Control) lend(
 	var got []netip.Addr
 	for _, asked := range asks {
 		var a netip.Addr
-		if a, err = ask(driver, o, append(held, got...), asked, mac); err != nil {
+		if a, err = requestAddr(driver, o, append(held, got...), asked, mac); err != nil {
 			break
 		}
 		got = append(got, a)
@@ -202,20 +201,20 @@ func (c Control) lend(
 		})
 	}
 	if err != nil {
-		_, _ = returned(driver, o, got) // the first error says more
+		_, _ = releaseAddrs(driver, o, got) // report the original error
 	}
 	return g, err
 }
 
-// ask has the driver give an address: the one asked for, or any of a family where that is the
-// unspecified one. A driver that has lost its memory gives some that are held; they stay
-// where they are.
-func ask(
+// requestAddr requests an address from the plugin: asked, or any address of its family if asked is
+// unspecified. A plugin that has lost its state may return addresses that are already held; those
+// are skipped.
+func requestAddr(
 	driver IPAM, o Network, held []netip.Addr, asked netip.Addr, mac overlay.MAC,
 ) (a netip.Addr, err error) {
 	err = overlay.Errorf(overlay.Invalid,
-		"%s is in no subnet of network %s; `heddle network inspect %s` lists them", asked, o.Name,
-		o.Name)
+		"%s is not in a subnet of network %s; list the subnets with `heddle network inspect %s`",
+		asked, o.Name, o.Name)
 	for i, s := range o.Subnets {
 		named := asked
 		if asked.IsUnspecified() && family(asked) == family(s.Prefix.Addr()) {
@@ -234,28 +233,28 @@ func ask(
 			continue
 		case slices.Contains(held, a):
 			return a, overlay.Errorf(overlay.Internal,
-				"the IPAM driver %s gives %s of network %s again, which is in use; look at its log",
+				"IPAM driver %s returned address %s, which is already in use in network %s; check the driver's log",
 				o.IPAM.Driver, a, o.Name)
 		case !s.Prefix.Contains(a) || named.IsValid() && a != named:
-			_ = driver.ReleaseAddress(o.Pools[i], a) // the first error says more
+			_ = driver.ReleaseAddress(o.Pools[i], a) // report the error below
 			return a, overlay.Errorf(overlay.Internal,
-				"the IPAM driver %s gives %s, which is not what it was asked for in subnet %s of network %s; look at its log, or leave out --ip", o.IPAM.Driver, a, s.Prefix,
-				o.Name)
+				"IPAM driver %s returned address %s, which does not match the request in subnet %s of network %s; check the driver's log, or omit --ip",
+				o.IPAM.Driver, a, s.Prefix, o.Name)
 		}
 		return a, nil
 	}
 	return a, err
 }
 
-// takeBack returns addresses that the node gives up to the network's IPAM driver. Those that it
-// does not take now stay granted.
-func (c Control) takeBack(o Network, runs []overlay.GrantedRange) (agent.NetworkLeases, error) {
+// releaseToPlugin releases addresses to the network's IPAM plugin. Those that it fails to release
+// stay granted.
+func (c Control) releaseToPlugin(o Network, runs []overlay.GrantedRange) (agent.NetworkLeases, error) {
 	_, runs = overlay.Split(o.Grants, runs)
 	driver, err := c.IPAM(o.IPAM.Driver)
 	if err != nil {
 		return agent.NetworkLeases{}, err
 	}
-	done, unreturned := returned(driver, o, addrs(runs))
+	done, unreturned := releaseAddrs(driver, o, addrs(runs))
 	g, err := c.drop(string(o.ID), o.grants(done))
 	if err == nil {
 		err = unreturned
@@ -263,28 +262,28 @@ func (c Control) takeBack(o Network, runs []overlay.GrantedRange) (agent.Network
 	return g, err
 }
 
-// replayEvery is between two looks for drivers that are not there yet.
-const replayEvery = 10 * time.Second
+// replayInterval is the delay before retrying plugins that are not yet available.
+const replayInterval = 10 * time.Second
 
-// Replay tells IPAM drivers after a start of the node what they have given before, where they want
-// that. It returns when all were told, or ctx ends.
+// Replay restores earlier allocations in the IPAM plugins that require it after a restart. It
+// returns when all have been restored or ctx is done.
 func (n *Networks) Replay(ctx context.Context) {
-	told := map[overlay.NetworkID]bool{}
+	replayed := map[overlay.NetworkID]bool{}
 	for {
 		n.mu.Lock()
 		all := slices.DeleteFunc(slices.Clone(n.state.Networks),
-			func(o Network) bool { return !o.HasRemoteIPAM() || told[o.ID] })
+			func(o Network) bool { return !o.HasRemoteIPAM() || replayed[o.ID] })
 		n.mu.Unlock()
 		for _, o := range all {
-			told[o.ID] = n.replay(o) == nil
+			replayed[o.ID] = n.replay(o) == nil
 		}
-		if !slices.ContainsFunc(all, func(o Network) bool { return !told[o.ID] }) {
+		if !slices.ContainsFunc(all, func(o Network) bool { return !replayed[o.ID] }) {
 			return
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(replayEvery):
+		case <-time.After(replayInterval):
 		}
 	}
 }
@@ -309,9 +308,9 @@ func (n *Networks) replay(o Network) error {
 	defer n.mu.Unlock()
 	i, err := n.find(string(o.ID))
 	if err != nil {
-		return nil // it was removed meanwhile
+		return nil // the network has been removed
 	}
 	next := n.next()
 	next.Networks[i].Pools = pools
-	return n.become(next)
+	return n.commit(next)
 }

@@ -15,8 +15,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// sums has a checksum of each value, by bucket and key: a flipped bit may leave another that is as
-// valid. keyUpTo says up to which transaction they hold; an older heddle writes without them.
+// The sums bucket holds a checksum of each value, by bucket and key, because a flipped bit can
+// produce another valid value. keyUpTo is the last transaction that the checksums cover; older
+// versions of heddle do not maintain them.
 var (
 	sums    = []byte("sums")
 	keyUpTo = []byte("up to")
@@ -28,8 +29,8 @@ func sumOf(v []byte) []byte {
 	return binary.BigEndian.AppendUint32(nil, crc32.Checksum(v, crc32.MakeTable(crc32.Castagnoli)))
 }
 
-// update is one change of the file, with its sums. A file that could only be read when it was
-// opened may be one that can be written by now.
+// update runs a write transaction. If the file was opened read-only, it tries to reopen it for
+// writing.
 func (s *Store) update(change func(*bbolt.Tx) error) error {
 	err := s.write(change)
 	if errors.Is(err, berrors.ErrDatabaseReadOnly) && s.reopen() == nil {
@@ -61,7 +62,7 @@ func (s *Store) view(read func(*bbolt.Tx) error) error {
 	return s.db.View(read)
 }
 
-// reopen opens the file to be written, or fails while it can't be.
+// reopen reopens the file for writing, if that is now possible.
 func (s *Store) reopen() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -97,7 +98,7 @@ func remove(tx *bbolt.Tx, bucket, key []byte) error {
 	return tx.Bucket(bucket).Delete(key)
 }
 
-// summed says whether the file's sums are those of its newest transaction.
+// summed reports whether the checksums cover the latest transaction.
 func summed(tx *bbolt.Tx) bool {
 	b := tx.Bucket(sums)
 	if b == nil {
@@ -107,7 +108,7 @@ func summed(tx *bbolt.Tx) bool {
 	return len(upTo) == 8 && binary.BigEndian.Uint64(upTo) == uint64(tx.ID())
 }
 
-// sumAll makes the sums of a file that an older heddle has written.
+// sumAll rebuilds the checksums if they are stale, as after an older version wrote the file.
 func (s *Store) sumAll() error {
 	var done bool
 	if err := s.view(func(tx *bbolt.Tx) error { done = summed(tx); return nil }); done {
@@ -129,7 +130,7 @@ func (s *Store) sumAll() error {
 	})
 }
 
-// each visits all values of a file.
+// each calls visit for every value in the file.
 func each(tx *bbolt.Tx, visit func(bucket, k, v []byte) error) error {
 	for _, name := range buckets {
 		b := tx.Bucket(name)
@@ -143,16 +144,16 @@ func each(tx *bbolt.Tx, visit func(bucket, k, v []byte) error) error {
 	return nil
 }
 
-// sound looks for values that are not as they were written, and for a file of another node than
-// its owner; "" is any.
-func sound(owner overlay.NodeID) func(*bbolt.DB) error {
+// verify returns a function that checks a file for corrupt values and, unless owner is empty, for
+// another node's identity.
+func verify(owner overlay.NodeID) func(*bbolt.DB) error {
 	return func(db *bbolt.DB) error {
 		return db.View(func(tx *bbolt.Tx) error {
 			known := summed(tx)
 			if err := each(tx, func(bucket, k, v []byte) error {
 				if known && string(tx.Bucket(sums).Get(sumKey(bucket, k))) != string(sumOf(v)) ||
 					!known && !json.Valid(v) {
-					return fmt.Errorf("%w: %s %q is not as it was written", disk.ErrDamaged,
+					return fmt.Errorf("%w: %s %q failed its integrity check", disk.ErrDamaged,
 						bucket, k)
 				}
 				return nil
@@ -160,7 +161,7 @@ func sound(owner overlay.NodeID) func(*bbolt.DB) error {
 				return err
 			}
 			if of := ownerOf(tx); owner != "" && of != "" && of != owner {
-				return fmt.Errorf("%w: it is of node %s, and this is %s", disk.ErrDamaged,
+				return fmt.Errorf("%w: it belongs to node %s, but this is node %s", disk.ErrDamaged,
 					of.Short(), owner.Short())
 			}
 			return nil
@@ -168,7 +169,7 @@ func sound(owner overlay.NodeID) func(*bbolt.DB) error {
 	}
 }
 
-// ownerOf is the node whose identity a file has, or "".
+// ownerOf returns the node whose identity is in the file, or "".
 func ownerOf(tx *bbolt.Tx) overlay.NodeID {
 	var id struct{ Node overlay.NodeID }
 	if b := tx.Bucket(single); b != nil {
@@ -177,7 +178,7 @@ func ownerOf(tx *bbolt.Tx) overlay.NodeID {
 	return id.Node
 }
 
-// copyOwner is the node whose identity the copy of a file has, or "".
+// copyOwner returns the node whose identity is in the file's backup copy, or "".
 func copyOwner(path string) (owner overlay.NodeID) {
 	_ = disk.ReadCopy(path, func(tx *bbolt.Tx) error {
 		owner = ownerOf(tx)

@@ -1,8 +1,8 @@
-// Package localnet keeps the networks of a single node, which need no cluster: what managers are
-// for a cluster's networks, it is for those. An agent has both by it: as one set of facts, one
-// control and one circle of peers, each of which goes by the network.
+// Package localnet manages node-local networks, which need no cluster. It does for them what the
+// managers do for cluster networks. Its StateSource, Control and Peers wrap the cluster's and
+// dispatch by network, so that the agent can treat both kinds alike.
 //
-// A node's own leases and records are signed by itself. Nobody else ever reads them.
+// The node signs the leases and records of these networks itself. No other node reads them.
 package localnet
 
 import (
@@ -24,8 +24,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// Pool4 is where IPv4 subnets come from that nobody names, each a /24. It is beside
-// that of clusters.
+// Pool4 is the pool of default IPv4 subnets, each a /24. It does not overlap the clusters' default
+// pool.
 var Pool4 = netip.MustParsePrefix("10.96.0.0/12")
 
 const (
@@ -33,56 +33,56 @@ const (
 	bits6 = 64
 )
 
-// State is what lasts.
+// State is the stored form of the node-local networks.
 type State struct {
 	V        int       `json:"v"`
-	Revision uint64    `json:"revision"` // counts changes
+	Revision uint64    `json:"revision"` // incremented by each change
 	Networks []Network `json:"networks"`
 }
 
-// Network is one network, with the addresses that the agent may use.
+// Network is a node-local network and the addresses granted to the agent.
 type Network struct {
 	overlay.Network
 	Grants []overlay.GrantedRange `json:"grants,omitempty"`
-	// what its IPAM driver calls its subnets, in their order
+	// Pools are the IPAM plugin's IDs for the subnets, in the same order.
 	Pools []string `json:"pools,omitempty"`
 }
 
-// Store keeps the state on the node's disk.
+// Store persists the State.
 type Store interface {
 	SaveOwn(State) error
 	LoadOwn() (State, error)
 }
 
-// Config is what Networks work with. All fields are required.
+// Config holds the dependencies of Networks. All fields are required.
 type Config struct {
 	Store  Store
-	Routes func() ([]netip.Prefix, error)  // the destinations that the host routes
+	Routes func() ([]netip.Prefix, error)  // returns the destinations of the host's routes
 	Random func([]byte)                    // fills the slice with random bytes
-	IPAM   func(name string) (IPAM, error) // another's driver
-	News   wake.Signal                     // sent when the networks, or what is in them, change
+	IPAM   func(name string) (IPAM, error) // looks up an IPAM plugin
+	News   wake.Signal                     // signaled when networks or their endpoints change
 }
 
-// Self is the node, as it signs. In a new cluster it is another.
+// Self is the node's signing identity. It is different in each cluster.
 type Self struct {
 	ID   overlay.NodeID
 	Name string
 	Key  ed25519.PrivateKey
 }
 
-// Networks are a node's own networks. It is safe for concurrent use.
+// Networks is the set of node-local networks. It is safe for concurrent use.
 type Networks struct {
 	Config
 
 	mu     sync.Mutex
 	self   Self
 	state  State
-	facts  *overlay.Facts // nil before the node is known
-	joint  joint
+	facts  *overlay.Facts // nil until SetSelf is called
+	merged mergedState
 	claims map[overlay.NetworkID]map[overlay.EndpointID]*overlay.Claim
 }
 
-// Open loads the networks that the node has. They can be used once it is said who the node is.
+// Open loads the node-local networks. Call SetSelf before using them.
 func Open(c Config) (*Networks, error) {
 	s, err := c.Store.LoadOwn()
 	return &Networks{
@@ -90,18 +90,18 @@ func Open(c Config) (*Networks, error) {
 	}, err
 }
 
-// Be says who the node is from now on. What an agent has stated before is forgotten: the next one
-// states it anew.
+// SetSelf sets the node's identity. It discards the previous agent's records, which the next agent
+// republishes.
 func (n *Networks) Be(self Self) (err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.self = self
 	clear(n.claims)
-	n.facts, err = n.factsOf(n.state)
+	n.facts, err = n.clusterStateOf(n.state)
 	return err
 }
 
-// Create makes a network.
+// Create creates a network.
 func (n *Networks) Create(spec overlay.NetworkSpec) (overlay.NetworkRow, error) {
 	if !spec.HasRemoteIPAM() || n.Has(spec.Name) {
 		return n.create(spec, nil)
@@ -109,14 +109,14 @@ func (n *Networks) Create(spec overlay.NetworkSpec) (overlay.NetworkRow, error) 
 	if err := spec.Validate(); err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	spec, pools, err := n.borrow(spec)
+	spec, pools, err := n.requestPools(spec)
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	row, err := n.create(spec, pools)
 	if err != nil {
-		// the first error says more
-		_ = n.giveBack(Network{Network: overlay.Network{NetworkSpec: spec}, Pools: pools})
+		// Report the original error.
+		_ = n.releaseAll(Network{Network: overlay.Network{NetworkSpec: spec}, Pools: pools})
 	}
 	return row, err
 }
@@ -130,13 +130,14 @@ func (n *Networks) create(spec overlay.NetworkSpec, pools []string) (overlay.Net
 	defer n.mu.Unlock()
 	if _, err := n.find(spec.Name); err == nil {
 		return overlay.NetworkRow{}, overlay.Errorf(overlay.Exists,
-			"network %q is there already; choose another name, or remove it with `heddle network rm %s`", spec.Name, spec.Name)
+			"network %q already exists; choose another name, or remove it with `heddle network rm %s`",
+			spec.Name, spec.Name)
 	}
 	spec.Internal = spec.Internal || spec.IsOnHostSegment() && spec.Parent() == ""
 	if spec, err = n.complete(spec, routes); err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	if err := n.share(spec, -1); err != nil {
+	if err := n.checkSharedParent(spec, -1); err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	var id [16]byte
@@ -148,15 +149,15 @@ func (n *Networks) create(spec overlay.NetworkSpec, pools []string) (overlay.Net
 		}, Pools: pools,
 	}
 	next.Networks = append(next.Networks, made)
-	if err := n.become(next); err != nil {
+	if err := n.commit(next); err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	return n.row(made), nil
 }
 
-// share refuses a network that can't stand on a link beside another one than that at i.
-// Called with mu held.
-func (n *Networks) share(spec overlay.NetworkSpec, i int) error {
+// checkSharedParent returns an error if spec cannot share its parent interface with the other
+// networks. It skips the network at index i. The caller must hold mu.
+func (n *Networks) checkSharedParent(spec overlay.NetworkSpec, i int) error {
 	for j, o := range n.state.Networks {
 		if j != i {
 			if err := ipam.Beside(spec, o.NetworkSpec); err != nil {
@@ -167,18 +168,17 @@ func (n *Networks) share(spec overlay.NetworkSpec, i int) error {
 	return nil
 }
 
-// complete is the spec with subnets and gateways, beside what the host routes and what
-// other networks have.
+// complete fills in the spec's subnets and gateways, avoiding the host's routes and other networks.
 func (n *Networks) complete(
 	spec overlay.NetworkSpec, routes []netip.Prefix,
 ) (overlay.NetworkSpec, error) {
 	return ipam.Complete(spec, func(v4 bool, beside []netip.Prefix) (netip.Prefix, error) {
-		return n.free(v4, 0, slices.Concat(beside, routes))
+		return n.freeSubnet(v4, 0, slices.Concat(beside, routes))
 	})
 }
 
-// Subnet is one that a network of this node could have, beside what the host routes.
-// If bits is 0, it has the default size.
+// Subnet returns a free subnet that overlaps neither the host's routes nor beside. If bits is 0, it
+// has the default size.
 func (n *Networks) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error) {
 	routes, err := n.Routes()
 	if err != nil {
@@ -186,12 +186,11 @@ func (n *Networks) Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefi
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.free(v4, bits, slices.Concat(beside, routes))
+	return n.freeSubnet(v4, bits, slices.Concat(beside, routes))
 }
 
-// free is the first subnet of the pool that neither another network has nor what it
-// is to be beside.
-func (n *Networks) free(v4 bool, length int, beside []netip.Prefix) (netip.Prefix, error) {
+// freeSubnet returns the pool's first subnet that overlaps neither another network nor beside.
+func (n *Networks) freeSubnet(v4 bool, length int, beside []netip.Prefix) (netip.Prefix, error) {
 	pool, bits, example := Pool4, bits4, "10.20.0.0/16"
 	if !v4 {
 		pool, bits, example = n.pool6(), bits6, "fd00:20::/64"
@@ -199,13 +198,13 @@ func (n *Networks) free(v4 bool, length int, beside []netip.Prefix) (netip.Prefi
 	p, ok := ipam.NextSubnet([]netip.Prefix{pool}, v4, cmp.Or(length, bits), n.used(), beside)
 	if !ok {
 		return p, overlay.Errorf(overlay.Exhausted,
-			"no subnet of %s is free beside what this host routes; name one with --subnet %s", pool,
-			example)
+			"no free subnet in %s that does not overlap this host's routes; specify one, for example --subnet %s",
+			pool, example)
 	}
 	return p, nil
 }
 
-// used are the addresses of all networks.
+// used returns the addresses of all networks.
 func (n *Networks) used() *ipam.Set {
 	var used ipam.Set
 	for _, o := range n.state.Networks {
@@ -216,7 +215,7 @@ func (n *Networks) used() *ipam.Set {
 	return &used
 }
 
-// pool6 is the node's own ULA prefix (RFC 4193), from its ID, which is random.
+// pool6 returns the node's ULA prefix (RFC 4193), which is derived from its random ID.
 func (n *Networks) pool6() netip.Prefix {
 	b := [16]byte{0: 0xfd}
 	_, _ = hex.Decode(b[1:6], []byte(n.self.ID[:10])) // an ID is 32 hex digits
@@ -242,20 +241,21 @@ func (n *Networks) Update(ref string, u overlay.NetworkUpdate) (overlay.NetworkR
 		return o.Name == u.Name
 	}); other >= 0 && other != i {
 		return overlay.NetworkRow{}, overlay.Errorf(overlay.Exists,
-			"network %s can't be renamed: there is a network %q already; take another name", ref,
+			"cannot rename network %s: network %q already exists; choose another name", ref,
 			u.Name)
 	}
 	if o := n.state.Networks[i]; o.HasRemoteIPAM() && len(u.Subnets) > 0 {
 		return overlay.NetworkRow{}, overlay.Errorf(overlay.Unsupported,
-			"network %s keeps the subnets that it has from the IPAM driver %s; make another network", o.Name, o.IPAM.Driver)
+			"cannot add subnets to network %s, which uses IPAM driver %s; create another network",
+			o.Name, o.IPAM.Driver)
 	}
 	next := n.next()
 	for _, a := range u.Allow.Addresses {
 		for _, e := range n.row(n.state.Networks[i]).Endpoints {
 			if e.IPv4.Addr() == a || e.IPv6.Addr() == a {
 				return overlay.NetworkRow{}, overlay.Errorf(overlay.InUse,
-					"address %s of network %s is in use by %s; take another, or detach that", a,
-					ref, e.Name)
+					"address %s in network %s is in use by %s; choose another address or detach that workload",
+					a, ref, e.Name)
 			}
 		}
 		next.Networks[i].Grants = without(next.Networks[i].Grants, a)
@@ -265,15 +265,15 @@ func (n *Networks) Update(ref string, u overlay.NetworkUpdate) (overlay.NetworkR
 		u.Parents = nil
 	}
 	if next.Networks[i].NetworkSpec, err = ipam.Update(spec, u); err == nil {
-		err = n.share(next.Networks[i].NetworkSpec, i)
+		err = n.checkSharedParent(next.Networks[i].NetworkSpec, i)
 	}
 	if err == nil {
-		err = n.become(next)
+		err = n.commit(next)
 	}
 	return n.row(n.state.Networks[i]), err
 }
 
-// without takes an address out of what is granted.
+// without returns grants without the address a.
 func without(grants []overlay.GrantedRange, a netip.Addr) []overlay.GrantedRange {
 	for _, g := range grants {
 		if g.Has(a) {
@@ -285,15 +285,15 @@ func without(grants []overlay.GrantedRange, a netip.Addr) []overlay.GrantedRange
 	return grants
 }
 
-// Remove removes a network that nothing is attached to.
+// Remove removes a network that has no endpoints.
 func (n *Networks) Remove(ref string) error {
 	gone, err := n.remove(ref)
 	if err != nil {
 		return err
 	}
-	if err := n.giveBack(gone); err != nil {
+	if err := n.releaseAll(gone); err != nil {
 		return overlay.Errorf(overlay.KindOf(err),
-			"network %s is removed, but its IPAM driver may not know: %w", gone.Name, err)
+			"network %s was removed, but notifying its IPAM driver failed: %w", gone.Name, err)
 	}
 	return nil
 }
@@ -316,14 +316,14 @@ func (n *Networks) remove(ref string) (gone Network, err error) {
 	}
 	next := n.next()
 	next.Networks = slices.Delete(next.Networks, i, i+1)
-	if err := n.become(next); err != nil {
+	if err := n.commit(next); err != nil {
 		return gone, err
 	}
 	delete(n.claims, gone.ID)
 	return gone, nil
 }
 
-// Row is a network's row.
+// Row returns the API representation of a network.
 func (n *Networks) Row(ref string) (overlay.NetworkRow, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -334,7 +334,7 @@ func (n *Networks) Row(ref string) (overlay.NetworkRow, error) {
 	return n.row(n.state.Networks[i]), nil
 }
 
-// Rows are all networks' rows, sorted by name.
+// Rows returns all networks, sorted by name.
 func (n *Networks) Rows() []overlay.NetworkRow {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -348,15 +348,17 @@ func (n *Networks) Rows() []overlay.NetworkRow {
 	return all
 }
 
-// Twins says which of the networks have the names of others, of the cluster, and what the
-// names mean then.
+// NameConflicts returns a warning for each node-local network that has the name of a cluster
+// network in theirs.
 func (n *Networks) Twins(theirs map[string]overlay.NetworkID) (out []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, o := range n.state.Networks {
 		if id, both := theirs[o.Name]; both {
 			out = append(out,
-				fmt.Sprintf("both this node and the cluster have a network %s: here the name means the node's own, and the cluster's is found by its ID %s; give one of them another name", o.Name, id.Short()))
+				fmt.Sprintf(
+					"both this node and the cluster have a network named %s; on this node the name refers to the node-local network, so use ID %s for the cluster's, or rename one of them",
+					o.Name, id.Short()))
 		}
 	}
 	return out
@@ -367,14 +369,14 @@ func (n *Networks) row(o Network) overlay.NetworkRow {
 		slices.Collect(maps.Values(n.claims[o.ID])))
 }
 
-// Any says whether there are any.
+// Any reports whether there are any node-local networks.
 func (n *Networks) Any() bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return len(n.state.Networks) > 0
 }
 
-// Has says whether one of them has the name or the ID, whole.
+// Has reports whether ref is the name or full ID of a node-local network.
 func (n *Networks) Has(ref string) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -392,14 +394,14 @@ func (n *Networks) find(ref string) (int, error) {
 	})
 }
 
-// next is a copy of the state, for a change.
+// next returns a copy of the state with the next revision.
 func (n *Networks) next() State {
 	return State{V: 1, Revision: n.state.Revision + 1, Networks: slices.Clone(n.state.Networks)}
 }
 
-// become makes a state the one that counts, once it is on the disk.
-func (n *Networks) become(s State) error {
-	f, err := n.factsOf(s)
+// commit saves s and makes it the current state.
+func (n *Networks) commit(s State) error {
+	f, err := n.clusterStateOf(s)
 	if err != nil {
 		return err
 	}
@@ -411,9 +413,9 @@ func (n *Networks) become(s State) error {
 	return nil
 }
 
-// factsOf is a state as an agent takes it: a cluster of one node, whose managers are itself. There
-// are no other networks, so that what an agent still has of a cluster's goes.
-func (n *Networks) factsOf(s State) (*overlay.Facts, error) {
+// clusterStateOf presents s as the state of a single-node cluster that manages itself. It has no
+// other networks, so an agent drops any that remain from a former cluster.
+func (n *Networks) clusterStateOf(s State) (*overlay.Facts, error) {
 	self := n.self.ID
 	f := &overlay.Facts{
 		V: 1, Revision: math.MaxUint64, Own: s.Revision, Level: overlay.Level,
@@ -437,7 +439,8 @@ func (n *Networks) factsOf(s State) (*overlay.Facts, error) {
 			})
 		if err != nil {
 			return nil, overlay.Errorf(overlay.Exhausted,
-				"network %s is in use by too many separate runs of addresses; detach workloads, or use another network: %w", o.Name, err)
+				"the addresses in use in network %s are too fragmented; detach workloads or use another network: %w",
+				o.Name, err)
 		}
 		networks[o.ID] = o.Network
 		f.Leases[o.ID] = map[overlay.NodeID]overlay.Signed{self: lease}

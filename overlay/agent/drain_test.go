@@ -12,20 +12,19 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// departing is a world with a workload of a service that is being detached.
+// departing is a world in which a service backend is being detached.
 type departing struct {
 	*world
 	t    *testing.T
 	a    *Agent
 	stop func()
-	busy bool  // a connection stands
-	err  error // why that can't be seen
+	busy bool  // a connection is open
+	err  error // error from listing connections
 	done chan error
 	late []string
 }
 
-// depart runs f a moment after the detach of a workload has begun. prepare may change the world
-// before.
+// depart runs prepare, starts detaching a backend, and runs f shortly afterwards.
 func depart(t *testing.T, grace string, prepare func(*departing), f func(*departing)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
@@ -38,7 +37,7 @@ func depart(t *testing.T, grace string, prepare func(*departing), f func(*depart
 		attachTo(d.t, d.a, "web", "w1", "/w1")
 		attach(d.t, d.a, "client")
 		time.Sleep(time.Second)
-		d.said(d.t)
+		d.takePublished(d.t)
 		prepare(d)
 		d.done = d.detach(grace)
 		time.Sleep(time.Millisecond)
@@ -48,7 +47,7 @@ func depart(t *testing.T, grace string, prepare func(*departing), f func(*depart
 
 func nothing(*departing) {}
 
-// detach begins to detach w1 with a grace, "" for the default.
+// detach starts detaching w1 with the given grace period, or the default if it is empty.
 func (d *departing) detach(grace string) chan error {
 	r := overlay.DetachRequest{Name: "w1"}
 	if g, err := time.ParseDuration(grace); err == nil {
@@ -63,22 +62,22 @@ func (d *departing) detach(grace string) chan error {
 	return done
 }
 
-// leaves fails the test unless the workload leaves, and is still whole.
-func (d *departing) leaves(when string) {
+// wantDraining checks that the workload is draining and still attached.
+func (d *departing) wantDraining(when string) {
 	d.t.Helper()
 	e := d.row(d.t, d.a, "w1")
-	if in := rotation(d.t, d.a); e.Health != overlay.HealthLeaving || e.State != overlay.EndpointReady || len(d.wanted(e)) == 0 || in != "w1 leaving" {
-		d.t.Errorf("%s: %+v, in rotation is %s", when, e, in)
+	if in := backendStates(d.t, d.a); e.Health != overlay.HealthLeaving || e.State != overlay.EndpointReady || len(d.wanted(e)) == 0 || in != "w1 leaving" {
+		d.t.Errorf("%s: endpoint %+v, backends %s", when, e, in)
 	}
 	select {
 	case err := <-d.done:
-		d.t.Errorf("%s: the detach has ended: %v", when, err)
+		d.t.Errorf("%s: Detach returned early: %v", when, err)
 	default:
 	}
 }
 
-// goes fails the test unless the workload is gone after a while from now, and was not before.
-func (d *departing) goes(when string, from, to time.Duration) {
+// wantGone checks that the detach finishes between from and to from now.
+func (d *departing) wantGone(when string, from, to time.Duration) {
 	d.t.Helper()
 	begin := time.Now()
 	err := <-d.done
@@ -87,54 +86,56 @@ func (d *departing) goes(when string, from, to time.Duration) {
 	if err != nil || took < from || took > to || len(rows) != 1 || len(d.saved.Endpoints) != 1 { // the client stays
 		d.t.Errorf("%s: it took %s, want %s to %s: %v, %+v", when, took, from, to, err, rows)
 	}
-	if got := d.said(d.t); got != `"leaving" gone` {
-		d.t.Errorf("%s: told were %s", when, got)
+	if got := d.takePublished(d.t); got != `"leaving" gone` {
+		d.t.Errorf("%s: published %s", when, got)
 	}
 }
 
-// What is in a service goes when its last connection has ended, or its grace is over.
-func TestLeaving(t *testing.T) {
+// A backend is removed when its last connection closes or its grace period ends.
+func TestDetachDrainsConnections(t *testing.T) {
 	set := func(d *departing, f func()) { d.set(f) }
 	depart(t, "", nothing, func(d *departing) {
-		d.leaves("a connection stands")
+		d.wantDraining("a connection is open")
 		time.Sleep(5 * time.Second)
-		d.leaves("it stands still")
+		d.wantDraining("it is still open")
 		set(d, func() { d.busy = false })
-		d.goes("the last has ended", 0, 150*time.Millisecond)
+		d.wantGone("the last connection closed", 0, 150*time.Millisecond)
 	})
-	depart(t, "", nothing, func(d *departing) { d.goes("a connection stays", graceTime-time.Second, graceTime) })
-	depart(t, "3s", nothing, func(d *departing) { d.goes("a connection stays, with a grace", 2900*time.Millisecond, 3*time.Second) })
-	depart(t, "0s", nothing, func(d *departing) { d.goes("without grace", 0, time.Millisecond) })
+	depart(t, "", nothing, func(d *departing) { d.wantGone("a connection stays", defaultGrace-time.Second, defaultGrace) })
+	depart(t, "3s", nothing, func(d *departing) {
+		d.wantGone("a connection stays, with a grace", 2900*time.Millisecond, 3*time.Second)
+	})
+	depart(t, "0s", nothing, func(d *departing) { d.wantGone("without grace", 0, time.Millisecond) })
 	quiet := func(d *departing) { d.busy = false }
-	depart(t, "", quiet, func(d *departing) { d.goes("without connections", 0, 50*time.Millisecond) })
+	depart(t, "", quiet, func(d *departing) { d.wantGone("without connections", 0, 50*time.Millisecond) })
 	unseen := func(d *departing) { d.err = errors.New("no sock_diag") }
-	depart(t, "4s", unseen, func(d *departing) { d.goes("what can't be seen", 3900*time.Millisecond, 4*time.Second) })
+	depart(t, "4s", unseen, func(d *departing) { d.wantGone("connections cannot be listed", 3900*time.Millisecond, 4*time.Second) })
 	gone := func(d *departing) { d.err = overlay.Errorf(overlay.NotFound, "no namespace") }
-	depart(t, "", gone, func(d *departing) { d.goes("without a namespace", 0, time.Millisecond) })
-	for acks, at := range map[time.Duration]time.Duration{300 * time.Millisecond: 400 * time.Millisecond, time.Hour: aloneTime + 100*time.Millisecond} {
+	depart(t, "", gone, func(d *departing) { d.wantGone("without a namespace", 0, time.Millisecond) })
+	for acks, at := range map[time.Duration]time.Duration{300 * time.Millisecond: 400 * time.Millisecond, time.Hour: drainAckTimeout + 100*time.Millisecond} {
 		depart(t, "", func(d *departing) { set(d, func() { d.busy, d.acks = false, acks }) }, func(d *departing) {
-			time.Sleep(min(acks, aloneTime) - 10*time.Millisecond)
-			d.leaves("not all have acknowledged")
-			d.goes("all have, or it was long enough", 0, at-min(acks, aloneTime)+50*time.Millisecond)
-			if late := len(d.late) > 0; late != (acks > aloneTime) {
-				t.Errorf("late are %v", d.late)
+			time.Sleep(min(acks, drainAckTimeout) - 10*time.Millisecond)
+			d.wantDraining("not all have acknowledged")
+			d.wantGone("all acknowledged or the wait timed out", 0, at-min(acks, drainAckTimeout)+50*time.Millisecond)
+			if late := len(d.late) > 0; late != (acks > drainAckTimeout) {
+				t.Errorf("silent nodes are %v", d.late)
 			}
 		})
 	}
 	depart(t, "", func(d *departing) { set(d, func() { d.silent = []overlay.NodeID{other} }) }, func(d *departing) {
 		set(d, func() { d.busy = false })
-		d.goes("one does not acknowledge", 0, 150*time.Millisecond)
+		d.wantGone("one does not acknowledge", 0, 150*time.Millisecond)
 		if !slices.Equal(d.late, []string{"bee"}) {
-			t.Errorf("late are %v", d.late)
+			t.Errorf("silent nodes are %v", d.late)
 		}
 	})
 }
 
-// What nobody comes to by more than its own name goes at once, by one record.
-func TestWhoServesNobodyDoesNotLeave(t *testing.T) {
+// A workload without a service or published ports is removed immediately, with a single record.
+func TestNoDrainWithoutClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
-		w.connected = func(string) (bool, error) { t.Error("its connections are looked at"); return true, nil }
+		w.connected = func(string) (bool, error) { t.Error("Connected was called"); return true, nil }
 		w.serve(tcp)
 		a, stop := start(t, w)
 		defer stop()
@@ -146,27 +147,28 @@ func TestWhoServesNobodyDoesNotLeave(t *testing.T) {
 		if err := detach(t.Context(), a, "db", ""); err != nil {
 			t.Fatal(err)
 		}
-		if got := w.said(t); got != `"" gone` || time.Since(begin) > 0 {
-			t.Errorf("told were %s, after %s", got, time.Since(begin))
+		if got := w.takePublished(t); got != `"" gone` || time.Since(begin) > 0 {
+			t.Errorf("published %s after %s", got, time.Since(begin))
 		}
-		attachTo(t, a, "web", "w1", "/w1") // and so does who is alone
+		attachTo(t, a, "web", "w1", "/w1") // so is a backend that has no possible clients
 		time.Sleep(time.Second)
-		w.said(t)
-		if err := detach(t.Context(), a, "w1", ""); err != nil || w.said(t) != "gone" {
+		w.takePublished(t)
+		if err := detach(t.Context(), a, "w1", ""); err != nil || w.takePublished(t) != "gone" {
 			t.Error(err)
 		}
 	})
 }
 
-// A second detach cuts the grace short, and lengthens none; who has gone meanwhile ends nothing.
-func TestAGraceIsCutShort(t *testing.T) {
+// A second detach can shorten the grace period but not extend it. A caller that gives up does not
+// affect it.
+func TestSecondDetachShortensGrace(t *testing.T) {
 	depart(t, "", nothing, func(d *departing) {
 		time.Sleep(time.Second)
 		longer, shorter := d.detach("1m"), d.detach("2s")
 		time.Sleep(time.Second)
-		d.leaves("two want it otherwise")
+		d.wantDraining("two more detaches")
 		last := d.detach("0s")
-		d.goes("one wants it now", 0, time.Millisecond)
+		d.wantGone("a detach without grace", 0, time.Millisecond)
 		for _, other := range []chan error{longer, shorter, last} {
 			if err := <-other; err != nil {
 				t.Errorf("another detach: %v", err)
@@ -177,21 +179,21 @@ func TestAGraceIsCutShort(t *testing.T) {
 		ctx, cancel := context.WithTimeout(d.t.Context(), time.Second)
 		defer cancel()
 		if err := detach(ctx, d.a, "w1", ""); overlay.KindOf(err) != overlay.Unavailable || !strings.Contains(err.Error(), "--grace 0") {
-			t.Errorf("who gives up is told %v", err)
+			t.Errorf("a caller that gives up got %v", err)
 		}
-		d.leaves("one has given up")
-		d.goes("the grace is over", 8*time.Second, 9*time.Second)
+		d.wantDraining("a caller gave up")
+		d.wantGone("the grace is over", 8*time.Second, 9*time.Second)
 	})
 }
 
-// The same name is attached again when it has left, wherever that is.
-func TestAttachedAgainWhileItLeaves(t *testing.T) {
+// An attach of the same name waits for the drain, and may use another namespace.
+func TestAttachWhileDraining(t *testing.T) {
 	depart(t, "", nothing, func(d *departing) {
 		before := d.row(d.t, d.a, "w1")
 		attached := make(chan overlay.Endpoint)
 		go func() { attached <- attachTo(d.t, d.a, "web", "w1", "/elsewhere") }()
 		time.Sleep(time.Second)
-		d.leaves("another waits for its name")
+		d.wantDraining("an attach waits for the name")
 		d.set(func() { d.busy = false })
 		if err := <-d.done; err != nil {
 			t.Error(err)
@@ -202,26 +204,26 @@ func TestAttachedAgainWhileItLeaves(t *testing.T) {
 	})
 }
 
-// A node that is stopped or killed meanwhile goes on when it is back, within the same grace.
-func TestRestartedWhileAWorkloadLeaves(t *testing.T) {
+// Draining resumes after a restart, with the original deadline.
+func TestRestartWhileDraining(t *testing.T) {
 	for name, away := range map[string]time.Duration{"for a moment": time.Second, "for longer": time.Minute} {
 		depart(t, "", nothing, func(d *departing) {
 			time.Sleep(time.Second)
 			d.stop()
 			if err := <-d.done; overlay.KindOf(err) != overlay.Unavailable {
-				t.Errorf("%s: who waited is told %v", name, err)
+				t.Errorf("%s: the waiting caller got %v", name, err)
 			}
-			d.said(d.t)
+			d.takePublished(d.t)
 			time.Sleep(away)
 			d.a, d.stop = start(d.t, d.world)
 			begin := time.Now()
 			for len(d.row(d.t, d.a, "w1").ID) > 0 {
-				if away < graceTime && time.Since(begin) < 7*time.Second {
-					d.leaves("restarted")
+				if away < defaultGrace && time.Since(begin) < 7*time.Second {
+					d.wantDraining("restarted")
 				}
 				time.Sleep(10 * time.Millisecond)
 			}
-			if took, most := time.Since(begin), max(0, graceTime-away)+20*time.Millisecond; took > most || d.said(d.t) != `"" "leaving" gone` {
+			if took, most := time.Since(begin), max(0, defaultGrace-away)+20*time.Millisecond; took > most || d.takePublished(d.t) != `"" "leaving" gone` {
 				t.Errorf("%s: it took %s, want at most %s", name, took, most)
 			}
 			if len(d.saved.Endpoints) != 1 {
@@ -236,7 +238,7 @@ func TestRestartedWhileAWorkloadLeaves(t *testing.T) {
 		d.a, d.stop = start(d.t, d.world)
 		time.Sleep(50 * time.Millisecond)
 		if e := d.row(d.t, d.a, "w1"); e.ID != "" {
-			t.Errorf("its connections have ended: %+v", e)
+			t.Errorf("endpoint remains after its connections closed: %+v", e)
 		}
 	})
 	depart(t, "10m", nothing, func(d *departing) {
@@ -246,39 +248,39 @@ func TestRestartedWhileAWorkloadLeaves(t *testing.T) {
 		d.a, d.stop = start(d.t, d.world)
 		time.Sleep(50 * time.Millisecond)
 		if e := d.row(d.t, d.a, "w1"); e.ID != "" {
-			t.Errorf("after a reboot nothing is left of it: %+v", e)
+			t.Errorf("endpoint remains after a reboot: %+v", e)
 		}
 	})
 }
 
-// What can't be written to the disk does not leave, and is as before.
-func TestLeavingOnAFullDisk(t *testing.T) {
+// If the drain cannot be saved, the endpoint is unchanged.
+func TestDrainOnAFullDisk(t *testing.T) {
 	full := errors.New("no space left on device")
 	depart(t, "", func(d *departing) { d.set(func() { d.saveErr = full }) }, func(d *departing) {
 		if err := <-d.done; !errors.Is(err, full) {
-			t.Errorf("it ends with %v", err)
+			t.Errorf("Detach returned %v", err)
 		}
 		e := d.row(d.t, d.a, "w1")
-		if in := rotation(d.t, d.a); e.Health != "healthy" || in != "w1" || d.said(d.t) != "" {
-			t.Errorf("%+v, in rotation is %s", e, in)
+		if in := backendStates(d.t, d.a); e.Health != "healthy" || in != "w1" || d.takePublished(d.t) != "" {
+			t.Errorf("endpoint %+v, backends %s", e, in)
 		}
-		d.set(func() { d.saveErr, d.sick["/w1"] = nil, "refused" })
+		d.set(func() { d.saveErr, d.probeErrs["/w1"] = nil, "refused" })
 		time.Sleep(2 * time.Second)
-		if got := d.said(d.t); got != `"unhealthy: refused"` {
-			t.Errorf("it is probed no more: told were %s", got)
+		if got := d.takePublished(d.t); got != `"unhealthy: refused"` {
+			t.Errorf("health checks did not resume: published %s", got)
 		}
 		d.set(func() { d.busy = false })
 		d.done = d.detach("")
-		d.goes("there is room", 0, 150*time.Millisecond)
+		d.wantGone("the disk has space again", 0, 150*time.Millisecond)
 	})
 }
 
-// Who leaves the cluster waits for no connection.
+// Leaving the cluster does not wait for connections.
 func TestDropWaitsForNoConnection(t *testing.T) {
 	depart(t, "", nothing, func(d *departing) {
 		attachTo(d.t, d.a, "web", "w2", "/w2")
 		synctest.Wait()
-		d.said(d.t)
+		d.takePublished(d.t)
 		begin := time.Now()
 		if err := d.a.Drop(d.t.Context()); err != nil || time.Since(begin) > time.Millisecond {
 			t.Errorf("after %s: %v", time.Since(begin), err)
@@ -286,8 +288,8 @@ func TestDropWaitsForNoConnection(t *testing.T) {
 		if err := <-d.done; err != nil {
 			t.Error(err)
 		}
-		if got := d.said(d.t); got != "gone gone gone" {
-			t.Errorf("told were %s", got)
+		if got := d.takePublished(d.t); got != "gone gone gone" {
+			t.Errorf("published %s", got)
 		}
 	})
 }

@@ -16,7 +16,7 @@ const self = overlay.NodeID("aa0102030405000000000000000000ff")
 
 var key = ed25519.NewKeyFromSeed(make([]byte, 32))
 
-// disk keeps a state in memory.
+// disk is an in-memory Store.
 type disk struct{ State }
 
 func (d *disk) SaveOwn(s State) error   { d.State = s; return nil }
@@ -52,7 +52,7 @@ func spec(name string, subnets ...string) overlay.NetworkSpec {
 	return s
 }
 
-// mustCreate makes a network and answers its subnets.
+// mustCreate creates a network and returns its ID and subnets.
 func mustCreate(t *testing.T, n *Networks, s overlay.NetworkSpec) (id overlay.NetworkID, subnets string) {
 	t.Helper()
 	row, err := n.Create(s)
@@ -102,7 +102,7 @@ func TestCreateRefuses(t *testing.T) {
 	}
 }
 
-// What is granted is never granted again, also after a restart, until it is released.
+// A granted address is not granted again until it is released, even after a restart.
 func TestGrants(t *testing.T) {
 	d := &disk{}
 	n := open(t, d)
@@ -151,7 +151,7 @@ func TestGrants(t *testing.T) {
 	}
 	before := has(n)
 	if n = open(t, d); !slices.Equal(has(n), before) {
-		t.Errorf("a restart has %s, want %s", has(n), before)
+		t.Errorf("after a restart the node has %s, want %s", has(n), before)
 	}
 	back := n.state.Networks[0].Grants[:1]
 	s, err := overlay.Sign(overlay.DomainRelease, key, overlay.Release{V: 1, Network: id, Node: self, Grants: back})
@@ -162,11 +162,11 @@ func TestGrants(t *testing.T) {
 		t.Fatal(err)
 	}
 	if slices.Contains(has(n), "10.20.0.2-10.20.0.2") {
-		t.Error("what was released is granted still")
+		t.Error("the released address is still granted")
 	}
 }
 
-// A network goes when nothing is attached to it.
+// A network can be removed only if it has no endpoints.
 func TestRemove(t *testing.T) {
 	n := open(t, &disk{})
 	id, _ := mustCreate(t, n, spec("one"))
@@ -181,19 +181,19 @@ func TestRemove(t *testing.T) {
 	}
 	state(1, false)
 	if err := n.Remove("one"); overlay.KindOf(err) != overlay.InUse || !strings.Contains(err.Error(), "web") {
-		t.Errorf("a network with a workload is removed: %v", err)
+		t.Errorf("removing a network in use: got %v", err)
 	}
 	state(2, true)
 	if err := n.Remove("one"); err != nil {
 		t.Error(err)
 	}
 	if _, err := n.Row("one"); overlay.KindOf(err) != overlay.NotFound {
-		t.Errorf("a network that was removed is found: %v", err)
+		t.Errorf("looking up a removed network: got %v", err)
 	}
 }
 
-// In a cluster an agent has its networks and the node's own, each from who keeps it.
-func TestBesideACluster(t *testing.T) {
+// In a cluster, the agent sees both the cluster's networks and the node-local ones.
+func TestMergeWithClusterState(t *testing.T) {
 	n := open(t, &disk{})
 	id, _ := mustCreate(t, n, spec("one"))
 	const blue = overlay.NetworkID("b1000000000000000000000000000000")
@@ -201,23 +201,23 @@ func TestBesideACluster(t *testing.T) {
 	facts := Facts{n, func() *overlay.Facts { return theirs }}
 	f := facts.Facts()
 	if f.Networks.Len() != 2 || f.Since(f.Networks.At(blue)) != 7 || f.Since(f.Networks.At(id)) != n.state.Revision || f.Leases[id][self].Body == nil {
-		t.Errorf("the facts are %+v", f)
+		t.Errorf("merged state is %+v", f)
 	}
 	if facts.Facts() != f {
-		t.Error("the same facts are another value")
+		t.Error("unchanged state has a different pointer")
 	}
 	if err := n.Remove("one"); err != nil {
 		t.Fatal(err)
 	}
 	if later := facts.Facts(); later.Networks.Len() != 1 || later.Own <= f.Own {
-		t.Errorf("after a removal the facts are %+v", later)
+		t.Errorf("merged state after a removal is %+v", later)
 	}
 	if theirs.Networks.Len() != 1 {
-		t.Error("the cluster's own facts have changed")
+		t.Error("merging modified the cluster state")
 	}
 }
 
-// What workloads are to be allowed is taken out of what the agent has, unless a workload uses it.
+// An allowed address is removed from the lease, unless a workload uses it.
 func TestAllowedAddresses(t *testing.T) {
 	n := open(t, &disk{})
 	id, _ := mustCreate(t, n, spec("one", "10.20.0.0/29"))
@@ -228,13 +228,13 @@ func TestAllowedAddresses(t *testing.T) {
 	used, idle := netip.MustParseAddr("10.20.0.2"), netip.MustParseAddr("10.20.0.3")
 	r, err := overlay.Sign(overlay.DomainRecord, key, overlay.Record{V: 1, Network: id, Endpoint: "e1", Owner: self, Incarnation: 1, Number: 1, Workload: "web", IPs: []netip.Addr{used}})
 	if err == nil {
-		err = n.hold(id, []overlay.Signed{r}, g.Leases[self])
+		err = n.storeRecords(id, []overlay.Signed{r}, g.Leases[self])
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := n.Update("one", overlay.NetworkUpdate{Allow: overlay.Allowance{Addresses: []netip.Addr{used}}}); err == nil || !strings.Contains(err.Error(), "in use by web") {
-		t.Errorf("one in use: %v", err)
+		t.Errorf("allowing an address in use: got %v", err)
 	}
 	if _, err := n.Update("one", overlay.NetworkUpdate{Allow: overlay.Allowance{Addresses: []netip.Addr{idle}}}); err != nil {
 		t.Error(err)

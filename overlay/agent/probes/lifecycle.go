@@ -11,24 +11,24 @@ import (
 )
 
 const (
-	NamespacesEvery = time.Second // between two looks for namespaces that are gone
+	NamespacesEvery = time.Second // between checks for missing namespaces
 
-	retryEvery = 20 * time.Second      // to look for a process that could not be seen
-	lookEvery  = 10 * time.Millisecond // for connections that stand; twice none, and all is over
-	lookMost   = 100 * time.Millisecond
+	watchRetryDelay = 20 * time.Second      // after failing to watch a process
+	minConnPoll     = 10 * time.Millisecond // between checks for open connections
+	maxConnPoll     = 100 * time.Millisecond
 )
 
-// Process is one whose end detaches its workloads.
+// Process is a process whose exit detaches its workloads.
 type Process struct {
 	PID     int
-	Started uint64 // tells it from a later one with the same PID
+	Started uint64 // distinguishes it from a later process with the same PID
 }
 
-// Processes watches for the end of processes, of each once.
+// Processes watches for processes to exit. Each process is watched only once.
 type Processes struct {
-	// Ended returns nil once the process is gone, or ctx's error.
+	// Ended returns nil once the process has exited, or ctx's error.
 	Ended func(ctx context.Context, pid int, started uint64) error
-	// Gone is told of each that has ended.
+	// Gone is called for each process that has exited.
 	Gone func(context.Context, Process)
 	Log  *slog.Logger
 
@@ -37,7 +37,7 @@ type Processes struct {
 	tasks   sync.WaitGroup
 }
 
-// Watch watches a process until ctx ends. Whatever keeps it from looking is tried again.
+// Watch watches a process until it exits or ctx is done, retrying after errors.
 func (w *Processes) Watch(ctx context.Context, p Process) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -57,9 +57,9 @@ func (w *Processes) Watch(ctx context.Context, p Process) {
 			if err == nil {
 				break
 			}
-			w.Log.Error("nobody sees when a workload's process ends; trying again", "pid", p.PID,
+			w.Log.Error("failed to watch workload's process; retrying", "pid", p.PID,
 				"err", err)
-			pause(ctx, retryEvery)
+			pause(ctx, watchRetryDelay)
 		}
 		w.mu.Lock()
 		delete(w.watched, p)
@@ -68,11 +68,11 @@ func (w *Processes) Watch(ctx context.Context, p Process) {
 	})
 }
 
-// Wait returns when nothing is watched any more, after the end of the contexts.
+// Wait waits for all watches to finish.
 func (w *Processes) Wait() { w.tasks.Wait() }
 
-// Missing are the endpoints whose namespace is gone, or is another one under the same path. inode
-// is that of the namespace at a path.
+// Missing returns the endpoints whose namespace was deleted or replaced. inode returns the inode of
+// the namespace at a path.
 func Missing(
 	all map[overlay.EndpointID]datapath.NS, inode func(path string) (uint64, error),
 ) (gone []overlay.EndpointID) {
@@ -85,20 +85,20 @@ func Missing(
 	return gone
 }
 
-// Grace is the time that connections have to end by themselves.
+// Grace is the grace period in which a draining endpoint's connections may close.
 type Grace struct {
 	End       time.Time
-	Shortened <-chan time.Time // an end that may be sooner
+	Shortened <-chan time.Time // delivers a new end, which applies if it is earlier
 }
 
-// Await returns when connected has said twice that no connection stands, or that the namespace is
-// gone, at the end of the grace, or when ctx ends. What can't be seen, which unseen is told of, has
-// all of the grace.
+// Await returns when connected reports no connections twice in a row, the namespace is gone, the
+// grace period ends or ctx is done. If connected fails otherwise, Await calls unseen and waits for
+// the full grace period.
 func (g Grace) Await(ctx context.Context, connected func() (bool, error), unseen func(error)) {
 	over, look := time.NewTimer(time.Until(g.End)), time.NewTimer(0)
 	defer over.Stop()
 	defer look.Stop()
-	wait, quiet := lookEvery, false
+	wait, quiet := minConnPoll, false
 	for {
 		select {
 		case <-ctx.Done():
@@ -121,9 +121,9 @@ func (g Grace) Await(ctx context.Context, connected func() (bool, error), unseen
 			unseen(err)
 			continue
 		case busy:
-			wait, quiet = min(2*wait, lookMost), false
+			wait, quiet = min(2*wait, maxConnPoll), false
 		default:
-			wait, quiet = lookEvery, true
+			wait, quiet = minConnPoll, true
 		}
 		look.Reset(wait)
 	}

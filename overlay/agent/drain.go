@@ -1,0 +1,170 @@
+package agent
+
+import (
+	"context"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent/probes"
+)
+
+const (
+	// defaultGrace is the default time for established connections to close.
+	defaultGrace = 10 * time.Second
+	// drainAckTimeout is the time for peers to acknowledge a drain and stop sending new
+	// connections.
+	drainAckTimeout = time.Second
+	// proxyRefreshTime is the time for proxies to look up the backends again. It exceeds the DNS
+	// TTL.
+	proxyRefreshTime = 3 * time.Second
+
+	noDrain = -time.Second // skips draining, including its announcement
+)
+
+// leaving tracks a draining endpoint. The endpoint is announced as leaving so that it receives no
+// new connections, and is removed after a grace period.
+type leaving struct {
+	shortened chan time.Time // carries an earlier deadline; capacity 1
+	done      chan struct{}  // closed when the removal has succeeded or failed
+	silent    []string       // nodes that did not acknowledge; like err, valid after done
+	err       error
+}
+
+// shorten moves the deadline forward to end, unless it is already earlier.
+func (l *leaving) shorten(end time.Time) {
+	select {
+	case other := <-l.shortened:
+		if other.Before(end) {
+			end = other
+		}
+	default:
+	}
+	l.shortened <- end
+}
+
+// startLeaving starts draining an endpoint. The caller must have called beginChange.
+func (st *state) startLeaving(e *endpoint, grace time.Duration) *leaving {
+	l := &leaving{shortened: make(chan time.Time, 1), done: make(chan struct{})}
+	e.leaving = l
+	before, end := e.Row, time.Now().Add(grace)
+	st.health.Stop(e.ID)
+	e.Health, e.Since, e.Leaving = overlay.HealthLeaving, time.Now().Unix(), end.UnixMilli()
+	n := st.network(e.Network)
+	previous := n.records.Newest(e.ID)
+	s, err := st.sign(e, e.record())
+	st.spawn(func(a *Agent) {
+		defer close(l.done)
+		if err == nil {
+			err = a.save(s.change)
+		}
+		if err != nil { // roll back
+			l.err = err
+			a.skipRecord(s.Statement)
+			_ = a.do(context.Background(), func(st *state) {
+				n.records.Restore(previous)
+				e.leaving = nil
+				e.Health, e.Since, e.Leaving = before.Health, before.Since, before.Leaving
+				e.endChange()
+				st.updateHealthChecks(e)
+				st.replan()
+			})
+			return
+		}
+		l.silent, l.err = a.announceLeaving(a.runCtx, s)
+		if err := a.finishLeaving(a.runCtx, e, l, end); err != nil {
+			l.err = err
+		}
+	})
+	return l
+}
+
+// announceLeaving publishes the record of a draining endpoint and waits for peers to apply it. It
+// returns the nodes that did not acknowledge it in time.
+func (a *Agent) announceLeaving(runCtx context.Context, s statement) ([]string, error) {
+	var gen uint64
+	if err := a.do(runCtx, func(st *state) { gen = st.replan() }); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(runCtx, drainAckTimeout)
+	defer cancel()
+	silent, err := a.records.publishUntil(ctx, s)
+	// Errors in individual objects are reported to their owners.
+	_ = a.Datapath.Wait(ctx, gen)
+	return silent, err
+}
+
+// finishLeaving waits until the endpoint has no connections or the grace period ends, then deletes
+// it. If the agent stops first, draining resumes at the next start.
+func (a *Agent) finishLeaving(runCtx context.Context, e *endpoint, l *leaving, end time.Time) error {
+	var stays time.Time
+	_ = a.do(runCtx, func(st *state) {
+		if st.planner.table.Zones()[e.Network].HasProxy() {
+			stays = time.Now().Add(proxyRefreshTime)
+		}
+	})
+	probes.Grace{End: end, Shortened: l.shortened}.Await(runCtx, func() (bool, error) {
+		if time.Now().Before(stays) || e.Namespace.IsVM() { // a VM's connections are not visible
+			return true, nil
+		}
+		return a.Workloads.Connected(e.Namespace, e.IPs)
+	}, func(err error) {
+		a.Log.Warn("failed to list workload's connections; waiting for the full grace period",
+			"workload", e.Workload, "err", err)
+	})
+	there := false
+	if a.do(runCtx, func(st *state) {
+		if there = st.endpoints[e.ID] == e; !there { // its network was removed
+			e.endChange()
+		}
+	}) != nil {
+		return overlay.Errorf(overlay.Unavailable,
+			"the daemon is stopping; %s receives no new connections and will be detached after the restart",
+			e.Workload)
+	}
+	if !there {
+		return nil
+	}
+	err := a.deleteEndpoint(runCtx, e)
+	_ = a.do(context.Background(), func(st *state) { e.leaving = nil })
+	return err
+}
+
+// resumeLeaving resumes the drains that were in progress when the daemon stopped.
+func (st *state) resumeLeaving() {
+	for _, e := range st.endpoints {
+		if e.Leaving == 0 || e.state == overlay.EndpointLost {
+			continue
+		}
+		end := time.UnixMilli(e.Leaving)
+		if latest := time.Now().Add(overlay.MaxGrace); end.After(latest) { // the clock went backwards
+			end = latest
+		}
+		if e.hasExternalNamespace() && e.Boot != st.Boot { // the namespace did not survive the reboot
+			end = time.Now()
+		}
+		l := &leaving{shortened: make(chan time.Time, 1), done: make(chan struct{})}
+		e.leaving = l
+		e.beginChange()
+		st.spawn(func(a *Agent) {
+			defer close(l.done)
+			if l.err = a.finishLeaving(a.runCtx, e, l, end); l.err != nil && a.runCtx.Err() == nil {
+				a.Log.Error("failed to detach drained workload; retrying", "endpoint", e.ID,
+					"err", l.err)
+				a.removeUntilDone(a.runCtx, e)
+			}
+		})
+	}
+}
+
+// await waits until the endpoint is removed. It returns the nodes that did not acknowledge the
+// drain.
+func (l *leaving) await(ctx context.Context, workload string) ([]string, error) {
+	select {
+	case <-l.done:
+		return l.silent, l.err
+	case <-ctx.Done():
+		return nil, overlay.Errorf(overlay.Unavailable,
+			"gave up waiting for the connections of %s to close: %w; it receives no new connections and will be detached when they close or the grace period ends (use --grace 0 to detach it now)",
+			workload, context.Cause(ctx))
+	}
+}

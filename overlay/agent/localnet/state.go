@@ -1,0 +1,59 @@
+package localnet
+
+import (
+	"maps"
+
+	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/agent"
+)
+
+// StateSource provides an agent with the cluster state merged with the node-local networks. Outside
+// a cluster, it provides only those networks.
+type Facts struct {
+	*Networks
+	Cluster func() *overlay.Facts // nil outside a cluster; changes are signaled on News
+}
+
+var _ agent.Facts = Facts{}
+
+// mergedState caches the result of merging the cluster state with the node-local networks.
+type mergedState struct{ cluster, own, both *overlay.Facts }
+
+// Facts returns the latest state. It returns the same pointer until something changes.
+func (f Facts) Facts() *overlay.Facts { return f.merge(f.Cluster) }
+
+// merge merges the cluster state, if any, with the node-local networks.
+func (n *Networks) merge(cluster func() *overlay.Facts) *overlay.Facts {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if cluster == nil {
+		return n.facts
+	}
+	if c := cluster(); n.merged.cluster != c || n.merged.own != n.facts {
+		both := *c
+		both.Own = n.facts.Own
+		both.Leases = union(c.Leases, n.facts.Leases)
+		if own := n.facts.Networks; own.Len() > 0 {
+			both.Networks = c.Networks.With(nil, own.All())
+			if c.Catalog.Len() > 0 {
+				both.Catalog = c.Catalog.With(nil, own.All())
+			}
+		}
+		n.merged = mergedState{c, n.facts, &both}
+	}
+	return n.merged.both
+}
+
+// Changed signals that the state has changed.
+func (f Facts) Changed() <-chan struct{} { return f.News }
+
+// union returns the entries of a and b without modifying either.
+func union[K comparable, V any](a, b map[K]V) map[K]V {
+	if len(b) == 0 {
+		return a
+	}
+	all := make(map[K]V, len(a)+len(b))
+	maps.Copy(all, a)
+	maps.Copy(all, b)
+	return all
+}
