@@ -15,31 +15,31 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// DuplicateAddress is an address that the host was given besides its own, and a workload has.
+// DuplicateAddress is a secondary address of the host that a workload also uses.
 type DuplicateAddress struct {
 	Addr     netip.Prefix
 	Link     string
-	Workload string // with its node and network
+	Workload string // includes its node and network
 }
 
-// Clash is the host's own address, that a workload has in a network which the host reaches.
+// Clash is a primary address of the host that a workload uses in a network that the host can reach.
 type Clash struct {
 	DuplicateAddress
-	Name string // of the workload alone
+	Name string // the workload's name
 }
 
-// Overlap is a subnet that the host has on a link of others, and a network of workloads here, too.
+// Overlap is a subnet on one of the host's interfaces that overlaps a network used on this node.
 type Overlap struct {
-	Addr     netip.Prefix // of the host
+	Addr     netip.Prefix // the host's address
 	Link     string
-	LeadsOut bool // other hosts may be behind the link
+	LeadsOut bool // other hosts may be reachable through the interface
 	Network  string
 	Subnet   netip.Prefix
-	Self     string       // as which the host is in the network, or ""
-	Next     netip.Prefix // a subnet that is free, or the zero value
+	Self     string       // the host's workload name in the network, or "" if it is not attached
+	Next     netip.Prefix // a free subnet, or the zero value
 }
 
-// overlaps finds what routing can't tell apart.
+// overlaps returns the host's subnets that overlap a network, which makes routing ambiguous.
 func (l workloadReader) overlaps() (out []Overlap) {
 	links, _ := net.Interfaces()
 	outside, _ := l.kernel.GlobalAddrs()
@@ -47,7 +47,7 @@ func (l workloadReader) overlaps() (out []Overlap) {
 		if slices.ContainsFunc(l.want.Addresses, func(w datapath.Address) bool {
 			return w.NS == (datapath.NS{}) && w.Link == link.Name
 		}) {
-			continue // it is heddle's
+			continue // heddle manages this interface
 		}
 		addrs, _ := link.Addrs()
 		for _, a := range addrs {
@@ -65,8 +65,8 @@ func (l workloadReader) overlaps() (out []Overlap) {
 	return out
 }
 
-// overlapping are the networks that have some of an address's subnet, too. What has the address
-// itself is said by duplicateAddresses.
+// overlapping returns a copy of o for each network that overlaps o.Addr. Networks in which a
+// workload has that exact address are left to duplicateAddresses.
 func (l workloadReader) overlapping(o Overlap) (out []Overlap) {
 	for id, z := range l.zones {
 		i := slices.IndexFunc(z.Subnets, func(s overlay.Subnet) bool {
@@ -99,21 +99,21 @@ func overlaps(w Workloads) (out findings) {
 				next = o.Next.String()
 			}
 			out.add(name, overlay.Warning, "heddle network create NAME --subnet "+next+
-				"   # and attach the workloads there",
-				"this host has %s on %s, and network %s has %s: its workloads don't reach what is behind that link", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
+				"   # then attach the workloads to the new network",
+				"the host's subnet %s on %s overlaps network %s (%s): its workloads cannot reach hosts behind that interface", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
 		case o.LeadsOut:
 			out.add(name, overlay.Problem, "heddle detach "+o.Self,
-				"this host has %s on %s, and as %s it is in network %s, which has %s: it reaches only one of them", o.Addr.Masked(), o.Link, o.Self, o.Network, o.Subnet)
+				"the host's subnet %[1]s on %[2]s overlaps network %[4]s (%[5]s), to which the host is attached as %[3]s: the host can reach only one of them", o.Addr.Masked(), o.Link, o.Self, o.Network, o.Subnet)
 		default:
 			out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev %s", o.Addr, o.Link),
-				"this host has %s on %s, and network %s, in which it is, has %s: what it sends to workloads goes out there", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
+				"the host's subnet %s on %s overlaps network %s (%s), to which the host is attached: its traffic to workloads leaves through the wrong interface", o.Addr.Masked(), o.Link, o.Network, o.Subnet)
 		}
 	}
 	return out
 }
 
-// duplicateAddresses are addresses of workloads that the host has, too, but for those that heddle
-// has given to it. A link's first address is the host's own.
+// duplicateAddresses returns the host's addresses that a workload also uses, except those that
+// heddle assigned to the host. The first address of an interface counts as its primary address.
 func (l workloadReader) duplicateAddresses() (more []DuplicateAddress, own []Clash) {
 	links, err := net.Interfaces()
 	if err != nil {
@@ -140,7 +140,7 @@ func (l workloadReader) duplicateAddresses() (more []DuplicateAddress, own []Cla
 				switch {
 				case i > 0:
 					more = append(more, t)
-				// else a network may have the site's subnet
+				// A network that the host cannot reach may reuse the site's subnet.
 				case z.IsOnHostSegment() || l.hostIn(z.ID):
 					own = append(own, Clash{DuplicateAddress: t, Name: r.Workload})
 				}
@@ -150,14 +150,14 @@ func (l workloadReader) duplicateAddresses() (more []DuplicateAddress, own []Cla
 	return more, own
 }
 
-// onHost says whether an endpoint of this node is the host itself.
+// onHost reports whether a local endpoint is the host itself.
 func (l workloadReader) onHost(id overlay.EndpointID) bool {
 	return slices.ContainsFunc(l.endpoints, func(e overlay.Endpoint) bool {
 		return e.ID == id && e.Namespace == ""
 	})
 }
 
-// hostIn says whether the host itself is a workload of a network.
+// hostIn reports whether the host itself is attached to a network.
 func (l workloadReader) hostIn(id overlay.NetworkID) bool {
 	return slices.ContainsFunc(l.endpoints, func(e overlay.Endpoint) bool {
 		return e.NetworkID == id && e.Namespace == ""
@@ -168,27 +168,27 @@ func duplicateAddresses(w Workloads) (out findings) {
 	const name = "workloads' addresses"
 	for _, t := range w.DuplicateAddresses {
 		out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev %s", t.Addr, t.Link),
-			"this host has %s on %s, which is the address of %s: what programs here send there stays here", t.Addr.Addr(), t.Link, t.Workload)
+			"this host has %s on %s, which is also the address of %s: traffic from the host does not reach that workload", t.Addr.Addr(), t.Link, t.Workload)
 	}
-	for _, c := range w.Clashes { // without its own address the host may be out of reach
+	for _, c := range w.Clashes { // removing the primary address could cut the host off
 		out.add(name, overlay.Problem,
 			fmt.Sprintf("heddle detach %s   # where it runs, and attach it again with another --ip",
 				c.Name),
-			"%s has %s, which is this host's own address on %s", c.Workload, c.Addr.Addr(), c.Link)
+			"%s uses %s, which is this host's own address on %s", c.Workload, c.Addr.Addr(), c.Link)
 	}
-	return out.orGood(name, "the host has none of them")
+	return out.orGood(name, "no conflicts with the host's addresses")
 }
 
-// Network is a network that workloads here are in, by the subnets of one family.
+// Network describes one address family of a network that local workloads are attached to.
 type Network struct {
 	Name    string
 	Subnets []netip.Prefix
 	Free    uint64
-	Next    netip.Prefix // a subnet that it could have besides; the zero value where none is free
-	Outside bool         // the subnets are the site's, so that it can have no other
+	Next    netip.Prefix // a free subnet that could be added, or the zero value
+	Outside bool         // the subnets belong to the site, so none can be added
 }
 
-// networks are those of workloads here, once for each family.
+// networks returns the networks of local workloads, with one entry per address family.
 func (l workloadReader) networks() (out []Network) {
 	for id, z := range l.zones {
 		if !slices.ContainsFunc(l.endpoints, func(e overlay.Endpoint) bool {
@@ -219,7 +219,8 @@ func (l workloadReader) networks() (out []Network) {
 	return out
 }
 
-// freeIn is how many addresses the emptiest of some subnets has left for workloads.
+// freeIn returns the largest number of addresses that any one of the subnets has left for
+// workloads.
 func freeIn(subnets []overlay.Subnet, taken []netip.Addr) uint64 {
 	var free uint64
 	for _, s := range subnets {
@@ -242,16 +243,16 @@ func subnets(w Workloads) (out findings) {
 		if n.Next.IsValid() {
 			next = n.Next.String()
 		}
-		mend := fmt.Sprintf("heddle network update %s --subnet %s", n.Name, next)
+		fix := fmt.Sprintf("heddle network update %s --subnet %s", n.Name, next)
 		if n.Outside {
-			mend = "heddle detach NAME   # of a workload that is not needed"
+			fix = "heddle detach NAME   # of a workload that is no longer needed"
 		}
-		out.add(name, overlay.Problem, mend,
-			"network %s has no address left in %s, so that nothing more can be attached", n.Name,
+		out.add(name, overlay.Problem, fix,
+			"network %s has no free address in %s: no more workloads can be attached", n.Name,
 			overlay.Several(texts(n.Subnets)))
 	}
 	if len(w.Networks) == 0 {
 		return nil
 	}
-	return out.orGood(name, "each network of workloads here has free addresses")
+	return out.orGood(name, "all networks used on this node have free addresses")
 }

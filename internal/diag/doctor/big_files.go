@@ -11,22 +11,22 @@ import (
 	"time"
 )
 
-// BigFile is one that a disk has no need of.
+// BigFile is a log or crash dump that could be deleted to free disk space.
 type BigFile struct {
 	Path string
-	Size uint64 // bytes that it takes on the disk
+	Size uint64 // disk usage in bytes
 }
 
 const (
 	searchTime = time.Second
-	worthMuch  = 16 << 20
+	minLogSize = 16 << 20
 )
 
-// typeable are names that a shell leaves as they are.
-var typeable = regexp.MustCompile(`^[\w/.:@,+=-]+$`)
+// shellSafe matches paths that need no quoting in a shell.
+var shellSafe = regexp.MustCompile(`^[\w/.:@,+=-]+$`)
 
-// biggestLog is the largest file below some directories that is on the disk of another one, as far
-// as it is found within a second.
+// biggestLog returns the largest file under dirs that is on the same file system as dataDir. It
+// stops searching after searchTime.
 func biggestLog(dataDir string, dirs ...string) (big BigFile) {
 	var at syscall.Stat_t
 	if syscall.Stat(dataDir, &at) != nil {
@@ -38,7 +38,7 @@ func biggestLog(dataDir string, dirs ...string) (big BigFile) {
 			if time.Now().After(end) {
 				return fs.SkipAll
 			}
-			if err != nil || !e.Type().IsRegular() || !typeable.MatchString(path) {
+			if err != nil || !e.Type().IsRegular() || !shellSafe.MatchString(path) {
 				return nil
 			}
 			var st syscall.Stat_t
@@ -52,11 +52,11 @@ func biggestLog(dataDir string, dirs ...string) (big BigFile) {
 	return big
 }
 
-// makeRoom is what to type on a full disk.
-func (h Host) makeRoom() string {
-	if h.Log.Size < worthMuch {
+// freeSpaceCommand returns the command to suggest when the disk is full.
+func (h Host) freeSpaceCommand() string {
+	if h.Log.Size < minLogSize {
 		return "df -h " + h.DataDir
 	}
-	return fmt.Sprintf("truncate -s 0 %s   # the largest log there, of %d MiB, if nobody needs it",
+	return fmt.Sprintf("truncate -s 0 %s   # the largest log on that disk (%d MiB), if it is not needed",
 		h.Log.Path, h.Log.Size>>20)
 }

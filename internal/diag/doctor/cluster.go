@@ -16,35 +16,35 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Cluster is what is read of the cluster, as this node sees it.
+// Cluster is this node's view of the cluster.
 type Cluster struct {
-	Follows  string // the manager that the facts come from, or ""
-	Leader   string // of the managers, or "" where none leads: then nothing can be decided
+	Follows  string // the manager that this node gets the cluster state from, or ""
+	Leader   string // the Raft leader, or "" if there is none
 	Managers []string
 	Revision uint64
 	Self     string
-	Role     string // why the manager on this node does not run
-	// StandsStill says that it does not, since its state is not that of the others.
+	Role     string // why this node's manager is not running, or ""
+	// StandsStill is set if the manager halted because its state diverged from the others'.
 	StandsStill bool
-	Ahead       []string // nodes that have heard more of the managers than these know
-	Level       int      // that is in force
+	Ahead       []string // nodes whose cluster state is newer than the managers'
+	Level       int      // the cluster's feature level
 	Behind      []string
-	Now         time.Time // by this node's clock
-	Expires     time.Time // this node's certificate, then
-	Conflicts   []string  // about data-path addresses
-	Disputes    []string  // about MACs and WireGuard keys
+	Now         time.Time // according to this node's clock
+	Expires     time.Time // when this node's certificate expires
+	Conflicts   []string  // duplicate data-path addresses
+	Disputes    []string  // duplicate MAC addresses and WireGuard keys
 
 	Link    Link
 	Ports   Ports
 	Peers   []Peer
-	Uplinks []Way
+	Uplinks []ReturnPath
 	Transit Transit
 }
 
-// Ports are this cluster's.
+// Ports holds the cluster's port numbers.
 type Ports struct{ Control, Gossip, DataPath, WireGuard uint16 }
 
-// readCluster reads what a node knows of its cluster, and how its peers answer.
+// readCluster collects this node's view of the cluster and probes its peers.
 func (n Node) readCluster(ctx context.Context, m *Membership, x kernelReader) Cluster {
 	f, g := m.Facts, m.Gossip
 	c := Cluster{
@@ -61,13 +61,13 @@ func (n Node) readCluster(ctx context.Context, m *Membership, x kernelReader) Cl
 	}
 	c.Link, c.Transit = x.readLink(m.DataPath), m.readTransit(x)
 	for link, a := range x.uplinks() {
-		c.Uplinks = append(c.Uplinks, x.way("what workloads send out", a.Prefix.Addr(), link))
+		c.Uplinks = append(c.Uplinks, x.returnPath("workloads", a.Prefix.Addr(), link))
 	}
 	eps, _ := n.Agent.Endpoints(ctx)
 	ask := m.peers(eps)
 	c.Peers = make([]Peer, len(ask))
 	var wg sync.WaitGroup
-	slots := make(chan struct{}, askWidth)
+	slots := make(chan struct{}, peerConcurrency)
 	for i, id := range ask {
 		wg.Go(func() {
 			slots <- struct{}{}
@@ -87,7 +87,7 @@ func (n Node) readCluster(ctx context.Context, m *Membership, x kernelReader) Cl
 	return c
 }
 
-// expires is when this node's certificate does.
+// expires returns when this node's certificate expires.
 func (m *Membership) expires() time.Time {
 	cert, err := x509.ParseCertificate(m.Credentials.Identity().Cert)
 	if err != nil {
@@ -99,52 +99,53 @@ func (m *Membership) expires() time.Time {
 func managers(c Cluster) (out findings) {
 	const name = "managers"
 	if c.Role != "" {
-		mend := "systemctl restart heddle"
+		fix := "systemctl restart heddle"
 		if c.StandsStill {
-			mend = fmt.Sprintf("heddle node demote %s && heddle node promote %[1]s", c.Self)
+			fix = fmt.Sprintf("heddle node demote %s && heddle node promote %[1]s", c.Self)
 		}
-		out = finding(name, overlay.Problem, mend,
-			"no manager runs on this node, which should be one: %s", c.Role)
+		out = finding(name, overlay.Problem, fix,
+			"this node is a manager, but its manager is not running: %s", c.Role)
 	}
 	if len(c.Ahead) > 0 {
 		out.add(name, overlay.Problem,
 			"heddle recover   # after `systemctl stop heddle` on the other managers",
-			"%s heard more of the managers than they know: their disks were set back",
+			"the cluster state on %s is newer than the managers': they were restored from an old snapshot",
 			overlay.Several(c.Ahead))
 	}
 	if c.Leader == "" {
 		return append(out, c.quorum(name)...)
 	}
-	return out.orGood(name, "%s is followed, revision %d", c.Follows, c.Revision)
+	return out.orGood(name, "connected to %s, revision %d", c.Follows, c.Revision)
 }
 
-// quorum tells why no manager leads: more than half of them have to reach each other.
+// quorum explains why there is no leader. An election needs a majority of the managers.
 func (c Cluster) quorum(name string) findings {
-	const goesOn = "networks and leases can't change; workloads and their addresses go on"
+	const impact = "networks and leases cannot be changed, but workloads keep running with their addresses"
 	var missing []string
-	mend := ""
+	fix := ""
 	for _, p := range c.Peers {
 		if !slices.Contains(c.Managers, p.Name) || p.Control == "" {
 			continue
 		}
 		missing = append(missing, p.Name)
-		if strings.HasPrefix(mend, startIt) && strings.HasPrefix(p.revive(), startIt) {
-			mend += ", " + p.Name
+		if strings.HasPrefix(fix, startDaemon) && strings.HasPrefix(p.revive(), startDaemon) {
+			fix += ", " + p.Name
 		}
-		mend = cmp.Or(mend, p.revive())
+		fix = cmp.Or(fix, p.revive())
 	}
 	if len(missing) == 0 {
 		return finding(name, overlay.Problem, "heddle doctor   # on "+overlay.Several(c.Managers),
-			"no manager leads, though %s answer: %s", overlay.Several(c.Managers), goesOn)
+			"there is no leader, although all managers are reachable (%s): %s", overlay.Several(c.Managers), impact)
 	}
-	return finding(name, overlay.Problem, mend,
-		"%d of %d managers answer, not %s, and %d are needed: %s",
+	return finding(name, overlay.Problem, fix,
+		"no quorum: %d of %d managers are reachable (missing: %s) and %d are needed; %s",
 		len(c.Managers)-len(missing), len(c.Managers), overlay.Several(missing),
-		len(c.Managers)/2+1, goesOn)
+		len(c.Managers)/2+1, impact)
 }
 
-// upgrade installs the newest release over an older one.
-const upgrade = "curl -fsSL https://github.com/heddle-net/heddle/releases/latest/download/install.sh | sudo sh"
+// upgrade installs locally built packages over an older version, as docs/guide/upgrading.md
+// describes.
+const upgrade = "sudo HEDDLE_RELEASES=dist sh dist/install.sh"
 
 func level(c Cluster) findings {
 	if len(c.Behind) > 0 && c.Level < overlay.Level {
@@ -153,29 +154,29 @@ func level(c Cluster) findings {
 			on = append(on, strings.Fields(who)[0])
 		}
 		return finding("feature level", overlay.Warning,
-			upgrade+"   # on "+overlay.Several(on), "level %d (%s) waits for %s",
+			upgrade+"   # on "+overlay.Several(on), "level %d (%s) requires an upgrade of %s; see docs/guide/upgrading.md for how to build and install it",
 			overlay.Level, overlay.Features, overlay.Several(c.Behind))
 	}
 	return finding("feature level", overlay.Good, "", "%d", c.Level)
 }
 
-// certificate looks at this node's own. It is renewed when half of its 90 days are over.
+// certificate checks this node's certificate, which is normally renewed after half of its 90 days.
 func certificate(c Cluster) findings {
 	const name = "certificate"
 	const soon, late = 7 * 24 * time.Hour, 30 * 24 * time.Hour
 	left := c.Expires.Sub(c.Now)
 	if left > late {
-		return finding(name, overlay.Good, "", "good for %d days", left/(24*time.Hour))
+		return finding(name, overlay.Good, "", "valid for %d days", left/(24*time.Hour))
 	}
 	verdict := overlay.Warning
 	if left < soon {
 		verdict = overlay.Problem
 	}
-	mend := "journalctl -u heddle   # says why it was not renewed"
+	fix := "journalctl -u heddle   # shows why it was not renewed"
 	if q := c.quorum(name); c.Leader == "" {
-		mend = q[0].Mend
+		fix = q[0].Mend
 	}
-	return finding(name, verdict, mend, "this node's ends on %s, and could not be renewed for weeks: managers renew it, as soon as more than half of them run",
+	return finding(name, verdict, fix, "this node's certificate expires on %s, and renewal has been failing for weeks: it requires a quorum of managers",
 		c.Expires.Format(time.DateOnly))
 }
 
@@ -183,11 +184,11 @@ func addresses(c Cluster) (out findings) {
 	const name = "data-path address"
 	if c.Link.Err != "" {
 		out = finding(name, overlay.Problem, fmt.Sprintf("ip addr add %s dev LINK", c.Link.Addr),
-			"%s: no overlay reaches another node", c.Link.Err)
+			"%s: overlay traffic cannot reach other nodes", c.Link.Err)
 	}
 	if c.Link.Claimant != "" {
 		out.add(name, overlay.Problem, fmt.Sprintf("ip addr del %s dev LINK   # on the machine whose link has the MAC %s", c.Link.Addr, c.Link.Claimant),
-			"another machine on the segment of %s has %s, too: what is for this node goes there at times", c.Link.Name, c.Link.Addr)
+			"another machine on the segment of %s also uses %s: it receives some of this node's traffic", c.Link.Name, c.Link.Addr)
 	}
 	for _, line := range c.Conflicts {
 		out.add(name, overlay.Problem, "", "%s", line)
@@ -195,20 +196,20 @@ func addresses(c Cluster) (out findings) {
 	return out.orGood(name, "%s on %s", c.Link.Addr, c.Link.Name)
 }
 
-// disputes are about what one node says that it has, and another had first.
+// disputes reports MAC addresses and WireGuard keys that more than one node claims.
 func disputes(c Cluster) (out findings) {
 	const name = "MACs and keys"
 	for _, line := range c.Disputes {
 		out.add(name, overlay.Problem, "", "%s", line)
 	}
-	return out.orGood(name, "no two nodes say that they have the same")
+	return out.orGood(name, "no duplicates between nodes")
 }
 
-// clocks compares this node's clock with those of the nodes that answer. Where most of them agree,
-// they are the witness of which one is off.
+// clocks compares this node's clock with those of the reachable peers. If a majority agrees, its
+// time is taken to be correct.
 func clocks(c Cluster) (out findings) {
 	const name = "clock"
-	const forgiven, near = time.Hour, time.Minute
+	const tolerated, near = time.Hour, time.Minute
 	var same []string
 	var ahead []time.Duration
 	for _, p := range c.Peers {
@@ -217,14 +218,14 @@ func clocks(c Cluster) (out findings) {
 		}
 	}
 	verdict := func(off time.Duration) overlay.Verdict {
-		if off.Abs() >= forgiven {
+		if off.Abs() >= tolerated {
 			return overlay.Problem
 		}
 		return overlay.Warning
 	}
 	others, off := pki.OffClock(ahead, len(ahead)+1, near)
 	if off {
-		out.add(name, verdict(others), "timedatectl set-ntp true", "this node's is off by %s: those of most others agree with each other", others.Abs().Round(time.Second))
+		out.add(name, verdict(others), "timedatectl set-ntp true", "this node's clock differs from the majority of nodes by %s", others.Abs().Round(time.Second))
 	}
 	for _, p := range c.Peers {
 		apart := p.Ahead - others
@@ -234,15 +235,15 @@ func clocks(c Cluster) (out findings) {
 			same = append(same, p.Name)
 		case len(ahead) > 1:
 			out.add(name, verdict(apart), "timedatectl set-ntp true   # on "+p.Name,
-				"that of %s is off by %s: others do not agree with it", p.Name,
+				"the clock of %s differs from the other nodes by %s", p.Name,
 				apart.Abs().Round(time.Second))
 		default:
 			out.add(name, verdict(apart), "timedatectl set-ntp true   # here and on "+p.Name,
-				"that of %s and this node's are %s apart", p.Name, apart.Abs().Round(time.Second))
+				"the clocks of %s and this node are %s apart", p.Name, apart.Abs().Round(time.Second))
 		}
 	}
 	if len(out) == 0 && len(same) == 0 {
 		return nil
 	}
-	return out.orGood(name, "within a minute of that of %s", overlay.Several(same))
+	return out.orGood(name, "within a minute of %s", overlay.Several(same))
 }

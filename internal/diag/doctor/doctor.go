@@ -1,11 +1,11 @@
 //go:build linux
 
-// Package doctor looks for what stands in the way of a node's overlays, and says what mends it. It
-// sees all rooms: the kernel, this node's workloads, the managers and the other nodes. So it is
-// beside the daemon, which hands over its parts, and works without one on the host alone.
+// Package doctor implements `heddle doctor`. It checks the host, the kernel, local workloads, the
+// managers and the other nodes, and suggests a fix for each problem. The daemon passes in its
+// components; without a daemon, only the host is checked.
 //
-// A file has one subject: what is read of it, who reads it, and the checks that judge that. A check
-// is a function over values and touches nothing.
+// Each file covers one topic: the data, the code that collects it, and the checks. Checks are pure
+// functions of the collected data.
 package doctor
 
 import (
@@ -17,13 +17,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Findings judges readings: one function for each thing that is looked at. Another check is another
-// function here, with what it reads in Host, Kernel, Cluster or Workloads. Each says something
-// whatever it finds (see orGood), or nothing where its readings are not there. The worst comes
-// first, and what is alike in the order of the functions.
+// Findings runs all checks and returns their findings, sorted by severity and then in the order
+// listed here. A check also reports success (see orGood), and is silent only if its data is
+// missing.
+//
+// To add a check, list it here and add its data to Host, Kernel, Cluster or Workloads.
 func Findings(r Readings) []overlay.Finding {
 	host := []func(Host) findings{
-		features, encryption, room, damages, inotify, notifications, nameServers,
+		features, encryption, freeSpace, quarantinedFiles, inotify, notifications, nameServers,
 		networkd, networkManager, legacyTables,
 	}
 	kernel := []func(Kernel) findings{
@@ -82,7 +83,7 @@ func floating(r Readings) (out findings) {
 	return out
 }
 
-// Drift is the differences as rows.
+// Drift returns the differences between the desired and the observed kernel state.
 func Drift(k *Kernel) []overlay.DriftRow {
 	rows := []overlay.DriftRow{}
 	if k != nil {
@@ -95,23 +96,23 @@ func Drift(k *Kernel) []overlay.DriftRow {
 	return rows
 }
 
-// findings are those of a check.
+// findings is the result of a check.
 type findings []overlay.Finding
 
-// add adds one. mend is what to type, or "".
-func (f *findings) add(name string, v overlay.Verdict, mend, format string, args ...any) {
+// add appends a finding. fix is the command to suggest, or "".
+func (f *findings) add(name string, v overlay.Verdict, fix, format string, args ...any) {
 	*f = append(*f, overlay.Finding{
-		Name: name, Verdict: v, Mend: mend, Found: fmt.Sprintf(format, args...),
+		Name: name, Verdict: v, Mend: fix, Found: fmt.Sprintf(format, args...),
 	})
 }
 
-// finding is the only one of a check.
-func finding(name string, v overlay.Verdict, mend, format string, args ...any) (out findings) {
-	out.add(name, v, mend, format, args...)
+// finding returns a result with a single finding.
+func finding(name string, v overlay.Verdict, fix, format string, args ...any) (out findings) {
+	out.add(name, v, fix, format, args...)
 	return out
 }
 
-// orGood are the findings, or that all is well.
+// orGood returns f, or a single good finding if f is empty.
 func (f findings) orGood(name, format string, args ...any) findings {
 	if len(f) > 0 {
 		return f
@@ -119,45 +120,45 @@ func (f findings) orGood(name, format string, args ...any) findings {
 	return finding(name, overlay.Good, "", format, args...)
 }
 
-// cut takes a line apart that says what to type.
-func cut(line string) (found, mend string) {
-	found, mend, _ = strings.Cut(line, "; type `")
-	return found, strings.TrimSuffix(mend, "`")
+// cut splits a message of the form "PROBLEM; type `COMMAND`" into the problem and the command.
+func cut(line string) (found, fix string) {
+	found, fix, _ = strings.Cut(line, "; type `")
+	return found, strings.TrimSuffix(fix, "`")
 }
 
 func daemon(r Readings) findings {
 	switch {
 	case r.Daemon != "" && r.Process != 0:
 		return finding("daemon", overlay.Problem,
-			"systemctl restart heddle   # or name its socket by --socket",
-			"%s; yet process %d is a daemon: it starts or ends, hangs, or has another socket",
+			"systemctl restart heddle   # or pass its socket with --socket",
+			"%s, but a daemon is running as process %d: it may be starting, stopping, hung or using another socket",
 			strings.SplitN(r.Daemon, ";", 2)[0], r.Process)
 	case r.Daemon != "":
 		return finding("daemon", overlay.Problem, "systemctl enable --now heddle",
-			"%s; what follows is of the host alone", r.Daemon)
+			"%s; only the host was checked", r.Daemon)
 	case r.Removed != "":
 		return finding("daemon", overlay.Problem, "heddle leave --force", "%s", r.Removed)
 	case r.Cluster == nil:
 		return finding("daemon", overlay.Good, "",
-			"it answers; this node is in no cluster, so that nothing is said of other nodes")
+			"running; this node is not in a cluster, so no other nodes were checked")
 	}
-	return finding("daemon", overlay.Good, "", "it answers")
+	return finding("daemon", overlay.Good, "", "running")
 }
 
-// Readings are all that is judged. What could not be read says why in an error, as text.
+// Readings is the input of all checks. Errors from collecting it are stored as text.
 type Readings struct {
 	Host    Host
-	Daemon  string // why no daemon answers; "" where one does
-	Process int    // that is a daemon all the same, or 0
-	// that this node was removed from its cluster, and what to do; "" where it was not
+	Daemon  string // why the daemon is unreachable, or ""
+	Process int    // the PID of a daemon that is running but unreachable, or 0
+	// Removed is the message to show if this node was removed from its cluster.
 	Removed  string
-	Floating []string // what is wrong with floating addresses
-	Engines  []string // what stands between heddle and the host's container engines
+	Floating []string // problems with floating IPs
+	Engines  []string // problems with the host's container engines
 
-	Kernel    *Kernel // nil without a daemon, as what follows
+	Kernel    *Kernel // nil without a daemon, like the fields below
 	FastPath  *fastpath.Status
-	Workloads *Workloads // of this node
-	Cluster   *Cluster   // nil outside of one
+	Workloads *Workloads // on this node
+	Cluster   *Cluster   // nil if the node is not in a cluster
 }
 
 func texts[T fmt.Stringer](all []T) (out []string) {

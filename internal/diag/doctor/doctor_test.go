@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// healthy is a node in order, with one peer.
+// healthy returns the readings of a healthy node with one peer.
 func healthy() Readings {
 	at := netip.MustParseAddr
 	return Readings{
@@ -36,10 +36,10 @@ func healthy() Readings {
 			Link: Link{Name: "eth0", Addr: at("192.0.2.1"), MTU: 1500, Offloads: map[string]Offload{"tx-udp_tnl-segmentation": {On: true}, "tx-udp_tnl-csum-segmentation": {On: true}}},
 			Peers: []Peer{{
 				Name: "n2", Record: overlay.NodeRecord{MTU: 1500, Control: netip.MustParseAddrPort("192.0.2.2:5377"), Gossip: netip.MustParseAddrPort("192.0.2.2:5378"), DataPath4: at("192.0.2.2")}, Full: 1500, Passed: []int{1400, 1500},
-				Way:    Way{Of: "n2", Addr: at("192.0.2.2"), In: "eth0", Back: "eth0"},
+				Way:    ReturnPath{Of: "n2", Addr: at("192.0.2.2"), In: "eth0", Back: "eth0"},
 				Frames: &Frames{From: "web", To: "db", Echo: true, TCP: true, UDP: true, SummedTCP: true, SummedUDP: true},
 			}},
-			Uplinks: []Way{{Of: "a network's workloads", Addr: at("169.254.128.1"), In: "hd-b1", Back: "hd-b1"}},
+			Uplinks: []ReturnPath{{Of: "a network's workloads", Addr: at("169.254.128.1"), In: "hd-b1", Back: "hd-b1"}},
 		},
 	}
 }
@@ -51,56 +51,56 @@ func TestHealthy(t *testing.T) {
 		}
 	}
 	if n := len(Findings(healthy())); n < 20 {
-		t.Errorf("%d findings; a check says nothing", n)
+		t.Errorf("got %d findings, want at least 20", n)
 	}
 }
 
-// gone makes the peer one that answers at none of its ports.
+// gone makes the peer unreachable on all ports.
 func gone(r *Readings, err, state string) {
 	p := &r.Cluster.Peers[0]
 	p.Control, p.Gossip, p.Packets, p.State = err, err, err, state
 }
 
-// The worst comes first.
-func TestTheWorstComesFirst(t *testing.T) {
+func TestFindingsAreSortedBySeverity(t *testing.T) {
 	r := healthy()
 	r.Host.Free, r.Kernel.Differences = 300<<20, []datapath.Difference{{Kind: "fdb"}}
 	gone(&r, "connect: connection refused", "dead")
-	said := ""
+	seen := ""
 	for _, f := range Findings(r)[:4] {
-		said += f.Name + ": " + string(f.Verdict) + ", "
+		seen += f.Name + ": " + string(f.Verdict) + ", "
 	}
-	if want := "peers: problem, disk: warning, kernel state: warning, daemon: ok, "; said != want {
-		t.Errorf("%s want %s", said, want)
+	if want := "peers: problem, disk: warning, kernel state: warning, daemon: ok, "; seen != want {
+		t.Errorf("got %s want %s", seen, want)
 	}
 }
 
-// Without a majority nothing can be removed, and only what has ended is to be started.
-func TestNoMajority(t *testing.T) {
+// Without a quorum, doctor must not suggest removing a node, and it suggests starting only daemons
+// that have stopped.
+func TestFixesWithoutQuorum(t *testing.T) {
 	for _, tt := range []struct {
 		err, state string
 		passed     []int
-		mend       string
+		fix        string
 	}{
 		{"connect: connection refused", "dead", []int{1500}, "systemctl start heddle   # on n2"},
-		{"no answer", "dead", []int{1500}, "heddle doctor   # on n2, which names what drops it there, or says that heddle does not run"},
+		{"no answer", "dead", []int{1500}, "heddle doctor   # on n2, to see whether its firewall blocks this node or heddle is stopped"},
 		{"no answer", "dead", nil, ""},
 	} {
 		r := healthy()
 		gone(&r, tt.err, tt.state)
 		r.Cluster.Leader, r.Cluster.Managers, r.Cluster.Peers[0].Passed = "", []string{"n1", "n2"}, tt.passed
 		for _, f := range Findings(r) {
-			if f.Name == "managers" && !strings.Contains(f.Found, "1 of 2 managers answer, not n2, and 2 are needed") {
+			if f.Name == "managers" && !strings.Contains(f.Found, "1 of 2 managers are reachable (missing: n2) and 2 are needed") {
 				t.Errorf("%+v", f)
 			}
-			if f.Verdict != overlay.Good && f.Mend != tt.mend {
-				t.Errorf("%s, %s: %+v; want %q", tt.err, tt.state, f, tt.mend)
+			if f.Verdict != overlay.Good && f.Mend != tt.fix {
+				t.Errorf("%s, %s: %+v; want %q", tt.err, tt.state, f, tt.fix)
 			}
 		}
 	}
 }
 
-// overlapping is a subnet of a network that the host has, too.
+// overlapping returns a host subnet that overlaps network blue.
 func overlapping(self string, leadsOut bool) Overlap {
 	return Overlap{
 		Addr: netip.MustParsePrefix("10.61.0.9/25"), Link: "lan", LeadsOut: leadsOut, Network: "blue", Self: self,
@@ -110,7 +110,7 @@ func overlapping(self string, leadsOut bool) Overlap {
 
 func ini(path, text string) File { return File{path, text} }
 
-// Each thing that can be wrong, what is said of it, and that nothing else is said but what is given.
+// Each fault produces exactly one finding, with the expected text and fix.
 func TestFindings(t *testing.T) {
 	timeout := "i/o timeout"
 	for _, tt := range []struct {
@@ -119,168 +119,168 @@ func TestFindings(t *testing.T) {
 		verdict overlay.Verdict
 		finding string
 		found   string
-		mend    string
+		fix     string
 	}{
 		{"no daemon", func(r *Readings) { *r = Readings{Host: r.Host, Daemon: "no heddle daemon answers on /s"} }, overlay.Problem, "daemon", "no heddle daemon", "systemctl enable --now heddle"},
-		{"a daemon that does not answer", func(r *Readings) { *r = Readings{Host: r.Host, Daemon: "no daemon on /s; start it", Process: 8} }, overlay.Problem, "daemon", "no daemon on /s; yet process 8 is a daemon", "systemctl restart heddle"},
+		{"a daemon that does not answer", func(r *Readings) { *r = Readings{Host: r.Host, Daemon: "no daemon on /s; start it", Process: 8} }, overlay.Problem, "daemon", "no daemon on /s, but a daemon is running as process 8", "systemctl restart heddle"},
 		{"a removed node", func(r *Readings) { r.Cluster, r.Removed = nil, "this node was removed" }, overlay.Problem, "daemon", "was removed", "leave --force"},
 		{"a kernel without VXLAN", func(r *Readings) { r.Host.Features[0].Err = "load the module vxlan" }, overlay.Problem, "kernel", "VXLAN: load", ""},
-		{"no WireGuard at all", func(r *Readings) { r.Host.Encryption, r.Host.EncryptionErr = "", "no TUN" }, overlay.Warning, "encryption", "no encrypted network can be had: no TUN", "modprobe wireguard"},
+		{"no WireGuard at all", func(r *Readings) { r.Host.Encryption, r.Host.EncryptionErr = "", "no TUN" }, overlay.Warning, "encryption", "encrypted networks are unavailable: no TUN", "modprobe wireguard"},
 		{"a full disk", func(r *Readings) { r.Host.Free = 3 << 20 }, overlay.Problem, "disk", "3 MiB", "df"},
-		{"a disk that a log has filled", func(r *Readings) { r.Host.Free, r.Host.Log = 0, BigFile{"/var/log/app.log", 3 << 30} }, overlay.Problem, "disk", "0 MiB", "truncate -s 0 /var/log/app.log   # the largest log there, of 3072 MiB"},
+		{"a disk that a log has filled", func(r *Readings) { r.Host.Free, r.Host.Log = 0, BigFile{"/var/log/app.log", 3 << 30} }, overlay.Problem, "disk", "0 MiB", "truncate -s 0 /var/log/app.log   # the largest log on that disk (3072 MiB)"},
 		{"a disk that fills up", func(r *Readings) { r.Host.Free = 300 << 20 }, overlay.Warning, "disk", "300 MiB", "df"},
-		{"an unread disk", func(r *Readings) { r.Host.Size = 0 }, overlay.Warning, "disk", "can't be read", ""},
-		{"no more watches", func(r *Readings) { r.Host.Inotify = "too many open files" }, overlay.Problem, "inotify", "too many", "max_user_instances"},
+		{"unreadable disk", func(r *Readings) { r.Host.Size = 0 }, overlay.Warning, "disk", "cannot read", ""},
+		{"inotify limit reached", func(r *Readings) { r.Host.Inotify = "too many open files" }, overlay.Problem, "inotify", "too many", "max_user_instances"},
 		{"a small buffer", func(r *Readings) { r.Host.Buffer = 106496 }, overlay.Warning, "netlink buffer", "104 KiB", "net.core.rmem_max=4194304"},
-		{"a floating address that nobody holds", func(r *Readings) { r.Floating = []string{"no node holds it"} }, overlay.Problem, "floating address", "no node", "heddle address ls"},
-		{"a network that Docker can't have", func(r *Readings) { r.Engines = []string{"network app can't be used"} }, overlay.Problem, "container engine", "network app", ""},
+		{"floating IP without an active node", func(r *Readings) { r.Floating = []string{"no node holds it"} }, overlay.Problem, "floating address", "no node", "heddle address ls"},
+		{"network unusable by Docker", func(r *Readings) { r.Engines = []string{"network app can't be used"} }, overlay.Problem, "container engine", "network app", ""},
 		{"legacy rules", func(r *Readings) { r.Host.Legacy = []string{"ip filter"} }, overlay.Warning, "iptables-legacy", "ip filter", "iptables-legacy-save"},
 
-		{"networkd takes all", func(r *Readings) {
+		{"networkd matches all", func(r *Readings) {
 			r.Host.Networkd = Manager{true, []File{ini("/etc/systemd/network/50-all.network", "[Match]\nName=*\n[Network]\nDHCP=yes\n")}}
-		}, overlay.Problem, "systemd-networkd", "50-all.network is for", "00-heddle.network"},
-		{"networkd takes all but some", func(r *Readings) {
+		}, overlay.Problem, "systemd-networkd", "50-all.network also matches", "00-heddle.network"},
+		{"networkd matches all but some", func(r *Readings) {
 			r.Host.Networkd = Manager{true, []File{ini("/a/1.network", "[Match]\nName=!eth0 lo\nType=ether\n")}}
-		}, overlay.Problem, "systemd-networkd", "1.network is for", "00-heddle.network"},
-		{"NetworkManager knows nothing of us", func(r *Readings) {
+		}, overlay.Problem, "systemd-networkd", "1.network also matches", "00-heddle.network"},
+		{"NetworkManager without our file", func(r *Readings) {
 			r.Host.NetMan = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:docker0\n")}}
-		}, overlay.Warning, "NetworkManager", "not told", "[device-heddle]"},
-		{"a later file takes it back", func(r *Readings) {
+		}, overlay.Warning, "NetworkManager", "not marked as unmanaged", "[device-heddle]"},
+		{"a later file resets unmanaged-devices", func(r *Readings) {
 			r.Host.NetMan = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices+=interface-name:hd-*;interface-name:heddle*\n"), ini("/b", "[keyfile]\nunmanaged-devices=none\n")}}
-		}, overlay.Warning, "NetworkManager", "not told", "[device-heddle]"},
+		}, overlay.Warning, "NetworkManager", "not marked as unmanaged", "[device-heddle]"},
 		{"a later file manages all", func(r *Readings) {
 			r.Host.NetMan = Manager{true, []File{ini("/a", "[device-heddle]\nmatch-device=interface-name:hd-*;interface-name:heddle*\nmanaged=0\n"), ini("/b", "[device]\nmanaged=1\n")}}
-		}, overlay.Warning, "NetworkManager", "not told", "[device-heddle]"},
-		{"a workload's own name for its link", func(r *Readings) {
+		}, overlay.Warning, "NetworkManager", "not marked as unmanaged", "[device-heddle]"},
+		{"custom interface name", func(r *Readings) {
 			r.Host.Links = []string{"lan7"}
 			r.Host.NetMan = Manager{true, []File{ini("/a", "[keyfile]\nunmanaged-devices=interface-name:hd-*,interface-name:heddle*\n")}}
 		}, overlay.Warning, "NetworkManager", "lan7", "interface-name:lan7"},
 
-		{"a name server of two is silent", func(r *Readings) { r.Host.Servers[0].Err = "no answer" }, overlay.Warning, "name servers", "192.0.2.53, which /etc/resolv.conf names, is of no use (no answer): workloads wait", `sed -i '/nameserver.*192\.0\.2\.53\b/d' /etc/resolv.conf`},
-		{"the only name server is silent", func(r *Readings) { r.Host.Servers = []Server{{netip.MustParseAddr("192.0.2.53"), "no answer"}} }, overlay.Warning, "name servers", "no names but heddle's", "echo nameserver ADDRESS > /etc/resolv.conf"},
+		{"one of two resolvers is down", func(r *Readings) { r.Host.Servers[0].Err = "no answer" }, overlay.Warning, "name servers", "192.0.2.53 in /etc/resolv.conf is not working (no answer): workloads resolve external names slowly", `sed -i '/nameserver.*192\.0\.2\.53\b/d' /etc/resolv.conf`},
+		{"the only resolver is down", func(r *Readings) { r.Host.Servers = []Server{{netip.MustParseAddr("192.0.2.53"), "no answer"}} }, overlay.Warning, "name servers", "cannot resolve external names", "echo nameserver ADDRESS > /etc/resolv.conf"},
 		{"systemd-resolved is gone", func(r *Readings) {
 			r.Host.Servers = []Server{{netip.MustParseAddr("127.0.0.53"), "connection refused"}}
-		}, overlay.Warning, "name servers", "systemd-resolved does not answer", "systemctl restart systemd-resolved"},
-		{"pings are dropped", func(r *Readings) { r.Kernel.EchoObstacles = []string{"the chain `inet f i` drops them; type `nft y`"} }, overlay.Warning, "firewall", "by which the others learn", "nft y"},
+		}, overlay.Warning, "name servers", "systemd-resolved is not responding", "systemctl restart systemd-resolved"},
+		{"pings are dropped", func(r *Readings) { r.Kernel.EchoObstacles = []string{"the chain `inet f i` drops them; type `nft y`"} }, overlay.Warning, "firewall", "need ICMP echo", "nft y"},
 
 		{
 			"a workload's own firewall", func(r *Readings) {
 				r.Workloads.Unresponsive = []UnresponsiveWorkload{{"web", "ip netns exec web ", []RefusingChain{{"inet f in", false}, {"ip f out", true}}, []netip.Prefix{netip.MustParsePrefix("10.61.0.0/24"), netip.MustParsePrefix("fd00::/64")}}}
-			}, overlay.Problem, "workloads", "it has a firewall of its own, in `inet f in`, `ip f out`",
+			}, overlay.Problem, "workloads", "it has its own firewall rules in `inet f in`, `ip f out`",
 			"ip netns exec web nft insert rule inet f in ip saddr 10.61.0.0/24 accept && ip netns exec web nft insert rule inet f in ip6 saddr fd00::/64 accept && ip netns exec web nft insert rule ip f out ip daddr 10.61.0.0/24 accept",
 		},
-		{"a silent workload that has tried others", func(r *Readings) {
+		{"probes from an unresponsive workload are ignored", func(r *Readings) {
 			r.Workloads.Unresponsive = []UnresponsiveWorkload{{Name: "web", Enter: "x ", Firewall: []RefusingChain{{"inet f in", false}}}}
 			*r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db", Carried: true}
-		}, overlay.Problem, "workloads", "web answers to nothing", ""},
-		{"a workload that is silent for no reason that is seen", func(r *Readings) {
+		}, overlay.Problem, "workloads", "web does not respond", ""},
+		{"unresponsive workload without a known cause", func(r *Readings) {
 			r.Workloads.Unresponsive = []UnresponsiveWorkload{{Name: "web", Enter: "ip netns exec web "}}
-		}, overlay.Warning, "workloads", "no rules of nf_tables explain it", "ip netns exec web iptables-legacy-save"},
+		}, overlay.Warning, "workloads", "no nftables rule explains it", "ip netns exec web iptables-legacy-save"},
 		{"a workload's route", func(r *Readings) {
 			r.Workloads.DroppingRoutes = []DroppingRoute{{"web", "network blue", "ip netns exec web ", "unreachable", netip.MustParsePrefix("fd00::/80"), 100}}
-		}, overlay.Problem, "routes", "`unreachable fd00::/80 table 100` drops what web sends to network blue", "ip netns exec web ip -6 route del unreachable fd00::/80 table 100"},
+		}, overlay.Problem, "routes", "`unreachable fd00::/80 table 100` drops traffic from web to network blue", "ip netns exec web ip -6 route del unreachable fd00::/80 table 100"},
 		{"an address of the host and of a workload", func(r *Readings) {
 			r.Workloads.DuplicateAddresses = []DuplicateAddress{{netip.MustParsePrefix("10.61.0.9/24"), "eth0", "db on n2 in network blue"}}
-		}, overlay.Problem, "workloads' addresses", "this host has 10.61.0.9 on eth0, which is the address of db on n2", "ip addr del 10.61.0.9/24 dev eth0"},
+		}, overlay.Problem, "workloads' addresses", "this host has 10.61.0.9 on eth0, which is also the address of db on n2", "ip addr del 10.61.0.9/24 dev eth0"},
 		{
 			"a workload with addresses that are not its own", func(r *Readings) {
 				r.Workloads.Forged = []Forged{{
 					Workload: "lb", Network: "blue", Subnets: []netip.Prefix{netip.MustParsePrefix("10.61.0.0/24")}, Frames: 7,
 					Addrs: []netip.Addr{netip.MustParseAddr("10.61.0.50"), netip.MustParseAddr("192.168.50.7"), netip.MustParseAddr("192.168.50.9")}, Allow: overlay.Allowance{Addresses: []netip.Addr{netip.MustParseAddr("10.61.0.49")}},
 				}}
-			}, overlay.Warning, "source guard", "lb in network blue sends with addresses that are not its own, 10.61.0.50, 192.168.50.7, 192.168.50.9: 7 frames were dropped",
+			}, overlay.Warning, "source guard", "lb in network blue sends from addresses that are not assigned to it (10.61.0.50, 192.168.50.7, 192.168.50.9): 7 frames were dropped",
 			"heddle network update blue --allow-address 10.61.0.50 --allow-source 192.168.50.0/24 && heddle attach lb --network blue --allow-address 10.61.0.49,10.61.0.50 --allow-source 192.168.50.0/24",
 		},
-		{"a workload with another MAC", func(r *Readings) { r.Workloads.Forged = []Forged{{Workload: "vm", Network: "blue", MACs: 3}} }, overlay.Warning, "source guard", "a MAC that is not its own: 3 frames", ""},
-		{"a subnet that the host has, too", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("", false)} }, overlay.Warning, "subnets", "this host has 10.61.0.0/25 on lan, and network blue has 10.61.0.0/24: its workloads don't reach", "heddle network create NAME --subnet 10.64.3.0/24"},
-		{"a subnet that a host in the network has, too", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("self", false)} }, overlay.Problem, "subnets", "what it sends to workloads goes out there", "ip addr del 10.61.0.9/25 dev lan"},
-		{"the site's subnet, and a host in the network", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("self", true)} }, overlay.Problem, "subnets", "it reaches only one of them", "heddle detach self"},
+		{"a workload with another MAC", func(r *Readings) { r.Workloads.Forged = []Forged{{Workload: "vm", Network: "blue", MACs: 3}} }, overlay.Warning, "source guard", "a MAC address that is not assigned to it: 3 frames", ""},
+		{"subnet overlaps the host's", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("", false)} }, overlay.Warning, "subnets", "10.61.0.0/25 on lan overlaps network blue (10.61.0.0/24): its workloads cannot reach", "heddle network create NAME --subnet 10.64.3.0/24"},
+		{"subnet overlaps that of an attached host", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("self", false)} }, overlay.Problem, "subnets", "leaves through the wrong interface", "ip addr del 10.61.0.9/25 dev lan"},
+		{"the site's subnet, and a host in the network", func(r *Readings) { r.Workloads.Overlaps = []Overlap{overlapping("self", true)} }, overlay.Problem, "subnets", "attached as self: the host can reach only one of them", "heddle detach self"},
 		{"a full subnet", func(r *Readings) {
 			r.Workloads.Networks[0].Free, r.Workloads.Networks[0].Next = 0, netip.MustParsePrefix("10.64.3.0/24")
-		}, overlay.Problem, "subnets", "network blue has no address left in 10.61.0.0/24", "heddle network update blue --subnet 10.64.3.0/24"},
-		{"a full subnet, and no other", func(r *Readings) { r.Workloads.Networks[0].Free = 0 }, overlay.Problem, "subnets", "no address left", "--subnet CIDR"},
+		}, overlay.Problem, "subnets", "network blue has no free address in 10.61.0.0/24", "heddle network update blue --subnet 10.64.3.0/24"},
+		{"a full subnet, and no other", func(r *Readings) { r.Workloads.Networks[0].Free = 0 }, overlay.Problem, "subnets", "no free address", "--subnet CIDR"},
 		{"a service whose backend is dead", func(r *Readings) {
 			r.Workloads.Services[0] = Service{"shop", "blue", 0, []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "unhealthy", "connection refused"}}}
-		}, overlay.Problem, "services", "nobody answers for the service shop of network blue: web on n1 is unhealthy (connection refused)", "ip netns exec web PROGRAM   # what is to answer at 80/tcp there"},
+		}, overlay.Problem, "services", "service shop in network blue has no working backend: web on n1 is unhealthy (connection refused)", "ip netns exec web PROGRAM   # start the server that should listen on port 80/tcp"},
 		{"a service whose backend takes no connection", func(r *Readings) {
 			r.Workloads.Services[0] = Service{"shop", "blue", 0, []Backend{{"web", "n1", "ip netns exec web ", overlay.ProtoPort{Proto: "tcp", Port: 80}, "", "no answer"}}}
-		}, overlay.Problem, "services", "web on n1 takes no connection (no answer)", "ip netns exec web PROGRAM"},
+		}, overlay.Problem, "services", "web on n1 does not accept connections (no answer)", "ip netns exec web PROGRAM"},
 		{"a service whose backends are elsewhere", func(r *Readings) { r.Workloads.Services[0].Used = 0 }, overlay.Problem, "services", "old on n2 is unhealthy", "heddle doctor   # on n2"},
 		{"a service whose node drains", func(r *Readings) { s := &r.Workloads.Services[0]; s.Used, s.Out[0].Reason = 0, "draining" }, overlay.Problem, "services", "old on n2 is draining", "heddle node update --availability active n2"},
-		{"a service with nothing behind it", func(r *Readings) { r.Workloads.Services[0] = Service{Name: "shop", Network: "blue"} }, overlay.Warning, "services", "has nothing behind it", "heddle attach NAME --network blue --service shop"},
+		{"service without backends", func(r *Readings) { r.Workloads.Services[0] = Service{Name: "shop", Network: "blue"} }, overlay.Warning, "services", "has no backends", "heddle attach NAME --network blue --service shop"},
 
 		{"drift", func(r *Readings) { r.Kernel.Differences = []datapath.Difference{{Kind: "fdb"}} }, overlay.Warning, "kernel state", "1 objects", ""},
 		{"a foreign link in the way", func(r *Readings) {
 			r.Kernel.Differences = []datapath.Difference{{Kind: "link", Owner: "e1"}}
 			r.Kernel.Errors = map[datapath.Owner]string{"e1": "link eth0 in namespace web is not heddle's; rename it"}
 		}, overlay.Problem, "kernel state", "is not heddle's", ""},
-		{"an unread kernel", func(r *Readings) { r.Kernel.Err = "read the kernel's state: no" }, overlay.Problem, "kernel state", "read the kernel", ""},
+		{"unreadable kernel state", func(r *Readings) { r.Kernel.Err = "read the kernel's state: no" }, overlay.Problem, "kernel state", "read the kernel", ""},
 		{"bridged frames are filtered", func(r *Readings) { r.Kernel.Filtered = []string{"heddle-b1 net/bridge/bridge-nf-call-iptables"} }, overlay.Warning, "bridge-nf", "heddle-b1", "ip netns exec heddle-b1 sysctl -w net.bridge.bridge-nf-call-iptables=0"},
-		{"a segment's link is down", func(r *Readings) { r.Kernel.Parents["eth1"] = "down" }, overlay.Problem, "segments", "link eth1, on which workloads stand, is down", "ip link set eth1 up"},
-		{"a segment's cable", func(r *Readings) { r.Kernel.Parents["eth1"] = "no carrier" }, overlay.Problem, "segments", "eth1, on which workloads stand, has no carrier", ""},
-		{"a segment's link has another name", func(r *Readings) { r.Kernel.Parents["eth1"] = "" }, overlay.Warning, "segments", "no link eth1", "--parent LINK"},
-		{"a full neighbour table", func(r *Readings) { r.Kernel.Neighbors[0].There = 1000 }, overlay.Problem, "neighbours IPv4", "1000 of at most 1024", "net.ipv4.neigh.default.gc_thresh3=2048"},
-		{"a neighbour table that may fill up", func(r *Readings) { r.Kernel.Neighbors[1].Coming = 3000 }, overlay.Warning, "neighbours IPv6", "3000 may come", "net.ipv6.neigh.default.gc_thresh3=8192"},
-		{"a full table of connections", func(r *Readings) { r.Kernel.Flows = []Flows{{"this host", 990, 1000}} }, overlay.Problem, "conntrack", "this host tracks 990 connections of at most 1000", "sysctl -w net.netfilter.nf_conntrack_max=2000"},
+		{"parent interface is down", func(r *Readings) { r.Kernel.Parents["eth1"] = "down" }, overlay.Problem, "segments", "parent interface eth1 is down", "ip link set eth1 up"},
+		{"parent interface has no carrier", func(r *Readings) { r.Kernel.Parents["eth1"] = "no carrier" }, overlay.Problem, "segments", "eth1 has no carrier", ""},
+		{"parent interface was renamed", func(r *Readings) { r.Kernel.Parents["eth1"] = "" }, overlay.Warning, "segments", "eth1 does not exist", "--parent LINK"},
+		{"a full neighbour table", func(r *Readings) { r.Kernel.Neighbors[0].There = 1000 }, overlay.Problem, "neighbours IPv4", "1000 of 1024", "net.ipv4.neigh.default.gc_thresh3=2048"},
+		{"a neighbour table that may fill up", func(r *Readings) { r.Kernel.Neighbors[1].Coming = 3000 }, overlay.Warning, "neighbours IPv6", "up to 3000 more", "net.ipv6.neigh.default.gc_thresh3=8192"},
+		{"a full table of connections", func(r *Readings) { r.Kernel.Flows = []Flows{{"this host", 990, 1000}} }, overlay.Problem, "conntrack", "this host tracks 990 connections, and the limit is 1000", "sysctl -w net.netfilter.nf_conntrack_max=2000"},
 		{"many connections", func(r *Readings) { r.Kernel.Flows = []Flows{{"this host", 5, 1000}, {"heddle-b1", 850, 1000}} }, overlay.Warning, "conntrack", "heddle-b1 tracks 850", "nf_conntrack_max=2000"},
 		{"a program that removes our rules", func(r *Readings) {
 			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.Changer{{PID: 812, Command: "sh /opt/clean"}}}
-		}, overlay.Problem, "other programs", "`sh /opt/clean` (process 812) removes what heddle has in the kernel again and again (filter)", "kill 812"},
+		}, overlay.Problem, "other programs", "`sh /opt/clean` (process 812) keeps removing heddle's kernel objects (filter)", "kill 812"},
 		{"a service that removes our rules", func(r *Readings) {
 			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.Changer{{PID: 812, Command: "/usr/bin/wall", Unit: "wall.service"}}}
 		}, overlay.Problem, "other programs", "/usr/bin/wall", "systemctl stop wall.service"},
-		{"something that removes routes unseen", func(r *Readings) { r.Kernel.Removals = &Removals{Kinds: []string{"route"}} }, overlay.Problem, "other programs", "not seen doing it", "heddle doctor   # again"},
-		{"a wall", func(r *Readings) { r.Kernel.Obstacles = []string{"the chain `inet f i` drops it; type `nft x`"} }, overlay.Problem, "firewall", "drops it", "nft x"},
+		{"something that removes routes unseen", func(r *Readings) { r.Kernel.Removals = &Removals{Kinds: []string{"route"}} }, overlay.Problem, "other programs", "unidentified process", "heddle doctor   # again"},
+		{"blocking firewall rule", func(r *Readings) { r.Kernel.Obstacles = []string{"the chain `inet f i` drops it; type `nft x`"} }, overlay.Problem, "firewall", "drops it", "nft x"},
 		{"a program behind a published port", func(r *Readings) {
 			r.Kernel.HiddenPrograms = []PortConflict{{datapath.Port{Proto: "tcp", Port: 80}, "nginx", "a workload"}}
-		}, overlay.Warning, "published ports", "port 80/tcp leads to a workload, so that nobody reaches nginx", ""},
+		}, overlay.Warning, "published ports", "port 80/tcp forwards to a workload, so nginx, which also listens on it, is unreachable", ""},
 		{"a program at a service's port", func(r *Readings) {
-			r.Kernel.KeptByPrograms = []PortConflict{{datapath.Port{Proto: "tcp", Port: 22}, "sshd (PID 812)", "the service web of network blue"}}
-		}, overlay.Warning, "published ports", "port 22/tcp of the service web of network blue stays with sshd (PID 812) on this node", ""},
-		{"a published port at another host's address", func(r *Readings) { r.Kernel.MissingAddresses = []string{"10.9.9.9:80/tcp"} }, overlay.Warning, "published ports", "nobody reaches 10.9.9.9:80/tcp", ""},
+			r.Kernel.KeptByPrograms = []PortConflict{{datapath.Port{Proto: "tcp", Port: 22}, "sshd (PID 812)", "service web in network blue"}}
+		}, overlay.Warning, "published ports", "port 22/tcp of service web in network blue is in use by sshd (PID 812) on this node", ""},
+		{"a published port at another host's address", func(r *Readings) { r.Kernel.MissingAddresses = []string{"10.9.9.9:80/tcp"} }, overlay.Warning, "published ports", "10.9.9.9:80/tcp is unreachable", ""},
 		{"a port of a service that a workload had before", func(r *Readings) {
-			r.Kernel.PublishedTwice = []PortConflict{{Port: datapath.Port{Proto: "tcp", Port: 80}, Leads: "the service web of network blue"}}
-		}, overlay.Warning, "published ports", "port 80/tcp leads to a workload of this node here, and by all other nodes to the service web", ""},
-		{"no programs at the sockets", func(r *Readings) { r.Kernel.ByRules = "nothing can be pinned at /x; type `mount /x`" }, overlay.Warning, "service addresses", "slower: nothing can be pinned at /x", "mount /x"},
-		{"unread rules", func(r *Readings) { r.Kernel.ObstaclesErr = "no" }, overlay.Warning, "firewall", "can't be read", ""},
+			r.Kernel.PublishedTwice = []PortConflict{{Port: datapath.Port{Proto: "tcp", Port: 80}, Leads: "service web in network blue"}}
+		}, overlay.Warning, "published ports", "port 80/tcp forwards to a local workload on this node, but to service web", ""},
+		{"no socket-level load balancing", func(r *Readings) { r.Kernel.ByRules = "nothing can be pinned at /x; type `mount /x`" }, overlay.Warning, "service addresses", "slower: nothing can be pinned at /x", "mount /x"},
+		{"unreadable firewall rules", func(r *Readings) { r.Kernel.ObstaclesErr = "no" }, overlay.Warning, "firewall", "cannot read", ""},
 
-		{"no manager", func(r *Readings) { r.Cluster.Leader = "" }, overlay.Problem, "managers", "no manager leads, though n1 answer", "heddle doctor   # on n1"},
+		{"no manager", func(r *Readings) { r.Cluster.Leader = "" }, overlay.Problem, "managers", "no leader, although all managers are reachable (n1)", "heddle doctor   # on n1"},
 		{"a manager with another state", func(r *Readings) { r.Cluster.Role, r.Cluster.StandsStill, r.Cluster.Self = "stands still", true, "n2" }, overlay.Problem, "managers", "stands still", "heddle node demote n2 && heddle node promote n2"},
-		{"managers that were set back", func(r *Readings) { r.Cluster.Ahead = []string{"w1"} }, overlay.Problem, "managers", "w1 heard more", "heddle recover"},
+		{"managers restored from an old snapshot", func(r *Readings) { r.Cluster.Ahead = []string{"w1"} }, overlay.Problem, "managers", "on w1 is newer", "heddle recover"},
 		{"a manager that does not run", func(r *Readings) { r.Cluster.Role = "disk" }, overlay.Problem, "managers", "disk", "restart"},
-		{"managers of an older build", func(r *Readings) { r.Cluster.Level, r.Cluster.Behind = 1, []string{"n3"} }, overlay.Warning, "feature level", "waits for n3", "install.sh | sudo sh   # on n3"},
-		{"a certificate near its end", func(r *Readings) { r.Cluster.Expires = time.Time{}.Add(20 * 24 * time.Hour) }, overlay.Warning, "certificate", "ends on 0001-01-21, and could not be renewed", "journalctl -u heddle"},
-		{"a certificate that has nearly ended", func(r *Readings) { r.Cluster.Expires = time.Time{} }, overlay.Problem, "certificate", "could not be renewed", "journalctl -u heddle"},
-		{"another machine has the address", func(r *Readings) { r.Cluster.Link.Claimant = "02:00:00:00:00:09" }, overlay.Problem, "data-path address", "another machine on the segment of eth0 has 192.0.2.1, too", "ip addr del 192.0.2.1 dev LINK   # on the machine whose link has the MAC 02:00:00:00:00:09"},
+		{"managers of an older build", func(r *Readings) { r.Cluster.Level, r.Cluster.Behind = 1, []string{"n3"} }, overlay.Warning, "feature level", "upgrade of n3", "sh dist/install.sh   # on n3"},
+		{"certificate expires in weeks", func(r *Readings) { r.Cluster.Expires = time.Time{}.Add(20 * 24 * time.Hour) }, overlay.Warning, "certificate", "expires on 0001-01-21, and renewal has been failing", "journalctl -u heddle"},
+		{"certificate expires now", func(r *Readings) { r.Cluster.Expires = time.Time{} }, overlay.Problem, "certificate", "renewal has been failing", "journalctl -u heddle"},
+		{"another machine has the address", func(r *Readings) { r.Cluster.Link.Claimant = "02:00:00:00:00:09" }, overlay.Problem, "data-path address", "another machine on the segment of eth0 also uses 192.0.2.1", "ip addr del 192.0.2.1 dev LINK   # on the machine whose link has the MAC 02:00:00:00:00:09"},
 		{"no address", func(r *Readings) { r.Cluster.Link.Err = "no link has it" }, overlay.Problem, "data-path address", "no link has it", "ip addr add 192.0.2.1"},
 		{"two workloads with one MAC", func(r *Readings) { r.Cluster.Disputes = []string{"evil on n3"} }, overlay.Problem, "MACs and keys", "evil on n3", ""},
 		{"two nodes at an address", func(r *Readings) { r.Cluster.Conflicts = []string{"n2 and n3"} }, overlay.Problem, "data-path address", "n2 and n3", ""},
-		{"a node is gone", func(r *Readings) { gone(r, timeout, "dead") }, overlay.Problem, "peers", "n2 answers at none", "heddle doctor   # on n2"},
-		{"a node whose heddle has ended", func(r *Readings) { gone(r, "connect: connection refused", "dead") }, overlay.Problem, "peers", "n2 answers at none", "systemctl start heddle   # on n2"},
-		{"a node that refuses this one alone", func(r *Readings) { gone(r, "connect: connection refused", "alive") }, overlay.Problem, "peers", "n2 answers at none", "heddle doctor   # on n2"},
-		{"a host that is off", func(r *Readings) { gone(r, timeout, "dead"); r.Cluster.Peers[0].Passed = nil }, overlay.Problem, "peers", "its host does not answer either", "heddle node rm n2   # if"},
-		{"a route that drops what is for a node", func(r *Readings) {
+		{"a node is gone", func(r *Readings) { gone(r, timeout, "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
+		{"peer's daemon is stopped", func(r *Readings) { gone(r, "connect: connection refused", "dead") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "systemctl start heddle   # on n2"},
+		{"peer rejects only this node", func(r *Readings) { gone(r, "connect: connection refused", "alive") }, overlay.Problem, "peers", "n2 is unreachable on all ports", "heddle doctor   # on n2"},
+		{"a host that is off", func(r *Readings) { gone(r, timeout, "dead"); r.Cluster.Peers[0].Passed = nil }, overlay.Problem, "peers", "its host does not reply to ping either", "heddle node rm n2   # if"},
+		{"blackhole route to a peer", func(r *Readings) {
 			gone(r, "connect: invalid argument", "dead")
 			r.Cluster.Peers[0].DroppingRoutes = []DroppingRoute{{"this host", "n2", "", "blackhole", netip.MustParsePrefix("192.0.2.2/32"), 254}}
-		}, overlay.Problem, "routes", "the route `blackhole 192.0.2.2/32` drops what this host sends to n2", "ip route del blackhole 192.0.2.2/32"},
-		{"a silent workload elsewhere", func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db", Carried: true} }, overlay.Problem, "workloads", "db on n2 answers to nothing", "heddle doctor   # on n2, which looks into db"},
-		{"no control port", func(r *Readings) { r.Cluster.Peers[0].Control = timeout }, overlay.Problem, "port 5377/tcp", "n2 does not answer", "heddle doctor   # on n2"},
-		{"no gossip streams", func(r *Readings) { r.Cluster.Peers[0].Gossip = timeout }, overlay.Problem, "port 5378/tcp", "n2 does not answer", "heddle doctor   # on n2"},
-		{"no gossip packets", func(r *Readings) { r.Cluster.Peers[0].Packets = timeout }, overlay.Problem, "port 5378/udp", "n2 does not answer", "heddle doctor   # on n2"},
-		{"no VXLAN", func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db"} }, overlay.Problem, "port 4789/udp", "nothing that web sends is answered by db on n2", "heddle doctor   # on n2"},
-		{"no WireGuard between two", func(r *Readings) { r.Cluster.Peers[0].Encrypted = &Frames{From: "web", To: "db"} }, overlay.Problem, "port 5379/udp", "WireGuard does not pass", "heddle doctor   # on n2"},
-		{"TCP is spoilt", func(r *Readings) { r.Cluster.Peers[0].Frames.TCP = false }, overlay.Problem, "checksums", "TCP does not pass from web to db on n2", "ethtool -K eth0 tx-checksum-ip-generic off"},
-		{"all is spoilt but echoes", func(r *Readings) { f := r.Cluster.Peers[0].Frames; f.TCP, f.UDP = false, false }, overlay.Problem, "checksums", "TCP and UDP do", "ethtool"},
-		{"a smaller path", func(r *Readings) { r.Cluster.Peers[0].Passed = []int{576, 1400} }, overlay.Problem, "path MTU", "of 1400 bytes reach n2 and come back, those of 1500", "ip link set eth0 mtu 1400"},
-		{"no echoes", func(r *Readings) { r.Cluster.Peers[0].Passed = nil }, overlay.Warning, "path MTU", "does not answer to echo requests", "heddle doctor   # on n2"},
-		{"an MTU there that no network goes by", func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 100 }, overlay.Problem, "link MTU", "100 on n2, and networks need 1330", "mtu 1500   # on n2"},
-		{"an MTU here that no network goes by", func(r *Readings) { r.Cluster.Link.MTU = 1000; r.Cluster.Peers[0].Record.MTU = 1000 }, overlay.Problem, "link MTU", "1000 on eth0, and networks need 1330", "ip link set eth0 mtu 1500"},
+		}, overlay.Problem, "routes", "the route `blackhole 192.0.2.2/32` drops traffic from this host to n2", "ip route del blackhole 192.0.2.2/32"},
+		{"unresponsive remote workload", func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db", Carried: true} }, overlay.Problem, "workloads", "db on n2 does not respond", "heddle doctor   # on n2, to check db"},
+		{"no control port", func(r *Readings) { r.Cluster.Peers[0].Control = timeout }, overlay.Problem, "port 5377/tcp", "cannot reach n2", "heddle doctor   # on n2"},
+		{"no gossip streams", func(r *Readings) { r.Cluster.Peers[0].Gossip = timeout }, overlay.Problem, "port 5378/tcp", "cannot reach n2", "heddle doctor   # on n2"},
+		{"no gossip packets", func(r *Readings) { r.Cluster.Peers[0].Packets = timeout }, overlay.Problem, "port 5378/udp", "cannot reach n2", "heddle doctor   # on n2"},
+		{"no VXLAN", func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{From: "web", To: "db"} }, overlay.Problem, "port 4789/udp", "web gets no ICMP, TCP or UDP reply from db on n2", "heddle doctor   # on n2"},
+		{"no WireGuard between two", func(r *Readings) { r.Cluster.Peers[0].Encrypted = &Frames{From: "web", To: "db"} }, overlay.Problem, "port 5379/udp", "WireGuard is blocked", "heddle doctor   # on n2"},
+		{"TCP checksums are corrupt", func(r *Readings) { r.Cluster.Peers[0].Frames.TCP = false }, overlay.Problem, "checksums", "TCP traffic from web to db on n2", "ethtool -K eth0 tx-checksum-ip-generic off"},
+		{"TCP and UDP checksums are corrupt", func(r *Readings) { f := r.Cluster.Peers[0].Frames; f.TCP, f.UDP = false, false }, overlay.Problem, "checksums", "TCP and UDP traffic", "ethtool"},
+		{"a smaller path", func(r *Readings) { r.Cluster.Peers[0].Passed = []int{576, 1400} }, overlay.Problem, "path MTU", "of 1400 bytes reach n2 and return, but packets of 1500", "ip link set eth0 mtu 1400"},
+		{"no echoes", func(r *Readings) { r.Cluster.Peers[0].Passed = nil }, overlay.Warning, "path MTU", "does not reply to ping", "heddle doctor   # on n2"},
+		{"peer's MTU is too small", func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 100 }, overlay.Problem, "link MTU", "100 on n2, but networks need 1330", "mtu 1500   # on n2"},
+		{"local MTU is too small", func(r *Readings) { r.Cluster.Link.MTU = 1000; r.Cluster.Peers[0].Record.MTU = 1000 }, overlay.Problem, "link MTU", "1000 on eth0, but networks need 1330", "ip link set eth0 mtu 1500"},
 		{"an offload is off", func(r *Readings) { r.Cluster.Link.Offloads["tx-udp_tnl-csum-segmentation"] = Offload{} }, overlay.Warning, "offloads", "off on eth0", "ethtool -K eth0 tx-udp_tnl-csum-segmentation on"},
-		{"strict, and answered elsewhere", func(r *Readings) { w := &r.Cluster.Peers[0].Way; w.Strict, w.Back = true, "tun0" }, overlay.Problem, "rp_filter", "n2 (192.0.2.2) by tun0", "net.ipv4.conf.eth0.rp_filter=2"},
-		{"an uplink is answered elsewhere", func(r *Readings) { w := &r.Cluster.Uplinks[0]; w.Strict, w.Back = true, "tun0" }, overlay.Problem, "rp_filter", "strict on hd-b1", "net.ipv4.conf.hd-b1.rp_filter=2"},
+		{"strict rp_filter with asymmetric routing", func(r *Readings) { w := &r.Cluster.Peers[0].Way; w.Strict, w.Back = true, "tun0" }, overlay.Problem, "rp_filter", "n2 (192.0.2.2) are routed through tun0", "net.ipv4.conf.eth0.rp_filter=2"},
+		{"strict rp_filter on an uplink", func(r *Readings) { w := &r.Cluster.Uplinks[0]; w.Strict, w.Back = true, "tun0" }, overlay.Problem, "rp_filter", "strict on hd-b1", "net.ipv4.conf.hd-b1.rp_filter=2"},
 		{"clocks far apart", func(r *Readings) { r.Cluster.Peers[0].Ahead = -2 * time.Hour }, overlay.Problem, "clock", "2h0m0s apart", "timedatectl"},
-		{"this node's clock is off", func(r *Readings) { clocksAhead(r, 2*time.Hour, 2*time.Hour) }, overlay.Problem, "clock", "this node's is off by 2h0m0s", "timedatectl set-ntp true"},
-		{"another node's clock is off", func(r *Readings) { clocksAhead(r, 2*time.Hour, 0) }, overlay.Problem, "clock", "that of n2 is off by 2h0m0s", "timedatectl set-ntp true   # on n2"},
+		{"this node's clock is off", func(r *Readings) { clocksAhead(r, 2*time.Hour, 2*time.Hour) }, overlay.Problem, "clock", "this node's clock differs from the majority of nodes by 2h0m0s", "timedatectl set-ntp true"},
+		{"another node's clock is off", func(r *Readings) { clocksAhead(r, 2*time.Hour, 0) }, overlay.Problem, "clock", "clock of n2 differs from the other nodes by 2h0m0s", "timedatectl set-ntp true   # on n2"},
 		{"clocks somewhat apart", func(r *Readings) { r.Cluster.Peers[0].Ahead = 10 * time.Minute }, overlay.Warning, "clock", "10m0s apart", "timedatectl"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -291,14 +291,14 @@ func TestFindings(t *testing.T) {
 				t.Fatalf("%d findings: %+v", len(bad), bad)
 			}
 			f := bad[0]
-			if f.Verdict != tt.verdict || f.Name != tt.finding || !strings.Contains(f.Found, tt.found) || !strings.Contains(f.Mend, tt.mend) || (tt.mend == "") != (f.Mend == "") {
+			if f.Verdict != tt.verdict || f.Name != tt.finding || !strings.Contains(f.Found, tt.found) || !strings.Contains(f.Mend, tt.fix) || (tt.fix == "") != (f.Mend == "") {
 				t.Errorf("got %+v", f)
 			}
 		})
 	}
 }
 
-// clocksAhead makes nodes whose clocks are so far ahead of this one's.
+// clocksAhead replaces the peers with ones whose clocks are ahead by the given amounts.
 func clocksAhead(r *Readings, ahead ...time.Duration) {
 	like := r.Cluster.Peers[0]
 	r.Cluster.Peers = nil
@@ -308,22 +308,22 @@ func clocksAhead(r *Readings, ahead ...time.Duration) {
 	}
 }
 
-// What looks like a problem and is none.
-func TestStillGood(t *testing.T) {
+// Unusual but harmless conditions produce no warnings.
+func TestHarmlessConditions(t *testing.T) {
 	for name, change := range map[string]func(*Readings){
-		"a host without name servers":             func(r *Readings) { r.Host.Servers = nil },
-		"alone":                                   func(r *Readings) { r.Cluster.Peers = nil },
-		"another MTU there":                       func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 1400 },
-		"another MTU here":                        func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 9000 },
-		"in no cluster":                           func(r *Readings) { r.Cluster = nil },
-		"wireguard-go":                            func(r *Readings) { r.Host.Encryption = "wireguard-go" },
-		"strict, and answered by the same link":   func(r *Readings) { r.Cluster.Peers[0].Way.Strict = true },
-		"answered elsewhere, not strict":          func(r *Readings) { r.Cluster.Peers[0].Way.Back = "tun0" },
-		"an offload that the device has not":      func(r *Readings) { r.Cluster.Link.Offloads["tx-udp_tnl-segmentation"] = Offload{Fixed: true} },
-		"a device that is no device":              func(r *Readings) { r.Cluster.Link.Offloads = nil },
+		"a host without name servers": func(r *Readings) { r.Host.Servers = nil },
+		"alone":                       func(r *Readings) { r.Cluster.Peers = nil },
+		"another MTU there":           func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 1400 },
+		"another MTU here":            func(r *Readings) { r.Cluster.Peers[0].Record.MTU = 9000 },
+		"in no cluster":               func(r *Readings) { r.Cluster = nil },
+		"wireguard-go":                func(r *Readings) { r.Host.Encryption = "wireguard-go" },
+		"strict rp_filter with symmetric routing": func(r *Readings) { r.Cluster.Peers[0].Way.Strict = true },
+		"loose rp_filter with asymmetric routing": func(r *Readings) { r.Cluster.Peers[0].Way.Back = "tun0" },
+		"unsupported offload":                     func(r *Readings) { r.Cluster.Link.Offloads["tx-udp_tnl-segmentation"] = Offload{Fixed: true} },
+		"NIC without offload information":         func(r *Readings) { r.Cluster.Link.Offloads = nil },
 		"no workloads in common":                  func(r *Readings) { r.Cluster.Peers[0].Frames = nil },
-		"a workload that answers to TCP alone":    func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{TCP: true, SummedTCP: true} },
-		"a workload that answers to echoes alone": func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{Echo: true} },
+		"a workload that replies only to TCP":     func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{TCP: true, SummedTCP: true} },
+		"a workload that replies only to ping":    func(r *Readings) { *r.Cluster.Peers[0].Frames = Frames{Echo: true} },
 		"an encrypted network":                    func(r *Readings) { p := &r.Cluster.Peers[0]; p.Encrypted = p.Frames },
 		"notifications were lost":                 func(r *Readings) { r.Kernel.LostNotifications = 3 },
 		"networkd with our file": func(r *Readings) {
@@ -341,7 +341,7 @@ func TestStillGood(t *testing.T) {
 		"NetworkManager by kind of device": func(r *Readings) {
 			r.Host.NetMan = Manager{true, []File{ini("/a", "[device-veth]\nmatch-device=type:veth\nmanaged=0\n")}}
 		},
-		"NetworkManager by a section that is for all others": func(r *Readings) {
+		"NetworkManager with an except: section": func(r *Readings) {
 			r.Host.NetMan = Manager{true, []File{ini("/a", "[device]\nmanaged=1\n[device-x]\nmatch-device=except:interface-name:eth*\nmanaged=0\n")}}
 		},
 		"NetworkManager with one link": func(r *Readings) {
@@ -360,8 +360,8 @@ func TestStillGood(t *testing.T) {
 	}
 }
 
-// What deploy/ installs is what is judged as right.
-func TestWhatIsInstalled(t *testing.T) {
+// The configuration files in deploy/ pass the checks.
+func TestShippedConfigurationPasses(t *testing.T) {
 	r := healthy()
 	r.Host.Networkd = Manager{true, []File{installed(t, "systemd/00-heddle.network"), ini("/x/50-all.network", "[Match]\nName=*\n")}}
 	r.Host.NetMan = Manager{true, []File{installed(t, "NetworkManager/heddle.conf")}}
@@ -381,7 +381,7 @@ func installed(t *testing.T, name string) File {
 	return File{name, string(b)}
 }
 
-// What others have changed is told from what they go on to change, at any pace.
+// Ongoing interference is told apart from past changes, whatever its rate.
 func TestRepeated(t *testing.T) {
 	now := time.Now()
 	at := func(ago ...time.Duration) (out []time.Time) {

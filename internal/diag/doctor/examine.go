@@ -28,7 +28,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// Node is a daemon that runs, by the parts that are looked at.
+// Node holds the components of a running daemon that are examined.
 type Node struct {
 	Version    string
 	DataDir    string
@@ -36,43 +36,43 @@ type Node struct {
 	Reconciler *reconcile.Loop
 	FastPath   fastpath.Status
 	Balancer   *lb.Loop
-	Servers    *dns.Servers                     // the host's name servers
-	Zones      map[overlay.NetworkID]*zone.Zone // of this node's workloads
+	Servers    *dns.Servers                     // the host's upstream resolvers
+	Zones      map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 	Agent      *agent.Agent                     // nil while the node has no networks
-	Floating   []string                         // as in Readings
-	Engines    []string                         // as in Readings
-	Removed    string                           // as in Readings
-	// that a network could have; the zero value where there is none
+	Floating   []string                         // see Readings
+	Engines    []string                         // see Readings
+	Removed    string                           // see Readings
+	// FreeSubnet returns an unused subnet, or the zero value if there is none.
 	FreeSubnet func(v4 bool) netip.Prefix
-	Cluster    *Membership // nil outside of one
+	Cluster    *Membership // nil if the node is not in a cluster
 }
 
-// Membership is what a node has of its cluster.
+// Membership holds the components that exist only on a cluster member.
 type Membership struct {
 	Facts       *overlay.Facts
-	Follows     overlay.NodeID // the manager that the facts come from, or ""
-	Leader      overlay.NodeID // of the managers, or ""
-	Behind      []string       // as in Cluster
-	ManagerErr  error          // why the manager that should run on this node does not, or nil
-	StandsStill bool           // as in Cluster
-	Ahead       []string       // as in Cluster
+	Follows     overlay.NodeID // the manager that this node gets the cluster state from, or ""
+	Leader      overlay.NodeID // the Raft leader, or ""
+	Behind      []string       // see Cluster
+	ManagerErr  error          // why this node's manager is not running, or nil
+	StandsStill bool           // see Cluster
+	Ahead       []string       // see Cluster
 	Gossip      *gossip.Node
 	Credentials *pki.Credentials
-	DataPath    netip.Addr // this host's own
+	DataPath    netip.Addr // this node's data-path address
 	Ports       Ports
-	FramePorts  []uint16 // UDP, by which frames come in
+	FramePorts  []uint16 // the UDP ports on which overlay traffic arrives
 }
 
-// self is this node's row.
+// self returns this node's entry in the cluster state.
 func (m *Membership) self() overlay.Node { return m.Facts.Nodes[m.Credentials.Identity().Node] }
 
-// examineTime is how long is looked at most: a kernel of 10,000 entries is read, and peers that
-// do not answer are waited for meanwhile.
-const examineTime = 10 * time.Second
+// examineTimeout bounds Examine. It allows for reading 10,000 kernel entries while waiting for
+// unreachable peers.
+const examineTimeout = 10 * time.Second
 
-// Examine reads a node, and how others answer it, and judges that. It needs no manager.
+// Examine checks a node and its connectivity to its peers. It works without a manager.
 func Examine(ctx context.Context, n Node) overlay.Diagnosis {
-	ctx, cancel := context.WithTimeout(ctx, examineTime)
+	ctx, cancel := context.WithTimeout(ctx, examineTimeout)
 	defer cancel()
 	x := kernelReader{n.Kernel, n.Reconciler.Wanted()}
 	if x.want == nil {
@@ -87,11 +87,11 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 	if n.Cluster != nil {
 		f = *n.Cluster.Facts
 	}
-	var beside sync.WaitGroup // what waits for others waits at the same time
+	var wg sync.WaitGroup // steps that wait run concurrently
 	var gone *Removals
-	beside.Go(func() { gone = x.removals(ctx, n.Reconciler) })
-	beside.Go(func() { r.Workloads = n.readWorkloads(ctx, x, f) })
-	beside.Go(func() { r.Host = readHost(ctx, n.Kernel, n.DataDir, n.Servers) })
+	wg.Go(func() { gone = x.removals(ctx, n.Reconciler) })
+	wg.Go(func() { r.Workloads = n.readWorkloads(ctx, x, f) })
+	wg.Go(func() { r.Host = readHost(ctx, n.Kernel, n.DataDir, n.Servers) })
 	if m := n.Cluster; m != nil {
 		if n.Removed == "" {
 			name = m.self().Name
@@ -115,7 +115,7 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 	k.PublishedTwice, k.MissingAddresses = x.publishedTwice(f), x.missingAddresses()
 	n.readDrift(ctx, x, &k)
 	r.Kernel = &k
-	beside.Wait()
+	wg.Wait()
 	k.Removals = gone
 	r.Host.Links = x.hostLinks()
 	return overlay.Diagnosis{
@@ -124,11 +124,11 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 	}
 }
 
-// ExamineHost is what is said where no daemon answers, and why it does not.
+// ExamineHost checks only the host. It is used if the daemon is unreachable; why gives the reason.
 func ExamineHost(version, dataDir, why string) (overlay.Diagnosis, error) {
 	if os.Geteuid() != 0 {
 		return overlay.Diagnosis{}, overlay.Errorf(overlay.Denied,
-			"%s; as root, this looks at the host without it", why)
+			"%s; run this command as root to check the host without the daemon", why)
 	}
 	k := kernel.New(kernel.Config{})
 	defer k.Close()
@@ -143,7 +143,7 @@ func ExamineHost(version, dataDir, why string) (overlay.Diagnosis, error) {
 	}, nil
 }
 
-// daemonProcess is a process of this host that was started as `heddle daemon`, or 0.
+// daemonProcess returns the PID of a process that was started as `heddle daemon`, or 0.
 func daemonProcess() int {
 	files, _ := filepath.Glob("/proc/[0-9]*/cmdline")
 	for _, f := range files {
@@ -157,7 +157,8 @@ func daemonProcess() int {
 	return 0
 }
 
-// reason is what of an error a reader needs who knows what was tried.
+// reason returns the cause of a network error without the operation and address, which the finding
+// already names.
 func reason(err error) string {
 	var op *net.OpError
 	switch {

@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// fastPath says which path frames take, and why. None is lost on any, so that the worst is a
-// warning.
+// fastPath reports which forwarding path is in use, and why. Every path delivers all packets, so
+// the worst verdict is a warning.
 func fastPath(s *fastpath.Status) (out findings) {
 	const name = "fast path"
 	if s == nil {
@@ -24,12 +24,12 @@ func fastPath(s *fastpath.Status) (out findings) {
 		}
 	}
 	for _, why := range slices.Sorted(maps.Keys(faults)) {
-		found, mend := cut(why)
-		out.add(name, overlay.Warning, mend, "frames take the bridge, which is slower: %s", found)
+		found, fix := cut(why)
+		out.add(name, overlay.Warning, fix, "packets go through the bridge, which is slower: %s", found)
 	}
 	if s.LeftOut > 0 {
 		out.add(name, overlay.Warning, "",
-			"its maps are full: frames for %d entries take the bridge, which is slower", s.LeftOut)
+			"the eBPF maps are full: packets for %d entries go through the bridge, which is slower", s.LeftOut)
 	}
 	return out.orGood(name, "%s", s.Host)
 }

@@ -13,21 +13,22 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Frames are tries over the data path, from a workload here to one there. Summed ones have their
-// checksum from the kernel, the others from the device if it does that.
+// Frames is the result of probing a remote workload from a local one over the data path. The Summed
+// probes have their checksums computed by the kernel; the others use checksum offload if available.
 type Frames struct {
 	From, To             string
 	Echo                 bool
 	TCP, UDP             bool
 	SummedTCP, SummedUDP bool
-	Carried              bool // the peer's own end of the network answers
+	Carried              bool // the peer's transit address in the network replies
 }
 
-// triedEach is how many workloads of a peer are tried, until one answers.
-const triedEach = 3
+// maxProbedWorkloads is how many of a peer's workloads are probed. One reply is enough.
+const maxProbedWorkloads = 3
 
-// tryFrames sends from workloads here to some of a peer's in the same network, plain or encrypted,
-// and from the network's end here to that there, or returns nil where there are no workloads.
+// tryFrames probes some of a peer's workloads from local workloads in the same network, and also
+// the peer's transit address. It uses only encrypted or only unencrypted networks, and returns nil
+// if there are no such workloads.
 func (m *Membership) tryFrames(
 	ctx context.Context, x kernelReader, peer overlay.Node, eps []overlay.Endpoint, encrypted bool,
 ) (f *Frames) {
@@ -42,7 +43,7 @@ func (m *Membership) tryFrames(
 		for _, c := range m.Gossip.Claims(from.NetworkID) {
 			to := sameFamily(from, c.Record.IPs)
 			if c.Record.Owner != peer.ID || c.Record.Deleted || !to.IsValid() ||
-				tried == triedEach {
+				tried == maxProbedWorkloads {
 				continue
 			}
 			if tried++; tried == 1 {
@@ -74,8 +75,8 @@ func (m *Membership) tryFrames(
 	return f
 }
 
-// carries says whether a network's end on a peer answers to that on this node, whatever workloads
-// do.
+// carries reports whether a peer's transit address in a network replies to this node's. The result
+// does not depend on any workload.
 func (m *Membership) carries(
 	ctx context.Context, x kernelReader, n overlay.Network, peer overlay.Node,
 ) bool {
@@ -90,7 +91,7 @@ func (m *Membership) carries(
 	return err == nil && got.Echo
 }
 
-// sameFamily is the first of the addresses that an endpoint has one like.
+// sameFamily returns the first address in to whose family e also has.
 func sameFamily(e overlay.Endpoint, to []netip.Addr) netip.Addr {
 	for _, a := range to {
 		if source(e, a).IsValid() {
@@ -107,8 +108,8 @@ func source(e overlay.Endpoint, to netip.Addr) netip.Addr {
 	return e.IPv6.Addr()
 }
 
-// without leaves out what workloads have tried that answer to nobody themselves: it says nothing of
-// others.
+// without returns c without the results of probes sent from unresponsive local workloads, which
+// prove nothing about the peer.
 func (c Cluster) without(w *Workloads) Cluster {
 	if w == nil {
 		return c
@@ -136,42 +137,42 @@ func (f Frames) any() bool { return f.Echo || f.TCP || f.UDP || f.SummedTCP || f
 func dataPath(c Cluster) findings {
 	out := frames(c, c.Ports.DataPath, "VXLAN", func(p Peer) *Frames { return p.Frames })
 	return out.orGood(fmt.Sprintf("port %d/udp", c.Ports.DataPath),
-		"VXLAN was not tried: no workload here has a plain network in common with one elsewhere")
+		"VXLAN was not tested: no local workload shares an unencrypted network with a workload on another node")
 }
 
-// wireGuard says nothing where no encrypted network is in use between workloads.
+// wireGuard reports nothing if no workloads share an encrypted network across nodes.
 func wireGuard(c Cluster) findings {
 	return frames(c, c.Ports.WireGuard, "WireGuard", func(p Peer) *Frames { return p.Encrypted })
 }
 
 func frames(c Cluster, at uint16, carrier string, of func(Peer) *Frames) (out findings) {
 	name := fmt.Sprintf("port %d/udp", at)
-	var there []string
+	var reachable []string
 	for _, p := range c.Peers {
 		switch f := of(p); {
 		case p.gone() || f == nil:
 		case f.any():
-			there = append(there, p.Name)
+			reachable = append(reachable, p.Name)
 		case f.Carried:
 			out.add("workloads", overlay.Problem,
-				fmt.Sprintf("heddle doctor   # on %s, which looks into %s", p.Name, f.To),
-				"%s on %s answers to nothing that %s sends, though the network carries frames there and back", f.To, p.Name, f.From)
+				fmt.Sprintf("heddle doctor   # on %s, to check %s", p.Name, f.To),
+				"%s on %s does not respond to %s, although the network works in both directions", f.To, p.Name, f.From)
 		default:
 			out.add(name, overlay.Problem,
-				open(p),
-				"nothing that %s sends is answered by %s on %s, neither to echo requests nor by TCP or UDP: %s does not pass, there or back", f.From, f.To, p.Name, carrier)
+				doctorOnPeer(p),
+				"%s gets no ICMP, TCP or UDP reply from %s on %s: %s is blocked in at least one direction", f.From, f.To, p.Name, carrier)
 		}
 	}
-	if len(out) == 0 && len(there) == 0 {
+	if len(out) == 0 && len(reachable) == 0 {
 		return nil
 	}
-	return out.orGood(name, "%s: workloads on %s answer to those here", carrier,
-		overlay.Several(there))
+	return out.orGood(name, "%s: workloads on %s are reachable", carrier,
+		overlay.Several(reachable))
 }
 
-// checksums tells of devices that drop or spoil frames whose inner checksum they should fill in.
+// checksums reports NICs that drop or corrupt VXLAN packets when the inner checksum is offloaded.
 func checksums(c Cluster) (out findings) {
-	var there []string
+	var reachable []string
 	for _, p := range c.Peers {
 		f := p.Frames
 		if p.gone() || f == nil || !f.any() {
@@ -180,14 +181,14 @@ func checksums(c Cluster) (out findings) {
 		var bad string
 		switch {
 		case f.SummedTCP && !f.TCP && f.SummedUDP && !f.UDP:
-			bad = "TCP and UDP do"
+			bad = "TCP and UDP traffic"
 		case f.SummedTCP && !f.TCP:
-			bad = "TCP does"
+			bad = "TCP traffic"
 		case f.SummedUDP && !f.UDP:
-			bad = "UDP does"
+			bad = "UDP traffic"
 		default:
 			if f.TCP || f.UDP {
-				there = append(there, p.Name)
+				reachable = append(reachable, p.Name)
 			}
 			continue
 		}
@@ -195,11 +196,11 @@ func checksums(c Cluster) (out findings) {
 			fmt.Sprintf(
 				"ethtool -K %s tx-checksum-ip-generic off   # here; if that does not help, on %s",
 				c.Link.Name, p.Name),
-			"%s not pass from %s to %s on %s while a device fills in the checksum inside VXLAN, but with one by the kernel", bad, f.From, f.To, p.Name)
+			"%s from %s to %s on %s is lost with checksum offload inside VXLAN, but arrives if the kernel computes the checksum", bad, f.From, f.To, p.Name)
 	}
-	if len(out) == 0 && len(there) == 0 {
+	if len(out) == 0 && len(reachable) == 0 {
 		return nil
 	}
-	return out.orGood("checksums", "those that devices fill in inside VXLAN are right at %s",
-		overlay.Several(there))
+	return out.orGood("checksums", "checksum offload inside VXLAN works with %s",
+		overlay.Several(reachable))
 }

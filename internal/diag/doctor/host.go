@@ -26,7 +26,7 @@ func features(h Host) (out findings) {
 			out.add("kernel", overlay.Problem, "", "%s: %s", f.Name, f.Err)
 		}
 	}
-	return out.orGood("kernel", "it has %s", strings.Join(names, ", "))
+	return out.orGood("kernel", "supports %s", strings.Join(names, ", "))
 }
 
 func encryption(h Host) findings {
@@ -34,11 +34,11 @@ func encryption(h Host) findings {
 	switch h.Encryption {
 	case "":
 		return finding(name, overlay.Warning, "modprobe wireguard || modprobe tun",
-			"no encrypted network can be had: %s", h.EncryptionErr)
+			"encrypted networks are unavailable: %s", h.EncryptionErr)
 	case "kernel":
-		return finding(name, overlay.Good, "", "by the kernel's WireGuard")
+		return finding(name, overlay.Good, "", "kernel WireGuard")
 	}
-	return finding(name, overlay.Good, "", "by %s, since the kernel has no WireGuard: slower",
+	return finding(name, overlay.Good, "", "%s, which is slower; the kernel has no WireGuard",
 		h.Encryption)
 }
 
@@ -47,27 +47,27 @@ const (
 	diskWarning = 512 << 20
 )
 
-func room(h Host) findings {
+func freeSpace(h Host) findings {
 	mib := h.Free >> 20
 	switch {
 	case h.Size == 0:
-		return finding("disk", overlay.Warning, "", "the disk of %s can't be read", h.DataDir)
+		return finding("disk", overlay.Warning, "", "cannot read the free space of %s", h.DataDir)
 	case h.Free < diskProblem:
-		return finding("disk", overlay.Problem, h.makeRoom(),
-			"%d MiB are free for %s: attaches and the managers' log need it", mib, h.DataDir)
+		return finding("disk", overlay.Problem, h.freeSpaceCommand(),
+			"%d MiB free in %s: attaching workloads and writing the Raft log need disk space", mib, h.DataDir)
 	case h.Free < diskWarning:
-		return finding("disk", overlay.Warning, h.makeRoom(), "%d MiB are free for %s", mib,
+		return finding("disk", overlay.Warning, h.freeSpaceCommand(), "%d MiB free in %s", mib,
 			h.DataDir)
 	}
-	return finding("disk", overlay.Good, "", "%d MiB are free for %s", mib, h.DataDir)
+	return finding("disk", overlay.Good, "", "%d MiB free in %s", mib, h.DataDir)
 }
 
-func damages(h Host) findings { return h.Damages }
+func quarantinedFiles(h Host) findings { return h.Damages }
 
 func inotify(h Host) findings {
 	if h.Inotify != "" {
 		return finding("inotify", overlay.Problem, "sysctl -w fs.inotify.max_user_instances=1024",
-			"no more directories can be watched (%s): a daemon that starts now can't keep namespaces", h.Inotify)
+			"cannot watch more directories (%s): a daemon that starts now cannot manage network namespaces", h.Inotify)
 	}
 	return finding("inotify", overlay.Good, "", "directories can be watched")
 }
@@ -76,9 +76,9 @@ func notifications(h Host) findings {
 	if h.Buffer < h.BufferWant {
 		return finding("netlink buffer", overlay.Warning,
 			fmt.Sprintf("sysctl -w net.core.rmem_max=%d", h.BufferWant),
-			"%d KiB for the kernel's notifications, of %d: some are lost when much changes, and repairs are late by up to 30 s", h.Buffer>>10, h.BufferWant>>10)
+			"the buffer for kernel notifications has %d KiB instead of %d: bursts of changes overflow it, which delays repairs by up to 30 s", h.Buffer>>10, h.BufferWant>>10)
 	}
-	return finding("netlink buffer", overlay.Good, "", "%d KiB for the kernel's notifications",
+	return finding("netlink buffer", overlay.Good, "", "%d KiB for kernel notifications",
 		h.Buffer>>10)
 }
 
@@ -88,10 +88,10 @@ func legacyTables(h Host) findings {
 	}
 	return finding("iptables-legacy", overlay.Warning,
 		"iptables-legacy-save; ip6tables-legacy-save",
-		"rules of before nf_tables may be loaded (%s), which heddle does not read: look there if a port does not answer", strings.Join(h.Legacy, ", "))
+		"legacy iptables rules may be loaded (%s), and heddle does not check them: look there if a port is unreachable", strings.Join(h.Legacy, ", "))
 }
 
-// nameServers are asked for all names that are not heddle's.
+// nameServers checks the upstream resolvers, to which heddle forwards queries for external names.
 func nameServers(h Host) (out findings) {
 	const name = "name servers"
 	var good []string
@@ -107,56 +107,56 @@ func nameServers(h Host) (out findings) {
 			out.add(name, overlay.Warning,
 				fmt.Sprintf(`sed -i '/nameserver.*%s\b/d' /etc/resolv.conf`,
 					strings.ReplaceAll(s.At.String(), ".", `\.`)),
-				"%s, which /etc/resolv.conf names, is of no use (%s): workloads wait for it before they hear of others' names", s.At, s.Err)
+				"DNS server %s in /etc/resolv.conf is not working (%s): workloads resolve external names slowly", s.At, s.Err)
 		case s.At == resolved:
 			out.add(name, overlay.Warning, "systemctl restart systemd-resolved",
-				"systemd-resolved does not answer (%s): workloads find no names but heddle's",
+				"systemd-resolved is not responding (%s): workloads cannot resolve external names",
 				s.Err)
 		default:
 			out.add(name, overlay.Warning,
-				"echo nameserver ADDRESS > /etc/resolv.conf   # of one that answers",
-				"%s, which /etc/resolv.conf names, is of no use (%s): workloads find no names but heddle's", s.At, s.Err)
+				"echo nameserver ADDRESS > /etc/resolv.conf   # with a working DNS server",
+				"DNS server %s in /etc/resolv.conf is not working (%s): workloads cannot resolve external names", s.At, s.Err)
 		}
 	}
 	if len(good) == 0 {
-		return out.orGood(name, "the host has none, so that workloads find heddle's names alone")
+		return out.orGood(name, "the host has no DNS servers, so workloads can resolve only heddle's names")
 	}
-	return out.orGood(name, "%s answer", overlay.Several(good))
+	return out.orGood(name, "responding: %s", overlay.Several(good))
 }
 
 // resolved is where systemd-resolved listens (systemd-resolved.service(8)).
 var resolved = netip.AddrFrom4([4]byte{127, 0, 0, 53})
 
-// Host is what is read of any host.
+// Host is the data that can be collected without a daemon.
 type Host struct {
-	Features      []Feature // that heddle can't do without
-	Encryption    string    // what this host encrypts by, "kernel" or "wireguard-go", or ""
-	EncryptionErr string    // why it can't
+	Features      []Feature // required kernel features
+	Encryption    string    // the WireGuard implementation: "kernel", "wireguard-go" or ""
+	EncryptionErr string    // why there is none
 	DataDir       string
-	Free, Size    uint64  // bytes of the disk that has DataDir; Size 0 where it can't be read
-	Log           BigFile // on that disk, where little is free
-	Inotify       string  // why no more directories can be watched
-	Buffer        int     // bytes for the kernel's notifications
+	Free, Size    uint64  // of DataDir's file system, in bytes; Size is 0 if unknown
+	Log           BigFile // the largest log there, if space is low
+	Inotify       string  // why no more directories can be watched, or ""
+	Buffer        int     // size of the netlink notification buffer, in bytes
 	BufferWant    int
-	Links         []string // heddle's links among the host's own
+	Links         []string // heddle's interfaces in the host's namespace
 	Networkd      Manager
 	NetMan        Manager  // NetworkManager
-	Legacy        []string // tables of iptables before nf_tables
-	Servers       []Server // the host's name servers
+	Legacy        []string // loaded iptables-legacy tables
+	Servers       []Server // the host's upstream resolvers
 
-	Damages []overlay.Finding // files that were put aside
+	Damages []overlay.Finding // quarantined files
 }
 
-// Server is a name server that the host names, and why it is of no use; "" where it is.
+// Server is one of the host's upstream resolvers. Err is "" if it works.
 type Server struct {
 	At  netip.Addr
 	Err string
 }
 
-// Feature is something that heddle needs of a kernel, and why it is not there.
+// Feature is a required kernel feature. Err is "" if it is available.
 type Feature struct{ Name, Err string }
 
-// readHost reads what any host has, whether or not heddle runs on it, and tries its name servers.
+// readHost collects the host's data and queries its upstream resolvers. It needs no daemon.
 func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dns.Servers) Host {
 	h := Host{DataDir: dataDir, Damages: Damages(dataDir)}
 	for _, f := range hostinfo.Features() {
@@ -170,7 +170,7 @@ func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dn
 	if h.Encryption, err = k.Encryption(); err != nil {
 		h.EncryptionErr = err.Error()
 	}
-	if h.Free, h.Size = diskRoom(dataDir); h.Free < diskWarning {
+	if h.Free, h.Size = diskSpace(dataDir); h.Free < diskWarning {
 		h.Log = biggestLog(dataDir, "/var/log", "/var/crash", "/var/lib/systemd/coredump")
 	}
 	if l, err := k.Listening(); err == nil {
@@ -182,9 +182,9 @@ func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dn
 	for _, s := range servers.Try(ctx) {
 		h.Servers = append(h.Servers, Server{At: s.At, Err: reason(s.Err)})
 	}
-	h.Legacy, _ = k.LegacyTables() // where there are none, the files are missing
+	h.Legacy, _ = k.LegacyTables() // the files are missing if there are no tables
 	running := programs()
-	// a command's name has 15 bytes
+	// The kernel truncates process names to 15 bytes.
 	h.Networkd = Manager{Running: running["systemd-network"], Files: readFiles(".network",
 		"/lib/systemd/network", "/usr/lib/systemd/network", "/usr/local/lib/systemd/network",
 		"/run/systemd/network", "/etc/systemd/network")}
@@ -197,8 +197,9 @@ func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dn
 	return h
 }
 
-// diskRoom is the room on the disk of a directory, or of the nearest one above it that is there.
-func diskRoom(dir string) (free, size uint64) {
+// diskSpace returns the free and total bytes of the file system that holds dir, or its nearest
+// existing ancestor.
+func diskSpace(dir string) (free, size uint64) {
 	var st unix.Statfs_t
 	for err := unix.Statfs(dir, &st); err != nil; err = unix.Statfs(dir, &st) {
 		if dir == "/" {

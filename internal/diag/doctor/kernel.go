@@ -15,46 +15,47 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Kernel is what is read of heddle's own objects, and of what they meet.
+// Kernel is the state of heddle's kernel objects and of the host settings that affect them.
 type Kernel struct {
-	Objects           int // that are wanted
+	Objects           int // number of objects in the desired state
 	Err               string
 	Differences       []datapath.Difference
-	Errors            map[datapath.Owner]string // what the reconciler can't do
-	LostNotifications uint64                    // times that more notifications came than were kept
-	// NAMESPACE SETTING where the host's filter sees bridged frames
+	Errors            map[datapath.Owner]string // what the reconciler failed to apply
+	LostNotifications uint64                    // how often the notification buffer overflowed
+	// Filtered lists "NAMESPACE SETTING" for each bridge-nf setting that is enabled.
 	Filtered  []string
-	Overlays  int // namespaces of networks
+	Overlays  int // number of network namespaces with a bridge
 	Neighbors []Neighbors
 	Flows     []Flows
-	Removals  *Removals // nil where none go on
-	// links that workloads stand on: "up", "down", "no carrier", or "" where they are not there
+	Removals  *Removals // nil if there is no ongoing conflict
+	// Parents maps each parent interface to "up", "down", "no carrier", or "" if it is missing.
 	Parents map[string]string
-	// rules of others that drop what heddle needs, each with what to type
+	// Obstacles lists third-party firewall rules that block heddle, each with a fix.
 	Obstacles      []string
 	ObstaclesErr   string
-	EchoObstacles  []string // the same of what drops echo requests
+	EchoObstacles  []string // likewise, for rules that block ICMP echo requests
 	HiddenPrograms []PortConflict
-	// of services' ports, those that stay with a program of this host
+	// KeptByPrograms lists service ports that a process on this host keeps for itself.
 	KeptByPrograms []PortConflict
-	// by workloads of this node, what the cluster publishes on every node
+	// PublishedTwice lists ingress ports that a local workload also publishes.
 	PublishedTwice []PortConflict
-	// ADDRESS:PORT/PROTOCOL that are published while no link of the host has the address
+	// MissingAddresses lists published ports, as ADDRESS:PORT/PROTOCOL, whose address is not on any
+	// of the host's interfaces.
 	MissingAddresses []string
-	// why connections to service addresses are translated packet by packet; "" where they are not
+	// ByRules is why virtual IPs use per-packet NAT instead of socket-level load balancing, or "".
 	ByRules string
 }
 
-// Neighbors is the table of neighbour entries of a family, which all namespaces share.
+// Neighbors is the usage of one address family's neighbor table, which all namespaces share.
 type Neighbors struct {
 	Six    bool
 	Limit  int
-	There  int // that count: without heddle's own, which are permanent
-	Coming int // if each workload here talked to all of its networks
+	There  int // excludes heddle's permanent entries, which do not count towards Limit
+	Coming int // added if every local workload contacted every address in its networks
 	Full   uint64
 }
 
-// kernelReader reads the kernel for a node that wants something of it.
+// kernelReader inspects the kernel with knowledge of the node's desired state.
 type kernelReader struct {
 	kernel *kernel.Kernel
 	want   *datapath.Config
@@ -66,7 +67,7 @@ func (x kernelReader) readKernel(ports []datapath.Port) (k Kernel) {
 		on, err := x.kernel.Settings(ns, "net/bridge/bridge-nf-call-iptables",
 			"net/bridge/bridge-nf-call-ip6tables", "net/bridge/bridge-nf-call-arptables")
 		if err != nil {
-			continue // it is missing, which is drift
+			continue // a missing namespace is reported as drift
 		}
 		for _, setting := range slices.Sorted(maps.Keys(on)) {
 			if on[setting] != "0" {
@@ -88,7 +89,7 @@ func (x kernelReader) readKernel(ports []datapath.Port) (k Kernel) {
 		if p.At.Is6() {
 			p.Proto = "ipv6-icmp"
 		}
-		// what can't be read was said above
+		// A failure to read the rules was recorded above.
 		k.EchoObstacles, _ = x.kernel.Obstacles(datapath.Egress{}, p)
 	}
 	if l, err := x.kernel.Listening(); err == nil {
@@ -97,7 +98,7 @@ func (x kernelReader) readKernel(ports []datapath.Port) (k Kernel) {
 	return k
 }
 
-// readDrift asks the reconciler.
+// readDrift records the reconciler's pending changes and errors in k.
 func (n Node) readDrift(ctx context.Context, x kernelReader, k *Kernel) {
 	var err error
 	if k.Differences, err = n.Reconciler.Plan(ctx); err != nil {
@@ -118,7 +119,7 @@ func (n Node) readDrift(ctx context.Context, x kernelReader, k *Kernel) {
 		len(w.FDB) + len(w.Routes) + len(w.WGPeers)
 }
 
-// overlays are the namespaces of networks.
+// overlays returns the namespaces that hold a network's bridge.
 func (x kernelReader) overlays() (out []datapath.NS) {
 	for _, l := range x.want.Links {
 		if l.Kind == datapath.Bridge && l.NS != (datapath.NS{}) {
@@ -128,8 +129,8 @@ func (x kernelReader) overlays() (out []datapath.NS) {
 	return out
 }
 
-// parents are the links of others that workloads stand on, by a VLAN or directly, with their
-// states.
+// parents returns the state of each parent interface, whether it is used directly or through a
+// VLAN.
 func (x kernelReader) parents() map[string]string {
 	states, err := x.kernel.LinkStates()
 	if err != nil {
@@ -149,8 +150,8 @@ func (x kernelReader) parents() map[string]string {
 	return out
 }
 
-// neighbors counts what is in the tables, and what workloads may bring: each an entry for all that
-// its networks have.
+// neighbors returns the usage of the neighbor tables. The worst case assumes that each workload
+// adds an entry for every address in its networks.
 func (x kernelReader) neighbors() (out []Neighbors) {
 	ports := map[datapath.NS]int{}
 	for _, l := range x.want.Links {
@@ -183,7 +184,7 @@ func (x kernelReader) neighbors() (out []Neighbors) {
 	return out
 }
 
-// hostLinks are the names of heddle's links among the host's own.
+// hostLinks returns the names of heddle's interfaces in the host's namespace.
 func (x kernelReader) hostLinks() (names []string) {
 	for _, l := range x.want.Links {
 		if l.Kind == datapath.Veth && l.Peer.NS.Path == "" {
@@ -199,14 +200,14 @@ func kernelState(k Kernel) (out findings) {
 	if k.Err != "" {
 		return finding(name, overlay.Problem, "", "%s", k.Err)
 	}
-	held, said := map[datapath.Owner]bool{}, map[string]bool{}
+	held, seen := map[datapath.Owner]bool{}, map[string]bool{}
 	for _, owner := range slices.Sorted(maps.Keys(k.Errors)) {
 		held[owner] = true
-		if said[k.Errors[owner]] { // one thing stands in the way of many
+		if seen[k.Errors[owner]] { // one cause can affect many owners
 			continue
 		}
-		said[k.Errors[owner]] = true
-		out.add(name, overlay.Problem, "", "heddle can't bring it about: %s",
+		seen[k.Errors[owner]] = true
+		out.add(name, overlay.Problem, "", "heddle cannot apply its configuration: %s",
 			strings.ReplaceAll(k.Errors[owner], "\n", "; "))
 	}
 	drift := 0
@@ -216,9 +217,9 @@ func kernelState(k Kernel) (out findings) {
 		}
 	}
 	if drift > 0 {
-		out.add(name, overlay.Warning, "", "%d objects are not as wanted; heddle repairs them when it is told of the change, or within 30 s", drift)
+		out.add(name, overlay.Warning, "", "%d objects differ from the desired state; heddle repairs them as soon as the kernel reports the change, or within 30 s", drift)
 	}
-	return out.orGood(name, "all of %d objects are as wanted", k.Objects)
+	return out.orGood(name, "all %d objects match the desired state", k.Objects)
 }
 
 func lostNotifications(k Kernel) findings {
@@ -226,7 +227,7 @@ func lostNotifications(k Kernel) findings {
 		return nil
 	}
 	return finding("notifications", overlay.Good, "",
-		"more came than the buffer holds, %d times; the kernel was read whole instead",
+		"the buffer overflowed %d times; heddle reread the kernel state each time",
 		k.LostNotifications)
 }
 
@@ -236,9 +237,9 @@ func bridgeFilter(k Kernel) (out findings) {
 		setting = strings.ReplaceAll(setting, "/", ".")
 		out.add("bridge-nf", overlay.Warning,
 			fmt.Sprintf("ip netns exec %s sysctl -w %s=0", ns, setting),
-			"%s is on in %s: bridged frames pass a packet filter and are slower, or dropped; heddle turns it off within a second", setting, ns)
+			"%s is enabled in %s: bridged packets go through the firewall, which slows or drops them; heddle disables it within a second", setting, ns)
 	}
-	return out.orGood("bridge-nf", "off in the namespaces of networks (%d)", k.Overlays)
+	return out.orGood("bridge-nf", "disabled in all network namespaces (%d)", k.Overlays)
 }
 
 func neighbors(k Kernel) (out findings) {
@@ -252,17 +253,17 @@ func neighbors(k Kernel) (out findings) {
 		for limit < need {
 			limit *= 2
 		}
-		mend := fmt.Sprintf(
+		fix := fmt.Sprintf(
 			"sysctl -w net.%s.neigh.default.gc_thresh3=%d net.%s.neigh.default.gc_thresh2=%d",
 			family, limit, family, limit/2)
 		switch {
 		case n.There*10 >= n.Limit*9:
-			out.add(name, overlay.Problem, mend, "%d of at most %d entries are there, of all namespaces together: workloads lose contact when it is full", n.There, n.Limit)
+			out.add(name, overlay.Problem, fix, "%d of %d entries in use across all namespaces: workloads lose connectivity when the table is full", n.There, n.Limit)
 		case n.There+n.Coming > n.Limit:
-			out.add(name, overlay.Warning, mend, "%d entries are there, and %d may come if each workload here talks to all of its networks: more than the limit of %d for all namespaces", n.There, n.Coming, n.Limit)
+			out.add(name, overlay.Warning, fix, "%d entries in use, and up to %d more if local workloads contact all their peers: that exceeds the limit of %d, which all namespaces share", n.There, n.Coming, n.Limit)
 		default:
 			out.add(name, overlay.Good, "",
-				"%d of at most %d entries, and at most %d to come from workloads here", n.There,
+				"%d of %d entries in use; local workloads can add up to %d", n.There,
 				n.Limit, n.Coming)
 		}
 	}
@@ -272,35 +273,36 @@ func neighbors(k Kernel) (out findings) {
 func firewall(k Kernel) (out findings) {
 	const name = "firewall"
 	if k.ObstaclesErr != "" {
-		return finding(name, overlay.Warning, "", "the host's rules can't be read: %s",
+		return finding(name, overlay.Warning, "", "cannot read the host's firewall rules: %s",
 			k.ObstaclesErr)
 	}
 	for _, line := range k.Obstacles {
-		found, mend := cut(line)
-		if strings.HasPrefix(mend, "nft ") || strings.HasPrefix(mend, "ip") {
+		found, fix := cut(line)
+		if strings.HasPrefix(fix, "nft ") || strings.HasPrefix(fix, "ip") {
 			found += " (save the ruleset after the fix, or a reboot undoes it)"
 		}
-		out.add(name, overlay.Problem, mend, "%s", found)
+		out.add(name, overlay.Problem, fix, "%s", found)
 	}
 	for _, line := range k.EchoObstacles {
-		found, mend := cut(line)
-		out.add(name, overlay.Warning, mend, "%s, by which the others learn which packets pass",
+		found, fix := cut(line)
+		out.add(name, overlay.Warning, fix, "%s; other nodes need ICMP echo to measure the path MTU",
 			found)
 	}
-	return out.orGood(name, "no rule of others is seen to drop what heddle needs")
+	return out.orGood(name, "found no rule that blocks heddle")
 }
 
 func connections(k Kernel) findings {
 	const name = "service addresses"
 	if k.ByRules != "" {
-		found, mend := cut(k.ByRules)
-		return finding(name, overlay.Warning, mend,
-			"each packet of a connection is translated, which is slower: %s", found)
+		found, fix := cut(k.ByRules)
+		return finding(name, overlay.Warning, fix,
+			"using per-packet NAT, which is slower: %s", found)
 	}
-	return finding(name, overlay.Good, "", "connections are led to a backend when they begin")
+	return finding(name, overlay.Good, "", "using socket-level load balancing")
 }
 
-// parents are links that workloads stand on: nothing of heddle's tells when nothing passes there.
+// parents checks the parent interfaces. Nothing else in heddle reports that one has stopped passing
+// traffic.
 func parents(k Kernel) (out findings) {
 	if len(k.Parents) == 0 {
 		return nil
@@ -310,17 +312,17 @@ func parents(k Kernel) (out findings) {
 	for _, link := range names {
 		switch k.Parents[link] {
 		case "":
-			if len(k.Errors) > 0 { // they say so
+			if len(k.Errors) > 0 { // kernelState already reports it
 				continue
 			}
 			out.add(name, overlay.Warning, "heddle network update NETWORK --parent LINK",
-				"there is no link %s, on which workloads are to stand: those that stand on it under another name go on, and no more can come", link)
+				"parent interface %s does not exist: if it was renamed, attached workloads keep working, but no new ones can be attached", link)
 		case "down":
 			out.add(name, overlay.Problem, "ip link set "+link+" up",
-				"link %s, on which workloads stand, is down", link)
+				"parent interface %s is down", link)
 		case "no carrier":
-			out.add(name, overlay.Problem, "", "link %s, on which workloads stand, has no carrier: look at its cable, and at what it is plugged into", link)
+			out.add(name, overlay.Problem, "", "parent interface %s has no carrier: check its cable and switch port", link)
 		}
 	}
-	return out.orGood(name, "workloads stand on %s, where frames pass", strings.Join(names, ", "))
+	return out.orGood(name, "all parent interfaces are up: %s", strings.Join(names, ", "))
 }

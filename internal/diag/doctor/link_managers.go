@@ -14,17 +14,17 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Manager is another program that manages links.
+// Manager is another service that manages network interfaces.
 type Manager struct {
 	Running bool
-	Files   []File // of its configuration, in the order in which it reads them
+	Files   []File // its configuration files, in the order in which it reads them
 }
 
-// File is a file of settings.
+// File is a configuration file.
 type File struct{ Path, Text string }
 
-// readFiles reads configuration out of directories, of which a later one's file takes the place of
-// one with its name. One that is empty, or a link to /dev/null, only does that.
+// readFiles reads the files with a suffix from dirs. A file overrides one of the same name in an
+// earlier directory, so an empty file or a link to /dev/null masks it.
 func readFiles(suffix string, dirs ...string) (out []File) {
 	for _, dir := range dirs {
 		files, _ := filepath.Glob(dir + "/*" + suffix)
@@ -42,7 +42,7 @@ func readFiles(suffix string, dirs ...string) (out []File) {
 	return out
 }
 
-// programs are the names of what runs here, as far as the kernel keeps them.
+// programs returns the names of the running processes, as truncated by the kernel.
 func programs() map[string]bool {
 	out := map[string]bool{}
 	files, _ := filepath.Glob("/proc/[0-9]*/comm")
@@ -54,7 +54,7 @@ func programs() map[string]bool {
 	return out
 }
 
-// patterns are those of heddle's links, with a link that a workload has given another name.
+// patterns returns the globs that match heddle's interfaces, plus link if it has a custom name.
 func patterns(link string) []string {
 	p := []string{"hd-*", "heddle*"}
 	if !slices.ContainsFunc(p, func(g string) bool { return glob(g, link) }) {
@@ -63,19 +63,19 @@ func patterns(link string) []string {
 	return p
 }
 
-// ours are names of heddle's links among the host's: those that are there, and one of each kind.
+// ours returns the names of heddle's interfaces on the host, plus a sample name for each pattern.
 func (h Host) ours() []string { return append([]string{"hd-0", "heddle0"}, h.Links...) }
 
 func networkd(h Host) findings {
 	const name = "systemd-networkd"
 	if !h.Networkd.Running {
-		return finding(name, overlay.Good, "", "does not run")
+		return finding(name, overlay.Good, "", "not running")
 	}
 	var left []string
 	for _, link := range h.ours() {
 		for _, f := range h.Networkd.Files {
 			s := parse(f.Text)
-			if !s.takes(link) {
+			if !s.matches(link) {
 				continue
 			}
 			if on(s.last("Link", "Unmanaged")) {
@@ -86,22 +86,22 @@ func networkd(h Host) findings {
 						`printf '[Match]\nName=%s\n\n[Link]\nUnmanaged=yes\n' `+
 							`> /etc/systemd/network/00-heddle.network && networkctl reload`,
 						strings.Join(patterns(link), " ")),
-					"%s is for heddle's links too, such as %s: networkd would set their addresses and routes", f.Path, link)
+					"%s also matches heddle's interfaces, such as %s: networkd would overwrite their addresses and routes", f.Path, link)
 			}
-			break // the first that matches counts
+			break // the first matching file applies
 		}
 	}
 	if len(left) == 0 {
 		return finding(name, overlay.Good, "",
-			"no .network file matches heddle's links, so that it leaves them alone")
+			"no .network file matches heddle's interfaces")
 	}
-	return finding(name, overlay.Good, "", "leaves heddle's links alone by %s",
+	return finding(name, overlay.Good, "", "heddle's interfaces are marked as unmanaged in %s",
 		overlay.Several(slices.Compact(left)))
 }
 
-// takes says whether the [Match] section of a .network file is seen to match a veth of that name
-// (systemd.network(5)). A key that is not known here matches none, and no key either.
-func (s settings) takes(link string) bool {
+// matches reports whether the [Match] section of a .network file matches a veth with the given name
+// (systemd.network(5)). A section that is empty or has an unknown key matches nothing.
+func (s settings) matches(link string) bool {
 	found := false
 	for _, e := range s {
 		if e.section != "Match" {
@@ -128,24 +128,24 @@ func (s settings) takes(link string) bool {
 func networkManager(h Host) findings {
 	const name = "NetworkManager"
 	if !h.NetMan.Running {
-		return finding(name, overlay.Good, "", "does not run")
+		return finding(name, overlay.Good, "", "not running")
 	}
 	for _, link := range h.ours() {
-		if !leftAlone(h.NetMan.Files, link) {
+		if !isUnmanaged(h.NetMan.Files, link) {
 			return finding(name, overlay.Warning,
 				fmt.Sprintf(
 					`printf '[device-heddle]\nmatch-device=interface-name:%s\nmanaged=0\n' `+
 						`> /etc/NetworkManager/conf.d/heddle.conf && nmcli general reload`,
 					strings.Join(patterns(link), ";interface-name:")),
-				"it runs and is not told to leave heddle's links alone, such as %s: it may set addresses on them", link)
+				"heddle's interfaces, such as %s, are not marked as unmanaged: NetworkManager may assign addresses to them", link)
 		}
 	}
-	return finding(name, overlay.Good, "", "leaves heddle's links alone")
+	return finding(name, overlay.Good, "", "heddle's interfaces are marked as unmanaged")
 }
 
-// leftAlone says whether NetworkManager leaves a veth of that name alone, by a list of devices that
-// all files make together, or by a [device…] section.
-func leftAlone(files []File, link string) bool {
+// isUnmanaged reports whether NetworkManager ignores a veth with the given name, because of either
+// the unmanaged-devices list merged from all files or a [device…] section.
+func isUnmanaged(files []File, link string) bool {
 	var unmanaged []string
 	managed := ""
 	for _, f := range files {
@@ -159,13 +159,13 @@ func leftAlone(files []File, link string) bool {
 				unmanaged = append(unmanaged, specs(e.value)...)
 			}
 		}
-		managed = cmp.Or(s.managed(link), managed) // a later file counts before
+		managed = cmp.Or(s.managed(link), managed) // a later file takes precedence
 	}
 	return specMatches(unmanaged, link) || managed != "" && !on(managed)
 }
 
-// managed is what a file's [device…] sections say of a link, or "": the first that matches and
-// says something, and [device] after the others.
+// managed returns the "managed" value that a file's [device…] sections set for link, or "". The
+// first matching section wins, and the plain [device] section comes last.
 func (s settings) managed(link string) (last string) {
 	for _, e := range s {
 		if !strings.HasPrefix(e.section, "device") || e.key != "managed" {
@@ -186,9 +186,10 @@ func specs(list string) []string {
 	return strings.FieldsFunc(list, func(r rune) bool { return r == ';' || r == ',' })
 }
 
-// specMatches says whether a list of devices (NetworkManager.conf(5)) has a veth of that name.
+// specMatches reports whether a device list (NetworkManager.conf(5)) matches a veth with the given
+// name.
 func specMatches(specs []string, link string) bool {
-	matches := len(specs) > 0 // a list of exceptions alone has all others
+	matches := len(specs) > 0 // a list of only exceptions matches all other devices
 	for _, spec := range specs {
 		matches = matches && strings.HasPrefix(strings.TrimSpace(spec), "except:")
 	}
@@ -224,7 +225,7 @@ func on(value string) bool {
 	return slices.Contains([]string{"1", "yes", "true", "on", "y", "t"}, strings.ToLower(value))
 }
 
-// settings are the lines of an ini file.
+// settings is a parsed INI file.
 type settings []setting
 
 type setting struct{ section, key, value string }
@@ -247,7 +248,7 @@ func parse(text string) (s settings) {
 	return s
 }
 
-// last is the last value of a key in a section.
+// last returns the last value of a key in a section.
 func (s settings) last(section, key string) (value string) {
 	for _, e := range s {
 		if e.section == section && e.key == key {

@@ -14,27 +14,28 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Link is the one that has the data-path address.
+// Link is the interface that has the data-path address.
 type Link struct {
 	Name     string
 	Addr     netip.Addr
 	MTU      int
 	Err      string
 	Offloads map[string]Offload
-	Strict   bool   // rp_filter drops what comes by another link than the host would answer by
-	Claimant string // the MAC of another machine that has Addr, too, or ""
+	Strict   bool   // rp_filter is in strict mode
+	Claimant string // the MAC address of another machine that also uses Addr, or ""
 }
 
-// Offload is what a device can do by itself.
+// Offload is the state of one offload feature of a NIC.
 type Offload struct{ On, Fixed bool }
 
-// Way is how the host answers what comes in on a link.
-type Way struct {
-	Of     string // whom it comes from, by name
+// ReturnPath compares the interface on which a sender's packets arrive with the one that replies
+// take.
+type ReturnPath struct {
+	Of     string // the sender's name
 	Addr   netip.Addr
-	In     string // the link that it comes in on
-	Back   string // the link that the host answers by; "" where it is not known
-	Strict bool   // of In
+	In     string // the incoming interface
+	Back   string // the interface that replies take, or "" if unknown
+	Strict bool   // rp_filter is in strict mode on In
 }
 
 func (x kernelReader) readLink(addr netip.Addr) Link {
@@ -57,16 +58,16 @@ func (x kernelReader) readLink(addr netip.Addr) Link {
 	return l
 }
 
-// strict says whether a link's rp_filter is: the higher one of its own and that of all counts, and
-// 2 is loose.
+// strict reports whether rp_filter is in strict mode (1) on an interface. The kernel uses the
+// higher of the interface's value and that of "all"; 2 is loose mode.
 func (x kernelReader) strict(link string) bool {
 	all, own := "net/ipv4/conf/all/rp_filter", "net/ipv4/conf/"+link+"/rp_filter"
 	s, err := x.kernel.Settings(datapath.NS{}, all, own)
 	return err == nil && max(s[all], s[own]) == "1"
 }
 
-func (x kernelReader) way(of string, addr netip.Addr, in string) Way {
-	w := Way{Of: of, Addr: addr, In: in}
+func (x kernelReader) returnPath(of string, addr netip.Addr, in string) ReturnPath {
+	w := ReturnPath{Of: of, Addr: addr, In: in}
 	if p, err := x.kernel.PathTo(addr); err == nil {
 		w.Back = p.Link
 	}
@@ -74,7 +75,7 @@ func (x kernelReader) way(of string, addr netip.Addr, in string) Way {
 	return w
 }
 
-// uplinks are the host's ends, with the address that workloads' packets come from.
+// uplinks maps the host side of each uplink to the source address of the packets that arrive on it.
 func (x kernelReader) uplinks() map[string]datapath.Address {
 	out := map[string]datapath.Address{}
 	for _, l := range x.want.Links {
@@ -91,7 +92,7 @@ func (x kernelReader) uplinks() map[string]datapath.Address {
 	return out
 }
 
-// sizes are MTUs that are met with, up to one.
+// sizes returns the common MTUs below full, followed by full.
 func sizes(full int) []int {
 	all := []int{
 		576, 1280, 1300, 1350, 1380, 1400, 1420, 1430, 1440, 1450, 1460, 1472, 1480, 1492, 1500,
@@ -102,34 +103,34 @@ func sizes(full int) []int {
 
 func packetSizes(c Cluster) (out findings) {
 	const name = "path MTU"
-	var whole []string
+	var fullSize []string
 	for _, p := range c.Peers {
 		switch {
 		case p.gone() || p.Full == 0:
 		case p.SizesErr != "":
 			out.add(name, overlay.Warning, "", "to %s: %s", p.Name, p.SizesErr)
 		case len(p.Passed) == 0:
-			out.add(name, overlay.Warning, open(p),
-				"%s (%s) does not answer to echo requests, so that it is not known which packets pass", p.Name, p.Record.DataPath())
+			out.add(name, overlay.Warning, doctorOnPeer(p),
+				"%s (%s) does not reply to ping, so the path MTU is unknown", p.Name, p.Record.DataPath())
 		case slices.Contains(p.Passed, p.Full):
-			whole = append(whole, p.Name)
+			fullSize = append(fullSize, p.Name)
 		default:
 			most := slices.Max(p.Passed)
-			out.add(name, overlay.Problem, fmt.Sprintf("ip link set %s mtu %d   # here, and on %s its link; or raise it on what lies between", c.Link.Name, most, p.Name),
-				"packets of %d bytes reach %s and come back, those of %d, which both links say they carry, do not: large packets vanish", most, p.Name, p.Full)
+			out.add(name, overlay.Problem, fmt.Sprintf("ip link set %s mtu %d   # here, and on %s for its interface; or raise the MTU of the network in between", c.Link.Name, most, p.Name),
+				"packets of %d bytes reach %s and return, but packets of %d bytes, which both interfaces allow, do not: large packets are dropped", most, p.Name, p.Full)
 		}
 	}
-	if len(out) == 0 && len(whole) == 0 {
+	if len(out) == 0 && len(fullSize) == 0 {
 		return nil
 	}
-	return out.orGood(name, "the largest packets pass to %s", overlay.Several(whole))
+	return out.orGood(name, "full-size packets reach %s", overlay.Several(fullSize))
 }
 
 func linkMTUs(c Cluster) (out findings) {
 	if c.Link.MTU == 0 {
 		return nil
 	}
-	const small = "%d on %s, and networks need %d: their largest packets go by it in pieces, or not at all"
+	const small = "the MTU is %d on %s, but networks need %d: their largest packets are fragmented or dropped"
 	if need := plan.LeastUnderlay(c.Link.Addr); c.Link.MTU < need {
 		out = finding("link MTU", overlay.Problem,
 			fmt.Sprintf("ip link set %s mtu 1500", c.Link.Name), small, c.Link.MTU, c.Link.Name,
@@ -146,14 +147,14 @@ func linkMTUs(c Cluster) (out findings) {
 			continue
 		}
 		out.add("link MTU", overlay.Good, "",
-			"%d here and %d on %s: networks that both take part in use the smaller", c.Link.MTU,
+			"%d here and %d on %s: networks that span both nodes use the smaller MTU", c.Link.MTU,
 			theirs, p.Name)
 	}
 	return out.orGood("link MTU", "%d here and on all other nodes", c.Link.MTU)
 }
 
-// offloads looks at what makes TCP inside VXLAN three times as fast: one large segment goes down to
-// the device, which cuts it.
+// offloads checks segmentation offload for tunnels, which makes TCP inside VXLAN three times as
+// fast.
 func offloads(c Cluster) (out findings) {
 	const name = "offloads"
 	if c.Link.Offloads == nil {
@@ -163,7 +164,7 @@ func offloads(c Cluster) (out findings) {
 		switch o, known := c.Link.Offloads[feature]; {
 		case !known || o.On:
 		case o.Fixed:
-			out.add(name, overlay.Good, "", "%s has no %s: TCP inside VXLAN costs more CPU",
+			out.add(name, overlay.Good, "", "%s does not support %s: TCP inside VXLAN uses more CPU",
 				c.Link.Name, feature)
 		default:
 			out.add(name, overlay.Warning, fmt.Sprintf("ethtool -K %s %s on", c.Link.Name, feature),
@@ -171,27 +172,27 @@ func offloads(c Cluster) (out findings) {
 				c.Link.Name)
 		}
 	}
-	return out.orGood(name, "%s cuts large segments inside VXLAN by itself", c.Link.Name)
+	return out.orGood(name, "%s offloads segmentation for VXLAN", c.Link.Name)
 }
 
 func reversePath(c Cluster) (out findings) {
-	ways := slices.Clone(c.Uplinks)
+	paths := slices.Clone(c.Uplinks)
 	for _, p := range c.Peers {
-		ways = append(ways, p.Way)
+		paths = append(paths, p.Way)
 	}
 	strict := false
-	for _, w := range ways {
+	for _, w := range paths {
 		strict = strict || w.Strict
 		if w.Strict && w.Back != "" && w.Back != w.In {
 			out.add("rp_filter", overlay.Problem,
 				fmt.Sprintf("sysctl -w net.ipv4.conf.%s.rp_filter=2", w.In),
-				"it is strict on %s, and the host would answer %s (%s) by %s: what comes from there is dropped", w.In, w.Of, w.Addr, w.Back)
+				"strict on %s, but replies to %s (%s) are routed through %s: the incoming packets are dropped", w.In, w.Of, w.Addr, w.Back)
 		}
 	}
 	if strict {
 		return out.orGood("rp_filter",
-			"strict, and what comes in is answered by the link that it came by")
+			"strict, and routing is symmetric")
 	}
 	return out.orGood("rp_filter", "not strict on %s and the uplinks",
-		cmp.Or(c.Link.Name, "the data path's link"))
+		cmp.Or(c.Link.Name, "the data-path interface"))
 }

@@ -17,128 +17,132 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// gone says whether a node answers nowhere: then there is one thing to say of it.
+// gone reports whether the peer is unreachable on all ports. Such a peer gets one finding instead
+// of one per port.
 func (p Peer) gone() bool { return p.Control != "" && p.Gossip != "" && p.Packets != "" }
 
-const startIt = "systemctl start heddle   # on "
+const startDaemon = "systemctl start heddle   # on "
 
-// revive is what brings back a node that does not answer. Where others reach it, or its host
-// answers, heddle may well run there, behind rules that drop what this node sends.
+// revive returns the fix for an unreachable peer, or "". If other nodes reach the peer or its host
+// replies to ping, heddle may be running there behind a firewall that blocks this node.
 func (p Peer) revive() string {
 	switch refused := strings.HasSuffix(p.Control, "refused"); {
 	case refused && p.State != "alive":
-		return startIt + p.Name
+		return startDaemon + p.Name
 	case refused || p.State == "alive" || len(p.Passed) > 0:
-		return fmt.Sprintf("heddle doctor   # on %s, which names what drops it there, or says that heddle does not run", p.Name)
+		return fmt.Sprintf("heddle doctor   # on %s, to see whether its firewall blocks this node or heddle is stopped", p.Name)
 	}
 	return ""
 }
 
 func peers(c Cluster) (out findings) {
-	var there []string
+	var reachable []string
 	// A node that reaches any other learns new addresses through gossip.
 	isolated := !slices.ContainsFunc(c.Peers, func(p Peer) bool { return !p.gone() })
 	for _, p := range c.Peers {
 		if !p.gone() {
-			there = append(there, p.Name)
+			reachable = append(reachable, p.Name)
 			continue
 		}
-		if len(p.DroppingRoutes) > 0 { // that is said of the route
+		if len(p.DroppingRoutes) > 0 { // peerRoutes reports the cause
 			continue
 		}
-		mend := p.revive()
-		found := fmt.Sprintf("%s answers at none of its ports (%s, %s): %s", p.Name,
+		fix := p.revive()
+		found := fmt.Sprintf("%s is unreachable on all ports (%s, %s): %s", p.Name,
 			p.Record.Control, p.Record.Gossip, p.Control)
-		if mend == "" {
-			found += "; its host does not answer either: look at it, and at the way there"
-			if c.Leader != "" { // else nothing can be removed
-				mend = fmt.Sprintf("heddle node rm %s   # if it is gone for good", p.Name)
+		if fix == "" {
+			found += "; its host does not reply to ping either: check the host and the network path to it"
+			if c.Leader != "" { // removing a node needs a leader
+				fix = fmt.Sprintf("heddle node rm %s   # if it is permanently gone", p.Name)
 			}
 		}
 		if isolated {
-			found += fmt.Sprintf(". If all hosts have new addresses, name some of them with `heddle node update %s --nodes ADDRESS,...`", c.Self)
+			found += fmt.Sprintf(". If all hosts have new addresses, provide some of them with `heddle node update %s --nodes ADDRESS,...`", c.Self)
 		}
-		out.add("peers", overlay.Problem, mend, "%s", found)
+		out.add("peers", overlay.Problem, fix, "%s", found)
 	}
 	if len(c.Peers) == 0 {
 		return finding("peers", overlay.Good, "", "there are no other nodes")
 	}
-	if len(out) == 0 && len(there) == 0 {
+	if len(out) == 0 && len(reachable) == 0 {
 		return nil
 	}
-	return out.orGood("peers", "%s answer", overlay.Several(there))
+	return out.orGood("peers", "reachable: %s", overlay.Several(reachable))
 }
 
-// port judges one of the peers' ports, at all that answer somewhere. err is why it does not answer.
+// port checks one port on every peer that is not completely unreachable. err returns why the port
+// is unreachable, or "".
 func port(c Cluster, own uint16, proto, use string, err func(Peer) string) (out findings) {
 	name := fmt.Sprintf("port %d/%s", own, proto)
-	var there []string
+	var reachable []string
 	for _, p := range c.Peers {
 		switch e := err(p); {
 		case p.gone():
 		case e == "":
-			there = append(there, p.Name)
+			reachable = append(reachable, p.Name)
 		default:
-			out.add(name, overlay.Problem, open(p), "%s does not answer to %s: %s", p.Name, use, e)
+			out.add(name, overlay.Problem, doctorOnPeer(p), "cannot reach %s (%s): %s", p.Name, use, e)
 		}
 	}
-	if len(out) == 0 && len(there) == 0 {
+	if len(out) == 0 && len(reachable) == 0 {
 		return nil
 	}
-	return out.orGood(name, "%s: %s", use, overlay.Several(there))
+	return out.orGood(name, "%s: reachable on %s", use, overlay.Several(reachable))
 }
 
-// open is what finds out what keeps packets out at a peer: which chain does, only that host can
-// tell.
-func open(p Peer) string {
-	return fmt.Sprintf("heddle doctor   # on %s, which names what drops it there", p.Name)
+// doctorOnPeer returns the fix for traffic that a peer drops. Only that host can identify the
+// firewall chain.
+func doctorOnPeer(p Peer) string {
+	return fmt.Sprintf("heddle doctor   # on %s, to find the rule that blocks it", p.Name)
 }
 
 func controlPort(c Cluster) findings {
-	return port(c, c.Ports.Control, "tcp", "the control port", func(p Peer) string {
+	return port(c, c.Ports.Control, "tcp", "control port", func(p Peer) string {
 		return p.Control
 	})
 }
 
 func gossipPort(c Cluster) findings {
-	return port(c, c.Ports.Gossip, "tcp", "gossip's streams", func(p Peer) string {
+	return port(c, c.Ports.Gossip, "tcp", "gossip over TCP", func(p Peer) string {
 		return p.Gossip
 	})
 }
 
 func gossipPackets(c Cluster) findings {
-	return port(c, c.Ports.Gossip, "udp", "gossip's packets", func(p Peer) string {
+	return port(c, c.Ports.Gossip, "udp", "gossip over UDP", func(p Peer) string {
 		return p.Packets
 	})
 }
 
-// Peer is another node, as it answers.
+// Peer is the result of probing another node. Its error strings are "" on success.
 type Peer struct {
 	Name   string
 	Record overlay.NodeRecord
-	// as membership sees it: others may reach it; "alive", "suspect", "dead" or "unknown"
+	// State is the peer's state in gossip: "alive", "suspect", "dead" or "unknown". Other nodes may
+	// reach a peer that this one cannot.
 	State          string
-	DroppingRoutes []DroppingRoute // routes of this host that drop what is for it
+	DroppingRoutes []DroppingRoute // local routes that drop traffic to the peer
 	Control        string
-	Gossip         string        // by TCP
-	Packets        string        // to gossip, by UDP
-	Ahead          time.Duration // its clock's, of ours; known where Control is ""
-	Full           int           // bytes of the largest packet that should reach it
-	Passed         []int         // sizes of packets that did, sorted
+	Gossip         string        // error from the gossip port over TCP
+	Packets        string        // error from the gossip port over UDP
+	Ahead          time.Duration // how far its clock is ahead; valid if Control is ""
+	Full           int           // the expected path MTU
+	Passed         []int         // the packet sizes that got a reply, sorted
 	SizesErr       string
-	Way            Way
-	Frames         *Frames // in a plain network; nil where none could be tried
-	Encrypted      *Frames // in an encrypted one
+	Way            ReturnPath
+	Frames         *Frames // in an unencrypted network; nil if not probed
+	Encrypted      *Frames // likewise, in an encrypted network
 }
 
 const (
-	// of a large cluster: those that this node's workloads need, then managers
-	askedPeers = 64
-	askWidth   = 16              // at the same time
-	askTime    = 2 * time.Second // for each thing that a peer is asked
+	// maxPeers limits how many nodes of a large cluster are probed.
+	maxPeers        = 64
+	peerConcurrency = 16              // peers probed concurrently
+	peerTimeout     = 2 * time.Second // for each probe of a peer
 )
 
-// peers are the nodes to ask: those that workloads here share a network with, managers, the others.
+// peers returns the nodes to probe, sorted by name. If there are too many, it prefers those that
+// share a network with local workloads, then managers.
 func (m *Membership) peers(eps []overlay.Endpoint) []overlay.NodeID {
 	f, rank := m.Facts, map[overlay.NodeID]int{}
 	for _, e := range eps {
@@ -156,18 +160,18 @@ func (m *Membership) peers(eps []overlay.Endpoint) []overlay.NodeID {
 	all = slices.DeleteFunc(all, func(id overlay.NodeID) bool {
 		return id == self || f.Removed(id)
 	})
-	all = all[:min(len(all), askedPeers)]
+	all = all[:min(len(all), maxPeers)]
 	slices.SortFunc(all, func(a, b overlay.NodeID) int {
 		return strings.Compare(f.Nodes[a].Name, f.Nodes[b].Name)
 	})
 	return all
 }
 
-// readPeer asks one node all at once.
+// readPeer runs all probes of one node concurrently.
 func (m *Membership) readPeer(
 	ctx context.Context, x kernelReader, id overlay.NodeID, link Link, eps []overlay.Endpoint,
 ) Peer {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, peerTimeout)
 	defer cancel()
 	g, row := m.Gossip, m.Facts.Nodes[id]
 	p := Peer{Name: row.Name}
@@ -189,7 +193,7 @@ func (m *Membership) readPeer(
 	})
 	wg.Go(func() { p.Packets = reason(g.Echo(ctx, id)) })
 	if at := p.Record.DataPath(); at.IsValid() && link.Err == "" {
-		p.Way = x.way(row.Name, at, link.Name)
+		p.Way = x.returnPath(row.Name, at, link.Name)
 		p.Full = min(link.MTU, cmp.Or(p.Record.MTU, link.MTU))
 		wg.Go(func() {
 			var err error

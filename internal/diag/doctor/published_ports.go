@@ -14,15 +14,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// PortConflict is a program of the host that listens at a published port, which leads elsewhere.
+// PortConflict is a published port that is also used by a process on the host or by a service.
 type PortConflict struct {
 	Port    datapath.Port
-	Program string // "" where it can't be told
-	Leads   string // to what, as people call it
+	Program string // the listening process, or "" if unknown
+	Leads   string // a description of what the port forwards to
 }
 
-// programsAtPorts finds programs of the host that listen at ports of its workloads, and kept those
-// that have a service's port here.
+// programsAtPorts finds host processes that listen on published ports. Those in out are shadowed by
+// a workload's port; those in kept take precedence over a service's port.
 func (x kernelReader) programsAtPorts(f overlay.Facts) (out, kept []PortConflict) {
 	bound, _ := x.kernel.Bound()
 	seen := map[overlay.ProtoPort]bool{}
@@ -56,7 +56,7 @@ func (x kernelReader) programsAtPorts(f overlay.Facts) (out, kept []PortConflict
 		kept = append(kept, find(e.Services.Kept, func(own overlay.Publish) string {
 			for _, s := range f.Services.All() {
 				if slices.ContainsFunc(s.Publish, own.Clashes) {
-					return fmt.Sprintf("the service %s of network %s", s.Name,
+					return fmt.Sprintf("service %s in network %s", s.Name,
 						f.Networks.At(s.Network).Name)
 				}
 			}
@@ -66,13 +66,13 @@ func (x kernelReader) programsAtPorts(f overlay.Facts) (out, kept []PortConflict
 	return out, kept
 }
 
-// publishedAs is a port of the host as it is published.
+// publishedAs converts a port forward to the published port that it implements.
 func publishedAs(row datapath.PortForward) overlay.Publish {
 	return overlay.Publish{Proto: row.Proto, Port: row.Port, Addr: row.At, Count: row.Count}
 }
 
-// publishedTwice are ports that workloads of this node have had before the cluster published a
-// service there: so a node may join with them.
+// publishedTwice returns the ports of local workloads that are also ingress ports. This happens if
+// a node already published them when it joined.
 func (x kernelReader) publishedTwice(f overlay.Facts) (out []PortConflict) {
 	for _, e := range x.want.PublishedPorts {
 		for _, row := range e.Workloads.Ports {
@@ -82,7 +82,7 @@ func (x kernelReader) publishedTwice(f overlay.Facts) (out []PortConflict) {
 					slices.ContainsFunc(s.Publish, p.Clashes) {
 					out = append(out, PortConflict{
 						Port:  datapath.Port{Proto: row.Proto, Port: row.Port},
-						Leads: "the service " + s.Name,
+						Leads: "service " + s.Name,
 					})
 				}
 			}
@@ -91,7 +91,8 @@ func (x kernelReader) publishedTwice(f overlay.Facts) (out []PortConflict) {
 	return out
 }
 
-// missingAddresses are the published ports at addresses that no link of the host has, now.
+// missingAddresses returns the published ports whose address is not on any of the host's
+// interfaces.
 func (x kernelReader) missingAddresses() (out []string) {
 	has, _ := net.InterfaceAddrs()
 	for _, e := range x.want.PublishedPorts {
@@ -111,19 +112,19 @@ func (x kernelReader) missingAddresses() (out []string) {
 func publishedPorts(k Kernel) (out findings) {
 	const name = "published ports"
 	for _, s := range k.HiddenPrograms {
-		out.add(name, overlay.Warning, "", "port %d/%s leads to %s, so that nobody reaches %s, which listens there too; publish another port, or have it listen at another",
-			s.Port.Port, s.Port.Proto, s.Leads, cmp.Or(s.Program, "a program of this host"))
+		out.add(name, overlay.Warning, "", "port %d/%s forwards to %s, so %s, which also listens on it, is unreachable; publish another port, or move that process to another port",
+			s.Port.Port, s.Port.Proto, s.Leads, cmp.Or(s.Program, "a process on this host"))
 	}
 	for _, s := range k.KeptByPrograms {
-		out.add(name, overlay.Warning, "", "port %d/%s of %s stays with %s on this node; publish another port, or end that program",
-			s.Port.Port, s.Port.Proto, s.Leads, cmp.Or(s.Program, "a program of this host"))
+		out.add(name, overlay.Warning, "", "port %d/%s of %s is in use by %s on this node; publish another port, or stop that process",
+			s.Port.Port, s.Port.Proto, s.Leads, cmp.Or(s.Program, "a process on this host"))
 	}
 	for _, at := range k.MissingAddresses {
-		out.add(name, overlay.Warning, "", "nobody reaches %s, since no link of this host has the address; publish the port at another, or at none", at)
+		out.add(name, overlay.Warning, "", "%s is unreachable because no interface on this host has that address; publish the port on another address, or without one", at)
 	}
 	for _, r := range k.PublishedTwice {
-		out.add(name, overlay.Warning, "", "port %d/%s leads to a workload of this node here, and by all other nodes to %s; publish one of them at another port", r.Port.Port,
+		out.add(name, overlay.Warning, "", "port %d/%s forwards to a local workload on this node, but to %s on all other nodes; publish one of them on another port", r.Port.Port,
 			r.Port.Proto, r.Leads)
 	}
-	return out.orGood(name, "no program of this host listens at one")
+	return out.orGood(name, "no conflicts with processes on this host")
 }

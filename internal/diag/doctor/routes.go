@@ -11,17 +11,17 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// DroppingRoute is a route that drops what somebody here sends.
+// DroppingRoute is a route that drops traffic from the host or from a local workload.
 type DroppingRoute struct {
-	Of, To string // as people call them
-	Enter  string // as in UnresponsiveWorkload; "" for the host
-	Kind   string // as ip-route(8) has it
+	Of, To string // descriptions of the sender and the destination
+	Enter  string // see UnresponsiveWorkload; "" for the host
+	Kind   string // the route type, as in ip-route(8)
 	Prefix netip.Prefix
 	Table  uint32
 }
 
-// findDroppingRoutes finds the host's routes that drop what is for peers. The table may be long: it
-// is read once.
+// findDroppingRoutes records the host's routes that drop traffic to each peer. It reads the routing
+// table only once, because it may be large.
 func (x kernelReader) findDroppingRoutes(peers []Peer) {
 	var to []netip.Prefix
 	of := map[netip.Prefix]int{}
@@ -41,8 +41,8 @@ func (x kernelReader) findDroppingRoutes(peers []Peer) {
 	}
 }
 
-// droppingRoutes are routes of workloads that drop what is for their networks, those of the host
-// where it is one.
+// droppingRoutes returns the routes that drop a local workload's traffic to its own network. That
+// includes the host's routes if the host is attached.
 func (l workloadReader) droppingRoutes() (out []DroppingRoute) {
 	for _, e := range l.endpoints {
 		z := l.zones[e.NetworkID]
@@ -53,14 +53,14 @@ func (l workloadReader) droppingRoutes() (out []DroppingRoute) {
 		for _, s := range z.Subnets {
 			to = append(to, s.Prefix)
 		}
-		// a namespace that is gone has none
+		// A namespace that no longer exists has no routes.
 		all, _ := l.kernel.Sinks(datapath.NS{Path: e.Namespace}, to...)
 		for _, s := range all {
 			route := DroppingRoute{
 				Of: e.Name, To: "network " + z.Name, Enter: enter(e.Namespace), Kind: s.Kind,
 				Prefix: s.Prefix, Table: s.Table,
 			}
-			if !slices.Contains(out, route) { // it may be wider than a subnet
+			if !slices.Contains(out, route) { // one route may cover several subnets
 				out = append(out, route)
 			}
 		}
@@ -68,7 +68,7 @@ func (l workloadReader) droppingRoutes() (out []DroppingRoute) {
 	return out
 }
 
-// peerRoutes are routes of this host that drop what is for other nodes.
+// peerRoutes reports the host's routes that drop traffic to other nodes.
 func peerRoutes(c Cluster) (out findings) {
 	for _, p := range c.Peers {
 		out = append(out, routes(p.DroppingRoutes)...)
@@ -78,10 +78,10 @@ func peerRoutes(c Cluster) (out findings) {
 
 func workloadRoutes(w Workloads) findings {
 	return routes(w.DroppingRoutes).orGood("routes",
-		"none drops what is for networks of workloads here")
+		"no route drops traffic to the networks used on this node")
 }
 
-// routes tells of routes that drop.
+// routes returns a finding for each dropping route.
 func routes(all []DroppingRoute) (out findings) {
 	for _, s := range all {
 		ip, table := "ip", ""
@@ -93,7 +93,7 @@ func routes(all []DroppingRoute) (out findings) {
 		}
 		route := fmt.Sprintf("%s %s%s", s.Kind, s.Prefix, table)
 		out.add("routes", overlay.Problem, s.Enter+ip+" route del "+route,
-			"the route `%s` drops what %s sends to %s", route, s.Of, s.To)
+			"the route `%s` drops traffic from %s to %s", route, s.Of, s.To)
 	}
 	return out
 }

@@ -16,32 +16,34 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// Service is one of such a network, and what stands behind it.
+// Service is a service in a network that local workloads are attached to.
 type Service struct {
 	Name, Network string
-	Used          int // backends in rotation, as far as is known
+	Used          int // active backends that did not fail a probe
 	Out           []Backend
 }
 
-// Backend is a workload behind a service that gets no new connections.
+// Backend is a backend that receives no new connections.
 type Backend struct {
 	Workload, Node string
-	Enter          string // as in UnresponsiveWorkload; "" on another node
+	Enter          string // see UnresponsiveWorkload; "" on another node
 	Port           overlay.ProtoPort
-	// why it is out of rotation, as in services; "" where it takes no connection though it is in it
+	// Reason is why the backend is inactive, as in package services. It is "" if the backend is
+	// active but does not accept connections.
 	Reason string
 	Detail string
 }
 
-// services are those of networks of workloads here, each tried by one of these that answers.
+// services returns the services in the networks of local workloads. Each is probed from a
+// responsive local workload, if there is one.
 func (l workloadReader) services(
 	ctx context.Context, unresponsive []UnresponsiveWorkload,
 ) (out []Service) {
-	ctx, cancel := context.WithTimeout(ctx, tryTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	slots := make(chan struct{}, tryWidth)
+	slots := make(chan struct{}, probeConcurrency)
 	for id, z := range l.zones {
 		client := slices.IndexFunc(l.endpoints, func(e overlay.Endpoint) bool {
 			return e.NetworkID == id && e.State == overlay.EndpointReady && e.Namespace != "" &&
@@ -76,10 +78,10 @@ func (l workloadReader) services(
 	return out
 }
 
-// backends are those of a service. To the first of those in rotation connections are tried from a
-// namespace, unless that is "".
+// backends returns a service's backends. Unless from is "", it connects from that namespace to the
+// active ones among the first maxProbedBackends.
 func (l workloadReader) backends(ctx context.Context, s *services.Service, from string) []Backend {
-	port := probed(s)
+	port := probePort(s)
 	out := make([]Backend, len(s.Backends))
 	var wg sync.WaitGroup
 	for i, b := range s.Backends {
@@ -90,7 +92,7 @@ func (l workloadReader) backends(ctx context.Context, s *services.Service, from 
 		switch {
 		case !b.Used:
 			out[i].Detail = b.Detail
-		case from != "" && port.Port != 0 && len(b.IPs) > 0 && i < mostTried:
+		case from != "" && port.Port != 0 && len(b.IPs) > 0 && i < maxProbedBackends:
 			wg.Go(func() {
 				out[i].Detail = reason(probe.TCP(ctx, datapath.NS{Path: from},
 					netip.AddrPortFrom(b.IPs[0], port.Port)))
@@ -101,8 +103,9 @@ func (l workloadReader) backends(ctx context.Context, s *services.Service, from 
 	return out
 }
 
-// probed is where backends of a service are expected to take connections; none of one by UDP.
-func probed(s *services.Service) (at overlay.ProtoPort) {
+// probePort returns the TCP port on which a service's backends should accept connections, or the
+// zero value if there is none.
+func probePort(s *services.Service) (at overlay.ProtoPort) {
 	for _, p := range s.KnownPorts() {
 		if p.Proto == "tcp" {
 			return overlay.ProtoPort{Proto: p.Proto, Port: p.Target}
@@ -111,7 +114,7 @@ func probed(s *services.Service) (at overlay.ProtoPort) {
 	return at
 }
 
-// backends names services that nobody answers for.
+// backends reports services that have no working backend.
 func backends(w Workloads) (out findings) {
 	const name = "services"
 	for _, s := range w.Services {
@@ -119,49 +122,49 @@ func backends(w Workloads) (out findings) {
 			continue
 		}
 		if len(s.Out) == 0 {
-			out.add(name, overlay.Warning, s.more(),
-				"the service %s of network %s has nothing behind it", s.Name, s.Network)
+			out.add(name, overlay.Warning, s.attachCommand(),
+				"service %s in network %s has no backends", s.Name, s.Network)
 			continue
 		}
 		var why []string
 		for _, b := range s.Out {
 			text := fmt.Sprintf("%s on %s is %s", b.Workload, b.Node, b.Reason)
 			if b.Reason == "" {
-				text = fmt.Sprintf("%s on %s takes no connection", b.Workload, b.Node)
+				text = fmt.Sprintf("%s on %s does not accept connections", b.Workload, b.Node)
 			}
 			if b.Detail != "" {
 				text += " (" + b.Detail + ")"
 			}
 			why = append(why, text)
 		}
-		out.add(name, overlay.Problem, s.mend(),
-			"nobody answers for the service %s of network %s: %s", s.Name, s.Network,
+		out.add(name, overlay.Problem, s.fix(),
+			"service %s in network %s has no working backend: %s", s.Name, s.Network,
 			strings.Join(why, "; "))
 	}
 	if len(w.Services) == 0 {
 		return nil
 	}
-	return out.orGood(name, "each has a backend that answers")
+	return out.orGood(name, "every service has a working backend")
 }
 
-// more is what gives a service another backend.
-func (s Service) more() string {
+// attachCommand returns the command that adds a backend to the service.
+func (s Service) attachCommand() string {
 	return fmt.Sprintf("heddle attach NAME --network %s --service %s", s.Network, s.Name)
 }
 
-// mend is what brings the first of a service's backends back.
-func (s Service) mend() string {
+// fix returns the command that restores the service's first inactive backend.
+func (s Service) fix() string {
 	switch b := s.Out[0]; {
 	case b.Reason == "draining":
 		return "heddle node update --availability active " + b.Node
 	case b.Reason == "suspended":
-		return "heddle doctor   # on " + b.Node + ", which no other node reaches"
+		return "heddle doctor   # on " + b.Node + ", which the other nodes cannot reach"
 	case b.Reason == "leaving":
-		return s.more()
+		return s.attachCommand()
 	case b.Enter == "":
-		return "heddle doctor   # on " + b.Node + ", which says how to look into " + b.Workload
+		return "heddle doctor   # on " + b.Node + ", to check " + b.Workload
 	default:
-		return fmt.Sprintf("%sPROGRAM   # what is to answer at %d/%s there", b.Enter, b.Port.Port,
+		return fmt.Sprintf("%sPROGRAM   # start the server that should listen on port %d/%s", b.Enter, b.Port.Port,
 			b.Port.Proto)
 	}
 }

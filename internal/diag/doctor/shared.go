@@ -2,18 +2,18 @@
 
 package doctor
 
-// What package trace reads and says in the same way.
+// This file exports the helpers that package trace also uses.
 
-// Enter begins a command line in the namespace at a path; that of the host needs none.
+// Enter returns the command prefix that enters the network namespace at a path, or "" for the host.
 func Enter(namespace string) string { return enter(namespace) }
 
-// Sizes are packet sizes that are met with, up to an MTU.
+// Sizes returns the packet sizes with which to probe a path: the common MTUs up to mtu.
 func Sizes(mtu int) []int { return sizes(mtu) }
 
-// MendFirewall is what opens a workload's own firewall to its network.
-func MendFirewall(w UnresponsiveWorkload) string {
+// FirewallFix returns the command that opens a workload's own firewall to its network.
+func FirewallFix(w UnresponsiveWorkload) string {
 	return unresponsive(Workloads{Unresponsive: []UnresponsiveWorkload{w}})[0].Mend
 }
 
-// Cut takes a line apart that says what to type.
-func Cut(line string) (found, mend string) { return cut(line) }
+// SplitFix splits a message of the form "PROBLEM; type `COMMAND`" into the problem and the command.
+func SplitFix(line string) (found, fix string) { return cut(line) }

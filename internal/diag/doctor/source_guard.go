@@ -13,23 +13,23 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// Forged is what a workload of this node sends that is not its own, and is dropped.
+// Forged describes the spoofed frames that the source guard dropped from a local workload.
 type Forged struct {
 	Workload, Network string
-	Subnets           []netip.Prefix // of the network
+	Subnets           []netip.Prefix // the network's subnets
 	Allow             overlay.Allowance
-	Frames            uint64       // with addresses that are not its own
-	Addrs             []netip.Addr // the first of those
-	MACs              uint64       // frames with another MAC
-	CardMAC           overlay.MAC  // that a virtual machine is to have; zero for others
+	Frames            uint64       // frames with a spoofed IP address
+	Addrs             []netip.Addr // the first few of those addresses
+	MACs              uint64       // frames with a spoofed MAC address
+	CardMAC           overlay.MAC  // the MAC address that a VM's NIC must use; zero for other workloads
 }
 
-// forged is what workloads of this node have sent that is not theirs. What is somebody else's no
-// option allows them.
+// forged returns the local workloads that have sent spoofed frames. It omits addresses that belong
+// to another workload or a gateway, because no option can allow those.
 func (l workloadReader) forged() (out []Forged) {
 	for _, e := range l.endpoints {
 		ns, port := guardedLink(e)
-		all, _ := l.kernel.Dropped(ns) // nothing where the network does not stand
+		all, _ := l.kernel.Dropped(ns) // empty if the network's namespace does not exist
 		dropped := all[port]
 		f := Forged{
 			Workload: e.Name, Network: e.NetworkName, Allow: e.Allow,
@@ -45,7 +45,7 @@ func (l workloadReader) forged() (out []Forged) {
 		}
 		f.Addrs, _ = l.kernel.Strangers(ns, port)
 		f.Addrs = slices.DeleteFunc(f.Addrs, func(a netip.Addr) bool {
-			return a.IsLinkLocalUnicast() || l.held(a)
+			return a.IsLinkLocalUnicast() || l.inUse(a)
 		})
 		if z := l.zones[e.NetworkID]; z != nil {
 			for _, s := range z.Subnets {
@@ -57,8 +57,8 @@ func (l workloadReader) forged() (out []Forged) {
 	return out
 }
 
-// held says whether a workload or a gateway of a network here has the address.
-func (l workloadReader) held(a netip.Addr) bool {
+// inUse reports whether a workload or a gateway in a local network has the address.
+func (l workloadReader) inUse(a netip.Addr) bool {
 	for _, z := range l.zones {
 		if z.Holder(a) != nil || slices.ContainsFunc(z.Subnets, func(s overlay.Subnet) bool {
 			return s.Gateway == a
@@ -69,7 +69,7 @@ func (l workloadReader) held(a netip.Addr) bool {
 	return false
 }
 
-// guardedLink is the link whose source guard keeps an endpoint to its addresses.
+// guardedLink returns the interface that carries an endpoint's source guard.
 func guardedLink(e overlay.Endpoint) (datapath.NS, string) {
 	if e.Driver == overlay.DriverMacvlan || e.Driver == overlay.DriverIPvlan {
 		return datapath.NS{Path: e.Namespace}, e.Interface
@@ -78,28 +78,29 @@ func guardedLink(e overlay.Endpoint) (datapath.NS, string) {
 		plan.PortName(e.ID)
 }
 
-// forged names what is dropped, and the options by which a workload may send it.
+// forged reports dropped spoofed frames, with the options that would allow them.
 func forged(w Workloads) (out findings) {
 	const name = "source guard"
 	for _, f := range w.Forged {
 		if f.Frames > 0 && len(f.Addrs) > 0 {
-			out.add(name, overlay.Warning, f.mend(), "%s in network %s sends with addresses that are not its own, %s: %d frames were dropped; where it should, allow it",
+			out.add(name, overlay.Warning, f.fix(), "%s in network %s sends from addresses that are not assigned to it (%s): %d frames were dropped; allow the addresses if this is intended",
 				f.Workload, f.Network, overlay.Several(texts(f.Addrs)), f.Frames)
 		}
 		if f.MACs > 0 && !f.CardMAC.IsZero() {
-			out.add(name, overlay.Warning, "", "%s in network %s sends with a MAC that is not its own: %d frames were dropped; give its card the MAC %s",
+			out.add(name, overlay.Warning, "", "%s in network %s sends from a MAC address that is not assigned to it: %d frames were dropped; set its NIC's MAC address to %s",
 				f.Workload, f.Network, f.MACs, f.CardMAC)
 		} else if f.MACs > 0 {
-			out.add(name, overlay.Warning, "", "%s in network %s sends with a MAC that is not its own: %d frames were dropped; who is behind it needs an attach of its own",
+			out.add(name, overlay.Warning, "", "%s in network %s sends from a MAC address that is not assigned to it: %d frames were dropped; anything bridged behind it must be attached separately",
 				f.Workload, f.Network, f.MACs)
 		}
 	}
-	return out.orGood(name, "no workload here sends what is not its own")
+	return out.orGood(name, "no spoofed frames from local workloads")
 }
 
-// mend allows a workload what it uses: of its network's subnets the addresses, else those for whom
-// it seems to route.
-func (f Forged) mend() string {
+// fix returns the commands that allow the dropped addresses. Addresses in the network's subnets are
+// allowed individually. For others, the workload is probably a router, so their /24 or /64 is
+// allowed.
+func (f Forged) fix() string {
 	var allow overlay.Allowance
 	for _, a := range f.Addrs {
 		if slices.ContainsFunc(f.Subnets, func(p netip.Prefix) bool { return p.Contains(a) }) {

@@ -17,9 +17,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// Workloads is what is read of this node's workloads and of the networks that they are in.
+// Workloads is the data about local workloads and their networks.
 type Workloads struct {
-	Tried              int // workloads whose network sent them something
+	Tried              int // number of workloads that were probed
 	Unresponsive       []UnresponsiveWorkload
 	DroppingRoutes     []DroppingRoute
 	DuplicateAddresses []DuplicateAddress
@@ -30,56 +30,55 @@ type Workloads struct {
 	Services           []Service
 }
 
-// UnresponsiveWorkload is a workload of this node that answers to nothing that its own host sends
-// to it.
+// UnresponsiveWorkload is a local workload that does not reply to any probe from its own host.
 type UnresponsiveWorkload struct {
 	Name     string
-	Enter    string          // what begins a command line in its namespace, with a blank at its end
-	Firewall []RefusingChain // its own
-	Subnets  []netip.Prefix  // of its network
+	Enter    string          // the command prefix that enters its namespace, ending in a space
+	Firewall []RefusingChain // the workload's own firewall
+	Subnets  []netip.Prefix  // its network's subnets
 }
 
-// RefusingChain is a chain that refuses some of what passes it, as nft(8) names it.
+// RefusingChain is an nftables chain that drops or rejects some packets, named as in nft(8).
 type RefusingChain struct {
 	Chain string
-	Out   bool // on the way out
+	Out   bool // the chain filters outgoing packets
 }
 
-// unresponsive names workloads that refuse all: to others they look like a network that does not
-// carry.
+// unresponsive reports workloads that drop all traffic. From other nodes, this looks like a broken
+// network.
 func unresponsive(w Workloads) (out findings) {
 	const name = "workloads"
 	for _, s := range w.Unresponsive {
 		if len(s.Firewall) == 0 {
 			out.add(name, overlay.Warning, s.Enter+"iptables-legacy-save",
-				"%s answers to nothing, not even to its own host, and no rules of nf_tables explain it; look for older ones there", s.Name)
+				"%s does not respond, even to its own host, and no nftables rule explains it; check its legacy iptables rules", s.Name)
 			continue
 		}
-		var chains, mend []string
+		var chains, fix []string
 		for _, r := range s.Firewall {
 			chains = append(chains, "`"+r.Chain+"`")
 			for _, p := range s.Subnets {
 				if familyFits(r.Chain, p) {
-					mend = append(mend, s.Enter+"nft insert rule "+r.Chain+" "+side(p, r.Out)+
+					fix = append(fix, s.Enter+"nft insert rule "+r.Chain+" "+matchPeer(p, r.Out)+
 						" accept")
 				}
 			}
 		}
-		out.add(name, overlay.Problem, strings.Join(mend, " && "),
-			"%s answers to nothing, not even to its own host: it has a firewall of its own, in %s",
+		out.add(name, overlay.Problem, strings.Join(fix, " && "),
+			"%s does not respond, even to its own host: it has its own firewall rules in %s",
 			s.Name, overlay.Several(chains))
 	}
-	return out.orGood(name, "all that were tried answer to their own host (%d)", w.Tried)
+	return out.orGood(name, "all tested workloads respond to their own host (%d)", w.Tried)
 }
 
-// familyFits says whether packets of a subnet can pass a chain.
+// familyFits reports whether a chain sees packets of the subnet's address family.
 func familyFits(chain string, p netip.Prefix) bool {
 	return !strings.HasPrefix(chain, "ip ") && !strings.HasPrefix(chain, "ip6 ") ||
 		strings.HasPrefix(chain, "ip6 ") == p.Addr().Is6()
 }
 
-// side is the condition that the other end is in a subnet.
-func side(p netip.Prefix, out bool) string {
+// matchPeer returns the nftables expression that matches packets whose remote address is in p.
+func matchPeer(p netip.Prefix, out bool) string {
 	family, end := "ip", "saddr"
 	if p.Addr().Is6() {
 		family = "ip6"
@@ -91,23 +90,24 @@ func side(p netip.Prefix, out bool) string {
 }
 
 const (
-	tryTime  = time.Second // for a workload to answer its own host: it does within a millisecond
-	tryWidth = 32          // at the same time
+	probeTimeout     = time.Second // a local workload normally replies within a millisecond
+	probeConcurrency = 32          // concurrent probes
 
-	mostTried = 16 // backends of a service
+	maxProbedBackends = 16 // per service
 )
 
-// workloadReader is what this node knows of its workloads, and of the networks that they are in.
+// workloadReader collects the data about local workloads and their networks.
 type workloadReader struct {
 	kernelReader
 	endpoints []overlay.Endpoint
 	zones     map[overlay.NetworkID]*zone.Zone
 	nodes     map[overlay.NodeID]overlay.Node
 	self      overlay.NodeID
-	next      func(v4 bool) netip.Prefix // a subnet that is free
+	next      func(v4 bool) netip.Prefix // returns a free subnet
 }
 
-// readWorkloads reads a node's workloads; facts are the cluster's, if any.
+// readWorkloads collects the data about local workloads. f is empty if the node is not in a
+// cluster.
 func (n Node) readWorkloads(ctx context.Context, x kernelReader, f overlay.Facts) *Workloads {
 	l := workloadReader{kernelReader: x, zones: n.Zones, nodes: f.Nodes, next: n.FreeSubnet}
 	if n.Agent != nil {
@@ -122,7 +122,7 @@ func (n Node) readWorkloads(ctx context.Context, x kernelReader, f overlay.Facts
 	return w
 }
 
-// enter begins a command line in the namespace at a path; that of the host needs none.
+// enter returns the command prefix that enters the network namespace at a path, or "" for the host.
 func enter(namespace string) string {
 	if name, named := strings.CutPrefix(namespace, string(netns.Run)+"/"); named {
 		return "ip netns exec " + name + " "
@@ -133,7 +133,7 @@ func enter(namespace string) string {
 	return "nsenter --net=" + namespace + " "
 }
 
-// enter is enter for a workload of this node, or "".
+// enter returns the command prefix for a local endpoint's namespace, or "" if it is not local.
 func (l workloadReader) enter(id overlay.EndpointID) string {
 	for _, e := range l.endpoints {
 		if e.ID == id {
@@ -150,14 +150,14 @@ func (l workloadReader) name(id overlay.NodeID) string {
 	return "this host"
 }
 
-// unresponsive sends to each workload from its network's namespace here, and looks into those that
-// do not answer.
+// unresponsive probes each local workload from its network's namespace, and inspects those that do
+// not reply.
 func (l workloadReader) unresponsive(ctx context.Context) (tried int, out []UnresponsiveWorkload) {
-	ctx, cancel := context.WithTimeout(ctx, tryTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	slots := make(chan struct{}, tryWidth)
+	slots := make(chan struct{}, probeConcurrency)
 	for _, e := range l.endpoints {
 		z := l.zones[e.NetworkID]
 		if e.State != overlay.EndpointReady || e.Namespace == "" || e.VM || z == nil ||
@@ -190,7 +190,8 @@ func (l workloadReader) unresponsive(ctx context.Context) (tried int, out []Unre
 	return tried, out
 }
 
-// describeUnresponsive is a workload that does not answer, with its own chains that may be why.
+// describeUnresponsive describes a workload that does not reply, including the firewall chains that
+// may be the cause.
 func (l workloadReader) describeUnresponsive(
 	e overlay.Endpoint, z *zone.Zone,
 ) UnresponsiveWorkload {

@@ -16,43 +16,44 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// fromClient follows a client outside to a published port of a node, on to a backend, and back.
-// Nobody can send in the client's place: the nodes read its way, and the first tries the backends.
-func (t Tracer) fromClient(ctx context.Context, w way, all []overlay.Endpoint) tracing.Trace {
+// fromClient traces from an external client to a published port, on to a backend, and back. Probes
+// cannot be sent as the client, so the nodes only inspect the path, and the ingress node connects
+// to the backends.
+func (t Tracer) fromClient(ctx context.Context, w path, all []overlay.Endpoint) tracing.Trace {
 	out := tracing.Trace{
 		From: tracing.End{Name: w.client.String(), Addr: w.client}, To: w.to, Port: w.port,
 	}
 	q := tracing.EndRequest{Published: w.outside, Own: w.port, Client: w.client}
-	called := <-t.ask(ctx, w.node.ID, w.node.Name, q)
-	there, back := told(called, called.In), called.Out
+	ingress := <-t.ask(ctx, w.node.ID, w.node.Name, q)
+	forward, back := stagesOf(ingress, ingress.In), ingress.Out
 	for _, e := range all {
-		if led := called.Led; e.NetworkID == led.Network && address(e, w.six) == led.To {
+		if led := ingress.Led; e.NetworkID == led.Network && address(e, w.six) == led.To {
 			q.Endpoint, q.Client, q.Caller = e.ID, led.From, w.node.ID
 			far := <-t.ask(ctx, e.Node, e.NodeName, q)
-			there, back = append(there, told(far, far.In)...), append(far.Out, back...)
+			forward, back = append(forward, stagesOf(far, far.In)...), append(far.Out, back...)
 			out.Network = e.NetworkName
 		}
 	}
-	out.There, out.Back = unprobed(there), unprobed(back)
+	out.There, out.Back = unprobed(forward), unprobed(back)
 	return out
 }
 
-// unprobed is a way of which the places were only read.
+// unprobed builds a path from stages that were inspected but not probed.
 func unprobed(stages []tracing.Stage) tracing.Way {
 	if len(stages) == 0 {
-		return tracing.Way{Answer: "nobody knows"}
+		return tracing.Way{Answer: "unknown"}
 	}
-	w := tracing.Way{Answer: "open, as far as the nodes see", Stages: stages}
+	w := tracing.Way{Answer: "open, as far as the nodes can tell", Stages: stages}
 	if i := slices.IndexFunc(stages, func(s tracing.Stage) bool {
 		return s.Verdict != overlay.Good
 	}); i >= 0 {
-		w.Answer, w.Fault = "not in order", &stages[i]
+		w.Answer, w.Fault = "problem found", &stages[i]
 	}
 	return w
 }
 
-// called is the way of a client on the node that it calls.
-func (n Node) called(
+// onIngressNode returns the stages of an external client's path on the ingress node.
+func (n Node) onIngressNode(
 	ctx context.Context, q tracing.EndRequest, p Published, all []datapath.PublishedPorts,
 ) (out tracing.EndReply) {
 	r := Reading{Node: n.Name, Other: Workload{Addr: q.Client}}
@@ -64,17 +65,17 @@ func (n Node) called(
 		out.In = append(out.In, p.stages()...)
 		return out
 	}
-	// one that fails is followed before those that work
-	b := p.To[max(0, slices.IndexFunc(p.To, func(b Behind) bool { return b.Err != nil }))]
+	// Prefer tracing a backend that fails.
+	b := p.To[max(0, slices.IndexFunc(p.To, func(b Backend) bool { return b.Err != nil }))]
 	out.In = append(out.In, r.forwarding(), r.allowFrom(b.allow),
-		n.asWanted(ctx, "network", "rules and routes lead to the backends", b.Within))
+		n.namespaceStage(ctx, "network", "rules and routes to the backends", b.Within))
 	out.In = append(out.In, p.stages()...)
 	e := portsIn(all, b.Within)
 	out.Led = tracing.Led{Network: overlay.NetworkID(e.Owner), From: q.Client, To: b.At.Addr()}
 	want := n.Reconciler.Wanted()
 	inside := slices.ContainsFunc(want.Egress.Subnets.All(),
 		func(p netip.Prefix) bool { return p.Contains(q.Client) })
-	if inside { // the host hides it behind its end of the uplink
+	if inside { // the host masquerades it with its uplink address
 		out.Led.From = b.uplink.Prev()
 	}
 	if inside || b.hides || !slices.ContainsFunc(want.Routes, func(r datapath.Route) bool {
@@ -85,42 +86,43 @@ func (n Node) called(
 	return out
 }
 
-// reversePath is whether the host takes what the client sends to an address of its own.
+// reversePath checks that rp_filter accepts the client's packets to the host address at.
 func (n Node) reversePath(r Reading, at netip.Addr) tracing.Stage {
-	s := r.stage("rp_filter", fmt.Sprintf("what %s sends is taken", r.Other.Addr))
+	s := r.stage("rp_filter", fmt.Sprintf("packets from %s are accepted", r.Other.Addr))
 	link, _, err := n.Kernel.LinkMTU(at)
 	if err != nil || !at.Is4() || slices.Contains([]string{"", "lo", link}, r.Out.Link) {
 		return s
 	}
 	all, own := "net/ipv4/conf/all/rp_filter", "net/ipv4/conf/"+link+"/rp_filter"
 	if is, _ := n.Kernel.Settings(datapath.NS{}, all, own); max(is[all], is[own]) == "1" {
-		s.Found = fmt.Sprintf("it is strict on %s, and the host would answer by %s: what the client sends by %[1]s is dropped", link, r.Out.Link)
+		s.Found = fmt.Sprintf("strict on %s, but replies are routed through %s: the client's packets on %[1]s are dropped", link, r.Out.Link)
 		s.Verdict, s.Mend = overlay.Problem, "sysctl -w "+own+"=2"
 	}
 	return s
 }
 
 func (r Reading) allowFrom(a datapath.AllowFrom) tracing.Stage {
-	s := r.stage("allow-from", fmt.Sprintf("%s may call", r.Other.Addr))
+	s := r.stage("allow-from", fmt.Sprintf("%s is allowed", r.Other.Addr))
 	if len(a.From) == 0 || r.Out.Link == "lo" {
 		return s
 	}
 	list := ""
 	for _, p := range a.From {
 		if list += p.String() + ","; p.Contains(r.Other.Addr) {
-			s.Found = "it is in " + p.String()
+			s.Found = "allowed by " + p.String()
 			return s
 		}
 	}
-	s.Found, s.Verdict = "it is not among those who may call the service", overlay.Problem
+	s.Found, s.Verdict = "not on the service's source allowlist", overlay.Problem
 	s.Mend = fmt.Sprintf("heddle service update %.12s --allow-from %s%s", a.Service, list,
 		r.Other.Addr)
 	return s
 }
 
-// asWanted is a stage of what a network's namespace has for published ports.
-func (n Node) asWanted(ctx context.Context, name, wanted string, ns datapath.NS) tracing.Stage {
-	ctx, cancel := context.WithTimeout(ctx, compareTime)
+// namespaceStage returns a stage that compares a network's namespace and VXLAN device with the
+// desired state.
+func (n Node) namespaceStage(ctx context.Context, name, wanted string, ns datapath.NS) tracing.Stage {
+	ctx, cancel := context.WithTimeout(ctx, compareTimeout)
 	defer cancel()
 	r, differs := Reading{Node: n.Name}, ""
 	all, err := n.Reconciler.Plan(ctx)
@@ -135,24 +137,24 @@ func (n Node) asWanted(ctx context.Context, name, wanted string, ns datapath.NS)
 	return r.object(name, wanted, differs)
 }
 
-// answering is the way of a client on the node of its backend.
-func (n Node) answering(
+// onBackendNode returns the stages of an external client's path on the backend's node.
+func (n Node) onBackendNode(
 	ctx context.Context, q tracing.EndRequest, all []datapath.PublishedPorts,
 ) (out tracing.EndReply) {
 	r := Reading{Node: n.Name}
-	seen := r.stage("client's address", "the backend sees who calls")
+	seen := r.stage("client's address", "the backend sees the client's IP")
 	eps, _ := n.Agent.Endpoints(ctx)
 	i := slices.IndexFunc(eps, func(e overlay.Endpoint) bool { return e.ID == q.Endpoint })
 	if i < 0 {
-		seen.Found, seen.Verdict = "the backend is not there any more", overlay.Problem
+		seen.Found, seen.Verdict = "the backend no longer exists", overlay.Problem
 		return tracing.EndReply{In: []tracing.Stage{seen}}
 	}
-	e := eye{Node: n, here: eps[i]}
+	e := inspector{Node: n, here: eps[i]}
 	ports := portsIn(all, e.network())
 	r.Other.Addr = seenAs(ports.Workloads, address(e.here, q.Client.Is6()), q.Client)
 	seen.Found = fmt.Sprintf("%s sees %s", e.here.Name, r.Other.Addr)
 	if r.Other.Addr != q.Client {
-		seen.Found += ", its gateway, since its default route is in another network"
+		seen.Found += ", its gateway, because its default route is in another network"
 	}
 	r.Here = Workload{Link: e.here.Interface, Enter: doctor.Enter(e.here.Namespace)}
 	if r.Here.State, _ = e.host().LinkState(e.ns(), r.Here.Link); r.Here.State == "up" {
@@ -160,10 +162,10 @@ func (n Node) answering(
 		out.Out = append(out.Out, r.route())
 	}
 	if caller := n.Nodes[q.Caller]; q.Caller != n.Agent.Self {
-		s := n.asWanted(ctx, "way back", "answers leave by "+caller.Name, e.network())
+		s := n.namespaceStage(ctx, "way back", "replies leave through "+caller.Name, e.network())
 		if len(ports.Callers.Nodes) == 0 {
-			s.Found, s.Verdict = "this node has not heard of the published port", overlay.Problem
-			s.Mend = "heddle status   # on " + n.Name + ", which may not reach the managers"
+			s.Found, s.Verdict = "this node does not know about the published port", overlay.Problem
+			s.Mend = "heddle status   # on " + n.Name + ", to check its connection to the managers"
 		}
 		out.Out = append(out.Out, s)
 	}
@@ -180,7 +182,7 @@ func portsIn(all []datapath.PublishedPorts, ns datapath.NS) datapath.PublishedPo
 	return datapath.PublishedPorts{}
 }
 
-// seenAs is the source of what comes to a backend, once port forwards have translated it.
+// seenAs returns the source address that a backend sees after SNAT.
 func seenAs(p datapath.PortForwards, backend, from netip.Addr) netip.Addr {
 	for _, s := range p.Sources {
 		if s.Of == backend {

@@ -26,35 +26,35 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// Node is a daemon that runs, by the parts that are looked at.
+// Node holds the components of a running daemon that a trace inspects.
 type Node struct {
 	Name       string
 	Kernel     *kernel.Kernel
 	Reconciler *reconcile.Loop
 	FastPath   fastpath.Status
 	Agent      *agent.Agent
-	Zones      map[overlay.NetworkID]*zone.Zone // of this node's workloads
+	Zones      map[overlay.NetworkID]*zone.Zone // the networks of local workloads
 
-	// Outside of a cluster there is none of these.
+	// The remaining fields are unset if the node is not in a cluster.
 	Nodes    map[overlay.NodeID]overlay.Node
 	Claims   func(overlay.NetworkID) []*overlay.Claim
-	DataPath netip.Addr // this host's own
-	Ports    []uint16   // UDP, by which frames come in
+	DataPath netip.Addr // this node's data-path address
+	Ports    []uint16   // the UDP ports on which overlay traffic arrives
 }
 
-// lookTime is how long probes are sent and looked for at most: TCP repeats its first segment after
-// a second.
-const lookTime = 1500 * time.Millisecond
+// probeTimeout bounds sending and capturing probes. It allows for one TCP retransmission, which
+// comes after a second.
+const probeTimeout = 1500 * time.Millisecond
 
-// compareTime is how long the reconciler is waited for, which may be busy with somebody who undoes
-// what it does.
-const compareTime = 2500 * time.Millisecond
+// compareTimeout bounds the wait for the reconciler, which may be busy repairing what another
+// process keeps changing.
+const compareTimeout = 2500 * time.Millisecond
 
-// graceTime is how long the other's probe is looked for when this node's was answered: then frames
-// pass both ways.
+// graceTime is how long to keep waiting for the other end's probe once ours has a reply, which
+// already proves that both directions work.
 const graceTime = 300 * time.Millisecond
 
-// End reads the end of a way that is on this node, while both ends send probes, and judges it.
+// End inspects this node's end of a path while both ends send probes, and returns its stages.
 func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndReply, err error) {
 	if q.Published.IsValid() {
 		return n.published(ctx, q), nil
@@ -65,10 +65,10 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 	}
 	i := slices.IndexFunc(eps, func(e overlay.Endpoint) bool { return e.ID == q.Endpoint })
 	if i < 0 {
-		return out, overlay.Errorf(overlay.NotFound, "no such workload is on %s any more", n.Name)
+		return out, overlay.Errorf(overlay.NotFound, "the workload no longer exists on %s", n.Name)
 	}
 	if eps[i].VM {
-		return out, overlay.Errorf(overlay.Unsupported, "%s is a virtual machine, which trace can't look into; watch it with `tcpdump -i %s` on %s", eps[i].Name, eps[i].Interface,
+		return out, overlay.Errorf(overlay.Unsupported, "cannot trace %s, which is a virtual machine; capture its traffic with `tcpdump -i %s` on %s", eps[i].Name, eps[i].Interface,
 			n.Name)
 	}
 	r := Reading{Node: n.Name, Network: eps[i].NetworkName, Port: q.Own}
@@ -91,11 +91,11 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 	if !r.Other.Addr.IsValid() {
 		return tracing.EndReply{Out: []tracing.Stage{unknown(r, q.Other)}}, nil
 	}
-	e := eye{n, eps[i], q, &r}
-	return e.look(ctx), nil
+	e := inspector{n, eps[i], q, &r}
+	return e.inspect(ctx), nil
 }
 
-// other is the other end, by what this node knows, and the name of its node.
+// other returns the other end and the name of its node, as far as this node knows them.
 func (n Node) other(
 	eps []overlay.Endpoint, in overlay.NetworkID, q tracing.EndRequest,
 ) (w Workload, node string) {
@@ -122,25 +122,25 @@ func (n Node) other(
 	return w, ""
 }
 
-// eye looks at one end.
-type eye struct {
+// inspector collects the Reading for one end of a path.
+type inspector struct {
 	Node
 	here overlay.Endpoint
 	q    tracing.EndRequest
 	r    *Reading
 }
 
-func (e eye) host() hostinfo.Tracer { return hostinfo.Tracer{Host: e.Kernel.Host} }
+func (e inspector) host() hostinfo.Tracer { return hostinfo.Tracer{Host: e.Kernel.Host} }
 
-func (e eye) ns() datapath.NS { return datapath.NS{Path: e.here.Namespace} }
+func (e inspector) ns() datapath.NS { return datapath.NS{Path: e.here.Namespace} }
 
-// network is the namespace of the endpoint's network.
-func (e eye) network() datapath.NS {
+// network returns the namespace of the endpoint's network.
+func (e inspector) network() datapath.NS {
 	return datapath.Namespace{Name: overlay.Network{ID: e.here.NetworkID}.NamespaceName()}.NS()
 }
 
-// look reads all at once.
-func (e eye) look(ctx context.Context) (out tracing.EndReply) {
+// inspect runs all probes and lookups concurrently, and returns the stages.
+func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	r := e.r
 	e.underlay()
 	if path, isOverlay := e.FastPath.Networks[e.network()]; isOverlay {
@@ -169,26 +169,26 @@ func (e eye) look(ctx context.Context) (out tracing.EndReply) {
 	case r.Outside:
 		wg.Go(func() { r.Obstacles, _ = e.Kernel.Obstacles(plan.Egress()) })
 	case r.VTEP.IsValid():
-		wg.Go(func() { e.hostWay(ctx) })
+		wg.Go(func() { e.inspectHost(ctx) })
 	}
 	if q := e.q.Service; q.IsValid() {
 		wg.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, lookTime)
+			ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 			defer cancel()
 			r.ServiceErr = probe.TCP(ctx, e.ns(), q)
 		})
 	}
 	wg.Wait()
 	r.Answer = out.Answer
-	// A program need not answer a datagram that it does not understand.
+	// A UDP server need not reply to a datagram that it does not understand.
 	out.Replied = out.Replied || e.q.Own.Proto == "udp" && r.Listens && len(r.Firewall) == 0 &&
 		r.saw(atWorkload, 1).Probe
 	out.Out, out.In = r.out(), r.in()
 	return out
 }
 
-// underlay finds by which link frames for the other end leave the host, if they do.
-func (e eye) underlay() {
+// underlay finds the interface, if any, through which packets for the other end leave the host.
+func (e inspector) underlay() {
 	r, want := e.r, e.Reconciler.Wanted()
 	if want != nil {
 		for _, l := range want.Links {
@@ -223,16 +223,16 @@ func (e eye) underlay() {
 	}
 }
 
-// Places where probes are looked for.
+// Capture points for probes.
 const (
 	atWorkload = iota
 	atPort
-	atDevice // by which a network's frames leave its namespace: for other nodes, or for outside
-	atHost   // where they leave the host
+	atDevice // the VXLAN device or the uplink, where packets leave the network's namespace
+	atHost   // where packets leave the host
 )
 
-// lookouts are those places.
-func (e eye) lookouts() []hostinfo.Lookout {
+// capturePoints returns the interfaces to capture on, indexed by the constants above.
+func (e inspector) capturePoints() []hostinfo.Lookout {
 	r := e.r
 	at := []hostinfo.Lookout{
 		atWorkload: {NS: e.ns(), Link: r.Here.Link},
@@ -243,7 +243,7 @@ func (e eye) lookouts() []hostinfo.Lookout {
 		return []hostinfo.Lookout{at[atWorkload], {}, {}, {Link: r.Segment}}
 	case r.Outside:
 		at = append(at, hostinfo.Lookout{Link: plan.UplinkHostName(e.here.NetworkID)})
-		if r.Out.Link != "lo" { // else the address is this host's own
+		if r.Out.Link != "lo" { // "lo" means that the address is this host's own
 			at = append(at, hostinfo.Lookout{Link: r.Out.Link})
 		}
 	case r.VTEP.IsValid():
@@ -254,9 +254,9 @@ func (e eye) lookouts() []hostinfo.Lookout {
 	return at
 }
 
-// probe sends one, and looks for it and for the other's where they pass.
-func (e eye) probe(ctx context.Context, out *tracing.EndReply) {
-	ctx, cancel := context.WithTimeout(ctx, lookTime)
+// probe sends a probe, and captures it and the other end's probe at each capture point.
+func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	r := e.r
 	own := hostinfo.Probe{From: r.Here.Addr, To: r.Other.Addr, Proto: "icmp", Mark: e.q.Mark}
@@ -269,7 +269,7 @@ func (e eye) probe(ctx context.Context, out *tracing.EndReply) {
 	}
 	before := e.guarded()
 	var sent sync.WaitGroup
-	r.Seen = e.host().Watch(ctx, e.lookouts(), []hostinfo.Probe{own, others}, func() {
+	r.Seen = e.host().Watch(ctx, e.capturePoints(), []hostinfo.Probe{own, others}, func() {
 		sent.Go(func() {
 			out.Answer = answer(e.host().SendProbe(ctx, e.ns(), own, e.q.Port.Port))
 			if out.Answer == answered || out.Answer == refused {
@@ -291,8 +291,8 @@ func (e eye) probe(ctx context.Context, out *tracing.EndReply) {
 	}
 }
 
-// guarded is how many frames of the endpoint its source guard has dropped.
-func (e eye) guarded() (n uint64) {
+// guarded returns how many of the endpoint's frames the source guard has dropped.
+func (e inspector) guarded() (n uint64) {
 	all, _ := e.Kernel.Dropped(e.network())
 	for _, dropped := range all[plan.PortName(e.here.ID)] {
 		n += dropped
@@ -308,14 +308,14 @@ func answer(err error) string {
 		return refused
 	}
 	if cause, is := errors.AsType[syscall.Errno](err); is {
-		return "it can't be sent: " + cause.Error()
+		return "failed to send the probe: " + cause.Error()
 	}
 	return err.Error()
 }
 
-// compare asks what of the endpoint's way is not as wanted in the kernel.
-func (e eye) compare(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, compareTime)
+// compare records which kernel objects on the path differ from the desired state.
+func (e inspector) compare(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, compareTimeout)
 	defer cancel()
 	r := e.r
 	all, err := e.Reconciler.Plan(ctx)
@@ -349,17 +349,17 @@ func (e eye) compare(ctx context.Context) {
 	}
 }
 
-// hostWay finds rules of others that drop frames, and the largest packet that reaches the other
-// node.
-func (e eye) hostWay(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, lookTime)
+// inspectHost finds third-party firewall rules that block overlay traffic, and measures the path
+// MTU to the other node.
+func (e inspector) inspectHost(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	r := e.r
 	link, mtu, err := e.Kernel.LinkMTU(e.DataPath)
 	if err != nil {
 		return
 	}
-	of := e.Ports[:1] // VXLAN's; WireGuard's come after it
+	of := e.Ports[:1] // the VXLAN port comes first, then WireGuard's
 	if r.Encrypted {
 		of = e.Ports[1:]
 	}
@@ -368,7 +368,7 @@ func (e eye) hostWay(ctx context.Context) {
 		ports = append(ports, datapath.Port{Proto: "udp", Port: p, At: e.DataPath, Link: link})
 	}
 	if r.Obstacles, err = e.Kernel.Obstacles(datapath.Egress{}, ports...); err != nil {
-		r.Obstacles = []string{fmt.Sprintf("the host's rules can't be read: %v", err)}
+		r.Obstacles = []string{fmt.Sprintf("cannot read the host's firewall rules: %v", err)}
 	}
 	if !r.Encrypted {
 		r.MTU = mtu

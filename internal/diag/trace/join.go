@@ -12,63 +12,63 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// Answers to a probe; others are errors.
+// Results of a probe that got a reply. Any other result is an error message.
 const (
 	answered = "answered"
 	refused  = "refused"
 )
 
-// Names of stages about which more is said than how they were read.
+// Names of the stages whose verdict the probe's result can override.
 const (
 	ownFirewall  = "own firewall"
 	hostFirewall = "host's firewall"
 	listener     = "listener"
 )
 
-// joinBoth makes both ways of what the nodes at two ends tell.
-func joinBoth(near, far reply) (there, back tracing.Way) {
-	there = join(near, far, false)
-	back = join(far, near, there.Fault != nil)
+// joinBoth builds the forward and return paths from the replies of both nodes.
+func joinBoth(near, far reply) (forward, back tracing.Way) {
+	forward = join(near, far, false)
+	back = join(far, near, forward.Fault != nil)
 	if back.Fault != nil {
-		there = join(near, far, true)
+		forward = join(near, far, true)
 	}
 	if back.Answer != answered {
-		return there, back
+		return forward, back
 	}
-	if there.Answer == lostAnswer { // a datagram that the program does not know
-		there.Answer = "the probe arrives, and nobody answers it"
+	if forward.Answer == lostAnswer { // a datagram that the application ignores
+		forward.Answer = "the probe arrives, but the application does not reply"
 	}
-	if f := there.Fault; f != nil && strings.HasSuffix(f.Found, noFurther) {
-		f.Found += ", though echo requests pass: a device may fill in checksums wrongly"
-		f.Mend = "heddle doctor   # on " + there.Stages[0].Node + ", which tries checksums"
+	if f := forward.Fault; f != nil && strings.HasSuffix(f.Found, noFurther) {
+		f.Found += ", although ping works: a NIC may be computing checksums incorrectly"
+		f.Mend = "heddle doctor   # on " + forward.Stages[0].Node + ", to test checksum offload"
 	}
-	return there, back
+	return forward, back
 }
 
-const lostAnswer = "the probe arrives; its answer is lost on the way back"
+const lostAnswer = "the probe arrives, but the reply is lost on the return path"
 
-// noFurther is said where nothing explains why a probe is lost on a node.
-const noFurther = "the probe comes here, and goes no further"
+// noFurther is the finding for a probe that is lost on a node for no known reason.
+const noFurther = "the probe reaches this stage and goes no further"
 
-// join makes one way of what the nodes at its beginning and its end tell. Where the other way has a
-// fault, that is why a probe which arrives is not answered.
+// join builds one direction of a path from the replies of its first and last nodes. otherFails is
+// set if the opposite direction has a fault, which explains a probe that arrives but gets no reply.
 func join(near, far reply, otherFails bool) (w tracing.Way) {
 	w.Answer = near.Answer
-	w.Stages = append(told(near, near.Out), told(far, far.In)...)
+	w.Stages = append(stagesOf(near, near.Out), stagesOf(far, far.In)...)
 	at := -1
 	switch {
 	case w.Answer == answered || w.Answer == refused || far.Replied:
-		at = passed(w.Stages, w.Answer == refused)
+		at = markPassed(w.Stages, w.Answer == refused)
 	default:
-		at = breaks(w.Stages, otherFails)
+		at = markFault(w.Stages, otherFails)
 	}
 	switch {
 	case near.err != nil:
-		w.Answer = "nobody knows"
+		w.Answer = "unknown"
 	case at < 0 && w.Answer == hostinfo.ErrNoAnswer.Error():
 		w.Answer = lostAnswer
 	}
-	for i := range w.Stages { // what mends it stands where it is at fault
+	for i := range w.Stages { // keep fixes only on faulty stages
 		if s := &w.Stages[i]; i != at && !isProblem(*s) {
 			s.Mend = ""
 		}
@@ -80,9 +80,10 @@ func join(near, far reply, otherFails bool) (w tracing.Way) {
 	return w
 }
 
-// passed notes that the probe has come to all places, and finds what is not as it should be all the
-// same, or -1. What was read of rules and programs counts less than that.
-func passed(all []tracing.Stage, isRefused bool) (at int) {
+// markPassed records that the probe reached every stage. It returns the index of a stage that is
+// faulty nevertheless, or -1. The probe's result overrides what the host's firewall rules and the
+// listening sockets suggested.
+func markPassed(all []tracing.Stage, isRefused bool) (at int) {
 	for i := range all {
 		s := &all[i]
 		s.Probe = tracing.Arrived
@@ -100,30 +101,32 @@ func passed(all []tracing.Stage, isRefused bool) (at int) {
 			at = i
 		}
 	}
-	all[at].Found += "; the probe is refused"
+	all[at].Found += "; the probe was refused"
 	all[at].Verdict = overlay.Problem
 	return at
 }
 
-// told are a node's stages, or that it did not answer.
-func told(r reply, stages []tracing.Stage) []tracing.Stage {
+// stagesOf returns a copy of stages, or a single stage with the error if the node did not respond.
+func stagesOf(r reply, stages []tracing.Stage) []tracing.Stage {
 	if r.err == nil {
 		return slices.Clone(stages)
 	}
-	s := tracing.Stage{Name: "node", Node: r.node, Wanted: "it answers", Found: r.err.Error()}
-	if overlay.KindOf(r.err) != overlay.Denied { // which says what to do
-		s.Mend = "heddle doctor   # here, which tries its ports, then on " + r.node
+	s := tracing.Stage{Name: "node", Node: r.node, Wanted: "reachable", Found: r.err.Error()}
+	if overlay.KindOf(r.err) != overlay.Denied { // that error already includes its remedy
+		s.Mend = "heddle doctor   # here, to test its ports, then on " + r.node
 	}
 	return []tracing.Stage{s}
 }
 
 func isProblem(s tracing.Stage) bool { return s.Verdict == overlay.Problem }
 
-// breaks finds where a way breaks off that has no answer, and marks it; -1 is where the other way
-// explains it. It is between the last place to which the probe has come and the next one where it
-// was looked for. What is not as it should be there is why; else what may be. Without either it may
-// be what comes later on the same node: who is not found there is not sent anything.
-func breaks(all []tracing.Stage, otherFails bool) (at int) {
+// markFault finds and marks the stage at which an unanswered probe was lost. It returns the stage's
+// index, or -1 if the opposite direction explains the loss.
+//
+// The fault lies between the last capture point that saw the probe and the next one that missed it.
+// A faulty stage in that range is preferred, then a suspicious one. Failing that, a later stage on
+// the same node may be the cause, because nothing is sent to a destination that cannot be resolved.
+func markFault(all []tracing.Stage, otherFails bool) (at int) {
 	last := 0
 	for i, s := range all {
 		if s.Probe == tracing.Arrived {
@@ -162,21 +165,22 @@ func breaks(all []tracing.Stage, otherFails bool) (at int) {
 	return last
 }
 
-// lost says what is known where nothing explains it: between is from the last place to which the
-// probe has come to the next one.
+// lost describes an unexplained loss. between runs from the last capture point that saw the probe
+// to the next one.
 func lost(between []tracing.Stage) string {
 	from, to := between[0], between[len(between)-1]
 	switch {
 	case from.Probe != tracing.Arrived:
-		return "nothing is sent"
+		return "the probe was not sent"
 	case from.Node != to.Node:
-		return fmt.Sprintf("the probe leaves %s and does not come to %s: what lies between the hosts drops it; let frames pass there, from %[1]s to %[2]s", from.Node, to.Node)
+		return fmt.Sprintf("the probe leaves %s but does not reach %s: the network between the hosts drops it; allow overlay traffic from %[1]s to %[2]s", from.Node, to.Node)
 	}
 	return noFurther
 }
 
-// begin puts a stage before all others. Where it is at fault, the others matter less.
-func begin(w *tracing.Way, s tracing.Stage) {
+// prepend inserts a stage at the start of a path. If the stage is faulty, it becomes the path's
+// fault.
+func prepend(w *tracing.Way, s tracing.Stage) {
 	w.Stages = append([]tracing.Stage{s}, w.Stages...)
 	if isProblem(s) {
 		w.Fault = &s

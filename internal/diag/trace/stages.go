@@ -17,92 +17,93 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// Reading is what is read at one end of a way.
+// Reading is the data collected at one end of a path.
 type Reading struct {
-	Node, Peer string // names of the node that reads, and of that at the other end
+	Node, Peer string // the names of this node and of the node at the other end
 	Network    string
-	Internal   bool           // the network leads nowhere else
-	Subnets    []netip.Prefix // of the network
+	Internal   bool           // the network has no egress
+	Subnets    []netip.Prefix // the network's subnets
 	Here       Workload
-	Other      Workload          // its State and Enter are not known here
-	Port       overlay.ProtoPort // at which something should listen here; zero: nothing need
+	Other      Workload          // its State and Enter are unknown here
+	Port       overlay.ProtoPort // the port that should be listening here, or zero
 	Listens    bool
 
-	Way      hostinfo.Way           // by which the workload sends to the other
-	Firewall []doctor.RefusingChain // the workload's own
-	Guarded  uint64                 // frames that its source guard has dropped meanwhile
-	FastPath *fastpath.Path         // of the network; nil where that is no overlay
+	Way      hostinfo.Way           // the workload's route to the other end
+	Firewall []doctor.RefusingChain // the workload's own firewall
+	Guarded  uint64                 // frames that its source guard dropped during the trace
+	FastPath *fastpath.Path         // nil if the network is not an overlay
 	Differs  Differences
-	Unread   string // why it is not known what differs
+	Unread   string // why Differs is unknown, or ""
 
-	// VTEP is where frames for the other go; not valid where both are on this node, or it is not
-	// known. What follows is about the way there.
+	// VTEP is the other node's data-path address. It is invalid if both ends are on this node or
+	// the address is unknown. The next fields describe the path to it.
 	VTEP      netip.Addr
 	VNI       uint32
 	Encrypted bool
-	Outer     datapath.NS  // where frames leave
-	Out       hostinfo.Way // from there
-	MTU       int          // of the host's link, in bytes
-	Passed    []int        // sizes of packets that were answered
-	Obstacles []string     // rules of others that drop frames from there
+	Outer     datapath.NS  // the namespace that sends the VXLAN packets
+	Out       hostinfo.Way // the route from that namespace
+	MTU       int          // of the host's interface, in bytes
+	Passed    []int        // the packet sizes that got a reply
+	Obstacles []string     // third-party firewall rules that block the traffic
 
-	// Segment is the host's link that the workload stands on, in a network on the host's segment;
-	// then there is neither a bridge nor a tunnel.
+	// Segment is the parent interface, if the network is on the host's segment. Such a network has
+	// no bridge or tunnel.
 	Segment, SegmentState string
 
-	Outside bool // the other is an address outside of the network; then Out is the host's way there
+	Outside bool // the other end is outside the network, and Out is the host's route to it
 
-	Service    netip.AddrPort // by which the other is reached, too; zero: none
-	ServiceErr error          // of a connection by it
+	Service    netip.AddrPort // the virtual IP and port that also reach the other end, or zero
+	ServiceErr error          // the result of connecting to Service
 
-	Answer string             // to the probe from here
-	Seen   hostinfo.Sightings // by place; of the probe from here, and of the other's
+	Answer string             // the result of this end's probe
+	Seen   hostinfo.Sightings // indexed by capture point, then by probe: ours, theirs
 }
 
-// Workload is one end.
+// Workload is one end of a path.
 type Workload struct {
 	Name  string
 	Addr  netip.Addr
 	MAC   datapath.MAC
 	Link  string // its interface
-	State string // of that: "up", "down", "no carrier", or "" where it is not there
-	Enter string // what begins a command line in its namespace
+	State string // Link's state: "up", "down", "no carrier", or "" if it is missing
+	Enter string // the command prefix that enters its namespace
 }
 
-// Differences are what of the kernel's objects on the way is not as wanted; "" is as wanted.
+// Differences describes how each kernel object on the path differs from the desired state. A field
+// is "" if the object is correct.
 type Differences struct{ Bridge, Port, Neighbor, Entry, Device, Allow, Uplink string }
 
-// saw is what was seen at a place of this node's probe, 0, or the other's, 1.
-func (r Reading) saw(place, probe int) (s hostinfo.Sighting) {
-	if place < len(r.Seen) && r.Seen[place] != nil {
-		s = r.Seen[place][probe]
+// saw returns what a capture point saw of a probe: 0 is this end's, and 1 is the other end's.
+func (r Reading) saw(point, probe int) (s hostinfo.Sighting) {
+	if point < len(r.Seen) && r.Seen[point] != nil {
+		s = r.Seen[point][probe]
 	}
 	return s
 }
 
-// passage is whether a probe has come to a place.
-func (r Reading) passage(place, probe int) tracing.Passage {
+// passage returns whether a probe reached a capture point, or "" if nothing was captured there.
+func (r Reading) passage(point, probe int) tracing.Passage {
 	switch {
-	case place >= len(r.Seen) || r.Seen[place] == nil:
+	case point >= len(r.Seen) || r.Seen[point] == nil:
 		return ""
-	case r.Seen[place][probe].Probe:
+	case r.Seen[point][probe].Probe:
 		return tracing.Arrived
 	}
 	return tracing.Missed
 }
 
-// answered is whether the answer to this node's probe has come to a place.
-func (r Reading) answered(place int) tracing.Passage {
+// answered is like passage, for the reply to this end's probe.
+func (r Reading) answered(point int) tracing.Passage {
 	switch {
-	case place >= len(r.Seen) || r.Seen[place] == nil:
+	case point >= len(r.Seen) || r.Seen[point] == nil:
 		return ""
-	case r.Seen[place][0].Answer:
+	case r.Seen[point][0].Answer:
 		return tracing.Arrived
 	}
 	return tracing.Missed
 }
 
-// stage is one that is as wanted, unless something is said of it afterwards.
+// stage returns a good stage, which the caller may then mark as faulty.
 func (r Reading) stage(name, wanted string) tracing.Stage {
 	return tracing.Stage{
 		Name: name, Node: r.Node, Wanted: wanted, Found: asWanted, Verdict: overlay.Good,
@@ -111,7 +112,7 @@ func (r Reading) stage(name, wanted string) tracing.Stage {
 
 const asWanted = "as wanted"
 
-// object is a stage of one of heddle's own objects, which is repaired by itself.
+// object returns the stage for a kernel object that heddle manages and repairs automatically.
 func (r Reading) object(name, wanted, differs string) tracing.Stage {
 	s := r.stage(name, wanted)
 	switch {
@@ -119,12 +120,12 @@ func (r Reading) object(name, wanted, differs string) tracing.Stage {
 		s.Found, s.Verdict = r.Unread, ""
 	case differs != "":
 		s.Found, s.Verdict = differs, overlay.Problem
-		s.Mend = "heddle doctor   # on " + r.Node + ", which says what changes it again"
+		s.Mend = "heddle doctor   # on " + r.Node + ", to find what keeps changing it"
 	}
 	return s
 }
 
-// out are the places that what the workload sends passes here, in their order.
+// out returns the stages that the workload's outgoing packets pass on this node, in order.
 func (r Reading) out() []tracing.Stage {
 	var all []tracing.Stage
 	if r.Service.IsValid() {
@@ -148,16 +149,16 @@ func (r Reading) out() []tracing.Stage {
 		return all
 	}
 	return append(all, r.object("forwarding entry",
-		fmt.Sprintf("%s is behind %s", r.Other.MAC, r.VTEP), r.Differs.Entry),
+		fmt.Sprintf("%s via %s", r.Other.MAC, r.VTEP), r.Differs.Entry),
 		r.tunnel(0), r.underlay())
 }
 
-// in are the places that what is for the workload passes here, in their order.
+// in returns the stages that the workload's incoming packets pass on this node, in order.
 func (r Reading) in() (all []tracing.Stage) {
 	if r.Segment != "" {
 		seen := r.passage
 		if r.Outside {
-			seen = func(place, _ int) tracing.Passage { return r.answered(place) }
+			seen = func(point, _ int) tracing.Passage { return r.answered(point) }
 		}
 		all = append(all, r.segment(seen(atHost, 1)), r.link(seen(atWorkload, 1)),
 			r.firewall(false))
@@ -175,7 +176,7 @@ func (r Reading) in() (all []tracing.Stage) {
 	if r.Peer != r.Node {
 		all = []tracing.Stage{
 			r.arrival(), r.hostFirewall(), r.object("allow-set",
-				fmt.Sprintf("frames of %s from %s are let in", r.Network, r.VTEP), r.Differs.Allow),
+				fmt.Sprintf("%s accepts packets from %s", r.Network, r.VTEP), r.Differs.Allow),
 			r.tunnel(1),
 		}
 	}
@@ -186,7 +187,7 @@ func (r Reading) in() (all []tracing.Stage) {
 	return all
 }
 
-// fastPath says which of the places after it the frames pass by, where they can.
+// fastPath returns an informational stage that shows which later stages eBPF bypasses.
 func (r Reading) fastPath() []tracing.Stage {
 	if r.FastPath == nil || r.Outside {
 		return nil
@@ -196,21 +197,22 @@ func (r Reading) fastPath() []tracing.Stage {
 	return []tracing.Stage{s}
 }
 
-// bridge is the network's, with the workload's port, which is down with its interface.
+// bridge checks the network's bridge and the workload's port. It ignores the port while the
+// workload's interface is down, because that takes the port down too.
 func (r Reading) bridge() tracing.Stage {
 	port := r.Differs.Port
 	if r.Here.State != "up" {
 		port = ""
 	}
-	return r.object("bridge", "br0 with a port of "+r.Here.Name, cmp.Or(r.Differs.Bridge, port))
+	return r.object("bridge", "br0 with a port for "+r.Here.Name, cmp.Or(r.Differs.Bridge, port))
 }
 
-// firewall is the workload's own: what it sends passes some chains, and what comes all of them,
-// since the answer leaves again. That they refuse something is no fault; but where the way breaks
-// off here, it is why.
+// firewall checks the workload's own firewall. Outgoing packets pass only the output chains;
+// incoming ones depend on all chains, because the reply has to leave. A chain that drops some
+// packets is a fault only if the probe is lost here.
 func (r Reading) firewall(out bool) tracing.Stage {
-	s := r.stage(ownFirewall, r.Here.Name+" refuses nothing of this")
-	s.Found = "it has none"
+	s := r.stage(ownFirewall, r.Here.Name+" allows this traffic")
+	s.Found = "no blocking rules"
 	chains := slices.DeleteFunc(slices.Clone(r.Firewall), func(c doctor.RefusingChain) bool {
 		return out && !c.Out
 	})
@@ -221,8 +223,8 @@ func (r Reading) firewall(out bool) tracing.Stage {
 	for _, c := range chains {
 		names = append(names, "`"+c.Chain+"`")
 	}
-	s.Found = overlay.Several(names) + " refuses some packets"
-	s.Mend = doctor.MendFirewall(doctor.UnresponsiveWorkload{
+	s.Found = overlay.Several(names) + " blocks some packets"
+	s.Mend = doctor.FirewallFix(doctor.UnresponsiveWorkload{
 		Name: r.Here.Name, Enter: r.Here.Enter, Firewall: chains, Subnets: r.Subnets,
 	})
 	return s
@@ -243,24 +245,24 @@ func dropped(s tracing.Stage, w hostinfo.Way, enter string) tracing.Stage {
 }
 
 func (r Reading) route() tracing.Stage {
-	s := r.stage("route", fmt.Sprintf("%s by %s", r.Other.Addr, r.Here.Link))
-	mend := fmt.Sprintf("%sip route replace %s dev %s", r.Here.Enter, r.Other.Addr, r.Here.Link)
+	s := r.stage("route", fmt.Sprintf("%s via %s", r.Other.Addr, r.Here.Link))
+	fix := fmt.Sprintf("%sip route replace %s dev %s", r.Here.Enter, r.Other.Addr, r.Here.Link)
 	switch {
-	case r.Here.State != "up": // without its interface it has none
-		s.Found, s.Verdict = "none while the interface is not up", ""
+	case r.Here.State != "up": // the route disappears with the interface
+		s.Found, s.Verdict = "no route while the interface is down", ""
 	case r.Way.Sink != "":
 		s = dropped(s, r.Way, r.Here.Enter)
 	case r.Way.Link == "":
-		s.Found, s.Verdict = "there is none", overlay.Problem
-		s.Mend = mend
+		s.Found, s.Verdict = "no route", overlay.Problem
+		s.Mend = fix
 	case r.Way.Link != r.Here.Link:
-		s.Found, s.Verdict = "by "+r.Way.Link+", which leads elsewhere", overlay.Problem
-		s.Mend = mend
+		s.Found, s.Verdict = "via "+r.Way.Link+", which is the wrong interface", overlay.Problem
+		s.Mend = fix
 	}
 	return s
 }
 
-// link is the workload's interface. Its probe is looked for where it leaves, or comes in.
+// link checks the workload's interface. probe is what was captured on it.
 func (r Reading) link(probe tracing.Passage) tracing.Stage {
 	s := r.stage("interface", fmt.Sprintf("%s with %s is up", r.Here.Link, r.Here.Addr))
 	s.Probe = probe
@@ -270,65 +272,65 @@ func (r Reading) link(probe tracing.Passage) tracing.Stage {
 	s.Found, s.Verdict = r.Here.State, overlay.Problem
 	s.Mend = fmt.Sprintf("%sip link set %s up", r.Here.Enter, r.Here.Link)
 	if r.Here.State == "" {
-		s.Found = "it is not there"
+		s.Found = "missing"
 		s.Mend = fmt.Sprintf("heddle detach %s && heddle attach %[1]s --network %s", r.Here.Name,
 			r.Network)
 	}
 	return s
 }
 
-// segment is the host's link to the segment that a network is on.
+// segment checks the network's parent interface.
 func (r Reading) segment(probe tracing.Passage) tracing.Stage {
 	s := r.stage("segment", r.Segment+" is up")
 	if s.Probe = probe; r.SegmentState != "up" {
-		s.Found, s.Verdict = cmp.Or(r.SegmentState, "it is not there"), overlay.Problem
+		s.Found, s.Verdict = cmp.Or(r.SegmentState, "missing"), overlay.Problem
 		s.Mend = fmt.Sprintf("ip link set %s up", r.Segment)
 	}
 	return s
 }
 
 func (r Reading) guard() tracing.Stage {
-	s := r.stage("source guard", fmt.Sprintf("%s is %s's own address", r.Here.Addr, r.Here.Name))
+	s := r.stage("source guard", fmt.Sprintf("%s is assigned to %s", r.Here.Addr, r.Here.Name))
 	s.Probe = r.passage(atPort, 0)
 	if r.Guarded > 0 {
-		s.Found = fmt.Sprintf("%d frames with addresses that are not its own were dropped",
+		s.Found = fmt.Sprintf("dropped %d frames with spoofed addresses",
 			r.Guarded)
-		s.Mend = "heddle doctor   # on " + r.Node + ", which names the addresses"
+		s.Mend = "heddle doctor   # on " + r.Node + ", to list the addresses"
 	}
 	return s
 }
 
-// tunnel is the VXLAN device, by which frames leave the network's namespace or come in.
+// tunnel checks the VXLAN device in the network's namespace.
 func (r Reading) tunnel(probe int) tracing.Stage {
 	s := r.object("tunnel", fmt.Sprintf("vxlan0, VNI %d", r.VNI), r.Differs.Device)
 	s.Probe = r.passage(atDevice, probe)
 	if s.Probe == tracing.Missed && r.FastPath != nil && r.FastPath.Stage == fastpath.SecondStage {
-		s.Probe = "" // it need not come here
+		s.Probe = "" // the fast path may bypass the device
 	}
 	return s
 }
 
-// underlay is the way from this host to the other, with the largest packets that pass.
+// underlay checks the route and the path MTU from this host to the other.
 func (r Reading) underlay() tracing.Stage {
 	s := r.stage("underlay", fmt.Sprintf("to %s", r.VTEP))
 	s.Probe = r.passage(atHost, 0)
 	switch {
 	case !r.VTEP.IsValid():
-		s.Found, s.Verdict = "it is not known where "+r.Peer+" takes frames", overlay.Problem
+		s.Found, s.Verdict = "the data-path address of "+r.Peer+" is unknown", overlay.Problem
 		s.Mend = "heddle doctor   # on " + r.Peer
 	case r.Out.Sink != "":
 		s = dropped(s, r.Out, "")
 	case r.Out.Link == "":
-		s.Found, s.Verdict = "there is no route", overlay.Problem
+		s.Found, s.Verdict = "no route", overlay.Problem
 	case r.Encrypted:
-		s.Found = "by WireGuard, " + r.Out.Link
+		s.Found = "via WireGuard, " + r.Out.Link
 	case len(r.Passed) == 0:
-		s.Found = fmt.Sprintf("by %s; %s answers to no echo requests, so that it is not known which packets pass", r.Out.Link, r.Peer)
+		s.Found = fmt.Sprintf("via %s; %s does not reply to ping, so the path MTU is unknown", r.Out.Link, r.Peer)
 	default:
 		most := slices.Max(r.Passed)
-		s.Found = fmt.Sprintf("by %s, packets of %d bytes pass", r.Out.Link, most)
+		s.Found = fmt.Sprintf("via %s, packets of %d bytes pass", r.Out.Link, most)
 		if most < r.MTU {
-			s.Found += fmt.Sprintf(", and those of %d, which the link says that it carries, do not: large packets vanish", r.MTU)
+			s.Found += fmt.Sprintf(", but the interface's MTU is %d: large packets are dropped", r.MTU)
 			s.Verdict = overlay.Problem
 			s.Mend = fmt.Sprintf("ip link set %s mtu %d", r.Out.Link, most)
 		}
@@ -336,48 +338,48 @@ func (r Reading) underlay() tracing.Stage {
 	return s
 }
 
-// arrival is where frames of the other node come to this host.
+// arrival returns the stage at which the other node's packets reach this host.
 func (r Reading) arrival() tracing.Stage {
 	s := r.stage("underlay", "from "+r.Peer)
-	s.Found, s.Probe = "by "+r.Out.Link, r.passage(atHost, 1)
+	s.Found, s.Probe = "via "+r.Out.Link, r.passage(atHost, 1)
 	return s
 }
 
-// hostFirewall is what others than heddle drop of the frames.
+// hostFirewall checks for third-party firewall rules that block incoming overlay traffic.
 func (r Reading) hostFirewall() tracing.Stage {
-	s := r.stage(hostFirewall, "VXLAN is let in")
+	s := r.stage(hostFirewall, "VXLAN is allowed")
 	if r.Encrypted {
-		s.Wanted = "WireGuard is let in"
+		s.Wanted = "WireGuard is allowed"
 	}
-	s.Found = "no rule is seen to drop it"
+	s.Found = "found no rule that drops it"
 	if len(r.Obstacles) > 0 {
-		s.Found, s.Mend = doctor.Cut(r.Obstacles[0])
+		s.Found, s.Mend = doctor.SplitFix(r.Obstacles[0])
 		s.Verdict = overlay.Problem
 	}
 	return s
 }
 
 func (r Reading) listener() tracing.Stage {
-	s := r.stage(listener, fmt.Sprintf("a program at %s", r.Port))
-	if s.Found = "it is there"; !r.Listens {
-		s.Found, s.Verdict = fmt.Sprintf("nothing listens at %s of %s", r.Port, r.Here.Addr),
+	s := r.stage(listener, fmt.Sprintf("a process listens on %s", r.Port))
+	if s.Found = "listening"; !r.Listens {
+		s.Found, s.Verdict = fmt.Sprintf("nothing listens on port %s of %s", r.Port, r.Here.Addr),
 			overlay.Problem
-		s.Mend = r.Here.Enter + "ss -ltunp   # shows where its programs listen"
+		s.Mend = r.Here.Enter + "ss -ltunp   # shows its listening ports"
 	}
 	return s
 }
 
-// unknown is said where this node has not heard of the other end.
+// unknown returns the stage for an endpoint of which this node has no record.
 func unknown(r Reading, other overlay.EndpointID) tracing.Stage {
 	return tracing.Stage{
 		Name: "record", Node: r.Node, Wanted: "the other end is known", Verdict: overlay.Problem,
-		Found: fmt.Sprintf("%s has not heard of endpoint %s in network %s", r.Node, other.Short(),
+		Found: fmt.Sprintf("%s has no record of endpoint %s in network %s", r.Node, other.Short(),
 			r.Network),
-		Mend: "heddle doctor   # on " + r.Node + ", which tries gossip's ports",
+		Mend: "heddle doctor   # on " + r.Node + ", to test the gossip ports",
 	}
 }
 
-// has says whether a line has a word.
+// has reports whether line contains words, delimited by spaces or brackets.
 func has(line, words string) bool {
 	return strings.Contains(" "+strings.NewReplacer("[", " ", "]", " ").Replace(line)+" ",
 		" "+words+" ")

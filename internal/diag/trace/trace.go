@@ -1,11 +1,11 @@
 //go:build linux
 
-// Package trace follows a packet from one end to another and back: what each place on the way
-// should be like, what the kernel has there, and how far a probe came.
+// Package trace implements `heddle trace`. It follows a packet between two ends and back, and
+// reports for each stage the desired state, the observed state and whether a probe got there.
 //
-// Each node reads its own end ([Node.End]) while probes are on both ways, and judges that by
-// itself: the stages are functions over a Reading. Who asks joins the two ends, and finds the place
-// where the way breaks off. No manager is needed.
+// Each node inspects its own end ([Node.End]) while probes travel in both directions, and derives
+// the stages from a [Reading]. The node that started the trace joins both ends and locates the
+// fault. No manager is needed.
 package trace
 
 import (
@@ -19,44 +19,44 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// Tracer traces from any node.
+// Tracer runs traces. It need not be on the node of either end.
 type Tracer struct {
 	Self overlay.NodeID
 	Here rpc.Readable                      // this node
-	Node func(overlay.NodeID) rpc.Readable // another one
+	Node func(overlay.NodeID) rpc.Readable // returns a client for another node
 }
 
-// Trace asks the nodes of both ends, by what is known here. Where one does not answer, that is said
-// in place of its stages.
+// Trace resolves both ends from known and queries their nodes. If a node does not respond, its
+// stages are replaced by one that reports the error.
 func (t Tracer) Trace(
 	ctx context.Context, known overlay.Copy, r tracing.Request,
 ) (out tracing.Trace, err error) {
-	way, err := find(known, r)
+	path, err := resolve(known, r)
 	if err != nil {
 		return out, err
 	}
-	if way.client.IsValid() {
-		return t.fromClient(ctx, way, known.Endpoints), nil
+	if path.client.IsValid() {
+		return t.fromClient(ctx, path, known.Endpoints), nil
 	}
 	out = tracing.Trace{
-		From: way.beginning(), To: way.to, Network: way.from.NetworkName, Port: way.port,
+		From: path.source(), To: path.to, Network: path.from.NetworkName, Port: path.port,
 	}
 	switch {
-	case way.outside.IsValid():
-		out.There, out.Back = t.outside(ctx, way)
-	case way.other.ID != "":
-		out.There, out.Back = t.between(ctx, way)
+	case path.outside.IsValid():
+		out.There, out.Back = t.outside(ctx, path)
+	case path.other.ID != "":
+		out.There, out.Back = t.between(ctx, path)
 	default: // a service without a backend
 		out.There.Answer, out.Back.Answer = notSent, notSent
 	}
-	if way.service != nil {
-		begin(&out.There, *way.service)
+	if path.service != nil {
+		prepend(&out.There, *path.service)
 	}
 	return out, nil
 }
 
-// between asks the nodes of two endpoints, which may be one.
-func (t Tracer) between(ctx context.Context, w way) (there, back tracing.Way) {
+// between traces between two endpoints, which may be on the same node.
+func (t Tracer) between(ctx context.Context, w path) (forward, back tracing.Way) {
 	q := tracing.EndRequest{
 		Endpoint: w.from.ID, Other: w.other.ID, Six: w.six, Port: w.port, Service: w.via,
 		Mark: mark(), OtherMark: mark(),
@@ -66,16 +66,16 @@ func (t Tracer) between(ctx context.Context, w way) (there, back tracing.Way) {
 		Mark: q.OtherMark, OtherMark: q.Mark,
 	})
 	near, far := <-t.ask(ctx, w.from.Node, w.from.NodeName, q), <-answer
-	there, back = joinBoth(near, far)
+	forward, back = joinBoth(near, far)
 	if far.err != nil && (near.Answer == answered || near.Answer == refused) {
-		back.Answer = "answers come back"
+		back.Answer = "replies arrive"
 	}
-	return there, back
+	return forward, back
 }
 
-// outside asks the node of an endpoint about the way to an address, and whose that is, if it is a
-// node's, about the port that is published there.
-func (t Tracer) outside(ctx context.Context, w way) (there, back tracing.Way) {
+// outside traces from an endpoint to an external address. If the address belongs to a node, it also
+// queries that node about the published port.
+func (t Tracer) outside(ctx context.Context, w path) (forward, back tracing.Way) {
 	answer := t.ask(ctx, w.from.Node, w.from.NodeName, tracing.EndRequest{
 		Endpoint: w.from.ID, Outside: w.outside, Six: w.six, Port: w.port, Mark: mark(),
 	})
@@ -86,30 +86,31 @@ func (t Tracer) outside(ctx context.Context, w way) (there, back tracing.Way) {
 	}
 	near := <-answer
 	far.Replied = near.Replied
-	there = join(near, far, false)
+	forward = join(near, far, false)
 	if !near.Replied && near.Answer != answered {
-		return there, tracing.Way{Answer: "nothing came back"}
+		return forward, tracing.Way{Answer: "no reply"}
 	}
-	if near.Answer == refused { // which comes back, too
+	if near.Answer == refused { // a refusal also proves that the return path works
 		near.Answer = answered
 	}
 	near.Out = near.In
-	return there, join(near, reply{}, false)
+	return forward, join(near, reply{}, false)
 }
 
-const notSent = "nothing was sent"
+const notSent = "not sent"
 
-// mark is one that hardly anything else has at the moment: see RFC 6335 on dynamic ports.
+// mark returns a random dynamic port (RFC 6335) that identifies a probe.
 func mark() uint16 { return uint16(49152 + rand.N(16384)) }
 
-// reply is what a node told of its end, or why it did not.
+// reply is a node's report on its end, or the error from requesting it.
 type reply struct {
 	tracing.EndReply
 	node string
 	err  error
 }
 
-// ask asks a node, which may be this one. The answer comes within api.ReadTime, whatever hangs.
+// ask queries a node, which may be this one. The reply arrives within rpc.ReadTime even if the node
+// hangs.
 func (t Tracer) ask(
 	ctx context.Context, id overlay.NodeID, name string, q tracing.EndRequest,
 ) <-chan reply {
@@ -120,8 +121,8 @@ func (t Tracer) ask(
 	ctx, cancel := context.WithTimeout(ctx, rpc.ReadTime)
 	got, out := make(chan reply, 1), make(chan reply, 1)
 	go func() {
-		told, err := node.TraceEnd(ctx, q)
-		got <- reply{told, name, err}
+		end, err := node.TraceEnd(ctx, q)
+		got <- reply{end, name, err}
 	}()
 	go func() {
 		defer cancel()
@@ -129,7 +130,7 @@ func (t Tracer) ask(
 		case r := <-got:
 			out <- r
 		case <-ctx.Done():
-			out <- reply{node: name, err: fmt.Errorf("it has not answered within %v", rpc.ReadTime)}
+			out <- reply{node: name, err: fmt.Errorf("no response within %v", rpc.ReadTime)}
 		}
 	}()
 	return out

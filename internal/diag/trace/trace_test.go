@@ -18,7 +18,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// reading is one end of a way on which all is well, and nothing was seen yet.
+// reading returns a healthy end at which no probe has been captured yet.
 func reading(here, other string) Reading {
 	r := Reading{
 		Node: "n-" + here, Peer: "n-" + other, Network: "blue", Subnets: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")},
@@ -34,18 +34,19 @@ func reading(here, other string) Reading {
 	return r
 }
 
-// travel has a probe pass so many places: four where it begins, and four where it ends.
-func travel(from, to Reading, places int) {
-	for i := range min(places, 4) {
+// travel marks a probe as seen at the first n capture points: four at the sender, then four at the
+// receiver.
+func travel(from, to Reading, n int) {
+	for i := range min(n, 4) {
 		from.Seen[i][0].Probe = true
 	}
-	for i := 4; i < places; i++ {
+	for i := 4; i < n; i++ {
 		to.Seen[7-i][1].Probe = true
 	}
 }
 
-// tell is what the node of an end says.
-func tell(r Reading, reached, replies bool) reply {
+// replyOf returns the reply that a node would send for r.
+func replyOf(r Reading, reached, replies bool) reply {
 	r.Answer = hostinfo.ErrNoAnswer.Error()
 	if reached {
 		r.Answer = answered
@@ -53,52 +54,52 @@ func tell(r Reading, reached, replies bool) reply {
 	return reply{node: r.Node, EndReply: tracing.EndReply{Out: r.out(), In: r.in(), Answer: r.Answer, Replied: replies}}
 }
 
-// Each place at which a way breaks off is named, with what mends it.
-func TestTheFirstFault(t *testing.T) {
+// Each fault is attributed to the right stage, with its fix.
+func TestFaultIsLocated(t *testing.T) {
 	firewall := func(out bool) []doctor.RefusingChain {
 		return []doctor.RefusingChain{{Chain: "inet own chain", Out: out}}
 	}
 	for name, tt := range map[string]struct {
-		places     int // that the probe passes
-		change     func(near, far *Reading)
-		want, mend string // STAGE on NODE
+		points    int // capture points that the probe passes
+		change    func(near, far *Reading)
+		want, fix string // STAGE on NODE
 	}{
-		"all is well":             {8, func(_, _ *Reading) {}, "", ""},
-		"a firewall at the start": {0, func(n, _ *Reading) { n.Firewall = firewall(true) }, "own firewall on n-a", "in a nft insert rule"},
-		"no route":                {0, func(n, _ *Reading) { n.Way = hostinfo.Way{Sink: "blackhole", SinkRoute: "blackhole 10.0.0.0/8"} }, "route on n-a", "in a ip route del blackhole 10.0.0.0/8"},
-		"a routing rule":          {0, func(n, _ *Reading) { n.Way = hostinfo.Way{Sink: "prohibit"} }, "route on n-a", "in a ip rule show"},
-		"no neighbour":            {0, func(n, _ *Reading) { n.Differs.Neighbor = "missing" }, "neighbour on n-a", "heddle doctor   # on n-a"},
-		"an interface is down":    {0, func(n, _ *Reading) { n.Here.State, n.Way = "down", hostinfo.Way{} }, "interface on n-a", "in a ip link set eth0 up"},
-		"a forged address":        {2, func(n, _ *Reading) { n.Guarded = 3 }, "source guard on n-a", "heddle doctor   # on n-a"},
-		"no bridge":               {2, func(n, _ *Reading) { n.Differs.Bridge = "missing" }, "bridge on n-a", ""},
-		"no forwarding entry":     {2, func(n, _ *Reading) { n.Differs.Entry = "missing" }, "forwarding entry on n-a", ""},
-		"a route of the host":     {3, func(n, _ *Reading) { n.Out = hostinfo.Way{Sink: "unreachable", SinkRoute: "unreachable 192.0.2.9/32"} }, "underlay on n-a", "ip route del unreachable 192.0.2.9"},
-		"between the hosts":       {4, func(_, _ *Reading) {}, "underlay on n-a", ""},
-		"a firewall of the host":  {5, func(_, f *Reading) { f.Obstacles = []string{"a chain drops it; type `nft x`"} }, "host's firewall on n-b", "nft x"},
-		"the allow-set":           {5, func(_, f *Reading) { f.Differs.Allow = "missing" }, "allow-set on n-b", ""},
-		"the last port":           {6, func(_, f *Reading) { f.Differs.Port = "down" }, "bridge on n-b", ""},
-		"a firewall at the end":   {8, func(_, f *Reading) { f.Firewall = firewall(false) }, "own firewall on n-b", "in b nft insert rule"},
-		"one for answers":         {8, func(_, f *Reading) { f.Firewall = firewall(true) }, "own firewall on n-b", ""},
-		"large packets vanish":    {8, func(n, _ *Reading) { n.Passed = []int{576, 1400} }, "underlay on n-a", "ip link set ens1 mtu 1400"},
+		"all is well":                    {8, func(_, _ *Reading) {}, "", ""},
+		"a firewall at the start":        {0, func(n, _ *Reading) { n.Firewall = firewall(true) }, "own firewall on n-a", "in a nft insert rule"},
+		"no route":                       {0, func(n, _ *Reading) { n.Way = hostinfo.Way{Sink: "blackhole", SinkRoute: "blackhole 10.0.0.0/8"} }, "route on n-a", "in a ip route del blackhole 10.0.0.0/8"},
+		"a routing rule":                 {0, func(n, _ *Reading) { n.Way = hostinfo.Way{Sink: "prohibit"} }, "route on n-a", "in a ip rule show"},
+		"no neighbour":                   {0, func(n, _ *Reading) { n.Differs.Neighbor = "missing" }, "neighbour on n-a", "heddle doctor   # on n-a"},
+		"an interface is down":           {0, func(n, _ *Reading) { n.Here.State, n.Way = "down", hostinfo.Way{} }, "interface on n-a", "in a ip link set eth0 up"},
+		"a spoofed address":              {2, func(n, _ *Reading) { n.Guarded = 3 }, "source guard on n-a", "heddle doctor   # on n-a"},
+		"no bridge":                      {2, func(n, _ *Reading) { n.Differs.Bridge = "missing" }, "bridge on n-a", ""},
+		"no forwarding entry":            {2, func(n, _ *Reading) { n.Differs.Entry = "missing" }, "forwarding entry on n-a", ""},
+		"a route of the host":            {3, func(n, _ *Reading) { n.Out = hostinfo.Way{Sink: "unreachable", SinkRoute: "unreachable 192.0.2.9/32"} }, "underlay on n-a", "ip route del unreachable 192.0.2.9"},
+		"between the hosts":              {4, func(_, _ *Reading) {}, "underlay on n-a", ""},
+		"a firewall of the host":         {5, func(_, f *Reading) { f.Obstacles = []string{"a chain drops it; type `nft x`"} }, "host's firewall on n-b", "nft x"},
+		"the allow-set":                  {5, func(_, f *Reading) { f.Differs.Allow = "missing" }, "allow-set on n-b", ""},
+		"the last port":                  {6, func(_, f *Reading) { f.Differs.Port = "down" }, "bridge on n-b", ""},
+		"a firewall at the end":          {8, func(_, f *Reading) { f.Firewall = firewall(false) }, "own firewall on n-b", "in b nft insert rule"},
+		"a firewall that blocks replies": {8, func(_, f *Reading) { f.Firewall = firewall(true) }, "own firewall on n-b", ""},
+		"large packets vanish":           {8, func(n, _ *Reading) { n.Passed = []int{576, 1400} }, "underlay on n-a", "ip link set ens1 mtu 1400"},
 	} {
 		near, far := reading("a", "b"), reading("b", "a")
 		tt.change(&near, &far)
-		travel(near, far, tt.places)
-		reached := tt.places == 8 && len(far.Firewall) == 0
-		w := join(tell(near, reached, false), tell(far, false, reached), false)
-		got, mend := "", ""
+		travel(near, far, tt.points)
+		reached := tt.points == 8 && len(far.Firewall) == 0
+		w := join(replyOf(near, reached, false), replyOf(far, false, reached), false)
+		got, fix := "", ""
 		if w.Fault != nil {
-			got, mend = w.Fault.Name+" on "+w.Fault.Node, w.Fault.Mend
+			got, fix = w.Fault.Name+" on "+w.Fault.Node, w.Fault.Mend
 		}
-		if got != tt.want || !strings.Contains(mend, tt.mend) {
-			t.Errorf("%s: %q, %q, want %q, %q in %+v", name, got, mend, tt.want, tt.mend, w.Stages)
+		if got != tt.want || !strings.Contains(fix, tt.fix) {
+			t.Errorf("%s: %q, %q, want %q, %q in %+v", name, got, fix, tt.want, tt.fix, w.Stages)
 		}
 	}
 }
 
-// What a probe has shown counts more than what was read: a rule that seems to drop it does not. One that
-// is refused has met a closed port, or a firewall that says so.
-func TestAProbeThatIsAnsweredCounts(t *testing.T) {
+// A reply overrides a firewall rule that seemed to drop the probe. A refusal is attributed to a
+// closed port or to a rejecting firewall.
+func TestProbeResultOverridesInspection(t *testing.T) {
 	for name, tt := range map[string]struct {
 		answer string
 		change func(far *Reading)
@@ -113,10 +114,10 @@ func TestAProbeThatIsAnsweredCounts(t *testing.T) {
 	} {
 		near, far := reading("a", "b"), reading("b", "a")
 		tt.change(&far)
-		a := tell(near, true, false)
+		a := replyOf(near, true, false)
 		a.Answer = tt.answer
 		got := ""
-		if f := join(a, tell(far, true, true), false).Fault; f != nil {
+		if f := join(a, replyOf(far, true, true), false).Fault; f != nil {
 			got = f.Name
 		}
 		if got != tt.want {
@@ -125,55 +126,55 @@ func TestAProbeThatIsAnsweredCounts(t *testing.T) {
 	}
 }
 
-// What comes back is not held against the way there.
-func TestAnAnswerIsLost(t *testing.T) {
+// A lost reply is not blamed on the forward path.
+func TestLostReply(t *testing.T) {
 	near, far := reading("a", "b"), reading("b", "a")
 	travel(near, far, 8)
 	travel(far, near, 4)
-	a, b := tell(near, false, false), tell(far, false, true)
-	there, back := joinBoth(a, b)
-	if there.Fault != nil || !strings.Contains(there.Answer, "way back") {
-		t.Errorf("there: %+v", there)
+	a, b := replyOf(near, false, false), replyOf(far, false, true)
+	forward, back := joinBoth(a, b)
+	if forward.Fault != nil || !strings.Contains(forward.Answer, "return path") {
+		t.Errorf("there: %+v", forward)
 	}
 	if f := back.Fault; f == nil || f.Name != "underlay" || f.Node != "n-b" {
 		t.Errorf("back: %+v", back)
 	}
-	// TCP alone is lost.
+	// Only TCP is lost.
 	near, far = reading("a", "b"), reading("b", "a")
 	travel(near, far, 5)
-	there, _ = joinBoth(tell(near, false, false), tell(far, true, false))
-	if f := there.Fault; f == nil || !strings.Contains(f.Found, "checksums") || f.Mend == "" {
-		t.Errorf("there: %+v", there)
+	forward, _ = joinBoth(replyOf(near, false, false), replyOf(far, true, false))
+	if f := forward.Fault; f == nil || !strings.Contains(f.Found, "checksums") || f.Mend == "" {
+		t.Errorf("there: %+v", forward)
 	}
-	// A datagram is not understood.
-	if there, _ = joinBoth(tell(near, false, false), tell(far, true, true)); there.Fault != nil || !strings.Contains(there.Answer, "nobody answers") {
-		t.Errorf("there: %+v", there)
+	// The application ignores a datagram.
+	if forward, _ = joinBoth(replyOf(near, false, false), replyOf(far, true, true)); forward.Fault != nil || !strings.Contains(forward.Answer, "does not reply") {
+		t.Errorf("there: %+v", forward)
 	}
-	// b is asked, and finds nobody to answer to.
+	// b receives the probe, but has no FDB entry for the reply.
 	near, far = reading("a", "b"), reading("b", "a")
 	travel(near, far, 8)
 	far.Differs.Entry = "missing"
-	there, back = joinBoth(tell(near, false, false), tell(far, false, false))
-	if f := back.Fault; there.Fault != nil || f == nil || f.Name != "forwarding entry" {
-		t.Errorf("there: %+v, back: %+v", there, back)
+	forward, back = joinBoth(replyOf(near, false, false), replyOf(far, false, false))
+	if f := back.Fault; forward.Fault != nil || f == nil || f.Name != "forwarding entry" {
+		t.Errorf("there: %+v, back: %+v", forward, back)
 	}
 }
 
-// silent is a node that never answers, and can't be told to stop.
-type silent struct{ rpc.Readable }
+// hungNode never responds, and ignores cancellation.
+type hungNode struct{ rpc.Readable }
 
-func (silent) TraceEnd(context.Context, tracing.EndRequest) (r tracing.EndReply, _ error) {
+func (hungNode) TraceEnd(context.Context, tracing.EndRequest) (r tracing.EndReply, _ error) {
 	time.Sleep(time.Hour)
 	return r, errors.New("too late")
 }
 
-// whole is a node at which all is well.
-type whole struct{ rpc.Readable }
+// healthyNode reports a healthy end.
+type healthyNode struct{ rpc.Readable }
 
-func (whole) TraceEnd(context.Context, tracing.EndRequest) (tracing.EndReply, error) {
+func (healthyNode) TraceEnd(context.Context, tracing.EndRequest) (tracing.EndReply, error) {
 	r := reading("a", "b")
 	travel(r, r, 4)
-	return tell(r, false, false).EndReply, nil
+	return replyOf(r, false, false).EndReply, nil
 }
 
 func endpoint(name, node, network, ip string) overlay.Endpoint {
@@ -183,20 +184,20 @@ func endpoint(name, node, network, ip string) overlay.Endpoint {
 	}
 }
 
-func TestAHungNodeIsNamed(t *testing.T) {
+func TestHungNodeIsReported(t *testing.T) {
 	known := overlay.Copy{Endpoints: []overlay.Endpoint{endpoint("a", "n-a", "blue", "10.0.0.2"), endpoint("b", "n-b", "blue", "10.0.0.9")}}
 	synctest.Test(t, func(t *testing.T) {
 		begun := time.Now()
-		tr := Tracer{Self: "n-a", Here: whole{}, Node: func(overlay.NodeID) rpc.Readable { return silent{} }}
+		tr := Tracer{Self: "n-a", Here: healthyNode{}, Node: func(overlay.NodeID) rpc.Readable { return hungNode{} }}
 		got, err := tr.Trace(t.Context(), known, tracing.Request{From: "a", To: "b"})
 		if f := got.There.Fault; err != nil || f == nil || f.Name != "node" || f.Node != "n-b" || time.Since(begun) > rpc.ReadTime {
 			t.Errorf("after %v: %+v, %v", time.Since(begun), got.There, err)
 		}
-		time.Sleep(time.Hour) // until it has ended
+		time.Sleep(time.Hour) // let hungNode's goroutine exit
 	})
 }
 
-func TestFindingTheEnds(t *testing.T) {
+func TestResolve(t *testing.T) {
 	known := overlay.Copy{
 		Endpoints: []overlay.Endpoint{
 			endpoint("a", "n1", "blue", "10.0.0.2"), endpoint("a", "n1", "red", "10.1.0.2"),
@@ -225,12 +226,12 @@ func TestFindingTheEnds(t *testing.T) {
 		{"a", "n2", tcp(80), "blue n2 192.0.2.2 80/tcp"},
 		{"a", "192.0.2.2:443", overlay.ProtoPort{}, "blue 192.0.2.2 192.0.2.2 443/tcp"},
 		{"a", "198.51.100.1", tcp(80), "blue 198.51.100.1 198.51.100.1 80/tcp"},
-		{"a", "c", tcp(80), "none in common"},
-		{"a", "a", tcp(80), "are one workload"},
-		{"a", "nobody", tcp(80), "no workload or service"},
-		{"nobody", "a", tcp(80), "no workload nobody"},
+		{"a", "c", tcp(80), "no network in common"},
+		{"a", "a", tcp(80), "are the same workload"},
+		{"a", "nobody", tcp(80), "not a node, or a workload or service"},
+		{"nobody", "a", tcp(80), "workload nobody not found"},
 	} {
-		w, err := find(known, tracing.Request{From: tt.from, To: tt.to, Port: tt.port})
+		w, err := resolve(known, tracing.Request{From: tt.from, To: tt.to, Port: tt.port})
 		got := strings.Join([]string{w.from.NetworkName, w.to.Name, w.to.Addr.String(), w.port.String()}, " ")
 		if err != nil {
 			got = err.Error()

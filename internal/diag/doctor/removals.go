@@ -16,22 +16,22 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Removals are those of heddle's objects that go on: what others take away is put back at once, and
-// they take it away again.
+// Removals describes a loop in which another process keeps removing kernel objects that heddle
+// restores.
 type Removals struct {
-	Kinds []string // of objects
+	Kinds []string // object kinds
 	By    []hostinfo.Changer
 }
 
 const (
-	// so many repairs within so much time are by something that goes on
+	// This many repairs within this period indicate an ongoing conflict.
 	repeatedTimes  = 3
 	repeatedWithin = time.Minute
 
-	catchTime = 3 * time.Second // to see who it is
+	catchTime = 3 * time.Second // how long to watch for the process
 )
 
-// repeated says whether repairs go on: several came, and the next one is not overdue.
+// repeated reports whether repairs are ongoing: there were several, and the next is not overdue.
 func repeated(repairs []time.Time, now time.Time) bool {
 	repairs = slices.DeleteFunc(slices.Clone(repairs), func(at time.Time) bool {
 		return now.Sub(at) > repeatedWithin
@@ -44,7 +44,8 @@ func repeated(repairs []time.Time, now time.Time) bool {
 	return now.Sub(repairs[n-1]) < 2*every+time.Second
 }
 
-// removals finds out who removes what, where that goes on, or returns nil.
+// removals identifies the processes that keep removing heddle's objects. It returns nil if there is
+// no ongoing conflict.
 func (x kernelReader) removals(ctx context.Context, loop *reconcile.Loop) *Removals {
 	before := loop.Status()
 	if !repeated(before.Repairs, time.Now()) {
@@ -63,7 +64,7 @@ func (x kernelReader) removals(ctx context.Context, loop *reconcile.Loop) *Remov
 	by, _ := x.kernel.Changers(ctx, spaces)
 	after := loop.Status()
 	if !repeated(after.Repairs, time.Now()) {
-		return nil // it has ended meanwhile
+		return nil // it stopped while we were watching
 	}
 	r := &Removals{By: by}
 	for _, kind := range slices.Sorted(maps.Keys(after.Drift)) {
@@ -74,7 +75,7 @@ func (x kernelReader) removals(ctx context.Context, loop *reconcile.Loop) *Remov
 	return r
 }
 
-// removals names the programs that work against heddle.
+// removals reports processes that keep removing heddle's kernel objects.
 func removals(k Kernel) (out findings) {
 	if k.Removals == nil {
 		return nil
@@ -82,16 +83,16 @@ func removals(k Kernel) (out findings) {
 	const name = "other programs"
 	what := overlay.Several(k.Removals.Kinds)
 	for _, c := range k.Removals.By {
-		mend := fmt.Sprintf("kill %d", c.PID)
+		fix := fmt.Sprintf("kill %d", c.PID)
 		if c.Unit != "" {
-			mend = "systemctl stop " + c.Unit
+			fix = "systemctl stop " + c.Unit
 		}
-		out.add(name, overlay.Problem, mend, "`%s` (process %d) removes what heddle has in the kernel again and again (%s): it is put back each time, and missing in between",
+		out.add(name, overlay.Problem, fix, "`%s` (process %d) keeps removing heddle's kernel objects (%s): they are missing until heddle restores them",
 			strings.ReplaceAll(c.Command, "`", "'"), c.PID, what)
 	}
 	if len(out) == 0 {
-		out.add(name, overlay.Problem, "heddle doctor   # again, until it catches the program",
-			"something removes what heddle has in the kernel again and again (%s), and was not seen doing it", what)
+		out.add(name, overlay.Problem, "heddle doctor   # again, until it identifies the process",
+			"an unidentified process keeps removing heddle's kernel objects (%s)", what)
 	}
 	return out
 }
