@@ -18,36 +18,36 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// Kernel is read by the Meter.
+// Kernel provides the counters and connections that a Meter samples.
 type Kernel interface {
 	LinkTraffic(datapath.NS) (map[string]datapath.LinkTraffic, error)
 	Connections(datapath.NS) ([]sockdiag.Connection, error)
 }
 
-// Meter remembers the last hour. Its methods may be called concurrently.
+// Meter keeps one hour of traffic history. It is safe for concurrent use.
 type Meter struct {
 	kernel    Kernel
-	endpoints func(context.Context) ([]overlay.Endpoint, error) // this node's own
+	endpoints func(context.Context) ([]overlay.Endpoint, error) // returns the local endpoints
 
 	mu      sync.Mutex
-	counted map[overlay.EndpointID]traffic.Counters // when the last minute ended
+	counted map[overlay.EndpointID]traffic.Counters // the values at the last sample
 	minutes map[overlay.NetworkID]traffic.History
 }
 
-// New is for the endpoints of a node.
+// New returns a Meter for the endpoints that the given function lists.
 func New(k Kernel, endpoints func(context.Context) ([]overlay.Endpoint, error)) *Meter {
 	return &Meter{
 		kernel: k, endpoints: endpoints, minutes: map[overlay.NetworkID]traffic.History{},
 	}
 }
 
-// Run notes what passed in each minute, until ctx ends.
+// Run samples the counters every minute until ctx is done.
 func (m *Meter) Run(ctx context.Context) error {
 	minute := time.NewTicker(time.Minute)
 	defer minute.Stop()
 	for {
 		if all, err := m.endpoints(ctx); err == nil {
-			m.note(all, m.count(all))
+			m.record(all, m.count(all))
 		}
 		select {
 		case <-ctx.Done():
@@ -57,8 +57,8 @@ func (m *Meter) Run(ctx context.Context) error {
 	}
 }
 
-// note adds a minute.
-func (m *Meter) note(all []overlay.Endpoint, now []traffic.Counters) {
+// record appends one minute to each network's history.
+func (m *Meter) record(all []overlay.Endpoint, now []traffic.Counters) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	before := m.counted
@@ -72,7 +72,7 @@ func (m *Meter) note(all []overlay.Endpoint, now []traffic.Counters) {
 	passed := map[overlay.NetworkID]traffic.Counters{}
 	for _, e := range all {
 		t, had := m.counted[e.ID], before[e.ID]
-		if t.Received < had.Received || t.Sent < had.Sent { // its interface is a new one
+		if t.Received < had.Received || t.Sent < had.Sent { // the interface was recreated
 			had = traffic.Counters{}
 		}
 		sum := passed[e.NetworkID]
@@ -80,7 +80,7 @@ func (m *Meter) note(all []overlay.Endpoint, now []traffic.Counters) {
 		sum.Sent += t.Sent - had.Sent
 		passed[e.NetworkID] = sum
 	}
-	for id := range m.minutes { // a network without workloads has minutes of nothing
+	for id := range m.minutes { // a network without workloads records zeros
 		if _, is := passed[id]; !is {
 			passed[id] = traffic.Counters{}
 		}
@@ -101,7 +101,7 @@ func withMinute(had []uint64, bytes uint64) []uint64 {
 	return slices.Clone(had[max(0, len(had)-traffic.HistoryMinutes):])
 }
 
-// count reads the counters of the endpoints' interfaces. Those that are gone have none.
+// count reads the counters of the endpoints' interfaces, skipping those that no longer exist.
 func (m *Meter) count(all []overlay.Endpoint) (out []traffic.Counters) {
 	links := map[string]map[string]datapath.LinkTraffic{}
 	for _, e := range all {
@@ -115,7 +115,7 @@ func (m *Meter) count(all []overlay.Endpoint) (out []traffic.Counters) {
 			links[e.Namespace], _ = m.kernel.LinkTraffic(datapath.NS{Path: e.Namespace})
 		}
 		if t, ok := links[e.Namespace][e.Interface]; ok {
-			if e.VM { // and receives what it sends
+			if e.VM { // the tap receives what the VM sends
 				t.ReceivedBytes, t.SentBytes = t.SentBytes, t.ReceivedBytes
 			}
 			out = append(out, traffic.Counters{
@@ -126,7 +126,7 @@ func (m *Meter) count(all []overlay.Endpoint) (out []traffic.Counters) {
 	return out
 }
 
-// Read is what passes now, and the last hour.
+// Read returns the current counters and connections, and the last hour's history.
 func (m *Meter) Read(ctx context.Context) (t traffic.Reading, err error) {
 	all, err := m.endpoints(ctx)
 	if err != nil {
@@ -144,13 +144,13 @@ func (m *Meter) Read(ctx context.Context) (t traffic.Reading, err error) {
 	return t, nil
 }
 
-// pair is an endpoint, and with whom it talks.
+// pair is a local endpoint and a remote address.
 type pair struct {
 	endpoint overlay.EndpointID
 	peer     netip.Addr
 }
 
-// conversations are the TCP connections of the endpoints' namespaces, one row for each pair.
+// conversations returns the endpoints' TCP connections, summed per pair, with the busiest first.
 func (m *Meter) conversations(all []overlay.Endpoint) []traffic.Conversation {
 	at := map[string]map[netip.Addr]overlay.EndpointID{}
 	for _, e := range all {

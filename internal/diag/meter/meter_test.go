@@ -47,7 +47,7 @@ func web(context.Context) ([]overlay.Endpoint, error) {
 	}, nil
 }
 
-func TestTheLastHour(t *testing.T) {
+func TestHistoryCoversOneHour(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := New(fakeKernel{time.Now()}, web)
 		ctx, cancel := context.WithCancel(t.Context())
@@ -70,7 +70,7 @@ func TestTheLastHour(t *testing.T) {
 		}
 		time.Sleep(2 * time.Hour)
 		if got := len(read().History[0].Sent); got != traffic.HistoryMinutes {
-			t.Errorf("after two hours there are %d minutes", got)
+			t.Errorf("after two hours: got %d minutes of history", got)
 		}
 		cancel()
 		if err := <-done; err != nil {
@@ -79,7 +79,7 @@ func TestTheLastHour(t *testing.T) {
 	})
 }
 
-func TestWhoTalksToWhom(t *testing.T) {
+func TestConversations(t *testing.T) {
 	got, err := New(fakeKernel{time.Now()}, web).Read(t.Context())
 	want := []traffic.Conversation{
 		{Endpoint: "web", Peer: netip.MustParseAddr("198.51.100.7"), Connections: 1, Sent: 100},

@@ -7,19 +7,19 @@ import (
 )
 
 var (
-	connected   = gauge("manager_connected", "Whether a manager answers this node: without one nothing of the cluster can be changed, and workloads go on.")
-	revision    = gauge("facts_revision", "Newest change of the cluster that this node knows.")
-	peers       = gauge("peers", "Other nodes by what this one sees of them: \"alive\", \"suspect\", \"dead\" or \"unknown\".", "state")
-	refused     = counter("gossip_refused", "What other nodes said and this one did not take in, or could not.", "what", "reason")
-	convergence = durations("convergence", "Time from a change of this node's endpoints until all nodes concerned had it in their kernels. What took over 2 seconds is above all buckets.")
+	connected   = gauge("manager_connected", "Whether this node is connected to a manager. Without one, the cluster cannot be changed, but workloads keep running.")
+	revision    = gauge("facts_revision", "Latest revision of the cluster state that this node has.")
+	peers       = gauge("peers", "Number of other nodes, by their state as seen from this node: \"alive\", \"suspect\", \"dead\" or \"unknown\".", "state")
+	refused     = counter("gossip_refused", "Gossip messages from other nodes that this node rejected or failed to process.", "what", "reason")
+	convergence = durations("convergence", "Time from a change to this node's endpoints until all affected nodes had applied it. Times over 2 seconds count only in the +Inf bucket.")
 
-	certificate = gauge("certificate_expiry_timestamp_seconds", "When a certificate ends: the \"node\"'s own, which is renewed by itself, and the cluster's \"ca\".", "certificate")
-	keys        = gauge("key_due_timestamp_seconds", "When a key of the cluster is replaced by itself: \"ca\", \"signing\" or \"gossip\".", "key")
+	certificate = gauge("certificate_expiry_timestamp_seconds", "Expiry time of a certificate: \"node\" for this node's, which is renewed automatically, or \"ca\" for the cluster's CA.", "certificate")
+	keys        = gauge("key_due_timestamp_seconds", "Time of the next automatic rotation of a cluster key: \"ca\", \"signing\" or \"gossip\".", "key")
 )
 
-// readCluster reads what a node has in a cluster.
-func (r *reading) readCluster(m Member) {
-	r.add(connected, truth(m.Connected))
+// readCluster collects the metrics of a cluster member.
+func (r *scrape) readCluster(m Member) {
+	r.add(connected, boolValue(m.Connected))
 	r.add(revision, float64(m.Facts.Revision))
 	for _, state := range []string{"alive", "suspect", "dead", "unknown"} {
 		r.add(peers, 0, state)
@@ -31,7 +31,7 @@ func (r *reading) readCluster(m Member) {
 		what, reason, _ := strings.Cut(what, ": ")
 		r.add(refused, float64(n), what, reason)
 	}
-	r.addTook(convergence, m.Gossip.Acknowledged())
+	r.addHistogram(convergence, m.Gossip.Acknowledged())
 	own, ca := m.Credentials.Expires()
 	r.addTime(certificate, own, "node")
 	r.addTime(certificate, ca, "ca")
@@ -48,7 +48,7 @@ func (r *reading) readCluster(m Member) {
 	}
 }
 
-func truth(is bool) float64 {
+func boolValue(is bool) float64 {
 	if is {
 		return 1
 	}

@@ -12,10 +12,10 @@ import (
 	"github.com/heddle-net/heddle/internal/histogram"
 )
 
-// mostSeries bounds the series of one metric.
-const mostSeries = 1000
+// maxSeries limits the number of series per metric.
+const maxSeries = 1000
 
-// family is a metric with all its series.
+// family describes a metric.
 type family struct {
 	desc *prometheus.Desc
 	kind prometheus.ValueType
@@ -38,13 +38,13 @@ func durations(name, help string, labels ...string) *family {
 }
 
 var (
-	build = gauge("build_info", "The version that runs; always 1.", "version")
+	build = gauge("build_info", "Always 1. The label is the running version of heddle.", "version")
 
-	omitted = gauge("omitted_series", "Series that are left out, since their metric has more than 1,000: of gauges the highest, of counters the lowest.")
+	omitted = gauge("omitted_series", "Number of series omitted because their metric has more than 1,000. Gauges omit their highest values, and counters their lowest.")
 )
 
-// reading is what was read for one answer.
-type reading struct {
+// scrape holds the values collected for one request.
+type scrape struct {
 	series map[*family]map[string]*series
 	took   []prometheus.Metric
 }
@@ -54,10 +54,10 @@ type series struct {
 	value  float64
 }
 
-func newReading() *reading { return &reading{series: map[*family]map[string]*series{}} }
+func newScrape() *scrape { return &scrape{series: map[*family]map[string]*series{}} }
 
-// add adds to a series: two networks may have the same name for a while.
-func (r *reading) add(f *family, v float64, labels ...string) {
+// add adds v to a series. Values are summed because two networks may briefly have the same name.
+func (r *scrape) add(f *family, v float64, labels ...string) {
 	all := r.series[f]
 	if all == nil {
 		all = map[string]*series{}
@@ -73,8 +73,8 @@ func (r *reading) add(f *family, v float64, labels ...string) {
 	all[key].value += v
 }
 
-// addTook shows a histogram.
-func (r *reading) addTook(f *family, c histogram.Counts, labels ...string) {
+// addHistogram adds a histogram of durations.
+func (r *scrape) addHistogram(f *family, c histogram.Counts, labels ...string) {
 	within := make(map[float64]uint64, len(c.Within))
 	for bound, n := range c.Within {
 		within[bound.Seconds()] = n
@@ -86,23 +86,23 @@ func (r *reading) addTook(f *family, c histogram.Counts, labels ...string) {
 	r.took = append(r.took, m)
 }
 
-// addTime shows a moment, unless it is zero.
-func (r *reading) addTime(f *family, t time.Time, labels ...string) {
+// addTime adds a timestamp, unless it is zero.
+func (r *scrape) addTime(f *family, t time.Time, labels ...string) {
 	if !t.IsZero() {
 		r.add(f, float64(t.Unix()), labels...)
 	}
 }
 
-// send gives all to the library.
-func (r *reading) send(to chan<- prometheus.Metric) {
+// send passes all series to the Prometheus registry.
+func (r *scrape) send(to chan<- prometheus.Metric) {
 	left := 0
 	for f, all := range r.series {
 		shown := make([]*series, 0, len(all))
 		for _, s := range all {
 			shown = append(shown, s)
 		}
-		if len(shown) > mostSeries {
-			left += len(shown) - mostSeries
+		if len(shown) > maxSeries {
+			left += len(shown) - maxSeries
 			shown = f.worst(shown)
 		}
 		for _, s := range shown {
@@ -115,7 +115,8 @@ func (r *reading) send(to chan<- prometheus.Metric) {
 	}
 }
 
-// worst are those that people look for: what has become scarce, and what there is most of.
+// worst returns the maxSeries most relevant series: the lowest gauges, which show what is running
+// out, or the highest counters.
 func (f *family) worst(all []*series) []*series {
 	sign := 1.0
 	if f.kind == prometheus.CounterValue {
@@ -124,7 +125,7 @@ func (f *family) worst(all []*series) []*series {
 	slices.SortFunc(all, func(a, b *series) int {
 		return cmp.Or(cmp.Compare(sign*a.value, sign*b.value), slices.Compare(a.labels, b.labels))
 	})
-	return all[:mostSeries]
+	return all[:maxSeries]
 }
 
 func (f *family) send(to chan<- prometheus.Metric, s *series) {
@@ -135,7 +136,7 @@ func (f *family) send(to chan<- prometheus.Metric, s *series) {
 	to <- m
 }
 
-// count is a number of things, of which there may be too many to count.
+// count converts a saturating count to a float, mapping the maximum to infinity.
 func count(n uint64) float64 {
 	if n == math.MaxUint64 {
 		return math.Inf(1)

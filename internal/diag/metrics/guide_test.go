@@ -11,7 +11,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the guide's list of metrics")
+var update = flag.Bool("update", false, "regenerate the list of metrics in the guide")
 
 const (
 	guide     = "../../../docs/guide/metrics.md"
@@ -19,7 +19,7 @@ const (
 	listEnd   = "<!-- end of metrics -->\n"
 )
 
-// The guide has every metric with its labels and what it means.
+// The guide lists every metric with its labels and help text.
 func TestTheGuideListsAllMetrics(t *testing.T) {
 	page, err := os.ReadFile(guide)
 	if err != nil {
@@ -28,29 +28,29 @@ func TestTheGuideListsAllMetrics(t *testing.T) {
 	before, rest, begins := bytes.Cut(page, []byte(listBegin))
 	list, after, ends := bytes.Cut(rest, []byte(listEnd))
 	if !begins || !ends {
-		t.Fatalf("%s has no place for its list, between %q and %q", guide, listBegin, listEnd)
+		t.Fatalf("%s lacks the markers %q and %q", guide, listBegin, listEnd)
 	}
 	got := table(read(t, New(large().node).Handler()))
 	switch {
 	case got == string(list):
 	case *update:
-		anew := string(before) + listBegin + got + listEnd + string(after)
-		if err := os.WriteFile(guide, []byte(anew), 0o644); err != nil {
+		updated := string(before) + listBegin + got + listEnd + string(after)
+		if err := os.WriteFile(guide, []byte(updated), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	default:
-		t.Errorf("%s differs; go test ./internal/diag/metrics -update writes it anew. It should have:\n%s", guide, got)
+		t.Errorf("%s is out of date; run go test ./internal/diag/metrics -update. Want:\n%s", guide, got)
 	}
 }
 
-// table lists heddle's metrics in a text of them.
+// table returns a Markdown table of heddle's metrics in a scrape.
 func table(text string) string {
 	types := map[string]string{}
 	for _, m := range regexp.MustCompile(`(?m)^# TYPE (heddle_\S+) (\w+)$`).FindAllStringSubmatch(text, -1) {
 		types[m[1]] = m[2]
 	}
 	var b strings.Builder
-	b.WriteString("| metric | labels | what |\n|---|---|---|\n")
+	b.WriteString("| Metric | Labels | Description |\n|---|---|---|\n")
 	for _, m := range regexp.MustCompile(`(?m)^# HELP (heddle_\S+) (.+)$`).FindAllStringSubmatch(text, -1) {
 		name, help := m[1], strings.ReplaceAll(m[2], `\"`, `"`)
 		seen := map[string]bool{}
@@ -67,7 +67,7 @@ func table(text string) string {
 		}
 		slices.Sort(labels)
 		if types[name] == "histogram" {
-			help += " A histogram."
+			help += " Histogram."
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", name, strings.Join(labels, ", "), help)
 	}

@@ -3,14 +3,14 @@ package metrics
 import "github.com/heddle-net/heddle/datapath"
 
 var (
-	nodeDropped = counter("dropped_packets", "Packets to or from VXLAN's port that this node has dropped: \"stranger\" is of a host that does not take part, \"program\" of a program of this host that is not heddle.", "reason")
-	repairs     = counter("repairs", "Objects in the kernel that others had changed or removed, and that were put right, by kind.", "kind")
-	unapplied   = gauge("unapplied_owners", "Networks, endpoints and others that lack something in the kernel; `heddle status` says why.")
-	rounds      = durations("reconcile", "Time to compare the kernel with what is wanted, and to do what was missing.")
+	nodeDropped = counter("dropped_packets", "Packets to or from the VXLAN port that this node dropped: \"stranger\" from a host that is not on the VTEP allowlist, \"program\" from a local process other than heddle.", "reason")
+	repairs     = counter("repairs", "Kernel objects that heddle restored after another process changed or removed them, by kind.", "kind")
+	unapplied   = gauge("unapplied_owners", "Number of networks, endpoints and other objects whose kernel state could not be fully applied. `heddle status` shows why.")
+	rounds      = durations("reconcile", "Duration of a reconcile pass, which compares the kernel with the desired state and corrects it.")
 )
 
-// readKernel reads what concerns the kernel as a whole.
-func (r *reading) readKernel(n Node) {
+// readKernel collects the node-wide kernel and reconciler metrics.
+func (r *scrape) readKernel(n Node) {
 	if strangers, programs, err := n.Kernel.Denied(); err == nil {
 		r.add(nodeDropped, float64(strangers), "stranger")
 		r.add(nodeDropped, float64(programs), "program")
@@ -21,18 +21,18 @@ func (r *reading) readKernel(n Node) {
 	}
 	r.add(unapplied, float64(len(s.Errors)))
 	took, _ := n.Reconciler.Rounds()
-	r.addTook(rounds, took)
+	r.addHistogram(rounds, took)
 }
 
 var (
-	received        = counter("network_receive_bytes", "Bytes that a network has received on this node: from \"workloads\" here, other \"nodes\", or \"outside\".", "network", "side")
-	receivedPackets = counter("network_receive_packets", "Packets that a network has received on this node, as heddle_network_receive_bytes_total has them.", "network", "side")
-	sent            = counter("network_transmit_bytes", "Bytes that a network has sent on this node: to \"workloads\" here, other \"nodes\", or \"outside\".", "network", "side")
-	sentPackets     = counter("network_transmit_packets", "Packets that a network has sent on this node, as heddle_network_transmit_bytes_total has them.", "network", "side")
-	networkDropped  = counter("network_dropped_packets", "Packets that a network has dropped on this node. \"link\" is by a link, for any reason; \"forged_…\" is what a workload sent in another's name, by what was forged.", "network", "reason")
+	received        = counter("network_receive_bytes", "Bytes that a network received on this node, from local \"workloads\", other \"nodes\" or \"outside\".", "network", "side")
+	receivedPackets = counter("network_receive_packets", "Packets that a network received on this node, from local \"workloads\", other \"nodes\" or \"outside\".", "network", "side")
+	sent            = counter("network_transmit_bytes", "Bytes that a network sent on this node, to local \"workloads\", other \"nodes\" or \"outside\".", "network", "side")
+	sentPackets     = counter("network_transmit_packets", "Packets that a network sent on this node, to local \"workloads\", other \"nodes\" or \"outside\".", "network", "side")
+	networkDropped  = counter("network_dropped_packets", "Packets that a network dropped on this node: \"link\" for any drop by an interface, \"forged_…\" for spoofed packets, by what was spoofed.", "network", "reason")
 )
 
-// readTraffic reads what a network has carried on this node.
+// readTraffic collects a network's traffic counters on this node.
 func readTraffic(k Kernel, ns datapath.NS, network string, t *totals) {
 	links, err := k.LinkTraffic(ns)
 	if err != nil {

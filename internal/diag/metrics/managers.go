@@ -3,22 +3,22 @@ package metrics
 import "math"
 
 var (
-	leader  = gauge("raft_leader", "Whether this manager leads.")
-	term    = gauge("raft_term", "Raft's term; it grows with each election.")
-	commit  = gauge("raft_commit_index", "Newest entry of the managers' log that is agreed on.")
-	contact = gauge("raft_leader_contact_seconds", "Time since this manager heard of the leader; infinite where it never did.")
-	commits = durations("raft_commit", "Time until the managers had agreed on a change that this one proposed.")
-	writes  = durations("raft_write", "Time of a write to the disk under the managers' log.")
+	leader  = gauge("raft_leader", "Whether this manager is the Raft leader.")
+	term    = gauge("raft_term", "Current Raft term. It increases with each election.")
+	commit  = gauge("raft_commit_index", "Index of the latest committed entry in the Raft log.")
+	contact = gauge("raft_leader_contact_seconds", "Time since this manager's last contact with the leader, or +Inf if there was none.")
+	commits = durations("raft_commit", "Time to commit a change that this manager proposed.")
+	writes  = durations("raft_write", "Duration of a disk write to the Raft log.")
 
-	allNodes    = gauge("nodes", "Nodes of the cluster. Only managers tell it.")
-	allNetworks = gauge("networks", "Networks of the cluster. Only managers tell it.")
-	allServices = gauge("services", "Services of the cluster. Only managers tell it.")
+	allNodes    = gauge("nodes", "Number of nodes in the cluster. Reported only by managers.")
+	allNetworks = gauge("networks", "Number of networks in the cluster. Reported only by managers.")
+	allServices = gauge("services", "Number of services in the cluster. Reported only by managers.")
 )
 
-// readManager reads what the manager on this node knows.
-func (r *reading) readManager(m Manager) {
-	c := m.Counts(mostSeries)
-	r.add(leader, truth(c.Leads))
+// readManager collects the metrics of this node's manager.
+func (r *scrape) readManager(m Manager) {
+	c := m.Counts(maxSeries)
+	r.add(leader, boolValue(c.Leads))
 	r.add(term, float64(c.Raft.Term))
 	r.add(commit, float64(c.Raft.Commit))
 	since := c.Raft.Contact.Seconds()
@@ -26,8 +26,8 @@ func (r *reading) readManager(m Manager) {
 		since = math.Inf(1)
 	}
 	r.add(contact, since)
-	r.addTook(commits, c.Commits)
-	r.addTook(writes, c.Writes)
+	r.addHistogram(commits, c.Commits)
+	r.addHistogram(writes, c.Writes)
 	r.add(allNodes, float64(c.State.Nodes))
 	r.add(allNetworks, float64(c.State.Networks))
 	r.add(allServices, float64(c.State.Services))

@@ -1,8 +1,7 @@
-// Package metrics shows what a node's parts have counted, in Prometheus' format. It sees all rooms,
-// so it is beside the daemon, which hands over its parts.
+// Package metrics exports a node's metrics in the Prometheus format.
 //
-// Nothing is counted for it alone: when it is asked it reads what the parts have. A file has one
-// subject: the metrics, and how they are read.
+// It does no instrumentation itself: each scrape reads the counters of the components that the
+// daemon passes in. Each file defines the metrics of one topic and the code that collects them.
 package metrics
 
 import (
@@ -17,54 +16,56 @@ import (
 )
 
 const (
-	// readTime is how long one reading may take. What is not there by then is left out.
-	readTime = 5 * time.Second
-	// readers is how many may ask at the same time; others are told to come again.
-	readers = 4
+	// scrapeTimeout bounds a scrape. Values that are not available in time are omitted.
+	scrapeTimeout = 5 * time.Second
+	// maxScrapes limits concurrent scrapes. Further requests get status 503.
+	maxScrapes = 4
 )
 
-// Metrics are a daemon's. Any goroutine may use them.
+// Metrics collects a daemon's metrics. It is safe for concurrent use.
 type Metrics struct {
 	node func() Node
 
-	mu     sync.Mutex // held while they are read
+	mu     sync.Mutex // held during a scrape
 	totals totals
 }
 
-// New makes the metrics of a daemon, whose parts node names as they are at that moment. Call Begin
-// as soon as they are there.
+// New returns the metrics of a daemon. node returns the daemon's current components. Call Begin as
+// soon as they exist.
 func New(node func() Node) *Metrics { return &Metrics{node: node} }
 
-// Begin notes what the kernel has counted before the daemon began, which is left out.
+// Begin records a baseline, so that kernel counters exclude traffic from before the daemon started.
 func (m *Metrics) Begin() { m.read() }
 
-// Handler answers with all metrics, those of the process among them.
+// Handler returns a handler that serves all metrics, including those of the process and the Go
+// runtime.
 func (m *Metrics) Handler() http.Handler {
 	r := prometheus.NewRegistry()
 	r.MustRegister(collector{m}, collectors.NewGoCollector(),
 		collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	return promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: readers})
+	return promhttp.HandlerFor(r, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes})
 }
 
-// collector is the metrics as the library asks for them.
+// collector adapts Metrics to prometheus.Collector.
 type collector struct{ *Metrics }
 
-// Describe implements prometheus.Collector. Which metrics there are depends on what the node is.
+// Describe implements prometheus.Collector. It sends nothing, because the set of metrics depends on
+// the node's role.
 func (c collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.
 func (c collector) Collect(to chan<- prometheus.Metric) { c.read().send(to) }
 
-// read reads all parts once.
-func (m *Metrics) read() *reading {
-	ctx, cancel := context.WithTimeout(context.Background(), readTime)
+// read collects the metrics of all components.
+func (m *Metrics) read() *scrape {
+	ctx, cancel := context.WithTimeout(context.Background(), scrapeTimeout)
 	defer cancel()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	n, r := m.node(), newReading()
+	n, r := m.node(), newScrape()
 	r.add(build, 1, n.Version)
 	r.readKernel(n)
-	r.readNames(n)
+	r.readDNS(n)
 	m.totals.begin()
 	r.readNetworks(ctx, n, &m.totals)
 	m.totals.end(r)

@@ -28,11 +28,11 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// fake is a daemon's parts with a made-up state.
+// fake implements the daemon's components.
 type fake struct {
 	links    map[datapath.NS]map[string]datapath.LinkTraffic
 	forged   map[datapath.NS]map[string]map[datapath.Forgery]uint64
-	err      error // of the kernel
+	err      error // returned by the kernel methods
 	networks []agent.Counts
 	flows    []datapath.Traffic
 	peers    []overlay.PeerStatus
@@ -92,7 +92,7 @@ func (f *fake) node() Node {
 	}
 }
 
-// read is what a scrape gets.
+// read returns the body of a scrape.
 func read(t testing.TB, m http.Handler) string {
 	t.Helper()
 	w := httptest.NewRecorder()
@@ -108,7 +108,7 @@ func expect(t *testing.T, text string, lines ...string) {
 	for _, l := range lines {
 		if !strings.Contains(text, "\n"+l+"\n") {
 			name, _, _ := strings.Cut(l, "{")
-			t.Errorf("there is no line %s; there are:", l)
+			t.Errorf("missing line %s; got:", l)
 			for has := range strings.Lines(text) {
 				if strings.HasPrefix(has, name) {
 					t.Log(strings.TrimSpace(has))
@@ -118,7 +118,8 @@ func expect(t *testing.T, text string, lines ...string) {
 	}
 }
 
-// network has endpoints here, with a link for each that has carried n bytes both ways.
+// network adds a network with local endpoints. Each of its interfaces has carried n bytes in each
+// direction.
 func (f *fake) network(name string, endpoints int, n uint64) {
 	id := overlay.NetworkID(fmt.Sprintf("%-32s", name))
 	def := overlay.Network{ID: id, NetworkSpec: overlay.NetworkSpec{Name: name, Driver: overlay.DriverOverlay}}
@@ -141,7 +142,7 @@ func (f *fake) network(name string, endpoints int, n uint64) {
 	})
 }
 
-func TestValuesAreThoseOfTheParts(t *testing.T) {
+func TestValuesMatchComponents(t *testing.T) {
 	f := &fake{peers: []overlay.PeerStatus{{State: "alive"}, {State: "dead"}}}
 	f.manager = cluster.Counts{
 		Raft: raftnode.Stats{Term: 4, Contact: -1}, Leads: true, State: state.Counts{Nodes: 3},
@@ -185,9 +186,9 @@ func TestValuesAreThoseOfTheParts(t *testing.T) {
 	)
 }
 
-// A workload that goes takes nothing of its network's sum with it, and one that was there before the
-// daemon brings nothing.
-func TestTrafficNeverFalls(t *testing.T) {
+// A network's counter does not drop when a workload is removed, and excludes traffic from before
+// the daemon started.
+func TestTrafficCountersAreMonotonic(t *testing.T) {
 	f := &fake{}
 	f.network("blue", 3, 100)
 	m := New(f.node)
@@ -197,18 +198,18 @@ func TestTrafficNeverFalls(t *testing.T) {
 	}
 	expect(t, read(t, m.Handler()), line(0))
 	f.networks = nil
-	f.network("blue", 2, 150) // one went, the others go on
+	f.network("blue", 2, 150) // one workload was removed
 	expect(t, read(t, m.Handler()), line(100))
-	f.err = errors.New("no time")
+	f.err = errors.New("timed out")
 	expect(t, read(t, m.Handler()), line(100))
 	f.err = nil
 	expect(t, read(t, m.Handler()), line(100))
 	f.networks = nil
-	f.network("blue", 4, 20) // all began anew
+	f.network("blue", 4, 20) // all counters were reset
 	expect(t, read(t, m.Handler()), line(180))
 }
 
-// large is a node and manager of a cluster as large as it may be: 10,000 endpoints in 500 networks on
+// large returns a manager in a cluster of the maximum size: 10,000 endpoints in 500 networks on
 // 1,000 nodes. The node has 20 networks with 10 endpoints each.
 func large() *fake {
 	f := &fake{}
@@ -246,20 +247,20 @@ func TestNamesFollowPrometheus(t *testing.T) {
 		}
 	}
 	if n := strings.Count(text, "# TYPE heddle_"); n < 30 {
-		t.Errorf("there are only %d metrics", n)
+		t.Errorf("got %d metrics, want at least 30", n)
 	}
 }
 
-// What grows without a bound of its own is cut: the scarcest and the busiest stay.
+// A metric with too many series keeps the most relevant ones.
 func TestSeriesAreBounded(t *testing.T) {
 	f := &fake{}
-	for i := range mostSeries + 5 {
+	for i := range maxSeries + 5 {
 		f.manager.Free = append(f.manager.Free, state.FreeIPv4{Network: fmt.Sprint("net-", i), Free: uint64(i)})
 	}
 	text := read(t, New(f.node).Handler())
 	expect(t, text, "heddle_omitted_series 5", `heddle_network_free_addresses{network="net-0"} 0`)
-	if n := strings.Count(text, "\nheddle_network_free_addresses{"); n != mostSeries {
-		t.Errorf("there are %d series", n)
+	if n := strings.Count(text, "\nheddle_network_free_addresses{"); n != maxSeries {
+		t.Errorf("got %d series, want maxSeries", n)
 	}
 }
 

@@ -11,21 +11,21 @@ import (
 )
 
 var (
-	endpoints = gauge("endpoints", "Workloads' endpoints on this node, by state as in `heddle endpoint ls`.", "network", "state")
-	leased    = gauge("network_leased_addresses", "Addresses of a network that this node holds for its workloads.", "network")
-	free      = gauge("network_free_addresses", "IPv4 addresses of a network that are nobody's. Every manager tells it of the cluster's networks, every node of its own.", "network")
+	endpoints = gauge("endpoints", "Number of endpoints on this node, by the state shown in `heddle endpoint ls`.", "network", "state")
+	leased    = gauge("network_leased_addresses", "Number of addresses in a network that are leased to this node.", "network")
+	free      = gauge("network_free_addresses", "Number of unallocated IPv4 addresses in a network. Managers report cluster networks, and each node reports its node-local networks.", "network")
 
-	backends     = gauge("service_backends", "Endpoints of this node behind a service: \"used\", or why names and new connections do not lead there.", "network", "service", "state")
-	connections  = counter("service_connections", "Connections and UDP flows that workloads of this node have begun by a service's addresses.", "network", "service")
-	allowedCalls = counter("service_allowed_connections", "Connections and UDP flows that --allow-from has let through to a service's ports on this node.", "network", "service")
-	deniedCalls  = counter("service_denied_packets", "Packets for a service's ports on this node that --allow-from has dropped.", "network", "service")
+	backends      = gauge("service_backends", "Number of a service's backends on this node. The state is \"used\" for active backends, or else the reason why they are excluded from DNS and new connections.", "network", "service", "state")
+	connections   = counter("service_connections", "Connections and UDP flows that workloads on this node opened to a service's virtual IPs.", "network", "service")
+	allowedConns  = counter("service_allowed_connections", "Connections and UDP flows to a service's ports on this node that --allow-from accepted.", "network", "service")
+	deniedPackets = counter("service_denied_packets", "Packets to a service's ports on this node that --allow-from dropped.", "network", "service")
 )
 
-// readNetworks reads what this node has of networks, and of the services there.
-func (r *reading) readNetworks(ctx context.Context, n Node, t *totals) {
+// readNetworks collects the metrics of this node's networks and their services.
+func (r *scrape) readNetworks(ctx context.Context, n Node, t *totals) {
 	for _, row := range n.Own {
 		for _, c := range row.IPAM.Config {
-			if c.Subnet.Addr().Is4() && row.IPAM.Driver == "" { // else that one counts them
+			if c.Subnet.Addr().Is4() && row.IPAM.Driver == "" { // an IPAM plugin keeps its own count
 				r.add(free, count(c.Addresses)-float64(c.InUse), row.Name)
 			}
 		}
@@ -35,7 +35,7 @@ func (r *reading) readNetworks(ctx context.Context, n Node, t *totals) {
 	}
 	all, err := n.Agent.Counts(ctx)
 	if err != nil {
-		return // the daemon ends, or hangs
+		return // the daemon is stopping or hung
 	}
 	services := map[string][2]string{}
 	for _, c := range all {
@@ -53,11 +53,11 @@ func (r *reading) readNetworks(ctx context.Context, n Node, t *totals) {
 			readTraffic(n.Kernel, ns, c.Network.Name, t)
 		}
 	}
-	judged, _ := n.Kernel.AllowCounts() // what can't be read is left out
-	for id, c := range judged {
+	allowCounts, _ := n.Kernel.AllowCounts() // omit the counters if they cannot be read
+	for id, c := range allowCounts {
 		if of, known := services[id]; known {
-			r.add(allowedCalls, float64(c.Allowed), of[0], of[1])
-			r.add(deniedCalls, float64(c.Denied), of[0], of[1])
+			r.add(allowedConns, float64(c.Allowed), of[0], of[1])
+			r.add(deniedPackets, float64(c.Denied), of[0], of[1])
 		}
 	}
 	n.Connections(func(place string, seen datapath.Traffic) {
@@ -68,8 +68,8 @@ func (r *reading) readNetworks(ctx context.Context, n Node, t *totals) {
 	})
 }
 
-// readBackends reads what of this node stands behind a network's services. Others tell of theirs.
-func (r *reading) readBackends(c agent.Counts, self overlay.NodeID) {
+// readBackends counts the local backends of a network's services. Other nodes report their own.
+func (r *scrape) readBackends(c agent.Counts, self overlay.NodeID) {
 	for _, s := range c.Services {
 		for _, b := range s.Backends {
 			if b.Node != self {
@@ -85,7 +85,8 @@ func (r *reading) readBackends(c agent.Counts, self overlay.NodeID) {
 	}
 }
 
-// side is where a link of a network's namespace leads, "" for one inside.
+// side returns the "side" label for an interface in a network's namespace, or "" for an internal
+// one.
 func side(link string) string {
 	switch {
 	case strings.HasPrefix(link, plan.DeviceName):

@@ -13,22 +13,22 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns"
 )
 
-// Node is the parts of a daemon that have counted something.
+// Node holds the daemon's components that have counters.
 type Node struct {
 	Version    string
-	Self       overlay.NodeID // "" while it is nobody
+	Self       overlay.NodeID // "" until the node has an identity
 	Kernel     Kernel
 	Reconciler Reconciler
 	Resolver   interface{ Questions() dns.Questions }
-	// Connections tells what this node's workloads have begun by the addresses of services, and
-	// where that was counted.
+	// Connections calls each with the connections that local workloads opened to virtual IPs, and
+	// the location of the counter.
 	Connections func(each func(place string, t datapath.Traffic))
-	Agent       Agent                // nil where there is none
-	Own         []overlay.NetworkRow // networks of this node alone
-	Member      *Member              // nil in no cluster
+	Agent       Agent                // may be nil
+	Own         []overlay.NetworkRow // node-local networks
+	Member      *Member              // nil if the node is not in a cluster
 }
 
-// Kernel is what the kernel has counted.
+// Kernel provides the kernel's counters.
 type Kernel interface {
 	LinkTraffic(datapath.NS) (map[string]datapath.LinkTraffic, error)
 	Dropped(datapath.NS) (map[string]map[datapath.Forgery]uint64, error)
@@ -36,34 +36,34 @@ type Kernel interface {
 	Denied() (received, sent uint64, err error)
 }
 
-// Reconciler keeps the kernel as wanted.
+// Reconciler provides the reconciler's status and timings.
 type Reconciler interface {
 	Status() reconcile.Status
 	Rounds() (histogram.Counts, []reconcile.Round)
 }
 
-// Agent knows this node's workloads.
+// Agent provides per-network counts of local endpoints, addresses and services.
 type Agent interface {
 	Counts(context.Context) ([]agent.Counts, error)
 }
 
-// Member is what a node has in a cluster.
+// Member holds the components that exist only on a cluster member.
 type Member struct {
 	Facts       *overlay.Facts
-	Connected   bool // a manager answers
+	Connected   bool // connected to a manager
 	Gossip      Gossip
 	Credentials interface{ Expires() (own, ca time.Time) }
-	Manager     Manager // nil where none runs on this node
+	Manager     Manager // nil unless a manager runs on this node
 }
 
-// Gossip is what a node knows of the others.
+// Gossip provides the peers' states and the gossip counters.
 type Gossip interface {
 	Peers() []overlay.PeerStatus
 	Counters() map[string]uint64
 	Acknowledged() histogram.Counts
 }
 
-// Manager is the one on this node.
+// Manager provides the counters of this node's manager.
 type Manager interface {
 	Counts(networks int) cluster.Counts
 }

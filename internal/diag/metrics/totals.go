@@ -2,37 +2,38 @@ package metrics
 
 import "strings"
 
-// totals add up what the kernel counts for as long as something is there, such as a workload's
-// link. A sum of what is there would fall when that goes, and look as if all had begun anew. What
-// was counted between the last reading and its end is lost.
+// totals accumulates kernel counters that disappear with their object, such as a workload's
+// interface. A plain sum would drop when an object is removed, which Prometheus treats as a counter
+// reset. Whatever an object counts between the last scrape and its removal is lost.
 type totals struct {
 	sums map[sum]uint64
-	last map[source]counted // nil before the first reading
+	last map[source]counted // nil before the first scrape
 	now  map[source]counted
 }
 
-// source is one counter, in a place that is read as a whole.
+// source identifies one kernel counter. All counters of a place, such as a namespace, are read
+// together.
 type source struct {
 	place, name string
 	of          *family
 }
 
-// counted is what a source has counted, and where that goes.
+// counted is a source's value and the series that it adds to.
 type counted struct {
 	n  uint64
 	to sum
 }
 
-// sum is a series.
+// sum identifies a series.
 type sum struct {
 	of     *family
-	labels string // with a NUL between them
+	labels string // NUL-separated
 }
 
-// begin begins a reading.
+// begin starts a scrape.
 func (t *totals) begin() { t.now = map[source]counted{} }
 
-// add takes what a source has counted. What it had before the first reading is not ours.
+// add records a source's current value. The first scrape only sets the baseline.
 func (t *totals) add(s source, n uint64, labels ...string) {
 	to := sum{s.of, strings.Join(labels, "\x00")}
 	if t.sums == nil {
@@ -42,14 +43,15 @@ func (t *totals) add(s source, n uint64, labels ...string) {
 	switch {
 	case t.last == nil:
 		grown = 0
-	case before <= n: // else it has begun anew
+	case before <= n: // otherwise the counter was reset
 		grown = n - before
 	}
 	t.sums[to] += grown
 	t.now[s] = counted{n, to}
 }
 
-// keep is for a place that could not be read: what is there has not begun anew.
+// keep carries over the values of a place that could not be read, so that the next scrape does not
+// count them again.
 func (t *totals) keep(place string) {
 	for s, c := range t.last {
 		if _, read := t.now[s]; s.place == place && !read {
@@ -58,8 +60,8 @@ func (t *totals) keep(place string) {
 	}
 }
 
-// end ends a reading, and shows the sums that have a source.
-func (t *totals) end(r *reading) {
+// end finishes a scrape. It adds the sums that still have a source to r, and forgets the others.
+func (t *totals) end(r *scrape) {
 	t.last = t.now
 	there := map[sum]uint64{}
 	for _, c := range t.now {

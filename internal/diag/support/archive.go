@@ -1,5 +1,5 @@
-// Package support gathers what somebody needs to know who is to find a fault of heddle on this
-// host: one archive, without secrets, also while the daemon is down or hangs.
+// Package support builds a support bundle: an archive of diagnostic data about this host, with
+// secrets redacted. It works even if the daemon is stopped or hung.
 package support
 
 import (
@@ -12,26 +12,26 @@ import (
 	"time"
 )
 
-// Bounds of an archive.
+// Limits of an archive.
 const (
-	MaxSize = 10 << 20 // bytes of the file
+	MaxSize = 10 << 20 // compressed, in bytes
 	MaxTime = 8 * time.Second
 
-	// maxPart is how much of a part is kept, before it is compressed.
+	// maxPart limits the uncompressed size of a part.
 	maxPart = 4 << 20
-	// atOnce is how many parts are read at the same time.
-	atOnce = 8
+	// maxConcurrent is how many parts are read at the same time.
+	maxConcurrent = 8
 )
 
-// Part is a file of the archive.
+// Part is one file in the archive.
 type Part struct {
 	Name string
 	Read func(context.Context) ([]byte, error)
-	End  bool // of what is too long the end is kept, as of a log
+	End  bool // keep the end rather than the start when truncating, as for a log
 }
 
-// Write reads all parts at the same time, and writes them in their order. What can't be read, or
-// not in time, says so in the archive.
+// Write reads the parts concurrently and writes them to w in order. If a part fails or times out,
+// its file contains the error.
 func Write(ctx context.Context, w io.Writer, now time.Time, parts []Part) error {
 	ctx, cancel := context.WithTimeout(ctx, MaxTime)
 	defer cancel()
@@ -41,7 +41,7 @@ func Write(ctx context.Context, w io.Writer, now time.Time, parts []Part) error 
 	archive := tar.NewWriter(zip)
 	for i, p := range parts {
 		text := read[i]
-		if room := MaxSize*9/10 - counted.n; len(text) > room { // as if nothing were compressed
+		if room := MaxSize*9/10 - counted.n; len(text) > room { // assumes no compression
 			text = cut(text, max(room, 0), p.End)
 		}
 		h := &tar.Header{
@@ -53,7 +53,7 @@ func Write(ctx context.Context, w io.Writer, now time.Time, parts []Part) error 
 		if _, err := archive.Write(text); err != nil {
 			return err
 		}
-		if err := zip.Flush(); err != nil { // so that the size is known
+		if err := zip.Flush(); err != nil { // brings counted.n up to date
 			return err
 		}
 	}
@@ -63,15 +63,15 @@ func Write(ctx context.Context, w io.Writer, now time.Time, parts []Part) error 
 	return zip.Close()
 }
 
-// readAll reads the parts, as text without secrets.
+// readAll reads the parts and redacts their secrets.
 func readAll(ctx context.Context, parts []Part) [][]byte {
 	out := make([][]byte, len(parts))
-	turn := make(chan struct{}, atOnce)
+	slots := make(chan struct{}, maxConcurrent)
 	var all sync.WaitGroup
 	for i, p := range parts {
 		all.Go(func() {
-			turn <- struct{}{}
-			defer func() { <-turn }()
+			slots <- struct{}{}
+			defer func() { <-slots }()
 			out[i] = withoutSecrets(cut(readInTime(ctx, p), maxPart, p.End))
 		})
 	}
@@ -79,13 +79,13 @@ func readAll(ctx context.Context, parts []Part) [][]byte {
 	return out
 }
 
-// readInTime does not wait for a part that heeds no context, as a file of a dead disk.
+// readInTime reads a part, and gives up on one that ignores ctx, such as a file on a failed disk.
 func readInTime(ctx context.Context, p Part) []byte {
 	done := make(chan []byte, 1)
 	go func() {
 		text, err := p.Read(ctx)
 		if err != nil {
-			text = fmt.Appendf(text, "\nheddle: this part is not whole: %v\n", err)
+			text = fmt.Appendf(text, "\nheddle: this part is incomplete: %v\n", err)
 		}
 		done <- text
 	}()
@@ -94,7 +94,7 @@ func readInTime(ctx context.Context, p Part) []byte {
 		return text
 	case <-ctx.Done():
 	}
-	select { // what heeds the context has something to say yet
+	select { // give a canceled part time to return its partial output
 	case text := <-done:
 		return text
 	case <-time.After(time.Second):
@@ -102,19 +102,19 @@ func readInTime(ctx context.Context, p Part) []byte {
 	}
 }
 
-// cut shortens a text, and says so in it.
+// cut truncates text to most bytes, and adds a note if it did.
 func cut(text []byte, most int, end bool) []byte {
 	if len(text) <= most {
 		return text
 	}
-	said := fmt.Appendf(nil, "\nheddle: %d bytes are left out here\n", len(text)-most)
+	note := fmt.Appendf(nil, "\nheddle: %d bytes omitted\n", len(text)-most)
 	if end {
-		return append(said, text[len(text)-most:]...)
+		return append(note, text[len(text)-most:]...)
 	}
-	return append(text[:most:most], said...)
+	return append(text[:most:most], note...)
 }
 
-// counter counts what is written.
+// counter counts the bytes written through it.
 type counter struct {
 	to io.Writer
 	n  int

@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// unpack is an archive's files by their names.
+// unpack returns an archive's files by name.
 func unpack(t *testing.T, file []byte) map[string]string {
 	t.Helper()
 	zip, err := gzip.NewReader(bytes.NewReader(file))
@@ -42,8 +42,8 @@ func text(s string) func(context.Context) ([]byte, error) {
 	return func(context.Context) ([]byte, error) { return []byte(s), nil }
 }
 
-// A part that hangs, fails or can't be stopped takes none of the others along.
-func TestWhatHangsIsLeftOut(t *testing.T) {
+// A part that is slow or ignores cancellation does not affect the others.
+func TestHungPartsTimeOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began, never := time.Now(), make(chan struct{})
 		defer close(never)
@@ -64,14 +64,14 @@ func TestWhatHangsIsLeftOut(t *testing.T) {
 		}
 		got := unpack(t, file.Bytes())
 		if got["good"] != "all is well" || !strings.HasPrefix(got["slow"], "half") ||
-			!strings.Contains(got["slow"], "not whole") ||
+			!strings.Contains(got["slow"], "incomplete") ||
 			!strings.Contains(got["dead"], "not read within") {
 			t.Errorf("got %q", got)
 		}
 	})
 }
 
-// Text that can't be compressed much keeps to the bound, too.
+// The size limit also holds for incompressible data.
 func TestTheSizeIsBounded(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2))
 	noise := make([]byte, 5<<20)
@@ -88,11 +88,11 @@ func TestTheSizeIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	got := unpack(t, file.Bytes())
-	if file.Len() > MaxSize || len(got) != len(parts) || !strings.Contains(got["a"], "left out") {
+	if file.Len() > MaxSize || len(got) != len(parts) || !strings.Contains(got["a"], "omitted") {
 		t.Errorf("%d bytes with %d files", file.Len(), len(got))
 	}
 	if !strings.HasSuffix(got["a"], string(noise[len(noise)-100:])) {
-		t.Error("the end of a log is not there")
+		t.Error("the end of the log is missing")
 	}
 }
 
@@ -100,13 +100,13 @@ func TestSecretsAreRemoved(t *testing.T) {
 	for _, c := range []struct{ name, text, secret string }{
 		{"a join line", "heddle join 10.0.0.1 --token HDL1-ABCD234-QWERTZ7", "QWERTZ7"},
 		{"an unlock key", "unlock with HDLKEY-1-ABCDEF234", "ABCDEF234"},
-		{"an identity of age", "AGE-SECRET-KEY-1QQPZRY", "QQPZRY"},
+		{"an age identity", "AGE-SECRET-KEY-1QQPZRY", "QQPZRY"},
 		{
 			"a key in a file", "-----BEGIN EC PRIVATE KEY-----\nMHcCAQ\n-----END EC PRIVATE KEY-----",
 			"MHcCAQ",
 		},
 		{"a setting", `dashboard-token = "correct horse"`, "horse"},
-		{"a field of JSON", `{"PrivateKey":"c2VjcmV0","Name":"web"}`, "c2VjcmV0"},
+		{"a JSON field", `{"PrivateKey":"c2VjcmV0","Name":"web"}`, "c2VjcmV0"},
 		{"an option", "--password=hunter2 --name web", "hunter2"},
 	} {
 		if got := string(withoutSecrets([]byte(c.text))); strings.Contains(got, c.secret) {

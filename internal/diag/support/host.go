@@ -14,14 +14,13 @@ import (
 	"time"
 )
 
-// commandTime is how long a program of the host may take.
-const commandTime = 5 * time.Second
+// commandTimeout bounds each command.
+const commandTimeout = 5 * time.Second
 
-// mostNamespaces is how many of heddle's namespaces are listed, each by some commands.
-const mostNamespaces = 40
+// maxNamespaces limits how many of heddle's namespaces are dumped. Each takes several commands.
+const maxNamespaces = 40
 
-// Host are the parts that need no daemon. dataDir is where the daemon keeps its files, of which
-// only names and sizes are told.
+// Host returns the parts that need no daemon. The files in dataDir are listed, but not read.
 func Host(dataDir string) []Part {
 	parts := []Part{
 		{Name: "system.txt", Read: files("/etc/os-release", "/proc/version", "/proc/loadavg",
@@ -40,7 +39,7 @@ func Host(dataDir string) []Part {
 		{Name: "host-rules.txt", Read: commands("nft list ruleset")},
 	}
 	paths, _ := filepath.Glob("/run/netns/heddle-*")
-	for _, path := range paths[:min(len(paths), mostNamespaces)] {
+	for _, path := range paths[:min(len(paths), maxNamespaces)] {
 		name := filepath.Base(path)
 		parts = append(parts, Part{
 			Name: "namespaces/" + name + ".txt",
@@ -50,7 +49,7 @@ func Host(dataDir string) []Part {
 	return parts
 }
 
-// network are the commands that list links and tables, in a namespace or on the host.
+// network returns the commands that dump the interfaces and tables of a namespace, or of the host.
 func network(namespace string) (out []string) {
 	in := ""
 	if namespace != "" {
@@ -65,7 +64,7 @@ func network(namespace string) (out []string) {
 	return out
 }
 
-// files reads files, each under its name. Those that are not there are left out.
+// files returns a reader that concatenates files, each under a heading. Missing files are skipped.
 func files(paths ...string) func(context.Context) ([]byte, error) {
 	return func(context.Context) (out []byte, err error) {
 		for _, path := range paths {
@@ -79,7 +78,8 @@ func files(paths ...string) func(context.Context) ([]byte, error) {
 	}
 }
 
-// commands runs programs one after the other, and keeps what they print. No shell reads the lines.
+// commands returns a reader that runs commands in order, without a shell, and collects their
+// output.
 func commands(lines ...string) func(context.Context) ([]byte, error) {
 	return func(ctx context.Context) (out []byte, failed error) {
 		for _, line := range lines {
@@ -98,9 +98,9 @@ func commands(lines ...string) func(context.Context) ([]byte, error) {
 	}
 }
 
-// run keeps the beginning of what a program prints, or with a log its end: see maxPart.
+// run runs a command and returns its combined output. readAll truncates it later.
 func run(ctx context.Context, words []string) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, commandTime)
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, words[0], words[1:]...)
 	cmd.Env = slices.Concat(os.Environ(), []string{"LC_ALL=C"})

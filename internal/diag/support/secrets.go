@@ -5,13 +5,13 @@ import (
 	"sync"
 )
 
-// secret is what is one by how it looks, in whatever text it stands, and what comes in its place.
+// secret is a pattern that matches a kind of secret in any text, and its replacement.
 type secret struct {
-	like *regexp.Regexp
-	by   string
+	pattern     *regexp.Regexp
+	replacement string
 }
 
-// secrets are made when they are needed: each command of the program would wait for them.
+// secrets compiles the patterns on first use, so that other commands do not pay for it at startup.
 var secrets = sync.OnceValue(func() []secret {
 	return []secret{
 		{regexp.MustCompile(`HDL1-[A-Z2-7]+-[A-Z2-7]+`), "HDL1-(removed)"},
@@ -21,7 +21,7 @@ var secrets = sync.OnceValue(func() []secret {
 			regexp.MustCompile(`(?s)-----BEGIN ([A-Z ]*)PRIVATE KEY-----.*?-----END [A-Z ]*KEY-----`),
 			"-----BEGIN ${1}PRIVATE KEY-----(removed)",
 		},
-		// settings and fields of JSON: token = "…", "password": "…", private-key …
+		// Settings and JSON fields, such as token = "…" or "password": "…".
 		{
 			regexp.MustCompile(`(?i)((?:token|password|passphrase|secret|private[-_ ]?key|` +
 				`preshared[-_ ]?key|authorization)["']?\s*[:=]\s*)("[^"\n]*"|'[^'\n]*'|[^\s,;}]+)`),
@@ -32,7 +32,7 @@ var secrets = sync.OnceValue(func() []secret {
 
 func withoutSecrets(text []byte) []byte {
 	for _, s := range secrets() {
-		text = s.like.ReplaceAll(text, []byte(s.by))
+		text = s.pattern.ReplaceAll(text, []byte(s.replacement))
 	}
 	return text
 }
