@@ -20,24 +20,25 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-var pictures = flag.String("pictures", "", "write what the browser shows into this directory")
+var pictures = flag.String("pictures", "", "write screenshots to this directory")
 
-// markup is what users may write into every field that is theirs.
+// markup is a script injection attempt, placed in every field that users control.
 const markup = `<img src=x onerror="document.title='run'">`
 
-// town is a cluster of any size, with a fault of each kind.
-type town struct {
+// fakeCluster is a cluster of any size, with a faulty node, service and endpoint.
+type fakeCluster struct {
 	began           time.Time
 	nodes, networks int
-	each            int // workloads on a node
+	each            int // workloads per node
 }
 
-func (t town) Picture(context.Context) (p Picture, _ error) {
+func (t fakeCluster) Snapshot(context.Context) (p Snapshot, _ error) {
 	p.Node, p.Role = "host-0", overlay.Manager
 	for k := range t.networks {
 		p.Networks = append(p.Networks, overlay.NetworkRow{
 			ID: overlay.NetworkID(fmt.Sprint("net", k)), Name: fmt.Sprint("net-", k), Driver: markup,
-			Labels: map[string]string{markup: markup}, Notes: []string{markup},
+			Encrypted: k == 1,
+			Labels:    map[string]string{markup: markup}, Notes: []string{markup},
 		})
 	}
 	for n := range t.nodes {
@@ -61,7 +62,7 @@ func (t town) Picture(context.Context) (p Picture, _ error) {
 	return p, nil
 }
 
-func (t town) endpoint(n, w int) overlay.Endpoint {
+func (t fakeCluster) endpoint(n, w int) overlay.Endpoint {
 	k := w % t.networks
 	return overlay.Endpoint{
 		ID: overlay.EndpointID(fmt.Sprintf("e%d-%d", n, w)), Name: fmt.Sprintf("work-%d-%d", n, w),
@@ -72,8 +73,8 @@ func (t town) endpoint(n, w int) overlay.Endpoint {
 	}
 }
 
-// traffic has the first workload of each node talk to that of the next one.
-func (t town) traffic(n int) traffic.Reading {
+// traffic connects the first workload of each node to that of the next node.
+func (t fakeCluster) traffic(n int) traffic.Reading {
 	sent := uint64(time.Since(t.began).Seconds() * 1e5)
 	next := t.endpoint((n+1)%t.nodes, 0)
 	return traffic.Reading{
@@ -85,24 +86,24 @@ func (t town) traffic(n int) traffic.Reading {
 	}
 }
 
-func (town) Doctor(context.Context, overlay.NodeID) (overlay.Diagnosis, error) {
+func (fakeCluster) Doctor(context.Context, overlay.NodeID) (overlay.Diagnosis, error) {
 	return overlay.Diagnosis{Findings: []overlay.Finding{
 		{Name: "clocks", Verdict: overlay.Problem, Found: markup, Mend: "timedatectl set-ntp true"},
 		{Name: "peers", Verdict: overlay.Good, Found: "all answer"},
 	}}, nil
 }
 
-// open shows a cluster's page in a browser, which is closed at the test's end.
+// open loads the dashboard in a browser, which is closed when the test ends.
 func open(t *testing.T, s Source) (browser context.Context) {
 	t.Helper()
 	testenv.NeedTools(t, "chromium")
-	door, key := OneTime()
-	server := httptest.NewServer(NewHandler(s, door))
+	auth, key := OneTime()
+	server := httptest.NewServer(NewHandler(s, auth))
 	t.Cleanup(server.Close)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
 	options := []chromedp.ExecAllocatorOption{chromedp.Headless, chromedp.DisableGPU}
-	if os.Geteuid() == 0 { // whom Chromium's sandbox refuses
+	if os.Geteuid() == 0 { // Chromium's sandbox does not run as root
 		options = append(options, chromedp.NoSandbox)
 	}
 	ctx, cancel = chromedp.NewExecAllocator(ctx, options...)
@@ -111,12 +112,12 @@ func open(t *testing.T, s Source) (browser context.Context) {
 	t.Cleanup(cancel)
 	if err := chromedp.Do(ctx, chromedp.EmulateViewport(1400, 1000),
 		chromedp.Navigate(server.URL+"/enter?key="+key)); err != nil {
-		t.Fatalf("open the page in Chromium: %v", err)
+		t.Fatalf("failed to open the page in Chromium: %v", err)
 	}
 	return ctx
 }
 
-// until waits for something to be true on the page, which the browser may be loading anew.
+// until waits for a JavaScript expression to be true. It ignores errors while the page reloads.
 func until(t *testing.T, browser context.Context, what string) {
 	t.Helper()
 	for {
@@ -125,13 +126,13 @@ func until(t *testing.T, browser context.Context, what string) {
 			return
 		}
 		if browser.Err() != nil {
-			t.Fatalf("%s never comes true: %v", what, err)
+			t.Fatalf("timed out waiting for %s: %v", what, err)
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
 }
 
-func picture(t *testing.T, browser context.Context, name string) {
+func screenshot(t *testing.T, browser context.Context, name string) {
 	if *pictures == "" {
 		return
 	}
@@ -144,7 +145,7 @@ func picture(t *testing.T, browser context.Context, name string) {
 	}
 }
 
-// shows is text that something on the page has.
+// shows returns an expression that is true if the selected element contains text.
 func shows(selector, text string) string {
 	return fmt.Sprintf("document.querySelector(%q)?.textContent.includes(%q)", selector, text)
 }
@@ -156,22 +157,39 @@ func press(t *testing.T, browser context.Context, keys string) {
 	}
 }
 
+// linesAvoidLabels is true if no line passes through a workload, a service or a node's name.
+const linesAvoidLabels = `(() => {
+	const origin = document.getElementById('lines').getBoundingClientRect();
+	const labels = [...document.querySelectorAll('.workload, .row a, .node h3')]
+		.map((e) => e.getBoundingClientRect());
+	return [...document.querySelectorAll('#lines path')].every((path) => {
+		for (let at = 0; at < path.getTotalLength(); at += 2) {
+			const p = path.getPointAtLength(at), x = origin.left + p.x, y = origin.top + p.y;
+			if (labels.some((r) => x > r.left + 1 && x < r.right - 1 && y > r.top + 1 && y < r.bottom - 1)) return false;
+		}
+		return true;
+	});
+})()`
+
 func TestThePage(t *testing.T) {
-	browser := open(t, town{time.Now(), 5, 3, 6})
+	browser := open(t, fakeCluster{time.Now(), 5, 3, 6})
 	for _, what := range []string{
-		shows("#summary", "5 nodes, 3 networks, 1 service, 30 endpoints: 3 broken"),
-		shows("#broken", "host-1 does not answer"),
-		shows("#broken", "shop no backend is in use: "+markup),
+		shows("#summary", "5 nodes, 3 networks, 1 service, 30 endpoints: 3 problems"),
+		shows("#broken", "host-1 is unreachable"),
+		shows("#broken", "shop has no active backend: "+markup),
 		shows("#events", "dead "+markup),
 		"document.querySelectorAll('.workload').length === 30",
-		"document.querySelectorAll('#lines path').length === 5", // who talks to whom
+		"document.querySelectorAll('#lines path').length === 5", // one per conversation
 	} {
 		until(t, browser, what)
 	}
-	picture(t, browser, "all")
+	until(t, browser, "document.querySelectorAll('#networks .encrypted').length === 1")
+	until(t, browser, shows(`#networks a[href="#networks/net1"]`, "encrypted"))
+	until(t, browser, linesAvoidLabels)
+	screenshot(t, browser, "all")
 
-	// By the keyboard alone: search, open what is found, go on to its node, and close that.
-	press(t, browser, "/\bwork-2-4") // a key that is pressed this way is typed, too
+	// Search for a workload, open it, follow the link to its node, and close the details.
+	press(t, browser, "/\bwork-2-4") // the simulated "/" is also typed, so delete it
 	until(t, browser, "document.querySelectorAll('.lit').length === 1")
 	press(t, browser, "\r")
 	until(t, browser, shows("#details h2", "work-2-4"))
@@ -180,21 +198,25 @@ func TestThePage(t *testing.T) {
 		t.Fatal(err)
 	}
 	until(t, browser, shows(".doctor", markup+"timedatectl set-ntp true"))
-	picture(t, browser, "node")
+	screenshot(t, browser, "node")
 	press(t, browser, "\x1b")
 	until(t, browser, "document.getElementById('details').hidden")
 
-	// On a telephone nothing is wider than the screen.
+	// On a phone, the page does not scroll horizontally.
 	if err := chromedp.Do(browser, chromedp.EmulateViewport(390, 800)); err != nil {
 		t.Fatal(err)
 	}
 	until(t, browser, "document.documentElement.scrollWidth <= 390")
-	picture(t, browser, "phone")
+	screenshot(t, browser, "phone")
 	until(t, browser, "document.title !== 'run' && document.images.length === 0")
+
+	if *pictures != "" {
+		screenshotForGuide(t)
+	}
 }
 
 func TestALargeCluster(t *testing.T) {
-	browser := open(t, town{time.Now(), 200, 12, 25})
+	browser := open(t, fakeCluster{time.Now(), 200, 12, 25})
 	began := time.Now()
 	until(t, browser, "document.querySelectorAll('.workload').length === 5000")
 	took, err := chromedp.Run(browser, chromedp.Evaluate[float64](`(() => {
@@ -206,7 +228,7 @@ func TestALargeCluster(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("5,000 endpoints are there after %v, and a network is chosen in %.0f ms", time.Since(began), took)
+	t.Logf("5,000 endpoints loaded in %v; selecting a network took %.0f ms", time.Since(began), took)
 }
 
 func TestThePageIsSmall(t *testing.T) {
@@ -222,10 +244,10 @@ func TestThePageIsSmall(t *testing.T) {
 		}
 		size += len(text)
 		if strings.Contains(strings.ReplaceAll(string(text), "http://www.w3.org/2000/svg", ""), "://") {
-			t.Errorf("%s names another place, which the page must not ask", f.Name())
+			t.Errorf("%s contains an external URL", f.Name())
 		}
 	}
 	if size > 300_000 {
-		t.Errorf("the page has %d bytes", size)
+		t.Errorf("the page has %d bytes, want at most 300,000", size)
 	}
 }

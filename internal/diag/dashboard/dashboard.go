@@ -1,5 +1,5 @@
-// Package dashboard is a page that shows the cluster as people draw it: nodes with their workloads,
-// networks, services, who talks to whom, and what is broken. It reads, and changes nothing.
+// Package dashboard serves a read-only web page with a live map of the cluster: nodes and their
+// workloads, networks, services, connections and problems.
 package dashboard
 
 import (
@@ -18,32 +18,32 @@ import (
 //go:embed page
 var embedded embed.FS
 
-// Source is where the page's content comes from: a node's daemon.
+// Source provides the dashboard's data, normally from a node's daemon.
 type Source interface {
-	// Picture is the cluster now. It does not take longer than 5 s, and says what is missing.
-	Picture(context.Context) (Picture, error)
-	// Doctor says what is wrong on a node.
+	// Snapshot returns the current state of the cluster within 5 s.
+	Snapshot(context.Context) (Snapshot, error)
+	// Doctor runs `heddle doctor` on a node.
 	Doctor(context.Context, overlay.NodeID) (overlay.Diagnosis, error)
 }
 
-// Picture is the cluster at one moment.
-type Picture struct {
-	Node      string // the name of who tells it
+// Snapshot is the state of the cluster at one moment.
+type Snapshot struct {
+	Node      string // the name of the reporting node
 	Role      overlay.Role
-	Missing   string // what could not be asked for, and why; "" where all could
+	Missing   string // a warning about missing or stale data, or ""
 	Nodes     []overlay.NodeRow
 	Networks  []overlay.NetworkRow
 	Services  []overlay.ServiceRow
 	Endpoints []overlay.Endpoint
-	Traffic   []traffic.Reading // of each node that answered
-	Events    []event.Event     // the last ones, the oldest first
+	Traffic   []traffic.Reading // one for each node that responded
+	Events    []event.Event     // recent events, oldest first
 }
 
-// NewHandler serves the page to those whom the door lets in.
-func NewHandler(s Source, d *Door) http.Handler {
+// NewHandler returns a handler that serves the dashboard to authenticated browsers.
+func NewHandler(s Source, auth *Authenticator) http.Handler {
 	page, err := fs.Sub(embedded, "page")
 	if err != nil {
-		panic(err) // it is in the program
+		panic(err) // the directory is embedded
 	}
 	m := http.NewServeMux()
 	m.Handle("GET /", http.FileServerFS(page))
@@ -59,5 +59,5 @@ func NewHandler(s Source, d *Door) http.Handler {
 		w.Header().Set("Content-Type", "application/json")
 		_ = json.NewEncoder(w).Encode(d)
 	})
-	return d.guard(m)
+	return auth.guard(m)
 }

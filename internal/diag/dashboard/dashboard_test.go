@@ -17,13 +17,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// fakeSource has two workloads, of which a sends 1000 bytes a second to b.
+// fakeSource has two workloads; a sends 1000 bytes per second to b.
 type fakeSource struct{ began time.Time }
 
-func (s fakeSource) Picture(context.Context) (Picture, error) {
+func (s fakeSource) Snapshot(context.Context) (Snapshot, error) {
 	sent := uint64(time.Since(s.began).Seconds() * 1000)
 	ip := netip.MustParsePrefix
-	return Picture{
+	return Snapshot{
 		Node:  "one",
 		Nodes: []overlay.NodeRow{{ID: "n1", Name: "one", Status: "ready"}},
 		Endpoints: []overlay.Endpoint{
@@ -44,7 +44,7 @@ func (fakeSource) Doctor(_ context.Context, id overlay.NodeID) (overlay.Diagnosi
 	return overlay.Diagnosis{Name: string(id)}, nil
 }
 
-// visitor is a browser.
+// visitor returns an HTTP client that keeps cookies.
 func visitor(t *testing.T) *http.Client {
 	jar, err := cookiejar.New(nil)
 	if err != nil {
@@ -64,8 +64,8 @@ func status(t *testing.T, c *http.Client, address string) int {
 }
 
 func TestTheLinkOpensOnce(t *testing.T) {
-	door, key := OneTime()
-	s := httptest.NewServer(NewHandler(fakeSource{time.Now()}, door))
+	auth, key := OneTime()
+	s := httptest.NewServer(NewHandler(fakeSource{time.Now()}, auth))
 	defer s.Close()
 	first, second := visitor(t), visitor(t)
 	for _, step := range []struct {
@@ -109,7 +109,7 @@ func TestATokenOpensToMany(t *testing.T) {
 		}
 	}
 	if got := status(t, visitorOf(t, s), s.URL+"/enter?key="+url.QueryEscape(token)); got != 403 {
-		t.Errorf("a token in the address: %d, want 403", got)
+		t.Errorf("token in the URL: %d, want 403", got)
 	}
 }
 
@@ -119,10 +119,10 @@ func visitorOf(t *testing.T, s *httptest.Server) *http.Client {
 	return v
 }
 
-// What a browser is sent: everything first, then what changes.
+// A browser receives the full state first, and then only changes.
 func TestChangesAreSent(t *testing.T) {
-	door, key := OneTime()
-	s := httptest.NewServer(NewHandler(fakeSource{time.Now()}, door))
+	auth, key := OneTime()
+	s := httptest.NewServer(NewHandler(fakeSource{time.Now()}, auth))
 	defer s.Close()
 	browser := visitor(t)
 	status(t, browser, s.URL+"/enter?key="+key)

@@ -7,10 +7,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// lists are what the page has: in each list rows by their IDs, as JSON.
+// lists is the page's data: JSON rows, by list name and row ID.
 type lists map[string]map[string]json.RawMessage
 
-// Rows are those of the CLI's JSON, and why the thing does not work, if it does not.
+// Each row is the CLI's JSON for the object, plus its problem, if any.
 type (
 	node struct {
 		overlay.NodeRow
@@ -30,8 +30,8 @@ type (
 	}
 )
 
-// listsOf are the lists of a picture. before is the one of some seconds ago.
-func listsOf(p, before Picture) lists {
+// listsOf converts a snapshot to lists. Rates are computed against the previous snapshot, before.
+func listsOf(p, before Snapshot) lists {
 	l := lists{
 		"about": {}, "nodes": {}, "networks": {}, "services": {}, "endpoints": {},
 		"rates": {}, "conversations": {}, "history": {}, "events": {},
@@ -43,7 +43,7 @@ func listsOf(p, before Picture) lists {
 		l.add("nodes", string(n.ID), node{n, brokenNode(n)})
 	}
 	for _, n := range p.Networks {
-		n.Endpoints = nil // they have a list of their own
+		n.Endpoints = nil // endpoints have their own list
 		l.add("networks", string(n.ID), network{n, brokenNetwork(n)})
 	}
 	for _, s := range p.Services {
@@ -73,14 +73,13 @@ func (l lists) add(list, id string, row any) {
 	}
 }
 
-// change is what became of a list.
+// change is an update to one list.
 type change struct {
 	Set  map[string]json.RawMessage `json:"set,omitempty"`
 	Gone []string                   `json:"gone,omitempty"`
 }
 
-// changes are what turns the lists that a browser has into others. Those that stay as they are have
-// none.
+// changes returns the updates that turn had into now. Unchanged lists are omitted.
 func changes(had, now lists) map[string]change {
 	out := map[string]change{}
 	for name, rows := range now {

@@ -25,13 +25,13 @@ func TestChanges(t *testing.T) {
 func TestBroken(t *testing.T) {
 	for _, c := range []struct{ got, want string }{
 		{brokenNode(overlay.NodeRow{Status: "ready"}), ""},
-		{brokenNode(overlay.NodeRow{Status: "down"}), "does not answer the other nodes"},
+		{brokenNode(overlay.NodeRow{Status: "down"}), "is unreachable"},
 		{brokenEndpoint(overlay.Endpoint{State: overlay.EndpointReady, Health: "healthy"}), ""},
 		{
 			brokenEndpoint(overlay.Endpoint{Health: "unhealthy: connection refused"}),
 			"unhealthy: connection refused",
 		},
-		{brokenEndpoint(overlay.Endpoint{State: overlay.EndpointLost}), "its namespace is gone"},
+		{brokenEndpoint(overlay.Endpoint{State: overlay.EndpointLost}), "has lost its network namespace"},
 		{brokenService(overlay.ServiceRow{}), "has no backends"},
 		{
 			brokenService(overlay.ServiceRow{Backends: []overlay.BackendRow{
@@ -42,7 +42,7 @@ func TestBroken(t *testing.T) {
 			brokenService(overlay.ServiceRow{Backends: []overlay.BackendRow{
 				{Workload: "a", Out: "unhealthy"}, {Workload: "b", Out: "draining"},
 			}}),
-			"no backend is in use: a is unhealthy, b is draining",
+			"has no active backend: a is unhealthy, b is draining",
 		},
 		{
 			brokenNetwork(overlay.NetworkRow{IPAM: overlay.IPAMRow{Config: []overlay.IPAMConfigRow{
@@ -70,7 +70,7 @@ func TestRates(t *testing.T) {
 		want map[overlay.EndpointID]rate
 	}{
 		{"grows", counted(2*time.Second, 100, 300), map[overlay.EndpointID]rate{"a": {45, 140}}},
-		{"stands still", counted(time.Second, 10, 20), map[overlay.EndpointID]rate{}},
+		{"unchanged", counted(time.Second, 10, 20), map[overlay.EndpointID]rate{}},
 		{"a new interface", counted(time.Second, 0, 20), map[overlay.EndpointID]rate{}},
 	} {
 		if got := rates(c.now, counted(0, 10, 20)); !reflect.DeepEqual(got, c.want) {

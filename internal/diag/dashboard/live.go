@@ -10,28 +10,28 @@ import (
 	"time"
 )
 
-// latest is the last picture, which all browsers share.
+// latest caches the most recent snapshot for all browsers.
 type latest struct {
 	source Source
 
 	mu    sync.Mutex
-	seen  Picture
+	seen  Snapshot
 	lists lists
-	at    time.Time     // when it was there
-	took  time.Duration // to get it
+	at    time.Time     // when the snapshot arrived
+	took  time.Duration // how long it took
 }
 
-// How often the cluster is looked at: seldom where that takes long.
+// The refresh interval grows with the time that a snapshot takes.
 const (
-	refresh = 2 * time.Second
-	seldom  = 10 * time.Second
-	share   = 20 // a twentieth of the time is spent looking
+	minRefresh = 2 * time.Second
+	maxRefresh = 10 * time.Second
+	share      = 20 // spend at most a twentieth of the time on snapshots
 )
 
-// pause is how long a picture stands that took some time.
-func pause(took time.Duration) time.Duration { return min(max(refresh, share*took), seldom) }
+// pause returns how long to cache a snapshot, given how long it took.
+func pause(took time.Duration) time.Duration { return min(max(minRefresh, share*took), maxRefresh) }
 
-// get is the lists now, and how long they stand.
+// get returns the current lists and the time until they should be refreshed.
 func (l *latest) get(ctx context.Context) (lists, time.Duration, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -39,22 +39,21 @@ func (l *latest) get(ctx context.Context) (lists, time.Duration, error) {
 		return l.lists, left, nil
 	}
 	began := time.Now()
-	p, err := l.source.Picture(ctx)
+	p, err := l.source.Snapshot(ctx)
 	if err != nil {
-		return nil, refresh, err
+		return nil, minRefresh, err
 	}
 	l.lists = listsOf(p, l.seen)
 	l.seen, l.at, l.took = p, time.Now(), time.Since(began)
 	return l.lists, pause(l.took), nil
 }
 
-// live sends the lists to a browser, and then what changes, as server-sent events (HTML, section
-// 9.2).
+// live streams the lists, and then their changes, as server-sent events (HTML, section 9.2).
 type live struct{ now latest }
 
 func (l *live) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Content-Type", "text/event-stream")
-	stream := http.NewResponseController(w) // this answer has no end that could be timed
+	stream := http.NewResponseController(w) // the response never ends, so clear its deadlines
 	_ = errors.Join(stream.SetReadDeadline(time.Time{}), stream.SetWriteDeadline(time.Time{}))
 	send := func(name string, data any) error {
 		b, err := json.Marshal(data)
@@ -70,7 +69,7 @@ func (l *live) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if failed != nil {
 			err = send("trouble", failed.Error())
 		} else {
-			err = send("changes", changes(had, now)) // also when there are none: the node answers
+			err = send("changes", changes(had, now)) // sent even if empty, as a heartbeat
 			had = now
 		}
 		if e := stream.Flush(); err == nil {

@@ -11,74 +11,74 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// Bounds of what a picture waits for, and shows.
+// Limits of a snapshot.
 const (
-	patience   = 4 * time.Second
-	old        = 15 * time.Second // from when on what a node holds of the cluster is called old
-	mostEvents = 200
+	snapshotTimeout = 4 * time.Second
+	staleAfter      = 15 * time.Second // the age at which cached cluster state gets a warning
+	maxEvents       = 200
 )
 
-// daemon is the Source at a node's daemon.
+// daemon is a Source that queries a node's daemon.
 type daemon struct {
 	*local.Client
 
 	mu     sync.Mutex
 	events []event.Event
-	after  string // the events that came later than those
+	after  string // the cursor for the next events
 }
 
-// FromDaemon has the page show what a node knows: on a manager all of the cluster, elsewhere the
-// networks that the node takes part in.
+// FromDaemon returns a Source for what a node knows: the whole cluster on a manager, and otherwise
+// the networks that the node participates in.
 func FromDaemon(c *local.Client) Source { return &daemon{Client: c} }
 
-// Picture asks for all parts at the same time. The cluster must be known, the others may be
-// missing.
-func (d *daemon) Picture(ctx context.Context) (p Picture, err error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// Snapshot requests all parts concurrently. The cluster state is required; traffic and events are
+// optional.
+func (d *daemon) Snapshot(ctx context.Context) (p Snapshot, err error) {
+	ctx, cancel := context.WithTimeout(ctx, snapshotTimeout)
 	defer cancel()
-	var beside sync.WaitGroup
-	beside.Go(func() { p.Traffic, _ = d.Traffic(ctx) })
-	beside.Go(func() { p.Events = d.follow(ctx) })
-	held, err := d.Copy(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() { p.Traffic, _ = d.Traffic(ctx) })
+	wg.Go(func() { p.Events = d.follow(ctx) })
+	state, err := d.Copy(ctx)
 	if overlay.KindOf(err) == overlay.NotMember {
-		held, err = d.alone(ctx)
+		state, err = d.standalone(ctx)
 	}
-	beside.Wait()
-	p.Nodes, p.Networks = held.Nodes, held.Networks
-	p.Services, p.Endpoints = held.Services, held.Endpoints
-	for _, n := range held.Nodes {
+	wg.Wait()
+	p.Nodes, p.Networks = state.Nodes, state.Networks
+	p.Services, p.Endpoints = state.Services, state.Endpoints
+	for _, n := range state.Nodes {
 		if n.Self {
 			p.Node, p.Role = n.Name, n.Role
 		}
 	}
 	switch {
-	case held.Age < 0:
-		p.Missing = "No manager has answered since the daemon's start: what follows may be old."
-	case held.Age > old:
-		p.Missing = fmt.Sprintf("No manager has answered for %v: what follows may be old.",
-			held.Age.Round(time.Second))
+	case state.Age < 0:
+		p.Missing = "No manager has been reachable since the daemon started. This page may be out of date."
+	case state.Age > staleAfter:
+		p.Missing = fmt.Sprintf("No manager has been reachable for %v. This page may be out of date.",
+			state.Age.Round(time.Second))
 	}
 	return p, err
 }
 
-// alone is what a node has that is in no cluster.
-func (d *daemon) alone(ctx context.Context) (held overlay.Copy, err error) {
-	said, err := d.Status(ctx)
+// standalone returns the state of a node that is not in a cluster.
+func (d *daemon) standalone(ctx context.Context) (state overlay.Copy, err error) {
+	status, err := d.Status(ctx)
 	if err != nil {
-		return held, err
+		return state, err
 	}
-	held.Nodes = []overlay.NodeRow{{
-		ID: "self", Name: said.Name, Status: "ready", Version: said.Version, Self: true,
+	state.Nodes = []overlay.NodeRow{{
+		ID: "self", Name: status.Name, Status: "ready", Version: status.Version, Self: true,
 	}}
-	held.Endpoints = said.Endpoints
-	for i := range held.Endpoints {
-		held.Endpoints[i].Node = "self"
+	state.Endpoints = status.Endpoints
+	for i := range state.Endpoints {
+		state.Endpoints[i].Node = "self"
 	}
-	held.Networks, _ = d.Networks(ctx) // it says each time that there is no cluster
-	return held, nil
+	state.Networks, _ = d.Networks(ctx) // always returns an error about the missing cluster
+	return state, nil
 }
 
-// follow adds the events that came since.
+// follow fetches new events and returns the most recent ones.
 func (d *daemon) follow(ctx context.Context) []event.Event {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -89,15 +89,15 @@ func (d *daemon) follow(ctx context.Context) []event.Event {
 			break
 		}
 		d.events = append(d.events, got.Events...)
-		d.events = d.events[max(0, len(d.events)-mostEvents):]
+		d.events = d.events[max(0, len(d.events)-maxEvents):]
 		d.after = got.Next
 	}
 	return d.events[:len(d.events):len(d.events)]
 }
 
-// Doctor has a node examined by the one that is asked. A worker examines itself alone.
+// Doctor examines a node through the local daemon. A worker can examine only itself.
 func (d *daemon) Doctor(ctx context.Context, id overlay.NodeID) (overlay.Diagnosis, error) {
-	if said, err := d.Status(ctx); err != nil || !said.Member || said.Node == id {
+	if status, err := d.Status(ctx); err != nil || !status.Member || status.Node == id {
 		return d.Client.Doctor(ctx)
 	}
 	all, err := d.DoctorOf(ctx, string(id))

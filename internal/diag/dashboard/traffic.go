@@ -11,10 +11,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// rate is in bytes a second.
+// rate is in bytes per second.
 type rate struct{ Received, Sent uint64 }
 
-// rates are those of endpoints between two readings.
+// rates returns the rate of each active endpoint between two readings.
 func rates(now, before []traffic.Reading) map[overlay.EndpointID]rate {
 	had, out := byNode(before), map[overlay.EndpointID]rate{}
 	for _, t := range now {
@@ -43,7 +43,7 @@ func byNode(all []traffic.Reading) map[overlay.NodeID]traffic.Reading {
 	return out
 }
 
-// perSecond is 0 where a counter began anew.
+// perSecond returns a counter's rate, or 0 if it was reset.
 func perSecond(now, before uint64, took time.Duration) uint64 {
 	if now < before || took <= 0 {
 		return 0
@@ -51,21 +51,21 @@ func perSecond(now, before uint64, took time.Duration) uint64 {
 	return uint64(float64(now-before) / took.Seconds())
 }
 
-// conversation is a line of the picture. From is an endpoint; To is one, a service or an address
-// outside of the cluster's networks.
+// conversation is one line on the map. From is an endpoint. To is an endpoint, a service or an
+// external address.
 type conversation struct {
 	From, To       string
 	Connections    int
-	Sent, Received uint64 // bytes a second, as From sees it
+	Sent, Received uint64 // bytes per second, as seen by From
 }
 
-// mostConversations bounds the lines of the picture.
-const mostConversations = 300
+// maxConversations limits the number of lines on the map.
+const maxConversations = 300
 
-// conversations are who talks to whom, those of most bytes first. Both ends of one tell of it: the
-// larger figure is taken.
-func conversations(p, before Picture) []conversation {
-	places := placesOf(p)
+// conversations returns the connected pairs, with the busiest first. If both ends report a pair,
+// the larger values are used.
+func conversations(p, before Snapshot) []conversation {
+	index := indexAddresses(p)
 	had, found := byNode(before.Traffic), map[[2]string]conversation{}
 	for _, t := range p.Traffic {
 		was, counted := had[t.Node], map[traffic.Conversation]traffic.Conversation{}
@@ -76,10 +76,10 @@ func conversations(p, before Picture) []conversation {
 		for _, c := range t.Conversations {
 			b := counted[pairOf(c)]
 			line := conversation{
-				string(c.Endpoint), places.at(c), c.Connections,
+				string(c.Endpoint), index.at(c), c.Connections,
 				perSecond(c.Sent, b.Sent, took), perSecond(c.Received, b.Received, took),
 			}
-			if line.To < line.From && places.endpoints[line.To] {
+			if line.To < line.From && index.endpoints[line.To] {
 				line = conversation{line.To, line.From, line.Connections, line.Received, line.Sent}
 			}
 			key := [2]string{line.From, line.To}
@@ -98,53 +98,53 @@ func conversations(p, before Picture) []conversation {
 		return cmp.Or(cmp.Compare(b.Sent+b.Received, a.Sent+a.Received),
 			strings.Compare(a.From, b.From), strings.Compare(a.To, b.To))
 	})
-	return out[:min(len(out), mostConversations)]
+	return out[:min(len(out), maxConversations)]
 }
 
 func pairOf(c traffic.Conversation) traffic.Conversation {
 	return traffic.Conversation{Endpoint: c.Endpoint, Peer: c.Peer}
 }
 
-// place is an address in a network: subnets of several may be the same.
-type place struct {
+// scopedAddr is an address within a network. Different networks may use the same subnet.
+type scopedAddr struct {
 	network overlay.NetworkID
 	ip      netip.Addr
 }
 
-// places are what is at which address.
-type places struct {
-	what      map[place]string
+// addressIndex maps addresses to the IDs of endpoints and services.
+type addressIndex struct {
+	what      map[scopedAddr]string
 	network   map[overlay.EndpointID]overlay.NetworkID
 	endpoints map[string]bool
 }
 
-func placesOf(p Picture) places {
-	out := places{map[place]string{}, map[overlay.EndpointID]overlay.NetworkID{}, map[string]bool{}}
+func indexAddresses(p Snapshot) addressIndex {
+	out := addressIndex{map[scopedAddr]string{}, map[overlay.EndpointID]overlay.NetworkID{}, map[string]bool{}}
 	for _, s := range p.Services {
 		for _, ip := range s.VIPs {
-			out.what[place{s.NetworkID, ip}] = string(s.ID)
+			out.what[scopedAddr{s.NetworkID, ip}] = string(s.ID)
 		}
 	}
 	for _, e := range p.Endpoints {
 		out.network[e.ID], out.endpoints[string(e.ID)] = e.NetworkID, true
 		for _, ip := range []netip.Prefix{e.IPv4, e.IPv6} {
 			if ip.IsValid() {
-				out.what[place{e.NetworkID, ip.Addr()}] = string(e.ID)
+				out.what[scopedAddr{e.NetworkID, ip.Addr()}] = string(e.ID)
 			}
 		}
 	}
 	return out
 }
 
-// at is who is at the far end of a conversation.
-func (p places) at(c traffic.Conversation) string {
-	return cmp.Or(p.what[place{p.network[c.Endpoint], c.Peer}], c.Peer.String())
+// at returns the ID of a conversation's remote end, or its address if it is external.
+func (p addressIndex) at(c traffic.Conversation) string {
+	return cmp.Or(p.what[scopedAddr{p.network[c.Endpoint], c.Peer}], c.Peer.String())
 }
 
-// history is bytes in each of the last minutes, the oldest first.
+// history is the bytes transferred in each recent minute, oldest first.
 type history struct{ Received, Sent []uint64 }
 
-// histories are those of networks and of nodes, by their IDs.
+// histories returns the history of each network and node, by ID.
 func histories(all []traffic.Reading) map[string]history {
 	out := map[string]history{}
 	for _, t := range all {

@@ -1,38 +1,38 @@
-// What is known of one thing: what `inspect` says, who talks to it, and for a node what doctor finds.
+// The details panel: an object's fields and connections, and a node's `heddle doctor` findings.
 
 import { bytes, find, lists, siblings } from './model.js';
 import { element, link, redraw, shape } from './element.js';
 
-const most = 50; // rows of a list in a list
+const maxItems = 50; // per nested list
 const kinds = { nodes: 'node', networks: 'network', services: 'service', endpoints: 'workload' };
-const findings = new Map(); // by nodes' IDs: what doctor said
+const findings = new Map(); // node ID → findings, or null while doctor runs
 
-// drawDetails shows the chosen thing; again is called when there is more to show.
-export function drawDetails(chosen, again) {
+// drawDetails shows the selected object. It calls again when more data has arrived.
+export function drawDetails(selected, again) {
   const panel = document.getElementById('details');
-  panel.hidden = !chosen;
-  if (!chosen) return;
-  const { list, row } = chosen;
+  panel.hidden = !selected;
+  if (!selected) return;
+  const { list, row } = selected;
   const rows = list === 'endpoints' ? siblings(row) : [row];
   redraw(panel, ...[
     element('a', { href: '#', className: 'close', title: 'Close (Esc)' }, '×'),
     element('h2', {}, element('small', {}, kinds[list]), ' ', row.Name),
     ...rows.filter((r) => r.Broken).map((r) => element('p', { className: 'broken' }, r.Broken)),
     history(row.ID),
-    talks(rows),
-    ...rows.map(facts),
+    connections(rows),
+    ...rows.map(fields),
     list === 'nodes' ? doctor(row, again) : null,
     list === 'endpoints' ? null
       : element('p', {}, element('code', {}, `heddle ${kinds[list]} inspect ${row.Name}`)),
   ].filter(Boolean));
 }
 
-// facts are a row's fields, as `inspect` has them.
-function facts(row) {
+// fields lists a row's non-empty fields, under their JSON names.
+function fields(row) {
   const out = element('dl');
   for (const [name, value] of Object.entries(row)) {
     if (name === 'Broken' || isEmpty(value)) continue;
-    out.append(element('dt', {}, name), element('dd', {}, name === 'ID' ? value : shown(value)));
+    out.append(element('dt', {}, name), element('dd', {}, name === 'ID' ? value : render(value)));
   }
   return out;
 }
@@ -40,18 +40,18 @@ function facts(row) {
 const isEmpty = (v) => v === null || v === '' || v === false
   || (typeof v === 'object' && Object.keys(v).length === 0);
 
-function shown(value) {
+function render(value) {
   if (Array.isArray(value)) {
-    const items = value.slice(0, most).map((v) => element('li', {}, shown(v)));
-    if (value.length > most) items.push(element('li', {}, `and ${value.length - most} more`));
+    const items = value.slice(0, maxItems).map((v) => element('li', {}, render(v)));
+    if (value.length > maxItems) items.push(element('li', {}, `and ${value.length - maxItems} more`));
     return element('ul', {}, ...items);
   }
-  if (typeof value === 'object') return facts(value);
+  if (typeof value === 'object') return fields(value);
   const known = typeof value === 'string' ? find(value) : null;
   return known ? link(known.list, known.row) : String(value);
 }
 
-// history draws what passed in the last hour.
+// history draws the traffic of the last hour.
 function history(id) {
   const h = lists.history.get(id);
   if (!h?.Sent?.length) return null;
@@ -61,11 +61,11 @@ function history(id) {
   const svg = shape('svg', { viewBox: '0 0 60 20', preserveAspectRatio: 'none', class: 'history' });
   svg.append(shape('polyline', { points }));
   return element('figure', {}, svg,
-    element('figcaption', {}, `the last hour; at most ${bytes(top / 60)}/s`));
+    element('figcaption', {}, `Last hour, peak ${bytes(top / 60)}/s`));
 }
 
-// talks lists who talks to the endpoints.
-function talks(rows) {
+// connections lists the endpoints' TCP connections, by peer.
+function connections(rows) {
   const own = new Set(rows.map((r) => r.ID));
   const items = [];
   for (const c of lists.conversations.values()) {
@@ -74,46 +74,46 @@ function talks(rows) {
     const other = find(out ? c.To : c.From);
     const [sent, received] = out ? [c.Sent, c.Received] : [c.Received, c.Sent];
     items.push(element('li', {}, other ? link(other.list, other.row) : c.To,
-      ` ${c.Connections} connections, ↑ ${bytes(sent)}/s ↓ ${bytes(received)}/s`,
+      ` ${c.Connections} connection${c.Connections === 1 ? '' : 's'}, ↑ ${bytes(sent)}/s ↓ ${bytes(received)}/s`,
       other ? element('code', {}, `heddle trace ${rows[0].Name} ${other.row.Name}`) : null));
   }
   return items.length
-    ? element('section', {}, element('h3', {}, 'Talks to'), element('ul', {}, ...items.slice(0, most)))
+    ? element('section', {}, element('h3', {}, 'Connections'), element('ul', {}, ...items.slice(0, maxItems)))
     : null;
 }
 
-// doctor shows what is wrong on a node. It is asked once while the details are open, or by the button.
+// doctor shows a node's problems. The checks run when the panel opens and when the button is pressed.
 function doctor(node, again) {
-  const look = () => {
+  const run = () => {
     findings.set(node.ID, null);
-    ask(node).then((said) => {
-      findings.set(node.ID, said);
+    examine(node).then((result) => {
+      findings.set(node.ID, result);
       again();
     });
   };
-  if (!findings.has(node.ID)) look();
-  const said = findings.get(node.ID);
+  if (!findings.has(node.ID)) run();
+  const result = findings.get(node.ID);
   const button = element('button', {
-    type: 'button', disabled: !said, onclick: () => { look(); again(); },
-  }, 'Look again');
+    type: 'button', disabled: !result, onclick: () => { run(); again(); },
+  }, 'Run again');
   return element('section', { className: 'doctor' }, element('h3', {}, 'heddle doctor'),
-    ...(said ? said.map(finding) : [element('p', {}, 'looking …')]), button);
+    ...(result ? result.map(finding) : [element('p', {}, 'Running checks…')]), button);
 }
 
-// ask has a node examined. What it can't do is a finding, too.
-async function ask(node) {
+// examine runs doctor on a node. A failed request is returned as a finding.
+async function examine(node) {
   try {
-    const answer = await fetch(`doctor/${encodeURIComponent(node.ID)}`);
-    if (!answer.ok) throw new Error(await answer.text());
-    const bad = ((await answer.json()).Findings ?? []).filter((f) => f.Verdict !== 'ok');
-    return bad.length ? bad : [{ Name: '', Found: 'All well.' }];
+    const response = await fetch(`doctor/${encodeURIComponent(node.ID)}`);
+    if (!response.ok) throw new Error(await response.text());
+    const bad = ((await response.json()).Findings ?? []).filter((f) => f.Verdict !== 'ok');
+    return bad.length ? bad : [{ Verdict: 'ok', Name: '', Found: 'No problems found.' }];
   } catch (e) {
     return [{ Verdict: 'problem', Name: 'doctor', Found: e.message }];
   }
 }
 
-const finding = (f) => element('div', { className: f.Verdict === 'problem' ? 'broken' : '' },
+const finding = (f) => element('div', { className: { problem: 'broken', ok: 'healthy' }[f.Verdict] ?? '' },
   element('strong', {}, f.Name), ` ${f.Found}`, f.Mend ? element('code', {}, f.Mend) : null);
 
-// forgetFindings has doctor look again when details are opened the next time.
+// forgetFindings makes doctor run again the next time that the panel opens.
 export function forgetFindings() { findings.clear(); }

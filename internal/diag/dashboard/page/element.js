@@ -1,4 +1,4 @@
-// Elements of the page. What users named comes in as text, never as markup.
+// DOM helpers. User-controlled strings are always inserted as text, never as markup.
 
 export function element(tag, properties = {}, ...children) {
   const e = document.createElement(tag);
@@ -16,17 +16,17 @@ export function shape(tag, properties = {}) {
   return e;
 }
 
-// link leads to the details of a row.
+// link returns a link to a row's details.
 export function link(list, row, properties = {}, ...children) {
   const href = `#${list}/${encodeURIComponent(row.ID)}`;
   return element('a', { href, ...properties }, ...(children.length ? children : [row.Name]));
 }
 
-// redraw puts other children into an element. Who was at one by the keyboard stays there.
+// redraw replaces an element's children, and keeps the keyboard focus at the same position.
 export function redraw(parent, ...children) {
-  const at = parent.contains(document.activeElement) ? reachable(parent).indexOf(document.activeElement) : -1;
+  const at = parent.contains(document.activeElement) ? focusable(parent).indexOf(document.activeElement) : -1;
   parent.replaceChildren(...children);
-  if (at >= 0) reachable(parent)[at]?.focus({ preventScroll: true });
+  if (at >= 0) focusable(parent)[at]?.focus({ preventScroll: true });
 }
 
-const reachable = (parent) => [...parent.querySelectorAll('a, button')];
+const focusable = (parent) => [...parent.querySelectorAll('a, button')];

@@ -1,22 +1,22 @@
-// The page: what the node tells comes in here, and what changed is drawn anew.
+// The entry point: it receives updates from the server and redraws what changed.
 
-import { apply, broken, find, forget, lists, lit } from './model.js';
+import { apply, broken, find, forget, highlighted, lists } from './model.js';
 import { element, link } from './element.js';
-import { drawNetworks, drawNodes, drawServices, light, walk } from './picture.js';
+import { drawNetworks, drawNodes, drawServices, highlight, moveFocus } from './picture.js';
 import { drawLines } from './lines.js';
 import { drawDetails, forgetFindings } from './details.js';
 
 const search = document.getElementById('search');
-const changed = new Set(); // lists that are to be drawn again
-const touched = new Set(); // nodes with other workloads
-let waits = false;
+const changed = new Set(); // lists to redraw
+const touched = new Set(); // nodes whose workloads changed
+let scheduled = false;
 
 function draw(...names) {
   for (const name of names) changed.add(name);
-  if (waits) return;
-  waits = true;
+  if (scheduled) return;
+  scheduled = true;
   requestAnimationFrame(() => {
-    waits = false;
+    scheduled = false;
     drawNow();
   });
 }
@@ -28,17 +28,17 @@ function drawNow() {
   if (any('services')) drawServices();
   if (any('events')) drawEvents();
   if (any('about', 'nodes', 'networks', 'services', 'endpoints')) drawSummary();
-  const chosen = chosenThing();
-  const ids = lit(chosen, search.value.trim());
-  if (any('nodes', 'endpoints', 'services', 'choice')) light(ids);
-  drawDetails(chosen, () => draw('choice'));
+  const selected = selection();
+  const ids = highlighted(selected, search.value.trim());
+  if (any('nodes', 'endpoints', 'services', 'selection')) highlight(ids);
+  drawDetails(selected, () => draw('selection'));
   drawLines(ids);
   changed.clear();
   touched.clear();
 }
 
-// chosenThing is what the address of the page names, as #nodes/ID.
-function chosenThing() {
+// selection returns the object that the URL's fragment names, such as #nodes/ID.
+function selection() {
   const [list, id] = location.hash.slice(1).split('/');
   const row = lists[list]?.get(decodeURIComponent(id ?? ''));
   return row ? { list, row } : null;
@@ -47,20 +47,23 @@ function chosenThing() {
 function drawSummary() {
   const about = lists.about.get('about') ?? {};
   const bad = broken();
-  const part = about.Role === 'worker' ? `${about.Node}, a worker, knows ` : '';
+  const part = about.Role === 'worker' ? `Visible from worker ${about.Node}: ` : '';
   const count = (list, one) => `${lists[list].size} ${one}${lists[list].size === 1 ? '' : 's'}`;
-  document.getElementById('summary').textContent = `${part}${[count('nodes', 'node'),
+  const health = bad.length
+    ? element('strong', { className: 'broken' }, `${bad.length} problem${bad.length === 1 ? '' : 's'}`)
+    : element('strong', { className: 'healthy' }, 'no problems');
+  document.getElementById('summary').replaceChildren(`${part}${[count('nodes', 'node'),
     count('networks', 'network'), count('services', 'service'), count('endpoints', 'endpoint'),
-  ].join(', ')}: ${bad.length ? `${bad.length} broken` : 'all well'}`;
+  ].join(', ')}: `, health);
   document.title = bad.length ? `(${bad.length}) heddle` : 'heddle';
-  trouble(about.Missing ?? '');
+  showError(about.Missing ?? '');
   const section = document.getElementById('broken');
   section.hidden = !bad.length;
   section.lastElementChild.replaceChildren(...bad.slice(0, 50).map(({ list, row }) => (
     element('li', {}, link(list, row), ` ${row.Broken}`))));
 }
 
-function trouble(text) {
+function showError(text) {
   const e = document.getElementById('trouble');
   e.textContent = text;
   e.hidden = !text;
@@ -70,11 +73,11 @@ function drawEvents() {
   const rows = [...lists.events].sort(([a], [b]) => (a < b ? 1 : -1)).slice(0, 100);
   document.getElementById('events').replaceChildren(...rows.map(([, e]) => (
     element('li', {}, element('time', { dateTime: e.Time }, new Date(e.Time).toLocaleTimeString()),
-      ` ${said(e)}`))));
+      ` ${formatEvent(e)}`))));
 }
 
-// said is an event as `heddle events` tells it.
-function said(event) {
+// formatEvent formats an event like `heddle events`.
+function formatEvent(event) {
   const more = Object.entries(event.Attributes ?? {}).map(([k, v]) => `${k}=${v}`).join(', ');
   return [event.Node, event.Kind, event.Action, event.Name ?? event.ID, more && `(${more})`]
     .filter(Boolean).join(' ');
@@ -86,18 +89,18 @@ node.addEventListener('changes', (event) => {
   const changes = JSON.parse(event.data);
   for (const id of apply(changes)) touched.add(id);
   draw(...Object.keys(changes));
-  if (!(lists.about.get('about') ?? {}).Missing) trouble('');
+  if (!(lists.about.get('about') ?? {}).Missing) showError('');
 });
-node.addEventListener('trouble', (event) => trouble(JSON.parse(event.data)));
-node.onerror = () => trouble('The page has no connection to the node; it tries again.');
+node.addEventListener('trouble', (event) => showError(JSON.parse(event.data)));
+node.onerror = () => showError('Lost the connection to the node. Retrying…');
 
 addEventListener('hashchange', () => {
   search.value = '';
   forgetFindings();
-  draw('choice');
+  draw('selection');
 });
-addEventListener('resize', () => draw('choice'));
-search.addEventListener('input', () => draw('choice'));
+addEventListener('resize', () => draw('selection'));
+search.addEventListener('input', () => draw('selection'));
 addEventListener('keydown', (event) => {
   if (event.key === 'Escape') location.hash = '';
   if (event.key === '/' && event.target !== search) {
@@ -105,9 +108,9 @@ addEventListener('keydown', (event) => {
     event.preventDefault();
   }
   if (event.key === 'Enter' && event.target === search) {
-    const [first] = lit(null, search.value.trim()) ?? [];
-    const thing = first && find(first);
-    if (thing) location.hash = `${thing.list}/${encodeURIComponent(first)}`;
+    const [first] = highlighted(null, search.value.trim()) ?? [];
+    const match = first && find(first);
+    if (match) location.hash = `${match.list}/${encodeURIComponent(first)}`;
   }
-  walk(event);
+  moveFocus(event);
 });

@@ -1,20 +1,20 @@
-// What the page knows: rows by their IDs, as the node sends them, and what follows from them.
+// The page's data: the rows that the server sends, by ID, and queries over them.
 
 const names = ['about', 'nodes', 'networks', 'services', 'endpoints', 'rates', 'conversations',
   'history', 'events'];
 export const lists = Object.fromEntries(names.map((name) => [name, new Map()]));
 
-const onNode = new Map(); // a node's ID: its endpoints by their IDs
+const onNode = new Map(); // node ID → endpoints by ID
 
 export function forget() {
   for (const list of Object.values(lists)) list.clear();
   onNode.clear();
 }
 
-// apply takes changes in, and returns the IDs of the nodes whose workloads they touch.
+// apply applies changes, and returns the IDs of the nodes whose workloads changed.
 export function apply(changes) {
   const touched = new Set();
-  const place = (row, put) => {
+  const index = (row, put) => {
     if (!row) return;
     touched.add(row.NodeID);
     if (!onNode.has(row.NodeID)) onNode.set(row.NodeID, new Map());
@@ -24,13 +24,13 @@ export function apply(changes) {
   for (const [name, { set = {}, gone = [] }] of Object.entries(changes)) {
     const list = lists[name];
     for (const id of gone) {
-      if (name === 'endpoints') place(list.get(id), false);
+      if (name === 'endpoints') index(list.get(id), false);
       list.delete(id);
     }
     for (const [id, row] of Object.entries(set)) {
       if (name === 'endpoints') {
-        place(list.get(id), false);
-        place(row, true);
+        index(list.get(id), false);
+        index(row, true);
       }
       list.set(id, row);
     }
@@ -38,7 +38,7 @@ export function apply(changes) {
   return touched;
 }
 
-// workloadsOf are a node's workloads by name: each has its endpoints, one for each network.
+// workloadsOf maps the name of each workload on a node to its endpoints, one per network.
 export function workloadsOf(node) {
   const out = new Map();
   for (const e of onNode.get(node)?.values() ?? []) {
@@ -53,14 +53,7 @@ export const siblings = (endpoint) => workloadsOf(endpoint.NodeID).get(endpoint.
 export const byName = (list) => [...lists[list].values()]
   .sort((a, b) => a.Name.localeCompare(b.Name, undefined, { numeric: true }));
 
-// hue is the colour of a network, the same on every page.
-export function hue(id) {
-  let sum = 0;
-  for (const c of id) sum = (sum * 31 + c.codePointAt(0)) % 9973;
-  return (sum * 137.5) % 360;
-}
-
-// nameOf is how people call what has an ID, in whichever list that is.
+// find returns the row with an ID and the name of its list, or null.
 export function find(id) {
   for (const list of ['nodes', 'networks', 'services', 'endpoints']) {
     const row = lists[list].get(id);
@@ -69,7 +62,7 @@ export function find(id) {
   return null;
 }
 
-// broken lists what does not work.
+// broken returns the rows that have a problem.
 export function broken() {
   const out = [];
   for (const list of ['nodes', 'networks', 'services', 'endpoints']) {
@@ -78,11 +71,12 @@ export function broken() {
   return out;
 }
 
-// lit are the IDs of the endpoints that belong to what is chosen, or null where all do.
-export function lit(chosen, words) {
+// highlighted returns the IDs of the endpoints that match the search or belong to the selection,
+// or null if there is neither.
+export function highlighted(selected, words) {
   if (words) return new Set(matching(words).map((e) => e.ID));
-  if (!chosen) return null;
-  const { list, row } = chosen;
+  if (!selected) return null;
+  const { list, row } = selected;
   const all = [...lists.endpoints.values()];
   switch (list) {
     case 'nodes': return new Set(all.filter((e) => e.NodeID === row.ID).map((e) => e.ID));
@@ -106,7 +100,7 @@ function matching(words) {
   });
 }
 
-// bytes writes a number of bytes for people.
+// bytes formats a byte count.
 export function bytes(n) {
   let unit = 0;
   for (; n >= 1000 && unit < 4; unit++) n /= 1000;

@@ -1,16 +1,33 @@
-// The picture: networks, services, and nodes with their workloads.
+// The map: networks, services, and nodes with their workloads.
 
-import { byName, bytes, hue, lists, workloadsOf } from './model.js';
+import { byName, bytes, lists, workloadsOf } from './model.js';
 import { element, link, redraw } from './element.js';
 
-const dense = 40; // from so many workloads on they are small squares
-const cards = new Map(); // by nodes' IDs
-export const places = new Map(); // what a line leads to: elements by the IDs of what they show
+const dense = 40; // a node with more workloads shows them without names
+const cards = new Map(); // node ID → element
+export const anchors = new Map(); // endpoint or service ID → the element that its lines end at
 
-const coloured = (e, network) => {
-  e.style.setProperty('--hue', hue(network));
+const paletteSize = 8; // --palette-0 to --palette-7 in style.css
+
+// coloured gives an element the colour of a network.
+export function coloured(e, network) {
+  e.style.setProperty('--colour', `var(--network-${CSS.escape(network)}, var(--soft))`);
   return e;
-};
+}
+
+// assignColours picks each network's colour by a hash of its ID, so that it rarely changes. If that
+// colour is taken, it uses the next free one.
+function assignColours() {
+  const taken = new Set();
+  const { style } = document.getElementById('picture');
+  for (const id of [...lists.networks.keys()].sort()) {
+    if (taken.size === paletteSize) taken.clear();
+    let i = [...id].reduce((sum, c) => (sum * 31 + c.codePointAt(0)) % 9973, 0) % paletteSize;
+    while (taken.has(i)) i = (i + 1) % paletteSize;
+    taken.add(i);
+    style.setProperty(`--network-${id}`, `var(--palette-${i})`);
+  }
+}
 
 export function drawNodes(touched) {
   const nodes = byName('nodes');
@@ -27,8 +44,8 @@ export function drawNodes(touched) {
       cards.set(node.ID, card);
       touched.add(node.ID);
     }
-    const place = document.getElementById('nodes').children[i];
-    if (place !== card) document.getElementById('nodes').insertBefore(card, place ?? null);
+    const current = document.getElementById('nodes').children[i];
+    if (current !== card) document.getElementById('nodes').insertBefore(card, current ?? null);
     card.classList.toggle('broken', Boolean(node.Broken));
     redraw(card.firstChild, link('nodes', node), ' ', element('small', {}, roleOf(node)));
     if (touched.has(node.ID)) drawWorkloads(card.lastChild, workloadsOf(node.ID));
@@ -36,8 +53,8 @@ export function drawNodes(touched) {
 }
 
 function roleOf(node) {
-  const said = node.ManagerStatus === 'Leader' ? 'leader' : node.Role;
-  return node.Status === 'ready' ? said : `${said}, ${node.Status}`;
+  const role = node.ManagerStatus === 'Leader' ? 'leader' : node.Role;
+  return node.Status === 'ready' ? role : `${role}, ${node.Status}`;
 }
 
 function drawWorkloads(list, workloads) {
@@ -49,15 +66,16 @@ function drawWorkloads(list, workloads) {
     const a = link('endpoints', endpoints[0], {
       className: why ? 'workload broken' : 'workload',
       title: `${name} in ${networks}${why ? `: ${why}` : ''}`,
-      tabIndex: first ? 0 : -1, // the arrows go on from there
+      tabIndex: first ? 0 : -1, // the arrow keys reach the others
     }, ...endpoints.map((e) => coloured(element('i'), e.NetworkID)), element('span', {}, name));
     first = false;
-    for (const e of endpoints) places.set(e.ID, a);
+    for (const e of endpoints) anchors.set(e.ID, a);
     return element('li', {}, a);
   }));
 }
 
 export function drawNetworks() {
+  assignColours();
   const rate = new Map();
   for (const [id, r] of lists.rates) {
     const network = lists.endpoints.get(id)?.NetworkID;
@@ -67,6 +85,7 @@ export function drawNetworks() {
     const used = (n.IPAM?.Config ?? []).map((c) => c.Subnet).join(' ');
     const a = link('networks', n, { className: n.Broken ? 'broken' : '', title: n.Broken ?? used },
       coloured(element('i'), n.ID), n.Name,
+      n.Encrypted ? element('small', { className: 'encrypted' }, 'encrypted') : null,
       element('small', {}, rate.get(n.ID) ? `${bytes(rate.get(n.ID))}/s` : n.Driver));
     return element('li', {}, a);
   }));
@@ -77,24 +96,24 @@ export function drawServices() {
     const used = (s.Backends ?? []).filter((b) => b.Used).length;
     const a = link('services', s, { className: s.Broken ? 'broken' : '', title: s.Broken ?? '' },
       coloured(element('i'), s.NetworkID), s.Name,
-      element('small', {}, `${used} of ${(s.Backends ?? []).length}`));
-    places.set(s.ID, a);
+      element('small', {}, `${used} of ${(s.Backends ?? []).length} active`));
+    anchors.set(s.ID, a);
     return element('li', {}, a);
   });
-  const outside = element('span', { className: 'outside' }, 'outside');
-  places.set('outside', outside);
+  const outside = element('span', { className: 'outside' }, 'external');
+  anchors.set('outside', outside);
   redraw(document.getElementById('services'), ...all, element('li', {}, outside));
 }
 
-// light shows which endpoints belong to what is chosen; null are all.
-export function light(ids) {
+// highlight dims all workloads except those with the given endpoint IDs. null dims none.
+export function highlight(ids) {
   document.getElementById('picture').classList.toggle('chosen', Boolean(ids));
-  const shown = new Set([...(ids ?? [])].map((id) => places.get(id)));
+  const shown = new Set([...(ids ?? [])].map((id) => anchors.get(id)));
   for (const a of document.querySelectorAll('.workload')) a.classList.toggle('lit', shown.has(a));
 }
 
-// walk goes from workload to workload by the arrow keys.
-export function walk(event) {
+// moveFocus moves between workloads with the arrow keys.
+export function moveFocus(event) {
   const step = { ArrowRight: 1, ArrowDown: 1, ArrowLeft: -1, ArrowUp: -1 }[event.key];
   if (!step || !event.target.classList?.contains('workload')) return;
   const all = [...document.querySelectorAll('.workload')];

@@ -7,11 +7,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Each function says why something does not work, in a few words, or "".
+// Each function in this file returns a short description of an object's problem, or "".
 
 func brokenNode(n overlay.NodeRow) string {
 	if n.Status == "down" {
-		return "does not answer the other nodes"
+		return "is unreachable"
 	}
 	return ""
 }
@@ -39,15 +39,15 @@ func brokenService(s overlay.ServiceRow) string {
 	if len(why) > 3 {
 		why = append(why[:3], "…")
 	}
-	return "no backend is in use: " + strings.Join(why, ", ")
+	return "has no active backend: " + strings.Join(why, ", ")
 }
 
 func brokenEndpoint(e overlay.Endpoint) string {
 	switch {
 	case e.State == overlay.EndpointLost:
-		return "its namespace is gone"
+		return "has lost its network namespace"
 	case e.State == overlay.EndpointFailed:
-		return "the kernel of its node refuses something it needs"
+		return "could not be configured in its node's kernel"
 	case strings.HasPrefix(e.Health, overlay.HealthUnhealthy):
 		return e.Health
 	}

@@ -1,0 +1,135 @@
+package dashboard
+
+import (
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/subtle"
+	_ "embed"
+	"net/http"
+	"sync"
+	"time"
+)
+
+// Authenticator gives a session cookie to browsers that present a key.
+type Authenticator struct {
+	cookie string // the cookie's name; random, because all ports of a host share cookies
+	once   bool   // the key is single-use
+	tls    bool   // the cookie is sent only over TLS
+
+	mu       sync.Mutex
+	key      [sha256.Size]byte    // the key's hash; zero once a single-use key is spent
+	sessions map[string]time.Time // expiry, by session ID
+}
+
+// Limits of the sessions.
+const (
+	sessionLifetime = 12 * time.Hour
+	maxSessions     = 100
+)
+
+// OneTime returns an Authenticator for local use, and its single-use key.
+func OneTime() (a *Authenticator, key string) {
+	key = rand.Text()
+	return newAuthenticator(key, true, false), key
+}
+
+// ByToken returns an Authenticator that accepts a shared token. It requires TLS.
+func ByToken(token string) *Authenticator { return newAuthenticator(token, false, true) }
+
+func newAuthenticator(key string, once, tls bool) *Authenticator {
+	return &Authenticator{
+		cookie: "heddle-" + rand.Text()[:8], once: once, tls: tls,
+		key: sha256.Sum256([]byte(key)), sessions: map[string]time.Time{},
+	}
+}
+
+// guard wraps h with authentication and security headers.
+func (a *Authenticator) guard(h http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		for name, value := range map[string]string{
+			"Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'",
+			"X-Content-Type-Options":  "nosniff",
+			"Referrer-Policy":         "no-referrer",
+			"Cache-Control":           "no-store",
+		} {
+			w.Header().Set(name, value)
+		}
+		switch {
+		case r.URL.Path == "/enter":
+			a.enter(w, r)
+		case a.hasSession(r):
+			h.ServeHTTP(w, r)
+		default:
+			a.refuse(w)
+		}
+	})
+}
+
+//go:embed enter.html
+var keyForm []byte
+
+// refuse responds with status 403 and explains how to sign in.
+func (a *Authenticator) refuse(w http.ResponseWriter) {
+	if a.once {
+		http.Error(w, "This link has already been used. Run `heddle dashboard` to get a new one.",
+			http.StatusForbidden)
+		return
+	}
+	w.Header().Set("Content-Type", "text/html; charset=utf-8")
+	w.WriteHeader(http.StatusForbidden)
+	_, _ = w.Write(keyForm)
+}
+
+// enter exchanges a key for a session cookie.
+func (a *Authenticator) enter(w http.ResponseWriter, r *http.Request) {
+	key := r.URL.Query().Get("key")
+	if !a.once { // a URL would leave the token in the browser's history
+		key = r.PostFormValue("key")
+	}
+	name, ok := a.admit(key, time.Now())
+	if !ok {
+		a.refuse(w)
+		return
+	}
+	http.SetCookie(w, &http.Cookie{
+		Name: a.cookie, Value: name, Path: "/", HttpOnly: true, Secure: a.tls,
+		SameSite: http.SameSiteStrictMode, MaxAge: int(sessionLifetime / time.Second),
+	})
+	// A redirect would be treated as coming from the site that had the link, so the browser would
+	// withhold the SameSite cookie.
+	w.Header().Set("Refresh", "0; url=./")
+	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
+	_, _ = w.Write([]byte("Welcome.\n"))
+}
+
+// admit starts a session and returns its ID, if the key is correct.
+func (a *Authenticator) admit(key string, now time.Time) (name string, ok bool) {
+	sum := sha256.Sum256([]byte(key))
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if subtle.ConstantTimeCompare(sum[:], a.key[:]) != 1 {
+		return "", false
+	}
+	if a.once {
+		a.key = [sha256.Size]byte{}
+	}
+	for name, until := range a.sessions {
+		if now.After(until) || len(a.sessions) >= maxSessions {
+			delete(a.sessions, name)
+		}
+	}
+	name = rand.Text()
+	a.sessions[name] = now.Add(sessionLifetime)
+	return name, true
+}
+
+func (a *Authenticator) hasSession(r *http.Request) bool {
+	c, err := r.Cookie(a.cookie)
+	if err != nil {
+		return false
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	until, ok := a.sessions[c.Value]
+	return ok && time.Now().Before(until)
+}
