@@ -25,7 +25,7 @@ func large(b *testing.B) *world {
 	return w
 }
 
-// crowded is a network with 1,000 services, half of them on every node.
+// crowded is a network with 1,000 services, half of them with an ingress port.
 func crowded(b *testing.B) *world {
 	w := newWorld(b)
 	w.do(initCmd(), CreateToken{token("wt", "worker")}, join("w1", "wt"), network4("blue", "10.0.0.0/12"), GrantLease{Network: netID("blue"), Node: nid("w1")})
@@ -36,7 +36,7 @@ func crowded(b *testing.B) *world {
 	return w
 }
 
-// bench applies commands, with a reader after each when asked for.
+// bench applies commands, optionally reading the state after each.
 func bench(b *testing.B, readers bool, world func(*testing.B) *world, command func(i int) Command) {
 	w := world(b)
 	var entries [][]byte

@@ -8,23 +8,23 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// RotateCA replaces the CA. Certificates count by their nodes' rows, so that those of the former
-// one do until they are renewed, and nothing else has to happen. Apply answers a [KeysResult].
+// RotateCA replaces the CA. Certificates are validated against node rows, so those issued by the
+// previous CA stay valid until they are renewed. Apply returns a [KeysResult].
 type RotateCA struct {
-	// CA begins with this certificate, DER, unless a change is under way.
+	// CA is the new certificate in DER form. It starts a rotation unless one is in progress.
 	CA  []byte             `json:"ca,omitempty"`
 	Key ed25519.PrivateKey `json:"key,omitempty"`
-	// Former lead from those that were replaced to this one; see package pki.
+	// Former links the previous CAs to this one; see package pki.
 	Former [][]byte `json:"former,omitempty"`
-	Now    int64    `json:"now,omitempty"`   // Unix seconds, with CA
-	Since  uint64   `json:"since,omitempty"` // ends it: that of KeyStep
+	Now    int64    `json:"now,omitempty"`   // Unix seconds; set with CA
+	Since  uint64   `json:"since,omitempty"` // KeyStep.Since; finishes the rotation
 }
 
 func (c RotateCA) apply(t *tables, index uint64) (ref, error) {
 	next := t.cluster
 	switch {
 	case (len(c.CA) > 0) != (t.Renewing == 0) || c.Since != t.Renewing:
-		return ref{}, nil // it has changed meanwhile
+		return ref{}, nil // stale step
 	case len(c.CA) > 0:
 		if err := checkCA(c.CA, c.Key); err != nil {
 			return ref{}, err
@@ -43,7 +43,7 @@ func (c RotateCA) apply(t *tables, index uint64) (ref, error) {
 	return ref{}, nil
 }
 
-// checkCA refuses a CA whose certificate and key don't belong together.
+// checkCA returns an error unless the certificate and the key match.
 func checkCA(der []byte, k ed25519.PrivateKey) error {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
@@ -55,10 +55,10 @@ func checkCA(der []byte, k ed25519.PrivateKey) error {
 	return nil
 }
 
-// madeLevel is the feature level from which on nodes are told when keys were made.
+// madeLevel is the first feature level at which nodes receive key creation times.
 const madeLevel = 7
 
-// made is when the keys were made. Those that a cluster began with are as old as its CA.
+// made returns the creation times of the keys. A cluster's initial keys are as old as its CA.
 func (t *tables) made() overlay.KeyTimes {
 	if t.Made != (overlay.KeyTimes{}) || t.level < madeLevel {
 		return t.Made
@@ -67,6 +67,6 @@ func (t *tables) made() overlay.KeyTimes {
 	if err != nil {
 		return t.Made
 	}
-	at := cert.NotBefore.Add(time.Hour).Unix() // its dates begin an hour back
+	at := cert.NotBefore.Add(time.Hour).Unix() // certificates are backdated by an hour
 	return overlay.KeyTimes{CA: at, Signing: at, Gossip: at}
 }

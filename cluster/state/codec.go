@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// envelope is an entry of the log: format "command".
+// envelope is a Raft log entry in the "command" format.
 type envelope struct {
 	V     int             `json:"v"`
 	Level int             `json:"level"`
@@ -19,19 +19,19 @@ type envelope struct {
 	Body  json.RawMessage `json:"body"`
 }
 
-// maxReq bounds a request ID in bytes.
+// maxReq is the maximum length of a request ID in bytes.
 const maxReq = 64
 
-// Encode makes an entry of the log that every build of the cluster's feature level reads, or
-// returns a [*TooNew]. req is the ID of the writer's request, at most 64 bytes; a retry with
-// the same ID is answered as the first try. An empty one is never recognised.
+// Encode returns a Raft log entry that every build at the given feature level can read, or a
+// [*TooNew] error. req identifies the request and is at most 64 bytes long. A retry with the same
+// ID gets the result of the first attempt; an empty ID is never deduplicated.
 func Encode(level int, req string, c Command) ([]byte, error) {
 	if len(req) > maxReq {
 		return nil, overlay.Errorf(overlay.Invalid,
 			"request ID of %d bytes is too long; use at most %d", len(req), maxReq)
 	}
 	k := kindOf(c)
-	c, level, err := k.written(c, level)
+	c, level, err := k.forLevel(c, level)
 	if err != nil {
 		return nil, err
 	}
@@ -40,19 +40,19 @@ func Encode(level int, req string, c Command) ([]byte, error) {
 		body, err = json.Marshal(envelope{V: 1, Level: level, Req: req, Kind: k.name, Body: body})
 	}
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Internal, "encode command %s: %w", k.name, err)
+		return nil, overlay.Errorf(overlay.Internal, "failed to encode command %s: %w", k.name, err)
 	}
 	return body, nil
 }
 
-// fatal is an error after which a manager can't follow the log.
+// fatal is an error after which a manager cannot apply the Raft log.
 type fatal struct{ err error }
 
-func (f *fatal) Error() string { return "this manager can't follow the log: " + f.err.Error() }
+func (f *fatal) Error() string { return "this manager cannot apply the Raft log: " + f.err.Error() }
 func (f *fatal) Unwrap() error { return f.err }
 
-// Fatal says whether an error of Apply or Restore means that this build can't follow the
-// log, so that the manager must stop.
+// Fatal reports whether an error from Apply or Restore means that this build cannot apply the Raft
+// log, in which case the manager must stop.
 func Fatal(err error) bool {
 	_, ok := errors.AsType[*fatal](err)
 	return ok
@@ -62,54 +62,54 @@ func fatalf(format string, args ...any) error {
 	return &fatal{overlay.Errorf(overlay.Unread, format, args...)}
 }
 
-// decode reads an entry of the log. Whatever it does not know all of is fatal.
+// decode parses a Raft log entry. Any unknown command or field is a fatal error.
 func decode(entry []byte) (envelope, Command, error) {
 	var e envelope
-	bad := strict(entry, &e)
-	if bad != nil { // of a version with other fields, perhaps
+	bad := decodeStrict(entry, &e)
+	if bad != nil { // possibly a newer version with other fields
 		e = envelope{}
 		if err := json.Unmarshal(entry, &e); err != nil {
-			return e, nil, fatalf("an entry of the log is no command: %w", err)
+			return e, nil, fatalf("log entry is not a command: %w", err)
 		}
 	}
-	if err := readable("command", e.V, e.Level); err != nil {
+	if err := checkReadable("command", e.V, e.Level); err != nil {
 		return e, nil, err
 	}
 	if bad != nil || len(e.Req) > maxReq {
-		return e, nil, fatalf("a command %.32q can't be read: %v", e.Kind, bad)
+		return e, nil, fatalf("failed to decode command %.32q: %v", e.Kind, bad)
 	}
 	k, known := kindNamed(e.Kind)
 	if !known {
-		return e, nil, fatalf("command %.32q is unknown here; upgrade heddle on this node", e.Kind)
+		return e, nil, fatalf("unknown command %.32q; upgrade heddle on this node", e.Kind)
 	}
 	c, err := k.decode(e.Body)
 	if err != nil {
-		return e, nil, fatalf("command %s can't be read: %w", e.Kind, err)
+		return e, nil, fatalf("failed to decode command %s: %w", e.Kind, err)
 	}
 	return e, c, nil
 }
 
-// readable refuses a version or a feature level that this build does not know.
-func readable(format string, v, level int) error {
+// checkReadable returns a fatal error if this build does not support the version or feature level.
+func checkReadable(format string, v, level int) error {
 	if err := overlay.CheckVersion(format, v); err != nil {
 		return &fatal{err}
 	}
 	if level < 1 || level > Level {
-		return fatalf("a %s has feature level %d, and this build knows 1 to %d; upgrade heddle on this node",
+		return fatalf("%s has feature level %d, but this build supports 1 to %d; upgrade heddle on this node",
 			format, level, Level)
 	}
 	return nil
 }
 
-// strict decodes one JSON value that has no unknown field and nothing after it.
-func strict(b []byte, v any) error {
+// decodeStrict decodes one JSON value, rejecting unknown fields and trailing data.
+func decodeStrict(b []byte, v any) error {
 	d := json.NewDecoder(bytes.NewReader(b))
 	d.DisallowUnknownFields()
 	if err := d.Decode(v); err != nil {
 		return err
 	}
 	if _, err := d.Token(); err != io.EOF {
-		return fmt.Errorf("data after the end at byte %d", d.InputOffset())
+		return fmt.Errorf("trailing data at byte %d", d.InputOffset())
 	}
 	return nil
 }

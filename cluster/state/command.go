@@ -5,26 +5,27 @@ import (
 	"slices"
 )
 
-// Command changes the state. [Encode] makes an entry of the log of it. Its fields are part of the
-// format "command".
+// Command is a change to the state. [Encode] turns it into a Raft log entry. Its fields are part of
+// the "command" format.
 type Command interface {
-	// apply changes the state, or refuses and leaves it as it is. The index is the entry's.
+	// apply changes the state, or returns an error and leaves it unchanged. index is the entry's
+	// log index.
 	apply(t *tables, index uint64) (ref, error)
 }
 
-// kind is a kind of command.
+// kind describes one type of command.
 type kind struct {
-	name   string // in the log: part of the format "command"
+	name   string // stored in the log; part of the "command" format
 	body   Command
-	answer func(*tables, ref) (any, error) // what Apply returns, read from the rows as they are
-	level  int                             // the feature level with which it came in (see [Level])
-	doing  string                          // what waits for that level, for people
+	result func(*tables, ref) (any, error) // builds Apply's result from the current rows
+	level  int                             // feature level that introduced it (see [Level])
+	doing  string                          // the operation, for error messages
 }
 
-// commands are all kinds of command. To add one, add a row here, and its type with its apply. Its
-// level is [Level], which each release with new commands or fields raises by one first. Fields that
-// a command got later are named by its method later (see [grown]). Who may ask for it is judged
-// before it is proposed, by the tables of the API's calls.
+// commands lists all command types. To add one, define its type with an apply method and add a row
+// here. Its level is [Level], which every release that adds commands or fields first raises by one.
+// Fields added to an existing command are declared by its requirements method (see [extended]).
+// Authorization happens before a command is proposed, in the RPC route tables.
 var commands = []kind{
 	{"init", Init{}, nodeResult, 1, ""},
 	{"join", Join{}, nodeResult, 1, ""},
@@ -42,29 +43,29 @@ var commands = []kind{
 	{"update-network", UpdateNetwork{}, networkResult, 2, "updating a network"},
 	{"remove-network", RemoveNetwork{}, removedNetwork, 1, ""},
 	{"grant", GrantLease{}, grantResult, 1, ""},
-	{"release", ReleaseAddresses{}, grantResult, 2, "giving addresses of a lease back"},
+	{"release", ReleaseAddresses{}, grantResult, 2, "releasing leased addresses"},
 
-	{"create-service", CreateService{}, serviceResult, 4, "making or changing a service"},
-	{"update-service", UpdateService{}, serviceResult, 4, "making or changing a service"},
-	{"remove-service", RemoveService{}, removedService, 4, "making or changing a service"},
+	{"create-service", CreateService{}, serviceResult, 4, "creating or changing a service"},
+	{"update-service", UpdateService{}, serviceResult, 4, "creating or changing a service"},
+	{"remove-service", RemoveService{}, removedService, 4, "creating or changing a service"},
 
 	{"update-params", UpdateParams{}, paramsResult, 2, "adding an address pool"},
 	{"set-level", SetLevel{}, levelResult, 1, ""},
-	{"rotate-gossip-key", RotateGossipKey{}, keysResult, 6, "replacing the gossip key"},
-	{"rotate-signing-key", RotateSigningKey{}, keysResult, 7, "replacing the signing key"},
-	{"rotate-ca", RotateCA{}, keysResult, 7, "replacing the CA"},
+	{"rotate-gossip-key", RotateGossipKey{}, keysResult, 6, "rotating the gossip key"},
+	{"rotate-signing-key", RotateSigningKey{}, keysResult, 7, "rotating the signing key"},
+	{"rotate-ca", RotateCA{}, keysResult, 7, "rotating the CA"},
 
-	{"learn", Learn{}, nodeResult, 7, "taking over what a node knows of an earlier epoch"},
+	{"learn", Learn{}, nodeResult, 7, "merging a node's state from an earlier epoch"},
 
-	{"set-unlock-key", SetUnlockKey{}, lockResult, 7, "locking the managers' disks"},
+	{"set-unlock-key", SetUnlockKey{}, lockResult, 7, "enabling autolock"},
 
-	{"create-floating", CreateFloating{}, floatingResult, 9, "making a floating address"},
-	{"remove-floating", RemoveFloating{}, floatingResult, 9, "removing a floating address"},
+	{"create-floating", CreateFloating{}, floatingResult, 9, "creating a floating IP"},
+	{"remove-floating", RemoveFloating{}, floatingResult, 9, "removing a floating IP"},
 
-	// Reserved, so that no other command takes its name: recover.
+	// The name "recover" is reserved.
 }
 
-// kindOf is the command's row of the table, which each type of command has.
+// kindOf returns the command's row in commands. Every command type has one.
 func kindOf(c Command) kind {
 	of := reflect.TypeOf(c)
 	return commands[slices.IndexFunc(commands, func(k kind) bool {
@@ -72,7 +73,7 @@ func kindOf(c Command) kind {
 	})]
 }
 
-// kindNamed is the row with a name, if there is one.
+// kindNamed returns the command type with the given name.
 func kindNamed(name string) (kind, bool) {
 	i := slices.IndexFunc(commands, func(k kind) bool { return k.name == name })
 	if i < 0 {
@@ -81,10 +82,10 @@ func kindNamed(name string) (kind, bool) {
 	return commands[i], true
 }
 
-// decode reads a command of this kind.
+// decode parses a command of this kind.
 func (k kind) decode(body []byte) (Command, error) {
 	c := reflect.New(reflect.TypeOf(k.body))
-	if err := strict(body, c.Interface()); err != nil {
+	if err := decodeStrict(body, c.Interface()); err != nil {
 		return nil, err
 	}
 	return c.Elem().Interface().(Command), nil

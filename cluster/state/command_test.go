@@ -16,8 +16,7 @@ import (
 
 func changed[T any](c T, f func(*T)) T { f(&c); return c }
 
-// Each type that has an apply of a command stands in the table once, under a name of its own, and is
-// read as it was written.
+// Every command type appears once in the table, has a unique name and survives a round trip.
 func TestEachCommandIsInTheTableOnce(t *testing.T) {
 	rows, names := map[string]int{}, map[string]bool{}
 	for _, k := range commands {
@@ -32,7 +31,7 @@ func TestEachCommandIsInTheTableOnce(t *testing.T) {
 		all = append(all, m[1])
 	}
 	if len(all) != len(commands) {
-		t.Errorf("%d types are applied, and the table has %d rows", len(all), len(commands))
+		t.Errorf("%d types have an apply method, but the table has %d rows", len(all), len(commands))
 	}
 	for _, name := range all {
 		if rows[name] != 1 {
@@ -40,25 +39,25 @@ func TestEachCommandIsInTheTableOnce(t *testing.T) {
 		}
 	}
 	told := map[string]bool{}
-	for _, c := range story() {
+	for _, c := range sampleLog() {
 		entry, err := Encode(Level, "", c)
 		if err != nil {
 			t.Fatal(err)
 		}
 		e, again, err := decode(entry)
 		if err != nil || !reflect.DeepEqual(again, c) {
-			t.Errorf("%s of %+v is read as %+v (%v)", e.Kind, c, again, err)
+			t.Errorf("%s: %+v was decoded as %+v (%v)", e.Kind, c, again, err)
 		}
 		told[e.Kind] = true
 	}
 	for name := range names {
 		if !told[name] {
-			t.Errorf("nothing shows that %s is read as it was written: the story has none", name)
+			t.Errorf("sampleLog has no %s command, so its round trip is untested", name)
 		}
 	}
 }
 
-// source is the text of this package.
+// source returns the source code of this package.
 func source(t *testing.T) string {
 	t.Helper()
 	names, err := filepath.Glob("*.go")
@@ -76,7 +75,7 @@ func source(t *testing.T) string {
 	return string(all)
 }
 
-// TestRefused tables what each command refuses, and that a refusal changes no row.
+// TestRefused checks what each command rejects, and that a rejection changes no row.
 func TestRefused(t *testing.T) {
 	blue := network4("blue", "10.1.0.0/29")
 	for _, tc := range []struct {
@@ -214,7 +213,7 @@ func TestJoin(t *testing.T) {
 	}
 	w.do(join("m3", "two"), join("m2", "two")) // used up, and known
 	if _, err := w.try(join("m4", "two")); err == nil {
-		t.Error("a third use of two")
+		t.Error("a token with two uses was accepted a third time")
 	}
 	row := w.s.View().Tokens["two"].Row()
 	if row.Uses != 0 || row.Expires.Unix() != now+3600 || w.s.View().Tokens["wt"].Row().Uses != -1 {
@@ -235,7 +234,7 @@ func TestNodes(t *testing.T) {
 	rev := w.s.View().Revision
 	w.do(SetRole{nid("w1"), overlay.Manager}, UpdateNode{Node: nid("w1")})
 	if got := w.s.View().Revision; got != rev {
-		t.Errorf("commands without effect made revision %d of %d", got, rev)
+		t.Errorf("no-op commands changed the revision to %d from %d", got, rev)
 	}
 	w.do(SetRole{nid("m1"), overlay.Worker}, RemoveNode{Node: nid("m1"), Consent: true})
 	n := w.do(SetAvailability{nid("w2"), overlay.Pause}, UpdateNode{Node: nid("w2"), Gossip: netip.MustParseAddrPort("[2001:db8::1]:7")}).(NodeResult).Node
@@ -250,7 +249,7 @@ func TestNodes(t *testing.T) {
 	}
 }
 
-// numbered are n labels.
+// numbered returns n labels.
 func numbered(n int) map[string]string {
 	out := map[string]string{}
 	for i := range n {
@@ -259,7 +258,8 @@ func numbered(n int) map[string]string {
 	return out
 }
 
-// All nodes see a node's labels. A change of one leaves the others, and the row that readers hold.
+// All nodes see a node's labels. Changing one label affects neither the others nor rows that
+// readers already hold.
 func TestNodeLabels(t *testing.T) {
 	w := cluster3(t)
 	was := w.do(UpdateNode{Node: nid("w1"), Labels: map[string]string{"rack": "a4", "ssd": ""}}).(NodeResult).Node
@@ -270,19 +270,19 @@ func TestNodeLabels(t *testing.T) {
 		t.Errorf("another node sees %s", got)
 	}
 	if got := fmt.Sprint(was.Labels); got != "map[rack:a4 ssd:]" {
-		t.Errorf("the row from before has now %s", got)
+		t.Errorf("the previously returned row now has %s", got)
 	}
 	rev := w.s.View().Revision
 	w.do(UpdateNode{Node: nid("w1"), DropLabels: []string{"none"}, Labels: map[string]string{"zone": "b"}})
 	if got := w.s.View().Revision; got != rev {
-		t.Errorf("labels that are as they were made revision %d of %d", got, rev)
+		t.Errorf("unchanged labels changed the revision to %d from %d", got, rev)
 	}
 	if n := w.do(UpdateNode{Node: nid("w1"), DropLabels: []string{"rack", "zone"}}).(NodeResult).Node; n.Labels != nil {
-		t.Errorf("without labels it has %v", n.Labels)
+		t.Errorf("labels after dropping all = %v, want nil", n.Labels)
 	}
 }
 
-func TestTokensAreForgotten(t *testing.T) {
+func TestDeadTokensArePruned(t *testing.T) {
 	w := cluster3(t)
 	for i := range maxDeadTokens + 10 {
 		name := "t" + strings.Repeat("x", i%7) + string(rune('a'+i%26)) + strings.Repeat("y", i/26)
@@ -335,7 +335,7 @@ func TestCreateNetwork(t *testing.T) {
 	}
 }
 
-// TestVNIsRotate wraps around at the end of the VNIs.
+// TestVNIsRotate checks that VNI allocation wraps around and delays reuse.
 func TestVNIsRotate(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("a"), network4("b"), RemoveNetwork{netID("a")})
@@ -349,7 +349,7 @@ func TestVNIsRotate(t *testing.T) {
 	gone := w.do(network4("gone")).(NetworkResult).Network
 	w.do(RemoveNetwork{netID("gone")})
 	if next := w.do(network4("next")).(NetworkResult).Network; next.VNI == gone.VNI {
-		t.Errorf("VNI %d is given again at once", next.VNI)
+		t.Errorf("VNI %d was reused immediately", next.VNI)
 	}
 }
 
@@ -386,14 +386,14 @@ func TestGrant(t *testing.T) {
 		t.Errorf("indexes of %+v", l)
 	}
 	rev := w.s.View().Revision
-	ask("w1", 0, "10.64.0.5") // its own
+	ask("w1", 0, "10.64.0.5") // already leased to w1
 	if w.s.View().Revision != rev {
-		t.Error("a grant of nothing made a revision")
+		t.Error("an empty grant changed the revision")
 	}
 	ask("w1", 0)
 	want("w1", "10.64.0.2-10.64.0.9 fd12:3456:789a::2-fd12:3456:789a::9 10.64.0.200-10.64.0.200 10.64.0.12-10.64.0.19 fd12:3456:789a::b-fd12:3456:789a::12")
 	if g.Leases[nid("w2")].Body != nil {
-		t.Error("a result changed after it was given")
+		t.Error("a result changed after it was returned")
 	}
 	w.do(RemoveNode{Node: nid("w1"), Consent: true})
 	ask("w2", 0, "10.64.0.5")
@@ -406,7 +406,7 @@ func TestSmallSubnet(t *testing.T) {
 	for _, consent := range []bool{true, false} {
 		w := cluster3(t)
 		w.do(network4("blue", "10.1.0.0/29"))
-		for i, node := range []string{"w1", "w2", "w1", "m1", "w2"} { // one at a time, as an eighth is less
+		for i, node := range []string{"w1", "w2", "w1", "m1", "w2"} { // each gets one address, because grants are an eighth of what is free
 			w.do(GrantLease{Network: netID("blue"), Node: nid(node)})
 			if n := len(w.leaseOf("blue", node).Grants); n > 2 {
 				t.Errorf("grant %d: %d runs", i, n)
@@ -429,7 +429,7 @@ func TestSmallSubnet(t *testing.T) {
 	}
 }
 
-// TestManyAddresses brings 4,000 addresses, and then as many runs as fit, into leases.
+// TestManyAddresses leases 4,000 addresses, then as many separate ranges as fit in a lease.
 func TestManyAddresses(t *testing.T) {
 	w := cluster3(t)
 	c := network4("blue", "10.1.0.0/16", "fd12:3456:789a:bcde:1234:5678:9abc:0/112")
@@ -447,33 +447,32 @@ func TestManyAddresses(t *testing.T) {
 			return
 		}
 	}
-	t.Error("a lease has no bound")
+	t.Error("lease size is unbounded")
 }
 
-// A node takes part in a network without an address, also one that is to get no endpoints and where
-// none are left, and gets some later like any other.
-func TestGrantOfNothing(t *testing.T) {
+// A node can participate without addresses, even while it is drained, and lease addresses later.
+func TestBareGrant(t *testing.T) {
 	w := cluster3(t)
 	w.do(network46("blue"))
 	w.do(SetAvailability{nid("w1"), overlay.Drain})
 	bare := GrantLease{Network: netID("blue"), Node: nid("w1"), Bare: true}
 	g := w.do(bare).(GrantResult)
 	if _, in := g.Leases[nid("w1")]; !in || grantsText(w.leaseOf("blue", "w1")) != "" {
-		t.Fatalf("it has %q of %+v", grantsText(w.leaseOf("blue", "w1")), g)
+		t.Fatalf("lease = %q in %+v, want an empty one", grantsText(w.leaseOf("blue", "w1")), g)
 	}
 	if f := w.s.FactsFor(nid("w1")); len(f.Leases[netID("blue")]) != 1 {
-		t.Errorf("it is told of %v", f.Leases)
+		t.Errorf("leases in the node's state = %v", f.Leases)
 	}
 	rev := w.s.View().Revision
 	w.do(bare)
 	if w.s.View().Revision != rev {
-		t.Error("a second one made a revision")
+		t.Error("a repeated bare grant changed the revision")
 	}
 	w.do(SetAvailability{nid("w1"), overlay.Active})
 	w.do(GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 1})
 	want := "10.64.0.2-10.64.0.2 fd12:3456:789a::2-fd12:3456:789a::2"
 	w.do(bare)
 	if got := grantsText(w.leaseOf("blue", "w1")); got != want {
-		t.Errorf("then it has %s, want %s", got, want)
+		t.Errorf("lease = %s, want %s", got, want)
 	}
 }

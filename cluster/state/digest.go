@@ -9,21 +9,21 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A history is what the managers have said, one revision after the other. Its digest takes in, with
-// each revision, what nodes are told of it: two states whose digests are equal at an entry of the
-// log have told the same up to there.
+// A history is the sequence of revisions of the cluster state. Its digest is a hash chain over the
+// delta that nodes receive for each revision, so two states with the same digest at a log index
+// have published the same changes up to that index.
 
-// digestLevel is the feature level with which a history gets its digest. It begins with the whole
-// state.
+// digestLevel is the first feature level with history digests. The first digest covers the whole
+// snapshot, including the error messages of recent requests.
 const digestLevel = 7
 
-// nextDigest is the digest with what the command has changed that is being applied.
+// nextDigest returns the digest that includes the changes of the command being applied.
 func (t *tables) nextDigest() string {
 	if t.level < digestLevel {
 		return ""
 	}
 	h := sha256.New()
-	to := json.NewEncoder(h) // which sorts maps; no row is refused
+	to := json.NewEncoder(h) // sorts map keys; encoding a row cannot fail
 	if t.digest == "" {
 		_ = to.Encode(t.file())
 	} else {
@@ -31,7 +31,7 @@ func (t *tables) nextDigest() string {
 		for _, k := range t.changes {
 			changes[k] = true
 		}
-		w := &watcher{t: t, all: true, changes: changes, d: &d, told: map[overlay.ServiceID]bool{}}
+		w := &deltaBuilder{t: t, all: true, changes: changes, d: &d, added: map[overlay.ServiceID]bool{}}
 		for k := range changes {
 			w.row(k)
 		}
@@ -42,8 +42,8 @@ func (t *tables) nextDigest() string {
 	return hex.EncodeToString(h.Sum(nil)[:16])
 }
 
-// DigestAt is the history's digest at an entry of the log, or at the newest one that was applied
-// here, if that is older: at says which. It is "" where it is not known any more.
+// DigestAt returns the history digest at the given log index, or at the last applied index if that
+// is lower, along with the index it used. The digest is "" if it is no longer known.
 func (s *State) DigestAt(entry uint64) (at uint64, digest string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

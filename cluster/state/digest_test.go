@@ -7,15 +7,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Two states that have told the same have one digest, however they came there. Who has told
-// something else has another one from then on.
+// States with the same history have the same digest, even if one was restored from a snapshot. Once
+// they diverge, their digests stay different.
 func TestDigest(t *testing.T) {
 	w := newWorld(t)
 	old := initCmd()
 	old.Level = digestLevel - 1
 	w.do(old, CreateToken{token("t", overlay.Worker)}, join("w1", "t"))
 	if _, d := w.s.DigestAt(w.index); d != "" {
-		t.Errorf("managers of older builds are given the digest %s", d)
+		t.Errorf("digest below digestLevel = %s, want none", d)
 	}
 	w.do(SetLevel{digestLevel}, network4("net", "10.1.0.0/24"))
 	fork := w.index
@@ -46,12 +46,12 @@ func TestDigest(t *testing.T) {
 		t.Error("different entries give the same digest")
 	}
 	if at, d := other.s.DigestAt(fork); at != fork || d == "" {
-		t.Errorf("of entry %d it knows %q", at, d)
+		t.Errorf("digest at the fork, entry %d = %q", at, d)
 	}
 	if _, d := other.s.DigestAt(fork - 1); d != "" {
-		t.Error("it tells of entries that it has forgotten")
+		t.Error("got a digest for an entry before the snapshot")
 	}
 	if at, d := w.s.DigestAt(w.index + 9); at != w.index || d != w.s.FactsFor(nid("w1")).Digest {
-		t.Errorf("of later entries it says %q at %d", d, at)
+		t.Errorf("digest for a future entry = %q at %d", d, at)
 	}
 }

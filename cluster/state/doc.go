@@ -1,10 +1,12 @@
-// Package state is what the managers agree on: nodes, networks, leases, removals, tokens and
-// keys, changed by commands that every manager applies in the same order.
+// Package state implements the state machine that the managers replicate with Raft: nodes,
+// networks, leases, services, removals, tokens and keys.
 //
-// It is deterministic: the same commands at the same indexes give the same state, the same
-// signatures and the same snapshot on every manager. There is no clock, randomness or I/O;
-// time, IDs and keys arrive inside the commands. Nothing outside [State.Apply] and
-// [State.Restore] changes it. Who may ask for a command is judged before it is proposed.
+// It is deterministic: the same commands at the same indexes produce the same state, signatures and
+// snapshot on every manager. It uses no clock, randomness or I/O; time, IDs and keys arrive inside
+// the commands. In normal operation only [State.Apply] and [State.Restore] change it. Commands are
+// authorized before they are proposed.
 //
-// It is one thing because any command may touch any row, and all of them are one snapshot.
+// The error messages of commands are replicated state too. They are stored in snapshots and hashed
+// into the first history digest, so rewording one can give managers of different versions different
+// digests for the same log.
 package state

@@ -11,10 +11,12 @@ import (
 	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
-// FactsFor is what a node may see: a manager everything, another member all nodes, the networks
-// in which it has a lease with their services, and the services that are published on every node
-// with their networks' rows, and who is no member the removals, so that it can see its own. From
-// the fifth level on another member sees the rows of all networks, too.
+// FactsFor returns the cluster state that a node may see.
+//
+// A manager sees everything. A worker sees all nodes, the networks in which it has a lease along
+// with their services, and all ingress services along with their networks. From feature level 5 it
+// also sees the definitions of all networks. A non-member sees the removals, so that it can find
+// its own.
 func (s *State) FactsFor(node overlay.NodeID) *overlay.Facts {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -62,11 +64,11 @@ func (s *State) FactsFor(node overlay.NodeID) *overlay.Facts {
 	return f
 }
 
-// catalogLevel is the feature level from which on workers see all networks.
+// catalogLevel is the first feature level at which workers see all networks.
 const catalogLevel = 5
 
-// putServices gives facts the services of the networks that are seen, and those that are on every
-// node, whose networks are seen, too.
+// putServices adds to f the services of the networks in seen, and all ingress services. It adds the
+// networks of the latter to seen.
 func (t *tables) putServices(f *overlay.Facts, seen map[overlay.NetworkID]overlay.Network) {
 	services := map[overlay.ServiceID]overlay.Service{}
 	put := func(id overlay.ServiceID) { services[id] = *t.services.m[id] }
@@ -86,9 +88,9 @@ func (t *tables) putServices(f *overlay.Facts, seen map[overlay.NetworkID]overla
 	f.Services = immutable.Of(services)
 }
 
-// Since is the difference between what the node could see at a revision and what it may see
-// at this one. At or above this revision it is empty. False means that the state can't tell:
-// send FactsFor in Delta.Full.
+// Since returns the changes visible to a node after revision rev. The delta is empty if rev is
+// current or newer. If Since reports false, no delta is available and the caller must send FactsFor
+// in Delta.Full.
 func (s *State) Since(rev uint64, node overlay.NodeID) (overlay.Delta, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,7 +104,7 @@ func (s *State) Since(rev uint64, node overlay.NodeID) (overlay.Delta, bool) {
 	if !ok || !member || changes[key{table: tRole, node: node}] {
 		return overlay.Delta{}, false
 	}
-	w := &watcher{t, node, row.Role == overlay.Manager, changes, &d, map[overlay.ServiceID]bool{}}
+	w := &deltaBuilder{t, node, row.Role == overlay.Manager, changes, &d, map[overlay.ServiceID]bool{}}
 	for k := range changes {
 		w.row(k)
 	}
@@ -113,17 +115,17 @@ func (s *State) Since(rev uint64, node overlay.NodeID) (overlay.Delta, bool) {
 	return d, true
 }
 
-// watcher makes the difference for one node.
-type watcher struct {
+// deltaBuilder builds the delta for one node.
+type deltaBuilder struct {
 	t       *tables
 	node    overlay.NodeID
-	all     bool // it sees every network
+	all     bool // the node sees every network
 	changes map[key]bool
 	d       *overlay.Delta
-	told    map[overlay.ServiceID]bool // services that are in d
+	added   map[overlay.ServiceID]bool // services already in d
 }
 
-func (w *watcher) row(k key) {
+func (w *deltaBuilder) row(k key) {
 	switch t := w.t; k.table {
 	case tNode:
 		if row, ok := t.nodes.m[k.node]; ok {
@@ -146,7 +148,7 @@ func (w *watcher) row(k key) {
 	case tLevel:
 		w.d.Level = t.level
 		w.keys()
-		for id := range t.networks.m { // the catalog may begin here
+		for id := range t.networks.m { // the new level may enable the catalog
 			if !w.changes[key{table: tNetwork, network: id}] {
 				w.catalog(id)
 			}
@@ -155,7 +157,7 @@ func (w *watcher) row(k key) {
 		w.network(k.network)
 		w.catalog(k.network)
 	case tIngress:
-		if !w.takesPart(k.network) && !w.changes[key{table: tNetwork, network: k.network}] {
+		if !w.participates(k.network) && !w.changes[key{table: tNetwork, network: k.network}] {
 			w.network(k.network)
 		}
 	case tLease:
@@ -165,7 +167,7 @@ func (w *watcher) row(k key) {
 	}
 }
 
-func (w *watcher) keys() {
+func (w *deltaBuilder) keys() {
 	t := w.t
 	w.d.Ring, w.d.GossipKeys = t.Ring, t.GossipKeys
 	if t.level >= madeLevel {
@@ -173,7 +175,7 @@ func (w *watcher) keys() {
 	}
 }
 
-// publicCAKey is nil before there is a cluster.
+// publicCAKey returns the CA's public key, or nil before the cluster is initialized.
 func (t *tables) publicCAKey() []byte {
 	if t.CAKey == nil {
 		return nil
@@ -181,20 +183,22 @@ func (t *tables) publicCAKey() []byte {
 	return t.CAKey.Public().(ed25519.PublicKey)
 }
 
-// takesPart says whether the node sees all of a network.
-func (w *watcher) takesPart(id overlay.NetworkID) bool { return w.all || w.t.leased[w.node][id] }
+// participates reports whether the node sees a network's leases and all its services.
+func (w *deltaBuilder) participates(id overlay.NetworkID) bool {
+	return w.all || w.t.leased[w.node][id]
+}
 
-// network is a network whose row changed, or who sees it by its services.
-func (w *watcher) network(id overlay.NetworkID) {
-	if n, ok := w.t.networks.m[id]; ok && (w.takesPart(id) || w.t.ingress[id] > 0) {
+// network adds a network whose row has changed, or whose visibility through ingress services has.
+func (w *deltaBuilder) network(id overlay.NetworkID) {
+	if n, ok := w.t.networks.m[id]; ok && (w.participates(id) || w.t.ingress[id] > 0) {
 		w.d.Networks = append(w.d.Networks, n.def)
 	} else if w.all || w.changes[key{table: tIngress, network: id}] {
 		w.d.GoneNets = append(w.d.GoneNets, id)
 	}
 }
 
-// catalog tells a worker of a network, whoever takes part in it.
-func (w *watcher) catalog(id overlay.NetworkID) {
+// catalog adds a network to a worker's catalog, whether or not the worker participates in it.
+func (w *deltaBuilder) catalog(id overlay.NetworkID) {
 	if w.all || w.t.level < catalogLevel {
 		return
 	}
@@ -205,26 +209,26 @@ func (w *watcher) catalog(id overlay.NetworkID) {
 	}
 }
 
-// service is a service that is, or was, in a network.
-func (w *watcher) service(id overlay.ServiceID, network overlay.NetworkID) {
-	if w.told[id] {
+// service adds a service that is or was in the given network.
+func (w *deltaBuilder) service(id overlay.ServiceID, network overlay.NetworkID) {
+	if w.added[id] {
 		return
 	}
 	s, there := w.t.services.m[id]
 	switch {
-	case there && (w.takesPart(s.Network) || s.Ingress()):
+	case there && (w.participates(s.Network) || s.Ingress()):
 		w.d.Services = append(w.d.Services, *s)
-	case w.takesPart(network), w.changes[key{table: tLease, node: w.node, network: network}],
+	case w.participates(network), w.changes[key{table: tLease, node: w.node, network: network}],
 		w.changes[key{table: tUnpublished, service: id}]:
 		w.d.GoneServs = append(w.d.GoneServs, id)
-	default: // it never knew of it
+	default: // the node never saw it
 		return
 	}
-	w.told[id] = true
+	w.added[id] = true
 }
 
-// services are all services of a network that the node enters or is not in any more.
-func (w *watcher) services(id overlay.NetworkID) {
+// services adds all services of a network that the node has joined or left.
+func (w *deltaBuilder) services(id overlay.NetworkID) {
 	if p, there := w.t.pools[id]; there {
 		for s := range p.services {
 			w.service(s, id)
@@ -232,8 +236,8 @@ func (w *watcher) services(id overlay.NetworkID) {
 	}
 }
 
-// lease is a changed lease. The node's own says whether it sees the network at all.
-func (w *watcher) lease(k key) {
+// lease adds a changed lease. The node's own lease determines whether it sees the network at all.
+func (w *deltaBuilder) lease(k key) {
 	n, there := w.t.networks.m[k.network]
 	if w.all {
 		if there {
@@ -259,12 +263,12 @@ func (w *watcher) lease(k key) {
 		w.services(k.network)
 		return
 	}
-	if _, is := n.leases[k.node]; !entered || !is { // what there is came with the entrance
+	if _, is := n.leases[k.node]; !entered || !is { // on joining, all current leases are added above
 		w.one(n, k)
 	}
 }
 
-func (w *watcher) one(n *network, k key) {
+func (w *deltaBuilder) one(n *network, k key) {
 	row := overlay.LeaseRow{Network: k.network, Node: k.node}
 	if lease, ok := n.leases[k.node]; ok {
 		row.Lease = lease
@@ -274,8 +278,8 @@ func (w *watcher) one(n *network, k key) {
 	}
 }
 
-// sort puts the rows in an order of their own, so that one difference has one form.
-func (w *watcher) sort() {
+// sort puts the rows in canonical order, so that equal deltas have the same encoding.
+func (w *deltaBuilder) sort() {
 	d := w.d
 	slices.SortFunc(d.Nodes, func(a, b overlay.Node) int {
 		return strings.Compare(string(a.ID), string(b.ID))
@@ -299,7 +303,7 @@ func (w *watcher) sort() {
 	slices.Sort(d.GoneServs)
 }
 
-// clonedWith is the map with one more row, or without it when put is false.
+// clonedWith returns a copy of m with k set to v, or with k deleted if put is false.
 func clonedWith[K comparable, V any](m map[K]V, k K, v V, put bool) map[K]V {
 	out := make(map[K]V, len(m)+1)
 	maps.Copy(out, m)

@@ -7,7 +7,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// CreateFloating adds a floating address. Who holds it is not part of the state. Apply answers a
+// CreateFloating adds a floating IP. Its active node is not part of the state. Apply returns a
 // [FloatingResult].
 type CreateFloating struct{ overlay.FloatingAddress }
 
@@ -34,7 +34,7 @@ func (c CreateFloating) apply(t *tables, _ uint64) (ref, error) {
 	return ref{}, nil
 }
 
-// RemoveFloating takes a floating address away. Apply answers a [FloatingResult].
+// RemoveFloating removes a floating IP. Apply returns a [FloatingResult].
 type RemoveFloating struct {
 	Address netip.Addr `json:"address"`
 }
@@ -55,13 +55,13 @@ func findFloating(all []overlay.FloatingAddress, a netip.Addr) (at int, there bo
 		func(f overlay.FloatingAddress, a netip.Addr) int { return f.Address.Compare(a) })
 }
 
-// FloatingResult says that the floating addresses are others.
+// FloatingResult is the result of a change to the floating IPs.
 type FloatingResult struct{ Revision uint64 }
 
 func floatingResult(t *tables, _ ref) (any, error) { return FloatingResult{t.revision}, nil }
 
-// Floating is facts with the floating addresses and the nodes alone. Unlike a View it makes no
-// later change of a network or service dearer, however often it is asked for.
+// Floating returns a cluster state that contains only the floating IPs and the nodes. Unlike View,
+// it does not force the next network or service change to copy a table, so it can be called often.
 func (s *State) Floating() *overlay.Facts {
 	s.mu.Lock()
 	defer s.mu.Unlock()

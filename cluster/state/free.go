@@ -9,19 +9,19 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// FreeIPv4 is how many IPv4 addresses of a network workloads can still get.
+// FreeIPv4 is the number of IPv4 addresses still available to workloads in a network.
 type FreeIPv4 struct {
-	Network string // its name
+	Network string // network name
 	Free    uint64
 }
 
-// lookAtOnce is how many networks are looked at while the managers' log waits.
-const lookAtOnce = 100
+// freeBatchSize is the number of networks examined per hold of the lock, which blocks Apply.
+const freeBatchSize = 100
 
-// FreeIPv4 are the networks with the fewest free addresses, the fewest first. now is in Unix
+// FreeIPv4 returns up to most networks with the fewest free addresses, fewest first. now is in Unix
 // seconds.
 func (s *State) FreeIPv4(most int, now int64) (all []FreeIPv4) {
-	for some := range slices.Chunk(slices.Collect(maps.Keys(s.View().networks)), lookAtOnce) {
+	for some := range slices.Chunk(slices.Collect(maps.Keys(s.View().networks)), freeBatchSize) {
 		all = s.appendFree(all, some, now)
 	}
 	slices.SortFunc(all, func(a, b FreeIPv4) int {
@@ -36,14 +36,14 @@ func (s *State) appendFree(to []FreeIPv4, some []overlay.NetworkID, now int64) [
 	for _, id := range some {
 		n, p := s.t.networks.m[id], s.t.pools[id]
 		if n == nil || p == nil || n.def.HasRemoteIPAM() {
-			continue // it has just gone, or another's driver counts them
+			continue // just removed, or managed by a third-party IPAM driver
 		}
 		subnets := n.subnets(true)
 		if len(subnets) == 0 {
 			continue
 		}
 		free := ipam.Free(subnets, &p.used)
-		for _, r := range n.resting {
+		for _, r := range n.cooling {
 			if r.Until <= now && r.First.Is4() {
 				free += r.run().Len()
 			}
@@ -53,8 +53,8 @@ func (s *State) appendFree(to []FreeIPv4, some []overlay.NetworkID, now int64) [
 	return to
 }
 
-// Counts are how many rows of a kind there are.
+// Counts holds the number of rows in each table.
 type Counts struct{ Nodes, Networks, Services int }
 
-// Counts are those at the newest revision.
+// Counts returns the row counts of the view.
 func (v *View) Counts() Counts { return Counts{len(v.Nodes), len(v.networks), len(v.services)} }

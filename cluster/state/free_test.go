@@ -8,7 +8,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Addresses are free until they are leased, and again when they have rested.
+// Addresses are free until they are leased, and again after their cooldown.
 func TestFreeAddresses(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue", "10.1.0.0/29"), network4("red", "10.2.0.0/24", "10.3.0.0/24")) // blue: .2 to .6
@@ -23,12 +23,12 @@ func TestFreeAddresses(t *testing.T) {
 	w.do(GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 3, Now: now})
 	want("leased", now, 9, FreeIPv4{"blue", 2}, red)
 	run := overlay.GrantedRange{First: addr("10.1.0.3"), Last: addr("10.1.0.4"), Index: w.leaseOf("blue", "w1").Grants[0].Index}
-	w.do(ReleaseAddresses{giveBack("w1", run), now})
-	want("resting", now+restTime-1, 9, FreeIPv4{"blue", 2}, red)
-	want("rested", now+restTime, 9, FreeIPv4{"blue", 4}, red)
-	want("the fullest alone", now+restTime, 1, FreeIPv4{"blue", 4})
+	w.do(ReleaseAddresses{signedRelease("w1", run), now})
+	want("resting", now+cooldownSeconds-1, 9, FreeIPv4{"blue", 2}, red)
+	want("rested", now+cooldownSeconds, 9, FreeIPv4{"blue", 4}, red)
+	want("only the fullest", now+cooldownSeconds, 1, FreeIPv4{"blue", 4})
 	if c := w.s.View().Counts(); c != (Counts{Nodes: 3, Networks: 2}) {
-		t.Errorf("there are %+v", c)
+		t.Errorf("Counts() = %+v", c)
 	}
 }
 

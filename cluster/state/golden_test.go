@@ -13,9 +13,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew; only for a format that was never released")
+var update = flag.Bool("update", false, "rewrite the golden files; only for a format that was never released")
 
-// golden compares with, or writes, a file of testdata.
+// golden compares got with a file in testdata, or writes the file with -update.
 func golden(t *testing.T, name string, got []byte) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
@@ -33,8 +33,8 @@ func golden(t *testing.T, name string, got []byte) {
 	}
 }
 
-// story is a log with each kind of command.
-func story() []Command {
+// sampleLog returns a log with every kind of command.
+func sampleLog() []Command {
 	full := CreateNetwork{ID: netID("blue"), Avoid: []netip.Prefix{netip.MustParsePrefix("10.64.0.0/24")}, Spec: overlay.NetworkSpec{
 		Name: "blue", Driver: overlay.DriverOverlay, IPv4: true, IPv6: true, Internal: true,
 		Labels: map[string]string{"team": "loom"}, Options: map[string]string{"mtu": "1400"},
@@ -72,7 +72,7 @@ func story() []Command {
 		RotateTokens{token("wt2", overlay.Worker)},
 		RemoveNode{Node: nid("m2")},
 		RemoveNetwork{netID("red")},
-		ReleaseAddresses{giveBack("w1", overlay.GrantedRange{First: addr("10.1.0.128"), Last: addr("10.1.0.128"), Index: 14}), now + 5},
+		ReleaseAddresses{signedRelease("w1", overlay.GrantedRange{First: addr("10.1.0.128"), Last: addr("10.1.0.128"), Index: 14}), now + 5},
 		RemoveNode{Node: nid("gone"), Force: true, Now: now + 6},
 		Unfence{nid("m2"), now + 7},
 		UpdateNetwork{
@@ -127,8 +127,8 @@ func story() []Command {
 	}
 }
 
-// giveBack is a node's signed release of addresses of network blue.
-func giveBack(node string, grants ...overlay.GrantedRange) overlay.Signed {
+// signedRelease returns a node's signed release of addresses in the network blue.
+func signedRelease(node string, grants ...overlay.GrantedRange) overlay.Signed {
 	s, err := overlay.Sign(overlay.DomainRelease, key32(node), overlay.Release{V: 1, Place: initCmd().Place, Network: netID("blue"), Node: nid(node), Grants: grants})
 	if err != nil {
 		panic(err)
@@ -142,29 +142,29 @@ func TestGolden(t *testing.T) {
 	var log bytes.Buffer
 	s := New()
 	kinds := map[string]bool{}
-	for i, c := range story() {
+	for i, c := range sampleLog() {
 		e, err := Encode(Level, "req-"+string(rune('a'+i)), c)
 		if err != nil {
 			t.Fatal(err)
 		}
 		log.Write(append(e, '\n'))
-		if _, err := s.Apply(uint64(i+1), e); err != nil && i != len(story())-1 {
+		if _, err := s.Apply(uint64(i+1), e); err != nil && i != len(sampleLog())-1 {
 			t.Fatalf("%s: %v", kindOf(c).name, err)
 		}
 		kinds[kindOf(c).name] = true
 	}
 	if len(kinds) != len(commands) {
-		t.Errorf("the story has %d kinds of command", len(kinds))
+		t.Errorf("sampleLog has only %d kinds of command", len(kinds))
 	}
 	golden(t, "commands-level10.jsonl", log.Bytes())
 	golden(t, "snapshot-level10.json", snapshot(t, s))
 	golden(t, "facts-level10.json", factsText(t, s.FactsFor(nid("w1"))))
 	if got := snapshot(t, replay(t, "commands-level10.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
-		t.Errorf("what was kept gives %s", got)
+		t.Errorf("replaying the golden log gives %s", got)
 	}
 }
 
-// replay applies a log that is kept.
+// replay applies a log from testdata.
 func replay(t *testing.T, name string) *State {
 	t.Helper()
 	s := New()
@@ -194,10 +194,10 @@ func factsText(t *testing.T, f *overlay.Facts) []byte {
 	return append(b, '\n')
 }
 
-// FuzzApply gives any bytes to two states in different stages of life: they agree, do not
-// panic, and a snapshot of what comes out can be restored.
+// FuzzApply applies arbitrary bytes to pairs of states at various stages. They must agree, not
+// panic, and produce a snapshot that can be restored.
 func FuzzApply(f *testing.F) {
-	for i, c := range story() {
+	for i, c := range sampleLog() {
 		e, err := Encode(Level, string(rune('a'+i)), c)
 		if err != nil {
 			f.Fatal(err)
@@ -206,9 +206,9 @@ func FuzzApply(f *testing.F) {
 	}
 	f.Add([]byte(`{"v":1,"level":1,"kind":"grant","body":{"addrs":["::ffff:10.1.0.1","fe80::1%x"]}}`))
 	f.Fuzz(func(t *testing.T, entry []byte) {
-		for n := 0; n < len(story()); n += 5 {
+		for n := 0; n < len(sampleLog()); n += 5 {
 			a, b := New(), New()
-			for i, c := range story()[:n] {
+			for i, c := range sampleLog()[:n] {
 				e, _ := Encode(Level, "", c)
 				a.Apply(uint64(i+1), e)
 			}
@@ -235,12 +235,12 @@ func FuzzApply(f *testing.F) {
 	})
 }
 
-// FuzzRestore restores any bytes: two states agree, and what is restored takes commands and
-// writes a snapshot that can be restored.
+// FuzzRestore restores arbitrary bytes. Any state that loads must survive a snapshot round trip and
+// then apply commands identically.
 func FuzzRestore(f *testing.F) {
 	w := &world{tb: f, s: New()}
 	f.Add(snapshot(f, w.s))
-	for _, c := range story() {
+	for _, c := range sampleLog() {
 		w.try(c)
 		f.Add(snapshot(f, w.s))
 	}
@@ -255,7 +255,7 @@ func FuzzRestore(f *testing.F) {
 		if err := b.Restore(bytes.NewReader(snapshot(t, a))); err != nil {
 			t.Fatal(err)
 		}
-		for i, c := range story() {
+		for i, c := range sampleLog() {
 			e, _ := Encode(Level, "", c)
 			a.Apply(a.t.applied+1, e)
 			b.Apply(b.t.applied+1, e)

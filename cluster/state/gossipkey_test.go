@@ -11,10 +11,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Nodes take the keys over early and late, others are removed in the middle of a rotation, and
-// another manager may go on with what one has begun: at any time all understand each other, and in
-// the end there is one key that no removed node has seen.
-func TestAllUnderstandEachOtherWhileKeysChange(t *testing.T) {
+// Nodes receive keys at different times, others are removed mid-rotation, and another manager may
+// take over. Every node can always decrypt every other, and in the end there is one key that no
+// removed node has seen.
+func TestGossipKeyRotationKeepsNodesConnected(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := cluster3(t)
 		type taken struct {
@@ -28,7 +28,7 @@ func TestAllUnderstandEachOtherWhileKeysChange(t *testing.T) {
 		}
 		seen := map[string]bool{string(seed("gossip")): true} // by removed nodes
 		draws := 0
-		step := func() { // of the leader
+		step := func() { // one step of the leader
 			v := w.s.View()
 			all := func(since uint64) bool {
 				for _, n := range nodes {
@@ -44,10 +44,10 @@ func TestAllUnderstandEachOtherWhileKeysChange(t *testing.T) {
 				w.do(RotateGossipKey{Key: seed(fmt.Sprint("key ", draws))})
 			case since > 0 && all(since):
 				w.do(RotateGossipKey{Since: since})
-			case since > 0: // who believes in older keys changes nothing
+			case since > 0: // a stale step has no effect
 				w.do(RotateGossipKey{Since: since - 1})
 				if now := w.s.View(); now.KeysSince() != since {
-					t.Fatal("the rotation goes on by keys that are none any more")
+					t.Fatal("a stale step advanced the rotation")
 				}
 			}
 		}
@@ -72,7 +72,7 @@ func TestAllUnderstandEachOtherWhileKeysChange(t *testing.T) {
 			for from, a := range nodes {
 				for to, b := range nodes {
 					if !slices.ContainsFunc(b.keys, func(k []byte) bool { return bytes.Equal(k, a.keys[0]) }) {
-						t.Fatalf("%s does not understand %s", to, from)
+						t.Fatalf("%s cannot decrypt %s", to, from)
 					}
 				}
 			}
@@ -84,7 +84,7 @@ func TestAllUnderstandEachOtherWhileKeysChange(t *testing.T) {
 				t.Fatal(err)
 			}
 			if a, b := restored.View(), w.s.View(); a.GossipKeyIsKnown() != b.GossipKeyIsKnown() || a.KeysSince() != b.KeysSince() {
-				t.Fatal("a restored state goes on otherwise")
+				t.Fatal("a restored state has a different rotation status")
 			}
 		}
 		for range 5 {
@@ -100,7 +100,7 @@ func TestAllUnderstandEachOtherWhileKeysChange(t *testing.T) {
 	})
 }
 
-func TestNoGossipKey(t *testing.T) {
+func TestInvalidGossipKeyIsRejected(t *testing.T) {
 	w := cluster3(t)
 	for name, k := range map[string][]byte{"short": seed("x")[:16], "there already": seed("gossip")} {
 		if _, err := w.try(RotateGossipKey{Key: k}); overlay.KindOf(err) != overlay.Invalid {

@@ -9,30 +9,30 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// MaxWant bounds Grant.Want and len(Grant.Addrs).
+// MaxWant is the limit for GrantLease.Want and len(GrantLease.Addrs).
 const MaxWant = 1024
 
-// GrantLease gives addresses of a network to a node and makes the node a participant. Apply
-// answers a [GrantResult].
+// GrantLease leases addresses of a network to a node, which makes the node a participant. Apply
+// returns a [GrantResult].
 type GrantLease struct {
 	Network overlay.NetworkID `json:"network"`
 	Node    overlay.NodeID    `json:"node"`
-	// Want is the number of addresses to add of each family, at most MaxWant; fewer are given
-	// where fewer are left. 0 leaves it to the state: see ipam.GrantSize.
+	// Want is the number of addresses to add per family, at most MaxWant. Fewer are granted if
+	// fewer are left. If it is 0, ipam.GrantSize decides.
 	Want int `json:"want"`
-	// Addrs are wanted by name. With Want 0 a node that has a lease gets these alone.
+	// Addrs are specific addresses to add. If Want is 0, a node that has a lease gets only these.
 	Addrs []netip.Addr `json:"addrs,omitempty"`
-	// Spare says that no endpoint waits for the addresses: nothing is given, without an error,
-	// where few are left.
+	// Spare marks a prefetch that no endpoint is waiting for. If few addresses are left, nothing is
+	// granted and no error is returned.
 	Spare bool `json:"spare,omitempty"`
-	// Bare makes the node a participant without an address: what is published on every node needs
-	// no endpoint there. A node that has a lease keeps it as it is.
+	// Bare makes the node a participant without addresses, which is enough to serve ingress ports.
+	// An existing lease is left unchanged.
 	Bare bool  `json:"bare,omitempty"`
-	Now  int64 `json:"now,omitempty"` // Unix seconds: addresses that rest until then are free
+	Now  int64 `json:"now,omitempty"` // Unix seconds; cooldowns that end by then are over
 }
 
-func (c GrantLease) later() []need {
-	return []need{{4, c.Bare, "entering a network without an address"}}
+func (c GrantLease) requirements() []requirement {
+	return []requirement{{4, c.Bare, "joining a network without an address"}}
 }
 
 func (c GrantLease) apply(t *tables, index uint64) (ref, error) {
@@ -62,7 +62,7 @@ func (c GrantLease) apply(t *tables, index uint64) (ref, error) {
 			return ref{}, err
 		}
 	}
-	if len(picked) == 0 && (was || !c.Bare) { // it has all that it asks for
+	if len(picked) == 0 && (was || !c.Bare) { // the node already has everything it requested
 		return out, nil
 	}
 	held := p.held[c.Node]
@@ -74,7 +74,7 @@ func (c GrantLease) apply(t *tables, index uint64) (ref, error) {
 	if err != nil {
 		return ref{}, err
 	}
-	next.resting = p.wake(n.resting, picked, c.Now)
+	next.cooling = p.endCooldown(n.cooling, picked, c.Now)
 	p.hold(grants)
 	t.networks.edit()[c.Network] = next
 	if !was {
@@ -84,7 +84,7 @@ func (c GrantLease) apply(t *tables, index uint64) (ref, error) {
 	return out, nil
 }
 
-// lease is the network's row with another lease for a node.
+// lease returns a copy of the network's row with a new lease for the node.
 func (t *tables) lease(
 	n *network, node overlay.Node, grants []overlay.GrantedRange, index uint64,
 ) (*network, error) {
@@ -111,11 +111,11 @@ func (t *tables) enter(node overlay.NodeID, network overlay.NetworkID) {
 	t.leased[node][network] = true
 }
 
-// pick chooses the addresses of a grant, in runs, without taking them.
+// pick chooses the address ranges for a grant without allocating them.
 func (t *tables) pick(c GrantLease, n *network, p *pool) ([]ipam.Range, error) {
 	var picked ipam.Set
 	for _, a := range c.Addrs {
-		own, err := t.asked(c.Node, n, a)
+		own, err := t.checkRequested(c.Node, n, a)
 		if err != nil {
 			return nil, err
 		}
@@ -131,7 +131,7 @@ func (t *tables) pick(c GrantLease, n *network, p *pool) ([]ipam.Range, error) {
 		if len(subnets) == 0 {
 			continue
 		}
-		used := p.rested(n.resting, c.Now)
+		used := p.usedAt(n.cooling, c.Now)
 		named := false
 		for _, r := range picked.Ranges() {
 			used.Add(r)
@@ -139,7 +139,7 @@ func (t *tables) pick(c GrantLease, n *network, p *pool) ([]ipam.Range, error) {
 		}
 		runs := ipam.Pick(subnets, used,
 			c.want(ipam.Free(subnets, used), count(p.held[c.Node], v4)))
-		for _, r := range n.resting { // those that rest longest come first
+		for _, r := range n.cooling { // oldest first
 			if len(runs) > 0 || named || c.Spare {
 				break
 			}
@@ -147,7 +147,7 @@ func (t *tables) pick(c GrantLease, n *network, p *pool) ([]ipam.Range, error) {
 			runs = ipam.Pick(subnets, used, 1)
 		}
 		if len(runs) == 0 && !named && !c.Spare {
-			return nil, full(n.def, v4)
+			return nil, errExhausted(n.def, v4)
 		}
 		for _, r := range runs {
 			picked.Add(r)
@@ -156,23 +156,23 @@ func (t *tables) pick(c GrantLease, n *network, p *pool) ([]ipam.Range, error) {
 	return picked.Ranges(), nil
 }
 
-// want is how many addresses of a family a grant adds.
+// want returns how many addresses of one family to grant.
 func (c GrantLease) want(free, held uint64) uint64 {
 	switch {
 	case c.Want > 0:
 		return uint64(c.Want)
-	case c.Spare && free < 8: // the last ones are for who needs them
+	case c.Spare && free < 8: // keep the last addresses for waiting endpoints
 		return 0
 	}
 	return ipam.GrantSize(free, held)
 }
 
-func (r rest) run() ipam.Range { return ipam.Range{First: r.First, Last: r.Last} }
+func (r cooldown) run() ipam.Range { return ipam.Range{First: r.First, Last: r.Last} }
 
-// rested is what is not free at a time, in Unix seconds.
-func (p *pool) rested(resting []rest, now int64) *ipam.Set {
+// usedAt returns the addresses that are unavailable at now, in Unix seconds.
+func (p *pool) usedAt(cooling []cooldown, now int64) *ipam.Set {
 	used := p.used.Clone()
-	for _, r := range resting {
+	for _, r := range cooling {
 		if r.Until <= now {
 			used.Remove(r.run())
 		}
@@ -180,27 +180,27 @@ func (p *pool) rested(resting []rest, now int64) *ipam.Set {
 	return used
 }
 
-// wake ends the rest of addresses whose time has come, and of those that were picked, and
-// returns what still rests. The picked ones stay marked.
-func (p *pool) wake(resting []rest, picked []ipam.Range, now int64) []rest {
+// endCooldown ends the cooldowns that have expired and those of the picked addresses, and returns
+// the remaining ones. Picked addresses stay marked as used.
+func (p *pool) endCooldown(cooling []cooldown, picked []ipam.Range, now int64) []cooldown {
 	var gone ipam.Set
 	for _, r := range picked {
 		gone.Add(r)
 	}
-	var left []rest
-	for _, r := range resting {
+	var left []cooldown
+	for _, r := range cooling {
 		if r.Until <= now {
 			p.used.Remove(r.run())
 			continue
 		}
 		for _, part := range gone.Lowest(r.run(), math.MaxUint64) {
-			left = append(left, rest{part.First, part.Last, r.Until})
+			left = append(left, cooldown{part.First, part.Last, r.Until})
 		}
 	}
 	return left
 }
 
-func full(n overlay.Network, v4 bool) error {
+func errExhausted(n overlay.Network, v4 bool) error {
 	family := "IPv4"
 	if !v4 {
 		family = "IPv6"
@@ -210,9 +210,9 @@ func full(n overlay.Network, v4 bool) error {
 		n.Name, family, n.Name)
 }
 
-// asked judges an address that is wanted by name, by a node or, with "", by a service: own says
-// that the node has it already.
-func (t *tables) asked(node overlay.NodeID, n *network, a netip.Addr) (own bool, err error) {
+// checkRequested checks a specific address requested by a node, or by a service if node is "". own
+// reports whether the node already holds it.
+func (t *tables) checkRequested(node overlay.NodeID, n *network, a netip.Addr) (own bool, err error) {
 	name, p := n.def.Name, t.pools[n.def.ID]
 	s, ok := n.def.SubnetOf(a)
 	if !ok {
@@ -236,7 +236,7 @@ func (t *tables) asked(node overlay.NodeID, n *network, a netip.Addr) (own bool,
 			"address %s of network %s is that of service %s; take another",
 			a, name, t.services.m[id].Name)
 	}
-	for id, grants := range p.held { // at most one has it
+	for id, grants := range p.held { // at most one matches
 		if has(grants, a) {
 			holder := t.nodes.m[id].Name
 			return false, overlay.Errorf(overlay.Exists,
@@ -244,14 +244,14 @@ func (t *tables) asked(node overlay.NodeID, n *network, a netip.Addr) (own bool,
 				a, name, holder, holder)
 		}
 	}
-	for id, grants := range n.fenced { // at most one has it
+	for id, grants := range n.fenced { // at most one matches
 		if has(grants, a) {
 			return false, overlay.Errorf(overlay.Exists,
 				"address %s of network %s was leased to node %s, which was removed and may still use it; take another",
 				a, name, t.members.m[id].Name)
 		}
 	}
-	return false, nil // it rests; who asks for it by name wants it all the same
+	return false, nil // cooling down, which an explicit request overrides
 }
 
 func has(grants []overlay.GrantedRange, a netip.Addr) bool {
@@ -259,7 +259,7 @@ func has(grants []overlay.GrantedRange, a netip.Addr) bool {
 	return ok
 }
 
-// count is the number of addresses of a family in the grants.
+// count returns the number of addresses of one family in grants.
 func count(grants []overlay.GrantedRange, v4 bool) (n uint64) {
 	for _, g := range grants {
 		if l := (ipam.Range{First: g.First, Last: g.Last}).Len(); g.First.Is4() == v4 &&
@@ -270,14 +270,14 @@ func count(grants []overlay.GrantedRange, v4 bool) (n uint64) {
 	return n
 }
 
-// vacate takes a lease from a node that goes. With its consent the addresses rest; without it
-// they stay fenced.
+// vacate removes the lease of a departing node. If the node consented, its addresses start their
+// cooldown; otherwise they are fenced.
 func (t *tables) vacate(id overlay.NetworkID, node overlay.NodeID, consent bool, now int64) {
 	n, p := t.networks.m[id], t.pools[id]
 	next := *n
 	next.leases = clonedWith(n.leases, node, overlay.Signed{}, false)
 	if consent {
-		next.resting = p.lay(n.resting, p.held[node], now)
+		next.cooling = p.startCooldown(n.cooling, p.held[node], now)
 	} else {
 		next.fenced = clonedWith(n.fenced, node, p.held[node], true)
 	}
@@ -287,16 +287,16 @@ func (t *tables) vacate(id overlay.NetworkID, node overlay.NodeID, consent bool,
 	t.changed(key{table: tLease, node: node, network: id})
 }
 
-// lay adds addresses to those that rest. Without a time they are free at once: commands of
-// the first managers had none.
-func (p *pool) lay(resting []rest, grants []overlay.GrantedRange, now int64) []rest {
-	resting = slices.Clip(resting)
+// startCooldown appends grants to the cooling ranges. If now is 0, as in commands at feature level
+// 1, the addresses are freed immediately.
+func (p *pool) startCooldown(cooling []cooldown, grants []overlay.GrantedRange, now int64) []cooldown {
+	cooling = slices.Clip(cooling)
 	for _, g := range grants {
 		if now == 0 {
 			p.used.Remove(ipam.Range{First: g.First, Last: g.Last})
 		} else {
-			resting = append(resting, rest{g.First, g.Last, now + restTime})
+			cooling = append(cooling, cooldown{g.First, g.Last, now + cooldownSeconds})
 		}
 	}
-	return resting
+	return cooling
 }

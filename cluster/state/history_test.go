@@ -19,7 +19,7 @@ var (
 	someServices = []string{"s1", "s2", "s3", "s4"}
 )
 
-// anyCommand draws a command over few names, so that they meet.
+// anyCommand draws a command from a small set of names, so that commands interact.
 func anyCommand(t *rapid.T) Command {
 	node := rapid.SampledFrom(someNodes).Draw(t, "node")
 	network := rapid.SampledFrom(someNetworks).Draw(t, "network")
@@ -112,7 +112,7 @@ func anyCommand(t *rapid.T) Command {
 	}
 }
 
-// anyKeyStep begins to replace the signing key or the CA, or goes on by a step that may be old.
+// anyKeyStep starts a signing key or CA rotation, or draws a possibly stale step.
 func anyKeyStep(t *rapid.T) Command {
 	since := rapid.Uint64Range(1, 60).Draw(t, "since")
 	switch rapid.IntRange(0, 3).Draw(t, "key step") {
@@ -147,10 +147,12 @@ func anyPublish(t *rapid.T) (out []overlay.Publish) {
 	return out
 }
 
-// sometime is a manager's clock, which may go back.
-func sometime(t *rapid.T) int64 { return now + int64(rapid.IntRange(0, 3).Draw(t, "time"))*restTime/2 }
+// sometime draws a manager's clock reading, which may go backwards.
+func sometime(t *rapid.T) int64 {
+	return now + int64(rapid.IntRange(0, 3).Draw(t, "time"))*cooldownSeconds/2
+}
 
-// anyRelease gives back runs that the node may have, or had, or never had.
+// anyRelease releases ranges that the node may or may not hold.
 func anyRelease(t *rapid.T, node, network string) overlay.Signed {
 	r := overlay.Release{V: 1, Place: initCmd().Place, Network: netID(network), Node: nid(node)}
 	for range rapid.IntRange(0, 3).Draw(t, "runs") {
@@ -168,9 +170,9 @@ func anyRelease(t *rapid.T, node, network string) overlay.Signed {
 	return s
 }
 
-// TestAnyHistory applies random commands and checks, after each, what must hold ever; at
-// the end, that the same log gives the same bytes, from the start and from a snapshot in the
-// middle, and that every node's differences add up to what it may see.
+// TestAnyHistory applies random commands and checks the invariants after each. It then checks that
+// the log gives the same bytes when replayed from the start or from a snapshot, and that each
+// node's deltas add up to the state that it may see.
 func TestAnyHistory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t)
@@ -191,13 +193,13 @@ func TestAnyHistory(t *testing.T) {
 			}
 			_, err := w.tryReq(req, c)
 			if rev := w.s.View().Revision; err != nil && rev != before.Revision {
-				t.Fatalf("a refused command made revision %d", rev)
+				t.Fatalf("a rejected command changed the revision to %d", rev)
 			}
 			if level := w.s.Level(); level < before.Level {
-				t.Fatalf("%s made level %d of %d", kindOf(c).name, level, before.Level)
+				t.Fatalf("%s lowered the level to %d from %d", kindOf(c).name, level, before.Level)
 			}
-			soundness(t, w)
-			serviceSoundness(t, w.s)
+			checkInvariants(t, w)
+			checkServiceInvariants(t, w.s)
 			for _, name := range someNodes {
 				if rapid.IntRange(0, 3).Draw(t, "asks") == 0 {
 					follow[name] = catchUp(t, w.s, name, follow[name])
@@ -234,13 +236,13 @@ func TestAnyHistory(t *testing.T) {
 	})
 }
 
-// seen is what a node was given, and what it looked like then.
+// seen is a state that a node received, with its encoding at the time.
 type seen struct {
 	f    *overlay.Facts
 	text string
 }
 
-// catchUp brings what a node holds up to date as its stream would, and compares it.
+// catchUp updates a node's state as its watch stream would, and checks the result.
 func catchUp(t *rapid.T, s *State, name string, had seen) seen {
 	old, whole := had.f, s.FactsFor(nid(name))
 	now := seen{whole, asJSON(t, whole)}
@@ -248,7 +250,7 @@ func catchUp(t *rapid.T, s *State, name string, had seen) seen {
 		return now
 	}
 	if asJSON(t, old) != had.text {
-		t.Fatalf("the facts of revision %d changed after they were given", old.Revision)
+		t.Fatalf("the state of revision %d changed after it was returned", old.Revision)
 	}
 	d, ok := s.Since(old.Revision, nid(name))
 	if !ok {
@@ -257,7 +259,7 @@ func catchUp(t *rapid.T, s *State, name string, had seen) seen {
 	row, member := whole.Nodes[nid(name)]
 	for _, l := range d.Leases {
 		if _, in := whole.Leases[l.Network][nid(name)]; member && row.Role == overlay.Worker && !in {
-			t.Fatalf("%s is told of a lease of a network that it is not in", name)
+			t.Fatalf("%s received a lease of a network that it does not participate in", name)
 		}
 	}
 	if got, want := asJSON(t, d.Apply(old)), now.text; got != want {
@@ -266,9 +268,9 @@ func catchUp(t *rapid.T, s *State, name string, had seen) seen {
 	return now
 }
 
-// soundness checks the rows against each other: no address is in two leases, or in one and
-// fenced, resting or a service's, and no name, number, VNI or port of all nodes is given twice.
-func soundness(t *rapid.T, w *world) {
+// checkInvariants checks that no address is allocated twice, whether leased, fenced, cooling down
+// or a virtual IP, and that names, numbers and VNIs are unique.
+func checkInvariants(t *rapid.T, w *world) {
 	v := w.s.View()
 	tr := trust(w)
 	vnis, names, numbers := map[uint32]bool{}, map[string]bool{}, map[uint32]bool{}
@@ -309,7 +311,7 @@ func soundness(t *rapid.T, w *world) {
 		for _, grants := range v.networks[n.ID].fenced {
 			all = append(all, grants...)
 		}
-		for _, r := range v.networks[n.ID].resting {
+		for _, r := range v.networks[n.ID].cooling {
 			all = append(all, overlay.GrantedRange{First: r.First, Last: r.Last})
 		}
 		for _, s := range v.Services() {
@@ -327,13 +329,13 @@ func soundness(t *rapid.T, w *world) {
 			taken.Add(r)
 		}
 		if p := w.s.t.pools[n.ID]; fmt.Sprint(p.used.Ranges()) != fmt.Sprint(taken.Ranges()) {
-			t.Fatalf("network %s: %v is marked used, %v is", n.Name, p.used.Ranges(), taken.Ranges())
+			t.Fatalf("network %s: %v is marked as used, want %v", n.Name, p.used.Ranges(), taken.Ranges())
 		}
 	}
 }
 
-// serviceSoundness checks the services' rows against each other, and the look-ups against them.
-func serviceSoundness(t *rapid.T, s *State) {
+// checkServiceInvariants checks the services against each other and against the lookup tables.
+func checkServiceInvariants(t *rapid.T, s *State) {
 	names, ingress := map[serviceName]bool{}, map[overlay.NetworkID]int{}
 	ports := map[overlay.ProtoPort]map[overlay.ServiceID]overlay.PublishMode{}
 	for _, row := range s.View().Services() {
@@ -346,7 +348,7 @@ func serviceSoundness(t *rapid.T, s *State) {
 		}
 		for _, p := range row.Publish {
 			if p.Port == 0 {
-				t.Fatalf("service %s leaves a port open", row.Name)
+				t.Fatalf("service %s has an unallocated port", row.Name)
 			}
 			if ports[at(p)] == nil {
 				ports[at(p)] = map[overlay.ServiceID]overlay.PublishMode{}
@@ -357,11 +359,11 @@ func serviceSoundness(t *rapid.T, s *State) {
 	for p, by := range ports {
 		for _, mode := range by {
 			if mode == overlay.PublishIngress && len(by) > 1 {
-				t.Fatalf("port %v is that of all nodes, and of %v", p, by)
+				t.Fatalf("ingress port %v is shared by %v", p, by)
 			}
 		}
 	}
 	if !reflect.DeepEqual(ports, s.t.ports) || !reflect.DeepEqual(ingress, s.t.ingress) || len(names) != len(s.t.servName) {
-		t.Fatalf("the look-ups are %v, %v, %v; the rows say %v, %v, %v", s.t.ports, s.t.ingress, s.t.servName, ports, ingress, names)
+		t.Fatalf("lookup tables = %v, %v, %v; want %v, %v, %v", s.t.ports, s.t.ingress, s.t.servName, ports, ingress, names)
 	}
 }

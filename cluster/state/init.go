@@ -7,11 +7,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Init makes the cluster. It is the first command of a log, once. The caller draws the keys
-// and makes the CA's certificate. Apply answers a [NodeResult].
+// Init creates the cluster. It is the first command in the log and succeeds only once. The caller
+// generates the keys and the CA certificate. Apply returns a [NodeResult].
 type Init struct {
 	overlay.Place
-	Level       int                `json:"level,omitempty"` // that the cluster begins with; 0 is 1
+	Level       int                `json:"level,omitempty"` // initial feature level; 0 means 1
 	Params      overlay.Params     `json:"params"`
 	CA          []byte             `json:"ca"`          // the CA's certificate, DER
 	CAKey       ed25519.PrivateKey `json:"caKey"`       // its private key, 64 bytes
@@ -38,7 +38,7 @@ func (c Init) apply(t *tables, index uint64) (ref, error) {
 	}
 	none := t.cluster
 	t.setCluster(next)
-	if err := t.takeIn(c.Node, overlay.Manager, "", index); err != nil {
+	if err := t.addNode(c.Node, overlay.Manager, "", index); err != nil {
 		t.setCluster(none)
 		return ref{}, err
 	}
@@ -73,7 +73,7 @@ func (c Init) validate() error {
 	return checkPools(c.Params)
 }
 
-// publicOf is the public half of a private key, or nil when the key is malformed.
+// publicOf returns the public key of k, or nil if k is malformed.
 func publicOf(k ed25519.PrivateKey) ed25519.PublicKey {
 	if len(k) != ed25519.PrivateKeySize || !k.Equal(ed25519.NewKeyFromSeed(k.Seed())) {
 		return nil

@@ -6,31 +6,31 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// maxJournal bounds the number of changed rows that the journal remembers.
+// maxJournal is the number of row changes that the journal retains.
 const maxJournal = 16384
 
-// table names a kind of row.
+// table identifies a kind of row.
 type table uint8
 
 const (
 	tNode    table = iota + 1
-	tRole          // of a node; what it may see changes
-	tRemoval       // of a node
+	tRole          // a node's role, which changes what it may see
+	tRemoval       // a node's removal
 	tNetwork
 	tLease
-	tEntered // a lease whose node was no participant before
-	tKeys    // ring and gossip keys
-	tToken   // no node sees it
-	tLock    // the unlock key; no node sees it
+	tEntered // the first lease of a node in a network
+	tKeys    // signing key ring and gossip keys
+	tToken   // not visible to nodes
+	tLock    // the unlock key; not visible to nodes
 	tParams
 	tLevel
 	tService
-	tUnpublished // a service that was on every node; it is gone, or is only where its network is
-	tIngress     // a network that gets its first service on every node, or loses its last
-	tFloating    // all floating addresses
+	tUnpublished // an ingress service that was removed or lost its ingress ports
+	tIngress     // a network that gained its first ingress service or lost its last
+	tFloating    // all floating IPs
 )
 
-// key names a row that changed.
+// key identifies a changed row.
 type key struct {
 	table   table
 	node    overlay.NodeID
@@ -38,11 +38,11 @@ type key struct {
 	service overlay.ServiceID
 }
 
-// journal is the newest changes, oldest first.
+// journal holds the most recent changes, oldest first.
 type journal struct {
 	list  []entry
 	floor uint64 // changes up to this revision may be missing
-	base  string // the digest of that revision
+	base  string // the digest at floor
 }
 
 type entry struct {
@@ -55,14 +55,15 @@ func (j *journal) add(rev uint64, digest string, keys []key) {
 	for _, k := range keys {
 		j.list = append(j.list, entry{rev, digest, k})
 	}
-	// Seldom, so that it costs little per change.
+	// Trim in batches to amortize the copy.
 	if drop := len(j.list) - maxJournal; drop > maxJournal/4 {
 		j.floor, j.base = j.list[drop-1].rev, j.list[drop-1].digest
 		j.list = append([]entry(nil), j.list[drop:]...)
 	}
 }
 
-// since is the changes after the revision, each row once, or false when some are forgotten.
+// since returns the rows changed after rev. It reports false if the journal does not reach back
+// that far.
 func (j *journal) since(rev uint64) (map[key]bool, bool) {
 	if rev < j.floor {
 		return nil, false
@@ -74,8 +75,8 @@ func (j *journal) since(rev uint64) (map[key]bool, bool) {
 	return out, true
 }
 
-// digestAt is the digest of the newest revision up to an entry of the log, or "" when that is
-// forgotten.
+// digestAt returns the digest of the last revision at or before index, or "" if the journal does
+// not reach back that far.
 func (j *journal) digestAt(index uint64) string {
 	if index < j.floor {
 		return ""

@@ -2,16 +2,16 @@ package state
 
 import "github.com/heddle-net/heddle/overlay"
 
-// KeyStep is what a change of the cluster's keys comes to next.
+// KeyStep is the next step of a key rotation.
 type KeyStep struct {
-	Key string // overlay.KeyCA, KeySigning or KeyGossip; "" when none is being replaced
-	// Since is the revision that all members must have taken over before; 0 is at once.
+	Key string // overlay.KeyCA, KeySigning or KeyGossip; "" if no rotation is in progress
+	// Since is the revision that all members must reach first, or 0 if there is no need to wait.
 	Since uint64
 	Next  Command
 }
 
-// KeyStep is the next step in replacing keys: one key after the other, and first the one that a
-// removed node knows. A step that comes late, or twice, changes nothing.
+// KeyStep returns the next rotation step. Keys are rotated one at a time, starting with the gossip
+// key, which removed nodes know. Applying a stale or repeated step has no effect.
 func (v *View) KeyStep() KeyStep {
 	gossip := v.KeysSince()
 	switch r := v.resigning; {
@@ -27,7 +27,7 @@ func (v *View) KeyStep() KeyStep {
 	return KeyStep{}
 }
 
-// Replacing says whether a key is being replaced.
+// Replacing reports whether the given key is being rotated.
 func (v *View) Replacing(key string) bool {
 	return map[string]bool{
 		overlay.KeyCA: v.renewing > 0, overlay.KeySigning: v.resigning.Since > 0,

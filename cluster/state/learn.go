@@ -9,16 +9,16 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// Learn takes over what a node holds of an earlier epoch that this history lacks: the node did not
-// answer when a manager went on alone. Apply answers a [NodeResult].
+// Learn merges state from an earlier epoch that a node holds and this history lacks, because the
+// node was unreachable during a recovery. Apply returns a [NodeResult].
 type Learn struct {
 	Node overlay.NodeID `json:"node"`
 	Held overlay.Held   `json:"held"`
 }
 
-func (c Learn) later() []need {
+func (c Learn) requirements() []requirement {
 	verifiable := c.Held.Settings != nil || c.Held.Checkpoint.Body != nil
-	return []need{{overlay.CoexistenceLevel, verifiable, "verifying a returning node's state"}}
+	return []requirement{{overlay.CoexistenceLevel, verifiable, "verifying a returning node's state"}}
 }
 
 func (c Learn) apply(t *tables, index uint64) (ref, error) {
@@ -26,17 +26,17 @@ func (c Learn) apply(t *tables, index uint64) (ref, error) {
 	if err != nil {
 		return ref{}, err
 	}
-	if changes := differing(t, next); len(changes) > 0 {
+	if changes := changedRows(t, next); len(changes) > 0 {
 		*t = *next
 		t.changes = changes
 	}
 	return ref{Node: c.Node}, nil
 }
 
-// learned is a state with what is taken over. The state stays as it is.
-func (c Learn) learned(f snapshotFile, index uint64) (*learning, *tables, error) {
+// learned returns the merged state without modifying the current one.
+func (c Learn) learned(f snapshotFile, index uint64) (*merger, *tables, error) {
 	f.Applied = index
-	l := &learning{snapshotFile: &f, late: c.Node}
+	l := &merger{snapshotFile: &f, late: c.Node}
 	// Managers of every version must apply an entry identically.
 	l.enabled, l.unattended = f.Level >= overlay.CoexistenceLevel, true
 	l.examineLate(c.Node, c.Held)
@@ -47,12 +47,12 @@ func (c Learn) learned(f snapshotFile, index uint64) (*learning, *tables, error)
 			c.Node.Short(), err)
 	}
 	l.updateServices(next)
-	l.serve(next)
+	l.adoptServices(next)
 	l.listUnverified(next)
 	return l, next, nil
 }
 
-// TryLearn says what a Learn would do, and whether it would change anything.
+// TryLearn is a dry run of c. It returns what would be merged and whether anything would change.
 func (s *State) TryLearn(c Learn) (overlay.Recovery, bool, error) {
 	f := s.Snapshot().f
 	l, next, err := c.learned(f, f.Applied+1)
@@ -61,11 +61,10 @@ func (s *State) TryLearn(c Learn) (overlay.Recovery, bool, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return l.Recovery, len(differing(s.t, next)) > 0, nil
+	return l.Recovery, len(changedRows(s.t, next)) > 0, nil
 }
 
-// Ended is the last entry of an earlier epoch that this history has, or false where it does not
-// know.
+// Ended returns the last log index of an earlier epoch that this history includes, if it is known.
 func (s *State) Ended(epoch uint64) (entry uint64, known bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -73,14 +72,14 @@ func (s *State) Ended(epoch uint64) (entry uint64, known bool) {
 	return entry, known
 }
 
-// lacks says whether this history went on without an entry of an earlier epoch.
-func (l *learning) lacks(entry uint64) bool {
+// lacks reports whether the log index belongs to an earlier epoch and is missing from this history.
+func (l *merger) lacks(entry uint64) bool {
 	end, ended := l.Ends[overlay.EpochOf(entry)]
 	return ended && entry > end
 }
 
-// lacked is what this history lacks of what a node holds.
-func (l *learning) lacked(h overlay.Held) overlay.Held {
+// lacked returns the part of a node's state that is missing from this history.
+func (l *merger) lacked(h overlay.Held) overlay.Held {
 	out := overlay.Held{
 		Revision: h.Revision, Nodes: maps.Clone(h.Nodes), Networks: maps.Clone(h.Networks),
 		Services: maps.Clone(h.Services),
@@ -104,21 +103,21 @@ func (l *learning) lacked(h overlay.Held) overlay.Held {
 	return out
 }
 
-// both adds to the lease that a node has here what it was leased in an earlier epoch, where nobody
-// has it, and says whether there is any.
-func (l *learning) both(
+// mergeEarlierLease adds to a node's current lease the addresses that it held in an earlier epoch
+// and that are still free. It reports whether it added any.
+func (l *merger) mergeEarlierLease(
 	n snapshotNetwork, all map[overlay.NodeID]lease, here *lease, earlier lease,
 ) bool {
 	if checkGrants(n.Network, earlier.Grants) != nil {
 		return false
 	}
-	own, taken := &ipam.Set{}, l.others(n)
-	untaken(own, here.Grants)
+	own, taken := &ipam.Set{}, l.unleasable(n)
+	takeFree(own, here.Grants)
 	for _, of := range all {
-		untaken(taken, of.Grants)
+		takeFree(taken, of.Grants)
 	}
-	lacks := untaken(own, earlier.Grants)
-	more := untaken(taken, lacks)
+	lacks := takeFree(own, earlier.Grants)
+	more := takeFree(taken, lacks)
 	if !slices.Equal(lacks, more) {
 		l.loseAddresses(n.Network, here.Node)
 	}
@@ -127,8 +126,8 @@ func (l *learning) both(
 	return len(more) > 0
 }
 
-// differing are the rows of a later state that are not in t, or are others there.
-func differing(t, next *tables) (keys []key) {
+// changedRows returns the rows of next that are missing from t or differ from it.
+func changedRows(t, next *tables) (keys []key) {
 	for id := range next.nodes.m {
 		if _, there := t.nodes.m[id]; !there {
 			keys = append(keys, key{table: tNode, node: id})

@@ -6,34 +6,34 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Level is the highest feature level that this build applies. The cluster has a level of its
-// own, at most that of each manager's build, and commands and snapshots are written for it:
-// managers of two versions read the same log, and do the same by it.
+// Level is the highest feature level that this build supports. The cluster's own level is no higher
+// than that of any manager's build. Commands and snapshots are written for the cluster's level, so
+// managers of different versions apply the same log identically.
 const Level = overlay.Level
 
-// TooNew is a command that a cluster's managers do not all read.
+// TooNew is the error for a command that needs a higher feature level than the cluster has.
 type TooNew struct {
-	Level int    // with which it came in
-	Doing string // what it does, for people
+	Level int    // required feature level
+	Doing string // the operation, for error messages
 }
 
 func (e *TooNew) Error() string {
 	return fmt.Sprintf("%s needs feature level %d", e.Doing, e.Level)
 }
 
-// grown is a command that learned something after it came in, and names it.
-type grown interface{ later() []need }
+// extended is implemented by commands that gained fields at later feature levels.
+type extended interface{ requirements() []requirement }
 
-// need is a feature level that a command needs for what it says.
-type need struct {
-	level int
-	is    bool
-	doing string // for people
+// requirement is a feature level that a command needs if it uses a certain field.
+type requirement struct {
+	level   int
+	applies bool
+	doing   string // the operation, for error messages
 }
 
-// written is a command as it is written at a feature level, or a [*TooNew]. What makes a level is
-// written at that level, so that a build that does not read it says so.
-func (k kind) written(c Command, level int) (Command, int, error) {
+// forLevel returns the command as it is written at the given feature level, or a [*TooNew] error. A
+// command that sets the level is written at the new level, so that older builds reject it.
+func (k kind) forLevel(c Command, level int) (Command, int, error) {
 	switch c := c.(type) {
 	case Init:
 		if c.Level <= 1 {
@@ -43,23 +43,23 @@ func (k kind) written(c Command, level int) (Command, int, error) {
 	case SetLevel:
 		return c, c.Level, nil
 	}
-	var needs []need
-	if c, ok := c.(grown); ok {
-		needs = c.later()
+	var needs []requirement
+	if c, ok := c.(extended); ok {
+		needs = c.requirements()
 	}
-	for _, n := range append(needs, need{k.level, true, k.doing}) {
-		if n.is && level < n.level {
+	for _, n := range append(needs, requirement{k.level, true, k.doing}) {
+		if n.applies && level < n.level {
 			return nil, level, &TooNew{n.level, n.doing}
 		}
 	}
 	if level < 2 {
-		c = first(c)
+		c = downgradeToLevel1(c)
 	}
 	return c, level, nil
 }
 
-// first is a command as the first level has it: without what only makes it better.
-func first(c Command) Command {
+// downgradeToLevel1 clears the optional fields that feature level 1 does not have.
+func downgradeToLevel1(c Command) Command {
 	switch c := c.(type) {
 	case GrantLease:
 		c.Spare, c.Now = false, 0
@@ -71,8 +71,8 @@ func first(c Command) Command {
 	return c
 }
 
-// SetLevel raises the cluster's feature level; a lower one changes nothing. Every manager must
-// read it. Apply answers a [LevelResult].
+// SetLevel raises the cluster's feature level; a lower level is ignored. Every manager must support
+// the new level. Apply returns a [LevelResult].
 type SetLevel struct {
 	Level int `json:"level"`
 }

@@ -13,9 +13,9 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestTheFirstLevel pins what builds of the first feature level wrote and read: their log leads
-// to their snapshot, and this build writes the same bytes for them.
-func TestTheFirstLevel(t *testing.T) {
+// TestLevel1Golden checks that the log of a level 1 build produces its snapshot, and that this
+// build writes the same bytes at that level.
+func TestLevel1Golden(t *testing.T) {
 	s := replay(t, "commands-v1.jsonl")
 	want := append(kept(t, "snapshot-v1.json")[0], '\n')
 	if got := snapshot(t, s); !bytes.Equal(got, want) {
@@ -30,11 +30,11 @@ func TestTheFirstLevel(t *testing.T) {
 	}
 	f := s.FactsFor(nid("w1"))
 	if f.Level != 1 {
-		t.Errorf("its facts have level %d", f.Level)
+		t.Errorf("cluster state has level %d, want 1", f.Level)
 	}
-	f.Level = 0 // of which nothing was said
+	f.Level = 0 // level 1 builds had no such field
 	if got, want := factsText(t, f), append(bytes.Join(kept(t, "facts-v1.json"), []byte("\n")), '\n'); !bytes.Equal(got, want) {
-		t.Errorf("the facts are\n%s\nwant\n%s", got, want)
+		t.Errorf("cluster state =\n%s\nwant\n%s", got, want)
 	}
 	for _, e := range kept(t, "commands-v1.jsonl") {
 		env, c, err := decode(e)
@@ -48,9 +48,9 @@ func TestTheFirstLevel(t *testing.T) {
 	}
 }
 
-// At the first level nothing is written that its builds don't read: of no command, and in no
-// snapshot, a field that theirs have not, for they stop at what they don't know.
-func TestNothingNewAtTheFirstLevel(t *testing.T) {
+// At level 1, no command or snapshot has a field that level 1 builds lack, because they stop on
+// unknown fields.
+func TestLevel1HasNoNewFields(t *testing.T) {
 	fields := map[string]map[string]bool{}
 	for _, e := range kept(t, "commands-v1.jsonl") {
 		env, _, err := decode(e)
@@ -75,7 +75,7 @@ func TestNothingNewAtTheFirstLevel(t *testing.T) {
 			e, err := Encode(w.s.View().Level, "", c)
 			if fields[kindOf(c).name] == nil {
 				if new, ok := errors.AsType[*TooNew](err); !ok || !slices.Contains([]int{2, 4, 5, 6, 7, 8, 9, 10}, new.Level) || new.Doing == "" {
-					t.Fatalf("%s, which the first level has not, is written: %s %v", kindOf(c).name, e, err)
+					t.Fatalf("%s was encoded at level 1: %s %v", kindOf(c).name, e, err)
 				}
 				continue
 			}
@@ -92,15 +92,15 @@ func TestNothingNewAtTheFirstLevel(t *testing.T) {
 				}
 			}
 			w.tryReq(fmt.Sprint("r", i), c)
-			soundness(t, w)
+			checkInvariants(t, w)
 		}
 		for _, o := range w.s.t.done.list {
 			if o.Error != nil && o.ref != (ref{}) {
-				t.Fatalf("a refused %s is kept as %+v", o.Kind, o)
+				t.Fatalf("a rejected %s is stored as %+v", o.Kind, o)
 			}
 		}
 		if w.s.View().Level != 1 {
-			t.Fatal("the level rose by itself")
+			t.Fatal("the level rose without a SetLevel command")
 		}
 		for id, m := range w.s.t.members.m {
 			if m.Removed != 0 || m.Forced {
@@ -108,14 +108,14 @@ func TestNothingNewAtTheFirstLevel(t *testing.T) {
 			}
 		}
 		for id, n := range w.s.t.networks.m {
-			if len(n.resting) > 0 {
-				t.Fatalf("in network %s rest %v", id, n.resting)
+			if len(n.cooling) > 0 {
+				t.Fatalf("network %s has cooldowns %v", id, n.cooling)
 			}
 		}
 	})
 }
 
-// fieldsOf are the names of a JSON object's fields.
+// fieldsOf returns the field names of a JSON object.
 func fieldsOf(t tb, b []byte) map[string]bool {
 	t.Helper()
 	var m map[string]json.RawMessage
@@ -129,7 +129,7 @@ func fieldsOf(t tb, b []byte) map[string]bool {
 	return out
 }
 
-// TestLaterLevels holds logs, snapshots and facts that builds of the levels between the first and this wrote.
+// TestLaterLevels checks the golden logs, snapshots and cluster states of all intermediate levels.
 func TestLaterLevels(t *testing.T) {
 	for _, level := range []string{"level2", "level3", "level4", "level5", "level6", "level7", "level8", "level9"} {
 		s := replay(t, "commands-"+level+".jsonl")
@@ -184,7 +184,7 @@ func TestLaterLevels(t *testing.T) {
 	}
 }
 
-func TestTheLevelRises(t *testing.T) {
+func TestSetLevel(t *testing.T) {
 	w := newWorld(t)
 	begin := initCmd()
 	begin.Level = 1
@@ -194,14 +194,14 @@ func TestTheLevelRises(t *testing.T) {
 	}
 	before := w.s.FactsFor(nid("w1"))
 	if res := w.do(SetLevel{2}).(LevelResult); res.Level != 2 {
-		t.Fatalf("the answer is %+v", res)
+		t.Fatalf("result = %+v", res)
 	}
 	if e := w.log[len(w.log)-1]; !bytes.Contains(e, []byte(`"v":1,"level":2`)) {
-		t.Errorf("what sets a level is not written at it, so that others say why they stop: %s", e)
+		t.Errorf("SetLevel is not written at the new level: %s", e)
 	}
 	d, ok := w.s.Since(before.Revision, nid("w1"))
 	if f := d.Apply(before); !ok || f.Level != 2 {
-		t.Errorf("a node is told of level %d", f.Level)
+		t.Errorf("a node received level %d, want 2", f.Level)
 	}
 	w.do(UpdateNetwork{ID: netID("blue"), Labels: map[string]string{"a": "b"}})
 

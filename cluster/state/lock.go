@@ -2,8 +2,8 @@ package state
 
 import "github.com/heddle-net/heddle/overlay"
 
-// SetUnlockKey has the managers keep what is on their disks encrypted, with a data key that this
-// key opens; with none they keep it open. Apply answers a [LockResult].
+// SetUnlockKey makes the managers encrypt their data at rest, with a data key that Key unlocks. An
+// empty Key turns encryption off. Apply returns a [LockResult].
 type SetUnlockKey struct {
 	Key []byte `json:"key,omitempty"`
 }

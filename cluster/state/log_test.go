@@ -12,23 +12,23 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// TestUnreadable holds what stops a manager: never an answer, never skipped.
+// TestUnreadable checks that unreadable entries are fatal rather than rejected or skipped.
 func TestUnreadable(t *testing.T) {
 	for _, tc := range []struct{ name, entry, part string }{
-		{"nothing", ``, "no command"},
-		{"no JSON", `{`, "no command"},
+		{"nothing", ``, "not a command"},
+		{"no JSON", `{`, "not a command"},
 		{"null", `null`, "command version 0"},
 		{"later version", `{"v":2,"level":1,"kind":"grant","body":{},"more":1}`, "command version 2"},
 		{"higher level", `{"v":1,"level":99,"kind":"grant","body":{}}`, "feature level 99"},
 		{"no level", `{"v":1,"kind":"grant","body":{}}`, "feature level 0"},
-		{"unknown kind", `{"v":1,"level":1,"kind":"dance","body":{}}`, `"dance" is unknown`},
-		{"reserved kind", `{"v":1,"level":1,"kind":"recover","body":{}}`, `"recover" is unknown`},
+		{"unknown kind", `{"v":1,"level":1,"kind":"dance","body":{}}`, `unknown command "dance"`},
+		{"reserved kind", `{"v":1,"level":1,"kind":"recover","body":{}}`, `unknown command "recover"`},
 		{"unknown field", `{"v":1,"level":1,"kind":"grant","body":{"colour":1}}`, "colour"},
 		{"unknown field outside", `{"v":1,"level":1,"kind":"grant","body":{},"more":1}`, "more"},
-		{"no body", `{"v":1,"level":1,"kind":"grant"}`, "grant can't be read"},
-		{"wrong type", `{"v":1,"level":1,"kind":"grant","body":{"want":"x"}}`, "grant can't be read"},
-		{"two commands", `{"v":1,"level":1,"kind":"grant","body":{}}{}`, "no command"},
-		{"long request ID", `{"v":1,"level":1,"kind":"grant","body":{},"req":"` + strings.Repeat("x", 65) + `"}`, "can't be read"},
+		{"no body", `{"v":1,"level":1,"kind":"grant"}`, "failed to decode command grant"},
+		{"wrong type", `{"v":1,"level":1,"kind":"grant","body":{"want":"x"}}`, "failed to decode command grant"},
+		{"two commands", `{"v":1,"level":1,"kind":"grant","body":{}}{}`, "not a command"},
+		{"long request ID", `{"v":1,"level":1,"kind":"grant","body":{},"req":"` + strings.Repeat("x", 65) + `"}`, "failed to decode command"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			w := cluster3(t)
@@ -38,7 +38,7 @@ func TestUnreadable(t *testing.T) {
 				t.Errorf("%v (fatal %v, %s), want %q", err, Fatal(err), overlay.KindOf(err), tc.part)
 			}
 			if !bytes.Equal(before, snapshot(t, w.s)) {
-				t.Error("it changed the state")
+				t.Error("an unreadable entry changed the state")
 			}
 		})
 	}
@@ -62,11 +62,11 @@ func TestBadSnapshots(t *testing.T) {
 		return strings.Replace(good, old, new, 1)
 	}
 	for _, tc := range []struct{ name, file, part string }{
-		{"nothing", "", "can't be read"},
-		{"cut short", good[:len(good)/2], "can't be read"},
+		{"nothing", "", "failed to decode snapshot"},
+		{"cut short", good[:len(good)/2], "failed to decode snapshot"},
 		{"later version", replaced(`{"v":1`, `{"v":2`), "snapshot version 2"},
 		{"higher level", replaced(`"level":10`, `"level":99`), "feature level 99"},
-		{"unknown field", replaced(`"applied"`, `"x":1,"applied"`), "can't be read"},
+		{"unknown field", replaced(`"applied"`, `"x":1,"applied"`), "failed to decode snapshot"},
 		{"no key", replaced(`"signingKeys":[`, `"signingKeys":[],"tokens":{},"members":{},"done":[],"gossipKeys":[`), "malformed"},
 		{"VNI twice", replaced(`"vni":8388608`, `"vni":8388609`), "twice"},
 		{"fence outside", replaced(`"first":"10.1.0.3","last":"10.1.0.3"`, `"first":"10.1.0.3","last":"10.2.0.3"`), "no run"},
@@ -83,7 +83,7 @@ func TestBadSnapshots(t *testing.T) {
 				t.Errorf("%v, want %q", err, tc.part)
 			}
 			if got := string(snapshot(t, s)); got != good {
-				t.Error("half of it was restored")
+				t.Error("a failed Restore changed the state")
 			}
 		})
 	}
@@ -93,7 +93,7 @@ func TestBadSnapshots(t *testing.T) {
 	}
 }
 
-// TestRetry repeats requests: the answer is the first one's, and nothing happens twice.
+// TestRetry checks that a repeated request gets the first result and is not applied again.
 func TestRetry(t *testing.T) {
 	w := cluster3(t)
 	for _, tc := range []struct {
@@ -125,16 +125,16 @@ func TestRetry(t *testing.T) {
 		})
 	}
 	_, err := w.tryReq("grant", network4("red"))
-	wantErr(t, err, overlay.Invalid, "was a grant before")
+	wantErr(t, err, overlay.Invalid, "was used for a grant command")
 	_, err = w.tryReq("network", network4("blue"))
 	wantErr(t, err, overlay.NotFound, "no network")
-	for i := range remembered { // push them out
+	for i := range maxOutcomes { // push them out
 		w.tryReq(fmt.Sprint(i), RevokeToken{"x"})
 	}
 	if _, err := w.tryReq("network", network4("blue")); err != nil {
 		t.Errorf("a request is remembered too long: %v", err)
 	}
-	if n := len(w.s.t.done.list); n != remembered || len(w.s.t.done.byReq) != n {
+	if n := len(w.s.t.done.list); n != maxOutcomes || len(w.s.t.done.byReq) != n {
 		t.Errorf("%d requests, %d by ID", n, len(w.s.t.done.byReq))
 	}
 	restored := New()
@@ -161,7 +161,7 @@ func TestChanged(t *testing.T) {
 	rev := w.s.View().Revision
 	past, here, ahead := w.s.Changed(rev-1), w.s.Changed(rev), w.s.Changed(rev+1)
 	if !isClosed(past) || isClosed(here) || isClosed(ahead) || w.s.Changed(rev) != here {
-		t.Fatal("wrong from the start")
+		t.Fatal("wrong channel states before any change")
 	}
 	w.try(RevokeToken{"x"})
 	w.do(SetRole{nid("w1"), overlay.Worker})
@@ -171,7 +171,7 @@ func TestChanged(t *testing.T) {
 	restored := New()
 	wait := restored.Changed(0)
 	if err := restored.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil || !isClosed(wait) {
-		t.Fatalf("a restore is no change: %v", err)
+		t.Fatalf("Restore did not signal a change: %v", err)
 	}
 	w.do(network4("blue")) // three entries later
 	if !isClosed(here) || !isClosed(ahead) || len(w.s.waiting) != 0 {
@@ -179,9 +179,9 @@ func TestChanged(t *testing.T) {
 	}
 }
 
-// TestWhoSeesWhat pins what a delta has for a participant, a bystander, a manager and a node
-// that is out.
-func TestWhoSeesWhat(t *testing.T) {
+// TestDeltaVisibility checks the deltas of a participant, a non-participant, a manager and a
+// removed node.
+func TestDeltaVisibility(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue"), GrantLease{Network: netID("blue"), Node: nid("m1")})
 	rev := w.s.View().Revision
@@ -195,7 +195,7 @@ func TestWhoSeesWhat(t *testing.T) {
 		return d
 	}
 	if d := since(rev, "w1"); len(d.Networks) != 1 || len(d.Leases) != 2 {
-		t.Errorf("who enters gets %+v", d)
+		t.Errorf("a new participant gets %+v", d)
 	}
 	entered := w.s.View().Revision
 	w.do(GrantLease{Network: netID("blue"), Node: nid("w1")})
@@ -220,15 +220,15 @@ func TestWhoSeesWhat(t *testing.T) {
 		t.Errorf("a removed node sees %+v", f)
 	}
 	if _, ok := w.s.Since(rev, nid("w2")); ok {
-		t.Error("a removed node gets a difference")
+		t.Error("a removed node got a delta")
 	}
 	w.do(SetRole{nid("w1"), overlay.Manager})
 	if _, ok := w.s.Since(rev, nid("w1")); ok {
-		t.Error("a promoted node gets a difference")
+		t.Error("a promoted node got a delta instead of the full state")
 	}
 	w.do(join("w3", "wt"), network4("red"), GrantLease{Network: netID("red"), Node: nid("m1")}, GrantLease{Network: netID("red"), Node: nid("w3")})
 	f := w.s.FactsFor(nid("w3"))
-	w.do(RemoveNetwork{netID("red")}, network4("red"), GrantLease{Network: netID("red"), Node: nid("w3")}) // all in one difference
+	w.do(RemoveNetwork{netID("red")}, network4("red"), GrantLease{Network: netID("red"), Node: nid("w3")}) // all in one delta
 	if d := since(f.Revision, "w3"); asJSON(t, d.Apply(f)) != asJSON(t, w.s.FactsFor(nid("w3"))) {
 		t.Errorf("after a removal and a return: %+v", d)
 	}
@@ -237,7 +237,7 @@ func TestWhoSeesWhat(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, ok := restored.Since(f.Revision, nid("w3")); ok {
-		t.Error("a restored state tells differences to what it has not seen")
+		t.Error("a restored state returned a delta from before its snapshot")
 	}
 	ahead := w.index + 100
 	if d, ok := w.s.Since(ahead, nid("w1")); !ok || d.Revision != ahead {
@@ -252,7 +252,7 @@ func TestJournalIsBounded(t *testing.T) {
 		w.do(UpdateNode{Node: nid("w2"), Control: netip.AddrPortFrom(addr("192.0.2.1"), uint16(1+i%2))})
 	}
 	if _, ok := w.s.Since(rev, nid("w1")); ok {
-		t.Error("the journal remembers everything")
+		t.Error("the journal was not trimmed")
 	}
 	d, ok := w.s.Since(w.s.View().Revision-maxJournal+1, nid("w1"))
 	if !ok || len(d.Nodes) != 1 {

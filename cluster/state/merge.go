@@ -94,7 +94,7 @@ func (t *tables) newestShared(h overlay.Held) (index uint64) {
 }
 
 // examine records the nodes that are ahead, and finds the newest settings that can be verified.
-func (l *learning) examine(held map[overlay.NodeID]overlay.Held, ahead []overlay.NodeID) {
+func (l *merger) examine(held map[overlay.NodeID]overlay.Held, ahead []overlay.NodeID) {
 	l.trusted = map[overlay.NodeID]bool{}
 	for id := range held {
 		l.trusted[id] = l.Nodes[id].Role == overlay.Manager
@@ -132,7 +132,7 @@ func (l *learning) examine(held map[overlay.NodeID]overlay.Held, ahead []overlay
 }
 
 // examineLate is examine for a node that returns after the recovery has finished.
-func (l *learning) examineLate(id overlay.NodeID, h overlay.Held) {
+func (l *merger) examineLate(id overlay.NodeID, h overlay.Held) {
 	if l.enabled {
 		l.examine(map[overlay.NodeID]overlay.Held{id: h}, []overlay.NodeID{id})
 	}
@@ -147,13 +147,13 @@ func (w witness) factsRevision() uint64 {
 	return w.Revision
 }
 
-func (l *learning) update(what string) {
+func (l *merger) update(what string) {
 	if !slices.Contains(l.Updated, what) {
 		l.Updated = append(l.Updated, what)
 	}
 }
 
-func (l *learning) revert(format string, args ...any) {
+func (l *merger) revert(format string, args ...any) {
 	if s := fmt.Sprintf(format, args...); !slices.Contains(l.Reverted, s) {
 		l.Reverted = append(l.Reverted, s)
 	}

@@ -9,7 +9,7 @@ import (
 )
 
 // updateNetworks applies later changes to the networks that this state has.
-func (l *learning) updateNetworks() {
+func (l *merger) updateNetworks() {
 	if !l.enabled {
 		return
 	}
@@ -54,7 +54,7 @@ func (l *learning) updateNetworks() {
 
 // networkUpdate returns the update that leads from old to the node's version. Going through an
 // update limits the node to what `network update` can do.
-func (l *learning) networkUpdate(old overlay.Network, w witness) overlay.NetworkUpdate {
+func (l *merger) networkUpdate(old overlay.Network, w witness) overlay.NetworkUpdate {
 	next := w.Networks[old.ID]
 	u := overlay.NetworkUpdate{Name: next.Name, Labels: next.Labels, Parents: next.Parents}
 	for _, label := range slices.Sorted(maps.Keys(old.Labels)) {
@@ -79,7 +79,7 @@ func (l *learning) networkUpdate(old overlay.Network, w witness) overlay.Network
 
 // undoClashingRenames restores old names until all names are unique. Names may have been swapped,
 // so renames cannot be checked one at a time.
-func (l *learning) undoClashingRenames(specs map[overlay.NetworkID]overlay.NetworkSpec) {
+func (l *merger) undoClashingRenames(specs map[overlay.NetworkID]overlay.NetworkSpec) {
 	for clash := true; clash; {
 		clash = false
 		uses := map[string]int{}

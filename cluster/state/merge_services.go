@@ -14,7 +14,7 @@ type heldService struct {
 }
 
 // newestServices returns the versions that nodes hold, most recently updated first.
-func (l *learning) newestServices() []heldService {
+func (l *merger) newestServices() []heldService {
 	if !l.enabled {
 		return l.services
 	}
@@ -24,7 +24,7 @@ func (l *learning) newestServices() []heldService {
 }
 
 // updateServices applies later changes to the services that this state has.
-func (l *learning) updateServices(t *tables) {
+func (l *merger) updateServices(t *tables) {
 	if !l.enabled {
 		return
 	}
@@ -37,24 +37,24 @@ func (l *learning) updateServices(t *tables) {
 	for _, s := range newer {
 		old := t.services.m[s.ID]
 		if err := t.restoreService(s.ID, l.verifiedService(t, s, old.Publish)); err != nil {
-			l.revert("service %s: %s (%v); set it again with `heddle service update`", t.title(s.ID),
+			l.revert("service %s: %s (%v); set it again with `heddle service update`", t.qualifiedName(s.ID),
 				changedFields(old.ServiceSpec, s.ServiceSpec), err)
 			failed = append(failed, old)
 			continue
 		}
-		l.update("service " + t.title(s.ID))
+		l.update("service " + t.qualifiedName(s.ID))
 	}
 	for _, old := range failed {
 		if err := t.restoreService(old.ID, *old); err != nil {
 			delete(t.services.m, old.ID)
-			l.lose("service %s (%v): make it again with `heddle service create`", old.Name, err)
+			l.lose("service %s (%v): recreate it with `heddle service create`", old.Name, err)
 		}
 	}
 	l.unpublishVanished(t)
 }
 
 // newerServices returns the newest version of each existing service that was updated after base.
-func (l *learning) newerServices(t *tables) (newer []heldService) {
+func (l *merger) newerServices(t *tables) (newer []heldService) {
 	seen := map[overlay.ServiceID]bool{}
 	for _, s := range l.newestServices() {
 		old := t.services.m[s.ID]
@@ -71,7 +71,7 @@ func (l *learning) newerServices(t *tables) (newer []heldService) {
 		}
 		// Both histories have changed it.
 		if diff := changedFields(old.ServiceSpec, s.ServiceSpec); diff != "" && l.forked {
-			l.revert("service %s: %s; set it again with `heddle service update`", t.title(s.ID), diff)
+			l.revert("service %s: %s; set it again with `heddle service update`", t.qualifiedName(s.ID), diff)
 		}
 	}
 	return newer
@@ -80,7 +80,7 @@ func (l *learning) newerServices(t *tables) (newer []heldService) {
 // unpublishVanished handles services that a newer node should hold and does not. Every node holds an
 // ingress service, so it was either removed or unpublished. Only the network's participants know
 // which, and both close its ingress ports.
-func (l *learning) unpublishVanished(t *tables) {
+func (l *merger) unpublishVanished(t *tables) {
 	if len(l.witnesses) == 0 || l.witnesses[0].Told == nil {
 		return
 	}
@@ -91,7 +91,7 @@ func (l *learning) unpublishVanished(t *tables) {
 		case l.forked:
 			removed := slices.ContainsFunc(l.witnesses, func(w witness) bool { return removedAt(w.Told, *s) })
 			if s.Updated <= l.base && (s.Ingress() || removed) {
-				l.revert("the removal or unpublishing of service %s; check `heddle service ls`", t.title(s.ID))
+				l.revert("the removal or unpublishing of service %s; check `heddle service ls`", t.qualifiedName(s.ID))
 			}
 		case s.Ingress():
 			next := *s
@@ -99,14 +99,14 @@ func (l *learning) unpublishVanished(t *tables) {
 				return p.Mode == overlay.PublishIngress
 			})
 			t.replaceService(s, &next)
-			l.revert("a change to service %s that no reachable node holds (its ingress ports stay closed); update or remove the service again", t.title(s.ID))
+			l.revert("a change to service %s that no reachable node holds (its ingress ports stay closed); update or remove the service again", t.qualifiedName(s.ID))
 		}
 	}
 }
 
 // verifiedService returns the service without the published ports that its holder could not have
 // added. had is what the service published before.
-func (l *learning) verifiedService(
+func (l *merger) verifiedService(
 	t *tables, s heldService, had []overlay.Publish,
 ) overlay.Service {
 	if !l.enabled {

@@ -10,7 +10,7 @@ import (
 
 // adoptSettings applies the verified changes that only a manager can make. A node that returns late
 // changes none of them, because an operator may have changed them again since the recovery.
-func (l *learning) adoptSettings() {
+func (l *merger) adoptSettings() {
 	if !l.enabled || l.late != "" {
 		return
 	}
@@ -40,7 +40,7 @@ func (l *learning) adoptSettings() {
 }
 
 // removedSince reports whether a node holds a valid removal of the given node.
-func (l *learning) removedSince(id overlay.NodeID) bool {
+func (l *merger) removedSince(id overlay.NodeID) bool {
 	trust := overlay.Trust{Place: l.Place, Ring: l.Ring}
 	return slices.ContainsFunc(l.witnesses, func(w witness) bool {
 		r, err := trust.CheckRemoval(w.Removals[id])
@@ -50,7 +50,7 @@ func (l *learning) removedSince(id overlay.NodeID) bool {
 
 // withSettings returns the node with the settings applied. A recovery removes unreachable managers
 // from the cluster, so roles change only if an operator has asked for the recovery.
-func (l *learning) withSettings(n overlay.Node, s overlay.NodeSettings) overlay.Node {
+func (l *merger) withSettings(n overlay.Node, s overlay.NodeSettings) overlay.Node {
 	n.Availability, n.Labels = cmp.Or(s.Availability, overlay.Active), s.Labels
 	switch {
 	case l.unattended:
@@ -64,7 +64,7 @@ func (l *learning) withSettings(n overlay.Node, s overlay.NodeSettings) overlay.
 
 // verifiedNode returns a node that joined later, with only those settings that can be verified.
 // Labels decide which nodes may hold a floating IP, so a worker must not be able to invent them.
-func (l *learning) verifiedNode(n overlay.Node, from overlay.NodeID) overlay.Node {
+func (l *merger) verifiedNode(n overlay.Node, from overlay.NodeID) overlay.Node {
 	if !l.enabled {
 		return n
 	}
@@ -80,7 +80,7 @@ func (l *learning) verifiedNode(n overlay.Node, from overlay.NodeID) overlay.Nod
 
 // adoptSecrets handles tokens and keys. Nodes do not hold their secrets, so a revocation can be
 // adopted, but a new token or key can only be reported.
-func (l *learning) adoptSecrets() {
+func (l *merger) adoptSecrets() {
 	if len(l.witnesses) == 0 {
 		return
 	}
@@ -104,7 +104,7 @@ func (l *learning) adoptSecrets() {
 	}
 }
 
-func (l *learning) adoptTokens(usable map[string]overlay.TokenUse) {
+func (l *merger) adoptTokens(usable map[string]overlay.TokenUse) {
 	l.Tokens = maps.Clone(l.Tokens)
 	for _, old := range sorted(l.Tokens) {
 		use, listed := usable[old.ID]
@@ -125,7 +125,7 @@ func (l *learning) adoptTokens(usable map[string]overlay.TokenUse) {
 }
 
 // listUnverified reports the settings in which the newest node differs from the recovered state.
-func (l *learning) listUnverified(t *tables) {
+func (l *merger) listUnverified(t *tables) {
 	if len(l.witnesses) == 0 {
 		return
 	}

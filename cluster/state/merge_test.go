@@ -56,7 +56,7 @@ func changeEverything(w *world) {
 	)
 }
 
-// heldBy returns the whole state of the nodes, as AskOthers collects it.
+// heldBy returns the whole state of the nodes, as cluster.CollectState collects it.
 func heldBy(w *world, nodes ...string) map[overlay.NodeID]overlay.Held {
 	held := map[overlay.NodeID]overlay.Held{}
 	for _, n := range nodes {

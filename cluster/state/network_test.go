@@ -21,13 +21,13 @@ func TestUpdateNetwork(t *testing.T) {
 		t.Fatalf("the network is %+v", n)
 	}
 	if f := w.s.FactsFor(nid("w1")); len(f.Networks.At(blue.ID).Subnets) != 2 {
-		t.Error("its participant is not told")
+		t.Error("the participant does not see the new subnet")
 	}
 	if f := w.s.FactsFor(nid("w2")); f.Networks.Len() != 0 || f.Catalog.Len() != 2 {
-		t.Errorf("a node that takes no part is told of %+v and %+v", f.Networks, f.Catalog)
+		t.Errorf("a non-participant sees %+v and %+v", f.Networks, f.Catalog)
 	}
 
-	// One of /30 was left for w1; the second subnet has addresses for w2, but not the reserved.
+	// w1 has the /30's only address, so w2 gets unreserved addresses from the second subnet.
 	g := grantOf(t, w, GrantLease{Network: blue.ID, Node: nid("w2"), Want: 4})
 	for _, r := range g {
 		if !netip.MustParsePrefix("10.2.0.0/29").Contains(r.First) || r.First == addr("10.2.0.1") || r.Last == addr("10.2.0.2") {
@@ -57,7 +57,7 @@ func TestUpdateNetwork(t *testing.T) {
 	}
 }
 
-// A network has one name, and only it has that: every node is told of the new one.
+// Network names stay unique, and every node sees a rename.
 func TestRenameNetwork(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue"), network4("red"))
@@ -80,7 +80,7 @@ func TestRenameNetwork(t *testing.T) {
 	}
 }
 
-// grantOf are the runs of the lease that a grant leads to.
+// grantOf applies a grant and returns the ranges of the resulting lease.
 func grantOf(t *testing.T, w *world, g GrantLease) []overlay.GrantedRange {
 	t.Helper()
 	res, err := w.try(g)
@@ -94,7 +94,7 @@ func grantOf(t *testing.T, w *world, g GrantLease) []overlay.GrantedRange {
 	return l.Grants
 }
 
-// A pool that is used up goes on in the next.
+// When a pool is exhausted, allocation continues in the next.
 func TestFullPool(t *testing.T) {
 	w := newWorld(t)
 	first := initCmd()
@@ -108,7 +108,7 @@ func TestFullPool(t *testing.T) {
 	}
 }
 
-// What workloads can be allowed is leased to nobody, now or later. Who holds it keeps it, until it gives it up.
+// An allowed address is never leased, and a leased address cannot be allowed until it is released.
 func TestAllowances(t *testing.T) {
 	w := cluster3(t)
 	blue := network4("blue", "10.1.0.0/28")
@@ -127,10 +127,10 @@ func TestAllowances(t *testing.T) {
 	wantErr(t, err, overlay.Invalid, "gateway")
 	_, err = w.try(allow("10.9.0.1"))
 	wantErr(t, err, overlay.Invalid, "subnets")
-	w.do(ReleaseAddresses{giveBack("w1", overlay.GrantedRange{First: addr("10.1.0.9"), Last: addr("10.1.0.9"), Index: w.s.t.applied - 3}), now})
+	w.do(ReleaseAddresses{signedRelease("w1", overlay.GrantedRange{First: addr("10.1.0.9"), Last: addr("10.1.0.9"), Index: w.s.t.applied - 3}), now})
 	w.do(allow("10.1.0.9", "10.1.0.2"), UpdateNetwork{ID: blue.ID, Disallow: overlay.Allowance{Addresses: []netip.Addr{addr("10.1.0.2")}}})
 	if got := w.s.View().networks[blue.ID].def.Allow; len(got.Addresses) != 1 || got.Addresses[0] != addr("10.1.0.9") || len(got.Sources) != 1 {
-		t.Errorf("allowed are %+v", got)
+		t.Errorf("allowance = %+v", got)
 	}
 	for _, again := range []bool{false, true} { // and after a restart
 		for _, ip := range []string{"10.1.0.2", "10.1.0.9"} {
@@ -139,7 +139,7 @@ func TestAllowances(t *testing.T) {
 		}
 		for _, g := range grantOf(t, w, GrantLease{Network: blue.ID, Node: nid("w2"), Want: 4, Now: now + 1000}) {
 			if g.Has(addr("10.1.0.2")) || g.Has(addr("10.1.0.9")) {
-				t.Errorf("restarted %v: leased are %s-%s", again, g.First, g.Last)
+				t.Errorf("restarted %v: leased %s-%s", again, g.First, g.Last)
 			}
 		}
 		restored := New()

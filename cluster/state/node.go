@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// NewNode is what a node that comes in says of itself.
+// NewNode is a joining node's description of itself.
 type NewNode struct {
 	ID      overlay.NodeID    `json:"id"`
 	Key     ed25519.PublicKey `json:"key"`
@@ -18,8 +18,8 @@ type NewNode struct {
 	Gossip  netip.AddrPort    `json:"gossip"`
 }
 
-// takeIn makes the row of a node that comes in. The caller has checked its right to.
-func (t *tables) takeIn(n NewNode, role overlay.Role, token string, index uint64) error {
+// addNode creates the row of a joining node. The caller has authorized the join.
+func (t *tables) addNode(n NewNode, role overlay.Role, token string, index uint64) error {
 	switch {
 	case !overlay.ValidID(string(n.ID)) || len(n.Key) != ed25519.PublicKeySize:
 		return overlay.Errorf(overlay.Invalid, "node %.32q has a malformed ID or key", string(n.ID))
@@ -54,12 +54,12 @@ func (t *tables) takeIn(n NewNode, role overlay.Role, token string, index uint64
 	return nil
 }
 
-// Join takes a node in, with the role of its token. It is idempotent by (node ID, key): the
-// pair that is known gets the same row again and costs the token nothing. Apply answers a
-// [NodeResult], whose Revision belongs into the node's certificate.
+// Join adds a node with the role of its token. It is idempotent: a known pair of node ID and key
+// gets the same row again and does not use up the token. Apply returns a [NodeResult], whose
+// Revision goes into the node's certificate.
 type Join struct {
 	Node  NewNode `json:"node"`
-	Token []byte  `json:"token"` // hash of the token, as pki.Token.Hash gives it
+	Token []byte  `json:"token"` // from pki.Token.Hash
 	Now   int64   `json:"now"`   // Unix seconds, for the token's expiry
 }
 
@@ -92,7 +92,7 @@ func (c Join) apply(t *tables, index uint64) (ref, error) {
 	if err := t.checkTransitRoom(); err != nil {
 		return ref{}, err
 	}
-	if err := t.takeIn(c.Node, tok.Role, tok.ID, index); err != nil {
+	if err := t.addNode(c.Node, tok.Role, tok.ID, index); err != nil {
 		return ref{}, err
 	}
 	tok.Used++
@@ -101,7 +101,7 @@ func (c Join) apply(t *tables, index uint64) (ref, error) {
 	return ref{Node: c.Node.ID}, nil
 }
 
-// update replaces a node's row by what f makes of it.
+// update applies f to a copy of a node's row and stores the result.
 func (t *tables) update(id overlay.NodeID, index uint64, f func(*overlay.Node) error) (ref, error) {
 	old, ok := t.nodes.m[id]
 	if !ok {
@@ -124,7 +124,7 @@ func (t *tables) update(id overlay.NodeID, index uint64, f func(*overlay.Node) e
 	return ref{Node: id}, nil
 }
 
-// lastManager says whether the cluster has no other manager than this node.
+// lastManager reports whether the node is the only manager.
 func (t *tables) lastManager(id overlay.NodeID) bool {
 	for _, n := range t.nodes.m {
 		if n.Role == overlay.Manager && n.ID != id {
@@ -134,7 +134,7 @@ func (t *tables) lastManager(id overlay.NodeID) bool {
 	return t.nodes.m[id].Role == overlay.Manager
 }
 
-// SetRole promotes or demotes a node. The last manager stays one. Apply answers a
+// SetRole promotes or demotes a node. The last manager cannot be demoted. Apply returns a
 // [NodeResult].
 type SetRole struct {
 	Node overlay.NodeID `json:"node"`
@@ -156,7 +156,7 @@ func (c SetRole) apply(t *tables, index uint64) (ref, error) {
 	})
 }
 
-// SetAvailability changes what a node is used for. Apply answers a [NodeResult].
+// SetAvailability sets a node's availability. Apply returns a [NodeResult].
 type SetAvailability struct {
 	Node         overlay.NodeID       `json:"node"`
 	Availability overlay.Availability `json:"availability"`
@@ -174,18 +174,18 @@ func (c SetAvailability) apply(t *tables, index uint64) (ref, error) {
 	})
 }
 
-// UpdateNode changes where a node answers, and its labels; a field that is not set stays as it is.
-// Apply answers a [NodeResult].
+// UpdateNode changes a node's addresses and labels. Unset fields are left unchanged. Apply returns
+// a [NodeResult].
 type UpdateNode struct {
 	Node       overlay.NodeID    `json:"node"`
 	Control    netip.AddrPort    `json:"control,omitzero"`
 	Gossip     netip.AddrPort    `json:"gossip,omitzero"`
 	Labels     map[string]string `json:"labels,omitempty"`     // to set; level 8
-	DropLabels []string          `json:"dropLabels,omitempty"` // to take away; level 8
+	DropLabels []string          `json:"dropLabels,omitempty"` // to remove; level 8
 }
 
-func (c UpdateNode) later() []need {
-	return []need{{8, len(c.Labels)+len(c.DropLabels) > 0, "labelling a node"}}
+func (c UpdateNode) requirements() []requirement {
+	return []requirement{{8, len(c.Labels)+len(c.DropLabels) > 0, "labelling a node"}}
 }
 
 func (c UpdateNode) apply(t *tables, index uint64) (ref, error) {
@@ -209,14 +209,14 @@ func (c UpdateNode) apply(t *tables, index uint64) (ref, error) {
 	})
 }
 
-// RemoveNode puts a node out of the cluster for good: its ID and key never come back. The
-// last manager can't be removed. Apply answers a [RemovalResult].
+// RemoveNode permanently removes a node; its ID and key can never rejoin. The last manager cannot
+// be removed. Apply returns a [RemovalResult].
 type RemoveNode struct {
 	Node overlay.NodeID `json:"node"`
-	// Consent says that the node itself asked and has no endpoints: its addresses rest, then
-	// they are free. Without it they are fenced: nobody gets them before Unfence.
+	// Consent means that the node requested its own removal and has no endpoints, so its addresses
+	// are freed after a cooldown. Otherwise they are fenced until Unfence.
 	Consent bool `json:"consent"`
-	// Force says that the fence may fall by time alone; see View.Fences.
+	// Force allows the fence to be lifted after a timeout; see View.Fences.
 	Force bool  `json:"force,omitempty"`
 	Now   int64 `json:"now,omitempty"` // Unix seconds
 }

@@ -2,11 +2,11 @@ package state
 
 import "github.com/heddle-net/heddle/overlay"
 
-// remembered is how many requests are recognised when they come again.
-const remembered = 4096
+// maxOutcomes is the number of recent requests for which retries are recognized.
+const maxOutcomes = 4096
 
-// ref names the rows that a command's answer is read from, so that a request's answer can be
-// kept without them.
+// ref identifies the rows that a command's result is built from, so that the result itself need not
+// be stored.
 type ref struct {
 	Node    overlay.NodeID    `json:"node,omitempty"`
 	Network overlay.NetworkID `json:"network,omitempty"`
@@ -14,7 +14,7 @@ type ref struct {
 	Token   string            `json:"token,omitempty"`
 }
 
-// outcome is how a request ended.
+// outcome records how a request ended.
 type outcome struct {
 	Req  string `json:"req"`
 	Kind string `json:"kind"`
@@ -22,7 +22,7 @@ type outcome struct {
 	Error *overlay.Error `json:"error,omitempty"`
 }
 
-// outcomes are those of the newest requests, oldest first from next on, once the list is full.
+// outcomes is a ring buffer of the most recent outcomes. Once it is full, next is the oldest.
 type outcomes struct {
 	list  []outcome
 	next  int
@@ -41,7 +41,7 @@ func (o *outcomes) add(n outcome) {
 	if n.Req == "" {
 		return
 	}
-	if len(o.list) < remembered {
+	if len(o.list) < maxOutcomes {
 		o.byReq[n.Req] = len(o.list)
 		o.list = append(o.list, n)
 		return
@@ -49,19 +49,19 @@ func (o *outcomes) add(n outcome) {
 	delete(o.byReq, o.list[o.next].Req)
 	o.byReq[n.Req] = o.next
 	o.list[o.next] = n
-	o.next = (o.next + 1) % remembered
+	o.next = (o.next + 1) % maxOutcomes
 }
 
-// ordered is the list, oldest first.
+// ordered returns the outcomes, oldest first.
 func (o *outcomes) ordered() []outcome {
 	return append(append(make([]outcome, 0, len(o.list)), o.list[o.next:]...), o.list[:o.next]...)
 }
 
-// answer is a request's, read from the rows as they are.
-func (t *tables) answer(o outcome) (any, error) {
+// result builds a request's result from the current rows.
+func (t *tables) result(o outcome) (any, error) {
 	if o.Error != nil {
 		return nil, o.Error
 	}
 	k, _ := kindNamed(o.Kind)
-	return k.answer(t, o.ref)
+	return k.result(t, o.ref)
 }

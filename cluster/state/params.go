@@ -8,23 +8,22 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// UpdateParams changes what the cluster was made with. Apply answers a
-// [ParamsResult].
+// UpdateParams changes the cluster's settings. Apply returns a [ParamsResult].
 type UpdateParams struct {
 	AddPools []netip.Prefix `json:"addPools"`
-	// Publishable is there instead of the old; nil leaves that. Level 6.
+	// Publishable replaces the current list unless it is nil. Level 6.
 	Publishable overlay.PortList `json:"publishable,omitzero"`
-	// RotateKeys and RotateCA are there instead of the old; 0 leaves those. Level 7.
+	// RotateKeys and RotateCA replace the current intervals unless they are 0. Level 7.
 	RotateKeys overlay.Cycle `json:"rotateKeys,omitzero"`
 	RotateCA   overlay.Cycle `json:"rotateCA,omitzero"`
 	// TransitSubnet replaces the current one if it is set. Level 10.
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
 }
 
-func (c UpdateParams) later() []need {
-	return []need{
+func (c UpdateParams) requirements() []requirement {
+	return []requirement{
 		{6, c.Publishable != nil, "listing the ports that workers may publish"},
-		{7, c.RotateKeys != 0 || c.RotateCA != 0, "replacing keys after a time"},
+		{7, c.RotateKeys != 0 || c.RotateCA != 0, "rotating keys on a schedule"},
 		{overlay.CoexistenceLevel, c.TransitSubnet.IsValid(), overlay.ChangingTransit},
 	}
 }
@@ -73,7 +72,7 @@ func (c UpdateParams) apply(t *tables, _ uint64) (ref, error) {
 	return ref{}, nil
 }
 
-// checkPools refuses pools that no subnet can be cut from.
+// checkPools returns an error if a pool cannot be divided into valid subnets.
 func checkPools(params overlay.Params) error {
 	if len(params.Pools) > 64 {
 		return overlay.Errorf(overlay.Invalid, "%d address pools are too many; use at most 64",

@@ -30,7 +30,7 @@ func TestUpdateParams(t *testing.T) {
 	}
 }
 
-// What is listed takes the old list's place, also with nothing on it.
+// A new list replaces the old one, even if it is empty.
 func TestPublishablePorts(t *testing.T) {
 	w := cluster3(t)
 	for _, l := range []overlay.PortList{{{First: 53, Last: 53}}, {}} {

@@ -10,32 +10,33 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Alone is what a manager goes on with when the others are lost.
+// RecoveryInput is the input for recovering a cluster with a single manager.
 type Alone struct {
 	Self overlay.NodeID
-	// Held is what nodes hold that answered, this one among them.
+	// Held is the cached state of each reachable node, including this one.
 	Held map[overlay.NodeID]overlay.Held
 	Now  int64 // Unix seconds
-	// SetBack says that this is for a manager whose disk was set back. One that has all that others
-	// hold stays as it is: ErrCurrent.
+	// SetBack means that this manager's disk may have been restored from an old snapshot. If no
+	// node is ahead of it, Recover changes nothing and returns ErrCurrent.
 	SetBack bool
-	// Forked says that this manager was set back, and has written since: what it has leased since
-	// then counts beside what others hold, and what it has removed does not come back.
+	// Forked means that this manager was rolled back and has written since. Its new leases are kept
+	// alongside those of the other nodes, and objects that it has removed are not restored.
 	Forked bool
 }
 
-// ErrCurrent says that no node holds what this manager lacks.
-var ErrCurrent = errors.New("this manager has all that other nodes hold")
+// ErrCurrent is returned if no node holds state that this manager lacks.
+var ErrCurrent = errors.New("no node has newer state than this manager")
 
-// Recover begins the cluster's next epoch, with one manager: it takes over what nodes know of the
-// managers' later word, puts managers out that did not answer, and makes workers of the others. It
-// is no command: the log begins anew behind it, at the index that View().Revision says then. With
-// an error the state is as it was.
+// Recover starts a new epoch with this node as the only manager. It merges newer state that other
+// nodes hold, removes unreachable managers and demotes the reachable ones.
+//
+// It is not a command: the Raft log restarts at the resulting View().Revision. On error, the state
+// is unchanged.
 func (s *State) Recover(a Alone) (overlay.Recovery, error) {
 	f := s.Snapshot().f
 	if f.Cluster == "" {
 		return overlay.Recovery{}, overlay.Errorf(overlay.NotMember,
-			"this manager has nothing of its cluster yet; recover another one")
+			"this manager has no cluster state yet; recover another manager")
 	}
 	newest := f.Applied
 	for _, h := range a.Held {
@@ -46,11 +47,11 @@ func (s *State) Recover(a Alone) (overlay.Recovery, error) {
 	}
 	base, edited, witnesses := s.divergence(a)
 	if f.Level >= digestLevel {
-		f.Ends = clonedWith(f.Ends, overlay.EpochOf(f.Applied), s.common(a.Forked), true)
+		f.Ends = clonedWith(f.Ends, overlay.EpochOf(f.Applied), s.lastCommonIndex(a.Forked), true)
 	}
 	f.Applied = overlay.NextEpoch(newest)
-	f.Revision, f.Digest = f.Applied, "" // another history begins
-	l := &learning{
+	f.Revision, f.Digest = f.Applied, "" // a new history starts
+	l := &merger{
 		snapshotFile: &f, Recovery: overlay.Recovery{Epoch: overlay.EpochOf(f.Applied)},
 		forked: a.Forked, changed: s.changed(),
 		merging: merging{
@@ -63,12 +64,12 @@ func (s *State) Recover(a Alone) (overlay.Recovery, error) {
 	l.learn(held)
 	t, err := f.tables()
 	if err != nil {
-		return overlay.Recovery{}, fmt.Errorf("take over what other nodes know: %w", err)
+		return overlay.Recovery{}, fmt.Errorf("failed to merge the state of other nodes: %w", err)
 	}
 	l.updateServices(t)
-	l.serve(t)
+	l.adoptServices(t)
 	l.listUnverified(t)
-	if err := l.remain(t, a); err != nil {
+	if err := l.makeSoleManager(t, a); err != nil {
 		return overlay.Recovery{}, err
 	}
 	t.changes = nil
@@ -81,24 +82,24 @@ func (s *State) Recover(a Alone) (overlay.Recovery, error) {
 	return l.Recovery, nil
 }
 
-// learning takes over into a snapshot what other nodes know of the managers' later word. What nodes
-// say of rows they could have asked for as well; leases and removals are signed.
-type learning struct {
+// merger merges newer state held by other nodes into a snapshot. Leases and removals are signed.
+// Unsigned rows are accepted because a node could have created them through the API anyway.
+type merger struct {
 	*snapshotFile
 	overlay.Recovery
 	merging
-	removed []overlay.NodeID // since
-	late    overlay.NodeID   // see Learn
-	forked  bool
-	changed map[key]bool    // rows that this manager knows of, though they may be gone
-	told    overlay.Told    // the newest that others were told
-	tolds   []*overlay.Told // of every node: only a network's participants see all its services
+	removed       []overlay.NodeID // nodes removed after the snapshot
+	late          overlay.NodeID   // see Learn
+	forked        bool
+	changed       map[key]bool    // rows that this manager has changed, including removed ones
+	newestSummary overlay.Told    // the newest summary that any node holds
+	summaries     []*overlay.Told // of every node: only a network's participants see all its services
 
-	services []heldService // that others know of, the newest word first
+	services []heldService // held by other nodes, newest state first
 }
 
-// common is the last entry that others may have as well, as far as this state can tell.
-func (s *State) common(forked bool) uint64 {
+// lastCommonIndex returns the last log index that other nodes may share with this state.
+func (s *State) lastCommonIndex(forked bool) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if forked {
@@ -107,7 +108,7 @@ func (s *State) common(forked bool) uint64 {
 	return s.t.applied
 }
 
-// changed are all rows of which this state remembers a change.
+// changed returns all rows that appear in the journal.
 func (s *State) changed() map[key]bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -115,21 +116,21 @@ func (s *State) changed() map[key]bool {
 	return keys
 }
 
-func (l *learning) learn(held map[overlay.NodeID]overlay.Held) {
+func (l *merger) learn(held map[overlay.NodeID]overlay.Held) {
 	l.Nodes, l.Members = maps.Clone(l.Nodes), maps.Clone(l.Members)
 	names := map[string]bool{}
 	for _, n := range l.Nodes {
 		names[n.Name] = true
 	}
-	l.forget(held)
+	l.dropRemoved(held)
 	l.adoptSettings()
 	l.updateNetworks()
 	trust := overlay.Trust{Place: l.Place, Ring: l.Ring}
 	newest := map[overlay.NetworkID]map[overlay.NodeID]lease{}
-	// The newest word comes first: what it has counts.
 	for id := range l.reshaped { // their leases may contain addresses that are now reserved
 		newest[id] = map[overlay.NodeID]lease{}
 	}
+	// The newest state comes first and takes precedence.
 	for _, id := range slices.SortedFunc(maps.Keys(held), func(a, b overlay.NodeID) int {
 		return cmp.Or(cmp.Compare(held[b].Revision, held[a].Revision), cmp.Compare(a, b))
 	}) {
@@ -167,27 +168,27 @@ func (l *learning) learn(held map[overlay.NodeID]overlay.Held) {
 	}
 }
 
-// forget drops what was removed since, by what another node was told last. Where this manager has
-// written meanwhile that would take what it made.
-func (l *learning) forget(held map[overlay.NodeID]overlay.Held) {
+// dropRemoved deletes the services and networks that other nodes know to have been removed. It does
+// nothing after a fork, when it would also delete what this manager has created since.
+func (l *merger) dropRemoved(held map[overlay.NodeID]overlay.Held) {
 	for _, h := range sorted(held) {
 		if h.Told == nil || l.forked {
 			continue
 		}
-		l.tolds = append(l.tolds, h.Told)
-		if h.Told.Revision > l.told.Revision {
-			l.told = *h.Told
+		l.summaries = append(l.summaries, h.Told)
+		if h.Told.Revision > l.newestSummary.Revision {
+			l.newestSummary = *h.Told
 		}
 	}
 	l.Services = maps.Clone(l.Services)
 	for _, s := range sorted(l.Services) {
-		if !l.there(*s) {
+		if !l.stillExists(*s) {
 			delete(l.Services, s.ID)
 			l.Gone = append(l.Gone, "service "+s.Name)
 		}
 	}
 	for _, n := range sorted(l.Networks) {
-		if l.told.Lacks(n.Network.ID, n.Network.Created) {
+		if l.newestSummary.Lacks(n.Network.ID, n.Network.Created) {
 			delete(l.Networks, n.Network.ID)
 			l.Gone = append(l.Gone, "network "+n.Network.Name)
 		}
@@ -201,14 +202,14 @@ func sorted[K cmp.Ordered, V any](m map[K]V) (out []V) {
 	return out
 }
 
-func (l *learning) lose(format string, args ...any) {
+func (l *merger) lose(format string, args ...any) {
 	if s := fmt.Sprintf(format, args...); !slices.Contains(l.Lost, s) {
 		l.Lost = append(l.Lost, s)
 	}
 }
 
-// node takes over a node that joined since.
-func (l *learning) node(n overlay.Node, names map[string]bool) {
+// node adopts a node that joined after the snapshot.
+func (l *merger) node(n overlay.Node, names map[string]bool) {
 	_, known := l.Nodes[n.ID]
 	_, out := l.Removals[n.ID]
 	id, err := (overlay.Trust{Place: l.Place, Ring: l.Ring}).CheckIdentity(n.Identity)
@@ -227,11 +228,12 @@ func (l *learning) node(n overlay.Node, names map[string]bool) {
 	l.Learned.Nodes++
 }
 
-// network takes over a network that was made since. Where another one got its VNI or name, the one
-// that no node takes part in gets another VNI, and this one another name.
-func (l *learning) network(n overlay.Network) {
+// network adopts a network created after the snapshot. If its name is taken, it is renamed. If its
+// VNI is taken, the existing network gets a new VNI unless it has participants, in which case this
+// one does.
+func (l *merger) network(n overlay.Network) {
 	if _, known := l.Networks[n.ID]; known || n.Scope() == overlay.ScopeNode ||
-		l.changed[key{table: tNetwork, network: n.ID}] || l.told.Lacks(n.ID, n.Created) {
+		l.changed[key{table: tNetwork, network: n.ID}] || l.newestSummary.Lacks(n.ID, n.Created) {
 		return
 	}
 	vnis, name := map[uint32]bool{n.VNI: true}, n.Name
@@ -243,7 +245,7 @@ func (l *learning) network(n overlay.Network) {
 		}
 		if o.Network.Name == name {
 			n.Name = fmt.Sprintf("%s-%.6s", name, n.ID)
-			l.lose("the name of network %s: another one has it, and it is called %s now", name,
+			l.lose("the name of network %s: it is in use, so the network was renamed to %s", name,
 				n.Name)
 		}
 	}
@@ -263,30 +265,30 @@ func (l *learning) network(n overlay.Network) {
 	l.Learned.Networks++
 }
 
-func (l *learning) freeVNI(taken map[uint32]bool) uint32 {
+func (l *merger) freeVNI(taken map[uint32]bool) uint32 {
 	for taken[l.NextVNI] || l.NextVNI < overlay.MinVNI {
 		l.NextVNI = (l.NextVNI + 1) % (overlay.MaxVNI + 1)
 	}
 	return l.NextVNI
 }
 
-// serve takes over services that were made since.
-func (l *learning) serve(t *tables) {
+// adoptServices adopts services created after the snapshot.
+func (l *merger) adoptServices(t *tables) {
 	for _, s := range l.newestServices() {
-		if _, known := l.Services[s.ID]; known || t.services.m[s.ID] != nil || !l.there(s.Service) {
+		if _, known := l.Services[s.ID]; known || t.services.m[s.ID] != nil || !l.stillExists(s.Service) {
 			continue
 		}
 		if err := t.restoreService(s.ID, l.verifiedService(t, s, nil)); err != nil {
-			l.lose("service %s (%v): make it again with `heddle service create`", s.Name, err)
+			l.lose("service %s (%v): recreate it with `heddle service create`", s.Name, err)
 			continue
 		}
 		l.Learned.Services++
 	}
 }
 
-// there says whether a service was not removed since, as far as others were told.
-func (l *learning) there(s overlay.Service) bool {
-	return !slices.ContainsFunc(l.tolds, func(t *overlay.Told) bool { return removedAt(t, s) })
+// stillExists reports whether no node knows the service to have been removed.
+func (l *merger) stillExists(s overlay.Service) bool {
+	return !slices.ContainsFunc(l.summaries, func(t *overlay.Told) bool { return removedAt(t, s) })
 }
 
 // removedAt reports whether a node's state shows that the service was removed.
@@ -295,15 +297,15 @@ func removedAt(t *overlay.Told, s overlay.Service) bool {
 		(t.Networks[s.Network] || t.Lacks(s.Network, s.Created))
 }
 
-// lease is one with its signature.
+// lease is a decoded lease with its signed form.
 type lease struct {
 	overlay.Lease
 	signed overlay.Signed
 }
 
-// leases takes over leases of a network that are newer than those here. Of two that have an address
-// the newer keeps it.
-func (l *learning) leases(id overlay.NetworkID, newer map[overlay.NodeID]lease) {
+// leases adopts those leases of a network that are newer than the local ones. If two leases contain
+// the same address, the newer one keeps it.
+func (l *merger) leases(id overlay.NetworkID, newer map[overlay.NodeID]lease) {
 	n, known := l.Networks[id]
 	if !known {
 		return
@@ -328,7 +330,7 @@ func (l *learning) leases(id overlay.NetworkID, newer map[overlay.NodeID]lease) 
 		all[node] = of
 		learned++
 	}
-	if here, of := all[l.late], newer[l.late]; of.Index < here.Index && l.both(n, all, &here, of) {
+	if here, of := all[l.late], newer[l.late]; of.Index < here.Index && l.mergeEarlierLease(n, all, &here, of) {
 		all[l.late] = here
 		learned++
 	}
@@ -336,16 +338,16 @@ func (l *learning) leases(id overlay.NetworkID, newer map[overlay.NodeID]lease) 
 		return
 	}
 	l.Learned.Leases += learned
-	taken, had := l.others(n), n.Leases
+	taken, had := l.unleasable(n), n.Leases
 	n.Leases = map[overlay.NodeID]overlay.Signed{}
 	for _, of := range slices.SortedFunc(maps.Values(all), func(a, b lease) int {
 		return cmp.Or(cmp.Compare(b.Index, a.Index), cmp.Compare(a.Node, b.Node))
 	}) {
-		n.Leases[of.Node] = l.without(taken, of, n.Network)
+		n.Leases[of.Node] = l.trimLease(taken, of, n.Network)
 	}
 	if l.forked {
-		l.keep(taken, had, n.Leases)
+		l.keepLocalGrants(taken, had, n.Leases)
 	}
-	n.Resting = free(taken, n.Resting)
+	n.Resting = trimCooldown(taken, n.Resting)
 	l.Networks[id] = n
 }

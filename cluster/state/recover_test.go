@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A manager that lacks the last entries goes on alone: what other nodes know is taken over, and
-// nobody gets an address that another has.
+// A manager that lacks the latest entries recovers. It adopts what other nodes know, and no address
+// is leased twice.
 func TestRecover(t *testing.T) {
 	w := newWorld(t)
 	w.do(initCmd(), CreateToken{token("m", overlay.Manager)}, CreateToken{token("t", overlay.Worker)},
@@ -35,7 +35,7 @@ func TestRecover(t *testing.T) {
 	}
 	if got.Epoch != 2 || !slices.Equal(got.Removed, []string{"n2"}) || !slices.Equal(got.Demoted, []string{"n3"}) ||
 		!slices.Equal(got.Silent, []string{"w3"}) || got.Learned != (overlay.Learned{Nodes: 1, Networks: 1, Leases: 4}) || len(got.Lost) > 0 {
-		t.Errorf("it says %+v", got)
+		t.Errorf("Recover = %+v", got)
 	}
 	v := survivor.s.View()
 	if len(v.Managers()) != 1 || overlay.EpochOf(v.Revision) != 2 || v.Revision <= w.s.View().Revision {
@@ -78,8 +78,8 @@ func leasedOnce(t *testing.T, s *State) {
 	}
 }
 
-// What was removed after the survivor's last entry does not come back where a node was told.
-func TestRecoverForgetsWhatWasRemoved(t *testing.T) {
+// Objects removed after the survivor's last entry stay removed if any node saw the removal.
+func TestRecoverKeepsRemovals(t *testing.T) {
 	w := cluster3(t)
 	service := func(name, network string) Command {
 		return CreateService{servID(name), netID(network), overlay.ServiceSpec{Name: name, Mode: overlay.ModeVIP}, now}
@@ -95,7 +95,7 @@ func TestRecoverForgetsWhatWasRemoved(t *testing.T) {
 	w.do(RemoveNetwork{netID("short")}, network4("new"), service("since", "stays"))
 	r, err := survivor.Recover(Alone{Self: nid("m1"), Held: map[overlay.NodeID]overlay.Held{nid("w1"): w.s.FactsFor(nid("w1")).HeldSince(since), nid("w2"): stale}})
 	if err != nil || !slices.Equal(r.Gone, []string{"service old", "network gone"}) {
-		t.Errorf("it says %+v, %v", r, err)
+		t.Errorf("Recover = %+v, %v", r, err)
 	}
 	var names []string
 	for _, n := range survivor.View().Networks() {
@@ -106,11 +106,11 @@ func TestRecoverForgetsWhatWasRemoved(t *testing.T) {
 	}
 	slices.Sort(names)
 	if want := []string{"far", "foreign", "new", "other", "since", "stays"}; !slices.Equal(names, want) {
-		t.Errorf("there are %v, want %v", names, want)
+		t.Errorf("objects = %v, want %v", names, want)
 	}
 }
 
-// Who was removed after its last entry can't go on alone.
+// A manager that was removed after its last entry cannot recover the cluster.
 func TestARemovedManagerDoesNotRecover(t *testing.T) {
 	w := newWorld(t)
 	w.do(initCmd(), CreateToken{token("m", overlay.Manager)}, join("n2", "m"), join("n3", "m"))
@@ -124,12 +124,12 @@ func TestARemovedManagerDoesNotRecover(t *testing.T) {
 		nid("n2"): old.FactsFor(nid("n2")).HeldSince(since), nid("n3"): w.s.FactsFor(nid("n3")).HeldSince(since),
 	}})
 	if overlay.KindOf(err) != overlay.Denied || !bytes.Equal(snapshot(t, old), before) {
-		t.Errorf("it recovers: %v", err)
+		t.Errorf("Recover on a removed manager: %v", err)
 	}
 }
 
-// A node that did not answer when a manager went on alone comes back: the others are told of its
-// networks and addresses, and nobody has got them meanwhile unless that is said.
+// A node that was unreachable during a recovery returns. Its networks and addresses are adopted,
+// and addresses that were reassigned in the meantime are reported.
 func TestLearn(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("old", "10.1.0.0/24"), network4("gone"), GrantLease{Network: netID("old"), Node: nid("w1")})
@@ -145,7 +145,7 @@ func TestLearn(t *testing.T) {
 		t.Fatal(err)
 	}
 	if end, known := left.s.Ended(1); !known || end >= held.Revision {
-		t.Errorf("the first epoch ended at %d, and the node has heard %d", end, held.Revision)
+		t.Errorf("the first epoch ended at %d, and the node is at %d", end, held.Revision)
 	}
 	left.index = left.s.View().Revision
 	left.do(RemoveNetwork{netID("gone")}, GrantLease{Network: netID("old"), Node: nid("w2"), Addrs: []netip.Addr{addr("10.1.0.101")}})
@@ -153,7 +153,7 @@ func TestLearn(t *testing.T) {
 	learn := Learn{nid("w1"), held}
 	said, news, err := left.s.TryLearn(learn)
 	if err != nil || !news || len(said.Lost) != 1 || !strings.Contains(said.Lost[0], "addresses of node w1 in network old") {
-		t.Errorf("it would learn %+v, %v, %v", said, news, err)
+		t.Errorf("TryLearn = %+v, %v, %v", said, news, err)
 	}
 	left.do(learn)
 	leasedOnce(t, left.s)
@@ -168,13 +168,13 @@ func TestLearn(t *testing.T) {
 	}
 	d, ok := left.s.Since(before, nid("m1"))
 	if !ok || len(d.Networks) != 1 || d.Networks[0].Name != "late" || len(d.Leases) != 2 || len(d.Services) != 1 {
-		t.Errorf("the others are told %+v", d)
+		t.Errorf("manager's delta = %+v", d)
 	}
 	if d, ok := left.s.Since(before, nid("w2")); !ok || len(d.Networks) != 1 || len(d.Services) != 1 {
-		t.Errorf("a worker is told %+v of a service on every node", d)
+		t.Errorf("worker's delta = %+v, want the ingress service", d)
 	}
 	if _, news, err := left.s.TryLearn(learn); news || err != nil {
-		t.Errorf("there is news again, %v", err)
+		t.Errorf("a second TryLearn reports changes: %v", err)
 	}
 	again := New()
 	if err := again.Restore(bytes.NewReader(snapshot(t, left.s))); err != nil {
@@ -182,8 +182,9 @@ func TestLearn(t *testing.T) {
 	}
 }
 
-// A manager whose disk was not set back stays as it is; one that was goes on with what others know.
-func TestASetBackManager(t *testing.T) {
+// A manager whose disk was not rolled back is left unchanged. One that was adopts the other nodes'
+// state.
+func TestRecoverRolledBackManager(t *testing.T) {
 	w := cluster3(t)
 	old, since := New(), w.s.View().Revision
 	if err := old.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
@@ -196,17 +197,17 @@ func TestASetBackManager(t *testing.T) {
 	}
 	before := snapshot(t, old)
 	if _, err := old.Recover(alone()); err != ErrCurrent || !bytes.Equal(snapshot(t, old), before) {
-		t.Errorf("with nothing new it says %v", err)
+		t.Errorf("Recover with nothing new = %v, want ErrCurrent", err)
 	}
 	w.do(network4("late", "10.3.0.0/24"), GrantLease{Network: netID("late"), Node: nid("w1")})
 	r, err := old.Recover(alone())
 	if err != nil || r.Epoch != 2 || r.Learned != (overlay.Learned{Networks: 1, Leases: 1}) || len(r.Silent) > 0 {
-		t.Errorf("it learns %+v, %v", r, err)
+		t.Errorf("Recover = %+v, %v", r, err)
 	}
 }
 
-// A manager that was set back wrote more before it met who knew better: both histories count, as far
-// as they can.
+// A rolled-back manager wrote new entries before the rollback was detected. Recovery keeps as much
+// of both histories as it can.
 func TestTwoHistories(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("old", "10.1.0.0/24"), network4("gone"))
@@ -235,10 +236,10 @@ func TestTwoHistories(t *testing.T) {
 	}
 	want := []string{"idle", "late", "old", "twice", "twice-" + string(netID("twice"))[:6]}
 	if !slices.Equal(names, want) {
-		t.Errorf("there are %v, want %v; it says %v", names, want, r.Lost)
+		t.Errorf("networks = %v, want %v; lost: %v", names, want, r.Lost)
 	}
 	if n, _ := back.s.NetworkNamed("late"); n.VNI != held.Networks[n.ID].VNI {
-		t.Error("a network in use gets another VNI")
+		t.Error("a network in use got a new VNI")
 	}
 	leasedOnce(t, back.s)
 	has := func(node string, network string, g overlay.GrantedRange) {
@@ -260,6 +261,6 @@ func TestTwoHistories(t *testing.T) {
 	}
 	has("m1", "old", overlay.GrantedRange{First: addr("10.1.0.200"), Last: addr("10.1.0.200")})
 	if said := strings.Join(r.Lost, "\n"); !strings.Contains(said, "addresses of node m1 in network old") {
-		t.Errorf("it does not name who has lost an address: %s", said)
+		t.Errorf("the lost address is not reported: %s", said)
 	}
 }

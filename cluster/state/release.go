@@ -7,9 +7,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// ReleaseAddresses takes back addresses that their holder gives up. They rest before others get
-// them. What the holder does not have any more is passed over. Apply answers a [GrantResult] with
-// the holder's new lease, which may be empty.
+// ReleaseAddresses takes back addresses that a node has released. They are reusable after a
+// cooldown. Addresses that the node no longer holds are ignored. Apply returns a [GrantResult] with
+// the node's new lease, which may be empty.
 type ReleaseAddresses struct {
 	Release overlay.Signed `json:"release"` // an overlay.Release
 	Now     int64          `json:"now"`     // Unix seconds
@@ -42,13 +42,13 @@ func (c ReleaseAddresses) apply(t *tables, index uint64) (ref, error) {
 	if err != nil {
 		return ref{}, err
 	}
-	next.resting = p.lay(n.resting, taken, c.Now)
+	next.cooling = p.startCooldown(n.cooling, taken, c.Now)
 	t.networks.edit()[r.Network] = next
 	return out, nil
 }
 
-// Unfence lets the addresses of a node rest that was removed without its consent, and then go
-// to others: every participant of their networks acts by the removal. Apply answers a
+// Unfence starts the cooldown for the addresses of a node that was removed without its consent. It
+// is proposed once every participant of their networks has applied the removal. Apply returns a
 // [RemovalResult].
 type Unfence struct {
 	Node overlay.NodeID `json:"node"`
@@ -67,24 +67,24 @@ func (c Unfence) apply(t *tables, _ uint64) (ref, error) {
 		}
 		next := *n
 		next.fenced = clonedWith(n.fenced, c.Node, nil, false)
-		next.resting = t.pools[id].lay(n.resting, grants, c.Now)
+		next.cooling = t.pools[id].startCooldown(n.cooling, grants, c.Now)
 		t.networks.edit()[id] = &next
 		t.changed(key{table: tRemoval, node: c.Node})
 	}
 	return ref{Node: c.Node}, nil
 }
 
-// Fence is what stands between the addresses of a removed node and their next holders.
+// Fence keeps the addresses of a removed node from being reused.
 type Fence struct {
 	Node    overlay.NodeID
 	Removed int64 // Unix seconds
-	// Forced says that time alone lets it fall. Else all of Participants must act by the
-	// removal.
+	// Forced means that the fence is lifted after a timeout. Otherwise all Participants must apply
+	// the removal first.
 	Forced       bool
 	Participants []overlay.NodeID // of the networks with fenced addresses, sorted
 }
 
-// Fences are what Unfence is to lift, sorted by node.
+// Fences returns the fences that Unfence has yet to lift, sorted by node.
 func (v *View) Fences() []Fence {
 	if len(v.Removals) == 0 {
 		return nil

@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// next is what a node is granted when it asks at a time.
+// next returns the addresses that a node is granted at the given time.
 func (w *world) next(node string, at int64, g GrantLease) (string, error) {
 	w.Helper()
 	before := w.s.t.pools[netID("blue")].held[nid(node)]
@@ -28,7 +28,7 @@ func TestReleasedAddressesRest(t *testing.T) {
 	run := func(first, last string) overlay.GrantedRange {
 		return overlay.GrantedRange{First: addr(first), Last: addr(last), Index: old.Index}
 	}
-	g := w.do(ReleaseAddresses{giveBack("w1", run("10.1.0.3", "10.1.0.4")), now}).(GrantResult)
+	g := w.do(ReleaseAddresses{signedRelease("w1", run("10.1.0.3", "10.1.0.4")), now}).(GrantResult)
 	if l := w.leaseOf("blue", "w1"); grantsText(l) != "10.1.0.2-10.1.0.2" || l.Grants[0].Index != old.Index || g.Lease.Digest() != w.s.View().Leases(netID("blue"))[nid("w1")].Digest() {
 		t.Fatalf("after a release: %+v", l)
 	}
@@ -38,10 +38,10 @@ func TestReleasedAddressesRest(t *testing.T) {
 		g    GrantLease
 		want string
 	}{
-		{"what never rested comes first", now + 1, GrantLease{}, "10.1.0.5-10.1.0.5"},
+		{"unused addresses come first", now + 1, GrantLease{}, "10.1.0.5-10.1.0.5"},
 		{"spare addresses are not the last ones", now + 1, GrantLease{Spare: true}, ""},
 		{"one by name", now + 1, GrantLease{Addrs: []netip.Addr{addr("10.1.0.4")}}, "10.1.0.4-10.1.0.4"},
-		{"the last that is awake", now + 59, GrantLease{}, "10.1.0.6-10.1.0.6"},
+		{"the last one not cooling down", now + 59, GrantLease{}, "10.1.0.6-10.1.0.6"},
 		{"nothing else is left", now + 59, GrantLease{}, "10.1.0.3-10.1.0.3"},
 	} {
 		if got, err := w.next("w2", step.at, step.g); err != nil || got != step.want {
@@ -55,20 +55,20 @@ func TestReleasedAddressesRest(t *testing.T) {
 	wantErr(t, err, overlay.Exhausted, "all are leased")
 
 	rev := w.s.View().Revision
-	w.do(ReleaseAddresses{giveBack("w1", run("10.1.0.3", "10.1.0.4")), now + 70}) // once more, late
+	w.do(ReleaseAddresses{signedRelease("w1", run("10.1.0.3", "10.1.0.4")), now + 70}) // once more, late
 	if w.s.View().Revision != rev {
-		t.Error("a release that came twice changed something")
+		t.Error("a repeated release changed the state")
 	}
-	w.do(ReleaseAddresses{giveBack("w1", run("10.1.0.2", "10.1.0.2")), now + 70})
+	w.do(ReleaseAddresses{signedRelease("w1", run("10.1.0.2", "10.1.0.2")), now + 70})
 	if l := w.leaseOf("blue", "w1"); len(l.Grants) != 0 || !slices.Contains(slices.Collect(maps.Keys(w.s.View().Leases(netID("blue")))), nid("w1")) {
 		t.Errorf("after the release of all: %+v", l)
 	}
 	if got, err := w.next("w1", now+130, GrantLease{}); err != nil || got != "10.1.0.2-10.1.0.2" || w.leaseOf("blue", "w1").Grants[0].Index == old.Index {
 		t.Errorf("granted again: %q, %v", got, err)
 	}
-	w.do(ReleaseAddresses{giveBack("w1", run("10.1.0.2", "10.1.0.2")), now + 140}) // of the first grant, very late
+	w.do(ReleaseAddresses{signedRelease("w1", run("10.1.0.2", "10.1.0.2")), now + 140}) // a very late duplicate for the first grant
 	if grantsText(w.leaseOf("blue", "w1")) != "10.1.0.2-10.1.0.2" {
-		t.Error("an old release took a new grant")
+		t.Error("a stale release freed a newer grant")
 	}
 }
 
@@ -76,18 +76,18 @@ func TestReleaseRefused(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue", "10.1.0.0/29"), GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 3})
 	g := w.leaseOf("blue", "w1").Grants[0]
-	forged := giveBack("w1", g)
-	forged.Sig = giveBack("w2", g).Sig
+	forged := signedRelease("w1", g)
+	forged.Sig = signedRelease("w2", g).Sig
 	_, err := w.try(ReleaseAddresses{forged, now})
 	wantErr(t, err, overlay.Denied, "wrong signature")
-	_, err = w.try(ReleaseAddresses{giveBack("nobody", g), now})
+	_, err = w.try(ReleaseAddresses{signedRelease("nobody", g), now})
 	wantErr(t, err, overlay.NotFound, "there is no node")
 	if got := grantsText(w.leaseOf("blue", "w1")); got != "10.1.0.2-10.1.0.4" {
 		t.Errorf("w1 has %s", got)
 	}
 }
 
-// A fence stands until Unfence; then the addresses rest and are free.
+// A fence holds until Unfence. The addresses are then freed after their cooldown.
 func TestFence(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue", "10.1.0.0/29"),

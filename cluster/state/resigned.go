@@ -8,10 +8,12 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// resigned is what nodes hold, signed by the cluster's own key here where a later one has signed
-// it: the CA has certified that, and the state does not know it. It is for a state whose managers
-// are gone. Where they go on, a key that they don't know may be one that they have replaced.
-func (l *learning) resigned(
+// resigned returns the nodes' state with statements re-signed by this state's key if they were
+// signed by a newer key that the CA has certified.
+//
+// It is only safe if the other managers are gone. In a running cluster, an unknown key may be one
+// that was rotated out.
+func (l *merger) resigned(
 	held map[overlay.NodeID]overlay.Held,
 ) map[overlay.NodeID]overlay.Held {
 	out := maps.Clone(held)
@@ -32,7 +34,8 @@ func (l *learning) resigned(
 	return out
 }
 
-// resigned signs by a key what counts by a trust, and leaves the rest.
+// resigned re-signs with key the statements that are valid under trust, and leaves the others
+// unchanged.
 func resigned(h overlay.Held, trust overlay.Trust, key ed25519.PrivateKey) overlay.Held {
 	h.Nodes, h.Removals = maps.Clone(h.Nodes), maps.Clone(h.Removals)
 	h.Leases = slices.Clone(h.Leases)

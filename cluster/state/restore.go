@@ -6,9 +6,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Admit takes a node in whose cluster was read from a backup, before it goes on there alone; see
-// Recover. Its name is free where the node that had it does not answer: that is called NAME-old
-// then. A node that the backup knows, by its key, comes back to its row.
+// Admit adds the node on which a backup is being restored, in preparation for Recover. If an
+// unreachable node has the same name, that node is renamed to NAME-old. A node whose ID and key are
+// in the backup keeps its row.
 func (s *State) Admit(n NewNode, a Alone) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -17,7 +17,7 @@ func (s *State) Admit(n NewNode, a Alone) error {
 		_, err := UpdateNode{Node: n.ID, Control: n.Control, Gossip: n.Gossip}.apply(t, t.applied)
 		return err
 	}
-	for _, h := range a.Held { // their numbers are taken, too
+	for _, h := range a.Held { // skip the numbers of nodes that joined after the backup
 		for _, late := range h.Nodes {
 			t.NextNumber = max(t.NextNumber, late.Number+1)
 		}
@@ -27,10 +27,10 @@ func (s *State) Admit(n NewNode, a Alone) error {
 			t.rename(other, n.Name+"-old")
 		}
 	}
-	return t.takeIn(n, overlay.Worker, "", t.applied)
+	return t.addNode(n, overlay.Worker, "", t.applied)
 }
 
-// rename gives a node another name, and one that has that name a further one.
+// rename renames a node, first renaming any node that already has the name.
 func (t *tables) rename(id overlay.NodeID, name string) {
 	if other, taken := t.byName[name]; taken {
 		t.rename(other, name+"-old")
@@ -41,13 +41,13 @@ func (t *tables) rename(id overlay.NodeID, name string) {
 	t.nodes.edit()[id], t.members.edit()[id], t.byName[name] = row, was, id
 }
 
-// Overview is what a state holds, for people.
+// Overview summarizes a state for display.
 type Overview struct {
 	Networks, Services, Tokens int
 	Managers, Workers          []string // names
 }
 
-// Overview counts what there is; tokens are those by which a node may join at a time, in Unix
+// Overview returns a summary of the view. It counts only tokens that are valid at now, in Unix
 // seconds.
 func (v *View) Overview(now int64) (o Overview) {
 	o.Networks, o.Services = len(v.networks), len(v.services)

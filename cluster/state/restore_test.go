@@ -10,8 +10,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A new host goes on with what a backup has and the workers know, under the name of a manager that is
-// gone. Nobody's number or address is given twice, also where the managers sign by another key since.
+// A new host restores a backup under the name of a lost manager and merges the workers' state. No
+// node number or address is assigned twice, even though the signing key was rotated after the
+// backup.
 func TestRestore(t *testing.T) {
 	w := newWorld(t)
 	w.do(initCmd(), CreateToken{token("t", overlay.Worker)}, join("w1", "t"), join("w2", "t"), network4("old", "10.1.0.0/24"),
@@ -48,11 +49,11 @@ func TestRestore(t *testing.T) {
 		t.Fatal(err)
 	}
 	if r.Epoch != 2 || !slices.Equal(r.Removed, []string{gone.Name + "-old"}) || r.Learned != (overlay.Learned{Nodes: 1, Leases: 1}) || len(r.Silent)+len(r.Lost) > 0 {
-		t.Errorf("it says %+v", r)
+		t.Errorf("Recover = %+v", r)
 	}
 	f := s.FactsFor(fresh.ID)
 	if _, err := f.Trust().CheckLease(f.Leases[netID("old")][nid("late")]); err != nil {
-		t.Errorf("a lease that was learned does not count: %v", err)
+		t.Errorf("an adopted lease is invalid: %v", err)
 	}
 	numbers := map[uint32]string{}
 	for _, n := range s.View().Nodes {
@@ -70,10 +71,10 @@ func TestRestore(t *testing.T) {
 
 	fresh.Name = "w1"
 	if _, _, err := restored(fresh); overlay.KindOf(err) != overlay.Exists {
-		t.Errorf("a worker that answers gives up its name: %v", err)
+		t.Errorf("took the name of a reachable worker: %v", err)
 	}
 	if s, r, err = restored(fresh, nid("w1")); err != nil || !slices.Equal(r.Silent, []string{"w1-old"}) || s.View().Nodes[nid("w1")].Name != "w1-old" {
-		t.Errorf("a silent worker keeps its name: %+v, %v", r, err)
+		t.Errorf("an unreachable worker was not renamed: %+v, %v", r, err)
 	}
 
 	back := NewNode{ID: gone.ID, Key: gone.Key, Name: "other", Control: netip.MustParseAddrPort("192.0.2.77:5377"), Gossip: netip.MustParseAddrPort("192.0.2.77:5378")}
@@ -82,6 +83,6 @@ func TestRestore(t *testing.T) {
 		t.Errorf("a manager that still has its key comes back as %+v, %v", row, err)
 	}
 	if o := s.View().Overview(now); !reflect.DeepEqual(o, Overview{Networks: 1, Tokens: 1, Managers: []string{gone.Name}, Workers: []string{"late", "w1", "w2"}}) {
-		t.Errorf("there are %+v", o)
+		t.Errorf("Overview = %+v", o)
 	}
 }

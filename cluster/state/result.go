@@ -2,10 +2,10 @@ package state
 
 import "github.com/heddle-net/heddle/overlay"
 
-// NodeResult is a node's row.
+// NodeResult holds a node's row.
 type NodeResult struct {
 	Node     overlay.Node
-	Revision uint64 // of the state that the answer was read from
+	Revision uint64 // revision that the result was read at
 }
 
 func nodeResult(t *tables, r ref) (any, error) {
@@ -16,7 +16,7 @@ func nodeResult(t *tables, r ref) (any, error) {
 	return NodeResult{n, t.revision}, nil
 }
 
-// RemovalResult is the statement that a node is out.
+// RemovalResult holds the signed removal of a node.
 type RemovalResult struct {
 	Removal  overlay.Signed
 	Revision uint64
@@ -26,7 +26,7 @@ func removalResult(t *tables, r ref) (any, error) {
 	return RemovalResult{t.removals.m[r.Node], t.revision}, nil
 }
 
-// TokenResult is a join token's row.
+// TokenResult holds a join token's row.
 type TokenResult struct {
 	Token    Token
 	Revision uint64
@@ -40,7 +40,7 @@ func tokenResult(t *tables, r ref) (any, error) {
 	return TokenResult{tok, t.revision}, nil
 }
 
-// NetworkResult is a network's row; of one that was removed, its ID.
+// NetworkResult holds a network's row, or only its ID if it was removed.
 type NetworkResult struct {
 	Network  overlay.Network
 	Revision uint64
@@ -58,7 +58,7 @@ func removedNetwork(t *tables, r ref) (any, error) {
 	return NetworkResult{overlay.Network{ID: r.Network}, t.revision}, nil
 }
 
-// ServiceResult is a service's row; of one that was removed, its ID.
+// ServiceResult holds a service's row, or only its ID if it was removed.
 type ServiceResult struct {
 	Service  overlay.Service
 	Revision uint64
@@ -76,7 +76,7 @@ func removedService(t *tables, r ref) (any, error) {
 	return ServiceResult{overlay.Service{ID: r.Service}, t.revision}, nil
 }
 
-// ParamsResult is what the cluster was made with, as it is now.
+// ParamsResult holds the cluster's current settings.
 type ParamsResult struct {
 	Params   overlay.Params
 	Revision uint64
@@ -84,17 +84,17 @@ type ParamsResult struct {
 
 func paramsResult(t *tables, _ ref) (any, error) { return ParamsResult{t.Params, t.revision}, nil }
 
-// KeysResult says that the cluster's keys were changed.
+// KeysResult is the result of a key rotation step.
 type KeysResult struct{ Revision uint64 }
 
 func keysResult(t *tables, _ ref) (any, error) { return KeysResult{t.revision}, nil }
 
-// LockResult says that the unlock key is another.
+// LockResult is the result of changing the unlock key.
 type LockResult struct{ Revision uint64 }
 
 func lockResult(t *tables, _ ref) (any, error) { return LockResult{t.revision}, nil }
 
-// LevelResult is the cluster's feature level.
+// LevelResult holds the cluster's feature level.
 type LevelResult struct {
 	Level    int
 	Revision uint64
@@ -102,11 +102,11 @@ type LevelResult struct {
 
 func levelResult(t *tables, _ ref) (any, error) { return LevelResult{t.level, t.revision}, nil }
 
-// GrantResult is all that a node needs of a network to take part in it. Leases is shared; nobody
-// may change it.
+// GrantResult holds everything that a node needs to participate in a network. Leases is shared and
+// must not be modified.
 type GrantResult struct {
 	Network  overlay.Network
-	Lease    overlay.Signed // of the node that asked; also in Leases
+	Lease    overlay.Signed // the requesting node's lease; also in Leases
 	Leases   map[overlay.NodeID]overlay.Signed
 	Revision uint64
 }

@@ -10,12 +10,12 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// homes are a service's rows: one in each network that it is in, with an address of its own there.
-type homes map[overlay.NetworkID]*overlay.Service
+// serviceRows holds a service's rows by network. Each row has its own addresses.
+type serviceRows map[overlay.NetworkID]*overlay.Service
 
-// homesOf finds them by their origin.
-func homesOf(t *tables, s *overlay.Service) homes {
-	out := homes{}
+// rowsOf returns the rows that have the same origin as s.
+func (t *tables) rowsOf(s *overlay.Service) serviceRows {
+	out := serviceRows{}
 	for _, o := range t.services.m {
 		if cmp.Or(o.Origin, o.ID) == cmp.Or(s.Origin, s.ID) {
 			out[o.Network] = o
@@ -24,12 +24,12 @@ func homesOf(t *tables, s *overlay.Service) homes {
 	return out
 }
 
-// move has the service leave networks and come into others. next is its row in one of them, as the
-// rest of the update makes it. Published ports are the hosts': those of a network that it leaves
-// lead to it in another from then on. What is returned is the row that has them.
+// move adds the service to networks and removes it from others. next is its row in one network,
+// with the rest of the update applied. Published ports belong to the hosts, so those of a dropped
+// network move to a remaining row, which move returns.
 func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 	u := c.Update
-	old := homesOf(t, next)
+	old := t.rowsOf(next)
 	all := maps.Clone(old)
 	all[next.Network] = next
 	var ports []overlay.Publish
@@ -37,7 +37,7 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 		if all[id] == nil {
 			return ref{}, overlay.Errorf(overlay.NotFound,
 				"service %q is not in network %s; `heddle service ls` says where it is",
-				next.Name, called(t, id))
+				next.Name, t.networkName(id))
 		}
 		ports = append(ports, all[id].Publish...)
 		delete(all, id)
@@ -45,12 +45,12 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 	for _, id := range u.Networks {
 		if all[id] != nil {
 			return ref{}, overlay.Errorf(overlay.Exists, "service %q is in network %s already",
-				next.Name, called(t, id))
+				next.Name, t.networkName(id))
 		}
 		spec := next.ServiceSpec
 		spec.VIPs, spec.Publish = nil, nil
 		row, err := CreateService{
-			ID: homeID(next, id), Network: id, Spec: spec,
+			ID: serviceRowID(next, id), Network: id, Spec: spec,
 		}.row(t, next.Updated)
 		if err != nil {
 			return ref{}, err
@@ -62,7 +62,7 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 		return ref{}, overlay.Errorf(overlay.InUse,
 			"service %q is in no other network; name one with --network-add, or remove the service with `heddle service rm`", next.Name)
 	}
-	heir, err := all.heir(next, ports)
+	heir, err := all.inheritPorts(next, ports)
 	if err != nil {
 		return ref{}, err
 	}
@@ -70,8 +70,8 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 	return ref{Service: heir}, nil
 }
 
-// heir gives ports to the row that the update is about or, where that is gone, to the newest.
-func (all homes) heir(next *overlay.Service, ports []overlay.Publish) (overlay.ServiceID, error) {
+// inheritPorts gives ports to the row being updated or, if that was dropped, to the newest row.
+func (all serviceRows) inheritPorts(next *overlay.Service, ports []overlay.Publish) (overlay.ServiceID, error) {
 	to := all[next.Network]
 	if to == nil {
 		to = slices.MaxFunc(slices.Collect(maps.Values(all)), func(a, b *overlay.Service) int {
@@ -89,8 +89,8 @@ func (all homes) heir(next *overlay.Service, ports []overlay.Publish) (overlay.S
 	return row.ID, row.Validate()
 }
 
-// replace puts checked rows in the place of older ones. Those that go free their ports first.
-func (next homes) replace(t *tables, old homes) {
+// replace replaces the old rows with validated ones. Dropped rows free their ports first.
+func (next serviceRows) replace(t *tables, old serviceRows) {
 	for _, id := range slices.Sorted(maps.Keys(old)) {
 		if next[id] == nil {
 			t.replaceService(old[id], nil)
@@ -98,7 +98,7 @@ func (next homes) replace(t *tables, old homes) {
 	}
 	for _, id := range slices.Sorted(maps.Keys(next)) {
 		if old[id] == nil {
-			wake(t, next[id], 0)
+			t.endVIPCooldown(next[id], 0)
 		}
 		if old[id] != next[id] {
 			t.replaceService(old[id], next[id])
@@ -106,14 +106,14 @@ func (next homes) replace(t *tables, old homes) {
 	}
 }
 
-// homeID is the ID of a service's row in a network that it comes into.
-func homeID(s *overlay.Service, network overlay.NetworkID) overlay.ServiceID {
+// serviceRowID derives the ID of a service's row in a network that it is being added to.
+func serviceRowID(s *overlay.Service, network overlay.NetworkID) overlay.ServiceID {
 	sum := sha256.Sum256(fmt.Appendln(nil, s.ID, network, s.Updated))
 	return overlay.NewID[overlay.ServiceID]([16]byte(sum[:16]))
 }
 
-// called is a network's name or, where there is none, its ID.
-func called(t *tables, id overlay.NetworkID) string {
+// networkName returns a network's name, or its short ID if it does not exist.
+func (t *tables) networkName(id overlay.NetworkID) string {
 	if n := t.networks.m[id]; n != nil {
 		return n.def.Name
 	}

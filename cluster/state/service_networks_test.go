@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A service comes into networks and leaves others. In each it has an address; its published ports
-// lead to where it is.
+// A service is added to networks and removed from others. It has an address in each, and its
+// published ports move with it.
 func TestServiceMoves(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue"), network4("red"), network4("green"), service("other"), published("web", 80))

@@ -29,11 +29,11 @@ func TestServiceAddresses(t *testing.T) {
 		c    CreateService
 		want string
 	}{
-		{"the top of what addresses come from", service("a"), "[10.1.0.127 fd00::ffff:ffff:ffff:ffff]"},
+		{"the top of the range", service("a"), "[10.1.0.127 fd00::ffff:ffff:ffff:ffff]"},
 		{"the next", service("b"), "[10.1.0.126 fd00::ffff:ffff:ffff:fffe]"},
 		{"as asked", asking(service("c"), "fd00::5", "10.1.0.200"), "[10.1.0.200 fd00::5]"},
 		{"one family asked", asking(service("d"), "10.1.0.125"), "[10.1.0.125 fd00::ffff:ffff:ffff:fffd]"},
-		{"none for a name alone", named, "[]"},
+		{"none with DNS round robin", named, "[]"},
 	} {
 		s := w.do(tc.c).(ServiceResult).Service
 		if got := fmt.Sprint(s.VIPs); got != tc.want || s.Created != w.index || s.Updated != w.index || s.ID != tc.c.ID {
@@ -54,12 +54,12 @@ func TestServiceAddresses(t *testing.T) {
 	}
 }
 
-func TestServiceAddressesThatRest(t *testing.T) {
+func TestServiceAddressCooldown(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue", "10.1.0.0/29"), GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 5, Now: now}) // .2 to .6
 	grant := w.leaseOf("blue", "w1").Grants[0]
 	release := func(first, last string) ReleaseAddresses {
-		return ReleaseAddresses{giveBack("w1", overlay.GrantedRange{First: addr(first), Last: addr(last), Index: grant.Index}), now}
+		return ReleaseAddresses{signedRelease("w1", overlay.GrantedRange{First: addr(first), Last: addr(last), Index: grant.Index}), now}
 	}
 	w.do(release("10.1.0.4", "10.1.0.5"))
 	_, err := w.try(asking(service("a"), "10.1.0.5"))
@@ -72,7 +72,7 @@ func TestServiceAddressesThatRest(t *testing.T) {
 	later := asking(service("b"), "10.1.0.4")
 	later.Now = now + 60
 	w.do(later)
-	_, err = w.try(GrantLease{Network: netID("blue"), Node: nid("w2"), Now: now + 500}) // what rested is not free for that
+	_, err = w.try(GrantLease{Network: netID("blue"), Node: nid("w2"), Now: now + 500}) // the cooled-down addresses are now virtual IPs
 	wantErr(t, err, overlay.Exhausted, "no IPv4 address left")
 }
 
@@ -197,9 +197,9 @@ func TestServicesRefused(t *testing.T) {
 	wantErr(t, err, overlay.Invalid, "services need an overlay network")
 }
 
-// TestWhoSeesServices pins what a delta has for a participant, for a bystander and for who comes
-// and goes, and that it adds up to what they may see.
-func TestWhoSeesServices(t *testing.T) {
+// TestServiceDeltaVisibility checks the service deltas of participants and non-participants, and
+// that they add up to the state that each may see.
+func TestServiceDeltaVisibility(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue"), GrantLease{Network: netID("blue"), Node: nid("w1")})
 	for i := range 20 {
@@ -209,7 +209,7 @@ func TestWhoSeesServices(t *testing.T) {
 	for _, node := range []string{"m1", "w1", "w2"} {
 		have[node] = w.s.FactsFor(nid(node))
 	}
-	// step does something, and says what each of m1, w1 and w2 is told of it.
+	// step applies commands and checks the deltas of m1, w1 and w2.
 	step := func(what string, want string, cs ...Command) {
 		t.Helper()
 		w.do(cs...)
@@ -236,22 +236,22 @@ func TestWhoSeesServices(t *testing.T) {
 	hiding := func(name string, p uint16) Command {
 		return UpdateService{servID(name), overlay.ServiceUpdate{DropPublish: []overlay.ProtoPort{{Proto: "tcp", Port: p}}}}
 	}
-	step("one is made", "1-0,0-0 1-0,0-0 0-0,0-0", service("a"))
+	step("one is created", "1-0,0-0 1-0,0-0 0-0,0-0", service("a"))
 	step("one is removed", "0-1,0-0 0-1,0-0 0-0,0-0", rm("s0"))
-	step("one comes to all nodes, with its network", "1-0,0-0 1-0,0-0 1-0,1-0", published("b", 80))
+	step("an ingress service brings its network", "1-0,0-0 1-0,0-0 1-0,1-0", published("b", 80))
 	step("a second one", "1-0,0-0 1-0,0-0 1-0,0-0", publishing("s1", 81))
 	step("it changes", "1-0,0-0 1-0,0-0 1-0,0-0", publishing("s1", 82))
 	step("the network changes", "0-0,1-0 0-0,1-0 0-0,1-0", UpdateNetwork{ID: netID("blue"), Labels: map[string]string{"a": "b"}})
-	step("it is with its network alone", "1-0,0-0 1-0,0-0 0-1,0-0", hiding("s1", 81), hiding("s1", 82))
-	step("the last of all nodes is removed", "0-1,0-0 0-1,0-0 0-1,0-1", rm("b"))
+	step("it loses its ingress ports", "1-0,0-0 1-0,0-0 0-1,0-0", hiding("s1", 81), hiding("s1", 82))
+	step("the last ingress service is removed", "0-1,0-0 0-1,0-0 0-1,0-1", rm("b"))
 	step("made and removed", "0-1,0-0 0-1,0-0 0-0,0-0", service("c"), rm("c"))
-	step("a node comes in", "0-0,0-0 0-0,0-0 20-0,1-0", GrantLease{Network: netID("blue"), Node: nid("w2")})
+	step("a node joins the network", "0-0,0-0 0-0,0-0 20-0,1-0", GrantLease{Network: netID("blue"), Node: nid("w2")})
 	step("and knows the next", "1-0,0-0 1-0,0-0 1-0,0-0", published("d", 80))
 	for _, s := range w.s.View().Services() {
 		w.do(RemoveService{s.ID})
 	}
-	step("all goes", "0-21,0-1 0-21,0-1 0-21,0-1", RemoveNetwork{netID("blue")})
-	step("and comes again to who was in it", "1-0,1-0 1-0,1-0 1-0,1-0", network4("blue"), published("e", 80))
+	step("everything is removed", "0-21,0-1 0-21,0-1 0-21,0-1", RemoveNetwork{netID("blue")})
+	step("the network is recreated", "1-0,1-0 1-0,1-0 1-0,1-0", network4("blue"), published("e", 80))
 }
 
 func TestServicesInASnapshot(t *testing.T) {
@@ -294,7 +294,7 @@ func mustEncode(t *testing.T, c Command) []byte {
 	return e
 }
 
-// TestManyServicesInOneNetwork looks at what one more costs everybody.
+// TestManyServicesInOneNetwork checks that one more service stays cheap among many.
 func TestManyServicesInOneNetwork(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue", "10.1.0.0/16"), GrantLease{Network: netID("blue"), Node: nid("w1")})
@@ -302,22 +302,22 @@ func TestManyServicesInOneNetwork(t *testing.T) {
 		w.do(published(fmt.Sprint("s", i), 0))
 	}
 	if n := len(w.s.t.pools[netID("blue")].used.Ranges()); n > 4 {
-		t.Errorf("the addresses of many services lie in %d runs", n)
+		t.Errorf("virtual IPs are fragmented into %d ranges", n)
 	}
 	old := w.s.FactsFor(nid("w1"))
 	w.do(RemoveService{servID("s7")}, service("more"))
 	d, ok := w.s.Since(old.Revision, nid("w1"))
 	if !ok || len(d.Services) != 1 || len(d.GoneServs) != 1 || d.Full != nil {
-		t.Errorf("one more and one less of many make %+v", d)
+		t.Errorf("delta for one added and one removed service = %+v", d)
 	}
 	if !slices.Equal(d.Services[0].VIPs[:1], []netip.Addr{addr("10.1.255.247")}) || bytes.Contains(snapshot(t, w.s), []byte(`"name":"s7"`)) {
 		t.Errorf("it has %v", d.Services[0].VIPs)
 	}
 }
 
-// Who is in a network for a port that is on every node leaves it with the last of them; who has an
-// address there stays, and so does all while the managers are not all of that level.
-func TestLeasesWithoutAddressesGoWithThePort(t *testing.T) {
+// A node that joined a network only for ingress ports leaves it with the last one, from
+// dismissLevel on. Nodes with addresses stay.
+func TestBareLeasesEndWithLastIngressPort(t *testing.T) {
 	for _, level := range []int{dismissLevel - 1, dismissLevel} {
 		w, begin := newWorld(t), initCmd()
 		begin.Level = level
@@ -325,12 +325,12 @@ func TestLeasesWithoutAddressesGoWithThePort(t *testing.T) {
 		w.do(GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 1}, GrantLease{Network: netID("blue"), Node: nid("w2"), Bare: true})
 		w.do(RemoveService{servID("a")})
 		if in := w.s.View().Leases(netID("blue")); len(in) != 2 {
-			t.Fatalf("%d take part while there is a port", len(in))
+			t.Fatalf("%d participants while a port remains, want 2", len(in))
 		}
 		w.do(UpdateService{servID("b"), overlay.ServiceUpdate{DropPublish: []overlay.ProtoPort{{Proto: "tcp", Port: 81}}}})
 		in := w.s.View().Leases(netID("blue"))
 		if _, stays := in[nid("w1")]; !stays || len(in) != 1+dismissLevel-level {
-			t.Errorf("level %d: %d take part without a port", level, len(in))
+			t.Errorf("level %d: %d participants without a port", level, len(in))
 		}
 	}
 }

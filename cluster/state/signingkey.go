@@ -9,27 +9,27 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// resigning is how far the newest signing key is. The zero value is that of one that stands alone.
-type resigning struct {
-	Since uint64 `json:"since"` // index of its last step
-	Used  bool   `json:"used"`  // it signs, and is the first; else it is the last
-	Left  bool   `json:"left"`  // statements that the key before it has signed
+// signingRotation tracks the rotation of the signing key. The zero value means that none is in
+// progress.
+type signingRotation struct {
+	Since uint64 `json:"since"` // index of the last step
+	Used  bool   `json:"used"`  // the new key signs and is first; otherwise it is last
+	Left  bool   `json:"left"`  // statements signed by the old key remain
 }
 
-// RotateSigningKey replaces the key that signs the managers' word, in steps: a new one is there
-// beside the old, it signs, what the old one has signed is signed anew, the old one goes. Apply
-// answers a [KeysResult].
+// RotateSigningKey rotates the signing key in steps: add the new key, sign with it, re-sign
+// existing statements, and drop the old key. Apply returns a [KeysResult].
 type RotateSigningKey struct {
-	Seed  []byte `json:"seed,omitempty"`  // begins with this one, unless a change is under way
-	Now   int64  `json:"now,omitempty"`   // Unix seconds, with Seed
-	Since uint64 `json:"since,omitempty"` // goes on: that of KeyStep
+	Seed  []byte `json:"seed,omitempty"`  // starts a rotation unless one is in progress
+	Now   int64  `json:"now,omitempty"`   // Unix seconds; set with Seed
+	Since uint64 `json:"since,omitempty"` // KeyStep.Since; continues the rotation
 }
 
 func (c RotateSigningKey) apply(t *tables, index uint64) (ref, error) {
 	next, r := t.cluster, t.Resigning
 	switch {
 	case (len(c.Seed) > 0) != (r.Since == 0) || c.Since != r.Since:
-		return ref{}, nil // it has changed meanwhile
+		return ref{}, nil // stale step
 	case len(c.Seed) > 0:
 		same := func(k []byte) bool { return bytes.Equal(k, c.Seed) }
 		if len(c.Seed) != ed25519.SeedSize || slices.ContainsFunc(t.Signing, same) {
@@ -39,15 +39,15 @@ func (c RotateSigningKey) apply(t *tables, index uint64) (ref, error) {
 		next.Signing = append(slices.Clip(next.Signing), c.Seed)
 		next.Made = t.made()
 		next.Made.Signing = c.Now
-		next.Resigning = resigning{}
+		next.Resigning = signingRotation{}
 	case !r.Used:
 		last := len(t.Signing) - 1
 		next.Signing = append([][]byte{t.Signing[last]}, t.Signing[:last]...)
-		next.Resigning = resigning{Used: true, Left: true}
+		next.Resigning = signingRotation{Used: true, Left: true}
 	case r.Left:
-		next.Resigning.Left = t.signAnew(signedAtOnce)
+		next.Resigning.Left = t.resign(resignBatchSize)
 	default:
-		next.Signing, next.Resigning = t.Signing[:1], resigning{}
+		next.Signing, next.Resigning = t.Signing[:1], signingRotation{}
 	}
 	if len(next.Signing) > 1 {
 		next.Resigning.Since = index
@@ -60,10 +60,11 @@ func (c RotateSigningKey) apply(t *tables, index uint64) (ref, error) {
 	return ref{}, nil
 }
 
-// signedAtOnce bounds the statements that one command signs anew: others wait meanwhile.
-const signedAtOnce = 512
+// resignBatchSize limits how many statements one command re-signs, because it blocks other
+// commands.
+const resignBatchSize = 512
 
-// certify makes the ring of the signing keys, certified by the CA.
+// certify rebuilds the ring by certifying each signing key with the CA.
 func (c *cluster) certify() error {
 	c.Ring = nil
 	for _, seed := range c.Signing {
@@ -77,9 +78,9 @@ func (c *cluster) certify() error {
 	return nil
 }
 
-// signAnew signs up to a number of statements that another key has signed, and says whether there
-// may be more.
-func (t *tables) signAnew(most int) (more bool) {
+// resign re-signs up to most statements that an old key has signed, and reports whether more may
+// remain.
+func (t *tables) resign(most int) (more bool) {
 	by := t.Ring[0].ID
 	old := func(s overlay.Signed) bool {
 		if s.Key != by {

@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// step does what a change of keys comes to next, as the leader does when all nodes have what they
-// need. It returns false when there is nothing to do.
+// step applies the next rotation step if all nodes are ready, as the leader does. It reports
+// whether a rotation is in progress.
 func (w *world) step(all func(since uint64) bool) bool {
 	s := w.s.View().KeyStep()
 	if s.Next != nil && all(s.Since) {
@@ -19,9 +19,9 @@ func (w *world) step(all func(since uint64) bool) bool {
 	return s.Next != nil
 }
 
-// Nodes take the facts over early and late while the signing key is replaced, and one is away until
-// the end. What one tells another, under the lease that it had from the beginning, always counts
-// there; in the end the first key counts no more.
+// Nodes receive the cluster state at different times during a signing key rotation, and one is
+// offline throughout. Every node always accepts the others' leases and identities, and in the end
+// the first key is rejected.
 func TestStatementsCountWhileTheSigningKeyChanges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := cluster3(t)
@@ -49,11 +49,11 @@ func TestStatementsCountWhileTheSigningKeyChanges(t *testing.T) {
 		}
 		told := func(from, to string, a, b overlay.Trust) {
 			if _, err := b.CheckLease(a.CurrentLease(first[from], netID("a"), nid(from))); err != nil {
-				t.Fatalf("what %s tells %s does not count: %v", from, to, err)
+				t.Fatalf("the lease of %s is rejected by %s: %v", from, to, err)
 			}
 			id := a.Nodes[nid(from)].Identity
 			if _, err := b.CheckIdentity(id); err != nil {
-				t.Fatalf("%s does not take %s for a node: %v", to, from, err)
+				t.Fatalf("%s rejects the identity of %s: %v", to, from, err)
 			}
 		}
 		changes := rapid.IntRange(1, 2).Draw(t, "changes")
@@ -77,7 +77,7 @@ func TestStatementsCountWhileTheSigningKeyChanges(t *testing.T) {
 		}
 		for steps := 0; w.step(func(uint64) bool { return true }); steps++ {
 			if steps > 10 {
-				t.Fatal("it has no end")
+				t.Fatal("the rotation does not finish")
 			}
 		}
 		take("w1")
@@ -86,10 +86,10 @@ func TestStatementsCountWhileTheSigningKeyChanges(t *testing.T) {
 		told("w2", "w1", has["w2"].Trust(), has["w1"].Trust())
 		now := has["w1"].Trust()
 		if _, err := now.CheckLease(first["w1"]); err == nil || len(now.Ring) != 1 {
-			t.Fatalf("the first key counts, among %d", len(now.Ring))
+			t.Fatalf("the first key is still valid in a ring of %d", len(now.Ring))
 		}
 		if _, err := now.CheckIdentity(away.Nodes[nid("w2")].Identity); err == nil {
-			t.Fatal("an identity by the first key counts")
+			t.Fatal("an identity signed by the first key is still valid")
 		}
 		for _, s := range has["w1"].Removals {
 			if _, err := now.CheckRemoval(s); err != nil {
@@ -99,8 +99,8 @@ func TestStatementsCountWhileTheSigningKeyChanges(t *testing.T) {
 	})
 }
 
-// However many statements there are, few are signed anew at a time, and none is left.
-func TestStatementsAreSignedAnewInParts(t *testing.T) {
+// Statements are re-signed in batches until none is left.
+func TestResignInBatches(t *testing.T) {
 	w := cluster3(t)
 	for i := range 5 {
 		w.do(network4(fmt.Sprint("n", i)), GrantLease{Network: netID(fmt.Sprint("n", i)), Node: nid("w1")})
@@ -122,16 +122,16 @@ func TestStatementsAreSignedAnewInParts(t *testing.T) {
 		return n
 	}
 	for _, want := range []int{3, 6, 8} { // of three nodes and five leases
-		more := w.s.t.signAnew(3)
+		more := w.s.t.resign(3)
 		w.s.view = nil
 		if n := count(); n != want || more != (want < 8) {
-			t.Errorf("%d are signed, and more left is %v; want %d", n, more, want)
+			t.Errorf("%d re-signed, more = %v; want %d", n, more, want)
 		}
 	}
 }
 
-// Steps that come late, twice or while another change is under way do nothing; bad keys are refused.
-func TestKeyStepsAreRepeatable(t *testing.T) {
+// Stale, repeated and concurrent rotation steps have no effect, and invalid keys are rejected.
+func TestKeyStepsAreIdempotent(t *testing.T) {
 	w := cluster3(t)
 	for name, c := range map[string]Command{
 		"a short seed":        RotateSigningKey{Seed: seed("x")[:31]},
@@ -162,12 +162,12 @@ func TestKeyStepsAreRepeatable(t *testing.T) {
 			}
 			w.do(RotateSigningKey{Since: 1}, RotateCA{Since: 1}, begin)
 			if now := w.s.View(); now.Revision != v.Revision {
-				t.Fatalf("%s: a step that is none made revision %d", name, now.Revision)
+				t.Fatalf("%s: a stale step changed the revision to %d", name, now.Revision)
 			}
 			w.do(s.Next)
 		}
 	}
 	if m := w.s.View().Made; m.CA != now || m.Signing != now || m.Gossip == now {
-		t.Errorf("they were made at %+v", m)
+		t.Errorf("key creation times = %+v", m)
 	}
 }

@@ -11,17 +11,17 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// Snapshot is a captured state. It is immutable. It holds the cluster's secrets.
+// Snapshot is an immutable copy of the state. It contains the cluster's secrets.
 type Snapshot struct{ f snapshotFile }
 
-// snapshotFile is the format "snapshot". Its level is the cluster's: a build that reads the
-// cluster's commands reads its snapshots. What follows from these rows is not in it.
+// snapshotFile is the "snapshot" format. It has the cluster's feature level, so any build that can
+// read the cluster's commands can read its snapshots. Derived data is not stored.
 type snapshotFile struct {
 	V        int    `json:"v"`
 	Level    int    `json:"level"`
 	Applied  uint64 `json:"applied"`
 	Revision uint64 `json:"revision"`
-	Digest   string `json:"digest,omitempty"` // of the history up to there; level 7
+	Digest   string `json:"digest,omitempty"` // history digest at Revision; level 7
 	cluster
 	Nodes    map[overlay.NodeID]overlay.Node        `json:"nodes"`
 	Members  map[overlay.NodeID]member              `json:"members"`
@@ -36,17 +36,17 @@ type snapshotNetwork struct {
 	Network overlay.Network                           `json:"network"`
 	Leases  map[overlay.NodeID]overlay.Signed         `json:"leases"`
 	Fenced  map[overlay.NodeID][]overlay.GrantedRange `json:"fenced,omitempty"`
-	Resting []rest                                    `json:"resting,omitempty"`
+	Resting []cooldown                                `json:"resting,omitempty"`
 }
 
-// Snapshot captures the state. Its Write may run while commands are applied.
+// Snapshot captures the state. The snapshot can be written while further commands are applied.
 func (s *State) Snapshot() *Snapshot {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return &Snapshot{s.t.file()}
 }
 
-// file is the state as a snapshot has it.
+// file returns the state in snapshot form.
 func (t *tables) file() snapshotFile {
 	f := snapshotFile{
 		V: 1, Level: t.level, Applied: t.applied, Revision: t.revision, Digest: t.digest,
@@ -57,43 +57,43 @@ func (t *tables) file() snapshotFile {
 		Done:     t.done.ordered(),
 	}
 	for id, n := range t.networks.m {
-		f.Networks[id] = snapshotNetwork{n.def, n.leases, n.fenced, n.resting}
+		f.Networks[id] = snapshotNetwork{n.def, n.leases, n.fenced, n.cooling}
 	}
 	return f
 }
 
-// Write writes the snapshot: format "snapshot". The same state gives the same bytes.
+// Write encodes the snapshot in the "snapshot" format. Equal states produce identical bytes.
 func (s *Snapshot) Write(w io.Writer) error {
 	if err := json.NewEncoder(w).Encode(s.f); err != nil {
-		return fmt.Errorf("write the snapshot: %w", err)
+		return fmt.Errorf("failed to write snapshot: %w", err)
 	}
 	return nil
 }
 
-// Restore replaces the state by what Write wrote, all of it or nothing. Every error but that
-// of the reader is one for which [Fatal] is true.
+// Restore atomically replaces the state with a snapshot that Write produced. Every error except one
+// from r is [Fatal].
 func (s *State) Restore(r io.Reader) error {
 	b, err := io.ReadAll(r)
 	if err != nil {
-		return fmt.Errorf("read the snapshot: %w", err)
+		return fmt.Errorf("failed to read snapshot: %w", err)
 	}
 	var f snapshotFile
-	bad := strict(b, &f)
+	bad := decodeStrict(b, &f)
 	head := struct{ V, Level int }{f.V, f.Level}
-	if bad != nil { // of a later version, perhaps
+	if bad != nil { // possibly a newer version
 		if err := json.Unmarshal(b, &head); err != nil {
-			return fatalf("the snapshot can't be read: %w", err)
+			return fatalf("failed to decode snapshot: %w", err)
 		}
 	}
-	if err := readable("snapshot", head.V, head.Level); err != nil {
+	if err := checkReadable("snapshot", head.V, head.Level); err != nil {
 		return err
 	}
 	if bad != nil {
-		return fatalf("the snapshot can't be read: %w", bad)
+		return fatalf("failed to decode snapshot: %w", bad)
 	}
 	t, err := f.tables()
 	if err != nil {
-		return fatalf("the snapshot does not hold together: %w", err)
+		return fatalf("inconsistent snapshot: %w", err)
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -102,7 +102,8 @@ func (s *State) Restore(r io.Reader) error {
 	return nil
 }
 
-// tables checks the rows and makes what follows from them.
+// tables validates the rows and builds the lookup tables. Its errors can become the result of a
+// Learn command.
 func (f *snapshotFile) tables() (*tables, error) {
 	t := newTables()
 	if err := f.check(); err != nil {
@@ -153,7 +154,7 @@ func (f *snapshotFile) check() error {
 	switch pub := publicOf(f.CAKey); {
 	case f.Revision > f.Applied:
 		return fmt.Errorf("revision %d is above the newest entry %d", f.Revision, f.Applied)
-	case len(f.Done) > remembered:
+	case len(f.Done) > maxOutcomes:
 		return fmt.Errorf("%d requests are too many", len(f.Done))
 	case f.Cluster == "" &&
 		len(f.Signing)+len(f.Nodes)+len(f.Removals)+len(f.Networks)+len(f.Tokens)+
@@ -170,7 +171,7 @@ func (f *snapshotFile) check() error {
 func (t *tables) restoreNetwork(id overlay.NetworkID, f snapshotNetwork) error {
 	n := &network{
 		def: f.Network, leases: clonedAll(f.Leases), fenced: clonedAll(f.Fenced),
-		resting: f.Resting,
+		cooling: f.Resting,
 	}
 	if err := n.def.Validate(); err != nil {
 		return err
@@ -183,7 +184,7 @@ func (t *tables) restoreNetwork(id overlay.NetworkID, f snapshotNetwork) error {
 			return err
 		}
 	}
-	for _, r := range n.resting {
+	for _, r := range n.cooling {
 		if err := checkGrants(n.def, []overlay.GrantedRange{
 			{First: r.First, Last: r.Last},
 		}); err != nil {
@@ -228,7 +229,7 @@ func checkGrants(n overlay.Network, grants []overlay.GrantedRange) error {
 	return nil
 }
 
-// clonedAll is a copy of the map, which is not nil.
+// clonedAll returns a non-nil copy of m.
 func clonedAll[K comparable, V any](m map[K]V) map[K]V {
 	out := make(map[K]V, len(m))
 	maps.Copy(out, m)

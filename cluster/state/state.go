@@ -7,27 +7,30 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// State is the replicated state of one manager. It is safe for concurrent use; Apply and
-// Restore have one caller at a time, the log. Use New.
+// State is one manager's copy of the replicated state. It is safe for concurrent use, but Apply and
+// Restore must not be called concurrently with each other. Create one with New.
 type State struct {
 	mu      sync.Mutex
 	t       *tables
 	journal journal
-	waiting map[uint64]chan struct{} // by the revision to leave behind
+	waiting map[uint64]chan struct{} // by revision; closed when it is exceeded
 	view    *View                    // nil after a change
 }
 
-// New is the state before the first command.
+// New returns an empty state.
 func New() *State {
 	return &State{t: newTables(), waiting: map[uint64]chan struct{}{}}
 }
 
-// Apply does what an entry of the log says, at its index, which grows from call to call. The
-// result has the type that the command names. An error for which [Fatal] is true says that
-// this build can't follow the log: the node must stop, since to skip the entry would be to
-// disagree with the other managers. Every other error is the command's answer, an
-// overlay.Error, and the rows are as they were. A repeated request is answered as the first
-// time, from the rows as they are, and changes nothing.
+// Apply applies a Raft log entry. Indexes must increase from call to call. Each command documents
+// the type of its result.
+//
+// If the error is [Fatal], this build cannot apply the log and the node must stop, because skipping
+// the entry would make it diverge from the other managers. Any other error is an overlay.Error that
+// rejects the command and leaves the rows unchanged.
+//
+// A repeated request changes nothing. It gets the first attempt's error, or a result built from the
+// current rows.
 func (s *State) Apply(index uint64, entry []byte) (any, error) {
 	e, c, err := decode(entry)
 	if err != nil {
@@ -37,15 +40,15 @@ func (s *State) Apply(index uint64, entry []byte) (any, error) {
 	defer s.mu.Unlock()
 	t := s.t
 	if index <= t.applied {
-		return nil, fatalf("entry %d of the log comes after entry %d", index, t.applied)
+		return nil, fatalf("log entry %d is out of order after entry %d", index, t.applied)
 	}
 	t.applied = index
 	if o, ok := t.done.find(e.Req); ok {
 		if o.Kind != e.Kind {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"request %s was a %s before, and is a %s; draw another ID", e.Req, o.Kind, e.Kind)
+				"request ID %s was used for a %s command and cannot be reused for %s; use a new ID", e.Req, o.Kind, e.Kind)
 		}
-		return t.answer(o)
+		return t.result(o)
 	}
 	o := outcome{Req: e.Req, Kind: e.Kind}
 	if o.ref, err = t.apply(c, index); err != nil {
@@ -55,10 +58,10 @@ func (s *State) Apply(index uint64, entry []byte) (any, error) {
 	if len(t.changes) > 0 {
 		s.advanceRevision()
 	}
-	return t.answer(o)
+	return t.result(o)
 }
 
-// Answered says whether a request was executed, and the error that it was answered with.
+// Answered reports whether a request has been applied, and returns its error.
 func (s *State) Answered(req string) (bool, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -69,7 +72,7 @@ func (s *State) Answered(req string) (bool, error) {
 	return ok, nil
 }
 
-// advanceRevision makes what Apply has changed the newest revision.
+// advanceRevision publishes the pending changes as a new revision.
 func (s *State) advanceRevision() {
 	s.t.revision = s.t.applied
 	if slices.ContainsFunc(s.t.changes, key.inCheckpoint) {
@@ -106,15 +109,14 @@ func (s *State) Changed(rev uint64) <-chan struct{} {
 
 var closed = func() chan struct{} { c := make(chan struct{}); close(c); return c }()
 
-// Level is the cluster's feature level.
+// Level returns the cluster's feature level.
 func (s *State) Level() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.t.level
 }
 
-// NetworkNamed is the network with a name or a whole ID, at a cost that does not grow with their
-// number.
+// NetworkNamed looks up a network by name or full ID in constant time.
 func (s *State) NetworkNamed(ref string) (overlay.Network, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -129,7 +131,7 @@ func (s *State) NetworkNamed(ref string) (overlay.Network, bool) {
 	return n.def, true
 }
 
-// View is the state for readers, at one revision. It is cheap, and never changes.
+// View returns an immutable view of the current revision. It is cheap to call.
 func (s *State) View() *View {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -10,14 +10,14 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// subnets are those of all networks, and whose each is: several may have the same. To find who else
-// has an address costs as much as there are subnets of greater lengths. The zero value has none.
+// subnets indexes the subnets of all networks. Several networks may share a subnet. An overlap
+// search is linear in the number of subnets with longer prefixes. The zero value is empty.
 type subnets struct {
-	taken  ipam.Set // their addresses
+	taken  ipam.Set // union of all subnets
 	owners map[length]map[netip.Prefix]map[overlay.NetworkID]bool
 }
 
-// length is that of a family's prefixes.
+// length is a prefix length in one address family.
 type length struct {
 	v4   bool
 	bits int
@@ -51,14 +51,14 @@ func (s *subnets) remove(p netip.Prefix, owner overlay.NetworkID) {
 	}
 }
 
-// overlapping are the subnets that have an address of a prefix, with their networks.
+// overlapping yields the subnets that overlap p, with their networks.
 func (s *subnets) overlapping(p netip.Prefix) iter.Seq2[netip.Prefix, map[overlay.NetworkID]bool] {
 	return func(yield func(netip.Prefix, map[overlay.NetworkID]bool) bool) {
 		for l, all := range s.owners {
 			if l.v4 != p.Addr().Is4() {
 				continue
 			}
-			if l.bits <= p.Bits() { // one at most contains it
+			if l.bits <= p.Bits() { // at most one of this length contains p
 				around, _ := p.Addr().Prefix(l.bits)
 				if owners, there := all[around]; there && !yield(around, owners) {
 					return
@@ -74,7 +74,7 @@ func (s *subnets) overlapping(p netip.Prefix) iter.Seq2[netip.Prefix, map[overla
 	}
 }
 
-// Overlapping are the other networks that have an address of a network's subnets, sorted by name.
+// Overlapping returns the other networks whose subnets overlap those of n, sorted by name.
 func (s *State) Overlapping(n overlay.Network) (others []overlay.Network) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

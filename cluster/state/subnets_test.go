@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Who has an address is found as by a look at all subnets, whatever came and went.
+// The index finds the same overlaps as a linear search, after any additions and removals.
 func TestSubnets(t *testing.T) {
 	type owned struct {
 		netip.Prefix
@@ -54,7 +54,7 @@ func TestSubnets(t *testing.T) {
 			}
 			for o := range found {
 				if !all[o] {
-					t.Fatalf("%s of %s is found, and gone", o.Prefix, o.by)
+					t.Fatalf("found %s of %s, which was removed", o.Prefix, o.by)
 				}
 			}
 		}

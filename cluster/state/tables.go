@@ -9,11 +9,11 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// tables are the rows. Rows are replaced, never changed, so that readers may keep them.
+// tables holds the rows. Rows are replaced rather than modified, so readers may keep them.
 type tables struct {
-	applied  uint64 // index of the newest entry
-	revision uint64 // index of the newest entry that changed a row
-	digest   string // of the history up to there
+	applied  uint64 // index of the last applied entry
+	revision uint64 // index of the last entry that changed a row
+	digest   string // history digest at revision
 	level    int    // the cluster's feature level
 	cluster
 	nodes    cow[overlay.NodeID, overlay.Node]
@@ -21,11 +21,11 @@ type tables struct {
 	networks cow[overlay.NetworkID, *network]
 	tokens   cow[string, Token]
 	services cow[overlay.ServiceID, *overlay.Service]
-	members  cow[overlay.NodeID, member] // of nodes that are, and that were
+	members  cow[overlay.NodeID, member] // current and former nodes
 	done     outcomes
 
-	// What follows from the rows above, for look-ups.
-	signer  ed25519.PrivateKey // of Signing[0]
+	// Lookup tables derived from the rows above.
+	signer  ed25519.PrivateKey // derived from Signing[0]
 	removed uint64             // index of the newest removal
 	byName  map[string]overlay.NodeID
 	byHash  map[string]string // token hash to ID
@@ -36,19 +36,19 @@ type tables struct {
 	pools   map[overlay.NetworkID]*pool
 
 	servName map[serviceName]overlay.ServiceID
-	// ports are those that services publish, but for ranges.
+	// ports holds the published ports, excluding ranges.
 	ports map[overlay.ProtoPort]map[overlay.ServiceID]overlay.PublishMode
-	// ranges has the services that publish some.
+	// ranges holds the services that publish a port range.
 	ranges map[overlay.ServiceID]bool
-	// ingress counts the services of a network that are published on every node; none is no entry.
+	// ingress counts the ingress services per network. Zero counts are deleted.
 	ingress map[overlay.NetworkID]int
 
 	checkpoint overlay.Signed // cached; see signedCheckpoint
 
-	changes []key // of the command that is being applied
+	changes []key // made by the command being applied
 }
 
-// cluster is what there is one of.
+// cluster holds the cluster-wide values.
 type cluster struct {
 	overlay.Place
 	Params     overlay.Params     `json:"params"`
@@ -57,19 +57,19 @@ type cluster struct {
 	Signing    [][]byte           `json:"signingKeys"` // seeds; the first signs
 	Ring       []overlay.RingKey  `json:"ring"`
 	GossipKeys [][]byte           `json:"gossipKeys"`
-	Keying     keying             `json:"keying,omitzero"`     // level 6
-	UnlockKey  []byte             `json:"unlockKey,omitempty"` // of the managers' disks; level 7
-	NextNumber uint32             `json:"nextNumber"`          // of a node
-	NextVNI    uint32             `json:"nextVNI"`             // where the search for a free one begins
+	Keying     gossipRotation     `json:"keying,omitzero"`     // level 6
+	UnlockKey  []byte             `json:"unlockKey,omitempty"` // for encryption at rest; level 7
+	NextNumber uint32             `json:"nextNumber"`          // number of the next node
+	NextVNI    uint32             `json:"nextVNI"`             // where the search for a free VNI starts
 
-	// Of level 7.
+	// Added in level 7.
 
-	Resigning resigning `json:"resigning,omitzero"`
-	// index at which the CA came in, until all have certificates by it
+	Resigning signingRotation `json:"resigning,omitzero"`
+	// Renewing is the index of the CA rotation, until every node has a new certificate.
 	Renewing uint64           `json:"renewing,omitempty"`
 	Former   [][]byte         `json:"formerCAs,omitempty"` // see [RotateCA]
 	Made     overlay.KeyTimes `json:"made,omitzero"`       // see made
-	// Ends has, for epochs that are over, the last entry that this history has of them.
+	// Ends maps each finished epoch to its last log index in this history.
 	Ends map[uint64]uint64 `json:"ends,omitempty"`
 
 	Floating []overlay.FloatingAddress `json:"floating,omitempty"` // sorted; level 9
@@ -78,11 +78,11 @@ type cluster struct {
 	CheckpointIndex uint64 `json:"checkpointIndex,omitempty"`
 }
 
-// member is what the state keeps of a node for itself.
+// member holds data about a node that is not sent to other nodes.
 type member struct {
 	Name  string `json:"name"`
-	Token string `json:"token,omitempty"` // ID of the token that it joined by
-	// Of a node that was removed without its consent:
+	Token string `json:"token,omitempty"` // ID of the token that it joined with
+	// Set if the node was removed without its consent.
 	Removed int64 `json:"removed,omitempty"` // Unix seconds
 	Forced  bool  `json:"forced,omitempty"`
 }
@@ -91,32 +91,32 @@ type member struct {
 type network struct {
 	def    overlay.Network
 	leases map[overlay.NodeID]overlay.Signed
-	// fenced has addresses of nodes that were removed without their consent.
+	// fenced holds the addresses of nodes that were removed without their consent.
 	fenced  map[overlay.NodeID][]overlay.GrantedRange
-	resting []rest // in the order of their coming
+	cooling []cooldown // oldest first
 }
 
-// rest is a run of addresses that were given back a moment ago, for as long as others may
-// still remember who had them.
-type rest struct {
+// cooldown is a range of recently released addresses. It is held back while other nodes may still
+// associate them with their previous owner.
+type cooldown struct {
 	First netip.Addr `json:"first"`
 	Last  netip.Addr `json:"last"`
 	Until int64      `json:"until"` // Unix seconds
 }
 
-// restTime is how long addresses rest, in seconds, unless nothing else is left.
-const restTime = 60
+// cooldownSeconds is how long released addresses are held back, unless no others are left.
+const cooldownSeconds = 60
 
-// pool is the addresses of a network that are not free: reserved, leased, fenced, resting or a
-// service's.
+// pool tracks the unavailable addresses of a network: reserved, leased, fenced, cooling down or
+// used as a virtual IP.
 type pool struct {
 	used     ipam.Set
 	held     map[overlay.NodeID][]overlay.GrantedRange
 	vips     map[netip.Addr]overlay.ServiceID
-	services map[overlay.ServiceID]bool // all of the network's
+	services map[overlay.ServiceID]bool // all services in the network
 }
 
-// subnets are the network's subnets of a family.
+// subnets returns the network's subnets of one address family.
 func (n *network) subnets(v4 bool) (out []overlay.Subnet) {
 	for _, s := range n.def.Subnets {
 		if s.Prefix.Addr().Is4() == v4 {
@@ -144,7 +144,7 @@ func newTables() *tables {
 	}
 }
 
-// apply does a command, or refuses it and leaves all rows as they are.
+// apply executes a command. On error, all rows are unchanged.
 func (t *tables) apply(c Command, index uint64) (ref, error) {
 	if _, first := c.(Init); !first && t.Cluster == "" {
 		return ref{}, overlay.Errorf(overlay.NotMember,
@@ -153,15 +153,15 @@ func (t *tables) apply(c Command, index uint64) (ref, error) {
 	return c.apply(t, index)
 }
 
-// changed notes the rows that a command has changed.
+// changed records rows that the current command has changed.
 func (t *tables) changed(k ...key) { t.changes = append(t.changes, k...) }
 
-// sign states body under the cluster's signing key.
+// sign signs body with the cluster's signing key.
 func (t *tables) sign(d overlay.Domain, body any) (overlay.Signed, error) {
 	return overlay.Sign(d, t.signer, body)
 }
 
-// setCluster takes over the one-off rows, which were checked.
+// setCluster stores validated cluster-wide values.
 func (t *tables) setCluster(c cluster) {
 	t.cluster, t.signer = c, nil
 	if len(c.Signing) > 0 {
@@ -169,7 +169,7 @@ func (t *tables) setCluster(c cluster) {
 	}
 }
 
-// cow is a map that its readers share until its next change.
+// cow is a copy-on-write map.
 type cow[K comparable, V any] struct {
 	m      map[K]V
 	shared bool
@@ -177,13 +177,13 @@ type cow[K comparable, V any] struct {
 
 func newCow[K comparable, V any]() cow[K, V] { return cow[K, V]{m: map[K]V{}} }
 
-// share is the map for readers.
+// share returns the map for reading. The next edit copies it.
 func (c *cow[K, V]) share() map[K]V {
 	c.shared = true
 	return c.m
 }
 
-// edit is the map for a change.
+// edit returns the map for writing.
 func (c *cow[K, V]) edit() map[K]V {
 	if c.shared {
 		c.m, c.shared = maps.Clone(c.m), false

@@ -10,29 +10,29 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// maxDeadTokens bounds the tokens that are kept only to say why they are refused.
+// maxDeadTokens limits the invalid tokens that are kept only to explain why they are rejected.
 const maxDeadTokens = 256
 
 func unix(s int64) time.Time { return time.Unix(s, 0).UTC() }
 
 // NewToken is a join token without its secret.
 type NewToken struct {
-	ID      string       `json:"id"`   // for lists; says nothing about the secret
-	Hash    []byte       `json:"hash"` // as pki.Token.Hash gives it
+	ID      string       `json:"id"`   // for listings; reveals nothing about the secret
+	Hash    []byte       `json:"hash"` // from pki.Token.Hash
 	Role    overlay.Role `json:"role"`
 	Created int64        `json:"created"` // Unix seconds
-	Expires int64        `json:"expires"` // Unix seconds; 0 is never
-	Uses    int          `json:"uses"`    // 0 is any number
+	Expires int64        `json:"expires"` // Unix seconds; 0 means never
+	Uses    int          `json:"uses"`    // 0 means unlimited
 }
 
-// Token is a join token as the state keeps it.
+// Token is a stored join token.
 type Token struct {
 	NewToken
 	Used    int  `json:"used"`
 	Revoked bool `json:"revoked,omitempty"`
 }
 
-// Row is the token as lists show it.
+// Row returns the token as it appears in listings.
 func (t Token) Row() overlay.TokenRow {
 	r := overlay.TokenRow{ID: t.ID, Role: t.Role, Created: unix(t.Created), Uses: -1}
 	if t.Expires != 0 {
@@ -44,10 +44,10 @@ func (t Token) Row() overlay.TokenRow {
 	return r
 }
 
-// Live says whether a node may still join by the token at a time, in Unix seconds.
+// Live reports whether the token is valid at now, in Unix seconds.
 func (t Token) Live(now int64) bool { return t.check(now) == nil }
 
-// check refuses a token by which nobody may join.
+// check returns an error if the token is revoked, expired or used up.
 func (t Token) check(now int64) error {
 	const fix = "make one with `heddle token create %s` on a manager"
 	switch {
@@ -83,7 +83,7 @@ func (n NewToken) validate(t *tables) error {
 	return nil
 }
 
-// CreateToken makes a join token valid. Apply answers a [TokenResult].
+// CreateToken adds a join token. Apply returns a [TokenResult].
 type CreateToken struct {
 	Token NewToken `json:"token"`
 }
@@ -96,7 +96,7 @@ func (c CreateToken) apply(t *tables, _ uint64) (ref, error) {
 	return ref{Token: c.Token.ID}, nil
 }
 
-// RevokeToken makes a join token invalid. Apply answers a [TokenResult].
+// RevokeToken revokes a join token. Apply returns a [TokenResult].
 type RevokeToken struct {
 	ID string `json:"id"`
 }
@@ -110,7 +110,7 @@ func (c RevokeToken) apply(t *tables, _ uint64) (ref, error) {
 	return ref{Token: c.ID}, nil
 }
 
-// RotateTokens revokes all tokens of the role of the one that replaces them. Apply answers a
+// RotateTokens revokes all tokens of a role and adds Token in their place. Apply returns a
 // [TokenResult].
 type RotateTokens struct {
 	Token NewToken `json:"token"`
@@ -120,7 +120,7 @@ func (c RotateTokens) apply(t *tables, _ uint64) (ref, error) {
 	if err := c.Token.validate(t); err != nil {
 		return ref{}, err
 	}
-	for _, tok := range t.tokens.m { // in any order: each is changed alone
+	for _, tok := range t.tokens.m { // the order does not affect the result
 		if tok.Role == c.Token.Role {
 			t.revoke(tok)
 		}
@@ -137,7 +137,7 @@ func (t *tables) revoke(tok Token) {
 	}
 }
 
-// addToken adds a token that was checked, and forgets the oldest dead ones.
+// addToken adds a validated token and prunes the oldest invalid ones.
 func (t *tables) addToken(n NewToken) {
 	all := t.tokens.edit()
 	all[n.ID] = Token{NewToken: n}

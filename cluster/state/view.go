@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// View is the state at one revision. Its maps are shared: nobody may change them. It holds
-// the cluster's secrets, so it never leaves the manager.
+// View is the state at one revision. Its maps are shared and must not be modified. It contains the
+// cluster's secrets and must never leave the manager.
 type View struct {
 	Revision uint64 // Raft index of the newest change; 0 before Init
 	overlay.Place
@@ -18,29 +18,29 @@ type View struct {
 	Params     overlay.Params
 	CA         []byte             // certificate, DER
 	CAKey      ed25519.PrivateKey // secret
-	Former     [][]byte           // certificates that lead from former CAs to this one
+	Former     [][]byte           // certificates that link previous CAs to this one
 	Made       overlay.KeyTimes
 	Ring       []overlay.RingKey
 	GossipKeys [][]byte // secret
-	UnlockKey  []byte   // secret; nil where the managers' disks are not locked
+	UnlockKey  []byte   // secret; nil if autolock is off
 	Nodes      map[overlay.NodeID]overlay.Node
 	Removals   map[overlay.NodeID]overlay.Signed
-	Tokens     map[string]Token // by ID; revoked and used ones too
+	Tokens     map[string]Token // by ID, including revoked and used-up tokens
 
 	networks map[overlay.NetworkID]*network
 	services map[overlay.ServiceID]*overlay.Service
 	members  map[overlay.NodeID]member
-	keying   keying
+	keying   gossipRotation
 	removed  uint64 // index of the newest removal
 
-	resigning resigning
+	resigning signingRotation
 	renewing  uint64
 }
 
-// Ready says whether the cluster has been made.
+// Ready reports whether the cluster has been initialized.
 func (v *View) Ready() bool { return v.Cluster != "" }
 
-// Network is the row of a network.
+// Network returns the network with the given ID.
 func (v *View) Network(id overlay.NetworkID) (overlay.Network, bool) {
 	n, ok := v.networks[id]
 	if !ok {
@@ -49,10 +49,10 @@ func (v *View) Network(id overlay.NetworkID) (overlay.Network, bool) {
 	return n.def, true
 }
 
-// CountNetworks is how many networks there are.
+// CountNetworks returns the number of networks.
 func (v *View) CountNetworks() int { return len(v.networks) }
 
-// Networks are all networks, sorted by name.
+// Networks returns all networks, sorted by name.
 func (v *View) Networks() []overlay.Network {
 	all := slices.SortedFunc(maps.Values(v.networks), func(a, b *network) int {
 		return strings.Compare(a.def.Name, b.def.Name)
@@ -64,10 +64,10 @@ func (v *View) Networks() []overlay.Network {
 	return out
 }
 
-// Services are all services by ID. They are shared: nobody may change them.
+// Services returns all services by ID. The result is shared and must not be modified.
 func (v *View) Services() map[overlay.ServiceID]*overlay.Service { return v.services }
 
-// Leases are a network's leases by node; its keys are the participants.
+// Leases returns a network's leases by participant.
 func (v *View) Leases(id overlay.NetworkID) map[overlay.NodeID]overlay.Signed {
 	if n, ok := v.networks[id]; ok {
 		return n.leases
@@ -75,7 +75,7 @@ func (v *View) Leases(id overlay.NetworkID) map[overlay.NodeID]overlay.Signed {
 	return nil
 }
 
-// Managers are the nodes with the manager role, sorted by ID.
+// Managers returns the managers, sorted by ID.
 func (v *View) Managers() []overlay.Node {
 	var out []overlay.Node
 	for _, id := range slices.Sorted(maps.Keys(v.Nodes)) {

@@ -82,7 +82,7 @@ func asJSON(t tb, v any) string {
 	return string(b)
 }
 
-// seed is 32 bytes that depend on the name alone.
+// seed returns 32 bytes derived from name.
 func seed(name string) []byte { h := sha256.Sum256([]byte(name)); return h[:] }
 
 func key32(name string) ed25519.PrivateKey { return ed25519.NewKeyFromSeed(seed(name)) }
@@ -143,14 +143,14 @@ func network4(name string, subnets ...string) CreateNetwork {
 	return c
 }
 
-// service is a service of network blue with a port.
+// service returns a command that creates a service with one port in the network blue.
 func service(name string) CreateService {
 	return CreateService{ID: servID(name), Network: netID("blue"), Now: now, Spec: overlay.ServiceSpec{
 		Name: name, Mode: overlay.ModeVIP, Ports: []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}},
 	}}
 }
 
-// published is a service with ports of all nodes.
+// published is like service, with ingress ports.
 func published(name string, ports ...uint16) CreateService {
 	c := service(name)
 	for _, p := range ports {
@@ -177,7 +177,7 @@ func trust(w *world) overlay.Trust {
 	return f.Trust()
 }
 
-// leaseOf is the node's lease in a network, checked as every receiver checks it.
+// leaseOf returns the node's lease in a network, verified as a receiver would.
 func (w *world) leaseOf(network, node string) overlay.Lease {
 	w.Helper()
 	l, err := trust(w).CheckLease(w.s.View().Leases(netID(network))[nid(node)])

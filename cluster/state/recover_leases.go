@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// others are the addresses of a network that no lease may have.
-func (l *learning) others(n snapshotNetwork) *ipam.Set {
+// unleasable returns the addresses of a network that no lease may contain.
+func (l *merger) unleasable(n snapshotNetwork) *ipam.Set {
 	taken := &ipam.Set{}
 	for _, s := range n.Network.Subnets {
 		for _, r := range ipam.Reserved(s).Ranges() {
@@ -33,9 +33,9 @@ func (l *learning) others(n snapshotNetwork) *ipam.Set {
 	return taken
 }
 
-// without is a lease without what is taken, and takes the rest.
-func (l *learning) without(taken *ipam.Set, of lease, n overlay.Network) overlay.Signed {
-	left := untaken(taken, of.Grants)
+// trimLease removes the taken addresses from a lease and adds the remaining ones to taken.
+func (l *merger) trimLease(taken *ipam.Set, of lease, n overlay.Network) overlay.Signed {
+	left := takeFree(taken, of.Grants)
 	if slices.Equal(left, of.Grants) {
 		return of.signed
 	}
@@ -44,23 +44,24 @@ func (l *learning) without(taken *ipam.Set, of lease, n overlay.Network) overlay
 	return l.sign(of)
 }
 
-func (l *learning) loseAddresses(n overlay.Network, node overlay.NodeID) {
-	l.lose("addresses of node %s in network %s: others have them, too; restart its workloads there",
+func (l *merger) loseAddresses(n overlay.Network, node overlay.NodeID) {
+	l.lose("addresses of node %s in network %s: they are also assigned elsewhere; restart its workloads in that network",
 		l.Nodes[node].Name, n.Name)
 }
 
-// sign is a lease with other grants.
-func (l *learning) sign(of lease) overlay.Signed {
+// sign re-signs a lease whose grants have changed.
+func (l *merger) sign(of lease) overlay.Signed {
 	of.Index = l.Applied
 	s, err := overlay.Sign(overlay.DomainLease, ed25519.NewKeyFromSeed(l.Signing[0]), of.Lease)
-	if err != nil { // more runs than a statement has room for
+	if err != nil { // too many ranges for one signed statement
 		return of.signed
 	}
 	return s
 }
 
-// keep adds to a network's leases what they had here, and nobody has now.
-func (l *learning) keep(taken *ipam.Set, had, leases map[overlay.NodeID]overlay.Signed) {
+// keepLocalGrants gives each node back the addresses that it had in this manager's history, if they
+// are still free.
+func (l *merger) keepLocalGrants(taken *ipam.Set, had, leases map[overlay.NodeID]overlay.Signed) {
 	for _, node := range slices.Sorted(maps.Keys(had)) {
 		var old overlay.Lease
 		of := lease{signed: leases[node]}
@@ -68,15 +69,15 @@ func (l *learning) keep(taken *ipam.Set, had, leases map[overlay.NodeID]overlay.
 			of.signed.Decode(overlay.DomainLease, &of.Lease) != nil {
 			continue
 		}
-		if left := untaken(taken, old.Grants); len(left) > 0 {
+		if left := takeFree(taken, old.Grants); len(left) > 0 {
 			of.Grants = append(of.Grants, left...)
 			leases[node] = l.sign(of)
 		}
 	}
 }
 
-// untaken are the parts of grants that are free, and takes them.
-func untaken(taken *ipam.Set, grants []overlay.GrantedRange) (left []overlay.GrantedRange) {
+// takeFree returns the parts of grants that are not in taken, and adds them to it.
+func takeFree(taken *ipam.Set, grants []overlay.GrantedRange) (left []overlay.GrantedRange) {
 	for _, g := range grants {
 		for _, r := range taken.Lowest(ipam.Range{First: g.First, Last: g.Last}, math.MaxUint64) {
 			left = append(left, overlay.GrantedRange{First: r.First, Last: r.Last, Index: g.Index})
@@ -88,19 +89,19 @@ func untaken(taken *ipam.Set, grants []overlay.GrantedRange) (left []overlay.Gra
 	return left
 }
 
-// free is what still rests when other addresses are taken.
-func free(taken *ipam.Set, resting []rest) (left []rest) {
-	for _, r := range resting {
+// trimCooldown returns the parts of the cooling ranges that are not in taken.
+func trimCooldown(taken *ipam.Set, cooling []cooldown) (left []cooldown) {
+	for _, r := range cooling {
 		for _, part := range taken.Lowest(r.run(), math.MaxUint64) {
-			left = append(left, rest{part.First, part.Last, r.Until})
+			left = append(left, cooldown{part.First, part.Last, r.Until})
 		}
 	}
 	return left
 }
 
-// remain makes a cluster of one manager: those that did not answer are out, since nobody else can
-// keep them from leading a cluster of their own.
-func (l *learning) remain(t *tables, a Alone) error {
+// makeSoleManager leaves this node as the only manager. Reachable managers are demoted. Unreachable
+// ones are removed, because nothing else could stop them from leading a cluster of their own.
+func (l *merger) makeSoleManager(t *tables, a Alone) error {
 	if slices.Contains(l.removed, a.Self) || t.nodes.m[a.Self].ID == "" {
 		return overlay.Errorf(overlay.Denied,
 			"this node was removed from the cluster; recover another manager, then run `heddle leave --force` here, and join again")
