@@ -3,16 +3,15 @@ package cluster
 import (
 	"context"
 
-	"github.com/heddle-net/heddle/cluster/raftnode"
 	"github.com/heddle-net/heddle/cluster/state"
 	"github.com/heddle-net/heddle/internal/disk/autolock"
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// locks has the key with which the managers lock their disks, and locks this manager's.
+// locks manages the unlock key and this manager's encryption at rest.
 type locks struct{ *voters }
 
-// UnlockKey is the key that opens the managers' disks after a restart.
+// UnlockKey returns the key that unlocks a manager after a restart.
 func (ls *locks) UnlockKey(context.Context) (k calls.UnlockKey, err error) {
 	if key := autolock.Key(ls.state.View().UnlockKey); len(key) > 0 {
 		k.Key = key.Text()
@@ -20,7 +19,7 @@ func (ls *locks) UnlockKey(context.Context) (k calls.UnlockKey, err error) {
 	return k, nil
 }
 
-// ChangeUnlockKey has the managers lock their disks with a new key, or no more.
+// ChangeUnlockKey enables autolock with a new key, or disables it.
 func (ls *locks) ChangeUnlockKey(
 	ctx context.Context, r calls.LockRequest,
 ) (k calls.UnlockKey, err error) {
@@ -32,15 +31,15 @@ func (ls *locks) ChangeUnlockKey(
 	if err != nil {
 		return k, err
 	}
-	return ls.UnlockKey(ctx) // a repeated request finds that of the first time
+	return ls.UnlockKey(ctx) // a retry gets the first attempt's key
 }
 
-// DiskKey is the key with which this manager's disk is to be locked, or nil, by the managers' word
-// of a revision.
+// DiskKey returns the current unlock key, or nil if autolock is off, and the revision it was read
+// at.
 func (ls *locks) DiskKey() (key autolock.Key, revision uint64) {
 	v := ls.state.View()
 	return v.UnlockKey, v.Revision
 }
 
-// LockDisk encrypts what this manager has of the managers' log, and will have.
-func (ls *locks) LockDisk(lock *autolock.Lock) error { return raftnode.SetLock(ls.raft, lock) }
+// LockDisk encrypts this manager's existing and future Raft log and snapshots.
+func (ls *locks) LockDisk(lock *autolock.Lock) error { return ls.raft.SetLock(lock) }

@@ -12,7 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// fault happens to a manager for some time. It has ended when do returns.
+// fault is injected into a manager for some time. It is over when do returns.
 type fault struct {
 	name string
 	do   func(m *manager, d time.Duration)
@@ -30,7 +30,7 @@ var faults = []fault{
 	{"deaf", func(m *manager, d time.Duration) { m.cutOff(d, false, true) }},
 	{"disk full", func(m *manager, d time.Duration) { m.disk.fail(d, func(k *memoryDisk, on bool) { k.full = on }) }},
 	{"disk hangs", func(m *manager, d time.Duration) { m.disk.fail(2*d, func(k *memoryDisk, on bool) { k.hangs = on }) }},
-	// As a leader it does not notice that it leads nobody any more.
+	// A leader in this state does not notice that it has lost its followers.
 	{"disk hangs and cut off", func(m *manager, d time.Duration) {
 		var both sync.WaitGroup
 		both.Go(func() { m.cutOff(d, true, true) })
@@ -52,14 +52,14 @@ var faults = []fault{
 				return
 			}
 			c := r.ReloadableConfig()
-			c.TrailingLogs = 8 // who was away for long needs the snapshot
+			c.TrailingLogs = 8 // so that a lagging follower needs the snapshot
 			_ = r.ReloadConfig(c)
 			_ = r.Snapshot().Error()
 		}
 	}},
 }
 
-// disturb has faults happen, one after the other, until the clients are done.
+// disturb injects faults one after another until the clients are done.
 func (w *world) disturb(r *rand.Rand, over <-chan struct{}) {
 	for {
 		select {
@@ -80,7 +80,8 @@ func (w *world) disturb(r *rand.Rand, over <-chan struct{}) {
 	}
 }
 
-// forget loses the manager's log. Only one at a time does, since two of three may have all there is.
+// forget deletes the manager's log. Only one manager does so at a time, because an entry may exist
+// on only two.
 func (m *manager) forget(time.Duration) {
 	if !m.forgetting.TryLock() {
 		return
@@ -89,7 +90,7 @@ func (m *manager) forget(time.Duration) {
 	m.kill()
 	m.disk, m.dir, m.lost = newMemoryDisk(), m.t.TempDir(), true
 	m.start(false)
-	m.eventually("vote of who forgot", func() bool { n, _ := m.running(); return n != nil && n.Votes() })
+	m.eventually("vote for the manager that lost its log", func() bool { n, _ := m.running(); return n != nil && n.Votes() })
 }
 
 func (m *manager) cutOff(d time.Duration, mute, deaf bool) {
@@ -106,7 +107,7 @@ func (m *manager) cutOff(d time.Duration, mute, deaf bool) {
 	set(false)
 }
 
-// memoryDisk keeps a log in memory. What is written is synced.
+// memoryDisk keeps a log in memory. Every write is durable.
 type memoryDisk struct {
 	log *raft.InmemStore
 
@@ -127,7 +128,7 @@ func (d *memoryDisk) fail(long time.Duration, set func(d *memoryDisk, on bool)) 
 	}
 }
 
-// works says whether the disk takes writes.
+// works reports whether the disk accepts writes.
 func (d *memoryDisk) works() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -136,7 +137,7 @@ func (d *memoryDisk) works() bool {
 
 func (d *memoryDisk) open() *openLog { return &openLog{InmemStore: d.log, disk: d} }
 
-// openLog is the log as one process has it open.
+// openLog is one process's handle on the log.
 type openLog struct {
 	*raft.InmemStore
 	disk *memoryDisk
@@ -147,7 +148,7 @@ type openLog struct {
 func (l *openLog) close()       { l.shut.Store(true) }
 func (l *openLog) Close() error { l.close(); return nil }
 
-// write waits until a write may be done.
+// write blocks or fails as the disk's current fault dictates.
 func (l *openLog) write() error {
 	for slept := false; !l.shut.Load(); time.Sleep(50 * time.Millisecond) {
 		l.disk.mu.Lock()

@@ -11,27 +11,28 @@ import (
 	"github.com/heddle-net/heddle/internal/failpoint"
 )
 
-// State is what commands are applied to. Apply and Restore are never called at the same time.
+// State is the replicated state machine. Apply and Restore are never called concurrently.
 type State interface {
-	// Apply executes a committed command. The result goes to whoever proposed it. An error
-	// means that this build can't go on (an unknown command): the node stops, since skipping
-	// what others execute would make it differ from them.
+	// Apply executes a committed command and returns the result for its proposer. An error means
+	// that this build cannot apply the command. The node then stops, because skipping the command
+	// would make it diverge.
 	Apply(index uint64, command []byte) (result any, err error)
-	// Snapshot captures the state and returns what writes it, which runs beside later Applies.
+	// Snapshot captures the state and returns a function that writes it, concurrently with later
+	// calls to Apply.
 	Snapshot() (SnapshotWriter, error)
-	// Restore replaces the state by a snapshot.
+	// Restore replaces the state with a snapshot.
 	Restore(io.Reader) error
 }
 
-// fsm fits a State to the library.
+// fsm adapts a State to raft.FSM.
 type fsm struct {
 	state   State
 	applied atomic.Uint64
 	moved   *signal // after each Apply and Restore
 
 	once sync.Once
-	bad  chan struct{} // closed when the state can't go on
-	err  error         // why; read it after bad is closed
+	bad  chan struct{} // closed on a fatal error
+	err  error         // valid once bad is closed
 }
 
 func newFSM(s State, moved *signal) *fsm {
@@ -54,7 +55,7 @@ func (f *fsm) broken() bool {
 	}
 }
 
-// failed is an Apply's answer from a state that can't go on.
+// failed is the result of Apply after a fatal error.
 type failed struct{ err error }
 
 func (f *fsm) Apply(l *raft.Log) any {
@@ -123,7 +124,7 @@ func (s snapshot) Persist(sink raft.SnapshotSink) error {
 
 func (s snapshot) Release() {}
 
-// signal wakes all who wait for something to change.
+// signal wakes all goroutines that are waiting for a change.
 type signal struct {
 	mu sync.Mutex
 	ch chan struct{}

@@ -12,23 +12,23 @@ import (
 	"github.com/heddle-net/heddle/internal/disk"
 )
 
-// Rewrite has the next Open go on with a log on which a write has failed.
+// Rewrite copies a log on which a write has failed, so that it can be opened again.
 func Rewrite(dir string) error { return disk.Rewrite(filepath.Join(dir, logFile)) }
 
-// whole says why this manager can't go on with its log and snapshots, or nil.
-func (n *Node) whole() error {
+// checkStorage cleans up after an interrupted snapshot, then verifies the log and snapshots.
+func (n *Node) checkStorage() error {
 	if err := dropUnfinished(filepath.Join(n.Dir, "snapshots")); err != nil {
 		return err
 	}
 	s := n.store.store
-	err := sound(s, n.snaps, n.Self)
+	err := verifyLog(s, n.snaps, n.Self)
 	if errors.Is(err, raft.ErrLogNotFound) && dropReplaced(s, n.snaps) == nil {
-		err = sound(s, n.snaps, n.Self)
+		err = verifyLog(s, n.snaps, n.Self)
 	}
 	return err
 }
 
-// dropUnfinished removes the snapshots that were being written or removed when a manager ended.
+// dropUnfinished removes snapshots that were being written or deleted when the manager stopped.
 func dropUnfinished(dir string) error {
 	all, err := os.ReadDir(dir)
 	for _, s := range all {
@@ -41,16 +41,16 @@ func dropUnfinished(dir string) error {
 	return err
 }
 
-// dropReplaced removes the entries that the newest snapshot has, too. The library keeps some for
-// slow followers. Where the snapshot came from the leader, or a recovery ended half-way, the log
-// does not go on behind them, but behind the snapshot.
+// dropReplaced removes log entries that the newest snapshot covers. The library keeps some for slow
+// followers. If the snapshot came from the leader or a recovery was interrupted, there is a gap
+// between those entries and the ones after the snapshot.
 func dropReplaced(s store, snaps raft.SnapshotStore) error {
 	all, err := snaps.List()
 	if err != nil {
 		return err
 	}
 	for _, m := range all {
-		_, r, err := snaps.Open(m.ID) // checks its sum
+		_, r, err := snaps.Open(m.ID) // verifies its checksum
 		if err != nil {
 			continue
 		}

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// A manager was off for so long that the leader sent it a snapshot. Its log has entries from before
-// and after that, and none between: it is whole.
-func TestALogGoesOnBehindASnapshot(t *testing.T) {
+// A manager that was down long enough to receive a snapshot has a gap in its log before that
+// snapshot. The log is still valid.
+func TestLogWithGapBeforeSnapshot(t *testing.T) {
 	g := newGroup(t, 3)
 	g.up()
 	g.propose("a")
@@ -36,7 +36,7 @@ func TestALogGoesOnBehindASnapshot(t *testing.T) {
 	g.propose("e")
 	g.agree([]string{"a", "b", "c", "d", "e"})
 	late.end()
-	for range 2 { // as found, and as it is left
+	for range 2 { // before and after the cleanup
 		n, err := Open(late.config())
 		if err != nil {
 			t.Fatal(err)
@@ -48,8 +48,8 @@ func TestALogGoesOnBehindASnapshot(t *testing.T) {
 	g.agree([]string{"a", "b", "c", "d", "e"})
 }
 
-// A snapshot that was cut off by the end of its manager goes at the next start, a whole one stays.
-func TestUnfinishedSnapshotsGo(t *testing.T) {
+// A partly written snapshot is removed at the next start, and a complete one is kept.
+func TestUnfinishedSnapshotsAreRemoved(t *testing.T) {
 	m := written(t, "a")
 	m.open()
 	m.run()
@@ -70,6 +70,6 @@ func TestUnfinishedSnapshotsGo(t *testing.T) {
 	}
 	n.Close()
 	if left, err := os.ReadDir(dir); err != nil || len(left) != 1 {
-		t.Errorf("there are %v, %v", left, err)
+		t.Errorf("remaining snapshots = %v, %v; want 1", left, err)
 	}
 }

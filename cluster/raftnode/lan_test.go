@@ -11,8 +11,8 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// lan carries messages between managers in virtual time. What is cut waits, as with TCP, until it
-// passes or nobody waits for the answer any more.
+// lan carries messages between managers in virtual time. As with TCP, a message on a cut link waits
+// until the link heals or the sender times out.
 type lan struct {
 	mu    sync.Mutex
 	hosts map[raft.ServerID]*wire
@@ -42,12 +42,12 @@ func (l *lan) passes(from, to raft.ServerID) bool {
 	return !l.cut[[2]raft.ServerID{from, to}]
 }
 
-// wire is a manager's place in a lan, for as long as it runs. It implements transport.
+// wire is a running manager's connection to a lan. It implements transport.
 type wire struct {
 	*lan
 	self raft.ServerID
 	in   chan raft.RPC
-	beat atomic.Pointer[func(raft.RPC)] // takes heartbeats, also while the disk hangs
+	beat atomic.Pointer[func(raft.RPC)] // handles heartbeats, even while the disk hangs
 	down chan struct{}
 	once sync.Once
 }
@@ -65,7 +65,7 @@ var (
 	errTimeout = errors.New("i/o timeout")
 )
 
-// travel waits until a message has come from one host to another.
+// travel waits until a message has been delivered.
 func (w *wire) travel(from, to raft.ServerID, end time.Time) error {
 	time.Sleep(time.Duration(rand.Int64N(int64(time.Millisecond))))
 	for !w.passes(from, to) {
@@ -134,7 +134,7 @@ func send[R any](w *wire, to raft.ServerID, command any, data io.Reader, resp *R
 }
 
 func (w *wire) AppendEntries(id raft.ServerID, _ raft.ServerAddress, r *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	own := *r // who gets them keeps them
+	own := *r // the receiver keeps the entries
 	own.Entries = nil
 	for _, e := range r.Entries {
 		entry := *e
@@ -165,7 +165,7 @@ func (w *wire) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.Ap
 
 func (w *wire) SetHeartbeatHandler(f func(raft.RPC))                    { w.beat.Store(&f) }
 func (w *wire) Consumer() <-chan raft.RPC                               { return w.in }
-func (w *wire) LocalAddr() raft.ServerAddress                           { return raft.ServerAddress(w.self) } // by it others know for whom they voted
+func (w *wire) LocalAddr() raft.ServerAddress                           { return raft.ServerAddress(w.self) } // voters record whom they voted for by this address
 func (w *wire) EncodePeer(_ raft.ServerID, a raft.ServerAddress) []byte { return []byte(a) }
 func (w *wire) DecodePeer(b []byte) raft.ServerAddress                  { return raft.ServerAddress(b) }
 func (w *wire) CloseStreams()                                           {}

@@ -12,21 +12,21 @@ import (
 	"github.com/heddle-net/heddle/internal/failpoint"
 )
 
-// A manager that has lost its log has forgotten what it acknowledged, and whom it voted for. If it
-// went on as before, an entry that two of three had could be lost. So the leader takes its vote
-// first. From then on it learns the log, and counts itself as a voter only by an entry after that:
-// older ones that it reads again say that it is one, too.
+// A manager that has lost its log no longer knows what it acknowledged or whom it voted for. If it
+// kept voting, an entry stored on two of three managers could be lost. The leader therefore first
+// makes it a non-voter. It then catches up, and considers itself a voter only on the basis of a
+// later entry, because the older entries that it replays also list it as one.
 
-// keyLearns is where the log's file keeps that entry.
+// keyLearns stores that entry's index in the log file.
 var keyLearns = []byte("heddle/learns-after")
 
-// never is an election timeout of a manager that must not stand for one.
+// never is the election timeout of a manager that must not become a candidate.
 const never = 365 * 24 * time.Hour
 
-var errLearns = errors.New("this manager has lost its log, and has no vote until it has caught up")
+var errNonVoter = errors.New("this manager has lost its Raft log and is a non-voter until it catches up")
 
-// Forgot says that this manager has no log. It must not run before LearnAfter, unless it founds a
-// cluster or the others are older than this.
+// Forgot reports whether this manager has no log. If so, call LearnAfter before Run, unless it is
+// bootstrapping a cluster or the other managers are too old to support that.
 func (n *Node) Forgot() bool {
 	if n.learns.Load() > 0 {
 		return false
@@ -35,18 +35,18 @@ func (n *Node) Forgot() bool {
 	return err == nil && !used
 }
 
-// LearnAfter has a manager without a log take part in Raft without a vote, until an entry after
-// this one gives it one. Call it before Run.
+// LearnAfter makes a manager without a log act as a non-voter until an entry after the given one
+// makes it a voter. Call it before Run.
 func (n *Node) LearnAfter(entry uint64) error {
 	if err := n.store.store.SetUint64(keyLearns, entry); err != nil {
-		return fmt.Errorf("write the raft log: %w", err)
+		return fmt.Errorf("failed to write Raft log: %w", err)
 	}
 	n.learns.Store(entry)
 	return nil
 }
 
-// learn returns when this manager may vote, or ctx has ended.
-func (n *Node) learn(ctx context.Context, r *raft.Raft) {
+// awaitVote waits until this manager may vote again or ctx is done.
+func (n *Node) awaitVote(ctx context.Context, r *raft.Raft) {
 	for n.learns.Load() > 0 {
 		servers, last, err := n.Configured(ctx)
 		if err == nil && last >= n.learns.Load() &&
@@ -54,7 +54,7 @@ func (n *Node) learn(ctx context.Context, r *raft.Raft) {
 			failpoint.At("return/vote") == nil &&
 			n.store.store.SetUint64(keyLearns, 0) == nil {
 			n.learns.Store(0)
-			_ = n.hurry(r) // fails for timeouts that the library refused at the start
+			_ = n.applyTimeouts(r) // fails only for timeouts that would have been rejected at startup
 			n.changed.broadcast()
 			return
 		}
@@ -66,8 +66,8 @@ func (n *Node) learn(ctx context.Context, r *raft.Raft) {
 	}
 }
 
-// hearing passes on what others ask of this manager, but for votes while it has none.
-func (n *Node) hearing(in <-chan raft.RPC, enough <-chan struct{}) <-chan raft.RPC {
+// filterVotes passes on incoming RPCs, but rejects election RPCs while this manager may not vote.
+func (n *Node) filterVotes(in <-chan raft.RPC, done <-chan struct{}) <-chan raft.RPC {
 	if n.learns.Load() == 0 {
 		return in
 	}
@@ -75,15 +75,15 @@ func (n *Node) hearing(in <-chan raft.RPC, enough <-chan struct{}) <-chan raft.R
 	go func() {
 		for {
 			select {
-			case <-enough:
+			case <-done:
 				return
 			case rpc := <-in:
-				if n.learns.Load() > 0 && refused(rpc) {
+				if n.learns.Load() > 0 && rejectElection(rpc) {
 					continue
 				}
 				select {
 				case out <- rpc:
-				case <-enough:
+				case <-done:
 					return
 				}
 			}
@@ -92,15 +92,15 @@ func (n *Node) hearing(in <-chan raft.RPC, enough <-chan struct{}) <-chan raft.R
 	return out
 }
 
-// refused answers what asks for a vote, or for standing for election, with a no.
-func refused(rpc raft.RPC) bool {
+// rejectElection rejects a vote, pre-vote or timeout-now request, and reports whether rpc was one.
+func rejectElection(rpc raft.RPC) bool {
 	switch r := rpc.Command.(type) {
 	case *raft.RequestVoteRequest:
 		rpc.Respond(&raft.RequestVoteResponse{RPCHeader: r.RPCHeader, Term: r.Term}, nil)
 	case *raft.RequestPreVoteRequest:
 		rpc.Respond(&raft.RequestPreVoteResponse{RPCHeader: r.RPCHeader, Term: r.Term}, nil)
 	case *raft.TimeoutNowRequest:
-		rpc.Respond(&raft.TimeoutNowResponse{RPCHeader: r.RPCHeader}, errLearns)
+		rpc.Respond(&raft.TimeoutNowResponse{RPCHeader: r.RPCHeader}, errNonVoter)
 	default:
 		return false
 	}

@@ -16,11 +16,11 @@ import (
 	"github.com/heddle-net/heddle/internal/disk/autolock"
 )
 
-// lockedLog is a log whose commands are encrypted where it has a lock, which it can get while it is
-// in use. What is no command, as the term and the vote, is no secret.
+// lockedLog is a log store that encrypts commands if it has a lock, which can be set while it is in
+// use. Other data, such as the term and vote, is not secret.
 type lockedLog struct {
 	path string
-	mu   sync.RWMutex // held to replace the file
+	mu   sync.RWMutex // write-locked to replace the file
 	file store
 	lock *autolock.Lock
 }
@@ -78,22 +78,22 @@ func (s *lockedLog) StoreLogs(all []*raft.Log) error {
 	return s.use(func(f store) error { return f.StoreLogs(sealed(all, s.lock)) })
 }
 
-// sealed are entries as the disk has them.
+// sealed returns the entries as they are stored on disk.
 func sealed(all []*raft.Log, lock *autolock.Lock) []*raft.Log {
 	if lock == nil {
 		return all
 	}
 	out := make([]*raft.Log, len(all))
 	for i, l := range all {
-		own := *l // the library goes on with l
+		own := *l // the library keeps using l
 		own.Data = lock.Seal(l.Data)
 		out[i] = &own
 	}
 	return out
 }
 
-// setLock writes the file anew with its commands encrypted, so that nothing of before stays in it.
-// mark is that of the log.
+// setLock rewrites the log into a new encrypted file, so that no plaintext remains. m is the log's
+// mark.
 func (s *lockedLog) setLock(lock *autolock.Lock, m *mark) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,7 +106,7 @@ func (s *lockedLog) setLock(lock *autolock.Lock, m *mark) error {
 	}
 	err := copySettings(s.path, next)
 	if err == nil {
-		m.clear() // the numbers of the new file's transactions are lower
+		m.clear() // the new file has lower transaction numbers
 		err = os.Rename(next, s.path)
 	}
 	file, e := openFile(s.path)
@@ -118,10 +118,10 @@ func (s *lockedLog) setLock(lock *autolock.Lock, m *mark) error {
 	return nil
 }
 
-const copiedAtOnce = 256 // entries
+const copyBatchSize = 256 // entries
 
 func (s *lockedLog) copyTo(path string, lock *autolock.Lock) error {
-	_ = os.Remove(path) // of a copy that was not finished
+	_ = os.Remove(path) // left by an interrupted copy
 	to, err := openFile(path)
 	if err != nil {
 		return err
@@ -129,9 +129,9 @@ func (s *lockedLog) copyTo(path string, lock *autolock.Lock) error {
 	first, err := s.file.FirstIndex()
 	last, e := s.file.LastIndex()
 	err = errors.Join(err, e)
-	for ; err == nil && first != 0 && first <= last; first += copiedAtOnce {
+	for ; err == nil && first != 0 && first <= last; first += copyBatchSize {
 		var some []*raft.Log
-		for i := first; err == nil && i <= min(last, first+copiedAtOnce-1); i++ {
+		for i := first; err == nil && i <= min(last, first+copyBatchSize-1); i++ {
 			l := &raft.Log{}
 			if err = s.file.GetLog(i, l); err == nil {
 				l.Data, err = s.lock.Unseal(l.Data)
@@ -145,9 +145,9 @@ func (s *lockedLog) copyTo(path string, lock *autolock.Lock) error {
 	return errors.Join(err, to.Close())
 }
 
-// copySettings copies all that a log's file has beside the log, as the term and the vote.
+// copySettings copies the stable store, which holds the term and vote, between log files.
 func copySettings(from, to string) error {
-	settings := []byte("conf") // as the library calls them
+	settings := []byte("conf") // the library's bucket name
 	return withFile(from, func(old *bbolt.DB) error {
 		return withFile(to, func(next *bbolt.DB) error {
 			return old.View(func(r *bbolt.Tx) error {
@@ -167,7 +167,7 @@ func withFile(path string, do func(*bbolt.DB) error) error {
 	return errors.Join(do(db), db.Close())
 }
 
-// lockedSnapshots are encrypted where there is a lock.
+// lockedSnapshots is a snapshot store that encrypts snapshots if it has a lock.
 type lockedSnapshots struct {
 	raft.SnapshotStore
 	dir  string
@@ -191,9 +191,9 @@ func (s *lockedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, er
 		b, err = s.locked().Unseal(b)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("read snapshot %s: %w", id, err)
+		return nil, nil, fmt.Errorf("failed to read snapshot %s: %w", id, err)
 	}
-	m.Size = int64(len(b)) // by which other managers know its end
+	m.Size = int64(len(b)) // receivers use it to find the end
 	return m, io.NopCloser(bytes.NewReader(b)), nil
 }
 
@@ -208,7 +208,7 @@ func (s *lockedSnapshots) Create(
 	return sink, err
 }
 
-// lockedSink encrypts a snapshot when it is whole.
+// lockedSink buffers a snapshot and encrypts it on Close.
 type lockedSink struct {
 	raft.SnapshotSink
 	lock  *autolock.Lock
@@ -224,7 +224,7 @@ func (s *lockedSink) Close() error {
 	return s.SnapshotSink.Close()
 }
 
-// setLock writes the newest snapshot anew, encrypted, and removes the others.
+// setLock rewrites the newest snapshot with encryption and removes the others.
 func (s *lockedSnapshots) setLock(lock *autolock.Lock) error {
 	old, err := s.List()
 	if err != nil || len(old) == 0 {
@@ -258,19 +258,19 @@ func (s *lockedSnapshots) setLock(lock *autolock.Lock) error {
 	return err
 }
 
-// keyLock is where the log's file says with which lock all of it, and all snapshots, are encrypted.
+// keyLock stores the name of the lock with which the whole log and all snapshots are encrypted.
 var keyLock = []byte("heddle/lock")
 
-// SetLock encrypts what a manager has on its disk from now on, and what it has there already.
-func SetLock(n *Node, lock *autolock.Lock) error {
+// SetLock encrypts the manager's existing and future log entries and snapshots.
+func (n *Node) SetLock(lock *autolock.Lock) error {
 	if name, err := n.store.Get(keyLock); err == nil && string(name) == lock.Name() {
 		return nil
 	}
 	if err := n.snaps.setLock(lock); err != nil {
-		return fmt.Errorf("encrypt the managers' snapshots: %w", err)
+		return fmt.Errorf("failed to encrypt Raft snapshots: %w", err)
 	}
 	if err := n.log.setLock(lock, n.store.mark); err != nil {
-		return fmt.Errorf("encrypt the managers' log: %w", err)
+		return fmt.Errorf("failed to encrypt Raft log: %w", err)
 	}
 	return n.log.Set(keyLock, []byte(lock.Name()))
 }

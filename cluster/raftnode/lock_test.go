@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/internal/disk/autolock"
 )
 
-// What a manager has on its disk can be read with its lock alone, also what it had before, and it goes
-// on as the manager that it was.
+// After SetLock, neither old nor new data is readable without the lock, and the manager keeps
+// working.
 func TestLock(t *testing.T) {
 	g := newGroup(t, 3)
 	g.up()
@@ -38,26 +38,26 @@ func TestLock(t *testing.T) {
 		t.Fatal(err)
 	}
 	if !holds() {
-		t.Fatal("the test does not see a secret that is there")
+		t.Fatal("secret not found on the unencrypted disk")
 	}
-	for range 2 { // the second time there is nothing to do
-		if err := SetLock(m.Node, lock); err != nil {
+	for range 2 { // the second call does nothing
+		if err := m.SetLock(lock); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if holds() {
-		t.Error("the secret can be read")
+		t.Error("the secret is still on disk in plaintext")
 	}
 	g.propose(secret + "'s successor")
 	if err := m.raft.Load().Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}
 	if holds() {
-		t.Error("what came later can be read")
+		t.Error("a later entry is on disk in plaintext")
 	}
 	m.end()
 	if _, err := Open(m.config()); err == nil {
-		t.Error("it opens without the lock")
+		t.Error("Open succeeded without the lock")
 	}
 	m.lock = lock
 	m.open()

@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// sink passes the library's log on for those who debug it. What an operator is to know of it the
-// daemon says itself.
+// sink forwards the library's log at debug level. The daemon itself logs what operators need to
+// know.
 type sink struct{ log *slog.Logger }
 
 func (s sink) Accept(_ string, level hclog.Level, msg string, args ...any) {

@@ -9,8 +9,8 @@ import (
 	"github.com/hashicorp/go-hclog"
 )
 
-// The library's lines are for those who debug it, and read like others.
-func TestRaftsLinesAreForDebugging(t *testing.T) {
+// The library logs at debug level, in the daemon's format.
+func TestLibraryLogsAtDebugLevel(t *testing.T) {
 	for level, want := range map[slog.Level]string{
 		slog.LevelInfo:  "",
 		slog.LevelDebug: `level=DEBUG msg="raft: initial configuration" index=1 servers="[a b]"`,

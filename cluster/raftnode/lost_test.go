@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/internal/disk/disktest"
 )
 
-// written is a lone manager that has taken some commands and ended.
+// written returns a stopped single manager that has committed the commands.
 func written(t *testing.T, commands ...string) *member {
 	t.Helper()
 	g := newGroup(t, 1)
@@ -26,7 +26,7 @@ func written(t *testing.T, commands ...string) *member {
 	}
 	m := g.members[0]
 	m.end()
-	n, err := Open(m.config()) // which names the log's owner
+	n, err := Open(m.config()) // records the log's owner
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +34,7 @@ func written(t *testing.T, commands ...string) *member {
 	return m
 }
 
-// Whatever happens to a manager's log is found before anything panics, or acts by it.
+// Any corruption of the log is detected before it causes a panic or is acted on.
 func TestALostLogIsFound(t *testing.T) {
 	m, other := written(t, "first"), written(t, strings.Split(strings.Repeat("x", 20), "")...)
 	path := filepath.Join(m.dir, logFile)
@@ -57,7 +57,7 @@ func TestALostLogIsFound(t *testing.T) {
 		n, err := Open(m.config())
 		if err == nil {
 			if !bytes.Contains(damaged, []byte("the last command")) {
-				t.Errorf("%s: it goes on without its last command", d.Name)
+				t.Errorf("%s: opened a log that lacks its last command", d.Name)
 			}
 			n.Close()
 		} else if !errors.Is(err, ErrLost) {
@@ -71,7 +71,7 @@ func TestALostLogIsFound(t *testing.T) {
 		t.Fatal(err)
 	}
 	if n, err := Open(m.config()); err != nil {
-		t.Errorf("an old log, for want of another: %v", err)
+		t.Errorf("failed to open an accepted rolled-back log: %v", err)
 	} else {
 		n.Close()
 	}
@@ -79,13 +79,13 @@ func TestALostLogIsFound(t *testing.T) {
 	disktest.Write(t, markPath(m.dir), mark)
 	n, err := Open(m.config())
 	if err != nil {
-		t.Fatalf("the whole log: %v", err)
+		t.Fatalf("failed to open the intact log: %v", err)
 	}
 	n.Close()
 }
 
-// A torn snapshot is harmless while the log has all, and a lost log when it does not.
-func TestALostSnapshotIsFound(t *testing.T) {
+// A corrupt snapshot makes Open fail with ErrLost.
+func TestCorruptSnapshotIsDetected(t *testing.T) {
 	m := written(t, "a", "b")
 	m.open()
 	m.run()
@@ -105,8 +105,8 @@ func TestALostSnapshotIsFound(t *testing.T) {
 	}
 }
 
-// Two of three had a write, and one of the two loses its log: it does not help to elect the third,
-// which lacks the write. It gets the log anew, and then its vote.
+// One of the two managers that stored a write loses its log. It must not help elect the third,
+// which lacks the write. It regains its vote only after catching up.
 func TestWhoForgotHasNoVote(t *testing.T) {
 	g := newGroup(t, 3)
 	g.up()
@@ -132,7 +132,7 @@ func TestWhoForgotHasNoVote(t *testing.T) {
 		t.Fatal(err)
 	}
 	if forgetful.Node = n; !n.Forgot() {
-		t.Fatal("a manager without a log does not know that it forgot")
+		t.Fatal("Forgot() = false for a manager without a log")
 	}
 	late.open()
 	late.run()
@@ -150,35 +150,35 @@ func TestWhoForgotHasNoVote(t *testing.T) {
 	forgetful.run()
 	g.agree([]string{"a", "b"})
 	if n.Votes() {
-		t.Error("it votes before it was given a vote again")
+		t.Error("the manager votes before it was made a voter again")
 	}
 	if err := l.AddVoter(g.ctx(), n.Self, forgetful.port.Addr()); err != nil {
 		t.Fatal(err)
 	}
 	forgetful.wait("vote", n.Votes)
-	l.end() // the other two go on
+	l.end() // the other two keep a quorum
 	g.propose("c")
 	g.agree([]string{"a", "b", "c"})
 }
 
-// While a manager learns what it forgot it refuses all that makes leaders.
+// A manager that is catching up after losing its log rejects all election RPCs.
 func TestALearnerRefusesVotes(t *testing.T) {
 	n := &Node{}
 	n.learns.Store(7)
 	in, enough := make(chan raft.RPC), make(chan struct{})
 	defer close(enough)
-	out := n.hearing(in, enough)
+	out := n.filterVotes(in, enough)
 	for _, ask := range []any{&raft.RequestVoteRequest{}, &raft.RequestPreVoteRequest{}, &raft.TimeoutNowRequest{}} {
 		answer := make(chan raft.RPCResponse, 1)
 		in <- raft.RPC{Command: ask, RespChan: answer}
 		switch r := (<-answer); a := r.Response.(type) {
 		case *raft.RequestVoteResponse:
 			if a.Granted {
-				t.Error("it votes")
+				t.Error("vote was granted")
 			}
 		case *raft.RequestPreVoteResponse:
 			if a.Granted {
-				t.Error("it votes beforehand")
+				t.Error("pre-vote was granted")
 			}
 		default:
 			if r.Error == nil {
@@ -193,7 +193,7 @@ func TestALearnerRefusesVotes(t *testing.T) {
 	<-out
 }
 
-// A manager whose disk was full begins again on the same log, in the same process.
+// A manager whose disk was full restarts on the same log, in the same process.
 func TestAFullDiskIsLeftBehind(t *testing.T) {
 	g := newGroup(t, 1)
 	g.up()
@@ -204,7 +204,7 @@ func TestAFullDiskIsLeftBehind(t *testing.T) {
 	ctx, cancel := context.WithTimeout(g.ctx(), 5*time.Second)
 	defer cancel()
 	if _, err := m.Propose(ctx, []byte("lost")); err == nil {
-		t.Error("a full disk took a write")
+		t.Error("a write to a full disk succeeded")
 	}
 	err := <-m.ended
 	m.stop = nil
@@ -220,12 +220,12 @@ func TestAFullDiskIsLeftBehind(t *testing.T) {
 	m.run()
 	g.propose("b")
 	if all := m.state.all(); all[0] != "a" || all[len(all)-1] != "b" {
-		t.Errorf("it has %q", all)
+		t.Errorf("applied commands = %q", all)
 	}
 }
 
-// What older versions wrote has no sums, and opens.
-func TestALogWithoutSumsOpens(t *testing.T) {
+// A log from an older version has no checksums and still opens.
+func TestLogWithoutChecksumsOpens(t *testing.T) {
 	m := written(t)
 	s, err := openStore(m.dir)
 	if err != nil {

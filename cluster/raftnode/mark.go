@@ -12,13 +12,16 @@ import (
 	"github.com/heddle-net/heddle/internal/disk"
 )
 
-// mark keeps the number of the log's newest transaction, so that a log is recognised that is older
-// than what was acknowledged. It stands beside the log's directory, which may be set back whole. A
-// file in the directory has the same ID: where it is gone, the mark is of another log, and doesn't
-// count. The mark is not synced: a power failure can only set it back. A nil mark keeps nothing.
+// mark records the number of the log's newest transaction, to detect a log that was rolled back
+// after entries were acknowledged. It is stored outside the log's directory, which may be restored
+// as a whole. A file inside the directory has the same ID; without that file, the mark belongs to
+// another log and is ignored.
+//
+// The mark is not synced, because a power failure can only make it older. A nil mark records
+// nothing.
 type mark struct {
 	log   string
-	inner string // the file in the directory; its number is that of the first start
+	inner string // the file inside the directory; holds the number at first start
 	id    []byte
 	file  *os.File
 }
@@ -28,12 +31,12 @@ const markID = 16 // bytes
 func markPath(dir string) string  { return dir + ".acknowledged" }
 func innerMark(dir string) string { return filepath.Join(dir, "acknowledged") }
 
-// openMark opens the mark of the log in dir, which must be there. A node that can't have one goes
-// on without.
+// openMark opens the mark for the existing log in dir. It returns nil on failure, and the node then
+// runs without one.
 func openMark(dir string) *mark {
 	tx, id := readMark(innerMark(dir))
 	known := tx > 0 && id != nil
-	if id == nil { // a new log, or one of an older version
+	if id == nil { // a new log, or one from an older version
 		id = make([]byte, markID)
 		_, _ = rand.Read(id) // never fails
 	}
@@ -44,12 +47,12 @@ func openMark(dir string) *mark {
 	m := &mark{filepath.Join(dir, logFile), innerMark(dir), id, f}
 	m.set()
 	if tx, err := disk.Tx(m.log); err == nil && !known {
-		_ = os.WriteFile(m.inner, m.text(tx), 0o600) // without it the mark does not count
+		_ = os.WriteFile(m.inner, m.text(tx), 0o600) // on failure, the mark is ignored
 	}
 	return m
 }
 
-// text is what a mark's file has. What is written twice is not torn.
+// text returns the contents of a mark file. The number is written twice to detect torn writes.
 func (m *mark) text(tx uint64) []byte {
 	b := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, tx), tx)
 	return append(b, m.id...)
@@ -60,11 +63,11 @@ func (m *mark) set() {
 		return
 	}
 	if tx, err := disk.Tx(m.log); err == nil {
-		_, _ = m.file.WriteAt(m.text(tx), 0) // one that is not written is one that is older
+		_, _ = m.file.WriteAt(m.text(tx), 0) // on failure, the mark is merely older
 	}
 }
 
-// clear lets any log count until the next set.
+// clear disables rollback detection until the next set.
 func (m *mark) clear() {
 	if m != nil {
 		_, _ = m.file.WriteAt(m.text(0), 0)
@@ -79,7 +82,7 @@ func (m *mark) close() error {
 	return m.file.Close()
 }
 
-// readMark is what a mark's file says, or 0. Older versions gave it no ID.
+// readMark parses a mark file, and returns 0 if it is missing or torn. Older versions wrote no ID.
 func readMark(path string) (tx uint64, id []byte) {
 	b, err := os.ReadFile(path)
 	if err != nil || len(b) < 16 || !bytes.Equal(b[:8], b[8:16]) {
@@ -91,7 +94,7 @@ func readMark(path string) (tx uint64, id []byte) {
 	return binary.BigEndian.Uint64(b), id
 }
 
-// marked is the newest transaction of the log in dir that was acknowledged, or 0.
+// marked returns the newest acknowledged transaction of the log in dir, or 0.
 func marked(dir string) uint64 {
 	tx, id := readMark(innerMark(dir))
 	if newer, of := readMark(markPath(dir)); id != nil && bytes.Equal(of, id) {
@@ -109,7 +112,7 @@ func Forget(dir string) error {
 	return errors.Join(err, os.RemoveAll(dir))
 }
 
-// TakeOld has the next Open go on with a log that was set back.
+// AcceptRollback makes the next Open accept a log that was rolled back.
 func TakeOld(dir string) error {
 	if err := os.Remove(innerMark(dir)); !errors.Is(err, fs.ErrNotExist) {
 		return err

@@ -8,7 +8,7 @@ import (
 	"github.com/heddle-net/heddle/internal/disk"
 )
 
-// replace puts what one directory holds in the place of another's.
+// replace replaces the contents of directory to with those of from.
 func replace(t *testing.T, from, to string) {
 	t.Helper()
 	if err := errors.Join(os.RemoveAll(to), os.CopyFS(to, os.DirFS(from))); err != nil {
@@ -16,9 +16,8 @@ func replace(t *testing.T, from, to string) {
 	}
 }
 
-// A manager whose whole directory is set back is recognised, and one that begins anew is not taken
-// for that.
-func TestADirectoryThatWasSetBackIsFound(t *testing.T) {
+// A rollback of the whole directory is detected, and a new log is not mistaken for one.
+func TestDirectoryRollbackIsDetected(t *testing.T) {
 	m := written(t, "a")
 	image := t.TempDir()
 	replace(t, m.dir, image)
@@ -29,7 +28,7 @@ func TestADirectoryThatWasSetBackIsFound(t *testing.T) {
 	m.end()
 	replace(t, image, m.dir)
 	if _, err := Open(m.config()); !errors.Is(err, ErrOld) {
-		t.Errorf("a directory from before: %v", err)
+		t.Errorf("rolled-back directory: got %v, want a rollback error", err)
 	}
 	if err := TakeOld(m.dir); err != nil {
 		t.Fatal(err)
@@ -42,7 +41,7 @@ func TestADirectoryThatWasSetBackIsFound(t *testing.T) {
 		}
 		n.Close()
 	}
-	opens("an old directory that is to count")
+	opens("an accepted rollback")
 	opens("the same again")
 	if err := os.RemoveAll(m.dir); err != nil {
 		t.Fatal(err)

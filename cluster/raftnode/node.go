@@ -1,7 +1,6 @@
-// Package raftnode keeps managers in agreement: it runs the Raft library over the control port,
-// on a log whose writes have a deadline.
+// Package raftnode runs hashicorp/raft over the control port, with a deadline on log writes.
 //
-// DESIGN.md says which timeouts were chosen, and how to measure them.
+// DESIGN.md explains the timeouts and how to measure them.
 package raftnode
 
 import (
@@ -27,88 +26,88 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Config is what a node works with. Fields without a comment about a default are required.
+// Config configures a Node. All fields except Lock and Timing are required.
 type Config struct {
 	Self        overlay.NodeID
-	Dir         string         // for the log and snapshots; made when missing
-	Lock        *autolock.Lock // with which they are encrypted; nil: they are not
+	Dir         string         // for the log and snapshots; created if missing
+	Lock        *autolock.Lock // encrypts them, if not nil
 	State       State
 	Credentials *pki.Credentials
-	// Listen takes Raft's share of the control port; Run closes what it returns.
+	// Listen returns the control port's Raft listener. Run closes it.
 	Listen func() net.Listener
-	// Address is where a manager's control port answers, by the newest node rows. Where it
-	// does not know, the address in the Raft log is used.
+	// Address returns a manager's current control address. If it has none, the address in the Raft
+	// log is used.
 	Address func(overlay.NodeID) (netip.AddrPort, bool)
 	Timing  Timing // default DefaultTiming
 	Log     *slog.Logger
 }
 
-// Timing are Raft's timeouts. See DESIGN.md before changing one.
+// Timing holds Raft's timeouts. See DESIGN.md before changing one.
 type Timing struct {
-	Heartbeat time.Duration // without a word from the leader until an election
-	Election  time.Duration // of a candidate
-	Lease     time.Duration // without a quorum until a leader steps down; at most Heartbeat
-	Commit    time.Duration // until followers hear of a commit with nothing behind it
-	Write     time.Duration // for one write to the disk
+	Heartbeat time.Duration // without leader contact, before starting an election
+	Election  time.Duration // before a candidate starts a new election
+	Lease     time.Duration // without a quorum, before a leader steps down; at most Heartbeat
+	Commit    time.Duration // before an idle leader announces a commit to followers
+	Write     time.Duration // for one disk write
 }
 
-// DefaultTiming loses a leader for less than 3 s, on loaded machines too.
+// DefaultTiming replaces a failed leader within 3 s, even on loaded machines.
 var DefaultTiming = Timing{
 	Heartbeat: 750 * time.Millisecond, Election: 750 * time.Millisecond,
 	Lease: 500 * time.Millisecond, Commit: 20 * time.Millisecond, Write: 10 * time.Second,
 }
 
 const (
-	rpcTimeout     = 5 * time.Second // of one Raft message
-	enqueueTimeout = 5 * time.Second // until the library takes a command
-	stopTimeout    = 3 * time.Second // for handing over leadership, and for stopping
+	rpcTimeout     = 5 * time.Second // for one Raft RPC
+	enqueueTimeout = 5 * time.Second // for the library to accept a command
+	stopTimeout    = 3 * time.Second // for transferring leadership at shutdown
 	snapshotsKept  = 2
 	snapshotAfter  = 1024            // log entries
-	snapshotEvery  = 5 * time.Second // to twice that: when it is looked how many there are
+	snapshotEvery  = 5 * time.Second // the threshold is checked every 1 to 2 intervals
 	trailingLogs   = 2048            // entries kept behind a snapshot for slow followers
 	cachedLogs     = 256
 )
 
-// ErrNotLeader says that a command was not executed, because another manager leads, or none.
-var ErrNotLeader = errors.New("this manager does not lead")
+// ErrNotLeader means that a command was not applied because this manager is not the leader.
+var ErrNotLeader = errors.New("this manager is not the leader")
 
-// ErrUnknown says that a command may or may not be executed. A command with a request ID can
-// be proposed again.
-var ErrUnknown = errors.New("it is not known whether the change was made")
+// ErrUnknown means that a command may or may not have been applied. It is safe to retry a command
+// that has a request ID.
+var ErrUnknown = errors.New("the change may or may not have been applied")
 
-// Node is one manager's part in Raft. It is safe for concurrent use.
+// Node is one manager's Raft server. It is safe for concurrent use.
 type Node struct {
 	Config
-	Times *Times // that it took
+	Times *Times
 	store *guard
-	log   *lockedLog // below store
+	log   *lockedLog // wrapped by store
 	snaps *lockedSnapshots
 	fsm   *fsm
 
 	raft    atomic.Pointer[raft.Raft] // nil before Run
 	stream  atomic.Pointer[stream]
 	dead    chan struct{} // closed when Run ends
-	changed *signal       // of the leader
-	ready   atomic.Uint64 // the term in which this leader has applied all that went before it
-	learns  atomic.Uint64 // the entry after which its vote must be given anew, or 0: see learner.go
+	changed *signal       // broadcast when the leader changes
+	ready   atomic.Uint64 // the term in which this leader has applied all earlier entries
+	learns  atomic.Uint64 // the entry after which it may become a voter again, or 0; see learner.go
 }
 
-// Times are how long things took.
+// Times holds latency histograms.
 type Times struct {
-	Commits histogram.Durations // of this node's commands, until they were applied
-	Writes  histogram.Durations // to the disk under the log
+	Commits histogram.Durations // from proposing a command to applying it
+	Writes  histogram.Durations // log writes
 }
 
-// Open opens the log and snapshots in Dir. It starts nothing; close what is not run. It is ErrLost
-// where a manager can't go on with what is there.
+// Open opens the log and snapshots in Dir without starting anything. Call either Run or Close. It
+// returns ErrLost if the log is unusable.
 func Open(c Config) (*Node, error) {
 	if c.Timing == (Timing{}) {
 		c.Timing = DefaultTiming
 	}
 	if err := os.MkdirAll(c.Dir, 0o700); err != nil {
-		return nil, fmt.Errorf("make the managers' directory: %w", err)
+		return nil, fmt.Errorf("failed to create Raft directory: %w", err)
 	}
-	if err := present(c.Dir); err != nil {
+	if err := checkLogFile(c.Dir); err != nil {
 		return nil, err
 	}
 	path := filepath.Join(c.Dir, logFile)
@@ -123,7 +122,7 @@ func Open(c Config) (*Node, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := n.whole(); err != nil {
+	if err := n.checkStorage(); err != nil {
 		return nil, errors.Join(lost(path, err), n.Close())
 	}
 	return n, nil
@@ -133,7 +132,7 @@ func open(c Config, s store) (*Node, error) {
 	snaps, err := raft.NewFileSnapshotStoreWithLogger(c.Dir, snapshotsKept, newLogger(c.Log))
 	if err != nil {
 		s.Close()
-		return nil, fmt.Errorf("open the managers' snapshots: %w", err)
+		return nil, fmt.Errorf("failed to open Raft snapshots: %w", err)
 	}
 	log := &lockedLog{path: filepath.Join(c.Dir, logFile), file: s, lock: c.Lock}
 	took := &Times{}
@@ -150,17 +149,17 @@ func open(c Config, s store) (*Node, error) {
 	return n, nil
 }
 
-// Close closes a node that is not run.
+// Close closes a node on which Run was not called.
 func (n *Node) Close() error { return n.store.Close() }
 
-func (n *Node) library() *raft.Config {
+func (n *Node) raftConfig() *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.Self)
 	c.HeartbeatTimeout, c.ElectionTimeout = n.Timing.Heartbeat, n.Timing.Election
 	c.LeaderLeaseTimeout, c.CommitTimeout = n.Timing.Lease, n.Timing.Commit
 	c.SnapshotThreshold, c.SnapshotInterval = snapshotAfter, snapshotEvery
 	c.TrailingLogs = trailingLogs
-	if failpoint.Enabled { // soon, for a test of their steps
+	if failpoint.Enabled { // snapshot often, so that tests reach those failpoints
 		c.SnapshotInterval, c.SnapshotThreshold, c.TrailingLogs = 100*time.Millisecond, 4, 2
 	}
 	c.ShutdownOnRemove = false
@@ -169,32 +168,31 @@ func (n *Node) library() *raft.Config {
 	return c
 }
 
-// Bootstrap makes this node the only manager of a fresh cluster. It is for a node that was
-// opened and does not run yet, once in the life of a cluster.
+// Bootstrap makes this node the only manager of a new cluster. Call it once, between Open and Run.
 func (n *Node) Bootstrap(control netip.AddrPort) error {
 	one := raft.Configuration{
 		Servers: []raft.Server{
 			{ID: raft.ServerID(n.Self), Address: serverAddress(n.Self, control.String())},
 		},
 	}
-	logs := n.store.store // a failed write is simply an error here
-	if err := raft.BootstrapCluster(n.library(), logs, logs, n.snaps, nil, one); err != nil {
-		return fmt.Errorf("bootstrap raft: %w", err)
+	logs := n.store.store // bypass the guard: a failed write is an ordinary error here
+	if err := raft.BootstrapCluster(n.raftConfig(), logs, logs, n.snaps, nil, one); err != nil {
+		return fmt.Errorf("failed to bootstrap Raft: %w", err)
 	}
 	return nil
 }
 
-// Used says whether the directory holds a log already.
+// Used reports whether the directory already holds a log.
 func (n *Node) Used() (bool, error) {
 	used, err := raft.HasExistingState(n.store, n.store, n.snaps)
 	if err != nil {
-		err = fmt.Errorf("look into the raft log: %w", err)
+		err = fmt.Errorf("failed to inspect Raft log: %w", err)
 	}
 	return used, err
 }
 
-// Run takes part until ctx ends, then hands leadership over and stops. It ends with an error
-// when the disk or the state can't go on; the node must not be run again then.
+// Run runs Raft until ctx is done, then transfers leadership and stops. It returns an error if the
+// disk or the state machine fails, after which the node must not be run again.
 func (n *Node) Run(ctx context.Context) error {
 	s := &stream{
 		Listener: n.Listen(), self: n.Self, cred: n.Credentials, open: map[*streamConn]bool{},
@@ -203,7 +201,7 @@ func (n *Node) Run(ctx context.Context) error {
 	return n.run(ctx, raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
 		ServerAddressProvider: addresses{n}, Logger: newLogger(n.Log), Stream: s,
 		MaxPool: 3, MaxRPCsInFlight: 1, Timeout: rpcTimeout,
-	})) // without pipelining a stalled follower is found again
+	})) // with pipelining, replication to a stalled follower never resumes
 }
 
 // transport carries messages between managers.
@@ -216,9 +214,9 @@ type transport interface {
 
 func (n *Node) run(ctx context.Context, trans transport) error {
 	defer close(n.dead)
-	enough, stop := context.WithCancel(context.Background())
+	done, stop := context.WithCancel(context.Background())
 	defer stop()
-	r, gained, err := n.start(voice{trans, n.store, n.hearing(trans.Consumer(), enough.Done())})
+	r, gained, err := n.start(stallAwareTransport{trans, n.store, n.filterVotes(trans.Consumer(), done.Done())})
 	if err != nil {
 		stop()
 		trans.Close()
@@ -228,15 +226,15 @@ func (n *Node) run(ctx context.Context, trans transport) error {
 	n.raft.Store(r)
 	n.changed.broadcast()
 	var following sync.WaitGroup
-	following.Go(func() { n.learn(enough, r) })
-	following.Go(func() { n.watch(r, gained, enough.Done()) })
+	following.Go(func() { n.awaitVote(done, r) })
+	following.Go(func() { n.watch(r, gained, done.Done()) })
 	select {
 	case <-ctx.Done():
 		n.handOver(r)
 	case <-n.store.bad:
-		err = fmt.Errorf("the manager on this node stops: %w; it begins again when the disk takes writes", n.store.err)
+		err = fmt.Errorf("the manager on this node stopped: %w; it restarts when the disk accepts writes again", n.store.err)
 	case <-n.fsm.bad:
-		err = fmt.Errorf("the manager on this node stops: %w", n.fsm.err)
+		err = fmt.Errorf("the manager on this node stopped: %w", n.fsm.err)
 	}
 	stop()
 	stopped := r.Shutdown()
@@ -256,34 +254,34 @@ func (n *Node) run(ctx context.Context, trans transport) error {
 	case <-down:
 		return nil
 	case <-time.After(n.Timing.Write):
-		return overlay.Errorf(overlay.Internal, "raft did not stop within %v", n.Timing.Write)
+		return overlay.Errorf(overlay.Internal, "timed out after %v waiting for Raft to stop", n.Timing.Write)
 	}
 }
 
-// voice says nothing as a leader while the disk hangs. The library would send heartbeats on, and
-// nobody would take over.
-type voice struct {
+// stallAwareTransport suppresses the leader's heartbeats while a log write is stalled, so that the
+// followers elect a new leader. hashicorp/raft would otherwise keep sending them.
+type stallAwareTransport struct {
 	transport
-	disk  *guard
-	heard <-chan raft.RPC
+	disk     *guard
+	incoming <-chan raft.RPC
 }
 
-func (v voice) Consumer() <-chan raft.RPC { return v.heard }
+func (v stallAwareTransport) Consumer() <-chan raft.RPC { return v.incoming }
 
-func (v voice) AppendEntries(
+func (v stallAwareTransport) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest,
 	reply *raft.AppendEntriesResponse,
 ) error {
 	if v.disk.hangs() {
-		return fmt.Errorf("the disk under this manager's log has not finished a write within %v: another manager should lead", stall)
+		return fmt.Errorf("a Raft log write has been stalled for more than %v; yielding leadership", stall)
 	}
 	return v.transport.AppendEntries(id, to, r, reply)
 }
 
-// start starts the library. gained tells of leadership won and lost.
+// start starts the library. The returned channel reports leadership gained and lost.
 func (n *Node) start(trans raft.Transport) (*raft.Raft, chan bool, error) {
-	c := n.library()
-	gained := make(chan bool, 64) // the library waits for room
+	c := n.raftConfig()
+	gained := make(chan bool, 64) // the library blocks if it is full
 	c.NotifyCh = gained
 	c.HeartbeatTimeout += time.Millisecond // so that the reload below shortens it
 	c.ElectionTimeout += time.Millisecond
@@ -292,31 +290,31 @@ func (n *Node) start(trans raft.Transport) (*raft.Raft, chan bool, error) {
 	}
 	cache, err := raft.NewLogCache(cachedLogs, n.store)
 	if err != nil {
-		return nil, nil, fmt.Errorf("start raft: %w", err)
+		return nil, nil, fmt.Errorf("failed to start Raft: %w", err)
 	}
 	r, err := raft.NewRaft(c, n.fsm, cache, n.store, n.snaps, trans)
 	if err != nil {
-		return nil, nil, fmt.Errorf("start raft: %w", err)
+		return nil, nil, fmt.Errorf("failed to start Raft: %w", err)
 	}
 	if n.learns.Load() == 0 && n.alone(r) {
-		// A heartbeat timeout that becomes shorter is looked at anew at once: the only voter
-		// need not wait for a leader that can't exist.
-		if err := n.hurry(r); err != nil {
+		// Shortening the heartbeat timeout makes the library check it immediately, so a sole voter
+		// does not wait for a leader that cannot exist.
+		if err := n.applyTimeouts(r); err != nil {
 			_ = r.Shutdown().Error()
-			return nil, nil, fmt.Errorf("start raft: %w", err)
+			return nil, nil, fmt.Errorf("failed to start Raft: %w", err)
 		}
 	}
 	return r, gained, nil
 }
 
-// hurry has the library use the wanted timeouts from now on.
-func (n *Node) hurry(r *raft.Raft) error {
+// applyTimeouts makes the library use the configured timeouts.
+func (n *Node) applyTimeouts(r *raft.Raft) error {
 	rc := r.ReloadableConfig()
 	rc.HeartbeatTimeout, rc.ElectionTimeout = n.Timing.Heartbeat, n.Timing.Election
 	return r.ReloadConfig(rc)
 }
 
-// alone says whether this node is the only server.
+// alone reports whether this node is the only server.
 func (n *Node) alone(r *raft.Raft) bool {
 	f := r.GetConfiguration()
 	if f.Error() != nil {
@@ -326,8 +324,8 @@ func (n *Node) alone(r *raft.Raft) bool {
 	return len(s) == 1 && s[0].ID == raft.ServerID(n.Self)
 }
 
-// watch follows leadership until the node has seen enough.
-func (n *Node) watch(r *raft.Raft, gained <-chan bool, enough <-chan struct{}) {
+// watch tracks leadership changes until done is closed.
+func (n *Node) watch(r *raft.Raft, gained <-chan bool, done <-chan struct{}) {
 	seen := make(chan raft.Observation, 16)
 	o := raft.NewObserver(seen, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
@@ -339,33 +337,34 @@ func (n *Node) watch(r *raft.Raft, gained <-chan bool, enough <-chan struct{}) {
 		select {
 		case leads := <-gained:
 			if leads {
-				n.settle(r, enough)
+				n.awaitBarrier(r, done)
 			}
 		case <-seen:
-		case <-enough:
+		case <-done:
 			return
 		}
 		n.changed.broadcast()
 	}
 }
 
-// settle waits until this leader has applied all that went before its term. It is told of its term
-// once, at times before the disk has taken the first entry: so it tries for as long as it leads.
-func (n *Node) settle(r *raft.Raft, enough <-chan struct{}) {
+// awaitBarrier waits until this leader has applied all entries of earlier terms. Leadership is
+// announced only once, sometimes before the first entry is on disk, so it retries for as long as
+// the node is the leader.
+func (n *Node) awaitBarrier(r *raft.Raft, done <-chan struct{}) {
 	for term := r.CurrentTerm(); r.State() == raft.Leader && r.CurrentTerm() == term; {
 		if r.Barrier(enqueueTimeout).Error() == nil {
 			n.ready.Store(term)
 			return
 		}
 		select {
-		case <-enough:
+		case <-done:
 			return
-		case <-time.After(n.Timing.Commit): // a handover refuses at once
+		case <-time.After(n.Timing.Commit): // Barrier fails immediately during a transfer
 		}
 	}
 }
 
-// handOver passes leadership on before a stop, so that nobody has to miss a heartbeat.
+// handOver transfers leadership before stopping, so that followers need not wait for a timeout.
 func (n *Node) handOver(r *raft.Raft) {
 	if r.State() != raft.Leader || n.alone(r) {
 		return
@@ -373,16 +372,16 @@ func (n *Node) handOver(r *raft.Raft) {
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)
 	defer cancel()
 	if err := n.await(ctx, r.LeadershipTransfer()); err != nil {
-		n.Log.Warn("leadership could not be handed over", "err", err)
+		n.Log.Warn("failed to transfer leadership", "err", err)
 	}
 }
 
-// addresses finds managers by node rows (raft.ServerAddressProvider).
+// addresses implements raft.ServerAddressProvider with Config.Address.
 type addresses struct{ n *Node }
 
 func (a addresses) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
 	if at, ok := a.n.Address(overlay.NodeID(id)); ok {
 		return serverAddress(overlay.NodeID(id), at.String()), nil
 	}
-	return "", errors.New("no row for this manager")
+	return "", errors.New("no known address for this manager")
 }

@@ -83,7 +83,7 @@ func (j *journal) all() []string {
 	return slices.Clone(j.list)
 }
 
-// member is a manager as these tests need one: an identity, a control port, a raft node.
+// member is a minimal manager: an identity, a control port and a Raft node.
 type member struct {
 	*Node
 	c     *group
@@ -221,12 +221,12 @@ func (m *member) wait(what string, ok func() bool) {
 	m.c.t.Helper()
 	for end := time.Now().Add(20 * time.Second); !ok(); time.Sleep(2 * time.Millisecond) {
 		if time.Now().After(end) {
-			m.c.t.Fatalf("no %s in time", what)
+			m.c.t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-// up makes a cluster of all members.
+// up starts all members as one cluster.
 func (g *group) up() {
 	g.t.Helper()
 	for i, m := range g.members {
@@ -265,7 +265,7 @@ func (g *group) leader() *member {
 	return l
 }
 
-// propose tries all members until one takes the command.
+// propose tries all members until one accepts the command.
 func (g *group) propose(s string) {
 	g.members[0].wait("accepted write", func() bool {
 		return slices.ContainsFunc(g.members, func(m *member) bool {
@@ -304,16 +304,16 @@ func TestThreeManagers(t *testing.T) {
 			continue
 		}
 		if _, err := m.Propose(g.ctx(), []byte("x")); !errors.Is(err, ErrNotLeader) || overlay.KindOf(err) != overlay.Unavailable {
-			t.Errorf("a follower took a write: %v", err)
+			t.Errorf("a follower accepted a write: %v", err)
 		}
 		if err := m.VerifyLeader(g.ctx()); !errors.Is(err, ErrNotLeader) {
-			t.Errorf("a follower answers for the leader: %v", err)
+			t.Errorf("VerifyLeader on a follower: %v", err)
 		}
-		m.wait("word of the leader", func() bool { return m.Leader() == l.Self })
+		m.wait("known leader", func() bool { return m.Leader() == l.Self })
 	}
 	g.agree([]string{"a"})
 
-	// A stop hands leadership over: the next write does not wait for an election.
+	// Stopping transfers leadership, so the next write does not wait for an election.
 	l.end()
 	begin = time.Now()
 	g.propose("b")
@@ -324,7 +324,7 @@ func TestThreeManagers(t *testing.T) {
 	l.run()
 	g.agree([]string{"a", "b"})
 
-	// Take one out.
+	// Remove a manager.
 	l = g.leader()
 	out := g.members[(slices.Index(g.members, l)+1)%3]
 	if err := l.Remove(g.ctx(), out.Self); err != nil {
@@ -358,7 +358,7 @@ func TestSnapshot(t *testing.T) {
 	g.agree([]string{"a", "b"})
 }
 
-func TestWorkerOpensNoStream(t *testing.T) {
+func TestWorkerCannotOpenRaftStream(t *testing.T) {
 	g := newGroup(t, 1)
 	g.up()
 	w := &stream{Listener: g.members[0].port.Listener("unused/1"), cred: g.credentials(overlay.Worker), open: map[*streamConn]bool{}}
@@ -373,11 +373,11 @@ func TestWorkerOpensNoStream(t *testing.T) {
 		t.Errorf("a worker's stream is open: %v", err)
 	}
 	if n := len(g.members[0].stream.Load().open); n != 0 {
-		t.Errorf("%d streams were taken", n)
+		t.Errorf("%d connections were accepted, want 0", n)
 	}
 }
 
-// A leader whose disk hangs gives up, says why, and another takes over.
+// A leader whose disk hangs stops with an error, and another manager takes over.
 func TestHungDisk(t *testing.T) {
 	g := newGroup(t, 3)
 	g.timing.Write = time.Second
@@ -394,7 +394,7 @@ func TestHungDisk(t *testing.T) {
 	}
 	err := <-l.ended
 	l.stop = nil
-	if err == nil || !strings.Contains(err.Error(), "did not finish a write") {
+	if err == nil || !strings.Contains(err.Error(), "did not finish within") {
 		t.Errorf("Run: %v", err)
 	}
 	g.propose("b")
@@ -403,7 +403,8 @@ func TestHungDisk(t *testing.T) {
 	close(l.hung)
 }
 
-// While a leader's disk hangs another manager leads. The old one follows when the disk is well.
+// While a leader's disk hangs, another manager leads. The old leader follows once its disk
+// recovers.
 func TestALeadersDiskHangsForAWhile(t *testing.T) {
 	g := newGroup(t, 3)
 	g.up()
@@ -433,7 +434,7 @@ func TestALeadersDiskHangsForAWhile(t *testing.T) {
 	g.agree([]string{"a", "b"})
 }
 
-// A manager whose disk is slow just after its election leads as soon as the disk is well.
+// A manager whose disk stalls just after its election becomes ready when the disk recovers.
 func TestSlowDiskAtTheElection(t *testing.T) {
 	g := newGroup(t, 1)
 	m := g.members[0]
@@ -460,12 +461,12 @@ func TestUnknownCommandStops(t *testing.T) {
 	}
 	m.stop = nil
 	if len(m.state.all()) != 0 {
-		t.Error("it was applied")
+		t.Error("the unknown command was applied")
 	}
 }
 
-// TestFailover measures leader loss. HEDDLE_ROUNDS and HEDDLE_LOAD (processes that burn CPU)
-// make it the measurement of DESIGN.md.
+// TestFailover measures the time to recover from losing the leader. Set HEDDLE_ROUNDS and
+// HEDDLE_LOAD (busy processes) for the measurement in DESIGN.md.
 func TestFailover(t *testing.T) {
 	rounds, _ := strconv.Atoi(os.Getenv("HEDDLE_ROUNDS"))
 	load, _ := strconv.Atoi(os.Getenv("HEDDLE_LOAD"))
@@ -490,7 +491,7 @@ func TestFailover(t *testing.T) {
 			g.propose("q")
 			want = append(want, "q")
 		}
-		t.Logf("needless elections in %v: %d", quiet, g.leader().Stats().Term-terms)
+		t.Logf("spurious elections in %v: %d", quiet, g.leader().Stats().Term-terms)
 	}
 	var took []time.Duration
 	for i := range rounds {
@@ -504,7 +505,7 @@ func TestFailover(t *testing.T) {
 		g.propose(s)
 		took = append(took, time.Since(begin))
 		want = append(want, s)
-		l.wait("raft to let go of its log", func() bool { // the disk is whole: only the flock has to go
+		l.wait("raft to let go of its log", func() bool { // the disk is fine; only the flock must be released
 			s, err := openStore(l.dir)
 			if err == nil {
 				s.Close()
@@ -521,6 +522,6 @@ func TestFailover(t *testing.T) {
 	}
 	t.Logf("%d leaders lost, %d burning processes: next write p50 %v p90 %v p99 %v max %v", rounds, load, at(.5), at(.9), at(.99), at(1))
 	if at(.99) > 3*time.Second {
-		t.Error("slower than promised")
+		t.Error("p99 failover time exceeds 3s")
 	}
 }

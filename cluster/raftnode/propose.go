@@ -31,11 +31,11 @@ func (n *Node) running() (*raft.Raft, error) {
 	return nil, errStarting
 }
 
-// await waits for the library's answer, for no longer than ctx.
+// await waits for a future, or until ctx is done.
 func (n *Node) await(ctx context.Context, f raft.Future) error {
 	endWith(f, n.dead)
 	done := make(chan error, 1)
-	go func() { done <- f.Error() }() // ends when the library answers, at the latest when it stops
+	go func() { done <- f.Error() }() // returns at the latest when the node stops
 	select {
 	case err := <-done:
 		return err
@@ -46,9 +46,9 @@ func (n *Node) await(ctx context.Context, f raft.Future) error {
 	}
 }
 
-// endWith has a future end with the node. Those with which the library has not begun when it stops
-// are never answered, and would keep all of it in memory. It has a field for that, which it sets in
-// some of them alone.
+// endWith makes a future fail when the node stops. Futures that are still queued at shutdown never
+// complete, and would keep the whole Raft instance in memory. The library has a field for this but
+// sets it on only some futures.
 func endWith(f raft.Future, dead chan struct{}) {
 	if v := reflect.ValueOf(f); v.Kind() == reflect.Pointer {
 		if end := v.Elem().FieldByName("ShutdownCh"); end.IsValid() && end.IsNil() {
@@ -57,8 +57,8 @@ func endWith(f raft.Future, dead chan struct{}) {
 	}
 }
 
-// Propose commits a command and returns the state's result. Errors are ErrNotLeader (it was
-// not executed) or ErrUnknown, with kind Unavailable.
+// Propose commits a command and returns the state machine's result. Unavailable errors wrap
+// ErrNotLeader if the command was not applied, and otherwise ErrUnknown.
 func (n *Node) Propose(ctx context.Context, command []byte) (any, error) {
 	r, err := n.running()
 	if err != nil {
@@ -77,7 +77,7 @@ func (n *Node) Propose(ctx context.Context, command []byte) (any, error) {
 		return nil, proposeError(err)
 	}
 	if bad, ok := f.Response().(failed); ok {
-		return nil, overlay.Errorf(overlay.Internal, "the managers' state can't go on: %w", bad.err)
+		return nil, overlay.Errorf(overlay.Internal, "failed to apply the Raft log: %w", bad.err)
 	}
 	return f.Response(), nil
 }
@@ -86,15 +86,15 @@ func proposeError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress),
 		errors.Is(err, raft.ErrEnqueueTimeout):
-		return overlay.Errorf(overlay.Unavailable, "the change was not made (%v); try again: %w",
+		return overlay.Errorf(overlay.Unavailable, "the change was not applied (%v); try again: %w",
 			err, ErrNotLeader)
 	}
 	return overlay.Errorf(overlay.Unavailable,
-		"a quorum of managers did not answer in time (%v): %w", err, ErrUnknown)
+		"a quorum of managers did not respond in time (%v): %w", err, ErrUnknown)
 }
 
-// VerifyLeader returns once this node knows that it leads, and has applied all that was
-// committed before the call: what the state says then is current.
+// VerifyLeader confirms that this node is the leader and has applied everything committed before
+// the call, so that reading the state is linearizable.
 func (n *Node) VerifyLeader(ctx context.Context) error {
 	r, err := n.running()
 	if err != nil {
@@ -105,13 +105,13 @@ func (n *Node) VerifyLeader(ctx context.Context) error {
 		if r.State() != raft.Leader {
 			return overlay.Errorf(overlay.Unavailable, "%w", ErrNotLeader)
 		}
-		// What this leader acknowledged, it has applied; what earlier leaders acknowledged, it
-		// has applied when it is ready. So the term must be the same before and after.
+		// This leader has applied every write that it acknowledged, and those of earlier leaders
+		// once it is ready. The term must therefore be the same before and after the check.
 		term := r.CurrentTerm()
 		if n.ready.Load() == term {
 			if err := n.await(ctx, r.VerifyLeader()); err != nil {
 				return overlay.Errorf(overlay.Unavailable,
-					"this manager could not make sure that it still leads (%v): %w", err,
+					"failed to confirm leadership (%v): %w", err,
 					ErrNotLeader)
 			}
 			if r.CurrentTerm() == term {
@@ -122,13 +122,13 @@ func (n *Node) VerifyLeader(ctx context.Context) error {
 		select {
 		case <-wait:
 		case <-ctx.Done():
-			return overlay.Errorf(overlay.Unavailable, "this manager has just begun to lead: %w",
+			return overlay.Errorf(overlay.Unavailable, "this manager was just elected and is not ready: %w",
 				ErrNotLeader)
 		}
 	}
 }
 
-// Leader is the manager that leads as far as this one knows, or "".
+// Leader returns the current leader, or "" if it is unknown.
 func (n *Node) Leader() overlay.NodeID {
 	r, err := n.running()
 	if err != nil {
@@ -138,7 +138,7 @@ func (n *Node) Leader() overlay.NodeID {
 	return overlay.NodeID(id)
 }
 
-// Leads says whether this node leads, and has applied all that went before.
+// Leads reports whether this node is the leader and has applied all earlier entries.
 func (n *Node) Leads() bool {
 	r, err := n.running()
 	return err == nil && r.State() == raft.Leader && n.ready.Load() == r.CurrentTerm()
@@ -150,17 +150,17 @@ func (n *Node) LeaderChanged() <-chan struct{} { return n.changed.wait() }
 // Applied returns a channel that is closed when the state has changed.
 func (n *Node) Applied() <-chan struct{} { return n.fsm.moved.wait() }
 
-// Stats are for watch streams and status.
+// Stats is a node's Raft status.
 type Stats struct {
 	Leader overlay.NodeID
 	Term   uint64
 	Commit uint64 // index of the newest committed entry
 	Last   uint64 // index of the newest entry in the log
-	// since this node heard of the leader; 0 on the leader, -1 when it never did
+	// Contact is the time since the last leader contact: 0 on the leader, and -1 if there was none.
 	Contact time.Duration
 }
 
-// Stats looks at the node's own state; it waits for nothing.
+// Stats returns the node's status without blocking.
 func (n *Node) Stats() Stats {
 	r, err := n.running()
 	if err != nil {
@@ -184,7 +184,7 @@ type Server struct {
 	Voter bool
 }
 
-// Servers is the newest configuration.
+// Servers returns the latest Raft configuration.
 func (n *Node) Servers() (out []Server, err error) {
 	r, err := n.running()
 	if err != nil {
@@ -192,7 +192,7 @@ func (n *Node) Servers() (out []Server, err error) {
 	}
 	f := r.GetConfiguration()
 	if err := f.Error(); err != nil {
-		return nil, overlay.Errorf(overlay.Unavailable, "read the raft configuration: %w", err)
+		return nil, overlay.Errorf(overlay.Unavailable, "failed to read Raft configuration: %w", err)
 	}
 	for _, s := range f.Configuration().Servers {
 		out = append(out, Server{overlay.NodeID(s.ID), s.Suffrage == raft.Voter})
@@ -200,16 +200,16 @@ func (n *Node) Servers() (out []Server, err error) {
 	return out, nil
 }
 
-// Configured is the configuration to which the log leads, at least up to the entry. The library
-// does not tell the index of the configuration itself.
+// Configured returns a configuration that is current at least up to the returned entry. The library
+// does not expose the configuration's own index.
 func (n *Node) Configured(ctx context.Context) (out []Server, entry uint64, err error) {
 	r, err := n.running()
 	if err != nil {
 		return nil, 0, err
 	}
 	entry = r.LastIndex()
-	// Every manager answers this, also with a no, between two messages of the leader: the one that
-	// brought the entry has changed the configuration, too, by then.
+	// The library handles this request between two messages from the leader, even on a follower. By
+	// then, the message that delivered the entry has also updated the configuration.
 	between := r.VerifyLeader()
 	_ = n.await(ctx, between)
 	if ctx.Err() != nil {
@@ -219,60 +219,61 @@ func (n *Node) Configured(ctx context.Context) (out []Server, entry uint64, err 
 	return out, entry, err
 }
 
-// Votes says whether this manager has a vote.
+// Votes reports whether this manager is a voter.
 func (n *Node) Votes() bool {
 	servers, err := n.Servers()
 	return err == nil && n.learns.Load() == 0 && slices.Contains(servers, Server{n.Self, true})
 }
 
-// change makes a change of the configuration and waits for its commit.
+// change changes the configuration and waits for the commit.
 func (n *Node) change(ctx context.Context, what string, f func(*raft.Raft) raft.Future) error {
 	r, err := n.running()
 	if err != nil {
 		return err
 	}
 	if err := n.await(ctx, f(r)); err != nil {
-		return fmt.Errorf("%s: %w", what, proposeError(err))
+		return fmt.Errorf("failed to %s: %w", what, proposeError(err))
 	}
 	return nil
 }
 
-// AddLearner gives a manager the log without a vote. On the leader only.
+// AddLearner adds a manager as a non-voter. It must be called on the leader.
 func (n *Node) AddLearner(ctx context.Context, id overlay.NodeID, control netip.AddrPort) error {
-	return n.change(ctx, "add manager "+id.Short()+" to raft", func(r *raft.Raft) raft.Future {
+	return n.change(ctx, "add manager "+id.Short()+" to Raft", func(r *raft.Raft) raft.Future {
 		return r.AddNonvoter(raft.ServerID(id), serverAddress(id, control.String()), 0,
 			enqueueTimeout)
 	})
 }
 
-// AddVoter gives a manager a vote. On the leader only.
+// AddVoter makes a manager a voter. It must be called on the leader.
 func (n *Node) AddVoter(ctx context.Context, id overlay.NodeID, control netip.AddrPort) error {
-	return n.change(ctx, "give manager "+id.Short()+" a vote", func(r *raft.Raft) raft.Future {
+	return n.change(ctx, "make manager "+id.Short()+" a voter", func(r *raft.Raft) raft.Future {
 		return r.AddVoter(raft.ServerID(id), serverAddress(id, control.String()), 0, enqueueTimeout)
 	})
 }
 
-// Demote takes a manager's vote. On the leader only.
+// Demote makes a manager a non-voter. It must be called on the leader.
 func (n *Node) Demote(ctx context.Context, id overlay.NodeID) error {
-	return n.change(ctx, "take the vote of manager "+id.Short(), func(r *raft.Raft) raft.Future {
+	return n.change(ctx, "revoke the vote of manager "+id.Short(), func(r *raft.Raft) raft.Future {
 		return r.DemoteVoter(raft.ServerID(id), 0, enqueueTimeout)
 	})
 }
 
-// Remove takes a manager out. On the leader only, which can't remove itself: see Transfer.
+// Remove removes a manager from the configuration. It must be called on the leader, which cannot
+// remove itself; see Transfer.
 func (n *Node) Remove(ctx context.Context, id overlay.NodeID) error {
-	return n.change(ctx, "take manager "+id.Short()+" out of raft", func(r *raft.Raft) raft.Future {
+	return n.change(ctx, "remove manager "+id.Short()+" from Raft", func(r *raft.Raft) raft.Future {
 		return r.RemoveServer(raft.ServerID(id), 0, enqueueTimeout)
 	})
 }
 
-// Transfer hands leadership to another voter.
+// Transfer transfers leadership to another voter.
 func (n *Node) Transfer(ctx context.Context) error {
-	return n.change(ctx, "hand leadership over", (*raft.Raft).LeadershipTransfer)
+	return n.change(ctx, "transfer leadership", (*raft.Raft).LeadershipTransfer)
 }
 
-// DropRevoked closes the streams of managers whose certificates are refused by now. Call it
-// when the facts that revoke have changed.
+// DropRevoked closes connections to managers whose certificates are no longer valid. Call it when
+// the cluster state changes.
 func (n *Node) DropRevoked() {
 	if s := n.stream.Load(); s != nil {
 		s.drop(func(peer pki.Subject) bool { return !n.Credentials.Manager(peer) })

@@ -10,19 +10,20 @@ import (
 	"github.com/heddle-net/heddle/internal/failpoint"
 )
 
-// Recover makes this node the only manager of what its log and snapshots say, for good. It is for a
-// node that was opened and does not run yet. alone is called when the State is as the log leads to:
-// it changes that for a cluster of one, and returns the index at which the log goes on, which is
-// higher than any that another manager has given away. A crash leaves the node as it was, or
-// recovered.
+// Recover permanently makes this node the only manager, based on its log and snapshots. Call it
+// between Open and Run.
+//
+// alone is called once the whole log has been applied. It adapts the State to a single-manager
+// cluster and returns the index at which the log continues, which must be higher than any that
+// another manager has used. A crash leaves the node either unchanged or fully recovered.
 func (n *Node) Recover(control netip.AddrPort, alone func() (index uint64, err error)) error {
 	return n.recover(n.fsm, serverAddress(n.Self, control.String()), alone)
 }
 
 var errReplayed = errors.New("replayed")
 
-// Replay has a fresh State do all that the log and snapshots here say, committed or not. The node
-// may run: it changes nothing.
+// Replay applies the snapshots and the whole log, committed or not, to a new State. It changes
+// nothing and may be called while the node is running.
 func (n *Node) Replay(s State) error {
 	f := newFSM(s, newSignal())
 	err := n.recover(f, "nowhere", func() (uint64, error) { return 0, errReplayed })
@@ -39,25 +40,25 @@ func (n *Node) recover(f *fsm, at raft.ServerAddress, alone func() (uint64, erro
 	one := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(n.Self), Address: at}}}
 	r := &recovery{FSM: f, SnapshotStore: n.snaps, alone: alone}
 	_, nowhere := raft.NewInmemTransport("")
-	logs := n.store.store // a failed write is simply an error here
-	err := raft.RecoverCluster(n.library(), r, logs, logs, r, nowhere, one)
-	if r.err != nil { // the library tells its text alone
+	logs := n.store.store // bypass the guard: a failed write is an ordinary error here
+	err := raft.RecoverCluster(n.raftConfig(), r, logs, logs, r, nowhere, one)
+	if r.err != nil { // the library does not wrap errors
 		return r.err
 	}
 	if err != nil {
-		return fmt.Errorf("read the managers' log to go on alone: %w", err)
+		return fmt.Errorf("failed to replay Raft log for recovery: %w", err)
 	}
 	return nil
 }
 
-// recovery stands between the library and what it recovers: the snapshot that it ends with is of
-// the changed state, at the index where that begins.
+// recovery intercepts the library's final snapshot, so that it holds the recovered state at the new
+// index.
 type recovery struct {
 	raft.FSM
 	raft.SnapshotStore
 	alone func() (uint64, error)
 	index uint64
-	err   error // of alone
+	err   error // from alone
 }
 
 func (r *recovery) Snapshot() (raft.FSMSnapshot, error) {

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// Two of three managers are gone for good: the third goes on alone with all entries, at an index
-// that is higher than any before, keeps that through a restart, and takes in new ones.
+// After losing two of three managers, the third recovers with all entries, continues at a higher
+// index, survives a restart and accepts new managers.
 func TestRecover(t *testing.T) {
 	g := newGroup(t, 3)
 	g.up()
@@ -20,16 +20,16 @@ func TestRecover(t *testing.T) {
 		m.end()
 	}
 	last.open()
-	last.run() // it has no quorum, and does not know what of its log counts
+	last.run() // without a quorum, it cannot tell which entries are committed
 	var read journal
 	if err := last.Replay(&read); err != nil || !slices.Equal(read.all(), []string{"a", "b", "c"}) {
-		t.Errorf("its log says %v, %v", read.all(), err)
+		t.Errorf("Replay = %v, %v", read.all(), err)
 	}
 	last.end()
 	last.open()
 	failed := errors.New("no")
 	if err := last.Recover(last.port.Addr(), func() (uint64, error) { return 0, failed }); !errors.Is(err, failed) {
-		t.Fatalf("a recovery that fails says %v", err)
+		t.Fatalf("failed recovery returned %v", err)
 	}
 	if err := last.Close(); err != nil {
 		t.Fatal(err)
@@ -38,7 +38,7 @@ func TestRecover(t *testing.T) {
 	const next = 1 << 32
 	if err := last.Recover(last.port.Addr(), func() (uint64, error) {
 		if got := last.state.all(); !slices.Equal(got, []string{"a", "b", "c"}) {
-			t.Errorf("it is called with %v", got)
+			t.Errorf("state at recovery = %v", got)
 		}
 		_, _ = last.state.Apply(0, []byte("alone"))
 		return next, nil
@@ -52,7 +52,7 @@ func TestRecover(t *testing.T) {
 			t.Fatal(err)
 		}
 		if at := last.Stats().Commit; at <= next {
-			t.Errorf("it goes on at index %d", at)
+			t.Errorf("commit index after recovery = %d", at)
 		}
 		last.end()
 		last.open()

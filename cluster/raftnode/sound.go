@@ -16,34 +16,35 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// ErrLost says that a manager can't go on with its log: it is damaged, or lacks what the manager
-// has acknowledged. Others have it.
-var ErrLost = errors.New("this manager's log is lost")
+// ErrLost means that a manager's log is corrupt or lacks entries that it has acknowledged. The
+// other managers still have them.
+var ErrLost = errors.New("this manager's Raft log is unusable")
 
-// ErrOld says how a log is lost that was set back. The only manager can go on with it: see TakeOld.
+// ErrRolledBack is the cause of ErrLost for a log that was rolled back. A sole manager can still
+// use the log; see AcceptRollback.
 var ErrOld = errors.New("it is older than what this manager has acknowledged")
 
 func lost(path string, err error) error { return fmt.Errorf("%w: %s: %w", ErrLost, path, err) }
 
-// sum is a log entry's checksum, kept in the field that the library leaves to those who store logs.
-func sum(l *raft.Log) []byte {
+// checksum returns a log entry's checksum. It is stored in the entry's Extensions field.
+func checksum(l *raft.Log) []byte {
 	h := crc32.New(crc32.MakeTable(crc32.Castagnoli))
 	_ = binary.Write(h, binary.BigEndian, []uint64{l.Index, l.Term, uint64(l.Type)})
 	_, _ = h.Write(l.Data)
 	return h.Sum(nil)
 }
 
-// keyOwner is where the log's file names its manager.
+// keyOwner stores the manager's node ID in the log file.
 var keyOwner = []byte("heddle/node")
 
-// sound looks for the log's damages that the file's form does not show: it must be of this manager,
-// each entry as it was written, and the first follow on a snapshot that can be read.
-func sound(s store, snaps raft.SnapshotStore, self overlay.NodeID) error {
+// verifyLog checks for corruption that the file's structure does not reveal. The log must belong to
+// this manager, every entry must match its checksum, and the first must follow a readable snapshot.
+func verifyLog(s store, snaps raft.SnapshotStore, self overlay.NodeID) error {
 	if owner, err := s.Get(keyOwner); err != nil {
-		// A log that is new, or of an older version. Where this fails the next start tries again.
+		// The log is new or from an older version. If this fails, the next start tries again.
 		_ = s.Set(keyOwner, []byte(self))
 	} else if overlay.NodeID(owner) != self {
-		return fmt.Errorf("it is of node %s", overlay.NodeID(owner).Short())
+		return fmt.Errorf("it belongs to node %s", overlay.NodeID(owner).Short())
 	}
 	first, err := s.FirstIndex()
 	if err != nil {
@@ -58,9 +59,9 @@ func sound(s store, snaps raft.SnapshotStore, self overlay.NodeID) error {
 		if err := s.GetLog(i, &l); err != nil {
 			return fmt.Errorf("entry %d: %w", i, err)
 		}
-		// Entries of older versions have no sum.
-		if l.Index != i || (len(l.Extensions) > 0 && !bytes.Equal(l.Extensions, sum(&l))) {
-			return fmt.Errorf("entry %d is not as it was written", i)
+		// Entries from older versions have no checksum.
+		if l.Index != i || (len(l.Extensions) > 0 && !bytes.Equal(l.Extensions, checksum(&l))) {
+			return fmt.Errorf("entry %d is corrupt", i)
 		}
 	}
 	all, err := snaps.List()
@@ -68,26 +69,26 @@ func sound(s store, snaps raft.SnapshotStore, self overlay.NodeID) error {
 		return err
 	}
 	for _, m := range all {
-		_, r, err := snaps.Open(m.ID) // checks its sum
+		_, r, err := snaps.Open(m.ID) // verifies its checksum
 		if err != nil {
-			continue // the library takes the next one, too
+			continue // the library also falls back to the next one
 		}
 		r.Close()
 		if first > m.Index+1 {
-			return fmt.Errorf("it begins with entry %d, and the newest snapshot that can be read ends with %d", first, m.Index)
+			return fmt.Errorf("it starts at entry %d, but the newest readable snapshot ends at %d", first, m.Index)
 		}
 		return nil
 	}
 	if first > 1 || len(all) > 0 {
-		return errors.New("no snapshot can be read")
+		return errors.New("no snapshot is readable")
 	}
 	return nil
 }
 
-// present looks, before a log is opened, whether it is there and as new as it should be. A
-// directory without any of a manager's files is that of a new one.
-func present(dir string) error {
-	if err := stands(dir); err != nil {
+// checkLogFile checks, before the log is opened, that it exists and was not rolled back. A
+// directory without any manager files belongs to a new manager.
+func checkLogFile(dir string) error {
+	if err := checkHalted(dir); err != nil {
 		return err
 	}
 	path := filepath.Join(dir, logFile)

@@ -33,25 +33,25 @@ func openFile(path string) (store, error) {
 	if err != nil {
 		return nil, disk.Explain(path, err)
 	}
-	return steps{s}, nil
+	return failpointStore{s}, nil
 }
 
-// guard gives writes to a store a deadline. The Raft library waits for its disk for ever while
-// its heartbeats go on, so that nobody takes over from a leader whose disk hangs. A write that
-// fails is as bad: nothing may be acknowledged after it.
+// guard puts a deadline on a store's writes. The Raft library waits for its disk indefinitely while
+// it keeps sending heartbeats, so nobody would replace a leader whose disk hangs. A failed write is
+// also fatal, because nothing may be acknowledged after it.
 type guard struct {
 	store
 	limit time.Duration
-	mark  *mark // how far the log has come; nil in a test without
+	mark  *mark // nil in some tests
 	once  sync.Once
-	bad   chan struct{} // closed by the first write that failed or took too long
-	err   error         // why; read it after bad is closed
+	bad   chan struct{} // closed when a write fails or times out
+	err   error         // valid once bad is closed
 
-	stalled atomic.Int32 // writes that have taken longer than stall
+	stalled atomic.Int32 // writes in progress for longer than stall
 	took    *histogram.Durations
 }
 
-// stall is how long a leader's write may take before another manager should lead.
+// stall is how long a leader's write may take before it yields leadership.
 const stall = 750 * time.Millisecond
 
 func newGuard(
@@ -69,12 +69,12 @@ func (g *guard) fail(err error) {
 	})
 }
 
-// write runs one write. It can't break off a write that hangs; it makes sure that everybody
-// knows, and that a write which returns too late is not taken for a success.
+// write performs one write. It cannot interrupt a hung write, but it signals the failure and never
+// reports a late write as successful.
 func (g *guard) write(what string, f func() error) error {
 	late := time.AfterFunc(g.limit, func() {
 		g.fail(overlay.Errorf(overlay.Internal,
-			"the disk under the raft log did not finish a write (%s) within %v", what, g.limit))
+			"write to Raft log (%s) did not finish within %v", what, g.limit))
 	})
 	long := time.AfterFunc(stall, func() { g.stalled.Add(1) })
 	begun := time.Now()
@@ -90,7 +90,7 @@ func (g *guard) write(what string, f func() error) error {
 	default:
 	}
 	if err != nil {
-		err = fmt.Errorf("write the raft log (%s): %w", what, err)
+		err = fmt.Errorf("failed to write Raft log (%s): %w", what, err)
 		g.fail(err)
 		return err
 	}
@@ -98,17 +98,17 @@ func (g *guard) write(what string, f func() error) error {
 	return nil
 }
 
-// hangs says whether a write has been under way for longer than stall.
+// hangs reports whether a write has been in progress for longer than stall.
 func (g *guard) hangs() bool { return g.stalled.Load() > 0 }
 
 func (g *guard) StoreLog(l *raft.Log) error {
-	l.Extensions = sum(l)
+	l.Extensions = checksum(l)
 	return g.write("log", func() error { return g.store.StoreLog(l) })
 }
 
 func (g *guard) StoreLogs(l []*raft.Log) error {
 	for _, one := range l {
-		one.Extensions = sum(one)
+		one.Extensions = checksum(one)
 	}
 	return g.write("log", func() error { return g.store.StoreLogs(l) })
 }
@@ -117,18 +117,18 @@ func (g *guard) DeleteRange(lo, hi uint64) error {
 	return g.write("trim", func() error { return g.store.DeleteRange(lo, hi) })
 }
 
-// The library panics when it can't store its term or vote, which would end the agent too. Its
-// goroutine ends instead, in order, while Run ends with the error.
+// The library panics if it cannot store its term or vote, which would also stop the agent. These
+// methods end its goroutine cleanly instead, and Run returns the error.
 
 func (g *guard) Set(k, v []byte) error {
-	return orEnd(g.write("vote", func() error { return g.store.Set(k, v) }))
+	return exitOnError(g.write("vote", func() error { return g.store.Set(k, v) }))
 }
 
 func (g *guard) SetUint64(k []byte, v uint64) error {
-	return orEnd(g.write("term", func() error { return g.store.SetUint64(k, v) }))
+	return exitOnError(g.write("term", func() error { return g.store.SetUint64(k, v) }))
 }
 
-func orEnd(err error) error {
+func exitOnError(err error) error {
 	if err != nil {
 		runtime.Goexit()
 	}

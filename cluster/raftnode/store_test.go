@@ -10,8 +10,8 @@ import (
 	"go.etcd.io/bbolt"
 )
 
-// Builds before and after this one read the same log.
-func TestTheLogOfEarlierBuildsIsRead(t *testing.T) {
+// The encoding of log entries is the same in all versions.
+func TestLogEncodingIsStable(t *testing.T) {
 	path := filepath.Join(t.TempDir(), logFile)
 	db, err := bbolt.Open(path, 0o600, nil)
 	if err != nil {
@@ -41,6 +41,6 @@ func TestTheLogOfEarlierBuildsIsRead(t *testing.T) {
 	}
 	var got raft.Log
 	if err := s.GetLog(7, &got); err != nil || !cmp.Equal(got, want) {
-		t.Errorf("it is read as %+v, %v", got, err)
+		t.Errorf("GetLog = %+v, %v", got, err)
 	}
 }

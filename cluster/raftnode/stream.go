@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Raft's addresses are NODE@HOST:PORT here, so that whoever dials knows which key must answer.
+// address is a Raft address of the form NODE@HOST:PORT, which tells the dialer whose key to expect.
 
 type address struct{ text string }
 
@@ -55,8 +55,8 @@ func (s *stream) forget(c *streamConn) {
 	delete(s.open, c)
 }
 
-// take keeps account of a connection, so that all can be closed at once.
-func (s *stream) take(c net.Conn, cs tls.ConnectionState) (net.Conn, error) {
+// track registers a connection, so that it can be closed later.
+func (s *stream) track(c net.Conn, cs tls.ConnectionState) (net.Conn, error) {
 	peer, err := s.cred.PeerSubject(cs)
 	if err != nil {
 		c.Close()
@@ -84,7 +84,7 @@ func (s *stream) Accept() (net.Conn, error) {
 			c.Close()
 			continue
 		}
-		if out, err := s.take(c, state.ConnectionState()); err == nil {
+		if out, err := s.track(c, state.ConnectionState()); err == nil {
 			return out, nil
 		}
 	}
@@ -93,7 +93,7 @@ func (s *stream) Accept() (net.Conn, error) {
 func (s *stream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
 	id, hostport, ok := strings.Cut(string(to), "@")
 	if !ok {
-		return nil, overlay.Errorf(overlay.Internal, "raft address %q names no node", to)
+		return nil, overlay.Errorf(overlay.Internal, "missing node ID in Raft address %q", to)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -102,14 +102,14 @@ func (s *stream) Dial(to raft.ServerAddress, timeout time.Duration) (net.Conn, e
 	if err != nil {
 		return nil, err
 	}
-	return s.take(c, c.(*tls.Conn).ConnectionState())
+	return s.track(c, c.(*tls.Conn).ConnectionState())
 }
 
 func (s *stream) Addr() net.Addr {
 	return address{string(serverAddress(s.self, s.Listener.Addr().String()))}
 }
 
-// Close ends the listener and every connection.
+// Close closes the listener and all connections.
 func (s *stream) Close() error {
 	s.mu.Lock()
 	s.closed = true
@@ -118,7 +118,7 @@ func (s *stream) Close() error {
 	return s.Listener.Close()
 }
 
-// drop closes the connections with such peers.
+// drop closes the connections whose peer satisfies which.
 func (s *stream) drop(which func(pki.Subject) bool) {
 	s.mu.Lock()
 	open := slices.Collect(maps.Keys(s.open))

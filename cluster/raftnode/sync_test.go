@@ -17,7 +17,7 @@ func TestAnEntryIsOnTheDisk(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		// It leaves room in the file, which is synced by itself when it grows.
+		// Grow the file first, because growing it causes a sync of its own.
 		large := []*raft.Log{{Index: 1, Term: 1, Data: make([]byte, 1<<20)}}
 		if err := errors.Join(s.StoreLogs(large), s.DeleteRange(1, 1)); err != nil {
 			t.Fatal(err)

@@ -20,13 +20,13 @@ import (
 )
 
 var (
-	seeds = flag.Int("seeds", 60, "how many histories are made")
-	seed  = flag.Uint64("seed", 0, "make this history alone; what the Go scheduler does is new each time, so add -count=20")
+	seeds = flag.Int("seeds", 60, "number of histories to generate")
+	seed  = flag.Uint64("seed", 0, "generate only this history; scheduling varies between runs, so add -count=20")
 )
 
-// Clients make, remove and read networks and services, and lease addresses, through three managers
-// that are killed, cut off, forget, and whose disks fail. Nobody is told what a cluster without
-// faults would not have said.
+// Clients create, remove and read networks and services and lease addresses, while three managers
+// are killed, partitioned, lose their logs and suffer disk failures. The history must be
+// linearizable.
 func TestClientsAmidFaults(t *testing.T) {
 	first, n := rand.Uint64(), *seeds
 	if *seed != 0 {
@@ -48,7 +48,7 @@ func TestClientsAmidFaults(t *testing.T) {
 					c := w.client(i, w.managers...)
 					clients.Go(c.work)
 				}
-				for i, m := range w.managers { // who leads nobody any more is read from, too
+				for i, m := range w.managers { // also read from deposed leaders
 					c := w.client(10+i, m)
 					faults.Go(func() { c.read(over) })
 				}
@@ -70,13 +70,13 @@ func TestClientsAmidFaults(t *testing.T) {
 	}
 }
 
-// client is one of those who use the cluster.
+// client is a user of the cluster.
 type client struct {
 	*world
 	number int
 	asks   []*manager
 	rand   *rand.Rand
-	asked  int // commands
+	asked  int // commands sent
 }
 
 func (w *world) client(number int, asks ...*manager) *client {
@@ -84,11 +84,11 @@ func (w *world) client(number int, asks ...*manager) *client {
 }
 
 const (
-	callTime = 4500 * time.Millisecond // as api.Patience
+	callTime = 4500 * time.Millisecond // same as rpc.RequestTimeout
 	tryTime  = time.Second             // for one manager
 )
 
-// patience is how long the client waits for an answer: some give up soon.
+// patience returns how long the client waits for a response. Some clients give up early.
 func (c *client) patience() time.Duration {
 	if c.number%3 == 0 || len(c.asks) == 1 {
 		return time.Duration(c.rand.Int64N(int64(callTime / 10)))
@@ -105,7 +105,7 @@ func (c *client) work() {
 	}
 }
 
-// read goes on until the others are done.
+// read keeps reading until over is closed.
 func (c *client) read(over <-chan struct{}) {
 	for {
 		select {
@@ -117,7 +117,7 @@ func (c *client) read(over <-chan struct{}) {
 	}
 }
 
-// any makes a call by chance.
+// any makes a random call.
 func (c *client) any() {
 	name, n := names[c.rand.IntN(len(names))], c.rand.IntN(100)
 	switch service := n%2 == 0; {
@@ -172,7 +172,7 @@ func (c *client) lease(node overlay.NodeID) {
 	c.write(linear.Call{Do: linear.Lease, Name: "leases", ID: string(node)}, state.GrantLease{Network: c.base, Node: node, Want: 2, Now: time.Now().Unix()})
 }
 
-// write has a command carried out once, by whichever manager does, and notes what it is told.
+// write submits a command, to be applied at most once, and records the result.
 func (c *client) write(call linear.Call, command state.Command) {
 	c.asked++
 	entry, err := state.Encode(state.Level, fmt.Sprint(c.number, " ", c.asked), command)
@@ -199,7 +199,7 @@ func (c *client) write(call linear.Call, command state.Command) {
 	case o.err == nil:
 		call.Answer = linear.Done
 		call.Got, call.Has = has(call, o.result)
-	case kind == overlay.NotFound && call.Do == linear.Create: // it was made, and removed before the answer
+	case kind == overlay.NotFound && call.Do == linear.Create: // created, then removed before the response
 		call.Answer, call.Got = linear.Done, call.ID
 	case kind == overlay.Exists || kind == overlay.NotFound:
 		call.Answer = linear.Refused
@@ -209,7 +209,7 @@ func (c *client) write(call linear.Call, command state.Command) {
 	c.Add(call)
 }
 
-// has is the ID in an answer, and what that one has for itself.
+// has returns the ID in a result and the resources allocated to that object.
 func has(call linear.Call, result any) (id string, things []string) {
 	if call.Do == linear.Remove {
 		return "", nil
@@ -238,7 +238,7 @@ func has(call linear.Call, result any) (id string, things []string) {
 	return call.ID, things
 }
 
-// inspect reads what has a name, as it is at that time.
+// inspect looks up a name with a linearizable read.
 func (c *client) inspect(service bool, name string) string {
 	call := linear.Call{Client: c.number, Do: linear.Inspect, Name: title(service, name), Answer: linear.Done, Begin: c.now()}
 	_, err := c.try(func(ctx context.Context, m *Node, s *state.State) (any, error) {
@@ -263,7 +263,7 @@ func (c *client) inspect(service bool, name string) string {
 	return call.Got
 }
 
-// try asks the managers one after the other, for as long as a client waits.
+// try tries the managers in turn until the client's timeout.
 func (c *client) try(ask func(context.Context, *Node, *state.State) (any, error)) (v any, err error) {
 	err = errors.New("no manager runs")
 	for end := time.Now().Add(c.patience()); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
@@ -283,7 +283,7 @@ func (c *client) try(ask func(context.Context, *Node, *state.State) (any, error)
 	return nil, err
 }
 
-// found makes the cluster of three managers, with a network that stays, and nodes for leases.
+// found creates a cluster of three managers, with a permanent network and nodes for leases.
 func (w *world) found() {
 	first := w.managers[0]
 	first.start(true)
@@ -337,7 +337,7 @@ func (w *world) found() {
 	})
 }
 
-// calm waits until the cluster works again, and reads all that there is.
+// calm waits until the cluster works again, then reads all objects.
 func (w *world) calm() {
 	c := w.client(97, w.managers...)
 	begun := w.now()
@@ -352,6 +352,6 @@ func (w *world) calm() {
 		c.lease(n)
 	}
 	if took := w.now() - begun; took > 15*time.Second {
-		w.t.Errorf("%v after the last fault the cluster works", took)
+		w.t.Errorf("the cluster took %v to recover from the last fault", took)
 	}
 }

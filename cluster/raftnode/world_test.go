@@ -31,10 +31,10 @@ type world struct {
 	nodes    []overlay.NodeID // that lease addresses
 	base     overlay.NetworkID
 
-	forgetting sync.Mutex // held while a manager that forgot has no vote
+	forgetting sync.Mutex // held until a manager that lost its log votes again
 
 	mu      sync.Mutex
-	faults  []string // in the order of their ends
+	faults  []string // in the order in which they ended
 	applied map[uint64]string
 }
 
@@ -68,10 +68,10 @@ func (w *world) stop() {
 	for _, m := range w.managers {
 		m.kill()
 	}
-	time.Sleep(time.Minute) // until nobody waits for an answer any more
+	time.Sleep(time.Minute) // until all requests have timed out
 }
 
-// outcome is what a command came to, as in package cluster.
+// outcome is the result of a command, as in package cluster.
 type outcome struct {
 	result any
 	err    error
@@ -91,7 +91,7 @@ func (s machine) Apply(index uint64, entry []byte) (any, error) {
 	return outcome{r, err}, nil
 }
 
-// agree fails the test where managers execute different commands at one index.
+// agree fails the test if two managers apply different commands at the same index.
 func (m *manager) agree(index uint64, entry []byte) {
 	m.world.mu.Lock()
 	defer m.world.mu.Unlock()
@@ -103,24 +103,24 @@ func (m *manager) agree(index uint64, entry []byte) {
 
 func (s machine) Snapshot() (SnapshotWriter, error) { return s.State.Snapshot().Write, nil }
 
-// manager is a host that runs one, again after each of its ends.
+// manager is a host that runs a manager and restarts it when it stops.
 type manager struct {
 	*world
 	id   overlay.NodeID
-	busy sync.Mutex // held while it is down, or forgets
+	busy sync.Mutex // held during a fault
 
 	mu    sync.Mutex
 	disk  *memoryDisk
 	dir   string // for snapshots
-	lost  bool   // it has had a vote, and has no log
-	node  *Node  // nil while none runs
+	lost  bool   // it was a voter and has lost its log
+	node  *Node  // nil while not running
 	state *state.State
 
 	over  context.CancelFunc
 	ended chan struct{}
 }
 
-// running is the manager that runs and its state, or nil.
+// running returns the running node and its state, or nil.
 func (m *manager) running() (*Node, *state.State) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -133,7 +133,7 @@ func (m *manager) has(n *Node, s *state.State) {
 	m.node, m.state = n, s
 }
 
-// start runs the manager until kill. Where its disk fails it begins again, as the daemon does.
+// start runs the manager until kill. Like the daemon, it restarts it after a disk failure.
 func (m *manager) start(first bool) {
 	ctx, cancel := context.WithCancel(context.Background())
 	m.over, m.ended = cancel, make(chan struct{})
@@ -152,7 +152,7 @@ func (m *manager) start(first bool) {
 	}()
 }
 
-// kill ends the manager as SIGKILL does: it says and writes nothing more.
+// kill stops the manager like SIGKILL: it sends and writes nothing more.
 func (m *manager) kill() {
 	m.over()
 	<-m.ended
@@ -163,7 +163,7 @@ func (m *manager) run(ctx context.Context, first bool) {
 	defer log.close()
 	n, err := open(Config{Self: m.id, Dir: m.dir, State: machine{s, m}, Timing: DefaultTiming, Log: logger()}, log)
 	if err == nil {
-		err = n.whole()
+		err = n.checkStorage()
 	}
 	if err == nil && first {
 		err = n.Bootstrap(netip.MustParseAddrPort("192.0.2.1:1"))
@@ -197,7 +197,7 @@ func (m *manager) run(ctx context.Context, first bool) {
 	all.Wait()
 }
 
-// leader is the manager that leads, if this one reaches it.
+// leader returns the leader, if this manager can reach it.
 func (m *manager) leader() *Node {
 	for _, l := range m.managers {
 		if n, _ := l.running(); n != nil && n.Leads() && m.lan.passes(raft.ServerID(m.id), raft.ServerID(l.id)) && m.lan.passes(raft.ServerID(l.id), raft.ServerID(m.id)) {
@@ -207,7 +207,7 @@ func (m *manager) leader() *Node {
 	return nil
 }
 
-// admit is as voters.Admit and voters.ManagerForgot of package cluster.
+// admit mirrors voters.Admit and voters.ManagerForgot in package cluster.
 func (m *manager) admit(ctx context.Context, n *Node) error {
 	for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
 		l := m.leader()
@@ -231,7 +231,7 @@ func (m *manager) admit(ctx context.Context, n *Node) error {
 	return ctx.Err()
 }
 
-// announce is as voters.announce and voters.ManagerReady of package cluster.
+// announce mirrors voters.announce and voters.ManagerReady in package cluster.
 func (m *manager) announce(ctx context.Context, n *Node) {
 	for ctx.Err() == nil {
 		if l := m.leader(); l != nil && !n.Votes() {
@@ -242,7 +242,7 @@ func (m *manager) announce(ctx context.Context, n *Node) {
 			switch {
 			case err != nil:
 			case i < 0:
-				_ = l.AddLearner(ctx, m.id, at) // it is tried again
+				_ = l.AddLearner(ctx, m.id, at) // retried in the next iteration
 			case !servers[i].Voter && n.Stats().Last+64 >= l.Stats().Commit:
 				_ = l.AddVoter(ctx, m.id, at)
 			}

@@ -6,10 +6,10 @@ import (
 	"github.com/heddle-net/heddle/internal/failpoint"
 )
 
-// steps is a store before and after whose writes a test may stop the process.
-type steps struct{ store }
+// failpointStore surrounds a store's writes with failpoints.
+type failpointStore struct{ store }
 
-func (s steps) StoreLogs(l []*raft.Log) error {
+func (s failpointStore) StoreLogs(l []*raft.Log) error {
 	if err := failpoint.At("write/append"); err != nil {
 		return err
 	}
@@ -19,7 +19,7 @@ func (s steps) StoreLogs(l []*raft.Log) error {
 	return failpoint.At("write/stored")
 }
 
-func (s steps) DeleteRange(lo, hi uint64) error {
+func (s failpointStore) DeleteRange(lo, hi uint64) error {
 	if err := failpoint.At("snapshot/trim"); err != nil {
 		return err
 	}
@@ -29,14 +29,14 @@ func (s steps) DeleteRange(lo, hi uint64) error {
 	return failpoint.At("snapshot/trimmed")
 }
 
-func (s steps) SetUint64(k []byte, v uint64) error {
+func (s failpointStore) SetUint64(k []byte, v uint64) error {
 	if err := failpoint.At("start/term"); err != nil {
 		return err
 	}
 	return s.store.SetUint64(k, v)
 }
 
-func (s steps) Set(k, v []byte) error {
+func (s failpointStore) Set(k, v []byte) error {
 	if err := failpoint.At("start/vote"); err != nil {
 		return err
 	}

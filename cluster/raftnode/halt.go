@@ -1,0 +1,41 @@
+package raftnode
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+)
+
+// ErrDiverged means that a manager has halted because its state differs from that of the others
+// despite having the same log. Its vote and log would be harmless, but its API responses would be
+// wrong.
+var ErrDiffers = errors.New("this manager has halted")
+
+// haltFile marks a halted manager and contains the reason. It is next to the log.
+const haltFile = "differs"
+
+// Halt stops a manager whose state has diverged, and keeps it from restarting.
+func (n *Node) StandStill(why string) error {
+	err := os.WriteFile(filepath.Join(n.Dir, haltFile), []byte(why), 0o600)
+	n.fsm.fail(fmt.Errorf("%w: %s", ErrDiffers, why))
+	return err
+}
+
+// checkHalted returns the reason why the manager in dir has halted, or nil.
+func checkHalted(dir string) error {
+	why, err := os.ReadFile(filepath.Join(dir, haltFile))
+	if err != nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %s", ErrDiffers, why)
+}
+
+// ResetHalted deletes the log of a halted manager that has since been demoted. If it is promoted
+// again, it replicates the state from the others.
+func Anew(dir string) error {
+	if checkHalted(dir) == nil {
+		return nil
+	}
+	return os.RemoveAll(dir)
+}
