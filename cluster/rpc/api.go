@@ -1,8 +1,8 @@
-// Package rpc is the wire contract with the managers: HTTP/1.1 with JSON over the control port,
-// spoken as heddle-api/1 between members and as heddle-join/1 by a node that wants to become one.
+// Package rpc implements the protocol between nodes and managers: HTTP/1.1 with JSON on the control
+// port. Members use the ALPN protocol heddle-api/1, and joining nodes use heddle-join/1.
 //
-// Any manager answers; writes and reads that must be current are forwarded to the leader once.
-// Errors travel as overlay.Error.
+// Any manager accepts requests. Writes and consistent reads are forwarded to the leader, at most
+// once. Errors are encoded as overlay.Error.
 package rpc
 
 import (
@@ -14,90 +14,87 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// Caller is who asks, by the certificate of its connection.
+// Caller identifies the sender of a request, based on its client certificate.
 type Caller struct {
 	Node overlay.NodeID
 	Role overlay.Role
-	From netip.Addr // the other end of the request's connection, which may be another manager
+	From netip.Addr // the connection's remote address, possibly a forwarding manager
 }
 
-// Backend is a manager, as the handler needs one: CallerOf is for whom it acts. Methods that change
-// something, and those called after Verify, run on the leader; they answer with kind Unavailable
-// where another manager, or a later try, may do better.
+// Backend is the manager behind a Handler. Its methods get the caller from CallerOf. Writes, and
+// reads that follow Verify, run on the leader. They return an Unavailable error if another manager
+// or a retry may succeed.
 type Backend interface {
-	// Leader is the manager that leads as far as this one knows, or "". self says that it is
-	// this one, ready to answer.
+	// Leader returns the current leader, or "" if it is unknown. self reports whether this manager
+	// is the leader and ready to serve.
 	Leader() (id overlay.NodeID, self bool)
-	// LeaderChanged returns a channel that is closed when Leader may answer otherwise.
+	// LeaderChanged returns a channel that is closed when the result of Leader may have changed.
 	LeaderChanged() <-chan struct{}
-	// Verify returns when this manager knows that it leads and its state is current.
+	// Verify confirms that this manager is the leader and its state is current.
 	Verify(context.Context) error
 
 	calls.Cluster
 
 	Join(context.Context, JoinRequest) (JoinReply, error)
-	// Terms and DialBack are for a node with a valid token, on the manager that it asks. Without
-	// a blocked port the request goes on to Join.
+	// Terms and DialBack run on the manager that a joining node contacts, and require a valid
+	// token. If no port is blocked, the request proceeds to Join.
 	Terms(ctx context.Context, r TermsRequest, source netip.Addr) (Terms, error)
 	DialBack(ctx context.Context, r JoinRequest, source netip.Addr) (JoinReply, error)
-	// What follows is for the calling node.
+	// The following methods act on the calling node.
 
 	Grant(context.Context, GrantRequest) (GrantReply, error)
 	Renew(context.Context) (Certificate, error)
 	Leave(context.Context) error
 	UpdateSelf(context.Context, Addresses) (overlay.Node, error)
-	// Release takes back addresses of its lease; the statement says which.
+	// Release takes back the addresses listed in a signed release.
 	Release(context.Context, overlay.Signed) (GrantReply, error)
 	ManagerReady(context.Context, Ready) error
 	ManagerForgot(context.Context) (Learner, error)
-	// Learn takes over what a node holds of an earlier epoch, and says at which revision it did.
+	// Learn merges a node's state from an earlier epoch and returns the resulting revision.
 	Learn(context.Context, Late) (revision uint64, err error)
 
-	Source // what watch streams are made of
+	Source // feeds watch streams
 }
 
-// Holder answers what managers ask of any node, about its leases and keys.
+// NodeBackend serves the requests that managers send to any node about its leases, keys and ports.
 type Holder interface {
-	// Release gives up addresses that idle.
+	// Release gives up idle addresses.
 	Release(context.Context, overlay.ReleaseRequest) (overlay.ReleaseReply, error)
-	// Forgot returns without error when nothing in this node's kernel leads to a removed node
-	// any more.
+	// Forgot returns nil once this node's kernel has no entries that point to a removed node.
 	Forgot(context.Context, overlay.NodeID) error
-	// TakeKeys returns without error when this node goes by the keys of a revision of the facts, or
-	// a later one: that of gossip, and the CA, by which it has its certificate. Before level 7 it
-	// was that of gossip alone.
+	// TakeKeys returns nil once this node uses the keys of the given revision or a later one: the
+	// gossip key and, from feature level 7, a certificate from the current CA.
 	TakeKeys(ctx context.Context, revision uint64) error
-	// Keeps are those of some ports at which programs of this node listen.
+	// Keeps returns those of the given ports on which local processes are listening.
 	Keeps(context.Context, []overlay.Publish) ([]overlay.KeptPort, error)
 }
 
-// Source is a state that can be followed.
+// Source is a cluster state that can be watched.
 type Source interface {
-	// FactsFor is what a node may see.
+	// FactsFor returns the cluster state that a node may see.
 	FactsFor(overlay.NodeID) *overlay.Facts
-	// Since is the difference between what the node could see at a revision and now; false
-	// means that only the whole helps.
+	// Since returns the changes visible to a node after a revision. It reports false if the node
+	// needs the full state.
 	Since(revision uint64, node overlay.NodeID) (overlay.Delta, bool)
 	// Changed returns a channel that is closed when the state is newer than the revision.
 	Changed(revision uint64) <-chan struct{}
-	// Beat is how fresh the state is.
+	// Beat reports how fresh the state is.
 	Beat() Beat
-	// History is what the state has told up to an entry of the log, or to its newest one if that is
-	// older.
+	// History returns the digest at a log index, or at the last applied index if that is lower.
 	History(entry uint64) History
-	// Meet looks at what a node has heard that begins to follow this state. With an error the node
-	// is told nothing yet.
+	// Meet checks the history of a node that starts watching. If it returns an error, the node is
+	// sent nothing.
 	Meet(context.Context, overlay.NodeID, History) error
 }
 
-// Beat tells how fresh a manager's state is.
+// Heartbeat reports how fresh a manager's state is.
 type Beat struct {
-	Leader overlay.NodeID `json:"leader,omitempty"` // "" when it knows of none
+	Leader overlay.NodeID `json:"leader,omitempty"` // "" if unknown
 	Commit uint64         `json:"commit"`           // its Raft commit index
-	Age    int64          `json:"age"`              // ms since it heard of it: 0 on it, -1 for never
+	Age    int64          `json:"age"`              // ms since leader contact; 0 on the leader, -1 if never
 }
 
-// JoinRequest is what a node that wants to become a member says (format "join").
+// JoinRequest is a node's request to join, in the "join" format.
 type JoinRequest struct {
 	V       int               `json:"v"`
 	Node    overlay.NodeID    `json:"node"`
@@ -105,46 +102,46 @@ type JoinRequest struct {
 	Name    string            `json:"name"`
 	Control netip.AddrPort    `json:"control"`
 	Gossip  netip.AddrPort    `json:"gossip"`
-	Secret  []byte            `json:"secret"` // the token's
+	Secret  []byte            `json:"secret"` // from the join token
 	Hello   overlay.Hello     `json:"hello"`
 
-	// What a manager dials back before it takes the node in; see package cluster. With an empty
-	// Probe it does not.
-	Probe    []byte         `json:"probe,omitempty"` // drawn by the node
+	// Probe and DataPath are for the manager's dial-back check; see package cluster. An empty Probe
+	// skips the check.
+	Probe    []byte         `json:"probe,omitempty"` // random, generated by the node
 	DataPath netip.AddrPort `json:"dataPath,omitzero"`
 }
 
-// TermsRequest is what a node asks Terms with.
+// TermsRequest is a request for the cluster's Terms.
 type TermsRequest struct {
-	Secret []byte `json:"secret"` // the token's
+	Secret []byte `json:"secret"` // from the join token
 }
 
-// Terms are what a node must know of a cluster before it can join (format "join").
+// Terms holds the cluster settings that a node needs before it can join, in the "join" format.
 type Terms struct {
 	V            int    `json:"v"`
 	DataPathPort uint16 `json:"dataPathPort"`
-	DataPath6    bool   `json:"dataPath6,omitempty"` // VXLAN travels over IPv6
-	// Source is where the request came from, as this manager sees it. Older ones say nothing.
+	DataPath6    bool   `json:"dataPath6,omitempty"` // VXLAN runs over IPv6
+	// Source is the request's source address as the manager saw it. Older managers omit it.
 	Source netip.Addr `json:"source,omitzero"`
 }
 
-// Blocked is a port of a joining node that the manager which it asked does not reach.
+// Blocked is a port of a joining node that the manager could not reach.
 type Blocked struct {
 	Proto string         `json:"proto"` // "tcp" or "udp"
 	Addr  netip.AddrPort `json:"addr"`
 	Err   string         `json:"err"`
 }
 
-// Certificate is a node certificate and what it belongs to.
+// Certificate is a node certificate with its cluster and CA.
 type Certificate struct {
 	overlay.Place
 	Cert []byte `json:"cert"` // DER
 	CA   []byte `json:"ca"`   // DER
-	// Former lead from CAs that were replaced to this one; see package pki.
+	// Former links previous CAs to this one; see package pki.
 	Former [][]byte `json:"former,omitempty"`
 }
 
-// JoinReply makes a node a member.
+// JoinReply is the response to a JoinRequest.
 type JoinReply struct {
 	V     int           `json:"v"`
 	Node  overlay.Node  `json:"node"`
@@ -152,20 +149,20 @@ type JoinReply struct {
 	Hello overlay.Hello `json:"hello"`
 	Certificate
 
-	// A node that is not reached is not taken in, and gets these alone.
+	// If the dial-back fails, the node is not admitted and only these fields are set.
 	Blocked []Blocked  `json:"blocked,omitempty"`
-	Manager string     `json:"manager,omitempty"` // the name of the manager that dialled
-	Source  netip.Addr `json:"source,omitzero"`   // of the request, as that manager saw it
+	Manager string     `json:"manager,omitempty"` // name of the manager that dialed
+	Source  netip.Addr `json:"source,omitzero"`   // the request's source address as that manager saw it
 }
 
-// GrantRequest asks for addresses of a network: Want more of each family, and those named.
+// GrantRequest requests addresses in a network: Want more per family, plus Addrs.
 type GrantRequest struct {
 	Network string       `json:"network"` // name, ID or prefix
 	Want    int          `json:"want,omitempty"`
 	Addrs   []netip.Addr `json:"addrs,omitempty"`
-	Spare   bool         `json:"spare,omitempty"` // for the reserve: nobody is pressed for it
-	Bare    bool         `json:"bare,omitempty"`  // none: the node takes part without an address
-	Move    string       `json:"move,omitempty"`  // the virtual machine whose Addrs are taken over
+	Spare   bool         `json:"spare,omitempty"` // a prefetch; nothing is reclaimed for it
+	Bare    bool         `json:"bare,omitempty"`  // participate without addresses
+	Move    string       `json:"move,omitempty"`  // the migrating VM that owns Addrs
 }
 
 // GrantReply is a network with all its leases at a revision.
@@ -175,27 +172,27 @@ type GrantReply struct {
 	Revision uint64                            `json:"revision"`
 }
 
-// Addresses are where a node answers; what is not set stays as it is.
+// Addresses holds a node's listen addresses. Unset fields are left unchanged.
 type Addresses struct {
 	Control netip.AddrPort `json:"control,omitzero"`
 	Gossip  netip.AddrPort `json:"gossip,omitzero"`
 }
 
-// Ready says that a node with the manager role runs Raft, and how much of the log it has.
+// Ready announces that a manager is running Raft, with its last log index.
 type Ready struct {
 	Last uint64 `json:"last"`
 }
 
-// Learner says after which entry of the log a manager that forgot it may be given a vote again.
+// Learner holds the log index after which a manager that lost its log may become a voter again.
 type Learner struct {
 	After uint64 `json:"after"`
 }
 
-// nobody stands for a joining node, which is no member yet, in headerFor.
-const nobody overlay.NodeID = "joiner"
+// joinerID stands in for a joining node in headerFor.
+const joinerID overlay.NodeID = "joiner"
 
-// Headers between managers, honoured from managers alone, and the ID of a request, by which a
-// retry is recognised.
+// headerFor is set on forwarded requests and accepted only from managers. headerRequest carries the
+// ID by which retries are recognized.
 const (
 	headerFor     = "X-Heddle-For"     // NODE ROLE of the original caller
 	headerRequest = "X-Heddle-Request" // at most 64 bytes
@@ -205,23 +202,23 @@ type requestKey struct{}
 
 type callerKey struct{}
 
-// WithCaller gives who asks to what a handler calls.
+// WithCaller returns a context that carries the caller.
 func WithCaller(ctx context.Context, by Caller) context.Context {
 	return context.WithValue(ctx, callerKey{}, by)
 }
 
-// CallerOf is who has asked for what ctx belongs to, or nobody.
+// CallerOf returns the caller in ctx, or the zero Caller.
 func CallerOf(ctx context.Context) Caller {
 	by, _ := ctx.Value(callerKey{}).(Caller)
 	return by
 }
 
-// WithRequest gives the request ID to what a handler calls.
+// WithRequest returns a context that carries the request ID.
 func WithRequest(ctx context.Context, id string) context.Context {
 	return context.WithValue(ctx, requestKey{}, id)
 }
 
-// RequestOf is the ID of the request that ctx belongs to, or "".
+// RequestOf returns the request ID in ctx, or "".
 func RequestOf(ctx context.Context) string {
 	id, _ := ctx.Value(requestKey{}).(string)
 	return id

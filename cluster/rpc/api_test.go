@@ -35,7 +35,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var place = overlay.Place{Cluster: "c1", Epoch: 1}
 
-// stub is a Backend that leads, and a Source whose facts the test sets.
+// stub is a fake Backend and Source whose cluster state the test sets.
 type stub struct {
 	mu      sync.Mutex
 	facts   overlay.Facts
@@ -43,11 +43,11 @@ type stub struct {
 	beat    Beat
 	asked   []Caller
 	grants  []overlay.NodeID
-	whole   bool // Since knows nothing
+	whole   bool // Since reports false
 	sinces  []uint64
 	leader  overlay.NodeID // another manager that leads; "" is this one
 	elected chan struct{}  // closed when leader changes
-	met     map[string]int // by the digest that nodes came with
+	met     map[string]int // calls to Meet, by digest
 }
 
 func newStub() *stub {
@@ -280,7 +280,7 @@ func (c *cluster) node(role overlay.Role) *pki.Credentials {
 
 var quiet = slog.New(slog.DiscardHandler)
 
-// manager serves a stub; with b nil it is a worker.
+// serve starts a node backed by s, or a worker if s is nil.
 func (c *cluster) serve(role overlay.Role, s *stub) *site {
 	m := &site{stub: s, cred: c.node(role)}
 	var err error
@@ -313,7 +313,7 @@ func (m *site) client(cred *pki.Credentials) (*Client, func()) {
 	return c, c.Close
 }
 
-// released are the calls that nodes of released versions make, each with a body.
+// released returns the calls that released versions make, each with a body.
 func released(t *testing.T) (all []calls.About, bodies []string) {
 	text, err := os.ReadFile("testdata/released.txt")
 	if err != nil {
@@ -327,7 +327,7 @@ func released(t *testing.T) (all []calls.About, bodies []string) {
 	return all, bodies
 }
 
-// holder has no leases.
+// holder is a node backend that does nothing.
 type holder struct{}
 
 func (holder) Release(context.Context, overlay.ReleaseRequest) (r overlay.ReleaseReply, _ error) {
@@ -347,7 +347,7 @@ func (holder) Events(context.Context, event.Request) (p event.Page, _ error) { r
 
 func (holder) ClusterEvents(context.Context, event.Request) (p event.Page, _ error) { return p, nil }
 
-// Each released call for each kind of caller: it is answered, and nothing else is open.
+// Every released route is served to exactly the callers that may use it, and no other route exists.
 func TestRoutesByRole(t *testing.T) {
 	c := newCluster(t)
 	m := c.serve(overlay.Manager, newStub())
@@ -363,7 +363,7 @@ func TestRoutesByRole(t *testing.T) {
 	}
 	secrets := calls.About{Who: "nobody", Method: "GET", Path: "/v1/secrets"}
 	table, bodies := released(t)
-	for _, s := range slices.Concat(ofManager(nil), ofHolder(nil), ofReadable(nil), ofJournals(nil), []calls.Served{hello.By(nil), vote.By(nil)}) {
+	for _, s := range slices.Concat(managerRoutes(nil), nodeRoutes(nil), inspectorRoutes(nil), journalRoutes(nil), []calls.Served{hello.By(nil), vote.By(nil)}) {
 		i := slices.IndexFunc(table, func(a calls.About) bool { return a.Pattern() == s.Pattern() })
 		if i < 0 || table[i].Who != s.Who || table[i].Where != s.Where {
 			t.Errorf("testdata/released.txt lacks %s %s %s", s.Pattern(), s.Who, s.Where)
@@ -388,7 +388,7 @@ func TestRoutesByRole(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%s: %s %s: %v", name, r.Method, r.Path, err)
 			}
-			if r.Path != pathWatch { // which has no end
+			if r.Path != pathWatch { // a watch never ends
 				_, _ = io.Copy(io.Discard, resp.Body)
 			}
 			resp.Body.Close()
@@ -400,7 +400,7 @@ func TestRoutesByRole(t *testing.T) {
 	}
 }
 
-// Only managers speak for others, and a grant goes to the caller alone.
+// Only managers may forward requests, and a grant always goes to the caller.
 func TestSpeakingForOthers(t *testing.T) {
 	c := newCluster(t)
 	m := c.serve(overlay.Manager, newStub())
@@ -453,7 +453,7 @@ func TestWorkerAnswersHello(t *testing.T) {
 	}
 }
 
-// Any node greets any other, and tells its time.
+// Any node can greet any other and read its clock.
 func TestGreet(t *testing.T) {
 	c := newCluster(t)
 	w := c.serve(overlay.Worker, nil)
@@ -462,7 +462,7 @@ func TestGreet(t *testing.T) {
 		t.Errorf("%+v, %v", g, err)
 	}
 	if _, err := Greet(t.Context(), c.node(overlay.Worker), "another", w.at().Control); err == nil {
-		t.Error("another node than was meant greets")
+		t.Error("Greet accepted the wrong node")
 	}
 }
 
@@ -478,7 +478,7 @@ func TestClientFailsOver(t *testing.T) {
 		}
 	}
 	if len(a.grants) != 2 || len(b.grants) != 0 {
-		t.Errorf("it does not stick to one: %d %d", len(a.grants), len(b.grants))
+		t.Errorf("client did not stay with one manager: %d %d", len(a.grants), len(b.grants))
 	}
 	a.stop()
 	for range 2 {
@@ -487,13 +487,13 @@ func TestClientFailsOver(t *testing.T) {
 		}
 	}
 	if len(b.grants) != 2 || cl.Managers()[0] != b.at() {
-		t.Errorf("it went on with %v", cl.Managers())
+		t.Errorf("managers after failover = %v", cl.Managers())
 	}
 	cl.SetManagers([]Manager{a.at(), b.at()})
 	if cl.Managers()[0] != b.at() {
-		t.Error("the one in use was forgotten")
+		t.Error("SetManagers lost the preferred manager")
 	}
-	// An error that is an answer is not tried elsewhere.
+	// An error response is not retried on another manager.
 	resp, err := cl.Do(t.Context(), "GET", "/v1/nothing", nil)
 	if err != nil {
 		t.Fatal(err)

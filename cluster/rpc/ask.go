@@ -14,27 +14,27 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// slow is how long a manager may take before the next one is asked, too: one that hangs keeps its
-// connections open and says nothing.
-const slow = 200 * time.Millisecond
+// hedgeDelay is how long to wait for a manager before also trying the next one. A hung manager
+// keeps its connections open without responding.
+const hedgeDelay = 200 * time.Millisecond
 
-// Do sends a request to the managers and returns the first answer that is not "unavailable",
-// which the caller closes. All tries carry one request ID, so that a write happens once. An
+// Do sends a request to the managers and returns the first response that is not Unavailable. The
+// caller must close its body. All attempts share one request ID, so a write is applied once. Any
 // error has kind Unavailable.
 func (c *Client) Do(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
 	ctx, cancel := context.WithTimeout(ctx, Patience)
 	id := rand.Text()
 	ask := func(ctx context.Context, manager overlay.NodeID) (*http.Response, error) {
-		return c.one(ctx, manager, method, path, body, id)
+		return c.sendTo(ctx, manager, method, path, body, id)
 	}
 	var last error
 	for pause := pauseMin; ; pause = min(2*pause, pauseMax) {
 		resp, err := c.round(ctx, ask)
 		if resp != nil {
-			resp.Body = &closing{resp.Body, cancel}
+			resp.Body = &cancelOnClose{resp.Body, cancel}
 			return resp, nil
 		}
-		last = weightier(last, err)
+		last = moreUseful(last, err)
 		select {
 		case <-ctx.Done():
 			cancel()
@@ -44,19 +44,19 @@ func (c *Client) Do(ctx context.Context, method, path string, body []byte) (*htt
 	}
 }
 
-// closing ends a request's context with its body.
-type closing struct {
+// cancelOnClose cancels a request's context when its body is closed.
+type cancelOnClose struct {
 	io.ReadCloser
 	cancel context.CancelFunc
 }
 
-func (c *closing) Close() error {
+func (c *cancelOnClose) Close() error {
 	defer c.cancel()
 	return c.ReadCloser.Close()
 }
 
-// try is a request to one manager.
-type try struct {
+// attempt is a request to one manager.
+type attempt struct {
 	manager overlay.NodeID
 	begun   time.Time
 	cancel  context.CancelFunc
@@ -64,14 +64,14 @@ type try struct {
 	err     error
 }
 
-// round asks the managers one after the other, the next as soon as one has failed or is slow. The
-// first answer counts, and ends the other tries.
+// round tries the managers in order, starting the next attempt as soon as one fails or is slow. The
+// first response wins and cancels the others.
 func (c *Client) round(
 	ctx context.Context, ask func(context.Context, overlay.NodeID) (*http.Response, error),
 ) (*http.Response, error) {
 	var last error
-	var open []*try // in the order of their beginning
-	done := make(chan *try)
+	var open []*attempt // oldest first
+	done := make(chan *attempt)
 	next := time.NewTimer(0)
 	defer next.Stop()
 	for rest := c.order(); len(rest)+len(open) > 0; {
@@ -80,9 +80,9 @@ func (c *Client) round(
 			if len(rest) == 0 {
 				continue
 			}
-			t := &try{manager: rest[0], begun: time.Now()}
+			t := &attempt{manager: rest[0], begun: time.Now()}
 			rest, open = rest[1:], append(open, t)
-			next.Reset(c.patience(t.manager))
+			next.Reset(c.delayFor(t.manager))
 			var own context.Context
 			own, t.cancel = context.WithCancel(ctx)
 			go func() {
@@ -90,24 +90,24 @@ func (c *Client) round(
 				done <- t
 			}()
 		case t := <-done:
-			open = slices.DeleteFunc(open, func(o *try) bool { return o == t })
-			c.learn(t)
+			open = slices.DeleteFunc(open, func(o *attempt) bool { return o == t })
+			c.recordAttempt(t)
 			if t.err == nil {
 				c.prefer(t.manager)
-				c.giveUp(open, t.begun, done)
+				c.cancelAttempts(open, t.begun, done)
 				return t.resp, nil
 			}
 			t.cancel()
-			last = weightier(last, t.err)
+			last = moreUseful(last, t.err)
 			next.Reset(0)
 		}
 	}
 	return nil, last
 }
 
-// giveUp ends the tries that an answer has overtaken. Those that were begun after the one that was
-// answered had less time than it: nothing is learned of them.
-func (c *Client) giveUp(open []*try, begun time.Time, done <-chan *try) {
+// cancelAttempts cancels the attempts that lost. Those that started after the winner had less time,
+// so they are not counted as slow.
+func (c *Client) cancelAttempts(open []*attempt, begun time.Time, done <-chan *attempt) {
 	for _, t := range open {
 		t.cancel()
 	}
@@ -117,27 +117,28 @@ func (c *Client) giveUp(open []*try, begun time.Time, done <-chan *try) {
 			t.resp.Body.Close()
 		}
 		if t.begun.Before(begun) {
-			c.learn(t)
+			c.recordAttempt(t)
 		}
 	}
 }
 
-// weightier is the error that tells a reader more: a manager's answer, else what came first.
-func weightier(a, b error) error {
-	if a == nil || answered(b) {
+// moreUseful returns the more informative error: b if it is a manager's response, and otherwise the
+// earlier one.
+func moreUseful(a, b error) error {
+	if a == nil || isResponse(b) {
 		return b
 	}
 	return a
 }
 
-// answered says whether an error is a manager's answer.
-func answered(err error) bool {
+// isResponse reports whether err is an error response from a manager.
+func isResponse(err error) bool {
 	_, ok := errors.AsType[*overlay.Error](err)
 	return ok
 }
 
-// one asks one manager. An answer of kind Unavailable is an error.
-func (c *Client) one(
+// sendTo sends a request to one manager. An Unavailable response is returned as an error.
+func (c *Client) sendTo(
 	ctx context.Context, manager overlay.NodeID, method, path string, body []byte, id string,
 ) (*http.Response, error) {
 	req, err := newRequest(ctx, manager, method, path, body)
@@ -156,18 +157,18 @@ func (c *Client) one(
 	return resp, nil
 }
 
-// unavailable says that no manager could answer, and what a reader can do about it.
+// unavailable returns the error for a request that no manager could serve, with a hint.
 func unavailable(method string, cause error) error {
-	hint := "see `heddle status`"
+	hint := "check `heddle status`"
 	if method == http.MethodGet {
-		hint = "--stale shows this node's copy"
+		hint = "use --stale to show this node's cached copy"
 	}
-	if answered(cause) {
+	if isResponse(cause) {
 		return cause
 	}
 	if cause == nil {
 		return overlay.Errorf(overlay.Unavailable, "no manager is known; %s", hint)
 	}
 	return overlay.Errorf(overlay.Unavailable,
-		"no manager could answer within %v (%w); %s", Patience, cause, hint)
+		"no manager responded within %v (%w); %s", Patience, cause, hint)
 }

@@ -11,9 +11,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// hung is a manager that hangs: it takes connections, and answers nothing.
+// hung returns a manager that accepts TCP connections and never responds.
 func (c *cluster) hung() Manager {
-	l, err := net.Listen("tcp", "127.0.0.1:0") // whose connections nobody accepts
+	l, err := net.Listen("tcp", "127.0.0.1:0") // Accept is never called
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -21,9 +21,9 @@ func (c *cluster) hung() Manager {
 	return Manager{c.node(overlay.Manager).Identity().Node, l.Addr().(*net.TCPAddr).AddrPort()}
 }
 
-// While a manager hangs the next one is asked. Callers who give up early are served soon, too, since
-// what their node learned outlives them.
-func TestAManagerHangs(t *testing.T) {
+// If a manager hangs, the next one is tried. Callers with short deadlines are soon served too,
+// because the client accumulates their waiting time.
+func TestClientSkipsHungManager(t *testing.T) {
 	for _, patience := range []time.Duration{Patience, 60 * time.Millisecond} {
 		c := newCluster(t)
 		good := c.serve(overlay.Manager, newStub())
@@ -40,14 +40,14 @@ func TestAManagerHangs(t *testing.T) {
 			t.Errorf("with a timeout of %v: no response after %d requests: %v", patience, tries, err)
 		}
 		if first := cl.order()[0]; first != good.at().ID {
-			t.Errorf("callers who wait %v: the manager that hangs is asked first again", patience)
+			t.Errorf("with a timeout of %v: the hung manager is still tried first", patience)
 		}
 		cl.Close()
 	}
 }
 
-// A manager does not wait for a leader that hangs once another one is elected.
-func TestALeaderIsDeposed(t *testing.T) {
+// A manager stops waiting for a hung leader once another one is elected.
+func TestForwardAbortsOnLeaderChange(t *testing.T) {
 	c := newCluster(t)
 	hung := c.hung()
 	c.at = map[overlay.NodeID]netip.AddrPort{hung.ID: hung.Control}
@@ -68,28 +68,27 @@ func TestALeaderIsDeposed(t *testing.T) {
 	}
 }
 
-// While a try is under way another of the same request waits; then it finds what was done. Other
-// requests do not wait.
-func TestTriesTakeTurns(t *testing.T) {
-	var all turns
-	leave, err := all.enter(t.Context(), "a")
+// Attempts of the same request are serialized; other requests do not wait.
+func TestKeyedMutex(t *testing.T) {
+	var all keyedMutex
+	leave, err := all.lock(t.Context(), "a")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, other := range []string{"", "", "b"} {
-		if _, err := all.enter(t.Context(), other); err != nil {
+		if _, err := all.lock(t.Context(), other); err != nil {
 			t.Error(err)
 		}
 	}
 	short, cancel := context.WithTimeout(t.Context(), 10*time.Millisecond)
 	defer cancel()
-	if _, err := all.enter(short, "a"); overlay.KindOf(err) != overlay.Unavailable {
-		t.Errorf("two tries run at once (%v)", err)
+	if _, err := all.lock(short, "a"); overlay.KindOf(err) != overlay.Unavailable {
+		t.Errorf("two attempts ran concurrently (%v)", err)
 	}
 	var next sync.WaitGroup
 	for range 3 {
 		next.Go(func() {
-			leave, err := all.enter(t.Context(), "a")
+			leave, err := all.lock(t.Context(), "a")
 			if err != nil {
 				t.Error(err)
 				return

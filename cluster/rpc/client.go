@@ -20,25 +20,25 @@ import (
 )
 
 const (
-	// Patience is how long a request is tried, over all managers, before it fails.
+	// RequestTimeout is the total time for a request, across all managers.
 	Patience = 4500 * time.Millisecond
 
 	dialTimeout = 2 * time.Second
-	pauseMin    = 50 * time.Millisecond // between two rounds over the managers
+	pauseMin    = 50 * time.Millisecond // between rounds over the managers
 	pauseMax    = 400 * time.Millisecond
 
-	// keptConnections to one node serve as many requests at a time. Each further one pays for a
-	// handshake, which costs several times as much as a write.
-	keptConnections = 128
+	// maxIdleConns is the number of connections kept open per node. Each concurrent request beyond
+	// that needs a TLS handshake, which costs several times as much as a write.
+	maxIdleConns = 128
 )
 
-// Manager is where a manager answers.
+// Manager is a manager's ID and control address.
 type Manager struct {
 	ID      overlay.NodeID
 	Control netip.AddrPort
 }
 
-// Managers are the managers that the facts name.
+// Managers returns the managers in the cluster state.
 func Managers(f *overlay.Facts) []Manager {
 	var out []Manager
 	for _, n := range f.Managers() {
@@ -47,14 +47,14 @@ func Managers(f *overlay.Facts) []Manager {
 	return out
 }
 
-// Client asks the managers: the one that answered last as long as it does, then the others. It
-// is safe for concurrent use. It starts no goroutine that outlives its calls but those of its
-// idle connections; Close ends them.
+// Client sends requests to the managers, preferring the one that responded last. It is safe for
+// concurrent use. Only the goroutines of idle connections outlive a call; Close stops them.
 type Client struct {
-	// Where, if set, knows newer addresses than the managers' rows. Set it before the first call.
+	// Where optionally returns addresses that are newer than the managers' rows. Set it before
+	// first use.
 	Where func(overlay.NodeID) (netip.AddrPort, bool)
-	// Leads, if set, says whether this node leads the managers: it is asked first then. Set it
-	// before the first call.
+	// Leads optionally reports whether this node is the leader, in which case it is tried first.
+	// Set it before first use.
 	Leads func() bool
 
 	self  overlay.NodeID
@@ -62,14 +62,15 @@ type Client struct {
 	own   atomic.Pointer[Handler] // see SetOwn
 
 	mu       sync.Mutex
-	managers []Manager // the first is asked first
-	// waited is how long requests have waited for a manager since it answered last. It outlives
-	// them: who gives up early does not begin anew.
+	managers []Manager // in order of preference
+	// waited is the total time spent waiting for each manager since it last responded. It
+	// accumulates across requests, so that callers with short deadlines still get past a hung
+	// manager.
 	waited map[overlay.NodeID]time.Duration
-	met    []Manager // who may be one beside those: see Met
+	met    []Manager // possible managers; see Met
 }
 
-// NewClient makes a client with the credentials of node self. It does not connect.
+// NewClient returns a client with the credentials of node self. It does not connect.
 func NewClient(self overlay.NodeID, cred *pki.Credentials, managers []Manager) *Client {
 	c := &Client{self: self, waited: map[overlay.NodeID]time.Duration{}}
 	c.SetManagers(managers)
@@ -77,18 +78,18 @@ func NewClient(self overlay.NodeID, cred *pki.Credentials, managers []Manager) *
 	return c
 }
 
-// newTransport connects to nodes by ID: a URL's host is NODE. Connections are kept.
+// newTransport returns a pooling transport for URLs whose host is a node ID.
 func newTransport(
 	client func(overlay.NodeID) *tls.Config, address func(overlay.NodeID) (netip.AddrPort, bool),
 ) *http.Transport {
 	return &http.Transport{
-		MaxIdleConnsPerHost: keptConnections,
+		MaxIdleConnsPerHost: maxIdleConns,
 		IdleConnTimeout:     2 * time.Minute,
 		DialTLSContext: func(ctx context.Context, _, hostport string) (net.Conn, error) {
 			id := overlay.NodeID(strings.TrimSuffix(hostport, ":443"))
 			at, ok := address(id)
 			if !ok {
-				return nil, errors.New("no address is known of node " + id.Short())
+				return nil, errors.New("no known address for node " + id.Short())
 			}
 			ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 			defer cancel()
@@ -110,11 +111,12 @@ func newRequest(
 	return req, nil
 }
 
-// SetManagers says which managers there are. The one in use stays in use if it is among them.
-// This node comes last: a manager that has just joined waits for a leader whom the others know.
+// SetManagers sets the list of managers, keeping the preferred one first if it is still listed.
+// Otherwise this node comes last, because a manager that has just joined does not know the leader
+// yet.
 func (c *Client) SetManagers(m []Manager) {
 	if len(m) == 0 {
-		return // the old ones may know more
+		return // the previous managers may know the new ones
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -132,7 +134,7 @@ func (c *Client) SetManagers(m []Manager) {
 	c.managers = m
 }
 
-// Managers are the managers in the order in which they are asked.
+// Managers returns the managers in the order in which they are tried.
 func (c *Client) Managers() []Manager {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -141,9 +143,9 @@ func (c *Client) Managers() []Manager {
 
 const maxMet = 8
 
-// Met are the last nodes that were met as managers, whether or not the facts name them. They are
-// asked for facts where none answers that these name: all were replaced, or the cluster was
-// restored from a backup.
+// Met returns the nodes that most recently introduced themselves as managers, whether or not the
+// cluster state lists them. They are the fallback if all known managers were replaced or the
+// cluster was restored from a backup.
 func (c *Client) Met() []Manager {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -158,7 +160,7 @@ func (c *Client) Meet(m Manager) {
 	c.met = append(others[max(0, len(others)-maxMet+1):], m)
 }
 
-// prefer makes a manager the one that is asked first.
+// prefer moves a manager to the front of the list.
 func (c *Client) prefer(id overlay.NodeID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -169,7 +171,7 @@ func (c *Client) prefer(id overlay.NodeID) {
 	}
 }
 
-// order is whom to ask, one after the other.
+// order returns the managers to try, starting with this node if it is the leader.
 func (c *Client) order() []overlay.NodeID {
 	var out []overlay.NodeID
 	for _, m := range c.Managers() {
@@ -181,22 +183,22 @@ func (c *Client) order() []overlay.NodeID {
 	return out
 }
 
-// learn keeps how a manager did.
-func (c *Client) learn(t *try) {
+// recordAttempt updates the time spent waiting for a manager.
+func (c *Client) recordAttempt(t *attempt) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if t.err == nil || answered(t.err) {
+	if t.err == nil || isResponse(t.err) {
 		delete(c.waited, t.manager)
 	} else {
 		c.waited[t.manager] += time.Since(t.begun)
 	}
 }
 
-// patience is how long to wait for a manager before the next one is asked, too.
-func (c *Client) patience(m overlay.NodeID) time.Duration {
+// delayFor returns how long to wait for a manager before also trying the next one.
+func (c *Client) delayFor(m overlay.NodeID) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slow - c.waited[m]
+	return hedgeDelay - c.waited[m]
 }
 
 func (c *Client) address(id overlay.NodeID) (netip.AddrPort, bool) {
@@ -213,55 +215,55 @@ func (c *Client) address(id overlay.NodeID) (netip.AddrPort, bool) {
 	return netip.AddrPort{}, false
 }
 
-// Close closes idle connections. Call it, too, after the credentials have changed: a
-// connection keeps the role that it was opened with.
+// Close closes idle connections. Call it after the credentials change too, because a connection
+// keeps the role that it was opened with.
 func (c *Client) Close() { c.trans.CloseIdleConnections() }
 
-// asked is the client for calls.
-func (c *Client) asked() calls.Client { return calls.Client{Send: c.Do} }
+// callClient adapts c to calls.Client.
+func (c *Client) callClient() calls.Client { return calls.Client{Send: c.Do} }
 
-// Grant leases addresses of a network to this node: Want more of each family (0 leaves the
-// number to the managers), and those named. It is safe to repeat.
+// Grant leases addresses of a network to this node. If r.Want is 0, the managers choose how many.
+// It is safe to retry.
 func (c *Client) Grant(ctx context.Context, r GrantRequest) (GrantReply, error) {
-	return grant.Ask(ctx, c.asked(), calls.To{}, r)
+	return grant.Ask(ctx, c.callClient(), calls.To{}, r)
 }
 
-// Renew gives an identity the certificate that its row asks for. The caller saves it, gives it to
-// the credentials, and closes the client's idle connections.
+// Renew returns id with a new certificate for its current role. The caller must save it, install it
+// in the credentials and close the client's idle connections.
 func (c *Client) Renew(ctx context.Context, id pki.Identity) (pki.Identity, error) {
-	cert, err := renew.Ask(ctx, c.asked(), calls.To{}, calls.None{})
+	cert, err := renew.Ask(ctx, c.callClient(), calls.To{}, calls.None{})
 	if err != nil {
 		return id, err
 	}
 	return id.Joined(cert.Place, cert.Cert, cert.CA, cert.Former...)
 }
 
-// Leave takes this node out of the cluster, demoting it first if it is a manager. Its
-// endpoints must be gone: its addresses are free at once.
+// Leave removes this node from the cluster, demoting it first if it is a manager. The node must
+// have no endpoints, because its addresses are released.
 func (c *Client) Leave(ctx context.Context) error {
-	_, err := leave.Ask(ctx, c.asked(), calls.To{}, calls.None{})
+	_, err := leave.Ask(ctx, c.callClient(), calls.To{}, calls.None{})
 	return err
 }
 
-// Release gives addresses of this node's lease back, by its signed release.
+// Release returns the addresses in a signed release to the managers.
 func (c *Client) Release(ctx context.Context, s overlay.Signed) (GrantReply, error) {
-	return release.Ask(ctx, c.asked(), calls.To{}, s)
+	return release.Ask(ctx, c.callClient(), calls.To{}, s)
 }
 
-// UpdateSelf changes where this node answers.
+// UpdateSelf changes this node's addresses.
 func (c *Client) UpdateSelf(ctx context.Context, a Addresses) (overlay.Node, error) {
-	return updateSelf.Ask(ctx, c.asked(), calls.To{}, a)
+	return updateSelf.Ask(ctx, c.callClient(), calls.To{}, a)
 }
 
-// ManagerReady says that this node, which has the manager role, runs Raft.
+// ManagerReady tells the leader that this manager is running Raft.
 func (c *Client) ManagerReady(ctx context.Context, r Ready) error {
-	_, err := ready.Ask(ctx, c.asked(), calls.To{}, r)
+	_, err := ready.Ask(ctx, c.callClient(), calls.To{}, r)
 	return err
 }
 
-// ManagerForgot says that this node, which has the manager role, has no log. It may have a vote
-// again from what comes after the entry.
+// ManagerForgot tells the leader that this manager has no log. It returns the log index after which
+// the manager may become a voter again.
 func (c *Client) ManagerForgot(ctx context.Context) (after uint64, err error) {
-	l, err := forgotLog.Ask(ctx, c.asked(), calls.To{}, calls.None{})
+	l, err := forgotLog.Ask(ctx, c.callClient(), calls.To{}, calls.None{})
 	return l.After, err
 }

@@ -7,8 +7,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// The order in which managers are asked: the one in use first, this node last.
-func TestTheOrderOfManagers(t *testing.T) {
+// The preferred manager is tried first, and this node last.
+func TestManagerOrder(t *testing.T) {
 	ids := func(c *Client) (out []overlay.NodeID) {
 		for _, m := range c.Managers() {
 			out = append(out, m.ID)
@@ -31,7 +31,7 @@ func TestTheOrderOfManagers(t *testing.T) {
 		{"the one in use stays first", "b", all("a", "self", "b"), []overlay.NodeID{"b", "a", "self"}},
 		{"even this one", "self", all("a", "self", "b"), []overlay.NodeID{"self", "b", "a"}},
 		{"one that is gone is not asked", "b", all("a", "self"), []overlay.NodeID{"a", "self"}},
-		{"none named: the old ones may know more", "", nil, []overlay.NodeID{"a", "b", "self"}},
+		{"an empty list keeps the previous managers", "", nil, []overlay.NodeID{"a", "b", "self"}},
 	} {
 		c := NewClient("self", nil, all("self", "a", "b"))
 		c.prefer(tc.prefer)
@@ -44,10 +44,10 @@ func TestTheOrderOfManagers(t *testing.T) {
 	leads := true
 	c.Leads = func() bool { return leads }
 	if got := c.order(); !slices.Equal(got, []overlay.NodeID{"self", "a", "b"}) {
-		t.Errorf("a node that leads asks in the order %v", got)
+		t.Errorf("order on the leader = %v", got)
 	}
 	leads = false
 	if got := c.order(); !slices.Equal(got, []overlay.NodeID{"a", "b", "self"}) {
-		t.Errorf("a node that leads no more asks in the order %v", got)
+		t.Errorf("order on a former leader = %v", got)
 	}
 }

@@ -14,21 +14,21 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Greeting is a node's answer on its control port.
+// Greeting is a node's response to Greet.
 type Greeting struct {
 	Hello overlay.Hello
-	Ahead time.Duration // its clock's, of this host's; good to a second
-	Run   string        // see [pki.Credentials.Run]; older builds do not say it
+	Ahead time.Duration // how far its clock is ahead of ours, to within a second
+	Run   string        // see [pki.Credentials.Run]; older builds omit it
 }
 
-// answer to a greeting.
-type answer struct {
+// helloResponse is the wire form of a Greeting.
+type helloResponse struct {
 	overlay.Hello
 	Run string `json:"run"`
 }
 
-// Greet asks a node, manager or not, for its hello. Dates do not count: it is also for clocks that
-// are far apart.
+// Greet requests the hello of any node. It ignores certificate dates, so it works despite clock
+// skew.
 func Greet(
 	ctx context.Context, cred *pki.Credentials, node overlay.NodeID, at netip.AddrPort,
 ) (g Greeting, err error) {
@@ -38,42 +38,42 @@ func Greet(
 	if err != nil {
 		return g, err
 	}
-	asked, begun := cred.Now(), time.Now()
+	sent, begun := cred.Now(), time.Now()
 	resp, err := t.RoundTrip(req)
 	if err != nil {
-		return g, fmt.Errorf("ask node %s: %w", node.Short(), err)
+		return g, fmt.Errorf("failed to contact node %s: %w", node.Short(), err)
 	}
 	defer resp.Body.Close()
 	took := time.Since(begun)
-	// The date is cut to seconds, hence the half.
-	if said, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
-		g.Ahead = said.Add(time.Second / 2).Sub(asked.Add(took / 2))
+	// The Date header is truncated to seconds, so add half a second.
+	if date, err := http.ParseTime(resp.Header.Get("Date")); err == nil {
+		g.Ahead = date.Add(time.Second / 2).Sub(sent.Add(took / 2))
 	}
 	httpjson.Bound(resp)
-	var a answer
+	var a helloResponse
 	err = httpjson.Decode(resp, &a)
 	g.Hello, g.Run = a.Hello, a.Run
 	return g, err
 }
 
-// twinTime is how long a host may take that answers as this node.
-const twinTime = 500 * time.Millisecond
+// cloneTimeout limits the search for a cloned node.
+const cloneTimeout = 500 * time.Millisecond
 
-// Twin finds a host that answers as this node at one of some addresses, and is another one: its
-// state was copied from here, or ours from there. It waits for half a second at most.
+// FindClone returns an address at which a different host responds with this node's identity, which
+// means that one was cloned from the other. It waits for at most half a second.
 func Twin(ctx context.Context, cred *pki.Credentials, at ...netip.AddrPort) (twin netip.AddrPort) {
-	ctx, cancel := context.WithTimeout(ctx, twinTime)
+	ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
 	defer cancel()
 	found := make([]netip.AddrPort, len(at))
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for i, a := range at {
-		asked.Go(func() {
+		wg.Go(func() {
 			g, err := Greet(ctx, cred, cred.Identity().Node, a)
 			if err == nil && g.Run != cred.Run() {
 				found[i] = a
 			}
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 	return cmp.Or(found...)
 }

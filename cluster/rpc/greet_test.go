@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A node knows itself from a host that has a copy of its identity, and from other nodes.
-func TestTwin(t *testing.T) {
+// A node distinguishes a clone of itself from itself and from other nodes.
+func TestFindClone(t *testing.T) {
 	c := newCluster(t)
 	one, other := c.serve(overlay.Worker, nil), c.serve(overlay.Worker, nil)
 	copied, err := pki.NewCredentials(one.cred.Identity(), func(pki.Subject) bool { return false },

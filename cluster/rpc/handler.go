@@ -20,48 +20,49 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// leaderWait is how long a manager looks for a leader, and tries again, before it says that
-// there is none: less than a client's patience, so that the client can ask another one.
+// leaderWait is how long a manager retries while there is no leader. It is shorter than
+// RequestTimeout, so that the client can try another manager.
 const leaderWait = 2500 * time.Millisecond
 
 const bodyLimit = 10 * time.Second // for a request's body to arrive
 
-// call is a request on its way to the backend.
+// call is a request with its body and caller.
 type call struct {
 	*http.Request
 	body []byte
 	by   Caller
 }
 
-// HandlerConfig is what a handler works with.
+// HandlerConfig configures a Handler.
 type HandlerConfig struct {
 	Credentials *pki.Credentials
 	Hello       overlay.Hello
 	Holder      Holder
 	Backend     Backend // nil on a worker
-	// Address is where a manager answers, for forwarding. Not used without Backend.
+	// Address returns a manager's address, for forwarding. It is unused without Backend.
 	Address func(overlay.NodeID) (netip.AddrPort, bool)
 }
 
-// Handler answers members, and joiners where it is served for heddle-join/1.
+// Handler serves members and, on heddle-join/1, joining nodes.
 type Handler struct {
 	HandlerConfig
-	mux    http.ServeMux
-	leader *http.Transport
-	turns  turns
-	once   sync.Once
-	done   chan struct{} // closed to end streams
+	mux      http.ServeMux
+	leader   *http.Transport
+	inFlight keyedMutex
+	once     sync.Once
+	done     chan struct{} // closed to end streams
 }
 
-// errNoManager is what a worker says to what only managers answer, or later builds.
+// errNoManager is a worker's response to a request that it has no route for. Clients of all
+// versions match its text, so it must not change.
 var errNoManager = overlay.Errorf(overlay.Unavailable, "this node is no manager")
 
-// NewHandler makes the handler of a manager, or of a worker. Close it after its server.
+// NewHandler returns the handler for a manager or a worker. Close it after its server has stopped.
 func NewHandler(c HandlerConfig) *Handler {
 	h := &Handler{HandlerConfig: c, done: make(chan struct{})}
 	ofNode := []calls.Served{hello.By(h)}
 	if c.Holder != nil {
-		ofNode = append(ofNode, ofHolder(c.Holder)...)
+		ofNode = append(ofNode, nodeRoutes(c.Holder)...)
 	}
 	if w, is := c.Holder.(Witness); is {
 		ofNode = append(ofNode, holds.By(w))
@@ -69,23 +70,23 @@ func NewHandler(c HandlerConfig) *Handler {
 	if v, is := c.Backend.(Voter); is {
 		ofNode = append(ofNode, vote.By(v))
 	}
-	h.mux.HandleFunc("GET "+pathRemoval, h.tellRemoval)
-	h.mux.HandleFunc("GET "+pathLed, h.tellLed)
+	h.mux.HandleFunc("GET "+pathRemoval, h.serveRemoval)
+	h.mux.HandleFunc("GET "+pathLed, h.serveLed)
 	for _, s := range ofNode {
-		h.handle(s, func(w http.ResponseWriter, r *http.Request, by Caller) { h.tell(w, r, s, by) })
+		h.handle(s, func(w http.ResponseWriter, r *http.Request, by Caller) { h.serveLocal(w, r, s, by) })
 	}
 	var readable []calls.Served
 	if node, is := c.Holder.(Readable); is {
-		readable = ofReadable(node)
+		readable = inspectorRoutes(node)
 	}
 	if node, is := c.Holder.(Journals); is {
-		readable = append(readable, ofJournals(node)...)
+		readable = append(readable, journalRoutes(node)...)
 	}
 	for _, s := range readable {
 		h.handle(s, func(w http.ResponseWriter, r *http.Request, by Caller) {
-			ctx, cancel := context.WithTimeout(r.Context(), tellTime)
+			ctx, cancel := context.WithTimeout(r.Context(), gatherTimeout)
 			defer cancel()
-			h.tell(w, r.WithContext(ctx), s, by)
+			h.serveLocal(w, r.WithContext(ctx), s, by)
 		})
 	}
 	if c.Backend == nil {
@@ -96,19 +97,19 @@ func NewHandler(c HandlerConfig) *Handler {
 	}
 	h.leader = newTransport(c.Credentials.ForManager, c.Address)
 	h.mux.HandleFunc("GET "+pathWatch, h.watch)
-	for _, s := range ofManager(c.Backend) {
+	for _, s := range managerRoutes(c.Backend) {
 		h.handle(s, func(w http.ResponseWriter, r *http.Request, by Caller) {
-			h.answer(w, r, s, by)
+			h.serveManager(w, r, s, by)
 		})
 	}
 	h.mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		httpjson.Write(w, nil, overlay.Errorf(overlay.NotFound,
-			"the managers have no %s %s", r.Method, r.URL.Path))
+			"the managers do not support %s %s", r.Method, r.URL.Path))
 	})
 	return h
 }
 
-// Close ends the connections to other managers.
+// Close closes the connections to other managers.
 func (h *Handler) Close() {
 	if h.leader != nil {
 		h.leader.CloseIdleConnections()
@@ -123,25 +124,25 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 type peerKey struct{}
 
-// peer is who is at the other end of a request's connection.
+// peer is the other end of a request's connection.
 type peer struct {
 	pki.Subject
 	known bool // false on heddle-join/1
 }
 
-// handle has f answer a call, from callers that may make it.
+// handle registers f for a route, restricted to authorized callers.
 func (h *Handler) handle(s calls.Served, f func(http.ResponseWriter, *http.Request, Caller)) {
-	h.mux.HandleFunc(s.Pattern(), h.guard(s.Who, f))
+	h.mux.HandleFunc(s.Pattern(), h.authorize(s.Who, f))
 }
 
-// source is the address at the other end of a request's connection.
+// source returns the remote address of a request's connection.
 func source(r *http.Request) netip.Addr {
 	at, _ := netip.ParseAddrPort(r.RemoteAddr)
 	return at.Addr().Unmap()
 }
 
-// guard lets callers through that may make a call.
-func (h *Handler) guard(
+// authorize wraps f so that it runs only for callers that have the required role.
+func (h *Handler) authorize(
 	need calls.Who, f func(http.ResponseWriter, *http.Request, Caller),
 ) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
@@ -155,8 +156,9 @@ func (h *Handler) guard(
 	}
 }
 
-// passedOn says whether a manager asks in another's name. That of a joiner was empty once.
-func passedOn(r *http.Request) bool { return len(r.Header.Values(headerFor)) > 0 }
+// isForwarded reports whether a manager forwarded the request. Older versions send an empty header
+// for joining nodes.
+func isForwarded(r *http.Request) bool { return len(r.Header.Values(headerFor)) > 0 }
 
 func (h *Handler) caller(r *http.Request, need calls.Who) (Caller, error) {
 	p, _ := r.Context().Value(peerKey{}).(peer)
@@ -165,10 +167,10 @@ func (h *Handler) caller(r *http.Request, need calls.Who) (Caller, error) {
 			return Caller{}, nil
 		}
 		return Caller{}, overlay.Errorf(overlay.Denied,
-			"only members of the cluster may ask for %s", r.URL.Path)
+			"only cluster members may request %s", r.URL.Path)
 	}
 	if !h.Credentials.Member(p.Subject) {
-		if err := h.outsider(p.Subject, need); err != nil {
+		if err := h.checkNonMember(p.Subject, need); err != nil {
 			return Caller{}, err
 		}
 	}
@@ -176,37 +178,37 @@ func (h *Handler) caller(r *http.Request, need calls.Who) (Caller, error) {
 	if h.Credentials.Manager(p.Subject) {
 		by.Role = overlay.Manager
 	}
-	if passedOn(r) {
+	if isForwarded(r) {
 		switch {
 		case by.Role == overlay.Manager:
-		case p.Role == overlay.Manager: // demoted a moment ago: its clients go to another
+		case p.Role == overlay.Manager: // just demoted; its clients should try another manager
 			return Caller{}, overlay.Errorf(overlay.Unavailable,
-				"node %s is no manager any more", p.Node.Short())
+				"node %s is no longer a manager", p.Node.Short())
 		default:
-			return Caller{}, overlay.Errorf(overlay.Denied, "only managers speak for others")
+			return Caller{}, overlay.Errorf(overlay.Denied, "only managers may forward requests")
 		}
 		node, role, _ := strings.Cut(r.Header.Get(headerFor), " ")
 		by = Caller{Node: overlay.NodeID(node), Role: overlay.Role(role)}
 	} else if need == calls.Joiner {
-		return Caller{}, overlay.Errorf(overlay.Denied, "this node is a member already")
+		return Caller{}, overlay.Errorf(overlay.Denied, "this node is already a member")
 	}
 	if need == calls.Operator && by.Role != overlay.Manager {
 		return Caller{}, overlay.Errorf(overlay.Denied,
-			"a worker may not do this; run the command on a manager")
+			"this operation is not permitted on a worker; run the command on a manager")
 	}
 	return by, nil
 }
 
-// outsider is what a caller is told whose certificate is not that of a member, or nil where it does
-// not have to be one.
-func (h *Handler) outsider(s pki.Subject, need calls.Who) error {
+// checkNonMember returns the error for a caller that is not a member, or nil if the route allows
+// that caller.
+func (h *Handler) checkNonMember(s pki.Subject, need calls.Who) error {
 	var f *overlay.Facts
 	if h.Backend != nil {
 		f = h.Backend.FactsFor(s.Node)
 	}
 	switch {
 	case f == nil || (f.Revision < s.Revision && !f.Removed(s.Node)): // another manager may know it
-		return overlay.Errorf(overlay.Unavailable, "node %s is not known here", s.Node.Short())
+		return overlay.Errorf(overlay.Unavailable, "node %s is unknown to this node", s.Node.Short())
 	case !f.Removed(s.Node):
 		return overlay.Errorf(overlay.Denied,
 			"no node %s with this key is in the cluster", s.Node.Short())
@@ -218,7 +220,7 @@ func (h *Handler) outsider(s pki.Subject, need calls.Who) error {
 
 func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 	p, _ := r.Context().Value(peerKey{}).(peer)
-	if p.known { // the one thing that a removed node is told
+	if p.known { // a removed node is sent only its own removal
 		if f := h.Backend.FactsFor(p.Node); f != nil && f.Removed(p.Node) {
 			w.Header().Set("Content-Type", "application/x-ndjson")
 			gone := map[overlay.NodeID]overlay.Signed{p.Node: f.Removals[p.Node]}
@@ -227,30 +229,30 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
-	h.guard(calls.Member, func(w http.ResponseWriter, r *http.Request, by Caller) {
+	h.authorize(calls.Member, func(w http.ResponseWriter, r *http.Request, by Caller) {
 		watch(w, r, h.Backend, by.Node, h.Hello, h.done)
 	})(w, r)
 }
 
-// tell answers what this node is asked, whatever its role.
-func (h *Handler) tell(w http.ResponseWriter, r *http.Request, s calls.Served, by Caller) {
+// serveLocal serves a request on this node, whatever its role.
+func (h *Handler) serveLocal(w http.ResponseWriter, r *http.Request, s calls.Served, by Caller) {
 	body, err := h.read(w, r)
 	var v any
 	if err == nil {
-		v, err = carryOut(r.Context(), s, call{r, body, by})
+		v, err = invoke(r.Context(), s, call{r, body, by})
 	}
 	httpjson.Write(w, v, err)
 }
 
-// answer runs a route here or on the leader, for as long as another try may succeed. All tries
-// have one request ID.
-func (h *Handler) answer(w http.ResponseWriter, r *http.Request, s calls.Served, by Caller) {
+// serveManager serves a request here or forwards it to the leader, retrying while it may still
+// succeed. All attempts share one request ID.
+func (h *Handler) serveManager(w http.ResponseWriter, r *http.Request, s calls.Served, by Caller) {
 	body, err := h.read(w, r)
 	if err != nil {
 		httpjson.Write(w, nil, err)
 		return
 	}
-	if s.Path == join.Path && !passedOn(r) {
+	if s.Path == join.Path && !isForwarded(r) {
 		if body = h.refuseUnreachable(w, r, body); body == nil {
 			return
 		}
@@ -258,7 +260,7 @@ func (h *Handler) answer(w http.ResponseWriter, r *http.Request, s calls.Served,
 	ctx, cancel := context.WithTimeout(WithRequest(r.Context(), requestID(by, r)), leaderWait)
 	defer cancel()
 	c := call{r, body, by}
-	forwarded := passedOn(r)
+	forwarded := isForwarded(r)
 	var last error
 	for {
 		changed := h.Backend.LeaderChanged()
@@ -278,8 +280,8 @@ func (h *Handler) answer(w http.ResponseWriter, r *http.Request, s calls.Served,
 				return
 			}
 		}
-		if forwarded && leader != "" && !self { // whoever sent it here finds the leader
-			httpjson.Write(w, nil, overlay.Errorf(overlay.Unavailable, "this manager does not lead"))
+		if forwarded && leader != "" && !self { // the forwarding manager looks for the leader again
+			httpjson.Write(w, nil, overlay.Errorf(overlay.Unavailable, "this manager is not the leader"))
 			return
 		}
 		select {
@@ -292,8 +294,8 @@ func (h *Handler) answer(w http.ResponseWriter, r *http.Request, s calls.Served,
 	}
 }
 
-// refuseUnreachable dials a joining node back. It returns the rest of the request, which
-// leaders of all versions read, or nil when it has answered.
+// refuseUnreachable dials a joining node back. It returns the request without the dial-back fields,
+// which older leaders would reject, or nil if it has already responded.
 func (h *Handler) refuseUnreachable(
 	w http.ResponseWriter, r *http.Request, body []byte,
 ) (rest []byte) {
@@ -313,7 +315,7 @@ func (h *Handler) refuseUnreachable(
 	return nil
 }
 
-// read is a request's whole body.
+// read returns a request's whole body.
 func (h *Handler) read(w http.ResponseWriter, r *http.Request) ([]byte, error) {
 	limit := http.NewResponseController(w)
 	_ = limit.SetReadDeadline(time.Now().Add(bodyLimit))
@@ -326,14 +328,14 @@ func requestID(by Caller, r *http.Request) string {
 	if id == "" || len(id) > 40 {
 		return ""
 	}
-	return by.Node.Short() + " " + id // nobody meets another's
+	return by.Node.Short() + " " + id // prefixed so that callers' IDs cannot collide
 }
 
-// noLeader says that no answer came from a leader in time.
+// noLeader returns the error for a request that no leader served in time.
 func noLeader(s calls.Served, last error) error {
 	hint := "try again"
 	if s.Where == calls.Fresh {
-		hint = "--stale shows this node's copy"
+		hint = "use --stale to show this node's cached copy"
 	}
 	if last == nil {
 		last = errors.New("no leader is known")
@@ -342,10 +344,10 @@ func noLeader(s calls.Served, last error) error {
 		"the managers have no quorum, or are electing a leader (%w); %s", last, hint)
 }
 
-// run answers here. Tries of one request run one after the other, so that each finds what the one
-// before has done.
+// run serves a request on this manager. Attempts of the same request are serialized, so that each
+// sees the effects of the previous one.
 func (h *Handler) run(ctx context.Context, s calls.Served, c call) (any, error) {
-	leave, err := h.turns.enter(ctx, RequestOf(ctx))
+	leave, err := h.inFlight.lock(ctx, RequestOf(ctx))
 	if err != nil {
 		return nil, err
 	}
@@ -358,15 +360,15 @@ func (h *Handler) run(ctx context.Context, s calls.Served, c call) (any, error) 
 	if err := failpoint.At("write/taken"); err != nil {
 		return nil, err
 	}
-	v, err := carryOut(ctx, s, c)
+	v, err := invoke(ctx, s, c)
 	if err == nil {
 		err = failpoint.At("write/answer")
 	}
 	return v, err
 }
 
-// carryOut has a call answered on this node.
-func carryOut(ctx context.Context, s calls.Served, c call) (any, error) {
+// invoke decodes a request and calls its handler.
+func invoke(ctx context.Context, s calls.Served, c call) (any, error) {
 	run, err := s.Read(c.Request, c.body)
 	if err != nil {
 		return nil, err
@@ -374,30 +376,30 @@ func carryOut(ctx context.Context, s calls.Served, c call) (any, error) {
 	return run(WithCaller(ctx, c.by))
 }
 
-// forward asks the leader in the caller's name, for as long as it leads. An answer of kind
-// Unavailable is an error.
+// forward sends a request to the leader on the caller's behalf, and aborts if the leader changes.
+// An Unavailable response is returned as an error.
 func (h *Handler) forward(
 	ctx context.Context, leader overlay.NodeID, c call,
 ) (*http.Response, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	stop := h.whenDeposed(leader, cancel)
-	resp, err := h.ask(ctx, leader, c)
+	resp, err := h.sendToLeader(ctx, leader, c)
 	stop()
-	// deposed at the last moment: the rest of the answer does not come
+	// If the leader changed just now, the response body would never arrive.
 	if err == nil && ctx.Err() != nil {
 		resp.Body.Close()
 		err = overlay.Errorf(overlay.Unavailable,
-			"manager %s does not lead any more", leader.Short())
+			"manager %s is no longer the leader", leader.Short())
 	}
 	if err != nil {
 		cancel()
 		return nil, err
 	}
-	resp.Body = &closing{resp.Body, cancel}
+	resp.Body = &cancelOnClose{resp.Body, cancel}
 	return resp, nil
 }
 
-// whenDeposed calls f when another manager leads, or none, until stop is called; stop waits for it.
+// whenDeposed calls f if leader stops being the leader before stop is called. stop waits for f.
 func (h *Handler) whenDeposed(leader overlay.NodeID, f func()) (stop func()) {
 	done := make(chan struct{})
 	var watch sync.WaitGroup
@@ -418,13 +420,13 @@ func (h *Handler) whenDeposed(leader overlay.NodeID, f func()) (stop func()) {
 	return func() { close(done); watch.Wait() }
 }
 
-// ask sends the leader a caller's request.
-func (h *Handler) ask(ctx context.Context, leader overlay.NodeID, c call) (*http.Response, error) {
+// sendToLeader sends a caller's request to the leader.
+func (h *Handler) sendToLeader(ctx context.Context, leader overlay.NodeID, c call) (*http.Response, error) {
 	req, err := newRequest(ctx, leader, c.Method, c.URL.RequestURI(), c.body)
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set(headerFor, fmt.Sprintf("%s %s", cmp.Or(c.by.Node, nobody), c.by.Role))
+	req.Header.Set(headerFor, fmt.Sprintf("%s %s", cmp.Or(c.by.Node, joinerID), c.by.Role))
 	if id := c.Header.Get(headerRequest); id != "" {
 		req.Header.Set(headerRequest, id)
 	}
@@ -433,7 +435,7 @@ func (h *Handler) ask(ctx context.Context, leader overlay.NodeID, c call) (*http
 	}
 	resp, err := h.leader.RoundTrip(req)
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Unavailable, "ask the leader: %w", err)
+		return nil, overlay.Errorf(overlay.Unavailable, "failed to forward request to the leader: %w", err)
 	}
 	if err := failpoint.At("forward/answered"); err != nil {
 		resp.Body.Close()

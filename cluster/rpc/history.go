@@ -7,8 +7,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// History is what somebody has heard of the managers' word: all up to an entry of the log. Without
-// a digest, as where the cluster is below level 7, it fits every other.
+// History identifies the history of the cluster state up to a log index. Without a digest, as below
+// feature level 7, it matches any history.
 type History struct {
 	Entry  uint64 `json:"entry"`
 	Digest string `json:"digest,omitempty"`
@@ -16,32 +16,32 @@ type History struct {
 
 func historyOf(f *overlay.Facts) History { return History{since(f), f.Digest} }
 
-// Differs says whether two came equally far and heard other things.
+// Differs reports whether two histories have different digests at the same index.
 func (h History) Differs(from History) bool {
 	return h.Entry == from.Entry && h.Digest != "" && from.Digest != "" && h.Digest != from.Digest
 }
 
 var history = calls.On(calls.Operator, calls.Here, "POST /v1/manager/history", // level 7
-	"Tells the digest of what the manager has said up to an entry of its log.",
+	"Returns the manager's history digest at a log index.",
 	func(_ context.Context, b Backend, _ calls.To, entry uint64) (History, error) {
 		return b.History(entry), nil
 	})
 
-// Late is what a node holds of an earlier epoch that did not answer when that ended.
+// LateState is the state of a node that was unreachable when its epoch ended.
 type Late struct {
 	Node overlay.NodeID `json:"node"`
 	Held overlay.Held   `json:"held"`
 }
 
 var learn = calls.On(calls.Operator, calls.Leader, "POST /v1/manager/learn", // level 7
-	"Takes over what a node holds of an earlier epoch.", calls.With(Backend.Learn))
+	"Merges a node's state from an earlier epoch.", calls.With(Backend.Learn))
 
-// Learn has the leader take over what a node holds of an earlier epoch.
+// Learn asks the leader to merge a node's state from an earlier epoch.
 func (c *Client) Learn(ctx context.Context, l Late) (revision uint64, err error) {
-	return learn.Ask(ctx, c.asked(), calls.To{}, l)
+	return learn.Ask(ctx, c.callClient(), calls.To{}, l)
 }
 
-// History asks another manager what it has said up to an entry of the log.
+// History returns another manager's history digest at a log index.
 func (h *Holders) History(
 	ctx context.Context, manager overlay.NodeID, entry uint64,
 ) (History, error) {

@@ -7,8 +7,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Who has heard other things of the managers than they say now gets everything anew: differences would
-// not fit. A manager that has to learn from a node first tells it nothing.
+// A node with a diverged history gets the full state instead of deltas. A manager that must first
+// recover from the node sends it nothing.
 func TestWatchFromAnotherHistory(t *testing.T) {
 	c := newCluster(t)
 	m := c.serve(overlay.Manager, newStub())
@@ -21,21 +21,21 @@ func TestWatchFromAnotherHistory(t *testing.T) {
 		}}
 	}
 	w, _ := watching(t, c.node(overlay.Worker), had("there"), nil, m)
-	eventually(t, "the manager's facts alone", func() bool {
+	eventually(t, "only the manager's state", func() bool {
 		f := w.Facts()
 		return f.Digest == "here" && len(f.Nodes) == 1 && f.Nodes[nodeID(1)].Name == "a"
 	})
 	m.put(6, overlay.Node{ID: nodeID(3), Name: "c"})
-	eventually(t, "differences from then on", func() bool { return len(w.Facts().Nodes) == 2 })
+	eventually(t, "later deltas", func() bool { return len(w.Facts().Nodes) == 2 })
 
 	same, _ := watching(t, c.node(overlay.Worker), had("unwelcome"), nil, m)
-	eventually(t, "the manager's word that it waits", func() bool {
+	eventually(t, "the manager to refuse the watch", func() bool {
 		m.mu.Lock()
 		defer m.mu.Unlock()
 		return m.met["unwelcome"] > 1
 	})
 	if f := same.Facts(); f.Revision != 5 || f.Nodes[nodeID(2)].Name != "lost" {
-		t.Errorf("it was told revision %d", f.Revision)
+		t.Errorf("the refused node received revision %d", f.Revision)
 	}
 }
 

@@ -11,10 +11,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// Holders are all nodes, as another one asks them: a manager, for what Holder has. It is safe for
-// concurrent use; Close ends its idle connections.
+// NodeClient sends requests to individual nodes of any role. It is safe for concurrent use. Close
+// closes its idle connections.
 type Holders struct {
-	// At, if set, is where this manager answers. Nodes are told that do not know it.
+	// At is this manager's control address, if set. It is sent to nodes, which may not know it.
 	At netip.AddrPort
 
 	self  overlay.NodeID
@@ -22,8 +22,8 @@ type Holders struct {
 	trans *http.Transport
 }
 
-// NewHolders makes Holders with a node's credentials; own is that node itself, and address
-// where another one answers.
+// NewNodeClient returns a client with a node's credentials. own serves requests to that node
+// itself, and address locates the others.
 func NewHolders(
 	cred *pki.Credentials, own Holder, address func(overlay.NodeID) (netip.AddrPort, bool),
 ) *Holders {
@@ -34,7 +34,7 @@ func NewHolders(
 
 func (h *Holders) Close() { h.trans.CloseIdleConnections() }
 
-// Of is one node.
+// Of returns the backend of one node.
 func (h *Holders) Of(node overlay.NodeID) Holder {
 	if node == h.self {
 		return h.own
@@ -42,16 +42,16 @@ func (h *Holders) Of(node overlay.NodeID) Holder {
 	return remote{calls.Client{Send: h.to(node)}}
 }
 
-// asking sends a request.
-type asking = func(
+// sendFunc sends a request.
+type sendFunc = func(
 	ctx context.Context, method, target string, body []byte,
 ) (*http.Response, error)
 
-// to sends requests to another node.
-func (h *Holders) to(node overlay.NodeID) asking { return h.upTo(httpjson.MaxBody, node) }
+// to returns a function that sends requests to a node.
+func (h *Holders) to(node overlay.NodeID) sendFunc { return h.upTo(httpjson.MaxBody, node) }
 
-// upTo is to for answers of so many bytes.
-func (h *Holders) upTo(most int64, node overlay.NodeID) asking {
+// upTo is like to, but limits responses to most bytes.
+func (h *Holders) upTo(most int64, node overlay.NodeID) sendFunc {
 	return func(
 		ctx context.Context, method, target string, body []byte,
 	) (*http.Response, error) {
@@ -61,14 +61,14 @@ func (h *Holders) upTo(most int64, node overlay.NodeID) asking {
 		}
 		resp, err := h.trans.RoundTrip(req)
 		if err != nil {
-			return nil, overlay.Errorf(overlay.Unavailable, "ask node %s: %w", node.Short(), err)
+			return nil, overlay.Errorf(overlay.Unavailable, "failed to contact node %s: %w", node.Short(), err)
 		}
 		resp.Body = http.MaxBytesReader(nil, resp.Body, most)
 		return resp, nil
 	}
 }
 
-// remote is another node.
+// remote is the backend of another node.
 type remote struct{ calls.Client }
 
 func (n remote) Release(

@@ -12,14 +12,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// talker is a node that answers at a length that nobody asked for.
+// talker is a node that sends an oversized response.
 type talker struct{ Holder }
 
 func (talker) Release(context.Context, overlay.ReleaseRequest) (overlay.ReleaseReply, error) {
 	return overlay.ReleaseReply{InUse: map[netip.Addr]string{netip.MustParseAddr("10.0.0.1"): strings.Repeat("x", 2<<20)}}, nil
 }
 
-// answering serves a node's answers until the test's end, and returns where it is found.
+// answering serves a handler until the test ends, and returns its address lookup.
 func answering(t *testing.T, c HandlerConfig) func(overlay.NodeID) (netip.AddrPort, bool) {
 	t.Helper()
 	port, err := control.Listen(netip.MustParseAddrPort("127.0.0.1:0"), c.Credentials, quiet)
@@ -36,8 +36,8 @@ func answering(t *testing.T, c HandlerConfig) func(overlay.NodeID) (netip.AddrPo
 	return func(overlay.NodeID) (netip.AddrPort, bool) { return port.Addr(), true }
 }
 
-// What a node answers a manager is read as far as its bound.
-func TestANodeThatTalksWithoutEnd(t *testing.T) {
+// A node's response is read only up to the size limit.
+func TestOversizedResponseIsRejected(t *testing.T) {
 	c := newCluster(t)
 	cred := c.node(overlay.Worker)
 	asks := NewHolders(c.node(overlay.Manager), nil, answering(t, HandlerConfig{Credentials: cred, Holder: talker{}, Address: c.address}))

@@ -15,21 +15,22 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// JoinConn is a connection to a manager of the cluster that a token is for.
+// JoinConn is a connection to a manager of the cluster that issued a join token.
 type JoinConn struct {
 	conn  *tls.Conn
 	at    string
 	token pki.Token
 }
 
-// DialJoin connects to a manager at HOST:PORT and makes sure that it is of the token's cluster.
+// DialJoin connects to a manager at HOST:PORT and verifies that it belongs to the token's cluster.
 func DialJoin(ctx context.Context, at string, token pki.Token) (*JoinConn, error) {
 	return dialJoin(ctx, at, token, &net.Dialer{})
 }
 
-// Show lets the manager see this host at another of its addresses, too: it dials no other back.
+// Show presents the token from another local address. The manager dials back only addresses that
+// have done so.
 func (c *JoinConn) Show(ctx context.Context, from netip.Addr) error {
-	ctx, cancel := context.WithTimeout(ctx, showTime)
+	ctx, cancel := context.WithTimeout(ctx, showTimeout)
 	defer cancel()
 	local := net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))
 	again, err := dialJoin(ctx, c.at, c.token, &net.Dialer{LocalAddr: local})
@@ -44,8 +45,8 @@ func (c *JoinConn) Show(ctx context.Context, from netip.Addr) error {
 	return err
 }
 
-// showTime is enough for an address from which a manager can be reached at all.
-const showTime = time.Second
+// showTimeout is enough for any address that can reach the manager.
+const showTimeout = time.Second
 
 func dialJoin(
 	ctx context.Context, at string, token pki.Token, from *net.Dialer,
@@ -53,7 +54,7 @@ func dialJoin(
 	host, port, err := net.SplitHostPort(at)
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"manager address %q is malformed; write HOST or HOST:PORT", at)
+			"invalid manager address %q; use HOST or HOST:PORT", at)
 	}
 	ctx, cancel := context.WithTimeout(ctx, Patience)
 	defer cancel()
@@ -67,41 +68,41 @@ func dialJoin(
 	}
 	if strings.Contains(err.Error(), "no application protocol") {
 		return nil, overlay.Errorf(overlay.Denied,
-			"%s is no manager; name one (`heddle node ls` in the cluster shows them)", at)
+			"%s is not a manager; run `heddle node ls` in the cluster to find one", at)
 	}
 	if op, ok := errors.AsType[*net.OpError](err); ok && op.Op == "dial" {
-		return nil, overlay.Errorf(overlay.Unavailable, "manager %s can't be reached (%w); check the address, that heddle runs on %s, and that its firewall lets %s/tcp in", at, op.Err, host, port)
+		return nil, overlay.Errorf(overlay.Unavailable, "cannot reach manager %s (%w); check the address, that heddle is running on %s, and that its firewall allows %s/tcp", at, op.Err, host, port)
 	}
 	return nil, overlay.Errorf(overlay.Unavailable,
-		"no heddle manager answers on %s (%w); check the address and the port", at, err)
+		"no heddle manager responded on %s (%w); check the address and port", at, err)
 }
 
-// Local is the address of this host that the manager was reached from.
+// Local returns the connection's local address.
 func (c *JoinConn) Local() netip.Addr {
 	return c.conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
 }
 
-// Manager is HOST:PORT of the manager.
+// Manager returns the manager's HOST:PORT.
 func (c *JoinConn) Manager() string { return c.at }
 
 // Close closes the connection.
 func (c *JoinConn) Close() error { return c.conn.Close() }
 
-// Terms asks what a node must know before it can join, once for a connection.
+// Terms fetches the settings that a node needs before it joins. A connection serves only one
+// request.
 func (c *JoinConn) Terms(ctx context.Context) (t Terms, err error) {
-	t, err = terms.Ask(ctx, c.asked(), calls.To{}, TermsRequest{c.token.Secret[:]})
+	t, err = terms.Ask(ctx, c.callClient(), calls.To{}, TermsRequest{c.token.Secret[:]})
 	if err != nil {
 		return t, err
 	}
 	return t, overlay.CheckVersion("join", t.V)
 }
 
-// Join asks to be taken in, once for a connection. It is safe to repeat with the same node ID
-// and key: the answer is the same, and costs the token one use. A reply with Blocked is a
-// refusal.
+// Join asks to join the cluster. A connection serves only one request. Retrying with the same node
+// ID and key is safe and uses the token only once. A reply with Blocked set is a refusal.
 func (c *JoinConn) Join(ctx context.Context, r JoinRequest) (JoinReply, error) {
 	r.V, r.Secret = 1, c.token.Secret[:]
-	reply, err := join.Ask(ctx, c.asked(), calls.To{}, r)
+	reply, err := join.Ask(ctx, c.callClient(), calls.To{}, r)
 	if err != nil {
 		return JoinReply{}, err
 	}
@@ -110,16 +111,16 @@ func (c *JoinConn) Join(ctx context.Context, r JoinRequest) (JoinReply, error) {
 	}
 	if !pki.Leads(c.token.CA, reply.CA, reply.Former) {
 		return JoinReply{}, overlay.Errorf(overlay.Denied,
-			"manager %s answered with another CA than the token's", c.at)
+			"manager %s returned a CA that does not match the token", c.at)
 	}
 	if reply.Node.ID != r.Node || reply.Facts.Place != reply.Place {
 		return JoinReply{}, overlay.Errorf(overlay.Internal,
-			"manager %s answered for another node or cluster", c.at)
+			"manager %s returned a reply for another node or cluster", c.at)
 	}
 	return reply, nil
 }
 
-func (c *JoinConn) asked() calls.Client { return calls.Client{Send: c.send} }
+func (c *JoinConn) callClient() calls.Client { return calls.Client{Send: c.send} }
 
 func (c *JoinConn) send(
 	ctx context.Context, method, target string, body []byte,
@@ -140,8 +141,8 @@ func (c *JoinConn) send(
 	if err != nil {
 		end()
 		return nil, overlay.Errorf(overlay.Unavailable,
-			"manager %s went away in the middle of the join (%w); run the same command again", c.at, err)
+			"lost the connection to manager %s while joining (%w); run the same command again", c.at, err)
 	}
-	resp.Body = &closing{resp.Body, end}
+	resp.Body = &cancelOnClose{resp.Body, end}
 	return resp, nil
 }

@@ -8,26 +8,26 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 )
 
-// Journals are what a node remembers of what has happened.
+// Journals gives access to a node's event log.
 type Journals interface {
-	// Events are those that the node has seen itself.
+	// Events returns the node's own events.
 	Events(context.Context, event.Request) (event.Page, error)
-	// ClusterEvents are those of all nodes. Managers alone have them.
+	// ClusterEvents returns the events of all nodes. Only managers have them.
 	ClusterEvents(context.Context, event.Request) (event.Page, error)
 }
 
 var (
 	events = calls.On(calls.Operator, calls.Here, "POST /v1/node/events", // level 8
-		"Tells what the node has seen happen.", calls.With(Journals.Events))
+		"Returns the node's events.", calls.With(Journals.Events))
 	clusterEvents = calls.On(calls.Member, calls.Here, "POST /v1/cluster/events", // level 8
-		"Tells what has happened in the cluster.", calls.With(Journals.ClusterEvents))
+		"Returns the events of all nodes.", calls.With(Journals.ClusterEvents))
 )
 
-func ofJournals(j Journals) []calls.Served {
+func journalRoutes(j Journals) []calls.Served {
 	return []calls.Served{events.By(j), clusterEvents.By(j)}
 }
 
-// Journal is what another node remembers. Each call takes ReadTime at most.
+// Journal returns another node's event log. Each call takes at most ReadTimeout.
 func (h *Holders) Journal(node overlay.NodeID) Journals {
 	return journal{calls.Client{Send: h.upTo(maxRead, node)}}
 }

@@ -9,22 +9,22 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 )
 
-// remembers is a node with a journal.
-type remembers struct{ holder }
+// eventSource is a node with an event log.
+type eventSource struct{ holder }
 
-func (remembers) Events(_ context.Context, r event.Request) (event.Page, error) {
+func (eventSource) Events(_ context.Context, r event.Request) (event.Page, error) {
 	return event.Page{Next: "node " + r.After}, nil
 }
 
-func (remembers) ClusterEvents(_ context.Context, r event.Request) (event.Page, error) {
+func (eventSource) ClusterEvents(_ context.Context, r event.Request) (event.Page, error) {
 	return event.Page{Next: "cluster " + r.Since.String()}, nil
 }
 
-// Any member may ask what has happened in the cluster, and managers alone what a node has seen.
-func TestWhoReadsJournals(t *testing.T) {
+// Any member may read the cluster's events, but only managers may read a node's.
+func TestEventAuthorization(t *testing.T) {
 	c := newCluster(t)
 	w := c.node(overlay.Worker)
-	at := answering(t, HandlerConfig{Credentials: w, Holder: remembers{}})
+	at := answering(t, HandlerConfig{Credentials: w, Holder: eventSource{}})
 	since := time.Unix(1, 0).UTC()
 	for role, want := range map[overlay.Role]overlay.Kind{overlay.Manager: "", overlay.Worker: overlay.Denied} {
 		asks := NewHolders(c.node(role), nil, at)

@@ -10,27 +10,27 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// SetOwn gives the handler of the manager on this node, or takes it away with nil. While that one
-// leads it is asked without a connection.
+// SetOwn sets the handler of this node's manager, or clears it if h is nil. While that manager is
+// the leader, requests to it are served in-process.
 func (c *Client) SetOwn(h *Handler) { c.own.Store(h) }
 
-// roundTrip has a manager answer a request that is no stream.
+// roundTrip sends a non-streaming request to a manager.
 func (c *Client) roundTrip(manager overlay.NodeID, r *http.Request) (*http.Response, error) {
 	if h := c.own.Load(); h != nil && manager == c.self {
 		if _, leads := h.Backend.Leader(); leads {
-			return h.answerOwn(r)
+			return h.serveInProcess(r)
 		}
 	}
 	return c.trans.RoundTrip(r)
 }
 
-// answerOwn answers this node as if it had come by a connection: the handler sees no values of the
-// caller's context, and the caller outlasts a handler that hangs or panics.
-func (h *Handler) answerOwn(r *http.Request) (*http.Response, error) {
+// serveInProcess serves a request as if it had arrived on a connection: the handler sees none of
+// the caller's context values, and the caller survives a handler that hangs or panics.
+func (h *Handler) serveInProcess(r *http.Request) (*http.Response, error) {
 	self := peer{h.Credentials.Subject(), true}
 	ctx, cancel := context.WithCancel(context.WithValue(context.Background(), peerKey{}, self))
 	defer cancel()
-	w := &keptAnswer{header: http.Header{}, status: http.StatusOK}
+	w := &responseBuffer{header: http.Header{}, status: http.StatusOK}
 	ended := make(chan any, 1)
 	go func() {
 		defer func() { ended <- recover() }()
@@ -41,7 +41,7 @@ func (h *Handler) answerOwn(r *http.Request) (*http.Response, error) {
 		return nil, context.Cause(r.Context())
 	case failure := <-ended:
 		if failure != nil {
-			return nil, fmt.Errorf("answer %s: %v", r.URL.Path, failure)
+			return nil, fmt.Errorf("handler for %s panicked: %v", r.URL.Path, failure)
 		}
 	}
 	return &http.Response{
@@ -50,12 +50,12 @@ func (h *Handler) answerOwn(r *http.Request) (*http.Response, error) {
 	}, nil
 }
 
-// keptAnswer is an http.ResponseWriter in memory.
-type keptAnswer struct {
+// responseBuffer is an in-memory http.ResponseWriter.
+type responseBuffer struct {
 	bytes.Buffer
 	header http.Header
 	status int
 }
 
-func (a *keptAnswer) Header() http.Header    { return a.header }
-func (a *keptAnswer) WriteHeader(status int) { a.status = status }
+func (a *responseBuffer) Header() http.Header    { return a.header }
+func (a *responseBuffer) WriteHeader(status int) { a.status = status }

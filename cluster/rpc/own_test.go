@@ -8,7 +8,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// granter leads, and grants as the network's name says.
+// granter is a leader whose Grant behaves according to the network's name.
 type granter struct {
 	*stub
 	free chan struct{}
@@ -28,8 +28,8 @@ func (g granter) Grant(ctx context.Context, r GrantRequest) (GrantReply, error) 
 	return g.stub.Grant(ctx, r)
 }
 
-// No port is open here.
-func TestALeaderAsksItself(t *testing.T) {
+// No port is open, so requests can only be served in-process.
+func TestLeaderServesItselfInProcess(t *testing.T) {
 	cred := newCluster(t).node(overlay.Manager)
 	self := cred.Identity().Node
 	synctest.Test(t, func(t *testing.T) {

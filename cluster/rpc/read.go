@@ -11,49 +11,51 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// Readable is a node as others read it, without a manager's help. Nothing of it changes the node.
-// What tells more of a host than its part in networks is for managers alone: see docs/security.md.
+// Readable gives other nodes read-only access to a node, without involving a manager. Requests
+// that reveal more about a host than its role in networks are restricted to managers; see
+// docs/security.md.
 type Readable interface {
-	// Doctor looks for what is wrong on the node.
+	// Doctor runs the node's diagnostics.
 	Doctor(context.Context) (overlay.Diagnosis, error)
-	// Traffic is what the node's workloads receive and send, and with whom.
+	// Traffic returns the traffic of the node's workloads, by peer.
 	Traffic(context.Context) (traffic.Reading, error)
-	// TraceEnd is the node's end of a way between two workloads, on which it sends a probe.
+	// TraceEnd runs this node's end of a trace between two workloads.
 	TraceEnd(context.Context, tracing.EndRequest) (tracing.EndReply, error)
 }
 
 var (
 	doctor = calls.On(calls.Operator, calls.Here, "GET /v1/node/doctor", // level 8
-		"Looks for what is wrong on the node.", calls.List(Readable.Doctor))
-	passing = calls.On(calls.Operator, calls.Here, "GET /v1/node/traffic", // level 8
-		"Shows what the node's workloads receive and send, and with whom.",
+		"Runs the node's diagnostics.", calls.List(Readable.Doctor))
+	nodeTraffic = calls.On(calls.Operator, calls.Here, "GET /v1/node/traffic", // level 8
+		"Returns the traffic of the node's workloads, by peer.",
 		calls.List(Readable.Traffic))
 	traceEnd = calls.On(calls.Member, calls.Here, "POST /v1/node/trace", // level 8
-		"Follows probes between a workload of the node and another one.",
+		"Traces test packets between one of the node's workloads and another workload.",
 		calls.With(Readable.TraceEnd))
 )
 
-// ofReadable are the calls by which nodes read each other.
-func ofReadable(r Readable) []calls.Served {
-	return []calls.Served{doctor.By(r), traceEnd.By(r), passing.By(r)}
+// inspectorRoutes returns the routes with which nodes inspect each other.
+func inspectorRoutes(r Readable) []calls.Served {
+	return []calls.Served{doctor.By(r), traceEnd.By(r), nodeTraffic.By(r)}
 }
 
 const (
-	// ReadTime is how long a node is waited for that another one reads.
+	// ReadTimeout limits a request that inspects another node.
 	ReadTime = 5 * time.Second
 
-	// tellTime is how long a node gathers what it tells, so that this arrives within ReadTime.
-	tellTime = 4 * time.Second
+	// gatherTimeout limits the work for such a request, so that the response arrives within
+	// ReadTimeout.
+	gatherTimeout = 4 * time.Second
 
-	maxRead = 16 << 20 // bytes of an answer: ten thousand differences in a kernel are a part of it
+	maxRead = 16 << 20 // response size limit; fits a report of 10,000 kernel differences
 )
 
-// Read is a node as this one reads it. Each call takes ReadTime at most.
+// Read returns an inspector for another node. Each call takes at most ReadTimeout.
 func (h *Holders) Read(node overlay.NodeID) Readable {
 	return reader{node, calls.Client{Send: h.upTo(maxRead, node)}}
 }
 
-// reader reads another node.
+// reader inspects another node.
 type reader struct {
 	node overlay.NodeID
 	calls.Client
@@ -64,7 +66,7 @@ func (r reader) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 }
 
 func (r reader) Traffic(ctx context.Context) (traffic.Reading, error) {
-	return read(ctx, r, passing, calls.None{})
+	return read(ctx, r, nodeTraffic, calls.None{})
 }
 
 func (r reader) TraceEnd(
@@ -73,7 +75,7 @@ func (r reader) TraceEnd(
 	return read(ctx, r, traceEnd, q)
 }
 
-// read makes a call within ReadTime. An error says what the node's operator can do.
+// read makes a call within ReadTimeout, and translates errors for the operator.
 func read[In, Out any](
 	ctx context.Context, r reader, c *calls.Call[Readable, In, Out], in In,
 ) (out Out, err error) {
@@ -82,10 +84,10 @@ func read[In, Out any](
 	out, err = c.Ask(ctx, r.Client, calls.To{}, in)
 	switch {
 	case err == nil:
-	case errors.Is(err, context.DeadlineExceeded): // of the whole, or of the connection
-		err = overlay.Errorf(overlay.Unavailable, "node %s does not answer", r.node.Short())
+	case errors.Is(err, context.DeadlineExceeded): // of the request or of the dial
+		err = overlay.Errorf(overlay.Unavailable, "node %s is unreachable", r.node.Short())
 	case overlay.KindOf(err) == overlay.NotFound || err.Error() == errNoManager.Error():
-		err = overlay.Errorf(overlay.Unsupported, "node %s runs an older heddle that can't be asked this; upgrade it", r.node.Short())
+		err = overlay.Errorf(overlay.Unsupported, "node %s runs an older version of heddle that does not support this request; upgrade it", r.node.Short())
 	}
 	return out, err
 }

@@ -15,10 +15,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// shown is a node that needs long for its answer, and tells what it knows when there is no more time.
-type shown struct{ holder }
+// slowDoctor is a node whose diagnostics return a partial result at their deadline.
+type slowDoctor struct{ holder }
 
-func (s shown) Doctor(ctx context.Context) (d overlay.Diagnosis, _ error) {
+func (s slowDoctor) Doctor(ctx context.Context) (d overlay.Diagnosis, _ error) {
 	select {
 	case <-time.After(time.Minute):
 	case <-ctx.Done():
@@ -27,7 +27,7 @@ func (s shown) Doctor(ctx context.Context) (d overlay.Diagnosis, _ error) {
 	return d, nil
 }
 
-// A manager reads a worker, and no worker what is a manager's to know. Older nodes are named.
+// A manager may inspect a worker, but a worker may not. Older nodes return Unsupported.
 func TestNodesReadEachOther(t *testing.T) {
 	c := newCluster(t)
 	w, old := c.node(overlay.Worker), c.node(overlay.Worker)
@@ -49,8 +49,9 @@ func TestNodesReadEachOther(t *testing.T) {
 	}
 }
 
-// Who reads a node that hangs waits for five seconds, and one that is slow tells in time what it knows.
-func TestNobodyWaitsForAHungNode(t *testing.T) {
+// A request to a hung node fails after ReadTimeout, and a slow node returns a partial result in
+// time.
+func TestInspectTimesOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		begun := time.Now()
 		hangs := reader{"w", calls.Client{Send: func(ctx context.Context, _, _ string, _ []byte) (*http.Response, error) {
@@ -61,7 +62,7 @@ func TestNobodyWaitsForAHungNode(t *testing.T) {
 			t.Errorf("after %v: %v", time.Since(begun), err)
 		}
 		c := newCluster(t)
-		h := NewHandler(HandlerConfig{Credentials: c.node(overlay.Worker), Holder: shown{}})
+		h := NewHandler(HandlerConfig{Credentials: c.node(overlay.Worker), Holder: slowDoctor{}})
 		defer h.Close()
 		r, w := httptest.NewRequest(doctor.Method, doctor.Path, nil), httptest.NewRecorder()
 		begun = time.Now()

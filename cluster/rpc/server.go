@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// Serve answers the connections of a listener until ctx ends, then lets requests finish for a
-// moment. The listener is one protocol's share of the control port: its connections are checked.
+// Serve serves connections from l until ctx is done, then gives requests a moment to finish. l must
+// be a control port listener, whose connections are authenticated.
 func Serve(ctx context.Context, l net.Listener, h *Handler, log *slog.Logger) error {
 	srv := &http.Server{
 		Handler:           h,
@@ -25,7 +25,7 @@ func Serve(ctx context.Context, l net.Listener, h *Handler, log *slog.Logger) er
 	return serve(ctx, l, srv, h)
 }
 
-// ServeJoin answers the connections of nodes that are no members yet, with one request each.
+// ServeJoin serves joining nodes, with one request per connection.
 func ServeJoin(ctx context.Context, l net.Listener, h *Handler, log *slog.Logger) error {
 	srv := &http.Server{
 		Handler:        h,
@@ -50,7 +50,7 @@ func serve(ctx context.Context, l net.Listener, srv *http.Server, h *Handler) er
 		if errors.Is(err, net.ErrClosed) { // the port was closed, or another handler took over
 			return nil
 		}
-		return fmt.Errorf("serve the managers' API: %w", err)
+		return fmt.Errorf("failed to serve the manager API: %w", err)
 	case <-ctx.Done():
 	}
 	h.endStreams()
@@ -63,10 +63,10 @@ func serve(ctx context.Context, l net.Listener, srv *http.Server, h *Handler) er
 	return nil
 }
 
-// endStreams ends watch streams, so that their readers go to another manager.
+// endStreams ends watch streams, so that their clients move to another manager.
 func (h *Handler) endStreams() { h.once.Do(func() { close(h.done) }) }
 
-// withPeer keeps who is at the other end of a connection, for its requests.
+// withPeer stores a connection's authenticated peer in the context of its requests.
 func (h *Handler) withPeer(ctx context.Context, c net.Conn) context.Context {
 	p := peer{}
 	if state, ok := c.(interface{ ConnectionState() tls.ConnectionState }); ok {

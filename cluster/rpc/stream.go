@@ -23,7 +23,8 @@ type watchLine struct {
 	Beat  *Beat          `json:"beat,omitempty"`
 }
 
-// watch streams what the caller may see, from what it has heard, and a beat each second.
+// watch streams the cluster state that the caller may see, starting from the caller's revision,
+// with a heartbeat every second.
 func watch(
 	w http.ResponseWriter, r *http.Request, s Source, node overlay.NodeID, hello overlay.Hello,
 	done <-chan struct{},
@@ -46,7 +47,7 @@ func watch(
 	}
 	first := s.FactsFor(node)
 	if first != nil && first.Epoch != epoch {
-		has = History{} // from another life of the cluster
+		has = History{} // from a different epoch
 	}
 	tick := time.NewTicker(beatEvery)
 	defer tick.Stop()

@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Changes without a pause go out together, and beats between them.
-func TestAStreamOfManyChanges(t *testing.T) {
+// Rapid changes are batched, and heartbeats are still sent between them.
+func TestWatchBatchesChanges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s, out := newStub(), httptest.NewRecorder()
 		ctx, cancel := context.WithTimeout(t.Context(), 5100*time.Millisecond)
@@ -27,7 +27,7 @@ func TestAStreamOfManyChanges(t *testing.T) {
 		told := out.Body.String()
 		deltas, beats := strings.Count(told, `{"delta"`), strings.Count(told, `{"beat"`)
 		if last := strings.Contains(told, ":5000"); deltas > 300 || beats < 5 || !last {
-			t.Errorf("5,000 changes in 5 s: %d deltas, %d beats; the last is told: %v", deltas, beats, last)
+			t.Errorf("5,000 changes in 5 s: %d deltas, %d heartbeats, last change sent: %v", deltas, beats, last)
 		}
 	})
 }

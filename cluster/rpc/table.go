@@ -6,64 +6,64 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// pathWatch streams the facts to a member.
+// pathWatch streams the cluster state to a member.
 const pathWatch = "/v1/watch"
 
-// What nodes ask managers for.
+// Routes that managers serve.
 var (
 	join = calls.On(calls.Joiner, calls.Leader, "POST /v1/join",
-		"Takes a node in that has a token.", calls.With(Backend.Join))
+		"Adds a node that has a join token.", calls.With(Backend.Join))
 	terms = calls.On(calls.Joiner, calls.Here, "POST /v1/join/terms",
-		"Tells what a node must know before it joins.",
+		"Returns the settings that a node needs before it joins.",
 		func(ctx context.Context, b Backend, _ calls.To, r TermsRequest) (Terms, error) {
 			return b.Terms(ctx, r, CallerOf(ctx).From)
 		})
 	grant = calls.On(calls.Member, calls.Leader, "POST /v1/grant",
 		"Leases addresses of a network to the node.", calls.With(Backend.Grant))
 	renew = calls.On(calls.Member, calls.Leader, "POST /v1/renew",
-		"Makes a certificate for the node's key.",
+		"Issues a certificate for the node's key.",
 		calls.List(Backend.Renew))
 	leave = calls.On(calls.Leaver, calls.Leader, "POST /v1/leave",
-		"Takes the node out of the cluster.",
+		"Removes the node from the cluster.",
 		func(ctx context.Context, b Backend, _ calls.To, _ calls.None) (calls.None, error) {
 			return calls.None{}, b.Leave(ctx)
 		})
 	updateSelf = calls.On(calls.Member, calls.Leader, "PATCH /v1/self",
-		"Changes where the node answers.", calls.With(Backend.UpdateSelf))
+		"Changes the node's addresses.", calls.With(Backend.UpdateSelf))
 	release = calls.On(calls.Member, calls.Leader, "POST /v1/release",
-		"Takes addresses of the node's lease back.", calls.With(Backend.Release))
+		"Releases addresses from the node's lease.", calls.With(Backend.Release))
 	ready = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-ready",
-		"Says that Raft runs on a node with the manager role.",
+		"Announces that a manager is running Raft.",
 		calls.Do(Backend.ManagerReady))
 	forgotLog = calls.On(calls.Operator, calls.Leader, "POST /v1/manager-forgot", // level 6
-		"Takes the vote of a manager whose log is gone, until it has caught up.",
+		"Makes a manager that lost its log a non-voter until it catches up.",
 		calls.List(Backend.ManagerForgot))
 )
 
-// What managers, and the first of them all nodes, ask any node for.
+// Routes that every node serves. Any member may call hello; the rest are for managers.
 var (
-	hello = calls.On(calls.Member, calls.Here, "GET /v1/hello", "Says which build the node runs.",
-		func(_ context.Context, h *Handler, _ calls.To, _ calls.None) (answer, error) {
-			return answer{h.Hello, h.Credentials.Run()}, nil
+	hello = calls.On(calls.Member, calls.Here, "GET /v1/hello", "Returns the node's version.",
+		func(_ context.Context, h *Handler, _ calls.To, _ calls.None) (helloResponse, error) {
+			return helloResponse{h.Hello, h.Credentials.Run()}, nil
 		})
 	giveUp = calls.On(calls.Operator, calls.Here, "POST /v1/holder/release",
-		"Has the node give up addresses that idle.", calls.With(Holder.Release))
+		"Asks the node to release idle addresses.", calls.With(Holder.Release))
 	forgot = calls.On(calls.Operator, calls.Here, "POST /v1/holder/forgot",
-		"Asks whether the node acts by a removal.", calls.Do(Holder.Forgot))
+		"Checks that the node has applied a removal.", calls.Do(Holder.Forgot))
 	takeKeys = calls.On(calls.Operator, calls.Here, "POST /v1/holder/gossip-keys", // level 6
-		"Asks whether the node has the gossip keys of a revision.", calls.Do(Holder.TakeKeys))
+		"Checks that the node has the keys of a revision.", calls.Do(Holder.TakeKeys))
 	keeps = calls.On(calls.Operator, calls.Here, "POST /v1/holder/ports", // level 6
-		"Asks at which of some ports the node's programs listen.", calls.With(Holder.Keeps))
+		"Returns those of the given ports on which local processes are listening.", calls.With(Holder.Keeps))
 )
 
-// ofManager are the calls that managers answer. What is not among them is refused.
-func ofManager(b Backend) []calls.Served {
+// managerRoutes returns the routes that managers serve. All others are rejected.
+func managerRoutes(b Backend) []calls.Served {
 	return append(calls.Of(b), join.By(b), terms.By(b), grant.By(b), renew.By(b), leave.By(b),
 		updateSelf.By(b), release.By(b), ready.By(b), forgotLog.By(b), history.By(b),
 		learn.By(b))
 }
 
-// ofHolder are the calls that every node answers to managers.
-func ofHolder(h Holder) []calls.Served {
+// nodeRoutes returns the routes that every node serves to managers.
+func nodeRoutes(h Holder) []calls.Served {
 	return []calls.Served{giveUp.By(h), forgot.By(h), takeKeys.By(h), keeps.By(h)}
 }

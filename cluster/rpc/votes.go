@@ -8,13 +8,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
 
-// Voter is a Backend that votes on who holds floating addresses. It needs no leader for that.
+// Voter is a Backend that votes on the active nodes of floating IPs. Voting needs no leader.
 type Voter interface {
 	Vote(context.Context, election.Request) (election.Votes, error)
 }
 
 var vote = calls.On(calls.Member, calls.Here, "POST /v1/address-votes", // level 9
-	"Votes on which floating addresses the node holds.", calls.With(Voter.Vote))
+	"Votes on the node's bids for floating IPs.", calls.With(Voter.Vote))
 
 // Vote asks a manager for its votes.
 func (h *Holders) Vote(

@@ -18,33 +18,33 @@ import (
 )
 
 const (
-	silence   = 3 * time.Second        // a manager silent, leaderless or behind so long is left
-	saveEvery = 100 * time.Millisecond // at most one write of the facts in this time
-	saveShare = 20                     // times as long as a write took, the next one waits,
-	saveLate  = 5 * time.Second        // but no longer than this
-	retryMax  = 2 * time.Second        // between two rounds over managers that do not answer
-	lateness  = time.Second            // of facts, where a manager is in reach
-	lostAfter = 10 * time.Second       // without a word from a manager a node counts as cut off
+	sourceTimeout    = 3 * time.Second        // before leaving a silent, leaderless or lagging manager
+	saveEvery        = 100 * time.Millisecond // minimum interval between saves
+	saveShare        = 20                     // the interval is this many times the last save's duration
+	saveMax          = 5 * time.Second        // maximum interval between saves
+	retryMax         = 2 * time.Second        // maximum pause between rounds over the managers
+	replicationDelay = time.Second            // expected replication delay if a manager is reachable
+	lostAfter        = 10 * time.Second       // without manager contact, before the node counts as partitioned
 )
 
-// Store keeps the last facts on the node's disk.
+// Store persists the latest cluster state on the node's disk.
 type Store interface {
-	// LoadFacts is what SaveFacts kept, or nil.
+	// LoadFacts returns the saved cluster state, or nil if there is none.
 	LoadFacts() (*overlay.Facts, error)
 	SaveFacts(*overlay.Facts) error
 }
 
-// WatcherConfig is what a watcher works with. First may be nil, the rest is required.
+// WatcherConfig configures a Watcher. All fields except First are required.
 type WatcherConfig struct {
 	Self   overlay.NodeID
-	Client *Client // the watcher tells it which managers there are
+	Client *Client // the watcher keeps its list of managers current
 	Store  Store
-	First  *overlay.Facts // of a join's reply, or nil: the stored ones
+	First  *overlay.Facts // from the join reply; if nil, the stored state is used
 	Log    *slog.Logger
 }
 
-// Watcher follows the managers' facts: one stream from any of them, resumed by revision. With
-// no manager in reach it keeps what it has, from the disk after a restart.
+// Watcher keeps a copy of the cluster state current by streaming it from any one manager, resuming
+// by revision. If no manager is reachable it keeps its copy, which survives restarts.
 type Watcher struct {
 	WatcherConfig
 	changed wake.Signal
@@ -56,12 +56,12 @@ type Watcher struct {
 	local  Source
 	swap   chan struct{} // closed when local changes
 	source overlay.NodeID
-	heard  time.Time // of a source, last
+	heard  time.Time // last contact with a source
 	beat   Beat
-	dirty  bool // facts are not on the disk yet
+	dirty  bool // facts is not saved yet
 }
 
-// NewWatcher loads the facts that the node had. It starts nothing.
+// NewWatcher loads the node's cached cluster state. It starts nothing.
 func NewWatcher(c WatcherConfig) (*Watcher, error) {
 	w := &Watcher{
 		WatcherConfig: c, began: time.Now(), facts: c.First,
@@ -73,11 +73,11 @@ func NewWatcher(c WatcherConfig) (*Watcher, error) {
 			return nil, err
 		}
 		if f == nil {
-			return nil, overlay.Errorf(overlay.Internal, "this node's disk has no facts of its cluster; run `heddle leave --force` and join again")
+			return nil, overlay.Errorf(overlay.Internal, "this node has no saved cluster state; run `heddle leave --force` and join again")
 		}
 		w.facts = f
 	} else {
-		w.facts = takenIn(c.First)
+		w.facts = markComplete(c.First)
 		if err := c.Store.SaveFacts(w.facts); err != nil {
 			return nil, err
 		}
@@ -86,17 +86,17 @@ func NewWatcher(c WatcherConfig) (*Watcher, error) {
 	return w, nil
 }
 
-// Facts are the newest facts, never nil.
+// Facts returns the latest cluster state. It is never nil.
 func (w *Watcher) Facts() *overlay.Facts {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.facts
 }
 
-// Changed signals that Facts are newer than before. It has one reader.
+// Changed signals that the cluster state has changed. It supports only one reader.
 func (w *Watcher) Changed() <-chan struct{} { return w.changed }
 
-// Await waits for facts that are as is says, until ctx ends.
+// Await waits until the cluster state satisfies is, or ctx is done.
 func (w *Watcher) Await(ctx context.Context, is func(*overlay.Facts) bool) error {
 	for {
 		w.mu.Lock()
@@ -113,19 +113,19 @@ func (w *Watcher) Await(ctx context.Context, is func(*overlay.Facts) bool) error
 	}
 }
 
-// Lacks waits a moment for facts of a revision that another node has. True says that they can't
-// come: no manager is in reach.
+// Lacks waits briefly for a revision that another node has. It reports true if the revision cannot
+// arrive because no manager is reachable.
 func (w *Watcher) Lacks(revision uint64) bool {
 	there := func(f *overlay.Facts) bool { return f.Revision >= revision }
 	if w.lost() {
 		return !there(w.Facts())
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), lateness)
+	ctx, cancel := context.WithTimeout(context.Background(), replicationDelay)
 	defer cancel()
 	return w.Await(ctx, there) != nil && w.lost()
 }
 
-// lost says whether no manager was heard of for a while.
+// lost reports whether there has been no manager contact for lostAfter.
 func (w *Watcher) lost() bool {
 	last := w.Heard()
 	if last.IsZero() {
@@ -134,22 +134,22 @@ func (w *Watcher) lost() bool {
 	return time.Since(last) > lostAfter
 }
 
-// Source is the manager that the facts come from, or "" while none answers, and how fresh it is.
+// Source returns the manager being watched, or "" if none is reachable, and its last heartbeat.
 func (w *Watcher) Source() (overlay.NodeID, Beat) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.source, w.beat
 }
 
-// Heard is when a manager was heard of last; zero: not since the start.
+// Heard returns the time of the last manager contact, or zero if there has been none since startup.
 func (w *Watcher) Heard() time.Time {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.heard
 }
 
-// SetLocal gives the state of a manager on this node, which is followed whenever it knows of a
-// leader and is not behind, or takes it away with nil.
+// SetLocal sets the state of this node's manager, or clears it if s is nil. It is preferred
+// whenever it has a leader and is not behind.
 func (w *Watcher) SetLocal(s Source) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -161,7 +161,7 @@ func (w *Watcher) SetLocal(s Source) {
 	w.swap = make(chan struct{})
 }
 
-// Run follows the managers until ctx ends.
+// Run watches the managers until ctx is done.
 func (w *Watcher) Run(ctx context.Context) error {
 	var saver sync.WaitGroup
 	saver.Go(func() { w.save(ctx) })
@@ -171,14 +171,14 @@ func (w *Watcher) Run(ctx context.Context) error {
 		if w.round(ctx, swap) {
 			continue
 		}
-		if time.Since(begin) > 2*silence {
+		if time.Since(begin) > 2*sourceTimeout {
 			pause = saveEvery
 		}
 		w.setSource("", Beat{Age: -1})
 		select {
 		case <-ctx.Done():
 		case <-swap:
-		// A random pause, so that a cluster's nodes do not come back in step.
+		// Add jitter, so that nodes do not reconnect all at once.
 		case <-time.After(pause/2 + rand.N(pause)):
 		}
 		pause = min(2*pause, retryMax)
@@ -192,13 +192,13 @@ func (w *Watcher) swapped() <-chan struct{} {
 	return w.swap
 }
 
-// round follows each source there is, one after the other, for as long as it is good. True says
-// that there is a better one at once.
+// round watches each source in turn for as long as it is healthy. It reports true if a better
+// source is available immediately.
 func (w *Watcher) round(ctx context.Context, swap <-chan struct{}) bool {
 	if local := w.goodLocal(); local != nil {
 		err := w.followLocal(ctx, local, swap)
 		if ctx.Err() == nil {
-			w.Log.Debug("the manager on this node is not followed any more", "err", err)
+			w.Log.Debug("stopped watching the local manager", "err", err)
 		}
 		if errors.Is(err, errSwapped) {
 			return true
@@ -212,7 +212,7 @@ func (w *Watcher) round(ctx context.Context, swap <-chan struct{}) bool {
 		if ctx.Err() != nil {
 			return false
 		}
-		w.Log.Debug("stream of facts ended", "node", m.ID, "err", err)
+		w.Log.Debug("cluster state stream ended", "node", m.ID, "err", err)
 		if errors.Is(err, errSwapped) {
 			return true
 		}
@@ -220,9 +220,9 @@ func (w *Watcher) round(ctx context.Context, swap <-chan struct{}) bool {
 	return false
 }
 
-var errSwapped = errors.New("there is a better source")
+var errSwapped = errors.New("a better source is available")
 
-// goodLocal is the manager on this node, if it is worth following.
+// goodLocal returns this node's manager if it has a leader and is not behind.
 func (w *Watcher) goodLocal() Source {
 	w.mu.Lock()
 	local, f := w.local, w.facts
@@ -231,16 +231,16 @@ func (w *Watcher) goodLocal() Source {
 		return nil
 	}
 	select {
-	case <-local.Changed(max(f.Revision, 1) - 1): // it has as much as this node, or more
+	case <-local.Changed(max(f.Revision, 1) - 1): // at least as new as this node's copy
 		return local
 	default:
 		return nil
 	}
 }
 
-// followLocal follows the manager on this node.
+// followLocal watches this node's manager.
 func (w *Watcher) followLocal(ctx context.Context, s Source, swap <-chan struct{}) error {
-	tick := time.NewTicker(silence / 3)
+	tick := time.NewTicker(sourceTimeout / 3)
 	defer tick.Stop()
 	health := newHealth()
 	var pace wake.Pace
@@ -248,14 +248,14 @@ func (w *Watcher) followLocal(ctx context.Context, s Source, swap <-chan struct{
 		f := w.Facts()
 		changed := s.Changed(since(f))
 		if d, ok := next(s, f, w.Self); ok {
-			if err := w.take(d); err != nil {
+			if err := w.apply(d); err != nil {
 				return err
 			}
 			pace.Wait(ctx)
 		}
 		b := s.Beat()
 		w.setSource(w.Self, b)
-		if err := health.judge(b, w.Facts()); err != nil {
+		if err := health.check(b, w.Facts()); err != nil {
 			return err
 		}
 		select {
@@ -269,14 +269,13 @@ func (w *Watcher) followLocal(ctx context.Context, s Source, swap <-chan struct{
 	}
 }
 
-// next is what a source has for a node that holds some facts, if it is newer. A source that is
-// behind has nothing.
+// next returns the delta from f to the source's state, if that is newer.
 func next(s Source, f *overlay.Facts, self overlay.NodeID) (overlay.Delta, bool) {
 	return nextSince(s, f.Place, historyOf(f), self)
 }
 
-// since is the revision that differences build on: none for facts that lack what their reader did
-// not know.
+// since returns the revision that deltas build on. It is 0, which requests the full state, if f was
+// stored by an older build that dropped fields it did not know.
 func since(f *overlay.Facts) uint64 {
 	if f.Level == 0 || f.Reads < overlay.Level {
 		return 0
@@ -284,15 +283,15 @@ func since(f *overlay.Facts) uint64 {
 	return f.Revision
 }
 
-// takenIn is whole facts, marked as those of this build.
-func takenIn(f *overlay.Facts) *overlay.Facts {
+// markComplete returns a copy of a full state, marked as read by this build.
+func markComplete(f *overlay.Facts) *overlay.Facts {
 	own := *f
 	own.Reads = overlay.Level
 	return &own
 }
 
-// nextSince is next for a node that has heard so much. Who has heard something else than this
-// source told gets everything anew.
+// nextSince is like next for a node with the given history. A node whose history has diverged gets
+// the full state.
 func nextSince(s Source, p overlay.Place, has History, self overlay.NodeID) (overlay.Delta, bool) {
 	other := s.History(has.Entry).Differs(has)
 	if !other {
@@ -315,34 +314,34 @@ func nextSince(s Source, p overlay.Place, has History, self overlay.NodeID) (ove
 	return overlay.Delta{V: 1, Revision: f.Revision, Digest: f.Digest, Full: f}, true
 }
 
-// health judges a source by its beats.
+// health tracks whether a source is usable, based on its heartbeats.
 type health struct{ good time.Time }
 
 func newHealth() *health { return &health{time.Now()} }
 
-// Led says whether the beat is of a manager that hears of a leader.
+// Led reports whether the manager is in contact with a leader.
 func (b Beat) Led() bool {
-	return b.Leader != "" && b.Age >= 0 && time.Duration(b.Age)*time.Millisecond < silence
+	return b.Leader != "" && b.Age >= 0 && time.Duration(b.Age)*time.Millisecond < sourceTimeout
 }
 
-func (h *health) judge(b Beat, f *overlay.Facts) error {
+func (h *health) check(b Beat, f *overlay.Facts) error {
 	if b.Led() && b.Commit >= f.Revision {
 		h.good = time.Now()
 	}
-	if time.Since(h.good) < silence {
+	if time.Since(h.good) < sourceTimeout {
 		return nil
 	}
 	if b.Led() {
-		return fmt.Errorf("it is behind for %v", silence)
+		return fmt.Errorf("manager has been behind for %v", sourceTimeout)
 	}
-	return fmt.Errorf("it has no leader for %v", silence)
+	return fmt.Errorf("manager has had no leader for %v", sourceTimeout)
 }
 
-// follow reads a manager's stream until it ends or is not worth following.
+// follow reads a manager's stream until it ends or the manager becomes unhealthy.
 func (w *Watcher) follow(ctx context.Context, m overlay.NodeID, swap <-chan struct{}) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	idle := time.AfterFunc(silence, func() { cancel(fmt.Errorf("it is silent for %v", silence)) })
+	idle := time.AfterFunc(sourceTimeout, func() { cancel(fmt.Errorf("manager has sent nothing for %v", sourceTimeout)) })
 	defer idle.Stop()
 	stop := make(chan struct{})
 	var side sync.WaitGroup
@@ -377,19 +376,19 @@ func (w *Watcher) follow(ctx context.Context, m overlay.NodeID, swap <-chan stru
 		if err := d.Decode(&e); err != nil {
 			return reason(ctx, err)
 		}
-		idle.Reset(silence)
+		idle.Reset(sourceTimeout)
 		if e.Hello != nil && !e.Hello.Reads["facts"].Has(1) {
-			return overlay.Errorf(overlay.Unread, "manager %s speaks a form of the facts that this node does not read; upgrade heddle on it", m.Short())
+			return overlay.Errorf(overlay.Unread, "manager %s uses a cluster state format that this node cannot read; upgrade heddle on this node", m.Short())
 		}
 		if e.Delta != nil {
-			if err := w.take(*e.Delta); err != nil {
+			if err := w.apply(*e.Delta); err != nil {
 				return err
 			}
 		}
 		if e.Beat != nil {
 			w.Client.prefer(m)
 			w.setSource(m, *e.Beat)
-			if err := health.judge(*e.Beat, w.Facts()); err != nil {
+			if err := health.check(*e.Beat, w.Facts()); err != nil {
 				return err
 			}
 			if w.goodLocal() != nil {
@@ -406,10 +405,9 @@ func reason(ctx context.Context, err error) error {
 	return err
 }
 
-// take makes the facts that follow by a delta. Facts never go back, unless the cluster was
-// recovered. Who is no member any more may see nothing but the removals, and keeps the rest of
-// what it had until it leaves.
-func (w *Watcher) take(d overlay.Delta) error {
+// apply applies a delta. The state never moves backwards, except to a new epoch. A removed node
+// receives only the removals, and keeps the rest of its state until it leaves.
+func (w *Watcher) apply(d overlay.Delta) error {
 	if err := overlay.CheckVersion("facts", d.V); err != nil {
 		return err
 	}
@@ -419,7 +417,7 @@ func (w *Watcher) take(d overlay.Delta) error {
 	switch {
 	case next.Cluster != old.Cluster:
 		w.mu.Unlock()
-		return overlay.Errorf(overlay.Denied, "the manager has facts of another cluster")
+		return overlay.Errorf(overlay.Denied, "the manager belongs to another cluster")
 	case next.Epoch < old.Epoch || (next.Epoch == old.Epoch && next.Revision < old.Revision):
 		w.mu.Unlock()
 		return nil
@@ -428,7 +426,7 @@ func (w *Watcher) take(d overlay.Delta) error {
 		next = overlay.Delta{Revision: next.Revision, Removals: next.Removals}.Apply(old)
 	}
 	if d.Full != nil {
-		next = takenIn(next)
+		next = markComplete(next)
 	}
 	w.facts, w.dirty = next, true
 	close(w.newer)
@@ -450,7 +448,7 @@ func (w *Watcher) setSource(id overlay.NodeID, b Beat) {
 	}
 }
 
-// save writes facts that are new to the disk, the last time when ctx has ended.
+// save writes the cluster state to disk when it changes, and once more when ctx is done.
 func (w *Watcher) save(ctx context.Context) {
 	failing, pause := false, saveEvery
 	for end := false; !end; {
@@ -469,15 +467,15 @@ func (w *Watcher) save(ctx context.Context) {
 		}
 		begin := time.Now()
 		err := w.Store.SaveFacts(f)
-		// They are written whole: where there are many, that must not take up the disk.
-		pause = min(max(saveEvery, saveShare*time.Since(begin)), saveLate)
+		// The whole state is written each time, so a large one must not saturate the disk.
+		pause = min(max(saveEvery, saveShare*time.Since(begin)), saveMax)
 		if err != nil {
 			w.mu.Lock()
 			w.dirty = true
 			w.mu.Unlock()
 		}
 		if err != nil && !failing {
-			w.Log.Error("the facts can't be kept on the disk; trying again",
+			w.Log.Error("failed to save cluster state; retrying",
 				"rev", f.Revision, "err", err)
 		}
 		failing = err != nil

@@ -39,7 +39,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); !ok(); time.Sleep(2 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("no %s in time", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
@@ -70,7 +70,7 @@ func TestWatchAndResume(t *testing.T) {
 	cred, d := c.node(overlay.Worker), &disk{}
 	m.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
 	w, stop := watching(t, cred, d, &overlay.Facts{V: 1, Level: 1, Place: place}, m)
-	eventually(t, "first facts", func() bool { return w.Facts().Revision == 5 })
+	eventually(t, "initial state", func() bool { return w.Facts().Revision == 5 })
 	<-w.Changed()
 	m.put(6, overlay.Node{ID: nodeID(2), Name: "b"})
 	eventually(t, "difference", func() bool { return len(w.Facts().Nodes) == 2 })
@@ -87,29 +87,29 @@ func TestWatchAndResume(t *testing.T) {
 	m.mu.Unlock()
 	w, stop = watching(t, cred, d, nil, m)
 	if w.Facts().Revision != 6 {
-		t.Errorf("after a restart it has revision %d", w.Facts().Revision)
+		t.Errorf("revision after a restart = %d", w.Facts().Revision)
 	}
-	eventually(t, "what happened meanwhile", func() bool { return len(w.Facts().Nodes) == 3 })
+	eventually(t, "the missed changes", func() bool { return len(w.Facts().Nodes) == 3 })
 	m.mu.Lock()
 	if slices.ContainsFunc(m.sinces, func(rev uint64) bool { return rev != 6 }) {
-		t.Errorf("it asked from %v", m.sinces)
+		t.Errorf("deltas were requested from %v, want 6", m.sinces)
 	}
-	m.whole = true // the manager can't tell the difference any more
+	m.whole = true // the manager can no longer compute deltas
 	m.mu.Unlock()
 	stop()
 	m.put(9, overlay.Node{ID: nodeID(1), Name: "a2"})
 	w, _ = watching(t, cred, d, nil, m)
-	eventually(t, "the whole", func() bool { return w.Facts().Nodes[nodeID(1)].Name == "a2" && len(w.Facts().Nodes) == 3 })
+	eventually(t, "the full state", func() bool { return w.Facts().Nodes[nodeID(1)].Name == "a2" && len(w.Facts().Nodes) == 3 })
 }
 
-// Without a manager the stored facts stand; a manager that comes up later is found.
+// Without a manager the stored state is used, and a manager that starts later is found.
 func TestWatchFromDisk(t *testing.T) {
 	c := newCluster(t)
 	m := c.serve(overlay.Manager, newStub())
 	m.stop()
 	w, _ := watching(t, c.node(overlay.Worker), &disk{f: &overlay.Facts{V: 1, Level: 1, Place: place, Revision: 3}}, nil, m)
 	if w.Facts().Revision != 3 {
-		t.Error("stored facts are gone")
+		t.Error("the stored state was lost")
 	}
 	later := c.serve(overlay.Manager, newStub())
 	later.put(4, overlay.Node{ID: nodeID(1)})
@@ -138,40 +138,40 @@ func TestLeavesBadManagers(t *testing.T) {
 			good.put(4, overlay.Node{ID: nodeID(1)})
 			begin := time.Now()
 			eventually(t, "another manager", func() bool { return w.Facts().Revision == 4 })
-			if d := time.Since(begin); d < silence-time.Second || d > silence+3*time.Second {
-				t.Errorf("it left after %v", d)
+			if d := time.Since(begin); d < sourceTimeout-time.Second || d > sourceTimeout+3*time.Second {
+				t.Errorf("left the manager after %v", d)
 			}
 		})
 	}
 }
 
-// A manager on this node is followed without a connection, while it is good.
+// The local manager is watched in-process while it is healthy.
 func TestWatchLocal(t *testing.T) {
 	c := newCluster(t)
 	remote, cred := c.serve(overlay.Manager, newStub()), c.node(overlay.Manager)
 	remote.put(5, overlay.Node{ID: nodeID(1)})
 	w, _ := watching(t, cred, &disk{}, &overlay.Facts{V: 1, Level: 1, Place: place}, remote)
 	eventually(t, "facts", func() bool { return w.Facts().Revision == 5 })
-	local := newStub() // behind: it has just begun
+	local := newStub() // just started, so it is behind
 	w.SetLocal(local)
 	remote.put(6, overlay.Node{ID: nodeID(2)})
-	eventually(t, "facts from elsewhere", func() bool { return w.Facts().Revision == 6 })
+	eventually(t, "state from the remote manager", func() bool { return w.Facts().Revision == 6 })
 	local.put(6, overlay.Node{ID: nodeID(2)})
-	eventually(t, "the own state", func() bool { id, _ := w.Source(); return id == cred.Identity().Node })
+	eventually(t, "switch to the local manager", func() bool { id, _ := w.Source(); return id == cred.Identity().Node })
 	local.put(7, overlay.Node{ID: nodeID(3)})
-	eventually(t, "facts from the own state", func() bool { return w.Facts().Revision == 7 })
+	eventually(t, "state from the local manager", func() bool { return w.Facts().Revision == 7 })
 	w.SetLocal(nil)
 	remote.put(8, overlay.Node{ID: nodeID(4)})
-	eventually(t, "facts from elsewhere again", func() bool { return w.Facts().Revision == 8 })
+	eventually(t, "state from the remote manager again", func() bool { return w.Facts().Revision == 8 })
 }
 
-// idle is a watcher that is not run, and has no store.
+// idle returns a watcher that is not running and has no store.
 func idle(c WatcherConfig, facts *overlay.Facts) *Watcher {
 	return &Watcher{WatcherConfig: c, changed: make(chan struct{}, 1), newer: make(chan struct{}), facts: facts}
 }
 
-// Whoever awaits facts has them as soon as they come, or ends.
-func TestFactsAreAwaited(t *testing.T) {
+// Await returns as soon as its condition holds or its context is canceled.
+func TestAwait(t *testing.T) {
 	w := idle(WatcherConfig{Client: NewClient("", nil, nil)}, &overlay.Facts{V: 1, Level: 1, Place: place, Revision: 9})
 	ctx, cancel := context.WithCancel(t.Context())
 	at := func(revision uint64) <-chan error {
@@ -184,7 +184,7 @@ func TestFactsAreAwaited(t *testing.T) {
 		t.Error(err)
 	}
 	for rev := uint64(10); rev <= 11; rev++ {
-		if err := w.take(overlay.Delta{V: 1, Revision: rev, Full: &overlay.Facts{V: 1, Level: 1, Place: place, Revision: rev}}); err != nil {
+		if err := w.apply(overlay.Delta{V: 1, Revision: rev, Full: &overlay.Facts{V: 1, Level: 1, Place: place, Revision: rev}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -193,7 +193,7 @@ func TestFactsAreAwaited(t *testing.T) {
 	}
 	cancel()
 	if err := <-never; !errors.Is(err, context.Canceled) {
-		t.Errorf("it ends with %v", err)
+		t.Errorf("Await returned %v, want context.Canceled", err)
 	}
 }
 
@@ -215,23 +215,23 @@ func TestFactsNeverGoBack(t *testing.T) {
 		{"from before the recovery", full(place, 20), 4, false},
 		{"later format", overlay.Delta{V: 9, Revision: 30}, 4, true},
 	} {
-		err := w.take(tc.d)
+		err := w.apply(tc.d)
 		if (err != nil) != tc.fails || w.Facts().Revision != tc.rev {
 			t.Errorf("%s: revision %d, %v", tc.name, w.Facts().Revision, err)
 		}
 	}
 }
 
-// Managers show a node that was removed nothing but the removals. What it was shown before stays:
-// it starts from that the next time.
-func TestARemovedNodeKeepsItsFacts(t *testing.T) {
+// Managers send a removed node only the removals. It keeps the rest of its state for its next
+// start.
+func TestRemovedNodeKeepsItsState(t *testing.T) {
 	self, m := nodeID(1), nodeID(2)
 	old := &overlay.Facts{
 		V: 1, Level: 1, Place: place, Revision: 9, GossipKeys: [][]byte{{1}},
 		Nodes: map[overlay.NodeID]overlay.Node{self: {ID: self}, m: {ID: m, Role: overlay.Manager}},
 	}
 	w := idle(WatcherConfig{Self: self, Client: NewClient(self, nil, nil)}, old)
-	err := w.take(overlay.Delta{V: 1, Revision: 10, Full: &overlay.Facts{
+	err := w.apply(overlay.Delta{V: 1, Revision: 10, Full: &overlay.Facts{
 		V: 1, Level: 1, Place: place, Revision: 10, Removals: map[overlay.NodeID]overlay.Signed{self: {}},
 	}})
 	f := w.Facts()
@@ -243,24 +243,24 @@ func TestARemovedNodeKeepsItsFacts(t *testing.T) {
 	}
 }
 
-// Facts that an older build kept, which lack what it did not know, are fetched anew, once.
-func TestFactsOfAnOlderBuild(t *testing.T) {
+// State stored by an older build lacks fields that it did not know, so it is fetched in full, once.
+func TestStateFromOlderBuildIsRefetched(t *testing.T) {
 	for name, old := range map[string]overlay.Facts{
-		"that knew of no levels":           {V: 1, Place: place, Revision: 5},
-		"that did not say what it knows":   {V: 1, Place: place, Revision: 5, Level: 1},
-		"that knows the level before this": {V: 1, Place: place, Revision: 5, Level: 1, Reads: overlay.Level - 1},
+		"without feature levels": {V: 1, Place: place, Revision: 5},
+		"without Reads":          {V: 1, Place: place, Revision: 5, Level: 1},
+		"of the previous level":  {V: 1, Place: place, Revision: 5, Level: 1, Reads: overlay.Level - 1},
 	} {
-		t.Run(name, func(t *testing.T) { fetchesAnew(t, &old) })
+		t.Run(name, func(t *testing.T) { checkFullFetch(t, &old) })
 	}
 }
 
-func fetchesAnew(t *testing.T, old *overlay.Facts) {
+func checkFullFetch(t *testing.T, old *overlay.Facts) {
 	c := newCluster(t)
 	m, cred := c.serve(overlay.Manager, newStub()), c.node(overlay.Worker)
 	m.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
 	d := &disk{f: old}
 	w, stop := watching(t, cred, d, nil, m)
-	eventually(t, "whole facts", func() bool { return w.Facts().Level == 1 && len(w.Facts().Nodes) == 1 })
+	eventually(t, "the full state", func() bool { return w.Facts().Level == 1 && len(w.Facts().Nodes) == 1 })
 	stop()
 	_, _ = watching(t, cred, d, nil, m)
 	asked := func() []uint64 {
@@ -271,11 +271,11 @@ func fetchesAnew(t *testing.T, old *overlay.Facts) {
 	m.put(6, overlay.Node{ID: nodeID(2), Name: "b"})
 	eventually(t, "difference", func() bool { return slices.Contains(asked(), 5) })
 	if slices.Contains(asked(), 0) {
-		t.Errorf("differences were asked from %v", asked())
+		t.Errorf("deltas were requested from %v", asked())
 	}
 }
 
-// Who has facts that are too old waits for newer ones, unless no manager has been heard of for a while.
+// Lacks waits for a newer revision, unless there has been no manager contact for a while.
 func TestLacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := idle(WatcherConfig{Client: NewClient("", nil, nil)}, &overlay.Facts{V: 1, Level: 1, Place: place, Revision: 9})
@@ -288,13 +288,13 @@ func TestLacks(t *testing.T) {
 			}
 		}
 		asks(9, false, 0)
-		asks(10, false, lateness)
-		time.AfterFunc(lateness/2, func() { _ = w.take(overlay.Delta{V: 1, Revision: 10}) })
-		asks(10, false, lateness/2)
+		asks(10, false, replicationDelay)
+		time.AfterFunc(replicationDelay/2, func() { _ = w.apply(overlay.Delta{V: 1, Revision: 10}) })
+		asks(10, false, replicationDelay/2)
 		time.Sleep(lostAfter)
 		asks(10, false, 0)
 		asks(11, true, 0)
 		w.setSource("m", Beat{})
-		asks(11, false, lateness)
+		asks(11, false, replicationDelay)
 	})
 }

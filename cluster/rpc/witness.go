@@ -9,30 +9,30 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// Witness is a Holder that also tells what the managers have said, for those that were lost, or
-// that the others went on without.
+// StateCache gives access to a node's cached cluster state. Managers use it during disaster
+// recovery, and to detect that the cluster was recovered without them.
 type Witness interface {
-	// Held is what the node holds of the managers' word that is later than a revision.
+	// Held returns the node's cached state that is newer than a revision.
 	Held(ctx context.Context, since uint64) (overlay.Held, error)
-	// Removal is the managers' word that a node is out, if this node knows of it.
+	// Removal returns the signed removal of a node, if this node has it.
 	Removal(overlay.NodeID) (s overlay.Signed, out bool)
 }
 
 var holds = calls.On(calls.Operator, calls.Here, "POST /v1/holder/held",
-	"Tells what the node holds of the managers' word that is later than a revision.",
+	"Returns the node's cached cluster state that is newer than a revision.",
 	calls.With(Witness.Held))
 
-// maxHeld bounds what a node may hold, in bytes: as much as there is in the largest cluster.
+// maxHeld limits a Held response in bytes. It fits the largest supported cluster.
 const maxHeld = 64 << 20
 
-// pathRemoval tells the node that asks its own removal, if there is one.
+// pathRemoval returns the caller's own removal, if there is one.
 const pathRemoval = "/v1/removal"
 
-// Self is the node that asks.
+// Self returns the ID of the local node.
 func (h *Holders) Self() overlay.NodeID { return h.self }
 
-// Held asks a node what it holds of the managers' word that is later than a revision. A manager of
-// a build that does not know the call is there, and tells nothing.
+// Held returns a node's cached state that is newer than a revision. An older manager that lacks
+// this request counts as reachable, with empty state.
 func (h *Holders) Held(
 	ctx context.Context, node overlay.NodeID, since uint64,
 ) (overlay.Held, error) {
@@ -43,11 +43,11 @@ func (h *Holders) Held(
 	return held, err
 }
 
-// Removal asks a node whether this one was removed. The answer is not checked.
+// Removal asks a node whether this one was removed. It does not verify the signature.
 func (h *Holders) Removal(
 	ctx context.Context, node overlay.NodeID,
 ) (s overlay.Signed, out bool, err error) {
-	resp, err := h.to(node)(ctx, http.MethodGet, h.introduced(pathRemoval), nil)
+	resp, err := h.to(node)(ctx, http.MethodGet, h.withOwnAddr(pathRemoval), nil)
 	if err != nil {
 		return s, false, err
 	}
@@ -56,9 +56,9 @@ func (h *Holders) Removal(
 	return s, err == nil && s.Body != nil, err
 }
 
-// tellRemoval answers whoever has a certificate of the cluster, since who was removed is told
-// nothing else.
-func (h *Handler) tellRemoval(w http.ResponseWriter, r *http.Request) {
+// serveRemoval serves anyone with a certificate of the cluster, because a removed node has no other
+// way to find out.
+func (h *Handler) serveRemoval(w http.ResponseWriter, r *http.Request) {
 	var s overlay.Signed
 	p := h.meet(r)
 	if witness, is := h.Holder.(Witness); is && p.known {
@@ -67,9 +67,9 @@ func (h *Handler) tellRemoval(w http.ResponseWriter, r *http.Request) {
 	httpjson.Write(w, s, nil)
 }
 
-// Leave adds the removals of managers that the cluster went on without, and that of the manager
-// which this node follows, who would not tell it: they are followed no more. Others may know of
-// that before this node meets a manager that tells it. The caller has checked them.
+// Leave stops watching removed managers: those removed in a later epoch, and the current source,
+// which would not report its own removal. Gossip may deliver these removals before any manager
+// does. The caller must have verified them.
 func (w *Watcher) Leave(removals map[overlay.NodeID]overlay.Signed) {
 	w.mu.Lock()
 	f := w.facts
@@ -94,7 +94,7 @@ func (w *Watcher) Leave(removals map[overlay.NodeID]overlay.Signed) {
 	close(w.swap)
 	w.newer, w.swap = make(chan struct{}), make(chan struct{})
 	w.mu.Unlock()
-	w.Log.Warn("managers that this node knows are out of the cluster", "managers", len(fresh))
+	w.Log.Warn("managers known to this node were removed from the cluster", "managers", len(fresh))
 	w.Client.Close()
 	select {
 	case w.changed <- struct{}{}:

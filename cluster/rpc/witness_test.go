@@ -34,9 +34,9 @@ func removal(t *testing.T, node overlay.NodeID, index uint64) overlay.Signed {
 	return s
 }
 
-// A manager that was removed learns it from a worker, which tells it nothing else; others learn that
-// there is nothing.
-func TestAWorkerTellsARemovedManager(t *testing.T) {
+// A removed manager can fetch its removal from a worker, but nothing else. Other managers get no
+// removal.
+func TestWorkerServesRemovalToRemovedManager(t *testing.T) {
 	c := newCluster(t)
 	old, good, cred := c.node(overlay.Manager), c.node(overlay.Manager), c.node(overlay.Worker)
 	gone := old.Identity().Node
@@ -53,62 +53,62 @@ func TestAWorkerTellsARemovedManager(t *testing.T) {
 	var r overlay.Removal
 	s, out, err := asks.Removal(t.Context(), worker)
 	if err != nil || !out || s.Decode(overlay.DomainRemoval, &r) != nil || r.Node != gone {
-		t.Errorf("the removed manager is told %+v, %v, %v", r, out, err)
+		t.Errorf("removal for the removed manager = %+v, %v, %v", r, out, err)
 	}
 	if _, err := asks.Held(t.Context(), worker, 1); err == nil {
-		t.Error("the removed manager is told what the worker holds")
+		t.Error("the removed manager could read the worker's state")
 	}
 	asks = NewHolders(good, nil, at)
 	defer asks.Close()
 	if _, out, err := asks.Removal(t.Context(), worker); out || err != nil {
-		t.Errorf("another manager is told that it was removed: %v", err)
+		t.Errorf("a current manager got a removal: %v", err)
 	}
 	if held, err := asks.Held(t.Context(), worker, 41); err != nil || held.Revision != 42 {
-		t.Errorf("another manager is told %+v, %v", held, err)
+		t.Errorf("Held for a current manager = %+v, %v", held, err)
 	}
 }
 
-// A manager of an earlier build is there, and is not taken for lost.
-func TestAnOlderManagerHoldsNothing(t *testing.T) {
+// An older manager that lacks the Held request still counts as reachable.
+func TestHeldFromOlderManager(t *testing.T) {
 	c := newCluster(t)
 	older := c.serve(overlay.Manager, newStub())
 	asks := NewHolders(c.node(overlay.Manager), nil, func(overlay.NodeID) (netip.AddrPort, bool) { return older.port.Addr(), true })
 	defer asks.Close()
 	if held, err := asks.Held(t.Context(), older.cred.Identity().Node, 1); err != nil || held.Revision != 0 {
-		t.Errorf("it answers %+v, %v", held, err)
+		t.Errorf("Held = %+v, %v", held, err)
 	}
 	older.stop()
 	if _, err := asks.Held(t.Context(), older.cred.Identity().Node, 1); err == nil {
-		t.Error("it answers after its end")
+		t.Error("Held succeeded after the manager stopped")
 	}
 }
 
-// A node leaves managers when it hears that the cluster went on without them. A removal of its own
-// epoch managers tell, but for the one that was removed.
+// A node stops watching managers that were removed in a later epoch. Removals in its own epoch come
+// from the managers, except that of the manager being watched.
 func TestLeavesManagersOfAnEarlierEpoch(t *testing.T) {
 	c := newCluster(t)
 	old, next := c.serve(overlay.Manager, newStub()), c.serve(overlay.Manager, newStub())
 	gone, later := old.cred.Identity().Node, overlay.NextEpoch(5)
 	old.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
 	w, _ := watching(t, c.node(overlay.Worker), &disk{}, &overlay.Facts{V: 1, Level: 1, Place: place}, old, next)
-	eventually(t, "old facts", func() bool { return w.Facts().Revision == 5 })
+	eventually(t, "state of the old epoch", func() bool { return w.Facts().Revision == 5 })
 	other := next.cred.Identity().Node
 	w.Leave(map[overlay.NodeID]overlay.Signed{other: removal(t, other, 6)})
 	if w.Facts().Removed(other) {
-		t.Error("a removal of this epoch counts before the managers tell it")
+		t.Error("a removal in this epoch was applied before a manager sent it")
 	}
 	next.put(later, overlay.Node{ID: nodeID(1), Name: "b"})
 	c.mu.Lock()
-	c.removed[gone] = true // as the facts say from now on
+	c.removed[gone] = true // as the cluster state now says
 	c.mu.Unlock()
 	w.Leave(map[overlay.NodeID]overlay.Signed{gone: removal(t, gone, later)})
 	if !w.Facts().Removed(gone) {
-		t.Error("the removal does not count")
+		t.Error("the removal was not applied")
 	}
-	eventually(t, "facts of the next epoch", func() bool { return w.Facts().Revision == later })
+	eventually(t, "state of the next epoch", func() bool { return w.Facts().Revision == later })
 	eventually(t, "another manager", func() bool { from, _ := w.Source(); return from == other })
 	w.Leave(map[overlay.NodeID]overlay.Signed{other: removal(t, other, later+1)})
 	if !w.Facts().Removed(other) {
-		t.Error("who was removed is followed until it says so itself")
+		t.Error("the removal of the watched manager was not applied")
 	}
 }
