@@ -9,36 +9,37 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 )
 
-// clockEvery is between two looks at the other managers' clocks.
+// clockEvery is the interval between comparisons with the other managers' clocks.
 const clockEvery = 10 * time.Second
 
-// clock keeps a manager from leading whose clock is off: the leader's dates certificates.
-type clock struct {
+// clockMonitor keeps a manager with a skewed clock from leading, because the leader sets the
+// validity period of certificates.
+type clockMonitor struct {
 	*voters
 	looked time.Time
 }
 
-// yield hands leadership over when most managers agree on another time than this one's.
-func (c *clock) yield(ctx context.Context) error {
+// yield transfers leadership if a majority of managers disagree with this one's clock.
+func (c *clockMonitor) yield(ctx context.Context) error {
 	since := c.Now().Sub(c.looked)
 	if since >= 0 && since < clockEvery {
 		return nil
 	}
 	c.looked = c.Now()
 	managers := c.state.View().Managers()
-	if len(managers) < 3 { // of two nobody can tell which one is right
+	if len(managers) < 3 { // with two, there is no telling which is right
 		return nil
 	}
 	var mu sync.Mutex
 	var ahead []time.Duration
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, m := range managers {
 		at, ok := c.address(m.ID)
 		if m.ID == c.Self || !ok {
 			continue
 		}
-		asked.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, askTime)
+		wg.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 			defer cancel()
 			if g, err := rpc.Greet(ctx, c.Credentials, m.ID, at); err == nil {
 				mu.Lock()
@@ -47,11 +48,11 @@ func (c *clock) yield(ctx context.Context) error {
 			}
 		})
 	}
-	asked.Wait()
+	wg.Wait()
 	off, is := pki.OffClock(ahead, len(managers), pki.Skew)
 	if !is {
 		return nil
 	}
-	c.Log.Error("this host's clock is off; another manager is to lead. Set it, as with `timedatectl set-ntp true`", "ahead", -off.Round(time.Second))
+	c.Log.Error("this host's clock is skewed, so it is giving up leadership; synchronize it, for example with `timedatectl set-ntp true`", "ahead", -off.Round(time.Second))
 	return c.raft.Transfer(ctx)
 }

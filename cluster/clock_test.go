@@ -9,13 +9,13 @@ import (
 
 const day = 24 * time.Hour
 
-// asksOnly has a host ask one manager alone, by new connections.
+// asksOnly makes a host use only one manager, on new connections.
 func (h *host) asksOnly(m *host) {
 	h.client.SetManagers([]rpc.Manager{{ID: m.id.Node, Control: m.port.Addr()}})
 	h.client.Close()
 }
 
-// A cluster that was off for longer than certificates last writes again, and renews them.
+// A cluster whose certificates all expired while it was down accepts writes and renews them.
 func TestAllCertificatesHaveExpired(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
@@ -35,25 +35,25 @@ func TestAllCertificatesHaveExpired(t *testing.T) {
 	}
 	for i, h := range hosts {
 		if !h.cred.NeedsRenewal() {
-			t.Errorf("%s: a certificate that has expired is not to be renewed", h.name)
+			t.Errorf("%s: an expired certificate is not due for renewal", h.name)
 		}
-		h.asksOnly(hosts[(i+1)%3]) // most of them pass it on
+		h.asksOnly(hosts[(i+1)%3]) // most of these are forwarded
 		if err := h.do("POST", "/v1/networks", spec("of-"+h.name), nil); err != nil {
 			t.Errorf("%s: write: %v", h.name, err)
 		}
 		renew(h)
 		if h.cred.NeedsRenewal() {
-			t.Errorf("%s: the new certificate is none", h.name)
+			t.Errorf("%s: the new certificate is already due for renewal", h.name)
 		}
 	}
 	if leader(t, hosts) != l {
-		t.Error("leadership went over though all clocks agree")
+		t.Error("the leader changed although all clocks agree")
 	}
 }
 
-// A leader whose clock was far ahead for a moment signs certificates that begin in the future. They
-// shut nobody out, and are renewed.
-func TestCertificatesOfTheFuture(t *testing.T) {
+// A leader whose clock was briefly far ahead issues certificates that are not valid yet. They lock
+// nobody out and are renewed.
+func TestNotYetValidCertificatesAreRenewed(t *testing.T) {
 	a, tok := found(t)
 	b := join(t, a, "n2", tok.Token)
 	a.clock.Store(int64(200 * day))
@@ -66,17 +66,17 @@ func TestCertificatesOfTheFuture(t *testing.T) {
 	}
 	for _, h := range []*host{a, b} {
 		if !h.cred.NeedsRenewal() {
-			t.Errorf("%s: a certificate of the future is not to be renewed", h.name)
+			t.Errorf("%s: a certificate that is not valid yet is not due for renewal", h.name)
 		}
 		renew(h)
 		if h.cred.NeedsRenewal() {
-			t.Errorf("%s: the new certificate is none", h.name)
+			t.Errorf("%s: the new certificate is already due for renewal", h.name)
 		}
 	}
 	join(t, a, "n3", tok.Token)
 }
 
-// A manager whose clock is off does not go on to lead the others.
+// A leader whose clock is skewed gives up leadership.
 func TestALeadersClockIsOff(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)

@@ -13,18 +13,18 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// consensus is what the managers agree on, and how one of them changes it. Each part of a manager
-// has it, and keeps what else it knows to itself.
+// consensus holds the replicated state and the means to change it. All of a manager's components
+// share it.
 type consensus struct {
 	Config
 	state  *state.State
-	commit func(ctx context.Context, entry []byte) (any, error) // by Raft; answers an outcome
+	commit func(ctx context.Context, entry []byte) (any, error) // commits through Raft; returns an outcome
 }
 
-// machine fits the state to raftnode.
+// machine adapts state.State to raftnode.State.
 type machine struct{ *state.State }
 
-// outcome is what a command came to: a result, or the error that is its answer.
+// outcome is the result of a command, or the error that rejected it.
 type outcome struct {
 	result any
 	err    error
@@ -42,7 +42,7 @@ func (s machine) Snapshot() (raftnode.SnapshotWriter, error) {
 	return s.State.Snapshot().Write, nil
 }
 
-// requestOf is the ID of a step of the request that ctx belongs to, or "".
+// requestOf returns the ID for one step of the request in ctx, or "" if the request has no ID.
 func requestOf(ctx context.Context, step string) string {
 	if req := rpc.RequestOf(ctx); req != "" {
 		return req + " " + step
@@ -50,19 +50,20 @@ func requestOf(ctx context.Context, step string) string {
 	return ""
 }
 
-// answered says whether a step was done before, and how it ended: its answer may have been lost.
-// Who removes asks it first, since what is gone is not found again.
+// answered reports whether a step has already been applied, and returns its error. Removals check
+// this first, because a retry after a lost response would no longer find the object.
 func (c *consensus) answered(ctx context.Context, step string) (bool, error) {
 	return c.state.Answered(requestOf(ctx, step))
 }
 
-// propose commits a command. step tells the commands of one request apart.
+// propose commits a command and returns its result. step distinguishes the commands of one request,
+// and must be the same in every version for retries to be recognized.
 func propose[R any](
 	ctx context.Context, c *consensus, step string, cmd state.Command,
 ) (result R, err error) {
 	b, err := state.Encode(c.state.Level(), requestOf(ctx, step), cmd)
 	if early, ok := errors.AsType[*state.TooNew](err); ok {
-		return result, c.waits(early)
+		return result, c.explainTooNew(early)
 	}
 	if err != nil {
 		return result, err
@@ -77,36 +78,37 @@ func propose[R any](
 	}
 	r, ok := o.result.(R)
 	if !ok {
-		return result, overlay.Errorf(overlay.Internal, "%s was answered with a %T", step, o.result)
+		return result, overlay.Errorf(overlay.Internal, "step %s returned unexpected result type %T", step, o.result)
 	}
 	return r, nil
 }
 
-// address is where a node answers managers.
+// address returns a node's control address.
 func (c *consensus) address(id overlay.NodeID) (netip.AddrPort, bool) {
-	// A node moves before its row does, and managers that start have no rows until one leads.
-	if r, said := c.Observer.Record(id); said && r.Control.IsValid() {
+	// Prefer gossip: a node moves before its row is updated, and a starting manager has no rows
+	// until a leader is elected.
+	if r, known := c.Observer.Record(id); known && r.Control.IsValid() {
 		return r.Control, true
 	}
 	row, ok := c.state.View().Nodes[id]
 	return row.Control, ok
 }
 
-// behind names the managers that are not known to read a feature level.
+// behind returns the names of the managers that are not known to support a feature level.
 func (c *consensus) behind(level int) []string {
 	return overlay.Behind(level, c.state.View().Managers(), c.Observer.Record)
 }
 
-// waits says for whom a command waits.
-func (c *consensus) waits(early *state.TooNew) error {
+// explainTooNew returns an error that names the managers that must be upgraded first.
+func (c *consensus) explainTooNew(early *state.TooNew) error {
 	if behind := c.behind(early.Level); len(behind) > 0 {
 		return overlay.Waits(early.Doing, early.Level, behind)
 	}
 	return overlay.Errorf(overlay.Unavailable,
-		"%w, which the managers agree on in a moment; try again", early)
+		"%w, which the managers are about to enable; try again", early)
 }
 
-// findNode is the node that people call so.
+// findNode looks up a node by name, ID or ID prefix.
 func (c *consensus) findNode(ref string) (overlay.Node, error) {
 	rows := slices.Collect(maps.Values(c.state.View().Nodes))
 	return overlay.Find("node", ref, rows, func(n overlay.Node) (string, string) {
@@ -114,7 +116,7 @@ func (c *consensus) findNode(ref string) (overlay.Node, error) {
 	})
 }
 
-// findNetwork is the network that people call so.
+// findNetwork looks up a network by name, ID or ID prefix.
 func (c *consensus) findNetwork(ref string) (overlay.Network, error) {
 	if n, ok := c.state.NetworkNamed(ref); ok {
 		return n, nil

@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/cluster/state"
 )
 
-// alone is what one part of a manager needs: a cluster of node n1 whose commands are applied at
-// once, without Raft. The part sees what the view says.
+// alone returns a cluster of one node, n1, that applies commands directly without Raft, and its
+// fake Observer. It is enough to test one component.
 func alone(t *testing.T) (*consensus, *view) {
 	t.Helper()
 	id, err := pki.NewIdentity()

@@ -6,16 +6,17 @@ import (
 	"github.com/heddle-net/heddle/internal/histogram"
 )
 
-// Counts are what a manager has counted, and what the managers' state has.
+// Counts holds a manager's metrics.
 type Counts struct {
 	Raft            raftnode.Stats
 	Leads           bool
 	Commits, Writes histogram.Counts // see raftnode.Times
 	State           state.Counts
-	Free            []state.FreeIPv4 // of the networks that have the fewest
+	Free            []state.FreeIPv4 // the networks with the fewest free addresses
 }
 
-// Counts looks at this manager's own state; it waits for nobody. It names at most so many networks.
+// Counts returns this manager's metrics without contacting other nodes. networks limits the length
+// of Free.
 func (m *Manager) Counts(networks int) Counts {
 	return Counts{
 		Raft: m.raft.Stats(), Leads: m.raft.Leads(), State: m.state.View().Counts(),

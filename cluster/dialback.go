@@ -16,35 +16,33 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Before a node is taken in, the manager that it asks dials it back: the gossip port by TCP and
-// UDP, and the data path by UDP. While it joins, the node answers there with the request's
-// Probe: by TCP at once, by UDP to a packet that has it. That the node has no VXLAN device yet
-// leaves the data path's port free for that.
+// Before admitting a node, the manager dials it back: the gossip port over TCP and UDP, and the
+// data-path port over UDP. The joining node replies with the request's Probe, immediately on TCP
+// and as an echo on UDP. It has no VXLAN device yet, so the data-path port is free.
 //
-// The manager dials addresses alone from which it was shown the token a moment ago, and there
-// heddle's ports: nobody can have it look into hosts of others. What it has not seen it does not
-// try.
+// The manager dials only heddle's ports, and only on addresses that have just presented the token,
+// so it cannot be used to scan other hosts.
 
 const (
-	dialTime  = 1200 * time.Millisecond // for all ports at the same time
-	udpEvery  = 150 * time.Millisecond  // between two tries
+	dialTime  = 1200 * time.Millisecond // for all ports, dialed concurrently
+	udpEvery  = 150 * time.Millisecond  // retry interval
 	probeSize = 16
 
 	defaultGossipPort = 5378
 )
 
-// DialBack tries the ports of a node that wants to join. Who has no valid token is dialled by
-// nobody: Join tells it why.
+// DialBack checks that a joining node's ports are reachable. It dials nothing if the token is
+// invalid; Join reports that error.
 func (ts *tokens) DialBack(
 	ctx context.Context, r rpc.JoinRequest, source netip.Addr,
 ) (rpc.JoinReply, error) {
 	v := ts.state.View()
-	if ts.showToken(ctx, r.Secret, source) != nil || len(r.Probe) != probeSize {
+	if ts.presentToken(ctx, r.Secret, source) != nil || len(r.Probe) != probeSize {
 		return rpc.JoinReply{}, nil
 	}
 	if p := v.Params; r.DataPath.IsValid() && r.DataPath.Addr().Is6() != p.DataPath6 {
 		return rpc.JoinReply{}, overlay.Errorf(overlay.Denied,
-			"the data path %s is not of the cluster's family; give an address of the other with --data-path-addr",
+			"data-path address %s is not in the cluster's address family; choose another with --data-path-addr",
 			r.DataPath.Addr())
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTime)
@@ -72,38 +70,38 @@ func (ts *tokens) DialBack(
 	return reply, nil
 }
 
-// dialable are the ports of a joining node that a manager may dial: heddle's own, at addresses from
-// which the node was seen.
+// dialable returns the ports of a joining node that the manager may dial: heddle's own, on
+// addresses that have presented the token.
 func (ts *tokens) dialable(v *state.View, r rpc.JoinRequest) (out []rpc.Blocked) {
 	gossips := r.Gossip.Port() == defaultGossipPort
 	for _, n := range v.Nodes {
 		gossips = gossips || n.Gossip.Port() == r.Gossip.Port()
 	}
-	if gossips && ts.guests.seen(r.Secret, r.Gossip.Addr(), ts.Now()) {
+	if gossips && ts.attempts.seen(r.Secret, r.Gossip.Addr(), ts.Now()) {
 		out = append(out, rpc.Blocked{Proto: "tcp", Addr: r.Gossip},
 			rpc.Blocked{Proto: "udp", Addr: r.Gossip})
 	}
 	if r.DataPath.Port() == v.Params.DataPathPort &&
-		ts.guests.seen(r.Secret, r.DataPath.Addr(), ts.Now()) {
+		ts.attempts.seen(r.Secret, r.DataPath.Addr(), ts.Now()) {
 		out = append(out, rpc.Blocked{Proto: "udp", Addr: r.DataPath})
 	}
 	return out
 }
 
-// reasonOf is what a failed dial means to a reader.
+// reasonOf describes a dial error for the operator.
 func reasonOf(err error) string {
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "refused"
 	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
 		return "no route, or rejected by a firewall"
-	case errors.Is(err, errStranger):
+	case errors.Is(err, errWrongHost):
 		return err.Error()
 	}
-	return "no answer"
+	return "no response"
 }
 
-var errStranger = errors.New("another host answers there")
+var errWrongHost = errors.New("a different host responded")
 
 func dialTCP(ctx context.Context, at netip.AddrPort, probe []byte) error {
 	var d net.Dialer
@@ -120,20 +118,20 @@ func dialTCP(ctx context.Context, at netip.AddrPort, probe []byte) error {
 		return err
 	}
 	if !bytes.Equal(got, probe) {
-		return errStranger
+		return errWrongHost
 	}
 	return nil
 }
 
-// hostsOwn is the priority of what the host itself sends to the data path's port (socket(7)): what
-// programs send there with another is dropped, since it may be forged VXLAN.
-const hostsOwn = 8
+// hostPriority is the SO_PRIORITY (socket(7)) of the host's own packets to the data-path port.
+// Local packets with any other priority are dropped as possibly spoofed VXLAN.
+const hostPriority = 8
 
 func dialUDP(ctx context.Context, at netip.AddrPort, probe []byte) error {
 	d := net.Dialer{Control: func(_, _ string, c syscall.RawConn) error {
 		return c.Control(func(fd uintptr) {
-			_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_PRIORITY, hostsOwn)
-		}) // takes root
+			_ = syscall.SetsockoptInt(int(fd), syscall.SOL_SOCKET, syscall.SO_PRIORITY, hostPriority)
+		}) // requires root
 	}}
 	c, err := d.DialContext(ctx, "udp", at.String())
 	if err != nil {
@@ -154,7 +152,7 @@ func dialUDP(ctx context.Context, at netip.AddrPort, probe []byte) error {
 			}
 		}
 		if t, ok := errors.AsType[net.Error](err); !ok ||
-			!t.Timeout() { // at once: not to try in a loop
+			!t.Timeout() { // failed immediately; avoid a busy loop
 			last = err
 			select {
 			case <-time.After(udpEvery):

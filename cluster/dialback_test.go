@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// mock is a service of somebody, at a port of TCP and UDP, that counts who comes.
+// mock is a TCP and UDP server that counts connections and packets.
 type mock struct {
 	at    netip.AddrPort
 	asked atomic.Int32
@@ -56,7 +56,7 @@ func serveMock(t *testing.T, at string) *mock {
 	return m
 }
 
-// Who has a token can have a manager dial nobody but himself, and there heddle's ports alone.
+// A token holder can make a manager dial only its own addresses, and only heddle's ports.
 func TestAManagerDialsBackToTheCallerAlone(t *testing.T) {
 	a, tok := found(t)
 	own, other := serveMock(t, "127.0.0.1:0"), serveMock(t, "127.0.0.1:0")
@@ -73,14 +73,14 @@ func TestAManagerDialsBackToTheCallerAlone(t *testing.T) {
 	}
 	asks("first", own.at, netip.AddrPort{})
 	if own.asked.Load() > 0 {
-		t.Error("a port was dialled that is nobody's gossip port")
+		t.Error("dialed a port that is no node's gossip port")
 	}
 	for _, tc := range []struct {
 		name             string
 		gossip, dataPath netip.AddrPort
 		dials            *mock
 	}{
-		{"its-own", own.at, netip.AddrPort{}, own}, // which the first node has made one of heddle's
+		{"its-own", own.at, netip.AddrPort{}, own}, // a gossip port now that the first node uses it
 		{"another-port", other.at, other.at, nil},
 		{"another-host", foreign.at, foreign.at, nil},
 	} {
@@ -103,11 +103,11 @@ func TestAManagerDialsBackToTheCallerAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	if asks("another-address", foreign.at, netip.AddrPort{}); foreign.asked.Load() == 0 {
-		t.Error("an address that the caller has shown was not dialled")
+		t.Error("an address that presented the token was not dialed")
 	}
 }
 
-// Tokens that are refused are logged with their source, and not more often than somebody can read.
+// Refused tokens are logged with their source, and rate-limited.
 func TestWrongTokensAreLogged(t *testing.T) {
 	a, tok := found(t)
 	var log bytes.Buffer
@@ -118,16 +118,16 @@ func TestWrongTokensAreLogged(t *testing.T) {
 	own.Now = func() time.Time { return now }
 	source := netip.MustParseAddr("192.0.2.9")
 	right := token(t, tok.Token)
-	if err := m.showToken(t.Context(), right.Secret[:], source); err != nil || log.Len() > 0 {
+	if err := m.presentToken(t.Context(), right.Secret[:], source); err != nil || log.Len() > 0 {
 		t.Errorf("a good token: %v, %s", err, &log)
 	}
 	short, cancel := context.WithCancel(t.Context())
-	cancel() // no token comes from another manager
+	cancel() // do not wait for the token to replicate
 	refuse := func(want string) {
 		t.Helper()
 		log.Reset()
 		for range 20 {
-			if err := m.showToken(short, make([]byte, 16),
+			if err := m.presentToken(short, make([]byte, 16),
 				source); overlay.KindOf(err) != overlay.Denied {
 				t.Fatal(err)
 			}
@@ -135,7 +135,7 @@ func TestWrongTokensAreLogged(t *testing.T) {
 		if lines := strings.Count(log.String(), "\n"); lines != 1 ||
 			!strings.Contains(log.String(), "from=192.0.2.9") ||
 			!strings.Contains(log.String(), want) {
-			t.Errorf("the log says %q, not one line with %q", &log, want)
+			t.Errorf("log = %q, want one line containing %q", &log, want)
 		}
 	}
 	refuse("others-since-the-last-line=0")

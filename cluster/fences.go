@@ -12,21 +12,22 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// fences keep the addresses of removed nodes from others, until nobody sends to them any more.
+// fences keeps the addresses of removed nodes from being reused while other nodes may still send to
+// them.
 type fences struct {
 	*consensus
 	holders *rpc.Holders
-	seen    map[overlay.NodeID]*fence // by the removed node
+	seen    map[overlay.NodeID]*fence // by removed node
 }
 
-// fence is what a leader has seen of one.
+// fence is the leader's progress on one fence.
 type fence struct {
-	since time.Time               // its first sight: clocks may have been off when it was made
-	known map[overlay.NodeID]bool // who acts by the removal
+	since time.Time               // when this leader first saw it; the removal's timestamp may be skewed
+	known map[overlay.NodeID]bool // participants that have applied the removal
 }
 
-// lift lets the addresses of removed nodes go to others once every participant of their
-// networks acts by the removal, or time is enough.
+// lift frees the addresses of removed nodes once every participant of their networks has applied
+// the removal, or a forced removal has timed out.
 func (fs *fences) lift(ctx context.Context) error {
 	if fs.state.Level() < 2 {
 		return nil
@@ -41,7 +42,7 @@ func (fs *fences) lift(ctx context.Context) error {
 			fs.seen[f.Node] = seen
 		}
 		if !(f.Forced && fs.Now().Sub(seen.since) > fenceMax) &&
-			!fs.forgotten(ctx, f, seen.known) {
+			!fs.removalApplied(ctx, f, seen.known) {
 			continue
 		}
 		if _, err := propose[state.RemovalResult](ctx, fs.consensus, "", state.Unfence{
@@ -55,12 +56,13 @@ func (fs *fences) lift(ctx context.Context) error {
 	return nil
 }
 
-// forgotten asks the participants that are not known to act by a removal.
-func (fs *fences) forgotten(
+// removalApplied reports whether all participants have applied the removal. It queries those that
+// are not in known.
+func (fs *fences) removalApplied(
 	ctx context.Context, f state.Fence, known map[overlay.NodeID]bool,
 ) bool {
 	var g errgroup.Group
-	g.SetLimit(askWidth)
+	g.SetLimit(nodeConcurrency)
 	var mu sync.Mutex
 	for _, id := range f.Participants {
 		mu.Lock()
@@ -70,7 +72,7 @@ func (fs *fences) forgotten(
 			continue
 		}
 		g.Go(func() error {
-			wait, cancel := context.WithTimeout(ctx, askTime)
+			wait, cancel := context.WithTimeout(ctx, nodeTimeout)
 			defer cancel()
 			err := fs.holders.Of(id).Forgot(wait, f.Node)
 			if err == nil {

@@ -11,7 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
 
-// addresses has the floating addresses, and this manager's votes on who holds them.
+// addresses manages floating IPs and this manager's votes on their active nodes.
 type addresses struct {
 	*consensus
 	voter election.Voter
@@ -19,12 +19,12 @@ type addresses struct {
 
 var _ rpc.Voter = (*Manager)(nil)
 
-// Vote answers the bids of the node that calls.
+// Vote votes on the calling node's bids.
 func (as *addresses) Vote(ctx context.Context, r election.Request) (election.Votes, error) {
 	return as.voter.Vote(as.state.Floating(), rpc.CallerOf(ctx).Node, r), nil
 }
 
-// Addresses are the floating addresses, with what nodes have told this manager of them.
+// Addresses returns the floating IPs with the status that nodes have reported to this manager.
 func (as *addresses) Addresses(context.Context) ([]overlay.FloatingRow, error) {
 	f, rows := as.state.Floating(), []overlay.FloatingRow{}
 	for _, a := range f.Floating {
@@ -33,15 +33,16 @@ func (as *addresses) Addresses(context.Context) ([]overlay.FloatingRow, error) {
 	return rows, nil
 }
 
-// holderTime is how long a new address is given to find its holder: less than a request may take.
-const holderTime = 2 * time.Second
+// activeNodeTimeout is how long CreateAddress waits for an active node. It is shorter than the
+// request timeout.
+const activeNodeTimeout = 2 * time.Second
 
-// CreateAddress makes a floating address. One that another machine answers for is removed again:
-// it would be taken as soon as that machine restarts.
+// CreateAddress creates a floating IP. If another machine already uses the address, it is removed
+// again, because a node would otherwise take it over when that machine restarts.
 func (as *addresses) CreateAddress(
 	ctx context.Context, a overlay.FloatingAddress,
 ) (row overlay.FloatingRow, err error) {
-	end := time.Now().Add(holderTime)
+	end := time.Now().Add(activeNodeTimeout)
 	if _, err := propose[state.FloatingResult](ctx, as.consensus, "create address",
 		state.CreateFloating{FloatingAddress: a}); err != nil {
 		return row, err
@@ -58,16 +59,16 @@ func (as *addresses) CreateAddress(
 		if err := as.RemoveAddress(ctx, a.Address.String()); err != nil {
 			return row, err
 		}
-		return row, overlay.Errorf(overlay.InUse, "%s is in use by the machine with the MAC %s; take it from there, or use another address", a.Address, row.InUseBy)
+		return row, overlay.Errorf(overlay.InUse, "%s is in use by the machine with MAC address %s; remove it there or use another address", a.Address, row.InUseBy)
 	}
 }
 
-// RemoveAddress removes a floating address.
+// RemoveAddress removes a floating IP.
 func (as *addresses) RemoveAddress(ctx context.Context, ref string) error {
 	a, err := netip.ParseAddr(ref)
 	if err != nil {
 		return overlay.Errorf(overlay.Invalid,
-			"%.60q is no address; `heddle address ls` lists them", ref)
+			"invalid address %.60q; run `heddle address ls` to list floating IPs", ref)
 	}
 	_, err = propose[state.FloatingResult](ctx, as.consensus, "remove address",
 		state.RemoveFloating{Address: a})

@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A manager that was removed still knows the CA's key. Whatever certificate it signs itself, it is
-// neither a manager nor a member, and takes nobody else's place.
+// A removed manager still knows the CA key. No certificate that it signs makes it a manager or a
+// member, or lets it impersonate another node.
 func TestARemovedManagerSignsForItself(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
@@ -68,7 +68,7 @@ func TestARemovedManagerSignsForItself(t *testing.T) {
 	}
 }
 
-// isRefused fails the test if a manager answers an identity on any of its ways.
+// isRefused fails the test if a manager accepts the identity on its API or on Raft.
 func isRefused(t *testing.T, m *host, id pki.Identity) {
 	t.Helper()
 	cred, err := pki.NewCredentials(id, func(pki.Subject) bool { return false }, time.Now)

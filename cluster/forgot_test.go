@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A manager that has lost its log has no vote until it has the log again.
+// A manager that has lost its log is a non-voter until it has caught up.
 func TestAManagerForgets(t *testing.T) {
 	hosts := three(t)
 	if err := hosts[1].do("POST", "/v1/networks", spec("blue"), nil); err != nil {
@@ -23,7 +23,7 @@ func TestAManagerForgets(t *testing.T) {
 	}
 	f.openManager()
 	if !f.manager.Forgot() {
-		t.Fatal("it does not know that it has lost its log")
+		t.Fatal("Forgot() = false after the log was deleted")
 	}
 	if err := f.manager.Admit(ctx(t)); err != nil {
 		t.Fatal(err)
@@ -37,6 +37,6 @@ func TestAManagerForgets(t *testing.T) {
 		t.Errorf("%d managers have a vote, want 3", n)
 	}
 	if facts := f.manager.FactsFor(f.id.Node); facts == nil || len(facts.Nodes) != 3 {
-		t.Errorf("it votes without the state: %+v", facts)
+		t.Errorf("became a voter without the cluster state: %+v", facts)
 	}
 }

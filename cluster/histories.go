@@ -15,14 +15,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// compareEvery is between two looks at what the other managers have said.
+// compareEvery is the interval between comparisons of the managers' history digests.
 const compareEvery = 10 * time.Second
 
-// hearTime is how long a node that comes back waits for facts while others hear what it holds.
-const hearTime = 2 * time.Second
+// mergeTimeout limits how long a returning node waits for the cluster state while its own is
+// merged.
+const mergeTimeout = 2 * time.Second
 
-// histories compares what this manager says with what the others say, and with what nodes have
-// heard.
+// histories detects divergence between this manager's history and those of other managers and
+// nodes.
 type histories struct {
 	*voters
 	holders *rpc.Holders
@@ -30,16 +31,16 @@ type histories struct {
 	setBack atomic.Bool
 
 	mu    sync.Mutex
-	later map[overlay.NodeID]uint64 // revisions that nodes had, and this manager had not
+	later map[overlay.NodeID]uint64 // nodes' revisions that were ahead of this manager
 }
 
-// History is api.Source's.
+// History implements rpc.Source.
 func (h *histories) History(entry uint64) rpc.History {
 	at, digest := h.state.DigestAt(entry)
 	return rpc.History{Entry: at, Digest: digest}
 }
 
-// compare ends this manager when its state is not that of the others.
+// compare periodically checks for divergence from the other managers, until ctx is done.
 func (h *histories) compare(ctx context.Context) error {
 	tick := time.NewTicker(compareEvery)
 	defer tick.Stop()
@@ -51,30 +52,30 @@ func (h *histories) compare(ctx context.Context) error {
 		case <-leader:
 		case <-tick.C:
 		}
-		if err := h.agree(ctx); err != nil {
-			h.Log.Error("compare the managers' states; trying again", "err", err)
+		if err := h.checkDivergence(ctx); err != nil {
+			h.Log.Error("failed to compare state with the other managers; retrying", "err", err)
 		}
 	}
 }
 
-// agree asks the others what they have said up to an entry that all have, and has this manager
-// stand still if it is the one that says something else.
-func (h *histories) agree(ctx context.Context) error {
+// checkDivergence compares digests at a log index that all reachable managers have, and halts this
+// manager if it is the one that differs.
+func (h *histories) checkDivergence(ctx context.Context) error {
 	managers := h.state.View().Managers()
 	if len(managers) == 1 {
-		h.remember(ctx)
+		h.checkRollback(ctx)
 		return nil
 	}
 	own := h.History(math.MaxUint64)
 	if own.Digest == "" {
 		return nil
 	}
-	said := h.ask(ctx, managers, own.Entry)
-	for _, s := range said {
+	digests := h.fetchDigests(ctx, managers, own.Entry)
+	for _, s := range digests {
 		own = h.History(min(own.Entry, s.Entry))
 	}
-	said = h.ask(ctx, managers, own.Entry)
-	if !outvoted(own, said, h.raft.Leader(), len(managers)) {
+	digests = h.fetchDigests(ctx, managers, own.Entry)
+	if !outvoted(own, digests, h.raft.Leader(), len(managers)) {
 		return nil
 	}
 	var name string
@@ -83,54 +84,53 @@ func (h *histories) agree(ctx context.Context) error {
 			name = m.Name
 		}
 	}
-	return h.raft.StandStill(fmt.Sprintf("after entry %d of their log its state is not that of the others; `heddle node demote %s`, then `heddle node promote %s`, gives it theirs (where no manager leads, after `heddle recover` on another one)", own.Entry, name, name))
+	return h.raft.StandStill(fmt.Sprintf("its state differs from the other managers' at Raft log entry %d; run `heddle node demote %s`, then `heddle node promote %s`, to replace it with theirs (if there is no leader, first run `heddle recover` on another manager)", own.Entry, name, name))
 }
 
-// remember looks at what this node itself has heard of its only manager, whose log alone may have
-// been set back.
-func (h *histories) remember(ctx context.Context) {
+// checkRollback compares the only manager with its own node's cached state, to detect a Raft log
+// that was rolled back.
+func (h *histories) checkRollback(ctx context.Context) {
 	w, is := h.Holder.(rpc.Witness)
 	if !is || h.WasSetBack() {
 		return
 	}
-	if held, err := w.Held(ctx, math.MaxUint64); err == nil { // else the node is starting
+	if held, err := w.Held(ctx, math.MaxUint64); err == nil { // fails while the node is starting
 		_ = h.Meet(ctx, h.Self, rpc.History{Entry: held.Revision})
 	}
 }
 
-// ask asks the other managers what they have said up to an entry. Those that don't answer are left
-// out.
-func (h *histories) ask(
+// fetchDigests returns the digests of the reachable other managers at a log index.
+func (h *histories) fetchDigests(
 	ctx context.Context, managers []overlay.Node, entry uint64,
 ) map[overlay.NodeID]rpc.History {
-	said := map[overlay.NodeID]rpc.History{}
+	digests := map[overlay.NodeID]rpc.History{}
 	var mu sync.Mutex
-	var asked sync.WaitGroup
+	var wg sync.WaitGroup
 	for _, m := range managers {
 		if m.ID == h.Self {
 			continue
 		}
-		asked.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, askTime)
+		wg.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 			defer cancel()
 			if s, err := h.holders.History(ctx, m.ID, entry); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
-				said[m.ID] = s
+				digests[m.ID] = s
 			}
 		})
 	}
-	asked.Wait()
-	return said
+	wg.Wait()
+	return digests
 }
 
-// outvoted says whether a manager is the one that is wrong: more than half of all have said one
-// other thing, or, where there are two, the leader has.
+// outvoted reports whether this manager is the one that diverged: a majority agrees on a different
+// digest or, with two managers, the leader has a different one.
 func outvoted(
-	own rpc.History, said map[overlay.NodeID]rpc.History, leader overlay.NodeID, all int,
+	own rpc.History, digests map[overlay.NodeID]rpc.History, leader overlay.NodeID, all int,
 ) bool {
 	count := map[string]int{}
-	for id, s := range said {
+	for id, s := range digests {
 		if !own.Differs(s) {
 			continue
 		}
@@ -142,17 +142,17 @@ func outvoted(
 	return false
 }
 
-// Meet is api.Source's. Where this is the only manager, a node that has heard something else of it
-// knows more than its disk.
+// Meet implements rpc.Source. If this is the only manager, a node with a newer or different history
+// means that the manager's disk was rolled back.
 func (h *histories) Meet(ctx context.Context, node overlay.NodeID, has rpc.History) error {
 	v := h.state.View()
 	if has.Entry == 0 || overlay.EpochOf(has.Entry) != overlay.EpochOf(v.Revision) {
-		h.hear(ctx, node, has.Entry)
-		return nil // it is told everything
+		h.mergeLateNode(ctx, node, has.Entry)
+		return nil // the node gets the full state
 	}
 	mine, only := h.History(has.Entry), len(v.Managers()) == 1
-	if only && mine.Entry < has.Entry { // its log may lead there
-		ctx, cancel := context.WithTimeout(ctx, askTime)
+	if only && mine.Entry < has.Entry { // the log may not be fully applied yet
+		ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 		defer cancel()
 		if err := h.Led(ctx); err != nil {
 			return err
@@ -164,9 +164,9 @@ func (h *histories) Meet(ctx context.Context, node overlay.NodeID, has rpc.Histo
 		return nil
 	case only && (mine.Entry == has.Entry || h.raft.Stats().Last < has.Entry):
 		h.setBack.Store(true)
-		return overlay.Errorf(overlay.Unavailable, "node %s has heard more of this manager than it knows: it takes that over first", node.Short())
+		return overlay.Errorf(overlay.Unavailable, "node %s has newer cluster state than this manager, which must recover it first", node.Short())
 	case mine.Entry == has.Entry:
-		h.Log.Warn("a node has heard other things of the managers than these; it is told everything anew", "node", node, "revision", has.Entry)
+		h.Log.Warn("a node's cluster state has diverged from the managers'; sending it the full state", "node", node, "revision", has.Entry)
 		return nil
 	}
 	h.mu.Lock()
@@ -178,22 +178,22 @@ func (h *histories) Meet(ctx context.Context, node overlay.NodeID, has rpc.Histo
 	return nil
 }
 
-// WasSetBack says that this is the only manager, and that a node has heard more of it than it
-// knows: its disk was set back. It goes on by Recover.
+// WasSetBack reports whether this is the only manager and a node has shown that its disk was rolled
+// back. Recover repairs that.
 func (h *histories) WasSetBack() bool { return h.setBack.Load() }
 
-// hear takes over what a node holds of an earlier epoch that this history lacks: it did not answer
-// when a manager went on alone.
-func (h *histories) hear(ctx context.Context, node overlay.NodeID, entry uint64) {
+// mergeLateNode merges state from an earlier epoch that a node holds and this history lacks,
+// because the node was unreachable during a recovery.
+func (h *histories) mergeLateNode(ctx context.Context, node overlay.NodeID, entry uint64) {
 	end, known := h.state.Ended(overlay.EpochOf(entry))
 	if !known || entry <= end {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, hearTime)
+	ctx, cancel := context.WithTimeout(ctx, mergeTimeout)
 	defer cancel()
 	held, err := h.holders.Held(ctx, node, end)
 	if err == nil && held.Revision == 0 {
-		err = errors.New("its build does not tell")
+		err = errors.New("its version does not report its state")
 	}
 	var revision uint64
 	if err == nil {
@@ -201,7 +201,7 @@ func (h *histories) hear(ctx context.Context, node overlay.NodeID, entry uint64)
 		revision, err = h.Client.Learn(ctx, rpc.Late{Node: node, Held: held})
 	}
 	if err != nil {
-		h.Log.Warn("a node was away when the last epoch ended, and what it holds can't be taken over: others may get its addresses", "node", node, "err", err)
+		h.Log.Warn("failed to merge the state of a node that was unreachable during recovery; its addresses may be reassigned", "node", node, "err", err)
 		return
 	}
 	if revision > 0 {
@@ -212,22 +212,22 @@ func (h *histories) hear(ctx context.Context, node overlay.NodeID, entry uint64)
 	}
 }
 
-// Learn is api.Backend's.
+// Learn implements rpc.Backend.
 func (h *histories) Learn(ctx context.Context, l rpc.Late) (revision uint64, err error) {
 	c := state.Learn{Node: l.Node, Held: l.Held}
-	c.Held.Told = nil // what was removed since is not known from who was away
+	c.Held.Told = nil // a node that was away cannot prove that something was removed
 	if h.state.Level() < overlay.CoexistenceLevel {
 		c.Held.Settings, c.Held.Checkpoint = nil, overlay.Signed{}
 	}
-	r, news, err := h.state.TryLearn(c)
+	r, changed, err := h.state.TryLearn(c)
 	if len(r.Reverted) > 0 {
 		h.Log.Warn("a node that was unreachable during recovery holds changes that were reverted",
 			"node", l.Node, "reverted", r.Reverted)
 	}
-	if err != nil || !news {
+	if err != nil || !changed {
 		return 0, err
 	}
-	h.Log.Warn("a node was away when the last epoch ended; what it holds is taken over", "node",
+	h.Log.Warn("merging the state of a node that was unreachable during recovery", "node",
 		l.Node, "learned", r.Learned, "updated", r.Updated, "lost", r.Lost)
 	c.Held.Networks = maps.Clone(c.Held.Networks)
 	for _, n := range h.state.View().Networks() { // they were needed only for the comparison
@@ -237,7 +237,7 @@ func (h *histories) Learn(ctx context.Context, l rpc.Late) (revision uint64, err
 	return done.Revision, err
 }
 
-// Ahead are the nodes that have heard more of the managers than these know now.
+// Ahead returns the nodes whose cluster state is still newer than this manager's log.
 func (h *histories) Ahead() (nodes []overlay.NodeID) {
 	newest := h.raft.Stats().Last
 	h.mu.Lock()

@@ -14,15 +14,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// wrong is a state that takes another name for a network than the log says.
+// wrong is a faulty state machine that changes a network's name.
 type wrong struct{ machine }
 
 func (w wrong) Apply(index uint64, entry []byte) (any, error) {
 	return w.machine.Apply(index, bytes.ReplaceAll(entry, []byte(`"blue"`), []byte(`"blur"`)))
 }
 
-// One manager of three does other things by the same log: it is found, and stands still, also after a
-// restart, until it has the others' state.
+// One of three managers diverges despite the same log. It is detected and halts, even across
+// restarts, until it has replicated the others' state.
 func TestAManagerWithAnotherStateStandsStill(t *testing.T) {
 	hosts := three(t)
 	f := hosts[0]
@@ -45,18 +45,18 @@ func TestAManagerWithAnotherStateStandsStill(t *testing.T) {
 		return is
 	})
 	for _, h := range hosts {
-		if err := h.manager.agree(ctx(t)); err != nil {
+		if err := h.manager.checkDivergence(ctx(t)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if err := <-ended; !errors.Is(err, raftnode.ErrDiffers) {
-		t.Fatalf("it ends with %v", err)
+		t.Fatalf("Run returned %v, want a divergence error", err)
 	}
 	if err := hosts[2].do("POST", "/v1/networks", spec("red"), nil); err != nil {
-		t.Errorf("the others don't go on: %v", err)
+		t.Errorf("the other managers stopped serving: %v", err)
 	}
 	if _, err := Open(f.config()); !errors.Is(err, raftnode.ErrDiffers) {
-		t.Errorf("after a restart it says %v", err)
+		t.Errorf("Open after a restart returned %v, want a divergence error", err)
 	}
 	if err := raftnode.Anew(f.dir); err != nil {
 		t.Fatal(err)
@@ -72,21 +72,21 @@ func TestAManagerWithAnotherStateStandsStill(t *testing.T) {
 	})
 }
 
-// A node has heard more than the managers know. The only manager has to take that over; of several the
-// node is named, until they know as much.
-func TestANodeKnowsMore(t *testing.T) {
+// A node is ahead of the managers. A sole manager must recover its state; with several managers,
+// the node is reported until they catch up.
+func TestNodeAheadOfManagers(t *testing.T) {
 	a, _ := found(t)
 	at := a.manager.History(math.MaxUint64)
 	if err := a.manager.Meet(ctx(t), "w", at); err != nil || a.manager.WasSetBack() {
-		t.Errorf("a node that knows as much: %v", err)
+		t.Errorf("a node at the same revision: %v", err)
 	}
 	if err := a.manager.Meet(ctx(t), "w", rpc.History{Entry: at.Entry, Digest: "other"}); err == nil || !a.manager.WasSetBack() {
-		t.Error("a node of another history is told differences")
+		t.Error("a node with a different history was accepted")
 	}
 	a.manager.setBack.Store(false)
 	later := a.manager.raft.Stats().Last + 9
 	if err := a.manager.Meet(ctx(t), "w", rpc.History{Entry: later}); err == nil || !a.manager.WasSetBack() {
-		t.Error("a node that has heard more is told differences")
+		t.Error("a node that is ahead was accepted")
 	}
 	a.manager.setBack.Store(false)
 	var tok overlay.TokenReply
@@ -99,7 +99,7 @@ func TestANodeKnowsMore(t *testing.T) {
 		t.Errorf("one of two managers: %v", err)
 	}
 	if ahead := a.manager.Ahead(); len(ahead) != 1 || ahead[0] != "w" {
-		t.Errorf("ahead are %v", ahead)
+		t.Errorf("Ahead() = %v, want [w]", ahead)
 	}
 	for i := range 5 {
 		if err := a.do("POST", "/v1/networks", spec(fmt.Sprint("net", i)), nil); err != nil {
@@ -107,7 +107,7 @@ func TestANodeKnowsMore(t *testing.T) {
 		}
 	}
 	if ahead := a.manager.Ahead(); len(ahead) > 0 {
-		t.Errorf("still ahead are %v", ahead)
+		t.Errorf("Ahead() = %v, want none", ahead)
 	}
 }
 
@@ -129,13 +129,13 @@ func TestOutvoted(t *testing.T) {
 		{"all agree", said("x", "x"), "a", 3, false},
 		{"the two others agree", said("y", "y"), "me", 3, true},
 		{"one of the others is wrong", said("x", "y"), "b", 3, false},
-		{"one does not answer", said("y"), "a", 3, false},
+		{"one is unreachable", said("y"), "a", 3, false},
 		{"all differ", said("y", "z"), "a", 3, false},
 		{"two against two", said("x", "y", "y"), "b", 4, false},
 		{"of two the leader is right", said("y"), "a", 2, true},
 		{"and this one leads", said("y"), "me", 2, false},
-		{"an older build says nothing", said("", ""), "a", 3, false},
-		{"who is not so far says nothing of this entry", map[overlay.NodeID]rpc.History{"a": {Entry: 5, Digest: "y"}}, "a", 2, false},
+		{"older builds have no digest", said("", ""), "a", 3, false},
+		{"a lagging manager is ignored", map[overlay.NodeID]rpc.History{"a": {Entry: 5, Digest: "y"}}, "a", 2, false},
 	} {
 		if got := outvoted(rpc.History{Entry: 7, Digest: "x"}, tc.said, tc.leader, tc.all); got != tc.want {
 			t.Errorf("%s: %v", tc.name, got)

@@ -21,32 +21,31 @@ import (
 )
 
 const (
-	keyLevel    = 6                // with which nodes say whether they have the keys
-	keyTime     = 10 * time.Second // for those of older builds to take them over
-	keyPatience = time.Minute      // with members that do not say that they have them
+	keyLevel          = 6                // first level at which nodes confirm new keys
+	keyTime           = 10 * time.Second // time allowed for older builds, which do not confirm
+	keyConfirmTimeout = time.Minute      // how long to wait for confirmations
 )
 
-// keys replaces the cluster's keys: the gossip key when a node that was removed knows it, and any
-// when it is old, or somebody asks for it. Each step waits for all members that live to have what
-// they need for it.
+// keys rotates the cluster's keys when they are due or on request, and the gossip key when a
+// removed node knows it. Each step waits until all live members have the keys that it depends on.
 type keys struct {
 	*consensus
 	holders *rpc.Holders
 
 	mu   sync.Mutex
-	have keyholders
+	have keyConfirmations
 }
 
-// keyholders are the members that are known to have the keys of a revision.
-type keyholders struct {
-	since uint64
-	begun time.Time
-	are   map[overlay.NodeID]bool
-	lack  []string // names of those that did not say so when they were asked last
+// keyConfirmations tracks which members have the keys of one revision.
+type keyConfirmations struct {
+	since     uint64
+	begun     time.Time
+	confirmed map[overlay.NodeID]bool
+	missing   []string // names of members that did not confirm in the last round
 }
 
-// replace takes one step at most, and is called again when that is done.
-func (ks *keys) replace(ctx context.Context) error {
+// rotate performs at most one rotation step. The resulting state change triggers the next call.
+func (ks *keys) rotate(ctx context.Context) error {
 	v := ks.state.View()
 	if v.Level < keyLevel {
 		return nil
@@ -64,28 +63,28 @@ func (ks *keys) replace(ctx context.Context) error {
 		if step.Next, err = ks.newKey(key); err != nil {
 			return err
 		}
-	case step.Since > 0 && !ks.held(ctx, v, step):
+	case step.Since > 0 && !ks.confirmed(ctx, v, step):
 		return nil
 	}
 	if err := failpoint.At("rotate/step"); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, dutyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, leaderTaskTimeout)
 	defer cancel()
 	_, err := propose[state.KeysResult](ctx, ks.consensus, "", step.Next)
 	if err == nil {
 		err = failpoint.At("rotate/next")
 	}
 	if err == nil && step.Key != "" && !ks.state.View().Replacing(step.Key) {
-		ks.Log.Info("the cluster has a new " + step.Key)
+		ks.Log.Info("rotated the cluster's " + step.Key)
 	}
 	return err
 }
 
-// due is a key that is older than the cluster's settings want, or "". It stays while members can't
-// follow.
+// due returns a key that is due for rotation, or "". Nothing is due while a member is too old to
+// support rotation.
 func (ks *keys) due(v *state.View) string {
-	if v.Level < overlay.KeysLevel || len(ks.unable(v)) > 0 {
+	if v.Level < overlay.KeysLevel || len(ks.outdatedNodes(v)) > 0 {
 		return ""
 	}
 	for _, k := range v.Params.Keys(v.Made) {
@@ -96,14 +95,15 @@ func (ks *keys) due(v *state.View) string {
 	return ""
 }
 
-// unable names the members whose build can't follow a new CA or signing key.
-func (ks *keys) unable(v *state.View) []string {
+// outdatedNodes returns the names of the members that do not support rotating the CA or signing
+// key.
+func (ks *keys) outdatedNodes(v *state.View) []string {
 	all := slices.Collect(maps.Values(v.Nodes))
 	slices.SortFunc(all, func(a, b overlay.Node) int { return int(a.Number) - int(b.Number) })
 	return overlay.Behind(overlay.KeysLevel, all, ks.Observer.Record)
 }
 
-// newKey begins to replace a key.
+// newKey returns the command that starts the rotation of a key.
 func (ks *keys) newKey(key string) (state.Command, error) {
 	v, now := ks.state.View(), ks.Now()
 	switch key {
@@ -137,14 +137,14 @@ func (ks *keys) newGossipKey() state.Command {
 	return next
 }
 
-// held says whether all members that live have the keys that a step needs. One that is away gets
-// them from a manager when it is back.
-func (ks *keys) held(ctx context.Context, v *state.View, step state.KeyStep) bool {
+// confirmed reports whether all live members have the keys that a step needs. Unreachable members
+// get them from a manager when they return.
+func (ks *keys) confirmed(ctx context.Context, v *state.View, step state.KeyStep) bool {
 	ks.mu.Lock()
 	if ks.have.since != step.Since {
-		ks.have = keyholders{step.Since, ks.Now(), map[overlay.NodeID]bool{}, nil}
+		ks.have = keyConfirmations{step.Since, ks.Now(), map[overlay.NodeID]bool{}, nil}
 	}
-	waited, are := ks.Now().Sub(ks.have.begun), maps.Clone(ks.have.are)
+	waited, are := ks.Now().Sub(ks.have.begun), maps.Clone(ks.have.confirmed)
 	ks.mu.Unlock()
 	away := ks.Observer.Suspended()
 	asked := slices.DeleteFunc(slices.Sorted(maps.Keys(v.Nodes)), func(id overlay.NodeID) bool {
@@ -154,7 +154,7 @@ func (ks *keys) held(ctx context.Context, v *state.View, step state.KeyStep) boo
 	var mu sync.Mutex
 	var lack []string
 	var g errgroup.Group
-	g.SetLimit(askWidth)
+	g.SetLimit(nodeConcurrency)
 	for _, id := range asked {
 		g.Go(func() error {
 			has := ks.hasKeys(ctx, id, step.Since, waited)
@@ -169,33 +169,33 @@ func (ks *keys) held(ctx context.Context, v *state.View, step state.KeyStep) boo
 	_ = g.Wait()
 	slices.Sort(lack)
 	ks.mu.Lock()
-	ks.have.are, ks.have.lack = are, lack
+	ks.have.confirmed, ks.have.missing = are, lack
 	ks.mu.Unlock()
-	if len(lack) > 0 && waited > keyPatience && ctx.Err() == nil {
-		ks.Log.Warn("the "+step.Key+" is replaced without nodes that do not answer; they get the new one from a manager",
+	if len(lack) > 0 && waited > keyConfirmTimeout && ctx.Err() == nil {
+		ks.Log.Warn("rotating the "+step.Key+" without waiting for unreachable nodes; they will get it from a manager",
 			"nodes", lack)
 		return true
 	}
 	return len(lack) == 0
 }
 
-// hasKeys says whether a node has what it needs, or is away: it gets that when it is back.
+// hasKeys reports whether a node has the keys, or is down and will get them when it returns.
 func (ks *keys) hasKeys(
 	ctx context.Context, id overlay.NodeID, since uint64, waited time.Duration,
 ) bool {
-	if r, said := ks.Observer.Record(id); said && r.Hello.Level() < keyLevel {
+	if r, known := ks.Observer.Record(id); known && r.Hello.Level() < keyLevel {
 		return waited > keyTime
 	}
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	err := ks.holders.Of(id).TakeKeys(ctx, since)
-	return err == nil || errors.Is(err, syscall.ECONNREFUSED) // its daemon does not run
+	return err == nil || errors.Is(err, syscall.ECONNREFUSED) // its daemon is not running
 }
 
-// Keys are the cluster's keys, each with the nodes for which its replacement waits.
+// Keys returns the cluster's keys, each with the nodes that its rotation is waiting for.
 func (ks *keys) Keys(context.Context) ([]overlay.KeyRow, error) {
 	v := ks.state.View()
-	if v.Level < overlay.KeysLevel { // nobody keeps how old they are
+	if v.Level < overlay.KeysLevel { // creation times are not recorded
 		return []overlay.KeyRow{}, nil
 	}
 	step, rows := v.KeyStep(), v.Params.Keys(v.Made)
@@ -205,18 +205,18 @@ func (ks *keys) Keys(context.Context) ([]overlay.KeyRow, error) {
 		k := &rows[i]
 		k.Replacing = v.Replacing(k.Key)
 		if k.Key == step.Key && step.Since == ks.have.since {
-			k.Waits = ks.have.lack
+			k.Waits = ks.have.missing
 		}
 	}
 	return rows, nil
 }
 
-// ReplaceKeys begins to replace keys, where that is not under way. The leader goes on with it, and
-// the next one, whoever asks.
+// ReplaceKeys starts rotating the requested keys, unless they are already being rotated. The
+// current leader, and any later one, completes the rotation in the background.
 func (ks *keys) ReplaceKeys(ctx context.Context, c overlay.KeyChange) ([]overlay.KeyRow, error) {
 	v := ks.state.View()
-	if unable := ks.unable(v); len(unable) > 0 {
-		return nil, overlay.Waits("replacing the cluster's keys", overlay.KeysLevel, unable)
+	if unable := ks.outdatedNodes(v); len(unable) > 0 {
+		return nil, overlay.Waits("rotating the cluster's keys", overlay.KeysLevel, unable)
 	}
 	for _, k := range []struct {
 		key   string

@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A node is removed: the others get a gossip key that it does not know. While a member lacks the
-// new one nobody encrypts with it; the next leader goes on where the one before has ended.
+// Removing a node rotates the gossip key. Nobody encrypts with the new key while a member lacks it,
+// and a new leader continues the rotation.
 func TestTheGossipKeyIsReplaced(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
@@ -28,7 +28,7 @@ func TestTheGossipKeyIsReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "second key", func() bool { return len(slow.facts().GossipKeys) == 2 })
-	eventually(t, "question to the node that is slow", func() bool {
+	eventually(t, "request to the slow node", func() bool {
 		return slow.holder.keysAsked() > 1
 	})
 	if keys := slow.facts().GossipKeys; len(keys) != 2 || !bytes.Equal(keys[0], first) {
@@ -44,7 +44,7 @@ func TestTheGossipKeyIsReplaced(t *testing.T) {
 	}
 	leader(t, hosts)
 	slow.holder.keepKeys(false)
-	eventually(t, "new key alone", func() bool {
+	eventually(t, "only the new key", func() bool {
 		keys := slow.facts().GossipKeys
 		return len(keys) == 1 && !bytes.Equal(keys[0], first)
 	})
@@ -53,9 +53,9 @@ func TestTheGossipKeyIsReplaced(t *testing.T) {
 	}
 }
 
-// Keys that are older than the cluster's settings want are replaced, when all members can follow. Who
-// asks for it before is told for whom it waits.
-func TestOldKeysAreReplaced(t *testing.T) {
+// Keys that are due are rotated once all members support it. A manual rotation before then names
+// the outdated nodes.
+func TestDueKeysAreRotated(t *testing.T) {
 	a, tok := found(t)
 	w := join(t, a, "w", tok.Token)
 	a.view.says(w, before())
@@ -66,11 +66,11 @@ func TestOldKeysAreReplaced(t *testing.T) {
 	}
 	ks := a.manager.keys
 	if key := ks.due(ks.state.View()); key != "" {
-		t.Errorf("the %s is replaced, which a worker can't follow", key)
+		t.Errorf("the %s is due although a worker does not support rotation", key)
 	}
 	err := a.do("POST", "/v1/cluster/keys", overlay.KeyChange{CA: true}, nil)
 	if overlay.KindOf(err) != overlay.Unsupported || !strings.Contains(err.Error(), "w (heddle") {
-		t.Errorf("who asks for it is told %v", err)
+		t.Errorf("manual rotation returned %v", err)
 	}
 	a.view.says(w, hello)
 	eventually(t, "new keys", func() bool {
@@ -84,8 +84,8 @@ func TestOldKeysAreReplaced(t *testing.T) {
 	}
 }
 
-// Members that can't say whether they have the keys hold the others up for a while alone: those of
-// older builds, and those that do not answer.
+// Members that cannot confirm the keys, because they are too old or unreachable, delay a rotation
+// only for a limited time.
 func TestTheGossipKeyWaitsForAWhile(t *testing.T) {
 	older := overlay.Hello{Version: "0.5.0", Reads: maps.Clone(overlay.Reads())}
 	older.Reads["level"] = overlay.Range{Min: 1, Max: keyLevel - 1}
@@ -95,7 +95,7 @@ func TestTheGossipKeyWaitsForAWhile(t *testing.T) {
 		waits time.Duration
 	}{
 		{"a worker of an older build", older, keyTime},
-		{"a worker that does not answer", hello, keyPatience},
+		{"a worker that does not answer", hello, keyConfirmTimeout},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			a, tok := found(t)
@@ -114,8 +114,8 @@ func TestTheGossipKeyWaitsForAWhile(t *testing.T) {
 				want  bool
 			}{{0, false}, {tc.waits - time.Second, false}, {tc.waits + time.Second, true}} {
 				a.clock.Store(int64(step.after))
-				if got := keys.held(ctx(t), v, v.KeyStep()); got != step.want {
-					t.Errorf("after %v it goes on: %v", step.after, got)
+				if got := keys.confirmed(ctx(t), v, v.KeyStep()); got != step.want {
+					t.Errorf("after %v: confirmed = %v", step.after, got)
 				}
 			}
 		})

@@ -8,7 +8,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A node's labels are changed with what else an update says of it, and listed.
+// Labels are updated together with a node's other settings, and listed.
 func TestNodeLabels(t *testing.T) {
 	a, tok := found(t)
 	b := join(t, a, "n2", tok.Token)
@@ -29,6 +29,6 @@ func TestNodeLabels(t *testing.T) {
 		Availability: overlay.Active, Labels: map[string]string{strings.Repeat("k", 129): ""},
 	}, nil)
 	if now := a.facts().Nodes[b.id.Node].Availability; overlay.KindOf(err) != overlay.Invalid || now != overlay.Pause {
-		t.Errorf("a label that is too long: %v, and it is %s", err, now)
+		t.Errorf("a label that is too long: %v; availability = %s", err, now)
 	}
 }

@@ -21,20 +21,20 @@ import (
 )
 
 const (
-	askTime  = time.Second // for a holder's answer
-	askWidth = 16          // holders that are asked at the same time
-	tries    = 3           // of a grant, when others take what was given up for it
-	fenceMax = 10 * time.Minute
+	nodeTimeout     = time.Second // for one request to another node
+	nodeConcurrency = 16          // concurrent requests to other nodes
+	tries           = 3           // another node may take the reclaimed addresses first
+	fenceMax        = 10 * time.Minute
 )
 
-// leases gives addresses to nodes, and takes them back.
+// leases allocates addresses to nodes and reclaims them.
 type leases struct {
 	*consensus
 	holders *rpc.Holders
 }
 
-// Grant leases addresses to the calling node. Where none are left, or a named one is another's, the
-// holders are asked for what idles with them.
+// Grant leases addresses to the calling node. If none are left, or a requested one is leased to
+// another node, it asks other nodes to release idle addresses.
 func (ls *leases) Grant(
 	ctx context.Context, r rpc.GrantRequest,
 ) (reply rpc.GrantReply, err error) {
@@ -43,7 +43,7 @@ func (ls *leases) Grant(
 	if err != nil {
 		return reply, err
 	}
-	if err := ls.understood(node, n); err != nil {
+	if err := ls.checkSupported(node, n); err != nil {
 		return reply, err
 	}
 	for try := range tries {
@@ -61,40 +61,40 @@ func (ls *leases) Grant(
 			ls.state.Level() < 2 || (kind != overlay.Exhausted && kind != overlay.Exists) {
 			return reply, err
 		}
-		p := pressing{leases: ls, network: n, try: try, refused: err}
-		if err := p.press(ctx, node, r); err != nil {
+		p := leaseReclaimer{leases: ls, network: n, try: try, refused: err}
+		if err := p.reclaim(ctx, node, r); err != nil {
 			return reply, err
 		}
 	}
 	return reply, nil
 }
 
-// understood refuses a network to a node whose build would take it for something else.
-func (ls *leases) understood(node overlay.NodeID, n overlay.Network) error {
-	said, ok := ls.Observer.Record(node)
+// checkSupported returns an error if the node's version would misinterpret the network.
+func (ls *leases) checkSupported(node overlay.NodeID, n overlay.Network) error {
+	record, ok := ls.Observer.Record(node)
 	if !ok {
 		return nil
 	}
 	refused := func(what string, args ...any) error {
 		return overlay.Errorf(overlay.Unsupported,
-			what+", which heddle %s on this node does not know; upgrade it",
-			append(args, said.Hello.Version)...)
+			what+", which heddle %s on this node does not support; upgrade it",
+			append(args, record.Hello.Version)...)
 	}
-	switch level := said.Hello.Level(); {
+	switch level := record.Hello.Level(); {
 	case n.Encrypted && level < 3:
 		return refused("network %s is encrypted", n.Name)
 	case n.Shared && level < 5:
-		return refused("network %s is one of driver %s for all nodes", n.Name, n.Driver)
-	// it would take it for TCP
-	case level < overlay.PortsLevel && speaksSCTP(ls.state.View(), n.ID):
-		return refused("a service of network %s has a port of SCTP", n.Name)
-	case level < overlay.IngressLevel && limitsCallers(ls.state.View(), n.ID):
-		return refused("a service of network %s has --allow-from", n.Name)
+		return refused("network %s is a %s network for all nodes", n.Name, n.Driver)
+	// An older node would treat SCTP as TCP.
+	case level < overlay.PortsLevel && usesSCTP(ls.state.View(), n.ID):
+		return refused("a service in network %s has an SCTP port", n.Name)
+	case level < overlay.IngressLevel && usesAllowFrom(ls.state.View(), n.ID):
+		return refused("a service in network %s uses --allow-from", n.Name)
 	}
 	return nil
 }
 
-// Release takes back what the calling node gives up.
+// Release takes back addresses that the calling node has released.
 func (ls *leases) Release(
 	ctx context.Context, s overlay.Signed,
 ) (reply rpc.GrantReply, err error) {
@@ -112,27 +112,27 @@ func (ls *leases) Release(
 	return rpc.GrantReply{Network: res.Network, Leases: res.Leases, Revision: res.Revision}, nil
 }
 
-// pressing asks the holders of a network's addresses for idle ones.
-type pressing struct {
+// leaseReclaimer asks a network's participants to release idle addresses.
+type leaseReclaimer struct {
 	leases  *leases
 	network overlay.Network
 	try     int
-	refused error // why it is needed
+	refused error // the error that made reclaiming necessary
 
-	mu     sync.Mutex
-	freed  bool
-	silent []string              // names of holders that do not answer
-	used   map[netip.Addr]string // named addresses: who has them
+	mu          sync.Mutex
+	freed       bool
+	unreachable []string              // names of unreachable nodes
+	used        map[netip.Addr]string // workloads that use the requested addresses
 }
 
-// press returns when something was freed; else its error says what stands in the way.
-func (p *pressing) press(ctx context.Context, asker overlay.NodeID, r rpc.GrantRequest) error {
+// reclaim returns nil once some addresses are freed, or an error that explains why none could be.
+func (p *leaseReclaimer) reclaim(ctx context.Context, asker overlay.NodeID, r rpc.GrantRequest) error {
 	p.used = map[netip.Addr]string{}
-	for batch := range slices.Chunk(p.holders(asker, r.Addrs), askWidth) {
+	for batch := range slices.Chunk(p.candidates(asker, r.Addrs), nodeConcurrency) {
 		var g errgroup.Group
 		for _, id := range batch {
 			g.Go(func() error {
-				p.ask(ctx, id, overlay.ReleaseRequest{
+				p.reclaimFrom(ctx, id, overlay.ReleaseRequest{
 					Network: p.network.ID, Addrs: r.Addrs, Want: max(1, r.Want), Move: r.Move,
 				})
 				return nil
@@ -143,37 +143,37 @@ func (p *pressing) press(ctx context.Context, asker overlay.NodeID, r rpc.GrantR
 			return nil
 		}
 	}
-	slices.Sort(p.silent)
-	holder := strings.Join(p.silent, ", ")
+	slices.Sort(p.unreachable)
+	holder := strings.Join(p.unreachable, ", ")
 	for _, a := range r.Addrs {
 		if by := p.used[a]; by != "" {
 			return overlay.Errorf(overlay.Exists,
-				"address %s of network %s is in use by %s; take another, or detach that",
+				"address %s of network %s is in use by %s; detach that workload or use another address",
 				a, p.network.Name, by)
 		}
 	}
 	switch {
-	case len(p.silent) == 0:
+	case len(p.unreachable) == 0:
 		return p.refused
 	case len(r.Addrs) > 0:
 		return overlay.Errorf(overlay.Exists,
-			"%w; node %s does not answer: wait for it, or `heddle node rm %s` if it is gone",
-			p.refused, holder, p.silent[0])
+			"%w; node %s is unreachable: wait for it, or run `heddle node rm %s` if it is gone",
+			p.refused, holder, p.unreachable[0])
 	}
 	return overlay.Errorf(overlay.Exhausted,
-		"network %s has no address left that is known to be free; node %s holds some and does not answer: wait for it, `heddle node rm %s` if it is gone, or add a subnet with `heddle network update %s --subnet CIDR`",
-		p.network.Name, holder, p.silent[0], p.network.Name)
+		"network %s has no free addresses, and node %s, which holds some, is unreachable; wait for it, run `heddle node rm %s` if it is gone, or add a subnet with `heddle network update %s --subnet CIDR`",
+		p.network.Name, holder, p.unreachable[0], p.network.Name)
 }
 
-// holders are the other nodes that hold addresses of the network, or the ones named; those
-// first with whom most seem to idle.
-func (p *pressing) holders(asker overlay.NodeID, addrs []netip.Addr) []overlay.NodeID {
+// candidates returns the other nodes that hold any of addrs, or any addresses if addrs is empty.
+// Nodes with the most idle addresses come first.
+func (p *leaseReclaimer) candidates(asker overlay.NodeID, addrs []netip.Addr) []overlay.NodeID {
 	v := p.leases.state.View()
 	idle := map[overlay.NodeID]int{}
 	for id, s := range v.Leases(p.network.ID) {
-		if r, said := p.leases.Observer.Record(id); said &&
+		if r, known := p.leases.Observer.Record(id); known &&
 			!r.Hello.Reads[string(overlay.DomainRelease)].Has(1) {
-			continue // its build keeps what it has
+			continue // its version cannot release addresses
 		}
 		var l overlay.Lease
 		if id == asker || s.Decode(overlay.DomainLease, &l) != nil || len(l.Grants) == 0 {
@@ -184,7 +184,7 @@ func (p *pressing) holders(asker overlay.NodeID, addrs []netip.Addr) []overlay.N
 			return ok
 		})
 		if named || len(addrs) == 0 {
-			idle[id] = held(l)
+			idle[id] = leaseSize(l)
 		}
 	}
 	for _, c := range p.leases.Observer.Claims(p.network.ID) {
@@ -197,8 +197,8 @@ func (p *pressing) holders(asker overlay.NodeID, addrs []netip.Addr) []overlay.N
 	})
 }
 
-// held counts the addresses of a lease's first family.
-func held(l overlay.Lease) (n int) {
+// leaseSize returns the number of addresses in a lease's first address family.
+func leaseSize(l overlay.Lease) (n int) {
 	for _, g := range l.Grants {
 		if g.First.BitLen() == l.Grants[0].First.BitLen() {
 			n += int(min(ipam.Range{First: g.First, Last: g.Last}.Len(), math.MaxInt32))
@@ -207,10 +207,10 @@ func held(l overlay.Lease) (n int) {
 	return n
 }
 
-// ask asks one holder, and commits what it gives.
-func (p *pressing) ask(ctx context.Context, id overlay.NodeID, r overlay.ReleaseRequest) {
+// reclaimFrom asks one node to release addresses and commits the release.
+func (p *leaseReclaimer) reclaimFrom(ctx context.Context, id overlay.NodeID, r overlay.ReleaseRequest) {
 	ls, name := p.leases, p.leases.state.View().Nodes[id].Name
-	wait, cancel := context.WithTimeout(ctx, askTime)
+	wait, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	reply, err := ls.holders.Of(id).Release(wait, r)
 	if err == nil && reply.Release != nil {
@@ -222,9 +222,9 @@ func (p *pressing) ask(ctx context.Context, id overlay.NodeID, r overlay.Release
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err != nil {
-		ls.Log.Warn("a node does not give up addresses", "node", name, "network", p.network.Name,
+		ls.Log.Warn("failed to reclaim addresses from a node", "node", name, "network", p.network.Name,
 			"err", err)
-		p.silent = append(p.silent, name)
+		p.unreachable = append(p.unreachable, name)
 		return
 	}
 	p.freed = p.freed || reply.Release != nil

@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// keeper is a node's leases as managers see them: it gives up what a test says idles.
+// keeper is a fake node backend that releases the addresses that the test marks as idle.
 type keeper struct {
 	key ed25519.PrivateKey
 
@@ -32,7 +32,7 @@ type keeper struct {
 	askedKeys int
 	takeKeys  func(context.Context, uint64) error
 
-	listening []overlay.KeptPort // by programs of its host
+	listening []overlay.KeptPort // ports of local processes
 }
 
 func (k *keeper) Keeps(
@@ -61,7 +61,7 @@ func (k *keeper) TakeKeys(ctx context.Context, revision uint64) error {
 	return k.takeKeys(ctx, revision)
 }
 
-// keepKeys has the node keep its gossip keys as they are, or not.
+// keepKeys sets whether the node fails to confirm new keys.
 func (k *keeper) keepKeys(on bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -116,7 +116,7 @@ func (k *keeper) set(f func(*keeper)) {
 	f(k)
 }
 
-// leases makes a host the holder of addresses of network small, a /29 with five.
+// leases leases addresses to the host in the network small, a /29 with five usable addresses.
 func (h *host) leases(want int) (l overlay.Lease) {
 	h.t.Helper()
 	g, err := h.client.Grant(ctx(h.t), rpc.GrantRequest{Network: "small", Want: want})
@@ -141,7 +141,7 @@ func small(h *host) {
 	}
 }
 
-func TestATightSubnetIsUsedToItsLastAddress(t *testing.T) {
+func TestIdleAddressesAreReclaimed(t *testing.T) {
 	a, tok := found(t)
 	b, c := join(t, a, "n2", tok.Token), join(t, a, "n3", tok.Token)
 	small(a)
@@ -174,13 +174,13 @@ func TestATightSubnetIsUsedToItsLastAddress(t *testing.T) {
 	}
 	if _, err := ask(rpc.GrantRequest{Spare: true}); overlay.KindOf(err) != overlay.NotFound ||
 		b.holder.asked > 0 {
-		t.Errorf("a reserve was wanted, and b was asked %d times: %v", b.holder.asked, err)
+		t.Errorf("a spare request asked b %d times: %v", b.holder.asked, err)
 	}
 	refused("everything is in use", rpc.GrantRequest{Want: 1}, "all are leased")
 
 	b.holder.set(func(k *keeper) { k.idle = []netip.Addr{at(5)} })
 	if got, err := ask(rpc.GrantRequest{Want: 1}); err != nil || got != "10.9.0.5" {
-		t.Errorf("the one that idles with b: %s, %v", got, err)
+		t.Errorf("idle address of b: %s, %v", got, err)
 	}
 	refused("in use, by name", rpc.GrantRequest{Addrs: []netip.Addr{at(4)}}, "leased to node n2")
 	b.holder.set(func(k *keeper) { k.used = map[netip.Addr]string{at(4): "web"} })
@@ -189,19 +189,19 @@ func TestATightSubnetIsUsedToItsLastAddress(t *testing.T) {
 	b.holder.set(func(k *keeper) { k.idle = []netip.Addr{at(6)} })
 	if got, err := ask(rpc.GrantRequest{Addrs: []netip.Addr{at(6)}}); err != nil ||
 		got != "10.9.0.6" {
-		t.Errorf("one that idles with b, by name: %s, %v", got, err)
+		t.Errorf("requested idle address of b: %s, %v", got, err)
 	}
 	a.holder.set(func(k *keeper) { k.idle = []netip.Addr{at(2)} })
 	if got, err := ask(rpc.GrantRequest{}); err != nil || got != "10.9.0.2" {
-		t.Errorf("one that idles with the manager itself: %s, %v", got, err)
+		t.Errorf("idle address of the manager itself: %s, %v", got, err)
 	}
 	b.end()
-	refused("b is stopped", rpc.GrantRequest{Want: 1}, "n2", "does not answer", "heddle node rm n2")
+	refused("b is stopped", rpc.GrantRequest{Want: 1}, "n2", "is unreachable", "heddle node rm n2")
 	refused("b is stopped", rpc.GrantRequest{Addrs: []netip.Addr{at(3)}}, "10.9.0.3", "n2",
-		"does not answer", "heddle node rm n2")
+		"is unreachable", "heddle node rm n2")
 }
 
-func TestAHolderThatHangs(t *testing.T) {
+func TestReclaimFromHungNode(t *testing.T) {
 	a, tok := found(t)
 	b := join(t, a, "n2", tok.Token)
 	small(a)
@@ -213,8 +213,8 @@ func TestAHolderThatHangs(t *testing.T) {
 	}
 }
 
-// What workloads are to be allowed is taken back where it idles in a node's lease.
-func TestAllowedAddressesAreTakenBack(t *testing.T) {
+// An address that workloads are to be allowed is reclaimed if it is idle in a node's lease.
+func TestAllowedAddressesAreReclaimed(t *testing.T) {
 	a, tok := found(t)
 	b := join(t, a, "n2", tok.Token)
 	small(a)
@@ -230,7 +230,7 @@ func TestAllowedAddressesAreTakenBack(t *testing.T) {
 	var row overlay.NetworkRow
 	if err := a.do("PATCH", "/v1/networks/small", u, &row); err != nil ||
 		len(row.IPAM.Config) != 1 || row.IPAM.Config[0].Leased != 4 {
-		t.Errorf("one that idles: %+v, %v", row.IPAM, err)
+		t.Errorf("an idle address: %+v, %v", row.IPAM, err)
 	}
 }
 
@@ -242,7 +242,7 @@ func TestANodeReleasesAddresses(t *testing.T) {
 	r := overlay.Release{V: 1, Place: l.Place, Network: l.Network, Node: l.Node, Grants: l.Grants}
 	forged, _ := overlay.Sign(overlay.DomainRelease, a.id.Key, r)
 	if _, err := b.client.Release(ctx(t), forged); overlay.KindOf(err) != overlay.Denied {
-		t.Errorf("a release that another signed: %v", err)
+		t.Errorf("a release signed by another node: %v", err)
 	}
 	s, _ := overlay.Sign(overlay.DomainRelease, b.id.Key, r)
 	g, err := b.client.Release(ctx(t), s)
@@ -253,9 +253,9 @@ func TestANodeReleasesAddresses(t *testing.T) {
 	}
 }
 
-// The addresses of a removed node come back when every participant acts by the removal, or
-// by time where the removal was forced.
-func TestFencesFall(t *testing.T) {
+// The addresses of a removed node are freed once every participant has applied the removal, or
+// after a timeout if the removal was forced.
+func TestFencesAreLifted(t *testing.T) {
 	for _, force := range []bool{false, true} {
 		t.Run(fmt.Sprintf("force %v", force), func(t *testing.T) {
 			a, tok := found(t)
@@ -278,14 +278,14 @@ func TestFencesFall(t *testing.T) {
 			own := fences{consensus: a.manager.consensus, holders: a.manager.holders}
 			fences := func() []state.Fence { return a.manager.state.View().Fences() }
 			if err := own.lift(ctx(t)); err != nil || len(fences()) != 1 {
-				t.Fatalf("it fell too early: %v, %v", fences(), err)
+				t.Fatalf("the fence was lifted too early: %v, %v", fences(), err)
 			}
 			if force {
 				a.clock.Store(int64(fenceMax + time.Minute))
 			} else {
 				c.holder.set(func(k *keeper) { k.forgets = true })
 			}
-			eventually(t, "fall of the fence", func() bool {
+			eventually(t, "the fence to be lifted", func() bool {
 				return own.lift(ctx(t)) == nil && len(fences()) == 0
 			})
 			for range 4 {

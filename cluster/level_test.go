@@ -11,16 +11,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// before is what the builds before feature levels said.
+// before returns the hello of a build that predates feature levels.
 func before() overlay.Hello {
 	reads := maps.Clone(overlay.Reads())
 	delete(reads, "level")
 	return overlay.Hello{Version: "0.1.0", Reads: reads}
 }
 
-// With a manager that reads the first level alone, what came in later is refused, or left undone
-// without a word, until it is upgraded.
-func TestTheLevelWaitsForAManager(t *testing.T) {
+// While a manager supports only level 1, later features are rejected or silently skipped.
+func TestOldManagerHoldsBackFeatureLevel(t *testing.T) {
 	a, _ := foundAt(t, 1, before())
 	small := overlay.NetworkSpec{
 		Name: "small", Driver: overlay.DriverOverlay, IPv4: true,
@@ -77,18 +76,18 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 			overlay.NetworkSpec{
 				Name: "sealed", Driver: overlay.DriverOverlay, IPv4: true, Encrypted: true,
 			}, nil),
-		overlay.Unsupported, "making an encrypted network needs feature level 3")
+		overlay.Unsupported, "creating an encrypted network needs feature level 3")
 	want("a service", a.do("POST", "/v1/services", web("small"), nil), overlay.Unsupported,
-		"making or changing a service needs feature level 4", "waits for n1")
+		"creating or changing a service needs feature level 4", "waits for n1")
 	if w.holder.asked != 0 {
-		t.Error("a holder was asked for addresses that nobody can take back")
+		t.Error("a node was asked to release addresses at level 1")
 	}
 	join(t, a, "gone", tok(overlay.Worker))
 	if err := a.do("DELETE", "/v1/nodes/gone?force=1", nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	if m := a.manager.state.Level(); m != 1 || a.facts().Level != 1 {
-		t.Errorf("the level is %d, in the facts %d", m, a.facts().Level)
+		t.Errorf("level = %d, and %d in the node's copy; want 1", m, a.facts().Level)
 	}
 
 	a.view.says(a, hello)
@@ -97,13 +96,13 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 		t.Error(err)
 	}
 
-	// Who reads the first level alone can be a worker from now on.
+	// From now on, a level 1 node can only be a worker.
 	old := newHost(t, "old")
 	r := old.request(netip.MustParseAddrPort("127.0.0.9:4000"))
 	r.Hello = before()
 	_, err = joinAt(ctx(t), a.port.Addr().String(), token(t, tok(overlay.Manager)), r)
 	want("join as a manager", err, overlay.Unsupported, "old (heddle 0.1.0, reads level 1)",
-		fmt.Sprint("at feature level ", overlay.Level), "upgrade heddle there")
+		fmt.Sprint("feature level ", overlay.Level), "upgrade heddle on it")
 	if _, err := joinAt(ctx(t), a.port.Addr().String(), token(t, tok(overlay.Worker)),
 		r); err != nil {
 		t.Error(err)
@@ -123,7 +122,7 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 		Name: "few", Mode: overlay.ModeVIP,
 		Policy: overlay.Policy{AllowFrom: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}},
 	}}
-	want("--allow-from beside a node that would let everybody call", a.do("POST", "/v1/services", few, nil),
+	want("--allow-from with a node that would ignore it", a.do("POST", "/v1/services", few, nil),
 		overlay.Unsupported, "who may call", "waits for old")
 	a.view.says(old, hello)
 	closed := overlay.NetworkSpec{Name: "closed", Driver: overlay.DriverOverlay, IPv4: true}
@@ -135,12 +134,12 @@ func TestTheLevelWaitsForAManager(t *testing.T) {
 	}
 	a.view.says(old, before())
 	_, err = a.manager.Grant(asks, rpc.GrantRequest{Network: "closed"})
-	want("a lease for such a node", err, overlay.Unsupported, "has --allow-from", "heddle 0.1.0")
+	want("a lease for such a node", err, overlay.Unsupported, "uses --allow-from", "heddle 0.1.0")
 	promote := func(ref string) error {
 		return a.do("PATCH", "/v1/nodes/"+ref, overlay.NodeUpdate{Role: overlay.Manager}, nil)
 	}
 	want("promote", promote("old"), overlay.Unsupported, "old (heddle 0.1.0, reads level 1)",
-		fmt.Sprint("at feature level ", overlay.Level), "upgrade heddle there")
+		fmt.Sprint("feature level ", overlay.Level), "upgrade heddle on it")
 	if err := promote("w"); err != nil {
 		t.Error(err)
 	}

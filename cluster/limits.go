@@ -2,20 +2,19 @@ package cluster
 
 import "github.com/heddle-net/heddle/overlay"
 
-// What a cluster has at most. Whoever makes more by mistake, in a loop, is told so before it gets
-// slow for all others.
+// Cluster size limits. They stop a runaway script before it slows down the whole cluster.
 const (
 	maxNetworks = 10_000
 	maxServices = 10_000
 	maxNodes    = 1_000
 )
 
-// room refuses one more of what there is too much of already. A few that are made in one moment may
-// slip through: that costs nothing but a little time.
-func room(what string, have, most int) error {
+// checkLimit returns an error if the limit has been reached. Concurrent requests may exceed it
+// slightly, which is harmless.
+func checkLimit(what string, have, most int) error {
 	if have < most {
 		return nil
 	}
 	return overlay.Errorf(overlay.Exhausted,
-		"the cluster has %d %ss, and takes in no more than %d; remove some with `heddle %s rm`, or make another cluster", have, what, most, what)
+		"the cluster has %d %ss and the limit is %d; remove some with `heddle %s rm`, or create another cluster", have, what, most, what)
 }

@@ -10,7 +10,7 @@ func TestRoom(t *testing.T) {
 	for have, want := range map[int]overlay.Kind{
 		0: "", maxNetworks - 1: "", maxNetworks: overlay.Exhausted, maxNetworks + 1: overlay.Exhausted,
 	} {
-		if err := room("network", have, maxNetworks); err == nil != (want == "") ||
+		if err := checkLimit("network", have, maxNetworks); err == nil != (want == "") ||
 			err != nil && overlay.KindOf(err) != want {
 			t.Errorf("one more than %d: %v", have, err)
 		}

@@ -1,6 +1,5 @@
-// Package cluster is a manager as one Run: it serves the managers' API by turning calls into
-// commands, and does what the leader alone does. Each of its parts has one subject and a file of
-// its own; a part's state is that part's alone.
+// Package cluster implements a manager. It serves the manager API by turning requests into Raft
+// commands, and runs the leader's background tasks.
 package cluster
 
 import (
@@ -26,37 +25,38 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Observer is what gossip on this node sees of the others.
+// Observer is this node's view of the other nodes, from gossip.
 type Observer interface {
-	// Peer is a node's status ("ready", "down" or "unknown") and the version that it runs.
+	// Peer returns a node's status ("ready", "down" or "unknown") and version.
 	Peer(overlay.NodeID) (status, version string)
-	// Record is what a node says of itself.
+	// Record returns a node's own description of itself.
 	Record(overlay.NodeID) (r overlay.NodeRecord, ok bool)
-	// Claims are all endpoint records of a network, this node's own among them.
+	// Claims returns all endpoint records of a network, including this node's.
 	Claims(overlay.NetworkID) []*overlay.Claim
-	// Suspended are the nodes that are taken for dead, and since when.
+	// Suspended returns the nodes that are considered down, and since when.
 	Suspended() map[overlay.NodeID]time.Time
-	// Refresh makes sure that Claims has what the nodes host, or says who does not answer.
+	// Refresh brings Claims up to date for the given nodes. Its error names those that are
+	// unreachable.
 	Refresh(ctx context.Context, nodes []overlay.NodeID) error
 }
 
-// Config is what a manager works with. All fields are required.
+// Config configures a Manager. All fields except Lock are required.
 type Config struct {
 	Self        overlay.NodeID
 	Dir         string         // for the Raft log and snapshots
-	Lock        *autolock.Lock // with which they are encrypted, or nil
+	Lock        *autolock.Lock // encrypts them, if not nil
 	Credentials *pki.Credentials
 	Port        *control.Port
-	Client      *rpc.Client // of this node, to tell the leader that it is ready
+	Client      *rpc.Client // this node's client, for requests to the leader
 	Observer    Observer
-	Holder      rpc.Holder // of this node
+	Holder      rpc.Holder // this node
 	Hello       overlay.Hello
 	Now         func() time.Time
 	Log         *slog.Logger
 }
 
-// Manager is one manager, put together of its parts. It is an api.Backend, and an api.Source of
-// facts for its own node.
+// Manager is a cluster manager. It implements rpc.Backend, and is the rpc.Source of cluster state
+// for its own node.
 type Manager struct {
 	*consensus
 	*voters
@@ -70,14 +70,14 @@ type Manager struct {
 	*addresses
 	levels  *levels
 	fences  *fences
-	clock   *clock
+	clock   *clockMonitor
 	holders *rpc.Holders
 	*histories
 }
 
 var _ rpc.Backend = (*Manager)(nil)
 
-// Open opens the manager's log. It starts nothing; Close a manager that is not run.
+// Open opens the manager's Raft log without starting anything. Call either Run or Close.
 func Open(c Config) (*Manager, error) {
 	return open(c, func(s *state.State) raftnode.State { return machine{s} })
 }
@@ -106,7 +106,7 @@ func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error)
 	m.networks = &networks{all, m.leases}
 	m.services = &services{all, m.holders}
 	m.fences = &fences{consensus: all, holders: m.holders}
-	m.clock = &clock{voters: m.voters}
+	m.clock = &clockMonitor{voters: m.voters}
 	m.addresses = &addresses{consensus: all}
 	m.locks = &locks{m.voters}
 	m.keys = &keys{consensus: all, holders: m.holders}
@@ -114,18 +114,18 @@ func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error)
 	return m, nil
 }
 
-// Close closes a manager that is not run.
+// Close closes a manager on which Run was not called.
 func (m *Manager) Close() error { return m.raft.Close() }
 
-// Forget removes a manager's log and snapshots, of a node that is in no cluster any more.
+// Forget deletes the Raft log and snapshots of a node that has left its cluster.
 func Forget(dir string) error {
 	if err := raftnode.Forget(dir); err != nil {
-		return fmt.Errorf("remove the managers' log: %w", err)
+		return fmt.Errorf("failed to remove Raft log: %w", err)
 	}
 	return nil
 }
 
-// Founding is what makes a cluster of one node.
+// InitConfig describes a new single-node cluster.
 type Founding struct {
 	Name    string
 	Control netip.AddrPort
@@ -133,13 +133,14 @@ type Founding struct {
 	Params  overlay.Params
 }
 
-// Founded is a cluster that was drawn up but has no manager yet. It holds the cluster's secrets.
+// PendingCluster is a new cluster whose first manager has not started yet. It holds the cluster's
+// secrets.
 type Founded struct {
-	Identity pki.Identity // of the first manager, a member; save it after Init
+	Identity pki.Identity // the first manager's; save it after Init
 	init     state.Init
 }
 
-// Found draws up a cluster: its CA, signing key and gossip key, and the first manager's
+// Prepare generates a new cluster's CA, signing key and gossip key, and the first manager's
 // certificate.
 func Found(id pki.Identity, f Founding, now time.Time) (*Founded, error) {
 	var name [16]byte
@@ -169,12 +170,12 @@ func Found(id pki.Identity, f Founding, now time.Time) (*Founded, error) {
 	}}, nil
 }
 
-// Bootstrap makes this manager the first of a fresh cluster. It is called between Open and Run;
-// Init completes it.
+// Bootstrap makes this the first manager of a new cluster. Call it between Open and Run, then call
+// Init.
 func (m *Manager) Bootstrap(f *Founded) error { return m.raft.Bootstrap(f.init.Node.Control) }
 
-// Init makes the cluster, while Run is under way, and its first worker token. It waits until
-// this manager leads.
+// Init waits until this manager is the leader, then creates the cluster and its first worker token.
+// Run must be running.
 func (m *Manager) Init(ctx context.Context, f *Founded) (overlay.TokenReply, error) {
 	if err := m.Led(ctx); err != nil {
 		return overlay.TokenReply{}, err
@@ -185,8 +186,8 @@ func (m *Manager) Init(ctx context.Context, f *Founded) (overlay.TokenReply, err
 	return m.CreateToken(ctx, overlay.TokenRequest{Role: overlay.Worker})
 }
 
-// Run is the manager until ctx ends: it serves the API, joins and Raft on the control port. It
-// ends with an error when the manager can't go on; the node's other parts can.
+// Run serves the API, joins and Raft on the control port until ctx is done. It returns an error if
+// the manager cannot continue; the rest of the node can keep running.
 func (m *Manager) Run(ctx context.Context) error {
 	raftCtx, stopRaft := context.WithCancel(context.Background())
 	defer stopRaft()
@@ -209,15 +210,14 @@ func (m *Manager) Run(ctx context.Context) error {
 	g.Go(func() error { return rpc.Serve(gctx, m.Port.Listener(pki.ALPNAPI), h, m.Log) })
 	g.Go(func() error { return rpc.ServeJoin(gctx, m.Port.Listener(pki.ALPNJoin), h, m.Log) })
 	g.Go(func() error { return m.announce(gctx) })
-	g.Go(func() error { return m.duties(gctx) })
+	g.Go(func() error { return m.runLeaderTasks(gctx) })
 	g.Go(func() error { return m.compare(gctx) })
 	err := g.Wait()
-	stopRaft() // last, so that leadership is handed over when no request is under way
+	stopRaft() // last, so that leadership is transferred with no requests in flight
 	return errors.Join(err, <-raftDone)
 }
 
-// ServeWorker answers on l, the API's part of the control port, as a node does that is no manager,
-// until ctx ends or a manager takes over.
+// ServeWorker serves a worker's API on l until ctx is done or a manager takes over the listener.
 func ServeWorker(
 	ctx context.Context, l net.Listener, cred *pki.Credentials, hello overlay.Hello,
 	holder rpc.Holder, log *slog.Logger,
@@ -227,7 +227,7 @@ func ServeWorker(
 	return rpc.Serve(ctx, l, h, log)
 }
 
-// FactsFor is api.Source's; nil before the cluster is made.
+// FactsFor implements rpc.Source. It returns nil before the cluster is initialized.
 func (m *Manager) FactsFor(n overlay.NodeID) *overlay.Facts {
 	if !m.state.View().Ready() {
 		return nil

@@ -48,17 +48,17 @@ func (m *memory) SaveFacts(f *overlay.Facts) error {
 	return nil
 }
 
-// view is an Observer that sees what the test says.
+// view is a fake Observer.
 type view struct {
 	mu     sync.Mutex
 	down   map[overlay.NodeID]bool
 	claims map[overlay.NetworkID][]*overlay.Claim
 	routes map[overlay.NodeID][]netip.Prefix
 	old    map[overlay.NodeID]overlay.Hello       // of nodes that run another build
-	unread map[overlay.NetworkID][]*overlay.Claim // claims only after a Refresh of their owner
+	unread map[overlay.NetworkID][]*overlay.Claim // become claims when their owner is refreshed
 }
 
-// Suspended are the nodes that are down, since the beginning of 2001.
+// Suspended returns the nodes that are down, all since the start of 2001.
 func (v *view) Suspended() map[overlay.NodeID]time.Time {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -100,7 +100,7 @@ func (v *view) Record(n overlay.NodeID) (overlay.NodeRecord, bool) {
 	return r, true
 }
 
-// says makes a node one that says hello so.
+// says sets the hello that a node announces.
 func (v *view) says(h *host, hello overlay.Hello) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -122,7 +122,7 @@ func (v *view) Claims(n overlay.NetworkID) []*overlay.Claim {
 	return v.claims[n]
 }
 
-// host is a node as far as managers are concerned: what the daemon wires, without the rest.
+// host is the part of a daemon that deals with managers.
 type host struct {
 	t       *testing.T
 	name    string
@@ -135,14 +135,14 @@ type host struct {
 	view    *view
 	manager *Manager
 	holder  *keeper
-	clock   atomic.Int64 // nanoseconds that it goes fast
+	clock   atomic.Int64 // clock offset in nanoseconds
 
 	watching atomic.Bool // set once watcher is, which TLS handshakes read concurrently
 
 	ctx     context.Context
 	stop    context.CancelFunc
 	running sync.WaitGroup
-	quit    func() // ends the manager, or what answers in its place
+	quit    func() // stops the manager or the worker's API
 }
 
 func logger() *slog.Logger {
@@ -176,7 +176,7 @@ func (h *host) facts() *overlay.Facts {
 	return h.watcher.Facts()
 }
 
-// now is the time by the host's clock.
+// now returns the time on the host's clock.
 func (h *host) now() time.Time { return time.Now().Add(time.Duration(h.clock.Load())) }
 
 // enter opens the control port of a member and starts what every node runs.
@@ -219,7 +219,7 @@ func (h *host) watch(first *overlay.Facts) {
 	h.running.Go(func() { _ = h.watcher.Run(h.ctx) })
 }
 
-// role starts what the node's role asks for, in place of what ran before.
+// role replaces the running manager or worker with run.
 func (h *host) role(run func(context.Context)) {
 	if h.quit != nil {
 		h.quit()
@@ -268,16 +268,16 @@ var params = overlay.Params{
 
 var anyPort = netip.MustParseAddrPort("127.0.0.1:0")
 
-// found makes a cluster of one manager.
+// found creates a cluster with one manager.
 func found(t *testing.T) (*host, overlay.TokenReply) {
 	return foundAt(t, state.Level, hello)
 }
 
-// foundAt is found at a feature level, by a build that says hello so.
+// foundAt is like found, with the given feature level and hello.
 func foundAt(t *testing.T, level int, says overlay.Hello) (*host, overlay.TokenReply) {
 	h := newHost(t, "n1")
 	h.view.says(h, says)
-	// The port is not known before it listens, and the founding names it: draw one first.
+	// The cluster needs the port before the host listens, so pick a free one first.
 	probe, err := control.Listen(anyPort, mustCredentials(t), logger())
 	if err != nil {
 		t.Fatal(err)
@@ -337,7 +337,7 @@ func token(t *testing.T, s string) pki.Token {
 	return tok
 }
 
-// join brings another host in through a manager.
+// join joins a new host through a manager.
 func join(t *testing.T, via *host, name, tok string) *host {
 	t.Helper()
 	h := newHost(t, name)
@@ -393,12 +393,12 @@ func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(15 * time.Second); !ok(); time.Sleep(2 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("no %s in time", what)
+			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-// three makes a cluster of three managers.
+// three creates a cluster with three managers.
 func three(t *testing.T) []*host {
 	t.Helper()
 	a, _ := found(t)
@@ -462,14 +462,14 @@ func TestInitJoinGrant(t *testing.T) {
 	if err != nil || l.Node != b.id.Node || len(l.Grants) == 0 {
 		t.Fatalf("%+v %v", l, err)
 	}
-	eventually(t, "lease in the facts", func() bool {
+	eventually(t, "lease in the cluster state", func() bool {
 		return b.facts().Revision >= g.Revision && len(b.facts().Leases[net.ID]) == 1
 	})
-	eventually(t, "lease in the manager's facts", func() bool {
+	eventually(t, "lease in the manager's cluster state", func() bool {
 		return len(a.facts().Leases[net.ID]) == 1
 	})
 	if id, _ := a.watcher.Source(); id != a.id.Node {
-		t.Errorf("the manager follows %q", id)
+		t.Errorf("the manager's node watches %q, want itself", id)
 	}
 	row := overlay.NetworkRow{}
 	if err := b.do("GET", "/v1/networks/blue", nil,
@@ -478,7 +478,7 @@ func TestInitJoinGrant(t *testing.T) {
 		t.Errorf("%+v %v", row, err)
 	}
 
-	// A network with endpoints stays, though the manager has not heard of them yet.
+	// A network with endpoints is not removed, even if the manager has not seen them yet.
 	a.view.mu.Lock()
 	a.view.unread = map[overlay.NetworkID][]*overlay.Claim{
 		net.ID: {
@@ -515,7 +515,7 @@ func TestInitJoinGrant(t *testing.T) {
 	if err := b.do("DELETE", "/v1/networks/blue", nil, nil); err != nil {
 		t.Error(err)
 	}
-	eventually(t, "end of the network", func() bool { return b.facts().Networks.Len() == 0 })
+	eventually(t, "removal of the network", func() bool { return b.facts().Networks.Len() == 0 })
 	if err := b.do("GET", "/v1/networks/blue", nil, nil); overlay.KindOf(err) != overlay.NotFound {
 		t.Errorf("%v", err)
 	}
@@ -549,9 +549,9 @@ func TestJoinRefused(t *testing.T) {
 		{"used up", a.port.Addr().String(), single.Token, "n3", overlay.Denied, "token"},
 		{"token of another cluster", a.port.Addr().String(), foreign.Token, "n3", overlay.Denied, "another cluster"},
 		{"name taken", a.port.Addr().String(), tok.Token, "n1", overlay.Exists, "n1"},
-		{"nobody there", "127.0.0.1:1", tok.Token, "n3", overlay.Unavailable, "can't be reached"},
-		{"a worker", w.port.Addr().String(), tok.Token, "n3", overlay.Denied, "no manager"},
-		{"no port", "127.0.0.1", tok.Token, "n3", overlay.Invalid, "malformed"},
+		{"nobody there", "127.0.0.1:1", tok.Token, "n3", overlay.Unavailable, "cannot reach"},
+		{"a worker", w.port.Addr().String(), tok.Token, "n3", overlay.Denied, "not a manager"},
+		{"no port", "127.0.0.1", tok.Token, "n3", overlay.Invalid, "invalid manager address"},
 		{"expired", a.port.Addr().String(), short.Token, "n3", overlay.Denied, "expired"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -585,7 +585,7 @@ func TestFollowersForward(t *testing.T) {
 		if h == l {
 			continue
 		}
-		h.client.SetManagers([]rpc.Manager{{ID: h.id.Node, Control: h.port.Addr()}}) // itself alone
+		h.client.SetManagers([]rpc.Manager{{ID: h.id.Node, Control: h.port.Addr()}}) // only itself
 		name := fmt.Sprintf("net%d", i)
 		if err := h.do("POST", "/v1/networks", spec(name), nil); err != nil {
 			t.Fatal(err)
@@ -602,7 +602,7 @@ func TestFollowersForward(t *testing.T) {
 		}
 		if w := join(t, h, fmt.Sprintf("w%d", i),
 			tok.Token); w.facts().Nodes[w.id.Node].Role != overlay.Worker {
-			t.Errorf("who joins through a follower is %+v", w.facts().Nodes[w.id.Node])
+			t.Errorf("node joined through a follower = %+v", w.facts().Nodes[w.id.Node])
 		}
 	}
 	var nodes []overlay.NodeRow
@@ -618,7 +618,7 @@ func TestFollowersForward(t *testing.T) {
 	}
 }
 
-// The leader goes; writes from the others go on, once each.
+// Writes continue after the leader stops.
 func TestLeaderStops(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
@@ -631,7 +631,7 @@ func TestLeaderStops(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("write after %v", time.Since(begin))
-	eventually(t, "facts on the host whose manager stopped", func() bool {
+	eventually(t, "the write to reach the other host", func() bool {
 		return other.facts().Networks.Len() == 1
 	})
 }
@@ -651,7 +651,7 @@ func TestPromoteDemoteLeave(t *testing.T) {
 		nil); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "promotion in the facts", func() bool {
+	eventually(t, "promotion in the cluster state", func() bool {
 		return b.facts().Nodes[b.id.Node].Role == overlay.Manager
 	})
 	renew(b)
@@ -659,20 +659,20 @@ func TestPromoteDemoteLeave(t *testing.T) {
 	b.runManager()
 	b.watcher.SetLocal(b.manager)
 	eventually(t, "second voter", func() bool { return countVoters(a) == 2 })
-	eventually(t, "facts from the own state", func() bool {
+	eventually(t, "switch to the local manager", func() bool {
 		id, _ := b.watcher.Source()
 		return id == b.id.Node
 	})
 
-	// The leader is demoted: it hands over first.
+	// The leader transfers leadership before it is demoted.
 	if err := a.do("PATCH", "/v1/nodes/n1", overlay.NodeUpdate{Role: overlay.Worker},
 		nil); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "new leader alone", func() bool {
+	eventually(t, "new leader as the only voter", func() bool {
 		return b.manager.raft.Leads() && countVoters(b) == 1
 	})
-	eventually(t, "demotion in the facts", func() bool {
+	eventually(t, "demotion in the cluster state", func() bool {
 		return a.facts().Nodes[a.id.Node].Role == overlay.Worker
 	})
 	a.watcher.SetLocal(nil)
@@ -690,7 +690,7 @@ func TestPromoteDemoteLeave(t *testing.T) {
 	if err := a.client.Leave(ctx(t)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the removal, told to the removed node", func() bool {
+	eventually(t, "the removed node to see its removal", func() bool {
 		_, ok := a.facts().Removals[a.id.Node]
 		return ok
 	})
@@ -703,7 +703,7 @@ func TestPromoteDemoteLeave(t *testing.T) {
 	}
 }
 
-// joinAt dials one manager and asks to be taken in.
+// joinAt dials one manager and asks to join.
 func joinAt(
 	ctx context.Context, at string, token pki.Token, r rpc.JoinRequest,
 ) (rpc.JoinReply, error) {
@@ -728,7 +728,7 @@ func renew(h *host) {
 	h.client.Close()
 }
 
-// Without a quorum reads fail in time and name --stale, writes fail in time.
+// Without a quorum, reads and writes fail promptly, and reads suggest --stale.
 func TestNoQuorum(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
@@ -756,9 +756,8 @@ func TestNoQuorum(t *testing.T) {
 	}
 }
 
-// A request that was executed, and whose answer was lost, is answered as the first time, though
-// what it removed is gone.
-func TestRemovingIsRepeatable(t *testing.T) {
+// A retried removal gets the first attempt's result, although the object is gone.
+func TestRemovalIsIdempotent(t *testing.T) {
 	a, tok := found(t)
 	join(t, a, "n2", tok.Token)
 	leaver := join(t, a, "n3", tok.Token)

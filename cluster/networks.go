@@ -14,13 +14,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// networks makes, changes and removes networks, and lists them and their endpoints.
+// networks creates, updates, removes and lists networks, and lists their endpoints.
 type networks struct {
 	*consensus
 	leases *leases
 }
 
-// Networks are the rows of `network ls`, sorted by name.
+// Networks returns all networks, sorted by name.
 func (ns *networks) Networks(context.Context) ([]overlay.NetworkRow, error) {
 	all := []overlay.NetworkRow{}
 	v := ns.state.View()
@@ -30,21 +30,21 @@ func (ns *networks) Networks(context.Context) ([]overlay.NetworkRow, error) {
 	return all, nil
 }
 
-// Network is the row of one network, by name, ID or prefix.
+// Network returns a network by name, ID or ID prefix.
 func (ns *networks) Network(_ context.Context, ref string) (overlay.NetworkRow, error) {
 	n, err := ns.findNetwork(ref)
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	row := ns.noted(n)
+	row := ns.rowWithNotes(n)
 	if !n.Encrypted && n.Driver == overlay.DriverOverlay {
 		row.Notes = append(row.Notes,
-			"not encrypted: a host on the underlay that forges the source address of a participant can send into it; make it with --encrypted where that matters")
+			"not encrypted: a host on the underlay can inject packets by spoofing a participant's source address; create the network with --encrypted to prevent that")
 	}
 	return row, nil
 }
 
-// CreateNetwork makes a network.
+// CreateNetwork creates a network.
 func (ns *networks) CreateNetwork(
 	ctx context.Context, s overlay.NetworkSpec,
 ) (overlay.NetworkRow, error) {
@@ -52,10 +52,10 @@ func (ns *networks) CreateNetwork(
 		return overlay.NetworkRow{}, err
 	}
 	var err error
-	if s.Parents, err = ns.placed(s.Parents); err != nil {
+	if s.Parents, err = ns.resolveParents(s.Parents); err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	if err := ns.beside(s, ""); err != nil {
+	if err := ns.checkSharedParent(s, ""); err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	if err := ns.avoidsTransit(s.Subnets); err != nil {
@@ -65,24 +65,25 @@ func (ns *networks) CreateNetwork(
 		return overlay.NetworkRow{}, err
 	}
 	if done, _ := ns.answered(ctx, "network"); !done {
-		if err := room("network", ns.state.View().CountNetworks(), maxNetworks); err != nil {
+		if err := checkLimit("network", ns.state.View().CountNetworks(), maxNetworks); err != nil {
 			return overlay.NetworkRow{}, err
 		}
 	}
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails
 	res, err := propose[state.NetworkResult](ctx, ns.consensus, "network", state.CreateNetwork{
-		ID: overlay.NewID[overlay.NetworkID](id), Spec: s, Avoid: ns.avoid(ns.state.View()),
+		ID: overlay.NewID[overlay.NetworkID](id), Spec: s, Avoid: ns.routesToAvoid(ns.state.View()),
 	})
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	return ns.noted(res.Network), nil
+	return ns.rowWithNotes(res.Network), nil
 }
 
-// beside refuses a network that can't stand on a link beside others there. Two that are made in one
-// moment may slip through: the state has no such rule, and each node's agent gives an address once.
-func (ns *networks) beside(s overlay.NetworkSpec, id overlay.NetworkID) error {
+// checkSharedParent returns an error if a network conflicts with another on the same parent
+// interface. The state machine does not enforce this, so concurrent requests may both pass; each
+// node's agent still assigns an address only once.
+func (ns *networks) checkSharedParent(s overlay.NetworkSpec, id overlay.NetworkID) error {
 	if !s.IsOnHostSegment() {
 		return nil
 	}
@@ -96,8 +97,8 @@ func (ns *networks) beside(s overlay.NetworkSpec, id overlay.NetworkID) error {
 	return nil
 }
 
-// placed are parents by the IDs of the nodes that people call by their names.
-func (ns *networks) placed(p overlay.Parents) (overlay.Parents, error) {
+// resolveParents replaces the node names in p with node IDs.
+func (ns *networks) resolveParents(p overlay.Parents) (overlay.Parents, error) {
 	if p == nil {
 		return nil, nil
 	}
@@ -119,9 +120,9 @@ func (ns *networks) placed(p overlay.Parents) (overlay.Parents, error) {
 func (ns *networks) UpdateNetwork(
 	ctx context.Context, ref string, u overlay.NetworkUpdate,
 ) (overlay.NetworkRow, error) {
-	// Who may make networks could else have a workload speak for others in one of somebody else's.
+	// Otherwise any worker could let a workload spoof addresses in someone else's network.
 	if !u.Allow.IsZero() && rpc.CallerOf(ctx).Role != overlay.Manager {
-		return overlay.NetworkRow{}, overlay.Errorf(overlay.Denied, "what workloads of a network are allowed is not a worker's to change; run the command on a manager")
+		return overlay.NetworkRow{}, overlay.Errorf(overlay.Denied, "a worker cannot change what a network's workloads are allowed; run the command on a manager")
 	}
 	if err := overlay.ValidateReserve(u.Labels); err != nil {
 		return overlay.NetworkRow{}, err
@@ -133,12 +134,12 @@ func (ns *networks) UpdateNetwork(
 	if err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	if u.Parents, err = ns.placed(u.Parents); err != nil {
+	if u.Parents, err = ns.resolveParents(u.Parents); err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	next, err := ipam.Update(n.NetworkSpec, u)
 	if err == nil {
-		err = ns.beside(next, n.ID)
+		err = ns.checkSharedParent(next, n.ID)
 	}
 	if err != nil {
 		return overlay.NetworkRow{}, err
@@ -150,14 +151,14 @@ func (ns *networks) UpdateNetwork(
 	for try := range tries {
 		res, err := propose[state.NetworkResult](ctx, ns.consensus, fmt.Sprint("network ", try), c)
 		if err == nil {
-			return ns.noted(res.Network), nil
+			return ns.rowWithNotes(res.Network), nil
 		}
 		if try == tries-1 || len(u.Allow.Addresses) == 0 || overlay.KindOf(err) != overlay.Exists {
 			return overlay.NetworkRow{}, err
 		}
-		// an address may idle in a node's lease
-		p := pressing{leases: ns.leases, network: n, try: try, refused: err}
-		if err := p.press(ctx, "", rpc.GrantRequest{Addrs: u.Allow.Addresses}); err != nil {
+		// The address may be idle in a node's lease.
+		p := leaseReclaimer{leases: ns.leases, network: n, try: try, refused: err}
+		if err := p.reclaim(ctx, "", rpc.GrantRequest{Addrs: u.Allow.Addresses}); err != nil {
 			return overlay.NetworkRow{}, err
 		}
 	}
@@ -180,8 +181,8 @@ func (ns *networks) UpdateCluster(
 	return res.Params, err
 }
 
-// RemoveNetwork removes a network that has no endpoints, or says who holds it. A manager may not
-// have heard of all, since it has just started or a participant is cut off: it asks them.
+// RemoveNetwork removes a network, unless it has endpoints. It asks the participants first, because
+// a manager that has just started or is partitioned may not know all endpoints.
 func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
 	if done, err := ns.answered(ctx, "network"); done {
 		return err
@@ -191,11 +192,11 @@ func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
 		return err
 	}
 	v := ns.state.View()
-	wait, cancel := context.WithTimeout(ctx, askTime)
+	wait, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
 	if err := ns.Observer.Refresh(wait, slices.Collect(maps.Keys(v.Leases(n.ID)))); err != nil {
 		return overlay.Errorf(overlay.InUse,
-			"a participant of network %s does not say whether it has endpoints in it (%w); start it, or `heddle node rm` it if it is gone",
+			"cannot check whether network %s has endpoints because a participant is unreachable (%w); start it, or remove it with `heddle node rm` if it is gone",
 			n.Name, err)
 	}
 	if ends := ns.endpoints(v, n); len(ends) > 0 {
@@ -211,7 +212,7 @@ func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
 	return err
 }
 
-// Endpoints are all endpoints that this manager sees, sorted by node and name.
+// Endpoints returns all endpoints known to this manager, sorted by node and name.
 func (ns *networks) Endpoints(context.Context) ([]overlay.Endpoint, error) {
 	all := []overlay.Endpoint{}
 	v := ns.state.View()
@@ -230,12 +231,12 @@ func (ns *networks) networkRow(v *state.View, n overlay.Network) overlay.Network
 	return rows.Network(n, v.Nodes, v.Leases(n.ID), ns.Observer.Claims(n.ID))
 }
 
-// noted is the row of one network with what the operator should know of it.
-func (ns *networks) noted(n overlay.Network) overlay.NetworkRow {
+// rowWithNotes returns a network's row with warnings for the operator.
+func (ns *networks) rowWithNotes(n overlay.Network) overlay.NetworkRow {
 	v := ns.state.View()
 	row := ns.networkRow(v, n)
-	if !n.IsOnHostSegment() { // else its subnet is the one that nodes are on
-		row.Notes = append(row.Notes, ns.hides(v, n.Subnets)...)
+	if !n.IsOnHostSegment() { // otherwise it is meant to overlap the nodes' subnet
+		row.Notes = append(row.Notes, ns.shadowedRoutes(v, n.Subnets)...)
 	}
 	row.Notes = append(row.Notes, rows.Overlaps(n, ns.state.Overlapping(n))...)
 	return row

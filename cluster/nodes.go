@@ -11,7 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// nodes takes nodes in and out, and changes them.
+// nodes adds, updates and removes nodes.
 type nodes struct {
 	*consensus
 	voters *voters
@@ -19,18 +19,18 @@ type nodes struct {
 	levels *levels
 }
 
-// Join takes a node in and makes its certificate.
+// Join adds a node and issues its certificate.
 func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (reply rpc.JoinReply, err error) {
 	if err := overlay.CheckVersion("join", r.V); err != nil {
 		return reply, err
 	}
 	t := pki.Token{}
 	if copy(t.Secret[:], r.Secret) != len(t.Secret) || len(r.Secret) != len(t.Secret) {
-		return reply, overlay.Errorf(overlay.Invalid, "the join request holds no token")
+		return reply, overlay.Errorf(overlay.Invalid, "join request has no token")
 	}
 	nodes := ns.state.View().Nodes
 	if _, again := nodes[r.Node]; !again {
-		if err := room("node", len(nodes), maxNodes); err != nil {
+		if err := checkLimit("node", len(nodes), maxNodes); err != nil {
 			return reply, err
 		}
 	}
@@ -45,10 +45,10 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (reply rpc.JoinRep
 		return err
 	}
 	if ns.tokens.roleOf(t) == overlay.Manager {
-		said := func(overlay.NodeID) (overlay.NodeRecord, bool) {
+		record := func(overlay.NodeID) (overlay.NodeRecord, bool) {
 			return overlay.NodeRecord{Hello: r.Hello}, true
 		}
-		err = ns.levels.admit(overlay.Node{Name: r.Name}, said, join)
+		err = ns.levels.admit(overlay.Node{Name: r.Name}, record, join)
 	} else {
 		err = join()
 	}
@@ -64,7 +64,7 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (reply rpc.JoinRep
 	}, nil
 }
 
-// certify makes the certificate that goes with a row.
+// certify issues a certificate for a node's row.
 func (ns *nodes) certify(row overlay.Node, revision uint64) (rpc.Certificate, error) {
 	v := ns.state.View()
 	ca, err := pki.LoadCA(v.CA, v.CAKey)
@@ -77,7 +77,7 @@ func (ns *nodes) certify(row overlay.Node, revision uint64) (rpc.Certificate, er
 	return rpc.Certificate{Place: v.Place, Cert: der, CA: v.CA, Former: v.Former}, err
 }
 
-// Renew makes a certificate for the key and the role of the calling node's row.
+// Renew issues a certificate for the calling node's registered key and current role.
 func (ns *nodes) Renew(ctx context.Context) (rpc.Certificate, error) {
 	v, node := ns.state.View(), rpc.CallerOf(ctx).Node
 	row, ok := v.Nodes[node]
@@ -88,7 +88,7 @@ func (ns *nodes) Renew(ctx context.Context) (rpc.Certificate, error) {
 	return ns.certify(row, v.Revision)
 }
 
-// UpdateSelf changes where the calling node answers.
+// UpdateSelf changes the calling node's addresses.
 func (ns *nodes) UpdateSelf(ctx context.Context, a rpc.Addresses) (overlay.Node, error) {
 	res, err := propose[state.NodeResult](ctx, ns.consensus, "self", state.UpdateNode{
 		Node: rpc.CallerOf(ctx).Node, Control: a.Control, Gossip: a.Gossip,
@@ -96,7 +96,7 @@ func (ns *nodes) UpdateSelf(ctx context.Context, a rpc.Addresses) (overlay.Node,
 	return res.Node, err
 }
 
-// Leave takes the calling node out, which has no endpoints.
+// Leave removes the calling node, which must have no endpoints.
 func (ns *nodes) Leave(ctx context.Context) error {
 	row, ok := ns.state.View().Nodes[rpc.CallerOf(ctx).Node]
 	if !ok {
@@ -111,7 +111,7 @@ func (ns *nodes) Leave(ctx context.Context) error {
 	return err
 }
 
-// RemoveNode puts another node out for good; with force also one that is up.
+// RemoveNode permanently removes another node. A node that is up is removed only with force.
 func (ns *nodes) RemoveNode(ctx context.Context, ref string, force bool) error {
 	if done, err := ns.answered(ctx, "remove"); done {
 		return err
@@ -121,7 +121,7 @@ func (ns *nodes) RemoveNode(ctx context.Context, ref string, force bool) error {
 		return err
 	}
 	if row.ID == rpc.CallerOf(ctx).Node {
-		return overlay.Errorf(overlay.Invalid, "node %s is this node; run `heddle leave` here",
+		return overlay.Errorf(overlay.Invalid, "cannot remove node %s from itself; run `heddle leave` instead",
 			row.Name)
 	}
 	if status, _ := ns.Observer.Peer(row.ID); status == "ready" && !force {
@@ -163,7 +163,7 @@ func (ns *nodes) UpdateNode(
 		row = res.Node
 	default:
 		return overlay.NodeRow{}, overlay.Errorf(overlay.Invalid,
-			"availability %q is unknown; use active, pause or drain", u.Availability)
+			"invalid availability %q; use active, pause or drain", u.Availability)
 	}
 	switch u.Role {
 	case "":
@@ -172,7 +172,7 @@ func (ns *nodes) UpdateNode(
 	case overlay.Worker:
 		err = ns.voters.demote(ctx, row, "demote")
 	default:
-		err = overlay.Errorf(overlay.Invalid, "role %q is unknown; use manager or worker", u.Role)
+		err = overlay.Errorf(overlay.Invalid, "invalid role %q; use manager or worker", u.Role)
 	}
 	if err != nil {
 		return overlay.NodeRow{}, err
@@ -189,7 +189,7 @@ func (ns *nodes) promote(ctx context.Context, row overlay.Node) error {
 	})
 }
 
-// Nodes are the rows of `node ls`, sorted by name.
+// Nodes returns all nodes, sorted by name.
 func (ns *nodes) Nodes(context.Context) ([]overlay.NodeRow, error) {
 	votes := ns.voters.votes()
 	rows := []overlay.NodeRow{}
@@ -209,8 +209,8 @@ func (ns *nodes) nodeRow(n overlay.Node, votes map[overlay.NodeID]bool) overlay.
 	if n.ID == ns.Self {
 		r.Status, r.Version = "ready", ns.Hello.Version
 	}
-	if said, ok := ns.Observer.Record(n.ID); ok {
-		r.Complete(said)
+	if record, ok := ns.Observer.Record(n.ID); ok {
+		r.Complete(record)
 	}
 	switch leader, _ := ns.voters.Leader(); {
 	case n.Role != overlay.Manager:

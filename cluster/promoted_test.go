@@ -6,8 +6,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A manager is off while it is demoted, and promoted again. Its log says that it has a vote, and the
-// others know nothing of it: it asks for a vote as a new one does.
+// A manager is demoted and promoted again while it is down. Its log still lists it as a voter but
+// the others' does not, so it must rejoin Raft like a new manager.
 func TestAManagerMissesItsDemotion(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)

@@ -7,8 +7,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// mayPublish refuses a worker ports that are not on the cluster's list: a service takes them on
-// nodes that are not the worker's. Managers may publish any.
+// mayPublish returns an error if a worker publishes ports outside the cluster's allowlist, because
+// a service opens them on other nodes too. Managers may publish any port.
 func (ss *services) mayPublish(ctx context.Context, ports []overlay.Publish) error {
 	if rpc.CallerOf(ctx).Role == overlay.Manager {
 		return nil
@@ -24,7 +24,7 @@ func (ss *services) mayPublish(ctx context.Context, ports []overlay.Publish) err
 		}
 		if !list.Has(want) {
 			return overlay.Errorf(overlay.Denied,
-				"workers may publish services at the ports %s alone, and not at %s; ask for it on a manager, or put it on the list there with `heddle update --publishable-ports %s`",
+				"workers may publish only ports %s, not %s; run the command on a manager, or allow the port there with `heddle update --publishable-ports %s`",
 				list, overlay.PortList{want}, list.With(want))
 		}
 	}

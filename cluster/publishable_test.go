@@ -8,7 +8,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A worker takes no port of other hosts that the managers have not listed; what is published stays.
+// A worker may publish only ports on the allowlist. Ports that are already published are not
+// affected.
 func TestWorkersPublishWhatIsListed(t *testing.T) {
 	a, tok := found(t)
 	b := join(t, a, "n2", tok.Token)
@@ -30,28 +31,28 @@ func TestWorkersPublishWhatIsListed(t *testing.T) {
 	}
 	r := web("blue")
 	r.Publish = at(22)
-	denied("a worker makes a service", b.do("POST", "/v1/services", r, nil))
+	denied("a worker creates a service", b.do("POST", "/v1/services", r, nil))
 	r.Publish[0].Count = 2000
 	if err := b.do("POST", "/v1/services", r, nil); overlay.KindOf(err) != overlay.Denied {
-		t.Errorf("a worker publishes a range of which a part is listed: %v", err)
+		t.Errorf("a worker published a range that is only partly allowed: %v", err)
 	}
 	r.Publish = at(22)
 	if err := a.do("POST", "/v1/services", r, nil); err != nil {
-		t.Fatal("a manager may: ", err)
+		t.Fatal("a manager was denied: ", err)
 	}
 	if err := b.do("PATCH", "/v1/services/web",
 		overlay.ServiceUpdate{Labels: map[string]string{"a": "b"}, Publish: at(80)},
 		nil); err != nil {
-		t.Error("what the service has already is not asked for again: ", err)
+		t.Error("an already published port was checked again: ", err)
 	}
 	drop := []overlay.ProtoPort{{Proto: "tcp", Port: 22}}
-	denied("a worker takes it back",
+	denied("a worker publishes the port again",
 		b.do("PATCH", "/v1/services/web",
 			overlay.ServiceUpdate{DropPublish: drop, Publish: at(22)}, nil))
 
 	list := overlay.ClusterUpdate{Publishable: overlay.PortList{{First: 22, Last: 22}}}
 	if err := b.do("PATCH", "/v1/cluster", list, nil); overlay.KindOf(err) != overlay.Denied {
-		t.Errorf("a worker lists ports: %v", err)
+		t.Errorf("a worker changed the allowlist: %v", err)
 	}
 	var p overlay.Params
 	if err := a.do("PATCH", "/v1/cluster", list, &p); err != nil || p.Publishable.String() != "22" {
@@ -59,16 +60,16 @@ func TestWorkersPublishWhatIsListed(t *testing.T) {
 	}
 	if err := b.do("PATCH", "/v1/services/web",
 		overlay.ServiceUpdate{DropPublish: drop, Publish: at(22)}, nil); err != nil {
-		t.Error("a worker publishes what is listed: ", err)
+		t.Error("a worker was denied an allowed port: ", err)
 	}
 	if err := b.do("PATCH", "/v1/services/web", overlay.ServiceUpdate{Publish: at(0)},
 		nil); overlay.KindOf(err) != overlay.Denied {
-		t.Errorf("a worker gets any free port, though none is listed: %v", err)
+		t.Errorf("a worker got a dynamic port that is not allowed: %v", err)
 	}
 }
 
-// A worker changes networks, but not what their workloads are allowed.
-func TestAllowancesAreAManagersWord(t *testing.T) {
+// A worker may update networks, but not their allowances.
+func TestOnlyManagersChangeAllowances(t *testing.T) {
 	a, tok := found(t)
 	b := join(t, a, "n2", tok.Token)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {

@@ -13,15 +13,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Alone is what a manager goes on with when the others are lost for good.
+// RecoveryInput is the input for recovering a cluster with a single manager.
 type Alone = state.Alone
 
-// ErrCurrent says that a manager's disk was not set back.
+// ErrCurrent means that a manager's disk was not rolled back.
 var ErrCurrent = state.ErrCurrent
 
-// AskOthers asks all other nodes that the facts name, and those that these name, what they hold of
-// the managers' word that is later than a revision. Who does not answer within a moment is left
-// out.
+// CollectState fetches cached cluster state newer than since from all other nodes in f, and from
+// the nodes that those know of. Nodes that do not respond in time are omitted.
 func AskOthers(
 	ctx context.Context, all *rpc.Holders, f *overlay.Facts, since uint64,
 ) map[overlay.NodeID]overlay.Held {
@@ -34,12 +33,12 @@ func AskOthers(
 			asked[id] = true
 		}
 		var g errgroup.Group
-		g.SetLimit(askWidth)
+		g.SetLimit(nodeConcurrency)
 		var mu sync.Mutex
 		named := map[overlay.NodeID]overlay.Node{}
 		for id := range nodes {
 			g.Go(func() error {
-				wait, cancel := context.WithTimeout(ctx, askTime)
+				wait, cancel := context.WithTimeout(ctx, nodeTimeout)
 				defer cancel()
 				h, err := all.Held(wait, id, since)
 				if err != nil {
@@ -85,15 +84,15 @@ func addUpdates(
 	return true
 }
 
-// Logged is the revision to which this manager's log leads. Without a quorum the manager itself
-// does not know yet what of it counts.
+// LoggedRevision returns the revision reached by replaying this manager's whole log. Without a
+// quorum, the manager cannot tell which entries are committed.
 func (m *Manager) Logged() (uint64, error) {
 	s := state.New()
 	err := m.raft.Replay(machine{s})
 	return s.View().Revision, err
 }
 
-// TryAlone says what Recover would do.
+// PlanRecovery is a dry run of Recover.
 func (m *Manager) TryAlone(a Alone) (overlay.Recovery, error) {
 	s := state.New()
 	if err := m.raft.Replay(machine{s}); err != nil {
@@ -102,8 +101,8 @@ func (m *Manager) TryAlone(a Alone) (overlay.Recovery, error) {
 	return s.Recover(a)
 }
 
-// Recover makes this manager the only one, in the cluster's next epoch. It is called between Open
-// and Run; close the manager when it fails.
+// Recover starts a new epoch with this node as the only manager. Call it between Open and Run, and
+// close the manager if it fails.
 func (m *Manager) Recover(a Alone, control netip.AddrPort) (r overlay.Recovery, err error) {
 	err = m.raft.Recover(control, func() (uint64, error) {
 		var err error
@@ -113,7 +112,7 @@ func (m *Manager) Recover(a Alone, control netip.AddrPort) (r overlay.Recovery, 
 	return r, err
 }
 
-// Led returns when this manager leads, and answers.
+// Led waits until this manager is the leader and ready to serve.
 func (vs *voters) Led(ctx context.Context) error {
 	for {
 		changed := vs.raft.LeaderChanged()
@@ -124,7 +123,7 @@ func (vs *voters) Led(ctx context.Context) error {
 		case <-changed:
 		case <-ctx.Done():
 			return overlay.Errorf(overlay.Unavailable,
-				"this manager does not lead yet: %w", context.Cause(ctx))
+				"this manager is not the leader yet: %w", context.Cause(ctx))
 		}
 	}
 }

@@ -11,14 +11,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Backup is the state as this manager has it; it is current on the leader.
+// Backup returns a snapshot of this manager's state, which is current on the leader.
 func (m *Manager) Backup(context.Context) (overlay.Backup, error) {
 	var b bytes.Buffer
 	err := m.state.Snapshot().Write(&b)
 	return overlay.Backup{State: b.Bytes()}, err
 }
 
-// BackupAlone is all that this manager has, where no leader says what of it counts.
+// BackupLocal returns a snapshot of this manager's whole log, including entries that may be
+// uncommitted. It needs no leader.
 func (m *Manager) BackupAlone() (overlay.Backup, error) {
 	s := state.New()
 	if err := m.raft.Replay(machine{s}); err != nil {
@@ -30,17 +31,17 @@ func (m *Manager) BackupAlone() (overlay.Backup, error) {
 	return overlay.Backup{State: b.Bytes(), Alone: true, Age: age}, err
 }
 
-// NewNode is what a node that comes in says of itself.
+// NewNode is a joining node's description of itself.
 type NewNode = state.NewNode
 
-// Saved is a cluster as a backup has it, with its secrets.
+// Saved is a cluster loaded from a backup. It contains the cluster's secrets.
 type Saved struct {
 	state []byte
 	*state.View
-	facts *overlay.Facts // as its managers had them
+	facts *overlay.Facts // as a manager sees it
 }
 
-// NewSaved reads the State of a Backup.
+// NewSaved parses the State field of a Backup.
 func NewSaved(b []byte) (*Saved, error) {
 	s := state.New()
 	if err := s.Restore(bytes.NewReader(b)); err != nil {
@@ -48,18 +49,18 @@ func NewSaved(b []byte) (*Saved, error) {
 	}
 	v := s.View()
 	if !v.Ready() {
-		return nil, overlay.Errorf(overlay.Invalid, "the backup has no cluster")
+		return nil, overlay.Errorf(overlay.Invalid, "the backup contains no cluster")
 	}
 	return &Saved{b, v, s.FactsFor(v.Managers()[0].ID)}, nil
 }
 
-// Facts are what the cluster's managers had agreed on.
+// Facts returns the cluster state in the backup.
 func (s *Saved) Facts() *overlay.Facts { return s.facts }
 
-// Anytime is later than all revisions, for a manager that does not know yet when it begins.
+// Anytime is higher than every revision. It is for a manager whose first revision is not known yet.
 const Anytime uint64 = math.MaxUint64
 
-// Manager is the identity of a node that becomes the cluster's manager at a revision.
+// Manager returns id with a manager certificate issued at the given revision.
 func (s *Saved) Manager(id pki.Identity, revision uint64, now time.Time) (pki.Identity, error) {
 	ca, err := pki.LoadCA(s.CA, s.CAKey)
 	if err != nil {
@@ -74,7 +75,7 @@ func (s *Saved) Manager(id pki.Identity, revision uint64, now time.Time) (pki.Id
 	return id.Joined(s.Place, cert, s.CA, s.Former...)
 }
 
-// Try says what Restore would do, and at which revision it would begin.
+// Try is a dry run of Restore. It also returns the first revision of the new epoch.
 func (s *Saved) Try(n NewNode, a Alone) (r overlay.Recovery, revision uint64, err error) {
 	return s.restore(state.New(), n, a)
 }
@@ -91,8 +92,8 @@ func (s *Saved) restore(
 	return r, to.View().Revision, err
 }
 
-// Restore makes this manager, which has no log, the only one of a saved cluster, in its next epoch.
-// It is called between Open and Run; close the manager when it fails.
+// Restore starts a new epoch of a saved cluster with this node, which has no log, as the only
+// manager. Call it between Open and Run, and close the manager if it fails.
 func (m *Manager) Restore(s *Saved, n NewNode, a Alone) (r overlay.Recovery, err error) {
 	if err := m.raft.Bootstrap(n.Control); err != nil {
 		return r, err

@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A host that was in no cluster goes on by the backup of one whose only host is gone. A manager gives
-// the same backup with a leader and, from its log, without one.
+// A new host restores the backup of a cluster whose only host is gone. A manager produces the same
+// backup with a leader and, from its log, without one.
 func TestRestore(t *testing.T) {
 	old, token := found(t)
 	if _, err := old.manager.CreateNetwork(ctx(t), overlay.NetworkSpec{Name: "net", Driver: overlay.DriverOverlay, IPv4: true}); err != nil {
@@ -27,7 +27,7 @@ func TestRestore(t *testing.T) {
 	old.openManager()
 	alone, err := old.manager.BackupAlone()
 	if err != nil || string(alone.State) != string(b.State) || !alone.Alone || alone.Age >= 0 {
-		t.Errorf("without a leader it gives %d bytes, of %v ago, %v", len(alone.State), alone.Age, err)
+		t.Errorf("backup without a leader: %d bytes, age %v, %v", len(alone.State), alone.Age, err)
 	}
 	if err := old.manager.Close(); err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func TestRestore(t *testing.T) {
 	h.openManager()
 	r, err := h.manager.Restore(saved, self, a)
 	if err != nil || r.Epoch != 2 || strings.Join(r.Removed, " ") != "n1" {
-		t.Fatalf("it says %+v, %v", r, err)
+		t.Fatalf("Restore = %+v, %v", r, err)
 	}
 	h.runManager()
 	if err := h.manager.Led(ctx(t)); err != nil {
@@ -72,6 +72,6 @@ func TestRestore(t *testing.T) {
 	}
 	w := join(t, h, "w1", token.Token)
 	if row := h.manager.state.View().Nodes[w.id.Node]; row.Role != overlay.Worker {
-		t.Errorf("by a token of before came in %+v", row)
+		t.Errorf("node joined with a token from the backup = %+v", row)
 	}
 }

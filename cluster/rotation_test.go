@@ -26,8 +26,8 @@ func (h *host) takeKeys(ctx context.Context, revision uint64) error {
 	return err
 }
 
-// load has hosts ask each other, each time by a new connection, until stop is called. Errors are
-// failures of the test, but those of who is down.
+// load makes the hosts contact each other on new connections until stop is called. Errors fail the
+// test unless a host is marked down.
 func load(t *testing.T, hosts []*host) (down func(*host), stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var mu sync.Mutex
@@ -64,9 +64,9 @@ func load(t *testing.T, hosts []*host) (down func(*host), stop func()) {
 	}
 }
 
-// All keys are replaced while everybody talks with everybody, by connections that are new each time.
-// A node lacks them for a while, the leader ends meanwhile, another node is off until it is over, and
-// one joins by a token from before. Nobody is refused.
+// All keys are rotated while all nodes keep opening new connections. One node is slow to take them,
+// the leader stops midway, another node is offline throughout, and one joins with an older token.
+// No connection is refused.
 func TestAllKeysAreReplacedUnderLoad(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
@@ -118,7 +118,7 @@ func TestAllKeysAreReplacedUnderLoad(t *testing.T) {
 		f := h.facts()
 		if bytes.Equal(f.CA, before.CA) || !bytes.Equal(h.cred.Identity().CA, f.CA) ||
 			bytes.Equal(f.GossipKeys[0], before.GossipKeys[0]) {
-			t.Errorf("%s goes by an old key", h.name)
+			t.Errorf("%s still uses an old key", h.name)
 		}
 		if err := f.Trust().CheckRing(); err != nil {
 			t.Error(err)
@@ -130,11 +130,11 @@ func TestAllKeysAreReplacedUnderLoad(t *testing.T) {
 	back.watch(before)
 	back.runWorker()
 	if err := back.do("GET", "/v1/nodes", nil, nil); err != nil {
-		t.Errorf("who was away is refused: %v", err)
+		t.Errorf("the returning node was refused: %v", err)
 	}
-	eventually(t, "facts of who was away", func() bool { return back.facts().Ring[0].ID != old })
+	eventually(t, "cluster state on the returning node", func() bool { return back.facts().Ring[0].ID != old })
 	if err := back.takeKeys(ctx(t), 0); err != nil {
-		t.Errorf("who was away gets no certificate: %v", err)
+		t.Errorf("the returning node got no certificate: %v", err)
 	}
 	fresh := join(t, next, "fresh", tok.Token)
 	for _, h := range []*host{back, fresh, slow} {
@@ -146,7 +146,7 @@ func TestAllKeysAreReplacedUnderLoad(t *testing.T) {
 	}
 }
 
-// A removed node's certificate ends everywhere within a second: on managers and workers.
+// A removed node's certificate is soon rejected by all managers and workers.
 func TestARemovalEndsTheCertificateEverywhere(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
@@ -174,8 +174,8 @@ func TestARemovalEndsTheCertificateEverywhere(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, h := range hosts {
-			h.watcher.Leave(l.manager.FactsFor(l.id.Node).Removals) // as gossip tells it
-			eventually(t, "end at "+h.name, func() bool { return !accepted(h) })
+			h.watcher.Leave(l.manager.FactsFor(l.id.Node).Removals) // as gossip would
+			eventually(t, "rejection by "+h.name, func() bool { return !accepted(h) })
 		}
 	}
 }

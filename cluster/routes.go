@@ -11,11 +11,12 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls/rows"
 )
 
-// maxAvoid bounds the routes that a command carries. Nodes mostly have the same ones.
+// maxAvoid limits the routes in one command. Most nodes have the same routes.
 const maxAvoid = 1024
 
-// avoid are the routes of all nodes that lie in the cluster's pools: no subnet is chosen there.
-func (ns *networks) avoid(v *state.View) []netip.Prefix {
+// routesToAvoid returns the nodes' routes that overlap the address pools. Automatic subnets must
+// not overlap them.
+func (ns *networks) routesToAvoid(v *state.View) []netip.Prefix {
 	var out []netip.Prefix
 	for id := range v.Nodes {
 		r, _ := ns.Observer.Record(id)
@@ -25,13 +26,14 @@ func (ns *networks) avoid(v *state.View) []netip.Prefix {
 			}
 		}
 	}
-	// the widest matter most
+	// Keep the widest.
 	slices.SortFunc(out, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
 	return out[:min(len(out), maxAvoid)]
 }
 
-// hides is a line for each route of a node that a subnet hides from the workloads of a network.
-func (ns *networks) hides(v *state.View, subnets []overlay.Subnet) (notes []string) {
+// shadowedRoutes returns a warning for each node route that a subnet makes unreachable for
+// workloads.
+func (ns *networks) shadowedRoutes(v *state.View, subnets []overlay.Subnet) (notes []string) {
 	byRoute := map[[2]netip.Prefix][]string{}
 	for _, id := range slices.Sorted(maps.Keys(v.Nodes)) {
 		r, _ := ns.Observer.Record(id)

@@ -8,8 +8,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Automatic subnets stay clear of what nodes route; a subnet that hides a route says so.
-func TestSubnetsAndTheNodesRoutes(t *testing.T) {
+// Automatic subnets avoid the nodes' routes, and an explicit subnet that shadows a route gets a
+// warning.
+func TestSubnetsAvoidNodeRoutes(t *testing.T) {
 	all, seen := alone(t)
 	ns := networks{consensus: all}
 	seen.routes = map[overlay.NodeID][]netip.Prefix{all.Self: {
@@ -48,9 +49,9 @@ func TestSubnetsAndTheNodesRoutes(t *testing.T) {
 	}
 }
 
-// A shared macvlan has the subnet that its nodes are on: that hides nothing. What holds for each of
-// them is said.
-func TestASegmentHidesNoRoute(t *testing.T) {
+// A shared macvlan network uses the nodes' own subnet, so it gets no shadowing warning, only the
+// note about host access.
+func TestMacvlanShadowsNoRoute(t *testing.T) {
 	all, seen := alone(t)
 	ns := networks{consensus: all}
 	seen.routes = map[overlay.NodeID][]netip.Prefix{

@@ -14,28 +14,28 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A change costs a manager and the watcher of its node the same among 6,000 networks as among
-// 100. What is compared is the time of the processor, so that it does not matter what else runs.
+// A change costs a manager and its node's watcher about the same with 6,000 networks as with 100.
+// The test compares CPU time, so other load does not matter.
 func TestAChangeAmongManyNetworks(t *testing.T) {
 	h, _ := found(t)
 	fill(t, h, 0, 100)
 	few := costOfChange(t, h)
 	fill(t, h, 100, 6000)
 	many := costOfChange(t, h)
-	t.Logf("to make and remove a network takes %v among 100, %v among 6,000", few, many)
+	t.Logf("creating and removing a network takes %v among 100, %v among 6,000", few, many)
 	if many > 2*few {
-		t.Errorf("to make and remove a network takes %v among 6,000, and %v among 100", many, few)
+		t.Errorf("creating and removing a network takes %v among 6,000, but %v among 100", many, few)
 	}
 
 	fill(t, h, 6000, maxNetworks)
 	begin := used(t)
 	_, err := h.manager.CreateNetwork(ctx(t), spec("too-many"))
 	if took := used(t) - begin; overlay.KindOf(err) != overlay.Exhausted || took > time.Second/10 {
-		t.Errorf("one network more than the cluster takes in: %v, after %v", err, took)
+		t.Errorf("one network over the limit: %v, after %v", err, took)
 	}
 }
 
-// fill makes the networks from one number to another.
+// fill creates the networks numbered from from up to to.
 func fill(t *testing.T, h *host, from, to int) {
 	t.Helper()
 	var g errgroup.Group
@@ -43,7 +43,7 @@ func fill(t *testing.T, h *host, from, to int) {
 	for i := from; i < to; i++ {
 		g.Go(func() error {
 			s := spec(fmt.Sprint("n", i))
-			s.IPv4 = false // the pools have 8,192 of such subnets
+			s.IPv4 = false // the pools hold only 8,192 IPv4 subnets
 			_, err := h.manager.CreateNetwork(ctx(t), s)
 			return err
 		})
@@ -53,7 +53,7 @@ func fill(t *testing.T, h *host, from, to int) {
 	}
 }
 
-// costOfChange is what it takes to make a network and remove it, until the node's facts say so.
+// costOfChange returns the median CPU time to create and remove a network, until the node sees it.
 func costOfChange(t *testing.T, h *host) time.Duration {
 	t.Helper()
 	var took []time.Duration
@@ -66,7 +66,7 @@ func costOfChange(t *testing.T, h *host) time.Duration {
 		if err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, "the facts know", func() bool {
+		eventually(t, "the change to reach the node", func() bool {
 			return h.facts().Revision >= h.manager.state.View().Revision
 		})
 		took = append(took, used(t)-begin)
@@ -75,7 +75,7 @@ func costOfChange(t *testing.T, h *host) time.Duration {
 	return took[len(took)/2]
 }
 
-// used is the processor's time that this process has had.
+// used returns the CPU time that this process has used.
 func used(t *testing.T) time.Duration {
 	t.Helper()
 	var u syscall.Rusage

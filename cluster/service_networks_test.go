@@ -8,7 +8,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A service is moved by the names of networks, and found by its own where it is in several.
+// A service is moved using network names, and its own name works even while it is in several
+// networks.
 func TestServiceChangesNetworks(t *testing.T) {
 	a, _ := found(t)
 	if err := errors.Join(a.do("POST", "/v1/networks", spec("blue"), nil), a.do("POST", "/v1/networks", spec("red"), nil),
@@ -23,10 +24,10 @@ func TestServiceChangesNetworks(t *testing.T) {
 		return row
 	}
 	if row := update(overlay.ServiceUpdate{Networks: []overlay.NetworkID{"red"}}); row.Network != "blue" || len(row.Publish) != 1 {
-		t.Errorf("in red too: %+v", row)
+		t.Errorf("after adding red: %+v", row)
 	}
 	if row := update(overlay.ServiceUpdate{DropNetworks: []overlay.NetworkID{"blue"}}); row.Network != "red" || len(row.Publish) != 1 || len(row.VIPs) != 2 {
-		t.Errorf("no more in blue: %+v", row)
+		t.Errorf("after dropping blue: %+v", row)
 	}
 	for want, u := range map[string]overlay.ServiceUpdate{
 		`no network "none"`:  {Networks: []overlay.NetworkID{"none"}},

@@ -17,7 +17,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls/rows"
 )
 
-// services makes, changes, removes and lists services.
+// services creates, updates, removes and lists services.
 type services struct {
 	*consensus
 	holders *rpc.Holders
@@ -34,7 +34,7 @@ func (ss *services) findService(ref string) (*overlay.Service, error) {
 		})
 }
 
-// Services are the rows of `service ls`, sorted by network and name.
+// Services returns all services, sorted by network and name.
 func (ss *services) Services(context.Context) ([]overlay.ServiceRow, error) {
 	v, all := ss.state.View(), []overlay.ServiceRow{}
 	of := map[overlay.NetworkID][]overlay.Service{}
@@ -48,7 +48,7 @@ func (ss *services) Services(context.Context) ([]overlay.ServiceRow, error) {
 	return all, nil
 }
 
-// Service is the row of one service; see overlay.FindService for what ref may be.
+// Service returns one service. See overlay.FindService for the forms of ref.
 func (ss *services) Service(_ context.Context, ref string) (overlay.ServiceRow, error) {
 	s, err := ss.findService(ref)
 	if err != nil {
@@ -57,7 +57,7 @@ func (ss *services) Service(_ context.Context, ref string) (overlay.ServiceRow, 
 	return ss.serviceRow(*s), nil
 }
 
-// CreateService makes a service.
+// CreateService creates a service.
 func (ss *services) CreateService(
 	ctx context.Context, r overlay.ServiceRequest,
 ) (overlay.ServiceRow, error) {
@@ -68,22 +68,22 @@ func (ss *services) CreateService(
 	if err := r.Validate(); err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if err := ss.heeded(r.Policy); err != nil {
+	if err := ss.checkPolicySupported(r.Policy); err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if err := ss.tunnelled(r.Publish); err != nil {
+	if err := ss.checkWireGuardPorts(r.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	var err error
-	if r.Publish, err = ss.readable(r.Ports, r.Publish); err != nil {
+	if r.Publish, err = ss.compatiblePorts(r.Ports, r.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	n, err := ss.serving(r.Network)
+	n, err := ss.findServiceNetwork(r.Network)
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	if done, _ := ss.answered(ctx, "service"); !done {
-		if err := room("service", len(ss.state.View().Services()), maxServices); err != nil {
+		if err := checkLimit("service", len(ss.state.View().Services()), maxServices); err != nil {
 			return overlay.ServiceRow{}, err
 		}
 	}
@@ -96,23 +96,23 @@ func (ss *services) CreateService(
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	return ss.published(ctx, res.Service, r.Publish), nil
+	return ss.rowWithPortConflicts(ctx, res.Service, r.Publish), nil
 }
 
-// serving is a network in which services can be.
-func (ss *services) serving(ref string) (overlay.Network, error) {
+// findServiceNetwork looks up a network and checks that it supports services.
+func (ss *services) findServiceNetwork(ref string) (overlay.Network, error) {
 	n, err := ss.findNetwork(ref)
 	if err == nil && !n.SpansNodes() {
 		err = overlay.Errorf(overlay.Unsupported,
-			"network %s is one of each node (driver %s), where workloads of different nodes do not reach each other; make the service in another network",
+			"network %s (driver %s) does not connect workloads across nodes; create the service in another network",
 			n.Name, n.Driver)
 	}
 	return n, err
 }
 
-// placed is an update with its networks by their IDs, and the service that it is about. Who takes
-// one off a network need not say which of its rows is meant.
-func (ss *services) placed(ref string, u overlay.ServiceUpdate) (
+// resolveUpdate returns the service that ref names, and u with network names replaced by IDs. If
+// ref is ambiguous, the first network being dropped selects the row.
+func (ss *services) resolveUpdate(ref string, u overlay.ServiceUpdate) (
 	*overlay.Service, overlay.ServiceUpdate, error,
 ) {
 	add, drop := u.Networks, u.DropNetworks
@@ -125,14 +125,14 @@ func (ss *services) placed(ref string, u overlay.ServiceUpdate) (
 		u.DropNetworks = append(u.DropNetworks, n.ID)
 	}
 	for _, name := range add {
-		n, err := ss.serving(string(name))
+		n, err := ss.findServiceNetwork(string(name))
 		if err != nil {
 			return nil, u, err
 		}
 		u.Networks = append(u.Networks, n.ID)
 	}
 	if have := len(ss.state.View().Services()); len(add) > 0 {
-		if err := room("service", have+len(add)-1, maxServices); err != nil {
+		if err := checkLimit("service", have+len(add)-1, maxServices); err != nil {
 			return nil, u, err
 		}
 	}
@@ -145,7 +145,7 @@ func (ss *services) placed(ref string, u overlay.ServiceUpdate) (
 	return s, u, err
 }
 
-// UpdateService changes what can change in a service.
+// UpdateService changes a service's mutable settings.
 func (ss *services) UpdateService(
 	ctx context.Context, ref string, u overlay.ServiceUpdate,
 ) (overlay.ServiceRow, error) {
@@ -155,17 +155,17 @@ func (ss *services) UpdateService(
 	if err := u.Validate(); err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if err := ss.heeded(u.Policy.Apply(overlay.Policy{})); err != nil {
+	if err := ss.checkPolicySupported(u.Policy.Apply(overlay.Policy{})); err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if err := ss.tunnelled(u.Publish); err != nil {
+	if err := ss.checkWireGuardPorts(u.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	var err error
-	if u.Publish, err = ss.readable(u.Ports, u.Publish); err != nil {
+	if u.Publish, err = ss.compatiblePorts(u.Ports, u.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	s, u, err := ss.placed(ref, u)
+	s, u, err := ss.resolveUpdate(ref, u)
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
@@ -179,12 +179,12 @@ func (ss *services) UpdateService(
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	return ss.published(ctx, res.Service, u.Publish), nil
+	return ss.rowWithPortConflicts(ctx, res.Service, u.Publish), nil
 }
 
-// tunnelled refuses to publish the ports of the nodes' WireGuard devices, which the state does not
-// know.
-func (ss *services) tunnelled(ports []overlay.Publish) error {
+// checkWireGuardPorts returns an error if a port is used by a node's WireGuard device. The state
+// machine does not know those ports.
+func (ss *services) checkWireGuardPorts(ports []overlay.Publish) error {
 	ports = slices.DeleteFunc(slices.Clone(ports), func(p overlay.Publish) bool {
 		return p.Proto != "udp"
 	})
@@ -199,7 +199,7 @@ func (ss *services) tunnelled(ports []overlay.Publish) error {
 		for _, w := range r.WireGuard.Tunnels {
 			if slices.ContainsFunc(ports, func(p overlay.Publish) bool { return p.Has(w.Port) }) {
 				return overlay.Errorf(overlay.Exists,
-					"port %d/udp is where WireGuard of node %s listens; take another, or 0 for a free one",
+					"port %d/udp is in use by WireGuard on node %s; choose another, or 0 for any free port",
 					w.Port, n.Name)
 			}
 		}
@@ -207,14 +207,14 @@ func (ss *services) tunnelled(ports []overlay.Publish) error {
 	return nil
 }
 
-// readable are published ports as all nodes read them: ranges are one entry, unless a node runs a
-// build that knows none.
-func (ss *services) readable(
+// compatiblePorts returns published ports in a form that all nodes support: as ranges, unless a
+// node's version predates them.
+func (ss *services) compatiblePorts(
 	own []overlay.ServicePort, published []overlay.Publish,
 ) ([]overlay.Publish, error) {
 	var old []overlay.Node
 	for id, n := range ss.state.View().Nodes {
-		if said, ok := ss.Observer.Record(id); ok && said.Hello.Level() < overlay.PortsLevel {
+		if record, ok := ss.Observer.Record(id); ok && record.Hello.Level() < overlay.PortsLevel {
 			old = append(old, n)
 		}
 	}
@@ -226,12 +226,12 @@ func (ss *services) readable(
 		return nil, overlay.Waits(doing, overlay.PortsLevel,
 			overlay.Behind(overlay.PortsLevel, old, ss.Observer.Record))
 	}
-	return published, nil // what else is too new the state refuses
+	return published, nil // the state machine rejects any other new feature
 }
 
-// heeded refuses a policy while a node may run a build that would pass over it, and so let
-// everybody call. Those builds hide clients as it is.
-func (ss *services) heeded(p overlay.Policy) error {
+// checkPolicySupported returns an error if a node's version would ignore the policy and so admit
+// every client. HideClient is exempt because those versions always hide clients.
+func (ss *services) checkPolicySupported(p overlay.Policy) error {
 	if p.HideClient = false; p.IsZero() {
 		return nil
 	}
@@ -250,8 +250,8 @@ func hasSCTP(own []overlay.ServicePort, published []overlay.Publish) bool {
 		slices.ContainsFunc(published, func(p overlay.Publish) bool { return p.Proto == "sctp" })
 }
 
-// speaksSCTP says whether a service of a network has a port of SCTP.
-func speaksSCTP(v *state.View, id overlay.NetworkID) bool {
+// usesSCTP reports whether a service in the network has an SCTP port.
+func usesSCTP(v *state.View, id overlay.NetworkID) bool {
 	for _, s := range v.Services() {
 		if s.Network == id && hasSCTP(s.Ports, s.Publish) {
 			return true
@@ -260,8 +260,8 @@ func speaksSCTP(v *state.View, id overlay.NetworkID) bool {
 	return false
 }
 
-// limitsCallers says whether a service of a network lets not everybody call.
-func limitsCallers(v *state.View, id overlay.NetworkID) bool {
+// usesAllowFrom reports whether a service in the network has a source allowlist.
+func usesAllowFrom(v *state.View, id overlay.NetworkID) bool {
 	for _, s := range v.Services() {
 		if s.Network == id && len(s.Policy.AllowFrom) > 0 {
 			return true
@@ -270,22 +270,22 @@ func limitsCallers(v *state.View, id overlay.NetworkID) bool {
 	return false
 }
 
-// keepTime is how long nodes are asked which of a service's published ports stay theirs.
-const keepTime = time.Second
+// portCheckTimeout limits the wait for nodes to report port conflicts.
+const portCheckTimeout = time.Second
 
-// published is the row of a service whose ports are new, with those that nodes keep for programs of
-// their own.
-func (ss *services) published(
+// rowWithPortConflicts returns a service's row. If ports were just published, it lists those on
+// which a local process of some node is listening.
+func (ss *services) rowWithPortConflicts(
 	ctx context.Context, s overlay.Service, ports []overlay.Publish,
 ) overlay.ServiceRow {
 	row := ss.serviceRow(s)
 	if len(ports) == 0 {
 		return row
 	}
-	ctx, cancel := context.WithTimeout(ctx, keepTime)
+	ctx, cancel := context.WithTimeout(ctx, portCheckTimeout)
 	defer cancel()
 	var g errgroup.Group
-	g.SetLimit(askWidth)
+	g.SetLimit(nodeConcurrency)
 	var mu sync.Mutex
 	down := ss.Observer.Suspended()
 	for id, n := range ss.state.View().Nodes {
@@ -300,8 +300,8 @@ func (ss *services) published(
 		}
 		g.Go(func() error {
 			kept, err := ss.holders.Of(id).Keeps(ctx, here)
-			if err != nil { // it may be a build that can't say
-				ss.Log.Debug("ask a node which published ports stay its own",
+			if err != nil { // older versions lack this request
+				ss.Log.Debug("failed to check a node for port conflicts",
 					"node", n.Name, "err", err)
 			}
 			mu.Lock()
@@ -321,7 +321,7 @@ func (ss *services) published(
 	return row
 }
 
-// RemoveService removes a service. Its endpoints stay as they are.
+// RemoveService removes a service. Its endpoints are not affected.
 func (ss *services) RemoveService(ctx context.Context, ref string) error {
 	if done, err := ss.answered(ctx, "service"); done {
 		return err
@@ -339,7 +339,7 @@ func (ss *services) serviceRow(s overlay.Service) overlay.ServiceRow {
 	return ss.serviceRows(ss.state.View(), s.Network, []overlay.Service{s})[0]
 }
 
-// serviceRows are the rows of services of one network.
+// serviceRows returns the rows for services of one network.
 func (ss *services) serviceRows(
 	v *state.View, id overlay.NetworkID, some []overlay.Service,
 ) []overlay.ServiceRow {

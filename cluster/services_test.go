@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// behind puts an endpoint of a node behind a service, as this manager's gossip sees it.
+// behind adds a backend of a service to the fake gossip view.
 func (v *view) behind(
 	network overlay.NetworkID, service string, node overlay.NodeID, n byte, health string,
 ) {
@@ -50,7 +50,7 @@ func TestServices(t *testing.T) {
 	a.view.behind(blue.ID, "web", b.id.Node, 2, "healthy")
 	a.view.behind(blue.ID, "web", c.id.Node, 3, "unhealthy: connection refused")
 	a.view.behind(blue.ID, "other", b.id.Node, 4, "")
-	// of a node that was removed
+	// This one is on a removed node.
 	a.view.behind(blue.ID, "web", overlay.NodeID(strings.Repeat("f", 32)), 5, "")
 
 	var made overlay.ServiceRow
@@ -93,7 +93,7 @@ func TestServices(t *testing.T) {
 	}
 	if _, err := get(b, "web"); overlay.KindOf(err) != overlay.Invalid ||
 		!strings.Contains(err.Error(), "write NETWORK/NAME, which is one of blue/web, red/web") {
-		t.Errorf("a name of two networks: %v", err)
+		t.Errorf("a name that exists in two networks: %v", err)
 	}
 	for _, ref := range []string{
 		"blue/web", string(made.ID), made.ID.Short(), string(blue.ID) + "/web",
@@ -113,7 +113,7 @@ func TestServices(t *testing.T) {
 	a.view.mu.Unlock()
 	if r, err := get(c, "blue/web"); err != nil || r.Backends[0].Out != "suspended" ||
 		!r.Backends[0].Used || r.Backends[0].Since.Unix() != 978307200 {
-		t.Errorf("with its only good node taken for dead: %+v %v", r, err)
+		t.Errorf("with its only healthy node down: %+v %v", r, err)
 	}
 	var updated overlay.ServiceRow
 	u := overlay.ServiceUpdate{
@@ -125,7 +125,7 @@ func TestServices(t *testing.T) {
 		len(updated.Publish) != 0 {
 		t.Errorf("%+v %v", updated, err)
 	}
-	eventually(t, "end of it where nothing leads to it", func() bool {
+	eventually(t, "the unpublished service to vanish from a non-participant", func() bool {
 		return c.facts().Services.Len()+c.facts().Networks.Len() == 0
 	})
 	if err := b.do("DELETE", "/v1/networks/red", nil, nil); overlay.KindOf(err) != overlay.InUse ||
@@ -135,7 +135,7 @@ func TestServices(t *testing.T) {
 	if err := b.do("DELETE", "/v1/services/blue%2Fweb", nil, nil); err != nil {
 		t.Error(err)
 	}
-	eventually(t, "end of the service", func() bool { return b.facts().Services.Len() == 0 })
+	eventually(t, "removal of the service", func() bool { return b.facts().Services.Len() == 0 })
 	if _, err := get(b, "blue/web"); overlay.KindOf(err) != overlay.NotFound ||
 		!strings.Contains(err.Error(), "heddle service ls") {
 		t.Errorf("%v", err)
@@ -158,7 +158,7 @@ func TestServices(t *testing.T) {
 		},
 	} {
 		if err := do(); overlay.KindOf(err) != overlay.Exists ||
-			!strings.Contains(err.Error(), "port 5379/udp is where WireGuard of node n") {
+			!strings.Contains(err.Error(), "port 5379/udp is in use by WireGuard on node n") {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -168,8 +168,8 @@ func TestServices(t *testing.T) {
 	}
 }
 
-// A range is one entry where all nodes read that, and ports one by one as long as one does not.
-// What it can't read at all waits for it.
+// A port range is one entry if all nodes support that, and single ports otherwise. Anything that an
+// old node cannot represent is rejected.
 func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 	a, tok := found(t)
 	b := join(t, a, "n2", tok.Token)
@@ -188,7 +188,7 @@ func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 	many := overlay.Publish{Port: 30000, Target: 30000, Count: 10000, Proto: "udp"}
 	a.view.says(b, before())
 	if r, err := create("few", few); err != nil || len(r.Publish) != 3 {
-		t.Errorf("beside an old node: %v, %v", r.Publish, err)
+		t.Errorf("with an old node: %v, %v", r.Publish, err)
 	}
 	for name, p := range map[string]overlay.Publish{
 		"many": many, "sctp": {Port: 3868, Target: 3868, Proto: "sctp"},
@@ -196,16 +196,16 @@ func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 	} {
 		if _, err := create(name, p); overlay.KindOf(err) != overlay.Unsupported ||
 			!strings.Contains(err.Error(), "waits for n2 (heddle 0.1.0") {
-			t.Errorf("%s beside an old node: %v", name, err)
+			t.Errorf("%s with an old node: %v", name, err)
 		}
 	}
 	a.view.says(b, hello)
 	few.Port = 9000
 	if r, err := create("some", few); err != nil || len(r.Publish) != 1 || r.Publish[0].Count != 3 {
-		t.Errorf("beside new ones: %v, %v", r.Publish, err)
+		t.Errorf("with only new nodes: %v, %v", r.Publish, err)
 	}
 	if r, err := create("many", many); err != nil || len(r.Publish) != 1 {
-		t.Errorf("beside new ones: %v, %v", r.Publish, err)
+		t.Errorf("with only new nodes: %v, %v", r.Publish, err)
 	}
 	if _, err := create("sctp", overlay.Publish{
 		Port: 3868, Target: 3868, Proto: "sctp",
@@ -216,12 +216,12 @@ func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 	asks := rpc.WithCaller(ctx(t), rpc.Caller{Node: b.id.Node})
 	_, err := a.manager.Grant(asks, rpc.GrantRequest{Network: "blue"})
 	if overlay.KindOf(err) != overlay.Unsupported {
-		t.Errorf("an old node enters a network with SCTP: %v", err)
+		t.Errorf("an old node joined a network with SCTP: %v", err)
 	}
 }
 
 // A published target is a port of the service, also for its health check.
-func TestPublishedPortsLeadSomewhere(t *testing.T) {
+func TestPublishedTargetIsServicePort(t *testing.T) {
 	a, _ := found(t)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
@@ -250,9 +250,8 @@ func TestPublishedPortsLeadSomewhere(t *testing.T) {
 	}
 }
 
-// Whoever publishes a service hears which of its ports nodes keep for programs of their own, and of
-// which.
-func TestPublishedPortsThatStayTheHosts(t *testing.T) {
+// Publishing a service reports the ports on which nodes' own processes are listening.
+func TestPublishReportsHostPortConflicts(t *testing.T) {
 	a, tok := found(t)
 	b := join(t, a, "n2", tok.Token)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
@@ -284,8 +283,8 @@ func TestPublishedPortsThatStayTheHosts(t *testing.T) {
 	}
 }
 
-// A request that comes again, since its answer was lost, is answered as the first time.
-func TestServiceRequestsAreRepeatable(t *testing.T) {
+// A retried request gets the first attempt's result.
+func TestServiceRequestsAreIdempotent(t *testing.T) {
 	a, _ := found(t)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
@@ -306,7 +305,7 @@ func TestServiceRequestsAreRepeatable(t *testing.T) {
 		}
 	}
 	if ids[0] != ids[1] {
-		t.Errorf("two services %v were made of one request", ids)
+		t.Errorf("one request created two services: %v", ids)
 	}
 	for range 2 {
 		if err := a.manager.RemoveService(rpc.WithRequest(ctx(t), "remove"), "web"); err != nil {

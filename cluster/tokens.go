@@ -21,13 +21,13 @@ const (
 	managerTokenLife = time.Hour
 )
 
-// tokens makes, revokes and lists join tokens, and answers hosts that show one before they join.
+// tokens creates, revokes and lists join tokens, and checks those that joining nodes present.
 type tokens struct {
 	*consensus
-	guests guests
+	attempts joinAttempts
 }
 
-// Tokens are the tokens that a node may still join by, the newest first.
+// Tokens returns the valid join tokens, newest first.
 func (ts *tokens) Tokens(context.Context) ([]overlay.TokenRow, error) {
 	rows, now := []overlay.TokenRow{}, ts.Now().Unix()
 	for _, t := range ts.state.View().Tokens {
@@ -41,7 +41,7 @@ func (ts *tokens) Tokens(context.Context) ([]overlay.TokenRow, error) {
 	return rows, nil
 }
 
-// CreateToken makes a join token and the line to paste.
+// CreateToken creates a join token and returns it with the join command.
 func (ts *tokens) CreateToken(
 	ctx context.Context, r overlay.TokenRequest,
 ) (overlay.TokenReply, error) {
@@ -53,7 +53,7 @@ func (ts *tokens) CreateToken(
 		state.CreateToken{Token: t}))
 }
 
-// RotateTokens makes a join token and revokes all others of its role.
+// RotateTokens creates a join token and revokes all others of the same role.
 func (ts *tokens) RotateTokens(
 	ctx context.Context, r overlay.TokenRequest,
 ) (overlay.TokenReply, error) {
@@ -65,7 +65,7 @@ func (ts *tokens) RotateTokens(
 		state.RotateTokens{Token: t}))
 }
 
-// RevokeToken makes a token useless.
+// RevokeToken revokes a join token.
 func (ts *tokens) RevokeToken(ctx context.Context, ref string) error {
 	var all []string
 	for id := range ts.state.View().Tokens {
@@ -79,7 +79,7 @@ func (ts *tokens) RevokeToken(ctx context.Context, ref string) error {
 	return err
 }
 
-// newToken draws a token as asked for, with the defaults of its role.
+// newToken generates the requested token, using its role's defaults.
 func (ts *tokens) newToken(
 	ctx context.Context, r overlay.TokenRequest,
 ) (state.NewToken, string, error) {
@@ -90,7 +90,7 @@ func (ts *tokens) newToken(
 		life, uses = managerTokenLife, 1
 	default:
 		return state.NewToken{}, "", overlay.Errorf(overlay.Invalid,
-			"role %q is unknown; use worker or manager", r.Role)
+			"invalid role %q; use worker or manager", r.Role)
 	}
 	if r.TTL != nil {
 		life = *r.TTL
@@ -100,11 +100,11 @@ func (ts *tokens) newToken(
 	}
 	if life < 0 || (life > 0 && life < time.Second) {
 		return state.NewToken{}, "", overlay.Errorf(overlay.Invalid,
-			"--ttl %v is too short; use a second or more, or 0 for no end", life)
+			"--ttl %v is too short; use at least 1s, or 0 for no expiry", life)
 	}
 	if uses < 0 {
 		return state.NewToken{}, "", overlay.Errorf(overlay.Invalid,
-			"--uses %d is negative; use 0 for any number", uses)
+			"--uses %d is negative; use 0 for unlimited uses", uses)
 	}
 	var id [6]byte
 	_, _ = rand.Read(id[:]) // never fails
@@ -138,7 +138,7 @@ func (ts *tokens) tokenReply(text string) func(state.TokenResult,
 	}
 }
 
-// JoinLine is the line to paste on a host that is to join.
+// JoinLine returns the command that joins a host to the cluster.
 func JoinLine(manager netip.AddrPort, token string) string {
 	at := manager.Addr().String()
 	if manager.Port() != control.DefaultPort {

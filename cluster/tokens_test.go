@@ -7,8 +7,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A request for a token whose answer was lost is answered by the token that was made, which works.
-func TestATokenIsAskedForTwice(t *testing.T) {
+// A retried token request returns the same, working token.
+func TestCreateTokenIsIdempotent(t *testing.T) {
 	a, _ := found(t)
 	first, err := a.manager.CreateToken(rpc.WithRequest(ctx(t), "one"),
 		overlay.TokenRequest{Role: overlay.Worker})
@@ -18,7 +18,7 @@ func TestATokenIsAskedForTwice(t *testing.T) {
 	again, err := a.manager.CreateToken(rpc.WithRequest(ctx(t), "one"),
 		overlay.TokenRequest{Role: overlay.Worker})
 	if err != nil || again.Token != first.Token || again.Row.ID != first.Row.ID {
-		t.Errorf("asked again: another token (%v)", err)
+		t.Errorf("the retry returned a different token (%v)", err)
 	}
 	other, err := a.manager.CreateToken(rpc.WithRequest(ctx(t), "two"),
 		overlay.TokenRequest{Role: overlay.Worker})

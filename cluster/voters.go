@@ -13,18 +13,18 @@ import (
 )
 
 const (
-	announceEvery = 100 * time.Millisecond
-	missedEvery   = time.Second // is looked whether a manager with a vote hears of a leader
-	nearEnough    = 64          // log entries that a manager may lack when it gets its vote
+	announceEvery       = 100 * time.Millisecond
+	leaderCheckInterval = time.Second // how often a voter checks that it has a leader
+	maxVoterLag         = 64          // log entries that a manager may lack when it becomes a voter
 )
 
-// voters are the managers as servers of Raft: who leads, who has a vote, who gets and loses one.
+// voters manages the Raft configuration: the leader, voters and non-voters.
 type voters struct {
 	*consensus
 	raft *raftnode.Node
 }
 
-// Leader, LeaderChanged and Verify are api.Backend's.
+// Leader, LeaderChanged and Verify implement rpc.Backend.
 
 func (vs *voters) Leader() (overlay.NodeID, bool)   { return vs.raft.Leader(), vs.raft.Leads() }
 func (vs *voters) LeaderChanged() <-chan struct{}   { return vs.raft.LeaderChanged() }
@@ -39,21 +39,23 @@ func (vs *voters) Beat() rpc.Beat {
 	return b
 }
 
-// Voter says whether this manager has its vote.
+// Voter reports whether this manager is a Raft voter.
 func (vs *voters) Voter() bool { return vs.raft.Votes() }
 
-// Forgot says that this manager has no log: it must not run before it is admitted.
+// Forgot reports whether this manager has no log. If so, call Admit before Run.
 func (vs *voters) Forgot() bool { return vs.raft.Forgot() }
 
-// Admit waits, where this manager has no log, for the leader's word from when on it has no vote.
-// What it acknowledged or voted before is forgotten: until it has caught up it must do neither.
-// Of two managers the other has all that was ever acknowledged, and can't lead without this one.
+// Admit waits, if this manager has no log, until the leader has made it a non-voter. It has lost
+// its earlier votes and acknowledgements, so it must not give new ones until it has caught up.
+//
+// With two managers there is no wait: the other one has every acknowledged entry and cannot lead
+// without this one.
 func (vs *voters) Admit(ctx context.Context) error {
 	warned := false
 	for vs.raft.Forgot() && len(vs.Client.Managers()) > 2 {
 		after, err := vs.Client.ManagerForgot(ctx)
 		if overlay.KindOf(err) == overlay.NotFound {
-			return nil // an older manager leads, which does not know of this
+			return nil // the leader's version lacks this request
 		}
 		if err == nil {
 			err = failpoint.At("return/learner")
@@ -63,7 +65,7 @@ func (vs *voters) Admit(ctx context.Context) error {
 		}
 		if !warned {
 			warned = true
-			vs.Log.Warn("this manager has no log, and waits for the others; trying on", "err", err)
+			vs.Log.Warn("this manager has no Raft log and is waiting for the leader; retrying", "err", err)
 		}
 		select {
 		case <-time.After(announceEvery):
@@ -74,8 +76,8 @@ func (vs *voters) Admit(ctx context.Context) error {
 	return nil
 }
 
-// ManagerForgot takes the vote of the calling manager, whose log is gone, and says which entry did
-// so, or a later one. It gets its vote again as a new manager does.
+// ManagerForgot makes the calling manager, which has lost its log, a non-voter. It returns the
+// index of that change or a later one. The manager regains its vote as a new one would.
 func (vs *voters) ManagerForgot(ctx context.Context) (rpc.Learner, error) {
 	node := rpc.CallerOf(ctx).Node
 	servers, err := vs.raft.Servers()
@@ -83,7 +85,7 @@ func (vs *voters) ManagerForgot(ctx context.Context) (rpc.Learner, error) {
 		return rpc.Learner{}, err
 	}
 	if slices.Contains(servers, raftnode.Server{ID: node, Voter: true}) {
-		vs.Log.Warn("a manager has lost its log; it has no vote until it has caught up",
+		vs.Log.Warn("a manager has lost its Raft log; it is a non-voter until it catches up",
 			"node", node)
 		if err := vs.raft.Demote(ctx, node); err != nil {
 			return rpc.Learner{}, err
@@ -96,8 +98,9 @@ func (vs *voters) ManagerForgot(ctx context.Context) (rpc.Learner, error) {
 	return rpc.Learner{After: after}, err
 }
 
-// announce tells the leader that this manager is ready, whenever it has no vote. Its log may say
-// that it has one still, where it was off while it was demoted: no leader speaks with it then.
+// announce tells the leader that this manager is ready, whenever it is a non-voter or has no
+// leader. A manager that was demoted while it was down still appears as a voter in its own log, but
+// no leader contacts it.
 func (vs *voters) announce(ctx context.Context) error {
 	warned := false
 	for {
@@ -109,12 +112,12 @@ func (vs *voters) announce(ctx context.Context) error {
 			}
 			if err != nil && ctx.Err() == nil && !votes && !warned {
 				warned = true
-				vs.Log.Warn("the leader does not take this manager yet; trying on", "err", err)
+				vs.Log.Warn("the leader has not accepted this manager yet; retrying", "err", err)
 			}
 		}
 		pause := announceEvery
 		if votes {
-			pause = missedEvery
+			pause = leaderCheckInterval
 		}
 		select {
 		case <-time.After(pause):
@@ -124,13 +127,13 @@ func (vs *voters) announce(ctx context.Context) error {
 	}
 }
 
-// ManagerReady gives the calling manager, which runs Raft, the log, and its vote when it has nearly
-// all of it.
+// ManagerReady adds the calling manager as a non-voter, and makes it a voter once it has nearly
+// caught up.
 func (vs *voters) ManagerReady(ctx context.Context, r rpc.Ready) error {
 	node := rpc.CallerOf(ctx).Node
 	row, ok := vs.state.View().Nodes[node]
 	if !ok || row.Role != overlay.Manager {
-		return overlay.Errorf(overlay.Denied, "node %s is no manager", node.Short())
+		return overlay.Errorf(overlay.Denied, "node %s is not a manager", node.Short())
 	}
 	servers, err := vs.raft.Servers()
 	if err != nil {
@@ -142,22 +145,22 @@ func (vs *voters) ManagerReady(ctx context.Context, r rpc.Ready) error {
 		if err := failpoint.At("promote/learner"); err != nil {
 			return err
 		}
-		vs.Log.Info("a manager is ready; it gets the log", "node", row.Name)
+		vs.Log.Info("adding a manager to Raft as a non-voter", "node", row.Name)
 		return vs.raft.AddLearner(ctx, node, row.Control)
-	case !servers[i].Voter && r.Last+nearEnough >= vs.raft.Stats().Commit:
+	case !servers[i].Voter && r.Last+maxVoterLag >= vs.raft.Stats().Commit:
 		if err := failpoint.At("promote/voter"); err != nil {
 			return err
 		}
-		vs.Log.Info("a manager has caught up; it gets a vote", "node", row.Name)
+		vs.Log.Info("a manager has caught up; making it a voter", "node", row.Name)
 		return vs.raft.AddVoter(ctx, node, row.Control)
 	}
 	return nil
 }
 
-// dropDemoted takes servers out of the configuration whose rows are not those of managers: what
-// a demotion that was interrupted left behind.
+// dropDemoted removes Raft servers that are no longer managers, which an interrupted demotion
+// leaves behind.
 func (vs *voters) dropDemoted(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, dutyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, leaderTaskTimeout)
 	defer cancel()
 	v := vs.state.View()
 	servers, err := vs.raft.Servers()
@@ -168,7 +171,7 @@ func (vs *voters) dropDemoted(ctx context.Context) error {
 		switch row, ok := v.Nodes[s.ID]; {
 		case ok && row.Role == overlay.Manager:
 		case s.ID == vs.Self:
-			return vs.raft.Transfer(ctx) // the next leader takes this one out
+			return vs.raft.Transfer(ctx) // the next leader removes this server
 		default:
 			if err := vs.raft.Remove(ctx, s.ID); err != nil {
 				return err
@@ -178,12 +181,12 @@ func (vs *voters) dropDemoted(ctx context.Context) error {
 	return nil
 }
 
-// demote makes a worker of a manager: first its vote goes, then its role. A leader hands over
-// before it is demoted, and the next one goes on with the request.
+// demote makes a manager a worker and removes it from Raft. A leader first transfers leadership,
+// and the next leader completes the request.
 func (vs *voters) demote(ctx context.Context, row overlay.Node, verb string) error {
 	if row.Role == overlay.Manager && len(vs.state.View().Managers()) == 1 {
 		return overlay.Errorf(overlay.InUse,
-			"node %s is the last manager; promote another with `heddle node promote`, or end the cluster with `heddle leave --force` on it",
+			"node %s is the last manager; promote another with `heddle node promote`, or dissolve the cluster by running `heddle leave --force` on it",
 			row.Name)
 	}
 	servers, err := vs.raft.Servers()
@@ -195,10 +198,10 @@ func (vs *voters) demote(ctx context.Context, row overlay.Node, verb string) err
 		if err := vs.raft.Transfer(ctx); err != nil {
 			return err
 		}
-		return overlay.Errorf(overlay.Unavailable, "leadership was handed over: %w",
+		return overlay.Errorf(overlay.Unavailable, "leadership was transferred: %w",
 			raftnode.ErrNotLeader)
 	}
-	if row.Role == overlay.Manager { // before the vote goes, so that it is not asked for again
+	if row.Role == overlay.Manager { // change the role first, so that the node cannot ask for its vote back
 		if _, err := propose[state.NodeResult](ctx, vs.consensus, verb+" role", state.SetRole{
 			Node: row.ID, Role: overlay.Worker,
 		}); err != nil {
@@ -211,7 +214,7 @@ func (vs *voters) demote(ctx context.Context, row overlay.Node, verb string) err
 	return nil
 }
 
-// votes says which servers are in the Raft configuration.
+// votes returns the servers in the Raft configuration and whether each is a voter.
 func (vs *voters) votes() map[overlay.NodeID]bool {
 	out := map[overlay.NodeID]bool{}
 	servers, _ := vs.raft.Servers()

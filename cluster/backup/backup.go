@@ -1,8 +1,9 @@
-// Package backup is the form of a backup: one file with all that a cluster's managers agree on.
+// Package backup implements the backup file format, which holds a cluster's entire replicated
+// state.
 //
-// The first line says in clear text what the file is: its mark, and a Header as JSON. What follows
-// is that line once more and the state's snapshot, compressed by gzip (RFC 1952) and, unless there
-// is no key, encrypted by age (age-encryption.org/v1). So it is read whole, or not at all.
+// The first line is plain text: a magic prefix and a Header as JSON. The rest is a copy of that
+// line followed by the state snapshot, compressed with gzip (RFC 1952) and optionally encrypted
+// with age (age-encryption.org/v1). A truncated or corrupt file is therefore always detected.
 package backup
 
 import (
@@ -21,7 +22,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Header is what can be read without a key: format "backup".
+// Header is the part of the "backup" format that can be read without a key.
 type Header struct {
 	V        int       `json:"v"`
 	Heddle   string    `json:"heddle"` // the version that wrote it
@@ -33,21 +34,21 @@ type Header struct {
 	Lock     Lock      `json:"lock"`
 }
 
-// Lock is what opens a backup.
+// Lock is the kind of secret that decrypts a backup.
 type Lock string
 
 const (
 	Open       Lock = "none"
 	Passphrase Lock = "passphrase"
-	Keys       Lock = "keys" // of age
+	Keys       Lock = "keys" // age identities
 )
 
 const (
-	mark    = "heddle backup "
-	ageMark = "age-encryption.org/"
+	magic    = "heddle backup "
+	ageMagic = "age-encryption.org/"
 )
 
-// Write writes a snapshot of the state for whoever has one of the keys, or for all without any.
+// Write writes a backup of a state snapshot, encrypted to the recipients if there are any.
 func Write(
 	w io.Writer, snapshot []byte, heddle string, now time.Time, to ...age.Recipient,
 ) (h Header, err error) {
@@ -63,14 +64,14 @@ func Write(
 	if err != nil {
 		return h, err
 	}
-	line = append(append([]byte(mark), line...), '\n')
+	line = append(append([]byte(magic), line...), '\n')
 	if _, err := w.Write(line); err != nil {
 		return h, err
 	}
 	sealed := io.WriteCloser(nopCloser{w})
 	if len(to) > 0 {
 		if sealed, err = age.Encrypt(w, to...); err != nil {
-			return h, fmt.Errorf("encrypt the backup: %w", err)
+			return h, fmt.Errorf("failed to encrypt backup: %w", err)
 		}
 	}
 	packed := gzip.NewWriter(sealed)
@@ -92,7 +93,7 @@ func lock(to []age.Recipient) Lock {
 	return Keys
 }
 
-// read opens a snapshot as a manager would.
+// read loads a snapshot as a manager would.
 func read(snapshot []byte) (*state.View, error) {
 	s := state.New()
 	if err := s.Restore(bytes.NewReader(snapshot)); err != nil {
@@ -101,57 +102,57 @@ func read(snapshot []byte) (*state.View, error) {
 	v := s.View()
 	if !v.Ready() {
 		return nil, overlay.Errorf(overlay.Unavailable,
-			"this manager has nothing of its cluster yet; back up on another one")
+			"this manager has no cluster state yet; run the backup on another manager")
 	}
 	return v, nil
 }
 
-// File is a backup of which the header was read.
+// File is a backup whose header has been read.
 type File struct {
 	Header
 	line []byte
 	rest io.Reader
 }
 
-// ReadHeader reads what a backup says without a key.
+// ReadHeader reads a backup's header, which needs no key.
 func ReadHeader(r io.Reader) (*File, error) {
 	b := bufio.NewReader(r)
 	line, err := b.ReadSlice('\n')
 	switch {
-	case bytes.HasPrefix(line, []byte(ageMark)):
-		return nil, overlay.Errorf(overlay.Invalid, "it was encrypted by age, but is no backup")
-	case !bytes.HasPrefix(line, []byte(mark)):
+	case bytes.HasPrefix(line, []byte(ageMagic)):
+		return nil, overlay.Errorf(overlay.Invalid, "file is encrypted with age but is not a heddle backup")
+	case !bytes.HasPrefix(line, []byte(magic)):
 		if err != nil && err != io.EOF && err != bufio.ErrBufferFull {
 			return nil, err
 		}
-		return nil, overlay.Errorf(overlay.Invalid, "it is no backup of heddle")
+		return nil, overlay.Errorf(overlay.Invalid, "file is not a heddle backup")
 	case err != nil:
-		return nil, damaged(err)
+		return nil, errCorrupt(err)
 	}
 	f := &File{line: bytes.Clone(line), rest: b}
-	text := f.line[len(mark):]
+	text := f.line[len(magic):]
 	var head struct{ V int }
 	if err := json.Unmarshal(text, &head); err != nil {
-		return nil, damaged(err)
+		return nil, errCorrupt(err)
 	}
 	if err := overlay.CheckVersion("backup", head.V); err != nil {
 		return nil, err
 	}
 	if err := json.Unmarshal(text, &f.Header); err != nil {
-		return nil, damaged(err)
+		return nil, errCorrupt(err)
 	}
 	if f.Level > state.Level {
-		return nil, overlay.Errorf(overlay.Unread, "it is of a cluster of feature level %d, and this build reads 1 to %d; use heddle %s or newer", f.Level, state.Level, f.Heddle)
+		return nil, overlay.Errorf(overlay.Unread, "backup has feature level %d, but this build supports 1 to %d; use heddle %s or newer", f.Level, state.Level, f.Heddle)
 	}
 	return f, nil
 }
 
-func damaged(err error) error {
+func errCorrupt(err error) error {
 	return overlay.Errorf(overlay.Invalid,
-		"the backup is damaged or cut short (%w); take another one", err)
+		"backup is corrupt or truncated (%w); use another backup", err)
 }
 
-// Snapshot reads the rest, and checks that it opens as a state.
+// Snapshot reads the rest of the file and checks that it holds a valid state.
 func (f *File) Snapshot(keys ...age.Identity) ([]byte, *state.View, error) {
 	r := f.rest
 	if f.Lock != Open {
@@ -159,29 +160,29 @@ func (f *File) Snapshot(keys ...age.Identity) ([]byte, *state.View, error) {
 		r, err = age.Decrypt(r, keys...)
 		if _, no := errors.AsType[*age.NoIdentityMatchError](err); no {
 			if f.Lock == Passphrase {
-				return nil, nil, overlay.Errorf(overlay.Denied, "the passphrase is wrong")
+				return nil, nil, overlay.Errorf(overlay.Denied, "incorrect passphrase")
 			}
-			return nil, nil, overlay.Errorf(overlay.Denied, "it was encrypted for other keys")
+			return nil, nil, overlay.Errorf(overlay.Denied, "backup was encrypted for other keys")
 		}
 		if err != nil {
-			return nil, nil, damaged(err)
+			return nil, nil, errCorrupt(err)
 		}
 	}
 	packed, err := gzip.NewReader(r)
 	if err != nil {
-		return nil, nil, damaged(err)
+		return nil, nil, errCorrupt(err)
 	}
 	all, err := io.ReadAll(packed)
 	if err != nil {
-		return nil, nil, damaged(err)
+		return nil, nil, errCorrupt(err)
 	}
 	snapshot, whole := bytes.CutPrefix(all, f.line)
 	if !whole {
-		return nil, nil, damaged(errors.New("its first line was changed"))
+		return nil, nil, errCorrupt(errors.New("header was modified"))
 	}
 	v, err := read(snapshot)
 	if err != nil {
-		return nil, nil, damaged(err)
+		return nil, nil, errCorrupt(err)
 	}
 	return snapshot, v, nil
 }

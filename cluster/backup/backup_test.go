@@ -15,9 +15,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew; only for a format that was never released")
+var update = flag.Bool("update", false, "rewrite the golden files; only for a format that was never released")
 
-// goldenKey opens the golden file of keys, and nothing else.
+// goldenKey decrypts only the golden file that is encrypted to a key.
 const goldenKey = "AGE-SECRET-KEY-12J2H0XEH84J4XUF7G72D0WC208HAHFHGRJWLS3WZKH9RG22N9KESU0ZHJK"
 
 func snapshot(t *testing.T) []byte {
@@ -47,7 +47,7 @@ func open(b []byte, keys ...age.Identity) (Header, []byte, error) {
 	return f.Header, s, err
 }
 
-// A passphrase's work is what makes it slow to guess; tests need little of it.
+// passphrase uses a low scrypt work factor to keep the tests fast.
 func passphrase(t *testing.T, s string) (age.Recipient, age.Identity) {
 	t.Helper()
 	to, err := age.NewScryptRecipient(s)
@@ -71,7 +71,7 @@ func keyPair(t *testing.T) *age.X25519Identity {
 	return k
 }
 
-// Files of this format that were written once can be read by all later builds.
+// All later builds must be able to read the golden files.
 func TestGolden(t *testing.T) {
 	key, err := age.ParseX25519Identity(goldenKey)
 	if err != nil {
@@ -103,7 +103,7 @@ func TestGolden(t *testing.T) {
 			Made: time.Unix(1900000000, 0).UTC(), Lock: lock,
 		}
 		if h != want || h.Cluster == "" || h.Revision == 0 {
-			t.Errorf("%s says %+v", path, h)
+			t.Errorf("%s: header = %+v", path, h)
 		}
 	}
 }
@@ -128,23 +128,23 @@ func TestBadFiles(t *testing.T) {
 		by   age.Identity
 		says string
 	}{
-		{"wrong passphrase", phrased, wrong, "passphrase is wrong"},
+		{"wrong passphrase", phrased, wrong, "incorrect passphrase"},
 		{"other key", locked, keyPair(t), "other keys"},
-		{"empty", nil, key, "no backup of heddle"},
-		{"a text", []byte("hello\nworld\n"), key, "no backup of heddle"},
-		{"long binary", bytes.Repeat([]byte{7}, 10000), key, "no backup of heddle"},
-		{"another file of age", foreign.Bytes(), key, "encrypted by age, but is no backup"},
-		{"its form behind our first line", append(bytes.SplitAfter(locked, []byte("\n"))[0], foreign.Bytes()...), key, "damaged"},
+		{"empty", nil, key, "not a heddle backup"},
+		{"a text", []byte("hello\nworld\n"), key, "not a heddle backup"},
+		{"long binary", bytes.Repeat([]byte{7}, 10000), key, "not a heddle backup"},
+		{"another file of age", foreign.Bytes(), key, "encrypted with age but is not a heddle backup"},
+		{"its form behind our first line", append(bytes.SplitAfter(locked, []byte("\n"))[0], foreign.Bytes()...), key, "corrupt"},
 		{"later format", changed(`"v":1`, `"v":2`), key, "format backup version 2 is unknown here"},
-		{"later level", changed(`"level":5`, `"level":99`), key, "feature level 99, and this build reads 1 to"},
-		{"changed first line", changed(`"epoch":1`, `"epoch":7`), key, "first line was changed"},
-		{"cut in the first line", plain[:40], key, "cut short"},
-		{"cut behind it", plain[:bytes.IndexByte(plain, '\n')+1], key, "cut short"},
-		{"more than all", append(bytes.Clone(plain), "more"...), key, "damaged"},
+		{"later level", changed(`"level":5`, `"level":99`), key, "feature level 99, but this build supports 1 to"},
+		{"changed first line", changed(`"epoch":1`, `"epoch":7`), key, "header was modified"},
+		{"cut in the first line", plain[:40], key, "truncated"},
+		{"cut behind it", plain[:bytes.IndexByte(plain, '\n')+1], key, "truncated"},
+		{"more than all", append(bytes.Clone(plain), "more"...), key, "corrupt"},
 	} {
 		_, s, err := open(c.file, c.by)
 		if s != nil || err == nil || !strings.Contains(err.Error(), c.says) || overlay.KindOf(err) == overlay.Internal {
-			t.Errorf("%s: %d bytes, %v; it should say %q", c.name, len(s), err, c.says)
+			t.Errorf("%s: %d bytes, %v; want an error containing %q", c.name, len(s), err, c.says)
 		}
 	}
 	if _, err := Write(io.Discard, []byte(`{"v":1,"level":1}`), "", time.Now()); err == nil {
@@ -152,7 +152,7 @@ func TestBadFiles(t *testing.T) {
 	}
 }
 
-// Whatever is missing or changed, a backup is read as it was written, or not at all.
+// A truncated or modified backup either fails to open or yields the original state.
 func TestDamageIsSeen(t *testing.T) {
 	key, want := keyPair(t), snapshot(t)
 	for name, b := range map[string][]byte{"open": write(t), "encrypted": write(t, key.Recipient())} {
@@ -160,11 +160,11 @@ func TestDamageIsSeen(t *testing.T) {
 			flipped := bytes.Clone(b)
 			flipped[i] ^= 1 << (i % 8)
 			if _, s, err := open(flipped, key); err == nil && !bytes.Equal(s, want) {
-				t.Errorf("%s: a flipped bit in byte %d is not seen", name, i)
+				t.Errorf("%s: a flipped bit in byte %d was not detected", name, i)
 			}
 			if i%7 == 0 {
 				if _, _, err := open(b[:i], key); err == nil {
-					t.Errorf("%s: the first %d of %d bytes count as a backup", name, i, len(b))
+					t.Errorf("%s: the first %d of %d bytes were accepted as a backup", name, i, len(b))
 				}
 			}
 		}

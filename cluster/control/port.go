@@ -1,5 +1,5 @@
-// Package control is a node's control port: one TCP port on which TLS connections are checked
-// and handed, by application protocol, to whoever serves it.
+// Package control implements a node's control port: a single TCP port that authenticates TLS
+// connections and dispatches them by ALPN protocol.
 package control
 
 import (
@@ -20,18 +20,17 @@ import (
 )
 
 const (
-	// DefaultPort is the TCP port unless the operator chooses another.
+	// DefaultPort is the default TCP port.
 	DefaultPort = 5377
 
 	handshakeTimeout = 5 * time.Second
 
-	// How many connections may be without a checked certificate at one time: those in their
-	// handshake, and joins.
+	// Limits on concurrent unauthenticated connections: handshakes and joins.
 	maxPerSource = 64
 	maxUnchecked = 1024
 )
 
-// Port is the control port. What it serves can be changed while it runs, since roles change.
+// Port is the control port. Its protocols can change at run time, as the node's role does.
 type Port struct {
 	tcp *net.TCPListener
 	tls *tls.Config
@@ -50,27 +49,27 @@ func Listen(addr netip.AddrPort, c *pki.Credentials, log *slog.Logger) (*Port, e
 	tcp, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(addr))
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return nil, overlay.Errorf(overlay.InUse,
-			"control port %d/tcp is in use by another program; stop it (`ss -ltnp sport = :%d` shows it), or choose another port", addr.Port(),
+			"control port %d/tcp is in use by another process; stop it (find it with `ss -ltnp sport = :%d`), or choose another port", addr.Port(),
 			addr.Port())
 	}
 	if err != nil {
-		return nil, fmt.Errorf("listen on control port %s: %w", addr, err)
+		return nil, fmt.Errorf("failed to listen on control port %s: %w", addr, err)
 	}
 	p := &Port{tcp: tcp, log: log, serving: map[string]*listener{}, unchecked: map[netip.Addr]int{}}
 	p.tls = c.Control(p.serves)
 	return p, nil
 }
 
-// Addr is the address that the port listens on.
+// Addr returns the address that the port listens on.
 func (p *Port) Addr() netip.AddrPort {
 	return p.tcp.Addr().(*net.TCPAddr).AddrPort()
 }
 
-// Close closes a port that is not run.
+// Close closes a port on which Run was not called.
 func (p *Port) Close() error { return p.tcp.Close() }
 
-// Run accepts connections until ctx ends, then closes the port and all its listeners.
-// Connections that were handed on belong to who took them.
+// Run accepts connections until ctx is done, then closes the port and all its listeners.
+// Connections that a listener has accepted stay open.
 func (p *Port) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { p.tcp.Close() })
 	defer stop()
@@ -81,12 +80,12 @@ func (p *Port) Run(ctx context.Context) error {
 	for {
 		conn, err := p.tcp.AcceptTCP()
 		switch {
-		case ctx.Err() != nil: // not that of handshakes, which may end after the port is closed
+		case ctx.Err() != nil: // not handshakes, which may be canceled only after the port closes
 			return nil
 		case errors.Is(err, net.ErrClosed):
-			return fmt.Errorf("accept on control port: %w", err)
-		case err != nil: // out of descriptors, or a client that went away at once
-			p.log.Warn("accept on the control port failed; trying again", "err", err)
+			return fmt.Errorf("failed to accept on control port: %w", err)
+		case err != nil: // out of file descriptors, or an aborted connection
+			p.log.Warn("failed to accept on control port; retrying", "err", err)
 			select {
 			case <-ctx.Done():
 			case <-time.After(100 * time.Millisecond):
@@ -106,7 +105,7 @@ func source(c net.Conn) netip.Addr {
 	return c.RemoteAddr().(*net.TCPAddr).AddrPort().Addr().Unmap()
 }
 
-// handshake checks one connection, off the accept loop, and hands it on.
+// handshake authenticates one connection, outside the accept loop, and dispatches it.
 func (p *Port) handshake(ctx context.Context, tcp *net.TCPConn, src netip.Addr) {
 	var once sync.Once
 	leave := func() { once.Do(func() { p.leave(src) }) }
@@ -124,7 +123,7 @@ func (p *Port) handshake(ctx context.Context, tcp *net.TCPConn, src netip.Addr) 
 	if alpn != pki.ALPNJoin { // a join is counted until it is closed
 		leave()
 	}
-	if l := p.listener(alpn); l == nil || !l.hand(out) {
+	if l := p.listener(alpn); l == nil || !l.deliver(out) {
 		out.Close()
 	}
 }
@@ -157,8 +156,8 @@ func (p *Port) listener(alpn string) *listener {
 	return p.serving[alpn]
 }
 
-// Listener takes the connections of one protocol from here on, instead of who took them
-// before. Closing it ends that; the protocol is refused then.
+// Listener returns a listener for one protocol, replacing any previous one. After it is closed, the
+// protocol is refused.
 func (p *Port) Listener(alpn string) net.Listener {
 	l := &listener{port: p, alpn: alpn, conns: make(chan *Conn), done: make(chan struct{})}
 	p.mu.Lock()
@@ -189,7 +188,7 @@ func (p *Port) shutdown() {
 	}
 }
 
-// listener is one protocol's share of the port.
+// listener receives the connections of one protocol.
 type listener struct {
 	port  *Port
 	alpn  string
@@ -198,7 +197,7 @@ type listener struct {
 	once  sync.Once
 }
 
-func (l *listener) hand(c *Conn) bool {
+func (l *listener) deliver(c *Conn) bool {
 	select {
 	case l.conns <- c:
 		return true
@@ -219,13 +218,13 @@ func (l *listener) Accept() (net.Conn, error) {
 func (l *listener) Close() error {
 	l.once.Do(func() {
 		close(l.done)
-		l.port.forget(l)
+		l.port.unregister(l)
 	})
 	return nil
 }
 
-// forget serves a protocol no more, unless another listener has it by now.
-func (p *Port) forget(l *listener) {
+// unregister stops serving a protocol, unless another listener has taken it over.
+func (p *Port) unregister(l *listener) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.serving[l.alpn] == l {
@@ -235,7 +234,7 @@ func (p *Port) forget(l *listener) {
 
 func (l *listener) Addr() net.Addr { return l.port.tcp.Addr() }
 
-// Conn is a checked connection; ConnectionState tells who the other side is.
+// Conn is a connection that has completed its handshake. ConnectionState identifies the peer.
 type Conn struct {
 	*tls.Conn
 	closed func()

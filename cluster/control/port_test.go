@@ -97,12 +97,12 @@ func (f *fixture) ask(from string, t *tls.Config) (string, error) {
 	return strings.TrimSpace(s), err
 }
 
-func TestByProtocol(t *testing.T) {
+func TestDispatchByProtocol(t *testing.T) {
 	f := start(t)
 	m, w := f.node(overlay.Manager), f.node(overlay.Worker)
 	echo(f.port.Listener(pki.ALPNAPI), "api")
 	if _, err := f.ask("127.0.0.1", m.ForRaft("")); err == nil {
-		t.Error("raft is answered although nobody serves it")
+		t.Error("a Raft connection succeeded without a listener")
 	}
 	raft := f.port.Listener(pki.ALPNRaft)
 	echo(raft, "raft")
@@ -122,15 +122,15 @@ func TestByProtocol(t *testing.T) {
 	}
 	raft.Close()
 	if _, err := f.ask("127.0.0.1", m.ForRaft("")); err == nil {
-		t.Error("raft is answered after its listener was closed")
+		t.Error("a Raft connection succeeded after its listener was closed")
 	}
 	echo(f.port.Listener(pki.ALPNAPI), "api2")
 	if got, err := f.ask("127.0.0.1", w.ForManager("")); got != "api2" {
-		t.Errorf("after a change of who serves: %q (%v)", got, err)
+		t.Errorf("after replacing the listener: %q (%v)", got, err)
 	}
 }
 
-// Connections that never finish their handshake hold up nobody, from whatever source.
+// Stalled handshakes do not delay other clients.
 func TestHalfOpen(t *testing.T) {
 	f := start(t)
 	echo(f.port.Listener(pki.ALPNAPI), "api")
@@ -162,8 +162,8 @@ func TestHalfOpen(t *testing.T) {
 	}
 }
 
-// However the end of a port's context spreads, Run has no error.
-func TestStops(t *testing.T) {
+// Run returns nil regardless of when its context is canceled.
+func TestRunReturnsNilOnCancel(t *testing.T) {
 	for range 500 {
 		p, err := Listen(netip.MustParseAddrPort("127.0.0.1:0"), nil, slog.New(slog.DiscardHandler))
 		if err != nil {
@@ -177,7 +177,7 @@ func TestStops(t *testing.T) {
 	}
 }
 
-// A join counts until it is closed.
+// A join connection counts as unauthenticated until it is closed.
 func TestJoinsAreCounted(t *testing.T) {
 	f := start(t)
 	l := f.port.Listener(pki.ALPNJoin)
@@ -201,7 +201,7 @@ func TestJoinsAreCounted(t *testing.T) {
 	s.Close()
 	s.Close() // counts once
 	if n := count(); n != 0 {
-		t.Errorf("%d connections are counted after the end", n)
+		t.Errorf("%d connections are counted after Close", n)
 	}
 }
 

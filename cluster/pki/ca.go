@@ -20,20 +20,20 @@ const (
 	caLife   = 20 * 365 * 24 * time.Hour
 	certLife = 90 * 24 * time.Hour
 
-	// Skew is how far two clocks may differ where dates count at all.
+	// Skew is the clock difference that is tolerated when certificate dates are checked.
 	Skew = time.Hour
 )
 
-// Subject is what a certificate says about the node that holds it.
+// Subject is the identity that a node certificate asserts.
 type Subject struct {
 	overlay.Place
 	Node     overlay.NodeID
 	Role     overlay.Role
-	Revision uint64        // of the managers' state when it was signed
-	Key      overlay.KeyID // of the node; Sign takes it from the public key
+	Revision uint64        // cluster state revision at signing
+	Key      overlay.KeyID // the node's key; Sign derives it from the public key
 
-	// Outdated says that the certificate alone makes nobody believe it: a former CA signed it, or
-	// it is that of a manager who is dialled, and not valid today.
+	// Outdated means that the certificate is not trusted unless the cluster state confirms it: a
+	// previous CA signed it, or it belongs to a dialed manager and is outside its validity period.
 	Outdated bool
 }
 
@@ -47,11 +47,11 @@ func (s Subject) uri() *url.URL {
 	}
 }
 
-// SubjectOf reads the subject of a certificate. It checks the form, not the signature.
+// SubjectOf parses the subject of a certificate. It does not verify the signature.
 func SubjectOf(cert *x509.Certificate) (Subject, error) {
 	if len(cert.URIs) != 1 || cert.URIs[0].Scheme != "heddle" {
 		return Subject{}, overlay.Errorf(overlay.Denied,
-			"the certificate is not one of a heddle node")
+			"not a heddle node certificate")
 	}
 	u := cert.URIs[0]
 	role, node, _ := strings.Cut(strings.TrimPrefix(u.Path, "/"), "/")
@@ -67,7 +67,7 @@ func SubjectOf(cert *x509.Certificate) (Subject, error) {
 	if err1 != nil || err2 != nil || s.Cluster == "" || !overlay.ValidID(node) ||
 		(s.Role != overlay.Manager && s.Role != overlay.Worker) {
 		return Subject{}, overlay.Errorf(overlay.Denied,
-			"the certificate's subject %q is malformed", u)
+			"malformed certificate subject %q", u)
 	}
 	return s, nil
 }
@@ -78,21 +78,21 @@ type CA struct {
 	Key  ed25519.PrivateKey
 }
 
-// NewCA makes the CA of a cluster: self-signed, valid for 20 years.
+// NewCA creates a cluster's self-signed CA, valid for 20 years.
 func NewCA(cluster string, now time.Time) (CA, error) {
 	pub, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return CA{}, fmt.Errorf("make the CA's key: %w", err)
+		return CA{}, fmt.Errorf("failed to generate CA key: %w", err)
 	}
 	t := template(cluster, now)
 	der, err := x509.CreateCertificate(rand.Reader, t, t, pub, key)
 	if err != nil {
-		return CA{}, fmt.Errorf("make the CA's certificate: %w", err)
+		return CA{}, fmt.Errorf("failed to create CA certificate: %w", err)
 	}
 	return LoadCA(der, key)
 }
 
-// template is the certificate of a CA.
+// template returns the template for a CA certificate.
 func template(cluster string, now time.Time) *x509.Certificate {
 	return &x509.Certificate{
 		SerialNumber:          serial(),
@@ -106,7 +106,7 @@ func template(cluster string, now time.Time) *x509.Certificate {
 	}
 }
 
-// LoadCA is the CA of a certificate and its key.
+// LoadCA returns the CA with the given certificate and key.
 func LoadCA(der []byte, key ed25519.PrivateKey) (CA, error) {
 	cert, err := parseCA(der)
 	if err != nil {
@@ -115,7 +115,7 @@ func LoadCA(der []byte, key ed25519.PrivateKey) (CA, error) {
 	if len(key) != ed25519.PrivateKeySize ||
 		!cert.PublicKey.(ed25519.PublicKey).Equal(key.Public()) {
 		return CA{}, overlay.Errorf(overlay.Internal,
-			"the CA's key does not belong to its certificate")
+			"CA key does not match its certificate")
 	}
 	return CA{cert, key}, nil
 }
@@ -123,20 +123,20 @@ func LoadCA(der []byte, key ed25519.PrivateKey) (CA, error) {
 func parseCA(der []byte) (*x509.Certificate, error) {
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Denied, "the CA's certificate can't be read: %w", err)
+		return nil, overlay.Errorf(overlay.Denied, "failed to parse CA certificate: %w", err)
 	}
 	if _, ok := cert.PublicKey.(ed25519.PublicKey); !ok || !cert.IsCA {
 		return nil, overlay.Errorf(overlay.Denied,
-			"the CA's certificate is not that of a heddle cluster")
+			"not a heddle CA certificate")
 	}
 	return cert, nil
 }
 
-// Sign makes the certificate of a node from its public key alone: valid for 90 days, from an
-// hour back.
+// Sign issues a node certificate for a public key. It is valid for 90 days and backdated by an
+// hour.
 func (c CA) Sign(s Subject, pub ed25519.PublicKey, now time.Time) ([]byte, error) {
 	if len(pub) != ed25519.PublicKeySize || !overlay.ValidID(string(s.Node)) {
-		return nil, overlay.Errorf(overlay.Invalid, "sign a certificate: malformed node ID or key")
+		return nil, overlay.Errorf(overlay.Invalid, "cannot sign certificate: malformed node ID or key")
 	}
 	t := &x509.Certificate{
 		SerialNumber: serial(),
@@ -148,22 +148,23 @@ func (c CA) Sign(s Subject, pub ed25519.PublicKey, now time.Time) ([]byte, error
 	}
 	der, err := x509.CreateCertificate(rand.Reader, t, c.Cert, pub, c.Key)
 	if err != nil {
-		return nil, fmt.Errorf("sign the certificate of node %s: %w", s.Node.Short(), err)
+		return nil, fmt.Errorf("failed to sign certificate for node %s: %w", s.Node.Short(), err)
 	}
 	return der, nil
 }
 
-// Digest names a CA in join tokens: the SHA-256 of its certificate.
+// Digest returns the SHA-256 of a CA certificate, which identifies the CA in join tokens.
 func Digest(caDER []byte) [sha256.Size]byte { return sha256.Sum256(caDER) }
 
-// NeedsRenewal says whether half of the certificate's life is over, or none of it has begun: who
-// signed it had a clock that was ahead.
+// NeedsRenewal reports whether the certificate is past half of its lifetime, or not yet valid
+// because the signer's clock was ahead.
 func NeedsRenewal(cert *x509.Certificate, now time.Time) bool {
 	half := cert.NotBefore.Add(cert.NotAfter.Sub(cert.NotBefore) / 2)
 	return now.Before(cert.NotBefore) || now.After(half)
 }
 
-// serial draws 127 random bits, so that the number is positive (RFC 5280, section 4.1.2.2).
+// serial returns a random 127-bit serial number, which is always positive (RFC 5280, section
+// 4.1.2.2).
 func serial() *big.Int {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // never fails

@@ -5,9 +5,10 @@ import (
 	"time"
 )
 
-// OffClock compares a host's clock with those of others. ahead is by how much each that answers is
-// ahead of it, of so many hosts in all, this one among them. Where more than half of all agree
-// within a tolerance, and not with this host, its clock is off: they are ahead of it by so much.
+// OffClock reports whether this host's clock is skewed, and how far the other hosts are ahead of
+// it. ahead holds the offset of each host that responded, and all is the number of hosts including
+// this one. The clock is skewed if a majority agree with each other within the tolerance, but not
+// with this host.
 func OffClock(ahead []time.Duration, all int, within time.Duration) (by time.Duration, off bool) {
 	sorted := slices.Sorted(slices.Values(ahead))
 	need := all/2 + 1

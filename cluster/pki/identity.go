@@ -19,8 +19,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Identity is who this node is, as its disk keeps it (format "disk"). A node has an ID and a
-// key before it is a member; Cert and CA are empty until then.
+// Identity is this node's identity in the "disk" format. A node has an ID and a key before it joins
+// a cluster; Cert and CA are empty until then.
 type Identity struct {
 	V    int                `json:"v"`
 	Node overlay.NodeID     `json:"node"`
@@ -28,32 +28,32 @@ type Identity struct {
 	overlay.Place
 	Cert []byte `json:"cert,omitempty"` // DER
 	CA   []byte `json:"ca,omitempty"`   // DER
-	// Former lead from CAs that were replaced to this one; see CA.Next.
+	// Former links previous CAs to this one; see CA.Next.
 	Former [][]byte `json:"former,omitempty"`
 
 	Lock         []byte `json:"lock,omitempty"` // the disk's data key; see DiskLock
 	LockRevision uint64 `json:"lockRevision,omitempty"`
-	Sealed       []byte `json:"sealed,omitempty"` // stands for all else, where the disk is locked
+	Sealed       []byte `json:"sealed,omitempty"` // the encrypted identity, if autolock is on
 }
 
-// NewIdentity draws a node ID and a key pair.
+// NewIdentity generates a node ID and a key pair.
 func NewIdentity() (Identity, error) {
 	var id [16]byte
 	_, _ = rand.Read(id[:]) // never fails
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return Identity{}, fmt.Errorf("make the node's key: %w", err)
+		return Identity{}, fmt.Errorf("failed to generate node key: %w", err)
 	}
 	return Identity{V: 1, Node: overlay.NewID[overlay.NodeID](id), Key: key}, nil
 }
 
-// Public is the node's public key.
+// Public returns the node's public key.
 func (id Identity) Public() ed25519.PublicKey { return id.Key.Public().(ed25519.PublicKey) }
 
-// Member says whether the node belongs to a cluster.
+// Member reports whether the node belongs to a cluster.
 func (id Identity) Member() bool { return len(id.Cert) > 0 || id.Locked() }
 
-// Joined is the identity of a node that a cluster has taken in, checked.
+// Joined returns the identity with the given cluster and certificates, after validating it.
 func (id Identity) Joined(p overlay.Place, cert, ca []byte, former ...[]byte) (Identity, error) {
 	id.Place, id.Cert, id.CA, id.Former = p, cert, ca, former
 	_, err := id.check()
@@ -64,18 +64,18 @@ func (id Identity) Joined(p overlay.Place, cert, ca []byte, former ...[]byte) (I
 type checked struct {
 	Identity
 	leaf, ca *x509.Certificate
-	former   []*x509.Certificate // CAs that were replaced
+	former   []*x509.Certificate // previous CAs
 	subject  Subject
 }
 
-// check refuses an identity whose parts do not belong together.
+// check parses the certificates and verifies that they match the node's ID, key and cluster.
 func (id Identity) check() (*checked, error) {
 	c := &checked{Identity: id}
 	if id.Locked() && overlay.ValidID(string(id.Node)) {
 		return c, nil
 	}
 	if len(id.Key) != ed25519.PrivateKeySize || !overlay.ValidID(string(id.Node)) {
-		return nil, overlay.Errorf(overlay.Internal, "the node's identity has no valid ID or key")
+		return nil, overlay.Errorf(overlay.Internal, "node identity has no valid ID or key")
 	}
 	if !id.Member() {
 		return c, nil
@@ -84,9 +84,9 @@ func (id Identity) check() (*checked, error) {
 	if c.ca, err = parseCA(id.CA); err != nil {
 		return nil, err
 	}
-	c.former = replaced(c.ca, parseAll(id.Former))
+	c.former = previousCAs(c.ca, parseAll(id.Former))
 	if c.leaf, err = x509.ParseCertificate(id.Cert); err != nil {
-		return nil, overlay.Errorf(overlay.Internal, "the node's certificate can't be read: %w",
+		return nil, overlay.Errorf(overlay.Internal, "failed to parse node certificate: %w",
 			err)
 	}
 	var pub ed25519.PublicKey
@@ -100,7 +100,7 @@ func (id Identity) check() (*checked, error) {
 	return c, nil
 }
 
-// Subject is what the identity's certificate says. It is zero for a node in no cluster.
+// Subject returns the subject of the node's certificate, or zero if the node is not in a cluster.
 func (id Identity) Subject() Subject {
 	c, err := id.check()
 	if err != nil {
@@ -109,26 +109,26 @@ func (id Identity) Subject() Subject {
 	return c.subject
 }
 
-// LoadIdentity reads an identity file. A missing one is fs.ErrNotExist. One that others may
-// read or write is refused.
+// LoadIdentity reads an identity file. It returns fs.ErrNotExist if the file is missing, and
+// rejects a file that other users can access.
 func LoadIdentity(path string) (Identity, error) {
 	f, err := os.Open(path)
 	if err != nil {
-		return Identity{}, fmt.Errorf("open the node's identity: %w", err)
+		return Identity{}, fmt.Errorf("failed to open node identity: %w", err)
 	}
 	defer f.Close()
 	st, err := f.Stat()
 	if err != nil {
-		return Identity{}, fmt.Errorf("open the node's identity: %w", err)
+		return Identity{}, fmt.Errorf("failed to open node identity: %w", err)
 	}
 	if st.Mode().Perm()&0o077 != 0 {
 		return Identity{}, overlay.Errorf(overlay.Denied,
-			"%s holds a private key but has mode %04o; run `chmod 600 %s`, and `heddle leave` and join again if others could read it", path, st.Mode().Perm(),
+			"%s contains a private key but has mode %04o; run `chmod 600 %s`, and if others could have read it, run `heddle leave` and join again", path, st.Mode().Perm(),
 			path)
 	}
 	b, err := io.ReadAll(f)
 	if err != nil {
-		return Identity{}, fmt.Errorf("read the node's identity: %w", err)
+		return Identity{}, fmt.Errorf("failed to read node identity: %w", err)
 	}
 	id, err := ParseIdentity(b)
 	if err != nil {
@@ -137,10 +137,11 @@ func LoadIdentity(path string) (Identity, error) {
 	return id, nil
 }
 
-// ParseIdentity reads what an identity file holds. It is disk.ErrDamaged where that is not whole.
+// ParseIdentity parses the contents of an identity file. It returns disk.ErrDamaged if they are
+// corrupt.
 func ParseIdentity(b []byte) (id Identity, err error) {
 	if err := json.Unmarshal(b, &id); err != nil {
-		return Identity{}, fmt.Errorf("%w and can't be read: %w", disk.ErrDamaged, err)
+		return Identity{}, fmt.Errorf("%w and cannot be parsed: %w", disk.ErrDamaged, err)
 	}
 	if err := overlay.CheckVersion("disk", id.V); err != nil {
 		return Identity{}, err
@@ -151,7 +152,7 @@ func ParseIdentity(b []byte) (id Identity, err error) {
 	return id, nil
 }
 
-// Issued is from when on the identity's certificate holds; zero for a node in no cluster.
+// Issued returns the start of the certificate's validity, or zero if the node is not in a cluster.
 func (id Identity) Issued() time.Time {
 	c, err := id.check()
 	if err != nil || c.leaf == nil {
@@ -160,7 +161,7 @@ func (id Identity) Issued() time.Time {
 	return c.leaf.NotBefore
 }
 
-// Equal says whether two identities are the same in all.
+// Equal reports whether two identities are the same.
 func (id Identity) Equal(other Identity) bool {
 	return id.Node == other.Node && id.Key.Equal(other.Key) && id.Place == other.Place &&
 		bytes.Equal(id.Cert, other.Cert) && bytes.Equal(id.CA, other.CA) &&
@@ -168,18 +169,17 @@ func (id Identity) Equal(other Identity) bool {
 		bytes.Equal(id.Lock, other.Lock) && bytes.Equal(id.Sealed, other.Sealed)
 }
 
-// Save writes the identity with mode 0600, all of it or nothing, and returns when it is on
-// the disk.
+// Save atomically and durably writes the identity to a file with mode 0600.
 func (id Identity) Save(path string) (err error) {
 	b, err := json.Marshal(id)
 	if err != nil {
-		return fmt.Errorf("encode the node's identity: %w", err)
+		return fmt.Errorf("failed to encode node identity: %w", err)
 	}
 	tmp := path + ".new"
 	defer func() {
 		if err != nil {
 			_ = os.Remove(tmp)
-			err = fmt.Errorf("save the node's identity: %w", err)
+			err = fmt.Errorf("failed to save node identity: %w", err)
 		}
 	}()
 	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -7,18 +7,20 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// DiskLock is how a node's secrets lie on its disk. The zero value leaves them as they are.
+// DiskLock describes how a node's secrets are encrypted at rest. The zero value means no
+// encryption.
 type DiskLock struct {
 	Lock *autolock.Lock
-	Key  autolock.Key // opens the lock; nil: it lies open beside them
-	// Revision is that of the managers' word that wants it so.
+	Key  autolock.Key // unlocks Lock; if nil, the data key is stored in the clear
+	// Revision is the cluster state revision that these settings come from.
 	Revision uint64
 }
 
-// Locked says whether the identity is encrypted. Then it tells of the node's ID and cluster alone.
+// Locked reports whether the identity is encrypted. If so, only the node ID and cluster are
+// readable.
 func (id Identity) Locked() bool { return len(id.Sealed) > 0 }
 
-// Under is the identity as it lies on a disk with a lock.
+// Under returns the identity in the form in which it is stored under d.
 func (id Identity) Under(d DiskLock) Identity {
 	if d.Lock == nil || len(id.Lock) > 0 {
 		return id
@@ -27,14 +29,14 @@ func (id Identity) Under(d DiskLock) Identity {
 	if d.Key == nil {
 		return id
 	}
-	b, _ := json.Marshal(id) // it is made of what can be written
+	b, _ := json.Marshal(id) // cannot fail for these types
 	return Identity{
 		V: id.V, Node: id.Node, Place: id.Place, Lock: id.Lock, LockRevision: d.Revision,
 		Sealed: d.Lock.Seal(b),
 	}
 }
 
-// Unlock is what Under was given.
+// Unlock reverses Under.
 func (id Identity) Unlock(key autolock.Key) (Identity, DiskLock, error) {
 	d := DiskLock{Revision: id.LockRevision}
 	if len(id.Lock) == 0 {
@@ -52,7 +54,7 @@ func (id Identity) Unlock(key autolock.Key) (Identity, DiskLock, error) {
 	}
 	if err != nil {
 		return Identity{}, DiskLock{}, overlay.Errorf(overlay.KindOf(err),
-			"unlock this node's identity: %w", err)
+			"failed to unlock node identity: %w", err)
 	}
 	id.Lock, id.LockRevision = nil, 0
 	return id, d, nil

@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-func TestALockedIdentity(t *testing.T) {
+func TestLockedIdentityRoundTrip(t *testing.T) {
 	id := newCluster(t, "c1").node(overlay.Manager, 1, now).Identity()
 	lock, key := autolock.New(), autolock.NewKey()
 	of := func(key autolock.Key) DiskLock { return DiskLock{lock, key, 7} }
@@ -29,7 +29,7 @@ func TestALockedIdentity(t *testing.T) {
 	for name, key := range map[string]autolock.Key{"locked": key, "open": nil} {
 		got := kept(id.Under(of(key)))
 		if !got.Member() || got.Node != id.Node || got.Cluster != id.Cluster || got.Locked() != (key != nil) {
-			t.Errorf("%s: the disk tells %+v", name, got)
+			t.Errorf("%s: loaded identity = %+v", name, got)
 		}
 		back, same, err := got.Unlock(key)
 		if err != nil || !back.Equal(id) || same.Lock.Name() != lock.Name() || same.Revision != 7 || !bytes.Equal(same.Key, key) {
@@ -39,13 +39,13 @@ func TestALockedIdentity(t *testing.T) {
 	sealed := id.Under(of(key))
 	secret, _ := json.Marshal(id.Key)
 	if b, _ := json.Marshal(sealed); bytes.Contains(b, secret[1:len(secret)-1]) {
-		t.Error("the key can be read")
+		t.Error("the sealed identity contains the key in plaintext")
 	}
 	if _, _, err := sealed.Unlock(autolock.NewKey()); overlay.KindOf(err) != overlay.Denied {
 		t.Errorf("another unlock key: %v", err)
 	}
 	if again := sealed.Under(of(key)); !again.Equal(sealed) {
-		t.Error("it is locked twice")
+		t.Error("sealing a sealed identity changed it")
 	}
 	if same, none, err := id.Unlock(nil); err != nil || none.Lock != nil || !same.Equal(id) {
 		t.Errorf("without a lock: %v %v", none, err)

@@ -34,7 +34,7 @@ func newCluster(t *testing.T, name string) *cluster {
 	return &cluster{t, ca, overlay.Place{Cluster: name, Epoch: 1}, map[overlay.NodeID]bool{}}
 }
 
-// node makes a member whose certificate was signed at a time.
+// node returns the credentials of a member whose certificate was signed at the given time.
 func (c *cluster) node(role overlay.Role, epoch uint64, signed time.Time) *Credentials {
 	id, err := NewIdentity()
 	if err != nil {
@@ -55,7 +55,7 @@ func (c *cluster) node(role overlay.Role, epoch uint64, signed time.Time) *Crede
 	return cr
 }
 
-// handshake connects and returns what each side says, and whom the server saw.
+// handshake connects and returns the subject that the server saw and each side's error.
 func handshake(server, client *tls.Config) (seen Subject, serverErr, clientErr error) {
 	a, b := net.Pipe()
 	defer a.Close()
@@ -73,7 +73,7 @@ func handshake(server, client *tls.Config) (seen Subject, serverErr, clientErr e
 		done <- err
 	}()
 	c := tls.Client(b, client)
-	if clientErr = c.Handshake(); clientErr == nil { // in TLS 1.3 the server judges after the client is done
+	if clientErr = c.Handshake(); clientErr == nil { // in TLS 1.3, the server verifies after the client has finished
 		go func() { _, _ = c.Read(make([]byte, 1)) }()
 	} else {
 		b.Close()
@@ -89,14 +89,14 @@ func handshake(server, client *tls.Config) (seen Subject, serverErr, clientErr e
 
 func TestWhoMayConnect(t *testing.T) {
 	c, other := newCluster(t, "c1"), newCluster(t, "c2")
-	impostor := newCluster(t, "c1") // the name is the same, the CA is not
+	impostor := newCluster(t, "c1") // same name, different CA
 	m, m2 := c.node(overlay.Manager, 1, now), c.node(overlay.Manager, 1, now)
 	w, gone := c.node(overlay.Worker, 1, now), c.node(overlay.Manager, 1, now)
 	c.revoked[gone.Identity().Node] = true
 	past := c.node(overlay.Manager, 1, now.Add(-certLife-2*time.Hour))
 	barely := c.node(overlay.Manager, 1, now.Add(-certLife-30*time.Minute))
 	future := c.node(overlay.Manager, 1, now.Add(3*time.Hour))
-	knowing := c.node(overlay.Worker, 1, now) // has all of them in its facts
+	knowing := c.node(overlay.Worker, 1, now) // its cluster state lists all of them
 	knowing.revoked = func(Subject) bool { return false }
 	oldEpoch := c.node(overlay.Manager, 0, now)
 	foreign, forged := other.node(overlay.Manager, 1, now), impostor.node(overlay.Manager, 1, now)
@@ -112,8 +112,8 @@ func TestWhoMayConnect(t *testing.T) {
 	}{
 		{"worker asks a manager", m.Control(all), w.ForManager(""), "", ""},
 		{"manager asks a manager by ID", m.Control(all), m2.ForManager(id(m)), "", ""},
-		{"another manager answers", m.Control(all), w.ForManager(id(m2)), "bad certificate", "was expected"},
-		{"a worker answers as manager", w.Control(all), m.ForManager(""), "bad certificate", "no manager"},
+		{"another manager answers", m.Control(all), w.ForManager(id(m2)), "bad certificate", "but expected"},
+		{"a worker answers as manager", w.Control(all), m.ForManager(""), "bad certificate", "not a manager"},
 		{"a worker answers its hello", w.Control(all), m.ForNode(id(w)), "", ""},
 		{"manager of another cluster answers", foreign.Control(all), w.ForManager(""), "bad certificate", "another cluster"},
 		{"node of another cluster asks", m.Control(all), foreign.ForManager(""), "bad certificate", "another cluster"},
@@ -121,28 +121,28 @@ func TestWhoMayConnect(t *testing.T) {
 		{"expired manager", past.Control(all), w.ForManager(""), "bad certificate", "expired"},
 		{"expired within the skew", barely.Control(all), w.ForManager(""), "", ""},
 		{"manager from the future", future.Control(all), w.ForManager(""), "bad certificate", "not valid before"},
-		{"expired manager that the facts have", past.Control(all), knowing.ForManager(""), "", ""},
-		{"manager from the future that the facts have", future.Control(all), knowing.ForManager(""), "", ""},
+		{"expired manager in the cluster state", past.Control(all), knowing.ForManager(""), "", ""},
+		{"not yet valid manager in the cluster state", future.Control(all), knowing.ForManager(""), "", ""},
 		{"expired node asks a manager", m.Control(all), past.ForManager(""), "", ""},
-		{"removed node is heard by the API", m.Control(all), gone.ForManager(""), "", ""},
+		{"removed node reaches the API", m.Control(all), gone.ForManager(""), "", ""},
 		{"raft between managers", m.Control(all), m2.ForRaft(id(m)), "", ""},
 		{"raft with expired managers", past.Control(all), past.ForRaft(""), "", ""},
-		{"a worker opens raft", m.Control(all), w.ForRaft(id(m)), "no manager", ""},
+		{"a worker opens raft", m.Control(all), w.ForRaft(id(m)), "not a manager", ""},
 		{"a removed manager opens raft", m.Control(all), gone.ForRaft(id(m)), "revoked", ""},
 		{"raft of an old epoch", m.Control(all), oldEpoch.ForRaft(id(m)), "epoch", "epoch"},
-		{"raft to a worker", w.Control(all), m.ForRaft(id(w)), "", "no manager"},
+		{"raft to a worker", w.Control(all), m.ForRaft(id(w)), "", "not a manager"},
 		{"nobody serves raft here", m.Control(func(p string) bool { return p != ALPNRaft }), m2.ForRaft(""), "protocol", "protocol"},
 		{"join", m.Control(all), ForJoin(digest, clock), "", ""},
-		{"join with a token of another cluster", foreign.Control(all), ForJoin(digest, clock), "bad certificate", "token is of another cluster"},
-		{"join at a worker", w.Control(all), ForJoin(digest, clock), "bad certificate", "no manager"},
+		{"join with a token of another cluster", foreign.Control(all), ForJoin(digest, clock), "bad certificate", "token is for another cluster"},
+		{"join at a worker", w.Control(all), ForJoin(digest, clock), "bad certificate", "not a manager"},
 		{"join protocol opens no API", m.Control(all), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{ALPNAPI}}, "certificate", ""},
 		{"no protocol named", m.Control(all), &tls.Config{InsecureSkipVerify: true}, "certificate", ""},
 		{"TLS 1.2", m.Control(all), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{ALPNJoin}, MaxVersion: tls.VersionTLS12}, "version", "version"},
 		{"peers", w.PeerServer("g/1"), m.PeerClient(id(w), "g/1"), "", ""},
-		{"peers whose dates have passed", past.PeerServer("g/1"), past.PeerClient(id(past), "g/1"), "", ""},
+		{"peers with expired certificates", past.PeerServer("g/1"), past.PeerClient(id(past), "g/1"), "", ""},
 		{"a removed peer", w.PeerServer("g/1"), gone.PeerClient(id(w), "g/1"), "revoked", ""},
 		{"to a removed peer", gone.PeerServer("g/1"), w.PeerClient(id(gone), "g/1"), "", "revoked"},
-		{"a peer with another's address", w.PeerServer("g/1"), w.PeerClient(id(m), "g/1"), "", "was expected"},
+		{"a peer with another's address", w.PeerServer("g/1"), w.PeerClient(id(m), "g/1"), "", "but expected"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			seen, s, c := handshake(tc.server, tc.client)
@@ -156,7 +156,7 @@ func TestWhoMayConnect(t *testing.T) {
 				t.Error("connected")
 			}
 			if s == nil && c == nil && tc.client.GetClientCertificate != nil && seen.Node == "" {
-				t.Error("the server does not know who asked")
+				t.Error("the server saw no client subject")
 			}
 		})
 	}
@@ -181,9 +181,9 @@ func TestRevokedBy(t *testing.T) {
 	next.Nodes[late] = overlay.Node{Key: key("d"), Role: overlay.Manager}
 	next.Nodes[worker] = overlay.Node{Key: key("a"), Role: overlay.Manager}
 	const (
-		inTime  = "the facts come"
-		behind  = "the facts do not come"
-		noReach = "no manager is in reach"
+		inTime  = "the new state arrives"
+		behind  = "the new state does not arrive"
+		noReach = "no manager is reachable"
 	)
 	for _, tc := range []struct {
 		name     string
@@ -195,18 +195,18 @@ func TestRevokedBy(t *testing.T) {
 		want     bool
 	}{
 		{"a worker", worker, "a", overlay.Worker, 9, behind, false},
-		{"a worker by another key", worker, "x", overlay.Worker, 1 << 60, noReach, true},
-		{"a worker that says it is a manager", worker, "a", overlay.Manager, 9, noReach, true},
+		{"a worker with another key", worker, "x", overlay.Worker, 1 << 60, noReach, true},
+		{"a worker that claims to be a manager", worker, "a", overlay.Manager, 9, noReach, true},
 		{"a worker that was promoted", worker, "a", overlay.Manager, 11, inTime, false},
-		{"a worker that says it was promoted", worker, "a", overlay.Manager, 1 << 60, behind, true},
+		{"a worker that claims a promotion", worker, "a", overlay.Manager, 1 << 60, behind, true},
 		{"a manager", manager, "b", overlay.Manager, 0, behind, false},
 		{"a manager as a member", manager, "b", overlay.Worker, 0, behind, false},
 		{"a removed node", removed, "c", overlay.Worker, 1 << 60, noReach, true},
-		{"a node that never was", late, "d", overlay.Manager, 10, noReach, true},
+		{"a node that never joined", late, "d", overlay.Manager, 10, noReach, true},
 		{"a node that has just joined", late, "d", overlay.Manager, 11, inTime, false},
-		{"a node that says it has just joined", named("e"), "e", overlay.Manager, 11, inTime, true},
-		{"a node that says it will join", late, "d", overlay.Manager, 1 << 60, behind, true},
-		{"a manager that came while this node slept", late, "d", overlay.Manager, 11, noReach, false},
+		{"a node that claims to have just joined", named("e"), "e", overlay.Manager, 11, inTime, true},
+		{"a node that claims a future revision", late, "d", overlay.Manager, 1 << 60, behind, true},
+		{"a manager that joined while this node was offline", late, "d", overlay.Manager, 11, noReach, false},
 	} {
 		f := old
 		revoked := RevokedBy(func() *overlay.Facts { return f }, func(uint64) bool {
@@ -221,13 +221,13 @@ func TestRevokedBy(t *testing.T) {
 	}
 	alone := RevokedBy(func() *overlay.Facts { return old }, func(uint64) bool { return true })
 	if alone(Subject{Node: manager, Key: overlay.KeyIDOf(key("b")), Role: overlay.Manager, Outdated: true}) {
-		t.Error("a manager that the facts have is refused for its dates")
+		t.Error("a manager in the cluster state was rejected for its dates")
 	}
 	if !alone(Subject{Node: late, Key: overlay.KeyIDOf(key("d")), Role: overlay.Manager, Revision: 11, Outdated: true}) {
-		t.Error("a manager that nobody knows is believed though its certificate has expired")
+		t.Error("an unknown manager with an expired certificate was trusted")
 	}
 	if RevokedBy(func() *overlay.Facts { return nil }, nil)(Subject{}) {
-		t.Error("before there are facts somebody is revoked")
+		t.Error("a certificate was revoked before there was any cluster state")
 	}
 }
 
@@ -240,7 +240,7 @@ func TestRenewal(t *testing.T) {
 		}
 	}
 	if d := now.Sub(cert.NotBefore); d != time.Hour {
-		t.Errorf("NotBefore lies %v back", d)
+		t.Errorf("certificate is backdated by %v, want 1h", d)
 	}
 }
 
@@ -294,7 +294,7 @@ func TestIdentityFile(t *testing.T) {
 	}{
 		{"wide mode", "chmod 600", func() error { return os.Chmod(path, 0o640) }},
 		{"another's certificate", "another node", func() error { return swapped.Save(path) }},
-		{"cut short", "can't be read", func() error { return os.WriteFile(path, []byte(`{"v":1,"no`), 0o600) }},
+		{"cut short", "cannot be parsed", func() error { return os.WriteFile(path, []byte(`{"v":1,"no`), 0o600) }},
 		{"later version", "unknown here", func() error { return os.WriteFile(path, []byte(`{"v":9}`), 0o600) }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -315,13 +315,13 @@ func TestParseToken(t *testing.T) {
 	for _, tc := range []struct{ name, in, want string }{
 		{"whole", text, ""},
 		{"upper case and space", " " + strings.ToUpper(text) + "\n", ""},
-		{"empty", "", "no join token"},
-		{"Swarm's", "SWMTKN-1-abc-def", "no join token"},
-		{"cut short", text[:len(text)-1], "not whole"},
-		{"too long", text + "a", "not whole"},
-		{"without the secret", text[:len("HDL1-")+caLen], "not whole"},
-		{"not in base 32", text[:len(text)-2] + "1a", "wrong character"},
-		{"stray bits", text[:len(text)-1] + "b", "wrong character"},
+		{"empty", "", "must start with"},
+		{"Swarm's", "SWMTKN-1-abc-def", "must start with"},
+		{"cut short", text[:len(text)-1], "characters, expected"},
+		{"too long", text + "a", "characters, expected"},
+		{"without the secret", text[:len("HDL1-")+caLen], "characters, expected"},
+		{"not in base 32", text[:len(text)-2] + "1a", "invalid character"},
+		{"stray bits", text[:len(text)-1] + "b", "invalid character"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			got, err := ParseToken(tc.in)
@@ -329,7 +329,7 @@ func TestParseToken(t *testing.T) {
 				t.Errorf("%v, want %q", err, tc.want)
 			}
 			if err == nil && got != tok {
-				t.Error("another token came out")
+				t.Error("parsed token differs from the original")
 			}
 		})
 	}

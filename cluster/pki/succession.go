@@ -12,14 +12,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A cluster's CA can be replaced. The one before signs the next one's key then (RFC 4210, section
-// 4.4), and nodes show each other those certificates beside their own: so who was away meanwhile,
-// or has a token from before, finds from the CA that it knows to the one of today.
+// When the CA is rotated, the old CA cross-signs the new one's key (RFC 4210, section 4.4). Nodes
+// send these certificates along with their own, so a node that was offline, or has an older token,
+// can follow the chain from the CA it knows to the current one.
 
-// MaxFormer bounds the certificates that lead from former CAs to the one of today: two for each.
+// MaxFormer limits the certificates that link previous CAs to the current one. Each rotation adds
+// two.
 const MaxFormer = 16
 
-// Next makes the CA that takes this one's place, and this one's certificate for its key.
+// Next creates the CA that succeeds c, and c's cross-certificate for its key.
 func (c CA) Next(cluster string, now time.Time) (next CA, cross []byte, err error) {
 	if next, err = NewCA(cluster, now); err != nil {
 		return CA{}, nil, err
@@ -27,29 +28,29 @@ func (c CA) Next(cluster string, now time.Time) (next CA, cross []byte, err erro
 	t := template(cluster, now)
 	cross, err = x509.CreateCertificate(rand.Reader, t, c.Cert, next.Key.Public(), c.Key)
 	if err != nil {
-		return CA{}, nil, fmt.Errorf("sign the next CA's key: %w", err)
+		return CA{}, nil, fmt.Errorf("failed to cross-sign the new CA: %w", err)
 	}
 	return next, cross, nil
 }
 
-// Former are the certificates that lead to the next CA, newest first. It refuses a
-// cross-certificate that does not.
+// Former returns the chain that links previous CAs to next, newest first. It fails unless cross
+// links ca to next.
 func Former(ca, cross, next []byte, former [][]byte) ([][]byte, error) {
 	all := append([][]byte{cross, ca}, former...)
 	if !Leads(Digest(ca), next, all) || bytes.Equal(ca, next) {
-		return nil, overlay.Errorf(overlay.Invalid, "the next CA is not signed by the one before")
+		return nil, overlay.Errorf(overlay.Invalid, "the new CA is not signed by the previous one")
 	}
 	return all[:min(len(all), MaxFormer)], nil
 }
 
-// Leads says whether a CA, which is named by its digest, is the one of today or a former one.
+// Leads reports whether the CA with digest from is ca or one of its predecessors.
 func Leads(from [sha256.Size]byte, ca []byte, former [][]byte) bool {
 	shown := parseAll(append([][]byte{ca}, former...))
 	i := slices.IndexFunc(shown, func(c *x509.Certificate) bool { return Digest(c.Raw) == from })
 	return i >= 0 && hasKey(successors(shown[i], shown), shown[0])
 }
 
-// successors are a CA, and those that took its place one after the other by what is shown.
+// successors returns ca and the CAs in shown that succeed it through cross-signatures.
 func successors(ca *x509.Certificate, shown []*x509.Certificate) []*x509.Certificate {
 	all := []*x509.Certificate{ca}
 	shown = shown[:min(len(shown), MaxFormer+1)]
@@ -63,19 +64,19 @@ func successors(ca *x509.Certificate, shown []*x509.Certificate) []*x509.Certifi
 	return all
 }
 
-// hasKey says whether one of some CAs has the key of another.
+// hasKey reports whether a certificate in all has the same key as c.
 func hasKey(all []*x509.Certificate, c *x509.Certificate) bool {
 	return slices.ContainsFunc(all, func(o *x509.Certificate) bool {
 		return bytes.Equal(o.RawSubjectPublicKeyInfo, c.RawSubjectPublicKeyInfo)
 	})
 }
 
-// signs says whether a CA has signed a certificate.
+// signs reports whether ca has signed cert.
 func signs(ca, cert *x509.Certificate) bool {
 	return ca.CheckSignature(cert.SignatureAlgorithm, cert.RawTBSCertificate, cert.Signature) == nil
 }
 
-// parseAll reads the certificates of CAs, and leaves out what is none.
+// parseAll parses CA certificates, skipping invalid ones.
 func parseAll(der [][]byte) (all []*x509.Certificate) {
 	for _, b := range der {
 		if c, err := parseCA(b); err == nil {
@@ -85,8 +86,8 @@ func parseAll(der [][]byte) (all []*x509.Certificate) {
 	return all
 }
 
-// replaced are the CAs among some whose key is not that of the one of today.
-func replaced(ca *x509.Certificate, former []*x509.Certificate) []*x509.Certificate {
+// previousCAs returns the certificates in former whose key differs from that of ca.
+func previousCAs(ca *x509.Certificate, former []*x509.Certificate) []*x509.Certificate {
 	return slices.DeleteFunc(former, func(c *x509.Certificate) bool {
 		return hasKey([]*x509.Certificate{ca}, c)
 	})

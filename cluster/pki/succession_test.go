@@ -8,7 +8,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// rotate replaces the cluster's CA. It returns the certificates that lead to the new one.
+// rotate replaces the cluster's CA and returns the chain that links the previous CAs to it.
 func (c *cluster) rotate(former [][]byte) [][]byte {
 	next, cross, err := c.ca.Next(c.Cluster, now)
 	if err == nil {
@@ -21,7 +21,7 @@ func (c *cluster) rotate(former [][]byte) [][]byte {
 	return former
 }
 
-// renewed is a node with a new certificate.
+// renewed returns the node with a certificate from the current CA.
 func (c *cluster) renewed(n *Credentials, former [][]byte) *Credentials {
 	id, s := n.Identity(), n.Subject()
 	der, err := c.ca.Sign(s, id.Public(), now)
@@ -38,13 +38,13 @@ func (c *cluster) renewed(n *Credentials, former [][]byte) *Credentials {
 	return out
 }
 
-// Nodes with the new CA, with the one before, and those that slept through several, find together;
-// what a former CA signs makes nobody believe who is in no facts.
+// Nodes can connect across any number of CA rotations. A certificate from a previous CA is not
+// trusted unless its node is in the cluster state.
 func TestTheCAIsReplaced(t *testing.T) {
 	c := newCluster(t, "c1")
 	first := *c
 	m, w := c.node(overlay.Manager, 1, now), c.node(overlay.Worker, 1, now)
-	knows := func(n *Credentials) *Credentials { // has all nodes in its facts
+	knows := func(n *Credentials) *Credentials { // its cluster state lists all nodes
 		out := *c
 		k := out.renewed(n, n.Identity().Former)
 		k.revoked = func(Subject) bool { return false }
@@ -57,7 +57,7 @@ func TestTheCAIsReplaced(t *testing.T) {
 		former = c.rotate(former)
 	}
 	m3 := c.renewed(m, former)
-	stolen := first.node(overlay.Manager, 1, now) // by who kept the first CA's key
+	stolen := first.node(overlay.Manager, 1, now) // signed with the first CA's stolen key
 	all := func(string) bool { return true }
 	for _, tc := range []struct {
 		name           string
@@ -65,14 +65,14 @@ func TestTheCAIsReplaced(t *testing.T) {
 		wantServer     string
 		wantClient     string
 	}{
-		{"who slept asks a manager", knows(m3).PeerServer("g/1"), w.PeerClient("", "g/1"), "", ""},
-		{"who slept is asked", w.Control(all), knows(m3).ForNode(w.Identity().Node), "", ""},
-		{"who slept meets a manager that it does not know", m3.Control(all), w.ForManager(""), "", ""},
+		{"stale node connects to a manager", knows(m3).PeerServer("g/1"), w.PeerClient("", "g/1"), "", ""},
+		{"manager connects to a stale node", w.Control(all), knows(m3).ForNode(w.Identity().Node), "", ""},
+		{"stale node connects to an unknown manager", m3.Control(all), w.ForManager(""), "", ""},
 		{"a joining node has a token of the first CA", m3.Control(all), ForJoin(token, clock), "", ""},
-		{"a joining node has a token of today's CA", m3.Control(all), ForJoin(Digest(c.ca.Cert.Raw), clock), "", ""},
-		{"who kept the first CA's key asks a node", m3.PeerServer("g/1"), stolen.PeerClient("", "g/1"), "revoked", ""},
-		{"who kept it opens raft", m3.Control(all), stolen.ForRaft(""), "revoked", ""},
-		{"who kept it answers as manager", stolen.Control(all), m3.ForManager(""), "bad certificate", "revoked"},
+		{"a joining node has a token of the current CA", m3.Control(all), ForJoin(Digest(c.ca.Cert.Raw), clock), "", ""},
+		{"old CA key connects to a peer", m3.PeerServer("g/1"), stolen.PeerClient("", "g/1"), "revoked", ""},
+		{"old CA key opens Raft", m3.Control(all), stolen.ForRaft(""), "revoked", ""},
+		{"old CA key serves as a manager", stolen.Control(all), m3.ForManager(""), "bad certificate", "revoked"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			_, s, c := handshake(tc.server, tc.client)
@@ -88,10 +88,10 @@ func TestTheCAIsReplaced(t *testing.T) {
 		former = c.rotate(former)
 	}
 	if Leads(token, c.ca.Cert.Raw, former) || len(former) != MaxFormer {
-		t.Errorf("%d certificates are kept, of CAs that are long gone", len(former))
+		t.Errorf("chain has %d certificates; want it truncated to MaxFormer", len(former))
 	}
 	other := newCluster(t, "c1")
 	if _, err := Former(first.ca.Cert.Raw, former[0], other.ca.Cert.Raw, nil); err == nil {
-		t.Error("a CA that the one before did not sign took its place")
+		t.Error("accepted a new CA that the previous one did not sign")
 	}
 }

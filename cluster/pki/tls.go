@@ -13,14 +13,14 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// What is spoken on the control port, as TLS application protocols (RFC 7301).
+// ALPN protocols (RFC 7301) of the control port.
 const (
-	ALPNJoin = "heddle-join/1" // the one without a client certificate
+	ALPNJoin = "heddle-join/1" // needs no client certificate
 	ALPNAPI  = "heddle-api/1"
 	ALPNRaft = "heddle-raft/1" // managers only
 )
 
-// Credentials are this node's identity in TLS. A renewed certificate takes effect with the next
+// Credentials holds this node's TLS identity. A renewed certificate takes effect at the next
 // handshake. It is safe for concurrent use.
 type Credentials struct {
 	run     string
@@ -34,8 +34,8 @@ type active struct {
 	cert tls.Certificate
 }
 
-// NewCredentials takes the identity of a member. revoked says which certificates of this
-// cluster are refused; see RevokedBy.
+// NewCredentials returns the credentials of a cluster member. revoked reports whether a certificate
+// of this cluster must be rejected; see RevokedBy.
 func NewCredentials(
 	id Identity, revoked func(Subject) bool, now func() time.Time,
 ) (*Credentials, error) {
@@ -50,7 +50,7 @@ func (c *Credentials) Set(id Identity) error {
 		return err
 	}
 	if !id.Member() {
-		return overlay.Errorf(overlay.NotMember, "this node is in no cluster")
+		return overlay.Errorf(overlay.NotMember, "this node is not in a cluster")
 	}
 	c.current.Store(&active{
 		ck, tls.Certificate{
@@ -61,41 +61,41 @@ func (c *Credentials) Set(id Identity) error {
 	return nil
 }
 
-// Identity is the identity in use.
+// Identity returns the current identity.
 func (c *Credentials) Identity() Identity { return c.current.Load().Identity }
 
-// Subject is what this node's own certificate says.
+// Subject returns the subject of this node's certificate.
 func (c *Credentials) Subject() Subject { return c.current.Load().subject }
 
-// Expires is when this node's certificate ends, and that of the CA which has signed it.
+// Expires returns when this node's certificate and its CA expire.
 func (c *Credentials) Expires() (own, ca time.Time) {
 	now := c.current.Load()
 	return now.leaf.NotAfter, now.ca.NotAfter
 }
 
-// Run is drawn anew whenever a node begins to be a member: by it a node knows itself from a host
-// that has a copy of its identity.
+// Run returns a random ID for this set of credentials. It distinguishes the node from a clone with
+// the same identity.
 func (c *Credentials) Run() string { return c.run }
 
-// Now is the time by this node's clock.
+// Now returns the current time on this node's clock.
 func (c *Credentials) Now() time.Time { return c.now() }
 
-// NeedsRenewal says whether this node's certificate is to be renewed by now.
+// NeedsRenewal reports whether this node's certificate is due for renewal.
 func (c *Credentials) NeedsRenewal() bool { return NeedsRenewal(c.current.Load().leaf, c.now()) }
 
-// Member says whether the subject counts as a node of the cluster here.
+// Member reports whether s is a current member of the cluster.
 func (c *Credentials) Member(s Subject) bool { return !c.revoked(s.as(false)) }
 
-// Manager says whether the subject counts as a manager here.
+// Manager reports whether s is a current manager.
 func (c *Credentials) Manager(s Subject) bool { return s.Role == overlay.Manager && !c.revoked(s) }
 
-// rules are what a connection asks of the other side, besides a certificate of this cluster.
+// rules are the requirements on a peer, in addition to a certificate from this cluster.
 type rules struct {
-	node    overlay.NodeID // "" is any
+	node    overlay.NodeID // "" accepts any node
 	manager bool
-	epoch   bool // of this epoch
+	epoch   bool // require the same epoch
 	dates   bool
-	removed bool // revoked ones too: whoever answers must look again
+	removed bool // accept revoked certificates; the handler must check again
 }
 
 func (c *Credentials) check(cs tls.ConnectionState, r rules) error {
@@ -111,15 +111,15 @@ func (c *Credentials) check(cs tls.ConnectionState, r rules) error {
 	}
 	switch {
 	case s.Cluster != me.Cluster:
-		return overlay.Errorf(overlay.Denied, "node %s is of another cluster", s.Node.Short())
+		return overlay.Errorf(overlay.Denied, "node %s belongs to another cluster", s.Node.Short())
 	case r.node != "" && s.Node != r.node:
-		return overlay.Errorf(overlay.Denied, "node %s answered where %s was expected",
+		return overlay.Errorf(overlay.Denied, "connected to node %s, but expected node %s",
 			s.Node.Short(), r.node.Short())
 	case r.manager && s.Role != overlay.Manager:
-		return overlay.Errorf(overlay.Denied, "node %s is no manager", s.Node.Short())
+		return overlay.Errorf(overlay.Denied, "node %s is not a manager", s.Node.Short())
 	case r.epoch && s.Epoch != me.subject.Epoch:
 		return overlay.Errorf(overlay.Denied,
-			"node %s is of epoch %d of the cluster, this one of epoch %d", s.Node.Short(), s.Epoch,
+			"node %s is in cluster epoch %d, but this node is in epoch %d", s.Node.Short(), s.Epoch,
 			me.subject.Epoch)
 	case !r.removed && c.revoked(s.as(r.manager)):
 		return cmp.Or(outdated, overlay.Errorf(overlay.Denied,
@@ -128,8 +128,8 @@ func (c *Credentials) check(cs tls.ConnectionState, r rules) error {
 	return nil
 }
 
-// as is the subject without its role where that does not matter: a demoted manager is still a
-// member.
+// as returns s as a worker unless the manager role is required, because a demoted manager is still
+// a member.
 func (s Subject) as(manager bool) Subject {
 	if !manager {
 		s.Role = overlay.Worker
@@ -140,7 +140,7 @@ func (s Subject) as(manager bool) Subject {
 func (c *Credentials) verifier(r rules) func(tls.ConnectionState) error {
 	return func(cs tls.ConnectionState) error {
 		if cs.NegotiatedProtocol == "" {
-			return overlay.Errorf(overlay.Denied, "no protocol was agreed on")
+			return overlay.Errorf(overlay.Denied, "no ALPN protocol was negotiated")
 		}
 		return c.check(cs, r)
 	}
@@ -169,7 +169,7 @@ func (c *Credentials) client(r rules, alpns ...string) *tls.Config {
 		MinVersion:             tls.VersionTLS13,
 		NextProtos:             alpns,
 		SessionTicketsDisabled: true,
-		InsecureSkipVerify:     true, // VerifyConnection does it, by the cluster's own rules
+		InsecureSkipVerify:     true, // VerifyConnection applies the cluster's own rules
 		VerifyConnection:       c.verifier(r),
 		GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 			return c.own(), nil
@@ -177,8 +177,9 @@ func (c *Credentials) client(r rules, alpns ...string) *tls.Config {
 	}
 }
 
-// Control is the server side of the control port. serves says which protocols have somebody to
-// answer at this moment. The API lets removed nodes in, so that its handler can tell them.
+// Control returns the server configuration for the control port. serves reports whether a protocol
+// currently has a listener. The API accepts removed nodes, so that its handler can tell them of
+// their removal.
 func (c *Credentials) Control(serves func(alpn string) bool) *tls.Config {
 	configs := map[string]*tls.Config{
 		ALPNJoin: c.server(nil, ALPNJoin),
@@ -193,47 +194,47 @@ func (c *Credentials) Control(serves func(alpn string) bool) *tls.Config {
 					return t, nil
 				}
 			}
-			// ends in "no application protocol"
+			// Fail the handshake with "no application protocol".
 			return c.server(&rules{manager: true}, "heddle-none"), nil
 		},
 	}
 }
 
-// ForManager is the client side towards a manager's API: node, or any manager with "". Dates count
-// for one that the facts lack; see RevokedBy.
+// ForManager returns the client configuration for a manager's API. If node is "", any manager is
+// accepted. Dates are checked only for managers that are not in the cluster state; see RevokedBy.
 func (c *Credentials) ForManager(node overlay.NodeID) *tls.Config {
 	return c.client(rules{node: node, manager: true, dates: true}, ALPNAPI)
 }
 
-// ForNode is the client side towards any node's control port, for its hello.
+// ForNode returns the client configuration for the API of a node of any role.
 func (c *Credentials) ForNode(node overlay.NodeID) *tls.Config {
 	return c.client(rules{node: node}, ALPNAPI)
 }
 
-// ForRaft is the client side of a Raft stream. Dates do not count: managers that were all away
-// for longer than a certificate lasts must find together before they can renew.
+// ForRaft returns the client configuration for Raft. It ignores dates, because managers whose
+// certificates all expired while they were down must form a quorum before they can renew them.
 func (c *Credentials) ForRaft(node overlay.NodeID) *tls.Config {
 	return c.client(rules{node: node, manager: true, epoch: true}, ALPNRaft)
 }
 
-// PeerServer is the server side between nodes, where a peer is its key: any node of the cluster
-// that was not removed, whatever the date. See Peer.
+// PeerServer returns the server configuration for node-to-node connections. It accepts any node
+// that has not been removed, regardless of dates. See Peer.
 func (c *Credentials) PeerServer(alpns ...string) *tls.Config {
 	return c.server(&rules{}, alpns...)
 }
 
-// PeerClient is the client side between nodes.
+// PeerClient returns the client configuration for node-to-node connections.
 func (c *Credentials) PeerClient(node overlay.NodeID, alpns ...string) *tls.Config {
 	return c.client(rules{node: node}, alpns...)
 }
 
-// ForJoin is the client side of a node in no cluster: it trusts the CA whose digest the token
-// has, those that took its place, and nothing else.
+// ForJoin returns the client configuration for a joining node. It trusts only the CA with the
+// token's digest and that CA's successors.
 func ForJoin(ca [sha256.Size]byte, now func() time.Time) *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,
 		NextProtos:         []string{ALPNJoin},
-		InsecureSkipVerify: true, // VerifyConnection does it
+		InsecureSkipVerify: true, // VerifyConnection verifies the peer
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			i := slices.IndexFunc(cs.PeerCertificates, func(c *x509.Certificate) bool {
 				return Digest(c.Raw) == ca
@@ -251,7 +252,7 @@ func ForJoin(ca [sha256.Size]byte, now func() time.Time) *tls.Config {
 				return err
 			}
 			if s.Role != overlay.Manager {
-				return overlay.Errorf(overlay.Denied, "node %s is no manager; join through one",
+				return overlay.Errorf(overlay.Denied, "node %s is not a manager; join through a manager",
 					s.Node.Short())
 			}
 			return checkDates(cs.PeerCertificates[0], now())
@@ -259,6 +260,6 @@ func ForJoin(ca [sha256.Size]byte, now func() time.Time) *tls.Config {
 	}
 }
 
-// ErrOtherCluster says that a manager is not of the token's cluster.
+// ErrOtherCluster means that a manager does not belong to the token's cluster.
 var ErrOtherCluster = overlay.Errorf(overlay.Denied,
-	"the token is of another cluster than this manager, or older than the CAs that it knows; make one there with `heddle token create worker`")
+	"the join token is for another cluster, or predates every CA that this manager knows; create a new one with `heddle token create worker` on the manager")

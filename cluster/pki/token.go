@@ -10,8 +10,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Token is a join token: which CA to trust, and a secret that the managers know by its hash.
-// Role, expiry and uses are in the managers' state. It is a secret: log Redacted only.
+// Token is a join token: the CA to trust, and a secret of which the managers store only a hash. Its
+// role, expiry and uses are in the cluster state. Log it only through String, which hides the
+// secret.
 type Token struct {
 	CA     [sha256.Size]byte // digest of the CA's certificate
 	Secret [16]byte
@@ -19,7 +20,7 @@ type Token struct {
 
 const (
 	tokenPrefix = "HDL1-"
-	caLen       = 52 // of the digest in base 32
+	caLen       = 52 // length of the digest in base 32
 	secretLen   = 26
 )
 
@@ -27,15 +28,15 @@ var base32Lower = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPad
 	base32.NoPadding,
 )
 
-// NewToken draws a token for the cluster of a CA certificate.
+// NewToken generates a token for the cluster with the given CA certificate.
 func NewToken(caDER []byte) Token {
 	t := Token{CA: Digest(caDER)}
 	_, _ = rand.Read(t.Secret[:]) // never fails
 	return t
 }
 
-// TokenOf is the token that a request is answered with: the same again for who repeats it, because
-// the answer was lost.
+// TokenOf derives a token from a request ID, so that a retry after a lost response gets the same
+// token.
 func (c CA) TokenOf(request string) Token {
 	t := Token{CA: Digest(c.Cert.Raw)}
 	mac := hmac.New(sha256.New, c.Key.Seed())
@@ -44,46 +45,46 @@ func (c CA) TokenOf(request string) Token {
 	return t
 }
 
-// Text is the token as an operator pastes it: HDL1-CA-SECRET, both in base 32.
+// Text returns the full token: HDL1-CA-SECRET, with both parts in base 32.
 func (t Token) Text() string {
 	return tokenPrefix + base32Lower.EncodeToString(t.CA[:]) + "-" +
 		base32Lower.EncodeToString(t.Secret[:])
 }
 
-// String hides the secret, so that a token that slips into a log is useless.
+// String returns the token without its secret, so that it is safe to log.
 func (t Token) String() string {
 	return tokenPrefix + base32Lower.EncodeToString(t.CA[:])[:8] + "…"
 }
 
-// ParseToken reads a token as an operator pasted it. Case and space around it do not matter.
+// ParseToken parses a token, ignoring case and surrounding whitespace.
 func ParseToken(s string) (Token, error) {
 	var t Token
 	s = strings.ToLower(strings.TrimSpace(s))
 	rest, ok := strings.CutPrefix(s, strings.ToLower(tokenPrefix))
 	if !ok {
 		return t, overlay.Errorf(overlay.Invalid,
-			"that is no join token; one begins with %s and is printed by `heddle token create worker` on a manager", tokenPrefix)
+			"invalid join token: it must start with %s; create one with `heddle token create worker` on a manager", tokenPrefix)
 	}
 	ca, secret, _ := strings.Cut(rest, "-")
 	if len(ca) != caLen || len(secret) != secretLen {
 		return t, overlay.Errorf(overlay.Invalid,
-			"the join token is not whole: it has %d characters of %d; copy the whole line", len(s),
+			"invalid join token: got %d characters, expected %d; check that it was copied exactly", len(s),
 			len(tokenPrefix)+caLen+1+secretLen)
 	}
 	if !decode(t.CA[:], ca) || !decode(t.Secret[:], secret) {
 		return Token{}, overlay.Errorf(overlay.Invalid,
-			"the join token has a wrong character; copy it again")
+			"invalid join token: it contains an invalid character; check that it was copied exactly")
 	}
 	return t, nil
 }
 
-// decode reads exactly len(dst) bytes and refuses stray bits at the end.
+// decode decodes exactly len(dst) bytes and rejects non-zero trailing bits.
 func decode(dst []byte, s string) bool {
 	b, err := base32Lower.DecodeString(s)
 	return err == nil && copy(dst, b) == len(dst) && base32Lower.EncodeToString(dst) == s
 }
 
-// Hash is what the managers keep of the token's secret.
+// Hash returns the hash of the secret, which is what the managers store.
 func (t Token) Hash() []byte {
 	h := sha256.Sum256(append([]byte("heddle join token\n"), t.Secret[:]...))
 	return h[:]

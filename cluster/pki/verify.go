@@ -10,43 +10,42 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// verify checks that one of some CAs has signed a certificate, and returns what it says and whose
-// key it is.
+// verify checks that one of the given CAs has signed leaf, and returns its subject and public key.
 func verify(leaf *x509.Certificate, by ...*x509.Certificate) (Subject, ed25519.PublicKey, error) {
 	if !slices.ContainsFunc(by, func(ca *x509.Certificate) bool { return signs(ca, leaf) }) {
 		return Subject{}, nil, overlay.Errorf(overlay.Denied,
-			"the certificate was not signed by this cluster's CA; it is of another cluster")
+			"certificate was not signed by this cluster's CA; it belongs to another cluster")
 	}
 	pub, ok := leaf.PublicKey.(ed25519.PublicKey)
 	if !ok || leaf.IsCA {
 		return Subject{}, nil, overlay.Errorf(overlay.Denied,
-			"the certificate is not one of a node")
+			"not a node certificate")
 	}
 	s, err := SubjectOf(leaf)
 	return s, pub, err
 }
 
-// checkDates forgives an hour of skew.
+// checkDates checks the validity period, allowing for Skew.
 func checkDates(leaf *x509.Certificate, now time.Time) error {
 	if now.Before(leaf.NotBefore.Add(-Skew)) {
-		return overlay.Errorf(overlay.Denied, "the manager's certificate is not valid before %s; set this host's clock, or the manager's", leaf.NotBefore.UTC().Format(time.RFC3339))
+		return overlay.Errorf(overlay.Denied, "the manager's certificate is not valid before %s; check the clocks of this host and the manager", leaf.NotBefore.UTC().Format(time.RFC3339))
 	}
 	if now.After(leaf.NotAfter.Add(Skew)) {
-		return overlay.Errorf(overlay.Denied, "the manager's certificate expired at %s; set this host's clock, or the manager's", leaf.NotAfter.UTC().Format(time.RFC3339))
+		return overlay.Errorf(overlay.Denied, "the manager's certificate expired at %s; check the clocks of this host and the manager", leaf.NotAfter.UTC().Format(time.RFC3339))
 	}
 	return nil
 }
 
-// leafOf is the certificate that the other side of a connection showed.
+// leafOf returns the peer's certificate.
 func leafOf(cs tls.ConnectionState) (*x509.Certificate, error) {
 	if len(cs.PeerCertificates) == 0 {
-		return nil, overlay.Errorf(overlay.Denied, "the other side showed no certificate")
+		return nil, overlay.Errorf(overlay.Denied, "the peer presented no certificate")
 	}
 	return cs.PeerCertificates[0], nil
 }
 
-// PeerSubject is who the other side of a connection is, by a certificate that this cluster's CA has
-// signed, one that took its place, or a former one.
+// PeerSubject returns the peer's subject if its certificate was signed by this cluster's CA, a
+// successor or a predecessor.
 func (c *Credentials) PeerSubject(cs tls.ConnectionState) (Subject, error) {
 	leaf, err := leafOf(cs)
 	if err != nil {
@@ -67,7 +66,7 @@ func (c *Credentials) PeerSubject(cs tls.ConnectionState) (Subject, error) {
 	return Subject{}, err
 }
 
-// Peer is the node at the other side of a verified connection.
+// Peer returns the peer's node ID for a verified connection.
 func Peer(cs tls.ConnectionState) (overlay.NodeID, error) {
 	leaf, err := leafOf(cs)
 	if err != nil {
@@ -77,21 +76,20 @@ func Peer(cs tls.ConnectionState) (overlay.NodeID, error) {
 	return s.Node, err
 }
 
-// RevokedBy judges certificates by the newest facts: one counts while its node is in the cluster
-// with that key, and as a manager's while the node is one. So a former manager, who knows the CA's
-// key, gains nothing by what it signs.
+// RevokedBy returns a revocation check based on the latest cluster state. A certificate is valid
+// while its node is a member with that key, and valid as a manager's while the node is a manager. A
+// former manager therefore gains nothing by signing certificates with the CA key that it knows.
 //
-// A certificate may be newer than the facts. lacks waits a moment for those of a revision; true
-// says that no manager is in reach who could send them. Then what they don't know is believed: else
-// who slept while all managers were replaced would never let the new ones in.
+// A certificate may be newer than the cluster state. lacks waits briefly for its revision, and
+// reports true if no manager is reachable to send it. The certificate is then trusted; otherwise a
+// node that was offline while all managers were replaced could never accept the new ones.
 //
-// Dates count for who is believed so, and for nobody whom the facts have: a cluster that was off
-// for longer than certificates last finds together and renews them, and a clock that is off keeps
-// nobody out.
+// Dates matter only in that case. A cluster whose certificates expired while it was shut down can
+// therefore start and renew them, and clock skew locks nobody out.
 func RevokedBy(facts func() *overlay.Facts, lacks func(revision uint64) bool) func(Subject) bool {
 	return func(s Subject) bool {
 		f := facts()
-		if f == nil || s.standsIn(f) {
+		if f == nil || s.listedIn(f) {
 			return false
 		}
 		row, known := f.Nodes[s.Node]
@@ -99,13 +97,13 @@ func RevokedBy(facts func() *overlay.Facts, lacks func(revision uint64) bool) fu
 			(known && overlay.KeyIDOf(row.Key) != s.Key) {
 			return true
 		}
-		believed := lacks(s.Revision) && !s.Outdated
-		return !believed && !s.standsIn(facts())
+		trusted := lacks(s.Revision) && !s.Outdated
+		return !trusted && !s.listedIn(facts())
 	}
 }
 
-// standsIn says whether the facts have the subject's node, with its key and role.
-func (s Subject) standsIn(f *overlay.Facts) bool {
+// listedIn reports whether the cluster state lists the subject's node with its key and role.
+func (s Subject) listedIn(f *overlay.Facts) bool {
 	row, known := f.Nodes[s.Node]
 	return known && !f.Removed(s.Node) && overlay.KeyIDOf(row.Key) == s.Key &&
 		(s.Role == overlay.Worker || row.Role == overlay.Manager)

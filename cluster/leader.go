@@ -8,24 +8,25 @@ import (
 )
 
 const (
-	dutiesEvery = 2 * time.Second
-	dutyTimeout = 5 * time.Second
+	leaderTaskInterval = 2 * time.Second
+	leaderTaskTimeout  = 5 * time.Second
 )
 
-// duties is what the leader does unasked: it keeps the Raft configuration to the node rows, and
-// what else waits for others. Any manager closes streams of those whose certificates don't count.
-func (m *Manager) duties(ctx context.Context) error {
-	tick := time.NewTicker(dutiesEvery)
+// runLeaderTasks runs the leader's background tasks, such as keeping the Raft configuration in line
+// with the node rows. On every manager, it also closes Raft connections whose certificates are no
+// longer valid.
+func (m *Manager) runLeaderTasks(ctx context.Context) error {
+	tick := time.NewTicker(leaderTaskInterval)
 	defer tick.Stop()
 	duties := []struct {
 		what string
 		do   func(context.Context) error
 	}{
-		{"hand over because of the clock", m.clock.yield},
-		{"take former managers out of raft", m.dropDemoted},
+		{"transfer leadership because of clock skew", m.clock.yield},
+		{"remove demoted managers from Raft", m.dropDemoted},
 		{"raise the cluster's feature level", m.levels.raise},
 		{"free the addresses of removed nodes", m.fences.lift},
-		{"replace the cluster's keys", m.keys.replace},
+		{"rotate the cluster's keys", m.keys.rotate},
 	}
 	var pace wake.Pace
 	for {
@@ -38,7 +39,7 @@ func (m *Manager) duties(ctx context.Context) error {
 				break
 			}
 			if err := d.do(ctx); err != nil && ctx.Err() == nil {
-				m.Log.Warn(d.what+"; trying again", "err", err)
+				m.Log.Warn("failed to "+d.what+"; retrying", "err", err)
 			}
 		}
 		select {
