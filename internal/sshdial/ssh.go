@@ -15,44 +15,44 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Greeting is the line that `heddle dial-stdio` prints when it has reached the daemon. What the
-// far side's shell prints of its own stands before it.
+// Greeting is the line that `heddle dial-stdio` prints once it has connected to the daemon.
+// Anything before it is output from the remote shell.
 const Greeting = "heddle dial-stdio 1"
 
 const (
-	mostNoise = 64 << 10        // bytes before the greeting
-	farewell  = 2 * time.Second // until ssh is ended that does not end by itself
+	maxBannerSize = 64 << 10        // bytes to skip while looking for the greeting
+	exitTimeout   = 2 * time.Second // how long ssh may take to exit before it is killed
 )
 
-// Dial runs ssh and returns when the daemon on the far side can be asked. Where quiet, nobody is
-// asked for a password or a key. ssh ends when the connection is closed.
+// Dial starts ssh and returns once it is connected to the remote daemon. If quiet is set, ssh does
+// not prompt for passwords or host keys. Closing the connection ends ssh.
 func (h Host) Dial(ctx context.Context, quiet bool) (net.Conn, error) {
 	program, err := exec.LookPath("ssh")
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Unsupported,
-			"%s needs the program ssh, which is not found here; install OpenSSH's client: %w",
+			"cannot connect to %s without ssh; install the OpenSSH client: %w",
 			h, err)
 	}
 	running, end := context.WithCancel(context.WithoutCancel(ctx))
 	c := &conn{host: h, end: end}
 	c.cmd = exec.CommandContext(running, program, h.arguments(quiet)...)
-	c.cmd.Stderr = &c.said
-	c.cmd.WaitDelay = farewell
+	c.cmd.Stderr = &c.stderr
+	c.cmd.WaitDelay = exitTimeout
 	var out io.Reader
 	if c.in, err = c.cmd.StdinPipe(); err == nil {
 		out, err = c.cmd.StdoutPipe()
 	}
 	if err == nil {
-		c.cmd.Cancel = c.in.Close // which ends both sides
+		c.cmd.Cancel = c.in.Close // EOF on stdin ends both sides
 		err = c.cmd.Start()
 	}
 	if err != nil {
 		end()
-		return nil, overlay.Errorf(overlay.Unavailable, "start ssh: %w", err)
+		return nil, overlay.Errorf(overlay.Unavailable, "failed to start ssh: %w", err)
 	}
 	c.wait = sync.OnceValue(c.cmd.Wait)
 	c.out = bufio.NewReader(out)
-	// ssh does not look at its stdin while it connects
+	// ssh does not read its stdin while it connects, so it must be killed.
 	stop := context.AfterFunc(ctx, func() { _ = c.cmd.Process.Kill() })
 	defer stop()
 	if err = c.awaitGreeting(); err == nil {
@@ -65,7 +65,7 @@ func (h Host) Dial(ctx context.Context, quiet bool) (net.Conn, error) {
 	return nil, err
 }
 
-// arguments are ssh's.
+// arguments returns the command-line arguments for ssh.
 func (h Host) arguments(quiet bool) []string {
 	args := []string{"-T", "-o", "ConnectTimeout=30"}
 	if quiet {
@@ -75,25 +75,25 @@ func (h Host) arguments(quiet bool) []string {
 		args = append(args, "-p", h.Port)
 	}
 	args = append(args, "--", h.SSH, "heddle")
-	if h.Socket != "" { // for the far side's shell
+	if h.Socket != "" { // quoted for the remote shell
 		args = append(args, "--socket", "'"+strings.ReplaceAll(h.Socket, "'", `'\''`)+"'")
 	}
 	return append(args, "dial-stdio")
 }
 
-// conn is a connection through ssh. It implements net.Conn, without deadlines.
+// conn is a connection through ssh. It implements net.Conn but does not support deadlines.
 type conn struct {
-	host Host
-	cmd  *exec.Cmd
-	said bytes.Buffer // by ssh and the far side on stderr; to be read after wait
-	in   io.WriteCloser
-	out  *bufio.Reader
-	end  func()
-	wait func() error // for ssh's end
+	host   Host
+	cmd    *exec.Cmd
+	stderr bytes.Buffer // from ssh and the remote command; read it only after wait
+	in     io.WriteCloser
+	out    *bufio.Reader
+	end    func()
+	wait   func() error // waits for ssh to exit
 }
 
 func (c *conn) awaitGreeting() error {
-	for read := 0; read < mostNoise; {
+	for read := 0; read < maxBannerSize; {
 		line, err := c.out.ReadString('\n')
 		if err != nil {
 			return c.failure()
@@ -104,7 +104,7 @@ func (c *conn) awaitGreeting() error {
 		read += len(line)
 	}
 	return overlay.Errorf(overlay.Unavailable,
-		"%s answers with something else than heddle; see what `ssh %s true` prints", c.host,
+		"unexpected output from %s instead of heddle's greeting; check what `ssh %s true` prints", c.host,
 		c.host.SSH)
 }
 
@@ -120,7 +120,7 @@ func (c *conn) Write(b []byte) (int, error) { return c.in.Write(b) }
 
 func (c *conn) Close() error {
 	c.end()
-	_ = c.wait() // how it ends does not matter any more
+	_ = c.wait() // the exit status no longer matters
 	return nil
 }
 
@@ -134,48 +134,48 @@ type address struct{ Host }
 
 func (address) Network() string { return "ssh" }
 
-// failure waits for ssh's end and says why there is no connection.
+// failure waits for ssh to exit and returns the reason that the connection failed.
 func (c *conn) failure() error {
-	_ = c.wait() // its exit code is read below
-	return explain(c.host, c.cmd.ProcessState.ExitCode(), c.said.String())
+	_ = c.wait() // the exit code is read below
+	return explain(c.host, c.cmd.ProcessState.ExitCode(), c.stderr.String())
 }
 
-// Exit codes of ssh(1), which else ends with that of the command on the far side.
+// Exit codes of ssh(1). Unless ssh itself fails, it exits with the code of the remote command.
 const (
 	sshFailed = 255
 	notFound  = 127
 )
 
-// explain makes a sentence of how ssh ended, and keeps its own words.
-func explain(h Host, code int, said string) error {
-	words := sentence(said)
-	_, own, ours := strings.Cut("\n"+said, "\nheddle: ")
+// explain turns ssh's exit code and stderr into a one-line error that includes ssh's own message.
+func explain(h Host, code int, stderr string) error {
+	words := oneLine(stderr)
+	_, own, ours := strings.Cut("\n"+stderr, "\nheddle: ")
 	switch {
-	case code == sshFailed && strings.Contains(said, "Host key verification failed"):
-		return overlay.Errorf(overlay.Denied, "ssh does not know the key by which %s answers; if it is the host's, take it over by `ssh %s`; ssh says: %s", h, h.SSH, words)
+	case code == sshFailed && strings.Contains(stderr, "Host key verification failed"):
+		return overlay.Errorf(overlay.Denied, "cannot verify the host key of %s; if the key is genuine, accept it by running `ssh %s`; ssh reported: %s", h, h.SSH, words)
 	case code == sshFailed:
-		return overlay.Errorf(overlay.Unavailable, "ssh does not get to %s: %s", h, words)
+		return overlay.Errorf(overlay.Unavailable, "failed to connect to %s: %s", h, words)
 	case code == notFound:
-		return overlay.Errorf(overlay.Unavailable, "%s has no heddle in the PATH of its ssh; install it there; ssh says: %s", h, words)
+		return overlay.Errorf(overlay.Unavailable, "heddle was not found in the PATH on %s; install it there; ssh reported: %s", h, words)
 	case strings.Contains(own, `no verb "dial-stdio"`):
 		return overlay.Errorf(overlay.Unsupported,
-			"the heddle of %s can't be asked from elsewhere yet; upgrade it there", h)
+			"the heddle version on %s does not support remote access; upgrade it", h)
 	case ours:
-		return overlay.Errorf(overlay.Unavailable, "%s: %s", h, sentence(own))
+		return overlay.Errorf(overlay.Unavailable, "%s: %s", h, oneLine(own))
 	}
-	return overlay.Errorf(overlay.Unavailable, "the connection to %s ended: %s", h, words)
+	return overlay.Errorf(overlay.Unavailable, "the connection to %s was closed: %s", h, words)
 }
 
-// sentence puts lines into one, without the frames that ssh draws.
-func sentence(said string) string {
+// oneLine joins the lines of ssh's output and removes the @ frames around its warnings.
+func oneLine(stderr string) string {
 	var words []string
-	for line := range strings.Lines(said) {
+	for line := range strings.Lines(stderr) {
 		if line = strings.Trim(line, "@ \t\r\n"); line != "" {
 			words = append(words, line)
 		}
 	}
 	if len(words) == 0 {
-		return "it said nothing"
+		return "no error message"
 	}
 	return strings.Join(words, "; ")
 }

@@ -32,7 +32,7 @@ func TestEveryFormGivesTheSameLine(t *testing.T) {
 			}
 			stdin := bytes.NewBuffer(append(encode(mark+secret+"\r\n"), "y\n"...))
 			if _, err := ReadLine(stdin); err != nil || stdin.String() != "y\n" {
-				t.Errorf("%s %q: %q is left, %v", name, mark, stdin, err)
+				t.Errorf("%s %q: unread input is %q, %v", name, mark, stdin, err)
 			}
 		}
 	}
@@ -47,6 +47,6 @@ func TestBinaryKeysAreNotShortened(t *testing.T) {
 
 func TestReadLineIsBounded(t *testing.T) {
 	if _, err := ReadLine(strings.NewReader(strings.Repeat("x", maxLine+1))); err == nil {
-		t.Error("no error")
+		t.Error("got no error for a line longer than maxLine")
 	}
 }
