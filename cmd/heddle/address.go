@@ -19,7 +19,7 @@ func addressCmd(c *cli) *cobra.Command {
 	address := func(r row) string { return r.Address.String() }
 	node := func(r row) string { return r.Node }
 	ls := list[row]{
-		short: "List the floating addresses, and who holds them", id: address, wholeID: true,
+		short: "List floating IPs and their active nodes", id: address, wholeID: true,
 		columns: []column[row]{
 			text("ADDRESS", address), text("NODE", node),
 			text("STANDBY", func(r row) string { return strconv.Itoa(len(r.Standby)) }),
@@ -28,11 +28,11 @@ func addressCmd(c *cli) *cobra.Command {
 		filters: map[string]matcher[row]{"address": exact(address), "node": exact(node)},
 	}
 	rm := &cobra.Command{
-		Use: "rm ADDRESS...", Aliases: []string{"remove"}, Short: "Remove floating addresses",
+		Use: "rm ADDRESS...", Aliases: []string{"remove"}, Short: "Remove one or more floating IPs",
 		Args: someArgs("address"),
 	}
 	rm.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.askAll(cmd, args, func(ctx context.Context, cl *local.Client, a string) error {
+		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, a string) error {
 			err := cl.RemoveAddress(ctx, a)
 			if err == nil {
 				c.printf("%s\n", a)
@@ -40,7 +40,7 @@ func addressCmd(c *cli) *cobra.Command {
 			return err
 		})
 	}
-	return group("address", "Manage floating addresses, which move to a node that works",
+	return group("address", "Manage floating IPs, which fail over between nodes",
 		addressCreateCmd(c),
 		ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) {
 			return cl.Addresses(ctx)
@@ -52,21 +52,21 @@ func addressCreateCmd(c *cli) *cobra.Command {
 	var labels []pair[string]
 	cmd := &cobra.Command{
 		Use: "create ADDRESS", Args: oneArg("address"),
-		Short: "Have one node at a time answer for a free address of the hosts' own network",
+		Short: "Create a floating IP from an unused address on the hosts' own network",
 	}
 	cmd.Flags().StringVar(&a.Interface, "interface", "",
-		"`name` of the link on which nodes answer; default the one in whose subnet the address is")
-	repeated(cmd.Flags(), &labels, "node-label", "key=value",
-		"label of the nodes that may hold it; of several all", parseLabel)
+		"`name` of the host interface that serves the IP (default: the one whose subnet contains it)")
+	repeatedFlag(cmd.Flags(), &labels, "node-label", "key=value",
+		"use only nodes that have all of these labels", parseLabel)
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		if a.Address, err = netip.ParseAddr(args[0]); err != nil {
-			return usagef(cmd, "%.60q is no address; write it as 192.168.1.50", args[0])
+			return usagef(cmd, "invalid address %.60q; expected an IP address such as 192.168.1.50", args[0])
 		}
 		a.NodeLabels = toMap(labels)
 		if err := a.Validate(); err != nil {
 			return usagef(cmd, "%v", err)
 		}
-		row, err := ask(c, cmd,
+		row, err := callDaemon(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.FloatingRow, error) {
 				return cl.CreateAddress(ctx, a)
 			})
@@ -75,27 +75,28 @@ func addressCreateCmd(c *cli) *cobra.Command {
 		}
 		c.printf("%s\n", row.Address)
 		if row.Node == "" {
-			c.note("no node holds %s yet: %s", row.Address, addressProblem(row))
+			c.note("floating IP %s has no active node yet: %s", row.Address, addressProblem(row))
 		}
 		return nil
 	}
 	return cmd
 }
 
-// addressProblem is what disturbs the holder or, without one, each reason of the nodes once.
+// addressProblem returns the active node's problem or, if no node is active, each distinct problem
+// that the nodes report.
 func addressProblem(r overlay.FloatingRow) string {
 	if r.Node != "" {
 		return r.Problems[r.Node]
 	}
-	var said []string
+	var problems []string
 	seen := map[string]bool{}
 	for _, node := range slices.Sorted(maps.Keys(r.Problems)) {
 		if p := r.Problems[node]; !seen[p] {
-			said, seen[p] = append(said, node+": "+p), true
+			problems, seen[p] = append(problems, node+": "+p), true
 		}
 	}
-	if said == nil {
+	if problems == nil {
 		return "the managers are choosing a node"
 	}
-	return strings.Join(said, "; ")
+	return strings.Join(problems, "; ")
 }

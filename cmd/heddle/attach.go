@@ -16,31 +16,36 @@ func attachCmd(c *cli) *cobra.Command {
 	var f attachFlags
 	var quiet bool
 	cmd := &cobra.Command{
-		Use: "attach NAME --network NETWORK", Short: "Give a workload a place in a network",
+		Use: "attach NAME --network NETWORK", Short: "Attach a workload to one or more networks",
 		Args: func(cmd *cobra.Command, args []string) error {
 			if f.r.Host && len(args) > 0 && strings.Contains(args[0], "://") {
-				return usagef(cmd, "--host of attach is the host as a workload; write -H %s",
+				return usagef(cmd, "in attach, --host attaches the host itself; to select a daemon, use -H %s",
 					args[0])
 			}
 			if len(args) == 0 && f.r.Container.ID != "" {
-				return nil // the container's name
+				return nil // NAME defaults to the container's name
 			}
 			return oneArg("NAME")(cmd, args)
 		},
-		Long: `Give the workload NAME a place in a network: an interface with addresses in its network
-namespace. A workload that is attached already gets a further interface where it is; else,
-without --netns, --pid or --host, heddle makes the namespace /run/netns/NAME and removes it
-at detach. When attach has returned, the other nodes of the network know the workload.
+		Long: `Attach the workload NAME to a network by adding an interface with IP addresses
+to its network namespace. When the command returns, the other nodes of the
+network know about the workload.
 
-Repeat --network to attach several networks; if one fails, none is added. Each --ip and --ip6
-applies to the network that contains the address, and --publish to the network that provides
-the default route.
+A workload that is already attached gets an additional interface in the same
+namespace. Otherwise, unless you give --netns, --pid or --host, heddle creates
+the namespace /run/netns/NAME and removes it on detach.
 
-A container of Docker or Podman (--container) stays attached until it is removed: each time it
-starts it has the same addresses again. Without NAME the workload has the container's name.
+Repeat --network to attach several networks; if one fails, none is added. Each
+--ip and --ip6 applies to the network that contains the address, and --publish
+to the network that provides the default route.
 
-A virtual machine (--tap) gets a tap on this host, and its addresses by DHCP. Its card must have
-the MAC that is printed. One of that name on another node is taken over, with its addresses.`,
+A Docker or Podman container (--container) stays attached until it is removed,
+and gets the same addresses each time it starts. NAME defaults to the
+container's name.
+
+A virtual machine (--tap) gets a tap device on this host and receives its
+addresses by DHCP. Its NIC must use the MAC address that is printed. If a VM of
+the same name is attached on another node, it moves here with its addresses.`,
 		Example: `  heddle attach web --network blue
   heddle attach db --network blue --pid 4711 --ip 10.64.0.7
   heddle attach proxy --network front --network back
@@ -49,16 +54,16 @@ the MAC that is printed. One of that name on another node is taken over, with it
 	}
 	f.add(cmd)
 	tapFlags(cmd.Flags(), &f.r.Tap)
-	word(cmd.Flags(), &f.r.Container.ID, "container", "name|id",
-		"running container of Docker or Podman that is the workload", nonEmpty)
+	trimmedFlag(cmd.Flags(), &f.r.Container.ID, "container", "name|id",
+		"attach a running Docker or Podman container", nonEmpty)
 	cmd.Flags().BoolVar(&f.r.Host, "host", false,
-		"the host itself is the workload: it gets the interface")
-	c.target.hostLetter(cmd.Flags())
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print the endpoint's ID alone")
+		"attach the host itself: create the interface in the host's namespace")
+	c.target.addHostShorthand(cmd.Flags())
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the endpoint ID")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		requests, err := f.requests(c, cmd, strings.Join(args, ""))
 		if err == nil && (f.r.Netns != "" || f.r.PID != 0) {
-			err = c.target.needsHost("attach with --netns or --pid")
+			err = c.target.requireLocal("attach with --netns or --pid")
 		}
 		if err != nil {
 			return err
@@ -76,7 +81,7 @@ the MAC that is printed. One of that name on another node is taken over, with it
 	return cmd
 }
 
-// attachFlags are the flags that attach, run and network connect share.
+// attachFlags holds the flags shared by attach, run and network connect.
 type attachFlags struct {
 	r         overlay.AttachRequest
 	networks  []string
@@ -84,46 +89,48 @@ type attachFlags struct {
 	labels    []pair[string]
 	publish   [][]overlay.Publish
 	health    healthFlags
-	command   string // of the health
+	command   string // --health-cmd
 }
 
 func (f *attachFlags) add(cmd *cobra.Command) {
 	fs := cmd.Flags()
-	repeated(fs, &f.networks, "network", "network", "network to attach to, by name or ID; required",
+	repeatedFlag(fs, &f.networks, "network", "network", "network to attach to, by name or ID; required",
 		trimmed(nonEmpty))
-	f.addPlace(cmd)
-	word(fs, &f.r.Netns, "netns", "path|name",
-		"namespace of the workload; a name is of one in /run/netns", parseNetns)
-	fs.IntVar(&f.r.PID, "pid", 0, "process `id` whose namespace is the workload's")
+	f.addEndpointFlags(cmd)
+	trimmedFlag(fs, &f.r.Netns, "netns", "path|name",
+		"attach an existing network namespace, by path or by its name in /run/netns", parseNetns)
+	fs.IntVar(&f.r.PID, "pid", 0, "attach the network namespace of the process with this `id`")
 }
 
-// addPlace adds the flags that say what a workload's place in a network is like.
-func (f *attachFlags) addPlace(cmd *cobra.Command) {
+// addEndpointFlags adds the flags that configure a workload's endpoint.
+func (f *attachFlags) addEndpointFlags(cmd *cobra.Command) {
 	fs := cmd.Flags()
-	repeated(fs, &f.ips, "ip", "ip", "IPv4 address, one for each network; default a free one",
+	repeatedFlag(fs, &f.ips, "ip", "ip", "IPv4 address, at most one per network; allocated automatically if omitted",
 		trimmed(overlay.ParseAddr))
-	repeated(fs, &f.ips6, "ip6", "ip", "IPv6 address, one for each network; default a free one",
+	repeatedFlag(fs, &f.ips6, "ip6", "ip", "IPv6 address, at most one per network; allocated automatically if omitted",
 		trimmed(overlay.ParseAddr))
-	word(fs, &f.r.MAC, "mac", "mac", "MAC address; default a random one", parseMAC)
-	wordList(fs, &f.r.Aliases, "alias", "name", "further name of the workload in the network",
+	trimmedFlag(fs, &f.r.MAC, "mac", "mac", "MAC address of the interface (default: random)", parseMAC)
+	listFlag(fs, &f.r.Aliases, "alias", "name", "additional DNS name for the workload in the network",
 		parseAlias)
-	word(fs, &f.r.Service, "service", "name", "service that the workload belongs to",
+	trimmedFlag(fs, &f.r.Service, "service", "name", "add the workload to this service as a backend",
 		parseName("service"))
-	repeated(fs, &f.labels, "label", "key=value", "label", parseLabel)
-	repeatedP(fs, &f.publish, "publish", "p",
+	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the endpoint", parseLabel)
+	repeatedFlagP(fs, &f.publish, "publish", "p",
 		"port",
-		"port of this host that leads to the workload, as [IP:]8080:80["+overlay.ProtocolForm+
-			"]; 80 alone takes a free one of the host's; ranges as 8080-8082:80-82",
+		"publish a workload port on this host, as [IP:]8080:80["+overlay.ProtocolForm+
+			"] or a range such as 8080-8082:80-82; 80 alone picks a free host port",
 		each(parseWorkloadPublish))
 	allowFlags(fs, &f.r.Allow, "",
-		"further address that the workload may take by itself, as keepalived does; the network allows it",
-		"subnet of those for whom the workload routes, as a VPN's gateway does; the network allows it")
+		"additional IP that the workload may assign itself, as keepalived does; the network must allow it",
+		"subnet that the workload may route for, as a VPN gateway does; the network must allow it")
 	f.health.add(fs, "tcp|http:/path",
-		"probe the workload itself, instead of as its service asks: it takes a connection, or answers GET with 200 to 399", parseHealth)
-	parsed(fs, &f.command, "health-cmd", "command", "probe by a shell's command line that ends with 0, in the workload's namespace as root; only root may ask for it", nonEmpty)
-	word(fs, &f.r.IfName, "ifname", "name",
-		"name of the interface; default the first free of eth0, eth1, …", nonEmpty)
-	fs.IntVar(&f.r.GwPriority, "gw-priority", 0, "of several networks the default route goes through the one with the highest `number`, then through the first by name")
+		"health check for this workload, overriding its service's: a TCP connect, or an HTTP GET that returns 200 to 399", parseHealth)
+	valueFlag(fs, &f.command, "health-cmd", "command", "health check shell command that must exit with 0; runs as root in the workload's namespace, so only root may set it", nonEmpty)
+	trimmedFlag(fs, &f.r.IfName, "ifname", "name",
+		"name of the interface (default: the first unused of eth0, eth1, ...)", nonEmpty)
+	fs.IntVar(&f.r.GwPriority, "gw-priority", 0, "default route priority: the network with the highest `number` wins, and ties go to the first by name")
+	addAlias(fs, "mac", "mac-address")
+	addAlias(fs, "alias", "network-alias")
 }
 
 // request returns the request for a single network.
@@ -132,16 +139,16 @@ func (f *attachFlags) request(cmd *cobra.Command, name string) (overlay.AttachRe
 		overlay.Singly(slices.Concat(f.publish...))
 	f.r.Network, f.r.IP, f.r.IP6 = lastOf(f.networks), lastOf(f.ips), lastOf(f.ips6)
 	if f.r.Network == "" {
-		return f.r, usagef(cmd, "%s needs a network; add --network, `heddle network ls` lists them",
-			verb(cmd))
+		return f.r, usagef(cmd, "%s requires --network; run `heddle network ls` to list networks",
+			commandName(cmd))
 	}
 	if cmd.Flags().Changed("pid") && f.r.PID <= 0 {
-		return f.r, usagef(cmd, "--pid %d is no process", f.r.PID)
+		return f.r, usagef(cmd, "invalid --pid %d: must be a positive process ID", f.r.PID)
 	}
 	if f.command != "" {
 		if f.health.h.Kind != "" {
 			return f.r, usagef(cmd,
-				"--health and --health-cmd are two ways to probe; use one of them")
+				"cannot use both --health and --health-cmd")
 		}
 		f.health.h.Kind, f.health.h.Command = overlay.HealthCmd, f.command
 	}
@@ -160,19 +167,19 @@ func parseNetns(option, s string) (string, error) {
 	if !strings.Contains(s, "/") {
 		return "/run/netns/" + s, nil
 	}
-	// The daemon has another working directory.
+	// The daemon has a different working directory.
 	return filepath.Abs(s)
 }
 
-// attach makes the endpoint, and tells what may keep it from others.
+// attach creates an endpoint and prints warnings about anything that may make it unreachable.
 func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.Endpoint, error) {
 	reply, err := send(c, cmd, (*local.Client).Attach, r)
 	for _, node := range reply.Silent {
-		c.note("warning: node %s has not acknowledged %s yet; until it does, it may not reach it",
+		c.note("warning: node %s has not acknowledged %s yet, and may be unable to reach it until it does",
 			node, r.Name)
 	}
 	if reply.MovedFrom != "" {
-		c.note("%s was taken over from node %s", r.Name, reply.MovedFrom)
+		c.note("%s was moved here from node %s", r.Name, reply.MovedFrom)
 	}
 	for _, w := range reply.Warnings {
 		c.note("warning: %s", w)
@@ -183,7 +190,7 @@ func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.Endpo
 	return reply.Endpoint, err
 }
 
-// endpointLine is what attach prints: name, addresses, interface and published ports.
+// endpointLine returns the line that attach prints: name, addresses, interface and published ports.
 func endpointLine(e overlay.Endpoint) string {
 	s := e.Name
 	for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {

@@ -11,11 +11,11 @@ import (
 
 // tapFlags adds the flags for a virtual machine.
 func tapFlags(fs *pflag.FlagSet, t *overlay.Tap) {
-	word(fs, &t.Name, "tap", "name",
-		"the workload is a virtual machine: make this tap on the host for its card", nonEmpty)
-	word(fs, &t.User, "tap-user", "name|id", "user who may open the tap, beside root", parseUser)
+	trimmedFlag(fs, &t.Name, "tap", "name",
+		"attach a virtual machine: create a tap device with this name for its NIC", nonEmpty)
+	trimmedFlag(fs, &t.User, "tap-user", "name|id", "user who may open the tap device, in addition to root", parseUser)
 	fs.BoolVar(&t.SingleQueue, "tap-single-queue", false,
-		"make the tap for a program that opens one queue, not several")
+		"create a single-queue tap device, for a hypervisor that does not use multiqueue")
 }
 
 func parseUser(option, s string) (uint32, error) {
@@ -25,7 +25,7 @@ func parseUser(option, s string) (uint32, error) {
 	}
 	id, err := strconv.ParseUint(number, 10, 32)
 	if err != nil {
-		return 0, overlay.Errorf(overlay.Invalid, "%s %q is no user here; give a name or a number",
+		return 0, overlay.Errorf(overlay.Invalid, "invalid %s %q: no such user; give a user name or a numeric ID",
 			option, s)
 	}
 	return uint32(id), nil

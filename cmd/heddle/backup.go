@@ -22,7 +22,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// backupRequest is what the flags of backup say.
+// backupRequest holds the flags of backup.
 type backupRequest struct {
 	secrets
 	recipients           []age.Recipient
@@ -33,21 +33,24 @@ type backupRequest struct {
 func backupCmd(c *cli) *cobra.Command {
 	var r backupRequest
 	cmd := &cobra.Command{
-		Use: "backup FILE", Short: "Write all that the managers agree on into a file",
+		Use: "backup FILE", Short: "Back up the cluster state to a file",
 		Args: oneArg("FILE"),
-		Long: `Write all that the managers agree on into one file: networks, addresses, services, nodes, tokens
-and the cluster's keys. "heddle restore" makes a cluster of it again. Run it on a manager. FILE is
-encrypted with a passphrase, or for the owners of public keys of age; - is stdout. In a directory
-the file gets a name with the cluster and the time.`,
+		Long: `Back up the cluster state to a file: networks, addresses, services, nodes, join
+tokens and the cluster's keys. Run this command on a manager. Use "heddle
+restore" to recreate the cluster from the backup.
+
+The backup is encrypted with a passphrase, or to age public keys with
+--recipient. If FILE is -, it is written to stdout. If FILE is a directory, the
+backup is created in it and named after the cluster and the time.`,
 	}
 	fs := cmd.Flags()
 	r.flags(fs)
-	repeated(fs, &r.recipients, "recipient", "age1...",
-		"encrypt for the owner of a public key of age, not with a passphrase", recipient)
-	fs.BoolVar(&r.plain, "plain", false, "do not encrypt: who can read FILE owns the cluster")
-	fs.BoolVar(&r.force, "force", false, "replace FILE if it is there")
-	fs.IntVar(&r.keep, "keep", 0, "where FILE is a directory: remove the oldest backups of this cluster that were named so, and keep this `number`")
-	fs.BoolVar(&r.verify, "verify", false, "read FILE, and say what it holds; needs no daemon")
+	repeatedFlag(fs, &r.recipients, "recipient", "age1...",
+		"encrypt to this age public key instead of using a passphrase", recipient)
+	fs.BoolVar(&r.plain, "plain", false, "do not encrypt the backup; anyone who can read it can take over the cluster")
+	fs.BoolVarP(&r.force, "force", "f", false, "overwrite FILE if it exists")
+	fs.IntVar(&r.keep, "keep", 0, "if FILE is a directory, keep this `number` of the cluster's automatically named backups and delete older ones")
+	fs.BoolVar(&r.verify, "verify", false, "check an existing backup and print a summary of it; works without a daemon")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		dir, err := os.Stat(args[0])
 		inDir := err == nil && dir.IsDir()
@@ -59,22 +62,22 @@ the file gets a name with the cluster and the time.`,
 			}
 			return err
 		case r.plain && (r.passphrase != "" || len(r.recipients) > 0):
-			return usagef(cmd, "--plain does not encrypt; leave it out, or the key")
+			return usagef(cmd, "cannot use --plain with --passphrase-file or --recipient")
 		case r.passphrase != "" && len(r.recipients) > 0:
-			return usagef(cmd, "--passphrase-file and --recipient exclude each other")
+			return usagef(cmd, "cannot use both --passphrase-file and --recipient")
 		case r.identity != "":
-			return usagef(cmd, "--identity is for --verify; use --recipient with the public key")
+			return usagef(cmd, "--identity requires --verify; to encrypt a backup, pass the public key to --recipient")
 		case fs.Changed("keep") && (r.keep < 1 || !inDir):
-			return usagef(cmd, "--keep needs a number above 0, and a directory in place of FILE")
+			return usagef(cmd, "--keep must be at least 1 and requires FILE to be a directory")
 		}
 		return c.backUp(cmd, args[0], inDir, r)
 	}
 	return cmd
 }
 
-// backUp makes a backup at a path, or below it with a name of its own.
+// backUp writes a backup to path or, if inDir is set, to an automatically named file in it.
 func (c *cli) backUp(cmd *cobra.Command, path string, inDir bool, r backupRequest) error {
-	b, err := ask(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Backup, error) {
+	b, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Backup, error) {
 		return cl.Backup(ctx)
 	})
 	if err != nil {
@@ -91,13 +94,13 @@ func (c *cli) backUp(cmd *cobra.Command, path string, inDir bool, r backupReques
 		}
 		r.recipients = []age.Recipient{to}
 	}
-	var file bytes.Buffer // so that nothing is begun that can't be ended
+	var file bytes.Buffer // buffered, so that a failure leaves no partial output
 	h, err := backup.Write(&file, b.State, thisVersion().Version, c.now(), r.recipients...)
 	if err != nil {
 		return err
 	}
 	if b.Alone {
-		c.noteAlone(b.Age)
+		c.warnNoLeader(b.Age)
 	}
 	if path == "-" {
 		_, err := file.WriteTo(c.out)
@@ -110,38 +113,38 @@ func (c *cli) backUp(cmd *cobra.Command, path string, inDir bool, r backupReques
 		_, err := w.Write(file.Bytes())
 		return err
 	}); err != nil {
-		return fmt.Errorf("no backup was written: %w", err)
+		return fmt.Errorf("failed to write backup: %w", err)
 	}
-	c.printf("%s has cluster %.12s.\n", path, h.Cluster)
+	c.printf("%s contains a backup of cluster %.12s.\n", path, h.Cluster)
 	if r.keep == 0 || b.Alone {
-		return nil // what other managers gave may be newer
+		return nil // existing backups from other managers may be newer
 	}
 	return removeOldest(path, h, r.keep)
 }
 
-// noteAlone says how old a backup may be that no leader gave.
-func (c *cli) noteAlone(since time.Duration) {
-	heard := "has not heard of one since its start"
+// warnNoLeader warns that a backup taken without a Raft leader may be out of date.
+func (c *cli) warnNoLeader(since time.Duration) {
+	heard := "none since it started"
 	if since >= 0 {
-		heard = "heard of one " + rough(since) + " ago"
+		heard = "last " + roughDuration(since) + " ago"
 	}
-	c.note("no leader of the managers answers: the backup has what this manager knows, which %s",
+	c.note("no Raft leader is reachable, so the backup contains this manager's own state (leader contact: %s)",
 		heard)
 }
 
 const backupTime = "20060102T150405Z"
 
-// backupName is how a backup is named in a directory: by cluster and time.
+// backupName returns the file name for a backup in a directory.
 func backupName(h backup.Header) string {
 	return fmt.Sprintf("heddle-%.12s-%s.backup", h.Cluster, h.Made.Format(backupTime))
 }
 
-// removeOldest leaves so many of a cluster's backups beside the newest, which counts.
+// removeOldest deletes the cluster's oldest backups so that keep of them remain, including newest.
 func removeOldest(newest string, h backup.Header, keep int) error {
 	named := regexp.MustCompile(fmt.Sprintf(`^heddle-%s-\d{8}T\d{6}Z\.backup$`,
 		regexp.QuoteMeta(h.Cluster[:min(12, len(h.Cluster))])))
 	dir := filepath.Dir(newest)
-	all, err := os.ReadDir(dir) // sorted by name, and so by time
+	all, err := os.ReadDir(dir) // sorted by name, and therefore by time
 	if err != nil {
 		return err
 	}
@@ -157,15 +160,15 @@ func removeOldest(newest string, h backup.Header, keep int) error {
 	return nil
 }
 
-// readable is a backup that was read whole.
-type readable struct {
+// loadedBackup is a backup that has been read, decrypted and parsed.
+type loadedBackup struct {
 	backup.Header
 	state []byte
 	view  *state.View
 }
 
-// readBackup reads a file, or stdin with -.
-func (c *cli) readBackup(path string, s secrets) (b readable, err error) {
+// readBackup reads a backup from a file, or from stdin if path is "-".
+func (c *cli) readBackup(path string, s secrets) (b loadedBackup, err error) {
 	in := c.in
 	if path != "-" {
 		file, err := os.Open(path)
@@ -175,14 +178,14 @@ func (c *cli) readBackup(path string, s secrets) (b readable, err error) {
 		defer file.Close()
 		in = file
 	} else if s.passphrase == "-" {
-		return b, overlay.Errorf(overlay.Invalid, "the backup and its passphrase can't both come from stdin; name a file for one of them")
+		return b, overlay.Errorf(overlay.Invalid, "cannot read both the backup and its passphrase from stdin; use a file for one of them")
 	}
 	f, err := backup.ReadHeader(in)
 	if err != nil {
 		return b, fmt.Errorf("%s: %w", path, err)
 	}
 	if f.Lock == backup.Open && s != (secrets{}) {
-		return b, overlay.Errorf(overlay.Denied, "%s is not encrypted, so anybody may have written it; leave out the key if you know who did", path)
+		return b, overlay.Errorf(overlay.Denied, "%s is not encrypted, so anyone could have written it; if you trust it, omit --passphrase-file and --identity", path)
 	}
 	keys, err := s.open(c, f.Header)
 	if err != nil {
@@ -195,17 +198,17 @@ func (c *cli) readBackup(path string, s secrets) (b readable, err error) {
 	return b, nil
 }
 
-// describe prints what a backup holds.
-func (c *cli) describe(b readable) {
+// describe prints a summary of a backup.
+func (c *cli) describe(b loadedBackup) {
 	o := b.view.Overview(c.now().Unix())
 	c.printf("cluster    %s, epoch %d, revision %d\n", b.Cluster, b.Epoch, b.Revision)
-	c.printf("made       %s, %s, by heddle %s\n", b.Made.Format(time.RFC3339), c.since(b.Made),
+	c.printf("created    %s, %s, by heddle %s\n", b.Made.Format(time.RFC3339), c.since(b.Made),
 		b.Heddle)
-	c.printf("opened by  %s\n", map[backup.Lock]string{
-		backup.Open: "anybody", backup.Passphrase: "its passphrase", backup.Keys: "keys of age",
+	c.printf("encryption %s\n", map[backup.Lock]string{
+		backup.Open: "none", backup.Passphrase: "passphrase", backup.Keys: "age keys",
 	}[b.Lock])
 	c.printf("managers   %s\n", strings.Join(o.Managers, ", "))
 	c.printf("workers    %s\n", cmp.Or(strings.Join(o.Workers, ", "), "none"))
 	c.printf("networks   %d\nservices   %d\n", o.Networks, o.Services)
-	c.printf("tokens     %d by which hosts can join\n", o.Tokens)
+	c.printf("tokens     %d valid for joining\n", o.Tokens)
 }

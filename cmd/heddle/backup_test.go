@@ -18,7 +18,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-const secretPhrase = "correct horse battery staple" // no output may have it
+const secretPhrase = "correct horse battery staple" // must never appear in any output
 
 func (d fakeCluster) Backup(context.Context) (overlay.Backup, error) {
 	b, err := os.ReadFile("../../cluster/state/testdata/snapshot-level5.json")
@@ -27,28 +27,28 @@ func (d fakeCluster) Backup(context.Context) (overlay.Backup, error) {
 
 func (d *fakeDaemon) Restore(_ context.Context, r overlay.RestoreRequest) (overlay.Recovery, error) {
 	if !d.outside {
-		return overlay.Recovery{}, overlay.Errorf(overlay.Exists, "this node is in a cluster already; `heddle leave` takes it out first")
+		return overlay.Recovery{}, overlay.Errorf(overlay.Exists, "this node is already in a cluster; run `heddle leave` first")
 	}
 	if want, _ := (fakeCluster{d}).Backup(context.Background()); !bytes.Equal(r.State, want.State) {
-		return overlay.Recovery{}, errors.New("it is another state")
+		return overlay.Recovery{}, errors.New("the state differs from the backup")
 	}
 	return overlay.Recovery{Epoch: 2, Removed: []string{"beta-old"}}, nil
 }
 
-// site is a directory with secrets, and a fake daemon.
-type site struct {
+// backupEnv is a directory with secret files, and a fake daemon.
+type backupEnv struct {
 	*testing.T
 	*fakeDaemon
 	dir string
 }
 
-func newSite(t *testing.T) site {
-	s := site{t, startFake(t), t.TempDir()}
+func newBackupEnv(t *testing.T) backupEnv {
+	s := backupEnv{t, startFake(t), t.TempDir()}
 	s.write("pass", secretPhrase+"\n", 0o600)
 	return s
 }
 
-func (s site) write(name, text string, mode fs.FileMode) string {
+func (s backupEnv) write(name, text string, mode fs.FileMode) string {
 	s.Helper()
 	path := filepath.Join(s.dir, name)
 	if err := os.WriteFile(path, []byte(text), mode); err != nil {
@@ -57,17 +57,18 @@ func (s site) write(name, text string, mode fs.FileMode) string {
 	return path
 }
 
-// run runs a command line, in which DIR is the directory, and returns all that it says.
-func (s site) run(stdin, line string) (code int, says string) {
+// run runs a command line with DIR replaced by the directory, and returns stdout and stderr
+// combined.
+func (s backupEnv) run(stdin, line string) (code int, output string) {
 	s.Helper()
 	code, out, err := s.exec(s.Context(), stdin, nil, strings.Fields(strings.ReplaceAll(line, "DIR", s.dir))...)
-	if says = out + err; strings.Contains(says, secretPhrase) || strings.Contains(says, "AGE-SECRET-KEY-") {
-		s.Errorf("heddle %s tells a secret: %s", line, says)
+	if output = out + err; strings.Contains(output, secretPhrase) || strings.Contains(output, "AGE-SECRET-KEY-") {
+		s.Errorf("heddle %s printed a secret: %s", line, output)
 	}
-	return code, says
+	return code, output
 }
 
-func (s site) files() (names []string) {
+func (s backupEnv) files() (names []string) {
 	all, err := os.ReadDir(s.dir)
 	if err != nil {
 		s.Fatal(err)
@@ -78,9 +79,9 @@ func (s site) files() (names []string) {
 	return names
 }
 
-// Each way to lock a backup has one to open it, and the file is for its owner alone.
+// Each kind of encryption can be verified and restored, and only the owner can read the file.
 func TestBackupAndRestore(t *testing.T) {
-	s := newSite(t)
+	s := newBackupEnv(t)
 	key, err := age.GenerateX25519Identity()
 	if err != nil {
 		t.Fatal(err)
@@ -91,105 +92,105 @@ func TestBackupAndRestore(t *testing.T) {
 		{"b", "--recipient " + key.Recipient().String(), "--identity DIR/key"},
 		{"c", "--plain", ""},
 	} {
-		if code, says := s.run("", "backup DIR/"+c.name+" "+c.lock); code != 0 || !strings.Contains(says, " has cluster ") {
-			t.Fatalf("backup %s: exit %d, %s", c.lock, code, says)
+		if code, output := s.run("", "backup DIR/"+c.name+" "+c.lock); code != 0 || !strings.Contains(output, " contains a backup of cluster ") {
+			t.Fatalf("backup %s: exit %d, %s", c.lock, code, output)
 		}
 		if st, err := os.Stat(filepath.Join(s.dir, c.name)); err != nil || st.Mode() != 0o600 {
-			t.Errorf("backup %s has %v, %v", c.lock, st.Mode(), err)
+			t.Errorf("backup %s: mode %v, %v; want 0600", c.lock, st.Mode(), err)
 		}
-		if c.name == "a" { // the same with less work to open it
+		if c.name == "a" { // use a fixture that is cheaper to decrypt
 			b, err := os.ReadFile("../../cluster/backup/testdata/backup-v1-passphrase")
 			if err != nil {
 				t.Fatal(err)
 			}
 			s.write(c.name, string(b), 0o600)
 		}
-		code, says := s.run("", "backup --verify DIR/"+c.name+" "+c.open)
-		for _, part := range []string{"epoch 1", "made       2030-", "networks   ", "services   ", "managers   ", "workers    "} {
-			if code != 0 || !strings.Contains(says, part) {
-				t.Errorf("verify %s: exit %d, and %q is not in\n%s", c.open, code, part, says)
+		code, output := s.run("", "backup --verify DIR/"+c.name+" "+c.open)
+		for _, part := range []string{"epoch 1", "created    2030-", "networks   ", "services   ", "managers   ", "workers    "} {
+			if code != 0 || !strings.Contains(output, part) {
+				t.Errorf("verify %s: exit %d, and %q is not in\n%s", c.open, code, part, output)
 			}
 		}
 		s.outside = true
-		code, says = s.run("y\n", "restore DIR/"+c.name+" "+c.open)
-		if code != 0 || !strings.Contains(says, "beta-old: do not answer") || !strings.Contains(says, "in epoch 2") {
-			t.Errorf("restore %s: exit %d, %s", c.open, code, says)
+		code, output = s.run("y\n", "restore DIR/"+c.name+" "+c.open)
+		if code != 0 || !strings.Contains(output, "beta-old: unreachable") || !strings.Contains(output, "in epoch 2") {
+			t.Errorf("restore %s: exit %d, %s", c.open, code, output)
 		}
 		s.outside = false
 	}
-	code, whole, says := s.exec(t.Context(), "", nil, "backup", "-", "--plain")
-	if code != 0 || says != "" {
-		t.Errorf("to stdout: exit %d, %s", code, says)
+	code, whole, output := s.exec(t.Context(), "", nil, "backup", "-", "--plain")
+	if code != 0 || output != "" {
+		t.Errorf("to stdout: exit %d, %s", code, output)
 	}
-	if code, says := s.run(whole, "backup - --verify"); code != 0 || !strings.Contains(says, "epoch 1") {
-		t.Errorf("from stdin: exit %d, %s", code, says)
+	if code, output := s.run(whole, "backup - --verify"); code != 0 || !strings.Contains(output, "epoch 1") {
+		t.Errorf("from stdin: exit %d, %s", code, output)
 	}
 	s.outside = true
-	if code, says := s.run(secretPhrase+"\ny\n", "restore DIR/a --passphrase-file -"); code != 0 || !strings.Contains(says, "in epoch 2") {
-		t.Errorf("with passphrase and answer from stdin: exit %d, %s", code, says)
+	if code, output := s.run(secretPhrase+"\ny\n", "restore DIR/a --passphrase-file -"); code != 0 || !strings.Contains(output, "in epoch 2") {
+		t.Errorf("with passphrase and answer from stdin: exit %d, %s", code, output)
 	}
 	for _, no := range []string{"", "n\n"} {
-		s.asked()
-		if _, says := s.run(no, "restore DIR/c"); strings.Contains(says, "in epoch 2. ") || len(s.asked()) != 1 {
-			t.Errorf("with the answer %q it says %s", no, says)
+		s.takeRequests()
+		if _, output := s.run(no, "restore DIR/c"); strings.Contains(output, "in epoch 2. ") || len(s.takeRequests()) != 1 {
+			t.Errorf("answer %q must cancel the restore; got %s", no, output)
 		}
 	}
 }
 
-func TestRefusedBackups(t *testing.T) {
-	s := newSite(t)
-	if code, says := s.run("", "backup DIR/good --plain"); code != 0 {
-		t.Fatal(says)
+func TestBackupErrors(t *testing.T) {
+	s := newBackupEnv(t)
+	if code, output := s.run("", "backup DIR/good --plain"); code != 0 {
+		t.Fatal(output)
 	}
-	if code, says := s.run("", "backup DIR/locked --recipient age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"); code != 0 {
-		t.Fatal(says)
+	if code, output := s.run("", "backup DIR/locked --recipient age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"); code != 0 {
+		t.Fatal(output)
 	}
 	s.write("open", secretPhrase, 0o640)
 	s.write("none", "\n", 0o600)
 	s.write("text", "hello\n", 0o600)
 	before := s.files()
 	for _, c := range []struct {
-		line, says string
-		code       int
+		line, output string
+		code         int
 	}{
 		{"backup DIR/x", "no terminal", 1},
 		{"backup DIR/x --passphrase-file DIR/open", "chmod 600", 1},
 		{"backup DIR/x --passphrase-file DIR/none", "passphrase is empty", 1},
 		{"backup DIR/x --passphrase-file DIR/missing", "no such file", 1},
 		{"backup DIR/x --recipient nobody", "begins with age1", 2},
-		{"backup DIR/x --recipient AGE-SECRET-KEY-1QQQQ", "make a new one", 2},
-		{"backup DIR/x --plain --passphrase-file DIR/pass", "--plain does not encrypt", 2},
-		{"backup DIR/x --identity DIR/pass", "--identity is for --verify", 2},
-		{"backup DIR/x --plain --keep 3", "a directory in place of FILE", 2},
-		{"backup DIR --plain --keep 0", "above 0", 2},
-		{"backup DIR/good --plain", "there already", 1},
-		{"backup DIR/no/x --plain", "no backup was written", 1},
-		{"backup /dev/null --plain --force", "is no file", 1},
+		{"backup DIR/x --recipient AGE-SECRET-KEY-1QQQQ", "create a new key", 2},
+		{"backup DIR/x --plain --passphrase-file DIR/pass", "cannot use --plain", 2},
+		{"backup DIR/x --identity DIR/pass", "--identity requires --verify", 2},
+		{"backup DIR/x --plain --keep 3", "FILE to be a directory", 2},
+		{"backup DIR --plain --keep 0", "at least 1", 2},
+		{"backup DIR/good --plain", "already exists", 1},
+		{"backup DIR/no/x --plain", "failed to write backup", 1},
+		{"backup /dev/null --plain --force", "not a regular file", 1},
 		{"backup --verify DIR/missing", "no such file", 1},
 		{"backup --verify DIR/text", "no backup of heddle", 1},
 		{"backup --verify DIR/locked", "--identity FILE", 1},
-		{"backup --verify DIR/locked --identity DIR/pass", "no secret key of age", 1},
+		{"backup --verify DIR/locked --identity DIR/pass", "does not contain an age secret key", 1},
 		{"backup --verify DIR/good --passphrase-file DIR/pass", "is not encrypted", 1},
-		{"backup --verify - --passphrase-file -", "can't both come from stdin", 1},
+		{"backup --verify - --passphrase-file -", "cannot read both", 1},
 		{"restore DIR/text", "no backup of heddle", 1},
-		{"restore DIR/good --yes", "in a cluster already", 1},
-		{"restore", "needs a FILE", 2},
+		{"restore DIR/good --yes", "already in a cluster", 1},
+		{"restore", "requires an argument: FILE", 2},
 	} {
-		code, says := s.run("", c.line)
-		if code != c.code || strings.Count(says, "\n") != 1 || !strings.Contains(says, c.says) {
-			t.Errorf("heddle %s: exit %d, %s; it should say %q", c.line, code, says, c.says)
+		code, output := s.run("", c.line)
+		if code != c.code || strings.Count(output, "\n") != 1 || !strings.Contains(output, c.output) {
+			t.Errorf("heddle %s: exit %d, %s; want %q", c.line, code, output, c.output)
 		}
 	}
 	if now := s.files(); !slices.Equal(now, before) {
-		t.Errorf("there are %v, and were %v", now, before)
+		t.Errorf("files are %v, want %v", now, before)
 	}
 }
 
-// A number of backups is kept: of those that were named by the command, for this cluster.
-func TestKeep(t *testing.T) {
-	s := newSite(t)
-	if code, says := s.run("", "backup DIR --plain"); code != 0 {
-		t.Fatal(says)
+// --keep deletes only automatically named backups of this cluster.
+func TestBackupKeepDeletesOldest(t *testing.T) {
+	s := newBackupEnv(t)
+	if code, output := s.run("", "backup DIR --plain"); code != 0 {
+		t.Fatal(output)
 	}
 	newest := s.files()[0]
 	named := func(at string) string { return strings.Replace(newest, "20300102T030405Z", at, 1) }
@@ -198,20 +199,20 @@ func TestKeep(t *testing.T) {
 		s.write(name, "old", 0o600)
 	}
 	s.unheard = true
-	if code, says := s.run("", "backup DIR --plain --force --keep 2"); code != 0 || len(s.files()) != 8 || !strings.Contains(says, "heard of one 3m ago") {
-		t.Errorf("without a quorum: exit %d, %s leaves %v", code, says, s.files())
+	if code, output := s.run("", "backup DIR --plain --force --keep 2"); code != 0 || len(s.files()) != 8 || !strings.Contains(output, "leader contact: last 3m ago") {
+		t.Errorf("without a quorum: exit %d, %s leaves %v", code, output, s.files())
 	}
 	s.unheard = false
 	want := append(others, named("20290101T000000Z"), newest)
 	slices.Sort(want)
-	if code, says := s.run("", "backup DIR --plain --force --keep 2"); code != 0 || !slices.Equal(s.files(), want) {
-		t.Errorf("exit %d, %s leaves %v, want %v", code, says, s.files(), want)
+	if code, output := s.run("", "backup DIR --plain --force --keep 2"); code != 0 || !slices.Equal(s.files(), want) {
+		t.Errorf("exit %d, %s leaves %v, want %v", code, output, s.files(), want)
 	}
 }
 
-// A file that can't be written whole is not there, and what was there stays.
+// A failed write leaves no partial file and preserves the existing one.
 func TestNewFile(t *testing.T) {
-	s := newSite(t)
+	s := newBackupEnv(t)
 	path := s.write("file", "old", 0o644)
 	full := errors.New("no space left on device")
 	for _, replace := range []bool{true, false} {
@@ -224,10 +225,10 @@ func TestNewFile(t *testing.T) {
 			return errors.Join(err, full)
 		})
 		if !errors.Is(err, full) || !slices.Equal(s.files(), []string{"file", "pass"}) {
-			t.Errorf("it leaves %v, %v", s.files(), err)
+			t.Errorf("got files %v and error %v", s.files(), err)
 		}
 	}
 	if b, err := os.ReadFile(path); string(b) != "old" {
-		t.Errorf("it has %q, %v", b, err)
+		t.Errorf("existing file contains %q, %v; want it unchanged", b, err)
 	}
 }

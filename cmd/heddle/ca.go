@@ -13,10 +13,13 @@ import (
 
 func caCmd(c *cli) *cobra.Command {
 	rotate := &cobra.Command{
-		Use: "rotate", Short: "Replace the cluster's CA and all nodes' certificates", Args: noArgs,
-		Long: `Replace the cluster's CA and all nodes' certificates. Nobody is refused meanwhile. A node that is off
-gets its certificate when it is back. The command waits until all others have theirs; who leaves it
-stops nothing, and who asks again waits for the same. It runs on a manager.`,
+		Use: "rotate", Short: "Rotate the cluster CA and all node certificates", Args: noArgs,
+		Long: `Rotate the cluster CA and all node certificates. Run this command on a manager.
+Nodes stay connected during the rotation, and an offline node gets its new
+certificate when it returns.
+
+The command waits until every online node has a new certificate. Interrupting it
+does not cancel the rotation; run it again to resume waiting.`,
 	}
 	rotate.RunE = func(cmd *cobra.Command, _ []string) error {
 		change := overlay.KeyChange{CA: true}
@@ -27,23 +30,25 @@ stops nothing, and who asks again waits for the same. It runs on a manager.`,
 		if err != nil {
 			return err
 		}
-		c.printf("the cluster's CA is new, and nodes have certificates by it\n")
-		c.printf("Join tokens from before still work; `heddle token rotate` replaces them. Make a new backup: older ones have the CA from before.\n")
+		c.printf("rotated the cluster CA and the node certificates\n")
+		c.printf("Existing join tokens still work; replace them with `heddle token rotate`. Take a new backup, because older ones contain the previous CA.\n")
 		return nil
 	}
-	return group("ca", "Manage the cluster's certificate authority", rotate)
+	return group("ca", "Manage the cluster's certificate authority (CA)", rotate)
 }
 
-const keysEvery = 200 * time.Millisecond // is looked how far a change of keys is
+// keyPollInterval is how often the progress of a key rotation is checked.
+const keyPollInterval = 200 * time.Millisecond
 
-// awaitKeys waits until the managers have replaced keys, which are as in rows now.
+// awaitKeys waits until the managers have finished a key rotation. rows is the current state of the
+// keys.
 func (c *cli) awaitKeys(
 	cmd *cobra.Command, change overlay.KeyChange, rows []overlay.KeyRow,
 ) (err error) {
 	cl, err := c.target.daemon(cmd.Context())
 	w := c.startWaiter()
 	defer w.stop()
-	for ; err == nil; rows, err = followKeys(cmd.Context(), cl, w) {
+	for ; err == nil; rows, err = pollKeys(cmd.Context(), cl, w) {
 		i := slices.IndexFunc(rows, func(r overlay.KeyRow) bool {
 			return r.Replacing && (r.Key == overlay.KeyCA) == change.CA
 		})
@@ -51,26 +56,27 @@ func (c *cli) awaitKeys(
 			return nil
 		}
 		if len(rows[i].Waits) > 0 {
-			w.say(overlay.Several(rows[i].Waits) + " to take over the " + rows[i].Key)
+			w.update(overlay.Several(rows[i].Waits) + " to receive the new " + rows[i].Key)
 		} else {
-			w.say("all nodes to take over the " + rows[i].Key)
+			w.update("all nodes to receive the new " + rows[i].Key)
 		}
 	}
 	return err
 }
 
-// followKeys looks how far it is a moment later. It outlives the managers' leader.
-func followKeys(ctx context.Context, cl *local.Client, w *waiter) ([]overlay.KeyRow, error) {
+// pollKeys waits for one interval and returns the state of the keys. It retries while the managers
+// are unavailable, so that the wait survives a leader election.
+func pollKeys(ctx context.Context, cl *local.Client, w *waiter) ([]overlay.KeyRow, error) {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil, ctx.Err()
-		case <-time.After(keysEvery):
+		case <-time.After(keyPollInterval):
 		}
 		rows, err := cl.Keys(ctx)
 		if overlay.KindOf(err) != overlay.Unavailable {
 			return rows, err
 		}
-		w.say("the managers")
+		w.update("the managers")
 	}
 }

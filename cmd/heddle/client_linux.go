@@ -13,26 +13,26 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// The client is heddle without the daemon's packages, whose start each command would wait for.
-// Where it needs one of them the whole program takes its place and begins the command anew: these
-// functions must be called before anything is read from stdin or printed.
+// The client build omits the daemon's packages, whose initialisation would slow down every command.
+// When a command needs them, the client execs the full binary, which starts the command again.
+// These functions must therefore be called before anything is read from stdin or printed.
 
-func mayRun() error                                                { return execWhole() }
-func runDaemon(context.Context, config.Config, *slog.Logger) error { return execWhole() }
-func runWireGuard(context.Context, *slog.Logger) error             { return execWhole() }
+func checkCanRunDaemon() error                                     { return execFull() }
+func runDaemon(context.Context, config.Config, *slog.Logger) error { return execFull() }
+func runWireGuard(context.Context, *slog.Logger) error             { return execFull() }
 
-func examineHost(string) (overlay.Diagnosis, error) { return overlay.Diagnosis{}, execWhole() }
+func examineHost(string) (overlay.Diagnosis, error) { return overlay.Diagnosis{}, execFull() }
 
-// wholeProgram is where `make install` puts it, from the client's directory.
-const wholeProgram = "../libexec/heddle/heddle"
+// fullBinary is where `make install` puts the full binary, relative to the client's directory.
+const fullBinary = "../libexec/heddle/heddle"
 
-// execWhole returns only when it fails.
-func execWhole() error {
+// execFull replaces this process with the full binary. It returns only on failure.
+func execFull() error {
 	self, err := os.Executable()
 	if err != nil {
-		return overlay.Errorf(overlay.Internal, "find heddle's daemon: %w; mount /proc", err)
+		return overlay.Errorf(overlay.Internal, "failed to locate the daemon binary: %w; check that /proc is mounted", err)
 	}
-	whole := filepath.Join(filepath.Dir(self), wholeProgram)
-	return overlay.Errorf(overlay.Unavailable, "start %s, which has heddle's daemon: %w; install heddle again, or copy that file too", whole,
+	whole := filepath.Join(filepath.Dir(self), fullBinary)
+	return overlay.Errorf(overlay.Unavailable, "failed to start the daemon binary %s: %w; reinstall heddle, or copy that file too", whole,
 		syscall.Exec(whole, os.Args, os.Environ()))
 }

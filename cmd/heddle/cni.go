@@ -16,20 +16,21 @@ import (
 func cniCmd(c *cli) *cobra.Command {
 	var network string
 	cmd := &cobra.Command{
-		Use: "install --network NETWORK", Short: "Give this host's CNI runtimes a network",
-		Long: `Link the plugin heddle-cni to this program, and write a configuration list by which runtimes
-that speak CNI find the network under its own name.`,
+		Use: "install --network NETWORK", Short: "Install the CNI plugin and a network's configuration on this host",
+		Long: `Install the heddle-cni plugin as a symbolic link to this binary, and write a CNI
+configuration list for a network. CNI runtimes can then use the network by its
+name.`,
 		Example: `  heddle cni install --network blue
   heddle cni install --network blue --conf-dir /opt/cni/config   # Nomad`,
 		Args: noArgs,
 	}
 	fs := cmd.Flags()
-	word(fs, &network, "network", "network", "network, by name or ID (required)", nonEmpty)
-	binDir := fs.String("bin-dir", "/opt/cni/bin", "`directory` of the runtime's plugins")
-	confDir := fs.String("conf-dir", "/etc/cni/net.d", "`directory` of its configurations")
-	force := fs.BoolP("force", "f", false, "replace a configuration list that was changed")
+	trimmedFlag(fs, &network, "network", "network", "network to configure, by name or ID (required)", nonEmpty)
+	binDir := fs.String("bin-dir", "/opt/cni/bin", "`directory` of the runtime's CNI plugins")
+	confDir := fs.String("conf-dir", "/etc/cni/net.d", "`directory` of the runtime's CNI configuration files")
+	force := fs.BoolP("force", "f", false, "overwrite an existing configuration list that differs")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		n, err := networkToInstall(c, cmd, network)
+		n, err := c.networkToInstall(cmd, network)
 		if err != nil {
 			return err
 		}
@@ -41,7 +42,7 @@ that speak CNI find the network under its own name.`,
 		if err != nil {
 			return err
 		}
-		if err := linkPlugin(c, filepath.Join(*binDir, cni.Type)); err != nil {
+		if err := c.linkPlugin(filepath.Join(*binDir, cni.Type)); err != nil {
 			return err
 		}
 		path := filepath.Join(*confDir, "heddle-"+n.Name+".conflist")
@@ -51,7 +52,7 @@ that speak CNI find the network under its own name.`,
 		c.printf("%s\n", path)
 		return nil
 	}
-	return group("cni", "Use networks with containerd, Nomad and others that speak CNI", cmd)
+	return group("cni", "Use heddle networks with containerd, Nomad and other CNI runtimes", cmd)
 }
 
 func writeConfigList(path string, text []byte, replace bool) error {
@@ -61,7 +62,7 @@ func writeConfigList(path string, text []byte, replace bool) error {
 		return nil
 	case err == nil && !replace:
 		return overlay.Errorf(overlay.Exists,
-			"%s is there, and says something else; add --force to replace it", path)
+			"%s already exists with different contents; use --force to overwrite it", path)
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err

@@ -2,7 +2,7 @@ package main
 
 import "strings"
 
-// colour is how a terminal shows a word. All have the same length, so that columns stay in line.
+// colour is a terminal escape sequence. All colours have the same length, so columns stay aligned.
 type colour string
 
 const (
@@ -12,7 +12,7 @@ const (
 	green  colour = "\x1b[32m"
 )
 
-// colours are those of the states that nodes, workloads and services are in. Others are plain.
+// colours maps the states of nodes, workloads and services to colours. Other words are plain.
 var colours = map[string]colour{
 	"ready": green, "healthy": green, "used": green, "alive": green, "ok": green,
 	"unknown": yellow, "starting": yellow, "leaving": yellow, "draining": yellow, "drain": yellow,
@@ -21,19 +21,19 @@ var colours = map[string]colour{
 	"problem": red,
 }
 
-// stated are the heads of the columns that have states.
-var stated = map[string]bool{
+// stateColumns is the set of table headers whose cells are coloured.
+var stateColumns = map[string]bool{
 	"STATE": true, "STATUS": true, "MANAGER STATUS": true, "AVAILABILITY": true, "HEALTH": true,
 }
 
-// coloured says whether stdout shows colours: a terminal that can, whose user has not asked for
-// none (https://no-color.org).
-func coloured(c *cli) bool {
+// coloured reports whether stdout is a terminal that supports colours, and the user has not
+// disabled them (https://no-color.org).
+func (c *cli) coloured() bool {
 	return isTerminal(c.out) && c.env("NO_COLOR") == "" && c.env("TERM") != "dumb"
 }
 
-// painted is printable text in the colour of the state that it begins with.
-func painted(text string) string {
+// colourise wraps text in the colour of the state that it begins with.
+func colourise(text string) string {
 	state, _, _ := strings.Cut(strings.ToLower(text), " ")
 	of := colours[strings.TrimRight(state, ",:")]
 	if of == "" {

@@ -13,17 +13,17 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// How long names are waited for when TAB is pressed. People notice 50 ms, of which the start of the
-// program takes most.
+// Timeouts for fetching names during shell completion. A delay of 50 ms is noticeable, and starting
+// the process takes most of that.
 const (
 	completionTime = 10 * time.Millisecond
-	sshTime        = time.Second // where ssh asks another host's daemon
+	sshTime        = time.Second // for a daemon that is reached over SSH
 )
 
-// lister asks the daemon for what a word may be.
+// lister fetches completion candidates from the daemon.
 type lister func(context.Context, *local.Client) ([]string, error)
 
-// argumentNames are for the words by which usage lines call arguments, flagNames for flags.
+// argumentNames is keyed by the placeholders in usage lines, and flagNames by flag name.
 var (
 	argumentNames = map[string]lister{
 		"NETWORK": networkNames, "NODE": nodeNames, "SERVICE": serviceNames,
@@ -35,13 +35,14 @@ var (
 	}
 )
 
-// workloadNames are for commands whose NAME is a workload that exists.
+// workloadNames covers the commands whose NAME is an existing workload.
 var workloadNames = map[string]lister{
 	"detach": ownEndpointNames, "network connect": ownEndpointNames,
 	"network disconnect": ownEndpointNames, "resolve": endpointNames,
 }
 
-// flagValues are the values of flags that have few. With nil the help has them: active|pause|drain.
+// flagValues lists the values of enumerated flags. If an entry is nil, the values come from the
+// flag's placeholder, such as active|pause|drain.
 var flagValues = map[string][]string{
 	"role": nil, "availability": nil, "endpoint-mode": nil, "format": nil,
 	"driver": {
@@ -51,46 +52,48 @@ var flagValues = map[string][]string{
 	"scope":     {overlay.ScopeCluster, overlay.ScopeNode},
 }
 
-// complete has TAB offer names and values. Other commands don't wait until that is prepared.
+// complete enables shell completion. It is set up lazily, so that it does not slow down other
+// commands.
 func (t *target) complete(root *cobra.Command) {
-	verbs := slices.Clone(root.Commands()) // without those that cobra adds
+	commands := slices.Clone(root.Commands()) // excludes the commands that cobra adds
 	root.PersistentPreRun = func(cmd *cobra.Command, _ []string) {
 		if cmd.Name() == cobra.ShellCompRequestCmd {
-			t.offer(root, verbs)
+			t.registerCompletions(root, commands)
 		}
 	}
 }
 
-// offer gives a command, and those below it, what TAB offers. Without a daemon that is nothing.
-func (t *target) offer(cmd *cobra.Command, below []*cobra.Command) {
+// registerCompletions registers completion functions for cmd and its subcommands. Names are not
+// completed if the daemon is unreachable.
+func (t *target) registerCompletions(cmd *cobra.Command, below []*cobra.Command) {
 	for _, sub := range below {
-		t.offer(sub, sub.Commands())
+		t.registerCompletions(sub, sub.Commands())
 	}
-	ofShell := strings.Contains(cmd.Use, "FILE") || strings.Contains(cmd.Use, "CMD")
-	if !cmd.HasSubCommands() && len(cmd.ValidArgs) == 0 && !ofShell {
+	takesPath := strings.Contains(cmd.Use, "FILE") || strings.Contains(cmd.Use, "CMD")
+	if !cmd.HasSubCommands() && len(cmd.ValidArgs) == 0 && !takesPath {
 		cmd.ValidArgsFunction = t.completeArgument
 	}
 	give := func(f *pflag.Flag) {
 		kind, _ := pflag.UnquoteUsage(f)
 		if kind == "file" || kind == "directory" || strings.HasPrefix(kind, "path") {
-			return // the shell completes them
+			return // the shell completes paths
 		}
-		_ = cmd.RegisterFlagCompletionFunc(f.Name, func( // fails where the verb has its own
-			cmd *cobra.Command, _ []string, begun string,
+		_ = cmd.RegisterFlagCompletionFunc(f.Name, func( // fails if the command has its own
+			cmd *cobra.Command, _ []string, typed string,
 		) ([]string, cobra.ShellCompDirective) {
-			return beginning(begun, t.valuesOf(cmd, f.Name, kind))
+			return withPrefix(typed, t.valuesOf(cmd, f.Name, kind))
 		})
 	}
 	cmd.Flags().VisitAll(give)
 	cmd.PersistentFlags().VisitAll(give)
 }
 
-// valuesOf are those that a flag may have.
+// valuesOf returns the completion candidates for a flag.
 func (t *target) valuesOf(cmd *cobra.Command, flag, kind string) []string {
 	values, few := flagValues[flag]
 	switch {
 	case flag == "context":
-		return append(t.contexts.names(), thisHost)
+		return append(t.contexts.names(), defaultContext)
 	case few && values == nil:
 		return slices.DeleteFunc(strings.Split(kind, "|"),
 			func(v string) bool { return v == strings.ToUpper(v) })
@@ -100,9 +103,9 @@ func (t *target) valuesOf(cmd *cobra.Command, flag, kind string) []string {
 	return t.names(cmd, flagNames[flag])
 }
 
-// completeArgument offers what the argument behind args may be.
+// completeArgument returns the candidates for the argument that follows args.
 func (t *target) completeArgument(
-	cmd *cobra.Command, args []string, begun string,
+	cmd *cobra.Command, args []string, typed string,
 ) (names []string, _ cobra.ShellCompDirective) {
 	usage, _, _ := strings.Cut(cmd.Use, " -")
 	words := strings.Fields(usage)[1:]
@@ -113,34 +116,34 @@ func (t *target) completeArgument(
 	switch word := strings.TrimSuffix(words[i], "..."); {
 	case word != "NAME":
 		names = t.names(cmd, argumentNames[word])
-	case verb(cmd) == "context use", verb(cmd) == "context rm":
-		names = append(t.contexts.names(), thisHost)
+	case commandName(cmd) == "context use", commandName(cmd) == "context rm":
+		names = append(t.contexts.names(), defaultContext)
 	default:
-		names = t.names(cmd, workloadNames[verb(cmd)])
+		names = t.names(cmd, workloadNames[commandName(cmd)])
 	}
 	names = slices.DeleteFunc(names, func(n string) bool { return slices.Contains(args, n) })
-	return beginning(begun, names)
+	return withPrefix(typed, names)
 }
 
-// beginning are the words that go on from what is typed, and no files.
-func beginning(typed string, words []string) ([]string, cobra.ShellCompDirective) {
+// withPrefix returns the words that start with typed, and disables file completion.
+func withPrefix(typed string, words []string) ([]string, cobra.ShellCompDirective) {
 	words = slices.DeleteFunc(slices.Clone(words),
 		func(w string) bool { return !strings.HasPrefix(w, typed) })
 	return words, cobra.ShellCompDirectiveNoFileComp
 }
 
-// names asks for them, if there is something to ask for. Where the managers take long, it is what
-// the daemon holds itself. Nobody is told what fails.
+// names fetches candidates with list, which may be nil. If the managers are slow, it falls back to
+// the daemon's cached state. Errors are ignored.
 func (t *target) names(cmd *cobra.Command, list lister) []string {
 	host, err := t.chosen()
 	if list == nil || err != nil {
 		return nil
 	}
-	patience := completionTime
+	timeout := completionTime
 	if host.SSH != "" {
-		patience = sshTime
+		timeout = sshTime
 	}
-	ctx, cancel := context.WithTimeout(cmd.Context(), max(patience, t.patience))
+	ctx, cancel := context.WithTimeout(cmd.Context(), max(timeout, t.minCompletionTime))
 	defer cancel()
 	t.quiet = true
 	client, err := t.daemon(ctx)
@@ -167,7 +170,7 @@ func (t *target) names(cmd *cobra.Command, list lister) []string {
 	return slices.Compact(names)
 }
 
-// rowNames makes a lister of a call that lists rows.
+// rowNames turns an API call that lists rows into a lister.
 func rowNames[T any](
 	list func(*local.Client, context.Context) ([]T, error), name func(T) string,
 ) lister {

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// What TAB offers behind a command line, whose last word is the one to complete.
+// The last word of each command line is the one being completed.
 func TestCompletion(t *testing.T) {
 	d := startFake(t)
 	cases := []struct{ line, want string }{
@@ -48,15 +48,15 @@ func TestCompletion(t *testing.T) {
 	}
 	d.alone = true
 	if got, _ := offered(nil, "network rm "); got != "blue" {
-		t.Errorf("without a manager there is %q, want what the daemon holds", got)
+		t.Errorf("without a manager: got %q, want the daemon's cached names", got)
 	}
 	d.alone = false
 	const noFiles, files = "4", "0"
 	nowhere := map[string]string{"HEDDLE_SOCKET": "/nowhere/heddle.sock"}
 	if got, directive := offered(nowhere, "network rm "); got != "" || directive != noFiles {
-		t.Errorf("without a daemon there is %q, directive %s", got, directive)
+		t.Errorf("without a daemon: got %q, directive %s", got, directive)
 	}
 	if _, directive := offered(nil, "restore "); directive != files {
-		t.Errorf("restore completes no files: directive %s", directive)
+		t.Errorf("restore does not complete file names: directive %s", directive)
 	}
 }

@@ -23,8 +23,8 @@ const (
 	keysEnd   = "<!-- end of keys -->\n"
 )
 
-// The page's table of keys is written from the configuration's type, the flags, and the remarks in
-// the example file: go test ./cmd/heddle -update. All of them must have the same keys and defaults.
+// The table of keys is generated from the Config type, the flags and the comments in the example
+// file, by `go test ./cmd/heddle -update`. All three must have the same keys and defaults.
 func TestConfigurationPage(t *testing.T) {
 	page, err := os.ReadFile(configurationPage)
 	if err != nil {
@@ -33,24 +33,24 @@ func TestConfigurationPage(t *testing.T) {
 	before, rest, begins := bytes.Cut(page, []byte(keysBegin))
 	table, after, ends := bytes.Cut(rest, []byte(keysEnd))
 	if !begins || !ends {
-		t.Fatalf("%s has no place for its keys, between %q and %q", configurationPage, keysBegin, keysEnd)
+		t.Fatalf("%s lacks the markers %q and %q", configurationPage, keysBegin, keysEnd)
 	}
 	got := keyTable(t)
 	if got == string(table) {
 		return
 	}
 	if *update {
-		anew := string(before) + keysBegin + got + keysEnd + string(after)
-		if err := os.WriteFile(configurationPage, []byte(anew), 0o644); err != nil {
+		updated := string(before) + keysBegin + got + keysEnd + string(after)
+		if err := os.WriteFile(configurationPage, []byte(updated), 0o644); err != nil {
 			t.Fatal(err)
 		}
 		return
 	}
-	t.Errorf("%s differs (go test ./cmd/heddle -update writes it anew):\n%s",
+	t.Errorf("%s is out of date (regenerate it with go test ./cmd/heddle -update):\n%s",
 		configurationPage, firstDifference(got, string(table)))
 }
 
-// keyTable has a row for each key of heddle.toml.
+// keyTable returns a Markdown table with a row for each key of heddle.toml.
 func keyTable(t *testing.T) string {
 	example, err := os.ReadFile(exampleFile)
 	if err != nil {
@@ -75,17 +75,17 @@ func keyTable(t *testing.T) string {
 			remark = usage
 		}
 		if remark == "" {
-			t.Errorf("nothing says what %s is; write it behind its line in %s", key, exampleFile)
+			t.Errorf("%s has no description; add a comment after it in %s", key, exampleFile)
 		}
 		fmt.Fprintf(&b, "| `%s` | `%s` | %s | %s |\n", key, value, flag, strings.ReplaceAll(remark, "|", "\\|"))
 	}
-	if lines := strings.Count(string(example), "\n# "); lines != defaults.NumField()+1 { // and the heading's second
+	if lines := strings.Count(string(example), "\n# "); lines != defaults.NumField()+1 { // plus the second line of the header
 		t.Errorf("%s has %d lines for %d keys", exampleFile, lines, defaults.NumField())
 	}
 	return b.String()
 }
 
-// keyFlag is the daemon's flag of a key's name, and what its help says. Some keys have none.
+// keyFlag returns the daemon flag for a key and its help text, or "" if there is no such flag.
 func keyFlag(cmd *cobra.Command, key string) (flag, usage string) {
 	f := cmd.Flag(key)
 	if f == nil {
@@ -94,7 +94,8 @@ func keyFlag(cmd *cobra.Command, key string) (flag, usage string) {
 	return "`--" + key + "`", strings.ReplaceAll(f.Usage, "`", "")
 }
 
-// keyRemark is what the example file says behind a key, which it must have with its default.
+// keyRemark returns the comment after a key in the example file, and checks that the file shows the
+// key's default.
 func keyRemark(t *testing.T, example, key, value string) string {
 	line := regexp.MustCompile(`(?m)^# ` + key + ` = (\S+)(?: +# (.+))?$`).FindStringSubmatch(example)
 	if line == nil || line[1] != value {
@@ -104,7 +105,7 @@ func keyRemark(t *testing.T, example, key, value string) string {
 	return line[2]
 }
 
-// Every variable of the environment that the program asks for is on the page.
+// Every environment variable that the CLI reads is documented.
 func TestTheConfigurationPageHasAllVariables(t *testing.T) {
 	page, err := os.ReadFile(configurationPage)
 	if err != nil {
@@ -125,11 +126,11 @@ func TestTheConfigurationPageHasAllVariables(t *testing.T) {
 		}
 		for _, m := range regexp.MustCompile(`\.env\("(\w+)"\)`).FindAllSubmatch(src, -1) {
 			if asked++; !bytes.Contains(page, []byte("| `"+string(m[1])+"` |")) {
-				t.Errorf("%s asks for %s, of which %s says nothing", file, m[1], configurationPage)
+				t.Errorf("%s reads %s, which %s does not document", file, m[1], configurationPage)
 			}
 		}
 	}
 	if asked == 0 {
-		t.Error("the program asks for no variable; is that written another way now?")
+		t.Error("found no environment variables; the pattern in this test may be out of date")
 	}
 }

@@ -17,7 +17,7 @@ type contextRow struct {
 }
 
 func contextCmd(c *cli) *cobra.Command {
-	show := &cobra.Command{Use: "show", Short: "Print the name of the context in use", Args: noArgs}
+	show := &cobra.Command{Use: "show", Short: "Print the name of the current context", Args: noArgs}
 	show.RunE = func(*cobra.Command, []string) error {
 		name, err := c.target.contextInUse()
 		if err == nil {
@@ -26,9 +26,12 @@ func contextCmd(c *cli) *cobra.Command {
 		return err
 	}
 	use := &cobra.Command{
-		Use: "use NAME", Short: "Ask a context's daemon from now on", Args: oneArg("NAME"),
-		Long: `Ask a context's daemon from now on; "default" is this host's own. What says whom to ask otherwise
-goes before it: flags, then HEDDLE_HOST and HEDDLE_SOCKET, then HEDDLE_CONTEXT.`,
+		Use: "use NAME", Short: "Set the current context", Args: oneArg("NAME"),
+		Long: `Set the context that later commands use. The context "default" is this host's
+daemon.
+
+These override the current context, in order of precedence: the flags --host,
+--socket and --context; HEDDLE_HOST and HEDDLE_SOCKET; HEDDLE_CONTEXT.`,
 	}
 	use.RunE = func(_ *cobra.Command, args []string) error {
 		err := c.target.contexts.use(args[0])
@@ -37,19 +40,19 @@ goes before it: flags, then HEDDLE_HOST and HEDDLE_SOCKET, then HEDDLE_CONTEXT.`
 		}
 		return err
 	}
-	return group("context", "Manage names for the daemons that are asked from here",
+	return group("context", "Manage contexts (named connections to daemons)",
 		contextCreate(c), contextLs(c), use, show, contextRm(c))
 }
 
 func contextCreate(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "create NAME --host URL", Short: "Give a daemon a name", Args: oneArg("NAME"),
+		Use: "create NAME --host URL", Short: "Create a context", Args: oneArg("NAME"),
 		Example:               "  heddle context create lab --host ssh://ada@n1.example",
 		DisableFlagsInUseLine: true,
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if c.target.host == "" {
-			return usagef(cmd, "context create needs a host; add --host ssh://user@host")
+			return usagef(cmd, "context create requires --host, such as --host ssh://user@host")
 		}
 		if _, err := sshdial.Parse("--host", c.target.host); err != nil {
 			return usage(cmd, err)
@@ -67,12 +70,12 @@ func contextLs(c *cli) *cobra.Command {
 	var f format
 	var quiet bool
 	cmd := &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "List contexts; * is the one in use",
+		Use: "ls", Aliases: []string{"list"}, Short: "List contexts (* marks the current one)",
 		Args: noArgs,
 	}
-	parsed(cmd.Flags(), &f, "format", "table|json|TEMPLATE",
-		"print a table, a JSON array, or each row by a Go template", parseFormat)
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print names alone")
+	valueFlag(cmd.Flags(), &f, "format", "table|json|TEMPLATE",
+		"output format: a table, a JSON array, or a Go template applied to each row", parseFormat)
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only context names")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		rows, missing := c.target.rows()
 		var err error
@@ -102,10 +105,10 @@ func contextLs(c *cli) *cobra.Command {
 func contextRm(c *cli) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Forget contexts",
+		Use: "rm NAME...", Aliases: []string{"remove"}, Short: "Remove one or more contexts",
 		Args: someArgs("NAME"),
 	}
-	cmd.Flags().BoolVarP(&force, "force", "f", false, "also the one in use")
+	cmd.Flags().BoolVarP(&force, "force", "f", false, "remove a context even if it is the current one")
 	cmd.RunE = func(_ *cobra.Command, args []string) error {
 		for _, name := range args {
 			if err := c.target.contexts.remove(name, force); err != nil {
@@ -118,13 +121,14 @@ func contextRm(c *cli) *cobra.Command {
 	return cmd
 }
 
-// rows are all contexts, this host first. What has a damaged file is told.
+// rows returns all contexts, starting with the default one. Contexts whose files are corrupt are
+// reported in err.
 func (t *target) rows() (rows []contextRow, err error) {
 	inUse, err := t.contextInUse()
 	if err != nil {
 		return nil, err
 	}
-	for _, name := range append([]string{thisHost}, t.contexts.names()...) {
+	for _, name := range append([]string{defaultContext}, t.contexts.names()...) {
 		host, failed := t.contextHost(name)
 		if failed != nil {
 			err = errors.Join(err, failed)

@@ -14,34 +14,34 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// thisHost is the context that is always there, and has no file.
-const thisHost = "default"
+// defaultContext is this host's daemon. It always exists and has no file.
+const defaultContext = "default"
 
-// contexts is the user's configuration directory, or "" where there is none. heddle/contexts/NAME
-// in it has the address of a context's host, heddle/context the name of the one in use.
+// contexts is the user's configuration directory, or "" if there is none. In it,
+// heddle/contexts/NAME holds a context's URL, and heddle/context the name of the current context.
 type contexts string
 
 func (dir contexts) path(name ...string) string {
 	return filepath.Join(append([]string{string(dir), "heddle"}, name...)...)
 }
 
-// file is the path of a context's file.
+// file returns the path of a context's file.
 func (dir contexts) file(name string) (string, error) {
 	if err := overlay.ValidateName("context", name); err != nil {
 		return "", err
 	}
-	if name == thisHost {
+	if name == defaultContext {
 		return "", overlay.Errorf(overlay.Invalid,
-			"context %s is this host's own daemon, and always there", thisHost)
+			"context %s is built in and cannot be created or removed", defaultContext)
 	}
 	if dir == "" {
 		return "", overlay.Errorf(overlay.Unsupported,
-			"contexts need a directory for the user's configuration; set HOME or XDG_CONFIG_HOME")
+			"cannot find the user's configuration directory, which contexts need; set HOME or XDG_CONFIG_HOME")
 	}
 	return dir.path("contexts", name), nil
 }
 
-// host is where a context's daemon is.
+// host returns the address of a context's daemon.
 func (dir contexts) host(name string) (sshdial.Host, error) {
 	path, err := dir.file(name)
 	if err != nil {
@@ -49,8 +49,8 @@ func (dir contexts) host(name string) (sshdial.Host, error) {
 	}
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return sshdial.Host{}, overlay.Errorf(overlay.NotFound, "there is no context %s; `heddle context ls` lists them, and `heddle context use %s` goes back to this host", name,
-			thisHost)
+		return sshdial.Host{}, overlay.Errorf(overlay.NotFound, "context %s not found; run `heddle context ls` to list contexts, or `heddle context use %s` to use this host", name,
+			defaultContext)
 	}
 	if err != nil {
 		return sshdial.Host{}, err
@@ -58,24 +58,24 @@ func (dir contexts) host(name string) (sshdial.Host, error) {
 	return sshdial.Parse(path, strings.TrimSpace(string(text)))
 }
 
-// names are those of all contexts that have a file.
+// names returns the names of all contexts that have a file.
 func (dir contexts) names() (names []string) {
-	files, _ := os.ReadDir(dir.path("contexts")) // mostly there is none
+	files, _ := os.ReadDir(dir.path("contexts")) // usually does not exist
 	for _, f := range files {
-		if _, err := dir.file(f.Name()); err == nil { // and not what another program left
+		if _, err := dir.file(f.Name()); err == nil { // skip files left by other programs
 			names = append(names, f.Name())
 		}
 	}
 	return names
 }
 
-// current is the one that `heddle context use` has set.
+// current returns the context set by `heddle context use`.
 func (dir contexts) current() string {
 	if dir == "" {
-		return thisHost
+		return defaultContext
 	}
-	text, _ := os.ReadFile(dir.path("context")) // mostly there is none
-	return cmp.Or(strings.TrimSpace(string(text)), thisHost)
+	text, _ := os.ReadFile(dir.path("context")) // usually does not exist
+	return cmp.Or(strings.TrimSpace(string(text)), defaultContext)
 }
 
 func (dir contexts) add(name, host string) error {
@@ -84,14 +84,14 @@ func (dir contexts) add(name, host string) error {
 		return err
 	}
 	if err = writeLine(path, host, false); overlay.KindOf(err) == overlay.Exists {
-		return overlay.Errorf(overlay.Exists, "there is a context %s already; `heddle context rm %[1]s` removes it", name)
+		return overlay.Errorf(overlay.Exists, "context %s already exists; remove it with `heddle context rm %[1]s`", name)
 	}
 	return err
 }
 
-// use sets the context in use, which must exist.
+// use sets the current context, which must exist.
 func (dir contexts) use(name string) error {
-	if name == thisHost {
+	if name == defaultContext {
 		err := os.Remove(dir.path("context"))
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
@@ -104,28 +104,28 @@ func (dir contexts) use(name string) error {
 	return writeLine(dir.path("context"), name, true)
 }
 
-// remove forgets a context; where forced, also the one in use.
+// remove deletes a context. Deleting the current context requires force.
 func (dir contexts) remove(name string, force bool) error {
 	path, err := dir.file(name)
 	if err != nil {
 		return err
 	}
 	if _, err := os.Stat(path); err != nil {
-		_, err = dir.host(name) // which says it
+		_, err = dir.host(name) // returns the "not found" error
 		return err
 	}
 	if name == dir.current() {
 		if !force {
-			return overlay.Errorf(overlay.InUse, "context %s is in use; `heddle context use %s` ends that, or add --force", name, thisHost)
+			return overlay.Errorf(overlay.InUse, "context %s is in use; run `heddle context use %s` first, or use --force", name, defaultContext)
 		}
-		if err := dir.use(thisHost); err != nil {
+		if err := dir.use(defaultContext); err != nil {
 			return err
 		}
 	}
 	return os.Remove(path)
 }
 
-// writeLine makes a file of one line, and its directory.
+// writeLine writes a one-line file, creating its directory if necessary.
 func writeLine(path, line string, replace bool) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err

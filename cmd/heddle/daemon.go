@@ -17,28 +17,32 @@ import (
 func daemonCmd(c *cli) *cobra.Command {
 	var d daemonFlags
 	cmd := &cobra.Command{
-		Use: "daemon", Short: "Run heddle on this node", Args: noArgs,
-		Long: `Run heddle on this node until it is stopped. Workloads keep their networks when it stops.
-The configuration file has the flags' names as keys, and socket-group, docker-plugin, docker-socket,
-podman-socket, search-domains and fast-path; flags go before it.`,
+		Use: "daemon", Short: "Run the heddle daemon on this node", Args: noArgs,
+		Long: `Run the heddle daemon in the foreground. Workloads stay connected when the
+daemon stops.
+
+The configuration file accepts the names of these flags as keys, and also
+socket-group, metrics-certificate, metrics-key, dashboard-token-file,
+docker-plugin, docker-socket, podman-socket, search-domains and fast-path. Flags
+override the file.`,
 	}
 	def := config.Default()
 	fs := cmd.Flags()
 	fs.StringVar(&d.file, "config", config.DefaultFile,
-		"configuration `file`; need not exist where it is not named")
-	fs.StringVar(&d.DataDir, "data-dir", def.DataDir, "`directory` of the node's state")
-	fs.StringVar(&d.LogLevel, "log-level", def.LogLevel, "`level`: debug, info, warn or error")
-	fs.Uint16Var(&d.ControlPort, "control-port", def.ControlPort, "TCP `port` of the managers")
-	fs.Uint16Var(&d.GossipPort, "gossip-port", def.GossipPort, "TCP and UDP `port` of gossip")
+		"configuration `file`; the default one is optional")
+	fs.StringVar(&d.DataDir, "data-dir", def.DataDir, "`directory` that stores the node's state")
+	fs.StringVar(&d.LogLevel, "log-level", def.LogLevel, "log `level`: debug, info, warn or error")
+	fs.Uint16Var(&d.ControlPort, "control-port", def.ControlPort, "TCP `port` of the control plane")
+	fs.Uint16Var(&d.GossipPort, "gossip-port", def.GossipPort, "TCP and UDP `port` for gossip")
 	fs.Uint16Var(&d.WireGuardPort, "wireguard-port", def.WireGuardPort,
-		"UDP `port` of encrypted networks; the next but one is used too")
+		"UDP `port` for encrypted networks (WireGuard); port + 2 is also used")
 	fs.StringVar(&d.MetricsAddress, "metrics-address", def.MetricsAddress,
-		"TCP `address` with a port, at which anybody may read metrics; none unless it is given")
+		"TCP `address` and port on which to serve metrics without authentication (default: disabled)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if c.target.host != "" || c.target.context != "" {
-			return usagef(cmd, "daemon runs on this host; leave out --host and --context")
+			return usagef(cmd, "cannot use --host or --context with daemon, which always runs on this host")
 		}
-		if err := mayRun(); err != nil {
+		if err := checkCanRunDaemon(); err != nil {
 			return err
 		}
 		d.Socket = c.target.socket
@@ -58,13 +62,13 @@ podman-socket, search-domains and fast-path; flags go before it.`,
 	return cmd
 }
 
-// daemonFlags are the flags' values. They count where the flag is given.
+// daemonFlags holds the daemon's flags. A value applies only if its flag was given.
 type daemonFlags struct {
 	file string
 	config.Config
 }
 
-// config is the file's configuration with what the flags say instead.
+// config returns the configuration from the file, overridden by the flags that were given.
 func (d daemonFlags) config(given func(flag string) bool) (config.Config, error) {
 	cfg, err := readConfig(d.file, given("config"))
 	if err != nil {
@@ -86,7 +90,7 @@ func override[T any](given bool, to *T, value T) {
 	}
 }
 
-// readConfig reads the file over the defaults. One that was not asked for may be missing.
+// readConfig reads file on top of the defaults. The file may be missing unless the user named it.
 func readConfig(file string, named bool) (config.Config, error) {
 	cfg := config.Default()
 	var meta toml.MetaData
@@ -98,12 +102,12 @@ func readConfig(file string, named bool) (config.Config, error) {
 	case errors.Is(err, fs.ErrNotExist) && !named:
 		return cfg, nil
 	case err != nil:
-		return cfg, overlay.Errorf(overlay.Invalid, "read the configuration %s: %s", file,
+		return cfg, overlay.Errorf(overlay.Invalid, "failed to read configuration file %s: %s", file,
 			strings.TrimPrefix(err.Error(), "toml: "))
 	}
 	if extra := meta.Undecoded(); len(extra) > 0 {
 		return cfg, overlay.Errorf(overlay.Invalid,
-			"configuration %s has an unknown key %q; use data-dir, socket, socket-group, log-level, control-port, gossip-port, wireguard-port, metrics-address, metrics-certificate, metrics-key, dashboard-token-file, docker-plugin, docker-socket, podman-socket, search-domains and fast-path",
+			"configuration file %s has an unknown key %q; valid keys are data-dir, socket, socket-group, log-level, control-port, gossip-port, wireguard-port, metrics-address, metrics-certificate, metrics-key, dashboard-token-file, docker-plugin, docker-socket, podman-socket, search-domains and fast-path",
 			file, extra[0].String())
 	}
 	return cfg, nil

@@ -13,15 +13,17 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
-// mayRun refuses where the daemon can't work, before it reads anything.
-func mayRun() error { return daemon.Privileged() }
+// checkCanRunDaemon returns an error if the process lacks the daemon's privileges. Call it before
+// reading any file.
+func checkCanRunDaemon() error { return daemon.Privileged() }
 
 func runDaemon(ctx context.Context, cfg config.Config, log *slog.Logger) error {
 	log = slog.New(journal.New(journal.Kept).Handler(log.Handler()))
 	return daemon.Run(ctx, cfg, thisVersion().Version, log)
 }
 
-// examineHost is what can be said of a host without its daemon, and why that is.
+// examineHost runs the checks that work without a daemon. why is the reason that the daemon is
+// unreachable.
 func examineHost(why string) (overlay.Diagnosis, error) {
 	return doctor.ExamineHost(thisVersion().Version, config.Default().DataDir, why)
 }

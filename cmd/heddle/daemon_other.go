@@ -12,8 +12,8 @@ import (
 
 func runDaemon(context.Context, config.Config, *slog.Logger) error { return notLinux("daemon") }
 
-// mayRun leaves the word to runDaemon.
-func mayRun() error { return nil }
+// checkCanRunDaemon returns nil and lets runDaemon report the error.
+func checkCanRunDaemon() error { return nil }
 
 func examineHost(string) (overlay.Diagnosis, error) {
 	return overlay.Diagnosis{}, notLinux("doctor")

@@ -18,16 +18,19 @@ import (
 func dashboardCmd(c *cli) *cobra.Command {
 	var listen netip.AddrPort
 	cmd := &cobra.Command{
-		Use: "dashboard", Short: "Show the cluster on a page in your browser", Args: noArgs,
-		Long: `Serve a page for the browser on this machine until it is interrupted: nodes with their workloads,
-networks, services, who talks to whom, and what is broken. The page changes nothing. The link that is
-printed opens once. On a manager the page shows the whole cluster, on another node what that takes
-part in. With -H the page is here, and shows what the other host's daemon knows.`,
+		Use: "dashboard", Short: "Serve a web dashboard of the cluster", Args: noArgs,
+		Long: `Serve a read-only web dashboard on this machine until interrupted. It shows
+nodes, workloads, networks, services, traffic and problems. The printed link
+works only once.
+
+On a manager, the dashboard shows the whole cluster. On a worker, it shows the
+networks that the node participates in. With -H, the dashboard is served locally
+and shows data from the remote daemon.`,
 	}
-	word(cmd.Flags(), &listen, "listen", "address:port",
-		"`address` of this machine alone, with a port (default 127.0.0.1 and any)", parseOwnAddress)
+	trimmedFlag(cmd.Flags(), &listen, "listen", "address:port",
+		"loopback `address` and port to listen on (default: 127.0.0.1 and a free port)", parseLoopbackAddr)
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		_, err := ask(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Status, error) {
+		_, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Status, error) {
 			return cl.Status(ctx)
 		})
 		if err != nil {
@@ -46,23 +49,23 @@ part in. With -H the page is here, and shows what the other host's daemon knows.
 		}
 		door, key := dashboard.OneTime()
 		c.printf("http://%s/enter?key=%s\n", l.Addr(), key)
-		c.note("the link opens once; Ctrl-C ends the page")
+		c.note("the link works only once; press Ctrl-C to stop the dashboard")
 		return serveUntil(cmd.Context(), l,
 			dashboard.NewHandler(dashboard.FromDaemon(client), door))
 	}
 	return cmd
 }
 
-// parseOwnAddress takes addresses that no other machine reaches: what goes there is not encrypted.
-func parseOwnAddress(option, s string) (netip.AddrPort, error) {
+// parseLoopbackAddr accepts only loopback addresses, because the dashboard is served without TLS.
+func parseLoopbackAddr(option, s string) (netip.AddrPort, error) {
 	a, err := netip.ParseAddrPort(s)
 	if err != nil || !a.Addr().IsLoopback() {
-		return a, overlay.Errorf(overlay.Invalid, "%s %q is no address of this machine alone; write it as 127.0.0.1:8080, and for other machines see dashboard-token in /etc/heddle/heddle.toml", option, s)
+		return a, overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a loopback address such as 127.0.0.1:8080; for remote access, set dashboard-token-file in /etc/heddle/heddle.toml", option, s)
 	}
 	return a, nil
 }
 
-// serveUntil serves a page until ctx ends.
+// serveUntil serves page until ctx is done.
 func serveUntil(ctx context.Context, l net.Listener, page http.Handler) error {
 	s := http.Server{Handler: page, ReadHeaderTimeout: 10 * time.Second}
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()

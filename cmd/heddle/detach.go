@@ -14,13 +14,15 @@ func detachCmd(c *cli) *cobra.Command {
 	var r overlay.DetachRequest
 	var networks []string
 	cmd := &cobra.Command{
-		Use: "detach NAME", Short: "Take a workload off its networks", Args: oneArg("NAME"),
-		Long: `Take a workload off its networks. What is in a service leaves first: when the other nodes send
-it nothing new, its connections have a grace, and it goes when the last of them has ended. A
-second detach with a shorter grace cuts that short.`,
+		Use: "detach NAME", Short: "Detach a workload from its networks", Args: oneArg("NAME"),
+		Long: `Detach a workload from all of its networks, or from those given with --network.
+
+A service backend is drained first. The other nodes stop sending it new
+connections, and it is detached when its last connection closes or the grace
+period ends. To cut the wait short, run detach again with a shorter --grace.`,
 	}
-	repeated(cmd.Flags(), &networks, "network", "network",
-		"network to leave, by name or ID; default all", trimmed(nonEmpty))
+	repeatedFlag(cmd.Flags(), &networks, "network", "network",
+		"network to detach from, by name or ID; all networks if omitted", trimmed(nonEmpty))
 	addGrace(cmd, &r.Grace)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r.Name = args[0]
@@ -41,21 +43,21 @@ second detach with a shorter grace cuts that short.`,
 }
 
 func addGrace(cmd *cobra.Command, to **time.Duration) {
-	word(cmd.Flags(), to, "grace", "time", "how long connections of what is in a service may last; 0 for none, default 10s", func(option, s string) (*time.Duration, error) {
+	trimmedFlag(cmd.Flags(), to, "grace", "time", "how long to wait for a service backend's connections to close; 0 does not wait (default 10s)", func(option, s string) (*time.Duration, error) {
 		d, err := time.ParseDuration(s)
 		if err != nil {
-			return nil, overlay.Errorf(overlay.Invalid, "%s %q is no time; write it as 30s or 2m",
+			return nil, overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a duration such as 30s or 2m",
 				option, s)
 		}
 		return &d, overlay.DetachRequest{Grace: &d}.Validate()
 	})
 }
 
-// detach takes a workload off, and tells who may still send to it.
+// detach detaches a workload and warns about nodes that may still send traffic to it.
 func (c *cli) detach(cmd *cobra.Command, r overlay.DetachRequest) error {
 	reply, err := send(c, cmd, (*local.Client).Detach, r)
 	for _, node := range reply.Silent {
-		c.note("warning: node %s has not acknowledged in time that %s leaves; it may have sent it new connections", node, r.Name)
+		c.note("warning: node %s did not acknowledge the detach of %s in time, and may have sent it new connections", node, r.Name)
 	}
 	return err
 }

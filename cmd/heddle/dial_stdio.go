@@ -11,11 +11,11 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// dialStdioCmd is the far side of remote.Host's Dial. It asks this host's daemon, whatever context
-// its user has.
+// dialStdioCmd is the remote end of sshdial.Host.Dial. It always connects to this host's daemon,
+// regardless of the user's context.
 func dialStdioCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "dial-stdio", Short: "Join stdin and stdout to the daemon's socket", Args: noArgs,
+		Use: "dial-stdio", Short: "Proxy stdin and stdout to the daemon's socket (internal)", Args: noArgs,
 		Hidden: true,
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
@@ -28,9 +28,9 @@ func dialStdioCmd(c *cli) *cobra.Command {
 		if _, err := fmt.Fprintln(c.out, sshdial.Greeting); err != nil {
 			return err
 		}
-		go func() { // until the daemon has closed, or with the process
+		go func() { // ends when the daemon closes the connection or the process exits
 			_, _ = io.Copy(conn, c.in)
-			_ = conn.(interface{ CloseWrite() error }).CloseWrite() // of a unix socket
+			_ = conn.(interface{ CloseWrite() error }).CloseWrite() // conn is a Unix socket
 		}()
 		_, err = io.Copy(c.out, conn)
 		return err

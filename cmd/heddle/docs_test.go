@@ -13,17 +13,17 @@ import (
 
 const docFile = "../../docs/cli.md"
 
-// docs/cli.md is written from the command tree: go test ./cmd/heddle -update.
+// docs/cli.md is generated from the command tree by `go test ./cmd/heddle -update`.
 func TestDocs(t *testing.T) {
 	var b strings.Builder
-	b.WriteString("# heddle on the command line\n\n" +
-		"Written from the program by `go test ./cmd/heddle -update`; change the text there.\n\n" +
-		"Flags stand before or after arguments. A network, node, endpoint or service is named by name, ID or the beginning of its ID.\n" +
-		"If a single-value flag is repeated, the last value is used and a warning is printed. Flags for addresses and subnets take several\n" +
-		"with commas between them.\n" +
-		"Exit codes: 0 done, 1 failed, 2 a command line that can't be meant; `run` ends with its command's. Every error is one line on stderr.\n")
+	b.WriteString("# CLI reference\n\n" +
+		"This page is generated from the help in `cmd/heddle` by `go test ./cmd/heddle -update`. Do not edit it.\n\n" +
+		"- Flags can come before or after arguments.\n- Refer to a network, node, endpoint or service by name, ID or ID prefix.\n" +
+		"- If a single-value flag is repeated, the last value is used and a warning is printed.\n" +
+		"- Flags for addresses and subnets accept comma-separated lists.\n" +
+		"- The exit code is 0 on success, 1 on failure and 2 for an invalid command line. `run` exits with its command's code.\n- Every error is one line on stderr.\n")
 	root := (&cli{env: func(string) string { return "" }}).root()
-	flags(&b, "Flags of every command:", root.PersistentFlags())
+	flags(&b, "Global flags:", root.PersistentFlags())
 	document(&b, root)
 	got := b.String()
 	want, err := os.ReadFile(docFile)
@@ -39,7 +39,7 @@ func TestDocs(t *testing.T) {
 		}
 		return
 	}
-	t.Errorf("%s differs (go test ./cmd/heddle -update writes it anew):\n%s", docFile, firstDifference(got, string(want)))
+	t.Errorf("%s is out of date (regenerate it with go test ./cmd/heddle -update):\n%s", docFile, firstDifference(got, string(want)))
 }
 
 func document(b *strings.Builder, cmd *cobra.Command) {
@@ -68,7 +68,7 @@ func flags(b *strings.Builder, title string, fs *pflag.FlagSet) {
 	}
 }
 
-// Every command says what it does, and is one of the contract's.
+// Every command has a summary, and the set of commands is as expected.
 func TestCommands(t *testing.T) {
 	var got []string
 	var walk func(*cobra.Command)
@@ -78,7 +78,7 @@ func TestCommands(t *testing.T) {
 				t.Errorf("%s: short help %q", sub.CommandPath(), sub.Short)
 			}
 			if !sub.HasSubCommands() {
-				got = append(got, verb(sub))
+				got = append(got, commandName(sub))
 			}
 			walk(sub)
 		}

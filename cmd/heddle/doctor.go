@@ -19,25 +19,31 @@ func doctorCmd(c *cli) *cobra.Command {
 	var verbose, all bool
 	cmd := &cobra.Command{
 		Use:   "doctor",
-		Short: "Look for what is wrong on this node, and say what mends it; needs no manager",
+		Short: "Diagnose problems on this node and suggest fixes",
 		Args:  noArgs,
-		Long: `Compare the kernel with what heddle wants of it, try the ports, packet sizes and checksums between
-this node and its peers, and look at everything on this host that may stand in the way: firewalls,
-routes, settings, limits, name servers, programs that manage links. Nothing is changed. Peers get echo
-requests, workloads here and some of theirs a few packets to port 9, and name servers a question. Where
-no daemon answers, the host alone is looked at. What is worst comes first. The exit code is 1 when there
-is a problem, 0 also with warnings.`,
+		Long: `Diagnose problems on this node and suggest fixes. The command changes nothing
+and does not need a manager. If the daemon is not running, only the host is
+checked.
+
+It compares the kernel with the desired state, and tests ports, MTU and
+checksums between this node and its peers. It also checks the host's firewalls,
+routes, settings, limits, DNS resolvers and network managers. To do so, it pings
+peers, sends a few packets to port 9 of local and some remote workloads, and
+sends a query to the DNS resolvers.
+
+The most severe findings are listed first. The exit code is 1 if there is a
+problem, and 0 if there are only warnings.`,
 	}
-	parsed(cmd.Flags(), &f, "format", "table|json|TEMPLATE",
-		"print a table, JSON, or by a Go template", parseFormat)
-	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "show also what is in order")
+	valueFlagP(cmd.Flags(), &f, "format", "f", "table|json|TEMPLATE",
+		"output format: a table, JSON or a Go template", parseFormat)
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also show the checks that passed")
 	cmd.Flags().BoolVar(&all, "cluster", false,
-		"examine all nodes; on a manager, and without the others' help")
+		"check every node of the cluster; run on a manager, works without quorum")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if all {
-			return examineCluster(c, cmd, f, verbose)
+			return c.examineCluster(cmd, f, verbose)
 		}
-		d, err := ask(c, cmd,
+		d, err := callDaemon(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.Diagnosis, error) {
 				return cl.Doctor(ctx)
 			})
@@ -56,7 +62,7 @@ is a problem, 0 also with warnings.`,
 		}
 		if err == nil && d.Count(overlay.Problem) > 0 {
 			return &exitError{
-				exitFailed, fmt.Errorf("problems were found: %d; what mends each stands below it",
+				exitFailed, fmt.Errorf("problems found: %d; see the suggested fix below each one",
 					d.Count(overlay.Problem)),
 			}
 		}
@@ -65,16 +71,16 @@ is a problem, 0 also with warnings.`,
 	return cmd
 }
 
-// mostDrift is how many rows of drift a table has: a lost namespace or a flushed table may be
-// thousands.
-const mostDrift = 40
+// maxDriftRows limits the drift table, because a deleted namespace or a flushed table can produce
+// thousands of rows.
+const maxDriftRows = 40
 
-// printDiagnosis prints what is wrong, then what differs in the kernel, and last what is in order,
-// if that is asked for.
+// printDiagnosis prints the problems and warnings, then the kernel drift and, if verbose is set,
+// the checks that passed.
 func (c *cli) printDiagnosis(d overlay.Diagnosis, verbose bool) error {
 	more := ""
 	if !verbose {
-		more = "; -v shows all"
+		more = "; use -v to show all"
 	}
 	c.printf("%s, heddle %s: %s%s\n", d.Name, d.Version, summary(d), more)
 	good := func(f overlay.Finding) bool { return f.Verdict == overlay.Good }
@@ -88,11 +94,11 @@ func (c *cli) printDiagnosis(d overlay.Diagnosis, verbose bool) error {
 	return err
 }
 
-// summary says how a node is, and how much was looked at.
+// summary returns the number of problems, warnings and checks.
 func summary(d overlay.Diagnosis) string {
-	looked := fmt.Sprintf("%d things were looked at", len(d.Findings))
+	checks := fmt.Sprintf("checks run: %d", len(d.Findings))
 	if d.Count(overlay.Good) == len(d.Findings) && len(d.Drift) == 0 {
-		return "all well; " + looked
+		return "no problems found; " + checks
 	}
 	var counts []string
 	for _, v := range []overlay.Verdict{overlay.Problem, overlay.Warning} {
@@ -100,7 +106,7 @@ func summary(d overlay.Diagnosis) string {
 			counts = append(counts, fmt.Sprintf("%s: %d", v, n))
 		}
 	}
-	return strings.Join(append(counts, looked), ", ")
+	return strings.Join(append(counts, checks), ", ")
 }
 
 func (c *cli) printFindings(all []overlay.Finding) {
@@ -113,8 +119,8 @@ func (c *cli) printFindings(all []overlay.Finding) {
 			c.printf("\n")
 		}
 		verdict := printable(fmt.Sprintf("%-7s", f.Verdict))
-		if coloured(c) {
-			verdict = painted(verdict)
+		if c.coloured() {
+			verdict = colourise(verdict)
 		}
 		fmt.Fprint(c.out, verdict)
 		c.printf("  %-*s  %s\n", width, f.Name, f.Found)
@@ -125,20 +131,20 @@ func (c *cli) printFindings(all []overlay.Finding) {
 }
 
 func (c *cli) printDrift(d overlay.Diagnosis) error {
-	err := section(c, "not as wanted in the kernel", d.Drift[:min(len(d.Drift), mostDrift)],
+	err := section(c, "kernel state that differs from the desired state", d.Drift[:min(len(d.Drift), maxDriftRows)],
 		text("WHAT", func(r overlay.DriftRow) string { return r.What }),
 		text("WHERE", func(r overlay.DriftRow) string { return r.Where }),
 		text("FOUND", func(r overlay.DriftRow) string { return r.Found }),
 		text("HEDDLE WOULD", func(r overlay.DriftRow) string { return r.Do }))
-	if more := len(d.Drift) - mostDrift; more > 0 {
-		c.printf("and %d more; --format json has them all\n", more)
+	if more := len(d.Drift) - maxDriftRows; more > 0 {
+		c.printf("and %d more; use --format json to see all\n", more)
 	}
 	if len(d.Repaired) > 0 {
 		var kinds []string
 		for _, k := range slices.Sorted(maps.Keys(d.Repaired)) {
 			kinds = append(kinds, fmt.Sprintf("%s %d", k, d.Repaired[k]))
 		}
-		c.printf("\nchanged by others and repaired since the daemon's start: %s\n",
+		c.printf("\nexternal changes repaired since the daemon started: %s\n",
 			strings.Join(kinds, ", "))
 	}
 	return err

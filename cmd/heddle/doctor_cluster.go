@@ -12,9 +12,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// examineCluster has all nodes examined, and shows the worst first.
-func examineCluster(c *cli, cmd *cobra.Command, f format, verbose bool) error {
-	all, err := ask(c, cmd,
+// examineCluster runs doctor on all nodes and prints the nodes with the most problems first.
+func (c *cli) examineCluster(cmd *cobra.Command, f format, verbose bool) error {
+	all, err := callDaemon(c, cmd,
 		func(ctx context.Context, cl *local.Client) ([]overlay.Diagnosis, error) {
 			return cl.DoctorOf(ctx, "")
 		})
@@ -47,7 +47,7 @@ func examineCluster(c *cli, cmd *cobra.Command, f format, verbose bool) error {
 		}
 	}
 	if err == nil && bad > 0 {
-		err = &exitError{exitFailed, fmt.Errorf("problems were found: %d on %d of %d nodes; what mends each stands below it", problems, bad, len(all))}
+		err = &exitError{exitFailed, fmt.Errorf("problems found: %d on %d of %d nodes; see the suggested fix below each one", problems, bad, len(all))}
 	}
 	return err
 }

@@ -12,7 +12,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// endpointRow is an endpoint under the names that its JSON has, so that templates use them too.
+// endpointRow is an endpoint whose field names match its JSON output, so that templates use the
+// same names.
 type endpointRow struct {
 	ID        overlay.EndpointID
 	Name      string
@@ -22,15 +23,15 @@ type endpointRow struct {
 	NetworkID overlay.NetworkID
 	Driver    string // of the network
 	Scope     string // of the network
-	IPv4      string // with the prefix length, or "" without one
+	IPv4      string // with the prefix length; "" if there is no address
 	IPv6      string
 	MAC       overlay.MAC
 	State     overlay.EndpointState
-	// "" where nobody probes it; the cause behind a colon
+	// Health is "" if there is no health check. The cause of a failure follows a colon.
 	Health    string            `json:",omitempty"`
 	Interface string            `json:",omitempty"`
 	Namespace string            `json:",omitempty"`
-	Publish   []publishRow      `json:",omitempty"` // on its own node alone
+	Publish   []publishRow      `json:",omitempty"` // set only on the endpoint's own node
 	Aliases   []string          `json:",omitempty"`
 	Service   string            `json:",omitempty"`
 	Labels    map[string]string `json:",omitempty"`
@@ -66,7 +67,7 @@ var endpointColumns = []column[endpointRow]{
 	text("IPV4", func(e endpointRow) string { return cmp.Or(e.IPv4, "-") }),
 	text("IPV6", func(e endpointRow) string { return cmp.Or(e.IPv6, "-") }),
 	text("MAC", func(e endpointRow) string {
-		if e.MAC.IsZero() { // it has no interface of heddle's
+		if e.MAC.IsZero() { // heddle created no interface for it
 			return "-"
 		}
 		return e.MAC.String()
@@ -84,7 +85,7 @@ func endpointCmd(c *cli) *cobra.Command {
 	var services serviceFilter
 	var localOnly bool
 	ls := list[row]{
-		short:   "List endpoints: what is attached where",
+		short:   "List endpoints",
 		id:      func(r row) string { return string(r.ID) },
 		columns: endpointColumns,
 		filters: map[string]matcher[row]{
@@ -105,7 +106,7 @@ func endpointCmd(c *cli) *cobra.Command {
 		},
 		before: map[string]func(context.Context, *local.Client) error{
 			"service": func(ctx context.Context, cl *local.Client) error {
-				if localOnly { // no manager is asked: what belongs to it by labels is not known
+				if localOnly { // no manager is contacted, so backends selected by label are unknown
 					return nil
 				}
 				return services.load(ctx, cl)
@@ -116,22 +117,24 @@ func endpointCmd(c *cli) *cobra.Command {
 		all, err := cl.Endpoints(ctx, localOnly)
 		return endpointRows(all), err
 	})
-	lsCmd.Long = "List endpoints: what is attached where. Published ports are shown on the node that has them."
+	lsCmd.Long = `List endpoints. An endpoint is one workload's attachment to one network.
+Published ports are shown only on the node that publishes them.`
 	lsCmd.Flags().BoolVar(&localOnly, "local", false,
-		"this node's own endpoints alone, as it knows them; needs no manager")
-	inspect := inspectCmd(c, "ENDPOINT", "Show endpoints as JSON: by ID, NAME or NODE/NAME",
+		"list only this node's endpoints; works without a manager")
+	inspect := inspectCmd(c, "ENDPOINT", "Show details of endpoints as JSON, by ID, NAME or NODE/NAME",
 		findEndpoints)
-	staleable(lsCmd, inspect)
-	return group("endpoint", "Show what is attached", lsCmd, inspect)
+	addStaleFlag(lsCmd, inspect)
+	return group("endpoint", "List and inspect endpoints (workloads attached to networks)", lsCmd, inspect)
 }
 
-// findEndpoints are all endpoints of a workload, by NAME or NODE/NAME, or the one with the ID.
+// findEndpoints returns all endpoints of the workload NAME or NODE/NAME, or the endpoint with the
+// given ID.
 func findEndpoints(ctx context.Context, cl *local.Client, ref string) ([]endpointRow, error) {
 	all, err := cl.Endpoints(ctx, false)
 	if err != nil && len(all) == 0 {
 		return nil, err
 	}
-	missing := err // of them
+	missing := err // the list may be incomplete
 	rows := endpointRows(all)
 	named := slices.DeleteFunc(slices.Clone(rows),
 		func(e endpointRow) bool { return e.Name != ref && e.Node+"/"+e.Name != ref })

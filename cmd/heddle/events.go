@@ -14,7 +14,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 )
 
-// eventFilters choose among events. What happened on a node or in a network belongs to it, too.
+// eventFilters holds the filters of events. The node and network filters match events about that
+// object as well as events that happened on or in it.
 var eventFilters = list[event.Event]{filters: map[string]matcher[event.Event]{
 	"kind": func(e event.Event, v string) bool { return string(e.Kind) == v || e.Action == v },
 	"name": named(func(e event.Event) (id, name string) { return e.ID, e.Name }),
@@ -37,40 +38,44 @@ func eventsCmd(c *cli) *cobra.Command {
 	var filters []pair[string]
 	r := event.Request{}
 	cmd := &cobra.Command{
-		Use: "events", Short: "Tell what happens in the cluster, as it happens", Args: noArgs,
-		Long: `Tell what happens in the cluster until it is interrupted: nodes, the managers' leader and quorum,
-networks, workloads, services and their backends, what was repaired in a kernel, who was refused. With
---since what has happened comes first, as far back as the nodes remember: each keeps its last few
-thousand events until its daemon ends. Where no manager answers, this node tells what it has seen.`,
+		Use: "events", Short: "Stream events from the cluster", Args: noArgs,
+		Long: `Stream events from the cluster until interrupted. Events cover nodes, the Raft
+leader and quorum, networks, workloads, services and their backends, kernel
+repairs and rejected peers.
+
+With --since, past events are printed first. Each node keeps its last few
+thousand events until its daemon stops. If no manager is reachable, only the
+events seen by this node are shown.`,
 	}
 	fs := cmd.Flags()
-	at := func(option, s string) (time.Time, error) { return parseMoment(c.now(), option, s) }
-	const when = "`time`, as 2006-01-02T15:04:05, in Unix seconds, or 10m for ten minutes ago"
-	word(fs, &since, "since", "time", "tell also what happened since a "+when, at)
-	word(fs, &until, "until", "time", "end at a "+when, at)
-	repeatedP(fs, &filters, "filter", "f", "key=value", "events to tell, by "+
+	at := func(option, s string) (time.Time, error) { return parseTime(c.now(), option, s) }
+	const when = "`time`: a timestamp such as 2006-01-02T15:04:05, Unix seconds, or 10m for ten minutes ago"
+	trimmedFlag(fs, &since, "since", "time", "also show past events since this "+when, at)
+	trimmedFlag(fs, &until, "until", "time", "stop at this "+when, at)
+	repeatedFlagP(fs, &filters, "filter", "f", "key=value", "filter events by "+
 		strings.Join(eventFilters.keys(), ", ")+
-		"; values of one key: any, several keys: all; key!=value: all others", parseEventFilter)
+		"; an event must match one value of each key, and key!=value excludes", parseEventFilter)
 	eventFilters.completeFilter(cmd)
-	parsed(fs, &f, "format", "json|TEMPLATE",
-		"print a JSON object on each line, or by a Go template", parseFormat)
+	valueFlag(fs, &f, "format", "json|TEMPLATE",
+		"output format: one JSON object per line, or a Go template", parseFormat)
 	fs.BoolVar(&r.Local, "local", false,
-		"what this node has seen itself, without asking a manager")
+		"show only the events seen by this node; works without a manager")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		if r.Since = since; since.IsZero() {
 			r.Since = c.now()
 		}
-		return follow(c, cmd, r, until, func(e event.Event) error {
+		return c.streamEvents(cmd, r, until, func(e event.Event) error {
 			if !eventFilters.passes(e, filters) {
 				return nil
 			}
-			return printEvent(c, cmd, f, e)
+			return c.printEvent(cmd, f, e)
 		})
 	}
 	return cmd
 }
 
-// parseEventFilter refuses a kind that never comes: nobody would see why nothing is told.
+// parseEventFilter rejects an unknown kind, which would otherwise match nothing without
+// explanation.
 func parseEventFilter(option, s string) (pair[string], error) {
 	p, err := eventFilters.parseFilter(option, s)
 	if err != nil || strings.TrimSuffix(p.key, "!") != "kind" {
@@ -82,25 +87,25 @@ func parseEventFilter(option, s string) (pair[string], error) {
 			return p, nil
 		}
 	}
-	return p, overlay.Errorf(overlay.Invalid, "%s %q: there is no such kind of event; use one of %s, or what happens to them, as joined", option, s, fmt.Sprint(kinds))
+	return p, overlay.Errorf(overlay.Invalid, "invalid %s %q: unknown event kind; use one of %s, or an action such as joined", option, s, fmt.Sprint(kinds))
 }
 
-// momentLayouts are how times may be written, beside the whole form of RFC 3339. They are of this
-// host's zone.
-var momentLayouts = []string{
+// timeLayouts are the accepted time formats in addition to full RFC 3339. They use the local time
+// zone.
+var timeLayouts = []string{
 	"2006-01-02T15:04:05.999999999", "2006-01-02T15:04", "2006-01-02T15", "2006-01-02",
 	"2006-01-02 15:04:05.999999999", "2006-01-02 15:04",
 }
 
-// parseMoment reads a time as `docker events` does.
-func parseMoment(now time.Time, option, s string) (time.Time, error) {
+// parseTime parses a time as `docker events` does.
+func parseTime(now time.Time, option, s string) (time.Time, error) {
 	if ago, err := time.ParseDuration(s); err == nil {
 		return now.Add(-ago), nil
 	}
 	if t, err := time.Parse(time.RFC3339Nano, s); err == nil {
 		return t, nil
 	}
-	for _, layout := range momentLayouts {
+	for _, layout := range timeLayouts {
 		if t, err := time.ParseInLocation(layout, s, time.Local); err == nil {
 			return t, nil
 		}
@@ -109,14 +114,14 @@ func parseMoment(now time.Time, option, s string) (time.Time, error) {
 	sec, err := strconv.ParseInt(whole, 10, 64)
 	nano, bad := strconv.ParseUint((part + "000000000")[:9], 10, 32)
 	if err != nil || bad != nil || len(part) > 9 {
-		return time.Time{}, overlay.Errorf(overlay.Invalid, "%s %q is no time; write it as 2006-01-02T15:04:05, in Unix seconds, or as 10m for ten minutes ago", option, s)
+		return time.Time{}, overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a time such as 2006-01-02T15:04:05, Unix seconds, or 10m for ten minutes ago", option, s)
 	}
 	return time.Unix(sec, int64(nano)), nil
 }
 
-// follow tells events until a time, or for ever where that is zero.
-func follow(
-	c *cli, cmd *cobra.Command, r event.Request, until time.Time, tell func(event.Event) error,
+// streamEvents calls emit for each event up to the time until, or forever if until is zero.
+func (c *cli) streamEvents(
+	cmd *cobra.Command, r event.Request, until time.Time, emit func(event.Event) error,
 ) error {
 	ctx := cmd.Context()
 	client, err := c.target.daemon(ctx)
@@ -132,20 +137,20 @@ func follow(
 			r.Wait = max(0, min(r.Wait, until.Sub(begun)))
 		}
 		got, err := client.Events(ctx, r)
-		if ctx.Err() != nil { // interrupted, which is how it ends
+		if ctx.Err() != nil { // an interrupt is the normal way to stop
 			return nil
 		}
 		if err != nil {
 			return err
 		}
 		if got.Lost > 0 {
-			c.note("%d events are missing: they came faster than they were read here", got.Lost)
+			c.note("%d events were dropped because they arrived faster than they were read", got.Lost)
 		}
 		if got.Alone != "" && alone == "" {
-			c.note("%s; told is what this node has seen itself", got.Alone)
+			c.note("%s; showing only the events seen by this node", got.Alone)
 		}
 		if len(got.Silent) > 0 && !slices.Equal(got.Silent, silent) {
-			c.note("%s: no answer; what happens there and no manager sees is missing",
+			c.note("%s: unreachable; events that happen there and that no manager sees are missing",
 				overlay.Several(got.Silent))
 		}
 		alone, silent = got.Alone, got.Silent
@@ -153,7 +158,7 @@ func follow(
 			return !until.IsZero() && e.Time.After(until)
 		})
 		for _, e := range got.Events {
-			if err := tell(e); err != nil {
+			if err := emit(e); err != nil {
 				return err
 			}
 		}
@@ -164,8 +169,8 @@ func follow(
 	}
 }
 
-// printEvent prints an event on a line.
-func printEvent(c *cli, cmd *cobra.Command, f format, e event.Event) error {
+// printEvent prints an event on one line.
+func (c *cli) printEvent(cmd *cobra.Command, f format, e event.Event) error {
 	switch {
 	case f.json:
 		b, err := marshal(e, "")

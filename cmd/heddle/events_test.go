@@ -11,7 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 )
 
-// Events gives the answers that a test has set. What comes after them is nothing.
+// Events returns the pages that the test has queued, and then empty pages.
 func (d *fakeDaemon) Events(context.Context, event.Request) (out event.Page, err error) {
 	if len(d.events) > 0 {
 		out, d.events = d.events[0], d.events[1:]
@@ -40,7 +40,7 @@ func sampleEvents() []event.Event {
 func TestEvents(t *testing.T) {
 	for _, tt := range []struct {
 		line string
-		want string // words of each line that is printed, and its event's
+		want string // a substring of each output line, separated by |
 	}{
 		{"", "joined|attached web (addrs=10.0.0.2, network=blue)|created blue|refused (reason=evil\\x1b[2J; n1 node dead n2)"},
 		{"--filter kind=node", "joined|refused"},
@@ -67,8 +67,8 @@ func TestEvents(t *testing.T) {
 				t.Errorf("events %s: line %d is %q, want %q", tt.line, i, lines[i], w)
 			}
 		}
-		if asked := d.asked()[0]; !strings.Contains(asked, "since=2030-01-02T02%3A04%3A05") {
-			t.Errorf("events %s asks %s", tt.line, asked)
+		if asked := d.takeRequests()[0]; !strings.Contains(asked, "since=2030-01-02T02%3A04%3A05") {
+			t.Errorf("events %s sent %s", tt.line, asked)
 		}
 	}
 }
@@ -85,24 +85,21 @@ func TestEventsAreJSONLines(t *testing.T) {
 	}
 }
 
-// What can't be told is said, once.
+// Each reason for missing events is reported once.
 func TestMissingEventsAreCounted(t *testing.T) {
 	d := startFake(t)
 	some := event.Page{Events: sampleEvents()[:1], Silent: []string{"n4"}, Alone: "no manager answers"}
 	d.events = []event.Page{some, some}
 	d.events[1].Lost = 12
 	_, _, stderr := d.exec(t.Context(), "", nil, "events", "--since", "1h", "--until", "0s")
-	const want = `heddle: no manager answers; told is what this node has seen itself
-heddle: n4: no answer; what happens there and no manager sees is missing
-heddle: 12 events are missing: they came faster than they were read here
-`
+	const want = "heddle: no manager answers; showing only the events seen by this node\nheddle: n4: unreachable; events that happen there and that no manager sees are missing\nheddle: 12 events were dropped because they arrived faster than they were read\n"
 	if stderr != want {
 		t.Errorf("stderr is\n%swant\n%s", stderr, want)
 	}
 }
 
-// Times are as `docker events` takes them.
-func TestMoments(t *testing.T) {
+// Times are accepted in the same formats as by `docker events`.
+func TestParseTime(t *testing.T) {
 	now := time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
 	for text, want := range map[string]time.Time{
 		"10m": now.Add(-10 * time.Minute), "1h30m": now.Add(-90 * time.Minute), "-5s": now.Add(5 * time.Second),
@@ -114,7 +111,7 @@ func TestMoments(t *testing.T) {
 		"1893553445":                  time.Unix(1893553445, 0), "1893553445.25": time.Unix(1893553445, 25e7),
 		"": {}, "yesterday": {}, "12:30": {}, "1.2.3": {}, "99999999999999999999": {}, "1.0000000001": {}, "1.-5": {},
 	} {
-		got, err := parseMoment(now, "--since", text)
+		got, err := parseTime(now, "--since", text)
 		if !got.Equal(want) || (err != nil) != want.IsZero() {
 			t.Errorf("%q is %v, %v; want %v", text, got, err, want)
 		}

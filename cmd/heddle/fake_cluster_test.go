@@ -11,7 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// cutOff is a fake daemon that no manager answers.
+// cutOff is a fake daemon that cannot reach a manager.
 type cutOff struct{ *fakeDaemon }
 
 func (d cutOff) Cluster() calls.Cluster {
@@ -23,7 +23,7 @@ func (d cutOff) Cluster() calls.Cluster {
 	}}
 }
 
-// oneNode answers for endpoints on the node itself.
+// oneNode serves requests for local endpoints without a manager.
 type oneNode struct {
 	*fakeDaemon
 	calls.Cluster
@@ -38,7 +38,7 @@ func (d oneNode) Endpoints(ctx context.Context) ([]overlay.Endpoint, error) {
 	}), nil
 }
 
-// fakeCluster answers in the managers' place.
+// fakeCluster stands in for the managers.
 type fakeCluster struct{ *fakeDaemon }
 
 func (d fakeCluster) here(r overlay.NetworkRow) overlay.NetworkRow {
@@ -83,7 +83,7 @@ func (d fakeCluster) CreateNetwork(
 	_ context.Context, s overlay.NetworkSpec,
 ) (row overlay.NetworkRow, err error) {
 	if s.Name == "blue" {
-		return row, overlay.Errorf(overlay.Exists, "network blue exists already; take another name")
+		return row, overlay.Errorf(overlay.Exists, "network blue already exists; choose another name")
 	}
 	notes := []string{"10.9.0.0/16 hides a route of node beta"}
 	return overlay.NetworkRow{ID: id[overlay.NetworkID]("c3"), Name: s.Name, Notes: notes}, nil
@@ -148,7 +148,7 @@ func sampleKeys() []overlay.KeyRow {
 	return overlay.Params{}.Keys(overlay.KeyTimes{CA: made, Signing: made, Gossip: made})
 }
 
-// ReplaceKeys waits for a node until it is asked again.
+// ReplaceKeys reports that the rotation is waiting for a node. Keys then reports it as finished.
 func (d fakeCluster) ReplaceKeys(
 	_ context.Context, c overlay.KeyChange,
 ) ([]overlay.KeyRow, error) {
@@ -180,7 +180,7 @@ func (d fakeCluster) RotateTokens(
 func (d fakeCluster) RevokeToken(_ context.Context, ref string) error {
 	if ref != d.tokens[0].ID {
 		return overlay.Errorf(overlay.NotFound,
-			"there is no token %q; `heddle token ls` lists what there is", ref)
+			"token %q not found; run `heddle token ls` to list tokens", ref)
 	}
 	return nil
 }

@@ -23,7 +23,7 @@ func (d fakeCluster) CreateService(
 	_ context.Context, q overlay.ServiceRequest,
 ) (row overlay.ServiceRow, err error) {
 	if q.Name == "shop" {
-		return row, overlay.Errorf(overlay.Exists, "network blue has a service shop already; take another name")
+		return row, overlay.Errorf(overlay.Exists, "service shop already exists in network blue; choose another name")
 	}
 	row = overlay.ServiceRow{
 		ID: id[overlay.ServiceID]("d9"), Name: q.Name, Network: q.Network, Mode: q.Mode, VIPs: q.VIPs,
@@ -68,7 +68,7 @@ func choosePorts(all []overlay.Publish) {
 	}
 }
 
-// sampleServices have one of each reason why a backend is out.
+// sampleServices returns services that cover every reason for a backend to be inactive.
 func sampleServices() []overlay.ServiceRow {
 	ip := netip.MustParseAddr
 	backend := func(n, workload, node string, used bool, out, detail string, since time.Duration) overlay.BackendRow {

@@ -25,43 +25,43 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// epoch is the time of every test.
+// epoch is the current time in every test.
 var epoch = time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
 
 const (
-	secretToken = "HDL1-secret" // given to join: no output may have it
+	secretToken = "HDL1-secret" // passed to join; must never appear in any output
 	freshToken  = "HDL1-fresh"
 
 	managerToken = "HDL1-manager"
 )
 
-// fakeDaemon serves the node's real API from rows in memory, and writes down what it is asked.
+// fakeDaemon serves the real local API from in-memory data and records the requests.
 type fakeDaemon struct {
 	socket   string
 	contexts contexts
 
 	mu        sync.Mutex
 	requests  []string
-	namespace string   // of what is attached, where the request names none
-	silent    []string // nodes that acknowledge nothing
-	outside   bool     // in no cluster
-	removed   bool     // from its cluster
-	alone     bool     // no manager answers
-	unheard   bool     // nor has one since the start
-	hostile   bool     // what it says of itself has control characters
+	namespace string   // namespace of an attached workload, unless the request names one
+	silent    []string // nodes that do not acknowledge changes
+	outside   bool     // the node is not in a cluster
+	removed   bool     // the node was removed from its cluster
+	alone     bool     // no manager is reachable
+	unheard   bool     // no manager has been reachable since the start
+	hostile   bool     // responses contain control characters
 	networks  []overlay.NetworkRow
 	nodes     []overlay.NodeRow
 	tokens    []overlay.TokenRow
 	endpoints []overlay.Endpoint
 	services  []overlay.ServiceRow
 	problems  []string
-	detached  chan string  // gets the names of what is detached, when it has room
-	events    []event.Page // answers, one after the other
+	detached  chan string  // receives the names of detached workloads, unless it is full
+	events    []event.Page // queued responses
 }
 
 func startFake(t *testing.T) *fakeDaemon {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "heddle") // short enough for a socket's path
+	dir, err := os.MkdirTemp("", "heddle") // t.TempDir can be too long for a socket path
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,11 +101,11 @@ func startFake(t *testing.T) *fakeDaemon {
 	return d
 }
 
-// exec runs a command line against the fake and returns what it did.
+// exec runs a command line against the fake and returns its exit code and output.
 func (d *fakeDaemon) exec(ctx context.Context, stdin string, env map[string]string, args ...string) (code int, stdout, stderr string) {
 	var out, err bytes.Buffer
 	c := &cli{
-		in: strings.NewReader(stdin), out: &out, err: &err, now: func() time.Time { return epoch }, target: target{contexts: d.contexts, patience: time.Minute},
+		in: strings.NewReader(stdin), out: &out, err: &err, now: func() time.Time { return epoch }, target: target{contexts: d.contexts, minCompletionTime: time.Minute},
 		env: func(k string) string {
 			if v, ok := env[k]; ok || k != "HEDDLE_SOCKET" {
 				return v
@@ -117,8 +117,8 @@ func (d *fakeDaemon) exec(ctx context.Context, stdin string, env map[string]stri
 	return code, out.String(), err.String()
 }
 
-// asked returns the requests since the last call.
-func (d *fakeDaemon) asked() []string {
+// takeRequests returns the requests since the last call.
+func (d *fakeDaemon) takeRequests() []string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	r := d.requests
@@ -128,7 +128,7 @@ func (d *fakeDaemon) asked() []string {
 
 func (d *fakeDaemon) Init(_ context.Context, r overlay.InitRequest) (overlay.MemberReply, error) {
 	if !d.outside {
-		return overlay.MemberReply{}, overlay.Errorf(overlay.Exists, "this node is in a cluster already; `heddle leave` takes it out")
+		return overlay.MemberReply{}, overlay.Errorf(overlay.Exists, "this node is already in a cluster; run `heddle leave` first")
 	}
 	reply := overlay.MemberReply{Node: id[overlay.NodeID]("a1"), Role: overlay.Manager, Join: "heddle join 192.0.2.1 --token " + freshToken}
 	if r.Autolock {
@@ -143,7 +143,7 @@ func (d *fakeDaemon) Join(_ context.Context, r overlay.JoinRequest) (overlay.Mem
 		return overlay.MemberReply{Node: d.nodes[1].ID, Role: overlay.Manager}, nil
 	}
 	if r.Token != secretToken {
-		return overlay.MemberReply{}, overlay.Errorf(overlay.Denied, "the token is not one of this cluster; make one with `heddle token create worker` on a manager")
+		return overlay.MemberReply{}, overlay.Errorf(overlay.Denied, "the token is not valid for this cluster; run `heddle token create worker` on a manager")
 	}
 	return overlay.MemberReply{Node: id[overlay.NodeID]("b2"), Role: overlay.Worker}, nil
 }
@@ -160,14 +160,14 @@ func (d *fakeDaemon) Resolve(_ context.Context, r overlay.ResolveRequest) (overl
 		return overlay.ResolveReply{}, err
 	}
 	if r.Name != "web" {
-		return overlay.ResolveReply{}, overlay.Errorf(overlay.NotFound, "there is no %s in network %s; `heddle endpoint ls --filter network=%s` lists the workloads", r.Name, r.Network, r.Network)
+		return overlay.ResolveReply{}, overlay.Errorf(overlay.NotFound, "%s not found in network %s; run `heddle endpoint ls --filter network=%s` to list workloads", r.Name, r.Network, r.Network)
 	}
 	return overlay.ResolveReply{Addrs: []netip.Addr{netip.MustParseAddr("10.64.0.10"), netip.MustParseAddr("fd00::a")}}, nil
 }
 
 func (d *fakeDaemon) Recover(context.Context, overlay.RecoverRequest) (overlay.Recovery, error) {
 	if d.outside {
-		return overlay.Recovery{}, overlay.Errorf(overlay.NotMember, "this node is in no cluster")
+		return overlay.Recovery{}, overlay.Errorf(overlay.NotMember, "this node is not in a cluster")
 	}
 	return overlay.Recovery{
 		Epoch: 2, Removed: []string{"beta", "gamma"}, Demoted: []string{"delta"}, Silent: []string{"eta"},
@@ -222,7 +222,7 @@ func (d *fakeDaemon) DoctorOf(ctx context.Context, _ string) ([]overlay.Diagnosi
 
 func (d *fakeDaemon) Attach(_ context.Context, r overlay.AttachRequest) (overlay.AttachReply, error) {
 	if r.Network != "blue" {
-		return overlay.AttachReply{}, overlay.Errorf(overlay.NotFound, "there is no network %q; `heddle network ls` lists what there is", r.Network)
+		return overlay.AttachReply{}, overlay.Errorf(overlay.NotFound, "network %q not found; run `heddle network ls` to list networks", r.Network)
 	}
 	e := sampleEndpoints()[0]
 	e.Name, e.Namespace, e.Interface = r.Name, "/run/netns/"+r.Name, "eth0"
@@ -245,7 +245,7 @@ func (d *fakeDaemon) Attach(_ context.Context, r overlay.AttachRequest) (overlay
 
 func (d *fakeDaemon) Detach(_ context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
 	if r.Name == "nobody" {
-		return overlay.DetachReply{}, overlay.Errorf(overlay.NotFound, "nobody is not attached on this node; `heddle endpoint ls --local` lists what is")
+		return overlay.DetachReply{}, overlay.Errorf(overlay.NotFound, "nobody is not attached on this node; run `heddle endpoint ls --local` to list workloads")
 	}
 	select {
 	case d.detached <- r.Name:
@@ -270,7 +270,7 @@ func (d *fakeDaemon) Copy(context.Context) (overlay.Copy, error) {
 
 func (d *fakeDaemon) Cluster() calls.Cluster { return fakeCluster{d} }
 
-// id fills up the beginning of an ID.
+// id pads a prefix to a full ID.
 func id[T ~string](begin string) T { return T((begin + strings.Repeat("0", 32))[:32]) }
 
 func sampleNodes() []overlay.NodeRow {

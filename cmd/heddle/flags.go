@@ -9,10 +9,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// flagValue is a flag whose text a function understands. It implements pflag.Value.
+// flagValue implements pflag.Value with a parse function.
 type flagValue struct {
 	set  func(text string) error
-	kind string // shown in the help as the value's place
+	kind string // the value's placeholder in the help
 	text string
 	// replacedKeys is nil unless the flag accepts several values.
 	replacedKeys func() []string
@@ -29,23 +29,31 @@ func (f *flagValue) Set(s string) error {
 	return err
 }
 
-// parsed adds a flag with one value, whose text counts as it is. parse is given the flag's name
-// for its message.
-func parsed[T any](
+// valueFlag adds a single-value flag whose text is passed to parse unchanged. parse also receives
+// the flag's name, for error messages.
+func valueFlag[T any](
 	fs *pflag.FlagSet, to *T, name, kind, help string, parse func(option, s string) (T, error),
 ) {
-	fs.Var(&flagValue{kind: kind, set: func(s string) (err error) {
-		*to, err = parse("--"+name, s)
-		return err
-	}}, name, help)
+	valueFlagP(fs, to, name, "", kind, help, parse)
 }
 
-// word adds a flag for an address, a name or the like. Blanks around it, as copied tables have
-// them, don't count.
-func word[T any](
+// valueFlagP is like valueFlag but takes a shorthand letter.
+func valueFlagP[T any](
+	fs *pflag.FlagSet, to *T, name, letter, kind, help string,
+	parse func(option, s string) (T, error),
+) {
+	fs.VarP(&flagValue{kind: kind, set: func(s string) (err error) {
+		*to, err = parse("--"+name, s)
+		return err
+	}}, name, letter, help)
+}
+
+// trimmedFlag is like valueFlag but ignores white space around the value, which is common in
+// addresses and names copied from a table.
+func trimmedFlag[T any](
 	fs *pflag.FlagSet, to *T, name, kind, help string, parse func(option, s string) (T, error),
 ) {
-	parsed(fs, to, name, kind, help, trimmed(parse))
+	valueFlag(fs, to, name, kind, help, trimmed(parse))
 }
 
 // trimmed returns a parser that ignores white space around the value.
@@ -53,8 +61,8 @@ func trimmed[T any](parse func(option, s string) (T, error)) func(option, s stri
 	return func(option, s string) (T, error) { return parse(option, strings.TrimSpace(s)) }
 }
 
-// wordList adds a flag for several of them: behind commas, or each in a flag of its own.
-func wordList[T any](
+// listFlag adds a repeatable flag that also accepts comma-separated values.
+func listFlag[T any](
 	fs *pflag.FlagSet, to *[]T, name, kind, help string, parse func(option, s string) (T, error),
 ) {
 	fs.Var(&flagValue{kind: kind, replacedKeys: replacedKeys(name, to), set: func(s string) error {
@@ -64,7 +72,7 @@ func wordList[T any](
 	}}, name, help+" (may be repeated)")
 }
 
-// each reads a list with commas, and blanks around them.
+// each returns a parser for a comma-separated list. It ignores white space around the elements.
 func each[T any](
 	parse func(option, text string) (T, error),
 ) func(option, text string) ([]T, error) {
@@ -80,15 +88,15 @@ func each[T any](
 	}
 }
 
-// repeated adds a flag that may stand several times, with texts that count as they are.
-func repeated[T any](
+// repeatedFlag adds a repeatable flag whose values are passed to parse unchanged.
+func repeatedFlag[T any](
 	fs *pflag.FlagSet, to *[]T, name, kind, help string, parse func(option, s string) (T, error),
 ) {
-	repeatedP(fs, to, name, "", kind, help, parse)
+	repeatedFlagP(fs, to, name, "", kind, help, parse)
 }
 
-// repeatedP is repeated with a letter for short.
-func repeatedP[T any](
+// repeatedFlagP is like repeatedFlag but takes a shorthand letter.
+func repeatedFlagP[T any](
 	fs *pflag.FlagSet, to *[]T, name, letter, kind, help string,
 	parse func(option, s string) (T, error),
 ) {
@@ -99,7 +107,19 @@ func repeatedP[T any](
 	}}, name, letter, help+" (may be repeated)")
 }
 
-// pair is a k=v.
+// addAlias makes --alias another name for an existing flag, and mentions it in the flag's help.
+func addAlias(fs *pflag.FlagSet, name, alias string) {
+	fs.Lookup(name).Usage += " (alias --" + alias + ")"
+	next := fs.GetNormalizeFunc()
+	fs.SetNormalizeFunc(func(fs *pflag.FlagSet, given string) pflag.NormalizedName {
+		if given == alias {
+			given = name
+		}
+		return next(fs, given)
+	})
+}
+
+// pair is a parsed key=value argument.
 type pair[T any] struct {
 	key   string
 	value T
@@ -110,12 +130,12 @@ func parseLabel(_, s string) (pair[string], error) {
 	return pair[string]{k, v}, nil
 }
 
-// parseOption takes Docker's `-o encrypted` too, which has no value.
+// parseOption parses key=value. It also accepts Docker's `-o encrypted`, which has no value.
 func parseOption(option, s string) (pair[string], error) {
 	k, v, ok := strings.Cut(s, "=")
 	if !ok && k != encryptedOption || k == "" {
 		return pair[string]{}, overlay.Errorf(overlay.Invalid,
-			"%s %q is no option; write it as mtu=1400", option, s)
+			"invalid %s %q: expected key=value, such as mtu=1400", option, s)
 	}
 	return pair[string]{k, v}, nil
 }
@@ -124,7 +144,7 @@ func parseAux(option, s string) (pair[netip.Addr], error) {
 	k, v, ok := strings.Cut(s, "=")
 	if !ok || k == "" {
 		return pair[netip.Addr]{}, overlay.Errorf(overlay.Invalid,
-			"%s %q has no name; write it as router=10.20.0.9", option, s)
+			"invalid %s %q: expected name=ip, such as router=10.20.0.9", option, s)
 	}
 	a, err := overlay.ParseAddr(option, v)
 	return pair[netip.Addr]{k, a}, err
@@ -144,7 +164,7 @@ func toMap[T any](pairs []pair[T]) map[string]T {
 func parseMAC(option, s string) (overlay.MAC, error) {
 	m, err := overlay.ParseMAC(s)
 	if err != nil {
-		err = overlay.Errorf(overlay.Invalid, "%s %w", option, err)
+		err = overlay.Errorf(overlay.Invalid, "%s: %w", option, err)
 	}
 	return m, err
 }
@@ -158,7 +178,7 @@ func parseRole(option, s string) (overlay.Role, error) {
 	case overlay.Manager, overlay.Worker:
 		return r, nil
 	}
-	return "", overlay.Errorf(overlay.Invalid, "%s %q is unknown; use manager or worker", option, s)
+	return "", overlay.Errorf(overlay.Invalid, "invalid %s %q: use manager or worker", option, s)
 }
 
 func parseAvailability(option, s string) (overlay.Availability, error) {
@@ -166,14 +186,14 @@ func parseAvailability(option, s string) (overlay.Availability, error) {
 	case overlay.Active, overlay.Pause, overlay.Drain:
 		return a, nil
 	}
-	return "", overlay.Errorf(overlay.Invalid, "%s %q is unknown; use active, pause or drain",
+	return "", overlay.Errorf(overlay.Invalid, "invalid %s %q: use active, pause or drain",
 		option, s)
 }
 
-// nonEmpty takes any text but none: an empty one is mostly a shell variable not set.
+// nonEmpty rejects an empty value, which usually comes from an unset shell variable.
 func nonEmpty(option, s string) (string, error) {
 	if s == "" {
-		return "", overlay.Errorf(overlay.Invalid, "%s is empty; give it a value or leave it out",
+		return "", overlay.Errorf(overlay.Invalid, "%s is empty; give it a value or omit it",
 			option)
 	}
 	return s, nil

@@ -14,7 +14,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// format is how rows are printed: as JSON, by a Go template, or (neither) the verb's own way.
+// format selects the output format: JSON, a Go template or, if neither is set, the command's
+// default.
 type format struct {
 	json bool
 	tmpl *template.Template
@@ -28,8 +29,7 @@ var templateFuncs = template.FuncMap{
 	"join": strings.Join, "lower": strings.ToLower, "upper": strings.ToUpper,
 }
 
-// escapes are read in templates as Docker reads them, so that '{{.ID}}\t{{.Name}}'
-// does what it says.
+// escapes expands tab and newline escapes in templates, as Docker does.
 var escapes = strings.NewReplacer(`\t`, "\t", `\n`, "\n")
 
 func parseFormat(option, s string) (f format, err error) {
@@ -46,12 +46,12 @@ func parseFormat(option, s string) (f format, err error) {
 	}
 	if !strings.Contains(s, "{{") {
 		return f, overlay.Errorf(overlay.Invalid,
-			"%s %q is neither table nor json nor a Go template like '{{.ID}}'", option, s)
+			"invalid %s %q: expected table, json or a Go template such as '{{.ID}}'", option, s)
 	}
 	return f, nil
 }
 
-// marshal is JSON without the escapes that HTML needs.
+// marshal encodes v as JSON without HTML escaping.
 func marshal(v any, indent string) ([]byte, error) {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
@@ -61,7 +61,7 @@ func marshal(v any, indent string) ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// printJSON prints a value as people read it.
+// printJSON prints v as indented JSON.
 func printJSON(w io.Writer, v any) error {
 	b, err := marshal(v, "    ")
 	if err == nil {
@@ -70,7 +70,8 @@ func printJSON(w io.Writer, v any) error {
 	return err
 }
 
-// printRows prints rows as a JSON array or each by the template, or nothing when one fails.
+// printRows prints rows as a JSON array or with the template. If the template fails for any row, it
+// prints nothing.
 func printRows[T any](cmd *cobra.Command, f format, rows []T) error {
 	if f.tmpl == nil {
 		if rows == nil {
@@ -89,7 +90,8 @@ func printRows[T any](cmd *cobra.Command, f format, rows []T) error {
 	return err
 }
 
-// templateError says which fields there are, since that is what is mostly wrong.
+// templateError returns a usage error that lists the available fields, because a wrong field name
+// is the most common mistake.
 func templateError[T any](cmd *cobra.Command, err error) error {
 	if e, ok := errors.AsType[template.ExecError](err); ok {
 		err = e.Err
@@ -102,5 +104,5 @@ func templateError[T any](cmd *cobra.Command, err error) error {
 	for _, f := range reflect.VisibleFields(reflect.TypeFor[T]()) {
 		names = append(names, f.Name)
 	}
-	return usagef(cmd, "--format: %s; a row has %s", msg, strings.Join(names, ", "))
+	return usagef(cmd, "--format: %s; available fields are %s", msg, strings.Join(names, ", "))
 }

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// What the guide names for Swarm's commands are command lines that heddle takes.
+// Every heddle command in the Swarm migration guide is a valid command line.
 func TestCommandsFromSwarm(t *testing.T) {
 	page, err := os.ReadFile("../../docs/guide/from-swarm.md")
 	if err != nil {

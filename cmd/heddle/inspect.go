@@ -9,25 +9,25 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// inspectCmd makes a verb `inspect`: find answers with the rows that a reference names. What
-// is found is printed although another reference names nothing.
+// inspectCmd returns an inspect command. find returns the rows that a reference names. Rows that
+// were found are printed even if another reference fails.
 func inspectCmd[T any](
 	c *cli, what, short string,
 	find func(ctx context.Context, cl *local.Client, ref string) ([]T, error),
 ) *cobra.Command {
 	var f format
 	cmd := &cobra.Command{Use: "inspect " + what + "...", Short: short, Args: someArgs(what)}
-	parsed(cmd.Flags(), &f, "format", "json|TEMPLATE",
-		"print a JSON array, or each row by a Go template", func(option, s string) (format, error) {
+	valueFlagP(cmd.Flags(), &f, "format", "f", "json|TEMPLATE",
+		"output format: a JSON array, or a Go template applied to each row", func(option, s string) (format, error) {
 			if s == "table" {
 				return format{}, overlay.Errorf(overlay.Invalid,
-					"%s table is for lists; use json or a Go template", option)
+					"inspect does not support %s table; use json or a Go template", option)
 			}
 			return parseFormat(option, s)
 		})
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		var rows []T
-		failed := c.askAll(cmd, args,
+		failed := c.callEach(cmd, args,
 			func(ctx context.Context, cl *local.Client, ref string) error {
 				found, err := find(ctx, cl, ref)
 				rows = append(rows, found...)
@@ -41,7 +41,7 @@ func inspectCmd[T any](
 	return cmd
 }
 
-// one makes a slice of a single row, or none.
+// one wraps row in a slice, unless err is set.
 func one[T any](row T, err error) ([]T, error) {
 	if err != nil {
 		return nil, err

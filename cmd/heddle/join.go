@@ -16,25 +16,29 @@ func joinCmd(c *cli) *cobra.Command {
 	var r overlay.JoinRequest
 	var token, tokenFile string
 	cmd := &cobra.Command{
-		Use: "join HOST[:PORT]...", Short: "Bring this node into a cluster",
-		Long: `Bring this node into the cluster of the manager at HOST; several are tried in turn.
-The token decides the role. Other users of this host can read a --token while the command
-runs; --token-file FILE, --token-file - (stdin) and the variable HEDDLE_TOKEN hide it.`,
+		Use: "join HOST[:PORT]...", Short: "Join this node to a cluster",
+		Long: `Join this node to the cluster of the manager at HOST. If you give several hosts,
+they are tried in order. The token determines whether the node becomes a worker
+or a manager.
+
+Other users of this host can see --token in the process list. To keep the token
+private, use --token-file FILE, --token-file - (stdin) or the HEDDLE_TOKEN
+environment variable.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			for _, a := range args {
 				if strings.HasPrefix(a, "HDL1-") {
-					return usagef(cmd, "a token stands where a HOST belongs; put it behind --token")
+					return usagef(cmd, "expected a HOST but got a join token; pass the token with --token")
 				}
 			}
 			return someArgs("HOST")(cmd, args)
 		},
 	}
 	fs := cmd.Flags()
-	fs.StringVar(&token, "token", "", "join `token`, or - for stdin (HEDDLE_TOKEN)")
-	fs.StringVar(&tokenFile, "token-file", "", "`file` that has the join token, or - for stdin")
+	fs.StringVar(&token, "token", "", "join `token`, or - to read it from stdin (env HEDDLE_TOKEN)")
+	fs.StringVar(&tokenFile, "token-file", "", "read the join token from this `file`, or - for stdin")
 	addressFlags(fs, &r.AdvertiseAddr, &r.ListenAddr, &r.DataPathAddr)
-	word(fs, &r.Availability, "availability", "active|pause|drain",
-		"what the node is given at first; default active", parseAvailability)
+	trimmedFlag(fs, &r.Availability, "availability", "active|pause|drain",
+		"initial availability of the node (default active)", parseAvailability)
 	cmd.RunE = func(cmd *cobra.Command, args []string) (err error) {
 		r.Managers = args
 		if r.Token, err = c.readToken(cmd, token, tokenFile); err != nil {
@@ -47,7 +51,7 @@ runs; --token-file FILE, --token-file - (stdin) and the variable HEDDLE_TOKEN hi
 		for _, w := range reply.Warnings {
 			c.note("warning: %s", w)
 		}
-		c.printf("This node (%s) is a %s of the cluster.\n", reply.Node.Short(), reply.Role)
+		c.printf("This node (%s) joined the cluster as a %s.\n", reply.Node.Short(), reply.Role)
 		if reply.Role == overlay.Manager {
 			c.noteTwoManagers(cmd)
 		}
@@ -56,11 +60,12 @@ runs; --token-file FILE, --token-file - (stdin) and the variable HEDDLE_TOKEN hi
 	return cmd
 }
 
-// readToken takes the token from where the user put it. No message repeats it.
+// readToken returns the join token from a flag, a file, stdin or the environment. Its errors never
+// contain the token.
 func (c *cli) readToken(cmd *cobra.Command, token, file string) (string, error) {
 	switch {
 	case token != "" && file != "":
-		return "", usagef(cmd, "--token and --token-file both give a token; use one of them")
+		return "", usagef(cmd, "cannot use both --token and --token-file")
 	case file == "-" || token == "-":
 		return c.tokenFrom(cmd, "stdin", c.in)
 	case file != "":
@@ -75,7 +80,7 @@ func (c *cli) readToken(cmd *cobra.Command, token, file string) (string, error) 
 	}
 	if token == "" {
 		return "", usagef(cmd,
-			"join needs --token or --token-file; a manager makes a token with `heddle token create worker`")
+			"join requires --token or --token-file; run `heddle token create worker` on a manager to get a token")
 	}
 	return strings.TrimSpace(textfile.Decode([]byte(token))), nil // it may come from $(cat FILE)
 }
@@ -83,11 +88,11 @@ func (c *cli) readToken(cmd *cobra.Command, token, file string) (string, error) 
 func (c *cli) tokenFrom(cmd *cobra.Command, name string, r io.Reader) (string, error) {
 	raw, err := textfile.ReadLine(r)
 	if err != nil {
-		return "", overlay.Errorf(overlay.Invalid, "read the token from %s: %w", name, err)
+		return "", overlay.Errorf(overlay.Invalid, "failed to read the token from %s: %w", name, err)
 	}
 	line := strings.TrimSpace(textfile.FirstLine(raw))
 	if line == "" {
-		return "", usagef(cmd, "there is no token in %s", name)
+		return "", usagef(cmd, "no token found in %s", name)
 	}
 	return line, nil
 }

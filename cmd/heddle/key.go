@@ -12,16 +12,19 @@ import (
 func keyCmd(c *cli) *cobra.Command {
 	rotate := &cobra.Command{
 		Use: "rotate", Args: noArgs,
-		Short: "Replace this node's WireGuard keys, on a manager also the cluster's keys",
-		Long: `Replace this node's WireGuard keys, one after the other, while traffic goes by the other: no
-packet is lost, and no manager is needed. Every node does so by itself every seven days.
+		Short: "Rotate this node's WireGuard keys and, on a manager, the cluster's keys",
+		Long: `Rotate this node's WireGuard keys. They are replaced one at a time while traffic
+uses the other, so no packets are lost. This does not need a manager. Every node
+also rotates its keys automatically every seven days.
 
-On a manager, also replace the cluster's signing key and gossip key. Nobody is refused meanwhile. The
-command waits until all nodes have them; who leaves it stops nothing, and who asks again waits for
-the same. The cluster does so by itself every 90 days: see "heddle update --rotate-keys".`,
+On a manager, also rotate the cluster's signing key and gossip key. Nodes stay
+connected during the rotation. The command waits until all nodes have the new
+keys. Interrupting it does not cancel the rotation; run it again to resume
+waiting. The cluster also rotates these keys automatically every 90 days; see
+"heddle update --rotate-keys".`,
 	}
 	rotate.RunE = func(cmd *cobra.Command, _ []string) error {
-		s, err := ask(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Status, error) {
+		s, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Status, error) {
 			return cl.Status(ctx)
 		})
 		if err != nil {
@@ -31,25 +34,25 @@ the same. The cluster does so by itself every 90 days: see "heddle update --rota
 		var rows []overlay.KeyRow
 		if manager {
 			rows, err = send(c, cmd, (*local.Client).ReplaceKeys, change)
-			if err != nil { // the node's own need no manager
-				c.note("warning: the cluster's signing key and gossip key stay: %v", err)
+			if err != nil { // the node's own keys can still be rotated
+				c.note("warning: failed to rotate the cluster's signing key and gossip key: %v", err)
 				manager = false
 			}
 		}
-		if _, err := ask(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
+		if _, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
 			return none{}, cl.RotateKeys(ctx)
 		}); err != nil {
 			return err
 		}
-		c.printf("the WireGuard keys of this node are new\n")
+		c.printf("rotated this node's WireGuard keys\n")
 		if !manager {
 			return nil
 		}
 		if err := c.awaitKeys(cmd, change, rows); err != nil {
 			return err
 		}
-		c.printf("the cluster's signing key and gossip key are new\n")
+		c.printf("rotated the cluster's signing key and gossip key\n")
 		return nil
 	}
-	return group("key", "Manage this node's and the cluster's keys", rotate)
+	return group("key", "Manage node and cluster keys", rotate)
 }

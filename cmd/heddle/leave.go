@@ -11,15 +11,15 @@ import (
 func leaveCmd(c *cli) *cobra.Command {
 	var r local.LeaveRequest
 	cmd := &cobra.Command{
-		Use: "leave", Short: "Take this node out of its cluster", Args: noArgs,
-		Long: `Take this node out of its cluster: its leases are freed and its networks torn down.
-A manager is demoted first. The last manager, and a node with workloads attached, stay
-unless --force is given.`,
+		Use: "leave", Short: "Leave the cluster", Args: noArgs,
+		Long: `Remove this node from its cluster, release its address leases and tear down its
+networks. A manager is demoted first. The last manager, or a node with attached
+workloads, can leave only with --force.`,
 	}
 	cmd.Flags().BoolVarP(&r.Force, "force", "f", false,
-		"leave although workloads are attached, no manager answers, or it is the last manager")
+		"leave even if workloads are attached, no manager is reachable, or this is the last manager")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		_, err := ask(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
+		_, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
 			return none{}, cl.Leave(ctx, r)
 		})
 		if err == nil {

@@ -16,55 +16,56 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// column is one column of a table. short is a row's text with long IDs cut.
+// column is one column of a table. cell returns a row's text, and formats IDs with id.
 type column[T any] struct {
 	head string
 	cell func(row T, id func(string) string) string
 }
 
-// matcher says whether a row passes a filter's value.
+// matcher reports whether a row matches a filter value.
 type matcher[T any] func(row T, value string) bool
 
-// list is a verb that lists rows of one type, mostly `ls`.
+// list describes a command that lists rows of one type, usually ls.
 type list[T any] struct {
-	short   string // help
+	short   string // summary in the help
 	id      func(T) string
-	wholeID bool // its beginning alone names nothing
+	wholeID bool // never truncate IDs, because a prefix does not identify a row
 	columns []column[T]
 	filters map[string]matcher[T]
-	// what the filter of this key needs; done when it is given
+	// before maps a filter key to a function that loads the data it needs. The function runs only
+	// if that filter is given.
 	before map[string]func(context.Context, *local.Client) error
 }
 
-// command makes the verb. more may add flags.
+// command returns an ls command for the list.
 func (l list[T]) command(
 	c *cli, fetch func(context.Context, *local.Client) ([]T, error),
 ) *cobra.Command {
-	cmd := l.verb(c, func(ctx context.Context, cl *local.Client, _ []string) ([]T, error) {
+	cmd := l.commandWithArgs(c, func(ctx context.Context, cl *local.Client, _ []string) ([]T, error) {
 		return fetch(ctx, cl)
 	})
 	cmd.Use, cmd.Aliases, cmd.Args = "ls", []string{"list"}, noArgs
 	return cmd
 }
 
-// verb makes a verb that lists what its arguments name. It has no name yet.
-func (l list[T]) verb(
+// commandWithArgs returns a command that passes its arguments to fetch. The caller sets its name.
+func (l list[T]) commandWithArgs(
 	c *cli, fetch func(ctx context.Context, cl *local.Client, args []string) ([]T, error),
 ) *cobra.Command {
 	var f format
 	var filters []pair[string]
 	var quiet, whole bool
 	cmd := &cobra.Command{Short: l.short}
-	parsed(cmd.Flags(), &f, "format", "table|json|TEMPLATE",
-		"print a table, a JSON array, or each row by a Go template", parseFormat)
+	valueFlag(cmd.Flags(), &f, "format", "table|json|TEMPLATE",
+		"output format: a table, a JSON array, or a Go template applied to each row", parseFormat)
 	fs := cmd.Flags()
-	repeatedP(fs, &filters, "filter", "f", "key=value", "rows to print, by "+strings.Join(l.keys(),
-		", ")+"; values of one key: any, several keys: all; key!=value: all others", l.parseFilter)
+	repeatedFlagP(fs, &filters, "filter", "f", "key=value", "filter by "+strings.Join(l.keys(),
+		", ")+"; a row must match one value of each key, and key!=value excludes", l.parseFilter)
 	l.completeFilter(cmd)
-	fs.BoolVarP(&quiet, "quiet", "q", false, "print IDs alone")
-	fs.BoolVar(&whole, "no-trunc", false, "print IDs whole")
+	fs.BoolVarP(&quiet, "quiet", "q", false, "print only IDs")
+	fs.BoolVar(&whole, "no-trunc", false, "do not truncate IDs")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		rows, err := ask(c, cmd, func(ctx context.Context, cl *local.Client) ([]T, error) {
+		rows, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) ([]T, error) {
 			if err := l.prepare(ctx, cl, filters); err != nil {
 				return nil, err
 			}
@@ -73,7 +74,7 @@ func (l list[T]) verb(
 		if err != nil && len(rows) == 0 {
 			return err
 		}
-		missing := err // of the rows
+		missing := err // the list may be incomplete
 		rows = slices.DeleteFunc(rows, func(row T) bool { return !l.passes(row, filters) })
 		id := shorten
 		if whole || l.wholeID {
@@ -98,24 +99,24 @@ func shorten(id string) string { return id[:min(len(id), 12)] }
 
 func (l list[T]) keys() []string { return slices.Sorted(maps.Keys(l.filters)) }
 
-// completeFilter has TAB offer the keys of --filter.
+// completeFilter registers shell completion for the keys of --filter.
 func (l list[T]) completeFilter(cmd *cobra.Command) {
 	var keys []string
 	for _, k := range l.keys() {
 		keys = append(keys, k+"=")
 	}
 	const more = cobra.ShellCompDirectiveNoSpace | cobra.ShellCompDirectiveNoFileComp
-	_ = cmd.RegisterFlagCompletionFunc("filter", cobra.FixedCompletions(keys, more)) // it is there
+	_ = cmd.RegisterFlagCompletionFunc("filter", cobra.FixedCompletions(keys, more)) // the flag exists
 }
 
 func (l list[T]) parseFilter(option, s string) (pair[string], error) {
 	k, v, ok := strings.Cut(s, "=")
 	if !ok {
 		return pair[string]{}, overlay.Errorf(overlay.Invalid,
-			"%s %q has no value; write it as id=VALUE", option, s)
+			"invalid %s %q: expected key=value, such as id=VALUE", option, s)
 	}
 	if l.filters[strings.TrimSuffix(k, "!")] == nil {
-		return pair[string]{}, overlay.Errorf(overlay.Invalid, "%s %q is unknown here; use %s",
+		return pair[string]{}, overlay.Errorf(overlay.Invalid, "unknown %s key %q; use %s",
 			option, k, strings.Join(l.keys(), ", "))
 	}
 	return pair[string]{k, v}, nil
@@ -134,7 +135,8 @@ func (l list[T]) prepare(ctx context.Context, cl *local.Client, filters []pair[s
 	return nil
 }
 
-// passes: for each key that is given, one of its values must match, and none that stands behind !=.
+// passes reports whether row matches at least one value of each filter key, and no negated (!=)
+// value.
 func (l list[T]) passes(row T, filters []pair[string]) bool {
 	hit := map[string]bool{}
 	for _, f := range filters {
@@ -155,15 +157,15 @@ func (l list[T]) passes(row T, filters []pair[string]) bool {
 }
 
 func printTable[T any](c *cli, rows []T, columns []column[T], id func(string) string) error {
-	var b bytes.Buffer // tabwriter writes each cell by itself
+	var b bytes.Buffer // tabwriter would make one write per cell
 	t := tabwriter.NewWriter(&b, 0, 0, 3, ' ', 0)
-	colours := coloured(c)
+	colours := c.coloured()
 	line := func(cell func(column[T]) string) {
 		var cells []string
 		for _, col := range columns {
 			text := printable(cell(col))
-			if colours && stated[col.head] {
-				text = painted(text)
+			if colours && stateColumns[col.head] {
+				text = colourise(text)
 			}
 			cells = append(cells, text)
 		}
@@ -173,22 +175,22 @@ func printTable[T any](c *cli, rows []T, columns []column[T], id func(string) st
 	for _, row := range rows {
 		line(func(col column[T]) string { return col.cell(row, id) })
 	}
-	_ = t.Flush() // a buffer takes all
+	_ = t.Flush() // writes to a buffer cannot fail
 	_, err := b.WriteTo(c.out)
 	return err
 }
 
-// text is a column that needs no cutting.
+// text returns a column that is never truncated.
 func text[T any](head string, cell func(T) string) column[T] {
 	return column[T]{head, func(row T, _ func(string) string) string { return cell(row) }}
 }
 
-// idColumn is a column of IDs.
+// idColumn returns a column of IDs, which are truncated unless --no-trunc is given.
 func idColumn[T any](head string, cell func(T) string) column[T] {
 	return column[T]{head, func(row T, id func(string) string) string { return id(cell(row)) }}
 }
 
-// prefix, part and exact make matchers of a row's text.
+// prefix, part and exact return matchers for a prefix, a substring and the whole of a row's text.
 func prefix[T any](of func(T) string) matcher[T] {
 	return func(row T, v string) bool { return v != "" && strings.HasPrefix(of(row), v) }
 }
@@ -201,7 +203,7 @@ func exact[T any](of func(T) string) matcher[T] {
 	return func(row T, v string) bool { return of(row) == v }
 }
 
-// named matches a thing's name, or the beginning of its ID.
+// named matches an object's name or a prefix of its ID.
 func named[T any](of func(T) (id, name string)) matcher[T] {
 	return func(row T, v string) bool {
 		id, name := of(row)

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// writes counts what a file would be written by.
+// writes counts calls to Write.
 type writes struct {
 	strings.Builder
 	n int

@@ -1,6 +1,5 @@
-// Command heddle is the whole of heddle in one binary: the daemon that runs on every node,
-// and the verbs that ask it. Each verb has a file of its own. It is one thing because each verb is
-// little more than its flags, and all share how flags are read and rows are printed.
+// Command heddle is the daemon that runs on every node, and the CLI that controls it. When invoked
+// under a plugin's name, it also acts as the CNI, netavark or Docker Swarm plugin.
 package main
 
 import (
@@ -22,7 +21,7 @@ import (
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	config, _ := os.UserConfigDir() // a service has none, and no contexts
+	config, _ := os.UserConfigDir() // fails under a service manager, which needs no contexts
 	c := &cli{in: os.Stdin, out: os.Stdout, err: os.Stderr, env: os.Getenv, now: time.Now}
 	c.target.contexts = contexts(config)
 	code := runAs(ctx, c, os.Args[0], os.Args[1:])
@@ -30,8 +29,7 @@ func main() {
 	os.Exit(code)
 }
 
-// cli is the process as the verbs see it. A verb is a function that takes it, in a
-// file of its name.
+// cli holds the process's streams, environment and clock, so that tests can replace them.
 type cli struct {
 	in       io.Reader
 	out, err io.Writer
@@ -51,7 +49,7 @@ func (c *cli) run(ctx context.Context, args []string) int {
 	root := c.root()
 	root.SetArgs(args)
 	c.warnOfRepeatedFlags(root, args)
-	defer c.target.hangUp()
+	defer c.target.close()
 	err := root.ExecuteContext(ctx)
 	if err == nil {
 		return 0
@@ -67,14 +65,14 @@ func (c *cli) run(ctx context.Context, args []string) int {
 		}
 	default:
 		if ctx.Err() != nil {
-			err = errors.New("interrupted; what the daemon had begun, it ends or takes back")
+			err = errors.New("interrupted; the daemon will finish or roll back the operation")
 		}
 	}
 	c.report(err)
 	return code
 }
 
-// report prints an error, or each of several, on a line of its own.
+// report prints an error to stderr, with one line for each joined error.
 func (c *cli) report(err error) {
 	if many, ok := err.(interface{ Unwrap() []error }); ok {
 		for _, e := range many.Unwrap() {
@@ -91,21 +89,33 @@ func (c *cli) note(format string, args ...any) {
 	fmt.Fprintf(c.err, "heddle: %s\n", printable(strings.TrimSpace(s)))
 }
 
-// printf writes to stdout, its arguments as printable text. A reader that went away ends the
-// process by SIGPIPE.
+// printf writes to stdout, escaping control characters in its arguments. Write errors are ignored,
+// because a closed pipe ends the process with SIGPIPE.
 func (c *cli) printf(format string, args ...any) {
 	fmt.Fprintf(c.out, format, printables(args)...)
 }
 
 func (c *cli) root() *cobra.Command {
-	root := group("heddle", "Overlay networks for the workloads of any Linux hosts",
-		daemonCmd(c), versionCmd(c), initCmd(c), joinCmd(c), leaveCmd(c), statusCmd(c),
-		doctorCmd(c), traceCmd(c), eventsCmd(c), tokenCmd(c), nodeCmd(c), recoverCmd(c),
-		backupCmd(c), restoreCmd(c), addressCmd(c),
-		networkCmd(c), serviceCmd(c), updateCmd(c), attachCmd(c), detachCmd(c), endpointCmd(c),
-		resolveCmd(c), runCmd(c), caCmd(c), keyCmd(c), wireguardCmd(c),
-		unlockCmd(c), unlockKeyCmd(c), contextCmd(c), dialStdioCmd(c),
-		dashboardCmd(c), supportBundleCmd(c), cniCmd(c), podmanCmd(c), swarmCmd(c))
+	root := group("heddle", "Multi-host networking for containers, VMs and processes on Linux")
+	addHelpGroup(root, "cluster", "Cluster Commands:",
+		initCmd(c), joinCmd(c), leaveCmd(c), nodeCmd(c), tokenCmd(c), updateCmd(c))
+	addHelpGroup(root, "network", "Network Commands:",
+		networkCmd(c), serviceCmd(c), addressCmd(c))
+	addHelpGroup(root, "workload", "Workload Commands:",
+		attachCmd(c), detachCmd(c), runCmd(c), endpointCmd(c))
+	addHelpGroup(root, "runtime", "Container Runtime Commands:",
+		cniCmd(c), podmanCmd(c), swarmCmd(c))
+	addHelpGroup(root, "troubleshooting", "Monitoring and Troubleshooting Commands:",
+		statusCmd(c), doctorCmd(c), traceCmd(c), resolveCmd(c), eventsCmd(c), dashboardCmd(c),
+		supportBundleCmd(c))
+	addHelpGroup(root, "security", "Security Commands:",
+		caCmd(c), keyCmd(c), unlockCmd(c), unlockKeyCmd(c))
+	addHelpGroup(root, "recovery", "Backup and Recovery Commands:",
+		backupCmd(c), restoreCmd(c), recoverCmd(c))
+	addHelpGroup(root, "other", "Other Commands:",
+		daemonCmd(c), contextCmd(c), versionCmd(c), wireguardCmd(c), dialStdioCmd(c))
+	root.SetHelpCommandGroupID("other")
+	root.SetCompletionCommandGroupID("other")
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.SetIn(c.in)
 	root.SetOut(c.out)
@@ -119,13 +129,22 @@ func (c *cli) root() *cobra.Command {
 	return root
 }
 
-// group is a command that only has others below it. Alone it prints its help.
+// addHelpGroup adds commands to root and lists them under title in its help.
+func addHelpGroup(root *cobra.Command, id, title string, cmds ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: id, Title: title})
+	for _, cmd := range cmds {
+		cmd.GroupID = id
+	}
+	root.AddCommand(cmds...)
+}
+
+// group returns a command that only contains subcommands. Without arguments, it prints its help.
 func group(name, short string, subs ...*cobra.Command) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: name, Short: short,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return unknownVerb(cmd, args)
+				return unknownCommand(cmd, args)
 			}
 			return nil
 		},
@@ -135,8 +154,9 @@ func group(name, short string, subs ...*cobra.Command) *cobra.Command {
 	return cmd
 }
 
-// ask makes one call to the daemon. What takes longer than a second is said on stderr.
-func ask[T any](
+// callDaemon makes one API request. If the request takes longer than a second, it shows progress on
+// stderr.
+func callDaemon[T any](
 	c *cli, cmd *cobra.Command, call func(context.Context, *local.Client) (T, error),
 ) (T, error) {
 	client, err := c.target.daemon(cmd.Context())
@@ -145,40 +165,41 @@ func ask[T any](
 		return nothing, err
 	}
 	if stale, _ := cmd.Flags().GetBool(staleFlag); stale {
-		told := false
+		warned := false
 		client.Stale = func(held overlay.Copy) {
-			if !told { // once for all that is read
+			if !warned { // warn once, even if there are several reads
 				c.noteStale(held)
 			}
-			told = true
+			warned = true
 		}
 	}
 	w := c.startWaiter()
 	defer w.stop()
-	client.Waiting = w.say
+	client.Waiting = w.update
 	return call(cmd.Context(), client)
 }
 
-// send is ask for a call that takes one request.
+// send is callDaemon for a client method that takes one argument.
 func send[In, Out any](
 	c *cli, cmd *cobra.Command, call func(*local.Client, context.Context, In) (Out, error), r In,
 ) (Out, error) {
-	return ask(c, cmd, func(ctx context.Context, cl *local.Client) (Out, error) {
+	return callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (Out, error) {
 		return call(cl, ctx, r)
 	})
 }
 
-// none is for calls that answer nothing.
+// none is the result of a request that returns nothing.
 type none struct{}
 
-// askAll makes a call for each of the arguments. It tells what failed by the argument, and goes on.
-func (c *cli) askAll(
+// callEach makes a request for each argument. It reports each failure with its argument and
+// continues.
+func (c *cli) callEach(
 	cmd *cobra.Command, args []string,
 	call func(ctx context.Context, cl *local.Client, arg string) error,
 ) error {
 	failed := false
 	for _, arg := range args {
-		_, err := ask(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
+		_, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
 			return none{}, call(ctx, cl, arg)
 		})
 		if err == nil {

@@ -12,7 +12,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// asHeddle makes the test's binary the program itself, for tests that need a process.
+// asHeddle is the environment variable that makes the test binary run main, for tests that need a
+// process.
 const asHeddle = "HEDDLE_TEST_RUN_MAIN"
 
 func TestMain(m *testing.M) {
@@ -48,8 +49,8 @@ func TestVersion(t *testing.T) {
 			t.Errorf("version as JSON lacks %s:\n%s", field, stdout)
 		}
 	}
-	if len(d.asked()) != 0 {
-		t.Error("version asks the daemon")
+	if len(d.takeRequests()) != 0 {
+		t.Error("version contacted the daemon")
 	}
 }
 
@@ -63,7 +64,14 @@ func TestHelpOnStdout(t *testing.T) {
 	}
 }
 
-// Flags go before the file, the file before the defaults.
+func TestRootHelpGroupsEveryCommand(t *testing.T) {
+	_, stdout, _ := startFake(t).exec(t.Context(), "", nil, "--help")
+	if !strings.Contains(stdout, "Cluster Commands:") || strings.Contains(stdout, "Additional Commands:") {
+		t.Errorf("some commands are not in a group:\n%s", stdout)
+	}
+}
+
+// Flags override the file, and the file overrides the defaults.
 func TestDaemonConfig(t *testing.T) {
 	file := config.Config{DataDir: "/srv/heddle", Socket: "/run/heddle/other.sock", SocketGroup: "heddle", LogLevel: "warn", ControlPort: 6377, GossipPort: 6378, WireGuardPort: 5379, DockerPlugin: docker.DefaultSocket, DockerSocket: "/run/other.sock"}
 	flags := daemonFlags{"testdata/good.toml", config.Config{DataDir: "/data", Socket: "/s", LogLevel: "debug", ControlPort: 1, GossipPort: 2, WireGuardPort: 3}}

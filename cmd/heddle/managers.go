@@ -9,10 +9,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// noteTwoManagers warns where the cluster has two managers now: a change needs more than half of
-// them, so that either one that fails stops all changes, while a single one has nobody to wait for.
+// noteTwoManagers warns if the cluster now has exactly two managers. Quorum is then two, so the
+// failure of either one blocks all changes.
 func (c *cli) noteTwoManagers(cmd *cobra.Command) {
-	rows, err := ask(c, cmd,
+	rows, err := callDaemon(c, cmd,
 		func(ctx context.Context, cl *local.Client) ([]overlay.NodeRow, error) {
 			return cl.Nodes(ctx)
 		})
@@ -23,6 +23,6 @@ func (c *cli) noteTwoManagers(cmd *cobra.Command) {
 		}
 	}
 	if err == nil && managers == 2 {
-		c.note("warning: two managers are worse than one: networks, services and nodes can't change while either is down; make a third with `heddle node promote NODE`, or `heddle token create manager`")
+		c.note("warning: two managers are less reliable than one, because networks, services and nodes cannot be changed while either is down; add a third with `heddle node promote NODE` or `heddle token create manager`")
 	}
 }

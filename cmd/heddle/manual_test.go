@@ -13,8 +13,8 @@ import (
 
 var manualDir = flag.String("manual", "", "write man pages and shell completions below this `directory`, for packages")
 
-// TestManual writes what packages have beside the program: it is the test's part, so that the program
-// does not carry what writes it.
+// TestManual generates the man pages and shell completions for packages. It is a test so that the
+// generator is not linked into the binary.
 func TestManual(t *testing.T) {
 	dir := *manualDir
 	if dir == "" {
@@ -38,7 +38,7 @@ func TestManual(t *testing.T) {
 		}
 	}
 	root.DisableAutoGenTag = true
-	never := time.Unix(0, 0) // the same pages whenever they are written
+	never := time.Unix(0, 0) // a fixed date keeps the pages reproducible
 	header := doc.GenManHeader{Section: "1", Source: "heddle", Manual: "heddle", Date: &never}
 	if err := doc.GenManTree(root, &header, filepath.Dir(file("man/man1/heddle.1"))); err != nil {
 		t.Fatal(err)

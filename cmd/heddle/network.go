@@ -26,7 +26,7 @@ func networkCmd(c *cli) *cobra.Command {
 			text("DRIVER", func(r row) string { return r.Driver }),
 			text("SCOPE", func(r row) string { return r.Scope }),
 			text("VNI", func(r row) string {
-				if r.VNI == 0 { // of a driver that has none
+				if r.VNI == 0 { // the driver does not use VXLAN
 					return "-"
 				}
 				return strconv.FormatUint(uint64(r.VNI), 10)
@@ -60,11 +60,11 @@ func networkCmd(c *cli) *cobra.Command {
 	lsCmd := ls.command(c, func(ctx context.Context, cl *local.Client) ([]row, error) {
 		return cl.Networks(ctx)
 	})
-	inspect := inspectCmd(c, "NETWORK", "Show networks as JSON",
+	inspect := inspectCmd(c, "NETWORK", "Show details of one or more networks as JSON",
 		func(ctx context.Context, cl *local.Client, ref string) ([]row, error) {
 			return one(cl.Network(ctx, ref))
 		})
-	staleable(lsCmd, inspect)
+	addStaleFlag(lsCmd, inspect)
 	return group("network", "Manage networks", networkCreate(c), lsCmd, inspect, networkUpdate(c),
 		networkConnect(c), networkDisconnect(c), networkRm(c), networkPrune(c, ls))
 }
@@ -76,7 +76,7 @@ func subnets(r overlay.NetworkRow) (s []string) {
 	return s
 }
 
-// inUse shows how many addresses of the network's first family are in use, of how many.
+// inUse returns the used and total number of addresses in the network's first address family.
 func inUse(r overlay.NetworkRow) string {
 	if len(r.IPAM.Config) == 0 {
 		return "-"
@@ -85,7 +85,7 @@ func inUse(r overlay.NetworkRow) string {
 	for _, cfg := range r.IPAM.Config {
 		if cfg.Subnet.Addr().BitLen() == r.IPAM.Config[0].Subnet.Addr().BitLen() {
 			used += cfg.InUse
-			all = max(all, all+cfg.Addresses) // more than fits is more than anybody counts
+			all = max(all, all+cfg.Addresses) // guards against overflow; such a total is not shown
 		}
 	}
 	if all > 1<<32 {
@@ -97,10 +97,10 @@ func inUse(r overlay.NetworkRow) string {
 func networkRm(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm NETWORK...", Aliases: []string{"remove"},
-		Short: "Remove networks that nothing is attached to", Args: someArgs("NETWORK"),
+		Short: "Remove one or more unused networks", Args: someArgs("NETWORK"),
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.askAll(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
+		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
 			err := cl.RemoveNetwork(ctx, ref)
 			if err == nil {
 				c.printf("%s\n", ref)

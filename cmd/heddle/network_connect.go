@@ -11,11 +11,11 @@ import (
 func networkConnect(c *cli) *cobra.Command {
 	var f attachFlags
 	cmd := &cobra.Command{
-		Use: "connect NETWORK NAME", Short: "Give a workload of this node a further network",
+		Use: "connect NETWORK NAME", Short: "Connect a workload on this node to an additional network",
 		Args:    twoArgs("NETWORK", "NAME"),
 		Example: "  heddle network connect green web --gw-priority 1",
 	}
-	f.addPlace(cmd)
+	f.addEndpointFlags(cmd)
 	tapFlags(cmd.Flags(), &f.r.Tap)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		f.networks, f.r.Connect = args[:1], true
@@ -36,10 +36,10 @@ func networkDisconnect(c *cli) *cobra.Command {
 	var force bool
 	var grace *time.Duration
 	cmd := &cobra.Command{
-		Use: "disconnect NETWORK NAME", Short: "Take a workload of this node off a network",
+		Use: "disconnect NETWORK NAME", Short: "Disconnect a workload on this node from a network",
 		Args: twoArgs("NETWORK", "NAME"),
 	}
-	cmd.Flags().BoolVarP(&force, "force", "f", false, "no error if it is not there")
+	cmd.Flags().BoolVarP(&force, "force", "f", false, "do not fail if the workload is not connected")
 	addGrace(cmd, &grace)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		err := c.detach(cmd, overlay.DetachRequest{Name: args[1], Network: args[0], Grace: grace})

@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// createFlags are the flags of `network create` that need putting together.
+// createFlags holds the flags of `network create` that do not map directly to a field of the spec.
 type createFlags struct {
 	subnets  []netip.Prefix
 	gateways []netip.Addr
@@ -24,12 +24,12 @@ type createFlags struct {
 	parents  []pair[string]
 	ipam     []pair[string]
 	scope    string
-	notes    []string // what flags were taken for that can be read in two ways
+	notes    []string // how ambiguous flag values were interpreted
 }
 
 func (f *createFlags) ipamFlags(fs *pflag.FlagSet, to *overlay.IPAM) {
-	fs.StringVar(&to.Driver, "ipam-driver", "", "`name` of a Docker IPAM plugin that gives subnets and addresses, for a network of this node alone; default heddle")
-	repeated(fs, &f.ipam, "ipam-opt", "key=value", "option of the IPAM plugin's own", parseOption)
+	fs.StringVar(&to.Driver, "ipam-driver", "", "`name` of a Docker IPAM plugin that allocates subnets and addresses; node-local networks only (default: built-in)")
+	repeatedFlag(fs, &f.ipam, "ipam-opt", "key=value", "option for the IPAM plugin", parseOption)
 }
 
 func networkCreate(c *cli) *cobra.Command {
@@ -37,12 +37,20 @@ func networkCreate(c *cli) *cobra.Command {
 	var f createFlags
 	var quiet, attachable bool
 	cmd := &cobra.Command{
-		Use: "create NAME", Short: "Make a network and print its ID", Args: oneArg("NAME"),
-		Long: `Make a network and print its ID. Subnets that are not named come from the cluster's pools, those
-of a bridge network, which is this node's own and needs no cluster, from the node's own. A macvlan
-network puts workloads on the segment of a link of this host: name the subnet that is there.
-With --scope cluster, one definition gives each node such a network, and no two the same address.
-A --gateway, --ip-range or --aux-address belongs to the --subnet that contains it.`,
+		Use: "create NAME", Short: "Create a network", Args: oneArg("NAME"),
+		Long: `Create a network and print its ID.
+
+The default driver, overlay, creates a network that spans the cluster. Without
+--subnet, its subnets are allocated from the cluster's address pools.
+
+A bridge network is local to this node, works without a cluster, and gets its
+subnets from the node's own pools. A macvlan network puts workloads directly on
+the segment of a host interface, so give that segment's subnet with --subnet.
+With --scope cluster, one definition creates such a network on every node, and
+addresses are unique across nodes.
+
+Each --gateway, --ip-range and --aux-address applies to the --subnet that
+contains it.`,
 		Example: `  heddle network create blue --ipv6
   heddle network create green --subnet 10.20.0.0/16 --gateway 10.20.0.1
   heddle network create here -d bridge
@@ -51,24 +59,24 @@ A --gateway, --ip-range or --aux-address belongs to the --subnet that contains i
 	}
 	fs := cmd.Flags()
 	fs.StringVarP(&s.Driver, "driver", "d", overlay.DriverOverlay,
-		"driver `name`: overlay, of the cluster; bridge, macvlan, ipvlan, host, none or a Docker network plugin's, of this node alone")
-	fs.StringVar(&f.scope, "scope", "", "`scope`, node or cluster; default the driver's")
+		"driver `name`: overlay (cluster-wide), or bridge, macvlan, ipvlan, host, none or a Docker network plugin (node-local)")
+	fs.StringVar(&f.scope, "scope", "", "`scope` of the network: node or cluster (default: depends on the driver)")
 	f.parentFlag(fs)
 	f.addressFlags(fs)
 	allowFlags(fs, &s.Allow, "",
-		"address of a subnet that workloads can have beside their own, by attach --allow-address",
-		"subnet outside of the network for which workloads can route, by attach --allow-source")
+		"IP in a subnet that workloads may use as an additional address, with attach --allow-address",
+		"external subnet that workloads may route for, with attach --allow-source")
 	f.ipamFlags(fs, &s.IPAM)
-	fs.BoolVar(&s.Internal, "internal", false, "give workloads no route out of the network")
-	fs.BoolVar(&s.IPv4, "ipv4", true, "give it an IPv4 subnet")
-	fs.BoolVar(&s.IPv6, "ipv6", false, "give it an IPv6 subnet; an IPv6 --subnet implies it")
-	repeated(fs, &f.labels, "label", "key=value", "label", parseLabel)
-	repeatedP(fs, &f.options, "opt", "o", "key=value",
-		"driver option: mtu; icc=false keeps workloads of a bridge network apart; parent=eth0, or eth0.10 for a VLAN, is what a macvlan or ipvlan network stands on, mode and flag how; Docker's names of them will do", parseOption)
+	fs.BoolVar(&s.Internal, "internal", false, "create an internal network, with no route to the outside")
+	fs.BoolVar(&s.IPv4, "ipv4", true, "enable IPv4")
+	fs.BoolVar(&s.IPv6, "ipv6", false, "enable IPv6; implied by an IPv6 --subnet")
+	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the network", parseLabel)
+	repeatedFlagP(fs, &f.options, "opt", "o", "key=value",
+		"driver option: mtu; icc=false to isolate workloads on a bridge network; parent (eth0, or eth0.10 for a VLAN), mode and flag for macvlan and ipvlan; Docker's option names also work", parseOption)
 	fs.BoolVar(&attachable, "attachable", true,
-		"accepted for Docker's sake; every network is attachable")
-	fs.BoolVar(&s.Encrypted, "encrypted", false, "encrypt what travels between nodes, by WireGuard")
-	fs.BoolVarP(&quiet, "quiet", "q", false, "print the ID alone, without notes on stderr")
+		"ignored, for compatibility with Docker: every network is attachable")
+	fs.BoolVar(&s.Encrypted, "encrypted", false, "encrypt traffic between nodes with WireGuard")
+	fs.BoolVarP(&quiet, "quiet", "q", false, "print only the network ID, without notes on stderr")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		s.Name = args[0]
 		if err := f.fill(&s); err != nil {
@@ -89,21 +97,22 @@ A --gateway, --ip-range or --aux-address belongs to the --subnet that contains i
 	return cmd
 }
 
-// addressFlags are those that say what a network's subnets are.
+// addressFlags adds the flags that define a network's subnets.
 func (f *createFlags) addressFlags(fs *pflag.FlagSet) {
-	wordList(fs, &f.subnets, "subnet", "cidr", "subnet, IPv4 or IPv6", overlay.ParsePrefix)
-	wordList(fs, &f.gateways, "gateway", "ip",
-		"gateway address of a subnet; default its first address", overlay.ParseAddr)
-	wordList(fs, &f.ranges, "ip-range", "cidr",
-		"part of a subnet that workloads get addresses from", overlay.ParsePrefix)
-	wordList(fs, &f.aux, "aux-address", "name=ip", "address of a subnet that no workload gets",
+	listFlag(fs, &f.subnets, "subnet", "cidr", "IPv4 or IPv6 subnet in CIDR notation", overlay.ParsePrefix)
+	listFlag(fs, &f.gateways, "gateway", "ip",
+		"gateway for a subnet; its first address if omitted", overlay.ParseAddr)
+	listFlag(fs, &f.ranges, "ip-range", "cidr",
+		"allocate workload addresses from this range of a subnet", overlay.ParsePrefix)
+	listFlag(fs, &f.aux, "aux-address", "name=ip", "reserve an address of a subnet so that no workload gets it",
 		parseAux)
 }
 
-// allowFlags are --allow-address and --allow-source, with something behind, and with their helps.
-func allowFlags(fs *pflag.FlagSet, to *overlay.Allowance, behind, address, source string) {
-	wordList(fs, &to.Addresses, "allow-address"+behind, "ip", address, overlay.ParseAddr)
-	wordList(fs, &to.Sources, "allow-source"+behind, "cidr", source, overlay.ParsePrefix)
+// allowFlags adds --allow-address and --allow-source, with suffix appended to both names. address
+// and source are their help texts.
+func allowFlags(fs *pflag.FlagSet, to *overlay.Allowance, suffix, address, source string) {
+	listFlag(fs, &to.Addresses, "allow-address"+suffix, "ip", address, overlay.ParseAddr)
+	listFlag(fs, &to.Sources, "allow-source"+suffix, "cidr", source, overlay.ParsePrefix)
 }
 
 // fill completes the spec from the flags.
@@ -113,14 +122,14 @@ func (f *createFlags) fill(s *overlay.NetworkSpec) error {
 	}
 	switch {
 	case f.scope != "" && f.scope != overlay.ScopeNode && f.scope != overlay.ScopeCluster:
-		return fmt.Errorf("--scope %q is unknown; use node or cluster", f.scope)
+		return fmt.Errorf("invalid --scope %q: use node or cluster", f.scope)
 	case f.scope == overlay.ScopeNode && s.Driver == overlay.DriverOverlay:
-		return fmt.Errorf("an overlay is of a cluster; leave out --scope, or use -d bridge")
+		return fmt.Errorf("an overlay network cannot have --scope node; omit --scope, or use -d bridge")
 	}
 	s.Shared = f.scope == overlay.ScopeCluster && s.Driver != overlay.DriverOverlay
 	s.IPv4 = s.IPv4 && !s.HasNoLinks()
 	s.Labels, s.Options, s.IPAM.Options = toMap(f.labels), toMap(f.options), toMap(f.ipam)
-	if s.IPAM.Driver == "default" { // Docker's name of its own
+	if s.IPAM.Driver == "default" { // Docker's name for the built-in driver
 		s.IPAM.Driver = ""
 	}
 	if !s.HasPluginDriver() {
@@ -130,16 +139,16 @@ func (f *createFlags) fill(s *overlay.NetworkSpec) error {
 		}
 		s.Options = overlay.Plain(s.Driver, s.Options)
 	}
-	if err := f.place(s); err != nil {
+	if err := f.setSubnets(s); err != nil {
 		return err
 	}
-	f.stand(s)
+	f.setParents(s)
 	return s.ValidateNew()
 }
 
-// stand puts the parents together. The one of a network of a single node is an option of its
-// driver, as is one that Docker's hands give a shared network.
-func (f *createFlags) stand(s *overlay.NetworkSpec) {
+// setParents sets the parent interfaces. A node-local network stores its parent as a driver option,
+// and a cluster-scoped one in Parents, whichever of --parent and Docker's `-o parent` was used.
+func (f *createFlags) setParents(s *overlay.NetworkSpec) {
 	s.Parents = toMap(f.parents)
 	all, one := s.Parents[overlay.OtherNodes], s.Options[parentOption]
 	switch {
@@ -163,8 +172,8 @@ const (
 )
 
 func (f *createFlags) parentFlag(fs *pflag.FlagSet) {
-	wordList(fs, &f.parents, "parent", "[node=]link",
-		"link that the network stands on, for macvlan: of a node, or of all others; there a pattern like en* does", parseParent)
+	listFlag(fs, &f.parents, "parent", "[node=]link",
+		"parent interface of a macvlan network, for one node or for all others; the latter may be a pattern such as en*", parseParent)
 }
 
 func parseParent(option, s string) (pair[string], error) {
@@ -174,13 +183,13 @@ func parseParent(option, s string) (pair[string], error) {
 	}
 	if node == "" || link == "" {
 		return pair[string]{}, overlay.Errorf(overlay.Invalid,
-			"%s %q names no link; write it as eth0, or node1=eth0", option, s)
+			"invalid %s %q: expected an interface such as eth0 or node1=eth0", option, s)
 	}
 	return pair[string]{node, link}, nil
 }
 
-// place puts the subnets together.
-func (f *createFlags) place(s *overlay.NetworkSpec) error {
+// setSubnets adds the subnets to s, with their gateways, ranges and auxiliary addresses.
+func (f *createFlags) setSubnets(s *overlay.NetworkSpec) error {
 	for _, p := range f.subnets {
 		s.Subnets = append(s.Subnets, overlay.Subnet{Prefix: p})
 		s.IPv6 = s.IPv6 || p.Addr().Is6()
@@ -191,7 +200,7 @@ func (f *createFlags) place(s *overlay.NetworkSpec) error {
 			return err
 		}
 		if n.Gateway.IsValid() {
-			return fmt.Errorf("--gateway %s and %s are both for subnet %s; a subnet has one",
+			return fmt.Errorf("--gateway %s and %s are both in subnet %s; give only one per subnet",
 				n.Gateway, a, n.Prefix)
 		}
 		n.Gateway = a
@@ -199,14 +208,14 @@ func (f *createFlags) place(s *overlay.NetworkSpec) error {
 	for _, given := range f.ranges {
 		r := given.Masked()
 		if r != given {
-			f.notes = append(f.notes, fmt.Sprintf("--ip-range %s is the range %s", given, r))
+			f.notes = append(f.notes, fmt.Sprintf("--ip-range %s was interpreted as %s", given, r))
 		}
 		n, err := f.subnetOf(s, "--ip-range", r, r.Addr())
 		if err != nil {
 			return err
 		}
 		if n.Range.IsValid() {
-			return fmt.Errorf("--ip-range %s and %s are both for subnet %s; a subnet has one",
+			return fmt.Errorf("--ip-range %s and %s are both in subnet %s; give only one per subnet",
 				n.Range, r, n.Prefix)
 		}
 		n.Range = r
@@ -224,7 +233,7 @@ func (f *createFlags) place(s *overlay.NetworkSpec) error {
 	return nil
 }
 
-// subnetOf is the subnet that an address given with a flag belongs to.
+// subnetOf returns the subnet that contains a. flag and what are used in the error.
 func (f *createFlags) subnetOf(
 	s *overlay.NetworkSpec, flag string, what fmt.Stringer, a netip.Addr,
 ) (*overlay.Subnet, error) {
@@ -233,6 +242,6 @@ func (f *createFlags) subnetOf(
 			return &s.Subnets[i], nil
 		}
 	}
-	return nil, fmt.Errorf("%s %s is in none of the subnets given; add a --subnet that contains it",
+	return nil, fmt.Errorf("%s %s is not in any of the given subnets; add a --subnet that contains it",
 		flag, what)
 }

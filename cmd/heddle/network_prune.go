@@ -13,19 +13,20 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// networkPrune removes what nothing is attached to. What is attached to in between stays, since
-// the managers look again.
+// networkPrune returns the command that removes unused networks. The managers check again on
+// removal, so a network that gains an endpoint in the meantime is kept.
 func networkPrune(c *cli, networks list[overlay.NetworkRow]) *cobra.Command {
 	var force bool
 	var filters []pair[string]
 	cmd := &cobra.Command{
-		Use: "prune", Short: "Remove all networks that nothing is attached to", Args: noArgs,
+		Use: "prune", Short: "Remove all unused networks", Args: noArgs,
 	}
-	cmd.Flags().BoolVarP(&force, "force", "f", false, "do not ask")
-	repeated(cmd.Flags(), &filters, "filter", "key=value", "networks to look at, as network ls has them", networks.parseFilter)
+	cmd.Flags().BoolVarP(&force, "force", "f", false, "do not prompt for confirmation")
+	cmd.Flags().BoolVarP(&force, "yes", "y", false, "do not prompt for confirmation; same as --force")
+	repeatedFlag(cmd.Flags(), &filters, "filter", "key=value", "remove only networks that match this filter, as in network ls", networks.parseFilter)
 	networks.completeFilter(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		rows, err := ask(c, cmd,
+		rows, err := callDaemon(c, cmd,
 			func(ctx context.Context, cl *local.Client) ([]overlay.NetworkRow, error) {
 				if err := networks.prepare(ctx, cl, filters); err != nil {
 					return nil, err
@@ -41,32 +42,32 @@ func networkPrune(c *cli, networks list[overlay.NetworkRow]) *cobra.Command {
 				continue
 			}
 			if len(r.Endpoints) > 0 {
-				c.note("%s stays: in use by %s", r.Name, overlay.Several(users(r)))
+				c.note("keeping %s: in use by %s", r.Name, overlay.Several(users(r)))
 				continue
 			}
 			idle = append(idle, r.Name)
 		}
 		if len(idle) == 0 {
-			c.note("there is no network that nothing is attached to; nothing was removed")
+			c.note("no unused networks to remove")
 			return nil
 		}
 		if !force {
-			yes, err := c.agreed(
-				fmt.Sprintf("Remove the networks that nothing is attached to (%s)?",
+			yes, err := c.confirm(
+				fmt.Sprintf("Remove the unused networks (%s)?",
 					strings.Join(idle, ", ")),
-				"nothing was removed: there was no answer; add --force where nobody can be asked",
+				"nothing was removed because the prompt got no answer; use --force to skip the prompt",
 			)
 			if err != nil || !yes {
 				return err
 			}
 		}
-		return c.askAll(cmd, idle, func(ctx context.Context, cl *local.Client, name string) error {
+		return c.callEach(cmd, idle, func(ctx context.Context, cl *local.Client, name string) error {
 			err := cl.RemoveNetwork(ctx, name)
 			switch {
 			case err == nil:
 				c.printf("%s\n", name)
 			case overlay.KindOf(err) == overlay.InUse:
-				c.note("%s stays: %s", name, err)
+				c.note("keeping %s: %s", name, err)
 				return nil
 			}
 			return err
@@ -75,7 +76,7 @@ func networkPrune(c *cli, networks list[overlay.NetworkRow]) *cobra.Command {
 	return cmd
 }
 
-// users are the workloads of a network, with their nodes.
+// users returns the workloads of a network as NODE/NAME.
 func users(r overlay.NetworkRow) (names []string) {
 	for _, e := range r.Endpoints {
 		names = append(names, e.NodeName+"/"+e.Name)
@@ -83,14 +84,14 @@ func users(r overlay.NetworkRow) (names []string) {
 	return names
 }
 
-// agreed asks on stderr and reads the answer; the end of the input is a no, with an error that says
-// so.
-func (c *cli) agreed(question, silence string) (bool, error) {
+// confirm prompts on stderr and reports whether the answer is yes. At the end of input, it returns
+// an error with the text noAnswer.
+func (c *cli) confirm(question, noAnswer string) (bool, error) {
 	fmt.Fprintf(c.err, "heddle: %s [y/N] ", printable(question))
 	line, _ := bufio.NewReader(c.in).ReadString('\n')
 	if line == "" {
 		fmt.Fprintln(c.err)
-		return false, errors.New(silence)
+		return false, errors.New(noAnswer)
 	}
 	answer := strings.ToLower(strings.TrimSpace(line))
 	return answer == "y" || answer == "yes", nil

@@ -17,29 +17,32 @@ func networkUpdate(c *cli) *cobra.Command {
 	var allow, disallow overlay.Allowance
 	cmd := &cobra.Command{
 		Use:   "update NETWORK",
-		Short: "Change a network's name, labels or subnets, and what its workloads can be allowed",
+		Short: "Update a network's name, labels, subnets or allowed addresses",
 		Args:  oneArg("NETWORK"),
-		Long: `Change a network's name or labels, add subnets to it, or say what its workloads can be allowed
-beside their own addresses. Endpoints that stand keep their addresses; later ones get theirs from
-the first subnet that has one.`,
+		Long: `Rename a network, change its labels, add subnets, or change which additional
+addresses its workloads may use. Existing endpoints keep their addresses. New
+endpoints get theirs from the first subnet that has one free.`,
 		Example: `  heddle network update blue --label team=a --label-rm old
   heddle network update blue --subnet 10.21.0.0/16
   heddle network update blue --allow-address 10.20.0.50 --allow-source 192.168.50.0/24`,
 	}
 	fs := cmd.Flags()
-	word(fs, &name, "name", "name", "name to have from now on", parseName("network"))
-	repeated(fs, &f.labels, "label", "key=value", "label to set", parseLabel)
-	repeated(fs, &drop, "label-rm", "key", "label to take away", nonEmpty)
+	trimmedFlag(fs, &name, "name", "name", "rename the network", parseName("network"))
+	repeatedFlag(fs, &f.labels, "label", "key=value", "add or update a label", parseLabel)
+	repeatedFlag(fs, &drop, "label-rm", "key", "remove a label", nonEmpty)
 	f.addressFlags(fs)
 	allowFlags(fs, &allow, "",
-		"address of a subnet that workloads can have beside their own from now on",
-		"subnet outside of the network for which workloads can route from now on")
-	allowFlags(fs, &disallow, "-rm", "address that workloads can have no more",
-		"subnet for which workloads can route no more")
+		"allow workloads to use this IP in a subnet as an additional address",
+		"allow workloads to route for this external subnet")
+	allowFlags(fs, &disallow, "-rm", "stop allowing workloads to use this additional address",
+		"stop allowing workloads to route for this subnet")
 	f.parentFlag(fs)
+	for _, name := range []string{"label", "subnet", "allow-address", "allow-source"} {
+		addAlias(fs, name, name+"-add")
+	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		spec := overlay.NetworkSpec{}
-		if err := f.place(&spec); err != nil {
+		if err := f.setSubnets(&spec); err != nil {
 			return usage(cmd, err)
 		}
 		u := overlay.NetworkUpdate{
@@ -48,9 +51,9 @@ the first subnet that has one.`,
 		}
 		if u.Name == "" && len(u.Labels)+len(u.DropLabels)+len(u.Subnets)+len(u.Parents) == 0 &&
 			u.Allow.IsZero() && u.Disallow.IsZero() {
-			return usagef(cmd, "network update changes nothing without --name, --label, --label-rm, --subnet, --parent, --allow-address or --allow-source")
+			return usagef(cmd, "network update requires at least one of --name, --label, --label-rm, --subnet, --parent, --allow-address or --allow-source")
 		}
-		row, err := ask(c, cmd,
+		row, err := callDaemon(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.NetworkRow, error) {
 				return cl.UpdateNetwork(ctx, args[0], u)
 			})

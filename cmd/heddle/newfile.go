@@ -10,17 +10,17 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// newFile writes a file for its owner alone, all of it or nothing, and returns when it is on the
-// disk. One that is there is replaced where that is wanted.
+// newFile atomically writes a file that only its owner can read, and syncs it to disk. It
+// overwrites an existing file only if replace is set.
 func newFile(path string, replace bool, write func(io.Writer) error) (err error) {
 	switch st, err := os.Lstat(path); {
 	case errors.Is(err, fs.ErrNotExist):
 	case err != nil:
 		return err
 	case !st.Mode().IsRegular():
-		return overlay.Errorf(overlay.Exists, "%s is there, and is no file", path)
+		return overlay.Errorf(overlay.Exists, "%s exists and is not a regular file", path)
 	case !replace:
-		return isThere(path)
+		return existsError(path)
 	}
 	dir := filepath.Dir(path)
 	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+".") // with mode 0600
@@ -36,9 +36,9 @@ func newFile(path string, replace bool, write func(io.Writer) error) (err error)
 	}
 	if replace {
 		err = os.Rename(f.Name(), path)
-	} else if err = os.Link(f.Name(), path); errors.Is(err, fs.ErrExist) { // since a moment
-		return isThere(path)
-	} else if err != nil { // not every file system has links
+	} else if err = os.Link(f.Name(), path); errors.Is(err, fs.ErrExist) { // created since the check
+		return existsError(path)
+	} else if err != nil { // not every file system supports hard links
 		err = os.Rename(f.Name(), path)
 	}
 	if err != nil {
@@ -49,11 +49,11 @@ func newFile(path string, replace bool, write func(io.Writer) error) (err error)
 		return err
 	}
 	defer d.Close()
-	_ = d.Sync() // which not every system can
+	_ = d.Sync() // not supported on every system
 	return nil
 }
 
-func isThere(path string) error {
+func existsError(path string) error {
 	return overlay.Errorf(overlay.Exists,
-		"%s is there already; choose another name, or add --force to replace it", path)
+		"%s already exists; choose another name, or use --force to overwrite it", path)
 }

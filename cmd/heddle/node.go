@@ -16,7 +16,7 @@ func nodeLabels(r overlay.NodeRow) map[string]string { return r.Labels }
 func nodeCmd(c *cli) *cobra.Command {
 	var services serviceFilter
 	ls := list[overlay.NodeRow]{
-		short: "List the cluster's nodes; * is this one",
+		short: "List the nodes in the cluster (* marks this node)",
 		id:    func(r overlay.NodeRow) string { return string(r.ID) },
 		columns: []column[overlay.NodeRow]{
 			{"ID", func(r overlay.NodeRow, id func(string) string) string {
@@ -38,7 +38,7 @@ func nodeCmd(c *cli) *cobra.Command {
 			"name": part(func(r overlay.NodeRow) string { return r.Name }),
 			"node": named(nodeKey),
 			"role": exact(func(r overlay.NodeRow) string { return string(r.Role) }),
-			// node.label is Docker's name for what label means here
+			// node.label is Docker's name for this filter.
 			"label": labelled(nodeLabels), "node.label": labelled(nodeLabels),
 			"service": func(r overlay.NodeRow, v string) bool {
 				return services.anyBackend(v, func(b overlay.BackendRow) bool {
@@ -51,7 +51,7 @@ func nodeCmd(c *cli) *cobra.Command {
 	lsCmd := ls.command(c, func(ctx context.Context, cl *local.Client) ([]overlay.NodeRow, error) {
 		return cl.Nodes(ctx)
 	})
-	inspect := inspectCmd(c, "NODE", "Show nodes as JSON",
+	inspect := inspectCmd(c, "NODE", "Show details of one or more nodes as JSON",
 		func(ctx context.Context, cl *local.Client, ref string) ([]overlay.NodeRow, error) {
 			all, err := cl.Nodes(ctx)
 			if err != nil {
@@ -59,10 +59,10 @@ func nodeCmd(c *cli) *cobra.Command {
 			}
 			return one(overlay.Find("node", ref, all, nodeKey))
 		})
-	staleable(lsCmd, inspect)
-	return group("node", "Manage the nodes of the cluster", lsCmd, inspect,
-		nodeRole(c, "promote", "Make managers of workers", overlay.Manager),
-		nodeRole(c, "demote", "Make workers of managers", overlay.Worker),
+	addStaleFlag(lsCmd, inspect)
+	return group("node", "Manage nodes", lsCmd, inspect,
+		nodeRole(c, "promote", "Promote workers to managers", overlay.Manager),
+		nodeRole(c, "demote", "Demote managers to workers", overlay.Worker),
 		nodeUpdate(c), nodeRm(c))
 }
 
@@ -70,11 +70,11 @@ func nodeRole(c *cli, name, short string, role overlay.Role) *cobra.Command {
 	cmd := &cobra.Command{Use: name + " NODE...", Short: short, Args: someArgs("NODE")}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		changed := false
-		err := c.askAll(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
+		err := c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
 			row, err := cl.UpdateNode(ctx, ref, overlay.NodeUpdate{Role: role})
 			if err == nil {
 				changed = true
-				c.printf("%s is a %s\n", row.Name, row.Role)
+				c.printf("%s is now a %s\n", row.Name, row.Role)
 			}
 			return err
 		})
@@ -90,36 +90,39 @@ func nodeUpdate(c *cli) *cobra.Command {
 	var u overlay.NodeUpdate
 	var labels []pair[string]
 	cmd := &cobra.Command{
-		Use: "update NODE", Short: "Change a node's labels, what it is given to do, or where it is",
+		Use: "update NODE", Short: "Update a node's labels, role, availability or address",
 		Args: oneArg("NODE"),
-		Long: `Change a node's labels, what it is given to do, or where it is.
+		Long: `Update a node's labels, role, availability or address.
 
-Labels are for people and scripts: heddle node ls --filter label=rack=a4.
+Use labels to select nodes, as in "heddle node ls --filter label=rack=a4".
 
---availability pause: nothing can be attached. drain: its endpoints leave names and service
-addresses too. Neither touches endpoints that run.
+With --availability pause, no new workloads can be attached on the node. With
+drain, its endpoints are also removed from DNS and from load balancing. Neither
+detaches running workloads.
 
-A node follows its host's addresses by itself. Where it can't know the new one, as behind a
-router that translates it, give it on that node with --advertise-addr. Where all nodes have got
-other addresses at once and none finds another, name some of the new ones with --nodes, on any.`,
+A node detects changes to its host's addresses automatically. If it cannot, for
+example behind NAT, run this command on that node with --advertise-addr. If all
+nodes changed address at once and cannot find each other, run it on any node and
+give some of the new addresses with --nodes.`,
 		Example: `  heddle node update n3 --label-add rack=a4 --label-rm old
   heddle node update n3 --availability drain`,
 	}
-	repeated(cmd.Flags(), &labels, "label-add", "key=value", "label to set", parseLabel)
-	repeated(cmd.Flags(), &u.DropLabels, "label-rm", "key", "label to take away", nonEmpty)
-	word(cmd.Flags(), &u.Role, "role", "manager|worker", "what it is in the cluster", parseRole)
-	word(cmd.Flags(), &u.Availability, "availability", "active|pause|drain",
-		"what the node is given", parseAvailability)
-	word(cmd.Flags(), &u.AdvertiseAddr, "advertise-addr", "ip|interface",
-		"address by which others reach this node from now on", nonEmpty)
-	wordList(cmd.Flags(), &u.Nodes, "nodes", "ip", "new addresses of other nodes",
+	repeatedFlag(cmd.Flags(), &labels, "label-add", "key=value", "add or update a label", parseLabel)
+	repeatedFlag(cmd.Flags(), &u.DropLabels, "label-rm", "key", "remove a label", nonEmpty)
+	trimmedFlag(cmd.Flags(), &u.Role, "role", "manager|worker", "role of the node", parseRole)
+	trimmedFlag(cmd.Flags(), &u.Availability, "availability", "active|pause|drain",
+		"availability of the node", parseAvailability)
+	trimmedFlag(cmd.Flags(), &u.AdvertiseAddr, "advertise-addr", "ip|interface",
+		"new address that other nodes use to reach this node", nonEmpty)
+	listFlag(cmd.Flags(), &u.Nodes, "nodes", "ip", "new addresses of other nodes, if all of them changed at once",
 		overlay.ParseAddr)
+	addAlias(cmd.Flags(), "label-add", "label")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		u.Labels = toMap(labels)
 		if !u.MovesNode() && !u.ChangesRow() {
-			return usagef(cmd, "node update changes nothing without --label-add, --label-rm, --availability, --role, --advertise-addr or --nodes")
+			return usagef(cmd, "node update requires at least one of --label-add, --label-rm, --availability, --role, --advertise-addr or --nodes")
 		}
-		row, err := ask(c, cmd,
+		row, err := callDaemon(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.NodeRow, error) {
 				return cl.UpdateNode(ctx, args[0], u)
 			})
@@ -130,7 +133,7 @@ other addresses at once and none finds another, name some of the new ones with -
 		case u.Availability != "":
 			c.printf("%s has availability %s\n", row.Name, row.Availability)
 		case u.MovesNode():
-			c.printf("%s is at %s\n", row.Name, row.Addr)
+			c.printf("%s now advertises %s\n", row.Name, row.Addr)
 		default:
 			c.printf("%s\n", row.Name)
 		}
@@ -145,15 +148,16 @@ other addresses at once and none finds another, name some of the new ones with -
 func nodeRm(c *cli) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use: "rm NODE...", Aliases: []string{"remove"}, Short: "Remove nodes for good",
+		Use: "rm NODE...", Aliases: []string{"remove"}, Short: "Remove one or more nodes from the cluster",
 		Args: someArgs("NODE"),
-		Long: "Remove nodes for good: each is refused from then on, and its addresses are given to\n" +
-			"others. A node that is up leaves by `heddle leave` on it, or is removed with --force.",
+		Long: `Permanently remove nodes from the cluster. A removed node can no longer connect,
+and its addresses are given to other nodes. To remove a node that is up, run
+"heddle leave" on it, or use --force.`,
 	}
 	cmd.Flags().BoolVarP(&force, "force", "f", false,
-		"remove a node that is up, or that not all others know to be removed")
+		"remove a node even if it is up, or if not all other nodes have learned of its removal")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.askAll(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
+		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
 			err := cl.RemoveNode(ctx, ref, force)
 			if err == nil {
 				c.printf("%s\n", ref)

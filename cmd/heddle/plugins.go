@@ -18,14 +18,14 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/netavark"
 )
 
-// runAs runs the program as what the path says that it was called by: a plugin of a container
-// runtime, or the command line. It returns the exit code.
+// runAs runs a container runtime plugin or the CLI, depending on the path by which the binary was
+// invoked. It returns the exit code.
 func runAs(ctx context.Context, c *cli, path string, args []string) int {
 	switch {
 	case filepath.Base(path) == cni.Type:
-		return cni.Run(ctx, asPlugin(c, args))
+		return cni.Run(ctx, c.asPlugin(args))
 	case filepath.Base(filepath.Dir(path)) == netavarkDir:
-		return netavark.Run(ctx, asPlugin(c, args))
+		return netavark.Run(ctx, c.asPlugin(args))
 	case path == "/"+containerengine.SwarmPlugin:
 		if err := serveSwarm(ctx); err != nil {
 			c.report(err)
@@ -36,9 +36,9 @@ func runAs(ctx context.Context, c *cli, path string, args []string) int {
 	return c.run(ctx, args)
 }
 
-// asPlugin is the process as a plugin sees it. That asks this host's daemon, whatever context its
-// user has.
-func asPlugin(c *cli, args []string) plugin.Process {
+// asPlugin returns the process as a plugin sees it. A plugin always uses this host's daemon,
+// regardless of the user's context.
+func (c *cli) asPlugin(args []string) plugin.Process {
 	return plugin.Process{
 		Args: args, Env: c.env, In: c.in, Out: c.out, Version: thisVersion().Version,
 		Node: func(socket string) plugin.Node {
@@ -47,9 +47,9 @@ func asPlugin(c *cli, args []string) plugin.Process {
 	}
 }
 
-// linkPlugin makes path a symbolic link to this program, so that an upgrade reaches the plugin,
-// and prints it. A link that leads elsewhere is replaced.
-func linkPlugin(c *cli, path string) error {
+// linkPlugin creates a symbolic link to this binary at path, so that upgrades also apply to the
+// plugin, and prints the path. It replaces a link that points elsewhere.
+func (c *cli) linkPlugin(path string) error {
 	program, err := os.Executable()
 	if err != nil {
 		return err
@@ -65,7 +65,7 @@ func linkPlugin(c *cli, path string) error {
 		err = os.Symlink(program, path)
 	}
 	if errors.Is(err, fs.ErrExist) {
-		return overlay.Errorf(overlay.Exists, "%s is there, and is no link; remove it first", path)
+		return overlay.Errorf(overlay.Exists, "%s exists and is not a symbolic link; remove it first", path)
 	}
 	if err == nil {
 		c.printf("%s\n", path)
@@ -73,19 +73,19 @@ func linkPlugin(c *cli, path string) error {
 	return err
 }
 
-// networkToInstall asks this host's daemon for the network that --network names.
-func networkToInstall(c *cli, cmd *cobra.Command, ref string) (n overlay.NetworkRow, err error) {
+// networkToInstall looks up the network given with --network on this host's daemon.
+func (c *cli) networkToInstall(cmd *cobra.Command, ref string) (n overlay.NetworkRow, err error) {
 	if ref == "" {
-		return n, usagef(cmd, "%s needs a network; add --network, `heddle network ls` lists them",
-			verb(cmd))
+		return n, usagef(cmd, "%s requires --network; run `heddle network ls` to list networks",
+			commandName(cmd))
 	}
-	if err := c.target.needsHost(verb(cmd)); err != nil {
+	if err := c.target.requireLocal(commandName(cmd)); err != nil {
 		return n, err
 	}
 	n, err = send(c, cmd, (*local.Client).Network, ref)
 	if n.Driver == overlay.DriverHost || n.Driver == overlay.DriverNone {
 		return n, overlay.Errorf(overlay.Unsupported,
-			"network %s (driver %s) has no interface for a container; use another", n.Name,
+			"network %s (driver %s) cannot give a container an interface; use another network", n.Name,
 			n.Driver)
 	}
 	return n, err

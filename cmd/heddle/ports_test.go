@@ -8,8 +8,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// What is understood is valid, and says the same when it is written out; what is not is one line
-// that is the user's fault.
+// An accepted value is valid and survives a round trip. A rejected one gives a one-line error of
+// kind Invalid.
 func FuzzPublish(f *testing.F) {
 	for _, s := range []string{
 		"80", "8080:80", "8080:80/udp", "80-82", "8080-8082:80-82/TCP", "192.0.2.1:8080:80", "192.0.2.1::80", "[fd00::1]:8080:80", "[fd00::1]::80",
@@ -27,21 +27,21 @@ func FuzzPublish(f *testing.F) {
 func checkPublish(t *testing.T, s string, parse func(option, s string) ([]overlay.Publish, error), modes ...overlay.PublishMode) {
 	all, err := parse("--publish", s)
 	if err != nil {
-		checkRefusal(t, s, err)
+		checkParseError(t, s, err)
 		return
 	}
 	if len(all) == 0 {
-		t.Fatalf("%q is nothing", s)
+		t.Fatalf("%q parsed to no ports", s)
 	}
 	for _, p := range all {
 		if p.Port != 0 {
 			again, err := parse("--publish", p.String())
 			if err != nil || len(again) != 1 || again[0].String() != p.String() {
-				t.Fatalf("%q is %v, and that is %v, %v", s, p, again, err)
+				t.Fatalf("%q parsed to %v, which parsed to %v, %v", s, p, again, err)
 			}
 		}
 		if p.Mode == overlay.PublishIngress {
-			p.Addr = netip.Addr{} // is refused with the mode, which is known when all flags are
+			p.Addr = netip.Addr{} // rejected in this mode, but only once all flags are known
 		}
 		if err := overlay.ValidatePublish([]overlay.Publish{p}, modes...); err != nil {
 			t.Fatalf("%q is %+v: %v", s, p, err)
@@ -49,8 +49,8 @@ func checkPublish(t *testing.T, s string, parse func(option, s string) ([]overla
 	}
 }
 
-// What people copy and type means the same.
-func TestSpellingsOfPublishedPorts(t *testing.T) {
+// Common variations in spelling parse to the same ports.
+func TestPublishSyntaxVariants(t *testing.T) {
 	for s, want := range map[string]string{
 		"8080:80":                          "8080:80/tcp",
 		" 8080:80/UDP ":                    "8080:80/udp",
@@ -75,7 +75,7 @@ func TestSpellingsOfPublishedPorts(t *testing.T) {
 	}
 }
 
-func checkRefusal(t *testing.T, s string, err error) {
+func checkParseError(t *testing.T, s string, err error) {
 	if overlay.KindOf(err) != overlay.Invalid || strings.ContainsAny(err.Error(), "\n\r") || len(err.Error()) > 300+6*len(s) {
 		t.Fatalf("%q: %q", s, err)
 	}
@@ -88,7 +88,7 @@ func FuzzServicePort(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		p, err := parseServicePort("--port", s)
 		if err != nil {
-			checkRefusal(t, s, err)
+			checkParseError(t, s, err)
 			return
 		}
 		spec := overlay.ServiceSpec{Name: "a", Mode: overlay.ModeVIP, Ports: []overlay.ServicePort{p}}
@@ -96,10 +96,10 @@ func FuzzServicePort(f *testing.F) {
 			t.Fatalf("%q is %+v: %v", s, p, err)
 		}
 		if again, err := parseServicePort("--port", p.String()); err != nil || again != p {
-			t.Fatalf("%q is %v, and that is %v, %v", s, p, again, err)
+			t.Fatalf("%q parsed to %v, which parsed to %v, %v", s, p, again, err)
 		}
 		if again, err := parseServicePort("--port", portRow(p).String()); err != nil || again != p {
-			t.Fatalf("%q is shown as %v, and that is %v, %v", s, portRow(p), again, err)
+			t.Fatalf("%q is shown as %v, which parsed to %v, %v", s, portRow(p), again, err)
 		}
 	})
 }
@@ -111,12 +111,12 @@ func FuzzProtoPorts(f *testing.F) {
 	f.Fuzz(func(t *testing.T, s string) {
 		all, err := each(parseProtoPort)("--port-rm", s)
 		if err != nil {
-			checkRefusal(t, s, err)
+			checkParseError(t, s, err)
 			return
 		}
 		for _, p := range all {
 			if again, err := parseProtoPort("--port-rm", p.String()); p.Port == 0 || err != nil || again != p {
-				t.Fatalf("%q is %v, and that is %v, %v", s, p, again, err)
+				t.Fatalf("%q parsed to %v, which parsed to %v, %v", s, p, again, err)
 			}
 		}
 	})

@@ -9,8 +9,8 @@ import (
 	"unicode/utf8"
 )
 
-// printable is text as a terminal may get it, on one line: much of it comes from other nodes, and
-// control characters could move the cursor, or hide what else is there.
+// printable returns text on one line with control characters escaped. Much output comes from other
+// nodes, and control characters could move the cursor or hide other text.
 func printable(text string) string {
 	var b strings.Builder
 	for len(text) > 0 {
@@ -29,23 +29,24 @@ func printable(text string) string {
 	return b.String()
 }
 
-// printables are the arguments of a format, of which texts come out printable.
+// printables wraps the strings, Stringers and errors in args so that they are formatted with
+// printable.
 func printables(args []any) []any {
 	out := make([]any, len(args))
 	for i, a := range args {
 		_, stringer := a.(fmt.Stringer)
 		if _, failed := a.(error); failed || stringer ||
 			reflect.ValueOf(a).Kind() == reflect.String {
-			a = shown{a}
+			a = escaped{a}
 		}
 		out[i] = a
 	}
 	return out
 }
 
-// shown implements fmt.Formatter.
-type shown struct{ v any }
+// escaped is a fmt.Formatter that applies printable to its value.
+type escaped struct{ v any }
 
-func (s shown) Format(f fmt.State, verb rune) {
+func (s escaped) Format(f fmt.State, verb rune) {
 	_, _ = io.WriteString(f, printable(fmt.Sprintf(fmt.FormatString(f, verb), s.v)))
 }

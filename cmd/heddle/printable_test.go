@@ -9,7 +9,7 @@ import (
 
 const controls = "\x1b]0;title\a\x1b[2J\u009b31m\u202e\t\r\x7f"
 
-// taint puts control characters behind every text of a value.
+// taint appends control characters to every string in v.
 func taint(v reflect.Value) {
 	switch v.Kind() {
 	case reflect.String:
@@ -31,7 +31,7 @@ func taint(v reflect.Value) {
 	}
 }
 
-// What other nodes say of themselves can't draw on the terminal, in no table and no message.
+// Strings from other nodes cannot inject terminal escape sequences into any table or message.
 func TestWhatIsShownIsPrintable(t *testing.T) {
 	d := startFake(t)
 	for _, rows := range []any{&d.networks, &d.nodes, &d.tokens, &d.endpoints, &d.services} {
@@ -45,7 +45,7 @@ func TestWhatIsShownIsPrintable(t *testing.T) {
 	} {
 		_, stdout, stderr := d.exec(t.Context(), "", nil, strings.Fields(line)...)
 		if stdout+stderr == "" {
-			t.Errorf("heddle %s says nothing", line)
+			t.Errorf("heddle %s printed nothing", line)
 		}
 		for l := range strings.Lines(stdout + stderr) {
 			if strings.ContainsFunc(strings.TrimSuffix(l, "\n"), func(r rune) bool { return !unicode.IsGraphic(r) }) {
@@ -54,7 +54,7 @@ func TestWhatIsShownIsPrintable(t *testing.T) {
 		}
 	}
 	if _, stdout, _ := d.exec(t.Context(), "", nil, "node", "ls", "--format", "{{.Version}}"); !strings.Contains(stdout, "v1"+controls[:5]) {
-		t.Errorf("a template for programs gets %q", stdout)
+		t.Errorf("template output must not be escaped; got %q", stdout)
 	}
 }
 

@@ -15,29 +15,34 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// daemonPause is between two looks whether a daemon that starts answers.
-const daemonPause = 50 * time.Millisecond
+// daemonPollInterval is how often to check whether a starting daemon accepts connections.
+const daemonPollInterval = 50 * time.Millisecond
 
 func recoverCmd(c *cli) *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "recover", Short: "Go on with this manager alone when the others are lost",
+		Use: "recover", Short: "Recover from quorum loss by making this the only manager",
 		Args: noArgs,
-		Long: `Go on with this manager alone when more than half of the managers are lost for good. It keeps all
-networks, addresses, services, tokens and keys; workloads go on. What was changed after its last
-entry is learned from the nodes in reach. Managers that do not answer are out of the cluster for
-good, with what is attached there; those that answer become workers. Then promote two others with
-"heddle node promote". Where no daemon runs here, one runs while this command does.`,
+		Long: `Recover from quorum loss by forcing a new single-manager cluster. Use this
+command only if a majority of the managers is permanently lost.
+
+All networks, addresses, services, tokens and keys are kept, and workloads keep
+running. Changes that this manager missed are recovered from the reachable
+nodes. Unreachable managers are permanently removed from the cluster, together
+with their endpoints. Reachable managers become workers.
+
+Afterwards, promote two nodes with "heddle node promote". If the daemon is not
+running, a temporary one runs for the duration of the command.`,
 	}
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "do not prompt for confirmation")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		stop, err := c.borrowDaemon(cmd)
+		stop, err := c.ensureDaemon(cmd)
 		if err != nil {
 			return err
 		}
 		defer stop()
 		recovers := func(r overlay.RecoverRequest) (overlay.Recovery, error) {
-			return ask(c, cmd,
+			return callDaemon(c, cmd,
 				func(ctx context.Context, cl *local.Client) (overlay.Recovery, error) {
 					return cl.Recover(ctx, r)
 				})
@@ -49,9 +54,9 @@ good, with what is attached there; those that answer become workers. Then promot
 				return err
 			}
 			c.printRecovery(plan)
-			yes, err = c.agreed(
-				"Go on with this manager alone? The others can't come back as they are.",
-				"nothing was changed: there was no answer; add --yes where nobody can be asked",
+			yes, err = c.confirm(
+				"Make this node the only manager? The other managers cannot return with their current state.",
+				"nothing was changed because the prompt got no answer; use --yes to skip the prompt",
 			)
 			if err != nil || !yes {
 				return err
@@ -64,16 +69,16 @@ good, with what is attached there; those that answer become workers. Then promot
 		if !asked {
 			c.printRecovery(done)
 		}
-		c.printf("This manager goes on alone, in epoch %d of the cluster. Promote two others with `heddle node promote`.\n", done.Epoch)
+		c.printf("This node is now the only manager, in epoch %d of the cluster. Promote two more with `heddle node promote`.\n", done.Epoch)
 		return nil
 	}
 	return cmd
 }
 
-// borrowDaemon runs a daemon of its own until stop where none answers.
-func (c *cli) borrowDaemon(cmd *cobra.Command) (stop func(), err error) {
+// ensureDaemon starts a temporary in-process daemon if none is running. The caller must call stop.
+func (c *cli) ensureDaemon(cmd *cobra.Command) (stop func(), err error) {
 	host, err := c.target.chosen()
-	if err != nil || host.SSH != "" { // there is none of another host to run here
+	if err != nil || host.SSH != "" { // a remote daemon cannot be started from here
 		return func() {}, err
 	}
 	c.target.socket = host.Socket
@@ -87,7 +92,7 @@ func (c *cli) borrowDaemon(cmd *cobra.Command) (stop func(), err error) {
 	if answers() {
 		return func() {}, nil
 	}
-	if err := mayRun(); err != nil {
+	if err := checkCanRunDaemon(); err != nil {
 		return nil, err
 	}
 	flags := daemonFlags{config.DefaultFile, config.Config{Socket: c.target.socket}}
@@ -95,7 +100,7 @@ func (c *cli) borrowDaemon(cmd *cobra.Command) (stop func(), err error) {
 	if err != nil {
 		return nil, err
 	}
-	c.note("no heddle daemon answers on %s; one runs while this command does", c.target.socket)
+	c.note("no heddle daemon is listening on %s; starting a temporary one", c.target.socket)
 	log := slog.New(slog.NewTextHandler(c.err, &slog.HandlerOptions{Level: slog.LevelError}))
 	ctx, cancel := context.WithCancel(cmd.Context())
 	ended := make(chan error, 1)
@@ -103,44 +108,44 @@ func (c *cli) borrowDaemon(cmd *cobra.Command) (stop func(), err error) {
 	stop = func() {
 		cancel()
 		if err := <-ended; err != nil {
-			c.note("the daemon ended: %v", err)
+			c.note("the temporary daemon failed: %v", err)
 		}
-		c.note("heddle does not run now; `systemctl start heddle` starts it")
+		c.note("the temporary daemon has stopped; start heddle with `systemctl start heddle`")
 	}
 	for !answers() {
 		select {
 		case err := <-ended:
 			cancel()
 			return nil, errors.Join(err, cmd.Context().Err())
-		case <-time.After(daemonPause):
+		case <-time.After(daemonPollInterval):
 		}
 	}
 	return stop, nil
 }
 
-// printRecovery says what a recovery costs.
+// printRecovery prints the effects of a recovery.
 func (c *cli) printRecovery(r overlay.Recovery) {
 	for _, row := range []struct {
 		names []string
 		what  string
 	}{
-		{r.Removed, "do not answer and are put out, with what is attached there"},
-		{r.Demoted, "answer and become workers"},
-		{r.Silent, "do not answer: addresses that they got last may be leased again"},
+		{r.Removed, "unreachable; removed from the cluster, including endpoints"},
+		{r.Demoted, "reachable; demoted to worker"},
+		{r.Silent, "unreachable; recently leased addresses may be leased again"},
 	} {
 		if len(row.names) > 0 {
 			c.printf("%s: %s\n", overlay.Several(row.names), row.what)
 		}
 	}
 	if l := r.Learned; l != (overlay.Learned{}) {
-		c.printf("Learned from others: nodes %d, networks %d, leases %d, services %d\n", l.Nodes,
+		c.printf("Recovered from other nodes: nodes %d, networks %d, leases %d, services %d\n", l.Nodes,
 			l.Networks, l.Leases, l.Services)
 	}
 	if len(r.Updated) > 0 {
 		c.printf("Updated from other nodes: %s\n", strings.Join(r.Updated, ", "))
 	}
 	if len(r.Gone) > 0 {
-		c.printf("Removed since, as others know: %s\n", strings.Join(r.Gone, ", "))
+		c.printf("Already removed, according to other nodes: %s\n", strings.Join(r.Gone, ", "))
 	}
 	for _, s := range r.Lost {
 		c.printf("Lost: %s\n", s)
@@ -148,5 +153,5 @@ func (c *cli) printRecovery(r overlay.Recovery) {
 	for _, s := range r.Reverted {
 		c.printf("Reverted: %s\n", s)
 	}
-	c.printf("Changes that no node in reach knows of are lost.\n")
+	c.printf("Changes that no reachable node knows about are lost.\n")
 }

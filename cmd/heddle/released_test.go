@@ -21,11 +21,11 @@ import (
 
 const releasedFile = "testdata/released.list"
 
-var release = flag.Bool("release", false, "write "+releasedFile+" anew: what this build offers is released")
+var release = flag.Bool("release", false, "write "+releasedFile+" from this build, to mark its interfaces as released")
 
-// What a release offered works in all later versions: commands, their flags, the keys of heddle.toml,
-// and the fields of what is printed, by which templates (Go) and programs (JSON) name them.
-func TestWhatWasReleasedIsStillOffered(t *testing.T) {
+// Everything that a release offered must work in all later versions: commands, flags, the keys of
+// heddle.toml, and the output fields that templates and JSON consumers use.
+func TestReleasedInterfacesStillExist(t *testing.T) {
 	now := offered()
 	if *release {
 		if err := os.WriteFile(releasedFile, []byte(strings.Join(now, "\n")+"\n"), 0o644); err != nil {
@@ -47,7 +47,7 @@ func TestWhatWasReleasedIsStillOffered(t *testing.T) {
 	}
 }
 
-// offered is all that scripts can rely on, a line each, in order.
+// offered returns a sorted line for each interface that scripts can rely on.
 func offered() []string {
 	lines := map[string]bool{}
 	addCommands(lines, (&cli{env: func(string) string { return "" }}).root())
@@ -99,7 +99,7 @@ var (
 	asText = reflect.TypeFor[encoding.TextMarshaler]()
 )
 
-// addFields adds the fields of a struct, and of those in it.
+// addFields adds the fields of a struct, recursively.
 func addFields(lines map[string]bool, path string, t reflect.Type) {
 	for t.Kind() == reflect.Pointer || t.Kind() == reflect.Slice || t.Kind() == reflect.Map {
 		t = t.Elem()

@@ -10,19 +10,20 @@ import (
 func resolveCmd(c *cli) *cobra.Command {
 	var r overlay.ResolveRequest
 	cmd := &cobra.Command{
-		Use: "resolve NAME --network NETWORK", Short: "Print the addresses of a name in a network",
+		Use: "resolve NAME --network NETWORK", Short: "Look up a DNS name in a network",
 		Args: oneArg("NAME"),
-		Long: `Print what workloads of a network find by a name, one address a line: a workload's name or
-alias, a service's, or tasks.SERVICE for all that is in rotation behind it. The node answers from
-what it knows itself; it asks no manager.`,
+		Long: `Look up a DNS name as the workloads of a network would, and print one address
+per line. NAME is a workload's name or alias, a service's name, or tasks.SERVICE
+for the service's active backends. The node answers from local state, without
+contacting a manager.`,
 		Example:               "  heddle resolve web --network blue",
 		DisableFlagsInUseLine: true,
 	}
-	word(cmd.Flags(), &r.Network, "network", "network", "network to look in, by name or ID",
+	trimmedFlag(cmd.Flags(), &r.Network, "network", "network", "network to look up the name in, by name or ID (required)",
 		nonEmpty)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if r.Name = args[0]; r.Network == "" {
-			return usagef(cmd, "resolve %s in which network? add --network N", r.Name)
+			return usagef(cmd, "cannot resolve %s without a network; add --network NETWORK", r.Name)
 		}
 		reply, err := send(c, cmd, (*local.Client).Resolve, r)
 		for _, a := range reply.Addrs {

@@ -12,19 +12,25 @@ func restoreCmd(c *cli) *cobra.Command {
 	var s secrets
 	var yes bool
 	cmd := &cobra.Command{
-		Use: "restore FILE", Short: "Make a cluster of a backup, with this node as its manager",
+		Use: "restore FILE", Short: "Restore a cluster from a backup, with this node as its manager",
 		Args: oneArg("FILE"),
-		Long: `Make this node the only manager of a cluster whose managers are all lost, by a backup; - is
-stdin. The node is in no cluster, or in that one, as a manager whose log is lost. Workers that still
-run follow by themselves, and their workloads go on: what was changed after the backup is learned
-from them. The old managers can't come back as they are. Where one is left, use "heddle recover"
-there: it knows more than a backup.`,
+		Long: `Restore a cluster from a backup after all of its managers are lost, with this
+node as the only manager. If FILE is -, the backup is read from stdin. This node
+must either be in no cluster, or be a manager of that cluster that has lost its
+Raft log.
+
+Running workers reconnect automatically, and their workloads keep running.
+Changes made after the backup are recovered from them. The old managers cannot
+return with their current state.
+
+If a manager has survived, run "heddle recover" on it instead, because its state
+is newer than a backup.`,
 	}
 	fs := cmd.Flags()
 	s.flags(fs)
 	addressFlags(fs, &r.AdvertiseAddr, &r.ListenAddr, &r.DataPathAddr)
-	fs.BoolVarP(&yes, "yes", "y", false, "do not ask")
-	fs.BoolVar(&r.Force, "force", false, "go on although managers of the cluster run, which have no leader")
+	fs.BoolVarP(&yes, "yes", "y", false, "do not prompt for confirmation")
+	fs.BoolVarP(&r.Force, "force", "f", false, "restore even if managers of the cluster are still running without a leader")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		b, err := c.readBackup(args[0], s)
 		if err != nil {
@@ -40,8 +46,8 @@ there: it knows more than a backup.`,
 				return err
 			}
 			c.printRecovery(plan)
-			yes, err = c.agreed("Make this node the cluster's only manager? The old ones can't come back as they are.",
-				"nothing was changed: there was no answer; add --yes where nobody can be asked")
+			yes, err = c.confirm("Make this node the only manager? The old managers cannot return with their current state.",
+				"nothing was changed because the prompt got no answer; use --yes to skip the prompt")
 			if err != nil || !yes {
 				return err
 			}
@@ -54,7 +60,7 @@ there: it knows more than a backup.`,
 		if !asked {
 			c.printRecovery(done)
 		}
-		c.printf("This node is the cluster's only manager, in epoch %d. Promote two others with `heddle node promote`.\n", done.Epoch)
+		c.printf("This node is now the only manager, in epoch %d of the cluster. Promote two more with `heddle node promote`.\n", done.Epoch)
 		return nil
 	}
 	return cmd

@@ -13,10 +13,9 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// runIn runs a program inside the namespace at path and returns its exit code. The program
-// stays in this process's group, so that the terminal's signals and job control treat both
-// as one; signals that come from elsewhere are passed on. When this process is killed, the
-// program is too.
+// runIn runs a program in the network namespace at path and returns its exit code. The program
+// stays in this process group, so terminal signals and job control apply to both. Other signals are
+// forwarded. If this process is killed, the program is killed too.
 func (c *cli) runIn(ctx context.Context, path, program string, args []string) (int, error) {
 	ns, err := netns.Open(path, 0)
 	if err != nil {
@@ -34,10 +33,10 @@ func (c *cli) runIn(ctx context.Context, path, program string, args []string) (i
 		Path: program, Args: args, Stdin: c.in, Stdout: c.out, Stderr: c.err,
 		SysProcAttr: &syscall.SysProcAttr{Pdeathsig: unix.SIGKILL},
 	}
-	// The thread lives until the program ends: Pdeathsig means the thread that started it.
+	// The thread must outlive the program, because Pdeathsig fires when the parent thread exits.
 	err = netns.Do(ns, func() error {
-		if err := showNames(path); err != nil {
-			c.note("warning: %s does not find other workloads by name: %s", args[0], err)
+		if err := mountResolvConf(path); err != nil {
+			c.note("warning: %s cannot resolve other workloads by name: %s", args[0], err)
 		}
 		if err := cmd.Start(); err != nil {
 			return startError(args[0], err)
@@ -45,7 +44,7 @@ func (c *cli) runIn(ctx context.Context, path, program string, args []string) (i
 		ended, passed := make(chan struct{}), make(chan struct{})
 		go func() {
 			defer close(passed)
-			passOn(signals, cmd.Process, ended)
+			forwardSignals(signals, cmd.Process, ended)
 		}()
 		err := cmd.Wait()
 		close(ended)
@@ -61,13 +60,13 @@ func (c *cli) runIn(ctx context.Context, path, program string, args []string) (i
 	return 0, err
 }
 
-// passOn sends the process the signals that it has not had from the terminal itself.
-func passOn(signals <-chan os.Signal, p *os.Process, ended <-chan struct{}) {
+// forwardSignals sends p the signals that it has not already received from the terminal.
+func forwardSignals(signals <-chan os.Signal, p *os.Process, ended <-chan struct{}) {
 	for {
 		select {
 		case s := <-signals:
 			if !fromTerminal(s) {
-				_ = p.Signal(s) // fails only when it has just ended
+				_ = p.Signal(s) // fails only if the process has just exited
 			}
 		case <-ended:
 			return
@@ -75,8 +74,8 @@ func passOn(signals <-chan os.Signal, p *os.Process, ended <-chan struct{}) {
 	}
 }
 
-// fromTerminal says whether a signal is one that the terminal sends to its whole foreground
-// group, which the program is in with this process.
+// fromTerminal reports whether the terminal sends s to its whole foreground process group, which
+// contains both this process and the program.
 func fromTerminal(s os.Signal) bool {
 	if s != unix.SIGINT && s != unix.SIGQUIT && s != unix.SIGHUP {
 		return false

@@ -16,11 +16,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// namespace is the path of a network namespace that lives as long as the test.
+// namespace returns the path of a network namespace that exists until the test ends.
 func namespace(t *testing.T) string {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes a network namespace")
+		t.Skip("needs root to create a network namespace")
 	}
 	holder := exec.Command("sleep", "600")
 	holder.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET} // no Pdeathsig: this thread may end first
@@ -31,7 +31,7 @@ func namespace(t *testing.T) string {
 	return fmt.Sprintf("/proc/%d/ns/net", holder.Process.Pid)
 }
 
-// process runs heddle as a process of its own against the fake.
+// process returns a command that runs heddle in a separate process against the fake.
 func (d *fakeDaemon) process(t *testing.T, args ...string) (cmd *exec.Cmd, stdout, stderr *bytes.Buffer) {
 	t.Helper()
 	exe, err := os.Executable()
@@ -71,19 +71,19 @@ func TestRun(t *testing.T) {
 		{"exit code", []string{"sh", "-c", "echo bad >&2; exit 7"}, 7, "", "bad\n"},
 		{"flags of the command", []string{"echo", "--network", "-q"}, 0, "--network -q\n", ""},
 		{"ended by a signal", []string{"sh", "-c", "kill -SEGV $$"}, 128 + 11, "", ""},
-		{"not a program", []string{garbage}, 126, "", "heddle: can't run " + garbage + ": exec format error\n"},
+		{"not a program", []string{garbage}, 126, "", "heddle: cannot run " + garbage + ": exec format error\n"},
 	}
 	for _, tc := range cases {
 		t.Run(tc.name, func(t *testing.T) {
-			d.asked()
+			d.takeRequests()
 			code, stdout, stderr := d.exec(t.Context(), "typed\n", nil, append([]string{"run", "--name", "job", "--network", "blue"}, tc.args...)...)
 			if code != tc.code || stdout != tc.stdout || stderr != tc.stderr {
 				t.Errorf("exit %d, stdout %q, stderr %q; want %d, %q, %q", code, stdout, stderr, tc.code, tc.stdout, tc.stderr)
 			}
 			attach := fmt.Sprintf(`POST /v1/attach {"name":"job","network":"blue","session":%d}`, os.Getpid())
 			detach := fmt.Sprintf(`POST /v1/detach {"name":"job","network":"%s"}`, sampleEndpoints()[0].NetworkID)
-			if got := d.asked(); len(got) != 2 || got[0] != attach || got[1] != detach {
-				t.Errorf("asked %q, want %q and %q", got, attach, detach)
+			if got := d.takeRequests(); len(got) != 2 || got[0] != attach || got[1] != detach {
+				t.Errorf("got requests %q, want %q and %q", got, attach, detach)
 			}
 		})
 	}
@@ -103,7 +103,7 @@ func TestRunNamespaceGone(t *testing.T) {
 	}
 }
 
-// started returns once CMD has written a line.
+// started waits for CMD's first line of output and returns it.
 func started(t *testing.T, r io.Reader) string {
 	t.Helper()
 	line := make(chan string, 1)
@@ -122,7 +122,7 @@ func started(t *testing.T, r io.Reader) string {
 	case s := <-line:
 		return s
 	case <-time.After(20 * time.Second):
-		t.Fatal("the command does not start")
+		t.Fatal("the command did not start")
 		return ""
 	}
 }
@@ -215,7 +215,7 @@ func TestRunOnTerminal(t *testing.T) {
 	slave.Close()
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
 	if s := started(t, master); s != "up" {
-		t.Fatalf("the command says %q", s)
+		t.Fatalf("the command printed %q, want up", s)
 	}
 	if _, err := master.Write([]byte{3}); err != nil {
 		t.Fatal(err)
@@ -247,7 +247,7 @@ func openPTY(t *testing.T) (master, slave *os.File) {
 	return master, slave
 }
 
-// The daemon says in one line that it needs root.
+// Without root, the daemon fails with a one-line error.
 func TestDaemonNeedsRoot(t *testing.T) {
 	d := startFake(t)
 	cmd, _, stderr := d.process(t, "daemon", "--data-dir", t.TempDir())
@@ -261,12 +261,12 @@ func TestDaemonNeedsRoot(t *testing.T) {
 	}
 }
 
-// A socket that this user may not open is told apart from one where nobody answers.
+// A permission error on the socket is distinguished from a daemon that is not running.
 func TestSocketDenied(t *testing.T) {
 	d := startFake(t)
 	cmd, _, stderr := d.process(t, "status")
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: becomes another user")
+		t.Skip("needs root to switch to another user")
 	}
 	cmd.Path = "/proc/self/exe"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}

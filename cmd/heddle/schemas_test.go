@@ -16,15 +16,15 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// schemas are those of Go types by their JSON fields.
+// schemas derives JSON schemas from Go types.
 type schemas struct {
-	types    map[reflect.Type]*jsonschema.Schema // of those that others refer to, or that are text
-	named    map[string]*jsonschema.Schema       // what is referred to
-	comments map[string]string                   // at TYPE.FIELD in the source
+	types    map[reflect.Type]*jsonschema.Schema // types that are referenced, or that marshal as text
+	named    map[string]*jsonschema.Schema       // the targets of references
+	comments map[string]string                   // source comments, keyed by TYPE.FIELD
 }
 
-// newSchemas has those of all types in calls. What a request leaves out has a default, or is
-// refused with a reason.
+// newSchemas returns the schemas of all request types. No request field is marked as required,
+// because an omitted one either has a default or is rejected with an explanation.
 func newSchemas(all []calls.Served) schemas {
 	s := schemas{map[reflect.Type]*jsonschema.Schema{}, map[string]*jsonschema.Schema{}, comments()}
 	for _, c := range all {
@@ -38,7 +38,7 @@ func newSchemas(all []calls.Served) schemas {
 	return s
 }
 
-// comments are those beside or above the fields of the types that calls are about.
+// comments returns the source comments of the fields of the API types.
 func comments() map[string]string {
 	all := map[string]string{}
 	files, _ := filepath.Glob("../../overlay/*.go")
@@ -69,7 +69,7 @@ func comments() map[string]string {
 
 var noMessage any = calls.None{}
 
-// of is the schema of a value's type.
+// of returns the schema of v's type.
 func (s schemas) of(v any) *jsonschema.Schema {
 	if v == noMessage {
 		return &jsonschema.Schema{Type: "null"}
@@ -79,7 +79,7 @@ func (s schemas) of(v any) *jsonschema.Schema {
 	return s.infer(t, s.types)
 }
 
-// line is that of a line of a streamed answer.
+// line returns the schema of one line of a streamed response.
 func (s schemas) line(c calls.Served) *jsonschema.Schema {
 	result := &jsonschema.Schema{Type: "object", Description: "nothing"}
 	if c.Out != noMessage {
@@ -88,7 +88,7 @@ func (s schemas) line(c calls.Served) *jsonschema.Schema {
 	return &jsonschema.Schema{
 		Type: "object", AdditionalProperties: nothing(),
 		Properties: map[string]*jsonschema.Schema{
-			"waiting": {Type: "string", Description: "what is waited for"},
+			"waiting": {Type: "string", Description: "what the operation is waiting for"},
 			"result":  result, "error": s.of(overlay.Error{}),
 		},
 	}
@@ -96,7 +96,7 @@ func (s schemas) line(c calls.Served) *jsonschema.Schema {
 
 func nothing() *jsonschema.Schema { return &jsonschema.Schema{Not: &jsonschema.Schema{}} }
 
-// learn fills in the types below t, and t.
+// learn adds the schemas of t and the types that it contains.
 func (s schemas) learn(t reflect.Type) {
 	if s.types[t] != nil {
 		return
@@ -140,13 +140,13 @@ func (s schemas) learn(t reflect.Type) {
 	}
 }
 
-// infer is the schema of a type. Maps may be null, as lists may.
+// infer returns the schema of a type. Like slices, maps may be null.
 func (s schemas) infer(
 	t reflect.Type, known map[reflect.Type]*jsonschema.Schema,
 ) *jsonschema.Schema {
 	all, err := jsonschema.ForType(t, &jsonschema.ForOptions{TypeSchemas: known})
 	if err != nil {
-		panic(err) // a type that JSON does not have
+		panic(err) // the type cannot be represented in JSON
 	}
 	amend(all)
 	return all
@@ -156,7 +156,7 @@ func amend(s *jsonschema.Schema) {
 	switch {
 	case s == nil:
 		return
-	case s.Ref != "" && s.Types != nil: // a pointer to what is referred to
+	case s.Ref != "" && s.Types != nil: // a pointer to a referenced type
 		*s = jsonschema.Schema{AnyOf: []*jsonschema.Schema{{Ref: s.Ref}, {Type: "null"}}}
 	case s.Type == "object" && s.Properties == nil:
 		s.Type, s.Types = "", []string{"null", "object"}

@@ -21,17 +21,18 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// secrets are files that have what opens a backup. No message repeats it.
+// secrets holds the paths of the files that decrypt a backup. No message may include their
+// contents.
 type secrets struct {
-	passphrase string // - is stdin
-	identity   string // of age
+	passphrase string // "-" means stdin
+	identity   string // age identity file
 }
 
 func (s *secrets) flags(fs *pflag.FlagSet) {
 	fs.StringVar(&s.passphrase, "passphrase-file", "",
-		"`file` whose first line is the passphrase, or - for stdin; default is to ask")
+		"read the passphrase from the first line of this `file`, or - for stdin (default: prompt)")
 	fs.StringVar(&s.identity, "identity", "",
-		"`file` with a secret key of age, for a backup that was made with --recipient")
+		"`file` with the age secret key for a backup that was created with --recipient")
 }
 
 // open returns the keys to try on a backup.
@@ -41,7 +42,7 @@ func (s secrets) open(c *cli, h backup.Header) ([]age.Identity, error) {
 		return nil, nil
 	case lock == backup.Keys && s.identity == "":
 		return nil, overlay.Errorf(overlay.Invalid,
-			"the backup was made with --recipient; name the file that has the secret key, with --identity FILE")
+			"the backup was created with --recipient; give its secret key with --identity FILE")
 	case lock == backup.Keys:
 		raw, err := secretFile(s.identity)
 		if err != nil {
@@ -52,8 +53,8 @@ func (s secrets) open(c *cli, h backup.Header) ([]age.Identity, error) {
 			text.WriteString(strings.TrimSpace(line) + "\n")
 		}
 		keys, err := age.ParseIdentities(strings.NewReader(text.String()))
-		if err != nil { // which may have a part of the key
-			return nil, overlay.Errorf(overlay.Invalid, "%s has no secret key of age, as age-keygen makes them", s.identity)
+		if err != nil { // err may contain part of the key
+			return nil, overlay.Errorf(overlay.Invalid, "%s does not contain an age secret key, as created by age-keygen", s.identity)
 		}
 		return keys, nil
 	}
@@ -104,7 +105,8 @@ func passphraseCandidates(text string, raw []byte, level int) (out []string) {
 
 var errEmptyPassphrase = overlay.Errorf(overlay.Invalid, "the passphrase is empty")
 
-// passphrase returns the passphrase from a file or the terminal, where a fresh one is asked for twice.
+// passphrase returns the passphrase from a file or the terminal. On a terminal, a fresh passphrase
+// must be entered twice.
 func (c *cli) passphrase(file string, fresh bool) (string, error) {
 	text, _, err := c.readPassphrase(file, fresh)
 	if err == nil && text == "" {
@@ -118,16 +120,16 @@ func (c *cli) readPassphrase(file string, fresh bool) (text string, raw []byte, 
 	switch {
 	case file == "-":
 		if raw, err = textfile.ReadLine(c.in); err != nil {
-			err = fmt.Errorf("read the passphrase: %w", err)
+			err = fmt.Errorf("failed to read the passphrase: %w", err)
 		}
 		text = textfile.FirstLine(raw)
 	case file != "":
 		raw, err = secretFile(file)
 		text = textfile.FirstLine(raw)
 	default:
-		if text, err = c.secret("Passphrase of the backup: "); err == nil && fresh && text != "" {
+		if text, err = c.secret("Backup passphrase: "); err == nil && fresh && text != "" {
 			var again string
-			again, err = c.secret("The same once more: ")
+			again, err = c.secret("Confirm passphrase: ")
 			if err == nil && again != text {
 				err = overlay.Errorf(overlay.Invalid, "the two passphrases differ")
 			}
@@ -144,7 +146,7 @@ func (c *cli) readPassphrase(file string, fresh bool) (text string, raw []byte, 
 	return text, raw, err
 }
 
-// terminal is where somebody can be asked, if that is so.
+// terminal returns the file descriptor of stdin and reports whether it is a terminal.
 func (c *cli) terminal() (fd int, is bool) {
 	in, is := c.in.(*os.File)
 	if !is {
@@ -153,12 +155,12 @@ func (c *cli) terminal() (fd int, is bool) {
 	return int(in.Fd()), term.IsTerminal(int(in.Fd()))
 }
 
-// secret asks for one on a terminal, which does not show it.
+// secret prompts for a secret on the terminal without echoing it.
 func (c *cli) secret(prompt string) (string, error) {
 	in, is := c.terminal()
 	if !is {
 		return "", overlay.Errorf(overlay.Invalid,
-			"there is no terminal to ask for the passphrase; add --passphrase-file FILE")
+			"cannot prompt for the passphrase: there is no terminal; use --passphrase-file FILE")
 	}
 	fmt.Fprint(c.err, prompt)
 	text, err := term.ReadPassword(in)
@@ -166,7 +168,7 @@ func (c *cli) secret(prompt string) (string, error) {
 	return string(text), err
 }
 
-// secretFile reads a file that nobody but its owner may read. A pipe is nobody else's.
+// secretFile reads a file and rejects it if other users have access to it. Pipes are exempt.
 func secretFile(path string) ([]byte, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -179,25 +181,25 @@ func secretFile(path string) ([]byte, error) {
 	}
 	mode := st.Mode()
 	if mode.IsRegular() && mode.Perm()&0o077 != 0 && runtime.GOOS != "windows" {
-		return nil, overlay.Errorf(overlay.Denied, "others than its owner can use %s (mode %04o); run `chmod 600 %[1]s`, and change the secret if they could read it", path, mode.Perm())
+		return nil, overlay.Errorf(overlay.Denied, "%s is accessible by other users (mode %04o); run `chmod 600 %[1]s`, and change the secret if they could have read it", path, mode.Perm())
 	}
 	const most = 1 << 20
 	text, err := io.ReadAll(io.LimitReader(f, most+1))
 	if err == nil && len(text) > most {
-		err = errors.New(path + " is too long for a secret")
+		err = errors.New(path + " is too large to be a secret")
 	}
 	return text, err
 }
 
-// recipient reads a public key of age.
+// recipient parses an age public key.
 func recipient(option, text string) (age.Recipient, error) {
 	if strings.HasPrefix(strings.ToUpper(text), "AGE-SECRET-KEY-") {
-		return nil, overlay.Errorf(overlay.Invalid, "%s has a secret key, which others can read now; make a new one, and give its public key, which begins with age1", option)
+		return nil, overlay.Errorf(overlay.Invalid, "%s was given a secret key, which is now exposed; create a new key and pass its public key, which begins with age1", option)
 	}
 	all, err := age.ParseRecipients(strings.NewReader(text))
 	if err != nil {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"%s %q is no public key of age; such a key begins with age1", option, text)
+			"invalid %s %q: expected an age public key, which begins with age1", option, text)
 	}
 	return all[0], nil
 }

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// terminal is a new one: what is typed on its keyboard, in reads.
+// terminal opens a pseudo-terminal. Anything written to keyboard can be read from in.
 func terminal(t *testing.T) (keyboard, in *os.File) {
 	t.Helper()
 	keyboard, err := os.OpenFile("/dev/ptmx", os.O_RDWR|unix.O_NOCTTY, 0)
@@ -32,7 +32,7 @@ func terminal(t *testing.T) (keyboard, in *os.File) {
 	return keyboard, in
 }
 
-// On a terminal a new passphrase is asked for twice, and not shown.
+// On a terminal, a new passphrase must be entered twice and is not echoed.
 func TestPassphraseOnATerminal(t *testing.T) {
 	for _, c := range []struct {
 		typed, want, says string

@@ -19,7 +19,7 @@ func powershell(text string) string {
 }
 
 func TestSecretFilesAreNormalised(t *testing.T) {
-	s := newSite(t)
+	s := newBackupEnv(t)
 	for _, file := range []string{"\ufeff" + secretPhrase, powershell(secretPhrase), "\r\n\r\n" + secretPhrase + "\r\n"} {
 		var warnings bytes.Buffer
 		for _, from := range []string{"-", s.write("pass", file, 0o600)} {
@@ -56,7 +56,7 @@ func TestSecretFilesAreNormalised(t *testing.T) {
 
 // Earlier versions encrypted with the undecoded first line of the file.
 func TestBackupsFromUndecodedPassphrasesOpen(t *testing.T) {
-	s := newSite(t)
+	s := newBackupEnv(t)
 	state, err := os.ReadFile("../../cluster/state/testdata/snapshot-level9.json")
 	if err != nil {
 		t.Fatal(err)

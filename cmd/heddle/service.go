@@ -18,7 +18,7 @@ func serviceCmd(c *cli) *cobra.Command {
 	type row = serviceRow
 	key := func(r row) (id, name string) { return string(r.ID), r.Name }
 	ls := list[row]{
-		short: "List services: BACKENDS are those that get new connections, of all",
+		short: "List services (BACKENDS shows active/total)",
 		id:    func(r row) string { return string(r.ID) },
 		columns: []column[row]{
 			idColumn("ID", func(r row) string { return string(r.ID) }),
@@ -54,28 +54,28 @@ func serviceCmd(c *cli) *cobra.Command {
 		return rows, err
 	})
 	inspect := inspectCmd(c, "SERVICE",
-		"Show services as JSON, with what is behind them: by ID, NAME or NETWORK/NAME",
+		"Show details of services as JSON, by ID, NAME or NETWORK/NAME",
 		func(ctx context.Context, cl *local.Client, ref string) ([]row, error) {
 			s, err := cl.Service(ctx, ref)
 			return one(newServiceRow(s), err)
 		})
 	inspect.Args = serviceRefs(inspect.Args)
 	ps := servicePs(c)
-	staleable(lsCmd, inspect, ps)
-	return group("service", "Manage services: names and addresses that stand for several workloads",
+	addStaleFlag(lsCmd, inspect, ps)
+	return group("service", "Manage services (DNS and load balancing for groups of workloads)",
 		serviceCreate(c), lsCmd, inspect, ps, serviceUpdate(c), serviceRm(c))
 }
 
-// serviceFilter finds what has to do with a service, in other things' lists.
+// serviceFilter implements `--filter service=` for lists of other objects.
 type serviceFilter struct{ all []overlay.ServiceRow }
 
-// load is what the filter needs before it is used.
+// load fetches the services. It must be called before the filter is used.
 func (f *serviceFilter) load(ctx context.Context, cl *local.Client) (err error) {
 	f.all, err = cl.Services(ctx)
 	return err
 }
 
-// any says whether a service of this name, or whose ID begins so, has to do with it.
+// any reports whether has is true for a service with the name or ID prefix v.
 func (f *serviceFilter) any(v string, has func(overlay.ServiceRow) bool) bool {
 	return slices.ContainsFunc(f.all, func(s overlay.ServiceRow) bool {
 		return named(func(s overlay.ServiceRow) (id, name string) {
@@ -84,12 +84,13 @@ func (f *serviceFilter) any(v string, has func(overlay.ServiceRow) bool) bool {
 	})
 }
 
-// anyBackend is any for what is behind the service.
+// anyBackend is like any but tests the service's backends.
 func (f *serviceFilter) anyBackend(v string, is func(overlay.BackendRow) bool) bool {
 	return f.any(v, func(s overlay.ServiceRow) bool { return slices.ContainsFunc(s.Backends, is) })
 }
 
-// serviceRefs checks each argument's form too: what a path can't hold would name something else.
+// serviceRefs adds a syntax check of each argument to count. A malformed reference would address
+// something else once it is part of a URL path.
 func serviceRefs(count cobra.PositionalArgs) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if err := count(cmd, args); err != nil {
@@ -122,11 +123,11 @@ func usedBackends(r serviceRow) string {
 
 func backendNode(b overlay.BackendRow) (id, name string) { return string(b.NodeID), b.Node }
 
-// servicePs lists what is behind a service, and why it is in use or not.
+// servicePs returns the command that lists a service's backends.
 func servicePs(c *cli) *cobra.Command {
 	type row = overlay.BackendRow
 	ls := list[row]{
-		short: "List what is behind a service, and why it gets connections or not",
+		short: "List the backends of a service and their state",
 		id:    func(r row) string { return string(r.Endpoint) },
 		columns: []column[row]{
 			text("WORKLOAD", func(r row) string { return r.Workload }),
@@ -149,17 +150,25 @@ func servicePs(c *cli) *cobra.Command {
 			"node": named(backendNode),
 		},
 	}
-	cmd := ls.verb(c, func(ctx context.Context, cl *local.Client, args []string) ([]row, error) {
+	cmd := ls.commandWithArgs(c, func(ctx context.Context, cl *local.Client, args []string) ([]row, error) {
 		s, err := cl.Service(ctx, args[0])
 		return s.Backends, err
 	})
 	cmd.Use, cmd.Args = "ps SERVICE", serviceRefs(oneArg("SERVICE"))
-	cmd.Long = "List what is behind a service, and why it gets connections or not: used, starting (its\n" +
-		"probes have not succeeded yet), unhealthy (they fail), leaving (it is being detached), draining\n" +
-		"(its node is) or suspended (its node does not answer; used all the same when all others are out).\n" +
-		"CONNECTIONS is how many connections and UDP flows the workloads that are on the node that answers\n" +
-		"have begun to it by the service's addresses, since the rules for it were written there last. Those of\n" +
-		"workloads that are gone, and what comes by published ports, are not among them."
+	cmd.Long = `List the backends of a service. STATE shows whether each one receives new
+connections:
+
+    used       it is active
+    starting   its health check has not passed yet
+    unhealthy  its health check is failing
+    leaving    it is being detached
+    draining   its node is being drained
+    suspended  its node is unreachable; it is used only if no other backend is
+
+CONNECTIONS counts the connections and UDP flows that workloads on the queried
+node have opened to the backend through the virtual IP, since its rules were
+last written there. It excludes workloads that no longer exist, and traffic from
+published ports.`
 	return cmd
 }
 
@@ -167,7 +176,7 @@ func backendState(r overlay.BackendRow) string {
 	switch {
 	case r.Out == "":
 		return "used"
-	case r.Used: // the last resort
+	case r.Used: // used as a last resort
 		return r.Out + ", used"
 	}
 	return r.Out
@@ -176,11 +185,11 @@ func backendState(r overlay.BackendRow) string {
 func serviceRm(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "rm SERVICE...", Aliases: []string{"remove"},
-		Short: "Remove services; what is behind them stays attached",
+		Short: "Remove one or more services; their backends stay attached",
 		Args:  serviceRefs(someArgs("SERVICE")),
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.askAll(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
+		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, ref string) error {
 			err := cl.RemoveService(ctx, ref)
 			if err == nil {
 				c.printf("%s\n", ref)

@@ -12,7 +12,7 @@ import (
 )
 
 const publishHelp = "as 8080:80[" + overlay.ProtocolForm +
-	"] or published=8080,target=80,protocol=tcp,mode=ingress|local,host_ip=IP; without a published port a free one is taken; ranges as 8080-8082:80-82"
+	"] or published=8080,target=80,protocol=tcp,mode=ingress|local,host_ip=IP; accepts ranges such as 8080-8082:80-82, and picks a free port if the published one is omitted"
 
 // serviceFlags are the flags that describe a new service.
 type serviceFlags struct {
@@ -25,28 +25,28 @@ type serviceFlags struct {
 }
 
 func (f *serviceFlags) add(fs *pflag.FlagSet) {
-	word(fs, &f.r.Network, "network", "network",
-		"network of the service, by name or ID (required)", nonEmpty)
-	repeated(fs, &f.ports, "port", "port", "port of the service's addresses as [name:]80[:8080]["+
-		overlay.ProtocolForm+"]; the second is where the workloads listen; default all ports",
+	trimmedFlag(fs, &f.r.Network, "network", "network",
+		"network to create the service in, by name or ID (required)", nonEmpty)
+	repeatedFlag(fs, &f.ports, "port", "port", "port of the virtual IP, as [name:]80[:8080]["+
+		overlay.ProtocolForm+"], where 8080 is the backends' port; all ports if omitted",
 		each(parseServicePort))
-	wordList(fs, &f.r.VIPs, "vip", "ip",
-		"address of the service, one of each family; default free ones", overlay.ParseAddr)
+	listFlag(fs, &f.r.VIPs, "vip", "ip",
+		"virtual IP, at most one per address family; allocated automatically if omitted", overlay.ParseAddr)
 	f.r.Mode = overlay.ModeVIP
-	word(fs, &f.r.Mode, "endpoint-mode", "vip|dnsrr",
-		"what the name stands for: an address of the service's own, or those of its workloads; default vip", parseEndpointMode)
-	repeated(fs, &f.selector, "selector", "key=value",
-		"label of the workloads that belong to it; of several all", parseLabel)
+	trimmedFlag(fs, &f.r.Mode, "endpoint-mode", "vip|dnsrr",
+		"what the service's DNS name resolves to: a virtual IP (vip) or the backends' addresses (dnsrr) (default vip)", parseEndpointMode)
+	repeatedFlag(fs, &f.selector, "selector", "key=value",
+		"use the workloads that have all of these labels as backends", parseLabel)
 	f.health.add(fs, "tcp|http:/path",
-		"probe what is behind it: it takes a connection, or answers GET with 200 to 399",
+		"health check for the backends: a TCP connect, or an HTTP GET that returns 200 to 399",
 		parseHealth)
-	repeatedP(fs, &f.publish, "publish", "p", "port",
-		"host port to forward to the service, "+publishHelp, parseServicePublish)
+	repeatedFlagP(fs, &f.publish, "publish", "p", "port",
+		"publish a port on the nodes, "+publishHelp, parseServicePublish)
 	f.policy.add(fs)
-	repeated(fs, &f.labels, "label", "key=value", "label of the service", parseLabel)
+	repeatedFlag(fs, &f.labels, "label", "key=value", "set a label on the service", parseLabel)
 }
 
-// request is what the flags ask for, once they are parsed.
+// request builds the request from the parsed flags.
 func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.ServiceRequest, error) {
 	r := f.r
 	r.Name, r.Ports = name, slices.Concat(f.ports...)
@@ -54,7 +54,7 @@ func (f *serviceFlags) request(cmd *cobra.Command, name string) (overlay.Service
 	r.Selector, r.Labels = toMap(f.selector), toMap(f.labels)
 	if r.Network == "" {
 		return r, usagef(cmd,
-			"service create needs a network; add --network, `heddle network ls` lists them")
+			"service create requires --network; run `heddle network ls` to list networks")
 	}
 	policy, err := f.policy.update()
 	if err != nil {
@@ -75,22 +75,26 @@ func serviceCreate(c *cli) *cobra.Command {
 	var f serviceFlags
 	var quiet bool
 	cmd := &cobra.Command{
-		Use: "create NAME --network NETWORK", Short: "Make a service and print its ID",
+		Use: "create NAME --network NETWORK", Short: "Create a service",
 		Args: oneArg("NAME"),
-		Long: `Make a service in a network and print its ID. Behind it is what was attached with --service
-NAME, and what has all labels of --selector. Its name, and with --endpoint-mode vip its
-addresses, lead to those of them that are healthy. A port published as ingress is on every
-node; local (or host, Docker's word) is on nodes where a backend runs. Either way backends
-see the client's address.
+		Long: `Create a service in a network and print its ID. Its backends are the workloads
+that were attached with --service NAME, and those that have all the labels in
+--selector.
 
-Without --port, the virtual IP forwards all ports. With --port, it forwards those ports and
-the targets of the published ports.`,
+By default, the service's DNS name resolves to a virtual IP that load-balances
+across the healthy backends. With --endpoint-mode dnsrr, it resolves to their
+addresses. Without --port, the virtual IP forwards all ports. With --port, it
+forwards those ports and the targets of the published ports.
+
+A port published in ingress mode is open on every node (routing mesh). In local
+mode, which Docker calls host, it is open only on nodes that run a backend. Both
+modes preserve the client's source IP.`,
 		Example: `  heddle service create web --network blue -p 8080:80
   heddle service create shop --network blue --port 80:8080 --health http:/ready
   heddle service create dns --network blue --port 53/udp --port 53/tcp --publish 53:53/udp`,
 	}
 	f.add(cmd.Flags())
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print the ID alone, without notes on stderr")
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the service ID, without notes on stderr")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r, err := f.request(cmd, args[0])
 		if err != nil {
@@ -103,7 +107,7 @@ the targets of the published ports.`,
 		c.printf("%s\n", row.ID)
 		if !quiet {
 			c.noteService(row)
-			notePolicy(c, row, f.policy.u)
+			c.notePolicy(row, f.policy.u)
 		}
 		return nil
 	}
@@ -115,26 +119,27 @@ func parseEndpointMode(option, s string) (overlay.EndpointMode, error) {
 	case overlay.ModeVIP, overlay.ModeDNSRR:
 		return m, nil
 	}
-	return "", overlay.Errorf(overlay.Invalid, "%s %q is unknown; use vip or dnsrr", option, s)
+	return "", overlay.Errorf(overlay.Invalid, "invalid %s %q: use vip or dnsrr", option, s)
 }
 
-// noteService says where a service is, which the managers have chosen in part.
+// noteService prints a service's virtual IPs and published ports, which the managers may have
+// chosen, and warns about ports that other processes already use.
 func (c *cli) noteService(s overlay.ServiceRow) {
 	if len(s.VIPs) > 0 {
-		c.note("note: %s has the address %s", s.Name, listed(s.VIPs))
+		c.note("note: %s has the virtual IP %s", s.Name, listed(s.VIPs))
 	}
 	if len(s.Publish) > 0 {
 		c.note("note: %s is published at %s", s.Name, published(publishRows(s.Publish)))
 	}
 	var by []string
-	for i, k := range s.Kept { // in the order of their ports
-		who := cmp.Or(k.Program, "a program") + " on node " + k.Node
+	for i, k := range s.Kept { // sorted by port
+		who := cmp.Or(k.Program, "a process") + " on node " + k.Node
 		if k.At.IsValid() {
 			who += " at " + k.At.String()
 		}
 		by = append(by, who)
 		if i+1 == len(s.Kept) || s.Kept[i+1].Port != k.Port || s.Kept[i+1].Proto != k.Proto {
-			c.note("warning: port %d/%s stays with %s", k.Port, k.Proto, overlay.Several(by))
+			c.note("warning: port %d/%s remains in use by %s", k.Port, k.Proto, overlay.Several(by))
 			by = nil
 		}
 	}

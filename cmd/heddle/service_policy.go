@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// policyFlags are the flags for a service's policy, the same when it is made and changed.
+// policyFlags holds the policy flags shared by service create and service update.
 type policyFlags struct {
 	u       overlay.PolicyUpdate
 	weights []pair[float64]
@@ -21,23 +21,23 @@ type policyFlags struct {
 }
 
 func (f *policyFlags) add(fs *pflag.FlagSet) {
-	word(fs, &f.u.Prefer, "prefer", "local|zone|none", "use only backends on the same node, or on nodes with the same label zone, while one of them is healthy",
+	trimmedFlag(fs, &f.u.Prefer, "prefer", "local|zone|none", "prefer healthy backends on the same node (local) or on nodes with the same zone label (zone)",
 		parseOrNone[overlay.Prefer])
-	word(fs, &f.u.Affinity, "affinity", "client|none",
-		"give all connections from one address the same backend", parseOrNone[overlay.Affinity])
-	wordList(fs, &f.weights, "weight", "workload=number",
-		"share of a backend, from 0.01 to 100; default 1", parseWeight)
-	word(fs, &f.u.SlowStart, "slow-start", "duration",
-		"time in which a new backend's share grows from a tenth to the whole", parseSlowStart)
-	wordList(fs, &f.from, "allow-from", "cidr|any",
-		"all who may call its published ports, by address or subnet", parseAllowFrom)
+	trimmedFlag(fs, &f.u.Affinity, "affinity", "client|none",
+		"session affinity: client sends all connections from one IP to the same backend", parseOrNone[overlay.Affinity])
+	listFlag(fs, &f.weights, "weight", "workload=number",
+		"load balancing weight of a backend, from 0.01 to 100; 1 if omitted", parseWeight)
+	trimmedFlag(fs, &f.u.SlowStart, "slow-start", "duration",
+		"time over which a new backend's weight ramps up from 10% to 100%", parseSlowStart)
+	listFlag(fs, &f.from, "allow-from", "cidr|any",
+		"source allowlist for the published ports: an IP or subnet, or any", parseAllowFrom)
 	optionalBool(fs, &f.u.HideClient, "hide-client",
-		"backends on other nodes see the called node's transit address, not the client's")
+		"do not preserve the source IP: backends on other nodes see the ingress node's transit address")
 	optionalBool(fs, &f.u.ProxyProtocol, "proxy-protocol",
-		"backends expect the PROXY header of a load balancer in front; HTTP probes send one too")
+		"backends expect a PROXY protocol header from an external load balancer; HTTP health checks send one too")
 }
 
-// update is what the flags ask for.
+// update builds the policy update from the parsed flags.
 func (f *policyFlags) update() (overlay.PolicyUpdate, error) {
 	u := f.u
 	if u.Weights = toMap(f.weights); f.from != nil {
@@ -46,19 +46,19 @@ func (f *policyFlags) update() (overlay.PolicyUpdate, error) {
 	for _, from := range f.from {
 		if from == nil && len(f.from) > 1 {
 			return u, overlay.Errorf(overlay.Invalid,
-				"--allow-from any lets everybody call; drop it, or the subnets")
+				"cannot combine --allow-from any with addresses or subnets")
 		}
 		u.AllowFrom = append(u.AllowFrom, from...)
 	}
 	return u, nil
 }
 
-// optionalBool adds a switch that stays nil unless it is given.
+// optionalBool adds a boolean flag whose value stays nil unless the flag is given.
 func optionalBool(fs *pflag.FlagSet, to **bool, name, help string) {
-	word(fs, to, name, "bool", help, func(option, s string) (*bool, error) {
+	trimmedFlag(fs, to, name, "bool", help, func(option, s string) (*bool, error) {
 		on, err := strconv.ParseBool(s)
 		if err != nil {
-			err = overlay.Errorf(overlay.Invalid, "%s=%q is unknown; use true or false", option, s)
+			err = overlay.Errorf(overlay.Invalid, "invalid %s=%q: use true or false", option, s)
 		}
 		return &on, err
 	})
@@ -77,7 +77,7 @@ func parseWeight(option, s string) (pair[float64], error) {
 	name, number, _ := strings.Cut(s, "=")
 	w, err := strconv.ParseFloat(number, 64)
 	if err != nil {
-		err = overlay.Errorf(overlay.Invalid, "%s %q is no weight; write it as web1=3", option, s)
+		err = overlay.Errorf(overlay.Invalid, "invalid %s %q: expected workload=number, such as web1=3", option, s)
 	}
 	return pair[float64]{name, w}, err
 }
@@ -85,12 +85,12 @@ func parseWeight(option, s string) (pair[float64], error) {
 func parseSlowStart(option, s string) (*time.Duration, error) {
 	d, err := time.ParseDuration(s)
 	if err != nil {
-		err = overlay.Errorf(overlay.Invalid, "%s %q is no duration; write it as 30s", option, s)
+		err = overlay.Errorf(overlay.Invalid, "invalid %s %q: expected a duration such as 30s", option, s)
 	}
 	return &d, err
 }
 
-// parseAllowFrom reads a subnet or an address; any is none.
+// parseAllowFrom parses a subnet or an address. It returns nil for "any".
 func parseAllowFrom(option, s string) ([]netip.Prefix, error) {
 	if s == "any" {
 		return nil, nil
@@ -101,12 +101,12 @@ func parseAllowFrom(option, s string) ([]netip.Prefix, error) {
 	p, err := netip.ParsePrefix(s)
 	if err != nil {
 		err = overlay.Errorf(overlay.Invalid,
-			"%s %q is no address or subnet; write it as 192.0.2.0/24", option, s)
+			"invalid %s %q: expected an address or subnet, such as 192.0.2.0/24", option, s)
 	}
 	return []netip.Prefix{p}, err
 }
 
-// policyRow is a policy under the names that its JSON has.
+// policyRow is a policy whose field names match its JSON output.
 type policyRow struct {
 	Prefer        overlay.Prefer     `json:",omitempty"`
 	Affinity      overlay.Affinity   `json:",omitempty"`
@@ -125,15 +125,15 @@ func newPolicyRow(p overlay.Policy) policyRow {
 	return r
 }
 
-// notePolicy says what of a policy that was just set may not be as meant.
-func notePolicy(c *cli, s overlay.ServiceRow, set overlay.PolicyUpdate) {
+// notePolicy warns about likely mistakes in a policy that was just set.
+func (c *cli) notePolicy(s overlay.ServiceRow, set overlay.PolicyUpdate) {
 	if !set.IsZero() && s.Policy.ProxyProtocol && len(s.Policy.AllowFrom) == 0 {
-		c.note("warning: whoever calls %s can claim any address in a PROXY header; name the load balancer with --allow-from", s.Name)
+		c.note("warning: any client of %s can spoof its address in a PROXY header; restrict access to the load balancer with --allow-from", s.Name)
 	}
 	for _, name := range slices.Sorted(maps.Keys(set.Weights)) {
 		if len(s.Backends) > 0 && set.Weights[name] != 1 && !slices.ContainsFunc(s.Backends,
 			func(b overlay.BackendRow) bool { return b.Workload == name }) {
-			c.note("note: no workload %s is behind %s yet; its weight counts when it is",
+			c.note("note: workload %s is not a backend of %s yet; its weight applies once it is",
 				name, s.Name)
 		}
 	}

@@ -10,7 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// serviceRow is a service under the names that its JSON has, so that templates use them too.
+// serviceRow is a service whose field names match its JSON output, so that templates use the same
+// names.
 type serviceRow struct {
 	ID        overlay.ServiceID
 	Name      string
@@ -40,11 +41,12 @@ type portRow struct {
 
 type publishRow struct {
 	Addr   netip.Addr `json:",omitzero"`
-	Port   uint16     `json:",omitempty"` // none while it is not chosen
+	Port   uint16     `json:",omitempty"` // zero until a port is allocated
 	Target uint16
 	Proto  string
 	Mode   overlay.PublishMode `json:",omitempty"`
-	// of a range: so many ports from Port on lead to as many from Target on
+	// Count is the size of a range, which maps ports from Port onwards to ports from Target
+	// onwards.
 	Count uint16 `json:",omitempty"`
 }
 
@@ -73,7 +75,7 @@ func newServiceRow(s overlay.ServiceRow) serviceRow {
 	return r
 }
 
-// publishRows are ports one by one, as scripts know them. More than 256 are ranges.
+// publishRows returns one row per port, as scripts expect. More than 256 ports are kept as ranges.
 func publishRows(all []overlay.Publish) []publishRow {
 	all = overlay.Singly(all)
 	rows := make([]publishRow, len(all))
@@ -83,7 +85,7 @@ func publishRows(all []overlay.Publish) []publishRow {
 	return rows
 }
 
-// newHealthRow shows what is asked for with all that it leaves open, and nothing for nothing.
+// newHealthRow returns a health check with its defaults filled in, or nil if there is none.
 func newHealthRow(h overlay.Health) *healthRow {
 	if h.Kind == "" {
 		return nil
@@ -94,7 +96,7 @@ func newHealthRow(h overlay.Health) *healthRow {
 	}
 }
 
-// orEmpty is a list that JSON shows as one, though nothing is in it.
+// orEmpty replaces a nil slice with an empty one, so that JSON shows [] instead of null.
 func orEmpty[T any](all []T) []T {
 	if all == nil {
 		return []T{}
@@ -165,7 +167,7 @@ func (p publishRow) String() string {
 	return s
 }
 
-// published puts published ports together, for a cell of a table: those in a row are one.
+// published formats published ports for a table cell, merging consecutive ports into ranges.
 func published(rows []publishRow) string {
 	all := make([]overlay.Publish, len(rows))
 	for i, p := range rows {
@@ -179,7 +181,7 @@ func published(rows []publishRow) string {
 	return listed(rows)
 }
 
-// listed puts a cell of a table together; nothing is a dash.
+// listed joins values for a table cell. It returns "-" if there are none.
 func listed[T fmt.Stringer](all []T) string {
 	s := make([]string, len(all))
 	for i, v := range all {

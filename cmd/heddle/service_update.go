@@ -15,16 +15,20 @@ func serviceUpdate(c *cli) *cobra.Command {
 	var f serviceUpdateFlags
 	cmd := &cobra.Command{
 		Use:   "update SERVICE",
-		Short: "Change a service's ports, networks, probes, balancing, selector and labels",
+		Short: "Update a service",
 		Args:  serviceRefs(oneArg("SERVICE")),
-		Long: `Change a service's ports, networks, probes, selector and labels. Its name, mode and addresses
-stay. What is taken away goes before the rest comes: both together replace. --health is given
-whole, with what else there is to say of the probes, and so is --allow-from.
+		Long: `Update a service's ports, networks, health check, load balancing policy,
+selector or labels. Its name, endpoint mode and virtual IPs cannot be changed.
 
-With --network-add the service has its name and an address of its own in a further network, too,
-and a line of its own in heddle service ls. Behind it are workloads of that network: give them a
-place there first, with heddle network connect NETWORK WORKLOAD --service SERVICE on their hosts.
-With --network-rm it leaves one, and what it publishes leads to the network that is left.`,
+Removals are applied before additions, so you can replace a port in one command.
+--health replaces the whole health check, including its --health-* settings.
+--allow-from replaces the whole allowlist.
+
+--network-add gives the service its DNS name and a separate virtual IP in
+another network, and a separate row in "heddle service ls". Its backends there
+must be attached to that network, so first run "heddle network connect NETWORK
+WORKLOAD --service SERVICE" on their hosts. After --network-rm, published ports
+forward to the remaining network.`,
 		Example: `  heddle service update shop --port-rm 80 --port-add 80:8081
   heddle service update shop --network-add green --network-rm blue
   heddle service update blue/shop --publish-add 8080:80 --health none`,
@@ -35,7 +39,7 @@ With --network-rm it leaves one, and what it publishes leads to the network that
 		if err != nil {
 			return err
 		}
-		row, err := ask(c, cmd,
+		row, err := callDaemon(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.ServiceRow, error) {
 				return cl.UpdateService(ctx, args[0], u)
 			})
@@ -44,9 +48,9 @@ With --network-rm it leaves one, and what it publishes leads to the network that
 		}
 		c.printf("%s\n", row.Name)
 		for _, network := range u.Networks {
-			noteNoBackends(c, cmd, string(network), row.Name)
+			c.noteNoBackends(cmd, string(network), row.Name)
 		}
-		notePolicy(c, row, u.Policy)
+		c.notePolicy(row, u.Policy)
 		if len(u.Publish) > 0 {
 			c.noteService(overlay.ServiceRow{Name: row.Name, Publish: row.Publish, Kept: row.Kept})
 		}
@@ -55,14 +59,15 @@ With --network-rm it leaves one, and what it publishes leads to the network that
 	return cmd
 }
 
-// noteNoBackends says what to do where nothing is behind a service that came into a network.
-func noteNoBackends(c *cli, cmd *cobra.Command, network, service string) {
-	row, err := ask(c, cmd,
+// noteNoBackends suggests a fix if a service has no backends in a network that it was just added
+// to.
+func (c *cli) noteNoBackends(cmd *cobra.Command, network, service string) {
+	row, err := callDaemon(c, cmd,
 		func(ctx context.Context, cl *local.Client) (overlay.ServiceRow, error) {
 			return cl.Service(ctx, network+"/"+service)
 		})
 	if err == nil && len(row.Backends) == 0 {
-		c.note("note: nothing is behind %s in network %s yet; run `heddle network connect %s WORKLOAD --service %s` on the hosts of its workloads",
+		c.note("note: %s has no backends in network %s yet; run `heddle network connect %s WORKLOAD --service %s` on the hosts of its workloads",
 			service, network, network, service)
 	}
 }
@@ -80,27 +85,28 @@ type serviceUpdateFlags struct {
 }
 
 func (f *serviceUpdateFlags) add(fs *pflag.FlagSet) {
-	repeated(fs, &f.ports, "port-add", "port",
-		"port to add, as [name:]80[:8080]["+overlay.ProtocolForm+"]", each(parseServicePort))
-	repeated(fs, &f.dropPorts, "port-rm", "port",
-		"port to take away, as 80["+overlay.ProtocolForm+"]", each(parseProtoPort))
-	repeated(fs, &f.publish, "publish-add", "port", "port of hosts to add, "+publishHelp,
+	repeatedFlag(fs, &f.ports, "port-add", "port",
+		"add a port to the virtual IP, as [name:]80[:8080]["+overlay.ProtocolForm+"]", each(parseServicePort))
+	repeatedFlag(fs, &f.dropPorts, "port-rm", "port",
+		"remove a port from the virtual IP, as 80["+overlay.ProtocolForm+"]", each(parseProtoPort))
+	repeatedFlag(fs, &f.publish, "publish-add", "port", "add a published port, "+publishHelp,
 		parseServicePublish)
-	repeated(fs, &f.dropPublish, "publish-rm", "port",
-		"port of hosts to take away, as 8080["+overlay.ProtocolForm+"]", each(parseProtoPort))
-	wordList(fs, &f.u.Networks, "network-add", "network",
-		"network in which the service is, too, from now on", parseNetworkRef)
-	wordList(fs, &f.u.DropNetworks, "network-rm", "network",
-		"network in which it is no more", parseNetworkRef)
-	repeated(fs, &f.selector, "selector", "key=value",
-		"label of the workloads that belong to it, instead of all there were", parseLabel)
+	repeatedFlag(fs, &f.dropPublish, "publish-rm", "port",
+		"remove a published port, as 8080["+overlay.ProtocolForm+"]", each(parseProtoPort))
+	listFlag(fs, &f.u.Networks, "network-add", "network",
+		"add the service to a network", parseNetworkRef)
+	listFlag(fs, &f.u.DropNetworks, "network-rm", "network",
+		"remove the service from a network", parseNetworkRef)
+	repeatedFlag(fs, &f.selector, "selector", "key=value",
+		"replace the selector: use the workloads that have all of these labels as backends", parseLabel)
 	fs.BoolVar(&f.selectNone, "no-selector", false,
-		"only what was attached with --service belongs to it")
+		"remove the selector: only workloads attached with --service are backends")
 	f.health.add(fs, "tcp|http:/path|none",
-		"probe what is behind it, instead of as before; none probes no longer", parseNewHealth)
+		"replace the health check for the backends; none removes it", parseNewHealth)
 	f.policy.add(fs)
-	repeated(fs, &f.labels, "label", "key=value", "label to set", parseLabel)
-	repeated(fs, &f.u.DropLabels, "label-rm", "key", "label to take away", nonEmpty)
+	repeatedFlag(fs, &f.labels, "label", "key=value", "add or update a label", parseLabel)
+	repeatedFlag(fs, &f.u.DropLabels, "label-rm", "key", "remove a label", nonEmpty)
+	addAlias(fs, "label", "label-add")
 }
 
 func parseNetworkRef(option, s string) (overlay.NetworkID, error) {
@@ -108,7 +114,7 @@ func parseNetworkRef(option, s string) (overlay.NetworkID, error) {
 	return overlay.NetworkID(s), err
 }
 
-// update is what the flags ask for.
+// update builds the update from the parsed flags.
 func (f *serviceUpdateFlags) update(cmd *cobra.Command) (u overlay.ServiceUpdate, err error) {
 	u = f.u
 	u.Ports, u.Publish = slices.Concat(f.ports...), overlay.Singly(slices.Concat(f.publish...))
@@ -118,7 +124,7 @@ func (f *serviceUpdateFlags) update(cmd *cobra.Command) (u overlay.ServiceUpdate
 	if f.selectNone {
 		if len(f.selector) > 0 {
 			return u, usagef(cmd,
-				"--selector and --no-selector contradict each other; use one of them")
+				"cannot use both --selector and --no-selector")
 		}
 		u.Selector = map[string]string{}
 	}

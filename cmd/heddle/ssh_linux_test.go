@@ -16,8 +16,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// sshHost is an sshd of the test's own on a loopback port, and an ssh that knows it. Hosts are names
-// in ssh's configuration: each has a key, and with it an environment on the far side.
+// sshHost is a private sshd on a loopback port, with an ssh wrapper configured for it. Each host is
+// an alias in ssh's configuration with its own key, which selects the remote environment.
 type sshHost struct {
 	dir string
 }
@@ -43,7 +43,7 @@ func (h sshHost) key(t *testing.T, name string) (public string) {
 	return strings.TrimSpace(string(text))
 }
 
-// runs counts how often ssh was started since the last call.
+// runs returns how often ssh was started since the last call.
 func (h sshHost) runs(t *testing.T) int {
 	t.Helper()
 	text, err := os.ReadFile(h.path("runs"))
@@ -56,7 +56,7 @@ func (h sshHost) runs(t *testing.T) int {
 	return strings.Count(string(text), "\n")
 }
 
-// startSSH serves the hosts, whose environments are as authorized_keys has them: sshd(8).
+// startSSH starts the server. hosts maps each alias to its authorized_keys options; see sshd(8).
 func startSSH(t *testing.T, hosts map[string]string) sshHost {
 	t.Helper()
 	h := sshHost{t.TempDir()}
@@ -83,7 +83,7 @@ func startSSH(t *testing.T, hosts map[string]string) sshHost {
 	h.write(t, "sshd_config", fmt.Sprintf("ListenAddress 127.0.0.1:%d\nHostKey %s\nAuthorizedKeysFile %s\n"+
 		"PermitUserEnvironment yes\nPermitRootLogin yes\nStrictModes no\nPasswordAuthentication no\nPidFile none\n",
 		port, h.path("host"), h.path("allowed")), 0o600)
-	if os.Geteuid() == 0 { // sshd locks itself in there; its service makes it
+	if os.Geteuid() == 0 { // sshd's privilege separation directory, normally created by its service
 		if err := os.MkdirAll("/run/sshd", 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -112,12 +112,12 @@ func startSSH(t *testing.T, hosts map[string]string) sshHost {
 			return h
 		}
 		if time.Now().After(end) {
-			t.Fatalf("sshd does not answer: %v", err)
+			t.Fatalf("sshd is not listening: %v", err)
 		}
 	}
 }
 
-// A daemon is asked through ssh as it is on its host, with one connection for each command.
+// Commands behave the same over SSH as locally, and use one connection each.
 func TestAnotherHostsDaemon(t *testing.T) {
 	testenv.NeedTools(t, "/usr/sbin/sshd", "ssh")
 	d := startFake(t)
@@ -129,7 +129,7 @@ func TestAnotherHostsDaemon(t *testing.T) {
 	if err := os.Symlink(exe, filepath.Join(bin, "heddle")); err != nil {
 		t.Fatal(err)
 	}
-	noise := filepath.Join(bin, "noise") // which bash reads at its start
+	noise := filepath.Join(bin, "noise") // bash sources it at startup
 	if err := os.WriteFile(noise, []byte("echo Welcome to this host\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -148,13 +148,13 @@ func TestAnotherHostsDaemon(t *testing.T) {
 		"network rm red nosuch", "attach web --network blue", "endpoint ls --filter service=shop",
 	} {
 		wantCode, wantOut, wantErr := d.exec(t.Context(), "", nil, strings.Fields(line)...)
-		want := d.asked()
+		want := d.takeRequests()
 		code, stdout, stderr := exec("-H ssh://n1 " + line)
 		if code != wantCode || stdout != wantOut || stderr != wantErr {
 			t.Errorf("%s: exit %d, stdout %q, stderr %q\nwant %d, %q, %q", line, code, stdout, stderr, wantCode, wantOut, wantErr)
 		}
-		if got := d.asked(); len(want) == 0 || strings.Join(got, "\n") != strings.Join(want, "\n") {
-			t.Errorf("%s asks %q, want %q", line, got, want)
+		if got := d.takeRequests(); len(want) == 0 || strings.Join(got, "\n") != strings.Join(want, "\n") {
+			t.Errorf("%s sent %q, want %q", line, got, want)
 		}
 		if n := h.runs(t); n != 1 {
 			t.Errorf("%s runs ssh %d times", line, n)
@@ -163,19 +163,22 @@ func TestAnotherHostsDaemon(t *testing.T) {
 
 	for host, want := range map[string]string{
 		"ssh://n1" + d.socket: "",
-		"ssh://idle":          "heddle: ssh://idle: no heddle daemon answers on /nowhere/heddle.sock; start it",
-		"ssh://bare":          "heddle: ssh://bare has no heddle in the PATH of its ssh; install it there; ssh says: ",
-		"ssh://changed":       "heddle: ssh does not know the key by which ssh://changed answers; ",
-		"ssh://stranger":      "heddle: ssh does not get to ssh://stranger: ",
-		"ssh://n1:1":          "heddle: ssh does not get to ssh://n1:1: ssh: connect to host 127.0.0.1 port 1: Connection refused",
+		"ssh://idle":          "heddle: ssh://idle: ",
+		"ssh://bare":          "heddle: heddle was not found in the PATH on ssh://bare; install it there; ssh reported: ",
+		"ssh://changed":       "heddle: cannot verify the host key of ssh://changed; ",
+		"ssh://stranger":      "heddle: failed to connect to ssh://stranger: ",
+		"ssh://n1:1":          "heddle: failed to connect to ssh://n1:1: ssh: connect to host 127.0.0.1 port 1: Connection refused",
 	} {
 		code, _, stderr := exec("-H " + host + " network ls")
+		if host == "ssh://idle" && !strings.Contains(stderr, "/nowhere/heddle.sock; start it") {
+			t.Errorf("%s: %q lacks the remote socket and the remedy", host, stderr)
+		}
 		if code == 0 != (want == "") || !strings.HasPrefix(stderr, want) || strings.Count(stderr, "\n") > 1 {
 			t.Errorf("%s: exit %d, %q, want %q", host, code, stderr, want)
 		}
 	}
 	h.runs(t)
-	var there target // as the dashboard asks it: several things at the same time
+	var there target // used concurrently, as by the dashboard
 	there.env = func(string) string { return "" }
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	there.flags(fs)
@@ -186,7 +189,7 @@ func TestAnotherHostsDaemon(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer there.hangUp()
+	defer there.close()
 	var asked sync.WaitGroup
 	for range 8 {
 		asked.Go(func() {
@@ -199,11 +202,11 @@ func TestAnotherHostsDaemon(t *testing.T) {
 	}
 	asked.Wait()
 	if n := h.runs(t); n != 1 {
-		t.Errorf("calls at the same time make %d connections, want one", n)
+		t.Errorf("concurrent requests opened %d connections, want 1", n)
 	}
 
 	t.Setenv("PATH", "/nowhere")
-	if code, _, stderr := exec("-H ssh://n1 status"); code != 1 || !strings.Contains(stderr, "install OpenSSH's client") {
+	if code, _, stderr := exec("-H ssh://n1 status"); code != 1 || !strings.Contains(stderr, "install the OpenSSH client") {
 		t.Errorf("without ssh: exit %d, %q", code, stderr)
 	}
 }

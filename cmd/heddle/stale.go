@@ -10,19 +10,19 @@ import (
 
 const staleFlag = "stale"
 
-// staleable gives verbs that read from the managers the flag to read the node's own copy.
-func staleable(cmds ...*cobra.Command) {
+// addStaleFlag adds --stale to commands that normally read from the managers.
+func addStaleFlag(cmds ...*cobra.Command) {
 	for _, cmd := range cmds {
 		cmd.Flags().Bool(staleFlag, false,
-			"read this node's own copy, which may be old and lacks networks it has no part in; needs no manager")
+			"read this node's cached state instead of asking a manager; may be outdated, and omits networks that the node does not participate in")
 	}
 }
 
-// noteStale says how old the copy is, before it is printed.
+// noteStale prints the age of the cached state.
 func (c *cli) noteStale(held overlay.Copy) {
-	age := "a manager was heard of " + held.Age.Round(time.Second).String() + " ago"
+	age := "last contact with a manager was " + held.Age.Round(time.Second).String() + " ago"
 	if held.Age < 0 {
-		age = "no manager was heard of since the daemon's start"
+		age = "no contact with a manager since the daemon started"
 	}
-	c.note("this node's copy of revision %d; %s", held.Revision, age)
+	c.note("showing this node's cached state at revision %d; %s", held.Revision, age)
 }

@@ -19,13 +19,13 @@ import (
 func statusCmd(c *cli) *cobra.Command {
 	var f format
 	cmd := &cobra.Command{
-		Use: "status", Short: "Show this node as it sees itself and the others; needs no manager",
+		Use: "status", Short: "Show the status of this node and its peers",
 		Args: noArgs,
 	}
-	parsed(cmd.Flags(), &f, "format", "json|TEMPLATE", "print JSON, or by a Go template",
+	valueFlagP(cmd.Flags(), &f, "format", "f", "json|TEMPLATE", "output format: JSON or a Go template",
 		parseFormat)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		s, err := ask(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Status, error) {
+		s, err := callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (overlay.Status, error) {
 			return cl.Status(ctx)
 		})
 		switch {
@@ -41,24 +41,24 @@ func statusCmd(c *cli) *cobra.Command {
 	return cmd
 }
 
-// printStatus prints what is there: a heading and a table for each.
+// printStatus prints a summary, followed by a table for each section that has rows.
 func (c *cli) printStatus(s overlay.Status) error {
 	if !s.Member && s.Cluster != "" {
-		c.printf("%s takes no part in its cluster %s\n", s.Name, shorten(s.Cluster))
+		c.printf("%s is not participating in its cluster %s\n", s.Name, shorten(s.Cluster))
 		c.problems(s)
 		return nil
 	}
 	if !s.Member {
-		c.printf("%s is in no cluster; `heddle init` makes one, `heddle join` brings it into one\n",
+		c.printf("%s is not in a cluster; create one with `heddle init`, or join one with `heddle join`\n",
 			s.Name)
 		c.problems(s)
-		return section(c, "endpoints of this node", endpointRows(s.Endpoints), endpointColumns...)
+		return section(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...)
 	}
 	c.printf("node       %s (%s), %s, %s\n", s.Name, s.Node.Short(), s.Role, s.Addr)
 	c.printf("data path  %s\n", s.DataPath)
 	c.printf("cluster    %s, revision %d, %s\n", shorten(s.Cluster), s.Revision,
-		following(s.Managers))
-	c.printf("here       networks: %d, endpoints: %d, heddle %s\n", s.Networks, len(s.Endpoints),
+		managerConnection(s.Managers))
+	c.printf("local      networks: %d, endpoints: %d, heddle %s\n", s.Networks, len(s.Endpoints),
 		s.Version)
 	c.problems(s)
 	return errors.Join(
@@ -83,11 +83,11 @@ func (c *cli) printStatus(s overlay.Status) error {
 			}),
 			text("LAST PROBE", func(p overlay.PeerStatus) string { return c.since(p.LastProbe) }),
 			text("RTT", func(p overlay.PeerStatus) string { return rtt(p.RTT) })),
-		section(c, "endpoints of this node", endpointRows(s.Endpoints), endpointColumns...),
-		section(c, "keys of the cluster", s.Keys,
+		section(c, "local endpoints", endpointRows(s.Endpoints), endpointColumns...),
+		section(c, "cluster keys", s.Keys,
 			text("KEY", func(k overlay.KeyRow) string { return k.Key }),
 			text("MADE", func(k overlay.KeyRow) string { return c.since(k.Made) }),
-			text("REPLACED", c.replaced)),
+			text("REPLACED", c.nextRotation)),
 		section(c, "counters", slices.Sorted(maps.Keys(s.Counters)),
 			text("WHAT", func(k string) string { return k }),
 			text("COUNT", func(k string) string { return strconv.FormatUint(s.Counters[k], 10) })))
@@ -102,7 +102,7 @@ func (c *cli) problems(s overlay.Status) {
 	}
 }
 
-// section prints a titled table, or nothing where there are no rows.
+// section prints a table with a title, or nothing if there are no rows.
 func section[T any](c *cli, title string, rows []T, columns ...column[T]) error {
 	if len(rows) == 0 {
 		return nil
@@ -111,25 +111,25 @@ func section[T any](c *cli, title string, rows []T, columns ...column[T]) error 
 	return printTable(c, rows, columns, shorten)
 }
 
-// following says where this node has its facts from.
-func following(managers []overlay.ManagerStatus) string {
+// managerConnection describes which manager this node receives the cluster state from.
+func managerConnection(managers []overlay.ManagerStatus) string {
 	for _, m := range managers {
 		if m.Following {
-			return fmt.Sprintf("follows %s (%s)", m.Name, m.Addr)
+			return fmt.Sprintf("connected to %s (%s)", m.Name, m.Addr)
 		}
 	}
-	return "no manager answers: what is attached goes on, and so do attach and detach inside the leases"
+	return "no manager is reachable; workloads keep running, and attach and detach work within existing leases"
 }
 
-// replaced is when a key is to be replaced by itself.
-func (c *cli) replaced(k overlay.KeyRow) string {
+// nextRotation describes when a key will be rotated automatically.
+func (c *cli) nextRotation(k overlay.KeyRow) string {
 	switch left := k.Due.Sub(c.now()); {
 	case k.Due.IsZero():
 		return "when asked for"
 	case left <= 0:
 		return "now"
 	default:
-		return "in " + rough(left)
+		return "in " + roughDuration(left)
 	}
 }
 

@@ -20,17 +20,22 @@ func supportBundleCmd(c *cli) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "support-bundle [FILE]",
-		Short: "Gather what is needed to find a fault into one archive",
+		Short: "Collect diagnostic information into an archive",
 		Args:  cobra.MaximumNArgs(1),
-		Long: `Write one archive with what somebody needs to know who is to find a fault of heddle on this host:
-what doctor, status and events say, metrics, the log, and the kernel's links, routes and rules. It takes
-10 s at most, also where the daemon is down or hangs. Keys and tokens are removed; names, addresses and
-labels are in it: look before you publish it. FILE is named after the host and the time unless you name
-it; - is stdout.`,
+		Long: `Collect diagnostic information about this host into an archive for a bug report.
+It contains the output of doctor, status and events, the metrics, the log, and
+the kernel's interfaces, routes and rules. The command takes at most 10 seconds,
+even if the daemon is down or hung.
+
+Keys and tokens are redacted, but names, addresses and labels are not, so review
+the archive before you share it.
+
+By default, FILE is named after the host and the time. If FILE is -, the archive
+is written to stdout.`,
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "replace FILE if it is there")
+	cmd.Flags().BoolVarP(&force, "force", "f", false, "overwrite FILE if it exists")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := c.target.needsHost("support-bundle"); err != nil {
+		if err := c.target.requireLocal("support-bundle"); err != nil {
 			return err
 		}
 		client, err := c.target.daemon(cmd.Context())
@@ -38,7 +43,7 @@ it; - is stdout.`,
 			return err
 		}
 		if os.Geteuid() != 0 {
-			c.note("without root much is missing: type it again as root")
+			c.note("the archive will be incomplete; run this command as root to collect everything")
 		}
 		name, _ := os.Hostname()
 		path := fmt.Sprintf("heddle-support-%s-%s.tar.gz", name, c.now().Format("20060102-150405"))
@@ -53,7 +58,7 @@ it; - is stdout.`,
 			return write(c.out)
 		}
 		if err := newFile(path, force, write); err != nil {
-			return fmt.Errorf("no archive was written: %w", err)
+			return fmt.Errorf("failed to write the archive: %w", err)
 		}
 		c.printf("%s\n", path)
 		return nil
@@ -61,26 +66,27 @@ it; - is stdout.`,
 	return cmd
 }
 
-// daemonParts are what the daemon says, each as it is where it does not answer.
+// daemonParts returns the parts of the archive that come from the daemon. Each one can fail
+// independently.
 func daemonParts(client *local.Client) []support.Part {
-	hour := event.Request{Since: time.Now().Add(-24 * time.Hour), Local: true}
+	lastDay := event.Request{Since: time.Now().Add(-24 * time.Hour), Local: true}
 	return []support.Part{
 		{Name: "version.json", Read: func(context.Context) ([]byte, error) {
 			return json.MarshalIndent(thisVersion(), "", "  ")
 		}},
-		answerOf("status.json", client.Status),
-		answerOf("doctor.json", client.Doctor),
-		answerOf("cluster.json", client.Copy),
-		answerOf("events.json", func(ctx context.Context) (event.Page, error) {
-			return client.Events(ctx, hour)
+		jsonPart("status.json", client.Status),
+		jsonPart("doctor.json", client.Doctor),
+		jsonPart("cluster.json", client.Copy),
+		jsonPart("events.json", func(ctx context.Context) (event.Page, error) {
+			return client.Events(ctx, lastDay)
 		}),
-		textOf(client, "metrics.txt", "/metrics"),
-		textOf(client, "slowest-rounds.txt", "/debug/rounds"),
-		textOf(client, "goroutines.txt", "/debug/pprof/goroutine?debug=2"),
+		textPart(client, "metrics.txt", "/metrics"),
+		textPart(client, "slowest-rounds.txt", "/debug/rounds"),
+		textPart(client, "goroutines.txt", "/debug/pprof/goroutine?debug=2"),
 	}
 }
 
-func answerOf[T any](name string, ask func(context.Context) (T, error)) support.Part {
+func jsonPart[T any](name string, ask func(context.Context) (T, error)) support.Part {
 	return support.Part{Name: name, Read: func(ctx context.Context) ([]byte, error) {
 		v, err := ask(ctx)
 		if err != nil {
@@ -90,8 +96,8 @@ func answerOf[T any](name string, ask func(context.Context) (T, error)) support.
 	}}
 }
 
-// textOf is what the daemon has at a path of its socket.
-func textOf(client *local.Client, name, path string) support.Part {
+// textPart returns a part that holds the daemon's response for an API path.
+func textPart(client *local.Client, name, path string) support.Part {
 	return support.Part{Name: name, Read: func(ctx context.Context) ([]byte, error) {
 		resp, err := client.Send(ctx, "GET", path, nil)
 		if err != nil {

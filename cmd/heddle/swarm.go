@@ -18,18 +18,18 @@ import (
 func swarmCmd(c *cli) *cobra.Command {
 	var network string
 	cmd := &cobra.Command{
-		Use: "install --network NETWORK", Short: "Let this host's tasks of a swarm use a network",
-		Long: `Give this host's Docker the plugin heddle-swarm and the configuration of a network. Type it on
-each host of the swarm. On a manager of the swarm it also makes NETWORK-swarm, which services
-and stacks name.`,
+		Use: "install --network NETWORK", Short: "Make a network available to Docker Swarm tasks on this host",
+		Long: `Install the heddle-swarm plugin and a network's configuration in this host's
+Docker. Run this command on every host of the swarm. On a swarm manager, it also
+creates the Docker network NETWORK-swarm for services and stacks to use.`,
 		Example: `  heddle swarm install --network blue
   docker service create --name web --network blue-swarm nginx`,
 		Args: noArgs,
 	}
-	word(cmd.Flags(), &network, "network", "network", "network, by name or ID (required)", nonEmpty)
-	socket := cmd.Flags().String("docker-socket", "/run/docker.sock", "`path` of Docker's socket")
+	trimmedFlag(cmd.Flags(), &network, "network", "network", "network to make available, by name or ID (required)", nonEmpty)
+	socket := cmd.Flags().String("docker-socket", "/run/docker.sock", "`path` of the Docker socket")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		n, err := networkToInstall(c, cmd, network)
+		n, err := c.networkToInstall(cmd, network)
 		if err != nil {
 			return err
 		}
@@ -51,10 +51,10 @@ and stacks name.`,
 		}
 		return nil
 	}
-	return group("swarm", "Use networks with the services of Docker Swarm", cmd)
+	return group("swarm", "Use heddle networks with Docker Swarm services", cmd)
 }
 
-// forEngine is what an engine is told of a network.
+// forEngine converts a network to the form that the container engine client takes.
 func forEngine(row overlay.NetworkRow) overlay.Network {
 	n := overlay.Network{ID: row.ID, NetworkSpec: overlay.NetworkSpec{
 		Name: row.Name, IPv4: row.EnableIPv4, IPv6: row.EnableIPv6, Internal: row.Internal,
@@ -65,19 +65,19 @@ func forEngine(row overlay.NetworkRow) overlay.Network {
 	return n
 }
 
-// staticProgram is this program, if it runs without any other file.
+// staticProgram returns the contents of this binary, or an error if it is not statically linked.
 func staticProgram() ([]byte, error) {
 	cgo := debug.BuildSetting{Key: "CGO_ENABLED", Value: "1"}
 	if info, ok := debug.ReadBuildInfo(); ok && slices.Contains(info.Settings, cgo) {
-		return nil, overlay.Errorf(overlay.Unsupported, "this build of heddle needs the C library, which Docker's plugins lack; use a package, or build with CGO_ENABLED=0")
+		return nil, overlay.Errorf(overlay.Unsupported, "this build of heddle needs the C library, which is not available to Docker plugins; install a release package, or build with CGO_ENABLED=0")
 	}
 	return os.ReadFile("/proc/self/exe")
 }
 
-// serveSwarm is the program of the plugin, in the file system that Docker has made for it. It ends
-// with ctx.
+// serveSwarm runs the Swarm plugin, inside the file system that Docker created for it, until ctx is
+// done.
 func serveSwarm(ctx context.Context) error {
-	_ = os.Remove(docker.DefaultSocket) // of its last run
+	_ = os.Remove(docker.DefaultSocket) // left by the previous run
 	l, err := net.Listen("unix", docker.DefaultSocket)
 	if err != nil {
 		return err

@@ -14,45 +14,45 @@ import (
 	"github.com/heddle-net/heddle/overlay/local"
 )
 
-// target is whose daemon the command line asks.
+// target selects the daemon that a command connects to.
 type target struct {
-	env      func(string) string
-	contexts contexts
-	quiet    bool          // ssh asks nobody for a password
-	patience time.Duration // with a daemon that is asked for names by TAB, at least
+	env               func(string) string
+	contexts          contexts
+	quiet             bool          // ssh must not prompt for a password
+	minCompletionTime time.Duration // lower bound for the shell completion timeout
 
 	flagSet       *pflag.FlagSet
-	socket        string // of this host's daemon
-	host, context string // as the flags have them
+	socket        string // socket of this host's daemon
+	host, context string // values of --host and --context
 
-	client *local.Client // once there is one: all calls of a command share its connection
-	first  chan net.Conn // through ssh, until the client takes it
+	client *local.Client // created on first use; all requests of a command share its connection
+	first  chan net.Conn // holds the first SSH connection until the client takes it
 }
 
 func (t *target) flags(fs *pflag.FlagSet) {
 	t.flagSet = fs
 	socket := cmp.Or(t.env("HEDDLE_SOCKET"), local.DefaultSocket)
-	fs.StringVar(&t.socket, "socket", socket, "`path` of the daemon's socket (HEDDLE_SOCKET)")
+	fs.StringVar(&t.socket, "socket", socket, "`path` of the daemon socket (env HEDDLE_SOCKET)")
 	fs.Lookup("socket").DefValue = local.DefaultSocket
 	fs.StringVarP(&t.host, "host", "H", "",
-		"`url` of the daemon to ask: ssh://user@host or unix://path (HEDDLE_HOST)")
+		"`url` of the daemon to connect to: ssh://user@host or unix://path (env HEDDLE_HOST)")
 	fs.StringVar(&t.context, "context", "",
-		"`name` of the context whose daemon is asked (HEDDLE_CONTEXT)")
+		"`name` of the context to use (env HEDDLE_CONTEXT)")
 }
 
-// hostLetter adds -H to a verb that has a --host of its own.
-func (t *target) hostLetter(fs *pflag.FlagSet) {
-	fs.StringVarP(&t.host, "daemon-host", "H", "", "`url` of the daemon to ask")
+// addHostShorthand adds -H to a command whose own --host flag hides the global one.
+func (t *target) addHostShorthand(fs *pflag.FlagSet) {
+	fs.StringVarP(&t.host, "daemon-host", "H", "", "`url` of the daemon to connect to")
 	fs.Lookup("daemon-host").Hidden = true
 }
 
-// chosen is the host whose daemon is asked.
+// chosen returns the address of the selected daemon.
 func (t *target) chosen() (sshdial.Host, error) {
 	name, err := t.contextInUse()
 	switch {
 	case err != nil:
 		return sshdial.Host{}, err
-	case name != thisHost || t.context != "":
+	case name != defaultContext || t.context != "":
 		return t.contextHost(name)
 	case t.host != "":
 		return sshdial.Parse("--host", t.host)
@@ -62,31 +62,31 @@ func (t *target) chosen() (sshdial.Host, error) {
 	return sshdial.Host{Socket: t.socket}, nil
 }
 
-// contextInUse goes through what says whom to ask, in Docker's order: flags, HEDDLE_HOST,
-// HEDDLE_CONTEXT, `heddle context use`. HEDDLE_SOCKET stands where HEDDLE_HOST does. What names a
-// daemon itself is of the context of this host.
+// contextInUse returns the name of the selected context. The precedence is Docker's: flags,
+// HEDDLE_HOST (or HEDDLE_SOCKET), HEDDLE_CONTEXT, then `heddle context use`. A setting that names a
+// daemon directly selects the default context.
 func (t *target) contextInUse() (string, error) {
 	socket := t.flagSet.Changed("socket")
 	switch {
 	case t.host != "" && t.context != "", socket && t.host+t.context != "":
-		return "", &usageError{errors.New("--host, --context and --socket exclude each other; use one of them"), "heddle"}
+		return "", &usageError{errors.New("cannot use more than one of --host, --context and --socket"), "heddle"}
 	case t.context != "":
 		return t.context, nil
 	case t.host != "", socket, t.env("HEDDLE_HOST") != "", t.env("HEDDLE_SOCKET") != "":
-		return thisHost, nil
+		return defaultContext, nil
 	}
 	return cmp.Or(t.env("HEDDLE_CONTEXT"), t.contexts.current()), nil
 }
 
 func (t *target) contextHost(name string) (sshdial.Host, error) {
-	if name == thisHost {
+	if name == defaultContext {
 		return sshdial.Host{Socket: t.socket}, nil
 	}
 	return t.contexts.host(name)
 }
 
-// daemon is a client of the daemon that the command line asks. It has a connection where ssh makes
-// it: ssh may ask for a password, which nothing else may write over.
+// daemon returns a client for the selected daemon. Over SSH it connects immediately, so that
+// progress output cannot overwrite ssh's password prompt.
 func (t *target) daemon(ctx context.Context) (*local.Client, error) {
 	if t.client != nil {
 		t.client.Stale, t.client.Waiting = nil, nil
@@ -117,8 +117,8 @@ func (t *target) daemon(ctx context.Context) (*local.Client, error) {
 	return t.client, nil
 }
 
-// hangUp ends the connection of a command.
-func (t *target) hangUp() {
+// close closes the connection to the daemon.
+func (t *target) close() {
 	if t.client != nil {
 		t.client.Close()
 	}
@@ -129,11 +129,11 @@ func (t *target) hangUp() {
 	}
 }
 
-// needsHost refuses what works on this host alone, where another one is asked.
-func (t *target) needsHost(what string) error {
+// requireLocal returns an error if the selected daemon is remote. what names the operation.
+func (t *target) requireLocal(what string) error {
 	host, err := t.chosen()
 	if err != nil || host.SSH == "" {
 		return err
 	}
-	return overlay.Errorf(overlay.Unsupported, "%s needs the host itself, and this would ask %s; log in there, or add --context %s for this host", what, host, thisHost)
+	return overlay.Errorf(overlay.Unsupported, "%s works only on the local host, but the selected daemon is %s; log in to that host, or use --context %s for this one", what, host, defaultContext)
 }

@@ -10,13 +10,13 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// shownBy is what a terminal gets, and what a pipe gets, from f.
+// shownBy returns the output of f on a terminal and on a pipe.
 func shownBy(t *testing.T, env map[string]string, f func(*cli)) (onTerminal, piped string) {
 	t.Helper()
 	read := func(from, to *os.File) string {
 		c := &cli{out: to, err: to, env: func(k string) string { return env[k] }}
 		f(c)
-		if _, err := to.WriteString("\x04"); err != nil { // the end
+		if _, err := to.WriteString("\x04"); err != nil { // marks the end of the output
 			t.Fatal(err)
 		}
 		var all strings.Builder
@@ -41,12 +41,12 @@ func shownBy(t *testing.T, env map[string]string, f func(*cli)) (onTerminal, pip
 	return read(screen, in), read(from, to)
 }
 
-// What takes longer than a second is said once, and each later change, on a terminal. What is quick is
-// not, and a pipe gets nothing of it.
+// On a terminal, an operation that takes longer than a second shows its progress and each later
+// change. Quick operations and pipes show nothing.
 func TestWaiting(t *testing.T) {
 	for _, tc := range []struct {
 		term  string
-		steps string // what is waited for, each for 600 ms
+		steps string // what the operation waits for, 600 ms each
 		want  string
 	}{
 		{"xterm", "a", ""},
@@ -58,11 +58,11 @@ func TestWaiting(t *testing.T) {
 			synctest.Test(t, func(*testing.T) {
 				w := c.startWaiter()
 				for _, s := range strings.Fields(tc.steps) {
-					w.say(s)
+					w.update(s)
 					time.Sleep(600 * time.Millisecond)
 				}
 				w.stop()
-				w.say("nothing")
+				w.update("nothing")
 				time.Sleep(2 * time.Second)
 			})
 		})
@@ -72,7 +72,7 @@ func TestWaiting(t *testing.T) {
 	}
 }
 
-// States have colours on a terminal that has some, unless its user wants none. Columns stay in line.
+// States are coloured on a capable terminal unless NO_COLOR is set, and columns stay aligned.
 func TestColours(t *testing.T) {
 	const bare = "NAME   STATUS    ADDR\na      ready     1\nbb     down      2\nc      unknown   3\n"
 	table := func(c *cli) {
@@ -105,7 +105,6 @@ func TestColours(t *testing.T) {
 	}
 }
 
-// So have the doctor's verdicts.
 func TestVerdictsHaveColours(t *testing.T) {
 	onTerminal, piped := shownBy(t, map[string]string{"TERM": "xterm"}, func(c *cli) {
 		c.printFindings([]overlay.Finding{{Name: "ports", Verdict: overlay.Problem, Found: "none\x1b[2J"}})

@@ -14,11 +14,11 @@ import (
 
 func tokenCmd(c *cli) *cobra.Command {
 	revoke := &cobra.Command{
-		Use: "revoke ID...", Aliases: []string{"rm"}, Short: "Make join tokens invalid",
+		Use: "revoke ID...", Aliases: []string{"rm", "remove"}, Short: "Revoke one or more join tokens",
 		Args: someArgs("token ID"),
 	}
 	revoke.RunE = func(cmd *cobra.Command, args []string) error {
-		return c.askAll(cmd, args, func(ctx context.Context, cl *local.Client, id string) error {
+		return c.callEach(cmd, args, func(ctx context.Context, cl *local.Client, id string) error {
 			all, err := cl.Tokens(ctx)
 			if err != nil {
 				return err
@@ -37,7 +37,7 @@ func tokenCmd(c *cli) *cobra.Command {
 		})
 	}
 	ls := list[overlay.TokenRow]{
-		short: "List the join tokens, without their secrets",
+		short: "List join tokens, without their secrets",
 		id:    func(r overlay.TokenRow) string { return r.ID },
 		columns: []column[overlay.TokenRow]{
 			idColumn("ID", func(r overlay.TokenRow) string { return r.ID }),
@@ -50,19 +50,20 @@ func tokenCmd(c *cli) *cobra.Command {
 			"id": prefix(func(r overlay.TokenRow) string { return r.ID }),
 		},
 	}
-	return group("token", "Manage the tokens that let hosts join",
-		tokenMaker(c, "create", "Make a join token and print the command to join with it",
+	return group("token", "Manage join tokens",
+		newTokenCmd(c, "create", "Create a join token and print the join command",
 			(*local.Client).CreateToken),
 		ls.command(c, func(ctx context.Context, cl *local.Client) ([]overlay.TokenRow, error) {
 			return cl.Tokens(ctx)
 		}),
 		revoke,
-		tokenMaker(c, "rotate", "Revoke all tokens of a role and make a new one",
+		newTokenCmd(c, "rotate", "Revoke all join tokens of a role and create a new one",
 			(*local.Client).RotateTokens))
 }
 
-// tokenMaker is a verb that makes a token and shows it, for the only time.
-func tokenMaker(
+// newTokenCmd returns a command that creates a token and prints it. The token cannot be shown
+// again.
+func newTokenCmd(
 	c *cli, name, short string,
 	call func(*local.Client, context.Context, overlay.TokenRequest) (overlay.TokenReply, error),
 ) *cobra.Command {
@@ -73,27 +74,27 @@ func tokenMaker(
 		Use: name + " worker|manager", Short: short,
 		ValidArgs: []string{string(overlay.Worker), string(overlay.Manager)},
 		Args: func(cmd *cobra.Command, args []string) error {
-			if err := oneArg("role, worker or manager")(cmd, args); err != nil {
+			if err := oneArg("role (worker or manager)")(cmd, args); err != nil {
 				return err
 			}
 			if r := overlay.Role(args[0]); r != overlay.Worker && r != overlay.Manager {
-				return usagef(cmd, "%q is no role; use worker or manager", args[0])
+				return usagef(cmd, "invalid role %q: use worker or manager", args[0])
 			}
 			return nil
 		},
 	}
 	fs := cmd.Flags()
 	fs.DurationVar(&ttl, "ttl", 0,
-		"time until it expires, 0 for never; default 24h for workers, 1h for managers")
-	fs.IntVar(&uses, "uses", 0, "`number` of hosts that may join with it, 0 for any number; default any for workers, 1 for managers")
-	fs.BoolVarP(&quiet, "quiet", "q", false, "print the token alone")
+		"time until the token expires, or 0 for never (default: 24h for workers, 1h for managers)")
+	fs.IntVar(&uses, "uses", 0, "`number` of hosts that can join with the token, or 0 for unlimited (default: unlimited for workers, 1 for managers)")
+	fs.BoolVarP(&quiet, "quiet", "q", false, "print only the token")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		r := overlay.TokenRequest{Role: overlay.Role(args[0])}
 		switch {
 		case ttl < 0:
-			return usagef(cmd, "--ttl %s is negative; use 0 for a token that never expires", ttl)
+			return usagef(cmd, "invalid --ttl %s: must not be negative; use 0 for a token that never expires", ttl)
 		case uses < 0:
-			return usagef(cmd, "--uses %d is negative; use 0 for any number", uses)
+			return usagef(cmd, "invalid --uses %d: must not be negative; use 0 for unlimited uses", uses)
 		}
 		if fs.Changed("ttl") {
 			r.TTL = &ttl
@@ -101,7 +102,7 @@ func tokenMaker(
 		if fs.Changed("uses") {
 			r.Uses = &uses
 		}
-		reply, err := ask(c, cmd,
+		reply, err := callDaemon(c, cmd,
 			func(ctx context.Context, cl *local.Client) (overlay.TokenReply, error) {
 				return call(cl, ctx, r)
 			})
@@ -133,19 +134,19 @@ func (c *cli) expires(r overlay.TokenRow) string {
 	if left <= 0 {
 		return "expired"
 	}
-	return "in " + rough(left)
+	return "in " + roughDuration(left)
 }
 
-// since is how long ago a time was.
+// since formats how long ago t was.
 func (c *cli) since(t time.Time) string {
 	if t.IsZero() {
 		return "never"
 	}
-	return rough(max(c.now().Sub(t), 0)) + " ago"
+	return roughDuration(max(c.now().Sub(t), 0)) + " ago"
 }
 
-// rough is a duration in its largest unit.
-func rough(d time.Duration) string {
+// roughDuration formats d in its largest whole unit.
+func roughDuration(d time.Duration) string {
 	for _, u := range []struct {
 		length time.Duration
 		name   string

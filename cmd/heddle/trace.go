@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -16,32 +17,35 @@ func traceCmd(c *cli) *cobra.Command {
 	var r tracing.Request
 	cmd := &cobra.Command{
 		Use:   "trace FROM TO",
-		Short: "Follow a packet from one workload to another and back, and say where it is lost",
+		Short: "Trace the packet path between two workloads and find where it breaks",
 		Args:  twoArgs("FROM", "TO"),
-		Long: `Send probes both ways between two workloads, and look at each place that they pass: what is
-wanted there, what the kernel has, and whether the probe came. The first place at which the way breaks
-off is named, with its likely cause and what to type. TO may also be a service, a node with a published
-port, or an address outside. It runs on any node and needs no manager; a node that does not answer
-within 5 s is named instead.
+		Long: `Send test packets in both directions between two workloads, and check each stage
+of the path: its desired state, its state in the kernel, and whether the packet
+arrived. The first stage that fails is reported with its likely cause and a fix.
 
-FROM may be the address of a client outside, with TO a node and --port one that is published there.
-Then the nodes read its way to a backend and back.
+TO can also be a service, a node with a published port, or an external address.
+FROM can be the address of an external client, if TO is a node and --port is
+published there. The nodes then inspect the client's path to a backend and back.
 
-The probe is an echo request, or with --port a connection that is closed at once, or one datagram.
-The exit code is 1 when a way has a fault.`,
+The test packet is an ICMP echo request. With --port, it is a TCP connection
+that is closed immediately, or one UDP datagram.
+
+The command runs on any node and does not need a manager. A node that does not
+respond within 5 seconds is reported as such. The exit code is 1 if either path
+has a fault.`,
 		Example: "  heddle trace web db --port 5432/tcp",
 	}
-	parsed(cmd.Flags(), &f, "format", "table|json|TEMPLATE",
-		"print a table, JSON, or by a Go template", parseFormat)
-	word(cmd.Flags(), &r.Port, "port", "port[/tcp|udp]",
-		"port of TO to try; default an echo request", parseProtoPort)
-	word(cmd.Flags(), &r.Network, "network", "network",
-		"network to look in, by name or ID, where both are in several", nonEmpty)
+	valueFlagP(cmd.Flags(), &f, "format", "f", "table|json|TEMPLATE",
+		"output format: a table, JSON or a Go template", parseFormat)
+	trimmedFlag(cmd.Flags(), &r.Port, "port", "port[/tcp|udp]",
+		"destination port to test (default: send an ICMP echo request)", parseProtoPort)
+	trimmedFlag(cmd.Flags(), &r.Network, "network", "network",
+		"network to trace in, by name or ID, if the workloads share several", nonEmpty)
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false,
-		"show also the places of a way that is whole")
+		"also show the stages of a path that works")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if r.From, r.To = args[0], args[1]; r.Port.Count > 1 || r.Port.Proto == "sctp" {
-			return usagef(cmd, "--port %s can't be tried; name one port of tcp or udp", r.Port)
+			return usagef(cmd, "cannot trace --port %s; give one port, with tcp or udp", r.Port)
 		}
 		t, err := send(c, cmd, (*local.Client).Trace, r)
 		switch {
@@ -52,18 +56,18 @@ The exit code is 1 when a way has a fault.`,
 		case f.tmpl != nil:
 			err = printRows(cmd, f, []tracing.Trace{t})
 		default:
-			err = printTrace(c, t, verbose)
+			err = c.printTrace(t, verbose)
 		}
 		if err == nil && (t.There.Fault != nil || t.Back.Fault != nil) {
-			return &exitError{exitFailed, fmt.Errorf("a fault was found on the way")}
+			return &exitError{exitFailed, errors.New("the trace found a fault")}
 		}
 		return err
 	}
 	return cmd
 }
 
-// printTrace prints what is wrong first, then the places.
-func printTrace(c *cli, t tracing.Trace, verbose bool) error {
+// printTrace prints the result for each direction, followed by the stages.
+func (c *cli) printTrace(t tracing.Trace, verbose bool) error {
 	port := "echo request"
 	if t.Port.Port != 0 {
 		port = t.Port.String()
@@ -75,17 +79,17 @@ func printTrace(c *cli, t tracing.Trace, verbose bool) error {
 	ways := []struct {
 		name string
 		way  tracing.Way
-	}{{"there", t.There}, {"back", t.Back}}
+	}{{"forward", t.There}, {"return", t.Back}}
 	for _, w := range ways {
 		more := ""
 		if w.way.Fault == nil && !verbose && len(w.way.Stages) > 0 {
-			more = fmt.Sprintf("; %d places are in order, -v shows them", len(w.way.Stages))
+			more = fmt.Sprintf("; %d stages passed, use -v to show them", len(w.way.Stages))
 		}
-		c.printf("%-5s  %s%s\n", w.name, w.way.Answer, more)
+		c.printf("%-7s  %s%s\n", w.name, w.way.Answer, more)
 		if s := w.way.Fault; s != nil {
-			c.printf("       %s on %s: %s\n", s.Name, s.Node, s.Found)
+			c.printf("         %s on %s: %s\n", s.Name, s.Node, s.Found)
 			if s.Mend != "" {
-				c.printf("       → %s\n", s.Mend)
+				c.printf("         → %s\n", s.Mend)
 			}
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-// Trace finds that frames for whoever is called lost do not come to the other host.
+// Trace reports a firewall fault if the destination is named "lost".
 func (d *fakeDaemon) Trace(_ context.Context, r tracing.Request) (t tracing.Trace, _ error) {
 	t.From = tracing.End{Name: r.From, Node: "n1", Addr: netip.MustParseAddr("10.0.0.2")}
 	t.To = tracing.End{Name: r.To, Node: "n2", Addr: netip.MustParseAddr("10.0.0.9")}
@@ -30,11 +30,11 @@ func TestTrace(t *testing.T) {
 	for _, tt := range []struct {
 		line string
 		code int
-		says string // words, in their order
+		says string // expected substrings in order, separated by |
 	}{
-		{"web db", 0, "web on n1 (10.0.0.2) → db on n2 (10.0.0.9), network blue, echo request|there|answered; 1 places are in order|back"},
-		{"web db -v --port 80", 0, "80/tcp|there|answered|PLACE|tunnel|back|PLACE|tunnel"},
-		{"web lost", 1, "there|no answer|host's firewall on n1: as wanted\\x1b[2J|→ nft delete rule|PLACE|tunnel|n1|ok|arrived|host's firewall|problem"},
+		{"web db", 0, "web on n1 (10.0.0.2) → db on n2 (10.0.0.9), network blue, echo request|forward|answered; 1 stages passed|return"},
+		{"web db -v --port 80", 0, "80/tcp|forward|answered|PLACE|tunnel|return|PLACE|tunnel"},
+		{"web lost", 1, "forward|no answer|host's firewall on n1: as wanted\\x1b[2J|→ nft delete rule|PLACE|tunnel|n1|ok|arrived|host's firewall|problem"},
 		{"web lost --format json", 1, `"There"|"Fault"|"Mend": "nft delete rule"`},
 		{"web lost --format {{.There.Fault.Name}}", 1, "host's firewall"},
 		{"web", 2, "TO"},
@@ -46,7 +46,7 @@ func TestTrace(t *testing.T) {
 		for word := range strings.SplitSeq(tt.says, "|") {
 			_, after, found := strings.Cut(rest, word)
 			if !found {
-				t.Errorf("trace %s does not say %q there:\n%s%s", tt.line, word, stdout, stderr)
+				t.Errorf("trace %s: %q is missing or out of order:\n%s%s", tt.line, word, stdout, stderr)
 				break
 			}
 			rest = after

@@ -9,11 +9,11 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew")
+var update = flag.Bool("update", false, "regenerate the golden files")
 
-// Each file of testdata is a transcript: after a "$ " line, which is run, stand the requests
-// that it sent ("> "), its stdout ("| "), its stderr ("! ") and its exit code where it is not
-// 0. A "# fake: …" line changes the daemon; "< " is what the next command reads.
+// Each testdata/*.txt file is a transcript. A "$ " line is a command to run. It is followed by the
+// requests that it sent ("> "), its stdout ("| "), its stderr ("! ") and its exit code if not 0. A
+// "# fake: …" line reconfigures the fake daemon, and a "< " line is stdin for the next command.
 func TestTranscripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -35,7 +35,7 @@ func TestTranscripts(t *testing.T) {
 				}
 				return
 			}
-			t.Errorf("%s differs (go test ./cmd/heddle -update writes it anew):\n%s", file, firstDifference(got, string(want)))
+			t.Errorf("%s differs (regenerate it with go test ./cmd/heddle -update):\n%s", file, firstDifference(got, string(want)))
 		})
 	}
 }
@@ -57,7 +57,7 @@ func replay(t *testing.T, script string) string {
 			stdin = ""
 			continue
 		case line != "" && !strings.HasPrefix(line, "#"):
-			continue // an earlier answer
+			continue // recorded output
 		}
 		fmt.Fprintln(&b, line)
 	}
@@ -67,7 +67,7 @@ func replay(t *testing.T, script string) string {
 func runLine(t *testing.T, d *fakeDaemon, b *strings.Builder, line, stdin string) {
 	env, args := words(t, line)
 	code, stdout, stderr := d.exec(t.Context(), stdin, env, args...)
-	for _, r := range d.asked() {
+	for _, r := range d.takeRequests() {
 		fmt.Fprintln(b, "> "+r)
 	}
 	show := func(mark, s string) {
@@ -85,7 +85,7 @@ func runLine(t *testing.T, d *fakeDaemon, b *strings.Builder, line, stdin string
 		t.Errorf("%s: the token is in the output", line)
 	}
 	if code != 0 && strings.Count(stderr, "\n") == 0 {
-		t.Errorf("%s: exit %d without a word", line, code)
+		t.Errorf("%s: exit %d without an error message", line, code)
 	}
 	for l := range strings.Lines(stderr) {
 		if !strings.HasPrefix(l, "heddle: ") {
@@ -111,11 +111,11 @@ func (d *fakeDaemon) become(t *testing.T, what string) {
 	case "has problems":
 		d.problems = []string{"192.0.2.3 does not answer on 5378/udp; open it there: nft add rule …"}
 	default:
-		t.Fatalf("the fake can't be %q", what)
+		t.Fatalf("unknown fake state %q", what)
 	}
 }
 
-// words splits a line as a shell does, for single quotes and leading K=V.
+// words splits a line like a shell, handling single quotes and leading K=V assignments.
 func words(t *testing.T, line string) (env map[string]string, args []string) {
 	t.Helper()
 	env = map[string]string{}

@@ -15,16 +15,17 @@ import (
 
 func unlockCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "unlock", Short: "Open this manager's disk after a restart", Args: noArgs,
-		Long: `Open this manager's disk after a restart, where the cluster has its managers' disks locked. The
-key is asked for, or read from stdin. Until then workloads of this node go on as they are.`,
+		Use: "unlock", Short: "Unlock this manager after a restart", Args: noArgs,
+		Long: `Unlock this manager after a restart, if the cluster uses autolock (encryption at
+rest). The command prompts for the unlock key, or reads it from stdin. Workloads
+on this node keep running while the manager is locked.`,
 	}
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		key, err := c.unlockKey()
 		if err != nil {
 			return err
 		}
-		_, err = ask(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
+		_, err = callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (none, error) {
 			return none{}, cl.Unlock(ctx, local.UnlockRequest{Key: key})
 		})
 		if err == nil {
@@ -35,14 +36,14 @@ key is asked for, or read from stdin. Until then workloads of this node go on as
 	return cmd
 }
 
-// unlockKey asks for the key, or reads it where there is nobody to ask.
+// unlockKey prompts for the key on a terminal, and otherwise reads it from stdin.
 func (c *cli) unlockKey() (string, error) {
 	if _, is := c.terminal(); is {
 		return c.secret("Unlock key: ")
 	}
 	raw, err := textfile.ReadLine(c.in)
 	if err != nil {
-		return "", fmt.Errorf("read the unlock key: %w", err)
+		return "", fmt.Errorf("failed to read the unlock key: %w", err)
 	}
 	return strings.TrimSpace(textfile.FirstLine(raw)), nil
 }
@@ -50,17 +51,18 @@ func (c *cli) unlockKey() (string, error) {
 func unlockKeyCmd(c *cli) *cobra.Command {
 	var rotate, quiet bool
 	cmd := &cobra.Command{
-		Use: "unlock-key", Short: "Show or replace the key that opens managers' disks",
+		Use: "unlock-key", Short: "Show or rotate the unlock key",
 		Args: noArgs,
-		Long: `Show the key that opens managers' disks after a restart. With --rotate it is replaced; a manager
-that is off meanwhile is opened by the one before, so keep both until all have run.`,
+		Long: `Show the key that unlocks managers after a restart, or replace it with --rotate.
+A manager that is offline during a rotation still needs the previous key, so
+keep both keys until every manager has been online.`,
 	}
-	cmd.Flags().BoolVar(&rotate, "rotate", false, "replace it")
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print the key alone")
+	cmd.Flags().BoolVar(&rotate, "rotate", false, "rotate the unlock key")
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "print only the key")
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		k, err := c.readUnlockKey(cmd)
 		if err == nil && k.Key == "" {
-			err = overlay.Errorf(overlay.NotFound, "the managers' disks are not locked; `heddle update --autolock` locks them")
+			err = overlay.Errorf(overlay.NotFound, "autolock is not enabled; enable it with `heddle update --autolock`")
 		}
 		if err == nil && rotate {
 			k, err = send(c, cmd, (*local.Client).ChangeUnlockKey, calls.LockRequest{})
@@ -79,12 +81,12 @@ that is off meanwhile is opened by the one before, so keep both until all have r
 }
 
 func (c *cli) readUnlockKey(cmd *cobra.Command) (calls.UnlockKey, error) {
-	return ask(c, cmd, func(ctx context.Context, cl *local.Client) (calls.UnlockKey, error) {
+	return callDaemon(c, cmd, func(ctx context.Context, cl *local.Client) (calls.UnlockKey, error) {
 		return cl.UnlockKey(ctx)
 	})
 }
 
-// autolock has the managers' disks locked, or no more. Where they are, the key stays.
+// autolock enables or disables autolock. If it is already enabled, the key does not change.
 func (c *cli) autolock(cmd *cobra.Command, on bool) error {
 	k, err := c.readUnlockKey(cmd)
 	if err == nil && on != (k.Key != "") {
@@ -96,12 +98,12 @@ func (c *cli) autolock(cmd *cobra.Command, on bool) error {
 	case on:
 		c.noteUnlockKey(k.Key)
 	default:
-		c.printf("the managers' disks are not locked any more\n")
+		c.printf("autolock is disabled\n")
 	}
 	return nil
 }
 
-// noteUnlockKey shows the key to who has to keep it.
+// noteUnlockKey prints the unlock key with instructions for storing it.
 func (c *cli) noteUnlockKey(key string) {
-	c.printf("After each restart a manager has to be unlocked by `heddle unlock`, with this key. Keep it where the cluster's loss does not reach it:\n\n%s\n\n", key)
+	c.printf("After a manager restarts, run `heddle unlock` on it and enter this key. Store the key in a safe place outside the cluster:\n\n%s\n\n", key)
 }

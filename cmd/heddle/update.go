@@ -12,21 +12,22 @@ import (
 
 func updateCmd(c *cli) *cobra.Command {
 	var u overlay.ClusterUpdate
-	cmd := &cobra.Command{Use: "update", Short: "Change the cluster's settings", Args: noArgs}
-	wordList(cmd.Flags(), &u.AddPools, "default-addr-pool", "cidr",
-		"pool to add to those that networks get subnets from", overlay.ParsePrefix)
-	word(cmd.Flags(), &u.Publishable, "publishable-ports", "ports",
-		"ports of all nodes at which workers may publish services, as 53,80,443,1024-65535, or none; managers may at any", overlay.ParsePortList)
-	word(cmd.Flags(), &u.RotateKeys, "rotate-keys", "time",
-		"after what time the signing key and the gossip key are replaced, as 90d (the default), 12h or never", overlay.ParseCycle)
-	word(cmd.Flags(), &u.RotateCA, "rotate-ca", "time",
-		"after what time the CA is replaced, as 365d; never by default", overlay.ParseCycle)
-	word(cmd.Flags(), &u.TransitSubnet, "transit-subnet", "cidr",
-		"unused IPv4 subnet for the nodes' transit addresses; connections that use one are reset",
+	cmd := &cobra.Command{Use: "update", Short: "Update cluster settings", Args: noArgs}
+	listFlag(cmd.Flags(), &u.AddPools, "default-addr-pool", "cidr",
+		"add an address pool for network subnets", overlay.ParsePrefix)
+	trimmedFlag(cmd.Flags(), &u.Publishable, "publishable-ports", "ports",
+		"ports on which workers may publish services, such as 53,80,443,1024-65535, or none; managers may use any port", overlay.ParsePortList)
+	trimmedFlag(cmd.Flags(), &u.RotateKeys, "rotate-keys", "time",
+		"rotation interval of the signing and gossip keys, such as 12h, or never (initially 90d)", overlay.ParseCycle)
+	trimmedFlag(cmd.Flags(), &u.RotateCA, "rotate-ca", "time",
+		"rotation interval of the CA, such as 365d, or never (initially never)", overlay.ParseCycle)
+	trimmedFlag(cmd.Flags(), &u.TransitSubnet, "transit-subnet", "cidr",
+		"unused IPv4 subnet for the nodes' transit addresses; changing it resets connections that use one",
 		overlay.ParsePrefix)
+	addAlias(cmd.Flags(), "default-addr-pool", "default-addr-pool-add")
 	var lock bool
 	cmd.Flags().BoolVar(&lock, "autolock", false,
-		"encrypt what managers keep on their disks, as init --autolock does; =false ends that")
+		"encrypt the managers' state at rest; disable with --autolock=false")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		locks := cmd.Flags().Changed("autolock")
 		if locks {
@@ -39,7 +40,7 @@ func updateCmd(c *cli) *cobra.Command {
 			if locks {
 				return nil
 			}
-			return usagef(cmd, "update changes nothing without --default-addr-pool, --publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet or --autolock")
+			return usagef(cmd, "update requires at least one of --default-addr-pool, --publishable-ports, --rotate-keys, --rotate-ca, --transit-subnet or --autolock")
 		}
 		p, err := send(c, cmd, (*local.Client).UpdateCluster, u)
 		if err != nil {
@@ -49,13 +50,13 @@ func updateCmd(c *cli) *cobra.Command {
 			c.printf("networks get subnets from %s\n", joinPrefixes(p.Pools))
 		}
 		if u.Publishable != nil {
-			c.printf("workers may publish services at the ports %s\n", p.Publishable)
+			c.printf("workers may publish services on ports %s\n", p.Publishable)
 		}
 		if u.RotateKeys != 0 {
-			c.printf("the signing key and the gossip key are replaced %s\n", every(p.RotateKeys))
+			c.printf("the signing key and the gossip key are rotated %s\n", every(p.RotateKeys))
 		}
 		if u.RotateCA != 0 {
-			c.printf("the CA is replaced %s\n", every(p.RotateCA))
+			c.printf("the CA is rotated %s\n", every(p.RotateCA))
 		}
 		if u.TransitSubnet.IsValid() {
 			if p.TransitSubnet != u.TransitSubnet { // an older daemon drops the field
@@ -68,10 +69,10 @@ func updateCmd(c *cli) *cobra.Command {
 	return cmd
 }
 
-// every says how often, for a sentence.
+// every describes a rotation interval.
 func every(c overlay.Cycle) string {
 	if c == overlay.Never {
-		return "when somebody asks for it"
+		return "only on request"
 	}
 	return "every " + c.String()
 }

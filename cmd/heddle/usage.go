@@ -13,10 +13,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// usageError is a command line that can't be meant. Its exit code is 2.
+// usageError is an invalid command line. Its exit code is 2.
 type usageError struct {
 	err error
-	cmd string // whose help says more
+	cmd string // the command whose help the message refers to
 }
 
 func (e *usageError) Error() string {
@@ -24,7 +24,7 @@ func (e *usageError) Error() string {
 }
 func (e *usageError) Unwrap() error { return e.err }
 
-// usage makes err, which may be nil, a usage error of the command.
+// usage wraps err as a usage error of cmd. It returns nil if err is nil.
 func usage(cmd *cobra.Command, err error) error {
 	if err == nil {
 		return nil
@@ -36,16 +36,16 @@ func usagef(cmd *cobra.Command, format string, args ...any) error {
 	return usage(cmd, fmt.Errorf(format, args...))
 }
 
-// unknownVerb is for words of which cmd does not have the first.
-func unknownVerb(cmd *cobra.Command, typed []string) error {
-	if near := meant(cmd, typed); len(near) > 0 {
-		return usagef(cmd, "%s has no verb %q; there is %s", cmd.CommandPath(), typed[0],
+// unknownCommand returns the error for an unknown subcommand typed[0] of cmd, with suggestions.
+func unknownCommand(cmd *cobra.Command, typed []string) error {
+	if near := suggestCommands(cmd, typed); len(near) > 0 {
+		return usagef(cmd, "unknown command %q (did you mean %s?)", typed[0],
 			overlay.Several(near))
 	}
-	return usagef(cmd, "%s has no verb %q", cmd.CommandPath(), typed[0])
+	return usagef(cmd, "unknown command %q", typed[0])
 }
 
-// exitError ends the process with a code of its own, silently where err is nil.
+// exitError ends the process with a specific exit code. If err is nil, nothing is printed.
 type exitError struct {
 	code int
 	err  error
@@ -53,20 +53,20 @@ type exitError struct {
 
 func (e *exitError) Error() string { return e.err.Error() }
 
-// flagError says what is wrong with a flag in a user's words.
+// flagError rewrites pflag's errors as usage errors that are easier to read.
 func flagError(cmd *cobra.Command, err error) error {
 	if cmd.HasSubCommands() && cmd.Flags().NArg() > 0 {
-		// the flag belongs to a verb that does not exist
-		return unknownVerb(cmd, cmd.Flags().Args())
+		// The flag belongs to a subcommand that does not exist.
+		return unknownCommand(cmd, cmd.Flags().Args())
 	}
 	if e, ok := errors.AsType[*pflag.ValueRequiredError](err); ok {
-		return usagef(cmd, "--%s needs a value", e.GetFlag().Name)
+		return usagef(cmd, "--%s requires a value", e.GetFlag().Name)
 	}
 	if e, ok := errors.AsType[*pflag.NotExistError](err); ok && e.GetSpecifiedShortnames() == "" {
 		var names []string
 		cmd.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
 		if near := nearest(e.GetSpecifiedName(), names); near != "" {
-			return usagef(cmd, "unknown flag: --%s; there is --%s", e.GetSpecifiedName(), near)
+			return usagef(cmd, "unknown flag: --%s (did you mean --%s?)", e.GetSpecifiedName(), near)
 		}
 	}
 	e, ok := errors.AsType[*pflag.InvalidValueError](err)
@@ -80,23 +80,23 @@ func flagError(cmd *cobra.Command, err error) error {
 	if n, ok := errors.AsType[*strconv.NumError](err); ok {
 		switch {
 		case f.Value.Type() == "bool":
-			return usagef(cmd, "--%s %q is neither true nor false", f.Name, e.GetValue())
+			return usagef(cmd, "invalid --%s %q: use true or false", f.Name, e.GetValue())
 		case errors.Is(n, strconv.ErrRange):
-			return usagef(cmd, "--%s %s is out of range", f.Name, e.GetValue())
+			return usagef(cmd, "invalid --%s %s: out of range", f.Name, e.GetValue())
 		}
-		return usagef(cmd, "--%s %q is not a number", f.Name, e.GetValue())
+		return usagef(cmd, "invalid --%s %q: expected a number", f.Name, e.GetValue())
 	}
 	if f.Value.Type() == "duration" {
-		return usagef(cmd, "--%s %q is not a duration; write it as 500ms, 90m or 24h", f.Name,
+		return usagef(cmd, "invalid --%s %q: expected a duration such as 500ms, 90m or 24h", f.Name,
 			e.GetValue())
 	}
-	return usagef(cmd, "--%s %q: %w", f.Name, e.GetValue(), errors.Unwrap(err))
+	return usagef(cmd, "invalid --%s %q: %w", f.Name, e.GetValue(), errors.Unwrap(err))
 }
 
-// noArgs, oneArg and someArgs say how many arguments a command takes, and what they are.
+// noArgs, oneArg, someArgs and twoArgs check the number of a command's arguments.
 func noArgs(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return usagef(cmd, "%s takes no argument, but there is %q", verb(cmd), args[0])
+		return usagef(cmd, "%s takes no arguments, but got %q", commandName(cmd), args[0])
 	}
 	return nil
 }
@@ -104,7 +104,7 @@ func noArgs(cmd *cobra.Command, args []string) error {
 func oneArg(what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) > 1 {
-			return usagef(cmd, "%s takes one %s, but there is also %q", verb(cmd), what, args[1])
+			return usagef(cmd, "%s takes only one %s, but also got %q", commandName(cmd), what, args[1])
 		}
 		return someArgs(what)(cmd, args)
 	}
@@ -114,12 +114,12 @@ func someArgs(what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		for i, a := range args {
 			if args[i] = strings.TrimSpace(a); args[i] == "" {
-				// in place: the command gets them so, too
-				return usagef(cmd, "%s: a %s is empty", verb(cmd), what)
+				// Arguments are trimmed in place, so the command sees the trimmed values.
+				return usagef(cmd, "%s: %s must not be empty", commandName(cmd), what)
 			}
 		}
 		if len(args) == 0 {
-			return usagef(cmd, "%s needs a %s", verb(cmd), what)
+			return usagef(cmd, "%s requires an argument: %s", commandName(cmd), what)
 		}
 		return nil
 	}
@@ -128,18 +128,18 @@ func someArgs(what string) cobra.PositionalArgs {
 func twoArgs(first, second string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) != 2 {
-			return usagef(cmd, "%s needs a %s and a %s", verb(cmd), first, second)
+			return usagef(cmd, "%s requires two arguments: %s and %s", commandName(cmd), first, second)
 		}
 		return someArgs(first)(cmd, args)
 	}
 }
 
-// verb is the command's name without the program's.
-func verb(cmd *cobra.Command) string {
+// commandName returns the command's path without the binary's name.
+func commandName(cmd *cobra.Command) string {
 	return strings.TrimPrefix(cmd.CommandPath(), cmd.Root().Name()+" ")
 }
 
-func notLinux(verb string) error {
+func notLinux(command string) error {
 	return overlay.Errorf(overlay.Unsupported,
-		"heddle %s works on Linux only, and this is %s; use it on a Linux host", verb, runtime.GOOS)
+		"heddle %s is not supported on %s; run it on a Linux host", command, runtime.GOOS)
 }

@@ -9,13 +9,14 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// What `make build` and releases set when they link: -ldflags '-X main.version=… -X main.commit=…'.
+// version and commit are set by `make build` and release builds, with -ldflags '-X main.version=…
+// -X main.commit=…'.
 var version, commit string
 
 // versionRow is what `heddle version` prints.
 type versionRow struct {
 	Version   string
-	Commit    string // "" of a release that `go install` has fetched: its tag names the commit
+	Commit    string // "" for a release built by `go install`, whose tag identifies the commit
 	GoVersion string
 	OS        string
 	Arch      string
@@ -35,10 +36,10 @@ func thisVersion() versionRow {
 	return v
 }
 
-// pseudo is a version that Go has made of a commit without a tag: its last part is the commit.
+// pseudo matches a Go pseudo-version and captures its commit hash.
 const pseudo = `[-.]\d{14}-([0-9a-f]{12})(\+.*)?$`
 
-// complete fills in what was not linked in from what the Go command has noted.
+// complete fills in the fields that the linker did not set from the Go build information.
 func (v *versionRow) complete(info *debug.BuildInfo) {
 	if v.Version == "" {
 		v.Version = info.Main.Version
@@ -66,8 +67,8 @@ func (v versionRow) String() string {
 
 func versionCmd(c *cli) *cobra.Command {
 	var f format
-	cmd := &cobra.Command{Use: "version", Short: "Print the version of this program", Args: noArgs}
-	parsed(cmd.Flags(), &f, "format", "json|TEMPLATE", "print JSON, or by a Go template",
+	cmd := &cobra.Command{Use: "version", Short: "Show the heddle version", Args: noArgs}
+	valueFlagP(cmd.Flags(), &f, "format", "f", "json|TEMPLATE", "output format: JSON or a Go template",
 		parseFormat)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		v := thisVersion()

@@ -8,19 +8,19 @@ import (
 	"time"
 )
 
-const patience = time.Second // an operation that takes longer says what it waits for
+const progressDelay = time.Second // operations that take longer show progress
 
-// waiter says on a terminal what an operation waits for, if it takes long. It keeps to one line and
-// clears it at the end, where the terminal can.
+// waiter shows on a terminal what a slow operation is waiting for. If the terminal supports it, the
+// waiter reuses one line and clears it at the end.
 type waiter struct {
 	to    io.Writer
-	clear string // what clears a line; "" where nothing does
-	end   string // of a line
+	clear string // sequence that clears the line; "" on a dumb terminal
+	end   string // line terminator
 	timer *time.Timer
 
 	mu   sync.Mutex
 	what string
-	late bool // patience has passed
+	late bool // progressDelay has passed
 	done bool
 }
 
@@ -32,11 +32,11 @@ func (c *cli) startWaiter() *waiter {
 	case c.env("TERM") == "dumb":
 		w.clear, w.end = "", "\n"
 	}
-	w.timer = time.AfterFunc(patience, w.begin)
+	w.timer = time.AfterFunc(progressDelay, w.begin)
 	return w
 }
 
-// begin is called when patience has passed.
+// begin is called after progressDelay.
 func (w *waiter) begin() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -44,8 +44,8 @@ func (w *waiter) begin() {
 	w.show()
 }
 
-// say is told what the operation waits for. It may be called from any goroutine.
-func (w *waiter) say(what string) {
+// update sets what the operation is waiting for. It is safe for concurrent use.
+func (w *waiter) update(what string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	what = printable(what)
@@ -58,7 +58,7 @@ func (w *waiter) say(what string) {
 	}
 }
 
-// show prints the line. w.mu is held.
+// show prints the line. The caller must hold w.mu.
 func (w *waiter) show() {
 	if !w.done {
 		fmt.Fprintf(w.to, "%swaiting for %s …%s", w.clear, w.what, w.end)

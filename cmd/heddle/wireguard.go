@@ -9,10 +9,11 @@ import (
 func wireguardCmd(c *cli) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "wireguard DEVICE",
-		Short: "Carry a WireGuard device's packets where the kernel has none",
+		Short: "Run a userspace WireGuard device (internal)",
 		Args:  oneArg("DEVICE"), Hidden: true,
-		Long: `Carry the packets of a WireGuard device of encrypted networks. The daemon starts it, once for each
-device, where the kernel has no WireGuard; it outlives the daemon and ends with its device.`,
+		Long: `Run a userspace WireGuard device for encrypted networks. If the kernel lacks
+WireGuard, the daemon starts one such process for each device. The process
+outlives the daemon, and exits when its device is deleted.`,
 	}
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		return runWireGuard(cmd.Context(), slog.New(slog.NewTextHandler(c.err, nil)))

@@ -7,12 +7,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// meant are the commands that somebody may have meant by words of which cmd has not the first:
-// the one that is spelt most like it, or else those that other groups have by that name.
-func meant(cmd *cobra.Command, typed []string) (near []string) {
-	if sub := nearestVerb(cmd, typed[0]); sub != nil {
+// suggestCommands returns suggestions for an unknown subcommand typed[0] of cmd: the subcommand
+// with the closest spelling or, failing that, the commands of that name in other groups.
+func suggestCommands(cmd *cobra.Command, typed []string) (near []string) {
+	if sub := nearestCommand(cmd, typed[0]); sub != nil {
 		if len(typed) > 1 {
-			sub = cmp.Or(nearestVerb(sub, typed[1]), sub)
+			sub = cmp.Or(nearestCommand(sub, typed[1]), sub)
 		}
 		return []string{sub.CommandPath()}
 	}
@@ -27,21 +27,21 @@ func meant(cmd *cobra.Command, typed []string) (near []string) {
 	return near
 }
 
-// nearestVerb is cmd's verb that is spelt most like the one typed, or nil.
-func nearestVerb(cmd *cobra.Command, typed string) *cobra.Command {
+// nearestCommand returns the subcommand of cmd whose name is closest to typed, or nil.
+func nearestCommand(cmd *cobra.Command, typed string) *cobra.Command {
 	var names []string
-	verbs := map[string]*cobra.Command{}
+	commands := map[string]*cobra.Command{}
 	for _, sub := range cmd.Commands() {
 		if !sub.Hidden {
 			names = append(names, sub.Name())
-			verbs[sub.Name()] = sub
+			commands[sub.Name()] = sub
 		}
 	}
-	return verbs[nearest(typed, names)]
+	return commands[nearest(typed, names)]
 }
 
-// nearest is the name that begins as typed, or else takes the fewest changed letters, or "" when
-// all take more than a third of them.
+// nearest returns the name that starts with typed, or else the one with the smallest edit distance.
+// It returns "" if every name differs in more than a third of the letters.
 func nearest(typed string, names []string) (near string) {
 	typed = strings.ToLower(typed)
 	least := len(typed)/3 + 1
@@ -56,8 +56,8 @@ func nearest(typed string, names []string) (near string) {
 	return near
 }
 
-// distance counts the letters to add, drop, change or swap with the next that make a of b: the
-// optimal string alignment distance.
+// distance returns the optimal string alignment distance between a and b: the number of insertions,
+// deletions, substitutions and transpositions.
 func distance(a, b string) int {
 	d := make([][]int, len(a)+1)
 	for i := range d {

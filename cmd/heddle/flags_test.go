@@ -1,0 +1,55 @@
+package main
+
+import (
+	"slices"
+	"strings"
+	"testing"
+)
+
+// An alias has the same effect as the flag or command that it stands for.
+func TestAliases(t *testing.T) {
+	for _, tc := range []struct{ line, name, alias string }{
+		{"attach web --network blue % 02:00:00:00:00:07", "--mac", "--mac-address"},
+		{"attach web --network blue % www", "--alias", "--network-alias"},
+		{"network connect blue web % www", "--alias", "--network-alias"},
+		{"service update dns --health tcp --health-port 53 % 5", "--health-fall", "--health-retries"},
+		{"service update dns % a=b", "--label", "--label-add"},
+		{"node update beta % a=b", "--label-add", "--label"},
+		{"network update blue --label c=d % a=b", "--label", "--label-add"},
+		{"network update blue % 10.21.0.0/16", "--subnet", "--subnet-add"},
+		{"network update blue % 10.64.0.50", "--allow-address", "--allow-address-add"},
+		{"network update blue % 192.168.50.0/24", "--allow-source", "--allow-source-add"},
+		{"update % 10.128.0.0/16", "--default-addr-pool", "--default-addr-pool-add"},
+		{"network prune %", "--force", "--yes"},
+		{"network prune %", "--force", "-y"},
+		{"backup - --plain %", "--force", "-f"},
+		{"network inspect blue % {{.Name}}", "--format", "-f"},
+		{"status % json", "--format", "-f"},
+		{"doctor % json", "--format", "-f"},
+		{"trace web db % json", "--format", "-f"},
+		{"version % json", "--format", "-f"},
+		{"token % 7f3a", "revoke", "remove"},
+	} {
+		run := func(name string) []string {
+			d := startFake(t)
+			line := strings.Replace(tc.line, "%", name, 1)
+			code, stdout, stderr := d.exec(t.Context(), "", nil, strings.Fields(line)...)
+			if code != 0 {
+				t.Errorf("heddle %s: exit %d, %s", line, code, stderr)
+			}
+			return append(d.takeRequests(), stdout, stderr)
+		}
+		if got, want := run(tc.alias), run(tc.name); !slices.Equal(got, want) {
+			t.Errorf("%s with %s:\n got %q\nwant %q", tc.line, tc.alias, got, want)
+		}
+	}
+}
+
+func TestEveryForceFlagHasAShorthand(t *testing.T) {
+	lines := offered()
+	for _, line := range lines {
+		if strings.HasSuffix(line, " --force") && !slices.Contains(lines, line+" -f") {
+			t.Errorf("%s lacks -f", line)
+		}
+	}
+}
