@@ -513,7 +513,7 @@ func TestBodyLimit(t *testing.T) {
 	for _, tc := range []struct {
 		name, want string
 		body       []byte
-	}{{"too long", "longer", long}, {"unknown field", "unknown field", []byte(`{"netwrok":"x"}`)}, {"no JSON", "can't be read", []byte(`<`)}} {
+	}{{"too long", "exceeds", long}, {"unknown field", "unknown field", []byte(`{"netwrok":"x"}`)}, {"no JSON", "invalid request body", []byte(`<`)}} {
 		resp, err := cl.Do(t.Context(), "POST", grant.Path, tc.body)
 		if err != nil {
 			t.Fatal(err)
