@@ -7,13 +7,12 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// addressOwners are the nodes that claim each data-path address, in the order in which they came.
-// One that two nodes claim stays with the first: who can send from an address that is another's
-// already could take its traffic.
+// addressOwners lists the nodes that claim each data-path address, in order of arrival. The first
+// claimant keeps the address. Otherwise a node could take over another's traffic by claiming its
+// address.
 type addressOwners map[netip.Addr][]overlay.NodeID
 
-// changeAddress notes that a node, which claimed one address, now claims another; either may be
-// invalid.
+// changeAddress moves a node's claim from one address to another. Either may be the zero Addr.
 func (o addressOwners) changeAddress(id overlay.NodeID, from, to netip.Addr) {
 	if from == to {
 		return
@@ -29,7 +28,7 @@ func (o addressOwners) changeAddress(id overlay.NodeID, from, to netip.Addr) {
 	}
 }
 
-// isOwner says whether an address that the node claims is its own.
+// isOwner reports whether the node owns an address that it claims.
 func (o addressOwners) isOwner(id overlay.NodeID, a netip.Addr) bool {
 	return !a.IsValid() || o[a][0] == id
 }

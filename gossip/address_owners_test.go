@@ -8,7 +8,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// An address stays with its first holder, until that one leaves it; two nodes may swap theirs.
+// An address stays with its first claimant until that node gives it up. Two nodes may swap
+// addresses.
 func TestPlaces(t *testing.T) {
 	ip := func(n byte) netip.Addr { return netip.AddrFrom4([4]byte{192, 0, 2, n}) }
 	p := addressOwners{}
@@ -18,16 +19,16 @@ func TestPlaces(t *testing.T) {
 		t.Helper()
 		for id, claimed := range at {
 			if claimed == a && p.isOwner(id, a) != (id == want) {
-				t.Errorf("%s: %s is node %.1s's: %v", why, a, id, p.isOwner(id, a))
+				t.Errorf("%s: %s is owned by node %.1s: %v", why, a, id, p.isOwner(id, a))
 			}
 		}
 	}
 	move(nodeA, ip(1))
 	move(nodeB, ip(2))
 	move(nodeB, ip(1))
-	holder("b takes what a has", ip(1), nodeA)
+	holder("b claims a's address", ip(1), nodeA)
 	move(nodeA, ip(3))
-	holder("a has gone elsewhere", ip(1), nodeB)
+	holder("a moved", ip(1), nodeB)
 	move(nodeA, ip(1))
 	move(nodeB, ip(3))
 	holder("swapped", ip(1), nodeA)
@@ -36,21 +37,21 @@ func TestPlaces(t *testing.T) {
 	move(nodeB, ip(1))
 	holder("a was removed", ip(1), nodeB)
 	if !p.isOwner(nodeA, netip.Addr{}) {
-		t.Error("no address at all is no conflict")
+		t.Error("the zero address was reported as a conflict")
 	}
 	if len(p) != 1 {
-		t.Errorf("left: %v", p)
+		t.Errorf("leftover entries: %v", p)
 	}
 }
 
-// Who is told to leave an address is named as the managers have it: its record may have another's name.
-func TestAConflictNamesWhoHasIt(t *testing.T) {
+// A conflict uses the node names from the cluster state, because a node record can claim any name.
+func TestConflictUsesClusterStateNames(t *testing.T) {
 	a, rows := node(t, nodeA, true), rowsOf(t)
 	rows.add(overlay.Node{ID: nodeA, Name: "good"})
 	rows.add(overlay.Node{ID: nodeB, Name: "liar"})
 	a.AddNodes([]overlay.SignedNode{{
-		Identity: state(t, overlay.DomainIdentity, sign, overlay.Identity{V: 1, Place: place, Node: nodeB, Key: public(seed(string(nodeB))), Number: 2}),
-		Record: state(t, overlay.DomainNodeRecord, seed(string(nodeB)), overlay.NodeRecord{
+		Identity: mustSign(t, overlay.DomainIdentity, sign, overlay.Identity{V: 1, Place: place, Node: nodeB, Key: public(seed(string(nodeB))), Number: 2}),
+		Record: mustSign(t, overlay.DomainNodeRecord, seed(string(nodeB)), overlay.NodeRecord{
 			V: 1, Place: place, Node: nodeB, Number: 1, Name: "good", DataPath4: netip.MustParseAddr("127.0.0.1"),
 		}),
 	}})

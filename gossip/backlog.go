@@ -13,24 +13,25 @@ import (
 
 const (
 	pingEvery    = 250 * time.Millisecond
-	maxPings     = 256 // nodes that are pinged in one round
-	catchUpWidth = 16  // exchanges with nodes that have answered
-	blindWidth   = 4   // exchanges with nodes that have not
+	maxPings     = 256 // nodes pinged per round
+	catchUpWidth = 16  // concurrent exchanges with nodes that have responded
+	blindWidth   = 4   // concurrent exchanges with nodes that have not
 )
 
-// backlog is who lacks something, until an exchange has brought it: after a cut the two sides know
-// of each other as soon as packets pass again. Where a stream would hang, a packet that is not
-// answered costs nothing, so these nodes are pinged, and an exchange follows the answer.
+// backlog tracks the nodes that have missed updates, until an exchange brings them up to date. It
+// lets both sides of a partition converge as soon as packets pass again. A connection attempt to an
+// unreachable node would hang, whereas a lost packet costs nothing, so these nodes are pinged and
+// the exchange follows their response.
 type backlog struct {
 	nodes    *directory
-	exchange func(context.Context, overlay.NodeID) error // brings a node up
+	exchange func(context.Context, overlay.NodeID) error // brings a node up to date
 	ping     func([]overlay.NodeID)
-	reached  wake.Signal // a node that lacks something has answered
+	reached  wake.Signal // signaled when a lagging node responds
 
 	mu      sync.Mutex
-	behind  map[overlay.NodeID]bool // true for those that have answered since
-	meeting map[overlay.NodeID]bool // those that an exchange brings up
-	trying  map[overlay.NodeID]bool // those that are tried without an answer
+	behind  map[overlay.NodeID]bool // lagging nodes; true once they have responded
+	syncing map[overlay.NodeID]bool // exchange in progress after a response
+	trying  map[overlay.NodeID]bool // exchange in progress without a response
 }
 
 func newBacklog(nodes *directory) *backlog {
@@ -38,12 +39,12 @@ func newBacklog(nodes *directory) *backlog {
 		nodes:   nodes,
 		reached: wake.New(),
 		behind:  map[overlay.NodeID]bool{},
-		meeting: map[overlay.NodeID]bool{},
+		syncing: map[overlay.NodeID]bool{},
 		trying:  map[overlay.NodeID]bool{},
 	}
 }
 
-// add notes that a node lacks something.
+// add records that a node has missed an update.
 func (b *backlog) add(id overlay.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -52,7 +53,7 @@ func (b *backlog) add(id overlay.NodeID) {
 	}
 }
 
-// addReachable notes that a node can be reached, and may lack something.
+// addReachable records that a node is reachable and may have missed an update.
 func (b *backlog) addReachable(id overlay.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -62,7 +63,7 @@ func (b *backlog) addReachable(id overlay.NodeID) {
 	}
 }
 
-// markAnswered notes that a node has answered: if it lacks something, it can be brought up.
+// markAnswered records that a node has responded, so that it can be caught up if it is lagging.
 func (b *backlog) markAnswered(id overlay.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -72,14 +73,14 @@ func (b *backlog) markAnswered(id overlay.NodeID) {
 	}
 }
 
-// forget is for a node that was removed.
+// forget drops a node that was removed from the cluster.
 func (b *backlog) forget(id overlay.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.behind, id)
 }
 
-// each calls f for each node that lacks something.
+// each calls f for each lagging node.
 func (b *backlog) each(f func(overlay.NodeID)) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -88,7 +89,7 @@ func (b *backlog) each(f func(overlay.NodeID)) {
 	}
 }
 
-// run exchanges with nodes that lack something until that is done or ctx ends.
+// run catches up lagging nodes until ctx is done.
 func (b *backlog) run(ctx context.Context) {
 	var sure, blind errgroup.Group
 	sure.SetLimit(catchUpWidth)
@@ -109,16 +110,16 @@ func (b *backlog) run(ctx context.Context) {
 	}
 }
 
-// exchangeWithReachable starts exchanges with nodes that have answered, as many as
-// there is room for.
+// exchangeWithReachable starts exchanges with the nodes that have responded, up to the group's
+// limit.
 func (b *backlog) exchangeWithReachable(ctx context.Context, room *errgroup.Group) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for id, answered := range b.behind {
-		if answered && !b.meeting[id] &&
+		if answered && !b.syncing[id] &&
 			room.TryGo(func() error { b.catchUp(ctx, id); return nil }) {
-			b.meeting[id] = true
-			delete(b.behind, id) // what it misses from here on counts anew
+			b.syncing[id] = true
+			delete(b.behind, id) // updates missed from now on add it again
 		}
 	}
 }
@@ -130,12 +131,11 @@ func (b *backlog) catchUp(ctx context.Context, id overlay.NodeID) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	delete(b.meeting, id)
-	b.reached.Send() // there is room for another
+	delete(b.syncing, id)
+	b.reached.Send() // a slot is free for the next node
 }
 
-// silent are nodes that lack something, have not answered and may be pinged: they have said
-// where they are.
+// silent returns the lagging nodes that have not responded and whose address is known.
 func (b *backlog) silent() (ids []overlay.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -147,7 +147,8 @@ func (b *backlog) silent() (ids []overlay.NodeID) {
 	return ids
 }
 
-// exchangeWithSilent exchanges with nodes that don't answer: they may not know where this one is.
+// exchangeWithSilent starts exchanges with nodes that do not respond to pings, since they may not
+// know this node's address.
 func (b *backlog) exchangeWithSilent(ctx context.Context, room *errgroup.Group) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

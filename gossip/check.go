@@ -11,12 +11,12 @@ import (
 )
 
 const (
-	checkedTogether = 128 // records that one processor checks at a time; more are hardly faster
-	keptLeases      = 256
+	chunkSize      = 128 // records that one goroutine verifies at a time
+	leaseCacheSize = 256
 )
 
-// checker checks records and their leases. It remembers leases that have passed, since the same
-// comes with each push. The zero value is ready.
+// checker verifies records and their leases. It caches verified leases, because every push carries
+// the same one. The zero value is ready to use.
 type checker struct {
 	mu     sync.Mutex
 	passed map[string]checkedLease // by signature
@@ -28,7 +28,7 @@ type checkedLease struct {
 	err    error
 }
 
-// lease is Trust.CheckLease.
+// lease is Trust.CheckLease with a cache.
 func (c *checker) lease(trust overlay.Trust, s overlay.Signed) checkedLease {
 	c.mu.Lock()
 	l, known := c.passed[string(s.Sig)]
@@ -43,26 +43,26 @@ func (c *checker) lease(trust overlay.Trust, s overlay.Signed) checkedLease {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.passed == nil || len(c.passed) >= keptLeases {
+	if c.passed == nil || len(c.passed) >= leaseCacheSize {
 		c.passed = map[string]checkedLease{}
 	}
 	c.passed[string(s.Sig)] = l
 	return l
 }
 
-// records checks those of a batch against the leases that they name, on all processors. The Nth
-// claim or error is of the Nth record.
+// records verifies the records of a batch against their leases, on all CPUs. The claims and errors
+// are in the order of the records.
 func (c *checker) records(trust overlay.Trust, b batch) ([]overlay.Claim, []error) {
 	leases := map[int]checkedLease{}
 	for i, s := range b.Leases {
 		leases[i] = c.lease(trust, s)
 	}
 	claims, errs := make([]overlay.Claim, len(b.Records)), make([]error, len(b.Records))
-	inParts(len(b.Records), func(i, end int) {
+	inChunks(len(b.Records), func(i, end int) {
 		for i < end {
 			l, there := leases[b.Records[i].Lease]
 			if !there {
-				l.err = overlay.Errorf(overlay.Invalid, "record: its lease is missing")
+				l.err = overlay.Errorf(overlay.Invalid, "record: missing lease")
 			}
 			if l.err != nil {
 				errs[i] = l.err
@@ -78,7 +78,7 @@ func (c *checker) records(trust overlay.Trust, b batch) ([]overlay.Claim, []erro
 	return claims, errs
 }
 
-// underOneLease are the first records, as far as they have the same.
+// underOneLease returns the leading records that share the first record's lease.
 func underOneLease(all []record) (run []overlay.Signed) {
 	for _, r := range all {
 		if r.Lease != all[0].Lease {
@@ -89,16 +89,16 @@ func underOneLease(all []record) (run []overlay.Signed) {
 	return run
 }
 
-// inParts shares the work on n records among the processors.
-func inParts(n int, work func(from, to int)) {
-	if n <= checkedTogether {
+// inChunks splits the work on n records across the CPUs.
+func inChunks(n int, work func(from, to int)) {
+	if n <= chunkSize {
 		work(0, n)
 		return
 	}
 	var g errgroup.Group
 	g.SetLimit(runtime.GOMAXPROCS(0))
-	for from := 0; from < n; from += checkedTogether {
-		g.Go(func() error { work(from, min(n, from+checkedTogether)); return nil })
+	for from := 0; from < n; from += chunkSize {
+		g.Go(func() error { work(from, min(n, from+chunkSize)); return nil })
 	}
 	_ = g.Wait()
 }

@@ -6,9 +6,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-func TestWrongRecordsAmongMany(t *testing.T) {
+func TestInvalidRecordsInLargeBatch(t *testing.T) {
 	b := batch{Leases: []overlay.Signed{lease(t, nodeA), lease(t, nodeB), {}}}
-	for i := range 3 * checkedTogether {
+	for i := range 3 * chunkSize {
 		b.Records = append(b.Records, record{Signed: endpoint(t, nodeA, uint64(i+1), "10.0.0.2", nil)})
 	}
 	b.Records[7].Sig = b.Records[8].Sig
@@ -23,7 +23,7 @@ func TestWrongRecordsAmongMany(t *testing.T) {
 	}
 }
 
-func TestALeaseThatHasPassedMayFail(t *testing.T) {
+func TestCachedLeaseIsRevalidated(t *testing.T) {
 	for name, change := range map[string]func(*overlay.Trust, *overlay.Signed){
 		"another body":    func(_ *overlay.Trust, s *overlay.Signed) { s.Body = lease(t, nodeB).Body },
 		"its key is gone": func(tr *overlay.Trust, _ *overlay.Signed) { tr.Ring = nil },
@@ -36,7 +36,7 @@ func TestALeaseThatHasPassedMayFail(t *testing.T) {
 			t.Fatal(err)
 		}
 		if change(&tr, &s); c.lease(tr, s).err == nil {
-			t.Errorf("%s: it passes", name)
+			t.Errorf("%s: the cached lease was accepted", name)
 		}
 	}
 }

@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A SYN that is lost does not hold up a connection for the second after which the kernel sends it
-// again: here a listener drops all that come while its queue is full.
-func TestALostSYN(t *testing.T) {
+// A lost SYN does not delay a connection until the kernel retransmits it a second later. The test
+// relies on a listener dropping SYNs while its queue is full.
+func TestConnectRetriesLostSYN(t *testing.T) {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -24,7 +24,7 @@ func TestALostSYN(t *testing.T) {
 	if err := unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}); err != nil {
 		t.Fatal(err)
 	}
-	if err := unix.Listen(fd, 0); err != nil { // room for one
+	if err := unix.Listen(fd, 0); err != nil { // a backlog of one connection
 		t.Fatal(err)
 	}
 	sa, err := unix.Getsockname(fd)
@@ -42,7 +42,7 @@ func TestALostSYN(t *testing.T) {
 	defer cancel()
 	if c, err := connect(short, addr); err == nil {
 		c.Close()
-		t.Fatal("the listener takes more than one")
+		t.Fatal("the listener queued more than one connection")
 	}
 	begin := time.Now()
 	room := time.AfterFunc(connectEvery/2, func() {
@@ -61,8 +61,8 @@ func TestALostSYN(t *testing.T) {
 	}
 }
 
-// Who refuses does so at once.
-func TestNobodyListens(t *testing.T) {
+// A refused connection fails immediately.
+func TestConnectRefused(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// A change counts with the time until all that live have it, and above all bounds while one lacks it.
+// Each change is timed until all live nodes have acknowledged it. An unacknowledged change counts
+// above all bucket bounds.
 func TestChangesAreTimed(t *testing.T) {
 	virtual(t, 5, func(w *world) {
 		p := w.peers[0]
@@ -20,11 +21,11 @@ func TestChangesAreTimed(t *testing.T) {
 		if c.Count != 3 || c.Within[time.Second] != 3 || c.Sum <= 0 || c.Sum > took {
 			t.Errorf("three changes, within %v: %+v", took, c)
 		}
-		w.split(4) // misses the next
+		w.split(4) // node 4 misses the next change
 		p.attach(3)
 		time.Sleep(5 * time.Second)
 		if c = p.Acknowledged(); c.Count != 4 || c.Within[10*time.Second] != 3 {
-			t.Errorf("with one that not all have: %+v", c)
+			t.Errorf("after an unacknowledged change: %+v", c)
 		}
 	})
 }

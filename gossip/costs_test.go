@@ -15,7 +15,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// measure says what gossip's work costs on this machine, for virtual time to charge.
+// measure benchmarks gossip's operations on this machine, so that the simulation can charge for
+// them in virtual time.
 func measure(t testing.TB) (c costs, record time.Duration) {
 	a, b := pair(t, true)
 	push := packets(t, 300)
@@ -33,7 +34,7 @@ func measure(t testing.TB) (c costs, record time.Duration) {
 	}
 	c.takeByte = float64(record) / float64(len(push[0]))
 
-	nowhere, err := net.ListenPacket("udp", "127.0.0.1:0") // receives, and is not read
+	nowhere, err := net.ListenPacket("udp", "127.0.0.1:0") // never read
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -51,13 +52,13 @@ func measure(t testing.TB) (c costs, record time.Duration) {
 
 	near, far := tlsPair(t)
 	defer near.Close()
-	go func() { defer far.Close(); _, _ = io.Copy(io.Discard, far) }() // ends with near
+	go func() { defer far.Close(); _, _ = io.Copy(io.Discard, far) }() // exits when near is closed
 	bulk := make([]byte, 1<<20)
 	c.streamByte = float64(fastest(6, 4, func() { _, _ = near.Write(bulk) })) / float64(len(bulk))
 	return c, record
 }
 
-// tlsPair is a stream between two nodes on loopback.
+// tlsPair returns both ends of a TLS connection on loopback.
 func tlsPair(t testing.TB) (near, far net.Conn) {
 	server, client := tlsOf(t, nodeA)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -84,7 +85,7 @@ func tlsPair(t testing.TB) (near, far net.Conn) {
 	return near, <-got
 }
 
-// packets are pushes of nodeA's, each with one record.
+// packets returns n pushes from nodeA, each with one record.
 func packets(t testing.TB, n int) (out [][]byte) {
 	tr, l := trust(t), lease(t, nodeA)
 	for i := range n {
@@ -103,7 +104,7 @@ func packets(t testing.TB, n int) (out [][]byte) {
 	return out
 }
 
-// fastest is what one call takes, in the best of some rounds: the others were disturbed.
+// fastest returns the time per call in the fastest round, which is the least disturbed one.
 func fastest(rounds, calls int, f func()) time.Duration {
 	best := time.Hour
 	for range rounds {

@@ -9,10 +9,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// counters count what came in, by what became of it.
+// counters count incoming messages by outcome.
 type counters struct {
 	log      *slog.Logger
-	refusals seldom
+	refusals logLimiter
 
 	mu sync.Mutex
 	of map[string]uint64
@@ -22,7 +22,7 @@ func newCounters(log *slog.Logger) *counters {
 	return &counters{log: log, of: map[string]uint64{}}
 }
 
-// Counters count what came in, by what became of it.
+// Counters returns the counts of incoming messages by outcome.
 func (c *counters) Counters() map[string]uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -37,14 +37,14 @@ func (c *counters) add(what string, n int) {
 	c.of[what] += uint64(n)
 }
 
-// refused counts what did not pass, by kind of thing and of error. from is who gave it, as far as
-// that is known. What no build says is told to people.
+// refused counts a rejected message by its type and error kind. from is the sender, if known.
+// Messages that no build would send are logged as warnings.
 func (c *counters) refused(what string, from overlay.NodeID, err error) {
 	kind, level := overlay.KindOf(err), slog.LevelDebug
 	c.count(what + "s refused: " + string(kind))
-	if (kind == overlay.Exhausted || kind == overlay.Invalid) && c.refusals.now(what+string(from)) {
+	if (kind == overlay.Exhausted || kind == overlay.Invalid) && c.refusals.allow(what+string(from)) {
 		level = slog.LevelWarn
 	}
-	c.log.Log(context.Background(), level, "refuse what another node says",
+	c.log.Log(context.Background(), level, "rejected a gossip message",
 		"what", what, "from", from, "err", err)
 }

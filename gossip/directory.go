@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// directory is who is where: what nodes say of themselves, and which were removed.
+// directory holds the node records and removals.
 type directory struct {
 	self      overlay.NodeID
 	trust     func() overlay.Trust
@@ -28,13 +28,13 @@ type directory struct {
 	removals  map[overlay.NodeID]overlay.Signed
 }
 
-// nodeEntry is what a node said of itself, checked.
+// nodeEntry is a verified node record.
 type nodeEntry struct {
 	signed overlay.SignedNode
 	record overlay.NodeRecord
 }
 
-// digest tells one record of a node from another of the same number.
+// digest distinguishes records of one node that have the same number.
 func (e nodeEntry) digest() string { return e.signed.Record.Digest()[:16] }
 
 func newDirectory(c Config, counters *counters, revisions *revisions) *directory {
@@ -47,18 +47,19 @@ func newDirectory(c Config, counters *counters, revisions *revisions) *directory
 	}
 }
 
-// Surpassed gives the number of a record of this node that another holds and that it does not know:
-// its disk was set back. Others listen to what has a higher one.
+// Surpassed receives the number of a record of this node that a peer holds but this node does not
+// know, which means that its disk was rolled back. Peers accept only records with a higher number.
 func (d *directory) Surpassed() <-chan uint64 { return d.surpassed }
 
-// Removals are the removals that are known.
+// Removals returns the known removals.
 func (d *directory) Removals() map[overlay.NodeID]overlay.Signed {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return maps.Clone(d.removals)
 }
 
-// Nodes are the newest node records. A data-path address that was another node's first is left out.
+// Nodes returns the latest node records. It omits a data-path address that another node claimed
+// first.
 func (d *directory) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -69,7 +70,7 @@ func (d *directory) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	return out
 }
 
-// Record is a node's newest record, as in Nodes.
+// Record returns a node's latest record, filtered as in Nodes.
 func (d *directory) Record(id overlay.NodeID) (r overlay.NodeRecord, ok bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -77,7 +78,7 @@ func (d *directory) Record(id overlay.NodeID) (r overlay.NodeRecord, ok bool) {
 	return d.withoutConflicts(e.record), ok
 }
 
-// SignedNodes are the newest node records as they were signed.
+// SignedNodes returns the latest node records in signed form.
 func (d *directory) SignedNodes() map[overlay.NodeID]overlay.SignedNode {
 	trust := d.trust()
 	d.mu.Lock()
@@ -89,14 +90,14 @@ func (d *directory) SignedNodes() map[overlay.NodeID]overlay.SignedNode {
 	return out
 }
 
-// Conflicts has a line for each data-path address that several nodes claim.
+// Conflicts returns a message for each data-path address that several nodes claim.
 func (d *directory) Conflicts() (lines []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for a, ids := range d.addresses {
 		for _, late := range ids[1:] {
-			first, second := d.nameOf(ids[0]), d.nameOf(late)
-			lines = append(lines, fmt.Sprintf("nodes %s and %s both say that they are at %s; %s had it first and keeps it; give %s another address, or remove %s with `heddle node rm %s` if it is gone for good: until then the workloads of %s are out of reach",
+			first, second := d.nameLocked(ids[0]), d.nameLocked(late)
+			lines = append(lines, fmt.Sprintf("nodes %s and %s both claim the address %s; %s claimed it first and keeps it; give %s another address, or, if %s is permanently gone, run `heddle node rm %s`; until then, the workloads on %s are unreachable",
 				first, second, a, first, second, first, first, second))
 		}
 	}
@@ -104,8 +105,8 @@ func (d *directory) Conflicts() (lines []string) {
 	return lines
 }
 
-// withoutConflicts is a node's record, without an address that belongs to another; what this node
-// says of itself always counts here. The caller holds mu.
+// withoutConflicts clears a record's data-path addresses if another node owns the one in use. This
+// node's own record is never changed. The caller must hold mu.
 func (d *directory) withoutConflicts(r overlay.NodeRecord) overlay.NodeRecord {
 	if r.Node != d.self && !d.addresses.isOwner(r.Node, r.DataPath()) {
 		r.DataPath4, r.DataPath6 = netip.Addr{}, netip.Addr{}
@@ -113,27 +114,29 @@ func (d *directory) withoutConflicts(r overlay.NodeRecord) overlay.NodeRecord {
 	return r
 }
 
-// name is what people call a node: as the managers have it, since a record may have another's name.
+// name returns a node's display name. It prefers the cluster state, because a node record can claim
+// any name.
 func (d *directory) name(id overlay.NodeID) string {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.nameOf(id)
+	return d.nameLocked(id)
 }
 
-// nameOf is name for who holds mu.
-func (d *directory) nameOf(id overlay.NodeID) string {
+// nameLocked is name for callers that hold mu.
+func (d *directory) nameLocked(id overlay.NodeID) string {
 	return cmp.Or(d.trust().Nodes[id].Name, d.nodes[id].record.Name, id.Short())
 }
 
-// gossipAddress is where a node's gossip answers by its own word; invalid while that is not here.
+// gossipAddress returns the gossip address from a node's record, or the zero value if the record
+// has not arrived.
 func (d *directory) gossipAddress(id overlay.NodeID) netip.AddrPort {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.nodes[id].record.Gossip
 }
 
-// whereabouts is where a node's gossip answers, by its own word or else by the managers'.
-func (d *directory) whereabouts(id overlay.NodeID) (at netip.AddrPort, there bool) {
+// expectedAddress returns a node's gossip address from its record, or else from the cluster state.
+func (d *directory) expectedAddress(id overlay.NodeID) (at netip.AddrPort, there bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if e, ok := d.nodes[id]; ok {
@@ -143,7 +146,7 @@ func (d *directory) whereabouts(id overlay.NodeID) (at netip.AddrPort, there boo
 	return row.Gossip, ok
 }
 
-// others are the nodes that have said where they are, but for this one.
+// others returns the other nodes whose records have arrived.
 func (d *directory) others() map[overlay.NodeID]bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -155,11 +158,10 @@ func (d *directory) others() map[overlay.NodeID]bool {
 	return all
 }
 
-// Removed says whether the managers' word that a node is out is known here. It may come before the
-// facts.
+// Removed reports whether a signed removal of the node is known. It may arrive before the cluster
+// state shows it.
 func (d *directory) Removed(id overlay.NodeID) bool { return d.isRemoved(id) }
 
-// isRemoved says whether a node's removal is known here.
 func (d *directory) isRemoved(id overlay.NodeID) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -167,12 +169,12 @@ func (d *directory) isRemoved(id overlay.NodeID) bool {
 	return out
 }
 
-// isRefused says whether a node is out of the cluster, by its removal or the managers' list.
+// isRefused reports whether a node is removed, according to either gossip or the cluster state.
 func (d *directory) isRefused(id overlay.NodeID) bool {
 	return d.isRemoved(id) || d.trust().Removed[id]
 }
 
-// dropRemoved takes removed nodes out of a set.
+// dropRemoved deletes removed nodes from ids.
 func (d *directory) dropRemoved(ids map[overlay.NodeID]bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -181,8 +183,8 @@ func (d *directory) dropRemoved(ids map[overlay.NodeID]bool) {
 	}
 }
 
-// merge keeps a node record if it is genuine and newer. What this node is, only it says itself:
-// own is true then.
+// merge stores a node record if it is valid and newer. A record of this node is stored only if own
+// is set, that is, if this node has just created it.
 func (d *directory) merge(s overlay.SignedNode, own bool) error {
 	r, _, err := d.trust().CheckNode(s)
 	if err != nil {
@@ -200,25 +202,25 @@ func (d *directory) merge(s overlay.SignedNode, own bool) error {
 		return nil
 	case r.Node == d.self && !own:
 		select {
-		case <-d.surpassed: // by an older one
+		case <-d.surpassed: // discard an older notification
 		default:
 		}
 		d.surpassed <- r.Number
 		return nil
-	case same: // the first that came stays, until its node says more
+	case same: // keep the first record with this number
 		return nil
 	}
 	d.addresses.changeAddress(r.Node, known.record.DataPath(), r.DataPath())
 	d.nodes[r.Node] = nodeEntry{s, r}
 	if a := r.DataPath(); !d.addresses.isOwner(r.Node, a) {
-		d.log.Warn("a node claims a data-path address that another has; it stays with that one",
-			"node", d.nameOf(r.Node), "addr", a, "held-by", d.nameOf(d.addresses[a][0]))
+		d.log.Warn("data-path address conflict; the first node to claim it keeps it",
+			"node", d.nameLocked(r.Node), "addr", a, "held-by", d.nameLocked(d.addresses[a][0]))
 	}
 	d.revisions.markChanged()
 	return nil
 }
 
-// remove takes a removed node out, and says which, and whether that is news.
+// remove applies a signed removal. It returns the node and reports whether the removal is new.
 func (d *directory) remove(s overlay.Signed) (id overlay.NodeID, fresh bool, err error) {
 	r, err := d.trust().CheckRemoval(s)
 	if err != nil {
@@ -228,7 +230,7 @@ func (d *directory) remove(s overlay.Signed) (id overlay.NodeID, fresh bool, err
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	_, known := d.removals[r.Node]
-	d.removals[r.Node] = s // which another key may have signed
+	d.removals[r.Node] = s // it may have been re-signed with a newer key
 	if known {
 		return r.Node, false, nil
 	}
@@ -238,7 +240,7 @@ func (d *directory) remove(s overlay.Signed) (id overlay.NodeID, fresh bool, err
 	return r.Node, true, nil
 }
 
-// digest says in a frame which node records and removals are held.
+// digest adds the numbers of the known node records, and the removals, to f.
 func (d *directory) digest(f *frame) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -254,16 +256,15 @@ func (d *directory) digest(f *frame) {
 	}
 }
 
-// missing are the node records that the sender of f lacks, by what f says it holds, as far as there
-// is room.
+// missing returns the node records that the sender of f lacks, up to the size limit. more reports
+// whether some did not fit.
 func (d *directory) missing(f frame) (nodes []overlay.SignedNode, more bool) {
 	trust := d.trust()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	room := maxNodes
 	for id, e := range d.nodes {
-		// What is held of the other itself it may have forgotten, and said something else
-		// by that number.
+		// The sender may have lost its own record and reused the number for a different one.
 		forgot := id == f.From && f.Said != "" && f.Said != e.digest() &&
 			e.record.Number == f.Held[id]
 		if e.record.Number <= f.Held[id] && !forgot {

@@ -9,26 +9,26 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-const echoEvery = 200 * time.Millisecond // between two tries
+const echoEvery = 200 * time.Millisecond // interval between attempts
 
-// ping asks nodes for a sign of life. Their acknowledgement of nothing is one.
+// ping sends an empty frame to each node. The acknowledgement shows that the node is reachable.
 func (s *pushes) ping(ids []overlay.NodeID) {
 	s.mu.Lock()
 	s.last++
 	push := s.last
 	s.mu.Unlock()
 	for _, id := range ids {
-		s.members.send(id, numbered(s.nothing(), s.number(push, id)))
+		s.members.send(id, numbered(s.emptyFrame(), s.number(push, id)))
 	}
 }
 
-// nothing is a frame that says nothing, and is acknowledged all the same.
-func (s *pushes) nothing() []byte {
-	b, _ := json.Marshal(frame{V: version, Kind: kindNodes, From: s.self}) // strings alone
+// emptyFrame returns an encoded frame that has no content but is still acknowledged.
+func (s *pushes) emptyFrame() []byte {
+	b, _ := json.Marshal(frame{V: version, Kind: kindNodes, From: s.self}) // cannot fail
 	return b
 }
 
-// Echo returns nil when a node answers to packets, and an error when it does not before ctx ends.
+// Echo returns nil once the node responds over UDP, or an error if it does not before ctx is done.
 func (s *pushes) Echo(ctx context.Context, to overlay.NodeID) error {
 	s.mu.Lock()
 	s.last++
@@ -43,16 +43,16 @@ func (s *pushes) Echo(ctx context.Context, to overlay.NodeID) error {
 	again := time.NewTicker(echoEvery)
 	defer again.Stop()
 	for {
-		s.sendPackets(p, s.nothing())
+		s.sendPackets(p, s.emptyFrame())
 		select {
 		case <-p.done:
-			if s.liveness.suspends(to) { // nobody waits for it any more
-				return fmt.Errorf("node %s does not answer, and membership calls it dead",
+			if s.liveness.isSuspended(to) { // the push was abandoned, not acknowledged
+				return fmt.Errorf("node %s is unreachable, and gossip considers it dead",
 					to.Short())
 			}
 			return nil
 		case <-ctx.Done():
-			return fmt.Errorf("node %s does not answer to packets: %w", to.Short(), ctx.Err())
+			return fmt.Errorf("node %s does not respond over UDP: %w", to.Short(), ctx.Err())
 		case <-again.C:
 		}
 	}

@@ -10,11 +10,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Packets alone count, and both ways.
+// Echo succeeds only if UDP works in both directions.
 func TestEcho(t *testing.T) {
 	virtual(t, 3, func(w *world) {
-		echo := func(patience time.Duration) error {
-			ctx, cancel := context.WithTimeout(context.Background(), patience)
+		echo := func(timeout time.Duration) error {
+			ctx, cancel := context.WithTimeout(context.Background(), timeout)
 			defer cancel()
 			return w.peers[0].Echo(ctx, w.all[1])
 		}
@@ -24,16 +24,16 @@ func TestEcho(t *testing.T) {
 		for _, from := range []int{0, 1} {
 			w.lan.partition(func(f, _ overlay.NodeID) bool { return f == w.all[from] })
 			if echo(time.Second) == nil {
-				t.Errorf("an answer, though node %d is not heard", from)
+				t.Errorf("Echo succeeded although packets from node %d are dropped", from)
 			}
 			w.lan.heal()
 		}
 		w.peers[1].stop()
-		if echo(time.Minute) == nil { // membership gives it up first
-			t.Error("a node that is gone answers")
+		if echo(time.Minute) == nil { // memberlist declares it dead first
+			t.Error("Echo to a stopped node succeeded")
 		}
 		if left := len(w.peers[0].pushes.pending); left > 0 {
-			t.Errorf("%d are still waited for", left)
+			t.Errorf("%d pushes are still pending", left)
 		}
 	})
 }

@@ -24,60 +24,60 @@ const (
 	exchangeTime  = 10 * time.Second
 	dialTime      = time.Second
 
-	syncWidth = 8 // exchanges of one Sync at the same time
-	whereTime = 500 * time.Millisecond
-	maxRounds = 256 // of one exchange
+	syncWidth   = 8 // concurrent exchanges in one Sync
+	addressWait = 500 * time.Millisecond
+	maxRounds   = 256 // rounds per exchange
 
-	maxExchanges = 128 // that are answered at the same time
-	maxOfPeer    = 16  // of them with one node: its pushes come by streams, too
+	maxExchanges        = 128 // exchanges served concurrently
+	maxExchangesPerPeer = 16  // of which per peer, including pushes over streams
 )
 
-// Sync exchanges digests of a network with all its participants and fetches what is missing.
-// They learn that this node takes part, before they answer: from then on they push to it. It
-// fails when one that lives did not answer, or none did: what only the dead host is not known then.
+// Sync exchanges digests with all participants of a network and fetches the missing records. Each
+// peer learns that this node is a participant before it responds, and pushes to it from then on.
+// Sync fails if a live peer does not respond. It also fails if no peer does, because the endpoints
+// of dead nodes would then be unknown.
 func (n *Node) Sync(ctx context.Context, network overlay.NetworkID, lease overlay.Signed) error {
 	n.records.setLease(network, lease)
 	var ask []overlay.NodeID
 	all := n.records.audience(network)
 	for id := range all {
-		if !n.liveness.suspends(id) {
+		if !n.liveness.isSuspended(id) {
 			ask = append(ask, id)
 		}
 	}
 	answered, err := n.exchangeAll(ctx, ask, n.isGone)
 	if err == nil && answered == 0 && len(all) > 0 {
-		err = overlay.Errorf(overlay.Unavailable, "none of the %d nodes that know answers",
+		err = overlay.Errorf(overlay.Unavailable, "cannot sync endpoint records: none of the %d peers is reachable",
 			len(all))
 	}
 	return err
 }
 
-// isGone says whether a node that has not answered is out of the cluster, or dead as
-// membership sees it.
+// isGone reports whether a node is removed, or dead according to memberlist.
 func (n *Node) isGone(id overlay.NodeID) bool {
 	return n.directory.isRemoved(id) || n.liveness.isDead(id)
 }
 
-// Refresh fetches what this node lacks from the nodes, and fails when one of them does not answer:
-// one that is down or cut off may host what nobody else has heard of.
+// Refresh fetches missing records from the given nodes. It fails if any of them is unreachable,
+// because that node may host endpoints that no other node knows about.
 func (n *Node) Refresh(ctx context.Context, nodes []overlay.NodeID) error {
 	ask := slices.DeleteFunc(slices.Clone(nodes), func(id overlay.NodeID) bool {
 		return id == n.Self
 	})
-	if i := slices.IndexFunc(ask, n.liveness.suspends); i >= 0 {
-		return overlay.Errorf(overlay.Unavailable, "node %s does not answer",
+	if i := slices.IndexFunc(ask, n.liveness.isSuspended); i >= 0 {
+		return overlay.Errorf(overlay.Unavailable, "node %s is unreachable",
 			n.directory.name(ask[i]))
 	}
 	_, err := n.exchangeAll(ctx, ask, func(overlay.NodeID) bool { return false })
 	return err
 }
 
-// exchangeAll exchanges with nodes beside each other, and says with how many it did. Its error is
-// of the first that failed and was not excused by then.
+// exchangeAll exchanges with the nodes concurrently and returns how many exchanges succeeded. The
+// error is the first failure for which excused returned false.
 func (n *Node) exchangeAll(
 	ctx context.Context, ask []overlay.NodeID, excused func(overlay.NodeID) bool,
 ) (answered int, err error) {
-	var g errgroup.Group // one that fails does not end the others
+	var g errgroup.Group // a failure does not cancel the others
 	var done atomic.Int64
 	g.SetLimit(syncWidth)
 	for _, id := range ask {
@@ -97,11 +97,11 @@ func (n *Node) exchangeAll(
 	return int(done.Load()), err
 }
 
-// waitForRecord waits for the record of a node that has come in a moment ago.
+// waitForRecord waits briefly for the address of a node that has just joined.
 func (n *Node) waitForRecord(ctx context.Context, id overlay.NodeID) {
-	ctx, cancel := context.WithTimeout(ctx, whereTime)
+	ctx, cancel := context.WithTimeout(ctx, addressWait)
 	defer cancel()
-	tick := time.NewTicker(whereTime / 100)
+	tick := time.NewTicker(addressWait / 100)
 	defer tick.Stop()
 	for {
 		if _, err := n.addressOf(id); err == nil {
@@ -115,7 +115,7 @@ func (n *Node) waitForRecord(ctx context.Context, id overlay.NodeID) {
 	}
 }
 
-// exchangeOnTimer meets one of each network now and then.
+// exchangeOnTimer runs periodic anti-entropy exchanges with one peer per network.
 func (n *Node) exchangeOnTimer(ctx context.Context) {
 	for {
 		pause := time.NewTimer(exchangeEvery/2 + rand.N(exchangeEvery))
@@ -126,24 +126,24 @@ func (n *Node) exchangeOnTimer(ctx context.Context) {
 		case <-pause.C:
 		}
 		for _, id := range n.pickPartners() {
-			// whoever has more for this node holds up no other
+			// The timeout keeps a peer with a large backlog from delaying the others.
 			turn, cancel := context.WithTimeout(ctx, exchangeTime)
 			err := n.exchange(turn, id, dialTime)
 			cancel()
 			if err != nil && ctx.Err() == nil {
 				n.count("exchanges failed")
-				n.Log.Debug("exchange failed; the timer tries again", "node", id, "err", err)
+				n.Log.Debug("periodic exchange failed; will retry", "node", id, "err", err)
 			}
 		}
 	}
 }
 
-// pickPartners chooses a living node for each network, and one at all.
+// pickPartners chooses a live node from each of the record sources, and one from the whole cluster.
 func (n *Node) pickPartners() []overlay.NodeID {
 	chosen := map[overlay.NodeID]bool{}
 	for _, ids := range append(n.records.sources(), n.directory.others()) {
-		for id := range ids { // the order of a map is random enough
-			if id != n.Self && !n.liveness.suspends(id) {
+		for id := range ids { // map order is random enough
+			if id != n.Self && !n.liveness.isSuspended(id) {
 				chosen[id] = true
 				break
 			}
@@ -152,12 +152,12 @@ func (n *Node) pickPartners() []overlay.NodeID {
 	return slices.Collect(maps.Keys(chosen))
 }
 
-// exchange brings this node and another to the same knowledge, in as many rounds as that takes. It
-// gives up when no stream stands after a while.
-func (n *Node) exchange(ctx context.Context, id overlay.NodeID, patience time.Duration) error {
-	var before [2]holding
+// exchange synchronizes this node with another, in as many rounds as necessary. dialTimeout limits
+// each connection attempt.
+func (n *Node) exchange(ctx context.Context, id overlay.NodeID, dialTimeout time.Duration) error {
+	var before [2]inventory
 	for range maxRounds {
-		held, more, err := n.round(ctx, id, patience)
+		held, more, err := n.round(ctx, id, dialTimeout)
 		if err != nil || !more {
 			return err
 		}
@@ -166,16 +166,16 @@ func (n *Node) exchange(ctx context.Context, id overlay.NodeID, patience time.Du
 		}
 		before = held
 	}
-	return overlay.Errorf(overlay.Unavailable, "node %s and this one have more for each other than they take in: records are refused; look at the log of both", id.Short())
+	return overlay.Errorf(overlay.Unavailable, "exchange with node %s is making no progress because records are being rejected; check the logs on both nodes", id.Short())
 }
 
-// holding is what a node says that it holds.
-type holding struct {
+// inventory summarizes the records that a node reports having.
+type inventory struct {
 	networks map[overlay.NetworkID]table.Digest
 	nodes    map[overlay.NodeID]uint64
 }
 
-func holdingOf(f frame) holding { return holding{digestsOf(f), f.Held} }
+func inventoryOf(f frame) inventory { return inventory{digestsOf(f), f.Held} }
 
 func digestsOf(f frame) map[overlay.NetworkID]table.Digest {
 	d := map[overlay.NetworkID]table.Digest{}
@@ -185,55 +185,54 @@ func digestsOf(f frame) map[overlay.NetworkID]table.Digest {
 	return d
 }
 
-// round is one part of an exchange: both say what they hold, both get of what they lack as much as
-// goes at a time. It answers what they held, and whether there is more.
+// round runs one round of an exchange. Both sides send their digests, and each receives as much of
+// what it lacks as fits in one frame. It returns both inventories and reports whether more remains.
 func (n *Node) round(
-	ctx context.Context, id overlay.NodeID, patience time.Duration,
-) (held [2]holding, more bool, err error) {
+	ctx context.Context, id overlay.NodeID, dialTimeout time.Duration,
+) (held [2]inventory, more bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, exchangeTime)
 	defer cancel()
-	err = n.converse(ctx, id, patience, func(c net.Conn) error {
+	err = n.withStream(ctx, id, dialTimeout, func(c net.Conn) error {
 		ours := n.digestFrame(id)
 		ours.More = true
 		if err := send(c, ours); err != nil {
 			return err
 		}
-		theirs, err := receive(c) // what we lack
+		theirs, err := receive(c) // the records that this node lacks
 		if err != nil {
 			return err
 		}
 		if theirs.From != id {
-			return overlay.Errorf(overlay.Denied, "node %s speaks as %s", id.Short(),
+			return overlay.Errorf(overlay.Denied, "node %s sent a frame as node %s", id.Short(),
 				theirs.From.Short())
 		}
 		n.liveness.markAnswered(id)
 		n.mergeNodes(theirs)
-		late := n.records.merge(id, theirs.Networks)
+		unknownKey := n.records.merge(id, theirs.Networks)
 		give := n.missingFrame(theirs)
 		give.Kind = kindGive
 		if err := send(c, give); err != nil {
 			return err
 		}
-		// the other closes when it has taken it in
+		// The peer closes the stream once it has merged the frame.
 		if _, err := receive(c); !errors.Is(err, io.EOF) {
 			return overlay.Errorf(overlay.Unavailable,
-				"node %s has not confirmed what it was given: %w", id.Short(), err)
+				"node %s did not confirm receipt of the records: %w", id.Short(), err)
 		}
-		held, more = [2]holding{holdingOf(ours), holdingOf(theirs)}, theirs.More || give.More
-		if late { // after an absence; what is missing must not go from the kernel
-			return overlay.Errorf(overlay.Unavailable, "what node %s tells is signed by a key that no manager has told this node yet", id.Short())
+		held, more = [2]inventory{inventoryOf(ours), inventoryOf(theirs)}, theirs.More || give.More
+		if unknownKey { // failing keeps the unverified endpoints in the kernel
+			return overlay.Errorf(overlay.Unavailable, "node %s sent leases signed with a key that this node has not yet received from a manager", id.Short())
 		}
 		return nil
 	})
 	return held, more, err
 }
 
-// probe returns nil when a node takes a stream, which proves that it has its key,
-// and answers by it.
+// probe returns nil if the node accepts a stream, which authenticates it, and responds on it.
 func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
-	ctx, cancel := context.WithTimeout(ctx, doubtTime)
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	return n.converse(ctx, id, doubtTime, func(c net.Conn) error {
+	return n.withStream(ctx, id, probeTimeout, func(c net.Conn) error {
 		if err := send(c, frame{Kind: kindNodes, From: n.Self}); err != nil {
 			return err
 		}
@@ -242,14 +241,14 @@ func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
 	})
 }
 
-// digestFrame says what this node holds of the networks that it shares with another.
+// digestFrame returns this node's digests for the networks that it shares with a peer.
 func (n *Node) digestFrame(with overlay.NodeID) frame {
 	f := frame{Kind: kindAsk, From: n.Self, Hello: &n.Hello, Networks: n.records.digests(with)}
 	n.directory.digest(&f)
 	return f
 }
 
-// missingFrame is what the sender of f lacks, by what f says it holds, as far as there is room.
+// missingFrame returns the records that the sender of f lacks, up to the size limit.
 func (n *Node) missingFrame(f frame) frame {
 	out := frame{From: n.Self}
 	var more bool
@@ -259,11 +258,11 @@ func (n *Node) missingFrame(f frame) frame {
 	return out
 }
 
-// serveExchanges answers streams until ctx ends.
+// serveExchanges serves incoming streams until ctx is done.
 func (n *Node) serveExchanges(ctx context.Context) {
 	var all sync.WaitGroup
 	defer all.Wait()
-	room := newGate[overlay.NodeID](maxExchanges, maxOfPeer)
+	room := newConnLimiter[overlay.NodeID](maxExchanges, maxExchangesPerPeer)
 	for {
 		select {
 		case <-ctx.Done():
@@ -272,7 +271,7 @@ func (n *Node) serveExchanges(ctx context.Context) {
 			v := room.enter(c.peer)
 			if v == nil {
 				n.refused("exchange", c.peer, overlay.Errorf(overlay.Exhausted,
-					"it has %d under way here, or all together %d", maxOfPeer, maxExchanges))
+					"too many concurrent exchanges; the limits are %d per node and %d in total", maxExchangesPerPeer, maxExchanges))
 				c.Close()
 				continue
 			}
@@ -284,8 +283,8 @@ func (n *Node) serveExchanges(ctx context.Context) {
 	}
 }
 
-// serveStream serves a stream. Large frames on it are read in turn with those on
-// others of that node.
+// serveStream serves one stream. turn serializes the reading of large frames across the peer's
+// streams.
 func (n *Node) serveStream(ctx context.Context, c stream, turn chan struct{}) {
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { c.Close() })
@@ -293,14 +292,14 @@ func (n *Node) serveStream(ctx context.Context, c stream, turn chan struct{}) {
 	_ = c.SetDeadline(time.Now().Add(exchangeTime))
 	f, err := receiveInTurn(c, turn)
 	if err == nil && f.From != c.peer {
-		err = overlay.Errorf(overlay.Denied, "node %s speaks as %s", c.peer.Short(), f.From.Short())
+		err = overlay.Errorf(overlay.Denied, "node %s sent a frame as node %s", c.peer.Short(), f.From.Short())
 	}
 	if err == nil && n.isRefused(c.peer) {
 		err = overlay.Errorf(overlay.Denied, "node %s was removed from the cluster", c.peer.Short())
 	}
 	if err == nil {
-		// it has come with its key: see at once whether it answers, too
-		if n.liveness.suspends(f.From) {
+		// The suspended node has authenticated, so check right away whether it is reachable.
+		if n.liveness.isSuspended(f.From) {
 			n.backlog.addReachable(f.From)
 		}
 		err = n.serveExchange(ctx, c, f, turn)
@@ -310,7 +309,7 @@ func (n *Node) serveStream(ctx context.Context, c stream, turn chan struct{}) {
 	}
 }
 
-// serveExchange answers the first frame of a stream.
+// serveExchange responds to the first frame of a stream.
 func (n *Node) serveExchange(ctx context.Context, c stream, f frame, turn chan struct{}) error {
 	switch f.Kind {
 	case kindPush:
@@ -322,7 +321,7 @@ func (n *Node) serveExchange(ctx context.Context, c stream, f frame, turn chan s
 			return send(c, n.ack(f))
 		case <-ctx.Done():
 			return nil
-		case <-time.After(time.Second): // the sender waits no longer
+		case <-time.After(time.Second): // the sender has stopped waiting
 			return nil
 		}
 	case kindNodes:
@@ -330,7 +329,7 @@ func (n *Node) serveExchange(ctx context.Context, c stream, f frame, turn chan s
 		return send(c, n.ack(f))
 	case kindAsk:
 	default:
-		return overlay.Errorf(overlay.Unread, "a stream that begins with %.20q", f.Kind)
+		return overlay.Errorf(overlay.Unread, "unknown frame kind %.20q at the start of a stream", f.Kind)
 	}
 	n.mergeNodes(f)
 	n.records.learnParticipants(f.From, f.Networks)

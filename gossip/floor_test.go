@@ -16,24 +16,24 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// owner is what an agent does with a node's records: endpoints come and go, and tombstones are
-// dropped.
+// owner manages a node's records as the agent does: it attaches and detaches endpoints, and
+// compacts tombstones.
 type owner struct {
 	*peer
 	own  map[overlay.EndpointID]overlay.Record
 	ever []overlay.Signed
 }
 
-func (o *owner) say(rs ...overlay.Record) {
+func (o *owner) publishRecords(rs ...overlay.Record) {
 	var signed []overlay.Signed
 	for _, r := range rs {
-		o.said++
-		r.V, r.Place, r.Network, r.Owner, r.Incarnation, r.Number = 1, place, blue, o.Self, 1, o.said
+		o.lastNumber++
+		r.V, r.Place, r.Network, r.Owner, r.Incarnation, r.Number = 1, place, blue, o.Self, 1, o.lastNumber
 		o.own[r.Endpoint] = r
-		signed = append(signed, state(o.world.t, overlay.DomainRecord, seed(string(o.Self)), r))
+		signed = append(signed, mustSign(o.world.t, overlay.DomainRecord, seed(string(o.Self)), r))
 	}
 	o.ever = append(o.ever, signed...)
-	o.peer.say(100*time.Millisecond, signed...)
+	o.peer.publishRecords(100*time.Millisecond, signed...)
 }
 
 // change attaches or detaches an endpoint.
@@ -42,12 +42,12 @@ func (o *owner) change(e int) {
 	if old, there := o.own[r.Endpoint]; !there || old.Deleted {
 		r.Deleted, r.Workload, r.MAC, r.IPs = false, "web", overlay.MAC{2, 0, 0, 0, 0, byte(e)}, []netip.Addr{addrAt(0, e)}
 	}
-	o.say(r)
+	o.publishRecords(r)
 }
 
-// sink drops the tombstones but the newest.
-func (o *owner) sink(keep uint64) {
-	floor := o.said - keep
+// compact drops all tombstones except those among the last keep records.
+func (o *owner) compact(keep uint64) {
+	floor := o.lastNumber - keep
 	var again []overlay.Record
 	for id, r := range o.own {
 		if r.Number <= floor {
@@ -57,10 +57,10 @@ func (o *owner) sink(keep uint64) {
 			}
 		}
 	}
-	o.say(append(again, overlay.Record{Endpoint: overlay.EndpointID(fmt.Sprintf("ff%030x", o.said)), Deleted: true, Floor: floor})...)
+	o.publishRecords(append(again, overlay.Record{Endpoint: overlay.EndpointID(fmt.Sprintf("ff%030x", o.lastNumber)), Deleted: true, Floor: floor})...)
 }
 
-// restart starts the owner again with what its disk keeps.
+// restart restarts the owner with the records that it has stored.
 func (o *owner) restart() {
 	o.stop()
 	o.peer = o.world.start(0)
@@ -69,18 +69,18 @@ func (o *owner) restart() {
 	}
 	var signed []overlay.Signed
 	for _, r := range slices.SortedFunc(maps.Values(o.own), func(x, y overlay.Record) int { return x.Version().Compare(y.Version()) }) {
-		signed = append(signed, state(o.world.t, overlay.DomainRecord, seed(string(o.Self)), r))
+		signed = append(signed, mustSign(o.world.t, overlay.DomainRecord, seed(string(o.Self)), r))
 	}
-	o.peer.say(0, signed...)
-	o.Skip(blue, overlay.Version{Incarnation: 1, Number: 1}, overlay.Version{Incarnation: 1, Number: o.said})
+	o.peer.publishRecords(0, signed...)
+	o.Skip(blue, overlay.Version{Incarnation: 1, Number: 1}, overlay.Version{Incarnation: 1, Number: o.lastNumber})
 }
 
-// late gives a node something that was said long ago.
-func (o *owner) late(to *peer, s overlay.Signed) {
+// replay delivers an old record to a node.
+func (o *owner) replay(to *peer, s overlay.Signed) {
 	to.records.merge("", []part{{Network: blue, Batches: []batch{{Owner: o.Self, Leases: []overlay.Signed{o.lease}, Records: []record{{Signed: s}}}}}})
 }
 
-func (o *owner) standing() (ids []overlay.EndpointID) {
+func (o *owner) live() (ids []overlay.EndpointID) {
 	for id, r := range o.own {
 		if !r.Deleted {
 			ids = append(ids, id)
@@ -90,21 +90,21 @@ func (o *owner) standing() (ids []overlay.EndpointID) {
 	return ids
 }
 
-func (p *peer) standing() (ids []overlay.EndpointID) {
+func (p *peer) live() (ids []overlay.EndpointID) {
 	for _, c := range p.Claims(blue) {
 		ids = append(ids, c.Record.Endpoint)
 	}
 	return ids
 }
 
-// Endpoints come and go for long, with packets lost, nodes cut off, and what was said long ago
-// brought by whoever has it. In the end all hold what stands, and little else, and what is late
-// brings nothing back.
-func TestTombstonesGoEverywhere(t *testing.T) {
+// Endpoints are attached and detached for a long time under packet loss, partitions and replays of
+// old records. In the end, every node has the live endpoints and little else, and replays resurrect
+// nothing.
+func TestCompactionConverges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 5)
 		defer w.stop()
-		w.contact()
+		w.startAndJoin()
 		w.lan.loss, w.lan.twice, w.lan.jitter = 0.1, 0.1, 20*time.Millisecond
 		o := owner{peer: w.peers[0], own: map[overlay.EndpointID]overlay.Record{}}
 		for round := range 24 {
@@ -120,10 +120,10 @@ func TestTombstonesGoEverywhere(t *testing.T) {
 			}
 			for range 25 {
 				o.change(rand.IntN(20))
-				o.late(w.peers[1+rand.IntN(4)], o.ever[rand.IntN(len(o.ever))])
+				o.replay(w.peers[1+rand.IntN(4)], o.ever[rand.IntN(len(o.ever))])
 			}
 			if round%2 == 1 {
-				o.sink(20)
+				o.compact(20)
 			}
 			for i, p := range w.peers {
 				if p.Node.life.Err() != nil {
@@ -135,23 +135,23 @@ func TestTombstonesGoEverywhere(t *testing.T) {
 				o.restart()
 			}
 		}
-		o.sink(0)
+		o.compact(0)
 		w.lan.heal()
 		w.lan.loss, w.lan.twice = 0, 0
-		w.within(time.Minute, "all know", func() bool { return w.agree(o.peer) })
+		w.within(time.Minute, "all nodes converge", func() bool { return w.agree(o.peer) })
 		for range 2 {
 			for i, p := range w.peers {
 				p.records.mu.Lock()
 				held := len(p.records.table.Missing(blue, nil)[0].Claims)
 				p.records.mu.Unlock()
-				if !slices.Equal(p.standing(), o.standing()) || held > len(o.own) {
-					t.Errorf("node %d holds %d records; to it %v stand, want %v", i, held, p.standing(), o.standing())
+				if !slices.Equal(p.live(), o.live()) || held > len(o.own) {
+					t.Errorf("node %d holds %d records and has live endpoints %v, want %v", i, held, p.live(), o.live())
 				}
 				for _, s := range o.ever {
-					o.late(p, s)
+					o.replay(p, s)
 				}
 			}
 		}
-		t.Logf("%d records were said, %d are left, of %d endpoints; the largest frame had %d bytes", len(o.ever), len(o.own), len(o.standing()), w.lan.frame)
+		t.Logf("%d records were published and %d remain, for %d endpoints; the largest frame had %d bytes", len(o.ever), len(o.own), len(o.live()), w.lan.frame)
 	})
 }

@@ -13,63 +13,65 @@ import (
 // version is the version of every frame (format "gossip").
 const version = 1
 
-// Kinds of frame. A packet is one frame; on a stream frames follow each other.
+// Frame kinds. A packet contains one frame, and a stream a sequence of them.
 const (
-	kindPush = "push" // records of one owner in one network, to be acknowledged
-	kindAck  = "ack"  // answers a push
-	// node records and removals; acknowledged if it has an ID, also with nothing in it
+	kindPush = "push" // one owner's records in one network; must be acknowledged
+	kindAck  = "ack"  // acknowledges a push
+	// kindNodes carries node records and removals. It is acknowledged if it has an ID, even if it
+	// is empty.
 	kindNodes = "nodes"
-	kindAsk   = "ask"  // begins an exchange: what the sender holds
-	kindGive  = "give" // what the other lacks
+	kindAsk   = "ask"  // starts an exchange with the sender's digests
+	kindGive  = "give" // the records that the peer lacks
 )
 
 const (
-	maxFrame   = 8 << 20   // bytes on a stream: an ask has some 800 for each network
-	largeFrame = 256 << 10 // bytes; of one node one such frame at a time is read
-	maxGive    = 1 << 20   // bytes of records that are given at a time
-	maxNodes   = 4 << 20   // bytes of node records that are given at a time
-	// bytes of a push, without its number, that goes as a packet; larger ones go as a stream
+	maxFrame   = 8 << 20   // bytes per frame on a stream; an ask takes about 800 per network
+	largeFrame = 256 << 10 // bytes; larger frames are read one at a time per peer
+	maxGive    = 1 << 20   // bytes of endpoint records per frame
+	maxNodes   = 4 << 20   // bytes of node records per frame
+	// maxPush is the size of the largest push, excluding its ID, that is sent as a packet. Larger
+	// ones use a stream.
 	maxPush = 1300
 
-	// minPart is how many bytes of a frame there are at least to each of its parts, as commas
-	// count them. Without it a frame of nothing but commas would take fifty times its size
-	// when it is decoded.
+	// minPart is the minimum average number of bytes per JSON element in a frame, estimated by
+	// counting commas. Without it, a frame of empty elements would take fifty times its size when
+	// decoded.
 	minPart = 16
 )
 
-// frame is anything that nodes say to each other.
+// frame is a message between two nodes.
 type frame struct {
 	V    int            `json:"v"`
 	Kind string         `json:"kind"`
 	From overlay.NodeID `json:"from"`
-	// of a push, and of its acknowledgement
+	// ID matches a push with its acknowledgement.
 	ID       uint64                    `json:"id,omitempty"`
 	Hello    *overlay.Hello            `json:"hello,omitempty"`
 	Networks []part                    `json:"networks,omitempty"`
-	Held     map[overlay.NodeID]uint64 `json:"held,omitempty"` // node records by number, in an ask
-	// what the sender's own node record is known by, in an ask
+	Held     map[overlay.NodeID]uint64 `json:"held,omitempty"` // in an ask: the known node record numbers
+	// Said is, in an ask, the digest of the sender's own node record.
 	Said     string               `json:"said,omitempty"`
 	Nodes    []overlay.SignedNode `json:"nodes,omitempty"`
 	Removals []overlay.Signed     `json:"removals,omitempty"`
-	// in an ask: its sender asks again while there is more, as every build does; in
-	// a give: there is
+	// More means, in an ask, that the sender will ask again while records remain; every build sets
+	// it. In a give, it means that records remain.
 	More bool `json:"more,omitempty"`
 }
 
-// part is what a frame says of one network.
+// part is the section of a frame about one network.
 type part struct {
 	Network overlay.NetworkID `json:"network"`
 	Digest  table.Digest      `json:"digest,omitempty"`
-	Lease   *overlay.Signed   `json:"lease,omitempty"` // the sender's, in an ask: it takes part
+	Lease   *overlay.Signed   `json:"lease,omitempty"` // in an ask: proves that the sender participates
 	Batches []batch           `json:"batches,omitempty"`
 }
 
-// batch is a table.Batch as it travels: each record with the place of its lease.
+// batch is the wire form of a table.Batch.
 //
-// UpTo is signed by nobody, and every build says it of each owner whose records it gives. The
-// owner's own counts, on a stream that proves its key. What any other node says, also one of a
-// build that believes it of everybody, makes this one ask third nodes for less, and nothing
-// else: see table.
+// UpTo is not signed, and every build sends it for each owner whose records it relays. It is
+// authoritative only if it comes from the owner on an authenticated stream. From any other node,
+// including a build that trusts it from everyone, it only reduces what this node requests from
+// third nodes. See package table.
 type batch struct {
 	Owner   overlay.NodeID   `json:"owner"`
 	UpTo    overlay.Version  `json:"upTo,omitzero"`
@@ -79,10 +81,10 @@ type batch struct {
 
 type record struct {
 	overlay.Signed
-	Lease int `json:"lease"` // index in the batch's leases
+	Lease int `json:"lease"` // index into batch.Leases
 }
 
-// encodeBatch makes the wire form of claims; a lease that several have travels once.
+// encodeBatch converts claims to wire form. A lease that several claims share is sent once.
 func encodeBatch(b table.Batch, trust overlay.Trust) batch {
 	out := batch{Owner: b.Owner, UpTo: b.UpTo}
 	at := map[string]int{}
@@ -104,10 +106,10 @@ func encodeBatch(b table.Batch, trust overlay.Trust) batch {
 	return out
 }
 
-// size is what a statement has in a frame, in bytes: as JSON, with its signature.
+// size estimates the number of bytes that a signed statement takes in a frame.
 func size(s overlay.Signed) int { return 4*len(s.Body)/3 + 256 }
 
-// cutBatch cuts a batch to what there is room for, in bytes, of which it takes that away.
+// cutBatch truncates a batch to fit in *room bytes, and subtracts its size from *room.
 func cutBatch(b table.Batch, room *int) (cut table.Batch, whole bool) {
 	var lease []byte
 	for i, c := range b.Claims {
@@ -127,12 +129,12 @@ func cutBatch(b table.Batch, room *int) (cut table.Batch, whole bool) {
 	return b, true
 }
 
-// decode reads a frame and refuses unknown versions by name.
+// decode parses a frame. It rejects unknown versions.
 func decode(b []byte) (frame, error) {
 	var f frame
 	if n := bytes.Count(b, []byte(",")); n > 64+len(b)/minPart {
 		return f, overlay.Errorf(overlay.Exhausted,
-			"gossip frame: %d parts in %d bytes; at most one in %d is taken in", n, len(b), minPart)
+			"gossip frame: too many elements (%d in %d bytes); at most one per %d bytes is allowed", n, len(b), minPart)
 	}
 	if err := json.Unmarshal(b, &f); err != nil {
 		return f, overlay.Errorf(overlay.Invalid, "gossip frame: %w", err)
@@ -141,12 +143,12 @@ func decode(b []byte) (frame, error) {
 		return f, err
 	}
 	if !overlay.ValidID(string(f.From)) {
-		return f, overlay.Errorf(overlay.Invalid, "gossip frame: malformed")
+		return f, overlay.Errorf(overlay.Invalid, "gossip frame: invalid sender ID")
 	}
 	return f, nil
 }
 
-// send writes a frame to a stream behind its length.
+// send writes a length-prefixed frame to a stream.
 func send(w io.Writer, f frame) error {
 	f.V = version
 	b, err := json.Marshal(f)
@@ -156,7 +158,7 @@ func send(w io.Writer, f frame) error {
 	return sendBytes(w, b)
 }
 
-// sendBytes writes a frame that is encoded already.
+// sendBytes is send for a frame that is already encoded.
 func sendBytes(w io.Writer, b []byte) error {
 	_, err := w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...))
 	return err
@@ -165,7 +167,8 @@ func sendBytes(w io.Writer, b []byte) error {
 // receive reads a frame from a stream.
 func receive(r io.Reader) (frame, error) { return receiveInTurn(r, nil) }
 
-// receiveInTurn reads a frame, a large one when there is room in turn, if that is not nil.
+// receiveInTurn reads a frame. If turn is not nil, it is a semaphore that is held while a large
+// frame is read.
 func receiveInTurn(r io.Reader, turn chan struct{}) (frame, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -174,14 +177,14 @@ func receiveInTurn(r io.Reader, turn chan struct{}) (frame, error) {
 	n := binary.BigEndian.Uint32(head[:])
 	if n > maxFrame {
 		return frame{}, overlay.Errorf(overlay.Exhausted,
-			"gossip frame: %d bytes; at most %d are taken in", n, maxFrame)
+			"gossip frame: too large (%d bytes); at most %d are allowed", n, maxFrame)
 	}
 	if n > largeFrame && turn != nil {
-		turn <- struct{}{} // whoever is before has until its deadline
+		turn <- struct{}{} // the current holder is bounded by its deadline
 		defer func() { <-turn }()
 	}
-	// It grows with what arrives, not with what is claimed, and by doubling: of 10,000 records
-	// io.ReadAll leaves five times their size behind.
+	// The buffer grows with the data received, not with the claimed length. It also doubles,
+	// whereas io.ReadAll leaves five times the size of 10,000 records as garbage.
 	var b bytes.Buffer
 	if _, err := b.ReadFrom(io.LimitReader(r, int64(n))); err != nil {
 		return frame{}, err

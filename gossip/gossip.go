@@ -1,14 +1,14 @@
-// Package gossip spreads what nodes say of themselves and of their endpoints: memberlist for
-// membership and failure detection, a push with acknowledgement for each change, and digest
-// exchanges for what a push has missed.
+// Package gossip distributes node records and endpoint records. It uses memberlist for membership
+// and failure detection, an acknowledged push for each change, and digest exchanges (anti-entropy)
+// for anything that a push missed.
 //
-// A push goes straight to each participant: from a node with one core a change is at 99 of 100
-// others after 30 ms in a network of 1,000, and after 250 ms when 30 % of all packets are lost
-// (`make sim` simulates it). A tree would save that core some 10 ms, and make others answer for
-// what the owner alone can promise: that all have acknowledged. So there is none.
+// A push goes directly to each participant. In a network of 1,000 single-core nodes, a change
+// reaches 99% of them within 30 ms, or 250 ms at 30% packet loss (see `make sim`). A broadcast tree
+// would save the sender about 10 ms, but the owner could then no longer confirm by itself that
+// every node has acknowledged the change.
 //
-// memberlist is a hint. Addresses come from signed node records alone, and nothing is
-// believed that its signature does not carry.
+// memberlist's view is only a hint. Addresses come only from signed node records, and nothing is
+// trusted without a valid signature.
 package gossip
 
 import (
@@ -27,49 +27,48 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Config is what a node works with. All fields are required.
+// Config configures a Node. All fields are required.
 type Config struct {
 	Self      overlay.NodeID
-	Bind      netip.AddrPort // port 0 takes a free one
-	Advertise netip.AddrPort // port 0 is the one bound
-	Label     string         // keeps two clusters apart
-	Keys      [][]byte       // AES-256; the first encrypts, all decrypt
+	Bind      netip.AddrPort // port 0 selects a free port
+	Advertise netip.AddrPort // port 0 means the bound port
+	Label     string         // keeps different clusters apart
+	Keys      [][]byte       // AES-256; the first encrypts, and all decrypt
 	Server    func(alpns ...string) *tls.Config
 	Client    func(node overlay.NodeID, alpns ...string) *tls.Config
-	// Peer says who is at the other side.
+	// Peer returns the authenticated node of a TLS connection.
 	Peer  func(tls.ConnectionState) (overlay.NodeID, error)
-	Trust func() overlay.Trust // the newest
+	Trust func() overlay.Trust // returns the current value
 	Hello overlay.Hello
 	Log   *slog.Logger
 }
 
-// Node is this node's part in gossip: it joins parts that each have their own state and lock, which
-// their own methods alone touch. What a part offers to callers, the node offers by it. It is safe
-// for concurrent use.
+// Node is the local gossip node. It is safe for concurrent use.
 //
-// A part is made with those that it may call while it holds its lock, so there is no circle. All
-// else it calls without.
+// It embeds components that each own their state and lock, and exposes their exported methods. A
+// component's constructor receives the components that it may call while holding its lock, so the
+// lock order has no cycles. It makes all other calls without the lock.
 type Node struct {
 	Config
-	*pushes     // what others are told at once, until they acknowledge it
-	*membership // who takes part in gossip, and the ways to them
-	*records    // what nodes say of their endpoints, and who learns of it
-	*liveness   // who answers, and who is suspended
-	*directory  // who is where
-	*revisions  // how much has changed, and what of it the kernel has
-	*counters   // what came in, by what became of it
+	*pushes     // sends updates until they are acknowledged
+	*membership // memberlist, and connections to peers
+	*records    // endpoint records and network participants
+	*liveness   // reachability and suspension of peers
+	*directory  // node records and removals
+	*revisions  // which changes the kernel has applied
+	*counters   // incoming messages by outcome
 
-	backlog *backlog // who lacks something
+	backlog *backlog // peers that have missed updates
 	inbox   *inbox
 	life    *lifetime
 	wire    wire
 }
 
-// New opens the port and prepares membership. It starts nothing but what reads the port;
-// Run or Close must follow.
+// New opens the gossip port and initializes memberlist. It starts only the goroutines that read the
+// port. The caller must then call Run or Close.
 func New(c Config) (*Node, error) {
 	if len(c.Keys) == 0 {
-		return nil, overlay.Errorf(overlay.Internal, "start gossip: there are no keys")
+		return nil, overlay.Errorf(overlay.Internal, "failed to start gossip: no encryption keys")
 	}
 	t, err := listen(c)
 	if err != nil {
@@ -86,7 +85,7 @@ func New(c Config) (*Node, error) {
 	return n, nil
 }
 
-// newWithoutMembership makes a node that has no membership yet.
+// newWithoutMembership returns a node whose memberlist is not started yet.
 func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n := &Node{
 		Config: c, wire: w, inbox: newInbox(), life: newLifetime(), revisions: newRevisions(),
@@ -107,7 +106,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 	}
 	n.liveness.probe = n.probe
 	n.liveness.suspended = func(id overlay.NodeID) {
-		// From now on it is pinged, which is cheaper and comes sooner than streams.
+		// From now on the backlog pings it, which is cheaper and faster than dialing.
 		n.pushes.giveUp(id)
 		n.backlog.add(id)
 	}
@@ -120,8 +119,8 @@ func (n *Node) listConfig() *memberlist.Config {
 	return c
 }
 
-// Run works until ctx ends, then leaves the port. It says no farewell: who stops for a
-// restart is missed for a moment only.
+// Run serves until ctx is done and then closes the port. It does not announce that it is leaving,
+// so that a restart is noticed only briefly.
 func (n *Node) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, task := range []func(context.Context){
@@ -136,7 +135,7 @@ func (n *Node) Run(ctx context.Context) error {
 	return g.Wait()
 }
 
-// Close ends membership and closes the port. It is for a node that is not run.
+// Close stops memberlist and closes the port. It is needed only if Run is not called.
 func (n *Node) Close() error {
 	n.life.end()
 	defer n.life.wait()
@@ -146,23 +145,24 @@ func (n *Node) Close() error {
 	return n.wire.Shutdown()
 }
 
-// Seek makes contact with a node that membership lacks, at the first of the addresses that
-// answers. One that answers at none counts as dead until membership hears of it.
+// Seek contacts a node that memberlist does not know, at the first of addrs that responds. If none
+// does, the node counts as dead until memberlist reports it alive.
 func (n *Node) Seek(ctx context.Context, id overlay.NodeID, addrs []netip.AddrPort) error {
 	err := n.Join(ctx, addrs)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
 	n.liveness.markDead(id)
-	// Membership may have heard of it meanwhile; after this it takes the mark away itself.
+	// memberlist may have found the node in the meantime. After this check, its own event clears
+	// the mark.
 	if n.membership.alive()[id] {
 		n.liveness.markAlive(id)
 	}
 	return err
 }
 
-// SetSelf replaces what this node says of itself, and tells all members, again where they don't
-// acknowledge it.
+// SetSelf replaces this node's record and pushes it to all members, retrying until they acknowledge
+// it.
 func (n *Node) SetSelf(s overlay.SignedNode) error {
 	if err := n.directory.merge(s, true); err != nil {
 		return err
@@ -172,8 +172,8 @@ func (n *Node) SetSelf(s overlay.SignedNode) error {
 	return nil
 }
 
-// Introduce learns from a member who there is, and tells all of them what this node says of
-// itself, so that nobody has to hear of it by chance.
+// Introduce fetches all node records from a member and then pushes this node's record to every
+// node, so that none of them has to wait for anti-entropy.
 func (n *Node) Introduce(ctx context.Context, to overlay.NodeID) error {
 	if err := n.exchange(ctx, to, exchangeTime); err != nil {
 		return err
@@ -182,10 +182,10 @@ func (n *Node) Introduce(ctx context.Context, to overlay.NodeID) error {
 	return nil
 }
 
-// AddNodes takes over other nodes' records from elsewhere, such as this node's disk.
+// AddNodes adds other nodes' records from another source, such as this node's disk.
 func (n *Node) AddNodes(nodes []overlay.SignedNode) { n.mergeNodes(frame{Nodes: nodes}) }
 
-// AddRemoval takes in the managers' word that a node is out, and passes it on.
+// AddRemoval applies a signed removal and relays it to all nodes.
 func (n *Node) AddRemoval(s overlay.Signed) error {
 	fresh, err := n.mergeRemoval(s)
 	if err == nil && fresh {
@@ -194,18 +194,18 @@ func (n *Node) AddRemoval(s overlay.Signed) error {
 	return err
 }
 
-// mergeNodes takes in node records and removals.
+// mergeNodes merges the node records and removals of a frame.
 func (n *Node) mergeNodes(f frame) {
 	for _, s := range f.Removals {
-		_, _ = n.mergeRemoval(s) // counted
+		_, _ = n.mergeRemoval(s) // errors are counted
 	}
 	for _, s := range f.Nodes {
-		_ = n.directory.merge(s, false) // counted
+		_ = n.directory.merge(s, false) // errors are counted
 	}
 }
 
-// mergeRemoval takes a removed node out of everything. The directory comes first: by it the others
-// take in nothing more of that node.
+// mergeRemoval deletes a removed node from all components. The directory goes first, because the
+// others consult it to reject further input about the node.
 func (n *Node) mergeRemoval(s overlay.Signed) (fresh bool, err error) {
 	id, fresh, err := n.directory.remove(s)
 	if fresh {
@@ -217,22 +217,22 @@ func (n *Node) mergeRemoval(s overlay.Signed) (fresh bool, err error) {
 	return fresh, err
 }
 
-// Publish states records of this node's own and pushes them to the participants and the
-// managers, or none of them if one is of an endpoint more than others take in. It returns when
-// every one that lives has acknowledged, or at ctx's end with those that have not; they are told
-// again for a while, then they learn it from an exchange.
+// Publish stores this node's own records and pushes them to the participants and the managers. It
+// publishes nothing if any record would exceed the limits that peers enforce. It returns when every
+// live peer has acknowledged, or when ctx is done, with the peers that have not. The push to those
+// is retried for a while, and then left to an exchange.
 func (n *Node) Publish(
 	ctx context.Context, network overlay.NetworkID, records []overlay.Signed, lease overlay.Signed,
 ) (silent []overlay.NodeID, err error) {
-	claims, err := n.records.state(network, records, lease)
+	claims, err := n.records.addOwn(network, records, lease)
 	if err != nil {
 		return nil, err
 	}
 	return n.pushes.publish(ctx, network, claims), nil
 }
 
-// Peers are the other nodes as membership sees them, sorted by name. A suspect is a member that
-// does not answer this node.
+// Peers returns the status of the other nodes, sorted by name. A suspect is a member that does not
+// respond to this node.
 func (n *Node) Peers() []overlay.PeerStatus {
 	members := n.membership.alive()
 	var out []overlay.PeerStatus
@@ -250,7 +250,7 @@ func (n *Node) Peers() []overlay.PeerStatus {
 	return out
 }
 
-// readInbox works on packets. Several may run: the order of packets means nothing.
+// readInbox processes packets. Their order does not matter, so it may run in several goroutines.
 func (n *Node) readInbox(ctx context.Context) {
 	for {
 		b, ok := n.inbox.next(ctx)
@@ -266,7 +266,8 @@ func (n *Node) readInbox(ctx context.Context) {
 	}
 }
 
-// handlePacket works on a frame that any member may have sent, whoever it says it is from.
+// handlePacket processes a frame received over UDP. Any member could have sent it, whatever its
+// From field says.
 func (n *Node) handlePacket(f frame) {
 	if n.isRefused(f.From) {
 		n.count("frames refused: from a removed node")
@@ -293,7 +294,7 @@ func (n *Node) handlePacket(f frame) {
 	}
 }
 
-// answer acknowledges a push that came as a packet.
+// answer acknowledges a push that arrived as a packet.
 func (n *Node) answer(f frame) {
 	if b, err := json.Marshal(n.ack(f)); err == nil {
 		n.membership.send(f.From, b)

@@ -53,7 +53,7 @@ func trust(t testing.TB) overlay.Trust {
 	return overlay.Trust{Place: place, CA: public(caKey), Ring: []overlay.RingKey{k}}
 }
 
-func state(t testing.TB, d overlay.Domain, key ed25519.PrivateKey, body any) overlay.Signed {
+func mustSign(t testing.TB, d overlay.Domain, key ed25519.PrivateKey, body any) overlay.Signed {
 	t.Helper()
 	s, err := overlay.Sign(d, key, body)
 	if err != nil {
@@ -65,20 +65,20 @@ func state(t testing.TB, d overlay.Domain, key ed25519.PrivateKey, body any) ove
 func lease(t testing.TB, node overlay.NodeID) overlay.Signed {
 	first := map[overlay.NodeID]string{nodeA: "10.0.0.2", nodeB: "10.0.0.18"}[node]
 	a := netip.MustParseAddr(first)
-	return state(t, overlay.DomainLease, sign, overlay.Lease{
+	return mustSign(t, overlay.DomainLease, sign, overlay.Lease{
 		V: 1, Place: place, Network: blue, Node: node, Key: public(seed(string(node))), Index: 3,
 		Grants: []overlay.GrantedRange{{First: a, Last: a.Next().Next().Next(), Index: 3}},
 	})
 }
 
 func endpoint(t testing.TB, owner overlay.NodeID, number uint64, ip string, labels map[string]string) overlay.Signed {
-	return state(t, overlay.DomainRecord, seed(string(owner)), overlay.Record{
+	return mustSign(t, overlay.DomainRecord, seed(string(owner)), overlay.Record{
 		V: 1, Place: place, Network: blue, Owner: owner, Endpoint: web, Workload: "web",
 		Incarnation: 1, Number: number, MAC: overlay.MAC{2, 0, 0, 0, 0, 1}, IPs: []netip.Addr{netip.MustParseAddr(ip)}, Labels: labels,
 	})
 }
 
-// tlsOf makes TLS configurations in which a peer is the name in its certificate.
+// tlsOf returns TLS configurations that identify a peer by the name in its certificate.
 func tlsOf(t testing.TB, id overlay.NodeID) (server func(...string) *tls.Config, client func(overlay.NodeID, ...string) *tls.Config) {
 	key := seed(string(id))
 	c := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: string(id)}, NotAfter: time.Now().Add(time.Hour)}
@@ -94,11 +94,11 @@ func tlsOf(t testing.TB, id overlay.NodeID) (server func(...string) *tls.Config,
 	return with, func(_ overlay.NodeID, alpns ...string) *tls.Config { return with(alpns...) }
 }
 
-// rows are the managers' list of a test's nodes.
+// rows is the node list of a test's cluster state.
 type rows struct {
 	mu   sync.Mutex
 	all  map[overlay.NodeID]overlay.Node
-	news func(to overlay.NodeID, t *overlay.Trust) // what else the managers say since
+	news func(to overlay.NodeID, t *overlay.Trust) // modifies the trust that a node sees
 }
 
 func (r *rows) trust(of overlay.NodeID, t overlay.Trust) overlay.Trust {
@@ -137,7 +137,7 @@ func (r *rows) add(n overlay.Node) {
 	r.all[n.ID] = n
 }
 
-// node starts a node on loopback, whose kernel is always up to date when kernel is true.
+// node starts a node on loopback. If kernel is true, it applies every change immediately.
 func node(t testing.TB, id overlay.NodeID, kernel bool) *Node {
 	t.Helper()
 	return nodeWith(t, id, kernel, slog.New(slog.DiscardHandler))
@@ -160,8 +160,8 @@ func nodeWith(t testing.TB, id overlay.NodeID, kernel bool, log *slog.Logger) *N
 	}
 	rows.add(overlay.Node{ID: id, Gossip: n.Advertised()})
 	self := overlay.SignedNode{
-		Identity: state(t, overlay.DomainIdentity, sign, overlay.Identity{V: 1, Place: place, Node: id, Key: public(seed(string(id))), Number: 1}),
-		Record: state(t, overlay.DomainNodeRecord, seed(string(id)), overlay.NodeRecord{
+		Identity: mustSign(t, overlay.DomainIdentity, sign, overlay.Identity{V: 1, Place: place, Node: id, Key: public(seed(string(id))), Number: 1}),
+		Record: mustSign(t, overlay.DomainNodeRecord, seed(string(id)), overlay.NodeRecord{
 			V: 1, Place: place, Node: id, Number: 1, Name: string(id[:2]),
 			Gossip: n.Advertised(), DataPath4: netip.MustParseAddr("127.0.0.1"), MTU: 1500,
 		}),
@@ -189,25 +189,25 @@ func nodeWith(t testing.TB, id overlay.NodeID, kernel bool, log *slog.Logger) *N
 	return n
 }
 
-// pair is two nodes in contact.
+// pair starts two nodes that have joined each other.
 func pair(t testing.TB, kernel bool) (a, b *Node) {
 	t.Helper()
 	a, b = node(t, nodeA, true), node(t, nodeB, kernel)
 	if err := b.Join(t.Context(), []netip.AddrPort{a.Advertised()}); err != nil {
 		t.Fatal(err)
 	}
-	soon(t, "the nodes know each other", func() bool { return len(a.Nodes()) == 2 && len(b.Nodes()) == 2 })
+	waitUntil(t, "the nodes know each other", func() bool { return len(a.Nodes()) == 2 && len(b.Nodes()) == 2 })
 	return a, b
 }
 
-func soon(t testing.TB, what string, ok func() bool) {
+func waitUntil(t testing.TB, what string, ok func() bool) {
 	t.Helper()
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	for end := time.After(10 * time.Second); !ok(); {
 		select {
 		case <-end:
-			t.Fatalf("not in time: %s", what)
+			t.Fatalf("timed out waiting until %s", what)
 		case <-tick.C:
 		}
 	}
@@ -218,42 +218,42 @@ func TestRapidNodeRecordUpdates(t *testing.T) {
 	a, b := pair(t, true)
 	r := a.Nodes()[nodeA]
 	for r.Number = 2; r.Number <= 20; r.Number++ {
-		s := overlay.SignedNode{Identity: a.SignedNodes()[nodeA].Identity, Record: state(t, overlay.DomainNodeRecord, seed(string(nodeA)), r)}
+		s := overlay.SignedNode{Identity: a.SignedNodes()[nodeA].Identity, Record: mustSign(t, overlay.DomainNodeRecord, seed(string(nodeA)), r)}
 		if err := a.SetSelf(s); err != nil {
 			t.Fatal(err)
 		}
 	}
-	soon(t, "b has the newest", func() bool { return b.Nodes()[nodeA].Number == 20 })
+	waitUntil(t, "b has the newest", func() bool { return b.Nodes()[nodeA].Number == 20 })
 }
 
-// A node that membership never heard of, and that answers nowhere, is not waited for.
-func TestANodeThatAnswersNowhereIsDead(t *testing.T) {
+// Publish does not wait for a node that memberlist has never seen and that is unreachable.
+func TestSeekMarksUnreachableNodeDead(t *testing.T) {
 	a := node(t, nodeA, true)
 	b := node(t, nodeB, true)
 	at := b.Advertised()
 	a.AddNodes([]overlay.SignedNode{b.SignedNodes()[nodeB]})
 	if s := a.Peers()[0].State; s != "unknown" {
-		t.Errorf("before anybody looked it is %s", s)
+		t.Errorf("state before Seek is %s, want unknown", s)
 	}
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
 	}
 	if err := a.Seek(t.Context(), nodeB, []netip.AddrPort{at}); err == nil {
-		t.Error("it was found")
+		t.Error("Seek succeeded for a closed node")
 	}
 	if s := a.Peers()[0].State; s != "dead" {
-		t.Errorf("it is %s", s)
+		t.Errorf("state is %s, want dead", s)
 	}
 	silent, err := a.Publish(t.Context(), blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA))
 	if err != nil || len(silent) > 0 {
 		t.Errorf("silent %v, %v", silent, err)
 	}
 	if err := a.Refresh(t.Context(), []overlay.NodeID{nodeA, nodeB}); err == nil || !strings.Contains(err.Error(), "node bb") {
-		t.Errorf("it counts as one that hosts nothing: %v", err)
+		t.Errorf("Refresh must fail for the dead node, got %v", err)
 	}
 }
 
-func TestAPushIsAcknowledgedWhenItStands(t *testing.T) {
+func TestPushIsAcknowledgedOnceApplied(t *testing.T) {
 	a, b := pair(t, true)
 	var took []time.Duration
 	for i := range 50 {
@@ -273,8 +273,8 @@ func TestAPushIsAcknowledgedWhenItStands(t *testing.T) {
 	t.Logf("publish until acknowledged: p50 %s, max %s", took[25], took[49])
 }
 
-// A record that does not fit in a packet goes as a stream.
-func TestALargePush(t *testing.T) {
+// A record that does not fit in a packet is sent over a stream.
+func TestLargePush(t *testing.T) {
 	a, b := pair(t, true)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
@@ -284,15 +284,15 @@ func TestALargePush(t *testing.T) {
 	}
 }
 
-// Of many records those that are held are not checked again, and the others are.
-func TestManyRecordsComeTwice(t *testing.T) {
+// In a large batch, only the records that are not already held are verified.
+func TestKnownRecordsAreNotVerifiedAgain(t *testing.T) {
 	_, b := pair(t, true)
 	all := table.Batch{Owner: nodeA}
 	for i := range 2 * bulkSize {
 		r := overlay.Record{
 			V: 1, Place: place, Network: blue, Owner: nodeA, Endpoint: overlay.EndpointID(fmt.Sprintf("%032x", i+1)), Workload: "w", Incarnation: 1, Number: uint64(i + 1), Deleted: true,
 		}
-		all.Claims = append(all.Claims, overlay.Claim{Signed: state(t, overlay.DomainRecord, seed(string(nodeA)), r), Lease: lease(t, nodeA)})
+		all.Claims = append(all.Claims, overlay.Claim{Signed: mustSign(t, overlay.DomainRecord, seed(string(nodeA)), r), Lease: lease(t, nodeA)})
 	}
 	half, whole := all, all
 	half.Claims = all.Claims[:bulkSize]
@@ -309,11 +309,11 @@ func TestManyRecordsComeTwice(t *testing.T) {
 	b.records.mu.Lock()
 	defer b.records.mu.Unlock()
 	if m := b.records.table.Mark(blue, nodeA); m != whole.UpTo {
-		t.Errorf("b holds all up to %v", m)
+		t.Errorf("b's mark is %v", m)
 	}
 }
 
-// Who has not put a record into its kernel does not acknowledge it, and is named.
+// A node does not acknowledge a record until its kernel has it, and is reported as silent.
 func TestSilentNodesAreNamed(t *testing.T) {
 	a, b := pair(t, false)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
@@ -322,11 +322,11 @@ func TestSilentNodesAreNamed(t *testing.T) {
 	if err != nil || !slices.Equal(silent, []overlay.NodeID{nodeB}) {
 		t.Errorf("silent %v, %v; want b", silent, err)
 	}
-	soon(t, "b has the record all the same", func() bool { return len(b.Claims(blue)) == 1 })
+	waitUntil(t, "b has the record anyway", func() bool { return len(b.Claims(blue)) == 1 })
 }
 
-// A participant that nobody has heard of yet is named, and told as soon as it is there.
-func TestAParticipantThatHasNotSaidWhereItIs(t *testing.T) {
+// A participant with an unknown address is reported as silent, and gets the record once it joins.
+func TestParticipantWithUnknownAddress(t *testing.T) {
 	a := node(t, nodeA, true)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
@@ -338,10 +338,10 @@ func TestAParticipantThatHasNotSaidWhereItIs(t *testing.T) {
 	if err := b.Join(t.Context(), []netip.AddrPort{a.Advertised()}); err != nil {
 		t.Fatal(err)
 	}
-	soon(t, "b has the record", func() bool { return len(b.Claims(blue)) == 1 })
+	waitUntil(t, "b has the record", func() bool { return len(b.Claims(blue)) == 1 })
 }
 
-// Introduce tells those that membership has not brought together.
+// Introduce reaches nodes that memberlist has not connected yet.
 func TestIntroduce(t *testing.T) {
 	a, b := pair(t, true)
 	c := node(t, nodeC, true)
@@ -349,15 +349,15 @@ func TestIntroduce(t *testing.T) {
 	if err := c.Introduce(t.Context(), nodeA); err != nil {
 		t.Fatal(err)
 	}
-	soon(t, "b knows c", func() bool { _, ok := b.Nodes()[nodeC]; return ok })
+	waitUntil(t, "b knows c", func() bool { _, ok := b.Nodes()[nodeC]; return ok })
 	if len(c.Nodes()) != 3 {
 		t.Errorf("c knows %d nodes", len(c.Nodes()))
 	}
 }
 
-// An own claim to an address that another gave up is a change, even before the other's
-// tombstone is here: what stood for the other must go.
-func TestAnAddressChangesHands(t *testing.T) {
+// Claiming an address that another node released counts as a change even before that node's
+// tombstone arrives, because its kernel entries must be removed.
+func TestAddressChangesOwner(t *testing.T) {
 	a, b := pair(t, true)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
@@ -366,7 +366,7 @@ func TestAnAddressChangesHands(t *testing.T) {
 	}
 	before := b.Revision()
 	ip := netip.MustParseAddr("10.0.0.2")
-	later := state(t, overlay.DomainLease, sign, overlay.Lease{
+	later := mustSign(t, overlay.DomainLease, sign, overlay.Lease{
 		V: 1, Place: place, Network: blue, Node: nodeB, Key: public(seed(string(nodeB))), Index: 9, Grants: []overlay.GrantedRange{{First: ip, Last: ip, Index: 9}},
 	})
 	if _, err := b.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeB, 1, "10.0.0.2", nil)}, later); err != nil {
@@ -376,11 +376,11 @@ func TestAnAddressChangesHands(t *testing.T) {
 		t.Errorf("b has %v", c)
 	}
 	if b.Revision() == before {
-		t.Error("nobody was told that a's claim does not stand any more")
+		t.Error("the revision did not change when a's claim was superseded")
 	}
 }
 
-// What was said before a node took part reaches it by an exchange.
+// Records published before a node became a participant reach it through an exchange.
 func TestSync(t *testing.T) {
 	a := node(t, nodeA, true)
 	ended, cancel := context.WithCancel(t.Context())
@@ -400,11 +400,11 @@ func TestSync(t *testing.T) {
 	}
 }
 
-// A manager asks nodes for what they host; who does not answer is an error.
+// A manager fetches the nodes' endpoints. An unreachable node is an error.
 func TestRefresh(t *testing.T) {
 	a, b := pair(t, true)
 	b.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: {nodeA}}, []overlay.NodeID{nodeB})
-	a.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: {nodeA}}, nil) // does not know that b is one
+	a.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: {nodeA}}, nil) // a does not know that b is a manager
 	if _, err := a.Publish(t.Context(), blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA)); err != nil {
 		t.Fatal(err)
 	}
@@ -418,17 +418,17 @@ func TestRefresh(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := b.Refresh(t.Context(), []overlay.NodeID{nodeA}); err == nil {
-		t.Error("a, which is closed, answered")
+		t.Error("Refresh from a closed node succeeded")
 	}
 }
 
-// What is not genuine changes nothing and is counted.
+// Invalid records are counted and change nothing.
 func TestRefusedRecords(t *testing.T) {
 	good := endpoint(t, nodeA, 1, "10.0.0.2", nil)
 	forged := good
 	forged.Sig = slices.Clone(good.Sig)
 	forged.Sig[0] ^= 1
-	stranger := state(t, overlay.DomainLease, seed("stranger"), overlay.Lease{V: 1, Place: place, Network: blue, Node: nodeA, Key: public(seed(string(nodeA)))})
+	stranger := mustSign(t, overlay.DomainLease, seed("stranger"), overlay.Lease{V: 1, Place: place, Network: blue, Node: nodeA, Key: public(seed(string(nodeA)))})
 	cases := []struct {
 		name          string
 		stated, lease overlay.Signed
@@ -436,7 +436,7 @@ func TestRefusedRecords(t *testing.T) {
 		{"wrong signature", forged, lease(t, nodeA)},
 		{"address outside the lease", endpoint(t, nodeA, 1, "10.0.0.99", nil), lease(t, nodeA)},
 		{"another node's lease", endpoint(t, nodeB, 1, "10.0.0.2", nil), lease(t, nodeA)},
-		{"lease of no manager", good, stranger},
+		{"lease with an unknown signer", good, stranger},
 	}
 	n := node(t, nodeB, true)
 	for _, tc := range cases {
@@ -447,20 +447,20 @@ func TestRefusedRecords(t *testing.T) {
 				Leases: []overlay.Signed{tc.lease}, Records: []record{{Signed: tc.stated}},
 			}}}})
 			if c := n.Claims(blue); len(c) > 0 {
-				t.Errorf("it was taken in: %v", c)
+				t.Errorf("the record was accepted: %v", c)
 			}
 			if after := n.Counters()["records refused: "+string(overlay.Denied)]; after != before+1 {
 				t.Errorf("refused records counted: %d, want %d", after, before+1)
 			}
 			if m := n.records.table.Mark(blue, nodeA); m.Number != 0 {
-				t.Errorf("the mark went to %v past a refused record", m)
+				t.Errorf("the mark advanced to %v past a rejected record", m)
 			}
 		})
 	}
 }
 
-// However much a node holds that another lacks, a frame has room for what it gives.
-func TestAFrameHasRoom(t *testing.T) {
+// A give frame stays within its limit, however many records the peer lacks.
+func TestGiveFrameIsBounded(t *testing.T) {
 	n := node(t, nodeB, true)
 	n.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: {nodeA, nodeB, nodeC}}, nil)
 	var claims []overlay.Claim
@@ -487,13 +487,13 @@ func TestAFrameHasRoom(t *testing.T) {
 	}
 	up := give.Networks[0].Batches[0]
 	if len(b) > maxGive || len(b) < maxGive/2 || !give.More || up.UpTo.Number != uint64(len(up.Records)) {
-		t.Errorf("with room for %d it gives %d bytes, up to %v in %d records; more: %v", maxGive, len(b), up.UpTo, len(up.Records), give.More)
+		t.Errorf("limit %d: got %d bytes, up to %v in %d records; more: %v", maxGive, len(b), up.UpTo, len(up.Records), give.More)
 	}
 }
 
-// A manager keeps what it was told of a network before its facts name it, and forgets it when
-// they name it no more.
-func TestAManagerIsToldBeforeItsFactsKnow(t *testing.T) {
+// A manager keeps records that arrive before their network is in its cluster state, and drops them
+// when the network is removed.
+func TestManagerKeepsEarlyRecords(t *testing.T) {
 	a, b := pair(t, true)
 	managers := []overlay.NodeID{nodeB}
 	b.SetParticipants(nil, managers)
@@ -506,7 +506,7 @@ func TestAManagerIsToldBeforeItsFactsKnow(t *testing.T) {
 		networks map[overlay.NetworkID][]overlay.NodeID
 		want     int
 	}{
-		{nil, 1}, // other news
+		{nil, 1}, // an unrelated update
 		{map[overlay.NetworkID][]overlay.NodeID{blue: nil}, 1},
 		{map[overlay.NetworkID][]overlay.NodeID{blue: {nodeA}}, 1},
 		{nil, 0},
@@ -525,10 +525,10 @@ func TestARemovedNodeIsForgotten(t *testing.T) {
 	if _, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA)); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.AddRemoval(state(t, overlay.DomainRemoval, seed("stranger"), overlay.Removal{V: 1, Place: place, Node: nodeA})); err == nil {
-		t.Errorf("a removal that the managers did not sign was taken in")
+	if err := b.AddRemoval(mustSign(t, overlay.DomainRemoval, seed("stranger"), overlay.Removal{V: 1, Place: place, Node: nodeA})); err == nil {
+		t.Errorf("a removal that the managers did not sign was accepted")
 	}
-	if err := b.AddRemoval(state(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: nodeA, Index: 9})); err != nil {
+	if err := b.AddRemoval(mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: nodeA, Index: 9})); err != nil {
 		t.Fatal(err)
 	}
 	if len(b.Claims(blue)) > 0 || len(b.Nodes()) != 1 {
@@ -536,8 +536,8 @@ func TestARemovedNodeIsForgotten(t *testing.T) {
 	}
 }
 
-// Membership may not send anybody elsewhere than a node's own record says.
-func TestAMemberAtAnotherAddressThanItsRecord(t *testing.T) {
+// memberlist cannot redirect a node to an address other than the one in its record.
+func TestMemberAddressMustMatchRecord(t *testing.T) {
 	a, b := pair(t, true)
 	at := b.Advertised()
 	meta := delegate{b}.NodeMeta(0)
@@ -554,7 +554,7 @@ func TestAMemberAtAnotherAddressThanItsRecord(t *testing.T) {
 		{"another address", netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), at.Port()), meta, false},
 		{"another port", netip.AddrPortFrom(at.Addr(), at.Port()+1), meta, false},
 		{"another address without a number", netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), at.Port()), nil, false},
-		{"another address, with a record to come", netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), at.Port()), newer, false},
+		{"another address with a newer record number", netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), at.Port()), newer, false},
 	} {
 		before := a.Counters()["members refused: another address than their record"]
 		err := delegate{a}.NotifyAlive(&memberlist.Node{Name: string(nodeB), Addr: tc.addr.Addr().AsSlice(), Port: tc.addr.Port(), Meta: tc.meta})
@@ -578,6 +578,6 @@ func FuzzDecode(f *testing.F) {
 
 func TestNoKeys(t *testing.T) {
 	if _, err := New(Config{Self: nodeA, Log: slog.New(slog.DiscardHandler)}); err == nil {
-		t.Error("gossip starts without a key")
+		t.Error("gossip started without a key")
 	}
 }

@@ -8,10 +8,10 @@ import (
 
 const (
 	inboxSize  = 4096     // packets
-	inboxBytes = 16 << 20 // of them together
+	inboxBytes = 16 << 20 // total size of the queued packets
 )
 
-// inbox holds packets that came and are not worked on yet.
+// inbox queues received packets until they are processed.
 type inbox struct {
 	packets chan []byte
 	unread  atomic.Int64 // bytes
@@ -19,7 +19,7 @@ type inbox struct {
 
 func newInbox() *inbox { return &inbox{packets: make(chan []byte, inboxSize)} }
 
-// put takes a packet in, whose buffer the caller keeps, and says whether there was room.
+// put queues a copy of the packet and reports whether there was room.
 func (i *inbox) put(b []byte) bool {
 	if i.unread.Add(int64(len(b))) <= inboxBytes {
 		select {
@@ -32,7 +32,7 @@ func (i *inbox) put(b []byte) bool {
 	return false
 }
 
-// next is the packet that came next; there is none when ctx has ended.
+// next waits for the next packet. It reports false if ctx is done.
 func (i *inbox) next(ctx context.Context) (b []byte, ok bool) {
 	select {
 	case <-ctx.Done():

@@ -22,39 +22,40 @@ import (
 
 const green = overlay.NetworkID("22000000000000000000000000000000")
 
-// scene is a node that hears, one that speaks by hand, with its own key and all that the managers and
-// others have signed, and a third one.
-type scene struct {
+// scenario has three nodes: a receiver, a sender whose frames the test crafts, and a bystander. The
+// sender has its own key and everything that others have signed.
+type scenario struct {
 	*world
-	hears, speaks, third *peer
-	silent               []overlay.NodeID // who did not acknowledge the last push
+	receiver, sender, third *peer
+	silent                  []overlay.NodeID // peers that did not acknowledge the last push
 }
 
-func newScene(t *testing.T) *scene {
+func newScenario(t *testing.T) *scenario {
 	w := newWorld(t, 3)
-	w.given()
-	s := &scene{world: w, hears: w.peers[0], speaks: w.peers[1], third: w.peers[2]}
+	w.startStatic()
+	s := &scenario{world: w, receiver: w.peers[0], sender: w.peers[1], third: w.peers[2]}
 	s.third.attach(0, 1)
-	s.speaks.attach(0)
-	s.speaks.stop()
-	s.speaks.host = w.lan.join(s.speaks.Self, s.speaks.host.at)
-	s.hears.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: w.all, green: nil}, nil)
+	s.sender.attach(0)
+	s.sender.stop()
+	s.sender.host = w.lan.join(s.sender.Self, s.sender.host.at)
+	s.receiver.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: w.all, green: nil}, nil)
 	return s
 }
 
-// packet is what any member can send: who it is from is what it says.
-func (s *scene) packet(f frame) {
+// packet delivers a frame over UDP, where the sender is not authenticated.
+func (s *scenario) packet(f frame) {
 	f.V = version
 	b, err := json.Marshal(f)
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	delegate{s.hears.Node}.NotifyMsg(b)
+	delegate{s.receiver.Node}.NotifyMsg(b)
 }
 
-// stream opens one with the speaker's key and says these frames, each but the first after an answer.
-func (s *scene) stream(frames ...frame) {
-	c, err := s.speaks.host.Dial(context.Background(), hostPort(s.hears.host.at), s.hears.Self)
+// stream opens a stream with the sender's key and sends the frames, waiting for a response after
+// each.
+func (s *scenario) stream(frames ...frame) {
+	c, err := s.sender.host.Dial(context.Background(), hostPort(s.receiver.host.at), s.receiver.Self)
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -65,13 +66,14 @@ func (s *scene) stream(frames ...frame) {
 	}
 }
 
-// records claims a new endpoint for a node, signed by the speaker, and that all up to a number is said.
-func (s *scene) records(of *peer) []part {
+// records returns batches that claim a new endpoint for a node, signed by the sender, and that
+// claim completeness up to made-up versions.
+func (s *scenario) records(of *peer) []part {
 	r := overlay.Record{
-		V: 1, Place: place, Network: blue, Owner: of.Self, Endpoint: "e7000000000000000000000000000000", Workload: "new", Incarnation: 1, Number: of.said + 1,
+		V: 1, Place: place, Network: blue, Owner: of.Self, Endpoint: "e7000000000000000000000000000000", Workload: "new", Incarnation: 1, Number: of.lastNumber + 1,
 		MAC: overlay.MAC{2, 0, 0, 0, 0, 7}, IPs: []netip.Addr{addrAt(slices.Index(s.all, of.Self), 7)},
 	}
-	signed := record{Signed: state(s.t, overlay.DomainRecord, seed(string(s.speaks.Self)), r)}
+	signed := record{Signed: mustSign(s.t, overlay.DomainRecord, seed(string(s.sender.Self)), r)}
 	return []part{{Network: blue, Batches: []batch{
 		{Owner: of.Self, UpTo: overlay.Version{Incarnation: 2, Number: 9}},
 		{Owner: of.Self, UpTo: overlay.Version{Incarnation: 1, Number: 1 << 40}},
@@ -79,121 +81,121 @@ func (s *scene) records(of *peer) []part {
 	}}}
 }
 
-func (s *scene) hasRecords(of *peer) bool {
-	return slices.ContainsFunc(s.hears.Claims(blue), func(c *overlay.Claim) bool { return c.Record.Owner == of.Self && c.Record.Workload == "new" })
+func (s *scenario) hasRecords(of *peer) bool {
+	return slices.ContainsFunc(s.receiver.Claims(blue), func(c *overlay.Claim) bool { return c.Record.Owner == of.Self && c.Record.Workload == "new" })
 }
 
-// kinds are all frames of gossip, and the messages of membership under it: how the speaker says
-// something of a node by one, and whether that is believed.
+// kinds lists every gossip frame kind and memberlist message. Each entry has a function that makes
+// the sender claim something about a node, and one that reports whether the claim was accepted.
 var kinds = []struct {
 	name     string
-	say      func(s *scene, of *peer)
-	believed func(s *scene, of *peer) bool
+	send     func(s *scenario, of *peer)
+	accepted func(s *scenario, of *peer) bool
 }{
-	{kindPush + " in a packet", func(s *scene, of *peer) {
+	{kindPush + " in a packet", func(s *scenario, of *peer) {
 		s.packet(frame{Kind: kindPush, From: of.Self, ID: 1, Networks: s.records(of)})
-	}, (*scene).hasRecords},
-	{kindPush + " on a stream", func(s *scene, of *peer) {
-		s.stream(frame{Kind: kindPush, From: s.speaks.Self, ID: 1, Networks: s.records(of)})
+	}, (*scenario).hasRecords},
+	{kindPush + " on a stream", func(s *scenario, of *peer) {
+		s.stream(frame{Kind: kindPush, From: s.sender.Self, ID: 1, Networks: s.records(of)})
 		s.stream(frame{Kind: kindPush, From: of.Self, ID: 1, Networks: s.records(of)})
-	}, (*scene).hasRecords},
-	{kindAck, func(s *scene, of *peer) {
+	}, (*scenario).hasRecords},
+	{kindAck, func(s *scenario, of *peer) {
 		s.lan.partition(func(_, _ overlay.NodeID) bool { return true })
 		time.AfterFunc(10*time.Millisecond, func() {
-			told := s.hears.lastPush(s.speaks.Self)
+			told := s.receiver.lastPush(s.sender.Self)
 			s.packet(frame{Kind: kindAck, From: of.Self, ID: told})
 		})
-		s.silent = s.hears.attach(0)
-	}, func(s *scene, of *peer) bool {
-		return s.hears.waitedFor(of) && !slices.Contains(s.silent, of.Self)
+		s.silent = s.receiver.attach(0)
+	}, func(s *scenario, of *peer) bool {
+		return s.receiver.waitedFor(of) && !slices.Contains(s.silent, of.Self)
 	}},
-	{kindNodes, func(s *scene, of *peer) {
+	{kindNodes, func(s *scenario, of *peer) {
 		signed := s.describe(slices.Index(s.all, of.Self))
 		var r overlay.NodeRecord
 		if err := signed.Record.Decode(overlay.DomainNodeRecord, &r); err != nil {
 			s.t.Fatal(err)
 		}
 		r.Number, r.MTU = r.Number+1_000_000, 1234
-		signed.Record = state(s.t, overlay.DomainNodeRecord, seed(string(s.speaks.Self)), r)
-		out := state(s.t, overlay.DomainRemoval, seed(string(s.speaks.Self)), overlay.Removal{V: 1, Place: place, Node: of.Self, Index: 9})
-		f := frame{Kind: kindNodes, From: s.speaks.Self, ID: 1, Nodes: []overlay.SignedNode{signed}, Removals: []overlay.Signed{out}}
+		signed.Record = mustSign(s.t, overlay.DomainNodeRecord, seed(string(s.sender.Self)), r)
+		out := mustSign(s.t, overlay.DomainRemoval, seed(string(s.sender.Self)), overlay.Removal{V: 1, Place: place, Node: of.Self, Index: 9})
+		f := frame{Kind: kindNodes, From: s.sender.Self, ID: 1, Nodes: []overlay.SignedNode{signed}, Removals: []overlay.Signed{out}}
 		s.packet(f)
 		s.stream(f)
-	}, func(s *scene, of *peer) bool { return s.hears.Nodes()[of.Self].MTU == 1234 }},
-	{kindAsk, func(s *scene, of *peer) {
-		l := state(s.t, overlay.DomainLease, sign, overlay.Lease{V: 1, Place: place, Network: green, Node: of.Self, Key: public(seed(string(of.Self))), Index: 3})
+	}, func(s *scenario, of *peer) bool { return s.receiver.Nodes()[of.Self].MTU == 1234 }},
+	{kindAsk, func(s *scenario, of *peer) {
+		l := mustSign(s.t, overlay.DomainLease, sign, overlay.Lease{V: 1, Place: place, Network: green, Node: of.Self, Key: public(seed(string(of.Self))), Index: 3})
 		s.stream(frame{Kind: kindAsk, From: of.Self, Networks: []part{{Network: green, Lease: &l}}})
-		s.stream(frame{Kind: kindAsk, From: s.speaks.Self, Networks: []part{{Network: green, Lease: &l}}})
-	}, func(s *scene, of *peer) bool {
-		s.hears.records.mu.Lock()
-		defer s.hears.records.mu.Unlock()
-		return s.hears.follows[green][of.Self]
+		s.stream(frame{Kind: kindAsk, From: s.sender.Self, Networks: []part{{Network: green, Lease: &l}}})
+	}, func(s *scenario, of *peer) bool {
+		s.receiver.records.mu.Lock()
+		defer s.receiver.records.mu.Unlock()
+		return s.receiver.follows[green][of.Self]
 	}},
-	{kindGive + " after an ask", func(s *scene, of *peer) {
-		s.stream(frame{Kind: kindAsk, From: s.speaks.Self}, frame{Kind: kindGive, From: s.speaks.Self, Networks: s.records(of)})
-	}, (*scene).hasRecords},
-	{kindGive + " that was asked for", func(s *scene, of *peer) {
-		for _, from := range []overlay.NodeID{of.Self, s.speaks.Self} {
-			go func() { _ = s.hears.exchange(context.Background(), s.speaks.Self, time.Second) }()
+	{kindGive + " after an ask", func(s *scenario, of *peer) {
+		s.stream(frame{Kind: kindAsk, From: s.sender.Self}, frame{Kind: kindGive, From: s.sender.Self, Networks: s.records(of)})
+	}, (*scenario).hasRecords},
+	{kindGive + " that was asked for", func(s *scenario, of *peer) {
+		for _, from := range []overlay.NodeID{of.Self, s.sender.Self} {
+			go func() { _ = s.receiver.exchange(context.Background(), s.sender.Self, time.Second) }()
 			select {
-			case c := <-s.speaks.host.Exchanges():
+			case c := <-s.sender.host.Exchanges():
 				_, _ = receive(c)
 				_ = send(c, frame{Kind: kindGive, From: from, Networks: s.records(of)})
 				_, _ = receive(c)
 				c.Close()
-			case <-time.After(5 * time.Second): // a removed node is not asked
+			case <-time.After(5 * time.Second): // no exchange is started with a removed node
 			}
 		}
-	}, (*scene).hasRecords},
-	{"alive", func(s *scene, of *peer) {
+	}, (*scenario).hasRecords},
+	{"alive", func(s *scenario, of *peer) {
 		c := memberlist.DefaultLANConfig()
-		c.Name, c.Label, c.SecretKey, c.Transport, c.Logger = string(of.Self), "c1", make([]byte, 32), s.speaks.host, log.New(&notes{}, "", 0)
-		c.AdvertiseAddr, c.AdvertisePort = s.speaks.host.at.Addr().String(), int(s.speaks.host.at.Port())
+		c.Name, c.Label, c.SecretKey, c.Transport, c.Logger = string(of.Self), "c1", make([]byte, 32), s.sender.host, log.New(&logBuffer{}, "", 0)
+		c.AdvertiseAddr, c.AdvertisePort = s.sender.host.at.Addr().String(), int(s.sender.host.at.Port())
 		list, err := memberlist.Create(c)
 		if err != nil {
 			s.t.Fatal(err)
 		}
 		defer list.Shutdown()
-		_, _ = list.Join([]string{hostPort(s.hears.host.at)})
-	}, func(s *scene, of *peer) bool {
-		return slices.ContainsFunc(s.hears.list.Members(), func(m *memberlist.Node) bool { return m.Name == string(of.Self) })
+		_, _ = list.Join([]string{hostPort(s.receiver.host.at)})
+	}, func(s *scenario, of *peer) bool {
+		return slices.ContainsFunc(s.receiver.list.Members(), func(m *memberlist.Node) bool { return m.Name == string(of.Self) })
 	}},
-	{"dead", func(s *scene, of *peer) {
-		delegate{s.hears.Node}.NotifyLeave(&memberlist.Node{Name: string(of.Self)})
+	{"dead", func(s *scenario, of *peer) {
+		delegate{s.receiver.Node}.NotifyLeave(&memberlist.Node{Name: string(of.Self)})
 		time.Sleep(3 * time.Second)
-	}, func(s *scene, of *peer) bool { return s.hears.suspends(of.Self) }},
+	}, func(s *scenario, of *peer) bool { return s.receiver.isSuspended(of.Self) }},
 }
 
-// waitedFor says whether a push is to be acknowledged by a node.
+// waitedFor reports whether pushes need an acknowledgement from the node.
 func (p *peer) waitedFor(of *peer) bool { return p.audience(blue)[of.Self] }
 
-// What a member says is believed of itself, and of nobody else; of a removed node nothing is. Whatever
-// it says, what is known of a third one stays as it is.
+// A member is trusted only about itself, and a removed node not at all. Nothing that it sends
+// changes what is known about a third node.
 func TestWhatAMemberCanSay(t *testing.T) {
 	for _, kind := range kinds {
 		for _, about := range []string{"itself", "another", "itself, removed", "another, removed"} {
 			t.Run(kind.name+" about "+about, func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
-					s := newScene(t)
+					s := newScenario(t)
 					defer s.stop()
-					of := s.speaks
+					of := s.sender
 					if about[0] == 'a' {
 						of = s.third
 					}
 					if about != "itself" && about != "another" {
-						if err := s.hears.AddRemoval(state(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: s.speaks.Self, Index: 9})); err != nil {
+						if err := s.receiver.AddRemoval(mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: s.sender.Self, Index: 9})); err != nil {
 							t.Fatal(err)
 						}
 					}
 					before := s.known(s.third)
-					kind.say(s, of)
+					kind.send(s, of)
 					synctest.Wait()
 					time.Sleep(time.Second)
-					if got := kind.believed(s, of); got != (about == "itself") {
-						t.Errorf("believed: %v", got)
+					if got := kind.accepted(s, of); got != (about == "itself") {
+						t.Errorf("accepted: %v", got)
 					}
 					if d := cmp.Diff(before, s.known(s.third), cmpopts.EquateComparable(netip.Addr{}, netip.AddrPort{})); d != "" {
-						t.Errorf("what is known of the third has changed:\n%s", d)
+						t.Errorf("the state of the third node changed:\n%s", d)
 					}
 				})
 			})
@@ -201,28 +203,28 @@ func TestWhatAMemberCanSay(t *testing.T) {
 	}
 }
 
-// known is all that the hearing node goes by of another.
-func (s *scene) known(of *peer) map[string]any {
+// known returns everything that the receiver knows about a node.
+func (s *scenario) known(of *peer) map[string]any {
 	var endpoints []string
-	for _, c := range s.hears.Claims(blue) {
+	for _, c := range s.receiver.Claims(blue) {
 		if c.Record.Owner == of.Self {
 			endpoints = append(endpoints, fmt.Sprint(c.Record.Workload, c.Record.IPs))
 		}
 	}
-	_, out := s.hears.Removals()[of.Self]
+	_, out := s.receiver.Removals()[of.Self]
 	return map[string]any{
-		"endpoints": endpoints, "mark": s.hears.mark(of.Self), "record": s.hears.Nodes()[of.Self], "suspended": s.hears.suspends(of.Self), "removed": out,
+		"endpoints": endpoints, "mark": s.receiver.mark(of.Self), "record": s.receiver.Nodes()[of.Self], "suspended": s.receiver.isSuspended(of.Self), "removed": out,
 	}
 }
 
-// However many members somebody invents, there are those that the managers know.
+// Members that are not in the cluster state are rejected, however many there are.
 func TestInventedMembers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t)
+		s := newScenario(t)
 		defer s.stop()
 		for i := range 2000 {
 			m := &memberlist.Node{Name: string(nodeID(1000 + i)), Addr: []byte{192, 168, 9, 9}, Port: 5378}
-			if err := (delegate{s.hears.Node}).NotifyAlive(m); overlay.KindOf(err) != overlay.Denied {
+			if err := (delegate{s.receiver.Node}).NotifyAlive(m); overlay.KindOf(err) != overlay.Denied {
 				t.Fatalf("member %d: %v", i, err)
 			}
 		}

@@ -21,17 +21,17 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// lan is a network in memory for virtual time. Packets are late, lost, doubled and out of order as
-// it says. On streams a loss is a delay: a segment that is lost, or whose acknowledgement is, comes
-// again after 200 ms, then after twice that, and so on. That is what Linux does where nothing follows
-// that could make it look sooner. A lost SYN is followed by others as connect sends them; it comes
-// again by itself after 1 s. Windows have no limit.
+// lan is an in-memory network that runs in virtual time. It delays, drops, duplicates and reorders
+// packets as configured. On a stream, a loss is a delay: a lost segment or acknowledgement is
+// retransmitted after 200 ms with exponential backoff, as Linux does without fast retransmit. A
+// lost SYN is retransmitted after 1 s, and connect makes further attempts in parallel. Windows are
+// unlimited.
 //
-// Where costs are set, each host has one core, on which sending and taking in follow each other.
+// If costs are set, each host has one core, which does its sending and receiving in sequence.
 type lan struct {
-	delay, jitter time.Duration // of one way: delay, and up to jitter more
-	loss, twice   float64       // probabilities of a packet
-	mtu           int           // a packet that is larger is lost: fragments don't pass
+	delay, jitter time.Duration // one-way latency is delay plus up to jitter
+	loss, twice   float64       // probabilities of dropping and duplicating a packet
+	mtu           int           // larger packets are dropped, as if fragments were blocked
 	cost          costs
 
 	mu    sync.Mutex
@@ -39,27 +39,27 @@ type lan struct {
 	hosts map[string]*host
 	sent  int // packets
 	large int // packets above the MTU
-	over  int // packets lost because their host was busy
+	over  int // packets dropped because the receiver was busy
 	frame int // bytes of the largest frame on a stream
 
-	dials atomic.Int64 // streams for exchanges
+	dials atomic.Int64 // streams opened for exchanges
 }
 
-// costs are what work takes on a core.
+// costs are the CPU times charged for each operation.
 type costs struct {
-	packet     time.Duration // to send one, and to receive one
-	streamByte float64       // ns, to send a byte on a stream, and to receive one
-	takeByte   float64       // ns, to decode, check and merge a byte of records; charged for all that comes in
-	handshake  time.Duration // of a stream, on each side
+	packet     time.Duration // to send or receive one packet
+	streamByte float64       // ns to send or receive one byte on a stream
+	takeByte   float64       // ns to decode, verify and merge one byte; charged for all input
+	handshake  time.Duration // per stream, on each side
 }
 
 const (
 	mss        = 1440
-	headers    = 28 // of IPv4 and UDP
+	headers    = 28 // IPv4 and UDP headers
 	rto        = 200 * time.Millisecond
 	rtoSYN     = time.Second
 	rtoMost    = time.Minute
-	socketRoom = 256 // packets that wait in a socket of Linux's default size
+	socketRoom = 256 // packets that fit in Linux's default socket buffer
 )
 
 func newLAN() *lan {
@@ -69,7 +69,7 @@ func newLAN() *lan {
 	}
 }
 
-// partition cuts what the function says, from now on.
+// partition drops all traffic for which cut returns true.
 func (l *lan) partition(cut func(from, to overlay.NodeID) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -78,7 +78,7 @@ func (l *lan) partition(cut func(from, to overlay.NodeID) bool) {
 
 func (l *lan) heal() { l.partition(func(_, _ overlay.NodeID) bool { return false }) }
 
-// loses says whether a packet is lost on its way.
+// loses reports whether a packet is dropped.
 func (l *lan) loses(from, to overlay.NodeID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -93,7 +93,7 @@ func (l *lan) host(addr string) *host {
 	return l.hosts[addr]
 }
 
-// host is one node's place in a lan. It implements wire.
+// host is one node's connection to a lan. It implements wire.
 type host struct {
 	lan     *lan
 	id      overlay.NodeID
@@ -105,16 +105,16 @@ type host struct {
 	closed  chan struct{}
 	once    sync.Once
 
-	dialling atomic.Int64 // streams for exchanges that are being opened
+	dialling atomic.Int64 // exchange streams being opened
 
 	mu      sync.Mutex
-	free    time.Time // when the core has done what it has begun
-	waiting int       // packets that have come in and not been taken
+	free    time.Time // when the core finishes its queued work
+	waiting int       // packets in the socket buffer
 }
 
 var _ wire = (*host)(nil)
 
-// join gives a node a place in the lan.
+// join connects a node to the lan.
 func (l *lan) join(id overlay.NodeID, at netip.AddrPort) *host {
 	h := &host{
 		lan: l, id: id, at: at, packets: make(chan *memberlist.Packet, 1024), streams: make(chan net.Conn), syncs: make(chan stream),
@@ -126,7 +126,7 @@ func (l *lan) join(id overlay.NodeID, at netip.AddrPort) *host {
 	return h
 }
 
-// work gives the core something to do and says how long it takes until that is done.
+// work queues work on the core and returns the time until it is done.
 func (h *host) work(d time.Duration, perByte float64, size int) time.Duration {
 	d += time.Duration(perByte * float64(size))
 	if d == 0 {
@@ -166,7 +166,7 @@ func (h *host) WriteTo(b []byte, addr string) (time.Time, error) {
 	return time.Now(), nil
 }
 
-// arrive puts a packet into the socket, from where the core takes it.
+// arrive puts a packet in the socket buffer and charges the core for reading it.
 func (h *host) arrive(p *memberlist.Packet) {
 	h.mu.Lock()
 	full := h.waiting >= socketRoom
@@ -218,7 +218,7 @@ func (h *host) DialTimeout(addr string, timeout time.Duration) (net.Conn, error)
 	return near, nil
 }
 
-// give hands a stream over when the client's last word of the handshake has come.
+// give delivers a stream to the server when the last handshake message arrives.
 func give[C io.Closer](h *host, takers chan<- C, c C) {
 	time.AfterFunc(h.lan.oneWay(), func() {
 		late := time.NewTimer(handshakeTime)
@@ -234,7 +234,7 @@ func give[C io.Closer](h *host, takers chan<- C, c C) {
 	})
 }
 
-// connect does the handshakes of TCP and TLS 1.3: two round trips.
+// connect simulates the TCP and TLS 1.3 handshakes, which take two round trips.
 func (h *host) connect(ctx context.Context, addr string) (near, far net.Conn, to *host, err error) {
 	if err := h.meet(ctx, addr); err != nil {
 		return nil, nil, nil, err
@@ -262,7 +262,7 @@ func (h *host) connect(ctx context.Context, addr string) (near, far net.Conn, to
 	return &conn{in: back, out: there, at: h.at, to: to.at}, &conn{in: there, out: back, at: to.at, to: h.at}, to, nil
 }
 
-// meet takes until the first of connect's tries gets through.
+// meet blocks until the first of the parallel connection attempts succeeds.
 func (h *host) meet(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan error, maxConnects)
@@ -278,10 +278,10 @@ func (h *host) meet(ctx context.Context, addr string) error {
 			done <- err
 		})
 	}
-	return <-done // an error is that of ctx, for all
+	return <-done // an error can only come from ctx, which all attempts share
 }
 
-// roundTrip takes as long as it takes until one try gets through both ways.
+// roundTrip blocks until one attempt gets through in both directions.
 func (h *host) roundTrip(ctx context.Context, addr string, again time.Duration, segments int) error {
 	for ; ; again = min(2*again, rtoMost) {
 		lost := false
@@ -333,8 +333,8 @@ type flow struct {
 
 	mu    sync.Mutex
 	next  int            // segments sent
-	due   int            // segments arrived in order
-	early map[int][]byte // segments that came before others
+	due   int            // segments received in order
+	early map[int][]byte // segments received out of order
 	data  []byte
 	eof   bool // the writer has closed
 	gone  bool // the reader has closed
@@ -345,7 +345,7 @@ func newFlow(from, to *host) *flow {
 	return &flow{from: from, to: to, early: map[int][]byte{}, wake: wake.New()}
 }
 
-// transmit sends a segment until it comes through. An empty one closes.
+// transmit retransmits a segment until it arrives. An empty segment closes the flow.
 func (f *flow) transmit(seq int, seg []byte, again time.Duration) {
 	f.mu.Lock()
 	gone := f.gone
@@ -370,7 +370,7 @@ func (f *flow) arrive(seq int, seg []byte) {
 		if wait := f.to.work(0, c.streamByte+c.takeByte, len(s)); wait == 0 {
 			f.taken(s)
 		} else {
-			time.AfterFunc(wait, func() { // in order: a core does one thing at a time
+			time.AfterFunc(wait, func() { // stays in order, because the core is sequential
 				f.mu.Lock()
 				defer f.mu.Unlock()
 				f.taken(s)
@@ -379,7 +379,7 @@ func (f *flow) arrive(seq int, seg []byte) {
 	}
 }
 
-// taken gives a segment to the reader. The caller holds mu.
+// taken delivers a segment to the reader. The caller must hold mu.
 func (f *flow) taken(seg []byte) {
 	f.data = append(f.data, seg...)
 	f.eof = f.eof || len(seg) == 0
@@ -396,7 +396,7 @@ func (f *flow) put(segs ...[]byte) {
 	}
 }
 
-// conn is one end of a stream. One goroutine reads at a time.
+// conn is one end of a stream. Only one goroutine may read at a time.
 type conn struct {
 	in, out *flow
 	at, to  netip.AddrPort

@@ -5,9 +5,9 @@ import (
 	"sync"
 )
 
-// lifetime is the time in which a node works in the background.
+// lifetime tracks a node's background goroutines.
 type lifetime struct {
-	context.Context // ends with it
+	context.Context // canceled by end
 	cancel          context.CancelFunc
 
 	mu   sync.Mutex
@@ -20,7 +20,8 @@ func newLifetime() *lifetime {
 	return l
 }
 
-// begin starts work that ends by itself or with the lifetime, and says whether there is still time.
+// begin runs work in a goroutine, unless the lifetime has ended, and reports whether it did. work
+// must return once the context is canceled.
 func (l *lifetime) begin(work func()) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -31,12 +32,12 @@ func (l *lifetime) begin(work func()) bool {
 	return true
 }
 
-// end ends the lifetime: nothing begins any more, and what has begun is told to stop.
+// end cancels the context and prevents new work from starting.
 func (l *lifetime) end() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.cancel()
 }
 
-// wait returns when all that has begun is done.
+// wait blocks until all started work has returned.
 func (l *lifetime) wait() { l.work.Wait() }

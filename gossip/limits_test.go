@@ -18,19 +18,19 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// notes is a log that a test reads.
-type notes struct {
+// logBuffer captures log output.
+type logBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (l *notes) Write(b []byte) (int, error) {
+func (l *logBuffer) Write(b []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.Write(b)
 }
 
-func (l *notes) has(parts ...string) bool {
+func (l *logBuffer) has(parts ...string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.ContainsFunc(strings.Split(l.b.String(), "\n"), func(line string) bool {
@@ -38,9 +38,9 @@ func (l *notes) has(parts ...string) bool {
 	})
 }
 
-// A frame that is too long is refused before it is read, and the log names who sends it and the limit.
+// An oversized frame is rejected before it is read, and the log names the sender and the limit.
 func TestAFrameWithoutEnd(t *testing.T) {
-	log := &notes{}
+	log := &logBuffer{}
 	a, b := node(t, nodeA, true), nodeWith(t, nodeB, true, slog.New(slog.NewTextHandler(log, nil)))
 	c, err := a.wire.Dial(t.Context(), hostPort(b.Advertised()), nodeB)
 	if err != nil {
@@ -50,21 +50,21 @@ func TestAFrameWithoutEnd(t *testing.T) {
 	if _, err := c.Write(binary.BigEndian.AppendUint32(nil, maxFrame+1)); err != nil {
 		t.Fatal(err)
 	}
-	soon(t, "the log tells", func() bool {
-		return log.has("level=WARN", "from="+string(nodeA), fmt.Sprintf("%d bytes; at most %d", maxFrame+1, maxFrame))
+	waitUntil(t, "the warning is logged", func() bool {
+		return log.has("level=WARN", "from="+string(nodeA), fmt.Sprintf("(%d bytes); at most %d", maxFrame+1, maxFrame))
 	})
 }
 
-// Commas alone take fifty times their size when they are decoded.
-func TestAFrameOfNothing(t *testing.T) {
+// A frame of empty elements would take fifty times its size when decoded.
+func TestFrameOfEmptyElementsIsRejected(t *testing.T) {
 	b := []byte(`{"v":1,"kind":"nodes","from":"` + string(nodeA) + `","nodes":[{}` + strings.Repeat(",{}", 1<<20) + `]}`)
-	if _, err := decode(b); overlay.KindOf(err) != overlay.Exhausted || !strings.Contains(err.Error(), "at most one in 16") {
+	if _, err := decode(b); overlay.KindOf(err) != overlay.Exhausted || !strings.Contains(err.Error(), "at most one per 16") {
 		t.Errorf("%v", err)
 	}
 }
 
-// What the largest clusters say goes into a frame: a node in 10,000 networks, with two others in each,
-// that knows 1,000 nodes.
+// A frame is large enough for the biggest clusters: a node that knows 1,000 nodes and is in 10,000
+// networks, each with two other participants.
 func TestALargeClusterHasRoom(t *testing.T) {
 	f := frame{V: version, Kind: kindAsk, From: nodeA, Held: map[overlay.NodeID]uint64{}}
 	under := lease(t, nodeA)
@@ -84,9 +84,9 @@ func TestALargeClusterHasRoom(t *testing.T) {
 	}
 	t.Logf("%d bytes", len(b))
 	if g, err := decode(b); len(b) > maxFrame || err != nil || len(g.Networks) != len(f.Networks) {
-		t.Errorf("%d bytes, at most %d are taken in: %v", len(b), maxFrame, err)
+		t.Errorf("%d bytes, limit %d: %v", len(b), maxFrame, err)
 	}
-	for _, id := range slices.Collect(maps.Keys(f.Held)) { // the shortest parts there are
+	for _, id := range slices.Collect(maps.Keys(f.Held)) { // the shortest possible elements
 		f.Held[id] = 0
 	}
 	f.Networks = nil
@@ -98,7 +98,7 @@ func TestALargeClusterHasRoom(t *testing.T) {
 	}
 }
 
-// One node that opens streams and says nothing keeps nobody else from exchanging.
+// A node that opens streams and sends nothing does not block other nodes' exchanges.
 func TestSilentExchanges(t *testing.T) {
 	t.Parallel()
 	a, b, c := node(t, nodeA, true), node(t, nodeB, true), node(t, nodeC, true)
@@ -109,7 +109,7 @@ func TestSilentExchanges(t *testing.T) {
 		}
 		defer s.Close()
 	}
-	soon(t, "some are refused", func() bool { return b.Counters()["exchanges refused: "+string(overlay.Exhausted)] > 0 })
+	waitUntil(t, "some are refused", func() bool { return b.Counters()["exchanges refused: "+string(overlay.Exhausted)] > 0 })
 	c.AddNodes([]overlay.SignedNode{b.SignedNodes()[nodeB]})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()

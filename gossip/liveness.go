@@ -10,135 +10,134 @@ import (
 )
 
 const (
-	doubtEvery = time.Second // between probes of a node that membership calls dead
-	doubtTime  = time.Second // for the answer to one
-	doubtWidth = 16          // of them under way at the same time
+	probeEvery   = time.Second // between probes of a node that memberlist reports dead
+	probeTimeout = time.Second // for one probe
+	maxProbes    = 16          // concurrent probes
 )
 
-// liveness is who answers, and who is suspended. Membership is a hint, since any member may say
-// anything there: a node that it calls dead is suspended when it does not answer this node either,
-// until it does.
+// liveness decides which nodes are suspended. memberlist is only a hint, because any member can
+// report any node as dead. A node that it reports dead is suspended only if it also fails this
+// node's own probe, and only until it responds.
 type liveness struct {
 	nodes     *directory
 	revisions *revisions
 	life      *lifetime
-	probe     func(context.Context, overlay.NodeID) error // nil when the node answers, with its key
-	suspended func(overlay.NodeID)                        // called when one was suspended
-	slots     chan struct{}                               // of probes
+	probe     func(context.Context, overlay.NodeID) error // authenticated reachability check
+	suspended func(overlay.NodeID)                        // called when a node is suspended
+	slots     chan struct{}                               // limits concurrent probes
 
-	mu     sync.Mutex
-	dead   map[overlay.NodeID]bool // as membership says
-	doubts map[overlay.NodeID]*suspicion
-	pings  map[overlay.NodeID]ping
+	mu         sync.Mutex
+	dead       map[overlay.NodeID]bool // according to memberlist
+	suspicions map[overlay.NodeID]*suspicion
+	pings      map[overlay.NodeID]ping
 }
 
-// suspicion is about a node that membership has called dead.
+// suspicion is the state of a node that memberlist has reported dead.
 type suspicion struct {
-	end       context.CancelFunc // of its probes
-	answered  time.Time          // when it did last, with its key
-	suspended time.Time          // since when it does not; zero while it does, or nobody knows yet
+	end       context.CancelFunc // stops its probes
+	answered  time.Time          // last authenticated response
+	suspended time.Time          // when it was suspended; zero if it is not
 }
 
-// suspends says whether the node is suspended. Without a suspicion it is not.
-func (d *suspicion) suspends() bool { return d != nil && !d.suspended.IsZero() }
+// isSuspended reports whether the node is suspended. It is safe to call on a nil suspicion.
+func (d *suspicion) isSuspended() bool { return d != nil && !d.suspended.IsZero() }
 
-// ping is membership's last one of a node that was answered.
+// ping is the last memberlist ping that a node answered.
 type ping struct {
 	at     time.Time
 	rtt    time.Duration
-	missed bool // it has not answered since
+	missed bool // a later attempt failed
 }
 
 func newLiveness(nodes *directory, revisions *revisions, life *lifetime) *liveness {
 	return &liveness{
 		nodes: nodes, revisions: revisions, life: life,
-		slots:  make(chan struct{}, doubtWidth),
-		dead:   map[overlay.NodeID]bool{},
-		doubts: map[overlay.NodeID]*suspicion{},
-		pings:  map[overlay.NodeID]ping{},
+		slots:      make(chan struct{}, maxProbes),
+		dead:       map[overlay.NodeID]bool{},
+		suspicions: map[overlay.NodeID]*suspicion{},
+		pings:      map[overlay.NodeID]ping{},
 	}
 }
 
-// Suspended are the nodes that membership has called dead and that don't answer this node either,
-// and since when. Their names and addresses are not used, if there are others; all else that is
-// known of them stays. Changed signals when it changes.
+// Suspended returns the nodes that memberlist reports dead and that also fail this node's probes,
+// with the time of their suspension. Their names and addresses are used only if there are no
+// others, but their records are kept. Changed signals when the result changes.
 func (l *liveness) Suspended() map[overlay.NodeID]time.Time {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out := map[overlay.NodeID]time.Time{}
-	for id, d := range l.doubts {
-		if d.suspends() {
+	for id, d := range l.suspicions {
+		if d.isSuspended() {
 			out[id] = d.suspended
 		}
 	}
 	return out
 }
 
-// suspends says whether a node is suspended.
-func (l *liveness) suspends(id overlay.NodeID) bool {
+// isSuspended reports whether a node is suspended.
+func (l *liveness) isSuspended(id overlay.NodeID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.doubts[id].suspends()
+	return l.suspicions[id].isSuspended()
 }
 
-// isDead says whether membership takes a node for dead.
+// isDead reports whether memberlist considers a node dead.
 func (l *liveness) isDead(id overlay.NodeID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.dead[id]
 }
 
-// markDead notes that membership takes a node for dead, and finds out whether it
-// answers all the same.
+// markDead records that memberlist considers a node dead, and starts probing it.
 func (l *liveness) markDead(id overlay.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dead[id] = true
-	if l.nodes.isRemoved(id) || l.doubts[id] != nil {
+	if l.nodes.isRemoved(id) || l.suspicions[id] != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(l.life)
 	d := &suspicion{end: cancel}
 	if l.life.begin(func() { l.probeSuspect(ctx, id, d) }) {
-		l.doubts[id] = d
+		l.suspicions[id] = d
 	} else {
 		cancel()
 	}
 }
 
-// markAlive notes that membership takes a node for alive. One that is suspended has
-// to answer first.
+// markAlive records that memberlist considers a node alive. A suspended node stays suspended until
+// it responds.
 func (l *liveness) markAlive(id overlay.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.dead, id)
-	if !l.doubts[id].suspends() {
-		l.endDoubt(id)
+	if !l.suspicions[id].isSuspended() {
+		l.clearSuspicion(id)
 	}
 }
 
-// forget is for a node that was removed.
+// forget drops a node that was removed from the cluster.
 func (l *liveness) forget(id overlay.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.endDoubt(id)
+	l.clearSuspicion(id)
 }
 
-// endDoubt is for a node that lives, or was removed. The caller holds mu.
-func (l *liveness) endDoubt(id overlay.NodeID) {
+// clearSuspicion stops probing a node that is alive or removed. The caller must hold mu.
+func (l *liveness) clearSuspicion(id overlay.NodeID) {
 	delete(l.dead, id)
-	d := l.doubts[id]
+	d := l.suspicions[id]
 	if d == nil {
 		return
 	}
 	d.end()
-	delete(l.doubts, id)
-	if d.suspends() {
+	delete(l.suspicions, id)
+	if d.isSuspended() {
 		l.revisions.markChanged()
 	}
 }
 
-// probeSuspect probes a node until the doubt ends.
+// probeSuspect probes a node until its suspicion is cleared.
 func (l *liveness) probeSuspect(ctx context.Context, id overlay.NodeID, d *suspicion) {
 	for {
 		select {
@@ -157,7 +156,7 @@ func (l *liveness) probeSuspect(ctx context.Context, id overlay.NodeID, d *suspi
 		} else if l.suspend(id, d, begun) {
 			l.suspended(id)
 		}
-		again := time.NewTimer(doubtEvery/2 + rand.N(doubtEvery))
+		again := time.NewTimer(probeEvery/2 + rand.N(probeEvery))
 		select {
 		case <-again.C:
 		case <-ctx.Done():
@@ -167,12 +166,12 @@ func (l *liveness) probeSuspect(ctx context.Context, id overlay.NodeID, d *suspi
 	}
 }
 
-// suspend notes that a node has not answered a probe, unless it has answered something since that
-// was begun, and says whether that is news.
+// suspend suspends a node after a failed probe, unless it has responded since the probe began. It
+// reports whether the node is newly suspended.
 func (l *liveness) suspend(id overlay.NodeID, d *suspicion, begun time.Time) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.doubts[id] != d || d.suspends() || !d.answered.Before(begun) {
+	if l.suspicions[id] != d || d.isSuspended() || !d.answered.Before(begun) {
 		return false
 	}
 	d.suspended = time.Now()
@@ -180,31 +179,31 @@ func (l *liveness) suspend(id overlay.NodeID, d *suspicion, begun time.Time) boo
 	return true
 }
 
-// markAnswered notes that a node has answered this one, with its key.
+// markAnswered records an authenticated response from a node.
 func (l *liveness) markAnswered(id overlay.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	d := l.doubts[id]
+	d := l.suspicions[id]
 	if d == nil {
 		return
 	}
 	d.answered = time.Now()
 	if !l.dead[id] {
-		l.endDoubt(id)
-	} else if d.suspends() {
+		l.clearSuspicion(id)
+	} else if d.isSuspended() {
 		d.suspended = time.Time{}
 		l.revisions.markChanged()
 	}
 }
 
-// notePing notes that a node has answered membership.
+// notePing records that a node has answered a memberlist ping.
 func (l *liveness) notePing(id overlay.NodeID, rtt time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.pings[id] = ping{at: time.Now(), rtt: rtt}
 }
 
-// noteMissed notes whether a node has missed membership's last try to reach it.
+// noteMissed records whether the last attempt to reach a node failed.
 func (l *liveness) noteMissed(id overlay.NodeID, missed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -213,13 +212,13 @@ func (l *liveness) noteMissed(id overlay.NodeID, missed bool) {
 	l.pings[id] = p
 }
 
-// describe says in a node's status how it answers. member is whether membership has it.
+// describe fills in the reachability fields of p. member is whether memberlist lists the node.
 func (l *liveness) describe(p *overlay.PeerStatus, member bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	last := l.pings[p.Node]
 	p.LastProbe, p.RTT = last.at, last.rtt
-	if d := l.doubts[p.Node]; d != nil {
+	if d := l.suspicions[p.Node]; d != nil {
 		p.Suspended = d.suspended
 	}
 	switch {

@@ -13,13 +13,13 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Membership alone suspends nobody, and brings nobody back: who answers to this node itself is not
-// suspended, whatever others say. Both ways it signals a change, and leaves what was said as it is.
+// memberlist's reports neither suspend nor resume a node; only direct probes do. Each transition
+// signals a change and keeps the node's records.
 func TestSuspended(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3)
 		defer w.stop()
-		w.given()
+		w.startStatic()
 		a, b := w.peers[0], w.peers[1]
 		b.attach(0, 1)
 		said := func(lives bool) {
@@ -39,57 +39,57 @@ func TestSuspended(t *testing.T) {
 		}
 		changed := func(when string, suspended bool, within time.Duration) {
 			t.Helper()
-			took := w.within(10*time.Second, when, func() bool { return a.suspends(b.Self) == suspended })
+			took := w.within(10*time.Second, when, func() bool { return a.isSuspended(b.Self) == suspended })
 			if r := a.Revision(); r != revision+1 || took > within {
 				t.Errorf("%s: %d changes were signalled, after %s", when, r-revision, took)
 			}
 			revision = a.Revision()
 		}
-		// a probe that had begun, the longest pause, and another one
-		const longest = doubtTime + doubtEvery*3/2 + doubtTime
+		// A probe in progress, the longest pause, and another probe.
+		const longest = probeTimeout + probeEvery*3/2 + probeTimeout
 		said(false)
 		time.Sleep(10 * time.Second)
-		if a.suspends(b.Self) {
-			t.Error("a node that answers is suspended")
+		if a.isSuspended(b.Self) {
+			t.Error("a reachable node is suspended")
 		}
-		steady("membership alone")
+		steady("only memberlist reports it dead")
 		w.split(1)
 		time.Sleep(time.Millisecond)
-		changed("it answers no more", true, longest)
+		changed("it becomes unreachable", true, longest)
 		if at := a.Suspended()[b.Self]; at.After(time.Now()) || time.Since(at) > time.Second {
-			t.Errorf("it is suspended since %s, and it is %s", at, time.Now())
+			t.Errorf("suspension time is %s, but the time is %s", at, time.Now())
 		}
 		time.Sleep(time.Minute)
-		steady("it stays away")
+		steady("it stays unreachable")
 		if n := len(a.Claims(blue)); n != 2 {
 			t.Errorf("%d of its endpoints are known, want 2", n)
 		}
 		w.lan.heal()
-		changed("it answers, whatever membership says", false, time.Second)
+		changed("it responds while memberlist reports it dead", false, time.Second)
 		w.split(1)
-		changed("it is away again", true, longest)
+		changed("it is unreachable again", true, longest)
 		said(true)
 		time.Sleep(10 * time.Second)
-		steady("membership says it lives, and it does not answer")
+		steady("memberlist reports it alive, but it is unreachable")
 		w.lan.heal()
 		changed("it answers", false, time.Second)
 		time.Sleep(10 * time.Second)
-		steady("it lives")
+		steady("it stays alive")
 		w.split(1)
 		said(false)
-		changed("both say it is dead", true, 2*time.Second)
-		removal := state(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: b.Self, Index: 9})
+		changed("it is reported dead and unreachable", true, 2*time.Second)
+		removal := mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: b.Self, Index: 9})
 		if err := a.AddRemoval(removal); err != nil {
 			t.Fatal(err)
 		}
-		if len(a.Suspended()) > 0 || len(a.liveness.doubts) > 0 {
+		if len(a.Suspended()) > 0 || len(a.liveness.suspicions) > 0 {
 			t.Error("a removed node is suspended")
 		}
 	})
 }
 
-// Who is cut off suspends the others, and they it; a second after the heal nobody is.
-func TestSuspendedByACut(t *testing.T) {
+// Both sides of a partition suspend each other, and resume within a second after it heals.
+func TestSuspendedByPartition(t *testing.T) {
 	virtual(t, 9, func(w *world) {
 		suspended := func() (n int) {
 			for _, p := range w.peers {
@@ -99,8 +99,8 @@ func TestSuspendedByACut(t *testing.T) {
 		}
 		for range 3 {
 			w.split(1)
-			took := w.within(5*time.Minute, "all see the cut", func() bool { return suspended() == 8+8 })
-			t.Logf("all have seen the cut %s later", took)
+			took := w.within(5*time.Minute, "all nodes detect the partition", func() bool { return suspended() == 8+8 })
+			t.Logf("all nodes detected the partition after %s", took)
 			time.Sleep(10 * time.Second)
 			w.lan.heal()
 			if took := w.within(10*time.Second, "all are back", func() bool { return suspended() == 0 }); took > time.Second {
@@ -114,25 +114,25 @@ func TestSuspendedByACut(t *testing.T) {
 	})
 }
 
-// A node whose process hangs takes streams, and answers by none.
+// A node whose process hangs accepts connections but never responds.
 func TestAHangingNodeIsSuspended(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2)
 		defer w.stop()
-		w.given()
+		w.startStatic()
 		a, b := w.peers[0], w.peers[1]
 		b.stop()
 		w.lan.mu.Lock()
-		b.host.closed = make(chan struct{}) // the kernel goes on taking streams
+		b.host.closed = make(chan struct{}) // the kernel keeps accepting connections
 		w.lan.hosts[hostPort(b.host.at)] = b.host
 		w.lan.mu.Unlock()
 		delegate{a.Node}.NotifyLeave(&memberlist.Node{Name: string(b.Self)})
-		w.within(3*time.Second, "it is suspended", func() bool { return a.suspends(b.Self) })
+		w.within(3*time.Second, "it is suspended", func() bool { return a.isSuspended(b.Self) })
 	})
 }
 
-// Before membership gives a node up, it is shown as one that does not answer; once it does, no more.
-func TestASuspect(t *testing.T) {
+// An unresponsive node is shown as suspect until it responds or memberlist declares it dead.
+func TestSuspectState(t *testing.T) {
 	virtual(t, 2, func(w *world) {
 		a, b := w.peers[1], w.peers[0]
 		var seen []string
@@ -154,7 +154,7 @@ func TestASuspect(t *testing.T) {
 		w.split(1)
 		until("dead")
 		if want := []string{"alive", "suspect", "alive", "suspect", "dead"}; !slices.Equal(seen, want) {
-			t.Errorf("it is shown as %v, want %v", seen, want)
+			t.Errorf("states were %v, want %v", seen, want)
 		}
 	})
 }

@@ -8,14 +8,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Meet tells whoever answers at an address where this node is. That one comes here then, and both
-// learn the rest from each other: so nodes find together that have all got other addresses.
+// Meet sends this node's record to whichever node listens at an address. That node then connects
+// back, and the two exchange the rest. This reconnects a cluster in which all addresses have
+// changed.
 func (n *Node) Meet(ctx context.Context, at netip.AddrPort) error {
 	ctx, cancel := context.WithTimeout(ctx, exchangeTime)
 	defer cancel()
 	c, err := n.wire.Dial(ctx, at.String(), "")
 	if err != nil {
-		return overlay.Errorf(overlay.Unavailable, "no node of the cluster answers at %s: %w", at,
+		return overlay.Errorf(overlay.Unavailable, "failed to connect to a cluster node at %s: %w", at,
 			err)
 	}
 	defer c.Close()
@@ -26,7 +27,7 @@ func (n *Node) Meet(ctx context.Context, at netip.AddrPort) error {
 		_, err = receive(c)
 	}
 	if err != nil {
-		return overlay.Errorf(overlay.Unavailable, "the node at %s does not answer: %w", at, err)
+		return overlay.Errorf(overlay.Unavailable, "no response from the node at %s: %w", at, err)
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// membership is who takes part in gossip, by memberlist, and the ways to them.
+// membership wraps memberlist and connects to peers.
 type membership struct {
 	nodes    *directory
 	liveness *liveness
@@ -29,21 +29,21 @@ func newMembership(
 ) (*membership, error) {
 	ring, err := memberlist.NewKeyring(nil, keys[0])
 	if err != nil {
-		return nil, fmt.Errorf("gossip keys: %w", err)
+		return nil, fmt.Errorf("failed to create the gossip keyring: %w", err)
 	}
 	m := &membership{nodes: nodes, liveness: liveness, wire: w, keys: ring}
 	return m, m.SetKeys(keys)
 }
 
-// config is what memberlist is told, but for whom it calls.
+// config returns the memberlist configuration, without its delegates.
 func (m *membership) config(c Config) *memberlist.Config {
 	l := memberlist.DefaultLANConfig()
 	at := m.Advertised()
 	l.Name, l.Label = string(c.Self), c.Label
-	l.Transport, l.Keyring = asking{m.wire, m.liveness}, m.keys
+	l.Transport, l.Keyring = dialObserver{m.wire, m.liveness}, m.keys
 	l.AdvertiseAddr, l.AdvertisePort = at.Addr().String(), int(at.Port())
 	l.BindPort = l.AdvertisePort
-	// a node that comes back elsewhere proves itself by its record
+	// A node that returns at a new address is authenticated by its record.
 	l.DeadNodeReclaimTime = time.Second
 	l.TCPTimeout = 2 * time.Second
 	l.EnableCompression = false
@@ -51,31 +51,30 @@ func (m *membership) config(c Config) *memberlist.Config {
 	return l
 }
 
-// start begins membership.
 func (m *membership) start(c *memberlist.Config) (err error) {
 	if m.list, err = memberlist.Create(c); err != nil {
-		return fmt.Errorf("start gossip: %w", err)
+		return fmt.Errorf("failed to start gossip: %w", err)
 	}
 	return nil
 }
 
-// stop ends membership without a farewell.
+// stop shuts down memberlist without announcing a leave.
 func (m *membership) stop() error {
 	if err := m.list.Shutdown(); err != nil {
-		return fmt.Errorf("stop gossip: %w", err)
+		return fmt.Errorf("failed to stop gossip: %w", err)
 	}
 	return nil
 }
 
-// update tells members that this node's record has a new number, for whom the record has
-// missed. To wait until it has gone out can take for ever: the library may signal that before
-// it begins to wait.
+// update broadcasts the new number of this node's record, for members that missed the push. It does
+// not wait for the broadcast, because memberlist may signal completion before it starts waiting,
+// and then block forever.
 func (m *membership) update() { _ = m.list.UpdateNode(time.Nanosecond) }
 
-// Advertised is the address that others reach this node's gossip at.
+// Advertised returns the address at which peers reach this node's gossip port.
 func (m *membership) Advertised() netip.AddrPort { return m.wire.Advertised() }
 
-// Join makes contact with the first of the addresses that answers.
+// Join joins through the first of the addresses that responds.
 func (m *membership) Join(ctx context.Context, addrs []netip.AddrPort) error {
 	var last error
 	for _, a := range addrs {
@@ -91,30 +90,31 @@ func (m *membership) Join(ctx context.Context, addrs []netip.AddrPort) error {
 	return last
 }
 
-// Leave tells the others that this node goes for good.
-func (m *membership) Leave(patience time.Duration) error { return m.list.Leave(patience) }
+// Leave announces that this node is leaving permanently.
+func (m *membership) Leave(timeout time.Duration) error { return m.list.Leave(timeout) }
 
-// SetKeys replaces the keyring: all are installed, then the first is used, then the others go.
+// SetKeys replaces the keyring. It installs all keys, makes the first one primary, and then removes
+// any others.
 func (m *membership) SetKeys(keys [][]byte) error {
 	for _, k := range keys {
 		if err := m.keys.AddKey(k); err != nil {
-			return fmt.Errorf("install gossip key: %w", err)
+			return fmt.Errorf("failed to install gossip key: %w", err)
 		}
 	}
 	if err := m.keys.UseKey(keys[0]); err != nil {
-		return fmt.Errorf("use gossip key: %w", err)
+		return fmt.Errorf("failed to activate gossip key: %w", err)
 	}
-	for _, old := range slices.Clone(m.keys.GetKeys()) { // the library removes in place
+	for _, old := range slices.Clone(m.keys.GetKeys()) { // RemoveKey modifies the slice in place
 		if !slices.ContainsFunc(keys, func(k []byte) bool { return string(k) == string(old) }) {
 			if err := m.keys.RemoveKey(old); err != nil {
-				return fmt.Errorf("remove gossip key: %w", err)
+				return fmt.Errorf("failed to remove gossip key: %w", err)
 			}
 		}
 	}
 	return nil
 }
 
-// alive are the nodes that membership takes for alive.
+// alive returns the nodes that memberlist considers alive.
 func (m *membership) alive() map[overlay.NodeID]bool {
 	ids := map[overlay.NodeID]bool{}
 	for _, other := range m.list.Members() {
@@ -123,15 +123,15 @@ func (m *membership) alive() map[overlay.NodeID]bool {
 	return ids
 }
 
-// send sends a packet to a node, if that has said where it is.
+// send sends a packet to a node, if its address is known.
 func (m *membership) send(to overlay.NodeID, b []byte) {
 	if at := m.nodes.gossipAddress(to); at.IsValid() {
 		_ = m.list.SendToAddress(memberlist.Address{Addr: hostPort(at), Name: string(to)}, b)
 	}
 }
 
-// addressOf is where a node's gossip answers: by its record, else as membership says, which
-// TLS with its key makes safe to try.
+// addressOf returns a node's gossip address from its record, or else from memberlist. The latter is
+// safe to try because TLS authenticates the node.
 func (m *membership) addressOf(id overlay.NodeID) (string, error) {
 	if at := m.nodes.gossipAddress(id); at.IsValid() {
 		return hostPort(at), nil
@@ -141,50 +141,50 @@ func (m *membership) addressOf(id overlay.NodeID) (string, error) {
 			return other.Address(), nil
 		}
 	}
-	return "", overlay.Errorf(overlay.Unavailable, "node %s has not said where it is", id.Short())
+	return "", overlay.Errorf(overlay.Unavailable, "the gossip address of node %s is not known yet", id.Short())
 }
 
-// converse opens a stream to a node, and closes it when talk returns or ctx ends. It gives up when
-// no stream stands after a while.
-func (m *membership) converse(
-	ctx context.Context, with overlay.NodeID, patience time.Duration, talk func(net.Conn) error,
+// withStream opens a stream to a node and calls fn with it. It closes the stream when fn returns or
+// ctx is done.
+func (m *membership) withStream(
+	ctx context.Context, with overlay.NodeID, dialTimeout time.Duration, fn func(net.Conn) error,
 ) error {
 	at, err := m.addressOf(with)
 	if err != nil {
 		return err
 	}
-	dialling, cancel := context.WithTimeout(ctx, patience)
+	dialling, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	c, err := m.wire.Dial(dialling, at, with)
 	if err != nil {
-		return overlay.Errorf(overlay.Unavailable, "reach gossip of node %s at %s: %w",
+		return overlay.Errorf(overlay.Unavailable, "failed to connect to the gossip port of node %s at %s: %w",
 			with.Short(), at, err)
 	}
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
-	return talk(c)
+	return fn(c)
 }
 
-// delegate is what memberlist calls. None of its methods may block or call memberlist back.
+// delegate implements memberlist's callbacks. They must not block or call back into memberlist.
 type delegate struct{ n *Node }
 
-// NodeMeta implements memberlist.Delegate: the number of this node's record, so that members
-// see when they lack the newest.
+// NodeMeta implements memberlist.Delegate. It returns the number of this node's record, so that
+// members notice when theirs is outdated.
 func (d delegate) NodeMeta(int) []byte {
 	own, _ := d.n.Record(d.n.Self)
 	return binary.BigEndian.AppendUint64([]byte{version}, own.Number)
 }
 
-// NotifyMsg implements memberlist.Delegate. The buffer is memberlist's.
+// NotifyMsg implements memberlist.Delegate. memberlist owns the buffer.
 func (d delegate) NotifyMsg(b []byte) {
 	if !d.n.inbox.put(b) {
 		d.n.count("packets dropped: inbox full")
 	}
 }
 
-// GetBroadcasts, LocalState and MergeRemoteState implement memberlist.Delegate. Nothing of
-// heddle's rides on memberlist's own queue or state exchange.
+// GetBroadcasts, LocalState and MergeRemoteState implement memberlist.Delegate. heddle does not use
+// memberlist's broadcast queue or state exchange.
 func (d delegate) GetBroadcasts(int, int) [][]byte { return nil }
 func (d delegate) LocalState(bool) []byte          { return nil }
 func (d delegate) MergeRemoteState([]byte, bool)   {}
@@ -197,7 +197,7 @@ func (d delegate) NotifyJoin(m *memberlist.Node) {
 	}
 }
 
-// NotifyUpdate implements memberlist.EventDelegate. Mostly the record was here first.
+// NotifyUpdate implements memberlist.EventDelegate. Usually the new record has already arrived.
 func (d delegate) NotifyUpdate(m *memberlist.Node) {
 	if known, ok := d.n.Record(overlay.NodeID(m.Name)); !ok || known.Number < recordNumber(m.Meta) {
 		d.NotifyJoin(m)
@@ -207,10 +207,10 @@ func (d delegate) NotifyUpdate(m *memberlist.Node) {
 // NotifyLeave implements memberlist.EventDelegate.
 func (d delegate) NotifyLeave(m *memberlist.Node) { d.n.liveness.markDead(overlay.NodeID(m.Name)) }
 
-// NotifyAlive implements memberlist.AliveDelegate. Any member may say that there is another, and
-// where. So it has to be one that the managers have let in, and to be where it says itself, or
-// where they have it while its record is not here yet. Who is refused too early comes again with
-// the next message, or is looked for.
+// NotifyAlive implements memberlist.AliveDelegate. Any member can announce any node at any address,
+// so the node must have been admitted by the managers. Its address must match its record or, until
+// that arrives, the cluster state. A node that is rejected too early is announced again by the next
+// message, or found by Seek.
 func (d delegate) NotifyAlive(m *memberlist.Node) error {
 	id, claims := overlay.NodeID(m.Name), netip.AddrPortFrom(addrOf(m.Addr), m.Port)
 	refuse := func(why, format string, args ...any) error {
@@ -220,16 +220,16 @@ func (d delegate) NotifyAlive(m *memberlist.Node) error {
 	if d.n.isRefused(id) {
 		return refuse("removed", "node %.32q was removed from the cluster", id)
 	}
-	at, there := d.n.whereabouts(id)
+	at, there := d.n.expectedAddress(id)
 	if id == d.n.Self {
 		at, there = d.n.Advertised(), true
 	}
 	if !there {
-		return refuse("unknown to the managers", "the managers know of no node %.32q", id)
+		return refuse("unknown to the managers", "node %.32q is not in the cluster state", id)
 	}
 	if claims != at {
 		return refuse("another address than their record",
-			"node %s is said to be at %s, and says itself that it is at %s", id.Short(), claims, at)
+			"node %s was announced at %s, but its address is %s", id.Short(), claims, at)
 	}
 	return nil
 }
@@ -239,7 +239,7 @@ func addrOf(ip net.IP) netip.Addr {
 	return a.Unmap()
 }
 
-// recordNumber is the number of the node record that a member's meta tells of.
+// recordNumber returns the node record number from a member's metadata, or 0.
 func recordNumber(meta []byte) uint64 {
 	if len(meta) != 9 || meta[0] != version {
 		return 0
@@ -255,23 +255,24 @@ func (d delegate) NotifyPingComplete(m *memberlist.Node, rtt time.Duration, _ []
 // AckPayload implements memberlist.PingDelegate.
 func (d delegate) AckPayload() []byte { return nil }
 
-// asking is the way out of membership, which does not tell whom it suspects. Before it does, it has
-// tried a stream to who did not answer to packets.
-type asking struct {
+// dialObserver is a memberlist transport that records failed dials. memberlist does not expose
+// which nodes it suspects, but before it suspects one, it tries a stream after the UDP ping has
+// failed.
+type dialObserver struct {
 	wire
 	liveness *liveness
 }
 
-var _ memberlist.NodeAwareTransport = asking{}
+var _ memberlist.NodeAwareTransport = dialObserver{}
 
-func (a asking) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
+func (a dialObserver) WriteToAddress(b []byte, to memberlist.Address) (time.Time, error) {
 	return a.WriteTo(b, to.Addr)
 }
 
-func (a asking) DialAddressTimeout(
-	to memberlist.Address, patience time.Duration,
+func (a dialObserver) DialAddressTimeout(
+	to memberlist.Address, timeout time.Duration,
 ) (net.Conn, error) {
-	c, err := a.DialTimeout(to.Addr, patience)
+	c, err := a.DialTimeout(to.Addr, timeout)
 	if id := overlay.NodeID(to.Name); id != "" {
 		a.liveness.noteMissed(id, err != nil)
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// directoryOf is a directory that has heard of nodes, each at an address of its own.
+// directoryOf returns a directory with records of the given nodes, each at a different address.
 func directoryOf(t *testing.T, ids ...overlay.NodeID) *directory {
 	tr := trust(t)
 	c := Config{
@@ -26,10 +26,10 @@ func directoryOf(t *testing.T, ids ...overlay.NodeID) *directory {
 	for i, id := range ids {
 		at := netip.AddrPortFrom(addrAt(i, 0), 5378)
 		err := d.merge(overlay.SignedNode{
-			Identity: state(t, overlay.DomainIdentity, sign, overlay.Identity{
+			Identity: mustSign(t, overlay.DomainIdentity, sign, overlay.Identity{
 				V: 1, Place: place, Node: id, Key: public(seed(string(id))), Number: uint32(i + 1),
 			}),
-			Record: state(t, overlay.DomainNodeRecord, seed(string(id)), overlay.NodeRecord{
+			Record: mustSign(t, overlay.DomainNodeRecord, seed(string(id)), overlay.NodeRecord{
 				V: 1, Place: place, Node: id, Number: 1, Gossip: at, DataPath4: at.Addr(),
 			}),
 		}, id == nodeA)
@@ -41,16 +41,16 @@ func directoryOf(t *testing.T, ids ...overlay.NodeID) *directory {
 }
 
 func removalOf(t *testing.T, id overlay.NodeID) overlay.Signed {
-	return state(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: id, Index: 9})
+	return mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: id, Index: 9})
 }
 
-// An acknowledgement waits for the kernel, also that of what brought nothing new by itself.
+// An acknowledgement waits until the kernel is up to date, even if its own push changed nothing.
 func TestAcknowledgementsWaitForTheKernel(t *testing.T) {
 	r, sent := newRevisions(), 0
 	send := func() { sent++ }
 	r.whenApplied(send)
 	if sent != 1 {
-		t.Error("with nothing to apply it waits")
+		t.Error("the acknowledgement was delayed with nothing to apply")
 	}
 	r.markChanged()
 	r.whenApplied(send)
@@ -58,13 +58,13 @@ func TestAcknowledgementsWaitForTheKernel(t *testing.T) {
 	r.whenApplied(send)
 	for revision, want := range []int{1, 2, 3} {
 		if r.Applied(uint64(revision)); sent != want {
-			t.Errorf("at revision %d of 2 %d were sent, want %d", revision, sent, want)
+			t.Errorf("at revision %d of 2: %d acknowledgements sent, want %d", revision, sent, want)
 		}
 	}
 }
 
-// Who has answered is brought up by one exchange, and by another if that fails; a removed node by none.
-func TestTheBacklogIsWorkedOff(t *testing.T) {
+// A node that responds gets one exchange, and another if that fails. A removed node gets none.
+func TestBacklogDrains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBacklog(directoryOf(t, nodeA, nodeB, nodeC))
 		var met []overlay.NodeID
@@ -87,7 +87,7 @@ func TestTheBacklogIsWorkedOff(t *testing.T) {
 		}
 		time.Sleep(pingEvery)
 		if pinged.Load() != 1 {
-			t.Errorf("%d pings, want one of b, which lacks something again", pinged.Load())
+			t.Errorf("%d pings, want one for b after the failed exchange", pinged.Load())
 		}
 		time.Sleep(time.Minute)
 		if _, _, err := b.nodes.remove(removalOf(t, nodeC)); err != nil {
@@ -96,15 +96,16 @@ func TestTheBacklogIsWorkedOff(t *testing.T) {
 		b.add(nodeC)
 		b.addReachable(nodeC)
 		time.Sleep(time.Minute)
-		b.each(func(id overlay.NodeID) { t.Errorf("%s lacks something", id) })
+		b.each(func(id overlay.NodeID) { t.Errorf("%s is still in the backlog", id) })
 		if slices.Contains(met, nodeC) {
-			t.Error("a removed node is brought up")
+			t.Error("exchanged with a removed node")
 		}
 	})
 }
 
-// Membership's word makes this node look; only who does not answer is suspended, and told of once.
-func TestWhoIsCalledDeadIsProbed(t *testing.T) {
+// A node that memberlist reports dead is probed. It is suspended only if the probe fails, and the
+// callback runs once.
+func TestDeadNodeIsProbed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		life, silent, told := newLifetime(), atomic.Bool{}, 0
 		l := newLiveness(directoryOf(t, nodeA, nodeB), newRevisions(), life)
@@ -117,29 +118,29 @@ func TestWhoIsCalledDeadIsProbed(t *testing.T) {
 		l.suspended = func(overlay.NodeID) { told++ }
 		l.markDead(nodeB)
 		time.Sleep(time.Minute)
-		if l.suspends(nodeB) || told != 0 {
-			t.Error("a node that answers is suspended")
+		if l.isSuspended(nodeB) || told != 0 {
+			t.Error("a reachable node is suspended")
 		}
 		silent.Store(true)
 		time.Sleep(time.Minute)
-		if !l.suspends(nodeB) || told != 1 {
-			t.Errorf("suspended: %v, told %d times", l.suspends(nodeB), told)
+		if !l.isSuspended(nodeB) || told != 1 {
+			t.Errorf("suspended: %v, callback ran %d times", l.isSuspended(nodeB), told)
 		}
 		silent.Store(false)
 		time.Sleep(time.Minute)
-		if l.suspends(nodeB) {
-			t.Error("it answers, and is suspended")
+		if l.isSuspended(nodeB) {
+			t.Error("the node responds but is still suspended")
 		}
 		life.end()
 		life.wait()
-		if l.markDead(nodeC); len(l.doubts) != 1 {
-			t.Error("after the end a node is probed")
+		if l.markDead(nodeC); len(l.suspicions) != 1 {
+			t.Error("a probe started after shutdown")
 		}
 	})
 }
 
-// A push ends when all have acknowledged it or are out, by what it is called towards each.
-func TestAPushWaits(t *testing.T) {
+// A push ends when every peer has acknowledged it with its own ID or has been given up on.
+func TestPushWaitsForAllPeers(t *testing.T) {
 	life, nodes := newLifetime(), directoryOf(t, nodeA, nodeB, nodeC)
 	c := Config{Self: nodeA, Trust: nodes.trust, Log: nodes.log}
 	records := newRecords(c, nodes, nodes.counters, nodes.revisions)
@@ -147,20 +148,20 @@ func TestAPushWaits(t *testing.T) {
 	s := newPushes(c, life, nodes, records, newLiveness(nodes, nodes.revisions, life), backlog, nil)
 	p := s.add(nodes.others())
 	if !s.acknowledge(nodeB, s.number(p.id, nodeB)) || s.acknowledge(nodeC, s.number(p.id, nodeB)) {
-		t.Error("a number counts for another node than the one that was told it")
+		t.Error("a push ID must be valid only for the node that it was sent to")
 	}
 	if w := s.waiting(p); !slices.Equal(w, []overlay.NodeID{nodeC}) {
-		t.Errorf("it waits for %v, want c", w)
+		t.Errorf("waiting for %v, want c", w)
 	}
 	s.giveUp(nodeC)
 	select {
 	case <-p.done:
 	default:
-		t.Error("it waits for nobody, and has not ended")
+		t.Error("the push has no peers left but is not done")
 	}
 	backlog.each(func(id overlay.NodeID) {
 		if id != nodeC {
-			t.Errorf("%s lacks something", id)
+			t.Errorf("%s is in the backlog", id)
 		}
 	})
 }

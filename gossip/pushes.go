@@ -21,17 +21,17 @@ import (
 )
 
 const (
-	retryFirst = 15 * time.Millisecond // until a push is sent again; doubles to retryMost
-	retryMost  = 250 * time.Millisecond
-	pushTime   = 2 * time.Second // until an exchange has to do it
-	pushTurns  = 8               // pushes that are new and not acknowledged; others wait
-	packAbove  = 16              // pushes that wait; a stream is cheaper than more packets
-	pushWidth  = 64              // streams of pushes at the same time
+	retryFirst = 15 * time.Millisecond // first retry interval; doubles up to retryMax
+	retryMax   = 250 * time.Millisecond
+	pushTime   = 2 * time.Second // after this, delivery is left to an exchange
+	pushTurns  = 8               // pushes in their first attempt; the rest are queued
+	packAbove  = 16              // queue length above which pushes are merged and streamed
+	pushWidth  = 64              // concurrent push streams
 	streamTime = 5 * time.Second
-	maxLate    = 1 << 20 // pushes after one whose acknowledgement still counts
+	maxLate    = 1 << 20 // how many pushes back an acknowledgement is still valid
 )
 
-// pushes are what this node tells others at once, until they acknowledge it.
+// pushes sends updates to peers immediately and retries until they are acknowledged.
 type pushes struct {
 	self     overlay.NodeID
 	log      *slog.Logger
@@ -41,31 +41,31 @@ type pushes struct {
 	liveness *liveness
 	backlog  *backlog
 	members  *membership
-	secret   [32]byte      // by which an acknowledgement is known to be of the node that was told
-	streams  chan struct{} // slots of streams
-	turns    chan struct{} // of pushes that have just gone out
+	secret   [32]byte      // derives the per-peer push IDs; see number
+	streams  chan struct{} // limits concurrent streams
+	turns    chan struct{} // limits pushes in their first attempt
 	took     histogram.Durations
 
 	mu       sync.Mutex
 	pending  map[uint64]*push
-	queue    []*push // those that have not gone out
+	queue    []*push // pushes not sent yet
 	draining bool
-	last     uint64 // number
+	last     uint64 // ID of the latest push
 }
 
-// push is one that waits for acknowledgements.
+// push is an update that is waiting for acknowledgements.
 type push struct {
-	id      uint64
-	network overlay.NetworkID
-	claims  []overlay.Claim
-	short   []byte  // for the first try, or nil: see shortPush
-	packs   []*push // those that it goes out for
-	waits   map[overlay.NodeID]bool
-	streams map[overlay.NodeID]bool // one of these is on its way, or waits for its turn
-	left    bool                    // its caller waits no longer
-	done    chan struct{}           // closed when nobody is waited for
-	begun   time.Time
-	took    *histogram.Durations // counts it; nil for what is no change of endpoints
+	id        uint64
+	network   overlay.NetworkID
+	claims    []overlay.Claim
+	short     []byte  // short form for the first attempt, or nil; see shortPush
+	packs     []*push // the pushes that were merged into this one
+	waits     map[overlay.NodeID]bool
+	streams   map[overlay.NodeID]bool // peers with a stream in progress or queued
+	abandoned bool                    // the caller has stopped waiting
+	done      chan struct{}           // closed when waits is empty
+	begun     time.Time
+	took      *histogram.Durations // records its latency; nil unless it changes endpoints
 }
 
 func newPushes(
@@ -84,9 +84,7 @@ func newPushes(
 	return p
 }
 
-// publish pushes claims of a network to its audience. It returns when every one that lives has
-// acknowledged, or at ctx's end with those that have not; they are told again for a while, then
-// they learn it from an exchange.
+// publish pushes claims to a network's audience. See Node.Publish for when it returns.
 func (s *pushes) publish(
 	ctx context.Context, network overlay.NetworkID, claims []overlay.Claim,
 ) (silent []overlay.NodeID) {
@@ -98,7 +96,7 @@ func (s *pushes) publish(
 	s.draining = true
 	s.mu.Unlock()
 	if idle {
-		s.life.begin(s.sendQueued) // until the queue is empty
+		s.life.begin(s.sendQueued) // runs until the queue is empty
 	}
 	select {
 	case <-p.done:
@@ -106,7 +104,7 @@ func (s *pushes) publish(
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	p.left = true
+	p.abandoned = true
 	return slices.Sorted(maps.Keys(p.waits))
 }
 
@@ -121,11 +119,11 @@ func (s *pushes) publishNodes(f frame) {
 	p := s.add(s.nodes.others())
 	s.mu.Unlock()
 	s.life.begin(func() {
-		if len(b) > maxPush { // in fragments it is cheaper than over streams, where they pass
+		if len(b) > maxPush { // try fragmented UDP first; it is cheaper than streams
 			s.sendPackets(p, b)
 			select {
 			case <-p.done:
-			case <-time.After(retryMost):
+			case <-time.After(retryMax):
 			case <-s.life.Done():
 			}
 		}
@@ -133,8 +131,8 @@ func (s *pushes) publishNodes(f frame) {
 	})
 }
 
-// add makes a push that nodes must acknowledge, but for those that are suspended. The
-// caller holds mu.
+// add creates a push that the nodes must acknowledge, except those that are suspended. The caller
+// must hold mu.
 func (s *pushes) add(nodes map[overlay.NodeID]bool) *push {
 	s.last++
 	p := &push{
@@ -142,8 +140,8 @@ func (s *pushes) add(nodes map[overlay.NodeID]bool) *push {
 		done: make(chan struct{}),
 	}
 	for id := range nodes {
-		if s.liveness.suspends(id) {
-			s.backlog.add(id) // it learns of this as soon as it answers
+		if s.liveness.isSuspended(id) {
+			s.backlog.add(id) // it catches up as soon as it responds
 		} else {
 			p.waits[id] = true
 		}
@@ -156,7 +154,7 @@ func (s *pushes) add(nodes map[overlay.NodeID]bool) *push {
 	return p
 }
 
-// sendQueued sends what is to be pushed. When more waits than goes out, it is packed together.
+// sendQueued sends the queued pushes, merging them if the queue grows faster than it drains.
 func (s *pushes) sendQueued() {
 	for {
 		select {
@@ -177,9 +175,9 @@ func (s *pushes) sendQueued() {
 		p.short = shortPush(p.network, all, trust)
 		b, err := json.Marshal(pushFrame(p.network, all))
 		if err != nil {
-			s.log.Error("encode a push", "network", p.network, "err", err)
+			s.log.Error("failed to encode a push", "network", p.network, "err", err)
 		}
-		if err != nil || len(b) > maxFrame { // exchanges bring it, in parts
+		if err != nil || len(b) > maxFrame { // exchanges deliver it in parts
 			s.end(p)
 			<-s.turns
 			continue
@@ -195,8 +193,8 @@ func pushFrame(network overlay.NetworkID, b batch) frame {
 	}
 }
 
-// next is the push that goes out next: the oldest, or all of its network when many wait. The caller
-// holds mu.
+// next dequeues the oldest push. If many are queued for its network, it merges them into one. The
+// caller must hold mu.
 func (s *pushes) next() *push {
 	if len(s.queue) == 0 {
 		return nil
@@ -226,14 +224,15 @@ func (s *pushes) next() *push {
 	return all
 }
 
-// deliver sends until all have acknowledged, and calls sent when that was done or is due again. Who
-// has not acknowledged after a while learns it from an exchange.
+// deliver retries a push until all peers have acknowledged it, or until pushTime has passed and the
+// rest are left to an exchange. It calls sent once the first attempt is complete or due for a
+// retry.
 func (s *pushes) deliver(p *push, b []byte, sent func()) {
 	late := time.NewTimer(pushTime)
 	defer late.Stop()
 	defer s.end(p)
 	defer sent()
-	for wait := retryFirst; ; wait = min(2*wait, retryMost) {
+	for wait := retryFirst; ; wait = min(2*wait, retryMax) {
 		s.skipBehind(p)
 		s.send(p, b)
 		p.short = nil
@@ -254,20 +253,20 @@ func (s *pushes) deliver(p *push, b []byte, sent func()) {
 	}
 }
 
-// skipBehind leaves those who lack something anyway to the exchange that is to bring them up, once
-// no caller waits for them. Else all that was said in the last seconds of a cut would come once
-// more when it heals, piece by piece, in the exchanges' way.
+// skipBehind stops pushing to peers that are already in the backlog, once no caller is waiting for
+// them. Otherwise, every push from the last seconds of a partition would be resent when it heals,
+// and would compete with the exchanges.
 func (s *pushes) skipBehind(p *push) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	waited := func(q *push) bool { return !q.left }
+	waited := func(q *push) bool { return !q.abandoned }
 	if len(p.packs) == 0 && waited(p) || slices.ContainsFunc(p.packs, waited) {
 		return
 	}
 	s.backlog.each(p.stopWaiting)
 }
 
-// end ends a push. Who has not acknowledged it lacks it.
+// end finishes a push and adds the peers that have not acknowledged it to the backlog.
 func (s *pushes) end(p *push) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -294,8 +293,8 @@ func (s *pushes) waitsFor(p *push, id overlay.NodeID) bool {
 	return p.waits[id]
 }
 
-// send sends one try of a push to who is waited for: as a packet where it fits, else as a stream,
-// of which each has one at a time.
+// send makes one attempt to deliver a push to the remaining peers. It uses a packet if the push
+// fits, and otherwise at most one stream per peer.
 func (s *pushes) send(p *push, b []byte) {
 	if len(b) <= maxPush {
 		s.sendPackets(p, b)
@@ -325,14 +324,14 @@ func (s *pushes) send(p *push, b []byte) {
 	}
 }
 
-// sendPackets sends a push to who is waited for and has said where it is.
+// sendPackets sends a push over UDP to the remaining peers whose address is known.
 func (s *pushes) sendPackets(p *push, b []byte) {
 	for _, to := range s.waiting(p) {
 		s.members.send(to, numbered(b, s.number(p.id, to)))
 	}
 }
 
-// sendStream sends a push over a stream, which carries the acknowledgement back.
+// sendStream sends a push over a stream, which also carries the acknowledgement.
 func (s *pushes) sendStream(to overlay.NodeID, p *push, b []byte) {
 	select {
 	case s.streams <- struct{}{}:
@@ -345,7 +344,7 @@ func (s *pushes) sendStream(to overlay.NodeID, p *push, b []byte) {
 	}
 	ctx, cancel := context.WithTimeout(s.life, streamTime)
 	defer cancel()
-	_ = s.members.converse(ctx, to, dialTime, func(c net.Conn) error { // else there is another try
+	_ = s.members.withStream(ctx, to, dialTime, func(c net.Conn) error { // failures are retried
 		id := s.number(p.id, to)
 		if !s.waitsFor(p, to) || sendBytes(c, numbered(b, id)) != nil {
 			return nil
@@ -357,22 +356,21 @@ func (s *pushes) sendStream(to overlay.NodeID, p *push, b []byte) {
 	})
 }
 
-// number is what a push is called towards one node, and the other way round. An acknowledgement
-// says it again, and nobody can who was not told: none is believed that a member sends in
-// another's name.
+// number maps a push ID to the ID that one peer sees, and back. An acknowledgement echoes that ID,
+// which other members cannot guess, so they cannot acknowledge on the peer's behalf.
 func (s *pushes) number(push uint64, to overlay.NodeID) uint64 {
 	sum := sha256.Sum256(append(s.secret[:], to...))
 	return push ^ binary.BigEndian.Uint64(sum[:])
 }
 
-// numbered is an encoded frame that has no number, with one.
+// numbered inserts an ID into an encoded frame that has none.
 func numbered(b []byte, id uint64) []byte {
 	out := strconv.AppendUint(append(make([]byte, 0, len(b)+32), `{"id":`...), id, 10)
 	return append(append(out, ','), b[1:]...)
 }
 
-// acknowledge notes that a node has a push, by what that is called towards it, and says whether
-// there can be such a push.
+// acknowledge records a peer's acknowledgement, and reports whether the ID is a plausible one for
+// that peer.
 func (s *pushes) acknowledge(by overlay.NodeID, number uint64) bool {
 	id := s.number(number, by)
 	s.mu.Lock()
@@ -388,11 +386,12 @@ func (s *pushes) acknowledge(by overlay.NodeID, number uint64) bool {
 	return known
 }
 
-// Acknowledged is how long changes of this node's endpoints took from Publish until all others that
-// live had them in their kernels. What an exchange had to bring counts as unfinished.
+// Acknowledged returns a histogram of the time from Publish until all live peers had the change in
+// their kernels. Changes that were left to an exchange count as unfinished.
 func (s *pushes) Acknowledged() histogram.Counts { return s.took.Counts() }
 
-// giveUp waits no longer for a node that is suspended or out. What it was being told it lacks.
+// giveUp stops waiting for a suspended or removed node, and adds it to the backlog if it had
+// pending pushes.
 func (s *pushes) giveUp(id overlay.NodeID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -404,7 +403,7 @@ func (s *pushes) giveUp(id overlay.NodeID) {
 	}
 }
 
-// stopWaiting waits no longer for a node. The caller holds the pushes' mu.
+// stopWaiting removes a peer from the push. The caller must hold pushes.mu.
 func (p *push) stopWaiting(id overlay.NodeID) {
 	if p.waits[id] {
 		delete(p.waits, id)

@@ -12,11 +12,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// bulkSize is how many records of a batch are worth a look at what is held already.
+// bulkSize is the batch size from which it pays to filter out known records before verifying.
 const bulkSize = 16
 
-// records are what nodes say of their endpoints, in the networks that this node follows, and who
-// takes part in each.
+// records holds the endpoint records and participants of the networks that this node follows.
 type records struct {
 	self      overlay.NodeID
 	trust     func() overlay.Trust
@@ -24,15 +23,15 @@ type records struct {
 	counters  *counters
 	revisions *revisions
 	check     checker
-	bulk      sync.Mutex // one large batch at a time is checked
+	bulk      sync.Mutex // serializes the verification of large batches
 
 	mu       sync.Mutex
 	table    *table.Table
-	follows  map[overlay.NetworkID]map[overlay.NodeID]bool // participants of the networks followed
-	named    map[overlay.NetworkID]bool                    // those that SetParticipants named last
+	follows  map[overlay.NetworkID]map[overlay.NodeID]bool // participants of each followed network
+	named    map[overlay.NetworkID]bool                    // networks in the last SetParticipants call
 	managers map[overlay.NodeID]bool
-	leases   map[overlay.NetworkID]overlay.Signed  // this node's own
-	stated   map[overlay.NetworkID]overlay.Version // of its own records, as others hold them
+	leases   map[overlay.NetworkID]overlay.Signed  // this node's leases
+	stated   map[overlay.NetworkID]overlay.Version // see Stated
 }
 
 func newRecords(c Config, nodes *directory, counters *counters, revisions *revisions) *records {
@@ -46,9 +45,9 @@ func newRecords(c Config, nodes *directory, counters *counters, revisions *revis
 	}
 }
 
-// SetParticipants says who has a lease in the networks that this node follows, and which
-// nodes are managers: they follow all networks. Records of a network that is not named any more
-// are forgotten; a manager may have records before the facts that name their network.
+// SetParticipants sets the leaseholders of the networks that this node follows, and the managers,
+// which follow all networks. It drops the records of networks that are no longer listed. A manager
+// keeps records that arrive before their network is first listed.
 func (r *records) SetParticipants(
 	networks map[overlay.NetworkID][]overlay.NodeID, managers []overlay.NodeID,
 ) {
@@ -76,8 +75,8 @@ func (r *records) SetParticipants(
 	}
 }
 
-// follow follows a network, in which these nodes take part beside those that are known to. The
-// caller holds mu.
+// follow starts following a network and adds the nodes to its participants. The caller must hold
+// mu.
 func (r *records) follow(network overlay.NetworkID, nodes ...overlay.NodeID) {
 	if r.follows[network] == nil {
 		r.follows[network] = map[overlay.NodeID]bool{}
@@ -87,46 +86,46 @@ func (r *records) follow(network overlay.NetworkID, nodes ...overlay.NodeID) {
 	}
 }
 
-// Claims are the endpoints of a network that stand.
+// Claims returns the live endpoints of a network.
 func (r *records) Claims(id overlay.NetworkID) []*overlay.Claim {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.table.Live(id)
 }
 
-// Stated is the highest version of this node's own records of which it heard from another before it
-// said anything of that version itself. Where it is above what the disk knew at the start, the disk
-// was set back.
+// Stated returns the highest version of this node's own records that it received from a peer before
+// it had published that version itself. If that is higher than the version stored at startup, the
+// disk was rolled back.
 func (r *records) Stated(id overlay.NetworkID) overlay.Version {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.stated[id]
 }
 
-// Skip notes that this node says nothing more under the versions from one to another, of one
-// incarnation: others need not wait for what was never said.
+// Skip records that this node will never publish the versions in the range from..to of one
+// incarnation, so that peers do not wait for them.
 func (r *records) Skip(id overlay.NetworkID, from, to overlay.Version) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.table.Skip(id, r.self, from, to)
 }
 
-// setLease notes this node's own lease in a network.
+// setLease stores this node's lease in a network.
 func (r *records) setLease(network overlay.NetworkID, lease overlay.Signed) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.leases[network] = lease
 }
 
-// audience are the nodes that learn of a network's endpoints.
+// audience returns the peers that receive a network's endpoint records.
 func (r *records) audience(network overlay.NetworkID) map[overlay.NodeID]bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.audienceOf(network)
+	return r.audienceLocked(network)
 }
 
-// audienceOf is audience for who holds mu.
-func (r *records) audienceOf(network overlay.NetworkID) map[overlay.NodeID]bool {
+// audienceLocked is audience for callers that hold mu.
+func (r *records) audienceLocked(network overlay.NetworkID) map[overlay.NodeID]bool {
 	all := maps.Clone(r.follows[network])
 	if all == nil {
 		all = map[overlay.NodeID]bool{}
@@ -137,24 +136,24 @@ func (r *records) audienceOf(network overlay.NetworkID) map[overlay.NodeID]bool 
 	return all
 }
 
-// sources are sets of nodes, of each of which one should be asked now and then: for each network
-// its audience, and those of whom others alone have told this node.
+// sources returns sets of nodes, from each of which one should be picked for anti-entropy. Each
+// network has two: its audience, and the owners whose completeness only relays have vouched for.
 func (r *records) sources() (sets []map[overlay.NodeID]bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for id := range r.follows {
-		unsure := map[overlay.NodeID]bool{}
-		for _, owner := range r.table.Unsure(id) {
-			unsure[owner] = true
+		unconfirmed := map[overlay.NodeID]bool{}
+		for _, owner := range r.table.Unconfirmed(id) {
+			unconfirmed[owner] = true
 		}
-		sets = append(sets, r.audienceOf(id), unsure)
+		sets = append(sets, r.audienceLocked(id), unconfirmed)
 	}
 	return sets
 }
 
-// state checks records of this node's own and takes them in, or none of them if one is of an
-// endpoint more than others take in.
-func (r *records) state(
+// addOwn validates and stores this node's own records. It stores none of them if one would exceed
+// the limits that peers enforce.
+func (r *records) addOwn(
 	network overlay.NetworkID, signed []overlay.Signed, lease overlay.Signed,
 ) ([]overlay.Claim, error) {
 	trust := r.trust()
@@ -164,7 +163,7 @@ func (r *records) state(
 		return nil, l.err
 	}
 	claims, errs := make([]overlay.Claim, len(signed)), make([]error, len(signed))
-	inParts(len(signed), func(from, to int) {
+	inChunks(len(signed), func(from, to int) {
 		for i := from; i < to; i++ {
 			claims[i], errs[i] = trust.CheckOwnRecord(signed[i], lease, l.Lease)
 		}
@@ -175,38 +174,38 @@ func (r *records) state(
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, c := range claims {
-		if err := r.table.Room(c); err != nil && !c.Record.Deleted {
+		if err := r.table.CheckOwnLimits(c); err != nil && !c.Record.Deleted {
 			return nil, err
 		}
 	}
 	r.leases[network] = lease
 	for _, c := range claims {
 		if r.table.Merge(c) && r.table.Contested(c) {
-			r.revisions.markChanged() // another's claim to the address does not stand any more
+			r.revisions.markChanged() // another owner's claim to the address is superseded
 		}
 	}
 	return claims, nil
 }
 
-// merge takes in the records of a push or an exchange. from is who has proven to send them; a
-// packet proves nothing. late says that the managers have signed some by a key of which this node
-// has not heard yet.
-func (r *records) merge(from overlay.NodeID, parts []part) (late bool) {
+// merge merges the records of a push or an exchange. from is the authenticated sender, or empty for
+// a packet. unknownKey reports whether any lease was signed with a key that this node does not know
+// yet.
+func (r *records) merge(from overlay.NodeID, parts []part) (unknownKey bool) {
 	trust := r.trust()
 	for _, p := range parts {
 		for _, b := range p.Batches {
 			r.mergeBatch(from, p.Network, b)
-			late = late || slices.ContainsFunc(b.Leases, func(s overlay.Signed) bool {
+			unknownKey = unknownKey || slices.ContainsFunc(b.Leases, func(s overlay.Signed) bool {
 				return !trust.Signs(s)
 			})
 		}
 	}
-	return late
+	return unknownKey
 }
 
-// mergeBatch checks the records of a batch. What does not pass is counted and changes nothing.
-// A batch with a refused record does not move the mark past it. After a cut two exchanges often
-// bring the same: of many records, those that the first has brought are not checked again.
+// mergeBatch verifies and merges the records of a batch. Invalid records are counted and ignored,
+// and keep the batch's UpTo from advancing the mark. After a partition, two exchanges often deliver
+// the same records, so known records in a large batch are not verified again.
 func (r *records) mergeBatch(from overlay.NodeID, network overlay.NetworkID, b batch) {
 	if len(b.Leases) > len(b.Records) {
 		r.counters.refused("record", from, overlay.Errorf(overlay.Invalid,
@@ -223,7 +222,7 @@ func (r *records) mergeBatch(from overlay.NodeID, network overlay.NetworkID, b b
 	for i, c := range claims {
 		err := errs[i]
 		if err == nil && (c.Record.Network != network || c.Record.Owner != b.Owner) {
-			err = overlay.Errorf(overlay.Denied, "record: not of its batch's network and owner")
+			err = overlay.Errorf(overlay.Denied, "record: network or owner does not match the batch")
 		}
 		if err != nil {
 			r.counters.refused("record", from, err)
@@ -240,21 +239,21 @@ func (r *records) mergeBatch(from overlay.NodeID, network overlay.NetworkID, b b
 	}
 }
 
-// unknown are the records of a batch, not checked yet, that may bring something new.
+// unknown returns the records of an unverified batch that may be new.
 func (r *records) unknown(network overlay.NetworkID, b batch) (out []record) {
 	for i, s := range b.Records {
-		var said struct { // what is looked at of an overlay.Record
+		var head struct { // the fields of overlay.Record that are needed here
 			Endpoint    overlay.EndpointID `json:"endpoint"`
 			Incarnation uint64             `json:"incarnation"`
 			Number      uint64             `json:"number"`
 		}
-		err := json.Unmarshal(s.Body, &said)
-		v := overlay.Version{Incarnation: said.Incarnation, Number: said.Number}
+		err := json.Unmarshal(s.Body, &head)
+		v := overlay.Version{Incarnation: head.Incarnation, Number: head.Number}
 		r.mu.Lock()
-		held := r.table.Holds(network, b.Owner, said.Endpoint, v)
+		held := r.table.Holds(network, b.Owner, head.Endpoint, v)
 		newest := r.table.Newest(network, b.Owner)
 		r.mu.Unlock()
-		if v.Compare(newest) > 0 { // so are those that follow, which need not be read twice
+		if v.Compare(newest) > 0 { // the rest are newer too, so avoid parsing them twice
 			return append(out, b.Records[i:]...)
 		}
 		if err != nil || !held {
@@ -264,8 +263,8 @@ func (r *records) unknown(network overlay.NetworkID, b batch) (out []record) {
 	return out
 }
 
-// mergeClaims takes checked claims into the table, if this node follows the network. An error says
-// for what there was no room.
+// mergeClaims merges verified claims into the table, if this node follows the network. It returns
+// an error if a limit was exceeded.
 func (r *records) mergeClaims(from overlay.NodeID, network overlay.NetworkID, b table.Batch) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -280,11 +279,11 @@ func (r *records) mergeClaims(from overlay.NodeID, network overlay.NetworkID, b 
 		r.follow(network)
 	}
 	if b.Owner == r.self {
-		r.hearOfSelf(network, b.Claims)
+		r.observeOwn(network, b.Claims)
 		return nil
 	}
 	if len(b.Claims) > 0 {
-		r.follow(network, b.Owner) // its lease passed the check: it takes part
+		r.follow(network, b.Owner) // its lease is valid, so it is a participant
 	}
 	r.counters.add("records accepted", len(b.Claims))
 	changed, err := r.table.MergeBatch(network, from, b)
@@ -294,9 +293,9 @@ func (r *records) mergeClaims(from overlay.NodeID, network overlay.NetworkID, b 
 	return err
 }
 
-// hearOfSelf notes what others hold of this node's own records: by what it has signed, since beside
-// that anybody may say anything. The caller holds mu.
-func (r *records) hearOfSelf(network overlay.NetworkID, own []overlay.Claim) {
+// observeOwn notes which of this node's own records peers hold. It relies only on signed records,
+// because anything else could be forged. The caller must hold mu.
+func (r *records) observeOwn(network overlay.NetworkID, own []overlay.Claim) {
 	var newest overlay.Version
 	for _, c := range own {
 		if v := c.Record.Version(); v.Compare(newest) > 0 {
@@ -306,11 +305,11 @@ func (r *records) hearOfSelf(network overlay.NetworkID, own []overlay.Claim) {
 	if newest.Compare(r.stated[network]) > 0 &&
 		newest.Compare(r.table.Newest(network, r.self)) > 0 {
 		r.stated[network] = newest
-		r.revisions.markChanged() // this node has forgotten what it said, unless it has just begun
+		r.revisions.markChanged() // this node has lost records, unless it has just started
 	}
 }
 
-// dropOwner forgets what a removed node has said.
+// dropOwner deletes the records of a removed node.
 func (r *records) dropOwner(id overlay.NodeID) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -319,7 +318,7 @@ func (r *records) dropOwner(id overlay.NodeID) {
 	}
 }
 
-// digests say what this node holds of the networks that it shares with another.
+// digests returns this node's digests for the networks that it shares with a peer.
 func (r *records) digests(with overlay.NodeID) (parts []part) {
 	trust := r.trust()
 	r.mu.Lock()
@@ -337,8 +336,7 @@ func (r *records) digests(with overlay.NodeID) (parts []part) {
 	return parts
 }
 
-// missing are the records that another node lacks, by what it says it holds, as far
-// as there is room.
+// missing returns the records that a peer lacks according to its digests, up to the size limit.
 func (r *records) missing(to overlay.NodeID, theirs []part) (parts []part, more bool) {
 	trust := r.trust()
 	r.mu.Lock()
@@ -346,11 +344,12 @@ func (r *records) missing(to overlay.NodeID, theirs []part) (parts []part, more 
 	room := maxGive
 	for _, p := range theirs {
 		if r.follows[p.Network] == nil || !(r.follows[p.Network][to] || r.managers[to]) {
-			continue // not ours to tell, or not for it
+			continue // not followed here, or the peer is not in its audience
 		}
 		q := part{Network: p.Network}
 		missing := r.table.Missing(p.Network, p.Digest)
-		// What is refused comes again and again: it must not always take the room.
+		// Rejected records are requested again and again. Shuffle, so that they cannot starve the
+		// rest.
 		rand.Shuffle(len(missing),
 			func(i, j int) { missing[i], missing[j] = missing[j], missing[i] })
 		for _, b := range missing {
@@ -367,8 +366,7 @@ func (r *records) missing(to overlay.NodeID, theirs []part) (parts []part, more 
 	return parts, more
 }
 
-// learnParticipants takes note of the networks in which a node proves by its lease
-// that it takes part.
+// learnParticipants adds a peer to the networks for which it presents a valid lease.
 func (r *records) learnParticipants(from overlay.NodeID, parts []part) {
 	trust := r.trust()
 	for _, p := range parts {
@@ -379,7 +377,7 @@ func (r *records) learnParticipants(from overlay.NodeID, parts []part) {
 		err := l.err
 		if err == nil && (l.Network != p.Network || l.Node != from) {
 			err = overlay.Errorf(overlay.Denied,
-				"lease: not of the network that it is given for, or not of who gives it")
+				"lease: network or node does not match the frame")
 		}
 		if err != nil {
 			r.counters.refused("lease", from, err)

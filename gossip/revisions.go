@@ -7,21 +7,21 @@ import (
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
-// maxOwed is how many acknowledgements wait for this node's kernel.
-const maxOwed = 4096
+// maxPendingAcks is the maximum number of acknowledgements that wait for this node's kernel.
+const maxPendingAcks = 4096
 
-// revisions count the changes of what a node knows, and keep acknowledgements back until its kernel
-// has them.
+// revisions counts changes to the gossip state, and delays acknowledgements until the kernel has
+// applied them.
 type revisions struct {
 	changed wake.Signal
 
 	mu      sync.Mutex
 	newest  uint64
 	applied uint64       // the revision that the kernel has
-	owed    []pendingAck // acknowledgements that wait for it
+	acks    []pendingAck // acknowledgements waiting for the kernel
 }
 
-// pendingAck is an acknowledgement that is due when this node's kernel has what was pushed.
+// pendingAck is an acknowledgement to send once the kernel has applied the revision.
 type pendingAck struct {
 	revision uint64
 	send     func()
@@ -29,24 +29,24 @@ type pendingAck struct {
 
 func newRevisions() *revisions { return &revisions{changed: wake.New()} }
 
-// Changed signals that claims, node records or what Suspended answers have changed since
-// it was read last.
+// Changed signals that the result of Claims, Nodes or Suspended has changed since the channel was
+// last read.
 func (r *revisions) Changed() <-chan struct{} { return r.changed }
 
-// Revision numbers what Claims, Nodes and Suspended answer at this moment.
+// Revision returns the revision of the current results of Claims, Nodes and Suspended.
 func (r *revisions) Revision() uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.newest
 }
 
-// Applied says that this node's kernel has what stood at a revision. Pushes are acknowledged
-// then: who has all acknowledgements knows that packets pass.
+// Applied reports that this node's kernel is up to date with a revision, which releases the pending
+// acknowledgements. A sender that has all acknowledgements therefore knows that traffic can flow.
 func (r *revisions) Applied(revision uint64) {
 	r.mu.Lock()
 	r.applied = max(r.applied, revision)
 	var due []func()
-	r.owed = slices.DeleteFunc(r.owed, func(o pendingAck) bool {
+	r.acks = slices.DeleteFunc(r.acks, func(o pendingAck) bool {
 		if o.revision > r.applied {
 			return false
 		}
@@ -59,13 +59,13 @@ func (r *revisions) Applied(revision uint64) {
 	}
 }
 
-// whenApplied calls send once the kernel has all that is known now.
+// whenApplied calls send once the kernel has applied the current revision.
 func (r *revisions) whenApplied(send func()) {
 	r.mu.Lock()
 	if r.applied < r.newest {
-		if len(r.owed) < maxOwed {
-			r.owed = append(r.owed, pendingAck{r.newest, send})
-		} // else the sender tries again
+		if len(r.acks) < maxPendingAcks {
+			r.acks = append(r.acks, pendingAck{r.newest, send})
+		} // otherwise the sender retries
 		r.mu.Unlock()
 		return
 	}
@@ -73,8 +73,9 @@ func (r *revisions) whenApplied(send func()) {
 	send()
 }
 
-// markChanged notes a change and signals it. Who changes something holds its lock meanwhile: else
-// another could find nothing new in what the kernel lacks.
+// markChanged increments the revision and signals the change. The caller must still hold the lock
+// under which it made the change. Otherwise a duplicate push could find nothing new and be
+// acknowledged before the kernel has it.
 func (r *revisions) markChanged() {
 	r.mu.Lock()
 	r.newest++

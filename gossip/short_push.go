@@ -7,17 +7,17 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// With its lease, the record of one endpoint of both families is too large for a packet, and a
-// stream costs a TLS handshake with each node. A short push names the lease by the beginning of its
-// signature, and the receiver takes it from its facts. One that lacks it there does not
-// acknowledge, and gets the whole push with the next try.
+// A dual-stack endpoint record and its lease are too large for one packet, and a stream costs a TLS
+// handshake per peer. A short push therefore refers to the lease by a prefix of its signature, and
+// the receiver looks it up in its cluster state. A receiver that does not find it does not
+// acknowledge, and gets the full push on the next attempt.
 const (
-	shortPushLevel = 9  // the feature level of builds that read them
+	shortPushLevel = 9  // first feature level that supports short pushes
 	leaseNameSize  = 12 // bytes
 )
 
-// shortPush is the packet of a batch. It is nil where that is too large, or the lease is not in the
-// facts.
+// shortPush returns the short form of a batch. It returns nil if that is too large, or if the lease
+// is not in the cluster state.
 func shortPush(network overlay.NetworkID, b batch, trust overlay.Trust) []byte {
 	sig := trust.Leases[network][b.Owner].Sig
 	if len(b.Records) != 1 || !bytes.Equal(b.Leases[0].Sig, sig) {
@@ -31,7 +31,8 @@ func shortPush(network overlay.NetworkID, b batch, trust overlay.Trust) []byte {
 	return packet
 }
 
-// fillLeases replaces the names of leases by those of the facts, and says whether all are there.
+// fillLeases resolves the lease references of short pushes from the cluster state, and reports
+// whether all were found.
 func fillLeases(parts []part, trust overlay.Trust) bool {
 	for _, p := range parts {
 		for _, b := range p.Batches {

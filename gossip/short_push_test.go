@@ -11,21 +11,21 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-func TestARecordThatFitsNoPacketWithItsLease(t *testing.T) {
+func TestShortPush(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		change  func(from, to *peer)
 		streams int64
 		retried bool
 	}{
-		{"goes without it", func(_, _ *peer) {}, 0, false},
-		{"goes by a stream while the lease is new", func(from, _ *peer) {
+		{"is sent without the lease", func(_, _ *peer) {}, 0, false},
+		{"uses a stream while the lease is new", func(from, _ *peer) {
 			delete(from.world.trust.Leases, blue)
 		}, 1, false},
-		{"goes by a stream to an older build", func(from, to *peer) {
+		{"uses a stream to an older build", func(from, to *peer) {
 			from.directory.nodes[to.Self].record.Hello.Reads["level"] = overlay.Range{Min: 1, Max: 8}
 		}, 1, false},
-		{"comes again by a stream to a node with another lease", func(from, to *peer) {
+		{"is retried over a stream if the receiver has another lease", func(from, to *peer) {
 			behind := to.world.trust
 			behind.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: {from.Self: to.lease}}
 			to.records.trust = func() overlay.Trust { return behind }
@@ -34,7 +34,7 @@ func TestARecordThatFitsNoPacketWithItsLease(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w := newWorld(t, 2)
-				w.given()
+				w.startStatic()
 				defer w.stop()
 				synctest.Wait()
 				from, to := w.peers[0], w.peers[1]
@@ -46,12 +46,12 @@ func TestARecordThatFitsNoPacketWithItsLease(t *testing.T) {
 				}
 				r.Labels = map[string]string{"text": strings.Repeat("x", 250)}
 				dials, begun := w.lan.dials.Load(), time.Now()
-				silent := from.say(100*time.Millisecond, state(t, overlay.DomainRecord, seed(string(from.Self)), r))
+				silent := from.publishRecords(100*time.Millisecond, mustSign(t, overlay.DomainRecord, seed(string(from.Self)), r))
 				if len(silent) > 0 || len(to.Claims(blue)) != 1 {
 					t.Errorf("silent: %v; claims: %v", silent, to.Claims(blue))
 				}
 				if n, took := w.lan.dials.Load()-dials, time.Since(begun); n != c.streams || took >= retryFirst != c.retried {
-					t.Errorf("%d streams in %v; want %d, and a second try: %v", n, took, c.streams, c.retried)
+					t.Errorf("%d streams in %v; want %d, retried: %v", n, took, c.streams, c.retried)
 				}
 			})
 		})

@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// The managers sign by another key, and the one before counts no more. What was said under it goes
-// on from node to node, also to one that comes new, and nobody says it again.
+// After the signing key is rotated and the old one retired, existing records are still relayed,
+// even to a new node, without being published again.
 func TestStatementsOutliveTheirSigningKey(t *testing.T) {
 	a, b := node(t, nodeA, true), node(t, nodeB, true)
 	ended, cancel := context.WithCancel(t.Context())
@@ -29,9 +29,9 @@ func TestStatementsOutliveTheirSigningKey(t *testing.T) {
 		if err := s.Decode(d, body); err != nil {
 			t.Fatal(err)
 		}
-		return state(t, d, next, body)
+		return mustSign(t, d, next, body)
 	}
-	out := state(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: nodeC})
+	out := mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: nodeC})
 	if err := a.AddRemoval(out); err != nil {
 		t.Fatal(err)
 	}
@@ -39,12 +39,12 @@ func TestStatementsOutliveTheirSigningKey(t *testing.T) {
 	for _, id := range []overlay.NodeID{nodeA, nodeB} {
 		leases[id] = again(overlay.DomainLease, lease(t, id), &overlay.Lease{})
 		row := nodes[id]
-		row.Identity = state(t, overlay.DomainIdentity, next, overlay.Identity{
+		row.Identity = mustSign(t, overlay.DomainIdentity, next, overlay.Identity{
 			V: 1, Place: place, Node: id, Key: public(seed(string(id))), Number: 1,
 		})
 		nodes[id] = row
 	}
-	var late atomic.Bool // is b to hear of it
+	var late atomic.Bool // b has not received the new key
 	rows := rowsOf(t)
 	rows.mu.Lock()
 	rows.news = func(to overlay.NodeID, t *overlay.Trust) {
@@ -55,7 +55,7 @@ func TestStatementsOutliveTheirSigningKey(t *testing.T) {
 		t.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: leases}
 	}
 	rows.mu.Unlock()
-	// as of each that the facts name
+	// The daemon does this for each removal in the cluster state.
 	if err := a.AddRemoval(again(overlay.DomainRemoval, out, &overlay.Removal{})); err != nil {
 		t.Fatal(err)
 	}
@@ -64,20 +64,20 @@ func TestStatementsOutliveTheirSigningKey(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := b.Sync(t.Context(), blue, lease(t, nodeB)); err == nil {
-		t.Error("who does not know the new key believes that it knows all")
+		t.Error("Sync succeeded on a node that does not know the new key")
 	}
 	late.Store(false)
 	if err := b.Sync(t.Context(), blue, lease(t, nodeB)); err != nil {
 		t.Fatal(err)
 	}
 	if len(b.Claims(blue)) != 1 || len(b.Nodes()) != 2 || len(b.Removals()) != 1 {
-		t.Errorf("who comes new has %v, %v, %v", b.Claims(blue), b.Nodes(), b.Removals())
+		t.Errorf("the new node has %v, %v, %v", b.Claims(blue), b.Nodes(), b.Removals())
 	}
 	if _, err := a.Publish(t.Context(), blue,
 		[]overlay.Signed{endpoint(t, nodeA, 2, "10.0.0.3", nil)}, lease(t, nodeA)); err != nil {
-		t.Errorf("by a lease that is signed by the old key nothing more can be said: %v", err)
+		t.Errorf("failed to publish with a lease signed by the old key: %v", err)
 	}
-	soon(t, "what is said after it is heard", func() bool {
+	waitUntil(t, "the later record arrives", func() bool {
 		c := b.Claims(blue)
 		return len(c) == 1 && c[0].Record.Number == 2
 	})

@@ -18,70 +18,70 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
-// Protocols on the gossip port's TCP side, told apart by ALPN.
+// ALPN protocols on the TCP side of the gossip port.
 const (
 	alpnGossip = "heddle-gossip/1" // memberlist's streams
 	alpnSync   = "heddle-sync/1"   // exchanges of digests and records
 )
 
 const (
-	// until the first byte of a connection, which its client sends at once
-	silentTime    = 2 * time.Second
-	handshakeTime = 5 * time.Second
-	maxHandshakes = 512 // connections that have not said who they are yet
-	maxFromSource = 32  // of them from one address, or from one /64 of IPv6
-	maxPacket     = 65536
+	// firstByteTimeout bounds the wait for the first byte, which a client sends immediately.
+	firstByteTimeout = 2 * time.Second
+	handshakeTime    = 5 * time.Second
+	maxHandshakes    = 512 // unauthenticated connections
+	maxFromSource    = 32  // of which per IPv4 address or IPv6 /64
+	maxPacket        = 65536
 
-	// memberlist takes 20 MB into memory on each stream. A node is some 130 bytes of it.
-	maxMembership  = 2 << 20 // bytes that it reads from one stream
-	maxMemberships = 64      // of its streams at the same time
-	maxOfMember    = 4       // of them from one node
+	// memberlist buffers up to 20 MB per stream, but a node takes only about 130 bytes.
+	maxMembership         = 2 << 20 // bytes that memberlist may read from one stream
+	maxMemberships        = 64      // concurrent memberlist streams
+	maxMembershipsPerPeer = 4       // of which per peer
 
-	// until then an answer is waited for, before another try begins
+	// connectEvery is the delay before an additional connection attempt starts.
 	connectEvery = 250 * time.Millisecond
 	maxConnects  = 4
 )
 
-// wire is what a node speaks over: memberlist's packets and streams, and streams for exchanges.
-// Tests have one in memory, so that they can run in virtual time.
+// wire is a node's transport: memberlist's packets and streams, and the streams for exchanges.
+// Tests use an in-memory one so that they can run in virtual time.
 type wire interface {
 	memberlist.Transport
-	// Advertised is the address that others reach this node at.
+	// Advertised returns the address at which peers reach this node.
 	Advertised() netip.AddrPort
-	// Dial opens a stream to a node, and to nobody who can't prove to be that node.
+	// Dial opens a stream to a node. It fails unless the peer authenticates as that node.
 	Dial(ctx context.Context, addr string, node overlay.NodeID) (net.Conn, error)
-	// Exchanges are the streams that others open.
+	// Exchanges returns the incoming streams.
 	Exchanges() <-chan stream
 }
 
-// stream is a connection whose other side has proven who it is.
+// stream is a connection with an authenticated peer.
 type stream struct {
 	net.Conn
 	peer overlay.NodeID
 }
 
-// transport carries memberlist's packets over UDP and its streams, and the exchanges, over
-// TLS on the same port. It implements wire.
+// transport implements wire. It carries memberlist's packets over UDP, and its streams and the
+// exchanges over TLS on the same port.
 type transport struct {
-	udp       *net.UDPConn
-	tcp       *net.TCPListener
-	advertise netip.AddrPort
-	server    *tls.Config
-	client    func(overlay.NodeID, ...string) *tls.Config
-	peer      func(tls.ConnectionState) (overlay.NodeID, error)
-	log       *slog.Logger
-	packets   chan *memberlist.Packet
-	streams   chan net.Conn
-	syncs     chan stream
-	strangers *gate[netip.Prefix]   // who have not said who they are yet
-	members   *gate[overlay.NodeID] // whose streams memberlist has
-	refusals  seldom
-	closed    chan struct{}
-	once      sync.Once
-	running   sync.WaitGroup
+	udp        *net.UDPConn
+	tcp        *net.TCPListener
+	advertise  netip.AddrPort
+	server     *tls.Config
+	client     func(overlay.NodeID, ...string) *tls.Config
+	peer       func(tls.ConnectionState) (overlay.NodeID, error)
+	log        *slog.Logger
+	packets    chan *memberlist.Packet
+	streams    chan net.Conn
+	syncs      chan stream
+	handshakes *connLimiter[netip.Prefix]   // unauthenticated connections
+	members    *connLimiter[overlay.NodeID] // open memberlist streams
+	refusals   logLimiter
+	closed     chan struct{}
+	once       sync.Once
+	running    sync.WaitGroup
 }
 
-// listen opens both halves of the port.
+// listen opens the TCP and UDP sockets of the gossip port.
 func listen(c Config) (*transport, error) {
 	bind, advertise := c.Bind, c.Advertise
 	tcp, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(bind))
@@ -94,7 +94,7 @@ func listen(c Config) (*transport, error) {
 		tcp.Close()
 		return nil, portError("udp", bind, err)
 	}
-	// the kernel caps it; the default works too, with more loss in bursts
+	// The kernel caps this. The default size works too, but drops more packets in bursts.
 	_ = udp.SetReadBuffer(2 << 20)
 	if advertise.Port() == 0 {
 		advertise = netip.AddrPortFrom(advertise.Addr(), bind.Port())
@@ -103,10 +103,10 @@ func listen(c Config) (*transport, error) {
 		udp: udp, tcp: tcp, advertise: advertise, server: c.Server(alpnGossip, alpnSync),
 		client: c.Client, peer: c.Peer, log: c.Log,
 		packets: make(chan *memberlist.Packet, 1024), streams: make(chan net.Conn),
-		syncs:     make(chan stream),
-		strangers: newGate[netip.Prefix](maxHandshakes, maxFromSource),
-		members:   newGate[overlay.NodeID](maxMemberships, maxOfMember),
-		closed:    make(chan struct{}),
+		syncs:      make(chan stream),
+		handshakes: newConnLimiter[netip.Prefix](maxHandshakes, maxFromSource),
+		members:    newConnLimiter[overlay.NodeID](maxMemberships, maxMembershipsPerPeer),
+		closed:     make(chan struct{}),
 	}
 	t.running.Go(t.readPackets)
 	t.running.Go(t.accept)
@@ -115,7 +115,7 @@ func listen(c Config) (*transport, error) {
 
 func portError(proto string, a netip.AddrPort, err error) error {
 	return overlay.Errorf(overlay.InUse,
-		"listen on gossip port %d/%s: %w; stop what holds it (`ss -lpn sport = :%d` names it), or set gossip-port", a.Port(), proto, err, a.Port())
+		"failed to listen on gossip port %d/%s: %w; stop the process that uses it (see `ss -lpn sport = :%d`), or set gossip-port", a.Port(), proto, err, a.Port())
 }
 
 func (t *transport) readPackets() {
@@ -126,7 +126,7 @@ func (t *transport) readPackets() {
 			if errors.Is(err, net.ErrClosed) {
 				return
 			}
-			continue // an ICMP error of an earlier send
+			continue // an ICMP error from an earlier send
 		}
 		if n == 0 {
 			continue
@@ -138,12 +138,12 @@ func (t *transport) readPackets() {
 		case t.packets <- p:
 		case <-t.closed:
 			return
-		default: // memberlist is behind: a packet may be lost, a blocked socket loses more
+		default: // memberlist is behind; blocking would lose more than this one packet
 		}
 	}
 }
 
-// accept does the handshakes beside each other, so that a silent client delays nobody.
+// accept runs the handshakes concurrently, so that an idle client delays no one else.
 func (t *transport) accept() {
 	for {
 		c, err := t.tcp.AcceptTCP()
@@ -151,28 +151,28 @@ func (t *transport) accept() {
 			return
 		}
 		if err != nil {
-			t.log.Warn("accept on the gossip port", "err", err)
+			t.log.Warn("failed to accept a gossip connection", "err", err)
 			continue
 		}
 		from := source(c.RemoteAddr())
-		if t.strangers.enter(from) == nil {
+		if t.handshakes.enter(from) == nil {
 			c.Close()
-			if t.refusals.now(from.String()) {
+			if t.refusals.allow(from.String()) {
 				t.log.Warn(
-					"refuse connections to the gossip port: too many that don't say who they are",
+					"rejecting gossip connections: too many pending handshakes",
 					"from", from, "most", maxFromSource, "most-of-all", maxHandshakes,
 				)
 			}
 			continue
 		}
 		t.running.Go(func() {
-			defer t.strangers.leave(from)
-			t.handshake(&opening{Conn: c})
+			defer t.handshakes.leave(from)
+			t.handshake(&firstByteConn{Conn: c})
 		})
 	}
 }
 
-// source is what connections are counted by: one host of IPv6 may have all addresses of a /64.
+// source returns the key by which connections are counted. One IPv6 host may have a whole /64.
 func source(a net.Addr) netip.Prefix {
 	ip := a.(*net.TCPAddr).AddrPort().Addr().Unmap()
 	bits := 64
@@ -183,16 +183,16 @@ func source(a net.Addr) netip.Prefix {
 	return p
 }
 
-// opening is a connection whose first byte is due. The deadline for it goes when it has come.
-type opening struct {
+// firstByteConn clears the read deadline of a connection once its first byte arrives.
+type firstByteConn struct {
 	net.Conn
-	spoke bool
+	received bool
 }
 
-func (o *opening) Read(b []byte) (int, error) {
+func (o *firstByteConn) Read(b []byte) (int, error) {
 	n, err := o.Conn.Read(b)
-	if n > 0 && !o.spoke {
-		o.spoke = true
+	if n > 0 && !o.received {
+		o.received = true
 		_ = o.SetReadDeadline(time.Time{})
 	}
 	return n, err
@@ -204,7 +204,7 @@ func (t *transport) handshake(c net.Conn) {
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
-	_ = c.SetReadDeadline(time.Now().Add(silentTime))
+	_ = c.SetReadDeadline(time.Now().Add(firstByteTimeout))
 	go func() {
 		select {
 		case <-t.closed:
@@ -218,13 +218,13 @@ func (t *transport) handshake(c net.Conn) {
 		return
 	}
 	peer, err := t.peer(tc.ConnectionState())
-	if err != nil || !t.pass(ctx, stream{tc, peer}, tc.ConnectionState().NegotiatedProtocol) {
+	if err != nil || !t.dispatch(ctx, stream{tc, peer}, tc.ConnectionState().NegotiatedProtocol) {
 		c.Close()
 	}
 }
 
-// pass hands a stream to who serves its protocol.
-func (t *transport) pass(ctx context.Context, s stream, alpn string) (taken bool) {
+// dispatch passes a stream to the consumer of its protocol, and reports whether it was taken.
+func (t *transport) dispatch(ctx context.Context, s stream, alpn string) (taken bool) {
 	switch alpn {
 	case alpnGossip:
 		if t.members.enter(s.peer) == nil {
@@ -249,16 +249,16 @@ func (t *transport) pass(ctx context.Context, s stream, alpn string) (taken bool
 	return false
 }
 
-// memberStream is one that memberlist reads, and closes.
+// memberStream limits how much memberlist reads from a stream, and frees its slot on Close.
 type memberStream struct {
 	stream
-	left int // bytes that it may still read
+	left int // bytes that may still be read
 	end  func()
 }
 
 func (m *memberStream) Read(b []byte) (int, error) {
 	if m.left == 0 {
-		return 0, overlay.Errorf(overlay.Invalid, "node %s sends more than the %d bytes that a list of members may have", m.peer.Short(), maxMembership)
+		return 0, overlay.Errorf(overlay.Invalid, "node %s sent a member list of more than %d bytes", m.peer.Short(), maxMembership)
 	}
 	n, err := m.stream.Read(b[:min(len(b), m.left)])
 	m.left -= n
@@ -279,7 +279,7 @@ func (t *transport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 func (t *transport) WriteTo(b []byte, addr string) (time.Time, error) {
 	to, err := netip.ParseAddrPort(addr)
 	if err != nil {
-		return time.Time{}, fmt.Errorf("gossip to %q: %w", addr, err)
+		return time.Time{}, fmt.Errorf("invalid gossip address %q: %w", addr, err)
 	}
 	_, err = t.udp.WriteToUDPAddrPort(b, to)
 	return time.Now(), err
@@ -300,7 +300,7 @@ func (t *transport) Dial(ctx context.Context, addr string, node overlay.NodeID) 
 	return t.dial(ctx, addr, node, alpnSync)
 }
 
-// dial opens a TLS stream to a node, or to any node of the cluster with "".
+// dial opens a TLS stream to a node, or to any node of the cluster if node is empty.
 func (t *transport) dial(
 	ctx context.Context, addr string, node overlay.NodeID, alpn string,
 ) (net.Conn, error) {
@@ -316,11 +316,11 @@ func (t *transport) dial(
 	return c, nil
 }
 
-// connect opens a TCP connection. What is lost on the way the kernel sends again after one second,
-// then two: a new try begins sooner, beside those that wait, and the first to be answered is it.
+// connect opens a TCP connection. The kernel retransmits a lost SYN only after one second, and then
+// two, so connect starts further attempts in parallel and uses the first that succeeds.
 func connect(ctx context.Context, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	defer cancel() // of those that wait
+	defer cancel() // cancels the remaining attempts
 	type answer struct {
 		c   net.Conn
 		err error
@@ -328,7 +328,7 @@ func connect(ctx context.Context, addr string) (net.Conn, error) {
 	answers, waits := make(chan answer), 0
 	try := func() {
 		waits++
-		go func() { // ends with ctx at the latest
+		go func() { // exits when ctx is done, at the latest
 			var d net.Dialer
 			c, err := d.DialContext(ctx, "tcp", addr)
 			select {

@@ -12,8 +12,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// silence opens connections from an address to a node's gossip port and says nothing.
-func silence(t *testing.T, from string, to *Node, n int) (open []net.Conn) {
+// openIdle opens n connections from an address to a node's gossip port, and sends nothing.
+func openIdle(t *testing.T, from string, to *Node, n int) (open []net.Conn) {
 	t.Helper()
 	d := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}}
 	for range n {
@@ -27,38 +27,37 @@ func silence(t *testing.T, from string, to *Node, n int) (open []net.Conn) {
 	return open
 }
 
-// However many connections one host opens and says nothing, others get through at once, and its own
-// end soon.
+// Idle connections from one host do not delay other hosts, and are closed soon.
 func TestSilentConnections(t *testing.T) {
 	t.Parallel()
 	a, b := node(t, nodeA, true), node(t, nodeB, true)
-	silent := silence(t, "127.0.0.2", b, 200)
+	silent := openIdle(t, "127.0.0.2", b, 200)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	c, err := a.wire.Dial(ctx, hostPort(b.Advertised()), nodeB)
 	if err != nil {
-		t.Fatalf("beside %d silent connections of another host: %v", len(silent), err)
+		t.Fatalf("failed to connect while another host had %d idle connections: %v", len(silent), err)
 	}
 	c.Close()
 	for _, c := range silent {
-		_ = c.SetReadDeadline(time.Now().Add(2 * silentTime))
+		_ = c.SetReadDeadline(time.Now().Add(2 * firstByteTimeout))
 		if _, err := c.Read(make([]byte, 1)); err == nil || strings.Contains(err.Error(), "timeout") {
-			t.Fatalf("a silent connection is open after %s: %v", 2*silentTime, err)
+			t.Fatalf("an idle connection is still open after %s: %v", 2*firstByteTimeout, err)
 		}
 	}
 }
 
-// Who speaks has the time of a handshake, also where its first segment was late.
-func TestALateHello(t *testing.T) {
+// A client that has sent its first byte gets the full handshake timeout.
+func TestSlowClientHello(t *testing.T) {
 	t.Parallel()
 	b := node(t, nodeB, true)
-	c := silence(t, "127.0.0.2", b, 1)[0]
+	c := openIdle(t, "127.0.0.2", b, 1)[0]
 	if _, err := c.Write([]byte{22}); err != nil { // the first byte of a ClientHello
 		t.Fatal(err)
 	}
-	_ = c.SetReadDeadline(time.Now().Add(silentTime + time.Second))
+	_ = c.SetReadDeadline(time.Now().Add(firstByteTimeout + time.Second))
 	if _, err := c.Read(make([]byte, 1)); err == nil || !strings.Contains(err.Error(), "timeout") {
-		t.Errorf("it was closed with its hello on the way: %v", err)
+		t.Errorf("the connection was closed during the ClientHello: %v", err)
 	}
 }
 
@@ -73,19 +72,19 @@ func TestSource(t *testing.T) {
 	}
 }
 
-// What memberlist reads into memory is bounded, and one node has few of its streams.
+// The size of a memberlist stream and the number of streams per peer are limited.
 func TestMembershipIsBounded(t *testing.T) {
 	a, b := node(t, nodeA, true), node(t, nodeB, true)
 	w := b.wire.(*transport)
 	near, far := net.Pipe()
 	defer near.Close()
-	go func() { _, _ = io.Copy(far, zeros{}) }() // ends with near
+	go func() { _, _ = io.Copy(far, zeros{}) }() // exits when near is closed
 	m := &memberStream{stream: stream{near, nodeA}, left: maxMembership, end: func() {}}
 	if n, err := io.Copy(io.Discard, m); n != maxMembership || err == nil || !strings.Contains(err.Error(), "node "+nodeA.Short()) || !strings.Contains(err.Error(), "2097152") {
 		t.Errorf("after %d bytes: %v", n, err)
 	}
 	var open []net.Conn
-	for range maxOfMember {
+	for range maxMembershipsPerPeer {
 		c, err := a.wire.DialTimeout(hostPort(b.Advertised()), time.Second)
 		if err != nil {
 			t.Fatal(err)
@@ -93,15 +92,15 @@ func TestMembershipIsBounded(t *testing.T) {
 		defer c.Close()
 		open = append(open, c)
 	}
-	soon(t, "all are served", func() bool { return w.members.enter(nodeA) == nil || leave(w.members, nodeA) })
+	waitUntil(t, "all are served", func() bool { return w.members.enter(nodeA) == nil || leave(w.members, nodeA) })
 	for _, c := range open {
 		c.Close()
 	}
-	soon(t, "there is room again", func() bool { return w.members.enter(nodeA) != nil && !leave(w.members, nodeA) })
+	waitUntil(t, "there is room again", func() bool { return w.members.enter(nodeA) != nil && !leave(w.members, nodeA) })
 }
 
-// leave undoes what a look has taken, and is false.
-func leave(g *gate[overlay.NodeID], id overlay.NodeID) bool { g.leave(id); return false }
+// leave releases the slot that a check has taken, and returns false.
+func leave(g *connLimiter[overlay.NodeID], id overlay.NodeID) bool { g.leave(id); return false }
 
 type zeros struct{}
 

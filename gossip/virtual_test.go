@@ -22,17 +22,17 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// virtual runs a test with a world of n nodes in contact.
+// virtual runs a test in a world of n nodes that have joined each other.
 func virtual(t *testing.T, n int, f func(w *world)) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, n)
 		defer w.stop()
-		w.contact()
+		w.startAndJoin()
 		f(w)
 	})
 }
 
-// split cuts the first n nodes off from the others.
+// split partitions the first n nodes from the others.
 func (w *world) split(n int) {
 	side := map[overlay.NodeID]bool{}
 	for _, id := range w.all[:n] {
@@ -41,35 +41,35 @@ func (w *world) split(n int) {
 	w.lan.partition(func(from, to overlay.NodeID) bool { return side[from] != side[to] })
 }
 
-// restart stops a node and starts it with an empty table and what its agent has on its disk.
+// restart stops a node and starts it with an empty table, then republishes its endpoints.
 func (w *world) restart(i int) *peer {
 	w.peers[i].stop()
 	p := w.start(i)
 	for p.Join(context.Background(), []netip.AddrPort{w.peers[(i+1)%len(w.peers)].host.at}) != nil {
 		time.Sleep(time.Second) // as the daemon does
 	}
-	said := p.said
-	p.said = 0
+	said := p.lastNumber
+	p.lastNumber = 0
 	for e := range int(said) {
 		p.attach(e)
 	}
 	return p
 }
 
-// All know of a change while the attach that makes it still waits.
+// A change reaches every node before the attach returns.
 func TestAPushReachesAll(t *testing.T) {
 	virtual(t, 25, func(w *world) {
 		if silent := w.peers[3].attach(1); len(silent) > 0 {
 			t.Errorf("silent: %v", silent)
 		}
 		if !w.agree(w.peers[3]) {
-			t.Error("not all know")
+			t.Error("not all nodes have the records")
 		}
 	})
 }
 
-// A node with an empty table has all that was said when Sync returns.
-func TestAnEmptyTable(t *testing.T) {
+// A node with an empty table has all records when Sync returns.
+func TestSyncFillsEmptyTable(t *testing.T) {
 	virtual(t, 10, func(w *world) {
 		for i, p := range w.peers {
 			p.attach(i)
@@ -86,19 +86,19 @@ func TestAnEmptyTable(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i, other := range w.peers {
-			if i != 4 && p.mark(other.Self).Number < other.said {
-				t.Errorf("after Sync it lacks what node %d says", i)
+			if i != 4 && p.mark(other.Self).Number < other.lastNumber {
+				t.Errorf("after Sync, records of node %d are missing", i)
 			}
 		}
 		if v := p.Stated(blue); v.Number != 1 {
-			t.Errorf("it was told that it has said up to %d, want 1", v.Number)
+			t.Errorf("Stated returned number %d, want 1", v.Number)
 		}
 	})
 }
 
-// A node whose disk was set back hears how much others hold of it, also when it has said as much
-// again by then; what it has said itself is no news.
-func TestANodeThatForgotWhatItSaid(t *testing.T) {
+// A node whose disk was rolled back learns how many of its records peers hold, even if it has since
+// reused those numbers. Its new records do not affect the result.
+func TestRollbackOfEndpointRecordsIsDetected(t *testing.T) {
 	virtual(t, 2, func(w *world) {
 		a := w.peers[0]
 		for e := range 5 {
@@ -106,7 +106,7 @@ func TestANodeThatForgotWhatItSaid(t *testing.T) {
 		}
 		a.stop()
 		p := w.start(0)
-		p.said = 3
+		p.lastNumber = 3
 		p.Skip(blue, overlay.Version{Incarnation: 1, Number: 1}, overlay.Version{Incarnation: 1, Number: 3})
 		if err := p.Join(context.Background(), []netip.AddrPort{w.peers[1].host.at}); err != nil {
 			t.Fatal(err)
@@ -118,19 +118,19 @@ func TestANodeThatForgotWhatItSaid(t *testing.T) {
 			p.attach(10 + e)
 		}
 		if v := p.Stated(blue); v.Number != 5 {
-			t.Errorf("it was told that it has said up to %d, want 5", v.Number)
+			t.Errorf("Stated returned number %d, want 5", v.Number)
 		}
 		time.Sleep(time.Minute)
 		if v := p.Stated(blue); v.Number != 5 {
-			t.Errorf("it hears of %d, which it has said itself", v.Number)
+			t.Errorf("Stated returned number %d, which the node published after its restart", v.Number)
 		}
 	})
 }
 
-// A node whose disk was set back says what is true of it, whatever others have heard of it before,
-// and learns under which number they listen.
-func TestANodeThatForgotItsNumber(t *testing.T) {
-	for _, lost := range []uint64{1000, 0} { // numbers; with 0 it has said something else under the last
+// A node whose disk was rolled back keeps its own node record, whatever peers hold, and learns the
+// number that it must exceed.
+func TestRollbackOfNodeRecordIsDetected(t *testing.T) {
+	for _, lost := range []uint64{1000, 0} { // record numbers lost; 0 reuses the last one
 		virtual(t, 3, func(w *world) {
 			before := w.peers[1].Nodes()[w.all[0]].Number
 			w.peers[0].stop()
@@ -153,27 +153,26 @@ func TestANodeThatForgotItsNumber(t *testing.T) {
 			case <-time.After(time.Minute):
 			}
 			if r := p.Nodes()[p.Self]; theirs != before || r.Number != before-lost || r.Gossip != p.host.at {
-				t.Fatalf("it hears of its record %d, want %d; its own is %d, at %s", theirs, before, r.Number, r.Gossip)
+				t.Fatalf("Surpassed reported %d, want %d; own record is %d, at %s", theirs, before, r.Number, r.Gossip)
 			}
 			if err := p.SetSelf(w.describeAs(0, theirs+1)); err != nil {
 				t.Fatal(err)
 			}
-			took := w.within(10*time.Second, "the others listen to it", func() bool {
+			took := w.within(10*time.Second, "the peers accept the new record", func() bool {
 				return w.peers[1].Nodes()[p.Self].Gossip == p.host.at && w.peers[2].Nodes()[p.Self].Gossip == p.host.at
 			})
 			if took > time.Second {
-				t.Errorf("it took %s until the others listened", took)
+				t.Errorf("the peers accepted the new record only after %s", took)
 			}
 			if n := len(p.Surpassed()); n > 0 {
-				t.Error("it is told again")
+				t.Error("Surpassed fired again")
 			}
 		})
 	}
 }
 
-// However packets are lost, doubled and late, and whoever is cut off when: when that has ended, all
-// know all.
-func TestNothingIsLost(t *testing.T) {
+// All nodes converge after any sequence of packet loss, duplication, delay and partitions.
+func TestConvergesAfterFaults(t *testing.T) {
 	const nodes = 4
 	type step struct{ Node, Cut, Pause, Loss, Twice int }
 	steps := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) step {
@@ -198,15 +197,15 @@ func TestNothingIsLost(t *testing.T) {
 			ok = w.agree(w.peers...)
 		})
 		if !ok {
-			rt.Error("not all know all")
+			rt.Error("the nodes did not converge")
 		}
 	})
 }
 
-// Nobody waits for a node that was removed, and nobody tries to bring it up.
+// A removed node is neither waited for nor kept in the backlog.
 func TestARemovedNodeIsNotWaitedFor(t *testing.T) {
 	virtual(t, 4, func(w *world) {
-		removal := state(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: w.all[3], Index: 9})
+		removal := mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: w.all[3], Index: 9})
 		w.split(3)
 		w.peers[0].attach(0) // misses node 3
 		w.peers[0].AddRemoval(removal)
@@ -226,8 +225,8 @@ func TestARemovedNodeIsNotWaitedFor(t *testing.T) {
 	})
 }
 
-// Who is removed, or dies, while it is asked what it knows does not keep this node from knowing all.
-func TestARemovedNodeHoldsUpNoSync(t *testing.T) {
+// Sync succeeds if an unresponsive node is removed or declared dead in the meantime.
+func TestRemovedNodeDoesNotBlockSync(t *testing.T) {
 	for _, fate := range []string{"lives", "is removed", "dies"} {
 		virtual(t, 4, func(w *world) {
 			w.split(3)
@@ -235,7 +234,7 @@ func TestARemovedNodeHoldsUpNoSync(t *testing.T) {
 			time.AfterFunc(500*time.Millisecond, func() {
 				switch fate {
 				case "is removed":
-					_ = p.AddRemoval(state(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: w.all[3], Index: 9}))
+					_ = p.AddRemoval(mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: w.all[3], Index: 9}))
 				case "dies":
 					delegate{p.Node}.NotifyLeave(&memberlist.Node{Name: string(w.all[3])})
 				}
@@ -243,14 +242,14 @@ func TestARemovedNodeHoldsUpNoSync(t *testing.T) {
 			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 			defer cancel()
 			if err := p.Sync(ctx, blue, p.lease); (err != nil) != (fate == "lives") {
-				t.Errorf("a node that does not answer %s: %v", fate, err)
+				t.Errorf("an unreachable node that %s: %v", fate, err)
 			}
 		})
 	}
 }
 
-// Where all others are dead nobody tells what they host, and this node does not know all.
-func TestWithNobodyThereIsNoSync(t *testing.T) {
+// Sync fails if all peers are dead, because their endpoints are then unknown.
+func TestSyncFailsWithoutPeers(t *testing.T) {
 	virtual(t, 3, func(w *world) {
 		p := w.peers[0]
 		w.split(1)
@@ -259,13 +258,13 @@ func TestWithNobodyThereIsNoSync(t *testing.T) {
 		}
 		w.within(3*time.Second, "all others are suspended", func() bool { return len(p.Suspended()) == 2 })
 		if err := p.Sync(context.Background(), blue, p.lease); overlay.KindOf(err) != overlay.Unavailable {
-			t.Errorf("nobody answers: %v", err)
+			t.Errorf("Sync without reachable peers returned %v", err)
 		}
 	})
 }
 
-// What a node does ends with Run.
-func TestRunLeavesNothing(t *testing.T) {
+// All background work stops when Run returns.
+func TestRunStopsBackgroundWork(t *testing.T) {
 	virtual(t, 3, func(w *world) {
 		w.split(1)
 		w.peers[0].attach(upTo(50)...)
@@ -276,19 +275,19 @@ func TestRunLeavesNothing(t *testing.T) {
 	})
 }
 
-// A large push goes to each node once, however long that takes.
-func TestALargePushGoesOnce(t *testing.T) {
+// A large push is sent to each node once, however long it takes.
+func TestLargePushIsSentOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 100)
 		defer w.stop()
-		w.given()
+		w.startStatic()
 		w.lan.delay = 50 * time.Millisecond
 		if silent := w.peers[0].attach(upTo(50)...); len(silent) != 99 {
-			t.Errorf("%d are silent, want all: the way is long", len(silent))
+			t.Errorf("%d nodes are silent, want all because of the latency", len(silent))
 		}
 		time.Sleep(time.Second)
 		if !w.agree(w.peers[0]) {
-			t.Error("not all know")
+			t.Error("not all nodes have the records")
 		}
 		if n := w.lan.dials.Load(); n != 99 {
 			t.Errorf("%d streams for 99 nodes", n)
@@ -296,9 +295,8 @@ func TestALargePushGoesOnce(t *testing.T) {
 	})
 }
 
-// Who was cut off, with others or alone, knows a second after the heal what the others have
-// said meanwhile, and they know what it has said.
-func TestACutHeals(t *testing.T) {
+// Both sides of a partition have each other's records within a second after it heals.
+func TestPartitionHeals(t *testing.T) {
 	for _, alone := range []int{1, 12} {
 		virtual(t, 25, func(w *world) {
 			a, b := w.peers[0], w.peers[20]
@@ -309,10 +307,10 @@ func TestACutHeals(t *testing.T) {
 				b.attach(2*round + 1)
 				time.Sleep(time.Duration(round) * 7 * time.Second)
 				w.lan.heal()
-				took := w.within(10*time.Second, "both sides know", func() bool { return w.agree(a, b) })
+				took := w.within(10*time.Second, "both sides converge", func() bool { return w.agree(a, b) })
 				t.Logf("%d nodes cut off, round %d: %s", alone, round, took)
 				if took > time.Second {
-					t.Errorf("%d nodes were cut off: it took %s until both sides knew", alone, took)
+					t.Errorf("with %d nodes partitioned, convergence took %s", alone, took)
 				}
 				time.Sleep(5 * time.Second)
 			}
@@ -320,8 +318,8 @@ func TestACutHeals(t *testing.T) {
 	}
 }
 
-// What goes over streams, because it is large, is known soon after a cut of any length too.
-func TestAShortCutHeals(t *testing.T) {
+// Large pushes, which use streams, also converge quickly after a partition of any length.
+func TestShortPartitionHeals(t *testing.T) {
 	virtual(t, 3, func(w *world) {
 		for cut := 50 * time.Millisecond; cut < 4*time.Second; cut += 150 * time.Millisecond {
 			w.split(1)
@@ -329,22 +327,21 @@ func TestAShortCutHeals(t *testing.T) {
 			w.peers[2].attach(upTo(20)...)
 			time.Sleep(cut)
 			w.lan.heal()
-			if took := w.within(10*time.Second, "both sides know", func() bool { return w.agree(w.peers...) }); took > 600*time.Millisecond {
-				t.Errorf("after a cut of %s it took %s", cut, took)
+			if took := w.within(10*time.Second, "both sides converge", func() bool { return w.agree(w.peers...) }); took > 600*time.Millisecond {
+				t.Errorf("after a partition of %s, convergence took %s", cut, took)
 			}
 			time.Sleep(5 * time.Second)
 		}
 	})
 }
 
-// What is said while nodes come and go, with a fifth of all packets lost, is known everywhere soon
-// after.
+// Records that are published during restarts, partitions and 20% packet loss converge soon after.
 func TestChurn(t *testing.T) {
 	virtual(t, 25, func(w *world) {
 		w.lan.loss, w.lan.twice = 0.2, 0.05
 		for round := range 30 {
 			i := rand.IntN(len(w.peers))
-			w.peers[i].attach(int(w.peers[i].said))
+			w.peers[i].attach(int(w.peers[i].lastNumber))
 			switch round % 6 {
 			case 1:
 				w.restart(rand.IntN(len(w.peers)))
@@ -355,15 +352,15 @@ func TestChurn(t *testing.T) {
 			}
 			time.Sleep(time.Duration(rand.Int64N(int64(2 * time.Second))))
 		}
-		took := w.within(time.Minute, "all know all", func() bool { return w.agree(w.peers...) })
-		t.Logf("all knew all %s later", took)
-		if took > 2*exchangeTime { // a stream that loses one segment time and again hangs for as long as an exchange may take
+		took := w.within(time.Minute, "all nodes converge", func() bool { return w.agree(w.peers...) })
+		t.Logf("converged after %s", took)
+		if took > 2*exchangeTime { // a stream that keeps losing one segment hangs until the exchange times out
 			t.Errorf("it took %s", took)
 		}
 	})
 }
 
-// Who misses a push is named, and knows when packets pass again, as does who hears it only later.
+// Nodes that miss a push are reported as silent, and catch up when the partition heals.
 func TestMissedPushes(t *testing.T) {
 	virtual(t, 10, func(w *world) {
 		w.split(3)
@@ -379,7 +376,7 @@ func TestMissedPushes(t *testing.T) {
 	})
 }
 
-// What does not go in one frame comes in several, both ways.
+// Records that do not fit in one frame are exchanged in several, in both directions.
 func TestExchangesInParts(t *testing.T) {
 	virtual(t, 2, func(w *world) {
 		w.split(1)
@@ -388,20 +385,20 @@ func TestExchangesInParts(t *testing.T) {
 		time.Sleep(10 * time.Second)
 		w.lan.frame = 0
 		w.lan.heal()
-		took := w.within(10*time.Second, "both sides know", func() bool { return w.agree(w.peers...) })
-		t.Logf("both sides knew %s later; the largest frame has %d bytes", took, w.lan.frame)
+		took := w.within(10*time.Second, "both sides converge", func() bool { return w.agree(w.peers...) })
+		t.Logf("converged after %s; the largest frame had %d bytes", took, w.lan.frame)
 		if took > time.Second || w.lan.frame > maxGive {
 			t.Errorf("it took %s, in frames of up to %d bytes", took, w.lan.frame)
 		}
 	})
 }
 
-// Who says what is refused is not asked for it over and over.
-func TestWhatIsRefusedEndsAnExchange(t *testing.T) {
+// An exchange stops instead of requesting rejected records over and over.
+func TestRejectedRecordsEndExchange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2)
 		defer w.stop()
-		w.given()
+		w.startStatic()
 		a, b := w.peers[0], w.peers[1]
 		a.records.mu.Lock()
 		for e := range 3000 {
@@ -414,21 +411,21 @@ func TestWhatIsRefusedEndsAnExchange(t *testing.T) {
 		a.records.mu.Unlock()
 		before := w.lan.dials.Load()
 		if err := b.exchange(context.Background(), a.Self, exchangeTime); overlay.KindOf(err) != overlay.Unavailable {
-			t.Errorf("it ends with %v", err)
+			t.Errorf("exchange returned %v, want kind unavailable", err)
 		}
 		if n := w.lan.dials.Load() - before; n > 2 {
-			t.Errorf("it was asked %d times", n)
+			t.Errorf("the peer was dialed %d times", n)
 		}
 	})
 }
 
-// What was said to nodes that are cut off comes to them by exchanges when that ends, and not, too,
-// in as many streams.
+// Pushes to partitioned nodes are delivered by exchanges after the partition heals, and not also by
+// one stream each.
 func TestPushesDoNotPileUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 11)
 		defer w.stop()
-		w.given()
+		w.startStatic()
 		p := w.peers[10]
 		w.split(10)
 		for range 100 {
@@ -438,10 +435,10 @@ func TestPushesDoNotPileUp(t *testing.T) {
 		}
 		w.lan.heal()
 		before := w.lan.dials.Load()
-		took := w.within(10*time.Second, "all know", func() bool { return w.agree(p) })
+		took := w.within(10*time.Second, "all nodes converge", func() bool { return w.agree(p) })
 		time.Sleep(5 * time.Second)
 		if took > time.Second {
-			t.Errorf("it took %s until all knew", took)
+			t.Errorf("convergence took %s", took)
 		}
 		if n := w.lan.dials.Load() - before; n > 60 {
 			t.Errorf("%d streams to ten nodes after the heal", n)
@@ -449,12 +446,12 @@ func TestPushesDoNotPileUp(t *testing.T) {
 	})
 }
 
-// Hosts that are off delay nobody who can be reached.
-func TestSilentNodesDelayNobody(t *testing.T) {
+// Powered-off hosts do not delay reachable ones.
+func TestUnreachableNodesCauseNoDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 60)
 		defer w.stop()
-		w.given()
+		w.startStatic()
 		a, b := w.peers[58], w.peers[59]
 		for e := range 5 {
 			w.split(58)
@@ -464,7 +461,7 @@ func TestSilentNodesDelayNobody(t *testing.T) {
 			a.attach(2*e + 1)
 			time.Sleep(5 * time.Second)
 			w.split(58)
-			took := w.within(10*time.Second, "the other that is on knows", func() bool { return b.mark(a.Self).Number == a.said })
+			took := w.within(10*time.Second, "the other running node has the record", func() bool { return b.mark(a.Self).Number == a.lastNumber })
 			if took > time.Second {
 				t.Errorf("with 58 hosts off it took %s", took)
 			}
@@ -472,12 +469,12 @@ func TestSilentNodesDelayNobody(t *testing.T) {
 	})
 }
 
-// A node that was given what it lacks, and was cut off before it got it, still lacks it.
-func TestWhatDidNotArriveIsGivenAgain(t *testing.T) {
+// A node stays in the backlog if a partition interrupts the exchange before the records arrive.
+func TestInterruptedExchangeIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2)
 		defer w.stop()
-		w.given()
+		w.startStatic()
 		a, b := w.peers[0], w.peers[1]
 		w.lan.delay, w.lan.jitter = 100*time.Millisecond, 0
 		c, err := w.trust.CheckRecord(a.record(0), a.lease)
@@ -488,7 +485,7 @@ func TestWhatDidNotArriveIsGivenAgain(t *testing.T) {
 		a.records.table.Merge(c)
 		a.records.mu.Unlock()
 		a.backlog.addReachable(b.Self)
-		time.Sleep(550 * time.Millisecond) // two round trips for the stream, and a half for the digest
+		time.Sleep(550 * time.Millisecond) // two round trips to connect, and half of one for the digest
 		w.split(1)
 		time.Sleep(15 * time.Second)
 		w.lan.heal()
@@ -498,25 +495,25 @@ func TestWhatDidNotArriveIsGivenAgain(t *testing.T) {
 	})
 }
 
-// Many pushes at the same time are packed together.
-func TestManyPushesArePacked(t *testing.T) {
+// Concurrent pushes are merged.
+func TestConcurrentPushesAreMerged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 20)
 		defer w.stop()
-		w.given()
+		w.startStatic()
 		p := w.peers[0]
 		var g sync.WaitGroup
 		for e := range 500 {
 			r := p.record(e)
 			g.Go(func() {
-				if silent := p.say(100*time.Millisecond, r); len(silent) > 0 {
+				if silent := p.publishRecords(100*time.Millisecond, r); len(silent) > 0 {
 					t.Errorf("silent: %v", silent)
 				}
 			})
 		}
 		g.Wait()
 		if !w.agree(p) {
-			t.Error("not all know all")
+			t.Error("not all nodes have the records")
 		}
 		if w.lan.sent > 1000 {
 			t.Errorf("%d packets, for 500 records to 19 nodes", w.lan.sent)
@@ -524,16 +521,16 @@ func TestManyPushesArePacked(t *testing.T) {
 	})
 }
 
-// Who dies while it is being told lacks what it was told.
-func TestANodeDiesAmidAPush(t *testing.T) {
+// A node that dies during a push gets the records when it returns.
+func TestNodeDiesDuringPush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2)
 		defer w.stop()
-		w.given()
+		w.startStatic()
 		w.split(1)
 		time.AfterFunc(50*time.Millisecond, func() { delegate{w.peers[0].Node}.NotifyLeave(&memberlist.Node{Name: string(w.all[1])}) })
-		if silent := w.peers[0].say(3*time.Second, w.peers[0].record(0)); len(silent) > 0 {
-			t.Errorf("silent: %v, and it is dead", silent)
+		if silent := w.peers[0].publishRecords(3*time.Second, w.peers[0].record(0)); len(silent) > 0 {
+			t.Errorf("silent: %v, want none because the node is dead", silent)
 		}
 		time.Sleep(time.Minute)
 		w.lan.heal()
@@ -543,28 +540,28 @@ func TestANodeDiesAmidAPush(t *testing.T) {
 	})
 }
 
-// Who was told a push can't acknowledge it for another, who was not.
-func TestAnAcknowledgementInAnothersName(t *testing.T) {
+// A recipient of a push cannot acknowledge it on behalf of another node.
+func TestSpoofedAcknowledgement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3)
 		defer w.stop()
-		w.given()
+		w.startStatic()
 		a, liar, away := w.peers[0], w.peers[1], w.peers[2]
 		w.lan.partition(func(from, to overlay.NodeID) bool { return from == away.Self || to == away.Self })
 		time.AfterFunc(10*time.Millisecond, func() {
 			a.handlePacket(frame{V: version, Kind: kindAck, From: away.Self, ID: a.lastPush(liar.Self)})
 		})
 		if silent := a.attach(0); !slices.Equal(silent, []overlay.NodeID{away.Self}) {
-			t.Errorf("silent: %v, want the one that is away", silent)
+			t.Errorf("silent: %v, want the partitioned node", silent)
 		}
 		if n := a.Counters()["acknowledgements refused: of nothing that this node has sent to theirs"]; n != 1 {
-			t.Errorf("%d were refused", n)
+			t.Errorf("%d acknowledgements were rejected, want 1", n)
 		}
 	})
 }
 
-// What is too large for a frame is not pushed: exchanges bring it, in parts.
-func TestAPushAboveAFrame(t *testing.T) {
+// A push that is too large for a frame is delivered in parts by exchanges.
+func TestPushLargerThanFrame(t *testing.T) {
 	virtual(t, 2, func(w *world) {
 		a, b := w.peers[0], w.peers[1]
 		var records []overlay.Signed
@@ -574,13 +571,13 @@ func TestAPushAboveAFrame(t *testing.T) {
 				t.Fatal(err)
 			}
 			r.Labels = map[string]string{"k": strings.Repeat("v", 10_000)}
-			records = append(records, state(t, overlay.DomainRecord, seed(string(a.Self)), r))
+			records = append(records, mustSign(t, overlay.DomainRecord, seed(string(a.Self)), r))
 		}
 		w.lan.frame = 0
-		a.say(0, records...)
+		a.publishRecords(0, records...)
 		took := w.within(10*time.Second, "the other knows", func() bool { return b.mark(a.Self).Number == 800 })
 		if w.lan.frame > maxGive {
-			t.Errorf("after %s, by a frame of %d bytes", took, w.lan.frame)
+			t.Errorf("converged after %s, with a frame of %d bytes", took, w.lan.frame)
 		}
 	})
 }

@@ -14,7 +14,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// world is a cluster in virtual time: nodes on one lan, all of them participants of blue.
+// world is a cluster in virtual time. Its nodes share one lan and all participate in the network
+// blue.
 type world struct {
 	t     testing.TB
 	lan   *lan
@@ -23,23 +24,23 @@ type world struct {
 	peers []*peer
 }
 
-// peer is a node of a world, whose kernel is always up to date.
+// peer is a node of a world. It applies every change immediately.
 type peer struct {
 	*Node
-	world *world
-	host  *host
-	lease overlay.Signed
-	said  uint64 // the number of the newest record
-	stop  func()
+	world      *world
+	host       *host
+	lease      overlay.Signed
+	lastNumber uint64 // number of its latest record
+	stop       func()
 
 	mu    sync.Mutex
-	marks map[overlay.NodeID]uint64 // what was known of the watched nodes
-	watch map[overlay.NodeID]func() // called when more of that node is known
+	marks map[overlay.NodeID]uint64 // last seen marks of the watched nodes
+	watch map[overlay.NodeID]func() // called when that node's mark advances
 }
 
 func nodeID(i int) overlay.NodeID { return overlay.NodeID(fmt.Sprintf("%032x", i+1)) }
 
-// at is an address of a node's; each has 4,096.
+// addrAt returns the kth of node i's 4,096 addresses.
 func addrAt(i, k int) netip.Addr {
 	n := 10<<24 + i<<12 + k
 	return netip.AddrFrom4([4]byte{byte(n >> 24), byte(n >> 16), byte(n >> 8), byte(n)})
@@ -49,7 +50,7 @@ func gossipOf(i int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 168, byte(i >> 8), byte(i)}), 5378)
 }
 
-// newWorld prepares a world of n nodes; none of them runs yet.
+// newWorld prepares a world of n nodes without starting them.
 func newWorld(t testing.TB, n int) *world {
 	w := &world{t: t, lan: newLAN(), trust: trust(t), peers: make([]*peer, n)}
 	w.trust.Nodes = map[overlay.NodeID]overlay.Node{}
@@ -85,19 +86,19 @@ func (w *world) make(i int) *peer {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	p.lease = state(w.t, overlay.DomainLease, sign, overlay.Lease{
+	p.lease = mustSign(w.t, overlay.DomainLease, sign, overlay.Lease{
 		V: 1, Place: place, Network: blue, Node: id, Key: public(seed(string(id))), Index: 3,
 		Grants: []overlay.GrantedRange{{First: addrAt(i, 0), Last: addrAt(i, 4095), Index: 3}},
 	})
 	if w.peers[i] != nil {
-		p.said = w.peers[i].said
+		p.lastNumber = w.peers[i].lastNumber
 	}
 	w.peers[i] = p
 	return p
 }
 
-// given is nodes that all know each other and whose membership does nothing: it sends packets.
-func (w *world) given() {
+// startStatic starts all nodes with each other's records preloaded. memberlist only sends packets.
+func (w *world) startStatic() {
 	all := map[overlay.NodeID]nodeEntry{}
 	for i := range w.peers {
 		p := w.make(i)
@@ -122,7 +123,7 @@ func (w *world) given() {
 	}
 }
 
-// describe is what a node says of itself.
+// describe returns node i's signed record.
 func (w *world) describe(i int) overlay.SignedNode {
 	return w.describeAs(i, uint64(time.Now().UnixMilli()))
 }
@@ -130,15 +131,15 @@ func (w *world) describe(i int) overlay.SignedNode {
 func (w *world) describeAs(i int, number uint64) overlay.SignedNode {
 	id := nodeID(i)
 	return overlay.SignedNode{
-		Identity: state(w.t, overlay.DomainIdentity, sign, overlay.Identity{V: 1, Place: place, Node: id, Key: public(seed(string(id))), Number: uint32(i + 1)}),
-		Record: state(w.t, overlay.DomainNodeRecord, seed(string(id)), overlay.NodeRecord{
+		Identity: mustSign(w.t, overlay.DomainIdentity, sign, overlay.Identity{V: 1, Place: place, Node: id, Key: public(seed(string(id))), Number: uint32(i + 1)}),
+		Record: mustSign(w.t, overlay.DomainNodeRecord, seed(string(id)), overlay.NodeRecord{
 			V: 1, Place: place, Node: id, Number: number, Name: string(id),
 			Gossip: w.peers[i].host.at, DataPath4: w.peers[i].host.at.Addr(), MTU: 1500, Hello: overlay.Hello{Version: "test", Reads: overlay.Reads()},
 		}),
 	}
 }
 
-// run runs what was made.
+// run runs a peer created by make.
 func (w *world) run(p *peer) {
 	p.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: w.all}, nil)
 	ctx, cancel := context.WithCancel(context.Background())
@@ -151,15 +152,15 @@ func (w *world) run(p *peer) {
 				return
 			case <-p.Changed():
 				p.Applied(p.Revision())
-				p.look()
+				p.notifyWatchers()
 			}
 		}
 	})
 	p.stop = sync.OnceFunc(func() { cancel(); g.Wait() })
 }
 
-// look calls those who watch when more is known.
-func (p *peer) look() {
+// notifyWatchers calls the watchers of the nodes whose marks have advanced.
+func (p *peer) notifyWatchers() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for id, f := range p.watch {
@@ -170,22 +171,22 @@ func (p *peer) look() {
 	}
 }
 
-// mark is how much the node knows of what another says.
+// mark returns the version up to which the node has another's records.
 func (p *peer) mark(of overlay.NodeID) overlay.Version {
 	p.records.mu.Lock()
 	defer p.records.mu.Unlock()
 	return p.table.Mark(blue, of)
 }
 
-// lastPush is what the node's newest push is called towards another.
+// lastPush returns the ID that a peer sees for the node's latest push.
 func (p *peer) lastPush(to overlay.NodeID) uint64 {
 	p.pushes.mu.Lock()
 	defer p.pushes.mu.Unlock()
 	return p.number(p.last, to)
 }
 
-// stop ends all nodes. Membership leaves some goroutines to their timeouts, which virtual time must
-// get to.
+// stop stops all nodes. It then advances virtual time, because some of memberlist's goroutines exit
+// only on a timeout.
 func (w *world) stop() {
 	var g sync.WaitGroup
 	for _, p := range w.peers {
@@ -197,8 +198,8 @@ func (w *world) stop() {
 	time.Sleep(time.Minute)
 }
 
-// contact is nodes that all know each other.
-func (w *world) contact() {
+// startAndJoin starts all nodes and waits until they know each other.
+func (w *world) startAndJoin() {
 	w.t.Helper()
 	for i := range w.peers {
 		p := w.start(i)
@@ -218,7 +219,7 @@ func (w *world) contact() {
 	})
 }
 
-// within waits in virtual time, and says how long.
+// within waits in virtual time until ok returns true, and returns how long that took.
 func (w *world) within(d time.Duration, what string, ok func() bool) time.Duration {
 	w.t.Helper()
 	begin := time.Now()
@@ -231,17 +232,18 @@ func (w *world) within(d time.Duration, what string, ok func() bool) time.Durati
 	return time.Since(begin)
 }
 
-// attach states endpoints as an attach does, which waits for 100 ms, and names who is silent.
+// attach publishes endpoints with a 100 ms timeout, as the agent does, and returns the silent
+// peers.
 func (p *peer) attach(endpoints ...int) []overlay.NodeID {
 	var records []overlay.Signed
 	for _, e := range endpoints {
 		records = append(records, p.record(e))
 	}
-	return p.say(100*time.Millisecond, records...)
+	return p.publishRecords(100*time.Millisecond, records...)
 }
 
-func (p *peer) say(patience time.Duration, records ...overlay.Signed) []overlay.NodeID {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+func (p *peer) publishRecords(timeout time.Duration, records ...overlay.Signed) []overlay.NodeID {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	silent, err := p.Publish(ctx, blue, records, p.lease)
 	if err != nil {
@@ -250,21 +252,21 @@ func (p *peer) say(patience time.Duration, records ...overlay.Signed) []overlay.
 	return silent
 }
 
-// record is the node's next one, of an endpoint.
+// record returns the node's next record, for endpoint e.
 func (p *peer) record(e int) overlay.Signed {
 	i := slices.Index(p.world.all, p.Self)
-	p.said++
-	return state(p.world.t, overlay.DomainRecord, seed(string(p.Self)), overlay.Record{
+	p.lastNumber++
+	return mustSign(p.world.t, overlay.DomainRecord, seed(string(p.Self)), overlay.Record{
 		V: 1, Place: place, Network: blue, Owner: p.Self, Endpoint: overlay.EndpointID(fmt.Sprintf("%08x%024x", i, e+1)),
-		Workload: fmt.Sprint("web-", e), Incarnation: 1, Number: p.said, MAC: overlay.MAC{2, 0, byte(i >> 8), byte(i), byte(e >> 8), byte(e)}, IPs: []netip.Addr{addrAt(i, e)},
+		Workload: fmt.Sprint("web-", e), Incarnation: 1, Number: p.lastNumber, MAC: overlay.MAC{2, 0, byte(i >> 8), byte(i), byte(e >> 8), byte(e)}, IPs: []netip.Addr{addrAt(i, e)},
 	})
 }
 
-// agree says whether all nodes that run know all that these say.
-func (w *world) agree(speakers ...*peer) bool {
+// agree reports whether every started node has all records of the given owners.
+func (w *world) agree(owners ...*peer) bool {
 	for _, p := range w.peers {
-		for _, s := range speakers {
-			if p != nil && p.mark(s.Self).Number < s.said {
+		for _, s := range owners {
+			if p != nil && p.mark(s.Self).Number < s.lastNumber {
 				return false
 			}
 		}

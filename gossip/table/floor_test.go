@@ -11,15 +11,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// speaker is an owner whose endpoints come and go: what it holds of its own records, and all that
-// it ever said.
-type speaker struct {
+// publisher simulates an owner. It keeps its current records, and every record that it ever
+// published.
+type publisher struct {
 	number uint64
 	own    map[int]overlay.Claim // by endpoint
 	ever   []overlay.Claim
 }
 
-func (s *speaker) say(e int, ip string, floor uint64) overlay.Claim {
+func (s *publisher) publish(e int, ip string, floor uint64) overlay.Claim {
 	s.number++
 	c := claim(a, 1, s.number, e, ip, 1)
 	c.Record.Floor = floor
@@ -28,21 +28,21 @@ func (s *speaker) say(e int, ip string, floor uint64) overlay.Claim {
 	return c
 }
 
-// raise states again what stands up to a number, and then that all up to it counts no more.
-func (s *speaker) raise(floor uint64) (said []overlay.Claim) {
+// raise republishes the live endpoints at or below floor, and then publishes the new floor.
+func (s *publisher) raise(floor uint64) (said []overlay.Claim) {
 	for e, c := range s.own {
 		switch {
 		case c.Record.Number > floor:
 		case c.Record.Deleted:
 			delete(s.own, e)
 		default:
-			said = append(said, s.say(e, c.Record.IPs[0].String(), 0))
+			said = append(said, s.publish(e, c.Record.IPs[0].String(), 0))
 		}
 	}
-	return append(said, s.say(1000+int(s.number), "", floor))
+	return append(said, s.publish(1000+int(s.number), "", floor))
 }
 
-func (s *speaker) live() (ns []uint64) {
+func (s *publisher) live() (ns []uint64) {
 	for _, c := range s.own {
 		if !c.Record.Deleted {
 			ns = append(ns, c.Record.Number)
@@ -60,13 +60,14 @@ func numbers(cs []*overlay.Claim) (ns []uint64) {
 	return ns
 }
 
-// held is what a table has of owner a.
+// held returns a table's state for owner a.
 func held(t *Table) *owner {
 	_, o := t.owner(net, a)
 	return o
 }
 
-// exchange gives one table a part of what it lacks of the other's, which is a node's.
+// exchange copies missing claims from one table to another, at most the given number per owner. by
+// is the node that holds from.
 func exchange(to, from *Table, by overlay.NodeID, most int) (more bool) {
 	for _, b := range from.Missing(net, to.Digest(net, by)) {
 		if more = len(b.Claims) > most; more {
@@ -77,12 +78,12 @@ func exchange(to, from *Table, by overlay.NodeID, most int) (more bool) {
 	return more
 }
 
-// Endpoints come and go, what counts no more is dropped, pushes are lost, late and doubled, and
-// whoever meets whom brings what it has, a part at a time. When all have met the owner, they hold
-// what it holds, and nothing that comes late changes that.
-func TestWhatIsDroppedStaysGone(t *testing.T) {
+// Endpoints change and are compacted while pushes are lost, delayed and duplicated, and tables run
+// partial exchanges. After a full exchange with the owner, every table matches the owner's, and
+// replays do not change that.
+func TestCompactedRecordsStayDeleted(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		owner := speaker{own: map[int]overlay.Claim{}}
+		owner := publisher{own: map[int]overlay.Claim{}}
 		tables := []*Table{New(), New(), New(), New()} // the first is the owner's
 		pick := func(what string) *Table { return tables[rapid.IntRange(0, len(tables)-1).Draw(t, what)] }
 		t.Repeat(map[string]func(*rapid.T){
@@ -91,7 +92,7 @@ func TestWhatIsDroppedStaysGone(t *testing.T) {
 				if rapid.Bool().Draw(t, "stands") {
 					ip = fmt.Sprint("10.0.0.", e+1)
 				}
-				tables[0].Merge(owner.say(e, ip, 0))
+				tables[0].Merge(owner.publish(e, ip, 0))
 			},
 			"raise": func(t *rapid.T) {
 				if owner.number == 0 {
@@ -103,7 +104,7 @@ func TestWhatIsDroppedStaysGone(t *testing.T) {
 			},
 			"push": func(t *rapid.T) {
 				if len(owner.ever) > 0 {
-					pick("to").Merge(owner.ever[rapid.IntRange(0, len(owner.ever)-1).Draw(t, "of what was ever said")])
+					pick("to").Merge(owner.ever[rapid.IntRange(0, len(owner.ever)-1).Draw(t, "record index")])
 				}
 			},
 			"meet": func(t *rapid.T) {
@@ -111,13 +112,13 @@ func TestWhatIsDroppedStaysGone(t *testing.T) {
 				if from == tables[0] {
 					by = a
 				}
-				if to != from && to != tables[0] { // an owner takes nothing of its own from others
+				if to != from && to != tables[0] { // an owner never accepts its own records from others
 					exchange(to, from, by, rapid.IntRange(1, 4).Draw(t, "most"))
 				}
 			},
 			"": func(t *rapid.T) {
 				if d := cmp.Diff(owner.live(), numbers(tables[0].Live(net))); d != "" {
-					t.Fatalf("the owner's own table differs from what it says:\n%s", d)
+					t.Fatalf("the owner's table differs from what it published:\n%s", d)
 				}
 			},
 		})
@@ -132,7 +133,7 @@ func TestWhatIsDroppedStaysGone(t *testing.T) {
 				if len(o.claims) > len(owner.own) {
 					t.Fatalf("%d claims are held, and the owner has %d", len(o.claims), len(owner.own))
 				}
-				for _, c := range owner.ever { // late
+				for _, c := range owner.ever { // replay
 					to.Merge(c)
 				}
 			}
@@ -140,13 +141,14 @@ func TestWhatIsDroppedStaysGone(t *testing.T) {
 	})
 }
 
-// A floor counts when all that was stated again is there: what stands is never missing between.
-func TestAFloorWaitsForWhatStands(t *testing.T) {
-	owner := speaker{own: map[int]overlay.Claim{}}
+// A floor takes effect only once all republished records have arrived, so a live endpoint never
+// disappears.
+func TestFloorWaitsForRepublishedRecords(t *testing.T) {
+	owner := publisher{own: map[int]overlay.Claim{}}
 	tb := New()
-	tb.Merge(owner.say(1, "10.0.0.1", 0))
-	tb.Merge(owner.say(2, "10.0.0.2", 0))
-	tb.Merge(owner.say(2, "", 0))
+	tb.Merge(owner.publish(1, "10.0.0.1", 0))
+	tb.Merge(owner.publish(2, "10.0.0.2", 0))
+	tb.Merge(owner.publish(2, "", 0))
 	said := owner.raise(3)
 	for _, c := range slices.Backward(said) {
 		tb.Merge(c)
@@ -159,20 +161,20 @@ func TestAFloorWaitsForWhatStands(t *testing.T) {
 	}
 }
 
-// Who was cut off while an endpoint went, and its tombstone after it, drops it as well.
-func TestAnEndpointWhoseTombstoneIsGone(t *testing.T) {
-	owner := speaker{own: map[int]overlay.Claim{}}
+// A node that missed both a deletion and its compacted tombstone still drops the endpoint.
+func TestDeletionAfterTombstoneIsCompacted(t *testing.T) {
+	owner := publisher{own: map[int]overlay.Claim{}}
 	near, far, third := New(), New(), New()
-	c := owner.say(1, "10.0.0.1", 0)
+	c := owner.publish(1, "10.0.0.1", 0)
 	near.Merge(c)
 	far.Merge(c)
-	near.Merge(owner.say(1, "", 0))
+	near.Merge(owner.publish(1, "", 0))
 	for _, c := range owner.raise(2) {
 		near.Merge(c)
 	}
-	exchange(third, far, b, 9) // the one that was cut off passes on what it has
+	exchange(third, far, b, 9) // the partitioned node relays its stale record
 	if len(third.Live(net)) != 1 {
-		t.Fatal("the third has not heard of the endpoint")
+		t.Fatal("the third table did not receive the endpoint")
 	}
 	for name, tb := range map[string]*Table{"cut off": far, "third": third} {
 		exchange(tb, near, a, 9)
@@ -181,19 +183,19 @@ func TestAnEndpointWhoseTombstoneIsGone(t *testing.T) {
 		}
 	}
 	if exchange(near, far, b, 9); near.Merge(c) || len(near.Live(net)) > 0 {
-		t.Error("it came back")
+		t.Error("the deleted endpoint came back")
 	}
 }
 
-// Attached and detached 100,000 times: what is held stays small, also by who never heard of it.
+// After 100,000 attaches and detaches, the table stays small, including on a node that joins late.
 func TestTombstonesDoNotPileUp(t *testing.T) {
-	owner := speaker{own: map[int]overlay.Claim{}}
+	owner := publisher{own: map[int]overlay.Claim{}}
 	tb, late := New(), New()
 	most := 0
 	for e := range 100_000 {
-		tb.Merge(owner.say(e, "10.0.0.1", 0))
+		tb.Merge(owner.publish(e, "10.0.0.1", 0))
 		if e%1000 != 0 { // a few stay
-			tb.Merge(owner.say(e, "", 0))
+			tb.Merge(owner.publish(e, "", 0))
 		}
 		if e%500 == 499 {
 			for _, c := range owner.raise(owner.number - 100) {
@@ -204,11 +206,11 @@ func TestTombstonesDoNotPileUp(t *testing.T) {
 	}
 	exchange(late, tb, a, 10_000)
 	if late := len(held(late).claims); most > 1000 || late > 300 || len(held(tb).ahead) > 0 {
-		t.Errorf("up to %d claims were held; who comes late gets %d", most, late)
+		t.Errorf("up to %d claims were held; a late joiner got %d", most, late)
 	}
 }
 
-// Numbers under which nothing is ever said keep no mark back.
+// Skipped numbers do not hold back the mark.
 func TestSkip(t *testing.T) {
 	version := func(i, n uint64) overlay.Version { return overlay.Version{Incarnation: i, Number: n} }
 	tb := New()

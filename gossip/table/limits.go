@@ -2,22 +2,22 @@ package table
 
 import "github.com/heddle-net/heddle/overlay"
 
-// What one owner can make others hold. It stands above what people bring: with 10,000
-// endpoints on a node, all of them replaced while another node was cut off, that one holds
-// 30,000 records for a moment.
+// Limits on how much one owner can make other nodes store. They exceed realistic use: if a node
+// replaces all of its 10,000 endpoints during a partition, a peer briefly holds 30,000 records.
 const (
-	MaxRecords = 1 << 16   // in one network, with those that say that an endpoint is gone
-	MaxSize    = 128 << 20 // bytes that they take in memory, in all networks
+	MaxRecords = 1 << 16   // per network, including tombstones
+	MaxSize    = 128 << 20 // bytes of memory, across all networks
 )
 
-// overhead is what a record takes beside its statement, in bytes.
+// overhead is the memory that a record takes in addition to its statement, in bytes.
 const overhead = 1 << 10
 
 func size(c *overlay.Claim) int { return len(c.Signed.Body) + overhead }
 
-// room says why an owner's claim is not taken in, or nil. An owner itself keeps to a share of the
-// limits, so that others have room for what it says next while they hold what it said before.
-func (t *Table) room(c *overlay.Claim, share int) error {
+// checkLimits returns an error if the claim would take its owner above 1/share of the limits. An
+// owner restricts itself to a share, so that peers have room for its new records while they still
+// hold the old ones.
+func (t *Table) checkLimits(c *overlay.Claim, share int) error {
 	r := c.Record
 	o := t.owners(r.Network)[r.Owner]
 	if o == nil || r.Incarnation > o.mark.Incarnation {
@@ -30,14 +30,14 @@ func (t *Table) room(c *overlay.Claim, share int) error {
 	switch {
 	case old == nil && len(o.claims) >= MaxRecords/share:
 		return overlay.Errorf(overlay.Exhausted,
-			"node %s has %d records in network %s, of endpoints and of those that went lately; at most %d are taken in", r.Owner.Short(), len(o.claims), r.Network.Short(),
+			"node %s has too many records (%d) in network %s, counting recently removed endpoints; at most %d are allowed", r.Owner.Short(), len(o.claims), r.Network.Short(),
 			MaxRecords/share)
 	case more > 0 && t.sizes[r.Owner]+more > MaxSize/share:
 		return overlay.Errorf(overlay.Exhausted,
-			"the records of node %s take %d MiB of memory; at most %d MiB are taken in: use fewer labels", r.Owner.Short(), t.sizes[r.Owner]>>20, MaxSize/share>>20)
+			"the records of node %s take too much memory (%d MiB); at most %d MiB are allowed; use fewer labels", r.Owner.Short(), t.sizes[r.Owner]>>20, MaxSize/share>>20)
 	}
 	return nil
 }
 
-// Room says why other nodes may have no room for one more endpoint of this node's, or nil.
-func (t *Table) Room(own overlay.Claim) error { return t.room(&own, 2) }
+// CheckOwnLimits returns an error if peers might not have room for this node's claim.
+func (t *Table) CheckOwnLimits(own overlay.Claim) error { return t.checkLimits(&own, 2) }

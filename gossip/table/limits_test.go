@@ -8,15 +8,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// sized is a claim with a statement of some bytes.
+// sized returns a claim whose statement has the given size.
 func sized(number uint64, e int, ip string, bytes int) overlay.Claim {
 	c := claim(a, 1, number, e, ip, 1)
 	c.Signed.Body = make([]byte, bytes)
 	return c
 }
 
-// An owner can make others hold so much, in records and in bytes, and is told at what it ends. What
-// changes an endpoint that is held has room always.
+// An owner's records are limited in number and size, and the error names the limit. An existing
+// endpoint can always be deleted.
 func TestWhatAnOwnerMayHave(t *testing.T) {
 	for _, tc := range []struct {
 		what   string
@@ -42,26 +42,26 @@ func TestWhatAnOwnerMayHave(t *testing.T) {
 		}
 		up := overlay.Version{Incarnation: 1, Number: 1 << 20}
 		if changed, err := tb.MergeBatch(net, a, Batch{Owner: a, UpTo: up, Claims: []overlay.Claim{sized(up.Number, 5, "", 0)}}); !changed || err != nil {
-			t.Errorf("%s: an endpoint that is held can't go: %v", tc.what, err)
+			t.Errorf("%s: failed to delete an existing endpoint: %v", tc.what, err)
 		}
 		if _, err := tb.MergeBatch(net, b, Batch{Owner: b, Claims: []overlay.Claim{claim(b, 1, 1, 1, "10.0.0.9", 1)}}); err != nil {
-			t.Errorf("%s: there is no room for others: %v", tc.what, err)
+			t.Errorf("%s: another owner's record was rejected: %v", tc.what, err)
 		}
 	}
 }
 
-// 10,000 endpoints on one node, twice replaced by others while this node was cut off.
+// The limits allow a node to replace 10,000 endpoints twice while this node is partitioned.
 func TestWhatPeopleBringHasRoom(t *testing.T) {
-	owner := speaker{own: map[int]overlay.Claim{}}
+	owner := publisher{own: map[int]overlay.Claim{}}
 	own, tb := New(), New()
 	const many = 10_000
 	for round := range 3 {
 		for e := range many {
 			if round > 0 {
-				own.Merge(owner.say((round-1)*many+e, "", 0))
+				own.Merge(owner.publish((round-1)*many+e, "", 0))
 			}
-			c := owner.say(round*many+e, fmt.Sprintf("10.0.%d.%d", e>>8, e&255), 0)
-			if err := own.Room(c); err != nil {
+			c := owner.publish(round*many+e, fmt.Sprintf("10.0.%d.%d", e>>8, e&255), 0)
+			if err := own.CheckOwnLimits(c); err != nil {
 				t.Fatal(err)
 			}
 			own.Merge(c)
@@ -83,12 +83,12 @@ func TestWhatPeopleBringHasRoom(t *testing.T) {
 		}
 	}
 	if n := len(tb.Live(net)); n != many {
-		t.Errorf("%d endpoints stand, want %d", n, many)
+		t.Errorf("%d endpoints are live, want %d", n, many)
 	}
 }
 
-// Whatever comes and goes, in the end nothing is held against anybody.
-func TestSizesAreGivenBack(t *testing.T) {
+// Size accounting returns to zero once all claims are dropped.
+func TestSizeAccounting(t *testing.T) {
 	tb := New()
 	for i := range 20 {
 		tb.Merge(sized(uint64(i+1), i%5, "10.0.0.1", 100*i))

@@ -8,14 +8,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// network is what is held of one network. Which claims stand is kept, not worked out anew: a
-// change looks at the claims to its own addresses alone, however many others there are.
+// network holds the claims of one network. The set of live claims is maintained incrementally, so a
+// change only examines the claims to its own addresses.
 type network struct {
 	owners map[overlay.NodeID]*owner
-	// the claims to an address, nearly always one; the first has the latest right
+	// at lists the claims to each address, of which there is nearly always one. The winner is
+	// first.
 	at    map[netip.Addr][]*overlay.Claim
-	live  []*overlay.Claim       // those that stand, sorted
-	sizes map[overlay.NodeID]int // the table's
+	live  []*overlay.Claim       // sorted
+	sizes map[overlay.NodeID]int // shared with the Table
 }
 
 func newNetwork(sizes map[overlay.NodeID]int) *network {
@@ -24,7 +25,7 @@ func newNetwork(sizes map[overlay.NodeID]int) *network {
 	}
 }
 
-// reset begins a life of the owner's table: nothing of an earlier one counts any more.
+// reset starts a new incarnation of the owner and drops all of its earlier claims.
 func (n *network) reset(o *owner, incarnation uint64) {
 	for _, c := range o.claims {
 		n.replace(c, nil)
@@ -35,12 +36,11 @@ func (n *network) reset(o *owner, incarnation uint64) {
 	}
 }
 
-// replace takes a claim away and puts the owner's next word on the endpoint in its place; either
-// may be nil.
+// replace replaces an endpoint's claim with the owner's next one. Either may be nil.
 func (n *network) replace(old, next *overlay.Claim) {
-	n.weigh(old, next)
+	n.account(old, next)
 	if old != nil {
-		n.setStanding(old, false)
+		n.setLive(old, false)
 		for _, ip := range old.Record.IPs {
 			n.removeClaim(ip, old)
 		}
@@ -53,9 +53,8 @@ func (n *network) replace(old, next *overlay.Claim) {
 	}
 }
 
-// weigh keeps account of what an owner's claims take when one goes and another comes;
-// either may be nil.
-func (n *network) weigh(old, next *overlay.Claim) {
+// account updates the owner's memory usage when old is replaced by next. Either may be nil.
+func (n *network) account(old, next *overlay.Claim) {
 	if old != nil {
 		if n.sizes[old.Record.Owner] -= size(old); n.sizes[old.Record.Owner] == 0 {
 			delete(n.sizes, old.Record.Owner)
@@ -76,7 +75,7 @@ func (n *network) addClaim(ip netip.Addr, c *overlay.Claim) {
 	}
 }
 
-// removeClaim takes a claim to an address away.
+// removeClaim removes a claim to an address.
 func (n *network) removeClaim(ip netip.Addr, c *overlay.Claim) {
 	all := n.at[ip]
 	i := slices.Index(all, c)
@@ -97,22 +96,22 @@ func (n *network) removeClaim(ip netip.Addr, c *overlay.Claim) {
 	n.checkClaim(all[0])
 }
 
-// checkClaim settles whether a claim stands: each of its addresses must be its own.
+// checkClaim updates whether a claim is live, which requires it to win all of its addresses.
 func (n *network) checkClaim(c *overlay.Claim) {
 	lost := func(ip netip.Addr) bool { return n.at[ip][0] != c }
-	n.setStanding(c, !c.Record.Deleted && !slices.ContainsFunc(c.Record.IPs, lost))
+	n.setLive(c, !c.Record.Deleted && !slices.ContainsFunc(c.Record.IPs, lost))
 }
 
-// setStanding notes whether a claim stands.
-func (n *network) setStanding(c *overlay.Claim, stands bool) {
-	i, stood := slices.BinarySearchFunc(n.live, c, func(x, y *overlay.Claim) int {
+// setLive adds a claim to the live set, or removes it.
+func (n *network) setLive(c *overlay.Claim, live bool) {
+	i, wasLive := slices.BinarySearchFunc(n.live, c, func(x, y *overlay.Claim) int {
 		return cmp.Or(cmp.Compare(x.Record.Endpoint, y.Record.Endpoint),
 			cmp.Compare(x.Record.Owner, y.Record.Owner))
 	})
 	switch {
-	case stands && !stood:
+	case live && !wasLive:
 		n.live = slices.Insert(n.live, i, c)
-	case !stands && stood:
+	case !live && wasLive:
 		n.live = slices.Delete(n.live, i, i+1)
 	}
 }

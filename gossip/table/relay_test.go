@@ -10,11 +10,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// A member may pass on anything of what another has ever signed, keep back the rest, and say of it what
-// it likes. By that nobody loses an endpoint that stands, and the owner's next word completes all.
+// A relay may forward any subset of an owner's records, with any UpTo. That never removes a live
+// endpoint, and the next exchange with the owner fills all gaps.
 func TestARelayTakesNothingAway(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		owner := speaker{own: map[int]overlay.Claim{}}
+		owner := publisher{own: map[int]overlay.Claim{}}
 		own, tb := New(), New()
 		stands := func(c overlay.Claim) bool {
 			for _, o := range owner.own {
@@ -28,7 +28,7 @@ func TestARelayTakesNothingAway(t *testing.T) {
 			"change": func(t *rapid.T) {
 				e := rapid.IntRange(0, 5).Draw(t, "endpoint")
 				ip := rapid.SampledFrom([]string{"", "10.0.0." + string(rune('1'+e))}).Draw(t, "ip")
-				own.Merge(owner.say(e, ip, 0))
+				own.Merge(owner.publish(e, ip, 0))
 			},
 			"raise": func(t *rapid.T) {
 				if owner.number > 0 {
@@ -37,10 +37,10 @@ func TestARelayTakesNothingAway(t *testing.T) {
 					}
 				}
 			},
-			"meet the owner": func(t *rapid.T) {
+			"exchange with the owner": func(t *rapid.T) {
 				exchange(tb, own, a, rapid.IntRange(1, 4).Draw(t, "most"))
 			},
-			"hear a relay": func(t *rapid.T) {
+			"receive from a relay": func(t *rapid.T) {
 				given := Batch{Owner: a, UpTo: overlay.Version{
 					Incarnation: rapid.Uint64Range(0, 3).Draw(t, "incarnation"),
 					Number:      rapid.OneOf(rapid.Uint64Range(0, 20), rapid.Uint64()).Draw(t, "up to"),
@@ -54,7 +54,7 @@ func TestARelayTakesNothingAway(t *testing.T) {
 				tb.MergeBatch(net, rapid.SampledFrom([]overlay.NodeID{b, ""}).Draw(t, "by"), given)
 				for _, c := range before {
 					if stands(*c) && !slices.Contains(numbers(tb.Live(net)), c.Record.Number) {
-						t.Fatalf("record %d stands, and went", c.Record.Number)
+						t.Fatalf("live record %d was dropped", c.Record.Number)
 					}
 				}
 			},
@@ -62,32 +62,33 @@ func TestARelayTakesNothingAway(t *testing.T) {
 		for exchange(tb, own, a, 3) {
 		}
 		if d := cmp.Diff(owner.live(), numbers(tb.Live(net))); d != "" {
-			t.Fatalf("after the owner's word live endpoints differ:\n%s", d)
+			t.Fatalf("live endpoints differ after an exchange with the owner:\n%s", d)
 		}
 	})
 }
 
-// What nobody has signed a record for leaves no trace, whoever speaks of it.
+// A batch without a signed record leaves no state, whoever sends it.
 func TestAnInventedOwner(t *testing.T) {
 	tb := New()
 	for _, by := range []overlay.NodeID{a, b, ""} {
 		tb.MergeBatch(net, by, Batch{Owner: a, UpTo: overlay.Version{Incarnation: 7, Number: 7}})
 	}
 	if len(tb.Networks()) > 0 {
-		t.Errorf("it keeps %v", tb.networks[net].owners)
+		t.Errorf("the table kept %v", tb.networks[net].owners)
 	}
 }
 
-// While others alone have told of an owner, they are asked for what is new, and the owner for all.
-func TestUnsure(t *testing.T) {
+// While only relays vouch for an owner, they are asked for newer records only, and the owner for
+// all.
+func TestUnconfirmed(t *testing.T) {
 	tb := New()
 	tb.MergeBatch(net, b, Batch{Owner: a, UpTo: overlay.Version{Incarnation: 1, Number: 5}, Claims: []overlay.Claim{claim(a, 1, 3, 1, "10.0.0.1", 1)}})
 	one := overlay.Version{Incarnation: 1, Number: 3}
-	if d := cmp.Diff([]any{tb.Unsure(net), tb.Digest(net, b), tb.Digest(net, a)}, []any{[]overlay.NodeID{a}, Digest{a: one}, Digest{}}); d != "" {
+	if d := cmp.Diff([]any{tb.Unconfirmed(net), tb.Digest(net, b), tb.Digest(net, a)}, []any{[]overlay.NodeID{a}, Digest{a: one}, Digest{}}); d != "" {
 		t.Error(d)
 	}
 	tb.MergeBatch(net, a, Batch{Owner: a, UpTo: one})
-	if d := cmp.Diff([]any{tb.Unsure(net), tb.Digest(net, a)}, []any{[]overlay.NodeID(nil), Digest{a: one}}); d != "" {
+	if d := cmp.Diff([]any{tb.Unconfirmed(net), tb.Digest(net, a)}, []any{[]overlay.NodeID(nil), Digest{a: one}}); d != "" {
 		t.Error(d)
 	}
 }

@@ -1,12 +1,14 @@
-// Package table is the replicated table of endpoint records: what each owner says of its
-// endpoints in each network, merged in any order, with any loss and duplication.
+// Package table is the replicated table of endpoint records, by network and owner. It converges
+// whatever the order, loss or duplication of its input.
 //
-// Any member may pass on what an owner has signed, and may keep back a part of it. So an owner's
-// mark, which says up to where nothing is missing, moves by the owner's word alone: by its records,
-// where no number lacks, and by what it says itself of the others. The same from another node saves
-// asking third ones for what is here, and the owner is asked all the same.
+// Any member can relay an owner's signed records, and can withhold some. An owner's mark, the
+// version up to which no record is missing, therefore advances only on evidence from the owner: a
+// gapless sequence of its records, or its own statement that the gaps were superseded. The same
+// statement from a relay only avoids requesting those records from third nodes. The owner is still
+// asked for them.
 //
-// It is pure, and not safe for concurrent use. Claims are checked before they come in.
+// The package is pure, and a Table is not safe for concurrent use. Claims must be verified before
+// they are merged.
 package table
 
 import (
@@ -18,23 +20,24 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// maxAhead bounds the numbers that are remembered beyond a gap, per owner and network. Past
-// it they are forgotten, and fetched again with what fills the gap.
+// maxAhead limits how many numbers beyond a gap are remembered per owner and network. Further ones
+// are fetched again when the gap is filled.
 const maxAhead = 4096
 
-// Digest says how much of each owner's changes in a network is held: all up to the version.
+// Digest maps each owner in a network to the version up to which its records are held.
 type Digest map[overlay.NodeID]overlay.Version
 
-// Batch is what one owner changed after a version.
+// Batch holds one owner's changes after some version.
 type Batch struct {
 	Owner overlay.NodeID
-	// with these claims the receiver holds all up to here, says who gives them
+	// UpTo is the version up to which, according to the sender, these claims make the receiver
+	// complete.
 	UpTo   overlay.Version
-	Claims []overlay.Claim // in the order of their versions
+	Claims []overlay.Claim // sorted by version
 }
 
-// First is the batch cut after its first n claims, at least one: the receiver asks for the others
-// by what it holds then.
+// First returns the batch truncated to its first n claims. n must be at least 1. The receiver
+// requests the rest with its next digest.
 func (b Batch) First(n int) Batch {
 	b.Claims = b.Claims[:n]
 	if last := b.Claims[n-1].Record.Version(); last.Compare(b.UpTo) < 0 {
@@ -46,25 +49,26 @@ func (b Batch) First(n int) Batch {
 // Table holds the claims of all networks that a node follows.
 type Table struct {
 	networks map[overlay.NetworkID]*network
-	sizes    map[overlay.NodeID]int // of all claims of an owner, in bytes
+	sizes    map[overlay.NodeID]int // bytes of memory per owner
 }
 
-// owner is what one node says of its endpoints in one network.
+// owner holds one node's claims in one network.
 type owner struct {
-	mark   overlay.Version                       // all up to here is held, as the owner says
-	told   uint64                                // the same, as other nodes say
-	newest uint64                                // the highest number that the owner has signed
-	ahead  map[uint64]bool                       // numbers beyond the mark that are held
-	claims map[overlay.EndpointID]*overlay.Claim // none is changed: a newer one takes its place
-	floor  uint64                                // claims up to this number count no more
-	next   floorChange                           // a higher floor that was heard of
+	mark    overlay.Version                       // complete up to here, according to the owner
+	relayed uint64                                // the same, according to relays
+	newest  uint64                                // highest number seen in a signed record
+	ahead   map[uint64]bool                       // numbers held beyond the mark
+	claims  map[overlay.EndpointID]*overlay.Claim // immutable; replaced by newer ones
+	floor   uint64                                // compaction watermark
+	next    floorChange                           // a higher floor that is not in effect yet
 }
 
-// floorChange is a floor that an owner has stated, and the number of the claim that says so. It
-// counts when all up to that claim is held: before, what was stated again above it may be missing.
+// floorChange is a floor that an owner has published, and the number of the record that carries it.
+// It takes effect only once all records up to that one are held, because republished endpoints
+// could be missing until then.
 type floorChange struct{ floor, by uint64 }
 
-// New makes an empty table.
+// New returns an empty table.
 func New() *Table {
 	return &Table{networks: map[overlay.NetworkID]*network{}, sizes: map[overlay.NodeID]int{}}
 }
@@ -84,7 +88,7 @@ func (t *Table) owner(n overlay.NetworkID, id overlay.NodeID) (*network, *owner)
 	return m, o
 }
 
-// Merge takes a claim in and says whether anything changed.
+// Merge adds a claim and reports whether anything changed.
 func (t *Table) Merge(c overlay.Claim) (changed bool) {
 	r := c.Record
 	n, o := t.owner(r.Network, r.Owner)
@@ -108,8 +112,8 @@ func (t *Table) Merge(c overlay.Claim) (changed bool) {
 	return n.dropBelowFloor(o) || changed
 }
 
-// dropBelowFloor drops what of an owner's counts no more, and says whether an endpoint that
-// stood is among it.
+// dropBelowFloor applies a pending floor, and reports whether it dropped any claims other than
+// tombstones.
 func (n *network) dropBelowFloor(o *owner) (changed bool) {
 	if o.next.floor <= o.floor || o.mark.Number < o.next.by {
 		return false
@@ -125,7 +129,7 @@ func (n *network) dropBelowFloor(o *owner) (changed bool) {
 	return changed
 }
 
-// markHeld notes that a number is held, and moves the mark over what is without a gap.
+// markHeld records that a number is held, and advances the mark up to the next gap.
 func (o *owner) markHeld(n uint64) {
 	if n > o.mark.Number && len(o.ahead) < maxAhead {
 		o.ahead[n] = true
@@ -136,10 +140,10 @@ func (o *owner) markHeld(n uint64) {
 	}
 }
 
-// MergeBatch takes in a batch that a node gives, and says whether anything changed. Numbers that
-// the batch lacks were superseded by ones that it has: the owner is believed that. Nobody's word
-// begins a life of an owner's table or makes one: that takes a record. An error says for what
-// there was no room.
+// MergeBatch merges a batch received from a node and reports whether anything changed. Numbers that
+// the batch omits were superseded by ones that it contains, but only the owner is trusted on that.
+// UpTo by itself never creates an owner or starts an incarnation; that takes a signed record. The
+// error reports a limit that was exceeded.
 func (t *Table) MergeBatch(
 	n overlay.NetworkID, from overlay.NodeID, b Batch,
 ) (changed bool, err error) {
@@ -147,7 +151,7 @@ func (t *Table) MergeBatch(
 		if c.Record.Owner != b.Owner || c.Record.Network != n {
 			continue
 		}
-		if full := t.room(&c, 1); full != nil {
+		if full := t.checkLimits(&c, 1); full != nil {
 			err = full
 			continue
 		}
@@ -158,7 +162,7 @@ func (t *Table) MergeBatch(
 	case o == nil || err != nil || b.UpTo.Incarnation != o.mark.Incarnation:
 		return changed, err
 	case from != b.Owner:
-		o.told = max(o.told, min(b.UpTo.Number, o.newest))
+		o.relayed = max(o.relayed, min(b.UpTo.Number, o.newest))
 		return changed, nil
 	case b.UpTo.Number > o.mark.Number:
 		o.mark.Number = b.UpTo.Number
@@ -168,8 +172,8 @@ func (t *Table) MergeBatch(
 	return t.networks[n].dropBelowFloor(o) || changed, nil
 }
 
-// Skip notes that an owner says nothing more under the versions from one to another, which are of
-// one incarnation.
+// Skip records that an owner will never publish the versions in the range from..to, which must be
+// of one incarnation.
 func (t *Table) Skip(n overlay.NetworkID, id overlay.NodeID, from, to overlay.Version) {
 	m, o := t.owner(n, id)
 	switch {
@@ -187,8 +191,9 @@ func (t *Table) Skip(n overlay.NetworkID, id overlay.NodeID, from, to overlay.Ve
 	}
 }
 
-// Digest is what is held of a network, as another node is told: an owner fills every gap in what it
-// has said, others need not.
+// Digest returns the digest of a network to send to the node to. The entry for that node is its
+// mark, so that it fills every gap in its own records. The other entries also count what relays
+// have vouched for.
 func (t *Table) Digest(n overlay.NetworkID, to overlay.NodeID) Digest {
 	d := Digest{}
 	for id, o := range t.owners(n) {
@@ -204,27 +209,27 @@ func (t *Table) Digest(n overlay.NetworkID, to overlay.NodeID) Digest {
 }
 
 func (o *owner) upTo() overlay.Version {
-	return overlay.Version{Incarnation: o.mark.Incarnation, Number: max(o.mark.Number, o.told)}
+	return overlay.Version{Incarnation: o.mark.Incarnation, Number: max(o.mark.Number, o.relayed)}
 }
 
-// Unsure are the owners of whom others alone say that nothing is missing.
-func (t *Table) Unsure(n overlay.NetworkID) (ids []overlay.NodeID) {
+// Unconfirmed returns the owners whose completeness only relays have vouched for.
+func (t *Table) Unconfirmed(n overlay.NetworkID) (ids []overlay.NodeID) {
 	for id, o := range t.owners(n) {
-		if o.told > o.mark.Number {
+		if o.relayed > o.mark.Number {
 			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
-// Missing is what the holder of the digest lacks, sorted by owner.
+// Missing returns the claims that the holder of the digest lacks, sorted by owner.
 func (t *Table) Missing(n overlay.NetworkID, theirs Digest) []Batch {
 	var out []Batch
 	owners := t.owners(n)
 	for _, id := range slices.Sorted(maps.Keys(owners)) {
 		o, has := owners[id], theirs[id]
 		b := Batch{Owner: id, UpTo: o.upTo()}
-		var newer []*overlay.Claim // claims are large: they are copied once
+		var newer []*overlay.Claim // claims are large, so sort pointers and copy once
 		for _, c := range o.claims {
 			if c.Record.Version().Compare(has) > 0 {
 				newer = append(newer, c)
@@ -233,7 +238,7 @@ func (t *Table) Missing(n overlay.NetworkID, theirs Digest) []Batch {
 		if len(newer) == 0 && b.UpTo.Compare(has) <= 0 {
 			continue
 		}
-		slices.SortFunc(newer, func(x, y *overlay.Claim) int { // all are of one incarnation
+		slices.SortFunc(newer, func(x, y *overlay.Claim) int { // all have the same incarnation
 			return cmp.Compare(x.Record.Number, y.Record.Number)
 		})
 		b.Claims = slices.Grow(b.Claims, len(newer))
@@ -245,8 +250,9 @@ func (t *Table) Missing(n overlay.NetworkID, theirs Digest) []Batch {
 	return out
 }
 
-// Live are the endpoints of a network that stand, sorted by ID: not deleted, and with no
-// address that another owner has the later right to. The claims must not be changed.
+// Live returns a network's live endpoints, sorted by ID. An endpoint is live if it is not deleted
+// and no other claim has a more recent right to one of its addresses. The caller must not modify
+// the claims.
 func (t *Table) Live(n overlay.NetworkID) []*overlay.Claim {
 	if m := t.networks[n]; m != nil {
 		return slices.Clone(m.live)
@@ -254,7 +260,7 @@ func (t *Table) Live(n overlay.NetworkID) []*overlay.Claim {
 	return nil
 }
 
-// Contested says whether another owner claims an address of the claim.
+// Contested reports whether another owner claims one of c's addresses.
 func (t *Table) Contested(c overlay.Claim) bool {
 	m := t.networks[c.Record.Network]
 	return m != nil && slices.ContainsFunc(c.Record.IPs, func(ip netip.Addr) bool {
@@ -263,7 +269,7 @@ func (t *Table) Contested(c overlay.Claim) bool {
 	})
 }
 
-// Mark is the version up to which an owner's changes are held.
+// Mark returns the version up to which an owner's records are complete.
 func (t *Table) Mark(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
 	if o := t.owners(n)[id]; o != nil {
 		return o.mark
@@ -271,7 +277,7 @@ func (t *Table) Mark(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
 	return overlay.Version{}
 }
 
-// Newest is the highest version under which an owner is known to have said something.
+// Newest returns the highest version that an owner is known to have published.
 func (t *Table) Newest(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
 	v := t.Mark(n, id)
 	if o := t.owners(n)[id]; o != nil {
@@ -280,7 +286,7 @@ func (t *Table) Newest(n overlay.NetworkID, id overlay.NodeID) overlay.Version {
 	return v
 }
 
-// Holds says that a claim of that version, of an owner's endpoint, would change nothing.
+// Holds reports whether merging version v of an owner's endpoint would change nothing.
 func (t *Table) Holds(
 	n overlay.NetworkID, id overlay.NodeID, e overlay.EndpointID, v overlay.Version,
 ) bool {
@@ -293,7 +299,8 @@ func (t *Table) Holds(
 		v.Incarnation == o.mark.Incarnation && v.Number <= o.floor || ok && c.Record.Version() == v
 }
 
-// DropOwner forgets a node that was removed from the cluster, and says whether it had anything.
+// DropOwner deletes a node that was removed from the cluster, and reports whether it was in the
+// table.
 func (t *Table) DropOwner(id overlay.NodeID) (changed bool) {
 	for _, m := range t.networks {
 		if o := m.owners[id]; o != nil {
@@ -305,17 +312,17 @@ func (t *Table) DropOwner(id overlay.NodeID) (changed bool) {
 	return changed
 }
 
-// DropNetwork forgets a network that this node follows no more.
+// DropNetwork deletes a network that this node no longer follows.
 func (t *Table) DropNetwork(n overlay.NetworkID) {
 	for _, o := range t.owners(n) {
 		for _, c := range o.claims {
-			t.networks[n].weigh(c, nil)
+			t.networks[n].account(c, nil)
 		}
 	}
 	delete(t.networks, n)
 }
 
-// Networks are the networks in the table, sorted.
+// Networks returns the sorted IDs of the networks in the table.
 func (t *Table) Networks() []overlay.NetworkID { return slices.Sorted(maps.Keys(t.networks)) }
 
 func (t *Table) owners(n overlay.NetworkID) map[overlay.NodeID]*owner {

@@ -30,7 +30,7 @@ func claim(owner overlay.NodeID, incarnation, number uint64, endpoint int, ip st
 	return overlay.Claim{Record: r, Granted: []uint64{granted}}
 }
 
-// history is what one owner says, in order: endpoints come, change and go.
+// history returns a random sequence of an owner's records that create, change and delete endpoints.
 func history(t *rapid.T, owner overlay.NodeID, granted uint64) []overlay.Claim {
 	var out []overlay.Claim
 	for i := range rapid.IntRange(0, 12).Draw(t, "changes of "+string(owner[:1])) {
@@ -50,7 +50,7 @@ func names(cs []*overlay.Claim) (s []string) {
 	return s
 }
 
-// What is held changes nothing when it comes again.
+// Merging a claim for which Holds is true changes nothing.
 func TestHolds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all := append(history(t, a, 1), claim(a, 2, 1, 9, "10.0.0.5", 3))
@@ -76,8 +76,8 @@ func TestHolds(t *testing.T) {
 	})
 }
 
-// Any order, any duplication and any loss of pushes, then one exchange with somebody who has
-// everything: all replicas hold the same.
+// Replicas converge after one exchange with a complete table, whatever the order, loss or
+// duplication of earlier pushes.
 func TestReplicasConverge(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all := append(history(t, a, 1), history(t, b, 2)...)
@@ -104,8 +104,8 @@ func TestReplicasConverge(t *testing.T) {
 	})
 }
 
-// standing works out from all claims which of them stand.
-func standing(tb *Table) (out []*overlay.Claim) {
+// computeLive computes the live claims from scratch.
+func computeLive(tb *Table) (out []*overlay.Claim) {
 	best := map[netip.Addr]*overlay.Claim{}
 	var all []*overlay.Claim
 	for _, o := range tb.owners(net) {
@@ -129,11 +129,11 @@ func standing(tb *Table) (out []*overlay.Claim) {
 	return out
 }
 
-// What stands is kept right by each change, whatever it is.
-func TestLiveIsWhatStands(t *testing.T) {
+// The incrementally maintained live set is correct after every change.
+func TestLiveMatchesRecomputation(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		all := append(history(t, a, 1), history(t, b, 2)...)
-		for i := range all { // two addresses, so that a claim can lose by one of them
+		for i := range all { // two addresses, so that a claim can lose on one of them
 			if r := &all[i].Record; !r.Deleted {
 				r.IPs = append(r.IPs, netip.AddrFrom4([4]byte{10, 0, 0, byte(rapid.IntRange(5, 8).Draw(t, "second ip"))}))
 				all[i].Granted = append(all[i].Granted, all[i].Granted[0])
@@ -152,31 +152,31 @@ func TestLiveIsWhatStands(t *testing.T) {
 			default:
 				tb.Merge(all[rapid.IntRange(0, len(all)-1).Draw(t, "claim")])
 			}
-			if d := cmp.Diff(names(standing(tb)), names(tb.Live(net))); d != "" {
-				t.Fatalf("what is kept is not what stands:\n%s", d)
+			if d := cmp.Diff(names(computeLive(tb)), names(tb.Live(net))); d != "" {
+				t.Fatalf("Live differs from the recomputed set:\n%s", d)
 			}
 		}
 	})
 }
 
-// An owner that claims one address for thousands of endpoints costs no more than others.
+// Thousands of claims by one owner to one address cost no more than other claims.
 func TestManyClaimsToOneAddress(t *testing.T) {
 	tb := New()
 	const many = 5000
 	for i := range many {
 		tb.Merge(claim(a, 1, uint64(i+1), i, "10.0.0.1", 1))
 		if live := tb.Live(net); len(live) != 1 || live[0].Record.Number != uint64(i+1) {
-			t.Fatalf("after claim %d stand %v", i+1, names(live))
+			t.Fatalf("live after claim %d: %v", i+1, names(live))
 		}
 	}
 	tb.Merge(claim(a, 1, many+1, many-1, "", 1))
 	if live := tb.Live(net); len(live) != 1 || live[0].Record.Number != many-1 {
-		t.Errorf("without the last stand %v", names(live))
+		t.Errorf("live after deleting the last claim: %v", names(live))
 	}
 }
 
-// The mark says what is held without a gap: a lost push is asked for again.
-func TestTheMarkSkipsNoGap(t *testing.T) {
+// The mark stops at a gap, so that a lost push is requested again.
+func TestMarkStopsAtGap(t *testing.T) {
 	tb := New()
 	for _, n := range []uint64{1, 3, 4} {
 		tb.Merge(claim(a, 1, n, int(n), "10.0.0.1", 1))
@@ -190,7 +190,7 @@ func TestTheMarkSkipsNoGap(t *testing.T) {
 	}
 }
 
-// A batch may lack numbers that later ones superseded; the mark passes them.
+// A batch may omit superseded numbers, and the mark advances past them.
 func TestABatchFillsGaps(t *testing.T) {
 	tb := New()
 	tb.MergeBatch(net, a, Batch{Owner: a, UpTo: overlay.Version{Incarnation: 1, Number: 9}, Claims: []overlay.Claim{claim(a, 1, 9, 1, "10.0.0.1", 1)}})
@@ -199,19 +199,19 @@ func TestABatchFillsGaps(t *testing.T) {
 	}
 }
 
-func TestAnOwnerThatLostItsDisk(t *testing.T) {
+func TestNewIncarnationDropsOldRecords(t *testing.T) {
 	tb := New()
 	tb.Merge(claim(a, 1, 1, 1, "10.0.0.1", 1))
 	tb.Merge(claim(a, 2, 1, 2, "10.0.0.2", 1))
 	if got := names(tb.Live(net)); len(got) != 1 || !strings.Contains(got[0], "10.0.0.2") {
-		t.Errorf("live are %v, want the new life's alone", got)
+		t.Errorf("live: %v, want only the new incarnation's endpoint", got)
 	}
 	if tb.Merge(claim(a, 1, 5, 1, "10.0.0.1", 1)) {
-		t.Errorf("a record of a former life was taken in")
+		t.Errorf("a record of an earlier incarnation was accepted")
 	}
 }
 
-// Two owners claim one address: the later grant wins, in every order of arrival.
+// If two owners claim one address, the later grant wins in any order of arrival.
 func TestTheLaterGrantWins(t *testing.T) {
 	older, newer := claim(a, 1, 7, 1, "10.0.0.1", 5), claim(b, 1, 1, 1, "10.0.0.1", 6)
 	for _, order := range [][]overlay.Claim{{older, newer}, {newer, older}, {newer, older, newer}} {
@@ -230,7 +230,7 @@ func TestRemoval(t *testing.T) {
 	tb.Merge(claim(a, 1, 1, 1, "10.0.0.1", 1))
 	tb.Merge(claim(b, 1, 1, 1, "10.0.0.2", 1))
 	if !tb.DropOwner(a) || tb.DropOwner(a) {
-		t.Errorf("a removed owner is dropped once")
+		t.Errorf("DropOwner must report true once and then false")
 	}
 	tb.Merge(claim(b, 1, 2, 1, "", 0))
 	if live := tb.Live(net); len(live) > 0 {
@@ -242,15 +242,15 @@ func TestRemoval(t *testing.T) {
 	}
 }
 
-// Granted to A, released, granted to B, and other addresses to A: in every order of arrival,
-// with and without A's tombstone, the address ends at B.
+// An address is granted to A, released, and granted to B, and A then gets other addresses. B ends
+// up with it in every order of arrival, with or without A's tombstone.
 func TestAnAddressEndsWhereItWasGrantedLast(t *testing.T) {
 	said := []overlay.Claim{
 		claim(a, 1, 1, 1, "10.0.0.1", 5),
-		claim(a, 1, 2, 1, "", 0),          // detached, and released after it
-		claim(b, 1, 1, 1, "10.0.0.1", 9),  // granted anew
-		claim(a, 1, 3, 2, "10.0.0.2", 12), // another grant to A, later
-		claim(a, 2, 1, 3, "10.0.0.3", 12), // and a later life of A's table
+		claim(a, 1, 2, 1, "", 0),          // detached, then released
+		claim(b, 1, 1, 1, "10.0.0.1", 9),  // granted to B
+		claim(a, 1, 3, 2, "10.0.0.2", 12), // a later grant to A
+		claim(a, 2, 1, 3, "10.0.0.3", 12), // a later incarnation of A
 	}
 	for _, tombstone := range []bool{true, false} {
 		var permute func(left, order []overlay.Claim)
@@ -267,7 +267,7 @@ func TestAnAddressEndsWhereItWasGrantedLast(t *testing.T) {
 					}
 				}
 				if !slices.Equal(at, []string{"b"}) {
-					t.Fatalf("after %v it is at %v", order, at)
+					t.Fatalf("after %v, the address belongs to %v", order, at)
 				}
 			}
 			for i, c := range left {
