@@ -1,5 +1,20 @@
-// Package local is a node's own API: HTTP with JSON on a unix socket, the one way in for
-// the CLI and for plugins. What concerns the cluster is passed on to a manager.
+// Package local is the Go client for the heddle daemon's API, which is JSON over HTTP on a Unix
+// socket. The CLI and the container plugins use the same client. The daemon forwards cluster-wide
+// requests to a manager, so the client always connects to its own node.
+//
+//	c := local.NewClient(local.DefaultSocket)
+//	defer c.Close()
+//	reply, err := c.Attach(ctx, overlay.AttachRequest{Name: "web", Network: "blue"})
+//
+// The process must run as root or belong to the socket's group. Calls have no timeout other than
+// that of their context.
+//
+// Use [overlay.KindOf] to classify errors; their text may change between versions. If the daemon is
+// not running, the error wraps [ErrNoDaemon].
+//
+// This package and the types in its signatures are stable. All other packages of the module are
+// implementation details. [NewHandler] and [Node] are the server side, which is also useful for
+// faking a daemon in tests.
 package local
 
 import (
@@ -19,33 +34,35 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// DefaultSocket is where the daemon listens unless it is told otherwise.
+// DefaultSocket is the default path of the daemon's socket.
 const DefaultSocket = "/run/heddle/heddle.sock"
 
-// ErrNoDaemon says that nobody is at the socket.
-var ErrNoDaemon = errors.New("no heddle daemon answers")
+// ErrNoDaemon indicates that no daemon is listening on the socket.
+var ErrNoDaemon = errors.New("cannot connect to the heddle daemon")
 
-// Client speaks to a daemon. It is safe for concurrent use.
+// Client is a client of the daemon's API. It is safe for concurrent use. The embedded
+// [calls.Client] provides the cluster-wide operations, such as CreateNetwork and CreateService.
 type Client struct {
 	calls.Client
 	socket string
 	http   http.Client
 
-	// Stale, if set, makes reads of networks, services, nodes and endpoints answer from the node's
-	// own copy, and is told of it.
+	// Stale, if set, makes reads of networks, services, nodes and endpoints use the node's cached
+	// state instead of a manager. It is called with that state on each read.
 	Stale func(overlay.Copy)
 }
 
-// NewClient makes a client of the daemon at a unix socket. It does not connect.
+// NewClient returns a client of the daemon at a Unix socket. It does not connect until the first
+// call.
 func NewClient(socket string) *Client {
 	c := newClient(&http.Transport{DialContext: httpjson.Unix(socket)})
 	c.socket = socket
 	return c
 }
 
-// NewClientBy makes a client of the daemon that dial reaches, whatever address it is given. An
-// overlay.Error of dial is what calls return. Calls at the same time share one connection, since
-// dial may take long, or ask somebody for a password.
+// NewClientBy returns a client that connects with dial, which should ignore its network and address
+// arguments. If dial returns an [overlay.Error], calls return it unchanged. Concurrent calls share
+// one connection, because dial may be slow or prompt for a password.
 func NewClientBy(dial func(ctx context.Context, _, _ string) (net.Conn, error)) *Client {
 	return newClient(&http.Transport{DialContext: dial, MaxConnsPerHost: 1})
 }
@@ -57,10 +74,10 @@ func newClient(by *http.Transport) *Client {
 	return c
 }
 
-// Close ends the connections that no call uses.
+// Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// Dial connects to the daemon at a unix socket. Its errors are those of a client's calls.
+// Dial connects to the daemon at a Unix socket. It returns the same errors as a Client would.
 func Dial(ctx context.Context, socket string) (net.Conn, error) {
 	conn, err := httpjson.Unix(socket)(ctx, "", "")
 	if err != nil {
@@ -88,118 +105,120 @@ func (c *Client) send(
 }
 
 func (c *Client) unreachable(err error) error {
-	if told, ok := errors.AsType[*overlay.Error](err); ok {
-		return told
+	if known, ok := errors.AsType[*overlay.Error](err); ok {
+		return known
 	}
 	switch {
 	case errors.Is(err, fs.ErrPermission):
-		who := "or name a socket-group in /etc/heddle/heddle.toml, whose members may"
+		who := "or set socket-group in /etc/heddle/heddle.toml to a group, whose members then"
 		if group := groupOf(c.socket); group != "" {
-			who = "or as a member of its group " + group + ", who may"
+			who = "or as a member of the group " + group + ", whose members"
 		}
-		return overlay.Errorf(overlay.Denied, "no permission on the daemon's socket %s; run this as root, %s change everything in the cluster", c.socket, who)
+		return overlay.Errorf(overlay.Denied, "permission denied on the daemon's socket %s; run this command as root, %s have full control of the cluster", c.socket, who)
 	case errors.Is(err, fs.ErrNotExist), errors.Is(err, syscall.ECONNREFUSED):
-		return overlay.Errorf(overlay.Unavailable, "%w on %s; start it with `systemctl start heddle`, or by hand with `heddle daemon`", ErrNoDaemon, c.socket)
+		return overlay.Errorf(overlay.Unavailable, "%w at %s; start it with `systemctl start heddle`, or manually with `heddle daemon`", ErrNoDaemon, c.socket)
 	}
-	return overlay.Errorf(overlay.Unavailable, "ask the daemon on %s: %w",
-		cmp.Or(c.socket, "its host"), err)
+	return overlay.Errorf(overlay.Unavailable, "request to the daemon on %s failed: %w",
+		cmp.Or(c.socket, "the remote host"), err)
 }
 
-// Init makes a cluster of this node.
+// Init creates a cluster with this node as its first manager.
 func (c *Client) Init(ctx context.Context, r overlay.InitRequest) (overlay.MemberReply, error) {
-	return initialise.Ask(ctx, c.Client, calls.To{}, r)
+	return initCall.Ask(ctx, c.Client, calls.To{}, r)
 }
 
-// Join brings this node into a cluster.
+// Join joins this node to a cluster.
 func (c *Client) Join(ctx context.Context, r overlay.JoinRequest) (overlay.MemberReply, error) {
-	return join.Ask(ctx, c.Client, calls.To{}, r)
+	return joinCall.Ask(ctx, c.Client, calls.To{}, r)
 }
 
-// Leave takes this node out of its cluster.
+// Leave removes this node from its cluster.
 func (c *Client) Leave(ctx context.Context, r LeaveRequest) error {
-	_, err := leave.Ask(ctx, c.Client, calls.To{}, r)
+	_, err := leaveCall.Ask(ctx, c.Client, calls.To{}, r)
 	return err
 }
 
-// Recover has the manager on this node go on alone when the others are lost for good.
+// Recover makes the manager on this node force a new single-manager cluster after quorum is
+// permanently lost.
 func (c *Client) Recover(
 	ctx context.Context, r overlay.RecoverRequest,
 ) (overlay.Recovery, error) {
-	return recovered.Ask(ctx, c.Client, calls.To{}, r)
+	return recoverCall.Ask(ctx, c.Client, calls.To{}, r)
 }
 
-// Restore makes the node the only manager of a cluster that a backup has.
+// Restore restores a cluster from a backup, with this node as its only manager.
 func (c *Client) Restore(
 	ctx context.Context, r overlay.RestoreRequest,
 ) (overlay.Recovery, error) {
-	return restored.Ask(ctx, c.Client, calls.To{}, r)
+	return restoreCall.Ask(ctx, c.Client, calls.To{}, r)
 }
 
-// Unlock goes on as the manager that the node was before its restart.
+// Unlock unlocks this manager after a restart with autolock enabled.
 func (c *Client) Unlock(ctx context.Context, r UnlockRequest) error {
-	_, err := unlock.Ask(ctx, c.Client, calls.To{}, r)
+	_, err := unlockCall.Ask(ctx, c.Client, calls.To{}, r)
 	return err
 }
 
-// Doctor looks for what is wrong on the node.
+// Doctor runs the diagnostic checks on this node.
 func (c *Client) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
-	return diagnose.Ask(ctx, c.Client, calls.To{}, calls.None{})
+	return doctorCall.Ask(ctx, c.Client, calls.To{}, calls.None{})
 }
 
-// DoctorOf looks for what is wrong on the node that ref names, or on all where it is "".
+// DoctorOf runs the diagnostic checks on the node that ref names, or on all nodes if ref is empty.
 func (c *Client) DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis, error) {
 	q := url.Values{}
 	if ref != "" {
 		q.Set("node", ref)
 	}
-	return diagnoseAll.Ask(ctx, c.Client, calls.To{Query: q}, calls.None{})
+	return doctorAllCall.Ask(ctx, c.Client, calls.To{Query: q}, calls.None{})
 }
 
-// Status is this node's own view; it needs no manager.
+// Status returns this node's status. It does not need a manager.
 func (c *Client) Status(ctx context.Context) (overlay.Status, error) {
-	return status.Ask(ctx, c.Client, calls.To{}, calls.None{})
+	return statusCall.Ask(ctx, c.Client, calls.To{}, calls.None{})
 }
 
-// Attach gives a workload a place in a network. When it returns, the interface is up.
+// Attach attaches a workload to a network. It returns once the interface is up.
 func (c *Client) Attach(ctx context.Context, r overlay.AttachRequest) (overlay.AttachReply, error) {
-	return attach.Ask(ctx, c.Client, calls.To{}, r)
+	return attachCall.Ask(ctx, c.Client, calls.To{}, r)
 }
 
-// Detach takes a workload off.
+// Detach detaches a workload from one network, or from all.
 func (c *Client) Detach(ctx context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
-	return detach.Ask(ctx, c.Client, calls.To{}, r)
+	return detachCall.Ask(ctx, c.Client, calls.To{}, r)
 }
 
-// Resolve asks for the addresses of a name in a network. It needs no manager.
+// Resolve resolves a DNS name in a network. It does not need a manager.
 func (c *Client) Resolve(
 	ctx context.Context, r overlay.ResolveRequest,
 ) (overlay.ResolveReply, error) {
 	q := url.Values{"name": {r.Name}, "network": {r.Network}}
-	return resolve.Ask(ctx, c.Client, calls.To{Query: q}, calls.None{})
+	return resolveCall.Ask(ctx, c.Client, calls.To{Query: q}, calls.None{})
 }
 
-// RotateKeys replaces this node's WireGuard keys. It returns when peers use the new ones.
+// RotateKeys rotates this node's WireGuard keys. It returns once the peers use the new ones.
 func (c *Client) RotateKeys(ctx context.Context) error {
-	_, err := rotateKeys.Ask(ctx, c.Client, calls.To{}, struct{}{})
+	_, err := rotateKeysCall.Ask(ctx, c.Client, calls.To{}, struct{}{})
 	return err
 }
 
-// Traffic is what workloads receive and send: the node's and, on a manager, those of all nodes that
-// answer.
+// Traffic returns traffic statistics for this node's workloads. On a manager, it includes all
+// reachable nodes.
 func (c *Client) Traffic(ctx context.Context) ([]traffic.Reading, error) {
-	return passing.Ask(ctx, c.Client, calls.To{}, calls.None{})
+	return trafficCall.Ask(ctx, c.Client, calls.To{}, calls.None{})
 }
 
-// Copy is what the node itself holds of the cluster.
+// Copy returns the node's cached view of the cluster. It does not need a manager.
 func (c *Client) Copy(ctx context.Context) (overlay.Copy, error) {
-	all, err := held.Ask(ctx, c.Client, calls.To{}, calls.None{})
+	all, err := copyCall.Ask(ctx, c.Client, calls.To{}, calls.None{})
 	if err == nil && c.Stale != nil {
 		c.Stale(all)
 	}
 	return all, err
 }
 
-// Endpoints lists the cluster's endpoints, or this node's own, which needs no manager.
+// Endpoints lists the cluster's endpoints, or only this node's if localOnly is set, which does not
+// need a manager. Like Networks, it may return both a partial list and an error.
 func (c *Client) Endpoints(ctx context.Context, localOnly bool) ([]overlay.Endpoint, error) {
 	switch {
 	case localOnly:
@@ -208,33 +227,35 @@ func (c *Client) Endpoints(ctx context.Context, localOnly bool) ([]overlay.Endpo
 		held, err := c.Copy(ctx)
 		return held.Endpoints, err
 	}
-	return orOwn(ctx, c.Client.Endpoints)
+	return withLocalFallback(ctx, c.Client.Endpoints)
 }
 
-// Networks lists the cluster's networks and this node's own.
+// Networks lists the cluster's networks and this node's node-local networks. If no manager is
+// reachable or the node is not in a cluster, it returns the node-local networks together with an
+// error.
 func (c *Client) Networks(ctx context.Context) ([]overlay.NetworkRow, error) {
 	if c.Stale != nil {
 		held, err := c.Copy(ctx)
 		return held.Networks, err
 	}
-	return orOwn(ctx, c.Client.Networks)
+	return withLocalFallback(ctx, c.Client.Networks)
 }
 
-// orOwn reads a list, and where no manager gives its part what is this node's own: then there are
-// both rows and an error.
-func orOwn[T any](ctx context.Context, list func(context.Context) ([]T, error)) ([]T, error) {
+// withLocalFallback calls list. If the cluster is unavailable, it returns the node-local results
+// together with the error.
+func withLocalFallback[T any](ctx context.Context, list func(context.Context) ([]T, error)) ([]T, error) {
 	rows, err := list(ctx)
 	if k := overlay.KindOf(err); k != overlay.Unavailable && k != overlay.NotMember {
 		return rows, err
 	}
 	own, failed := list(calls.WithView(ctx, calls.View{Own: true}))
 	if failed == nil && len(own) > 0 {
-		err = overlay.Errorf(overlay.KindOf(err), "%w; listed is what is this node's own", err)
+		err = overlay.Errorf(overlay.KindOf(err), "%w; listing node-local networks and endpoints only", err)
 	}
 	return own, err
 }
 
-// Network inspects one network by name, ID or prefix.
+// Network returns the network with the given name, ID or ID prefix.
 func (c *Client) Network(ctx context.Context, ref string) (row overlay.NetworkRow, err error) {
 	if c.Stale == nil {
 		return c.Client.Network(ctx, ref)
@@ -247,6 +268,7 @@ func (c *Client) Network(ctx context.Context, ref string) (row overlay.NetworkRo
 		func(n overlay.NetworkRow) (id, name string) { return string(n.ID), n.Name })
 }
 
+// Services lists the cluster's services.
 func (c *Client) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
 	if c.Stale == nil {
 		return c.Client.Services(ctx)
@@ -255,7 +277,7 @@ func (c *Client) Services(ctx context.Context) ([]overlay.ServiceRow, error) {
 	return held.Services, err
 }
 
-// Service inspects one service: see overlay.FindService for what ref may be.
+// Service returns one service. See [overlay.FindService] for the forms of ref.
 func (c *Client) Service(ctx context.Context, ref string) (row overlay.ServiceRow, err error) {
 	if c.Stale == nil {
 		return c.Client.Service(ctx, ref)
@@ -267,6 +289,7 @@ func (c *Client) Service(ctx context.Context, ref string) (row overlay.ServiceRo
 	return overlay.FindService(ref, held.Services, overlay.ServiceRow.ServiceName)
 }
 
+// Nodes lists the cluster's nodes.
 func (c *Client) Nodes(ctx context.Context) ([]overlay.NodeRow, error) {
 	if c.Stale == nil {
 		return c.Client.Nodes(ctx)

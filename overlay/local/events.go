@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 )
 
-// Events tells what has happened in the cluster, or on the node alone.
+// Events returns a page of the cluster's events, or of this node's if r.Local is set.
 func (c *Client) Events(ctx context.Context, r event.Request) (event.Page, error) {
 	q := url.Values{}
 	if !r.Since.IsZero() {
@@ -25,30 +25,30 @@ func (c *Client) Events(ctx context.Context, r event.Request) (event.Page, error
 	if r.Local {
 		q.Set("local", "1")
 	}
-	return events.Ask(ctx, c.Client, calls.To{Query: q}, calls.None{})
+	return eventsCall.Ask(ctx, c.Client, calls.To{Query: q}, calls.None{})
 }
 
-func telling(ctx context.Context, n Node, to calls.To, _ calls.None) (event.Page, error) {
-	r, err := eventsIn(to)
+func handleEvents(ctx context.Context, n Node, to calls.To, _ calls.None) (event.Page, error) {
+	r, err := parseEventRequest(to)
 	if err != nil {
 		return event.Page{}, err
 	}
 	return n.Events(ctx, r)
 }
 
-// eventsIn reads what Client.Events wrote into an address.
-func eventsIn(to calls.To) (r event.Request, err error) {
+// parseEventRequest decodes the query that Client.Events encodes.
+func parseEventRequest(to calls.To) (r event.Request, err error) {
 	r.After, r.Local = to.Query.Get("after"), to.Flag("local")
 	if since := to.Query.Get("since"); since != "" {
 		if r.Since, err = time.Parse(time.RFC3339Nano, since); err != nil {
 			return r, overlay.Errorf(overlay.Invalid,
-				"since %q is no time; write it as 2006-01-02T15:04:05Z", since)
+				"invalid since %q: use a time such as 2006-01-02T15:04:05Z", since)
 		}
 	}
 	if wait := to.Query.Get("wait"); wait != "" {
 		if r.Wait, err = time.ParseDuration(wait); err != nil || r.Wait < 0 {
 			return r, overlay.Errorf(overlay.Invalid,
-				"wait %q is no time to wait; write it as 3s", wait)
+				"invalid wait %q: use a duration such as 3s", wait)
 		}
 	}
 	return r, nil

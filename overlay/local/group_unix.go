@@ -9,7 +9,7 @@ import (
 	"syscall"
 )
 
-// groupOf is the group whose members may use a socket, or "" where there is none.
+// groupOf returns the group whose members may use the socket, or "" if there is none.
 func groupOf(socket string) string {
 	info, err := os.Stat(socket)
 	if err != nil || info.Mode().Perm()&0o060 != 0o060 {

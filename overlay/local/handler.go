@@ -9,19 +9,19 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls"
 )
 
-// NewHandler serves a node's local API.
+// NewHandler returns a handler that serves the daemon's API from n.
 func NewHandler(n Node) http.Handler {
 	m := http.NewServeMux()
 	for _, c := range slices.Concat(Of(n), calls.Of(n.Cluster())) {
-		m.HandleFunc(c.Pattern(), func(w http.ResponseWriter, r *http.Request) { answer(w, r, c) })
+		m.HandleFunc(c.Pattern(), func(w http.ResponseWriter, r *http.Request) { serve(w, r, c) })
 	}
 	m.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		httpjson.Write(w, nil, overlay.Errorf(overlay.NotFound, "%s %s is not part of this daemon's API; are heddle and its daemon of one version?", r.Method, r.URL.Path))
+		httpjson.Write(w, nil, overlay.Errorf(overlay.NotFound, "unknown API endpoint %s %s; check that the client and the daemon are the same version", r.Method, r.URL.Path))
 	})
 	return httpjson.Interim(m)
 }
 
-func answer(w http.ResponseWriter, r *http.Request, c calls.Served) {
+func serve(w http.ResponseWriter, r *http.Request, c calls.Served) {
 	limit := int64(httpjson.MaxBody)
 	if c.Long {
 		limit = httpjson.MaxState
@@ -32,7 +32,7 @@ func answer(w http.ResponseWriter, r *http.Request, c calls.Served) {
 		return
 	}
 	run, err := c.Read(r, body)
-	if run != nil && c.Who != calls.User { // who answers says whether fields may be unknown
+	if run != nil && c.Who != calls.User { // the backend decides whether unknown fields matter
 		err = nil
 	}
 	switch {

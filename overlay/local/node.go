@@ -11,131 +11,133 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// Node is what the daemon does for its own node. All methods may be called concurrently.
+// Node is the server side of the API, which the daemon implements. Its methods may be called
+// concurrently.
 type Node interface {
 	Init(context.Context, overlay.InitRequest) (overlay.MemberReply, error)
 	Join(context.Context, overlay.JoinRequest) (overlay.MemberReply, error)
 	Leave(ctx context.Context, force bool) error
-	// Recover has the manager on the node go on alone when the others are lost for good.
+	// Recover forces a new single-manager cluster after quorum is permanently lost.
 	Recover(context.Context, overlay.RecoverRequest) (overlay.Recovery, error)
-	// Restore makes the node the only manager of a cluster that a backup has.
+	// Restore restores a cluster from a backup, with this node as its only manager.
 	Restore(context.Context, overlay.RestoreRequest) (overlay.Recovery, error)
-	// Unlock goes on as the manager that the node was before its restart.
+	// Unlock unlocks this manager after a restart with autolock enabled.
 	Unlock(context.Context, UnlockRequest) error
 	Status(context.Context) (overlay.Status, error)
-	// Doctor looks for what is wrong on the node. It may take some seconds.
+	// Doctor runs the diagnostic checks on this node. It may take several seconds.
 	Doctor(context.Context) (overlay.Diagnosis, error)
-	// DoctorOf looks for what is wrong on the node that ref names, or on all where it is "". One
-	// that does not answer has that as a problem.
+	// DoctorOf runs the diagnostic checks on the node that ref names, or on all nodes if ref is
+	// empty. An unreachable node is reported as a problem in its diagnosis.
 	DoctorOf(ctx context.Context, ref string) ([]overlay.Diagnosis, error)
 	Attach(context.Context, overlay.AttachRequest) (overlay.AttachReply, error)
 	Detach(context.Context, overlay.DetachRequest) (overlay.DetachReply, error)
-	// Resolve answers what workloads of a network would be told of a name. It asks nobody.
+	// Resolve resolves a DNS name as a workload in the network would, from local state.
 	Resolve(context.Context, overlay.ResolveRequest) (overlay.ResolveReply, error)
 	RotateKeys(context.Context) error
-	// Copy is what the node itself holds of the cluster. It asks nobody.
+	// Copy returns the node's cached view of the cluster.
 	Copy(context.Context) (overlay.Copy, error)
-	// Events tells what has happened in the cluster.
+	// Events returns a page of events.
 	Events(context.Context, event.Request) (event.Page, error)
-	// AllTraffic is what workloads receive and send: those of this node and, on a manager, those of
-	// all nodes that answer.
+	// AllTraffic returns traffic statistics for this node's workloads. On a manager, it includes
+	// all reachable nodes.
 	AllTraffic(context.Context) ([]traffic.Reading, error)
-	// Trace follows probes from one workload to another and back. It asks no manager.
+	// Trace traces the path from one workload to another and back. It does not need a manager.
 	Trace(context.Context, tracing.Request) (tracing.Trace, error)
-	// Cluster answers what the node does not do for itself alone.
+	// Cluster returns the backend for cluster-wide calls.
 	Cluster() calls.Cluster
 }
 
-// LeaveRequest takes this node out of its cluster.
+// LeaveRequest removes this node from its cluster.
 type LeaveRequest struct {
-	// although workloads are attached, no manager answers, or it is the last manager
+	// Force leaves even if workloads are attached, no manager is reachable, or this is the last
+	// manager.
 	Force bool `json:"force"`
 }
 
-// UnlockRequest opens this manager's disk.
+// UnlockRequest unlocks this manager after a restart.
 type UnlockRequest struct {
-	Key string `json:"key"` // as `heddle unlock-key` shows it
+	Key string `json:"key"` // as printed by `heddle unlock-key`
 }
 
 var (
-	initialise = calls.On(calls.User, calls.Here, "POST /v1/init",
-		"Makes a cluster of this node.", calls.With(Node.Init)).Streamed()
-	join = calls.On(calls.User, calls.Here, "POST /v1/join",
-		"Brings this node into a cluster.", calls.With(Node.Join)).Streamed()
-	leave = calls.On(calls.User, calls.Here, "POST /v1/leave",
-		"Takes this node out of its cluster.", leaving).Streamed()
-	recovered = calls.On(calls.User, calls.Here, "POST /v1/recover",
-		"Has the manager on this node go on alone when the others are lost for good.",
+	initCall = calls.On(calls.User, calls.Here, "POST /v1/init",
+		"Create a cluster with this node as its first manager.", calls.With(Node.Init)).Streamed()
+	joinCall = calls.On(calls.User, calls.Here, "POST /v1/join",
+		"Join this node to a cluster.", calls.With(Node.Join)).Streamed()
+	leaveCall = calls.On(calls.User, calls.Here, "POST /v1/leave",
+		"Remove this node from its cluster.", handleLeave).Streamed()
+	recoverCall = calls.On(calls.User, calls.Here, "POST /v1/recover",
+		"Force a new single-manager cluster on this manager after quorum is permanently lost.",
 		calls.With(Node.Recover)).Streamed()
-	restored = calls.On(calls.User, calls.Here, "POST /v1/restore",
-		"Makes this node, which is in no cluster, the only manager of one that a backup has.",
+	restoreCall = calls.On(calls.User, calls.Here, "POST /v1/restore",
+		"Restore a cluster from a backup. This node must not be in a cluster, and becomes the only manager.",
 		calls.With(Node.Restore)).Streamed().Lengthy()
-	unlock = calls.On(calls.User, calls.Here, "POST /v1/unlock",
-		"Opens this manager's disk after a restart.", unlocking).Streamed()
-	status = calls.On(calls.User, calls.Here, "GET /v1/status",
-		"Shows the node as it sees itself, without asking a manager.", calls.List(Node.Status))
-	diagnose = calls.On(calls.User, calls.Here, "GET /v1/doctor",
-		"Looks for what is wrong on the node.", examining)
-	diagnoseAll = calls.On(calls.User, calls.Here, "GET /v1/doctor/nodes?node",
-		"Looks for what is wrong on all nodes, or on one. Managers' hosts alone are answered.",
-		examiningAll)
-	attach = calls.On(calls.User, calls.Here, "POST /v1/attach",
-		"Gives a workload a place in a network; then its interface is up.",
+	unlockCall = calls.On(calls.User, calls.Here, "POST /v1/unlock",
+		"Unlock this manager after a restart.", handleUnlock).Streamed()
+	statusCall = calls.On(calls.User, calls.Here, "GET /v1/status",
+		"Get this node's status without contacting a manager.", calls.List(Node.Status))
+	doctorCall = calls.On(calls.User, calls.Here, "GET /v1/doctor",
+		"Run diagnostic checks on this node.", handleDoctor)
+	doctorAllCall = calls.On(calls.User, calls.Here, "GET /v1/doctor/nodes?node",
+		"Run diagnostic checks on all nodes, or on one. Available only on a manager.",
+		handleDoctorAll)
+	attachCall = calls.On(calls.User, calls.Here, "POST /v1/attach",
+		"Attach a workload to a network and wait until its interface is up.",
 		calls.With(Node.Attach)).Streamed()
-	detach = calls.On(calls.User, calls.Here, "POST /v1/detach",
-		"Takes a workload off.", calls.With(Node.Detach)).Streamed()
-	resolve = calls.On(calls.User, calls.Here, "GET /v1/resolve?name&network",
-		"Finds the addresses of a name in a network as its workloads do.", resolving)
-	rotateKeys = calls.On(calls.User, calls.Here, "POST /v1/keys/rotate",
-		"Replaces this node's WireGuard keys; then its peers use the new ones.",
-		rotating).Streamed()
-	held = calls.On(calls.User, calls.Here, "GET /v1/copy",
-		"Shows what the node itself holds of the cluster, without asking a manager.",
+	detachCall = calls.On(calls.User, calls.Here, "POST /v1/detach",
+		"Detach a workload from one network, or from all.", calls.With(Node.Detach)).Streamed()
+	resolveCall = calls.On(calls.User, calls.Here, "GET /v1/resolve?name&network",
+		"Resolve a DNS name as a workload in the network would.", handleResolve)
+	rotateKeysCall = calls.On(calls.User, calls.Here, "POST /v1/keys/rotate",
+		"Rotate this node's WireGuard keys and wait until its peers use the new ones.",
+		handleRotateKeys).Streamed()
+	copyCall = calls.On(calls.User, calls.Here, "GET /v1/copy",
+		"Get this node's cached view of the cluster without contacting a manager.",
 		calls.List(Node.Copy))
-	events = calls.On(calls.User, calls.Here, "GET /v1/events?since&after&wait&local",
-		"Tells what has happened in the cluster, the oldest first.", telling)
-	passing = calls.On(calls.User, calls.Here, "GET /v1/traffic",
-		"Shows what workloads receive and send: this node's and, on a manager, all nodes'.",
+	eventsCall = calls.On(calls.User, calls.Here, "GET /v1/events?since&after&wait&local",
+		"List cluster events, oldest first.", handleEvents)
+	trafficCall = calls.On(calls.User, calls.Here, "GET /v1/traffic",
+		"Get traffic statistics for this node's workloads or, on a manager, for all nodes.",
 		calls.List(Node.AllTraffic))
 )
 
-// Of are the calls that n answers for itself.
+// Of returns the calls that a node serves itself, bound to n.
 func Of(n Node) []calls.Served {
 	return []calls.Served{
-		initialise.By(n), join.By(n), leave.By(n), recovered.By(n), restored.By(n),
-		unlock.By(n), status.By(n), diagnose.By(n), diagnoseAll.By(n),
-		attach.By(n), detach.By(n), resolve.By(n), rotateKeys.By(n), held.By(n),
-		events.By(n), traced.By(n), passing.By(n),
+		initCall.By(n), joinCall.By(n), leaveCall.By(n), recoverCall.By(n), restoreCall.By(n),
+		unlockCall.By(n), statusCall.By(n), doctorCall.By(n), doctorAllCall.By(n),
+		attachCall.By(n), detachCall.By(n), resolveCall.By(n), rotateKeysCall.By(n), copyCall.By(n),
+		eventsCall.By(n), traceCall.By(n), trafficCall.By(n),
 	}
 }
 
-func leaving(ctx context.Context, n Node, _ calls.To, r LeaveRequest) (none calls.None, err error) {
+func handleLeave(ctx context.Context, n Node, _ calls.To, r LeaveRequest) (none calls.None, err error) {
 	return none, n.Leave(ctx, r.Force)
 }
 
-func unlocking(
+func handleUnlock(
 	ctx context.Context, n Node, _ calls.To, r UnlockRequest,
 ) (none calls.None, err error) {
 	return none, n.Unlock(ctx, r)
 }
 
-func rotating(ctx context.Context, n Node, _ calls.To, _ struct{}) (none calls.None, err error) {
+func handleRotateKeys(ctx context.Context, n Node, _ calls.To, _ struct{}) (none calls.None, err error) {
 	return none, n.RotateKeys(ctx)
 }
 
-func examining(ctx context.Context, n Node, _ calls.To, _ calls.None) (overlay.Diagnosis, error) {
-	httpjson.Waiting(ctx, "this host to be examined")
+func handleDoctor(ctx context.Context, n Node, _ calls.To, _ calls.None) (overlay.Diagnosis, error) {
+	httpjson.Waiting(ctx, "the checks on this host")
 	return n.Doctor(ctx)
 }
 
-func examiningAll(
+func handleDoctorAll(
 	ctx context.Context, n Node, to calls.To, _ calls.None,
 ) ([]overlay.Diagnosis, error) {
-	httpjson.Waiting(ctx, "the nodes to be examined")
+	httpjson.Waiting(ctx, "the checks on the nodes")
 	return n.DoctorOf(ctx, to.Query.Get("node"))
 }
 
-func resolving(
+func handleResolve(
 	ctx context.Context, n Node, to calls.To, _ calls.None,
 ) (overlay.ResolveReply, error) {
 	r := overlay.ResolveRequest{Name: to.Query.Get("name"), Network: to.Query.Get("network")}

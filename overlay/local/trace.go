@@ -8,17 +8,17 @@ import (
 	"github.com/heddle-net/heddle/overlay/tracing"
 )
 
-var traced = calls.On(calls.User, calls.Here, "POST /v1/trace",
-	"Follows probes from one workload to another and back, without asking a manager.", tracingEnds)
+var traceCall = calls.On(calls.User, calls.Here, "POST /v1/trace",
+	"Trace the path from one workload to another and back, without contacting a manager.", handleTrace)
 
-func tracingEnds(
+func handleTrace(
 	ctx context.Context, n Node, _ calls.To, r tracing.Request,
 ) (tracing.Trace, error) {
 	httpjson.Waiting(ctx, "the nodes at both ends")
 	return n.Trace(ctx, r)
 }
 
-// Trace follows probes from one workload to another and back. It needs no manager.
+// Trace traces the path from one workload to another and back. It does not need a manager.
 func (c *Client) Trace(ctx context.Context, r tracing.Request) (tracing.Trace, error) {
-	return traced.Ask(ctx, c.Client, calls.To{}, r)
+	return traceCall.Ask(ctx, c.Client, calls.To{}, r)
 }
