@@ -48,7 +48,6 @@ var homes = map[string][]string{
 	"golang.zx2c4.com/wireguard/conn":   {"datapath/wireguard"},
 	"golang.zx2c4.com/wireguard/ipc":    {"datapath/wireguard"},
 	"golang.zx2c4.com/wireguard/tun":    {"datapath/wireguard"},
-	"filippo.io/edwards25519":           {"overlay/signatures"},
 	"github.com/insomniacslk/dhcp":      {"overlay/dhcp"},
 	"github.com/spf13/cobra":            {"cmd"},
 	"github.com/prometheus":             {"internal/diag/metrics"},
@@ -61,7 +60,7 @@ var homes = map[string][]string{
 }
 
 // pure packages hold no goroutine, clock, randomness or I/O.
-var pure = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/ipam", "overlay/dns/zone", "overlay/plan", "overlay/services", "overlay/signatures", "overlay/services/traefik", "overlay/plan/tunnel", "cluster/state", "gossip/table", "datapath"}
+var pure = []string{"overlay", "overlay/agent/admission", "overlay/agent/conflicts", "overlay/agent/leases", "overlay/agent/ports", "overlay/agent/records", "overlay/services/health", "overlay/ipam", "overlay/dns/zone", "overlay/plan", "overlay/services", "overlay/services/traefik", "overlay/plan/tunnel", "cluster/state", "gossip/table", "datapath"}
 
 var impure = []string{
 	"os", "io/fs", "io/ioutil", "syscall", "log", "log/slog", "math/rand", "math/rand/v2", "crypto/rand",

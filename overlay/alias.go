@@ -6,25 +6,26 @@ import (
 	"strings"
 )
 
-const maxAlias = 253 // characters: of a name in DNS, without its last dot
+const maxAlias = 253 // maximum length of a DNS name, without the trailing dot
 
-// ValidateAlias checks a further name of a workload, which may be as long as DNS has them.
+// ValidateAlias checks an additional DNS name for a workload. An alias may be as long as DNS
+// allows.
 func ValidateAlias(name string) error {
 	if len(name) > maxAlias {
-		return Errorf(Invalid, "alias %q has %d characters; use at most %d", name[:20]+"…",
+		return Errorf(Invalid, "invalid alias %q: it has %d characters; use at most %d", name[:20]+"…",
 			len(name), maxAlias)
 	}
 	for label := range strings.SplitSeq(name, ".") {
 		if len(label) > maxName {
-			return Errorf(Invalid, "alias %q has %d characters between two dots; use at most %d",
+			return Errorf(Invalid, "invalid alias %q: one DNS label has %d characters; use at most %d",
 				name[:20]+"…", len(label), maxName)
 		}
 	}
 	return validateForm("alias", name)
 }
 
-// ShortName is a name of at most 63 characters: a longer one's first 54, a dash, and the first 8
-// hexadecimal digits of its SHA-256.
+// ShortName shortens a name to at most 63 characters. A longer name becomes its first 54
+// characters, a dash, and the first 8 hexadecimal digits of its SHA-256.
 func ShortName(name string) string {
 	if len(name) <= maxName {
 		return name
@@ -33,8 +34,8 @@ func ShortName(name string) string {
 	return name[:maxName-9] + "-" + hex.EncodeToString(sum[:4])
 }
 
-// ShortAlias is an alias that DNS can have: ShortName of each part between two dots, and of the
-// whole where that is still too long.
+// ShortAlias shortens a name to fit DNS. It applies ShortName to each label, or to the whole name
+// if the result would still be too long.
 func ShortAlias(name string) string {
 	parts := strings.Split(name, ".")
 	for i, p := range parts {

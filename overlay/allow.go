@@ -5,34 +5,35 @@ import (
 	"slices"
 )
 
-// Allowance is what a workload may use beside its own addresses. A network says what its workloads
-// can be allowed, and an attach what one of them is.
+// Allowance lists the addresses that a workload may use in addition to its own. A network's
+// allowance is the upper bound, and an attach request grants part of it to one workload.
 type Allowance struct {
-	// Addresses are of the network's subnets, and never leased. Several workloads may be allowed
-	// one; who says last that it has it, as by a gratuitous ARP, gets what is sent there.
+	// Addresses are in the network's subnets and are never leased. Several workloads may be allowed
+	// the same address. Its traffic goes to the last one to announce it, for example with a
+	// gratuitous ARP.
 	Addresses []netip.Addr `json:"addresses,omitempty"`
-	// Sources are those for whom a workload routes. What lies in the network's own subnets is
-	// not among them.
+	// Sources are the prefixes that a workload routes for. They never cover the network's own
+	// subnets.
 	Sources []netip.Prefix `json:"sources,omitempty"`
 }
 
-// MaxAllowed bounds the addresses and the sources of an allowance.
+// MaxAllowed is the maximum number of addresses, and of sources, in an Allowance.
 const MaxAllowed = 32
 
-// IsZero says that it allows nothing.
+// IsZero reports whether a allows nothing.
 func (a Allowance) IsZero() bool { return len(a.Addresses)+len(a.Sources) == 0 }
 
-// Equal says whether two allow the same, in the same order.
+// Equal reports whether a and b have the same entries in the same order.
 func (a Allowance) Equal(b Allowance) bool {
 	return slices.Equal(a.Addresses, b.Addresses) && slices.Equal(a.Sources, b.Sources)
 }
 
-// With is the allowance with another's, each once.
+// With returns the union of a and b, without duplicates.
 func (a Allowance) With(b Allowance) Allowance {
-	return Allowance{each(a.Addresses, b.Addresses), each(a.Sources, b.Sources)}
+	return Allowance{union(a.Addresses, b.Addresses), union(a.Sources, b.Sources)}
 }
 
-func each[T comparable](lists ...[]T) (out []T) {
+func union[T comparable](lists ...[]T) (out []T) {
 	for _, v := range slices.Concat(lists...) {
 		if !slices.Contains(out, v) {
 			out = append(out, v)
@@ -41,7 +42,7 @@ func each[T comparable](lists ...[]T) (out []T) {
 	return out
 }
 
-// Without is the allowance less another's.
+// Without returns a without the entries of b.
 func (a Allowance) Without(b Allowance) Allowance {
 	return Allowance{
 		slices.DeleteFunc(slices.Clone(a.Addresses),
@@ -51,8 +52,8 @@ func (a Allowance) Without(b Allowance) Allowance {
 	}
 }
 
-// Within is what of the allowance a network allows: whole addresses, and sources that lie in one
-// of the network's.
+// Within returns the part of a that the network allowance n permits: the addresses that n lists,
+// and the sources contained in one of n's.
 func (a Allowance) Within(n Allowance) (out Allowance) {
 	for _, ip := range a.Addresses {
 		if slices.Contains(n.Addresses, ip) {
@@ -69,50 +70,51 @@ func (a Allowance) Within(n Allowance) (out Allowance) {
 	return out
 }
 
-// Validate checks what can be checked without the network.
+// Validate runs the checks that do not depend on the network.
 func (a Allowance) Validate() error {
 	if len(a.Addresses) > MaxAllowed || len(a.Sources) > MaxAllowed {
 		return Errorf(Invalid,
-			"%d addresses and %d sources are allowed, and at most %d of each can be; join sources to wider ones", len(a.Addresses), len(a.Sources), MaxAllowed)
+			"too many allowed addresses (%d) or sources (%d); use at most %d of each, and merge sources into wider prefixes", len(a.Addresses), len(a.Sources), MaxAllowed)
 	}
 	for _, ip := range a.Addresses {
 		if !ip.IsValid() || ip.Is4In6() || ip.Zone() != "" || !ip.IsGlobalUnicast() {
 			return Errorf(Invalid,
-				"--allow-address %s is no address of a workload; name one of the network's subnets",
+				"invalid --allow-address %s: use a unicast address in one of the network's subnets",
 				ip)
 		}
 	}
 	for _, p := range a.Sources {
 		if !p.IsValid() || p.Addr().Is4In6() || p.Masked() != p {
-			return Errorf(Invalid, "--allow-source %s is malformed; write it as 192.168.50.0/24", p)
+			return Errorf(Invalid, "invalid --allow-source %s: use a subnet such as 192.168.50.0/24", p)
 		}
 	}
 	return nil
 }
 
-// In checks an allowance of a network against its subnets.
+// In validates a network's allowance against the network's subnets.
 func (a Allowance) In(subnets []Subnet) error {
 	for _, ip := range a.Addresses {
 		i := slices.IndexFunc(subnets, func(s Subnet) bool { return usable(s.Prefix, ip) })
 		if i < 0 {
 			return Errorf(Invalid,
-				"--allow-address %s is no usable address of the network's subnets", ip)
+				"invalid --allow-address %s: not a usable address in the network's subnets", ip)
 		}
 		if subnets[i].Gateway == ip {
-			return Errorf(Invalid, "--allow-address %s is the network's gateway; name another", ip)
+			return Errorf(Invalid, "invalid --allow-address %s: it is the network's gateway; use another address", ip)
 		}
 	}
 	return a.Validate()
 }
 
-// Taken is an address that a workload is allowed and has said it has. Of several workloads the one
-// with the highest turn has it.
+// Taken is an allowed address that a workload has announced. If several workloads have announced
+// it, the one with the highest Turn owns it.
 type Taken struct {
 	IP netip.Addr `json:"ip"`
-	// Turn is higher than all that its node knew of then, and at least the time in Unix
-	// milliseconds: so the later one has it where two had not heard of each other.
+	// Turn is higher than every turn that the node knew at the time, and at least the Unix time in
+	// milliseconds. The later announcement therefore wins even if the two nodes were not in
+	// contact.
 	Turn uint64 `json:"turn"`
-	// Quiet says that the workload answers for it no more. What is sent to it goes there until
-	// another answers.
+	// Quiet is set if the workload no longer responds at the address. It still receives the traffic
+	// until another workload responds.
 	Quiet bool `json:"quiet,omitempty"`
 }

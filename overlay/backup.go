@@ -2,24 +2,26 @@ package overlay
 
 import "time"
 
-// Backup is all that a cluster's managers agree on, with the cluster's secret keys.
+// Backup is a snapshot of the cluster state, including the cluster's secret keys.
 type Backup struct {
 	State []byte `json:"state"`
-	// Alone says that no leader gave it: it is what one manager knows. Age is how long ago that one
-	// heard of a leader; below zero it has not since its start.
+	// Alone is set if the backup comes from one manager's local state instead of from the leader.
+	// Age is the time since that manager last had contact with a leader, or negative if it has had
+	// none since it started.
 	Alone bool          `json:"alone,omitempty"`
 	Age   time.Duration `json:"age,omitempty"`
 }
 
-// RestoreRequest makes a node in no cluster the only manager of one that a backup has.
+// RestoreRequest restores a cluster from a backup. The node must not be in a cluster, and becomes
+// the only manager.
 type RestoreRequest struct {
-	State []byte `json:"state"` // of a Backup
-	// Try changes nothing: the answer says what would be done.
+	State []byte `json:"state"` // Backup.State
+	// Try requests a dry run: the response describes what would be done.
 	Try bool `json:"try,omitempty"`
-	// Force goes on although managers of the cluster run, which have no leader.
+	// Force restores even if managers of the cluster are running without a leader.
 	Force bool `json:"force,omitempty"`
 
-	// As in InitRequest.
+	// The addresses have the same meaning as in InitRequest.
 	AdvertiseAddr string `json:"advertiseAddr,omitempty"`
 	ListenAddr    string `json:"listenAddr,omitempty"`
 	DataPathAddr  string `json:"dataPathAddr,omitempty"`

@@ -109,5 +109,5 @@ func (t Trust) CheckCheckpoint(s Signed) (Checkpoint, error) {
 	if err := t.bySigningKey(DomainCheckpoint, s, &c); err != nil {
 		return Checkpoint{}, err
 	}
-	return c, t.here(DomainCheckpoint, c.Place)
+	return c, t.checkCluster(DomainCheckpoint, c.Place)
 }

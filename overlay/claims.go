@@ -8,10 +8,10 @@ func CompareClaims(a, b *Claim) int {
 		cmp.Compare(a.Record.Owner, b.Record.Owner))
 }
 
-// ClaimChanges tells what differs between two sorted lists of a network's claims: what is in one
-// alone, beside nil, and what another has replaced. A claim is never changed: those that stay are
-// told by their pointers, and not looked at.
-func ClaimChanges(old, now []*Claim, tell func(old, now *Claim)) {
+// ClaimChanges compares two sorted lists of a network's claims and calls fn for each difference.
+// old is nil for an added claim, and now is nil for a removed one. Claims are immutable, so
+// unchanged ones are recognized by pointer.
+func ClaimChanges(old, now []*Claim, fn func(old, now *Claim)) {
 	for len(old) > 0 || len(now) > 0 {
 		order := 0
 		switch {
@@ -24,14 +24,14 @@ func ClaimChanges(old, now []*Claim, tell func(old, now *Claim)) {
 		}
 		switch {
 		case order < 0:
-			tell(old[0], nil)
+			fn(old[0], nil)
 			old = old[1:]
 		case order > 0:
-			tell(nil, now[0])
+			fn(nil, now[0])
 			now = now[1:]
 		default:
 			if old[0] != now[0] {
-				tell(old[0], now[0])
+				fn(old[0], now[0])
 			}
 			old, now = old[1:], now[1:]
 		}

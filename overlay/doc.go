@@ -1,7 +1,11 @@
-// Package overlay holds heddle's words: nodes, networks, leases, endpoints and the signed
-// statements about them, with their validation and the check of a statement against what a
-// node trusts. It is one thing because managers and nodes mean the same by each of them.
+// Package overlay defines heddle's domain types: nodes, networks, leases, endpoints and services,
+// the signed statements about them, and the requests and responses of the API. It also validates
+// them and verifies the signatures. The API client is in
+// [github.com/heddle-net/heddle/overlay/local].
 //
-// It is pure: no goroutine, clock, randomness or I/O. Time, IDs and keys arrive as arguments.
-// Every other package may import it; it imports the standard library and package immutable alone.
+// The package is pure: it uses no goroutines, clock, randomness or I/O, and takes times, IDs and
+// keys as arguments. It imports only the standard library and package immutable, so any other
+// package may import it.
+//
+// In comments, "level N" is the feature level that introduced a field; see [Level].
 package overlay

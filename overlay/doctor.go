@@ -1,41 +1,41 @@
 package overlay
 
-// Diagnosis is what `heddle doctor` shows of a node.
+// Diagnosis is the result of `heddle doctor` for one node.
 type Diagnosis struct {
 	Name     string
 	Version  string
-	Member   bool              // of a cluster
-	Drift    []DriftRow        // what is not as wanted in the kernel at this moment
-	Repaired map[string]uint64 // objects that others had changed, by kind, since the daemon's start
+	Member   bool              // the node is in a cluster
+	Drift    []DriftRow        // current differences from the desired kernel state
+	Repaired map[string]uint64 // objects repaired since the daemon started, by kind
 	Findings []Finding
 }
 
-// DriftRow is one difference between the kernel and what is wanted.
+// DriftRow is one difference between the kernel's observed and desired state.
 type DriftRow struct {
 	What  string // the kind of object
-	Where string // namespace and link
-	Found string // "missing", "not wanted", or how it is
-	Do    string // what heddle does about it
+	Where string // namespace and interface
+	Found string // "missing", "not wanted", or the observed value
+	Do    string // the corrective action
 }
 
-// Verdict is how bad a finding is.
+// Verdict is the severity of a finding.
 type Verdict string
 
 const (
 	Good    Verdict = "ok"
-	Warning Verdict = "warning" // works, but worse than it could, or not for long
+	Warning Verdict = "warning" // degraded, or about to fail
 	Problem Verdict = "problem" // something does not work
 )
 
-// Finding is what was found of one thing that doctor looks at.
+// Finding is the result of one diagnostic check.
 type Finding struct {
 	Name    string
 	Verdict Verdict
 	Found   string
-	Mend    string `json:",omitempty"` // what to type, and where that is not this node
+	Mend    string `json:",omitempty"` // suggested command, and the node to run it on if not this one
 }
 
-// Count is the number of findings with a verdict.
+// Count returns the number of findings with verdict v.
 func (d Diagnosis) Count(v Verdict) (n int) {
 	for _, f := range d.Findings {
 		if f.Verdict == v {

@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// Endpoint is a row of `endpoint ls`: one workload's place in one network. Interface and
-// Namespace are known on the endpoint's own node alone.
+// Endpoint is one workload's attachment to one network, as listed by `heddle endpoint ls`.
+// Interface and Namespace are set only on the endpoint's own node.
 type Endpoint struct {
 	ID          EndpointID        `json:"ID"`
 	Name        string            `json:"Name"`
@@ -15,7 +15,7 @@ type Endpoint struct {
 	NodeName    string            `json:"Node"`
 	NetworkID   NetworkID         `json:"NetworkID"`
 	NetworkName string            `json:"Network"`
-	Driver      string            `json:"Driver,omitempty"` // the network's, and its scope
+	Driver      string            `json:"Driver,omitempty"` // Driver and Scope are the network's
 	Scope       string            `json:"Scope,omitempty"`
 	IPv4        netip.Prefix      `json:"IPv4,omitzero"`
 	IPv6        netip.Prefix      `json:"IPv6,omitzero"`
@@ -26,16 +26,17 @@ type Endpoint struct {
 	Aliases     []string          `json:"Aliases,omitempty"`
 	Service     string            `json:"Service,omitempty"`
 	Health      string            `json:"Health,omitempty"`
-	Publish     []Publish         `json:"Publish,omitempty"` // on its own node alone
+	Publish     []Publish         `json:"Publish,omitempty"` // set only on its own node
 	Labels      map[string]string `json:"Labels,omitempty"`
-	// beside its own addresses; on its own node alone
+	// Allow lists additional addresses that it may use. It is set only on the endpoint's own node.
 	Allow     Allowance    `json:"Allow,omitzero"`
-	Container ContainerRef `json:"Container,omitzero"` // that it follows; on its own node alone
-	// a virtual machine: Interface is its tap, and Namespace is "vm:NAME"; on its own node alone
+	Container ContainerRef `json:"Container,omitzero"` // set only on its own node
+	// VM is set for a virtual machine, and only on the endpoint's own node. Interface is then the
+	// tap device, and Namespace is "vm:NAME".
 	VM bool `json:"VM,omitempty"`
 }
 
-// Addresses are those that it has, IPv4 first.
+// Addresses returns the endpoint's addresses, IPv4 first.
 func (e Endpoint) Addresses() (all []netip.Prefix) {
 	for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {
 		if p.IsValid() {
@@ -45,20 +46,21 @@ func (e Endpoint) Addresses() (all []netip.Prefix) {
 	return all
 }
 
-// ContainerRef is a container of an engine on the node.
+// ContainerRef identifies a container of a container engine on the node.
 type ContainerRef struct {
-	Engine string `json:"engine,omitempty"` // its socket
-	ID     string `json:"id"`               // or name, where it is asked for
+	Engine string `json:"engine,omitempty"` // the engine's socket
+	ID     string `json:"id"`               // a request may use the name instead
 }
 
-// Description is what a workload is called and behind, once that is known of one that stands.
+// Description holds the names, labels and services of a workload that become known only after it is
+// attached.
 type Description struct {
 	Name      string
-	Container string                   // its ID: what follows it may have the name, too
-	Endpoints map[EndpointID]Described // all that the workload has on the node
+	Container string                   // container ID; the workload that tracks it may share the name
+	Endpoints map[EndpointID]Described // all of the workload's endpoints on the node
 }
 
-// Described is what is said of one endpoint of a workload.
+// Described is the part of a Description that applies to one endpoint.
 type Described struct {
 	Aliases []string
 	Labels  map[string]string
@@ -85,7 +87,7 @@ func (d Described) validate() error {
 		}
 	}
 	if len(d.Aliases) > MaxAliases {
-		return Errorf(Invalid, "%d aliases are too many; use at most %d", len(d.Aliases),
+		return Errorf(Invalid, "too many aliases (%d); use at most %d", len(d.Aliases),
 			MaxAliases)
 	}
 	if d.Service != "" {
@@ -96,132 +98,138 @@ func (d Described) validate() error {
 	return validateLabels(d.Labels)
 }
 
-// MaxAliases bounds the further names of an endpoint.
+// MaxAliases is the maximum number of aliases of an endpoint.
 const MaxAliases = 32
 
-// EndpointState is where an endpoint is in its life.
+// EndpointState is the lifecycle state of an endpoint.
 type EndpointState string
 
 const (
-	EndpointPending EndpointState = "pending" // asked for, not yet answered
-	EndpointReady   EndpointState = "ready"   // in the kernel, and told to the participants
-	// its namespace is gone; the address is kept for the name
+	EndpointPending EndpointState = "pending" // the attach is in progress
+	EndpointReady   EndpointState = "ready"   // programmed in the kernel and published
+	// EndpointLost means that the namespace is gone. The addresses stay reserved for the name.
 	EndpointLost   EndpointState = "lost"
-	EndpointFailed EndpointState = "failed" // the kernel refuses something it needs; retried
+	EndpointFailed EndpointState = "failed" // a kernel operation failed and is being retried
 )
 
-// AttachRequest asks for an endpoint. A repeated request for the same workload and network returns
-// the endpoint there is, if all that it names but Allow is as that has it, and is refused else.
+// AttachRequest attaches a workload to a network. Repeating a request for the same workload and
+// network returns the existing endpoint if every field that is set, except Allow, matches it.
+// Otherwise the request fails.
 type AttachRequest struct {
 	Name    string            `json:"name"`
-	Network string            `json:"network"` // name, ID or prefix
+	Network string            `json:"network"` // name, ID or ID prefix
 	IP      netip.Addr        `json:"ip,omitzero"`
 	IP6     netip.Addr        `json:"ip6,omitzero"`
 	MAC     MAC               `json:"mac,omitzero"`
 	Aliases []string          `json:"aliases,omitempty"`
 	Service string            `json:"service,omitempty"`
 	Labels  map[string]string `json:"labels,omitempty"`
-	IfName  string            `json:"ifname,omitempty"` // "" is the first free eth0, eth1, …
-	// an engine counts eth0, eth1, … there without looking: the default is heddle0, heddle1, …
+	IfName  string            `json:"ifname,omitempty"` // default: first free of eth0, eth1, …
+	// BesideEngine is set if a container engine assigns eth0, eth1, … in the namespace without
+	// checking for conflicts. The default names are then heddle0, heddle1, …
 	BesideEngine bool `json:"-"`
-	// path of a namespace; without any target, where the workload is already, else
-	// /run/netns/NAME is made
+	// Netns is the path of a network namespace. If the request has no target, the workload's
+	// current namespace is used, or else /run/netns/NAME is created.
 	Netns string `json:"netns,omitempty"`
-	PID   int    `json:"pid,omitempty"` // the namespace of a process
-	// a process whose end detaches the workload; 0 is none
+	PID   int    `json:"pid,omitempty"` // use this process's network namespace
+	// Session is the PID of a process whose exit detaches the workload, or 0 for none.
 	Session int  `json:"session,omitempty"`
-	Host    bool `json:"host,omitempty"` // the host itself is the workload
-	// where the workload is already, which must be somewhere
+	Host    bool `json:"host,omitempty"` // attach the host itself
+	// Connect uses the workload's current namespace. The workload must already be attached.
 	Connect bool `json:"connect,omitempty"`
-	// path of a namespace that is made later: whoever makes it takes the interface from
-	// the host into it
+	// Sandbox is the path of a namespace that does not exist yet. Its creator moves the interface
+	// from the host into it.
 	Sandbox string `json:"-"`
 
-	// Container is the workload: it is attached again, with the same addresses, each time it
-	// starts, and detached when it is removed. Without a name the workload has the container's.
+	// Container attaches a container. It is reattached with the same addresses each time it starts,
+	// and detached when it is removed. Name defaults to the container's name.
 	Container ContainerRef `json:"container,omitzero"`
 
-	// Tap makes the workload a virtual machine. One of its name on another node is taken over.
+	// Tap attaches a virtual machine. A VM of the same name on another node is migrated to this
+	// one.
 	Tap Tap `json:"tap,omitzero"`
 
-	// GwPriority chooses among the networks of a workload: the default route goes through the one
-	// with the highest, of several with the same through the one whose name is first.
+	// GwPriority selects the network that provides the workload's default route. The highest
+	// priority wins, and ties are broken by network name.
 	GwPriority int `json:"gwPriority,omitempty"`
 
-	Publish []Publish `json:"publish,omitempty"` // ports of this host that lead to the workload
-	// the caller listens at those ports to keep them free, as Podman does: that is no conflict
+	Publish []Publish `json:"publish,omitempty"` // host ports that forward to the workload
+	// PortsReserved is set if the caller holds the published ports open to reserve them, as Podman
+	// does. They are then not treated as conflicts.
 	PortsReserved bool `json:"portsReserved,omitempty"`
-	// of what its network allows; a repeated request replaces what was allowed before
+	// Allow is a subset of the network's allowance. A repeated request replaces it.
 	Allow Allowance `json:"allow,omitzero"`
-	// of this endpoint alone; a command runs as this node's root
+	// Health is a health check for this endpoint only. A command runs as root on this node.
 	Health Health `json:"health,omitzero"`
 }
 
-// RouteRank orders the default routes of a workload that is in several networks, and the networks
-// in which its questions for names are answered.
+// RouteRank orders the networks of a workload, both for its default routes and for resolving its
+// DNS queries.
 type RouteRank struct {
 	Priority int
-	Network  string // its name
+	Network  string // network name
 	Endpoint EndpointID
 }
 
-// Compare is negative where r comes first: the highest priority does, then the first
-// network by name.
+// Compare returns a negative number if r ranks before o. Higher priorities come first, and ties are
+// broken by network name.
 func (r RouteRank) Compare(o RouteRank) int {
 	return cmp.Or(cmp.Compare(o.Priority, r.Priority), cmp.Compare(r.Network, o.Network),
 		cmp.Compare(r.Endpoint, o.Endpoint))
 }
 
-// MaxGrace bounds the grace of a DetachRequest.
+// MaxGrace is the longest grace period of a DetachRequest.
 const MaxGrace = 10 * time.Minute
 
-// DetachRequest takes a workload off one network, or off all with Network "".
+// DetachRequest detaches a workload from one network, or from all if Network is empty.
 type DetachRequest struct {
 	Name    string `json:"name"`
-	Network string `json:"network,omitempty"` // name, ID or the beginning of an ID
+	Network string `json:"network,omitempty"` // name, ID or ID prefix
 
-	// Grace is how long connections may last, once all others send a service's endpoint nothing
-	// new; without connections it goes at once. Nil is 10 s.
+	// Grace is how long a backend's connections may drain after the other nodes have stopped
+	// sending it new ones. An endpoint without connections is detached immediately. The default is
+	// 10 s.
 	Grace *time.Duration `json:"grace,omitempty"`
 }
 
-// Validate checks the grace.
+// Validate checks the grace period.
 func (r DetachRequest) Validate() error {
 	if r.Grace != nil && (*r.Grace < 0 || *r.Grace > MaxGrace) {
-		return Errorf(Invalid, "--grace %s is out of range; use 0 to %s", *r.Grace, MaxGrace)
+		return Errorf(Invalid, "invalid --grace %s: must be between 0 and %s", *r.Grace, MaxGrace)
 	}
 	return nil
 }
 
-// DetachReply answers a detach that is done.
+// DetachReply is the response to a completed detach.
 type DetachReply struct {
-	// participants that have not acknowledged in time that it leaves
+	// Silent lists the participants that did not acknowledge the detach in time.
 	Silent []string `json:"silent,omitempty"`
 }
 
-// AttachReply answers an attach that stands: the interface is up and its addresses usable.
+// AttachReply is the response to a completed attach. The interface is up and its addresses are
+// usable.
 type AttachReply struct {
 	Endpoint Endpoint `json:"endpoint"`
-	Silent   []string `json:"silent,omitempty"` // participants that have not acknowledged in time
-	// what stands in the workload's way on this host, each with what to type
+	Silent   []string `json:"silent,omitempty"` // participants that did not acknowledge in time
+	// Warnings lists problems on this host that affect the workload, each with a suggested command.
 	Warnings []string `json:"warnings,omitempty"`
-	// the node from which a virtual machine was taken over
+	// MovedFrom is the node that a virtual machine was migrated from.
 	MovedFrom string   `json:"movedFrom,omitempty"`
 	Settings  Settings `json:"settings,omitzero"`
-	// the node knows no service of the requested name in the network
+	// UnknownService is set if the node knows no service with the requested name in the network.
 	UnknownService bool `json:"unknownService,omitempty"`
 }
 
-// Settings are what a workload has in a network beside its addresses, for container runtimes,
-// which report them and write the resolv.conf themselves.
+// Settings is a workload's routing and DNS configuration in a network. It is meant for container
+// runtimes, which report it and write resolv.conf themselves.
 type Settings struct {
-	Gateways     []netip.Addr `json:"gateways,omitempty"`     // at most one of each family
-	DefaultRoute bool         `json:"defaultRoute,omitempty"` // one leads through the network
+	Gateways     []netip.Addr `json:"gateways,omitempty"`     // at most one per address family
+	DefaultRoute bool         `json:"defaultRoute,omitempty"` // the network provides a default route
 	Nameservers  []netip.Addr `json:"nameservers,omitempty"`
 	Search       []string     `json:"search,omitempty"`
 }
 
-// Gateway is the one for an address of the workload, or the zero Addr.
+// Gateway returns the gateway in the same address family as of, or the zero Addr.
 func (s Settings) Gateway(of netip.Addr) netip.Addr {
 	for _, g := range s.Gateways {
 		if g.Is4() == of.Is4() {
@@ -231,7 +239,7 @@ func (s Settings) Gateway(of netip.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// Validate checks what can be checked without the network.
+// Validate runs the checks that do not depend on the network.
 func (r AttachRequest) Validate() error {
 	if r.Name != "" || r.Container.ID == "" {
 		if err := ValidateName("workload", r.Name); err != nil {
@@ -239,7 +247,7 @@ func (r AttachRequest) Validate() error {
 		}
 	}
 	if r.Network == "" {
-		return Errorf(Invalid, "attach %q to which network? add --network N",
+		return Errorf(Invalid, "no network specified for workload %q; add --network NETWORK",
 			cmp.Or(r.Name, r.Container.ID))
 	}
 	if err := (Described{r.Aliases, r.Labels, r.Service}).validate(); err != nil {
@@ -247,33 +255,33 @@ func (r AttachRequest) Validate() error {
 	}
 	switch {
 	case r.Netns != "" && r.PID != 0:
-		return Errorf(Invalid, "--netns and --pid both name a namespace; use one of them")
+		return Errorf(Invalid, "cannot use --netns and --pid together")
 	case r.Host && (r.Netns != "" || r.PID != 0),
 		r.Connect && (r.Host || r.Netns != "" || r.PID != 0):
 		return Errorf(Invalid,
-			"--host, --netns and --pid each say where the workload is; use one of them")
+			"conflicting attach targets; use only one of --host, --netns and --pid")
 	case r.Container.Engine == "" && r.Container.ID != "" &&
 		(r.Host || r.Netns != "" || r.PID != 0 || r.Session != 0 || r.Connect):
 		return Errorf(Invalid,
-			"--container says where the workload is; leave out --host, --netns and --pid")
+			"cannot use --container with --host, --netns or --pid")
 	case r.PID < 0:
-		return Errorf(Invalid, "--pid %d is no process", r.PID)
+		return Errorf(Invalid, "invalid --pid %d: must be a process ID", r.PID)
 	case r.IP.IsValid() && !r.IP.Is4():
-		return Errorf(Invalid, "--ip %s is not IPv4; use --ip6 for it", r.IP)
+		return Errorf(Invalid, "invalid --ip %s: not an IPv4 address; use --ip6", r.IP)
 	case r.IP6.IsValid() && !r.IP6.Is6():
-		return Errorf(Invalid, "--ip6 %s is not IPv6; use --ip for it", r.IP6)
+		return Errorf(Invalid, "invalid --ip6 %s: not an IPv6 address; use --ip", r.IP6)
 	case !r.MAC.IsZero() && !r.MAC.IsUnicast():
 		return Errorf(Invalid,
-			"--mac %s is a group address; clear the lowest bit of its first byte", r.MAC)
+			"invalid --mac %s: it is a multicast address; clear the lowest bit of the first byte", r.MAC)
 	case len(r.IfName) > 15 || !ifNameOK(r.IfName):
-		return Errorf(Invalid, "--ifname %q is no interface name; use at most 15 letters, digits, '_', '.' and '-'", r.IfName)
+		return Errorf(Invalid, "invalid --ifname %q: use at most 15 letters, digits, '_', '.' and '-'", r.IfName)
 	}
 	if r.Health.Kind != "" {
 		if err := r.Health.ValidateHealth(); err != nil {
 			return err
 		}
 		if r.Health.Kind != HealthCmd && r.Health.Port == 0 && r.Service == "" {
-			return Errorf(Invalid, "%s is to be probed at which port? add --health-port", r.Name)
+			return Errorf(Invalid, "no health check port for workload %s; add --health-port", r.Name)
 		}
 	}
 	if err := cmp.Or(r.validateTap(), r.Allow.Validate()); err != nil {

@@ -6,27 +6,27 @@ import (
 	"strings"
 )
 
-// Kind sorts errors by what the caller can do about them. It travels in API answers, so
-// the values are part of the wire format.
+// Kind classifies errors by what the caller can do about them. It is sent in API responses, so the
+// values are part of the wire format.
 type Kind string
 
 const (
-	Invalid  Kind = "invalid"   // the request is malformed; the same request always fails
-	NotFound Kind = "not-found" // the thing named does not exist
-	Exists   Kind = "exists"    // the name or address is taken
-	InUse    Kind = "in-use"    // the thing can't go while others hold it
-	// the caller may not do this, or a token, key or signature is wrong
+	Invalid  Kind = "invalid"   // the request is malformed; a retry cannot succeed
+	NotFound Kind = "not-found" // the object does not exist
+	Exists   Kind = "exists"    // the name or address is already taken
+	InUse    Kind = "in-use"    // the object is still used by others
+	// Denied means that the caller lacks permission, or that a token, key or signature is invalid.
 	Denied      Kind = "denied"
 	Exhausted   Kind = "exhausted"   // no address, VNI or lease is left
-	Unavailable Kind = "unavailable" // nobody who could answer can be reached now; a retry may help
-	NotMember   Kind = "not-member"  // this node is in no cluster
-	Unsupported Kind = "unsupported" // this kernel or this version can't do it
-	Unread      Kind = "unread"      // a format version that this build does not read
-	Internal    Kind = "internal"    // a defect or a failing disk or kernel
+	Unavailable Kind = "unavailable" // a required node is unreachable; a retry may succeed
+	NotMember   Kind = "not-member"  // this node is not in a cluster
+	Unsupported Kind = "unsupported" // the kernel or heddle version lacks a feature
+	Unread      Kind = "unread"      // this build cannot read the format version
+	Internal    Kind = "internal"    // a bug, or a disk or kernel failure
 )
 
-// Error is an error that a user may see: one line that says what happened, to what, and
-// what to do next.
+// Error is a user-facing error. Its message is one line that names the failure, the object and the
+// remedy.
 type Error struct {
 	Kind Kind   `json:"kind"`
 	Msg  string `json:"error"`
@@ -36,13 +36,13 @@ type Error struct {
 func (e *Error) Error() string { return e.Msg }
 func (e *Error) Unwrap() error { return e.Err }
 
-// Errorf makes an Error of the kind. A %w in the format keeps the cause.
+// Errorf returns an [Error] of kind k. A %w in the format preserves the cause.
 func Errorf(k Kind, format string, args ...any) error {
 	err := fmt.Errorf(format, args...)
 	return &Error{Kind: k, Msg: err.Error(), Err: errors.Unwrap(err)}
 }
 
-// KindOf is the kind of the first Error in err's chain, or Internal.
+// KindOf returns the kind of the first [Error] in err's chain, or Internal if there is none.
 func KindOf(err error) Kind {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Kind
@@ -50,7 +50,7 @@ func KindOf(err error) Kind {
 	return Internal
 }
 
-// Several lists names for a sentence: all of a few, the first of many.
+// Several joins names for use in a message, truncating a long list.
 func Several(names []string) string {
 	const most = 6
 	if len(names) > most {

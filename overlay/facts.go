@@ -8,53 +8,52 @@ import (
 	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
-// Facts are what the managers have agreed on, as one node may see it, at one revision:
-// every node row and removal, and the rows and leases of the networks in which this node
-// has a lease. A Facts value is never changed after it was published; Delta.Apply makes a
-// new one.
+// ClusterState is one node's view of the state that the managers replicate, at one revision. It has
+// all nodes and removals, and the networks in which this node has a lease, with their leases. It is
+// immutable once published; [Delta.Apply] returns a new value.
 type Facts struct {
 	V        int    `json:"v"`
-	Revision uint64 `json:"revision"` // Raft index of the newest change in it
-	// Digest is of all that the managers have told up to that revision: it tells this history from
-	// another one with the same numbers. Level 7.
+	Revision uint64 `json:"revision"` // Raft index of the latest change
+	// Digest covers all changes up to Revision. It distinguishes histories that have the same
+	// revision numbers. Level 7.
 	Digest string `json:"digest,omitempty"`
-	// Own counts the changes of the networks among these that are this node's own, which no manager
-	// knows of. It stays on the node.
+	// Own counts the changes to the node-local networks in this state, which the managers do not
+	// know about. It is never sent to another node.
 	Own uint64 `json:"-"`
 	Place
-	// Level is the cluster's feature level. Managers that said nothing of it have the first, and
-	// facts without it may lack what their reader did not know: they are fetched anew, whole.
+	// Level is the cluster's feature level. Managers that omit it are at level 1. A state without
+	// it may lack fields that its reader did not know, so it is fetched again in full.
 	Level int `json:"level,omitempty"`
-	// Reads is the feature level of the build that took them in, which has left out what it did not
-	// know. Managers say nothing of it, nor did builds before the fourth level.
+	// Reads is the feature level of the build that decoded this state, which dropped any fields
+	// that it did not know. Managers and builds before level 4 do not set it.
 	Reads  int       `json:"reads,omitempty"`
 	Params Params    `json:"params"`
-	CA     []byte    `json:"ca"` // the CA's certificate, DER
+	CA     []byte    `json:"ca"` // CA certificate, in DER
 	CAKey  []byte    `json:"caKey"`
 	Ring   []RingKey `json:"ring"`
-	// Made is when the keys were made; level 7.
+	// Made holds the creation times of the keys. Level 7.
 	Made KeyTimes `json:"made,omitzero"`
-	// AES-256; the first encrypts, all decrypt
+	// GossipKeys are AES-256 keys. The first one encrypts, and all of them decrypt.
 	GossipKeys [][]byte                          `json:"gossipKeys"`
 	Nodes      map[NodeID]Node                   `json:"nodes"`
 	Removals   map[NodeID]Signed                 `json:"removals"`
 	Networks   immutable.Map[NetworkID, Network] `json:"networks"`
 	Leases     map[NetworkID]map[NodeID]Signed   `json:"leases"`
-	// Services are those of the networks above, and those that are published on every node.
+	// Services has the services of Networks, and all services with an ingress port.
 	Services immutable.Map[ServiceID, Service] `json:"services,omitzero"`
-	// Catalog is every network's row, for a worker, whose Networks are not all; level 5.
+	// Catalog lists all networks. It is set on workers, where Networks is only a subset. Level 5.
 	Catalog immutable.Map[NetworkID, Network] `json:"catalog,omitzero"`
-	// Floating are the floating addresses, sorted; level 9.
+	// Floating lists the floating IPs in sorted order. Level 9.
 	Floating []FloatingAddress `json:"floating,omitempty"`
 	// Checkpoint is a signed [Checkpoint]; level 10.
 	Checkpoint Signed `json:"checkpoint,omitzero"`
 }
 
-// All are the cluster's networks, whoever takes part in them. Managers below level 5 tell a worker
-// of its own alone.
+// All returns all networks of the cluster, including those in which this node does not participate.
+// Managers below level 5 send a worker only the networks in which it does.
 func (f *Facts) All() iter.Seq2[NetworkID, Network] { return f.all().All() }
 
-// Network is one of All.
+// Network looks up a network among those that All returns.
 func (f *Facts) Network(id NetworkID) (Network, bool) { return f.all().Get(id) }
 
 func (f *Facts) all() immutable.Map[NetworkID, Network] {
@@ -64,16 +63,16 @@ func (f *Facts) all() immutable.Map[NetworkID, Network] {
 	return f.Networks
 }
 
-// Delta is the difference between two Facts. Rows replace rows of the same key; Gone lists
-// take rows away, a network before rows of it come.
+// Delta is the difference between two cluster states. Each row replaces the row with the same key,
+// and the Gone fields list rows to delete. A network is deleted before new rows for it are added.
 type Delta struct {
 	V          int               `json:"v"`
 	Revision   uint64            `json:"revision"`
 	Digest     string            `json:"digest,omitempty"`
-	Full       *Facts            `json:"full,omitempty"` // the whole state instead of a difference
+	Full       *Facts            `json:"full,omitempty"` // if set, replaces the whole state
 	Level      int               `json:"level,omitempty"`
 	Params     *Params           `json:"params,omitempty"`
-	CA         []byte            `json:"ca,omitempty"` // with CAKey and Made, when keys changed
+	CA         []byte            `json:"ca,omitempty"` // sent with CAKey and Made when keys change
 	CAKey      []byte            `json:"caKey,omitempty"`
 	Made       KeyTimes          `json:"made,omitzero"`
 	Ring       []RingKey         `json:"ring,omitempty"`
@@ -85,22 +84,22 @@ type Delta struct {
 	Services   []Service         `json:"services,omitempty"`
 	GoneServs  []ServiceID       `json:"goneServices,omitempty"`
 	GoneNodes  []NodeID          `json:"goneNodes,omitempty"`
-	GoneNets   []NetworkID       `json:"goneNetworks,omitempty"` // with all their leases
-	GoneLeases []LeaseRow        `json:"goneLeases,omitempty"`   // Signed is empty
+	GoneNets   []NetworkID       `json:"goneNetworks,omitempty"` // their leases are deleted too
+	GoneLeases []LeaseRow        `json:"goneLeases,omitempty"`   // Lease is empty
 	Catalog    []Network         `json:"catalog,omitempty"`
 	GoneCat    []NetworkID       `json:"goneCatalog,omitempty"`
-	Floating   []FloatingAddress `json:"floating,omitzero"`   // all, if they changed; else nil
-	Checkpoint Signed            `json:"checkpoint,omitzero"` // if it changed
+	Floating   []FloatingAddress `json:"floating,omitzero"`   // the full list, or nil if unchanged
+	Checkpoint Signed            `json:"checkpoint,omitzero"` // set only if it changed
 }
 
-// LeaseRow is a signed lease with the key it is stored under.
+// LeaseRow is a signed lease with its network and node.
 type LeaseRow struct {
 	Network NetworkID `json:"network"`
 	Node    NodeID    `json:"node"`
 	Lease   Signed    `json:"lease,omitzero"`
 }
 
-// Apply makes the Facts that follow f. Applying a delta twice is harmless.
+// Apply returns the state that results from applying d to f. It is idempotent.
 func (d Delta) Apply(f *Facts) *Facts {
 	if d.Full != nil {
 		return d.Full
@@ -120,7 +119,7 @@ func (d Delta) Apply(f *Facts) *Facts {
 		n.Level = d.Level
 	}
 	if d.Floating != nil {
-		n.Floating = append([]FloatingAddress(nil), d.Floating...) // none is nil
+		n.Floating = append([]FloatingAddress(nil), d.Floating...) // an empty list becomes nil
 	}
 	if d.Params != nil {
 		n.Params = *d.Params
@@ -128,7 +127,7 @@ func (d Delta) Apply(f *Facts) *Facts {
 	if d.Checkpoint.Body != nil {
 		n.Checkpoint = d.Checkpoint
 	}
-	n.Nodes = changed(f.Nodes, d.Nodes, func(r Node) NodeID { return r.ID }, d.GoneNodes)
+	n.Nodes = withRows(f.Nodes, d.Nodes, func(r Node) NodeID { return r.ID }, d.GoneNodes)
 	if len(d.Removals) > 0 {
 		n.Removals = cloned(f.Removals)
 		maps.Copy(n.Removals, d.Removals)
@@ -144,13 +143,13 @@ func (d Delta) Apply(f *Facts) *Facts {
 	return &n
 }
 
-// leases is the leases after the delta. A network without a lease has no entry.
+// leases returns old with the delta applied. A network without leases has no entry.
 func (d Delta) leases(old map[NetworkID]map[NodeID]Signed) map[NetworkID]map[NodeID]Signed {
 	all := cloned(old)
 	for _, id := range d.GoneNets {
 		delete(all, id)
 	}
-	mine := map[NetworkID]bool{} // cloned already
+	mine := map[NetworkID]bool{} // inner maps that are already cloned
 	of := func(id NetworkID) map[NodeID]Signed {
 		if !mine[id] {
 			all[id], mine[id] = cloned(all[id]), true
@@ -171,9 +170,9 @@ func (d Delta) leases(old map[NetworkID]map[NodeID]Signed) map[NetworkID]map[Nod
 	return all
 }
 
-// changed is the rows of old by their keys, with others in place of some and without those that are
-// gone: old itself where nothing changes.
-func changed[K comparable, R any](old map[K]R, rows []R, key func(R) K, gone []K) map[K]R {
+// withRows returns a copy of old with the keys in gone deleted and rows inserted. It returns old
+// itself if there are no changes.
+func withRows[K comparable, R any](old map[K]R, rows []R, key func(R) K, gone []K) map[K]R {
 	if len(rows)+len(gone) == 0 {
 		return old
 	}
@@ -194,7 +193,8 @@ func cloned[K comparable, V any](m map[K]V) map[K]V {
 	return maps.Clone(m)
 }
 
-// Since is the revision at which the facts speak of a network: who keeps it counts.
+// Since returns the revision that applies to network n: Own for a node-local network, and Revision
+// otherwise.
 func (f *Facts) Since(n Network) uint64 {
 	if n.Scope() == ScopeNode {
 		return f.Own
@@ -202,7 +202,7 @@ func (f *Facts) Since(n Network) uint64 {
 	return f.Revision
 }
 
-// Trust is what the facts let this node check.
+// Trust returns the keys and membership against which this node verifies signed statements.
 func (f *Facts) Trust() Trust {
 	t := Trust{
 		Place: f.Place, CA: f.CAKey, Ring: f.Ring, Removed: make(map[NodeID]bool, len(f.Removals)),
@@ -214,13 +214,13 @@ func (f *Facts) Trust() Trust {
 	return t
 }
 
-// Removed says whether a node is out of the cluster.
+// Removed reports whether the node was removed from the cluster.
 func (f *Facts) Removed(id NodeID) bool {
 	_, out := f.Removals[id]
 	return out
 }
 
-// NodeName is what a node is called, or the beginning of its ID where that is not known.
+// NodeName returns the node's name, or its short ID if the node is unknown.
 func (f *Facts) NodeName(id NodeID) string {
 	if n, known := f.Nodes[id]; known {
 		return n.Name
@@ -228,12 +228,12 @@ func (f *Facts) NodeName(id NodeID) string {
 	return id.Short()
 }
 
-// Participants are the nodes with a lease in the network, sorted.
+// Participants returns the sorted IDs of the nodes that have a lease in the network.
 func (f *Facts) Participants(id NetworkID) []NodeID {
 	return slices.Sorted(maps.Keys(f.Leases[id]))
 }
 
-// Managers are the nodes with the manager role, sorted by ID.
+// Managers returns the nodes with the manager role, sorted by ID.
 func (f *Facts) Managers() []Node {
 	var out []Node
 	for _, id := range slices.Sorted(maps.Keys(f.Nodes)) {

@@ -5,32 +5,35 @@ import (
 	"strings"
 )
 
-// FloatingAddress is an address on the hosts' own network for which one node at a time answers.
+// FloatingAddress is a floating IP: an address on the hosts' own network that one node at a time
+// serves.
 type FloatingAddress struct {
 	Address netip.Addr `json:"address"`
-	// the link on which nodes answer for it; "": on each node the one in whose subnet it is
+	// Interface is the interface to serve the address on. If it is empty, each node uses the
+	// interface whose subnet contains the address.
 	Interface string `json:"interface,omitempty"`
-	// only nodes with all these labels hold it
+	// NodeLabels restricts the address to nodes that have all of these labels.
 	NodeLabels map[string]string `json:"nodeLabels,omitempty"`
 }
 
-// MaxFloating bounds a cluster's floating addresses: all are voted on ten times a second.
+// MaxFloating is the maximum number of floating IPs in a cluster. Each one is voted on ten times a
+// second.
 const MaxFloating = 32
 
-// Validate checks what does not depend on any host.
+// Validate runs the checks that do not depend on a host.
 func (f FloatingAddress) Validate() error {
-	const longestLink = 15 // IFNAMSIZ, less the NUL
+	const longestLink = 15 // IFNAMSIZ minus the NUL
 	odd := func(r rune) bool { return r <= ' ' || r > '~' || r == '/' || r == ':' }
 	switch a := f.Address; {
 	case !a.IsGlobalUnicast() || a.Is4In6() || a.Zone() != "":
-		return Errorf(Invalid, "%s can't be a floating address; use a free one of the hosts' own network, as 192.168.1.50", a)
+		return Errorf(Invalid, "invalid floating IP %s: use a free unicast address on the hosts' network, such as 192.168.1.50", a)
 	case len(f.Interface) > longestLink || strings.ContainsFunc(f.Interface, odd):
-		return Errorf(Invalid, "%.40q is no name of a link; `ip link` lists them", f.Interface)
+		return Errorf(Invalid, "invalid interface name %.40q; run `ip link` to list interfaces", f.Interface)
 	}
 	return validateLabels(f.NodeLabels)
 }
 
-// Selects says whether a node has the labels to hold the address.
+// Selects reports whether the node has the labels required to serve the address.
 func (f FloatingAddress) Selects(n Node) bool {
 	for k, want := range f.NodeLabels {
 		if v, has := n.Labels[k]; !has || v != want {
@@ -40,13 +43,13 @@ func (f FloatingAddress) Selects(n Node) bool {
 	return true
 }
 
-// FloatingRow is a floating address as a manager sees it. Nodes are told by their names.
+// FloatingRow is a manager's view of a floating IP. Nodes are identified by name.
 type FloatingRow struct {
 	Address    netip.Addr
 	Interface  string
 	NodeLabels map[string]string
-	Node       string            // that holds it; "": none
-	Standby    []string          // that would take it over
-	Problems   map[string]string // why nodes can't hold it, or what disturbs its holder
-	InUseBy    string            // the MAC of another machine that answers for it; "": none
+	Node       string            // the active node, or empty if there is none
+	Standby    []string          // nodes that could take over
+	Problems   map[string]string // why a node is ineligible, or what affects the active one
+	InUseBy    string            // MAC of another machine that uses the address, if any
 }

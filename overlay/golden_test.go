@@ -13,7 +13,7 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew; only for a format that was never released")
+var update = flag.Bool("update", false, "rewrite the golden files (only for formats that were never released)")
 
 func key32(name string) ed25519.PrivateKey {
 	h := sha256.Sum256([]byte(name))
@@ -95,7 +95,7 @@ func trusting(t testing.TB) Trust {
 	return Trust{Place: place, CA: pub32("ca"), Ring: []RingKey{k}, Removed: map[NodeID]bool{}}
 }
 
-// statements is one of each kind of signed statement, by the name of its golden file.
+// statements returns one signed statement of each kind, keyed by the name of its golden file.
 func statements(t testing.TB) map[string]Signed {
 	return map[string]Signed{
 		"lease-v1":       signed(t, DomainLease, "signing", lease()),
@@ -128,8 +128,8 @@ func golden(t *testing.T, name string, got []byte) []byte {
 	return want
 }
 
-// TestGoldenStatements pins the bytes of each signed statement, and that what is kept there
-// is believed. The body is on a line of its own, readable.
+// TestGoldenStatements pins the bytes of each signed statement and checks that the stored ones
+// still verify. Each file has the body on a separate line for readability.
 func TestGoldenStatements(t *testing.T) {
 	kept := map[string]Signed{}
 	for name, s := range statements(t) {

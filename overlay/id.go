@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// IDs are 128 random bits as 32 lower-case hexadecimal digits.
+// IDs are 128 random bits, written as 32 lower-case hexadecimal digits.
 type (
 	NodeID     string
 	NetworkID  string
@@ -16,7 +16,7 @@ type (
 	ServiceID  string
 )
 
-const shortID = 12 // digits shown in lists and used in kernel names, as Docker does
+const shortID = 12 // digits shown in lists and used in kernel names, as in Docker
 
 func (id NodeID) Short() string     { return short(string(id)) }
 func (id NetworkID) Short() string  { return short(string(id)) }
@@ -25,10 +25,10 @@ func (id ServiceID) Short() string  { return short(string(id)) }
 
 func short(id string) string { return id[:min(len(id), shortID)] }
 
-// NewID formats 16 random bytes, which the caller draws, as an ID.
+// NewID formats 16 random bytes, supplied by the caller, as an ID.
 func NewID[T ~string](random [16]byte) T { return T(hex.EncodeToString(random[:])) }
 
-// ValidID says whether s has the form of an ID.
+// ValidID reports whether s is a well-formed ID.
 func ValidID(s string) bool {
 	if len(s) != 32 || strings.ToLower(s) != s {
 		return false
@@ -40,7 +40,7 @@ func ValidID(s string) bool {
 // MAC is an Ethernet address. It is comparable and marshals as text.
 type MAC [6]byte
 
-// MACFrom makes a locally administered unicast address of random bits.
+// MACFrom turns random bytes into a locally administered unicast address.
 func MACFrom(random [6]byte) MAC {
 	random[0] = random[0]&^1 | 2
 	return MAC(random)
@@ -50,7 +50,7 @@ func ParseMAC(s string) (MAC, error) {
 	hw, err := net.ParseMAC(s)
 	if err != nil || len(hw) != 6 {
 		return MAC{}, Errorf(Invalid,
-			"%q is no MAC address; write six pairs like 02:42:ac:11:00:02", s)
+			"invalid MAC address %q: use the form 02:42:ac:11:00:02", s)
 	}
 	return MAC(hw), nil
 }
@@ -71,13 +71,13 @@ func (m *MAC) UnmarshalText(b []byte) error {
 
 var nameForm = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9_.-]*$`)
 
-const maxName = 63 // characters: of a label in DNS (RFC 1035)
+const maxName = 63 // maximum length of a DNS label (RFC 1035)
 
-// ValidateName checks the name of a network, workload, node or service. what is the word
-// for the thing, for the message.
+// ValidateName checks the name of a network, workload, node or service. what names the kind of
+// object in the error message.
 func ValidateName(what, name string) error {
 	if len(name) > maxName {
-		return Errorf(Invalid, "%s name %q has %d characters; use at most %d", what, name[:20]+"…",
+		return Errorf(Invalid, "invalid %s name %q: it has %d characters; use at most %d", what, name[:20]+"…",
 			len(name), maxName)
 	}
 	return validateForm(what, name)
@@ -86,18 +86,19 @@ func ValidateName(what, name string) error {
 func validateForm(what, name string) error {
 	switch {
 	case name == "":
-		return Errorf(Invalid, "a %s needs a name", what)
+		return Errorf(Invalid, "%s name is required", what)
 	case !nameForm.MatchString(name):
-		return Errorf(Invalid, "%s name %q is not valid; use letters, digits, '_', '.' and '-', and begin with a letter or digit", what, name)
+		return Errorf(Invalid, "invalid %s name %q: use letters, digits, '_', '.' and '-', and start with a letter or digit", what, name)
 	}
 	return nil
 }
 
-// OwnPrefix begins the names of the namespaces, links and tables that heddle makes for itself.
+// OwnPrefix is the prefix of the names of the namespaces, interfaces and tables that heddle creates
+// for itself.
 const OwnPrefix = "heddle-"
 
-// Find resolves ref among things that have an ID and a name: a name first, then an ID, then
-// a unique prefix of an ID. what is the word for the thing, for the message.
+// Find returns the object whose name or ID is ref, or else the only one whose ID starts with ref.
+// what names the kind of object in error messages.
 func Find[T any](what, ref string, things []T, key func(T) (id, name string)) (T, error) {
 	var zero T
 	var hits []T
@@ -114,10 +115,10 @@ func Find[T any](what, ref string, things []T, key func(T) (id, name string)) (T
 	case 1:
 		return hits[0], nil
 	case 0:
-		return zero, Errorf(NotFound, "there is no %s %q; `heddle %s ls` lists what there is", what,
+		return zero, Errorf(NotFound, "%s %q not found; run `heddle %s ls` to list them", what,
 			ref, what)
 	}
-	return zero, Errorf(Invalid, "%q is the beginning of %d %s IDs; write more of it", ref,
+	return zero, Errorf(Invalid, "ambiguous ID prefix %q: it matches %d %ss; use a longer prefix", ref,
 		len(hits), what)
 }
 

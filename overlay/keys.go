@@ -6,38 +6,38 @@ import (
 	"time"
 )
 
-// KeyTimes are when a cluster's keys were made, in Unix seconds.
+// KeyTimes holds the creation times of a cluster's keys, in Unix seconds.
 type KeyTimes struct {
 	CA      int64 `json:"ca"`
 	Signing int64 `json:"signing"`
 	Gossip  int64 `json:"gossip"`
 }
 
-// Kinds of a cluster's keys, for people.
+// Display names of a cluster's keys.
 const (
 	KeyCA      = "CA"          // signs the nodes' certificates
-	KeySigning = "signing key" // signs the managers' word: leases, identities, removals
-	KeyGossip  = "gossip key"  // encrypts what nodes tell each other
+	KeySigning = "signing key" // signs leases, identities and removals
+	KeyGossip  = "gossip key"  // encrypts gossip
 )
 
-// KeysLevel is the feature level from which on nodes follow a new CA, and a new signing key.
+// KeysLevel is the feature level that added rotation of the CA and the signing key.
 const KeysLevel = 7
 
-// defaultKeyLife is after what time signing and gossip keys are replaced unless the cluster is told
-// otherwise. The CA stays: a backup from before is of less use, and tokens name it.
+// defaultKeyLife is the default rotation interval of the signing and gossip keys. The CA is not
+// rotated by default, because that makes earlier backups less useful and join tokens refer to it.
 const defaultKeyLife = 90 * 24 * time.Hour
 
-// Cycle is after what time keys are replaced by themselves. Zero is the default, and Never never.
+// Cycle is the interval of automatic key rotation. Zero selects the default.
 type Cycle time.Duration
 
 const (
-	// Never is a cycle without an end.
+	// Never disables automatic rotation.
 	Never Cycle = -1
-	// MinCycle is the shortest one: a change of all keys must have ended long before the next.
+	// MinCycle is the shortest interval. One rotation has to finish long before the next starts.
 	MinCycle = Cycle(time.Hour)
 )
 
-// ParseCycle reads a cycle as people write it: "90d", "12h", or "never".
+// ParseCycle parses an interval such as "90d", "12h" or "never". option names the flag in errors.
 func ParseCycle(option, s string) (Cycle, error) {
 	if s == "never" || s == "0" {
 		return Never, nil
@@ -51,13 +51,13 @@ func ParseCycle(option, s string) (Cycle, error) {
 	if c := Cycle(d); err == nil && c > 0 {
 		return c, c.Validate()
 	}
-	return 0, Errorf(Invalid, "%s %q is no time; write it as 90d or 12h, or never", option, s)
+	return 0, Errorf(Invalid, "invalid %s %q: use a duration such as 90d or 12h, or never", option, s)
 }
 
-// Validate refuses a cycle that is too short.
+// Validate rejects an interval that is too short.
 func (c Cycle) Validate() error {
 	if c != 0 && c != Never && c < MinCycle {
-		return Errorf(Invalid, "keys can't be replaced every %s; use 1h or more, or never",
+		return Errorf(Invalid, "key rotation interval %s is too short; use 1h or more, or never",
 			time.Duration(c))
 	}
 	return nil
@@ -75,17 +75,18 @@ func (c Cycle) String() string {
 	}
 }
 
-// KeyRow is one of a cluster's keys, as lists show it.
+// KeyRow describes one of a cluster's keys.
 type KeyRow struct {
 	Key  string // KeyCA, KeySigning or KeyGossip
 	Made time.Time
-	Due  time.Time `json:",omitzero"` // to be replaced by itself; zero: never
-	// while it is being replaced: nodes that lack what they need for it to go on
+	Due  time.Time `json:",omitzero"` // next automatic rotation; zero for never
+	// Replacing is set during a rotation. Waits then lists the nodes that the rotation is waiting
+	// for.
 	Replacing bool     `json:",omitempty"`
 	Waits     []string `json:",omitempty"`
 }
 
-// Keys are a cluster's keys by when they were made.
+// Keys returns the cluster's keys with their creation and next rotation times.
 func (p Params) Keys(made KeyTimes) []KeyRow {
 	cycle := p.RotateKeys
 	if cycle == 0 {
@@ -104,7 +105,7 @@ func (p Params) Keys(made KeyTimes) []KeyRow {
 	}
 }
 
-// KeyChange asks for new keys of the cluster: a CA, or signing and gossip keys.
+// KeyChange requests a rotation of the CA, or of the signing and gossip keys.
 type KeyChange struct {
 	CA   bool `json:"ca,omitempty"`
 	Keys bool `json:"keys,omitempty"`

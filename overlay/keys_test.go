@@ -15,17 +15,16 @@ func TestParseCycle(t *testing.T) {
 	} {
 		got, err := ParseCycle("--rotate-keys", in)
 		if got != want && err == nil || (err == nil) == (want == 0) {
-			t.Errorf("%q is %v (%v), want %v", in, got, err, want)
+			t.Errorf("ParseCycle(%q) = %v, %v; want %v", in, got, err, want)
 		}
 		if again, err := ParseCycle("", got.String()); want != 0 && (again != got || err != nil) {
-			t.Errorf("%q is written as %s, and read as %v", in, got, again)
+			t.Errorf("%q is formatted as %s, which parses as %v", in, got, again)
 		}
 	}
 }
 
-// The signing key and the gossip key are replaced every 90 days, and the CA never, until somebody
-// says otherwise.
-func TestKeysAreDue(t *testing.T) {
+// By default, the signing and gossip keys are rotated every 90 days, and the CA never is.
+func TestKeyRotationDueTimes(t *testing.T) {
 	made := KeyTimes{CA: 1000, Signing: 2000, Gossip: 3000}
 	due := func(p Params, i int) int64 {
 		if at := p.Keys(made)[i].Due; !at.IsZero() {
@@ -39,7 +38,7 @@ func TestKeysAreDue(t *testing.T) {
 		want [3]int64
 	}{
 		"by default": {Params{}, [3]int64{0, 2000 + 90*day, 3000 + 90*day}},
-		"as told": {
+		"configured": {
 			Params{RotateKeys: MinCycle, RotateCA: Cycle(time.Hour * 24)},
 			[3]int64{1000 + day, 2000 + 3600, 3000 + 3600},
 		},

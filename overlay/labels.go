@@ -2,12 +2,12 @@ package overlay
 
 import "maps"
 
-// MaxLabels bounds the labels of one thing.
+// MaxLabels is the maximum number of labels on one object.
 const MaxLabels = 64
 
 func validateLabels(labels map[string]string) error {
 	if len(labels) > MaxLabels {
-		return Errorf(Invalid, "%d labels are too many; use at most %d", len(labels), MaxLabels)
+		return Errorf(Invalid, "too many labels (%d); use at most %d", len(labels), MaxLabels)
 	}
 	for k, v := range labels {
 		if err := ValidateLabel(k, v); err != nil {
@@ -20,13 +20,13 @@ func validateLabels(labels map[string]string) error {
 // ValidateLabel checks one label.
 func ValidateLabel(key, value string) error {
 	if key == "" || len(key) > 128 || len(value) > 256 {
-		return Errorf(Invalid, "label %.40q is not valid; use a key of 1 to 128 and a value of at most 256 characters", key)
+		return Errorf(Invalid, "invalid label %.40q: the key must have 1 to 128 characters, and the value at most 256", key)
 	}
 	return nil
 }
 
-// Relabelled are labels after some were taken away and others set, checked; nil where none is left.
-// The old ones stay as they are.
+// Relabelled returns a validated copy of labels with the keys in drop removed and the entries of
+// set added. It returns nil if no labels remain.
 func Relabelled(labels map[string]string, drop []string, set map[string]string) (
 	map[string]string, error,
 ) {

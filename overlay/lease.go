@@ -5,20 +5,21 @@ import (
 	"net/netip"
 )
 
-// Lease gives addresses of one network to one node. The managers sign it; it never expires.
+// Lease allocates addresses of one network to one node. It is signed by the managers and never
+// expires.
 type Lease struct {
 	V int `json:"v"`
 	Place
 	Network NetworkID         `json:"network"`
 	Node    NodeID            `json:"node"`
 	Key     ed25519.PublicKey `json:"nodeKey"`
-	// Raft index of its last change; a higher one replaces a lower
+	// Index is the Raft index of the last change. A lease with a higher index supersedes this one.
 	Index  uint64         `json:"index"`
 	Grants []GrantedRange `json:"grants"`
 }
 
-// GrantedRange is a run of addresses of one family, both ends included, and the Raft index at
-// which they were granted to the node.
+// GrantedRange is an inclusive range of addresses of one family, with the Raft index at which they
+// were granted to the node.
 type GrantedRange struct {
 	First netip.Addr `json:"first"`
 	Last  netip.Addr `json:"last"`
@@ -29,7 +30,7 @@ func (g GrantedRange) Has(a netip.Addr) bool {
 	return g.First.BitLen() == a.BitLen() && g.First.Compare(a) <= 0 && a.Compare(g.Last) <= 0
 }
 
-// Granted is the Raft index at which the address was granted to the lease's node.
+// Granted returns the Raft index at which the address was granted to the lease's node.
 func (l Lease) Granted(a netip.Addr) (index uint64, ok bool) {
 	for _, g := range l.Grants {
 		if g.Has(a) {
@@ -39,20 +40,21 @@ func (l Lease) Granted(a netip.Addr) (index uint64, ok bool) {
 	return 0, false
 }
 
-// Release gives addresses of a lease back to the managers, by consent of the node that holds
-// it. The node keeps on its disk that they are out of use before it signs this: none is used again
-// under these grants.
+// Release is a node's signed consent to return leased addresses to the managers. Before signing it,
+// the node records on disk that the addresses are out of use, so that it never reuses them under
+// these grants.
 type Release struct {
 	V int `json:"v"`
 	Place
 	Network NetworkID `json:"network"`
 	Node    NodeID    `json:"node"`
-	// runs within grants of the lease, each with that grant's index
+	// Grants are subranges of the lease's grants, each with the index of its grant.
 	Grants []GrantedRange `json:"grants"`
 }
 
-// Split parts grants into what runs leave of them and what they take. A run takes addresses
-// of grants with its own index alone: an address that was granted again later is not meant.
+// Split divides grants into the parts that runs do not cover and the parts that they do. A run
+// matches only grants with the same index, so it does not affect an address that was granted again
+// later.
 func Split(grants, runs []GrantedRange) (left, taken []GrantedRange) {
 	for _, g := range grants {
 		rest := []GrantedRange{g}
@@ -69,7 +71,7 @@ func Split(grants, runs []GrantedRange) (left, taken []GrantedRange) {
 	return left, taken
 }
 
-// cut parts one grant by one run.
+// cut divides g into the parts outside and inside r.
 func (g GrantedRange) cut(r GrantedRange) (keep, cut []GrantedRange) {
 	if r.Index != g.Index || r.First.BitLen() != g.First.BitLen() || r.Last.Less(g.First) ||
 		g.Last.Less(r.First) {
@@ -87,18 +89,19 @@ func (g GrantedRange) cut(r GrantedRange) (keep, cut []GrantedRange) {
 	return keep, []GrantedRange{c}
 }
 
-// ReleaseRequest is how managers ask a node to give up addresses of its lease that idle: those
-// named, and Want more of each family. It gives what it can.
+// ReleaseRequest is the managers' request that a node release unused addresses: those in Addrs, and
+// Want more of each family. The node releases as many as it can.
 type ReleaseRequest struct {
 	Network NetworkID    `json:"network"`
 	Addrs   []netip.Addr `json:"addrs,omitempty"`
 	Want    int          `json:"want,omitempty"`
-	// the virtual machine that has Addrs, and is to be detached for another node
+	// Move names the virtual machine that uses Addrs and must be detached to migrate to another
+	// node.
 	Move string `json:"move,omitempty"`
 }
 
-// ReleaseReply is the answer: the node's signed Release, if it gives anything, and the
-// workloads that use addresses which were named.
+// ReleaseReply is the response to a ReleaseRequest. It has the signed Release, if any addresses
+// were released, and the workloads that still use requested addresses.
 type ReleaseReply struct {
 	Release *Signed               `json:"release,omitempty"`
 	InUse   map[netip.Addr]string `json:"inUse,omitempty"`

@@ -7,7 +7,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// TestSplit compares Split, address by address, with what it stands for.
+// TestSplit compares Split with a per-address model.
 func TestSplit(t *testing.T) {
 	at := func(v4 bool, i int) netip.Addr {
 		if v4 {
@@ -58,13 +58,13 @@ func TestCheckRelease(t *testing.T) {
 		kind Kind
 	}{
 		{"signed by another node", signed(t, DomainRelease, "b", release()), Denied},
-		{"signed as something else", signed(t, DomainLease, "a", release()), Denied},
-		{"of another epoch", signed(t, DomainRelease, "a", with(func(r *Release) { r.Epoch++ })), Denied},
-		{"of another node", signed(t, DomainRelease, "a", with(func(r *Release) { r.Node = nodeB })), Denied},
-		{"a run that ends before it begins", signed(t, DomainRelease, "a", with(func(r *Release) {
+		{"signed under another domain", signed(t, DomainLease, "a", release()), Denied},
+		{"wrong epoch", signed(t, DomainRelease, "a", with(func(r *Release) { r.Epoch++ })), Denied},
+		{"wrong node", signed(t, DomainRelease, "a", with(func(r *Release) { r.Node = nodeB })), Denied},
+		{"reversed range", signed(t, DomainRelease, "a", with(func(r *Release) {
 			r.Grants = []GrantedRange{{r.Grants[0].Last.Next(), r.Grants[0].First, 1}}
 		})), Invalid},
-		{"of a later form", signed(t, DomainRelease, "a", with(func(r *Release) { r.V = 9 })), Unread},
+		{"unknown version", signed(t, DomainRelease, "a", with(func(r *Release) { r.V = 9 })), Unread},
 	} {
 		if _, err := tr.CheckRelease(tc.s, nodeA, pub32("a")); KindOf(err) != tc.kind {
 			t.Errorf("%s: %v, want %s", tc.name, err, tc.kind)

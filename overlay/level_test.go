@@ -20,16 +20,16 @@ func TestBehind(t *testing.T) {
 		level int
 		want  string
 	}{
-		{1, "[]"}, // which every build reads
-		{2, "[n2 (heddle old, reads level 1) n3 (not heard of yet)]"},
-		{Level + 1, fmt.Sprintf("[n1 (heddle new, reads level %d) n2 (heddle old, reads level 1) n3 (not heard of yet)]", Level)},
+		{1, "[]"}, // every build supports level 1
+		{2, "[n2 (heddle old, supports level 1) n3 (version unknown)]"},
+		{Level + 1, fmt.Sprintf("[n1 (heddle new, supports level %d) n2 (heddle old, supports level 1) n3 (version unknown)]", Level)},
 	} {
 		if got := fmt.Sprint(Behind(tc.level, nodes, said)); got != tc.want {
 			t.Errorf("level %d: %s, want %s", tc.level, got, tc.want)
 		}
 	}
 	if err := Waits("updating a network", 2, Behind(2, nodes[:2], said)); KindOf(err) != Unsupported ||
-		err.Error() != "updating a network needs feature level 2 and waits for n2 (heddle old, reads level 1); upgrade heddle there" {
+		err.Error() != "updating a network requires feature level 2; upgrade heddle on n2 (heddle old, supports level 1)" {
 		t.Error(err)
 	}
 }

@@ -20,25 +20,25 @@ const (
 	Drain  Availability = "drain"
 )
 
-// Node is the managers' row about a node.
+// Node is a node's entry in the cluster state.
 type Node struct {
 	ID   NodeID            `json:"id"`
 	Name string            `json:"name"` // unique in the cluster
 	Key  ed25519.PublicKey `json:"key"`
-	// from 1, unique, never given to another node while this one is known
+	// Number starts at 1 and is unique. It is not reused while this node is known.
 	Number       uint32         `json:"number"`
 	Role         Role           `json:"role"`
 	Availability Availability   `json:"availability"`
-	Control      netip.AddrPort `json:"control"`  // where its control port answers
-	Gossip       netip.AddrPort `json:"gossip"`   // where its gossip port answers
-	Identity     Signed         `json:"identity"` // an Identity
-	Index        uint64         `json:"index"`    // Raft index of the row's last change
-	// for operators to tell nodes apart by; level 8
+	Control      netip.AddrPort `json:"control"`  // address of the control port
+	Gossip       netip.AddrPort `json:"gossip"`   // address of the gossip port
+	Identity     Signed         `json:"identity"` // a signed Identity
+	Index        uint64         `json:"index"`    // Raft index of the last change
+	// Labels are set by operators. Level 8.
 	Labels map[string]string `json:"labels,omitempty"`
 }
 
-// Identity binds a node ID to its key and number, for good. It is signed by the cluster
-// signing key and travels with what the node says.
+// Identity permanently binds a node ID to a key and number. It is signed with the cluster's signing
+// key and accompanies the node record.
 type Identity struct {
 	V int `json:"v"`
 	Place
@@ -47,8 +47,8 @@ type Identity struct {
 	Number uint32            `json:"number"`
 }
 
-// Removal says that a node is out of the cluster for good. It is signed by the cluster
-// signing key; any member passes it on.
+// Removal states that a node was permanently removed from the cluster. It is signed with the
+// cluster's signing key, so any member can relay it.
 type Removal struct {
 	V int `json:"v"`
 	Place
@@ -56,32 +56,32 @@ type Removal struct {
 	Index uint64 `json:"index"` // Raft index of the removal
 }
 
-// NodeRecord is what a node says of itself, signed by its own key. FDB destinations, the
-// allow-set and MTUs come from it alone.
+// NodeRecord is a node's description of itself, signed with its own key. It is the only source of
+// FDB destinations, VTEP allowlist entries and MTUs.
 type NodeRecord struct {
 	V int `json:"v"`
 	Place
 	Node      NodeID         `json:"node"`
-	Number    uint64         `json:"number"` // of this record; a higher one replaces a lower
+	Number    uint64         `json:"number"` // sequence number; a higher one supersedes it
 	Name      string         `json:"name"`
 	Control   netip.AddrPort `json:"control"`
 	Gossip    netip.AddrPort `json:"gossip"`
-	DataPath4 netip.Addr     `json:"data4,omitzero"` // VTEP for plain networks
+	DataPath4 netip.Addr     `json:"data4,omitzero"` // VTEP for unencrypted networks
 	DataPath6 netip.Addr     `json:"data6,omitzero"`
-	// of the link that has the data-path address, in bytes
+	// MTU is the MTU of the interface that has the data-path address.
 	MTU int `json:"mtu"`
-	// what its host routes, the widest, at most MaxRoutes
+	// Routes lists the host's widest routes, at most MaxRoutes of them.
 	Routes    []netip.Prefix `json:"routes,omitempty"`
-	WireGuard *WireGuard     `json:"wireguard,omitempty"` // nil where the node can't encrypt
+	WireGuard *WireGuard     `json:"wireguard,omitempty"` // nil if the node cannot encrypt
 	Hello     Hello          `json:"hello"`
-	// for people: the stage of its fast path, and why it is not the next
+	// FastPath describes, for display, the fast path's stage and why the next stage is not active.
 	FastPath string `json:"fastPath,omitempty"`
 }
 
-// MaxRoutes bounds what a node record says of a host's routes.
+// MaxRoutes is the maximum number of routes in a node record.
 const MaxRoutes = 64
 
-// DataPath is the record's VTEP address: the IPv4 one where there is one.
+// DataPath returns the node's VTEP address, preferring IPv4.
 func (r NodeRecord) DataPath() netip.Addr {
 	if r.DataPath4.IsValid() {
 		return r.DataPath4
@@ -89,28 +89,28 @@ func (r NodeRecord) DataPath() netip.Addr {
 	return r.DataPath6
 }
 
-// SignedNode is a node record with the identity that its signature is checked against.
+// SignedNode is a node record with the identity that its signature is verified against.
 type SignedNode struct {
 	Identity Signed `json:"identity"`
 	Record   Signed `json:"record"`
 }
 
-// Params are the facts of a cluster that are given at init.
+// Params are the cluster-wide parameters, first set by `heddle init`.
 type Params struct {
-	DataPathPort uint16 `json:"dataPathPort"` // UDP, for VXLAN of plain networks
-	// IPv4 and IPv6 pools of the automatic subnets
+	DataPathPort uint16 `json:"dataPathPort"` // UDP port for unencrypted VXLAN
+	// Pools are the IPv4 and IPv6 pools from which subnets are allocated automatically.
 	Pools     []netip.Prefix `json:"pools"`
 	PoolBits4 int            `json:"poolBits4"` // prefix length of an automatic IPv4 subnet
 	PoolBits6 int            `json:"poolBits6"`
-	// VXLAN of plain networks travels over IPv6
+	// DataPath6 is set if unencrypted VXLAN uses an IPv6 underlay.
 	DataPath6 bool `json:"dataPath6,omitempty"`
 
-	// Publishable are the ports of all nodes at which workers may publish services; managers may at
-	// any. Nil is DefaultPublishable. Level 6.
+	// Publishable lists the ports on which workers may publish services. Managers may use any port.
+	// Nil means DefaultPublishable. Level 6.
 	Publishable PortList `json:"publishable,omitzero"`
 
-	// After what time the signing and gossip keys are replaced by themselves, and the CA, which
-	// stays where that is zero. Level 7.
+	// RotateKeys is the rotation interval of the signing and gossip keys, and RotateCA that of the
+	// CA. The CA is not rotated if RotateCA is zero. Level 7.
 	RotateKeys Cycle `json:"rotateKeys,omitzero"`
 	RotateCA   Cycle `json:"rotateCA,omitzero"`
 

@@ -9,20 +9,20 @@ import (
 	"strings"
 )
 
-// option is what a driver takes with -o.
+// option is a driver option, as given with -o.
 type option struct {
-	docker string // Docker's name of it; "" where that is the same, or there is none
+	docker string // Docker's name for it; empty if that is the same or does not exist
 	check  func(name, value string) error
 }
 
-// options are by driver, then by heddle's own names.
+// options lists each driver's options by their heddle names.
 var options = map[string]map[string]option{
 	DriverOverlay: {"mtu": mtuOption},
 	DriverBridge: {
 		"mtu": mtuOption,
 		"icc": {
 			"com.docker.network.bridge.enable_icc",
-			oneOf("with false, workloads of the network do not reach each other", "true", "false"),
+			oneOf("false isolates the network's workloads from each other", "true", "false"),
 		},
 		"masquerade": {"com.docker.network.bridge.enable_ip_masquerade", checkMasquerade},
 		"name":       {"com.docker.network.bridge.name", checkLink},
@@ -34,7 +34,7 @@ var options = map[string]map[string]option{
 		"mtu": mtuOption, "parent": parentOption,
 		"mode": {
 			"macvlan_mode",
-			oneOf("vepa leaves it to the switch who reaches whom, passthru takes the parent for one workload", "bridge", "private", "vepa",
+			oneOf("vepa sends all traffic through the switch, and passthru dedicates the parent to one workload", "bridge", "private", "vepa",
 				"passthru"),
 		},
 	},
@@ -42,11 +42,11 @@ var options = map[string]map[string]option{
 		"mtu": mtuOption, "parent": parentOption,
 		"mode": {
 			"ipvlan_mode",
-			oneOf("by l2 workloads are on the parent's segment, by l3 behind this host, by l3s behind its firewall, too", "l2", "l3", "l3s"),
+			oneOf("l2 puts workloads on the parent's segment, l3 routes them through this host, and l3s also applies its firewall", "l2", "l3", "l3s"),
 		},
 		"flag": {
 			"ipvlan_flag",
-			oneOf("vepa leaves it to the switch who reaches whom", "bridge", "private", "vepa"),
+			oneOf("vepa sends all traffic through the switch", "bridge", "private", "vepa"),
 		},
 	},
 }
@@ -58,7 +58,7 @@ var (
 
 func checkMTU(_, v string) error {
 	if n, err := strconv.Atoi(v); err != nil || n < minOverlayMTU || n > maxOverlayMTU {
-		return Errorf(Invalid, "option mtu=%q is no MTU; use %d to %d", v, minOverlayMTU,
+		return Errorf(Invalid, "invalid option mtu=%q: must be between %d and %d", v, minOverlayMTU,
 			maxOverlayMTU)
 	}
 	return nil
@@ -67,55 +67,57 @@ func checkMTU(_, v string) error {
 func checkMasquerade(name, v string) error {
 	if v != "true" {
 		return Errorf(Invalid,
-			"option %s=%q is not possible: subnets of bridge networks may be the same, so that they are not known outside; use -d ipvlan -o mode=l3, whose workloads are reached at their own addresses", name, v)
+			"unsupported option %s=%q: bridge networks may have overlapping subnets, so they are not routable from outside; use -d ipvlan -o mode=l3 to reach workloads at their own addresses", name, v)
 	}
 	return nil
 }
 
-// checkSource takes an address of the host, of the family that the name ends with.
+// checkSource checks a host address. Except for "binding", its family must match the last digit of
+// the option's name.
 func checkSource(name, v string) error {
 	a, err := ParseAddr("option "+name, v)
 	if err != nil || name != "binding" && a.Is4() != strings.HasSuffix(name, "4") {
-		return Errorf(Invalid, "option %s=%q is no address of its family", name, v)
+		return Errorf(Invalid, "invalid option %s=%q: use an IP address of the matching family", name, v)
 	}
 	return nil
 }
 
-const maxLinkName = 15 // IFNAMSIZ less its end
+const maxLinkName = 15 // IFNAMSIZ minus the NUL
 
 func checkLink(name, v string) error {
 	switch {
 	case v == "" || v == "." || v == ".." || strings.ContainsAny(v, "/: \t\n"):
-		return Errorf(Invalid, "option %s=%q is no name of a link, as eth0 is", name, v)
+		return Errorf(Invalid, "invalid option %s=%q: use an interface name such as eth0", name, v)
 	case len(v) > maxLinkName:
 		return Errorf(Invalid,
-			"option %s=%q has %d characters, and the name of a link at most %d%s", name, v, len(v),
-			maxLinkName, shorter(v))
+			"invalid option %s=%q: it has %d characters, and an interface name can have at most %d%s", name, v, len(v),
+			maxLinkName, shortVLANHint(v))
 	}
 	return nil
 }
 
-// shorter is how to have a VLAN all the same whose link would have too long a name.
-func shorter(link string) string {
+// shortVLANHint returns a remedy for a VLAN interface whose name is too long, or "" if link does
+// not name a VLAN.
+func shortVLANHint(link string) string {
 	base, tag, ok := vlan(link)
 	if !ok {
 		return ""
 	}
-	return fmt.Sprintf("; make one with a shorter name, and use that: ip link add link %s name vlan%d up type vlan id %d", base, tag, tag)
+	return fmt.Sprintf("; create the VLAN with a shorter name and use that: ip link add link %s name vlan%d up type vlan id %d", base, tag, tag)
 }
 
 func oneOf(why string, values ...string) func(name, value string) error {
 	return func(name, v string) error {
 		if !slices.Contains(values, v) {
-			return Errorf(Invalid, "option %s=%q is unknown; use %s: %s", name, v,
-				list(values, "or"), why)
+			return Errorf(Invalid, "invalid option %s=%q; use %s (%s)", name, v,
+				joinWords(values, "or"), why)
 		}
 		return nil
 	}
 }
 
-// list is a list as people say it.
-func list(all []string, last string) string {
+// joinWords joins words with commas, and with the conjunction last before the final one.
+func joinWords(all []string, last string) string {
 	if len(all) < 2 {
 		return strings.Join(all, "")
 	}
@@ -123,19 +125,19 @@ func list(all []string, last string) string {
 }
 
 func (s NetworkSpec) validateOptions() error {
-	if s.HasPluginDriver() { // its program knows them
+	if s.HasPluginDriver() { // the plugin validates its own options
 		return nil
 	}
 	known := options[s.Driver]
 	names := slices.Sorted(maps.Keys(known))
 	if s.Driver == DriverOverlay {
-		names = append([]string{"encrypted"}, names...) // which is a field here
+		names = append([]string{"encrypted"}, names...) // accepted with -o, but stored as a field
 	}
 	for _, k := range slices.Sorted(maps.Keys(s.Options)) {
 		o, ok := known[k]
 		if !ok {
-			return Errorf(Invalid, "network option %q is unknown; the %s driver has %s", k,
-				s.Driver, list(names, "and"))
+			return Errorf(Invalid, "unknown network option %q; the %s driver supports %s", k,
+				s.Driver, joinWords(names, "and"))
 		}
 		if err := o.check(k, s.Options[k]); err != nil {
 			return err
@@ -144,8 +146,8 @@ func (s NetworkSpec) validateOptions() error {
 	return nil
 }
 
-// Plain are a driver's options by heddle's own names, where they have Docker's. Of one that has
-// both the own counts.
+// Plain translates Docker's names for a driver's options to heddle's. If an option is given under
+// both names, heddle's name takes precedence.
 func Plain(driver string, given map[string]string) map[string]string {
 	if given == nil {
 		return nil
@@ -170,21 +172,21 @@ func Plain(driver string, given map[string]string) map[string]string {
 	return out
 }
 
-// MTU is the value of `-o mtu`, or 0 where the network follows its underlay.
+// MTU returns the value of `-o mtu`, or 0 if the MTU is derived from the underlay.
 func (s NetworkSpec) MTU() int {
 	n, _ := strconv.Atoi(s.Options["mtu"])
 	return n
 }
 
-// Source is the address of the host behind which workloads of a bridge network hide outside, or the
-// zero value for the one by which the host would send.
+// Source returns the host address to which a bridge network's egress traffic is translated. It
+// returns the zero Addr if the host's routing chooses the address.
 func (s NetworkSpec) Source(v4 bool) netip.Addr {
 	a, _ := netip.ParseAddr(s.Options[map[bool]string{true: "host_ipv4", false: "host_ipv6"}[v4]])
 	return a
 }
 
-// Opened is where a port of a workload of the network is open: in a network of one family at the
-// addresses of this one.
+// Opened returns p restricted to the network's address family, if the network has only one and p
+// has no host address.
 func (s NetworkSpec) Opened(p Publish) Publish {
 	if !p.Addr.IsValid() && s.IPv4 != s.IPv6 {
 		p.Addr = map[bool]netip.Addr{
@@ -194,7 +196,8 @@ func (s NetworkSpec) Opened(p Publish) Publish {
 	return p
 }
 
-// Bound are ports with the address at which those are that name none.
+// Bound returns ports with the network's default binding address applied to those that have no host
+// address.
 func (s NetworkSpec) Bound(ports []Publish) []Publish {
 	at, err := netip.ParseAddr(s.Options["binding"])
 	if err != nil || at.IsUnspecified() {
@@ -209,11 +212,11 @@ func (s NetworkSpec) Bound(ports []Publish) []Publish {
 	return ports
 }
 
-// Mingles says whether workloads of the network reach each other: `-o icc=false` keeps those of a
-// bridge network apart.
+// Mingles reports whether the network's workloads can reach each other. `-o icc=false` isolates
+// those of a bridge network.
 func (s NetworkSpec) Mingles() bool { return s.Options["icc"] != "false" }
 
-// Mode is how workloads of a network share their parent.
+// Mode returns the macvlan or ipvlan mode.
 func (s NetworkSpec) Mode() string {
 	if m := s.Options["mode"]; m != "" {
 		return m
@@ -221,7 +224,7 @@ func (s NetworkSpec) Mode() string {
 	return map[string]string{DriverMacvlan: "bridge", DriverIPvlan: "l2"}[s.Driver]
 }
 
-// Flag says which workloads of an ipvlan network reach each other.
+// Flag returns the ipvlan flag, which controls whether workloads can reach each other.
 func (s NetworkSpec) Flag() string {
 	if f := s.Options["flag"]; f != "" {
 		return f
@@ -229,11 +232,11 @@ func (s NetworkSpec) Flag() string {
 	return "bridge"
 }
 
-// Parent is the host's link that workloads of the network stand on, or "" where they have a
-// segment of their own.
+// Parent returns the parent interface, or "" if the network has a segment of its own.
 func (s NetworkSpec) Parent() string { return s.Options["parent"] }
 
-// VLAN is what a parent is that is written LINK.TAG, as eth0.10, if there is no link of that name.
+// VLAN parses a parent of the form LINK.TAG, such as eth0.10. The result applies only if no
+// interface has that name.
 func (s NetworkSpec) VLAN() (link string, tag uint16, ok bool) { return vlan(s.Parent()) }
 
 func vlan(name string) (link string, tag uint16, ok bool) {

@@ -2,9 +2,9 @@ package overlay
 
 import "net/netip"
 
-// Overlap is a subnet of each of two networks that have addresses in common, where there are such:
-// a workload in both can't tell whose those are. On one link of a host an address is one machine's,
-// whatever network it has it from.
+// Overlap returns a pair of overlapping subnets of s and o, if there is one. A workload in both
+// networks could not tell their addresses apart. Networks on the same parent interface never count
+// as overlapping, because an address there identifies one machine whichever network allocated it.
 func (s NetworkSpec) Overlap(o NetworkSpec) (own, other netip.Prefix, found bool) {
 	if s.SharedLink(o) != "" {
 		return own, other, false

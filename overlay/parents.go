@@ -7,16 +7,16 @@ import (
 	"strings"
 )
 
-// Parents are the links of nodes that a shared network stands on, by the nodes' IDs. Under
-// [OtherNodes] is that of all others, which may be a pattern, as of [path.Match]: of several links
-// that match the first by name is meant. A tag behind it, as in en*.10, is that of a VLAN.
+// Parents maps node IDs to the parent interfaces of a shared network. The entry for [OtherNodes] is
+// the default. It may be a [path.Match] pattern, which selects the first matching interface by
+// name. A suffix such as the one in en*.10 is a VLAN tag.
 type Parents map[string]string
 
-// OtherNodes stands for the nodes that are not named.
+// OtherNodes is the key in Parents for all nodes that have no entry of their own.
 const OtherNodes = "*"
 
-// On is a node's link, "" where it has none. links are those that there are, and before is the one
-// that it was until now, which a pattern stays with.
+// On returns the node's parent interface, or "" if it has none. links lists the node's interfaces.
+// before is the current parent, which is kept for as long as it matches the pattern.
 func (p Parents) On(node NodeID, links []string, before string) string {
 	link := p.of(string(node))
 	if !strings.ContainsAny(link, `*?[`) {
@@ -27,7 +27,7 @@ func (p Parents) On(node NodeID, links []string, before string) string {
 		pattern, tag = link[:i], link[i:]
 	}
 	fits := slices.DeleteFunc(slices.Clone(links), func(l string) bool {
-		ok, _ := path.Match(pattern, l) // the pattern was checked
+		ok, _ := path.Match(pattern, l) // already validated
 		return !ok
 	})
 	switch {
@@ -39,7 +39,7 @@ func (p Parents) On(node NodeID, links []string, before string) string {
 	return slices.Min(fits) + tag
 }
 
-// of is what is said of a node, a link or a pattern.
+// of returns the interface name or pattern that applies to the node.
 func (p Parents) of(node string) string {
 	if link, named := p[node]; named {
 		return link
@@ -47,8 +47,8 @@ func (p Parents) of(node string) string {
 	return p[OtherNodes]
 }
 
-// SharedLink is a link that this network and another both stand on, or "". Two patterns may mean
-// the same link without being the same.
+// SharedLink returns a parent interface that s and o have in common, or "". It does not detect
+// different patterns that match the same interface.
 func (s NetworkSpec) SharedLink(o NetworkSpec) string {
 	if !s.IsOnHostSegment() || !o.IsOnHostSegment() {
 		return ""
@@ -69,11 +69,11 @@ func (p Parents) validate() error {
 	for node, link := range p {
 		_, bad := path.Match(link, "")
 		if link == "" || len(link) > 64 || bad != nil || strings.ContainsAny(link, "/ ") {
-			return Errorf(Invalid, "parent %q is no link; write it as eth0, eth0.10 for a VLAN, or en* for the first that is called so", link)
+			return Errorf(Invalid, "invalid parent %q: use an interface such as eth0, a VLAN such as eth0.10, or a pattern such as en*", link)
 		}
 		if node != OtherNodes && strings.ContainsAny(link, `*?[`) {
 			return Errorf(Invalid,
-				"parent %s of node %s is a pattern; name its link, or leave out the node", link,
+				"invalid parent %s for node %s: a pattern cannot be set for one node; name the interface or omit the node", link,
 				node)
 		}
 	}

@@ -7,48 +7,52 @@ import (
 	"time"
 )
 
-// Policy is which of a service's backends gets a connection, who may call, and as whom backends see
-// a client. The zero value gives all backends the same share, and lets everybody call. Level 9.
+// Policy controls a service's backend selection, source allowlist and source IP preservation. The
+// zero value weights all backends equally and accepts all clients. Level 9.
 type Policy struct {
 	Prefer   Prefer   `json:"prefer,omitempty"`
 	Affinity Affinity `json:"affinity,omitempty"`
-	// shares by the names of workloads, from 0.01 to 100; others have 1
+	// Weights maps workload names to weights from 0.01 to 100. The default weight is 1.
 	Weights map[string]float64 `json:"weights,omitempty"`
-	// the time in which the share of a backend grows to the whole, once it is in rotation
+	// SlowStart is the time over which a newly active backend ramps up to its full weight.
 	SlowStart time.Duration `json:"slowStart,omitempty"`
-	// backends on other nodes see the called node's transit address in place of the client's
+	// HideClient makes backends on other nodes see the ingress node's transit address instead of
+	// the client's IP.
 	HideClient bool `json:"hideClient,omitempty"`
-	// who may call published ports, besides a node's own programs; empty is everybody
+	// AllowFrom is the source allowlist for published ports. A node's own processes are always
+	// allowed. An empty list allows all clients.
 	AllowFrom []netip.Prefix `json:"allowFrom,omitempty"`
-	// backends expect the PROXY header of a load balancer in front, so that probes send one too
+	// ProxyProtocol is set if the backends expect a PROXY header from an upstream load balancer.
+	// Health checks then send one too.
 	ProxyProtocol bool `json:"proxyProtocol,omitempty"`
 }
 
-// Prefer is which backends are used alone while one of them is in rotation; "" is none.
+// Prefer selects backends that are used exclusively while at least one of them is active. The empty
+// value means no preference.
 type Prefer string
 
 const (
-	PreferLocal Prefer = "local" // those on the node that is called, or that the client is on
-	PreferZone  Prefer = "zone"  // those on nodes that have the same ZoneLabel as that node
+	PreferLocal Prefer = "local" // backends on the ingress node or the client's node
+	PreferZone  Prefer = "zone"  // backends on nodes with the same ZoneLabel as that node
 )
 
-// ZoneLabel is the label of a node that names its zone.
+// ZoneLabel is the node label that names the node's zone.
 const ZoneLabel = "zone"
 
-// Affinity is what connections that get the same backend have in common; "" is nothing.
+// Affinity selects which connections go to the same backend. The empty value means no affinity.
 type Affinity string
 
-const AffinityClient Affinity = "client" // the client's address
+const AffinityClient Affinity = "client" // connections from the same client IP
 
-// SettingPolicy is, for people, what waits for IngressLevel.
-const SettingPolicy = "setting how a service is balanced, or who may call it,"
+// SettingPolicy names the operation in errors about IngressLevel.
+const SettingPolicy = "setting a service's load-balancing policy or source allowlist"
 
 const (
 	maxWeights   = 256
 	maxAllowFrom = 256
 )
 
-// IsZero says whether nothing is asked for.
+// IsZero reports whether p is the default policy.
 func (p Policy) IsZero() bool {
 	return p.Prefer == "" && p.Affinity == "" && len(p.Weights)+len(p.AllowFrom) == 0 &&
 		p.SlowStart == 0 && !p.HideClient && !p.ProxyProtocol
@@ -57,18 +61,18 @@ func (p Policy) IsZero() bool {
 func (p Policy) validate() error {
 	switch {
 	case !slices.Contains([]Prefer{"", PreferLocal, PreferZone}, p.Prefer):
-		return Errorf(Invalid, "--prefer %.40q is unknown; use local, zone or none", p.Prefer)
+		return Errorf(Invalid, "invalid --prefer %.40q: use local, zone or none", p.Prefer)
 	case p.Affinity != "" && p.Affinity != AffinityClient:
-		return Errorf(Invalid, "--affinity %.40q is unknown; use client or none", p.Affinity)
+		return Errorf(Invalid, "invalid --affinity %.40q: use client or none", p.Affinity)
 	case p.Affinity != "" && (p.Prefer != "" || p.SlowStart != 0):
-		return Errorf(Invalid, "--affinity keeps a client with one backend, and --prefer and --slow-start would send it to others; use one or the other")
+		return Errorf(Invalid, "cannot use --affinity with --prefer or --slow-start, which would move clients to other backends")
 	case p.SlowStart != 0 && (p.SlowStart < time.Second || p.SlowStart > time.Hour):
-		return Errorf(Invalid, "--slow-start %s is out of range; use 1s to 1h, or 0", p.SlowStart)
+		return Errorf(Invalid, "invalid --slow-start %s: must be 0 or between 1s and 1h", p.SlowStart)
 	case len(p.Weights) > maxWeights:
-		return Errorf(Invalid, "%d weights are too many; use at most %d",
+		return Errorf(Invalid, "too many weights (%d); use at most %d",
 			len(p.Weights), maxWeights)
 	case len(p.AllowFrom) > maxAllowFrom:
-		return Errorf(Invalid, "%d subnets are too many for --allow-from; use at most %d",
+		return Errorf(Invalid, "too many --allow-from subnets (%d); use at most %d",
 			len(p.AllowFrom), maxAllowFrom)
 	}
 	for _, name := range slices.Sorted(maps.Keys(p.Weights)) {
@@ -76,39 +80,39 @@ func (p Policy) validate() error {
 			return err
 		}
 		if w := p.Weights[name]; !(0.01 <= w && w <= 100) {
-			return Errorf(Invalid, "weight %v of %s is out of range; use 0.01 to 100", w, name)
+			return Errorf(Invalid, "invalid weight %v for %s: must be between 0.01 and 100", w, name)
 		}
 	}
 	for _, from := range p.AllowFrom {
 		switch {
 		case !from.IsValid() || from.Addr().Is4In6():
-			return Errorf(Invalid, "--allow-from %s is no subnet; write it as 192.0.2.0/24", from)
+			return Errorf(Invalid, "invalid --allow-from %s: use a subnet such as 192.0.2.0/24", from)
 		case from != from.Masked():
-			return Errorf(Invalid, "--allow-from %s is an address in a subnet; write %s or %s",
+			return Errorf(Invalid, "invalid --allow-from %s: it has host bits set; use %s or %s",
 				from, from.Masked(), from.Addr())
 		}
 	}
 	return nil
 }
 
-// PolicyUpdate changes a Policy: what is not nil is there instead of the old. Level 9.
+// PolicyUpdate changes a Policy. Nil fields are left unchanged. Level 9.
 type PolicyUpdate struct {
 	Prefer        *Prefer            `json:"prefer,omitempty"`
 	Affinity      *Affinity          `json:"affinity,omitempty"`
-	Weights       map[string]float64 `json:"weights,omitempty"` // to set; the others stay
+	Weights       map[string]float64 `json:"weights,omitempty"` // merged into the existing weights
 	SlowStart     *time.Duration     `json:"slowStart,omitempty"`
 	HideClient    *bool              `json:"hideClient,omitempty"`
-	AllowFrom     []netip.Prefix     `json:"allowFrom,omitzero"` // an empty one is everybody
+	AllowFrom     []netip.Prefix     `json:"allowFrom,omitzero"` // an empty list allows all clients
 	ProxyProtocol *bool              `json:"proxyProtocol,omitempty"`
 }
 
-// IsZero says whether it changes nothing.
+// IsZero reports whether u changes nothing.
 func (u PolicyUpdate) IsZero() bool {
 	return u.Prefer == nil && u.Affinity == nil && len(u.Weights) == 0 && u.SlowStart == nil &&
 		u.HideClient == nil && u.AllowFrom == nil && u.ProxyProtocol == nil
 }
 
-// Apply is the policy after the update, unchecked. The old one is left as it is.
+// Apply returns a copy of p with the update applied. It does not validate the result.
 func (u PolicyUpdate) Apply(p Policy) Policy {
 	setIf(&p.Prefer, u.Prefer)
 	setIf(&p.Affinity, u.Affinity)
@@ -133,7 +137,7 @@ func setIf[T any](to, from *T) {
 	}
 }
 
-// AllowCounts is what one node has counted at the published ports of a service with AllowFrom.
+// AllowCounts holds one node's counters for the source allowlist of a service's published ports.
 type AllowCounts struct {
 	Allowed uint64 // connections and UDP flows
 	Denied  uint64 // packets

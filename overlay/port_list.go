@@ -8,20 +8,21 @@ import (
 	"strings"
 )
 
-// PortSpan are the ports from First to Last.
+// PortSpan is an inclusive range of ports.
 type PortSpan struct {
 	First uint16 `json:"first"`
 	Last  uint16 `json:"last"`
 }
 
-// PortList are ports, whatever their protocol, as spans in order that neither overlap nor touch.
+// PortList is a set of ports of any protocol. Its spans are sorted, and neither overlap nor touch.
 type PortList []PortSpan
 
-// DefaultPublishable are the ports at which workers may publish services in a cluster that has no
-// list of its own. Of those that take privileges on a host, it has the web's alone.
+// DefaultPublishable is the default list of ports on which workers may publish services. Its only
+// privileged ports are those for HTTP and HTTPS.
 var DefaultPublishable = PortList{{80, 80}, {443, 443}, {1024, 65535}}
 
-// ParsePortList reads a list as people write it: "80, 443, 1024-65535", or "none".
+// ParsePortList parses a list such as "80, 443, 1024-65535", or "none". option names the flag in
+// errors.
 func ParsePortList(option, text string) (PortList, error) {
 	if strings.TrimSpace(text) == "none" {
 		return PortList{}, nil
@@ -35,14 +36,14 @@ func ParsePortList(option, text string) (PortList, error) {
 		first, err := strconv.ParseUint(strings.TrimSpace(from), 10, 16)
 		last, err2 := strconv.ParseUint(strings.TrimSpace(to), 10, 16)
 		if err != nil || err2 != nil || first == 0 || last < first {
-			return nil, Errorf(Invalid, "%s %q: %q is neither a port nor a range of them; write it as 80,443,1024-65535, or none", option, text, part)
+			return nil, Errorf(Invalid, "invalid %s %q: %q is not a port or port range; use the form 80,443,1024-65535, or none", option, text, part)
 		}
 		all = append(all, PortSpan{uint16(first), uint16(last)})
 	}
 	return PortList{}.With(all...), nil
 }
 
-// With is the list with more ports.
+// With returns the union of l and more.
 func (l PortList) With(more ...PortSpan) PortList {
 	all := slices.Concat(l, more)
 	slices.SortFunc(all, func(a, b PortSpan) int { return cmp.Compare(a.First, b.First) })
@@ -57,23 +58,23 @@ func (l PortList) With(more ...PortSpan) PortList {
 	return merged
 }
 
-// Validate checks a list that came from elsewhere.
+// Validate checks that a decoded list is well formed.
 func (l PortList) Validate() error {
 	for i, s := range l {
 		if s.First == 0 || s.Last < s.First || i > 0 && int(s.First) <= int(l[i-1].Last)+1 {
-			return Errorf(Invalid, "the ports %d-%d are no range, or not in order; write them as 80,443,1024-65535", s.First, s.Last)
+			return Errorf(Invalid, "port range %d-%d is invalid or out of order; use the form 80,443,1024-65535", s.First, s.Last)
 		}
 	}
 	return nil
 }
 
-// Has says whether all ports of a span are on the list.
+// Has reports whether the list contains every port of want.
 func (l PortList) Has(want PortSpan) bool {
 	return slices.ContainsFunc(l,
 		func(s PortSpan) bool { return s.First <= want.First && want.Last <= s.Last })
 }
 
-// String is the list as ParsePortList reads it.
+// String formats the list in the syntax of ParsePortList.
 func (l PortList) String() string {
 	var parts []string
 	for _, s := range l {

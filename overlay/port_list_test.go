@@ -14,12 +14,12 @@ func TestPortList(t *testing.T) {
 		l, err := ParsePortList("--ports", text)
 		if want == "" {
 			if KindOf(err) != Invalid || !strings.Contains(err.Error(), "--ports") {
-				t.Errorf("%q is %v, %v", text, l, err)
+				t.Errorf("ParsePortList(%q) = %v, %v; want an error", text, l, err)
 			}
 			continue
 		}
 		if err != nil || l == nil || l.String() != want || l.Validate() != nil {
-			t.Errorf("%q is %v, %v; want %s", text, l, err, want)
+			t.Errorf("ParsePortList(%q) = %v, %v; want %s", text, l, err, want)
 		}
 	}
 	for _, tt := range []struct {
@@ -27,12 +27,12 @@ func TestPortList(t *testing.T) {
 		in bool
 	}{{PortSpan{22, 22}, false}, {PortSpan{80, 80}, true}, {PortSpan{80, 81}, false}, {PortSpan{443, 443}, true}, {PortSpan{1000, 1024}, false}, {PortSpan{1024, 65535}, true}} {
 		if got := DefaultPublishable.Has(tt.PortSpan); got != tt.in {
-			t.Errorf("%v is on the default list: %v", tt.PortSpan, got)
+			t.Errorf("DefaultPublishable.Has(%v) = %v", tt.PortSpan, got)
 		}
 	}
 	for _, bad := range []PortList{{{0, 1}}, {{2, 1}}, {{5, 6}, {7, 8}}, {{5, 6}, {1, 2}}} {
 		if bad.Validate() == nil {
-			t.Errorf("%v is taken", bad)
+			t.Errorf("invalid list %v was accepted", bad)
 		}
 	}
 }

@@ -7,55 +7,57 @@ import (
 	"slices"
 )
 
-// Publish is a port of hosts that leads to a port of workloads, or a range of them that
-// leads to as many.
+// Publish is a host port that forwards to a workload's port, or a range of such ports.
 type Publish struct {
-	// of the host; zero is all of them, 0.0.0.0 or :: all of a family
+	// Addr is the host address. The zero value means all addresses, and 0.0.0.0 or :: means all
+	// addresses of that family.
 	Addr netip.Addr `json:"addr,omitzero"`
-	// 0: whoever decides chooses a free one of DynamicPorts
+	// Port is the host port. If it is 0, a free port from FirstDynamicPort to LastDynamicPort is
+	// allocated.
 	Port   uint16      `json:"port,omitempty"`
 	Target uint16      `json:"target"`
 	Proto  string      `json:"proto"`          // one of Protocols
-	Mode   PublishMode `json:"mode,omitempty"` // of a service's; a workload's are local
-	// of a range: so many ports from Port on lead to as many from Target on; 0 is one
+	Mode   PublishMode `json:"mode,omitempty"` // for services; a workload's ports are local
+	// Count is the length of a range that starts at Port and Target. 0 means a single port.
 	Count uint16 `json:"count,omitempty"`
 }
 
-// PublishMode is on which hosts a service's port is.
+// PublishMode selects the nodes on which a service's port is open.
 type PublishMode string
 
 const (
-	PublishIngress PublishMode = "ingress" // every node, wherever the backends are
-	// nodes where a backend runs; the client's address is kept
+	PublishIngress PublishMode = "ingress" // every node (routing mesh)
+	// PublishLocal opens the port only on nodes that run a backend, and preserves the client's IP.
 	PublishLocal PublishMode = "local"
 )
 
-// FirstDynamicPort and LastDynamicPort bound the published ports that are chosen where none is
-// named, as Docker does.
+// FirstDynamicPort and LastDynamicPort bound the automatically allocated published ports, as in
+// Docker.
 const (
 	FirstDynamicPort = 30000
 	LastDynamicPort  = 32767
 )
 
-// maxPublish bounds the entries of a service or an endpoint. A range is one.
+// maxPublish is the maximum number of Publish entries of a service or endpoint. A range counts as
+// one.
 const maxPublish = 256
 
-// Protocols are those that ports may have.
+// Protocols lists the supported port protocols.
 var Protocols = []string{"tcp", "udp", "sctp"}
 
-// ProtocolForm is how a port's protocol is written.
+// ProtocolForm is the syntax of a port's protocol suffix, for messages.
 const ProtocolForm = "/tcp|udp|sctp"
 
-// Size is how many ports there are.
+// Size returns the number of ports.
 func (p Publish) Size() int { return max(1, int(p.Count)) }
 
-// Last is the last of the host's ports.
+// Last returns the last host port.
 func (p Publish) Last() uint16 { return p.Port + uint16(p.Size()-1) }
 
-// Has says whether a port of the host is among them.
+// Has reports whether p includes the host port.
 func (p Publish) Has(port uint16) bool { return p.Port != 0 && p.Port <= port && port <= p.Last() }
 
-// Part is a range of size ports in p, behind its first skip ones.
+// Part returns the subrange of size ports that starts at offset skip.
 func (p Publish) Part(skip, size int) Publish {
 	if p.Port != 0 {
 		p.Port += uint16(skip)
@@ -67,8 +69,7 @@ func (p Publish) Part(skip, size int) Publish {
 	return p
 }
 
-// Ranges are the same ports with those that are in a row as one entry. Ports that are still to be
-// chosen stay apart.
+// Ranges merges consecutive ports into ranges. Ports that are yet to be allocated stay separate.
 func Ranges(ports []Publish) (out []Publish) {
 	for _, p := range ports {
 		p = p.Part(0, p.Size())
@@ -84,8 +85,8 @@ func Ranges(ports []Publish) (out []Publish) {
 	return out
 }
 
-// Singly are the same ports one by one, as builds below the sixth feature level read them. More
-// than those took stay ranges.
+// Singly expands ranges into single ports, which builds below feature level 6 require. If the
+// result would exceed their limit, it returns ports unchanged.
 func Singly(ports []Publish) (out []Publish) {
 	size := 0
 	for _, p := range ports {
@@ -102,24 +103,24 @@ func Singly(ports []Publish) (out []Publish) {
 	return out
 }
 
-// PortsLevel is the feature level with which ranges, SCTP, and ports of all nodes at the addresses
-// of one family came in.
+// PortsLevel is the feature level that added port ranges, SCTP, and ingress ports that are
+// restricted to one address family.
 const PortsLevel = 6
 
-// NewPorts says whether ports of a service are such as builds below PortsLevel can't read, and what
-// they do, for people.
+// NewPorts reports whether a service's ports require PortsLevel, and names the operation for use in
+// errors.
 func NewPorts(own []ServicePort, published []Publish) (doing string, is bool) {
 	is = slices.ContainsFunc(own, func(p ServicePort) bool { return p.Proto == "sctp" }) ||
 		slices.ContainsFunc(published, func(p Publish) bool {
 			return p.Size() > 1 || p.Proto == "sctp" || p.Mode == PublishIngress && p.Addr.IsValid()
 		})
-	return "publishing more than 256 ports in a row, by SCTP, or on every node at the addresses of one family", is
+	return "publishing more than 256 consecutive ports, SCTP ports, or ingress ports for one address family", is
 }
 
-// ValidatePublish checks published ports. modes are those that they may have.
+// ValidatePublish checks published ports. modes lists the permitted modes.
 func ValidatePublish(ports []Publish, modes ...PublishMode) error {
 	if len(ports) > maxPublish {
-		return Errorf(Invalid, "%d published ports are too many; use at most %d, or ranges as 8080-8480:80-480", len(ports), maxPublish)
+		return Errorf(Invalid, "too many published ports (%d); use at most %d, or ranges such as 8080-8480:80-480", len(ports), maxPublish)
 	}
 	for i, p := range ports {
 		last := p.Size() - 1
@@ -127,16 +128,16 @@ func ValidatePublish(ports []Publish, modes ...PublishMode) error {
 		case p.Target == 0 || !slices.Contains(Protocols, p.Proto) ||
 			int(p.Target)+last > math.MaxUint16 || int(p.Port)+last > math.MaxUint16:
 			return Errorf(Invalid,
-				"published port %s is not valid; write [IP:]PORT:TARGET[%s] with ports of 1 to 65535", p, ProtocolForm)
+				"invalid published port %s: use [IP:]PORT:TARGET[%s] with ports from 1 to 65535", p, ProtocolForm)
 		case !slices.Contains(modes, p.Mode):
-			return Errorf(Invalid, "publish mode %q is unknown; use mode=ingress or mode=local",
+			return Errorf(Invalid, "unknown publish mode %q; use mode=ingress or mode=local",
 				p.Mode)
 		case p.Mode == PublishIngress && p.Addr.IsValid() && !p.Addr.IsUnspecified():
-			return Errorf(Invalid, "published port %s names an address of one host, and ingress is on every node; use mode=local", p)
+			return Errorf(Invalid, "invalid published port %s: an ingress port is open on every node and cannot use one host's address; use mode=local", p)
 		}
 		for _, o := range ports[:i] {
 			if p.Clashes(o) {
-				return Errorf(Invalid, "port %d/%s is published twice; drop one of them",
+				return Errorf(Invalid, "port %d/%s is published twice; remove one of them",
 					max(p.Port, o.Port), p.Proto)
 			}
 		}
@@ -144,18 +145,18 @@ func ValidatePublish(ports []Publish, modes ...PublishMode) error {
 	return nil
 }
 
-// Clashes says whether two can't be on one host.
+// Clashes reports whether p and o cannot be published on the same host.
 func (p Publish) Clashes(o Publish) bool {
 	return p.Port != 0 && o.Port != 0 && p.Port <= o.Last() && o.Port <= p.Last() &&
 		p.Proto == o.Proto && (p.covers(o.Addr) || o.covers(p.Addr))
 }
 
-// covers says whether the port is at an address, or at some of those that it stands for.
+// covers reports whether p's host address is a, or is a wildcard that includes a.
 func (p Publish) covers(a netip.Addr) bool {
 	return !p.Addr.IsValid() || p.Addr == a || p.Addr.IsUnspecified() && p.Addr.Is4() == a.Is4()
 }
 
-// String is as people type it.
+// String formats p in command-line syntax.
 func (p Publish) String() string {
 	s := PortRange(p.Port, p.Size()) + ":" + PortRange(p.Target, p.Size()) + "/" + p.Proto
 	switch {
@@ -167,7 +168,7 @@ func (p Publish) String() string {
 	return s
 }
 
-// PortRange is 80, or 80-82.
+// PortRange formats size ports starting at first, as in "80" or "80-82".
 func PortRange(first uint16, size int) string {
 	if size <= 1 {
 		return fmt.Sprint(first)
@@ -175,11 +176,12 @@ func PortRange(first uint16, size int) string {
 	return fmt.Sprintf("%d-%d", first, int(first)+size-1)
 }
 
-// Follow are published ports with the targets at which workloads listen. One whose target is no
-// workload's port, but a port of the service's own addresses, leads where that leads.
+// Follow returns the published ports with their targets resolved to the ports on which the backends
+// listen. A target that is a port of the virtual IP, and not a backend port, is replaced by that
+// port's own target.
 func (s ServiceSpec) Follow() (out []Publish) {
 	for _, p := range s.Publish {
-		var at []int // places in the range of those that lead elsewhere
+		var at []int // offsets in the range whose targets are replaced
 		for _, own := range s.Ports {
 			if i := int(own.Port) - int(p.Target); own.Proto == p.Proto && 0 <= i && i < p.Size() &&
 				!s.listens(p.Proto, own.Port) {
@@ -206,7 +208,7 @@ func (s ServiceSpec) Follow() (out []Publish) {
 	return out
 }
 
-// listens says whether a port of the service leads to a port of its workloads.
+// listens reports whether port is the target of one of the service's ports.
 func (s ServiceSpec) listens(proto string, port uint16) bool {
 	return slices.ContainsFunc(s.Ports,
 		func(p ServicePort) bool { return p.Proto == proto && p.Target == port })

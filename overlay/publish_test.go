@@ -8,8 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// led is where each single port leads.
-func led(ports []Publish) map[string]uint16 {
+// targetsOf maps each individual port to its target.
+func targetsOf(ports []Publish) map[string]uint16 {
 	out := map[string]uint16{}
 	for _, p := range ports {
 		for i := range p.Size() {
@@ -20,7 +20,7 @@ func led(ports []Publish) map[string]uint16 {
 	return out
 }
 
-// However ports are put together or taken apart, each leads where it did; and what is taken away is gone alone.
+// Merging and expanding ranges preserves every port's target, and cut removes only the given ports.
 func TestRangesOfPorts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var ports []Publish
@@ -36,35 +36,35 @@ func TestRangesOfPorts(t *testing.T) {
 		if err := ValidatePublish(ports, ""); err != nil {
 			t.Fatal(err)
 		}
-		want := led(ports)
+		want := targetsOf(ports)
 		ranges, single := Ranges(ports), Singly(ports)
-		if fmt.Sprint(led(ranges)) != fmt.Sprint(want) || fmt.Sprint(led(single)) != fmt.Sprint(want) || len(single) != len(want) || len(ranges) > len(ports) {
-			t.Fatalf("%v are %v and %v", ports, ranges, single)
+		if fmt.Sprint(targetsOf(ranges)) != fmt.Sprint(want) || fmt.Sprint(targetsOf(single)) != fmt.Sprint(want) || len(single) != len(want) || len(ranges) > len(ports) {
+			t.Fatalf("ports %v: Ranges = %v, Singly = %v", ports, ranges, single)
 		}
 		if again := Ranges(single); fmt.Sprint(Ranges(ranges)) != fmt.Sprint(again) {
-			t.Fatalf("%v are %v, and one by one %v", ports, ranges, again)
+			t.Fatalf("ports %v: Ranges = %v, but %v after Singly", ports, ranges, again)
 		}
 		drop := ProtoPort{Proto: "tcp", Port: rapid.Uint16Range(1, 80).Draw(t, "from"), Count: rapid.Uint16Range(0, 30).Draw(t, "size")}
 		left, missing := drop.cut(ports)
 		for i := range max(1, int(drop.Count)) {
 			key := fmt.Sprint("tcp", int(drop.Port)+i)
 			if _, there := want[key]; !there && !missing {
-				t.Fatalf("%s is in %v", key, ports)
+				t.Fatalf("cut did not report that %s is missing from %v", key, ports)
 			}
 			delete(want, key)
 		}
-		if fmt.Sprint(led(left)) != fmt.Sprint(want) {
-			t.Fatalf("%v without %s are %v", ports, drop, left)
+		if fmt.Sprint(targetsOf(left)) != fmt.Sprint(want) {
+			t.Fatalf("%v without %s = %v", ports, drop, left)
 		}
 	})
 }
 
-func TestPortsLeadWhereTheServicesDo(t *testing.T) {
+func TestFollowResolvesTargets(t *testing.T) {
 	s := ServiceSpec{
 		Name: "web", Ports: []ServicePort{{"", "tcp", 80, 8080}, {"", "tcp", 81, 80}, {"", "tcp", 82, 8082}, {"", "udp", 82, 5}},
 		Publish: []Publish{{Port: 1, Target: 80, Proto: "tcp"}, {Port: 10, Target: 79, Count: 5, Proto: "tcp"}, {Port: 1, Target: 82, Proto: "udp"}},
 	}
-	// 80 is where workloads listen: what leads there stays.
+	// Backends listen on port 80, so that target is unchanged.
 	if got, want := fmt.Sprint(s.Follow()), "[1:80/tcp 10-11:79-80/tcp 12:80/tcp 13:8082/tcp 14:83/tcp 1:5/udp]"; got != want {
 		t.Errorf("%s, want %s", got, want)
 	}

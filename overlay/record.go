@@ -5,42 +5,44 @@ import (
 	"slices"
 )
 
-// Record is what a node says of one of its endpoints, signed by the node's key and covered
-// by the node's lease. Where the endpoint is, is a look-up of the owner's node record.
+// Record is a node's description of one of its endpoints. It is signed with the node's key and
+// covered by the node's lease. The endpoint's location comes from the owner's node record.
 type Record struct {
 	V int `json:"v"`
 	Place
 	Network  NetworkID  `json:"network"`
 	Endpoint EndpointID `json:"endpoint"`
 	Owner    NodeID     `json:"owner"`
-	// of the owner's own table, from 1; grows when the owner lost its disk
+	// Incarnation starts at 1 and increases when the owner has lost its stored records.
 	Incarnation uint64 `json:"incarnation"`
-	// counts the owner's changes in this network, from 1, without gaps
+	// Number is the sequence number of the owner's changes in this network. It starts at 1 and has
+	// no gaps.
 	Number   uint64 `json:"number"`
 	Workload string `json:"workload,omitempty"`
-	// zero where workloads have that of a link of their host
+	// MAC is zero if the workload shares the MAC address of a host interface.
 	MAC       MAC               `json:"mac"`
 	IPs       []netip.Addr      `json:"ips,omitempty"`
 	Names     []string          `json:"names,omitempty"`     // the first is Workload
 	LongNames []string          `json:"longNames,omitempty"` // see SplitNames
 	Service   string            `json:"service,omitempty"`
 	Labels    map[string]string `json:"labels,omitempty"`
-	Health    string            `json:"health,omitempty"` // see HealthStarting and the others
-	// of Health: Unix seconds by the owner's clock, for people
+	Health    string            `json:"health,omitempty"` // see HealthStarting
+	// Since is when Health last changed, in Unix seconds on the owner's clock. It is for display
+	// only.
 	Since int64   `json:"since,omitempty"`
-	Taken []Taken `json:"taken,omitempty"` // of what its network allows, outside of the lease
-	VM    bool    `json:"vm,omitempty"`    // a virtual machine, which another node may take over
-	// a tombstone: the endpoint is gone; IPs and names are empty
+	Taken []Taken `json:"taken,omitempty"` // announced allowed addresses, outside the lease
+	VM    bool    `json:"vm,omitempty"`    // a virtual machine, which may migrate
+	// Deleted marks a tombstone, which has no addresses or names.
 	Deleted bool   `json:"deleted,omitempty"`
 	Lease   string `json:"lease,omitempty"` // digest of the lease that covers IPs
-	// the owner's records of this incarnation up to that number count no more: what stands was
-	// stated again between it and this one
+	// Floor is the compaction watermark: the owner's records of this incarnation up to this number
+	// are obsolete. Live endpoints were republished with numbers between Floor and Number.
 	Floor uint64 `json:"floor,omitempty"`
 }
 
-// SplitNames is the record as it is signed: names of more than 63 characters are in LongNames.
-// Builds before feature level 6 refuse a record that has them in Names, and pass over fields that
-// they do not know.
+// SplitNames returns the record in the form that is signed, with names of more than 63 characters
+// moved to LongNames. Builds before feature level 6 reject such entries in Names, but ignore
+// unknown fields.
 func (r Record) SplitNames() Record {
 	long := func(name string) bool { return len(name) > maxName }
 	if slices.ContainsFunc(r.Names, long) {
@@ -51,7 +53,7 @@ func (r Record) SplitNames() Record {
 	return r
 }
 
-// JoinNames is the record with all names in Names.
+// JoinNames is the inverse of SplitNames.
 func (r Record) JoinNames() Record {
 	if len(r.LongNames) > 0 {
 		r.Names, r.LongNames = slices.Concat(r.Names, r.LongNames), nil
@@ -82,8 +84,8 @@ func (v Version) Compare(w Version) int {
 
 func (r Record) Version() Version { return Version{r.Incarnation, r.Number} }
 
-// Claim is a record that was checked, with what is needed to pass it on and to order it
-// against other owners' claims to the same address.
+// Claim is a verified record, with the data needed to relay it and to rank it against other owners'
+// claims to the same address.
 type Claim struct {
 	Record  Record
 	Granted []uint64 // Raft index at which IPs[i] was granted to the owner
@@ -91,8 +93,8 @@ type Claim struct {
 	Lease   Signed
 }
 
-// Beats says whether the claim's right to the address comes after the other's: by (cluster
-// epoch, Raft index of the grant). Claims of one owner are ordered by version instead.
+// Beats reports whether c has a more recent right to the address than o, by cluster epoch and then
+// by the Raft index of the grant. Claims of the same owner are ordered by version.
 func (c Claim) Beats(o Claim, a netip.Addr) bool {
 	if c.Record.Owner == o.Record.Owner {
 		return c.Record.Version().Compare(o.Record.Version()) > 0

@@ -1,64 +1,66 @@
 package overlay
 
-// RecoverRequest has a manager go on alone, after the others were lost for good.
+// RecoverRequest makes a manager force a new single-manager cluster after quorum is permanently
+// lost.
 type RecoverRequest struct {
-	// Try changes nothing: the answer says what would be done.
+	// Try requests a dry run: the response describes what would be done.
 	Try bool `json:"try,omitempty"`
 }
 
-// Recovery is what a manager does when it goes on alone. Nodes are given by name, sorted.
+// Recovery is the outcome of a recovery or restore. Nodes are listed by name, in sorted order.
 type Recovery struct {
-	Epoch   uint64   // that begins
-	Removed []string // managers that did not answer: they are out of the cluster
-	Demoted []string // managers that answered: they are workers, and can be promoted
-	// Silent are workers that did not answer: what was leased to them alone after this manager's
-	// last entry is not known.
+	Epoch   uint64   // the new epoch
+	Removed []string // unreachable managers, now removed from the cluster
+	Demoted []string // reachable managers, now workers that can be promoted again
+	// Silent lists the unreachable workers. Leases that only they received after this manager's
+	// last Raft entry are unknown.
 	Silent  []string
-	Learned Learned // later than this manager's last entry, from other nodes
-	// Gone are networks and services that were removed after that entry, as others know.
+	Learned Learned // objects newer than that entry, adopted from other nodes
+	// Gone lists the networks and services that other nodes report as removed after that entry.
 	Gone []string
-	Lost []string // what they know that could not be taken over, each with what to do
+	Lost []string // objects that could not be adopted, each with a remedy
 	// Updated are the existing objects for which another node's newer version was adopted.
 	Updated []string `json:",omitempty"`
 	// Reverted are later changes that could not be verified or applied, each with a remedy.
 	Reverted []string `json:",omitempty"`
 }
 
-// Learned counts what was taken over from other nodes.
+// Learned counts the objects that were adopted from other nodes.
 type Learned struct{ Nodes, Networks, Leases, Services int }
 
-// Held is what a node holds of the managers' word that is later than a revision.
+// Held is the part of a node's cached cluster state that is newer than a given revision.
 type Held struct {
-	Revision uint64                `json:"revision"`          // of the newest
-	Manager  bool                  `json:"manager,omitempty"` // the node runs one
+	Revision uint64                `json:"revision"`          // the node's latest revision
+	Manager  bool                  `json:"manager,omitempty"` // the node runs a manager
 	Nodes    map[NodeID]Node       `json:"nodes,omitempty"`
 	Removals map[NodeID]Signed     `json:"removals,omitempty"`
 	Networks map[NetworkID]Network `json:"networks,omitempty"`
 	Services map[ServiceID]Service `json:"services,omitempty"`
 	Leases   []Signed              `json:"leases,omitempty"` // of any node
-	Ring     []RingKey             `json:"ring,omitempty"`   // by which all that was signed
-	// Told is nil where the node's facts are not later, or do not have every network.
+	Ring     []RingKey             `json:"ring,omitempty"`   // the keys that signed the statements
+	// Told is nil if the node's state is not newer, or does not list every network.
 	Told *Told `json:"told,omitempty"`
 	// Settings and Checkpoint accompany Told. Versions before level 10 send neither.
 	Settings   *ClusterSettings `json:"settings,omitempty"`
 	Checkpoint Signed           `json:"checkpoint,omitzero"`
 }
 
-// Told is what there was at a revision: what it lacks was removed.
+// Told lists the networks and services that existed at a revision. Any older ones that it omits
+// were removed.
 type Told struct {
 	Revision uint64             `json:"revision"`
-	Networks map[NetworkID]bool `json:"networks"` // true: all its services are in Services
+	Networks map[NetworkID]bool `json:"networks"` // true if Services has all of its services
 	Services map[ServiceID]bool `json:"services"`
 	Digest   string             `json:"digest,omitempty"` // of the history up to Revision; level 10
 }
 
-// Lacks says whether a network of a revision was removed.
+// Lacks reports whether the network n, created at revision made, was removed.
 func (t *Told) Lacks(n NetworkID, made uint64) bool {
 	_, there := t.Networks[n]
 	return !there && made <= t.Revision
 }
 
-// HeldSince is what the facts have that is later than a revision.
+// HeldSince returns the part of the state that is newer than revision.
 func (f *Facts) HeldSince(revision uint64) Held {
 	h := Held{
 		Revision: f.Revision, Ring: f.Ring,
@@ -78,7 +80,7 @@ func (f *Facts) HeldSince(revision uint64) Held {
 	}
 	told := &Told{f.Revision, map[NetworkID]bool{}, map[ServiceID]bool{}, f.Digest}
 	for id, n := range f.All() {
-		// Of a manager, or one takes part.
+		// A node has all services of a network if it is a manager or a participant.
 		told.Networks[id] = f.Catalog.Len() == 0 || len(f.Leases[id]) > 0
 		if n.Created > revision {
 			h.Networks[id] = n
@@ -93,14 +95,14 @@ func (f *Facts) HeldSince(revision uint64) Held {
 	for _, leases := range f.Leases {
 		h.AddLeases(leases, revision)
 	}
-	if f.Revision > revision && f.Level >= 5 { // with which workers are told of all networks
+	if f.Revision > revision && f.Level >= 5 { // from level 5, workers know all networks
 		settings := NewClusterSettings(f.Params, f.Floating, f.Nodes, f.All(), f.Services.All())
 		h.Told, h.Settings, h.Checkpoint = told, &settings, f.Checkpoint
 	}
 	return h
 }
 
-// AddLeases adds those of a network's leases that are later than a revision.
+// AddLeases adds the leases that are newer than revision.
 func (h *Held) AddLeases(leases map[NodeID]Signed, revision uint64) {
 	for _, s := range leases {
 		var l Lease

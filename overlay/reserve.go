@@ -2,24 +2,25 @@ package overlay
 
 import "strconv"
 
-// LabelReserve is the label of a network that says how many more workloads each node is to be ready
-// for while no manager answers. Without it that is as many as the node has in the network.
+// LabelReserve is the network label that sets how many spare addresses each node keeps for
+// attaching workloads while the managers are unreachable. The default is the number of workloads
+// that the node has in the network.
 const LabelReserve = "heddle.reserve"
 
-// maxReserve is about as many endpoints as a node can have in one network.
+// maxReserve is roughly the most endpoints that a node can have in one network.
 const maxReserve = 1000
 
-// Reserve is the number that the network's label says, or 0.
+// Reserve returns the value of LabelReserve, or 0 if it is not set.
 func (s NetworkSpec) Reserve() int {
 	n, _ := strconv.Atoi(s.Labels[LabelReserve])
 	return min(max(0, n), maxReserve)
 }
 
-// ValidateReserve refuses labels by which a node could not tell what to be ready for.
+// ValidateReserve checks the value of LabelReserve, if it is set.
 func ValidateReserve(labels map[string]string) error {
 	v, is := labels[LabelReserve]
 	if n, err := strconv.Atoi(v); is && (err != nil || n < 0 || n > maxReserve) {
-		return Errorf(Invalid, "label %s=%q is no number of workloads that each node is to be ready for while no manager answers; use 0 to %d", LabelReserve, v, maxReserve)
+		return Errorf(Invalid, "invalid label %s=%q: use the number of spare addresses per node, from 0 to %d", LabelReserve, v, maxReserve)
 	}
 	return nil
 }

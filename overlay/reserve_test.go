@@ -9,7 +9,7 @@ func TestReserve(t *testing.T) {
 			t.Errorf("%q: %v", v, err)
 		}
 		if n := (NetworkSpec{Labels: labels}).Reserve(); want >= 0 && n != want {
-			t.Errorf("%q is %d", v, n)
+			t.Errorf("label %q: Reserve() = %d", v, n)
 		}
 	}
 	if err := ValidateReserve(nil); err != nil {

@@ -5,37 +5,39 @@ import (
 	"time"
 )
 
-// Rows are what lists and inspects show, in the API and as JSON by the CLI. Their field
-// names are Docker's where Docker has them.
+// The Row types are the results of list and inspect operations, both in the API and in the CLI's
+// JSON output. They use Docker's field names where Docker has an equivalent.
 
-// NodeRow is a row of `node ls`.
+// NodeRow describes a node, as listed by `heddle node ls`.
 type NodeRow struct {
 	ID            NodeID
 	Name          string
-	Addr          string // of the control port
+	Addr          string // address of the control port
 	Role          Role
-	Status        string // "ready", "down" or "unknown", as the answering manager's gossip sees it
+	Status        string // "ready", "down" or "unknown", according to the responding manager
 	Availability  Availability
-	ManagerStatus string // "Leader", "Reachable", "Unreachable", "" for a worker
+	ManagerStatus string // "Leader", "Reachable", "Unreachable", or empty for a worker
 	Version       string
 	Number        uint32
-	// what makes its WireGuard devices: "kernel" or "wireguard-go"
+	// Encryption is the WireGuard implementation: "kernel" or "wireguard-go".
 	Encryption string            `json:",omitempty"`
 	Self       bool              `json:",omitempty"`
 	Labels     map[string]string `json:",omitempty"`
-	// "second stage"; or "first stage" or "off", and after a colon why
+	// FastPath is "second stage", or else "first stage" or "off" followed by a colon and the
+	// reason.
 	FastPath string `json:",omitempty"`
 }
 
-// Complete adds what a node says of itself.
+// Complete fills in the fields that come from the node record.
 func (r *NodeRow) Complete(said NodeRecord) {
 	if r.FastPath = said.FastPath; said.WireGuard != nil {
 		r.Encryption = said.WireGuard.Kind
 	}
 }
 
-// NetworkRow is a row of `network ls` and, whole, `network inspect`. Namespace, Bridge and
-// Device are as on the answering node, empty where it is no participant.
+// NetworkRow describes a network, as shown by `heddle network ls` and `heddle network inspect`.
+// Namespace, Bridge and Device refer to the responding node, and are empty if it is not a
+// participant.
 type NetworkRow struct {
 	ID         NetworkID
 	Name       string
@@ -49,7 +51,7 @@ type NetworkRow struct {
 	Encrypted  bool
 	Labels     map[string]string
 	Options    map[string]string
-	// links by the names of nodes, and by "*" for the others
+	// Parents maps node names to parent interfaces. The key "*" is the default.
 	Parents      map[string]string `json:",omitempty"`
 	Participants []ParticipantRow
 	Endpoints    []Endpoint
@@ -57,38 +59,38 @@ type NetworkRow struct {
 	Namespace    string
 	Bridge       string
 	Device       string
-	// what its workloads can be allowed beside their own addresses
+	// Allow lists the additional addresses that workloads can be allowed to use.
 	Allow Allowance `json:",omitzero"`
-	Notes []string  `json:",omitempty"` // what the operator should know of this network
+	Notes []string  `json:",omitempty"` // warnings and caveats for the operator
 }
 
-// NetworkUpdate changes what can change in a network.
+// NetworkUpdate changes the mutable settings of a network.
 type NetworkUpdate struct {
-	Name       string            `json:"name,omitempty"`       // to have from now on; level 5
-	Labels     map[string]string `json:"labels,omitempty"`     // to set
-	DropLabels []string          `json:"dropLabels,omitempty"` // to take away
-	Subnets    []Subnet          `json:"subnets,omitempty"`    // to add
-	// to set, of a shared network: by nodes' names or IDs
+	Name       string            `json:"name,omitempty"`       // new name; level 5
+	Labels     map[string]string `json:"labels,omitempty"`     // labels to set
+	DropLabels []string          `json:"dropLabels,omitempty"` // labels to remove
+	Subnets    []Subnet          `json:"subnets,omitempty"`    // subnets to add
+	// Parents sets parent interfaces of a shared network, by node name or ID.
 	Parents  Parents   `json:"parents,omitempty"`
-	Allow    Allowance `json:"allow,omitzero"`    // to add; level 6
-	Disallow Allowance `json:"disallow,omitzero"` // to take away
+	Allow    Allowance `json:"allow,omitzero"`    // entries to add; level 6
+	Disallow Allowance `json:"disallow,omitzero"` // entries to remove
 }
 
-// ClusterUpdate changes what can change in a cluster.
+// ClusterUpdate changes the mutable parameters of a cluster.
 type ClusterUpdate struct {
-	AddPools []netip.Prefix `json:"addPools,omitempty"` // of the automatic subnets
-	// instead of the old; nil leaves that; level 6
+	AddPools []netip.Prefix `json:"addPools,omitempty"` // subnet pools to add
+	// Publishable replaces the ports that workers may publish, unless it is nil. Level 6.
 	Publishable PortList `json:"publishable,omitzero"`
-	// instead of the old; 0 leaves those; level 7
+	// RotateKeys and RotateCA replace the rotation intervals, unless they are 0. Level 7.
 	RotateKeys Cycle `json:"rotateKeys,omitzero"`
 	RotateCA   Cycle `json:"rotateCA,omitzero"`
-	// replaces the subnet of the nodes' IPv4 transit addresses; level 10
+	// TransitSubnet replaces the subnet of the nodes' IPv4 transit addresses. Level 10.
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
 }
 
-// IPAMRow has Docker's shape.
+// IPAMRow is a network's address configuration, in Docker's format.
 type IPAMRow struct {
-	Driver string `json:",omitempty"` // of others
+	Driver string `json:",omitempty"` // the IPAM plugin, if any
 	Config []IPAMConfigRow
 }
 
@@ -97,72 +99,74 @@ type IPAMConfigRow struct {
 	Gateway            netip.Addr            `json:",omitzero"`
 	IPRange            netip.Prefix          `json:",omitzero"`
 	AuxiliaryAddresses map[string]netip.Addr `json:",omitempty"`
-	// that endpoints may have; math.MaxUint64 stands for more
+	// Addresses is the number of addresses available to endpoints, capped at math.MaxUint64.
 	Addresses uint64
-	Leased    uint64 // of them, to nodes
-	InUse     uint64 // of them, by endpoints
+	Leased    uint64 // addresses leased to nodes
+	InUse     uint64 // addresses used by endpoints
 }
 
 // ParticipantRow is a node with a lease in the network.
 type ParticipantRow struct {
 	Node   NodeID
 	Name   string
-	Leased int // addresses of one family in its lease
+	Leased int // number of leased addresses, counting one family
 }
 
-// ServiceRow is a row of `service ls` and, whole, `service inspect`.
+// ServiceRow describes a service, as shown by `heddle service ls` and `heddle service inspect`.
 type ServiceRow struct {
 	ID        ServiceID
 	Name      string
 	NetworkID NetworkID
-	Network   string // its name
+	Network   string // network name
 	Mode      EndpointMode
 	VIPs      []netip.Addr
 	Ports     []ServicePort
-	Publish   []Publish // with the ports that were chosen
+	Publish   []Publish // with dynamic ports allocated
 	Selector  map[string]string
 	Health    Health
 	Labels    map[string]string
 	Created   uint64 // Raft index
 	Updated   uint64 // Raft index of its last change
 	Backends  []BackendRow
-	// where its published ports do not lead to it; said when they are new
+	// Kept lists the nodes on which a published port does not forward to the service. It is
+	// reported when the ports are first published.
 	Kept   []KeptPort `json:",omitempty"`
 	Policy Policy     `json:",omitzero"`
-	// of the node that answers; managers do not know them
+	// AllowCounts are the responding node's counters. The managers do not collect them.
 	AllowCounts AllowCounts `json:",omitzero"`
 }
 
-// KeptPort is a published port that stays with a program of a node.
+// KeptPort is a published port that a process on a node already uses, and keeps.
 type KeptPort struct {
-	Node    string // its name
+	Node    string // node name
 	Proto   string
 	Port    uint16
-	At      netip.Addr `json:",omitzero"` // where it listens; zero is everywhere
-	Program string     // as "sshd (PID 812)"; "" where it is not seen
+	At      netip.Addr `json:",omitzero"` // listening address; zero for all
+	Program string     // such as "sshd (PID 812)"; empty if unknown
 }
 
-// ServiceName is what the row is found by.
+// ServiceName returns the identifiers by which the service can be looked up.
 func (r ServiceRow) ServiceName() ServiceName {
 	return ServiceName{r.ID, r.Name, r.NetworkID, r.Network}
 }
 
-// BackendRow is an endpoint behind a service, as who answers judges it.
+// BackendRow describes a service's backend, as seen by the responding node.
 type BackendRow struct {
 	Endpoint EndpointID
 	Workload string
-	Node     string // its name
+	Node     string // node name
 	NodeID   NodeID
 	IPs      []netip.Addr
-	Used     bool // names lead to it, and new connections
-	// why it is out of rotation: "starting", "unhealthy", "leaving", "draining" or "suspended"
+	Used     bool // the backend is active: it is in DNS and receives new connections
+	// Out is why the backend is inactive: "starting", "unhealthy", "leaving", "draining" or
+	// "suspended".
 	Out    string    `json:",omitempty"`
-	Detail string    `json:",omitempty"` // what its node says of it
-	Since  time.Time `json:",omitzero"`  // of Out or, in rotation, of its health
+	Detail string    `json:",omitempty"` // details reported by the backend's node
+	Since  time.Time `json:",omitzero"`  // when Out, or an active backend's health, last changed
 
-	// Connections is how many connections and UDP flows the workloads that are on the answering
-	// node have begun to it by the service's addresses, since its place in the rules was written
-	// there last. What came by a published port does not count. Managers do not know it.
+	// Connections counts the connections and UDP flows that workloads on the responding node have
+	// opened to this backend through the virtual IP, since its rule there was last written. It
+	// excludes traffic from published ports. The managers do not collect it.
 	Connections uint64
 }
 
@@ -171,66 +175,67 @@ type TokenRow struct {
 	ID      string
 	Role    Role
 	Created time.Time
-	Expires time.Time `json:",omitzero"` // zero: never
-	Uses    int       // left; -1 is any number
+	Expires time.Time `json:",omitzero"` // zero for never
+	Uses    int       // remaining uses; -1 for unlimited
 }
 
-// TokenRequest asks for a join token.
+// TokenRequest creates a join token.
 type TokenRequest struct {
 	Role Role `json:"role"`
-	// nil: 24 h for workers, 1 h for managers; 0: for ever
+	// TTL defaults to 24 h for workers and 1 h for managers. With 0, the token never expires.
 	TTL *time.Duration `json:"ttl,omitempty"`
-	// nil: any number for workers, one for managers; 0: any number
+	// Uses defaults to unlimited for workers and 1 for managers. 0 means unlimited.
 	Uses *int `json:"uses,omitempty"`
 }
 
-// TokenReply has the one copy of the token that there is.
+// TokenReply contains a new join token. The token cannot be retrieved again.
 type TokenReply struct {
 	Row   TokenRow `json:"row"`
 	Token string   `json:"token"`
-	Join  string   `json:"join"` // the line to paste on the other host
+	Join  string   `json:"join"` // the command to run on the joining host
 }
 
-// NodeUpdate changes a node's row.
+// NodeUpdate changes a node's settings.
 type NodeUpdate struct {
 	Role         Role         `json:"role,omitempty"`
 	Availability Availability `json:"availability,omitempty"`
 
-	Labels     map[string]string `json:"labels,omitempty"`     // to set; level 8
-	DropLabels []string          `json:"dropLabels,omitempty"` // to take away; level 8
+	Labels     map[string]string `json:"labels,omitempty"`     // labels to set; level 8
+	DropLabels []string          `json:"dropLabels,omitempty"` // labels to remove; level 8
 
-	// What follows only the node itself can do, where it is asked.
+	// The remaining fields apply only to the node that receives the request.
 
-	// by which others reach it: IP or interface
+	// AdvertiseAddr is the IP address or interface at which other nodes reach this one.
 	AdvertiseAddr string `json:"advertiseAddr,omitempty"`
-	// new addresses of nodes, where all have got other ones and none finds another
+	// Nodes lists new addresses of other nodes, for when all addresses have changed and the nodes
+	// cannot find each other.
 	Nodes []netip.Addr `json:"nodes,omitempty"`
 }
 
-// ChangesRow says whether it is about what managers keep of the node.
+// ChangesRow reports whether u changes the node's entry in the cluster state.
 func (u NodeUpdate) ChangesRow() bool {
 	return u.Role != "" || u.Availability != "" || len(u.Labels)+len(u.DropLabels) > 0
 }
 
-// MovesNode says whether it is about where nodes are.
+// MovesNode reports whether u changes node addresses.
 func (u NodeUpdate) MovesNode() bool { return u.AdvertiseAddr != "" || len(u.Nodes) > 0 }
 
-// InitRequest makes a cluster of this node. Empty addresses are chosen: the only global
-// address of a real device, else an error lists the candidates.
+// InitRequest creates a cluster with this node as its first manager. Without an advertise address,
+// the only global address of a physical device is used. If there are several, the error lists them.
 type InitRequest struct {
-	AdvertiseAddr string `json:"advertiseAddr,omitempty"` // IP or interface
-	ListenAddr    string `json:"listenAddr,omitempty"`    // IP; default all addresses
-	// IP or interface; default as advertised
+	AdvertiseAddr string `json:"advertiseAddr,omitempty"` // IP address or interface
+	ListenAddr    string `json:"listenAddr,omitempty"`    // IP address; default: all
+	// DataPathAddr is an IP address or interface. It defaults to the advertise address.
 	DataPathAddr   string         `json:"dataPathAddr,omitempty"`
 	DataPathPort   uint16         `json:"dataPathPort,omitempty"` // default 4789
 	Pools          []netip.Prefix `json:"pools,omitempty"`
-	PoolMaskLength int            `json:"poolMaskLength,omitempty"` // of the IPv4 pools
-	Autolock       bool           `json:"autolock,omitempty"`       // lock the managers' disks
-	// subnet of the nodes' IPv4 transit addresses; default 247.104.0.0/16
+	PoolMaskLength int            `json:"poolMaskLength,omitempty"` // for the IPv4 pools
+	Autolock       bool           `json:"autolock,omitempty"`       // encrypt manager state at rest
+	// TransitSubnet holds the nodes' IPv4 transit addresses. The default is 247.104.0.0/16.
 	TransitSubnet netip.Prefix `json:"transitSubnet,omitzero"`
 }
 
-// JoinRequest brings this node into a cluster.
+// JoinRequest joins this node to a cluster.
 type JoinRequest struct {
 	Managers      []string     `json:"managers"` // HOST[:PORT]
 	Token         string       `json:"token"`
@@ -240,18 +245,18 @@ type JoinRequest struct {
 	Availability  Availability `json:"availability,omitempty"`
 }
 
-// MemberReply answers init and join.
+// MemberReply is the response to an init or join request.
 type MemberReply struct {
 	Node NodeID `json:"node"`
 	Role Role   `json:"role"`
-	Join string `json:"join,omitempty"` // after init: the line for the other hosts
-	// UnlockKey opens managers' disks after a restart, where init was told to lock them.
+	Join string `json:"join,omitempty"` // after init: the command to run on other hosts
+	// UnlockKey unlocks the managers after a restart. It is set if init enabled autolock.
 	UnlockKey string `json:"unlockKey,omitempty"`
 
-	Warnings []string `json:"warnings,omitempty"` // what does not work yet, each with what to do
+	Warnings []string `json:"warnings,omitempty"` // remaining problems, each with a remedy
 }
 
-// Status is what `heddle status` shows of the answering node.
+// Status is the responding node's own status, as shown by `heddle status`.
 type Status struct {
 	Version   string
 	Member    bool
@@ -263,21 +268,21 @@ type Status struct {
 	DataPath  string       `json:",omitempty"`
 	Ports     []PortStatus `json:",omitempty"`
 	Revision  uint64
-	Level     int `json:",omitempty"` // the cluster's feature level, as far as this node knows
+	Level     int `json:",omitempty"` // the cluster's feature level, as known to this node
 	Managers  []ManagerStatus
 	Peers     []PeerStatus
 	Networks  int
 	Endpoints []Endpoint
-	Keys      []KeyRow          `json:",omitempty"` // of the cluster; level 7
-	Problems  []string          `json:",omitempty"` // one line each, with what to do
-	Counters  map[string]uint64 `json:",omitempty"` // refused records and frames, drift, by kind
+	Keys      []KeyRow          `json:",omitempty"` // the cluster's keys; level 7
+	Problems  []string          `json:",omitempty"` // one line each, with a remedy
+	Counters  map[string]uint64 `json:",omitempty"` // rejected records and frames, and drift
 }
 
-// Copy is what a node itself holds of the cluster, which may be old: its own networks and, on a
-// manager, all.
+// Copy is a node's cached view of the cluster, which may be stale. A worker has only its own
+// networks, and a manager has all.
 type Copy struct {
 	Revision  uint64
-	Age       time.Duration // since a manager was heard of; -1: not since the daemon's start
+	Age       time.Duration // since the last contact with a manager; -1 if none since startup
 	Networks  []NetworkRow
 	Nodes     []NodeRow
 	Endpoints []Endpoint
@@ -291,23 +296,24 @@ type PortStatus struct {
 	Use   string
 }
 
-// ManagerStatus is what this node knows of its managers.
+// ManagerStatus is this node's view of one manager.
 type ManagerStatus struct {
 	Name      string
 	Addr      string
 	Leader    bool
-	Following bool   // this node's stream of facts comes from it
+	Following bool   // this node receives the cluster state from it
 	Error     string `json:",omitempty"`
 }
 
-// PeerStatus is what this node's gossip knows of another node.
+// PeerStatus is this node's gossip view of another node.
 type PeerStatus struct {
 	Node  NodeID
 	Name  string
 	Addr  string
 	State string // "alive", "suspect", "dead", "unknown"
-	// since when its names and service addresses are: it is dead, and answers no probe
+	// Suspended is when the node was found dead and unresponsive to probes, which removes its
+	// workloads from DNS and load balancing.
 	Suspended time.Time     `json:",omitzero"`
 	LastProbe time.Time     `json:",omitzero"`
-	RTT       time.Duration // of the last probe
+	RTT       time.Duration // round-trip time of the last probe
 }

@@ -8,10 +8,10 @@ import (
 	"strings"
 )
 
-// HostLinks are a host's links, by name, with their addresses.
+// HostLinks maps the names of a host's interfaces to their addresses.
 type HostLinks map[string][]netip.Prefix
 
-// Has says whether one of the links has an address.
+// Has reports whether any of the interfaces has the address.
 func (l HostLinks) Has(a netip.Addr) bool {
 	for _, addrs := range l {
 		if slices.ContainsFunc(addrs, func(p netip.Prefix) bool { return p.Addr() == a }) {
@@ -21,8 +21,9 @@ func (l HostLinks) Has(a netip.Addr) bool {
 	return false
 }
 
-// On fits a network to the host's link that it is to stand on: that must be there, the subnet be
-// the one that is there, and no workload get the host's own address.
+// On adapts the spec to its parent interface on a host. It checks that the parent exists and that
+// the spec has a subnet for each of the parent's address families that it uses, and reserves the
+// host's own addresses.
 func (s NetworkSpec) On(links HostLinks) (NetworkSpec, error) {
 	parent := s.Parent()
 	if parent == "" {
@@ -37,12 +38,12 @@ func (s NetworkSpec) On(links HostLinks) (NetworkSpec, error) {
 			func(n string) bool { return n == "lo" })
 		if i := strings.LastIndexByte(parent, '.'); i > 0 && slices.Contains(names, parent[:i]) {
 			return s, Errorf(Invalid,
-				"-o parent=%s is neither a link of this host nor a VLAN of %s; those are written %s.1 to %s.%d", parent, parent[:i], parent[:i], parent[:i],
+				"invalid -o parent=%s: not an interface on this host or a VLAN of %s; VLANs are named %s.1 to %s.%d", parent, parent[:i], parent[:i], parent[:i],
 				maxVLAN)
 		}
-		return s, Errorf(NotFound, "this host has no link %s that network %q could stand on; use -o parent= with %s", parent, s.Name, list(names, "or"))
+		return s, Errorf(NotFound, "parent interface %s for network %q not found on this host; use -o parent= with %s", parent, s.Name, joinWords(names, "or"))
 	}
-	if s.IsReachedByRoutes() || s.HasRemoteIPAM() { // an IPAM driver knows the segment
+	if s.IsReachedByRoutes() || s.HasRemoteIPAM() { // an IPAM plugin knows the segment itself
 		return s, nil
 	}
 	s.Subnets = slices.Clone(s.Subnets)
@@ -55,7 +56,7 @@ func (s NetworkSpec) On(links HostLinks) (NetworkSpec, error) {
 			return n.Prefix.Addr().Is4() == v4
 		}) {
 			return s, Errorf(Invalid,
-				"network %q is on the segment of %s, whose subnet and router it needs; add --subnet %s --gateway ROUTER, and --ip-range with a part of it that nobody else gives out", s.Name, parent, a.Masked())
+				"network %q needs the subnet and router of the segment on %s; add --subnet %s --gateway ROUTER, and an --ip-range that nothing else allocates from", s.Name, parent, a.Masked())
 		}
 		for j, n := range s.Subnets {
 			if usable(n.Prefix, a.Addr()) && n.Gateway != a.Addr() {
@@ -70,8 +71,8 @@ func (s NetworkSpec) On(links HostLinks) (NetworkSpec, error) {
 	return s, nil
 }
 
-// Moved is a network of one node on another link of it, where an update names one and
-// it stood on one.
+// Moved returns the spec of a node-local network with its parent replaced by the one in to. It
+// returns s unchanged unless s has a parent and to has only a default entry.
 func (s NetworkSpec) Moved(to Parents) NetworkSpec {
 	if link := to[OtherNodes]; len(to) == 1 && link != "" && s.IsOnHostSegment() &&
 		s.Parent() != "" {
@@ -81,8 +82,8 @@ func (s NetworkSpec) Moved(to Parents) NetworkSpec {
 	return s
 }
 
-// Ways are the routes that the site's router needs to reach workloads behind this host, as its
-// administrator types them.
+// Ways returns the `ip route` commands that the site's router needs to reach the workloads behind
+// this host.
 func (s NetworkSpec) Ways(links HostLinks) (all []string) {
 	if !s.IsReachedByRoutes() || s.Parent() == "" {
 		return nil

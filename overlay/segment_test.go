@@ -6,23 +6,23 @@ import (
 	"testing"
 )
 
-func TestNetworksFitTheirParents(t *testing.T) {
+func TestNetworkSpecOn(t *testing.T) {
 	links := HostLinks{"lo": nil, "eth0": {netip.MustParsePrefix("192.0.2.7/24"), netip.MustParsePrefix("fe80::1/64"), netip.MustParsePrefix("2001:db8::7/64")}, "eth1": nil}
 	for _, tt := range []struct {
 		name, parent, mode string
 		subnets            []string
-		says               string // of an error, or the address that no workload gets
+		want               string // expected in the error, or the reserved address
 	}{
 		{"no such link", "eth9", "", nil, "use -o parent= with eth0 or eth1"},
-		{"no such link for a VLAN", "eth9.10", "", nil, "no link eth9.10"},
+		{"no such link for a VLAN", "eth9.10", "", nil, "interface eth9.10 for network"},
 		{"a VLAN", "eth1.10", "", nil, ""},
-		{"no VLAN that there can be", "eth1.4095", "", nil, "eth1.1 to eth1.4094"},
-		{"a VLAN by another name", "eth1.010", "", nil, "eth1.1 to eth1.4094"},
+		{"VLAN tag out of range", "eth1.4095", "", nil, "eth1.1 to eth1.4094"},
+		{"VLAN tag with a leading zero", "eth1.010", "", nil, "eth1.1 to eth1.4094"},
 		{"the loopback", "lo", "", nil, "use -o parent= with eth0 or eth1"},
-		{"the segment has a subnet", "eth0", "", nil, "add --subnet 192.0.2.0/24 --gateway ROUTER"},
-		{"which is given", "eth0", "", []string{"192.0.2.0/24"}, "192.0.2.7"},
+		{"subnet missing", "eth0", "", nil, "add --subnet 192.0.2.0/24 --gateway ROUTER"},
+		{"subnet given", "eth0", "", []string{"192.0.2.0/24"}, "192.0.2.7"},
 		{"both families", "eth0", "", []string{"192.0.2.0/24", "2001:db8::/64"}, "2001:db8::7"},
-		{"behind the host", "eth0", "l3", nil, ""},
+		{"l3 mode", "eth0", "l3", nil, ""},
 	} {
 		s := NetworkSpec{Name: "lan", Driver: DriverIPvlan, IPv4: true, IPv6: len(tt.subnets) > 1, Options: map[string]string{"parent": tt.parent, "mode": tt.mode}}
 		for _, p := range tt.subnets {
@@ -38,13 +38,13 @@ func TestNetworksFitTheirParents(t *testing.T) {
 				said += a.String() + " "
 			}
 		}
-		if !strings.Contains(said, tt.says) || tt.says == "" && said != "" {
-			t.Errorf("%s: %q, want %q", tt.name, said, tt.says)
+		if !strings.Contains(said, tt.want) || tt.want == "" && said != "" {
+			t.Errorf("%s: %q, want %q", tt.name, said, tt.want)
 		}
 	}
 }
 
-func TestRoutersAreToldTheWay(t *testing.T) {
+func TestRouterRoutes(t *testing.T) {
 	s := NetworkSpec{Driver: DriverIPvlan, Options: map[string]string{"parent": "eth0", "mode": "l3"}, Subnets: []Subnet{{Prefix: netip.MustParsePrefix("10.1.0.0/24")}, {Prefix: netip.MustParsePrefix("fd01::/64")}}}
 	got := strings.Join(s.Ways(HostLinks{"eth0": {netip.MustParsePrefix("192.0.2.7/24")}}), "; ")
 	if want := "ip route add 10.1.0.0/24 via 192.0.2.7; ip route add fd01::/64 via AN ADDRESS OF eth0"; got != want {
@@ -52,6 +52,6 @@ func TestRoutersAreToldTheWay(t *testing.T) {
 	}
 	s.Options["mode"] = "l2"
 	if got := s.Ways(nil); got != nil {
-		t.Errorf("a segment's router is told %q", got)
+		t.Errorf("l2 mode returned routes %q", got)
 	}
 }

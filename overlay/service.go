@@ -8,27 +8,29 @@ import (
 	"time"
 )
 
-// Service is a named set of endpoints of one network that the managers have accepted. It names
-// endpoints; it starts none.
+// Service is a named group of endpoints in one network, as accepted by the managers. It only
+// selects endpoints; it does not start workloads.
 type Service struct {
 	ID      ServiceID `json:"id"`
 	Network NetworkID `json:"network"`
 	ServiceSpec
 	Created uint64 `json:"created"` // Raft index
 	Updated uint64 `json:"updated"` // Raft index of its last change
-	// of a service that is in several networks, where it has a row each: the first one; level 8
+	// Origin is the ID of the first row of a service that is in several networks, and has one row
+	// in each. Level 8.
 	Origin ServiceID `json:"origin,omitempty"`
 }
 
-// ServiceSpec is what an operator asks for. In a Service, VIPs are those that it has and Publish
-// has no port open.
+// ServiceSpec is the requested configuration of a service. Within a Service, all virtual IPs and
+// published ports have been allocated.
 type ServiceSpec struct {
 	Name string       `json:"name"` // unique in its network
 	Mode EndpointMode `json:"mode"`
-	// at most one of each family; the managers choose those that are not named
+	// VIPs has at most one virtual IP per address family. The managers allocate any that are
+	// missing.
 	VIPs  []netip.Addr  `json:"vips,omitempty"`
 	Ports []ServicePort `json:"ports,omitempty"`
-	// endpoints with all these labels belong to it, besides those that name it
+	// Selector adds the endpoints that have all of these labels to those that name the service.
 	Selector map[string]string `json:"selector,omitempty"`
 	Health   Health            `json:"health,omitzero"`
 	Publish  []Publish         `json:"publish,omitempty"`
@@ -36,48 +38,50 @@ type ServiceSpec struct {
 	Policy   Policy            `json:"policy,omitzero"`
 }
 
-// EndpointMode is what a service's name stands for.
+// EndpointMode selects what a service's DNS name resolves to.
 type EndpointMode string
 
 const (
-	ModeVIP   EndpointMode = "vip"   // one address of each family, balanced where the client is
-	ModeDNSRR EndpointMode = "dnsrr" // the addresses of all that are in rotation
+	ModeVIP   EndpointMode = "vip"   // a virtual IP, load-balanced on the client's node
+	ModeDNSRR EndpointMode = "dnsrr" // the addresses of all active backends
 )
 
-// ServicePort is a port at a service's address and where its backends listen.
+// ServicePort maps a port of a service's virtual IP to the port on which its backends listen.
 type ServicePort struct {
-	Name   string `json:"name,omitempty"` // for SRV
+	Name   string `json:"name,omitempty"` // for SRV records
 	Proto  string `json:"proto"`          // one of Protocols
 	Port   uint16 `json:"port"`
 	Target uint16 `json:"target"`
 }
 
-// Health is how the node of an endpoint finds out whether it works. The zero value asks for
-// nothing: what is attached is healthy.
+// Health is a health check, run by the endpoint's own node. The zero value disables it, so that
+// every attached endpoint is healthy.
 type Health struct {
 	Kind     HealthKind    `json:"kind"`
-	Port     uint16        `json:"port,omitempty"` // 0: the target of the service's first tcp port
-	Path     string        `json:"path,omitempty"` // of HealthHTTP
+	Port     uint16        `json:"port,omitempty"` // default: the first TCP port's target
+	Path     string        `json:"path,omitempty"` // for HealthHTTP
 	Command  string        `json:"command,omitempty"`
-	Interval time.Duration `json:"interval"` // between the ends of probes
+	Interval time.Duration `json:"interval"` // measured between the ends of checks
 	Timeout  time.Duration `json:"timeout"`
-	Rise     int           `json:"rise"` // successes in a row after which it is healthy
-	Fall     int           `json:"fall"` // failures in a row after which it is not
-	// a probe by HTTP begins with a PROXY header; it follows from the Policy of a service
+	Rise     int           `json:"rise"` // consecutive successes to become healthy
+	Fall     int           `json:"fall"` // consecutive failures to become unhealthy
+	// Proxied makes an HTTP check start with a PROXY header. It is derived from the service's
+	// Policy.
 	Proxied bool `json:"-"`
 }
 
-// HealthKind is a way to probe.
+// HealthKind is the type of a health check.
 type HealthKind string
 
 const (
-	HealthTCP  HealthKind = "tcp"  // it takes a connection
-	HealthHTTP HealthKind = "http" // GET answers 200 to 399
-	// a command of the endpoint's own node ends with 0; never of a service
+	HealthTCP  HealthKind = "tcp"  // the port accepts a connection
+	HealthHTTP HealthKind = "http" // a GET returns status 200 to 399
+	// HealthCmd runs a command on the endpoint's node and expects exit status 0. Services cannot
+	// use it.
 	HealthCmd HealthKind = "cmd"
 )
 
-// DefaultHealth fills in what a Health leaves open.
+// DefaultHealth returns h with defaults for the fields that are not set.
 func (h Health) DefaultHealth() Health {
 	if h.Kind == "" {
 		return Health{}
@@ -97,16 +101,17 @@ func (h Health) DefaultHealth() Health {
 	return h
 }
 
-// States of an endpoint as its node states them in Record.Health. Without one it counts as healthy.
+// Health states, as published in Record.Health. An endpoint without a state is healthy.
 const (
-	HealthStarting  = "starting"  // not yet found healthy
-	HealthHealthy   = "healthy"   //
-	HealthUnhealthy = "unhealthy" // with the cause behind a colon
-	// it is being detached: no new connections, those that stand go on
+	HealthStarting  = "starting" // has not passed a check yet
+	HealthHealthy   = "healthy"
+	HealthUnhealthy = "unhealthy" // followed by a colon and the cause
+	// HealthLeaving means that the endpoint is being detached. It receives no new connections, but
+	// established ones continue.
 	HealthLeaving = "leaving"
 )
 
-// SplitHealth takes Record.Health apart: the state, and what its node says of it.
+// SplitHealth splits Record.Health into the state and its detail.
 func SplitHealth(health string) (state, detail string) {
 	state, detail, _ = strings.Cut(health, ": ")
 	return state, detail
@@ -114,8 +119,8 @@ func SplitHealth(health string) (state, detail string) {
 
 const maxServicePorts = 64
 
-// Validate checks a spec before it is sent and again where it arrives. It says nothing about what
-// only the managers know: names, addresses and ports in use.
+// Validate checks the spec. Both the client and the server call it. It does not check whether
+// names, addresses or ports are in use, which only the managers know.
 func (s ServiceSpec) Validate() error {
 	if err := ValidateName("service", s.Name); err != nil {
 		return err
@@ -125,21 +130,21 @@ func (s ServiceSpec) Validate() error {
 	case ModeDNSRR:
 		if len(s.VIPs) > 0 {
 			return Errorf(Invalid,
-				"service %q has --endpoint-mode dnsrr and --vip; drop one of them", s.Name)
+				"service %q cannot have both --endpoint-mode dnsrr and --vip; remove one of them", s.Name)
 		}
 	default:
-		return Errorf(Invalid, "endpoint mode %q is unknown; use --endpoint-mode vip or dnsrr",
+		return Errorf(Invalid, "unknown endpoint mode %q; use --endpoint-mode vip or dnsrr",
 			s.Mode)
 	}
 	for i, a := range s.VIPs {
 		if !a.IsValid() ||
 			slices.ContainsFunc(s.VIPs[:i], func(b netip.Addr) bool { return a.Is4() == b.Is4() }) {
 			return Errorf(Invalid,
-				"service %q has two addresses of one family; give --vip once for each", s.Name)
+				"service %q has two virtual IPs of the same family; use --vip at most once per family", s.Name)
 		}
 	}
 	if len(s.Ports) > maxServicePorts {
-		return Errorf(Invalid, "%d ports are too many for service %q; use at most %d", len(s.Ports),
+		return Errorf(Invalid, "too many ports (%d) for service %q; use at most %d", len(s.Ports),
 			s.Name, maxServicePorts)
 	}
 	for i, p := range s.Ports {
@@ -149,7 +154,7 @@ func (s ServiceSpec) Validate() error {
 		for _, o := range s.Ports[:i] {
 			if o.Proto == p.Proto && o.Port == p.Port ||
 				p.Name != "" && o.Name == p.Name && o.Proto == p.Proto {
-				return Errorf(Invalid, "ports %s and %s of service %q are one; drop one of them", o,
+				return Errorf(Invalid, "duplicate ports %s and %s in service %q; remove one of them", o,
 					p, s.Name)
 			}
 		}
@@ -176,7 +181,7 @@ func (p ServicePort) validate() error {
 		}
 	}
 	if p.Port == 0 || p.Target == 0 || !slices.Contains(Protocols, p.Proto) {
-		return Errorf(Invalid, "port %s is not valid; write [NAME:]PORT[:TARGET][%s] with ports of 1 to 65535", p, ProtocolForm)
+		return Errorf(Invalid, "invalid port %s: use [NAME:]PORT[:TARGET][%s] with ports from 1 to 65535", p, ProtocolForm)
 	}
 	return nil
 }
@@ -194,55 +199,55 @@ func (h Health) validate(s ServiceSpec) error {
 	case "":
 		return nil
 	case HealthCmd:
-		return commandHealth()
+		return errServiceHealthCmd()
 	case HealthTCP, HealthHTTP:
 		if h.Port == 0 &&
 			!slices.ContainsFunc(s.Ports, func(p ServicePort) bool { return p.Proto == "tcp" }) {
 			return Errorf(Invalid,
-				"service %q has no tcp port to probe; add --port, or --health-port", s.Name)
+				"service %q has no TCP port for the health check; add --port or --health-port", s.Name)
 		}
 	}
 	return h.ValidateHealth()
 }
 
-func commandHealth() error {
+func errServiceHealthCmd() error {
 	return Errorf(Invalid,
-		"a service's health can't be a command, which would run on other hosts; use attach --health-cmd there")
+		"a service's health check cannot be a command, because it would run on other hosts; use attach --health-cmd on each host")
 }
 
-// ValidateHealth checks what does not depend on whose health it is.
+// ValidateHealth runs the checks that are common to services and endpoints.
 func (h Health) ValidateHealth() error {
 	switch h.Kind {
 	case HealthTCP, HealthCmd:
 	case HealthHTTP:
 		if !strings.HasPrefix(h.Path, "/") || len(h.Path) > 1024 ||
 			strings.ContainsAny(h.Path, " \r\n\t") {
-			return Errorf(Invalid, "health path %.40q is not valid; write http:/path", h.Path)
+			return Errorf(Invalid, "invalid health check path %.40q: use http:/path", h.Path)
 		}
 	default:
-		return Errorf(Invalid, "health check %q is unknown; use tcp or http:/path", h.Kind)
+		return Errorf(Invalid, "unknown health check %q; use tcp or http:/path", h.Kind)
 	}
 	d := h.DefaultHealth()
 	switch {
 	case len(h.Command) > 4096:
-		return Errorf(Invalid, "the health command has %d characters; use at most 4096",
+		return Errorf(Invalid, "health check command is too long (%d characters); use at most 4096",
 			len(h.Command))
 	case d.Interval < 100*time.Millisecond || d.Interval > time.Hour ||
 		d.Timeout < 10*time.Millisecond || d.Timeout > time.Minute:
-		return Errorf(Invalid, "health interval %s or timeout %s is out of range; use 100ms to 1h, and 10ms to 1m", d.Interval, d.Timeout)
+		return Errorf(Invalid, "invalid health check interval %s or timeout %s: the interval must be 100ms to 1h, and the timeout 10ms to 1m", d.Interval, d.Timeout)
 	case d.Rise < 1 || d.Rise > 100 || d.Fall < 1 || d.Fall > 100:
-		return Errorf(Invalid, "health thresholds %d and %d are out of range; use 1 to 100", d.Rise,
+		return Errorf(Invalid, "invalid health check thresholds %d and %d: each must be between 1 and 100", d.Rise,
 			d.Fall)
 	}
 	return nil
 }
 
-// Ingress says whether the service is on every node.
+// Ingress reports whether the service has an ingress port.
 func (s ServiceSpec) Ingress() bool {
 	return slices.ContainsFunc(s.Publish, func(p Publish) bool { return p.Mode == PublishIngress })
 }
 
-// Selects says whether an endpoint belongs to the service.
+// Selects reports whether the endpoint is a backend of the service.
 func (s ServiceSpec) Selects(r *Record) bool {
 	if r.Service == s.Name {
 		return true

@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// ServiceRequest asks for a service.
+// ServiceRequest creates a service.
 type ServiceRequest struct {
-	Network string `json:"network"` // name, ID or the beginning of an ID
+	Network string `json:"network"` // name, ID or ID prefix
 	ServiceSpec
 }
 
@@ -15,42 +15,43 @@ type ServiceRequest struct {
 type ProtoPort struct {
 	Proto string `json:"proto"` // one of Protocols
 	Port  uint16 `json:"port"`
-	Count uint16 `json:"count,omitempty"` // of a range: so many from Port on; 0 is one
+	Count uint16 `json:"count,omitempty"` // length of a range; 0 means a single port
 }
 
 func (p ProtoPort) String() string { return PortRange(p.Port, int(p.Count)) + "/" + p.Proto }
 
-// ServiceUpdate changes what can change in a service. Its name, mode and addresses stay. What is
-// dropped goes before the rest comes, so that both together replace.
+// ServiceUpdate changes the mutable settings of a service, which exclude its name, mode and virtual
+// IPs. Removals are applied before additions, so one update can replace an entry.
 type ServiceUpdate struct {
-	Ports     []ServicePort `json:"ports,omitempty"`     // to add
-	DropPorts []ProtoPort   `json:"dropPorts,omitempty"` // to take away
-	Publish   []Publish     `json:"publish,omitempty"`   // to add
-	// to take away, by the port of the hosts
+	Ports     []ServicePort `json:"ports,omitempty"`     // ports to add
+	DropPorts []ProtoPort   `json:"dropPorts,omitempty"` // ports to remove
+	Publish   []Publish     `json:"publish,omitempty"`   // published ports to add
+	// DropPublish lists published ports to remove, by host port.
 	DropPublish []ProtoPort `json:"dropPublish,omitempty"`
-	// instead of the old; nil leaves that, an empty one selects nothing
+	// Selector replaces the selector, unless it is nil. An empty selector matches nothing.
 	Selector map[string]string `json:"selector,omitzero"`
-	// instead of the old; nil leaves that, a zero one ends the probes
+	// Health replaces the health check, unless it is nil. A zero value disables it.
 	Health     *Health           `json:"health,omitempty"`
-	Labels     map[string]string `json:"labels,omitempty"`     // to set
-	DropLabels []string          `json:"dropLabels,omitempty"` // to take away
-	// to be in too, with an address of its own in each, and to be in no more: names or IDs; level 8
+	Labels     map[string]string `json:"labels,omitempty"`     // labels to set
+	DropLabels []string          `json:"dropLabels,omitempty"` // labels to remove
+	// Networks and DropNetworks list networks to add the service to and remove it from, by name or
+	// ID. The service has a separate virtual IP in each. Level 8.
 	Networks     []NetworkID  `json:"networks,omitempty"`
 	DropNetworks []NetworkID  `json:"dropNetworks,omitempty"`
 	Policy       PolicyUpdate `json:"policy,omitzero"`
 }
 
-// Moves says whether the service changes networks.
+// Moves reports whether u changes the service's networks.
 func (u ServiceUpdate) Moves() bool { return len(u.Networks)+len(u.DropNetworks) > 0 }
 
-// Validate checks an update before it is sent and again where it arrives. Whether it fits the
-// service is found by Apply.
+// Validate checks the update. Both the client and the server call it. Apply checks that it is
+// compatible with the service.
 func (u ServiceUpdate) Validate() error {
 	if len(u.Ports)+len(u.DropPorts)+len(u.Publish)+len(u.DropPublish)+len(u.Labels)+
 		len(u.DropLabels) == 0 && u.Selector == nil && u.Health == nil && !u.Moves() &&
 		u.Policy.IsZero() {
 		return Errorf(Invalid,
-			"the update of the service changes nothing; say what it should change")
+			"the service update changes nothing; specify at least one change")
 	}
 	for _, p := range u.Ports {
 		if err := p.validate(); err != nil {
@@ -58,7 +59,7 @@ func (u ServiceUpdate) Validate() error {
 		}
 	}
 	if u.Health != nil && u.Health.Kind == HealthCmd {
-		return commandHealth()
+		return errServiceHealthCmd()
 	}
 	if u.Health != nil && u.Health.Kind != "" {
 		if err := u.Health.ValidateHealth(); err != nil {
@@ -77,7 +78,7 @@ func (u ServiceUpdate) Validate() error {
 	return validateLabels(u.Labels)
 }
 
-// Apply is the spec after the update, checked. The old one is left as it is.
+// Apply returns a validated copy of s with the update applied.
 func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
 	s.Ports, s.Publish = slices.Clone(s.Ports), slices.Clone(s.Publish)
 	for _, d := range u.DropPorts {
@@ -86,7 +87,7 @@ func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
 			func(p ServicePort) bool { return ProtoPort{Proto: p.Proto, Port: p.Port} == d })
 		if len(s.Ports) == n {
 			return s, Errorf(NotFound,
-				"service %q has no port %d/%s; `heddle service inspect %s` lists its ports", s.Name,
+				"service %q has no port %d/%s; run `heddle service inspect %s` to list its ports", s.Name,
 				d.Port, d.Proto, s.Name)
 		}
 	}
@@ -94,7 +95,7 @@ func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
 		missing := false
 		if s.Publish, missing = d.cut(s.Publish); missing {
 			return s, Errorf(NotFound,
-				"service %q does not publish port %s; `heddle service inspect %s` lists what it does", s.Name, d, s.Name)
+				"service %q does not publish port %s; run `heddle service inspect %s` to list its published ports", s.Name, d, s.Name)
 		}
 	}
 	s.Ports, s.Publish = append(s.Ports, u.Ports...), append(s.Publish, u.Publish...)
@@ -115,7 +116,7 @@ func (u ServiceUpdate) Apply(s ServiceSpec) (ServiceSpec, error) {
 	return s, s.Validate()
 }
 
-// SinglePorts is [Singly] for ports that are taken away.
+// SinglePorts is the equivalent of [Singly] for ports that are being removed.
 func SinglePorts(ports []ProtoPort) (out []ProtoPort) {
 	for _, p := range ports {
 		for i := range max(1, int(p.Count)) {
@@ -128,8 +129,8 @@ func SinglePorts(ports []ProtoPort) (out []ProtoPort) {
 	return out
 }
 
-// cut takes ports out of published ones, also out of the middle of a range. missing says that not
-// all of them were there.
+// cut removes p from the published ports, splitting ranges if necessary. missing reports whether
+// any port of p was not published.
 func (p ProtoPort) cut(from []Publish) (left []Publish, missing bool) {
 	first, last := int(p.Port), int(p.Port)+max(1, int(p.Count))-1
 	found := map[int]bool{}
@@ -152,16 +153,16 @@ func (p ProtoPort) cut(from []Publish) (left []Publish, missing bool) {
 	return left, len(found) <= last-first
 }
 
-// ServiceName is what a service is found by.
+// ServiceName holds the identifiers by which a service can be looked up.
 type ServiceName struct {
 	ID        ServiceID
 	Name      string
 	NetworkID NetworkID
-	Network   string // its name
+	Network   string // network name
 }
 
-// FindService resolves ref among services: NETWORK/NAME, NAME where only one network has it, an
-// ID, or a unique prefix of an ID.
+// FindService returns the service that ref names. ref is NETWORK/NAME, a NAME that only one network
+// has, an ID, or a unique ID prefix.
 func FindService[T any](ref string, all []T, name func(T) ServiceName) (T, error) {
 	var zero T
 	if network, own, qualified := strings.Cut(ref, "/"); qualified {
@@ -172,7 +173,7 @@ func FindService[T any](ref string, all []T, name func(T) ServiceName) (T, error
 			}
 		}
 		return zero, Errorf(NotFound,
-			"there is no service %q in network %q; `heddle service ls` lists what there is", own,
+			"service %q not found in network %q; run `heddle service ls` to list services", own,
 			network)
 	}
 	var in []string
@@ -184,7 +185,7 @@ func FindService[T any](ref string, all []T, name func(T) ServiceName) (T, error
 	if len(in) > 1 {
 		slices.Sort(in)
 		return zero, Errorf(Invalid,
-			"%d networks have a service %q; write NETWORK/NAME, which is one of %s", len(in), ref,
+			"ambiguous service name: %d networks have a service %q; use one of %s", len(in), ref,
 			strings.Join(in, ", "))
 	}
 	return Find("service", ref, all,

@@ -20,20 +20,20 @@ func TestServiceSpecs(t *testing.T) {
 		`service name "-x"`:       func(s *ServiceSpec) { s.Name = "-x" },
 		"use --endpoint-mode vip": func(s *ServiceSpec) { s.Mode = "ipvs" },
 		"dnsrr and --vip":         func(s *ServiceSpec) { s.Mode, s.VIPs = ModeDNSRR, []netip.Addr{addr("10.1.0.9")} },
-		"two addresses of one family": func(s *ServiceSpec) {
+		"two virtual IPs of the same family": func(s *ServiceSpec) {
 			s.VIPs = []netip.Addr{addr("10.1.0.9"), addr("10.1.0.8")}
 		},
-		"are one; drop one":       func(s *ServiceSpec) { s.Ports = append(s.Ports, ServicePort{"", "tcp", 80, 1}) },
-		"is not valid; write":     func(s *ServiceSpec) { s.Ports = append(s.Ports, ServicePort{"", "icmp", 80, 1}) },
-		"65 ports are too many":   func(s *ServiceSpec) { s.Ports = make([]ServicePort, 65) },
-		`health check "icmp"`:     func(s *ServiceSpec) { s.Health = Health{Kind: "icmp"} },
-		"can't be a command":      func(s *ServiceSpec) { s.Health = Health{Kind: HealthCmd, Command: "true"} },
-		"no tcp port to probe":    func(s *ServiceSpec) { s.Ports, s.Health = nil, Health{Kind: HealthTCP} },
-		"health path":             func(s *ServiceSpec) { s.Health = Health{Kind: HealthHTTP, Path: "x"} },
-		"out of range; use 100ms": func(s *ServiceSpec) { s.Health = Health{Kind: HealthTCP, Interval: time.Millisecond} },
-		"thresholds 1 and 1000":   func(s *ServiceSpec) { s.Health = Health{Kind: HealthTCP, Fall: 1000} },
-		"publish mode":            func(s *ServiceSpec) { s.Publish = []Publish{{Port: 80, Target: 80, Proto: "tcp"}} },
-		"ingress is on every node": func(s *ServiceSpec) {
+		"duplicate ports":        func(s *ServiceSpec) { s.Ports = append(s.Ports, ServicePort{"", "tcp", 80, 1}) },
+		"invalid port 80:1/icmp": func(s *ServiceSpec) { s.Ports = append(s.Ports, ServicePort{"", "icmp", 80, 1}) },
+		"too many ports (65)":    func(s *ServiceSpec) { s.Ports = make([]ServicePort, 65) },
+		`health check "icmp"`:    func(s *ServiceSpec) { s.Health = Health{Kind: "icmp"} },
+		"cannot be a command":    func(s *ServiceSpec) { s.Health = Health{Kind: HealthCmd, Command: "true"} },
+		"no TCP port":            func(s *ServiceSpec) { s.Ports, s.Health = nil, Health{Kind: HealthTCP} },
+		"health check path":      func(s *ServiceSpec) { s.Health = Health{Kind: HealthHTTP, Path: "x"} },
+		"must be 100ms to 1h":    func(s *ServiceSpec) { s.Health = Health{Kind: HealthTCP, Interval: time.Millisecond} },
+		"thresholds 1 and 1000":  func(s *ServiceSpec) { s.Health = Health{Kind: HealthTCP, Fall: 1000} },
+		"publish mode":           func(s *ServiceSpec) { s.Publish = []Publish{{Port: 80, Target: 80, Proto: "tcp"}} },
+		"ingress port is open on every node": func(s *ServiceSpec) {
 			s.Publish = []Publish{{Addr: addr("192.0.2.1"), Port: 80, Target: 80, Proto: "tcp", Mode: PublishIngress}}
 		},
 		"published twice": func(s *ServiceSpec) {
@@ -60,10 +60,10 @@ func TestPortsThatClash(t *testing.T) {
 		{Publish{Port: 80, Proto: "tcp"}, Publish{Port: 81, Proto: "tcp"}, false},
 		{Publish{Addr: one, Port: 80, Proto: "tcp"}, Publish{Addr: two, Port: 80, Proto: "tcp"}, false},
 		{Publish{Addr: one, Port: 80, Proto: "tcp"}, Publish{Port: 80, Proto: "tcp"}, true},
-		{Publish{Proto: "tcp"}, Publish{Proto: "tcp"}, false}, // each gets one of its own
+		{Publish{Proto: "tcp"}, Publish{Proto: "tcp"}, false}, // each is allocated a different port
 	} {
 		if got := c.a.Clashes(c.b); got != c.want || c.b.Clashes(c.a) != c.want {
-			t.Errorf("%s and %s clash: %v", c.a, c.b, got)
+			t.Errorf("Clashes(%s, %s) = %v", c.a, c.b, got)
 		}
 	}
 }
@@ -82,23 +82,23 @@ func TestServiceUpdates(t *testing.T) {
 		want func(*ServiceSpec)
 		err  string
 	}{
-		"nothing":           {err: "changes nothing"},
-		"a port is moved":   {u: ServiceUpdate{DropPorts: []ProtoPort{{Proto: "tcp", Port: 80}}, Ports: []ServicePort{{"http", "tcp", 80, 9}}}, want: func(s *ServiceSpec) { s.Ports = []ServicePort{s.Ports[1], {"http", "tcp", 80, 9}} }},
-		"a port twice":      {u: ServiceUpdate{Ports: []ServicePort{{"", "tcp", 80, 9}}}, err: "are one"},
-		"an odd port":       {u: ServiceUpdate{Ports: []ServicePort{{"", "icmp", 80, 9}}}, err: "is not valid"},
-		"no such port":      {u: ServiceUpdate{DropPorts: []ProtoPort{{Proto: "udp", Port: 80}}}, err: "no port 80/udp"},
-		"no port to probe":  {u: ServiceUpdate{DropPorts: []ProtoPort{{Proto: "tcp", Port: 80}}}, err: "no tcp port to probe"},
-		"a published port":  {u: ServiceUpdate{DropPublish: []ProtoPort{{Proto: "tcp", Port: 80}}, Publish: []Publish{{Port: 81, Target: 1, Proto: "tcp", Mode: PublishLocal}}}, want: func(s *ServiceSpec) { s.Publish = []Publish{{Port: 81, Target: 1, Proto: "tcp", Mode: PublishLocal}} }},
-		"no such publish":   {u: ServiceUpdate{DropPublish: []ProtoPort{{Proto: "tcp", Port: 81}}}, err: "does not publish port 81/tcp"},
-		"published twice":   {u: ServiceUpdate{Publish: []Publish{{Port: 80, Target: 1, Proto: "tcp", Mode: PublishLocal}}}, err: "published twice"},
-		"another selector":  {u: ServiceUpdate{Selector: map[string]string{"x": "y"}}, want: func(s *ServiceSpec) { s.Selector = map[string]string{"x": "y"} }},
-		"no selector":       {u: ServiceUpdate{Selector: map[string]string{}}, want: func(s *ServiceSpec) { s.Selector = nil }},
-		"no probes":         {u: ServiceUpdate{Health: &Health{}}, want: func(s *ServiceSpec) { s.Health = Health{} }},
-		"odd probes":        {u: ServiceUpdate{Health: &Health{Kind: "icmp"}}, err: "unknown"},
-		"a command":         {u: ServiceUpdate{Health: &Health{Kind: HealthCmd, Command: "true"}}, err: "can't be a command"},
-		"labels":            {u: ServiceUpdate{DropLabels: []string{"a", "none"}, Labels: map[string]string{"team": "weft"}}, want: func(s *ServiceSpec) { s.Labels = map[string]string{"team": "weft"} }},
-		"the last label":    {u: ServiceUpdate{DropLabels: []string{"a", "team"}}, want: func(s *ServiceSpec) { s.Labels = nil }},
-		"a malformed label": {u: ServiceUpdate{Labels: map[string]string{"": "x"}}, err: "label"},
+		"nothing":              {err: "changes nothing"},
+		"a port is moved":      {u: ServiceUpdate{DropPorts: []ProtoPort{{Proto: "tcp", Port: 80}}, Ports: []ServicePort{{"http", "tcp", 80, 9}}}, want: func(s *ServiceSpec) { s.Ports = []ServicePort{s.Ports[1], {"http", "tcp", 80, 9}} }},
+		"a port twice":         {u: ServiceUpdate{Ports: []ServicePort{{"", "tcp", 80, 9}}}, err: "duplicate ports"},
+		"an invalid port":      {u: ServiceUpdate{Ports: []ServicePort{{"", "icmp", 80, 9}}}, err: "invalid port"},
+		"no such port":         {u: ServiceUpdate{DropPorts: []ProtoPort{{Proto: "udp", Port: 80}}}, err: "no port 80/udp"},
+		"no port to probe":     {u: ServiceUpdate{DropPorts: []ProtoPort{{Proto: "tcp", Port: 80}}}, err: "no TCP port"},
+		"a published port":     {u: ServiceUpdate{DropPublish: []ProtoPort{{Proto: "tcp", Port: 80}}, Publish: []Publish{{Port: 81, Target: 1, Proto: "tcp", Mode: PublishLocal}}}, want: func(s *ServiceSpec) { s.Publish = []Publish{{Port: 81, Target: 1, Proto: "tcp", Mode: PublishLocal}} }},
+		"no such publish":      {u: ServiceUpdate{DropPublish: []ProtoPort{{Proto: "tcp", Port: 81}}}, err: "does not publish port 81/tcp"},
+		"published twice":      {u: ServiceUpdate{Publish: []Publish{{Port: 80, Target: 1, Proto: "tcp", Mode: PublishLocal}}}, err: "published twice"},
+		"another selector":     {u: ServiceUpdate{Selector: map[string]string{"x": "y"}}, want: func(s *ServiceSpec) { s.Selector = map[string]string{"x": "y"} }},
+		"no selector":          {u: ServiceUpdate{Selector: map[string]string{}}, want: func(s *ServiceSpec) { s.Selector = nil }},
+		"no probes":            {u: ServiceUpdate{Health: &Health{}}, want: func(s *ServiceSpec) { s.Health = Health{} }},
+		"invalid health check": {u: ServiceUpdate{Health: &Health{Kind: "icmp"}}, err: "unknown"},
+		"a command":            {u: ServiceUpdate{Health: &Health{Kind: HealthCmd, Command: "true"}}, err: "cannot be a command"},
+		"labels":               {u: ServiceUpdate{DropLabels: []string{"a", "none"}, Labels: map[string]string{"team": "weft"}}, want: func(s *ServiceSpec) { s.Labels = map[string]string{"team": "weft"} }},
+		"the last label":       {u: ServiceUpdate{DropLabels: []string{"a", "team"}}, want: func(s *ServiceSpec) { s.Labels = nil }},
+		"a malformed label":    {u: ServiceUpdate{Labels: map[string]string{"": "x"}}, err: "label"},
 	} {
 		before, _ := json.Marshal(web)
 		sent, _ := json.Marshal(tc.u)
@@ -112,7 +112,7 @@ func TestServiceUpdates(t *testing.T) {
 			got, err = u.Apply(web)
 		}
 		if after, _ := json.Marshal(web); !bytes.Equal(before, after) {
-			t.Errorf("%s: the old spec is %s", name, after)
+			t.Errorf("%s: Apply modified the original spec: %s", name, after)
 		}
 		if tc.err != "" {
 			if err == nil || !strings.Contains(err.Error(), tc.err) {
@@ -138,8 +138,8 @@ func TestFindService(t *testing.T) {
 	}
 	for ref, want := range map[string]string{
 		"db": "cc", "red/web": "bb", "blue/web": "aa", string(blueID) + "/web": "aa", "b": "bb", string(id("c")): "cc",
-		"web": `2 networks have a service "web"; write NETWORK/NAME, which is one of blue/web, red/web`,
-		"cc":  "write more of it", "x": `there is no service "x"`, "blue/db": `no service "db" in network "blue"`, "": "there is no service",
+		"web": `2 networks have a service "web"; use one of blue/web, red/web`,
+		"cc":  "ambiguous ID prefix", "x": `service "x" not found`, "blue/db": `service "db" not found in network "blue"`, "": "not found",
 	} {
 		got, err := FindService(ref, all, ServiceRow.ServiceName)
 		if text := string(got.ID) + " " + fmt.Sprint(err); !strings.Contains(text, want) {

@@ -5,26 +5,24 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
-
-	"github.com/heddle-net/heddle/overlay/signatures"
 )
 
-// Domain separates the kinds of signed statement, so that a signature over one can't be
-// passed off as another. It is part of what is signed, and names the format.
+// Domain separates the kinds of signed statement, so that a signature over one kind cannot be
+// reused for another. It is part of the signed data, and also names the format.
 type Domain string
 
 const (
-	DomainLease      Domain = "lease"       // by the cluster signing key
-	DomainIdentity   Domain = "identity"    // by the cluster signing key
-	DomainRemoval    Domain = "removal"     // by the cluster signing key
-	DomainNodeRecord Domain = "node-record" // by the node's key
-	DomainRecord     Domain = "record"      // by the owner's node key
-	DomainRelease    Domain = "release"     // by the key of the lease's node
-	DomainRingKey    Domain = "ring-key"    // by the CA's key
-	DomainCheckpoint Domain = "checkpoint"  // by the cluster signing key
+	DomainLease      Domain = "lease"       // signed with the cluster's signing key
+	DomainIdentity   Domain = "identity"    // signed with the cluster's signing key
+	DomainRemoval    Domain = "removal"     // signed with the cluster's signing key
+	DomainNodeRecord Domain = "node-record" // signed with the node's key
+	DomainRecord     Domain = "record"      // signed with the owner's key
+	DomainRelease    Domain = "release"     // signed with the leaseholder's key
+	DomainRingKey    Domain = "ring-key"    // signed with the CA's key
+	DomainCheckpoint Domain = "checkpoint"  // signed with the cluster's signing key
 )
 
-// Range is a range of format versions, both ends included.
+// Range is an inclusive range of format versions.
 type Range struct {
 	Min int `json:"min"`
 	Max int `json:"max"`
@@ -33,14 +31,13 @@ type Range struct {
 func (r Range) Has(v int) bool { return r.Min <= v && v <= r.Max }
 func (r Range) String() string { return fmtRange(r.Min, r.Max) }
 
-// Hello is what peers tell each other first: who they are and which versions of each
-// format they read.
+// Hello announces a peer's version and the versions of each format that it can read.
 type Hello struct {
-	Version string           `json:"version"` // of the build, for people
+	Version string           `json:"version"` // heddle version, for display
 	Reads   map[string]Range `json:"reads"`
 }
 
-// Reads are the versions of every wire and disk format that this build reads.
+// Reads returns the versions of each wire and disk format that this build can read.
 func Reads() map[string]Range {
 	one := Range{1, 1}
 	return map[string]Range{
@@ -49,28 +46,28 @@ func Reads() map[string]Range {
 		string(DomainRingKey): one, string(DomainCheckpoint): one,
 		"command": one, "snapshot": one, "facts": one, "api": one, "join": one,
 		"gossip": one, "local": one, "disk": one, "backup": one, "level": {1, Level},
-		"floor": one, // of a record; earlier builds pass it on and do not look at it
+		"floor": one, // Record.Floor; earlier builds relay it but ignore it
 	}
 }
 
-var reads = Reads() // for CheckVersion, which looks at each statement and command
+var reads = Reads() // cached, because CheckVersion runs for every statement and command
 
-// Floors says whether a build goes by the floor of a record.
+// Floors reports whether the peer honors Record.Floor.
 func (h Hello) Floors() bool { return h.Reads["floor"].Has(1) }
 
-// CheckVersion refuses a version of a format that this build does not read, by name.
+// CheckVersion returns an error if this build cannot read version v of the format.
 func CheckVersion(format string, v int) error {
 	if r := reads[format]; !r.Has(v) {
-		return Errorf(Unread, "format %s version %d is unknown here (this build reads %s); upgrade heddle on this node", format, v, r)
+		return Errorf(Unread, "unsupported %s version %d (this build supports %s); upgrade heddle on this node", format, v, r)
 	}
 	return nil
 }
 
-// MaxStatement bounds the body of a statement in bytes.
+// MaxStatement is the maximum size of a statement's body, in bytes.
 const MaxStatement = 16 << 10
 
-// Signed is a statement as it travels: the exact bytes that were signed, so that relays
-// pass on fields they do not know. Body is a JSON object with its version in "v".
+// Signed is a statement in wire form. It keeps the exact bytes that were signed, so that relays
+// preserve fields that they do not know. Body is a JSON object with its version in "v".
 type Signed struct {
 	Key  KeyID  `json:"key"`
 	Body []byte `json:"body"`
@@ -85,7 +82,7 @@ func KeyIDOf(pub ed25519.PublicKey) KeyID {
 	return KeyID(hex.EncodeToString(sum[:8]))
 }
 
-// Digest names a statement by the SHA-256 of its body, in hex.
+// Digest returns the SHA-256 of the statement's body, in hex.
 func (s Signed) Digest() string {
 	sum := sha256.Sum256(s.Body)
 	return hex.EncodeToString(sum[:])
@@ -95,16 +92,16 @@ func toSign(d Domain, body []byte) []byte {
 	return append([]byte("heddle "+string(d)+"\n"), body...)
 }
 
-// Sign states body, which is marshalled here, under the key. Ed25519 is deterministic: the
-// same statement and key give the same bytes everywhere.
+// Sign marshals body and signs it with key. Ed25519 is deterministic, so the same statement and key
+// produce the same bytes on every node.
 func Sign(d Domain, key ed25519.PrivateKey, body any) (Signed, error) {
 	b, err := json.Marshal(body)
 	if err != nil {
-		return Signed{}, Errorf(Internal, "encode %s: %w", d, err)
+		return Signed{}, Errorf(Internal, "failed to encode %s: %w", d, err)
 	}
 	if len(b) > MaxStatement {
 		return Signed{}, Errorf(Invalid,
-			"%s has %d bytes; at most %d are allowed, so use fewer labels or names", d, len(b),
+			"%s is too large (%d bytes, at most %d are allowed); use fewer labels or names", d, len(b),
 			MaxStatement)
 	}
 	pub := key.Public().(ed25519.PublicKey)
@@ -121,28 +118,16 @@ func (s Signed) verify(d Domain, pub ed25519.PublicKey, v any) error {
 
 func (s Signed) checkSignature(d Domain, pub ed25519.PublicKey) error {
 	if len(s.Body) > MaxStatement {
-		return Errorf(Invalid, "%s of %d bytes is too long", d, len(s.Body))
+		return Errorf(Invalid, "%s is too large (%d bytes)", d, len(s.Body))
 	}
 	if len(pub) != ed25519.PublicKeySize || !ed25519.Verify(pub, toSign(d, s.Body), s.Sig) {
-		return Errorf(Denied, "%s: wrong signature", d)
+		return Errorf(Denied, "%s: invalid signature", d)
 	}
 	return nil
 }
 
-// allSigned is checkSignature for many at once. It does not tell which one fails.
-func allSigned(d Domain, pub ed25519.PublicKey, all []Signed) bool {
-	batch := make([]signatures.Signed, len(all))
-	for i, s := range all {
-		if len(s.Body) > MaxStatement {
-			return false
-		}
-		batch[i] = signatures.Signed{Message: toSign(d, s.Body), Signature: s.Sig}
-	}
-	return signatures.AllValid(pub, batch)
-}
-
-// Decode reads the body without checking the signature: for statements that were checked
-// when they came in.
+// Decode unmarshals the body without checking the signature. Use it only for statements that were
+// verified on receipt.
 func (s Signed) Decode(d Domain, v any) error {
 	var head struct {
 		V int `json:"v"`
@@ -159,8 +144,8 @@ func (s Signed) Decode(d Domain, v any) error {
 	return nil
 }
 
-// Place says which cluster a statement belongs to. Its Epoch is 1 in all clusters: that in which a
-// statement was made is in its index, see [EpochOf].
+// Place identifies the cluster that a statement belongs to. Its Epoch is always 1; the epoch in
+// which a statement was made is encoded in its index (see [EpochOf]).
 type Place struct {
 	Cluster string `json:"cluster"`
 	Epoch   uint64 `json:"epoch"`

@@ -2,28 +2,29 @@ package overlay
 
 import "math"
 
-// Tap is the device that heddle makes on the host for one network card of a virtual machine.
+// Tap is the host device that heddle creates for one NIC of a virtual machine.
 type Tap struct {
 	Name string `json:"name"`
-	User uint32 `json:"user,omitempty"` // ID of who may open it, beside root
-	// for programs that open one queue; Linux lets none open a tap of the other kind
+	User uint32 `json:"user,omitempty"` // UID that may open it, in addition to root
+	// SingleQueue creates a tap for a hypervisor that opens only one queue. Linux does not allow a
+	// multi-queue tap to be opened as a single-queue one, or the reverse.
 	SingleQueue bool `json:"singleQueue,omitempty"`
 }
 
-// validateTap refuses a bad tap, and what does not go with one.
+// validateTap checks the tap and rejects options that conflict with it.
 func (r AttachRequest) validateTap() error {
 	switch t := r.Tap; {
 	case t == Tap{}:
 	case t.Name == "":
-		return Errorf(Invalid, "--tap-user and --tap-single-queue describe a tap; add --tap NAME")
+		return Errorf(Invalid, "--tap-user and --tap-single-queue require a tap device; add --tap NAME")
 	case len(t.Name) > 15 || !ifNameOK(t.Name):
-		return Errorf(Invalid, "--tap %q is no interface name; use at most 15 letters, digits, '_', '.' and '-'", t.Name)
+		return Errorf(Invalid, "invalid --tap %q: use at most 15 letters, digits, '_', '.' and '-'", t.Name)
 	case t.User == math.MaxUint32:
-		return Errorf(Invalid, "--tap-user %d is no user", t.User)
+		return Errorf(Invalid, "invalid --tap-user %d: not a user ID", t.User)
 	case r.Host || r.Netns != "" || r.PID != 0 || r.Container.ID != "" || r.IfName != "":
-		return Errorf(Invalid, "--tap is for a virtual machine; leave out --host, --netns, --pid, --container and --ifname")
+		return Errorf(Invalid, "cannot use --tap with --host, --netns, --pid, --container or --ifname")
 	case r.Health.Kind == HealthCmd:
-		return Errorf(Invalid, "no command can be run in a virtual machine; use --health in place of --health-cmd")
+		return Errorf(Invalid, "cannot run a health check command in a virtual machine; use --health instead of --health-cmd")
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ func wantErr(t *testing.T, err error, kind Kind, part string) {
 	t.Helper()
 	if part == "" {
 		if err != nil {
-			t.Errorf("refused: %v", err)
+			t.Errorf("unexpected error: %v", err)
 		}
 		return
 	}
@@ -29,43 +29,43 @@ func TestCheckRecord(t *testing.T) {
 		name   string
 		record func(*Record)
 		lease  func(*Lease)
-		signer [2]string // of record and lease
+		signer [2]string // keys that sign the record and the lease
 		trust  func(*Trust)
 		kind   Kind
 		part   string
 	}{
-		{name: "sound"},
+		{name: "valid"},
 		{name: "tombstone", record: func(r *Record) { *r = tombstone() }},
-		{name: "signed by another node", signer: [2]string{"b", "signing"}, kind: Denied, part: "wrong signature"},
-		{name: "lease by a node", signer: [2]string{"a", "a"}, kind: Denied, part: "no signing key"},
-		{name: "lease by a key that is not certified", signer: [2]string{"a", "other"}, kind: Denied, part: "no signing key"},
+		{name: "signed by another node", signer: [2]string{"b", "signing"}, kind: Denied, part: "invalid signature"},
+		{name: "lease by a node", signer: [2]string{"a", "a"}, kind: Denied, part: "unknown signing key"},
+		{name: "lease by a key that is not certified", signer: [2]string{"a", "other"}, kind: Denied, part: "unknown signing key"},
 		{name: "outside the lease", record: func(r *Record) { r.IPs[0] = addr("10.1.0.10") }, kind: Denied, part: "10.1.0.10 is outside the lease"},
 		{name: "IPv4 inside IPv6", record: func(r *Record) { r.IPs[0] = addr("::ffff:10.1.0.2") }, kind: Denied, part: "outside the lease"},
-		{name: "other owner", record: func(r *Record) { r.Owner = nodeB }, kind: Denied, part: "not of the lease's node"},
-		{name: "other network", record: func(r *Record) { r.Network = NetworkID(strings.Repeat("2", 32)) }, kind: Denied, part: "not of the lease's node"},
+		{name: "other owner", record: func(r *Record) { r.Owner = nodeB }, kind: Denied, part: "does not match the lease"},
+		{name: "other network", record: func(r *Record) { r.Network = NetworkID(strings.Repeat("2", 32)) }, kind: Denied, part: "does not match the lease"},
 		{name: "other cluster", record: func(r *Record) { r.Cluster = "beef" }, kind: Denied, part: "cluster beef"},
 		{name: "other epoch of the lease", lease: func(l *Lease) { l.Epoch = 2 }, kind: Denied, part: "epoch 2"},
 		{name: "later version", record: func(r *Record) { r.V = 2 }, kind: Unread, part: "record version 2"},
 		{name: "later version of the lease", lease: func(l *Lease) { l.V = 2 }, kind: Unread, part: "lease version 2"},
-		{name: "lease without a key", lease: func(l *Lease) { l.Key = nil }, kind: Invalid, part: "no node key"},
+		{name: "lease without a key", lease: func(l *Lease) { l.Key = nil }, kind: Invalid, part: "missing node key"},
 		{name: "removed owner", trust: func(t *Trust) { t.Removed[nodeA] = true }, kind: Denied, part: "was removed"},
-		{name: "no number", record: func(r *Record) { r.Number = 0 }, kind: Invalid, part: "no number"},
-		{name: "no incarnation", record: func(r *Record) { r.Incarnation = 0 }, kind: Invalid, part: "no number"},
+		{name: "no number", record: func(r *Record) { r.Number = 0 }, kind: Invalid, part: "missing number"},
+		{name: "no incarnation", record: func(r *Record) { r.Incarnation = 0 }, kind: Invalid, part: "missing number"},
 		{name: "floor", record: func(r *Record) { *r = floor() }},
 		{name: "floor above itself", record: func(r *Record) { r.Floor = r.Number }, kind: Invalid, part: "floor"},
 		{name: "malformed endpoint", record: func(r *Record) { r.Endpoint = "../../etc" }, kind: Invalid, part: "malformed ID"},
-		{name: "group MAC", record: func(r *Record) { r.MAC[0] = 1 }, kind: Invalid, part: "unicast"},
+		{name: "multicast MAC", record: func(r *Record) { r.MAC[0] = 1 }, kind: Invalid, part: "unicast"},
 		{name: "no MAC", record: func(r *Record) { r.MAC = MAC{} }},
 		{name: "no address", record: func(r *Record) { r.IPs = nil }, kind: Invalid, part: "no address"},
-		{name: "address twice", record: func(r *Record) { r.IPs = append(r.IPs, r.IPs[0]) }, kind: Invalid, part: "twice"},
+		{name: "address twice", record: func(r *Record) { r.IPs = append(r.IPs, r.IPs[0]) }, kind: Invalid, part: "duplicate address"},
 		{name: "malformed long name", record: func(r *Record) { r.LongNames = []string{strings.Repeat("x", 64)} }, kind: Invalid, part: "malformed name"},
 		{name: "malformed name", record: func(r *Record) { r.Workload = "a b" }, kind: Invalid, part: "workload"},
 		{name: "malformed alias", record: func(r *Record) { r.Names = append(r.Names, "a\nb") }, kind: Invalid, part: "name"},
 		{name: "health of several lines", record: func(r *Record) { r.Health = "unhealthy: \x1b[2J\n" }, kind: Invalid, part: "health"},
-		{name: "health without end", record: func(r *Record) { r.Health = strings.Repeat("x", 600) }, kind: Invalid, part: "health"},
+		{name: "health too long", record: func(r *Record) { r.Health = strings.Repeat("x", 600) }, kind: Invalid, part: "health"},
 		{name: "sick", record: func(r *Record) { r.Health = "unhealthy: …10.0.0.2:80: connection refused" }},
-		{name: "as many names as there may be", record: func(r *Record) { r.Names = slices.Repeat([]string{"a"}, maxNames) }},
-		{name: "names without end", record: func(r *Record) { r.Names = slices.Repeat([]string{"a"}, maxNames+1) }, kind: Invalid, part: "node " + nodeA.Short() + " has 65 names; at most 64"},
+		{name: "maximum number of names", record: func(r *Record) { r.Names = slices.Repeat([]string{"a"}, maxNames) }},
+		{name: "too many names", record: func(r *Record) { r.Names = slices.Repeat([]string{"a"}, maxNames+1) }, kind: Invalid, part: "node " + nodeA.Short() + " has 65 names; at most 64"},
 		{name: "tombstone with addresses", record: func(r *Record) { r.Deleted = true }, kind: Invalid, part: "tombstone"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -91,8 +91,8 @@ func TestCheckRecord(t *testing.T) {
 	}
 }
 
-// TestDomainsAreApart takes each statement for each other kind: only its own is believed.
-func TestDomainsAreApart(t *testing.T) {
+// TestDomainSeparation checks that a statement verifies only as its own kind.
+func TestDomainSeparation(t *testing.T) {
 	tr := trusting(t)
 	for name, s := range statements(t) {
 		for kind, check := range map[string]func(Signed) error{
@@ -116,22 +116,22 @@ func TestCheckNode(t *testing.T) {
 		kind     Kind
 		part     string
 	}{
-		{name: "sound", signer: "a"},
-		{name: "by another", signer: "b", kind: Denied, part: "wrong signature"},
-		{name: "another's identity", signer: "b", identity: func(i *Identity) { i.Node, i.Key = nodeB, pub32("b") }, kind: Invalid, part: "not of the identity's node"},
+		{name: "valid", signer: "a"},
+		{name: "signed by another node", signer: "b", kind: Denied, part: "invalid signature"},
+		{name: "identity of another node", signer: "b", identity: func(i *Identity) { i.Node, i.Key = nodeB, pub32("b") }, kind: Invalid, part: "does not match the identity"},
 		{name: "without data path", signer: "a", record: func(r *NodeRecord) { r.DataPath4, r.DataPath6 = netip.Addr{}, netip.Addr{} }, kind: Invalid, part: "data-path"},
 		{name: "without number", signer: "a", record: func(r *NodeRecord) { r.Number = 0 }, kind: Invalid, part: "number"},
 		{name: "of another epoch", signer: "a", record: func(r *NodeRecord) { r.Epoch = 7 }, kind: Denied, part: "epoch 7"},
 		{name: "with a name of two lines", signer: "a", record: func(r *NodeRecord) { r.Name = "a\nb" }, kind: Invalid, part: "malformed name"},
-		{name: "with routes without end", signer: "a", record: func(r *NodeRecord) { r.Routes = make([]netip.Prefix, MaxRoutes+1) }, kind: Invalid, part: "65 routes; at most 64"},
-		{name: "that reads formats without end", signer: "a", record: func(r *NodeRecord) {
+		{name: "too many routes", signer: "a", record: func(r *NodeRecord) { r.Routes = make([]netip.Prefix, MaxRoutes+1) }, kind: Invalid, part: "65 routes; at most 64"},
+		{name: "too many formats", signer: "a", record: func(r *NodeRecord) {
 			r.Hello.Reads = map[string]Range{}
 			for i := range maxFormats + 1 {
 				r.Hello.Reads[strings.Repeat("f", i+1)] = Range{}
 			}
 		}, kind: Invalid, part: "65 formats"},
-		{name: "that is everybody", signer: "a", record: func(r *NodeRecord) { r.Gossip = netip.MustParseAddrPort("255.255.255.255:5378") }, kind: Invalid, part: "no host's address"},
-		{name: "whose data path is a group", signer: "a", record: func(r *NodeRecord) { r.DataPath6 = addr("ff02::1") }, kind: Invalid, part: "no host's address"},
+		{name: "broadcast gossip address", signer: "a", record: func(r *NodeRecord) { r.Gossip = netip.MustParseAddrPort("255.255.255.255:5378") }, kind: Invalid, part: "not a unicast address"},
+		{name: "multicast data-path address", signer: "a", record: func(r *NodeRecord) { r.DataPath6 = addr("ff02::1") }, kind: Invalid, part: "not a unicast address"},
 		{name: "identity without key", signer: "a", identity: func(i *Identity) { i.Key = nil }, kind: Invalid, part: "malformed"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -154,9 +154,9 @@ func TestCheckRing(t *testing.T) {
 		f    func(*Trust)
 		part string
 	}{
-		{"sound", func(*Trust) {}, ""},
-		{"by another CA", func(t *Trust) { t.CA = pub32("x") }, "wrong signature"},
-		{"no CA", func(t *Trust) { t.CA = nil }, "wrong signature"},
+		{"valid", func(*Trust) {}, ""},
+		{"by another CA", func(t *Trust) { t.CA = pub32("x") }, "invalid signature"},
+		{"no CA", func(t *Trust) { t.CA = nil }, "invalid signature"},
 		{"of another cluster", func(t *Trust) { t.Cluster = "beef" }, "not certified"},
 		{"another key", func(t *Trust) { t.Ring[0].Public = pub32("x") }, "not certified"},
 		{"another ID", func(t *Trust) { t.Ring[0].ID = "x" }, "not certified"},
@@ -169,19 +169,19 @@ func TestCheckRing(t *testing.T) {
 	}
 }
 
-// TestAnyFlip changes one bit anywhere in a statement: nothing of it is believed.
-func TestAnyFlip(t *testing.T) {
+// TestBitFlipIsRejected flips one bit anywhere in a record or its lease.
+func TestBitFlipIsRejected(t *testing.T) {
 	tr := trusting(t)
-	sound := statements(t)
+	valid := statements(t)
 	rapid.Check(t, func(t *rapid.T) {
-		rec, l := sound["record-v1"], sound["lease-v1"]
+		rec, l := valid["record-v1"], valid["lease-v1"]
 		s := rapid.SampledFrom([]*Signed{&rec, &l}).Draw(t, "which")
 		b := rapid.SampledFrom([]*[]byte{&s.Body, &s.Sig}).Draw(t, "part")
 		*b = bytes.Clone(*b)
 		i := rapid.IntRange(0, len(*b)*8-1).Draw(t, "bit")
 		(*b)[i/8] ^= 1 << (i % 8)
 		if _, err := tr.CheckRecord(rec, l); err == nil {
-			t.Fatal("believed")
+			t.Fatal("accepted a statement with a flipped bit")
 		}
 	})
 }
@@ -206,10 +206,10 @@ func TestSignBounds(t *testing.T) {
 	s := signed(t, DomainRecord, "a", record())
 	s.Body = append(s.Body, bytes.Repeat([]byte(" "), MaxStatement)...)
 	_, err = trusting(t).CheckRecord(s, signed(t, DomainLease, "signing", lease()))
-	wantErr(t, err, Invalid, "too long")
+	wantErr(t, err, Invalid, "too large")
 }
 
-// TestBeats checks that any two different claims to one address are ordered one way.
+// TestBeats checks that any two different claims to one address are strictly ordered.
 func TestBeats(t *testing.T) {
 	a := addr("10.1.0.2")
 	claim := func(t *rapid.T, name string) Claim {
@@ -217,7 +217,7 @@ func TestBeats(t *testing.T) {
 		r.Owner = rapid.SampledFrom([]NodeID{nodeA, nodeB}).Draw(t, name+" owner")
 		r.Epoch = rapid.Uint64Range(1, 2).Draw(t, name+" epoch")
 		r.Incarnation, r.Number = rapid.Uint64Range(1, 2).Draw(t, name+" incarnation"), rapid.Uint64Range(1, 3).Draw(t, name+" number")
-		granted := uint64(10) // one index grants an address to one node alone
+		granted := uint64(10) // one Raft index grants an address to only one node
 		if r.Owner == nodeB {
 			granted = 20
 		}
@@ -227,7 +227,7 @@ func TestBeats(t *testing.T) {
 		x, y, z := claim(t, "x"), claim(t, "y"), claim(t, "z")
 		same := x.Record.Owner == y.Record.Owner && x.Record.Version() == y.Record.Version()
 		if x.Beats(y, a) == y.Beats(x, a) && !same {
-			t.Fatal("both or none wins")
+			t.Fatal("both claims win, or neither does")
 		}
 		if x.Record.Owner == y.Record.Owner && y.Record.Owner == z.Record.Owner && x.Beats(y, a) && y.Beats(z, a) && !x.Beats(z, a) {
 			t.Fatal("not transitive")
@@ -235,33 +235,33 @@ func TestBeats(t *testing.T) {
 	})
 }
 
-// FuzzStatement decodes any body under any signature: no panic, and what is believed was
-// signed.
+// FuzzStatement checks that verifying arbitrary bodies and signatures never panics, and accepts
+// only statements that were signed.
 func FuzzStatement(f *testing.F) {
 	for _, s := range statements(f) {
 		f.Add([]byte(s.Body), s.Sig)
 	}
 	tr := trusting(f)
-	sound := statements(f)
+	valid := statements(f)
 	f.Fuzz(func(t *testing.T, body, sig []byte) {
 		for _, key := range []KeyID{KeyIDOf(pub32("signing")), KeyIDOf(pub32("a"))} {
 			s := Signed{Key: key, Body: body, Sig: sig}
 			_, errL := tr.CheckLease(s)
 			_, errI := tr.CheckIdentity(s)
 			_, errR := tr.CheckRemoval(s)
-			_, errC := tr.CheckRecord(s, sound["lease-v1"])
-			_, _, errN := tr.CheckNode(SignedNode{sound["identity-v1"], s})
-			known := slices.ContainsFunc([]string{"lease-v1", "identity-v1", "removal-v1", "record-v1", "tombstone-v1", "floor-v1", "node-record-v1"}, func(n string) bool { return bytes.Equal(sound[n].Body, body) })
+			_, errC := tr.CheckRecord(s, valid["lease-v1"])
+			_, _, errN := tr.CheckNode(SignedNode{valid["identity-v1"], s})
+			known := slices.ContainsFunc([]string{"lease-v1", "identity-v1", "removal-v1", "record-v1", "tombstone-v1", "floor-v1", "node-record-v1"}, func(n string) bool { return bytes.Equal(valid[n].Body, body) })
 			if (errL == nil || errI == nil || errR == nil || errC == nil || errN == nil) && !known {
-				t.Fatalf("believed %s", body)
+				t.Fatalf("accepted unsigned statement %s", body)
 			}
 		}
-		// The same bytes, signed by those who may: decoding meets them too.
+		// Sign the same bytes with valid keys, so that they also reach the decoder.
 		own := Signed{Key: KeyIDOf(pub32("a")), Body: body, Sig: resign(DomainRecord, "a", body)}
-		if c, err := tr.CheckRecord(own, sound["lease-v1"]); err == nil {
+		if c, err := tr.CheckRecord(own, valid["lease-v1"]); err == nil {
 			for i, ip := range c.Record.IPs {
 				if g, ok := lease().Granted(ip); !ok || g != c.Granted[i] {
-					t.Fatalf("believed address %s", ip)
+					t.Fatalf("accepted address %s outside the lease", ip)
 				}
 			}
 			if _, err := json.Marshal(c); err != nil {

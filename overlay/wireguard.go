@@ -7,22 +7,22 @@ import (
 	"net/netip"
 )
 
-// WireGuard is what a node says of its WireGuard devices. It has two: while traffic goes by one,
-// the key of the other can be replaced.
+// WireGuard describes a node's WireGuard devices. A node has two, so that it can rotate the key of
+// one while the other carries traffic.
 type WireGuard struct {
-	Kind    string    `json:"kind"` // what makes the devices: "kernel" or "wireguard-go"
+	Kind    string    `json:"kind"` // the implementation: "kernel" or "wireguard-go"
 	Tunnels [2]Tunnel `json:"tunnels"`
 }
 
-// Tunnel is one WireGuard device of a node, for its peers.
+// Tunnel describes one of a node's WireGuard devices to its peers.
 type Tunnel struct {
 	Key  WireGuardKey `json:"key"`
-	Port uint16       `json:"port"` // UDP, at the node's data-path address
-	// its key is about to be replaced; traffic goes by the other device
+	Port uint16       `json:"port"` // UDP port on the node's data-path address
+	// Leaving is set if the key is about to be rotated. Traffic then uses the other device.
 	Leaving bool `json:"leaving,omitempty"`
 }
 
-// WireGuardKey is a Curve25519 public key. It marshals as WireGuard's tools print it.
+// WireGuardKey is a Curve25519 public key. It marshals as base64, as in WireGuard's tools.
 type WireGuardKey [32]byte
 
 func (k WireGuardKey) String() string {
@@ -33,14 +33,15 @@ func (k WireGuardKey) MarshalText() ([]byte, error) { return []byte(k.String()),
 func (k *WireGuardKey) UnmarshalText(b []byte) error {
 	raw, err := base64.StdEncoding.DecodeString(string(b))
 	if err != nil || len(raw) != len(k) {
-		return Errorf(Invalid, "%.64q is no WireGuard key", b)
+		return Errorf(Invalid, "invalid WireGuard key %.64q", b)
 	}
 	copy(k[:], raw)
 	return nil
 }
 
-// InnerAddr is a node's address inside WireGuard, the VTEP of its encrypted networks: in a ULA /48
-// (RFC 4193) of the cluster's, the host part from the node's ID.
+// InnerAddr returns a node's address inside WireGuard, which is its VTEP for encrypted networks.
+// The prefix is a ULA /48 (RFC 4193) derived from the cluster ID, and the rest comes from the node
+// ID.
 func InnerAddr(cluster string, node NodeID) netip.Addr {
 	net := sha256.Sum256([]byte("heddle wireguard\n" + cluster))
 	host, _ := hex.DecodeString(string(node)) // a node ID is hexadecimal

@@ -12,66 +12,67 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Who is the least that a call asks of who makes it.
+// Who is the minimum privilege that a call requires.
 type Who string
 
 const (
-	User     Who = "user"     // who may open the daemon's socket
-	Member   Who = "member"   // any node of the cluster
-	Operator Who = "operator" // a manager: who works on its host, through the daemon there
-	Leaver   Who = "leaver"   // also a node that was one: the answer to its first leave may be lost
-	Joiner   Who = "joiner"   // nobody yet; on heddle-join/1, or passed on by a manager
+	User     Who = "user"     // anyone who can open the daemon's socket
+	Member   Who = "member"   // any node in the cluster
+	Operator Who = "operator" // a manager, acting for a user on its host
+	Leaver   Who = "leaver"   // also a former member, whose first leave response may be lost
+	Joiner   Who = "joiner"   // a joining node, on heddle-join/1 or forwarded by a manager
 )
 
-// Where says who answers a call.
+// Where selects the node that serves a call.
 type Where string
 
 const (
-	Here   Where = "here"   // the node that is asked
-	Fresh  Where = "fresh"  // the leader, from a state that is current; with View.Stale any manager
+	Here   Where = "here"   // the node that receives the request
+	Fresh  Where = "fresh"  // the leader, from current state; any manager with View.Stale
 	Leader Where = "leader" // the leader
 )
 
-// About is what is known of a call without its types.
+// About is the metadata of a call, without its request and response types.
 type About struct {
 	Who          Who
 	Where        Where
-	Method, Path string   // {ref} in the path is a name, an ID or the beginning of one
-	Query        []string // what else the address may say
-	Does         string   // in a sentence
-	Stream       bool     // the answer says line by line what it waits for
-	Long         bool     // the request may be as long as the managers' state
+	Method, Path string   // {ref} in the path is a name, ID or ID prefix
+	Query        []string // names of the query parameters
+	Does         string   // one-sentence summary
+	Stream       bool     // the response streams progress, one line at a time
+	Long         bool     // the request may be as large as the cluster state
 }
 
-// Pattern is how http.ServeMux knows the call.
+// Pattern returns the call's http.ServeMux pattern.
 func (a About) Pattern() string { return a.Method + " " + a.Path }
 
-// None is in place of a request or an answer that there is not.
+// None is the type of an absent request or response body.
 type None struct{}
 
-// To is what an address says beside its path.
+// To holds the URL parameters of a request.
 type To struct {
-	Ref   string // what {ref} stands for
+	Ref   string // the value of {ref}
 	Query url.Values
 }
 
-// Flag says whether the query has a name that is on.
+// Flag reports whether the boolean query parameter is true.
 func (t To) Flag(name string) bool {
 	on, _ := strconv.ParseBool(t.Query.Get(name))
 	return on
 }
 
-// Call is one thing that can be asked for over HTTP. In is the request and Out the answer, both
-// JSON; a B gives it. The servers, the clients and the API's description are made from it.
+// Call is one operation of the HTTP API. In and Out are the JSON request and response, and B is the
+// backend that implements it. The servers, the clients and the OpenAPI description are all derived
+// from calls.
 type Call[B, In, Out any] struct {
 	About
-	do    doing[B, In, Out]
+	do    handlerFunc[B, In, Out]
 	level func(In) (level int, what string)
 }
 
-// On declares a call by its METHOD PATH, or METHOD PATH?NAME&NAME.
+// On declares a call. pattern has the form "METHOD PATH" or "METHOD PATH?NAME&NAME".
 func On[B, In, Out any](
-	who Who, where Where, pattern, does string, do doing[B, In, Out],
+	who Who, where Where, pattern, does string, do handlerFunc[B, In, Out],
 ) *Call[B, In, Out] {
 	return &Call[B, In, Out]{About: about(who, where, pattern, does), do: do}
 }
@@ -83,25 +84,26 @@ func about(who Who, where Where, pattern, does string) About {
 	return About{Who: who, Where: where, Method: method, Path: path, Query: names, Does: does}
 }
 
-// Streamed has the answer say what it waits for.
+// Streamed marks the call as streaming its progress.
 func (c *Call[B, In, Out]) Streamed() *Call[B, In, Out] {
 	c.Stream = true
 	return c
 }
 
-// Lengthy lets the request have the managers' whole state.
+// Lengthy allows the request to be as large as the cluster state.
 func (c *Call[B, In, Out]) Lengthy() *Call[B, In, Out] {
 	c.Long = true
 	return c
 }
 
-// Needs sets which feature level a request waits for, and what of it does.
+// Needs sets a function that returns the feature level that a request requires, and the name of the
+// operation for errors.
 func (c *Call[B, In, Out]) Needs(level func(In) (level int, what string)) *Call[B, In, Out] {
 	c.level = level
 	return c
 }
 
-// Ask makes the call.
+// Ask sends the request and returns the response.
 func (c *Call[B, In, Out]) Ask(ctx context.Context, by Client, to To, in In) (out Out, err error) {
 	if c.level != nil && by.Ready != nil {
 		err = by.Ready(c.level(in))
@@ -112,7 +114,7 @@ func (c *Call[B, In, Out]) Ask(ctx context.Context, by Client, to To, in In) (ou
 	return out, err
 }
 
-// By is the call as b answers it.
+// By binds the call to the backend b.
 func (c *Call[B, In, Out]) By(b B) Served {
 	begin := func() (any, func(context.Context, To) (any, error)) {
 		in := new(In)
@@ -121,13 +123,13 @@ func (c *Call[B, In, Out]) By(b B) Served {
 	return Served{&c.About, *new(In), *new(Out), begin}
 }
 
-// Client is a way to those who answer calls.
+// Client sends calls over a transport.
 type Client struct {
-	// Send sends a request. The caller closes the answer's body.
+	// Send sends a request. The caller closes the response body.
 	Send func(ctx context.Context, method, target string, body []byte) (*http.Response, error)
-	// Ready, if set, refuses what waits for a feature level that those who answer may not have.
+	// Ready, if set, returns an error if the server may not support the feature level.
 	Ready func(level int, what string) error
-	// Waiting, if set, is told what a long operation waits for, once for each thing.
+	// Waiting, if set, is called once for each step that a long operation waits on.
 	Waiting func(what string)
 }
 
@@ -135,7 +137,7 @@ func (c Client) ask(ctx context.Context, a *About, to To, in, out any) (err erro
 	var body []byte
 	if in != any(None{}) {
 		if body, err = json.Marshal(in); err != nil {
-			return overlay.Errorf(overlay.Internal, "encode the request: %w", err)
+			return overlay.Errorf(overlay.Internal, "failed to encode the request: %w", err)
 		}
 	}
 	target := strings.Replace(a.Path, "{ref}", url.PathEscape(to.Ref), 1)
@@ -159,21 +161,21 @@ func (c Client) ask(ctx context.Context, a *About, to To, in, out any) (err erro
 	return httpjson.Decode(resp, out)
 }
 
-// Served is a call as its server has it.
+// Served is a call bound to its backend.
 type Served struct {
 	*About
-	In, Out any // zero values of the request and the answer
-	// begin makes a request to fill in, and what carries it out.
+	In, Out any // zero values of the request and response types
+	// begin returns a request to decode into, and a function that executes it.
 	begin func() (in any, do func(context.Context, To) (any, error))
 }
 
-// Stale says whether any manager may answer a request by what it knows.
+// Stale reports whether any manager may serve the request from its local state.
 func (s Served) Stale(r *http.Request) bool {
 	return s.Where == Fresh && To{Query: r.URL.Query()}.Flag("stale")
 }
 
-// Read reads a request; run carries it out. With both run and an error there are fields in the
-// request that this build does not know.
+// Read decodes a request and returns a function that executes it. If it returns both a function and
+// an error, the request has fields that this build does not know.
 func (s Served) Read(
 	r *http.Request, body []byte,
 ) (run func(context.Context) (any, error), unknown error) {
@@ -197,38 +199,38 @@ func (s Served) Read(
 	}, unknown
 }
 
-// doing is what carries a call out.
-type doing[B, In, Out any] = func(context.Context, B, To, In) (Out, error)
+// handlerFunc implements a call on a backend.
+type handlerFunc[B, In, Out any] = func(context.Context, B, To, In) (Out, error)
 
-// List, Find, With, Change, Remove and Do make it of methods.
+// List, Find, With, Change, Remove and Do adapt method expressions for use with On.
 
-func List[B, Out any](f func(B, context.Context) (Out, error)) doing[B, None, Out] {
+func List[B, Out any](f func(B, context.Context) (Out, error)) handlerFunc[B, None, Out] {
 	return func(ctx context.Context, b B, _ To, _ None) (Out, error) { return f(b, ctx) }
 }
 
-func Find[B, Out any](f func(B, context.Context, string) (Out, error)) doing[B, None, Out] {
+func Find[B, Out any](f func(B, context.Context, string) (Out, error)) handlerFunc[B, None, Out] {
 	return func(ctx context.Context, b B, to To, _ None) (Out, error) { return f(b, ctx, to.Ref) }
 }
 
-func With[B, In, Out any](f func(B, context.Context, In) (Out, error)) doing[B, In, Out] {
+func With[B, In, Out any](f func(B, context.Context, In) (Out, error)) handlerFunc[B, In, Out] {
 	return func(ctx context.Context, b B, _ To, in In) (Out, error) { return f(b, ctx, in) }
 }
 
 func Change[B, In, Out any](
 	f func(B, context.Context, string, In) (Out, error),
-) doing[B, In, Out] {
+) handlerFunc[B, In, Out] {
 	return func(ctx context.Context, b B, to To, in In) (Out, error) {
 		return f(b, ctx, to.Ref, in)
 	}
 }
 
-func Remove[B any](f func(B, context.Context, string) error) doing[B, None, None] {
+func Remove[B any](f func(B, context.Context, string) error) handlerFunc[B, None, None] {
 	return func(ctx context.Context, b B, to To, _ None) (none None, err error) {
 		return none, f(b, ctx, to.Ref)
 	}
 }
 
-func Do[B, In any](f func(B, context.Context, In) error) doing[B, In, None] {
+func Do[B, In any](f func(B, context.Context, In) error) handlerFunc[B, In, None] {
 	return func(ctx context.Context, b B, _ To, in In) (none None, err error) {
 		return none, f(b, ctx, in)
 	}

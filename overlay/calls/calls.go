@@ -1,6 +1,7 @@
-// Package calls has what people and nodes ask about networks, services, nodes and tokens: each call
-// once, with who may make it, who answers, and what it waits for. The managers answer all of them,
-// a node those about its own networks. docs/openapi.json is written from them.
+// Package calls declares the API for networks, services, nodes and tokens. Each call is declared
+// once, with the privilege and feature level that it requires and the node that serves it. The
+// managers serve all calls, and each node serves those about its node-local networks.
+// docs/openapi.json is generated from the declarations.
 package calls
 
 import (
@@ -9,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Networks answers for networks. They are named by a name, an ID or the beginning of one.
+// Networks is the API for networks. A network is identified by name, ID or ID prefix.
 type Networks interface {
 	Networks(context.Context) ([]overlay.NetworkRow, error)
 	Network(context.Context, string) (overlay.NetworkRow, error)
@@ -19,14 +20,14 @@ type Networks interface {
 	Endpoints(context.Context) ([]overlay.Endpoint, error)
 }
 
-// Cluster answers for a cluster.
+// Cluster is the API for a cluster.
 type Cluster interface {
 	Networks
 	Addresses
 	UpdateCluster(context.Context, overlay.ClusterUpdate) (overlay.Params, error)
 
 	Services(context.Context) ([]overlay.ServiceRow, error)
-	// Service finds one as overlay.FindService does.
+	// Service looks up a service as [overlay.FindService] does.
 	Service(context.Context, string) (overlay.ServiceRow, error)
 	CreateService(context.Context, overlay.ServiceRequest) (overlay.ServiceRow, error)
 	UpdateService(context.Context, string, overlay.ServiceUpdate) (overlay.ServiceRow, error)
@@ -34,33 +35,34 @@ type Cluster interface {
 
 	Nodes(context.Context) ([]overlay.NodeRow, error)
 	UpdateNode(context.Context, string, overlay.NodeUpdate) (overlay.NodeRow, error)
-	// RemoveNode removes another node for good; with force also one that is up.
+	// RemoveNode permanently removes another node. A running node is removed only if force is set.
 	RemoveNode(ctx context.Context, ref string, force bool) error
 
 	Tokens(context.Context) ([]overlay.TokenRow, error)
 	CreateToken(context.Context, overlay.TokenRequest) (overlay.TokenReply, error)
-	// RotateTokens revokes all tokens of the role and makes a new one.
+	// RotateTokens revokes all join tokens of the role and creates a new one.
 	RotateTokens(context.Context, overlay.TokenRequest) (overlay.TokenReply, error)
 	RevokeToken(context.Context, string) error
 
-	// UnlockKey opens managers' disks after a restart.
+	// UnlockKey returns the key that unlocks managers after a restart.
 	UnlockKey(context.Context) (UnlockKey, error)
-	// ChangeUnlockKey has the managers lock their disks with a new key, or no more.
+	// ChangeUnlockKey enables autolock with a new key, or disables it.
 	ChangeUnlockKey(context.Context, LockRequest) (UnlockKey, error)
-	// Keys are the cluster's keys, each with the nodes for which its replacement waits.
+	// Keys lists the cluster's keys, each with the nodes that its rotation is waiting for.
 	Keys(context.Context) ([]overlay.KeyRow, error)
-	// ReplaceKeys begins to replace keys where that is not under way. It does not wait for the end.
+	// ReplaceKeys starts a key rotation, unless one is in progress. It does not wait for it to
+	// finish.
 	ReplaceKeys(context.Context, overlay.KeyChange) ([]overlay.KeyRow, error)
 
 	Backup(context.Context) (overlay.Backup, error)
 }
 
-// UnlockKey is the key that opens the managers' disks after a restart.
+// UnlockKey is the key that unlocks managers after a restart.
 type UnlockKey struct {
-	Key string `json:"key"` // empty: the disks are not locked
+	Key string `json:"key"` // empty if autolock is disabled
 }
 
-// LockRequest changes how the managers' disks are locked.
+// LockRequest changes the autolock setting.
 type LockRequest struct {
-	Open bool `json:"open,omitempty"` // no more; else with a new key
+	Open bool `json:"open,omitempty"` // disable autolock; otherwise a new key is generated
 }

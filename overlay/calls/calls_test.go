@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// What an older manager would overlook or call unknown is not sent before the managers can read it.
-func TestChangesWaitForTheirLevel(t *testing.T) {
+// A request that an older manager would ignore or reject is not sent until the managers support it.
+func TestRequestsRequireFeatureLevel(t *testing.T) {
 	allowed := overlay.Allowance{Sources: []netip.Prefix{netip.MustParsePrefix("192.168.50.0/24")}}
 	spread := []overlay.Publish{{Port: 8000, Target: 80, Count: 300, Proto: "tcp"}}
 	none := http.ErrServerClosed // no request is sent
@@ -28,7 +28,7 @@ func TestChangesWaitForTheirLevel(t *testing.T) {
 			_, err := c.CreateNetwork(ctx, overlay.NetworkSpec{Encrypted: true})
 			return err
 		}},
-		"an encrypted one of each node": {5, func(ctx context.Context, c Client) error {
+		"an encrypted shared network": {5, func(ctx context.Context, c Client) error {
 			_, err := c.CreateNetwork(ctx, overlay.NetworkSpec{Encrypted: true, Shared: true})
 			return err
 		}},
@@ -40,7 +40,7 @@ func TestChangesWaitForTheirLevel(t *testing.T) {
 			_, err := c.UpdateNetwork(ctx, "blue", overlay.NetworkUpdate{DropLabels: []string{"a"}})
 			return err
 		}},
-		"another name": {5, func(ctx context.Context, c Client) error {
+		"a rename": {5, func(ctx context.Context, c Client) error {
 			_, err := c.UpdateNetwork(ctx, "blue", overlay.NetworkUpdate{Name: "red"})
 			return err
 		}},
@@ -56,7 +56,7 @@ func TestChangesWaitForTheirLevel(t *testing.T) {
 			_, err := c.UpdateCluster(ctx, overlay.ClusterUpdate{Publishable: overlay.PortList{}})
 			return err
 		}},
-		"a cycle of keys": {7, func(ctx context.Context, c Client) error {
+		"a rotation interval": {7, func(ctx context.Context, c Client) error {
 			_, err := c.UpdateCluster(ctx, overlay.ClusterUpdate{RotateKeys: overlay.Never})
 			return err
 		}},
@@ -73,28 +73,28 @@ func TestChangesWaitForTheirLevel(t *testing.T) {
 		c := Client{
 			Ready: func(level int, what string) error {
 				if asked = level; level > 0 && what == "" {
-					t.Errorf("%s: it is not said what waits", name)
+					t.Errorf("%s: the operation has no name", name)
 				}
 				return none
 			},
 			Send: func(context.Context, string, string, []byte) (*http.Response, error) {
-				t.Errorf("%s: it was sent", name)
+				t.Errorf("%s: the request was sent", name)
 				return nil, none
 			},
 		}
 		if err := tt.ask(t.Context(), c); !errors.Is(err, none) || asked != tt.level {
-			t.Errorf("%s waits for level %d, want %d (%v)", name, asked, tt.level, err)
+			t.Errorf("%s requires level %d, want %d (%v)", name, asked, tt.level, err)
 		}
 	}
 }
 
-// A view arrives as it was sent, beside what else an address says.
-func TestAViewTravels(t *testing.T) {
+// A view survives encoding in a query, and preserves the other parameters.
+func TestViewRoundTrip(t *testing.T) {
 	all := View{Stale: true, Own: true, Local: true}
 	for _, v := range []View{{}, {Stale: true}, {Own: true}, {Local: true}, all} {
 		q := v.in(url.Values{"force": {"1"}})
 		if to := (To{Query: q}); viewIn(to) != v || !to.Flag("force") {
-			t.Errorf("%+v arrives as %+v, by %s", v, viewIn(to), q.Encode())
+			t.Errorf("%+v was decoded as %+v from %s", v, viewIn(to), q.Encode())
 		}
 	}
 }

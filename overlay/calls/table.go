@@ -8,52 +8,52 @@ import (
 
 var (
 	networks = On(Member, Fresh, "GET /v1/networks?scope",
-		"Lists the networks.", List(Networks.Networks))
+		"List networks.", List(Networks.Networks))
 	network = On(Member, Fresh, "GET /v1/networks/{ref}",
-		"Shows a network with what is in it.", Find(Networks.Network))
+		"Inspect a network and its endpoints.", Find(Networks.Network))
 	createNetwork = On(Member, Leader, "POST /v1/networks",
-		"Makes a network.", With(Networks.CreateNetwork)).Needs(creating)
+		"Create a network.", With(Networks.CreateNetwork)).Needs(createNetworkLevel)
 	updateNetwork = On(Member, Leader, "PATCH /v1/networks/{ref}",
-		"Changes a network; what workloads are allowed in it, on a manager alone.",
-		Change(Networks.UpdateNetwork)).Needs(updating)
+		"Update a network. Allowed addresses and sources can be changed only on a manager.",
+		Change(Networks.UpdateNetwork)).Needs(updateNetworkLevel)
 	removeNetwork = On(Member, Leader, "DELETE /v1/networks/{ref}",
-		"Removes a network that has no endpoints.", Remove(Networks.RemoveNetwork))
+		"Remove a network that has no endpoints.", Remove(Networks.RemoveNetwork))
 	endpoints = On(Member, Fresh, "GET /v1/endpoints?scope&local",
-		"Lists the endpoints.", List(Networks.Endpoints))
+		"List endpoints.", List(Networks.Endpoints))
 	updateCluster = On(Operator, Leader, "PATCH /v1/cluster",
-		"Adds address pools, and says which ports workers may publish and how old keys get.",
-		With(Cluster.UpdateCluster)).Needs(updatingCluster)
+		"Update the cluster's address pools, publishable ports, key rotation or transit subnet.",
+		With(Cluster.UpdateCluster)).Needs(updateClusterLevel)
 
 	services = On(Member, Fresh, "GET /v1/services",
-		"Lists the services with what is behind them.", List(Cluster.Services))
+		"List services and their backends.", List(Cluster.Services))
 	service = On(Member, Fresh, "GET /v1/services/{ref}",
-		"Shows a service, which can also be named NETWORK/NAME.", Find(Cluster.Service))
+		"Inspect a service. The reference may also be NETWORK/NAME.", Find(Cluster.Service))
 	createService = On(Member, Leader, "POST /v1/services",
-		"Makes a service.", With(Cluster.CreateService)).
+		"Create a service.", With(Cluster.CreateService)).
 		Needs(func(r overlay.ServiceRequest) (int, string) {
 			if !r.Policy.IsZero() {
 				return overlay.IngressLevel, overlay.SettingPolicy
 			}
-			return publishing(r.Ports, r.Publish)
+			return portsLevel(r.Ports, r.Publish)
 		})
 	updateService = On(Member, Leader, "PATCH /v1/services/{ref}",
-		"Changes a service.", Change(Cluster.UpdateService)).
+		"Update a service.", Change(Cluster.UpdateService)).
 		Needs(func(u overlay.ServiceUpdate) (int, string) {
 			if !u.Policy.IsZero() {
 				return overlay.IngressLevel, overlay.SettingPolicy
 			}
 			if u.Moves() {
-				return 8, "having a service in several networks, or in another,"
+				return 8, "changing a service's networks"
 			}
-			return publishing(u.Ports, u.Publish)
+			return portsLevel(u.Ports, u.Publish)
 		})
 	removeService = On(Member, Leader, "DELETE /v1/services/{ref}",
-		"Removes a service.", Remove(Cluster.RemoveService))
+		"Remove a service.", Remove(Cluster.RemoveService))
 
 	nodes = On(Member, Fresh, "GET /v1/nodes",
-		"Lists the nodes.", List(Cluster.Nodes))
+		"List nodes.", List(Cluster.Nodes))
 	updateNode = On(Operator, Leader, "PATCH /v1/nodes/{ref}",
-		"Changes a node's labels, role or availability.", Change(Cluster.UpdateNode)).
+		"Update a node's labels, role or availability.", Change(Cluster.UpdateNode)).
 		Needs(func(u overlay.NodeUpdate) (int, string) {
 			if len(u.Labels)+len(u.DropLabels) > 0 {
 				return 8, "labelling a node"
@@ -61,40 +61,40 @@ var (
 			return 0, ""
 		})
 	removeNode = On(Operator, Leader, "DELETE /v1/nodes/{ref}?force",
-		"Removes a node for good.", removal)
+		"Permanently remove a node from the cluster.", handleRemoveNode)
 
 	tokens = On(Operator, Fresh, "GET /v1/tokens",
-		"Lists the join tokens.", List(Cluster.Tokens))
+		"List join tokens.", List(Cluster.Tokens))
 	createToken = On(Operator, Leader, "POST /v1/tokens",
-		"Makes a join token.", With(Cluster.CreateToken))
+		"Create a join token.", With(Cluster.CreateToken))
 	rotateTokens = On(Operator, Leader, "POST /v1/tokens/rotate",
-		"Makes a join token, and revokes all others of its role.", With(Cluster.RotateTokens))
+		"Create a join token and revoke all others for the same role.", With(Cluster.RotateTokens))
 	revokeToken = On(Operator, Leader, "DELETE /v1/tokens/{ref}",
-		"Revokes a join token.", Remove(Cluster.RevokeToken))
+		"Revoke a join token.", Remove(Cluster.RevokeToken))
 
 	unlockKey = On(Operator, Fresh, "GET /v1/cluster/unlock-key",
-		"Shows the key that opens managers' disks after a restart; none where they are not locked.",
+		"Get the key that unlocks managers after a restart. It is empty if autolock is disabled.",
 		List(Cluster.UnlockKey))
 	changeUnlockKey = On(Operator, Leader, "POST /v1/cluster/unlock-key",
-		"Has the managers lock their disks with a new key, or no more.",
+		"Enable autolock with a new unlock key, or disable it.",
 		With(Cluster.ChangeUnlockKey)).
-		Needs(func(LockRequest) (int, string) { return 7, "locking the managers' disks" })
+		Needs(func(LockRequest) (int, string) { return 7, "changing autolock" })
 	keys = On(Member, Fresh, "GET /v1/cluster/keys",
-		"Lists the cluster's keys: how old they are, and which are being replaced.",
+		"List the cluster's keys, with their age and rotation status.",
 		List(Cluster.Keys))
 	replaceKeys = On(Operator, Leader, "POST /v1/cluster/keys",
-		"Begins to replace the CA, or the signing key and the gossip key.",
+		"Start rotating the CA, or the signing and gossip keys.",
 		With(Cluster.ReplaceKeys)).
 		Needs(func(overlay.KeyChange) (int, string) {
-			return overlay.KeysLevel, "replacing the cluster's keys"
+			return overlay.KeysLevel, "rotating the cluster's keys"
 		})
 
 	backup = On(Operator, Fresh, "GET /v1/backup",
-		"Gives all that the managers agree on, with the cluster's secret keys.",
+		"Back up the cluster state, including the cluster's secret keys.",
 		List(Cluster.Backup))
 )
 
-// Of are all calls, as c answers them.
+// Of returns all calls of this package, bound to c.
 func Of(c Cluster) []Served {
 	return []Served{
 		networks.By(c), network.By(c),
@@ -109,48 +109,49 @@ func Of(c Cluster) []Served {
 	}
 }
 
-func removal(ctx context.Context, c Cluster, to To, _ None) (None, error) {
+func handleRemoveNode(ctx context.Context, c Cluster, to To, _ None) (None, error) {
 	return None{}, c.RemoveNode(ctx, to.Ref, to.Flag("force"))
 }
 
-// What a manager of an older version may not know, it would call unknown, or overlook.
+// The following functions return the feature level that a request requires. An older manager would
+// reject the request, or silently ignore part of it.
 
-func creating(s overlay.NetworkSpec) (level int, what string) {
+func createNetworkLevel(s overlay.NetworkSpec) (level int, what string) {
 	switch {
 	case !s.Allow.IsZero():
-		return 6, "allowing workloads other addresses than their own"
+		return 6, "allowing additional addresses or sources"
 	case s.Shared:
-		return 5, "making a network of each node for all"
+		return 5, "creating a cluster-scoped network with a node-local driver"
 	case s.Encrypted:
-		return 3, "making an encrypted network"
+		return 3, "creating an encrypted network"
 	}
 	return 0, ""
 }
 
-func updating(u overlay.NetworkUpdate) (level int, what string) {
+func updateNetworkLevel(u overlay.NetworkUpdate) (level int, what string) {
 	switch {
 	case !u.Allow.IsZero() || !u.Disallow.IsZero():
-		return 6, "allowing workloads other addresses than their own"
+		return 6, "allowing additional addresses or sources"
 	case u.Name != "" || len(u.Parents) > 0:
-		return 5, "renaming a network, or naming its parents,"
+		return 5, "renaming a network or changing its parent interfaces"
 	}
 	return 2, "updating a network"
 }
 
-func updatingCluster(u overlay.ClusterUpdate) (level int, what string) {
+func updateClusterLevel(u overlay.ClusterUpdate) (level int, what string) {
 	if u.TransitSubnet.IsValid() {
 		return overlay.CoexistenceLevel, overlay.ChangingTransit
 	}
 	if u.RotateKeys != 0 || u.RotateCA != 0 {
-		return overlay.KeysLevel, "replacing keys after a time"
+		return overlay.KeysLevel, "setting a key rotation interval"
 	}
 	if u.Publishable != nil {
-		return 6, "listing the ports that workers may publish"
+		return 6, "setting the ports that workers may publish"
 	}
 	return 2, "adding an address pool"
 }
 
-func publishing(ports []overlay.ServicePort, publish []overlay.Publish) (level int, what string) {
+func portsLevel(ports []overlay.ServicePort, publish []overlay.Publish) (level int, what string) {
 	if what, is := overlay.NewPorts(ports, publish); is {
 		return overlay.PortsLevel, what
 	}

@@ -8,30 +8,30 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// View is how much a read is to see. It travels in the request's address.
+// View selects the scope and consistency of a read. It is sent in the query string.
 type View struct {
-	Stale bool // as any manager knows it
-	Own   bool // of networks and endpoints: those of the node's own networks alone
-	Local bool // of endpoints: those on the node alone
+	Stale bool // any manager may respond from its local state
+	Own   bool // only node-local networks and their endpoints
+	Local bool // only endpoints on this node
 
 	unknown error
 }
 
 type viewKey struct{}
 
-// WithView makes reads below ctx see that much.
+// WithView returns a context whose reads use the view v.
 func WithView(ctx context.Context, v View) context.Context {
 	return context.WithValue(ctx, viewKey{}, v)
 }
 
-// ViewOf is how much a read is to see: all, unless WithView says otherwise.
+// ViewOf returns the view set by WithView, or the zero View, which is a full and current read.
 func ViewOf(ctx context.Context) View {
 	v, _ := ctx.Value(viewKey{}).(View)
 	return v
 }
 
-// Unknown is the error that the request which ctx belongs to has fields that this build does not
-// know, or nil. Who must not overlook them asks for it.
+// Unknown returns an error if the request being served has fields that this build does not know.
+// Handlers that must not ignore such fields call it.
 func Unknown(ctx context.Context) error { return ViewOf(ctx).unknown }
 
 func viewIn(to To) View {
@@ -39,7 +39,7 @@ func viewIn(to To) View {
 	return View{Stale: to.Flag("stale"), Own: own, Local: to.Query.Get("local") != ""}
 }
 
-// in adds the view to a query.
+// in returns a copy of q with the view's parameters added.
 func (v View) in(q url.Values) url.Values {
 	all := url.Values{}
 	if v.Stale {

@@ -1,9 +1,9 @@
-// Package event has what is said of things that happen in a cluster, as `heddle events` tells them.
+// Package event defines the cluster events that `heddle events` shows.
 package event
 
 import "time"
 
-// Kind is what an event is about.
+// Kind is the type of object that an event is about.
 type Kind string
 
 const (
@@ -13,12 +13,12 @@ const (
 	Network  Kind = "network"
 	Endpoint Kind = "endpoint"
 	Service  Kind = "service"
-	Backend  Kind = "backend" // of a service, in its rotation or out of it
-	Address  Kind = "address" // a floating one
-	Kernel   Kind = "kernel"  // what heddle has there
+	Backend  Kind = "backend" // a service's backend became active or inactive
+	Address  Kind = "address" // a floating IP
+	Kernel   Kind = "kernel"  // kernel objects that heddle manages
 )
 
-// Actions are what happens to what events are about.
+// Actions lists the possible actions for each kind.
 var Actions = map[Kind][]string{
 	Node:     {"joined", "updated", "left", "suspected", "dead", "returned", "refused"},
 	Leader:   {"changed"},
@@ -31,42 +31,44 @@ var Actions = map[Kind][]string{
 	Kernel:   {"repaired"},
 }
 
-// Event is one thing that has happened in a cluster.
+// Event is one change in a cluster.
 type Event struct {
 	Time   time.Time
-	Node   string // name of the node that tells of it
+	Node   string // name of the reporting node
 	Kind   Kind
 	Action string // one of Actions
-	ID     string `json:",omitempty"` // of what it is about
+	ID     string `json:",omitempty"` // ID and Name identify the object
 	Name   string `json:",omitempty"`
-	// what else is known, as "reason" and, by their names, "network" and "service"
+	// Attributes holds details such as "reason", and the names of the "network" and "service".
 	Attributes map[string]string `json:",omitempty"`
-	// "cluster": what all managers see, each for itself; "node": what this node alone knows
+	// Scope is "cluster" for an event that every manager observes independently, and "node" for one
+	// that only the reporting node knows.
 	Scope string
 }
 
-// Request asks for events.
+// Request selects events.
 type Request struct {
-	Since time.Time     // from then on; zero: from the oldest that is kept
-	After string        // instead of Since: those that came after an answer, by its Next
-	Wait  time.Duration // for the first one, where there is none yet; at most MaxWait
-	Local bool          // of the node alone, without asking a manager
-	// of those that are there already at most so many, the newest; 0: all
+	Since time.Time     // earliest time; zero for the oldest retained event
+	After string        // Next from the previous Page; overrides Since
+	Wait  time.Duration // how long to wait if there are no events yet; at most MaxWait
+	Local bool          // only this node's events, without contacting a manager
+	// Last limits the existing events to the newest Last. 0 means no limit.
 	Last int
 }
 
-// MaxWait is how long a request for events may wait for one.
+// MaxWait is the longest time that a request may wait for an event.
 const MaxWait = 3 * time.Second
 
-// Page has some of the events that were asked for, the oldest first. There may be more after them.
+// Page is one batch of the requested events, oldest first. More may follow.
 type Page struct {
 	Events []Event
-	Next   string // for the next request's After
-	Lost   uint64 `json:",omitempty"` // how many came before these and are not kept any more
-	// since when who answers writes them down
+	Next   string // cursor to pass as After in the next request
+	Lost   uint64 `json:",omitempty"` // number of earlier events that are no longer retained
+	// Began is when the responding node started recording events.
 	Began time.Time `json:",omitzero"`
-	// nodes that do not answer; what they alone know of is missing
+	// Silent lists unreachable nodes. Events that only they know are missing.
 	Silent []string `json:",omitempty"`
-	// these are of the node that was asked alone: why no manager could add the others'
+	// Alone is set if the page has only the responding node's events. It explains why no manager
+	// could add the others.
 	Alone string `json:",omitempty"`
 }

@@ -1,5 +1,6 @@
-// Package immutable has a map that never changes. One with other rows is another one, which shares
-// with the first what both have: it costs as much as its changes, however many rows there are.
+// Package immutable provides a persistent map. An update returns a new map that shares structure
+// with the old one, so its cost depends on the number of changes rather than on the size of the
+// map.
 package immutable
 
 import (
@@ -11,28 +12,28 @@ import (
 	"github.com/google/btree"
 )
 
-// Map has values by keys. The zero value is empty. It is safe for concurrent use; JSON has it as
-// any map.
+// Map is an immutable map. The zero value is empty. It is safe for concurrent use, and is encoded
+// in JSON like a Go map.
 type Map[K ~string, V any] struct{ tree *btree.BTreeG[row[K, V]] }
 
-// row has its value elsewhere, so that what is copied for a change is small.
+// row holds its value by pointer, so that an update copies little.
 type row[K ~string, V any] struct {
 	key   K
 	value *V
 }
 
-const degree = 16 // half of the most rows in a node of the tree
+const degree = 16 // half the maximum number of entries in a tree node
 
-// Of is a map with the rows of m.
+// Of returns a Map with the entries of m.
 func Of[K ~string, V any](m map[K]V) Map[K, V] { return Map[K, V]{}.With(nil, maps.All(m)) }
 
-// With is the map without some rows, and then with others.
+// With returns a copy of m with the keys in gone deleted and then rows inserted.
 func (m Map[K, V]) With(gone []K, rows iter.Seq2[K, V]) Map[K, V] {
 	var next *btree.BTreeG[row[K, V]]
 	if m.tree == nil {
 		next = btree.NewG(degree, func(a, b row[K, V]) bool { return a.key < b.key })
 	} else {
-		old := *m.tree // others read the tree itself, and Clone writes to it
+		old := *m.tree // Clone writes to its receiver, which others may be reading
 		next = old.Clone()
 	}
 	for _, k := range gone {
@@ -44,7 +45,7 @@ func (m Map[K, V]) With(gone []K, rows iter.Seq2[K, V]) Map[K, V] {
 	return Map[K, V]{next}
 }
 
-// ByKey are values by the keys that they have.
+// ByKey returns an iterator over values, each paired with its key.
 func ByKey[K ~string, V any](values []V, key func(V) K) iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) {
 		for _, v := range values {
@@ -55,7 +56,7 @@ func ByKey[K ~string, V any](values []V, key func(V) K) iter.Seq2[K, V] {
 	}
 }
 
-// Get is the value of a key, if there is one.
+// Get returns the value for k and reports whether it exists.
 func (m Map[K, V]) Get(k K) (v V, ok bool) {
 	if m.tree == nil {
 		return v, false
@@ -67,13 +68,13 @@ func (m Map[K, V]) Get(k K) (v V, ok bool) {
 	return v, ok
 }
 
-// At is the value of a key, or the zero value.
+// At returns the value for k, or the zero value.
 func (m Map[K, V]) At(k K) V {
 	v, _ := m.Get(k)
 	return v
 }
 
-// Len is the number of rows.
+// Len returns the number of entries.
 func (m Map[K, V]) Len() int {
 	if m.tree == nil {
 		return 0
@@ -81,10 +82,10 @@ func (m Map[K, V]) Len() int {
 	return m.tree.Len()
 }
 
-// IsZero says whether there are no rows: for JSON's omitzero.
+// IsZero reports whether the map is empty. It supports JSON's omitzero.
 func (m Map[K, V]) IsZero() bool { return m.Len() == 0 }
 
-// All are the rows in the order of their keys.
+// All returns an iterator over the entries in key order.
 func (m Map[K, V]) All() iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) {
 		if m.tree != nil {
@@ -93,7 +94,7 @@ func (m Map[K, V]) All() iter.Seq2[K, V] {
 	}
 }
 
-// MarshalJSON writes an object, as of a map.
+// MarshalJSON encodes the map as a JSON object.
 func (m Map[K, V]) MarshalJSON() ([]byte, error) {
 	if m.tree == nil {
 		return []byte("null"), nil
@@ -117,7 +118,7 @@ func (m Map[K, V]) MarshalJSON() ([]byte, error) {
 	return b.Bytes(), err
 }
 
-// UnmarshalJSON reads an object.
+// UnmarshalJSON decodes a JSON object.
 func (m *Map[K, V]) UnmarshalJSON(b []byte) error {
 	var rows map[K]V
 	if err := json.Unmarshal(b, &rows); err != nil || rows == nil {

@@ -10,7 +10,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// A map is what a map of Go would be, and stays so whatever is made of it.
+// A Map behaves like a Go map, and is unaffected by the maps derived from it.
 func TestMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type version struct {
@@ -46,7 +46,7 @@ func TestMap(t *testing.T) {
 				keys = append(keys, k)
 			}
 			if _, there := v.is.Get("none"); there || !slices.IsSorted(keys) {
-				t.Fatalf("none is there: %v; the keys are %v", there, keys)
+				t.Fatalf("missing key found: %v; keys (want sorted): %v", there, keys)
 			}
 		}
 	})
@@ -79,6 +79,6 @@ func TestJSON(t *testing.T) {
 		}
 	}
 	if err := json.Unmarshal([]byte(`{"rows":[]}`), &facts{}); err == nil {
-		t.Error("a list is no map")
+		t.Error("a JSON array was accepted as a map")
 	}
 }

@@ -8,15 +8,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Complete is a checked spec with the subnets and gateways that it lacks. A subnet of IPv6 makes
-// the network one of IPv6, too. next chooses a subnet of a family that shares no address with those
-// beside it; its error is the answer.
+// Complete returns the validated spec with missing subnets and gateways filled in. An IPv6 subnet
+// enables IPv6. next allocates a subnet of one family that does not overlap beside; its error is
+// returned unchanged.
 func Complete(
 	spec overlay.NetworkSpec, next func(v4 bool, beside []netip.Prefix) (netip.Prefix, error),
 ) (overlay.NetworkSpec, error) {
 	spec.Subnets = slices.Clone(spec.Subnets)
 	var named []netip.Prefix
-	has := map[bool]bool{} // by being of IPv4
+	has := map[bool]bool{} // keyed by whether the family is IPv4
 	for _, s := range spec.Subnets {
 		named = append(named, s.Prefix)
 		has[s.Prefix.Addr().Is4()] = true
@@ -43,19 +43,19 @@ func Complete(
 		}
 		if !s.Gateway.IsValid() {
 			return spec, overlay.Errorf(overlay.Invalid,
-				"subnet %s has no address left for its gateway; use fewer aux addresses", s.Prefix)
+				"subnet %s has no free address for the gateway; use fewer aux addresses", s.Prefix)
 		}
 	}
-	spec = keptBack(spec)
+	spec = reserveAllowed(spec)
 	if err := spec.Allow.In(spec.Subnets); err != nil {
 		return spec, err
 	}
 	return spec, spec.Validate()
 }
 
-// keptBack is the spec with the addresses that its workloads can be allowed among those that
-// are never leased.
-func keptBack(spec overlay.NetworkSpec) overlay.NetworkSpec {
+// reserveAllowed adds the spec's allowed addresses to its auxiliary addresses, so that they are
+// never leased.
+func reserveAllowed(spec overlay.NetworkSpec) overlay.NetworkSpec {
 	spec.Subnets = slices.Clone(spec.Subnets)
 	for i := range spec.Subnets {
 		s := &spec.Subnets[i]

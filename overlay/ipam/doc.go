@@ -1,6 +1,7 @@
-// Package ipam is address arithmetic: it cuts subnets from pools, grants addresses of a
-// subnet to leases, and takes and frees the addresses of a lease.
+// Package ipam allocates subnets from pools, ranges from subnets for leases, and addresses from
+// leases.
 //
-// It is pure and exact: the same input gives the same answer everywhere, the lowest that is
-// free. Work grows with the number of ranges in use, never with the size of a prefix.
+// The package is pure and deterministic: the same input gives the same result on every node, which
+// is the lowest free one. Its cost depends on the number of ranges in use, never on the size of a
+// prefix.
 package ipam

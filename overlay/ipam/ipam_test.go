@@ -50,7 +50,7 @@ func TestRangeLen(t *testing.T) {
 	}
 }
 
-// TestSetIsExact compares a set with a plain list of addresses.
+// TestSetIsExact compares a Set with a map of individual addresses.
 func TestSetIsExact(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var s Set
@@ -60,7 +60,7 @@ func TestSetIsExact(t *testing.T) {
 		for a := addr(base); a.IsValid() && len(all) < 32; a = a.Next() {
 			all = append(all, a)
 		}
-		other := Range{addr("9.0.0.0"), addr("9.0.0.9")} // of another family, sometimes
+		other := Range{addr("9.0.0.0"), addr("9.0.0.9")} // in another family for the IPv6 cases
 		s.Add(other)
 		for range rapid.IntRange(1, 30).Draw(t, "steps") {
 			i := rapid.IntRange(0, len(all)-1).Draw(t, "first")
@@ -108,7 +108,7 @@ func TestSetIsExact(t *testing.T) {
 			}
 		}
 		if !s.Has(addr("9.0.0.5")) {
-			t.Fatal("the other range is gone")
+			t.Fatal("an unrelated range was removed")
 		}
 	})
 }
@@ -126,13 +126,13 @@ func TestNextSubnet(t *testing.T) {
 		{"first", true, 24, nil, nil, "10.64.0.0/24"},
 		{"IPv6", false, 64, nil, nil, "fd12:3456:789a::/64"},
 		{"lowest gap", true, 24, []string{"10.64.0.0/24", "10.64.2.0/24"}, nil, "10.64.1.0/24"},
-		{"a small one takes its block", true, 24, []string{"10.64.0.128/30"}, nil, "10.64.1.0/24"},
-		{"a large one", true, 24, []string{"10.64.0.0/16"}, nil, "10.65.0.0/24"},
-		{"what nodes route", true, 24, []string{"10.64.0.0/24"}, []string{"10.64.1.0/24", "10.64.2.7/32"}, "10.64.3.0/24"},
-		{"a default route is in nobody's way", true, 24, nil, []string{"0.0.0.0/0", "0.0.0.0/1", "128.0.0.0/1"}, "10.64.0.0/24"},
+		{"a small subnet blocks its /24", true, 24, []string{"10.64.0.128/30"}, nil, "10.64.1.0/24"},
+		{"a large subnet is skipped", true, 24, []string{"10.64.0.0/16"}, nil, "10.65.0.0/24"},
+		{"host routes are avoided", true, 24, []string{"10.64.0.0/24"}, []string{"10.64.1.0/24", "10.64.2.7/32"}, "10.64.3.0/24"},
+		{"default routes are ignored", true, 24, nil, []string{"0.0.0.0/0", "0.0.0.0/1", "128.0.0.0/1"}, "10.64.0.0/24"},
 		{"the next pool", true, 24, []string{"10.0.0.0/8"}, []string{"192.168.0.0/24"}, "192.168.1.0/24"},
-		{"none is left", true, 24, []string{"10.0.0.0/8", "192.168.0.0/16"}, nil, ""},
-		{"IPv6 behind a huge one", false, 64, []string{"fd12:3456:789a::/49"}, nil, "fd12:3456:789a:8000::/64"},
+		{"exhausted", true, 24, []string{"10.0.0.0/8", "192.168.0.0/16"}, nil, ""},
+		{"IPv6 after a large subnet", false, 64, []string{"fd12:3456:789a::/49"}, nil, "fd12:3456:789a:8000::/64"},
 		{"IPv6 is full", false, 64, []string{"fd00::/8"}, nil, ""},
 		{"the pool is too small", true, 10, nil, nil, ""},
 	} {
@@ -153,8 +153,8 @@ func TestNextSubnet(t *testing.T) {
 	}
 }
 
-// TestPoolToItsEnd takes every subnet of a pool, around one in the middle.
-func TestPoolToItsEnd(t *testing.T) {
+// TestExhaustPool allocates every subnet of a pool that has a used block in the middle.
+func TestExhaustPool(t *testing.T) {
 	var used Set
 	used.Add(PrefixRange(prefix("10.0.1.0/24")))
 	n := 0
@@ -211,7 +211,7 @@ func TestPick(t *testing.T) {
 func TestGateway(t *testing.T) {
 	for _, tc := range []struct{ name, prefix, aux, want string }{
 		{"first", "10.0.0.0/24", "10.0.0.9", "10.0.0.1"},
-		{"behind an aux address", "10.0.0.0/24", "10.0.0.1", "10.0.0.2"},
+		{"after an aux address", "10.0.0.0/24", "10.0.0.1", "10.0.0.2"},
 		{"IPv6", "fd00::/64", "fd00::9", "fd00::1"},
 		{"inside the prefix, not the range", "10.0.0.0/30", "10.0.0.1", "10.0.0.2"},
 	} {

@@ -10,15 +10,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Range is a run of addresses of one family, both ends included.
+// Range is an inclusive range of addresses of one family.
 type Range struct{ First, Last netip.Addr }
 
-// PrefixRange is the run of a prefix's addresses.
+// PrefixRange returns the range of addresses that p covers.
 func PrefixRange(p netip.Prefix) Range {
 	return Range{p.Masked().Addr(), overlay.LastAddr(p)}
 }
 
-// Len is the number of addresses, or math.MaxUint64 where there are more.
+// Len returns the number of addresses, capped at math.MaxUint64.
 func (r Range) Len() uint64 {
 	a, b := r.First.As16(), r.Last.As16()
 	lo, borrow := bits.Sub64(binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(a[8:]), 0)
@@ -29,7 +29,7 @@ func (r Range) Len() uint64 {
 	return lo + 1
 }
 
-// head is the run of the first n addresses of the range; n is at least 1.
+// head returns the first n addresses of the range. n must be at least 1.
 func (r Range) head(n uint64) Range {
 	if n >= r.Len() {
 		return r
@@ -56,10 +56,10 @@ type Set struct {
 	ranges []Range // sorted; they neither overlap nor touch
 }
 
-// Clone is a copy that changes apart from the set.
+// Clone returns an independent copy of the set.
 func (s *Set) Clone() *Set { return &Set{slices.Clone(s.ranges)} }
 
-// after is the index of the first range that ends at a or later.
+// after returns the index of the first range that ends at or after a.
 func (s *Set) after(a netip.Addr) int {
 	i, _ := slices.BinarySearchFunc(s.ranges, a, func(r Range, a netip.Addr) int {
 		return r.Last.Compare(a)
@@ -67,13 +67,13 @@ func (s *Set) after(a netip.Addr) int {
 	return i
 }
 
-// Has says whether the address is in the set.
+// Has reports whether the address is in the set.
 func (s *Set) Has(a netip.Addr) bool {
 	_, ok := s.overlap(Range{a, a})
 	return ok
 }
 
-// overlap is the lowest range of the set that shares an address with r.
+// overlap returns the lowest range of the set that overlaps r.
 func (s *Set) overlap(r Range) (Range, bool) {
 	if i := s.after(r.First); i < len(s.ranges) && s.ranges[i].overlaps(r) {
 		return s.ranges[i], true
@@ -81,11 +81,11 @@ func (s *Set) overlap(r Range) (Range, bool) {
 	return Range{}, false
 }
 
-// Add puts a range in.
+// Add adds a range to the set.
 func (s *Set) Add(r Range) {
 	from := r.First
 	if p := from.Prev(); p.IsValid() {
-		from = p // a range that ends right before r grows
+		from = p // merge with a range that ends just before r
 	}
 	i := s.after(from)
 	j := i
@@ -104,7 +104,7 @@ func (s *Set) Add(r Range) {
 	s.ranges = slices.Replace(s.ranges, i, j, r)
 }
 
-// Remove takes a range out.
+// Remove removes a range from the set.
 func (s *Set) Remove(r Range) {
 	i := s.after(r.First)
 	j := i
@@ -120,8 +120,7 @@ func (s *Set) Remove(r Range) {
 	s.ranges = slices.Replace(s.ranges, i, j, rest...)
 }
 
-// gaps calls f with each run of addresses of in that is not in the set, lowest first, until
-// f returns false.
+// gaps calls f for each subrange of in that is not in the set, lowest first, until f returns false.
 func (s *Set) gaps(in Range, f func(Range) bool) {
 	for i := s.after(in.First); ; i++ {
 		if i == len(s.ranges) || !s.ranges[i].overlaps(in) {
@@ -139,7 +138,7 @@ func (s *Set) gaps(in Range, f func(Range) bool) {
 	}
 }
 
-// Free counts the addresses of in that are not in the set; math.MaxUint64 stands for more.
+// Free returns the number of addresses of in that are not in the set, capped at math.MaxUint64.
 func (s *Set) Free(in Range) uint64 {
 	var n uint64
 	s.gaps(in, func(r Range) bool {
@@ -152,8 +151,7 @@ func (s *Set) Free(in Range) uint64 {
 	return n
 }
 
-// Lowest is the n lowest addresses of in that are not in the set, in runs; fewer where there
-// are fewer.
+// Lowest returns up to n of the lowest addresses of in that are not in the set.
 func (s *Set) Lowest(in Range, n uint64) []Range {
 	var out []Range
 	if n == 0 {
@@ -168,7 +166,7 @@ func (s *Set) Lowest(in Range, n uint64) []Range {
 	return out
 }
 
-// Highest is the highest address of in that is not in the set.
+// Highest returns the highest address of in that is not in the set.
 func (s *Set) Highest(in Range) (netip.Addr, bool) {
 	a := in.Last
 	if r, taken := s.overlap(Range{a, a}); taken {
@@ -177,5 +175,6 @@ func (s *Set) Highest(in Range) (netip.Addr, bool) {
 	return a, a.IsValid() && !a.Less(in.First)
 }
 
-// Ranges is the set as sorted runs that neither overlap nor touch. Nobody may change them.
+// Ranges returns the set as sorted ranges that neither overlap nor touch. The caller must not
+// modify them.
 func (s *Set) Ranges() []Range { return s.ranges }

@@ -7,9 +7,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// NextSubnet is the lowest prefix of the length in the first pool of the family that has one
-// which shares no address with used or avoid. A pool smaller than the length has none.
-// Default routes in avoid are ignored, whole or in halves: everything lies in them.
+// NextSubnet returns the lowest prefix of the given family and length that overlaps neither used
+// nor avoid, from the first pool that has one. Pools smaller than the prefix are skipped. Default
+// routes in avoid (/0 and /1) are ignored, because they cover everything.
 func NextSubnet(
 	pools []netip.Prefix, v4 bool, length int, used *Set, avoid []netip.Prefix,
 ) (netip.Prefix, bool) {
@@ -19,7 +19,7 @@ func NextSubnet(
 		}
 		c := netip.PrefixFrom(pool.Masked().Addr(), length)
 		for c.IsValid() && pool.Contains(c.Addr()) {
-			last, taken := taken(c, used, avoid)
+			last, taken := conflictEnd(c, used, avoid)
 			if !taken {
 				return c, true
 			}
@@ -29,8 +29,8 @@ func NextSubnet(
 	return netip.Prefix{}, false
 }
 
-// taken is the end of something that is in the candidate's way.
-func taken(c netip.Prefix, used *Set, avoid []netip.Prefix) (netip.Addr, bool) {
+// conflictEnd returns the last address of a range that overlaps the candidate c, if there is one.
+func conflictEnd(c netip.Prefix, used *Set, avoid []netip.Prefix) (netip.Addr, bool) {
 	if r, ok := used.overlap(PrefixRange(c)); ok {
 		return r.Last, true
 	}
@@ -42,8 +42,8 @@ func taken(c netip.Prefix, used *Set, avoid []netip.Prefix) (netip.Addr, bool) {
 	return netip.Addr{}, false
 }
 
-// following is the first prefix of the length that lies wholly behind the address; it is not
-// valid where there is none.
+// following returns the first prefix of the given length that starts after a, or the zero Prefix if
+// there is none.
 func following(a netip.Addr, length int) netip.Prefix {
 	p, err := a.Prefix(length)
 	if err != nil {
@@ -55,7 +55,7 @@ func following(a netip.Addr, length int) netip.Prefix {
 	return netip.Prefix{}
 }
 
-// Gateway is the lowest usable address of the subnet that is none of its aux addresses.
+// Gateway returns the lowest usable address of the subnet that is not an auxiliary address.
 func Gateway(s overlay.Subnet) netip.Addr {
 	s.Gateway, s.Range = netip.Addr{}, netip.Prefix{}
 	for _, r := range Reserved(s).Lowest(PrefixRange(s.Prefix), 1) {
@@ -64,9 +64,9 @@ func Gateway(s overlay.Subnet) netip.Addr {
 	return netip.Addr{}
 }
 
-// Reserved are the addresses of the subnet that are never granted: the first (the network,
-// or the subnet-router anycast address of RFC 4291), the IPv4 broadcast address, the gateway
-// and the aux addresses.
+// Reserved returns the addresses of the subnet that are never leased: the first one (the network
+// address, or the subnet-router anycast address of RFC 4291), the IPv4 broadcast address, the
+// gateway and the auxiliary addresses.
 func Reserved(s overlay.Subnet) *Set {
 	set := &Set{}
 	all := PrefixRange(s.Prefix)
@@ -83,7 +83,7 @@ func Reserved(s overlay.Subnet) *Set {
 	return set
 }
 
-// Leasable is the part of the subnet that leases come from.
+// Leasable returns the part of the subnet that leases are allocated from.
 func Leasable(s overlay.Subnet) Range {
 	if s.Range.IsValid() {
 		return PrefixRange(s.Range)
@@ -91,15 +91,15 @@ func Leasable(s overlay.Subnet) Range {
 	return PrefixRange(s.Prefix)
 }
 
-// GrantSize is how many addresses of a family a node gets at a time: an eighth of what is
-// free, at least 1, at most 8 or a quarter of what it holds. The last lets a node with very
-// many endpoints keep a short list of grants.
+// GrantSize returns how many addresses of one family a node is granted at a time. That is an eighth
+// of the free addresses, but at least 1, and at most 8 or a quarter of what the node holds,
+// whichever is more. The quarter keeps the list of grants short on a node with many endpoints.
 func GrantSize(free, held uint64) uint64 {
 	return max(1, min(free/8, max(8, held/4)))
 }
 
-// Pick is the n lowest addresses of the subnets, all of one family, that are not in used, in
-// runs and in the order of the subnets. used holds what is reserved.
+// Pick returns up to n of the lowest addresses that are not in used, taking the subnets in order.
+// The subnets must be of one family, and used must include their reserved addresses.
 func Pick(subnets []overlay.Subnet, used *Set, n uint64) []Range {
 	var out []Range
 	for _, s := range subnets {
@@ -111,7 +111,7 @@ func Pick(subnets []overlay.Subnet, used *Set, n uint64) []Range {
 	return out
 }
 
-// Free counts the addresses that Pick could give; math.MaxUint64 stands for more.
+// Free returns the number of addresses that Pick could return, capped at math.MaxUint64.
 func Free(subnets []overlay.Subnet, used *Set) uint64 {
 	var n uint64
 	for _, s := range subnets {

@@ -8,8 +8,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Update is a checked spec with what an update changes in it. Subnets come behind those
-// that there are.
+// Update returns the validated spec with u applied. New subnets are appended to the existing ones.
 func Update(spec overlay.NetworkSpec, u overlay.NetworkUpdate) (overlay.NetworkSpec, error) {
 	spec.Name = cmp.Or(u.Name, spec.Name)
 	var err error
@@ -36,7 +35,7 @@ func Update(spec overlay.NetworkSpec, u overlay.NetworkUpdate) (overlay.NetworkS
 	}
 	if !(u.Allow.IsZero() && u.Disallow.IsZero()) {
 		spec.Allow = spec.Allow.Without(u.Disallow).With(u.Allow)
-		if spec = keptBack(spec); spec.Allow.In(spec.Subnets) != nil {
+		if spec = reserveAllowed(spec); spec.Allow.In(spec.Subnets) != nil {
 			return spec, spec.Allow.In(spec.Subnets)
 		}
 	}

@@ -1,4 +1,5 @@
-// Package tracing has what `heddle trace` asks and tells, and what nodes ask of each other for it.
+// Package tracing defines the request and result of `heddle trace`, and the messages that nodes
+// exchange to run it.
 package tracing
 
 import (
@@ -7,15 +8,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Request asks for the way between two ends.
+// Request selects the path to trace.
 type Request struct {
-	From    string            `json:"from"`              // a workload, or a client's address
-	To      string            `json:"to"`                // a workload, service, node or any address
-	Network string            `json:"network,omitempty"` // where From is in several
-	Port    overlay.ProtoPort `json:"port,omitzero"`     // of To; zero: an echo request is sent
+	From    string            `json:"from"`              // a workload, or a client's IP address
+	To      string            `json:"to"`                // a workload, service, node or IP address
+	Network string            `json:"network,omitempty"` // needed if From is in several networks
+	Port    overlay.ProtoPort `json:"port,omitzero"`     // destination port; zero sends an ICMP echo
 }
 
-// Trace is what `heddle trace` shows: the way from one end to another, and the way back.
+// Trace is the result of `heddle trace`. There is the forward path, and Back is the return path.
 type Trace struct {
 	From, To    End
 	Network     string
@@ -23,33 +24,34 @@ type Trace struct {
 	There, Back Way
 }
 
-// End is where a way begins or ends.
+// End is the source or destination of a trace.
 type End struct {
-	Name string     // a workload's, or what was asked for
-	Node string     `json:",omitempty"` // its name; "" outside of the cluster
+	Name string     // the workload's name, or the name as requested
+	Node string     `json:",omitempty"` // node name; empty outside the cluster
 	Addr netip.Addr `json:",omitzero"`
 }
 
-// Way is one way, by the places that a packet passes.
+// Way is the path in one direction, as the sequence of stages that a packet passes.
 type Way struct {
-	Answer string // to its probe: "answered", "refused", or what is known where there was none
+	Answer string // result of the test packet: "answered", "refused", or why there was no reply
 	Stages []Stage
-	// Fault is the first place where it fails, or that is not as it should be; nil is none
+	// Fault is the first stage that fails or is misconfigured, or nil if there is none.
 	Fault *Stage `json:",omitempty"`
 }
 
-// Stage is one place on a way.
+// Stage is one step of a path.
 type Stage struct {
 	Name    string
 	Node    string
 	Wanted  string          `json:",omitempty"`
-	Found   string          // what is there
-	Verdict overlay.Verdict // of what was found; "" where nobody could look
+	Found   string          // the observed state
+	Verdict overlay.Verdict // empty if the stage could not be inspected
 	Probe   Passage         `json:",omitempty"`
-	Mend    string          `json:",omitempty"` // what to type, and where that is not Node
+	Mend    string          `json:",omitempty"` // suggested command, and where to run it if not on Node
 }
 
-// Passage is what is known of a probe at a place; "" where nobody looked for it.
+// Passage reports whether the test packet was seen at a stage. It is empty if the stage was not
+// monitored.
 type Passage string
 
 const (
@@ -57,40 +59,43 @@ const (
 	Missed  Passage = "not seen"
 )
 
-// EndRequest asks a node for its end of a way, while probes are on it.
+// EndRequest asks a node to inspect its end of a path while test packets are being sent.
 type EndRequest struct {
-	Endpoint overlay.EndpointID `json:"endpoint,omitempty"` // that is on the node
-	// the other end: an endpoint of the same network, or an address outside
+	Endpoint overlay.EndpointID `json:"endpoint,omitempty"` // the endpoint on this node
+	// The remote end is either Other, an endpoint in the same network, or the external address
+	// Outside.
 	Other   overlay.EndpointID `json:"other,omitempty"`
 	Outside netip.Addr         `json:"outside,omitzero"`
-	Six     bool               `json:"six,omitempty"` // the way is by IPv6
-	// Port is the one of the other end that the node's probe is for, Own the one of Endpoint that
-	// the other's is for; zero is none: an echo request
+	Six     bool               `json:"six,omitempty"` // trace over IPv6
+	// Port is the remote port to which this node sends its test packet. Own is the port of Endpoint
+	// to which the remote end sends its own. Zero means an ICMP echo request.
 	Port overlay.ProtoPort `json:"port,omitzero"`
 	Own  overlay.ProtoPort `json:"own,omitzero"`
-	// Mark and OtherMark tell the two probes from all else: the port that each is sent from, or the
-	// identifier of an echo request
+	// Mark and OtherMark identify the two test packets, by source port or by ICMP echo identifier.
 	Mark      uint16 `json:"mark,omitempty"`
 	OtherMark uint16 `json:"otherMark,omitempty"`
-	// Service is the address and port of a service by which Endpoint reaches the other, too
+	// Service is the virtual IP and port through which Endpoint also reaches the remote end.
 	Service netip.AddrPort `json:"service,omitzero"`
-	// Published is an address of the node itself, where Own is published
+	// Published is the node's own address on which Own is published.
 	Published netip.Addr `json:"published,omitzero"`
-	// Client is who calls that from outside. With an Endpoint, the node Caller has led it there
+	// Client is the external client of the published port. If Endpoint is set, Caller is the
+	// ingress node that forwarded the connection to it.
 	Client netip.Addr     `json:"client,omitzero"`
 	Caller overlay.NodeID `json:"caller,omitempty"`
 }
 
-// EndReply is a node's end of a way.
+// EndReply describes one node's end of a path.
 type EndReply struct {
-	Out, In []Stage // in the order in which packets pass them
-	Answer  string  // as in Way, to the probe that the node sent
-	// Replied says that the other's probe was answered by the endpoint, or this node's from outside
+	Out, In []Stage // in the order that packets pass them
+	Answer  string  // result of this node's test packet, as in Way
+	// Replied is set if the endpoint replied to the remote end's test packet, or an external host
+	// replied to this node's.
 	Replied bool
 	Led     Led `json:",omitzero"`
 }
 
-// Led is how a node sends on what a client sends to a published port, for one of the backends.
+// Led describes how an ingress node forwards a client's packets from a published port to one
+// backend.
 type Led struct {
 	Network  overlay.NetworkID
 	From, To netip.Addr

@@ -1,4 +1,4 @@
-// Package traffic says how much a node's workloads receive and send, and with whom they talk.
+// Package traffic defines the traffic statistics that a node reports for its workloads.
 package traffic
 
 import (
@@ -8,37 +8,37 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Reading is what a node tells of its workloads at one moment.
+// Reading is a snapshot of one node's traffic statistics.
 type Reading struct {
 	Node          overlay.NodeID
-	At            time.Time // when it was read, by the node's clock
+	At            time.Time // when it was taken, on the node's clock
 	Endpoints     []Counters
-	Conversations []Conversation // those of most bytes, at most MaxConversations
+	Conversations []Conversation // the largest by bytes, at most MaxConversations
 	History       []History
 }
 
-// MaxConversations bounds what a node tells of who talks to whom.
+// MaxConversations is the maximum number of conversations in a Reading.
 const MaxConversations = 1000
 
-// Counters count what passed an endpoint's interface since that was made.
+// Counters holds the totals of an endpoint's interface since it was created.
 type Counters struct {
 	Endpoint       overlay.EndpointID
 	Received, Sent uint64 // bytes
 }
 
-// Conversation is the TCP connections that stand between an endpoint and an address.
+// Conversation sums up the established TCP connections between an endpoint and one address.
 type Conversation struct {
 	Endpoint       overlay.EndpointID
 	Peer           netip.Addr
 	Connections    int
-	Received, Sent uint64 // bytes, by these connections
+	Received, Sent uint64 // bytes over these connections
 }
 
-// HistoryMinutes is how far back a node knows what its workloads sent and received.
+// HistoryMinutes is the number of minutes of traffic history that a node keeps.
 const HistoryMinutes = 60
 
-// History is what a node's workloads in a network received and sent in each of the last
-// minutes, in bytes: the oldest first, at most HistoryMinutes of them.
+// History holds the bytes per minute that a node's workloads in one network received and sent,
+// oldest first, for at most HistoryMinutes.
 type History struct {
 	Network        overlay.NetworkID
 	Received, Sent []uint64

@@ -7,17 +7,19 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Hides is a note that workloads of a network with a subnet can't reach what somebody routes.
+// Hides returns a note that a network's subnet shadows a host route. who names the hosts that have
+// the route.
 func Hides(subnet, route netip.Prefix, who string) string {
 	part := ""
 	if route.Bits() < subnet.Bits() {
 		part = "part of "
 	}
-	return fmt.Sprintf("subnet %s hides %s%s, which %s routes: workloads of this network can't reach that; choose another subnet if they should", subnet,
+	return fmt.Sprintf("subnet %s shadows %s%s, which is routed by %s, so workloads in this network cannot reach it; choose another subnet if they need to", subnet,
 		part, route, who)
 }
 
-// Overlaps is a note on which others have addresses of a network, too.
+// Overlaps returns a note that lists the other networks whose subnets overlap n's, if there are
+// any.
 func Overlaps(n overlay.Network, others []overlay.Network) []string {
 	var names []string
 	for _, o := range others {
@@ -29,22 +31,21 @@ func Overlaps(n overlay.Network, others []overlay.Network) []string {
 		return nil
 	}
 	return []string{
-		fmt.Sprintf("it has addresses that others have, too: %s; no workload can be in both: where one should, make the network again with another --subnet",
+		fmt.Sprintf("subnets overlap with %s, so a workload cannot be attached to both; if one needs to be, recreate the network with another --subnet",
 			overlay.Several(names)),
 	}
 }
 
-// notes are what an operator should know of a network whose workloads are on a
-// segment of the host's.
+// notes returns the driver-specific caveats of a network.
 func notes(n overlay.Network) (out []string) {
 	if name := n.Options["name"]; name != "" && n.Driver == overlay.DriverBridge {
 		out = append(out,
-			fmt.Sprintf("the bridge %s is br0 in a namespace of its own, where the host's rules and routes do not meet it: ip -n %s link", name,
+			fmt.Sprintf("bridge %s is named br0 and is in its own namespace, where the host's rules and routes do not apply; to see it, run: ip -n %s link", name,
 				n.NamespaceName()))
 	}
 	parent := n.Parent()
 	switch {
-	case len(n.Parents) > 0: // on each node another
+	case len(n.Parents) > 0: // the parent differs between nodes
 		parent = "the parent"
 	case parent == "":
 		return out
@@ -56,19 +57,19 @@ func notes(n overlay.Network) (out []string) {
 	switch how {
 	case "bridge":
 		out = append(out,
-			fmt.Sprintf("this host does not reach its own workloads here, nor they the host, until it has a place of its own: heddle attach this-host --network %s --host",
+			fmt.Sprintf("this host and its own workloads cannot reach each other in this network until the host is attached: heddle attach this-host --network %s --host",
 				n.Name))
 	case "private":
 		out = append(out,
-			"no two workloads of this host reach each other here, nor the host itself")
+			"workloads on this host cannot reach each other or the host in this network")
 	case "vepa":
 		out = append(out,
-			fmt.Sprintf("workloads of this host reach each other here only where the switch that %s is plugged into sends their frames back (hairpin mode, reflective relay)",
+			fmt.Sprintf("workloads on this host can reach each other only if the switch connected to %s reflects their frames (hairpin mode, reflective relay)",
 				parent))
 	case "passthru":
 		out = append(out,
-			fmt.Sprintf("one workload has all of %s, with its MAC; the host itself does not get out by it meanwhile", parent))
+			fmt.Sprintf("one workload takes over %s and its MAC address; the host cannot use the interface in the meantime", parent))
 	}
 	return append(out,
-		"workloads are kept to their addresses by rules in their own namespaces, which one with CAP_NET_ADMIN can remove; nothing keeps other machines on the segment from taking them")
+		"anti-spoofing rules are in each workload's own namespace, so a workload with CAP_NET_ADMIN can remove them; nothing stops other machines on the segment from using a workload's address")
 }

@@ -1,5 +1,6 @@
-// Package rows makes what lists show of a cluster, from the managers' facts and the nodes'
-// records. Managers and the nodes' own copies show the same by it. It is pure.
+// Package rows builds the results of list and inspect calls from the cluster state and endpoint
+// records. Managers and the nodes' caches both use it, so they give the same results. The package
+// is pure.
 package rows
 
 import (
@@ -12,8 +13,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// Endpoints are the live endpoints of a network, sorted by node and name. Claims of nodes that
-// are not among nodes are left out.
+// Endpoints returns the live endpoints of a network, sorted by node and name. It omits claims whose
+// owner is not in nodes.
 func Endpoints(
 	n overlay.Network, nodes map[overlay.NodeID]overlay.Node, claims []*overlay.Claim,
 ) []overlay.Endpoint {
@@ -31,7 +32,7 @@ func Endpoints(
 			Health: c.Record.Health,
 		}
 		if len(c.Record.Names) > 1 {
-			e.Aliases = c.Record.Names[1:] // the first is the workload's own
+			e.Aliases = c.Record.Names[1:] // the first is the workload's name
 		}
 		for _, ip := range c.Record.IPs {
 			s, _ := n.SubnetOf(ip)
@@ -55,13 +56,13 @@ func Sort(e []overlay.Endpoint) {
 	})
 }
 
-// Network is a network's row, without what a single node has of it.
+// Network returns a network's row, without the fields that are specific to one node.
 func Network(
 	n overlay.Network, nodes map[overlay.NodeID]overlay.Node,
 	leases map[overlay.NodeID]overlay.Signed, claims []*overlay.Claim,
 ) overlay.NetworkRow {
 	if n.Driver != overlay.DriverOverlay {
-		n.VNI = 0 // it is kept, and serves nothing
+		n.VNI = 0 // allocated, but unused
 	}
 	r := overlay.NetworkRow{
 		ID: n.ID, Name: n.Name, Driver: n.Driver, Scope: n.Scope(), VNI: n.VNI, EnableIPv4: n.IPv4,
@@ -87,7 +88,7 @@ func Network(
 	for _, id := range slices.Sorted(maps.Keys(leases)) {
 		p := overlay.ParticipantRow{Node: id, Name: nodes[id].Name}
 		var l overlay.Lease
-		_ = leases[id].Decode(overlay.DomainLease, &l) // it was checked when it came in
+		_ = leases[id].Decode(overlay.DomainLease, &l) // verified on receipt
 		for i, s := range n.Subnets {
 			held := leased(l, s.Prefix)
 			r.IPAM.Config[i].Leased += held

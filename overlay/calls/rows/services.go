@@ -9,8 +9,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// Services are services of a network with what stands behind them, sorted by name. Claims of nodes
-// that are not among nodes are left out. suspended are the nodes that who answers takes for dead.
+// Services returns a network's services and their backends, sorted by name. It omits claims whose
+// owner is not in nodes. suspended lists the nodes that the caller considers unreachable.
 func Services(
 	n overlay.Network, all []overlay.Service, nodes map[overlay.NodeID]overlay.Node,
 	claims []*overlay.Claim, suspended map[overlay.NodeID]time.Time,
