@@ -6,8 +6,8 @@ import (
 	"net/netip"
 )
 
-// Address is an address on a link, without duplicate address detection: leases exclude
-// duplicates. Key: (NS, Link, Prefix).
+// Address is an IP address on a link. Duplicate address detection is disabled, because leases rule
+// out duplicates. Key: (NS, Link, Prefix).
 type Address struct {
 	NS     NS
 	Link   string
@@ -15,13 +15,13 @@ type Address struct {
 	Owner  Owner
 }
 
-// Key is the address's key.
+// Key returns the address's key.
 func (a Address) Key() AddressKey { return AddressKey{a.NS, a.Link, a.Prefix} }
 
-// At is the link that it is on.
+// At returns the key of its link.
 func (a Address) At() LinkKey { return LinkKey{a.NS, a.Link} }
 
-// For is the owner.
+// For returns the owner.
 func (a Address) For() Owner      { return a.Owner }
 func (Address) object() string    { return "address" }
 func (a Address) text() string    { return fmt.Sprintf("%s/%s %s", a.NS, a.Link, a.Prefix) }
@@ -44,7 +44,7 @@ func (o SetAddress) apply(s *State) { s.Addresses[o.Key()] = o.Address }
 
 func (o SetAddress) found(s *State) string {
 	_, there := s.Addresses[o.Key()]
-	return foundRow(there, true, "")
+	return describeRow(there, true, "")
 }
 
 // DelAddress removes an address.
@@ -69,7 +69,7 @@ func (o DelAddress) apply(s *State) {
 
 func (DelAddress) found(*State) string { return notWanted }
 
-// addAddresses adds addresses, after those removals that can't wait.
+// addAddresses adds the missing addresses, after the removals that must come first.
 func (d *differ) addAddresses() {
 	d.delAddressesFirst()
 	for _, a := range d.want.Addresses {
@@ -79,33 +79,33 @@ func (d *differ) addAddresses() {
 	}
 }
 
-// delAddressesFirst removes those unwanted addresses of links that stay that can't wait until the
-// end. Two kinds can't: an IPv6 address that is wanted with another prefix length, since it can
-// stand on a link once; and all IPv4 addresses of a link that keeps none, since with the last one
-// the kernel flushes the link's IPv4 neighbours.
+// delAddressesFirst removes the stale addresses of surviving links that cannot wait until the end.
+// There are two cases. An IPv6 address that is desired with another prefix length must go first,
+// because a link can have it only once. So must the IPv4 addresses of a link that keeps none of
+// them, because the kernel flushes the link's IPv4 neighbours with the last one.
 func (d *differ) delAddressesFirst() {
-	old := unwanted(d.have.Addresses, d.want.Addresses, Address.Key, compareAddresses)
+	old := stale(d.have.Addresses, d.want.Addresses, Address.Key, compareAddresses)
 	if len(old) == 0 {
 		return
 	}
-	type place struct {
+	type slot struct {
 		link LinkKey
 		ip   netip.Addr // zero: any IPv4 address
 	}
-	wanted := map[place]bool{}
+	wanted := map[slot]bool{}
 	for _, a := range d.want.Addresses {
 		link := a.At()
-		wanted[place{link, a.Prefix.Addr()}] = true
-		wanted[place{link: link}] = wanted[place{link: link}] || a.Prefix.Addr().Is4()
+		wanted[slot{link, a.Prefix.Addr()}] = true
+		wanted[slot{link: link}] = wanted[slot{link: link}] || a.Prefix.Addr().Is4()
 	}
 	for _, a := range old {
 		link := a.At()
 		switch {
-		case !d.stays(link):
-		case a.Prefix.Addr().Is4() && !wanted[place{link: link}]:
+		case !d.survives(link):
+		case a.Prefix.Addr().Is4() && !wanted[slot{link: link}]:
 			d.flushed[link] = true
 			d.do(DelAddress{a})
-		case a.Prefix.Addr().Is6() && wanted[place{link, a.Prefix.Addr()}]:
+		case a.Prefix.Addr().Is6() && wanted[slot{link, a.Prefix.Addr()}]:
 			d.do(DelAddress{a})
 		default:
 			d.oldAddresses = append(d.oldAddresses, a)
@@ -124,7 +124,7 @@ func compareAddresses(a, b AddressKey) int {
 		a.Prefix.Addr().Compare(b.Prefix.Addr()), cmp.Compare(a.Prefix.Bits(), b.Prefix.Bits()))
 }
 
-// AddressNews is of an address.
+// AddressEvent reports that an address was added or removed.
 type AddressNews struct {
 	Address
 	Gone bool
@@ -132,7 +132,7 @@ type AddressNews struct {
 
 func (n AddressNews) Key() any { return n.Address.Key() }
 
-func (n AddressNews) fits(b *knownState) bool {
+func (n AddressNews) matches(b *indexedState) bool {
 	_, there := b.Addresses[n.Address.Key()]
-	return there != n.Gone || !there && !b.isAllOurs(n.NS)
+	return there != n.Gone || !there && !b.ownsNamespace(n.NS)
 }

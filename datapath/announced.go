@@ -2,21 +2,21 @@ package datapath
 
 import "net/netip"
 
-// Announced is an address that a machine on a bridge says it has.
+// Announced is an address that a machine on a bridge has claimed by ARP or neighbour discovery.
 type Announced struct {
 	IP  netip.Addr
 	MAC MAC
-	// Unasked says that it was said as by who takes an address over: by gratuitous ARP or an
-	// unsolicited neighbour advertisement.
+	// Unasked is set for a gratuitous ARP or an unsolicited neighbour advertisement, which a
+	// machine sends when it takes over an address.
 	Unasked bool
 }
 
-// ListenPoint is where to listen for who has some addresses.
+// ListenPoint is a bridge on which to watch for the owners of Addrs.
 type ListenPoint struct {
 	NS   NS
 	Link string // a bridge
-	// MAC is the link's: questions come from there, and from the address of From that is of their
-	// family.
+	// MAC is the bridge's MAC address. Requests are sent from it, and from the address in From of
+	// the matching family.
 	MAC   MAC
 	From  []netip.Addr
 	Addrs []netip.Addr

@@ -8,22 +8,22 @@ import (
 	"strings"
 )
 
-// Balancer balances what programs in a namespace send to service addresses: there, before it
-// leaves. Key: NS.
+// Balancer load-balances connections to virtual IPs inside the client's namespace, before the
+// packets leave it. Key: NS.
 type Balancer struct {
 	NS     NS
-	Served []Served // where two networks have a VIP of the same address, that of the first counts
+	Served []Served // if two networks have the same VIP, the first takes precedence
 	// PerPacket disables socket-level balancing: nftables rules translate TCP as well.
 	PerPacket bool
 }
 
-// Served are the VIPs of a network, for all who are in it.
+// Served lists the VIPs that the workloads of a network can use.
 type Served struct {
-	Network string // its ID, or that of the one endpoint in it that they are for
-	VIPs    []*VIP // sorted by service, no address twice
+	Network string // network ID, or endpoint ID if the VIPs are for one endpoint only
+	VIPs    []*VIP // sorted by service, with unique addresses
 }
 
-// VIPs are those that count, sorted by service, no address twice.
+// VIPs returns the effective VIPs, sorted by service and with unique addresses.
 func (b Balancer) VIPs() (out []*VIP) {
 	if len(b.Served) == 1 {
 		return b.Served[0].VIPs
@@ -44,16 +44,16 @@ func (b Balancer) VIPs() (out []*VIP) {
 	return out
 }
 
-// VIP is a service's address, or one of each family. It is never changed: what is the same pointer
-// in two Balancers or Configs is the same, so that to compare them costs little.
+// VIP is a service's virtual IP, or one for each address family. It is immutable, so that Balancers
+// and Configs can be compared cheaply by pointer.
 type VIP struct {
-	Service string // its ID
+	Service string // service ID
 	Addrs   []netip.Addr
 	Ports   []VIPPort
-	NoTCP   *VIP // without its ports of TCP: itself where it has none, nil where it has no others
+	NoTCP   *VIP // this VIP without TCP ports: itself if it has none, nil if it has only those
 }
 
-// NewVIP makes a VIP.
+// NewVIP returns a VIP with NoTCP filled in.
 func NewVIP(service string, addrs []netip.Addr, ports []VIPPort) *VIP {
 	v := &VIP{Service: service, Addrs: addrs, Ports: ports}
 	others := slices.DeleteFunc(slices.Clone(ports), func(p VIPPort) bool {
@@ -69,7 +69,7 @@ func NewVIP(service string, addrs []netip.Addr, ports []VIPPort) *VIP {
 	return v
 }
 
-// WithoutTCP are the VIPs that have ports of UDP or SCTP, with those alone.
+// WithoutTCP returns the VIPs that have UDP or SCTP ports, reduced to those ports.
 func WithoutTCP(vips []*VIP) (out []*VIP) {
 	for _, v := range vips {
 		if v.NoTCP != nil {
@@ -79,61 +79,61 @@ func WithoutTCP(vips []*VIP) (out []*VIP) {
 	return out
 }
 
-// VIPPort is a port of a VIP. A new connection, or UDP flow, goes to one of the Backends of its own
-// family, each as likely as another; without any it is refused at once, as is what is for a port
-// that is none. Flows go on while their backend is among Backends or Kept; others end.
+// VIPPort is a port of a VIP. A new connection or UDP flow goes to a random entry of Backends in
+// its address family. If there is none, it is rejected immediately, as is traffic to a port that
+// the VIP does not have. Established flows continue while their backend is in Backends or Kept, and
+// are terminated otherwise.
 //
-// Port 0 stands for every port of the protocol that has no VIPPort of its own. Its backends have
-// port 0 too, and the destination port is not translated.
+// Port 0 matches every port of the protocol that has no VIPPort of its own. Its backends have port
+// 0 too, and the destination port is not translated.
 type VIPPort struct {
 	Proto    string // "tcp", "udp" or "sctp"
 	Port     uint16
-	Backends []netip.AddrPort // sorted; one with a higher weight stands several times
-	Kept     []netip.AddrPort // sorted
+	Backends []netip.AddrPort // sorted; a backend is repeated according to its weight
+	Kept     []netip.AddrPort // draining backends, sorted
 }
 
-// Front is where a VIP takes connections.
+// Front is a load balancer frontend: one address, protocol and port of a VIP.
 type Front struct {
 	Addr  netip.Addr
 	Proto string
 	Port  uint16
 }
 
-// VIPChange is what has become of a VIP. Was is nil where it is new, and Now where it is gone.
+// VIPChange is a change to one VIP. Was is nil for an addition, and Now for a removal.
 type VIPChange struct{ Was, Now *VIP }
 
-// ErrOtherGeneration says that the rules of a namespace are not of the generation that a change was
-// for: others have changed some.
-var ErrOtherGeneration = errors.New("others have changed rules meanwhile")
+// ErrOtherGeneration means that a namespace's ruleset no longer has the generation that a change
+// was computed for, because another process has modified it.
+var ErrOtherGeneration = errors.New("nftables ruleset was modified concurrently")
 
-// Traffic is how many new connections and UDP flows a balancer has led to a backend of a service,
-// since the backend has its place in the rules: a change of the service's backends may begin to
-// count anew.
+// Traffic counts the connections and UDP flows that a balancer has sent to one backend of a
+// service. A change to the service's backends may reset the count.
 type Traffic struct {
 	Service string
 	Backend netip.Addr
 	Flows   uint64
 }
 
-// Standing is what is there of a Balancer.
+// BalancerState is the observed state of a Balancer.
 type Standing struct {
-	Generation uint32 // of all rules in the namespace: it changes with any of them
-	There      bool   // there is something of heddle's
-	Sound      bool   // what all VIPs share is there; without it all is to be made anew
-	// VIPs are sorted; of those that are not wanted so there is where they lead, and an ID of their
-	// own if no wanted one has their address.
+	Generation uint32 // of the namespace's ruleset; changes with any rule
+	There      bool   // some of heddle's balancer state exists
+	Sound      bool   // the parts shared by all VIPs are intact; if not, everything is rebuilt
+	// VIPs is sorted. A VIP that differs from the desired one lists its observed backends, and has
+	// a synthetic ID if no desired VIP has its address.
 	VIPs []*VIP
 }
 
-// HasTCP says whether a port is TCP's.
+// HasTCP reports whether the VIP has a TCP port.
 func (v *VIP) HasTCP() bool {
 	return slices.ContainsFunc(v.Ports, func(p VIPPort) bool { return p.Proto == "tcp" })
 }
 
-// Has says whether an address is the VIP's.
+// Has reports whether a is one of the VIP's addresses.
 func (v *VIP) Has(a netip.Addr) bool { return v != nil && slices.Contains(v.Addrs, a) }
 
-// Addresses are the VIP's; none of nil.
+// Addresses returns the VIP's addresses, or nil if v is nil.
 func (v *VIP) Addresses() []netip.Addr {
 	if v == nil {
 		return nil
@@ -141,7 +141,7 @@ func (v *VIP) Addresses() []netip.Addr {
 	return v.Addrs
 }
 
-// Fronts are the VIP's addresses with its ports; none of nil.
+// Fronts returns every combination of the VIP's addresses and ports, or nil if v is nil.
 func (v *VIP) Fronts() (out []Front) {
 	if v == nil {
 		return nil
@@ -154,7 +154,7 @@ func (v *VIP) Fronts() (out []Front) {
 	return out
 }
 
-// At is the port of a front; ok is false where the VIP has no such.
+// At returns the port that serves f, and whether the VIP has one.
 func (v *VIP) At(f Front) (p VIPPort, ok bool) {
 	if !v.Has(f.Addr) {
 		return p, false
@@ -176,7 +176,7 @@ func (v *VIP) Keeps(f Front, backend netip.AddrPort) bool {
 	return backend.Port() == f.Port && p.Keeps(netip.AddrPortFrom(backend.Addr(), 0))
 }
 
-// Behind are the backends of a front, which are of its family.
+// BackendsFor returns the backends in the address family of f.
 func (p VIPPort) Behind(f Front) (out []netip.AddrPort) {
 	for _, b := range p.Backends {
 		if b.Addr().Is4() == f.Addr.Is4() {
@@ -186,7 +186,7 @@ func (p VIPPort) Behind(f Front) (out []netip.AddrPort) {
 	return out
 }
 
-// Equal says whether two VIPs lead to the same.
+// Equal reports whether two VIPs have the same service, addresses, ports and backends.
 func (v *VIP) Equal(o *VIP) bool {
 	return v.Service == o.Service && slices.Equal(v.Addrs, o.Addrs) &&
 		slices.EqualFunc(v.Ports, o.Ports, func(a, b VIPPort) bool {
@@ -195,13 +195,13 @@ func (v *VIP) Equal(o *VIP) bool {
 		})
 }
 
-// Keeps says whether a flow to a backend goes on.
+// Keeps reports whether an established flow to b may continue.
 func (p VIPPort) Keeps(b netip.AddrPort) bool {
 	return slices.Contains(p.Backends, b) || slices.Contains(p.Kept, b)
 }
 
-// Ends says whether flows of one of the protocols may have to end because of the change: those to a
-// backend that was used or kept, and isn't now.
+// Ends reports whether the change may terminate flows of the given protocols, because it removes a
+// backend that was active or draining.
 func (c VIPChange) Ends(protos ...string) bool {
 	for _, f := range c.Was.Fronts() {
 		if !slices.Contains(protos, f.Proto) {
@@ -218,9 +218,9 @@ func (c VIPChange) Ends(protos ...string) bool {
 	return false
 }
 
-// ChangedVIPs is what has changed between two lists of VIPs: first those that are gone, then those
-// that lead elsewhere, then the new ones. One with other addresses is gone and new: its addresses
-// may have been another's.
+// ChangedVIPs returns the changes between two lists of VIPs: removals, then updates, then
+// additions. A VIP whose addresses changed is removed and added again, because the new addresses
+// may have belonged to another VIP.
 func ChangedVIPs(was, now []*VIP) []VIPChange {
 	for len(was) > 0 && len(now) > 0 && was[0] == now[0] {
 		was, now = was[1:], now[1:]
@@ -255,7 +255,7 @@ func ChangedVIPs(was, now []*VIP) []VIPChange {
 	return slices.Concat(gone, changed, fresh)
 }
 
-// WithChanges are the VIPs after the changes, sorted.
+// WithChanges returns vips with the changes applied, sorted by service.
 func WithChanges(vips []*VIP, changes []VIPChange) []*VIP {
 	is := make(map[string]*VIP, len(vips))
 	for _, v := range vips {

@@ -17,8 +17,8 @@ func someVIP(service, addr int) *VIP {
 	}
 }
 
-// What changes leads from one list to the other, in an order in which no address is two VIPs', and
-// names nothing that stays.
+// The changes turn one list into the other, never give an address to two VIPs at once, and omit
+// unchanged VIPs.
 func TestChangedVIPs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var was, now []*VIP
@@ -48,7 +48,7 @@ func TestChangedVIPs(t *testing.T) {
 		}
 		for _, c := range changes {
 			if c.Was == c.Now {
-				t.Fatal("what stays is a change")
+				t.Fatal("an unchanged VIP is listed as a change")
 			}
 			if c.Was != nil {
 				delete(held, c.Was.Addrs[0])
@@ -67,7 +67,8 @@ func TestChangedVIPs(t *testing.T) {
 	})
 }
 
-// Flows end when a backend of theirs is neither used nor kept, and when their VIP or port is gone.
+// Flows are terminated when their backend is neither active nor draining, or their VIP or port is
+// removed.
 func TestWhichChangesEndFlows(t *testing.T) {
 	one, two := netip.MustParseAddrPort("10.0.0.1:80"), netip.MustParseAddrPort("10.0.0.2:80")
 	six := netip.MustParseAddrPort("[fd00::1]:80")

@@ -6,24 +6,25 @@ import (
 	"net/netip"
 )
 
-// Callers are the other nodes that bring connections of clients into a network's namespace with the
-// clients' own addresses. What answers one has the mark of its caller while it is routed.
+// Callers describes the ingress nodes that forward client connections into a network's namespace
+// with the source IP preserved. While a reply is routed, it carries the mark of its ingress node.
 type Callers struct {
-	Device string       // by which this node brings them its own clients
+	Device string       // the device through which this node forwards its own clients to other nodes
 	Self   []netip.Addr // this node's transit addresses
-	// Local are sources that mean nothing on another node, so that they are never kept
+	// Local lists source prefixes that are meaningless on another node, and so are never preserved.
 	Local []netip.Prefix
 	Nodes []Caller
 }
 
-// Caller is one such node.
+// Caller is one ingress node.
 type Caller struct {
-	MAC     MAC          // that its frames come from
-	Mark    uint16       // not 0
-	Transit []netip.Addr // what comes from these finds its way back by itself
+	MAC     MAC          // source MAC of its frames
+	Mark    uint16       // nonzero
+	Transit []netip.Addr // replies to these addresses are routed without a mark
 }
 
-// digest names all that the rules for callers depend on; "" is that of none.
+// digest returns a hash of everything that the rules for ingress nodes depend on, or "" if there
+// are no such nodes.
 func (c Callers) digest() string {
 	if len(c.Nodes) == 0 {
 		return ""

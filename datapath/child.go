@@ -1,7 +1,7 @@
 package datapath
 
-// Child is what a link has that stands on another one, its parent: it sends and gets frames by it,
-// and goes with it.
+// Child holds the attributes of a link that is stacked on a parent interface. The link sends and
+// receives through its parent, and is deleted with it.
 type Child struct {
 	Parent LinkKey // in the host's namespace, or in one of heddle's
 	Mode   string  // Macvlan: bridge, private, vepa or passthru; IPvlan: l2, l3 or l3s
@@ -9,8 +9,7 @@ type Child struct {
 	VLAN   uint16  // Kind VLAN: the tag, 1 to 4094
 }
 
-// Parent is what is known of a link that wanted ones stand on. The zero value is one that is not
-// there.
+// Parent is the observed state of a parent interface. The zero value means that it does not exist.
 type Parent struct {
 	Index int32
 	MTU   int
@@ -18,14 +17,14 @@ type Parent struct {
 	Up    bool
 }
 
-// isMadeByOthers says whether somebody else has made a link that is wanted for others to stand on.
-// It is used as it is, and left.
-func (d *differ) isMadeByOthers(l *Link) bool {
+// isExternalVLAN reports whether l is a VLAN interface that exists but was not created by heddle.
+// Such an interface is used as it is, and never removed.
+func (d *differ) isExternalVLAN(l *Link) bool {
 	_, ours := d.have.Links[l.Key()]
 	return l.Kind == VLAN && !ours && d.have.Parents[l.Key()].Index != 0
 }
 
-// dropChildren forgets the links that go with their parent.
+// dropChildren removes the links that the kernel deletes with their parent.
 func (s *State) dropChildren(parent LinkKey) {
 	for _, l := range s.Links {
 		if l.Child.Parent == parent {
@@ -34,8 +33,8 @@ func (s *State) dropChildren(parent LinkKey) {
 	}
 }
 
-// fits says whether news of a link that others stand on is what is known of it.
-func (p Parent) fits(n LinkNews) bool {
+// matches reports whether an event for a parent interface agrees with its known state.
+func (p Parent) matches(n LinkNews) bool {
 	if n.Gone {
 		return p.Index == 0
 	}

@@ -1,8 +1,8 @@
-// Package datapath holds values that describe kernel objects, wanted and seen, and the
-// ordered difference between two such descriptions.
+// Package datapath describes the desired and observed state of kernel network objects, and computes
+// the ordered operations that turn one into the other.
 //
-// It is pure: the kernel itself is in datapath/kernel. A Config is the whole wanted state of
-// one node; setting the same Config twice changes nothing.
+// It does no I/O; package datapath/kernel applies the operations. A Config is the complete desired
+// state of one node, and applying it is idempotent.
 package datapath
 
 import (
@@ -15,18 +15,19 @@ type MAC [6]byte
 func (m MAC) String() string               { return net.HardwareAddr(m[:]).String() }
 func (m MAC) MarshalText() ([]byte, error) { return []byte(m.String()), nil }
 
-// NS names a network namespace. The zero value is the one that the daemon runs in: the
-// host's, which holds the underlay.
+// NS identifies a network namespace. The zero value is the host namespace, in which the daemon runs
+// and which holds the underlay.
 type NS struct {
 	Path  string // such as /run/netns/heddle-4f1c… or /proc/812/ns/net
-	Inode uint64 // the inode it must have, for a namespace that others made; 0 where heddle made it
+	Inode uint64 // the expected inode; 0 for a namespace that heddle created
 }
 
-// Owner is what an object is there for: a network's or an endpoint's ID. It is in the
-// object's mark in the kernel ("heddle:OWNER"), and errors are reported by it.
+// Owner is the ID of the network or endpoint that an object belongs to. It is part of the object's
+// ownership mark in the kernel ("heddle:OWNER"), and errors are reported per owner.
 type Owner string
 
-// Config is everything wanted from the kernel. Order means nothing; keys are unique.
+// Config is the complete desired kernel state. Keys are unique, and order is insignificant unless
+// noted.
 type Config struct {
 	Namespaces     []Namespace
 	Links          []Link
@@ -39,7 +40,7 @@ type Config struct {
 	WGPeers        []WGPeer
 	Filters        []Filter
 	Egress         Egress
-	PublishedPorts []PublishedPorts // the host's last
-	// Balancers are for package balance: no State has them, and Diff leaves them alone.
+	PublishedPorts []PublishedPorts // the host's entry comes last
+	// Balancers is handled by package lb. It is not part of State, and Diff ignores it.
 	Balancers []Balancer
 }

@@ -6,26 +6,27 @@ import (
 	"strings"
 )
 
-// Diff is what has to be done to a kernel that holds have, so that it holds want. What is new comes
-// first, and a link is set up when all that guards it stands: a VXLAN device is never up without
-// its port flags and the allow-set, nor an endpoint's port without its source guard. Removals come
-// last, and earlier only where what replaces them needs their name.
+// Diff returns the operations that take the kernel from have to want.
+//
+// Additions come first, and a link is brought up only once its protections are in place: a VXLAN
+// device is never up without its port flags and the VTEP allowlist, nor an endpoint's port without
+// its source guard. Removals come last, unless a replacement needs the name.
 func Diff(have *State, want *Config) []Op {
 	d := differ{
 		have: have, want: want,
-		links:   make(map[LinkKey]*Link, len(want.Links)),
-		added:   map[LinkKey]bool{},
-		moved:   map[LinkKey]bool{},
-		renewed: map[LinkKey]bool{},
-		flushed: map[LinkKey]bool{},
-		deleted: map[LinkKey]bool{},
-		ending:  map[NS]bool{},
-		partial: map[NS]bool{},
+		links:      make(map[LinkKey]*Link, len(want.Links)),
+		added:      map[LinkKey]bool{},
+		moved:      map[LinkKey]bool{},
+		macChanged: map[LinkKey]bool{},
+		flushed:    map[LinkKey]bool{},
+		deleted:    map[LinkKey]bool{},
+		removedNS:  map[NS]bool{},
+		partial:    map[NS]bool{},
 	}
-	d.oldNamespaces = unwanted(have.Namespaces, want.Namespaces,
+	d.oldNamespaces = stale(have.Namespaces, want.Namespaces,
 		func(n Namespace) string { return n.Name }, strings.Compare)
 	for _, n := range d.oldNamespaces {
-		d.ending[n.NS()] = true
+		d.removedNS[n.NS()] = true
 	}
 	d.addFilters(false)
 	d.addEgress()
@@ -60,21 +61,21 @@ func Diff(have *State, want *Config) []Op {
 }
 
 type differ struct {
-	have    *State
-	want    *Config
-	ops     []Op
-	links   map[LinkKey]*Link // wanted
-	added   map[LinkKey]bool  // links made by ops, whose rows are gone or never were
-	moved   map[LinkKey]bool  // ports that change their bridge: their forwarding entries are gone
-	renewed map[LinkKey]bool  // links that change their MAC: their neighbours are gone
-	deleted map[LinkKey]bool  // links deleted by ops, and far ends that go with them
-	// flushed are links that lose their last IPv4 address: their IPv4 neighbours are gone.
-	flushed map[LinkKey]bool
-	ending  map[NS]bool      // namespaces to be removed
-	partial map[NS]bool      // those of which not all entries are known
-	gone    map[LinkKey]bool // links that are not wanted, and their far ends; see stays
+	have       *State
+	want       *Config
+	ops        []Op
+	links      map[LinkKey]*Link // desired links
+	added      map[LinkKey]bool  // links that ops create, which therefore have no rows yet
+	moved      map[LinkKey]bool  // ports that change bridge, losing their FDB entries
+	macChanged map[LinkKey]bool  // links that change MAC, losing their neighbours
+	deleted    map[LinkKey]bool  // links that ops delete, and their veth peers
+	// flushed holds links that lose their last IPv4 address, and with it their IPv4 neighbours.
+	flushed   map[LinkKey]bool
+	removedNS map[NS]bool      // namespaces to be removed
+	partial   map[NS]bool      // namespaces whose desired entries are incomplete
+	gone      map[LinkKey]bool // stale links and their veth peers; see survives
 
-	changed       []Neighbor // entries of which workloads may remember another MAC
+	changed       []Neighbor // entries for which workloads may have cached another MAC
 	oldAddresses  []Address  // to be removed at the end
 	oldNamespaces []Namespace
 
@@ -84,9 +85,9 @@ type differ struct {
 
 func (d *differ) do(op Op) { d.ops = append(d.ops, op) }
 
-// stays says whether a link, near or far end, was there before and is there afterwards. What is on
-// others goes with them.
-func (d *differ) stays(l LinkKey) bool {
+// survives reports whether a link or veth peer exists both before and after the operations. Objects
+// on any other link disappear with it.
+func (d *differ) survives(l LinkKey) bool {
 	if d.gone == nil {
 		d.gone = map[LinkKey]bool{}
 		for k, l := range d.have.Links {
@@ -98,12 +99,12 @@ func (d *differ) stays(l LinkKey) bool {
 			}
 		}
 	}
-	return !d.isNewLink(l) && !d.gone[l] && !d.ending[l.NS]
+	return !d.isNewLink(l) && !d.gone[l] && !d.removedNS[l.NS]
 }
 
-// unwanted are the rows that are there and not wanted, sorted. When every row is wanted,
-// which is the usual case, it makes nothing.
-func unwanted[K comparable, R any](
+// stale returns the rows of have that are not in want, sorted. It does not allocate in the common
+// case that there are none.
+func stale[K comparable, R any](
 	have map[K]R, want []R, key func(R) K, compare func(a, b K) int,
 ) []R {
 	found := 0

@@ -14,7 +14,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 )
 
-// drawConfig draws a wanted state out of a small world, so that successive draws collide.
+// drawConfig draws a desired state from a small set of values, so that successive draws overlap.
 func drawConfig(t *rapid.T, k *datapathtest.Kernel) datapath.Config {
 	var c datapath.Config
 	free := map[int]bool{}
@@ -77,7 +77,7 @@ func workload(i int) datapath.NS {
 	return datapath.NS{Path: fmt.Sprintf("/proc/%d/ns/net", i), Inode: uint64(i + 1)}
 }
 
-// alter changes what can change in a network's own objects.
+// alter randomizes the mutable attributes of a network's objects.
 func alter(t *rapid.T, c *datapath.Config) {
 	mtu := rapid.SampledFrom([]int{1450, 1400}).Draw(t, "mtu")
 	for i := range c.Links {
@@ -97,7 +97,7 @@ func alter(t *rapid.T, c *datapath.Config) {
 func apply(t *rapid.T, k *datapathtest.Kernel, want datapath.Config) {
 	have, _ := k.Read(t.Context(), &want)
 	for _, run := range datapath.Batches(datapath.Diff(have, &want)) {
-		for _, op := range rapid.Permutation(run).Draw(t, "run") { // none needs another
+		for _, op := range rapid.Permutation(run).Draw(t, "run") { // a batch's operations are independent
 			if err := k.Apply(t.Context(), op); err != nil {
 				t.Fatal(err)
 			}
@@ -109,7 +109,7 @@ func apply(t *rapid.T, k *datapathtest.Kernel, want datapath.Config) {
 	}
 	seen, _ := k.Read(t.Context(), &want)
 	if got := have.String(); got != seen.String() {
-		t.Fatalf("the mirror holds\n%sthe kernel\n%s", got, seen)
+		t.Fatalf("the cache holds\n%sthe kernel\n%s", got, seen)
 	}
 	if d := datapath.Drift(have, seen); len(d) > 0 {
 		t.Fatalf("drift %v", d)
@@ -119,7 +119,7 @@ func apply(t *rapid.T, k *datapathtest.Kernel, want datapath.Config) {
 	}
 }
 
-func TestDiffReachesWhatIsWanted(t *testing.T) {
+func TestDiffConverges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		k := datapathtest.NewKernel()
 		for range 5 {
@@ -133,8 +133,8 @@ func TestDiffReachesWhatIsWanted(t *testing.T) {
 	})
 }
 
-// What is known of a state makes a difference to the time alone.
-func TestDiffOfWhatIsSettled(t *testing.T) {
+// NoteApplied affects only the speed of Diff, not its result.
+func TestNoteAppliedDoesNotChangeDiff(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		k, have := datapathtest.NewKernel(), datapath.NewState()
 		var want datapath.Config
@@ -145,7 +145,7 @@ func TestDiffOfWhatIsSettled(t *testing.T) {
 			ops := datapath.Diff(have, &want)
 			if settled, plain := fmt.Sprint(ops),
 				fmt.Sprint(datapath.Diff(have.Clone(), &want)); settled != plain {
-				t.Fatalf("settled, what is to be done is\n%s\nelse\n%s", settled, plain)
+				t.Fatalf("with NoteApplied:\n%s\nwithout:\n%s", settled, plain)
 			}
 			for _, op := range ops {
 				have.Apply(op)
@@ -156,15 +156,15 @@ func TestDiffOfWhatIsSettled(t *testing.T) {
 	})
 }
 
-// nudged is a wanted state with small changes, so that most of its entries stay.
+// nudged returns c with small changes, so that most of its entries are the same.
 func nudged(t *rapid.T, c datapath.Config) datapath.Config {
-	seldom := func(what string) bool { return rapid.IntRange(0, 5).Draw(t, what) == 0 }
+	rarely := func(what string) bool { return rapid.IntRange(0, 5).Draw(t, what) == 0 }
 	c.Links, c.Namespaces = slices.Clone(c.Links), slices.Clone(c.Namespaces)
 	for i := range c.Links {
-		if seldom("mac") {
+		if rarely("mac") {
 			c.Links[i].MAC[5] ^= 0x80
 		}
-		if seldom("no master") {
+		if rarely("no master") {
 			c.Links[i].Master = ""
 		}
 	}
@@ -172,15 +172,15 @@ func nudged(t *rapid.T, c datapath.Config) datapath.Config {
 		c.Namespaces[i].Partial = rapid.Bool().Draw(t, "partial")
 	}
 	c.Addresses = slices.DeleteFunc(slices.Clone(c.Addresses), func(datapath.Address) bool {
-		return seldom("no address")
+		return rarely("no address")
 	})
 	c.FDB = slices.DeleteFunc(slices.Clone(c.FDB), func(datapath.FDBEntry) bool {
-		return seldom("no entry")
+		return rarely("no entry")
 	})
 	return c
 }
 
-// damage takes away some rows that nothing else hangs on.
+// damage removes or breaks some rows that nothing else depends on.
 func damage(t *rapid.T, k *datapathtest.Kernel) {
 	k.Edit(func(s *datapath.State) {
 		for key, f := range s.FDB {
@@ -278,7 +278,7 @@ func BenchmarkDiff(b *testing.B) {
 	}
 }
 
-// BenchmarkDiffOfWorkloads finds nothing to do for workloads of this node.
+// BenchmarkDiffOfWorkloads measures an empty Diff with many local workloads.
 func BenchmarkDiffOfWorkloads(b *testing.B) {
 	o := datapathtest.Overlay{
 		ID: "n1", VNI: datapathtest.MinVNI, Local: netip.MustParseAddr("192.0.2.1"),
@@ -295,9 +295,9 @@ func BenchmarkDiffOfWorkloads(b *testing.B) {
 	}
 }
 
-// After a start a node does not know all entries yet. What it does not want stays until it
-// does; what it wants is added and changed.
-func TestDiffOfPartialKnowledge(t *testing.T) {
+// After a restart, the desired entries are incomplete. Diff adds and updates entries, but removes
+// none until they are complete.
+func TestDiffOfPartialConfig(t *testing.T) {
 	ns := datapath.Namespace{Name: "heddle-n1", Owner: "n1"}
 	dev := datapath.Link{
 		NS: ns.NS(), Name: "vxlan0", Owner: "n1", Kind: datapath.VXLAN, MTU: 1450,
@@ -343,7 +343,7 @@ func TestDiffOfPartialKnowledge(t *testing.T) {
 	for _, op := range datapath.Diff(have, partial) {
 		switch op.(type) {
 		case datapath.DelFDB, datapath.DelNeighbor, datapath.DelAllow, datapath.SetNamespace:
-			t.Errorf("partial knowledge led to %v", op)
+			t.Errorf("a partial Config produced %v", op)
 		}
 		have.Apply(op)
 	}
@@ -357,19 +357,19 @@ func TestDiffOfPartialKnowledge(t *testing.T) {
 	partial.Namespaces[0].Partial, partial.Filters[0].Partial = false, false
 	for _, op := range datapath.Diff(have, partial) {
 		if _, set := op.(datapath.SetNamespace); set {
-			t.Errorf("whole knowledge led to %v", op)
+			t.Errorf("a complete Config produced %v", op)
 		}
 		have.Apply(op)
 	}
 	if len(have.FDB) != 2 || len(have.Neighbors) != 0 ||
 		len(have.Filters[datapath.NS{}].Allowed) != 1 {
-		t.Errorf("with whole knowledge %v %v %v are left", have.FDB, have.Neighbors,
+		t.Errorf("a complete Config left %v %v %v", have.FDB, have.Neighbors,
 			have.Filters[datapath.NS{}].Allowed)
 	}
 }
 
-// An entry is announced to workloads that may remember another MAC behind its address: one that is
-// known to have been there, or any before this process first looked.
+// An entry is announced if workloads may have cached another MAC for its address: either the
+// previous MAC is known and differs, or the namespace predates this process.
 func TestDiffAnnounces(t *testing.T) {
 	ns := datapath.Namespace{Name: "heddle-n1", Owner: "n1"}
 	entry := datapath.Neighbor{
@@ -387,7 +387,7 @@ func TestDiffAnnounces(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		inherit bool
-		moves   bool // the address does, by itself
+		moves   bool // Neighbor.Moves
 		before  []*datapath.Config
 		want    int
 	}{
@@ -430,8 +430,8 @@ func TestDiffAnnounces(t *testing.T) {
 	}
 }
 
-// An interface that somebody has taken to its place stays, and gets there what is wanted of it.
-func TestDiffOfWhatWasHandedOver(t *testing.T) {
+// A peer that a runtime has moved into a workload is kept, and configured there.
+func TestDiffKeepsHandedOverLink(t *testing.T) {
 	ns := datapath.Namespace{Name: "net", Owner: "n"}
 	port := datapath.Link{
 		NS: ns.NS(), Name: "e1", Owner: "e", Kind: datapath.Veth, MTU: 1450,

@@ -7,39 +7,38 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// What a WireGuard device has learned of a peer stands, until the peer is silent or is wanted elsewhere
-// than it was before.
+// A peer's roamed endpoint is kept until its session expires or the desired endpoint changes.
 func TestDiffOfWireGuardPeers(t *testing.T) {
 	at := netip.MustParseAddrPort
-	told, heard, nowhere := at("192.0.2.2:5379"), at("198.51.100.7:40000"), netip.AddrPort{}
+	configured, roamed, nowhere := at("192.0.2.2:5379"), at("198.51.100.7:40000"), netip.AddrPort{}
 	inner, other := netip.MustParseAddr("fd07::2"), netip.MustParseAddr("fd07::3")
 	wg := datapath.Link{NS: datapath.Namespace{Name: "heddle-wg"}.NS(), Name: "heddle0", Owner: "wireguard", Kind: datapath.WireGuard, MTU: 1420}
-	peer := datapath.WGPeer{NS: wg.NS, Link: wg.Name, Key: datapath.PublicKey{1}, Owner: wg.Owner, Endpoint: told, Address: inner}
+	peer := datapath.WGPeer{NS: wg.NS, Link: wg.Name, Key: datapath.PublicKey{1}, Owner: wg.Owner, Endpoint: configured, Address: inner}
 	for _, tc := range []struct {
 		name      string
-		is        netip.AddrPort // where WireGuard sends to
+		is        netip.AddrPort // observed endpoint
 		live      bool
-		asked     netip.AddrPort // zero: not known, as after a start
+		asked     netip.AddrPort // last written; zero if unknown, as after a restart
 		want      netip.AddrPort
-		address   netip.Addr // as it is
-		keepalive bool       // as it is
-		nothing   bool       // no operation; else one, with the endpoint ends
+		address   netip.Addr // observed
+		keepalive bool       // observed
+		nothing   bool       // expect no operation; otherwise one that sets the endpoint ends
 		ends      netip.AddrPort
 	}{
-		{name: "as told", is: told, want: told, address: inner, nothing: true},
-		{name: "as told, live", is: told, live: true, asked: told, want: told, address: inner, nothing: true},
-		{name: "heard elsewhere", is: heard, live: true, asked: told, want: told, address: inner, nothing: true},
-		{name: "heard elsewhere before the start", is: heard, live: true, want: told, address: inner, nothing: true},
-		{name: "heard elsewhere, silent since", is: heard, asked: told, want: told, address: inner, ends: told},
-		{name: "heard elsewhere, silent since before the start", is: heard, want: told, address: inner, ends: told},
-		{name: "moved, live", is: told, live: true, asked: told, want: heard, address: inner, ends: heard},
-		{name: "moved, silent", is: told, asked: told, want: heard, address: inner, ends: heard},
-		{name: "moved to where it was heard", is: heard, live: true, asked: told, want: heard, address: inner, nothing: true},
-		{name: "not known where", is: heard, want: nowhere, address: inner, nothing: true},
-		{name: "no endpoint", is: nowhere, want: told, address: inner, ends: told},
-		{name: "another address, heard elsewhere", is: heard, live: true, asked: told, want: told, address: other, ends: nowhere},
-		{name: "another address, silent", is: heard, want: told, address: other, ends: told},
-		{name: "keepalive", is: heard, live: true, asked: told, want: told, address: inner, keepalive: true, ends: nowhere},
+		{name: "as configured", is: configured, want: configured, address: inner, nothing: true},
+		{name: "as configured, live", is: configured, live: true, asked: configured, want: configured, address: inner, nothing: true},
+		{name: "roamed", is: roamed, live: true, asked: configured, want: configured, address: inner, nothing: true},
+		{name: "roamed before the start", is: roamed, live: true, want: configured, address: inner, nothing: true},
+		{name: "roamed, silent since", is: roamed, asked: configured, want: configured, address: inner, ends: configured},
+		{name: "roamed, silent since before the start", is: roamed, want: configured, address: inner, ends: configured},
+		{name: "moved, live", is: configured, live: true, asked: configured, want: roamed, address: inner, ends: roamed},
+		{name: "moved, silent", is: configured, asked: configured, want: roamed, address: inner, ends: roamed},
+		{name: "moved to where it roamed", is: roamed, live: true, asked: configured, want: roamed, address: inner, nothing: true},
+		{name: "not known where", is: roamed, want: nowhere, address: inner, nothing: true},
+		{name: "no endpoint", is: nowhere, want: configured, address: inner, ends: configured},
+		{name: "another address, roamed", is: roamed, live: true, asked: configured, want: configured, address: other, ends: nowhere},
+		{name: "another address, silent", is: roamed, want: configured, address: other, ends: configured},
+		{name: "keepalive", is: roamed, live: true, asked: configured, want: configured, address: inner, keepalive: true, ends: nowhere},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := datapath.NewState()

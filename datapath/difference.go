@@ -1,17 +1,16 @@
 package datapath
 
-// Difference is one thing that is not as wanted in the kernel, as people read it.
+// Difference is a human-readable description of one kernel object that is not in its desired state.
 type Difference struct {
-	Kind  string // of the object, as Drift counts it
+	Kind  string // the kind of object, as in Drift
 	Where string // its namespace and link
-	Found string // "missing", "not wanted", or how it is
-	Do    string // what heddle does about it
+	Found string // "missing", "not wanted", or the observed state
+	Do    string // the operation that corrects it
 	Owner Owner
 }
 
-// Differences explains what Diff asks for. What stands on a missing link or in a missing namespace
-// is missing too, and not listed; nor is what is to be written again only because something else
-// is.
+// Differences explains the operations that Diff returned. It omits objects on a missing link or in
+// a missing namespace, and objects that are rewritten only as a side effect of another change.
 func Differences(have *State, ops []Op) (out []Difference) {
 	without, sets := map[LinkKey]bool{}, map[FDBKey]bool{}
 	for _, op := range ops {
@@ -59,8 +58,9 @@ func Differences(have *State, ops []Op) (out []Difference) {
 
 const notWanted = "not wanted"
 
-// foundRow says how a row is that is to be set; "" where only what it is on is made anew.
-func foundRow(there, right bool, text string) string {
+// describeRow describes the observed state of a row that is about to be set. It returns "" if the
+// row is correct and is only rewritten because its link is recreated.
+func describeRow(there, right bool, text string) string {
 	switch {
 	case !there:
 		return "missing"

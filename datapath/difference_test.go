@@ -99,7 +99,7 @@ func TestDifferences(t *testing.T) {
 			for _, d := range datapath.Differences(have, datapath.Diff(have, &want)) {
 				got = append(got, fmt.Sprintf("%s %s: %s", d.Kind, d.Where, d.Found))
 				if d.Do == "" {
-					t.Errorf("%+v does not say what heddle does", d)
+					t.Errorf("%+v has no Do", d)
 				}
 			}
 			if strings.Join(got, "\n") != strings.Join(tt.want, "\n") {

@@ -1,11 +1,11 @@
 package datapath
 
-// Drift counts, by kind of object, in how many rows two states differ: what was believed
-// and what was seen.
-func Drift(believed, seen *State) map[string]uint64 {
+// Drift counts, for each kind of object, the rows in which the cached state differs from the
+// observed one.
+func Drift(cached, observed *State) map[string]uint64 {
 	out := map[string]uint64{}
 	for _, o := range objects {
-		if n := o.drift(believed, seen); n > 0 {
+		if n := o.drift(cached, observed); n > 0 {
 			out[o.name] = n
 		}
 	}

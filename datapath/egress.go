@@ -6,30 +6,31 @@ import (
 	"slices"
 )
 
-// Egress is the host's part in letting workloads out: what comes from uplinks is forwarded, and
-// hides behind the host's addresses. Where forwarding was off, what others would forward through
-// it is dropped. The zero value wants none of it.
+// Egress is the host's configuration for outbound traffic: packets from uplinks are forwarded and
+// masqueraded. If forwarding was disabled before, all other forwarded traffic is dropped. The zero
+// value disables egress.
 type Egress struct {
-	Uplinks string       // how the host's ends of uplinks begin
-	Pool4   netip.Prefix // their addresses
+	Uplinks string       // name prefix of the uplinks' host ends
+	Pool4   netip.Prefix // the pool of uplink addresses
 	Pool6   netip.Prefix
 
-	// Inside are links by which the host itself is in networks: nothing leaves a network by them
-	// into another.
+	// Inside lists the links that attach the host itself to networks. Traffic from one network is
+	// never forwarded through them into another.
 	Inside List[string]
 
-	// Sources are the addresses behind which single uplinks hide; others have the one by which the
-	// host would send.
+	// Sources lists the SNAT addresses of individual uplinks. Other uplinks use the source address
+	// that the host would choose.
 	Sources List[UplinkSource]
 
-	// Subnets are those of networks here. Outside there may be the same: who comes to a published
-	// port from there has the uplink's address inside, so that the answer leaves the network.
+	// Subnets lists the subnets of this node's networks. The same subnets may exist outside. A
+	// client that connects to a published port from one of them is translated to the uplink's
+	// address, so that the reply leaves the network.
 	Subnets List[netip.Prefix]
 }
 
-// UplinkSource is the address behind which an uplink hides.
+// UplinkSource is the SNAT address of one uplink.
 type UplinkSource struct {
-	Near   netip.Addr // the uplink's, in the network's namespace
+	Near   netip.Addr // the uplink's address in the network's namespace
 	Source netip.Addr
 }
 
@@ -40,19 +41,19 @@ func (e Egress) HasIPv6() bool {
 	return slices.ContainsFunc(e.Subnets.All(), func(p netip.Prefix) bool { return p.Addr().Is6() })
 }
 
-// At is the host.
+// At returns the key of the host namespace.
 func (Egress) At() LinkKey { return LinkKey{} }
 
-// For is the node as a whole.
+// For returns the empty owner, which stands for the whole node.
 func (Egress) For() Owner     { return "" }
 func (Egress) object() string { return "egress" }
 
-// egress is what a State has of it.
+// egress is the object kind for State.Egress.
 var egress = object{
 	name:  "egress",
 	clone: func(to, from *State) { to.Egress = from.Egress },
-	drift: func(believed, seen *State) uint64 {
-		if believed.Egress == seen.Egress {
+	drift: func(cached, observed *State) uint64 {
+		if cached.Egress == observed.Egress {
 			return 0
 		}
 		return 1
@@ -67,7 +68,7 @@ var egress = object{
 	},
 }
 
-// SetEgress makes the host forward for uplinks, and hides what they send.
+// SetEgress enables forwarding and masquerading for uplinks on the host.
 type SetEgress struct{ Egress }
 
 func (o SetEgress) String() string { return "set egress for " + o.Uplinks + "*" }
@@ -78,7 +79,7 @@ func (SetEgress) found(*State) string {
 	return "rules, forwarding or an accept in another's chain missing"
 }
 
-// DelEgress takes that back.
+// DelEgress undoes SetEgress.
 type DelEgress struct{ Egress }
 
 func (DelEgress) String() string { return "delete egress" }

@@ -1,33 +1,33 @@
 package datapath
 
-// entries are the forwarding or neighbour entries that are to be compared.
+// entries holds the FDB or neighbour entries to compare.
 type entries[K comparable, R any] struct {
 	have  map[K]R
 	want  []R
-	found int // of want in have, so that what is not wanted is looked for only where there is more
+	found int // number of want found in have; stale entries exist only if have is larger
 }
 
-// NoteApplied notes that the state holds what c wants, and no other entries than c's, unless it has
-// more of them. The next Diff then looks only at entries in which its own Config differs from c,
-// which must not be changed. Any Apply ends that.
-func (s *State) NoteApplied(c *Config) { s.settled = c }
+// NoteApplied records that s holds all of c's entries. If it holds no others, the next Diff
+// compares only the entries in which its Config differs from c. The caller must not modify c
+// afterwards. Apply clears the record.
+func (s *State) NoteApplied(c *Config) { s.applied = c }
 
-// findChangedEntries finds the entries that are to be compared: all, or those that differ from what
-// the state is known to hold, unless links are so changed that others go with them.
+// findChangedEntries selects the entries to compare: those that differ from the last applied
+// Config, or all of them if that is unknown or a link change flushes entries.
 func (d *differ) findChangedEntries() {
 	d.fdb = entries[FDBKey, FDBEntry]{have: d.have.FDB, want: d.want.FDB}
 	d.neighbors = entries[NeighborKey, Neighbor]{have: d.have.Neighbors, want: d.want.Neighbors}
-	last := d.have.settled
-	if last == nil || len(d.deleted) > 0 || len(d.flushed) > 0 || some(d.moved) ||
-		some(d.renewed) ||
+	last := d.have.applied
+	if last == nil || len(d.deleted) > 0 || len(d.flushed) > 0 || anyTrue(d.moved) ||
+		anyTrue(d.macChanged) ||
 		len(last.FDB) != len(d.have.FDB) || len(last.Neighbors) != len(d.have.Neighbors) {
 		return
 	}
-	d.fdb = between(last.FDB, d.want.FDB, FDBEntry.Key)
-	d.neighbors = between(last.Neighbors, d.want.Neighbors, Neighbor.Key)
+	d.fdb = trimCommon(last.FDB, d.want.FDB, FDBEntry.Key)
+	d.neighbors = trimCommon(last.Neighbors, d.want.Neighbors, Neighbor.Key)
 }
 
-func some(links map[LinkKey]bool) bool {
+func anyTrue(links map[LinkKey]bool) bool {
 	for _, is := range links {
 		if is {
 			return true
@@ -36,8 +36,9 @@ func some(links map[LinkKey]bool) bool {
 	return false
 }
 
-// between leaves out with what two lists of rows begin and end alike.
-func between[K, R comparable](last, want []R, key func(R) K) entries[K, R] {
+// trimCommon returns the entries that remain after dropping the common prefix and suffix of two
+// lists.
+func trimCommon[K, R comparable](last, want []R, key func(R) K) entries[K, R] {
 	for len(last) > 0 && len(want) > 0 && last[0] == want[0] {
 		last, want = last[1:], want[1:]
 	}
@@ -51,10 +52,10 @@ func between[K, R comparable](last, want []R, key func(R) K) entries[K, R] {
 	return e
 }
 
-// unwanted are the entries that are there and not wanted, sorted.
-func (e *entries[K, R]) unwanted(key func(R) K, compare func(a, b K) int) []R {
+// stale returns the entries that exist but are not desired, sorted.
+func (e *entries[K, R]) stale(key func(R) K, compare func(a, b K) int) []R {
 	if e.found == len(e.have) {
 		return nil
 	}
-	return unwanted(e.have, e.want, key, compare)
+	return stale(e.have, e.want, key, compare)
 }

@@ -5,39 +5,39 @@ import (
 	"fmt"
 )
 
-// Fault sorts errors by what stands in the way, for those who turn them into answers.
+// Fault classifies an Error by its cause, so that callers can map it to an API error.
 type Fault string
 
 const (
-	Foreign     Fault = "foreign"      // something that is not heddle's has a name that is wanted
+	Foreign     Fault = "foreign"      // an object that heddle does not own has the desired name
 	NoNamespace Fault = "no-namespace" // the namespace does not exist
-	NoParent    Fault = "no-parent"    // the link that another is to stand on is not there, or down
-	Replaced    Fault = "replaced"     // another namespace stands at the path
+	NoParent    Fault = "no-parent"    // the parent interface is missing or down
+	Replaced    Fault = "replaced"     // the path now refers to another namespace
 	// another device has the VNI, or another process the UDP port
 	Taken       Fault = "taken"
 	Claimed     Fault = "claimed"     // a machine on the segment has the address
-	Unsupported Fault = "unsupported" // this kernel can't do it
-	Denied      Fault = "denied"      // not enough privilege
+	Unsupported Fault = "unsupported" // the kernel lacks the feature
+	Denied      Fault = "denied"      // insufficient privileges
 )
 
-// Error is a refusal whose cause is known: one line that says what stands in the way and
-// what to do. Trying again changes nothing until somebody has done that.
+// Error is a failure with a known cause. Its message is one line that names the problem and the
+// remedy. Retrying does not help until the remedy has been applied.
 type Error struct {
 	Fault Fault
 	Msg   string
-	Err   error // the kernel's word, for errors.Is; may be nil
+	Err   error // the underlying error, for errors.Is; may be nil
 }
 
 func (e *Error) Error() string { return e.Msg }
 func (e *Error) Unwrap() error { return e.Err }
 
-// Errorf makes an Error. A %w in the format keeps the cause.
+// Errorf returns a formatted Error. A %w verb wraps the cause.
 func Errorf(f Fault, format string, args ...any) error {
 	err := fmt.Errorf(format, args...)
 	return &Error{Fault: f, Msg: err.Error(), Err: errors.Unwrap(err)}
 }
 
-// FaultOf is the fault of the first Error in err's chain, or "".
+// FaultOf returns the fault of the first Error in err's chain, or "".
 func FaultOf(err error) Fault {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Fault

@@ -7,9 +7,9 @@ import (
 	"slices"
 )
 
-// FDBEntry is a static forwarding entry. With a VTEP it stands in the VXLAN device (self,
-// permanent) and in its bridge (master, static), written by one request; without one it
-// says which local port has the MAC (master, static). Key: (NS, Link, MAC).
+// FDBEntry is a static forwarding database entry. With a VTEP, one request writes it to both the
+// VXLAN device (self, permanent) and its bridge (master, static). Without one, it maps the MAC to a
+// local port (master, static). Key: (NS, Link, MAC).
 type FDBEntry struct {
 	NS    NS
 	Link  string
@@ -26,29 +26,30 @@ func (f FDBEntry) text() string {
 	return s
 }
 
-// Key is the entry's key.
+// Key returns the entry's key.
 func (f FDBEntry) Key() FDBKey { return FDBKey{f.NS, f.Link, f.MAC} }
 
-// At is the link that it is on.
+// At returns the key of its link.
 func (f FDBEntry) At() LinkKey { return LinkKey{f.NS, f.Link} }
 
-// For is the owner.
+// For returns the owner.
 func (f FDBEntry) For() Owner           { return f.Owner }
 func (FDBEntry) object() string         { return "fdb" }
 func (f FDBEntry) line() string         { return "fdb " + f.text() }
 func (f FDBEntry) same(o FDBEntry) bool { return f.VTEP == o.VTEP }
 
-// FDBKey is the key of a forwarding entry.
+// FDBKey is the key of an FDB entry.
 type FDBKey struct {
 	NS   NS
 	Link string
 	MAC  MAC
 }
 
-// Damaged stands as the VTEP of a forwarding entry that must be deleted before it is set.
+// IncompleteVTEP is the VTEP of an FDB entry that is only partly present, and must be deleted
+// before it is set again.
 var Damaged = netip.IPv4Unspecified()
 
-// SetFDB adds or replaces a forwarding entry.
+// SetFDB adds or replaces an FDB entry.
 type SetFDB struct{ FDBEntry }
 
 func (o SetFDB) String() string { return "set fdb " + o.text() }
@@ -60,10 +61,10 @@ func (o SetFDB) found(s *State) string {
 	if f.VTEP == Damaged {
 		return "not whole: in the bridge or in the device alone"
 	}
-	return foundRow(there, f.same(o.FDBEntry), f.text())
+	return describeRow(there, f.same(o.FDBEntry), f.text())
 }
 
-// DelFDB removes a forwarding entry.
+// DelFDB removes an FDB entry.
 type DelFDB struct{ FDBEntry }
 
 func (o DelFDB) String() string { return "delete fdb " + o.text() }
@@ -91,8 +92,8 @@ func (d *differ) addFDB() {
 }
 
 func (d *differ) delFDB() {
-	for _, f := range d.fdb.unwanted(FDBEntry.Key, compareFDB) {
-		if d.stays(f.At()) && !d.partial[f.NS] {
+	for _, f := range d.fdb.stale(FDBEntry.Key, compareFDB) {
+		if d.survives(f.At()) && !d.partial[f.NS] {
 			d.do(DelFDB{f})
 		}
 	}
@@ -103,7 +104,8 @@ func compareFDB(a, b FDBKey) int {
 		slices.Compare(a.MAC[:], b.MAC[:]))
 }
 
-// FDBNews is of one half of a forwarding entry: that in the device (Self), or in the bridge.
+// FDBEvent reports a change to one half of an FDB entry: the one in the device (Self) or the one in
+// the bridge.
 type FDBNews struct {
 	FDBEntry
 	Self bool
@@ -117,21 +119,21 @@ func (n FDBNews) Key() any {
 	}{n.FDBEntry.Key(), n.Self}
 }
 
-func (n FDBNews) fits(b *knownState) bool {
+func (n FDBNews) matches(b *indexedState) bool {
 	have, there := b.FDB[n.FDBEntry.Key()]
 	switch {
 	case !there:
-		return n.Gone || !b.isAllOurs(n.NS)
+		return n.Gone || !b.ownsNamespace(n.NS)
 	case have.VTEP == Damaged:
-		return true // is to be set anyhow
+		return true // it will be set anyway
 	case n.Self:
 		return n.Gone != have.VTEP.IsValid() && have.VTEP == n.VTEP
 	}
 	return !n.Gone
 }
 
-// dropFDB forgets the entries on a port. A port that left its bridge keeps the half of
-// them that stands in a VXLAN device.
+// dropFDB removes the entries on a port. If the port has only left its bridge, the halves in the
+// VXLAN device remain.
 func (s *State) dropFDB(l LinkKey, left bool) {
 	for k, f := range s.FDB {
 		switch {

@@ -8,29 +8,28 @@ import (
 	"slices"
 )
 
-// Filter is the allow-set of an underlay: VXLAN frames to Port with a VNI of MinVNI or more are
-// let in, and not tracked, when (outer source, VNI) is in Allowed; others with such a VNI
-// are dropped and counted. Frames with a lower VNI are not judged. MinVNI is a power of two.
-// Key: NS.
+// Filter is the VTEP allowlist of an underlay. A VXLAN packet to Port with a VNI of at least MinVNI
+// is accepted, untracked, if its outer source and VNI are in Allowed; otherwise it is dropped and
+// counted. Packets with a lower VNI are not filtered. MinVNI is a power of two. Key: NS.
 type Filter struct {
-	NS      NS // the host's, or one that heddle made
+	NS      NS // the host namespace, or one that heddle created
 	Owner   Owner
 	Port    uint16
 	MinVNI  uint32
 	Allowed []Allow
 
-	// Partial says that Allowed may lack members: those that are there and not wanted stay.
+	// Partial means that Allowed may be incomplete, so existing members are not removed.
 	Partial bool
 }
 
-// At is the namespace.
+// At returns the key of its namespace.
 func (f Filter) At() LinkKey { return LinkKey{NS: f.NS} }
 
-// For is the owner.
+// For returns the owner.
 func (f Filter) For() Owner   { return f.Owner }
 func (Filter) object() string { return "filter" }
 
-// Allow is one member of the allow-set.
+// Allow is one member of the VTEP allowlist.
 type Allow struct {
 	Source netip.Addr
 	VNI    uint32
@@ -38,20 +37,20 @@ type Allow struct {
 
 func (a Allow) String() string { return fmt.Sprintf("%s vni %d", a.Source, a.VNI) }
 
-// FilterState is the allow-set that is loaded. Port 0 means a broken one.
+// FilterState is an observed VTEP allowlist. Port is 0 if its table is broken.
 type FilterState struct {
 	Port    uint16
 	MinVNI  uint32
 	Allowed map[Allow]bool
 }
 
-// filters is what a State has of them.
+// filters is the object kind for State.Filters.
 var filters = object{
 	name: "filter",
 	clone: func(to, from *State) {
-		to.Filters = copied(from.Filters)
+		to.Filters = cloneMap(from.Filters)
 		for ns, f := range to.Filters {
-			f.Allowed = copied(f.Allowed)
+			f.Allowed = cloneMap(f.Allowed)
 			to.Filters[ns] = f
 		}
 	},
@@ -67,7 +66,7 @@ var filters = object{
 	},
 }
 
-// SetFilter makes the table, with the whole allow-set, in one transaction.
+// SetFilter creates the table and the whole allowlist in one transaction.
 type SetFilter struct{ Filter }
 
 func (o SetFilter) String() string {
@@ -82,7 +81,7 @@ func (o SetFilter) apply(s *State) {
 
 func (o SetFilter) found(s *State) string {
 	f := s.Filters[o.NS]
-	return foundRow(f.Port != 0, false, fmt.Sprintf("port %d vni %d-", f.Port, f.MinVNI))
+	return describeRow(f.Port != 0, false, fmt.Sprintf("port %d vni %d-", f.Port, f.MinVNI))
 }
 
 // DelFilter removes the table of a namespace.
@@ -94,7 +93,7 @@ func (o DelFilter) apply(s *State) { delete(s.Filters, o.NS) }
 
 func (DelFilter) found(*State) string { return notWanted }
 
-// AddAllow puts the filter's Allowed into the allow-set.
+// AddAllow adds the members in Allowed to the allowlist.
 type AddAllow struct{ Filter }
 
 func (o AddAllow) String() string { return fmt.Sprintf("allow in %s %s", o.NS, o.Allowed) }
@@ -107,7 +106,7 @@ func (o AddAllow) apply(s *State) {
 
 func (o AddAllow) found(*State) string { return fmt.Sprintf("%d members missing", len(o.Allowed)) }
 
-// DelAllow takes them out of the allow-set.
+// DelAllow removes the members in Allowed from the allowlist.
 type DelAllow struct{ Filter }
 
 func (o DelAllow) String() string { return fmt.Sprintf("disallow in %s %s", o.NS, o.Allowed) }
@@ -122,7 +121,7 @@ func (o DelAllow) found(*State) string {
 	return fmt.Sprintf("%d members not wanted", len(o.Allowed))
 }
 
-// addFilters writes the host's filter, or those of namespaces that heddle made.
+// addFilters writes the filters of heddle's namespaces if inner is set, and the host's otherwise.
 func (d *differ) addFilters(inner bool) {
 	for _, want := range d.want.Filters {
 		if (want.NS != NS{}) != inner {
@@ -152,20 +151,20 @@ func (d *differ) delFilters() {
 		wanted[want.NS] = true
 		have := d.have.Filters[want.NS]
 		if have.Port != want.Port || have.MinVNI != want.MinVNI || len(have.Allowed) == 0 {
-			continue // made anew by addFilters
+			continue // addFilters has recreated it
 		}
 		if !want.Partial {
 			d.disallow(have, want)
 		}
 	}
 	for _, ns := range slices.SortedFunc(maps.Keys(d.have.Filters), compareNS) {
-		if !wanted[ns] && !d.ending[ns] {
+		if !wanted[ns] && !d.removedNS[ns] {
 			d.do(DelFilter{Filter{NS: ns}})
 		}
 	}
 }
 
-// disallow takes those out of an allow-set that are not wanted.
+// disallow removes stale members from an allowlist.
 func (d *differ) disallow(have FilterState, want Filter) {
 	keep := make(map[Allow]bool, len(want.Allowed))
 	for _, a := range want.Allowed {
@@ -185,13 +184,13 @@ func (d *differ) disallow(have FilterState, want Filter) {
 	}
 }
 
-// differingFilters counts members of allow-sets, and tables that are missing or broken.
-func differingFilters(believed, seen *State) uint64 {
-	n := differing(believed.Filters, seen.Filters, func(a, b FilterState) bool {
+// differingFilters counts differing allowlist members, and missing or broken tables.
+func differingFilters(cached, observed *State) uint64 {
+	n := differing(cached.Filters, observed.Filters, func(a, b FilterState) bool {
 		return a.Port == b.Port && a.MinVNI == b.MinVNI
 	})
-	for ns, f := range believed.Filters {
-		n += differing(f.Allowed, seen.Filters[ns].Allowed, func(a, b bool) bool { return true })
+	for ns, f := range cached.Filters {
+		n += differing(f.Allowed, observed.Filters[ns].Allowed, func(a, b bool) bool { return true })
 	}
 	return n
 }

@@ -2,30 +2,30 @@ package datapath
 
 import "net/netip"
 
-// Floating is a floating address for which this host takes packets.
+// Floating is a floating IP for which this host accepts packets.
 type Floating struct {
 	Address netip.Addr
 	Segment
-	// Former is a host on the segment that gets the packets of TCP connections which this one does
-	// not know; zero is none.
+	// Former, if set, is the host on the segment to which packets of unknown TCP connections are
+	// forwarded.
 	Former netip.Addr
 }
 
-// Segment is how this host is on the network of a floating address.
+// Segment describes this host's interface on the network of a floating IP.
 type Segment struct {
 	Link  string
 	Index int32
 	MAC   MAC
-	Own   netip.Addr // of the link, in the floating address's family
+	Own   netip.Addr // the link's address in the floating IP's family
 }
 
-// Responder speaks for one address on a segment, by ARP or neighbour discovery.
+// Responder answers ARP or neighbour discovery for one address on a segment.
 type Responder interface {
-	// Probe asks whether another machine has the address.
+	// Probe sends a request to detect whether another machine has the address.
 	Probe() error
-	// Announce tells all that this host has it.
+	// Announce advertises that this host has the address.
 	Announce() error
-	// Rival is a machine that has claimed the address since the last call, if any has.
+	// Rival returns the MAC of a machine that has claimed the address since the last call, if any.
 	Rival() (MAC, bool)
 	Close()
 }

@@ -7,7 +7,7 @@ import (
 	"strings"
 )
 
-// Link is a network device that heddle makes in place: never created elsewhere and moved.
+// Link is a network device. heddle creates it directly in its namespace, and never moves it there.
 // Key: (NS, Name).
 type Link struct {
 	NS        NS
@@ -15,18 +15,19 @@ type Link struct {
 	Owner     Owner
 	Kind      Kind
 	MAC       MAC           // zero for Kinds WireGuard, VLAN and IPvlan
-	MTU       int           // 0, for one that has a parent: the parent's
-	Master    string        // the bridge in the same namespace that it is a port of; "" is none
+	MTU       int           // for a link with a parent, 0 means the parent's MTU
+	Master    string        // its bridge, in the same namespace; "" for none
 	Port      PortFlags     // of a bridge port
 	VXLAN     VXLANAttr     // Kind VXLAN
 	WireGuard WireGuardAttr // Kind WireGuard
-	Peer      Peer          // Kind Veth: the far end
+	Peer      Peer          // Kind Veth
 	Tap       TapAttr       // Kind Tap
 	Child     Child         // Kinds VLAN, Macvlan and IPvlan
 
-	// Handed are the addresses that somebody gives a link of Kind Macvlan or IPvlan who takes it
-	// from here into a workload's namespace, as Docker's engine does. It is left down, and nothing
-	// is asked of it afterwards. Wanted later where it came to, without this, it stays as it is.
+	// Handed is set for a macvlan or ipvlan link that a runtime such as Docker moves into the
+	// workload's namespace, and lists the addresses that the runtime assigns. The link is left down
+	// and is not checked afterwards. If it is later desired at its destination without Handed, it
+	// is kept as it is.
 	Handed List[netip.Addr]
 }
 
@@ -41,17 +42,18 @@ func (l Link) text() string {
 	return s
 }
 
-// Key is the link's key.
+// Key returns the link's key.
 func (l Link) Key() LinkKey { return LinkKey{l.NS, l.Name} }
 
-// At is the link itself.
+// At returns the link's key.
 func (l Link) At() LinkKey { return l.Key() }
 
-// For is the owner.
+// For returns the owner.
 func (l Link) For() Owner   { return l.Owner }
 func (Link) object() string { return "link" }
 
-// InWorkload says whether the link stands in a workload's namespace, among links of others.
+// InWorkload reports whether the link is in a workload's namespace, next to links that heddle does
+// not own.
 func (l Link) InWorkload() bool { return l.Kind == Macvlan || l.Kind == IPvlan }
 
 // Kind is the kind of a link.
@@ -60,35 +62,35 @@ type Kind string
 const (
 	Bridge    Kind = "bridge"
 	VXLAN     Kind = "vxlan"
-	Veth      Kind = "veth"      // with its far end, which is made by the same request
-	WireGuard Kind = "wireguard" // by the kernel, or where it has none by a process
-	VLAN      Kind = "vlan"      // IEEE 802.1Q; one of its name that others have made does as well
+	Veth      Kind = "veth"      // created with its peer in one request
+	WireGuard Kind = "wireguard" // in the kernel, or in a userspace process as a fallback
+	VLAN      Kind = "vlan"      // IEEE 802.1Q; an existing interface of the same name is used as it is
 	Macvlan   Kind = "macvlan"   // in a workload's namespace; without a MAC it has its parent's
 	IPvlan    Kind = "ipvlan"    // likewise
 	Tap       Kind = "tap"       // of a virtual machine
 )
 
-// VXLANAttr are the attributes of a VXLAN device (RFC 7348). Learning is always off.
+// VXLANAttr holds the attributes of a VXLAN device (RFC 7348). Learning is always off.
 type VXLANAttr struct {
 	VNI   uint32
 	Port  uint16     // UDP
 	Local netip.Addr // outer source address
-	// Underlay is where its outer packets travel, for good: the host's, or that of WireGuard
-	// devices.
+	// Underlay is the namespace that carries the outer packets: the host's, or the one with the
+	// WireGuard devices. It cannot change.
 	Underlay NS
 }
 
 // PortFlags are the flags of a bridge port (bridge(8)). Learning is always off.
 type PortFlags struct {
-	Flood            bool // unknown unicast goes out here
+	Flood            bool // flood unknown unicast to this port
 	BroadcastFlood   bool
 	MulticastFlood   bool
-	NeighborSuppress bool // answer ARP and ND for what lies behind this port
-	Isolated         bool // nothing passes between this port and others that are isolated
+	NeighborSuppress bool // answer ARP and ND on behalf of hosts behind this port
+	Isolated         bool // block traffic to and from other isolated ports
 }
 
-// Peer is the far end of a veth, in the workload's namespace. A link of that name that is
-// not ours is an error, never changed.
+// Peer is the workload side of a veth pair. An existing link of the same name that heddle does not
+// own is an error, and is never modified.
 type Peer struct {
 	NS    NS
 	Name  string
@@ -96,22 +98,22 @@ type Peer struct {
 	MTU   int
 	Owner Owner
 
-	// Handed says that the far end is made for somebody who moves, renames and addresses it, as
-	// Docker's engine does. It is left down, and nothing is asked of it afterwards. Wanted later in
-	// another place without this, the link stays as it is.
+	// Handed means that a runtime such as Docker moves, renames and addresses the peer. It is left
+	// down and is not checked afterwards. If it is later desired elsewhere without Handed, the link
+	// is kept as it is.
 	Handed bool
 }
 
-// Key is the far end's key.
+// Key returns the peer's key.
 func (p Peer) Key() LinkKey { return LinkKey{p.NS, p.Name} }
 
-// LinkKey is the key of a link, or with an empty name that of a namespace.
+// LinkKey identifies a link, or a namespace if Name is empty.
 type LinkKey struct {
 	NS   NS
 	Name string
 }
 
-// LinkState is a link and whether it is up, with its far end.
+// LinkState is an observed link. For a veth, Up covers both ends.
 type LinkState struct {
 	Link
 	Up bool
@@ -167,7 +169,7 @@ func (l LinkState) String() string {
 	return b.String()
 }
 
-// AddLink makes a link, down.
+// AddLink creates a link and leaves it down.
 type AddLink struct{ Link }
 
 func (o AddLink) String() string { return "add link " + o.text() }
@@ -176,10 +178,10 @@ func (o AddLink) apply(s *State) { s.Links[o.Key()] = LinkState{Link: o.Link} }
 
 func (o AddLink) found(s *State) string {
 	l, there := s.Links[o.Key()]
-	return foundRow(there, false, l.String())
+	return describeRow(there, false, l.String())
 }
 
-// SetLink writes what can change in a link: MAC, MTU, master, port flags, mark.
+// SetLink updates a link's mutable attributes: MAC, MTU, master, port flags and ownership mark.
 type SetLink struct{ Link }
 
 func (o SetLink) String() string { return "set link " + o.text() }
@@ -198,7 +200,7 @@ func (o SetLink) apply(s *State) {
 
 func (o SetLink) found(s *State) string { return s.Links[o.Key()].String() }
 
-// UpLink sets a link up, with its far end, and returns when frames pass.
+// UpLink brings up a link and its peer, and returns once they can carry frames.
 type UpLink struct{ Link }
 
 func (o UpLink) String() string { return "set up link " + o.text() }
@@ -207,7 +209,7 @@ func (o UpLink) apply(s *State) { s.Links[o.Key()] = LinkState{Link: o.Link, Up:
 
 func (UpLink) found(*State) string { return "down" }
 
-// DelLink removes a link with its far end and all that is written on both.
+// DelLink removes a link, its peer and everything configured on them.
 type DelLink struct{ Link }
 
 func (o DelLink) String() string { return "delete link " + o.text() }
@@ -247,7 +249,7 @@ func (d *differ) addLinks() {
 	for _, kind := range kindOrder {
 		for i := range d.want.Links {
 			want := &d.want.Links[i]
-			if want.Kind != kind || d.isMadeByOthers(want) {
+			if want.Kind != kind || d.isExternalVLAN(want) {
 				continue
 			}
 			have, ok := d.have.Links[want.Key()]
@@ -264,11 +266,11 @@ func (d *differ) addLinks() {
 				if have.Link != *want {
 					set = append(set, want)
 					d.moved[want.Key()] = have.Master != want.Master
-					d.renewed[want.Key()] = have.MAC != want.MAC
+					d.macChanged[want.Key()] = have.MAC != want.MAC
 				}
 			}
 		}
-		for _, l := range add { // before those that stand on them
+		for _, l := range add { // parents are marked before their children are checked
 			d.added[l.Key()] = true
 		}
 	}
@@ -281,14 +283,14 @@ func (d *differ) addLinks() {
 	}
 }
 
-// mustReplace says whether the difference is in what can't change in a link.
+// mustReplace reports whether the links differ in an immutable attribute.
 func mustReplace(have, want *Link) bool {
 	h, w := have.VXLAN, want.VXLAN
-	if h.Local.Is4() == w.Local.Is4() { // an address changes in place, its family doesn't
+	if h.Local.Is4() == w.Local.Is4() { // the address can change in place, but not its family
 		h.Local = w.Local
 	}
 	return have.Kind != want.Kind || h != w || have.Child != want.Child ||
-		have.Peer.Key() != want.Peer.Key() && !have.Peer.Handed || isAnotherTap(have, want)
+		have.Peer.Key() != want.Peer.Key() && !have.Peer.Handed || mustReplaceTap(have, want)
 }
 
 func (d *differ) deleteLink(l Link) {
@@ -299,8 +301,7 @@ func (d *differ) deleteLink(l Link) {
 	}
 }
 
-// freeNames deletes unwanted links that hold what a link to be made needs: the name of its
-// far end, or its VNI.
+// freeNames deletes stale links that hold a name or VNI that a new link needs.
 func (d *differ) freeNames(add []*Link) {
 	if len(add) == 0 {
 		return
@@ -333,14 +334,15 @@ func (d *differ) freeNames(add []*Link) {
 	}
 }
 
-// isNewLink says whether a link that is there later is without rows before the ops of its own.
+// isNewLink reports whether the operations create or recreate a link, so that it starts without any
+// rows.
 func (d *differ) isNewLink(l LinkKey) bool { return d.added[l] || d.deleted[l] }
 
 func (d *differ) upLinks() {
 	for _, kind := range kindOrder {
 		for i := range d.want.Links {
 			l := &d.want.Links[i]
-			if l.Kind == kind && !d.isMadeByOthers(l) &&
+			if l.Kind == kind && !d.isExternalVLAN(l) &&
 				(d.added[l.Key()] || !d.have.Links[l.Key()].Up) {
 				d.do(UpLink{*l})
 			}
@@ -351,11 +353,12 @@ func (d *differ) upLinks() {
 func (d *differ) delLinks() {
 	var del []Link
 	for k, l := range d.have.Links {
-		// The links of a namespace end with it, some time after its name. A far end that others
-		// see must be gone when the operation returns, and a parent be free for others.
+		// The kernel deletes a namespace's links asynchronously, some time after its name is
+		// removed. A peer in another namespace must be gone, and a parent interface free, by the
+		// time the operation returns, so such links are deleted explicitly.
 		if d.links[k] == nil && !d.deleted[k] &&
-			(!d.ending[k.NS] || l.InWorkload() ||
-				l.Kind == Veth && l.Peer.Name != "" && !d.ending[l.Peer.NS]) {
+			(!d.removedNS[k.NS] || l.InWorkload() ||
+				l.Kind == Veth && l.Peer.Name != "" && !d.removedNS[l.Peer.NS]) {
 			del = append(del, l.Link)
 		}
 	}
@@ -373,8 +376,8 @@ func compareLinks(a, b LinkKey) int {
 	return cmp.Or(compareNS(a.NS, b.NS), strings.Compare(a.Name, b.Name))
 }
 
-// LinkNews is of a link, near or far end; of Link its key, owner, kind, MAC, MTU and whether
-// it is up are told.
+// LinkEvent reports a change to a link or veth peer. Only the key, Owner, Kind, MAC, MTU and Up of
+// Link are set.
 type LinkNews struct {
 	Link  LinkState
 	Index int32
@@ -383,20 +386,20 @@ type LinkNews struct {
 
 func (n LinkNews) Key() any { return n.Link.Key() }
 
-func (n LinkNews) fits(b *knownState) bool {
+func (n LinkNews) matches(b *indexedState) bool {
 	key := n.Link.Key()
-	if key.Name == "lo" { // carries its namespace's mark
-		return n.fitsNamespace(b)
+	if key.Name == "lo" { // carries its namespace's ownership mark
+		return n.matchesNamespace(b)
 	}
-	if p, is := b.Parents[key]; is && !p.fits(n) {
+	if p, is := b.Parents[key]; is && !p.matches(n) {
 		return false
 	}
 	have, there := b.Links[key]
 	if !there {
 		b.index()
-		near, far := b.far[key]
+		near, far := b.byPeer[key]
 		if !far {
-			return n.Gone || !b.near[key.NS] && n.Link.Owner == "" || b.handed[n.Link.Owner]
+			return n.Gone || !b.owned[key.NS] && n.Link.Owner == "" || b.handed[n.Link.Owner]
 		}
 		if near.Peer.Handed {
 			return true
@@ -410,7 +413,7 @@ func (n LinkNews) fits(b *knownState) bool {
 		return true
 	}
 	l := n.Link
-	if have.Child != (Child{}) { // what is its parent's the parent tells
+	if have.Child != (Child{}) { // inherited attributes are checked on the parent's event
 		if have.MAC == (MAC{}) {
 			l.MAC = MAC{}
 		}
@@ -422,7 +425,7 @@ func (n LinkNews) fits(b *knownState) bool {
 		l.Owner == have.Owner && (l.Up || !have.Up || have.Peer.Handed)
 }
 
-func (n LinkNews) fitsNamespace(b *knownState) bool {
+func (n LinkNews) matchesNamespace(b *indexedState) bool {
 	for _, ns := range b.Namespaces {
 		if ns.NS() == n.Link.NS {
 			return n.Link.Up && n.Link.Owner == ns.Owner
@@ -431,8 +434,8 @@ func (n LinkNews) fitsNamespace(b *knownState) bool {
 	return true
 }
 
-// PortNews is of the flags of a bridge's port. Altered says that one is set that heddle always
-// turns off.
+// PortEvent reports the flags of a bridge port. Altered means that a flag which heddle always
+// clears is set.
 type PortNews struct {
 	Link    LinkKey
 	Port    PortFlags
@@ -441,7 +444,7 @@ type PortNews struct {
 
 func (n PortNews) Key() any { return struct{ port LinkKey }{n.Link} }
 
-func (n PortNews) fits(b *knownState) bool {
+func (n PortNews) matches(b *indexedState) bool {
 	have, there := b.Links[n.Link]
 	return !there || have.Master == "" || have.Port == n.Port && !n.Altered
 }

@@ -6,19 +6,19 @@ import (
 	"strings"
 )
 
-// List is some values in their order. Unlike a slice it compares with ==, and so does what has one:
-// objects are compared far more often than their lists are read.
+// List is an immutable sequence. Unlike a slice it is comparable with ==, and so are structs that
+// contain one. Objects are compared far more often than their lists are read.
 type List[T Item] struct{ text string }
 
-// Item is what there are lists of.
+// Item is the constraint for the elements of a List.
 type Item interface {
 	string | netip.Addr | netip.Prefix | UplinkSource
 }
 
-// ListOf is a list of the values, without those that are zero.
+// ListOf returns a list of the nonzero values.
 func ListOf[T Item](all ...T) List[T] { return List[T]{}.With(all...) }
 
-// With is the list with more values at its end.
+// With returns the list with the nonzero values of more appended.
 func (l List[T]) With(more ...T) List[T] {
 	var b strings.Builder
 	b.WriteString(l.text)
@@ -34,10 +34,10 @@ func (l List[T]) With(more ...T) List[T] {
 	return List[T]{b.String()}
 }
 
-// IsEmpty says whether there is nothing in the list.
+// IsEmpty reports whether the list has no elements.
 func (l List[T]) IsEmpty() bool { return l.text == "" }
 
-// All are the values.
+// All returns the elements.
 func (l List[T]) All() []T {
 	if l.IsEmpty() {
 		return nil
@@ -60,5 +60,5 @@ func (l List[T]) All() []T {
 	return all
 }
 
-// String is the values with commas between.
+// String returns the elements, separated by commas.
 func (l List[T]) String() string { return l.text }

@@ -8,7 +8,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// A list has what it was made of, and is another where that is another.
+// A list round-trips its elements, and compares equal only if they are equal.
 func TestList(t *testing.T) {
 	v4, v6 := netip.MustParseAddr("10.1.0.1"), netip.MustParseAddr("fe80::1%eth0")
 	hold(t, "10.1.0.1,fe80::1%eth0", v4, v6)
@@ -20,7 +20,7 @@ func TestList(t *testing.T) {
 	hold(t, "eth0,eth1", "eth0", "eth1")
 	hold[netip.Addr](t, "")
 	if l := datapath.ListOf(v4, netip.Addr{}); l != datapath.ListOf(v4) {
-		t.Errorf("an address that is none is in %s", l)
+		t.Errorf("the zero address was not dropped from %s", l)
 	}
 }
 

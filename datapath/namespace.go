@@ -7,28 +7,28 @@ import (
 	"strings"
 )
 
-// Namespace is a namespace that heddle makes, marks and removes: /run/netns/NAME. Loopback
-// is up in it, and what br_netfilter would do to bridged frames is off.
+// Namespace is a network namespace that heddle owns, at /run/netns/NAME. Its loopback is up, and
+// br_netfilter is disabled in it.
 type Namespace struct {
 	Name  string
 	Owner Owner
 
-	// Uplink is the link on which packets are forwarded out of this namespace, and behind
-	// whose address they hide (masquerade). Without one only guests are forwarded.
+	// Uplink is the link through which packets are forwarded and masqueraded out of the namespace.
+	// Without one, only the traffic of Guests is forwarded.
 	Uplink string
 
 	// Isolated restricts forwarding to packets that enter or leave through the uplink, so that
 	// workloads cannot reach each other through their gateway.
 	Isolated bool
 
-	// Names are the addresses of this namespace at which workloads ask for names. What one of them
-	// asks is bounded. Where there is an uplink, and so connections are tracked, questions are not.
+	// Names lists the addresses on which the namespace serves DNS. Queries are rate-limited per
+	// workload, and bypass the connection tracking that an uplink enables.
 	Names List[netip.Addr]
 
 	Guests Guests
 
-	// Partial says that the forwarding and neighbour entries of this namespace are not all
-	// known yet, as after a start: those that are not wanted stay until they are.
+	// Partial means that the desired FDB and neighbour entries are still incomplete, as after a
+	// restart, so existing entries are not removed.
 	Partial bool
 }
 
@@ -39,13 +39,13 @@ const WorkloadOwnerPrefix = "workload/"
 // workload: heddle only initializes them.
 func (n Namespace) IsWorkload() bool { return strings.HasPrefix(string(n.Owner), WorkloadOwnerPrefix) }
 
-// NS is how links name the namespace.
+// NS returns the identifier by which other objects refer to the namespace.
 func (n Namespace) NS() NS { return NS{Path: "/run/netns/" + n.Name} }
 
-// At is the namespace as a place.
+// At returns the namespace's key.
 func (n Namespace) At() LinkKey { return LinkKey{NS: n.NS()} }
 
-// For is the owner.
+// For returns the owner.
 func (n Namespace) For() Owner            { return n.Owner }
 func (Namespace) object() string          { return "namespace" }
 func (n Namespace) same(o Namespace) bool { return n == o }
@@ -66,7 +66,7 @@ func (n Namespace) line() string {
 	return s
 }
 
-// SetNamespace makes the namespace, or repairs its settings.
+// SetNamespace creates the namespace, or repairs its settings.
 type SetNamespace struct{ Namespace }
 
 func (o SetNamespace) String() string { return "set namespace " + o.Name }
@@ -75,10 +75,10 @@ func (o SetNamespace) apply(s *State) { s.Namespaces[o.Name] = o.Namespace }
 
 func (o SetNamespace) found(s *State) string {
 	_, there := s.Namespaces[o.Name]
-	return foundRow(there, false, "mark, settings or the rules of its uplink differ")
+	return describeRow(there, false, "mark, settings or the rules of its uplink differ")
 }
 
-// DelNamespace removes the namespace with all that is in it.
+// DelNamespace removes the namespace and everything in it.
 type DelNamespace struct{ Namespace }
 
 func (o DelNamespace) String() string { return "delete namespace " + o.Name }
@@ -112,7 +112,7 @@ func (DelNamespace) found(*State) string { return notWanted }
 
 func (d *differ) addNamespaces() {
 	for _, n := range d.want.Namespaces {
-		if n.Partial { // which is of what is wanted, and of nothing that the kernel holds
+		if n.Partial { // describes the Config, so it is not part of the kernel state
 			d.partial[n.NS()] = true
 			n.Partial = false
 		}
@@ -128,12 +128,12 @@ func (d *differ) delNamespaces() {
 	}
 }
 
-// NamespaceNews says that a name of a namespace was taken away, or given to another.
+// NamespaceEvent reports that a namespace's name was removed, or now refers to another namespace.
 type NamespaceNews struct{ Name string }
 
 func (n NamespaceNews) Key() any { return n }
 
-func (n NamespaceNews) fits(b *knownState) bool {
+func (n NamespaceNews) matches(b *indexedState) bool {
 	_, there := b.Namespaces[n.Name]
 	return !there
 }

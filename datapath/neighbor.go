@@ -13,18 +13,18 @@ type Neighbor struct {
 	IP    netip.Addr
 	MAC   MAC
 	Owner Owner
-	// Moves says that it does so by itself: workloads may have asked for it just before, and are
-	// told of it also where it is new.
+	// Moves marks an address that moves between workloads on its own. Other workloads may have just
+	// resolved it, so it is announced even when the entry is new.
 	Moves bool
 }
 
-// Key is the entry's key.
+// Key returns the entry's key.
 func (n Neighbor) Key() NeighborKey { return NeighborKey{n.NS, n.Link, n.IP} }
 
-// At is the link that it is on.
+// At returns the key of its link.
 func (n Neighbor) At() LinkKey { return LinkKey{n.NS, n.Link} }
 
-// For is the owner.
+// For returns the owner.
 func (n Neighbor) For() Owner   { return n.Owner }
 func (Neighbor) object() string { return "neighbor" }
 func (n Neighbor) text() string {
@@ -52,7 +52,7 @@ func (o SetNeighbor) apply(s *State) {
 
 func (o SetNeighbor) found(s *State) string {
 	n, there := s.Neighbors[o.Key()]
-	return foundRow(there, n.same(o.Neighbor), n.MAC.String())
+	return describeRow(there, n.same(o.Neighbor), n.MAC.String())
 }
 
 // DelNeighbor removes a neighbour entry.
@@ -65,9 +65,8 @@ func (o DelNeighbor) String() string {
 func (o DelNeighbor) apply(s *State)    { delete(s.Neighbors, o.Key()) }
 func (DelNeighbor) found(*State) string { return notWanted }
 
-// Announce tells the workloads at the entry's bridge which MAC is behind its address now:
-// by gratuitous ARP (RFC 5227, section 3) or unsolicited neighbour advertisement (RFC 4861,
-// section 7.2.6).
+// Announce advertises the entry's MAC to the workloads on its bridge, by gratuitous ARP (RFC 5227,
+// section 3) or an unsolicited neighbour advertisement (RFC 4861, section 7.2.6).
 type Announce struct{ Neighbor }
 
 func (o Announce) String() string    { return "announce " + o.text() }
@@ -91,32 +90,32 @@ func (d *differ) addNeighbors() {
 }
 
 func (d *differ) delNeighbors() {
-	for _, n := range d.neighbors.unwanted(Neighbor.Key, compareNeighbors) {
-		if d.stays(n.At()) && !d.partial[n.NS] && !d.neighborGone(n) {
+	for _, n := range d.neighbors.stale(Neighbor.Key, compareNeighbors) {
+		if d.survives(n.At()) && !d.partial[n.NS] && !d.neighborGone(n) {
 			d.do(DelNeighbor{n})
 		}
 	}
 }
 
-// announce tells of addresses that changed hands.
+// announce advertises the addresses whose MAC has changed.
 func (d *differ) announce() {
 	for _, n := range d.changed {
 		d.do(Announce{n})
 	}
 }
 
-// neighborGone says whether an entry that was there went with something else.
+// neighborGone reports whether a change to its link flushes the entry.
 func (d *differ) neighborGone(n Neighbor) bool {
 	link := n.At()
-	return d.isNewLink(link) || d.renewed[link] || n.IP.Is4() && d.flushed[link]
+	return d.isNewLink(link) || d.macChanged[link] || n.IP.Is4() && d.flushed[link]
 }
 
 func compareNeighbors(a, b NeighborKey) int {
 	return cmp.Or(compareLinks(LinkKey{a.NS, a.Link}, LinkKey{b.NS, b.Link}), a.IP.Compare(b.IP))
 }
 
-// NeighborNews is of a permanent neighbour entry, which is gone also when it is not permanent
-// any more.
+// NeighborEvent reports a change to a permanent neighbour entry. An entry that is no longer
+// permanent counts as Gone.
 type NeighborNews struct {
 	Neighbor
 	Gone bool
@@ -124,16 +123,16 @@ type NeighborNews struct {
 
 func (n NeighborNews) Key() any { return n.Neighbor.Key() }
 
-func (n NeighborNews) fits(b *knownState) bool {
+func (n NeighborNews) matches(b *indexedState) bool {
 	have, there := b.Neighbors[n.Neighbor.Key()]
 	if n.Gone {
 		return !there
 	}
-	return have.MAC == n.MAC && there || !there && !b.isAllOurs(n.NS)
+	return have.MAC == n.MAC && there || !there && !b.ownsNamespace(n.NS)
 }
 
-// dropNeighbors forgets what the kernel flushes when a link's MAC changes, or, IPv4 alone,
-// when its last IPv4 address goes.
+// dropNeighbors removes the entries that the kernel flushes when a link's MAC changes or, with
+// only4, when its last IPv4 address is removed.
 func (s *State) dropNeighbors(l LinkKey, only4 bool) {
 	for k := range s.Neighbors {
 		if k.NS == l.NS && k.Link == l.Name && (!only4 || k.IP.Is4()) {

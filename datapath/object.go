@@ -2,17 +2,17 @@ package datapath
 
 import "maps"
 
-// object is a kind of kernel object, with what a State does with each kind.
+// object describes a kind of kernel object, and how a State clones, compares and prints it.
 type object struct {
-	name  string // as differences are counted
+	name  string // the key in Drift's result
 	clone func(to, from *State)
-	drift func(believed, seen *State) uint64 // in how many rows two states differ
+	drift func(cached, observed *State) uint64 // counts the rows that differ
 	lines func(*State) []string
 }
 
-// objects are all kinds of kernel objects. Each has a file of its own, with its type, its key, the
-// operations on it, its part of Diff, and its news. A kind of which a State has a map is a row of
-// rows; another says itself how it is cloned and compared, as egress does.
+// objects lists every kind of kernel object. Each kind has its own file with its type, key,
+// operations, part of Diff and events. Kinds that State keeps in a plain map use rows; others, such
+// as egress, define their own functions.
 var objects = []object{
 	rows(func(s *State) *map[string]Namespace { return &s.Namespaces }),
 	rows(func(s *State) *map[LinkKey]LinkState { return &s.Links }),
@@ -28,21 +28,21 @@ var objects = []object{
 	filters,
 }
 
-// row is an object as a State has it.
+// row is an object stored in one of State's maps.
 type row[R any] interface {
 	object() string
-	same(R) bool // as another with its key
+	same(R) bool // compares with a row of the same key
 	line() string
 }
 
-// rows is a kind of object of which a State has a map.
+// rows returns the object kind for one of State's maps.
 func rows[K comparable, R row[R]](of func(*State) *map[K]R) object {
 	var none R
 	return object{
 		name:  none.object(),
-		clone: func(to, from *State) { *of(to) = copied(*of(from)) },
-		drift: func(believed, seen *State) uint64 {
-			return differing(*of(believed), *of(seen), R.same)
+		clone: func(to, from *State) { *of(to) = cloneMap(*of(from)) },
+		drift: func(cached, observed *State) uint64 {
+			return differing(*of(cached), *of(observed), R.same)
 		},
 		lines: func(s *State) (out []string) {
 			for _, r := range *of(s) {
@@ -53,8 +53,8 @@ func rows[K comparable, R row[R]](of func(*State) *map[K]R) object {
 	}
 }
 
-// copied is a copy of a map, which is not nil.
-func copied[K comparable, V any](m map[K]V) map[K]V {
+// cloneMap returns a copy of m. Unlike maps.Clone, it never returns nil.
+func cloneMap[K comparable, V any](m map[K]V) map[K]V {
 	out := make(map[K]V, len(m))
 	maps.Copy(out, m)
 	return out

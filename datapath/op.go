@@ -1,21 +1,22 @@
 package datapath
 
-// Op is one operation on the kernel. Every Op may be repeated: what is there already is
-// replaced, and what is gone already is no error, except where AddLink meets a stranger.
+// Op is one operation on the kernel. Operations are idempotent: an existing object is replaced, and
+// deleting a missing one succeeds. The exception is that AddLink fails if a link that heddle does
+// not own has the name.
 type Op interface {
-	For() Owner  // "" is the node as a whole
-	At() LinkKey // the link it works on; without a name, the namespace
+	For() Owner  // "" means the whole node
+	At() LinkKey // the affected link, or the namespace if Name is empty
 	String() string
 
-	object() string           // the kind of what it works on
-	found(have *State) string // how that is now, for people; "" where it is right
+	object() string           // the kind of the affected object
+	found(have *State) string // describes its observed state; "" if that is correct
 	apply(*State)
 }
 
-// Batches parts operations, which stay in their order: those on forwarding and neighbour entries
-// that follow each other are a run, of tens of thousands maybe, and every other operation is one
-// by itself. Of what Diff makes, each of a run is on another entry, and none needs another's
-// success.
+// Batches splits ops into batches, preserving their order. Consecutive operations on FDB and
+// neighbour entries, possibly tens of thousands, form one batch; every other operation is a batch
+// of its own. If ops come from Diff, the operations in a batch affect distinct entries and are
+// independent.
 func Batches(ops []Op) (runs [][]Op) {
 	for start, i := 0, 1; start < len(ops); i++ {
 		if i == len(ops) || !onEntry(ops[i-1]) || !onEntry(ops[i]) {
@@ -31,18 +32,18 @@ func onEntry(op Op) bool {
 	case SetNeighbor, DelNeighbor, SetFDB:
 		return true
 	case DelFDB:
-		return op.VTEP != Damaged // what is half there must be gone before it is set
+		return op.VTEP != Damaged // an incomplete entry must be deleted before it is set
 	}
 	return false
 }
 
-// Apply makes s what the kernel holds after op.
+// Apply updates s to the state of the kernel after op.
 func (s *State) Apply(op Op) {
-	s.settled = nil
+	s.applied = nil
 	op.apply(s)
 }
 
-// dropRows forgets what vanishes with a link.
+// dropRows removes the rows that the kernel deletes with a link.
 func (s *State) dropRows(l LinkKey) {
 	for k := range s.Addresses {
 		if k.NS == l.NS && k.Link == l.Name {

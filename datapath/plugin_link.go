@@ -2,14 +2,14 @@ package datapath
 
 import "net/netip"
 
-// PluginLink is a link that another program has made for a workload, as a network driver of
-// Docker's protocol does. heddle takes it into the workload's namespace, and gives it back; between
-// the two it is not among what the reconciler keeps.
+// PluginLink is a link that a third-party Docker network driver has created for a workload. heddle
+// moves it into the workload's namespace and later back to the host. The reconciler does not manage
+// it.
 type PluginLink struct {
-	Name     string // on the host, where it is made
+	Name     string // its name on the host, where it is created
 	NS       NS     // the workload's
-	As       string // its name there
-	MAC      MAC    // zero: as it was made
+	As       string // its name in NS
+	MAC      MAC    // zero keeps the existing MAC
 	Prefixes []netip.Prefix
-	Routes   []Route // over it: Prefix, Via and Metric
+	Routes   []Route // only Prefix, Via and Metric are used
 }

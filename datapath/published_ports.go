@@ -10,94 +10,95 @@ import (
 	"strconv"
 )
 
-// PublishedPorts leads what comes to ports of a place further: from the host's published ports to
-// the overlays' namespaces, and in such a namespace from there to backends. Key: NS.
+// PublishedPorts holds the port forwards (DNAT) of one namespace. The host forwards published ports
+// to the networks' namespaces, which forward them to backends. Key: NS.
 //
-// Its parts are separate, so that one may stay as it is while the other changes. Where both have a
-// port, the workloads' counts.
+// Workload and service ports are separate, so that either can change without rewriting the other.
+// If both have a port, Workloads takes precedence.
 type PublishedPorts struct {
 	NS    NS
 	Owner Owner
-	// From is the link that it comes by; "" is any, and what the place's own programs send.
+	// From is the input interface. "" matches any interface, and locally generated traffic.
 	From string
-	// Bridge is the link by which it goes on, where Sources count; "" where there are none.
+	// Bridge is the output interface on which Sources apply, or "" if there are none.
 	Bridge    string
-	Within    []netip.Prefix // all that it may lead to
+	Within    []netip.Prefix // covers every possible backend
 	Workloads PortForwards   // ports of workloads of this node
 	Services  PortForwards   // ports of services
 	Callers   Callers
 
-	// Partial says that Services may lack something: what stands of it stays.
+	// Partial means that Services may be incomplete, so the existing service rules are kept.
 	Partial bool
 }
 
-// At is the namespace.
+// At returns the key of its namespace.
 func (e PublishedPorts) At() LinkKey { return LinkKey{NS: e.NS} }
 
-// For is the owner.
+// For returns the owner.
 func (e PublishedPorts) For() Owner   { return e.Owner }
 func (PublishedPorts) object() string { return "entrance" }
 
-// PortForwards are ports and what is behind them.
+// PortForwards is a set of forwarded ports.
 type PortForwards struct {
 	Ports   []PortForward
 	Sources []Source
-	Kept    []Port // of the place's own programs, which new flows go to whatever Ports have
+	Kept    []Port // ports of local processes, which take precedence over Ports for new flows
 }
 
-// PortForward is a port, or a range. Each family is translated by itself; of one in which no
-// backend is used the port is not open.
+// PortForward forwards a port or port range. Each address family is translated separately, and the
+// port is closed in a family that has no active backend.
 type PortForward struct {
 	Proto string     // "tcp", "udp" or "sctp"
-	At    netip.Addr // zero: any address of the place's own; unspecified: any of that family
+	At    netip.Addr // zero: any local address; unspecified: any local address of that family
 	Port  uint16
-	// Count is that of a range: so many from Port on lead to as many from To's port on, which all
-	// have. 0 is one.
+	// Count is the length of the range; 0 means 1. The ports from Port map to as many from the
+	// backend's port, which must be the same for all backends.
 	Count uint16
 	To    []Backend
-	// Hides says that Sources count also for backends on nodes that could see the client.
+	// Hides applies Sources even to backends on nodes that could be given the client's source IP.
 	Hides    bool
-	ByClient bool      // the backend follows from the client's address, by AffinityList
-	Allow    AllowFrom // of the host's, which has one backend
+	ByClient bool      // choose the backend by client address; see AffinityList
+	Allow    AllowFrom // only for a forward on the host, which has one backend
 }
 
-// AllowFrom is who may call a port of the host, besides its own programs.
+// AllowFrom is the source allowlist of a host port. Local processes are always allowed.
 type AllowFrom struct {
-	Service string         // its ID, by which calls are counted
-	From    []netip.Prefix // none is everybody
+	Service string         // the service ID, under which traffic is counted
+	From    []netip.Prefix // empty allows every source
 }
 
-// AllowCounts is what was counted by the AllowFrom of a service.
+// AllowCounts holds the counters of a service's source allowlist.
 type AllowCounts struct {
 	Allowed uint64 // connections and UDP flows
 	Denied  uint64 // packets
 }
 
-// last is the last port of a range.
+// last returns the last port of the range.
 func (p PortForward) last() uint16 { return p.Port + max(1, p.Count) - 1 }
 
-// Backend is where a port forward leads, chosen by chance for each flow.
+// Backend is a destination of a port forward, chosen at random for each flow.
 type Backend struct {
 	At     netip.AddrPort
-	Leaves bool // flows that stand go on, and no new ones come
-	Weight int  // its share, against those of the others; 0 is 1
+	Leaves bool // draining: keeps established flows, and gets no new ones
+	Weight int  // relative share of new flows; 0 means 1
 }
 
-// Source is as whom those are seen who come to an address that answers others elsewhere.
+// Source is an SNAT rule: connections to the backend Of get the source address As, because the
+// backend would otherwise route its replies elsewhere.
 type Source struct {
 	Of netip.Addr
 	As netip.Addr
 }
 
-// PublishedPortsState is which port forwards stand, by digest. "" is none.
+// PublishedPortsState holds the digests of the installed port forwards. "" means none.
 type PublishedPortsState struct{ Workloads, Services, Callers string }
 
-// publishedPorts is what a State has of them.
+// publishedPorts is the object kind for State.PublishedPorts.
 var publishedPorts = object{
 	name:  "entrance",
-	clone: func(to, from *State) { to.PublishedPorts = copied(from.PublishedPorts) },
-	drift: func(believed, seen *State) uint64 {
-		return differing(believed.PublishedPorts, seen.PublishedPorts,
+	clone: func(to, from *State) { to.PublishedPorts = cloneMap(from.PublishedPorts) },
+	drift: func(cached, observed *State) uint64 {
+		return differing(cached.PublishedPorts, observed.PublishedPorts,
 			func(a, b PublishedPortsState) bool { return a == b })
 	},
 	lines: func(s *State) (out []string) {
@@ -112,10 +113,10 @@ var publishedPorts = object{
 	},
 }
 
-// Altered stands as the digest of port forwards that are not as heddle wrote them.
+// Altered replaces the digest of port forwards that another process has modified.
 const Altered = "altered"
 
-// Digest names all that the rules depend on. "" is that of no port forwards.
+// digest returns a hash of everything that the rules for p depend on, or "" if p is empty.
 func (e PublishedPorts) digest(p PortForwards) string {
 	if len(p.Ports) == 0 && len(p.Sources) == 0 {
 		return ""
@@ -125,7 +126,7 @@ func (e PublishedPorts) digest(p PortForwards) string {
 	var b []byte
 	for _, row := range p.Ports {
 		fmt.Fprintln(h, row.Proto, row.At, row.Port, len(row.To))
-		for _, to := range row.To { // thousands at each change, for which fmt is too slow
+		for _, to := range row.To { // there may be thousands, for which fmt is too slow
 			b, _ = to.At.AppendBinary(b[:0])
 			b = strconv.AppendBool(binary.AppendVarint(b, int64(to.Weight)), to.Leaves)
 			h.Write(b)
@@ -147,13 +148,12 @@ func (e PublishedPorts) digest(p PortForwards) string {
 	return fmt.Sprintf("%x", h.Sum(nil)[:8])
 }
 
-// State is what stands when the published ports do.
+// State returns the state that is observed once e is installed.
 func (e PublishedPorts) State() PublishedPortsState {
 	return PublishedPortsState{e.digest(e.Workloads), e.digest(e.Services), e.Callers.digest()}
 }
 
-// Leads is where a flow to a port is led, or may have been before: by new flows of the family, or
-// by those that stand.
+// BackendsFor returns the active and draining backends of the given destination.
 func (e PublishedPorts) Leads(proto string, to netip.AddrPort) (backends []Backend) {
 	for _, p := range []PortForwards{e.Workloads, e.Services} {
 		for _, row := range p.Ports {
@@ -170,31 +170,31 @@ func (e PublishedPorts) Leads(proto string, to netip.AddrPort) (backends []Backe
 	return backends
 }
 
-// OnlyAdds says whether the ports differ from earlier ones by nothing that could end a flow: by
-// further ports or backends, but for those of UDP, or by how new flows are shared out.
+// OnlyAdds reports whether e differs from was, but only in ways that cannot terminate a flow:
+// additional ports or backends other than for UDP, or a different distribution of new flows.
 func (e PublishedPorts) OnlyAdds(was PublishedPorts) bool {
 	return !was.Partial && !e.Partial && e.State() != was.State() &&
 		e.Workloads.onlyAdds(was.Workloads) && e.Services.onlyAdds(was.Services)
 }
 
 func (p PortForwards) onlyAdds(was PortForwards) bool {
-	type way struct {
+	type mapping struct {
 		front Front
 		count uint16
 		to    netip.AddrPort
 	}
-	ways := func(of PortForwards) (all map[way]bool) { // true: new flows of UDP take it
-		all = map[way]bool{}
+	mappings := func(of PortForwards) (all map[mapping]bool) { // true if new UDP flows use the mapping
+		all = map[mapping]bool{}
 		for _, f := range of.Ports {
 			for _, b := range f.To {
-				w := way{Front{f.At, f.Proto, f.Port}, f.Count, b.At}
+				w := mapping{Front{f.At, f.Proto, f.Port}, f.Count, b.At}
 				all[w] = f.Proto == "udp" && !b.Leaves
 			}
 		}
 		return all
 	}
-	old := ways(was)
-	for w, udp := range ways(p) {
+	old := mappings(was)
+	for w, udp := range mappings(p) {
 		if udp && !old[w] {
 			return false
 		}
@@ -203,14 +203,14 @@ func (p PortForwards) onlyAdds(was PortForwards) bool {
 	return len(old) == 0 && slices.Equal(p.Kept, was.Kept)
 }
 
-// Keeps says whether new flows to a port go to a program of the place's own.
+// Keeps reports whether new flows to the destination go to a local process.
 func (e PublishedPorts) Keeps(proto string, to netip.AddrPort) bool {
 	return slices.ContainsFunc(e.Services.Kept, func(p Port) bool {
 		return p.Proto == proto && p.Port == to.Port() && PortForward{At: p.At}.matches(to.Addr())
 	})
 }
 
-// matches says whether packets to an address of the place's own take the port forward.
+// matches reports whether the port forward applies to the local address a.
 func (p PortForward) matches(a netip.Addr) bool {
 	return !p.At.IsValid() || p.At == a || p.At.IsUnspecified() && p.At.Is4() == a.Is4()
 }
@@ -220,7 +220,8 @@ func (e PublishedPorts) String() string {
 		len(e.Services.Ports))
 }
 
-// addPublishedPorts writes what does not stand, when all that it leads to does.
+// addPublishedPorts writes the port forwards that differ. It runs after their destinations have
+// been set up.
 func (d *differ) addPublishedPorts() {
 	for _, e := range d.want.PublishedPorts {
 		have, want := d.have.PublishedPorts[e.NS], e.State()
@@ -242,26 +243,26 @@ func (d *differ) delPublishedPorts() {
 	for _, e := range d.want.PublishedPorts {
 		want = append(want, e.NS)
 	}
-	for _, ns := range unwanted(have, want, func(ns NS) NS { return ns }, compareNS) {
-		if !d.ending[ns] {
+	for _, ns := range stale(have, want, func(ns NS) NS { return ns }, compareNS) {
+		if !d.removedNS[ns] {
 			d.do(DelPublishedPorts{PublishedPorts{NS: ns}})
 		}
 	}
 }
 
-// Port is a port that this host must be reached at.
+// Port is a port on which this host must be reachable.
 type Port struct {
 	Proto string // "tcp", "udp" or "sctp"
 	Port  uint16
 
-	// Where packets for it come in, as far as that is known: of what other addresses and links get
-	// nobody speaks then.
+	// At and Link are the address and interface on which its packets arrive, if known. They
+	// restrict the port to that address and interface.
 	At   netip.Addr
 	Link string
 }
 
-// SetPublishedPorts writes the port forwards of workloads, of services or of both, and ends flows
-// that lead where none of them do. The rules for callers are written where they differ.
+// SetPublishedPorts writes the port forwards of workloads, services or both, and terminates flows
+// to backends that are no longer listed. It also writes the rules for ingress nodes if they differ.
 type SetPublishedPorts struct {
 	PublishedPorts
 	Workload, Service bool
@@ -286,10 +287,10 @@ func (o SetPublishedPorts) apply(s *State) {
 
 func (o SetPublishedPorts) found(s *State) string {
 	_, there := s.PublishedPorts[o.NS]
-	return foundRow(there, false, "rules of published ports differ")
+	return describeRow(there, false, "rules of published ports differ")
 }
 
-// DelPublishedPorts removes all port forwards of a place.
+// DelPublishedPorts removes all port forwards of a namespace.
 type DelPublishedPorts struct{ PublishedPorts }
 
 func (o DelPublishedPorts) String() string { return fmt.Sprintf("delete entrance of %s", o.NS) }

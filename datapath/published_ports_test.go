@@ -6,9 +6,8 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// What is not wholly known of services' ports stays as it is; workloads' ports are changed all the
-// same.
-func TestPartialEntrance(t *testing.T) {
+// With Partial set, existing service ports are kept, but workload ports are still updated.
+func TestPartialPublishedPorts(t *testing.T) {
 	port := func(n uint16) datapath.PortForwards {
 		return datapath.PortForwards{Ports: []datapath.PortForward{{Proto: "tcp", Port: n}}}
 	}
@@ -28,13 +27,13 @@ func TestPartialEntrance(t *testing.T) {
 	if ops := datapath.Diff(have, &datapath.Config{
 		PublishedPorts: []datapath.PublishedPorts{now},
 	}); len(ops) != 1 || !ops[0].(datapath.SetPublishedPorts).Service {
-		t.Errorf("what others altered is written all the same: %v", ops)
+		t.Errorf("altered service ports must be rewritten despite Partial: %v", ops)
 	}
 	now.Partial, have.PublishedPorts[datapath.NS{}] = false, was.State()
 	if ops := datapath.Diff(have, &datapath.Config{
 		PublishedPorts: []datapath.PublishedPorts{now},
 	}); len(ops) != 1 || !ops[0].(datapath.SetPublishedPorts).Service ||
 		!ops[0].(datapath.SetPublishedPorts).Workload {
-		t.Errorf("when all is known: %v", ops)
+		t.Errorf("without Partial: %v", ops)
 	}
 }

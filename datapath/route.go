@@ -6,20 +6,22 @@ import (
 	"net/netip"
 )
 
-// Nowhere is the link of a route that refuses.
+// UnreachableLink is the Link of an unreachable route.
 const Nowhere = "lo"
 
-// Route is a unicast route. Key: (NS, Link, Prefix, Metric, Mark). Setting one
-// replaces another link's of that prefix and metric. One for a loopback address is a local route,
-// by which the kernel takes what was translated to that address from what comes by the link: the
-// loopback's own route counts there alone.
+// Route is a unicast route. Key: (NS, Link, Prefix, Metric, Mark). Setting one replaces a route
+// with the same prefix and metric on another link.
+//
+// A route to a loopback address is installed as a local route. It lets the kernel accept packets
+// that arrive on the link and are translated to that address, because the loopback's own route
+// applies only to the loopback.
 type Route struct {
 	NS     NS
-	Link   string // or Nowhere: what is meant can't be reached, whatever shorter prefixes have
+	Link   string // UnreachableLink rejects the prefix, even if a shorter one has a route
 	Prefix netip.Prefix
-	Via    netip.Addr // the next hop, which may be IPv6 for IPv4 too; zero: it is on the link
-	Metric int        // lower is better; no other route of that prefix has it
-	Mark   uint16     // of the packets that take it, by a Rule; 0: it is in the main table
+	Via    netip.Addr // next hop, which may be IPv6 for an IPv4 prefix; zero means on-link
+	Metric int        // lower is preferred; unique among the prefix's routes
+	Mark   uint16     // the packet mark that selects it through a Rule; 0 means the main table
 	Owner  Owner
 
 	// Pinned puts the route in the local table, which the kernel consults before any routing rule
@@ -45,13 +47,13 @@ func (r Route) text() string {
 	return fmt.Sprintf("%s/%s %s%s metric %d", r.NS, r.Link, r.Prefix, via, r.Metric)
 }
 
-// Key is the route's key.
+// Key returns the route's key.
 func (r Route) Key() RouteKey { return RouteKey{r.NS, r.Link, r.Prefix, r.Metric, r.Mark} }
 
-// At is the link that it is on.
+// At returns the key of its link.
 func (r Route) At() LinkKey { return LinkKey{r.NS, r.Link} }
 
-// For is the owner.
+// For returns the owner.
 func (r Route) For() Owner        { return r.Owner }
 func (Route) object() string      { return "route" }
 func (r Route) line() string      { return "route " + r.text() }
@@ -82,7 +84,7 @@ func (o SetRoute) apply(s *State) {
 
 func (o SetRoute) found(s *State) string {
 	r, there := s.Routes[o.Key()]
-	return foundRow(there, r.same(o.Route), r.text())
+	return describeRow(there, r.same(o.Route), r.text())
 }
 
 // DelRoute removes a route.
@@ -93,8 +95,8 @@ func (o DelRoute) String() string { return "delete route " + o.text() }
 func (o DelRoute) apply(s *State)    { delete(s.Routes, o.Key()) }
 func (DelRoute) found(*State) string { return notWanted }
 
-// addRoutes adds routes: the kernel takes them for a link that is up, and drops those of one
-// that was set down.
+// addRoutes runs after links are brought up, because the kernel accepts routes only on a link that
+// is up, and drops them when it goes down.
 func (d *differ) addRoutes() {
 	down := map[LinkKey]bool{}
 	for _, l := range d.have.Links {
@@ -112,28 +114,28 @@ func (d *differ) addRoutes() {
 	}
 }
 
-// delRoutes removes routes, but for those that went with something else or were replaced.
+// delRoutes removes stale routes, except those that were flushed or replaced.
 func (d *differ) delRoutes() {
-	old := unwanted(d.have.Routes, d.want.Routes, Route.Key, compareRoutes)
+	old := stale(d.have.Routes, d.want.Routes, Route.Key, compareRoutes)
 	if len(old) == 0 {
 		return
 	}
-	type place struct {
+	type slot struct {
 		ns     NS
 		prefix netip.Prefix
 		metric int
 		mark   uint16
 	}
-	taken := map[place]bool{}
+	taken := map[slot]bool{}
 	for _, r := range d.want.Routes {
-		taken[place{r.NS, r.Prefix, r.Metric, r.Mark}] = true
+		taken[slot{r.NS, r.Prefix, r.Metric, r.Mark}] = true
 	}
 	for _, r := range old {
 		flushed := r.Prefix.Addr().Is4() && d.flushed[r.At()]
-		// connections to a backend that is not heard of yet depend on their route
-		unheard := d.partial[r.NS] && r.Mark == 0 && d.have.Links[r.At()].Kind == VXLAN
-		if d.stays(r.At()) && !flushed && !unheard &&
-			!taken[place{r.NS, r.Prefix, r.Metric, r.Mark}] {
+		// Connections to a backend whose record has not arrived yet still need their route.
+		pending := d.partial[r.NS] && r.Mark == 0 && d.have.Links[r.At()].Kind == VXLAN
+		if d.survives(r.At()) && !flushed && !pending &&
+			!taken[slot{r.NS, r.Prefix, r.Metric, r.Mark}] {
 			d.do(DelRoute{r})
 		}
 	}
@@ -145,7 +147,7 @@ func compareRoutes(a, b RouteKey) int {
 		cmp.Compare(a.Metric, b.Metric), cmp.Compare(a.Mark, b.Mark))
 }
 
-// RouteNews is of a route that is heddle's.
+// RouteEvent reports a change to one of heddle's routes.
 type RouteNews struct {
 	Route
 	Gone bool
@@ -153,7 +155,7 @@ type RouteNews struct {
 
 func (n RouteNews) Key() any { return n.Route.Key() }
 
-func (n RouteNews) fits(b *knownState) bool {
+func (n RouteNews) matches(b *indexedState) bool {
 	have, there := b.Routes[n.Route.Key()]
 	if n.Gone {
 		return !there
@@ -161,8 +163,8 @@ func (n RouteNews) fits(b *knownState) bool {
 	return there && have.Via == n.Via
 }
 
-// dropRoutes forgets what the kernel flushes when a link goes, or, IPv4 alone, when its last
-// IPv4 address goes.
+// dropRoutes removes the routes that the kernel flushes when a link is deleted or, with only4, when
+// its last IPv4 address is removed.
 func (s *State) dropRoutes(l LinkKey, only4 bool) {
 	for k := range s.Routes {
 		if k.NS == l.NS && k.Link == l.Name && (!only4 || k.Prefix.Addr().Is4()) {

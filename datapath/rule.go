@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// Rule is a routing rule: packets of one family that have a mark take the routes of that mark.
-// The one for no mark spares all other packets the rest. Key: (NS, IPv6, Mark).
+// Rule is a policy routing rule that sends packets with a mark to the routes of that mark. The rule
+// for mark 0 lets unmarked packets skip the remaining rules. Key: (NS, IPv6, Mark).
 type Rule struct {
 	RuleKey
 	Owner Owner
@@ -27,13 +27,13 @@ func (k RuleKey) text() string {
 	return fmt.Sprintf("%s IPv4 mark %d", k.NS, k.Mark)
 }
 
-// Key is the rule's key.
+// Key returns the rule's key.
 func (r Rule) Key() RuleKey { return r.RuleKey }
 
-// At is the namespace.
+// At returns the key of its namespace.
 func (r Rule) At() LinkKey { return LinkKey{NS: r.NS} }
 
-// For is the owner.
+// For returns the owner.
 func (r Rule) For() Owner   { return r.Owner }
 func (Rule) object() string { return "rule" }
 func (r Rule) line() string { return "rule " + r.text() }
@@ -47,7 +47,7 @@ func (o SetRule) apply(s *State) { s.Rules[o.Key()] = o.Rule }
 
 func (o SetRule) found(s *State) string {
 	_, there := s.Rules[o.Key()]
-	return foundRow(there, true, "")
+	return describeRow(there, true, "")
 }
 
 // DelRule removes a routing rule.
@@ -66,8 +66,8 @@ func (d *differ) addRules() {
 }
 
 func (d *differ) delRules() {
-	for _, r := range unwanted(d.have.Rules, d.want.Rules, Rule.Key, compareRules) {
-		if !d.ending[r.NS] {
+	for _, r := range stale(d.have.Rules, d.want.Rules, Rule.Key, compareRules) {
+		if !d.removedNS[r.NS] {
 			d.do(DelRule{r})
 		}
 	}
@@ -77,7 +77,7 @@ func compareRules(a, b RuleKey) int {
 	return cmp.Or(cmp.Compare(a.Mark, b.Mark), strings.Compare(a.text(), b.text()))
 }
 
-// RuleNews is of a routing rule that is heddle's.
+// RuleEvent reports a change to one of heddle's routing rules.
 type RuleNews struct {
 	RuleKey
 	Gone bool
@@ -85,7 +85,7 @@ type RuleNews struct {
 
 func (n RuleNews) Key() any { return n.RuleKey }
 
-func (n RuleNews) fits(b *knownState) bool {
+func (n RuleNews) matches(b *indexedState) bool {
 	_, there := b.Rules[n.RuleKey]
 	return there != n.Gone
 }

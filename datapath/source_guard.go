@@ -7,33 +7,33 @@ import (
 	"strings"
 )
 
-// SourceGuard keeps a port's workload to its own name: what it sends otherwise is dropped where it
-// enters the port, and counted by kind. Allowed are IPv4, ARP and IPv6, untagged, from the MAC;
-// with the IPs, and the link-local address that belongs to the MAC (RFC 4291, appendix A), as
-// sender in all of them; but no router advertisements, redirects, and answers of DHCP.
-// Key: (NS, Link).
+// SourceGuard is the anti-spoofing filter on a workload's port. It accepts untagged IPv4, ARP and
+// IPv6 frames from MAC whose sender is one of IPs or the MAC's link-local address (RFC 4291,
+// appendix A), except router advertisements, redirects and DHCP server replies. Everything else is
+// dropped as it enters the port, and counted by kind. Key: (NS, Link).
 type SourceGuard struct {
 	NS   NS
-	Link string // the bridge's side of the port, or with Out the workload's own link
-	// Out says that what leaves by the link is judged: it has no other side that is heddle's.
-	// Before Linux 5.16 that guards nothing.
+	Link string // the bridge port or, with Out, the workload's own link
+	// Out filters on egress, for a link that has no peer under heddle's control. It has no effect
+	// before Linux 5.16.
 	Out bool
-	MAC MAC // zero, with Out: the link's own
+	MAC MAC // with Out, zero means the link's own MAC
 	IPs []netip.Addr
-	// Host says that the workload is the host itself, whose programs may send VXLAN only by way of
+	// Host means that the workload is the host itself, whose processes may send VXLAN only through
 	// this port.
 	Host bool
-	// VM says that the workload is a virtual machine. What it asks DHCP servers and routers was
-	// answered at its tap, and goes no further; its ARP and neighbour discovery are bounded.
+	// VM means that the workload is a virtual machine. Its DHCP requests and router solicitations
+	// are answered at its tap and go no further, and its ARP and neighbour discovery are
+	// rate-limited.
 	VM    bool
 	Owner Owner
 
-	// Sources are those for whom the workload routes: their IPv4 and IPv6 passes from its MAC, too,
-	// unless they lie in Except.
+	// Sources lists the prefixes that the workload routes for. Packets from them are also accepted
+	// from its MAC, unless their source is in Except.
 	Sources, Except []netip.Prefix
 }
 
-// Forgery is the kind of what a source guard drops.
+// Forgery is the reason why a source guard dropped a frame.
 type Forgery string
 
 const (
@@ -44,19 +44,19 @@ const (
 	// advertisements
 	ForgedND    Forgery = "nd"
 	ForgedRA    Forgery = "ra"    // router advertisements and redirects
-	ForgedDHCP  Forgery = "dhcp"  // what DHCP and DHCPv6 servers send to clients
-	ForgedVLAN  Forgery = "vlan"  // frames with a tag of IEEE 802.1Q or 802.1ad
+	ForgedDHCP  Forgery = "dhcp"  // DHCP and DHCPv6 server replies
+	ForgedVLAN  Forgery = "vlan"  // IEEE 802.1Q or 802.1ad tagged frames
 	ForgedOther Forgery = "other" // neither IPv4 nor ARP nor IPv6
-	Flooded     Forgery = "flood" // too much ARP or neighbour discovery of a virtual machine
+	Flooded     Forgery = "flood" // a virtual machine's ARP or neighbour discovery over the rate limit
 )
 
-// Key is the port's key.
+// Key returns the port's key.
 func (l SourceGuard) Key() LinkKey { return LinkKey{l.NS, l.Link} }
 
-// At is the port.
+// At returns the key of its port.
 func (l SourceGuard) At() LinkKey { return l.Key() }
 
-// For is the owner.
+// For returns the owner.
 func (l SourceGuard) For() Owner   { return l.Owner }
 func (SourceGuard) object() string { return "lock" }
 func (l SourceGuard) line() string { return "lock " + l.String() }
@@ -64,17 +64,17 @@ func (l SourceGuard) same(o SourceGuard) bool {
 	return l.MAC == o.MAC && l.Host == o.Host && l.Out == o.Out && l.VM == o.VM &&
 		slices.Equal(l.IPs, o.IPs) &&
 		slices.Equal(l.Sources, o.Sources) && slices.Equal(l.Except, o.Except) ||
-		l.Allows() == o.Allows() // in another order, perhaps: that takes longer to see
+		l.Allows() == o.Allows() // slower, but ignores the order of addresses
 }
 
-// LinkLocal is the link-local address that belongs to the MAC.
+// LinkLocal returns the IPv6 link-local address derived from the MAC.
 func (m MAC) LinkLocal() netip.Addr {
 	return netip.AddrFrom16([16]byte{
 		0xfe, 0x80, 8: m[0] ^ 2, m[1], m[2], 0xff, 0xfe, m[3], m[4], m[5],
 	})
 }
 
-// Allows names what the guard allows, whatever the order of its addresses.
+// Allows describes what the guard accepts. The result does not depend on the order of IPs.
 func (l SourceGuard) Allows() string {
 	ips := slices.SortedFunc(slices.Values(l.IPs), netip.Addr.Compare)
 	out := strings.TrimSpace(l.MAC.String() + " " + strings.Trim(fmt.Sprint(ips), "[]"))
@@ -95,7 +95,7 @@ func (l SourceGuard) Allows() string {
 
 func (l SourceGuard) String() string { return fmt.Sprintf("%s/%s %s", l.NS, l.Link, l.Allows()) }
 
-// addSourceGuards guards ports before they are set up, and those that are not guarded as wanted.
+// addSourceGuards installs missing or outdated guards. It runs before ports are brought up.
 func (d *differ) addSourceGuards() {
 	for _, l := range d.want.SourceGuards {
 		if have, ok := d.have.SourceGuards[l.Key()]; !ok || !have.same(l) || d.isNewLink(l.Key()) {
@@ -104,17 +104,17 @@ func (d *differ) addSourceGuards() {
 	}
 }
 
-// delSourceGuards takes guards away after their ports.
+// delSourceGuards removes stale guards. It runs after their ports are deleted.
 func (d *differ) delSourceGuards() {
-	for _, l := range unwanted(d.have.SourceGuards, d.want.SourceGuards, SourceGuard.Key,
+	for _, l := range stale(d.have.SourceGuards, d.want.SourceGuards, SourceGuard.Key,
 		compareLinks) {
-		if !d.ending[l.NS] {
+		if !d.removedNS[l.NS] {
 			d.do(DelSourceGuard{l})
 		}
 	}
 }
 
-// SetSourceGuard guards a port, or guards it otherwise, in one transaction.
+// SetSourceGuard installs or replaces a port's guard in one transaction.
 type SetSourceGuard struct{ SourceGuard }
 
 func (o SetSourceGuard) String() string { return "set lock " + o.SourceGuard.String() }
@@ -123,10 +123,10 @@ func (o SetSourceGuard) apply(s *State) { s.SourceGuards[o.Key()] = o.SourceGuar
 
 func (o SetSourceGuard) found(s *State) string {
 	l, there := s.SourceGuards[o.Key()]
-	return foundRow(there, l.same(o.SourceGuard), l.String())
+	return describeRow(there, l.same(o.SourceGuard), l.String())
 }
 
-// DelSourceGuard takes a port's guard away.
+// DelSourceGuard removes a port's guard.
 type DelSourceGuard struct{ SourceGuard }
 
 func (o DelSourceGuard) String() string { return "delete lock " + o.SourceGuard.String() }

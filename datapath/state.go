@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// State is what the kernel holds of heddle's objects, by key. A row that is there but not
-// as heddle would write it (settings of a namespace changed, an entry in the bridge without
-// its half in the VXLAN device) differs from every wanted row, so that it is set again.
+// State is the observed state of heddle's kernel objects, by key. An object that exists but is not
+// as heddle would write it, such as a namespace with changed sysctls or half of an FDB entry, is
+// stored so that it differs from every desired row and is set again.
 type State struct {
 	Namespaces     map[string]Namespace
 	Links          map[LinkKey]LinkState
@@ -20,29 +20,29 @@ type State struct {
 	Rules          map[RuleKey]Rule
 	WGPeers        map[WGPeerKey]WGPeerState
 	Filters        map[NS]FilterState
-	Egress         Egress // zero also where a part of it is missing
+	Egress         Egress // also zero if only partly installed
 	PublishedPorts map[NS]PublishedPortsState
-	Parents        map[LinkKey]Parent // of wanted links, but those that heddle alone can have made
+	Parents        map[LinkKey]Parent // parents of desired links, except those that only heddle creates
 
-	// Behind is the last MAC that was behind an address, whether its entry is there or gone:
-	// somebody may remember it. The kernel does not tell; see KeepUnreadable.
+	// Behind holds the last MAC of each address, even if its entry is gone, because workloads may
+	// have cached it. It cannot be read from the kernel; see KeepUnreadable.
 	Behind map[NeighborKey]MAC
-	// Served are the namespaces that an earlier life of this process looked after: what stood
-	// behind their addresses then is not known. See MarkFirstRead.
+	// Served holds the namespaces inherited from a previous run of the daemon, for which Behind is
+	// incomplete. See MarkFirstRead.
 	Served map[NS]bool
-	// Asked is the Endpoint that was last written for a peer. The kernel tells only where it has
-	// heard the peer since; see KeepUnreadable.
+	// Asked holds the Endpoint that was last written for each peer. The kernel reports only the
+	// endpoint that the peer has since roamed to; see KeepUnreadable.
 	Asked map[WGPeerKey]netip.AddrPort
 
-	settled *Config // see NoteApplied; nil where nothing is known
+	applied *Config // see NoteApplied; nil if unknown
 }
 
-// NewState is the state of a kernel that holds nothing of heddle's.
+// NewState returns an empty State.
 func NewState() *State {
 	return new(State).Clone()
 }
 
-// KeepUnreadable takes over from an older state what the kernel does not tell.
+// KeepUnreadable copies from old the information that cannot be read from the kernel.
 func (s *State) KeepUnreadable(old *State) {
 	for _, n := range s.Namespaces {
 		if old.Served[n.NS()] {
@@ -55,7 +55,7 @@ func (s *State) KeepUnreadable(old *State) {
 		}
 	}
 	for k, l := range old.Links {
-		if _, here := s.Links[k]; !l.Handed.IsEmpty() && !here { // it was taken
+		if _, here := s.Links[k]; !l.Handed.IsEmpty() && !here { // the runtime has moved it
 			s.Links[k] = l
 		}
 	}
@@ -66,18 +66,18 @@ func (s *State) KeepUnreadable(old *State) {
 	}
 }
 
-// MarkFirstRead notes that nothing is known of what was before this state, the first that is read.
+// MarkFirstRead marks s as the first state read since startup, whose history is unknown.
 func (s *State) MarkFirstRead() {
 	for _, n := range s.Namespaces {
 		s.Served[n.NS()] = true
 	}
 }
 
-// Clone is a copy that shares nothing.
+// Clone returns a deep copy of s.
 func (s *State) Clone() *State {
 	c := &State{
-		Parents: copied(s.Parents), Behind: copied(s.Behind), Served: copied(s.Served),
-		Asked: copied(s.Asked),
+		Parents: cloneMap(s.Parents), Behind: cloneMap(s.Behind), Served: cloneMap(s.Served),
+		Asked: cloneMap(s.Asked),
 	}
 	for _, o := range objects {
 		o.clone(c, s)
@@ -85,7 +85,8 @@ func (s *State) Clone() *State {
 	return c
 }
 
-// String prints the state as sorted lines, without owners of what carries no mark.
+// String formats the state as sorted lines. It omits the owner of objects that carry no ownership
+// mark.
 func (s *State) String() string {
 	var out []string
 	for _, o := range objects {
@@ -95,7 +96,7 @@ func (s *State) String() string {
 	return strings.Join(out, "\n") + "\n"
 }
 
-// String is the namespace's name, or its path, or "host".
+// String returns the namespace's name, its path, or "host".
 func (n NS) String() string {
 	if n.Path == "" {
 		return "host"

@@ -1,6 +1,6 @@
 package datapath
 
-// LinkTraffic is what a link has carried, as its namespace sees it.
+// LinkTraffic holds a link's counters, as seen from its own namespace.
 type LinkTraffic struct {
 	ReceivedBytes, ReceivedPackets uint64
 	SentBytes, SentPackets         uint64

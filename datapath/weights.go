@@ -6,8 +6,9 @@ import (
 	"net/netip"
 )
 
-// Weighted is a list to draw from by chance: each backend stands in it as often as its weight says,
-// and at least once. It has some 256 entries at most, or 16 for each backend.
+// Weighted returns a list for random selection, in which each backend appears in proportion to its
+// weight and at least once. The list is limited to about 256 entries, or 16 per backend if that is
+// more.
 func Weighted(backends []Backend) (list []netip.AddrPort) {
 	unit, sum := 0, 0
 	for _, b := range backends {
@@ -28,12 +29,13 @@ func Weighted(backends []Backend) (list []netip.AddrPort) {
 
 func (b Backend) weight() int { return max(1, b.Weight) }
 
-// affinitySlots is into how many groups clients fall by the hash of their address. The share of one
-// of n backends is off by about the root of n / affinitySlots: 6 % for 4, 10 % for 10.
+// affinitySlots is the number of buckets that client addresses are hashed into. With n backends,
+// each one's share deviates by about sqrt(n / affinitySlots): 6% for 4, 10% for 10.
 const affinitySlots = 1024
 
-// AffinityList is a list to look into by the hash of a client's address. When a backend comes or
-// goes, no entry changes but its own. Nodes of all builds must make the same of the same backends.
+// AffinityList returns a lookup table indexed by the hash of a client's address. Adding or removing
+// a backend changes only that backend's entries. All versions of heddle must compute the same table
+// from the same backends.
 func AffinityList(backends []Backend) []netip.AddrPort {
 	list := make([]netip.AddrPort, affinitySlots)
 	for i := range list {
@@ -42,13 +44,14 @@ func AffinityList(backends []Backend) []netip.AddrPort {
 	return list
 }
 
-// BackendOf is the one of some backends that a workload keeps to, by its address.
+// BackendOf returns the backend that a client address has affinity to.
 func BackendOf(client netip.Addr, backends []Backend) netip.AddrPort {
 	return rendezvous(backends, hashAddr(client))
 }
 
-// rendezvous is the backend with the highest score for a key (Schindelhauer and Schomaker, Weighted
-// Distributed Hash Tables, 2005). Ports do not count, so that all of a service agree.
+// rendezvous returns the backend with the highest score for key (Schindelhauer and Schomaker,
+// Weighted Distributed Hash Tables, 2005). It ignores ports, so that all ports of a service choose
+// the same backend.
 func rendezvous(backends []Backend, key uint64) (best netip.AddrPort) {
 	highest := 0.0
 	for _, b := range backends {

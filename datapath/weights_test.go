@@ -55,8 +55,8 @@ func TestOnlyTheClientsOfABackendMove(t *testing.T) {
 	}
 }
 
-// Nodes of two builds must agree.
-func TestTheAffinityListStaysAsItIs(t *testing.T) {
+// Nodes that run different versions must compute the same table.
+func TestAffinityListIsStable(t *testing.T) {
 	if got := fmt.Sprint(entriesOf(AffinityList(weighing(1, 1, 2)), 3)); got != "[263 238 523]" {
 		t.Errorf("the backends have %s slots", got)
 	}

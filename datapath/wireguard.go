@@ -8,14 +8,14 @@ import (
 	"slices"
 )
 
-// WireGuardAttr are the attributes of a WireGuard device. Its UDP socket is in the host's
-// namespace, wherever the device is.
+// WireGuardAttr holds the attributes of a WireGuard device. Its UDP socket is always in the host
+// namespace.
 type WireGuardAttr struct {
 	Key  PrivateKey
 	Port uint16 // UDP
 }
 
-// PrivateKey is a Curve25519 private key. It never prints itself.
+// PrivateKey is a Curve25519 private key. It is redacted when formatted.
 type PrivateKey [32]byte
 
 func (PrivateKey) String() string { return "(private key)" }
@@ -34,12 +34,12 @@ type WGPeer struct {
 	Key   PublicKey
 	Owner Owner
 
-	// Endpoint is where the peer is looked for. Once WireGuard has heard the peer elsewhere, that
-	// stands until another Endpoint is wanted, or the peer is silent.
+	// Endpoint is the peer's configured address. If the peer roams, its new address is kept until
+	// Endpoint changes or the session expires.
 	Endpoint netip.AddrPort
 
-	Address   netip.Addr // the one inner address that is the peer's, both ways
-	Keepalive bool       // a session is kept up though nothing is sent
+	Address   netip.Addr // the peer's only allowed IP
+	Keepalive bool       // keep the session alive while idle
 }
 
 func (p WGPeer) text() string {
@@ -50,13 +50,13 @@ func (p WGPeer) text() string {
 	return s
 }
 
-// ID is the peer's key among all devices' peers.
+// ID returns the key that identifies the peer across all devices.
 func (p WGPeer) ID() WGPeerKey { return WGPeerKey{p.NS, p.Link, p.Key} }
 
-// At is the device.
+// At returns the key of the peer's device.
 func (p WGPeer) At() LinkKey { return LinkKey{p.NS, p.Link} }
 
-// For is the owner.
+// For returns the owner.
 func (p WGPeer) For() Owner   { return p.Owner }
 func (WGPeer) object() string { return "wireguard" }
 
@@ -67,10 +67,10 @@ type WGPeerKey struct {
 	Key  PublicKey
 }
 
-// WGPeerState is a peer as it is: Endpoint is where WireGuard sends to.
+// WGPeerState is an observed peer. Its Endpoint is the address that WireGuard currently sends to.
 type WGPeerState struct {
 	WGPeer
-	Live bool // a session stands
+	Live bool // a session is established
 }
 
 func (p WGPeerState) line() string {
@@ -81,7 +81,7 @@ func (p WGPeerState) same(o WGPeerState) bool {
 	return p.Address == o.Address && p.Keepalive == o.Keepalive
 }
 
-// SetWGPeer adds or changes a WireGuard peer. One without Endpoint stays where it is.
+// SetWGPeer adds or updates a WireGuard peer. A zero Endpoint keeps the current one.
 type SetWGPeer struct{ WGPeer }
 
 func (o SetWGPeer) String() string {
@@ -91,7 +91,8 @@ func (o SetWGPeer) String() string {
 	return fmt.Sprintf("set wireguard peer %s at %s", o.text(), o.Endpoint)
 }
 
-// apply gives the address to this peer alone: in a device it is one peer's.
+// apply takes the address from any other peer, because an allowed IP belongs to one peer per
+// device.
 func (o SetWGPeer) apply(s *State) {
 	for k, p := range s.WGPeers {
 		if k.NS == o.NS && k.Link == o.Link && p.Address == o.Address {
@@ -111,7 +112,7 @@ func (o SetWGPeer) apply(s *State) {
 
 func (o SetWGPeer) found(s *State) string {
 	_, there := s.WGPeers[o.ID()]
-	return foundRow(there, false, "another endpoint, address or keepalive")
+	return describeRow(there, false, "another endpoint, address or keepalive")
 }
 
 // DelWGPeer removes a WireGuard peer, with its session.
@@ -126,8 +127,8 @@ func (o DelWGPeer) apply(s *State) {
 
 func (DelWGPeer) found(*State) string { return notWanted }
 
-// addWGPeers adds and changes WireGuard peers. A peer is written where it is to be looked for when
-// that is news, or when nobody answers where it was last heard.
+// addWGPeers adds and updates WireGuard peers. A roamed endpoint is overwritten only if the desired
+// one has changed or the peer has no session.
 func (d *differ) addWGPeers() {
 	for _, p := range d.want.WGPeers {
 		have, ok := d.have.WGPeers[p.ID()]
@@ -150,8 +151,8 @@ func (d *differ) delWGPeers() {
 	for k, p := range d.have.WGPeers {
 		have[k] = p.WGPeer
 	}
-	for _, p := range unwanted(have, d.want.WGPeers, WGPeer.ID, compareWGPeers) {
-		if d.stays(p.At()) {
+	for _, p := range stale(have, d.want.WGPeers, WGPeer.ID, compareWGPeers) {
+		if d.survives(p.At()) {
 			d.do(DelWGPeer{p})
 		}
 	}
@@ -162,7 +163,8 @@ func compareWGPeers(a, b WGPeerKey) int {
 		slices.Compare(a.Key[:], b.Key[:]))
 }
 
-// WGNews is of a WireGuard device and its peers, but for their endpoints and owners.
+// WGEvent reports the configuration of a WireGuard device and its peers, without their endpoints
+// and owners.
 type WGNews struct {
 	Link      LinkKey
 	WireGuard WireGuardAttr
@@ -171,10 +173,10 @@ type WGNews struct {
 
 func (n WGNews) Key() any { return struct{ wireguard LinkKey }{n.Link} }
 
-func (n WGNews) fits(b *knownState) bool {
+func (n WGNews) matches(b *indexedState) bool {
 	have, there := b.Links[n.Link]
 	if !there || have.Kind != WireGuard {
-		return true // another news tells of that
+		return true // a LinkEvent covers this case
 	}
 	peers := 0
 	for k := range b.WGPeers {

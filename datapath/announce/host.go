@@ -1,5 +1,6 @@
-// Package announce puts floating addresses on the network that hosts share. The kernel takes their
-// packets but never says that it has them: a Responder does, and so only while the daemon runs.
+// Package announce serves floating IPs on the hosts' own network. The kernel accepts their packets
+// but never answers ARP or neighbour discovery for them. A Responder does that, so an address is
+// only advertised while the daemon runs.
 package announce
 
 import (
@@ -20,13 +21,13 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Host is the namespace of this process, with its tables.
+// Host manages floating IPs in the namespace of this process.
 type Host struct{ *nft.Tables }
 
 func open() (*rtnl.Conn, error) { return rtnl.Open(netns.Places{}.Path(datapath.NS{}), 0) }
 
-// Locate finds the link on which the host can answer for an address: that of a name, or with "" the
-// one in whose subnet it is. An error says why the host can't.
+// Locate returns the interface on which the host can serve a: the named one or, if name is "", the
+// one whose subnet contains a. An error explains why the host cannot serve it.
 func (Host) Locate(a netip.Addr, name string) (s datapath.Segment, err error) {
 	c, err := open()
 	if err != nil {
@@ -42,7 +43,7 @@ func (Host) Locate(a netip.Addr, name string) (s datapath.Segment, err error) {
 	case err != nil:
 		return s, err
 	case l.Ours() || l.MAC == datapath.MAC{}:
-		return s, fmt.Errorf("%s is no Ethernet link to other hosts", l.Name)
+		return s, fmt.Errorf("%s is not an Ethernet interface to other hosts", l.Name)
 	case l.State() != "up":
 		return s, fmt.Errorf("%s: %s", l.Name, l.State())
 	case a.Is4() && p.Bits() < 31 && p.Contains(a) &&
@@ -52,7 +53,8 @@ func (Host) Locate(a netip.Addr, name string) (s datapath.Segment, err error) {
 	return datapath.Segment{Link: l.Name, Index: l.Index, MAC: l.MAC, Own: own.Prefix.Addr()}, nil
 }
 
-// ownAddress is the host's in the subnet of a floating one; on a named link, failing that, any.
+// ownAddress returns the host's address in the subnet of the floating IP a. If an interface is
+// named, it falls back to any address of the same family on it.
 func ownAddress(c *rtnl.Conn, a netip.Addr, name string) (own rtnl.Addr, err error) {
 	all, err := c.Addresses()
 	if err != nil {
@@ -62,12 +64,12 @@ func ownAddress(c *rtnl.Conn, a netip.Addr, name string) (own rtnl.Addr, err err
 	if slices.ContainsFunc(all, func(o rtnl.Addr) bool {
 		return same(o) && o.Flags&unix.IFA_F_DEPRECATED == 0
 	}) {
-		return own, errors.New("the host has it as an address of its own")
+		return own, errors.New("it is already one of the host's own addresses")
 	}
 	var named rtnl.Link
 	if name != "" {
 		if named, err = c.LinkByName(name); err != nil {
-			return own, fmt.Errorf("there is no link %s", name)
+			return own, fmt.Errorf("interface %s not found", name)
 		}
 	}
 	all = slices.DeleteFunc(all, func(o rtnl.Addr) bool {
@@ -76,18 +78,19 @@ func ownAddress(c *rtnl.Conn, a netip.Addr, name string) (own rtnl.Addr, err err
 	at := slices.IndexFunc(all, func(o rtnl.Addr) bool { return o.Prefix.Contains(a) })
 	switch {
 	case at < 0 && name == "":
-		return own, errors.New("it is in the subnet of no link; --interface names one")
+		return own, errors.New("it is not in the subnet of any interface; choose one with --interface")
 	case len(all) == 0:
 		return own, fmt.Errorf("%s has no address of that family", name)
 	}
 	return all[max(at, 0)], nil
 }
 
-// life is how long the kernel keeps an address without a daemon, at most; it is renewed at half.
-const life = time.Minute
+// lifetime is how long the kernel keeps an address without the daemon. It is renewed halfway
+// through.
+const lifetime = time.Minute
 
-// Accept has the host take packets for these floating addresses and no others. It writes what
-// differs, and must be repeated every few seconds.
+// Accept makes the host accept packets for exactly these floating IPs. It writes only what differs,
+// and must be called every few seconds.
 func (h Host) Accept(all []datapath.Floating) error {
 	c, err := open()
 	if err != nil {
@@ -107,17 +110,17 @@ func (h Host) Accept(all []datapath.Floating) error {
 		return err
 	}
 	for _, f := range all {
-		if left[f.Address] < life/2 {
-			err = errors.Join(err, c.SetFloating(f.Address, life))
+		if left[f.Address] < lifetime/2 {
+			err = errors.Join(err, c.SetFloating(f.Address, lifetime))
 		}
 	}
 	return err
 }
 
-// Clear takes away all that the host has of floating addresses.
+// Clear removes all floating IP state from the host.
 func (h Host) Clear() error { return errors.Join(h.Accept(nil), h.PassOn(nil)) }
 
-// Accepted are the floating addresses for which the host takes packets.
+// Accepted returns the floating IPs for which the host accepts packets.
 func (Host) Accepted() ([]netip.Addr, error) {
 	c, err := open()
 	if err != nil {
@@ -128,7 +131,7 @@ func (Host) Accepted() ([]netip.Addr, error) {
 	return slices.Collect(maps.Keys(left)), err
 }
 
-// HasFlows says whether the host tracks a connection, or a flow of UDP, to an address.
+// HasFlows reports whether conntrack has a connection or UDP flow to a.
 func (Host) HasFlows(a netip.Addr) (has bool, err error) {
 	c, err := netlink.Dial(unix.NETLINK_NETFILTER)
 	if err != nil {
@@ -137,7 +140,7 @@ func (Host) HasFlows(a netip.Addr) (has bool, err error) {
 	defer c.Close()
 	err = conntrack.End(c, datapath.NS{}, func(f conntrack.Flow) bool {
 		has = has || f.Front.Addr == a
-		return false // it only looks
+		return false // delete nothing
 	})
 	return has, err
 }

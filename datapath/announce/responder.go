@@ -19,19 +19,20 @@ type responder struct {
 	address netip.Addr
 	mac     datapath.MAC
 	frames  *os.File
-	group   *os.File // keeps the link in the group at which an IPv6 address is asked for
+	group   *os.File // holds the membership of the solicited-node multicast group
 	rival   atomic.Pointer[datapath.MAC]
 	reading sync.WaitGroup
 }
 
-// Respond answers those who ask for an address on a segment, each time that may says so.
+// Respond starts answering ARP or neighbour solicitations for a on a segment. A request is answered
+// only if may returns true.
 func (Host) Respond(
 	a netip.Addr, on datapath.Segment, may func() bool,
 ) (datapath.Responder, error) {
 	r := &responder{address: a, mac: on.MAC}
 	if err := r.open(on.Index); err != nil {
 		r.Close()
-		return nil, fmt.Errorf("listen on %s: %w", on.Link, err)
+		return nil, fmt.Errorf("failed to listen on %s: %w", on.Link, err)
 	}
 	r.reading.Go(func() { r.read(may) })
 	return r, nil
@@ -57,7 +58,8 @@ func (r *responder) open(link int32) error {
 	}))
 }
 
-// join enters the address's solicited-node group (RFC 4291, section 2.7.1), and tells switches so.
+// join joins the address's solicited-node group (RFC 4291, section 2.7.1), so that switches forward
+// its solicitations.
 func (r *responder) join(link int32) error {
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -70,7 +72,7 @@ func (r *responder) join(link int32) error {
 	})
 }
 
-// read works until the socket is closed.
+// read handles frames until the socket is closed.
 func (r *responder) read(may func() bool) {
 	raw, closed := r.frames.SyscallConn()
 	for b := make([]byte, 128); closed == nil; {
@@ -81,7 +83,7 @@ func (r *responder) read(may func() bool) {
 			n, from, err = unix.Recvfrom(int(fd), b, 0)
 			return err != unix.EAGAIN
 		})
-		// Frames of other VLANs come as those for other hosts.
+		// Frames of other VLANs arrive as PACKET_OTHERHOST.
 		if at, ok := from.(*unix.SockaddrLinklayer); !ok || at.Pkttype == unix.PACKET_OTHERHOST {
 			continue
 		}
@@ -89,14 +91,14 @@ func (r *responder) read(may func() bool) {
 			r.rival.Store(&a.MAC)
 		}
 		if answer := arp.Answer(b[:n], r.address, r.mac); answer != nil && may() {
-			_ = r.send(answer) // who gets none asks again
+			_ = r.send(answer) // the client retries if the reply is lost
 		}
 	}
 }
 
 func (r *responder) send(frame []byte) error {
 	_, err := r.frames.Write(frame)
-	if errors.Is(err, unix.ENOBUFS) { // lost, as it may be on the wire
+	if errors.Is(err, unix.ENOBUFS) { // treat it as ordinary packet loss
 		return nil
 	}
 	return err

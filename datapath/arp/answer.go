@@ -9,7 +9,8 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// NeighborFilter picks solicitations and advertisements among whole frames of IPv6.
+// NeighborFilter is a classic BPF program that selects neighbour solicitations and advertisements
+// from IPv6 Ethernet frames.
 var NeighborFilter = []unix.SockFilter{
 	{Code: unix.BPF_LD | unix.BPF_B | unix.BPF_ABS, K: 20},
 	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.IPPROTO_ICMPV6, Jf: 4},
@@ -20,8 +21,8 @@ var NeighborFilter = []unix.SockFilter{
 	{Code: unix.BPF_RET},
 }
 
-// Answer is the frame by which the owner of an address answers one that asks for it; nil for any
-// other frame.
+// Reply returns the ARP reply or neighbour advertisement that answers frame, or nil if frame is not
+// a request for ip.
 func Answer(frame []byte, ip netip.Addr, mac datapath.MAC) []byte {
 	if len(frame) < headerSize {
 		return nil

@@ -7,7 +7,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-func TestOnlyQuestionsForTheAddressAreAnswered(t *testing.T) {
+func TestRepliesOnlyToRequestsForTheAddress(t *testing.T) {
 	owner, asker := datapath.MAC{2, 5: 1}, datapath.MAC{2, 5: 2}
 	for _, ip := range []netip.Addr{netip.MustParseAddr("192.0.2.50"), netip.MustParseAddr("2001:db8::50")} {
 		told, _ := Tell(ip, asker)
@@ -15,7 +15,7 @@ func TestOnlyQuestionsForTheAddressAreAnswered(t *testing.T) {
 		for _, from := range []netip.Addr{{}, ip.Prev()} {
 			answer := Answer(Ask(ip, from, asker), ip, owner)
 			if got, ok := Read(answer); !ok || got.IP != ip || got.MAC != owner {
-				t.Errorf("%s asks for %s and hears %+v", from, ip, got)
+				t.Errorf("request from %s for %s: got %+v", from, ip, got)
 			}
 			others = append(others, answer)
 		}
@@ -25,7 +25,7 @@ func TestOnlyQuestionsForTheAddressAreAnswered(t *testing.T) {
 		}
 		for _, frame := range others {
 			if Answer(frame, ip, owner) != nil {
-				t.Errorf("%x is answered", frame)
+				t.Errorf("unexpected reply to %x", frame)
 			}
 		}
 	}

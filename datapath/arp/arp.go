@@ -1,5 +1,4 @@
-// Package arp makes and reads the frames by which hosts on a segment ask and say who has an
-// address: ARP (RFC 826), and neighbour discovery for IPv6 (RFC 4861).
+// Package arp builds and parses ARP (RFC 826) and IPv6 neighbour discovery (RFC 4861) frames.
 package arp
 
 import (
@@ -17,15 +16,15 @@ var (
 )
 
 const (
-	headerSize = 14 // Ethernet's, and
-	ipv6Size   = 40 // IPv6's
+	headerSize = 14 // Ethernet header
+	ipv6Size   = 40 // IPv6 header
 
-	solicitation, advertisement = 135, 136 // neighbour messages of ICMPv6
+	solicitation, advertisement = 135, 136 // ICMPv6 types
 )
 
-// Tell is a frame that says who has an address, unasked, and to whom it goes: an ARP request by its
-// owner (RFC 5227), or a neighbour advertisement to all nodes that overrides what they have (RFC
-// 4861, section 4.4).
+// Announcement returns a frame that announces ip at mac, and its destination. The frame is a
+// gratuitous ARP request (RFC 5227) or an unsolicited neighbour advertisement with the override
+// flag (RFC 4861, section 4.4).
 func Tell(ip netip.Addr, mac datapath.MAC) (frame []byte, to datapath.MAC) {
 	if ip.Is4() {
 		return request(mac, ip, ip), broadcast
@@ -37,8 +36,8 @@ func Tell(ip netip.Addr, mac datapath.MAC) (frame []byte, to datapath.MAC) {
 	return message(allNodes, mac, from, all, body), allNodes
 }
 
-// Ask is a frame that asks who has an address, in the name of another. With an invalid one it is
-// from somebody that has none (RFC 5227, section 2.1.1; RFC 4862, section 5.4.2).
+// Request returns an ARP request or neighbour solicitation for ip. If from is invalid, the frame is
+// a duplicate address probe (RFC 5227, section 2.1.1; RFC 4862, section 5.4.2).
 func Ask(ip, from netip.Addr, mac datapath.MAC) []byte {
 	if ip.Is4() {
 		if !from.IsValid() {
@@ -59,7 +58,7 @@ func Ask(ip, from netip.Addr, mac datapath.MAC) []byte {
 		body)
 }
 
-// request is ARP's.
+// request builds an ARP request.
 func request(mac datapath.MAC, from, target netip.Addr) []byte {
 	b := ethernet(broadcast, mac, unix.ETH_P_ARP)
 	b = append(b, 0, 1, 8, 0, 6, 4, 0, 1) // Ethernet, IPv4, request
@@ -71,7 +70,7 @@ func ethernet(to, from datapath.MAC, proto uint16) []byte {
 	return binary.BigEndian.AppendUint16(append(to[:len(to):len(to)], from[:]...), proto)
 }
 
-// message is one of neighbour discovery.
+// message builds a neighbour discovery frame.
 func message(toMAC, fromMAC datapath.MAC, from, to [16]byte, body []byte) []byte {
 	size := byte(len(body))
 	binary.BigEndian.PutUint16(body[2:], TransportChecksum(netip.AddrFrom16(from),
@@ -81,7 +80,8 @@ func message(toMAC, fromMAC datapath.MAC, from, to [16]byte, body []byte) []byte
 	return append(append(append(b, from[:]...), to[:]...), body...)
 }
 
-// Filter picks all ARP, and neighbour advertisements, as a classic BPF program for whole frames.
+// Filter is a classic BPF program that selects ARP and neighbour advertisements from Ethernet
+// frames.
 var Filter = []unix.SockFilter{
 	{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: 12},
 	{Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.ETH_P_ARP, Jt: 5},
@@ -94,13 +94,13 @@ var Filter = []unix.SockFilter{
 	{Code: unix.BPF_RET},
 }
 
-// Read is what a frame says of an address.
+// Read returns the address that a frame's sender claims, if any.
 func Read(b []byte) (a datapath.Announced, ok bool) {
 	if len(b) < headerSize {
 		return a, false
 	}
 	switch binary.BigEndian.Uint16(b[12:]) {
-	case unix.ETH_P_ARP: // who asks for its own address takes it over (RFC 5227, section 3)
+	case unix.ETH_P_ARP: // a request for the sender's own address is gratuitous (RFC 5227, section 3)
 		if b = b[headerSize:]; len(b) < 28 {
 			return a, false
 		}
@@ -118,7 +118,7 @@ func Read(b []byte) (a datapath.Announced, ok bool) {
 	return a, a.IP.IsValid()
 }
 
-// Checksum is the Internet checksum (RFC 1071) of an even number of bytes.
+// Checksum returns the Internet checksum (RFC 1071) of b, whose length must be even.
 func Checksum(b []byte) uint16 {
 	var sum uint32
 	for i := 0; i < len(b); i += 2 {
@@ -130,8 +130,8 @@ func Checksum(b []byte) uint16 {
 	return ^uint16(sum)
 }
 
-// TransportChecksum is that of TCP, UDP and ICMPv6, with the pseudo-header, of an even number of
-// bytes.
+// TransportChecksum returns the TCP, UDP or ICMPv6 checksum of b and its pseudo-header. The length
+// of b must be even.
 func TransportChecksum(from, to netip.Addr, proto byte, b []byte) uint16 {
 	pseudo := append(from.AsSlice(), to.AsSlice()...)
 	pseudo = binary.BigEndian.AppendUint32(pseudo, uint32(len(b)))

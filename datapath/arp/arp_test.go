@@ -7,7 +7,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// What is told is read again; who asks without an address says nothing of one.
+// An announcement round-trips, and a probe does not claim its target address.
 func TestFrames(t *testing.T) {
 	mac := datapath.MAC{2, 0, 0, 0, 0, 1}
 	for _, ip := range []netip.Addr{
@@ -18,12 +18,12 @@ func TestFrames(t *testing.T) {
 			t.Errorf("%s is read as %+v, %v", ip, a, ok)
 		}
 		if a, _ := Read(Ask(ip, netip.Addr{}, mac)); a.IP == ip {
-			t.Errorf("a question for %s is taken for an answer", ip)
+			t.Errorf("a probe for %s was parsed as a claim", ip)
 		}
 	}
 }
 
-// FuzzRead: whatever a frame holds, reading it stays inside.
+// FuzzRead checks that Read does not panic on any input.
 func FuzzRead(f *testing.F) {
 	for _, ip := range []string{"10.0.0.1", "fd00::1"} {
 		frame, _ := Tell(netip.MustParseAddr(ip), datapath.MAC{2})

@@ -9,28 +9,28 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// Env is a kernel under test, with what others do to it.
+// Env is a kernel under test, with methods that simulate other software.
 type Env interface {
 	Read(ctx context.Context, want *datapath.Config) (*datapath.State, error)
 	Apply(ctx context.Context, op datapath.Op) error
 	ApplyEntries(ctx context.Context, ops []datapath.Op) []error
 	CloseForeign()
-	Workload(t *testing.T, name string) datapath.NS // makes a namespace that is not heddle's
+	Workload(t *testing.T, name string) datapath.NS // creates a namespace that heddle does not own
 	EndWorkload(t *testing.T, ns datapath.NS)
-	Foreign(t *testing.T, l datapath.LinkKey) // makes a link that is not heddle's
-	// makes a link of the host that is up and has a carrier, and is not heddle's
+	Foreign(t *testing.T, l datapath.LinkKey) // creates a link that heddle does not own
+	// Wire creates a host interface that is up and has a carrier, and that heddle does not own.
 	Wire(t *testing.T, name string)
 }
 
 type step struct {
 	name  string
 	want  datapath.Config
-	undo  []datapath.Op    // done by others before
-	fault []datapath.Fault // expected; nothing else may fail
-	ops   int              // how many operations are expected; 0 is any number, -1 none
+	undo  []datapath.Op    // external changes, applied first
+	fault []datapath.Fault // the only failures allowed
+	ops   int              // expected number of operations; 0 means any, -1 none
 }
 
-// sample is one network with two local and two remote endpoints.
+// sample returns a network with two local and two remote endpoints.
 func sample(a, b datapath.NS) Overlay {
 	return Overlay{
 		ID: "n1", VNI: MinVNI + 1, Local: netip.MustParseAddr("192.0.2.1"),
@@ -44,23 +44,23 @@ func sample(a, b datapath.NS) Overlay {
 	}
 }
 
-// Run puts a kernel through the cases. Each begins with a kernel of its own. Those of links that
-// not every kernel has are among them where it makes such links.
+// Run runs the conformance tests, each with a new Env. Tests of optional link kinds run only if
+// makes returns true for the kind.
 func Run(t *testing.T, newEnv func(t *testing.T) Env, makes func(datapath.Kind) bool) {
 	cases := map[string]func(t *testing.T, e Env) []step{
-		"comes and goes":  comesAndGoes,
-		"small changes":   smallChanges,
-		"moved underlay":  movedUnderlay,
-		"replacements":    replacements,
-		"drift":           drift,
-		"strangers":       strangers,
-		"own namespaces":  ownNamespaces,
-		"two of one name": twoNetworks,
-		"uplinks":         uplinks,
-		"entrances":       publishedPorts,
-		"sealed":          sealed,
-		"children":        children,
-		"segments":        segments,
+		"create and remove": createAndRemove,
+		"small changes":     smallChanges,
+		"moved underlay":    movedUnderlay,
+		"replacements":      replacements,
+		"drift":             drift,
+		"foreign objects":   foreignObjects,
+		"own namespaces":    ownNamespaces,
+		"two networks":      twoNetworks,
+		"uplinks":           uplinks,
+		"published ports":   publishedPorts,
+		"encrypted":         encrypted,
+		"children":          children,
+		"segments":          segments,
 	}
 	if makes(datapath.VLAN) {
 		cases["trunks"] = trunks
@@ -128,7 +128,7 @@ func (s step) run(t *testing.T, e Env) {
 	}
 }
 
-// check reads again: all must be as wanted, and nothing left to do.
+// check verifies that the kernel is in the desired state and that Diff is empty.
 func (s step) check(t *testing.T, e Env) {
 	t.Helper()
 	have, err := e.Read(t.Context(), &s.want)
@@ -143,7 +143,7 @@ func (s step) check(t *testing.T, e Env) {
 	}
 }
 
-// StateOf is the state of a kernel that holds exactly what is wanted.
+// StateOf returns the state of a kernel to which c has been applied.
 func StateOf(c datapath.Config) *datapath.State {
 	s := datapath.NewState()
 	for _, op := range datapath.Diff(s, &c) {
@@ -152,7 +152,7 @@ func StateOf(c datapath.Config) *datapath.State {
 	return s
 }
 
-// movedUnderlay: the host's own address changes; everything stays where it is.
+// movedUnderlay checks that a change of the host's address recreates nothing.
 func movedUnderlay(t *testing.T, e Env) []step {
 	o := sample(e.Workload(t, "a"), e.Workload(t, "b"))
 	before := o.Config()
@@ -163,7 +163,7 @@ func movedUnderlay(t *testing.T, e Env) []step {
 	}
 }
 
-func comesAndGoes(t *testing.T, e Env) []step {
+func createAndRemove(t *testing.T, e Env) []step {
 	c := sample(e.Workload(t, "a"), e.Workload(t, "b")).Config()
 	return []step{
 		{name: "empty", ops: -1},
@@ -218,14 +218,14 @@ func replacements(t *testing.T, e Env) []step {
 		other.Addresses[i].Prefix = netip.MustParsePrefix(p)
 	}
 	gateless := full.Config()
-	gateless.Addresses = gateless.Addresses[1:] // IPv6 alone
+	gateless.Addresses = gateless.Addresses[1:] // IPv6 only
 	vni := full
 	vni.VNI++
 	swapped := full
 	swapped.Endpoints = slices.Clone(full.Endpoints)
 	swapped.Endpoints[0].NS, swapped.Endpoints[1].NS = b, a
 	renamed := full
-	renamed.ID = "n2" // wants the same VNI and the same far ends
+	renamed.ID = "n2" // needs the same VNI and veth peer names
 	return []step{
 		{name: "first", want: c},
 		{name: "an endpoint moves to another node", want: moved, ops: 1},
@@ -284,12 +284,12 @@ func drift(t *testing.T, e Env) []step {
 	undo("endpoint's link", datapath.DelLink{Link: port})
 	undo("bridge", datapath.DelLink{Link: bridge})
 	undo("VXLAN device", datapath.DelLink{Link: vx})
-	undo("lock", datapath.DelSourceGuard{SourceGuard: c.SourceGuards[0]})
-	undo("another lock", datapath.SetSourceGuard{SourceGuard: loose})
-	undo("a lock too many", datapath.SetSourceGuard{SourceGuard: more})
+	undo("source guard", datapath.DelSourceGuard{SourceGuard: c.SourceGuards[0]})
+	undo("altered source guard", datapath.SetSourceGuard{SourceGuard: loose})
+	undo("extra source guard", datapath.SetSourceGuard{SourceGuard: more})
 	undo("port flags", datapath.SetLink{Link: flood})
 	undo("mark", datapath.SetLink{Link: unmarked})
-	undo("allow-set",
+	undo("allowlist",
 		datapath.DelAllow{Filter: datapath.Filter{Allowed: c.Filters[0].Allowed[:1]}})
 	undo("filter", datapath.DelFilter{})
 	undo("more allowed",
@@ -300,7 +300,7 @@ func drift(t *testing.T, e Env) []step {
 	return steps
 }
 
-func strangers(t *testing.T, e Env) []step {
+func foreignObjects(t *testing.T, e Env) []step {
 	a, b := e.Workload(t, "a"), e.Workload(t, "b")
 	o := sample(a, b)
 	e.Foreign(t, datapath.LinkKey{NS: a, Name: "eth0"})
@@ -399,7 +399,7 @@ func uplinks(t *testing.T, e Env) []step {
 		{"the uplink", datapath.DelLink{Link: up}},
 		{"the host's part", datapath.DelEgress{}},
 		{"the namespace's part", datapath.SetNamespace{Namespace: closed}},
-		{"where names are asked for", datapath.SetNamespace{Namespace: other53}},
+		{"the DNS addresses", datapath.SetNamespace{Namespace: other53}},
 	} {
 		steps = append(steps, step{name: undo.name, undo: []datapath.Op{undo.op}, want: open})
 	}
@@ -408,7 +408,7 @@ func uplinks(t *testing.T, e Env) []step {
 	})
 }
 
-func sealed(t *testing.T, e Env) []step {
+func encrypted(t *testing.T, e Env) []step {
 	a, b := e.Workload(t, "a"), e.Workload(t, "b")
 	o := sample(a, b)
 	o.Local, o.Members = netip.MustParseAddr("fd07::1"),
@@ -435,8 +435,8 @@ func sealed(t *testing.T, e Env) []step {
 		{name: "and back", want: c, ops: 3},
 		{name: "a member less", want: fewer.Sealed()},
 		{name: "and back", want: c},
-		{name: "not sealed", want: plain.Config()},
-		{name: "sealed again", want: c},
+		{name: "unencrypted", want: plain.Config()},
+		{name: "encrypted again", want: c},
 	}
 	for _, undo := range []struct {
 		name string
@@ -448,7 +448,7 @@ func sealed(t *testing.T, e Env) []step {
 		{"a device", datapath.DelLink{Link: c.Links[len(c.Links)-1]}},
 		{"the device with the routes", datapath.DelLink{Link: c.Links[len(c.Links)-2]}},
 		{"the private key", datapath.SetLink{Link: rekeyed.Links[len(rekeyed.Links)-1]}},
-		{"the allow-set", datapath.DelFilter{Filter: datapath.Filter{NS: Tunnels.NS()}}},
+		{"the allowlist", datapath.DelFilter{Filter: datapath.Filter{NS: Tunnels.NS()}}},
 		{"the tunnels' namespace", datapath.DelNamespace{Namespace: Tunnels}},
 	} {
 		steps = append(steps, step{name: undo.name, undo: []datapath.Op{undo.op}, want: c})

@@ -9,10 +9,11 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// wire is the host's link that children stand on.
+// wire is the parent interface on the host.
 var wire = datapath.LinkKey{Name: "wire"}
 
-// OnWire wants macvlan interfaces of workloads on the host's link wire, in a mode.
+// OnWire returns a Config with a macvlan interface of the given mode for each endpoint, on the host
+// interface "wire".
 func OnWire(mode string, all ...Endpoint) (c datapath.Config) {
 	for _, e := range all {
 		child(&c, e, wire, mode)
@@ -20,9 +21,9 @@ func OnWire(mode string, all ...Endpoint) (c datapath.Config) {
 	return c
 }
 
-// child wants the Nth workload's interface on a parent.
+// child adds an endpoint's macvlan interface to c.
 func child(c *datapath.Config, e Endpoint, parent datapath.LinkKey, mode string) {
-	owner, ns := e.Owner(), e.where()
+	owner, ns := e.Owner(), e.namespace()
 	if e.Make != "" {
 		c.Namespaces = append(c.Namespaces, datapath.Namespace{Name: e.Make, Owner: owner})
 	}
@@ -100,7 +101,7 @@ func children(t *testing.T, e Env) []step {
 	return append(steps, step{name: "nothing", want: datapath.Config{}})
 }
 
-// segments: the parent is a link of heddle's own, in a namespace of its own.
+// segments tests a parent interface that heddle creates in its own namespace.
 func segments(t *testing.T, e Env) []step {
 	own := datapath.Namespace{Name: "heddle-n1", Owner: "n1"}
 	segment := datapath.Link{
@@ -133,7 +134,7 @@ func segments(t *testing.T, e Env) []step {
 	}
 }
 
-// trunks: the parent is a VLAN of the wire, which comes and goes with what stands on it.
+// trunks tests a VLAN parent interface that is created and removed with its children.
 func trunks(t *testing.T, e Env) []step {
 	e.Wire(t, wire.Name)
 	tagged := func(tag uint16, all ...Endpoint) (c datapath.Config) {

@@ -1,5 +1,5 @@
-// Package datapathtest is an in-memory kernel with the rules of the real one, and the list
-// of cases that both must pass.
+// Package datapathtest provides an in-memory kernel that enforces the real one's rules, and the
+// conformance tests that both must pass.
 package datapathtest
 
 import (
@@ -12,21 +12,21 @@ import (
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
-// Kernel holds state in memory. Its methods may be called from any goroutine.
+// Kernel is an in-memory kernel. It is safe for concurrent use.
 type Kernel struct {
 	mu        sync.Mutex
 	state     *datapath.State
-	workloads map[string]uint64         // namespaces that others made: path and inode
-	foreign   map[datapath.LinkKey]bool // links that others made
+	workloads map[string]uint64         // inodes of external namespaces, by path
+	foreign   map[datapath.LinkKey]bool // links that heddle does not own
 	log       []datapath.Op
 	fail      func(datapath.Op) error
 	reads     int
-	news      []datapath.News
+	events    []datapath.News
 	lost      bool
 	notified  wake.Signal
 }
 
-// NewKernel is a kernel that holds nothing.
+// NewKernel returns an empty kernel.
 func NewKernel() *Kernel {
 	return &Kernel{
 		state: datapath.NewState(), workloads: map[string]uint64{},
@@ -34,33 +34,33 @@ func NewKernel() *Kernel {
 	}
 }
 
-// Tell notifies of changes; without news it says that some were lost.
-func (k *Kernel) Tell(news ...datapath.News) {
+// Notify queues events. Without arguments, it simulates lost events.
+func (k *Kernel) Tell(events ...datapath.News) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.news, k.lost = append(k.news, news...), k.lost || len(news) == 0
+	k.events, k.lost = append(k.events, events...), k.lost || len(events) == 0
 	k.notified.Send()
 }
 
-// Notified signals after Tell.
+// Notified signals after each call of Notify.
 func (k *Kernel) Notified() <-chan struct{} { return k.notified }
 
-// TakeNotifications is what was told.
-func (k *Kernel) TakeNotifications() (news []datapath.News, lost bool) {
+// TakeNotifications returns and clears the queued events.
+func (k *Kernel) TakeNotifications() (events []datapath.News, lost bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	news, lost, k.news, k.lost = k.news, k.lost, nil, false
-	return news, lost
+	events, lost, k.events, k.lost = k.events, k.lost, nil, false
+	return events, lost
 }
 
-// String is the state as sorted lines.
+// String formats the state as sorted lines.
 func (k *Kernel) String() string {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.state.String()
 }
 
-// Ops are the operations that succeeded since the last call.
+// Ops returns the operations that succeeded since the last call.
 func (k *Kernel) Ops() []datapath.Op {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -69,7 +69,7 @@ func (k *Kernel) Ops() []datapath.Op {
 	return ops
 }
 
-// Reads is how often the kernel was read.
+// Reads returns the number of calls of Read.
 func (k *Kernel) Reads() int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -83,21 +83,21 @@ func (k *Kernel) FailWith(fn func(datapath.Op) error) {
 	k.fail = fn
 }
 
-// Edit changes the state behind everybody's back.
+// Edit changes the state without sending events.
 func (k *Kernel) Edit(fn func(*datapath.State)) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	fn(k.state)
 }
 
-// AddWorkload makes a namespace as somebody else would.
+// AddWorkload creates a namespace that heddle does not own.
 func (k *Kernel) AddWorkload(ns datapath.NS) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.workloads[ns.Path] = ns.Inode
 }
 
-// DelWorkload ends a namespace that somebody else made, with what is in it.
+// DelWorkload deletes such a namespace and everything in it.
 func (k *Kernel) DelWorkload(ns datapath.NS) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -109,14 +109,14 @@ func (k *Kernel) DelWorkload(ns datapath.NS) {
 	}
 }
 
-// AddForeign makes a link as somebody else would.
+// AddForeign creates a link that heddle does not own.
 func (k *Kernel) AddForeign(l datapath.LinkKey) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.foreign[l] = true
 }
 
-// Read is everything there is of heddle's.
+// Read returns a copy of the state.
 func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.State, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -133,7 +133,7 @@ func (k *Kernel) Read(ctx context.Context, want *datapath.Config) (*datapath.Sta
 // CloseForeign does nothing.
 func (k *Kernel) CloseForeign() {}
 
-// Apply does what Linux would.
+// Apply performs op, or fails if Linux would.
 func (k *Kernel) Apply(ctx context.Context, op datapath.Op) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -153,7 +153,7 @@ func (k *Kernel) Apply(ctx context.Context, op datapath.Op) error {
 	return nil
 }
 
-// ApplyEntries does what Linux would.
+// ApplyEntries calls Apply for each operation.
 func (k *Kernel) ApplyEntries(ctx context.Context, ops []datapath.Op) (errs []error) {
 	for _, op := range ops {
 		errs = append(errs, k.Apply(ctx, op))
@@ -173,25 +173,25 @@ func (k *Kernel) check(op datapath.Op) error {
 		return k.checkPort(op.Link)
 	case datapath.UpLink:
 		if op.Kind == datapath.VXLAN && k.state.Filters[op.VXLAN.Underlay].Port != op.VXLAN.Port {
-			return fmt.Errorf("%s: the allow-set is not loaded", op)
+			return fmt.Errorf("%s: the VTEP allowlist is not loaded", op)
 		}
-		return k.there(op)
+		return k.checkExists(op)
 	case datapath.SetAddress:
 		return k.checkAddress(op)
 	case datapath.SetNeighbor:
-		return k.there(op)
+		return k.checkExists(op)
 	case datapath.SetFDB:
-		if err := k.there(op); err != nil {
+		if err := k.checkExists(op); err != nil {
 			return err
 		}
 		if l := k.state.Links[op.At()]; l.Master == "" {
-			return fmt.Errorf("%s: no port of a bridge", op)
+			return fmt.Errorf("%s: not a bridge port", op)
 		}
 	}
 	return nil
 }
 
-// namespace says what is wrong with a namespace, if anything.
+// namespace returns an error if ns does not exist or was replaced.
 func (k *Kernel) namespace(ns datapath.NS) error {
 	if ns.Path == "" {
 		return nil
@@ -204,7 +204,7 @@ func (k *Kernel) namespace(ns datapath.NS) error {
 	inode, ok := k.workloads[ns.Path]
 	switch {
 	case !ok && ns.Inode == 0 && strings.HasPrefix(ns.Path, "/run/netns/"):
-		return fmt.Errorf("namespace %s, which heddle makes, is not there", ns.Path)
+		return fmt.Errorf("heddle's namespace %s has not been created", ns.Path)
 	case !ok:
 		return datapath.Errorf(datapath.NoNamespace, "namespace %s does not exist", ns.Path)
 	case ns.Inode != 0 && ns.Inode != inode:
@@ -213,8 +213,8 @@ func (k *Kernel) namespace(ns datapath.NS) error {
 	return nil
 }
 
-// there refuses work on a link, near or far end, that does not exist.
-func (k *Kernel) there(op datapath.Op) error {
+// checkExists rejects an operation on a link or veth peer that does not exist.
+func (k *Kernel) checkExists(op datapath.Op) error {
 	if err := k.namespace(op.At().NS); err != nil {
 		return err
 	}
@@ -264,7 +264,7 @@ func (k *Kernel) checkAdd(l datapath.Link) error {
 	return k.checkPort(l)
 }
 
-// checkParent refuses what has no parent, or shares one that is had alone.
+// checkParent rejects a link whose parent is missing, or would be shared in passthru mode.
 func (k *Kernel) checkParent(l datapath.Link) error {
 	at := l.Child.Parent
 	if _, own := k.state.Links[at]; !own && !k.foreign[at] {
@@ -273,7 +273,7 @@ func (k *Kernel) checkParent(l datapath.Link) error {
 	for _, o := range k.state.Links {
 		if o.Child.Parent == at && o.Kind == l.Kind &&
 			(o.Child.Mode == "passthru" || l.Child.Mode == "passthru") {
-			return datapath.Errorf(datapath.Taken, "%s/%s is had alone", at.NS, at.Name)
+			return datapath.Errorf(datapath.Taken, "%s/%s cannot be shared in passthru mode", at.NS, at.Name)
 		}
 	}
 	return nil
@@ -304,5 +304,5 @@ func (k *Kernel) checkAddress(op datapath.SetAddress) error {
 			return fmt.Errorf("%s: the address exists with another prefix length", op)
 		}
 	}
-	return k.there(op)
+	return k.checkExists(op)
 }

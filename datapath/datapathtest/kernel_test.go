@@ -6,7 +6,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// memory is the in-memory kernel as the cases see it.
+// memory adapts Kernel to Env.
 type memory struct {
 	*Kernel
 	inode uint64

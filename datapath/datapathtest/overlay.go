@@ -13,7 +13,7 @@ const (
 	Port   = 4789
 )
 
-// Overlay is a sample: one network as it looks on one host.
+// Overlay describes a sample network on one host.
 type Overlay struct {
 	ID        string
 	VNI       uint32
@@ -22,18 +22,18 @@ type Overlay struct {
 	Endpoints []Endpoint
 }
 
-// Endpoint is the Nth endpoint of a network: remote with a VTEP, else in the namespace NS.
+// Endpoint is the Nth endpoint of a network. It is remote if VTEP is set, and otherwise in NS.
 type Endpoint struct {
 	N    int
 	VTEP netip.Addr
 	NS   datapath.NS
-	Make string // name of the namespace, where heddle makes it; NS is then ignored
+	Make string // if set, heddle creates a namespace of this name, and NS is ignored
 }
 
-// NS is the network's namespace.
+// NS returns the network's namespace.
 func (o Overlay) NS() datapath.NS { return datapath.Namespace{Name: "heddle-" + o.ID}.NS() }
 
-// Config is everything that the network wants from this host's kernel.
+// Config returns the network's desired kernel state on this host.
 func (o Overlay) Config() datapath.Config {
 	owner, ns := datapath.Owner(o.ID), o.NS()
 	c := datapath.Config{
@@ -65,7 +65,7 @@ func (o Overlay) Config() datapath.Config {
 	return c
 }
 
-// IPv4 and IPv6 are the endpoint's addresses.
+// IPv4 returns the endpoint's IPv4 address.
 func (e Endpoint) IPv4() netip.Addr {
 	return netip.AddrFrom4([4]byte{10, 64, byte(e.N >> 8), byte(e.N)})
 }
@@ -74,16 +74,16 @@ func (e Endpoint) IPv6() netip.Addr {
 	return netip.AddrFrom16([16]byte{0: 0xfd, 3: 0x64, 14: byte(e.N >> 8), 15: byte(e.N)})
 }
 
-// MAC is the endpoint's.
+// MAC returns the endpoint's MAC address.
 func (e Endpoint) MAC() datapath.MAC {
 	return datapath.MAC{2, 0x64, 0, byte(e.N >> 16), byte(e.N >> 8), byte(e.N)}
 }
 
-// Owner is the endpoint's ID.
+// Owner returns the endpoint's ID.
 func (e Endpoint) Owner() datapath.Owner { return datapath.Owner(fmt.Sprintf("endpoint%d", e.N)) }
 
-// where is the namespace that the endpoint is in.
-func (e Endpoint) where() datapath.NS {
+// namespace returns the namespace that the endpoint is in.
+func (e Endpoint) namespace() datapath.NS {
 	if e.Make != "" {
 		return datapath.Namespace{Name: e.Make}.NS()
 	}
@@ -105,7 +105,7 @@ func (e Endpoint) add(c *datapath.Config, ns datapath.NS) {
 	if e.Make != "" {
 		c.Namespaces = append(c.Namespaces, datapath.Namespace{Name: e.Make, Owner: e.Owner()})
 	}
-	e.NS = e.where()
+	e.NS = e.namespace()
 	port := fmt.Sprintf("e%d", e.N)
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: port, Owner: e.Owner(), Kind: datapath.Veth,
@@ -126,7 +126,7 @@ func (e Endpoint) add(c *datapath.Config, ns datapath.NS) {
 	c.FDB = append(c.FDB, datapath.FDBEntry{NS: ns, Link: port, MAC: e.MAC(), Owner: e.Owner()})
 }
 
-// Open is Config with a way out: an uplink to the host, and default routes over it.
+// WithEgress is like Config, but adds an uplink to the host and default routes through it.
 func (o Overlay) Open() datapath.Config {
 	c, owner, ns := o.Config(), datapath.Owner(o.ID), o.NS()
 	c.Namespaces[0].Uplink = "up0"
@@ -148,19 +148,19 @@ func (o Overlay) Open() datapath.Config {
 	c.Routes = append(c.Routes, datapath.Route{
 		Link: "hd-" + o.ID, Prefix: netip.MustParsePrefix("::1/128"), Metric: 1000, Owner: owner,
 	})
-	for _, way := range []struct{ host, own, dst, gateway, subnet string }{
+	for _, family := range []struct{ host, own, dst, gateway, subnet string }{
 		{"169.254.128.0/31", "169.254.128.1/31", "0.0.0.0/0", "10.64.255.254", "10.64.0.0/16"},
 		{"fd68::/127", "fd68::1/127", "::/0", "fd00:64::ffff", "fd00:64::/64"},
 	} {
-		host, dst := netip.MustParsePrefix(way.host), netip.MustParsePrefix(way.dst)
+		host, dst := netip.MustParsePrefix(family.host), netip.MustParsePrefix(family.dst)
 		c.Addresses = append(c.Addresses,
 			datapath.Address{Link: "hd-" + o.ID, Prefix: host, Owner: owner},
 			datapath.Address{
-				NS: ns, Link: "up0", Prefix: netip.MustParsePrefix(way.own), Owner: owner,
+				NS: ns, Link: "up0", Prefix: netip.MustParsePrefix(family.own), Owner: owner,
 			})
 		c.Neighbors = append(c.Neighbors,
 			datapath.Neighbor{
-				Link: "hd-" + o.ID, IP: netip.MustParsePrefix(way.own).Addr(),
+				Link: "hd-" + o.ID, IP: netip.MustParsePrefix(family.own).Addr(),
 				MAC: datapath.MAC{2, 0x64, 0xff, 0, 0, 3}, Owner: owner,
 			},
 			datapath.Neighbor{
@@ -172,14 +172,14 @@ func (o Overlay) Open() datapath.Config {
 				NS: ns, Link: "up0", Prefix: dst, Via: host.Addr(), Metric: 1000, Owner: owner,
 			},
 			datapath.Route{
-				NS: ns, Link: datapath.Nowhere, Prefix: netip.MustParsePrefix(way.subnet),
+				NS: ns, Link: datapath.Nowhere, Prefix: netip.MustParsePrefix(family.subnet),
 				Metric: 1000, Owner: owner,
 			})
 		for _, e := range o.Endpoints {
 			if !e.VTEP.IsValid() {
 				c.Routes = append(c.Routes, datapath.Route{
-					NS: e.where(), Link: "eth0", Prefix: dst,
-					Via: netip.MustParseAddr(way.gateway), Metric: 1000, Owner: e.Owner(),
+					NS: e.namespace(), Link: "eth0", Prefix: dst,
+					Via: netip.MustParseAddr(family.gateway), Metric: 1000, Owner: e.Owner(),
 				})
 			}
 		}

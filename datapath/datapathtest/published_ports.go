@@ -7,8 +7,8 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// Publish is Open with ports of the host: each leads to those endpoints of the node's own that Ns
-// name, at the port Target.
+// Publish is like WithEgress, but also forwards each port to port Target of the local endpoints
+// listed in Ns.
 func (o Overlay) Publish(ports ...Published) datapath.Config {
 	c := o.Open()
 	inner := datapath.PublishedPorts{
@@ -51,17 +51,17 @@ func (o Overlay) Publish(ports ...Published) datapath.Config {
 	return c
 }
 
-// Published is a port of the host.
+// Published is a published host port.
 type Published struct {
 	Proto        string
 	At           netip.Addr
 	Port, Target uint16
 	Count        uint16 // of a range
 	Ns           []int
-	Hide         bool // the endpoints see their gateway
+	Hide         bool // translate the source to the gateway's address
 }
 
-// publishedPorts have a part each for workloads and services.
+// publishedPorts tests that workload and service ports are updated independently.
 func publishedPorts(t *testing.T, e Env) []step {
 	o := sample(e.Workload(t, "a"), e.Workload(t, "b"))
 	few := []Published{{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}}}

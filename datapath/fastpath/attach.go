@@ -12,21 +12,21 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// attacher gives links their programs, during one round. Without objects it takes them away.
+// attacher attaches programs to links during one pass. If objects is nil, it detaches them.
 type attacher struct {
 	places  netns.Places
 	host    *rtnl.Conn
 	objects *objects
-	repairs int // programs that others had removed
+	repairs int // programs that had been removed externally
 }
 
-// network attaches to the links of a network that are up; to its uplink only for the second stage.
-// The ports that had their programs before are looked at again if it is to verify them.
+// network attaches programs to a network's links that are up, including the uplink if secondStage
+// is set. Ports that already had their program are checked again only if verify is set.
 func (t *attacher) network(n *network, before attached, secondStage, verify bool) *attached {
 	a := &attached{of: n, ports: make(map[link]int32, len(n.ports))}
 	c, err := rtnl.Open(t.places.Path(n.ns), 0)
 	if err != nil {
-		return a // the reconciler says why
+		return a // the reconciler reports the cause
 	}
 	defer c.Close()
 	var device, port, uplink program
@@ -42,7 +42,7 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 		return a
 	}
 	defer uplink.Close()
-	// attach is the index of a link when it has its program, which it had under the index was.
+	// attach returns the link's index once it has its program, or 0. was is its previous index.
 	attach := func(c *rtnl.Conn, name string, was int32, h hook, p program) int32 {
 		l, err := c.LinkByName(name)
 		if err != nil || !l.Up || !l.Ours() {
@@ -56,15 +56,15 @@ func (t *attacher) network(n *network, before attached, secondStage, verify bool
 		}
 		return l.Index
 	}
-	a.device = attach(c, n.device.name, before.device, either, device)
+	a.device = attach(c, n.device.name, before.device, clsactOrTCX, device)
 	for _, p := range n.ports {
 		if a.ports[p] = before.ports[p]; verify || a.ports[p] == 0 {
-			a.ports[p] = attach(c, p.name, a.ports[p], either, port)
+			a.ports[p] = attach(c, p.name, a.ports[p], clsactOrTCX, port)
 		}
 	}
 	if n.hasUplink() && (secondStage || t.objects == nil) {
-		near := attach(c, n.uplink.name, before.uplink, both, uplink)
-		far := attach(t.host, n.uplink.peer.Name, before.hostEnd, both, uplink)
+		near := attach(c, n.uplink.name, before.uplink, tcxAndClsact, uplink)
+		far := attach(t.host, n.uplink.peer.Name, before.hostEnd, tcxAndClsact, uplink)
 		if near != 0 && far != 0 {
 			a.uplink, a.hostEnd = near, far
 		}
@@ -80,13 +80,13 @@ func (t *attacher) attach(c *rtnl.Conn, link, was int32, h hook, p program) erro
 	return err
 }
 
-// underlay attaches to the host's link, unless others have a program there: that may want to see
-// VXLAN as it comes.
+// underlay attaches to the host's underlay interface. It refuses if another program is attached
+// there, because that program may need to see the VXLAN packets.
 func (t *attacher) underlay(u underlay, was int32) error {
 	ours, others, err := tcxPrograms(t.host, u.Index)
 	ours.Close()
 	if len(others) > 0 {
-		return fmt.Errorf("%s has the eBPF program %q at its ingress", u.Link, others[0])
+		return fmt.Errorf("%s already has the eBPF program %q on ingress", u.Link, others[0])
 	}
 	if err != nil {
 		return err
@@ -99,8 +99,8 @@ func (t *attacher) underlay(u underlay, was int32) error {
 	return t.attach(t.host, u.Index, was, tcx, p)
 }
 
-// leaveUnderlays detaches from all links of the host but one, and but heddle's own.
-func (t *attacher) leaveUnderlays(but int32) error {
+// detachUnderlays detaches from all host interfaces, except the given one and heddle's own.
+func (t *attacher) detachUnderlays(but int32) error {
 	links, err := t.host.Links()
 	for _, l := range links {
 		if l.Index != but && !l.Ours() {

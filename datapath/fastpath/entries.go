@@ -8,7 +8,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/hostinfo"
 )
 
-// The keys and values of the maps. bpf/maps.h says what they mean.
+// The keys and values of the maps, which are documented in bpf/maps.h.
 type (
 	source struct {
 		VNI  uint32
@@ -49,7 +49,7 @@ type (
 
 const isLocal, isIsolated = 1, 2 // flags of a destination
 
-// view is all that the entries follow from.
+// view holds the inputs from which the map entries are computed.
 type view struct {
 	want     *datapath.Config
 	networks map[datapath.NS]*network
@@ -57,19 +57,20 @@ type view struct {
 	underlay underlay
 }
 
-// underlay is the host's part of the second stage. Without one it is zero, but for the reason.
+// underlay is the host's part of the second stage. If that is unavailable, Underlay is zero and
+// obstacle is the reason.
 type underlay struct {
 	hostinfo.Underlay
 	local    netip.AddrPort
 	obstacle error
 }
 
-// onSecondStage says whether frames of a network pass the host's IP stack by.
+// onSecondStage reports whether a network's frames bypass the host's IP stack.
 func (v view) onSecondStage(a *attached) bool {
 	return a.uplink != 0 && v.underlay.Index != 0 && v.underlay.local.Addr() == a.of.vxlan.Local
 }
 
-// port is a local one that has its program.
+// port is a local port whose program is attached.
 type port struct {
 	index    int32
 	isolated bool
@@ -87,8 +88,9 @@ func (v view) ports() map[datapath.LinkKey]port {
 	return all
 }
 
-// sources are the addresses that the source guards allow. What a workload routes for others is left
-// to its guard, and so is all that the host sends as a workload, which the guard must mark.
+// sources returns the addresses that the source guards allow. Traffic that a workload routes for
+// others is left to its guard, as is traffic from the host as a workload, which the guard must
+// mark.
 func (v view) sources(ports map[datapath.LinkKey]port) (all []entry[foldedSource, source]) {
 	taken := map[foldedSource]bool{}
 	for _, g := range v.want.SourceGuards {
@@ -118,7 +120,7 @@ func (s source) folded() foldedSource {
 	return f
 }
 
-// destinations are the forwarding entries.
+// destinations returns the map entries for the FDB.
 func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, destination] {
 	all := make([]entry[station, destination], 0, len(v.want.FDB))
 	var d destination
@@ -129,7 +131,7 @@ func (v view) destinations(ports map[datapath.LinkKey]port) []entry[station, des
 		if !f.VTEP.IsValid() && bridged[f.At()] {
 			continue
 		}
-		if last == nil || f.VTEP != last.VTEP || f.At() != last.At() { // most differ by MAC alone
+		if last == nil || f.VTEP != last.VTEP || f.At() != last.At() { // most entries differ only by MAC
 			d, last = v.destination(f, ports), f
 		}
 		if d.Station.MAC = f.MAC; d.Link != 0 {
@@ -156,7 +158,7 @@ func (v view) guestPorts() map[datapath.LinkKey]bool {
 	return ports
 }
 
-// destination is where an entry leads; its Link is 0 where that has no program.
+// destination returns the map value for f. Its Link is 0 if the link has no program.
 func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port) (d destination) {
 	n, a := v.networks[f.NS], v.attached[f.NS]
 	if a == nil {
@@ -184,7 +186,7 @@ func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port)
 	return d
 }
 
-// senders are the members of the host's allow-set to which there is a route.
+// senders returns the members of the host's VTEP allowlist to which there is a route.
 func (v view) senders() (all []entry[sender, member]) {
 	for _, a := range allowedOnHost(v.want) {
 		if _, routed := v.underlay.Hops[a.Source]; routed {

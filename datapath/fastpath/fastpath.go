@@ -1,10 +1,11 @@
-// Package fastpath carries frames between workloads of overlays by eBPF, past the bridge, and where
-// nobody else has a say on the underlay also past the VXLAN device and the host's IP stack.
+// Package fastpath forwards overlay traffic with eBPF. The first stage bypasses the bridge. The
+// second stage also bypasses the VXLAN device and the host's IP stack, if no firewall or routing
+// policy applies to the underlay.
 //
-// It is a cache of what the reconciler wants: forwarding entries, source guards and the allow-set.
-// A frame that the programs (bpf/fastpath.c) can't vouch for takes the kernel's own way, which is
-// always complete. So an entry may come late, but must go at once: Update takes entries away, and
-// Run does all that takes time.
+// The maps are a cache of the reconciler's desired FDB entries, source guards and VTEP allowlist.
+// Any frame that the programs (bpf/fastpath.c) cannot validate takes the regular kernel path, which
+// is always complete. An entry may therefore be added late, but must be removed immediately: Update
+// removes entries, and Run does the slow work.
 package fastpath
 
 import (
@@ -22,16 +23,16 @@ import (
 )
 
 const (
-	// Lifetime is how long the programs work without a daemon, which would tell them of a new rule
-	// in the firewall, or of a workload that has moved.
+	// Lifetime is how long the programs keep forwarding without the daemon. After that they could
+	// be missing a new firewall rule or a workload that has moved.
 	Lifetime = 10 * time.Second
 
-	sweepEvery = 2 * time.Second        // between two looks for what the kernel does not tell of
-	settleTime = 100 * time.Millisecond // from a change until new links get their programs
-	restTime   = 20 * time.Millisecond  // between two rounds at least, however much changes
+	sweepEvery = 2 * time.Second        // interval of checks for changes that cause no event
+	settleTime = 100 * time.Millisecond // delay before new links get their programs
+	restTime   = 20 * time.Millisecond  // minimum pause after a pass caused by a host change
 )
 
-// Reconciler makes the links that get programs.
+// Reconciler creates the links that programs are attached to.
 type Reconciler interface {
 	Wanted() *datapath.Config
 	Status() reconcile.Status
@@ -40,31 +41,31 @@ type Reconciler interface {
 	CountDrift(kind string, repairs int)
 }
 
-// Host knows the underlay.
+// Host inspects and watches the underlay.
 type Host interface {
 	Underlay(local netip.AddrPort, nodes []netip.Addr) (hostinfo.Underlay, error)
 	WatchUnderlay(ctx context.Context, changed func()) error
 }
 
-// Config says where this node is, and what it loads.
+// Config configures a Loop.
 type Config struct {
 	Places netns.Places
-	Dir    string // for pins, directly in a bpffs; it is the fast path's alone
-	Object []byte // as Object has it; nil turns the fast path off
+	Dir    string // a dedicated directory for pins, directly under a bpffs mount
+	Object []byte // the ELF file from Object; nil disables the fast path
 }
 
-// Loop keeps the programs and their maps. Any goroutine may call its methods.
+// Loop maintains the programs and their maps. It is safe for concurrent use.
 type Loop struct {
 	cfg        Config
 	reconciler Reconciler
 	host       Host
 	log        *slog.Logger
 	forwarding forwarding
-	syncs      chan chan struct{} // each is closed after a round
+	syncs      chan chan struct{} // each is closed after a pass
 	changed    wake.Signal
 }
 
-// New makes a loop that does nothing before Run.
+// New returns a loop that does nothing until Run is called.
 func New(r Reconciler, h Host, cfg Config, log *slog.Logger) *Loop {
 	l := &Loop{
 		cfg: cfg, reconciler: r, host: h, log: log,
@@ -74,13 +75,13 @@ func New(r Reconciler, h Host, cfg Config, log *slog.Logger) *Loop {
 	return l
 }
 
-// Update brings the maps to what the reconciler wants now, as far as links have their programs.
+// Update syncs the maps with the desired state, for the links whose programs are attached.
 func (l *Loop) Update() { l.forwarding.follow(l.reconciler.Wanted) }
 
-// Changed signals that the host's path is another. It is for one receiver.
+// Changed signals that the host's Path has changed. It supports one receiver.
 func (l *Loop) Changed() <-chan struct{} { return l.changed }
 
-// Sync returns when all was looked at once more, and is as wanted as far as it can be.
+// Sync runs a full pass and waits for it to finish.
 func (l *Loop) Sync(ctx context.Context) error {
 	done := make(chan struct{})
 	for asks := l.syncs; ; asks = nil {
@@ -94,16 +95,17 @@ func (l *Loop) Sync(ctx context.Context) error {
 	}
 }
 
-// Run works until ctx ends, and leaves programs and maps for the next daemon.
+// Run maintains the fast path until ctx is done. It leaves the programs and maps in place for the
+// next daemon.
 func (l *Loop) Run(ctx context.Context) error {
-	expireAll(l.cfg.Dir) // until they are known to be right
+	expireAll(l.cfg.Dir) // until the maps have been verified
 	defer l.forwarding.close()
 	hostChanged := wake.New()
 	var watch sync.WaitGroup
 	defer watch.Wait()
 	watch.Go(func() {
 		if err := l.host.WatchUnderlay(ctx, hostChanged.Send); err != nil {
-			l.log.Warn("the fast path sees changes of the host late", "err", err)
+			l.log.Warn("failed to watch the underlay; the fast path will detect host changes late", "err", err)
 		}
 	})
 	sweep := time.NewTicker(sweepEvery)

@@ -8,19 +8,19 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// forwarding keeps the maps in step with a view. Any goroutine may call its methods, none of which
-// waits for more than writes to maps.
+// forwarding keeps the maps in sync with a view. It is safe for concurrent use, and its methods
+// block only on map writes.
 type forwarding struct {
 	mu           sync.Mutex
 	view         view
-	objects      *objects // nil while there are none
+	objects      *objects // nil if not loaded
 	sources      table[foldedSource, source]
 	destinations table[station, destination]
 	senders      table[sender, member]
-	off          error // why the programs carry nothing, or nil
+	off          error // why the fast path is off, or nil
 }
 
-// follow takes over what is wanted now, and returns a copy of the view.
+// follow syncs with the current desired state and returns a copy of the view.
 func (f *forwarding) follow(wanted func() *datapath.Config) view {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -30,7 +30,7 @@ func (f *forwarding) follow(wanted func() *datapath.Config) view {
 		v.want, v.networks = want, networksOf(want, before)
 		for ns, a := range v.attached {
 			if n := v.networks[ns]; n != before[ns] {
-				if v.attached[ns] = a.within(n); v.attached[ns] == nil {
+				if v.attached[ns] = a.carryOver(n); v.attached[ns] == nil {
 					delete(v.attached, ns)
 				}
 			}
@@ -42,8 +42,8 @@ func (f *forwarding) follow(wanted func() *datapath.Config) view {
 	return copied
 }
 
-// use begins anew with other objects, or with none for a reason, and closes those from before. The
-// programs rest until renew.
+// use closes the current objects and starts over with o, or with none for the reason off. The
+// programs stay inactive until renew is called.
 func (f *forwarding) use(o *objects, off error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -61,7 +61,7 @@ func (f *forwarding) use(o *objects, off error) {
 	}
 }
 
-// close leaves the programs at work until their time is up.
+// close releases the objects. The programs keep forwarding until they expire.
 func (f *forwarding) close() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -78,7 +78,8 @@ func (f *forwarding) setUnderlay(u underlay) {
 	f.write()
 }
 
-// setAttached notes what was found of networks, unless they have lost a link meanwhile.
+// setAttached records the attached links, except for networks that have lost a link in the
+// meantime.
 func (f *forwarding) setAttached(found []*attached) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -92,7 +93,7 @@ func (f *forwarding) setAttached(found []*attached) {
 	}
 }
 
-// write brings the maps to the view. The caller holds mu.
+// write syncs the maps with the view. The caller holds mu.
 func (f *forwarding) write() {
 	if f.objects == nil || f.off != nil {
 		return
@@ -102,7 +103,8 @@ func (f *forwarding) write() {
 		f.destinations.set(f.view.destinations(ports))))
 }
 
-// check puts the programs to rest after an error: the maps may be wrong. The caller holds mu.
+// check deactivates the programs after an error, because the maps may be wrong. The caller holds
+// mu.
 func (f *forwarding) check(err error) {
 	if err != nil {
 		f.off = err
@@ -110,7 +112,7 @@ func (f *forwarding) check(err error) {
 	}
 }
 
-// repair mends what others have changed in the maps, and says how many entries that were.
+// repair undoes external changes to the maps and returns the number of entries that it corrected.
 func (f *forwarding) repair() int {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -129,7 +131,7 @@ func (f *forwarding) repairTables() (all int, err error) {
 	return all, err
 }
 
-// renew lets the programs work for their lifetime, or says why they can't.
+// renew activates the programs for another Lifetime, or returns the reason why they are off.
 func (f *forwarding) renew() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -7,12 +7,12 @@ import (
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 )
 
-// A port that went and came again has another index, whether the old one was noted before or is
-// noted afterwards. Ports that are only added take nothing away.
-func TestAnIndexEndsWithItsPort(t *testing.T) {
+// A recreated port has a new index, so the old one must be forgotten, whether it was recorded
+// before or after the change. Adding ports invalidates nothing.
+func TestRemovedPortForgetsIndex(t *testing.T) {
 	for _, c := range []struct {
 		name  string
-		steps [][]int // the endpoints that are wanted, after number 2 alone
+		steps [][]int // successive sets of desired endpoints, starting from {2}
 		kept  bool
 	}{
 		{"the same", [][]int{{2}}, true},
@@ -42,7 +42,7 @@ func TestAnIndexEndsWithItsPort(t *testing.T) {
 				f.setAttached(found)
 			}
 			if ports := f.view.ports(); (len(ports) == 1) != c.kept {
-				t.Errorf("%s, noted late %v: the ports are %v", c.name, late, ports)
+				t.Errorf("%s, recorded late %v: ports = %v", c.name, late, ports)
 			}
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// program is one that is loaded. The zero value is none.
+// program is a loaded eBPF program. The zero value means none.
 type program struct {
 	*ebpf.Program
 	id ebpf.ProgramID
@@ -21,11 +21,12 @@ type program struct {
 
 func (p program) isNone() bool { return p.id == 0 }
 
-// hook makes a program heddle's at the ingress of a link, behind those of others; none detaches.
-// It says whether it had to change something. A program stays as long as its link does.
+// hook attaches p as heddle's ingress program on a link, after any others, or detaches if p is
+// zero. It reports whether it changed anything. A program stays attached as long as the link
+// exists.
 type hook func(c *rtnl.Conn, link int32, p program) (changed bool, err error)
 
-// clsact is a filter of traffic control.
+// clsact attaches as a tc filter.
 func clsact(c *rtnl.Conn, link int32, p program) (bool, error) {
 	have, _, err := c.IngressFilters(link)
 	switch {
@@ -37,7 +38,8 @@ func clsact(c *rtnl.Conn, link int32, p program) (bool, error) {
 	return true, c.SetIngressFilter(link, p.FD())
 }
 
-// tcx is the hook of a link that is shared with others, since it leaves the link's qdiscs alone.
+// tcx attaches with tcx, which suits links shared with other software because it leaves their
+// qdiscs untouched.
 func tcx(c *rtnl.Conn, link int32, p program) (bool, error) {
 	have, _, err := tcxPrograms(c, link)
 	if p.isNone() && errors.Is(err, errNoTCX) {
@@ -66,23 +68,23 @@ func tcx(c *rtnl.Conn, link int32, p program) (bool, error) {
 	})
 }
 
-// either is the hook of ports and VXLAN devices: clsact where a link has it, since to attach by tcx
-// waits for an RCU grace period under the lock that every other change of a link needs.
-func either(c *rtnl.Conn, link int32, p program) (bool, error) {
+// clsactOrTCX is the hook for ports and VXLAN devices. It prefers clsact, because a tcx attach
+// waits for an RCU grace period while holding the RTNL lock.
+func clsactOrTCX(c *rtnl.Conn, link int32, p program) (bool, error) {
 	changed, failed := clsact(c, link, p)
 	if failed == nil && !p.isNone() {
 		return changed, nil
 	}
 	changed, err := tcx(c, link, p)
 	if errors.Is(err, errNoTCX) {
-		err = fmt.Errorf("it takes no filter (%w): an older heddle has made it, or the modules sch_ingress and cls_bpf are missing", failed)
+		err = fmt.Errorf("failed to attach tc filter (%w): an older heddle created the interface, or the modules sch_ingress and cls_bpf are missing", failed)
 	}
 	return changed, err
 }
 
-// both is the hook of uplinks. A frame that has crossed one is lost unless a program sends it on,
-// so that one with clsact has a second, for when somebody removes the first.
-func both(c *rtnl.Conn, link int32, p program) (bool, error) {
+// tcxAndClsact is the hook for uplinks. A frame that has crossed an uplink is lost unless a program
+// forwards it, so the clsact filter serves as a backup in case the tcx program is removed.
+func tcxAndClsact(c *rtnl.Conn, link int32, p program) (bool, error) {
 	first, err := tcx(c, link, p)
 	if err != nil {
 		return first, err
@@ -91,10 +93,10 @@ func both(c *rtnl.Conn, link int32, p program) (bool, error) {
 	return first || second && err == nil, nil
 }
 
-var errNoTCX = errors.New("the kernel lacks tcx, which came with Linux 6.6")
+var errNoTCX = errors.New("the kernel lacks tcx, which requires Linux 6.6")
 
-// tcxPrograms are heddle's program at a link's ingress, which the caller closes, or none, and the
-// names of others'.
+// tcxPrograms returns heddle's ingress program on a link, if any, and the names of the other
+// programs. The caller closes ours.
 func tcxPrograms(c *rtnl.Conn, link int32) (ours program, others []string, err error) {
 	var found *bpflink.QueryResult
 	err = netns.Visit(c.File, func() (err error) {
@@ -106,12 +108,12 @@ func tcxPrograms(c *rtnl.Conn, link int32) (ours program, others []string, err e
 		return ours, nil, errNoTCX
 	}
 	if err != nil {
-		return ours, nil, fmt.Errorf("list the programs of a link: %w", err)
+		return ours, nil, fmt.Errorf("failed to list the interface's eBPF programs: %w", err)
 	}
 	for _, at := range found.Programs {
 		p, err := ebpf.NewProgramFromID(at.ID)
 		if err != nil {
-			continue // it has just gone
+			continue // it was just unloaded
 		}
 		name := ""
 		if info, err := p.Info(); err == nil {

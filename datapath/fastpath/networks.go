@@ -7,19 +7,19 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// network is an overlay, by the links that get programs. It does not change: when other links are
-// wanted, another takes its place.
+// network lists the links of an overlay that get programs. It is immutable, and is replaced when
+// the desired links change.
 type network struct {
 	ns     datapath.NS
 	vxlan  datapath.VXLANAttr
 	mtu    int
 	device link
-	uplink link // zero where the network stays on the first stage
+	uplink link // zero if the network is limited to the first stage
 	ports  []link
-	origin *network // the earliest from which it has come without losing a link
+	origin *network // the earliest predecessor since which no link was removed
 }
 
-// link is what decides whether a link is made anew, and so gets another index.
+// link holds the attributes that decide whether a link is recreated, and so gets a new index.
 type link struct {
 	name     string
 	peer     datapath.LinkKey
@@ -29,14 +29,14 @@ type link struct {
 func (n *network) isEncrypted() bool { return n.vxlan.Underlay != datapath.NS{} }
 func (n *network) hasUplink() bool   { return n.uplink != link{} }
 
-// sameButPorts says whether two networks have the same VXLAN device and uplink.
-func (n *network) sameButPorts(o *network) bool {
+// equalExceptPorts reports whether two networks have the same VXLAN device and uplink.
+func (n *network) equalExceptPorts(o *network) bool {
 	return o != nil && n.vxlan == o.vxlan && n.device == o.device && n.uplink == o.uplink
 }
 
-// includes says whether a network has all links of another, in the same order.
+// includes reports whether n has all of o's links, in the same order.
 func (n *network) includes(o *network) bool {
-	if !n.sameButPorts(o) {
+	if !n.equalExceptPorts(o) {
 		return false
 	}
 	missing := o.ports
@@ -48,7 +48,7 @@ func (n *network) includes(o *network) bool {
 	return len(missing) == 0
 }
 
-// networksOf are the overlays of a Config. Those that have not changed are taken from before.
+// networksOf returns the overlays in c, reusing the unchanged ones from before.
 func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapath.NS]*network {
 	all := map[datapath.NS]*network{}
 	for i := range c.Links {
@@ -80,8 +80,8 @@ func networksOf(c *datapath.Config, before map[datapath.NS]*network) map[datapat
 	return all
 }
 
-// tunnelEnds are this host's end of VXLAN in the clear, which is not valid where there is none, and
-// the sorted addresses of the other nodes.
+// tunnelEnds returns this host's unencrypted VTEP, which is invalid if there is none, and the
+// sorted addresses of the other nodes.
 func tunnelEnds(
 	c *datapath.Config, networks map[datapath.NS]*network,
 ) (local netip.AddrPort, nodes []netip.Addr) {
@@ -106,18 +106,19 @@ func allowedOnHost(c *datapath.Config) []datapath.Allow {
 	return nil
 }
 
-// attached are the indexes of those links of a network that have their programs; 0 is none.
+// attached holds the indexes of a network's links whose programs are attached, and 0 for the
+// others.
 type attached struct {
 	of              *network
 	device          int32
 	uplink, hostEnd int32
 	ports           map[link]int32
-	err             error // why some have none
+	err             error // why some links have no program
 }
 
-// within is what still holds when a network has taken the place of a.of, or nil.
-func (a *attached) within(n *network) *attached {
-	if !a.of.sameButPorts(n) {
+// carryOver returns the part of a that is still valid after n has replaced a.of, or nil.
+func (a *attached) carryOver(n *network) *attached {
+	if !a.of.equalExceptPorts(n) {
 		return nil
 	}
 	kept := *a

@@ -23,11 +23,11 @@ func TestTheObjectMatchesItsSource(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	if compiled, err := os.ReadFile(file); !bytes.Equal(compiled, object) {
-		t.Errorf("bpf/fastpath.o is not what its source gives (%v); type `make generate`", err)
+		t.Errorf("bpf/fastpath.o does not match its source (%v); run `make generate`", err)
 	}
 }
 
-func TestAKernelThatPermitsNoPrograms(t *testing.T) {
+func TestLoadWithoutCapabilities(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("needs root: mounts a file system")
 	}
@@ -38,7 +38,7 @@ func TestAKernelThatPermitsNoPrograms(t *testing.T) {
 	defer unix.Unmount(dir, 0)
 	refused := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good: the thread loses its capabilities
+		runtime.LockOSThread() // never unlocked, because the thread drops its capabilities
 		var none [2]unix.CapUserData
 		err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &none[0])
 		if err == nil {
@@ -47,11 +47,11 @@ func TestAKernelThatPermitsNoPrograms(t *testing.T) {
 		refused <- err
 	}()
 	if err := <-refused; err == nil || !strings.Contains(err.Error(), "does not permit eBPF") {
-		t.Errorf("it says: %v", err)
+		t.Errorf("unexpected error: %v", err)
 	}
 }
 
-func TestTypesAreAsLongAsTheMapsHaveThem(t *testing.T) {
+func TestTypeSizesMatchMaps(t *testing.T) {
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
 	if err != nil {
 		t.Fatal(err)
@@ -62,7 +62,7 @@ func TestTypesAreAsLongAsTheMapsHaveThem(t *testing.T) {
 		trafficMap:     {uint32(0), traffic{}}, expiryMap: {uint32(0), uint64(0)},
 	} {
 		if m := spec.Maps[name]; int(m.KeySize) != binary.Size(of[0]) || int(m.ValueSize) != binary.Size(of[1]) {
-			t.Errorf("%v does not fit %T and %T", m, of[0], of[1])
+			t.Errorf("the sizes of %v do not match %T and %T", m, of[0], of[1])
 		}
 	}
 }

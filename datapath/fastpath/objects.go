@@ -20,7 +20,7 @@ import (
 //go:embed bpf/fastpath.o
 var object []byte
 
-// Object is the compiled programs, as an ELF file.
+// Object returns the compiled programs as an ELF file.
 func Object() []byte { return bytes.Clone(object) }
 
 // Names in the object.
@@ -34,18 +34,18 @@ const (
 	expiryMap, trafficMap = "expiry", "traffic"
 )
 
-// objects are the maps and programs of one version. They are pinned as DIR/DIGEST/MAP and
-// DIR/DIGEST/VNI/PROGRAM, where VNI 0 has those that serve all networks.
+// objects holds the maps and programs of one version. They are pinned as DIR/DIGEST/MAP and
+// DIR/DIGEST/VNI/PROGRAM. VNI 0 holds the programs shared by all networks.
 type objects struct {
 	dir  string
 	spec *ebpf.CollectionSpec
 	maps map[string]*ebpf.Map
 }
 
-// errNoFS is wrapped by the error of a host without a file system for eBPF.
-var errNoFS = errors.New("nothing can be pinned")
+// errNoFS means that no bpffs is mounted.
+var errNoFS = errors.New("no BPF file system is mounted")
 
-// openObjects adopts those that are pinned, or makes them. It removes those of other versions.
+// openObjects adopts the pinned objects or creates them. It removes those of other versions.
 func openObjects(dir string, elf []byte) (*objects, error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(filepath.Dir(dir), &fs); err != nil || fs.Type != unix.BPF_FS_MAGIC {
@@ -54,7 +54,7 @@ func openObjects(dir string, elf []byte) (*objects, error) {
 	}
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(elf))
 	if err != nil {
-		return nil, fmt.Errorf("read the programs: %w", err)
+		return nil, fmt.Errorf("failed to parse the eBPF programs: %w", err)
 	}
 	digest := fmt.Sprintf("%.8x", sha256.Sum256(elf))
 	o := &objects{filepath.Join(dir, digest), spec, map[string]*ebpf.Map{}}
@@ -69,7 +69,7 @@ func openObjects(dir string, elf []byte) (*objects, error) {
 		o.maps[name], err = ebpf.NewMapWithOptions(m, ebpf.MapOptions{PinPath: o.dir})
 		if err != nil {
 			o.close()
-			return nil, refusal(err)
+			return nil, loadError(err)
 		}
 	}
 	trial, err := o.program(portProgram, 0)
@@ -80,21 +80,21 @@ func openObjects(dir string, elf []byte) (*objects, error) {
 	return o, trial.Close()
 }
 
-// refusal says in one line why the kernel has not taken a map or a program.
-func refusal(err error) error {
+// loadError explains in one line why the kernel rejected a map or program.
+func loadError(err error) error {
 	if v, is := errors.AsType[*ebpf.VerifierError](err); is && len(v.Log) > 0 {
-		return fmt.Errorf("the verifier refuses the programs, which need Linux 5.11: %w", v)
+		return fmt.Errorf("the verifier refuses the eBPF programs, which require Linux 5.11: %w", v)
 	}
 	if errors.Is(err, unix.EPERM) || errors.Is(err, unix.EACCES) {
 		return errors.New("the kernel does not permit eBPF: it is locked down, or the daemon lacks CAP_BPF")
 	}
-	return fmt.Errorf("the kernel refuses the programs: %w", err)
+	return fmt.Errorf("failed to load the eBPF programs: %w", err)
 }
 
-// mapNames are those of the maps that all programs share.
+// mapNames returns the names of the maps that all programs share.
 func (o *objects) mapNames() (names []string) {
 	for name := range o.spec.Maps {
-		if name[0] != '.' { // as sections with constants are named
+		if name[0] != '.' { // skip data sections such as .rodata
 			names = append(names, name)
 		}
 	}
@@ -116,8 +116,8 @@ func (o *objects) close() {
 	}
 }
 
-// program is one of a network, as it is pinned or newly loaded. The caller closes it. Where there
-// are no objects it is none.
+// program returns a network's program, loading and pinning it if necessary. The caller closes it.
+// If o is nil, it returns the zero program.
 func (o *objects) program(name string, vni uint32) (p program, err error) {
 	if o == nil {
 		return p, nil
@@ -145,14 +145,14 @@ func (o *objects) load(name string, vni uint32) (*ebpf.Program, error) {
 	}
 	c, err := ebpf.NewCollectionWithOptions(spec, ebpf.CollectionOptions{MapReplacements: o.maps})
 	if err != nil {
-		return nil, refusal(err)
+		return nil, loadError(err)
 	}
 	defer c.Close()
 	err = errors.Join(os.MkdirAll(filepath.Dir(pin), 0o700), c.Programs[name].Pin(pin))
 	if err != nil {
-		return nil, fmt.Errorf("pin %s: %w", name, err)
+		return nil, fmt.Errorf("failed to pin %s: %w", name, err)
 	}
-	// It fails where the network is counted already.
+	// This fails harmlessly if the network already has counters.
 	_ = o.maps[trafficMap].Update(vni, []traffic{}, ebpf.UpdateNoExist)
 	return c.DetachProgram(name), nil
 }
@@ -162,14 +162,14 @@ func (o *objects) keepOnly(vnis map[uint32]bool) error {
 	pins, err := os.ReadDir(o.dir)
 	for _, pin := range pins {
 		if vni, _ := strconv.ParseUint(pin.Name(), 10, 24); vni != 0 && !vnis[uint32(vni)] {
-			_ = o.maps[trafficMap].Delete(uint32(vni)) // which may have had no room for it
+			_ = o.maps[trafficMap].Delete(uint32(vni)) // may be missing if the map was full
 			err = errors.Join(err, os.RemoveAll(filepath.Join(o.dir, pin.Name())))
 		}
 	}
 	return err
 }
 
-// renew lets the programs work for some time from now.
+// renew activates the programs for d from now.
 func renew(expiry *ebpf.Map, d time.Duration) error {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &now); err != nil {
@@ -178,10 +178,11 @@ func renew(expiry *ebpf.Map, d time.Duration) error {
 	return expiry.Put(uint32(0), uint64(now.Nano()+d.Nanoseconds()))
 }
 
-// expire has the programs pass everything on. Should it fail, they do so when their time is up.
+// expire makes the programs pass every frame to the kernel. If it fails, they still expire after
+// Lifetime.
 func expire(expiry *ebpf.Map) { _ = expiry.Put(uint32(0), uint64(0)) }
 
-// expireAll does that for whichever versions are pinned.
+// expireAll expires the programs of every pinned version.
 func expireAll(dir string) {
 	pins, _ := filepath.Glob(filepath.Join(dir, "*", expiryMap))
 	for _, pin := range pins {

@@ -11,40 +11,40 @@ import (
 	"time"
 )
 
-// scope is how much a round looks at. Each includes those before it.
+// scope is how much a pass checks. Each scope includes the previous ones.
 type scope int
 
 const (
 	newLinks     scope = iota
-	theHost            // its firewall and routes
-	someNetworks       // the programs of sweptNetworks of them, in turns, and the maps
+	theHost            // the host's firewall and routes
+	someNetworks       // the maps, and the programs of sweptNetworks networks in rotation
 	everything
 )
 
 const (
 	sweptNetworks = 16
-	retryTime     = time.Minute      // after the kernel has refused
-	readShare     = 200              // one part of so many is spent on verifying
-	longestPause  = 30 * time.Second // between two times, however long they take
+	retryTime     = time.Minute      // after a failure to load
+	readShare     = 200              // at most 1/readShare of the time is spent verifying
+	longestPause  = 30 * time.Second // between verifications, however long they take
 	unknownLink   = -1
 )
 
-// worker is the part of the loop that its goroutine alone uses.
+// worker holds the state that only the loop's goroutine uses.
 type worker struct {
 	*Loop
-	objects      *objects     // nil while the fast path is off
-	removed      bool         // nothing of it is in the kernel
-	underlayLink int32        // the index of the one that has the program, 0, or unknownLink
-	nodes        []netip.Addr // for which the underlay was read
-	swept        int          // networks so far
-	nextTry      time.Time
-	nextRead     time.Time // of programs and maps
-	lastRepair   time.Time // by the reconciler
-	told, warned string    // the host's path, and its last fault
+	objects          *objects     // nil while the fast path is off
+	removed          bool         // no programs or pins are left in the kernel
+	underlayLink     int32        // index of the interface with the program, 0, or unknownLink
+	nodes            []netip.Addr // for which the underlay was read
+	swept            int          // networks verified so far
+	nextTry          time.Time
+	nextRead         time.Time // of programs and maps
+	lastRepair       time.Time // by the reconciler
+	reported, warned string    // the host's last reported Path, and its last logged fault
 }
 
-// sawRepair says whether the reconciler has repaired something since the last call. Links may have
-// other indexes then.
+// sawRepair reports whether the reconciler has repaired drift since the last call, in which case
+// link indexes may have changed.
 func (w *worker) sawRepair() bool {
 	all := w.reconciler.Status().Repairs
 	if len(all) == 0 || all[len(all)-1].Equal(w.lastRepair) {
@@ -54,13 +54,13 @@ func (w *worker) sawRepair() bool {
 	return true
 }
 
-// round brings the fast path to what is wanted once.
+// round runs one reconcile pass of the fast path.
 func (w *worker) round(ctx context.Context, s scope) {
 	v := w.forwarding.follow(w.reconciler.Wanted)
 	if v.want == nil {
 		return
 	}
-	defer w.tell()
+	defer w.reportPath()
 	if w.load(len(v.networks) > 0); w.objects == nil && w.removed {
 		return
 	}
@@ -75,12 +75,12 @@ func (w *worker) round(ctx context.Context, s scope) {
 		w.remove(t, v)
 		return
 	}
-	v = w.forwarding.follow(w.reconciler.Wanted) // without what other objects had
-	u := w.keepUnderlay(t, v, s)
+	v = w.forwarding.follow(w.reconciler.Wanted) // load may have reset the view
+	u := w.syncUnderlay(t, v, s)
 	if u.Index != v.underlay.Index {
 		s = everything
 	}
-	// What stands in the reconciler's way shows as a missing link.
+	// The error can be ignored, because a failure shows up as a missing link.
 	if _ = w.reconciler.Wait(ctx, w.reconciler.Status().Set); ctx.Err() != nil {
 		return
 	}
@@ -88,7 +88,7 @@ func (w *worker) round(ctx context.Context, s scope) {
 	if s == someNetworks && begun.Before(w.nextRead) {
 		s = theHost
 	}
-	if w.keepNetworks(t, v, s, u.Index != 0); s >= someNetworks {
+	if w.syncNetworks(t, v, s, u.Index != 0); s >= someNetworks {
 		t.repairs += w.forwarding.repair()
 		w.nextRead = begun.Add(min(readShare*time.Since(begun), longestPause))
 	}
@@ -98,7 +98,8 @@ func (w *worker) round(ctx context.Context, s scope) {
 	}
 }
 
-// load has the objects open if they are needed and can be had.
+// load opens the objects if they are needed, and turns the fast path off if they are not or cannot
+// be loaded.
 func (w *worker) load(needed bool) {
 	switch {
 	case w.cfg.Object == nil:
@@ -126,20 +127,21 @@ func (w *worker) turnOff(why error) {
 	}
 }
 
-// remove takes all programs and pins away. A program that stays has expired, and does nothing.
+// remove detaches all programs and deletes the pins. Any program left behind has expired and does
+// nothing.
 func (w *worker) remove(t *attacher, v view) {
-	err := t.leaveUnderlays(0)
+	err := t.detachUnderlays(0)
 	for _, n := range v.networks {
 		err = errors.Join(err, t.network(n, attached{}, false, true).err)
 	}
 	if err = errors.Join(err, os.RemoveAll(w.cfg.Dir)); err != nil {
-		w.log.Debug("remove the fast path", "err", err)
+		w.log.Debug("failed to remove the fast path", "err", err)
 	}
 	w.removed, w.underlayLink = true, 0
 }
 
-// keepUnderlay finds out whether the host can be on the second stage, and puts it there or not.
-func (w *worker) keepUnderlay(t *attacher, v view, s scope) underlay {
+// syncUnderlay enables or disables the second stage, depending on whether the host qualifies.
+func (w *worker) syncUnderlay(t *attacher, v view, s scope) underlay {
 	local, nodes := tunnelEnds(v.want, v.networks)
 	if s < theHost && local.IsValid() && local == v.underlay.local && slices.Equal(nodes, w.nodes) {
 		return v.underlay
@@ -156,14 +158,14 @@ func (w *worker) keepUnderlay(t *attacher, v view, s scope) underlay {
 	}
 	w.nodes = nodes
 	w.forwarding.setUnderlay(u)
-	if u.Index != w.underlayLink && t.leaveUnderlays(u.Index) == nil {
+	if u.Index != w.underlayLink && t.detachUnderlays(u.Index) == nil {
 		w.underlayLink = u.Index
 	}
 	return u
 }
 
-// keepNetworks attaches to the links of networks that have changed, or whose turn it is.
-func (w *worker) keepNetworks(t *attacher, v view, s scope, secondStage bool) {
+// syncNetworks attaches programs in the networks that have changed or are due for verification.
+func (w *worker) syncNetworks(t *attacher, v view, s scope, secondStage bool) {
 	all := slices.SortedFunc(maps.Values(v.networks), func(a, b *network) int {
 		return cmp.Compare(a.vxlan.VNI, b.vxlan.VNI)
 	})
@@ -182,21 +184,21 @@ func (w *worker) keepNetworks(t *attacher, v view, s scope, secondStage bool) {
 	}
 	w.forwarding.setAttached(found)
 	if err := w.objects.keepOnly(vnis); err != nil {
-		w.log.Debug("remove the programs of networks that have gone", "err", err)
+		w.log.Debug("failed to remove the programs of deleted networks", "err", err)
 	}
 }
 
-// tell says that the host's path has changed, and logs a fault once.
-func (w *worker) tell() {
+// reportPath signals a change of the host's Path, and logs each fault once.
+func (w *worker) reportPath() {
 	path := w.Status().Host
-	if path.String() == w.told {
+	if path.String() == w.reported {
 		return
 	}
-	w.told = path.String()
+	w.reported = path.String()
 	w.changed.Send()
 	w.log.Debug("the fast path has changed", "path", path)
-	if path.IsFault() && w.told != w.warned {
-		w.warned = w.told
-		w.log.Warn("overlays go without the fast path, and are slower", "err", path.Reason)
+	if path.IsFault() && w.reported != w.warned {
+		w.warned = w.reported
+		w.log.Warn("failed to enable the fast path; overlay networks will be slower", "err", path.Reason)
 	}
 }

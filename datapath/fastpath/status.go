@@ -8,16 +8,16 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// Stage is how much of the kernel's own way frames pass by.
+// Stage is how much of the regular kernel path is bypassed.
 type Stage int
 
 const (
-	Off         Stage = iota // none of it
+	Off         Stage = iota // nothing
 	FirstStage               // the source guard's rules and the bridge
-	SecondStage              // also the VXLAN device, and the host's IP stack with its rules
+	SecondStage              // also the VXLAN device, and the host's IP stack and firewall
 )
 
-// Path is a stage, and why it is not the next.
+// Path is the active stage, and the reason why the next one is not in use.
 type Path struct {
 	Stage  Stage
 	Reason error // nil on the second stage
@@ -31,7 +31,7 @@ func (p Path) String() string {
 	return fmt.Sprintf("%s: %v", name, p.Reason)
 }
 
-// Reasons that are nobody's fault.
+// Reasons that are not faults.
 var (
 	errTurnedOff = errors.New("fast-path is false in the daemon's configuration")
 	errUnused    = errors.New("no overlay network is on this node")
@@ -41,20 +41,20 @@ var (
 	errNoUplinks = errors.New("the networks on this node are encrypted or internal")
 )
 
-// IsFault says whether the fast path is off although it is wanted.
+// IsFault reports whether the fast path is off because of an error.
 func (p Path) IsFault() bool {
 	return p.Stage == Off && p.Reason != errTurnedOff && p.Reason != errUnused &&
 		p.Reason != errNotYet
 }
 
-// Status says which path frames take.
+// Status describes the path that frames take.
 type Status struct {
-	Host     Path                 // the best that a network can have here
-	Networks map[datapath.NS]Path // of the overlays
-	LeftOut  int                  // entries without room in the maps; their frames take the bridge
+	Host     Path                 // the best path available on this host
+	Networks map[datapath.NS]Path // for each overlay
+	LeftOut  int                  // entries that do not fit in the maps; their frames take the bridge
 }
 
-// Status may be asked for by any goroutine.
+// Status returns the current status.
 func (l *Loop) Status() Status { return l.forwarding.status() }
 
 func (f *forwarding) status() Status {
@@ -91,15 +91,16 @@ func (v view) pathOf(n *network, host Path) Path {
 	return host
 }
 
-// Traffic is what the programs have carried of a network past the counters of its links.
+// Traffic counts a network's fast path traffic, which its link counters miss.
 type Traffic struct {
-	Ports, Device datapath.LinkTraffic // what all ports, and the VXLAN device, would have counted
-	// HostEnd is the host's end of the uplink, or "". What that has sent is what came from outside:
-	// the uplink itself counts the second stage's frames as received, too.
+	Ports, Device datapath.LinkTraffic // what the ports and the VXLAN device would have counted
+	// HostEnd is the name of the uplink's host end, or "". Its transmit counters give the traffic
+	// from outside. The uplink's own receive counters do not, because they include second-stage
+	// frames.
 	HostEnd string
 }
 
-// Traffic may be asked for by any goroutine.
+// Traffic returns the counters of the network in ns.
 func (l *Loop) Traffic(ns datapath.NS) Traffic { return l.forwarding.traffic(ns) }
 
 func (f *forwarding) traffic(ns datapath.NS) (all Traffic) {
@@ -112,7 +113,7 @@ func (f *forwarding) traffic(ns datapath.NS) (all Traffic) {
 	all.HostEnd = n.uplink.peer.Name
 	var byCPU []traffic
 	if f.objects != nil {
-		_ = f.objects.maps[trafficMap].Lookup(n.vxlan.VNI, &byCPU) // none before it has programs
+		_ = f.objects.maps[trafficMap].Lookup(n.vxlan.VNI, &byCPU) // missing until its programs are loaded
 	}
 	for _, t := range byCPU {
 		all.Ports.SentPackets += t.Delivered.Packets

@@ -12,14 +12,15 @@ type entry[K, V comparable] struct {
 	value V
 }
 
-// table is a hash map of eBPF, and what was last written into it.
+// table is an eBPF hash map and the entries last written to it.
 type table[K, V comparable] struct {
 	*ebpf.Map
 	entries []entry[K, V]
-	leftOut int // wanted entries for which it has no room
+	leftOut int // desired entries that do not fit
 }
 
-// set writes what differs. It is quick where the entries begin and end as they did before.
+// set writes the entries that changed. It is fast if want shares a long prefix and suffix with the
+// previous entries.
 func (t *table[K, V]) set(want []entry[K, V]) error {
 	t.leftOut = max(0, len(want)-int(t.MaxEntries()))
 	have, want := t.entries, want[:len(want)-t.leftOut]
@@ -38,7 +39,8 @@ func (t *table[K, V]) set(want []entry[K, V]) error {
 	return err
 }
 
-// repair reads the map, writes what is not as it was set, and says how many entries that were.
+// repair reads the map, corrects the entries that differ from the last set, and returns their
+// number.
 func (t *table[K, V]) repair() (int, error) {
 	const batch = 256
 	have := make(map[K]V, len(t.entries))
@@ -52,12 +54,12 @@ func (t *table[K, V]) repair() (int, error) {
 			return t.change(have, t.entries)
 		}
 		if err != nil {
-			return 0, fmt.Errorf("read %s: %w", t.Map, err)
+			return 0, fmt.Errorf("failed to read %s: %w", t.Map, err)
 		}
 	}
 }
 
-// change puts some entries in the place of others, and says how many differed. It uses have up.
+// change replaces the entries in have with want, and returns how many differed. It modifies have.
 func (t *table[K, V]) change(have map[K]V, want []entry[K, V]) (int, error) {
 	var keys []K
 	var values []V
@@ -71,12 +73,12 @@ func (t *table[K, V]) change(have map[K]V, want []entry[K, V]) (int, error) {
 	}
 	for key := range have { // first, to make room
 		if err := t.Delete(&key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
-			return 0, fmt.Errorf("delete from %s: %w", t.Map, err)
+			return 0, fmt.Errorf("failed to delete from %s: %w", t.Map, err)
 		}
 	}
 	if len(keys) > 0 {
 		if _, err := t.BatchUpdate(keys, values, nil); err != nil {
-			return 0, fmt.Errorf("write %s: %w", t.Map, err)
+			return 0, fmt.Errorf("failed to write %s: %w", t.Map, err)
 		}
 	}
 	return len(have) + len(keys), nil

@@ -1,14 +1,13 @@
-// Package lb keeps service addresses as wanted, in each namespace where programs
-// ask for services.
+// Package lb programs load balancing for virtual IPs in every namespace that uses services.
 //
-// TCP is led to backends where a socket connects, for all namespaces at once, if the kernel can do
-// that. The rest, and without it everything, takes rules in each namespace, which see each packet.
-// So does TCP in a namespace that forwards packets, because those come from no socket there.
+// If the kernel supports it, TCP is balanced at the socket level, for all namespaces at once. Other
+// protocols use per-packet nftables rules in each namespace. So does TCP if socket-level balancing
+// is unavailable, or if the namespace forwards packets, which come from no local socket.
 //
-// Each namespace has a keeper of its own, so that neither a large load nor one that fails holds up
-// the others, or anything else: not a start, not an attachment. What changes is written alone, all
-// that waits for a namespace in one transaction. What is right is never touched; a daemon that ends
-// leaves all as it is.
+// Each namespace has its own worker, so that a large or failing update delays neither other
+// namespaces, nor startup, nor an attach. Only changes are written, and a namespace's pending
+// changes share a transaction. Rules that are already correct are never touched, and everything
+// stays in place when the daemon exits.
 package lb
 
 import (
@@ -24,100 +23,103 @@ import (
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
-// Rules are the rules for service addresses of an open namespace, which they keep alive until they
-// are closed. One goroutine uses them.
+// Rules is a handle to the VIP rules of one namespace. It keeps the namespace alive until it is
+// closed, and is not safe for concurrent use.
 type Rules interface {
-	// Inode is the namespace's.
+	// Inode returns the namespace's inode.
 	Inode() uint64
-	// Generation names the state of all rules there; each transaction makes another.
+	// Generation returns the ruleset's generation, which changes with every transaction.
 	Generation() (uint32, error)
-	// Read is what is there. An error with a datapath.Fault says what stands in the way.
+	// Read returns the observed state. An error with a datapath.Fault has a known cause.
 	Read(want []*datapath.VIP) (datapath.Standing, error)
-	// Write does all of the changes, or none where the generation is another. With anew it first
-	// makes all that they have in common, in place of what is there.
-	Write(generation uint32, anew bool, changes []datapath.VIPChange) (uint32, error)
-	// Flush ends flows to VIPs whose backends are neither used nor kept, and all to addresses that
-	// are none any more.
+	// Write applies the changes atomically, or not at all if the ruleset's generation differs. If
+	// recreate is set, it first replaces the parts that all VIPs share.
+	Write(generation uint32, recreate bool, changes []datapath.VIPChange) (uint32, error)
+	// Flush terminates the flows to now whose backends are neither active nor draining, and all
+	// flows to the addresses in gone.
 	Flush(now []*datapath.VIP, gone []netip.Addr) error
-	// Remove takes all away.
+	// Remove deletes all VIP rules.
 	Remove() error
 	Close()
 }
 
-// Kernel opens namespaces, and hears of changes in them.
+// Kernel opens namespaces and watches them for changes.
 type Kernel interface {
 	Open(datapath.NS) (Rules, error)
-	// Inode is that of the namespace which is at its path now.
+	// Inode returns the inode of the namespace that is currently at the path.
 	Inode(datapath.NS) (uint64, error)
-	// Watch calls changed when rules in a namespace that was opened have changed, with their
-	// generation then, or 0 when it may be another namespace. With lost some calls are missing.
+	// Watch calls changed with the new generation when the rules of an opened namespace change, or
+	// with 0 if the namespace may have been replaced. lost means that some notifications were
+	// dropped.
 	Watch(ctx context.Context, changed func(ns datapath.NS, generation uint32, lost bool)) error
 	// Forwards reports whether a namespace routes packets of other namespaces or machines.
 	Forwards(datapath.NS) (bool, error)
 	// WatchForwarding calls changed when that may have changed in a namespace that was opened, or,
 	// with lost, in any namespace.
 	WatchForwarding(ctx context.Context, changed func(ns datapath.NS, lost bool)) error
-	// Forget says that a namespace is of no more interest.
+	// Forget stops watching a namespace.
 	Forget(datapath.NS)
 }
 
-// Sockets lead TCP to backends when a socket connects. One goroutine uses them.
+// Sockets is the socket-level TCP load balancer. Only Forget is safe for concurrent use.
 type Sockets interface {
-	// Set has them lead as wanted, but for namespaces that are absent. After an error
-	// they lead nothing.
+	// Set applies the desired balancers and returns the namespaces that do not exist. After an
+	// error, nothing is balanced.
 	Set(all []datapath.Balancer) (absent []datapath.NS, err error)
-	// Harmed says whether others have taken away some of it. Set mends that.
+	// Harmed reports whether a program or map was removed externally. Set repairs that.
 	Harmed() bool
-	// Forget says that another namespace may stand where one stood. Any goroutine may say it.
+	// Forget notes that a namespace may have been replaced.
 	Forget(datapath.NS)
-	// End ends connections whose backends are neither used nor kept, some at a time.
+	// End terminates some of the connections whose backends are neither active nor draining, and
+	// reports whether more remain.
 	End() (more bool, err error)
-	// Close lets go of them, as they are.
+	// Close releases the programs and maps, leaving them in place.
 	Close()
 }
 
-// Config sets the loop's bounds and timing. Zero values mean the defaults.
+// Config sets the loop's timing. Zero values mean the defaults.
 type Config struct {
-	Sweep    time.Duration // between two looks for changes that nobody told of; 30 s
-	RetryMin time.Duration // until what failed is tried again, doubling; 20 ms
-	RetryMax time.Duration // 30 s
+	Sweep    time.Duration // interval of checks for changes that caused no event; default 30 s
+	RetryMin time.Duration // first retry delay, doubled on each failure; default 20 ms
+	RetryMax time.Duration // longest retry delay; default 30 s
 }
 
 const (
-	atOnce = 4           // namespaces that are changed at a time
-	loads  = 2           // and those of them that take more than one transaction
-	chunk  = 1000        // backends, or so, in a transaction
-	perVIP = 10          // backends that a VIP's own cost is worth
-	glance = time.Second // between two looks whether sockets lead as they did
-	// after which a namespace is closed: to close it at once takes as long as a change
-	linger  = 50 * time.Millisecond
-	reading = 10 // one part of so many of the time is spent on reading because of others' changes
+	maxQuick   = 4           // concurrent updates that fit in one transaction
+	maxBulk    = 2           // concurrent larger updates
+	chunk      = 1000        // approximate number of backends per transaction
+	perVIP     = 10          // the overhead of a VIP, counted in backends
+	checkEvery = time.Second // interval of checks that socket-level balancing is intact
+	// linger is how long an idle namespace stays open, because closing it costs as much as an
+	// update.
+	linger    = 50 * time.Millisecond
+	readShare = 10 // at most 1/readShare of the time is spent rereading after external changes
 )
 
-// Loop keeps all namespaces. Its methods may be called from any goroutine.
+// Loop maintains the balancers of all namespaces. It is safe for concurrent use.
 type Loop struct {
 	kernel  Kernel
 	sockets Sockets
 	cfg     Config
 	log     *slog.Logger
-	quick   chan struct{} // slots
+	quick   chan struct{} // semaphores for small and bulk updates
 	bulk    chan struct{}
 	wake    wake.Signal
-	warned  bool // that connections are not ended
+	warned  bool // a failure to terminate connections has been logged
 	work    sync.WaitGroup
 
-	mu      sync.Mutex
-	all     []datapath.Balancer  // that are wanted
-	asked   uint64               // counts what was
-	done    uint64               // the newest that the sockets were given
-	absent  map[datapath.NS]bool // those that the sockets could not have then
-	byRules error                // why the keepers have TCP, too
-	keepers map[datapath.NS]*keeper
-	run     context.Context
-	moved   chan struct{} // closed and replaced when a keeper has done something
+	mu       sync.Mutex
+	all      []datapath.Balancer  // desired state
+	version  uint64               // version of all
+	done     uint64               // latest version given to sockets
+	absent   map[datapath.NS]bool // namespaces that sockets did not find in that version
+	fallback error                // why TCP falls back to nftables rules, or nil
+	workers  map[datapath.NS]*worker
+	run      context.Context
+	progress chan struct{} // closed and replaced whenever a worker makes progress
 }
 
-// New makes a loop that does nothing before Run.
+// New returns a loop that does nothing until Run is called.
 func New(k Kernel, s Sockets, cfg Config, log *slog.Logger) *Loop {
 	for v, def := range map[*time.Duration]time.Duration{
 		&cfg.Sweep: 30 * time.Second, &cfg.RetryMin: 20 * time.Millisecond,
@@ -128,89 +130,90 @@ func New(k Kernel, s Sockets, cfg Config, log *slog.Logger) *Loop {
 		}
 	}
 	return &Loop{
-		kernel: k, sockets: s, cfg: cfg, log: log, quick: make(chan struct{}, atOnce),
-		bulk: make(chan struct{}, loads), wake: wake.New(),
-		keepers: map[datapath.NS]*keeper{}, moved: make(chan struct{}),
+		kernel: k, sockets: s, cfg: cfg, log: log, quick: make(chan struct{}, maxQuick),
+		bulk: make(chan struct{}, maxBulk), wake: wake.New(),
+		workers: map[datapath.NS]*worker{}, progress: make(chan struct{}),
 	}
 }
 
-// Set says which VIPs are wanted in which namespaces. In a namespace that is not among them all
-// goes. Neither the slice nor anything behind it must be changed afterwards.
+// Set sets the desired VIPs of every namespace. Namespaces that are not listed lose their rules.
+// The caller must not modify the slice or its contents afterwards.
 func (l *Loop) Set(all []datapath.Balancer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.all = all
-	l.asked++
-	if l.done > 0 { // it is known what the sockets do
-		l.ask()
+	l.version++
+	if l.done > 0 { // it is known whether socket-level balancing works
+		l.dispatch()
 	}
 	l.wake.Send()
 }
 
-// ask gives each keeper what is wanted in its namespace, but for what the sockets do. One that is
-// not wanted leaves: when it is again, the namespace may be another. The caller holds mu.
-func (l *Loop) ask() {
+// dispatch gives each worker the desired VIPs of its namespace. The workers of unlisted namespaces
+// are told to clean up and exit, because the namespace may have been replaced by the time it is
+// listed again. The caller holds mu.
+func (l *Loop) dispatch() {
 	wanted := make(map[datapath.NS]bool, len(l.all))
 	for _, b := range l.all {
 		wanted[b.NS] = true
-		k := l.keepers[b.NS]
+		k := l.workers[b.NS]
 		fresh := k == nil
 		if fresh {
-			k = newKeeper(l, b.NS)
-			l.keepers[b.NS] = k
+			k = newWorker(l, b.NS)
+			l.workers[b.NS] = k
 		}
 		vips := b.VIPs()
 		rest := vips
-		if l.byRules == nil && !b.PerPacket {
+		if l.fallback == nil && !b.PerPacket {
 			rest = datapath.WithoutTCP(vips)
 		}
-		k.ask(vips, rest, false)
-		if fresh { // not before it is asked: it would take away what stands
-			l.work.Go(func() { k.keep(l.run) })
+		k.set(vips, rest, false)
+		if fresh { // start it only now, or it would remove the existing rules
+			l.work.Go(func() { k.loop(l.run) })
 		}
 	}
-	for ns, k := range l.keepers {
+	for ns, k := range l.workers {
 		if !wanted[ns] {
-			k.ask(nil, nil, true)
+			k.set(nil, nil, true)
 			l.sockets.Forget(ns)
 		}
 	}
 }
 
-// lead has the sockets lead TCP as wanted, and leaves it to the keepers if they can't.
-func (l *Loop) lead() {
+// syncSockets updates socket-level balancing, and falls back to nftables rules if that fails.
+func (l *Loop) syncSockets() {
 	l.mu.Lock()
-	all, asked := l.all, l.asked
+	all, asked := l.all, l.version
 	l.mu.Unlock()
-	if asked == 0 { // nobody has said anything yet
+	if asked == 0 { // Set has not been called yet
 		return
 	}
 	absent, err := l.sockets.Set(all)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err != nil && (l.byRules == nil || l.byRules.Error() != err.Error()) {
-		l.log.Warn("connections to service addresses are translated packet by packet, which is slower", "err", err)
-	} else if err == nil && l.byRules != nil {
-		l.log.Info("connections to service addresses are led to a backend when they begin")
+	if err != nil && (l.fallback == nil || l.fallback.Error() != err.Error()) {
+		l.log.Warn("failed to enable socket-level load balancing; using slower per-packet rules", "err", err)
+	} else if err == nil && l.fallback != nil {
+		l.log.Info("socket-level load balancing is enabled again")
 	}
-	l.done, l.byRules, l.absent = asked, err, map[datapath.NS]bool{}
+	l.done, l.fallback, l.absent = asked, err, map[datapath.NS]bool{}
 	for _, ns := range absent {
 		l.absent[ns] = true
 	}
-	l.ask()
+	l.dispatch()
 	l.wakeWaiting()
 }
 
-// Wait returns when what was set for the namespaces before has been worked on: nil when all of it
-// is in force, else what stands in the way of the first that lacks something.
-func (l *Loop) Wait(ctx context.Context, places ...datapath.NS) error {
+// Wait blocks until the last Set has been processed for the given namespaces. It returns the error
+// of the first one that failed, if any.
+func (l *Loop) Wait(ctx context.Context, namespaces ...datapath.NS) error {
 	for {
 		l.mu.Lock()
-		moved, busy := l.moved, l.done != l.asked
+		moved, busy := l.progress, l.done != l.version
 		var failed error
-		for _, ns := range places {
+		for _, ns := range namespaces {
 			busy = busy || l.absent[ns]
-			if k := l.keepers[ns]; k != nil {
+			if k := l.workers[ns]; k != nil {
 				done, err := k.settled()
 				busy = busy || !done
 				if failed == nil {
@@ -225,17 +228,17 @@ func (l *Loop) Wait(ctx context.Context, places ...datapath.NS) error {
 		select {
 		case <-moved:
 		case <-ctx.Done():
-			return fmt.Errorf("wait for service addresses: %w", ctx.Err())
+			return fmt.Errorf("failed to wait for virtual IPs: %w", ctx.Err())
 		}
 	}
 }
 
-// Errs are what stands in the way, by namespace.
+// Errs returns the current errors by namespace.
 func (l *Loop) Errs() map[datapath.NS]error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out := map[datapath.NS]error{}
-	for ns, k := range l.keepers {
+	for ns, k := range l.workers {
 		if _, err := k.settled(); err != nil {
 			out[ns] = err
 		}
@@ -249,32 +252,32 @@ func (l *Loop) signal() {
 	l.wakeWaiting()
 }
 
-// wakeWaiting wakes those who wait. The caller holds mu.
+// wakeWaiting wakes the callers of Wait. The caller holds mu.
 func (l *Loop) wakeWaiting() {
-	close(l.moved)
-	l.moved = make(chan struct{})
+	close(l.progress)
+	l.progress = make(chan struct{})
 }
 
-// retire lets go of a keeper whose namespace is not wanted, unless it is again.
-func (l *Loop) retire(k *keeper) bool {
+// retire removes a worker and returns true, unless its namespace has been listed again.
+func (l *Loop) retire(k *worker) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !k.unwanted() {
 		return false
 	}
-	delete(l.keepers, k.ns)
+	delete(l.workers, k.ns)
 	l.kernel.Forget(k.ns)
 	return true
 }
 
-// ByRules is why connections are translated packet by packet, or nil where they are not.
+// FallbackReason returns why TCP is balanced per packet instead of per socket, or nil if it is not.
 func (l *Loop) ByRules() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.byRules
+	return l.fallback
 }
 
-// Run works until ctx ends, and leaves all as it is. It is called once.
+// Run works until ctx is done, and leaves the kernel state in place. It must be called only once.
 func (l *Loop) Run(ctx context.Context) error {
 	defer l.sockets.Close()
 	defer l.work.Wait()
@@ -287,7 +290,7 @@ func (l *Loop) Run(ctx context.Context) error {
 	})
 	sweep := time.NewTicker(l.cfg.Sweep)
 	defer sweep.Stop()
-	look := time.NewTicker(glance)
+	look := time.NewTicker(checkEvery)
 	defer look.Stop()
 	again, wait := time.NewTimer(0), l.cfg.RetryMin
 	defer again.Stop()
@@ -304,49 +307,49 @@ func (l *Loop) Run(ctx context.Context) error {
 				continue
 			}
 		case <-sweep.C:
-			l.lookAtAll()
+			l.recheckAll()
 		}
-		if l.lead(); len(l.absent) > 0 { // who makes a namespace says so, but for the first moments
+		if l.syncSockets(); len(l.absent) > 0 { // poll, because a namespace's creation may not be reported yet
 			again.Reset(wait)
 		}
-		l.end(ctx)
+		l.endConnections(ctx)
 	}
 }
 
-// end ends connections, until there is something else to do.
-func (l *Loop) end(ctx context.Context) {
+// endConnections terminates connections to removed backends until there is other work.
+func (l *Loop) endConnections(ctx context.Context) {
 	for more := true; more && len(l.wake) == 0 && ctx.Err() == nil; {
 		var err error
-		if more, err = l.sockets.End(); err != nil && !l.warned { // it would say so each time
+		if more, err = l.sockets.End(); err != nil && !l.warned { // log only once, because the error would recur
 			l.warned = true
-			l.log.Warn("connections to backends that are gone may wait until they time out",
+			l.log.Warn("failed to close connections to removed backends; they may hang until they time out",
 				"err", err)
 		}
 	}
 }
 
-func (l *Loop) lookAtAll() {
+func (l *Loop) recheckAll() {
 	l.mu.Lock()
-	all := maps.Clone(l.keepers)
+	all := maps.Clone(l.workers)
 	l.mu.Unlock()
 	for ns, k := range all {
 		l.sockets.Forget(ns)
-		k.hear(0)
+		k.notify(0)
 		k.recheckForwarding()
 	}
 }
 
-// rulesChanged passes a change of rules on to the namespace's keeper.
+// rulesChanged forwards a ruleset change to the namespace's worker.
 func (l *Loop) rulesChanged(ns datapath.NS, generation uint32, lost bool) {
 	if lost {
-		l.lookAtAll()
+		l.recheckAll()
 		return
 	}
 	l.mu.Lock()
-	k := l.keepers[ns]
+	k := l.workers[ns]
 	l.mu.Unlock()
 	if k != nil {
-		k.hear(generation)
+		k.notify(generation)
 	}
 	if generation == 0 {
 		l.sockets.Forget(ns)
@@ -354,15 +357,15 @@ func (l *Loop) rulesChanged(ns datapath.NS, generation uint32, lost bool) {
 	}
 }
 
-// forwardingChanged has the namespace's keeper, or all keepers, check forwarding again.
+// forwardingChanged makes the namespace's worker, or all workers, check forwarding again.
 func (l *Loop) forwardingChanged(ns datapath.NS, lost bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if lost {
-		for _, k := range l.keepers {
+		for _, k := range l.workers {
 			k.recheckForwarding()
 		}
-	} else if k := l.keepers[ns]; k != nil {
+	} else if k := l.workers[ns]; k != nil {
 		k.recheckForwarding()
 	}
 }
@@ -374,7 +377,7 @@ func (l *Loop) watch(ctx context.Context, watcher func() error) {
 		if ctx.Err() != nil {
 			return
 		}
-		l.log.Warn("changes of the rules for service addresses are seen late, at the next sweep; trying again", "err", err)
+		l.log.Warn("failed to watch virtual IP rules; retrying, and relying on periodic checks until then", "err", err)
 		select {
 		case <-ctx.Done():
 		case <-time.After(l.cfg.RetryMax):

@@ -15,32 +15,32 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// errLate is the error of an answer that has not come before ctx ended.
-var errLate = errors.New("no answer in time")
+// errTimeout means that ctx expired before a response arrived.
+var errTimeout = errors.New("no answer in time")
 
-// dial opens a TCP connection in a namespace. No thread waits for it there: a node has hundreds of
-// probes a second.
+// dial opens a TCP connection in a namespace. It does not block a thread there, because a node runs
+// hundreds of health checks per second.
 func dial(ctx context.Context, ns datapath.NS, at netip.AddrPort) (net.Conn, error) {
 	fd, err := socket(ns, at)
 	if err != nil {
 		return nil, err
 	}
 	err = unix.Connect(fd, address(at))
-	s := os.NewFile(uintptr(fd), "tcp") // after the connect: a new socket seems to be ready
-	defer s.Close()                     // the connection has a descriptor of its own
+	s := os.NewFile(uintptr(fd), "tcp") // after connect, because an unconnected socket polls as writable
+	defer s.Close()                     // net.FileConn duplicates the descriptor
 	if errors.Is(err, unix.EINPROGRESS) {
-		err = connected(ctx, s)
+		err = waitConnected(ctx, s)
 	}
-	if err == nil && itself(fd, at) {
+	if err == nil && isSelfConnected(fd, at) {
 		err = unix.ECONNREFUSED
 	}
 	if err != nil {
-		return nil, fmt.Errorf("connect to %s: %w", at, err)
+		return nil, fmt.Errorf("failed to connect to %s: %w", at, err)
 	}
 	return net.FileConn(s)
 }
 
-// socket opens a TCP socket in a namespace, of an address's family.
+// socket opens a TCP socket in a namespace, for the address family of at.
 func socket(ns datapath.NS, at netip.AddrPort) (fd int, err error) {
 	family := unix.AF_INET
 	if at.Addr().Is6() {
@@ -64,8 +64,8 @@ func socket(ns datapath.NS, at netip.AddrPort) (fd int, err error) {
 	return fd, err
 }
 
-// connected waits until a connection that has begun stands.
-func connected(ctx context.Context, s *os.File) error {
+// waitConnected waits for a non-blocking connect to complete.
+func waitConnected(ctx context.Context, s *os.File) error {
 	raw, err := s.SyscallConn()
 	if err != nil {
 		return err
@@ -84,10 +84,10 @@ func connected(ctx context.Context, s *os.File) error {
 			return true
 		}
 		_, err := unix.Getpeername(int(fd))
-		return !errors.Is(err, unix.ENOTCONN) // the poller wakes for less
+		return !errors.Is(err, unix.ENOTCONN) // the wake-up may be spurious
 	})
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return errLate
+		return errTimeout
 	}
 	return errors.Join(err, failed)
 }
@@ -99,9 +99,9 @@ func address(at netip.AddrPort) unix.Sockaddr {
 	return &unix.SockaddrInet6{Addr: at.Addr().As16(), Port: int(at.Port())}
 }
 
-// itself says whether a socket is connected to itself, as TCP has it when nobody listens and the
-// port that the kernel has chosen happens to be the one that is asked.
-func itself(fd int, at netip.AddrPort) bool {
+// isSelfConnected reports whether a socket is connected to itself. That happens if nothing is
+// listening and the kernel picks the destination port as the source port.
+func isSelfConnected(fd int, at netip.AddrPort) bool {
 	sa, err := unix.Getsockname(fd)
 	if err != nil {
 		return false

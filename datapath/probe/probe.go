@@ -1,4 +1,4 @@
-// Package probe looks from inside a network namespace whether what runs there works.
+// Package probe runs health checks from inside a network namespace.
 package probe
 
 import (
@@ -20,8 +20,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// TCP returns nil when a connection to an address is taken in the namespace before ctx ends. The
-// zero NS is the caller's own.
+// TCP returns nil if a connection from the namespace to at is accepted before ctx is done. The zero
+// NS is the caller's namespace.
 func TCP(ctx context.Context, ns datapath.NS, at netip.AddrPort) error {
 	c, err := dial(ctx, ns, at)
 	if err != nil {
@@ -30,23 +30,23 @@ func TCP(ctx context.Context, ns datapath.NS, at netip.AddrPort) error {
 	return c.Close()
 }
 
-// maxHeader bounds an answer's header, in bytes. The body is not read.
+// maxHeader limits a response header, in bytes. The body is not read.
 const maxHeader = 64 << 10
 
-// HTTP returns nil when a GET of a path, which may have a query, is answered with a status of 200
-// to 399 before ctx ends. Redirects are not followed.
+// HTTP returns nil if a GET of path, which may include a query, gets a status from 200 to 399
+// before ctx is done. Redirects are not followed.
 func HTTP(ctx context.Context, ns datapath.NS, at netip.AddrPort, path string) error {
 	return get(ctx, at, path, func(ctx context.Context, _, _ string) (net.Conn, error) {
 		return dial(ctx, ns, at)
 	})
 }
 
-// ProxiedHTTP is HTTP behind the header by which a proxy asks for itself: the command LOCAL of the
-// PROXY protocol, version 2 (HAProxy's proxy-protocol.txt, section 2.2).
+// ProxiedHTTP is like HTTP, but first sends a PROXY protocol version 2 header with the LOCAL
+// command (HAProxy's proxy-protocol.txt, section 2.2).
 func ProxiedHTTP(ctx context.Context, ns datapath.NS, at netip.AddrPort, path string) error {
 	return get(ctx, at, path, func(ctx context.Context, _, _ string) (net.Conn, error) {
 		c, err := dial(ctx, ns, at)
-		if err == nil { // where this fails, so does the request
+		if err == nil { // if this write fails, so does the request
 			_, _ = c.Write([]byte("\r\n\r\n\x00\r\nQUIT\n\x20\x00\x00\x00"))
 		}
 		return c, err
@@ -59,7 +59,7 @@ func get(
 ) error {
 	u, err := url.Parse("http://" + at.String() + path)
 	if err != nil {
-		return fmt.Errorf("path %q: %w", path, err)
+		return fmt.Errorf("invalid path %q: %w", path, err)
 	}
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), nil)
 	if err != nil {
@@ -74,7 +74,7 @@ func get(
 	a, err := t.RoundTrip(r)
 	if err != nil {
 		if ctx.Err() != nil {
-			err = errLate
+			err = errTimeout
 		}
 		return err
 	}
@@ -101,18 +101,18 @@ func inside(ns datapath.NS, fn func() error) error {
 const (
 	shell    = "/bin/sh"
 	tailSize = 256                    // bytes of a command's output that are kept
-	pipeTime = 200 * time.Millisecond // for output that comes after a command's end
+	pipeTime = 200 * time.Millisecond // how long to wait for output after the command exits
 )
 
-// Command returns nil when a shell's command line ends with 0 in the namespace before ctx
-// ends; else the command and all of its process group is killed. It sees the host's files, as
-// the caller's user, and of the environment the PATH alone. Of the error the end of what it
-// printed is a part.
+// Command returns nil if a shell command run in the namespace exits with status 0 before ctx is
+// done. On timeout its whole process group is killed. The command runs as the caller's user, sees
+// the host's files, and inherits only PATH from the environment. The error includes the end of its
+// output.
 func Command(ctx context.Context, ns datapath.NS, line string) error {
 	var out tail
 	c := exec.CommandContext(ctx, shell, "-c", line)
 	c.Stdout, c.Stderr, c.Dir, c.Env = &out, &out, "/", []string{"PATH=" + os.Getenv("PATH")}
-	// The thread that starts it waits for its end: with the thread it would be killed.
+	// Pdeathsig fires when the starting thread exits, so that thread waits for the command.
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: unix.SIGKILL}
 	c.Cancel = func() error { return unix.Kill(-c.Process.Pid, unix.SIGKILL) }
 	c.WaitDelay = pipeTime
@@ -121,11 +121,11 @@ func Command(ctx context.Context, ns datapath.NS, line string) error {
 	case c.ProcessState == nil, err == nil:
 		return err
 	case ctx.Err() != nil:
-		return out.behind("not finished in time")
-	case errors.Is(err, exec.ErrWaitDelay): // something that it left running has its output
+		return out.errorWith("not finished in time")
+	case errors.Is(err, exec.ErrWaitDelay): // a background child still holds the output pipe
 		return nil
 	}
-	return out.behind(err.Error())
+	return out.errorWith(err.Error())
 }
 
 // tail keeps the end of what is written to it.
@@ -137,8 +137,8 @@ func (t *tail) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// behind is an error with what was written behind it.
-func (t *tail) behind(why string) error {
+// errorWith returns an error with the captured output appended to why.
+func (t *tail) errorWith(why string) error {
 	if len(*t) == 0 {
 		return errors.New(why)
 	}

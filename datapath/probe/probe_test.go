@@ -24,8 +24,8 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// space is a namespace of the test's own, with loopback and an address of each family.
-func space(t *testing.T) datapath.NS {
+// newNamespace creates a namespace with loopback and an address of each family.
+func newNamespace(t *testing.T) datapath.NS {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Skip("needs root: makes network namespaces")
@@ -50,7 +50,7 @@ func space(t *testing.T) datapath.NS {
 	return ns
 }
 
-// listen listens in the namespace, and serves as it is told.
+// listen starts an HTTP server in the namespace.
 func listen(t *testing.T, ns datapath.NS, at string, serve http.HandlerFunc) netip.AddrPort {
 	t.Helper()
 	var l net.Listener
@@ -66,7 +66,7 @@ func listen(t *testing.T, ns datapath.NS, at string, serve http.HandlerFunc) net
 	return netip.MustParseAddrPort(l.Addr().String())
 }
 
-// setPorts says which ports the kernel chooses in a namespace.
+// setPorts sets the ephemeral port range of a namespace.
 func setPorts(t *testing.T, ns datapath.NS, ports string) {
 	t.Helper()
 	if err := inside(ns, func() error { return os.WriteFile("/proc/sys/net/ipv4/ip_local_port_range", []byte(ports), 0) }); err != nil {
@@ -74,15 +74,15 @@ func setPorts(t *testing.T, ns datapath.NS, ports string) {
 	}
 }
 
-// TestConnectWaits: a connection that is not answered yet does not stand.
+// A connection whose SYN is unanswered does not count as established.
 func TestConnectWaits(t *testing.T) {
-	ns := space(t)
+	ns := newNamespace(t)
 	if out, err := exec.Command("nsenter", "--net="+ns.Path, "nft", "add table inet t; add chain inet t in { type filter hook input priority 0; }; add rule inet t in tcp flags & (syn | ack) == syn drop").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	to := listen(t, ns, "10.0.0.2:80", func(http.ResponseWriter, *http.Request) {})
 	begin := time.Now()
-	wants(t, "no answer to a SYN", TCP(within(t, 200*time.Millisecond), ns, to), "no answer in time")
+	checkErr(t, "no answer to a SYN", TCP(within(t, 200*time.Millisecond), ns, to), "no answer in time")
 	if took := time.Since(begin); took < 190*time.Millisecond {
 		t.Errorf("it took %s", took)
 	}
@@ -94,8 +94,8 @@ func within(t *testing.T, d time.Duration) context.Context {
 	return ctx
 }
 
-// wants fails the test unless the error says so, or is nil as "" wants.
-func wants(t *testing.T, what string, err error, says string) {
+// checkErr fails the test unless err contains says, or is nil if says is "".
+func checkErr(t *testing.T, what string, err error, says string) {
 	t.Helper()
 	if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
 		t.Errorf("%s: %v, want %q", what, err, says)
@@ -103,37 +103,37 @@ func wants(t *testing.T, what string, err error, says string) {
 }
 
 func TestInANamespace(t *testing.T) {
-	ns, other := space(t), space(t)
+	ns, other := newNamespace(t), newNamespace(t)
 	for _, at := range []string{"10.0.0.2:80", "[fd00::2]:80"} {
 		to := listen(t, ns, at, func(w http.ResponseWriter, r *http.Request) {
 			status, _ := strconv.Atoi(r.URL.Query().Get("status"))
-			w.Header().Set("Location", "http://192.0.2.1/") // which nobody follows
+			w.Header().Set("Location", "http://192.0.2.1/") // must not be followed
 			w.WriteHeader(status)
 		})
-		wants(t, "TCP "+at, TCP(within(t, time.Second), ns, to), "")
-		wants(t, "TCP elsewhere", TCP(within(t, 5*time.Second), other, to), "connection refused")
+		checkErr(t, "TCP "+at, TCP(within(t, time.Second), ns, to), "")
+		checkErr(t, "TCP elsewhere", TCP(within(t, 5*time.Second), other, to), "connection refused")
 		for status, says := range map[int]string{200: "", 204: "", 301: "", 399: "", 400: "400 Bad Request", 503: "503 Service Unavailable"} {
 			err := HTTP(within(t, time.Second), ns, to, fmt.Sprintf("/up?status=%d", status))
-			wants(t, fmt.Sprint(at, " ", status), err, says)
+			checkErr(t, fmt.Sprint(at, " ", status), err, says)
 		}
 	}
 	nobody := netip.MustParseAddrPort("10.0.0.2:81")
-	wants(t, "TCP to nobody", TCP(within(t, time.Second), ns, nobody), "connection refused")
-	wants(t, "HTTP to nobody", HTTP(within(t, time.Second), ns, nobody, "/"), "connection refused")
-	// Where nobody listens at a port that the kernel may choose, TCP connects to itself sooner or later.
+	checkErr(t, "TCP to nobody", TCP(within(t, time.Second), ns, nobody), "connection refused")
+	checkErr(t, "HTTP to nobody", HTTP(within(t, time.Second), ns, nobody, "/"), "connection refused")
+	// A connection to an unused ephemeral port eventually connects to itself.
 	setPorts(t, ns, "40000 40001")
 	for range 20 {
-		wants(t, "TCP to itself", TCP(within(t, time.Second), ns, netip.MustParseAddrPort("10.0.0.2:40000")), "connection refused")
-		wants(t, "TCP to itself", TCP(within(t, time.Second), ns, netip.MustParseAddrPort("[fd00::2]:40001")), "connection refused")
+		checkErr(t, "TCP to itself", TCP(within(t, time.Second), ns, netip.MustParseAddrPort("10.0.0.2:40000")), "connection refused")
+		checkErr(t, "TCP to itself", TCP(within(t, time.Second), ns, netip.MustParseAddrPort("[fd00::2]:40001")), "connection refused")
 	}
 	ns.Inode = 1
-	wants(t, "another namespace", TCP(within(t, time.Second), ns, nobody), "another namespace stands at")
-	wants(t, "no namespace", TCP(within(t, time.Second), datapath.NS{Path: "/nowhere"}, nobody), "does not exist")
+	checkErr(t, "another namespace", TCP(within(t, time.Second), ns, nobody), "another namespace stands at")
+	checkErr(t, "no namespace", TCP(within(t, time.Second), datapath.NS{Path: "/nowhere"}, nobody), "does not exist")
 }
 
-// A probe ends in time, whatever it meets: nobody who answers, or who answers without end.
-func TestProbesEnd(t *testing.T) {
-	ns := space(t)
+// A probe finishes in time, whether the server never responds or never stops.
+func TestProbesTimeOut(t *testing.T) {
+	ns := newNamespace(t)
 	endless := listen(t, ns, "10.0.0.2:80", func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/silent" {
 			<-r.Context().Done()
@@ -145,16 +145,16 @@ func TestProbesEnd(t *testing.T) {
 			}
 		}
 	})
-	wants(t, "an answer without end", HTTP(within(t, 5*time.Second), ns, endless, "/endless"), "")
-	wants(t, "no answer", HTTP(within(t, 50*time.Millisecond), ns, endless, "/silent"), "no answer in time")
+	checkErr(t, "an answer without end", HTTP(within(t, 5*time.Second), ns, endless, "/endless"), "")
+	checkErr(t, "no answer", HTTP(within(t, 50*time.Millisecond), ns, endless, "/silent"), "no answer in time")
 	huge := listen(t, ns, "10.0.0.2:81", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X", strings.Repeat("x", 2*maxHeader))
 	})
-	wants(t, "a huge header", HTTP(within(t, 5*time.Second), ns, huge, "/"), "exceeded")
+	checkErr(t, "a huge header", HTTP(within(t, 5*time.Second), ns, huge, "/"), "exceeded")
 }
 
 func TestCommand(t *testing.T) {
-	ns := space(t)
+	ns := newNamespace(t)
 	for _, c := range []struct{ line, says string }{
 		{"true", ""},
 		{"ip -4 addr show dev lo | grep -q 10.0.0.2", ""}, // in the namespace
@@ -163,45 +163,45 @@ func TestCommand(t *testing.T) {
 		{"seq 100000; exit 1", "99999\n100000\n"},
 		{"nosuchcommand", "not found"},
 		{"test $(pwd) = / && test -z \"$HEDDLE_SECRET\" && ! read line", ""},
-		{"sleep 1 & true", ""}, // what it leaves is its own affair
+		{"sleep 1 & true", ""}, // background children do not affect the result
 		{"echo begun; sleep 100; true", "not finished in time: begun"},
 		{"kill -9 $$", "signal: killed"},
 	} {
 		t.Setenv("HEDDLE_SECRET", "x")
 		begin := time.Now()
 		err := Command(within(t, 500*time.Millisecond), ns, c.line)
-		wants(t, c.line, err, c.says)
+		checkErr(t, c.line, err, c.says)
 		if took := time.Since(begin); took > time.Minute || err != nil && len(err.Error()) > tailSize+100 {
-			t.Errorf("%s: it took %s, and says %q", c.line, took, err)
+			t.Errorf("%s: took %s, error %q", c.line, took, err)
 		}
 	}
 }
 
-// At the end of its time the command goes with all that it has started.
+// On timeout, the command is killed with all of its children.
 func TestTheGroupIsKilled(t *testing.T) {
-	ns := space(t)
+	ns := newNamespace(t)
 	file := filepath.Join(t.TempDir(), "pids")
 	err := Command(within(t, 500*time.Millisecond), ns, fmt.Sprintf("sleep 100 & echo $! >>%[1]s; sh -c 'sleep 100 & echo $! >>%[1]s; wait'", file))
-	wants(t, "a command with children", err, "not finished in time")
+	checkErr(t, "a command with children", err, "not finished in time")
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	pids := strings.Fields(string(b))
 	if len(pids) != 2 {
-		t.Fatalf("%d processes have begun", len(pids))
+		t.Fatalf("%d processes started, want 2", len(pids))
 	}
 	for _, p := range pids {
 		pid, _ := strconv.Atoi(p)
 		for end := time.Now().Add(5 * time.Second); alive(pid); time.Sleep(time.Millisecond) {
 			if time.Now().After(end) {
-				t.Fatalf("process %d lives", pid)
+				t.Fatalf("process %d is still running", pid)
 			}
 		}
 	}
 }
 
-// alive says whether a process runs: one that nobody has waited for yet does not.
+// alive reports whether a process exists and is not a zombie.
 func alive(pid int) bool {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	return err == nil && !strings.Contains(string(b), ") Z ")

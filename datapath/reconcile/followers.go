@@ -1,14 +1,14 @@
 package reconcile
 
-// RoundEnded is closed when the round that is under way, or the next, has ended. It is for those
-// who keep objects on the links that this loop makes.
+// RoundEnded returns a channel that is closed when the current or next reconcile pass ends. It is
+// for components that maintain their own objects on the links that the loop creates.
 func (l *Loop) RoundEnded() <-chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.done
 }
 
-// CountDrift adds what those have repaired to Status.Drift.
+// CountDrift adds repairs made by such a component to Status.Drift.
 func (l *Loop) CountDrift(kind string, repairs int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -7,7 +7,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// plan is a request for what is not as wanted.
+// plan is a request for the differences between the desired and observed state.
 type plan struct {
 	ctx    context.Context
 	answer chan planned // size 1
@@ -18,31 +18,32 @@ type planned struct {
 	err         error
 }
 
-// Plan reads the kernel afresh and says what is not as wanted, and what the loop does about it. It
-// changes nothing.
+// Plan reads the kernel state and returns its differences from the desired state, with the
+// operation that corrects each. It changes nothing.
 func (l *Loop) Plan(ctx context.Context) ([]datapath.Difference, error) {
 	p := plan{ctx, make(chan planned, 1)}
 	select {
 	case l.plans <- p:
 	case <-ctx.Done():
-		return nil, fmt.Errorf("wait for the reconciler: %w", ctx.Err())
+		return nil, fmt.Errorf("failed to wait for the reconciler: %w", ctx.Err())
 	}
 	select {
 	case a := <-p.answer:
 		return a.differences, a.err
 	case <-ctx.Done():
-		return nil, fmt.Errorf("read the kernel's state: %w", ctx.Err())
+		return nil, fmt.Errorf("failed to read kernel state: %w", ctx.Err())
 	}
 }
 
-// Wanted is the wanted state, or nil before there is one. It must not be changed.
+// Wanted returns the desired state, or nil before the first Set. The caller must not modify it.
 func (l *Loop) Wanted() *datapath.Config {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.want
 }
 
-// plan answers a request. The mirror stays: what differs is drift, and counted when it is repaired.
+// plan serves a Plan request. It does not update the cache, so that drift is still counted when it
+// is repaired.
 func (w *worker) plan(p plan) {
 	want := w.Wanted()
 	if want == nil {
@@ -51,11 +52,11 @@ func (w *worker) plan(p plan) {
 	}
 	seen, err := w.kernel.Read(p.ctx, want)
 	if err != nil {
-		p.answer <- planned{err: fmt.Errorf("read the kernel's state: %w", err)}
+		p.answer <- planned{err: fmt.Errorf("failed to read kernel state: %w", err)}
 		return
 	}
-	if w.mirror != nil {
-		seen.KeepUnreadable(w.mirror)
+	if w.cache != nil {
+		seen.KeepUnreadable(w.cache)
 	}
 	p.answer <- planned{differences: datapath.Differences(seen, datapath.Diff(seen, want))}
 }

@@ -1,9 +1,9 @@
-// Package reconcile keeps the kernel as wanted: one loop that compares what the kernel
-// holds with the wanted state and does what is missing.
+// Package reconcile runs the loop that keeps the kernel in the desired state.
 //
-// What the kernel holds is kept as a mirror that every operation updates, so that a change
-// costs operations in proportion to itself. The kernel is read whole at start, on doubt and
-// on a slow timer. What is right is never touched; a daemon that ends leaves all as it is.
+// The loop caches the observed state and updates the cache with every operation, so the cost of a
+// change is proportional to its size. It reads the full kernel state at startup, periodically, and
+// whenever the cache may be stale. Objects that are already correct are never touched, and
+// everything stays in place when the daemon exits.
 package reconcile
 
 import (
@@ -19,33 +19,34 @@ import (
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
-// Kernel is what the loop needs of the kernel. It is used by the loop's goroutine alone.
+// Kernel is the loop's interface to the kernel. Only the loop's goroutine uses it.
 type Kernel interface {
-	// Read is everything that the kernel holds of heddle's.
+	// Read returns the observed state of all of heddle's objects.
 	Read(ctx context.Context, want *datapath.Config) (*datapath.State, error)
-	// Apply does one operation. An error with a datapath.Fault changes nothing and says
-	// what stands in the way; after any other the kernel must be read again.
+	// Apply performs one operation. An error with a datapath.Fault means that nothing was changed.
+	// After any other error, the state must be read again.
 	Apply(ctx context.Context, op datapath.Op) error
-	// ApplyEntries does a run of operations on entries, as datapath.Runs makes them. The Nth error
-	// is of the Nth operation, and like one of Apply.
+	// ApplyEntries performs one batch from datapath.Batches. It returns an error for each
+	// operation, with the same meaning as for Apply.
 	ApplyEntries(ctx context.Context, ops []datapath.Op) []error
-	// CloseForeign is called after each round: what is open of others' namespaces is closed.
+	// CloseForeign closes the handles of namespaces that heddle does not own. It is called after
+	// each pass.
 	CloseForeign()
-	// Notified signals that TakeNotifications has something.
+	// Notified signals that TakeNotifications has events to return.
 	Notified() <-chan struct{}
-	// TakeNotifications is what notifications said since the last call, whoever made the changes.
-	// With lost some are missing.
-	TakeNotifications() (news []datapath.News, lost bool)
+	// TakeNotifications returns the events since the last call, including those caused by the loop
+	// itself. lost reports whether any were dropped.
+	TakeNotifications() (events []datapath.News, lost bool)
 }
 
 // Config sets the loop's timing. Zero values mean the defaults.
 type Config struct {
-	Resync   time.Duration // between two full readings; 30 s
-	RetryMin time.Duration // until what failed is tried again, doubling; 100 ms
-	RetryMax time.Duration // 30 s
+	Resync   time.Duration // interval between full reads; default 30 s
+	RetryMin time.Duration // first retry delay, doubled on each failure; default 100 ms
+	RetryMax time.Duration // longest retry delay; default 30 s
 }
 
-// Validate sets defaults and refuses what can't work.
+// Validate fills in defaults and rejects invalid values.
 func (c *Config) Validate() error {
 	for _, d := range []struct {
 		name string
@@ -55,7 +56,7 @@ func (c *Config) Validate() error {
 		"RetryMax", &c.RetryMax, 30 * time.Second,
 	}} {
 		if *d.v < 0 {
-			return fmt.Errorf("reconcile: %s is %v; use a positive duration, or 0 for %v",
+			return fmt.Errorf("reconcile: invalid %s %v; use a positive duration, or 0 for %v",
 				d.name, *d.v, d.def)
 		}
 		if *d.v == 0 {
@@ -63,24 +64,24 @@ func (c *Config) Validate() error {
 		}
 	}
 	if c.RetryMin > c.RetryMax {
-		return fmt.Errorf("reconcile: RetryMin %v is more than RetryMax %v; lower it",
+		return fmt.Errorf("reconcile: RetryMin %v exceeds RetryMax %v; lower it",
 			c.RetryMin, c.RetryMax)
 	}
 	return nil
 }
 
-// Status is what the loop knows of itself.
+// Status is a snapshot of the loop's progress.
 type Status struct {
-	Set     uint64                   // newest generation that was set
-	Applied uint64                   // newest generation that was worked on to its end
-	Errors  map[datapath.Owner]error // what could not be done, by owner; "" is the node as a whole
-	Drift   map[string]uint64        // operations that repaired what others had changed, by kind
-	Repairs []time.Time              // when the last of those were, at most keptRepairs
-	Read    time.Time                // when the kernel was last read whole
-	Ops     uint64                   // operations done
+	Set     uint64                   // latest generation that was set
+	Applied uint64                   // latest generation for which a pass has finished
+	Errors  map[datapath.Owner]error // failures by owner; "" is the whole node
+	Drift   map[string]uint64        // externally modified objects that were repaired, by kind
+	Repairs []time.Time              // times of the latest repairs, at most keptRepairs
+	Read    time.Time                // time of the last full read
+	Ops     uint64                   // operations applied
 }
 
-// keptRepairs are enough to tell what goes on from what has happened.
+// keptRepairs is enough repair times to distinguish recurring drift from an isolated incident.
 const keptRepairs = 8
 
 // Loop is the reconciler. Its methods may be called from any goroutine.
@@ -94,12 +95,12 @@ type Loop struct {
 	mu     sync.Mutex
 	want   *datapath.Config
 	status Status
-	doubt  bool
-	done   chan struct{} // closed and replaced at the end of each round
+	resync bool
+	done   chan struct{} // closed and replaced at the end of each pass
 	rounds rounds
 }
 
-// New makes a loop that does nothing before Run. Until the first Set it touches nothing.
+// New returns a loop. It does not touch the kernel until Run and Set have been called.
 func New(k Kernel, cfg Config, log *slog.Logger) (*Loop, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -113,8 +114,8 @@ func New(k Kernel, cfg Config, log *slog.Logger) (*Loop, error) {
 	}, nil
 }
 
-// Set makes c the wanted state and returns its generation, for Wait. c must not be changed
-// afterwards.
+// Set makes c the desired state and returns its generation, for use with Wait. The caller must not
+// modify c afterwards.
 func (l *Loop) Set(c datapath.Config) uint64 {
 	l.mu.Lock()
 	l.want = &c
@@ -125,26 +126,27 @@ func (l *Loop) Set(c datapath.Config) uint64 {
 	return gen
 }
 
-// Doubt says that the kernel may not be as it was left, so that it is read again at once.
+// Resync makes the loop read the kernel state again immediately. Call it if something else may have
+// changed that state.
 func (l *Loop) Doubt() {
 	l.mu.Lock()
-	l.doubt = true
+	l.resync = true
 	l.mu.Unlock()
 	l.wake.Send()
 }
 
-// next is what is wanted now, its generation, and whether somebody has doubts about the kernel.
-func (l *Loop) next() (want *datapath.Config, gen uint64, doubt bool) {
+// next returns the desired state and its generation, and consumes any pending Resync request.
+func (l *Loop) next() (want *datapath.Config, gen uint64, resync bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	doubt, l.doubt = l.doubt, false
-	return l.want, l.status.Set, doubt
+	resync, l.resync = l.resync, false
+	return l.want, l.status.Set, resync
 }
 
-// Wait returns when the generation, or a later one, was worked on: nil when everything of
-// these owners is in the kernel, else what stands in the way of the first that lacks
-// something. Errors of the node as a whole count for every owner. Failed owners are tried
-// again later, whoever waits.
+// Wait blocks until a pass has finished for generation gen or later. It returns nil if all objects
+// of the given owners are in place, and otherwise the error of the first owner that failed. A
+// node-wide error applies to every owner. Failed owners are retried whether or not anything waits
+// for them.
 func (l *Loop) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner) error {
 	for {
 		l.mu.Lock()
@@ -163,12 +165,12 @@ func (l *Loop) Wait(ctx context.Context, gen uint64, owners ...datapath.Owner) e
 		select {
 		case <-done:
 		case <-ctx.Done():
-			return fmt.Errorf("wait for the kernel's state: %w", ctx.Err())
+			return fmt.Errorf("failed to wait for kernel state: %w", ctx.Err())
 		}
 	}
 }
 
-// Status is a copy.
+// Status returns a copy of the loop's status.
 func (l *Loop) Status() Status {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -178,7 +180,7 @@ func (l *Loop) Status() Status {
 	return s
 }
 
-// Run works until ctx ends, and leaves the kernel as it is.
+// Run reconciles until ctx is done. It leaves the kernel state in place when it returns.
 func (l *Loop) Run(ctx context.Context) error {
 	w := worker{Loop: l}
 	timer := time.NewTimer(l.cfg.Resync)
@@ -186,15 +188,15 @@ func (l *Loop) Run(ctx context.Context) error {
 	settle := time.NewTimer(0)
 	<-settle.C
 	defer settle.Stop()
-	settling, putOff := false, false
-	var worked time.Time // when the last round ended
+	settling, deferred := false, false
+	var worked time.Time // when the last pass ended
 	for {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-l.kernel.Notified():
 			if !settling {
-				settle.Reset(max(newsSettle, time.Until(w.calm)))
+				settle.Reset(max(eventSettle, time.Until(w.quietUntil)))
 				settling = true
 			}
 			continue
@@ -202,13 +204,13 @@ func (l *Loop) Run(ctx context.Context) error {
 			w.plan(p)
 			continue
 		case <-settle.C:
-			if putOff = !putOff && time.Since(worked) < newsLag; putOff {
-				w.takeNews()
-				settle.Reset(newsLag)
+			if deferred = !deferred && time.Since(worked) < eventLag; deferred {
+				w.takeEvents()
+				settle.Reset(eventLag)
 				continue
 			}
 			settling = false
-			if !w.surprised() {
+			if !w.checkEvents() {
 				continue
 			}
 		case <-l.wake:

@@ -74,7 +74,7 @@ func newKernel() *datapathtest.Kernel {
 	return k
 }
 
-func TestComesGoesAndIsAdopted(t *testing.T) {
+func TestCreateAdoptAndRemove(t *testing.T) {
 	k := newKernel()
 	l, stop := start(t, k)
 	local := datapathtest.Endpoint{N: 1, NS: workloadA}
@@ -89,7 +89,7 @@ func TestComesGoesAndIsAdopted(t *testing.T) {
 	gen := l.Set(c)
 	wait(t, l, gen, "n1")
 	if ops := k.Ops(); len(ops) > 0 {
-		t.Errorf("operations though all was right: %v", ops)
+		t.Errorf("operations although the kernel was in sync: %v", ops)
 	}
 	if s := l.Status(); s.Applied != gen || s.Ops != 0 || s.Read.IsZero() || len(s.Drift) > 0 {
 		t.Errorf("status %+v", s)
@@ -108,27 +108,27 @@ func TestNothingIsTouchedBeforeSet(t *testing.T) {
 		time.Sleep(time.Hour)
 		stop()
 		if ops := k.Ops(); len(ops) > 0 || k.Reads() > 0 {
-			t.Errorf("%d readings, operations %v", k.Reads(), ops)
+			t.Errorf("%d reads, operations %v", k.Reads(), ops)
 		}
 	})
 }
 
-func TestBrokenWorkloadFailsAlone(t *testing.T) {
+func TestBrokenWorkloadDoesNotAffectOthers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKernel()
 		k.DelWorkload(workloadA)
 		l, _ := start(t, k)
-		broken, sound := datapathtest.Endpoint{N: 1, NS: workloadA},
+		broken, healthy := datapathtest.Endpoint{N: 1, NS: workloadA},
 			datapathtest.Endpoint{N: 2, NS: workloadB}
-		c := sample(broken, sound)
+		c := sample(broken, healthy)
 		gen := l.Set(c)
-		wait(t, l, gen, "n1", sound.Owner())
+		wait(t, l, gen, "n1", healthy.Owner())
 		err := l.Wait(t.Context(), gen, "n1", broken.Owner())
 		if datapath.FaultOf(err) != datapath.NoNamespace {
-			t.Errorf("the broken one: %v", err)
+			t.Errorf("broken endpoint: %v", err)
 		}
 		if n := k.Reads(); n != 1 {
-			t.Errorf("%d readings; a known fault is no doubt", n)
+			t.Errorf("got %d reads, want 1: a known fault must not cause a resync", n)
 		}
 		k.AddWorkload(workloadA)
 		time.Sleep(time.Minute)
@@ -153,7 +153,7 @@ func TestBrokenNetworkNamesItsCause(t *testing.T) {
 	}
 }
 
-func TestNoAllowSetNoVXLAN(t *testing.T) {
+func TestVXLANStaysDownWithoutAllowlist(t *testing.T) {
 	k := newKernel()
 	k.FailWith(func(op datapath.Op) error {
 		if _, ok := op.(datapath.SetFilter); ok {
@@ -167,11 +167,11 @@ func TestNoAllowSetNoVXLAN(t *testing.T) {
 		t.Errorf("without a filter: %v", err)
 	}
 	if strings.Contains(k.String(), "local 192.0.2.1 up") {
-		t.Error("the VXLAN device is up without an allow-set")
+		t.Error("the VXLAN device is up without a VTEP allowlist")
 	}
 }
 
-func TestUnexpectedFailureIsLookedAtAtOnce(t *testing.T) {
+func TestUnexpectedFailureTriggersResync(t *testing.T) {
 	k := newKernel()
 	l, _ := start(t, k)
 	c := sample()
@@ -204,9 +204,9 @@ func TestDriftIsRepairedInTime(t *testing.T) {
 	})
 }
 
-// What notifications tell is repaired at once; what they tell of the loop's own doing, and noise,
-// costs no reading.
-func TestNews(t *testing.T) {
+// Drift that an event reports is repaired immediately. Events caused by the loop itself do not
+// trigger a read.
+func TestEventsTriggerRepair(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKernel()
 		l, _ := start(t, k)
@@ -219,24 +219,24 @@ func TestNews(t *testing.T) {
 			time.Sleep(10 * time.Millisecond)
 		}
 		if n := k.Reads(); n != 1 {
-			t.Errorf("%d readings because of what was done here", n-1)
+			t.Errorf("the loop's own changes caused %d reads", n-1)
 		}
-		for _, news := range [][]datapath.News{
+		for _, events := range [][]datapath.News{
 			{datapath.NeighborNews{Neighbor: c.Neighbors[0], Gone: true}}, nil,
-		} { // nil: lost
+		} { // nil simulates lost events
 			before := k.Reads()
 			k.Edit(func(s *datapath.State) { clear(s.Neighbors) })
-			k.Tell(news...)
+			k.Tell(events...)
 			time.Sleep(100 * time.Millisecond)
 			expect(t, k, c)
 			if n := k.Reads() - before; n != 1 {
-				t.Errorf("%d readings", n)
+				t.Errorf("got %d reads, want 1", n)
 			}
 		}
 	})
 }
 
-func TestLastingFailureIsTriedLessAndLess(t *testing.T) {
+func TestPersistentFailureBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKernel()
 		var tries atomic.Int64
@@ -251,12 +251,12 @@ func TestLastingFailureIsTriedLessAndLess(t *testing.T) {
 		gen := l.Set(sample(datapathtest.Endpoint{N: 1, NS: workloadA},
 			datapathtest.Endpoint{N: 2, NS: workloadB}))
 		if err := l.Wait(t.Context(), gen, "endpoint1"); err == nil {
-			t.Error("no error for the failing one")
+			t.Error("Wait returned no error for the failing endpoint")
 		}
 		wait(t, l, gen, "endpoint2")
 		time.Sleep(10 * time.Minute)
 		if tries := tries.Load(); tries > 60 || k.Reads() > 60 || tries < 20 {
-			t.Errorf("%d tries, %d readings in ten minutes", tries, k.Reads())
+			t.Errorf("%d attempts and %d reads in ten minutes", tries, k.Reads())
 		}
 		k.FailWith(nil)
 		time.Sleep(30 * time.Second)

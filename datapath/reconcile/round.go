@@ -10,32 +10,31 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// worker is the part of the loop that its goroutine alone uses.
+// worker holds the state that only the loop's goroutine uses.
 type worker struct {
 	*Loop
-	mirror   *datapath.State // what the kernel holds; nil before the first reading
-	nextRead time.Time
-	calm     time.Time     // until when news is left alone: a reading costs what it reads
-	retry    time.Duration // until the next attempt; 0 while all is well
+	cache      *datapath.State // cached kernel state; nil before the first read
+	nextRead   time.Time
+	quietUntil time.Time     // events are not evaluated until then, because reads are expensive
+	retry      time.Duration // delay until the next attempt; 0 after a successful pass
 
-	surprises []datapath.News // that wait for newsSettle
-	lost      bool            // some news is missing
+	unexpected []datapath.News // events that contradict the cache, waiting for eventSettle
+	lost       bool            // some events were dropped
 }
 
-// round brings the kernel to the wanted state once, and says when to come again at the
-// latest.
+// round runs one reconcile pass and returns the longest time to wait before the next.
 func (w *worker) round(ctx context.Context) time.Duration {
-	want, gen, doubt := w.next()
-	if doubt {
+	want, gen, resync := w.next()
+	if resync {
 		w.nextRead = time.Time{}
 	}
 	if want == nil {
 		return w.cfg.Resync
 	}
 	begun := time.Now()
-	w.takeNews()
+	w.takeEvents()
 	r := w.attempt(ctx, want)
-	if r.doubt && w.retry == 0 { // the mirror was wrong: look, and try once more
+	if r.resync && w.retry == 0 { // the cache was stale: read again and retry once
 		w.nextRead = time.Time{}
 		first := r
 		r = w.attempt(ctx, want)
@@ -50,64 +49,64 @@ func (w *worker) round(ctx context.Context) time.Duration {
 		return max(0, time.Until(w.nextRead))
 	}
 	w.retry = min(max(2*w.retry, w.cfg.RetryMin), w.cfg.RetryMax)
-	if r.doubt {
+	if r.resync {
 		w.nextRead = time.Now().Add(w.retry)
 	}
 	return w.retry
 }
 
 const (
-	// newsSettle is how long news waits for what belongs to it: the last word on each object
-	// counts, and most of it tells of what this loop has done itself.
-	newsSettle = 50 * time.Millisecond
-	// newsLag is how long the last news of a round may take to be read.
-	newsLag = 5 * time.Millisecond
-	// readShare bounds the time that is spent on reading because of news: one part of so many.
+	// eventSettle is how long to wait for related events. Only the latest event for each object
+	// matters, and most events are caused by the loop itself.
+	eventSettle = 50 * time.Millisecond
+	// eventLag is how long the last events of a pass may take to arrive.
+	eventLag = 5 * time.Millisecond
+	// readShare limits event-triggered reads to about 1/readShare of the time.
 	readShare = 10
 )
 
-// surprised says whether notifications tell of anything but what the mirror has, so that the
-// kernel is to be read.
-func (w *worker) surprised() bool {
-	w.takeNews()
-	is := w.lost || len(w.surprises) > 0
-	if w.lost, w.surprises = false, nil; is {
+// checkEvents reports whether events were lost or contradict the cache. If so, it schedules a full
+// read.
+func (w *worker) checkEvents() bool {
+	w.takeEvents()
+	is := w.lost || len(w.unexpected) > 0
+	if w.lost, w.unexpected = false, nil; is {
 		w.nextRead = time.Time{}
 	}
 	return is
 }
 
-// takeNews keeps the last word on each object, where the mirror has something else. It is due
-// before each round: of much that goes with a link the kernel tells nothing, so that the news of
-// its making would be a surprise afterwards.
-func (w *worker) takeNews() {
-	news, lost := w.kernel.TakeNotifications()
-	if w.mirror == nil {
+// takeEvents keeps the latest event for each object if it contradicts the cache. It must run before
+// each pass: the kernel silently deletes many objects with their link, so the events of their
+// creation would look unexpected afterwards.
+func (w *worker) takeEvents() {
+	events, lost := w.kernel.TakeNotifications()
+	if w.cache == nil {
 		return
 	}
 	earlier := map[any]datapath.News{}
-	for _, n := range w.surprises {
+	for _, n := range w.unexpected {
 		earlier[n.Key()] = n
 	}
-	for i := 0; i < len(news) && len(earlier) > 0; i++ {
-		delete(earlier, news[i].Key())
+	for i := 0; i < len(events) && len(earlier) > 0; i++ {
+		delete(earlier, events[i].Key())
 	}
-	w.surprises = datapath.Surprises(w.mirror, slices.AppendSeq(news, maps.Values(earlier)))
+	w.unexpected = datapath.Surprises(w.cache, slices.AppendSeq(events, maps.Values(earlier)))
 	w.lost = w.lost || lost
 }
 
-// result is what one attempt has come to.
+// result is the outcome of one attempt.
 type result struct {
 	errs    map[datapath.Owner]error
-	at      map[datapath.LinkKey]error // links and namespaces that are missing for that reason
-	doubt   bool                       // something failed for no known reason
+	at      map[datapath.LinkKey]error // links and namespaces that are missing because of an error
+	resync  bool                       // an operation failed for an unknown reason
 	read    bool
-	reading time.Duration // how long that took
+	reading time.Duration // duration of the read
 	ops     uint64
 	drift   map[string]uint64
 }
 
-// add takes over what an earlier attempt has counted.
+// add merges the counters of an earlier attempt into r.
 func (r *result) add(o result) {
 	r.ops += o.ops
 	r.reading += o.reading
@@ -120,48 +119,48 @@ func (r *result) add(o result) {
 	}
 }
 
-// attempt reads the kernel if it is time, and does what is missing. After a failed
-// operation the rest of its owner's, and what stands on the missing object, is left for
-// later; everything else goes on.
+// attempt reads the kernel state if a read is due, and applies the difference. When an operation
+// fails, it skips the owner's remaining operations and those that depend on the missing object, and
+// continues with the rest.
 func (w *worker) attempt(ctx context.Context, want *datapath.Config) result {
 	r := result{errs: map[datapath.Owner]error{}, at: map[datapath.LinkKey]error{}}
-	if w.mirror == nil || !time.Now().Before(w.nextRead) {
+	if w.cache == nil || !time.Now().Before(w.nextRead) {
 		begin := time.Now()
 		seen, err := w.kernel.Read(ctx, want)
 		r.reading = time.Since(begin)
-		if w.mirror != nil { // the first takes longer than those after it
-			w.calm = time.Now().Add(readShare * r.reading)
+		if w.cache != nil { // the first read is unusually slow
+			w.quietUntil = time.Now().Add(readShare * r.reading)
 		}
 		if err != nil {
-			r.errs[""] = fmt.Errorf("read the kernel's state: %w", err)
-			r.doubt = true
+			r.errs[""] = fmt.Errorf("failed to read kernel state: %w", err)
+			r.resync = true
 			return r
 		}
-		if w.mirror != nil {
-			seen.KeepUnreadable(w.mirror)
-			r.drift = datapath.Drift(w.mirror, seen)
+		if w.cache != nil {
+			seen.KeepUnreadable(w.cache)
+			r.drift = datapath.Drift(w.cache, seen)
 		} else {
 			seen.MarkFirstRead()
 		}
-		w.mirror, w.nextRead, r.read = seen, time.Now().Add(w.cfg.Resync), true
+		w.cache, w.nextRead, r.read = seen, time.Now().Add(w.cfg.Resync), true
 	}
 	defer w.kernel.CloseForeign()
-	for _, run := range datapath.Batches(datapath.Diff(w.mirror, want)) {
+	for _, run := range datapath.Batches(datapath.Diff(w.cache, want)) {
 		if w.apply(ctx, run, &r); ctx.Err() != nil {
 			return r
 		}
 	}
 	if len(r.errs) == 0 {
-		w.mirror.NoteApplied(want)
+		w.cache.NoteApplied(want)
 	}
 	return r
 }
 
-// apply does a run of operations, but for those with an obstacle.
+// apply performs a batch of operations, skipping those blocked by an earlier failure.
 func (w *worker) apply(ctx context.Context, run []datapath.Op, r *result) {
 	var ops []datapath.Op
 	for _, op := range run {
-		if err := r.obstacle(op); err != nil {
+		if err := r.blockedBy(op); err != nil {
 			r.fail(op, err)
 			continue
 		}
@@ -179,22 +178,22 @@ func (w *worker) apply(ctx context.Context, run []datapath.Op, r *result) {
 	for i, op := range ops {
 		switch err := errs[i]; {
 		case err == nil:
-			w.mirror.Apply(op)
+			w.cache.Apply(op)
 			r.ops++
 		case ctx.Err() == nil:
-			r.doubt = r.doubt || datapath.FaultOf(err) == ""
+			r.resync = r.resync || datapath.FaultOf(err) == ""
 			r.fail(op, err)
 		}
 	}
 }
 
-// obstacle is the earlier failure that stands in the way of op.
-func (r *result) obstacle(op datapath.Op) error {
+// blockedBy returns the earlier failure that blocks op, or nil.
+func (r *result) blockedBy(op datapath.Op) error {
 	if len(r.errs) == 0 {
 		return nil
 	}
 	switch op.(type) {
-	case datapath.DelLink, datapath.DelNamespace: // what goes may be what stands in the way
+	case datapath.DelLink, datapath.DelNamespace: // a removal may resolve the failure
 		return nil
 	}
 	if err := r.errs[op.For()]; err != nil {
@@ -212,11 +211,11 @@ func (r *result) obstacle(op datapath.Op) error {
 		if op.Kind != datapath.VXLAN {
 			break
 		}
-		if r.errs[""] != nil { // the allow-set is not loaded
+		if r.errs[""] != nil { // the VTEP allowlist is not loaded
 			return r.errs[""]
 		}
 		if u := op.VXLAN.Underlay; u != (datapath.NS{}) {
-			return r.within(u)
+			return r.errorIn(u)
 		}
 	}
 	for _, k := range keys {
@@ -227,8 +226,8 @@ func (r *result) obstacle(op datapath.Op) error {
 	return nil
 }
 
-// within is what failed in a namespace that heddle made, or with its links.
-func (r *result) within(ns datapath.NS) error {
+// errorIn returns a failure of ns or of one of its links, or nil.
+func (r *result) errorIn(ns datapath.NS) error {
 	for k, err := range r.at {
 		if k.NS == ns {
 			return err
@@ -249,25 +248,25 @@ func (r *result) fail(op datapath.Op, err error) {
 			r.at[op.At()] = err
 		}
 	case datapath.SetFilter, datapath.AddAllow:
-		if op.At().NS != (datapath.NS{}) { // the host's is the node as a whole
+		if op.At().NS != (datapath.NS{}) { // a failure on the host is already a node-wide error
 			r.at[op.At()] = err
 		}
 	}
 }
 
-// finish publishes the result and logs what was not known before.
+// finish publishes the result and logs changes in the errors.
 func (l *Loop) finish(gen uint64, r result, begun time.Time) {
 	l.rounds.add(Round{begun, time.Since(begun), r.reading, r.ops, len(r.errs)})
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for o, err := range r.errs {
 		if old := l.status.Errors[o]; old == nil || old.Error() != err.Error() {
-			l.log.Warn("kernel state is not as wanted; trying again", "owner", o, "err", err)
+			l.log.Warn("failed to reconcile kernel state; retrying", "owner", o, "err", err)
 		}
 	}
 	for o := range l.status.Errors {
 		if r.errs[o] == nil {
-			l.log.Info("kernel state is as wanted again", "owner", o)
+			l.log.Info("kernel state is in sync again", "owner", o)
 		}
 	}
 	if len(r.drift) > 0 {

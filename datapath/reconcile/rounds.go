@@ -9,19 +9,19 @@ import (
 	"github.com/heddle-net/heddle/internal/histogram"
 )
 
-// Round is one comparison of the kernel with what is wanted, and what was done about it.
+// Round describes one reconcile pass.
 type Round struct {
 	Began   time.Time
 	Took    time.Duration
-	Reading time.Duration // of that, reading the kernel; 0 where it was not read
-	Ops     uint64        // operations done
-	Errors  int           // owners that lack something
+	Reading time.Duration // the part of Took spent reading the kernel state, if any
+	Ops     uint64        // operations applied
+	Errors  int           // owners that failed
 }
 
-// keptRounds is how many of the slowest rounds are kept.
+// keptRounds is the number of slowest passes to keep.
 const keptRounds = 20
 
-// rounds are those of a loop: how long all took, and which were the slowest.
+// rounds records the duration of all passes, and the details of the slowest.
 type rounds struct {
 	took histogram.Durations
 
@@ -48,5 +48,5 @@ func (r *rounds) all() (took histogram.Counts, slowest []Round) {
 	return r.took.Counts(), slices.Clone(r.slowest)
 }
 
-// Rounds are how long the loop's rounds took, and the slowest of them since the loop began.
+// Rounds returns a histogram of pass durations, and the slowest passes since the loop started.
 func (l *Loop) Rounds() (took histogram.Counts, slowest []Round) { return l.rounds.all() }

@@ -9,7 +9,7 @@ func TestTheSlowestRoundsAreKept(t *testing.T) {
 	var r rounds
 	const all = 3 * keptRounds
 	for i := range all {
-		r.add(Round{Took: time.Duration(i*7%all) * time.Second}) // each once, in no order
+		r.add(Round{Took: time.Duration(i*7%all) * time.Second}) // each duration once, shuffled
 	}
 	took, slowest := r.all()
 	if took.Count != all || len(slowest) != keptRounds {
@@ -17,7 +17,7 @@ func TestTheSlowestRoundsAreKept(t *testing.T) {
 	}
 	for i, one := range slowest {
 		if want := time.Duration(all-1-i) * time.Second; one.Took != want {
-			t.Errorf("the slowest but %d took %v, want %v", i, one.Took, want)
+			t.Errorf("slowest[%d] took %v, want %v", i, one.Took, want)
 		}
 	}
 }

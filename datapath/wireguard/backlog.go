@@ -8,20 +8,21 @@ import (
 )
 
 const (
-	maxBacklog = 2048 // packets that are read in batches while an earlier one is not sent
-	// Batches after which a packet can't be in the queue any more: it was dropped.
+	maxBacklog = 2048 // packets that may be read in batches while an earlier one is unsent
+	// droppedAfter is the number of batches after which an unsent packet must have been dropped.
 	droppedAfter = 2 * device.QueueOutboundSize
 )
 
-// backlog bounds what waits between the link and the socket. The library's queue counts batches,
-// and gives each packet 64 KiB: a workload that sends more than the underlay carries would fill it
-// with 8 GiB. So one packet at a time is watched, and batches end when too many are behind it.
+// backlog limits the packets queued between the TUN device and the socket. wireguard-go's queue
+// counts batches and allocates 64 KiB per packet, so a workload that sends faster than the underlay
+// could fill it with 8 GiB. backlog tracks one packet at a time, and stops batching when too many
+// are queued behind it.
 type backlog struct {
-	watched          atomic.Pointer[byte] // its buffer; nil when it was sent
-	packets, batches int                  // read since, by the one goroutine that reads
+	watched          atomic.Pointer[byte] // the tracked packet's buffer; nil once it is sent
+	packets, batches int                  // read since then; used only by the reading goroutine
 }
 
-// room is how many packets the next batch may have, at least 1.
+// room returns the maximum size of the next batch, at least 1.
 func (b *backlog) room() int {
 	if b.watched.Load() == nil {
 		return maxBacklog
@@ -38,10 +39,10 @@ func (b *backlog) read(bufs [][]byte) {
 	b.batches++
 }
 
-// sent takes what was read and encrypted in place. Any goroutine may call it.
+// sent records that a batch, encrypted in place, was sent. It is safe for concurrent use.
 func (b *backlog) sent(bufs [][]byte) { b.watched.CompareAndSwap(&bufs[0][0], nil) }
 
-// watchedBind is a socket that tells the backlog what it sends.
+// watchedBind is a conn.Bind that reports sent batches to a backlog.
 type watchedBind struct {
 	conn.Bind
 	backlog *backlog

@@ -7,12 +7,12 @@ import (
 	"golang.zx2c4.com/wireguard/device"
 )
 
-// The link always has more; the queue is the library's.
+// The test models a device that always has packets, and wireguard-go's queue.
 func TestBacklog(t *testing.T) {
 	for name, c := range map[string]struct {
-		queued    int // batches, before one leaves
+		queued    int // batches queued before one is sent
 		dropFirst bool
-		leastMean int // packets in a batch
+		leastMean int // minimum mean batch size
 	}{
 		"the socket keeps up": {4, false, conn.IdealBatchSize},
 		"a packet is dropped": {4, true, conn.IdealBatchSize / 2},
@@ -33,7 +33,7 @@ func TestBacklog(t *testing.T) {
 				queue, left = queue[1:], left+len(queue[0])
 			}
 			if read-left > 2*maxBacklog+device.QueueOutboundSize {
-				t.Fatalf("%s: %d packets wait", name, read-left)
+				t.Fatalf("%s: %d packets are queued", name, read-left)
 			}
 		}
 		if read/batches < c.leastMean {

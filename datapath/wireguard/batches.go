@@ -13,38 +13,38 @@ import (
 
 // Sizes in bytes.
 const (
-	virtioHeader = 10     // struct virtio_net_hdr, which the link puts before each packet
+	virtioHeader = 10     // struct virtio_net_hdr, which precedes each packet
 	vxlanOffset  = 40 + 8 // IPv6 and UDP
 	vxlanHeader  = 8
 )
 
-// batchedLink is a link whose packets are VXLAN's, over IPv6, many at a time.
+// batchedLink is a TUN device that reads and writes VXLAN-over-IPv6 packets in batches.
 //
-// The library makes batches only of large TCP and UDP segments. The kernel cuts those of VXLAN
-// before the link, so that each packet would pass the queues, the socket and the hosts' rules by
-// itself. A batch passes them as one datagram.
+// wireguard-go builds batches only from TCP and UDP GSO packets. The kernel segments VXLAN packets
+// before they reach the device, so each would cross the queues, the socket and the hosts' firewalls
+// separately. A batch crosses them as one datagram.
 type batchedLink struct {
 	tun.Device
 	file    syscall.RawConn
 	backlog *backlog
 }
 
-// openBatched takes over a descriptor that TUN has made.
+// openBatched takes ownership of a descriptor created by TUN.
 func openBatched(fd int, b *backlog) (tun.Device, error) {
 	link, _, err := tun.CreateUnmonitoredTUNFromFD(fd)
 	if err != nil {
 		return nil, err
 	}
-	// The kernel then gives finished packets, of which its header has nothing to say.
+	// Without offloads the kernel delivers complete packets, so the virtio header can be ignored.
 	if err := unix.IoctlSetInt(fd, unix.TUNSETOFFLOAD, 0); err != nil {
-		return nil, fmt.Errorf("turn offloads off: %w", err)
+		return nil, fmt.Errorf("failed to disable offloads: %w", err)
 	}
 	file, err := link.File().SyscallConn()
 	return batchedLink{link, file, b}, err
 }
 
-// Read waits for a packet, and takes those with it that are there already. The offset has to leave
-// room for virtioHeader.
+// Read waits for one packet, and also returns any others that are ready. offset must leave room for
+// virtioHeader.
 func (l batchedLink) Read(bufs [][]byte, sizes []int, offset int) (n int, err error) {
 	closed := l.file.Read(func(fd uintptr) (done bool) {
 		for most := min(len(bufs), l.backlog.room()); n < most; n++ {
@@ -66,8 +66,8 @@ func (l batchedLink) Read(bufs [][]byte, sizes []int, offset int) (n int, err er
 	return 0, err
 }
 
-// Write hands packets to the kernel, one network's at a time: the library joins datagrams between
-// the same ports, and the allow-set sees the VNI of the first alone.
+// Write passes packets to the kernel in runs of the same VNI. wireguard-go coalesces datagrams with
+// the same ports, and the VTEP allowlist would see only the VNI of the first.
 func (l batchedLink) Write(bufs [][]byte, offset int) (written int, err error) {
 	header := func(b []byte) []byte {
 		b = b[min(len(b), offset+vxlanOffset):]

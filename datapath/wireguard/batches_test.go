@@ -16,12 +16,12 @@ import (
 
 const offset = device.MessageTransportHeaderSize
 
-// newLink puts the test into a namespace of its own, with the link test0.
+// newLink moves the test into a new namespace and creates the device test0 there.
 func newLink(t *testing.T) tun.Device {
 	if os.Getuid() != 0 {
 		t.Skip("needs root: makes a network namespace")
 	}
-	runtime.LockOSThread() // for good: the thread ends with the test
+	runtime.LockOSThread() // never unlocked, so the thread exits with the test
 	must(t, unix.Unshare(unix.CLONE_NEWNET))
 	f, err := TUN("test0")
 	must(t, err)
@@ -52,7 +52,7 @@ func shell(t *testing.T, lines string) string {
 	return string(out)
 }
 
-// send sends a packet of VXLAN for each VNI into the link.
+// send sends one VXLAN packet per VNI to the device.
 func send(t *testing.T, vnis ...byte) {
 	c, err := net.Dial("udp6", "[fd00::2]:5380")
 	must(t, err)
@@ -75,7 +75,7 @@ func read(link tun.Device, most int) ([][]byte, error) {
 	return bufs[:n], err
 }
 
-func TestReadTakesWhatIsThere(t *testing.T) {
+func TestReadReturnsReadyPackets(t *testing.T) {
 	link := newLink(t)
 	send(t, []byte("abcde")...)
 	for _, want := range []string{"abc", "de"} {
@@ -107,6 +107,6 @@ func TestRulesSeeEachVNI(t *testing.T) {
 	_, err = link.Write(packets, offset)
 	must(t, err)
 	if rules := shell(t, "nft list ruleset"); !strings.Contains(rules, "packets 1 bytes 148") {
-		t.Errorf("the packet with VNI 2 was not seen by itself:\n%s", rules)
+		t.Errorf("the packet with VNI 2 was coalesced with others:\n%s", rules)
 	}
 }

@@ -18,28 +18,28 @@ import (
 
 const (
 	Keepalive = 5 * time.Second
-	// in which the process of a device that gives no answer may do nothing at all
-	wgIdle = 3 * time.Second
-	// for the answer of one that does something: others may have the processors
-	wgPatience = time.Minute
+	// idleTimeout is how long an unresponsive process may go without using any CPU time.
+	idleTimeout = 3 * time.Second
+	// busyTimeout is how long to wait for a process that is running, but may be starved of CPU.
+	busyTimeout = time.Minute
 )
 
-// Client speaks with the WireGuard devices of one namespace. It is safe for concurrent use.
+// Client configures the WireGuard devices of one namespace. It is safe for concurrent use.
 type Client struct {
 	client  *wgctrl.Client
-	command []string // of the processes
+	command []string // the command line of heddle's userspace processes
 	Idle    time.Duration
 }
 
-// Dial is for the namespace ns.
+// Dial returns a client for the namespace ns.
 func Dial(ns *os.File, command []string) (*Client, error) {
-	t := &Client{command: command, Idle: wgIdle}
+	t := &Client{command: command, Idle: idleTimeout}
 	err := netns.Do(ns, func() (err error) {
 		t.client, err = wgctrl.New()
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open WireGuard: %w", err)
+		return nil, fmt.Errorf("failed to open WireGuard: %w", err)
 	}
 	return t, nil
 }
@@ -50,7 +50,7 @@ func (t *Client) Close() {
 	}
 }
 
-// Device reads a device. The error of one that is not there wraps os.ErrNotExist.
+// Device reads a device. If it does not exist, the error wraps os.ErrNotExist.
 func (t *Client) Device(name string) (*wgtypes.Device, error) {
 	var d *wgtypes.Device
 	err := t.Ask(name, func() (err error) {
@@ -58,20 +58,21 @@ func (t *Client) Device(name string) (*wgtypes.Device, error) {
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("read WireGuard device %s: %w", name, err)
+		return nil, fmt.Errorf("failed to read WireGuard device %s: %w", name, err)
 	}
 	return d, nil
 }
 
 func (t *Client) Configure(name string, c wgtypes.Config) error {
 	if err := t.Ask(name, func() error { return t.client.ConfigureDevice(name, c) }); err != nil {
-		return fmt.Errorf("configure WireGuard device %s: %w", name, err)
+		return fmt.Errorf("failed to configure WireGuard device %s: %w", name, err)
 	}
 	return nil
 }
 
-// Ask does not wait for ever for a process that hangs: it is ended, so that another takes its
-// place. One that is only slow is not: with it would go what it carries.
+// Do runs fn, a request to the named device, with a timeout. A userspace process that hangs is
+// killed so that it can be replaced. One that is only slow gets more time, because killing it would
+// interrupt its traffic.
 func (t *Client) Ask(name string, fn func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
@@ -85,21 +86,21 @@ func (t *Client) Ask(name string, fn func() error) error {
 		waited := time.Since(begin).Round(time.Second)
 		p, there := Find(name)
 		if !there || !p.Ours(t.command, name) {
-			return fmt.Errorf("no answer within %v from %s", waited, p)
+			return fmt.Errorf("no response within %v from %s", waited, p)
 		}
-		if now := p.Used(); now != used && waited < wgPatience {
+		if now := p.Used(); now != used && waited < busyTimeout {
 			used = now
 			continue
 		}
 		if err := p.Kill(); err != nil {
 			return err
 		}
-		return fmt.Errorf("no answer within %v from %s, which is ended now: %w", waited, p, <-done)
+		return fmt.Errorf("no response within %v from %s, which has been killed: %w", waited, p, <-done)
 	}
 }
 
-// ParsePeer is a row of a device. What heddle does not write so makes its address nobody's, so that
-// it is written again.
+// ParsePeer converts a device's peer. If it has settings that heddle never writes, Address is left
+// zero so that the peer is rewritten.
 func ParsePeer(ns datapath.NS, link string, p *wgtypes.Peer) datapath.WGPeer {
 	row := datapath.WGPeer{
 		NS: ns, Link: link, Key: datapath.PublicKey(p.PublicKey),
@@ -120,7 +121,7 @@ func ParsePeer(ns datapath.NS, link string, p *wgtypes.Peer) datapath.WGPeer {
 	return row
 }
 
-// ParseDevice is what a device has that somebody may have changed.
+// ParseDevice returns a device's configuration, without the endpoints of its peers.
 func ParseDevice(
 	ns datapath.NS, d *wgtypes.Device,
 ) (a datapath.WireGuardAttr, peers []datapath.WGPeer) {
@@ -134,8 +135,8 @@ func ParseDevice(
 	}, peers
 }
 
-// IsPortTaken says whether a device was refused its UDP port.
+// IsPortTaken reports whether err means that a device's UDP port is in use.
 func IsPortTaken(err error) bool {
-	const portInUse = "errno=-98" // how wgctrl tells of such a process's EADDRINUSE
+	const portInUse = "errno=-98" // how wgctrl reports EADDRINUSE from a userspace device
 	return errors.Is(err, unix.EADDRINUSE) || strings.Contains(err.Error(), portInUse)
 }

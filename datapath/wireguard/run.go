@@ -19,21 +19,21 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// Run carries the packets of the link that this process was handed, until the link or the socket
-// by which it is configured is deleted, or ctx ends.
+// Run serves the TUN device that this process inherited, until the device or its control socket is
+// deleted or ctx is done.
 func Run(ctx context.Context, log *slog.Logger) error {
 	ready := os.NewFile(readyFD, "ready")
 	defer ready.Close()
 	unix.CloseOnExec(tunFD)
 	unix.CloseOnExec(readyFD)
-	err := carry(ctx, log, ready)
+	err := runDevice(ctx, log, ready)
 	if err != nil {
-		fmt.Fprint(ready, err) // is read only by one who waits for the device
+		fmt.Fprint(ready, err) // read only if the parent is still waiting
 	}
 	return err
 }
 
-func carry(ctx context.Context, log *slog.Logger, ready *os.File) error {
+func runDevice(ctx context.Context, log *slog.Logger, ready *os.File) error {
 	bind := watchedBind{conn.NewDefaultBind(), &backlog{}}
 	link, err := openTunnel(bind.backlog)
 	if err != nil {
@@ -46,37 +46,37 @@ func carry(ctx context.Context, log *slog.Logger, ready *os.File) error {
 	log = log.With("device", name)
 	f, err := ipc.UAPIOpen(name)
 	if err != nil {
-		return fmt.Errorf("open the socket of %s: %w", name, err)
+		return fmt.Errorf("failed to open the control socket of %s: %w", name, err)
 	}
 	l, err := ipc.UAPIListen(name, f)
 	if err != nil {
-		return fmt.Errorf("listen on the socket of %s: %w", name, err)
+		return fmt.Errorf("failed to listen on the control socket of %s: %w", name, err)
 	}
 	defer l.Close()
 	dev := device.NewDevice(link, bind, &device.Logger{
 		Verbosef: device.DiscardLogf,
 		Errorf:   func(format string, args ...any) { log.Error(fmt.Sprintf(format, args...)) },
 	})
-	defer dev.Close() // the ports are free before the socket is gone
+	defer dev.Close() // release the ports before the control socket disappears
 	if err := dev.Up(); err != nil {
-		return fmt.Errorf("set up %s: %w", name, err)
+		return fmt.Errorf("failed to bring up %s: %w", name, err)
 	}
 	refused := make(chan error, 1)
 	go func() { refused <- serve(l, dev, link) }()
 	if _, err := fmt.Fprint(ready, isReady); err != nil {
-		return fmt.Errorf("say that %s is ready: %w", name, err)
+		return fmt.Errorf("failed to report that %s is ready: %w", name, err)
 	}
 	ready.Close()
 	select {
 	case <-ctx.Done():
 	case <-dev.Wait():
 	case err := <-refused:
-		log.Error("the socket is gone", "err", err)
+		log.Error("failed to accept on the control socket", "err", err)
 	}
 	return nil
 }
 
-// serve answers those who configure the device.
+// serve handles configuration requests.
 func serve(l net.Listener, dev *device.Device, link *tunnel) error {
 	for {
 		c, err := l.Accept()
@@ -85,73 +85,74 @@ func serve(l net.Listener, dev *device.Device, link *tunnel) error {
 		}
 		go func() {
 			dev.IpcHandle(c)
-			link.look()
+			link.refreshMTU()
 		}()
 	}
 }
 
-// tunnel is the link. It is in another namespace than this process.
+// tunnel is the TUN device, which is in a different namespace from this process.
 type tunnel struct {
 	tun.Device
-	there  int // a socket in its namespace
-	mtu    atomic.Uint32
-	events chan tun.Event
+	nsSocket int // a socket in its namespace
+	mtu      atomic.Uint32
+	events   chan tun.Event
 }
 
 func openTunnel(b *backlog) (*tunnel, error) {
 	ns, err := unix.IoctlRetInt(tunFD, unix.SIOCGSKNS)
 	if err != nil {
 		return nil, datapath.Errorf(datapath.Unsupported,
-			"no link was handed to this process (%w); the daemon starts it where the kernel has no WireGuard", err)
+			"no TUN device was passed to this process (%w); the daemon runs this command if the kernel lacks WireGuard", err)
 	}
 	f := os.NewFile(uintptr(ns), "the namespace of the link")
 	defer f.Close()
 	t := &tunnel{events: make(chan tun.Event, 1)}
 	err = netns.Do(f, func() (err error) {
-		t.there, err = unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+		t.nsSocket, err = unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 		return err
 	})
 	if err == nil {
 		t.Device, err = openBatched(tunFD, b)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("open the link: %w", err)
+		return nil, fmt.Errorf("failed to open the TUN device: %w", err)
 	}
 	return t, nil
 }
 
-// MTU is the last one when the link is gone, which Read tells.
+// MTU returns the device's MTU, or the last known one if the device is gone. Read reports the
+// deletion.
 func (t *tunnel) MTU() (int, error) {
-	err := t.ask()
+	err := t.readMTU()
 	if errors.Is(err, unix.ENODEV) {
 		err = nil
 	}
 	return int(t.mtu.Load()), err
 }
 
-// ask reads the MTU in the link's namespace.
-func (t *tunnel) ask() error {
+// readMTU reads the MTU in the device's namespace.
+func (t *tunnel) readMTU() error {
 	name, err := t.Name()
 	if err != nil {
 		return err
 	}
 	request, err := unix.NewIfreq(name)
 	if err == nil {
-		err = unix.IoctlIfreq(t.there, unix.SIOCGIFMTU, request)
+		err = unix.IoctlIfreq(t.nsSocket, unix.SIOCGIFMTU, request)
 	}
 	if err != nil {
-		return fmt.Errorf("read the MTU of %s: %w", name, err)
+		return fmt.Errorf("failed to read the MTU of %s: %w", name, err)
 	}
 	t.mtu.Store(request.Uint32())
 	return nil
 }
 
-// Events are never of the link's being up or down: the device always works as if it were up, so
-// that nothing is to be waited for when it is.
+// Events never reports the device going up or down. WireGuard always runs as if it were up, so that
+// there is nothing to wait for when it comes up.
 func (t *tunnel) Events() <-chan tun.Event { return t.events }
 
-// look makes the device ask for the MTU.
-func (t *tunnel) look() {
+// refreshMTU makes wireguard-go read the MTU again.
+func (t *tunnel) refreshMTU() {
 	select {
 	case t.events <- tun.EventMTUUpdate:
 	default:

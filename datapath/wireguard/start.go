@@ -1,6 +1,6 @@
-// Package wireguard is WireGuard in user space, for hosts whose kernel has none. Each device has a
-// process of its own, so that it outlives the daemon: this is both what starts, finds and ends such
-// processes, and what they do.
+// Package wireguard configures WireGuard devices, and provides a userspace implementation for hosts
+// whose kernel has none. Each userspace device runs in its own process, so that it outlives the
+// daemon. The package contains both that process and the code that starts, finds and stops it.
 package wireguard
 
 import (
@@ -24,25 +24,25 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// What a process is handed by the one that starts it.
+// The protocol between the daemon and a userspace process.
 const (
-	tunFD   = 3 // the open link
-	readyFD = 4 // to which it says that it is ready, or why not
+	tunFD   = 3 // the TUN device
+	readyFD = 4 // a pipe to which the process writes isReady or an error
 	isReady = "ready"
 )
 
 const (
-	readyTime = 10 * time.Second // for a process to begin
-	endTime   = 2 * time.Second  // for one to end by itself
+	readyTime = 10 * time.Second // for a process to start
+	endTime   = 2 * time.Second  // for a process to exit before it is killed
 )
 
-// TUN makes a link of that name in the namespace of the calling thread. It is gone when the last
-// holder of the file has closed it.
+// TUN creates a TUN device in the calling thread's namespace. The device is deleted when its last
+// descriptor is closed.
 func TUN(name string) (*os.File, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, datapath.Errorf(datapath.Unsupported,
-			"this kernel has no WireGuard, and /dev/net/tun, which heddle's own needs, cannot be opened: %w; load the module wireguard, or give the host /dev/net/tun", err)
+			"the kernel has no WireGuard, and /dev/net/tun cannot be opened for the userspace fallback: %w; load the module wireguard, or give the host /dev/net/tun", err)
 	}
 	f := os.NewFile(uintptr(fd), "/dev/net/tun")
 	request, err := unix.NewIfreq(name)
@@ -52,14 +52,14 @@ func TUN(name string) (*os.File, error) {
 	}
 	if err != nil {
 		f.Close()
-		return nil, fmt.Errorf("make link %s: %w", name, err)
+		return nil, fmt.Errorf("failed to create TUN device %s: %w", name, err)
 	}
 	return f, nil
 }
 
-// Start makes a link in the namespace ns, and starts a process that carries its packets by UDP
-// sockets in the namespace host. It returns when the device can be configured. The process is a
-// child of this one, and in a session of its own.
+// Start creates a TUN device in the namespace ns, and starts a process that serves it with UDP
+// sockets in the namespace host. It returns once the device can be configured. The process is a
+// child of this one, in its own session.
 func Start(command []string, host, ns *os.File, name string) (pid int, err error) {
 	var tun *os.File
 	if err := netns.Do(ns, func() (err error) { tun, err = TUN(name); return err }); err != nil {
@@ -79,32 +79,32 @@ func Start(command []string, host, ns *os.File, name string) (pid int, err error
 	err = netns.Do(host, cmd.Start)
 	w.Close()
 	if err != nil {
-		return 0, fmt.Errorf("start %s: %w", strings.Join(cmd.Args, " "), err)
+		return 0, fmt.Errorf("failed to start %s: %w", strings.Join(cmd.Args, " "), err)
 	}
 	_ = r.SetReadDeadline(time.Now().Add(readyTime))
 	answer, err := io.ReadAll(r)
 	if err == nil && string(answer) != isReady {
-		err = errors.New(cmp.Or(string(answer), "it has ended"))
+		err = errors.New(cmp.Or(string(answer), "the process exited"))
 	}
 	if err != nil {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
-		return 0, fmt.Errorf("start %s: %w", strings.Join(cmd.Args, " "), err)
+		return 0, fmt.Errorf("failed to start %s: %w", strings.Join(cmd.Args, " "), err)
 	}
-	pid = cmd.Process.Pid // which Release takes away
+	pid = cmd.Process.Pid // Release resets it
 	return pid, cmd.Process.Release()
 }
 
-// Process is one that carries the packets of a device, whoever has started it.
+// Process is a userspace WireGuard process, which heddle may or may not have started.
 type Process struct {
 	PID  int
 	args []string
 }
 
-// socket is where the device of that name is configured (wireguard.com/xplatform).
+// socket returns the path of a device's control socket (wireguard.com/xplatform).
 func socket(name string) string { return filepath.Join("/var/run/wireguard", name+".sock") }
 
-// Find is the process that can be asked for the device, if there is one.
+// Find returns the process that listens on the device's control socket, if any.
 func Find(name string) (p Process, there bool) {
 	c, err := net.Dial("unix", socket(name))
 	if err != nil {
@@ -126,8 +126,8 @@ func Find(name string) (p Process, there bool) {
 	return p, p.PID != 0
 }
 
-// Ours says whether a command like this one has started it, for the device of that name. The
-// program may since stand elsewhere.
+// Ours reports whether p was started by command for the named device. It ignores the binary's path,
+// which may have changed since.
 func (p Process) Ours(command []string, name string) bool {
 	return len(p.args) > 0 && slices.Equal(p.args[1:], append(slices.Clone(command[1:]), name))
 }
@@ -136,8 +136,8 @@ func (p Process) String() string {
 	return fmt.Sprintf("%s (PID %d)", strings.Join(p.args, " "), p.PID)
 }
 
-// Used is the processor time that the process has had, in ticks of 10 ms (proc_pid_stat(5), utime
-// and stime), or 0 where that can't be told.
+// CPUTime returns the CPU time that the process has used, with a resolution of 10 ms (utime and
+// stime in proc_pid_stat(5)), or 0 if that is unknown.
 func (p Process) Used() time.Duration {
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/stat")
 	_, rest, _ := strings.Cut(string(b), ") ") // the name may have spaces
@@ -150,40 +150,40 @@ func (p Process) Used() time.Duration {
 	return time.Duration(user+system) * 10 * time.Millisecond
 }
 
-// End waits until the process has ended, as it does when its link or its socket is gone, and kills
-// it if it doesn't.
+// End waits for the process to exit, as it does once its device or control socket is gone, and
+// kills it after a timeout.
 func (p Process) End() error { return p.end(endTime) }
 
-// Kill ends a process that hangs.
+// Kill kills the process immediately.
 func (p Process) Kill() error { return p.end(0) }
 
-func (p Process) end(patience time.Duration) error {
+func (p Process) end(timeout time.Duration) error {
 	fd, err := unix.PidfdOpen(p.PID, 0)
 	if errors.Is(err, unix.ESRCH) {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("end %s: %w", p, err)
+		return fmt.Errorf("failed to stop %s: %w", p, err)
 	}
 	defer unix.Close(fd)
-	if gone(fd, patience) {
+	if waitExit(fd, timeout) {
 		return nil
 	}
 	if err := unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0); err != nil &&
 		!errors.Is(err, unix.ESRCH) {
-		return fmt.Errorf("kill %s: %w", p, err)
+		return fmt.Errorf("failed to kill %s: %w", p, err)
 	}
-	if !gone(fd, endTime) {
-		return fmt.Errorf("%s does not end", p)
+	if !waitExit(fd, endTime) {
+		return fmt.Errorf("%s did not exit after SIGKILL", p)
 	}
 	if len(p.args) > 0 {
-		_ = os.Remove(socket(p.args[len(p.args)-1])) // as it would have done
+		_ = os.Remove(socket(p.args[len(p.args)-1])) // a killed process leaves it behind
 	}
 	return nil
 }
 
-// gone says whether a process has ended, or does so in time.
-func gone(pidfd int, wait time.Duration) bool {
+// waitExit reports whether a process exits within wait.
+func waitExit(pidfd int, wait time.Duration) bool {
 	for end := time.Now().Add(wait); ; {
 		n, err := unix.Poll([]unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}},
 			int(max(0, time.Until(end)/time.Millisecond)))
@@ -193,8 +193,8 @@ func gone(pidfd int, wait time.Duration) bool {
 	}
 }
 
-// Orphan ends a process of heddle's that has the device's name, but whose link is not where it
-// should be. One of others is an error that names it.
+// RemoveOrphan stops a heddle process that holds the device's name although the device is not where
+// it should be. If another program holds the name, the error identifies it.
 func Orphan(command []string, name string) error {
 	p, there := Find(name)
 	if !there {
@@ -202,10 +202,10 @@ func Orphan(command []string, name string) error {
 	}
 	if !p.Ours(command, name) {
 		return datapath.Errorf(datapath.Foreign,
-			"%s is a WireGuard device of others, by %s; end that", name, p)
+			"WireGuard device %s belongs to another program, %s; stop that program", name, p)
 	}
 	if err := os.Remove(socket(name)); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("end %s: %w", p, err)
+		return fmt.Errorf("failed to stop %s: %w", p, err)
 	}
 	return p.End()
 }

@@ -1,10 +1,10 @@
-// The programs of the fast path, all at the ingress of links. They carry what is plainly in order.
-// All else goes on, untouched, to the source guard, the allow-set and the bridge, which decide.
+// The fast path's ingress programs. They forward only frames that are clearly valid. All others
+// continue unchanged to the source guard, the VTEP allowlist and the bridge.
 //
 //   first stage:   port → VXLAN device            VXLAN device → workload      port → workload
 //   second stage:  port → uplink → underlay       underlay → uplink → workload
 //
-// A program can't redirect into another namespace but across a veth: hence the uplink.
+// A program can redirect into another namespace only across a veth, hence the uplink.
 
 #include <stdbool.h>
 #include <linux/bpf.h>
@@ -38,8 +38,8 @@ enum { ECN_ECT0 = 2, ECN_CE = 3 };
 enum { DHCP_CLIENT = 68, DHCP6_CLIENT = 546 };
 enum { ECHO_REQUEST6 = 128, ECHO_REPLY6 = 129 };
 
-// Marks of frames that cross an uplink, with a link in cb[0] and a next hop in cb[1]. Nobody else
-// can send these: a veth clears the mark of what is sent across it.
+// Marks of frames that cross an uplink, with a link in cb[0] and a next hop in cb[1]. They cannot
+// be spoofed, because a veth clears the mark of any packet that is transmitted through it.
 enum { FOR_PORT = 0x68640001, FOR_UNDERLAY = 0x68640002 };
 
 struct ethernet {
@@ -47,7 +47,7 @@ struct ethernet {
 	__be16 type;
 };
 
-// What VXLAN puts between the link's header and a workload's packet (RFC 7348, section 5).
+// The headers between the outer Ethernet header and the workload's packet (RFC 7348, section 5).
 struct tunnel {
 	struct iphdr ip;
 	struct udphdr udp;
@@ -56,11 +56,11 @@ struct tunnel {
 };
 #define OVERHEAD 50 // its bytes, without padding
 
-// The network of heddle_port and heddle_vxlan, which are loaded once for each: before Linux 6.13 a
-// program can't ask in which namespace it runs.
+// The VNI for heddle_port and heddle_vxlan, which are loaded once per network, because before
+// Linux 6.13 a program cannot find out which namespace it runs in.
 volatile const __u32 network_vni = 0;
 
-// find copies how frames get to a MAC, unless that is unknown or has expired.
+// find copies the destination of a MAC. It returns false if there is none or the maps have expired.
 INLINE bool find(__u32 vni, const __u16 *mac, struct destination *to)
 {
 	__u32 first = 0;
@@ -72,7 +72,7 @@ INLINE bool find(__u32 vni, const __u16 *mac, struct destination *to)
 	if (!found)
 		return false;
 	*to = *found;
-	// A hash table uses a deleted element again at once, also while it is read here.
+	// A hash map reuses deleted elements immediately, even during this read, so recheck the key.
 	barrier();
 	struct station *s = &found->station;
 	return s->vni == vni && s->mac[0] == mac[0] && s->mac[1] == mac[1] && s->mac[2] == mac[2];
@@ -84,7 +84,7 @@ INLINE void count(struct count *c, struct __sk_buff *skb, __u32 headers)
 	c->bytes += skb->len - headers;
 }
 
-// fits says whether a bridge would forward the frame, which has some bytes before its IP header.
+// fits reports whether the frame, without the given bytes before its IP header, fits the MTU.
 INLINE bool fits(struct __sk_buff *skb, __u32 headers, struct destination *to)
 {
 	return skb->gso_size || skb->len - headers <= to->mtu;
@@ -121,7 +121,7 @@ INLINE __u16 fold(__u32 total)
 	return ~(total + (total >> 16));
 }
 
-// checksum returns 0 for a header that has the right one.
+// checksum returns the IP header checksum, which is 0 if the header's own is correct.
 INLINE __u16 checksum(struct iphdr *ip)
 {
 	return fold(sum(ip, sizeof(*ip)));
@@ -146,10 +146,10 @@ INLINE __u16 udp_checksum(struct tunnel *t, __u32 inner_sum)
 	return fold(pseudo + sum(&t->udp, OVERHEAD - sizeof(t->ip)) + inner_sum) ?: 0xffff;
 }
 
-// The source ports of a VXLAN device: the local ports of a new namespace.
+// The source ports of a VXLAN device: the default local port range of a new namespace.
 enum { FIRST_PORT = 32768, PORTS = 28231 };
 
-// port_number is which of them a frame's flow has.
+// port_number returns the offset in that range for the frame's flow.
 INLINE __u32 port_number(struct __sk_buff *skb)
 {
 	return (__u64)bpf_get_hash_recalc(skb) * PORTS >> 32;
@@ -171,7 +171,7 @@ INLINE int to_vxlan(struct __sk_buff *skb, __u32 device)
 	return bpf_redirect(device, 0);
 }
 
-// encapsulate puts VXLAN's headers on, or leaves the frame as it is.
+// encapsulate adds the VXLAN headers, or returns false and leaves the frame unchanged.
 INLINE bool encapsulate(
 	struct __sk_buff *skb, struct destination *to, struct ethernet *inner, __u8 ecn,
 	__u32 inner_sum)
@@ -205,8 +205,8 @@ INLINE bool encapsulate(
 	return true;
 }
 
-// ordinary4 and ordinary6 say whether the source guard would ask nothing of a packet but its
-// source, and read that. Neighbour discovery, DHCP, fragments and options are not ordinary.
+// ordinary4 and ordinary6 extract a packet's source, and report whether the source guard would check
+// nothing else. Neighbour discovery, DHCP, fragments and IP options are not ordinary.
 INLINE bool ordinary4(
 	struct iphdr *ip, void *end, __u32 length, struct source *from, __u8 *ecn, __u32 *total)
 {
@@ -247,7 +247,7 @@ INLINE bool may_send(struct source *from)
 	return may && is[0] == may[0] && is[1] == may[1] && is[2] == may[2] && is[3] == may[3];
 }
 
-// heddle_port takes what a workload sends.
+// heddle_port handles frames sent by a workload.
 SEC("tc") int heddle_port(struct __sk_buff *skb)
 {
 	void *data = (void *)(long)skb->data, *end = (void *)(long)skb->data_end;
@@ -277,7 +277,7 @@ SEC("tc") int heddle_port(struct __sk_buff *skb)
 	return bpf_redirect_peer(to.uplink, 0);
 }
 
-// for_workload finds the local port that a bridge would give a frame from another node.
+// for_workload finds the local port to which the bridge would forward a frame from another node.
 INLINE bool for_workload(__u32 vni, struct ethernet *eth, struct destination *to)
 {
 	bool unicast = !(*(__u8 *)eth->from & 1) && eth->from[0] | eth->from[1] | eth->from[2];
@@ -285,7 +285,7 @@ INLINE bool for_workload(__u32 vni, struct ethernet *eth, struct destination *to
 		to->flags & LOCAL;
 }
 
-// heddle_vxlan takes what the VXLAN device has received.
+// heddle_vxlan handles frames received by the VXLAN device.
 SEC("tc") int heddle_vxlan(struct __sk_buff *skb)
 {
 	struct ethernet *eth = (void *)(long)skb->data;
@@ -296,7 +296,7 @@ SEC("tc") int heddle_vxlan(struct __sk_buff *skb)
 	return deliver(skb, &to);
 }
 
-// is_vxlan says whether a packet of some bytes is whole, and plain VXLAN.
+// is_vxlan reports whether a packet of the given length is complete, plain VXLAN.
 INLINE bool is_vxlan(struct tunnel *t, __u32 length)
 {
 	return t->ip.protocol == IPPROTO_UDP && t->flags == VXLAN_FLAGS &&
@@ -305,8 +305,8 @@ INLINE bool is_vxlan(struct tunnel *t, __u32 length)
 		bpf_ntohs(t->ip.tot_len) == length && bpf_ntohs(t->udp.len) == length - sizeof(t->ip);
 }
 
-// decapsulate takes VXLAN's headers off, or leaves the frame as it is. Most kernels refuse that
-// for one that stands for many (GRO). The outer UDP checksum is not verified, as RFC 7348 allows.
+// decapsulate removes the VXLAN headers, or leaves the frame unchanged. Most kernels refuse to do so
+// for GRO packets. The outer UDP checksum is not verified, as RFC 7348 allows.
 INLINE bool decapsulate(struct __sk_buff *skb, struct tunnel *t)
 {
 	__u64 how = BPF_F_ADJ_ROOM_NO_CSUM_RESET;
@@ -320,14 +320,14 @@ INLINE bool decapsulate(struct __sk_buff *skb, struct tunnel *t)
 	return true;
 }
 
-// would_overtake says whether a frame that was left to the VXLAN device may still wait in its
-// queue. The clock's step is 10 ms at most.
+// would_overtake reports whether a frame that was passed to the VXLAN device may still be in its
+// queue. The coarse clock has a resolution of 10 ms or better.
 INLINE bool would_overtake(__u64 passed_at, __u64 now)
 {
 	return now - passed_at <= 10 * 1000 * 1000;
 }
 
-// heddle_underlay takes what comes to the link with the host's data-path address.
+// heddle_underlay handles packets arriving on the interface with the host's data-path address.
 SEC("tc") int heddle_underlay(struct __sk_buff *skb)
 {
 	struct tunnel t;
@@ -360,8 +360,8 @@ SEC("tc") int heddle_underlay(struct __sk_buff *skb)
 	return bpf_redirect_peer(to.uplink, 0);
 }
 
-// heddle_uplink, at both ends, sends on what has crossed. It looks nothing up, so that no change
-// of a map can strand a frame half-way.
+// heddle_uplink runs at both ends of an uplink and forwards the frames that have crossed it. It does
+// no lookups, so that a map update cannot strand a frame halfway.
 SEC("tc") int heddle_uplink(struct __sk_buff *skb)
 {
 	__u32 mark = skb->mark, link = skb->cb[0];

@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Offsets in the context of the programs, struct bpf_sock_addr of linux/bpf.h: the address and port
-// that the caller gave, and that are used, or shown, afterwards.
+// Offsets in the programs' context, struct bpf_sock_addr in linux/bpf.h. The programs read the
+// caller's address and port there, and overwrite them.
 const (
 	ctxIP4      = 4
 	ctxIP6      = 8
@@ -24,20 +24,19 @@ const (
 	slotAddr, slotPort, slotCount, slotFlows = 0, 16, 20, 24
 )
 
-// The stack, below the frame pointer.
+// Stack offsets, relative to the frame pointer.
 const (
 	stackCookie = -12
 	stackKey    = -52
 )
 
-// ipv4 begins IPv4 addresses among those of IPv6, as a word of this host's byte order.
+// ipv4 is the third word of an IPv4-mapped IPv6 address, in host byte order.
 var ipv4 = int64(int32(binary.NativeEndian.Uint32([]byte{0, 0, 0xff, 0xff})))
 
-// connect is called with the address that a socket is to connect to, before anything is
-// done with it. As C:
+// connect returns the program that rewrites the destination of connect(2). In C:
 //
 //	if (ctx->protocol != IPPROTO_TCP || !(network = lookup(spaces, netns_cookie(ctx)))) return 1;
-//	for (i = 0; i < mostNetworks && *network; i++, network++) {
+//	for (i = 0; i < maxNetworks && *network; i++, network++) {
 //		if (!lookup(slots, {*network, 0, address, 0})) continue;
 //		slot = lookup(slots, {*network, port, address, 0});
 //		if (!slot) slot = lookup(slots, {*network, 0, address, 0}); // all other ports
@@ -52,8 +51,6 @@ var ipv4 = int64(int32(binary.NativeEndian.Uint32([]byte{0, 0, 0xff, 0xff})))
 //	}
 //	forget(socket);
 //	return 1;
-//
-// It is one thing because it is one program, whose jumps go from end to end.
 func connect(six bool, t *tables) (is asm.Instructions) {
 	do := func(more ...asm.Instruction) { is = append(is, more...) }
 	lookup := func(in *ebpf.Map, key int32) {
@@ -61,9 +58,9 @@ func connect(six bool, t *tables) (is asm.Instructions) {
 			asm.FnMapLookupElem.Call())
 	}
 	do(
-		asm.Mov.Reg(asm.R6, asm.R1), // the context, to the end
+		asm.Mov.Reg(asm.R6, asm.R1), // R6 holds the context throughout
 		asm.LoadMem(asm.R1, asm.R6, ctxProtocol, asm.Word),
-		asm.JNE.Imm(asm.R1, unix.IPPROTO_TCP, "go on"),
+		asm.JNE.Imm(asm.R1, unix.IPPROTO_TCP, "allow"),
 		asm.Mov.Reg(asm.R1, asm.R6),
 		asm.FnGetNetnsCookie.Call(),
 		asm.StoreMem(asm.RFP, stackCookie+4, asm.R0, asm.DWord),
@@ -71,7 +68,7 @@ func connect(six bool, t *tables) (is asm.Instructions) {
 	)
 	lookup(t.spaces, stackCookie)
 	do(
-		asm.JEq.Imm(asm.R0, 0, "go on"),
+		asm.JEq.Imm(asm.R0, 0, "allow"),
 		asm.Mov.Reg(asm.R7, asm.R0), // the network
 		asm.Mov.Imm(asm.R8, 0),      // i
 		asm.StoreImm(asm.RFP, stackKey, keyBits, asm.Word),
@@ -89,12 +86,12 @@ func connect(six bool, t *tables) (is asm.Instructions) {
 		asm.JNE.Imm(asm.R0, 0, "service"),
 		asm.Add.Imm(asm.R7, 8),
 		asm.Add.Imm(asm.R8, 1),
-		asm.JLT.Imm(asm.R8, mostNetworks, "network"),
+		asm.JLT.Imm(asm.R8, maxNetworks, "network"),
 
 		asm.LoadMapPtr(asm.R1, t.peers.FD()).WithSymbol("forget"),
 		asm.LoadMem(asm.R2, asm.R6, ctxSocket, asm.DWord),
 		asm.FnSkStorageDelete.Call(),
-		asm.Mov.Imm(asm.R0, 1).WithSymbol("go on"),
+		asm.Mov.Imm(asm.R0, 1).WithSymbol("allow"),
 		asm.Return(),
 
 		asm.LoadMem(asm.R1, asm.R6, ctxPort, asm.Word).WithSymbol("service"),
@@ -117,25 +114,25 @@ func connect(six bool, t *tables) (is asm.Instructions) {
 	)
 	lookup(t.slots, stackKey)
 	do(
-		asm.JEq.Imm(asm.R0, 0, "found"), // one less than a moment ago
+		asm.JEq.Imm(asm.R0, 0, "found"), // the backend was just removed
 		asm.Mov.Reg(asm.R7, asm.R0),
 		asm.Mov.Imm(asm.R1, 1).WithSymbol("found"),
 		asm.AddAtomic.Mem(asm.R7, asm.R1, asm.DWord, slotFlows),
 	)
 	do(peer(t, unix.BPF_SK_STORAGE_GET_F_CREATE)...)
 	do(
-		asm.JEq.Imm(asm.R0, 0, "lead"), // no memory: the program sees the backend
+		asm.JEq.Imm(asm.R0, 0, "rewrite"), // out of memory: getpeername will show the backend
 		asm.LoadMem(asm.R1, asm.RFP, stackKey+keyAddr, asm.DWord),
 		asm.StoreMem(asm.R0, slotAddr, asm.R1, asm.DWord),
 		asm.LoadMem(asm.R1, asm.RFP, stackKey+keyAddr+8, asm.DWord),
 		asm.StoreMem(asm.R0, slotAddr+8, asm.R1, asm.DWord),
 		asm.LoadMem(asm.R1, asm.R6, ctxPort, asm.Word),
 		asm.StoreMem(asm.R0, slotPort, asm.R1, asm.Word),
-		asm.Mov.Imm(asm.R0, 1).WithSymbol("lead"),
+		asm.Mov.Imm(asm.R0, 1).WithSymbol("rewrite"),
 	)
 	do(storeAddr(six, asm.R7)...)
 	do(
-		asm.Ja.Label("go on"),
+		asm.Ja.Label("allow"),
 
 		asm.Mov.Imm(asm.R1, -int32(unix.ECONNREFUSED)).WithSymbol("refuse"),
 		asm.FnSetRetval.Call(),
@@ -145,16 +142,15 @@ func connect(six bool, t *tables) (is asm.Instructions) {
 	return is
 }
 
-// getpeername is called with the address that a program is to see as its socket's peer: the
-// service's, in place of the backend's.
+// getpeername returns the program that reports the VIP as a socket's peer, instead of the backend.
 func getpeername(six bool, t *tables) asm.Instructions {
 	is := append(asm.Instructions{asm.Mov.Reg(asm.R6, asm.R1)}, peer(t, 0)...)
-	is = append(is, asm.JEq.Imm(asm.R0, 0, "go on"))
+	is = append(is, asm.JEq.Imm(asm.R0, 0, "allow"))
 	is = append(is, storeAddr(six, asm.R0)...)
-	return append(is, asm.Mov.Imm(asm.R0, 1).WithSymbol("go on"), asm.Return())
+	return append(is, asm.Mov.Imm(asm.R0, 1).WithSymbol("allow"), asm.Return())
 }
 
-// peer puts where the socket's storage is into R0.
+// peer loads a pointer to the socket's storage into R0.
 func peer(t *tables, flags int32) asm.Instructions {
 	return asm.Instructions{
 		asm.LoadMapPtr(asm.R1, t.peers.FD()),
@@ -165,8 +161,8 @@ func peer(t *tables, flags int32) asm.Instructions {
 	}
 }
 
-// loadAddr puts the context's address onto the stack, an IPv4 address as ::ffff:a.b.c.d. A socket
-// of IPv6 may be given one so, too.
+// loadAddr copies the context's address to the stack. An IPv4 address is stored as ::ffff:a.b.c.d,
+// which is also how an IPv6 socket specifies one.
 func loadAddr(six bool, to int16) (is asm.Instructions) {
 	if !six {
 		return asm.Instructions{
@@ -184,8 +180,8 @@ func loadAddr(six bool, to int16) (is asm.Instructions) {
 	return is
 }
 
-// storeAddr makes the address and port that a register points to the context's. If that port is 0,
-// it jumps to "go on" and leaves the context's port unchanged.
+// storeAddr copies the address and port that a register points to into the context. If that port is
+// 0, it jumps to "allow" and leaves the context's port unchanged.
 func storeAddr(six bool, from asm.Register) (is asm.Instructions) {
 	if six {
 		for i := int16(0); i < 16; i += 4 {
@@ -197,6 +193,6 @@ func storeAddr(six bool, from asm.Register) (is asm.Instructions) {
 			asm.StoreMem(asm.R6, ctxIP4, asm.R1, asm.Word))
 	}
 	return append(is, asm.LoadMem(asm.R1, from, slotPort, asm.Word),
-		asm.JEq.Imm(asm.R1, 0, "go on"),
+		asm.JEq.Imm(asm.R1, 0, "allow"),
 		asm.StoreMem(asm.R6, ctxPort, asm.R1, asm.Word))
 }

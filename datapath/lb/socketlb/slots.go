@@ -11,10 +11,10 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// key is of the Nth backend of a VIP's port. Port 0 says that a network has the VIP,
-// whatever its ports; it has backends if the VIP forwards all ports.
+// key identifies the Nth backend of a VIP's port. The entry for port 0 marks the VIP as present in
+// the network, and has backends only if the VIP forwards all ports.
 type key struct {
-	Bits    uint32 // that count: all
+	Bits    uint32 // prefix length, always keyBits
 	Network [8]byte
 	Addr    [16]byte // an IPv4 address as ::ffff:a.b.c.d
 	Port    uint32
@@ -23,31 +23,31 @@ type key struct {
 
 const keyBits = 256
 
-// slot is a backend. That with N 0 is there for each port of a VIP, also without backends.
+// slot is a backend. Slot 0 exists for every port of a VIP, even one without backends.
 type slot struct {
 	Addr  [16]byte
 	Port  uint32
-	Count uint32 // of all backends, where N is 0
-	Flows uint64 // connections that went there; the programs count
+	Count uint32 // number of backends; only in slot 0
+	Flows uint64 // connections, counted by the programs
 }
 
-// slots are what the map of them holds, but for the Flows.
+// slots is the content of the slots map, without the Flows counters.
 type slots map[key]slot
 
-// port is one as the programs are given it: in the network's byte order, and four bytes long.
+// port encodes a port for the programs: network byte order, padded to four bytes.
 func port(p uint16) uint32 {
 	return uint32(binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, p)))
 }
 
-// number is a network's in the maps, the same after each start, and never 0.
-func number(network string) (n [8]byte) {
+// networkKey returns a network's ID in the maps, which is nonzero and stable across restarts.
+func networkKey(network string) (n [8]byte) {
 	h := fnv.New64a()
 	_, _ = h.Write([]byte(network))
 	binary.NativeEndian.PutUint64(n[:], h.Sum64()|1)
 	return n
 }
 
-// add puts a VIP of a network there, unless it is nil.
+// add adds the slots of a VIP, which may be nil.
 func (s slots) add(network [8]byte, v *datapath.VIP) {
 	for _, a := range v.Addresses() {
 		s[key{Bits: keyBits, Network: network, Addr: a.As16()}] = slot{}
@@ -71,16 +71,16 @@ func (s slots) add(network [8]byte, v *datapath.VIP) {
 	}
 }
 
-// write makes of a map that holds was one that holds now. What is the same in both is left alone.
-// The programs find a backend at any moment, where there was and is one.
+// write updates m from was to now, skipping unchanged entries. A port that has backends both before
+// and after has one at every moment in between.
 func write(m *ebpf.Map, was, now slots) error {
-	for _, first := range []bool{false, true} { // which says how many there are
+	for _, first := range []bool{false, true} { // slot 0 goes last, because it holds the count
 		for k, s := range now {
 			old, there := was[k]
 			if first != (k.N == 0) || there && old == s {
 				continue
 			}
-			if there && old.Addr == s.Addr && old.Port == s.Port { // it goes on counting
+			if there && old.Addr == s.Addr && old.Port == s.Port { // same backend: preserve its counter
 				var is slot
 				if m.Lookup(&k, &is) == nil {
 					s.Flows = is.Flows
@@ -101,13 +101,13 @@ func write(m *ebpf.Map, was, now slots) error {
 	return nil
 }
 
-// address is one as it is in the maps.
+// address decodes an address and port from the maps.
 func address(a [16]byte, p uint32) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom16(a).Unmap(),
 		binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, uint16(p))))
 }
 
-// frontOf is a VIP with a port, as peers has it.
+// frontOf decodes a value of the peers map.
 func frontOf(value []byte) datapath.Front {
 	a := address([16]byte(value), binary.NativeEndian.Uint32(value[16:]))
 	return datapath.Front{Addr: a.Addr(), Proto: "tcp", Port: a.Port()}

@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// A VIP takes a slot for each backend, and one that says that it is there; UDP none.
+// A VIP uses one slot per TCP backend, plus a marker for each address. UDP ports use none.
 func TestSlotsOfAVIP(t *testing.T) {
 	at := netip.MustParseAddrPort
 	v := datapath.NewVIP("s", []netip.Addr{netip.MustParseAddr("10.0.0.9"), netip.MustParseAddr("fd00::9")}, []datapath.VIPPort{

@@ -1,11 +1,10 @@
-// Package socketlb leads TCP connections to service addresses to backends at the moment when a
-// socket connects, by eBPF: no packet is translated, and nothing is tracked.
+// Package socketlb load-balances TCP connections to virtual IPs with eBPF, by rewriting the
+// destination when a socket connects. It needs neither per-packet NAT nor connection tracking.
 //
-// Four programs at the root of the host's cgroups see each connect(2) and getpeername(2). By the
-// cookie of the socket's network namespace they know which networks it is in, by these the VIPs,
-// and by them the backends: in maps that all workloads of the node share, so that a change is
-// made once. Programs and maps are pinned. They go on without a daemon, and the next one takes
-// over what is there.
+// Four programs on the host's root cgroup intercept connect(2) and getpeername(2). They map the
+// socket's namespace cookie to its networks, the networks to their VIPs, and the VIPs to their
+// backends. All workloads on the node share the maps, so each change is written once. Programs and
+// maps are pinned, so they keep working without the daemon, and the next daemon adopts them.
 package socketlb
 
 import (
@@ -23,50 +22,51 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// Kernel knows the namespaces.
+// Kernel provides access to network namespaces.
 type Kernel interface {
-	// Cookie names a namespace as no other is named, or was.
+	// Cookie returns a namespace's cookie, which is never reused.
 	Cookie(datapath.NS) (uint64, error)
-	// EndConnections ends the TCP connections of a namespace that ends picks, by what a map of
-	// sockets has of each, and its peer.
+	// EndConnections terminates the TCP connections in ns for which ends returns true. ends
+	// receives the socket's value in the storage map with the descriptor sockets, and its peer.
 	EndConnections(
 		ns datapath.NS, sockets int, ends func(value []byte, peer netip.AddrPort) bool,
 	) error
 }
 
-// Sockets are the programs and their maps. One goroutine uses them, but for Forget and Traffic.
+// Sockets manages the programs and their maps. Only Forget and Traffic are safe for concurrent use.
 type Sockets struct {
 	kernel Kernel
 	dir    string
 
-	mu      sync.Mutex             // guards what others use, too
-	tables  *tables                // nil while nothing stands
-	cookies map[datapath.NS]uint64 // those that are known
+	mu      sync.Mutex             // guards tables and cookies
+	tables  *tables                // nil if not loaded
+	cookies map[datapath.NS]uint64 // cache
 	links   []link.Link
 
-	served map[[8]byte][]*datapath.VIP // by network, as they stand; nil where that is not known
-	spaces map[cookie]space            // by cookie, as they stand
+	served map[[8]byte][]*datapath.VIP // installed VIPs by network; nil if unknown
+	spaces map[cookie]space            // installed networks by namespace cookie
 	places map[datapath.NS]space
-	ending map[datapath.NS]bool // where connections may have to end
+	ending map[datapath.NS]bool // namespaces whose connections must be checked
 }
 
-// New does nothing yet. The directory is where programs and maps will be pinned, in a bpffs.
+// New returns a Sockets that will pin its programs and maps in dir, on a bpffs. It loads nothing
+// yet.
 func New(k Kernel, dir string) *Sockets {
 	return &Sockets{
 		kernel: k, dir: dir, cookies: map[datapath.NS]uint64{}, ending: map[datapath.NS]bool{},
 	}
 }
 
-// Forget says that another namespace may stand where one stood. Any goroutine may call it.
+// Forget drops the cached cookie of a namespace that may have been replaced.
 func (s *Sockets) Forget(ns datapath.NS) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.cookies, ns)
 }
 
-// cookie is that of the namespace which stands there.
+// cookie returns the cookie of the namespace that is currently at ns.
 func (s *Sockets) cookie(ns datapath.NS) (uint64, error) {
-	s.mu.Lock() // before it is asked for: what is told later holds for what is noted here
+	s.mu.Lock() // held during the lookup, so that a later Forget drops its result
 	defer s.mu.Unlock()
 	c, known := s.cookies[ns]
 	if known {
@@ -79,8 +79,8 @@ func (s *Sockets) cookie(ns datapath.NS) (uint64, error) {
 	return c, err
 }
 
-// Set has the balancers lead TCP as wanted, but for those whose namespaces are absent. Where nobody
-// wants a VIP, and after an error, nothing is left.
+// Set applies the desired balancers and returns the namespaces that do not exist. If there are no
+// VIPs, or after an error, it removes the programs and maps.
 func (s *Sockets) Set(all []datapath.Balancer) (absent []datapath.NS, err error) {
 	if absent, err = s.set(all); err != nil {
 		err = errors.Join(err, s.remove())
@@ -100,10 +100,10 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 			if len(of.VIPs) == 0 {
 				continue
 			}
-			if n == mostNetworks {
-				return nil, fmt.Errorf("the workload in %s is in more than %d networks with services", b.NS, mostNetworks)
+			if n == maxNetworks {
+				return nil, fmt.Errorf("the workload in %s is in more than %d networks with services", b.NS, maxNetworks)
 			}
-			in[n] = number(of.Network)
+			in[n] = networkKey(of.Network)
 			served[in[n]] = of.VIPs
 			n++
 		}
@@ -123,16 +123,16 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 	if len(served) == 0 {
 		return nil, s.remove()
 	}
-	if !s.stands() {
+	if !s.isIntact() {
 		s.Close()
 		t, err := openTables(s.dir)
 		if err != nil {
 			return nil, err
 		}
-		s.know(t)
+		s.setTables(t)
 	}
 	if err := s.write(served, spaces, places); err != nil {
-		return nil, fmt.Errorf("write the maps of services: %w", err)
+		return nil, fmt.Errorf("failed to write the service maps: %w", err)
 	}
 	if s.links == nil {
 		s.links, err = attach(s.tables, s.dir)
@@ -140,13 +140,13 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 	return absent, err
 }
 
-func (s *Sockets) know(t *tables) {
+func (s *Sockets) setTables(t *tables) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.tables = t
 }
 
-// write changes what differs.
+// write updates the map entries that changed.
 func (s *Sockets) write(
 	served map[[8]byte][]*datapath.VIP, spaces map[cookie]space, places map[datapath.NS]space,
 ) (err error) {
@@ -194,8 +194,8 @@ func (s *Sockets) write(
 	return nil
 }
 
-// End ends connections whose backends are neither used nor kept, in one namespace, and says whether
-// there is another to look at. Their programs would wait for an answer that nobody gives.
+// End terminates, in one namespace, the connections whose backends are neither active nor draining,
+// so that their clients do not hang. It reports whether more namespaces remain.
 func (s *Sockets) End() (more bool, err error) {
 	for ns := range s.ending {
 		delete(s.ending, ns)
@@ -204,7 +204,7 @@ func (s *Sockets) End() (more bool, err error) {
 			continue
 		}
 		at := map[netip.Addr]*datapath.VIP{}
-		for _, n := range slices.Backward(in[:]) { // the first counts
+		for _, n := range slices.Backward(in[:]) { // the first network takes precedence
 			for _, v := range s.served[n] {
 				for _, a := range v.Addrs {
 					at[a] = v
@@ -221,12 +221,13 @@ func (s *Sockets) End() (more bool, err error) {
 	return len(s.ending) > 0, err
 }
 
-// Traffic is what was led to the backends of a network's VIPs, from all workloads of this node.
+// Traffic returns the connections that this node's workloads have made to each backend of a
+// network's VIPs.
 func (s *Sockets) Traffic(network string, vips []*datapath.VIP) (all []datapath.Traffic) {
 	s.mu.Lock()
 	var m *ebpf.Map
 	if s.tables != nil {
-		m, _ = s.tables.slots.Clone() // so that nobody waits while it is read
+		m, _ = s.tables.slots.Clone() // so that it can be read without the lock
 	}
 	s.mu.Unlock()
 	if m == nil {
@@ -235,7 +236,7 @@ func (s *Sockets) Traffic(network string, vips []*datapath.VIP) (all []datapath.
 	defer m.Close()
 	for _, v := range vips {
 		there := slots{}
-		there.add(number(network), v)
+		there.add(networkKey(network), v)
 		for k := range there {
 			var is slot
 			if m.Lookup(&k, &is) == nil && is.Flows > 0 {
@@ -248,11 +249,12 @@ func (s *Sockets) Traffic(network string, vips []*datapath.VIP) (all []datapath.
 	return all
 }
 
-// Harmed says whether others have taken away some of what stands. Nobody tells of that.
-func (s *Sockets) Harmed() bool { return s.links != nil && !s.stands() }
+// Harmed reports whether a program or map was removed externally. No event reports that, so it must
+// be polled.
+func (s *Sockets) Harmed() bool { return s.links != nil && !s.isIntact() }
 
-// stands says whether all is pinned and attached.
-func (s *Sockets) stands() bool {
+// isIntact reports whether everything is pinned and attached.
+func (s *Sockets) isIntact() bool {
 	for _, l := range s.links {
 		if i, err := l.Info(); err != nil || i.Cgroup().CgroupId == 0 {
 			return false
@@ -262,13 +264,13 @@ func (s *Sockets) stands() bool {
 	return s.links != nil && len(pinned) == pinnedMaps+len(hooks)
 }
 
-// Close lets go of all, which goes on as far as it is pinned.
+// Close releases the programs and maps. Those that are pinned keep working.
 func (s *Sockets) Close() {
 	for _, l := range s.links {
 		l.Close()
 	}
 	t := s.tables
-	s.know(nil)
+	s.setTables(nil)
 	t.close()
 	s.links, s.served, s.spaces = nil, nil, nil
 }
@@ -277,7 +279,7 @@ func (s *Sockets) remove() error {
 	s.Close()
 	clear(s.ending)
 	if err := errors.Join(detach(s.dir), os.RemoveAll(s.dir)); err != nil {
-		return fmt.Errorf("remove the programs for services: %w", err)
+		return fmt.Errorf("failed to remove the socket-level load balancer: %w", err)
 	}
 	return nil
 }

@@ -18,17 +18,17 @@ import (
 )
 
 const (
-	mostNetworks   = 16      // with services, that a workload may be in
-	mostNamespaces = 1 << 14 // of workloads
-	mostSlots      = 1 << 17 // 6,000 services of 10 backends of both families
+	maxNetworks   = 16      // networks with services, per workload
+	maxNamespaces = 1 << 14 // workload namespaces
+	maxSlots      = 1 << 17 // enough for 6,000 services with 10 dual-stack backends
 )
 
-// space are the networks of a namespace, by number, in order of precedence.
-type space [mostNetworks][8]byte
+// space lists the keys of a namespace's networks, in order of precedence.
+type space [maxNetworks][8]byte
 
-// cookie is a network namespace's.
+// cookie is a network namespace cookie, as a trie key.
 type cookie struct {
-	Bits uint32 // that count: all
+	Bits uint32 // prefix length, always 64
 	ID   [8]byte
 }
 
@@ -36,21 +36,21 @@ func cookieOf(id uint64) cookie {
 	return cookie{64, [8]byte(binary.NativeEndian.AppendUint64(nil, id))}
 }
 
-// tables are the maps that the programs share. Those that change are tries, of which whole keys are
-// looked up: what a program has found in one stays as it is while it looks. In a hash table it may
-// be another key's a moment later.
+// tables holds the maps that the programs share. Those that the daemon updates are LPM tries with
+// full-length keys, because a trie element stays valid while a program reads it. A hash map could
+// reuse the element for another key.
 type tables struct {
 	spaces *ebpf.Map // cookie: space
 	slots  *ebpf.Map // key: slot
-	peers  *ebpf.Map // a socket: the VIP that it was connected to, with its port
+	peers  *ebpf.Map // socket: the VIP and port that it connected to
 }
 
-// openTables takes those that are pinned, or makes them.
+// openTables opens the pinned maps, or creates them.
 func openTables(dir string) (*tables, error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(filepath.Dir(dir), &fs); err != nil || fs.Type != unix.BPF_FS_MAGIC {
 		return nil, datapath.Errorf(datapath.Unsupported,
-			"nothing can be pinned at %s; type `mount -t bpf bpf %[1]s`", filepath.Dir(dir))
+			"no BPF file system is mounted at %s; type `mount -t bpf bpf %[1]s`", filepath.Dir(dir))
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -64,15 +64,15 @@ func openTables(dir string) (*tables, error) {
 		{
 			&t.spaces,
 			ebpf.MapSpec{
-				Name: "spaces", Type: ebpf.LPMTrie, KeySize: 12, ValueSize: 8 * mostNetworks,
-				MaxEntries: mostNamespaces,
+				Name: "spaces", Type: ebpf.LPMTrie, KeySize: 12, ValueSize: 8 * maxNetworks,
+				MaxEntries: maxNamespaces,
 			},
 		},
 		{
 			&t.slots,
 			ebpf.MapSpec{
 				Name: "slots", Type: ebpf.LPMTrie, KeySize: 36, ValueSize: 32,
-				MaxEntries: mostSlots,
+				MaxEntries: maxSlots,
 			},
 		},
 		{
@@ -85,14 +85,14 @@ func openTables(dir string) (*tables, error) {
 	} {
 		m.spec.Flags, m.spec.Pinning = unix.BPF_F_NO_PREALLOC, ebpf.PinByName
 		made, err := ebpf.NewMapWithOptions(&m.spec, ebpf.MapOptions{PinPath: dir})
-		if errors.Is(err, ebpf.ErrMapIncompatible) { // another version's
+		if errors.Is(err, ebpf.ErrMapIncompatible) { // pinned by another version
 			if err = os.Remove(filepath.Join(dir, m.spec.Name)); err == nil {
 				made, err = ebpf.NewMapWithOptions(&m.spec, ebpf.MapOptions{PinPath: dir})
 			}
 		}
 		if err != nil {
 			t.close()
-			return nil, fmt.Errorf("make the map %s: %w", m.spec.Name, err)
+			return nil, fmt.Errorf("failed to create map %s: %w", m.spec.Name, err)
 		}
 		*m.to = made
 	}
@@ -102,12 +102,12 @@ func openTables(dir string) (*tables, error) {
 func (t *tables) close() {
 	if t != nil {
 		for _, m := range []*ebpf.Map{t.spaces, t.slots, t.peers} {
-			m.Close() // nil too
+			m.Close() // safe on nil
 		}
 	}
 }
 
-// read is what the maps hold.
+// read returns the contents of the maps.
 func (t *tables) read() (slots, map[cookie]space, error) {
 	all, k, s := slots{}, key{}, slot{}
 	i := t.slots.Iterate()
@@ -125,7 +125,7 @@ func (t *tables) read() (slots, map[cookie]space, error) {
 
 const pinnedMaps = 3
 
-// hooks are where the programs are attached, by the names of their pins.
+// hooks lists the attach points, with the names of their pins.
 var hooks = []struct {
 	name string
 	at   ebpf.AttachType
@@ -138,7 +138,7 @@ var hooks = []struct {
 	{"getpeername6", ebpf.AttachCgroupInet6GetPeername, getpeername, true},
 }
 
-// attach puts the programs in the place of those that are attached, if any are.
+// attach attaches the programs, replacing any that are already attached.
 func attach(t *tables, dir string) (links []link.Link, err error) {
 	defer func() {
 		if err != nil {
@@ -159,12 +159,12 @@ func attach(t *tables, dir string) (links []link.Link, err error) {
 		})
 		if err != nil {
 			return links, datapath.Errorf(datapath.Unsupported,
-				"this kernel takes no program for %s, as Linux 6.1 does: %w", h.name, err)
+				"failed to load the %s program, which needs Linux 6.1: %w", h.name, err)
 		}
 		defer p.Close()
 		pin := filepath.Join(dir, h.name)
 		l, err := link.LoadPinnedLink(pin, nil)
-		if err == nil && l.Update(p) != nil { // somebody has detached it
+		if err == nil && l.Update(p) != nil { // it was detached externally
 			l.Close()
 			err = os.Remove(pin)
 		} else if err == nil {
@@ -177,17 +177,18 @@ func attach(t *tables, dir string) (links []link.Link, err error) {
 		if l, err = link.AttachCgroup(link.CgroupOptions{
 			Path: root, Attach: h.at, Program: p,
 		}); err != nil {
-			return links, fmt.Errorf("attach %s: %w", h.name, err)
+			return links, fmt.Errorf("failed to attach %s: %w", h.name, err)
 		}
 		links = append(links, l)
 		if err := l.Pin(pin); err != nil {
-			return links, fmt.Errorf("pin %s: %w", h.name, err)
+			return links, fmt.Errorf("failed to pin %s: %w", h.name, err)
 		}
 	}
 	return links, nil
 }
 
-// detach takes the programs away at once: one that is no longer pinned may go on for a moment.
+// detach detaches the programs explicitly, because an unpinned program may keep running for a
+// moment.
 func detach(dir string) error {
 	for _, h := range hooks {
 		l, err := link.LoadPinnedLink(filepath.Join(dir, h.name), nil)
@@ -200,13 +201,13 @@ func detach(dir string) error {
 		err = l.Detach()
 		l.Close()
 		if err != nil {
-			return fmt.Errorf("detach %s: %w", h.name, err)
+			return fmt.Errorf("failed to detach %s: %w", h.name, err)
 		}
 	}
 	return nil
 }
 
-// cgroups is the root of the host's cgroups of version 2.
+// cgroups returns the root of the host's cgroup v2 hierarchy.
 func cgroups() (string, error) {
 	b, err := os.ReadFile("/proc/1/cgroup")
 	if err != nil {
@@ -214,7 +215,7 @@ func cgroups() (string, error) {
 	}
 	if strings.Contains(string(b), "\n0::/..") || strings.HasPrefix(string(b), "0::/..") {
 		return "", datapath.Errorf(datapath.Unsupported,
-			"the daemon sees its own cgroups alone; run it in the host's cgroup namespace")
+			"cannot access the host's root cgroup; run the daemon in the host's cgroup namespace")
 	}
 	for _, dir := range []string{"/sys/fs/cgroup", "/sys/fs/cgroup/unified"} {
 		var fs unix.Statfs_t
@@ -223,5 +224,5 @@ func cgroups() (string, error) {
 		}
 	}
 	return "", datapath.Errorf(datapath.Unsupported,
-		"no cgroups of version 2 are mounted at /sys/fs/cgroup")
+		"cgroup v2 is not mounted at /sys/fs/cgroup")
 }

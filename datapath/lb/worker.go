@@ -12,75 +12,75 @@ import (
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
-// keeper keeps one namespace.
-type keeper struct {
+// worker maintains the rules of one namespace.
+type worker struct {
 	*Loop
 	ns   datapath.NS
 	wake wake.Signal
 
-	mu    sync.Mutex
-	want  []*datapath.VIP // in the namespace
-	rest  []*datapath.VIP // what of it takes rules: those of UDP alone where sockets lead TCP
-	leave bool            // nothing is wanted any more
-	asked uint64          // counts changes of what is wanted
-	done  uint64          // the newest that was worked on to its end
-	err   error
-	look  bool   // others may have changed something
-	known uint32 // generation that stand is of; 0 is none
-	next  uint32 // generation that is being made; 0 is none
+	mu      sync.Mutex
+	want    []*datapath.VIP // all desired VIPs
+	rest    []*datapath.VIP // those that need rules: without TCP if sockets balance it
+	leave   bool            // the namespace is no longer listed
+	version uint64          // version of the desired state
+	done    uint64          // latest version that was processed
+	err     error
+	dirty   bool   // the rules may have been changed externally
+	known   uint32 // generation of installed; 0 if unknown
+	next    uint32 // generation being written; 0 if none
 	// forwards is up to date
 	checked bool
 
-	// The keeper's goroutine owns the rest.
-	rules  Rules // nil while closed
-	used   time.Time
-	inode  uint64
-	stand  []*datapath.VIP
-	there  bool                     // with what all VIPs share
-	ending map[string]*datapath.VIP // by service: whose flows are to be looked at
-	gone   map[netip.Addr]bool      // addresses whose flows are
-	calm   time.Time                // until when others' changes are left alone
-	fails  int                      // in a row
-	told   bool                     // of them
+	// The remaining fields belong to the worker's goroutine.
+	rules      Rules // nil while closed
+	used       time.Time
+	inode      uint64
+	installed  []*datapath.VIP
+	hasBase    bool                     // the parts shared by all VIPs exist
+	ending     map[string]*datapath.VIP // VIPs whose flows must be checked, by service
+	gone       map[netip.Addr]bool      // addresses whose flows must be checked
+	quietUntil time.Time                // external changes are not checked until then
+	fails      int                      // consecutive failures
+	logged     bool                     // they have been logged
 
 	forwards bool // the namespace routes packets, so TCP needs rules too
 }
 
-func newKeeper(l *Loop, ns datapath.NS) *keeper {
-	return &keeper{
+func newWorker(l *Loop, ns datapath.NS) *worker {
+	return &worker{
 		Loop: l, ns: ns, wake: wake.New(), ending: map[string]*datapath.VIP{},
 		gone: map[netip.Addr]bool{},
 	}
 }
 
-// ask changes what is wanted.
-func (k *keeper) ask(vips, rest []*datapath.VIP, leave bool) {
+// set updates the desired state.
+func (k *worker) set(vips, rest []*datapath.VIP, leave bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.asked > 0 && leave == k.leave && slices.Equal(vips, k.want) && slices.Equal(rest, k.rest) {
+	if k.version > 0 && leave == k.leave && slices.Equal(vips, k.want) && slices.Equal(rest, k.rest) {
 		return
 	}
-	if k.leave && !leave { // it may be another namespace by now
-		k.known, k.look = 0, true
+	if k.leave && !leave { // the namespace may have been replaced
+		k.known, k.dirty = 0, true
 	}
 	k.want, k.rest, k.leave = vips, rest, leave
-	k.asked++
+	k.version++
 	k.wake.Send()
 }
 
-// hear is news of a generation.
-func (k *keeper) hear(generation uint32) {
+// notify reports a new ruleset generation, or 0 if it is unknown.
+func (k *worker) notify(generation uint32) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if generation != 0 && (generation == k.known || generation == k.next) {
-		return // its own doing
+		return // caused by this worker
 	}
-	k.look = true
+	k.dirty = true
 	k.wake.Send()
 }
 
 // recheckForwarding notes that the namespace may have started to forward packets.
-func (k *keeper) recheckForwarding() {
+func (k *worker) recheckForwarding() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	if k.checked {
@@ -90,7 +90,7 @@ func (k *keeper) recheckForwarding() {
 }
 
 // checkForwarding updates forwards.
-func (k *keeper) checkForwarding(ctx context.Context) error {
+func (k *worker) checkForwarding(ctx context.Context) error {
 	if !acquire(ctx, k.quick) {
 		return ctx.Err()
 	}
@@ -106,7 +106,7 @@ func (k *keeper) checkForwarding(ctx context.Context) error {
 	return err
 }
 
-func (k *keeper) setChecked(checked bool) {
+func (k *worker) setChecked(checked bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.checked = checked
@@ -114,22 +114,22 @@ func (k *keeper) setChecked(checked bool) {
 
 // hasTCPRules reports whether the namespace has rules for TCP. Connections depend on them, so they
 // stay as long as the namespace.
-func (k *keeper) hasTCPRules() bool { return slices.ContainsFunc(k.stand, (*datapath.VIP).HasTCP) }
+func (k *worker) hasTCPRules() bool { return slices.ContainsFunc(k.installed, (*datapath.VIP).HasTCP) }
 
-func (k *keeper) settled() (bool, error) {
+func (k *worker) settled() (bool, error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.done == k.asked, k.err
+	return k.done == k.version, k.err
 }
 
-func (k *keeper) unwanted() bool {
+func (k *worker) unwanted() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	return k.leave
 }
 
-// know notes of which generation stand is, and which is being made.
-func (k *keeper) know(known, next uint32) {
+// setGenerations records the generation of installed, and the one being written.
+func (k *worker) setGenerations(known, next uint32) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.known, k.next = known, next
@@ -137,8 +137,8 @@ func (k *keeper) know(known, next uint32) {
 
 const longTime = time.Hour
 
-// keep works until ctx ends, or nothing is wanted any more.
-func (k *keeper) keep(ctx context.Context) {
+// loop works until ctx is done or the worker is retired.
+func (k *worker) loop(ctx context.Context) {
 	due, timer := time.Now(), time.NewTimer(0)
 	defer timer.Stop()
 	defer k.close()
@@ -168,23 +168,24 @@ func (k *keeper) keep(ctx context.Context) {
 	}
 }
 
-func (k *keeper) close() {
+func (k *worker) close() {
 	if k.rules != nil {
 		k.rules.Close()
 		k.rules = nil
 	}
 }
 
-// pass brings the namespace to what is wanted, and says when to come again at the latest.
-func (k *keeper) pass(ctx context.Context) (again time.Duration, over bool) {
+// pass reconciles the namespace once. It returns the longest time to wait before the next pass, and
+// whether the worker should exit.
+func (k *worker) pass(ctx context.Context) (again time.Duration, over bool) {
 	k.mu.Lock()
-	asked, leave := k.asked, k.leave
+	asked, leave := k.version, k.leave
 	k.mu.Unlock()
 	var err error
 	if leave {
-		err = k.goAway(ctx)
+		err = k.cleanUp(ctx)
 	} else {
-		asked, err = k.bring(ctx)
+		asked, err = k.sync(ctx)
 	}
 	if ctx.Err() != nil {
 		return longTime, true
@@ -192,23 +193,23 @@ func (k *keeper) pass(ctx context.Context) (again time.Duration, over bool) {
 	if again = longTime; err != nil {
 		again = min(k.cfg.RetryMin<<min(k.fails, 20), k.cfg.RetryMax)
 		absent := datapath.FaultOf(err) == datapath.NoNamespace
-		if absent { // who makes the namespace says so, and nobody when it has
+		if absent { // no event reports its creation, and the reconciler logs its absence
 			again = min(again, absentRetry)
 		}
-		if k.fails++; k.fails >= tellAfter && !absent && !k.told {
-			k.told = true
-			k.log.Warn("service addresses are not as wanted; trying again", "namespace", k.ns,
+		if k.fails++; k.fails >= warnAfter && !absent && !k.logged {
+			k.logged = true
+			k.log.Warn("failed to update virtual IP rules; retrying", "namespace", k.ns,
 				"err", err)
 		}
 	} else {
-		if k.told {
-			k.log.Info("service addresses are as wanted again", "namespace", k.ns)
+		if k.logged {
+			k.log.Info("virtual IP rules are in sync again", "namespace", k.ns)
 		}
-		k.fails, k.told = 0, false
+		k.fails, k.logged = 0, false
 	}
 	k.mu.Lock()
-	if k.look {
-		again = min(again, max(0, time.Until(k.calm)))
+	if k.dirty {
+		again = min(again, max(0, time.Until(k.quietUntil)))
 	}
 	k.mu.Unlock()
 	over = leave && err == nil && k.retire(k)
@@ -216,8 +217,8 @@ func (k *keeper) pass(ctx context.Context) (again time.Duration, over bool) {
 	return again, over
 }
 
-// finish tells that what was asked was worked on.
-func (k *keeper) finish(asked uint64, err error) {
+// finish publishes the result for a version of the desired state.
+func (k *worker) finish(asked uint64, err error) {
 	k.mu.Lock()
 	same := k.done == asked && k.err == nil && err == nil
 	k.done, k.err = asked, err
@@ -228,36 +229,37 @@ func (k *keeper) finish(asked uint64, err error) {
 }
 
 const (
-	// attempts that fail before it is worth a word: the namespace may be about to go
-	tellAfter   = 5
+	// warnAfter is the number of failures before one is logged. The first few may only mean that
+	// the namespace is being deleted.
+	warnAfter   = 5
 	absentRetry = 250 * time.Millisecond
 )
 
-// goAway takes all away, where there is something to take it from.
-func (k *keeper) goAway(ctx context.Context) error {
+// cleanUp removes the rules, if the namespace still exists.
+func (k *worker) cleanUp(ctx context.Context) error {
 	if !acquire(ctx, k.quick) {
 		return ctx.Err()
 	}
 	defer freeSlot(k.quick)
 	err := k.open()
 	if err == nil {
-		k.know(0, 0)
+		k.setGenerations(0, 0)
 		err = k.rules.Remove()
 	}
 	if datapath.FaultOf(err) != "" {
-		return nil // the namespace is gone, or what is there is not heddle's
+		return nil // the namespace is gone, or heddle does not own the table
 	}
 	return err
 }
 
-// bring makes what stands what is wanted, the newest, and says which that was.
-func (k *keeper) bring(ctx context.Context) (asked uint64, err error) {
+// sync applies the latest desired state and returns its version.
+func (k *worker) sync(ctx context.Context) (asked uint64, err error) {
 	// justChecked keeps a stream of link changes from starving the other steps.
 	for refused, justChecked := 0, false; ; {
 		k.mu.Lock()
 		if !k.checked && !k.leave && !slices.Equal(k.want, k.rest) && !k.hasTCPRules() &&
 			!justChecked {
-			asked, justChecked = k.asked, true
+			asked, justChecked = k.version, true
 			k.mu.Unlock()
 			if err := k.checkForwarding(ctx); err != nil {
 				return asked, err
@@ -265,8 +267,8 @@ func (k *keeper) bring(ctx context.Context) (asked uint64, err error) {
 			continue
 		}
 		justChecked = false
-		want, look := k.rest, k.look && !time.Now().Before(k.calm)
-		asked, k.look = k.asked, k.look && !look
+		want, look := k.rest, k.dirty && !time.Now().Before(k.quietUntil)
+		asked, k.dirty = k.version, k.dirty && !look
 		known := k.known != 0
 		if k.forwards || k.hasTCPRules() {
 			want = k.want
@@ -278,7 +280,7 @@ func (k *keeper) bring(ctx context.Context) (asked uint64, err error) {
 		k.mu.Unlock()
 		var todo []datapath.VIPChange
 		if known {
-			todo = datapath.ChangedVIPs(k.stand, want)
+			todo = datapath.ChangedVIPs(k.installed, want)
 			if !look && len(todo) == 0 {
 				k.finish(asked, nil)
 				if len(k.ending) == 0 && len(k.gone) == 0 {
@@ -286,9 +288,9 @@ func (k *keeper) bring(ctx context.Context) (asked uint64, err error) {
 				}
 			}
 		}
-		now := part(todo)
+		now := firstChunk(todo)
 		slots := k.quick
-		// flows end after all have the rules
+		// Terminating flows counts as bulk work, so that it does not delay rule updates elsewhere.
 		if len(now) < len(todo) || known && !look && len(todo) == 0 {
 			slots = k.bulk
 		}
@@ -298,7 +300,7 @@ func (k *keeper) bring(ctx context.Context) (asked uint64, err error) {
 		err := k.step(want, now, len(now) == len(todo), look)
 		freeSlot(slots)
 		switch {
-		case errors.Is(err, datapath.ErrOtherGeneration) && refused < mostRefused:
+		case errors.Is(err, datapath.ErrOtherGeneration) && refused < maxConflicts:
 			refused++
 		case err != nil:
 			return asked, err
@@ -306,8 +308,8 @@ func (k *keeper) bring(ctx context.Context) (asked uint64, err error) {
 	}
 }
 
-// mostRefused is how often in a row others may be quicker.
-const mostRefused = 5
+// maxConflicts is how often a write is retried after a concurrent ruleset change.
+const maxConflicts = 5
 
 func acquire(ctx context.Context, slots chan struct{}) bool {
 	select {
@@ -320,8 +322,8 @@ func acquire(ctx context.Context, slots chan struct{}) bool {
 
 func freeSlot(slots chan struct{}) { <-slots }
 
-// part are the first changes, as many as are done at once.
-func part(todo []datapath.VIPChange) []datapath.VIPChange {
+// firstChunk returns as many of the changes as fit in one transaction.
+func firstChunk(todo []datapath.VIPChange) []datapath.VIPChange {
 	size := 0
 	for i, c := range todo {
 		if c.Now != nil {
@@ -336,7 +338,7 @@ func part(todo []datapath.VIPChange) []datapath.VIPChange {
 	return todo
 }
 
-func (k *keeper) open() (err error) {
+func (k *worker) open() (err error) {
 	k.used = time.Now()
 	if k.rules != nil {
 		if now, err := k.kernel.Inode(k.ns); err == nil && now == k.inode {
@@ -348,16 +350,17 @@ func (k *keeper) open() (err error) {
 		k.rules = nil
 		return err
 	}
-	if inode := k.rules.Inode(); inode != k.inode { // a namespace of heddle's was made anew
+	if inode := k.rules.Inode(); inode != k.inode { // the namespace was recreated
 		k.inode, k.forwards = inode, false
 		k.setChecked(false)
-		k.know(0, 0)
+		k.setGenerations(0, 0)
 	}
 	return nil
 }
 
-// step does one thing: it reads, or writes changes, or ends flows after the last of them.
-func (k *keeper) step(want []*datapath.VIP, changes []datapath.VIPChange, last, look bool) error {
+// step does one unit of work: it reads the rules, writes changes or, once there are none left,
+// terminates flows.
+func (k *worker) step(want []*datapath.VIP, changes []datapath.VIPChange, last, look bool) error {
 	defer func() { k.used = time.Now() }()
 	if err := k.open(); err != nil {
 		return err
@@ -368,7 +371,7 @@ func (k *keeper) step(want []*datapath.VIP, changes []datapath.VIPChange, last, 
 			return err
 		}
 		if now != k.known {
-			k.know(0, 0)
+			k.setGenerations(0, 0)
 		}
 	}
 	switch {
@@ -382,63 +385,64 @@ func (k *keeper) step(want []*datapath.VIP, changes []datapath.VIPChange, last, 
 	return k.flush()
 }
 
-// read finds out what stands. What flows there are nobody knows.
-func (k *keeper) read(want []*datapath.VIP) error {
+// read loads the observed state. It schedules all flows for checking, because nothing is known
+// about them.
+func (k *worker) read(want []*datapath.VIP) error {
 	begin := time.Now()
 	s, err := k.rules.Read(want)
-	k.calm = time.Now().Add(reading * time.Since(begin))
+	k.quietUntil = time.Now().Add(readShare * time.Since(begin))
 	if err != nil {
 		return err
 	}
-	k.stand, k.there = s.VIPs, s.Sound
+	k.installed, k.hasBase = s.VIPs, s.Sound
 	if len(want) == 0 && s.There {
 		return k.remove()
 	}
 	for _, v := range want {
 		k.ending[v.Service] = v
 	}
-	k.know(s.Generation, 0)
+	k.setGenerations(s.Generation, 0)
 	return nil
 }
 
-// remove takes all away, where no VIP is wanted: without rules no connection is tracked.
-func (k *keeper) remove() error {
-	k.know(0, 0)
+// remove deletes all rules when there are no VIPs, which also turns off connection tracking.
+func (k *worker) remove() error {
+	k.setGenerations(0, 0)
 	if err := k.rules.Remove(); err != nil {
 		return err
 	}
-	k.stand, k.there = nil, false
+	k.installed, k.hasBase = nil, false
 	clear(k.ending)
 	clear(k.gone)
 	now, err := k.rules.Generation()
 	if err == nil {
-		k.know(now, 0)
+		k.setGenerations(now, 0)
 	}
 	return err
 }
 
-func (k *keeper) write(want []*datapath.VIP, changes []datapath.VIPChange, last bool) error {
-	k.know(k.known, k.known+1)
-	now, err := k.rules.Write(k.known, !k.there, changes)
+func (k *worker) write(want []*datapath.VIP, changes []datapath.VIPChange, last bool) error {
+	k.setGenerations(k.known, k.known+1)
+	now, err := k.rules.Write(k.known, !k.hasBase, changes)
 	if err != nil {
-		k.know(0, 0)
+		k.setGenerations(0, 0)
 		return err
 	}
-	k.know(now, 0)
-	if k.there = true; last {
-		k.stand = want
+	k.setGenerations(now, 0)
+	if k.hasBase = true; last {
+		k.installed = want
 	} else {
-		k.stand = datapath.WithChanges(k.stand, changes)
+		k.installed = datapath.WithChanges(k.installed, changes)
 	}
 	for _, c := range changes {
 		if c.Ends("tcp", "udp", "sctp") {
-			k.end(c)
+			k.scheduleFlush(c)
 		}
 	}
 	return nil
 }
 
-func (k *keeper) end(c datapath.VIPChange) {
+func (k *worker) scheduleFlush(c datapath.VIPChange) {
 	delete(k.ending, c.Was.Service)
 	for _, a := range c.Was.Addrs {
 		k.gone[a] = true
@@ -448,13 +452,13 @@ func (k *keeper) end(c datapath.VIPChange) {
 	}
 }
 
-// flush ends the flows that are to end, by what stands now.
-func (k *keeper) flush() error {
+// flush terminates the flows that the installed VIPs no longer allow.
+func (k *worker) flush() error {
 	if len(k.ending) == 0 && len(k.gone) == 0 {
 		return nil
 	}
 	var now []*datapath.VIP
-	for _, v := range k.stand {
+	for _, v := range k.installed {
 		looked := k.ending[v.Service] != nil
 		for _, a := range v.Addrs {
 			looked = looked || k.gone[a]

@@ -5,8 +5,8 @@ import (
 	"testing"
 )
 
-// News of what is there, or gone as believed, is no surprise; any difference is one.
-func TestSurprising(t *testing.T) {
+// An event is unexpected only if it contradicts the cached state.
+func TestUnexpectedEvents(t *testing.T) {
 	ns, guest := Namespace{Name: "net", Owner: "n"}, NS{Path: "/proc/1/ns/net", Inode: 1}
 	in := ns.NS()
 	ip, vtep, mac := netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("192.0.2.2"),
@@ -74,9 +74,9 @@ func TestSurprising(t *testing.T) {
 		return a
 	}
 	for _, tc := range []struct {
-		name string
-		news News
-		want bool
+		name  string
+		event News
+		want  bool
 	}{
 		{"a link as it is", up(link), false},
 		{"a link that is gone", changed(link, func(n *LinkNews) { n.Gone = true }), true},
@@ -148,8 +148,8 @@ func TestSurprising(t *testing.T) {
 		{"another's name", NamespaceNews{"web"}, false},
 		{"a table", TableNews{in, "heddle"}, true},
 	} {
-		if got := len(Surprises(s, []News{tc.news})) > 0; got != tc.want {
-			t.Errorf("%s: surprising is %v", tc.name, got)
+		if got := len(Surprises(s, []News{tc.event})) > 0; got != tc.want {
+			t.Errorf("%s: unexpected = %v", tc.name, got)
 		}
 	}
 }

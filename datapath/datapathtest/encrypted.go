@@ -11,18 +11,19 @@ import (
 var Tunnels = datapath.Namespace{Name: "heddle-wg", Owner: "wireguard"}
 
 const (
-	sealedPort  = 5380 // of VXLAN inside WireGuard
-	tunnelsPort = 5379 // of the first WireGuard device; the next has the next
-	tunnelRoute = 1024 // metric
+	encryptedPort = 5380 // of VXLAN inside WireGuard
+	tunnelsPort   = 5379 // of the first WireGuard device; the second uses the next port
+	tunnelRoute   = 1024 // metric
 )
 
-// Sealed is Config over WireGuard: two devices with every member as a peer of each, and routes by
-// the first. Local, Members and the endpoints' VTEPs are IPv6 addresses inside the tunnels.
+// Encrypted is like Config, but over WireGuard: two devices that each have every member as a peer,
+// and routes through the first. Local, Members and the endpoints' VTEPs are IPv6 addresses inside
+// the tunnels.
 func (o Overlay) Sealed() datapath.Config {
 	c, ns, owner := o.Config(), Tunnels.NS(), Tunnels.Owner
 	c.Namespaces = append(c.Namespaces, Tunnels)
-	c.Links[1].VXLAN.Underlay, c.Links[1].VXLAN.Port = ns, sealedPort
-	c.Filters[0].NS, c.Filters[0].Owner, c.Filters[0].Port = ns, owner, sealedPort
+	c.Links[1].VXLAN.Underlay, c.Links[1].VXLAN.Port = ns, encryptedPort
+	c.Filters[0].NS, c.Filters[0].Owner, c.Filters[0].Port = ns, owner, encryptedPort
 	for i := range 2 {
 		name := o.Tunnel(i)
 		c.Links = append(c.Links, datapath.Link{
@@ -53,11 +54,11 @@ func (o Overlay) Sealed() datapath.Config {
 	return c
 }
 
-// Tunnel is the name of a WireGuard device. A name is one host's alone: the sockets by which
-// processes are asked know no namespaces.
+// Tunnel returns the name of the ith WireGuard device. Names differ between hosts, because the
+// control sockets are not namespaced.
 func (o Overlay) Tunnel(i int) string { return fmt.Sprintf("test%d-%d", i, o.Local.As16()[15]) }
 
-// privateKey is the nth key, clamped as Curve25519 wants it.
+// privateKey returns the nth key, clamped for Curve25519.
 func privateKey(n byte) datapath.PrivateKey {
 	return datapath.PrivateKey{0: 8, 1: n, 31: 64}
 }

@@ -1,0 +1,69 @@
+package datapath
+
+// Event is a kernel notification that gives an object's new state or reports its removal. Only the
+// latest event for each object matters.
+type News interface {
+	// Key identifies the object.
+	Key() any
+	// matches reports whether the event agrees with the cached state.
+	matches(*indexedState) bool
+}
+
+// TableEvent reports that another process modified one of heddle's nftables tables.
+type TableNews struct {
+	NS    NS
+	Table string
+}
+
+// SysctlEvent reports that a sysctl no longer has the required value.
+type SettingsNews struct{ NS NS }
+
+// UnexpectedEvents returns the events that contradict s, and so require the kernel state to be read
+// again. Events caused by heddle's own operations, or about links that it does not own, are
+// expected.
+func Surprises(s *State, events []News) (out []News) {
+	b := indexedState{State: s}
+	for _, n := range events {
+		if !n.matches(&b) {
+			out = append(out, n)
+		}
+	}
+	return out
+}
+
+// indexedState is a State with lazily built lookup tables.
+type indexedState struct {
+	*State
+	owned  map[NS]bool           // namespaces in which heddle owns everything
+	byPeer map[LinkKey]LinkState // veths, by the key of their peer
+	handed map[Owner]bool        // owners whose link a runtime is moving into a workload's namespace
+}
+
+func (b *indexedState) index() {
+	if b.owned != nil {
+		return
+	}
+	b.owned, b.byPeer, b.handed = map[NS]bool{}, map[LinkKey]LinkState{}, map[Owner]bool{}
+	for k, l := range b.Links {
+		if k.NS != (NS{}) && !l.InWorkload() {
+			b.owned[k.NS] = true
+		}
+		if l.Kind == Veth && l.Peer.Name != "" {
+			b.byPeer[l.Peer.Key()] = l
+		}
+		if l.Peer.Handed || !l.Handed.IsEmpty() {
+			b.handed[l.Owner] = true
+		}
+	}
+}
+
+// ownsNamespace reports whether heddle owns everything in ns.
+func (b *indexedState) ownsNamespace(ns NS) bool {
+	b.index()
+	return b.owned[ns]
+}
+
+func (n TableNews) Key() any                    { return n }
+func (n SettingsNews) Key() any                 { return n }
+func (TableNews) matches(*indexedState) bool    { return false }
+func (SettingsNews) matches(*indexedState) bool { return false }
