@@ -17,8 +17,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// An address that several workloads are allowed goes to who took it over last, within a second, and a workload that
-// routes for others may send what comes from them. What their network does not allow is refused.
+// An address that several workloads may use moves to the one that announced it last, and a workload
+// that acts as a router may send from its allowed sources. Sources that the network does not allow
+// are rejected.
 func TestAllowedAddresses(t *testing.T) {
 	t.Parallel()
 	w := common(t)
@@ -44,10 +45,10 @@ func TestAllowedAddresses(t *testing.T) {
 		}
 		begin := time.Now()
 		for _, ip := range shared {
-			w.soon(testenv.Timeout, ip+" goes to "+turn.name, func(context.Context) error {
+			w.soon(testenv.Timeout, ip+" moves to "+turn.name, func(context.Context) error {
 				said, err := w.fetches(c, "client", netip.AddrPortFrom(netip.MustParseAddr(ip), 80).String())
 				if err == nil && !strings.Contains(said, "from "+turn.name) {
-					err = fmt.Errorf("%s answers", strings.TrimSpace(said))
+					err = fmt.Errorf("got a response from the wrong workload: %s", strings.TrimSpace(said))
 				}
 				return err
 			})
@@ -59,14 +60,14 @@ func TestAllowedAddresses(t *testing.T) {
 	w.sh(a, "ip -n router addr add 192.168.50.7/32 dev lo && ip -n router addr add 192.168.51.7/32 dev lo")
 	w.sh(c, "ip -n client route add 192.168.48.0/21 via "+router.IPv4.Addr().String())
 	if err := w.ping(c, "client", netip.MustParseAddr("192.168.50.7")); err != nil {
-		t.Errorf("who is behind the router: %v", err)
+		t.Errorf("failed to reach an allowed source behind the router: %v", err)
 	}
 	if w.ping(c, "client", netip.MustParseAddr("192.168.51.7")) == nil {
-		t.Error("the router answers for whom it may not")
+		t.Error("the router replied from a source that is not allowed")
 	}
 	if d := w.examine(a); !slices.ContainsFunc(d.Findings, func(f cluster.Finding) bool {
 		return strings.Contains(f.Found, "router in network "+net) && strings.Contains(f.Found, "192.168.51.7") && strings.Contains(f.Mend, "--allow-source 192.168.50.0/24,192.168.51.0/24")
 	}) {
-		t.Errorf("doctor does not name what is dropped: %+v", d.Findings)
+		t.Errorf("doctor does not report the dropped source: %+v", d.Findings)
 	}
 }

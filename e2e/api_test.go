@@ -14,8 +14,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// described are the answers of docs/openapi.json, by METHOD PATH.
-func described(t *testing.T) map[string]*jsonschema.Resolved {
+// responseSchemas returns the response schemas of docs/openapi.json, keyed by "METHOD PATH".
+func responseSchemas(t *testing.T) map[string]*jsonschema.Resolved {
 	t.Helper()
 	text, err := os.ReadFile("../docs/openapi.json")
 	if err != nil {
@@ -49,36 +49,35 @@ func described(t *testing.T) map[string]*jsonschema.Resolved {
 	return all
 }
 
-// What daemons answer is as docs/openapi.json says.
-func TestTheAPIAnswersAsItIsDescribed(t *testing.T) {
+// The daemons' responses match the schemas in docs/openapi.json.
+func TestAPIResponsesMatchOpenAPI(t *testing.T) {
 	w := common(t)
-	api := described(t)
+	api := responseSchemas(t)
 	n := w.Workers()[0]
 	ask := func(method, path, ref, body string) {
 		t.Helper()
 		address, r := strings.Replace(path, "{ref}", ref, 1), strings.NewReader(body)
-		said, err := cluster.Daemon(n).Send(t.Context(), method, address, "application/json", r)
+		resp, err := cluster.Daemon(n).Send(t.Context(), method, address, "application/json", r)
 		if err != nil {
 			t.Error(err)
 			return
 		}
 		var v any
-		if err := json.Unmarshal(said, &v); err != nil {
+		if err := json.Unmarshal(resp, &v); err != nil {
 			t.Error(err)
 		}
 		path, _, _ = strings.Cut(path, "?")
 		if err := api[method+" "+path].Validate(v); err != nil {
-			t.Errorf("%s %s: %v: %s", method, address, err, said)
+			t.Errorf("%s %s: %v: %s", method, address, err, resp)
 		}
 	}
 	ask("POST", "/v1/networks", "", `{"name":"told","driver":"overlay","ipv4":true,"ipv6":true}`)
-	// A node overlooks what it does not know in a request for a network of its own; managers refuse
-	// it.
+	// A node ignores unknown fields in a request for a node-local network. Managers reject them.
 	ask("POST", "/v1/networks", "", `{"name":"mine","driver":"bridge","ipv4":true,"colour":"red"}`)
 	_, err := cluster.Daemon(n).Call(t.Context(), "POST", "/v1/networks",
 		map[string]string{"name": "red", "driver": "overlay", "colour": "red"})
 	if err == nil || !strings.Contains(err.Error(), `400 Bad Request: {"kind":"invalid"`) {
-		t.Errorf("a misspelt field passes: %v", err)
+		t.Errorf("request with an unknown field: got %v, want 400 Bad Request", err)
 	}
 	ask("PATCH", "/v1/networks/{ref}", "told", `{"labels":{"a":"b"}}`)
 	ask("POST", "/v1/attach", "", `{"name":"me","network":"told","host":true}`)

@@ -15,18 +15,19 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// What Swarm and flannel have on the same port, with VNIs of their own, works on through init,
-// join, attach, detach and leave: no packet of theirs is lost.
-func TestOthersVXLANOnTheSamePort(t *testing.T) {
+// Swarm and flannel use the same VXLAN port with their own VNIs. They lose no packet while heddle
+// initializes, joins, attaches, detaches and leaves.
+func TestThirdPartyVXLANOnSamePort(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1})
 	a, b := w.Host(1), w.Host(2)
 	for i, h := range []*lab.Host{a, b} {
 		peer := []*lab.Host{b, a}[i]
-		// Swarm: made in the host's namespace, moved to one of its own; it learns and asks.
+		// Swarm creates its device in the host's namespace and moves it to its own. The device has
+		// learning and miss notifications enabled.
 		w.sh(h, fmt.Sprintf("ip netns add swarm && ip link add vx-001001 type vxlan id 4097 dstport 4789 local %s remote %s proxy l2miss l3miss && ip link set vx-001001 netns swarm && ip -n swarm addr add 10.250.0.%d/24 dev vx-001001 && ip -n swarm link set vx-001001 address 02:42:0a:fa:00:0%d && ip -n swarm link set vx-001001 up && ip -n swarm neigh add 10.250.0.%d lladdr 02:42:0a:fa:00:0%d dev vx-001001 nud permanent",
 			h.Addr(), peer.Addr(), i+1, i+1, 2-i, 2-i))
-		// flannel: in the host's namespace, with static entries and routes.
+		// flannel keeps its device in the host's namespace, with static entries and routes.
 		w.sh(h, fmt.Sprintf("ip link add flannel.1 address 02:f1:00:00:00:0%d type vxlan id 1 dstport 4789 local %s nolearning && ip addr add 10.244.%d.0/32 dev flannel.1 && ip link set flannel.1 up && bridge fdb append 02:f1:00:00:00:0%d dev flannel.1 dst %s && ip neigh add 10.244.%d.0 lladdr 02:f1:00:00:00:0%d dev flannel.1 nud permanent && ip route add 10.244.%d.0/24 via 10.244.%d.0 dev flannel.1 onlink",
 			i+1, h.Addr(), i+1, 2-i, peer.Addr(), 2-i, 2-i, 2-i, 2-i))
 	}
@@ -50,8 +51,8 @@ func TestOthersVXLANOnTheSamePort(t *testing.T) {
 	flannel()
 }
 
-// A port that a program holds is an error that names it.
-func TestAPortIsHeldByAProgram(t *testing.T) {
+// If another process is bound to one of heddle's ports, the error names that process.
+func TestPortConflictNamesProcess(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1})
 	a, b := w.Host(1), w.Host(2)
@@ -67,16 +68,16 @@ func TestAPortIsHeldByAProgram(t *testing.T) {
 	free()
 	w.ok(b, "join", a.Addr().String(), "--token", token)
 	w.ok(a, "network", "create", "net")
-	free = w.hold(b, "4789/udp") // after the join, before the first device
+	free = w.hold(b, "4789/udp") // after the join, before the first VXLAN device exists
 	w.refused(b, 1, []string{`UDP port 4789 for VXLAN is taken by \S+ \(PID \d+\)`}, "attach", "x", "--network", "net")
 	free()
 	w.ok(b, "attach", "x", "--network", "net")
 	if out := w.ok(b, "status"); strings.Contains(out, "is taken") {
-		t.Errorf("status goes on about it: %s", out)
+		t.Errorf("status still reports the port conflict: %s", out)
 	}
 }
 
-// hold starts a process that has ports of the host open, such as 53/udp, until free is called.
+// hold starts a process that binds host ports, such as "53/udp", until free is called.
 func (w world) hold(h *lab.Host, ports ...string) (free func()) {
 	w.t.Helper()
 	r, out, err := os.Pipe()

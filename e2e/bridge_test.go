@@ -14,9 +14,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// A host in no cluster has networks of its own. What passes in them, between them and out of them is
-// as with overlays, so is what a restart keeps and what is repaired.
-func TestANodeAloneHasBridgeNetworks(t *testing.T) {
+// A host outside any cluster can have bridge networks. Connectivity, isolation, egress, restarts
+// and repairs work as they do for overlays.
+func TestStandaloneBridgeNetworks(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
 	h, outside := w.Host(1), w.Host(2)
@@ -52,17 +52,17 @@ func TestANodeAloneHasBridgeNetworks(t *testing.T) {
 		w.names(h, "db", "web", web)
 		for _, to := range []string{outside.Addr().String(), "[" + outside.Addr6().String() + "]"} {
 			if said, err := w.fetches(h, "web", to); err != nil {
-				t.Errorf("%s: web does not get out to %s: %q, %v", when, to, said, err)
+				t.Errorf("%s: web cannot reach the external address %s: %q, %v", when, to, said, err)
 			}
 		}
 		if said, err := w.fetches(h, "shut", outside.Addr().String()); err == nil {
-			t.Errorf("%s: shut gets out of its internal network: %q", when, said)
+			t.Errorf("%s: shut has egress from an internal network: %q", when, said)
 		}
 		w.answered(outside, "", h.Addr().String()+":8080", "web", outside.Addr().String())
 		w.answered(outside, "", "["+h.Addr6().String()+"]:8080", "web", outside.Addr6().String())
 		w.answered(h, "web", h.Addr().String()+":8080", "web", "") // hairpin
 	}
-	works("at first")
+	works("initially")
 
 	before := w.ok(h, "endpoint", "ls", "--format", "json")
 	if err := h.KillDaemon(); err != nil {
@@ -72,26 +72,26 @@ func TestANodeAloneHasBridgeNetworks(t *testing.T) {
 	if err := h.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "the endpoints are as before", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the endpoints are unchanged", func(ctx context.Context) error {
 		if after, err := w.Do(ctx, h, "endpoint", "ls", "--format", "json"); err != nil || after != before {
-			return fmt.Errorf("they were %s and are %s, %w", before, after, err)
+			return fmt.Errorf("before: %s, after: %s, error: %w", before, after, err)
 		}
 		return nil
 	})
 	works("after a restart")
 
 	w.inNetwork(h, "here", "ip link del br0")
-	w.soon(testenv.Timeout, "a bridge that was deleted is back", func(context.Context) error {
+	w.soon(testenv.Timeout, "the deleted bridge is recreated", func(context.Context) error {
 		return errors.Join(w.ping(h, "web", addrs(db)...), w.ping(h, "db", addrs(web)...))
 	})
 	if said, err := w.fetches(h, "web", outside.Addr().String()); err != nil {
-		t.Errorf("after a repair web does not get out: %q, %v", said, err)
+		t.Errorf("web has no egress after the repair: %q, %v", said, err)
 	}
 	w.answered(outside, "", h.Addr().String()+":8080", "web", outside.Addr().String())
 
-	w.bare(h)
-	w.apart(h, outside)
-	w.hidden(h, outside)
+	w.checkHostAndNoneNetworks(h)
+	w.checkICCDisabled(h, outside)
+	w.checkHostIPOptions(h, outside)
 
 	w.refused(h, 1, []string{"in use by db, web", "detach"}, "network", "rm", "here")
 	for _, name := range []string{"web", "db", "far", "shut"} {
@@ -104,9 +104,10 @@ func TestANodeAloneHasBridgeNetworks(t *testing.T) {
 	w.ok(h, "init", "--advertise-addr", h.Addr().String())
 }
 
-// bare looks at the networks host and none of a node in no cluster: the one changes nothing, the other
-// leaves a loopback alone, and neither takes ports or stands behind a service.
-func (w world) bare(h *lab.Host) {
+// checkHostAndNoneNetworks tests the networks "host" and "none" on a standalone node. The first
+// changes nothing, the second provides only a loopback interface, and neither supports published
+// ports or services.
+func (w world) checkHostAndNoneNetworks(h *lab.Host) {
 	w.t.Helper()
 	has := func(in ...string) string {
 		w.t.Helper()
@@ -118,23 +119,23 @@ func (w world) bare(h *lab.Host) {
 	}
 	before := has()
 	if said := w.ok(h, "attach", "agent", "--network", "host"); strings.TrimSpace(said) != "agent on this host" {
-		w.t.Errorf("attach to host says %q", said)
+		w.t.Errorf("attaching to the host network printed %q", said)
 	}
 	if after := has(); after != before {
-		w.t.Errorf("network host has changed the host:\n%s\nwas:\n%s", after, before)
+		w.t.Errorf("attaching to the host network changed the host:\n%s\nbefore:\n%s", after, before)
 	}
 	where := []string{"readlink", "/proc/self/ns/net"}
 	self, err := h.Output(w.t.Context(), where...)
 	if there := w.ok(h, append([]string{"run", "--network", "host", "--"}, where...)...); err != nil || there != strings.TrimSpace(self) {
-		w.t.Errorf("a command on the host's network runs in %s, not in %s, %v", there, self, err)
+		w.t.Errorf("a command on the host network ran in namespace %s, want %s (%v)", there, self, err)
 	}
 	w.ok(h, "attach", "job", "--network", "none")
 	if said := w.ok(h, "status"); !strings.Contains(said, "agent") || strings.Contains(said, "00:00:00") {
-		w.t.Errorf("status says %s", said)
+		w.t.Errorf("status omits the workload or shows an empty MAC address: %s", said)
 	}
 	links, err := h.Output(w.t.Context(), in("job", []string{"ip", "-o", "link"})...)
 	if err != nil || strings.Count(links, "\n") > 1 || !strings.Contains(links, "lo: <LOOPBACK,UP") {
-		w.t.Errorf("in none there is %q, %v", links, err)
+		w.t.Errorf("links in the none network: got %q, %v; want only loopback", links, err)
 	}
 	for _, network := range []string{"host", "none"} {
 		w.refused(h, 1, []string{"published"}, "attach", "other", "--network", network, "-p", "80:80")
@@ -150,13 +151,13 @@ func (w world) bare(h *lab.Host) {
 		w.ok(h, "detach", e)
 	}
 	if after := has(); after != before {
-		w.t.Errorf("a detach from host has changed the host:\n%s\nwas:\n%s", after, before)
+		w.t.Errorf("detaching from the host network changed the host:\n%s\nbefore:\n%s", after, before)
 	}
 }
 
-// apart looks at a network whose workloads do not reach each other, and get
-// out all the same.
-func (w world) apart(h, outside *lab.Host) {
+// checkICCDisabled tests that with icc=false, workloads cannot reach each other but still have
+// egress.
+func (w world) checkICCDisabled(h, outside *lab.Host) {
 	w.t.Helper()
 	w.refused(h, 2, []string{"host_ipv4, host_ipv6, icc"}, "network", "create", "apart", "-d", "bridge", "-o", "icy=false")
 	w.ok(h, "network", "create", "apart", "-d", "bridge", "-o", "com.docker.network.bridge.enable_icc=false")
@@ -168,15 +169,15 @@ func (w world) apart(h, outside *lab.Host) {
 	}
 	w.ok(h, "resolve", "two", "--network", "apart")
 	if said, err := w.fetches(h, "one", outside.Addr().String()); err != nil {
-		w.t.Errorf("one does not get out: %q, %v", said, err)
+		w.t.Errorf("workload one has no egress: %q, %v", said, err)
 	}
 	w.ok(h, "detach", "one")
 	w.ok(h, "detach", "two")
 }
 
-// hidden looks at a network whose workloads hide behind an address of the host's that is not its first, and
-// whose ports are at that alone.
-func (w world) hidden(h, outside *lab.Host) {
+// checkHostIPOptions tests a network that uses a secondary host address for SNAT and publishes its
+// ports only on that address.
+func (w world) checkHostIPOptions(h, outside *lab.Host) {
 	w.t.Helper()
 	const second = "192.168.77.99"
 	w.sh(h, "ip addr add "+second+"/24 dev eth0")
@@ -185,11 +186,11 @@ func (w world) hidden(h, outside *lab.Host) {
 	w.ok(h, "attach", "shy", "--network", "behind", "-p", "8088:80")
 	w.serveIn(h, "shy")
 	if got, err := w.get(h, "shy", outside.Addr().String()); err != nil || !strings.HasSuffix(got, " asked by "+second) {
-		w.t.Errorf("outside sees %q, %v; want %s", got, err, second)
+		w.t.Errorf("the external server responded %q, %v; want source %s", got, err, second)
 	}
 	w.answered(outside, "", second+":8088", "shy", outside.Addr().String())
 	if got, err := w.get(outside, "", h.Addr().String()+":8088"); err == nil {
-		w.t.Errorf("the port is at the host's first address, too: %q", got)
+		w.t.Errorf("the port is also open on the host's primary address: %q", got)
 	}
 	w.ok(h, "detach", "shy")
 	w.t.Log(said)

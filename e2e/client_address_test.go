@@ -19,13 +19,13 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// A backend on n1 sees the client's address, whichever node the client calls.
+// A backend on n1 sees the client's source IP, whichever node the client connects to.
 func TestClientAddress(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, "")
 	m := s.Host(1)
 	for _, h := range s.nodes() {
-		// rules of a host for marks are not for heddle's
+		// The host's fwmark rules must not match heddle's marks.
 		s.sh(h, "sysctl -qw net.ipv4.conf.all.rp_filter=1 && ip rule add not fwmark 0/0xffff blackhole")
 	}
 	s.ok(m, "network", "create", "net", "--ipv6")
@@ -34,10 +34,10 @@ func TestClientAddress(t *testing.T) {
 	s.sees(true, s.calls(8080, s.nodes()...)...)
 
 	s.step("one client port through all nodes", site.onePortThroughAll)
-	s.step("errors", site.errorsComeBack)
+	s.step("errors", site.icmpErrorsReachClient)
 	s.step("path MTU behind a NAT gateway", site.smallPathBehindNAT)
-	s.step("source guard", site.backendCantPoseAsClient)
-	s.step("restarts", site.restartsCutNothing)
+	s.step("source guard", site.workloadCannotSpoofClient)
+	s.step("restarts", site.connectionsSurviveRestarts)
 	s.step("repair", func(s site) {
 		for _, harm := range []string{
 			"nft delete table inet heddle-callers", "ip route flush table 100002; ip -6 route flush table 100003",
@@ -56,7 +56,7 @@ func TestClientAddress(t *testing.T) {
 		s.backend(m, "safe", "--network", "sealed", "--service", "vault")
 		s.sees(true, s.calls(8443, s.nodes()...)...)
 	})
-	s.step("a node is removed", site.callerIsRemoved)
+	s.step("a node is removed", site.ingressNodeIsRemoved)
 }
 
 func (s site) onePortThroughAll() {
@@ -66,14 +66,14 @@ func (s site) onePortThroughAll() {
 			calls[i].from = netip.AddrPortFrom(s.client.Addr6(), 20000)
 		}
 	}
-	s.standing(calls...)("when all stand")
+	s.standing(calls...)("with all connections established")
 }
 
-func (s site) errorsComeBack() {
+func (s site) icmpErrorsReachClient() {
 	m, a := s.Host(1), s.Host(2)
 	for _, at := range []netip.Addr{a.Addr(), a.Addr6()} {
 		if _, _, err := s.call("udp", at, 8081).ask(); !errors.Is(err, syscall.ECONNREFUSED) {
-			s.t.Errorf("a port at which the backend does not listen: %v", err)
+			s.t.Errorf("closed backend port: got %v, want ECONNREFUSED", err)
 		}
 	}
 	for _, web := range addrs(s.endpoint(m, "web")) {
@@ -85,7 +85,7 @@ func (s site) errorsComeBack() {
 		}
 		for range requests {
 			if _, _, err := s.call("udp", at, 8080).ask(); !errors.Is(err, syscall.EHOSTUNREACH) && !errors.Is(err, syscall.EACCES) {
-				s.t.Errorf("%s, which its own node does not reach: %v", web, err)
+				s.t.Errorf("backend %s has no route on its node: got %v, want EHOSTUNREACH or EACCES", web, err)
 			}
 		}
 		s.inNetworks(m, "ip route del prohibit "+web.String())
@@ -102,13 +102,13 @@ func (s site) smallPathBehindNAT() {
 		sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1
 		nft 'add table inet home; add chain inet home out { type nat hook postrouting priority 100; }; add rule inet home out iifname home masquerade'`)
 	s.downloadsAt(1300)
-	for _, client := range []netip.Addr{s.client.Addr(), s.client.Addr6()} { // and the called node's own
+	for _, client := range []netip.Addr{s.client.Addr(), s.client.Addr6()} { // Repeat with a small MTU on the ingress node itself.
 		s.sh(s.Host(2), fmt.Sprintf("ip route add %s dev eth0 mtu lock 1290", client))
 	}
 	s.downloadsAt(1290)
 }
 
-// downloadsAt fails the test unless the backend learns the MTU of the way through n2.
+// downloadsAt fails the test unless the backend learns the path MTU through n2.
 func (s site) downloadsAt(mtu int) {
 	for _, at := range []netip.Addr{s.Host(2).Addr(), s.Host(2).Addr6()} {
 		c := s.call("tcp", at, 8080)
@@ -128,8 +128,9 @@ func (s site) downloadsAt(mtu int) {
 	}
 }
 
-// That clients' addresses travel in a network lets no workload send from one.
-func (s site) backendCantPoseAsClient() {
+// A network carries packets from clients' addresses, but its workloads must not be able to spoof
+// them.
+func (s site) workloadCannotSpoofClient() {
 	m, a := s.Host(1), s.Host(2)
 	s.ok(a, "attach", "poser", "--network", "net")
 	c := siteCall{ns: netOf(a, "poser"), proto: "udp", to: netip.AddrPortFrom(s.endpoint(m, "web").IPv4.Addr(), 82)}
@@ -148,12 +149,12 @@ func (s site) backendCantPoseAsClient() {
 	}
 	_ = web.SetDeadline(time.Now().Add(2 * time.Second))
 	if _, from, err := web.ReadFrom(make([]byte, 1)); err != nil || from.String() != c.from.String() {
-		s.t.Errorf("the first that came is from %v, %v", from, err)
+		s.t.Errorf("the first packet came from %v (%v), want the workload's own address", from, err)
 	}
 }
 
-// The caller starts while the backend's node can't tell it of the backend.
-func (s site) restartsCutNothing() {
+// The ingress node starts first, while the backend's node is down and cannot announce the backend.
+func (s site) connectionsSurviveRestarts() {
 	m, a := s.Host(1), s.Host(2)
 	still := s.standing(s.calls(8080, a)...)
 	for _, h := range s.nodes() {
@@ -166,17 +167,18 @@ func (s site) restartsCutNothing() {
 		}
 	}
 	s.behind(a, "shop", "n1", "web", "used", "")
-	still("in the end")
+	still("after all restarts")
 }
 
-// The client has no flows through other nodes, which would have some of its ports at the backend.
+// This uses a new client address, because flows through other nodes would already occupy some of
+// the client's ports at the backend.
 func (s site) manyFlowsOfOneClient() {
 	const client = "198.51.100.65"
 	s.sh(s.client, "ip addr add "+client+" dev lo")
 	s.sh(s.Host(2), "ip route add "+client+" via "+s.client.Addr().String())
 	to := net.UDPAddrFromAddrPort(netip.AddrPortFrom(s.Host(2).Addr(), 8080))
 	s.must(lab.InNetNS(netOf(s.client, ""), func() error {
-		for first := 536; first < 1<<16; first += 100 { // so many fit into the backend's socket
+		for first := 536; first < 1<<16; first += 100 { // 100 packets fit in the backend's socket buffer
 			var some []net.Conn
 			for port := first; port < first+100; port++ {
 				c, err := net.DialUDP("udp", &net.UDPAddr{IP: net.ParseIP(client), Port: port}, to)
@@ -191,7 +193,7 @@ func (s site) manyFlowsOfOneClient() {
 				_ = c.SetDeadline(time.Now().Add(2 * time.Second))
 				n, err := c.Read(b)
 				if c.Close(); string(b[:n]) != "web "+client {
-					return fmt.Errorf("%s is answered with %q: %v", c.LocalAddr(), b[:n], err)
+					return fmt.Errorf("%s got the response %q: %v", c.LocalAddr(), b[:n], err)
 				}
 			}
 		}
@@ -200,7 +202,7 @@ func (s site) manyFlowsOfOneClient() {
 	s.sees(true, s.call("tcp", s.Host(2).Addr(), 8080))
 }
 
-func (s site) callerIsRemoved() {
+func (s site) ingressNodeIsRemoved() {
 	m, a, b := s.Host(1), s.Host(2), s.Host(3)
 	still := s.standing(s.call("tcp", a.Addr(), 8080), s.call("tcp", a.Addr6(), 8080))
 	cut := s.call("tcp", b.Addr(), 8080)
@@ -209,22 +211,22 @@ func (s site) callerIsRemoved() {
 	s.must(err)
 	defer conn.Close()
 	s.ok(m, "node", "rm", "--force", b.Name())
-	s.soon(testenv.Timeout, "one way back in each network", func(ctx context.Context) error {
+	s.soon(testenv.Timeout, "one return route in each network", func(ctx context.Context) error {
 		return m.Run(ctx, "sh", "-c", "for n in /run/netns/heddle-????????????; do [ $(nsenter --net=$n ip rule show pref 101 | wc -l) = 1 ] || exit; done")
 	})
 	if by, _, err := askOver(conn); err == nil {
-		s.t.Errorf("%s still answers through the node that was removed", by)
+		s.t.Errorf("%s still responds through the removed node", by)
 	}
 	still("through the other node")
 	cut.to = netip.AddrPortFrom(a.Addr(), 8080)
 	s.sees(true, cut)
 }
 
-// hidesClients is the last release whose backends saw a transit address.
+// hidesClients is the last release in which backends saw a transit address instead of the client's.
 const hidesClients = "30a73cf9b315c5a7716a7afd61a34e38a090a1d5"
 
-// While nodes are upgraded all ports answer, and no connection ends. The client's address is kept
-// between those that are new.
+// During a rolling upgrade, all ports stay available and no connection breaks. The client's source
+// IP is preserved between upgraded nodes.
 func TestClientAddressOverAnUpgrade(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
@@ -247,15 +249,15 @@ func TestClientAddressOverAnUpgrade(t *testing.T) {
 
 	install(b, this)
 	s.sees(false, s.calls(8080, m, b)...)
-	still("with a new caller")
+	still("after upgrading the ingress node")
 	install(a, this)
 	s.sees(true, s.calls(8080, b)...)
 	s.sees(false, s.calls(8080, m)...)
-	still("with a new node of the backend")
+	still("after upgrading the backend's node")
 	for _, h := range []*lab.Host{a, b} {
 		install(h, old)
 		s.sees(false, s.calls(8080, m, b)...)
-		still("when " + h.Name() + " has gone back")
+		still("when " + h.Name() + " was downgraded")
 	}
 	install(m, this)
 	install(a, this)
@@ -266,5 +268,5 @@ func TestClientAddressOverAnUpgrade(t *testing.T) {
 	s.refused(m, 1, []string{"who may call", "waits for n3"}, "service", "update", "shop", "--allow-from", "192.0.2.0/24")
 	install(b, this)
 	s.sees(true, s.calls(8080, m, a, b)...)
-	still("when all are new")
+	still("after upgrading all nodes")
 }

@@ -19,21 +19,21 @@ import (
 	"github.com/heddle-net/heddle/e2e/linear"
 )
 
-// Clients on all hosts make, remove and read networks and services, and attach workloads, while one
-// leader after the other is killed, stands still, is cut off, or is not heard. Nobody is told what a
-// cluster without faults would not have said. cluster/raftnode has this in virtual time.
+// Clients on all hosts create, remove and inspect networks and services and attach workloads, while
+// successive leaders are killed, paused and partitioned. Every response must be one that a healthy
+// cluster could have returned. cluster/raftnode runs the same test in virtual time.
 func TestClientsAmidFaults(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 3, Workers: 2})
 	w.ok(w.Host(4), "network", "create", "base", "--subnet", "10.200.0.0/22")
 	for range *rounds {
-		h := &told{world: w, begun: time.Now(), attached: map[string]*lab.Host{}}
+		h := &clientHistory{world: w, begun: time.Now(), attached: map[string]*lab.Host{}}
 		over := make(chan struct{})
 		var clients sync.WaitGroup
 		for i := range w.Hosts() {
 			clients.Go(func() { h.work(i, over) })
 		}
-		for _, f := range leadersFaults {
+		for _, f := range leaderFaults {
 			leader, err := w.Leader(t.Context(), w.Host(4))
 			if err == nil {
 				err = f.do(w, leader)
@@ -41,17 +41,17 @@ func TestClientsAmidFaults(t *testing.T) {
 			if err != nil {
 				t.Errorf("%s: %v", f.name, err)
 			}
-			time.Sleep(time.Second) // of an undisturbed cluster
+			time.Sleep(time.Second) // let the cluster run without faults
 		}
 		close(over)
 		clients.Wait()
-		for _, name := range objects {
+		for _, name := range objectPaths {
 			h.inspect(0, name)
 		}
 		all, answered := h.Len()
 		measured(t, fmt.Sprintf("%d of %d calls answered", answered, all))
 		if answered < all*3/4 {
-			t.Errorf("only %d of %d calls were answered", answered, all)
+			t.Errorf("only %d of %d requests got a response", answered, all)
 		}
 		if err := h.Judge(); err != nil {
 			t.Error(err)
@@ -62,27 +62,27 @@ func TestClientsAmidFaults(t *testing.T) {
 	}
 }
 
-// away is how long a fault lasts: another manager leads within 2 s.
-const away = 2500 * time.Millisecond
+// leaderFaultDuration is long enough for an election, which takes at most 2 s.
+const leaderFaultDuration = 2500 * time.Millisecond
 
-var leadersFaults = []struct {
+var leaderFaults = []struct {
 	name string
 	do   func(w world, l *lab.Host) error
 }{
 	{"killed", func(_ world, l *lab.Host) error { return errors.Join(l.KillDaemon(), l.StartDaemon()) }},
-	{"stands still", func(_ world, l *lab.Host) error {
+	{"paused", func(_ world, l *lab.Host) error {
 		err := l.PauseDaemon()
-		time.Sleep(away)
+		time.Sleep(leaderFaultDuration)
 		return errors.Join(err, l.ContinueDaemon())
 	}},
-	{"cut off", func(w world, l *lab.Host) error {
+	{"partitioned", func(w world, l *lab.Host) error {
 		err := w.Partition([]*lab.Host{l}, w.otherManagers(l))
-		time.Sleep(away)
+		time.Sleep(leaderFaultDuration)
 		return errors.Join(err, w.Heal())
 	}},
-	{"not heard", func(w world, l *lab.Host) error {
+	{"one-way partition", func(w world, l *lab.Host) error {
 		err := w.PartitionOneWay([]*lab.Host{l}, w.otherManagers(l))
-		time.Sleep(away)
+		time.Sleep(leaderFaultDuration)
 		return errors.Join(err, w.Heal())
 	}},
 }
@@ -96,8 +96,8 @@ func (w world) otherManagers(l *lab.Host) (out []*lab.Host) {
 	return out
 }
 
-// told is what clients were told.
-type told struct {
+// clientHistory records the clients' requests and responses.
+type clientHistory struct {
 	linear.History
 	world
 	begun time.Time
@@ -106,18 +106,18 @@ type told struct {
 	attached map[string]*lab.Host
 }
 
-// objects are the paths of what clients make.
-var objects = []string{"/v1/networks/blue", "/v1/networks/red", "/v1/services/shop", "/v1/services/mail"}
+// objectPaths are the API paths of the objects that the clients create.
+var objectPaths = []string{"/v1/networks/blue", "/v1/networks/red", "/v1/services/shop", "/v1/services/mail"}
 
-// work has a client of one host's daemon make calls by chance.
-func (h *told) work(host int, over <-chan struct{}) {
+// work sends random requests to one host's daemon until over is closed.
+func (h *clientHistory) work(host int, over <-chan struct{}) {
 	for i := 0; ; i++ {
 		select {
 		case <-over:
 			return
 		case <-time.After(rand.N(150 * time.Millisecond)):
 		}
-		name := objects[rand.IntN(len(objects))]
+		name := objectPaths[rand.IntN(len(objectPaths))]
 		switch n := rand.IntN(100); {
 		case i%50 == 25:
 			h.attach(host, fmt.Sprintf("w%d-%d", host, i))
@@ -133,8 +133,9 @@ func (h *told) work(host int, over <-chan struct{}) {
 	}
 }
 
-// call asks a host's daemon, and notes what it says unless it was not even asked.
-func (h *told) call(c linear.Call, method, path string, body any) (row cluster.Network) {
+// call sends a request to a host's daemon and records the result, unless the connection was
+// refused.
+func (h *clientHistory) call(c linear.Call, method, path string, body any) (row cluster.Network) {
 	ctx, cancel := context.WithTimeout(h.t.Context(), 3*time.Second)
 	defer cancel()
 	c.Begin = time.Since(h.begun)
@@ -170,11 +171,11 @@ func (h *told) call(c linear.Call, method, path string, body any) (row cluster.N
 	return row
 }
 
-func (h *told) inspect(host int, path string) string {
+func (h *clientHistory) inspect(host int, path string) string {
 	return h.call(linear.Call{Client: host, Do: linear.Inspect, Name: path}, "GET", path, nil).ID
 }
 
-func (h *told) create(host int, path string) {
+func (h *clientHistory) create(host int, path string) {
 	at, name, _ := strings.Cut(path[len("/v1/"):], "/")
 	body := map[string]any{"name": name, "driver": "overlay", "ipv4": true}
 	if at == "services" {
@@ -183,25 +184,26 @@ func (h *told) create(host int, path string) {
 	h.call(linear.Call{Client: host, Do: linear.Create, Name: path}, "POST", "/v1/"+at, body)
 }
 
-func (h *told) remove(host int, path, id string) {
+func (h *clientHistory) remove(host int, path, id string) {
 	at, _, _ := strings.Cut(path[len("/v1/"):], "/")
 	h.call(linear.Call{Client: host, Do: linear.Remove, Name: path, ID: id}, "DELETE", "/v1/"+at+"/"+id, nil)
 }
 
-// attach has a workload get an address, from its node's lease or a new one.
-func (h *told) attach(host int, name string) {
+// attach attaches a workload, which gets an address from its node's existing lease or from a new
+// one.
+func (h *clientHistory) attach(host int, name string) {
 	at := h.Host(host + 1)
 	c := linear.Call{Client: host, Do: linear.Lease, Name: name, Answer: linear.Done, Got: name, Begin: time.Since(h.begun)}
 	ctx, cancel := context.WithTimeout(h.t.Context(), 10*time.Second)
 	defer cancel()
 	b, err := cluster.Daemon(at).Call(ctx, "POST", "/v1/attach", map[string]any{"name": name, "network": "base"})
-	var said struct {
+	var resp struct {
 		Result struct{ Endpoint cluster.Endpoint }
 	}
-	if err != nil || json.Unmarshal(b, &said) != nil || said.Result.Endpoint.Name == "" {
+	if err != nil || json.Unmarshal(b, &resp) != nil || resp.Result.Endpoint.Name == "" {
 		return
 	}
-	c.End, c.Has = time.Since(h.begun), []string{said.Result.Endpoint.IPv4.Addr().String()}
+	c.End, c.Has = time.Since(h.begun), []string{resp.Result.Endpoint.IPv4.Addr().String()}
 	h.Add(c)
 	h.mu.Lock()
 	defer h.mu.Unlock()

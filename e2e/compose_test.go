@@ -14,9 +14,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// Two projects of docker compose: the first makes the network, and the second, on another host, uses it.
+// Two Compose projects. The first creates the network, and the second uses it on another host.
 const (
-	makesNetwork = `
+	createsNetwork = `
 services:
   web:
     image: ` + dockerd.Busybox + `
@@ -52,13 +52,13 @@ func (w engines) compose(h *lab.Host, project string, args ...string) {
 	}
 }
 
-// What compose starts on one host finds by its service's name what it starts on another, and nothing of it
-// stays when it goes.
+// Compose services on different hosts resolve each other by name, and "docker compose down" leaves
+// nothing behind.
 func TestCompose(t *testing.T) {
 	t.Parallel()
 	w := docked(t)
 	m, a, b := w.Host(1), w.Host(2), w.Host(3)
-	for file, text := range map[string]string{a.Path("/run/shop.yml"): makesNetwork, b.Path("/run/jobs.yml"): usesNetwork} {
+	for file, text := range map[string]string{a.Path("/run/shop.yml"): createsNetwork, b.Path("/run/jobs.yml"): usesNetwork} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
@@ -70,10 +70,10 @@ func TestCompose(t *testing.T) {
 		w.resolves(b, "jobs-job-1", "web", w.addr(a, "shop-web-1", "shop_app"))
 		w.resolves(a, "shop-web-1", "job", w.addr(b, "jobs-job-1", "shop_app"))
 		w.compose(a, "shop", "up", "-d", "--scale", "web=3")
-		w.soon(patience, "all of a service are known elsewhere", func(ctx context.Context) error {
+		w.soon(patience, "another node resolves all replicas", func(ctx context.Context) error {
 			said, err := w.Do(ctx, m, "resolve", "web", "--network", "shop_app")
 			if err == nil && len(strings.Fields(said)) != 3 {
-				err = fmt.Errorf("they are %q", said)
+				err = fmt.Errorf("got addresses %q, want 3", said)
 			}
 			return err
 		})
@@ -93,7 +93,7 @@ func TestCompose(t *testing.T) {
 	}
 }
 
-// ordinaryProject says nothing of heddle but the driver's name.
+// ordinaryProject has nothing specific to heddle except the driver name.
 const ordinaryProject = `
 x-busybox: &busybox {image: busybox, pull_policy: never, stop_signal: SIGKILL}
 services:
@@ -112,20 +112,21 @@ networks:
     driver: heddle
 `
 
-// finds waits until a container is told so many different addresses for a name, and each has a web server.
+// finds waits until a name resolves, in a container, to the given number of distinct addresses,
+// each of which runs a web server.
 func (w engines) finds(h *lab.Host, container, name string, addresses int) {
 	w.t.Helper()
 	script := fmt.Sprintf(`set -e; for a in $(nslookup -type=a %s | awk '/^Address: /{print $2}' | sort -u); do timeout 3 wget -qO- http://$a/hostname; done`, name)
-	w.soon(2*patience, fmt.Sprintf("%s finds %d of %s", container, addresses, name), func(ctx context.Context) error {
+	w.soon(2*patience, fmt.Sprintf("%s resolves %d addresses for %s", container, addresses, name), func(ctx context.Context) error {
 		said, err := w.on[h].Do(ctx, "exec", container, "sh", "-c", script)
 		if err == nil && len(strings.Fields(said)) != addresses {
-			err = fmt.Errorf("they are %q", said)
+			err = fmt.Errorf("got responses from %q", said)
 		}
 		return err
 	})
 }
 
-// One file runs on two hosts, by a compose of today. Its services are one across them.
+// The same Compose file runs on two hosts, and each of its services spans both.
 func TestOneComposeFileOnTwoHosts(t *testing.T) {
 	t.Parallel()
 	w := docked(t)

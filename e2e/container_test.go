@@ -15,9 +15,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// A container that runs gets a network, and has it with the same addresses each time that it runs,
-// whatever its engine and the daemon do, until it is removed.
-func TestAContainerIsAttached(t *testing.T) {
+// A running container can be attached to a network. Until it is removed, it keeps its addresses
+// across restarts of the container, the engine and the daemon.
+func TestAttachDockerContainer(t *testing.T) {
 	t.Parallel()
 	w := docked(t, "--live-restore")
 	m, a := w.Host(1), w.Host(2)
@@ -39,7 +39,7 @@ func TestAContainerIsAttached(t *testing.T) {
 			want := first
 			want.Namespace = fmt.Sprintf("/proc/%d/ns/net", c.State.Pid)
 			if is := w.endpoint(a, "job"); err == nil && is != want {
-				err = fmt.Errorf("it is %+v, and was %+v", is, want)
+				err = fmt.Errorf("got endpoint %+v, want %+v", is, want)
 			}
 			return err
 		})
@@ -63,13 +63,14 @@ func TestAContainerIsAttached(t *testing.T) {
 		t.Fatal(err)
 	}
 	do("start", "job")
-	meets("a start after one of the daemon")
+	meets("a daemon restart while it was stopped")
 	do("rm", "-f", "job")
 	w.isGone(a, "job")
 }
 
-// A container has networks from Docker and by hand beside each other, whichever came first.
-func TestAContainerIsConnectedBothWays(t *testing.T) {
+// A container can be connected to networks through Docker and through heddle at the same time, in
+// either order.
+func TestConnectThroughDockerAndHeddle(t *testing.T) {
 	t.Parallel()
 	hosts := start(t, cluster.Config{Managers: 1, Workers: 1})
 	w := hosts.dock(hosts.Workers())
@@ -98,10 +99,10 @@ func TestAContainerIsConnectedBothWays(t *testing.T) {
 	w.docker(a, "start", "job")
 	has("blue", "green", "red")
 	w.docker(a, "network", "disconnect", "green", "job")
-	w.docker(a, "network", "connect", "blue", "job") // which takes the place of the one by hand
+	w.docker(a, "network", "connect", "blue", "job") // replaces the manual attachment
 	w.soon(patience, "the workload has Docker's address", func(context.Context) error {
 		if e := w.endpoint(a, "job"); e.IPv4.Addr() != w.addr(a, "job", "blue") {
-			return fmt.Errorf("it is %+v", e)
+			return fmt.Errorf("got endpoint %+v", e)
 		}
 		return nil
 	})
@@ -115,7 +116,7 @@ func TestAContainerIsConnectedBothWays(t *testing.T) {
 	w.isIn(a, "job")
 }
 
-// podman is a command line of Podman that keeps everything in the host's /run.
+// podman returns a Podman command line that keeps all state in the host's /run.
 func podman(args ...string) []string {
 	return append([]string{
 		"env", "TMPDIR=/run", "podman", "--root", "/run/podman/store", "--runroot", "/run/podman/run", "--storage-driver", "vfs", "--events-backend", "file",
@@ -123,8 +124,8 @@ func podman(args ...string) []string {
 	}, args...)
 }
 
-// The same with Podman, which has an API like Docker's.
-func TestAContainerOfPodmanIsAttached(t *testing.T) {
+// Podman containers can be attached too, through Podman's Docker-compatible API.
+func TestAttachPodmanContainer(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
 	m, a := w.Host(1), w.Host(2)
@@ -145,16 +146,16 @@ func TestAContainerOfPodmanIsAttached(t *testing.T) {
 	}
 	do("run", "-d", "--name", "job", "--network", "none", "--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024", "--rootfs", "/run/podman/root", "sleep", "1000")
 	t.Cleanup(func() { _ = a.Run(context.Background(), podman("rm", "-f", "-t", "0", "job")...) })
-	w.soon(testenv.Timeout, "the container is attached", func(ctx context.Context) error { // once the service listens
+	w.soon(testenv.Timeout, "the container is attached", func(ctx context.Context) error { // retry until the API socket is up
 		_, err := w.Do(ctx, a, "attach", "--container", "job", "--network", "net")
 		return err
 	})
 	first := w.endpoint(a, "job")
 	w.reaches(m, "far", first)
 	do("restart", "-t", "0", "job")
-	w.soon(testenv.Timeout, "it is attached again", func(context.Context) error {
+	w.soon(testenv.Timeout, "the container is reattached", func(context.Context) error {
 		if is := w.endpoint(a, "job"); is.State != "ready" || is.Namespace == first.Namespace || is.IPv4 != first.IPv4 || is.IPv6 != first.IPv6 {
-			return fmt.Errorf("it is %+v, and was %+v", is, first)
+			return fmt.Errorf("got endpoint %+v; before the restart: %+v", is, first)
 		}
 		return nil
 	})

@@ -15,8 +15,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// smallDisk starts a host's daemon again on a disk of its own of 16 MiB. full fills it, and free
-// makes room again.
+// smallDisk restarts a host's daemon with its state on a 16 MiB file system. full fills the file
+// system, and free frees the space again.
 func (w world) smallDisk(h *lab.Host) (full, free func()) {
 	w.t.Helper()
 	if err := h.StopDaemon(); err != nil {
@@ -30,10 +30,10 @@ func (w world) smallDisk(h *lab.Host) (full, free func()) {
 	return full, func() { w.sh(h, "rm /var/lib/heddle/filler") }
 }
 
-// A worker whose disk is full refuses what it could not remember, whole, and keeps what stands:
-// traffic, names, its answers. With room again it goes on by itself.
+// A worker with a full disk rejects changes that it cannot persist, without leaving partial state.
+// Existing traffic and the API keep working, and it recovers automatically when space is freed.
 func TestAWorkersDiskIsFull(t *testing.T) {
-	t.Parallel() // most of it is waiting
+	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 2})
 	m, a, b := w.Host(1), w.Host(2), w.Host(3)
 	full, free := w.smallDisk(b)
@@ -49,27 +49,27 @@ func TestAWorkersDiskIsFull(t *testing.T) {
 	full()
 	var err error
 	name := ""
-	for i := 0; err == nil && i < 50; i++ { // pages of the file that are free hold some more
+	for i := 0; err == nil && i < 50; i++ { // the database's free pages have room for a few more
 		name = fmt.Sprint("w", i)
 		_, err = w.Do(t.Context(), b, "attach", name, "--network", "net")
 	}
 	w.isRefusal(err, 1, []string{"no space left", "/var/lib/heddle/node.db", "free space"})
 	if row := w.endpoint(b, name); row.Name != "" {
-		t.Errorf("%s is half made: %+v", name, row)
+		t.Errorf("the failed attach of %s left an endpoint: %+v", name, row)
 	}
 	if out, _ := b.Output(t.Context(), "ls", "/run/netns"); strings.Contains(out, name+"\n") {
-		t.Errorf("the namespace of %s is there: %s", name, out)
+		t.Errorf("the failed attach of %s left its namespace: %s", name, out)
 	}
 	w.reaches(a, "a", e)
 	w.ok(b, "status")
 	w.ok(b, "network", "ls")
-	if err := errors.Join(b.StopDaemon(), b.StartDaemon()); err != nil { // it comes up on such a disk as well
+	if err := errors.Join(b.StopDaemon(), b.StartDaemon()); err != nil { // the daemon must also start on a full disk
 		t.Fatal(err)
 	}
 	if err := w.SetMTU(b, 1400); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "others know of it what it could not write", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "peers learn the MTU change that could not be persisted", func(ctx context.Context) error {
 		out, err := a.Output(ctx, in("a", []string{"cat", "/sys/class/net/eth0/mtu"})...)
 		if err == nil && strings.TrimSpace(out) != "1350" {
 			err = fmt.Errorf("the MTU is %s, want 1350", strings.TrimSpace(out))
@@ -81,10 +81,10 @@ func TestAWorkersDiskIsFull(t *testing.T) {
 	done()
 }
 
-// A manager whose disk is full stops being one and says so; the others take over, and its own
-// workloads go on. With room again it is a manager as before, by itself.
+// A manager with a full disk stops its Raft node and reports it. The other managers take over, and
+// its workloads keep running. It resumes automatically when space is freed.
 func TestAManagersDiskIsFull(t *testing.T) {
-	t.Parallel() // most of it is waiting
+	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 3})
 	m := w.Host(1)
 	full, free := w.smallDisk(m)
@@ -101,7 +101,7 @@ func TestAManagersDiskIsFull(t *testing.T) {
 	done := w.stream(w.Host(2), "peer", e.IPv4.Addr())
 	full()
 	created := map[string]bool{}
-	w.soon(20*time.Second, "the manager stops being one", func(ctx context.Context) error {
+	w.soon(20*time.Second, "the manager stops", func(ctx context.Context) error {
 		name := fmt.Sprint("n", len(created))
 		if _, err := w.Do(ctx, w.Host(2), "network", "create", name); err == nil {
 			created[name] = true
@@ -113,16 +113,16 @@ func TestAManagersDiskIsFull(t *testing.T) {
 		return err
 	})
 	if out := w.ok(m, "status"); !strings.Contains(out, "no space left") {
-		t.Errorf("status does not say why: %s", out)
+		t.Errorf("status does not report the full disk: %s", out)
 	}
-	w.soon(testenv.Timeout, "a write without it, asked there", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a write through the stopped manager's node", func(ctx context.Context) error {
 		_, err := w.Do(ctx, m, "network", "create", "after")
 		return err
 	})
 	created["after"] = true
 	done()
 	free()
-	w.soon(testenv.Timeout, "it is a manager again, and has all that was accepted", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the manager resumes and has all acknowledged networks", func(ctx context.Context) error {
 		out, err := w.Do(ctx, m, "network", "ls", "--stale", "--format", "{{.Name}}")
 		for name := range created {
 			if err == nil && !strings.Contains(out+"\n", name+"\n") {
@@ -132,11 +132,11 @@ func TestAManagersDiskIsFull(t *testing.T) {
 		return err
 	})
 	w.role(w.Host(2), m.Name(), "manager")
-	w.manages(m)
+	w.awaitManagerRunning(m)
 }
 
-// manages waits until a host's status has nothing against its being a manager.
-func (w world) manages(m *lab.Host) {
+// awaitManagerRunning waits until a host's status no longer reports that its manager is stopped.
+func (w world) awaitManagerRunning(m *lab.Host) {
 	w.t.Helper()
 	w.soon(testenv.Timeout, m.Name()+" runs its manager again", func(ctx context.Context) error {
 		out, err := w.Do(ctx, m, "status")
@@ -147,16 +147,16 @@ func (w world) manages(m *lab.Host) {
 	})
 }
 
-// The only manager comes back by itself when its disk has room again.
+// A single manager resumes automatically when disk space is freed.
 func TestTheOnlyManagersDiskIsFull(t *testing.T) {
-	t.Parallel() // most of it is waiting
+	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1})
 	m := w.Host(1)
 	full, free := w.smallDisk(m)
 	w.ok(m, "init", "--advertise-addr", m.Addr().String())
 	full()
 	made := 0
-	w.soon(20*time.Second, "the manager stops being one", func(ctx context.Context) error {
+	w.soon(20*time.Second, "the manager stops", func(ctx context.Context) error {
 		if _, err := w.Do(ctx, m, "network", "create", fmt.Sprint("n", made)); err == nil {
 			made++
 		}
@@ -167,18 +167,19 @@ func TestTheOnlyManagersDiskIsFull(t *testing.T) {
 		return err
 	})
 	free()
-	w.soon(testenv.Timeout, "a write, with room again", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a write after space was freed", func(ctx context.Context) error {
 		_, err := w.Do(ctx, m, "network", "create", "after")
 		return err
 	})
 	names := w.ok(m, "network", "ls", "--format", "{{.Name}}") + "\n"
 	for i := range made {
 		if !strings.Contains(names, fmt.Sprintf("n%d\n", i)) {
-			t.Errorf("network n%d was accepted, and is gone", i)
+			t.Errorf("network n%d was acknowledged but is missing", i)
 		}
 	}
 
-	// Its log is torn: with a backup it goes on in its place, and knows what is later itself.
+	// After its Raft log is truncated, the manager is restored in place from a backup. It recovers
+	// the changes since the backup from its cached cluster state.
 	w.ok(m, "backup", "/run/cluster", "--plain")
 	w.ok(m, "network", "create", "late")
 	e := w.attach(m, "a", "late")
@@ -190,21 +191,20 @@ func TestTheOnlyManagersDiskIsFull(t *testing.T) {
 		t.Fatal(err)
 	}
 	if out := w.ok(m, "status"); !strings.Contains(out, "heddle restore FILE") {
-		t.Errorf("status does not say what helps: %s", out)
+		t.Errorf("status does not suggest a restore: %s", out)
 	}
 	w.ok(m, "restore", "/run/cluster", "--yes")
 	if other := w.attach(m, "b", "late"); other.IPv4 == e.IPv4 {
-		t.Errorf("%s was given twice", e.IPv4)
+		t.Errorf("%s was allocated twice", e.IPv4)
 	}
 	w.reaches(m, "b", e)
 	w.sh(m, "rm /run/cluster")
 }
 
-// A manager whose files are torn, all at once, goes on with its workloads, says what happened, and
-// takes its log back from the others. On a disk that can't be written it keeps workloads and
-// repairs going.
+// A manager whose state files are all truncated keeps its workloads running, reports the corruption
+// and gets the Raft log from the other managers. It also keeps reconciling on a read-only disk.
 func TestTornFiles(t *testing.T) {
-	t.Parallel() // most of it is waiting
+	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 3})
 	m, peer := w.Host(1), w.Host(2)
 	w.smallDisk(m)
@@ -224,7 +224,7 @@ func TestTornFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.reaches(m, "on-it", p)
-	w.manages(m)
+	w.awaitManagerRunning(m)
 	w.role(peer, m.Name(), "manager")
 	out := w.ok(m, "status")
 	for _, file := range []string{"node.db", "identity.json", "raft"} {
@@ -240,8 +240,8 @@ func TestTornFiles(t *testing.T) {
 	if err := m.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.reaches(m, "on-it", w.attach(peer, "young", "net")) // whom it must learn of
+	w.reaches(m, "on-it", w.attach(peer, "young", "net")) // an endpoint that it has not seen before
 	done()
 	w.sh(m, "mount -o remount,rw /var/lib/heddle")
-	w.manages(m)
+	w.awaitManagerRunning(m)
 }

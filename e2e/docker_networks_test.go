@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// networkRow returns what the managers know of a network.
+// networkRow returns the managers' view of a network.
 func (w engines) networkRow(ctx context.Context, name string) (overlay.NetworkRow, error) {
 	var rows []overlay.NetworkRow
 	err := w.JSON(ctx, w.Host(1), &rows, "network", "ls", "--format", "json")
@@ -83,7 +83,7 @@ func TestPruneKeepsNetworksThatOthersNeed(t *testing.T) {
 	w.prints(b, "docker exec near ip addr show eth0", "10.70.0.77/24", "02:00:00:00:00:77")
 	w.awaitShell(m, "heddle resolve nearby --network permanent")
 
-	// The last host that needs a network takes it along.
+	// The network is removed when the last host that needs it prunes it.
 	w.usedBy("stopped-on-a", a)
 	w.sh(a, "docker rm -f remote && docker network prune -f")
 	w.has(a, "permanent")

@@ -16,9 +16,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// Containers of a macvlan network that was made in Docker are machines on the host's segment. What heddle
-// has handed to the engine it keeps as it does with its own workloads.
-func TestContainersAreOnTheHostsSegment(t *testing.T) {
+// Containers on a macvlan network that was created through Docker are on the host's segment. heddle
+// reconciles their interfaces like those of its own workloads.
+func TestDockerMacvlan(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
 	h, outside := w.alone(1), w.Host(2)
@@ -28,7 +28,7 @@ func TestContainersAreOnTheHostsSegment(t *testing.T) {
 		return err
 	}
 	if err := create("lan"); err == nil || !strings.Contains(err.Error(), "add --subnet and --gateway") {
-		t.Errorf("a subnet was made up for the segment: %v", err)
+		t.Errorf("creating a macvlan network without a subnet: got %v, want a hint to add one", err)
 	}
 	if err := create("lan", "--subnet", "192.168.77.0/24", "--gateway", "192.168.77.254", "--ip-range", "192.168.77.128/26", "--ipv6", "--subnet", "fd77::/64", "--gateway", "fd77::fe", "--ip-range", "fd77::8000/113"); err != nil {
 		t.Fatal(err)
@@ -40,7 +40,7 @@ func TestContainersAreOnTheHostsSegment(t *testing.T) {
 	}
 	works := func(when string) {
 		t.Helper()
-		w.soon(testenv.Timeout, when+" all reach each other", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, when+": all reach each other", func(ctx context.Context) error {
 			return errors.Join(
 				outside.Run(ctx, "ping", "-c", "1", "-W", "1", web.String()),
 				errOf(d.on[h].Do(ctx, "exec", "web", "ping", "-c", "1", "-W", "1", "db")),
@@ -51,10 +51,10 @@ func TestContainersAreOnTheHostsSegment(t *testing.T) {
 			t.Errorf("%s: the container's routes are\n%s", when, routes)
 		}
 		if said := w.ok(h, "doctor"); strings.Contains(said, "not wanted") || strings.Contains(said, "missing") {
-			t.Errorf("%s: doctor says %s", when, said)
+			t.Errorf("%s: doctor reports drift: %s", when, said)
 		}
 	}
-	works("at first")
+	works("initially")
 	c, err := d.on[h].Container(t.Context(), "web")
 	if err != nil {
 		t.Fatal(err)
@@ -69,14 +69,14 @@ func TestContainersAreOnTheHostsSegment(t *testing.T) {
 	}
 	works("after restarts of both daemons")
 	if now := d.docker(h, "exec", "web", "cat", "/sys/class/net/eth0/ifindex"); now != link {
-		t.Errorf("the container's interface was made anew: %s, and before %s", now, link)
+		t.Errorf("the container's interface was recreated: index %s, want %s", now, link)
 	}
 
 	d.docker(h, "restart", "-t", "0", "web")
 	if now := d.addr(h, "web", "lan"); now != web {
-		t.Errorf("the container had %s and has %s", web, now)
+		t.Errorf("the container's address changed from %s to %s", web, now)
 	}
-	works("after its restart")
+	works("after a container restart")
 
 	if c, err = d.on[h].Container(t.Context(), "web"); err == nil {
 		err = h.Run(t.Context(), "nsenter", "--net="+c.NetworkSettings.SandboxKey, "ip", "link", "del", "eth0")
@@ -87,30 +87,30 @@ func TestContainersAreOnTheHostsSegment(t *testing.T) {
 	works("after a repair")
 
 	if err := errOf(d.on[h].Do(t.Context(), "run", "--rm", "--network", "lan", "--ip", "192.168.77.2", dockerd.Busybox, "true")); err == nil {
-		t.Errorf("a container has the address of another machine: %v", err)
+		t.Errorf("a container got the address of another machine: %v", err)
 	}
 	d.docker(h, "rm", "-f", "web", "db")
 	d.docker(h, "network", "rm", "lan")
 	w.soon(testenv.Timeout, "nothing is left behind", func(ctx context.Context) error {
 		links, err := h.Output(ctx, "ip", "-o", "link", "show", "type", "macvlan")
 		if err == nil && links != "" || w.ok(h, "endpoint", "ls", "-q") != "" {
-			err = fmt.Errorf("there is still %s", links)
+			err = fmt.Errorf("macvlan links or endpoints remain; links: %s", links)
 		}
 		return err
 	})
 
-	w.lan(h, "ours") // one that was made here is there, too
+	w.lan(h, "ours") // a network created through heddle appears in Docker too
 	w.soon(testenv.Timeout, "Docker has the network", func(ctx context.Context) error {
 		return errOf(d.on[h].Do(ctx, "network", "inspect", "ours"))
 	})
 	d.docker(h, "run", "--rm", "--network", "ours", dockerd.Busybox, "ping", "-c", "1", "-W", "1", outside.Addr().String())
 
-	w.ok(h, "network", "create", "whole", "-d", "macvlan", "-o", "parent=eth0", "--subnet", "192.168.77.0/29") // the hosts have .1 and .2 there
+	w.ok(h, "network", "create", "whole", "-d", "macvlan", "-o", "parent=eth0", "--subnet", "192.168.77.0/29") // the hosts use .1 and .2
 	w.soon(testenv.Timeout, "Docker has the whole segment's network", func(ctx context.Context) error {
 		return errOf(d.on[h].Do(ctx, "network", "inspect", "whole"))
 	})
 	if ip := strings.TrimSpace(d.docker(h, "run", "--rm", "--network", "whole", dockerd.Busybox, "hostname", "-i")); ip != "192.168.77.3" {
-		t.Errorf("beside the hosts a container has %s", ip)
+		t.Errorf("the container got %s, want the first address that no host uses", ip)
 	}
 }
 

@@ -20,13 +20,13 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// engines are Docker's on the workers of a world.
+// engines is a world with Docker engines on some of its hosts.
 type engines struct {
 	world
 	on map[*lab.Host]*dockerd.Engine
 }
 
-// docked is a cluster of a manager and two workers, which run dockerd.
+// docked returns a cluster of one manager and two workers. The workers run dockerd.
 func docked(t *testing.T, options ...string) engines {
 	t.Helper()
 	needDocker(t)
@@ -34,7 +34,7 @@ func docked(t *testing.T, options ...string) engines {
 	return w.dock(w.Workers(), options...)
 }
 
-// dock starts dockerd on hosts, the first with options.
+// dock starts dockerd on hosts. The options apply only to the first host.
 func (w world) dock(hosts []*lab.Host, options ...string) engines {
 	w.t.Helper()
 	return w.dockWith(hosts, func(h *lab.Host) *dockerd.Engine {
@@ -65,7 +65,7 @@ func (w world) dockWith(hosts []*lab.Host, newEngine func(*lab.Host) *dockerd.En
 		w.touch(h)
 		w.t.Cleanup(func() {
 			if w.t.Failed() {
-				w.t.Logf("%s: dockerd's log ends:\n%s", h.Name(), e.LogEnd(3000))
+				w.t.Logf("%s: tail of dockerd's log:\n%s", h.Name(), e.LogEnd(3000))
 			}
 			if err := e.Close(); err != nil {
 				w.t.Error(err)
@@ -79,7 +79,7 @@ func (w world) dockWith(hosts []*lab.Host, newEngine func(*lab.Host) *dockerd.En
 	return d
 }
 
-// docker runs Docker's program on a host, which must succeed.
+// docker runs the Docker CLI on a host and returns its output. It fails the test on error.
 func (w engines) docker(h *lab.Host, args ...string) string {
 	w.t.Helper()
 	out, err := w.on[h].Do(w.t.Context(), args...)
@@ -89,15 +89,15 @@ func (w engines) docker(h *lab.Host, args ...string) string {
 	return out
 }
 
-// runs starts a container that waits, and returns its address. It ends as soon as an engine stops it: what
-// has the number 1 does not hear SIGTERM.
+// runs starts an idle container and returns its IPv4 address. The stop signal is KILL because PID 1
+// ignores SIGTERM.
 func (w engines) runs(h *lab.Host, name, network string, flags ...string) netip.Addr {
 	w.t.Helper()
 	w.docker(h, append(append([]string{"run", "-d", "--name", name, "--network", network, "--stop-signal", "KILL"}, flags...), dockerd.Busybox, "sleep", "1000")...)
 	return w.addr(h, name, network)
 }
 
-// addr is a container's IPv4 address.
+// addr returns a container's IPv4 address in a network.
 func (w engines) addr(h *lab.Host, container, network string) netip.Addr {
 	w.t.Helper()
 	c, err := w.on[h].Container(w.t.Context(), container)
@@ -107,7 +107,7 @@ func (w engines) addr(h *lab.Host, container, network string) netip.Addr {
 	return c.NetworkSettings.Networks[network].IPAddress
 }
 
-// shown makes a network of the cluster, and waits until the engines have it.
+// shown creates a cluster network and waits until it appears in the workers' engines.
 func (w engines) shown(name string, flags ...string) {
 	w.t.Helper()
 	w.ok(w.Host(1), append([]string{"network", "create", name}, flags...)...)
@@ -119,10 +119,10 @@ func (w engines) shown(name string, flags ...string) {
 	}
 }
 
-// resolves fails the test unless a container finds a name at an address.
+// resolves waits until a name resolves to want in a container.
 func (w engines) resolves(h *lab.Host, container, name string, want netip.Addr) {
 	w.t.Helper()
-	w.soon(patience, container+" asks for "+name, func(ctx context.Context) error {
+	w.soon(patience, container+" resolves "+name, func(ctx context.Context) error {
 		out, err := w.on[h].Do(ctx, "exec", container, "nslookup", "-type=a", name)
 		if err == nil && !strings.Contains(out, "Address: "+want.String()) {
 			err = errors.New(out)
@@ -170,7 +170,7 @@ func TestDockerContainers(t *testing.T) {
 		w.resolves(b, "app-asks", overlay.ShortName(long), at)
 		w.resolves(b, "app-asks", dotted, at)
 		if said := w.ok(a, "status"); !strings.Contains(said, "as "+overlay.ShortName(long)+", not as "+long) {
-			t.Errorf("the status says nothing of a name that is too long: %s", said)
+			t.Errorf("status does not report the shortened name: %s", said)
 		}
 		m := w.Host(1)
 		server, err := m.Start(lab.Command{Args: probe.Args("nameserver", "-at", m.Addr().String())})
@@ -183,14 +183,14 @@ func TestDockerContainers(t *testing.T) {
 		w.sh(b, "cp /etc/resolv.conf /run/resolv.conf.before; printf 'search corp.example\\nnameserver "+m.Addr().String()+"\\n' > /etc/resolv.conf")
 		defer func() { w.sh(b, "cp /run/resolv.conf.before /etc/resolv.conf") }()
 		w.runs(b, "searches", "app")
-		w.docker(b, "exec", "searches", "sh", "-c", "ping -c 1 -W 1 db1 | grep 192.0.2.53") // as its host finds it
+		w.docker(b, "exec", "searches", "sh", "-c", "ping -c 1 -W 1 db1 | grep 192.0.2.53") // uses the host's search domain
 	})
 	t.Run("published ports", func(t *testing.T) {
 		w := of(t)
 		w.shown("four") // without IPv6
 		w.runs(a, "copied", "four", "-p", "[::]:8181:80", "-p", "8182:80", "-p", "3868:3868/sctp", "-p", "40000-40999:40000-40999/udp")
 		if said := w.ok(a, "endpoint", "ls", "--filter", "name=copied"); !strings.Contains(said, "3868->3868/sctp") || !strings.Contains(said, "40000-40999->40000-40999/udp") {
-			t.Errorf("the list says of a container's ports:\n%s", said)
+			t.Errorf("endpoint ls does not show the container's ports:\n%s", said)
 		}
 		w.runs(a, "served", "app", "-p", "8080:80")
 		c, err := w.on[a].Container(t.Context(), "served")
@@ -200,10 +200,10 @@ func TestDockerContainers(t *testing.T) {
 		if _, err := a.Start(lab.Command{Args: append([]string{"nsenter", "--net=" + c.NetworkSettings.SandboxKey}, probe.Args("serve")...)}); err != nil {
 			t.Fatal(err)
 		}
-		for _, way := range []struct{ client, host netip.Addr }{{w.Host(1).Addr(), a.Addr()}, {w.Host(1).Addr6(), a.Addr6()}} {
-			w.soon(patience, "a port of "+way.host.String(), func(ctx context.Context) error {
-				out, err := w.Host(1).Output(ctx, probe.Args("fetch", "-timeout", "1s", "http://"+netip.AddrPortFrom(way.host, 8080).String())...)
-				if err == nil && !strings.Contains(out, "asked by "+way.client.String()+"\n") {
+		for _, path := range []struct{ client, host netip.Addr }{{w.Host(1).Addr(), a.Addr()}, {w.Host(1).Addr6(), a.Addr6()}} {
+			w.soon(patience, "a port of "+path.host.String(), func(ctx context.Context) error {
+				out, err := w.Host(1).Output(ctx, probe.Args("fetch", "-timeout", "1s", "http://"+netip.AddrPortFrom(path.host, 8080).String())...)
+				if err == nil && !strings.Contains(out, "asked by "+path.client.String()+"\n") {
 					err = errors.New(out)
 				}
 				return err
@@ -230,7 +230,7 @@ func TestDockerContainers(t *testing.T) {
 			_, err := w.on[b].Do(ctx, append([]string{"exec", "app-near"}, answers...)...)
 			return err
 		})
-		for range 2 { // in a container's first moment, too
+		for range 2 { // must also work immediately after a container starts
 			w.docker(b, append([]string{"run", "--rm", "--network", "app", dockerd.Busybox}, answers...)...)
 		}
 	})
@@ -241,20 +241,21 @@ func TestDockerContainers(t *testing.T) {
 		w.docker(b, "network", "disconnect", "walled", "app-near")
 		w.docker(b, "exec", "app-near", "ping", "-c", "1", "-W", "1", w.addr(a, "web", "app").String())
 	})
-	t.Run("doctor has nothing to say", func(t *testing.T) {
+	t.Run("doctor finds nothing", func(t *testing.T) {
 		w := of(t)
-		w.haveNameServers(b) // of a it tells that a name is too long
+		w.haveNameServers(b) // not a, which warns about the long name
 		w.inOrder(b, "with Docker")
 	})
 	t.Run("a segment without --ipam-driver", func(t *testing.T) {
 		_, err := w.on[a].Do(t.Context(), "network", "create", "-d", "heddle", "-o", "driver=macvlan", "bad")
 		if err == nil || !strings.Contains(err.Error(), "add --ipam-driver heddle") {
-			t.Errorf("it was not refused: %v", err)
+			t.Errorf("got %v, want a hint to add --ipam-driver", err)
 		}
 	})
 }
 
-// Whoever is killed, in whatever order: traffic stops only where Docker itself stops the container.
+// dockerd and the daemon are killed in every order. Traffic stops only if Docker itself stops the
+// container.
 func TestDockerRestarts(t *testing.T) {
 	t.Parallel()
 	w := docked(t, "--live-restore", "--exec-root=/run/snap.docker")
@@ -279,13 +280,14 @@ func TestDockerRestarts(t *testing.T) {
 	must(a.StartDaemon(), <-started)
 	end()
 	if now := w.addr(a, "lives", "app"); now != at {
-		t.Errorf("the container had %s and has %s", at, now)
+		t.Errorf("the container's address changed from %s to %s", at, now)
 	}
 	next := w.runs(b, "new", "app")
 	w.docker(a, "exec", "lives", "ping", "-c", "1", "-W", "1", next.String())
 	w.resolves(a, "lives", "new", next)
 
-	// Without --live-restore the engine stops its containers, and starts those anew that it should.
+	// Without --live-restore, the engine stops its containers and restarts those with a restart
+	// policy.
 	other, back := w.on[b], w.runs(b, "comes", "app", "--restart", "always")
 	w.docker(b, "rm", "-f", "new")
 	for _, before := range []func(){
@@ -299,7 +301,7 @@ func TestDockerRestarts(t *testing.T) {
 	} {
 		before()
 		must(other.Start(t.Context()))
-		w.soon(20*time.Second, "a container that comes back", func(ctx context.Context) error {
+		w.soon(20*time.Second, "the container restarts with the same address", func(ctx context.Context) error {
 			c, err := other.Container(ctx, "comes")
 			if now := c.NetworkSettings.Networks["app"].IPAddress; err == nil && (!c.State.Running || now != back) {
 				err = fmt.Errorf("running: %t, at %s, not %s", c.State.Running, now, back)
@@ -312,12 +314,13 @@ func TestDockerRestarts(t *testing.T) {
 		}
 	}
 
-	// What ends while the daemon is away, or the managers, is released.
+	// The endpoint of a container that is removed while the daemon and the managers are down is
+	// released.
 	must(w.Host(1).KillDaemon(), a.KillDaemon())
 	gone := make(chan error, 1)
 	go func() { _, err := engine.Do(t.Context(), "rm", "-f", "lives"); gone <- err }()
 	must(a.StartDaemon(), <-gone)
-	w.soon(patience, "the endpoint of a container that is gone", func(context.Context) error {
+	w.soon(patience, "the removed container's endpoint is released", func(context.Context) error {
 		if out := w.ok(a, "endpoint", "ls", "--local", "-q"); out != "" {
 			return errors.New(out)
 		}

@@ -18,8 +18,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// deletesAll deletes forwarding entries, neighbours, a table with its rules, routes and the name of a namespace.
-const deletesAll = `for n in $(ip netns list | grep -o "^heddle-[^ ]*"); do
+// deleteKernelState is a script that deletes FDB entries, neighbors, an nftables table, routes and
+// the name of a namespace.
+const deleteKernelState = `for n in $(ip netns list | grep -o "^heddle-[^ ]*"); do
 	bridge -n $n fdb show | grep " dst " | while read mac _ dev _; do bridge -n $n fdb del $mac dev $dev self; done
 	ip -n $n neigh flush all nud permanent
 	ip netns exec $n nft delete table inet heddle
@@ -27,13 +28,15 @@ done
 ip -n web route flush table main
 ip netns del till`
 
-// again has a line run again and again in the background, as a program that is set up wrongly.
-func again(line string) string {
+// repeatInBackground returns a command that runs line in a background loop, like a misconfigured
+// service.
+func repeatInBackground(line string) string {
 	return "printf '%s' 'while :; do " + line + "; sleep 0.2; done' > /run/cleaner && (sh /run/cleaner >/dev/null 2>&1 &)"
 }
 
-// scored are three managers and a host besides, and what may befall them.
-func scored(t *testing.T) (world, []trouble) {
+// doctorScenarios starts three managers and a spare host, and returns them with the faults to
+// inject.
+func doctorScenarios(t *testing.T) (world, []doctorScenario) {
 	old := build(t, format1)
 	w := startHosts(t, cluster.Config{Managers: 3, Spare: 1})
 	a, b, c, d := w.Host(1), w.Host(2), w.Host(3), w.Host(4)
@@ -70,12 +73,12 @@ func scored(t *testing.T) (world, []trouble) {
 	w.ok(a, "network", "create", "tiny", "--subnet", "10.99.0.0/30")
 
 	ping := func(to string) string { return "ping -c 1 -W 1 " + to }
-	all, dir := steadily(far), t.TempDir()
+	all, dir := losslessPing(far), t.TempDir()
 	overlay := "$(ip netns list | grep -o '^heddle-[^ ]*' | head -1)"
-	return w, []trouble{
-		{name: "a version too old", at: a, says: "waits for n3", on: c},
-		{name: "a port of the underlay is closed one way", trace: "web db", lost: "host's firewall on n2: a rule in the chain", at: a, works: within("web") + ping(db), on: b, make: "nft 'table inet other { chain in { type filter hook input priority 0; udp dport 4789 drop; }; }'", says: "VXLAN does not pass", end: "nft delete table inet other"},
-		{name: "less passes than the links say", trace: "web db", lost: "underlay on n1: by eth0, packets of 1400 bytes pass", at: a, works: within("web") + "ping -M dont -s 1400 -c 1 -W 1 " + db, begin: func(w world) {
+	return w, []doctorScenario{
+		{name: "an outdated version", at: a, says: "waits for n3", on: c},
+		{name: "an underlay port is blocked in one direction", trace: "web db", lost: "host's firewall on n2: a rule in the chain", at: a, works: within("web") + ping(db), on: b, make: "nft 'table inet other { chain in { type filter hook input priority 0; udp dport 4789 drop; }; }'", says: "VXLAN does not pass", end: "nft delete table inet other"},
+		{name: "the path MTU is below the link MTU", trace: "web db", lost: "underlay on n1: by eth0, packets of 1400 bytes pass", at: a, works: within("web") + "ping -M dont -s 1400 -c 1 -W 1 " + db, begin: func(w world) {
 			if err := w.SetMTU(b, 1400); err != nil {
 				w.t.Fatal(err)
 			}
@@ -89,11 +92,11 @@ func scored(t *testing.T) (world, []trouble) {
 			name: "rp_filter is strict", trace: "web db", lost: "node on n2: it has not answered", at: a, works: within("web") + ping(db), make: "ip link add side link eth0 type macvlan mode bridge && sysctl -qw net.ipv4.conf.side.arp_ignore=1 && ip link set side up && ip neigh add " + b.Addr().String() + " lladdr " + w.macOf(b) + " dev side nud permanent && ip route add " + b.Addr().String() + " dev side src " + a.Addr().String() + " && sysctl -qw net.ipv4.conf.eth0.rp_filter=1",
 			says: "it is strict on eth0", end: "ip link del side; sysctl -qw net.ipv4.conf.eth0.rp_filter=0",
 		},
-		{name: "checksum offload is broken", trace: "web db --port 80", lost: "underlay on n1", at: a, works: within("web") + "timeout 3 busybox wget -q -O /dev/null http://" + db + "/hostname", make: brokenCard(a, w.macOf(a)), says: "while a device fills in the checksum inside VXLAN", end: wholeCard(a)},
+		{name: "checksum offload is broken", trace: "web db --port 80", lost: "underlay on n1", at: a, works: within("web") + "timeout 3 busybox wget -q -O /dev/null http://" + db + "/hostname", make: insertBrokenNIC(a, w.macOf(a)), says: "while a device fills in the checksum inside VXLAN", end: removeBrokenNIC(a)},
 		{name: "the neighbour table is full", at: a, make: "ip link add side type bridge && ip link set side up && " + strings.Join(probe.Args("neighbors", w.mostNeighbors(), "side"), " "), says: "of all namespaces together", end: "ip link del side"},
 		{name: "conntrack is full", at: a, works: within("web") + ping(b.Addr().String()), make: strings.Join(probe.Args("flows", "1000000"), " "), says: "connections of at most", end: strings.Join(probe.Args("flows", "0"), " ")},
 		{name: "WireGuard is blocked", trace: "safe vault", lost: "underlay on n1: by WireGuard", at: a, works: within("safe") + ping(vault), on: b, make: "nft 'table inet other { chain in { type filter hook input priority 0; udp dport 5379 drop; }; }'", says: "WireGuard does not pass", end: "nft delete table inet other"},
-		{name: "a full disk", at: c, works: "head -c 1M /dev/zero > /var/lib/heddle/try && rm /var/lib/heddle/try", begin: func(w world) { w.crampedDisk(c) }, make: "head -c 1G /dev/zero > /var/log/app.log 2>/dev/null || true", says: "are free for /var/lib/heddle"},
+		{name: "a full disk", at: c, works: "head -c 1M /dev/zero > /var/lib/heddle/try && rm /var/lib/heddle/try", begin: func(w world) { w.shareSmallDisk(c) }, make: "head -c 1G /dev/zero > /var/log/app.log 2>/dev/null || true", says: "are free for /var/lib/heddle"},
 		{name: "a blackhole route", trace: "self far", lost: "route on n1: dropped by the route `blackhole", at: a, works: ping(far), make: "ip route add blackhole " + far, says: "drops what self sends to network blue"},
 		{name: "the same subnet on the host", trace: "self far", lost: "route on n1: by side", at: a, works: ping(far), make: "ip link add side type bridge && ip link set side up && ip addr add " + far[:strings.LastIndex(far, ".")] + ".100/25 dev side", says: "on side", end: "ip link del side"},
 		{name: "two hosts with one address", trace: "db web", lost: "node on n1", at: b, works: within("db") + ping(w.endpoint(a, "web").IPv4.Addr().String()), on: d, make: "ip addr add " + b.Addr().String() + "/24 dev eth0 && " + strings.Join(probe.Args("announce", "eth0", b.Addr().String()), " "), says: "another machine", fill: "LINK=eth0"},
@@ -105,26 +108,26 @@ func scored(t *testing.T) (world, []trouble) {
 		}, says: "identity is in use"},
 		{name: "a full subnet", at: a, works: "heddle attach more --network tiny && heddle detach more", make: "heddle attach only --network tiny", says: "network tiny has no address left", end: "heddle detach only"},
 		{name: "dead backends", trace: "web shop --port 80", lost: "listener on n1: nothing listens at 80/tcp", at: a, works: within("web") + "timeout 2 busybox wget -q -O /dev/null http://shop/hostname", make: "kill $(pidof busybox)", says: "nobody answers for the service shop", fill: "PROGRAM=busybox httpd -p 80 -h /etc"},
-		{name: "a silent upstream resolver", at: b, works: within("db") + "timeout 1 getent hosts out.example", make: "echo nameserver 192.0.2.1 > /etc/resolv.conf", says: "workloads find no names but heddle's", fill: "ADDRESS=127.0.0.53"},
+		{name: "an unreachable upstream resolver", at: b, works: within("db") + "timeout 1 getent hosts out.example", make: "echo nameserver 192.0.2.1 > /etc/resolv.conf", says: "workloads find no names but heddle's", fill: "ADDRESS=127.0.0.53"},
 		{name: "a chain that ends in reject", trace: "web db", lost: "host's firewall on n2: the chain `inet zones", at: a, works: "busybox nc -w 1 " + b.Addr().String() + " 5377 </dev/null", on: b, make: "nft 'table inet zones { chain filter_INPUT { type filter hook input priority filter + 10; ct state established,related accept; iifname lo accept; tcp dport 22 accept; reject with icmpx admin-prohibited; }; }'", says: "n2", end: "nft delete table inet zones", begin: func(w world) {
-			w.ok(a, "trace", "web", "db") // behind these rules n2 is asked only by a connection that stood before
+			w.ok(a, "trace", "web", "db") // once the rules are in place, only an established connection reaches n2
 		}},
 		{name: "a workload's own firewall", trace: "web db", lost: "own firewall on n2", at: a, works: within("web") + ping(db), on: b, make: within("db") + "nft 'table inet own { chain in { type filter hook input priority 0; policy drop; }; }'", says: "db on n2 answers to nothing", end: within("db") + "nft delete table inet own"},
-		{name: "what heddle has in the kernel is deleted again and again", at: a, works: all, make: again(deletesAll), says: "again and again"},
-		{name: "another program removes our rules", at: a, works: within("web") + "sh -c 'for i in $(seq 30); do " + "ping -q -c 1 -W 0.3 " + b.Addr().String() + " || exit 1; done'", make: again("nft flush ruleset"), says: "again and again"},
+		{name: "kernel state is deleted repeatedly", at: a, works: all, make: repeatInBackground(deleteKernelState), says: "again and again"},
+		{name: "another process flushes the ruleset", at: a, works: within("web") + "sh -c 'for i in $(seq 30); do " + "ping -q -c 1 -W 0.3 " + b.Addr().String() + " || exit 1; done'", make: repeatInBackground("nft flush ruleset"), says: "again and again"},
 		{name: "no quorum", at: a, works: "heddle node update n1 --availability active", begin: func(w world) {
 			if err := errors.Join(b.KillDaemon(), c.KillDaemon()); err != nil {
 				w.t.Fatal(err)
 			}
 		}, says: "of 3 managers answer"},
-		{name: "a clock is off", at: a, begin: func(w world) {
+		{name: "clock skew", at: a, begin: func(w world) {
 			err := c.StopDaemon()
 			w.setClock(dir, 2*time.Hour, c)
 			if err = errors.Join(err, c.StartDaemon()); err != nil {
 				w.t.Fatal(err)
 			}
 		}, says: "off by 2h0m"},
-		{name: "a certificate is near its end", at: a, begin: func(w world) { // the hosts were off for 80 days, and two of them still are
+		{name: "a certificate is about to expire", at: a, begin: func(w world) { // the hosts were off for 80 days, and two still are
 			err := errors.Join(a.KillDaemon(), b.KillDaemon(), c.KillDaemon())
 			w.setClock(dir, 80*24*time.Hour, a, b, c)
 			if err = errors.Join(err, a.StartDaemon()); err != nil {
@@ -134,7 +137,7 @@ func scored(t *testing.T) (world, []trouble) {
 	}
 }
 
-// setClock has what starts on hosts from now on go by a clock that is off.
+// setClock offsets the clock of heddle processes that start on hosts from now on.
 func (w world) setClock(dir string, off time.Duration, hosts ...*lab.Host) {
 	w.t.Helper()
 	program, err := cluster.Bin()
@@ -152,7 +155,7 @@ func (w world) setClock(dir string, off time.Duration, hosts ...*lab.Host) {
 	}
 }
 
-// mostNeighbors are nearly as many as this kernel takes.
+// mostNeighbors returns a number of neighbors just below the kernel's limit.
 func (w world) mostNeighbors() string {
 	w.t.Helper()
 	b, err := os.ReadFile("/proc/sys/net/ipv4/neigh/default/gc_thresh3")
@@ -163,23 +166,25 @@ func (w world) mostNeighbors() string {
 	return fmt.Sprint(most / 100 * 96)
 }
 
-// brokenCard puts a network card between a host and its switch that fills in checksums wrongly.
-func brokenCard(h *lab.Host, mac string) string {
-	return fmt.Sprintf("ip netns add card && ip link set eth0 netns card name wire && ip link add eth0 address %s type veth peer name port netns card && ip -n card link set port up && ip -n card link set wire up && %s && (ip netns exec card %s >/run/card.log 2>&1 &)", mac, settle(h), strings.Join(probe.Args("spoil", "port", "wire"), " "))
+// insertBrokenNIC returns a command that puts a simulated NIC with broken checksum offload between
+// a host and its switch.
+func insertBrokenNIC(h *lab.Host, mac string) string {
+	return fmt.Sprintf("ip netns add card && ip link set eth0 netns card name wire && ip link add eth0 address %s type veth peer name port netns card && ip -n card link set port up && ip -n card link set wire up && %s && (ip netns exec card %s >/run/card.log 2>&1 &)", mac, configureEth0(h), strings.Join(probe.Args("spoil", "port", "wire"), " "))
 }
 
-// wholeCard takes it away again.
-func wholeCard(h *lab.Host) string {
-	return "ip link del eth0 && ip -n card link set wire netns 1 name eth0 && " + settle(h) + " && ip netns del card"
+// removeBrokenNIC returns a command that undoes insertBrokenNIC.
+func removeBrokenNIC(h *lab.Host) string {
+	return "ip link del eth0 && ip -n card link set wire netns 1 name eth0 && " + configureEth0(h) + " && ip netns del card"
 }
 
-func settle(h *lab.Host) string {
+func configureEth0(h *lab.Host) string {
 	gateway := netip.MustParseAddr("192.168.77.254")
 	return fmt.Sprintf("ip addr add %s/24 dev eth0 && ip link set eth0 up && ip route add default via %s", h.Addr(), gateway)
 }
 
-// crampedDisk has a host's daemon and its logs on a small disk until the test ends.
-func (w world) crampedDisk(h *lab.Host) {
+// shareSmallDisk puts a host's daemon state and /var/log on one small file system until the test
+// ends.
+func (w world) shareSmallDisk(h *lab.Host) {
 	w.t.Helper()
 	if err := h.StopDaemon(); err != nil {
 		w.t.Fatal(err)
@@ -190,7 +195,8 @@ func (w world) crampedDisk(h *lab.Host) {
 	}
 }
 
-// steadily succeeds when no packet of many to an address is lost.
-func steadily(to string) string {
+// losslessPing returns a command that succeeds only if none of 40 pings from web to an address is
+// lost.
+func losslessPing(to string) string {
 	return within("web") + "ping -q -c 40 -i 0.02 -W 1 " + to + " | grep -q ' 0% packet loss'"
 }

@@ -18,47 +18,48 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// trouble is a fault by which heddle doctor is scored.
-type trouble struct {
+// doctorScenario is a fault that heddle doctor must diagnose and fix.
+type doctorScenario struct {
 	name  string
-	at    *lab.Host     // where people see it, and ask doctor
-	works string        // typed there: fails with the fault, and succeeds without it; "" where it only threatens
-	on    *lab.Host     // where it is made
-	make  string        // what is typed there
-	begin func(w world) // before that, or instead of it
-	says  string        // what the finding says
-	trace string        // what heddle trace is asked there; "" where nothing is lost on the way
-	lost  string        // where that says that it is
-	fill  string        // WORD=TEXT: what a reader puts for a word in what is to be typed
-	end   string        // typed in the end where it was made, for what is no part of the fault
-	after func(w world) // the same
-	heals string        // the kind of object among what doctor says was repaired, where heddle mends it by itself
+	at    *lab.Host     // host that shows the symptom and runs doctor
+	works string        // command there that fails only with the fault; empty if there is no symptom yet
+	on    *lab.Host     // host on which the fault is injected
+	make  string        // command that injects it
+	begin func(w world) // runs before make, or instead of it
+	says  string        // expected substring of the finding
+	trace string        // arguments for heddle trace; empty if no packets are lost
+	lost  string        // expected substring of the trace
+	fill  string        // WORD=TEXT: value for a placeholder in the suggested command
+	end   string        // cleanup command for what the fix does not undo
+	after func(w world) // runs after end
+	heals string        // kind of object that doctor counts as repaired, if heddle fixes the fault automatically
 }
 
-// One fault after the other is made by hand, on hosts that are well otherwise. Doctor names it; what it says to
-// type is typed where it says so; what worked before works again, and doctor has nothing more to say. Where
-// packets are lost, trace says at which place.
+// Faults are injected one at a time into a healthy cluster. Doctor must report each one. After its
+// suggested command has run on the hosts that it names, the symptom and all findings must be gone.
+// If packets are lost, trace must report the stage that drops them.
 func TestDoctorMendsFaults(t *testing.T) {
-	w, all := scored(t)
-	named, mended := 0, 0
+	w, all := doctorScenarios(t)
+	diagnosed, fixed := 0, 0
 	for _, f := range all {
 		t.Run(f.name, func(t *testing.T) {
 			w := w
 			w.t = t
-			n, m := w.suffer(f)
+			n, m := w.runDoctorScenario(f)
 			if n {
-				named++
+				diagnosed++
 			}
 			if m {
-				mended++
+				fixed++
 			}
 		})
 	}
-	measured(t, fmt.Sprintf("%d of %d named, %d mended as it says", named, len(all), mended))
+	measured(t, fmt.Sprintf("%d of %d diagnosed, %d fixed by the suggested command", diagnosed, len(all), fixed))
 }
 
-// suffer makes a fault, and says whether doctor named it, and whether what it says to type has mended it.
-func (w world) suffer(f trouble) (named, mended bool) {
+// runDoctorScenario injects a fault and reports whether doctor diagnosed it and whether the
+// suggested command fixed it.
+func (w world) runDoctorScenario(f doctorScenario) (diagnosed, fixed bool) {
 	if f.on == nil {
 		f.on = f.at
 	}
@@ -103,7 +104,7 @@ func (w world) suffer(f trouble) (named, mended bool) {
 	}
 	var found cluster.Finding
 	err := eventually(w.t.Context(), 20*time.Second, func(context.Context) (err error) {
-		found, err = f.namedBy(w.examine(f.at), before)
+		found, err = f.findIn(w.examine(f.at), before)
 		return err
 	})
 	if err != nil {
@@ -117,37 +118,38 @@ func (w world) suffer(f trouble) (named, mended bool) {
 	if f.heals == "" {
 		w.follow(f.at, found, f.fill)
 	}
-	if !works("after what it says", true, 90*time.Second) { // hosts keep a wrong neighbour for a minute
+	if !works("after the suggested fix", true, 90*time.Second) { // hosts cache a wrong neighbor for a minute
 		return true, false
 	}
 	end()
 	for _, h := range w.Managers() {
-		w.inOrderWithin(time.Minute, h, "after "+f.name) // others forget a wrong neighbour, and managers elect one
+		w.inOrderWithin(time.Minute, h, "after "+f.name) // allow for neighbor expiry and a leader election
 	}
 	return true, !w.t.Failed()
 }
 
-// traced fails the test unless heddle trace names the place where the fault is.
-func (w world) traced(f trouble) {
+// traced fails the test unless heddle trace reports the stage that has the fault.
+func (w world) traced(f doctorScenario) {
 	w.t.Helper()
 	out, err := w.Do(w.t.Context(), f.at, append([]string{"trace"}, strings.Fields(f.trace)...)...)
 	if err == nil || !strings.Contains(out, f.lost) {
-		w.t.Errorf("trace %s does not say %q: %v\n%s", f.trace, f.lost, err, out)
+		w.t.Errorf("output of trace %s does not contain %q: %v\n%s", f.trace, f.lost, err, out)
 	}
 }
 
-// namedBy is the finding that names the fault. before is how many such objects had been repaired without it.
-func (f trouble) namedBy(d cluster.Diagnosis, before int) (found cluster.Finding, err error) {
+// findIn returns the finding that reports the fault. before is the repair count for f.heals before
+// the fault was injected.
+func (f doctorScenario) findIn(d cluster.Diagnosis, before int) (found cluster.Finding, err error) {
 	if f.heals != "" {
 		if d.Repaired[f.heals] <= before {
-			err = fmt.Errorf("no %s more was repaired: %v", f.heals, d.Repaired)
+			err = fmt.Errorf("the repair count for %s did not increase: %v", f.heals, d.Repaired)
 		}
 		return cluster.Finding{Found: "repaired: " + f.heals}, err
 	}
 	bad := slices.DeleteFunc(d.Findings, func(is cluster.Finding) bool { return is.Verdict == "ok" })
 	i := slices.IndexFunc(bad, func(is cluster.Finding) bool { return strings.Contains(is.Found, f.says) })
 	if i < 0 {
-		return found, fmt.Errorf("nothing says %q in %+v", f.says, bad)
+		return found, fmt.Errorf("no finding contains %q: %+v", f.says, bad)
 	}
 	return bad[i], nil
 }
@@ -157,10 +159,10 @@ var (
 	macAddress = regexp.MustCompile(`\b[0-9a-f]{2}(:[0-9a-f]{2}){5}\b`)
 )
 
-// kernelWide are limits that a kernel has once, so that all hosts of a lab share them.
+// kernelWide matches global kernel limits, which all hosts of a lab share.
 var kernelWide = regexp.MustCompile(`net\.netfilter\.nf_conntrack_max|net\.ipv4\.neigh\.default\.gc_thresh[23]`)
 
-// macOf is that of a host on the underlay.
+// macOf returns a host's underlay MAC address.
 func (w world) macOf(h *lab.Host) string {
 	w.t.Helper()
 	out, err := h.Output(w.t.Context(), "cat", "/sys/class/net/eth0/address")
@@ -170,12 +172,12 @@ func (w world) macOf(h *lab.Host) string {
 	return strings.TrimSpace(out)
 }
 
-// follow types what a finding says, on the hosts that it names. Where that is to run doctor on another, it
-// types all that this says there.
+// follow runs a finding's suggested command on the hosts that it names. If the suggestion is to run
+// doctor on another host, it follows all suggestions made there.
 func (w world) follow(h *lab.Host, f cluster.Finding, fill string) {
 	w.t.Helper()
 	line, note, _ := strings.Cut(f.Mend, "   # ")
-	note, _, _ = strings.Cut(note, ";") // what follows is for when that does not help
+	note, _, _ = strings.Cut(note, ";") // the rest is a fallback suggestion
 	if word, text, is := strings.Cut(fill, "="); is {
 		line = strings.ReplaceAll(line, word, text)
 	}
@@ -206,7 +208,7 @@ func (w world) follow(h *lab.Host, f cluster.Finding, fill string) {
 			return f.Verdict != "problem" || f.Mend == "" || strings.HasPrefix(f.Mend, "heddle doctor")
 		})
 		if len(there) == 0 {
-			w.t.Errorf("doctor on %s has nothing to type", h.Name())
+			w.t.Errorf("doctor on %s suggests no command", h.Name())
 		}
 		for _, f := range there {
 			w.t.Logf("%s: %s → %s", h.Name(), f.Found, f.Mend)
@@ -215,8 +217,8 @@ func (w world) follow(h *lab.Host, f cluster.Finding, fill string) {
 	}
 }
 
-// typed runs a line on a host. A host of the lab has neither systemd nor a way to the internet: what those
-// would do is done here.
+// typed runs a suggested command on a host. Lab hosts have no systemd and no release files, so
+// commands that need them are simulated.
 func (w world) typed(h *lab.Host, line string) {
 	w.t.Helper()
 	switch {

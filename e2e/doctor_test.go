@@ -19,7 +19,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// examine runs heddle doctor on a host, and checks that its exit code is as its findings are.
+// examine runs heddle doctor on a host and checks that the exit code matches the findings.
 func (w world) examine(h *lab.Host) (d cluster.Diagnosis) {
 	w.t.Helper()
 	out, err := h.Output(w.t.Context(), "heddle", "doctor", "--format", "json")
@@ -37,7 +37,7 @@ func (w world) examine(h *lab.Host) (d cluster.Diagnosis) {
 	return d
 }
 
-// inOrder fails the test unless doctor has nothing but good to say, soon.
+// inOrder waits until doctor reports no problem, warning, suggestion or drift.
 func (w world) inOrder(h *lab.Host, when string) {
 	w.t.Helper()
 	w.inOrderWithin(8*time.Second, h, when)
@@ -45,7 +45,7 @@ func (w world) inOrder(h *lab.Host, when string) {
 
 func (w world) inOrderWithin(d time.Duration, h *lab.Host, when string) {
 	w.t.Helper()
-	w.soon(d, h.Name()+" in order "+when, func(context.Context) error {
+	w.soon(d, h.Name()+" is healthy "+when, func(context.Context) error {
 		d := w.examine(h)
 		var errs []error
 		for _, f := range d.Findings {
@@ -60,7 +60,8 @@ func (w world) inOrderWithin(d time.Duration, h *lab.Host, when string) {
 	})
 }
 
-// finds is the finding of a name that says a word, once there is one.
+// finds waits for a finding with the given name and verdict whose text contains word, and returns
+// it.
 func (w world) finds(h *lab.Host, name, verdict, word string) (found cluster.Finding) {
 	w.t.Helper()
 	w.soon(testenv.Timeout, h.Name()+" finds "+name, func(context.Context) error {
@@ -69,7 +70,7 @@ func (w world) finds(h *lab.Host, name, verdict, word string) (found cluster.Fin
 			return f.Name == name && f.Verdict == verdict && strings.Contains(f.Found, word)
 		})
 		if i < 0 {
-			return fmt.Errorf("no %s that says %q in %+v", verdict, word, d.Findings)
+			return fmt.Errorf("no %s contains %q: %+v", verdict, word, d.Findings)
 		}
 		found = d.Findings[i]
 		return nil
@@ -77,25 +78,25 @@ func (w world) finds(h *lab.Host, name, verdict, word string) (found cluster.Fin
 	return found
 }
 
-// among is a finding of a diagnosis.
+// among returns the finding of d with the given name and verdict whose text contains word.
 func (w world) among(d cluster.Diagnosis, name, verdict, word string) (f cluster.Finding) {
 	w.t.Helper()
 	i := slices.IndexFunc(d.Findings, func(f cluster.Finding) bool {
 		return f.Name == name && f.Verdict == verdict && strings.Contains(f.Found, word)
 	})
 	if i < 0 {
-		w.t.Fatalf("no %s of %s that says %q in %+v", verdict, name, word, d.Findings)
+		w.t.Fatalf("no %s of check %s contains %q: %+v", verdict, name, word, d.Findings)
 	}
 	return d.Findings[i]
 }
 
-// rules loads rules of somebody else's on a host.
+// rules loads third-party nftables rules on a host.
 func (w world) rules(h *lab.Host, text string) {
 	w.t.Helper()
 	w.sh(h, "printf '%s' '"+text+"' | nft -f -")
 }
 
-// haveNameServers gives hosts a name server of their own, as most have.
+// haveNameServers runs a local resolver on each host, as most distributions do.
 func (w world) haveNameServers(hosts ...*lab.Host) {
 	w.t.Helper()
 	for _, h := range hosts {
@@ -106,7 +107,7 @@ func (w world) haveNameServers(hosts ...*lab.Host) {
 	}
 }
 
-// doctored is two hosts, each with a workload in one network.
+// doctored returns a cluster of two hosts, each with a workload in the same network.
 func doctored(t *testing.T) (w world, a, b *lab.Host) {
 	w = start(t, cluster.Config{Managers: 1, Workers: 1})
 	a, b = w.Host(1), w.Host(2)
@@ -133,24 +134,25 @@ func TestDoctorFindsNothing(t *testing.T) {
 	w.attach(a, "safe", sealed)
 	w.attach(b, "vault", sealed)
 	w.inOrder(a, "with workloads")
-	w.inOrder(b, "with workloads, one of them itself")
+	w.inOrder(b, "with workloads and a host endpoint")
 	out := w.ok(a, "doctor", "-v")
 	for _, words := range []string{"VXLAN: workloads on n2 answer", "those that devices fill in inside VXLAN are right at n2", "the largest packets pass to n2", "objects are as wanted", "WireGuard: workloads on n2 answer"} {
 		if !strings.Contains(out, words) {
-			t.Errorf("it does not say %q:\n%s", words, out)
+			t.Errorf("the output does not contain %q:\n%s", words, out)
 		}
 	}
 }
 
-// Others' rules, settings and programs: each is named, and what is said to mend it does.
-func TestDoctorSaysWhatMends(t *testing.T) {
-	t.Parallel() // most of it is waiting
+// Doctor reports conflicts with third-party rules, settings and services, and its suggested
+// commands fix them.
+func TestDoctorFixesThirdPartyConflicts(t *testing.T) {
+	t.Parallel()
 	w, a, b := doctored(t)
-	mend := func(f cluster.Finding) {
+	fix := func(f cluster.Finding) {
 		t.Helper()
 		line, _, _ := strings.Cut(f.Mend, "   # ")
 		t.Logf("%s: %s → %s", f.Name, f.Found, line)
-		_ = a.Run(t.Context(), "sh", "-c", line) // may end by telling a program that is not there
+		_ = a.Run(t.Context(), "sh", "-c", line) // may end by reloading a service that the lab lacks
 	}
 
 	w.rules(a, "table inet other {\nchain in { type filter hook input priority 0;\nudp dport 4789 drop\n}\n}\n")
@@ -161,36 +163,37 @@ func TestDoctorSaysWhatMends(t *testing.T) {
 	d := w.examine(a)
 	w.among(d, "port 4789/udp", "problem", "nothing that web sends is answered by db on n2")
 	w.finds(b, "port 4789/udp", "problem", "nothing that db sends is answered by web on n1")
-	mend(w.among(d, "NetworkManager", "warning", "not told to leave"))
-	mend(w.among(d, "systemd-networkd", "problem", "/etc/systemd/network/50-all.network is for heddle's links too"))
-	mend(w.among(d, "firewall", "problem", ""))
-	w.inOrder(a, "after what it said")
-	w.inOrder(b, "after what was said on the other")
+	fix(w.among(d, "NetworkManager", "warning", "not told to leave"))
+	fix(w.among(d, "systemd-networkd", "problem", "/etc/systemd/network/50-all.network is for heddle's links too"))
+	fix(w.among(d, "firewall", "problem", ""))
+	w.inOrder(a, "after the suggested fixes")
+	w.inOrder(b, "after the suggested fixes on its peer")
 
-	// A device that gets checksums inside VXLAN wrong: here a rule that drops what has options of
-	// TCP, as all has that the kernel sends.
+	// Simulate a NIC that corrupts checksums inside VXLAN, by dropping TCP segments with options.
+	// All segments that the kernel sends have them.
 	w.rules(b, "table ip spoil {\nchain in { type filter hook prerouting priority -500;\nudp dport 4789 @th,312,8 6 @th,496,4 != 5 drop\n}\n}\n")
 	w.finds(a, "checksums", "problem", "TCP does not pass from web to db on n2")
 	w.sh(b, "nft delete table ip spoil")
-	w.inOrder(a, "without the device")
-	w.sh(a, "rm /etc/NetworkManager/conf.d/heddle.conf /etc/systemd/network/00-heddle.network") // what it has said to write
+	w.inOrder(a, "without the broken NIC")
+	w.sh(a, "rm /etc/NetworkManager/conf.d/heddle.conf /etc/systemd/network/00-heddle.network") // written by the suggested commands
 }
 
-// fault is one that people make on a host. All is typed there.
-type fault struct {
+// hostFault is a misconfiguration of one host, on which all of its commands run.
+type hostFault struct {
 	name    string
 	host    *lab.Host
-	works   string // succeeds without the fault, and fails with it
+	works   string // succeeds without the fault and fails with it
 	make    string
-	finding string // of doctor, with a word that it says
+	finding string // name of doctor's finding, whose text must contain says
 	says    string
-	fill    string // WORD=TEXT: what a reader puts for a word in what is to be typed
+	fill    string // WORD=TEXT: value for a placeholder in the suggested command
 }
 
-// Faults are made all at once, and named by one run of doctor on each host. What it says to type brings back
-// what worked before. Another fault is another row, with workloads of its own where it cuts them off.
-func TestDoctorNamesFaults(t *testing.T) {
-	t.Parallel() // most of it is waiting
+// All faults are injected at once, and a single run of doctor on each host must report them. The
+// suggested commands must restore connectivity. A new fault that cuts off workloads needs its own
+// workloads.
+func TestDoctorReportsSimultaneousFaults(t *testing.T) {
+	t.Parallel()
 	w, a, b := doctored(t)
 	db := w.endpoint(b, "db")
 	net := db.Network
@@ -208,7 +211,7 @@ func TestDoctorNamesFaults(t *testing.T) {
 	w.sh(b, "ip netns exec taken busybox httpd -p 80 -h /etc")
 	w.sh(a, "ip netns exec till busybox httpd -p 80 -h /etc")
 
-	faults := []fault{
+	faults := []hostFault{
 		{"a blackhole over the overlay", a, "ping -c 1 -W 1 " + far, "ip route add blackhole " + far, "routes", "`blackhole " + far + "/32` drops what self sends to network " + net, ""},
 		{"a route of a workload", a, within("web") + "ping -c 1 -W 1 " + far, within("web") + "ip route add unreachable " + far, "routes", "drops what web sends", ""},
 		{"a workload's address on the host", a, page(taken), "ip addr add " + taken + "/32 dev eth0", "workloads' addresses", taken + " on eth0, which is the address of taken on n2", ""},
@@ -235,23 +238,23 @@ func TestDoctorNamesFaults(t *testing.T) {
 		}
 		each.Wait()
 	}
-	all("is not there", true)
+	all("is absent", true)
 	for _, f := range faults {
 		w.sh(f.host, f.make)
 	}
-	all("is there", false)
-	mend := map[string]string{}
+	all("is present", false)
+	fix := map[string]string{}
 	for _, h := range []*lab.Host{a, b} {
-		w.soon(testenv.Timeout, "all is named on "+h.Name(), func(context.Context) (err error) {
+		w.soon(testenv.Timeout, "doctor reports all faults on "+h.Name(), func(context.Context) (err error) {
 			d := w.examine(h)
 			for _, f := range faults {
 				i := slices.IndexFunc(d.Findings, func(is cluster.Finding) bool { return is.Name == f.finding && strings.Contains(is.Found, f.says) })
 				switch {
 				case f.host != h:
 				case i < 0:
-					err = errors.Join(err, fmt.Errorf("%s: nothing of %s says %q", f.name, f.finding, f.says))
+					err = errors.Join(err, fmt.Errorf("%s: no finding of check %s contains %q", f.name, f.finding, f.says))
 				default:
-					mend[f.name] = d.Findings[i].Mend
+					fix[f.name] = d.Findings[i].Mend
 				}
 			}
 			if err != nil {
@@ -261,44 +264,44 @@ func TestDoctorNamesFaults(t *testing.T) {
 		})
 	}
 	for _, f := range faults {
-		line := mend[f.name]
+		line := fix[f.name]
 		if word, text, is := strings.Cut(f.fill, "="); is {
 			line = strings.Replace(line, word, text, 1)
 		}
 		t.Logf("%s: %s", f.name, line)
 		w.sh(f.host, line)
 	}
-	all("is mended", true)
+	all("is fixed", true)
 	w.ok(a, "detach", "only")
-	w.inOrder(a, "after what it said")
-	w.inOrder(b, "after what it said")
+	w.inOrder(a, "after the suggested fixes")
+	w.inOrder(b, "after the suggested fixes")
 }
 
-// within begins a command line in a workload.
+// within returns the prefix that runs a shell command in a workload's namespace.
 func within(workload string) string { return "ip netns exec " + workload + " " }
 
-// The way between two hosts.
-func TestDoctorTriesTheWay(t *testing.T) {
-	t.Parallel() // most of it is waiting
+// Doctor checks the underlay path between two hosts: MTU, rp_filter and reachability.
+func TestDoctorChecksUnderlay(t *testing.T) {
+	t.Parallel()
 	w, a, b := doctored(t)
 	if err := w.SetMTU(b, 1400); err != nil {
 		t.Fatal(err)
 	}
 	w.finds(a, "link MTU", "ok", "1500 here and 1400 on n2")
 	w.finds(b, "link MTU", "ok", "1400 here and 1500 on n1")
-	w.sh(b, "ip link set eth0 mtu 1500") // the switch's port has 1400 still
+	w.sh(b, "ip link set eth0 mtu 1500") // the switch port stays at 1400
 	w.finds(a, "path MTU", "problem", "packets of 1400 bytes reach n2 and come back, those of 1500")
 	if err := w.SetMTU(b, 1500); err != nil {
 		t.Fatal(err)
 	}
-	w.inOrder(a, "with one MTU")
+	w.inOrder(a, "with equal MTUs")
 
 	w.sh(a, "sysctl -qw net.ipv4.conf.eth0.rp_filter=1")
 	w.inOrder(a, "with a strict rp_filter that drops nothing")
 	w.sh(a, "ip link add side type bridge && ip link set side up && ip route add "+b.Addr().String()+" dev side")
 	f := w.finds(a, "rp_filter", "problem", "it is strict on eth0, and the host would answer n2 ("+b.Addr().String()+") by side")
 	if f.Mend != "sysctl -w net.ipv4.conf.eth0.rp_filter=2" {
-		t.Errorf("to mend it: %q", f.Mend)
+		t.Errorf("got the suggested fix %q", f.Mend)
 	}
 	w.sh(a, "ip link del side")
 
@@ -319,7 +322,8 @@ func TestDoctorTriesTheWay(t *testing.T) {
 	w.inOrder(b, "with its daemon")
 }
 
-// A foreign link stands where an endpoint's should: doctor says so, and what heddle would do.
+// If a foreign interface has the name of an endpoint's interface, doctor reports it and shows the
+// pending change.
 func TestDoctorShowsDrift(t *testing.T) {
 	t.Parallel()
 	w, a, _ := doctored(t)
@@ -336,8 +340,8 @@ func TestDoctorShowsDrift(t *testing.T) {
 		t.Errorf("drift: %+v", rows)
 	}
 	w.sh(a, "ip -n web link del eth0")
-	w.soon(35*time.Second, "the link is back", func(ctx context.Context) error { return a.Run(ctx, "ip", "-n", "web", "addr", "show", "eth0") })
-	w.inOrder(a, "without the link in the way")
+	w.soon(35*time.Second, "the interface is recreated", func(ctx context.Context) error { return a.Run(ctx, "ip", "-n", "web", "addr", "show", "eth0") })
+	w.inOrder(a, "without the conflicting interface")
 	if n := w.examine(a).Repaired["link"]; n == 0 {
 		t.Error("the repair was not counted")
 	}

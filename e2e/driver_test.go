@@ -16,9 +16,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// A driver that heddle does not know is a Docker plugin's: a program of its own that makes interfaces,
-// which heddle takes into workloads, and gives back.
-func TestAnotherProgramsDriver(t *testing.T) {
+// An unknown driver name refers to a Docker plugin: a separate process that creates interfaces,
+// which heddle moves into workloads and back.
+func TestThirdPartyDriver(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1})
 	h := w.alone(1)
@@ -44,23 +44,23 @@ func TestAnotherProgramsDriver(t *testing.T) {
 	if err := errors.Join(h.KillDaemon(), h.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	time.Sleep(2500 * time.Millisecond) // in which it looks twice for what is missing
+	time.Sleep(2500 * time.Millisecond) // long enough for two checks for missing interfaces
 	pings()
 	if after := p.calls(); !slices.Equal(after, before) {
-		t.Errorf("after a restart the driver is asked for %v", after[len(before):])
+		t.Errorf("the restart caused the plugin calls %v, want none", after[len(before):])
 	}
 	w.sh(h, "ip -n web link del tst0")
-	w.soon(testenv.Timeout, "an interface that was deleted is back", func(context.Context) error { return w.ping(h, "web", addrs(db)...) })
+	w.soon(testenv.Timeout, "the deleted interface is recreated", func(context.Context) error { return w.ping(h, "web", addrs(db)...) })
 
 	w.ok(h, "network", "create", "odd", "-d", "tester", "--subnet", "10.73.0.0/24", "-o", "refuse=Join")
 	before = p.calls()
 	w.refused(h, 1, []string{"tester refuses NetworkDriver.Join: Join is refused, as was asked"}, "attach", "web", "--network", "odd")
 	if got := p.calls()[len(before):]; !slices.Equal(got, []string{"CreateEndpoint", "Join", "DeleteEndpoint"}) {
-		t.Errorf("of an attach that failed the driver was asked for %v", got)
+		t.Errorf("a failed attach made the plugin calls %v", got)
 	}
 	w.refused(h, 1, []string{"refuses NetworkDriver.CreateNetwork"}, "network", "create", "none-such", "-d", "tester", "--subnet", "10.74.0.0/24", "-o", "refuse=CreateNetwork")
 	if got := w.ok(h, "network", "ls", "--format", "{{.Name}}"); got != "lan\nodd" {
-		t.Errorf("there are the networks %q", got)
+		t.Errorf("got networks %q, want lan and odd", got)
 	}
 	w.ok(h, "network", "rm", "odd")
 	w.refused(h, 1, []string{"in use by db, web"}, "network", "rm", "lan")
@@ -72,7 +72,7 @@ func TestAnotherProgramsDriver(t *testing.T) {
 		t.Errorf("links are left: %s, %v", links, err)
 	}
 	if got := fmt.Sprint(p.calls()); !strings.HasSuffix(got, "Leave DeleteEndpoint Leave DeleteEndpoint DeleteNetwork]") {
-		t.Errorf("the driver was asked for %s", got)
+		t.Errorf("got the plugin calls %s", got)
 	}
 	w.lentAddresses(h, "tester")
 	w.lentAddresses(h, "bridge")

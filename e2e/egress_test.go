@@ -19,7 +19,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// serve runs a web server on a host itself, outside of all overlays.
+// serve runs a web server in a host's own namespace.
 func (w world) serve(h *lab.Host) {
 	w.t.Helper()
 	w.serveBy(h, probe.Args("serve", "-text", "from outside"))
@@ -49,13 +49,13 @@ func (w world) serveBy(h *lab.Host, args []string) {
 	}
 }
 
-// fetches gets a page of a host from inside a workload, and returns what the server said.
+// fetches sends an HTTP request from a workload to host and returns the response.
 func (w world) fetches(h *lab.Host, workload, host string) (string, error) {
 	w.t.Helper()
 	return h.Output(w.t.Context(), in(workload, probe.Args("fetch", "-timeout", "1s", "http://"+host+"/"))...)
 }
 
-// sh runs a line of shell on a host, which is not as before then.
+// sh runs a shell command on a host, and marks the host as modified.
 func (w world) sh(h *lab.Host, line string) {
 	w.t.Helper()
 	w.touch(h)
@@ -64,7 +64,7 @@ func (w world) sh(h *lab.Host, line string) {
 	}
 }
 
-// outside is a cluster of two, on an underlay of both families, whose first host serves pages.
+// outside returns a two-node cluster on a dual-stack underlay. The first host runs a web server.
 func outside(t *testing.T) (w world, a, server *lab.Host) {
 	t.Helper()
 	w = startHosts(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
@@ -88,10 +88,10 @@ func TestWorkloadsReachTheOutside(t *testing.T) {
 	} {
 		said, err := w.fetches(a, "web", at.server)
 		if err != nil || !strings.Contains(said, "asked by "+at.source) {
-			t.Errorf("from %s: %q, %v; want it from the host's own address %s", at.server, said, err, at.source)
+			t.Errorf("response from %s: %q, %v; want the host's address %s as the source", at.server, said, err, at.source)
 		}
 		if said, err := w.fetches(a, "alone", at.server); err == nil {
-			t.Errorf("a workload of an internal network has fetched %q", said)
+			t.Errorf("a workload on an internal network has egress: %q", said)
 		}
 	}
 	if err := a.KillDaemon(); err != nil {
@@ -113,18 +113,17 @@ func TestWorkloadsReachTheOutside(t *testing.T) {
 	w.ok(a, "detach", "alone")
 	w.ok(a, "network", "rm", "net")
 	w.ok(a, "network", "rm", "closed")
-	w.soon(testenv.Timeout, "nothing left of the networks", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the networks leave nothing behind", func(ctx context.Context) error {
 		left, err := a.Output(ctx, "sh", "-c", "ip -br link | grep hd- ; nft list tables; cat /proc/sys/net/ipv4/conf/eth0/forwarding /proc/sys/net/ipv6/conf/all/forwarding")
 		if err == nil && left != "0\n0\n" {
-			err = fmt.Errorf("there is %q", left)
+			err = fmt.Errorf("found %q", left)
 		}
 		return err
 	})
 }
 
-// A real dockerd on the host, started before or after: egress works all the same, and so does
-// Docker's own.
-func TestBesideDocker(t *testing.T) {
+// Egress works for both heddle and Docker, whichever of them starts first.
+func TestEgressAlongsideDocker(t *testing.T) {
 	t.Parallel()
 	needDocker(t)
 	for _, first := range []string{"docker", "heddle"} {
@@ -144,15 +143,15 @@ func TestBesideDocker(t *testing.T) {
 			})
 			w.sh(a, "ip netns add box && ip link add box0 type veth peer name eth0 netns box && ip link set box0 master docker0 up && ip -n box addr add 172.17.0.2/16 dev eth0 && ip -n box link set eth0 up && ip -n box route add default via 172.17.0.1")
 			if said, err := w.fetches(a, "box", server.Addr().String()); err != nil || !strings.Contains(said, a.Addr().String()) {
-				t.Errorf("what is on Docker's bridge gets %q, %v", said, err)
+				t.Errorf("egress from Docker's bridge: got %q, %v", said, err)
 			}
 			if said, err := a.Output(t.Context(), "sh", "-c", "heddle attach second --network net 2>&1 >/dev/null; heddle status --format '{{.Problems}}'"); err != nil || strings.Contains(said, "drops") {
-				t.Errorf("it is said that something is in the way: %q, %v", said, err)
+				t.Errorf("got an unexpected firewall warning: %q, %v", said, err)
 			}
 			w.ok(a, "detach", "second")
 			w.ok(a, "detach", "web")
 			w.ok(a, "network", "rm", "net")
-			w.soon(testenv.Timeout, "nothing of heddle's in Docker's chain", func(ctx context.Context) error {
+			w.soon(testenv.Timeout, "heddle's rules are removed from Docker's chain", func(ctx context.Context) error {
 				out, err := a.Output(ctx, "iptables-nft", "-S")
 				if err == nil && strings.Contains(out, "hd-") {
 					err = errors.New(out)
@@ -163,7 +162,7 @@ func TestBesideDocker(t *testing.T) {
 	}
 }
 
-// docker runs a dockerd on a host and waits for it.
+// docker starts dockerd on a host and waits until it is ready.
 func (w world) docker(h *lab.Host) {
 	w.t.Helper()
 	w.touch(h)
@@ -180,16 +179,16 @@ func (w world) docker(h *lab.Host) {
 	w.soon(testenv.Timeout, "dockerd", func(ctx context.Context) error { return h.Run(ctx, "docker", "version") })
 }
 
-// Other people's firewalls: attach names the chain that forbids egress or reach, and what to
-// type; typed, it works.
-func TestOtherFirewalls(t *testing.T) {
-	t.Parallel() // most of it is waiting
+// If a third-party firewall blocks egress or overlay traffic, attach names the chain and suggests a
+// command that fixes it.
+func TestThirdPartyFirewalls(t *testing.T) {
+	t.Parallel()
 	w, a, server := outside(t)
 	w.ok(a, "network", "create", "net")
 	w.attach(server, "peer", "net")
 	for _, tc := range []struct {
 		name, put, remove, chain string
-		reach                    bool // else egress
+		reach                    bool // blocks overlay traffic instead of egress
 	}{
 		{
 			"nftables, forward", "nft 'add table inet other; add chain inet other wall { type filter hook forward priority 0; policy drop; }'",
@@ -201,7 +200,7 @@ func TestOtherFirewalls(t *testing.T) {
 			"nft delete table inet other", "inet other in", true,
 		},
 		{
-			"iptables, INPUT that rejects in the end", "iptables-nft -A INPUT -p tcp --dport 5377:5378 -j ACCEPT; iptables-nft -A INPUT -p udp --dport 5378 -j ACCEPT; iptables-nft -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT; iptables-nft -A INPUT -j REJECT",
+			"iptables, INPUT that ends in REJECT", "iptables-nft -A INPUT -p tcp --dport 5377:5378 -j ACCEPT; iptables-nft -A INPUT -p udp --dport 5378 -j ACCEPT; iptables-nft -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT; iptables-nft -A INPUT -j REJECT",
 			"iptables-nft -F INPUT", "ip filter INPUT", true,
 		},
 	} {
@@ -223,13 +222,13 @@ func TestOtherFirewalls(t *testing.T) {
 				return err
 			}
 			if works() == nil {
-				t.Error("the firewall of the test forbids nothing")
+				t.Error("the test's firewall blocks nothing")
 			}
 			_, line, _ := strings.Cut(said, "warning: the chain `"+tc.chain+"` drops")
 			_, command, _ := strings.Cut(line, "type `")
 			command, _, ok := strings.Cut(command, "`")
 			if !ok {
-				t.Fatalf("attach said %q, which names no command for %s", said, tc.chain)
+				t.Fatalf("attach printed %q, which suggests no command for %s", said, tc.chain)
 			}
 			w.sh(a, strings.ReplaceAll(command, "iptables ", "iptables-nft "))
 			if err := works(); err != nil {

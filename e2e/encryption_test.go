@@ -15,7 +15,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// sealed is a cluster with an encrypted network, a on the first worker and b on the second.
+// sealed returns a cluster with an encrypted network, with workload a on the first worker and b on
+// the second.
 func sealed(t *testing.T, cfg cluster.Config) (w world, a, b *lab.Host, eb cluster.Endpoint) {
 	w = start(t, cfg)
 	a, b = w.Workers()[0], w.Workers()[1]
@@ -27,9 +28,9 @@ func sealed(t *testing.T, cfg cluster.Config) (w world, a, b *lab.Host, eb clust
 	return w, a, b, eb
 }
 
-// Workloads of an encrypted network reach each other over both families, and go on while both
-// nodes replace their keys, with or without managers.
-func TestKeysAreReplacedUnderTraffic(t *testing.T) {
+// Workloads on an encrypted network reach each other over IPv4 and IPv6, and lose no packet while
+// both nodes rotate their keys with the manager down.
+func TestKeyRotationUnderTraffic(t *testing.T) {
 	t.Parallel()
 	w, a, b, eb := sealed(t, cluster.Config{Managers: 1, Workers: 2})
 	keys := w.keys(a) + w.keys(b)
@@ -46,11 +47,11 @@ func TestKeysAreReplacedUnderTraffic(t *testing.T) {
 	}
 	done()
 	done6()
-	// A node is done when it has a new key; its peers hear of that after.
+	// The command returns once the node has its new key. Peers learn of it later.
 	w.soon(testenv.Timeout, "no old key is in use", func(context.Context) error {
 		for _, k := range strings.Fields(w.keys(a) + w.keys(b)) {
 			if strings.Contains(keys, k) {
-				return fmt.Errorf("key %s is", k)
+				return fmt.Errorf("key %s is still in use", k)
 			}
 		}
 		return nil
@@ -58,7 +59,7 @@ func TestKeysAreReplacedUnderTraffic(t *testing.T) {
 	w.reaches(a, "a", eb)
 }
 
-// keys are the public keys of a host's WireGuard devices' peers.
+// keys returns the public keys of the peers of a host's WireGuard devices.
 func (w world) keys(h *lab.Host) string {
 	w.t.Helper()
 	out, err := h.Output(w.t.Context(), in("heddle-wg", []string{"sh", "-c", "for d in heddle-wg0 heddle-wg1; do wg show $d peers; done"})...)
@@ -68,8 +69,8 @@ func (w world) keys(h *lab.Host) string {
 	return out
 }
 
-// A node that is removed is no peer any more within ten seconds, also where no manager answers.
-func TestARemovedNodeIsNoPeer(t *testing.T) {
+// A removed node is dropped from the other nodes' WireGuard peers.
+func TestRemovedNodeLeavesWireGuardPeers(t *testing.T) {
 	t.Parallel()
 	w, a, b, _ := sealed(t, cluster.Config{Managers: 1, Workers: 3})
 	c := w.Workers()[2]
@@ -82,7 +83,7 @@ func TestARemovedNodeIsNoPeer(t *testing.T) {
 	}
 	w.ok(w.Host(1), "node", "rm", "--force", b.Name())
 	for _, h := range []*lab.Host{a, c} {
-		w.soon(testenv.Timeout, "the removed node is no peer on "+h.Name(), func(context.Context) error {
+		w.soon(testenv.Timeout, "the removed node is dropped from the peers of "+h.Name(), func(context.Context) error {
 			if n := len(strings.Fields(w.keys(h))); n != 2 {
 				return fmt.Errorf("%d peers", n)
 			}
@@ -91,10 +92,10 @@ func TestARemovedNodeIsNoPeer(t *testing.T) {
 	}
 }
 
-// Where encryption can't be had, an attach fails and says why; nothing is sent in clear text
-// instead. When it can be had, it works.
-func TestWithoutEncryptionThereIsNoAttach(t *testing.T) {
-	t.Parallel() // most of it is waiting
+// If encryption is unavailable, attach fails with the reason instead of falling back to plaintext.
+// It succeeds once encryption is available.
+func TestAttachFailsWithoutEncryption(t *testing.T) {
+	t.Parallel()
 	w, a, _, _ := sealed(t, cluster.Config{Managers: 1, Workers: 3})
 	c := w.Workers()[2]
 	w.ok(c, "network", "create", "plain")
@@ -106,21 +107,21 @@ func TestWithoutEncryptionThereIsNoAttach(t *testing.T) {
 		t.Fatal(err)
 	}
 	if strings.Contains(w.ok(c, "node", "inspect", c.Name()), "kernel") {
-		// The kernel's WireGuard cannot be taken away, and does not need /dev/net/tun.
+		// Kernel WireGuard cannot be disabled here, and does not need /dev/net/tun.
 		w.reaches(a, "a", w.attach(c, "c", "sealed"))
 		return
 	}
 	w.attach(c, "p", "plain")
 	w.refused(c, 1, []string{"WireGuard", "/dev/net/tun"}, "attach", "c", "--network", "sealed")
 	if e := w.endpoint(c, "c"); e.Name != "" {
-		t.Errorf("a failed attach leaves %+v", e)
+		t.Errorf("a failed attach left the endpoint %+v", e)
 	}
 	w.sh(c, "umount /dev/net")
-	w.soon(20*time.Second, "encryption is had again", func(ctx context.Context) error {
+	w.soon(20*time.Second, "encryption is available again", func(ctx context.Context) error {
 		_, err := w.Do(ctx, c, "attach", "c", "--network", "sealed")
 		return err
 	})
-	w.soon(20*time.Second, "it reaches the others", func(context.Context) error {
+	w.soon(20*time.Second, "the new workload is reachable", func(context.Context) error {
 		return w.ping(a, "a", w.endpoint(c, "c").IPv4.Addr())
 	})
 }

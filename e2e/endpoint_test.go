@@ -14,19 +14,19 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// is waits for the state of a workload on its own node.
+// is waits until a workload has the given state on its own node.
 func (w world) is(h *lab.Host, name, state string) {
 	w.t.Helper()
 	w.soon(testenv.Timeout, name+" is "+state, func(context.Context) error {
 		if e := w.endpoint(h, name); e.State != state {
-			return fmt.Errorf("it is %q", e.State)
+			return fmt.Errorf("the state is %q", e.State)
 		}
 		return nil
 	})
 }
 
-// A workload whose namespace is gone, or replaced by another of its name, is out of the others'
-// tables at once, and gets its addresses back when it is attached again.
+// If a workload's namespace is deleted, or replaced by one with the same name, other nodes remove
+// its FDB entries. The workload gets its addresses back when it is attached again.
 func TestANamespaceIsLost(t *testing.T) {
 	t.Parallel()
 	w := common(t)
@@ -42,21 +42,21 @@ func TestANamespaceIsLost(t *testing.T) {
 		w.is(b, "x", "lost")
 		w.soon(testenv.Timeout, "forgotten", func(ctx context.Context) error { return w.holds(ctx, a, x.MAC, false) })
 		if out := w.ok(b, "status"); !strings.Contains(out, "heddle detach x") {
-			t.Errorf("status does not say what to do: %s", out)
+			t.Errorf("status does not suggest a detach: %s", out)
 		}
 		if !strings.Contains(loss, "netns add") {
 			w.sh(b, "ip netns add lost-x")
 		}
 		again := w.attach(b, "x", net, "--netns", "lost-x")
 		if again.IPv4 != x.IPv4 || again.IPv6 != x.IPv6 {
-			t.Errorf("x had %s and %s, and has %s and %s", x.IPv4, x.IPv6, again.IPv4, again.IPv6)
+			t.Errorf("the addresses of x changed from %s and %s to %s and %s", x.IPv4, x.IPv6, again.IPv4, again.IPv6)
 		}
 		w.reaches(a, "peer", again)
 	}
 }
 
-// Several networks of one workload: interfaces in order, and the default route by priority, then
-// by name; networks come and go while it runs.
+// A running workload can connect to and disconnect from several networks. Its interfaces are
+// numbered in order, and its default route is chosen by priority, then by network name.
 func TestSeveralNetworks(t *testing.T) {
 	t.Parallel()
 	w := common(t)
@@ -82,7 +82,7 @@ func TestSeveralNetworks(t *testing.T) {
 		w.soon(testenv.Timeout, "the default route", func(ctx context.Context) error {
 			out, err := a.Output(ctx, in("web", strings.Fields("ip route get 203.0.113.7"))...)
 			if err == nil && !strings.Contains(out, "dev "+want+" ") {
-				err = fmt.Errorf("it is not through %s: %s", want, out)
+				err = fmt.Errorf("the route does not use %s: %s", want, out)
 			}
 			return err
 		})
@@ -90,7 +90,7 @@ func TestSeveralNetworks(t *testing.T) {
 	w.attach(a, "web", nets["beta"])
 	via("eth0")
 	w.ok(a, "network", "connect", nets["alpha"], "web")
-	via("eth1") // alpha is before beta
+	via("eth1") // alpha sorts before beta
 	w.ok(a, "network", "connect", nets["gamma"], "web", "--ifname", "lan0", "--gw-priority", "7")
 	via("lan0")
 	for n := range nets {
@@ -110,7 +110,8 @@ func TestSeveralNetworks(t *testing.T) {
 	w.refused(a, 1, []string{"not attached", "heddle attach"}, "network", "connect", nets["gamma"], "nobody")
 }
 
-// The host itself is an endpoint: it reaches workloads and they reach it; its own routes stay.
+// A host that is attached as an endpoint and the workloads reach each other. The host's default
+// route does not change.
 func TestTheHostIsAnEndpoint(t *testing.T) {
 	t.Parallel()
 	w := common(t)
@@ -133,23 +134,24 @@ func TestTheHostIsAnEndpoint(t *testing.T) {
 	w.reaches(b, "far", host)
 	w.attach(a, "stranger", w.network(a))
 	if w.ping(a, "stranger", far.IPv4.Addr()) == nil {
-		t.Error("a workload of another network reaches one through the host, which is in its network")
+		t.Error("a workload of another network reached this one through the attached host")
 	}
 	if after, _ := a.Output(t.Context(), "ip", "route", "show", "default"); after != before {
-		t.Errorf("its default route was %q, and is %q", before, after)
+		t.Errorf("the host's default route changed from %q to %q", before, after)
 	}
 	w.ok(a, "detach", "host")
 	if out, _ := a.Output(t.Context(), "ip", "-o", "link"); strings.Contains(out, host.Interface+":") {
-		t.Errorf("its interface stays: %s", out)
+		t.Errorf("the host's interface remains after the detach: %s", out)
 	}
 	hidden := w.network(a, "--subnet", "192.168.0.0/16")
 	w.refused(a, 1, []string{"192.168.77.0/24", "overlaps"}, "attach", "host", "--network", hidden, "--host")
 }
 
-// reboots does to a host what a reboot does, but for its processes.
+// reboots simulates a reboot of a host's network state and boot ID. It does not stop processes.
 func (w world) reboots(h *lab.Host) {
 	w.t.Helper()
-	// The kernel takes a namespace down in its own time: its links go first, or the old ones answer.
+	// The kernel destroys namespaces asynchronously. Delete their links first, so that they stop
+	// responding.
 	w.sh(h, `for n in $(ls /run/netns); do
 			for l in $(ip -n $n -o link | cut -d: -f2 | cut -d@ -f1); do test $l = lo || ip -n $n link del $l 2>/dev/null || true; done
 			ip netns del $n
@@ -158,8 +160,8 @@ func (w world) reboots(h *lab.Host) {
 		echo 5bca2e8e-0000-4000-8000-000000000001 > /run/boot && mount --bind /run/boot /proc/sys/kernel/random/boot_id`)
 }
 
-// A reboot takes the kernel's objects and the namespaces of others; the node comes back from its
-// own disk, without any manager, under the same addresses.
+// A reboot destroys all kernel objects and namespaces. The node restores its workloads from disk,
+// with the same addresses and without a manager.
 func TestAHostReboots(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2})
@@ -182,13 +184,13 @@ func TestAHostReboots(t *testing.T) {
 	w.is(b, "made", "ready")
 	w.is(b, "given", "lost")
 	if e := w.endpoint(b, "made"); e.IPv4 != made.IPv4 || e.MAC != made.MAC {
-		t.Errorf("made had %s %s and has %s %s", made.IPv4, made.MAC, e.IPv4, e.MAC)
+		t.Errorf("workload made changed from %s %s to %s %s", made.IPv4, made.MAC, e.IPv4, e.MAC)
 	}
-	w.soon(testenv.Timeout, "made answers", func(context.Context) error { return w.ping(a, "peer", made.IPv4.Addr()) })
+	w.soon(testenv.Timeout, "workload made is reachable", func(context.Context) error { return w.ping(a, "peer", made.IPv4.Addr()) })
 	w.reaches(a, "peer", made)
 	again := w.attach(b, "given", net, "--netns", "given")
 	if again.IPv4 != given.IPv4 {
-		t.Errorf("given had %s, and has %s", given.IPv4, again.IPv4)
+		t.Errorf("the address of workload given changed from %s to %s", given.IPv4, again.IPv4)
 	}
 	w.reaches(a, "peer", again)
 	if err := m.StartDaemon(); err != nil {

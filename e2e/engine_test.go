@@ -14,7 +14,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// has waits until exactly these networks of ours are in a host's engine.
+// has waits until a host's engine has exactly these heddle networks.
 func (w engines) has(h *lab.Host, names ...string) {
 	w.t.Helper()
 	begin := time.Now()
@@ -24,17 +24,19 @@ func (w engines) has(h *lab.Host, names ...string) {
 	w.t.Logf("%s has %q after %v", h.Name(), names, time.Since(begin).Round(time.Millisecond))
 }
 
-// hasNow is nil where exactly these networks of ours, which are sorted, are in a host's engine.
+// hasNow returns an error unless a host's engine has exactly these heddle networks. names must be
+// sorted.
 func (w engines) hasNow(ctx context.Context, h *lab.Host, names []string) error {
 	said, err := w.on[h].Do(ctx, "network", "ls", "-f", "driver=heddle", "--format", "{{.Name}}")
 	if got := slices.Sorted(slices.Values(strings.Fields(said))); err == nil && !slices.Equal(got, names) {
-		err = fmt.Errorf("it has %q, not %q", got, names)
+		err = fmt.Errorf("got networks %q, want %q", got, names)
 	}
 	return err
 }
 
-// Networks of one node alone are in its engine, in a cluster or not, and in no other.
-func TestEnginesHaveTheirNodesNetworks(t *testing.T) {
+// A node-local network appears only in its own node's engine, whether or not the node is in a
+// cluster.
+func TestDockerSeesNodeLocalNetworks(t *testing.T) {
 	t.Parallel()
 	w := docked(t)
 	m, a, b := w.Host(1), w.Host(2), w.Host(3)
@@ -55,7 +57,7 @@ func TestEnginesHaveTheirNodesNetworks(t *testing.T) {
 	w.ok(b, "network", "rm", "alone")
 	w.has(b)
 	if _, err := w.on[b].Do(t.Context(), "network", "create", "-d", "heddle", "--ipam-driver", "heddle", "mine"); err == nil || !strings.Contains(err.Error(), "-o driver=bridge") {
-		t.Errorf("an overlay of a host in no cluster: %v", err)
+		t.Errorf("creating an overlay outside a cluster: got %v, want a hint to use the bridge driver", err)
 	}
 	w.docker(b, "network", "create", "-d", "heddle", "--ipam-driver", "heddle", "-o", "driver=bridge", "--ipv6", "--subnet", "fd00:77::/64", "mine")
 	w.docker(b, "run", "--rm", "--network", "mine", dockerd.Busybox, "ping", "-c", "1", "-W", "1", b.Addr().String())
@@ -64,7 +66,7 @@ func TestEnginesHaveTheirNodesNetworks(t *testing.T) {
 	}
 	w.docker(b, "network", "rm", "mine")
 	w.ok(a, "network", "rm", "here")
-	w.ok(m, "network", "create", "every", "-d", "bridge", "--scope", "cluster") // each node has one by it
+	w.ok(m, "network", "create", "every", "-d", "bridge", "--scope", "cluster") // each node gets its own bridge
 	w.has(a, "every")
 	at = w.runs(a, "web", "every")
 	w.docker(a, "run", "--rm", "--network", "every", dockerd.Busybox, "ping", "-c", "1", "-W", "1", at.String())
@@ -74,8 +76,9 @@ func TestEnginesHaveTheirNodesNetworks(t *testing.T) {
 	w.ok(b, "join", m.Addr().String(), "--token", w.ok(m, "token", "create", "worker", "-q"))
 }
 
-// A network is in every engine of the cluster, whoever makes it, by its name, and goes from all of them.
-func TestEnginesHaveTheNetworks(t *testing.T) {
+// A cluster network appears under its name in every engine, wherever it was created, and is removed
+// from all of them.
+func TestDockerSeesClusterNetworks(t *testing.T) {
 	t.Parallel()
 	w := docked(t)
 	m, a, b := w.Host(1), w.Host(2), w.Host(3)
@@ -83,7 +86,7 @@ func TestEnginesHaveTheNetworks(t *testing.T) {
 	w.has(a, "app")
 	w.has(b, "app")
 	w.docker(a, "run", "-d", "--name", "web", "--network", "app", "--network-alias", "shop", "--label", "team=loom", dockerd.Busybox, "sleep", "1000")
-	w.soon(patience, "the container's name and alias are known elsewhere", func(ctx context.Context) error {
+	w.soon(patience, "another node resolves the container's name and alias", func(ctx context.Context) error {
 		for _, name := range []string{"web", "shop"} {
 			if said, err := w.Do(ctx, m, "resolve", name, "--network", "app"); err != nil || !strings.Contains(said, w.addr(a, "web", "app").String()) {
 				return fmt.Errorf("%s is %q, %v", name, said, err)
@@ -93,16 +96,16 @@ func TestEnginesHaveTheNetworks(t *testing.T) {
 	})
 	w.refused(m, 1, []string{"in use by n2/web"}, "network", "rm", "app")
 	w.docker(a, "rename", "web", "page")
-	w.soon(patience, "its new name", func(ctx context.Context) error {
+	w.soon(patience, "the new name resolves", func(ctx context.Context) error {
 		_, err := w.Do(ctx, m, "resolve", "page", "--network", "app")
 		return err
 	})
 
-	// From Docker: the cluster's network has the name that was typed.
+	// A network created through Docker has the same name in the cluster.
 	w.docker(b, "network", "create", "-d", "heddle", "--ipam-driver", "heddle", "--label", "tier=back", "typed")
 	w.has(a, "app", "typed")
 	if out := w.docker(a, "network", "ls", "--filter", "label=tier=back", "--format", "{{.Name}}"); out != "typed" {
-		t.Errorf("the network's label is on %q", out)
+		t.Errorf("got networks %q with the label, want typed", out)
 	}
 	w.ok(m, "network", "inspect", "typed")
 	w.ok(m, "network", "update", "typed", "--name", "other")
@@ -111,11 +114,11 @@ func TestEnginesHaveTheNetworks(t *testing.T) {
 	w.usedBy("other") // the rename has replaced the network that b created
 	w.docker(a, "network", "rm", "other")
 	w.has(b, "app")
-	w.docker(b, "network", "rm", "app") // Docker does not care that the driver refuses
+	w.docker(b, "network", "rm", "app") // Docker ignores the driver's error
 	w.has(b, "app")
 	w.ok(m, "resolve", "page", "--network", "app")
 
-	// An engine that is away learns of all when it is back.
+	// An engine that was down catches up when it restarts.
 	if err := w.on[b].Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -128,14 +131,14 @@ func TestEnginesHaveTheNetworks(t *testing.T) {
 	w.has(a, "late")
 	w.has(b, "late")
 
-	// What can't be had says why, for as long as it can't.
+	// Status reports a name conflict with a Docker network until it is resolved.
 	w.docker(a, "network", "create", "taken")
 	w.ok(m, "network", "create", "taken")
 	w.has(b, "late", "taken")
-	w.soon(patience, "status names the network that is in the way", func(ctx context.Context) error {
+	w.soon(patience, "status reports the conflicting network", func(ctx context.Context) error {
 		said, err := w.Do(ctx, a, "status")
 		if err == nil && !strings.Contains(said, "network taken can't be used by containers of this host") {
-			err = fmt.Errorf("it says %s", said)
+			err = fmt.Errorf("got status %s", said)
 		}
 		return err
 	})

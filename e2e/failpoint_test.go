@@ -24,50 +24,51 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// way leads a cluster to steps, one after the other, in the cluster as the ways before have left it.
-type way struct {
-	steps string        // their names, or the word that these begin with
-	begin func(w *walk) // once, or nil
-	to    func(w *walk) // each time; it returns when that is over, though a daemon has ended amid it
-	apart bool          // each manager goes by itself, all at the same time
+// failpointScenario drives the cluster to a group of failpoints. Each scenario starts from the
+// state that the previous one left.
+type failpointScenario struct {
+	steps    string                // failpoint names, or their prefixes before the slash
+	setup    func(w *failpointRun) // optional setup, run once
+	trigger  func(w *failpointRun) // run for each failpoint; must complete even if a daemon crashes
+	parallel bool                  // the managers run independently and in parallel
 }
 
-var ways = []way{
-	{steps: "write", to: (*walk).create},
-	{steps: "snapshot", to: (*walk).createMany},
-	{steps: "start", to: func(w *walk) { w.again(w.Host(1)) }},
-	{steps: "promote", to: (*walk).promote},
-	{steps: "forward", begin: (*walk).three, to: (*walk).forward},
-	{steps: "rotate", to: (*walk).rotate},
-	{steps: "return", to: (*walk).forget},
-	{steps: "recover snapshot/written snapshot/kept", begin: (*walk).part, to: (*walk).recover, apart: true},
-	{steps: "restore", begin: (*walk).backUp, to: (*walk).restore},
+var failpointScenarios = []failpointScenario{
+	{steps: "write", trigger: (*failpointRun).create},
+	{steps: "snapshot", trigger: (*failpointRun).createMany},
+	{steps: "start", trigger: func(w *failpointRun) { w.killAndStart(w.Host(1)) }},
+	{steps: "promote", trigger: (*failpointRun).promote},
+	{steps: "forward", setup: (*failpointRun).growToThreeManagers, trigger: (*failpointRun).forward},
+	{steps: "rotate", trigger: (*failpointRun).rotate},
+	{steps: "return", trigger: (*failpointRun).truncateLog},
+	{steps: "recover snapshot/written snapshot/kept", setup: (*failpointRun).isolate, trigger: (*failpointRun).recover, parallel: true},
+	{steps: "restore", setup: (*failpointRun).backUp, trigger: (*failpointRun).restore},
 }
 
-// walk is a cluster on its way through all failpoints: a manager, two hosts that become managers,
-// and a worker.
-type walk struct {
+// failpointRun is the cluster that goes through all failpoints: a manager, two hosts that become
+// managers, and a worker.
+type failpointRun struct {
 	world
-	hosts []*lab.Host       // where a daemon may end
-	made  map[string]string // IDs of the networks that were acknowledged, by name
-	saved map[string]string // those in a backup
-	armed string            // the file of the step at which a daemon ends
-	over  atomic.Bool       // one has
+	hosts []*lab.Host       // hosts on which a daemon may crash
+	made  map[string]string // IDs of the acknowledged networks, by name
+	saved map[string]string // the networks in the backup
+	armed string            // file name of the armed failpoint
+	over  atomic.Bool       // whether a daemon has crashed at it
 }
 
 const failpoints = "/run/failpoints" // on each host
 
-// A daemon ends at every step that the source names, and starts again: nothing that was acknowledged
-// is missing, nothing is given twice, and the cluster takes the next write.
+// A daemon crashes at every failpoint in the source and restarts. No acknowledged write is lost,
+// nothing is allocated twice, and the cluster accepts the next write.
 func TestEveryFailpoint(t *testing.T) {
 	t.Parallel()
 	needRoot(t)
-	steps := named(t)
+	steps := failpointNames(t)
 	c, err := cluster.NewHosts(t.Context(), t.Name(), cluster.Config{Managers: 1, Workers: 3, Lab: lab.Config{Bin: withFailpoints(t)}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &walk{world: world{c, t, newJudges()}, hosts: c.Hosts(), made: map[string]string{}}
+	w := &failpointRun{world: world{c, t, newJudges()}, hosts: c.Hosts(), made: map[string]string{}}
 	t.Cleanup(func() {
 		w.logs()
 		if err := c.Close(); err != nil {
@@ -78,48 +79,48 @@ func TestEveryFailpoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.failWrite()
-	for _, way := range ways {
-		if way.begin != nil {
-			way.begin(w)
+	for _, sc := range failpointScenarios {
+		if sc.setup != nil {
+			sc.setup(w)
 		}
-		w.follow(way, slices.DeleteFunc(slices.Clone(steps), func(name string) bool { return !way.has(name) }))
+		w.crashAtEach(sc, slices.DeleteFunc(slices.Clone(steps), func(name string) bool { return !sc.has(name) }))
 		if t.Failed() {
 			return
 		}
 	}
 	for _, name := range steps {
-		if !slices.ContainsFunc(ways, func(way way) bool { return way.has(name) }) {
-			t.Errorf("nothing leads to %s: add a way", name)
+		if !slices.ContainsFunc(failpointScenarios, func(sc failpointScenario) bool { return sc.has(name) }) {
+			t.Errorf("no scenario reaches failpoint %s; add one", name)
 		}
 	}
 }
 
-func (way way) has(name string) bool {
+func (sc failpointScenario) has(name string) bool {
 	word, _, _ := strings.Cut(name, "/")
-	all := strings.Fields(way.steps)
+	all := strings.Fields(sc.steps)
 	return slices.Contains(all, name) || slices.Contains(all, word)
 }
 
-// follow has a daemon end at each of the steps to which a way leads.
-func (w *walk) follow(way way, names []string) {
+// crashAtEach runs a scenario once for each of the named failpoints.
+func (w *failpointRun) crashAtEach(sc failpointScenario, names []string) {
 	for len(names) > 0 && !w.t.Failed() {
-		if !way.apart {
-			w.end(names[0], way)
+		if !sc.parallel {
+			w.crashAt(names[0], sc)
 			names = names[1:]
 			continue
 		}
 		var all sync.WaitGroup
 		for i, name := range names[:min(3, len(names))] {
-			alone := &walk{world: w.world, hosts: w.Hosts()[i : i+1], made: maps.Clone(w.made)}
-			all.Go(func() { alone.end(name, way) })
+			alone := &failpointRun{world: w.world, hosts: w.Hosts()[i : i+1], made: maps.Clone(w.made)}
+			all.Go(func() { alone.crashAt(name, sc) })
 		}
 		all.Wait()
 		names = names[min(3, len(names)):]
 	}
 }
 
-// named are the failpoints in the source.
-func named(t *testing.T) (all []string) {
+// failpointNames returns the names of all failpoints in the source.
+func failpointNames(t *testing.T) (all []string) {
 	t.Helper()
 	call, good := regexp.MustCompile(`failpoint\.At\((.*?)\)`), regexp.MustCompile(`^"[a-z]+/[a-z-]+"$`)
 	err := filepath.WalkDir("..", func(path string, _ os.DirEntry, err error) error {
@@ -129,7 +130,7 @@ func named(t *testing.T) (all []string) {
 		src, err := os.ReadFile(path)
 		for _, found := range call.FindAllSubmatch(src, -1) {
 			if !good.Match(found[1]) {
-				t.Fatalf("%s: the name of a failpoint is \"word/step\", not %s", path, found[1])
+				t.Fatalf("%s: invalid failpoint name %s, want \"word/step\"", path, found[1])
 			}
 			all = append(all, strings.Trim(string(found[1]), `"`))
 		}
@@ -142,7 +143,7 @@ func named(t *testing.T) (all []string) {
 	return slices.Compact(all)
 }
 
-// withFailpoints builds a heddle that has them, and returns its directory.
+// withFailpoints builds heddle with failpoints enabled and returns the binary's directory.
 func withFailpoints(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -159,8 +160,8 @@ func withFailpoints(t *testing.T) string {
 	return dir
 }
 
-// end has a daemon end at a step, whichever comes there first, and starts it again.
-func (w *walk) end(name string, way way) {
+// crashAt arms a failpoint, runs the scenario, and restarts the daemons that crashed.
+func (w *failpointRun) crashAt(name string, sc failpointScenario) {
 	w.t.Helper()
 	begun := time.Now()
 	file := strings.ReplaceAll(name, "/", "+")
@@ -173,15 +174,15 @@ func (w *walk) end(name string, way way) {
 		}
 	}
 	over := make(chan struct{})
-	go func() { defer close(over); way.to(w) }()
-	w.soon(testenv.Timeout, "the step "+name, func(context.Context) error {
+	go func() { defer close(over); sc.trigger(w) }()
+	w.soon(testenv.Timeout, "failpoint "+name, func(context.Context) error {
 		for _, h := range w.hosts {
 			if w.reached(h) {
 				w.over.Store(true)
 				return nil
 			}
 		}
-		return errors.New("nothing comes there")
+		return errors.New("no daemon has reached it")
 	})
 	for _, h := range w.hosts {
 		if os.Remove(filepath.Join(h.Path(failpoints), file)); w.reached(h) {
@@ -189,20 +190,20 @@ func (w *walk) end(name string, way way) {
 		}
 	}
 	<-over
-	w.intact()
+	w.checkIntact()
 	w.t.Logf("%s: %v", name, time.Since(begun).Round(time.Millisecond))
 }
 
-// passed says whether a daemon has ended at the step.
-func (w *walk) passed() bool { return slices.ContainsFunc(w.hosts, w.reached) || w.over.Load() }
+// passed reports whether a daemon has crashed at the armed failpoint.
+func (w *failpointRun) passed() bool { return slices.ContainsFunc(w.hosts, w.reached) || w.over.Load() }
 
-func (w *walk) reached(h *lab.Host) bool {
+func (w *failpointRun) reached(h *lab.Host) bool {
 	_, err := os.Stat(filepath.Join(h.Path(failpoints), w.armed+".reached"))
 	return err == nil
 }
 
-// restart starts a daemon that has ended, or ends.
-func (w *walk) restart(h *lab.Host) {
+// restart waits for a crashing daemon to exit, and starts it again.
+func (w *failpointRun) restart(h *lab.Host) {
 	w.t.Helper()
 	if p := h.Daemon(); p != nil {
 		<-p.Done()
@@ -212,9 +213,9 @@ func (w *walk) restart(h *lab.Host) {
 	}
 }
 
-// failWrite has a write to the managers' log fail, after which the kernel may show what is not on the
-// disk: the manager goes on with a new file.
-func (w *walk) failWrite() {
+// failWrite makes a write to the Raft log fail. The page cache may then hold data that is not on
+// disk, so the manager must switch to a new file.
+func (w *failpointRun) failWrite() {
 	w.t.Helper()
 	h := w.Host(1)
 	log := func() os.FileInfo {
@@ -233,21 +234,22 @@ func (w *walk) failWrite() {
 		w.t.Fatal(err)
 	}
 	if os.SameFile(before, log()) {
-		w.t.Error("after a write that failed the manager goes on with the same file")
+		w.t.Error("the manager kept its log file after a failed write")
 	}
 }
 
-// create has the worker make a network, which must be answered: daemons that end begin again.
-func (w *walk) create() { w.createBy(w.Host(4)) }
+// create creates a network through the worker. The request must succeed, because crashed daemons
+// are restarted.
+func (w *failpointRun) create() { w.createBy(w.Host(4)) }
 
-// createMany goes on until there are so many that a snapshot is taken.
-func (w *walk) createMany() {
+// createMany creates networks until a snapshot reaches the failpoint.
+func (w *failpointRun) createMany() {
 	for i := 0; i < 30 && !w.passed(); i++ {
 		w.create()
 	}
 }
 
-func (w *walk) createBy(h *lab.Host) {
+func (w *failpointRun) createBy(h *lab.Host) {
 	w.t.Helper()
 	name := fmt.Sprint("n", len(w.made))
 	b, err := cluster.Daemon(h).Call(w.t.Context(), "POST", "/v1/networks", map[string]any{"name": name, "driver": "overlay", "ipv4": true})
@@ -256,14 +258,15 @@ func (w *walk) createBy(h *lab.Host) {
 		err = json.Unmarshal(b, &row)
 	}
 	if err != nil {
-		w.t.Errorf("%s makes network %s: %v", h.Name(), name, err)
+		w.t.Errorf("%s failed to create network %s: %v", h.Name(), name, err)
 		return
 	}
 	w.made[name] = row.ID
 }
 
-// intact makes a network on each host, and looks whether all are there, each once.
-func (w *walk) intact() {
+// checkIntact creates a network on each host, and checks that every acknowledged network exists
+// exactly once.
+func (w *failpointRun) checkIntact() {
 	w.t.Helper()
 	for _, h := range w.hosts {
 		w.createBy(h)
@@ -275,16 +278,16 @@ func (w *walk) intact() {
 	}
 }
 
-// again ends a daemon, and starts it.
-func (w *walk) again(h *lab.Host) {
+// killAndStart kills a daemon and starts it again.
+func (w *failpointRun) killAndStart(h *lab.Host) {
 	if err := h.KillDaemon(); err != nil {
 		w.t.Error(err)
 	}
-	_ = h.StartDaemon() // which may end amid that
+	_ = h.StartDaemon() // it may crash during startup
 }
 
-// promote makes a worker of the second host, then a manager again.
-func (w *walk) promote() {
+// promote demotes the second host and promotes it again.
+func (w *failpointRun) promote() {
 	for _, to := range []struct{ do, role string }{{"demote", "worker"}, {"promote", "manager"}} {
 		w.soon(testenv.Timeout, to.do, func(ctx context.Context) error {
 			if _, err := w.Do(ctx, w.Host(1), "node", to.do, "n2"); err != nil {
@@ -293,17 +296,17 @@ func (w *walk) promote() {
 			var s cluster.Status
 			err := cluster.Daemon(w.Host(2)).Get(ctx, "/v1/status", &s)
 			if err == nil && s.Role != to.role {
-				err = errors.New("it has not heard of that")
+				err = errors.New("the node has not learned its new role")
 			}
 			return err
 		})
 	}
-	w.votes("n2")
+	w.awaitVoter("n2")
 }
 
-// votes waits until a manager has its vote.
-func (w *walk) votes(name string) {
-	w.soon(testenv.Timeout, name+" votes", func(ctx context.Context) error {
+// awaitVoter waits until a manager is a Raft voter.
+func (w *failpointRun) awaitVoter(name string) {
+	w.soon(testenv.Timeout, name+" is a voter", func(ctx context.Context) error {
 		var rows []cluster.Node
 		err := w.JSON(ctx, w.Host(1), &rows, "node", "inspect", name)
 		if err == nil && rows[0].ManagerStatus != "Leader" && rows[0].ManagerStatus != "Reachable" {
@@ -313,18 +316,18 @@ func (w *walk) votes(name string) {
 	})
 }
 
-// three makes managers of the first three hosts.
-func (w *walk) three() {
+// growToThreeManagers makes the first three hosts managers.
+func (w *failpointRun) growToThreeManagers() {
 	w.ok(w.Host(1), "node", "promote", "n3")
-	w.votes("n2")
-	w.votes("n3")
+	w.awaitVoter("n2")
+	w.awaitVoter("n3")
 }
 
-// forward has the worker ask a manager that does not lead: when it starts it asks the first that it
-// knows, and where that one leads another takes over.
-func (w *walk) forward() {
+// forward makes the worker send a request to a follower. A restarted worker connects to the first
+// manager that it knows, so the leader is restarted until that manager is a follower.
+func (w *failpointRun) forward() {
 	for range 3 {
-		w.again(w.Host(4))
+		w.killAndStart(w.Host(4))
 		w.create()
 		if w.passed() {
 			return
@@ -334,12 +337,12 @@ func (w *walk) forward() {
 			w.t.Error(err)
 			return
 		}
-		w.again(leader)
+		w.killAndStart(leader)
 	}
 }
 
-// rotate has the managers replace all keys.
-func (w *walk) rotate() {
+// rotate rotates the CA and all keys.
+func (w *failpointRun) rotate() {
 	m, begun := cluster.Daemon(w.Host(1)), false
 	w.soon(30*time.Second, "new keys", func(ctx context.Context) error {
 		if !begun {
@@ -353,15 +356,15 @@ func (w *walk) rotate() {
 	})
 }
 
-// forget has the second host lose the managers' log.
-func (w *walk) forget() {
+// truncateLog corrupts the second host's Raft log, and waits until the host has rejoined.
+func (w *failpointRun) truncateLog() {
 	h := w.Host(2)
 	if err := h.KillDaemon(); err != nil {
 		w.t.Error(err)
 	}
 	w.sh(h, "truncate -s 5000 /var/lib/heddle/raft/raft.db")
-	_ = h.StartDaemon() // which may end amid that
-	w.soon(testenv.Timeout, "the step, and a manager again", func(ctx context.Context) error {
+	_ = h.StartDaemon() // it may crash during startup
+	w.soon(testenv.Timeout, "the failpoint is passed and the manager runs again", func(ctx context.Context) error {
 		var st cluster.Status
 		err := cluster.Daemon(h).Get(ctx, "/v1/status", &st)
 		if said := strings.Join(st.Problems, "\n"); err == nil && (!w.passed() || strings.Contains(said, "should be one")) {
@@ -369,11 +372,11 @@ func (w *walk) forget() {
 		}
 		return err
 	})
-	w.votes("n2")
+	w.awaitVoter("n2")
 }
 
-// part ends the worker, has no manager reach another, and takes an image of their disks.
-func (w *walk) part() {
+// isolate kills all daemons, copies their state and partitions the hosts from each other.
+func (w *failpointRun) isolate() {
 	for _, h := range w.Hosts() {
 		if err := h.KillDaemon(); err != nil {
 			w.t.Fatal(err)
@@ -387,8 +390,9 @@ func (w *walk) part() {
 	}
 }
 
-// recover has a manager, as it was when the others were lost, go on alone.
-func (w *walk) recover() {
+// recover resets a manager to the state that isolate copied, and forces a new single-manager
+// cluster.
+func (w *failpointRun) recover() {
 	h := w.hosts[0]
 	if h.Daemon() != nil {
 		if err := h.KillDaemon(); err != nil {
@@ -399,17 +403,17 @@ func (w *walk) recover() {
 	if err := h.StartDaemon(); err != nil {
 		w.t.Error(err)
 	}
-	w.soon(30*time.Second, h.Name()+" goes on alone", func(ctx context.Context) error {
+	w.soon(30*time.Second, h.Name()+" recovers", func(ctx context.Context) error {
 		_, err := w.Do(ctx, h, "recover", "--yes")
-		if err != nil && strings.Contains(err.Error(), "have a quorum") { // it went on before it ended
+		if err != nil && strings.Contains(err.Error(), "have a quorum") { // recovery completed before the crash
 			return nil
 		}
 		return err
 	})
 }
 
-// backUp has the last host, which reaches no other, get a backup that the first has made.
-func (w *walk) backUp() {
+// backUp copies a backup from the first host to the last, which is isolated.
+func (w *failpointRun) backUp() {
 	from, to := w.Host(1), w.Host(4)
 	w.ok(from, "backup", "/run/cluster", "--plain")
 	b, err := os.ReadFile(from.Path("/run/cluster"))
@@ -427,8 +431,8 @@ func (w *walk) backUp() {
 	}
 }
 
-// restore has that host, in no cluster any more, make one of the backup.
-func (w *walk) restore() {
+// restore wipes the last host's state and restores the backup there.
+func (w *failpointRun) restore() {
 	h := w.hosts[0]
 	if h.Daemon() != nil {
 		if err := h.KillDaemon(); err != nil {
@@ -440,9 +444,9 @@ func (w *walk) restore() {
 	if err := h.StartDaemon(); err != nil {
 		w.t.Error(err)
 	}
-	w.soon(30*time.Second, h.Name()+" makes a cluster of the backup", func(ctx context.Context) error {
+	w.soon(30*time.Second, h.Name()+" restores the backup", func(ctx context.Context) error {
 		_, err := w.Do(ctx, h, "restore", "/run/cluster", "--yes")
-		if err != nil && strings.Contains(err.Error(), "is in cluster") { // it had before it ended
+		if err != nil && strings.Contains(err.Error(), "is in cluster") { // the restore completed before the crash
 			return nil
 		}
 		return err

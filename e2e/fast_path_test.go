@@ -15,7 +15,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// A node goes from each path to the others under traffic, and says where it is.
+// A node switches between the fast path's stages without losing packets, and reports the current
+// stage.
 func TestTheFastPath(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
@@ -25,10 +26,10 @@ func TestTheFastPath(t *testing.T) {
 	db := w.attach(b, "db", net)
 	var rows []cluster.Network
 	w.decode(b, &rows, "network", "inspect", net)
-	passesBy := func(link string, want bool, within time.Duration) {
+	bypasses := func(link string, want bool, within time.Duration) {
 		t.Helper()
 		sent := fmt.Sprintf("$(ip netns exec %s cat /sys/class/net/%s/statistics/tx_packets)", rows[0].Namespace, link)
-		w.soon(within, fmt.Sprintf("frames pass %s by: %v", link, want), func(ctx context.Context) error {
+		w.soon(within, fmt.Sprintf("frames bypass %s: %v", link, want), func(ctx context.Context) error {
 			return b.Run(ctx, "sh", "-ec", fmt.Sprintf("was=%s; ip netns exec db ping -q -c 10 -i 0.01 %s; test $((%[1]s - was)) %[3]s 10",
 				sent, w.endpoint(a, "web").IPv4.Addr(), map[bool]string{true: "-lt", false: "-ge"}[want]))
 		})
@@ -39,15 +40,15 @@ func TestTheFastPath(t *testing.T) {
 		w.soon(testenv.Timeout, "node inspect", func(ctx context.Context) error {
 			said, err := w.Do(ctx, a, "node", "inspect", b.Name(), "--format", "{{.FastPath}}")
 			if !strings.HasPrefix(said, stage) || !strings.Contains(said, why) {
-				return fmt.Errorf("it says %q (%v), want %s, %s", said, err, stage, why)
+				return fmt.Errorf("got %q (%v), want stage %s and reason %s", said, err, stage, why)
 			}
 			return nil
 		})
-		passesBy(port, stage != "off", 5*time.Second)
-		passesBy("vxlan0", stage == "second stage", 5*time.Second)
+		bypasses(port, stage != "off", 5*time.Second)
+		bypasses("vxlan0", stage == "second stage", 5*time.Second)
 		for command, said := range map[string]string{"doctor": fmt.Sprint(w.examine(b)), "trace": w.ok(b, "trace", "-v", "db", "web")} {
 			if !strings.Contains(said, why) {
-				t.Errorf("%s does not say %q:\n%s", command, why, said)
+				t.Errorf("the output of %s does not contain %q:\n%s", command, why, said)
 			}
 		}
 	}
@@ -68,8 +69,8 @@ func TestTheFastPath(t *testing.T) {
 	is("second stage", "second stage")
 
 	must(b.KillDaemon())
-	passesBy("vxlan0", true, 5*time.Second)
-	passesBy(port, false, 15*time.Second) // the maps have expired
+	bypasses("vxlan0", true, 5*time.Second)
+	bypasses(port, false, 15*time.Second) // the maps have expired
 	file := filepath.Join(t.TempDir(), "heddle.toml")
 	must(os.WriteFile(file, []byte("fast-path = false\n"), 0o600))
 	must(b.StartDaemon("--config", file))

@@ -42,19 +42,19 @@ func TestTheLeaderIsKilled(t *testing.T) {
 			_, err := w.Do(ctx, a, "network", "create", fmt.Sprintf("after-%d", round))
 			return err
 		})
-		t.Logf("%s after the leader's end the next write was accepted", time.Since(killed).Round(time.Millisecond))
+		t.Logf("the next write was accepted %s after the leader was killed", time.Since(killed).Round(time.Millisecond))
 		w.attach(b, fmt.Sprintf("c%d", round), "net") // from the lease
 		if after := w.ok(a, "service", "inspect", "shop"); after != service {
-			t.Errorf("the service was %s\nand is %s", service, after)
+			t.Errorf("the service changed from %s\nto %s", service, after)
 		}
 		if err := leader.StartDaemon(); err != nil {
 			t.Fatal(err)
 		}
 		w.role(a, leader.Name(), "manager")
-		w.soon(testenv.Timeout, "the old leader follows", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the old leader catches up", func(ctx context.Context) error {
 			out, err := w.Do(ctx, leader, "network", "ls", "--format", "{{.Name}}")
 			if err == nil && !strings.Contains(out, fmt.Sprintf("after-%d", round)) {
-				err = fmt.Errorf("it lists %q", out)
+				err = fmt.Errorf("got networks %q", out)
 			}
 			return err
 		})
@@ -62,9 +62,10 @@ func TestTheLeaderIsKilled(t *testing.T) {
 	done()
 }
 
-// With all managers gone traffic goes on, and nodes attach inside their leases.
+// While all managers are down, traffic keeps flowing and nodes attach workloads from their existing
+// leases.
 func TestAllManagersAreGone(t *testing.T) {
-	t.Parallel() // most of it is waiting
+	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2})
 	a, b := w.Host(2), w.Host(3)
 	w.ok(a, "network", "create", "net", "--ipv6")
@@ -89,17 +90,17 @@ func TestAllManagersAreGone(t *testing.T) {
 	}
 	again := w.attach(b, "after-restart", "net")
 	w.reaches(a, "a", again)
-	if err := errors.Join(b.KillDaemon(), a.KillDaemon(), a.StartDaemon()); err != nil { // nobody tells a what b hosts
+	if err := errors.Join(b.KillDaemon(), a.KillDaemon(), a.StartDaemon()); err != nil { // a restarts, and no node can send it b's endpoints
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "a takes b for dead", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "a considers b dead", func(ctx context.Context) error {
 		out, err := w.Do(ctx, a, "status")
 		if err == nil && !regexp.MustCompile(b.Name()+" .* dead").MatchString(out) {
-			err = fmt.Errorf("status says %s", out)
+			err = fmt.Errorf("got status %s", out)
 		}
 		return err
 	})
-	for begin := time.Now(); time.Since(begin) < 3*time.Second && !t.Failed(); { // three times as long as until a asks again
+	for begin := time.Now(); time.Since(begin) < 3*time.Second && !t.Failed(); { // three times a's retry interval
 		w.reaches(a, "a", again)
 	}
 	if err := b.StartDaemon(); err != nil {
@@ -115,7 +116,7 @@ func TestAllManagersAreGone(t *testing.T) {
 	})
 }
 
-// links are the links of a host's namespaces, with their numbers.
+// links returns the index and name of every link in a host's named namespaces.
 func (w world) links(h *lab.Host) string {
 	w.t.Helper()
 	out, err := h.Output(w.t.Context(), "sh", "-c", "for n in $(ls /run/netns); do echo $n; ip -n $n -o link | cut -d: -f1,2; done")
@@ -125,7 +126,7 @@ func (w world) links(h *lab.Host) string {
 	return out
 }
 
-// A daemon killed in the middle of an attach leaves the attachment whole or gone.
+// If the daemon is killed during an attach, the attach either completes or leaves nothing behind.
 func TestTheDaemonIsKilledInTheMiddleOfAnAttach(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2})
@@ -140,7 +141,7 @@ func TestTheDaemonIsKilledInTheMiddleOfAnAttach(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(time.Duration(rand.IntN(40)) * time.Millisecond) // the fault's moment
+		time.Sleep(time.Duration(rand.IntN(40)) * time.Millisecond) // vary the time of the crash
 		if err := b.KillDaemon(); err != nil {
 			t.Fatal(err)
 		}
@@ -148,7 +149,7 @@ func TestTheDaemonIsKilledInTheMiddleOfAnAttach(t *testing.T) {
 		if err := b.StartDaemon(); err != nil {
 			t.Fatal(err)
 		}
-		w.soon(testenv.Timeout, name+" is whole or gone", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, name+" is attached or gone", func(ctx context.Context) error {
 			e := w.endpoint(b, name)
 			if e.Name == "" {
 				if _, err := os.Stat(b.Path("/run/netns/" + name)); err == nil {
@@ -167,13 +168,13 @@ func TestTheDaemonIsKilledInTheMiddleOfAnAttach(t *testing.T) {
 			whole++
 			return nil
 		})
-		w.attach(b, name, "net") // repeatable in either case
+		w.attach(b, name, "net") // attach is idempotent in either case
 	}
-	t.Logf("%d of 8 were whole", whole)
+	t.Logf("%d of 8 attaches completed", whole)
 }
 
-// A worker that is cut off, for a moment or until it counts as dead, and comes back learns
-// what happened meanwhile, and tells.
+// A worker is partitioned, first briefly and then until it is considered dead. After the partition
+// heals, both sides learn the changes that they missed.
 func TestAWorkerIsCutOffAndComesBack(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2})
@@ -199,12 +200,12 @@ func TestAWorkerIsCutOffAndComesBack(t *testing.T) {
 			t.Fatal(err)
 		}
 		healed := time.Now()
-		w.soon(testenv.Timeout, "both sides know of both", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "both sides converge", func(ctx context.Context) error {
 			return errors.Join(w.holds(ctx, b, newA.MAC, true), w.holds(ctx, a, newB.MAC, true), w.holds(ctx, b, gone.MAC, false))
 		})
-		t.Logf("both sides know of both %s after the healing", time.Since(healed).Round(time.Millisecond))
-		w.suspends(a, "n3", false)
-		w.suspends(b, "n2", false)
+		t.Logf("both sides converged %s after the partition healed", time.Since(healed).Round(time.Millisecond))
+		w.awaitSuspended(a, "n3", false)
+		w.awaitSuspended(b, "n2", false)
 		w.ok(a, "resolve", onB.Name, "--network", "net")
 		for _, e := range []cluster.Endpoint{newB, onB} {
 			w.reaches(a, newA.Name, e)
@@ -213,21 +214,21 @@ func TestAWorkerIsCutOffAndComesBack(t *testing.T) {
 	}
 }
 
-// mourns waits until a host takes another for dead, and has suspended it.
+// mourns waits until a host considers a node dead and has suspended it.
 func (w world) mourns(h *lab.Host, node string) {
 	w.t.Helper()
-	w.soon(30*time.Second, fmt.Sprintf("%s takes %s for dead", h.Name(), node), func(ctx context.Context) error {
+	w.soon(30*time.Second, fmt.Sprintf("%s considers %s dead", h.Name(), node), func(ctx context.Context) error {
 		out, err := w.Do(ctx, h, "status", "--format", "{{range .Peers}}{{.Name}} {{.State}},{{end}}")
 		if err == nil && !strings.Contains(out, node+" dead") {
 			err = errors.New(out)
 		}
 		return err
 	})
-	w.suspends(h, node, true)
+	w.awaitSuspended(h, node, true)
 }
 
-// suspends waits until a host has suspended the names and addresses of another, or has not.
-func (w world) suspends(h *lab.Host, node string, want bool) {
+// awaitSuspended waits until a host has suspended a node, or, if want is false, has resumed it.
+func (w world) awaitSuspended(h *lab.Host, node string, want bool) {
 	w.t.Helper()
 	w.soon(testenv.Timeout, fmt.Sprintf("%s suspends %s: %v", h.Name(), node, want), func(ctx context.Context) error {
 		var s cluster.Status
@@ -243,7 +244,7 @@ func (w world) suspends(h *lab.Host, node string, want bool) {
 	})
 }
 
-// holds says whether a MAC is among the forwarding entries of a host's overlays, as wanted.
+// holds returns an error unless the presence of mac in the FDBs of a host's overlays matches want.
 func (w world) holds(ctx context.Context, h *lab.Host, mac string, want bool) error {
 	out, err := h.Output(ctx, "sh", "-c", "for n in $(ls /run/netns | grep heddle-); do ip netns exec $n bridge fdb show; done")
 	if err == nil && strings.Contains(out, mac) != want {
@@ -252,11 +253,11 @@ func (w world) holds(ctx context.Context, h *lab.Host, mac string, want bool) er
 	return err
 }
 
-// A node that was off while others came and went, and one that comes in late with an empty
-// disk, end equal to the rest. So does one whose disk was set back: what it said in the life
-// that it has forgotten does not count any more.
-func TestNodesEndEqual(t *testing.T) {
-	t.Parallel() // most of it is waiting
+// Three nodes converge with the rest: one that was down while endpoints changed, one that joins
+// late with an empty disk, and one whose disk was restored from an old snapshot. The records that
+// the last one published after the snapshot become invalid.
+func TestNodesConverge(t *testing.T) {
+	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 3, Spare: 1})
 	a, off, back, late := w.Host(2), w.Host(3), w.Host(4), w.Host(5)
 	w.ok(a, "network", "create", "net", "--ipv6")
@@ -283,7 +284,7 @@ func TestNodesEndEqual(t *testing.T) {
 		t.Fatal(err)
 	}
 	w.sh(back, "cd /var/lib/heddle && cp before node.db.copy && mv before node.db")
-	if err := w.SetMTU(back, 1400); err != nil { // it says so under a number that others know already
+	if err := w.SetMTU(back, 1400); err != nil { // the change is published with a sequence number that peers have already seen
 		t.Fatal(err)
 	}
 
@@ -295,7 +296,7 @@ func TestNodesEndEqual(t *testing.T) {
 	w.ok(late, "join", w.Host(1).Addr().String(), "--token", w.ok(w.Host(1), "token", "create", "worker", "-q"))
 	keep[late] = w.attach(late, "keep-late", "net")
 	again := w.attach(back, "again", "net")
-	w.soon(20*time.Second, "all hold the same", func(ctx context.Context) error {
+	w.soon(20*time.Second, "all nodes have the same FDB entries", func(ctx context.Context) error {
 		var errs []error
 		for h := range keep {
 			for _, e := range keep {
@@ -309,7 +310,7 @@ func TestNodesEndEqual(t *testing.T) {
 	w.soon(testenv.Timeout, "all know the MTU of n4", func(ctx context.Context) error {
 		out, err := a.Output(ctx, in("keep-n2", []string{"cat", "/sys/class/net/eth0/mtu"})...)
 		if err == nil && strings.TrimSpace(out) != "1350" {
-			err = fmt.Errorf("it is %s on n2, want 1350", strings.TrimSpace(out))
+			err = fmt.Errorf("the MTU on n2 is %s, want 1350", strings.TrimSpace(out))
 		}
 		return err
 	})
@@ -338,7 +339,7 @@ func TestAttachWorksWithPacketLoss(t *testing.T) {
 	})
 }
 
-// What is changed by hand is repaired within a second.
+// heddle repairs manual changes to its kernel state.
 func TestTheKernelIsRepaired(t *testing.T) {
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
 	a, b := w.Host(1), w.Host(2)
@@ -378,7 +379,7 @@ func TestTheKernelIsRepaired(t *testing.T) {
 	}
 }
 
-// A VXLAN frame from a host that is no member reaches nobody and is counted.
+// VXLAN frames from a host outside the cluster are dropped and counted.
 func TestFramesOfStrangersAreDroppedAndCounted(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1})
@@ -392,29 +393,29 @@ func TestFramesOfStrangersAreDroppedAndCounted(t *testing.T) {
 		"-src", "10.64.0.77", "-dst", victim.IPv4.Addr().String(), "-n", "20")
 	before := w.dropped(a)
 	if got := w.counted(a, "victim", func() error { return stranger.Run(t.Context(), forged...) }); got != 0 {
-		t.Errorf("%d frames of a stranger came through", got)
+		t.Errorf("%d frames from an unknown VTEP were delivered", got)
 	}
 	if got := w.dropped(a) - before; got != 20 {
 		t.Errorf("%d of 20 frames were counted as dropped", got)
 	}
 	before = w.dropped(b)
 	if err := b.Run(t.Context(), probe.Args("as", append([]string{"65534"}, forged...)...)...); err == nil || !strings.Contains(err.Error(), "not permitted") {
-		t.Errorf("a user of a member sends VXLAN: %v", err)
+		t.Errorf("sending VXLAN as an unprivileged user: got %v, want EPERM", err)
 	}
-	if got := w.dropped(b) - before; got != 1 { // the program ends at the first
-		t.Errorf("%d frames of a user were counted as dropped, want 1", got)
+	if got := w.dropped(b) - before; got != 1 { // the probe exits at the first error
+		t.Errorf("%d frames from an unprivileged user were counted as dropped, want 1", got)
 	}
-	// The same frames from a member without its rules do come through: the test would see them.
+	// As a control, the same frames are delivered if a member sends them without its output rules.
 	if err := b.KillDaemon(); err != nil {
 		t.Fatal(err)
 	}
 	w.sh(b, "nft flush chain inet heddle output")
 	if got := w.counted(a, "victim", func() error { return b.Run(t.Context(), forged...) }); got != 20 {
-		t.Errorf("%d of 20 frames of a member came through", got)
+		t.Errorf("%d of 20 frames from a member were delivered", got)
 	}
 }
 
-// dropped is the host's counter of frames refused by their source.
+// dropped returns the number of frames that a host has dropped because of their source.
 func (w world) dropped(h *lab.Host) uint64 {
 	w.t.Helper()
 	var s cluster.Status
@@ -428,7 +429,7 @@ func (w world) dropped(h *lab.Host) uint64 {
 	return sum
 }
 
-// counted is how many UDP packets come to a workload's port 7777 while the step runs.
+// counted returns the number of UDP packets that arrive at a workload's port 7777 while step runs.
 func (w world) counted(h *lab.Host, workload string, step func() error) (got int) {
 	w.t.Helper()
 	r, out, err := os.Pipe()
@@ -443,7 +444,7 @@ func (w world) counted(h *lab.Host, workload string, step func() error) (got int
 	}
 	buf := make([]byte, 64)
 	if n, _ := r.Read(buf); string(buf[:n]) != "listening\n" {
-		w.t.Fatalf("count said %q", buf[:n])
+		w.t.Fatalf("the count probe printed %q", buf[:n])
 	}
 	if err := step(); err != nil {
 		w.t.Fatal(err)

@@ -13,14 +13,15 @@ import (
 
 const faultsPage = "../docs/failure-modes.md"
 
-var faults = flag.Bool("faults", false, "write what is measured into "+faultsPage)
+var faults = flag.Bool("faults", false, "write the measurements to "+faultsPage)
 
-// after is what came after a time, as a figure.
+// after formats a measurement: an event and the time since begun.
 func after(begun time.Time, what string) string {
 	return fmt.Sprintf("%s after %.1f s", what, time.Since(begun).Seconds())
 }
 
-// measured notes the figure of the promise that the page on faults names this test for.
+// measured logs a measurement and checks that faultsPage has a row for the test. With -faults, it
+// writes the measurement to that row.
 func measured(t *testing.T, figure string) {
 	t.Helper()
 	t.Log(figure)
