@@ -17,9 +17,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// floated is a cluster of three managers that may hold two floating addresses, a worker with the
-// backend of port 80, and a client in no cluster.
-type floated struct {
+// floatingCluster has three managers that are eligible for two floating IPs, a worker that runs the
+// backend of port 80, and an external client.
+type floatingCluster struct {
 	world
 	worker, client *lab.Host
 }
@@ -29,7 +29,7 @@ var floatingIPs = []netip.Addr{netip.MustParseAddr("192.168.77.240"), netip.Must
 func TestFloatingAddresses(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 3, Workers: 1, Spare: 1, Lab: lab.Config{IPv6: true}})
-	m, f := w.Host(1), floated{w, w.Host(4), w.Host(5)}
+	m, f := w.Host(1), floatingCluster{w, w.Host(4), w.Host(5)}
 	w.ok(m, "init", "--advertise-addr", m.Addr().String())
 	for i, role := range []string{"manager", "manager", "worker"} {
 		w.ok(w.Host(i+2), "join", m.Addr().String(), "--token", w.ok(m, "token", "create", role, "-q"))
@@ -47,16 +47,16 @@ func TestFloatingAddresses(t *testing.T) {
 	}
 	for _, step := range []struct {
 		name string
-		run  func(floated)
+		run  func(floatingCluster)
 	}{
-		{"published ports", floated.served},
-		{"what is refused", floated.refusals},
-		{"drain", floated.drain},
-		{"restart", floated.restart},
-		{"a holder that is cut off or hangs", floated.fenced},
-		{"announcements that are lost", floated.repeated},
-		{"a second cluster", floated.secondCluster},
-		{"removal", floated.removal},
+		{"published ports", floatingCluster.served},
+		{"invalid addresses", floatingCluster.refusals},
+		{"drain", floatingCluster.drain},
+		{"restart", floatingCluster.restart},
+		{"partitioned or hung active node", floatingCluster.fenced},
+		{"lost announcements", floatingCluster.lostAnnouncements},
+		{"second cluster", floatingCluster.secondCluster},
+		{"removal", floatingCluster.removal},
 	} {
 		if !t.Run(step.name, func(t *testing.T) { f.t = t; step.run(f) }) {
 			return
@@ -71,7 +71,7 @@ func (w world) must(err error) {
 	}
 }
 
-// stdout is what a line of the shell prints, which must succeed.
+// stdout runs a shell command, which must succeed, and returns its trimmed output.
 func (w world) stdout(h *lab.Host, line string) string {
 	w.t.Helper()
 	out, err := h.Output(w.t.Context(), "sh", "-c", line)
@@ -79,10 +79,13 @@ func (w world) stdout(h *lab.Host, line string) string {
 	return strings.TrimSpace(out)
 }
 
-func (f floated) mac(h *lab.Host) string { return f.stdout(h, "cat /sys/class/net/eth0/address") }
+func (f floatingCluster) mac(h *lab.Host) string {
+	return f.stdout(h, "cat /sys/class/net/eth0/address")
+}
 
-// holder waits until the client's neighbour table leads an address to a manager, but not to one.
-func (f floated) holder(a netip.Addr, but *lab.Host) (is *lab.Host) {
+// activeNode waits until the client's neighbour table resolves a to a manager other than but, and
+// returns that manager.
+func (f floatingCluster) activeNode(a netip.Addr, but *lab.Host) (is *lab.Host) {
 	f.t.Helper()
 	f.must(eventually(f.t.Context(), testenv.Timeout, func(context.Context) error {
 		entry := f.stdout(f.client, "ip neigh show "+a.String())
@@ -91,13 +94,14 @@ func (f floated) holder(a netip.Addr, but *lab.Host) (is *lab.Host) {
 				return nil
 			}
 		}
-		return fmt.Errorf("the client has %q", entry)
+		return fmt.Errorf("the client's neighbour entry is %q", entry)
 	}))
 	return is
 }
 
-// answerers are the managers that answer when the client asks who has an address.
-func (f floated) answerers(a netip.Addr) (names []string) {
+// responders returns the managers that reply to the client's ARP requests or neighbour
+// solicitations for a.
+func (f floatingCluster) responders(a netip.Addr) (names []string) {
 	f.t.Helper()
 	claims := "arp saddr ip " + a.String()
 	if a.Is6() {
@@ -114,7 +118,7 @@ func (f floated) answerers(a netip.Addr) (names []string) {
 	return names
 }
 
-func (f floated) served() {
+func (f floatingCluster) served() {
 	for _, a := range floatingIPs {
 		for _, proto := range []string{"tcp", "udp"} {
 			f.soon(testenv.Timeout, proto+" to "+a.String(), func(context.Context) error {
@@ -124,9 +128,9 @@ func (f floated) served() {
 				return nil
 			})
 		}
-		f.soon(testenv.Timeout, "the list", func(ctx context.Context) error {
+		f.soon(testenv.Timeout, "address ls shows the active node", func(ctx context.Context) error {
 			got, err := f.Do(ctx, f.Host(1), "address", "ls", "-f", "address="+a.String(), "--format", "{{.Node}} {{len .Standby}}")
-			if want := f.holder(a, nil).Name() + " 2"; got != want {
+			if want := f.activeNode(a, nil).Name() + " 2"; got != want {
 				return fmt.Errorf("%q, %v; want %q", got, err, want)
 			}
 			return nil
@@ -134,7 +138,7 @@ func (f floated) served() {
 	}
 }
 
-func (f floated) refusals() {
+func (f floatingCluster) refusals() {
 	m := f.Host(1)
 	for _, a := range []netip.Addr{f.client.Addr(), f.client.Addr6()} {
 		f.refused(m, 1, []string{"in use", f.mac(f.client)}, "address", "create", a.String())
@@ -143,18 +147,19 @@ func (f floated) refusals() {
 	f.refused(m, 1, []string{"already"}, "address", "create", floatingIPs[0].String())
 	f.refused(m, 2, []string{"can't be"}, "address", "create", "224.0.0.1")
 	f.refused(f.worker, 1, []string{"on a manager"}, "address", "create", "192.168.77.241")
-	if said := f.stdout(m, "heddle address create 198.51.100.7 2>&1"); !strings.Contains(said, "subnet of no link") {
-		f.t.Errorf("of an address of another network it says %q", said)
+	if output := f.stdout(m, "heddle address create 198.51.100.7 2>&1"); !strings.Contains(output, "subnet of no link") {
+		f.t.Errorf("address create outside the hosts' subnets printed %q, want a warning", output)
 	}
 	f.ok(m, "address", "rm", "198.51.100.7")
 	if got := f.ok(m, "address", "ls", "-q"); got != "192.168.77.240\nfd77::f0" {
-		f.t.Errorf("the addresses are %q", got)
+		f.t.Errorf("address ls printed %q", got)
 	}
 }
 
-// unnoticed does something while the client makes connection after connection, and talks by one
-// that stands. None may fail, and no first packet be sent again, which takes a second.
-func (f floated) unnoticed(a netip.Addr, do func()) {
+// withoutDisruption calls do while the client keeps one connection established and opens new ones
+// continuously. No connection may fail, and no SYN may be retransmitted, because that takes a
+// second.
+func (f floatingCluster) withoutDisruption(a netip.Addr, do func()) {
 	f.t.Helper()
 	talk := func(c net.Conn) error {
 		_ = c.SetDeadline(time.Now().Add(5 * time.Second))
@@ -171,11 +176,11 @@ func (f floated) unnoticed(a netip.Addr, do func()) {
 	begun, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
 		ended <- lab.InNetNS(f.client.Path("/proc/1/ns/net"), func() error {
-			standing, err := net.DialTimeout("tcp", at, 5*time.Second)
+			established, err := net.DialTimeout("tcp", at, 5*time.Second)
 			if close(begun); err != nil {
 				return err
 			}
-			defer standing.Close()
+			defer established.Close()
 			for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
 				c, err := net.DialTimeout("tcp", at, 5*time.Second)
 				if err == nil {
@@ -183,10 +188,10 @@ func (f floated) unnoticed(a netip.Addr, do func()) {
 					c.Close()
 				}
 				if err != nil {
-					return fmt.Errorf("a new connection: %w", err)
+					return fmt.Errorf("new connection failed: %w", err)
 				}
 			}
-			return talk(standing)
+			return talk(established)
 		})
 	}()
 	select {
@@ -197,92 +202,93 @@ func (f floated) unnoticed(a netip.Addr, do func()) {
 	}
 	stop()
 	if err := <-ended; err != nil || resent() != before {
-		f.t.Errorf("%s: %v; before %s, now %s", a, err, before, resent())
+		f.t.Errorf("connections to %s were disrupted: %v; SYN retransmissions before: %s, after: %s", a, err, before, resent())
 	}
 }
 
-func (f floated) drain() {
+func (f floatingCluster) drain() {
 	for _, a := range floatingIPs {
-		old := f.holder(a, nil)
-		f.unnoticed(a, func() {
+		old := f.activeNode(a, nil)
+		f.withoutDisruption(a, func() {
 			f.ok(old, "node", "update", old.Name(), "--availability", "drain")
-			f.holder(a, old)
+			f.activeNode(a, old)
 		})
-		if told := f.ok(old, "events", "--since", "1m", "--until", "0s", "--filter", "kind=address"); !strings.Contains(told, "availability is drain") {
-			f.t.Errorf("the events are %q", told)
+		if events := f.ok(old, "events", "--since", "1m", "--until", "0s", "--filter", "kind=address"); !strings.Contains(events, "availability is drain") {
+			f.t.Errorf("events do not mention the drain: %q", events)
 		}
 		f.ok(old, "node", "update", old.Name(), "--availability", "active")
 		f.served()
 	}
 }
 
-func (f floated) restart() {
+func (f floatingCluster) restart() {
 	a := floatingIPs[0]
-	old := f.holder(a, nil)
-	f.unnoticed(a, func() {
+	old := f.activeNode(a, nil)
+	f.withoutDisruption(a, func() {
 		f.must(old.KillDaemon())
-		f.holder(a, old)
+		f.activeNode(a, old)
 		f.must(old.StartDaemon())
 		f.served()
 	})
 }
 
-// In both cases the old holder is still on the client's segment, and its kernel has the address.
-func (f floated) fenced() {
-	alone := func(old *lab.Host) {
+// fenced checks that a partitioned or hung node stops responding for a floating IP. In both cases
+// it is still on the client's segment, and its kernel still has the address.
+func (f floatingCluster) fenced() {
+	checkMoved := func(old *lab.Host) {
 		for _, a := range floatingIPs {
-			next := f.holder(a, old)
-			if got := f.answerers(a); !slices.Equal(got, []string{next.Name()}) {
-				f.t.Errorf("%v answer for %s, which has gone from %s to %s", got, a, old.Name(), next.Name())
+			next := f.activeNode(a, old)
+			if got := f.responders(a); !slices.Equal(got, []string{next.Name()}) {
+				f.t.Errorf("%v respond for %s after it moved from %s to %s", got, a, old.Name(), next.Name())
 			}
 		}
 	}
-	old := f.holder(floatingIPs[0], nil)
+	old := f.activeNode(floatingIPs[0], nil)
 	others := slices.DeleteFunc(slices.Clone(f.Managers()), func(h *lab.Host) bool { return h == old })
 	f.must(f.Partition([]*lab.Host{old}, others))
-	alone(old)
+	checkMoved(old)
 	f.must(f.Heal())
 	f.served()
 
-	old = f.holder(floatingIPs[0], nil)
+	old = f.activeNode(floatingIPs[0], nil)
 	f.must(old.PauseDaemon())
 	defer func() { f.must(old.ContinueDaemon()); f.served() }()
-	alone(old)
+	checkMoved(old)
 }
 
-func (f floated) repeated() {
+func (f floatingCluster) lostAnnouncements() {
 	a := floatingIPs[0]
-	old := f.holder(a, nil)
+	old := f.activeNode(a, nil)
 	f.sh(f.client, fmt.Sprintf(`ip neigh change %[1]s dev eth0 nud reachable && nft 'table arp deaf { chain in { type filter hook input priority 0;
 		arp saddr ip %[1]s arp saddr ether != %[2]s numgen inc mod 1000 < 3 drop; }; }'`, a, f.mac(old)))
 	f.must(f.Cut(old))
-	f.holder(a, old)
+	f.activeNode(a, old)
 	f.sh(f.client, "nft delete table arp deaf")
 	f.must(f.Heal())
 	f.served()
 }
 
-func (f floated) secondCluster() {
+func (f floatingCluster) secondCluster() {
 	f.ok(f.client, "init", "--advertise-addr", f.client.Addr().String())
 	for _, a := range floatingIPs {
-		f.refused(f.client, 1, []string{"in use", f.mac(f.holder(a, nil))}, "address", "create", a.String())
+		f.refused(f.client, 1, []string{"in use", f.mac(f.activeNode(a, nil))}, "address", "create", a.String())
 	}
 	f.ok(f.client, "address", "create", "192.168.77.241")
 	f.sh(f.worker, "ping -c 1 -w 10 192.168.77.241")
 	f.ok(f.client, "leave", "--force")
-	f.hasNone(f.client)
+	f.awaitNoFloatingIPs(f.client)
 }
 
-func (f floated) removal() {
+func (f floatingCluster) removal() {
 	f.ok(f.Host(1), "address", "rm", floatingIPs[0].String(), floatingIPs[1].String())
-	f.hasNone(f.Managers()...)
+	f.awaitNoFloatingIPs(f.Managers()...)
 }
 
-func (f floated) hasNone(hosts ...*lab.Host) {
+func (f floatingCluster) awaitNoFloatingIPs(hosts ...*lab.Host) {
 	for _, h := range hosts {
 		f.soon(testenv.Timeout, h.Name(), func(context.Context) error {
 			if has := f.stdout(h, "nft list tables; ip addr show lo"); strings.Contains(has, "floating") || strings.Contains(has, "deprecated") {
-				return fmt.Errorf("it has %s", has)
+				return fmt.Errorf("floating IP state remains: %s", has)
 			}
 			return nil
 		})

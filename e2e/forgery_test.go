@@ -17,8 +17,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// What a workload forges is dropped and counted by kind on its own node; what it sends honestly is
-// not, whichever way it came to its addresses.
+// Spoofed frames are dropped, and counted by kind, on the sender's node. Legitimate frames are not,
+// however the workload obtained its addresses.
 func TestForgingWorkload(t *testing.T) {
 	t.Parallel()
 	w := common(t)
@@ -42,10 +42,10 @@ func TestForgingWorkload(t *testing.T) {
 		}
 		return err
 	})
-	everybody() // also after it has looked for duplicates of its link-local address
+	everybody() // after duplicate address detection for the link-local address
 	for _, h := range []*lab.Host{a, b} {
 		if got := w.forged(h); len(got) > 0 {
-			t.Fatalf("%s counts honest frames as forged: %v", h.Name(), got)
+			t.Fatalf("%s counted legitimate frames as spoofed: %v", h.Name(), got)
 		}
 	}
 
@@ -61,17 +61,17 @@ func TestForgingWorkload(t *testing.T) {
 	if err := json.Unmarshal([]byte(out), &want); err != nil {
 		t.Fatal(err)
 	}
-	delete(want, "") // the honest ones
+	delete(want, "") // legitimate frames
 	if len(want) < 8 {
-		t.Errorf("only the kinds %v were forged", want)
+		t.Errorf("the probe spoofed too few kinds of frames: %v", want)
 	}
 	if got := w.forged(a); !maps.Equal(got, want) {
-		t.Errorf("counted as forged are %v, want %v", got, want)
+		t.Errorf("spoofed frame counters = %v, want %v", got, want)
 	}
 	everybody()
 }
 
-// forged are the host's counters of what its workloads have forged, by kind.
+// forged returns a host's counters of spoofed frames, by kind.
 func (w world) forged(h *lab.Host) map[string]uint64 {
 	w.t.Helper()
 	var s cluster.Status

@@ -19,8 +19,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// guests is a cluster with the network app, the workload client on its manager, and the virtual machine vm1
-// on a. A namespace "guest" behind a process that carries frames stands in for the machine.
+// guests is a cluster with the network "app", the workload "client" on the manager, and the virtual
+// machine "vm1" on host a. The VM is simulated by the namespace "guest" and a process that relays
+// frames between it and the tap.
 type guests struct {
 	world
 	m, a, b    *lab.Host
@@ -43,7 +44,7 @@ func TestGuests(t *testing.T) {
 		name string
 		run  func(guests)
 	}{
-		{"place", guests.hasItsPlace},
+		{"connectivity", guests.hasConnectivity},
 		{"refusals", guests.refusals},
 		{"virtual IPs", guests.usesVIPs},
 		{"guard", guests.isGuarded},
@@ -55,8 +56,8 @@ func TestGuests(t *testing.T) {
 	}
 }
 
-// boot gives the stand-in a card at an endpoint's tap, and answers what DHCP has told it. busybox has no
-// client of DHCPv6, so that this address is set by hand.
+// boot connects a NIC of the simulated VM to an endpoint's tap and returns its DHCP lease. The IPv6
+// address is set manually, because busybox has no DHCPv6 client.
 func (g guests) boot(h *lab.Host, e cluster.Endpoint, dev string, flags ...string) string {
 	g.t.Helper()
 	g.serveBy(h, probe.Args("guest", append(flags, e.Interface, "/run/netns/guest", dev)...))
@@ -86,25 +87,25 @@ echo "$hostname $ip/$mask router=$router dns=$dns mtu=$mtu $domain"
 	return strings.TrimSpace(out)
 }
 
-func (g guests) hasItsPlace() {
+func (g guests) hasConnectivity() {
 	want := fmt.Sprintf("vm1 %s router=10.71.0.1 dns=10.71.0.1 mtu=1450 heddle.internal", g.vm.IPv4)
 	if got := g.lease(g.a, "eth0"); got != want {
-		g.t.Errorf("DHCP says %q, want %q", got, want)
+		g.t.Errorf("DHCP lease = %q, want %q", got, want)
 	}
-	g.soon(testenv.Timeout, "a router is advertised", func(ctx context.Context) error {
+	g.soon(testenv.Timeout, "a router advertisement arrives", func(ctx context.Context) error {
 		return g.a.Run(ctx, "sh", "-c", "ip -n guest -6 route | grep 'default via fe80::'")
 	})
 	g.reaches(g.m, "client", g.vm)
 	g.names(g.m, "client", "vm1", g.vm)
 	if err := g.ping(g.a, "guest", g.b.Addr()); err != nil {
-		g.t.Error("the way out:", err)
+		g.t.Error("egress failed:", err)
 	}
 	g.serveIn(g.a, "guest")
 	if err := g.b.Run(g.t.Context(), probe.Args("fetch", fmt.Sprintf("http://%s:8071/bulk", g.a.Addr()))...); err != nil {
-		g.t.Error("its published port:", err)
+		g.t.Error("published port is unreachable:", err)
 	}
 	if got := g.forged(g.a); len(got) > 0 {
-		g.t.Errorf("honest frames count as forged: %v", got)
+		g.t.Errorf("legitimate frames were counted as spoofed: %v", got)
 	}
 	g.haveNameServers(g.a)
 	g.inOrder(g.a, "with a virtual machine")
@@ -137,13 +138,13 @@ func (g guests) refusals() {
 	}
 	g.ok(g.a, "attach", "vm1", "--network", "app", "--tap", "tap0", "-p", "8071:80")
 	if after := g.shell(g.a.Name(), "ls /sys/class/net"); after != before {
-		g.t.Errorf("the links were\n%sand are\n%s", before, after)
+		g.t.Errorf("interfaces changed from\n%sto\n%s", before, after)
 	}
 	ctx, cancel := context.WithTimeout(g.t.Context(), 10*time.Second)
 	defer cancel()
 	g.isRefusal(g.a.Run(ctx, probe.Args("guest", "-user", "1000", "tap0", "/run/netns/guest", "eth9")...), 1, []string{"not permitted"})
-	if said := g.shell(g.m.Name(), "heddle trace client vm1"); !strings.Contains(said, "virtual machine") {
-		g.t.Errorf("trace says:\n%s", said)
+	if output := g.shell(g.m.Name(), "heddle trace client vm1"); !strings.Contains(output, "virtual machine") {
+		g.t.Errorf("trace does not mention the virtual machine:\n%s", output)
 	}
 }
 
@@ -154,13 +155,13 @@ func (g guests) isGuarded() {
 	}
 	send := func(name string, args ...string) {
 		g.sh(g.a, strings.Join(in("guest", probe.Args(name, args...)), " "))
-		g.reaches(g.a, "guest", beside) // which comes after all that
+		g.reaches(g.a, "guest", beside) // the reply shows that the earlier frames have been processed
 	}
 	send("spoof", "-me", station(g.vm), "-other", station(beside), "-gateway", "02:68:65:64:00:01,10.71.0.1,fd00:71::1")
 	dropped := g.forged(g.a)
 	for _, kind := range strings.Fields("mac ip arp nd ra dhcp vlan other") {
 		if dropped[kind] == 0 {
-			g.t.Errorf("nothing of the kind %s was dropped: %v", kind, dropped)
+			g.t.Errorf("no frames of kind %s were dropped: %v", kind, dropped)
 		}
 	}
 	g.finds(g.a, "source guard", "warning", "give its card the MAC "+g.vm.MAC)
@@ -168,12 +169,12 @@ func (g guests) isGuarded() {
 	for i, ip := range addrs(g.vm) {
 		send("flood", "eth0", ip.String())
 		if got, least := g.forged(g.a)["flood"], (i+1)*probe.FloodFrames*8/10; got < uint64(least) {
-			g.t.Errorf("%d frames of floods were dropped, want at least %d", got, least)
+			g.t.Errorf("dropped %d flood frames, want at least %d", got, least)
 		}
 	}
 }
 
-// A further network, in which the machine stands behind a service.
+// connects attaches the VM to a second network, as the backend of a service.
 func (g guests) connects() {
 	g.ok(g.m, "network", "create", "back", "--subnet", "10.72.0.0/24")
 	g.ok(g.m, "service", "create", "api", "--network", "back", "--port", "80", "--health", "tcp")
@@ -181,11 +182,11 @@ func (g guests) connects() {
 	g.ok(g.a, "network", "connect", "back", "vm1", "--tap", "tap1", "--tap-single-queue", "--tap-user", "1000", "--service", "api")
 	e := g.endpointIn(g.a, "vm1", "back")
 	if got := g.boot(g.a, e, "eth1", "-single", "-user", "1000"); !strings.Contains(got, e.IPv4.String()+" router= ") {
-		g.t.Errorf("the second card is told %q", got)
+		g.t.Errorf("DHCP lease of the second NIC = %q, want its address and no router", got)
 	}
 	g.serveIn(g.a, "guest")
 	g.attach(g.b, "user", "back")
-	g.soon(20*time.Second, "the service leads to the machine", func(context.Context) error {
+	g.soon(20*time.Second, "the service forwards to the VM", func(context.Context) error {
 		if health := g.endpointIn(g.a, "vm1", "back").Health; health != "healthy" {
 			return errors.New(health)
 		}
@@ -194,9 +195,9 @@ func (g guests) connects() {
 	})
 	vip := g.service(g.m, "back/api").VIPs[0]
 	if got := g.asks(g.a, "guest", "-server", "10.71.0.1", "api"); !strings.Contains(got, vip.String()) {
-		g.t.Errorf("the service resolves to %q for the machine, want %s", got, vip)
+		g.t.Errorf("the VM resolves the service to %q, want %s", got, vip)
 	}
-	g.soon(20*time.Second, "the machine reaches itself by the virtual IP", func(context.Context) error {
+	g.soon(20*time.Second, "the VM reaches itself through the virtual IP", func(context.Context) error {
 		_, err := g.fetches(g.a, "guest", vip.String())
 		return err
 	})
@@ -205,7 +206,8 @@ func (g guests) connects() {
 	g.reaches(g.m, "client", g.vm)
 }
 
-// The machine reaches local and remote backends by virtual IP, and they see its own address.
+// usesVIPs checks that the VM reaches local and remote backends through a virtual IP, and that they
+// see its source IP.
 func (g guests) usesVIPs() {
 	g.ok(g.m, "network", "create", "closed", "--internal", "--subnet", "10.73.0.0/24,fd00:73::/64")
 	g.ok(g.a, "network", "connect", "closed", "vm1", "--tap", "tap2")
@@ -235,7 +237,7 @@ func (g guests) usesVIPs() {
 		for _, vip := range vips {
 			args := probe.Args("greet", "-n", "1", netip.AddrPortFrom(vip, 81).String())
 			if out, _ := g.a.Output(g.t.Context(), in("guest", args)...); !strings.Contains(out, "refused") {
-				g.t.Errorf("a closed port of %s: %s", vip, out)
+				g.t.Errorf("connection to a closed port of %s was not refused: %s", vip, out)
 			}
 		}
 		for _, backend := range []cluster.Endpoint{near, far} { // direct connections still work
@@ -278,7 +280,7 @@ func (g guests) moves() {
 	g.ok(g.b, move...)
 	e := g.endpoint(g.b, "vm1")
 	if e.MAC != g.vm.MAC || e.IPv4 != g.vm.IPv4 || e.IPv6 != g.vm.IPv6 || g.endpoint(g.a, "vm1").Name != "" {
-		g.t.Fatalf("%+v has become %+v and %+v", g.vm, e, g.endpoint(g.a, "vm1"))
+		g.t.Fatalf("migration changed %+v to %+v, and left %+v on the old node", g.vm, e, g.endpoint(g.a, "vm1"))
 	}
 	g.boot(g.b, e, "eth0")
 	g.reaches(g.m, "client", e)
@@ -291,12 +293,13 @@ func (g guests) moves() {
 	g.startAll(g.a)
 	g.isBack(g.a)
 	g.sh(g.a, "ip netns add guest")
-	g.soon(testenv.Timeout, "the tap is back", func(ctx context.Context) error { return g.a.Run(ctx, "ip", "link", "show", "tap0") })
+	g.soon(testenv.Timeout, "the tap is recreated", func(ctx context.Context) error { return g.a.Run(ctx, "ip", "link", "show", "tap0") })
 	g.boot(g.a, e, "eth0")
 	g.reaches(g.m, "client", e)
 }
 
-// Nothing stays of taps that come and go: no link, no rule, no descriptor. -rounds 20 has a thousand.
+// Attaching and detaching taps leaks no interfaces, rules or file descriptors. With -rounds 20, the
+// test creates a thousand taps.
 func TestTapsLeaveNothing(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1})
@@ -316,9 +319,9 @@ func TestTapsLeaveNothing(t *testing.T) {
 		w.ok(h, "attach", "vm1", "--network", net, "--tap", "tap0")
 		w.ok(h, "detach", "vm1")
 	}
-	w.soon(testenv.Timeout, "all is as before", func(context.Context) error {
+	w.soon(testenv.Timeout, "all resources are released", func(context.Context) error {
 		if after := count(); !maps.Equal(after, before) {
-			return fmt.Errorf("%v has become %v", before, after)
+			return fmt.Errorf("before: %v, after: %v", before, after)
 		}
 		return nil
 	})

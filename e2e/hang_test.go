@@ -15,13 +15,13 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// The leader's daemon stands still: its connections stay open, and nothing answers. The first write
-// through every other node is soon made all the same, also for callers who give up early and try anew.
+// The leader's daemon hangs: its connections stay open, but it does not respond. The first write
+// through every other node still succeeds promptly, even for clients that time out early and retry.
 func TestTheLeaderHangs(t *testing.T) {
-	t.Parallel() // most of it is waiting
+	t.Parallel() // mostly idle
 	w := start(t, cluster.Config{Managers: 3, Workers: 2})
 	for round, patience := range []time.Duration{10 * time.Second, 500 * time.Millisecond} {
-		for _, h := range w.Hosts() { // each has asked managers before
+		for _, h := range w.Hosts() { // give every node a connection to the managers
 			w.ok(h, "network", "create", fmt.Sprintf("before-%d-%s", round, h.Name()))
 		}
 		leader, err := w.Leader(t.Context(), w.Host(4))
@@ -40,7 +40,7 @@ func TestTheLeaderHangs(t *testing.T) {
 			all.Go(func() {
 				tries, err := w.tryWithin(patience, h, "network", "create", fmt.Sprintf("after-%d-%s", round, h.Name()))
 				took := time.Since(hung)
-				t.Logf("%s, for whom callers wait %v: written %v after the leader hung, at try %d", h.Name(), patience, took.Round(time.Millisecond), tries)
+				t.Logf("%s, client timeout %v: write succeeded %v after the leader hung, on attempt %d", h.Name(), patience, took.Round(time.Millisecond), tries)
 				if err != nil {
 					t.Errorf("%s: the first write failed: %v", h.Name(), err)
 				}
@@ -50,21 +50,22 @@ func TestTheLeaderHangs(t *testing.T) {
 		if err := leader.ContinueDaemon(); err != nil {
 			t.Fatal(err)
 		}
-		w.soon(testenv.Timeout, "the old leader follows", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the old leader catches up", func(ctx context.Context) error {
 			_, err := w.Do(ctx, leader, "network", "inspect", fmt.Sprintf("after-%d-%s", round, w.Host(5).Name()))
 			return err
 		})
 	}
 }
 
-// tryWithin runs a command until it succeeds, for 10 s, and gives each try so much time.
+// tryWithin retries a command for up to 10 s until it succeeds. Each attempt times out after
+// patience.
 func (w world) tryWithin(patience time.Duration, h *lab.Host, args ...string) (tries int, err error) {
 	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); {
 		tries++
 		ctx, cancel := context.WithTimeout(w.t.Context(), patience)
 		_, err = w.Do(ctx, h, args...)
 		cancel()
-		if tries > 1 && err != nil && strings.Contains(err.Error(), "exists already") { // by one whom nobody waited for
+		if tries > 1 && err != nil && strings.Contains(err.Error(), "exists already") { // an attempt that timed out has succeeded
 			err = nil
 		}
 		if err == nil || w.t.Context().Err() != nil {

@@ -239,7 +239,7 @@ func TestVPNPolicyRouting(t *testing.T) {
 		d := w.examine(h)
 		w.among(d, "firewall", "ok", "")
 		if len(d.Drift) > 0 {
-			t.Errorf("the kernel differs from the plan: %v", d.Drift)
+			t.Errorf("kernel state differs from the desired state: %v", d.Drift)
 		}
 		w.sh(h, "nft delete table inet vpn")
 		rules("del")

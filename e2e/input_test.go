@@ -13,7 +13,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// Each bad request is refused with one line that says what and what to do, and makes nothing.
+// Each invalid request fails with a one-line error that names the problem and the remedy, and
+// creates nothing.
 func TestBadInput(t *testing.T) {
 	t.Parallel()
 	w := common(t)
@@ -29,7 +30,7 @@ func TestBadInput(t *testing.T) {
 		t.Fatal(err)
 	}
 	long := strings.Repeat("n", 64)
-	before := w.everything(h)
+	before := w.describeHost(h)
 	for _, c := range []struct {
 		name string
 		code int
@@ -37,56 +38,56 @@ func TestBadInput(t *testing.T) {
 		says []string
 	}{
 		{"attach to an unknown network", 1, "attach a --network nowhere", []string{"nowhere", "network (ls|create)"}},
-		{"attach to no network", 2, "attach a", []string{"--network"}},
+		{"attach without a network", 2, "attach a", []string{"--network"}},
 		{"inspect an unknown network", 1, "network inspect nowhere", []string{"nowhere"}},
 		{"remove an unknown network", 1, "network rm nowhere", []string{"nowhere"}},
 		{"detach an unknown workload", 1, "detach nobody", []string{"nobody"}},
-		{"a network name that is taken", 1, "network create " + net, []string{net, "another name|taken|exists"}},
-		{"a malformed CIDR", 2, "network create n --subnet 10.1.0.0/33", []string{"10.1.0.0/33"}},
-		{"a subnet with host bits", 2, "network create n --subnet 10.1.0.1/24", []string{"10.1.0.0/24"}},
-		{"subnets that overlap", 2, "network create n --subnet 10.1.0.0/16 --subnet 10.1.2.0/24", []string{"overlap"}},
-		{"an unknown driver", 1, "network create n -d swarm", []string{"swarm", "overlay"}},
-		{"an unknown option", 2, "network create n -o speed=9", []string{"speed"}},
-		{"an MTU that is none", 2, "network create n -o mtu=big", []string{"mtu"}},
-		{"no family at all", 2, "network create n --ipv4=false", []string{"--ipv6"}},
-		{"a network name of 64 characters", 2, "network create " + long, []string{"63"}},
-		{"a network name with a slash", 2, "network create a/b", []string{"a/b"}},
-		{"a workload name of 64 characters", 2, "attach " + long + " --network " + net, []string{"63"}},
-		{"a workload name with a space", 2, "attach a!b --network " + net, []string{"a!b"}},
-		{"an address outside the subnet", 1, "attach a --network " + net + " --ip 203.0.113.9", []string{"203.0.113.9"}},
-		{"an address in another node's lease", 1, "attach a --network " + net + " --ip " + far.IPv4.Addr().String(), []string{far.IPv4.Addr().String(), "n5"}},
-		{"an address that is none", 2, "attach a --network " + net + " --ip 10.1", []string{"10.1"}},
-		{"an IPv6 address in an IPv4 network", 1, "attach a --network " + net + " --ip6 fd00::7", []string{"fd00::7|IPv6"}},
-		{"a group MAC", 2, "attach a --network " + net + " --mac 01:00:5e:00:00:01", []string{"01:00:5e:00:00:01"}},
-		{"the gateway's MAC", 1, "attach a --network " + net + " --mac 02:68:65:64:00:01", []string{"gateway"}},
-		{"a namespace that does not exist", 1, "attach a --network " + net + " --netns /run/netns/none", []string{"/run/netns/none"}},
-		{"a file that is no namespace", 1, "attach a --network " + net + " --netns /etc/hostname", []string{"/etc/hostname"}},
-		{"a process that does not exist", 1, "attach a --network " + net + " --pid 999999", []string{"999999"}},
-		{"a process of the host's own", 1, "attach a --network " + net + " --pid 1", []string{"--host"}},
-		{"a foreign link with our name", 1, "attach a --network " + net + " --netns /run/netns/occupied --ifname eth0", []string{"eth0"}},
+		{"duplicate network name", 1, "network create " + net, []string{net, "another name|taken|exists"}},
+		{"malformed CIDR", 2, "network create n --subnet 10.1.0.0/33", []string{"10.1.0.0/33"}},
+		{"subnet with host bits", 2, "network create n --subnet 10.1.0.1/24", []string{"10.1.0.0/24"}},
+		{"overlapping subnets", 2, "network create n --subnet 10.1.0.0/16 --subnet 10.1.2.0/24", []string{"overlap"}},
+		{"unknown driver", 1, "network create n -d swarm", []string{"swarm", "overlay"}},
+		{"unknown option", 2, "network create n -o speed=9", []string{"speed"}},
+		{"invalid MTU", 2, "network create n -o mtu=big", []string{"mtu"}},
+		{"no address family", 2, "network create n --ipv4=false", []string{"--ipv6"}},
+		{"network name of 64 characters", 2, "network create " + long, []string{"63"}},
+		{"network name with a slash", 2, "network create a/b", []string{"a/b"}},
+		{"workload name of 64 characters", 2, "attach " + long + " --network " + net, []string{"63"}},
+		{"workload name with an invalid character", 2, "attach a!b --network " + net, []string{"a!b"}},
+		{"address outside the subnet", 1, "attach a --network " + net + " --ip 203.0.113.9", []string{"203.0.113.9"}},
+		{"address in another node's lease", 1, "attach a --network " + net + " --ip " + far.IPv4.Addr().String(), []string{far.IPv4.Addr().String(), "n5"}},
+		{"malformed address", 2, "attach a --network " + net + " --ip 10.1", []string{"10.1"}},
+		{"IPv6 address in an IPv4 network", 1, "attach a --network " + net + " --ip6 fd00::7", []string{"fd00::7|IPv6"}},
+		{"multicast MAC", 2, "attach a --network " + net + " --mac 01:00:5e:00:00:01", []string{"01:00:5e:00:00:01"}},
+		{"gateway's MAC", 1, "attach a --network " + net + " --mac 02:68:65:64:00:01", []string{"gateway"}},
+		{"missing namespace", 1, "attach a --network " + net + " --netns /run/netns/none", []string{"/run/netns/none"}},
+		{"file that is not a namespace", 1, "attach a --network " + net + " --netns /etc/hostname", []string{"/etc/hostname"}},
+		{"missing process", 1, "attach a --network " + net + " --pid 999999", []string{"999999"}},
+		{"process in the host namespace", 1, "attach a --network " + net + " --pid 1", []string{"--host"}},
+		{"interface name in use", 1, "attach a --network " + net + " --netns /run/netns/occupied --ifname eth0", []string{"eth0"}},
 		{"two targets", 2, "attach a --network " + net + " --netns occupied --pid 1", []string{"--netns", "--pid"}},
-		{"a second init", 1, "init", []string{"cluster", "leave"}},
-		{"a second join", 1, "join 192.168.77.1 --token HDL1-x", []string{""}},
-		{"an unknown verb", 2, "netwrok ls", []string{"netwrok"}},
-		{"an unknown flag", 2, "network ls --frmat json", []string{"frmat"}},
-		{"a node that does not exist", 1, "node inspect nobody", []string{"nobody"}},
-		{"a token role that is none", 2, "token create king", []string{"king"}},
+		{"second init", 1, "init", []string{"cluster", "leave"}},
+		{"second join", 1, "join 192.168.77.1 --token HDL1-x", []string{""}},
+		{"unknown command", 2, "netwrok ls", []string{"netwrok"}},
+		{"unknown flag", 2, "network ls --frmat json", []string{"frmat"}},
+		{"unknown node", 1, "node inspect nobody", []string{"nobody"}},
+		{"invalid token role", 2, "token create king", []string{"king"}},
 		{"run without a command", 2, "run --network " + net, []string{"--"}},
-		{"run of a program that does not exist", 127, "run --network " + net + " -- no-such-program", []string{"no-such-program"}},
+		{"run a missing executable", 127, "run --network " + net + " -- no-such-program", []string{"no-such-program"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := w
 			w.t = t
 			w.refused(h, c.code, c.says, strings.Fields(c.args)...)
-			if after := w.everything(h); after != before {
-				t.Errorf("something was made:\nbefore\n%s\nafter\n%s", before, after)
+			if after := w.describeHost(h); after != before {
+				t.Errorf("the failed request changed the host:\nbefore\n%s\nafter\n%s", before, after)
 			}
 		})
 	}
 }
 
-// everything is what a host has and lists, as text.
-func (w world) everything(h *lab.Host) string {
+// describeHost returns a host's networks, endpoints, nodes, namespaces and interfaces as text.
+func (w world) describeHost(h *lab.Host) string {
 	w.t.Helper()
 	var b strings.Builder
 	for _, args := range [][]string{{"network", "ls", "-q"}, {"endpoint", "ls", "-q"}, {"node", "ls", "-q"}} {
@@ -103,7 +104,7 @@ func (w world) everything(h *lab.Host) string {
 	return b.String()
 }
 
-func TestANetworkWithEndpointsIsNotRemoved(t *testing.T) {
+func TestRemoveNetworkInUse(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	net := w.network(w.Host(1))
@@ -112,7 +113,7 @@ func TestANetworkWithEndpointsIsNotRemoved(t *testing.T) {
 	w.refused(w.Host(2), 1, []string{"n4/holder-a", "n5/holder-b"}, "network", "rm", net)
 }
 
-func TestOthersThanRootAreTold(t *testing.T) {
+func TestNonRootErrors(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	h := w.Host(4)
@@ -124,7 +125,7 @@ func TestOthersThanRootAreTold(t *testing.T) {
 	w.isRefusal(err, 1, []string{"root"})
 }
 
-func TestWithoutADaemonTheCommandLineSaysSo(t *testing.T) {
+func TestErrorsWithoutDaemon(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1})
 	h := w.Host(1)

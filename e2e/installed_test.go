@@ -14,8 +14,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// What `make install` calls heddle is the client. It does all that the whole program does.
-func TestTheInstalledClient(t *testing.T) {
+// `make install` installs the lightweight client as "heddle". It supports every command of the full
+// binary.
+func TestInstalledClient(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1})
 	must := func(err error) {
@@ -33,14 +34,14 @@ func TestTheInstalledClient(t *testing.T) {
 	must(err)
 	for _, m := range info.Deps {
 		if regexp.MustCompile(`hashicorp|prometheus|ebpf|nftables|miekg|wireguard`).MatchString(m.Path) {
-			t.Errorf("each command waits for the start of %s, which only the daemon needs", m.Path)
+			t.Errorf("the client links %s, which only the daemon needs and which slows every command", m.Path)
 		}
 	}
 	h.Install(client)
 	defer h.Install("")
 	must(h.StopDaemon())
 	if out, err := h.Output(t.Context(), "heddle", "doctor", "-v"); !strings.Contains(out, "kernel") {
-		t.Errorf("without a daemon, doctor says %q: %v", out, err)
+		t.Errorf("doctor without a daemon printed %q: %v", out, err)
 	}
 	must(h.StartDaemon())
 	w.attach(h, "web", w.network(h))

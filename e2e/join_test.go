@@ -12,26 +12,26 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// founded is a cluster of one manager, and a host that has not joined it.
-func founded(t *testing.T, cfg lab.Config) (w world, m, late *lab.Host, token string) {
+// startWithSpare starts a single-manager cluster and a host that has not joined it.
+func startWithSpare(t *testing.T, cfg lab.Config) (w world, m, late *lab.Host, token string) {
 	t.Helper()
 	w = start(t, cluster.Config{Managers: 1, Spare: 1, Lab: cfg})
 	m, late = w.Host(1), w.Host(2)
 	return w, m, late, w.ok(m, "token", "create", "worker", "-q")
 }
 
-// A node that the others could not reach is not taken in: each port is named, with the direction
-// and what to type; typed, the same join works.
-func TestJoinDialsBack(t *testing.T) {
-	t.Parallel() // most of it is waiting
-	w, m, late, _ := founded(t, lab.Config{})
-	join := []string{"join", m.Addr().String(), "--token", w.ok(m, "token", "create", "manager", "-q")} // good for one use
+// A node that the others cannot reach is not admitted. The error lists each blocked port with its
+// direction and the command that opens it. Once the ports are open, the same join succeeds.
+func TestJoinReportsBlockedPorts(t *testing.T) {
+	t.Parallel() // mostly idle
+	w, m, late, _ := startWithSpare(t, lab.Config{})
+	join := []string{"join", m.Addr().String(), "--token", w.ok(m, "token", "create", "manager", "-q")} // single use
 	for _, tc := range []struct {
 		name, rule string
 		ports      []string
 	}{
-		{"gossip by TCP", "tcp dport 5378 drop", []string{"5378/tcp"}},
-		{"gossip by UDP", "udp dport 5378 drop", []string{"5378/udp"}},
+		{"gossip over TCP", "tcp dport 5378 drop", []string{"5378/tcp"}},
+		{"gossip over UDP", "udp dport 5378 drop", []string{"5378/udp"}},
 		{"data path", "udp dport 4789 reject", []string{"4789/udp"}},
 		{"all", "ip daddr " + late.Addr().String() + " ct state new drop", []string{"5378/tcp", "5378/udp", "4789/udp"}},
 	} {
@@ -40,38 +40,38 @@ func TestJoinDialsBack(t *testing.T) {
 			w.t = t
 			w.sh(late, "nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }; add rule inet wall in "+tc.rule+"'")
 			defer w.sh(late, "nft delete table inet wall")
-			said, err := late.Output(t.Context(), "sh", "-c", "heddle "+strings.Join(join, " ")+" 2>&1; true")
-			if err != nil || !strings.Contains(said, "not joined") {
-				t.Fatalf("got %q, %v", said, err)
+			output, err := late.Output(t.Context(), "sh", "-c", "heddle "+strings.Join(join, " ")+" 2>&1; true")
+			if err != nil || !strings.Contains(output, "not joined") {
+				t.Fatalf("got %q, %v", output, err)
 			}
 			for _, p := range []string{"5378/tcp", "5378/udp", "4789/udp"} {
 				port := strings.Split(p, "/")
 				line := "n1 → this node, " + late.Addr().String() + " " + p
-				if got := strings.Contains(said, line); got != strings.Contains(strings.Join(tc.ports, " "), p) {
-					t.Errorf("%s is named: %v, in %q", p, got, said)
-				} else if mend := "nft delete rule inet wall in handle "; got && !strings.Contains(said, mend) && !strings.Contains(said, port[1]+" dport "+port[0]+" accept") {
-					t.Errorf("nobody says how to open %s: %q", p, said)
+				if got := strings.Contains(output, line); got != strings.Contains(strings.Join(tc.ports, " "), p) {
+					t.Errorf("port %s reported as blocked = %v in %q", p, got, output)
+				} else if fix := "nft delete rule inet wall in handle "; got && !strings.Contains(output, fix) && !strings.Contains(output, port[1]+" dport "+port[0]+" accept") {
+					t.Errorf("no command to open %s in %q", p, output)
 				}
 			}
-			if named := strings.Contains(said, "a rule in the chain `inet wall in` drops"); named == (tc.name == "all") {
-				t.Errorf("the rule is named: %v, in %q", named, said)
+			if named := strings.Contains(output, "a rule in the chain `inet wall in` drops"); named == (tc.name == "all") {
+				t.Errorf("firewall rule identified = %v in %q", named, output)
 			}
 			if out := w.ok(m, "node", "ls", "-q"); strings.Contains(out, "\n") {
-				t.Errorf("it left a row: %q", out)
+				t.Errorf("the failed join left a node behind: %q", out)
 			}
 			if out := w.ok(late, "status"); !strings.Contains(out, "in no cluster") {
-				t.Errorf("it is half a member: %s", out)
+				t.Errorf("the host is partly joined: %s", out)
 			}
 		})
 	}
 	begin := time.Now()
-	w.ok(late, join...) // the token has its use yet
+	w.ok(late, join...) // the failed joins did not use up the token
 	t.Logf("joined in %s", time.Since(begin).Round(time.Millisecond))
 }
 
-// Of nodes that join at the same time each is in contact with a manager when its join returns, and not
-// only with others that know as little.
-func TestJoinTogether(t *testing.T) {
+// When several nodes join concurrently, each is in gossip contact with a manager by the time its
+// join returns, and not only with the other new nodes.
+func TestConcurrentJoins(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Spare: 6})
 	token := w.ok(w.Host(1), "token", "create", "worker", "-q")
@@ -84,19 +84,18 @@ func TestJoinTogether(t *testing.T) {
 			}
 			out, err := w.Do(t.Context(), h, "status", "--format", "{{range .Peers}}{{.Name}} {{.State}},{{end}}")
 			if err != nil || !strings.Contains(out, "n1 alive") {
-				t.Errorf("%s has joined and knows %q, %v", h.Name(), out, err)
+				t.Errorf("%s has joined, but its peers are %q, %v", h.Name(), out, err)
 			}
 		})
 	}
 	all.Wait()
 }
 
-// A chain with a policy is named together with the rule that opens it.
-// A manager dials back by the data path's port also where its own programs are kept from forging
-// what comes by it. Of what is sent half would look like a frame of ours.
-func TestJoinAtAManagerWithWorkloads(t *testing.T) {
+// A manager can probe a joining node's data-path port even while its host processes are blocked
+// from spoofing VXLAN traffic. Half of the probes would look like heddle's own VXLAN frames.
+func TestJoinManagerWithWorkloads(t *testing.T) {
 	t.Parallel()
-	w, m, late, token := founded(t, lab.Config{})
+	w, m, late, token := startWithSpare(t, lab.Config{})
 	w.attach(m, "web", w.network(m))
 	for range 4 {
 		w.ok(late, "join", m.Addr().String(), "--token", token)
@@ -104,33 +103,34 @@ func TestJoinAtAManagerWithWorkloads(t *testing.T) {
 	}
 }
 
-func TestJoinNamesTheChain(t *testing.T) {
+// If a chain's policy blocks a port, the error names the chain and the rule that opens the port.
+func TestJoinReportsFirewallChain(t *testing.T) {
 	t.Parallel()
-	w, m, late, token := founded(t, lab.Config{})
+	w, m, late, token := startWithSpare(t, lab.Config{})
 	w.sh(late, "iptables-nft -P INPUT DROP; iptables-nft -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT; iptables-nft -A INPUT -i lo -j ACCEPT")
 	line := "heddle join " + m.Addr().String() + " --token " + token + " 2>&1; true"
-	said, err := late.Output(t.Context(), "sh", "-c", line)
+	output, err := late.Output(t.Context(), "sh", "-c", line)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, command := range []string{"iptables -I INPUT -p tcp --dport 5378 -j ACCEPT", "iptables -I INPUT -p udp --dport 5378 -j ACCEPT", "iptables -I INPUT -p udp --dport 4789 -j ACCEPT"} {
-		if !strings.Contains(said, "`ip filter INPUT`") || !strings.Contains(said, command) {
-			t.Errorf("it does not say %q: %q", command, said)
+		if !strings.Contains(output, "`ip filter INPUT`") || !strings.Contains(output, command) {
+			t.Errorf("the output lacks the chain or the command %q: %q", command, output)
 		}
 		w.sh(late, strings.ReplaceAll(command, "iptables ", "iptables-nft "))
 	}
-	if said, err := late.Output(t.Context(), "sh", "-c", line); err != nil || !strings.Contains(said, "is a worker") {
-		t.Errorf("%q, %v", said, err)
+	if output, err := late.Output(t.Context(), "sh", "-c", line); err != nil || !strings.Contains(output, "is a worker") {
+		t.Errorf("%q, %v", output, err)
 	}
 }
 
-// Behind NAT a node is refused with a sentence that says so; with 1:1 NAT and the address that
-// the others reach, it works, data path included.
+// A node behind NAT is rejected with an error that says so. With 1:1 NAT and its external address
+// advertised, the join and the data path work.
 func TestJoinThroughNAT(t *testing.T) {
 	t.Parallel()
-	w, m, late, token := founded(t, lab.Config{})
+	w, m, late, token := startWithSpare(t, lab.Config{})
 	const outside = "192.168.77.200"
-	w.sh(late, "ip addr flush dev eth0 scope global; ip addr add 10.5.5.2/24 dev eth0; ip route add 192.168.77.0/24 dev eth0 src 10.5.5.2; ip addr add "+outside+"/32 dev lo; "+ // answers for the translator, which is this host's own kernel
+	w.sh(late, "ip addr flush dev eth0 scope global; ip addr add 10.5.5.2/24 dev eth0; ip route add 192.168.77.0/24 dev eth0 src 10.5.5.2; ip addr add "+outside+"/32 dev lo; "+ // answer ARP for the NAT address, since this host's kernel does the translation
 		"nft 'add table ip nat; add chain ip nat out { type nat hook postrouting priority 100; }; add rule ip nat out oifname eth0 ip saddr 10.5.5.2 snat to "+outside+"'")
 	join := []string{"join", m.Addr().String(), "--token", token}
 	w.refused(late, 1, []string{"10.5.5.2", outside, "does not traverse NAT", "--advertise-addr"}, join...)

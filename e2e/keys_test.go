@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// key is one of the cluster's, as a manager or a node's status tells it.
+// key describes a cluster key, as reported by a manager or by a node's status.
 type key struct {
 	Key       string
 	Made      time.Time
@@ -24,9 +24,10 @@ type key struct {
 	Waits     []string
 }
 
-// All keys are replaced: the CA, the signing key, the gossip key and a node's own. Workloads talk
-// meanwhile, others are attached, and a worker asks the managers. One node hangs, then is off until it
-// is over, and the leader is killed half-way. Nothing is refused, and all are there in the end.
+// The CA, the signing key, the gossip key and the node keys are rotated while workloads send
+// traffic, new ones attach, and a worker polls the managers. One node hangs and then stays down
+// until the end, and the leader is killed halfway. No request fails, and every node ends up with
+// the new keys.
 func TestAllKeysAreReplaced(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 3, Workers: 3})
@@ -35,7 +36,7 @@ func TestAllKeysAreReplaced(t *testing.T) {
 	w.attach(a, "a", "net")
 	e, old := w.attach(b, "b", "net"), w.attach(off, "old", "net")
 	done := w.stream(a, "a", e.IPv4.Addr(), old.IPv4.Addr())
-	stop := w.polls(a)
+	stop := w.pollManagers(a)
 	leader, err := w.Leader(t.Context(), a)
 	if err != nil {
 		t.Fatal(err)
@@ -53,13 +54,13 @@ func TestAllKeysAreReplaced(t *testing.T) {
 		_, err := w.Do(t.Context(), others[0], "ca", "rotate")
 		rotated <- err
 	}()
-	w.soon(testenv.Timeout, "the new CA waits for "+off.Name(), func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the CA rotation waits for "+off.Name(), func(ctx context.Context) error {
 		var keys []key
 		err := cluster.Daemon(others[1]).Get(ctx, "/v1/cluster/keys", &keys)
 		if err == nil && !slices.ContainsFunc(keys, func(k key) bool {
 			return k.Replacing && slices.Contains(k.Waits, off.Name())
 		}) {
-			err = fmt.Errorf("there are %+v", keys)
+			err = fmt.Errorf("keys are %+v", keys)
 		}
 		return err
 	})
@@ -76,16 +77,16 @@ func TestAllKeysAreReplaced(t *testing.T) {
 	if _, err := cluster.Daemon(others[0]).Call(t.Context(), "POST", "/v1/cluster/keys", change); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "the signing key and the gossip key are new", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the signing key and the gossip key are rotated", func(ctx context.Context) error {
 		return w.replaced(ctx, others[1])
 	})
-	t.Logf("the other keys are new after %v", time.Since(begun).Round(time.Millisecond))
+	t.Logf("rotating the other keys took %v", time.Since(begun).Round(time.Millisecond))
 
 	later := w.attach(b, "later", "net")
 	if err := errors.Join(b.KillDaemon(), b.StartDaemon(), leader.StartDaemon(), off.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "who was off hears of what came meanwhile", func(context.Context) error {
+	w.soon(testenv.Timeout, "the node that was down learns the new endpoints", func(context.Context) error {
 		return w.ping(off, "old", later.IPv4.Addr())
 	})
 	w.reaches(a, "a", w.attach(off, "back", "net"))
@@ -98,32 +99,33 @@ func TestAllKeysAreReplaced(t *testing.T) {
 			if err == nil && (len(s.Keys) != 3 || slices.ContainsFunc(s.Keys, func(k key) bool {
 				return k.Made.Before(before)
 			})) {
-				err = fmt.Errorf("it has %+v", s.Keys)
+				err = fmt.Errorf("keys are %+v", s.Keys)
 			}
 			return err
 		})
 	}
 }
 
-// replaced is an error while a key is being replaced.
+// replaced returns an error while any key is being rotated.
 func (w world) replaced(ctx context.Context, m *lab.Host) error {
 	var keys []key
 	err := cluster.Daemon(m).Get(ctx, "/v1/cluster/keys", &keys)
 	if err == nil && slices.ContainsFunc(keys, func(k key) bool { return k.Replacing }) {
-		err = fmt.Errorf("there are %+v", keys)
+		err = fmt.Errorf("keys are %+v", keys)
 	}
 	return err
 }
 
-// polls has a worker ask the managers again and again, until stop is called. None may refuse it.
-func (w world) polls(h *lab.Host) (stop func()) {
+// pollManagers sends requests to the managers through a worker until stop is called. Any error
+// fails the test.
+func (w world) pollManagers(h *lab.Host) (stop func()) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var asking sync.WaitGroup
 	asking.Go(func() {
 		for n := 0; ctx.Err() == nil; n++ {
 			var nodes []cluster.Node
 			if err := cluster.Daemon(h).Get(ctx, "/v1/nodes", &nodes); err != nil && ctx.Err() == nil {
-				w.t.Errorf("request %d is refused: %v", n, err)
+				w.t.Errorf("request %d failed: %v", n, err)
 			}
 			time.Sleep(20 * time.Millisecond)
 		}

@@ -15,8 +15,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// A /29 has five addresses for endpoints. They go to who needs them, whoever holds them.
-func TestTheLastAddressOfASmallSubnet(t *testing.T) {
+// A /29 has five addresses for endpoints. A free one moves to the node that needs it, whichever
+// node has leased it.
+func TestSmallSubnetExhaustion(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 3})
 	m, a, b, c := w.Host(1), w.Host(2), w.Host(3), w.Host(4)
@@ -28,7 +29,7 @@ func TestTheLastAddressOfASmallSubnet(t *testing.T) {
 		}
 	}
 	attach := func(h *lab.Host, name string) { t.Helper(); ok(h, "attach", name, "--network", "small") }
-	attach(a, "a1") // each may take a reserve
+	attach(a, "a1") // each node may lease spare addresses
 	attach(b, "b1")
 	attach(c, "c1")
 	attach(a, "a2")
@@ -38,7 +39,7 @@ func TestTheLastAddressOfASmallSubnet(t *testing.T) {
 	_, err = w.Do(t.Context(), m, "attach", "m1", "--network", "small", "--ip", w.endpoint(a, "a1").IPv4.Addr().String())
 	w.isRefusal(err, 1, []string{"in use by a1 on node n2"})
 
-	ok(a, "detach", "a2") // idles with a
+	ok(a, "detach", "a2") // the address stays in a's lease, unused
 	attach(c, "c2")
 	freed := w.endpoint(b, "b2").IPv4.Addr().String()
 	ok(b, "detach", "b2")
@@ -58,19 +59,19 @@ func TestTheLastAddressOfASmallSubnet(t *testing.T) {
 	attach(a, "a3")
 	w.reaches(c, "c1", w.endpoint(a, "a3"))
 	if out := w.ok(m, "network", "ls", "--format", "{{range .IPAM.Config}}{{.InUse}} {{.Leased}} {{.Addresses}}{{end}}"); out != "5 5 5" {
-		t.Errorf("in use, leased and usable are %q", out)
+		t.Errorf("in use, leased and usable addresses = %q, want 5 of each", out)
 	}
 }
 
-// An address moves to another workload on another node at once, while a peer that knows the
-// old one sends to it.
-func TestAnAddressIsReusedAtOnce(t *testing.T) {
+// An address is reused immediately by a workload on another node, while a peer that knew the old
+// workload keeps sending to it.
+func TestImmediateAddressReuse(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	net := w.network(w.Host(1), "--ipv6")
 	p, a, b := w.Host(3), w.Host(4), w.Host(5)
 	w.attach(p, "peer", net)
-	near := w.attach(p, "near", net) // a neighbour on the peer's own node
+	near := w.attach(p, "near", net) // on the same node as the peer
 	far := w.attach(a, "far", net)
 	far2 := far
 	far2.Name = "far2"
@@ -85,13 +86,13 @@ func TestAnAddressIsReusedAtOnce(t *testing.T) {
 		e := w.attach(move.to, move.name, net, "--ip", move.old.IPv4.Addr().String(), "--ip6", move.old.IPv6.Addr().String())
 		w.reaches(p, "peer", e)
 		for _, gap := range []time.Duration{gap4(), gap6()} {
-			t.Logf("%s after %s: no answers for %s", e.Name, move.old.Name, gap)
+			t.Logf("%s replaced %s: no replies for %s", e.Name, move.old.Name, gap)
 			if gap > time.Second {
-				t.Errorf("no answers for %s", gap)
+				t.Errorf("no replies for %s", gap)
 			}
 		}
 	}
-	// A daemon that starts in between does not know what its workloads remember.
+	// A restarted daemon does not know what is in its workloads' neighbour caches.
 	w.ok(a, "detach", "near2")
 	if err := errors.Join(p.KillDaemon(), p.StartDaemon()); err != nil {
 		t.Fatal(err)
@@ -99,27 +100,27 @@ func TestAnAddressIsReusedAtOnce(t *testing.T) {
 	w.reaches(p, "peer", w.attach(b, "near3", net, "--ip", near.IPv4.Addr().String(), "--ip6", near.IPv6.Addr().String()))
 }
 
-// gap sends 100 probes a second to an address until the function that it returns is called,
-// which tells the longest time without an answer.
+// gap pings an address 100 times a second. The returned function stops it and returns the longest
+// interval without a reply.
 func (w world) gap(h *lab.Host, workload string, to netip.Addr) func() time.Duration {
 	w.t.Helper()
-	said, err := os.CreateTemp(w.t.TempDir(), "ping")
+	output, err := os.CreateTemp(w.t.TempDir(), "ping")
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	p, err := h.Start(lab.Command{Args: in(workload, probe.Args("ping", "-c", "0", "-i", "10ms", "-w", "50ms", to.String())), Stdout: said})
+	p, err := h.Start(lab.Command{Args: in(workload, probe.Args("ping", "-c", "0", "-i", "10ms", "-w", "50ms", to.String())), Stdout: output})
 	if err != nil {
 		w.t.Fatal(err)
 	}
 	return func() time.Duration {
 		_ = p.Signal(2)
-		_ = p.Wait(w.t.Context()) // some had no answer
-		b, _ := os.ReadFile(said.Name())
+		_ = p.Wait(w.t.Context()) // fails because some pings were lost
+		b, _ := os.ReadFile(output.Name())
 		_, text, _ := strings.Cut(string(b), "longest gap ")
 		text, _, _ = strings.Cut(text, "\n")
 		gap, err := time.ParseDuration(text)
 		if err != nil {
-			w.t.Fatalf("the probe said %q", b)
+			w.t.Fatalf("unexpected probe output %q", b)
 		}
 		return gap
 	}

@@ -15,8 +15,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// Where the cluster wants it, a manager's disk is encrypted, and after a restart the manager waits for the
-// key. Its workloads go on meanwhile, and so does the cluster.
+// With autolock, a manager's state is encrypted at rest, and a restarted manager waits for the
+// unlock key. Its workloads and the rest of the cluster keep running.
 func TestManagersAreLocked(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 3})
@@ -37,7 +37,7 @@ func TestManagersAreLocked(t *testing.T) {
 			out, _ := h.Output(ctx, "grep", "-rlaE", "a-network-of-secret-name|caKey", stateDir+"/raft", stateDir+"/identity.json")
 			identity, err := os.ReadFile(h.Path(stateDir + "/identity.json"))
 			if err == nil && (out != "" || !strings.Contains(string(identity), "sealed")) {
-				err = fmt.Errorf("it can be read: %s %.300s", out, identity)
+				err = fmt.Errorf("plaintext found: %s %.300s", out, identity)
 			}
 			return err
 		})
@@ -46,7 +46,7 @@ func TestManagersAreLocked(t *testing.T) {
 		t.Fatal(err)
 	}
 	if out := w.ok(b, "status"); !strings.Contains(out, "heddle unlock") {
-		t.Errorf("the status of a locked manager is %s", out)
+		t.Errorf("the status of a locked manager does not suggest unlocking it: %s", out)
 	}
 	w.refused(b, 1, []string{"locked", "heddle unlock"}, "attach", "c", "--network", "a-network-of-secret-name")
 	w.refused(b, 1, []string{"locked", "heddle unlock"}, "leave")
@@ -59,7 +59,7 @@ func TestManagersAreLocked(t *testing.T) {
 	if err := unlock(b, key); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "it is a manager again", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the unlocked manager catches up", func(ctx context.Context) error {
 		out, err := w.Do(ctx, b, "network", "ls", "--format", "{{.Name}}")
 		if err == nil && !strings.Contains(out, "meanwhile") {
 			err = errors.New(out)
@@ -70,13 +70,13 @@ func TestManagersAreLocked(t *testing.T) {
 	done()
 
 	if next := unlockKey(w.ok(a, "unlock-key", "--rotate")); next == key || w.ok(b, "unlock-key", "-q") != next {
-		t.Errorf("the new key is %s", next)
+		t.Errorf("the unlock key is unchanged or differs between managers: %s", next)
 	}
 	w.ok(a, "update", "--autolock=false")
-	w.soon(testenv.Timeout, "a disk that is open again", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the state is decrypted", func(ctx context.Context) error {
 		identity, err := os.ReadFile(b.Path(stateDir + "/identity.json"))
 		if err == nil && strings.Contains(string(identity), "sealed") {
-			err = errors.New("it is locked")
+			err = errors.New("still encrypted")
 		}
 		return err
 	})
@@ -86,7 +86,7 @@ func TestManagersAreLocked(t *testing.T) {
 	w.ok(b, "network", "ls")
 }
 
-// unlockKey is the key that a command has printed.
+// unlockKey extracts the unlock key from a command's output.
 func unlockKey(out string) string {
 	for _, word := range strings.Fields(out) {
 		if strings.HasPrefix(word, "HDLKEY-1-") {

@@ -19,8 +19,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// logged waits until a host's daemon has said what it must since a place in its log. It may say some
-// other things, each of all once, and nothing else.
+// logged waits until the daemon's log, from offset since, has exactly one line for each pattern in
+// must, at most one for each pattern in may, and no other lines.
 func logged(ctx context.Context, h *lab.Host, since int, must, may []string) error {
 	return cluster.Eventually(ctx, testenv.Timeout, func(context.Context) error {
 		rest := h.DaemonLog()[since:]
@@ -28,20 +28,20 @@ func logged(ctx context.Context, h *lab.Host, since int, must, may []string) err
 		for i, p := range slices.Concat(must, may) {
 			line := regexp.MustCompile("(?m)^.*" + p + ".*\n")
 			if n := len(line.FindAllString(rest, -1)); n > 1 || n < 1 && i < len(must) {
-				bad = append(bad, fmt.Errorf("%d lines say %q", n, p))
+				bad = append(bad, fmt.Errorf("%d lines match %q", n, p))
 			}
 			rest = line.ReplaceAllString(rest, "")
 		}
 		if rest != "" {
-			bad = append(bad, fmt.Errorf("there is also:\n%s", rest))
+			bad = append(bad, fmt.Errorf("unexpected lines:\n%s", rest))
 		}
 		return errors.Join(bad...)
 	})
 }
 
-// An operator who reads the log alone knows that there is no quorum any more, and what to do: each
-// thing is one line, and there are no others.
-func TestTheLogSaysWhatHappened(t *testing.T) {
+// The log is enough to tell an operator that quorum is lost and what to do. Each event is one line,
+// and nothing else is logged.
+func TestQuorumLossIsLogged(t *testing.T) {
 	w := common(t)
 	leader, err := w.Leader(t.Context(), w.Host(1))
 	if err != nil {
@@ -56,11 +56,11 @@ func TestTheLogSaysWhatHappened(t *testing.T) {
 				"node "+h.Name()+" answers again")
 		}
 	}
-	told, since := []*lab.Host{leader, w.Workers()[0]}, map[*lab.Host]int{}
-	for _, h := range told {
-		w.soon(testenv.Timeout, "the log of "+h.Name()+" says who leads", func(context.Context) error {
+	observers, since := []*lab.Host{leader, w.Workers()[0]}, map[*lab.Host]int{}
+	for _, h := range observers {
+		w.soon(testenv.Timeout, "the log of "+h.Name()+" names the leader", func(context.Context) error {
 			if !strings.Contains(h.DaemonLog(), "leads the managers") {
-				return errors.New("it does not")
+				return errors.New("not logged yet")
 			}
 			return nil
 		})
@@ -72,14 +72,14 @@ func TestTheLogSaysWhatHappened(t *testing.T) {
 		}
 	}
 	lost := []string{"the managers have no quorum: of 3, these do not answer: .*heddle recover"}
-	for _, h := range told {
+	for _, h := range observers {
 		if err := logged(t.Context(), h, since[h], lost, silent); err != nil {
 			t.Errorf("%s: %v", h.Name(), err)
 		}
 	}
-	out := w.ok(told[1], "events", "--since", "1m", "--until", "0s", "--filter", "kind=quorum")
+	out := w.ok(observers[1], "events", "--since", "1m", "--until", "0s", "--filter", "kind=quorum")
 	if !strings.Contains(out, "quorum lost") {
-		t.Errorf("without a quorum a worker's events are %q", out)
+		t.Errorf("a worker's events do not report the quorum loss: %q", out)
 	}
 	for _, h := range gone {
 		if err := h.StartDaemon(); err != nil {
@@ -87,62 +87,62 @@ func TestTheLogSaysWhatHappened(t *testing.T) {
 		}
 	}
 	back := append(lost, "the managers have a quorum again", "leads the managers")
-	for _, h := range told {
+	for _, h := range observers {
 		if err := logged(t.Context(), h, since[h], back, silent); err != nil {
 			t.Errorf("%s: %v", h.Name(), err)
 		}
 	}
 	for _, h := range w.Hosts() {
 		if noise := regexp.MustCompile("(?m)^.*(raft|memberlist): .*$").FindString(h.DaemonLog()); noise != "" {
-			t.Errorf("%s: a library speaks: %s", h.Name(), noise)
+			t.Errorf("%s: a library's log line was not filtered: %s", h.Name(), noise)
 		}
 	}
 	if out = w.ok(leader, "events", "--since", "1m", "--until", "0s", "--filter", "kind=quorum"); strings.Count(out, "\n") != 1 {
-		t.Errorf("the events of the quorum are\n%s", out)
+		t.Errorf("want two quorum events, got\n%s", out)
 	}
 }
 
-// What happens on any node is told on every other as it happens, and also while one hangs.
+// Events from any node are streamed live on every other node, and can be listed while a node hangs.
 func TestEventsOfAllNodes(t *testing.T) {
 	w := common(t)
 	a, b := w.Workers()[0], w.Workers()[1]
-	heard, err := os.Create(filepath.Join(t.TempDir(), "events"))
+	stream, err := os.Create(filepath.Join(t.TempDir(), "events"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer heard.Close()
+	defer stream.Close()
 	name := w.network(a)
 	follower, err := b.Start(lab.Command{
 		Args:   []string{"heddle", "events", "--since", "10s", "--filter", "network=" + name, "--format", "{{.Node}} {{.Kind}} {{.Action}} {{.Name}}"},
-		Stdout: heard, Stderr: heard,
+		Stdout: stream, Stderr: stream,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
 	var want []string
-	hears := func(news ...string) {
+	expect := func(events ...string) {
 		t.Helper()
-		want = append(want, news...)
+		want = append(want, events...)
 		w.soon(testenv.Timeout, "the events of another node", func(context.Context) error {
-			text, err := os.ReadFile(heard.Name())
+			text, err := os.ReadFile(stream.Name())
 			lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 			if err == nil && (len(lines) != len(want) || !slices.EqualFunc(lines, want, strings.HasSuffix)) {
-				err = fmt.Errorf("told is\n%s\nwant %q", text, want)
+				err = fmt.Errorf("got events\n%s\nwant %q", text, want)
 			}
 			return err
 		})
 	}
 	w.ok(a, "service", "create", "shop", "--network", name)
-	hears("network created "+name, "service created shop")
+	expect("network created "+name, "service created shop")
 	w.ok(a, "attach", "web", "--network", name, "--service", "shop")
-	hears(a.Name()+" endpoint attached web", "backend in web")
+	expect(a.Name()+" endpoint attached web", "backend in web")
 	if err := a.Run(t.Context(), "sh", "-c", "for ns in $(ip netns | grep -o '^heddle-[^ ]*'); do ip netns exec $ns nft flush ruleset; done"); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "who changed the kernel's rules", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "an event names the process that changed the rules", func(ctx context.Context) error {
 		out, err := w.Do(ctx, w.Host(1), "events", "--since", "10s", "--until", "0s", "--filter", "kind=repaired", "--filter", "node="+a.Name())
 		if err == nil && !strings.Contains(out, "by=nft") {
-			err = fmt.Errorf("told is %q", out)
+			err = fmt.Errorf("got events %q", out)
 		}
 		return err
 	})
@@ -152,7 +152,7 @@ func TestEventsOfAllNodes(t *testing.T) {
 		t.Error(err)
 	}
 	if err := follower.Wait(t.Context()); err != nil {
-		t.Errorf("interrupted events end with: %v", err)
+		t.Errorf("heddle events failed after SIGINT: %v", err)
 	}
 
 	if err := a.PauseDaemon(); err != nil {

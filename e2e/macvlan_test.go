@@ -14,15 +14,16 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// alone is a host whose own networks go with the test, and which is in a cluster then: one that was in none
-// has a file that only leaving takes away.
+// alone returns host i for a test of node-local networks. At the end of the test it removes the
+// networks and puts the host in a cluster, because a standalone host has a state file that only
+// `heddle leave` removes.
 func (w world) alone(i int) *lab.Host {
 	h := w.Host(i)
 	w.t.Cleanup(func() {
 		ctx := context.Background()
 		all, err := w.Do(ctx, h, "network", "ls", "-q")
 		if err != nil {
-			return // it never had any
+			return // the host never had a network
 		}
 		if ids := strings.Fields(all); len(ids) > 0 {
 			_, err = w.Do(ctx, h, append([]string{"network", "rm"}, ids...)...)
@@ -37,7 +38,7 @@ func (w world) alone(i int) *lab.Host {
 	return h
 }
 
-// lan makes a macvlan network on the underlay, which stands for the site's own segment.
+// lan creates a macvlan network on the underlay, which acts as the site's LAN.
 func (w world) lan(h *lab.Host, name string, flags ...string) {
 	w.t.Helper()
 	w.ok(h, append([]string{
@@ -46,9 +47,9 @@ func (w world) lan(h *lab.Host, name string, flags ...string) {
 	}, flags...)...)
 }
 
-// Workloads of a macvlan network are machines on the host's segment: whoever is there reaches them, but for
-// the host itself, which a child of its own brings in.
-func TestWorkloadsAreOnTheHostsSegment(t *testing.T) {
+// Workloads on a macvlan network are reachable from the host's segment. The host itself reaches
+// them only after it attaches its own macvlan interface.
+func TestMacvlanConnectivity(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
 	h, outside := w.alone(1), w.Host(2)
@@ -65,15 +66,15 @@ func TestWorkloadsAreOnTheHostsSegment(t *testing.T) {
 		w.reaches(h, "web", db)
 		w.reaches(h, "db", web)
 		w.names(h, "db", "web", web)
-		if said, err := w.fetches(h, "web", outside.Addr().String()); err != nil {
-			t.Errorf("%s: web does not reach its neighbour: %q, %v", when, said, err)
+		if output, err := w.fetches(h, "web", outside.Addr().String()); err != nil {
+			t.Errorf("%s: web cannot reach a host on its segment: %q, %v", when, output, err)
 		}
 		w.answered(outside, "", web.IPv4.Addr().String()+":80", "web", outside.Addr().String())
 		w.answered(outside, "", "["+web.IPv6.Addr().String()+"]:80", "web", outside.Addr6().String())
 	}
-	works("at first")
-	if said, err := w.get(h, "", web.IPv4.Addr().String()+":80"); err == nil {
-		t.Errorf("the host reaches its own child without a place in the network: %q", said)
+	works("after attaching")
+	if output, err := w.get(h, "", web.IPv4.Addr().String()+":80"); err == nil {
+		t.Errorf("the host reaches a macvlan workload without being attached: %q", output)
 	}
 	w.attach(h, "me", "lan", "--host")
 	w.answered(h, "", web.IPv4.Addr().String()+":80", "web", "")
@@ -87,21 +88,21 @@ func TestWorkloadsAreOnTheHostsSegment(t *testing.T) {
 	if err := h.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "the endpoints are as before", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the endpoints are unchanged", func(ctx context.Context) error {
 		if after, err := w.Do(ctx, h, "endpoint", "ls", "--format", "json"); err != nil || after != before {
-			return fmt.Errorf("they were %s and are %s, %w", before, after, err)
+			return fmt.Errorf("before: %s, after: %s, %w", before, after, err)
 		}
 		return nil
 	})
 	works("after a restart")
-	if said := w.ok(h, "doctor"); strings.Contains(said, "not wanted") || strings.Contains(said, "missing") {
-		t.Errorf("doctor says %s", said)
+	if output := w.ok(h, "doctor"); strings.Contains(output, "not wanted") || strings.Contains(output, "missing") {
+		t.Errorf("doctor reports drift: %s", output)
 	}
 
 	if err := h.Run(t.Context(), in("web", []string{"ip", "link", "del", "eth0"})...); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "an interface that was deleted is back", func(context.Context) error {
+	w.soon(testenv.Timeout, "the deleted interface is recreated", func(context.Context) error {
 		return errors.Join(w.ping(h, "web", addrs(db)...), w.ping(h, "db", addrs(web)...))
 	})
 	works("after a repair")

@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package e2e has the scenarios: heddle on the hosts of a lab, driven through its command
-// line. They need root and the built program (make build).
+// Package e2e contains the end-to-end tests, which run heddle on simulated hosts and drive it
+// through its CLI. They require root and the built binary (make build).
 package e2e
 
 import (
@@ -43,7 +43,7 @@ type world struct {
 	*judges
 }
 
-// start makes a cluster of the test's own.
+// start creates a cluster for this test only.
 func start(t *testing.T, cfg cluster.Config) world {
 	t.Helper()
 	w := startHosts(t, cfg)
@@ -53,7 +53,7 @@ func start(t *testing.T, cfg cluster.Config) world {
 	return w
 }
 
-// startHosts is start without init and joins.
+// startHosts is like start, but does not run init or join.
 func startHosts(t *testing.T, cfg cluster.Config) world {
 	t.Helper()
 	needRoot(t)
@@ -70,7 +70,7 @@ func startHosts(t *testing.T, cfg cluster.Config) world {
 			t.Error(err)
 		}
 	})
-	w.takeStock()
+	w.recordInventory()
 	return w
 }
 
@@ -83,22 +83,23 @@ func needRoot(t *testing.T) {
 	}
 }
 
-// logs prints the end of the daemons' logs when the test has failed.
+// logs prints the end of each daemon's log if the test has failed.
 func (w world) logs() {
 	if !w.t.Failed() {
 		return
 	}
 	for _, h := range w.Hosts() {
 		lines := strings.Split(strings.TrimSpace(h.DaemonLog()), "\n")
-		w.t.Logf("%s: the daemon's log ends:\n%s", h.Name(), strings.Join(lines[max(0, len(lines)-25):], "\n"))
+		w.t.Logf("%s: end of the daemon's log:\n%s", h.Name(), strings.Join(lines[max(0, len(lines)-25):], "\n"))
 	}
 }
 
-// idle is a cluster of three managers and two workers that no test has. One is kept at most, since managers
-// with nothing to do cost time, too.
+// idle holds a shared cluster that no test is using. At most one is kept, because even idle
+// managers use CPU.
 var idle atomic.Pointer[cluster.Cluster]
 
-// common is such a cluster for a test that leaves it as it found it, so that another may have it then.
+// common returns a cluster of three managers and two workers. The test must leave it unchanged, so
+// that another test can reuse it.
 func common(t *testing.T) world {
 	t.Helper()
 	needRoot(t)
@@ -106,7 +107,7 @@ func common(t *testing.T) world {
 	if c == nil {
 		var err error
 		if c, err = cluster.New(context.Background(), "common", cluster.Config{Managers: 3, Workers: 2}); err != nil {
-			t.Fatal("a common cluster:", err)
+			t.Fatal("failed to start the shared cluster:", err)
 		}
 	}
 	w := world{c, t, newJudges()}
@@ -123,7 +124,7 @@ func common(t *testing.T) world {
 	return w
 }
 
-// ok runs heddle on a host, which must succeed, and returns what it printed.
+// ok runs heddle on a host and returns its output. The command must succeed.
 func (w world) ok(h *lab.Host, args ...string) string {
 	w.t.Helper()
 	out, err := w.Do(w.t.Context(), h, args...)
@@ -133,7 +134,7 @@ func (w world) ok(h *lab.Host, args ...string) string {
 	return out
 }
 
-// decode is ok for a command that prints JSON.
+// decode is like ok, but decodes the JSON output into v.
 func (w world) decode(h *lab.Host, v any, args ...string) {
 	w.t.Helper()
 	if err := w.JSON(w.t.Context(), h, v, args...); err != nil {
@@ -141,7 +142,8 @@ func (w world) decode(h *lab.Host, v any, args ...string) {
 	}
 }
 
-// refused runs heddle on a host, which must fail with one line that has all of the words.
+// refused runs heddle on a host and expects it to exit with code and a one-line error. The error
+// must match every regular expression in words, ignoring case.
 func (w world) refused(h *lab.Host, code int, words []string, args ...string) {
 	w.t.Helper()
 	_, err := w.Do(w.t.Context(), h, args...)
@@ -152,25 +154,25 @@ func (w world) isRefusal(err error, code int, words []string) {
 	w.t.Helper()
 	e, ok := errors.AsType[*lab.ExitError](err)
 	if !ok {
-		w.t.Errorf("it was not refused: %v", err)
+		w.t.Errorf("got %v, want a non-zero exit code", err)
 		return
 	}
 	if e.Code != code {
-		w.t.Errorf("%v: the exit code is %d, want %d", e.Args, e.Code, code)
+		w.t.Errorf("%v: exit code = %d, want %d", e.Args, e.Code, code)
 	}
 	lines := strings.Split(strings.TrimSuffix(e.Stderr, "\n"), "\n")
-	lines = slices.DeleteFunc(lines, func(l string) bool { return strings.HasPrefix(l, "waiting for ") }) // by builds that say so without a terminal
+	lines = slices.DeleteFunc(lines, func(l string) bool { return strings.HasPrefix(l, "waiting for ") }) // older versions print progress even without a terminal
 	if len(lines) != 1 {
 		w.t.Errorf("%v: the error has %d lines, want one:\n%s", e.Args, len(lines), e.Stderr)
 	}
 	for _, word := range words {
 		if !regexp.MustCompile("(?i)" + word).MatchString(e.Stderr) {
-			w.t.Errorf("%v: the error does not say %q: %s", e.Args, word, e.Stderr)
+			w.t.Errorf("%v: the error does not match %q: %s", e.Args, word, e.Stderr)
 		}
 	}
 }
 
-// network makes a network that goes away with the test, and returns its name.
+// network creates a network that is removed when the test ends, and returns its name.
 func (w world) network(h *lab.Host, flags ...string) string {
 	w.t.Helper()
 	name := strings.ToLower(regexp.MustCompile("[^a-zA-Z0-9]+").ReplaceAllString(w.t.Name(), "-"))
@@ -190,7 +192,7 @@ func (w world) network(h *lab.Host, flags ...string) string {
 	return name
 }
 
-// attach attaches a workload that goes away with the test.
+// attach attaches a workload that is detached when the test ends.
 func (w world) attach(h *lab.Host, name, network string, flags ...string) cluster.Endpoint {
 	w.t.Helper()
 	w.ok(h, append([]string{"attach", name, "--network", network}, flags...)...)
@@ -200,12 +202,12 @@ func (w world) attach(h *lab.Host, name, network string, flags ...string) cluste
 	})
 	e := w.endpoint(h, name)
 	if e.Name == "" {
-		w.t.Fatalf("%s does not list %s, which it has attached", h.Name(), name)
+		w.t.Fatalf("%s does not list %s after attaching it", h.Name(), name)
 	}
 	return e
 }
 
-// endpoint is a workload of a host as this host knows it, or the zero Endpoint.
+// endpoint returns the endpoint of a workload on h, or the zero Endpoint if there is none.
 func (w world) endpoint(h *lab.Host, name string) cluster.Endpoint {
 	w.t.Helper()
 	var rows []cluster.Endpoint
@@ -220,12 +222,13 @@ func (w world) endpoint(h *lab.Host, name string) cluster.Endpoint {
 	return cluster.Endpoint{}
 }
 
-// in is a command line that runs in a workload's namespace.
+// in wraps a command so that it runs in a workload's network namespace.
 func in(workload string, args []string) []string {
 	return append([]string{"ip", "netns", "exec", workload}, args...)
 }
 
-// ping sends one echo request from a workload; its answer must come within a second.
+// ping sends one echo request from a workload to each address. The replies must arrive within a
+// second.
 func (w world) ping(h *lab.Host, workload string, to ...netip.Addr) error {
 	args := []string{}
 	for _, a := range to {
@@ -234,12 +237,12 @@ func (w world) ping(h *lab.Host, workload string, to ...netip.Addr) error {
 	return h.Run(w.t.Context(), in(workload, probe.Args("ping", args...))...)
 }
 
-// reaches fails the test unless the first packet to each address is answered.
+// reaches fails the test unless the first ping to each of the endpoint's addresses gets a reply.
 func (w world) reaches(h *lab.Host, workload string, to cluster.Endpoint) {
 	w.t.Helper()
 	for _, a := range addrs(to) {
 		if err := w.ping(h, workload, a); err != nil {
-			w.t.Errorf("%s does not reach %s: %v", workload, to.Name, err)
+			w.t.Errorf("%s cannot reach %s: %v", workload, to.Name, err)
 		}
 	}
 }
@@ -253,7 +256,7 @@ func addrs(e cluster.Endpoint) (out []netip.Addr) {
 	return out
 }
 
-// soon fails the test unless the step succeeds within d.
+// soon retries step and fails the test unless it succeeds within d.
 func (w world) soon(d time.Duration, what string, step func(context.Context) error) {
 	w.t.Helper()
 	if err := eventually(w.t.Context(), d, step); err != nil {
@@ -261,8 +264,8 @@ func (w world) soon(d time.Duration, what string, step func(context.Context) err
 	}
 }
 
-// eventually is cluster.Eventually for steps that begin processes: after one that failed it rests for as
-// long as that took, so that those who wait leave the machine to those who work.
+// eventually is cluster.Eventually for steps that start processes. After a failed attempt it sleeps
+// for as long as the attempt took, so that polling does not starve other tests of CPU.
 func eventually(ctx context.Context, d time.Duration, step func(context.Context) error) error {
 	return cluster.Eventually(ctx, d, func(ctx context.Context) error {
 		begun := time.Now()
@@ -274,14 +277,14 @@ func eventually(ctx context.Context, d time.Duration, step func(context.Context)
 	})
 }
 
-// stream starts echo requests every 10 ms from a workload. The function that it returns
-// ends them and fails the test when one had no answer, with the times of those.
+// stream pings from a workload every 10 ms. The returned function stops it and fails the test, with
+// the times of the losses, if any ping was lost.
 func (w world) stream(h *lab.Host, workload string, to ...netip.Addr) func() {
 	w.t.Helper()
 	return w.streamBy(h, 10*time.Millisecond, to, func(args []string) []string { return in(workload, args) })
 }
 
-// streamBy is stream at any interval and for any command line.
+// streamBy is like stream, with a custom interval and command wrapper.
 func (w world) streamBy(h *lab.Host, every time.Duration, to []netip.Addr, in func(args []string) []string) func() {
 	w.t.Helper()
 	errs, err := os.CreateTemp(w.t.TempDir(), "ping")
@@ -301,10 +304,10 @@ func (w world) streamBy(h *lab.Host, every time.Duration, to []netip.Addr, in fu
 		_ = p.Signal(2)
 		err := p.Wait(w.t.Context())
 		b, _ := os.ReadFile(errs.Name())
-		if said := strings.TrimSpace(string(b)); err != nil {
-			w.t.Errorf("traffic to %s was lost: %s", to, said)
+		if output := strings.TrimSpace(string(b)); err != nil {
+			w.t.Errorf("traffic to %s was lost: %s", to, output)
 		} else {
-			w.t.Log(said)
+			w.t.Log(output)
 		}
 	}
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// Each driver of one node does the same with each family: workloads reach whom they should, also after a
-// restart, and when somebody has changed the kernel, or taken away what they stand on. Drivers that this
-// machine's kernel may lack are tried in qemu.
+// Every node-local driver behaves the same with every address family. Connectivity is as expected
+// after attaching, after kernel drift, across a daemon restart, and after the parent interfaces are
+// recreated. Drivers that this machine's kernel may lack are tested in QEMU.
 func TestEachDriverWithEachFamily(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Lab: lab.Config{IPv6: true}})
@@ -31,16 +31,16 @@ func TestEachDriverWithEachFamily(t *testing.T) {
 		{"", nil},
 		{"kill the daemon", h.KillDaemon},
 		{"", nil},
-		{"start it", func() error { return h.StartDaemon() }},
+		{"start the daemon", func() error { return h.StartDaemon() }},
 		{"", nil},
-		{"pull the cables", func() error { return m.Unwire(t.Context()) }},
-		{"plug them in", func() error { return m.Wire(t.Context()) }},
+		{"remove the parent interfaces", func() error { return m.Unwire(t.Context()) }},
+		{"restore the parent interfaces", func() error { return m.Wire(t.Context()) }},
 		{"", nil},
 		{"detach", func() error { return m.Detach(t.Context()) }},
 		{"unwire", func() error { return m.Unwire(t.Context()) }},
 	} {
 		if step.do == nil {
-			w.soon(30*time.Second, "packets pass as they should", m.Check)
+			w.soon(30*time.Second, "connectivity is as expected", m.Check)
 			continue
 		}
 		if err := step.do(); err != nil {

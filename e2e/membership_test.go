@@ -16,13 +16,13 @@ import (
 )
 
 func TestTokens(t *testing.T) {
-	t.Parallel() // most of it is waiting
+	t.Parallel() // mostly idle
 	w := startHosts(t, cluster.Config{Managers: 1, Spare: 2})
 	h, a, b := w.Host(1), w.Host(2), w.Host(3)
 	addr := h.Addr().String()
 	join := w.ok(h, "init", "--advertise-addr", addr)
 	if !strings.Contains(join, "heddle join "+addr+" --token HDL1-") {
-		t.Errorf("init prints no line to paste: %s", join)
+		t.Errorf("init did not print a join command: %s", join)
 	}
 	good := w.ok(h, "token", "create", "worker", "-q")
 	w.refused(a, 1, []string{"token"}, "join", addr, "--token", "HDL1-nonsense")
@@ -34,7 +34,7 @@ func TestTokens(t *testing.T) {
 	w.refused(a, 1, []string{"token"}, "join", addr, "--token", good[:len(good)-1]+string(other))
 
 	expired := w.ok(h, "token", "create", "worker", "-q", "--ttl", "1s")
-	<-time.After(1100 * time.Millisecond) // the token's life, not a wait for others
+	<-time.After(1100 * time.Millisecond) // let the token expire
 	w.refused(a, 1, []string{"token", "expired", "token create"}, "join", addr, "--token", expired)
 
 	once := w.ok(h, "token", "create", "worker", "-q", "--uses", "1")
@@ -56,11 +56,11 @@ func TestTokens(t *testing.T) {
 		}
 	}
 	if out := w.ok(b, "status"); strings.Contains(strings.ToLower(out), "worker") {
-		t.Errorf("a host that was refused says %s", out)
+		t.Errorf("the status of a rejected host shows it as a worker: %s", out)
 	}
 }
 
-func TestATokenOfAnotherClusterIsRefused(t *testing.T) {
+func TestJoinRejectsOtherClustersToken(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 2, Spare: 1})
 	for _, h := range w.Managers() {
@@ -70,8 +70,8 @@ func TestATokenOfAnotherClusterIsRefused(t *testing.T) {
 	w.refused(w.Host(3), 1, []string{"another cluster|other cluster"}, "join", w.Host(2).Addr().String(), "--token", token)
 }
 
-func TestAManagerThatIsNotThereIsNamed(t *testing.T) {
-	t.Parallel() // most of it is waiting
+func TestJoinReportsUnreachableManager(t *testing.T) {
+	t.Parallel() // mostly idle
 	w := startHosts(t, cluster.Config{Managers: 1, Spare: 1})
 	w.ok(w.Host(1), "init", "--advertise-addr", w.Host(1).Addr().String())
 	token := w.ok(w.Host(1), "token", "create", "worker", "-q")
@@ -83,13 +83,13 @@ func TestAManagerThatIsNotThereIsNamed(t *testing.T) {
 	if err := w.Heal(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "the join after the network is healed", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "join succeeds after the partition heals", func(ctx context.Context) error {
 		_, err := w.Do(ctx, w.Host(2), "join", "192.168.77.1", "--token", token)
 		return err
 	})
 }
 
-func TestTwoAddressesToChooseFrom(t *testing.T) {
+func TestInitRejectsAmbiguousAddress(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1})
 	h := w.Host(1)
@@ -97,26 +97,26 @@ func TestTwoAddressesToChooseFrom(t *testing.T) {
 	_, err := w.Do(t.Context(), h, "init")
 	e, ok := err.(*lab.ExitError)
 	if !ok {
-		t.Fatalf("init chose an address by itself: %v", err)
+		t.Fatalf("init did not reject the ambiguous address: %v", err)
 	}
 	for _, want := range []string{"heddle init --advertise-addr 192.168.77.1", "heddle init --advertise-addr 172.20.0.7"} {
 		if !strings.Contains(e.Stderr, want) {
-			t.Errorf("the refusal has no ready command %q: %s", want, e.Stderr)
+			t.Errorf("the error does not suggest %q: %s", want, e.Stderr)
 		}
 	}
 	w.ok(h, "init", "--advertise-addr", "192.168.77.1")
 }
 
-func TestInitTakesTheOnlyAddress(t *testing.T) {
+func TestInitDetectsAddress(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1})
 	if out := w.ok(w.Host(1), "init"); !strings.Contains(out, "heddle join 192.168.77.1 ") {
-		t.Errorf("init says %s", out)
+		t.Errorf("init printed %s", out)
 	}
 }
 
-func TestNodesComeAndGo(t *testing.T) {
-	t.Parallel() // most of it is waiting
+func TestNodeLifecycle(t *testing.T) {
+	t.Parallel() // mostly idle
 	w := start(t, cluster.Config{Managers: 3, Workers: 2})
 	m, leaver, lost := w.Host(1), w.Host(4), w.Host(5)
 	net := w.network(m)
@@ -129,7 +129,7 @@ func TestNodesComeAndGo(t *testing.T) {
 	w.ok(leaver, "leave")
 	w.nodes(m, 4)
 	if out, _ := leaver.Output(t.Context(), "ip", "netns", "list"); strings.Contains(out, "heddle-") {
-		t.Errorf("leave has left namespaces: %s", out)
+		t.Errorf("namespaces remain after leave: %s", out)
 	}
 	w.refused(leaver, 1, []string{"no cluster"}, "node", "ls")
 
@@ -141,7 +141,7 @@ func TestNodesComeAndGo(t *testing.T) {
 		return err
 	})
 	w.nodes(m, 3)
-	w.soon(testenv.Timeout, "the removed node's entries go", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the removed node's FDB entries are deleted", func(ctx context.Context) error {
 		out, err := m.Output(ctx, "sh", "-c", "for n in $(ls /run/netns | grep heddle-); do ip netns exec $n bridge fdb show; done")
 		if err == nil && strings.Contains(out, gone.MAC) {
 			err = fmt.Errorf("%s", out)
@@ -160,36 +160,36 @@ func TestNodesComeAndGo(t *testing.T) {
 	w.reaches(m, "observer", e)
 }
 
-// A running node that is removed by force tears its overlays down, also when it is killed before
-// it has: its daemon starts again, and the node can leave and join anew.
-func TestARemovedNodeStartsAndLeaves(t *testing.T) {
-	t.Parallel() // most of it is waiting
+// A running node that is forcibly removed tears down its overlays, even if its daemon is killed
+// first. The daemon starts again, and the node can leave and rejoin.
+func TestRemovedNodeCanRejoin(t *testing.T) {
+	t.Parallel() // mostly idle
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
 	m, out := w.Host(1), w.Host(2)
 	net := w.network(m)
 	w.attach(m, "observer", net)
 	w.attach(out, "there", net)
 	w.ok(m, "node", "rm", "--force", out.Name())
-	w.soon(testenv.Timeout, "the node hears of it", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the node learns of its removal", func(ctx context.Context) error {
 		s, err := w.Do(ctx, out, "status")
 		if err == nil && !strings.Contains(s, "was removed") {
 			err = fmt.Errorf("%s", s)
 		}
 		return err
 	})
-	if err := out.StopDaemon(); err != nil { // by then the disk has it
+	if err := out.StopDaemon(); err != nil { // the removal has been saved by now
 		t.Fatal(err)
 	}
-	w.sh(out, "ip netns add heddle-left && ip -n heddle-left link set lo alias heddle:left") // as if it had been killed
+	w.sh(out, "ip netns add heddle-left && ip -n heddle-left link set lo alias heddle:left") // simulate an interrupted teardown
 	if err := out.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
 	w.refused(out, 1, []string{"was removed", "leave --force"}, "network", "ls")
 	w.refused(out, 1, []string{"was removed", "leave --force"}, "init")
 	if s := w.ok(out, "status"); !strings.Contains(s, "was removed") || !strings.Contains(s, "leave --force") {
-		t.Errorf("status says %s", s)
+		t.Errorf("status does not explain the removal: %s", s)
 	}
-	w.soon(testenv.Timeout, "the overlays go", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the overlays are removed", func(ctx context.Context) error {
 		return out.Run(ctx, "sh", "-c", "! ls /run/netns | grep heddle-")
 	})
 	w.ok(out, "leave", "--force")
@@ -197,22 +197,22 @@ func TestARemovedNodeStartsAndLeaves(t *testing.T) {
 	w.reaches(m, "observer", w.attach(out, "back", net))
 }
 
-// A node that gets no certificate for its new role, since no manager answers for a while, goes on
-// trying: in an idle cluster there are no newer facts to remind it.
-func TestAPromotionOutlivesSilentManagers(t *testing.T) {
-	t.Parallel() // most of it is waiting
+// A promoted node that cannot reach a manager keeps retrying to get its new certificate. In an idle
+// cluster, no state change would trigger another attempt.
+func TestPromotionRetriesUnreachableManagers(t *testing.T) {
+	t.Parallel() // mostly idle
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
 	m, b := w.Host(1), w.Host(2)
 	w.sh(b, `nft 'add table inet silent; add chain inet silent out { type filter hook output priority 0; }; add rule inet silent out tcp dport 5377 ct state new drop'`)
 	w.ok(m, "node", "promote", b.Name())
-	w.soon(testenv.Timeout, "the first try fails", func(context.Context) error {
+	w.soon(testenv.Timeout, "the first attempt fails", func(context.Context) error {
 		if !strings.Contains(b.DaemonLog(), "get a certificate for this node's role") {
 			return errors.New("not yet")
 		}
 		return nil
 	})
 	w.sh(b, "nft delete table inet silent")
-	w.soon(testenv.Timeout, "the node is a manager that is reached", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the node is a reachable manager", func(ctx context.Context) error {
 		var rows []cluster.Node
 		err := w.JSON(ctx, m, &rows, "node", "inspect", b.Name())
 		if err == nil && rows[0].ManagerStatus != "Reachable" {
@@ -222,17 +222,17 @@ func TestAPromotionOutlivesSilentManagers(t *testing.T) {
 	})
 }
 
-func TestTheLastManagerDoesNotLeave(t *testing.T) {
+func TestLastManagerCannotLeave(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
 	w.refused(w.Host(1), 1, []string{"last manager"}, "leave")
 	w.refused(w.Host(1), 1, []string{"last manager"}, "node", "demote", "n1")
 }
 
-// nodes waits until a host lists so many nodes.
+// nodes waits until a host lists want nodes.
 func (w world) nodes(h *lab.Host, want int) {
 	w.t.Helper()
-	w.soon(testenv.Timeout, "the list of nodes", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the node count", func(ctx context.Context) error {
 		var rows []cluster.Node
 		if err := w.JSON(ctx, h, &rows, "node", "ls", "--format", "json"); err != nil {
 			return err
@@ -244,7 +244,7 @@ func (w world) nodes(h *lab.Host, want int) {
 	})
 }
 
-// role waits until a node has a role, and, as a manager, is reachable.
+// role waits until a node has the given role, and has a manager status only if it is a manager.
 func (w world) role(ask *lab.Host, name, want string) {
 	w.t.Helper()
 	w.soon(testenv.Timeout, name+" as "+want, func(ctx context.Context) error {

@@ -25,10 +25,10 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// metrics are what a daemon answers with at its socket, by the series.
+// metrics scrapes a daemon through its socket and returns the values by series.
 func (w world) metrics(h *lab.Host) map[string]float64 {
 	w.t.Helper()
-	text := w.lookInto(h, "/metrics")
+	text := w.getFromSocket(h, "/metrics")
 	all := map[string]float64{}
 	for line := range strings.Lines(text) {
 		if at := strings.LastIndexByte(line, ' '); at > 0 && line[0] != '#' {
@@ -42,8 +42,8 @@ func (w world) metrics(h *lab.Host) map[string]float64 {
 	return all
 }
 
-// lookInto is what a daemon answers with at its socket, as text.
-func (w world) lookInto(h *lab.Host, path string) string {
+// getFromSocket returns the response body for a GET request to a daemon's socket.
+func (w world) getFromSocket(h *lab.Host, path string) string {
 	w.t.Helper()
 	client := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
@@ -63,23 +63,24 @@ func (w world) lookInto(h *lab.Host, path string) string {
 	return text.String()
 }
 
-// measures compares the metrics of a manager and a worker with what was done in their networks one
-// and two: each has a workload in each, and of one the worker's kernel was repaired.
+// measures checks the metrics and debug endpoints of a manager and a worker. Each must have a
+// workload in the networks "one" and "two", and the worker must have repaired kernel drift in one
+// of them.
 func (w world) measures(manager, worker *lab.Host) {
 	w.t.Helper()
 	before := w.metrics(worker)
 	const packets, size = 5, 1000
 	to := w.endpoint(manager, "a-one").IPv4.Addr()
 	for range packets {
-		if err := w.whole(worker, "b-one", size, []netip.Addr{to}); err != nil {
+		if err := w.pingUnfragmented(worker, "b-one", size, []netip.Addr{to}); err != nil {
 			w.t.Fatal(err)
 		}
 	}
 	now := w.metrics(worker)
 	for _, side := range []string{`receive_bytes_total{network="one",side="workloads"}`, `transmit_bytes_total{network="one",side="nodes"}`} {
 		grown := now["heddle_network_"+side] - before["heddle_network_"+side]
-		if grown < packets*size || grown > packets*size+2000 { // with headers, and who asks for a MAC
-			w.t.Errorf("%s has grown by %v after %d packets of %d bytes", side, grown, packets, size)
+		if grown < packets*size || grown > packets*size+2000 { // allow for headers and ARP
+			w.t.Errorf("%s increased by %v after %d packets of %d bytes", side, grown, packets, size)
 		}
 	}
 	lead := w.metrics(manager)
@@ -104,30 +105,30 @@ func (w world) measures(manager, worker *lab.Host) {
 	}
 	if lead["heddle_raft_leader"] != 1 || lead["heddle_nodes"] != 2 || lead["heddle_networks"] != 2 ||
 		lead["heddle_raft_commit_duration_seconds_count"] < 4 || lead[`heddle_network_free_addresses{network="one"}`] < 100 {
-		w.t.Errorf("the manager's are %v", lead)
+		w.t.Errorf("unexpected manager metrics: %v", lead)
 	}
-	if rounds := w.lookInto(worker, "/debug/rounds"); !regexp.MustCompile(`(?m)^BEGAN .*\n20\S+Z +[0-9.]+m?s +`).MatchString(rounds) {
-		w.t.Errorf("the slowest rounds are:\n%s", rounds)
+	if rounds := w.getFromSocket(worker, "/debug/rounds"); !regexp.MustCompile(`(?m)^BEGAN .*\n20\S+Z +[0-9.]+m?s +`).MatchString(rounds) {
+		w.t.Errorf("unexpected list of slowest reconcile passes:\n%s", rounds)
 	}
 	if err := worker.Daemon().Signal(unix.SIGUSR1); err != nil {
 		w.t.Fatal(err)
 	}
 	dump := worker.Path("/run/heddle/goroutines.txt")
-	defer os.Remove(dump) // it is whose who asked for it
-	w.soon(testenv.Timeout, "what goroutines do is written", func(context.Context) error {
+	defer os.Remove(dump) // the daemon does not remove it
+	w.soon(testenv.Timeout, "the goroutine dump is written", func(context.Context) error {
 		text, err := os.ReadFile(dump)
 		if err == nil && !strings.Contains(string(text), "reconcile.(*Loop).Run") {
-			err = fmt.Errorf("it has %.200q", text)
+			err = fmt.Errorf("the dump starts with %.200q", text)
 		}
 		return err
 	})
-	if all := w.lookInto(worker, "/debug/pprof/goroutine?debug=1"); !strings.Contains(all, "reconcile") {
-		w.t.Errorf("the goroutines are %s", fmt.Sprintf("%.300s", all))
+	if all := w.getFromSocket(worker, "/debug/pprof/goroutine?debug=1"); !strings.Contains(all, "reconcile") {
+		w.t.Errorf("unexpected goroutine profile: %s", fmt.Sprintf("%.300s", all))
 	}
 }
 
-// startAnew starts a daemon with other flags.
-func (w world) startAnew(h *lab.Host, flags ...string) {
+// restartWithFlags restarts a daemon with the given flags.
+func (w world) restartWithFlags(h *lab.Host, flags ...string) {
 	w.t.Helper()
 	if err := h.StopDaemon(); err != nil {
 		w.t.Fatal(err)
@@ -137,8 +138,9 @@ func (w world) startAnew(h *lab.Host, flags ...string) {
 	}
 }
 
-// Prometheus reads a cluster by the files of deploy/: its alerts and the board find what they ask for.
-func TestPrometheusReadsACluster(t *testing.T) {
+// Prometheus scrapes a cluster with the configuration in deploy/. The alert rules evaluate, and the
+// Grafana dashboard's queries return data.
+func TestPrometheusScrapesCluster(t *testing.T) {
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
 	a, b := w.Host(1), w.Host(2)
 	w.ok(a, "network", "create", "net")
@@ -149,8 +151,8 @@ func TestPrometheusReadsACluster(t *testing.T) {
 	for _, h := range hosts {
 		at := h.Addr().String() + ":5380"
 		targets += "\n          - " + at
-		w.startAnew(h, "--metrics-address", at)
-		defer w.startAnew(h) // else the port would be found when the cluster is left
+		w.restartWithFlags(h, "--metrics-address", at)
+		defer w.restartWithFlags(h) // otherwise the leak check would find the open port
 	}
 	const config = "../deploy/prometheus/prometheus.yml"
 	text, err := os.ReadFile(config)
@@ -175,7 +177,8 @@ func TestPrometheusReadsACluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { p.Kill(); <-p.Done() }()
-	// ask asks all in one go: to start a program takes longer than an answer.
+	// ask sends all requests with one curl process, because starting it takes longer than a
+	// request.
 	ask := func(ctx context.Context, data any, paths ...string) error {
 		args := []string{"curl", "-sSf"}
 		for _, p := range paths {
@@ -192,33 +195,33 @@ func TestPrometheusReadsACluster(t *testing.T) {
 	var answers []struct {
 		Data struct{ Result []struct{ Value [2]any } }
 	}
-	w.soon(testenv.Timeout, "Prometheus has read both daemons twice", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "Prometheus has scraped both daemons twice", func(ctx context.Context) error {
 		err := ask(ctx, &answers, query(`count(count_over_time(heddle_manager_connected[1m]) > 1)`))
 		if err == nil && (len(answers[0].Data.Result) != 1 || answers[0].Data.Result[0].Value[1] != "2") {
-			err = fmt.Errorf("it has %v", answers)
+			err = fmt.Errorf("got %v", answers)
 		}
 		return err
 	})
-	board, err := os.ReadFile("../deploy/prometheus/grafana.json")
+	dashboard, err := os.ReadFile("../deploy/prometheus/grafana.json")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var questions, paths []string
-	for _, m := range regexp.MustCompile(`"expr": (".*"),?\n`).FindAllSubmatch(board, -1) {
+	var queries, paths []string
+	for _, m := range regexp.MustCompile(`"expr": (".*"),?\n`).FindAllSubmatch(dashboard, -1) {
 		var q string
 		if err := json.Unmarshal(m[1], &q); err != nil {
 			t.Fatal(err)
 		}
 		q = strings.NewReplacer("$node", ".*", "$__rate_interval", "1m").Replace(q)
-		questions, paths = append(questions, q), append(paths, query(q))
+		queries, paths = append(queries, q), append(paths, query(q))
 	}
 	if err := ask(t.Context(), &answers, paths...); err != nil {
 		t.Fatal(err)
 	}
 	for i, a := range answers {
-		// nobody has connected to the service, and there was nothing to repair
-		if len(a.Data.Result) == 0 && !regexp.MustCompile("heddle_service_connections|heddle_repairs").MatchString(questions[i]) {
-			t.Error("there is no answer to", questions[i])
+		// The service has had no connections, and nothing has needed a repair.
+		if len(a.Data.Result) == 0 && !regexp.MustCompile("heddle_service_connections|heddle_repairs").MatchString(queries[i]) {
+			t.Error("no data for", queries[i])
 		}
 	}
 	var rulesNow []struct {
@@ -229,7 +232,7 @@ func TestPrometheusReadsACluster(t *testing.T) {
 		}
 	}
 	if err := ask(t.Context(), &rulesNow, "rules"); err != nil || len(rulesNow[0].Data.Groups) != 1 {
-		t.Fatalf("the rules are %+v: %v", rulesNow, err)
+		t.Fatalf("got rules %+v: %v", rulesNow, err)
 	}
 	for _, r := range rulesNow[0].Data.Groups[0].Rules {
 		if r.Health != "ok" || r.State == "firing" {

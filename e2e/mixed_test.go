@@ -54,14 +54,14 @@ func build(t *testing.T, commit string) string {
 	return file
 }
 
-// upgrading is a cluster whose hosts go over to this build one after the other, while all of
-// them make networks and attach to them.
+// upgrading is a cluster whose hosts are upgraded to this build one at a time, while they all
+// create networks and attach workloads.
 type upgrading struct {
 	world
 	from    release
 	program string
-	busy    map[*lab.Host]*sync.Mutex // held while the host's daemon is away
-	done    map[*lab.Host]int         // rounds of churn
+	busy    map[*lab.Host]*sync.Mutex // held while the host's daemon is stopped
+	done    map[*lab.Host]int         // completed rounds of churn
 	end     func()
 	stage   int
 }
@@ -99,33 +99,33 @@ func rollingUpgrade(t *testing.T, from release) {
 	w.churn(w.Hosts()[:4])
 
 	w.upgrade(worker)
-	w.meet("a new worker of old managers", w.Hosts()[:4])
+	w.checkConnectivity("new worker, old managers", w.Hosts()[:4])
 	w.upgrade(late)
 	w.ok(late, "join", w.Host(1).Addr().String(), "--token", w.ok(w.Host(1), "token", "create", "worker", "-q"))
-	w.ok(late, "attach", "w-n5", "--network", "blue", "--alias", strings.Repeat("long.", 20)+"example") // which the others can't read
-	w.meet("a node that has joined old managers", w.Hosts()[:5])
+	w.ok(late, "attach", "w-n5", "--network", "blue", "--alias", strings.Repeat("long.", 20)+"example") // old versions cannot read an alias this long
+	w.checkConnectivity("new node joined through old managers", w.Hosts()[:5])
 
 	leader, followers := w.split()
 	w.upgrade(followers[0])
-	w.meet("one new manager of three", w.Hosts()[:5])
-	w.waits(late, leader.Name(), followers[1].Name())
+	w.checkConnectivity("one new manager of three", w.Hosts()[:5])
+	w.checkLevelBlockedBy(late, leader.Name(), followers[1].Name())
 	w.upgrade(followers[1])
-	w.meet("two new managers, led by an old one", w.Hosts()[:5])
-	w.waits(followers[0], leader.Name())
-	w.restart(leader) // as it is
+	w.checkConnectivity("two new managers, old leader", w.Hosts()[:5])
+	w.checkLevelBlockedBy(followers[0], leader.Name())
+	w.restart(leader) // without upgrading it
 	if now, _ := w.split(); now == leader {
-		t.Error("the old manager leads again")
+		t.Error("the old manager is the leader again")
 	}
-	w.meet("an old manager, led by a new one", w.Hosts()[:5])
-	w.waits(followers[1], leader.Name())
+	w.checkConnectivity("one old manager, new leader", w.Hosts()[:5])
+	w.checkLevelBlockedBy(followers[1], leader.Name())
 
 	w.upgrade(leader)
-	w.soon(testenv.Timeout, "the new feature level comes by itself", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the feature level rises automatically", func(ctx context.Context) error {
 		_, err := w.Do(ctx, worker, "network", "create", "sealed", "--encrypted")
 		return err
 	})
 	for _, h := range w.Hosts()[:5] {
-		w.soon(testenv.Timeout, h.Name()+" waits for nobody", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, h.Name()+" reports no problems", func(ctx context.Context) error {
 			var s cluster.Status
 			if err := w.JSON(ctx, h, &s, "status", "--format", "json"); err != nil || len(s.Problems) == 0 {
 				return err
@@ -133,8 +133,8 @@ func rollingUpgrade(t *testing.T, from release) {
 			return errors.New(strings.Join(s.Problems, "; "))
 		})
 	}
-	w.meet("all new", w.Hosts()[:5])
-	w.soon(testenv.Timeout, "another CA, by which older workers join, too", func(ctx context.Context) error {
+	w.checkConnectivity("all nodes upgraded", w.Hosts()[:5])
+	w.soon(testenv.Timeout, "the CA is rotated before an old worker joins", func(ctx context.Context) error {
 		_, err := w.Do(ctx, w.Host(1), "ca", "rotate")
 		return err
 	})
@@ -146,8 +146,8 @@ func rollingUpgrade(t *testing.T, from release) {
 	}
 	w.ok(last, "join", via, "--token", w.ok(w.Host(1), "token", "create", "worker", "-q"))
 	w.ok(last, "attach", "w-n6", "--network", "blue")
-	w.meet("an old worker of new managers", w.Hosts())
-	w.soon(testenv.Timeout, "the managers know what n6 runs", func(ctx context.Context) error {
+	w.checkConnectivity("old worker, new managers", w.Hosts())
+	w.soon(testenv.Timeout, "the managers know n6's version", func(ctx context.Context) error {
 		version, err := w.Do(ctx, worker, "node", "ls", "--filter", "name=n6", "--format", "{{.Version}}")
 		if err == nil && version != from.commit[:7] {
 			err = fmt.Errorf("n6 runs %q", version)
@@ -161,12 +161,12 @@ func rollingUpgrade(t *testing.T, from release) {
 		w.refused(w.Host(1), 1, behind, "ca", "rotate")
 	}
 	w.upgrade(last)
-	w.meet("an old worker of new managers goes over", w.Hosts())
+	w.checkConnectivity("last worker upgraded", w.Hosts())
 	w.end()
 	quiet()
 }
 
-// churn makes networks and attaches to them on each of the hosts, over and over.
+// churn repeatedly creates networks and attaches workloads on each host.
 func (w *upgrading) churn(hosts []*lab.Host) {
 	ctx, cancel := context.WithCancel(w.t.Context())
 	var all sync.WaitGroup
@@ -175,7 +175,7 @@ func (w *upgrading) churn(hosts []*lab.Host) {
 		busy := &sync.Mutex{}
 		w.busy[h] = busy
 		all.Go(func() {
-			tick := time.NewTicker(4 * time.Second) // a round costs more than all else that goes on
+			tick := time.NewTicker(4 * time.Second) // a round is the most expensive part of the test
 			defer tick.Stop()
 			for i := 0; ctx.Err() == nil; i++ {
 				busy.Lock()
@@ -202,7 +202,8 @@ func (w *upgrading) churn(hosts []*lab.Host) {
 	w.t.Cleanup(w.end)
 }
 
-// round is one network with one workload, and another workload in the network of all.
+// round creates a network, attaches and detaches one workload there and one in the shared network,
+// and removes the network.
 func (w *upgrading) round(h *lab.Host, name string) error {
 	ctx := w.t.Context()
 	for _, args := range [][]string{
@@ -218,7 +219,7 @@ func (w *upgrading) round(h *lab.Host, name string) error {
 	})
 }
 
-// restart stops a host's daemon and starts it again; before is called in between.
+// restart stops a host's daemon, calls the before functions, and starts it again.
 func (w *upgrading) restart(h *lab.Host, before ...func()) {
 	w.t.Helper()
 	if busy := w.busy[h]; busy != nil {
@@ -241,7 +242,7 @@ func (w *upgrading) upgrade(h *lab.Host) {
 	w.restart(h, func() { h.Install(w.program) })
 }
 
-// split is the leader and the other managers.
+// split returns the leader and the followers.
 func (w *upgrading) split() (leader *lab.Host, followers []*lab.Host) {
 	w.t.Helper()
 	w.soon(testenv.Timeout, "a leader", func(ctx context.Context) (err error) {
@@ -251,27 +252,27 @@ func (w *upgrading) split() (leader *lab.Host, followers []*lab.Host) {
 	return leader, slices.DeleteFunc(slices.Clone(w.Managers()), func(h *lab.Host) bool { return h == leader })
 }
 
-// meet fails the test unless a new workload on each host reaches, and is reached by, those that
-// stand on all hosts from the start. It stays: nobody who has met its address is told when, a while
-// after it went, another takes it.
-func (w *upgrading) meet(stage string, hosts []*lab.Host) {
+// checkConnectivity attaches a new workload on each host and checks that it can exchange pings with
+// the original workloads on all hosts. The workload stays attached, because peers that cached its
+// address are not notified if the address is reused some time later.
+func (w *upgrading) checkConnectivity(stage string, hosts []*lab.Host) {
 	w.t.Helper()
 	begin := time.Now()
 	w.stage++
-	stands := map[*lab.Host]cluster.Endpoint{}
+	original := map[*lab.Host]cluster.Endpoint{}
 	var all []netip.Addr
 	for _, h := range hosts {
-		stands[h] = w.endpoint(h, "w-"+h.Name())
-		all = append(all, stands[h].IPv4.Addr())
+		original[h] = w.endpoint(h, "w-"+h.Name())
+		all = append(all, original[h].IPv4.Addr())
 	}
 	for _, h := range hosts {
 		name := fmt.Sprintf("s%d-%s", w.stage, h.Name())
 		w.ok(h, "attach", name, "--network", "blue")
 		e := w.endpoint(h, name)
-		w.soon(testenv.Timeout, stage, func(context.Context) error { // who was too busy to acknowledge is named, and follows
+		w.soon(testenv.Timeout, stage, func(context.Context) error { // a node that was too busy to acknowledge the attach catches up later
 			err := w.ping(h, e.Name, all...)
 			for _, other := range hosts {
-				err = errors.Join(err, w.ping(other, stands[other].Name, e.IPv4.Addr()))
+				err = errors.Join(err, w.ping(other, original[other].Name, e.IPv4.Addr()))
 			}
 			return err
 		})
@@ -285,8 +286,9 @@ func (w *upgrading) meet(stage string, hosts []*lab.Host) {
 	w.t.Logf("%s: %s (%s)", stage, strings.Join(who, ", "), time.Since(begin).Round(time.Millisecond))
 }
 
-// waits fails the test unless a host says that the new feature level waits for these managers.
-func (w *upgrading) waits(h *lab.Host, managers ...string) {
+// checkLevelBlockedBy fails the test unless a host's status reports that these managers hold back
+// the new feature level.
+func (w *upgrading) checkLevelBlockedBy(h *lab.Host, managers ...string) {
 	w.t.Helper()
 	if w.from.level == overlay.Level {
 		return
@@ -298,8 +300,8 @@ func (w *upgrading) waits(h *lab.Host, managers ...string) {
 	var s cluster.Status
 	w.decode(h, &s, "status", "--format", "json")
 	for _, word := range append(words, fmt.Sprint("feature level ", overlay.Level)) {
-		if said := strings.Join(s.Problems, "\n"); !regexp.MustCompile(word).MatchString(said) {
-			w.t.Errorf("the status of %s does not say %q: %s", h.Name(), word, said)
+		if output := strings.Join(s.Problems, "\n"); !regexp.MustCompile(word).MatchString(output) {
+			w.t.Errorf("the status of %s does not match %q: %s", h.Name(), word, output)
 		}
 	}
 }

@@ -25,8 +25,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// hostsOf are the addresses that the C library finds for a name in a workload.
-func (w world) hostsOf(ctx context.Context, h *lab.Host, workload, database, name string) (all []string, err error) {
+// getent returns the addresses that the C library resolves a name to in a workload.
+func (w world) getent(ctx context.Context, h *lab.Host, workload, database, name string) (all []string, err error) {
 	out, err := h.Output(ctx, in(workload, []string{"getent", database, name})...)
 	for line := range strings.Lines(out) {
 		if words := strings.Fields(line); len(words) > 1 && !slices.Contains(all, words[0]) {
@@ -37,7 +37,8 @@ func (w world) hostsOf(ctx context.Context, h *lab.Host, workload, database, nam
 	return all, err
 }
 
-// names fails the test unless a workload finds the addresses of another by a name, in both families.
+// names fails the test unless name resolves, in a workload, to the IPv4 and IPv6 addresses of the
+// given endpoints.
 func (w world) names(h *lab.Host, workload, name string, to ...cluster.Endpoint) {
 	w.t.Helper()
 	for family, database := range map[string]string{"IPv4": "ahostsv4", "IPv6": "ahostsv6"} {
@@ -50,19 +51,19 @@ func (w world) names(h *lab.Host, workload, name string, to ...cluster.Endpoint)
 			}
 		}
 		slices.Sort(want)
-		got, err := w.hostsOf(w.t.Context(), h, workload, database, name)
+		got, err := w.getent(w.t.Context(), h, workload, database, name)
 		if len(want) > 0 && err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
-			w.t.Errorf("%s finds %s by %q (%v), want %s", workload, got, name, err, want)
+			w.t.Errorf("%s got %s for %q (%v), want %s", workload, got, name, err, want)
 		}
 	}
 }
 
-// asks is what a workload is answered: the code, and what belongs to it.
+// asks sends a DNS query from a workload and returns the response code followed by the records.
 func (w world) asks(h *lab.Host, workload string, args ...string) string {
 	w.t.Helper()
 	out, err := h.Output(w.t.Context(), in(workload, probe.Args("ask", args...))...)
 	if err != nil {
-		w.t.Errorf("%s asks %v: %v", workload, args, err)
+		w.t.Errorf("%s: DNS query %v failed: %v", workload, args, err)
 	}
 	return strings.TrimSpace(out)
 }
@@ -70,13 +71,13 @@ func (w world) asks(h *lab.Host, workload string, args ...string) string {
 func (w world) answers(h *lab.Host, workload, want string, args ...string) {
 	w.t.Helper()
 	if got := w.asks(h, workload, args...); got != want {
-		w.t.Errorf("%s asks %v and hears %q, want %q", workload, args, got, want)
+		w.t.Errorf("%s: DNS query %v returned %q, want %q", workload, args, got, want)
 	}
 }
 
-// Workloads find each other by name on one host and on two, from the moment that they are attached
-// until they are detached.
-func TestWorkloadsAreFoundByName(t *testing.T) {
+// Workloads resolve each other's names, on the same host and across hosts, from attach until
+// detach.
+func TestWorkloadDNS(t *testing.T) {
 	w := common(t)
 	a, b := w.Host(4), w.Host(5)
 	net := w.network(a, "--ipv6")
@@ -96,21 +97,21 @@ func TestWorkloadsAreFoundByName(t *testing.T) {
 	w.answers(a, "near", "NOERROR Far."+net+".heddle.internal.", "-type", "PTR", arpa(far.IPv4.Addr()))
 	w.answers(a, "near", "NXDOMAIN", "far.other.heddle.internal")
 	if out := w.ok(b, "resolve", "NEAR", "--network", net); out != near.IPv4.Addr().String()+"\n"+near.IPv6.Addr().String() {
-		t.Errorf("the host finds %q", out)
+		t.Errorf("resolve printed %q", out)
 	}
 	w.refused(b, 1, []string{"there is no nobody", "endpoint ls"}, "resolve", "nobody", "--network", net)
 	if out := w.ok(a, "run", "--network", net, "--", "getent", "ahostsv4", "far"); !strings.HasPrefix(out, far.IPv4.Addr().String()+" ") {
-		t.Errorf("what run starts finds %q", out)
+		t.Errorf("getent under heddle run printed %q", out)
 	}
 	if out, err := a.Output(t.Context(), "grep", "-c", "heddle", "/etc/resolv.conf"); err == nil {
-		t.Errorf("the host's own resolv.conf names heddle %s times", strings.TrimSpace(out))
+		t.Errorf("the host's resolv.conf mentions heddle %s times", strings.TrimSpace(out))
 	}
 	if out, err := a.Output(t.Context(), "sh", "-c", "for n in $(ls /run/netns | grep heddle-); do ip netns exec $n grep port=53 /proc/net/nf_conntrack; done; true"); err != nil || out != "" {
-		t.Errorf("questions are tracked: %s %v", out, err)
+		t.Errorf("DNS queries created conntrack entries: %s %v", out, err)
 	}
 	w.ok(b, "detach", "Far")
 	gone := time.Now()
-	w.soon(testenv.Timeout, "the name is gone", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the name no longer resolves", func(ctx context.Context) error {
 		if got := w.asks(a, "near", "db.heddle.internal"); got != "NXDOMAIN" {
 			return fmt.Errorf("%s after %s: %s", "db", time.Since(gone), got)
 		}
@@ -118,18 +119,18 @@ func TestWorkloadsAreFoundByName(t *testing.T) {
 	})
 }
 
-// gateway is the first address of an endpoint's subnet.
+// gateway returns the first host address of a subnet.
 func gateway(p netip.Prefix) string { return p.Masked().Addr().Next().String() }
 
-// arpa is the name that an IPv4 address is asked for by.
+// arpa returns the reverse DNS name of an IPv4 address.
 func arpa(a netip.Addr) string {
 	b := a.As4()
 	return fmt.Sprintf("%d.%d.%d.%d.in-addr.arpa", b[3], b[2], b[1], b[0])
 }
 
-// A service's name is its address, or with --endpoint-mode dnsrr those of what is in rotation behind
-// it; what leaves the rotation leaves the names.
-func TestServicesAreFoundByName(t *testing.T) {
+// A service's name resolves to its virtual IP or, with --endpoint-mode dnsrr, to its active
+// backends. A backend that is no longer active is removed from DNS.
+func TestServiceDNS(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	a, b := w.Host(4), w.Host(5)
@@ -145,7 +146,7 @@ func TestServicesAreFoundByName(t *testing.T) {
 	s := w.service(a, vip)
 	one := w.attach(a, "one", net, "--service", "flat").IPv4.Addr().String()
 	two := w.attach(b, "two", net, "--service", "flat").IPv4.Addr().String()
-	w.soon(testenv.Timeout, "the services are known", func(context.Context) error {
+	w.soon(testenv.Timeout, "the services resolve", func(context.Context) error {
 		for _, name := range []string{"shop", "tasks.shop", "flat"} {
 			if got := w.asks(a, "client", name); strings.HasPrefix(got, "NXDOMAIN") {
 				return fmt.Errorf("%s is %s", name, got)
@@ -165,22 +166,23 @@ func TestServicesAreFoundByName(t *testing.T) {
 	w.answers(a, "client", "NOERROR "+one, "flat")
 }
 
-// life is an address behind a service: when its attach and its detach had ended, and when that began.
-type life struct {
-	ip                 string
-	came, leaves, left time.Time
+// backendLifetime records when a backend's attach finished, and when its detach started and
+// finished.
+type backendLifetime struct {
+	ip                            string
+	attached, detaching, detached time.Time
 }
 
-// While workloads come and go no answer has an address that was gone for longer than the answer may be
-// kept, and none lacks one that was there for as long.
-func TestNoAnswerIsStale(t *testing.T) {
+// While backends attach and detach, no DNS response contains an address that has been gone for
+// longer than the TTL, or omits one that has existed for longer.
+func TestDNSIsNeverStale(t *testing.T) {
 	w := common(t)
 	a := w.Host(3)
 	network := w.network(a)
 	client := w.attach(a, "client", network)
 	w.ok(a, "service", "create", "-q", "flat", "--network", network, "--endpoint-mode", "dnsrr")
 	t.Cleanup(func() { _, _ = w.Do(context.Background(), a, "service", "rm", network+"/flat") })
-	w.soon(testenv.Timeout, "the service is known", func(context.Context) error {
+	w.soon(testenv.Timeout, "the service resolves", func(context.Context) error {
 		if got := w.asks(a, "client", "flat"); got != "NOERROR" {
 			return errors.New(got)
 		}
@@ -189,7 +191,7 @@ func TestNoAnswerIsStale(t *testing.T) {
 
 	churn, stop := context.WithTimeout(t.Context(), 6*time.Second)
 	defer stop()
-	var lives [2][]life
+	var lives [2][]backendLifetime
 	var each sync.WaitGroup
 	for i, stays := range []time.Duration{100 * time.Millisecond, 2500 * time.Millisecond} {
 		h := w.Host(4 + i)
@@ -200,16 +202,16 @@ func TestNoAnswerIsStale(t *testing.T) {
 					t.Error(err)
 					return
 				}
-				l := life{ip: w.endpoint(h, name).IPv4.Addr().String(), came: time.Now()}
-				select { // how long it lives
+				l := backendLifetime{ip: w.endpoint(h, name).IPv4.Addr().String(), attached: time.Now()}
+				select { // keep it attached for a while
 				case <-churn.Done():
 				case <-time.After(stays):
 				}
-				l.leaves = time.Now()
+				l.detaching = time.Now()
 				if _, err := w.Do(t.Context(), h, "detach", name); err != nil {
 					t.Error(err)
 				}
-				l.left = time.Now()
+				l.detached = time.Now()
 				lives[i] = append(lives[i], l)
 			}
 		})
@@ -243,25 +245,25 @@ func TestNoAnswerIsStale(t *testing.T) {
 	if err != nil || len(heard) < 100 {
 		t.Fatalf("%d answers, %v", len(heard), err)
 	}
-	const kept = 2 * time.Second // the answers' TTL
+	const kept = 2 * time.Second // the TTL
 	all := slices.Concat(lives[:]...)
 	for _, got := range heard {
-		for _, ip := range got.ips { // it may have been more than one's
-			if !slices.ContainsFunc(all, func(l life) bool { return l.ip == ip && got.heard.Sub(l.left) <= kept }) {
-				t.Fatalf("an answer has %s, which was gone for more than %s", ip, kept)
+		for _, ip := range got.ips { // several backends may have had the address
+			if !slices.ContainsFunc(all, func(l backendLifetime) bool { return l.ip == ip && got.heard.Sub(l.detached) <= kept }) {
+				t.Fatalf("a response contains %s, which has been gone for more than %s", ip, kept)
 			}
 		}
 		for _, l := range all {
-			if got.asked.Sub(l.came) > kept && got.heard.Before(l.leaves) && !slices.Contains(got.ips, l.ip) {
-				t.Fatalf("%s after %s came the answer is %v", got.asked.Sub(l.came), l.ip, got.ips)
+			if got.asked.Sub(l.attached) > kept && got.heard.Before(l.detaching) && !slices.Contains(got.ips, l.ip) {
+				t.Fatalf("%s after %s was attached, the response is %v", got.asked.Sub(l.attached), l.ip, got.ips)
 			}
 		}
 	}
-	t.Logf("%d answers while %d came and went", len(heard), len(all))
+	t.Logf("%d responses while %d backends attached and detached", len(heard), len(all))
 }
 
-// Whoever asks more than can be answered loses questions of his own, and nobody else's.
-func TestAFloodOfQuestions(t *testing.T) {
+// A workload that floods the DNS server loses only its own queries.
+func TestDNSFloodIsolation(t *testing.T) {
 	w := common(t)
 	a := w.Host(4)
 	net := w.network(a)
@@ -271,11 +273,11 @@ func TestAFloodOfQuestions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	said, err := os.Create(filepath.Join(t.TempDir(), "asked"))
+	output, err := os.Create(filepath.Join(t.TempDir(), "asked"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	asks, err := a.Start(lab.Command{Args: in("quiet", probe.Args("ask", "-every", "5ms", "-wait", "1s", "loud."+zone.Domain)), Stdout: said, Stderr: said})
+	asks, err := a.Start(lab.Command{Args: in("quiet", probe.Args("ask", "-every", "5ms", "-wait", "1s", "loud."+zone.Domain)), Stdout: output, Stderr: output})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -284,16 +286,16 @@ func TestAFloodOfQuestions(t *testing.T) {
 	}
 	_ = asks.Signal(2)
 	err = asks.Wait(t.Context())
-	out, _ := os.ReadFile(said.Name())
+	out, _ := os.ReadFile(output.Name())
 	if t.Logf("%s", out); err != nil {
 		t.Error(err)
 	}
 }
 
-// A workload of two networks finds what is in both, first what its default route leads to. What is
-// nobody's name is asked of the host's own servers, wherever they listen, but not for those who
-// can't get out.
-func TestNamesOfSeveralNetworks(t *testing.T) {
+// A workload on two networks resolves names in both, and prefers the network that has its default
+// route. Other names are forwarded to the host's resolvers, even on loopback, unless the workload
+// is only on internal networks.
+func TestDNSWithMultipleNetworks(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	a, b := w.Host(4), w.Host(5)
@@ -314,7 +316,7 @@ func TestNamesOfSeveralNetworks(t *testing.T) {
 	redOnly := w.attach(b, "red-only", "names-red").IPv4.Addr().String()
 	w.answers(a, "client", "NOERROR "+inRed, "both")
 	w.ok(a, "network", "connect", "names-blue", "client")
-	w.answers(a, "client", "NOERROR "+inBlue, "both") // blue is before red
+	w.answers(a, "client", "NOERROR "+inBlue, "both") // blue takes precedence over red
 	w.answers(a, "client", "NOERROR "+inRed, "both.names-red")
 	w.answers(a, "client", "NOERROR "+redOnly, "red-only")
 	w.attach(a, "shut", "names-shut")
@@ -331,16 +333,16 @@ func TestNamesOfSeveralNetworks(t *testing.T) {
 	t.Cleanup(func() { _ = server.Kill() })
 	w.sh(a, "cp /etc/resolv.conf /run/resolv.conf.before; printf 'search corp.example\\nnameserver 127.0.0.53\\n' > /etc/resolv.conf")
 	t.Cleanup(func() { _ = a.Run(context.Background(), "cp", "/run/resolv.conf.before", "/etc/resolv.conf") })
-	w.soon(testenv.Timeout, "the host's server is asked", func(context.Context) error {
+	w.soon(testenv.Timeout, "queries are forwarded to the host's resolver", func(context.Context) error {
 		if got := w.asks(a, "client", "out.example"); got != "NOERROR 192.0.2.53" {
 			return errors.New(got)
 		}
 		return nil
 	})
-	w.soon(testenv.Timeout, "a name of the host's domain is found by its short form", func(ctx context.Context) error {
-		found, err := w.hostsOf(ctx, a, "client", "ahostsv4", "db1")
+	w.soon(testenv.Timeout, "the host's search domain applies", func(ctx context.Context) error {
+		found, err := w.getent(ctx, a, "client", "ahostsv4", "db1")
 		if err == nil && !slices.Equal(found, []string{"192.0.2.53"}) {
-			err = fmt.Errorf("it is at %s", found)
+			err = fmt.Errorf("resolved to %s", found)
 		}
 		return err
 	})
@@ -349,11 +351,11 @@ func TestNamesOfSeveralNetworks(t *testing.T) {
 	w.answers(a, "client", "NOERROR 192.0.2.53", "last.example")
 	asked, err := os.ReadFile(log.Name())
 	if err != nil || !strings.Contains(string(asked), "last.example.") || !strings.Contains(string(asked), "db1.corp.example.") || strings.Contains(string(asked), "secret") || strings.Contains(string(asked), "nobody") {
-		t.Errorf("the host's server was asked for %s (%v)", asked, err)
+		t.Errorf("the host's resolver received queries for %s (%v)", asked, err)
 	}
 }
 
-// What workloads ask while the daemon is killed and started is answered afterwards.
+// DNS queries sent while the daemon is restarting are answered once it is back.
 func TestARestartLosesNoQuestion(t *testing.T) {
 	t.Parallel()
 	w := common(t)
@@ -361,11 +363,11 @@ func TestARestartLosesNoQuestion(t *testing.T) {
 	net := w.network(a)
 	w.attach(a, "asker", net)
 	far := w.attach(b, "far", net)
-	said, err := os.CreateTemp(t.TempDir(), "ask")
+	output, err := os.CreateTemp(t.TempDir(), "ask")
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := a.Start(lab.Command{Args: in("asker", probe.Args("ask", "-every", "5ms", "far.heddle.internal")), Stdout: said, Stderr: said})
+	p, err := a.Start(lab.Command{Args: in("asker", probe.Args("ask", "-every", "5ms", "far.heddle.internal")), Stdout: output, Stderr: output})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -373,7 +375,7 @@ func TestARestartLosesNoQuestion(t *testing.T) {
 		if err := a.KillDaemon(); err != nil {
 			t.Fatal(err)
 		}
-		<-time.After(200 * time.Millisecond) // RestartSec, in small
+		<-time.After(200 * time.Millisecond) // a shortened RestartSec
 		if err := a.StartDaemon(); err != nil {
 			t.Fatal(err)
 		}
@@ -386,7 +388,7 @@ func TestARestartLosesNoQuestion(t *testing.T) {
 	}
 	_ = p.Signal(2)
 	err = p.Wait(t.Context())
-	out, _ := os.ReadFile(said.Name())
+	out, _ := os.ReadFile(output.Name())
 	if err != nil || !strings.Contains(string(out), "[NOERROR "+far.IPv4.Addr().String()+":") {
 		t.Errorf("%s (%v)", out, err)
 	}

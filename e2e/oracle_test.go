@@ -19,23 +19,24 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// patience is for what must be right in the end. To look at a whole host takes seconds on a busy machine.
+// patience is the timeout for checks that must pass eventually. Inspecting a whole host takes
+// seconds on a busy machine.
 const patience = 30 * time.Second
 
-// judges are what every scenario's hosts have to pass, whatever the scenario is about.
+// judges holds the state of the checks that run at the end of every test.
 type judges struct {
 	mu     sync.Mutex
 	judged map[*testing.T]bool
-	before map[*lab.Host]map[string]int // what a host had before it was in a cluster
-	own    map[*lab.Host]bool           // hosts to which the scenario has done things of its own
+	before map[*lab.Host]map[string]int // each host's inventory before it joined a cluster
+	own    map[*lab.Host]bool           // hosts that the test has modified directly
 }
 
 func newJudges() *judges {
 	return &judges{judged: map[*testing.T]bool{}, before: map[*lab.Host]map[string]int{}, own: map[*lab.Host]bool{}}
 }
 
-// judge compares all kernels with what is said of them, and looks for a network's frames in
-// another's workloads. It runs once at the end of each test, before what the test has attached goes.
+// judge compares each host's kernel state with what heddle reports, and checks that no frames leak
+// between networks. It runs once at the end of each test, before the test's workloads are detached.
 func (w world) judge() {
 	w.t.Helper()
 	w.mu.Lock()
@@ -45,13 +46,13 @@ func (w world) judge() {
 	if done || w.t.Failed() {
 		return
 	}
-	ctx := context.Background() // the test's own has ended
+	ctx := context.Background() // the test's context is already cancelled
 	err := eventually(ctx, patience, func(ctx context.Context) error { return lines(oracle.Map(ctx, w.Cluster)) })
 	if err != nil {
-		w.t.Errorf("the kernels do not hold what is said: %v", err)
+		w.t.Errorf("kernel state differs from the reported state: %v", err)
 	}
 	if err := lines(oracle.Canaries(ctx, w.Cluster)); err != nil {
-		w.t.Errorf("networks are not apart: %v", err)
+		w.t.Errorf("networks are not isolated: %v", err)
 	}
 }
 
@@ -63,8 +64,8 @@ func lines(list []string, err error) error {
 	return err
 }
 
-// takeStock notes what the hosts have before they are in a cluster.
-func (w world) takeStock() {
+// recordInventory saves each host's inventory before it joins a cluster.
+func (w world) recordInventory() {
 	w.t.Helper()
 	var all sync.WaitGroup
 	for _, h := range w.Hosts() {
@@ -78,8 +79,8 @@ func (w world) takeStock() {
 	all.Wait()
 }
 
-// leave takes all hosts out of their clusters. Nothing may stay but what the scenario itself has
-// made there. Where a daemon is away nothing is said.
+// leave removes all hosts from their clusters and checks that only what the test itself created
+// remains. It does nothing if a daemon is not running.
 func (w world) leave() {
 	w.t.Helper()
 	away := func(h *lab.Host) bool { return h.Daemon() == nil }
@@ -103,13 +104,14 @@ func (w world) leave() {
 		leave(h)
 	}
 	for _, h := range w.Hosts() {
-		all.Go(func() { w.nothingIsLeft(h) })
+		all.Go(func() { w.checkNoLeftovers(h) })
 	}
 	all.Wait()
 }
 
-// nothingIsLeft fails the test unless a host is soon as it was before it was in a cluster.
-func (w world) nothingIsLeft(h *lab.Host) {
+// checkNoLeftovers fails the test unless a host returns to its state from before it joined a
+// cluster.
+func (w world) checkNoLeftovers(h *lab.Host) {
 	w.t.Helper()
 	err := eventually(context.Background(), patience, func(ctx context.Context) error {
 		have, err := oracle.Inventory(ctx, h)
@@ -120,32 +122,32 @@ func (w world) nothingIsLeft(h *lab.Host) {
 		return lines(slices.DeleteFunc(left, func(line string) bool { return w.own[h] && !oracle.Marked(line) }), nil)
 	})
 	if err != nil {
-		w.t.Errorf("%s has left its cluster: %v", h.Name(), err)
+		w.t.Errorf("%s has leftovers after leaving its cluster: %v", h.Name(), err)
 	}
 }
 
-// touch notes that a scenario changes a host itself: of what is left there only heddle's own
-// counts.
+// touch records that the test modifies a host directly, so that only heddle's own objects count as
+// leftovers there.
 func (w world) touch(h *lab.Host) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.own[h] = true
 }
 
-// SetMTU is the lab's.
+// SetMTU calls Lab.SetMTU and marks the host as modified.
 func (w world) SetMTU(h *lab.Host, mtu int) error {
 	w.touch(h)
 	return w.Lab.SetMTU(h, mtu)
 }
 
-// SetAddr is the lab's.
+// SetAddr calls Lab.SetAddr and marks the host as modified.
 func (w world) SetAddr(h *lab.Host, a netip.Addr) error {
 	w.touch(h)
 	return w.Lab.SetAddr(h, a)
 }
 
-// tap captures on the underlay of hosts. The function that it returns ends that, and tells how many
-// frames there were and how many had the text.
+// tap captures packets on the hosts' underlay. The returned function stops the capture and reports
+// how many frames it saw, and how many contained text.
 func (w world) tap(text string, hosts ...*lab.Host) func() probe.Captured {
 	w.t.Helper()
 	u, err := oracle.Tap(w.t.Context(), text, hosts...)
@@ -162,7 +164,8 @@ func (w world) tap(text string, hosts ...*lab.Host) func() probe.Captured {
 	}
 }
 
-// pair is two hosts with a workload each in two networks that have the same addresses.
+// pair starts two hosts, each with one workload in each of two networks that use the same
+// addresses.
 func pair(t *testing.T) (w world, a, b *lab.Host) {
 	w = start(t, cluster.Config{Managers: 1, Workers: 1})
 	a, b = w.Host(1), w.Host(2)
@@ -174,13 +177,13 @@ func pair(t *testing.T) (w world, a, b *lab.Host) {
 	return w, a, b
 }
 
-// The oracles see what is wrong: it is done here behind the back of a daemon that is away. One that
-// saw nothing would let every scenario pass.
-func TestTheOraclesSee(t *testing.T) {
-	t.Parallel() // most of it is waiting
+// The oracles detect faults that are injected while the daemon is down. An oracle that detected
+// nothing would let every test pass.
+func TestOraclesDetectFaults(t *testing.T) {
+	t.Parallel() // mostly idle
 	w, a, b := pair(t)
 	before := w.inventory(b)
-	w.soon(patience, "nothing is wrong yet", func(ctx context.Context) error { return lines(oracle.Map(ctx, w.Cluster)) })
+	w.soon(patience, "the initial state is consistent", func(ctx context.Context) error { return lines(oracle.Map(ctx, w.Cluster)) })
 	truth, _, err := oracle.Ask(t.Context(), w.Cluster)
 	if err != nil {
 		t.Fatal(err)
@@ -211,8 +214,8 @@ func TestTheOraclesSee(t *testing.T) {
 	} {
 		names := strings.NewReplacer("RED", red, "FAR", far.MAC, "NEAR", near.MAC, "PORT", port)
 		w.sh(b, names.Replace(tc.do))
-		if said := fmt.Sprint(lines(truth.Compare(t.Context()))); !strings.Contains(said, names.Replace(tc.says)) {
-			t.Errorf("after %s it is said: %s", names.Replace(tc.do), said)
+		if output := fmt.Sprint(lines(truth.Compare(t.Context()))); !strings.Contains(output, names.Replace(tc.says)) {
+			t.Errorf("after %s, the oracle reports: %s", names.Replace(tc.do), output)
 		}
 		w.sh(b, names.Replace(tc.undo))
 		if err := lines(truth.Compare(t.Context())); err != nil {
@@ -220,38 +223,38 @@ func TestTheOraclesSee(t *testing.T) {
 		}
 	}
 	if err := lines(cages.Sing(t.Context())); err != nil {
-		t.Errorf("of networks that are apart it is said: %v", err)
+		t.Errorf("the oracle reports a leak between isolated networks: %v", err)
 	}
-	for i := range cages[b] { // as if it were in another network, in which it hears those of its own
+	for i := range cages[b] { // pretend that red-b is in another network, so that red's frames look like a leak
 		if c := &cages[b][i]; c.NS == "/run/netns/red-b" {
 			c.Network = "green"
 		}
 	}
-	said := fmt.Sprint(lines(cages.Sing(t.Context())))
+	output := fmt.Sprint(lines(cages.Sing(t.Context())))
 	for _, word := range []string{"frames of network red at eth0 of /run/netns/red-b, which is in network green", "frames of network green at eth0 of /run/netns/red-a, which is in network red"} {
-		if !strings.Contains(said, word) {
-			t.Errorf("%q is not heard: %s", word, said)
+		if !strings.Contains(output, word) {
+			t.Errorf("the oracle did not report %q: %s", word, output)
 		}
 	}
 	if err := b.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
 	w.sh(b, "ip netns add heddle-odd && nft add table inet heddle-odd && touch /run/heddle/odd && sysctl -qw net.ipv4.conf.eth0.send_redirects=0 && ip route add 198.51.100.0/24 via "+a.Addr().String())
-	said = fmt.Sprint(lines(oracle.Leftovers(before, w.inventory(b)), nil))
+	output = fmt.Sprint(lines(oracle.Leftovers(before, w.inventory(b)), nil))
 	for _, line := range []string{"file /run/netns/heddle-odd", "nft table inet heddle-odd {", "file /run/heddle/odd", "setting /proc/sys/net/ipv4/conf/eth0/send_redirects:0", "route 198.51.100.0/24"} {
-		if !strings.Contains(said, "left: "+line) {
-			t.Errorf("%q is not seen to be left: %s", line, said)
+		if !strings.Contains(output, "left: "+line) {
+			t.Errorf("the oracle did not report the leftover %q: %s", line, output)
 		}
 	}
 	w.sh(b, "ip netns del heddle-odd && nft delete table inet heddle-odd && rm /run/heddle/odd && sysctl -qw net.ipv4.conf.eth0.send_redirects=1 && ip route del 198.51.100.0/24")
 }
 
-// What a plain network carries is there to read on the underlay; of what a sealed one carries, the
-// same capture finds nothing.
-func TestACaptureFindsWhatIsInTheClear(t *testing.T) {
+// A capture on the underlay finds the payload of an unencrypted network, but not that of an
+// encrypted one.
+func TestCaptureFindsOnlyPlaintext(t *testing.T) {
 	t.Parallel()
 	w, a, b := pair(t)
-	w.ok(a, "network", "create", "sealed", "--encrypted", "--ipv6", "--internal") // what leaves for elsewhere is not sealed
+	w.ok(a, "network", "create", "sealed", "--encrypted", "--ipv6", "--internal") // egress traffic would not be encrypted
 	w.attach(a, "sealed-a", "sealed")
 	w.reaches(a, "sealed-a", w.attach(b, "sealed-b", "sealed"))
 	for network, clear := range map[string]bool{"red": true, "sealed": false} {
@@ -261,13 +264,13 @@ func TestACaptureFindsWhatIsInTheClear(t *testing.T) {
 				t.Error(err)
 			}
 			if c := end(); c.Frames < 20 || clear && c.Found < 10 || !clear && c.Found > 0 {
-				t.Errorf("of %s the capture at %s has found %+v", network, h.Name(), c)
+				t.Errorf("network %s: unexpected capture on %s: %+v", network, h.Name(), c)
 			}
 		}
 	}
 }
 
-// inventory is what a host has.
+// inventory returns the kernel objects, files and settings of a host.
 func (w world) inventory(h *lab.Host) map[string]int {
 	w.t.Helper()
 	have, err := oracle.Inventory(context.Background(), h)
@@ -277,7 +280,7 @@ func (w world) inventory(h *lab.Host) map[string]int {
 	return have
 }
 
-// listed are the endpoints of the cluster, as a host lists them.
+// listed returns the cluster's endpoints as listed by a host.
 func (w world) listed(h *lab.Host) (rows []cluster.Endpoint) {
 	w.t.Helper()
 	w.decode(h, &rows, "endpoint", "ls", "--format", "json")

@@ -19,13 +19,14 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// site is a cluster of three nodes and a host outside of it, from which the test itself calls.
+// site is a three-node cluster and an external client host, from which the test process connects.
 type site struct {
 	world
 	client *lab.Host
 }
 
-// startSite starts one with the heddle of a directory, or with "" this build.
+// startSite starts a site with the heddle binary in the directory bin, or with this build if bin is
+// empty.
 func startSite(t *testing.T, bin string) site {
 	t.Helper()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2, Spare: 1, Lab: lab.Config{IPv6: true, Bin: bin}})
@@ -45,7 +46,7 @@ func (s site) must(err error) {
 	}
 }
 
-// netOf is the namespace of a workload, or with "" the host's own.
+// netOf returns the path of a workload's network namespace, or the host's if workload is empty.
 func netOf(h *lab.Host, workload string) string {
 	if workload == "" {
 		return h.Path("/proc/1/ns/net")
@@ -55,8 +56,8 @@ func netOf(h *lab.Host, workload string) string {
 
 const download = 1 << 20 // bytes
 
-// backend attaches a workload that answers at port 80, by TCP and UDP, with its name and whom it
-// sees; to "!" with a download.
+// backend attaches a workload that serves TCP and UDP on port 80. It replies with its name and the
+// client's address, or with a large download if the request is "!".
 func (s site) backend(h *lab.Host, name string, flags ...string) {
 	s.t.Helper()
 	s.ok(h, append([]string{"attach", name}, flags...)...)
@@ -95,18 +96,18 @@ func (s site) backend(h *lab.Host, name string, flags ...string) {
 	}()
 }
 
-// siteCall is a connection to make.
+// siteCall describes a connection to open.
 type siteCall struct {
 	ns, proto string
-	from, to  netip.AddrPort // from may be zero, and several may have it at once
+	from, to  netip.AddrPort // from is optional, and several connections may share it
 }
 
-// call is one from the host outside.
+// call returns a connection from the external client.
 func (s site) call(proto string, to netip.Addr, port uint16) siteCall {
 	return siteCall{ns: netOf(s.client, ""), proto: proto, to: netip.AddrPortFrom(to, port)}
 }
 
-// calls are those to a port of some nodes, by TCP and UDP, in both families.
+// calls returns TCP and UDP connections to a port on each node, over IPv4 and IPv6.
 func (s site) calls(port uint16, to ...*lab.Host) (all []siteCall) {
 	for _, h := range to {
 		for _, proto := range []string{"tcp", "udp"} {
@@ -134,7 +135,7 @@ func (c siteCall) dial() (conn net.Conn, err error) {
 	return conn, err
 }
 
-// ask says which backend answers a connection of its own, and whom that sees.
+// ask opens a new connection and returns the backend that replied and the source IP that it saw.
 func (c siteCall) ask() (by, seen string, err error) {
 	conn, err := c.dial()
 	if err != nil {
@@ -155,22 +156,22 @@ func askOver(c net.Conn) (by, seen string, err error) {
 	return by, seen, err
 }
 
-// sees waits until the backend behind each call sees the client's own address, or until it does not.
+// sees waits until the backend of each connection sees the client's source IP or, if client is
+// false, another address.
 func (s site) sees(client bool, calls ...siteCall) {
 	s.t.Helper()
 	for _, c := range calls {
 		s.must(eventually(s.t.Context(), testenv.Timeout, func(context.Context) error {
 			_, seen, err := c.ask()
 			if err == nil && client != (seen == s.client.Addr().String() || seen == s.client.Addr6().String()) {
-				err = fmt.Errorf("%s is seen as %s", c, seen)
+				err = fmt.Errorf("%s: the backend sees source IP %s", c, seen)
 			}
 			return err
 		}))
 	}
 }
 
-// standing opens connections. The function that it returns fails the test unless they all are still
-// answered.
+// standing opens connections. The returned function fails the test unless they all still work.
 func (s site) standing(calls ...siteCall) func(when string) {
 	s.t.Helper()
 	var all []net.Conn
@@ -188,11 +189,11 @@ func (s site) standing(calls ...siteCall) func(when string) {
 			}
 		}
 	}
-	check("at first")
+	check("after connecting")
 	return check
 }
 
-// inNetworks runs a shell's line in the namespaces of a host's networks.
+// inNetworks runs a shell command in the namespace of each of a host's networks.
 func (s site) inNetworks(h *lab.Host, line string) {
 	s.t.Helper()
 	s.sh(h, "for n in /run/netns/heddle-????????????; do nsenter --net=$n sh -ec '"+line+"' || exit; done")

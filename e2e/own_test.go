@@ -14,8 +14,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// A node's own networks go on through all that happens to its membership, and no packet is lost in them.
-func TestOwnNetworksOutliveAMembership(t *testing.T) {
+// Node-local networks keep working, without packet loss, while the node joins, leaves and is
+// removed from a cluster.
+func TestNodeLocalNetworksSurviveMembershipChanges(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1})
 	m, h := w.Host(1), w.Host(2)
@@ -30,29 +31,29 @@ func TestOwnNetworksOutliveAMembership(t *testing.T) {
 	web, db := w.attach(h, "web", "here", "-p", "8080:80", "--gw-priority", "1"), w.attach(h, "db", "here")
 	w.serveIn(h, "web")
 	onM, onH, back := w.stream(m, "one", addrs(two)...), w.stream(h, "web", addrs(db)...), w.stream(h, "db", addrs(web)...)
-	stands := func(when string) {
+	checkIntact := func(when string) {
 		t.Helper()
 		for _, was := range []cluster.Endpoint{web, db} {
 			if e := w.endpointIn(h, was.Name, "here"); e.Name == "" || e.IPv4 != was.IPv4 || e.IPv6 != was.IPv6 || e.State != "ready" {
-				t.Errorf("%s: %s is %+v, and was %+v", when, was.Name, e, was)
+				t.Errorf("%s: %s is %+v, want %+v", when, was.Name, e, was)
 			}
 		}
 		w.names(h, "db", "web", web)
 		w.answered(m, "", h.Addr().String()+":8080", "web", m.Addr().String())
 		if rows := w.ok(h, "network", "ls", "--filter", "scope=node", "--format", "{{.Name}} {{.Driver}} {{len .Endpoints}} {{range .Participants}}{{.Name}}{{end}}"); rows != "here bridge 2 n2" {
-			t.Errorf("%s: its own networks are %q", when, rows)
+			t.Errorf("%s: the node-local networks are %q", when, rows)
 		}
 	}
 	w.ok(m, "init", "--advertise-addr", m.Addr().String())
-	stands("before a join")
+	checkIntact("before a join")
 	join()
-	stands("after a join")
+	checkIntact("after a join")
 
 	w.ok(m, "network", "create", "blue")
 	w.attach(m, "far", "blue")
-	w.ok(h, "attach", "web", "--network", "blue") // in both at once
+	w.ok(h, "attach", "web", "--network", "blue") // in both networks at once
 	w.reaches(m, "far", cluster.Endpoint{Name: "web", IPv4: w.endpointIn(h, "web", "blue").IPv4})
-	stands("with an overlay beside it")
+	checkIntact("alongside an overlay")
 	if got := w.ok(h, "network", "ls", "--format", "{{.Name}} {{.Scope}}"); got != "blue cluster\nhere node" {
 		t.Errorf("the worker lists %q", got)
 	}
@@ -90,17 +91,17 @@ func TestOwnNetworksOutliveAMembership(t *testing.T) {
 	w.refused(h, 1, []string{"web", "--force"}, "leave")
 	w.ok(h, "detach", "web", "--network", "blue")
 	w.ok(h, "leave")
-	stands("after it has left")
+	checkIntact("after leaving")
 	if err := errors.Join(h.KillDaemon(), h.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	stands("after a restart")
+	checkIntact("after a restart")
 	join()
-	stands("after another join")
+	checkIntact("after another join")
 
 	w.ok(h, "attach", "web", "--network", "blue")
 	w.ok(m, "node", "rm", "--force", h.Name())
-	w.soon(testenv.Timeout, "the node hears of it", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the node learns of its removal", func(ctx context.Context) error {
 		if s, err := w.Do(ctx, h, "status"); err != nil || !strings.Contains(s, "was removed") {
 			return fmt.Errorf("%s, %w", s, err)
 		}
@@ -112,16 +113,16 @@ func TestOwnNetworksOutliveAMembership(t *testing.T) {
 	}
 	w.reaches(h, "web", db)
 	w.ok(h, "leave", "--force")
-	stands("after it was removed")
+	checkIntact("after removal")
 	w.ok(m, "network", "create", "here")
 	if _, err := w.Do(t.Context(), h, "join"); err == nil {
-		t.Error("it joins nothing")
+		t.Error("join without arguments succeeded")
 	}
 	joined, err := h.Output(t.Context(), "sh", "-c", "heddle join "+m.Addr().String()+" --token "+w.ok(m, "token", "create", "worker", "-q")+" 2>&1")
 	if err != nil || !strings.Contains(joined, "both this node and the cluster have a network here") {
-		t.Errorf("a join with a name that the cluster has says %q, %v", joined, err)
+		t.Errorf("join did not warn about the duplicate network name: %q, %v", joined, err)
 	}
-	stands("with a network of the same name in the cluster")
+	checkIntact("with a network of the same name in the cluster")
 	onM()
 	onH()
 	back()
@@ -133,11 +134,12 @@ func TestOwnNetworksOutliveAMembership(t *testing.T) {
 		w.ok(e.on, "detach", e.name)
 	}
 	w.ok(h, "network", "rm", "here")
-	w.ok(h, "network", "rm", "here") // by now that is the cluster's
+	w.ok(h, "network", "rm", "here") // the name now refers to the cluster's network
 	w.ok(m, "network", "rm", "there")
 }
 
-// endpointIn is a workload's place in one network as its host lists it, or the zero Endpoint.
+// endpointIn returns a workload's endpoint in one network as listed by its host, or the zero
+// Endpoint.
 func (w world) endpointIn(h *lab.Host, workload, network string) cluster.Endpoint {
 	w.t.Helper()
 	var rows []cluster.Endpoint

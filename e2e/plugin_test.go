@@ -14,14 +14,14 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// plugin is a Docker plugin of the tests' own on a host, a network and IPAM driver.
+// plugin is a fake Docker network and IPAM plugin that runs on a host.
 type plugin struct {
 	world
 	host    *lab.Host
 	name    string
 	process *lab.Process
 	said    *os.File
-	seen    int // calls that expect has judged
+	seen    int // number of calls that expect has already checked
 }
 
 func (w world) plugin(h *lab.Host, name string) *plugin {
@@ -37,7 +37,7 @@ func (w world) plugin(h *lab.Host, name string) *plugin {
 
 func (p *plugin) socket() string { return "/run/docker/plugins/" + p.name + ".sock" }
 
-// start runs it, anew when it was killed. It remembers nothing.
+// start starts or restarts the plugin, which keeps no state across restarts.
 func (p *plugin) start() {
 	p.t.Helper()
 	p.sh(p.host, "rm -f "+p.socket())
@@ -73,7 +73,7 @@ func (p *plugin) lines() []string {
 	return slices.Collect(strings.Lines(string(b)))
 }
 
-// calls are what it was asked since its start.
+// calls returns the calls that the plugin has received since it started.
 func (p *plugin) calls() (out []string) {
 	p.t.Helper()
 	for _, line := range p.lines() {
@@ -84,18 +84,18 @@ func (p *plugin) calls() (out []string) {
 	return out
 }
 
-// expect judges what it was asked since the last time.
+// expect checks the calls received since the previous expect.
 func (p *plugin) expect(when string, want ...string) {
 	p.t.Helper()
 	all := p.calls()
 	if got := all[p.seen:]; !slices.Equal(got, want) {
-		p.t.Errorf("%s: %s is asked for %q, want %q", when, p.name, got, want)
+		p.t.Errorf("%s: %s received calls %q, want %q", when, p.name, got, want)
 	}
 	p.seen = len(all)
 }
 
-// lentAddresses has networks take their addresses from an IPAM driver, which is asked for each once, and has
-// them back.
+// lentAddresses checks a network that uses an IPAM plugin: each address is requested once and
+// released afterwards.
 func (w world) lentAddresses(h *lab.Host, driver string, flags ...string) {
 	w.t.Helper()
 	create := slices.Concat([]string{"network", "create", "lent", "-d", driver, "--ipam-driver", "lender"}, flags)
@@ -104,12 +104,12 @@ func (w world) lentAddresses(h *lab.Host, driver string, flags ...string) {
 	w.refused(h, 1, []string{"lender refuses IpamDriver.RequestPool: RequestPool is refused, as was asked"}, slices.Concat(create, []string{"--ipam-opt", "refuse=RequestPool"})...)
 	p.expect("a pool is refused", "GetDefaultAddressSpaces:", "RequestPool:")
 	if driver == "tester" {
-		w.lentInVain(h, p, create)
+		w.checkIPAMRollback(h, p, create)
 	}
 	w.ok(h, create...)
 	web, db := w.attach(h, "web", "lent"), w.attach(h, "db", "lent", "--ip", "10.76.0.77")
 	if web.IPv4.String() != "10.76.0.10/24" || db.IPv4.String() != "10.76.0.77/24" {
-		w.t.Errorf("web has %s, db %s", web.IPv4, db.IPv4)
+		w.t.Errorf("unexpected addresses: web has %s, db has %s", web.IPv4, db.IPv4)
 	}
 	w.reaches(h, "web", db)
 	p.expect("two workloads", "GetDefaultAddressSpaces:", "RequestPool:", "RequestAddress:10.76.0.254/24", "RequestAddress:10.76.0.10/24", "RequestAddress:10.76.0.77/24")
@@ -125,15 +125,15 @@ func (w world) lentAddresses(h *lab.Host, driver string, flags ...string) {
 	w.ok(h, "detach", "db")
 	p.start()
 	if job := w.attach(h, "job", "lent"); job.IPv4.String() != "10.76.0.11/24" {
-		w.t.Errorf("job has %s of a driver that has forgotten whose 10.76.0.10 is", job.IPv4)
+		w.t.Errorf("job got %s from a restarted plugin that forgot that 10.76.0.10 is in use", job.IPv4)
 	}
 	w.ok(h, "detach", "job")
 	w.ok(h, "detach", "web")
 	got, want := p.calls(), []string{
 		"ReleaseAddress:10.76.0.10", "ReleaseAddress:10.76.0.11", "ReleaseAddress:10.76.0.77", "RequestAddress:10.76.0.10/24", "RequestAddress:10.76.0.11/24",
 	}
-	if slices.Sort(got); !slices.Equal(got, want) { // that of db is returned at any time
-		w.t.Errorf("after a restart the IPAM driver is asked for %q, want %q", got, want)
+	if slices.Sort(got); !slices.Equal(got, want) { // db's address may be released at any point
+		w.t.Errorf("after a restart, the IPAM plugin received calls %q, want %q", got, want)
 	}
 	p.kill()
 	w.refused(h, 1, []string{"lender does not answer"}, "network", "rm", "lent")
@@ -144,15 +144,16 @@ func (w world) lentAddresses(h *lab.Host, driver string, flags ...string) {
 	w.sh(h, "rm "+p.socket())
 }
 
-// lentInVain has the network's driver refuse what the IPAM driver has given for.
-func (w world) lentInVain(h *lab.Host, p *plugin, create []string) {
+// checkIPAMRollback checks that pools and addresses are released when the network plugin rejects a
+// request.
+func (w world) checkIPAMRollback(h *lab.Host, p *plugin, create []string) {
 	w.t.Helper()
 	pool := []string{"GetDefaultAddressSpaces:", "RequestPool:", "RequestAddress:10.76.0.254/24"}
 	back := []string{"ReleaseAddress:10.76.0.254", "ReleasePool:"}
 	w.refused(h, 1, []string{"refuses NetworkDriver.CreateNetwork"}, slices.Concat(create, []string{"-o", "refuse=CreateNetwork"})...)
-	p.expect("the network is not made", slices.Concat(pool, back)...)
+	p.expect("CreateNetwork fails", slices.Concat(pool, back)...)
 	w.ok(h, slices.Concat(create, []string{"-o", "refuse=Join"})...)
 	w.refused(h, 1, []string{"refuses NetworkDriver.Join"}, "attach", "web", "--network", "lent")
 	w.ok(h, "network", "rm", "lent")
-	p.expect("the workload is not joined", slices.Concat(pool, []string{"RequestAddress:10.76.0.10/24", "ReleaseAddress:10.76.0.10"}, back)...)
+	p.expect("Join fails", slices.Concat(pool, []string{"RequestAddress:10.76.0.10/24", "ReleaseAddress:10.76.0.10"}, back)...)
 }

@@ -22,7 +22,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// A service has the backends web1 on n1 and web2 on n2; a workload on each node asks it too.
+// The service has the backends web1 on n1 and web2 on n2. Its clients are an external host and a
+// workload on each node.
 func TestServicePolicy(t *testing.T) {
 	t.Parallel()
 	s := startSite(t, "")
@@ -49,12 +50,12 @@ func TestServicePolicy(t *testing.T) {
 		s.set("--hide-client=false")
 		s.sees(true, calls...)
 	})
-	s.step("prefer", site.nearBackendsFirst)
+	s.step("prefer", site.prefersNearBackends)
 	s.step("weights and slow start", site.sharesByWeight)
 	s.step("affinity", site.clientsKeepTheirBackend)
-	s.step("allow-from", site.onlyTheAllowedCall)
+	s.step("allow-from", site.enforcesAllowlist)
 	s.step("trace", site.traceFromOutside)
-	s.step("PROXY protocol", site.probesSpeakProxy)
+	s.step("PROXY protocol", site.healthChecksUseProxyProtocol)
 	s.step("rolling replacement", site.replaceUnderLoad)
 }
 
@@ -70,27 +71,29 @@ func (s site) set(flags ...string) {
 	s.ok(s.Host(1), append([]string{"service", "update", "shop"}, flags...)...)
 }
 
-// waysIn are the calls that a node balances: to its port, and of its workload to the service's address.
-func (s site) waysIn(h *lab.Host) []siteCall {
+// pathsThrough returns the connections that a node load-balances: to its published port, and from
+// its workload to the virtual IP.
+func (s site) pathsThrough(h *lab.Host) []siteCall {
 	ns := netOf(h, "at-"+h.Name())
 	return []siteCall{s.call("tcp", h.Addr(), 8080), {ns: ns, proto: "tcp", to: shopVIP}, {ns: ns, proto: "udp", to: shopVIP}}
 }
 
-// gets waits until a backend gets so many of 100 connections, by each call.
-func (s site) gets(backend string, least, most int, calls ...siteCall) {
+// awaitShare waits until a backend receives between least and most of 100 connections, for each of
+// calls.
+func (s site) awaitShare(backend string, least, most int, calls ...siteCall) {
 	s.t.Helper()
 	for _, c := range calls {
-		s.soon(testenv.Timeout, fmt.Sprintf("%s gets %d to %d by %s", backend, least, most, c), func(context.Context) error {
+		s.soon(testenv.Timeout, fmt.Sprintf("%s gets %d to %d connections over %s", backend, least, most, c), func(context.Context) error {
 			got, err := c.spread(100)
 			if err == nil && (got[backend] < least || got[backend] > most) {
-				err = fmt.Errorf("it is %v", got)
+				err = fmt.Errorf("got %v", got)
 			}
 			return err
 		})
 	}
 }
 
-// spread is how many of n connections each backend gets.
+// spread opens n connections and returns how many each backend received.
 func (c siteCall) spread(n int) (map[string]int, error) {
 	got := map[string]int{}
 	for range n {
@@ -103,34 +106,34 @@ func (c siteCall) spread(n int) (map[string]int, error) {
 	return got, nil
 }
 
-func (s site) nearBackendsFirst() {
+func (s site) prefersNearBackends() {
 	m, a, b := s.Host(1), s.Host(2), s.Host(3)
 	s.set("--prefer", "local")
-	s.gets("web2", 100, 100, s.waysIn(a)...)
-	s.gets("web2", 30, 70, s.waysIn(b)...)
+	s.awaitShare("web2", 100, 100, s.pathsThrough(a)...)
+	s.awaitShare("web2", 30, 70, s.pathsThrough(b)...)
 	still := s.standing(s.calls(8080, a)...)
 	s.ok(m, "node", "update", a.Name(), "--availability", "drain")
-	s.gets("web1", 100, 100, s.waysIn(a)...)
-	still("on a node that is drained")
+	s.awaitShare("web1", 100, 100, s.pathsThrough(a)...)
+	still("on a drained node")
 	s.ok(m, "node", "update", a.Name(), "--availability", "active", "--label-add", "zone=east")
 	s.set("--prefer", "zone")
 	s.ok(m, "node", "update", b.Name(), "--label-add", "zone=east")
-	s.gets("web2", 100, 100, s.waysIn(b)...)
+	s.awaitShare("web2", 100, 100, s.pathsThrough(b)...)
 	s.set("--prefer", "none")
 }
 
 func (s site) sharesByWeight() {
 	b := s.Host(3)
 	s.set("--weight", "web1=9")
-	s.gets("web1", 82, 97, s.waysIn(b)...)
+	s.awaitShare("web1", 82, 97, s.pathsThrough(b)...)
 	s.set("--slow-start", "9s", "--weight", "web1=1,web3=2")
-	s.must(b.StopDaemon()) // what a daemon finds when it starts is not new
+	s.must(b.StopDaemon()) // backends that exist when the daemon starts skip slow start
 	s.must(b.StartDaemon())
 	s.behind(b, "shop", "n2", "web2", "used", "")
-	s.gets("web1", 35, 65, s.waysIn(b)...)
+	s.awaitShare("web1", 35, 65, s.pathsThrough(b)...)
 	s.shopBackend(b, "web3")
-	s.gets("web3", 1, 25, s.waysIn(b)[0])
-	s.gets("web3", 45, 70, s.waysIn(b)...)
+	s.awaitShare("web3", 1, 25, s.pathsThrough(b)[0])
+	s.awaitShare("web3", 45, 70, s.pathsThrough(b)...)
 	s.set("--slow-start", "0", "--weight", "web3=1")
 	s.ok(b, "detach", "web3", "--grace", "0")
 }
@@ -149,7 +152,7 @@ func (s site) clientsKeepTheirBackend() {
 					c.from = netip.AddrPortFrom(netip.AddrFrom4([4]byte{198, 51, 100, client}), 0)
 					by, _, err := c.ask()
 					if err != nil || i > 0 && by != of[client] {
-						return fmt.Errorf("%s meets %s, and by %s %s: %v", c.from, of[client], c, by, err)
+						return fmt.Errorf("%s reached %s, but over %s it reached %s: %v", c.from, of[client], c, by, err)
 					}
 					of[client] = by
 				}
@@ -159,11 +162,11 @@ func (s site) clientsKeepTheirBackend() {
 		return of
 	}
 	before := agreed()
-	for _, c := range append(s.waysIn(b), s.call("tcp", b.Addr6(), 8080)) {
-		// a port of UDP that is drawn again meets its old flow
-		s.soon(testenv.Timeout, "one backend by "+c.String(), func(context.Context) error {
+	for _, c := range append(s.pathsThrough(b), s.call("tcp", b.Addr6(), 8080)) {
+		// A reused UDP source port may match an old flow, so retry.
+		s.soon(testenv.Timeout, "a single backend over "+c.String(), func(context.Context) error {
 			if got, err := c.spread(30); len(got) != 1 {
-				return fmt.Errorf("it is %v: %v", got, err)
+				return fmt.Errorf("got %v: %v", got, err)
 			}
 			return nil
 		})
@@ -173,27 +176,27 @@ func (s site) clientsKeepTheirBackend() {
 	maps.DeleteFunc(moved, func(client byte, by string) bool { return by == before[client] })
 	for client := range moved {
 		if before[client] != "web3" {
-			s.t.Errorf("client %d has left %s, which is still there", client, before[client])
+			s.t.Errorf("client %d moved away from %s, which is still active", client, before[client])
 		}
 	}
 	if len(moved) < 15 || len(moved) > 45 {
-		s.t.Errorf("one of three backends had %d of 90 clients", len(moved))
+		s.t.Errorf("removing one of three backends moved %d of 90 clients", len(moved))
 	}
 	s.set("--affinity", "none")
-	s.gets("web1", 30, 70, s.waysIn(b)...)
+	s.awaitShare("web1", 30, 70, s.pathsThrough(b)...)
 }
 
-func (s site) onlyTheAllowedCall() {
+func (s site) enforcesAllowlist() {
 	b := s.Host(3)
 	friend, stranger := s.call("tcp", b.Addr(), 8080), s.calls(8080, b)
 	friend.from = netip.MustParseAddrPort("198.51.100.7:0")
-	stands, err := stranger[0].dial()
+	established, err := stranger[0].dial()
 	s.must(err)
-	defer stands.Close()
+	defer established.Close()
 	s.set("--allow-from", "198.51.100.0/25,255.0.0.0/8")
-	s.soon(testenv.Timeout, "a connection that stands is cut off", func(context.Context) error {
-		if _, _, err := askOver(stands); err == nil {
-			return errors.New("it is answered")
+	s.soon(testenv.Timeout, "an established connection is blocked", func(context.Context) error {
+		if _, _, err := askOver(established); err == nil {
+			return errors.New("it still works")
 		}
 		return nil
 	})
@@ -201,7 +204,7 @@ func (s site) onlyTheAllowedCall() {
 	for _, c := range stranger {
 		all.Go(func() {
 			if by, _, err := c.ask(); err == nil {
-				s.t.Errorf("%s is answered by %s", c, by)
+				s.t.Errorf("%s should be blocked, but reached %s", c, by)
 			}
 		})
 	}
@@ -214,7 +217,7 @@ func (s site) onlyTheAllowedCall() {
 	counts := func(want string) {
 		s.t.Helper()
 		if got := s.ok(b, "service", "inspect", "shop", "--format", "{{.AllowCounts.Allowed}} {{ge .AllowCounts.Denied 5}}"); got != want {
-			s.t.Errorf("the counts are %q, want %q", got, want)
+			s.t.Errorf("allowlist counters = %q, want %q", got, want)
 		}
 	}
 	counts("5 true")
@@ -226,14 +229,14 @@ func (s site) onlyTheAllowedCall() {
 	s.sees(true, stranger...)
 }
 
-// traced fails the test unless the trace of a client to the service's port of n3 has all the words.
+// traced fails the test unless the trace from a client to port 8080 on n3 contains all the words.
 func (s site) traced(client netip.Addr, words ...string) {
 	s.t.Helper()
-	said, err := s.Host(1).Output(s.t.Context(), "sh", "-c", fmt.Sprintf("heddle trace %s n3 --port 8080 -v 2>&1; echo exit $?", client))
+	output, err := s.Host(1).Output(s.t.Context(), "sh", "-c", fmt.Sprintf("heddle trace %s n3 --port 8080 -v 2>&1; echo exit $?", client))
 	s.must(err)
 	for _, w := range words {
-		if !strings.Contains(said, w) {
-			s.t.Errorf("the trace lacks %q:\n%s", w, said)
+		if !strings.Contains(output, w) {
+			s.t.Errorf("the trace lacks %q:\n%s", w, output)
 		}
 	}
 }
@@ -247,16 +250,16 @@ func (s site) traceFromOutside() {
 	s.traced(netip.MustParseAddr("203.0.113.9"), "host's route on n3: ", "exit 1")
 	s.refused(b, 1, []string{"NODE --port"}, "trace", "203.0.113.9", "n3")
 
-	// Answers to one client leave by a second link.
+	// Route the replies to one client through a second interface.
 	c := s.call("tcp", b.Addr(), 8080)
 	c.from = netip.MustParseAddrPort("198.51.100.9:0")
 	s.sh(b, fmt.Sprintf(`set -e; ip link add side link eth0 type macvlan; ip link set side arp off up
 		ip neigh add %s lladdr %s dev side; ip route add %[1]s dev side`, c.from.Addr(), s.macOf(s.client)))
 	defer s.sh(b, "ip link del side; sysctl -qw net.ipv4.conf.eth0.rp_filter=0")
 	s.sh(b, "sysctl -qw net.ipv4.conf.eth0.rp_filter=1")
-	const mend = "sysctl -w net/ipv4/conf/eth0/rp_filter=2"
-	s.traced(c.from.Addr(), "rp_filter on n3: it is strict on eth0", mend)
-	s.sh(b, mend)
+	const fix = "sysctl -w net/ipv4/conf/eth0/rp_filter=2"
+	s.traced(c.from.Addr(), "rp_filter on n3: it is strict on eth0", fix)
+	s.sh(b, fix)
 	if _, seen, err := c.ask(); seen != c.from.Addr().String() {
 		s.t.Errorf("with asymmetric routes the backend sees %q: %v", seen, err)
 	}
@@ -269,7 +272,7 @@ func (s site) listenIn(h *lab.Host, workload string) (l net.Listener) {
 	return l
 }
 
-func (s site) probesSpeakProxy() {
+func (s site) healthChecksUseProxyProtocol() {
 	m := s.Host(1)
 	s.ok(m, "service", "create", "edge", "--network", "net", "--port", "80", "--publish", "8082:80", "--health", "http:/")
 	s.ok(m, "attach", "strict", "--network", "net", "--service", "edge")
@@ -291,14 +294,14 @@ func (s site) probesSpeakProxy() {
 	s.behind(m, "edge", "n1", "strict", "used", "")
 }
 
-// 200 clients call two nodes, each with one connection after the other, while all backends are
-// replaced and one of the nodes is drained. Nobody tries a request twice.
+// replaceUnderLoad replaces all backends and drains a node while 200 clients open one connection
+// after another to two nodes. No request may fail, and none is retried.
 func (s site) replaceUnderLoad() {
 	m, a, b := s.Host(1), s.Host(2), s.Host(3)
 	s.ok(m, "service", "create", "roll", "--network", "net", "--port", "80", "--publish", "8083:80", "--health", "tcp", "--health-timeout", "10s")
 	come := func(h *lab.Host, name string) {
 		s.backend(h, name, "--network", "net", "--service", "roll")
-		s.gets(name, 1, 100, s.call("tcp", a.Addr(), 8083), s.call("tcp", b.Addr(), 8083))
+		s.awaitShare(name, 1, 100, s.call("tcp", a.Addr(), 8083), s.call("tcp", b.Addr(), 8083))
 	}
 	come(m, "old1")
 	come(a, "old2")
@@ -313,7 +316,7 @@ func (s site) replaceUnderLoad() {
 		}
 		defer conn.Close()
 		for ; requests > 0 && err == nil; requests-- {
-			time.Sleep(100 * time.Millisecond) // the client's pace
+			time.Sleep(100 * time.Millisecond) // think time
 			_, _, err = askOver(conn)
 			asked.Add(1)
 		}
@@ -333,7 +336,7 @@ func (s site) replaceUnderLoad() {
 	s.ok(m, "detach", "old1")
 	come(m, "new2")
 	s.ok(m, "node", "update", a.Name(), "--availability", "drain")
-	s.gets("old2", 0, 0, s.call("tcp", a.Addr(), 8083))
+	s.awaitShare("old2", 0, 0, s.call("tcp", a.Addr(), 8083))
 	s.ok(a, "detach", "old2")
-	s.gets("new1", 30, 70, s.call("tcp", a.Addr(), 8083))
+	s.awaitShare("new1", 30, 70, s.call("tcp", a.Addr(), 8083))
 }

@@ -22,7 +22,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// listings are a page's blocks of code in a language.
+// listings returns a guide's code blocks in the given language.
 func listings(t *testing.T, page, language string) []string {
 	text, err := os.ReadFile("../docs/guide/" + page)
 	if err != nil {
@@ -35,7 +35,7 @@ func listings(t *testing.T, page, language string) []string {
 	return all
 }
 
-// webProxy is a real one, configured as the guide says.
+// webProxy is a real reverse proxy, configured as in the guide.
 type webProxy struct {
 	name string
 	http.Client
@@ -43,7 +43,7 @@ type webProxy struct {
 
 func (w world) webProxy(h *lab.Host, name, language string, args ...string) *webProxy {
 	program, err := exec.LookPath(name)
-	if err != nil { // Debian has no Traefik: tools/setup.sh puts it there
+	if err != nil { // Debian has no Traefik package, so tools/setup.sh installs it there
 		program, err = exec.LookPath("/opt/heddle-traefik/bin/" + name)
 	}
 	if err != nil && os.Getenv("CI") == "" {
@@ -60,7 +60,7 @@ func (w world) webProxy(h *lab.Host, name, language string, args ...string) *web
 		Env: []string{"XDG_CONFIG_HOME=/run/proxy", "XDG_DATA_HOME=/run/proxy"},
 	})
 	w.must(err)
-	// A backend that is left without connections is the one that goes soonest.
+	// Without keep-alives, a detached backend is removed soonest, which is the hardest case.
 	by := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (c net.Conn, err error) {
 		err = lab.InNetNS(h.Path("/run/netns/"+name), func() (err error) {
 			c, err = net.Dial("tcp", "127.0.0.1:80")
@@ -70,15 +70,15 @@ func (w world) webProxy(h *lab.Host, name, language string, args ...string) *web
 	}}
 	w.t.Cleanup(func() {
 		_, _, _ = p.Kill(), p.Wait(context.Background()), h.Run(context.Background(), "rm", "-rf", file, "/run/proxy")
-		if said, _ := os.ReadFile(log.Name()); w.t.Failed() {
-			w.t.Logf("%s: %s", name, said[max(0, len(said)-1500):])
+		if output, _ := os.ReadFile(log.Name()); w.t.Failed() {
+			w.t.Logf("%s: %s", name, output[max(0, len(output)-1500):])
 		}
 		log.Close()
 	})
 	return &webProxy{name, http.Client{Transport: by, Timeout: 5 * time.Second}}
 }
 
-// get is who answers for a site, or how that fails.
+// get returns the backend that serves a site, or the error or HTTP status.
 func (p *webProxy) get(site string) string {
 	resp, err := p.Get("http://" + site + ".example.com/")
 	if err != nil {
@@ -102,14 +102,14 @@ func (w world) proxied(proxies []*webProxy, site string, want ...string) {
 				got[p.get(site)] = true
 			}
 			if !slices.Equal(slices.Sorted(maps.Keys(got)), want) {
-				return fmt.Errorf("%s answers for %s by %v, want %v", p.name, site, got, want)
+				return fmt.Errorf("%s serves %s from %v, want %v", p.name, site, got, want)
 			}
 			return nil
 		}))
 	}
 }
 
-// A service appears, grows, shrinks and goes behind three proxies that run all the while.
+// Three running proxies follow a service as it is created, scaled up, scaled down and removed.
 func TestWebProxiesFollowAService(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
@@ -141,7 +141,7 @@ func TestWebProxiesFollowAService(t *testing.T) {
 		load.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
 				if got := p.get("shop"); !strings.HasPrefix(got, "web") {
-					t.Errorf("a request by %s has failed: %s", p.name, got)
+					t.Errorf("request through %s failed: %s", p.name, got)
 					return
 				}
 			}
@@ -162,16 +162,16 @@ func TestWebProxiesFollowAService(t *testing.T) {
 	serve(m, "blog1", "blue", blog...)
 	serve(h, "blog2", "blue", blog...)
 	w.proxied(traefik, "blog", "blog1", "blog2")
-	if said := w.stdout(h, "ip netns exec traefik curl -s --noproxy '*' 127.0.0.12:5382/problems"); !strings.HasPrefix(said, "workload wrong has no routes") || strings.Contains(said, "\n") {
-		t.Errorf("the problems are %q", said)
+	if output := w.stdout(h, "ip netns exec traefik curl -s --noproxy '*' 127.0.0.12:5382/problems"); !strings.HasPrefix(output, "workload wrong has no routes") || strings.Contains(output, "\n") {
+		t.Errorf("unexpected problems: %q", output)
 	}
-	if said, err := w.get(h, "caddy", "127.0.0.12:5382/traefik"); err == nil {
-		t.Errorf("who is no Traefik reads %s", said)
+	if output, err := w.get(h, "caddy", "127.0.0.12:5382/traefik"); err == nil {
+		t.Errorf("a workload other than Traefik can read its configuration: %s", output)
 	}
 	w.attach(m, "idle", "blue", "--service", "shop")
 	begin := time.Now()
 	if w.ok(m, "detach", "idle"); time.Since(begin) < 3*time.Second {
-		t.Errorf("a backend without connections goes after %s, before proxies know", time.Since(begin))
+		t.Errorf("an idle backend was removed after %s, before the proxies could notice", time.Since(begin))
 	}
 	stop()
 	load.Wait()
@@ -180,11 +180,11 @@ func TestWebProxiesFollowAService(t *testing.T) {
 	w.proxied(traefik, "shop", "404")
 	w.ok(m, "detach", "blog1", "--grace", "0")
 	w.ok(h, "detach", "blog2", "--grace", "0")
-	w.proxied(traefik, "blog", "404") // the last route goes, too
+	w.proxied(traefik, "blog", "404") // the last route is removed too
 }
 
-// everyOption makes services whose labels have all options that heddle lets through. If Traefik
-// can't read one, it takes no change from then on.
+// everyOption creates services whose labels use every Traefik option that heddle allows. If Traefik
+// cannot parse one, it ignores all later changes.
 func (w world) everyOption(m *lab.Host) (services []string) {
 	table, err := os.ReadFile("../overlay/services/traefik/options.txt")
 	w.must(err)

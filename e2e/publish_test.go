@@ -17,27 +17,27 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// get fetches a page on a host itself, or in a workload where one is named.
+// get fetches a page from a workload, or from the host if workload is empty.
 func (w world) get(h *lab.Host, workload, at string) (string, error) {
 	args := probe.Args("fetch", "-timeout", "1s", "http://"+at+"/")
 	if workload != "" {
 		args = in(workload, args)
 	}
-	said, err := h.Output(w.t.Context(), args...)
-	return strings.TrimSpace(said), err
+	output, err := h.Output(w.t.Context(), args...)
+	return strings.TrimSpace(output), err
 }
 
-// answered fails the test unless a page is answered by a workload, that is asked by somebody, "" for
-// anybody.
+// answered fails the test unless the page is served by the workload named by. If asker is not
+// empty, the server must see it as the source IP.
 func (w world) answered(h *lab.Host, workload, at, by, asker string) {
 	w.t.Helper()
-	if said, err := w.get(h, workload, at); err != nil || !strings.HasPrefix(said, "from "+by+", ") || asker != "" && !strings.HasSuffix(said, " asked by "+asker) {
-		w.t.Errorf("http://%s is answered on %s%s by %q, %v; want %s, asked by %s", at, h.Name(), workload, said, err, by, asker)
+	if output, err := w.get(h, workload, at); err != nil || !strings.HasPrefix(output, "from "+by+", ") || asker != "" && !strings.HasSuffix(output, " asked by "+asker) {
+		w.t.Errorf("GET http://%s from %s%s = %q, %v; want server %s and source IP %s", at, h.Name(), workload, output, err, by, asker)
 	}
 }
 
-// A workload's ports are reached from outside, by the host's own programs and by workloads of any
-// network. Who has a port already is named to the next that asks for it.
+// Published ports are reachable from other hosts, from the host itself and from workloads on any
+// network. The error for a port conflict names the port's current owner.
 func TestPublishedPorts(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
@@ -48,13 +48,13 @@ func TestPublishedPorts(t *testing.T) {
 	w.ok(m, "network", "create", "other", "--ipv6")
 	w.ok(m, "network", "create", "closed", "--internal")
 
-	said := w.ok(a, "attach", "web", "--network", "net", "-p", "8080:80", "-p", "9000-9002:80-82", "-p", a.Addr().String()+":8443:80", "-p", "80",
+	output := w.ok(a, "attach", "web", "--network", "net", "-p", "8080:80", "-p", "9000-9002:80-82", "-p", a.Addr().String()+":8443:80", "-p", "80",
 		"-p", "0.0.0.0:8090:80, [::]:8091:80", "-p", "40000-49999:80-10079")
-	if !strings.Contains(said, "30000") {
-		t.Errorf("attach says %q of the port that was chosen", said)
+	if !strings.Contains(output, "30000") {
+		t.Errorf("attach did not print the allocated port: %q", output)
 	}
-	if said := w.ok(a, "endpoint", "ls", "--filter", "name=web"); !strings.Contains(said, "30000->80/tcp") {
-		t.Errorf("the list of all endpoints says of a published one of this node:\n%s", said)
+	if output := w.ok(a, "endpoint", "ls", "--filter", "name=web"); !strings.Contains(output, "30000->80/tcp") {
+		t.Errorf("endpoint ls does not show the published port:\n%s", output)
 	}
 	w.serveIn(a, "web")
 	w.attach(a, "beside", "net")
@@ -89,39 +89,39 @@ func TestPublishedPorts(t *testing.T) {
 		w.answered(tt.from, tt.workload, tt.at, "web", tt.asker)
 	}
 	for _, at := range []string{v4 + ":80", v4 + ":9003", v6 + ":8443", v6 + ":8090", v4 + ":8091", v4 + ":40001"} {
-		if said, err := w.get(m, "", at); err == nil {
-			t.Errorf("http://%s is answered by %q", at, said)
+		if output, err := w.get(m, "", at); err == nil {
+			t.Errorf("http://%s should be closed, but responded %q", at, output)
 		}
 	}
 
-	w.ok(m, "network", "create", "lan", "--subnet", netip.PrefixFrom(a.Addr(), 24).Masked().String()) // the hosts' own
+	w.ok(m, "network", "create", "lan", "--subnet", netip.PrefixFrom(a.Addr(), 24).Masked().String()) // overlaps the underlay
 	w.ok(a, "attach", "inside", "--network", "lan", "-p", "8190:80")
 	w.serveIn(a, "inside")
 	w.answered(m, "", v4+":8190", "inside", "")
 	w.answered(a, "", v4+":8190", "inside", "")
 
 	w.portsBehindOtherFirewalls(a, m)
-	w.serve(a) // a program of the host, at port 80
+	w.serve(a) // a host process on port 80
 	w.refused(a, 1, []string{"port 8080/tcp", "the workload web"}, "attach", "db", "--network", "net", "-p", "8080:80")
 	w.refused(a, 1, []string{"port 80/tcp", "the program", "PID"}, "attach", "db", "--network", "net", "-p", "80:80")
 	w.refused(a, 1, []string{"closed", "internal"}, "attach", "db", "--network", "closed", "-p", "8081:80")
 	w.ok(a, "detach", "web")
-	if said, err := w.get(m, "", v4+":8080"); err == nil {
-		t.Errorf("after the detach: %q", said)
+	if output, err := w.get(m, "", v4+":8080"); err == nil {
+		t.Errorf("the port still responds after detach: %q", output)
 	}
 }
 
-// portsBehindOtherFirewalls drops what a host forwards: published ports get through where the firewall
-// has a place for that, as Docker's has; else the host says what to type.
+// portsBehindOtherFirewalls sets the host's FORWARD policy to DROP. Published ports work if the
+// firewall has a DOCKER-USER chain; otherwise status prints the command that allows them.
 func (w world) portsBehindOtherFirewalls(h, client *lab.Host) {
 	w.t.Helper()
 	w.sh(h, "iptables-nft -P FORWARD DROP && ip6tables-nft -P FORWARD DROP")
 	at := h.Addr().String() + ":8080"
-	if said, err := w.get(client, "", at); err == nil {
-		w.t.Errorf("the firewall lets %q through: the test is blind", said)
+	if output, err := w.get(client, "", at); err == nil {
+		w.t.Errorf("the firewall did not block %q, so the test proves nothing", output)
 	}
-	if said := w.ok(h, "status", "--format", "{{.Problems}}"); !strings.Contains(said, "iptables -A FORWARD -o hd-+ -j ACCEPT") {
-		w.t.Errorf("status says %q", said)
+	if output := w.ok(h, "status", "--format", "{{.Problems}}"); !strings.Contains(output, "iptables -A FORWARD -o hd-+ -j ACCEPT") {
+		w.t.Errorf("status does not suggest a firewall rule: %q", output)
 	}
 	w.sh(h, "for t in iptables-nft ip6tables-nft; do $t -N DOCKER-USER; $t -I FORWARD -j DOCKER-USER; done")
 	w.soon(testenv.Timeout, "published ports through Docker's chain", func(context.Context) error {
@@ -131,9 +131,8 @@ func (w world) portsBehindOtherFirewalls(h, client *lab.Host) {
 	w.answered(client, "", "["+h.Addr6().String()+"]:8080", "web", client.Addr6().String())
 }
 
-// A service's port is open on every node, wherever its backends are, and stays so without them there;
-// one of mode local only where they are. What others take away is put back, and a start of the daemon
-// touches nothing.
+// An ingress port is open on every node, even those without backends, and a host-mode port only on
+// nodes with a backend. Flushed rules are restored, and a daemon restart changes none.
 func TestIngress(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{IPv6: true}})
@@ -149,18 +148,18 @@ func TestIngress(t *testing.T) {
 	w.attach(a, "client", "net")
 	w.serveIn(m, "web1")
 	w.serveIn(a, "web2")
-	w.sh(b, "ip netns add box") // what b has of others
+	w.sh(b, "ip netns add box") // a namespace that heddle does not own
 
 	both := func(from *lab.Host, workload, at string) {
 		t.Helper()
 		w.soon(testenv.Timeout, "both backends at "+at, func(context.Context) error {
 			seen := map[string]bool{}
 			for range 30 {
-				said, err := w.get(from, workload, at)
+				output, err := w.get(from, workload, at)
 				if err != nil {
 					return err
 				}
-				seen[strings.Split(said, ",")[0]] = true
+				seen[strings.Split(output, ",")[0]] = true
 				if seen["from web1"] && seen["from web2"] {
 					return nil
 				}
@@ -175,8 +174,8 @@ func TestIngress(t *testing.T) {
 	both(a, "client", a.Addr().String()+":8080")
 	w.answered(b, "", a.Addr().String()+":8081", "web2", b.Addr().String())
 	w.answered(b, "", m.Addr().String()+":8081", "web1", b.Addr().String())
-	if said, err := w.get(a, "", b.Addr().String()+":8081"); err == nil {
-		t.Errorf("a port of mode local is answered where no backend is: %q", said)
+	if output, err := w.get(a, "", b.Addr().String()+":8081"); err == nil {
+		t.Errorf("a host-mode port responds on a node without a backend: %q", output)
 	}
 
 	rules := func() string {
@@ -197,20 +196,20 @@ func TestIngress(t *testing.T) {
 	}
 	for range 20 {
 		if _, err := w.get(a, "", b.Addr().String()+":8080"); err != nil {
-			t.Error("after a start:", err)
+			t.Error("after a restart:", err)
 		}
 	}
 	if after := rules(); after != before {
-		t.Errorf("a start has changed\n%s\nto\n%s", before, after)
+		t.Errorf("a restart changed the rules from\n%s\nto\n%s", before, after)
 	}
 
 	w.sh(b, "nft flush ruleset; for n in /run/netns/heddle-*; do nsenter --net=$n nft flush ruleset; done")
-	w.soon(testenv.Timeout, "rules that were flushed", func(context.Context) error {
+	w.soon(testenv.Timeout, "the flushed rules are restored", func(context.Context) error {
 		_, err := w.get(a, "", b.Addr().String()+":8080")
 		return err
 	})
 
-	// The service goes over to another network, and takes its port along.
+	// Move the service, with its published ports, to another network.
 	w.ok(m, "network", "create", "green", "--ipv6")
 	w.ok(m, "service", "update", "shop", "--network-add", "green")
 	w.ok(m, "network", "connect", "green", "web1", "--service", "shop")
@@ -220,7 +219,7 @@ func TestIngress(t *testing.T) {
 	w.ok(m, "service", "update", "shop", "--network-rm", "net")
 	both(a, "", b.Addr().String()+":8080")
 	if s := w.service(m, "shop"); s.Network != "green" || len(s.Publish) != 2 {
-		t.Errorf("it is %+v", s)
+		t.Errorf("after the move, the service is %+v", s)
 	}
 
 	w.ok(m, "detach", "web1")
@@ -228,13 +227,13 @@ func TestIngress(t *testing.T) {
 		w.answered(b, "", m.Addr().String()+":8080", "web2", "")
 	}
 	w.ok(m, "service", "update", "shop", "--publish-rm", "8080")
-	w.soon(testenv.Timeout, "the port closed", func(context.Context) error {
-		if said, err := w.get(a, "", b.Addr().String()+":8080"); err == nil {
-			return errors.New(said)
+	w.soon(testenv.Timeout, "the port is closed", func(context.Context) error {
+		if output, err := w.get(a, "", b.Addr().String()+":8080"); err == nil {
+			return errors.New(output)
 		}
 		return nil
 	})
-	w.soon(testenv.Timeout, "nothing of the network on a node that has nothing there", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the network is removed from a node that no longer needs it", func(ctx context.Context) error {
 		out, err := b.Output(ctx, "sh", "-c", "ls /run/netns | grep heddle-; ip -br link | grep hd-; nft list tables")
 		if err == nil && strings.TrimSpace(out) != "" {
 			err = errors.New(out)
@@ -243,35 +242,35 @@ func TestIngress(t *testing.T) {
 	})
 
 	if in := w.ok(m, "network", "inspect", "net", "--format", "{{range .Participants}}{{.Name}} {{end}}"); strings.Contains(in, b.Name()) || !strings.Contains(in, a.Name()) {
-		t.Errorf("%q take part in the network without the port", in)
+		t.Errorf("unexpected participants after the port moved: %q", in)
 	}
 
 	w.ok(m, "network", "create", "sealed", "--encrypted", "--ipv6")
-	w.asked(m, a, b, "net")
+	w.checkIngress(m, a, b, "net")
 	w.ok(m, "service", "rm", "net/asked")
-	w.asked(m, a, b, "sealed")
+	w.checkIngress(m, a, b, "sealed")
 
-	w.serve(b) // a program of the host, at port 80, has it from then on
+	w.serve(b) // a host process takes over port 80
 	for at, from := range map[string]*lab.Host{b.Addr().String(): m, "127.0.0.1": b} {
-		w.soon(testenv.Timeout, "the host's own program at "+at, func(context.Context) error {
-			said, err := w.get(from, "", at)
-			if err == nil && !strings.HasPrefix(said, "from outside") {
-				err = errors.New(said)
+		w.soon(testenv.Timeout, "the host process responds at "+at, func(context.Context) error {
+			output, err := w.get(from, "", at)
+			if err == nil && !strings.HasPrefix(output, "from outside") {
+				err = errors.New(output)
 			}
 			return err
 		})
 	}
 	w.finds(b, "published ports", "warning", "port 80/tcp of the service asked of network sealed stays with ")
 	w.ok(m, "service", "rm", "sealed/asked")
-	said, err := m.Output(t.Context(), "sh", "-c", "heddle service create late --network net --publish 80:8080 2>&1")
-	if err != nil || !regexp.MustCompile(`warning: port 80/tcp stays with \S+ \(PID \d+\) on node `+b.Name()).MatchString(said) {
-		t.Errorf("%s, %v", said, err)
+	output, err := m.Output(t.Context(), "sh", "-c", "heddle service create late --network net --publish 80:8080 2>&1")
+	if err != nil || !regexp.MustCompile(`warning: port 80/tcp stays with \S+ \(PID \d+\) on node `+b.Name()).MatchString(output) {
+		t.Errorf("%s, %v", output, err)
 	}
 }
 
-// asked fails the test unless a backend in a network answers at a port of a node that hosts nothing, by TCP
-// and UDP, in both families.
-func (w world) asked(from, backend, at *lab.Host, network string) {
+// checkIngress publishes a service in a network and checks that its backend is reachable through a
+// node without workloads, over TCP and UDP, and IPv4 and IPv6.
+func (w world) checkIngress(from, backend, at *lab.Host, network string) {
 	w.t.Helper()
 	w.ok(from, "service", "create", "-q", "asked", "--network", network, "--publish", "80:8080", "--publish", "80:8080/udp")
 	by := "far-" + network
@@ -279,9 +278,9 @@ func (w world) asked(from, backend, at *lab.Host, network string) {
 	w.run(backend, by, probe.Args("answer", "-name", by)...)
 	for _, addr := range []netip.Addr{at.Addr(), at.Addr6()} {
 		for _, proto := range []string{"tcp", "udp"} {
-			w.soon(testenv.Timeout, fmt.Sprintf("%s of %s by %s", addr, network, proto), func(context.Context) error {
+			w.soon(testenv.Timeout, fmt.Sprintf("%s in %s over %s", addr, network, proto), func(context.Context) error {
 				if got := w.greets(from, onHost, addr, "-n", "20", "-timeout", "500ms", "-proto", proto); got.By[by] != 20 {
-					return fmt.Errorf("it is %+v", got)
+					return fmt.Errorf("got %+v", got)
 				}
 				return nil
 			})
