@@ -81,7 +81,7 @@ func (g *Gatherer) Answer(ctx context.Context, r event.Request) (event.Page, err
 		}
 		since = at.until
 	}
-	n, err := g.since(since)
+	n, err := g.since(since, r.After == "")
 	if err != nil {
 		return event.Page{}, err
 	}
@@ -95,14 +95,15 @@ func (g *Gatherer) Answer(ctx context.Context, r event.Request) (event.Page, err
 	return page, err
 }
 
-// since is a gathering that has what happened since a time: the one that runs, or a new one.
-func (g *Gatherer) since(t time.Time) (*gathering, error) {
+// since returns a gathering with the events since t: the running one, or a new one. A client's first
+// request does not reuse one that has unreachable nodes, because they may be back.
+func (g *Gatherer) since(t time.Time, first bool) (*gathering, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.life.Err() != nil {
 		return nil, overlay.Errorf(overlay.Unavailable, "this node is leaving its cluster")
 	}
-	if n := g.now; n != nil && !t.Before(n.since) {
+	if n := g.now; n != nil && !t.Before(n.since) && (!first || len(n.silentNames()) == 0) {
 		n.ask()
 		return n, nil
 	} else if n != nil {
@@ -222,13 +223,14 @@ func (n *gathering) follow(ctx context.Context, id overlay.NodeID, s Source, aft
 			return
 		}
 		if n.note(id, s, err); err != nil {
+			r.Wait = 0 // a long poll would leave the node listed as unreachable after it is back
 			select {
 			case <-time.After(againAfter):
 			case <-ctx.Done():
 			}
 			continue
 		}
-		r.After = page.Next
+		r.After, r.Wait = page.Next, event.MaxWait
 		n.all.miss(page.Lost)
 		for _, e := range page.Events {
 			if id == "" || e.Scope == overlay.ScopeNode {

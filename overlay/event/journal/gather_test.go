@@ -2,8 +2,10 @@ package journal_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -109,4 +111,37 @@ func TestGathering(t *testing.T) {
 		w.tell("late", overlay.ScopeNode)
 		ask("w:late") // who comes back goes on where it was
 	})
+}
+
+// A node that is back is no longer reported as unreachable: at once to a new client, and after the
+// next attempt to one that is following.
+func TestGatheringNoticesAReturningNode(t *testing.T) {
+	for _, following := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			own, worker := &node{Journal: journal.New(journal.Kept), name: "m"}, journal.New(journal.Kept)
+			var up atomic.Bool
+			others := map[overlay.NodeID]journal.Source{"w": {Name: "w", Read: func(ctx context.Context, r event.Request) (event.Page, error) {
+				if !up.Load() {
+					return event.Page{}, errors.New("connection refused")
+				}
+				return worker.Answer(ctx, r)
+			}}}
+			g := journal.NewGatherer(own.source(), func() map[overlay.NodeID]journal.Source { return others })
+			defer g.Close()
+			r := event.Request{Since: time.Now()}
+			page, err := g.Answer(t.Context(), r)
+			if err != nil || len(page.Silent) != 1 {
+				t.Fatalf("while the node is down: unreachable are %v, %v", page.Silent, err)
+			}
+			synctest.Wait()
+			up.Store(true)
+			if following {
+				r.After = page.Next
+				time.Sleep(3 * time.Second)
+			}
+			if page, err = g.Answer(t.Context(), r); err != nil || len(page.Silent) > 0 {
+				t.Errorf("following=%v: unreachable are %v, %v; want none", following, page.Silent, err)
+			}
+		})
+	}
 }
