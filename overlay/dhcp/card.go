@@ -1,8 +1,8 @@
 //go:build linux
 
-// Package dhcp tells virtual machines their place in a network: by DHCP (RFC 2131), router
-// advertisements (RFC 4861) and DHCPv6 (RFC 8415). It answers at each machine's tap, and
-// keeps no leases: a tap has one endpoint, and that has its addresses until it is detached.
+// Package dhcp configures virtual machines with DHCP (RFC 2131), router advertisements (RFC 4861)
+// and DHCPv6 (RFC 8415). It listens on each machine's tap. It stores no leases, because a tap has
+// one endpoint, which keeps its addresses until it is detached.
 package dhcp
 
 import (
@@ -12,33 +12,33 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// A machine asks again soon, to hear of changes, and keeps what it has for long while no daemon
-// answers.
+// A guest renews often so that it picks up changes, but has a long lease so that it keeps its
+// address while the daemon is down.
 const (
 	renewTime  = 5 * time.Minute
 	rebindTime = 10 * time.Minute
 	leaseTime  = 30 * 24 * time.Hour
 )
 
-// Card is what one network card of a virtual machine is told.
+// NICConfig is the configuration of one NIC of a virtual machine.
 type Card struct {
 	Tap        string
 	Hostname   string
-	MAC        datapath.MAC // others get no answer
+	MAC        datapath.MAC // requests from other MACs are ignored
 	GatewayMAC datapath.MAC
 	MTU        int      // in bytes
-	Search     []string // domains, at least one
+	Search     []string // search domains; at least one
 	V4, V6     Family
 }
 
-// Family is what a card has of one version of IP. The zero value is nothing.
+// Family is a NIC's IPv4 or IPv6 configuration. The zero value disables the family.
 type Family struct {
 	Address netip.Prefix
-	Gateway netip.Addr // where names are asked for
+	Gateway netip.Addr // also the DNS server
 	Default bool       // the default route goes through the gateway
 }
 
-// answer is the frame that answers one of the machine's, or nil.
+// answer returns the reply to a frame from the guest, or nil.
 func (c *Card) answer(frame []byte) []byte {
 	p, ok := parse(frame)
 	switch {

@@ -30,7 +30,7 @@ var card = Card{
 	V6:     Family{netip.MustParsePrefix("fd00::9/64"), netip.MustParseAddr("fd00::1"), true},
 }
 
-// machine makes frames that go the other way.
+// machine builds frames from the guest to the gateway.
 var machine = Card{MAC: card.GatewayMAC, GatewayMAC: card.MAC}
 
 func ask4(kind dhcpv4.MessageType, with ...dhcpv4.Modifier) []byte {
@@ -49,7 +49,7 @@ func toServer(mac datapath.MAC) dhcpv6.Modifier {
 	return dhcpv6.WithServerID(&dhcpv6.DUIDLL{HWType: 1, LinkLayerAddr: mac[:]})
 }
 
-var questions = []struct {
+var requests = []struct {
 	name  string
 	frame []byte
 }{
@@ -74,7 +74,7 @@ var questions = []struct {
 
 func TestAnswers(t *testing.T) {
 	var got strings.Builder
-	for _, q := range questions {
+	for _, q := range requests {
 		frame := card.answer(q.frame)
 		text := hex.Dump(frame)
 		p, _ := parse(frame)
@@ -89,7 +89,7 @@ func TestAnswers(t *testing.T) {
 		other.MAC[5]++
 		bare.V4, bare.V6 = Family{}, Family{}
 		if other.answer(q.frame) != nil || bare.answer(q.frame) != nil {
-			t.Errorf("%s is answered to another MAC, or without an address", q.name)
+			t.Errorf("%s was answered for another MAC, or for a NIC without an address", q.name)
 		}
 	}
 	const golden = "testdata/answers.txt"
@@ -100,13 +100,13 @@ func TestAnswers(t *testing.T) {
 	}
 	want, err := os.ReadFile(golden)
 	if diff := cmp.Diff(string(want), got.String()); err != nil || diff != "" {
-		t.Errorf("-update writes %s: %v\n%s", golden, err, diff)
+		t.Errorf("replies differ from %s (-update rewrites it): %v\n%s", golden, err, diff)
 	}
 }
 
-// Whatever a machine sends, it gets no address but its own.
+// No request gets a guest any address but its own.
 func FuzzAnswer(f *testing.F) {
-	for _, q := range questions {
+	for _, q := range requests {
 		f.Add(q.frame)
 	}
 	f.Fuzz(func(t *testing.T, frame []byte) {
@@ -132,7 +132,7 @@ func FuzzAnswer(f *testing.F) {
 	})
 }
 
-// oneTap is a socket in place of a tap's.
+// oneTap implements Taps with a fixed socket.
 type oneTap struct{ *os.File }
 
 func (o oneTap) ListenAtTap(string, datapath.Owner, []unix.SockFilter) (*os.File, error) {
@@ -148,19 +148,19 @@ func TestAFloodIsAnsweredSlowly(t *testing.T) {
 	defer vm.Close()
 	defer s.Close()
 	c := card
-	c.V6 = Family{} // so that nothing comes unasked
+	c.V6 = Family{} // disables unsolicited router advertisements
 	if err := s.Follow(map[datapath.Owner]*Card{"e": &c}); err != nil {
 		t.Fatal(err)
 	}
 	begun := time.Now()
 	_ = vm.SetDeadline(begun.Add(time.Minute))
 	for range 21 {
-		_, _ = vm.Write(questions[0].frame)
+		_, _ = vm.Write(requests[0].frame)
 		if _, err := vm.Read(make([]byte, maxFrame)); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if took := time.Since(begun); took < 100*time.Millisecond {
-		t.Errorf("21 questions were answered in %s: more than 200 a second", took)
+		t.Errorf("21 requests were answered in %s, want at most 200 per second", took)
 	}
 }

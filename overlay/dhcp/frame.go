@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	ethernetSize, ipv4Size, ipv6Size, udpSize = 14, 20, 40, 8 // of headers, in bytes
+	ethernetSize, ipv4Size, ipv6Size, udpSize = 14, 20, 40, 8 // header sizes in bytes
 
-	maxFrame = ethernetSize + 1500 // longer questions are not answered
+	maxFrame = ethernetSize + 1500 // longer requests are ignored
 	hopLimit = 255
 
 	serverPort4, clientPort4                = 67, 68
@@ -25,7 +25,8 @@ const (
 	routerSolicitation, routerAdvertisement = 133, 134
 )
 
-// filter picks what may be a question, as a classic BPF program for whole frames.
+// filter is a classic BPF program that accepts Ethernet frames that may be DHCP or DHCPv6 requests
+// or router solicitations.
 var filter = []unix.SockFilter{
 	0:  {Code: unix.BPF_LD | unix.BPF_H | unix.BPF_ABS, K: 12},
 	1:  {Code: unix.BPF_JMP | unix.BPF_JEQ, K: unix.ETH_P_IP, Jf: 2},
@@ -42,17 +43,17 @@ var filter = []unix.SockFilter{
 	12: {Code: unix.BPF_RET},
 }
 
-// packet is a datagram of UDP or a router solicitation.
+// packet is a UDP datagram or a router solicitation.
 type packet struct {
 	mac            datapath.MAC
 	from           netip.Addr
-	port           uint16 // that it is for
+	port           uint16 // destination port
 	body           []byte
 	solicitsRouter bool
 }
 
-// parse reads a frame without options and extension headers. Checksums are not looked at: machines
-// leave them to the tap.
+// parse parses a frame that has no IP options or extension headers. It does not verify checksums,
+// because guests offload them to the tap.
 func parse(frame []byte) (p packet, ok bool) {
 	if len(frame) < ethernetSize+ipv6Size+udpSize {
 		return p, false
@@ -75,7 +76,7 @@ func parse(frame []byte) (p packet, ok bool) {
 	return p, true
 }
 
-// be puts numbers and bytes side by side as they are sent.
+// be concatenates integers and bytes in network byte order.
 func be(parts ...any) (b []byte) {
 	for _, p := range parts {
 		b, _ = binary.Append(b, binary.BigEndian, p)
@@ -83,13 +84,14 @@ func be(parts ...any) (b []byte) {
 	return b
 }
 
-// datagram is a frame of UDP from the gateway to the card.
+// datagram returns a UDP frame from the gateway to the NIC.
 func (c *Card) datagram(from, to netip.AddrPort, body []byte) []byte {
 	return c.frame(from.Addr(), to.Addr(), unix.IPPROTO_UDP, 6,
 		be(from.Port(), to.Port(), uint16(udpSize+len(body)), uint16(0), body))
 }
 
-// frame is one from the gateway to the card. It writes the checksum into body, at an offset.
+// frame returns an IP frame from the gateway to the NIC. It writes the transport checksum into body
+// at offset checksumAt.
 func (c *Card) frame(from, to netip.Addr, proto byte, checksumAt int, body []byte) []byte {
 	addrs, size := slices.Concat(from.AsSlice(), to.AsSlice()), uint16(len(body))
 	sum := arp.Checksum(be(addrs, uint16(proto), size, body, make([]byte, size%2)))

@@ -16,25 +16,25 @@ import (
 )
 
 const (
-	// After a question a tap's next waits at least so long, and so many times what this one took.
-	// A flood fills that tap's socket and nothing else.
-	leastPause = 5 * time.Millisecond
-	pauseShare = 20
+	// After each request, a tap's reader sleeps for pauseFactor times the processing time, and at
+	// least minPause. A flood therefore fills only that tap's socket.
+	minPause    = 5 * time.Millisecond
+	pauseFactor = 20
 )
 
-// Taps opens sockets at taps. The error wraps os.ErrNotExist for one that is not there yet.
+// Taps opens packet sockets on taps. The error wraps os.ErrNotExist if the tap does not exist yet.
 type Taps interface {
 	ListenAtTap(name string, owner datapath.Owner, filter []unix.SockFilter) (*os.File, error)
 }
 
-// Server answers at taps. Its methods are for one goroutine at a time.
+// Server answers requests on taps. It is not safe for concurrent use.
 type Server struct {
 	taps    Taps
 	ports   map[datapath.Owner]*port
 	serving sync.WaitGroup
 }
 
-// port is the socket at one tap.
+// port is the socket on one tap.
 type port struct {
 	socket     *os.File
 	card       atomic.Pointer[Card]
@@ -42,15 +42,15 @@ type port struct {
 	advertised time.Time
 }
 
-// NewServer makes one that answers nobody yet.
+// NewServer returns a server with no NICs.
 func NewServer(t Taps) *Server { return &Server{taps: t, ports: map[datapath.Owner]*port{}} }
 
-// Follow answers these cards from now on, by their endpoints, and no others. It is to be called
-// again and again: it listens anew at taps that were made anew, and repeats advertisements.
+// Reconcile sets the NICs to serve, by endpoint. Call it periodically: it also reopens the sockets
+// of recreated taps and repeats router advertisements.
 func (s *Server) Follow(cards map[datapath.Owner]*Card) (errs error) {
 	for owner, p := range s.ports {
 		if cards[owner] == nil || p.ended.Load() {
-			_ = p.socket.SetReadDeadline(time.Unix(1, 0)) // serve closes it, which takes long
+			_ = p.socket.SetReadDeadline(time.Unix(1, 0)) // serve closes the socket, which is slow
 			delete(s.ports, owner)
 		}
 	}
@@ -64,9 +64,9 @@ func (s *Server) Follow(cards map[datapath.Owner]*Card) (errs error) {
 	return errs
 }
 
-// Close ends the answering.
+// Close stops serving and waits for the sockets to close.
 func (s *Server) Close() {
-	_ = s.Follow(nil) // which opens nothing
+	_ = s.Follow(nil) // cannot fail: it opens nothing
 	s.serving.Wait()
 }
 
@@ -82,7 +82,8 @@ func (s *Server) listen(owner datapath.Owner, c *Card) error {
 	return nil
 }
 
-// set makes a card what is answered, and advertises it when it is new or that is due.
+// set updates the port's configuration, and sends a router advertisement if it has changed or one
+// is due.
 func (p *port) set(c *Card) {
 	changed := !reflect.DeepEqual(p.card.Swap(c), c)
 	if c.V6.Address.IsValid() && (changed || time.Since(p.advertised) >= renewTime) {
@@ -103,15 +104,16 @@ func (p *port) serve() {
 		if reply := p.card.Load().answer(b[:n]); reply != nil {
 			p.send(reply)
 		}
-		time.Sleep(min(max(leastPause, pauseShare*time.Since(begun)), time.Second))
+		time.Sleep(min(max(minPause, pauseFactor*time.Since(begun)), time.Second))
 	}
 }
 
-// send drops a frame rather than wait for a machine that does not read: it asks again.
+// send writes a frame without blocking. If the guest is not reading, the frame is dropped and the
+// guest retries.
 func (p *port) send(frame []byte) {
 	if raw, err := p.socket.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
-			// This takes the error that the reader was to get.
+			// The write consumes the socket's pending error, so the reader will not see it.
 			if _, err := unix.Write(int(fd), frame); err == unix.ENETDOWN || err == unix.ENXIO {
 				p.ended.Store(true)
 			}

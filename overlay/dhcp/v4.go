@@ -9,7 +9,7 @@ import (
 	"github.com/insomniacslk/dhcp/dhcpv4"
 )
 
-// answer4 is the frame that answers a message of DHCP, or nil (RFC 2131, section 4.3).
+// answer4 returns the reply to a DHCP message, or nil (RFC 2131, section 4.3).
 func (c *Card) answer4(message []byte) []byte {
 	q, err := dhcpv4.FromBytes(message)
 	if err != nil || q.OpCode != dhcpv4.OpcodeBootRequest {
@@ -51,7 +51,7 @@ func (c *Card) replyType4(q *dhcpv4.DHCPv4) dhcpv4.MessageType {
 	return dhcpv4.MessageTypeNone
 }
 
-// fill4 puts the card's settings into a reply.
+// fill4 adds the NIC's settings to a reply.
 func (c *Card) fill4(r, q *dhcpv4.DHCPv4) {
 	r.ClientIPAddr = q.ClientIPAddr
 	r.UpdateOption(dhcpv4.OptSubnetMask(net.CIDRMask(c.V4.Address.Bits(), 32)))

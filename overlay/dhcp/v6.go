@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// answer6 is the frame that answers a message of DHCPv6, or nil (RFC 8415, section 18.3).
+// answer6 returns the reply to a DHCPv6 message, or nil (RFC 8415, section 18.3).
 func (c *Card) answer6(from netip.Addr, message []byte) []byte {
 	q, err := dhcpv6.MessageFromBytes(message)
-	// the same on all nodes: a machine that has moved renews where it is
+	// The DUID is the same on all nodes, so that a migrated guest can renew on its new node.
 	server := &dhcpv6.DUIDLL{HWType: iana.HWTypeEthernet, LinkLayerAddr: c.GatewayMAC[:]}
 	if err != nil || !hasValidIdentifiers(q, server) {
 		return nil
@@ -31,7 +31,7 @@ func (c *Card) answer6(from netip.Addr, message []byte) []byte {
 			dhcpv6.WithRapidCommit(r)
 		} else {
 			r.MessageType = dhcpv6.MessageTypeAdvertise
-			dhcpv6.WithPreference(math.MaxUint8)(r) // no other server is to be waited for
+			dhcpv6.WithPreference(math.MaxUint8)(r) // the client need not wait for other servers
 		}
 		c.fill6(r, asked)
 		refusePrefixes(r, q)
@@ -80,7 +80,7 @@ func refusePrefixes(r, q *dhcpv6.Message) {
 	}
 }
 
-// fill6 puts the card's settings into a reply, and its address if one is asked for.
+// fill6 adds the NIC's settings to a reply, and its address if the client requested one.
 func (c *Card) fill6(r *dhcpv6.Message, asked *dhcpv6.OptIANA) {
 	dhcpv6.WithDNS(c.V6.Gateway.AsSlice())(r)
 	dhcpv6.WithDomainSearchList(c.Search...)(r)
@@ -95,7 +95,7 @@ func (c *Card) fill6(r *dhcpv6.Message, asked *dhcpv6.OptIANA) {
 	r.AddOption(given)
 }
 
-// withdrawn are the addresses that a machine names and that are not its own, without lifetimes.
+// withdrawn returns the requested addresses that are not the NIC's own, with zero lifetimes.
 func (c *Card) withdrawn(asked *dhcpv6.OptIANA) (all dhcpv6.Options) {
 	for _, a := range asked.Options.Addresses() {
 		if !a.IPv6Addr.Equal(c.V6.Address.Addr().AsSlice()) && !a.IPv6Addr.IsUnspecified() {
@@ -105,8 +105,8 @@ func (c *Card) withdrawn(asked *dhcpv6.OptIANA) (all dhcpv6.Options) {
 	return all
 }
 
-// advertisement is the router's (RFC 4861, section 4.2; RFC 8106). It sends the machine to DHCPv6
-// for its address: one that it made up itself would not pass the source guard.
+// advertisement returns a router advertisement (RFC 4861, section 4.2; RFC 8106). It directs the
+// guest to DHCPv6, because the source guard would drop a SLAAC address.
 func (c *Card) advertisement() []byte {
 	const (
 		managed, other, onLink                    = 0x80, 0x40, 0x80
@@ -128,7 +128,7 @@ func (c *Card) advertisement() []byte {
 		body)
 }
 
-// option is one of neighbour discovery, in units of 8 bytes.
+// option encodes a neighbor discovery option, padded to a multiple of 8 bytes.
 func option(kind byte, parts ...any) []byte {
 	value := be(parts...)
 	b := make([]byte, (2+len(value)+7)&^7)

@@ -1,7 +1,7 @@
-// Package dns answers workloads' questions for names (RFC 1034, 1035, 2782, 6891): what is heddle's
-// from a table of names, all else by asking the host's own servers.
+// Package dns implements the DNS server for workloads (RFC 1034, 1035, 2782, 6891). It answers
+// heddle's names from a zone.Table and forwards other queries to upstream resolvers.
 //
-// It is given its sockets, and knows of no namespace.
+// The caller provides the sockets, so the package never enters a network namespace.
 package dns
 
 import (
@@ -16,34 +16,34 @@ import (
 )
 
 const (
-	ttl    = 2 // seconds for which an answer may be kept
-	ttlNot = 1 // seconds for which it may be kept that there is none
+	ttl         = 2 // in seconds
+	negativeTTL = 1 // in seconds
 
-	header  = 12   // bytes of a message's header
-	udpSize = 1232 // bytes of the longest UDP answer: what fits into a packet of IPv6's least MTU
-	maxTCP  = 1<<16 - 1
+	headerSize = 12   // in bytes
+	udpSize    = 1232 // largest UDP reply, in bytes: it fits into the minimum IPv6 MTU
+	maxTCP     = 1<<16 - 1
 )
 
-// outcome is what becomes of a question.
+// outcome says what to do with a query.
 type outcome int
 
 const (
-	drop    outcome = iota // it is no question: nobody hears of it
-	replied                // there is a reply
-	forward                // somebody else knows
+	drop    outcome = iota // not a query; ignore it
+	replied                // send the local reply
+	forward                // ask the upstream
 )
 
-// query is a question that was read.
+// query is a parsed DNS query.
 type query struct {
 	msg.Msg
-	size   int  // bytes of the longest reply
-	parent bool // heddle has names below what is asked for, though others are asked
+	size   int  // largest reply that the client accepts, in bytes
+	parent bool // the name is an empty non-terminal of heddle's, but is forwarded anyway
 }
 
-// answer replies to a question of a workload, or says what else becomes of it. limit is the size of
-// the longest reply where the question names none: 512 by UDP (RFC 1035), and what fits by TCP.
+// answer returns the reply to a client's query, or the outcome if there is no local reply. Without
+// EDNS, a UDP reply is limited to 512 bytes (RFC 1035).
 func answer(a *zone.Asker, raw []byte, udp bool) (reply []byte, q *query, what outcome) {
-	if len(raw) < header || raw[2]&0x80 != 0 {
+	if len(raw) < headerSize || raw[2]&0x80 != 0 {
 		return nil, nil, drop
 	}
 	q = &query{size: maxTCP}
@@ -65,7 +65,8 @@ func answer(a *zone.Asker, raw []byte, udp bool) (reply []byte, q *query, what o
 	return q.pack(r), q, replied
 }
 
-// read reads a question. What claims to hold much is not even looked at.
+// read parses raw into q, and reports whether it is well-formed. It rejects messages with
+// unexpected record counts without parsing them.
 func (q *query) read(raw []byte) bool {
 	count := func(i int) uint16 { return binary.BigEndian.Uint16(raw[4+2*i:]) }
 	if raw[2]>>3&0xf != msg.OpcodeQuery {
@@ -78,14 +79,14 @@ func (q *query) read(raw []byte) bool {
 	return q.Unpack(raw) == nil && len(q.Question) == 1
 }
 
-// empty is a reply without an answer.
+// empty returns a packed reply with the given code and no records.
 func (q *query) empty(code int) []byte {
 	r := q.reply()
 	r.Rcode = code
 	return q.pack(r)
 }
 
-// reply begins a reply.
+// reply returns a reply to q that has no records yet.
 func (q *query) reply() *msg.Msg {
 	r := &msg.Msg{MsgHdr: msg.MsgHdr{
 		Id: q.Id, Response: true, Opcode: q.Opcode, RecursionDesired: q.RecursionDesired,
@@ -97,21 +98,21 @@ func (q *query) reply() *msg.Msg {
 	return r
 }
 
-// pack makes a reply fit.
+// pack encodes r, truncating it to the size that the client accepts.
 func (q *query) pack(r *msg.Msg) []byte {
 	b, err := r.Pack()
 	if err == nil && len(b) > q.size {
 		r.Truncate(q.size)
 		b, err = r.Pack()
 	}
-	if err != nil { // of names that others gave
+	if err != nil { // a name from another source is invalid
 		r.Rcode, r.Answer, r.Ns, r.Extra = msg.RcodeServerFailure, nil, nil, nil
 		b, _ = r.Pack()
 	}
 	return b
 }
 
-// resolve makes the reply to a well-formed question.
+// resolve builds the reply to a well-formed query.
 func (q *query) resolve(a *zone.Asker) (*msg.Msg, outcome) {
 	r := q.reply()
 	r.Rcode = msg.RcodeRefused
@@ -135,17 +136,17 @@ func (q *query) resolve(a *zone.Asker) (*msg.Msg, outcome) {
 	switch {
 	case ours, short == "" && below:
 	case a.Partial() && (below || mayBeOurs(a, name)):
-		// it is not yet known that there is no such name
+		// The name may exist in a record that has not arrived yet.
 		r.Rcode, r.Authoritative = msg.RcodeServerFailure, false
 		return r, replied
-	case !below && a.Host: // it has servers of its own, and may be one
+	case !below && a.Host: // the host has its own resolvers, and may be one itself
 		r.Rcode, r.Authoritative = msg.RcodeRefused, false
 		return r, replied
 	case !below && (a.Backed || !a.Internal()):
-		q.parent = parent(a, short)
+		q.parent = hasDescendants(a, short)
 		return nil, forward
-	case parent(a, short): // it exists, with nothing of its own
-	default: // of a workload that can't get out, too: to refuse makes some wait and ask again
+	case hasDescendants(a, short): // an empty non-terminal
+	default: // also for workloads without egress: REFUSED makes some resolvers wait and retry
 		r.Rcode = msg.RcodeNameError
 	}
 	if len(r.Answer) == 0 && below {
@@ -154,13 +155,13 @@ func (q *query) resolve(a *zone.Asker) (*msg.Msg, outcome) {
 	return r, replied
 }
 
-// parent says whether names of heddle's are below one.
-func parent(a *zone.Asker, name string) bool {
-	p, is := reversedPrefix(name)
+// hasDescendants reports whether any forward or reverse name of heddle's is below name.
+func hasDescendants(a *zone.Asker, name string) bool {
+	p, is := parseReversePrefix(name)
 	return is && a.Near(p) || a.Parent(name)
 }
 
-// mayBeOurs says whether a name without the domain could be one of heddle's.
+// mayBeOurs reports whether a name outside heddle's domain could be a workload or service name.
 func mayBeOurs(a *zone.Asker, name string) bool {
 	if !strings.Contains(name, ".") {
 		return true
@@ -175,26 +176,26 @@ func mayBeOurs(a *zone.Asker, name string) bool {
 
 func authority() msg.RR {
 	return &msg.SOA{
-		Hdr: header4(zone.Domain+".", msg.TypeSOA, ttlNot), Ns: zone.Domain + ".",
+		Hdr: rrHeader(zone.Domain+".", msg.TypeSOA, negativeTTL), Ns: zone.Domain + ".",
 		Mbox:   "hostmaster." + zone.Domain + ".",
-		Serial: 1, Refresh: 60, Retry: 60, Expire: 60, Minttl: ttlNot,
+		Serial: 1, Refresh: 60, Retry: 60, Expire: 60, Minttl: negativeTTL,
 	}
 }
 
-func header4(name string, kind uint16, ttl uint32) msg.RR_Header {
+func rrHeader(name string, kind uint16, ttl uint32) msg.RR_Header {
 	return msg.RR_Header{Name: name, Rrtype: kind, Class: msg.ClassINET, Ttl: ttl}
 }
 
-// fill puts what is known of a name, in lower case and without the domain, into a reply. It says
-// whether the name is known at all.
+// fill adds the records for name to r, and reports whether the name is known. The name is in lower
+// case, without heddle's domain.
 func (q *query) fill(r *msg.Msg, a *zone.Asker, name string) (known bool) {
 	asked := q.Question[0]
-	if ip, ok := reversed(name); ok {
+	if ip, ok := parseReverse(name); ok {
 		all, ours := a.Names(ip)
 		for _, n := range all {
 			if asked.Qtype == msg.TypePTR || asked.Qtype == msg.TypeANY {
 				r.Answer = append(r.Answer,
-					&msg.PTR{Hdr: header4(asked.Name, msg.TypePTR, ttl), Ptr: n + "."})
+					&msg.PTR{Hdr: rrHeader(asked.Name, msg.TypePTR, ttl), Ptr: n + "."})
 			}
 		}
 		if ours && len(all) == 0 {
@@ -205,7 +206,7 @@ func (q *query) fill(r *msg.Msg, a *zone.Asker, name string) (known bool) {
 		}
 		return ours
 	}
-	if port, proto, service, ok := portOf(name); ok {
+	if port, proto, service, ok := parseSRVName(name); ok {
 		return q.fillPorts(r, a, port, proto, service)
 	}
 	ips, known := a.Addrs(name)
@@ -213,15 +214,15 @@ func (q *query) fill(r *msg.Msg, a *zone.Asker, name string) (known bool) {
 	return known
 }
 
-// appendAddrs appends the addresses of a type, in any order.
+// appendAddrs appends the address records of the given type, in random order.
 func appendAddrs(to []msg.RR, name string, kind uint16, ips []netip.Addr) []msg.RR {
 	begin := len(to)
 	for _, ip := range ips {
 		switch {
 		case ip.Is4() && (kind == msg.TypeA || kind == msg.TypeANY):
-			to = append(to, &msg.A{Hdr: header4(name, msg.TypeA, ttl), A: ip.AsSlice()})
+			to = append(to, &msg.A{Hdr: rrHeader(name, msg.TypeA, ttl), A: ip.AsSlice()})
 		case ip.Is6() && (kind == msg.TypeAAAA || kind == msg.TypeANY):
-			to = append(to, &msg.AAAA{Hdr: header4(name, msg.TypeAAAA, ttl), AAAA: ip.AsSlice()})
+			to = append(to, &msg.AAAA{Hdr: rrHeader(name, msg.TypeAAAA, ttl), AAAA: ip.AsSlice()})
 		}
 	}
 	shuffle(to[begin:])
@@ -232,7 +233,7 @@ func shuffle(all []msg.RR) {
 	rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 }
 
-// fillPorts answers for a named port of a service, with the addresses of where it is.
+// fillPorts adds the SRV records for a service's named port to r, with the targets' addresses.
 func (q *query) fillPorts(r *msg.Msg, a *zone.Asker, port, proto, service string) (known bool) {
 	ports, is := a.Ports(port, proto, service)
 	if !is || len(ports) == 0 {
@@ -244,7 +245,7 @@ func (q *query) fillPorts(r *msg.Msg, a *zone.Asker, port, proto, service string
 	for _, p := range ports {
 		r.Answer = append(r.Answer,
 			&msg.SRV{
-				Hdr: header4(q.Question[0].Name, msg.TypeSRV, ttl), Port: p.Port,
+				Hdr: rrHeader(q.Question[0].Name, msg.TypeSRV, ttl), Port: p.Port,
 				Weight: 1, // HAProxy sends nothing to a server of weight 0
 				Target: p.Target + ".",
 			})
@@ -254,8 +255,8 @@ func (q *query) fillPorts(r *msg.Msg, a *zone.Asker, port, proto, service string
 	return true
 }
 
-// portOf takes "_port._proto.service" apart.
-func portOf(name string) (port, proto, service string, ok bool) {
+// parseSRVName splits a name of the form "_port._proto.service".
+func parseSRVName(name string) (port, proto, service string, ok bool) {
 	if !strings.HasPrefix(name, "_") {
 		return "", "", "", false
 	}

@@ -35,8 +35,8 @@ func own(id string, n overlay.NetworkID, workload string, at ...string) zone.End
 	return zone.Endpoint{ID: overlay.EndpointID(id), Network: n, Workload: workload, IPs: ips(at...), Named: true, Namespace: datapath.NS{Path: workload}}
 }
 
-// input has a network that leads out and one that does not, with a workload "here" in the first and
-// "shut" in the second.
+// input returns a network with egress that has workload "here", and an internal one that has
+// "shut".
 func input() zone.Input {
 	b, w := networkOf(blue, "blue", "10.1.0.0/24", false), networkOf(walled, "walled", "10.3.0.0/24", true)
 	var many []services.Backend
@@ -55,12 +55,12 @@ func input() zone.Input {
 	}}
 }
 
-func askerOf(in zone.Input, n overlay.NetworkID, ip string) *zone.Asker {
+func clientOf(in zone.Input, n overlay.NetworkID, ip string) *zone.Asker {
 	return (*zone.Table)(nil).Next(in).Asker(n, netip.MustParseAddr(ip))
 }
 
-// said is a reply in short: its code, what it answers, sorted, and the kinds of what else is in it.
-func said(t *testing.T, reply []byte, what outcome) string {
+// summarize returns a reply's code, its sorted answers and the types of its other records.
+func summarize(t *testing.T, reply []byte, what outcome) string {
 	t.Helper()
 	if what != replied {
 		return map[outcome]string{drop: "dropped", forward: "forwarded"}[what]
@@ -74,7 +74,7 @@ func said(t *testing.T, reply []byte, what outcome) string {
 		words := strings.Fields(rr.String()) // name ttl class kind data
 		out = append(out, strings.Join(words[3:], " "))
 		if rr.Header().Ttl > 5 {
-			t.Errorf("%s may be kept for %d s", rr, rr.Header().Ttl)
+			t.Errorf("%s has a TTL of %d s", rr, rr.Header().Ttl)
 		}
 	}
 	slices.Sort(out)
@@ -86,7 +86,7 @@ func said(t *testing.T, reply []byte, what outcome) string {
 		out = append(out, "+"+msg.TypeToString[rr.Header().Rrtype])
 	}
 	if m.Truncated {
-		out = append(out, "cut off")
+		out = append(out, "truncated")
 	}
 	return strings.Join(out, " ")
 }
@@ -143,27 +143,27 @@ func TestAnswers(t *testing.T) {
 		{"_https._tcp.web.heddle.internal.", msg.TypeSRV, here, "NXDOMAIN +SOA"},
 		{"_sip._udp.example.com.", msg.TypeSRV, here, "forwarded"},
 		{"here.", msg.TypeAXFR, here, "REFUSED"},
-		{"nobody.heddle.internal.", msg.TypeA, askerOf(late, blue, "10.1.0.5"), "SERVFAIL"},
-		{"nobody.blue.", msg.TypeA, askerOf(late, blue, "10.1.0.5"), "SERVFAIL"},
-		{"nobody.", msg.TypeA, askerOf(late, blue, "10.1.0.5"), "SERVFAIL"},
-		{"99.0.1.10.in-addr.arpa.", msg.TypePTR, askerOf(late, blue, "10.1.0.5"), "SERVFAIL"},
-		{"four.", msg.TypeA, askerOf(late, blue, "10.1.0.5"), "NOERROR A 10.1.0.6"},
-		{"example.com.", msg.TypeA, askerOf(late, blue, "10.1.0.5"), "forwarded"},
+		{"nobody.heddle.internal.", msg.TypeA, clientOf(late, blue, "10.1.0.5"), "SERVFAIL"},
+		{"nobody.blue.", msg.TypeA, clientOf(late, blue, "10.1.0.5"), "SERVFAIL"},
+		{"nobody.", msg.TypeA, clientOf(late, blue, "10.1.0.5"), "SERVFAIL"},
+		{"99.0.1.10.in-addr.arpa.", msg.TypePTR, clientOf(late, blue, "10.1.0.5"), "SERVFAIL"},
+		{"four.", msg.TypeA, clientOf(late, blue, "10.1.0.5"), "NOERROR A 10.1.0.6"},
+		{"example.com.", msg.TypeA, clientOf(late, blue, "10.1.0.5"), "forwarded"},
 	} {
 		raw, err := new(msg.Msg).SetQuestion(tc.name, tc.kind).Pack()
 		if err != nil {
 			t.Fatal(err)
 		}
 		reply, _, what := answer(tc.by, raw, true)
-		if got := said(t, reply, what); got != tc.want {
+		if got := summarize(t, reply, what); got != tc.want {
 			t.Errorf("%s %s: %s, want %s", tc.name, msg.TypeToString[tc.kind], got, tc.want)
 		}
 	}
 }
 
-// A reply has the size that the asker can take, and says so where that is not all.
+// A reply fits the client's size limit, and has TC set if it was truncated.
 func TestRepliesFit(t *testing.T) {
-	here := askerOf(input(), blue, "10.1.0.5")
+	here := clientOf(input(), blue, "10.1.0.5")
 	for _, tc := range []struct {
 		udp  bool
 		edns uint16
@@ -181,7 +181,7 @@ func TestRepliesFit(t *testing.T) {
 			t.Fatal(err, what)
 		}
 		if len(reply) > tc.most || len(reply) < tc.most-60 && !tc.all || m.Truncated == tc.all || tc.all && len(m.Answer) != 200 {
-			t.Errorf("%+v: %d bytes, %d answers, cut off %v", tc, len(reply), len(m.Answer), m.Truncated)
+			t.Errorf("%+v: %d bytes, %d answers, truncated=%v", tc, len(reply), len(m.Answer), m.Truncated)
 		}
 		if opt := m.IsEdns0(); (opt != nil) != (tc.edns > 0) || opt != nil && !opt.Do() {
 			t.Errorf("%+v: EDNS is %v", tc, opt)
@@ -189,8 +189,8 @@ func TestRepliesFit(t *testing.T) {
 	}
 }
 
-func TestAddressesAreInAnyOrder(t *testing.T) {
-	here := askerOf(input(), blue, "10.1.0.5")
+func TestAddressesAreShuffled(t *testing.T) {
+	here := clientOf(input(), blue, "10.1.0.5")
 	raw, _ := new(msg.Msg).SetQuestion("many.", msg.TypeA).Pack()
 	first := map[string]bool{}
 	for range 50 {
@@ -202,12 +202,12 @@ func TestAddressesAreInAnyOrder(t *testing.T) {
 		first[m.Answer[0].String()] = true
 	}
 	if len(first) < 10 {
-		t.Errorf("of 200 addresses %d were first in 50 replies", len(first))
+		t.Errorf("only %d of 200 addresses came first in 50 replies", len(first))
 	}
 }
 
-func TestMalformedQuestions(t *testing.T) {
-	here := askerOf(input(), blue, "10.1.0.5")
+func TestMalformedQueries(t *testing.T) {
+	here := clientOf(input(), blue, "10.1.0.5")
 	good, _ := new(msg.Msg).SetQuestion("here.", msg.TypeA).Pack()
 	change := func(f func(b []byte) []byte) []byte { return f(slices.Clone(good)) }
 	edns := new(msg.Msg).SetQuestion("here.", msg.TypeA).SetEdns0(1232, false)
@@ -220,33 +220,33 @@ func TestMalformedQuestions(t *testing.T) {
 		raw  []byte
 		want string
 	}{
-		"nothing":               {nil, "dropped"},
-		"half a header":         {good[:11], "dropped"},
-		"a reply":               {change(func(b []byte) []byte { b[2] |= 0x80; return b }), "dropped"},
-		"a header":              {good[:12], "FORMERR"},
-		"half a name":           {good[:14], "FORMERR"},
-		"a name without an end": {change(func(b []byte) []byte { b[12] = 63; return b }), "FORMERR"},
-		"a name in itself":      {change(func(b []byte) []byte { b[12], b[13] = 0xc0, 12; return b }), "FORMERR"},
-		"two questions":         {change(func(b []byte) []byte { b[5] = 2; return append(b, b[12:]...) }), "FORMERR"},
-		"no question":           {change(func(b []byte) []byte { b[5] = 0; return b }), "FORMERR"},
-		"an answer":             {change(func(b []byte) []byte { b[7] = 1; return b }), "FORMERR"},
-		"much said":             {change(func(b []byte) []byte { b[10], b[11] = 0xff, 0xff; return b }), "FORMERR"},
-		"an update":             {change(func(b []byte) []byte { b[2] = msg.OpcodeUpdate << 3; return b }), "NOTIMP"},
-		"a later EDNS":          {later, "BADVERS +OPT"},
-		"another class":         {other, "REFUSED"},
+		"nothing":              {nil, "dropped"},
+		"half a header":        {good[:11], "dropped"},
+		"a reply":              {change(func(b []byte) []byte { b[2] |= 0x80; return b }), "dropped"},
+		"a header":             {good[:12], "FORMERR"},
+		"half a name":          {good[:14], "FORMERR"},
+		"an unterminated name": {change(func(b []byte) []byte { b[12] = 63; return b }), "FORMERR"},
+		"a compression loop":   {change(func(b []byte) []byte { b[12], b[13] = 0xc0, 12; return b }), "FORMERR"},
+		"two questions":        {change(func(b []byte) []byte { b[5] = 2; return append(b, b[12:]...) }), "FORMERR"},
+		"no question":          {change(func(b []byte) []byte { b[5] = 0; return b }), "FORMERR"},
+		"an answer":            {change(func(b []byte) []byte { b[7] = 1; return b }), "FORMERR"},
+		"a huge record count":  {change(func(b []byte) []byte { b[10], b[11] = 0xff, 0xff; return b }), "FORMERR"},
+		"an update":            {change(func(b []byte) []byte { b[2] = msg.OpcodeUpdate << 3; return b }), "NOTIMP"},
+		"a newer EDNS version": {later, "BADVERS +OPT"},
+		"another class":        {other, "REFUSED"},
 	} {
 		reply, _, out := answer(here, tc.raw, true)
-		if got := said(t, reply, out); got != tc.want && !(tc.want == "BADVERS +OPT" && got == "BADSIG +OPT") { // one number has two names
+		if got := summarize(t, reply, out); got != tc.want && !(tc.want == "BADVERS +OPT" && got == "BADSIG +OPT") { // both names have code 16
 			t.Errorf("%s: %s, want %s", what, got, tc.want)
 		}
 		if out == replied && (reply[0] != tc.raw[0] || reply[1] != tc.raw[1]) {
-			t.Errorf("%s: the reply has another ID", what)
+			t.Errorf("%s: the reply has a different ID", what)
 		}
 	}
 }
 
-// Whatever is asked, the reply is well-formed: it unpacks and is the same when packed again, fits, is
-// to the same question, and is no longer than what was asked warrants.
+// For any input, the reply is well-formed, survives a round trip, fits the size limit and matches
+// the query.
 func FuzzAnswer(f *testing.F) {
 	table := (*zone.Table)(nil).Next(input())
 	here := table.Asker(blue, netip.MustParseAddr("10.1.0.5"))
@@ -267,12 +267,12 @@ func FuzzAnswer(f *testing.F) {
 		switch what {
 		case forward:
 			if !wellFormed || len(asked.Question) != 1 {
-				t.Fatalf("what is malformed is passed on: %x", raw)
+				t.Fatalf("a malformed query was forwarded: %x", raw)
 			}
 			return
 		case drop:
 			if wellFormed && !asked.Response {
-				t.Fatalf("a question is dropped: %s", &asked)
+				t.Fatalf("a valid query was dropped: %s", &asked)
 			}
 			return
 		}
@@ -284,18 +284,18 @@ func FuzzAnswer(f *testing.F) {
 			t.Fatalf("%d bytes of %d: %s", len(reply), q.size, &m)
 		}
 		if m.Rcode != msg.RcodeFormatError && m.Rcode != msg.RcodeNotImplemented && (!wellFormed || len(m.Question) != 1 || m.Question[0] != asked.Question[0]) {
-			t.Fatalf("the reply is to another question: %s\n%s", &asked, &m)
+			t.Fatalf("the reply does not match the query: %s\n%s", &asked, &m)
 		}
 		m.Compress = true
 		again, err := m.Pack()
 		var n msg.Msg
 		if err != nil || n.Unpack(again) != nil || n.String() != m.String() {
-			t.Fatalf("packed again it is another: %v\n%s\n%s", err, &m, &n)
+			t.Fatalf("the reply changed in a round trip: %v\n%s\n%s", err, &m, &n)
 		}
 	})
 }
 
-// What reversed reads is what the library writes.
+// parseReverse is the inverse of the library's ReverseAddr.
 func FuzzReversed(f *testing.F) {
 	f.Add([]byte{10, 1, 0, 5}, "5.0.1.10.in-addr.arpa")
 	f.Add(netip.MustParseAddr("fd00::5").AsSlice(), "x.ip6.arpa")
@@ -305,11 +305,11 @@ func FuzzReversed(f *testing.F) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got, ok := reversed(strings.TrimSuffix(arpa, ".")); !ok || got != ip {
+			if got, ok := parseReverse(strings.TrimSuffix(arpa, ".")); !ok || got != ip {
 				t.Fatalf("%s is %s, want %s", arpa, got, ip)
 			}
 		}
-		if ip, ok := reversed(name); ok && !ip.Is4In6() {
+		if ip, ok := parseReverse(name); ok && !ip.Is4In6() {
 			if arpa, err := msg.ReverseAddr(ip.String()); err != nil || arpa != name+"." {
 				t.Fatalf("%q is %s, which is %q (%v)", name, ip, arpa, err)
 			}
@@ -318,7 +318,7 @@ func FuzzReversed(f *testing.F) {
 }
 
 func BenchmarkAnswer(b *testing.B) {
-	here := askerOf(input(), blue, "10.1.0.5")
+	here := clientOf(input(), blue, "10.1.0.5")
 	raw, _ := new(msg.Msg).SetQuestion("here.heddle.internal.", msg.TypeA).SetEdns0(1232, false).Pack()
 	b.ReportAllocs()
 	for b.Loop() {

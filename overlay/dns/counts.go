@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/internal/histogram"
 )
 
-// Counts are of workloads' questions. The zero value has none.
+// Counts collects query statistics. The zero value is ready to use.
 type Counts struct {
 	own, others histogram.Durations
 	partial     atomic.Uint64
@@ -17,15 +17,15 @@ type Counts struct {
 	dropped     atomic.Uint64
 }
 
-// Questions are how long answers took, and which questions got none.
+// Stats holds query latencies and failure counts.
 type Questions struct {
-	Own, Others histogram.Counts // from the table of names, and from others' servers
-	Partial     uint64           // of Own: it is not yet known whether there is such a name
-	Unanswered  uint64           // of Others: no server replied
-	Dropped     uint64           // above what a workload may ask
+	Own, Others histogram.Counts // latencies of local and forwarded queries
+	Partial     uint64           // local queries that failed because records were still missing
+	Unanswered  uint64           // forwarded queries that no server answered
+	Dropped     uint64           // queries above a workload's limit
 }
 
-// Questions are those so far.
+// Questions returns the statistics so far.
 func (c *Counts) Questions() Questions {
 	return Questions{
 		Own: c.own.Counts(), Others: c.others.Counts(), Partial: c.partial.Load(),
@@ -33,7 +33,7 @@ func (c *Counts) Questions() Questions {
 	}
 }
 
-// answered notes a reply from the table.
+// answered records a local reply.
 func (c *Counts) answered(begun time.Time, reply []byte) {
 	c.own.Add(time.Since(begun))
 	if reply[3]&0xf == msg.RcodeServerFailure {
@@ -41,8 +41,8 @@ func (c *Counts) answered(begun time.Time, reply []byte) {
 	}
 }
 
-// asked notes that others were asked.
-func (c *Counts) asked(begun time.Time, err error) {
+// forwarded records a forwarded query.
+func (c *Counts) forwarded(begun time.Time, err error) {
 	c.others.Add(time.Since(begun))
 	if err != nil {
 		c.unanswered.Add(1)

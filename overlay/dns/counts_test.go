@@ -7,8 +7,8 @@ import (
 	msg "github.com/miekg/dns"
 )
 
-// Each question counts once, by who knew the answer, and again where it got none.
-func TestQuestionsAreCounted(t *testing.T) {
+// Each query is counted once as local or forwarded, and also as a failure if it got no answer.
+func TestQueriesAreCounted(t *testing.T) {
 	var c Counts
 	reply := func(code int) []byte {
 		b, err := (&msg.Msg{MsgHdr: msg.MsgHdr{Response: true, Rcode: code}}).Pack()
@@ -20,8 +20,8 @@ func TestQuestionsAreCounted(t *testing.T) {
 	for _, code := range []int{msg.RcodeSuccess, msg.RcodeNameError, msg.RcodeServerFailure} {
 		c.answered(time.Now(), reply(code))
 	}
-	c.asked(time.Now().Add(-time.Second), nil)
-	c.asked(time.Now(), errNoServer)
+	c.forwarded(time.Now().Add(-time.Second), nil)
+	c.forwarded(time.Now(), errNoServer)
 	c.dropped.Add(1)
 	q := c.Questions()
 	if q.Own.Count != 3 || q.Partial != 1 || q.Others.Count != 2 || q.Others.Within[500*time.Millisecond] != 1 ||

@@ -12,20 +12,20 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// LoopDomain is below the domain, and nobody's: each of the host's servers is asked now and then
-// for a name there that nobody else knows. If that is asked for here, the server leads back, as one
-// that runs in a workload and forwards to its own resolver.
+// LoopDomain is reserved for detecting forwarding loops. Each upstream resolver is periodically
+// queried for a random name in it. If that query arrives here, the upstream forwards back to
+// heddle, for example because it runs in a workload.
 const LoopDomain = "loop." + zone.Domain
 
 const (
-	tokenBytes = 16
-	loopName   = 2*tokenBytes + 1 + len(LoopDomain) + 1
-	probeEvery = 30 * time.Second
+	tokenBytes  = 16
+	loopNameLen = 2*tokenBytes + 1 + len(LoopDomain) + 1
+	probeEvery  = 30 * time.Second
 )
 
-// straight are the servers of which is not known that they lead back here.
-func (s *Servers) straight() []netip.AddrPort {
-	all := s.now().servers
+// usable returns the servers that are not known to cause a loop.
+func (s *Servers) usable() []netip.AddrPort {
+	all := s.load().servers
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var list []netip.AddrPort
@@ -37,9 +37,10 @@ func (s *Servers) straight() []netip.AddrPort {
 	return list
 }
 
-// Probe is due when the servers have changed, and every half minute in which others are asked.
+// Probe implements Upstream. A probe is due when the servers have changed, and every 30 seconds
+// while queries are being forwarded.
 func (s *Servers) Probe() func(context.Context) {
-	list := s.now().servers
+	list := s.load().servers
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if time.Since(s.probed) < probeEvery && !s.changed {
@@ -59,13 +60,14 @@ func (s *Servers) Probe() func(context.Context) {
 	}
 	return func(ctx context.Context) {
 		for at, raw := range questions {
-			_, _ = exchange(ctx, dialTo, at, raw) // whatever it replies
+			_, _ = exchange(ctx, dialTo, at, raw) // the reply does not matter
 		}
 	}
 }
 
-// Heard marks the server that was asked for the name, until the file changes.
-func (s *Servers) Heard(name string) (netip.AddrPort, bool) {
+// MarkLoop implements Upstream. The server that was probed with name is skipped until resolv.conf
+// changes.
+func (s *Servers) MarkLoop(name string) (netip.AddrPort, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at, asked := s.tokens[name]

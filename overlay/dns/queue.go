@@ -8,16 +8,16 @@ import (
 )
 
 const (
-	looks   = 16                   // questions between two looks at what waits
-	patient = 5 * time.Millisecond // for which there may always be one that waits
+	sampleEvery      = 16                   // queries between checks of the receive queue
+	backlogThreshold = 5 * time.Millisecond // how long the queue may stay non-empty
 )
 
-// queue is what waits in a socket.
+// queue detects a backlog in a socket's receive queue.
 type queue struct {
-	conn  syscall.RawConn // nil where that can't be seen
+	conn  syscall.RawConn // nil if the socket cannot be inspected
 	count int
-	last  time.Time // when a question was read
-	since time.Time // since when others wait; zero where none does
+	last  time.Time // when the last query was read
+	since time.Time // when the queue became non-empty; zero if it is empty
 }
 
 func newQueue(c PacketConn) *queue {
@@ -28,15 +28,15 @@ func newQueue(c PacketConn) *queue {
 	return q
 }
 
-// long is told of each question that was read, and says whether others have been
-// waiting for a while.
-func (q *queue) long(now time.Time) bool {
-	if now.Sub(q.last) > patient {
-		q.since = time.Time{} // there was none
+// backlogged reports whether the queue has been non-empty for longer than backlogThreshold. Call it
+// for each query that is read.
+func (q *queue) backlogged(now time.Time) bool {
+	if now.Sub(q.last) > backlogThreshold {
+		q.since = time.Time{} // the socket was idle
 	}
 	q.last = now
-	if q.count++; q.count%looks == 0 && q.conn != nil {
-		next := 0 // bytes of the next one
+	if q.count++; q.count%sampleEvery == 0 && q.conn != nil {
+		next := 0 // size of the next datagram
 		_ = q.conn.Control(func(fd uintptr) { next, _ = unix.IoctlGetInt(int(fd), unix.TIOCINQ) })
 		if next == 0 {
 			q.since = time.Time{}
@@ -44,5 +44,5 @@ func (q *queue) long(now time.Time) bool {
 			q.since = now
 		}
 	}
-	return !q.since.IsZero() && now.Sub(q.since) > patient
+	return !q.since.IsZero() && now.Sub(q.since) > backlogThreshold
 }

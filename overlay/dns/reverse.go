@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// reversed is the address that a name below in-addr.arpa (RFC 1035, section 3.5) or ip6.arpa
-// (RFC 3596, section 2.5) means, in lower case and without the last dot.
-func reversed(name string) (netip.Addr, bool) {
+// parseReverse returns the address for a name in in-addr.arpa (RFC 1035, section 3.5) or ip6.arpa
+// (RFC 3596, section 2.5). The name is in lower case, without the trailing dot.
+func parseReverse(name string) (netip.Addr, bool) {
 	if digits, ok := strings.CutSuffix(name, ".in-addr.arpa"); ok {
-		return reversed4(digits)
+		return parseReverse4(digits)
 	}
 	digits, ok := strings.CutSuffix(name, ".ip6.arpa")
 	if !ok || len(digits) != 63 {
@@ -27,7 +27,7 @@ func reversed(name string) (netip.Addr, bool) {
 	return netip.AddrFrom16(b), true
 }
 
-func reversed4(digits string) (netip.Addr, bool) {
+func parseReverse4(digits string) (netip.Addr, bool) {
 	parts := strings.Split(digits, ".")
 	if len(parts) != 4 {
 		return netip.Addr{}, false
@@ -43,13 +43,13 @@ func reversed4(digits string) (netip.Addr, bool) {
 	return netip.AddrFrom4(b), true
 }
 
-// reversedPrefix is the prefix whose addresses have names below a name, in lower case and
-// without the last dot.
-func reversedPrefix(name string) (netip.Prefix, bool) {
+// parseReversePrefix is like parseReverse for a partial name, and returns the prefix that it
+// covers.
+func parseReversePrefix(name string) (netip.Prefix, bool) {
 	for zone, labels := range map[string]int{".in-addr.arpa": 4, ".ip6.arpa": 32} {
 		digits, in := strings.CutSuffix(name, zone)
 		if missing := labels - 1 - strings.Count(digits, "."); in && missing > 0 {
-			ip, ok := reversed(strings.Repeat("0.", missing) + name)
+			ip, ok := parseReverse(strings.Repeat("0.", missing) + name)
 			return netip.PrefixFrom(ip, ip.BitLen()/labels*(labels-missing)), ok
 		}
 	}

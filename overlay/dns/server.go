@@ -22,10 +22,10 @@ import (
 )
 
 const (
-	maxQuestion = 4096             // bytes of the longest question by UDP
-	idle        = 10 * time.Second // for which a TCP connection may be silent
-	pause       = 10 * time.Millisecond
-	lastCall    = 500 * time.Millisecond // for what is under way at the end
+	maxQuerySize = 4096             // largest query, in bytes
+	idleTimeout  = 10 * time.Second // of a TCP connection
+	pause        = 10 * time.Millisecond
+	closeGrace   = 500 * time.Millisecond // for queries in flight during Close
 )
 
 // PacketConn is a UDP socket.
@@ -34,40 +34,39 @@ type PacketConn interface {
 	WriteToUDPAddrPort([]byte, netip.AddrPort) (int, error)
 }
 
-// Upstream asks others. Its methods may be called from any goroutine.
+// Upstream resolves the queries that heddle cannot answer. It must be safe for concurrent use.
 type Upstream interface {
-	// Ask answers the reply as it came, with the question's ID, or fails.
+	// Ask returns the upstream's reply unchanged, except that it has the query's ID.
 	Ask(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error)
-	// Probe is what finds out whether somebody asks here what he is asked, or nil
-	// while that is known.
+	// Probe returns a function that probes for forwarding loops, or nil if no probe is due.
 	Probe() func(context.Context)
-	// Heard says that a name below LoopDomain, in lower case, was asked for here. It answers who
-	// leads here, when that is news.
-	Heard(name string) (netip.AddrPort, bool)
+	// MarkLoop records that a query for a lower-case name in LoopDomain has arrived. If that
+	// reveals a new loop, it returns the server responsible and true.
+	MarkLoop(name string) (netip.AddrPort, bool)
 }
 
-// Server answers. Its methods may be called from any goroutine.
+// Server is a DNS server. It is safe for concurrent use.
 type Server struct {
 	upstream Upstream
-	inside   datapath.NS // of the workload that alone asks; zero for one of a network
+	inside   datapath.NS // namespace of the only client; zero if the server is for networks
 	counts   *Counts
 	log      *slog.Logger
 	table    atomic.Pointer[zone.Table]
-	bounds   bounds
-	ctx      context.Context // of what is forwarded
+	limiter  limiter
+	ctx      context.Context // for forwarded queries
 	cancel   context.CancelFunc
-	under    sync.WaitGroup // what is forwarded, and connections
+	inFlight sync.WaitGroup // forwarded queries and TCP connections
 }
 
-// NewServer makes a server that knows no name yet. Several may count together.
+// NewServer returns a server with no table. Several servers may share c.
 func NewServer(u Upstream, c *Counts, log *slog.Logger) *Server {
 	s := &Server{upstream: u, counts: c, log: log}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
 
-// NewServerInside is NewServer for the sockets of one workload's own namespace. What heddle does
-// not know is asked of a resolver Behind also where none of its networks leads out.
+// NewServerInside is like NewServer, for sockets inside one workload's namespace. If u is a Chained
+// resolver, queries are forwarded even if all the workload's networks are internal.
 func NewServerInside(ns datapath.NS, u Upstream, c *Counts, log *slog.Logger) *Server {
 	s := NewServer(u, c, log)
 	s.inside = ns
@@ -81,8 +80,8 @@ func (s *Server) Clone() *Server {
 	return c
 }
 
-// asker is who asks in a network from an address.
-func (s *Server) asker(network overlay.NetworkID, from netip.Addr) *zone.Asker {
+// client returns the client that sent a query from an address in a network, or nil.
+func (s *Server) client(network overlay.NetworkID, from netip.Addr) *zone.Asker {
 	if s.inside == (datapath.NS{}) {
 		return s.table.Load().Asker(network, from)
 	}
@@ -95,32 +94,33 @@ func (s *Server) asker(network overlay.NetworkID, from netip.Addr) *zone.Asker {
 	return a
 }
 
-// Answer makes t what is answered from.
+// SetTable replaces the table that queries are answered from.
 func (s *Server) Answer(t *zone.Table) { s.table.Store(t) }
 
-// Close ends what is under way, which has a moment for it. Nothing is served any more by then.
+// Close waits briefly for queries in flight, then cancels them. ServePackets and ServeStreams must
+// have returned.
 func (s *Server) Close() {
-	last := time.AfterFunc(lastCall, s.cancel)
-	s.under.Wait()
+	last := time.AfterFunc(closeGrace, s.cancel)
+	s.inFlight.Wait()
 	last.Stop()
 	s.cancel()
 }
 
-// ServePackets answers what comes to a socket of a network, until the socket is closed or a
-// deadline of its is over. One that was read is answered.
+// ServePackets serves a network's UDP socket until it is closed or its deadline passes. A query
+// that was already read is still answered.
 func (s *Server) ServePackets(network overlay.NetworkID, c PacketConn) {
-	buf, q := make([]byte, maxQuestion), newQueue(c)
+	buf, q := make([]byte, maxQuerySize), newQueue(c)
 	for {
 		n, from, err := c.ReadFromUDPAddrPort(buf)
 		switch {
 		case err == nil:
 			now := time.Now()
-			s.packet(network, c, buf[:n], from, now, q.long(now))
+			s.packet(network, c, buf[:n], from, now, q.backlogged(now))
 		case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded):
 			return
 		default:
-			s.log.Debug("read a question", "network", network, "err", err)
-			time.Sleep(pause) // so as not to spin
+			s.log.Debug("failed to read DNS query", "network", network, "err", err)
+			time.Sleep(pause) // avoid a busy loop
 		}
 	}
 }
@@ -129,62 +129,62 @@ func (s *Server) packet(
 	network overlay.NetworkID, c PacketConn, raw []byte, from netip.AddrPort, now time.Time,
 	wait bool,
 ) {
-	a := s.asker(network, from.Addr().Unmap())
+	a := s.client(network, from.Addr().Unmap())
 	if a == nil {
 		return
 	}
-	if !s.bounds.question(a.Namespace, now, wait) {
+	if !s.limiter.allowQuery(a.Namespace, now, wait) {
 		s.counts.dropped.Add(1)
 		return
 	}
 	reply, q, what := answer(a, raw, true)
 	switch what {
 	case replied:
-		s.heed(q)
-		_, _ = c.WriteToUDPAddrPort(reply, from) // who is gone needs none
+		s.checkLoop(q)
+		_, _ = c.WriteToUDPAddrPort(reply, from) // the client may be gone
 		s.counts.answered(now, reply)
 	case forward:
-		done, ok := s.bounds.forward(a.Namespace, now)
+		done, ok := s.limiter.acquireForward(a.Namespace, now)
 		if !ok {
 			s.counts.dropped.Add(1)
 			return
 		}
 		raw = append([]byte(nil), raw...)
-		s.under.Go(func() {
+		s.inFlight.Go(func() {
 			defer done()
-			if reply := s.ask(raw, q); s.ctx.Err() == nil {
+			if reply := s.forwardQuery(raw, q); s.ctx.Err() == nil {
 				_, _ = c.WriteToUDPAddrPort(reply, from)
-			} // else it is asked again, and the next daemon knows
+			} // otherwise the client retries, and the next daemon answers
 		})
 	}
 }
 
-// heed notes a question that this server itself has asked somebody.
-func (s *Server) heed(q *query) {
-	if len(q.Question) == 0 || len(q.Question[0].Name) != loopName {
+// checkLoop logs a forwarding loop if q is one of this server's own probes.
+func (s *Server) checkLoop(q *query) {
+	if len(q.Question) == 0 || len(q.Question[0].Name) != loopNameLen {
 		return
 	}
-	if at, news := s.upstream.Heard(strings.ToLower(q.Question[0].Name)); news {
-		s.log.Warn("a name server of this host asks workloads' resolver what it is asked by it; it is left out", "server", at)
+	if at, news := s.upstream.MarkLoop(strings.ToLower(q.Question[0].Name)); news {
+		s.log.Warn("DNS forwarding loop: skipping an upstream resolver that forwards queries back to heddle", "server", at)
 	}
 }
 
-// ask is what others reply to a question, made to fit.
-func (s *Server) ask(raw []byte, q *query) []byte {
+// forwardQuery returns the upstream's reply, truncated to the size that the client accepts.
+func (s *Server) forwardQuery(raw []byte, q *query) []byte {
 	if probe := s.upstream.Probe(); probe != nil {
-		s.under.Go(func() { probe(s.ctx) })
+		s.inFlight.Go(func() { probe(s.ctx) })
 	}
 	begun := time.Now()
 	b, err := s.upstream.Ask(s.ctx, raw, &q.Msg)
-	s.counts.asked(begun, err)
+	s.counts.forwarded(begun, err)
 	if err != nil {
 		return q.empty(msg.RcodeServerFailure)
 	}
-	if q.parent && b[3]&0xf == msg.RcodeNameError { // it exists by what is below it
+	if q.parent && b[3]&0xf == msg.RcodeNameError { // an empty non-terminal exists
 		return q.empty(msg.RcodeSuccess)
 	}
-	if bare(b) { // a reply without the question is none to some
-		q.Extra = nil // what was not understood may be this
+	if isHeaderOnly(b) { // some clients ignore a reply without the question
+		q.Extra = nil // EDNS may be what the upstream rejected
 		return q.empty(int(b[3] & 0xf))
 	}
 	if len(b) <= q.size {
@@ -197,8 +197,7 @@ func (s *Server) ask(raw []byte, q *query) []byte {
 	return q.pack(&r)
 }
 
-// ServeStreams takes connections to a listener of a network, until that is closed or its
-// deadline is over.
+// ServeStreams serves a network's TCP listener until it is closed or its deadline passes.
 func (s *Server) ServeStreams(network overlay.NetworkID, l net.Listener) {
 	for {
 		c, err := l.Accept()
@@ -207,22 +206,22 @@ func (s *Server) ServeStreams(network overlay.NetworkID, l net.Listener) {
 		case errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded):
 			return
 		default:
-			s.log.Debug("take a connection", "network", network, "err", err)
+			s.log.Debug("failed to accept DNS connection", "network", network, "err", err)
 			time.Sleep(pause)
 			continue
 		}
 		from, _ := netip.ParseAddrPort(c.RemoteAddr().String())
-		a := s.asker(network, from.Addr().Unmap())
+		a := s.client(network, from.Addr().Unmap())
 		if a == nil {
 			c.Close()
 			continue
 		}
-		done, ok := s.bounds.stream(a.Namespace, time.Now())
+		done, ok := s.limiter.acquireStream(a.Namespace, time.Now())
 		if !ok {
 			c.Close()
 			continue
 		}
-		s.under.Go(func() {
+		s.inFlight.Go(func() {
 			defer done()
 			defer c.Close()
 			defer context.AfterFunc(s.ctx, func() { c.Close() })()
@@ -231,45 +230,45 @@ func (s *Server) ServeStreams(network overlay.NetworkID, l net.Listener) {
 	}
 }
 
-// stream answers one question after the other (RFC 7766), each with its length before it.
+// stream answers the length-prefixed queries on a TCP connection in order (RFC 7766).
 func (s *Server) stream(network overlay.NetworkID, c net.Conn, from netip.Addr) {
 	var length [2]byte
 	for {
-		_ = c.SetDeadline(time.Now().Add(idle))
+		_ = c.SetDeadline(time.Now().Add(idleTimeout))
 		if _, err := io.ReadFull(c, length[:]); err != nil {
 			return
 		}
-		raw := make([]byte, min(int(binary.BigEndian.Uint16(length[:])), maxQuestion))
+		raw := make([]byte, min(int(binary.BigEndian.Uint16(length[:])), maxQuerySize))
 		if len(raw) < int(binary.BigEndian.Uint16(length[:])) {
-			return // no question is that long
+			return // too long for a query
 		}
 		if _, err := io.ReadFull(c, raw); err != nil {
 			return
 		}
 		now := time.Now()
-		a := s.asker(network, from)
+		a := s.client(network, from)
 		if a == nil {
 			return
 		}
-		if !s.bounds.question(a.Namespace, now, false) {
+		if !s.limiter.allowQuery(a.Namespace, now, false) {
 			s.counts.dropped.Add(1)
 			return
 		}
 		reply, q, what := answer(a, raw, false)
 		if what == forward {
-			done, ok := s.bounds.forward(a.Namespace, now)
+			done, ok := s.limiter.acquireForward(a.Namespace, now)
 			if !ok {
 				s.counts.dropped.Add(1)
 				return
 			}
-			reply = s.ask(raw, q)
+			reply = s.forwardQuery(raw, q)
 			done()
 		} else if what == drop {
 			return
 		} else {
 			s.counts.answered(now, reply)
 		}
-		s.heed(q)
+		s.checkLoop(q)
 		if _, err := c.Write(
 			append(binary.BigEndian.AppendUint16(nil, uint16(len(reply))), reply...),
 		); err != nil {

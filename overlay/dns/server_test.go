@@ -24,7 +24,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// lab is a server on loopback, with workloads at addresses there, and servers of the host.
+// lab is a server on the loopback interface, with fake workloads and upstream resolvers.
 type lab struct {
 	t      *testing.T
 	server *Server
@@ -32,7 +32,7 @@ type lab struct {
 	conf   string
 	log    bytes.Buffer
 	logMu  sync.Mutex
-	port   uint16 // of the host's servers
+	port   uint16 // of the upstream resolvers
 	stop   func()
 }
 
@@ -42,13 +42,14 @@ func (l *lab) Write(b []byte) (int, error) {
 	return l.log.Write(b)
 }
 
-func (l *lab) said() string {
+func (l *lab) logged() string {
 	l.logMu.Lock()
 	defer l.logMu.Unlock()
 	return l.log.String()
 }
 
-// newLab has workloads "one" at 127.0.0.11 and "two" at 127.0.0.12. Each of upstreams is at 127.0.1.N.
+// newLab returns a lab with workloads "one" at 127.0.0.11 and "two" at 127.0.0.12. The Nth upstream
+// listens on 127.0.1.N.
 func newLab(t *testing.T, upstreams ...msg.HandlerFunc) *lab {
 	t.Helper()
 	l := &lab{t: t, conf: filepath.Join(t.TempDir(), "resolv.conf")}
@@ -92,7 +93,7 @@ func (l *lab) write(conf string) {
 	}
 }
 
-// listen opens a port for UDP and TCP; 0 is any that is free for both.
+// listen opens a port for UDP and TCP. Port 0 picks one that is free for both.
 func listen(t *testing.T, ip string, port uint16) (net.PacketConn, net.Listener) {
 	t.Helper()
 	for {
@@ -111,7 +112,7 @@ func listen(t *testing.T, ip string, port uint16) (net.PacketConn, net.Listener)
 	}
 }
 
-// upstream serves by UDP and TCP at an address, at the port of the others.
+// upstream starts a resolver on ip, using the same port as the other upstreams.
 func (l *lab) upstream(ip string, h msg.HandlerFunc) {
 	p, tcp := listen(l.t, ip, l.port)
 	l.port = p.LocalAddr().(*net.UDPAddr).AddrPort().Port()
@@ -124,7 +125,7 @@ func (l *lab) upstream(ip string, h msg.HandlerFunc) {
 	}
 }
 
-// ask asks from a workload's address.
+// ask sends a query from a workload's address.
 func (l *lab) ask(from, network, name string, kind uint16) (*msg.Msg, error) {
 	c := msg.Client{Net: network, Timeout: 6 * time.Second, Dialer: &net.Dialer{}}
 	if ip := net.ParseIP(from); network == "tcp" {
@@ -136,64 +137,64 @@ func (l *lab) ask(from, network, name string, kind uint16) (*msg.Msg, error) {
 	return r, err
 }
 
-func (l *lab) gets(from, network, name, want string) {
+func (l *lab) expect(from, network, name, want string) {
 	l.t.Helper()
 	r, err := l.ask(from, network, name, msg.TypeA)
 	if err != nil {
-		l.t.Errorf("%s asks for %s by %s: %v", from, name, network, err)
+		l.t.Errorf("query from %s for %s over %s: %v", from, name, network, err)
 		return
 	}
 	raw, err := r.Pack()
 	if err != nil {
 		l.t.Fatal(err)
 	}
-	if got := said(l.t, raw, replied); !strings.HasPrefix(got, want) {
-		l.t.Errorf("%s gets %s for %s by %s, want %s", from, got, name, network, want)
+	if got := summarize(l.t, raw, replied); !strings.HasPrefix(got, want) {
+		l.t.Errorf("%s got %s for %s over %s, want %s", from, got, name, network, want)
 	}
 }
 
-// has replies with an address.
-func has(ip string) msg.HandlerFunc {
+// answerWith returns a handler that replies with an A record.
+func answerWith(ip string) msg.HandlerFunc {
 	return func(w msg.ResponseWriter, q *msg.Msg) {
 		m := new(msg.Msg)
 		m.SetReply(q)
-		m.Answer = []msg.RR{&msg.A{Hdr: header4(q.Question[0].Name, msg.TypeA, 5), A: net.ParseIP(ip)}}
+		m.Answer = []msg.RR{&msg.A{Hdr: rrHeader(q.Question[0].Name, msg.TypeA, 5), A: net.ParseIP(ip)}}
 		_ = w.WriteMsg(m)
 	}
 }
 
-func refuses(code int) msg.HandlerFunc {
+func failWith(code int) msg.HandlerFunc {
 	return func(w msg.ResponseWriter, q *msg.Msg) { _ = w.WriteMsg(new(msg.Msg).SetRcode(q, code)) }
 }
 
-// barely replies with a header alone.
-func barely(code int) msg.HandlerFunc {
+// headerOnly returns a handler whose replies omit the question section.
+func headerOnly(code int) msg.HandlerFunc {
 	return func(w msg.ResponseWriter, q *msg.Msg) {
 		_ = w.WriteMsg(&msg.Msg{MsgHdr: msg.MsgHdr{Id: q.Id, Response: true, Rcode: code}})
 	}
 }
 
 func TestWorkloadsAreAnswered(t *testing.T) {
-	l := newLab(t, has("192.0.2.1"))
+	l := newLab(t, answerWith("192.0.2.1"))
 	for _, network := range []string{"udp", "tcp"} {
-		l.gets("127.0.0.11", network, "two.", "NOERROR A 127.0.0.12")
-		l.gets("127.0.0.11", network, "example.com.", "NOERROR A 192.0.2.1")
-		l.gets("127.0.0.11", network, "nobody.heddle.internal.", "NXDOMAIN")
+		l.expect("127.0.0.11", network, "two.", "NOERROR A 127.0.0.12")
+		l.expect("127.0.0.11", network, "example.com.", "NOERROR A 192.0.2.1")
+		l.expect("127.0.0.11", network, "nobody.heddle.internal.", "NXDOMAIN")
 	}
 	c := msg.Client{Timeout: 50 * time.Millisecond, Dialer: &net.Dialer{LocalAddr: &net.UDPAddr{IP: net.ParseIP("127.0.0.99")}}}
 	if r, _, err := c.Exchange(new(msg.Msg).SetQuestion("two.", msg.TypeA), l.at); err == nil {
-		t.Errorf("a stranger gets %s", r)
+		t.Errorf("an unknown client got the reply %s", r)
 	}
 }
 
-// What has names below it exists, whatever others say.
-func TestOthersDoNotKnowAParent(t *testing.T) {
-	l := newLab(t, refuses(msg.RcodeNameError))
-	l.gets("127.0.0.11", "udp", "blue.", "NOERROR")
-	l.gets("127.0.0.11", "udp", "red.", "NXDOMAIN")
+// An empty non-terminal exists even if the upstream returns NXDOMAIN.
+func TestEmptyNonTerminalOverridesNXDOMAIN(t *testing.T) {
+	l := newLab(t, failWith(msg.RcodeNameError))
+	l.expect("127.0.0.11", "udp", "blue.", "NOERROR")
+	l.expect("127.0.0.11", "udp", "red.", "NXDOMAIN")
 }
 
-func TestTheHostsServers(t *testing.T) {
+func TestUpstreamFailover(t *testing.T) {
 	silent := func(msg.ResponseWriter, *msg.Msg) {}
 	forged := func(w msg.ResponseWriter, q *msg.Msg) {
 		m := new(msg.Msg).SetReply(q)
@@ -202,40 +203,41 @@ func TestTheHostsServers(t *testing.T) {
 		other := new(msg.Msg).SetQuestion("evil.example.", msg.TypeA)
 		other.Id = q.Id
 		_ = w.WriteMsg(new(msg.Msg).SetReply(other))
-		has("192.0.2.5")(w, q)
+		answerWith("192.0.2.5")(w, q)
 	}
 	for _, tc := range []struct {
 		name      string
 		upstreams []msg.HandlerFunc
 		want      string
 	}{
-		{"none answers", nil, "SERVFAIL"},
-		{"the first knows", []msg.HandlerFunc{has("192.0.2.1"), has("192.0.2.2")}, "NOERROR A 192.0.2.1"},
-		{"the first fails", []msg.HandlerFunc{refuses(msg.RcodeServerFailure), has("192.0.2.2")}, "NOERROR A 192.0.2.2"},
-		{"the first refuses", []msg.HandlerFunc{refuses(msg.RcodeRefused), has("192.0.2.2")}, "NOERROR A 192.0.2.2"},
-		{"the first is silent", []msg.HandlerFunc{silent, has("192.0.2.2")}, "NOERROR A 192.0.2.2"},
-		{"the first knows no such question", []msg.HandlerFunc{refuses(msg.RcodeNotImplemented), has("192.0.2.2")}, "NOERROR A 192.0.2.2"},
-		{"the first refuses by a header", []msg.HandlerFunc{barely(msg.RcodeRefused), has("192.0.2.2")}, "NOERROR A 192.0.2.2"},
-		{"all refuse by a header", []msg.HandlerFunc{barely(msg.RcodeRefused)}, "REFUSED"},
-		{"a header that says nothing", []msg.HandlerFunc{barely(msg.RcodeSuccess), has("192.0.2.2")}, "NOERROR A 192.0.2.2"},
-		{"the first can't read it", []msg.HandlerFunc{barely(msg.RcodeFormatError), has("192.0.2.2")}, "FORMERR"},
-		{"there is none of that name", []msg.HandlerFunc{refuses(msg.RcodeNameError), has("192.0.2.2")}, "NXDOMAIN"},
-		{"all fail", []msg.HandlerFunc{refuses(msg.RcodeServerFailure), refuses(msg.RcodeRefused)}, "REFUSED"},
-		{"somebody else replies first", []msg.HandlerFunc{forged}, "NOERROR A 192.0.2.5"},
+		{"no upstream", nil, "SERVFAIL"},
+		{"the first answers", []msg.HandlerFunc{answerWith("192.0.2.1"), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.1"},
+		{"the first fails", []msg.HandlerFunc{failWith(msg.RcodeServerFailure), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
+		{"the first refuses", []msg.HandlerFunc{failWith(msg.RcodeRefused), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
+		{"the first times out", []msg.HandlerFunc{silent, answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
+		{"the first returns NOTIMP", []msg.HandlerFunc{failWith(msg.RcodeNotImplemented), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
+		{"the first returns a header-only REFUSED", []msg.HandlerFunc{headerOnly(msg.RcodeRefused), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
+		{"all return a header-only REFUSED", []msg.HandlerFunc{headerOnly(msg.RcodeRefused)}, "REFUSED"},
+		{"a header-only NOERROR is ignored", []msg.HandlerFunc{headerOnly(msg.RcodeSuccess), answerWith("192.0.2.2")}, "NOERROR A 192.0.2.2"},
+		{"the first returns FORMERR", []msg.HandlerFunc{headerOnly(msg.RcodeFormatError), answerWith("192.0.2.2")}, "FORMERR"},
+		{"the first returns NXDOMAIN", []msg.HandlerFunc{failWith(msg.RcodeNameError), answerWith("192.0.2.2")}, "NXDOMAIN"},
+		{"all fail", []msg.HandlerFunc{failWith(msg.RcodeServerFailure), failWith(msg.RcodeRefused)}, "REFUSED"},
+		{"spoofed replies arrive first", []msg.HandlerFunc{forged}, "NOERROR A 192.0.2.5"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			newLab(t, tc.upstreams...).gets("127.0.0.11", "udp", "example.com.", tc.want)
+			newLab(t, tc.upstreams...).expect("127.0.0.11", "udp", "example.com.", tc.want)
 		})
 	}
 }
 
-// What is cut off is fetched by TCP, and cut off again only where the workload can't take it.
-func TestLongRepliesComeWhole(t *testing.T) {
+// A truncated reply is fetched over TCP, and truncated again only if it is too large for the
+// client.
+func TestTruncatedRepliesAreRetriedOverTCP(t *testing.T) {
 	long := func(n int) msg.HandlerFunc {
 		return func(w msg.ResponseWriter, q *msg.Msg) {
 			m := new(msg.Msg).SetReply(q)
 			for i := range n {
-				m.Answer = append(m.Answer, &msg.A{Hdr: header4(q.Question[0].Name, msg.TypeA, 5), A: net.IPv4(192, 0, 2, byte(i)).To4()})
+				m.Answer = append(m.Answer, &msg.A{Hdr: rrHeader(q.Question[0].Name, msg.TypeA, 5), A: net.IPv4(192, 0, 2, byte(i)).To4()})
 			}
 			if w.LocalAddr().Network() == "udp" {
 				m.Answer, m.Truncated = nil, true
@@ -254,15 +256,15 @@ func TestLongRepliesComeWhole(t *testing.T) {
 			t.Fatal(err)
 		}
 		if r.Truncated != tc.cut || !tc.cut && len(r.Answer) != tc.n {
-			t.Errorf("%s: %d of %d answers, cut off %v", tc.network, len(r.Answer), tc.n, r.Truncated)
+			t.Errorf("%s: %d of %d answers, truncated=%v", tc.network, len(r.Answer), tc.n, r.Truncated)
 		}
 	}
 }
 
-func TestTheFileIsReadAgain(t *testing.T) {
-	l := newLab(t, has("192.0.2.1"))
-	l.upstream("127.0.1.9", has("192.0.2.9"))
-	l.gets("127.0.0.11", "udp", "example.com.", "NOERROR A 192.0.2.1")
+func TestResolvConfIsReloaded(t *testing.T) {
+	l := newLab(t, answerWith("192.0.2.1"))
+	l.upstream("127.0.1.9", answerWith("192.0.2.9"))
+	l.expect("127.0.0.11", "udp", "example.com.", "NOERROR A 192.0.2.1")
 	l.write("# changed\nnameserver 127.0.1.9\noptions ndots:2\n")
 	deadline := time.Now().Add(3 * time.Second)
 	for {
@@ -270,12 +272,12 @@ func TestTheFileIsReadAgain(t *testing.T) {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatal("the other server is not asked")
+			t.Fatal("the new upstream was never queried")
 		}
 	}
 }
 
-// What a file does not say is as the C library has it.
+// Missing settings get the C library's defaults.
 func TestResolvConf(t *testing.T) {
 	for _, tt := range []struct{ text, host, want string }{
 		{"; a comment\nsearch example.com\nnameserver 127.0.0.53\nnameserver fe80::1%eth0\nnameserver bad\n nameserver\tfd00::53 \nnameserver 9.9.9.9\nnameserver 8.8.8.8\n", "n1.lan", "[127.0.0.53:53 [fe80::1%eth0]:53 [fd00::53]:53] [example.com]"},
@@ -292,121 +294,121 @@ func TestResolvConf(t *testing.T) {
 }
 
 func TestServersAreTried(t *testing.T) {
-	l := newLab(t, refuses(msg.RcodeRefused), func(msg.ResponseWriter, *msg.Msg) {})
+	l := newLab(t, failWith(msg.RcodeRefused), func(msg.ResponseWriter, *msg.Msg) {})
 	got := (&Servers{file: l.conf, port: l.port}).Try(t.Context())
 	if len(got) != 2 || got[0].Err != nil || got[1].Err == nil || got[1].At.String() != "127.0.1.2" {
 		t.Errorf("%v", got)
 	}
 	if got := (&Servers{file: l.conf + ".missing", port: l.port}).Try(t.Context()); got != nil {
-		t.Errorf("of a host without any: %v", got)
+		t.Errorf("without a resolv.conf: got %v, want nil", got)
 	}
 }
 
-// Without one that is named, the server is on the host itself, as it is for the host.
-func TestAFileWithoutServers(t *testing.T) {
+// Without a nameserver line, the upstream is localhost, as it is for the host's own processes.
+func TestUpstreamDefaultsToLocalhost(t *testing.T) {
 	l := newLab(t)
-	l.upstream("127.0.0.1", has("192.0.2.9"))
+	l.upstream("127.0.0.1", answerWith("192.0.2.9"))
 	l.write("search example.com\n")
 	q := new(msg.Msg).SetQuestion("example.com.", msg.TypeA)
 	raw, _ := q.Pack()
 	for _, file := range []string{l.conf, l.conf + ".missing"} {
 		reply, err := (&Servers{file: file, port: l.port}).Ask(t.Context(), raw, q)
-		if err != nil || !strings.Contains(said(t, reply, replied), "192.0.2.9") {
-			t.Errorf("by %s: %x, %v", file, reply, err)
+		if err != nil || !strings.Contains(summarize(t, reply, replied), "192.0.2.9") {
+			t.Errorf("with %s: %x, %v", file, reply, err)
 		}
 	}
 }
 
-// One workload's questions that nobody answers take no place of another's; what is too much is
+// One workload's unanswered queries do not delay other workloads. Queries above its limit are
 // dropped.
-func TestOneWorkloadTakesNoOthersPlace(t *testing.T) {
+func TestOneWorkloadCannotStarveOthers(t *testing.T) {
 	var asked atomic.Int32
 	l := newLab(t, func(w msg.ResponseWriter, q *msg.Msg) {
 		if strings.HasPrefix(q.Question[0].Name, "slow") {
 			asked.Add(1)
 			return
 		}
-		has("192.0.2.1")(w, q)
+		answerWith("192.0.2.1")(w, q)
 	})
 	c, err := net.DialUDP("udp", &net.UDPAddr{IP: net.ParseIP("127.0.0.11")}, net.UDPAddrFromAddrPort(netip.MustParseAddrPort(l.at)))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	for i := range 3 * mostForwards {
+	for i := range 3 * maxWorkloadForwards {
 		raw, _ := new(msg.Msg).SetQuestion(fmt.Sprintf("slow%d.example.com.", i), msg.TypeA).Pack()
 		if _, err := c.Write(raw); err != nil {
 			t.Fatal(err)
 		}
 	}
 	start := time.Now()
-	l.gets("127.0.0.12", "udp", "example.com.", "NOERROR A 192.0.2.1")
-	l.gets("127.0.0.12", "udp", "one.", "NOERROR A 127.0.0.11")
-	l.gets("127.0.0.11", "udp", "two.", "NOERROR A 127.0.0.12")
-	if took := time.Since(start); took >= tryTime {
-		t.Errorf("others waited for %s", took)
+	l.expect("127.0.0.12", "udp", "example.com.", "NOERROR A 192.0.2.1")
+	l.expect("127.0.0.12", "udp", "one.", "NOERROR A 127.0.0.11")
+	l.expect("127.0.0.11", "udp", "two.", "NOERROR A 127.0.0.12")
+	if took := time.Since(start); took >= attemptTimeout {
+		t.Errorf("other queries took %s", took)
 	}
-	if n := asked.Load(); n > mostForwards {
-		t.Errorf("%d of a workload's questions are under way", n)
+	if n := asked.Load(); n > maxWorkloadForwards {
+		t.Errorf("%d queries of one workload are in flight", n)
 	}
 }
 
-func TestBounds(t *testing.T) {
-	var b bounds
+func TestLimiter(t *testing.T) {
+	var b limiter
 	now := time.Now()
 	one, two := datapath.NS{Path: "one"}, datapath.NS{Path: "two"}
 	asked := func(ns datapath.NS, at time.Time) (n int) {
-		for b.question(ns, at, false) {
+		for b.allowQuery(ns, at, false) {
 			n++
 		}
 		return n
 	}
-	for range 10 { // nobody else asks
-		if !b.question(one, now.Add(-time.Minute), true) {
-			t.Error("who asks alone has to wait for others")
+	for range 10 { // no other workload is active
+		if !b.allowQuery(one, now.Add(-time.Minute), true) {
+			t.Error("the only active workload was throttled")
 		}
 	}
 	if n := asked(one, now); n != burst {
-		t.Errorf("%d questions at once", n)
+		t.Errorf("burst allowed %d queries", n)
 	}
 	if n := asked(two, now); n != burst {
-		t.Errorf("%d questions at once beside another's", n)
+		t.Errorf("a second workload's burst allowed %d queries", n)
 	}
-	if n := asked(one, now.Add(10*time.Millisecond)); n < perSecond/100-1 || n > perSecond/100 {
-		t.Errorf("%d questions in 10 ms", n)
+	if n := asked(one, now.Add(10*time.Millisecond)); n < queriesPerSecond/100-1 || n > queriesPerSecond/100 {
+		t.Errorf("allowed %d queries in 10 ms", n)
 	}
 	later, n := now.Add(500*time.Millisecond), 0
-	for b.question(one, later, true) {
+	for b.allowQuery(one, later, true) {
 		n++
 	}
-	if n != burst/dear {
-		t.Errorf("%d questions while another's wait", n)
+	if n != burst/backlogCost {
+		t.Errorf("allowed %d queries during a backlog", n)
 	}
 	var dones []func()
 	for {
-		done, ok := b.stream(one, now)
+		done, ok := b.acquireStream(one, now)
 		if !ok {
 			break
 		}
 		dones = append(dones, done)
 	}
-	if len(dones) != mostStreams {
+	if len(dones) != maxWorkloadStreams {
 		t.Errorf("%d connections", len(dones))
 	}
-	b.forget(now.Add(time.Hour))
-	if len(b.of) != 1 {
-		t.Errorf("%d workloads are remembered, want the one with connections", len(b.of))
+	b.prune(now.Add(time.Hour))
+	if len(b.byNS) != 1 {
+		t.Errorf("%d workloads are remembered, want the one with connections", len(b.byNS))
 	}
 	for _, done := range dones {
 		done()
 	}
-	if b.streams != 0 || b.of[one].streams != 0 {
+	if b.streams != 0 || b.byNS[one].streams != 0 {
 		t.Errorf("%d connections are left", b.streams)
 	}
 }
 
-// A server of the host that is a workload, and asks its own resolver what it is asked, is left out.
-func TestALoopIsFound(t *testing.T) {
+// An upstream that runs in a workload and forwards queries back to heddle is skipped.
+func TestForwardingLoopIsDetected(t *testing.T) {
 	var own atomic.Pointer[lab]
 	var back atomic.Int32
 	loops := func(w msg.ResponseWriter, q *msg.Msg) {
@@ -418,34 +420,33 @@ func TestALoopIsFound(t *testing.T) {
 	}
 	l := newLab(t, loops)
 	own.Store(l)
-	l.gets("127.0.0.11", "udp", "example.com.", "SERVFAIL")
+	l.expect("127.0.0.11", "udp", "example.com.", "SERVFAIL")
 	deadline := time.Now().Add(5 * time.Second)
-	for !strings.Contains(l.said(), "127.0.1.1") {
+	for !strings.Contains(l.logged(), "127.0.1.1") {
 		if time.Now().After(deadline) {
-			t.Fatalf("nobody says so: %s", l.said())
+			t.Fatalf("the loop was not logged: %s", l.logged())
 		}
 		time.Sleep(time.Millisecond)
 	}
 	before := back.Load()
 	start := time.Now()
-	l.gets("127.0.0.11", "udp", "other.example.com.", "SERVFAIL")
-	if took := time.Since(start); took >= tryTime || back.Load() > before+mostForwards {
-		t.Errorf("it is asked again: %d times, for %s", back.Load()-before, took)
+	l.expect("127.0.0.11", "udp", "other.example.com.", "SERVFAIL")
+	if took := time.Since(start); took >= attemptTimeout || back.Load() > before+maxWorkloadForwards {
+		t.Errorf("the looping upstream got %d more queries, taking %s", back.Load()-before, took)
 	}
-	if n := strings.Count(l.said(), "left out"); n != 1 {
-		t.Errorf("it is said %d times", n)
+	if n := strings.Count(l.logged(), "forwarding loop"); n != 1 {
+		t.Errorf("the loop was logged %d times, want once", n)
 	}
 }
 
-// What is under way at the end is ended.
-func TestCloseEndsWhatIsUnderWay(t *testing.T) {
+func TestCloseWaitsForQueriesInFlight(t *testing.T) {
 	got, release := make(chan struct{}), make(chan struct{})
 	l := newLab(t, func(w msg.ResponseWriter, q *msg.Msg) {
 		if q.Question[0].Qtype == msg.TypeA {
 			close(got)
 			<-release
 		}
-		has("192.0.2.1")(w, q)
+		answerWith("192.0.2.1")(w, q)
 	})
 	done := make(chan error, 1)
 	go func() {
@@ -460,7 +461,7 @@ func TestCloseEndsWhatIsUnderWay(t *testing.T) {
 	}
 }
 
-func TestStreamsThatAreNone(t *testing.T) {
+func TestMalformedTCPStreams(t *testing.T) {
 	l := newLab(t)
 	for what, b := range map[string][]byte{
 		"too long":      {0xff, 0xff, 1, 2, 3},
@@ -480,5 +481,5 @@ func TestStreamsThatAreNone(t *testing.T) {
 		}
 		c.Close()
 	}
-	l.gets("127.0.0.11", "tcp", "two.", "NOERROR A 127.0.0.12")
+	l.expect("127.0.0.11", "tcp", "two.", "NOERROR A 127.0.0.12")
 }

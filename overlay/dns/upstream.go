@@ -24,40 +24,41 @@ const (
 	resolvConf = "/etc/resolv.conf"
 	maxServers = 3 // resolv.conf(5), MAXNS
 
-	tryTime  = 1500 * time.Millisecond // for one server; stub resolvers wait five seconds
-	askTime  = 4500 * time.Millisecond // for all of them
-	fresh    = 10 * time.Millisecond   // for which the file is taken to be as it was
-	maxReply = 4096                    // bytes of the longest reply by UDP
+	attemptTimeout = 1500 * time.Millisecond // for one server; stub resolvers wait five seconds
+	forwardTimeout = 4500 * time.Millisecond // for all servers together
+	confCacheTime  = 10 * time.Millisecond   // how long resolv.conf is cached
+	maxReply       = 4096                    // largest UDP reply, in bytes
 )
 
-// Servers are the host's own name servers, as resolv.conf(5) has them. They are asked from where
-// the process is.
+// Servers is an Upstream for the resolvers in the host's resolv.conf(5). They are queried from the
+// process's own network namespace.
 type Servers struct {
 	file string
 	port uint16
 
 	mu     sync.Mutex
-	looked time.Time
-	text   string // of the file
-	conf   conf   // that it means
+	loaded time.Time
+	text   string // contents of the file
+	conf   conf   // parsed from text
 
-	changed bool // since the probe
+	changed bool // since the last probe
 	probed  time.Time
-	tokens  map[string]netip.AddrPort // names that were asked for, and of whom
-	loops   map[netip.AddrPort]bool   // who leads back here
+	tokens  map[string]netip.AddrPort // the server that each probe name was sent to
+	loops   map[netip.AddrPort]bool   // servers that forward back to heddle
 }
 
-// NewServers reads the host's file when it is needed, and again when it has changed.
+// NewServers returns the host's resolvers. The file is read on demand, and changes to it take
+// effect automatically.
 func NewServers() *Servers { return &Servers{file: resolvConf, port: 53} }
 
-// now is what the file says now.
-func (s *Servers) now() conf {
+// load returns the current configuration, rereading the file if the cache has expired.
+func (s *Servers) load() conf {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if time.Since(s.looked) < fresh {
+	if time.Since(s.loaded) < confCacheTime {
 		return s.conf
 	}
-	s.looked = time.Now()
+	s.loaded = time.Now()
 	b, err := os.ReadFile(s.file)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) ||
 		string(b) == s.text && s.conf.servers != nil {
@@ -69,27 +70,27 @@ func (s *Servers) now() conf {
 	return s.conf
 }
 
-// Search are the domains in which the host looks for names.
-func (s *Servers) Search() []string { return s.now().search }
+// Search returns the host's search domains.
+func (s *Servers) Search() []string { return s.load().search }
 
-// Tried is a server, and why it is of no use to workloads, or nil.
+// CheckResult is the result of checking one server. Err is nil if workloads can use it.
 type Tried struct {
 	At  netip.Addr
 	Err error
 }
 
-// Try asks each server something; any reply will do. It has nothing to say of a host that names
-// none and runs none.
+// Try checks that each server responds; any reply counts. It returns nil if the host has no
+// configured server and runs none on localhost.
 func (s *Servers) Try(ctx context.Context) []Tried {
 	raw, _ := new(msg.Msg).SetQuestion(".", msg.TypeNS).Pack()
-	now := s.now()
+	now := s.load()
 	servers := now.servers
 	all := make([]Tried, len(servers))
 	var under sync.WaitGroup
 	for i, at := range servers {
 		under.Go(func() {
 			_, err := exchange(ctx, dialTo, at, raw)
-			if all[i] = (Tried{at.Addr(), err}); err == nil && !slices.Contains(s.straight(), at) {
+			if all[i] = (Tried{at.Addr(), err}); err == nil && !slices.Contains(s.usable(), at) {
 				all[i].Err = errLoop
 			}
 		})
@@ -101,18 +102,17 @@ func (s *Servers) Try(ctx context.Context) []Tried {
 	return all
 }
 
-var errLoop = errors.New("it asks workloads' resolver what it is asked by it")
+var errLoop = errors.New("forwarding loop: the server forwards queries back to heddle")
 
-// conf is what a resolv.conf(5) says.
+// conf is a parsed resolv.conf(5).
 type conf struct {
 	servers []netip.AddrPort
-	unnamed bool // it names none, which means the host itself
+	unnamed bool // no server is configured, so localhost is used
 	search  []string
 }
 
-// parse reads the text of a host's resolv.conf(5), whose servers are at a port. What it does
-// not say is as the C library has it: the server is on the host itself, and the domain is
-// the host's own.
+// parse parses a resolv.conf(5) whose servers listen on port. The defaults are those of the C
+// library: the server is localhost, and the search domain comes from the host name.
 func parse(text string, port uint16, host string) (c conf) {
 	said, _ := msg.ClientConfigFromReader(strings.NewReader(text))
 	for _, server := range said.Servers {
@@ -129,32 +129,32 @@ func parse(text string, port uint16, host string) (c conf) {
 		said.Search = []string{domain}
 	}
 	for _, domain := range said.Search {
-		if domain = strings.TrimSuffix(domain, "."); domain != "" { // the root's is none
+		if domain = strings.TrimSuffix(domain, "."); domain != "" { // skip the root domain
 			c.search = append(c.search, domain)
 		}
 	}
 	return c
 }
 
-var errNoServer = errors.New("each name server in " + resolvConf + " leads back here")
+var errNoServer = errors.New("every name server in " + resolvConf + " forwards queries back to heddle")
 
-// Ask asks one server after the other until one knows.
+// Ask implements Upstream. It tries the servers in order until one gives a usable reply.
 func (s *Servers) Ask(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
-	list := s.straight()
+	list := s.usable()
 	if len(list) == 0 {
 		return nil, errNoServer
 	}
 	if len(list) == 1 {
-		list = append(list, list[0]) // a packet may be lost
+		list = append(list, list[0]) // retry, in case a packet is lost
 	}
 	var last []byte
 	var errs error
 	for _, at := range list {
 		b, err := exchange(ctx, dialTo, at, raw)
 		if err != nil {
-			errs = errors.Join(errs, fmt.Errorf("ask %s: %w", at, err))
+			errs = errors.Join(errs, fmt.Errorf("failed to query %s: %w", at, err))
 			continue
 		}
 		binary.BigEndian.PutUint16(b, q.Id)
@@ -171,7 +171,7 @@ func (s *Servers) Ask(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, erro
 	return nil, errs
 }
 
-// Dial opens a connection to a server, "udp" or "tcp".
+// Dial connects to a server. The network is "udp" or "tcp".
 type Dial func(ctx context.Context, network string, at netip.AddrPort) (net.Conn, error)
 
 func dialTo(ctx context.Context, network string, at netip.AddrPort) (net.Conn, error) {
@@ -179,14 +179,14 @@ func dialTo(ctx context.Context, network string, at netip.AddrPort) (net.Conn, e
 	return d.DialContext(ctx, network, at.String())
 }
 
-// exchange asks a server by UDP and, where the reply is cut off, by TCP. The reply's
-// ID is no one's.
+// exchange sends a query over UDP, and again over TCP if the reply is truncated. It uses a random
+// ID, so the caller must restore the ID in the reply.
 func exchange(ctx context.Context, dial Dial, at netip.AddrPort, raw []byte) ([]byte, error) {
 	raw = bytes.Clone(raw)
 	if _, err := rand.Read(raw[:2]); err != nil {
 		return nil, err
 	}
-	b, err := over(ctx, dial, "udp", at, func(c net.Conn) ([]byte, error) {
+	b, err := withConn(ctx, dial, "udp", at, func(c net.Conn) ([]byte, error) {
 		if _, err := c.Write(raw); err != nil {
 			return nil, err
 		}
@@ -196,9 +196,9 @@ func exchange(ctx context.Context, dial Dial, at netip.AddrPort, raw []byte) ([]
 			if err != nil {
 				return nil, err
 			}
-			if replies(buf[:n], raw) {
+			if isReplyTo(buf[:n], raw) {
 				if n == len(buf) {
-					buf[2] |= 0x02 // there may have been more
+					buf[2] |= 0x02 // set TC: the reply may not have fit
 				}
 				return buf[:n], nil
 			}
@@ -207,7 +207,7 @@ func exchange(ctx context.Context, dial Dial, at netip.AddrPort, raw []byte) ([]
 	if err != nil || b[2]&0x02 == 0 {
 		return b, err
 	}
-	whole, err := over(ctx, dial, "tcp", at, func(c net.Conn) ([]byte, error) {
+	whole, err := withConn(ctx, dial, "tcp", at, func(c net.Conn) ([]byte, error) {
 		if _, err := c.Write(
 			append(binary.BigEndian.AppendUint16(nil, uint16(len(raw))), raw...),
 		); err != nil {
@@ -221,22 +221,22 @@ func exchange(ctx context.Context, dial Dial, at netip.AddrPort, raw []byte) ([]
 		if _, err := io.ReadFull(c, b); err != nil {
 			return nil, err
 		}
-		if !replies(b, raw) {
-			return nil, errors.New("the reply is to another question")
+		if !isReplyTo(b, raw) {
+			return nil, errors.New("the reply does not match the query")
 		}
 		return b, nil
 	})
 	if err != nil {
-		return b, nil // a part is better than nothing
+		return b, nil // a truncated reply is better than none
 	}
 	return whole, nil
 }
 
-func over(
+func withConn(
 	ctx context.Context, dial Dial, network string, at netip.AddrPort,
 	do func(net.Conn) ([]byte, error),
 ) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, tryTime)
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	c, err := dial(ctx, network, at)
 	if err != nil {
@@ -246,30 +246,30 @@ func over(
 	defer context.AfterFunc(ctx, func() { c.Close() })()
 	b, err := do(c)
 	if err != nil && ctx.Err() != nil {
-		err = ctx.Err() // why it was closed
+		err = ctx.Err() // the reason that the connection was closed
 	}
 	return b, err
 }
 
-// replies says whether b is a reply to the question in raw: of its ID, and to the same question.
-func replies(b, raw []byte) bool {
-	if len(b) < header || b[2]&0x80 == 0 || !bytes.Equal(b[:2], raw[:2]) {
+// isReplyTo reports whether b is a reply with the same ID and question as the query raw.
+func isReplyTo(b, raw []byte) bool {
+	if len(b) < headerSize || b[2]&0x80 == 0 || !bytes.Equal(b[:2], raw[:2]) {
 		return false
 	}
-	if bare(b) {
+	if isHeaderOnly(b) {
 		return true
 	}
-	end := header
-	for end < len(raw) && raw[end] != 0 { // the name of a question that was read is not compressed
+	end := headerSize
+	for end < len(raw) && raw[end] != 0 { // the name in a parsed query is not compressed
 		end += int(raw[end]) + 1
 	}
-	end += 1 + 4 // the root, type and class
-	return end <= len(raw) && end <= len(b) && bytes.EqualFold(b[header:end], raw[header:end])
+	end += 1 + 4 // root label, type and class
+	return end <= len(raw) && end <= len(b) && bytes.EqualFold(b[headerSize:end], raw[headerSize:end])
 }
 
-// bare says whether a reply is an error without the question: so answers who can't read it, or
-// does not want to.
-func bare(b []byte) bool {
+// isHeaderOnly reports whether b is an error reply without a question section. Servers send these
+// if they cannot parse a query or refuse it.
+func isHeaderOnly(b []byte) bool {
 	code := b[3] & 0xf
 	return binary.BigEndian.Uint16(b[4:]) == 0 && code != msg.RcodeSuccess &&
 		code != msg.RcodeNameError

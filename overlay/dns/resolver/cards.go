@@ -12,9 +12,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan"
 )
 
-// cards are what virtual machines are told by DHCP, where other workloads have a resolv.conf and
-// routes written for them. search are the host's domains.
-func cards(t *zone.Table, search []string) map[datapath.Owner]*dhcp.Card {
+// nicConfigs returns the DHCP settings of the local virtual machines. They correspond to the
+// resolv.conf and routes that heddle writes for other workloads. search holds the host's search
+// domains.
+func nicConfigs(t *zone.Table, search []string) map[datapath.Owner]*dhcp.Card {
 	all := map[datapath.Owner]*dhcp.Card{}
 	for _, a := range t.Askers() {
 		if !a.Namespace.IsVM() {
@@ -24,7 +25,7 @@ func cards(t *zone.Table, search []string) map[datapath.Owner]*dhcp.Card {
 		if !a.Internal() {
 			domains = strings.Fields(searchLine(search))[1:]
 		}
-		routed := map[bool]bool{} // by whether it is IPv4
+		routed := map[bool]bool{} // keyed by Is4
 		for _, e := range a.Endpoints {
 			z := t.Zones()[e.Network]
 			c := &dhcp.Card{

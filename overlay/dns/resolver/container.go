@@ -22,11 +22,11 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// dockerResolver is Docker's own in each container. heddle stands before it and asks it what it
-// does not know itself: see docs/decisions.
+// dockerResolver is the address of Docker's embedded DNS server in each container. heddle
+// intercepts its queries and forwards those that it cannot answer (decision 14).
 var dockerResolver = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 11}), dnsPort)
 
-// containers are those of Docker's engine that may ask, by names for their listeners.
+// containers returns the clients that are Docker containers, by listener ID.
 func containers(t *zone.Table) map[overlay.NetworkID]*zone.Asker {
 	all := map[overlay.NetworkID]*zone.Asker{}
 	for _, a := range t.Askers() {
@@ -38,7 +38,8 @@ func containers(t *zone.Table) map[overlay.NetworkID]*zone.Asker {
 	return all
 }
 
-// containerID names the listener of a container. Paths in /proc end alike.
+// containerID returns the ID of a container's listener. Paths in /proc all have the same last
+// element, so the inode is used for those.
 func containerID(a *zone.Asker) overlay.NetworkID {
 	if strings.HasPrefix(a.Namespace.Path, "/proc/") {
 		return overlay.NetworkID(fmt.Sprint("inode-", a.Namespace.Inode))
@@ -46,8 +47,8 @@ func containerID(a *zone.Asker) overlay.NetworkID {
 	return overlay.NetworkID(path.Base(a.Namespace.Path))
 }
 
-// standalone are workloads that have no gateway of heddle's to ask, and no other resolver, by names
-// for them.
+// standalone returns the clients that have neither a heddle gateway nor Docker's resolver, by
+// listener ID.
 func standalone(t *zone.Table) map[overlay.NetworkID]*zone.Asker {
 	all, inContainers := map[overlay.NetworkID]*zone.Asker{}, containers(t)
 	for _, a := range t.Askers() {
@@ -59,7 +60,7 @@ func standalone(t *zone.Table) map[overlay.NetworkID]*zone.Asker {
 	return all
 }
 
-// forStandalone is the listener of a workload that asks in its own namespace.
+// forStandalone returns a listener on the loopback address of a workload's namespace.
 func (r *Resolver) forStandalone(ns datapath.NS) *listener {
 	return &listener{
 		server:    dns.NewServerInside(ns, r.cfg.Servers, r.counts, r.cfg.Log),
@@ -81,7 +82,7 @@ var forwardFrom = map[string]net.Addr{
 	"tcp": &net.TCPAddr{IP: zone.Loopback.AsSlice()},
 }
 
-// serverInside answers in one container.
+// serverInside returns a server for one container that forwards to Docker's resolver.
 func (r *Resolver) serverInside(ns datapath.NS) *dns.Server {
 	mark := func(_, _ string, c syscall.RawConn) (err error) {
 		cerr := c.Control(func(fd uintptr) {

@@ -13,48 +13,48 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FDStore keeps descriptors while the daemon restarts: its supervisor holds copies of them, as
-// sd_notify(3) has it (FDSTORE=1), and hands them to the next daemon. Without a supervisor it keeps
-// nothing.
+// FDStore keeps descriptors open while the daemon restarts. The service manager holds copies of
+// them (FDSTORE=1 in sd_notify(3)) and passes them to the next daemon. Without a service manager it
+// does nothing.
 type FDStore struct {
-	socket string // where the supervisor listens; "" where there is none
-	// what an earlier daemon has left and nobody has taken yet, by short name
-	had map[string]*os.File
+	socket string // NOTIFY_SOCKET, or "" without a service manager
+	// inherited holds the unclaimed descriptors from the previous daemon, by short name.
+	inherited map[string]*os.File
 }
 
-// shortName is what the supervisor knows a name by. All of them come in one variable of the
-// environment, for which Linux has 128 KiB (execve(2)).
+// shortName returns the name under which the service manager stores a descriptor. All names are
+// passed in one environment variable, which Linux limits to 128 KiB (execve(2)).
 func shortName(name string) string {
 	sum := sha256.Sum256([]byte(name))
 	return base64.RawURLEncoding.EncodeToString(sum[:shortLength*6/8])
 }
 
-const shortLength = 12 // characters of 6 bits
+const shortLength = 12 // base64 characters
 
-// OpenFDStore takes what an earlier daemon has left. It is called once, by the process, before
-// others open much: descriptors come in below all that are open, where some libraries need theirs.
+// OpenFDStore takes over the descriptors of the previous daemon. Call it once, early in the
+// process: inherited descriptors have the lowest numbers, which some libraries need for their own.
 func OpenFDStore() *FDStore {
-	s := &FDStore{socket: os.Getenv("NOTIFY_SOCKET"), had: map[string]*os.File{}}
+	s := &FDStore{socket: os.Getenv("NOTIFY_SOCKET"), inherited: map[string]*os.File{}}
 	for _, f := range activation.Files(true) {
 		name := f.Name()
 		f = moveUp(f)
-		if len(name) != shortLength { // of the first builds
+		if len(name) != shortLength { // stored by an early build
 			long := name
 			name = shortName(long)
-			// else the supervisor would take the same descriptor for a duplicate
+			// Remove the old name first, or the service manager would ignore a duplicate.
 			if s.drop(long) == nil {
-				_ = s.keep(name, f) // without it a later start opens another
+				_ = s.keep(name, f) // on failure, the next daemon opens a new socket
 			}
 		}
-		if old := s.had[name]; old != nil {
+		if old := s.inherited[name]; old != nil {
 			old.Close()
 		}
-		s.had[name] = f
+		s.inherited[name] = f
 	}
 	return s
 }
 
-// moveUp gives an open file a descriptor that select(2) can't use, where the process may have one.
+// moveUp moves f to a descriptor above the range of select(2), if the process's limit allows it.
 func moveUp(f *os.File) *os.File {
 	const selectable = 1024 // FD_SETSIZE
 	high := -1
@@ -69,7 +69,7 @@ func moveUp(f *os.File) *os.File {
 	return os.NewFile(uintptr(high), f.Name())
 }
 
-// withFD runs fn with the descriptor of a file, which stays as it is.
+// withFD calls fn with the descriptor of f. Unlike File.Fd, it does not change the file's mode.
 func withFD(f *os.File, fn func(fd int) error) error {
 	raw, err := f.SyscallConn()
 	if err != nil {
@@ -80,18 +80,17 @@ func withFD(f *os.File, fn func(fd int) error) error {
 	return errors.Join(err, failed)
 }
 
-// take is the descriptor of a name that an earlier daemon has left, or nil. It is the caller's
-// then.
+// take returns the inherited descriptor with the given name, or nil. The caller then owns it.
 func (s *FDStore) take(name string) *os.File {
-	f := s.had[shortName(name)]
-	delete(s.had, shortName(name))
+	f := s.inherited[shortName(name)]
+	delete(s.inherited, shortName(name))
 	return f
 }
 
-// put has the supervisor hold a descriptor under a name.
+// put stores a descriptor with the service manager.
 func (s *FDStore) put(name string, f *os.File) error { return s.keep(shortName(name), f) }
 
-// remove has the supervisor let go of a name.
+// remove deletes a descriptor from the service manager's store.
 func (s *FDStore) remove(name string) error { return s.drop(shortName(name)) }
 
 func (s *FDStore) keep(short string, f *os.File) error {
@@ -100,15 +99,15 @@ func (s *FDStore) keep(short string, f *os.File) error {
 
 func (s *FDStore) drop(short string) error { return s.notify("FDSTOREREMOVE=1\nFDNAME=" + short) }
 
-// rest lets go of what nobody has taken.
-func (s *FDStore) rest() (err error) {
-	for short, f := range s.had {
+// dropUnclaimed closes and deletes the inherited descriptors that were not taken.
+func (s *FDStore) dropUnclaimed() (err error) {
+	for short, f := range s.inherited {
 		f.Close()
 		if e := s.drop(short); e != nil {
 			err = e
 		}
 	}
-	clear(s.had)
+	clear(s.inherited)
 	return err
 }
 
@@ -118,7 +117,7 @@ func (s *FDStore) notify(state string, fds ...int) error {
 	}
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return fmt.Errorf("tell the supervisor: %w", err)
+		return fmt.Errorf("failed to notify the service manager: %w", err)
 	}
 	defer unix.Close(fd)
 	var rights []byte
@@ -127,7 +126,7 @@ func (s *FDStore) notify(state string, fds ...int) error {
 	}
 	if err := unix.Sendmsg(fd, []byte(state), rights, &unix.SockaddrUnix{Name: s.socket},
 		0); err != nil {
-		return fmt.Errorf("tell the supervisor: %w", err)
+		return fmt.Errorf("failed to notify the service manager: %w", err)
 	}
 	return nil
 }

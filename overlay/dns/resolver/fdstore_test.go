@@ -19,7 +19,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/kernel"
 )
 
-// supervisor is a socket at which a daemon asks for its descriptors to be kept.
+// supervisor returns a fake NOTIFY_SOCKET, and a function that returns the messages sent to it.
 func supervisor(t *testing.T) (path string, asked func() []string) {
 	t.Helper()
 	path = filepath.Join(t.TempDir(), "notify")
@@ -52,9 +52,8 @@ const manySockets = 1500
 
 func longName(i int) string { return fmt.Sprintf("dns-%032x-udp-%032x", i, i) }
 
-// A daemon that gets more descriptors than select(2) has room for can open packet filters all the
-// same, and goes on with each of them, also with those that an earlier version stored under long
-// names.
+// A daemon that inherits more descriptors than select(2) supports can still use nftables. It
+// recovers every descriptor, including those that an earlier version stored under long names.
 func TestManyStoredDescriptors(t *testing.T) {
 	if os.Getenv("HEDDLE_TEST_STORED") != "" {
 		takeStored(t)
@@ -97,11 +96,11 @@ func TestManyStoredDescriptors(t *testing.T) {
 		}
 	}
 	if len(stored) != manySockets/2 {
-		t.Errorf("%d are stored anew", len(stored))
+		t.Errorf("%d descriptors were stored again", len(stored))
 	}
 }
 
-// takeStored is the process that gets them.
+// takeStored runs in the child process that inherits the descriptors.
 func takeStored(t *testing.T) {
 	s := OpenFDStore()
 	k := kernel.New(kernel.Config{})
@@ -109,7 +108,7 @@ func takeStored(t *testing.T) {
 	for i := range manySockets {
 		f := s.take(longName(i))
 		if f == nil {
-			t.Fatalf("%s is not there", longName(i))
+			t.Fatalf("%s is missing", longName(i))
 		}
 		defer f.Close()
 		if err := withFD(f, func(fd int) error {
@@ -121,7 +120,7 @@ func takeStored(t *testing.T) {
 		}); err != nil {
 			t.Fatal(err)
 		}
-		again, err := os.Open("/dev/null") // as a connection made of it has the lowest that is free
+		again, err := os.Open("/dev/null") // like net.FileConn, takes the lowest free descriptor
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -132,7 +131,7 @@ func takeStored(t *testing.T) {
 	}
 }
 
-// The names of all descriptors that the unit lets the daemon store fit into one variable.
+// The names of as many descriptors as the unit allows fit into one environment variable.
 func TestStoredNamesFit(t *testing.T) {
 	const most = 128 << 10 // MAX_ARG_STRLEN
 	unit, err := os.ReadFile("../../../deploy/systemd/heddle.service")
@@ -141,13 +140,13 @@ func TestStoredNamesFit(t *testing.T) {
 	}
 	m := regexp.MustCompile(`(?m)^FileDescriptorStoreMax=(\d+)$`).FindSubmatch(unit)
 	if m == nil {
-		t.Fatal("the unit stores none")
+		t.Fatal("the unit has no FileDescriptorStoreMax")
 	}
 	n, _ := strconv.Atoi(string(m[1]))
 	if size := len("LISTEN_FDNAMES=") + n*(len(shortName("x"))+1); size > most {
-		t.Errorf("the names of %d descriptors take %d bytes, of %d", n, size, most)
+		t.Errorf("the names of %d descriptors take %d bytes, want at most %d", n, size, most)
 	}
-	if n < 4*1700 { // a network has one for TCP and UDP in each family
-		t.Errorf("%d descriptors are less than 1,700 networks have", n)
+	if n < 4*1700 { // a network has a TCP and a UDP socket per address family
+		t.Errorf("%d descriptors are too few for 1,700 networks", n)
 	}
 }

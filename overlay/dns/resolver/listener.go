@@ -16,18 +16,19 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns"
 )
 
-// listener is where the workloads of a network ask, or one that has a resolver of its own.
+// listener holds the DNS sockets of a network, or those inside one workload's namespace.
 type listener struct {
 	server  *dns.Server
 	inode   uint64 // of the namespace
 	since   time.Time
-	sockets map[string]*socket // by their names in the store
+	sockets map[string]*socket // by name in the FDStore
 	serving bool
 
 	// redirect is set if the sockets are in a workload's namespace, where they use ephemeral ports.
 	redirect *redirect
 
-	// temporary sockets end with the daemon: they would keep a namespace that others have made.
+	// temporary sockets are closed with the daemon, because they would keep alive a namespace that
+	// heddle did not create.
 	temporary bool
 }
 
@@ -38,19 +39,19 @@ type socket struct {
 	serving bool
 }
 
-// listen opens what is missing at addresses of a namespace that is there, and begins to answer when
-// the others' names are known, or can't be had. The caller holds mu.
+// listen opens any missing sockets on the given addresses, if the namespace exists. It starts
+// serving once the other nodes' records have arrived, or after holdTime. The caller holds mu.
 func (r *Resolver) listen(
 	id overlay.NetworkID, in datapath.NS, at []netip.Addr, partial bool,
 	create func(datapath.NS) *listener,
 ) error {
 	ns, err := netns.Open(in.Path, in.Inode)
 	if f := datapath.FaultOf(err); f == datapath.NoNamespace || f == datapath.Replaced {
-		if l := r.listeners[id]; l != nil { // not any more; the sockets would keep it
+		if l := r.listeners[id]; l != nil { // the sockets would keep a removed namespace alive
 			delete(r.listeners, id)
 			return r.remove(l)
 		}
-		return nil // not yet
+		return nil // the namespace does not exist yet
 	}
 	if err != nil {
 		return err
@@ -61,7 +62,7 @@ func (r *Resolver) listen(
 		return err
 	}
 	l := r.listeners[id]
-	if l != nil && l.inode != inode { // it was removed, and made again
+	if l != nil && l.inode != inode { // the namespace was recreated
 		err = r.remove(l)
 		l = nil
 	}
@@ -89,10 +90,11 @@ func (r *Resolver) listen(
 	return err
 }
 
-// forNetwork is the listener of a network's workloads.
+// forNetwork returns a listener for a network's gateway addresses.
 func (r *Resolver) forNetwork(datapath.NS) *listener { return &listener{server: r.server} }
 
-// open opens a socket, unless it is there or an earlier daemon has left it. The caller holds mu.
+// open adds a socket to l if it is missing, reusing one from the FDStore if possible. The caller
+// holds mu.
 func (r *Resolver) open(
 	l *listener, id overlay.NetworkID, ns *os.File, proto string, at netip.Addr,
 ) error {
@@ -121,7 +123,7 @@ func (r *Resolver) open(
 		}
 		if !l.temporary {
 			if err := r.cfg.Store.put(name, f); err != nil {
-				r.cfg.Log.Warn("a restart will lose questions", "err", err)
+				r.cfg.Log.Warn("failed to store DNS socket; queries will be lost during a restart", "err", err)
 			}
 		}
 	}
@@ -157,7 +159,7 @@ func newSocket(f *os.File, proto string) (*socket, error) {
 	return s, nil
 }
 
-// serve answers at a socket until it is closed, once. The caller holds mu.
+// serve starts serving a socket, unless it is being served already. The caller holds mu.
 func (r *Resolver) serve(by *dns.Server, id overlay.NetworkID, s *socket) {
 	if s.serving {
 		return
@@ -172,7 +174,7 @@ func (r *Resolver) serve(by *dns.Server, id overlay.NetworkID, s *socket) {
 	})
 }
 
-// remove closes a network's sockets for good. The caller holds mu.
+// remove closes a listener's sockets and deletes them from the FDStore. The caller holds mu.
 func (r *Resolver) remove(l *listener) (err error) {
 	if l.redirect != nil {
 		err = r.removeRedirect(l)

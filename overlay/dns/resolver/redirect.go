@@ -21,7 +21,7 @@ const (
 	drainLimit = 2 * time.Second
 )
 
-// redirect is the state of the DNAT rule that leads a workload's queries to a listener in its own
+// redirect is the state of the DNAT rule that sends a workload's queries to a listener in its own
 // namespace. It keeps port 53 free there for the workload.
 type redirect struct {
 	ns      datapath.NS

@@ -14,20 +14,21 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// netnsEtc has the files that `ip netns exec NAME` shows in place of those in /etc (ip-netns(8)).
+// netnsEtc holds the files that `ip netns exec NAME` mounts over those in /etc (ip-netns(8)).
 const netnsEtc = "/etc/netns"
 
-// resolvMark begins the files that heddle writes. Others' are left alone.
+// resolvMark is the prefix by which heddle recognizes its own files, including those of earlier
+// versions, so it must not change. Other files are never modified.
 const resolvMark = "# by heddle for workload "
 
-// resolvFiles are the resolv.conf(5) of the namespaces that heddle has made.
+// resolvFiles manages the resolv.conf(5) files of the namespaces that heddle created.
 type resolvFiles struct {
 	dir     string
-	written map[string]string // nil before the first look
+	written map[string]string // contents by namespace name; nil until the first write
 }
 
-// write makes the files those of a table and of a host that searches in domains. One that a program
-// has open changes under its eyes.
+// write updates the files to match t and the host's search domains. Files are rewritten in place,
+// so that processes that have one open see the change.
 func (r *resolvFiles) write(t *zone.Table, search []string) (err error) {
 	if r.written == nil {
 		r.written = r.find()
@@ -51,8 +52,8 @@ func (r *resolvFiles) write(t *zone.Table, search []string) (err error) {
 	return err
 }
 
-// resolvText sends a workload to where it asks. It searches in the host's domains after heddle's
-// own, unless it can't get out: then nobody knows them.
+// resolvText returns a client's resolv.conf. The host's search domains follow heddle's, unless the
+// client has no egress and so could not resolve them.
 func resolvText(a *zone.Asker, search []string) string {
 	if a.Internal() {
 		search = nil
@@ -70,14 +71,14 @@ func resolvText(a *zone.Asker, search []string) string {
 	return text
 }
 
-// What resolvers take: older ones of glibc six domains, and musl no line with more bytes, its end
-// included.
+// Older versions of glibc accept six search domains, and musl accepts lines of 255 bytes including
+// the newline.
 const (
 	maxSearch     = 6
 	maxSearchLine = 255
 )
 
-// searchLine has heddle's domain, and as many of a host's as all resolvers take.
+// searchLine returns a search line with heddle's domain and as many of the host's as fit.
 func searchLine(host []string) string {
 	all := []string{zone.Domain}
 	line := "search " + zone.Domain
@@ -96,7 +97,7 @@ func searchLine(host []string) string {
 
 func (r *resolvFiles) path(name string) string { return filepath.Join(r.dir, name, "resolv.conf") }
 
-// find reads what an earlier daemon has written.
+// find returns the files that a previous daemon wrote.
 func (r *resolvFiles) find() map[string]string {
 	all := map[string]string{}
 	paths, _ := filepath.Glob(r.path("*"))
@@ -111,14 +112,14 @@ func (r *resolvFiles) find() map[string]string {
 func (r *resolvFiles) put(name, text string) error {
 	if b, err := os.ReadFile(r.path(name)); err == nil &&
 		!strings.HasPrefix(string(b), resolvMark) {
-		r.written[name] = text // somebody else's
+		r.written[name] = text // not heddle's file
 		return nil
 	}
 	if err := os.MkdirAll(filepath.Dir(r.path(name)), 0o755); err != nil {
-		return fmt.Errorf("write a workload's resolv.conf: %w", err)
+		return fmt.Errorf("failed to write a workload's resolv.conf: %w", err)
 	}
 	if err := os.WriteFile(r.path(name), []byte(text), 0o644); err != nil {
-		return fmt.Errorf("write a workload's resolv.conf: %w", err)
+		return fmt.Errorf("failed to write a workload's resolv.conf: %w", err)
 	}
 	r.written[name] = text
 	return nil
@@ -127,10 +128,10 @@ func (r *resolvFiles) put(name, text string) error {
 func (r *resolvFiles) remove(name string) error {
 	if b, err := os.ReadFile(r.path(name)); err == nil && strings.HasPrefix(string(b), resolvMark) {
 		if err := os.Remove(r.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("remove a workload's resolv.conf: %w", err)
+			return fmt.Errorf("failed to remove a workload's resolv.conf: %w", err)
 		}
 		for _, dir := range []string{filepath.Dir(r.path(name)), r.dir} {
-			_ = os.Remove(dir) // it stays where something is in it
+			_ = os.Remove(dir) // fails if it is not empty
 		}
 	}
 	delete(r.written, name)

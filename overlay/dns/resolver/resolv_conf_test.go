@@ -14,7 +14,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 )
 
-// tableOf has workloads in namespaces that heddle has made, in a network with both families.
+// tableOf returns a table with the workloads in heddle's own namespaces, in a dual-stack network.
 func tableOf(workloads ...string) *zone.Table {
 	in := zone.Input{Networks: []zone.Network{{Network: overlay.Network{
 		ID: "b0",
@@ -70,10 +70,10 @@ func TestResolvFiles(t *testing.T) {
 		t.Errorf("web has %q, want %q", got, want)
 	}
 	if got := file("other"); got != "nameserver 192.0.2.1\n" {
-		t.Errorf("somebody else's file is %q", got)
+		t.Errorf("a foreign file was changed to %q", got)
 	}
 	if file("given") != "" {
-		t.Error("a namespace that others made has a file")
+		t.Error("a file was written for a namespace that heddle did not create")
 	}
 	held, err := os.Open(filepath.Join(dir, "web", "resolv.conf"))
 	if err != nil {
@@ -88,27 +88,27 @@ func TestResolvFiles(t *testing.T) {
 	write(next, "web")
 	b := make([]byte, 1000)
 	if n, _ := held.ReadAt(b, 0); string(b[:n]) != want {
-		t.Errorf("who has the file open reads %q", b[:n])
+		t.Errorf("an open descriptor reads %q", b[:n])
 	}
 	if _, err := os.Stat(filepath.Join(dir, "old")); !os.IsNotExist(err) {
-		t.Errorf("what an earlier daemon wrote is left: %v", err)
+		t.Errorf("a previous daemon's file was not removed: %v", err)
 	}
 	write(next)
 	if _, err := os.Stat(filepath.Join(dir, "web")); !os.IsNotExist(err) {
-		t.Errorf("the file is left: %v", err)
+		t.Errorf("the file was not removed: %v", err)
 	}
 	if got := file("other"); got == "" {
-		t.Error("somebody else's file is gone")
+		t.Error("a foreign file was removed")
 	}
 	alone := &resolvFiles{dir: filepath.Join(dir, "netns")}
 	write(alone, "web")
 	write(alone)
 	if _, err := os.Stat(alone.dir); !os.IsNotExist(err) {
-		t.Errorf("the directory is left: %v", err)
+		t.Errorf("the directory was not removed: %v", err)
 	}
 }
 
-// The host's domains come after heddle's own, as many as each resolver takes.
+// The host's search domains follow heddle's, within the limits of all stub resolvers.
 func TestSearchLine(t *testing.T) {
 	long := strings.Repeat("a", 60) + ".example"
 	for _, tt := range []struct {
@@ -131,12 +131,12 @@ func TestSearchLine(t *testing.T) {
 		},
 	} {
 		if got := searchLine(tt.host); got != tt.want || len(got) >= maxSearchLine {
-			t.Errorf("of %q it is %q, want %q", tt.host, got, tt.want)
+			t.Errorf("searchLine(%q) = %q, want %q", tt.host, got, tt.want)
 		}
 	}
 }
 
-func TestWhoCantGetOutSearchesNoOthersDomains(t *testing.T) {
+func TestInternalWorkloadOmitsHostSearchDomains(t *testing.T) {
 	in := zone.Input{
 		Networks: []zone.Network{
 			{
@@ -154,7 +154,7 @@ func TestWhoCantGetOutSearchesNoOthersDomains(t *testing.T) {
 	}
 	for _, a := range (*zone.Table)(nil).Next(in).Askers() {
 		if got := resolvText(a, []string{"corp.example"}); strings.Contains(got, "corp") {
-			t.Errorf("it has %q", got)
+			t.Errorf("resolv.conf has the host's search domain: %q", got)
 		}
 	}
 }

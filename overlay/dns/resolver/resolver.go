@@ -1,7 +1,8 @@
 //go:build linux
 
-// Package resolver is where workloads ask for names: it keeps the sockets at which they do, and the
-// files that send them there. overlay/dns answers. Traefik asks here for its routes, too.
+// Package resolver connects workloads to the DNS server in package dns. It manages the listening
+// sockets and the resolv.conf files that point to them. It also runs DHCP for virtual machines and
+// serves Traefik's dynamic configuration.
 package resolver
 
 import (
@@ -22,12 +23,13 @@ import (
 
 const (
 	dnsPort = 53
-	// holdTime is how long questions wait in their sockets for the others' names, after a start.
+	// holdTime is how long queries wait in their sockets after a start for the other nodes'
+	// records.
 	holdTime = time.Second
 )
 
-// Resolver has a socket of each kind at each gateway address of the node's networks, and the files
-// that send workloads there. Its sockets outlive the daemon, so that what is asked meanwhile waits.
+// Resolver listens for UDP and TCP queries on each gateway address of the node's networks. Its
+// sockets outlive the daemon, so queries are queued during a restart.
 type Resolver struct {
 	cfg    Config
 	counts *dns.Counts
@@ -39,20 +41,20 @@ type Resolver struct {
 	proxies   map[datapath.NS]*routeServer
 	files     resolvFiles
 	dhcp      *dhcp.Server
-	told      string // what failed last, so that it is told once
+	lastError string // the last error that was logged
 	served    sync.WaitGroup
 }
 
-// Config is what a resolver works with.
+// Config configures a Resolver.
 type Config struct {
 	Kernel  *kernel.Kernel
-	Servers *dns.Servers // the host's, which are asked for others' names
-	Search  bool         // workloads search in the host's domains, too
+	Servers *dns.Servers // the host's upstream resolvers
+	Search  bool         // give workloads the host's search domains
 	Store   *FDStore
 	Log     *slog.Logger
 }
 
-// New makes a resolver, which has nothing to answer yet.
+// New returns a Resolver with no table.
 func New(c Config) *Resolver {
 	counts := &dns.Counts{}
 	return &Resolver{
@@ -62,19 +64,19 @@ func New(c Config) *Resolver {
 	}
 }
 
-// Zones are the networks of this node's workloads, with their names.
+// Zones returns the zones of this node's networks.
 func (r *Resolver) Zones() map[overlay.NetworkID]*zone.Zone { return r.table.Load().Zones() }
 
-// Questions are what workloads have asked for, and what became of it.
+// Questions returns the query statistics.
 func (r *Resolver) Questions() dns.Questions { return r.counts.Questions() }
 
-// Answer makes t what is answered from.
+// Answer replaces the table that queries are answered from.
 func (r *Resolver) Answer(t *zone.Table) {
 	r.server.Answer(t)
 	r.table.Store(t)
 }
 
-// Follow brings sockets and files in line with the newest table.
+// Follow updates the sockets and files to match the latest table.
 func (r *Resolver) Follow() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -93,7 +95,7 @@ func (r *Resolver) Follow() {
 	}
 	for id, z := range zones {
 		if z.IsOnHostSegment() {
-			continue // its gateway is the site's
+			continue // the gateway is an external router
 		}
 		var at []netip.Addr
 		for _, s := range z.Subnets {
@@ -111,28 +113,28 @@ func (r *Resolver) Follow() {
 		at := []netip.Addr{dockerResolver.Addr()}
 		errs = errors.Join(errs, r.listen(id, a.Namespace, at, a.Partial(), r.forContainer))
 	}
-	errs = errors.Join(errs, r.followProxies(t.Proxies("traefik")))
+	errs = errors.Join(errs, r.reconcileProxies(t.Proxies("traefik")))
 	var search []string
 	if r.cfg.Search {
 		search = r.cfg.Servers.Search()
 	}
-	errs = errors.Join(errs, r.dhcp.Follow(cards(t, search)))
-	r.tell(errors.Join(errs, r.cfg.Store.rest(), r.files.write(t, search)))
+	errs = errors.Join(errs, r.dhcp.Follow(nicConfigs(t, search)))
+	r.logError(errors.Join(errs, r.cfg.Store.dropUnclaimed(), r.files.write(t, search)))
 }
 
-// tell logs an error, once until there is another or none.
-func (r *Resolver) tell(err error) {
+// logError logs err, unless the previous call had the same error.
+func (r *Resolver) logError(err error) {
 	text := ""
 	if err != nil {
 		text = err.Error()
 	}
-	if text != r.told && err != nil {
-		r.cfg.Log.Error("some workloads can't ask for names or routes; trying again", "err", err)
+	if text != r.lastError && err != nil {
+		r.cfg.Log.Error("failed to set up DNS, DHCP or Traefik routes for some workloads; retrying", "err", err)
 	}
-	r.told = text
+	r.lastError = text
 }
 
-// Close ends the answering. What is asked from now on waits for the next daemon.
+// Close stops serving. Later queries stay queued in the stored sockets for the next daemon.
 func (r *Resolver) Close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -145,7 +147,7 @@ func (r *Resolver) Close() {
 			}
 		}
 	}
-	_ = r.followProxies(nil)
+	_ = r.reconcileProxies(nil)
 	r.dhcp.Close()
 	r.served.Wait()
 	r.server.Close()
@@ -159,7 +161,7 @@ func (r *Resolver) Close() {
 	}
 }
 
-// Clear takes away all that workloads could ask, as in a node that leaves its cluster.
+// Clear removes all sockets and files, for example when the node leaves its cluster.
 func (r *Resolver) Clear() {
 	r.Answer(&zone.Table{})
 	r.Follow()

@@ -22,17 +22,17 @@ import (
 )
 
 const (
-	// routesPort is where Traefik asks for its routes, at names.Loopback in its own namespace:
-	// nobody else gets there, so that it needs no secret.
+	// routesPort is the port on zone.Loopback from which Traefik fetches its configuration. It is
+	// reachable only in Traefik's own namespace, so it needs no authentication.
 	routesPort = 5382
 
-	// Bounds of what a workload can make the daemon do.
+	// These limit the load that a workload can put on the daemon.
 	routesConnections = 8
-	routesTime        = 10 * time.Second
-	routesKept        = 100 * time.Millisecond // before they are made anew
+	routesTimeout     = 10 * time.Second
+	routesCacheTime   = 100 * time.Millisecond // how long a configuration is cached
 )
 
-// routeServer answers one Traefik.
+// routeServer serves the configuration to one Traefik instance.
 type routeServer struct {
 	http.Server
 	resolver *Resolver
@@ -45,8 +45,9 @@ type routeServer struct {
 	problems []string
 }
 
-// followProxies has a server in the namespace of each Traefik, and no others. The caller holds mu.
-func (r *Resolver) followProxies(proxies []*zone.Asker) (errs error) {
+// reconcileProxies runs a routeServer in the namespace of each proxy, and stops all others. The
+// caller holds mu.
+func (r *Resolver) reconcileProxies(proxies []*zone.Asker) (errs error) {
 	old := r.proxies
 	r.proxies = map[datapath.NS]*routeServer{}
 	for _, a := range proxies {
@@ -68,7 +69,7 @@ func (r *Resolver) followProxies(proxies []*zone.Asker) (errs error) {
 func (r *Resolver) serveRoutes(in datapath.NS) error {
 	ns, err := netns.Places{}.Open(in)
 	if f := datapath.FaultOf(err); f == datapath.NoNamespace || f == datapath.Replaced {
-		return nil // not yet, or not any more
+		return nil // the namespace does not exist yet, or was removed
 	}
 	if err != nil {
 		return err
@@ -84,7 +85,7 @@ func (r *Resolver) serveRoutes(in datapath.NS) error {
 		return err
 	}
 	s := &routeServer{resolver: r, in: in}
-	s.Handler, s.ReadTimeout, s.WriteTimeout, s.MaxHeaderBytes = s, routesTime, routesTime, 1<<14
+	s.Handler, s.ReadTimeout, s.WriteTimeout, s.MaxHeaderBytes = s, routesTimeout, routesTimeout, 1<<14
 	r.proxies[in] = s
 	r.served.Go(func() { _ = s.Serve(netutil.LimitListener(l, routesConnections)) })
 	return nil
@@ -92,7 +93,7 @@ func (r *Resolver) serveRoutes(in datapath.NS) error {
 
 func (s *routeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	a := s.resolver.table.Load().Inside(s.in)
-	if a == nil || a.Partial() { // Traefik keeps what it has
+	if a == nil || a.Partial() { // Traefik keeps its current configuration
 		http.Error(w, "not all workloads are known yet", http.StatusServiceUnavailable)
 		return
 	}
@@ -105,15 +106,15 @@ func (s *routeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			fmt.Fprintln(w, p)
 		}
 	default:
-		http.Error(w, "there are /traefik and /problems", http.StatusNotFound)
+		http.Error(w, "not found; use /traefik or /problems", http.StatusNotFound)
 	}
 }
 
-// routes are the newest. Each problem is logged when it appears.
+// routes returns the current configuration. It logs each problem when it first appears.
 func (s *routeServer) routes(a *zone.Asker) (config []byte, problems []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if a == s.from || time.Since(s.made) < routesKept {
+	if a == s.from || time.Since(s.made) < routesCacheTime {
 		return s.config, s.problems
 	}
 	routes, problems := traefik.Routes(a)
@@ -122,7 +123,7 @@ func (s *routeServer) routes(a *zone.Asker) (config []byte, problems []string) {
 			s.resolver.cfg.Log.Warn("invalid Traefik labels", "why", p)
 		}
 	}
-	config, _ = json.Marshal(routes) // maps, lists and strings
+	config, _ = json.Marshal(routes) // cannot fail: only maps, lists and strings
 	s.from, s.made, s.config, s.problems = a, time.Now(), config, problems
 	return config, problems
 }

@@ -7,13 +7,13 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// index finds records by keys. It is never changed: an edit copies what it touches, so that a
-// change costs the same however many records there are.
+// index is an immutable multimap from keys to records. An edit copies only the parts that it
+// touches, so its cost barely depends on the number of records.
 type index[K comparable] struct{ branches [fan]*branch[K] }
 
-// branch has the entries of the keys whose hashes end alike.
+// branch holds the entries whose hashes have the same low bits.
 type branch[K comparable] struct {
-	by     *byte // the mark of the edit that may change it
+	by     *byte // mark of the edit that may modify the branch
 	leaves [fan / 2][]entry[K]
 }
 
@@ -24,7 +24,7 @@ type entry[K comparable] struct {
 
 const fan = 64
 
-// find gives what has a key.
+// find returns the records with the given key.
 func (x *index[K]) find(key K, hash uint32) iter.Seq[*overlay.Record] {
 	return func(yield func(*overlay.Record) bool) {
 		b := x.branches[hash%fan]
@@ -39,10 +39,10 @@ func (x *index[K]) find(key K, hash uint32) iter.Seq[*overlay.Record] {
 	}
 }
 
-// edit is a change of an index under way, to be used once.
+// edit is a single-use, copy-on-write modification of an index.
 type edit[K comparable] struct {
 	now  *index[K]
-	mark *byte // its own; a branch that held the edit would hold all that was ever edited
+	mark *byte // identifies the edit; a pointer to the edit itself would keep all older indexes alive
 }
 
 func (x *index[K]) edit() *edit[K] {
@@ -50,7 +50,7 @@ func (x *index[K]) edit() *edit[K] {
 	return &edit[K]{&copied, new(byte)}
 }
 
-// leaf is where the entries of a key are, in a branch that is the edit's own.
+// leaf returns the bucket for a hash, first copying its branch if the edit does not own it.
 func (e *edit[K]) leaf(hash uint32) *[]entry[K] {
 	b := &e.now.branches[hash%fan]
 	switch {
@@ -69,7 +69,7 @@ func (e *edit[K]) add(key K, hash uint32, r *overlay.Record) {
 	*l = append(slices.Clip(*l), entry[K]{key, r})
 }
 
-// remove takes out what the record's endpoint and owner have under a key.
+// remove deletes the entries for key that have the same endpoint and owner as r.
 func (e *edit[K]) remove(key K, hash uint32, r *overlay.Record) {
 	l := e.leaf(hash)
 	*l = slices.DeleteFunc(slices.Clone(*l), func(o entry[K]) bool {
@@ -77,11 +77,11 @@ func (e *edit[K]) remove(key K, hash uint32, r *overlay.Record) {
 	})
 }
 
-// hashOf is FNV-1a.
+// hashOf returns an FNV-1a hash of key.
 func hashOf[K string | []byte](key K) uint32 {
 	h := uint32(2166136261)
 	for i := range len(key) {
 		h = (h ^ uint32(key[i])) * 16777619
 	}
-	return h ^ h>>15 // its low bits depend little on the first bytes
+	return h ^ h>>15 // FNV's low bits depend little on the first bytes
 }

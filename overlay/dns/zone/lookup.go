@@ -10,32 +10,33 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// Asker is who asks: what is in one namespace. It sees the networks that it is in.
+// Client is the view of one workload namespace. It resolves only names in the networks that the
+// namespace is attached to.
 type Asker struct {
 	Namespace datapath.NS
-	Host      bool       // the host itself
-	Backed    bool       // it has a resolver of its own for what heddle does not know
+	Host      bool       // the client is the host itself
+	Backed    bool       // it has its own resolver for names that heddle does not know
 	Make      string     // as in Endpoint
-	Endpoints []Endpoint // its own, that of the default route first
+	Endpoints []Endpoint // in default route order
 	table     *Table
-	zones     []*Zone // that of the default route first
+	zones     []*Zone // in default route order
 }
 
-// Zones are the networks that it is in, that of the default route first.
+// Zones returns the client's networks, starting with that of its default route.
 func (a *Asker) Zones() []*Zone { return a.zones }
 
-// Loopback is where a workload asks that is in no network with a gateway of heddle's: in its own
-// namespace, beside the address that Docker's containers ask at.
+// Loopback is the resolver address of a workload that has no network with a heddle gateway. It is
+// in the workload's own namespace, next to Docker's 127.0.0.11.
 var Loopback = netip.MustParseAddr("127.0.0.12")
 
-// Alone says whether it asks at Loopback. The host itself does not ask.
+// UsesLoopback reports whether the client's resolver is at Loopback. It is false for the host.
 func (a *Asker) Alone() bool {
 	return !a.Host &&
 		!slices.ContainsFunc(a.zones, func(z *Zone) bool { return !z.IsOnHostSegment() })
 }
 
-// Servers are where it asks: at the gateways of the network that its default route goes through, or
-// of the next one that has any of heddle's.
+// Servers returns the client's resolver addresses: the gateways of its first network that has
+// heddle gateways, or else Loopback.
 func (a *Asker) Servers() (all []netip.Addr) {
 	for _, z := range a.zones {
 		for _, s := range z.Subnets {
@@ -50,17 +51,18 @@ func (a *Asker) Servers() (all []netip.Addr) {
 	return []netip.Addr{Loopback}
 }
 
-// Internal says whether none of its networks leads out.
+// Internal reports whether all of the client's networks are internal.
 func (a *Asker) Internal() bool {
 	return !slices.ContainsFunc(a.zones, func(z *Zone) bool { return !z.Internal })
 }
 
-// Partial says whether there may be names that are not known yet.
+// Partial reports whether records may still be missing in any of the client's networks.
 func (a *Asker) Partial() bool {
 	return slices.ContainsFunc(a.zones, func(z *Zone) bool { return z.Partial })
 }
 
-// Below is a name in lower case without Domain, and whether it was below it. Domain itself is "".
+// TrimDomain removes Domain from a lower-case name, and reports whether the name was in it. It
+// returns "" for Domain itself.
 func Below(name string) (string, bool) {
 	if name == Domain {
 		return "", true
@@ -68,8 +70,8 @@ func Below(name string) (string, bool) {
 	return strings.CutSuffix(name, "."+Domain)
 }
 
-// each gives the readings of a name, in lower case and without Domain, in the order in which they
-// count: in each network of the asker's, then as NAME.NETWORK.
+// each calls try for each interpretation of name until one is found: first as a name in each of the
+// client's networks, then as NAME.NETWORK. The name is in lower case, without Domain.
 func (a *Asker) each(name string, try func(z *Zone, name string) (found bool)) {
 	for _, z := range a.zones {
 		if try(z, name) {
@@ -83,9 +85,11 @@ func (a *Asker) each(name string, try func(z *Zone, name string) (found bool)) {
 	}
 }
 
-// Addrs are the addresses of a name, in lower case and without Domain, in the first network that
-// has any: of a service its own or its backends' in rotation, of "tasks.SERVICE" the latter, and of
-// workloads of that name or alias. A name may be known and have none.
+// Addrs returns the addresses of name in the first network that has any. The name is in lower case,
+// without Domain. A known name may have no addresses.
+//
+// A service resolves to its VIPs, or else to its active backends; "tasks.SERVICE" always resolves
+// to the backends. Other names match workload names and aliases.
 func (a *Asker) Addrs(name string) (ips []netip.Addr, known bool) {
 	a.each(name, func(z *Zone, name string) bool {
 		now, is := a.addrs(z, name)
@@ -95,8 +99,8 @@ func (a *Asker) Addrs(name string) (ips []netip.Addr, known bool) {
 	return ips, known
 }
 
-// Parent says whether other names are below a name, in lower case and without Domain: then it
-// exists, though it has nothing itself (RFC 8020).
+// HasDescendants reports whether any name ends in the given one, which is in lower case, without
+// Domain. Such a name exists even if it has no records (RFC 8020).
 func (a *Asker) Parent(name string) (is bool) {
 	above := "." + name
 	if slices.ContainsFunc(a.zones, func(z *Zone) bool {
@@ -105,7 +109,7 @@ func (a *Asker) Parent(name string) (is bool) {
 		return true
 	}
 	a.each(name, func(z *Zone, name string) bool {
-		is = z.parent(name)
+		is = z.hasDescendants(name)
 		return is
 	})
 	return is
@@ -119,9 +123,9 @@ func (a *Asker) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
 		if usesVIP(s) {
 			return slices.Clone(s.VIPs), true
 		}
-		return rotation(s), true
+		return activeAddrs(s), true
 	}
-	for r := range z.called(name) {
+	for r := range z.named(name) {
 		known = true
 		if !a.table.out[r.Owner] {
 			ips = append(ips, r.IPs...)
@@ -132,14 +136,14 @@ func (a *Asker) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
 	}
 	if of, ok := strings.CutPrefix(name, "tasks."); ok {
 		if s := z.service(of); s != nil {
-			return rotation(s), true
+			return activeAddrs(s), true
 		}
 	}
 	return nil, false
 }
 
-// rotation are the addresses of a service's backends that are in rotation.
-func rotation(s *services.Service) (ips []netip.Addr) {
+// activeAddrs returns the addresses of a service's active backends.
+func activeAddrs(s *services.Service) (ips []netip.Addr) {
 	for _, b := range s.Backends {
 		if b.Used {
 			ips = append(ips, b.IPs...)
@@ -148,8 +152,8 @@ func rotation(s *services.Service) (ips []netip.Addr) {
 	return ips
 }
 
-// Names are the full names of an address in the asker's networks, without the last dot. ours says
-// whether it belongs to one of them: then nobody else knows.
+// Names returns the fully qualified names of ip, without the trailing dot. ours reports whether ip
+// is in one of the client's networks, in which case the query must not be forwarded.
 func (a *Asker) Names(ip netip.Addr) (names []string, ours bool) {
 	for _, z := range a.zones {
 		if _, in := z.SubnetOf(ip); !in {
@@ -157,11 +161,11 @@ func (a *Asker) Names(ip netip.Addr) (names []string, ours bool) {
 		}
 		ours = true
 		if i, ok := z.byVIP[ip]; ok {
-			names = append(names, z.full(z.services[i].Name))
+			names = append(names, z.fqdn(z.services[i].Name))
 		}
 		for r := range z.at(ip) {
 			if !a.table.out[r.Owner] {
-				names = append(names, z.full(r.Workload))
+				names = append(names, z.fqdn(r.Workload))
 			}
 		}
 		if len(names) > 0 {
@@ -171,10 +175,10 @@ func (a *Asker) Names(ip netip.Addr) (names []string, ours bool) {
 	return nil, ours
 }
 
-// Services are those of the network, judged.
+// Services returns the network's services with their backends.
 func (z *Zone) Services() []*services.Service { return z.services }
 
-// Holder is who has an address in the network, or nil.
+// Holder returns the record that has ip, or nil.
 func (z *Zone) Holder(ip netip.Addr) *overlay.Record {
 	for r := range z.at(ip) {
 		return r
@@ -182,7 +186,7 @@ func (z *Zone) Holder(ip netip.Addr) *overlay.Record {
 	return nil
 }
 
-// Taken are the addresses that workloads and services have in the network.
+// Taken returns the addresses of the network's workloads and services.
 func (z *Zone) Taken() (all []netip.Addr) {
 	for _, c := range z.claims {
 		all = append(all, c.Record.IPs...)
@@ -196,7 +200,7 @@ func (z *Zone) Taken() (all []netip.Addr) {
 	return all
 }
 
-// Near says whether a prefix has addresses of the asker's networks.
+// Overlaps reports whether p overlaps a subnet of the client's networks.
 func (a *Asker) Near(p netip.Prefix) bool {
 	return slices.ContainsFunc(a.zones, func(z *Zone) bool {
 		return slices.ContainsFunc(z.Subnets,
@@ -204,18 +208,18 @@ func (a *Asker) Near(p netip.Prefix) bool {
 	})
 }
 
-// full is the full name of what is in a network.
-func (z *Zone) full(name string) string { return name + "." + z.Name + "." + Domain }
+// fqdn returns the fully qualified form of a name in the zone.
+func (z *Zone) fqdn(name string) string { return name + "." + z.Name + "." + Domain }
 
-// Port is where a named port of a service is.
+// Port is the data of one SRV record.
 type Port struct {
-	Target string // a full name, without the last dot
+	Target string // fully qualified, without the trailing dot
 	Port   uint16
 	IPs    []netip.Addr // of Target
 }
 
-// Ports are where a service's port of a name and protocol is, all in lower case and without Domain.
-// known says whether there is such a service.
+// Ports returns the SRV targets for a service's named port, and whether the service exists. The
+// arguments are in lower case, without Domain.
 func (a *Asker) Ports(port, proto, service string) (ports []Port, known bool) {
 	a.each(service, func(z *Zone, name string) bool {
 		s, tasks := z.service(name), false
@@ -231,7 +235,7 @@ func (a *Asker) Ports(port, proto, service string) (ports []Port, known bool) {
 				continue
 			}
 			if !tasks && usesVIP(s) {
-				ports = append(ports, Port{z.full(s.Name), p.Port, s.VIPs})
+				ports = append(ports, Port{z.fqdn(s.Name), p.Port, s.VIPs})
 				continue
 			}
 			ports = append(ports, z.backends(s, p.Target)...)
@@ -241,13 +245,13 @@ func (a *Asker) Ports(port, proto, service string) (ports []Port, known bool) {
 	return ports, known
 }
 
-// backends are the workloads of a service that are in rotation: those of one name are one.
+// backends returns SRV targets for a service's active backends, merging those with the same name.
 func (z *Zone) backends(s *services.Service, port uint16) (ports []Port) {
 	for _, b := range s.Backends {
 		if !b.Used {
 			continue
 		}
-		name := z.full(b.Workload)
+		name := z.fqdn(b.Workload)
 		if i := slices.IndexFunc(ports, func(p Port) bool { return p.Target == name }); i >= 0 {
 			ports[i].IPs = append(ports[i].IPs, b.IPs...)
 			continue

@@ -49,12 +49,12 @@ func backend(workload, ip string, used bool) services.Backend {
 	return services.Backend{Workload: workload, IPs: ips(ip), Used: used}
 }
 
-// world has two networks; "here" is in both, and its default route goes through blue.
+// world returns two networks. Workload "here" is in both, with its default route through blue.
 func world() Input {
 	b, r := network(blue, "blue", "10.1.0.0/24"), network(red, "red", "10.2.0.0/24")
 	b.Claims = []*overlay.Claim{
 		claim("01", "b2", "far", ips("10.1.0.9", "fd00::9"), "db", "a.b"),
-		claim("02", "a1", "mine", ips("10.1.0.99")), // of this node: what it says of itself counts
+		claim("02", "a1", "mine", ips("10.1.0.99")), // ignored: this node's endpoints come from Own
 		claim("03", "b2", "twin", ips("10.1.0.11")),
 		claim("04", "c3", "Twin", ips("10.1.0.12")),
 		claim("05", "d4", "dead", ips("10.1.0.13")),
@@ -87,7 +87,7 @@ func strs[T fmt.Stringer](all []T) string {
 	return strings.Join(s, " ")
 }
 
-func TestNamesHaveAddresses(t *testing.T) {
+func TestForwardLookup(t *testing.T) {
 	table := (*Table)(nil).Next(world())
 	here, redder := table.Asker(blue, netip.MustParseAddr("fd00::5")), table.Asker(red, netip.MustParseAddr("10.2.0.6"))
 	for _, tc := range []struct {
@@ -95,29 +95,29 @@ func TestNamesHaveAddresses(t *testing.T) {
 		known            bool
 		by               *Asker
 	}{
-		{"a workload elsewhere", "far", "10.1.0.9 fd00::9", true, here},
+		{"a remote workload", "far", "10.1.0.9 fd00::9", true, here},
 		{"its alias", "db", "10.1.0.9 fd00::9", true, here},
 		{"an alias with a dot", "a.b", "10.1.0.9 fd00::9", true, here},
 		{"with its network", "far.blue", "10.1.0.9 fd00::9", true, here},
 		{"an alias with a dot, with its network", "a.b.blue", "10.1.0.9 fd00::9", true, here},
-		{"with another network of the asker", "far.red", "", false, here},
-		{"of a network that the asker is not in", "far", "", false, redder},
-		{"the same, in full", "far.blue", "", false, redder},
+		{"with another of the client's networks", "far.red", "", false, here},
+		{"in a network that the client is not in", "far", "", false, redder},
+		{"the same, qualified", "far.blue", "", false, redder},
 		{"itself", "here", "10.1.0.5 fd00::5", true, here},
 		{"itself in the other network", "here.red", "10.2.0.5", true, here},
-		{"one that this node does not say", "mine", "", false, here},
-		{"two of a name", "twin", "10.1.0.11 10.1.0.12", true, here},
-		{"on a node that is out", "dead", "10.2.0.17", true, here},
+		{"a stale claim of this node", "mine", "", false, here},
+		{"two workloads with one name", "twin", "10.1.0.11 10.1.0.12", true, here},
+		{"on an excluded node", "dead", "10.2.0.17", true, here},
 		{"the same in its network", "dead.blue", "", true, here},
-		{"one that leaves", "left", "", false, here},
+		{"a workload that is detaching", "left", "", false, here},
 		{"in both networks", "both", "10.1.0.15", true, here},
-		{"in both networks, for one that is in one", "both", "10.2.0.15", true, redder},
+		{"in both networks, for a client in one", "both", "10.2.0.15", true, redder},
 		{"in the second network", "redhost", "10.2.0.16", true, here},
 		{"a service", "web", "10.1.0.200 fd00::200", true, here},
 		{"its backends", "tasks.web", "10.1.0.21 10.1.0.22", true, here},
-		{"its backends, in full", "tasks.web.blue", "10.1.0.21 10.1.0.22", true, here},
-		{"a service without an address", "rr", "10.1.0.21 10.1.0.22 10.1.0.24", true, here},
-		{"one without a backend in rotation", "down", "", true, here},
+		{"its backends, qualified", "tasks.web.blue", "10.1.0.21 10.1.0.22", true, here},
+		{"a service without a VIP", "rr", "10.1.0.21 10.1.0.22 10.1.0.24", true, here},
+		{"a service without an active backend", "down", "", true, here},
 		{"nobody", "nobody", "", false, here},
 		{"nothing", "", "", false, here},
 	} {
@@ -130,7 +130,7 @@ func TestNamesHaveAddresses(t *testing.T) {
 	}
 }
 
-func TestNamesAreBelowOthers(t *testing.T) {
+func TestEmptyNonTerminals(t *testing.T) {
 	in := world()
 	in.Networks[0].Name = "Red.Eu"
 	in.Networks[1].Services[0].Name = "web.v2"
@@ -141,34 +141,34 @@ func TestNamesAreBelowOthers(t *testing.T) {
 		"tasks": false, "v2": true, "_tcp.rr": true, "_tcp.tasks.rr.blue": true, "_udp.web.v2": false, "_udp": false, "_tcp.down": false,
 	} {
 		if got := here.Parent(name); got != want {
-			t.Errorf("names are below %q: %v", name, got)
+			t.Errorf("%q has descendants: got %v", name, got)
 		}
 	}
 	for _, name := range []string{"b", "blue", "_tcp.rr"} {
 		if redder.Parent(name) {
-			t.Errorf("names are below %q for one that sees none of them", name)
+			t.Errorf("%q has descendants for a client in another network", name)
 		}
 	}
 }
 
-func TestStrangersAreNoAskers(t *testing.T) {
+func TestUnknownSourcesHaveNoClient(t *testing.T) {
 	table := (*Table)(nil).Next(world())
 	for _, s := range []source{{blue, netip.MustParseAddr("10.1.0.9")}, {blue, netip.MustParseAddr("10.2.0.5")}, {"x", netip.MustParseAddr("10.1.0.5")}} {
 		if a := table.Asker(s.network, s.ip); a != nil {
-			t.Errorf("%v is %v", s, a)
+			t.Errorf("%v is the client %v, want nil", s, a)
 		}
 	}
 	if (*Table)(nil).Asker(blue, netip.MustParseAddr("10.1.0.5")) != nil {
-		t.Error("nothing knows somebody")
+		t.Error("a nil table returned a client")
 	}
 }
 
-func TestTheOrderOfNetworksIsThatOfTheDefaultRoutes(t *testing.T) {
+func TestZonesFollowDefaultRouteOrder(t *testing.T) {
 	in := world()
 	in.Own[0].Priority = 1 // red
 	in.Networks[0].Internal = true
 	if got := (*Table)(nil).Next(in).Asker(blue, netip.MustParseAddr("10.1.0.5")).Zones()[0].Name; got != "blue" {
-		t.Errorf("it asks first in %s, which leads nowhere", got)
+		t.Errorf("the first zone is the internal network %s", got)
 	}
 	in.Networks[0].Internal = false
 	table := (*Table)(nil).Next(in)
@@ -177,7 +177,7 @@ func TestTheOrderOfNetworksIsThatOfTheDefaultRoutes(t *testing.T) {
 	}
 }
 
-func TestAddressesHaveNames(t *testing.T) {
+func TestReverseLookup(t *testing.T) {
 	table := (*Table)(nil).Next(world())
 	here := table.Asker(blue, netip.MustParseAddr("10.1.0.5"))
 	for ip, want := range map[string]string{
@@ -191,7 +191,7 @@ func TestAddressesHaveNames(t *testing.T) {
 	}
 }
 
-func TestWhoHasAnAddress(t *testing.T) {
+func TestHolderAndTaken(t *testing.T) {
 	z := (*Table)(nil).Next(world()).Zones()[blue]
 	for ip, want := range map[string]string{"10.1.0.9": "far", "10.1.0.5": "here", "10.1.0.77": ""} {
 		got := ""
@@ -199,15 +199,15 @@ func TestWhoHasAnAddress(t *testing.T) {
 			got = r.Workload
 		}
 		if taken := slices.Contains(z.Taken(), netip.MustParseAddr(ip)); got != want || taken != (want != "") {
-			t.Errorf("%s is %q's, taken %v; want %q's", ip, got, taken, want)
+			t.Errorf("%s: workload %q, taken %v; want %q", ip, got, taken, want)
 		}
 	}
 	if !slices.Contains(z.Taken(), z.Services()[0].VIPs[0]) {
-		t.Error("a service's address is free")
+		t.Error("a service's VIP is not reported as taken")
 	}
 }
 
-func TestPortsAreWhereTheServiceIs(t *testing.T) {
+func TestSRVLookup(t *testing.T) {
 	table := (*Table)(nil).Next(world())
 	here := table.Asker(blue, netip.MustParseAddr("10.1.0.5"))
 	for name, want := range map[string]string{
@@ -226,9 +226,9 @@ func TestPortsAreWhereTheServiceIs(t *testing.T) {
 	}
 }
 
-// Whatever changes, the table that follows another is the one that would have been made anew, and
-// the one before stays as it was.
-func TestNextIsAsIfMadeAnew(t *testing.T) {
+// An incrementally updated table equals one built from scratch, and the previous table is not
+// modified.
+func TestIncrementalUpdateMatchesRebuild(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		workloads := []string{"a", "A", "b", "c.d"}
 		claims := map[string]*overlay.Claim{}
@@ -262,16 +262,16 @@ func TestNextIsAsIfMadeAnew(t *testing.T) {
 			}
 			table = table.Next(in)
 			if got, want := everything(table), everything((*Table)(nil).Next(in)); got != want {
-				t.Fatalf("step %d: it is\n%s, want\n%s", step, got, want)
+				t.Fatalf("step %d: got\n%s, want\n%s", step, got, want)
 			}
 			if before != nil && everything(before) != was {
-				t.Fatalf("step %d has changed what was before", step)
+				t.Fatalf("step %d modified the previous table", step)
 			}
 		}})
 	})
 }
 
-// everything is what somebody can learn from a table.
+// everything returns the results of all relevant lookups in a table.
 func everything(t *Table) string {
 	a := t.Asker(blue, netip.MustParseAddr("10.1.0.5"))
 	s := ""
@@ -288,7 +288,7 @@ func everything(t *Table) string {
 	return s
 }
 
-// BenchmarkNext is one new record among 10,000.
+// BenchmarkNext measures an update of one record among 10,000.
 func BenchmarkNext(b *testing.B) {
 	in := Input{Self: self, Own: []Endpoint{own("92", blue, "here", "10.1.0.5")}, Networks: []Network{network(blue, "blue", "10.0.0.0/8")}}
 	for i := range 10000 {
@@ -306,8 +306,9 @@ func BenchmarkNext(b *testing.B) {
 	}
 }
 
-// Who is in no network with a gateway of heddle's asks in its own namespace; else at the first there is.
-func TestWhereWorkloadsAsk(t *testing.T) {
+// A workload uses the first heddle gateway among its networks, or a loopback address if there is
+// none.
+func TestResolverAddresses(t *testing.T) {
 	in := world()
 	in.Networks[1].Driver, in.Networks[1].Options = overlay.DriverMacvlan, map[string]string{"parent": "eth0"} // blue
 	lone, host := own("94", blue, "lone", "10.1.0.7"), own("95", blue, "host", "10.1.0.8")
@@ -321,7 +322,7 @@ func TestWhereWorkloadsAsk(t *testing.T) {
 	}{{"10.1.0.5", "10.2.0.1 fd00::1", false}, {"10.1.0.7", "127.0.0.12", true}, {"10.1.0.8", "127.0.0.12", false}} {
 		a := table.Asker(blue, netip.MustParseAddr(tt.at))
 		if got := strs(a.Servers()); got != tt.want || a.Alone() != tt.alone {
-			t.Errorf("%s asks %s, alone: %v; want %s, %v", tt.at, got, a.Alone(), tt.want, tt.alone)
+			t.Errorf("%s uses servers %s, loopback %v; want %s, %v", tt.at, got, a.Alone(), tt.want, tt.alone)
 		}
 	}
 }

@@ -6,21 +6,21 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// LabelProxy marks a workload as a proxy, which keeps a list of backends of its own. Its value says
-// which program it is.
+// LabelProxy marks a workload as a proxy that keeps its own list of backends. The value names the
+// software, such as "traefik".
 const LabelProxy = "heddle.proxy"
 
-// Proxies are the askers on this node whose LabelProxy has a value.
+// Proxies returns the local clients whose LabelProxy is program.
 func (t *Table) Proxies(program string) (all []*Asker) {
 	for _, e := range t.own {
 		if e.Labels[LabelProxy] == program && t.zones[e.Network] != nil {
-			all = append(all, t.places[e.Namespace])
+			all = append(all, t.byNS[e.Namespace])
 		}
 	}
 	return all
 }
 
-// HasProxy says whether a proxy is in the network, on any node. The zone may be nil.
+// HasProxy reports whether the network has a proxy on any node. The zone may be nil.
 func (z *Zone) HasProxy() bool {
 	return z != nil && (slices.ContainsFunc(z.own, func(e Endpoint) bool {
 		return e.Labels[LabelProxy] != ""
@@ -29,7 +29,7 @@ func (z *Zone) HasProxy() bool {
 	}))
 }
 
-// Working are the workloads in one of the asker's networks that may get new connections.
+// HealthyRecords returns the workloads in z that may receive new connections.
 func (a *Asker) Working(z *Zone) (all []*overlay.Record) {
 	for _, e := range z.own {
 		r := e.record(a.table.self)

@@ -1,8 +1,8 @@
-// Package zone holds a node's names: who has which address in the networks of its workloads, as
-// each workload may see it.
+// Package zone holds a node's DNS data: the names and addresses in each network, and which of them
+// each local workload may resolve.
 //
-// It is pure. A Table is never changed; Next makes the one after it, and costs in proportion
-// to what is new.
+// It does no I/O. A Table is immutable; Next returns its successor, at a cost proportional to the
+// changes.
 package zone
 
 import (
@@ -16,28 +16,28 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// Domain is what all names are below, where they are written in full.
+// Domain is the suffix of all fully qualified names.
 const Domain = "heddle.internal"
 
-// Input is what a node knows when it answers.
+// Input is the state from which a Table is built.
 type Input struct {
 	Self     overlay.NodeID
 	Networks []Network
 	Own      []Endpoint
-	// nodes whose endpoints have no names: taken for dead, or draining
+	// Out holds the nodes whose endpoints are omitted from DNS because they are down or draining.
 	Out map[overlay.NodeID]bool
 }
 
-// Network is what a node knows of one network.
+// Network is a node's view of one network.
 type Network struct {
 	overlay.Network
-	// live ones, sorted by endpoint and owner; this node's own do not count
+	// Claims are the live records, sorted by endpoint and owner. This node's own are ignored.
 	Claims   []*overlay.Claim
-	Services []*services.Service // judged
-	Partial  bool                // others may have said more than is known yet
+	Services []*services.Service // with their backends
+	Partial  bool                // records of other nodes may still be missing
 }
 
-// Endpoint is one of this node's own endpoints.
+// Endpoint is a local endpoint.
 type Endpoint struct {
 	ID        overlay.EndpointID
 	Network   overlay.NetworkID
@@ -46,42 +46,41 @@ type Endpoint struct {
 	Aliases   []string
 	Labels    map[string]string
 	Health    string // as in overlay.Record
-	Named     bool   // it has names; else it may ask alone
+	Named     bool   // its names are published; otherwise it can only send queries
 	Namespace datapath.NS
-	// the name under /run/netns of a namespace that heddle has made for it; "" where
-	// it was given one
+	// Make is the name under /run/netns if heddle created the namespace, and otherwise "".
 	Make     string
-	Guest    bool // a container engine has made its namespace, and answers there itself, too
+	Guest    bool // a container engine created the namespace and runs its own resolver there
 	Host     bool // the host itself is the workload
 	Priority int  // as in plan.Endpoint
 	Card     Card
 }
 
-// Card is what else it takes to tell a virtual machine where it is, and where it asks.
+// NIC holds the additional settings that DHCP needs for a virtual machine.
 type Card struct {
 	Tap string
 	MAC overlay.MAC
 	MTU int // in bytes
 }
 
-// Table is what is known at one moment.
+// Table is a snapshot of a node's DNS data.
 type Table struct {
-	self   overlay.NodeID
-	zones  map[overlay.NetworkID]*Zone
-	own    []Endpoint
-	askers map[source]*Asker
-	places map[datapath.NS]*Asker
-	guests map[datapath.NS]bool
-	out    map[overlay.NodeID]bool
+	self    overlay.NodeID
+	zones   map[overlay.NetworkID]*Zone
+	own     []Endpoint
+	clients map[source]*Asker
+	byNS    map[datapath.NS]*Asker
+	guests  map[datapath.NS]bool
+	out     map[overlay.NodeID]bool
 }
 
-// source is where questions come from.
+// source identifies the sender of a query.
 type source struct {
 	network overlay.NetworkID
 	ip      netip.Addr
 }
 
-// Next is the table after t, which may be nil.
+// Next returns the successor of t, which may be nil.
 func (t *Table) Next(in Input) *Table {
 	if t == nil {
 		t = &Table{}
@@ -101,19 +100,19 @@ func (t *Table) Next(in Input) *Table {
 		slices.SortFunc(own, func(a, b Endpoint) int { return cmp.Compare(a.ID, b.ID) })
 		next.zones[n.ID] = t.zones[n.ID].next(in.Self, n, own)
 	}
-	next.ask()
+	next.indexClients()
 	return next
 }
 
-// ask finds out who may ask: each namespace of a workload, from its addresses.
-func (t *Table) ask() {
+// indexClients creates a Client for each workload namespace, and indexes it by its addresses.
+func (t *Table) indexClients() {
 	byPlace := map[datapath.NS][]Endpoint{}
 	for _, e := range t.own {
 		if t.zones[e.Network] != nil {
 			byPlace[e.Namespace] = append(byPlace[e.Namespace], e)
 		}
 	}
-	t.askers, t.places, t.guests = make(map[source]*Asker, 2*len(t.own)),
+	t.clients, t.byNS, t.guests = make(map[source]*Asker, 2*len(t.own)),
 		make(map[datapath.NS]*Asker, len(byPlace)), map[datapath.NS]bool{}
 	for ns, all := range byPlace {
 		rank := func(e Endpoint) overlay.RouteRank {
@@ -122,14 +121,14 @@ func (t *Table) ask() {
 			}
 		}
 		slices.SortFunc(all, func(a, b Endpoint) int {
-			// which has no default route
+			// Internal networks have no default route, so they come last.
 			if in := t.zones[a.Network].Internal; in != t.zones[b.Network].Internal {
 				return map[bool]int{true: 1, false: -1}[in]
 			}
 			return rank(a).Compare(rank(b))
 		})
 		a := &Asker{Namespace: ns, Host: all[0].Host, Make: all[0].Make, Endpoints: all, table: t}
-		t.places[ns] = a
+		t.byNS[ns] = a
 		for _, e := range all {
 			if e.Guest {
 				t.guests[ns] = true
@@ -138,35 +137,36 @@ func (t *Table) ask() {
 				a.zones = append(a.zones, z)
 			}
 			for _, ip := range e.IPs {
-				t.askers[source{e.Network, ip}] = a
+				t.clients[source{e.Network, ip}] = a
 			}
 		}
 	}
 }
 
-// Asker is who asks in a network from an address, or nil for a stranger. The table may be nil.
+// Client returns the local workload that has ip in the network, or nil. The table may be nil.
 func (t *Table) Asker(network overlay.NetworkID, ip netip.Addr) *Asker {
 	if t == nil {
 		return nil
 	}
-	return t.askers[source{network, ip}]
+	return t.clients[source{network, ip}]
 }
 
-// Inside is who asks in its own namespace, or nil for a stranger. The table may be nil.
+// ClientIn returns the client in namespace ns, or nil. The table may be nil.
 func (t *Table) Inside(ns datapath.NS) *Asker {
 	if t == nil {
 		return nil
 	}
-	return t.places[ns]
+	return t.byNS[ns]
 }
 
-// Guest says whether a container engine has made a namespace, and answers there itself, too.
+// Guest reports whether a container engine created ns and runs its own resolver there.
 func (t *Table) Guest(ns datapath.NS) bool { return t.guests[ns] }
 
-// Askers are all that may ask, each once.
-func (t *Table) Askers() []*Asker { return slices.Collect(maps.Values(t.places)) }
+// Clients returns all local clients.
+func (t *Table) Askers() []*Asker { return slices.Collect(maps.Values(t.byNS)) }
 
-// In asks as one that is in a network alone, from the host; nil where this node does not have it.
+// HostClient returns a client for queries from the host that sees only the given network. It
+// returns nil if the network is not on this node.
 func (t *Table) In(network overlay.NetworkID) *Asker {
 	if t == nil || t.zones[network] == nil {
 		return nil
@@ -174,7 +174,7 @@ func (t *Table) In(network overlay.NetworkID) *Asker {
 	return &Asker{Host: true, zones: []*Zone{t.zones[network]}, table: t}
 }
 
-// Zones are the networks in which is asked, by ID.
+// Zones returns the zones by network ID.
 func (t *Table) Zones() map[overlay.NetworkID]*Zone {
 	if t == nil {
 		return nil

@@ -10,21 +10,21 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// Zone is what is known of one network.
+// Zone holds the DNS data of one network.
 type Zone struct {
 	overlay.Network
 	Partial  bool
 	claims   []*overlay.Claim
 	own      []Endpoint
 	services []*services.Service
-	byName   map[string]int // places of services; in lower case
+	byName   map[string]int // indexes into services, by lower-case name
 	byVIP    map[netip.Addr]int
-	parents  map[string]bool // of services' names; in lower case
-	names    *index[string]  // in lower case; what they are below, too, with a dot before it
+	parents  map[string]bool // empty non-terminals above service names, in lower case
+	names    *index[string]  // by lower-case name, and by each parent name with a leading dot
 	addrs    *index[[16]byte]
 }
 
-// next is the zone after z, which may be nil.
+// next returns the successor of z, which may be nil.
 func (z *Zone) next(self overlay.NodeID, n Network, own []Endpoint) *Zone {
 	if z == nil {
 		z = &Zone{names: &index[string]{}, addrs: &index[[16]byte]{}}
@@ -47,10 +47,10 @@ func (z *Zone) next(self overlay.NodeID, n Network, own []Endpoint) *Zone {
 	}
 	c := change{from: z}
 	overlay.ClaimChanges(z.claims, n.Claims, func(old, now *overlay.Claim) {
-		if old != nil && old.Record.Owner != self && named(&old.Record) {
+		if old != nil && old.Record.Owner != self && resolvable(&old.Record) {
 			c.remove(&old.Record)
 		}
-		if now != nil && now.Record.Owner != self && named(&now.Record) {
+		if now != nil && now.Record.Owner != self && resolvable(&now.Record) {
 			c.add(&now.Record)
 		}
 	})
@@ -66,10 +66,10 @@ func (z *Zone) next(self overlay.NodeID, n Network, own []Endpoint) *Zone {
 	return next
 }
 
-// change is what becomes of a zone's indexes.
+// change accumulates edits to a zone's indexes.
 type change struct {
 	from  *Zone
-	names *edit[string] // nil while nothing changes
+	names *edit[string] // nil until the first edit
 	addrs *edit[[16]byte]
 }
 
@@ -87,7 +87,7 @@ func (c *change) do(
 	}
 	called := func(as string) {
 		name(c.names, as, hashOf(as), r)
-		for parent := range above(as) {
+		for parent := range ancestors(as) {
 			name(c.names, parent, hashOf(parent), r)
 		}
 	}
@@ -115,7 +115,7 @@ func (c *change) done() (*index[string], *index[[16]byte]) {
 	return c.names.now, c.addrs.now
 }
 
-// service is the one of a name, in lower case, or nil.
+// service returns the service with the given lower-case name, or nil.
 func (z *Zone) service(name string) *services.Service {
 	if i, ok := z.byName[name]; ok {
 		return z.services[i]
@@ -123,21 +123,21 @@ func (z *Zone) service(name string) *services.Service {
 	return nil
 }
 
-// called are the records with a name, in lower case.
-func (z *Zone) called(name string) iter.Seq[*overlay.Record] {
+// named returns the records with the given lower-case name.
+func (z *Zone) named(name string) iter.Seq[*overlay.Record] {
 	return z.names.find(name, hashOf(name))
 }
 
-// parent says whether other names are below one, in lower case.
-func (z *Zone) parent(name string) bool {
-	for range z.called("." + name) {
+// hasDescendants reports whether any name ends in the given lower-case name.
+func (z *Zone) hasDescendants(name string) bool {
+	for range z.named("." + name) {
 		return true
 	}
 	return z.parents[name]
 }
 
-// above are the names that a name is below, each with the dot before it.
-func above(name string) iter.Seq[string] {
+// ancestors returns the parent domains of name, each with a leading dot.
+func ancestors(name string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for i, c := range name {
 			if c == '.' && !yield(name[i:]) {
@@ -147,8 +147,8 @@ func above(name string) iter.Seq[string] {
 	}
 }
 
-// parentsOf are what the names of services, of their backends and of their ports are
-// below, in lower case.
+// parentsOf returns the lower-case parent domains of the services' names, including their tasks and
+// SRV names.
 func parentsOf(all []*services.Service) map[string]bool {
 	parents := map[string]bool{}
 	for _, s := range all {
@@ -160,7 +160,7 @@ func parentsOf(all []*services.Service) map[string]bool {
 			}
 		}
 		for _, n := range names {
-			for parent := range above(n) {
+			for parent := range ancestors(n) {
 				parents[parent[1:]] = true
 			}
 		}
@@ -168,14 +168,14 @@ func parentsOf(all []*services.Service) map[string]bool {
 	return parents
 }
 
-// at are those with an address.
+// at returns the records with the given address.
 func (z *Zone) at(ip netip.Addr) iter.Seq[*overlay.Record] {
 	key := ip.As16()
 	return z.addrs.find(key, hashOf(key[:]))
 }
 
-// named says whether what a record tells of has names: not when it leaves.
-func named(r *overlay.Record) bool {
+// resolvable reports whether r belongs in DNS: it is neither detaching nor deleted.
+func resolvable(r *overlay.Record) bool {
 	state, _ := overlay.SplitHealth(r.Health)
 	return state != overlay.HealthLeaving && !r.Deleted
 }
