@@ -15,76 +15,78 @@ import (
 
 const (
 	locateEvery = 500 * time.Millisecond
-	// for another machine to say that it has the address; RFC 5227 would wait for seconds
+	// probeTime is how long to wait for another machine to claim the address. RFC 5227 would wait
+	// for seconds.
 	probeTime = 45 * time.Millisecond
-	// between announcements in the end; the first ones follow each other at a Tick, two, four…
+	// announceEvery is the longest interval between announcements. The interval starts at one
+	// election.Tick and doubles.
 	announceEvery = 10 * time.Second
-	retryAfter    = 3 * time.Second // a conflict or an error
+	retryAfter    = 3 * time.Second // after a conflict or an error
 	finishEvery   = 10 * time.Second
-	finishTime    = time.Hour       // for connections at a node that holds the address no more
-	unservedTime  = 5 * time.Second // without a holder, after which that is a problem
+	finishTime    = time.Hour       // limit for draining connections after the address has moved
+	unservedTime  = 5 * time.Second // without an active node, before that is reported
 )
 
-// phase is how far a node is with holding an address.
+// phase is a node's progress in acquiring an address.
 type phase int
 
 const (
 	idle    phase = iota
-	probing       // it is elected, and asks who has the address
-	taking        // nobody has; the kernel is written
+	probing       // elected, and checking for conflicts
+	taking        // no conflict; programming the kernel
 	holding
 )
 
-// address is a floating address on this node.
+// address is the local state of a floating IP.
 type address struct {
 	overlay.FloatingAddress
 	k *Keeper
 
-	segment datapath.Segment // where it was found last
-	absent  error            // why it is not there now
+	segment datapath.Segment // where it was last located
+	absent  error            // why it cannot be located now
 	located time.Time
 
 	phase     phase
-	since     time.Time          // of the phase
+	since     time.Time          // when the phase began
 	responder datapath.Responder // nil while idle
-	answers   atomic.Bool        // it is holding, for the responder
+	answers   atomic.Bool        // the phase is holding; read by the responder
 	announced time.Time
-	told      election.Vote
+	vote      election.Vote
 
-	held     time.Time // last; zero when the kernel is to take no packets for it
-	last     bool      // no other node is known to have held it since
-	finished time.Time // when it was last looked for connections
-	served   time.Time // when any node was last known to hold it
+	held     time.Time // when last active here; zero if the kernel must not accept the address
+	last     bool      // no other node is known to have been active since
+	finished time.Time // when remaining connections were last checked
+	served   time.Time // when any node was last known to be active
 
-	trouble  error // a conflict, or what has failed
-	troubled time.Time
+	lastErr   error // the last conflict or failure
+	lastErrAt time.Time
 }
 
-// conflict is another machine that answers for the address.
+// conflict is the MAC of another machine that uses the address.
 type conflict datapath.MAC
 
 func (c conflict) Error() string {
-	return fmt.Sprintf("the machine with the MAC %s answers for it; take it from there, or use another address", datapath.MAC(c))
+	return fmt.Sprintf("address conflict with MAC %s; remove the address from that machine, or use another address", datapath.MAC(c))
 }
 
-// advance does what comes before the kernel is written.
+// advance runs the part of a step that precedes programming the kernel.
 func (a *address) advance(self overlay.Node) {
 	a.locate()
 	var elected bool
-	elected, a.told = a.k.Candidate.Elected(a.Address)
-	switch why := a.unfit(self); {
+	elected, a.vote = a.k.Candidate.Elected(a.Address)
+	switch why := a.ineligible(self); {
 	case why != "":
 		a.release(why)
 	case !elected:
-		a.release("too few managers have answered in time")
+		a.release("too few managers responded in time")
 	case a.phase < taking:
 		a.probe()
 	}
-	if a.phase == idle && a.told.Held {
+	if a.phase == idle && a.vote.Held {
 		a.last, a.served = false, time.Now()
 	}
-	if time.Since(a.troubled) > 2*announceEvery {
-		a.trouble = nil
+	if time.Since(a.lastErrAt) > 2*announceEvery {
+		a.lastErr = nil
 	}
 	a.finish()
 }
@@ -96,22 +98,22 @@ func (a *address) locate() {
 	s, err := a.k.Host.Locate(a.Address, a.Interface)
 	a.located, a.absent = time.Now(), err
 	if err == nil && s != a.segment {
-		a.release("its link has changed")
+		a.release("the interface changed")
 		a.segment = s
 	}
 }
 
-// unfit says why the node does not stand for the address, or is "". One that is not active takes
-// none, and if drained gives up its own as soon as another would take it.
-func (a *address) unfit(self overlay.Node) string {
+// ineligible returns why the node is not a candidate for the address, or "". A paused or draining
+// node acquires no addresses, and a draining node releases its own once another node is on standby.
+func (a *address) ineligible(self overlay.Node) string {
 	switch {
 	case !a.Selects(self):
-		return "the node lacks its labels"
+		return "the node lacks the required labels"
 	case a.absent != nil:
 		return a.absent.Error()
-	case a.phase == idle && a.trouble != nil && time.Since(a.troubled) < retryAfter:
-		return a.trouble.Error()
-	case self.Availability == overlay.Drain && (a.told.Standby ||
+	case a.phase == idle && a.lastErr != nil && time.Since(a.lastErrAt) < retryAfter:
+		return a.lastErr.Error()
+	case self.Availability == overlay.Drain && (a.vote.Standby ||
 		a.phase == idle && time.Since(a.held) < retryAfter),
 		self.Availability != overlay.Active && !a.last:
 		return "the node's availability is " + string(self.Availability)
@@ -119,7 +121,8 @@ func (a *address) unfit(self overlay.Node) string {
 	return ""
 }
 
-// probe asks the segment for the address, and goes on when nobody has answered for a while.
+// probe checks the segment for a conflict, and moves to the next phase if there is none for
+// probeTime.
 func (a *address) probe() {
 	if a.phase == idle {
 		ip := a.Address
@@ -143,16 +146,16 @@ func (a *address) probe() {
 	}
 }
 
-// announce says that the node has the address, again and again: some switches and routers overlook
-// the first times. Another machine that comes later is told of, but not given way to.
+// announce advertises the address repeatedly, because some switches and routers miss the first
+// announcements. A conflict that appears later is reported, but the node keeps the address.
 func (a *address) announce() {
-	if elected, _ := a.k.Candidate.Elected(a.Address); !elected { // the kernel took its time
+	if elected, _ := a.k.Candidate.Elected(a.Address); !elected { // the votes expired meanwhile
 		return
 	}
 	now, first := time.Now(), a.phase == taking
 	a.held, a.served, a.last = now, now, true
 	if first {
-		a.phase, a.since, a.trouble = holding, now, nil
+		a.phase, a.since, a.lastErr = holding, now, nil
 		a.answers.Store(true)
 	}
 	if first || now.Sub(a.announced) >= min(a.announced.Sub(a.since), announceEvery) {
@@ -163,14 +166,14 @@ func (a *address) announce() {
 		}
 	}
 	if first {
-		a.tell("this node holds a floating address", "taken", "interface", a.segment.Link)
+		a.logEvent("acquired floating IP", "taken", "interface", a.segment.Link)
 	}
 	if mac, is := a.responder.Rival(); is {
-		a.note(conflict(mac))
+		a.recordError(conflict(mac))
 	}
 }
 
-// finish lets the kernel forget an address that has moved on, when its connections have ended.
+// finish stops accepting packets for an address that has moved, once its connections have ended.
 func (a *address) finish() {
 	if a.held.IsZero() || a.last || a.phase != idle ||
 		min(time.Since(a.held), time.Since(a.finished)) < finishEvery {
@@ -183,32 +186,32 @@ func (a *address) finish() {
 	}
 }
 
-// release ends the answering.
+// release stops answering for the address.
 func (a *address) release(why string) {
 	if a.phase == idle {
 		return
 	}
 	if a.answers.Swap(false) {
-		a.tell("this node holds a floating address no more", "released", "reason", why)
+		a.logEvent("released floating IP", "released", "reason", why)
 	}
 	a.responder.Close()
 	a.phase, a.responder = idle, nil
 }
 
-// fail leaves the address to other nodes for a while.
+// fail releases the address and leaves it to other nodes for retryAfter.
 func (a *address) fail(err error) {
-	a.note(err)
+	a.recordError(err)
 	a.release(err.Error())
 }
 
-func (a *address) note(err error) {
-	if a.trouble == nil || a.trouble.Error() != err.Error() {
-		a.k.Log.Warn("trouble with a floating address", "address", a.Address, "err", err)
+func (a *address) recordError(err error) {
+	if a.lastErr == nil || a.lastErr.Error() != err.Error() {
+		a.k.Log.Warn("failed to serve floating IP", "address", a.Address, "err", err)
 	}
-	a.trouble, a.troubled = err, time.Now()
+	a.lastErr, a.lastErrAt = err, time.Now()
 }
 
-func (a *address) tell(sentence, action, key, value string) {
+func (a *address) logEvent(sentence, action, key, value string) {
 	a.k.Log.Info(sentence, journal.Event(event.Event{
 		Kind: event.Address, Action: action, Name: a.Address.String(),
 		Attributes: map[string]string{key: value},
@@ -220,33 +223,33 @@ func (a *address) accepts() bool { return !a.held.IsZero() && a.segment.Own.IsVa
 func (a *address) inKernel() datapath.Floating {
 	f := datapath.Floating{Address: a.Address, Segment: a.segment}
 	if a.phase >= taking {
-		f.Former = a.told.Former
+		f.Former = a.vote.Former
 	}
 	return f
 }
 
 func (a *address) bid(self overlay.Node) election.Bid {
-	why := a.unfit(self)
+	why := a.ineligible(self)
 	b := election.Bid{Stands: why == "", Holds: a.phase == holding, Last: a.last, Problem: why}
 	if a.accepts() {
 		b.Own, b.Ago = a.segment.Own, time.Since(a.held)
 	}
-	if a.trouble != nil {
-		b.Problem = a.trouble.Error()
+	if a.lastErr != nil {
+		b.Problem = a.lastErr.Error()
 	}
-	if c, is := a.trouble.(conflict); is {
+	if c, is := a.lastErr.(conflict); is {
 		b.InUseBy = datapath.MAC(c).String()
 	}
 	return b
 }
 
-// problem is what an operator should do something about, or "".
+// problem returns a problem that needs an operator's attention, or "".
 func (a *address) problem() string {
 	switch {
-	case a.trouble != nil:
-		return a.trouble.Error()
+	case a.lastErr != nil:
+		return a.lastErr.Error()
 	case time.Since(a.served) > unservedTime:
-		return "no node is known to hold it; it needs most of the managers, and a node on its network: see `heddle address ls`"
+		return "no known active node; it needs a majority of the managers and a node on its network; see `heddle address ls`"
 	}
 	return ""
 }

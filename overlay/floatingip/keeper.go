@@ -1,5 +1,6 @@
-// Package floatingip has a node hold the floating addresses that it is elected for: it looks whether
-// another machine has one, takes it, says so, and lets its connections finish when it has moved on.
+// Package floatingip serves the floating IPs that a node is elected for. It checks for address
+// conflicts, configures and announces each address, and drains its connections after it has moved
+// to another node.
 package floatingip
 
 import (
@@ -16,7 +17,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
 
-// Host is the node's kernel, as datapath/announce has it.
+// Host is the node's kernel, as implemented by datapath/announce.
 type Host interface {
 	Locate(a netip.Addr, link string) (datapath.Segment, error)
 	Respond(a netip.Addr, on datapath.Segment, may func() bool) (datapath.Responder, error)
@@ -26,13 +27,13 @@ type Host interface {
 	HasFlows(netip.Addr) (bool, error)
 }
 
-// Facts are the managers' newest.
+// StateSource provides the latest cluster state.
 type Facts interface {
 	Facts() *overlay.Facts
 	Await(context.Context, func(*overlay.Facts) bool) error
 }
 
-// Keeper is that for one node. Its Candidate must run beside it.
+// Keeper manages the floating IPs of one node. The caller must also run its Candidate.
 type Keeper struct {
 	Self      overlay.NodeID
 	Facts     Facts
@@ -40,16 +41,17 @@ type Keeper struct {
 	Host      Host
 	Log       *slog.Logger
 
-	addresses []*address // in the order of the facts
+	addresses []*address // in the order of the cluster state
 	written   []datapath.Floating
 	writtenAt time.Time
 	problems  atomic.Pointer[[]string]
 }
 
-// repairEvery is how long what others have changed in the kernel may stay so.
+// repairEvery is how often the kernel is rewritten, to undo changes by other software.
 const repairEvery = time.Second
 
-// Run works until ctx ends. The kernel goes on taking packets then, for the connections that stand.
+// Run manages the addresses until ctx is done. The kernel keeps accepting their packets afterwards,
+// so that established connections survive.
 func (k *Keeper) Run(ctx context.Context) error {
 	k.resume()
 	for ctx.Err() == nil {
@@ -65,7 +67,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 		}
 	}
 	for _, a := range k.addresses {
-		a.release("its daemon stops")
+		a.release("the daemon is stopping")
 	}
 	if len(k.written) == 0 {
 		return nil
@@ -73,7 +75,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	return k.Host.PassOn(nil)
 }
 
-// Problems are what an operator should know of this node's floating addresses.
+// Problems returns the problems with this node's floating IPs that need an operator's attention.
 func (k *Keeper) Problems() []string {
 	if p := k.problems.Load(); p != nil {
 		return *p
@@ -81,13 +83,13 @@ func (k *Keeper) Problems() []string {
 	return nil
 }
 
-// resume takes over what an earlier daemon has left in the kernel.
+// resume adopts the addresses that the previous daemon left in the kernel.
 func (k *Keeper) resume() {
 	left, err := k.Host.Accepted()
 	if err != nil {
-		k.Log.Warn("connections at floating addresses may end", "err", err)
+		k.Log.Warn("failed to read floating IPs from the kernel; established connections may break", "err", err)
 	}
-	k.follow(k.Facts.Facts())
+	k.syncAddresses(k.Facts.Facts())
 	for _, a := range k.addresses {
 		if slices.Contains(left, a.Address) {
 			a.held, a.last = time.Now(), true
@@ -102,8 +104,8 @@ func (k *Keeper) wanted(f *overlay.Facts) []overlay.FloatingAddress {
 	return f.Floating
 }
 
-// follow makes the addresses those of the facts.
-func (k *Keeper) follow(f *overlay.Facts) {
+// syncAddresses updates k.addresses to match the cluster state.
+func (k *Keeper) syncAddresses(f *overlay.Facts) {
 	old := map[netip.Addr]*address{}
 	for _, a := range k.addresses {
 		old[a.Address] = a
@@ -119,13 +121,13 @@ func (k *Keeper) follow(f *overlay.Facts) {
 		k.addresses = append(k.addresses, a)
 	}
 	for _, a := range old {
-		a.release("it is removed")
+		a.release("the address was removed")
 	}
 }
 
-// step does what is due, and says how soon the next one is.
+// step runs one reconcile pass, and returns the delay until the next.
 func (k *Keeper) step(f *overlay.Facts) time.Duration {
-	k.follow(f)
+	k.syncAddresses(f)
 	var accepted []datapath.Floating
 	for _, a := range k.addresses {
 		a.advance(f.Nodes[k.Self])
@@ -147,7 +149,7 @@ func (k *Keeper) step(f *overlay.Facts) time.Duration {
 		}
 		bids[a.Address] = a.bid(f.Nodes[k.Self])
 		if p := a.problem(); p != "" {
-			problems = append(problems, fmt.Sprintf("floating address %s: %s", a.Address, p))
+			problems = append(problems, fmt.Sprintf("floating IP %s: %s", a.Address, p))
 		}
 	}
 	k.Candidate.Bid(f, bids)
@@ -155,14 +157,14 @@ func (k *Keeper) step(f *overlay.Facts) time.Duration {
 	return wait
 }
 
-// write brings the kernel in line, where something has changed or may have.
+// write programs the kernel if the addresses have changed or repairEvery has passed.
 func (k *Keeper) write(all []datapath.Floating) error {
 	fresh := time.Since(k.writtenAt) < repairEvery || len(all) == 0 && !k.writtenAt.IsZero()
 	if fresh && slices.Equal(all, k.written) {
 		return nil
 	}
 	if err := k.Host.PassOn(all); err != nil {
-		k.Log.Warn("connections end when a floating address moves here", "err", err)
+		k.Log.Warn("failed to set up forwarding to the previous node; connections will break when a floating IP moves here", "err", err)
 	}
 	if err := k.Host.Accept(all); err != nil {
 		return err

@@ -17,12 +17,12 @@ import (
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
 
-// site is two nodes a and b and their manager, in virtual time. Its lock guards the hosts, too.
+// site simulates nodes a and b and their manager in virtual time. Its mutex also guards the hosts.
 type site struct {
 	sync.Mutex
 	t     *testing.T
 	facts *overlay.Facts
-	down  bool // the manager
+	down  bool // the manager is unreachable
 	a, b  *host
 }
 
@@ -39,7 +39,7 @@ func (s *site) Await(ctx context.Context, _ func(*overlay.Facts) bool) error {
 	return ctx.Err()
 }
 
-// host is a kernel, and its one responder.
+// host is a fake Host that is also its own Responder.
 type host struct {
 	*site
 	keeper         *Keeper
@@ -75,7 +75,7 @@ func (*host) Probe() error                     { return nil }
 func (*host) Announce() error                  { return nil }
 func (*host) Close()                           {}
 
-// onSite runs a test from when a holds the address. It has the lock, but for while time passes.
+// onSite runs test once a is the active node. The test holds the mutex, except while time passes.
 func onSite(t *testing.T, test func(s *site)) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &site{t: t, facts: &overlay.Facts{
@@ -115,7 +115,7 @@ func (s *site) set(id overlay.NodeID, to overlay.Availability) {
 	f.Nodes[id], s.facts = overlay.Node{Availability: to}, &f
 }
 
-// after lets time pass, and checks who answers then.
+// after advances time by d, and checks which node is then active.
 func (s *site) after(d time.Duration, want overlay.NodeID) {
 	s.t.Helper()
 	s.Unlock()
@@ -129,18 +129,18 @@ func (s *site) after(d time.Duration, want overlay.NodeID) {
 		}
 	}
 	if got != want {
-		s.t.Fatalf("%q answers, want %q", got, want)
+		s.t.Fatalf("the active node is %q, want %q", got, want)
 	}
 }
 
-func (h *host) complains(of string) {
+func (h *host) wantProblem(of string) {
 	h.t.Helper()
 	if got := strings.Join(h.keeper.Problems(), "\n"); !strings.Contains(got, of) || of == "" && got != "" {
 		h.t.Errorf("the problems of %s are %q, want %q", h.keeper.Self, got, of)
 	}
 }
 
-func TestADrainedNodeWaitsForAnotherAndForItsConnections(t *testing.T) {
+func TestDrainWaitsForStandbyAndConnections(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.set("b", overlay.Pause)
 		s.after(time.Second, "a")
@@ -150,11 +150,11 @@ func TestADrainedNodeWaitsForAnotherAndForItsConnections(t *testing.T) {
 		s.a.flows = true
 		s.after(time.Second, "b")
 		if s.after(time.Minute, "b"); len(s.a.accepted) != 1 || s.b.accepted[0].Former != s.a.own {
-			s.t.Errorf("with connections: %v, %v", s.a.accepted, s.b.accepted)
+			s.t.Errorf("accepted addresses with connections: %v, %v", s.a.accepted, s.b.accepted)
 		}
 		s.a.flows = false
 		if s.after(2*finishEvery, "b"); len(s.a.accepted) != 0 || s.b.accepted[0].Former.IsValid() {
-			s.t.Errorf("without: %v, %v", s.a.accepted, s.b.accepted)
+			s.t.Errorf("accepted addresses without connections: %v, %v", s.a.accepted, s.b.accepted)
 		}
 	})
 }
@@ -164,20 +164,20 @@ func TestWithoutManagersTheKernelAloneGoesOn(t *testing.T) {
 		s.down = true
 		s.after(election.Term, "")
 		if s.after(time.Minute, ""); len(s.a.accepted) != 1 {
-			s.t.Error("the last holder takes no packets")
+			s.t.Error("the last active node stopped accepting packets")
 		}
-		s.a.complains("most of the managers")
-		s.b.complains("most of the managers")
+		s.a.wantProblem("majority of the managers")
+		s.b.wantProblem("majority of the managers")
 	})
 }
 
-func TestWhoCannotHoldItGivesItUp(t *testing.T) {
+func TestFailingNodeReleasesAddress(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.a.absent = errors.New("eth1: no carrier")
 		s.after(time.Second, "b")
 		s.a.absent, s.b.broken = nil, errors.New("no table")
 		s.after(2*time.Second, "a")
-		s.b.complains("no table")
+		s.b.wantProblem("no table")
 	})
 }
 
@@ -185,11 +185,11 @@ func TestAMachineThatComesLaterIsNamed(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.a.rival, s.b.rival = true, true
 		s.after(time.Second, "a")
-		s.a.complains("02:00:00:00:00:07")
+		s.a.wantProblem("02:00:00:00:00:07")
 		s.a.absent = errors.New("eth1: down")
 		s.after(10*time.Second, "")
 		s.b.rival = false
 		s.after(2*retryAfter, "b")
-		s.b.complains("")
+		s.b.wantProblem("")
 	})
 }

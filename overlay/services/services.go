@@ -1,7 +1,7 @@
-// Package services finds which endpoints stand behind which service, and which of them get new
+// Package services determines the backends of each service, and which of them receive new
 // connections.
 //
-// It is pure. Names, service addresses and published ports all follow what it finds.
+// It does no I/O. DNS, virtual IPs and published ports are all derived from its results.
 package services
 
 import (
@@ -14,56 +14,57 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Input is what a node knows of one network.
+// Input is a node's view of one network.
 type Input struct {
 	Services  []overlay.Service
-	Index     *Index            // of Services, and the same as long as they are; nil: it is made
-	Records   []*overlay.Record // of the live endpoints, each once, this node's own included
+	Index     *Index            // of Services; reuse it while they are unchanged; built if nil
+	Records   []*overlay.Record // one per live endpoint, including local ones
 	Nodes     map[overlay.NodeID]overlay.Node
-	Suspended map[overlay.NodeID]time.Time // nodes that are taken for dead, and since when
+	Suspended map[overlay.NodeID]time.Time // when each unreachable node was suspended
 	Self      overlay.NodeID
-	// Now is zero while Records may lack some: what is found then is not new, and has no slow start
+	// Now is zero while Records may be incomplete. Backends found then are not new, so they get no
+	// slow start.
 	Now time.Time
 }
 
-// Service is a service and what stands behind it. It is never changed once it was found.
+// Service is a service with its backends. It is immutable.
 type Service struct {
 	overlay.Service
 	Backends []Backend // sorted by endpoint ID
 }
 
-// Backend is an endpoint behind a service.
+// Backend is an endpoint that belongs to a service.
 type Backend struct {
 	Endpoint overlay.EndpointID
 	Workload string
 	Node     overlay.NodeID
 	IPs      []netip.Addr
 
-	Used   bool      // names lead to it, and new connections
-	Out    Reason    // why it is out of rotation; "" where it is not
-	Detail string    // what its node says of it
-	Since  time.Time // of Out or, in rotation, of its health; zero where nobody says
+	Used   bool      // it is active: it is in DNS and receives new connections
+	Out    Reason    // why it is out of rotation, or ""
+	Detail string    // the cause that its node reported
+	Since  time.Time // when Out, or else its health, last changed; zero if unknown
 
-	local, inZone bool // it is on this node, or in its zone
-	stepsLeft     int  // of its slow start
+	local, inZone bool // it is on this node; it is in this node's zone
+	stepsLeft     int  // remaining slow start steps
 }
 
 // Reason is why a backend is out of rotation.
 type Reason string
 
 const (
-	Starting  Reason = "starting"  // its probes have not succeeded yet
-	Unhealthy Reason = "unhealthy" // its probes fail
-	Leaving   Reason = "leaving"   // it is being detached; connections that stand go on
-	Draining  Reason = "draining"  // its node is; connections that stand go on
-	Suspended Reason = "suspended" // its node is taken for dead
+	Starting  Reason = "starting"  // its health checks have not passed yet
+	Unhealthy Reason = "unhealthy" // its health checks fail
+	Leaving   Reason = "leaving"   // it is being detached; established connections continue
+	Draining  Reason = "draining"  // its node is draining; established connections continue
+	Suspended Reason = "suspended" // its node is unreachable
 )
 
-// Keeps says whether connections that stand are left alone.
+// Keeps reports whether established connections to the backend are kept.
 func (b Backend) Keeps() bool { return b.Used || b.Out == Leaving || b.Out == Draining }
 
-// Finder finds what stands behind the services of a network again and again, at a cost that grows
-// with what has changed. The zero value knows of none. One goroutine uses it.
+// Finder incrementally computes the backends of a network's services, at a cost that grows with the
+// changes. The zero value is ready to use. It is not safe for concurrent use.
 type Finder struct {
 	index   *Index
 	members map[overlay.EndpointID]*member
@@ -71,80 +72,80 @@ type Finder struct {
 	settled bool // the last Input had all records
 	found   []*Service
 	ready   map[overlay.EndpointID]time.Time // see noteReady
-	due     map[int]time.Time                // the next step of a slow start, by service's place
+	due     map[int]time.Time                // time of the next slow start step, by service index
 }
 
-// member is an endpoint as it was seen last.
+// member is the last seen state of an endpoint.
 type member struct {
 	Backend
 	record *overlay.Record
-	of     []int  // places of the services that it is behind
-	seen   uint64 // the round in which it was there, and that in which it has changed
+	of     []int  // indexes of its services
+	seen   uint64 // the last round in which it was present
 	new    uint64
 }
 
-// Next says what stands behind each service, in their order. What is as before is answered
-// by the same pointer, so that whoever compares pointers finds what has changed. The answer
-// is never changed.
-func (j *Finder) Next(in Input) []*Service {
+// Next returns the services in input order, with their backends. An unchanged service keeps its
+// pointer, so callers can detect changes by comparing pointers. The result is immutable.
+func (f *Finder) Next(in Input) []*Service {
 	if in.Index == nil {
 		in.Index = NewIndex(in.Services)
 	}
-	// places of services, with the endpoints that are new behind them
+	// touched maps the index of each affected service to its new or changed members.
 	touched := map[int][]*member{}
-	if in.Index != j.index {
-		j.begin(in)
+	if in.Index != f.index {
+		f.reset(in)
 		for i := range in.Services {
 			touched[i] = nil
 		}
 	}
-	j.review(in, touched)
-	j.settled = !in.Now.IsZero()
-	for i, due := range j.due {
+	f.updateMembers(in, touched)
+	f.settled = !in.Now.IsZero()
+	for i, due := range f.due {
 		if _, is := touched[i]; !is && (in.Now.IsZero() || !in.Now.Before(due)) {
 			touched[i] = nil
 		}
 	}
-	now := j.found
-	for i, come := range touched {
-		s := j.find(i, come, in.Now)
-		if s == j.found[i] {
+	now := f.found
+	for i, added := range touched {
+		s := f.find(i, added, in.Now)
+		if s == f.found[i] {
 			continue
 		}
-		if &now[0] == &j.found[0] {
+		if &now[0] == &f.found[0] {
 			now = slices.Clone(now)
 		}
 		now[i] = s
 	}
-	j.found = now
+	f.found = now
 	return now
 }
 
-// begin takes over other services, with what stood behind them.
-func (j *Finder) begin(in Input) {
-	old := make(map[overlay.ServiceID]*Service, len(j.found))
-	for _, s := range j.found {
+// reset switches to a new list of services, reusing the results for unchanged ones.
+func (f *Finder) reset(in Input) {
+	old := make(map[overlay.ServiceID]*Service, len(f.found))
+	for _, s := range f.found {
 		old[s.ID] = s
 	}
 	ready := map[overlay.EndpointID]time.Time{}
 	for _, r := range in.Records {
-		if since, is := j.ready[r.Endpoint]; is {
+		if since, is := f.ready[r.Endpoint]; is {
 			ready[r.Endpoint] = since
 		}
 	}
-	j.ready, j.due = ready, map[int]time.Time{}
-	j.index, j.members, j.found = in.Index, map[overlay.EndpointID]*member{}, make([]*Service,
+	f.ready, f.due = ready, map[int]time.Time{}
+	f.index, f.members, f.found = in.Index, map[overlay.EndpointID]*member{}, make([]*Service,
 		len(in.Services))
 	for i, s := range in.Services {
-		if j.found[i] = old[s.ID]; j.found[i] == nil || j.found[i].Updated != s.Updated {
-			j.found[i] = &Service{Service: s}
+		if f.found[i] = old[s.ID]; f.found[i] == nil || f.found[i].Updated != s.Updated {
+			f.found[i] = &Service{Service: s}
 		}
 	}
 }
 
-// review looks at all endpoints for what has changed, and adds the services that it concerns.
-func (j *Finder) review(in Input, touched map[int][]*member) {
-	j.round++
+// updateMembers compares all records with the known members, and adds the affected services to
+// touched.
+func (f *Finder) updateMembers(in Input, touched map[int][]*member) {
+	f.round++
 	touch := func(m *member) {
 		for _, i := range m.of {
 			if _, is := touched[i]; !is {
@@ -152,84 +153,85 @@ func (j *Finder) review(in Input, touched map[int][]*member) {
 			}
 		}
 	}
-	there := 0
+	present := 0
 	for _, r := range in.Records {
-		m, b := j.members[r.Endpoint], in.backend(r)
-		if m != nil && m.equal(b) && m.selectedLike(r) {
+		m, b := f.members[r.Endpoint], in.backend(r)
+		if m != nil && m.equal(b) && m.sameSelection(r) {
 			m.record = r
 		} else {
 			if m != nil {
 				touch(m)
 			}
-			m = &member{Backend: b, record: r, of: in.behind(r), new: j.round}
-			j.members[r.Endpoint] = m
-			j.noteReady(b, in.Now)
+			m = &member{Backend: b, record: r, of: in.servicesOf(r), new: f.round}
+			f.members[r.Endpoint] = m
+			f.noteReady(b, in.Now)
 			for _, i := range m.of {
 				touched[i] = append(touched[i], m)
 			}
 		}
-		if m.seen != j.round {
-			m.seen = j.round
-			there++
+		if m.seen != f.round {
+			m.seen = f.round
+			present++
 		}
 	}
-	if there == len(j.members) {
+	if present == len(f.members) {
 		return
 	}
-	for id, m := range j.members {
-		if m.seen != j.round {
+	for id, m := range f.members {
+		if m.seen != f.round {
 			touch(m)
-			delete(j.members, id)
-			delete(j.ready, id)
+			delete(f.members, id)
+			delete(f.ready, id)
 		}
 	}
 }
 
-// selectedLike says whether a record is behind the same services.
-func (m *member) selectedLike(r *overlay.Record) bool {
+// sameSelection reports whether r belongs to the same services as m.
+func (m *member) sameSelection(r *overlay.Record) bool {
 	return m.record == r || m.record.Service == r.Service && m.record.Deleted == r.Deleted &&
 		maps.Equal(m.record.Labels, r.Labels)
 }
 
-// find is the service at a place, with what stands behind it now.
-func (j *Finder) find(place int, come []*member, now time.Time) *Service {
-	was := j.found[place]
-	of := make([]Backend, 0, len(was.Backends)+len(come))
+// find returns the service with the given index and its current backends.
+func (f *Finder) find(index int, added []*member, now time.Time) *Service {
+	was := f.found[index]
+	of := make([]Backend, 0, len(was.Backends)+len(added))
 	for _, b := range was.Backends {
-		if m := j.members[b.Endpoint]; m != nil && m.new != j.round {
+		if m := f.members[b.Endpoint]; m != nil && m.new != f.round {
 			of = append(of, b)
 		}
 	}
-	for _, m := range come {
+	for _, m := range added {
 		of = append(of, m.Backend)
 	}
 	slices.SortFunc(of,
 		func(a, b Backend) int { return strings.Compare(string(a.Endpoint), string(b.Endpoint)) })
-	// Where there are no others those on suspended nodes are used: they may be well, and this node
-	// the one that is cut off.
+	// Backends on suspended nodes are the last resort: they may be healthy, and this node may be
+	// the one that is partitioned.
 	resort := !slices.ContainsFunc(of, func(b Backend) bool { return b.Out == "" })
 	for i := range of {
 		of[i].Used = of[i].Out == "" || resort && of[i].Out == Suspended
 	}
-	j.stepSlowStarts(place, of, now)
+	f.stepSlowStarts(index, of, now)
 	if slices.EqualFunc(was.Backends, of, Backend.equal) {
 		return was
 	}
 	return &Service{was.Service, of}
 }
 
-// Index finds services by what endpoints say. It serves as long as the services are the same.
+// Index finds services by an endpoint's service name and labels. It is valid while the list of
+// services is unchanged.
 type Index struct {
-	byName  map[string][]int // places in the list
+	byName  map[string][]int // indexes into the list
 	byLabel map[[2]string][]int
 }
 
-// NewIndex makes the index of a list.
+// NewIndex returns the index of a list of services.
 func NewIndex(all []overlay.Service) *Index {
 	x := &Index{map[string][]int{}, map[[2]string][]int{}}
 	for i, s := range all {
 		x.byName[s.Name] = append(x.byName[s.Name], i)
-		// one of its labels finds it, the others are looked at then
+		// Index by one label; the rest of the selector is checked during lookup.
 		if keys := slices.Sorted(maps.Keys(s.Selector)); len(keys) > 0 {
 			k := [2]string{keys[0], s.Selector[keys[0]]}
 			x.byLabel[k] = append(x.byLabel[k], i)
@@ -238,8 +240,8 @@ func NewIndex(all []overlay.Service) *Index {
 	return x
 }
 
-// behind are the places of the services that an endpoint is behind.
-func (in Input) behind(r *overlay.Record) (of []int) {
+// servicesOf returns the indexes of the services that r belongs to.
+func (in Input) servicesOf(r *overlay.Record) (of []int) {
 	if r.Deleted || len(r.IPs) == 0 {
 		return nil
 	}
@@ -257,7 +259,7 @@ func (in Input) behind(r *overlay.Record) (of []int) {
 	return of
 }
 
-// backend is an endpoint behind a service, and why it is out of rotation.
+// backend returns the Backend for a record.
 func (in Input) backend(r *overlay.Record) Backend {
 	state, detail := overlay.SplitHealth(r.Health)
 	b := Backend{

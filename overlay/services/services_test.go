@@ -28,7 +28,7 @@ func record(n int, change func(*overlay.Record)) *overlay.Record {
 	return r
 }
 
-// text is a judgement in a line: workloads, with what they are out for, and "!" for those used.
+// text lists a service's backends with their reasons, marking active ones with "!".
 func text(s *Service) string {
 	var out []string
 	for _, b := range s.Backends {
@@ -41,7 +41,7 @@ func text(s *Service) string {
 	return strings.Join(out, " ")
 }
 
-func TestWhoStandsBehindAService(t *testing.T) {
+func TestBackendSelection(t *testing.T) {
 	selecting := service("web")
 	selecting.Selector = map[string]string{"tier": "front", "zone": "1"}
 	b := overlay.NodeID(id("b"))
@@ -94,8 +94,8 @@ func TestWhoStandsBehindAService(t *testing.T) {
 	}
 }
 
-// Whoever has judged before comes to what one says who sees all for the first time.
-func TestJudgingAgainIsJudgingAnew(t *testing.T) {
+// Incremental results equal those of a new Finder.
+func TestIncrementalResultMatchesRebuild(t *testing.T) {
 	nodes := []overlay.NodeID{overlay.NodeID(id("a")), overlay.NodeID(id("b"))}
 	rapid.Check(t, func(t *rapid.T) {
 		var j Finder
@@ -150,8 +150,8 @@ func TestJudgingAgainIsJudgingAnew(t *testing.T) {
 	})
 }
 
-// What has not changed is answered by the same pointer, and what has by another.
-func TestOnlyWhatChangesIsNew(t *testing.T) {
+// A service gets a new pointer if and only if it has changed.
+func TestUnchangedServicesKeepTheirPointers(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 5).Draw(t, "services")
 		in := Input{}
@@ -165,7 +165,7 @@ func TestOnlyWhatChangesIsNew(t *testing.T) {
 		}
 		var j Finder
 		before := j.Next(in)
-		slices.Reverse(in.Records) // their order means nothing
+		slices.Reverse(in.Records) // the order must not matter
 		changed := -1
 		if len(in.Records) > 0 && rapid.Bool().Draw(t, "change") {
 			r := *in.Records[0]
@@ -174,7 +174,7 @@ func TestOnlyWhatChangesIsNew(t *testing.T) {
 		}
 		for i, s := range j.Next(in) {
 			if same := s == before[i]; same == (i == changed) {
-				t.Fatalf("service %d: the same %v, though %d changed", i, same, changed)
+				t.Fatalf("service %d: same pointer is %v, but service %d changed", i, same, changed)
 			}
 		}
 	})

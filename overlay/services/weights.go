@@ -9,12 +9,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// startSteps is in how many steps the share of a backend grows in a slow start. Each is a change in
-// the kernels of all nodes.
+// startSteps is the number of steps in a slow start. Each step updates the kernel on every node.
 const startSteps = 10
 
-// Weights are the shares of new connections that this node gives the backends, in their order:
-// 1,000 for an ordinary one, 0 for one that gets none.
+// Weights returns each backend's share of the new connections from this node, in the order of
+// Backends. The default is 1,000; a backend with 0 gets none.
 func (s *Service) Weights() []int {
 	preferred := func(b Backend) bool {
 		return b.Used && (s.Policy.Prefer == overlay.PreferLocal && b.local ||
@@ -31,7 +30,7 @@ func (s *Service) Weights() []int {
 	return weights
 }
 
-// slowStart is how many steps are left of a slow start that began at a time, and when the next is.
+// slowStart returns the number of steps left in a slow start, and the time of the next one.
 func slowStart(length time.Duration, began, now time.Time) (left int, next time.Time) {
 	if length == 0 || began.IsZero() || now.IsZero() {
 		return 0, next
@@ -41,9 +40,10 @@ func slowStart(length time.Duration, began, now time.Time) (left int, next time.
 	return int(max(0, startSteps-1-done)), began.Add((done + 1) * step)
 }
 
-// Due is when Next will find a backend's slow start a step further; zero where none is under way.
-func (j *Finder) Due() (first time.Time) {
-	for _, t := range j.due {
+// Due returns the time of the next slow start step, when Next should be called, or zero if there is
+// none.
+func (f *Finder) Due() (first time.Time) {
+	for _, t := range f.due {
 		if first.IsZero() || t.Before(first) {
 			first = t
 		}
@@ -51,27 +51,27 @@ func (j *Finder) Due() (first time.Time) {
 	return first
 }
 
-// stepSlowStarts notes how far the backends of the service at a place have come.
-func (j *Finder) stepSlowStarts(place int, of []Backend, now time.Time) {
-	delete(j.due, place)
+// stepSlowStarts updates the slow start progress of a service's backends.
+func (f *Finder) stepSlowStarts(index int, of []Backend, now time.Time) {
+	delete(f.due, index)
 	for i := range of {
-		left, next := slowStart(j.found[place].Policy.SlowStart, j.ready[of[i].Endpoint], now)
+		left, next := slowStart(f.found[index].Policy.SlowStart, f.ready[of[i].Endpoint], now)
 		of[i].stepsLeft = left
-		if due, is := j.due[place]; left > 0 && (!is || next.Before(due)) {
-			j.due[place] = next
+		if due, is := f.due[index]; left > 0 && (!is || next.Before(due)) {
+			f.due[index] = next
 		}
 	}
 }
 
-// noteReady notes since when this node knows a backend to be in rotation. Clocks of other nodes do
-// not count, and what is there at the first look at all records has been for long.
-func (j *Finder) noteReady(b Backend, now time.Time) {
-	switch _, was := j.ready[b.Endpoint]; {
+// noteReady records when this node first saw a backend in rotation; other nodes' clocks are not
+// used. Backends in the first complete input are treated as long established.
+func (f *Finder) noteReady(b Backend, now time.Time) {
+	switch _, was := f.ready[b.Endpoint]; {
 	case b.Out != "":
-		delete(j.ready, b.Endpoint)
-	case !j.settled:
-		j.ready[b.Endpoint] = time.Time{}
+		delete(f.ready, b.Endpoint)
+	case !f.settled:
+		f.ready[b.Endpoint] = time.Time{}
 	case !was:
-		j.ready[b.Endpoint] = now
+		f.ready[b.Endpoint] = now
 	}
 }

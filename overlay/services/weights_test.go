@@ -42,11 +42,11 @@ func TestSlowStart(t *testing.T) {
 	in := Input{Services: []overlay.Service{service("web")}}
 	in.Services[0].Policy.SlowStart = 9 * time.Second
 	var f Finder
-	f.Next(in) // of a daemon that has heard of nobody yet
+	f.Next(in) // a daemon that has no records yet
 	for _, c := range []struct {
 		second, due int64
 		health      string
-		changed     bool // some service has
+		changed     bool // the list of services changed
 		want        string
 	}{
 		{1, 0, "starting", true, "[1000 0]"},

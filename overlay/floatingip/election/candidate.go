@@ -12,12 +12,12 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Ask brings a request to a manager.
+// Ask sends a request to a manager.
 type Ask func(context.Context, overlay.NodeID, Request) (Votes, error)
 
-// Candidate is a node's part. It is safe for concurrent use.
+// Candidate is a node's side of the election. It is safe for concurrent use.
 type Candidate struct {
-	// Won is sent when the node has been elected for an address.
+	// Won is signaled when the node is elected for an address.
 	Won wake.Signal
 
 	ask     Ask
@@ -25,31 +25,31 @@ type Candidate struct {
 
 	mu        sync.Mutex
 	managers  []overlay.NodeID
-	asking    map[overlay.NodeID]int // requests under way
+	inFlight  map[overlay.NodeID]int // requests in flight
 	number    int64
 	campaigns map[netip.Addr]*campaign
 }
 
-// campaign is how a node stands with one address.
+// campaign is a node's election state for one address.
 type campaign struct {
-	bid    Bid
-	votes  map[overlay.NodeID]time.Time // until when they count
-	after  int64                        // votes count for requests after this one
-	few    time.Time                    // since when it has votes, but too few
-	yields time.Time                    // until when
-	told   heard[Vote]
+	bid           Bid
+	votes         map[overlay.NodeID]time.Time // expiry of each manager's vote
+	after         int64                        // only votes for later request numbers count
+	minoritySince time.Time                    // since when it has had votes but no majority
+	yields        time.Time                    // until when it declines votes
+	response      received[Vote]
 }
 
-// NewCandidate makes one that bids for nothing.
+// NewCandidate returns a Candidate with no bids.
 func NewCandidate(ask Ask) *Candidate {
 	return &Candidate{
 		Won: wake.New(), ask: ask, changed: wake.New(), number: time.Now().UnixNano(),
-		asking: map[overlay.NodeID]int{}, campaigns: map[netip.Addr]*campaign{},
+		inFlight: map[overlay.NodeID]int{}, campaigns: map[netip.Addr]*campaign{},
 	}
 }
 
-// Bid says what the node tells the managers from now on. When it returns the node is not elected
-// for an address that it does not stand for.
+// Bid sets the bids to send to the managers. Once it returns, the node is not elected for any
+// address that it is not a candidate for.
 func (c *Candidate) Bid(f *overlay.Facts, bids map[netip.Addr]Bid) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -79,22 +79,22 @@ func (c *Candidate) Bid(f *overlay.Facts, bids map[netip.Addr]Bid) {
 	}
 }
 
-// dropVotes ends the votes that there are, and those that are on their way.
+// dropVotes discards the current votes and those in flight.
 func (p *campaign) dropVotes(number int64) {
 	clear(p.votes)
-	p.after, p.few = number, time.Time{}
+	p.after, p.minoritySince = number, time.Time{}
 }
 
-// Elected says whether the node may answer for an address at this moment, and what managers have
-// told of it lately.
+// Elected reports whether the node may answer for an address right now. It also returns the
+// managers' latest response.
 func (c *Candidate) Elected(a netip.Addr) (bool, Vote) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p := c.campaigns[a]
-	if p == nil || time.Since(p.told.at) > remembered {
+	if p == nil || time.Since(p.response.at) > bidTTL {
 		return false, Vote{}
 	}
-	return c.elected(p), p.told.said
+	return c.elected(p), p.response.value
 }
 
 func (c *Candidate) elected(p *campaign) bool {
@@ -105,8 +105,8 @@ func (c *Candidate) elected(p *campaign) bool {
 	return 2*len(p.votes) > len(c.managers)
 }
 
-// Run asks the managers until ctx ends. Then it gives all votes back, so that another node need not
-// wait for their end.
+// Run requests votes until ctx is done. It then returns all votes, so that the next node need not
+// wait for them to expire.
 func (c *Candidate) Run(ctx context.Context) error {
 	var requests sync.WaitGroup
 	asking, cancel := context.WithCancel(context.WithoutCancel(ctx))
@@ -134,15 +134,16 @@ func (c *Candidate) Run(ctx context.Context) error {
 	return nil
 }
 
-// mostAsking bounds the requests that are under way to one manager. More than one may be, so that a
-// lost packet holds up no more than its own.
-const mostAsking = 4
+// maxInFlight limits the concurrent requests to one manager. It is more than one so that a lost
+// packet delays only its own request.
+const maxInFlight = 4
 
-// askTime is longer than a vote counts: a request that is given up takes its connection with it,
-// and new ones would load a manager that is slow already.
-const askTime = 2 * time.Second
+// requestTimeout is longer than a vote is valid, because canceling a request closes its connection,
+// and reconnecting would add load to a manager that is already slow.
+const requestTimeout = 2 * time.Second
 
-// canvass asks all managers once, and says when to do so again; 0 is when there are bids.
+// canvass sends one request to each manager, and returns the delay until the next round. It returns
+// 0 if there are no bids.
 func (c *Candidate) canvass(ctx context.Context, requests *sync.WaitGroup) time.Duration {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -154,48 +155,48 @@ func (c *Candidate) canvass(ctx context.Context, requests *sync.WaitGroup) time.
 	for a, p := range c.campaigns {
 		r.Bids[a] = c.bidOf(p, now)
 		switch {
-		case !p.few.IsZero():
+		case !p.minoritySince.IsZero():
 			wait = Tick / 4
 		case len(p.votes) > 0:
 			wait = min(wait, Tick)
 		case p.bid.Stands:
-			wait = min(wait, pause(p.told.said.Rank))
+			wait = min(wait, pause(p.response.value.Rank))
 		}
 	}
 	c.number++
 	r.Number = c.number
 	for _, m := range c.managers {
-		if c.asking[m] == mostAsking {
+		if c.inFlight[m] == maxInFlight {
 			continue
 		}
-		c.asking[m]++
+		c.inFlight[m]++
 		requests.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, askTime)
+			ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 			defer cancel()
-			votes, _ := c.ask(ctx, m, r) // who does not answer gives none
+			votes, _ := c.ask(ctx, m, r) // an error counts as no votes
 			c.count(m, r.Number, now, votes)
 		})
 	}
 	return wait
 }
 
-// pause is how long a node that stands by waits between two requests.
+// pause returns the interval between the requests of a standby node with the given rank.
 func pause(rank int) time.Duration { return Tick * time.Duration(max(1, 2*rank)) }
 
-// bidOf is the bid as it is sent. Where votes are split, all but the first in rank give theirs back
-// at once; that one does so in the end, too, since it may not reach enough managers.
+// bidOf returns the bid to send. If the vote is split, all nodes but the first in rank return their
+// votes quickly. The first does so after a Term, because it may be unable to reach a majority.
 func (c *Candidate) bidOf(p *campaign, now time.Time) Bid {
 	patience := Term
-	if p.told.said.Rank > 0 {
+	if p.response.value.Rank > 0 {
 		patience = Tick / 2
 	}
 	elected := c.elected(p)
 	switch {
 	case elected || len(p.votes) == 0:
-		p.few = time.Time{}
-	case p.few.IsZero():
-		p.few = now
-	case now.Sub(p.few) >= patience:
+		p.minoritySince = time.Time{}
+	case p.minoritySince.IsZero():
+		p.minoritySince = now
+	case now.Sub(p.minoritySince) >= patience:
 		p.dropVotes(c.number)
 		p.yields = now.Add(Term)
 	}
@@ -204,11 +205,11 @@ func (c *Candidate) bidOf(p *campaign, now time.Time) Bid {
 	return b
 }
 
-// count takes in a manager's answer to a request that was made at some time.
+// count records a manager's response to the request that was sent at the time asked.
 func (c *Candidate) count(manager overlay.NodeID, number int64, asked time.Time, votes Votes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.asking[manager]--
+	c.inFlight[manager]--
 	for a, v := range votes {
 		p := c.campaigns[a]
 		if p == nil || number <= p.after {
@@ -216,11 +217,11 @@ func (c *Candidate) count(manager overlay.NodeID, number int64, asked time.Time,
 		}
 		was := c.elected(p)
 		if v.Given || !was {
-			p.told = heard[Vote]{v, asked}
+			p.response = received[Vote]{v, asked}
 		}
-		if until := asked.Add(counted); v.Given && until.After(p.votes[manager]) {
-			if len(p.votes) == 0 { // it may have meant to ask much later
-				p.few = time.Now()
+		if until := asked.Add(voteValidity); v.Given && until.After(p.votes[manager]) {
+			if len(p.votes) == 0 { // the next request may be scheduled for much later
+				p.minoritySince = time.Now()
 				c.changed.Send()
 			}
 			p.votes[manager] = until

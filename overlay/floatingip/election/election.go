@@ -1,9 +1,10 @@
-// Package election chooses the one node that holds a floating address.
+// Package election elects the active node for each floating IP.
 //
-// Each manager gives its vote to one node at a time, for a Term. A node holds the address while it
-// has the votes of most managers, and counts each for less than a Term from when it asked. So two
-// never hold it, whatever is lost or late, as long as clocks run at about the same speed. Nothing
-// is written down and no leader is needed: docs/decisions/0034 says why.
+// Each manager grants its vote to one node at a time, for a Term. A node is active while it has the
+// votes of a majority, and counts each vote for less than a Term from when it sent the request. Two
+// nodes are therefore never active at once, whichever messages are lost or delayed, as long as
+// clocks run at about the same rate. The election needs neither storage nor a Raft leader; decision
+// 34 explains why.
 package election
 
 import (
@@ -15,56 +16,57 @@ import (
 )
 
 const (
-	// Tick is how often the holder, and the first node that stands by, ask for votes.
+	// Tick is how often the active node and the first standby node request votes.
 	Tick = 100 * time.Millisecond
-	// Term is how long a manager stands by its vote.
+	// Term is how long a manager honors its vote.
 	Term = 600 * time.Millisecond
 
-	counted  = Term - 50*time.Millisecond // how long a node counts on a vote
-	lastRank = 10                         // nodes further back ask as seldom as this one
-	// how long a manager remembers a bid: longer than the last rank waits, or a daemon restarts
-	remembered = 6 * time.Second
+	voteValidity = Term - 50*time.Millisecond // how long a node relies on a vote
+	lastRank     = 10                         // nodes ranked lower poll as often as this rank
+	// bidTTL is how long a manager remembers a bid. It is longer than the last rank's interval, and
+	// than a daemon restart.
+	bidTTL = 6 * time.Second
 )
 
 // Request asks a manager for its votes.
 type Request struct {
-	Number   int64              `json:"number"`   // grows, also over restarts
-	Managers []overlay.NodeID   `json:"managers"` // of whom the node needs most; sorted
+	Number   int64              `json:"number"`   // increases, even across restarts
+	Managers []overlay.NodeID   `json:"managers"` // sorted; the node needs a majority of them
 	Bids     map[netip.Addr]Bid `json:"bids"`
 }
 
-// Bid is what a node says of an address.
+// Bid is a node's status for one address.
 type Bid struct {
-	Stands bool `json:"stands,omitempty"` // it can and would hold it
-	Yields bool `json:"yields,omitempty"` // it has too few votes, and gives them back
-	Holds  bool `json:"holds,omitempty"`  // it answers for it
-	Last   bool `json:"last,omitempty"`   // it knows of nobody who has held it after itself
+	Stands bool `json:"stands,omitempty"` // it is a candidate
+	Yields bool `json:"yields,omitempty"` // it has no majority and returns its votes
+	Holds  bool `json:"holds,omitempty"`  // it is the active node
+	Last   bool `json:"last,omitempty"`   // it knows of no node that was active after it
 
-	// Of a node that may have connections at the address: its own address on the segment, and how
-	// long ago it held that one.
+	// Own and Ago are set if the node may still have connections to the floating IP. They are its
+	// own address on the segment, and the time since it was active.
 	Own netip.Addr    `json:"own,omitzero"`
 	Ago time.Duration `json:"ago,omitempty"`
 
-	Problem string `json:"problem,omitempty"` // for people
-	InUseBy string `json:"inUseBy,omitempty"` // the MAC of another machine that has it
+	Problem string `json:"problem,omitempty"` // human-readable
+	InUseBy string `json:"inUseBy,omitempty"` // MAC of a machine with a conflicting address
 }
 
-// Votes are a manager's answer.
+// Votes is a manager's response.
 type Votes map[netip.Addr]Vote
 
-// Vote is a manager's answer to a bid.
+// Vote is a manager's response to one bid.
 type Vote struct {
 	Given bool `json:"given,omitempty"`
-	Held  bool `json:"held,omitempty"` // by another node
-	Rank  int  `json:"rank,omitempty"` // how many stand by before this node, up to lastRank
+	Held  bool `json:"held,omitempty"` // another node is active
+	Rank  int  `json:"rank,omitempty"` // standby nodes ahead of this one, up to lastRank
 
-	// With a vote that is given:
+	// The remaining fields are set only if Given is true.
 
-	Standby bool       `json:"standby,omitempty"` // another node would take the address over
-	Former  netip.Addr `json:"former,omitzero"`   // Own of the node that held it before
+	Standby bool       `json:"standby,omitempty"` // another node could take over
+	Former  netip.Addr `json:"former,omitzero"`   // Bid.Own of the previously active node
 }
 
-// managersOf are the IDs of the managers, sorted.
+// managersOf returns the sorted IDs of the managers.
 func managersOf(f *overlay.Facts) (ids []overlay.NodeID) {
 	for id, n := range f.Nodes {
 		if n.Role == overlay.Manager {

@@ -16,7 +16,7 @@ import (
 
 var address = netip.MustParseAddr("192.0.2.50")
 
-// world is nodes in virtual time, of which the first are managers.
+// world simulates a cluster in virtual time. The first nodes are managers.
 type world struct {
 	t          *testing.T
 	candidates []*Candidate
@@ -27,7 +27,7 @@ type world struct {
 	facts    *overlay.Facts
 	voters   map[overlay.NodeID]*Voter
 	cut      map[[2]overlay.NodeID]bool // from, to
-	delay    time.Duration              // of a message, at most
+	delay    time.Duration              // maximum latency of a message
 	requests int
 }
 
@@ -88,7 +88,8 @@ func (w *world) change(do func()) {
 	do()
 }
 
-// pass lets time pass, in which never two are elected, and answers who is in the end, or -1.
+// pass advances time by d, checking that two nodes are never elected at once. It returns the node
+// that is elected at the end, or -1.
 func (w *world) pass(d time.Duration) (holder int) {
 	w.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); {
@@ -98,7 +99,7 @@ func (w *world) pass(d time.Duration) (holder int) {
 		for i, c := range w.candidates {
 			is, _ := c.Elected(address)
 			if is && holder >= 0 {
-				w.t.Fatalf("%d and %d are elected", holder, i)
+				w.t.Fatalf("nodes %d and %d are both elected", holder, i)
 			}
 			if is {
 				holder = i
@@ -134,13 +135,13 @@ func TestNeverTwoWhateverHappens(t *testing.T) {
 			}
 			w.change(func() { clear(w.cut); w.delay = time.Millisecond })
 			if w.pass(3*time.Second) < 0 {
-				t.Errorf("seed %d: nobody is elected when all is well again", seed)
+				t.Errorf("seed %d: no node was elected after the network recovered", seed)
 			}
 		})
 	}
 }
 
-func TestAnotherFollowsADeadHolder(t *testing.T) {
+func TestFailoverAfterNodeFailure(t *testing.T) {
 	for seed := range uint64(100) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, seed, 5)
@@ -151,24 +152,24 @@ func TestAnotherFollowsADeadHolder(t *testing.T) {
 				}
 			})
 			if next := w.pass(920 * time.Millisecond); dead < 0 || next < 0 || next == dead {
-				t.Errorf("seed %d: %d follows %d", seed, next, dead)
+				t.Errorf("seed %d: node %d is active after node %d failed", seed, next, dead)
 			}
 		})
 	}
 }
 
-func TestWhoStopsIsFollowedAtOnce(t *testing.T) {
+func TestImmediateFailoverAfterShutdown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, 2)
 		first := w.pass(3 * time.Second)
 		w.stops[first]()
 		if next := w.pass(2 * Tick); next != 1-first {
-			t.Errorf("%d follows %d", next, first)
+			t.Errorf("node %d is active after node %d stopped", next, first)
 		}
 	})
 }
 
-func TestMostOfManyNodesAskSeldom(t *testing.T) {
+func TestRequestRateInLargeCluster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, 100)
 		holder := w.pass(3 * time.Second)
@@ -176,7 +177,7 @@ func TestMostOfManyNodesAskSeldom(t *testing.T) {
 		now := w.pass(4 * time.Second)
 		w.change(func() {
 			if each := w.requests / 4 / 3; holder < 0 || now != holder || each > 90 {
-				t.Errorf("%d, then %d holds it; a manager gets %d requests a second", holder, now, each)
+				t.Errorf("node %d, then node %d is active; each manager gets %d requests per second", holder, now, each)
 			}
 		})
 	})
@@ -194,22 +195,22 @@ func TestWhatAVoterRefuses(t *testing.T) {
 			}
 		}
 		stands, last := Bid{Stands: true}, Bid{Stands: true, Last: true}
-		check("at its start", 0, 1, last, false)
+		check("just after a start", 0, 1, last, false)
 		time.Sleep(Term)
-		check("before the last holder", 1, 1, stands, false)
-		check("the last holder", 0, 3, last, true)
+		check("during the last active node's head start", 1, 1, stands, false)
+		check("the last active node", 0, 3, last, true)
 		time.Sleep(headStart)
-		check("giving back, overtaken", 0, 2, Bid{}, false)
+		check("a reordered request that returns the vote", 0, 2, Bid{}, false)
 		check("another, within the term", 1, 2, stands, false)
 		time.Sleep(Term)
-		check("a stranger", 7, 1, stands, false)
+		check("an unknown node", 7, 1, stands, false)
 		f.Floating[0].NodeLabels = map[string]string{"edge": ""}
 		check("without the labels", 1, 3, stands, false)
 		f = factsOf(3, 2)
 		check("when the managers have changed", 1, 4, stands, false)
 		time.Sleep(2 * Term)
-		check("who knows other managers", 1, 5, stands, false)
+		check("a node with a different list of managers", 1, 5, stands, false)
 		managers = managersOf(f)
-		check("in the end", 1, 6, stands, true)
+		check("a valid request", 1, 6, stands, true)
 	})
 }

@@ -11,36 +11,37 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Voter is a manager's part. The zero value is ready, and safe for concurrent use.
+// Voter is a manager's side of the election. The zero value is ready to use. It is safe for
+// concurrent use.
 type Voter struct {
 	mu       sync.Mutex
 	managers []overlay.NodeID
-	since    time.Time // when it first saw these managers
+	since    time.Time // when it first saw this set of managers
 	swept    time.Time
-	numbers  map[overlay.NodeID]heard[int64] // of the newest requests
+	numbers  map[overlay.NodeID]received[int64] // each node's latest request number
 	seats    map[netip.Addr]*seat
 }
 
-// heard is what another has said, and when.
-type heard[T any] struct {
-	said T
-	at   time.Time
+// received is a value from another node, with its timestamp.
+type received[T any] struct {
+	value T
+	at    time.Time
 }
 
-// seat is what a manager knows of one address.
+// seat is a manager's election state for one address.
 type seat struct {
 	voted  overlay.NodeID
 	until  time.Time
-	holder overlay.NodeID // who said so last
-	bids   map[overlay.NodeID]heard[Bid]
+	holder overlay.NodeID // the last node that reported being active
+	bids   map[overlay.NodeID]received[Bid]
 }
 
-// headStart is how much sooner than the others the last holder gets votes from a manager that has
-// given none for a while: the address stays where its connections are.
+// headStart is how much earlier than other nodes the last active node can get a vote after a quiet
+// period. It keeps the address where its connections are.
 const headStart = 3 * Tick
 
-// Vote answers a node, by the manager's nodes and floating addresses. For a Term after its start,
-// and after the managers have changed, it gives no vote: one from before may still count.
+// Vote responds to a node's request, using the manager's cluster state. It grants no votes for a
+// Term after it starts or the managers change, because an earlier vote may still be valid.
 func (v *Voter) Vote(f *overlay.Facts, by overlay.NodeID, r Request) Votes {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -51,18 +52,18 @@ func (v *Voter) Vote(f *overlay.Facts, by overlay.NodeID, r Request) Votes {
 	v.sweep(now)
 	votes := Votes{}
 	node, member := f.Nodes[by]
-	// One that was overtaken might give back a vote that a later one got.
-	if !member || r.Number <= v.numbers[by].said {
+	// Ignore a reordered request: it might return a vote that a later request obtained.
+	if !member || r.Number <= v.numbers[by].value {
 		return votes
 	}
-	v.numbers[by] = heard[int64]{r.Number, now}
+	v.numbers[by] = received[int64]{r.Number, now}
 	for _, a := range f.Floating {
 		b, bids := r.Bids[a.Address]
 		if !bids {
 			continue
 		}
 		if v.seats[a.Address] == nil {
-			v.seats[a.Address] = &seat{bids: map[overlay.NodeID]heard[Bid]{}}
+			v.seats[a.Address] = &seat{bids: map[overlay.NodeID]received[Bid]{}}
 		}
 		quiet := Term + headStart
 		if b.Last {
@@ -74,10 +75,10 @@ func (v *Voter) Vote(f *overlay.Facts, by overlay.NodeID, r Request) Votes {
 	return votes
 }
 
-// sweep forgets what is old, now and then.
+// sweep deletes expired state, at most once per Term.
 func (v *Voter) sweep(now time.Time) {
 	if v.seats == nil {
-		v.seats, v.numbers = map[netip.Addr]*seat{}, map[overlay.NodeID]heard[int64]{}
+		v.seats, v.numbers = map[netip.Addr]*seat{}, map[overlay.NodeID]received[int64]{}
 	}
 	if now.Sub(v.swept) < Term {
 		return
@@ -91,14 +92,14 @@ func (v *Voter) sweep(now time.Time) {
 	}
 }
 
-func forgetOld[T any](all map[overlay.NodeID]heard[T], now time.Time) {
-	maps.DeleteFunc(all, func(_ overlay.NodeID, h heard[T]) bool {
-		return now.Sub(h.at) > remembered
+func forgetOld[T any](all map[overlay.NodeID]received[T], now time.Time) {
+	maps.DeleteFunc(all, func(_ overlay.NodeID, h received[T]) bool {
+		return now.Sub(h.at) > bidTTL
 	})
 }
 
 func (s *seat) vote(by overlay.NodeID, b Bid, may bool, now time.Time) (v Vote) {
-	s.bids[by] = heard[Bid]{b, now}
+	s.bids[by] = received[Bid]{b, now}
 	if b.Holds {
 		s.holder = by
 	}
@@ -114,7 +115,7 @@ func (s *seat) vote(by overlay.NodeID, b Bid, may bool, now time.Time) (v Vote) 
 		if b.Last || v.Rank == lastRank {
 			break
 		}
-		if h.said.Stands && !h.said.Holds && id < by {
+		if h.value.Stands && !h.value.Holds && id < by {
 			v.Rank++
 		}
 	}
@@ -123,25 +124,26 @@ func (s *seat) vote(by overlay.NodeID, b Bid, may bool, now time.Time) (v Vote) 
 
 func (s *seat) isHeld(now time.Time) bool {
 	h := s.bids[s.holder]
-	return h.said.Holds && now.Sub(h.at) < Term
+	return h.value.Holds && now.Sub(h.at) < Term
 }
 
-// others says whether a node beside one stands by, and where the one is that held the address last.
+// others reports whether a node other than beside is on standby, and returns the address of the
+// previously active node.
 func (s *seat) others(beside overlay.NodeID, now time.Time) (standby bool, former netip.Addr) {
 	var latest time.Time
 	for id, h := range s.bids {
 		if id == beside {
 			continue
 		}
-		standby = standby || h.said.Stands && now.Sub(h.at) < Term
-		if held := h.at.Add(-h.said.Ago); h.said.Own.IsValid() && held.After(latest) {
-			former, latest = h.said.Own, held
+		standby = standby || h.value.Stands && now.Sub(h.at) < Term
+		if held := h.at.Add(-h.value.Ago); h.value.Own.IsValid() && held.After(latest) {
+			former, latest = h.value.Own, held
 		}
 	}
 	return standby, former
 }
 
-// Forget drops what nodes have said of an address that is removed. The vote runs out by itself.
+// Forget deletes the bids for a removed address. The vote is left to expire.
 func (v *Voter) Forget(a netip.Addr) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -150,7 +152,7 @@ func (v *Voter) Forget(a netip.Addr) {
 	}
 }
 
-// Row is an address with what nodes have said of it lately.
+// Row returns the status of an address, according to the nodes' recent bids.
 func (v *Voter) Row(f *overlay.Facts, a overlay.FloatingAddress) overlay.FloatingRow {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -165,13 +167,13 @@ func (v *Voter) Row(f *overlay.Facts, a overlay.FloatingAddress) overlay.Floatin
 		row.Node = f.NodeName(s.holder)
 	}
 	for id, h := range s.bids {
-		if h.said.Stands && !h.said.Holds {
+		if h.value.Stands && !h.value.Holds {
 			row.Standby = append(row.Standby, f.NodeName(id))
 		}
-		if h.said.Problem != "" {
-			row.Problems[f.NodeName(id)] = h.said.Problem
+		if h.value.Problem != "" {
+			row.Problems[f.NodeName(id)] = h.value.Problem
 		}
-		row.InUseBy = max(row.InUseBy, h.said.InUseBy)
+		row.InUseBy = max(row.InUseBy, h.value.InUseBy)
 	}
 	slices.Sort(row.Standby)
 	return row

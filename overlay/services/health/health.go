@@ -1,8 +1,7 @@
-// Package health judges by probes whether an endpoint works.
+// Package health derives an endpoint's health from the results of its health checks.
 //
-// It is pure: whoever probes hands in what came of it. An endpoint has one health,
-// whatever services it is in: it is healthy when it passes all checks, its own and those
-// of all its services.
+// It does no I/O; the caller runs the checks. An endpoint has a single health state, and is healthy
+// only if it passes its own check and those of all its services.
 package health
 
 import (
@@ -17,8 +16,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Checks are the checks of an endpoint: its own and those of the services that it is in, each once
-// and with nothing left open. Commands are its own alone: services come from other hosts.
+// Checks returns an endpoint's own check and those of its services, without duplicates and with
+// defaults applied. Command checks of services are ignored, because services come from other hosts.
 func Checks(r *overlay.Record, own overlay.Health, services []overlay.Service) []overlay.Health {
 	var all []overlay.Health
 	add := func(h overlay.Health) {
@@ -49,8 +48,8 @@ func Checks(r *overlay.Record, own overlay.Health, services []overlay.Service) [
 	return all
 }
 
-// expectsProxy says whether a probe asks at a port where a service's backends expect a PROXY
-// header: one that a published port leads to.
+// expectsProxy reports whether h checks a port on which the service's backends expect a PROXY
+// protocol header, that is, the target of a published port.
 func expectsProxy(s overlay.Service, h overlay.Health) bool {
 	return s.Policy.ProxyProtocol && h.Kind == overlay.HealthHTTP &&
 		slices.ContainsFunc(s.Follow(), func(p overlay.Publish) bool {
@@ -58,7 +57,7 @@ func expectsProxy(s overlay.Service, h overlay.Health) bool {
 		})
 }
 
-// Target is where an endpoint is probed: at its IPv4 address, where it has one.
+// Target returns the address to check, preferring IPv4.
 func Target(ips []netip.Addr, h overlay.Health) netip.AddrPort {
 	if len(ips) == 0 {
 		return netip.AddrPort{}
@@ -67,34 +66,37 @@ func Target(ips []netip.Addr, h overlay.Health) netip.AddrPort {
 	return netip.AddrPortFrom(ips[i], h.Port)
 }
 
-// Course is what the probes of one check have come to. One caller at a time.
+// CheckState tracks the results of one check. It is not safe for concurrent use.
 type Course struct {
 	rise, fall int
 	verdict    Verdict
-	against    int    // results in a row that speak against the state, or while starting failures
-	last       string // result
-	same       int    // results in a row that were so
+	against    int    // consecutive results that contradict the state; failures while starting
+	last       string // the last result
+	same       int    // consecutive results equal to last
 }
 
-// Verdict is the state that a check leaves an endpoint in, and why.
+// Verdict is an endpoint's state according to one check.
 type Verdict struct {
 	State string // overlay.HealthStarting, HealthHealthy or HealthUnhealthy
-	Cause string // of what keeps it from being healthy, as far as it is known
+	Cause string // why it is not healthy, if known
 }
 
-// Begin starts a course in a state: of a new endpoint starting, else as it was stated last.
+// NewCheckState returns a CheckState with the verdict v: starting for a new endpoint, and otherwise
+// the last published one.
 func Begin(h overlay.Health, v Verdict) *Course {
 	h = h.DefaultHealth()
 	return &Course{rise: h.Rise, fall: h.Fall, verdict: v}
 }
 
-// Verdict is what holds now.
+// Verdict returns the current verdict.
 func (c *Course) Verdict() Verdict { return c.verdict }
 
-// Take takes a probe's result in, "" for a success and else what failed, and says whether the
-// verdict has changed. The first success makes a starting endpoint healthy. Until then, or until
-// [Course.EndStart], it stays starting, and gets a cause after as many failures as make a healthy
-// endpoint unhealthy. Another cause replaces it after as many occurrences in a row.
+// Observe records a result, which is "" for a success and otherwise the cause of the failure. It
+// reports whether the verdict changed.
+//
+// The first success makes a starting endpoint healthy. Until then, or until [CheckState.EndStart],
+// it stays starting, and gets a cause after as many failures as make a healthy endpoint unhealthy.
+// Another cause replaces it after as many consecutive occurrences.
 func (c *Course) Take(failed string) (changed bool) {
 	before := c.verdict
 	if c.same++; failed != c.last {
@@ -145,8 +147,8 @@ func (c *Course) EndStart() (changed bool) {
 	return true
 }
 
-// Sum is the health that an endpoint is stated with by the verdicts of all its checks, in their
-// order: the worst, with its cause. Without checks it is "".
+// Sum returns the health to publish for an endpoint: the worst verdict, with the first cause for
+// it. It returns "" if there are no checks.
 func Sum(all []Verdict) string {
 	for _, worst := range []string{
 		overlay.HealthUnhealthy, overlay.HealthStarting, overlay.HealthHealthy,
@@ -163,8 +165,7 @@ func Sum(all []Verdict) string {
 	return ""
 }
 
-// Stated is the verdict that a stated health stands for. What was not stated counts as healthy, and
-// so does what is stated by none of these words.
+// ParseVerdict parses a published health string. Empty and unknown states count as healthy.
 func Stated(health string) Verdict {
 	state, cause := overlay.SplitHealth(health)
 	if state != overlay.HealthStarting && state != overlay.HealthUnhealthy {
@@ -173,11 +174,11 @@ func Stated(health string) Verdict {
 	return Verdict{state, cause}
 }
 
-// maxLine bounds a cause, in bytes.
+// maxLine is the maximum length of a cause, in bytes.
 const maxLine = 200
 
-// Line makes one line of a cause: what does not print is a space, and of what is too long the
-// beginning goes.
+// Line sanitizes a cause to a single line. It replaces unprintable characters with spaces, and
+// keeps only the end of a long text.
 func Line(s string) string {
 	s = strings.ToValidUTF8(s, " ")
 	s = strings.Join(strings.FieldsFunc(s,

@@ -19,26 +19,25 @@ const (
 	unhealthy = overlay.HealthUnhealthy
 )
 
-// Results are written as letters: + for a success, - and x for a failure. After each stands where it
-// leads, if that is news.
-func TestCourse(t *testing.T) {
+// In results, + is a success, and - and x are failures with different causes.
+func TestCheckState(t *testing.T) {
 	for _, c := range []struct {
 		name       string
 		rise, fall int
 		from       string
 		results    string
-		want       string // the states that are told, each behind the number of results
+		want       string // each change of verdict, after the number of results so far
 	}{
 		{"the first success", 3, 2, starting, "--+", "2 starting: refused, 3 healthy"},
 		{"a success at once", 1, 2, starting, "+++", "1 healthy"},
 		{"never a success", 1, 3, starting, "-------", "3 starting: refused"},
-		{"one failure is none", 1, 2, healthy, "-+-+-+", ""},
+		{"isolated failures", 1, 2, healthy, "-+-+-+", ""},
 		{"failures in a row", 1, 2, healthy, "+--", "3 unhealthy: refused"},
-		{"the first failure counts", 1, 1, healthy, "-", "1 unhealthy: refused"},
-		{"back by one success", 1, 2, healthy, "--+", "2 unhealthy: refused, 3 healthy"},
-		{"back by three in a row", 3, 2, unhealthy, "++-+++", "6 healthy"},
-		{"it stays away", 2, 2, unhealthy, "-----", ""},
-		{"thresholds left open", 0, 0, healthy, "-+--", "4 unhealthy: refused"},
+		{"a threshold of one failure", 1, 1, healthy, "-", "1 unhealthy: refused"},
+		{"recovery after one success", 1, 2, healthy, "--+", "2 unhealthy: refused, 3 healthy"},
+		{"recovery after three successes", 3, 2, unhealthy, "++-+++", "6 healthy"},
+		{"it stays unhealthy", 2, 2, unhealthy, "-----", ""},
+		{"default thresholds", 0, 0, healthy, "-+--", "4 unhealthy: refused"},
 		{"another cause, while starting", 1, 2, starting, "--x-xx--", "2 starting: refused, 6 starting: late, 8 starting: refused"},
 		{"another cause, while unhealthy", 2, 2, healthy, "--xxxx+x", "2 unhealthy: refused, 4 unhealthy: late"},
 		{"failures before a state changed don't count after", 1, 2, unhealthy, "-+-+", "2 healthy"},
@@ -58,8 +57,8 @@ func TestCourse(t *testing.T) {
 	}
 }
 
-// Whatever comes, a state changes only by as many results in a row as it takes, and at once then.
-func TestCourseGoesByRowsOfResults(t *testing.T) {
+// The state changes exactly when the threshold of consecutive results is reached.
+func TestStateFollowsConsecutiveResults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rise, fall := rapid.IntRange(1, 4).Draw(t, "rise"), rapid.IntRange(1, 4).Draw(t, "fall")
 		c := Begin(overlay.Health{Kind: overlay.HealthTCP, Rise: rise, Fall: fall}, Verdict{State: healthy})
@@ -76,7 +75,7 @@ func TestCourseGoesByRowsOfResults(t *testing.T) {
 			}
 			before := c.Verdict()
 			if c.Take(map[bool]string{false: "why"}[ok]) != (before != c.Verdict()) || c.Verdict().State != state {
-				t.Fatalf("it is %v after %d of %v, want %s", c.Verdict(), row, ok, state)
+				t.Fatalf("got %v after %d results of %v, want %s", c.Verdict(), row, ok, state)
 			}
 		}
 	})
@@ -96,12 +95,12 @@ func TestSum(t *testing.T) {
 			t.Errorf("%v is %q, want %q", all, got, want)
 		}
 		if len(all) == 1 && Stated(want) != v(unhealthy, "two lines") {
-			t.Errorf("%q stands for %v", want, Stated(want))
+			t.Errorf("%q parses as %v", want, Stated(want))
 		}
 	}
 	for _, other := range []string{"", "healthy", "leaving", "of a later version: x"} {
 		if Stated(other) != v(healthy, "") {
-			t.Errorf("%q stands for %v", other, Stated(other))
+			t.Errorf("%q parses as %v", other, Stated(other))
 		}
 	}
 }
@@ -146,15 +145,15 @@ func TestChecks(t *testing.T) {
 		{"of two services", overlay.Health{}, []overlay.Service{service("web", 8080, tcp), selects}, "http 8443 /up, tcp 8080"},
 		{"the same twice", tcp, []overlay.Service{service("web", 8080, tcp), service("web", 8080, tcp)}, "tcp 8080"},
 		{"a command", command, []overlay.Service{service("web", 8080, tcp)}, "cmd 0 true, tcp 8080"},
-		{"a command of another host's", overlay.Health{}, []overlay.Service{hostile}, ""},
-		{"of a later version", overlay.Health{Kind: "grpc", Port: 7}, []overlay.Service{portless}, ""},
+		{"a service's command is ignored", overlay.Health{}, []overlay.Service{hostile}, ""},
+		{"an unknown kind", overlay.Health{Kind: "grpc", Port: 7}, []overlay.Service{portless}, ""},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			r := &overlay.Record{Network: "blue", Service: "web", Labels: map[string]string{"tier": "front"}}
 			var got []string
 			for _, h := range Checks(r, c.own, c.services) {
 				if h != h.DefaultHealth() {
-					t.Errorf("%+v leaves something open", h)
+					t.Errorf("%+v lacks defaults", h)
 				}
 				got = append(got, strings.TrimSpace(fmt.Sprint(h.Kind, " ", h.Port, " ", h.Path, h.Command)))
 			}

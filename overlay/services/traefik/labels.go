@@ -17,7 +17,7 @@ import (
 //go:embed options.txt
 var optionsText string
 
-// optionTypes has the type of each option, by its path without the element's name.
+// optionTypes maps each option's path, without the element's name, to its type.
 var optionTypes = sync.OnceValue(func() map[string]string {
 	types := map[string]string{}
 	for line := range strings.Lines(optionsText) {
@@ -33,8 +33,8 @@ var optionTypes = sync.OnceValue(func() map[string]string {
 // element names a router, service or middleware.
 type element struct{ proto, kind, name string }
 
-// section is a part of Traefik's configuration. Its values are sections, lists and strings:
-// Traefik reads numbers and the like from those.
+// section is a part of Traefik's configuration. Its values are sections, lists and strings; Traefik
+// parses numbers and booleans from the strings.
 type section = map[string]any
 
 var (
@@ -43,13 +43,13 @@ var (
 	index     = regexp.MustCompile(`\[\d+\]`)
 )
 
-// isRoute says whether a label is about a router, service or middleware.
+// isRoute reports whether a label configures a router, service or middleware.
 func isRoute(key string) bool {
 	return slices.ContainsFunc([]string{"traefik.http.", "traefik.tcp.", "traefik.udp."},
 		func(p string) bool { return len(key) >= len(p) && strings.EqualFold(key[:len(p)], p) })
 }
 
-// parse makes elements of the labels that are about routes.
+// parse converts route labels to elements, and ignores other labels.
 func parse(labels map[string]string) (map[element]section, error) {
 	all := map[element]section{}
 	for _, key := range slices.Sorted(maps.Keys(labels)) {
@@ -66,7 +66,7 @@ func parse(labels map[string]string) (map[element]section, error) {
 	return all, nil
 }
 
-var errUnknown = errors.New("heddle does not know this option; if Traefik does, set it by Traefik's file provider")
+var errUnknown = errors.New("unknown option; if Traefik supports it, set it with Traefik's file provider")
 
 func parseOne(all map[element]section, key, text string) error {
 	m := labelForm.FindStringSubmatch(key)
@@ -82,17 +82,18 @@ func parseOne(all map[element]section, key, text string) error {
 	if all[e] == nil {
 		all[e] = section{}
 	}
-	in, last := below(all[e], path[:len(path)-1]...), path[len(path)-1]
+	in, last := subsection(all[e], path[:len(path)-1]...), path[len(path)-1]
 	switch {
 	case in == nil || in[last] != nil && typ != "section":
-		return errors.New("another label sets the same")
+		return errors.New("another label sets the same option")
 	case in[last] == nil:
 		in[last] = v
 	}
 	return nil
 }
 
-// option finds an option's type, or "". Its path is in lower case, but for the user's own names.
+// option returns an option's path and type, or "" if it is unknown. The path is in lower case,
+// except for user-defined names.
 func option(e element, parts []string) (path []string, typ string) {
 	for known := len(parts); known > 0; known-- {
 		begin := strings.ToLower(strings.Join(parts[:known], "."))
@@ -108,13 +109,13 @@ func option(e element, parts []string) (path []string, typ string) {
 	return nil, ""
 }
 
-// value is what a label's text stands for; nil is a section that is switched off.
+// value parses a label's value. It returns nil for a disabled section.
 func value(typ, text string) (any, error) {
-	const separator = '║' // by which Traefik's reader tells the items of a list apart
+	const separator = '║' // Traefik's parser splits lists at this character
 	if strings.ContainsFunc(text, func(r rune) bool {
 		return !unicode.IsPrint(r) && r != '\n' && r != '\t' || r == separator
 	}) {
-		return nil, fmt.Errorf("%q has a character that Traefik can't read", text)
+		return nil, fmt.Errorf("%q contains a character that Traefik cannot parse", text)
 	}
 	on, notBool := strconv.ParseBool(text)
 	number, notNumber := strconv.ParseInt(text, 10, 64)
@@ -137,13 +138,14 @@ func value(typ, text string) (any, error) {
 	case (typ == "number" || typ == "time") && notNumber == nil:
 		return strconv.FormatInt(number, 10), nil
 	case typ == "number", typ == "time" && notTime != nil:
-		return nil, fmt.Errorf("%q is no %s", text, typ)
+		return nil, fmt.Errorf("%q is not a valid %s", text, typ)
 	}
 	return text, nil
 }
 
-// below is the section at a path, which is made if need be; nil where something else stands there.
-func below(s section, path ...string) section {
+// subsection returns the section at path, creating it if necessary. It returns nil if the path
+// holds another kind of value.
+func subsection(s section, path ...string) section {
 	for _, name := range path {
 		if s[name] == nil {
 			s[name] = section{}

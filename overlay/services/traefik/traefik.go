@@ -1,8 +1,8 @@
-// Package traefik makes what Traefik's HTTP provider reads out of labels, as they are written for
-// its Docker and Swarm providers. It is pure.
+// Package traefik converts labels in the format of Traefik's Docker and Swarm providers to a
+// configuration for its HTTP provider. It does no I/O.
 //
-// Traefik refuses a whole configuration for one option that it can't read. So labels are checked
-// here, and a wrong one costs the routes of what carries it alone.
+// Traefik rejects a whole configuration if one option is invalid. Labels are therefore validated
+// here, and an invalid one disables only the routes of the workload or service that has it.
 package traefik
 
 import (
@@ -21,9 +21,10 @@ import (
 )
 
 const (
-	// LabelEnable must be true for the other labels to count.
+	// LabelEnable must be true for the other labels to take effect.
 	LabelEnable = "traefik.enable"
-	// Incomplete is its value where some of a container's labels did not fit into its record.
+	// Incomplete is the value of LabelEnable if some of a container's labels did not fit into its
+	// record.
 	Incomplete = "incomplete"
 )
 
@@ -32,11 +33,11 @@ type source struct {
 	kind, name string
 	labels     map[string]string
 	ports      []overlay.ServicePort
-	servers    []netip.Addr // in rotation
+	servers    []netip.Addr // active backends
 }
 
-// Routes is the configuration for a proxy, from what is in its networks, to be sent as JSON; and a
-// sorted list of problems.
+// Routes returns the configuration for a proxy, to be encoded as JSON, and a sorted list of
+// problems. It covers the services and workloads in the proxy's networks.
 func Routes(proxy *zone.Asker) (config map[string]any, problems []string) {
 	all, mismatches := sources(proxy)
 	config, problems = merge(all)
@@ -92,8 +93,8 @@ func sources(proxy *zone.Asker) (all []source, problems []string) {
 	return all, slices.AppendSeq(problems, maps.Values(skipped))
 }
 
-// merge joins the elements of all sources. Those of one name must be equal, as for Traefik itself;
-// the servers of services add up.
+// merge combines the elements of all sources. As in Traefik, elements with the same name must be
+// equal, except that the servers of services are concatenated.
 func merge(all []source) (config section, problems []string) {
 	elements, servers := map[element]section{}, map[element][]section{}
 	first, disputed := map[element]source{}, map[element]bool{}
@@ -109,7 +110,7 @@ func merge(all []source) (config section, problems []string) {
 				elements[e], first[e] = s, from
 			} else if !disputed[e] && !reflect.DeepEqual(s, elements[e]) {
 				disputed[e] = true
-				problems = append(problems, fmt.Sprintf("traefik.%s.%s.%s is left out: %s %s and %s %s say different things of it; rename one", e.proto, e.kind, e.name,
+				problems = append(problems, fmt.Sprintf("traefik.%s.%s.%s is omitted: %s %s and %s %s define it differently; rename one", e.proto, e.kind, e.name,
 					other.kind, other.name, from.kind, from.name))
 			}
 		}
@@ -117,26 +118,26 @@ func merge(all []source) (config section, problems []string) {
 	config = section{}
 	for e, s := range elements {
 		if e.kind == "services" {
-			below(s, "loadbalancer")["servers"] = servers[e]
+			subsection(s, "loadbalancer")["servers"] = servers[e]
 		}
 		if !disputed[e] && (e.kind != "services" || len(servers[e]) > 0) {
-			below(config, e.proto, e.kind)[e.name] = s
-		} else if e.proto == "http" && e.kind == "services" { // so that Traefik answers 503
-			below(config, e.proto, e.kind, e.name, "loadbalancer")["passhostheader"] = "true"
+			subsection(config, e.proto, e.kind)[e.name] = s
+		} else if e.proto == "http" && e.kind == "services" { // so that Traefik responds with 503
+			subsection(config, e.proto, e.kind, e.name, "loadbalancer")["passhostheader"] = "true"
 		}
 	}
 	slices.Sort(problems)
 	return config, problems
 }
 
-// elements are those of a source, with the servers of its services. One wrong label costs all of
-// them: it may be the one that asks for a password.
+// elements returns a source's elements and the servers of its services. One invalid label disables
+// them all, because it may be the one that requires authentication.
 func (from source) elements() (map[element]section, map[element][]section, error) {
 	if from.labels[LabelEnable] == Incomplete {
 		return nil, nil, errors.New("its labels are too long for heddle; move some options to a service, or to Traefik's file provider")
 	}
 	if on, err := strconv.ParseBool(from.labels[LabelEnable]); err != nil {
-		return nil, nil, errors.New("it lacks the label traefik.enable=true")
+		return nil, nil, errors.New("the label traefik.enable=true is missing")
 	} else if !on {
 		return nil, nil, nil
 	}
@@ -154,7 +155,7 @@ func (from source) elements() (map[element]section, map[element][]section, error
 	servers := map[element][]section{}
 	for _, e := range sorted(all) {
 		if e.kind == "services" {
-			if servers[e], err = from.serversOf(e, below(all[e], "loadbalancer")); err != nil {
+			if servers[e], err = from.serversOf(e, subsection(all[e], "loadbalancer")); err != nil {
 				return nil, nil, err
 			}
 		}
@@ -168,15 +169,16 @@ func sorted(all map[element]section) []element {
 	})
 }
 
-// serviceFor names the service of a router that names none: the only one, which is added if need
-// be. That is called as the router, since services of two networks may have one name.
+// serviceFor returns the service for a router that names none: the only one, which is added if
+// necessary. An added service is named after the router, because heddle services in two networks
+// may have the same name.
 func serviceFor(router element, all map[element]section) (name string, _ error) {
 	for e := range all {
 		if e.kind != "services" || e.proto != router.proto {
 			continue
 		}
 		if name != "" {
-			return "", fmt.Errorf("its labels have several services; say which by traefik.%s.routers.%s.service", router.proto, router.name)
+			return "", fmt.Errorf("its labels define several services; select one with traefik.%s.routers.%s.service", router.proto, router.name)
 		}
 		name = e.name
 	}
@@ -187,10 +189,10 @@ func serviceFor(router element, all map[element]section) (name string, _ error) 
 	return name, nil
 }
 
-// serversOf takes the option "server", which only labels have, out of a load balancer and makes
-// servers of it. The port is otherwise the target of the source's first one.
+// serversOf removes the label-only option "server" from a load balancer, and returns the servers
+// that it describes. The port defaults to the target of the source's first port with that protocol.
 func (from source) serversOf(e element, balancer section) (servers []section, _ error) {
-	server := below(balancer, "server")
+	server := subsection(balancer, "server")
 	delete(balancer, "server")
 	text, _ := server["port"].(string)
 	for _, p := range from.ports {
@@ -200,11 +202,11 @@ func (from source) serversOf(e element, balancer section) (servers []section, _ 
 	}
 	port, err := strconv.ParseUint(text, 10, 16)
 	if err != nil || port == 0 {
-		return nil, fmt.Errorf("say at which port, of 1 to 65535, it listens by the label traefik.%s.services.%s.loadbalancer.server.port", e.proto, e.name)
+		return nil, fmt.Errorf("missing or invalid port; set the label traefik.%s.services.%s.loadbalancer.server.port to a number from 1 to 65535", e.proto, e.name)
 	}
 	scheme, _ := server["scheme"].(string)
 	if !slices.Contains([]string{"", "http", "https", "h2c"}, scheme) {
-		return nil, fmt.Errorf("scheme %q is unknown; use http, https or h2c", scheme)
+		return nil, fmt.Errorf("unknown scheme %q; use http, https or h2c", scheme)
 	}
 	for _, ip := range from.servers {
 		if at := netip.AddrPortFrom(ip, uint16(port)).String(); e.proto == "http" {

@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// web is a service with a server at 10.0.0.N, if N is not 0, and labels without their "traefik.".
+// web returns a service with a server at 10.0.0.n, unless n is 0. Labels get the prefix "traefik.".
 func web(n byte, labels ...string) source {
 	s := source{"service", "web", map[string]string{"traefik.enable": "true"}, []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}}, nil}
 	if n != 0 {
@@ -24,7 +24,7 @@ func web(n byte, labels ...string) source {
 
 const rule = "http.routers.r.rule=R"
 
-// written is the configuration as JSON without its quotes.
+// written returns the merged configuration as JSON without quotes, and the problems.
 func written(t *testing.T, all ...source) (config, problems string) {
 	c, p := merge(all)
 	b, err := json.Marshal(c)
@@ -55,21 +55,21 @@ func TestLabelsBecomeRoutes(t *testing.T) {
 	}
 }
 
-func TestAWrongLabelCostsItsOwnRoutesAlone(t *testing.T) {
+func TestInvalidLabelDisablesOnlyItsOwnRoutes(t *testing.T) {
 	want, _ := written(t, web(1, rule))
 	for labels, problem := range map[string]string{
 		"enable=false":                                  "",
 		"enable=incomplete":                             "too long",
 		"enable=":                                       "traefik.enable=true",
-		"http.routers.x.middleware=auth":                "does not know",
-		"http.routers":                                  "does not know",
-		"http.routers.x.priority=high":                  "no number",
+		"http.routers.x.middleware=auth":                "unknown option",
+		"http.routers":                                  "unknown option",
+		"http.routers.x.priority=high":                  "not a valid number",
 		"http.routers.x.tls=yes":                        "neither true nor false",
 		"http.routers.x.RULE=b":                         "the same",
 		"http.routers.x.service=\x7f":                   "character",
-		"http.middlewares.x.ratelimit.period=1day":      "no time",
-		"udp.routers.x.entrypoints=dns":                 "which port",
-		"tcp.services.x.loadbalancer.server.port=65536": "which port",
+		"http.middlewares.x.ratelimit.period=1day":      "not a valid time",
+		"udp.routers.x.entrypoints=dns":                 "invalid port",
+		"tcp.services.x.loadbalancer.server.port=65536": "invalid port",
 
 		"http.services.x.loadbalancer.server.scheme=http://other/":                              "scheme",
 		"http.services.a.loadbalancer.server.port=1 http.services.b.loadbalancer.server.port=2": "several services",
@@ -81,9 +81,9 @@ func TestAWrongLabelCostsItsOwnRoutesAlone(t *testing.T) {
 	}
 }
 
-func TestWhatIsDisputedIsLeftOut(t *testing.T) {
+func TestConflictingElementsAreOmitted(t *testing.T) {
 	got, problems := written(t, web(1, rule), web(2, rule+"2"))
-	if strings.Contains(got, "routers") || !strings.Contains(problems, "traefik.http.routers.r is left out") {
+	if strings.Contains(got, "routers") || !strings.Contains(problems, "traefik.http.routers.r is omitted") {
 		t.Errorf("%s, %s", got, problems)
 	}
 }
@@ -93,7 +93,7 @@ func FuzzLabels(f *testing.F) {
 	f.Add("tcp.routers.r.tls.domains[].main=a", "tcp.routers.r.tls=false")
 	f.Fuzz(func(t *testing.T, a, b string) {
 		if got, problems := written(t, web(1, a, b)); problems != "" && got != "{}" {
-			t.Errorf("%s in spite of %s", got, problems)
+			t.Errorf("got the configuration %s despite the problems %s", got, problems)
 		}
 	})
 }
