@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// notRouted are addresses that no workload routes for: those of a host or a link alone, groups, and
+// notRouted are the ranges that no workload may route for: loopback, link-local, multicast and
 // heddle's own.
 var notRouted = []netip.Prefix{
 	netip.MustParsePrefix("0.0.0.0/8"), netip.MustParsePrefix("127.0.0.0/8"),
@@ -18,7 +18,8 @@ var notRouted = []netip.Prefix{
 	netip.MustParsePrefix("ff00::/8"), netip.MustParsePrefix("fd68:6564:646c::/48"),
 }
 
-// sourceGuard keeps an endpoint to its addresses, and to what its network allows it.
+// sourceGuard completes l with the endpoint's addresses and the additional ones that its network
+// allows it.
 func sourceGuard(n Network, e Endpoint, l datapath.SourceGuard) datapath.SourceGuard {
 	allowed := e.Allow.Within(n.Allow)
 	l.IPs = slices.Concat(e.IPs, allowed.Addresses)
@@ -34,16 +35,16 @@ func sourceGuard(n Network, e Endpoint, l datapath.SourceGuard) datapath.SourceG
 	return l
 }
 
-// Holder is who has an address that workloads of a network are allowed.
+// Holder is the endpoint that currently has a shared address.
 type Holder struct {
 	overlay.Taken
-	Owner    overlay.NodeID // "" is this node
+	Owner    overlay.NodeID // "" for this node
 	Endpoint overlay.EndpointID
 	MAC      overlay.MAC
 }
 
-// Holders are those of the addresses that a network allows, by local endpoints and what other nodes
-// say.
+// Holders returns the current holder of each of a network's shared addresses, according to local
+// endpoints and remote claims.
 func Holders(n overlay.Network, local []Endpoint, remote []*overlay.Claim) map[netip.Addr]Holder {
 	if len(n.Allow.Addresses) == 0 {
 		return nil
@@ -76,11 +77,10 @@ func Holders(n overlay.Network, local []Endpoint, remote []*overlay.Claim) map[n
 	return out
 }
 
-// taken wants what is sent to an address that several workloads are allowed to go to the one that
-// has it.
-func taken(c *datapath.Config, ns datapath.NS, n Network, local []Endpoint) {
+// sharedAddrs adds a neighbor entry that points each shared address at its current holder.
+func sharedAddrs(c *datapath.Config, ns datapath.NS, n Network, local []Endpoint) {
 	if n.Driver != overlay.DriverOverlay {
-		return // the bridge asks for it itself
+		return // the bridge resolves it dynamically
 	}
 	holders := Holders(n.Network, local, n.Remote)
 	for _, ip := range n.Allow.Addresses {

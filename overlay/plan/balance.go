@@ -10,18 +10,17 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// Balanced are the VIPs of a network's services, by what stands behind them. The zero value has
-// none.
+// VIPSet holds the VIPs of a network's services. The zero value is empty.
 type Balanced struct {
 	of   []*services.Service // sorted by ID
-	each []*datapath.VIP     // theirs; nil for those without an address
-	VIPs []*datapath.VIP     // those that there are
+	each []*datapath.VIP     // parallel to of; nil for a service without a VIP
+	VIPs []*datapath.VIP     // the non-nil elements of each
 
-	client netip.Addr // of the workload that they are for alone; zero: they are for all
+	client netip.Addr // the only workload that the set is for; zero if it is shared
 }
 
-// Follow is what the services as they are now, sorted by ID, make of it. What leads where it did
-// keeps its pointer.
+// Update returns the set for the given services, which are sorted by ID. A VIP whose targets are
+// unchanged keeps its pointer.
 func (b Balanced) Follow(now []*services.Service) Balanced {
 	next := Balanced{
 		of: now, each: make([]*datapath.VIP, len(now)), client: b.client,
@@ -51,11 +50,11 @@ func (b Balanced) Follow(now []*services.Service) Balanced {
 	return next
 }
 
-// Affine are the VIPs of a network's services with affinity, for each local endpoint: they lead to
-// one backend, and count before those that all have.
+// AffinityVIPs holds each local endpoint's VIPs for the services that have client affinity. Each
+// forwards to a single backend, and takes precedence over the shared VIP.
 type Affine map[overlay.EndpointID]Balanced
 
-// Follow is [Balanced.Follow] for those of the endpoints that are in the services' network.
+// Update is like [VIPSet.Update], for each local endpoint in the services' network.
 func (a Affine) Follow(now []*services.Service, local []Endpoint) Affine {
 	var with []*services.Service
 	for _, s := range now {
@@ -76,8 +75,8 @@ func (a Affine) Follow(now []*services.Service, local []Endpoint) Affine {
 	return next
 }
 
-// keepTo leaves a weight only to the backend that a client keeps to.
-func keepTo(client netip.Addr, all []services.Backend, weights []int) {
+// pinBackend zeroes the weights of all backends but the one that affinity selects for client.
+func pinBackend(client netip.Addr, all []services.Backend, weights []int) {
 	var used []datapath.Backend
 	for i, b := range all {
 		if weights[i] > 0 {
@@ -93,15 +92,15 @@ func keepTo(client netip.Addr, all []services.Backend, weights []int) {
 	}
 }
 
-// vip is a service's, or nil. Connections of TCP and SCTP are left alone while their backend is
-// known at all: it ends them itself, or goes.
+// vip returns a service's VIP, or nil. TCP and SCTP connections are kept for as long as their
+// backend exists, because the backend closes them itself.
 func vip(s *services.Service, client netip.Addr) *datapath.VIP {
 	if s.Mode != overlay.ModeVIP || len(s.VIPs) == 0 {
 		return nil
 	}
 	weights := s.Weights()
 	if client.IsValid() {
-		keepTo(client, s.Backends, weights)
+		pinBackend(client, s.Backends, weights)
 	}
 	var ports []datapath.VIPPort
 	for _, port := range s.VirtualPorts() {
@@ -125,8 +124,8 @@ func vip(s *services.Service, client netip.Addr) *datapath.VIP {
 	return datapath.NewVIP(string(s.ID), s.VIPs, ports)
 }
 
-// balance wants a balancer in each namespace of a workload: with the VIPs of all networks that it
-// is in. Where two have the same address, that of the network with the default route counts.
+// balance adds a balancer to each workload namespace, with the VIPs of all its networks. If two
+// networks have the same VIP, the one with the default route wins.
 func balance(c *datapath.Config, v View, rank map[overlay.EndpointID]int) {
 	byNS := map[datapath.NS][]Endpoint{}
 	for _, e := range v.Local {

@@ -24,14 +24,14 @@ func backend(n int, out services.Reason) services.Backend {
 
 var both = []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}, {Proto: "udp", Port: 53, Target: 5353}}
 
-// New connections go to those in rotation. TCP's that stand are left alone while their backend is
-// there, UDP's while it is well.
-func TestWhereAVIPLeads(t *testing.T) {
+// New connections go to active backends. Established TCP connections are kept while their backend
+// exists, and UDP flows while it is healthy.
+func TestVIPBackends(t *testing.T) {
 	last := backend(7, services.Suspended)
 	last.Used = true
 	for name, tc := range map[string]struct {
 		backends []services.Backend
-		tcp, udp string // backends by number; kept ones in brackets
+		tcp, udp string // backends by number; kept ones in parentheses
 	}{
 		"nobody":       {nil, "", ""},
 		"two":          {[]services.Backend{backend(3, ""), backend(2, "")}, "2 3", "2 3"},
@@ -63,7 +63,7 @@ func TestWhereAVIPLeads(t *testing.T) {
 							}
 							got = append(got, text)
 							if b.Port() != both[i].Target {
-								t.Errorf("%s leads to port %d", p.Proto, b.Port())
+								t.Errorf("%s forwards to port %d", p.Proto, b.Port())
 							}
 						}
 					}
@@ -76,9 +76,9 @@ func TestWhereAVIPLeads(t *testing.T) {
 	}
 }
 
-// What leads where it did keeps its pointer, also when more is known of its backends; and the list
-// is the same when nothing has changed.
-func TestWhatAVIPLeadsToKeepsItsPointer(t *testing.T) {
+// A VIP with the same targets keeps its pointer, even if its backends' details change. The slice is
+// reused if no VIP changed.
+func TestUnchangedVIPKeepsItsPointer(t *testing.T) {
 	one, two := served("100", both, backend(2, "")), served("101", both, backend(3, ""))
 	names := served("102", both, backend(3, ""))
 	names.Mode = overlay.ModeDNSRR
@@ -90,11 +90,11 @@ func TestWhatAVIPLeadsToKeepsItsPointer(t *testing.T) {
 	said.Backends[0].Detail = "more"
 	next := b.Follow([]*services.Service{one, said, names})
 	if &next.VIPs[0] != &b.VIPs[0] {
-		t.Error("the list is another, though all lead where they did")
+		t.Error("the slice was replaced although no VIP changed")
 	}
 	changed := next.Follow([]*services.Service{one, served("101", both, backend(4, "")), names})
 	if changed.VIPs[0] != b.VIPs[0] || changed.VIPs[1] == b.VIPs[1] {
-		t.Error("another has changed than the one that leads elsewhere")
+		t.Error("want a new pointer for the changed VIP only")
 	}
 	if got := changed.Follow(nil); len(got.VIPs) != 0 {
 		t.Errorf("without services: %v", got.VIPs)
@@ -125,7 +125,8 @@ func TestSocketBalancingLabel(t *testing.T) {
 	}
 }
 
-// Every workload's namespace has a balancer, with the VIPs of its networks, each address once.
+// Every workload namespace has a balancer with the VIPs of its networks, without duplicate
+// addresses.
 func TestBalancersOfWorkloads(t *testing.T) {
 	const green = overlay.NetworkID("b2000000000000000000000000000000")
 	v := view()
@@ -161,6 +162,6 @@ func TestBalancersOfWorkloads(t *testing.T) {
 		v.with(id, func(n *Network) { n.VIPs = nil })
 	}
 	if n := len(Build(v).Balancers); n != 3 {
-		t.Errorf("%d balancers without services; what an earlier life left must go", n)
+		t.Errorf("%d balancers without services, want 3 so that stale rules are removed", n)
 	}
 }

@@ -7,10 +7,10 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// bridge wants a network that ends on this node: a namespace of its own, in it a bridge with the
-// gateway's addresses, a port for each local endpoint, and unless it is internal a way out that
-// hides them. So subnets of two bridge networks may be the same, and neither reaches the other. An
-// overlay has all of it, too.
+// bridge adds a node-local network: a namespace with a bridge that has the gateway addresses, a
+// port for each local endpoint, and a masqueraded uplink unless the network is internal. Bridge
+// networks are therefore isolated from each other, and their subnets may overlap. An overlay
+// network has all of this too.
 func bridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns datapath.NS, mtu int) {
 	owner := datapath.Owner(n.ID)
 	space := datapath.Namespace{
@@ -38,11 +38,11 @@ func bridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns datapat
 	for _, e := range local {
 		port(c, ns, mtu, n, e)
 	}
-	taken(c, ns, n, local)
+	sharedAddrs(c, ns, n, local)
 	return ns, mtu
 }
 
-// gateways are where workloads ask for names.
+// gateways returns the network's gateway addresses, which are also its DNS servers.
 func gateways(n Network) (all datapath.List[netip.Addr]) {
 	for _, s := range n.Subnets {
 		all = all.With(s.Gateway)
@@ -50,17 +50,17 @@ func gateways(n Network) (all datapath.List[netip.Addr]) {
 	return all
 }
 
-// port wants one local endpoint: a veth made in place, its far end in the workload's namespace,
-// kept to its addresses. What the bridge itself sends to it needs no resolution. Broadcast
-// reaches it, since suppression answers only for what lies behind the VXLAN device, and two
-// endpoints of one node must find each other.
+// port adds a local endpoint: a veth pair created directly in its two namespaces, a source guard,
+// and static neighbor and FDB entries. Broadcasts are flooded to the port, because neighbor
+// suppression answers only for addresses behind the VXLAN device, and local endpoints must be able
+// to resolve each other.
 func port(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint) {
 	owner, name := datapath.Owner(e.ID), PortName(e.ID)
 	far := datapath.Peer{
 		NS: e.Namespace, Name: e.IfName, MAC: datapath.MAC(e.MAC), MTU: mtu,
 		Owner: owner,
 	}
-	vm := e.Namespace.IsVM() // its frames come from a program of the host
+	vm := e.Namespace.IsVM() // its frames come from a process on the host
 	if vm {
 		far = tap(c, ns, e, far)
 	}

@@ -8,7 +8,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// bridged is the network of view as one of node A alone, which is in no cluster.
+// bridged returns view's network as a bridge network on a node that is in no cluster.
 func bridged() View {
 	v := view()
 	n := v.Networks[blue]
@@ -20,7 +20,7 @@ func bridged() View {
 
 func TestBridgeGolden(t *testing.T) { golden(t, "bridge.txt", bridged()) }
 
-func TestBridgeWants(t *testing.T) {
+func TestBuildBridge(t *testing.T) {
 	cases := []struct {
 		name   string
 		change func(*View, *Network)
@@ -36,37 +36,37 @@ func TestBridgeWants(t *testing.T) {
 			func(c datapath.Config) bool { return len(c.Links)+len(c.Namespaces) == 0 },
 		},
 		{
-			"no way out of an internal one", func(_ *View, n *Network) { n.Internal = true }, func(c datapath.Config) bool {
+			"no egress from an internal network", func(_ *View, n *Network) { n.Internal = true }, func(c datapath.Config) bool {
 				return len(c.Routes) == 0 && c.Egress == (datapath.Egress{}) && c.Namespaces[1].Uplink == ""
 			},
 		},
 		{
-			"its own MTU, else that of Ethernet", func(_ *View, n *Network) { n.Options = map[string]string{"mtu": "1400"} },
+			"the mtu option", func(_ *View, n *Network) { n.Options = map[string]string{"mtu": "1400"} },
 			func(c datapath.Config) bool {
 				return !slices.ContainsFunc(c.Links, func(l datapath.Link) bool { return l.MTU != 1400 })
 			},
 		},
 		{
-			"ports apart with icc=false", func(_ *View, n *Network) { n.Options = map[string]string{"icc": "false"} },
+			"isolated ports with icc=false", func(_ *View, n *Network) { n.Options = map[string]string{"icc": "false"} },
 			func(c datapath.Config) bool {
 				return !slices.ContainsFunc(c.Links, func(l datapath.Link) bool { return l.Port.Isolated != (l.Master != "") })
 			},
 		},
 		{
-			"of none a namespace alone", func(v *View, n *Network) {
+			"the none driver creates only a namespace", func(v *View, n *Network) {
 				n.Driver, n.Subnets, v.Local[0].IPs, v.Local[0].IfName = overlay.DriverNone, nil, nil, ""
 			},
 			func(c datapath.Config) bool { return text(c) == "namespace web owner=workload/web partial=false\n" },
 		},
 		{
-			"of host nothing", func(v *View, n *Network) {
+			"the host driver creates nothing", func(v *View, n *Network) {
 				n.Driver, n.Subnets = overlay.DriverHost, nil
 				v.Local[0] = Endpoint{ID: web, Network: blue, Host: true}
 			},
 			func(c datapath.Config) bool { return text(c) == "\n" },
 		},
 		{
-			"pairs of uplink addresses of their own", func(v *View, n *Network) { // the IDs begin alike
+			"each uplink has its own addresses", func(v *View, n *Network) { // the IDs have the same prefix
 				o := *n
 				o.ID, o.Name = blue[:31]+"1", "green"
 				v.Networks[o.ID] = o

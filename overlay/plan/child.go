@@ -7,11 +7,12 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// SegmentName is the link that workloads of a network without a parent stand on, in its namespace.
+// SegmentName is the parent interface that heddle creates, in the network's namespace, for a
+// network that has none.
 const SegmentName = "segment0"
 
-// parent wants what the workloads of a network stand on: a link of the host's, which others have
-// made unless it is for a VLAN, or without one a segment of their own that ends on this node.
+// parent returns the parent interface of a macvlan or ipvlan network. It must already exist on the
+// host, unless it is a VLAN. A network without a parent gets a node-local segment.
 func parent(c *datapath.Config, v View, n Network) datapath.LinkKey {
 	if n.Parent() == "" {
 		return segment(c, v, n)
@@ -26,8 +27,8 @@ func parent(c *datapath.Config, v View, n Network) datapath.LinkKey {
 	return at
 }
 
-// segment is a cable that nobody is at the other end of. Every kernel has those, and unlike a
-// bridge without ports it has a carrier.
+// segment adds an unconnected veth pair to use as a parent. Every kernel supports veth, and unlike
+// a bridge without ports it has a carrier.
 func segment(c *datapath.Config, v View, n Network) datapath.LinkKey {
 	owner := datapath.Owner(n.ID)
 	space := datapath.Namespace{Name: n.NamespaceName(), Owner: owner}
@@ -41,9 +42,10 @@ func segment(c *datapath.Config, v View, n Network) datapath.LinkKey {
 	return datapath.LinkKey{NS: space.NS(), Name: SegmentName}
 }
 
-// child wants a workload's interface on a parent, with its addresses, to which it is kept. The host
-// itself has the segment's subnet already, by the parent, which its own children can't be reached
-// by: it gets its address alone, and routes to them.
+// child adds a workload's interface on a parent, with its addresses and source guard. The host
+// already has a subnet route through the parent, which cannot reach the parent's children. If the
+// workload is the host, it therefore gets only its own address, and host routes to the local
+// endpoints.
 func child(c *datapath.Config, n Network, e Endpoint, l datapath.Link, local []Endpoint) {
 	l.NS, l.Name, l.Owner, l.MTU = e.Namespace, e.IfName, datapath.Owner(e.ID), n.NetworkSpec.MTU()
 	if e.Handed != "" {

@@ -4,8 +4,9 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// ipvlan wants workloads that share their parent's MAC, and are told apart by their addresses: on
-// the parent's segment, or behind this host, where the site's router needs a route to them.
+// ipvlan adds workloads that share their parent's MAC and are distinguished by IP address. They are
+// either on the parent's segment or routed through this host, in which case the external router
+// needs a route to them.
 func ipvlan(c *datapath.Config, v View, n Network, local []Endpoint) {
 	at := parent(c, v, n)
 	for _, e := range local {

@@ -4,8 +4,8 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// macvlan wants workloads on a segment of the host's, each with a MAC of its own, as if it were a
-// machine there. In mode passthru one alone has the parent, and its MAC.
+// macvlan adds workloads to a segment of the host, each with its own MAC. In passthru mode, a
+// single workload takes over the parent and its MAC.
 func macvlan(c *datapath.Config, v View, n Network, local []Endpoint) {
 	at := parent(c, v, n)
 	for _, e := range local {

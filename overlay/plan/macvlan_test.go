@@ -8,8 +8,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// outside is the network of view as one on the segment of a link of node A.
-func outside(options map[string]string) View {
+// macvlanView returns view's network as a macvlan network on node A.
+func macvlanView(options map[string]string) View {
 	v := bridged()
 	n := v.Networks[blue]
 	n.Driver, n.Options = overlay.DriverMacvlan, options
@@ -18,7 +18,7 @@ func outside(options map[string]string) View {
 }
 
 func TestMacvlanGolden(t *testing.T) {
-	v := outside(map[string]string{"parent": "eth0.10"})
+	v := macvlanView(map[string]string{"parent": "eth0.10"})
 	me := v.Local[0]
 	me.ID, me.Host, me.Make, me.Namespace, me.IfName = db, true, "", datapath.NS{}, "heddle0"
 	me.MAC[5], me.IPs = 3, slices.Clone(me.IPs)
@@ -29,22 +29,22 @@ func TestMacvlanGolden(t *testing.T) {
 	golden(t, "macvlan.txt", v)
 }
 
-// What somebody else takes to a workload stands on the parent in the host's namespace, and nothing
-// on it.
+// An interface that a runtime will move into the workload is created in the host's namespace,
+// unconfigured.
 func TestMacvlanHandedOver(t *testing.T) {
-	v := outside(map[string]string{"parent": "eth0"})
+	v := macvlanView(map[string]string{"parent": "eth0"})
 	v.Local[0].Handed = "heddle-1"
 	c := Build(v)
 	if l := c.Links[0]; len(c.Links) != 1 || l.NS != (datapath.NS{}) || l.Name != "heddle-1" || l.Handed.String() != "10.20.0.2,fd00:20::2" {
-		t.Errorf("wanted are %+v", c.Links)
+		t.Errorf("links: %+v", c.Links)
 	}
 	if len(c.Addresses)+len(c.Routes)+len(c.SourceGuards) > 0 {
-		t.Errorf("on it are wanted %v, %v and %v", c.Addresses, c.Routes, c.SourceGuards)
+		t.Errorf("got addresses %v, routes %v and source guards %v; want none", c.Addresses, c.Routes, c.SourceGuards)
 	}
 }
 
 func TestMacvlanWithoutAParentGolden(t *testing.T) {
-	v := outside(nil)
+	v := macvlanView(nil)
 	n := v.Networks[blue]
 	n.Internal = true
 	v.Networks[blue] = n

@@ -5,19 +5,19 @@ import (
 	"time"
 )
 
-// growTime is how long all participants must agree on a larger MTU before it is used: who has
-// not heard of it would be sent what it can't take.
+// growTime is how long all participants must support a larger MTU before it is used. Otherwise a
+// node that has not seen the change would be sent frames that are too large for it.
 const growTime = time.Minute
 
-// HeldMTU is the MTU that a network has here. It follows what the participants can carry: down at
-// once, up after growTime.
+// MTUTracker tracks a network's effective MTU. It decreases immediately, but increases only after
+// growTime.
 type HeldMTU struct {
-	now   int // in use; 0 before the first
-	next  int // larger, to be used soon; 0 for none
+	now   int // in use; 0 initially
+	next  int // pending increase, or 0
 	since time.Time
 }
 
-// Follow takes in what the participants can carry, and returns the MTU to use.
+// Update takes the largest MTU that all participants support, and returns the MTU to use.
 func (h *HeldMTU) Follow(least int, at time.Time) int {
 	switch {
 	case h.now == 0 || least <= h.now:

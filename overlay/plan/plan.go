@@ -1,7 +1,7 @@
-// Package plan turns one node's view into everything that it wants from the kernel.
+// Package plan computes the desired state of the kernel from one node's view of the cluster.
 //
-// It is pure: the same view gives the same configuration. A driver is a function here, not
-// an object: it differs from the others only in which links, addresses and entries it wants.
+// It does no I/O: the same view always gives the same configuration. Each network driver is a
+// function that adds its links, addresses and table entries.
 package plan
 
 import (
@@ -15,59 +15,61 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// View is what a node knows when it plans.
+// View is the input to Build.
 type View struct {
 	Self         overlay.NodeID
 	DataPathPort uint16
-	Underlay     netip.Addr // this host's own address for the data path; zero: as its record says
+	Underlay     netip.Addr // local data-path address, before NAT; if zero, the node record's
 	Networks     map[overlay.NetworkID]Network
-	Local        []Endpoint // this node's own endpoints
-	// what nodes say of themselves, this one included
+	Local        []Endpoint // this node's endpoints
+	// Nodes holds the node records, including this node's.
 	Nodes   map[overlay.NodeID]overlay.NodeRecord
 	Numbers map[overlay.NodeID]uint32 // nodes' numbers in the cluster
 	// TransitSubnet holds the nodes' IPv4 transit addresses; unset is overlay.LegacyTransitSubnet.
 	TransitSubnet netip.Prefix
 	Tunnels       Tunnels
-	Listening     []datapath.Port // what programs of this host listen at, in one order
+	Listening     []datapath.Port // ports that host processes listen on, in a stable order
 }
 
-// Network is what a node knows of a network that is to stand on it.
+// Network is a node's view of a network that may be set up on it.
 type Network struct {
 	overlay.Network
 	Participants []overlay.NodeID
 	Remote       []*overlay.Claim    // other nodes' live endpoints
-	Services     []*services.Service // with what stands behind them
-	VIPs         []*datapath.VIP     // as Balanced has them
+	Services     []*services.Service // with their backends
+	VIPs         []*datapath.VIP     // from a VIPSet
 	Affine       Affine
-	MTU          int // in bytes, where it is not yet what [MTU] says
+	MTU          int // in bytes; if not zero, it overrides [MTU]
 
 	Partial bool // Remote is not yet known to be complete
-	// published ports of services stay as they are: backends may be missing in Services
+	// Unsettled keeps the published ports of services unchanged, because Services may lack
+	// backends.
 	Unsettled bool
-	// it stands without a local endpoint: the last one went a moment ago, or a service is on every
-	// node
+	// Linger keeps the network set up without a local endpoint, because the last one was just
+	// detached or a service has an ingress port.
 	Linger bool
 
-	uplink  int          // which pair of addresses its uplink has; Build works it out
+	uplink  int          // index of the uplink's address pair; set by Build
 	transit netip.Prefix // Build copies it from the View
 }
 
-// Endpoint is one of this node's own endpoints.
+// Endpoint is a local endpoint.
 type Endpoint struct {
 	ID        overlay.EndpointID
 	Network   overlay.NetworkID
 	MAC       overlay.MAC
 	IPs       []netip.Addr
 	Namespace datapath.NS
-	// the name under /run/netns of a namespace that heddle makes for it; "" where it was given one
+	// Make is the name under /run/netns if heddle creates the namespace, and otherwise "".
 	Make     string
 	IfName   string
-	Host     bool // Namespace is the host's own: it keeps its default route
-	Priority int  // of the default route through this endpoint's network; the highest counts
+	Host     bool // Namespace is the host's, which keeps its default route
+	Priority int  // of this endpoint's default route; the highest wins
 	Publish  []overlay.Publish
-	// the interface's name on the host, until somebody has taken it into Namespace; "" afterwards
+	// Handed is the interface's name on the host until a runtime moves it into Namespace, and then
+	// "".
 	Handed string
-	Leaves bool // it is being detached: nothing new comes by its published ports
+	Leaves bool // it is being detached, so its published ports accept no new flows
 	Allow  overlay.Allowance
 	Taken  []overlay.Taken
 	Tap    overlay.Tap // of a virtual machine
@@ -76,14 +78,14 @@ type Endpoint struct {
 	EngineRoutes bool // its container engine adds the default route
 }
 
-// NamespaceOwner owns a namespace that heddle makes for a workload: it serves all the
-// workload's endpoints, so that none of them can own it.
+// NamespaceOwner returns the owner of a namespace that heddle creates for a workload. No endpoint
+// can own it, because all the workload's endpoints share it.
 func NamespaceOwner(workload string) datapath.Owner {
 	return datapath.Owner(datapath.WorkloadOwnerPrefix + workload)
 }
 
-// links wants what a network consists of by its driver. It says whether that takes frames of other
-// nodes.
+// links adds a network's objects according to its driver, and reports whether it receives VXLAN
+// traffic from other nodes.
 func links(c *datapath.Config, v View, n Network, local []Endpoint) (spans bool) {
 	switch n.Driver {
 	case overlay.DriverBridge:
@@ -99,24 +101,24 @@ func links(c *datapath.Config, v View, n Network, local []Endpoint) (spans bool)
 	return false
 }
 
-// Build makes the whole wanted configuration. A network has kernel objects on a node while the
-// node has endpoints in it, and a moment longer: to take them down and make them again for each
-// of many short-lived workloads would cost those 20 ms and more.
+// Build returns the complete desired configuration. A network has kernel objects on a node while it
+// has local endpoints, and briefly afterwards: recreating them would cost each short-lived workload
+// 20 ms or more.
 func Build(v View) datapath.Config {
 	c := datapath.Config{Filters: []datapath.Filter{{Port: v.DataPathPort, MinVNI: overlay.MinVNI}}}
 	pairs := uplinkPairs(v.Networks)
-	byNet := inNetworks(v)
+	byNet := endpointsByNetwork(v)
 	made, rank, guarded := map[string]bool{}, ranks(v), false
-	var sealed []Network
+	var encrypted []Network
 	published := newPublisher(v, rank)
-	// always in one order: what follows is compared with what was wanted before
+	// Use a stable order, because the result is compared with the previous one.
 	for _, id := range slices.Sorted(maps.Keys(byNet)) {
 		eps := slices.SortedFunc(slices.Values(byNet[id]), func(a, b Endpoint) int {
 			return cmp.Compare(a.ID, b.ID)
 		})
 		n, ok := v.Networks[id]
 		if !ok || n.Driver == overlay.DriverOverlay && !v.Nodes[v.Self].DataPath().IsValid() {
-			continue // the facts that describe it are still on their way
+			continue // the cluster state for it has not arrived yet
 		}
 		n.uplink, n.transit = pairs[id], v.transitSubnet()
 		for _, e := range eps {
@@ -126,15 +128,15 @@ func Build(v View) datapath.Config {
 					datapath.Namespace{Name: e.Make, Owner: NamespaceOwner(e.Make)})
 			}
 		}
-		if n.HasNoLinks() || n.HasPluginDriver() { // what else there is, others make
+		if n.HasNoLinks() || n.HasPluginDriver() { // any other objects are created by the plugin
 			continue
 		}
 		if n.Encrypted {
-			sealed = append(sealed, n)
+			encrypted = append(encrypted, n)
 		}
 		guarded = links(&c, v, n, eps) || guarded
 		for _, e := range eps {
-			leave(&c, n, e, rank[e.ID])
+			defaultRoutes(&c, n, e, rank[e.ID])
 		}
 		if !n.Internal && !n.IsOnHostSegment() {
 			c.PublishedPorts = append(c.PublishedPorts,
@@ -144,11 +146,11 @@ func Build(v View) datapath.Config {
 	}
 	balance(&c, v, rank)
 	if c.Egress != (datapath.Egress{}) {
-		c.Egress.Inside = inside(v)
+		c.Egress.Inside = hostLinks(v)
 		c.PublishedPorts = append(c.PublishedPorts, published.hostPorts())
 	}
-	if len(sealed) > 0 {
-		tunnels(&c, v, sealed)
+	if len(encrypted) > 0 {
+		tunnels(&c, v, encrypted)
 	}
 	if !guarded {
 		c.Filters = nil
@@ -156,9 +158,9 @@ func Build(v View) datapath.Config {
 	return c
 }
 
-// inNetworks are the local endpoints of each network that is to stand here, also of one that has
-// none any more and lingers.
-func inNetworks(v View) map[overlay.NetworkID][]Endpoint {
+// endpointsByNetwork groups the local endpoints by network. It includes lingering networks that
+// have none.
+func endpointsByNetwork(v View) map[overlay.NetworkID][]Endpoint {
 	all := map[overlay.NetworkID][]Endpoint{}
 	for _, e := range v.Local {
 		all[e.Network] = append(all[e.Network], e)

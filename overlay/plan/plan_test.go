@@ -23,7 +23,8 @@ const (
 	db    = overlay.EndpointID("e2000000000000000000000000000000")
 )
 
-// view is node A's: web on A, db on B, in a dual-stack network in which C takes part too.
+// view returns node A's view of a dual-stack network with web on A, db on B, and C as a third
+// participant.
 func view() View {
 	node := func(addr string, mtu int) overlay.NodeRecord {
 		return overlay.NodeRecord{DataPath4: netip.MustParseAddr(addr), MTU: mtu}
@@ -52,14 +53,14 @@ func view() View {
 	}
 }
 
-// with changes a network of a view.
+// with modifies a network in the view.
 func (v View) with(id overlay.NetworkID, change func(*Network)) {
 	n := v.Networks[id]
 	change(&n)
 	v.Networks[id] = n
 }
 
-// text prints a configuration a row a line, sorted, for golden files.
+// text formats a configuration for golden files, as one sorted line per object.
 func text(c datapath.Config) string {
 	var lines []string
 	add := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
@@ -123,7 +124,7 @@ func golden(t *testing.T, name string, v View) {
 	}
 }
 
-func TestBuildWants(t *testing.T) {
+func TestBuild(t *testing.T) {
 	cases := []struct {
 		name   string
 		change func(*View)
@@ -134,7 +135,7 @@ func TestBuildWants(t *testing.T) {
 			func(c datapath.Config) bool { return text(c) == "\n" },
 		},
 		{
-			"no entry for a MAC that nobody has", func(v *View) { v.Networks[blue].Remote[0].Record.MAC = overlay.MAC{} },
+			"no entry for the zero MAC", func(v *View) { v.Networks[blue].Remote[0].Record.MAC = overlay.MAC{} },
 			func(c datapath.Config) bool {
 				return !slices.ContainsFunc(c.FDB, func(f datapath.FDBEntry) bool { return f.MAC == datapath.MAC{} })
 			},
@@ -144,7 +145,7 @@ func TestBuildWants(t *testing.T) {
 			func(c datapath.Config) bool { return len(c.Links) == 0 },
 		},
 		{
-			"nothing before the own data-path address is known", func(v *View) { delete(v.Nodes, nodeA) },
+			"nothing before the local data-path address is known", func(v *View) { delete(v.Nodes, nodeA) },
 			func(c datapath.Config) bool { return len(c.Links) == 0 },
 		},
 		{
@@ -152,15 +153,15 @@ func TestBuildWants(t *testing.T) {
 			func(c datapath.Config) bool { return len(c.Neighbors) == 2+4 && len(c.Filters[0].Allowed) == 1 },
 		},
 		{
-			"own claims make no remote entry", func(v *View) { v.Networks[blue].Remote[0].Record.Owner = nodeA },
+			"this node's claims create no remote entry", func(v *View) { v.Networks[blue].Remote[0].Record.Owner = nodeA },
 			func(c datapath.Config) bool { return len(c.Neighbors) == 2+4 && len(c.FDB) == 1 },
 		},
 		{
-			"an address of a local endpoint is nobody else's", func(v *View) { v.Networks[blue].Remote[0].Record.IPs[0] = v.Local[0].IPs[0] },
+			"a local endpoint's address overrides a remote claim", func(v *View) { v.Networks[blue].Remote[0].Record.IPs[0] = v.Local[0].IPs[0] },
 			func(c datapath.Config) bool { return len(c.Neighbors) == 2+4 && len(c.FDB) == 1 },
 		},
 		{
-			"only participants are let in", func(v *View) { v.with(blue, func(n *Network) { n.Participants = []overlay.NodeID{nodeA, nodeC} }) },
+			"only participants are on the VTEP allowlist", func(v *View) { v.with(blue, func(n *Network) { n.Participants = []overlay.NodeID{nodeA, nodeC} }) },
 			func(c datapath.Config) bool {
 				return len(c.Filters[0].Allowed) == 1 && c.Filters[0].Allowed[0].Source.String() == "192.0.2.3"
 			},
@@ -172,7 +173,7 @@ func TestBuildWants(t *testing.T) {
 			},
 		},
 		{
-			"a given namespace is not made", func(v *View) { v.Local[0].Make = "" },
+			"an existing namespace is not created", func(v *View) { v.Local[0].Make = "" },
 			func(c datapath.Config) bool { return len(c.Namespaces) == 1 },
 		},
 	}
@@ -193,14 +194,14 @@ func TestMTU(t *testing.T) {
 		change func(*View)
 		want   int
 	}{
-		{"least of the participants", func(*View) {}, 1450},
+		{"the smallest among the participants", func(*View) {}, 1450},
 		{"a smaller participant", func(v *View) { v.Nodes[nodeC] = overlay.NodeRecord{MTU: 1400} }, 1350},
 		{"IPv6 underlay", func(v *View) {
 			v.Nodes[nodeA] = overlay.NodeRecord{DataPath6: netip.MustParseAddr("2001:db8::1"), MTU: 1500}
 		}, 1430},
-		{"encrypted", func(v *View) { *v = sealedView() }, 1500 - 60 - 70},
+		{"encrypted", func(v *View) { *v = encryptedView() }, 1500 - 60 - 70},
 		{"encrypted, IPv6 underlay", func(v *View) {
-			*v = sealedView()
+			*v = encryptedView()
 			v.Nodes[nodeA] = overlay.NodeRecord{DataPath6: netip.MustParseAddr("2001:db8::1"), MTU: 1500}
 		}, 1500 - 80 - 70},
 		{"option", func(v *View) {
@@ -209,8 +210,8 @@ func TestMTU(t *testing.T) {
 			v.Networks[blue] = n
 		}, 1300},
 		{"nothing known", func(v *View) { v.Nodes = nil }, 1450},
-		{"too little", func(v *View) { v.Nodes[nodeC] = overlay.NodeRecord{MTU: 1320} }, 1280},
-		{"a node that says nonsense", func(v *View) { v.Nodes[nodeC] = overlay.NodeRecord{MTU: 100} }, 1280},
+		{"below the IPv6 minimum", func(v *View) { v.Nodes[nodeC] = overlay.NodeRecord{MTU: 1320} }, 1280},
+		{"a node with an absurd MTU", func(v *View) { v.Nodes[nodeC] = overlay.NodeRecord{MTU: 100} }, 1280},
 		{"the same without IPv6", func(v *View) {
 			v.Nodes[nodeC] = overlay.NodeRecord{MTU: 100}
 			n := v.Networks[blue]

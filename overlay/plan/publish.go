@@ -13,7 +13,7 @@ import (
 // PublishOwner owns the host's side of published ports.
 const PublishOwner datapath.Owner = "publish"
 
-// publisher gathers the host's published ports.
+// publisher collects the host's published ports.
 type publisher struct {
 	view  View
 	host  datapath.PublishedPorts
@@ -27,9 +27,8 @@ func newPublisher(v View, rank map[overlay.EndpointID]int) publisher {
 	}, exits(v, rank)}
 }
 
-// network wants the ports of a network's workloads and services: the host leads them to the near
-// end of the network's uplink, and the network's namespace from there to workloads, here or
-// elsewhere.
+// network returns the published ports of a network's workloads and services. The host DNATs each to
+// the inner end of the uplink, and the network's namespace DNATs it to a local or remote workload.
 func (p *publisher) network(
 	c *datapath.Config, ns datapath.NS, n Network, local []Endpoint,
 ) datapath.PublishedPorts {
@@ -42,10 +41,10 @@ func (p *publisher) network(
 	for _, s := range n.Subnets {
 		e.Within = append(e.Within, s.Prefix)
 	}
-	var ports []opened
+	var ports []portMapping
 	for _, l := range local {
 		for _, port := range l.Publish {
-			o := opened{Publish: port}
+			o := portMapping{Publish: port}
 			for _, ip := range l.IPs {
 				o.to = append(o.to, datapath.Backend{
 					At:     netip.AddrPortFrom(ip, port.Target),
@@ -56,10 +55,10 @@ func (p *publisher) network(
 		}
 	}
 	for _, s := range n.Services {
-		ports = append(ports, v.serves(s)...)
+		ports = append(ports, v.servicePorts(s)...)
 	}
-	slots(ports)
-	near := uplinkNear(n)
+	assignSlots(ports)
+	near := uplinkInner(n)
 	for _, o := range ports {
 		for _, at := range near {
 			if o.service {
@@ -69,14 +68,14 @@ func (p *publisher) network(
 			}
 		}
 	}
-	e.Workloads.Sources = p.elsewhere(n, local)
-	e.Callers = v.callers(c, ns, n)
-	e.Services.Sources = v.through(c, ns, e.Owner, n, local)
+	e.Workloads.Sources = p.gatewaySNAT(n, local)
+	e.Callers = v.returnPaths(c, ns, n)
+	e.Services.Sources = v.remoteBackends(c, ns, e.Owner, n, local)
 	return e
 }
 
-// hostPorts is the host's. Of two services with one port, each with workloads of this node, the
-// first has it here. What programs of the host listen at stays theirs.
+// hostPorts returns the host's published ports. If two services with local backends publish the
+// same port, the first wins. Ports that host processes listen on are not intercepted.
 func (p *publisher) hostPorts() datapath.PublishedPorts {
 	type front struct {
 		proto       string
@@ -105,18 +104,19 @@ func (p *publisher) hostPorts() datapath.PublishedPorts {
 	return e
 }
 
-// opened is a published port, and the port of the uplink that it goes by.
-type opened struct {
+// portMapping is a published port with the uplink port that carries it.
+type portMapping struct {
 	overlay.Publish
-	slot    uint16 // 0: there is none
+	slot    uint16 // the uplink port; 0 if none is free
 	service bool
 	of      overlay.ServiceID
 	policy  overlay.Policy
 	to      []datapath.Backend
 }
 
-// open wants one family of a port, which goes by the near end of the uplink.
-func (o opened) open(host, inner *datapath.PortForwards, near netip.Addr) {
+// open adds the forwarding rules for the address family of near, which is the uplink's inner
+// address.
+func (o portMapping) open(host, inner *datapath.PortForwards, near netip.Addr) {
 	if o.Addr.IsValid() && o.Addr.Is4() != near.Is4() {
 		return
 	}
@@ -142,20 +142,20 @@ func (o opened) open(host, inner *datapath.PortForwards, near netip.Addr) {
 	})
 }
 
-// anyOf is the address that stands for all of a family.
-func anyOf(a netip.Addr) netip.Addr { return anywhere(a).Addr() }
+// anyOf returns the unspecified address of a's family.
+func anyOf(a netip.Addr) netip.Addr { return defaultPrefix(a).Addr() }
 
-// slots gives each port one of the uplink: its own, or where several addresses of the host have the
-// same port one that follows from address and port. It is the same whatever else there is, but for
-// the rare case that two want one: flows that stand go by it.
-func slots(ports []opened) {
-	slices.SortFunc(ports, func(a, b opened) int {
-		return cmp.Or(yes(a.Addr.IsValid())-yes(b.Addr.IsValid()), b.Size()-a.Size(),
-			a.Addr.Compare(b.Addr), yes(a.service)-yes(b.service), cmp.Compare(a.Port,
+// assignSlots assigns an uplink port to each published port. It is the published port itself, or a
+// hash of address and port for a port that is bound to one host address. Except for rare collisions
+// it does not depend on other ports, because established flows rely on it.
+func assignSlots(ports []portMapping) {
+	slices.SortFunc(ports, func(a, b portMapping) int {
+		return cmp.Or(boolToInt(a.Addr.IsValid())-boolToInt(b.Addr.IsValid()), b.Size()-a.Size(),
+			a.Addr.Compare(b.Addr), boolToInt(a.service)-boolToInt(b.service), cmp.Compare(a.Port,
 				b.Port), cmp.Compare(a.Proto, b.Proto))
 	})
 	taken := map[string]*portSet{}
-	for i := range ports { // those of all addresses come first, and ranges
+	for i := range ports { // wildcard addresses and ranges come first
 		o := &ports[i]
 		if taken[o.Proto] == nil {
 			taken[o.Proto] = &portSet{}
@@ -171,11 +171,11 @@ func slots(ports []opened) {
 	}
 }
 
-// portSet has a bit for each port that is taken.
+// portSet is a bitmap of used ports.
 type portSet [1 << 10]uint64
 
-// take finds size ports in a row that are free, from start on and else from the beginning, and
-// takes them. It answers the first, or 0 where there are none.
+// take reserves size consecutive free ports, searching from start and then from 1. It returns the
+// first, or 0 if there is no room.
 func (s *portSet) take(start uint16, size int) uint16 {
 	for _, first := range []int{int(start), 1} {
 		for port := first; port < 1<<16; port++ {
@@ -195,9 +195,9 @@ func (s *portSet) take(start uint16, size int) uint16 {
 	return 0
 }
 
-// elsewhere are local endpoints whose default route is not through this network: who comes to them
-// from outside must look like their gateway.
-func (p *publisher) elsewhere(n Network, local []Endpoint) (out []datapath.Source) {
+// gatewaySNAT returns SNAT rules for the local endpoints whose default route uses another network.
+// External clients must appear to them as the gateway, so that replies take the same path.
+func (p *publisher) gatewaySNAT(n Network, local []Endpoint) (out []datapath.Source) {
 	for _, e := range local {
 		for _, ip := range e.IPs {
 			if s, ok := n.SubnetOf(ip); ok && (e.Host || p.exits[exit{
@@ -211,13 +211,13 @@ func (p *publisher) elsewhere(n Network, local []Endpoint) (out []datapath.Sourc
 	return out
 }
 
-// exit is a family's way out of a namespace.
+// exit identifies the default route of one address family in a namespace.
 type exit struct {
 	ns datapath.NS
 	v4 bool
 }
 
-// exits are the endpoints by which default routes go.
+// exits returns the endpoint that provides each default route.
 func exits(v View, rank map[overlay.EndpointID]int) map[exit]overlay.EndpointID {
 	out := map[exit]overlay.EndpointID{}
 	for _, e := range v.Local {

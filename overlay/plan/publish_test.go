@@ -14,7 +14,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// portForwards prints what leads where, of published ports.
+// portForwards formats forwarding and SNAT rules, one per line.
 func portForwards(p datapath.PortForwards) string {
 	var out []string
 	for _, port := range p.Ports {
@@ -31,13 +31,13 @@ func portForwards(p datapath.PortForwards) string {
 	return strings.Join(out, "\n")
 }
 
-// publishedPortsOf are the published ports inside a network and on the host, of a view with one
-// network.
+// publishedPortsOf returns the published ports in the network's namespace and on the host, for a
+// view with one network.
 func publishedPortsOf(t *testing.T, v View) (inner, host datapath.PublishedPorts) {
 	t.Helper()
 	c := Build(v)
 	if len(c.PublishedPorts) != 2 || c.PublishedPorts[1].NS != (datapath.NS{}) {
-		t.Fatalf("entrances %v", c.PublishedPorts)
+		t.Fatalf("published ports: %v", c.PublishedPorts)
 	}
 	return c.PublishedPorts[0], c.PublishedPorts[1]
 }
@@ -70,12 +70,12 @@ func TestPublishedPortsOfWorkloads(t *testing.T) {
 
 	v.Local[0].Leaves = true
 	if inner, host := publishedPortsOf(t, v); !inner.Workloads.Ports[0].To[0].Leaves || !host.Workloads.Ports[0].To[0].Leaves {
-		t.Error("new flows come to what leaves")
+		t.Error("a detaching workload still gets new flows")
 	}
 }
 
-// Who answers elsewhere than to its gateway sees the gateway.
-func TestAnswersByAnotherNetwork(t *testing.T) {
+// A workload whose default route uses another network sees the gateway as the client.
+func TestSNATWithoutDefaultRoute(t *testing.T) {
 	const red = overlay.NetworkID("d2000000000000000000000000000000")
 	v := view()
 	n := v.Networks[blue]
@@ -90,27 +90,27 @@ func TestAnswersByAnotherNetwork(t *testing.T) {
 				return portForwards(e.Workloads)
 			}
 		}
-		return "no entrance"
+		return "no published ports"
 	}
 	gateways := n.Subnets
 	want := fmt.Sprintf("10.20.0.2 sees %s\nfd00:20::2 sees %s", gateways[0].Gateway, gateways[1].Gateway)
 	if got := seen(blue); got != want {
-		t.Errorf("by the network without the default route: %s, want %s", got, want)
+		t.Errorf("in the network without the default route: %s, want %s", got, want)
 	}
 	if got := seen(red); got != "" {
-		t.Errorf("by the network of the default route: %s", got)
+		t.Errorf("in the network with the default route: %s", got)
 	}
 	n.Internal = true
 	v.Networks[red] = n
 	if got := seen(blue); got != "" {
 		t.Errorf("an internal network takes the default route: %s", got)
 	}
-	if got := seen(red); got != "no entrance" {
+	if got := seen(red); got != "no published ports" {
 		t.Errorf("an internal network: %s", got)
 	}
 }
 
-// ingress is a view in which a service of blue has a backend here and one on node B.
+// ingress returns a view in which a service has one local backend and one on node B.
 func ingress(mode overlay.PublishMode) View {
 	v := view()
 	v.Numbers = map[overlay.NodeID]uint32{nodeA: 1, nodeB: 300}
@@ -147,11 +147,11 @@ func TestPublishedPortsOfServices(t *testing.T) {
 		}
 	}
 	if routes != 2 {
-		t.Errorf("%d routes to the other's namespace and through it, want 2", routes)
+		t.Errorf("%d routes to and through the peer's transit address, want 2", routes)
 	}
 	router := datapath.FDBEntry{NS: inner.NS, Link: DeviceName, MAC: routerMAC(nodeB), VTEP: netip.MustParseAddr("192.0.2.2"), Owner: inner.Owner}
 	if !slices.Contains(c.FDB, router) {
-		t.Errorf("no entry for the other's router in %v", c.FDB)
+		t.Errorf("no FDB entry for the peer's router MAC in %v", c.FDB)
 	}
 
 	inner, _ = publishedPortsOf(t, ingress(overlay.PublishLocal))
@@ -162,11 +162,11 @@ func TestPublishedPortsOfServices(t *testing.T) {
 	v.Networks[blue].Services[0].Backends[0].Used, v.Networks[blue].Services[0].Backends[0].Out = false, services.Leaving
 	v.Networks[blue].Services[0].Backends[1].Used, v.Networks[blue].Services[0].Backends[1].Out = false, services.Unhealthy
 	inner, host = publishedPortsOf(t, v)
-	same(t, "one leaves, the other is sick", portForwards(inner.Services), `
+	same(t, "one backend is leaving, the other unhealthy", portForwards(inner.Services), `
 		tcp 169.254.128.15 80 [{10.20.0.2:8080 true}]
 		tcp fd68:6564:646c:65::f 80 [{[fd00:20::2]:8080 true}]`)
 	if to := host.Services.Ports[0].To; len(to) != 1 || !to[0].Leaves {
-		t.Errorf("the host leads to %v", to)
+		t.Errorf("the host forwards to %v", to)
 	}
 
 	v = ingress(overlay.PublishIngress) // on a node without an endpoint
@@ -177,8 +177,7 @@ func TestPublishedPortsOfServices(t *testing.T) {
 	}
 }
 
-// A range stays one entry, and one port of it may lead where a port of the service's addresses
-// does.
+// A range stays one entry, except for a port whose target is remapped by the service's own ports.
 func TestPublishedRangesOfServices(t *testing.T) {
 	v := ingress(overlay.PublishLocal)
 	s := &v.Networks[blue].Services[0].ServiceSpec
@@ -201,9 +200,9 @@ func TestPublishedRangesOfServices(t *testing.T) {
 		tcp 169.254.128.15 39726 [{10.20.0.2:8080 false}]`)
 }
 
-// Programs of the host keep what they listen at, of services' ports alone: a workload's was free
-// when it was published. Two services with workloads here don't stop each other, and all others, by
-// one port.
+// Host processes keep their listening ports. This applies only to services, because a workload's
+// port was free when it was published. Two services with the same port and local backends do not
+// break each other or any other port.
 func TestHostsOwnPorts(t *testing.T) {
 	v := ingress(overlay.PublishLocal)
 	v.Local[0].Publish = []overlay.Publish{{Port: 81, Target: 81, Proto: "tcp"}}
@@ -221,9 +220,8 @@ func TestHostsOwnPorts(t *testing.T) {
 		tcp :: 80 [{[fd68:6564:646c:65::f]:80 false}]`)
 }
 
-// Each port has a way of its own through the uplink, whatever addresses of the host have it, in
-// whatever order they are named; and another port more changes none of the others, but where two
-// want one.
+// Each published port gets a distinct uplink port, whichever host addresses it is bound to and
+// regardless of order.
 func TestSlots(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		addr := rapid.SampledFrom([]netip.Addr{{}, netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2"), netip.MustParseAddr("2001:db8::1")})
@@ -235,11 +233,11 @@ func TestSlots(t *testing.T) {
 			return p
 		}), 1, 60, func(p overlay.Publish) overlay.Publish { return p }).Draw(t, "ports")
 		of := func(ports []overlay.Publish) map[overlay.Publish]uint16 {
-			var all []opened
+			var all []portMapping
 			for _, p := range ports {
-				all = append(all, opened{Publish: p})
+				all = append(all, portMapping{Publish: p})
 			}
-			slots(all)
+			assignSlots(all)
 			out := map[overlay.Publish]uint16{}
 			for _, o := range all {
 				out[o.Publish] = o.slot
@@ -251,7 +249,7 @@ func TestSlots(t *testing.T) {
 			for i := range p.Size() {
 				key := overlay.ProtoPort{Proto: p.Proto, Port: slot + uint16(i)}
 				if key.Port == 0 || taken[key] || !p.Addr.IsValid() && slot != p.Port {
-					t.Fatalf("%s goes by %d", p, slot)
+					t.Fatalf("%s uses the uplink port %d", p, slot)
 				}
 				taken[key] = true
 			}
@@ -263,8 +261,8 @@ func TestSlots(t *testing.T) {
 	})
 }
 
-// Connections that keep the client's address depend on the way to their backend and back.
-func TestWaysToBackendsOutliveAStart(t *testing.T) {
+// Connections that preserve the client's address depend on the routes to their backend and back.
+func TestBackendRoutesSurviveRestart(t *testing.T) {
 	v := ingress(overlay.PublishIngress)
 	other := v.Nodes[nodeB]
 	other.Hello.Reads = map[string]overlay.Range{"level": {Min: 1, Max: overlay.IngressLevel}}

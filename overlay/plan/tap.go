@@ -7,15 +7,15 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// tap wants a virtual machine's tap, and answers the far end of its port as it is then: on the
-// host, beside the tap (decision 36).
+// tap adds a virtual machine's tap. It returns the workload side of the port's veth pair, which
+// stays on the host next to the tap (decision 36).
 func tap(c *datapath.Config, ns datapath.NS, e Endpoint, far datapath.Peer) datapath.Peer {
 	far.NS, far.Name = datapath.NS{}, "heddlev"+string(e.ID)[:min(len(e.ID), 8)]
 	c.Links = append(c.Links, datapath.Link{
 		Name: e.Tap.Name, Owner: far.Owner, Kind: datapath.Tap, MAC: portMAC(e), MTU: far.MTU,
 		Tap: datapath.TapAttr{Redirect: far.Name, SingleQueue: e.Tap.SingleQueue, User: e.Tap.User},
 	})
-	// A router that is advertised is known by a link-local address (RFC 4861, section 4.2).
+	// Router advertisements must come from a link-local address (RFC 4861, section 4.2).
 	router := datapath.Address{
 		NS: ns, Link: BridgeName, Prefix: netip.PrefixFrom(GatewayMAC.LinkLocal(), 64),
 		Owner: datapath.Owner(e.Network),

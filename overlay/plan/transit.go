@@ -29,8 +29,8 @@ func (v View) transitAddrs(id overlay.NodeID) []netip.Addr {
 	return []netip.Addr{four, six}
 }
 
-// transit wants the ways to other participants' namespaces. Each address is a route of its own, so
-// that no more is taken from what lies outside than there are nodes.
+// transit adds the routes to the other participants' transit addresses. It uses host routes, so
+// that no more external addresses are shadowed than there are nodes.
 func transit(
 	c *datapath.Config, ns datapath.NS, owner datapath.Owner, v View,
 	vteps map[overlay.NodeID]netip.Addr,
@@ -63,12 +63,12 @@ func transit(
 	}
 }
 
-// serves are the published ports of a service, with those of its backends that this node leads to:
-// all, or its own. Where flows that stand are kept, new ones may go elsewhere.
-func (v View) serves(s *services.Service) (ports []opened) {
+// servicePorts returns a service's published ports with their backends: all of them, or only the
+// local ones in local mode. A backend may keep its established flows without receiving new ones.
+func (v View) servicePorts(s *services.Service) (ports []portMapping) {
 	weights := s.Weights()
 	for _, p := range s.Follow() {
-		o := opened{Publish: p, service: true, of: s.ID, policy: s.Policy}
+		o := portMapping{Publish: p, service: true, of: s.ID, policy: s.Policy}
 		for i, b := range s.Backends {
 			if !b.Keeps() || p.Mode == overlay.PublishLocal && b.Node != v.Self {
 				continue
@@ -85,10 +85,10 @@ func (v View) serves(s *services.Service) (ports []opened) {
 	return ports
 }
 
-// through wants routes to those backends of a network that are on other nodes, through the
-// namespaces there, which know how the answers come back. It answers as whom those are seen that
-// take them, unless they keep their own address.
-func (v View) through(
+// remoteBackends adds routes to the remote backends of ingress ports. They go through the network's
+// namespace on the backend's node, which handles the return path. It returns the SNAT sources to
+// use if the client's address is not preserved.
+func (v View) remoteBackends(
 	c *datapath.Config, ns datapath.NS, owner datapath.Owner, n Network, local []Endpoint,
 ) (out []datapath.Source) {
 	self := v.transitAddrs(v.Self)
@@ -111,14 +111,14 @@ func (v View) through(
 				if own[ip] {
 					continue
 				}
-				own[ip] = true // once, though it serves more than one
-				six := yes(ip.Is6())
+				own[ip] = true // add it once, even if it backs several services
+				six := boolToInt(ip.Is6())
 				route := datapath.Route{
 					NS: ns, Link: BridgeName,
 					Prefix: netip.PrefixFrom(ip, ip.BitLen()), Via: via[six], Metric: routeMetric,
 					Owner: owner,
 				}
-				if v.answersThroughSelf(b.Node) {
+				if v.repliesViaIngress(b.Node) {
 					route.Link, route.Via = DeviceName, nextHop(b.Node)
 				}
 				c.Routes = append(c.Routes, route)
@@ -130,7 +130,7 @@ func (v View) through(
 	return out
 }
 
-func yes(b bool) int {
+func boolToInt(b bool) int {
 	if b {
 		return 1
 	}

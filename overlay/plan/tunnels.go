@@ -11,19 +11,19 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 )
 
-// Names of what carries encrypted networks.
+// These identify the objects that carry encrypted networks.
 const (
 	TunnelsName  = "heddle-wg" // the namespace of the WireGuard devices
 	TunnelsOwner = datapath.Owner("wireguard")
 
-	innerPort   = 5380 // UDP, of VXLAN inside WireGuard
+	innerPort   = 5380 // UDP port of VXLAN inside WireGuard
 	tunnelRoute = 1024 // metric
 )
 
-// not as the host's own links are named, by which it is a workload
+// deviceNames differ from the names of the interfaces that attach the host as a workload.
 var deviceNames = [2]string{"heddle-wg0", "heddle-wg1"}
 
-// DeviceIndex says which of the two WireGuard devices a link is.
+// DeviceIndex returns the index of the WireGuard device with the given name.
 func DeviceIndex(link string) (int, bool) {
 	i := slices.Index(deviceNames[:], link)
 	return i, i >= 0
@@ -32,14 +32,14 @@ func DeviceIndex(link string) (int, bool) {
 // Tunnels are this node's WireGuard devices.
 type Tunnels struct {
 	Keys [2]datapath.PrivateKey
-	Says overlay.WireGuard                 // what this node says of them
-	Seen map[overlay.NodeID]tunnel.Session // what is known of peers in the kernel
+	Says overlay.WireGuard                 // as published in this node's record
+	Seen map[overlay.NodeID]tunnel.Session // the peers' state in the kernel
 }
 
-// TunnelsNS is the namespace of the WireGuard devices.
+// TunnelsNS returns the namespace of the WireGuard devices.
 func TunnelsNS() datapath.NS { return datapath.Namespace{Name: TunnelsName}.NS() }
 
-// vtep is where a network's frames for a node go; not valid while that is not known.
+// vtep returns a node's VTEP address for a network, or the zero address if it is not known.
 func (v View) vtep(n Network, id overlay.NodeID) netip.Addr {
 	r := v.Nodes[id]
 	if !n.Encrypted {
@@ -51,15 +51,14 @@ func (v View) vtep(n Network, id overlay.NodeID) netip.Addr {
 	return overlay.InnerAddr(r.Cluster, id)
 }
 
-// tunnels wants the WireGuard devices and, as their peers, the other participants of the encrypted
-// networks that are here. Nothing else is in their namespace, so that nothing can leave it in
-// clear text.
-func tunnels(c *datapath.Config, v View, sealed []Network) {
+// tunnels adds the WireGuard devices, with the other participants of the local encrypted networks
+// as peers. Their namespace has no other interface, so nothing can leave it unencrypted.
+func tunnels(c *datapath.Config, v View, encrypted []Network) {
 	space := datapath.Namespace{Name: TunnelsName, Owner: TunnelsOwner}
 	ns, self := space.NS(), v.Nodes[v.Self]
 	filter := datapath.Filter{NS: ns, Owner: TunnelsOwner, Port: innerPort, MinVNI: overlay.MinVNI}
 	peers := map[overlay.NodeID]bool{}
-	for _, n := range sealed {
+	for _, n := range encrypted {
 		filter.Partial = filter.Partial || n.Partial
 		for _, id := range n.Participants {
 			if vtep := v.vtep(n, id); id != v.Self && vtep.IsValid() {
@@ -88,9 +87,9 @@ func tunnels(c *datapath.Config, v View, sealed []Network) {
 	}
 }
 
-// peer wants a node as a peer of both devices, and a route to it by one of them. Of two nodes that
-// want to change over one begins the session there: when both do at once, WireGuard may drop both,
-// and wireguard-go tell one of them that it stands.
+// peer adds a node as a peer of both devices, with a route over one of them. Only one of two nodes
+// initiates the handshake for a switch: if both did, WireGuard might drop both handshakes, and
+// wireguard-go might report a session to one side.
 func (v View) peer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
 	r, seen := v.Nodes[id], v.Tunnels.Seen[id]
 	inner := overlay.InnerAddr(r.Cluster, id)
@@ -108,14 +107,14 @@ func (v View) peer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
 	})
 }
 
-// tunnelMTU is that of a node's WireGuard devices. The largest frames of every network pass whole
-// inside: where that is more than the underlay carries, WireGuard's own packets go over it in
-// pieces.
+// tunnelMTU returns the MTU of a node's WireGuard devices. Full-size frames of every network fit
+// inside. If the underlay is too small for that, the outer WireGuard packets are fragmented.
 func tunnelMTU(self overlay.NodeRecord) int {
-	return max(cmp.Or(self.MTU, defaultMTU)-wireGuardOverhead(self), leastMTU+overhead6)
+	return max(cmp.Or(self.MTU, defaultMTU)-wireGuardOverhead(self), minMTU+overhead6)
 }
 
-// Bytes that WireGuard adds to a packet: outer IP, UDP, and 32 of its own.
+// wireGuardOverhead returns the bytes that WireGuard adds to a packet: outer IP, UDP, and 32 of its
+// own.
 func wireGuardOverhead(r overlay.NodeRecord) int {
 	if r.DataPath().Is6() {
 		return 40 + 8 + 32

@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/plan/tunnel"
 )
 
-// sealedView is view with an encrypted network. All three nodes have WireGuard.
-func sealedView() View {
+// encryptedView returns view with an encrypted network. All three nodes have WireGuard.
+func encryptedView() View {
 	v := view()
 	n := v.Networks[blue]
 	n.Encrypted = true
@@ -28,10 +28,10 @@ func sealedView() View {
 	return v
 }
 
-func TestBuildEncryptedGolden(t *testing.T) { golden(t, "encrypted.txt", sealedView()) }
+func TestBuildEncryptedGolden(t *testing.T) { golden(t, "encrypted.txt", encryptedView()) }
 
 func TestEncrypted(t *testing.T) {
-	c := Build(sealedView())
+	c := Build(encryptedView())
 	for _, l := range c.Links {
 		if l.Kind == datapath.VXLAN && (l.VXLAN.Underlay != TunnelsNS() || l.VXLAN.Port == 4789) {
 			t.Errorf("the VXLAN device is on the host's underlay: %+v", l.VXLAN)
@@ -45,19 +45,19 @@ func TestEncrypted(t *testing.T) {
 		change func(*View)
 		check  func(datapath.Config) bool
 	}{
-		{"a node that can't encrypt is no peer, and nothing is sent to it", func(v *View) {
+		{"a node without WireGuard is not a peer and gets no traffic", func(v *View) {
 			r := v.Nodes[nodeB]
 			r.WireGuard = nil
 			v.Nodes[nodeB] = r
 		}, func(c datapath.Config) bool {
 			return len(c.WGPeers) == 2 && !slices.ContainsFunc(c.FDB, func(f datapath.FDBEntry) bool { return f.VTEP.IsValid() })
 		}},
-		{"who takes part in no encrypted network is no peer", func(v *View) {
+		{"a node in no encrypted network is not a peer", func(v *View) {
 			v.with(blue, func(n *Network) { n.Participants = []overlay.NodeID{nodeA, nodeB} })
 		}, func(c datapath.Config) bool {
-			return len(c.WGPeers) == 2 && len(c.Routes) == len(Build(sealedView()).Routes)-1
+			return len(c.WGPeers) == 2 && len(c.Routes) == len(Build(encryptedView()).Routes)-1
 		}},
-		{"the largest frames pass whole inside, however small the underlay", func(v *View) {
+		{"full-size frames fit into the tunnel on a small underlay", func(v *View) {
 			r := v.Nodes[nodeA]
 			r.MTU = 1300
 			v.Nodes[nodeA] = r
@@ -66,22 +66,28 @@ func TestEncrypted(t *testing.T) {
 				return l.Kind == datapath.WireGuard && l.MTU != 1350 || l.Kind == datapath.VXLAN && l.MTU != 1280
 			})
 		}},
-		{"a device that is left keeps its traffic until a session stands on the other", func(v *View) {
+		{"a leaving device keeps its traffic until the other has a session", func(v *View) {
 			v.Nodes[nodeB].WireGuard.Tunnels[0].Leaving = true
 			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Made: made(v, 0)}}
-		}, func(c datapath.Config) bool { return by(c, nodeB) == "heddle-wg0" && kept(c, nodeB) == "heddle-wg1" }},
-		{"one of the two begins that session", func(v *View) {
+		}, func(c datapath.Config) bool {
+			return routedVia(c, nodeB) == "heddle-wg0" && keepaliveOn(c, nodeB) == "heddle-wg1"
+		}},
+		{"only one node initiates that session", func(v *View) {
 			v.Self, v.Tunnels.Says = nodeB, *v.Nodes[nodeB].WireGuard
 			v.Nodes[nodeA].WireGuard.Tunnels[0].Leaving = true
 			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeA: {Routed: true}}
-		}, func(c datapath.Config) bool { return by(c, nodeA) == "heddle-wg0" && kept(c, nodeA) == "" }},
-		{"then it goes by the other", func(v *View) {
+		}, func(c datapath.Config) bool {
+			return routedVia(c, nodeA) == "heddle-wg0" && keepaliveOn(c, nodeA) == ""
+		}},
+		{"traffic then uses the other device", func(v *View) {
 			v.Nodes[nodeB].WireGuard.Tunnels[0].Leaving = true
 			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Made: made(v, 0, 1)}}
-		}, func(c datapath.Config) bool { return by(c, nodeB) == "heddle-wg1" && kept(c, nodeB) == "" }},
+		}, func(c datapath.Config) bool {
+			return routedVia(c, nodeB) == "heddle-wg1" && keepaliveOn(c, nodeB) == ""
+		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			v := sealedView()
+			v := encryptedView()
 			tt.change(&v)
 			if c := Build(v); !tt.check(c) {
 				t.Errorf("got\n%s", text(c))
@@ -90,7 +96,7 @@ func TestEncrypted(t *testing.T) {
 	}
 }
 
-// made are sessions of the present keys with node B.
+// made returns sessions with node B that use the current keys.
 func made(v *View, devices ...int) (m [2]tunnel.Pair) {
 	for _, i := range devices {
 		m[i] = tunnel.Between(v.Tunnels.Says, *v.Nodes[nodeB].WireGuard, i)
@@ -98,8 +104,8 @@ func made(v *View, devices ...int) (m [2]tunnel.Pair) {
 	return m
 }
 
-// by is the device by which traffic to a node goes.
-func by(c datapath.Config, id overlay.NodeID) string {
+// routedVia returns the device that carries the traffic to a node.
+func routedVia(c datapath.Config, id overlay.NodeID) string {
 	for _, r := range c.Routes {
 		if r.Prefix == netip.PrefixFrom(overlay.InnerAddr("c1", id), 128) {
 			return r.Link
@@ -108,8 +114,8 @@ func by(c datapath.Config, id overlay.NodeID) string {
 	return ""
 }
 
-// kept is the device on which a session is kept up with a node.
-func kept(c datapath.Config, id overlay.NodeID) string {
+// keepaliveOn returns the device that sends keepalives to a node.
+func keepaliveOn(c datapath.Config, id overlay.NodeID) string {
 	for _, p := range c.WGPeers {
 		if p.Keepalive && p.Address == overlay.InnerAddr("c1", id) {
 			return p.Link

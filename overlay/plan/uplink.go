@@ -8,24 +8,24 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// UplinkPrefix begins the names of the host's ends of uplinks.
+// UplinkPrefix is the name prefix of the host ends of uplinks.
 const UplinkPrefix = "hd-"
 
-// routeMetric is that of a workload's default route by its first network; lower ones are the
-// workload's own affair, and win.
+// routeMetric is the metric of a workload's default route through its first network. The workload
+// can override it with a lower metric.
 const routeMetric = 26724
 
-// ForeignMetric is that of the default routes that others' drivers want, which stay as they were
-// made. Heddle's own are before them, or by a lower priority behind them.
+// ForeignMetric is the metric of default routes from third-party drivers, which are never modified.
+// heddle's own routes have a lower metric, or a higher one if their priority is lower.
 const ForeignMetric = routeMetric + 1000
 
-// Egress is what uplinks want of the host.
+// Egress returns the host configuration that uplinks need.
 func Egress() datapath.Egress {
 	return datapath.Egress{Uplinks: UplinkPrefix, Pool4: uplinkPool4, Pool6: uplinkPool6}
 }
 
-// inside are the links by which the host itself is in networks.
-func inside(v View) datapath.List[string] {
+// hostLinks returns the interfaces through which the host itself is attached to networks.
+func hostLinks(v View) datapath.List[string] {
 	var links []string
 	for _, e := range v.Local {
 		if e.Host && e.IfName != "" {
@@ -36,12 +36,12 @@ func inside(v View) datapath.List[string] {
 	return datapath.ListOf(links...)
 }
 
-// UplinkHostName is the name of the host's end of a network's uplink.
+// UplinkHostName returns the name of the host end of a network's uplink.
 func UplinkHostName(id overlay.NetworkID) string {
 	return UplinkPrefix + string(id)[:min(len(id), 10)]
 }
 
-// uplink wants the way out of a network: a link to the host, and the default route over it.
+// uplink adds a network's egress: a veth pair to the host, and the default route over it.
 func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 	owner, far := datapath.Owner(n.ID), UplinkHostName(n.ID)
 	near, host := derived(string(n.ID)), derived(string(n.ID))
@@ -60,27 +60,27 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 				NS: ns, Link: UplinkName, Prefix: netip.PrefixFrom(first.Next(), bits),
 				Owner: owner,
 			})
-		// IPv6 would resolve nothing in the first seconds, for lack of an address that is usable
-		// already
+		// Use static entries, because IPv6 has no usable source address for neighbor discovery in
+		// the first seconds.
 		c.Neighbors = append(c.Neighbors,
 			datapath.Neighbor{Link: far, IP: first.Next(), MAC: near, Owner: owner},
 			datapath.Neighbor{NS: ns, Link: UplinkName, IP: first, MAC: host, Owner: owner})
 		c.Routes = append(c.Routes, datapath.Route{
 			NS: ns, Link: UplinkName,
-			Prefix: anywhere(pool.Addr()), Via: first, Metric: routeMetric, Owner: owner,
+			Prefix: defaultPrefix(pool.Addr()), Via: first, Metric: routeMetric, Owner: owner,
 		}, datapath.Route{
 			Link: far, Prefix: netip.PrefixFrom(first.Next(), first.BitLen()), Pinned: true,
 			Metric: routeMetric, Owner: owner,
 		})
 	}
-	// By this the host's programs get answers from published ports of ::1. No two uplinks have one
-	// metric.
+	// This route lets host processes get replies from ports published on ::1. Each uplink needs its
+	// own metric.
 	c.Routes = append(c.Routes,
 		datapath.Route{
 			Link: far, Prefix: netip.PrefixFrom(netip.IPv6Loopback(), 128),
 			Metric: routeMetric + index, Owner: owner,
 		})
-	// what is for the network never leaves it, also when its bridge has lost its address
+	// Keep traffic for the network's subnets inside it, even if the bridge loses its address.
 	for _, s := range n.Subnets {
 		c.Routes = append(c.Routes, datapath.Route{
 			NS: ns, Link: datapath.Nowhere, Prefix: s.Prefix,
@@ -89,7 +89,7 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 	}
 	out := Egress()
 	out.Sources, out.Subnets = c.Egress.Sources, c.Egress.Subnets
-	for i, near := range uplinkNear(n) {
+	for i, near := range uplinkInner(n) {
 		if as := n.Source(i == 0); as.IsValid() {
 			out.Sources = out.Sources.With(datapath.UplinkSource{Near: near, Source: as})
 		}
@@ -100,33 +100,33 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 	c.Egress = out
 }
 
-// leave wants an endpoint's default routes, through the gateway of its network.
-func leave(c *datapath.Config, n Network, e Endpoint, rank int) {
+// defaultRoutes adds an endpoint's default routes through its network's gateway.
+func defaultRoutes(c *datapath.Config, n Network, e Endpoint, rank int) {
 	if n.Internal || e.Host || e.Handed != "" || e.Namespace.IsVM() {
 		return
 	}
 	for _, ip := range e.IPs {
 		if s, ok := n.SubnetOf(ip); ok {
-			if n.IsReachedByRoutes() { // who asks nobody for MACs has no use for a next hop
+			if n.IsReachedByRoutes() { // without neighbor resolution, a next hop is useless
 				s.Gateway = netip.Addr{}
 			}
 			c.Routes = append(c.Routes, datapath.Route{
-				NS: e.Namespace, Link: e.IfName, Prefix: anywhere(ip), Via: s.Gateway,
+				NS: e.Namespace, Link: e.IfName, Prefix: defaultPrefix(ip), Via: s.Gateway,
 				Metric: routeMetric + rank, Owner: datapath.Owner(e.ID), WithLink: e.EngineRoutes,
 			})
 		}
 	}
 }
 
-func anywhere(a netip.Addr) netip.Prefix {
+func defaultPrefix(a netip.Addr) netip.Prefix {
 	if a.Is4() {
 		return netip.PrefixFrom(netip.IPv4Unspecified(), 0)
 	}
 	return netip.PrefixFrom(netip.IPv6Unspecified(), 0)
 }
 
-// ranks orders the endpoints of each namespace by priority, then by the names of their networks:
-// the first has the default route that counts.
+// ranks orders the endpoints of each namespace by priority, then by network name. The first
+// provides the effective default route.
 func ranks(v View) map[overlay.EndpointID]int {
 	byNS := map[datapath.NS][]Endpoint{}
 	for _, e := range v.Local {

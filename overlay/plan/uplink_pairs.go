@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Addresses of uplinks: each takes two that are next to each other, the host's first. They are
-// this node's own business, and the host hides them.
+// Each uplink takes two adjacent addresses from each pool, the first for the host. They are local
+// to the node, and the host masquerades them.
 var (
 	uplinkPool4 = netip.MustParsePrefix("169.254.128.0/17")
 	uplinkPool6 = netip.MustParsePrefix("fd68:6564:646c:65::/64")
@@ -19,19 +19,19 @@ var (
 
 const maxUplinks = 1 << 14 // pairs in uplinkPool4
 
-// othersUse are the parts of uplinkPool4 that no uplink has. In the first two clouds answer their
-// hosts: metadata at 169.254.169.254, also names, time and containers' roles. RFC 3927 reserves the
-// last in section 2.1.
-var othersUse = []netip.Prefix{
+// reservedRanges are the parts of uplinkPool4 that uplinks must not use. Cloud providers use the
+// first two for metadata (169.254.169.254), DNS, NTP and container credentials. RFC 3927, section
+// 2.1, reserves the last.
+var reservedRanges = []netip.Prefix{
 	netip.MustParsePrefix("169.254.169.0/24"),
 	netip.MustParsePrefix("169.254.170.0/24"),
 	netip.MustParsePrefix("169.254.255.0/24"),
 }
 
-// uplinkPairs are which pair of addresses each network's uplink has: by its VNI, or where it has
-// none by its ID, so that a restart finds the same; or the next one that no other network of this
-// node has. Who comes upon a pair that others use goes half the pool further, and takes it from no
-// network that stands there.
+// uplinkPairs assigns a pair of addresses to each network's uplink. The pair is derived from the
+// VNI, or from the ID if there is none, so that it is stable across restarts; on a collision, the
+// next free pair is used. A network whose pair is reserved moves half the pool ahead, without
+// displacing another network.
 func uplinkPairs(networks map[overlay.NetworkID]Network) map[overlay.NetworkID]int {
 	pairs, taken := map[overlay.NetworkID]int{}, map[int]bool{}
 	place := func(id overlay.NetworkID, from int, free func(int) bool) {
@@ -50,21 +50,21 @@ func uplinkPairs(networks map[overlay.NetworkID]Network) map[overlay.NetworkID]i
 		place(n.ID, uplinkStart(n), func(i int) bool { return !taken[i] })
 	}
 	for _, n := range all {
-		if i := pairs[n.ID]; usedByOthers(i) {
+		if i := pairs[n.ID]; isReserved(i) {
 			place(n.ID, (i+maxUplinks/2)%maxUplinks, func(i int) bool {
-				return !taken[i] && !usedByOthers(i)
+				return !taken[i] && !isReserved(i)
 			})
 		}
 	}
 	return pairs
 }
 
-func usedByOthers(pair int) bool {
+func isReserved(pair int) bool {
 	first := nth(uplinkPool4, 2*pair)
-	return slices.ContainsFunc(othersUse, func(p netip.Prefix) bool { return p.Contains(first) })
+	return slices.ContainsFunc(reservedRanges, func(p netip.Prefix) bool { return p.Contains(first) })
 }
 
-// uplinkStart is where a network's pair is looked for first.
+// uplinkStart returns the index of a network's preferred pair.
 func uplinkStart(n Network) int {
 	if n.VNI != 0 {
 		return int(n.VNI-overlay.MinVNI) % maxUplinks
@@ -73,15 +73,15 @@ func uplinkStart(n Network) int {
 	return (int(d[1])<<8 | int(d[2])) % maxUplinks
 }
 
-// uplinkNear are the addresses of an uplink's end in the network's namespace.
-func uplinkNear(n Network) (near [2]netip.Addr) {
+// uplinkInner returns the addresses of the uplink's end in the network's namespace.
+func uplinkInner(n Network) (near [2]netip.Addr) {
 	for i, pool := range []netip.Prefix{uplinkPool4, uplinkPool6} {
 		near[i] = nth(pool, 2*n.uplink+1)
 	}
 	return near
 }
 
-// nth is the nth address of a pool.
+// nth returns the nth address of a pool.
 func nth(pool netip.Prefix, n int) netip.Addr {
 	b := pool.Addr().As16()
 	binary.BigEndian.PutUint32(b[12:], binary.BigEndian.Uint32(b[12:])+uint32(n))

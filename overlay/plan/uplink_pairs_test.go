@@ -10,8 +10,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// uplinkAddrs are the IPv4 addresses, the host's first, of each network's uplink in a plan with
-// overlays of the VNIs given.
+// uplinkAddrs plans overlays with the given VNIs, and returns the IPv4 addresses of each uplink,
+// the host's first.
 func uplinkAddrs(vnis ...uint32) map[uint32][]netip.Addr {
 	v := view()
 	blue := v.Networks[blue]
@@ -33,9 +33,8 @@ func uplinkAddrs(vnis ...uint32) map[uint32][]netip.Addr {
 	return out
 }
 
-// Whichever VNI a network has, its uplink takes no address at which a cloud answers, and none that
-// is reserved.
-func TestUplinksLeaveOthersAddressesAlone(t *testing.T) {
+// No VNI gives an uplink a reserved address or one that a cloud provider uses.
+func TestUplinksAvoidReservedAddresses(t *testing.T) {
 	for i := range uint32(maxUplinks) {
 		v := map[overlay.NetworkID]Network{blue: {Network: overlay.Network{ID: blue, VNI: overlay.MinVNI + i}}}
 		first := nth(uplinkPool4, 2*uplinkPairs(v)[blue])
@@ -49,10 +48,9 @@ func TestUplinksLeaveOthersAddressesAlone(t *testing.T) {
 	}
 }
 
-// A network on the way of clouds' addresses gets others, which no network that stood there gives up
-// for it.
+// A network whose pair is reserved gets another one, without displacing an existing network.
 func TestUplinksKeepTheirAddresses(t *testing.T) {
-	const metadata = overlay.MinVNI + 5375 // had 169.254.169.254 and the next
+	const metadata = overlay.MinVNI + 5375 // would map to 169.254.169.254/31
 	for vni, want := range map[uint32]string{
 		overlay.MinVNI: "169.254.128.0", metadata - 128: "169.254.168.254", metadata + 129: "169.254.171.0", metadata: "169.254.233.254",
 		metadata + maxUplinks/2: "169.254.233.254",
@@ -63,9 +61,9 @@ func TestUplinksKeepTheirAddresses(t *testing.T) {
 	}
 	both := uplinkAddrs(metadata, metadata+maxUplinks/2)
 	if got := both[metadata+maxUplinks/2]; len(got) != 2 || got[0].String() != "169.254.233.254" {
-		t.Errorf("a network that stood where another moves has %v", got)
+		t.Errorf("an existing network was displaced to %v", got)
 	}
 	if got := both[metadata]; len(got) != 2 || slices.Contains(both[metadata+maxUplinks/2], got[0]) {
-		t.Errorf("two networks have %v", got)
+		t.Errorf("two networks share %v", got)
 	}
 }

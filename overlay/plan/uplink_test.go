@@ -9,9 +9,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// The default route that another's driver has made stays as it is. One of heddle's is behind it
-// where that network has the higher priority, else before it.
-func TestDefaultRoutesBesideAnothersDriver(t *testing.T) {
+// A third-party driver's default route is not modified. heddle's route ranks after it if that
+// network has a higher priority, and otherwise before it.
+func TestDefaultRouteOrderWithPluginDriver(t *testing.T) {
 	const red overlay.NetworkID = "7ed0000000000000000000000000000a"
 	for priority, behind := range map[int]bool{-1: false, 0: false, 1: true} {
 		v := view()
@@ -24,7 +24,7 @@ func TestDefaultRoutesBesideAnothersDriver(t *testing.T) {
 			}
 			found = true
 			if r.Metric > ForeignMetric != behind {
-				t.Errorf("priority %d: the metric is %d, and that of the driver's %d", priority, r.Metric, ForeignMetric)
+				t.Errorf("priority %d: got metric %d; the driver's is %d", priority, r.Metric, ForeignMetric)
 			}
 		}
 		if !found {
@@ -33,9 +33,9 @@ func TestDefaultRoutesBesideAnothersDriver(t *testing.T) {
 	}
 }
 
-// The host knows the subnets of all networks here that have a way out: outside there may be the
-// same.
-func TestTheHostKnowsTheSubnets(t *testing.T) {
+// The host's configuration lists the subnets of all local networks with egress, because external
+// networks may overlap them.
+func TestEgressListsSubnets(t *testing.T) {
 	const red overlay.NetworkID = "7ed0000000000000000000000000000a"
 	v := view()
 	v.Networks[red] = Network{Network: overlay.Network{ID: red, VNI: overlay.MinVNI + 8, NetworkSpec: overlay.NetworkSpec{

@@ -9,22 +9,22 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Names of the links in an overlay's namespace. They need be unique in it alone.
+// These are the interface names in an overlay's namespace. They need only be unique there.
 const (
 	BridgeName = "br0"
 	DeviceName = "vxlan0"
 	UplinkName = "uplink"
 )
 
-// GatewayMAC is the anycast gateway's address: the same in every network and on every node,
-// and never seen on the wire between nodes.
+// GatewayMAC is the MAC of the anycast gateway. It is the same in every network and on every node,
+// and never appears on the wire between nodes.
 var GatewayMAC = datapath.MAC{0x02, 0x68, 0x65, 0x64, 0x00, 0x01}
 
-// PortName is the name of an endpoint's port in the overlay's namespace.
+// PortName returns the name of an endpoint's bridge port.
 func PortName(id overlay.EndpointID) string { return "ep-" + string(id)[:min(len(id), 12)] }
 
-// vxlan wants an overlay network: what a bridge network has, VXLAN device, and for each remote
-// endpoint a forwarding entry and neighbours.
+// vxlan adds an overlay network: everything in a bridge network, a VXLAN device, and FDB and
+// neighbor entries for each remote endpoint.
 func vxlan(c *datapath.Config, v View, n Network, local []Endpoint) {
 	owner := datapath.Owner(n.ID)
 	ns, mtu := bridge(c, v, n, local)
@@ -42,12 +42,13 @@ func vxlan(c *datapath.Config, v View, n Network, local []Endpoint) {
 	remote(c, ns, owner, v, n, local)
 }
 
-// remote wants the entries for other nodes' endpoints, and lets their frames in. What a local
-// endpoint has got a moment ago may still be claimed by its last holder.
+// remote adds the entries for remote endpoints, and puts their nodes on the VTEP allowlist. It
+// skips claims that conflict with a local endpoint, because the previous owner of an address may
+// still claim it.
 func remote(
 	c *datapath.Config, ns datapath.NS, owner datapath.Owner, v View, n Network, local []Endpoint,
 ) {
-	// one without a MAC would get all that a VXLAN device doesn't know
+	// Exclude the zero MAC, which would become the VXLAN device's default destination.
 	own, macs := map[netip.Addr]bool{}, map[overlay.MAC]bool{{}: true}
 	for _, e := range local {
 		macs[e.MAC] = true
@@ -94,7 +95,7 @@ func remote(
 	}
 }
 
-// underlay is the outer source address of this node's frames, before anything translates it.
+// underlay returns the outer source address of this node's VXLAN packets, before any NAT.
 func (v View) underlay() netip.Addr {
 	if v.Underlay.IsValid() {
 		return v.Underlay
@@ -102,12 +103,12 @@ func (v View) underlay() netip.Addr {
 	return v.Nodes[v.Self].DataPath()
 }
 
-// routerMAC is the address of a node's VXLAN devices, by which others send to its namespaces
-// themselves: a bridge takes what is for a port's own address.
+// routerMAC returns the MAC of a node's VXLAN devices. Other nodes use it to reach the network's
+// namespace itself, because a bridge delivers frames for a port's own address locally.
 func routerMAC(id overlay.NodeID) datapath.MAC { return derived(string(id)) }
 
-// Routers are the MACs of heddle's own in every network, and whose they are: the gateway's, and
-// those of nodes.
+// Routers returns the MACs that heddle reserves in every network, with a description of each owner:
+// the gateway or a node.
 func Routers(nodes map[overlay.NodeID]overlay.NodeRecord) map[overlay.MAC]string {
 	all := map[overlay.MAC]string{overlay.MAC(GatewayMAC): "the gateway"}
 	for id, r := range nodes {
@@ -116,12 +117,12 @@ func Routers(nodes map[overlay.NodeID]overlay.NodeRecord) map[overlay.MAC]string
 	return all
 }
 
-// portMAC is the address of the bridge's side of a port. A bridge with a fixed address does
-// not take it over.
+// portMAC returns the MAC of the bridge side of a port. The bridge does not adopt it, because its
+// own address is fixed.
 func portMAC(e Endpoint) datapath.MAC { return derived(string(e.ID)) }
 
-// derived takes the first five bytes of a hexadecimal ID under the prefix fe, which is
-// locally administered and, as the bridge likes it, higher than any workload's.
+// derived returns a MAC made of fe and the first five bytes of a hexadecimal ID. It is locally
+// administered, and higher than any workload's, since a bridge prefers the lowest.
 func derived(id string) datapath.MAC {
 	m := datapath.MAC{0xfe}
 	for i := 1; i < len(m) && 2*i < len(id); i++ {
@@ -137,31 +138,31 @@ func nibble(b byte) byte {
 	return b - '0'
 }
 
-// Bytes that VXLAN adds to a frame (RFC 7348, section 5): outer IP, UDP, VXLAN and the
-// inner Ethernet header.
+// These are the bytes that VXLAN adds (RFC 7348, section 5): outer IP, UDP, VXLAN and the inner
+// Ethernet header.
 const (
 	overhead4 = 20 + 8 + 8 + 14
 	overhead6 = 40 + 8 + 8 + 14
 )
 
-const defaultMTU = 1500 // of an underlay that nobody has told of
+const defaultMTU = 1500 // if the underlay's is unknown
 
-// leastMTU is that of a link with IPv6 (RFC 8200, section 5). Linux takes IPv6 from links below it,
-// and those of each network have addresses of it, whatever its workloads have.
-const leastMTU = 1280
+// minMTU is the minimum MTU for IPv6 (RFC 8200, section 5). Linux disables IPv6 on smaller links,
+// and every network's links have IPv6 addresses, even if its workloads do not.
+const minMTU = 1280
 
-// MTU is the network's MTU: what its spec says, else the least underlay MTU of its participants
-// less the encapsulation, in bytes. Where that is below leastMTU, whatever a participant says, the
-// largest frames go over the underlay in pieces, as RFC 8200 asks of such a link.
+// MTU returns a network's MTU in bytes: the configured value, or else the smallest underlay MTU of
+// its participants minus the encapsulation. The computed value is at least minMTU. On a smaller
+// underlay, full-size frames are fragmented, as RFC 8200 requires.
 func MTU(n Network, v View) int {
 	if m := n.NetworkSpec.MTU(); m != 0 {
 		return m
 	}
 	if n.Parent() != "" {
-		return 0 // the parent's, whichever that is
+		return 0 // inherited from the parent
 	}
-	if n.Driver == overlay.DriverBridge || n.IsOnHostSegment() { // no underlay carries it
-		return max(cmp.Or(v.Nodes[v.Self].MTU, defaultMTU), leastMTU)
+	if n.Driver == overlay.DriverBridge || n.IsOnHostSegment() { // there is no encapsulation
+		return max(cmp.Or(v.Nodes[v.Self].MTU, defaultMTU), minMTU)
 	}
 	overhead, least := overhead4, v.Nodes[v.Self].MTU
 	switch {
@@ -175,14 +176,14 @@ func MTU(n Network, v View) int {
 			least = m
 		}
 	}
-	return max(cmp.Or(least, defaultMTU)-overhead, leastMTU)
+	return max(cmp.Or(least, defaultMTU)-overhead, minMTU)
 }
 
-// LeastUnderlay is the MTU that the link of a data-path address needs, in bytes, for the largest
-// frames of plain networks to pass whole.
+// MinUnderlayMTU returns the smallest MTU that the interface of a data-path address needs to carry
+// unencrypted networks without fragmentation.
 func LeastUnderlay(at netip.Addr) int {
 	if at.Is6() {
-		return leastMTU + overhead6
+		return minMTU + overhead6
 	}
-	return leastMTU + overhead4
+	return minMTU + overhead4
 }

@@ -1,9 +1,9 @@
-// Package tunnel decides how a node that has two WireGuard devices replaces their keys, one
-// after the other, so that no packet is lost: by which device traffic to a peer goes, and when a
-// device carries nothing any more.
+// Package tunnel rotates WireGuard keys without packet loss. A node has two WireGuard devices and
+// replaces their keys one at a time. The package decides which device carries the traffic to each
+// peer, and when a device is idle enough to be rekeyed.
 //
-// It is pure. Any two nodes choose alike, from what both say of themselves, and each changes
-// over by itself once a session stands: packets are taken on both devices at all times.
+// It does no I/O. Any two nodes make the same choice from their node records, and each switches
+// independently once a session is established. Both devices accept packets at all times.
 package tunnel
 
 import (
@@ -14,39 +14,39 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Session is what the kernel had of a peer at the last look.
+// Session is the kernel's state for a peer at the last poll.
 type Session struct {
-	Routed bool    // there is a route to it
-	By     int     // the device by which the route goes
-	Made   [2]Pair // with what keys a session stood, by device; zero: none did
-	Heard  [2]bool // something had come by a device since the look before
+	Routed bool    // there is a route to the peer
+	By     int     // the device that the route uses
+	Made   [2]Pair // keys of the established session on each device; zero if there is none
+	Heard  [2]bool // each device received traffic since the previous poll
 }
 
-// Pair are the public keys of a device's two ends. A session is theirs alone: one of two nodes that
-// has a new key, or hears of one, knows by this that what it has seen does not stand any more.
+// Pair holds the public keys of a tunnel's two ends. A session belongs to one pair, so a node can
+// tell that a session it has observed is obsolete when either key changes.
 type Pair struct{ Self, Peer overlay.WireGuardKey }
 
-// Between is the pair of a device of two nodes.
+// Between returns the key pair of two nodes on a device.
 func Between(self, peer overlay.WireGuard, device int) Pair {
 	return Pair{self.Tunnels[device].Key, peer.Tunnels[device].Key}
 }
 
-// stood says whether there was a session on a device.
-func (s Session) stood(device int) bool { return s.Made[device] != Pair{} }
+// established reports whether a device had a session.
+func (s Session) established(device int) bool { return s.Made[device] != Pair{} }
 
-// Alike says whether Choose makes the same of two sessions.
+// Equivalent reports whether Choose treats the two sessions the same.
 func (s Session) Alike(o Session) bool {
 	s.Heard, o.Heard = [2]bool{}, [2]bool{}
 	return s == o
 }
 
-// Choose says by which device traffic to a peer goes now, and by which it is to go as soon as a
-// session stands there: the first, unless one of the two wants it left.
+// Choose returns the device to use for a peer now, and the one to switch to once it has a session.
+// The target is the first device, unless either node is leaving it.
 func Choose(self, peer overlay.WireGuard, s Session) (now, wanted int) {
 	if self.Tunnels[0].Leaving || peer.Tunnels[0].Leaving {
 		wanted = 1
 	}
-	stands := s.stood(wanted) && s.Made[wanted] == Between(self, peer, wanted)
+	stands := s.established(wanted) && s.Made[wanted] == Between(self, peer, wanted)
 	if s.Routed && s.By != wanted && !stands {
 		return s.By, wanted
 	}
@@ -54,30 +54,30 @@ func Choose(self, peer overlay.WireGuard, s Session) (now, wanted int) {
 }
 
 const (
-	// Age is how old a key becomes before it is replaced.
+	// Age is the age at which a key is rotated.
 	Age = 7 * 24 * time.Hour
-	// settle is how long a device must have been left before its key goes. Peers hear of it in
-	// milliseconds; what they send before they do is still taken, for at least a minute, since a
-	// session outlives the key that it was made with.
+	// settle is how long a device must be idle before its key is replaced. Peers learn of the new
+	// key within milliseconds. What they send until then is accepted for at least a minute, because
+	// a session outlives its key.
 	settle = 5 * time.Second
-	// patience bounds the wait for peers that do not leave a device.
-	patience = 2 * time.Minute
+	// drainTimeout limits the wait for peers that keep using a device.
+	drainTimeout = 2 * time.Minute
 )
 
-// Keys are a node's WireGuard keys, and how far their replacement is.
+// Keys holds a node's WireGuard keys and the progress of their rotation.
 type Keys struct {
 	Private [2][32]byte  `json:"private"`
 	Made    [2]time.Time `json:"made"`
-	Renew   time.Time    `json:"renew,omitzero"` // keys that are not younger are to be replaced
+	Renew   time.Time    `json:"renew,omitzero"` // keys made at or before this time must be replaced
 	Leaving [2]bool      `json:"leaving"`
 }
 
-// New are two keys. draw makes one, clamped as Curve25519 wants it.
+// New returns two new keys. draw must return a clamped Curve25519 private key.
 func New(now time.Time, draw func() [32]byte) Keys {
 	return Keys{Private: [2][32]byte{draw(), draw()}, Made: [2]time.Time{now, now}}
 }
 
-// Begin asks for the replacement of both keys.
+// Begin requests the rotation of both keys.
 func (k *Keys) Begin(now time.Time) {
 	for _, made := range k.Made {
 		if now.Before(made) {
@@ -87,12 +87,12 @@ func (k *Keys) Begin(now time.Time) {
 	k.Renew = now
 }
 
-// Due says whether a key is old enough to be replaced.
+// Due reports whether a key is old enough to be rotated.
 func (k Keys) Due(now time.Time) bool {
 	return slices.ContainsFunc(k.Made[:], func(made time.Time) bool { return now.Sub(made) >= Age })
 }
 
-// Renewing is the device whose key is the next to be replaced; ok is false when none is.
+// Renewing returns the device whose key is to be replaced next, if any.
 func (k Keys) Renewing() (device int, ok bool) {
 	for i, made := range k.Made {
 		if !made.After(k.Renew) {
@@ -102,16 +102,16 @@ func (k Keys) Renewing() (device int, ok bool) {
 	return 0, false
 }
 
-// Rotation is a replacement under way. Its zero value is one that has just begun, or goes on
+// Rotation is the state of a rotation in progress. The zero value starts a rotation, or resumes one
 // after a restart.
 type Rotation struct {
 	device int
-	since  time.Time // the device was asked to be left
-	busy   time.Time // it carried traffic, last
+	since  time.Time // when the device was marked as leaving
+	busy   time.Time // when it last carried traffic
 }
 
-// Step takes the replacement a step on, if it can: it returns the new keys, or ok is false. late
-// are peers that still use a device whose key is replaced all the same.
+// Step advances the rotation. It returns the updated keys, or false if nothing changed. late lists
+// the peers that were still using a device when its key was replaced.
 func (r *Rotation) Step(
 	k Keys, now time.Time, sessions map[overlay.NodeID]Session, draw func() [32]byte,
 ) (next Keys, late []overlay.NodeID, ok bool) {
@@ -119,17 +119,17 @@ func (r *Rotation) Step(
 	if !renewing {
 		return k, nil, false
 	}
-	if r.since.IsZero() || r.device != device { // another, when a replacement is asked for amid one
+	if r.since.IsZero() || r.device != device { // a new rotation may interrupt this one
 		*r = Rotation{device, now, now}
 		k.Leaving = [2]bool{}
 		k.Leaving[device] = true
 		return k, nil, true
 	}
-	late = on(device, sessions)
+	late = peersOn(device, sessions)
 	if len(late) > 0 {
 		r.busy = now
 	}
-	if now.Sub(r.busy) < settle && now.Sub(r.since) < patience {
+	if now.Sub(r.busy) < settle && now.Sub(r.since) < drainTimeout {
 		return k, nil, false
 	}
 	*r = Rotation{}
@@ -141,11 +141,11 @@ func (r *Rotation) Step(
 	return k, late, true
 }
 
-// on are the peers with whom traffic goes by a device, either way.
-func on(device int, sessions map[overlay.NodeID]Session) []overlay.NodeID {
+// peersOn returns the peers that have traffic on a device, in either direction.
+func peersOn(device int, sessions map[overlay.NodeID]Session) []overlay.NodeID {
 	var out []overlay.NodeID
 	for _, id := range slices.Sorted(maps.Keys(sessions)) {
-		if s := sessions[id]; s.Routed && s.By == device && s.stood(device) || s.Heard[device] {
+		if s := sessions[id]; s.Routed && s.By == device && s.established(device) || s.Heard[device] {
 			out = append(out, id)
 		}
 	}

@@ -27,18 +27,18 @@ func TestChoose(t *testing.T) {
 		now, wanted int
 	}{
 		{"a new peer", steady, steady, Session{}, 0, 0},
-		{"a new peer of a device that is left", steady, leaves0, Session{}, 1, 1},
+		{"a new peer that is leaving a device", steady, leaves0, Session{}, 1, 1},
 		{"nothing to do", steady, steady, Session{Routed: true}, 0, 0},
-		{"no session there yet", leaves0, steady, Session{Routed: true, Made: only0}, 0, 1},
-		{"a session stands", leaves0, steady, Session{Routed: true, Made: both}, 1, 1},
-		{"the peer wants it", steady, leaves0, Session{Routed: true, Made: both}, 1, 1},
-		{"and back", steady, steady, Session{Routed: true, By: 1, Made: both}, 0, 0},
-		{"not back before there is a session", steady, steady, Session{Routed: true, By: 1, Made: only1}, 1, 0},
-		{"not back by a session of an older key", steady, renewed, Session{Routed: true, By: 1, Made: both}, 1, 0},
-		{"both leave another", leaves0, leaves1, Session{Routed: true, Made: both}, 1, 1},
+		{"no session on the target yet", leaves0, steady, Session{Routed: true, Made: only0}, 0, 1},
+		{"a session is established", leaves0, steady, Session{Routed: true, Made: both}, 1, 1},
+		{"the peer requests the switch", steady, leaves0, Session{Routed: true, Made: both}, 1, 1},
+		{"switching back", steady, steady, Session{Routed: true, By: 1, Made: both}, 0, 0},
+		{"no switch back without a session", steady, steady, Session{Routed: true, By: 1, Made: only1}, 1, 0},
+		{"no switch back on a session with an old key", steady, renewed, Session{Routed: true, By: 1, Made: both}, 1, 0},
+		{"the nodes leave different devices", leaves0, leaves1, Session{Routed: true, Made: both}, 1, 1},
 	} {
 		if now, wanted := Choose(tt.self, tt.peer, tt.s); now != tt.now || wanted != tt.wanted {
-			t.Errorf("%s: by %d, wanted %d; want %d, %d", tt.name, now, wanted, tt.now, tt.wanted)
+			t.Errorf("%s: got device %d and target %d; want %d and %d", tt.name, now, wanted, tt.now, tt.wanted)
 		}
 		if now, wanted := Choose(tt.peer, tt.self, tt.s); now != tt.now || wanted != tt.wanted {
 			t.Errorf("%s: the other side chooses %d, %d", tt.name, now, wanted)
@@ -58,16 +58,16 @@ func TestDueAndBegin(t *testing.T) {
 	}
 }
 
-// node is one of two that hear of each other some time later.
+// node is one of two simulated nodes that receive each other's records with a delay.
 type node struct {
 	keys  Keys
 	rot   Rotation
 	last  byte
-	heard []overlay.WireGuard // what the other said; it acts by the first
-	late  int                 // seconds since it heard something
-	by    int                 // the device by which it sends
-	seen  Session             // at its last look
-	odd   int                 // seconds for which that has had no session
+	heard []overlay.WireGuard // the peer's records; the first is in effect
+	late  int                 // seconds since it last received one
+	by    int                 // the device that it sends on
+	seen  Session             // at the last poll
+	odd   int                 // seconds for which that device has had no session
 }
 
 func (n *node) draw() [32]byte { n.last++; return [32]byte{n.last} }
@@ -79,16 +79,16 @@ func (n *node) says() (w overlay.WireGuard) {
 	return w
 }
 
-// session says whether both know the present keys of each other on a device.
+// session reports whether both nodes know each other's current key for a device.
 func session(a, b *node, device int) bool {
 	return a.heard[0].Tunnels[device].Key == b.keys.Private[device] && b.heard[0].Tunnels[device].Key == a.keys.Private[device]
 }
 
-// Two nodes replace their keys whenever they like, and hear of each other up to three seconds
-// late. While one does, neither sends by the device whose key is replaced. When both do at once, one
-// may: it is without a session on its device for much less than the minute for which what it sends
-// is still taken.
-func TestNothingIsLost(t *testing.T) {
+// Two nodes rotate their keys at random times, and learn of each other's changes up to three
+// seconds late. While one rotates, neither sends on the device whose key is replaced. If both
+// rotate at once, one may do so, but for much less than the minute for which its packets are still
+// accepted.
+func TestRotationLosesNoPackets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		nodes := [2]*node{{}, {last: 100}}
 		for _, n := range nodes {
@@ -103,7 +103,7 @@ func TestNothingIsLost(t *testing.T) {
 					n.keys.Begin(now)
 				}
 				n.hear(t)
-				n.choose(t, other) // by what it has seen before
+				n.choose(t, other) // using the previous poll
 				n.look(other)
 				n.choose(t, other)
 				if n.odd++; session(n, other, n.by) {
@@ -123,7 +123,7 @@ func TestNothingIsLost(t *testing.T) {
 				_, both := other.keys.Renewing()
 				for d := range next.Private {
 					if next.Private[d] != before.Private[d] && !both && (other.by == d || n.by == d || len(late) > 0) {
-						t.Fatalf("second %d: node %d replaces the key of device %d; it sends by %d, the other by %d, late %v", second, i, d, n.by, other.by, late)
+						t.Fatalf("second %d: node %d replaced the key of device %d while it sends on %d and the peer on %d; late peers: %v", second, i, d, n.by, other.by, late)
 					}
 				}
 			}
@@ -145,13 +145,13 @@ func (n *node) look(other *node) {
 	}
 }
 
-// choose changes over to the device where a session is to stand, as far as the node can know: what
-// it has seen may be a second old, and it may have heard of a new key since, or made one.
+// choose switches to the target device if the node believes that it has a session there. Its last
+// poll may be a second old, and either key may have changed since.
 func (n *node) choose(t *rapid.T, other *node) {
 	was := n.by
 	n.by, _ = Choose(n.says(), n.heard[0], n.seen)
 	if n.seen.By = n.by; n.by != was && n.heard[0].Tunnels[n.by].Key == other.keys.Private[n.by] && !session(n, other, n.by) {
-		t.Fatalf("changed over to device %d, where there is no session", n.by)
+		t.Fatalf("switched to device %d, which has no session", n.by)
 	}
 }
 
@@ -161,7 +161,7 @@ func (n *node) hear(t *rapid.T) {
 	}
 }
 
-func TestPatience(t *testing.T) {
+func TestRotationTimesOutOnStuckPeer(t *testing.T) {
 	var r Rotation
 	k := New(start, (&node{}).draw)
 	k.Begin(start)
@@ -173,9 +173,9 @@ func TestPatience(t *testing.T) {
 		}
 		k = next
 		if steps++; steps == 1 {
-			continue // asked to be left
+			continue // the first step only marks the device as leaving
 		}
-		if waited := now.Sub(start); waited != patience || !slices.Equal(late, []overlay.NodeID{"b"}) || k.Private[0][0] != 10 {
+		if waited := now.Sub(start); waited != drainTimeout || !slices.Equal(late, []overlay.NodeID{"b"}) || k.Private[0][0] != 10 {
 			t.Errorf("after %v: late %v, key %v", waited, late, k.Private[0])
 		}
 		return

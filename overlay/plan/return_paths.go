@@ -9,10 +9,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// callers wants the ways by which answers go back to the nodes that clients have called, in a
-// network with a port on every node. They follow from the managers' facts alone, so that a daemon
-// that has just started wants what stands.
-func (v View) callers(c *datapath.Config, ns datapath.NS, n Network) (out datapath.Callers) {
+// returnPaths adds the routes that take replies back to the ingress node, if the network has an
+// ingress port. They depend only on the cluster state, so a restarted daemon plans the same routes
+// that are already installed.
+func (v View) returnPaths(c *datapath.Config, ns datapath.NS, n Network) (out datapath.Callers) {
 	ingress := slices.ContainsFunc(n.Services,
 		func(s *services.Service) bool { return s.Ingress() })
 	if !ingress || v.mark(v.Self) == 0 {
@@ -44,7 +44,7 @@ func (v View) callers(c *datapath.Config, ns datapath.NS, n Network) (out datapa
 		rules(mark)
 		for _, a := range out.Self {
 			c.Routes = append(c.Routes, datapath.Route{
-				NS: ns, Link: DeviceName, Prefix: anywhere(a), Via: nextHop(id), Mark: mark,
+				NS: ns, Link: DeviceName, Prefix: defaultPrefix(a), Via: nextHop(id), Mark: mark,
 				Metric: routeMetric, Owner: owner,
 			})
 		}
@@ -52,8 +52,8 @@ func (v View) callers(c *datapath.Config, ns datapath.NS, n Network) (out datapa
 	return out
 }
 
-// mark is that of the connections that a node brings: its number, or 0 where that is too high for a
-// zone of connection tracking.
+// mark returns the mark for connections that enter through a node: its number, or 0 if that is too
+// large for a conntrack zone.
 func (v View) mark(id overlay.NodeID) uint16 {
 	if n := v.Numbers[id]; n < datapath.GuestMark {
 		return uint16(n)
@@ -61,13 +61,14 @@ func (v View) mark(id overlay.NodeID) uint16 {
 	return 0
 }
 
-// nextHop stands for a node in routes of both families over the VXLAN device. What takes them has
-// this node's router MAC as its source; by the bridge it would have the gateway's, which all have.
+// nextHop returns a node's next hop address for IPv4 and IPv6 routes over the VXLAN device. Packets
+// on these routes have this node's router MAC as their source. Through the bridge they would have
+// the gateway's MAC, which is the same on all nodes.
 func nextHop(id overlay.NodeID) netip.Addr { return routerMAC(id).LinkLocal() }
 
-// answersThroughSelf says whether another node sends back here what answers this node's clients. An
-// older build would send it out by its own uplink.
-func (v View) answersThroughSelf(id overlay.NodeID) bool {
+// repliesViaIngress reports whether the given node routes replies to this node's clients back
+// through this node. An older version would send them out of its own uplink.
+func (v View) repliesViaIngress(id overlay.NodeID) bool {
 	return v.mark(v.Self) != 0 && v.mark(id) != 0 &&
 		v.Nodes[id].Hello.Level() >= overlay.IngressLevel
 }
