@@ -1,5 +1,5 @@
-// Package changes tells what has happened in a cluster, by what a node sees of it now and saw
-// before: each thing once, in a sentence for the log and as an event.
+// Package changes detects cluster events by comparing successive snapshots of a node's view. It
+// reports each change once, as a log message and an event.
 package changes
 
 import (
@@ -9,57 +9,58 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 )
 
-// Look is a cluster as a node sees it at one moment.
+// Snapshot is a node's view of the cluster at one moment.
 type Look struct {
 	At     time.Time
 	Self   overlay.NodeID
 	Facts  *overlay.Facts
-	Leader overlay.NodeID // of the managers; "" while this node hears of none
+	Leader overlay.NodeID // the Raft leader; "" if none is known
 	Peers  []overlay.PeerStatus
-	// with their backends; nil on a worker, which does not see them all
+	// Services includes the backends. It is nil on a worker, which does not see them all.
 	Services []overlay.ServiceRow
 }
 
-// Change is something that has happened.
+// Change is an event with its log message.
 type Change struct {
 	Sentence string
-	Bad      bool // an operator should look at it
-	Common   bool // it happens all the time
+	Bad      bool // it needs an operator's attention
+	Common   bool // it is frequent and routine
 	event.Event
 }
 
-// Story is what was told of a cluster. The zero value is that of a node which has just begun, and
-// tells nothing of what it finds.
+// Tracker remembers what has been reported about a cluster. The zero value is ready to use, and
+// does not report the initial state.
 type Story struct {
 	last   Look
 	nodes  map[overlay.NodeID]health
 	leader overlay.NodeID
-	led    time.Time // when there was a leader last
-	lost   bool      // it was told that there is none
+	led    time.Time // when there last was a leader
+	lost   bool      // the loss of quorum was reported
 }
 
-// Next takes another look, and tells what is new.
+// Next returns the changes since the previous snapshot.
 func (s *Story) Next(now Look) (out []Change) {
-	tell := func(c Change) {
+	emit := func(c Change) {
 		c.Scope = overlay.ScopeCluster
 		out = append(out, c)
 	}
 	if s.last.Facts == nil {
 		s.last, s.led, s.nodes = now, now.At, map[overlay.NodeID]health{}
 	}
-	s.members(now, tell)
-	s.managers(now, tell)
-	s.liveness(now, tell)
+	s.members(now, emit)
+	s.managers(now, emit)
+	s.liveness(now, emit)
 	if now.Services != nil {
-		s.networks(now, tell)
-		s.services(now, tell)
+		s.networks(now, emit)
+		s.services(now, emit)
 	}
 	s.last = now
 	return out
 }
 
-// differences calls back for the rows that are in one of two maps alone, and those in both.
-func differences[K comparable, R any](before, now map[K]R, came, went func(R), both func(a, b R)) {
+// diffMaps calls came for the keys only in now, went for those only in before, and both for the
+// rest.
+func diffMaps[K comparable, R any](before, now map[K]R, came, went func(R), both func(a, b R)) {
 	for k, r := range now {
 		if old, had := before[k]; had {
 			both(old, r)

@@ -9,14 +9,14 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// networks tells which were made, changed and removed.
-func (s *Story) networks(now Look, tell func(Change)) {
+// networks reports networks that were created, updated or removed.
+func (s *Story) networks(now Look, emit func(Change)) {
 	was, is := s.last.Facts, now.Facts
 	if was == is {
 		return
 	}
 	changed := func(n overlay.Network, action string) {
-		tell(Change{Sentence: "network " + n.Name + " was " + action, Event: event.Event{
+		emit(Change{Sentence: "network " + n.Name + " was " + action, Event: event.Event{
 			Kind: event.Network, Action: action, ID: string(n.ID), Name: n.Name,
 			Attributes: map[string]string{"driver": n.Driver},
 		}})
@@ -35,28 +35,28 @@ func (s *Story) networks(now Look, tell func(Change)) {
 	}
 }
 
-// services tells which were made, changed and removed, and which backends are in their rotation.
-func (s *Story) services(now Look, tell func(Change)) {
+// services reports services that were created, updated or removed, and changes of their backends.
+func (s *Story) services(now Look, emit func(Change)) {
 	if s.last.Services == nil {
 		return
 	}
 	changed := func(r overlay.ServiceRow, action string) {
-		tell(Change{Sentence: "service " + r.Name + " was " + action, Event: event.Event{
+		emit(Change{Sentence: "service " + r.Name + " was " + action, Event: event.Event{
 			Kind: event.Service, Action: action, ID: string(r.ID), Name: r.Name,
 			Attributes: map[string]string{"network": r.Network},
 		}})
 	}
-	differences(byID(s.last.Services), byID(now.Services),
+	diffMaps(byID(s.last.Services), byID(now.Services),
 		func(r overlay.ServiceRow) {
 			changed(r, "created")
-			backends(overlay.ServiceRow{}, r, tell)
+			backends(overlay.ServiceRow{}, r, emit)
 		},
 		func(r overlay.ServiceRow) { changed(r, "removed") },
 		func(old, r overlay.ServiceRow) {
 			if old.Updated != r.Updated {
 				changed(r, "updated")
 			}
-			backends(old, r, tell)
+			backends(old, r, emit)
 		})
 }
 
@@ -68,8 +68,8 @@ func byID(all []overlay.ServiceRow) map[overlay.ServiceID]overlay.ServiceRow {
 	return out
 }
 
-// backends tells which have come into a service's rotation, and which are out of it and why.
-func backends(was, is overlay.ServiceRow, tell func(Change)) {
+// backends reports backends that entered or left a service's rotation.
+func backends(was, is overlay.ServiceRow, emit func(Change)) {
 	rows := func(r overlay.ServiceRow) map[overlay.EndpointID]overlay.BackendRow {
 		out := make(map[overlay.EndpointID]overlay.BackendRow, len(r.Backends))
 		for _, b := range r.Backends {
@@ -83,7 +83,7 @@ func backends(was, is overlay.ServiceRow, tell func(Change)) {
 			attributes["reason"] = reason
 			sentence += ": " + reason
 		}
-		tell(Change{
+		emit(Change{
 			Sentence: "backend " + b.Workload + " of service " + is.Name + " is " + sentence,
 			Common: !strings.HasPrefix(reason, string(services.Unhealthy)) &&
 				!strings.HasPrefix(reason, string(services.Suspended)),
@@ -101,7 +101,7 @@ func backends(was, is overlay.ServiceRow, tell func(Change)) {
 	out := func(b overlay.BackendRow, reason string) {
 		changed(b, "out", "out of rotation", reason)
 	}
-	differences(rows(was), rows(is), in,
+	diffMaps(rows(was), rows(is), in,
 		func(b overlay.BackendRow) {
 			if b.Used {
 				out(b, "detached")

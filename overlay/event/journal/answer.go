@@ -7,7 +7,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 )
 
-// Answer is what a request asks of the journal.
+// Answer returns the page of events that r requests.
 func (j *Journal) Answer(
 	ctx context.Context, r event.Request,
 ) (out event.Page, err error) {

@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	gatherTime = 3 * time.Second // for the nodes' first answers
-	gatherIdle = time.Minute     // after the last question nobody is asked any more
-	againAfter = 2 * time.Second // for a node that does not answer
-	gathered   = 4 * Kept        // events of all nodes that are kept meanwhile
-	atOnce     = 64              // nodes that are asked for the first time
-	leastEach  = 100             // events that a node gives at first, however many nodes there are
+	gatherTimeout = 3 * time.Second // for the nodes' first responses
+	gatherIdle    = time.Minute     // polling stops this long after the last request
+	retryDelay    = 2 * time.Second // for an unreachable node
+	maxGathered   = 4 * Kept        // events kept for the whole cluster
+	maxConcurrent = 64              // concurrent initial requests
+	minPerNode    = 100             // past events fetched per node, however large the cluster
 )
 
 // Source is a node whose journal is read.
@@ -29,9 +29,10 @@ type Source struct {
 	Read    func(context.Context, event.Request) (event.Page, error)
 }
 
-// Gatherer has the events of a whole cluster while somebody asks for them, and nothing to do else.
-// What all managers see it takes from its own node, and what each node alone knows from that one.
-// What was before the own daemon began comes from the manager that remembers most.
+// Gatherer merges the events of a whole cluster while clients request them, and is otherwise idle.
+// It takes cluster-scoped events from its own node, and node-scoped events from each node.
+// Cluster-scoped events from before its own daemon started come from the manager with the longest
+// history.
 type Gatherer struct {
 	own    Source
 	others func() map[overlay.NodeID]Source
@@ -40,17 +41,17 @@ type Gatherer struct {
 	wait   sync.WaitGroup
 
 	mu  sync.Mutex
-	now *gathering // nil while nobody asks
+	now *gathering // nil while idle
 }
 
-// NewGatherer makes one for a manager. Close it.
+// NewGatherer returns a Gatherer for a manager. The caller must close it.
 func NewGatherer(own Source, others func() map[overlay.NodeID]Source) *Gatherer {
 	g := &Gatherer{own: own, others: others}
 	g.life, g.end = context.WithCancel(context.Background())
 	return g
 }
 
-// Close ends what it does, and waits for that.
+// Close stops polling and waits for it to finish.
 func (g *Gatherer) Close() {
 	g.mu.Lock()
 	g.end()
@@ -58,20 +59,20 @@ func (g *Gatherer) Close() {
 	g.wait.Wait()
 }
 
-// gathering is one time in which somebody asks.
+// gathering is one period of polling the nodes.
 type gathering struct {
 	*Gatherer
-	since time.Time // what was before is not there
+	since time.Time // earlier events are not included
 	all   *Journal
-	ready chan struct{} // closed when the nodes have answered, or had their time
+	ready chan struct{} // closed once the nodes have responded or timed out
 	end   context.CancelFunc
 
-	mu     sync.Mutex
-	asked  time.Time
-	silent map[overlay.NodeID]string // names of nodes that do not answer
+	mu          sync.Mutex
+	asked       time.Time
+	unreachable map[overlay.NodeID]string // names of the unreachable nodes
 }
 
-// Answer is what a request asks of the cluster.
+// Answer returns the page of the cluster's events that r requests.
 func (g *Gatherer) Answer(ctx context.Context, r event.Request) (event.Page, error) {
 	since := r.Since
 	if r.After != "" {
@@ -88,10 +89,10 @@ func (g *Gatherer) Answer(ctx context.Context, r event.Request) (event.Page, err
 	select {
 	case <-n.ready:
 	case <-ctx.Done():
-		return event.Page{}, overlay.Errorf(overlay.Unavailable, "ask the nodes: %w", ctx.Err())
+		return event.Page{}, overlay.Errorf(overlay.Unavailable, "failed to collect events from the nodes: %w", ctx.Err())
 	}
 	page, err := n.all.Answer(ctx, r)
-	page.Began, page.Silent = time.Time{}, n.silentNames()
+	page.Began, page.Silent = time.Time{}, n.unreachableNames()
 	return page, err
 }
 
@@ -103,15 +104,15 @@ func (g *Gatherer) since(t time.Time, first bool) (*gathering, error) {
 	if g.life.Err() != nil {
 		return nil, overlay.Errorf(overlay.Unavailable, "this node is leaving its cluster")
 	}
-	if n := g.now; n != nil && !t.Before(n.since) && (!first || len(n.silentNames()) == 0) {
-		n.ask()
+	if n := g.now; n != nil && !t.Before(n.since) && (!first || len(n.unreachableNames()) == 0) {
+		n.touch()
 		return n, nil
 	} else if n != nil {
 		n.end()
 	}
 	n := &gathering{
-		Gatherer: g, since: t, all: New(gathered), ready: make(chan struct{}), asked: time.Now(),
-		silent: map[overlay.NodeID]string{},
+		Gatherer: g, since: t, all: New(maxGathered), ready: make(chan struct{}), asked: time.Now(),
+		unreachable: map[overlay.NodeID]string{},
 	}
 	ctx, cancel := context.WithCancel(g.life)
 	g.now, n.end = n, cancel
@@ -122,7 +123,7 @@ func (g *Gatherer) since(t time.Time, first bool) (*gathering, error) {
 	return n, nil
 }
 
-// run reads all nodes until nobody asks any more.
+// run polls all nodes until the gathering is idle.
 func (n *gathering) run(ctx context.Context) {
 	var readers sync.WaitGroup
 	defer readers.Wait()
@@ -134,7 +135,7 @@ func (n *gathering) run(ctx context.Context) {
 	reading := map[overlay.NodeID]context.CancelFunc{}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for !n.isOver(n) {
+	for !n.expire(n) {
 		others := n.others()
 		for id, s := range others {
 			if reading[id] == nil {
@@ -157,13 +158,13 @@ func (n *gathering) run(ctx context.Context) {
 	}
 }
 
-// history takes in what the nodes remember, sorted by its time. It returns after which position
-// each goes on.
+// history loads the nodes' past events in time order. It returns the position at which to continue
+// on each node.
 func (n *gathering) history(ctx context.Context) map[overlay.NodeID]string {
-	ctx, cancel := context.WithTimeout(ctx, gatherTime)
+	ctx, cancel := context.WithTimeout(ctx, gatherTimeout)
 	defer cancel()
 	sources := maps.Clone(n.others())
-	last := max(leastEach, gathered/(len(sources)+1))
+	last := max(minPerNode, maxGathered/(len(sources)+1))
 	var mu sync.Mutex
 	began, after := map[overlay.NodeID]time.Time{}, map[overlay.NodeID]string{}
 	seen := map[overlay.NodeID][]event.Event{}
@@ -171,7 +172,7 @@ func (n *gathering) history(ctx context.Context) map[overlay.NodeID]string {
 		r := event.Request{Since: n.since, Last: last}
 		for {
 			page, err := s.Read(ctx, r)
-			n.note(id, s, err)
+			n.noteResult(id, s, err)
 			if err != nil {
 				return
 			}
@@ -185,13 +186,13 @@ func (n *gathering) history(ctx context.Context) map[overlay.NodeID]string {
 		}
 	}
 	var each errgroup.Group
-	each.SetLimit(atOnce)
+	each.SetLimit(maxConcurrent)
 	each.Go(func() error { read("", n.own); return nil })
 	for id, s := range sources {
 		each.Go(func() error { read(id, s); return nil })
 	}
 	_ = each.Wait()
-	oldest := overlay.NodeID("") // manager
+	oldest := overlay.NodeID("") // the manager with the longest history
 	for id, s := range sources {
 		if t, answered := began[id]; s.Manager && answered && t.Before(began[oldest]) {
 			oldest = id
@@ -213,25 +214,25 @@ func (n *gathering) history(ctx context.Context) map[overlay.NodeID]string {
 	return after
 }
 
-// follow reads what comes on a node after a position. The own one is "".
+// follow reads a node's new events after a position. The local node has the ID "".
 func (n *gathering) follow(ctx context.Context, id overlay.NodeID, s Source, after string) {
-	r := event.Request{Since: n.since, Last: leastEach, After: after, Wait: event.MaxWait}
+	r := event.Request{Since: n.since, Last: minPerNode, After: after, Wait: event.MaxWait}
 	for {
 		page, err := s.Read(ctx, r)
 		if ctx.Err() != nil {
-			n.note(id, s, nil)
+			n.noteResult(id, s, nil)
 			return
 		}
-		if n.note(id, s, err); err != nil {
+		if n.noteResult(id, s, err); err != nil {
 			r.Wait = 0 // a long poll would leave the node listed as unreachable after it is back
 			select {
-			case <-time.After(againAfter):
+			case <-time.After(retryDelay):
 			case <-ctx.Done():
 			}
 			continue
 		}
 		r.After, r.Wait = page.Next, event.MaxWait
-		n.all.miss(page.Lost)
+		n.all.addGap(page.Lost)
 		for _, e := range page.Events {
 			if id == "" || e.Scope == overlay.ScopeNode {
 				n.all.Add(e)
@@ -240,19 +241,20 @@ func (n *gathering) follow(ctx context.Context, id overlay.NodeID, s Source, aft
 	}
 }
 
-// note keeps in mind who does not answer.
-func (n *gathering) note(id overlay.NodeID, s Source, err error) {
+// noteResult records whether a node is reachable.
+func (n *gathering) noteResult(id overlay.NodeID, s Source, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if err != nil {
-		n.silent[id] = s.Name
+		n.unreachable[id] = s.Name
 	} else {
-		delete(n.silent, id)
+		delete(n.unreachable, id)
 	}
 }
 
-// isOver says whether nobody has asked for a while. Then the next question begins anew.
-func (g *Gatherer) isOver(n *gathering) bool {
+// expire reports whether n has been idle for too long. If so, the next request starts a new
+// gathering.
+func (g *Gatherer) expire(n *gathering) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	over := n.idle() > gatherIdle
@@ -262,7 +264,7 @@ func (g *Gatherer) isOver(n *gathering) bool {
 	return over
 }
 
-func (n *gathering) ask() {
+func (n *gathering) touch() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.asked = time.Now()
@@ -274,8 +276,8 @@ func (n *gathering) idle() time.Duration {
 	return time.Since(n.asked)
 }
 
-func (n *gathering) silentNames() []string {
+func (n *gathering) unreachableNames() []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return slices.Sorted(maps.Values(n.silent))
+	return slices.Sorted(maps.Values(n.unreachable))
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
 
-// node is one with a journal.
+// node is a fake node with a journal.
 type node struct {
 	*journal.Journal
 	name    string
@@ -24,7 +24,7 @@ type node struct {
 	asked   int
 }
 
-func (n *node) tell(name, scope string) {
+func (n *node) emit(name, scope string) {
 	n.Add(event.Event{Time: time.Now(), Node: n.name, Name: name, Scope: scope})
 }
 
@@ -39,8 +39,8 @@ func (n *node) source() journal.Source {
 	}}
 }
 
-// A manager tells what all managers see once, and what each node alone knows; from before its own
-// daemon began, too.
+// A manager returns each cluster-scoped event once, and the node-scoped events of all nodes,
+// including those from before its own daemon started.
 func TestGathering(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
@@ -52,15 +52,15 @@ func TestGathering(t *testing.T) {
 			}
 			return n
 		}
-		all := func(name string, nodes ...*node) { // what all managers see
+		all := func(name string, nodes ...*node) { // a cluster-scoped event
 			for _, n := range nodes {
-				n.tell(name, overlay.ScopeCluster)
+				n.emit(name, overlay.ScopeCluster)
 			}
 			time.Sleep(time.Second)
 		}
 		m2, w := begin("m2", true), begin("w", false)
 		all("before", m2, w)
-		w.tell("web", overlay.ScopeNode)
+		w.emit("web", overlay.ScopeNode)
 		time.Sleep(time.Second)
 		m1, hung := begin("m1", true), begin("hung", false)
 		hung.hangs = true
@@ -78,10 +78,10 @@ func TestGathering(t *testing.T) {
 				got = append(got, e.Node+":"+e.Name)
 			}
 			if err != nil || strings.Join(got, " ") != want {
-				t.Errorf("%v: told %q, want %q", err, got, want)
+				t.Errorf("%v: got %q, want %q", err, got, want)
 			}
 			if fmt.Sprint(page.Silent) != "[hung]" {
-				t.Errorf("silent are %s", page.Silent)
+				t.Errorf("unreachable nodes: %s, want [hung]", page.Silent)
 			}
 			r.After = page.Next
 		}
@@ -90,26 +90,26 @@ func TestGathering(t *testing.T) {
 			t.Errorf("with a node that hangs the answer took %v", took)
 		}
 		ask("")
-		w.tell("db", overlay.ScopeNode)
+		w.emit("db", overlay.ScopeNode)
 		time.Sleep(time.Millisecond)
 		ask("w:db")
 		all("second", m1, m2, w)
 		ask("m1:second")
 
 		r = event.Request{Since: time.Now()}
-		ask("") // who asks for less has the same
+		ask("") // a later start time reuses the gathering
 		r = event.Request{Since: start.Add(-time.Hour)}
-		ask("m2:before w:web m1:first w:db m1:second") // and who asks for more has it read anew
+		ask("m2:before w:web m1:first w:db m1:second") // an earlier one starts a new gathering
 
 		time.Sleep(5 * time.Minute)
 		synctest.Wait()
 		asked := w.asked
 		time.Sleep(5 * time.Minute)
 		if w.asked != asked {
-			t.Error("nodes are asked although nobody wants to know")
+			t.Error("nodes are still polled without a client")
 		}
-		w.tell("late", overlay.ScopeNode)
-		ask("w:late") // who comes back goes on where it was
+		w.emit("late", overlay.ScopeNode)
+		ask("w:late") // a returning client resumes at its position
 	})
 }
 

@@ -1,5 +1,5 @@
-// Package journal keeps the last events of a node in memory, for any number of readers who may be
-// slow, and has the handler of the log by which one sentence is a line there and an event here.
+// Package journal keeps a node's recent events in memory for any number of readers. It also
+// provides a log handler with which one call writes both a log entry and an event.
 package journal
 
 import (
@@ -18,30 +18,30 @@ import (
 const (
 	// Kept is how many events a node keeps.
 	Kept = 4096
-	// most is how many a reader gets at a time.
-	most = 500
-	// maxText bounds a text of an event, in bytes: some come from other hosts.
+	// maxPage is the most events that one read returns.
+	maxPage = 500
+	// maxText limits each string in an event, in bytes, because some come from other hosts.
 	maxText = 500
 )
 
-// Journal has the last events. It is safe for concurrent use, and nobody who writes waits for
-// somebody who reads: who is slow finds that events are gone, and how many.
+// Journal is a ring buffer of events. It is safe for concurrent use. Writers never wait for
+// readers; a slow reader is told how many events it lost.
 type Journal struct {
-	id    string // tells its numbers from those of another
+	id    string // distinguishes its positions from those of other journals
 	began time.Time
 
 	mu   sync.Mutex
-	kept []entry // event N is at N modulo their number
+	kept []entry // event n is at index n % len(kept)
 	next uint64  // number of the next event
 	more chan struct{}
 }
 
 type entry struct {
 	event.Event
-	missed uint64 // instead of an event: so many are missing here
+	missed uint64 // if not zero, the entry marks a gap of this many events
 }
 
-// New makes a journal that keeps so many events.
+// New returns a journal with room for kept events.
 func New(kept int) *Journal {
 	return &Journal{
 		id: rand.Text()[:8], began: time.Now(), kept: make([]entry, kept),
@@ -49,21 +49,21 @@ func New(kept int) *Journal {
 	}
 }
 
-// Add writes an event down. What is longer than it should be is cut.
+// Add records an event, truncating long strings.
 func (j *Journal) Add(e event.Event) {
-	e.ID, e.Name = cut(e.ID), cut(e.Name)
+	e.ID, e.Name = truncate(e.ID), truncate(e.Name)
 	if len(e.Attributes) > 0 {
 		short := make(map[string]string, len(e.Attributes))
 		for k, v := range e.Attributes {
-			short[k] = cut(v)
+			short[k] = truncate(v)
 		}
 		e.Attributes = short
 	}
 	j.add(entry{Event: e})
 }
 
-// miss notes that events are missing here.
-func (j *Journal) miss(n uint64) {
+// addGap records that n events were lost at this point.
+func (j *Journal) addGap(n uint64) {
 	if n > 0 {
 		j.add(entry{missed: n})
 	}
@@ -78,26 +78,26 @@ func (j *Journal) add(e entry) {
 	j.more = make(chan struct{})
 }
 
-func cut(s string) string {
+func truncate(s string) string {
 	if len(s) <= maxText {
 		return s
 	}
 	return strings.ToValidUTF8(s[:maxText-len("…")], "") + "…"
 }
 
-// Position is between two events of a journal. The zero value is before the oldest that is kept.
+// Position is a cursor between two events. The zero value is before the oldest event that is kept.
 type Position struct {
 	journal string
-	number  uint64    // of the event after it
-	until   time.Time // what happened before was read
+	number  uint64    // of the next event
+	until   time.Time // earlier events have been read
 }
 
-// String is what ParsePosition reads.
+// String returns the form that ParsePosition accepts.
 func (p Position) String() string {
 	return fmt.Sprintf("%s.%d.%d", p.journal, p.number, p.until.UnixNano())
 }
 
-// ParsePosition reads what a position's String gave.
+// ParsePosition parses the result of Position.String.
 func ParsePosition(s string) (p Position, err error) {
 	parts := strings.Split(s, ".")
 	if len(parts) == 3 {
@@ -109,15 +109,15 @@ func ParsePosition(s string) (p Position, err error) {
 	}
 	if len(parts) != 3 || err != nil {
 		return Position{}, overlay.Errorf(overlay.Invalid,
-			"%q is no position among events; use Next of the answer before", s)
+			"invalid event position %q; use Next from the previous response", s)
 	}
 	return p, nil
 }
 
-// Read is some of what came after a position, the oldest first, and the position after that. Where
-// there is nothing yet it waits until there is, or ctx ends. lost is how many came between and are
-// not kept any more. A position of another journal, as of the daemon before a restart, counts by
-// its time.
+// Read returns a batch of the events after a position, oldest first, and the next position. If
+// there are none, it blocks until there are or ctx is done. lost is the number of events that were
+// overwritten before they could be read. A position from another journal, such as that of the
+// daemon before a restart, is interpreted by its time.
 func (j *Journal) Read(
 	ctx context.Context, after Position,
 ) (events []event.Event, next Position, lost uint64) {
@@ -137,7 +137,7 @@ func (j *Journal) Read(
 	}
 }
 
-// read is Read without waiting. j.mu is held.
+// read is like Read, but does not block. The caller holds j.mu.
 func (j *Journal) read(after Position) (events []event.Event, next Position, lost uint64) {
 	oldest := j.next - min(j.next, uint64(len(j.kept)))
 	from := oldest
@@ -151,7 +151,7 @@ func (j *Journal) read(after Position) (events []event.Event, next Position, los
 		}
 	}
 	next = Position{j.id, from, after.until}
-	for ; next.number < j.next && len(events) < most; next.number++ {
+	for ; next.number < j.next && len(events) < maxPage; next.number++ {
 		e := j.at(next.number)
 		if lost += e.missed; e.missed == 0 {
 			events, next.until = append(events, e.Event), e.Time
@@ -163,7 +163,7 @@ func (j *Journal) read(after Position) (events []event.Event, next Position, los
 	return events, next, lost
 }
 
-// newest is the position before the last events, at most so many.
+// newest returns the position before the given number of most recent events.
 func (j *Journal) newest(last int) Position {
 	j.mu.Lock()
 	defer j.mu.Unlock()

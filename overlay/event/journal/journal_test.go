@@ -25,7 +25,7 @@ func add(j *journal.Journal, from, to int) {
 	}
 }
 
-// names reads all that there is.
+// names returns the names of all events after a position.
 func names(j *journal.Journal, at journal.Position) (out []string, next journal.Position, lost uint64) {
 	done, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -42,8 +42,8 @@ func names(j *journal.Journal, at journal.Position) (out []string, next journal.
 	}
 }
 
-// Who reads slowly is told how many events are gone, and misses no other.
-func TestASlowReaderIsToldWhatItLost(t *testing.T) {
+// A slow reader learns how many events it lost, and receives all others.
+func TestSlowReaderLearnsOfLostEvents(t *testing.T) {
 	j := journal.New(1000)
 	add(j, 0, 10)
 	got, at, lost := names(j, journal.Position{})
@@ -62,7 +62,7 @@ func TestASlowReaderIsToldWhatItLost(t *testing.T) {
 	}
 }
 
-func TestAReaderWaits(t *testing.T) {
+func TestReadBlocks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		j, begun := journal.New(10), time.Now()
 		go func() {
@@ -75,7 +75,7 @@ func TestAReaderWaits(t *testing.T) {
 	})
 }
 
-// A position that another journal gave, as that of a daemon before its restart, counts by its time.
+// A position from another journal, such as one from before a restart, is interpreted by its time.
 func TestPositionOfAnotherJournal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		before, after := journal.New(10), journal.New(10)
@@ -101,16 +101,16 @@ func TestPositionOfAnotherJournal(t *testing.T) {
 	}
 }
 
-func TestLongTextsAreCut(t *testing.T) {
+func TestLongStringsAreTruncated(t *testing.T) {
 	j := journal.New(1)
 	j.Add(event.Event{Name: strings.Repeat("ä", 1<<20), Attributes: map[string]string{"reason": strings.Repeat("x", 1<<20)}})
 	events, _, _ := j.Read(t.Context(), journal.Position{})
 	if e := events[0]; len(e.Name) > 500 || len(e.Attributes["reason"]) != 500 || !strings.HasSuffix(e.Name, "ä…") {
-		t.Errorf("kept are %d and %d bytes: %.20q…", len(e.Name), len(e.Attributes["reason"]), e.Name)
+		t.Errorf("kept %d and %d bytes: %.20q…", len(e.Name), len(e.Attributes["reason"]), e.Name)
 	}
 }
 
-// logger writes lines without their time.
+// logger returns a logger that omits timestamps.
 func logger(j *journal.Journal, to io.Writer, level slog.Level) *slog.Logger {
 	return slog.New(j.Handler(slog.NewTextHandler(to, &slog.HandlerOptions{
 		Level: level, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
@@ -122,8 +122,8 @@ func logger(j *journal.Journal, to io.Writer, level slog.Level) *slog.Logger {
 	})))
 }
 
-// An event is one line of the log and one row of the journal, which does not go by the log's level.
-func TestSaidOnceHeardTwice(t *testing.T) {
+// An event produces one log entry and one journal entry. The journal ignores the log level.
+func TestEventReachesLogAndJournal(t *testing.T) {
 	dead := event.Event{
 		Kind: event.Node, Action: "dead", ID: "ab12", Name: "n3", Scope: overlay.ScopeCluster,
 		Attributes: map[string]string{"addr": "10.0.0.3"},
@@ -156,7 +156,7 @@ level=DEBUG msg=attached workload=web event="endpoint attached" name=web
 	}
 }
 
-// What is said again and again is counted. Events are not: each has happened.
+// Repeated log entries are coalesced, but events are not.
 func TestRepeatsAreCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out bytes.Buffer
@@ -186,12 +186,12 @@ level=WARN msg="no answer; trying again" node=n1 repeated=39
 		out.Reset()
 		log.Warn("no answer; trying again", "node", "n1")
 		if !strings.Contains(out.String(), "node=n1") {
-			t.Error("what was forgotten is not told again")
+			t.Error("an entry is still suppressed after its count expired")
 		}
 	})
 }
 
-// lineCounter counts the lines written to it, also by timers.
+// lineCounter counts the lines written to it. Timers may write concurrently.
 type lineCounter struct{ atomic.Int64 }
 
 func (c *lineCounter) Write(b []byte) (int, error) {
@@ -199,7 +199,7 @@ func (c *lineCounter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// Who knocks again and again, or from everywhere, fills neither the log nor the journal.
+// Repeated rejections, from one host or many, flood neither the log nor the journal.
 func TestRefusalsAreCounted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var out lineCounter

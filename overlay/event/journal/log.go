@@ -12,14 +12,14 @@ import (
 	"github.com/heddle-net/heddle/overlay/event"
 )
 
-// told is an event on its way to the journal.
-type told struct {
+// eventValue is the log attribute value that carries an event to the journal.
+type eventValue struct {
 	event.Event
 	quiet bool
 }
 
-// LogValue is what the line has beside its sentence.
-func (t told) LogValue() slog.Value {
+// LogValue implements slog.LogValuer.
+func (t eventValue) LogValue() slog.Value {
 	attrs := []slog.Attr{slog.String("event", string(t.Kind)+" "+t.Action)}
 	if t.Name != "" {
 		attrs = append(attrs, slog.String("name", t.Name))
@@ -33,21 +33,20 @@ func (t told) LogValue() slog.Value {
 	return slog.GroupValue(attrs...)
 }
 
-// Event has a line of the log written down as an event, too. Time is the line's, and Scope the
-// node's unless it is set.
-func Event(e event.Event) slog.Attr { return slog.Any("", told{Event: e}) }
+// Event returns an attribute that records a log entry as the event e. The event gets the entry's
+// time, and node scope unless Scope is set.
+func Event(e event.Event) slog.Attr { return slog.Any("", eventValue{Event: e}) }
 
-// Common is Event for what happens all the time: the line is of level debug, whatever the logger
-// was asked for.
-func Common(e event.Event) slog.Attr { return slog.Any("", told{e, true}) }
+// Common is like Event for frequent events. It lowers the log entry to debug level.
+func Common(e event.Event) slog.Attr { return slog.Any("", eventValue{e, true}) }
 
-// Handler has events among a log's lines written down, whatever the log's level is, counts lines
-// that say the same again, and passes the others on.
+// Handler returns a handler that records events in j regardless of the log level, coalesces
+// repeated entries, and passes the rest to next.
 func (j *Journal) Handler(next slog.Handler) slog.Handler {
 	return handler{next, j, &repeats{lines: map[string]*repeated{}}, ""}
 }
 
-// Of is the journal that the events of a log are written down in, or nil.
+// Of returns the journal that records a logger's events, or nil.
 func Of(log *slog.Logger) *Journal {
 	h, _ := log.Handler().(handler)
 	return h.journal
@@ -58,7 +57,7 @@ type handler struct {
 	slog.Handler
 	journal *Journal
 	repeats *repeats
-	with    string // what tells its lines from those of others with the same words
+	with    string // the logger's attributes and groups, as part of the deduplication key
 }
 
 func (h handler) Enabled(ctx context.Context, l slog.Level) bool {
@@ -78,16 +77,16 @@ func (h handler) WithGroup(name string) slog.Handler {
 }
 
 func (h handler) Handle(ctx context.Context, r slog.Record) error {
-	if e, is := eventOf(r); (!is || comesAgain(e)) && h.repeats.counts(h, r) {
+	if e, is := eventOf(r); (!is || mayFlood(e)) && h.repeats.suppress(h, r) {
 		return nil
 	}
 	return h.pass(ctx, r)
 }
 
-// comesAgain says whether others can have an event happen again and again.
-func comesAgain(e told) bool { return e.Action == "refused" || e.Action == "repaired" }
+// mayFlood reports whether an external cause can trigger e repeatedly.
+func mayFlood(e eventValue) bool { return e.Action == "refused" || e.Action == "repaired" }
 
-// pass writes an event down, and passes the line on.
+// pass records the entry's event, if any, and passes the entry to the next handler.
 func (h handler) pass(ctx context.Context, r slog.Record) error {
 	if e, is := eventOf(r); is {
 		e.Time = r.Time
@@ -105,22 +104,22 @@ func (h handler) pass(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r)
 }
 
-func eventOf(r slog.Record) (e told, is bool) {
+func eventOf(r slog.Record) (e eventValue, is bool) {
 	r.Attrs(func(a slog.Attr) bool {
-		e, is = a.Value.Any().(told)
+		e, is = a.Value.Any().(eventValue)
 		return !is
 	})
 	return e, is
 }
 
-// Refused tells that another host was turned away for what it showed. Whoever shows nothing is no
-// news: many look for open ports.
+// Refused logs that another host's credentials were rejected. A connection that presented none is
+// logged only at debug level, because port scans are common.
 func Refused(log *slog.Logger, from netip.Addr, err error) {
 	if _, shown := errors.AsType[*overlay.Error](err); !shown {
-		log.Debug("a connection was refused", "from", from, "err", err)
+		log.Debug("rejected a connection", "from", from, "err", err)
 		return
 	}
-	log.Warn("another host was refused", Event(event.Event{
+	log.Warn("rejected a request from another host", Event(event.Event{
 		Kind: event.Node, Action: "refused",
 		Attributes: map[string]string{"from": from.String(), "reason": err.Error()},
 	}))

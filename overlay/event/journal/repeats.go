@@ -9,27 +9,27 @@ import (
 )
 
 const (
-	countFirst = time.Minute // until it is told how often a line came again, then twice that, …
-	countLast  = time.Hour   // … and so on up to this
-	maxCounted = 1024        // different lines; of more, those of one sentence count as the same
+	countFirst = time.Minute // delay before the first count is logged; it then doubles
+	countLast  = time.Hour   // limit of that delay
+	maxCounted = 1024        // distinct entries; beyond that, only the message is compared
 )
 
-// repeats counts lines that say what another one has said a moment ago.
+// repeats coalesces identical log entries.
 type repeats struct {
 	mu    sync.Mutex
 	lines map[string]*repeated
 }
 
-// repeated is a line that was passed on.
+// repeated tracks the repetitions of an entry that was logged.
 type repeated struct {
-	again int           // how often it came since
-	last  slog.Record   // of those
-	wait  time.Duration // until that is told
+	again int           // repetitions since it was last logged
+	last  slog.Record   // the latest repetition
+	wait  time.Duration // delay before the count is logged
 }
 
-// counts says whether a line is a repetition, which is counted and told of later. Who debugs gets
-// all lines.
-func (rs *repeats) counts(h handler, r slog.Record) bool {
+// suppress reports whether r repeats a recent entry, in which case it is counted and reported
+// later. Debug entries are never suppressed.
+func (rs *repeats) suppress(h handler, r slog.Record) bool {
 	if r.Level < slog.LevelInfo {
 		return false
 	}
@@ -52,19 +52,19 @@ func (rs *repeats) counts(h handler, r slog.Record) bool {
 	}
 	l = &repeated{wait: countFirst}
 	rs.lines[key] = l
-	time.AfterFunc(l.wait, func() { rs.tell(h, key, l) })
+	time.AfterFunc(l.wait, func() { rs.flush(h, key, l) })
 	return false
 }
 
-// tell passes on how often a line came again, or forgets one that did not.
-func (rs *repeats) tell(h handler, key string, l *repeated) {
+// flush logs how often an entry was repeated, or forgets it if it was not.
+func (rs *repeats) flush(h handler, key string, l *repeated) {
 	rs.mu.Lock()
 	r, again := l.last, l.again
 	if again == 0 {
 		delete(rs.lines, key)
 	} else {
 		l.again, l.wait = 0, min(2*l.wait, countLast)
-		time.AfterFunc(l.wait, func() { rs.tell(h, key, l) })
+		time.AfterFunc(l.wait, func() { rs.flush(h, key, l) })
 	}
 	rs.mu.Unlock()
 	if again > 0 {
