@@ -18,49 +18,49 @@ import (
 )
 
 const (
-	helloTime = 10 * time.Second // that a plugin has to say what it is
-	callTime  = 30 * time.Second // that it has for any other answer, as with Docker's engine
-	hungTime  = 30 * time.Second // for which one that did not answer in time is not asked
+	activateTimeout = 10 * time.Second // for a plugin's handshake
+	callTimeout     = 30 * time.Second // for any other call, as in Docker
+	backoffTime     = 30 * time.Second // how long calls fail fast after a timeout
 )
 
-// hung are plugins that have let somebody wait in vain, so that others need not.
-type hung struct {
+// circuitBreaker tracks plugins that recently timed out, so that later calls fail without waiting.
+type circuitBreaker struct {
 	mu    sync.Mutex
-	since map[string]time.Time // by name
+	since map[string]time.Time // by plugin name
 }
 
-// refuse is an error for as long as a plugin is not to be asked.
-func (h *hung) refuse(name string) error {
+// check returns an error if the plugin timed out within the last backoffTime.
+func (h *circuitBreaker) check(name string) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	left := hungTime - time.Since(h.since[name])
+	left := backoffTime - time.Since(h.since[name])
 	if left <= 0 {
 		return nil
 	}
-	return overlay.Errorf(overlay.Unavailable, "the plugin %s hangs: it did not answer in time, and is asked again in %s; look at its log, or start it anew", name,
+	return overlay.Errorf(overlay.Unavailable, "plugin %s recently timed out and will be retried in %s; check its log or restart it", name,
 		left.Round(time.Second))
 }
 
-// note says whether a plugin has just hung.
-func (h *hung) note(name string, is bool) {
+// record records whether the latest call to a plugin timed out.
+func (h *circuitBreaker) record(name string, timedOut bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if delete(h.since, name); is {
+	if delete(h.since, name); timedOut {
 		h.since[name] = time.Now()
 	}
 }
 
-// call asks the plugin. Its errors are passed on in one line.
-func (p *Plugin) call(ctx context.Context, method string, ask, answer any) error {
-	ctx, cancel := context.WithTimeout(ctx, p.patience)
+// call calls a plugin method with a timeout. The plugin's errors are returned as a single line.
+func (p *Plugin) call(ctx context.Context, method string, request, response any) error {
+	ctx, cancel := context.WithTimeout(ctx, p.timeout)
 	defer cancel()
-	return p.exchange(ctx, method, ask, answer)
+	return p.exchange(ctx, method, request, response)
 }
 
-// create asks the plugin for something that it makes. What it has made when nobody waits for it any
-// more is undone.
+// create calls a plugin method that creates a resource. If the call succeeds after the caller has
+// stopped waiting, create passes the result to undo.
 func create[A any](
-	ctx context.Context, p *Plugin, method string, ask any, undo func(A),
+	ctx context.Context, p *Plugin, method string, request any, undo func(A),
 ) (made A, err error) {
 	type outcome struct {
 		made A
@@ -69,14 +69,14 @@ func create[A any](
 	answered, gone := make(chan outcome), make(chan struct{})
 	defer close(gone)
 	go func() {
-		late, cancel := context.WithTimeout(context.WithoutCancel(ctx), p.patience+hungTime)
+		late, cancel := context.WithTimeout(context.WithoutCancel(ctx), p.timeout+backoffTime)
 		defer cancel()
 		var o outcome
-		var answer any = &o.made
-		if _, nothing := answer.(*struct{}); nothing {
-			answer = nil
+		var response any = &o.made
+		if _, nothing := response.(*struct{}); nothing {
+			response = nil
 		}
-		o.err = p.exchange(late, method, ask, answer)
+		o.err = p.exchange(late, method, request, response)
 		select {
 		case answered <- o:
 		case <-gone:
@@ -85,32 +85,32 @@ func create[A any](
 			}
 		}
 	}()
-	patience := time.NewTimer(p.patience)
-	defer patience.Stop()
+	timer := time.NewTimer(p.timeout)
+	defer timer.Stop()
 	select {
 	case o := <-answered:
 		return o.made, o.err
 	case <-ctx.Done():
-		return made, p.silent(method, ctx.Err())
-	case <-patience.C:
-		p.hung.note(p.Name, true)
-		return made, p.silent(method, context.DeadlineExceeded)
+		return made, p.errNoResponse(method, ctx.Err())
+	case <-timer.C:
+		p.breaker.record(p.Name, true)
+		return made, p.errNoResponse(method, context.DeadlineExceeded)
 	}
 }
 
-func (p *Plugin) silent(method string, err error) error {
+func (p *Plugin) errNoResponse(method string, err error) error {
 	return overlay.Errorf(overlay.Unavailable,
-		"the plugin %s does not answer %s: %w; look whether it runs", p.Name, method, err)
+		"plugin %s did not respond to %s: %w; check that it is running", p.Name, method, err)
 }
 
-// exchange is one request and its answer.
-func (p *Plugin) exchange(ctx context.Context, method string, ask, answer any) error {
-	if err := p.hung.refuse(p.Name); err != nil {
+// exchange sends one request and decodes the response.
+func (p *Plugin) exchange(ctx context.Context, method string, request, response any) error {
+	if err := p.breaker.check(p.Name); err != nil {
 		return err
 	}
 	var body bytes.Buffer
-	if ask != nil {
-		if err := json.NewEncoder(&body).Encode(ask); err != nil {
+	if request != nil {
+		if err := json.NewEncoder(&body).Encode(request); err != nil {
 			return err
 		}
 	}
@@ -123,7 +123,7 @@ func (p *Plugin) exchange(ctx context.Context, method string, ask, answer any) e
 	resp, err := p.http.Do(r)
 	u, failed := errors.AsType[*url.Error](err)
 	if !errors.Is(err, context.Canceled) {
-		p.hung.note(p.Name, failed && u.Timeout())
+		p.breaker.record(p.Name, failed && u.Timeout())
 	}
 	if err != nil {
 		if failed {
@@ -131,22 +131,23 @@ func (p *Plugin) exchange(ctx context.Context, method string, ask, answer any) e
 		}
 		if _, untrusted := errors.AsType[*tls.CertificateVerificationError](err); untrusted {
 			return overlay.Errorf(overlay.Unavailable,
-				"the plugin %s shows a certificate that does not pass by %s: %w; renew it, or name the CA that signed it as CAFile in the plugin's JSON file",
-				p.Name, cmp.Or(p.ca, "the host's own CAs"), err)
+				"failed to verify the certificate of plugin %s against %s: %w; renew it, or set CAFile in the plugin's JSON file to the CA that signed it",
+				p.Name, cmp.Or(p.ca, "the system CAs"), err)
 		}
-		return p.silent(method, err)
+		return p.errNoResponse(method, err)
 	}
 	defer resp.Body.Close()
 	b, err := io.ReadAll(io.LimitReader(resp.Body, maxBody))
 	if err != nil {
-		return overlay.Errorf(overlay.Unavailable, "the plugin %s breaks off its answer to %s: %w",
+		return overlay.Errorf(overlay.Unavailable, "failed to read the response of plugin %s to %s: %w",
 			p.Name, method, err)
 	}
-	return p.understand(method, resp, b, answer)
+	return p.decodeResponse(method, resp, b, response)
 }
 
-// understand reads an answer. Network drivers say in Err why they refuse, IPAM drivers in Error.
-func (p *Plugin) understand(method string, resp *http.Response, b []byte, answer any) error {
+// decodeResponse decodes a plugin's response. Network drivers report errors in Err, and IPAM
+// drivers in Error.
+func (p *Plugin) decodeResponse(method string, resp *http.Response, b []byte, response any) error {
 	var refused struct{ Err, Error string }
 	malformed := json.Unmarshal(b, &refused)
 	why := cmp.Or(refused.Err, refused.Error)
@@ -154,16 +155,16 @@ func (p *Plugin) understand(method string, resp *http.Response, b []byte, answer
 	case why != "":
 	case resp.StatusCode != http.StatusOK:
 		why = resp.Status + " " + string(b)
-	case malformed == nil && answer != nil:
-		malformed = json.Unmarshal(b, answer)
+	case malformed == nil && response != nil:
+		malformed = json.Unmarshal(b, response)
 	}
 	if why != "" {
-		return overlay.Errorf(overlay.Unsupported, "the plugin %s refuses %s: %.300s", p.Name,
+		return overlay.Errorf(overlay.Unsupported, "plugin %s rejected %s: %.300s", p.Name,
 			method, strings.Join(strings.Fields(why), " "))
 	}
-	if malformed != nil && answer != nil {
+	if malformed != nil && response != nil {
 		return overlay.Errorf(overlay.Internal,
-			"the plugin %s gives no answer to %s that can be read: %w", p.Name, method, malformed)
+			"invalid response from plugin %s to %s: %w", p.Name, method, malformed)
 	}
 	return nil
 }

@@ -15,9 +15,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// What a plugin has made when nobody waits for it any more is taken away again, whether it took too long or the
-// user has left.
-func TestLateAnswersAreUndone(t *testing.T) {
+// A resource that a plugin creates after the caller has timed out or canceled is removed again.
+func TestLateResponsesAreUndone(t *testing.T) {
 	e := Endpoint{ID: "e1", MAC: overlay.MAC{2, 0, 0, 0, 0, 1}}
 	for _, tt := range []struct {
 		slow, answer string
@@ -53,9 +52,9 @@ func TestLateAnswersAreUndone(t *testing.T) {
 	} {
 		for _, leaves := range []bool{false, true} {
 			if leaves && strings.HasPrefix(tt.slow, "Ipam") {
-				continue // whom nobody breaks off
+				continue // IPAM calls cannot be canceled
 			}
-			t.Run(fmt.Sprintf("%s, leaves: %v", tt.slow, leaves), func(t *testing.T) {
+			t.Run(fmt.Sprintf("%s, canceled: %v", tt.slow, leaves), func(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					ctx, leave := context.WithCancel(t.Context())
 					defer leave()
@@ -80,13 +79,13 @@ func TestLateAnswersAreUndone(t *testing.T) {
 					})
 					begin := time.Now()
 					err := tt.do(ctx, p)
-					if took := time.Since(begin); overlay.KindOf(err) != overlay.Unavailable || !leaves && took != callTime || leaves && took > 0 {
+					if took := time.Since(begin); overlay.KindOf(err) != overlay.Unavailable || !leaves && took != callTimeout || leaves && took > 0 {
 						t.Errorf("after %s: %v", took, err)
 					}
 					close(goOn)
 					for _, want := range tt.undone {
 						if got := <-after; !strings.HasPrefix(got, want) {
-							t.Errorf("it is undone by %s, want %s", got, want)
+							t.Errorf("got cleanup call %s, want %s", got, want)
 						}
 					}
 				})
@@ -95,14 +94,14 @@ func TestLateAnswersAreUndone(t *testing.T) {
 	}
 }
 
-// piped is a plugin in a bubble.
+// piped returns a plugin served over in-memory pipes, for use in a synctest bubble.
 func piped(t *testing.T, answer http.HandlerFunc) *Plugin {
 	t.Helper()
 	p, err := newPlugin("slow", "http://slow", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	p.hung = &hung{since: map[string]time.Time{}}
+	p.breaker = &circuitBreaker{since: map[string]time.Time{}}
 	l := pipes{make(chan net.Conn), make(chan struct{})}
 	p.http.Transport = &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (net.Conn, error) {
 		near, far := net.Pipe()
@@ -115,7 +114,7 @@ func piped(t *testing.T, answer http.HandlerFunc) *Plugin {
 	return p
 }
 
-// pipes is a listener that accepts what is in conns.
+// pipes is a listener that accepts the connections sent on conns.
 type pipes struct {
 	conns  chan net.Conn
 	closed chan struct{}

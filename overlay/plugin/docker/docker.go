@@ -1,9 +1,9 @@
-// Package docker speaks the protocols by which Docker's engine has networks and addresses
-// from a plugin: its remote network driver and its remote IPAM driver, both on one socket. As the
-// engine does, it also asks others' network drivers, for networks of this node.
+// Package docker implements Docker's remote network driver and remote IPAM driver protocols. Driver
+// serves both on one socket. Plugin is a client of third-party drivers, which node-local networks
+// can use.
 //
-// It never calls the engine, and nothing that an engine asks for at its start waits for a
-// manager. See DESIGN.md.
+// The package never calls the Docker engine, and no request that the engine makes at startup waits
+// for a manager. See DESIGN.md.
 package docker
 
 import (
@@ -24,15 +24,15 @@ import (
 )
 
 const (
-	// DefaultSocket is where the engine looks for a driver that is called heddle.
+	// DefaultSocket is where the engine looks for the driver named heddle.
 	DefaultSocket = "/run/docker/plugins/heddle.sock"
-	// OptionID is the option, of driver and IPAM driver, that says which network a
-	// Docker network is.
+	// OptionID is the network and IPAM driver option that maps a Docker network to a heddle
+	// network.
 	OptionID = "heddle.id"
 	// OptionMAC is the endpoint option for a MAC address that the engine does not pass on itself.
 	OptionMAC = "heddle.mac-address"
-	// LabelNetwork is the label of a network that was made from Docker, with the
-	// Docker network's ID.
+	// LabelNetwork marks a network that was created through Docker. Its value is the Docker network
+	// ID.
 	LabelNetwork = "docker.network"
 	// LabelAutoSubnets lists, until a network has its name, the subnets that heddle chose for it.
 	LabelAutoSubnets = "docker.auto-subnets"
@@ -40,22 +40,22 @@ const (
 	LabelIgnoredOptions = "docker.ignored-options"
 	// LabelInterfacePrefix replaces "eth" in the names of containers' interfaces.
 	LabelInterfacePrefix = "docker.interface-prefix"
-	// LabelEndpoint is the label of a container's endpoint, with the ID that it has in Docker.
+	// LabelEndpoint marks a container's endpoint. Its value is the Docker endpoint ID.
 	LabelEndpoint = "docker.endpoint"
 
 	mediaType = "application/vnd.docker.plugins.v1.2+json"
 
-	maxBody = 16 << 20         // 65,535 published ports, each by itself
-	maxTime = 25 * time.Second // for one answer; the engine gives up after 30 s
+	maxBody        = 16 << 20         // enough for 65,535 individually published ports
+	requestTimeout = 25 * time.Second // per request; the engine gives up after 30 s
 )
 
-// Node is what the protocols need of the node.
+// Node is the part of the daemon that the driver uses.
 type Node interface {
-	// Network is a network that this node knows. It asks nobody.
+	// Network returns a network from the node's local state.
 	Network(overlay.NetworkID) (overlay.Network, bool)
-	// AskNetworks asks the managers for all, with no more than their names and labels.
+	// AskNetworks fetches all networks from the managers. Only their names and labels are set.
 	AskNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error)
-	// CreateNetwork and RemoveNetwork ask the managers.
+	// CreateNetwork and RemoveNetwork need a manager.
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkID, error)
 	RemoveNetwork(context.Context, overlay.NetworkID) error
 	// UpdateNetwork returns the network's labels after the update.
@@ -67,40 +67,41 @@ type Node interface {
 	// Subnet returns a free subnet of the given prefix length, or of the default one if bits is 0.
 	Subnet(v4 bool, bits int, beside []netip.Prefix) (netip.Prefix, error)
 
-	// Reserve keeps an address of a network, the one asked for or any, until it is returned or a
-	// container is attached by it.
+	// Reserve reserves the requested address, or any if asked is zero, until it is returned or a
+	// container is attached with it.
 	Reserve(ctx context.Context, n overlay.NetworkID, v4 bool, asked netip.Addr) (netip.Addr, error)
 	Return(ctx context.Context, n overlay.NetworkID, a netip.Addr) error
 	Attach(context.Context, overlay.AttachRequest) (overlay.AttachReply, error)
 	Detach(context.Context, overlay.DetachRequest) (overlay.DetachReply, error)
-	// Publish makes ports of this host lead to an endpoint, and no others.
+	// Publish replaces the host ports that forward to an endpoint.
 	Publish(context.Context, overlay.EndpointID, []overlay.Publish) error
 	// HoldPorts keeps others from binding these TCP ports of the host, and releases all others.
 	HoldPorts(map[netip.AddrPort]bool)
 	Endpoints(context.Context) ([]overlay.Endpoint, error)
 }
 
-// State is what lasts: which networks Docker's are.
+// State is the driver's persistent state, mainly the mapping of Docker networks to heddle networks.
 type State struct {
 	V        int                          `json:"v"`
-	Networks map[string]overlay.NetworkID `json:"networks"` // by their IDs in Docker
-	// by what the engine calls their pools of addresses
+	Networks map[string]overlay.NetworkID `json:"networks"` // by Docker network ID
+	// Pools is keyed by the first part of the engine's pool ID.
 	Pools  map[string]overlay.NetworkID `json:"pools"`
 	Making map[string]Making            `json:"making,omitempty"`
-	// Named are the addresses that containers have named, oldest first. The engine says so
-	// anew at each start.
+	// Named lists the static addresses that containers have requested, oldest first. The engine
+	// requests them again each time a container starts.
 	Named map[overlay.NetworkID][]netip.Addr `json:"named,omitempty"`
-	// Returned are the addresses that had come back last when the node ended, in that order.
+	// Returned lists the addresses that were released shortly before the daemon stopped, oldest
+	// first.
 	Returned []Returned `json:"returned,omitempty"`
 }
 
-// Store keeps the state on the node's disk.
+// Store persists the state on the node's disk.
 type Store interface {
 	SaveDocker(State) error
 	LoadDocker() (State, error)
 }
 
-// Driver answers an engine.
+// Driver serves the Docker engine's network and IPAM driver requests.
 type Driver struct {
 	node  Node
 	store Store
@@ -108,66 +109,66 @@ type Driver struct {
 
 	holding sync.Mutex // serializes holdPorts
 
-	mu        sync.Mutex // guards what follows; not held while the node is asked
+	mu        sync.Mutex // guards the fields below; not held during calls to node
 	state     State
-	pools     map[string]pool     // of networks that are about to be made
-	endpoints map[string]endpoint // that are made and not yet joined, by their IDs in Docker
-	returned  []Returned
+	pools     map[string]pool     // pools whose network does not exist yet
+	endpoints map[string]endpoint // created endpoints, by Docker endpoint ID
+	released  []Returned
 }
 
-// New loads what the node knows of its engine.
+// New returns a driver with the state loaded from s.
 func New(n Node, s Store, log *slog.Logger) (*Driver, error) {
 	state, err := s.LoadDocker()
 	if err != nil {
 		return nil, err
 	}
 	for i := range state.Returned {
-		state.Returned[i].At = time.Now() // the host was off in between
+		state.Returned[i].At = time.Now() // the host's downtime does not count
 	}
 	return &Driver{
 		node: n, store: s, log: log, state: state, pools: map[string]pool{},
-		endpoints: map[string]endpoint{}, returned: state.Returned,
+		endpoints: map[string]endpoint{}, released: state.Returned,
 	}, nil
 }
 
-// Close keeps what the containers have returned that were stopped right before: a host that is
-// switched off stops its engine first.
+// Close saves the recently released addresses. A host that shuts down stops its containers first,
+// and they should get the same addresses after the reboot.
 func (d *Driver) Close() {
 	d.mu.Lock()
-	d.dropReturned()
-	idle := len(d.returned)+len(d.state.Returned) == 0
+	d.expireReleased()
+	idle := len(d.released)+len(d.state.Returned) == 0
 	d.mu.Unlock()
 	if idle {
 		return
 	}
-	err := d.change(func(s *State) { s.Returned = slices.Clone(d.returned) })
+	err := d.change(func(s *State) { s.Returned = slices.Clone(d.released) })
 	if err != nil {
-		d.log.Warn("containers that start next may get each other's addresses", "err", err)
+		d.log.Warn("failed to save released addresses; restarted containers may swap addresses", "err", err)
 	}
 }
 
 // Handler serves both protocols.
 func (d *Driver) Handler() http.Handler {
 	m := http.NewServeMux()
-	greet(m)
-	answer(d, m, "NetworkDriver.CreateNetwork", d.createNetwork)
-	answer(d, m, "NetworkDriver.DeleteNetwork", d.deleteNetwork)
-	answer(d, m, "NetworkDriver.CreateEndpoint", d.createEndpoint)
-	answer(d, m, "NetworkDriver.DeleteEndpoint", d.deleteEndpoint)
-	answer(d, m, "NetworkDriver.Join", d.join)
-	answer(d, m, "NetworkDriver.Leave", d.leave)
-	answer(d, m, "NetworkDriver.ProgramExternalConnectivity", d.publish)
-	answer(d, m, "NetworkDriver.RevokeExternalConnectivity", d.conceal)
-	answer(d, m, "IpamDriver.RequestPool", d.requestPool)
-	answer(d, m, "IpamDriver.ReleasePool", d.releasePool)
-	answer(d, m, "IpamDriver.RequestAddress", d.requestAddress)
-	answer(d, m, "IpamDriver.ReleaseAddress", d.releaseAddress)
+	handleStatic(m)
+	handle(d, m, "NetworkDriver.CreateNetwork", d.createNetwork)
+	handle(d, m, "NetworkDriver.DeleteNetwork", d.deleteNetwork)
+	handle(d, m, "NetworkDriver.CreateEndpoint", d.createEndpoint)
+	handle(d, m, "NetworkDriver.DeleteEndpoint", d.deleteEndpoint)
+	handle(d, m, "NetworkDriver.Join", d.join)
+	handle(d, m, "NetworkDriver.Leave", d.leave)
+	handle(d, m, "NetworkDriver.ProgramExternalConnectivity", d.publish)
+	handle(d, m, "NetworkDriver.RevokeExternalConnectivity", d.unpublish)
+	handle(d, m, "IpamDriver.RequestPool", d.requestPool)
+	handle(d, m, "IpamDriver.ReleasePool", d.releasePool)
+	handle(d, m, "IpamDriver.RequestAddress", d.requestAddress)
+	handle(d, m, "IpamDriver.ReleaseAddress", d.releaseAddress)
 	return m
 }
 
-// greet serves the methods whose answer is always the same, whatever is asked. Most are asked
-// without a body.
-func greet(m *http.ServeMux) {
+// handleStatic registers the methods whose response does not depend on the request. Most of them
+// are called without a body.
+func handleStatic(m *http.ServeMux) {
 	for method, reply := range map[string]any{
 		"Plugin.Activate": map[string][]string{
 			"Implements": {"NetworkDriver", "IpamDriver"},
@@ -176,7 +177,7 @@ func greet(m *http.ServeMux) {
 			"Scope": "local", "ConnectivityScope": "global",
 		},
 		"NetworkDriver.EndpointOperInfo": map[string]struct{}{"Value": {}},
-		// of other engines, which heddle finds itself
+		// These announce other engines, which heddle discovers itself.
 		"NetworkDriver.DiscoverNew":    struct{}{},
 		"NetworkDriver.DiscoverDelete": struct{}{},
 		"IpamDriver.GetCapabilities": map[string]bool{
@@ -188,17 +189,17 @@ func greet(m *http.ServeMux) {
 	} {
 		m.HandleFunc("POST /"+method, func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", mediaType)
-			_ = json.NewEncoder(w).Encode(reply) // who is gone needs none
+			_ = json.NewEncoder(w).Encode(reply) // fails only if the client has disconnected
 		})
 	}
 }
 
-// answer serves one method. The engine shows an error's sentence after the method's name.
-func answer[R any](
+// handle registers one method. The engine shows errors to the user, prefixed with the method name.
+func handle[R any](
 	d *Driver, m *http.ServeMux, method string, do func(context.Context, R) (any, error),
 ) {
 	m.HandleFunc("POST /"+method, func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), maxTime)
+		ctx, cancel := context.WithTimeout(r.Context(), requestTimeout)
 		defer cancel()
 		ctx = context.WithValue(ctx, swarmKey{}, r.Header.Get(swarmHeader) != "")
 		begin := time.Now()
@@ -209,37 +210,37 @@ func answer[R any](
 		}
 		w.Header().Set("Content-Type", mediaType)
 		if err != nil {
-			d.log.Info("refused Docker's engine", "method", method, "err", err)
+			d.log.Info("Docker request failed", "method", method, "err", err)
 			reply = map[string]string{"Err": err.Error()}
-			// by which alone some methods' errors are seen
+			// For some methods, the engine ignores Err if the status is 200.
 			w.WriteHeader(http.StatusInternalServerError)
 		}
-		d.log.Debug("answered Docker's engine", "method", method, "took", time.Since(begin))
+		d.log.Debug("handled Docker request", "method", method, "took", time.Since(begin))
 		_ = json.NewEncoder(w).Encode(reply)
 	})
 }
 
-// decode reads a request. Fields that are not known are of a later engine. One without a body is
-// the engine's second try of a call that broke off: it does not say again what it asked for.
+// decode parses a request. It ignores unknown fields, which newer engines may send. An empty body
+// means that the engine is retrying an interrupted call, because it does not resend the body.
 func decode[R any](body io.Reader) (q R, err error) {
 	dec := json.NewDecoder(body)
 	if err = dec.Decode(&q); errors.Is(err, io.EOF) {
 		return q, overlay.Errorf(overlay.Unavailable,
-			"heddle was away amid this request, and Docker's engine repeats it without saying what it asks for; give the command again")
+			"heddle was unavailable during this request, and Docker retried it with an empty body; run the command again")
 	}
 	if err == nil {
 		if _, more := dec.Token(); more != io.EOF {
-			err = errors.New("more follows after its end")
+			err = errors.New("unexpected trailing data")
 		}
 	}
 	if err != nil {
 		return q, overlay.Errorf(overlay.Invalid,
-			"the request is not what Docker's engine sends: %w", err)
+			"invalid request from Docker: %w", err)
 	}
 	return q, nil
 }
 
-// change makes a change of the state durable.
+// change applies f to a copy of the state, saves the copy, and makes it current.
 func (d *Driver) change(f func(*State)) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -253,7 +254,7 @@ func (d *Driver) change(f func(*State)) error {
 	maps.Copy(next.Named, d.state.Named)
 	f(&next)
 	if err := d.store.SaveDocker(next); err != nil {
-		return fmt.Errorf("keep which networks Docker has: %w", err)
+		return fmt.Errorf("failed to save Docker network state: %w", err)
 	}
 	d.state = next
 	return nil

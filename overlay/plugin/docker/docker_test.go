@@ -22,17 +22,17 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// node is a cluster in memory, and the disk of its one node.
+// node is an in-memory Node and Store.
 type node struct {
-	networks map[overlay.NetworkID]overlay.Network
-	used     map[netip.Addr]bool
-	attached map[overlay.EndpointID]overlay.Endpoint
-	held     map[netip.AddrPort]bool
-	state    State
-	down     error // what managers answer
-	dies     error // before it hears that a network was made
-	last     int   // number that was given to something
-	said     []string
+	networks  map[overlay.NetworkID]overlay.Network
+	used      map[netip.Addr]bool
+	attached  map[overlay.EndpointID]overlay.Endpoint
+	held      map[netip.AddrPort]bool
+	state     State
+	down      error // returned by calls that need a manager
+	createErr error // returned by CreateNetwork after it has succeeded
+	last      int   // the last endpoint ID assigned
+	calls     []string
 }
 
 func newNode() *node {
@@ -55,8 +55,8 @@ func (n *node) CreateNetwork(_ context.Context, s overlay.NetworkSpec) (overlay.
 	id := overlay.NetworkID(fmt.Sprintf("%032x", len(n.networks)+1))
 	n.networks[id] = overlay.Network{ID: id, NetworkSpec: s}
 	b, _ := json.Marshal(s)
-	n.said = append(n.said, "create "+string(b))
-	return id, n.dies
+	n.calls = append(n.calls, "create "+string(b))
+	return id, n.createErr
 }
 
 func (n *node) RemoveNetwork(_ context.Context, id overlay.NetworkID) error {
@@ -64,7 +64,7 @@ func (n *node) RemoveNetwork(_ context.Context, id overlay.NetworkID) error {
 		return n.down
 	}
 	delete(n.networks, id)
-	n.said = append(n.said, "remove "+string(id))
+	n.calls = append(n.calls, "remove "+string(id))
 	return nil
 }
 
@@ -122,7 +122,7 @@ func (n *node) Return(_ context.Context, _ overlay.NetworkID, a netip.Addr) erro
 func (n *node) Attach(_ context.Context, r overlay.AttachRequest) (overlay.AttachReply, error) {
 	n.last++
 	id := overlay.EndpointID(fmt.Sprintf("%032x", n.last))
-	n.said = append(n.said, fmt.Sprintf("attach %s to %s at %s %s, %s in %s", r.Name, r.Network, r.IP, r.IP6, r.Labels, r.Sandbox))
+	n.calls = append(n.calls, fmt.Sprintf("attach %s to %s at %s %s, %s in %s", r.Name, r.Network, r.IP, r.IP6, r.Labels, r.Sandbox))
 	e := overlay.Endpoint{ID: id, Name: r.Name, NetworkID: overlay.NetworkID(r.Network), Labels: r.Labels, Interface: "heddle-" + r.Name[7:], Namespace: r.Sandbox, Allow: r.Allow}
 	for ip, to := range map[netip.Addr]*netip.Prefix{r.IP: &e.IPv4, r.IP6: &e.IPv6} {
 		if ip.IsValid() {
@@ -134,7 +134,7 @@ func (n *node) Attach(_ context.Context, r overlay.AttachRequest) (overlay.Attac
 }
 
 func (n *node) Detach(_ context.Context, r overlay.DetachRequest) (overlay.DetachReply, error) {
-	n.said = append(n.said, "detach "+r.Name)
+	n.calls = append(n.calls, "detach "+r.Name)
 	maps.DeleteFunc(n.attached, func(_ overlay.EndpointID, e overlay.Endpoint) bool { return e.Name == r.Name })
 	return overlay.DetachReply{}, nil
 }
@@ -143,7 +143,7 @@ func (n *node) Publish(_ context.Context, id overlay.EndpointID, ports []overlay
 	e := n.attached[id]
 	e.Publish = ports
 	n.attached[id] = e
-	n.said = append(n.said, fmt.Sprintf("publish %s at %s", ports, e.Name))
+	n.calls = append(n.calls, fmt.Sprintf("publish %s at %s", ports, e.Name))
 	return nil
 }
 
@@ -154,7 +154,7 @@ func (n *node) Endpoints(context.Context) ([]overlay.Endpoint, error) {
 func (n *node) SaveDocker(s State) error   { n.state = s; return nil }
 func (n *node) LoadDocker() (State, error) { return n.state, nil }
 
-// ask sends a request as the engine does, and returns the answer.
+// ask sends a request as the engine does, and returns the response's status and body.
 func ask(t testing.TB, d *Driver, method, body string) (int, string) {
 	t.Helper()
 	w := httptest.NewRecorder()
@@ -173,9 +173,9 @@ func driver(t testing.TB, n *node) *Driver {
 
 var random = regexp.MustCompile(`[0-9a-f]{16}/|[0-9a-f:]{17}"`) // pools and MACs
 
-// What Docker 20.10.24 sends while networks and containers come and go, was recorded. Its pools are
-// called "p/SUBNET" there.
-func TestConversation(t *testing.T) {
+// The requests were recorded from Docker 20.10.24 while it created and removed networks and
+// containers. Pool IDs appear as "p/SUBNET" in the recording.
+func TestRecordedRequests(t *testing.T) {
 	requests, err := os.ReadFile("testdata/requests.txt")
 	if err != nil {
 		t.Fatal(err)
@@ -197,10 +197,10 @@ func TestConversation(t *testing.T) {
 			}
 			pools["p/"+p.Pool] = p.PoolID
 		}
-		for _, s := range n.said {
+		for _, s := range n.calls {
 			fmt.Fprintf(&out, "\t%s\n", s)
 		}
-		n.said = n.said[:0]
+		n.calls = n.calls[:0]
 		fmt.Fprintf(&out, "%s: %d %s\n", method, code, random.ReplaceAllString(answer, "RANDOM"))
 	}
 	const file = "testdata/answers.txt"
@@ -214,7 +214,7 @@ func TestConversation(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d := cmp.Diff(string(want), out.String()); d != "" {
-		t.Errorf("the answers differ from %s (UPDATE=1 rewrites it):\n%s", file, d)
+		t.Errorf("responses differ from %s (UPDATE=1 rewrites it):\n%s", file, d)
 	}
 }
 
@@ -223,62 +223,62 @@ const (
 	ep1  = "4413cef49c526e64842e35eb81782dab72d10b76d63239334fe2a2aa8d2e0fe9"
 )
 
-// known is a driver with one network that is known to the engine as net1.
-func known(t testing.TB) (*node, *Driver) {
+// driverWithNetwork returns a driver with one network, whose Docker ID is net1.
+func driverWithNetwork(t testing.TB) (*node, *Driver) {
 	n := newNode()
 	s := overlay.Subnet{Prefix: netip.MustParsePrefix("10.9.0.0/24"), Gateway: netip.MustParseAddr("10.9.0.1"), Aux: map[string]netip.Addr{"x": netip.MustParseAddr("10.9.0.5")}}
 	n.networks["a1"] = overlay.Network{ID: "a1", NetworkSpec: overlay.NetworkSpec{Name: "app", Driver: overlay.DriverOverlay, Labels: map[string]string{LabelNetwork: net1}, Subnets: []overlay.Subnet{s}}}
 	d := driver(t, n)
-	if code, said := ask(t, d, "NetworkDriver.CreateNetwork", `{"NetworkID":"`+net1+`","Options":{"com.docker.network.generic":{"heddle.id":"a1"}},"IPv4Data":[{"AddressSpace":"heddle","Pool":"10.9.0.0/24"}]}`); code != 200 {
-		t.Fatal(said)
+	if code, reply := ask(t, d, "NetworkDriver.CreateNetwork", `{"NetworkID":"`+net1+`","Options":{"com.docker.network.generic":{"heddle.id":"a1"}},"IPv4Data":[{"AddressSpace":"heddle","Pool":"10.9.0.0/24"}]}`); code != 200 {
+		t.Fatal(reply)
 	}
 	return n, d
 }
 
-func TestRefusals(t *testing.T) {
-	for _, tc := range []struct{ method, body, says string }{
+func TestInvalidRequests(t *testing.T) {
+	for _, tc := range []struct{ method, body, want string }{
 		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","Options":{"com.docker.network.generic":{"heddle.id":"a1"}},"IPv4Data":[{"AddressSpace":"LocalDefault","Pool":"172.17.0.0/16"}]}`, "add --ipam-driver heddle"},
 		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","Options":{"com.docker.network.generic":{"heddle.id":"b2"}}}`, `"b2" is not known`},
 		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","IPv4Data":[{"AddressSpace":"heddle","Pool":"10.1.0.0/24"}]}`, "create the network again"},
-		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","Options":{"com.docker.network.generic":{"driver":"host"}}}`, "use one of these"},
-		{"NetworkDriver.CreateNetwork", `{"NetworkID":"../x"}`, "no ID"},
-		{"NetworkDriver.CreateNetwork", `{"NetworkID":`, "not what Docker's engine sends"},
-		{"NetworkDriver.CreateNetwork", `{} {}`, "more follows"},
-		{"NetworkDriver.CreateNetwork", `[1]`, "not what Docker's engine sends"},
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":"3897befe2464","Options":{"com.docker.network.generic":{"driver":"host"}}}`, "unsupported driver"},
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":"../x"}`, "invalid ID"},
+		{"NetworkDriver.CreateNetwork", `{"NetworkID":`, "invalid request from Docker"},
+		{"NetworkDriver.CreateNetwork", `{} {}`, "trailing data"},
+		{"NetworkDriver.CreateNetwork", `[1]`, "invalid request from Docker"},
 		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"3897befe2464","EndpointID":"` + ep1 + `"}`, "not known to heddle"},
-		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"x"}`, "no ID"},
+		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"x"}`, "invalid ID"},
 		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"}`, "no address"},
-		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `","Interface":{"Address":"10.9.0.2"}}`, "no address with"},
+		{"NetworkDriver.CreateEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `","Interface":{"Address":"10.9.0.2"}}`, "expected CIDR notation"},
 		{"NetworkDriver.Join", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `","SandboxKey":"/x"}`, "start the container again"},
 		{"NetworkDriver.ProgramExternalConnectivity", `{"EndpointID":"` + ep1 + `"}`, "start the container again"},
-		{"NetworkDriver.ProgramExternalConnectivity", `{"EndpointID":"` + ep1 + `","Options":{"com.docker.network.portmap":[{"Proto":33,"Port":80}]}}`, "tcp, udp and sctp"},
+		{"NetworkDriver.ProgramExternalConnectivity", `{"EndpointID":"` + ep1 + `","Options":{"com.docker.network.portmap":[{"Proto":33,"Port":80}]}}`, "tcp, udp or sctp"},
 		{"NetworkDriver.ProgramExternalConnectivity", `{"EndpointID":"` + ep1 + `","Options":{"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8000,"HostPortEnd":8010}]}}`, "from 8000-8010"},
 		{"IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24","Options":{"heddle.id":"b2"}}`, `"b2" is not known`},
 		{"IpamDriver.RequestPool", `{"Pool":"10.8.0.0/24","Options":{"heddle.id":"a1"}}`, "no subnet 10.8.0.0/24"},
-		{"IpamDriver.RequestPool", `{"Pool":"0.0.0.0/31"}`, "use /8 to /30"},
+		{"IpamDriver.RequestPool", `{"Pool":"0.0.0.0/31"}`, "/8 to /30"},
 		{"IpamDriver.RequestPool", `{"Pool":"0.0.0.0/0"}`, "needs a prefix length"},
-		{"IpamDriver.RequestPool", `{"Pool":"ten"}`, "no subnet; write it as"},
-		{"IpamDriver.RequestPool", `{"Pool":"10.8.0.0/31"}`, "use /8 to /30"},
-		{"IpamDriver.RequestAddress", `{"PoolID":"x"}`, "not heddle's"},
-		{"IpamDriver.RequestAddress", `{"PoolID":"b2/10.9.0.0/24"}`, "make it again with -d heddle"},
+		{"IpamDriver.RequestPool", `{"Pool":"ten"}`, `invalid --subnet "ten"`},
+		{"IpamDriver.RequestPool", `{"Pool":"10.8.0.0/31"}`, "/8 to /30"},
+		{"IpamDriver.RequestAddress", `{"PoolID":"x"}`, "does not belong to heddle"},
+		{"IpamDriver.RequestAddress", `{"PoolID":"b2/10.9.0.0/24"}`, "recreate it with -d heddle"},
 		{"IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.8.0.1"}`, "not in subnet"},
 		{"IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.9","Options":{"RequestAddressType":"com.docker.network.gateway"}}`, "is 10.9.0.1, not"},
 	} {
-		n, d := known(t)
-		code, said := ask(t, d, tc.method, tc.body)
+		n, d := driverWithNetwork(t)
+		code, reply := ask(t, d, tc.method, tc.body)
 		var e struct{ Err string }
-		if err := json.Unmarshal([]byte(said), &e); code == 200 || err != nil || !strings.Contains(e.Err, tc.says) || strings.Contains(e.Err, "\n") {
-			t.Errorf("%s %s: %d %s; want an error that says %q", tc.method, tc.body, code, said, tc.says)
+		if err := json.Unmarshal([]byte(reply), &e); code == 200 || err != nil || !strings.Contains(e.Err, tc.want) || strings.Contains(e.Err, "\n") {
+			t.Errorf("%s %s: got %d %s, want an error containing %q", tc.method, tc.body, code, reply, tc.want)
 		}
 		if len(n.attached)+len(n.used) > 0 || len(n.networks) != 1 {
-			t.Errorf("%s %s left something half-made", tc.method, tc.body)
+			t.Errorf("%s %s left partial state behind", tc.method, tc.body)
 		}
 	}
 }
 
-// What is gone already may be taken away again: the engine repeats what had no answer.
-func TestRepeatedAndUnknown(t *testing.T) {
-	n, d := known(t)
+// Requests are idempotent, because the engine retries those that got no response.
+func TestRequestsAreIdempotent(t *testing.T) {
+	n, d := driverWithNetwork(t)
 	for _, r := range []struct{ method, body string }{
 		{"NetworkDriver.CreateNetwork", `{"NetworkID":"` + net1 + `"}`},
 		{"NetworkDriver.Leave", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"}`},
@@ -289,8 +289,8 @@ func TestRepeatedAndUnknown(t *testing.T) {
 		{"IpamDriver.ReleasePool", `{"PoolID":"nobody's"}`},
 	} {
 		for range 2 {
-			if code, said := ask(t, d, r.method, r.body); code != 200 {
-				t.Errorf("%s %s: %s", r.method, r.body, said)
+			if code, reply := ask(t, d, r.method, r.body); code != 200 {
+				t.Errorf("%s %s: %s", r.method, r.body, reply)
 			}
 		}
 	}
@@ -299,29 +299,30 @@ func TestRepeatedAndUnknown(t *testing.T) {
 	}
 }
 
-// When a call breaks off, the engine makes it again with an empty body. That asks for nothing, least of all for
-// whatever heddle would choose.
-func TestACallThatBrokeOff(t *testing.T) {
+// The engine retries an interrupted call with an empty body. That must fail rather than be treated
+// as a request for default values.
+func TestEmptyRetryIsRejected(t *testing.T) {
 	for _, method := range []string{
 		"NetworkDriver.CreateNetwork", "NetworkDriver.DeleteNetwork", "NetworkDriver.CreateEndpoint", "NetworkDriver.DeleteEndpoint",
 		"NetworkDriver.Join", "NetworkDriver.Leave", "NetworkDriver.ProgramExternalConnectivity", "NetworkDriver.RevokeExternalConnectivity",
 		"IpamDriver.RequestPool", "IpamDriver.ReleasePool", "IpamDriver.RequestAddress", "IpamDriver.ReleaseAddress",
 	} {
-		_, d := known(t)
+		_, d := driverWithNetwork(t)
 		for _, body := range []string{"", "\n"} {
-			if code, said := ask(t, d, method, body); code == 200 || !strings.Contains(said, "give the command again") {
-				t.Errorf("%s %q: %d %s", method, body, code, said)
+			if code, reply := ask(t, d, method, body); code == 200 || !strings.Contains(reply, "run the command again") {
+				t.Errorf("%s %q: %d %s", method, body, code, reply)
 			}
 		}
 		if len(d.pools) > 0 {
-			t.Errorf("%s: there is a pool that nobody asked for", method)
+			t.Errorf("%s: an empty request allocated a pool", method)
 		}
 	}
 }
 
-// With no manager, and after a restart, the engine gets what it needs at its start, and containers go.
+// After a restart with no reachable manager, the engine's startup requests succeed and containers
+// can be started and removed.
 func TestWithoutManagers(t *testing.T) {
-	n, _ := known(t)
+	n, _ := driverWithNetwork(t)
 	n.down = overlay.Errorf(overlay.Unavailable, "no manager answers")
 	d := driver(t, n)
 	for _, r := range []struct{ method, body string }{
@@ -335,72 +336,72 @@ func TestWithoutManagers(t *testing.T) {
 		{"NetworkDriver.Join", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `","SandboxKey":"/run/docker/netns/x"}`},
 		{"NetworkDriver.DeleteEndpoint", `{"NetworkID":"` + net1 + `","EndpointID":"` + ep1 + `"}`},
 	} {
-		if code, said := ask(t, d, r.method, r.body); code != 200 {
-			t.Errorf("%s %s: %s", r.method, r.body, said)
+		if code, reply := ask(t, d, r.method, r.body); code != 200 {
+			t.Errorf("%s %s: %s", r.method, r.body, reply)
 		}
 	}
 	if len(n.attached) > 0 {
-		t.Error("the endpoint stays")
+		t.Error("the endpoint was not detached")
 	}
-	if code, said := ask(t, d, "NetworkDriver.DeleteNetwork", `{"NetworkID":"`+net1+`"}`); code == 200 || !strings.Contains(said, "no manager") {
-		t.Errorf("the network was removed without a manager: %s", said)
+	if code, reply := ask(t, d, "NetworkDriver.DeleteNetwork", `{"NetworkID":"`+net1+`"}`); code == 200 || !strings.Contains(reply, "no manager") {
+		t.Errorf("the network was removed without a manager: %s", reply)
 	}
 }
 
-// When the daemon dies before it has answered that a network is made, the engine's next request goes on with that
-// network. Without one it is removed.
-func TestDeathAmidACreation(t *testing.T) {
+// If the daemon dies before confirming a new network, the engine's retry completes the creation.
+// Without a retry, the network is removed.
+func TestCrashDuringCreateNetwork(t *testing.T) {
 	const request = `{"NetworkID":"` + net1 + `","IPv4Data":[{"AddressSpace":"heddle","Pool":"10.9.0.0/24"}]}`
 	for _, again := range []bool{true, false} {
 		n := newNode()
 		d := driver(t, n)
 		var p poolReply
-		_, said := ask(t, d, "IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24"}`)
-		if err := json.Unmarshal([]byte(said), &p); err != nil {
+		_, reply := ask(t, d, "IpamDriver.RequestPool", `{"Pool":"10.9.0.0/24"}`)
+		if err := json.Unmarshal([]byte(reply), &p); err != nil {
 			t.Fatal(err)
 		}
 		_, _ = ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"`+p.PoolID+`","Options":{"RequestAddressType":"com.docker.network.gateway"}}`)
-		n.dies = overlay.Errorf(overlay.Unavailable, "killed")
-		if code, said := ask(t, d, "NetworkDriver.CreateNetwork", request); code == 200 || len(n.networks) != 1 {
-			t.Fatal(said, n.networks)
+		n.createErr = overlay.Errorf(overlay.Unavailable, "killed")
+		if code, reply := ask(t, d, "NetworkDriver.CreateNetwork", request); code == 200 || len(n.networks) != 1 {
+			t.Fatal(reply, n.networks)
 		}
 		d = driver(t, n)
 		if again {
-			if code, said := ask(t, d, "NetworkDriver.CreateNetwork", request); code != 200 {
-				t.Error(said)
+			if code, reply := ask(t, d, "NetworkDriver.CreateNetwork", request); code != 200 {
+				t.Error(reply)
 			}
-			if code, said := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"`+p.PoolID+`"}`); code != 200 {
-				t.Error(said)
+			if code, reply := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"`+p.PoolID+`"}`); code != 200 {
+				t.Error(reply)
 			}
 		}
-		d.removeForsaken(t.Context())
+		d.removeAbandoned(t.Context())
 		if len(n.networks) != 1 {
-			t.Error("it was removed at once")
+			t.Error("the network was removed before pendingTimeout")
 		}
 		for docker, m := range d.state.Making {
-			d.state.Making[docker] = Making{m.Since.Add(-forsaken), m.Pools}
+			d.state.Making[docker] = Making{m.Since.Add(-pendingTimeout), m.Pools}
 		}
-		d.removeForsaken(t.Context())
+		d.removeAbandoned(t.Context())
 		if want := map[bool]int{true: 1}[again]; len(n.networks) != want || len(d.state.Making) > 0 {
-			t.Errorf("asked again: %t: there are %v, and in the making %v", again, n.networks, d.state.Making)
+			t.Errorf("retried=%t: got networks %v, pending %v", again, n.networks, d.state.Making)
 		}
 	}
 }
 
-// On a segment that is there heddle makes up no subnet. A container without a MAC of its own is given none,
-// and one behind the host a way out that needs no router.
-func TestOnASegment(t *testing.T) {
-	for _, tc := range []struct{ driver, mode, subnet, refused, mac, way string }{
-		{"macvlan", "", "", "add --subnet and --gateway", "", ""},
+// heddle does not choose a subnet for an existing segment. An ipvlan container gets no MAC address,
+// and in L3 mode it gets an on-link default route.
+func TestMacvlanAndIPvlan(t *testing.T) {
+	for _, tc := range []struct{ driver, mode, subnet, refused, mac, route string }{
+		{"macvlan", "", "", "add --subnet, --gateway", "", ""},
 		{"macvlan", "", "10.9.0.0/24", "", `"MacAddress"`, `"Gateway":"10.9.0.1"`},
 		{"ipvlan", "", "10.9.0.0/24", "", `{}`, `"Gateway":"10.9.0.1"`},
 		{"ipvlan", "l3", "", "", `{}`, `"StaticRoutes":[{"Destination":"0.0.0.0/0","RouteType":1,`},
 	} {
 		d := driver(t, newNode())
-		must := func(method, body, says string) (answer string) {
+		must := func(method, body, want string) (answer string) {
 			t.Helper()
-			if _, answer = ask(t, d, method, body); !strings.Contains(answer, says) {
-				t.Errorf("%+v: %s: %s; want %s", tc, method, answer, says)
+			if _, answer = ask(t, d, method, body); !strings.Contains(answer, want) {
+				t.Errorf("%+v: %s: %s; want %s", tc, method, answer, want)
 			}
 			return answer
 		}
@@ -419,12 +420,12 @@ func TestOnASegment(t *testing.T) {
 		}
 		at := strings.Replace(p.Pool, ".0/", ".7/", 1)
 		must("NetworkDriver.CreateEndpoint", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","Interface":{"Address":"`+at+`"}}`, tc.mac)
-		must("NetworkDriver.Join", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","SandboxKey":"/x"}`, tc.way)
+		must("NetworkDriver.Join", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","SandboxKey":"/x"}`, tc.route)
 	}
 }
 
-// What --driver-opt allows a container is asked of heddle with its place in the network.
-func TestAllowances(t *testing.T) {
+// The allow-address and allow-source driver options are passed on in the attach request.
+func TestAllowAddressOptions(t *testing.T) {
 	n := newNode()
 	d := driver(t, n)
 	var p poolReply
@@ -437,8 +438,8 @@ func TestAllowances(t *testing.T) {
 		_, answer := ask(t, d, "NetworkDriver.CreateEndpoint", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","Interface":{"Address":"10.9.0.2/24"},"Options":`+options+`}`)
 		return answer
 	}
-	if got := create(`{"allow-source":"192.168.50"}`); !strings.Contains(got, `allow-source \"192.168.50\" is no subnet`) {
-		t.Errorf("half a subnet: %s", got)
+	if got := create(`{"allow-source":"192.168.50"}`); !strings.Contains(got, `invalid allow-source \"192.168.50\"`) {
+		t.Errorf("invalid subnet: got %s, want an error", got)
 	}
 	create(`{"allow-address":"10.9.0.50 10.9.0.51","allow-source":"192.168.50.0/24"}`)
 	ask(t, d, "NetworkDriver.Join", `{"NetworkID":"`+net1+`","EndpointID":"`+ep1+`","SandboxKey":"/x"}`)
@@ -447,53 +448,55 @@ func TestAllowances(t *testing.T) {
 			return
 		}
 	}
-	t.Errorf("attached are %+v", n.attached)
+	t.Errorf("no endpoint has the allowed addresses: %+v", n.attached)
 }
 
-// The engine does not say for which container it asks. One that is started again has its address again.
-func TestAnAddressComesBack(t *testing.T) {
+// A restarted container gets its previous address, although the engine does not say which container
+// a request is for.
+func TestReleasedAddressIsReused(t *testing.T) {
 	after := func(pause time.Duration) string {
-		_, d := known(t)
+		_, d := driverWithNetwork(t)
 		_, _ = ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
 		_, _ = ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
 		_, _ = ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.2"}`)
 		_, _ = ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"10.9.0.3"}`)
-		for i := range d.returned {
-			d.returned[i].At = d.returned[i].At.Add(-pause)
+		for i := range d.released {
+			d.released[i].At = d.released[i].At.Add(-pause)
 		}
-		_, said := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
-		return said
+		_, reply := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`)
+		return reply
 	}
-	for _, pause := range []time.Duration{0, 30 * time.Second} { // of a restart, and of a host that boots
-		if said := after(pause); !strings.Contains(said, "10.9.0.3/24") {
-			t.Errorf("%s later: %s", pause, said)
+	for _, pause := range []time.Duration{0, 30 * time.Second} { // a container restart and a host reboot
+		if reply := after(pause); !strings.Contains(reply, "10.9.0.3/24") {
+			t.Errorf("%s later: %s", pause, reply)
 		}
 	}
-	if said := after(backTime + time.Second); !strings.Contains(said, "10.9.0.2/24") {
-		t.Errorf("long after: %s", said)
+	if reply := after(reuseWindow + time.Second); !strings.Contains(reply, "10.9.0.2/24") {
+		t.Errorf("after the reuse window: got %s, want 10.9.0.2/24", reply)
 	}
 }
 
-// What the engine could not return, since heddle was away, is for the container's next start all the same.
-func TestAnAddressComesBackUnasked(t *testing.T) {
-	n, d := known(t)
+// An address that the engine could not release while heddle was down is still reused at the
+// container's next start.
+func TestReleaseKeepsAddressForReuse(t *testing.T) {
+	n, d := driverWithNetwork(t)
 	at := netip.MustParsePrefix("10.9.0.7/24")
 	e := overlay.Endpoint{ID: "e1", Name: "web", NetworkID: "a1", IPv4: at, Labels: map[string]string{LabelEndpoint: ep1}}
 	n.attached[e.ID] = e
 	if err := d.Release(t.Context(), e); err != nil || len(n.attached) > 0 {
-		t.Fatalf("%v, and %v is attached", err, n.attached)
+		t.Fatalf("Release returned %v and left %v attached", err, n.attached)
 	}
-	if _, said := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(said, at.String()) {
-		t.Errorf("the next has %s", said)
+	if _, reply := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(reply, at.String()) {
+		t.Errorf("the next container got %s, want the released address", reply)
 	}
 }
 
-// A host that is switched off stops its containers, and starts them when it is on again.
-func TestAnAddressOutlivesTheNode(t *testing.T) {
-	n, d := known(t)
+// A container keeps its address when the host shuts down and boots again.
+func TestReleasedAddressSurvivesRestart(t *testing.T) {
+	n, d := driverWithNetwork(t)
 	for _, step := range [][2]string{{"RequestAddress", ""}, {"RequestAddress", ""}, {"ReleaseAddress", "10.9.0.3"}} {
-		if code, said := ask(t, d, "IpamDriver."+step[0], `{"PoolID":"a1/10.9.0.0/24","Address":"`+step[1]+`"}`); code != 200 {
-			t.Fatal(said)
+		if code, reply := ask(t, d, "IpamDriver."+step[0], `{"PoolID":"a1/10.9.0.0/24","Address":"`+step[1]+`"}`); code != 200 {
+			t.Fatal(reply)
 		}
 	}
 	d.Close()
@@ -502,42 +505,43 @@ func TestAnAddressOutlivesTheNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, said := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(said, "10.9.0.3/24") {
-		t.Errorf("the container had 10.9.0.3, and now %s", said)
+	if _, reply := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24"}`); !strings.Contains(reply, "10.9.0.3/24") {
+		t.Errorf("got %s, want the previous address 10.9.0.3", reply)
 	}
 }
 
-// Containers that name their address get it, whatever starts first when the host has booted.
-func TestANamedAddressIsLeftToItsContainer(t *testing.T) {
-	n, d := known(t)
+// A container gets its static address regardless of the order in which containers start after a
+// reboot.
+func TestStaticAddressIsSetAside(t *testing.T) {
+	n, d := driverWithNetwork(t)
 	request := func(named string) string {
 		t.Helper()
-		code, said := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+named+`"}`)
+		code, reply := ask(t, d, "IpamDriver.RequestAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+named+`"}`)
 		if code != 200 {
-			t.Fatal(said)
+			t.Fatal(reply)
 		}
-		var reply struct{ Address netip.Prefix }
-		if err := json.Unmarshal([]byte(said), &reply); err != nil {
+		var parsed struct{ Address netip.Prefix }
+		if err := json.Unmarshal([]byte(reply), &parsed); err != nil {
 			t.Fatal(err)
 		}
-		return reply.Address.Addr().String()
+		return parsed.Address.Addr().String()
 	}
 	any, named := request(""), request("10.9.0.3")
-	for range 2 { // the engine starts again, and then the node, too
+	for range 2 { // first the engine restarts, then the daemon too
 		for _, a := range []string{any, named} {
-			if code, said := ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+a+`"}`); code != 200 {
-				t.Fatal(said)
+			if code, reply := ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+a+`"}`); code != 200 {
+				t.Fatal(reply)
 			}
 		}
 		first, second := request(""), request("")
 		if first != any || second == named {
-			t.Errorf("two containers have %s and %s; %s is the first one's, and another has named %s", first, second, any, named)
+			t.Errorf("got %s and %s; want %s first, and never the static address %s", first, second, any, named)
 		}
 		request(named)
-		if code, said := ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+second+`"}`); code != 200 {
-			t.Fatal(said)
+		if code, reply := ask(t, d, "IpamDriver.ReleaseAddress", `{"PoolID":"a1/10.9.0.0/24","Address":"`+second+`"}`); code != 200 {
+			t.Fatal(reply)
 		}
-		d.returned = nil
+		d.released = nil
 		var err error
 		if d, err = New(n, n, d.log); err != nil {
 			t.Fatal(err)
@@ -558,10 +562,10 @@ func FuzzRequests(f *testing.F) {
 		if !regexp.MustCompile(`^[A-Za-z]+\.[A-Za-z]+$`).MatchString(method) {
 			t.Skip()
 		}
-		_, d := known(t)
-		code, said := ask(t, d, method, body)
-		if code != 404 && !json.Valid([]byte(said)) {
-			t.Errorf("%s %q: %s", method, body, said)
+		_, d := driverWithNetwork(t)
+		code, reply := ask(t, d, method, body)
+		if code != 404 && !json.Valid([]byte(reply)) {
+			t.Errorf("%s %q: %s", method, body, reply)
 		}
 	})
 }

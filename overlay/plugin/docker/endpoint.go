@@ -12,24 +12,24 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// endpoint is one that the engine has made. It is attached when a container joins it.
+// endpoint is an endpoint that the engine has created. It is attached when a container joins it.
 type endpoint struct {
 	network overlay.NetworkID
 	ip, ip6 netip.Addr
 	mac     overlay.MAC
 	allow   overlay.Allowance
-	prefix  string // of the interface's name, if the endpoint asks for one
+	prefix  string // interface name prefix, if the endpoint requests one
 }
 
 type endpointRequest struct {
 	NetworkID  string
 	EndpointID string
 	Interface  struct {
-		Address     string // with its subnet's length, also the next
+		Address     string // in CIDR notation, like AddressIPv6
 		AddressIPv6 string
 		MacAddress  string
 	}
-	SandboxKey string // where the container's namespace will be
+	SandboxKey string // future path of the container's namespace
 	Options    struct {
 		Ports []portMap `json:"com.docker.network.portmap"`
 		// SplitGateways is true if different endpoints have the IPv4 and IPv6 default routes. Docker 28
@@ -37,8 +37,8 @@ type endpointRequest struct {
 		SplitGateways any         `json:"com.docker.network.driver.private.no_proxy_6to4"`
 		Ifname        string      `json:"com.docker.network.endpoint.ifname"`
 		MAC           overlay.MAC `json:"heddle.mac-address"` // OptionMAC
-		// AllowAddress and AllowSource are --driver-opt of `docker network connect`, lists with
-		// commas or blanks.
+		// AllowAddress and AllowSource come from --driver-opt of `docker network connect`. They are
+		// lists separated by commas or spaces.
 		AllowAddress string `json:"allow-address"`
 		AllowSource  string `json:"allow-source"`
 	}
@@ -48,7 +48,7 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 	id, known := d.networkOf(r.NetworkID)
 	if !known {
 		return nil, overlay.Errorf(overlay.NotFound,
-			"Docker network %.12s is not known to heddle; remove it and make it again", r.NetworkID)
+			"Docker network %.12s is not known to heddle; remove and recreate it", r.NetworkID)
 	}
 	if err := checkID("endpoint", r.EndpointID); err != nil {
 		return nil, err
@@ -60,12 +60,12 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 			return nil, err
 		}
 	}
-	if e.allow.Addresses, err = listOf(
+	if e.allow.Addresses, err = parseList(
 		"allow-address", r.Options.AllowAddress, overlay.ParseAddr,
 	); err != nil {
 		return nil, err
 	}
-	if e.allow.Sources, err = listOf(
+	if e.allow.Sources, err = parseList(
 		"allow-source", r.Options.AllowSource, overlay.ParsePrefix,
 	); err != nil {
 		return nil, err
@@ -80,13 +80,13 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 		p, err := netip.ParsePrefix(a.text)
 		if err != nil {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"%.60q is no address with its subnet's length", a.text)
+				"invalid address %.60q: expected CIDR notation", a.text)
 		}
 		*a.to = p.Addr()
 	}
 	if !e.ip.IsValid() && !e.ip6.IsValid() {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"the container has no address; make the Docker network with --ipam-driver heddle")
+			"the container has no address; create the Docker network with --ipam-driver heddle")
 	}
 	reply := map[string]any{}
 	if r.Interface.MacAddress != "" {
@@ -94,7 +94,7 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 			return nil, err
 		}
 	} else if def, _ := d.node.Network(id); !def.HasNoMACs() {
-		// only what the engine has left open may be answered
+		// The reply may set only fields that the request left empty.
 		var random [6]byte
 		_, _ = rand.Read(random[:])
 		e.mac = cmp.Or(r.Options.MAC, overlay.MACFrom(random))
@@ -104,14 +104,14 @@ func (d *Driver) createEndpoint(_ context.Context, r endpointRequest) (any, erro
 	defer d.mu.Unlock()
 	if _, there := d.endpoints[r.EndpointID]; there {
 		return nil, overlay.Errorf(overlay.Exists,
-			"endpoint %.12s is there already; start the container again", r.EndpointID)
+			"endpoint %.12s already exists; start the container again", r.EndpointID)
 	}
 	d.endpoints[r.EndpointID] = e
 	return reply, nil
 }
 
-// listOf reads the words of an option.
-func listOf[T any](
+// parseList parses an option whose values are separated by commas or spaces.
+func parseList[T any](
 	option, text string, parse func(option, s string) (T, error),
 ) (all []T, err error) {
 	for _, w := range strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' }) {
@@ -124,7 +124,7 @@ func listOf[T any](
 	return all, nil
 }
 
-// join attaches a container whose namespace is not there yet: the engine takes the
+// join attaches a container whose namespace does not exist yet. The engine later moves the
 // interface into it.
 func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	d.mu.Lock()
@@ -133,10 +133,10 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	switch {
 	case !made:
 		return nil, overlay.Errorf(overlay.NotFound,
-			"endpoint %.12s is not known to heddle, which may have been started anew; start the container again", r.EndpointID)
+			"endpoint %.12s is not known to heddle, which may have restarted; start the container again", r.EndpointID)
 	case !path.IsAbs(r.SandboxKey) || strings.ContainsRune(r.SandboxKey, 0):
 		return nil, overlay.Errorf(overlay.Invalid,
-			"the engine does not say where the container's namespace will be, but %.60q",
+			"invalid container namespace %.60q from Docker: not an absolute path",
 			r.SandboxKey)
 	}
 	reply, err := d.node.Attach(ctx, overlay.AttachRequest{
@@ -154,25 +154,25 @@ func (d *Driver) join(ctx context.Context, r endpointRequest) (any, error) {
 	if def.Internal {
 		return answer, nil
 	}
-	for _, way := range []struct {
+	for _, family := range []struct {
 		ip    netip.Addr
 		all   string
 		reply *string
 	}{{e.ip, "0.0.0.0/0", &answer.Gateway}, {e.ip6, "::/0", &answer.GatewayIPv6}} {
-		s, ok := def.SubnetOf(way.ip)
+		s, ok := def.SubnetOf(family.ip)
 		switch {
 		case ok && def.IsReachedByRoutes():
 			answer.StaticRoutes = append(answer.StaticRoutes,
-				staticRoute{Destination: way.all, RouteType: onLink})
+				staticRoute{Destination: family.all, RouteType: onLink})
 		case ok:
-			*way.reply = s.Gateway.String()
+			*family.reply = s.Gateway.String()
 		}
 	}
 	return answer, nil
 }
 
-// attached finds a container's endpoint, whatever it is called by now.
-func (d *Driver) attached(
+// findEndpoint looks up an endpoint by its Docker ID, since its name may have changed.
+func (d *Driver) findEndpoint(
 	ctx context.Context, docker string,
 ) (e overlay.Endpoint, there bool, err error) {
 	all, err := d.node.Endpoints(ctx)
@@ -187,39 +187,39 @@ func (d *Driver) attached(
 func (d *Driver) leave(ctx context.Context, r endpointRequest) (any, error) {
 	if r.EndpointID == "" {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"the engine does not say which endpoint is to go")
+			"invalid request from Docker: missing endpoint ID")
 	}
 	for {
-		e, there, err := d.attached(ctx, r.EndpointID)
+		e, there, err := d.findEndpoint(ctx, r.EndpointID)
 		if err != nil || !there {
 			return struct{}{}, err
 		}
-		var atOnce time.Duration // its program has ended, or is to lose the network now
+		var noGrace time.Duration // the container has exited or is being disconnected
 		_, err = d.node.Detach(ctx,
-			overlay.DetachRequest{Name: e.Name, Network: string(e.NetworkID), Grace: &atOnce})
+			overlay.DetachRequest{Name: e.Name, Network: string(e.NetworkID), Grace: &noGrace})
 		if len(e.Publish) > 0 {
 			d.holdPorts(ctx)
 		}
-		// one that is not found has got another name meanwhile
+		// NotFound means that the endpoint was renamed in the meantime, so look it up again.
 		if overlay.KindOf(err) != overlay.NotFound || err == nil {
 			return struct{}{}, err
 		}
 	}
 }
 
-// Release does what the engine would have asked for when a container ended, had it found heddle: it
-// detaches the endpoint, and keeps the addresses for the next container that starts.
+// Release cleans up after a container that exited while heddle was unavailable. It detaches the
+// endpoint, and keeps the addresses for the next container that starts.
 func (d *Driver) Release(ctx context.Context, e overlay.Endpoint) error {
 	_, err := d.leave(ctx, endpointRequest{EndpointID: e.Labels[LabelEndpoint]})
 	for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {
 		if err == nil && p.IsValid() {
-			d.offer(e.NetworkID, p.Addr())
+			d.queueForReuse(e.NetworkID, p.Addr())
 		}
 	}
 	return err
 }
 
-// deleteEndpoint forgets an endpoint, which is detached unless it was by leave.
+// deleteEndpoint forgets an endpoint, and detaches it if leave has not already done so.
 func (d *Driver) deleteEndpoint(ctx context.Context, r endpointRequest) (any, error) {
 	reply, err := d.leave(ctx, r)
 	if err != nil {

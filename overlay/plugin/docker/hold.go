@@ -9,8 +9,8 @@ import (
 
 const maxHeldPorts = 1024 // each takes a file descriptor
 
-// portsToHold returns the host's TCP ports that lead to Docker's containers. UDP ports are left
-// out, because a bound UDP socket cannot be told from a program that listens on the port.
+// portsToHold returns the host TCP ports that forward to Docker containers. UDP ports are omitted,
+// because a bound UDP socket is indistinguishable from an application that listens on the port.
 func portsToHold(endpoints []overlay.Endpoint) map[netip.AddrPort]bool {
 	ports := map[netip.AddrPort]bool{}
 	for _, e := range endpoints {

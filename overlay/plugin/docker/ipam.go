@@ -13,33 +13,34 @@ import (
 	"github.com/heddle-net/heddle/overlay/ipam"
 )
 
-// addressSpace marks the addresses that this driver has given to a network.
+// addressSpace is the address space of heddle's IPAM driver.
 const addressSpace = "heddle"
 
-// What a request for an address says of a gateway's. A pool may come with one under the same name.
+// The option addressType has the value gatewayType in a request for a gateway address. A pool's
+// data may also contain a gateway under the key gatewayType.
 const (
 	addressType = "RequestAddressType"
 	gatewayType = "com.docker.network.gateway"
 )
 
 const (
-	poolTime = time.Minute // for which a pool waits for its network
-	// backTime is how long after its return an address is given to the next container first: the
-	// engine does not say for which one it asks, and a restart is a return and a request. When a
-	// host boots, all addresses are returned before the first container starts.
-	backTime    = time.Minute
-	maxReturned = 1024
-	maxNamed    = 256 // of a network
+	poolTTL = time.Minute // how long a pool is kept until its network is created
+	// reuseWindow is how long a released address is preferred for the next container. The engine
+	// does not say which container an address is for, and a restart is a release followed by a
+	// request. When a host boots, all addresses are released before the first container starts.
+	reuseWindow = time.Minute
+	maxReleased = 1024
+	maxStatic   = 256 // per network
 )
 
-// pool is a subnet of a network that is about to be made. The engine asks for it first.
+// pool is a subnet of a network that does not exist yet. The engine requests pools first.
 type pool struct {
 	overlay.Subnet
-	chosen bool // by heddle
+	chosen bool // heddle chose the subnet, not the user
 	since  time.Time
 }
 
-// Returned is an address that a container has had.
+// ReleasedAddress is an address that a container recently released.
 type Returned struct {
 	Network overlay.NetworkID `json:"network"`
 	Addr    netip.Addr        `json:"addr"`
@@ -60,8 +61,8 @@ type poolReply struct {
 	Data   map[string]string `json:",omitempty"`
 }
 
-// requestPool answers with a subnet of the network that the options name, or chooses one for a
-// network that is to be made.
+// requestPool returns a subnet of the network named in the options, or allocates one for a new
+// network.
 func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
 	var asked overlay.Subnet
 	var err error
@@ -71,7 +72,7 @@ func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
 		}
 		if asked.Prefix.Addr().Is4() == r.V6 {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"subnet %s is of the other family than the engine says; leave --subnet out, or ask again", r.Pool)
+				"subnet %s is not of the requested address family; omit --subnet, or try again", r.Pool)
 		}
 	}
 	if r.SubPool != "" {
@@ -82,7 +83,7 @@ func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
 	if ref := r.Options[OptionID]; ref != "" {
 		n, known := d.node.Network(overlay.NetworkID(ref))
 		if !known {
-			return nil, unknown(ref)
+			return nil, errUnknownNetwork(ref)
 		}
 		for _, s := range n.Subnets {
 			if s.Prefix.Addr().Is4() != r.V6 && (r.Pool == "" || s.Prefix == asked.Prefix) {
@@ -90,16 +91,16 @@ func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
 					nil
 			}
 		}
-		return nil, overlay.Errorf(overlay.Invalid, "network %s has no subnet %s of that family; `heddle network inspect %s` lists what it has", n.Name, r.Pool, n.Name)
+		return nil, overlay.Errorf(overlay.Invalid, "network %s has no subnet %s of the requested family; list its subnets with `heddle network inspect %s`", n.Name, r.Pool, n.Name)
 	}
 	bits := 0
 	if asked.Prefix.Addr().IsUnspecified() { // 0.0.0.0/26 asks for any subnet of that size
 		bits, asked.Prefix = asked.Prefix.Bits(), netip.Prefix{}
 		if bits == 0 || asked.Range.IsValid() {
-			return nil, overlay.Errorf(overlay.Invalid, "subnet %s asks for any subnet of a size, which needs a prefix length and no --ip-range; use 0.0.0.0/26, for example", r.Pool)
+			return nil, overlay.Errorf(overlay.Invalid, "invalid subnet %s: a request for any subnet of a given size needs a prefix length and no --ip-range; use 0.0.0.0/26, for example", r.Pool)
 		}
 	}
-	if asked.Prefix.IsValid() { // the engine asks for a gateway next, which not every subnet has
+	if asked.Prefix.IsValid() { // the engine requests a gateway next, and not every subnet has room for one
 		if err := asked.Validate(); err != nil {
 			return nil, err
 		}
@@ -107,17 +108,17 @@ func (d *Driver) requestPool(_ context.Context, r poolRequest) (any, error) {
 	return d.newPool(asked, !r.V6, bits)
 }
 
-func unknown(ref string) error {
+func errUnknownNetwork(ref string) error {
 	return overlay.Errorf(overlay.NotFound,
-		"network %.40q is not known on this node; `heddle network ls` lists those that are", ref)
+		"network %.40q is not known on this node; list the networks with `heddle network ls`", ref)
 }
 
-// newPool keeps a subnet for the network that the engine is about to make.
+// newPool reserves a subnet for a network that the engine is about to create.
 func (d *Driver) newPool(s overlay.Subnet, v4 bool, bits int) (any, error) {
 	d.mu.Lock()
 	var beside []netip.Prefix
 	for ref, p := range d.pools {
-		if time.Since(p.since) > poolTime {
+		if time.Since(p.since) > poolTTL {
 			delete(d.pools, ref)
 			continue
 		}
@@ -126,7 +127,7 @@ func (d *Driver) newPool(s overlay.Subnet, v4 bool, bits int) (any, error) {
 	d.mu.Unlock()
 	if slices.Contains(beside, s.Prefix) {
 		return nil, overlay.Errorf(overlay.InUse,
-			"another network with subnet %s is being made on this host; try again in a moment",
+			"another network with subnet %s is being created on this host; try again in a moment",
 			s.Prefix)
 	}
 	chosen := !s.Prefix.IsValid()
@@ -150,7 +151,8 @@ func (d *Driver) newPool(s overlay.Subnet, v4 bool, bits int) (any, error) {
 
 type poolID struct{ PoolID string }
 
-// releasePool forgets a pool whose network was not made. That of a network goes with it.
+// releasePool forgets a pool whose network was never created. Other pools are removed with their
+// network.
 func (d *Driver) releasePool(_ context.Context, r poolID) (any, error) {
 	ref, _, _ := strings.Cut(r.PoolID, "/")
 	d.mu.Lock()
@@ -165,8 +167,8 @@ type addressRequest struct {
 	Options map[string]string
 }
 
-// find is the subnet that a pool is, and its network, or "" before there is one.
-func (d *Driver) find(id string) (ref string, n overlay.NetworkID, s overlay.Subnet, err error) {
+// findPool returns a pool's subnet and network. The network is empty if it does not exist yet.
+func (d *Driver) findPool(id string) (ref string, n overlay.NetworkID, s overlay.Subnet, err error) {
 	ref, text, _ := strings.Cut(id, "/")
 	prefix, err := netip.ParsePrefix(text)
 	d.mu.Lock()
@@ -175,7 +177,7 @@ func (d *Driver) find(id string) (ref string, n overlay.NetworkID, s overlay.Sub
 	d.mu.Unlock()
 	if err != nil || pending && p.Prefix != prefix {
 		return ref, n, s, overlay.Errorf(overlay.NotFound,
-			"address pool %.60q is not heddle's; remove the Docker network and make it again", id)
+			"address pool %.60q does not belong to heddle; remove and recreate the Docker network", id)
 	}
 	if pending {
 		return ref, "", p.Subnet, nil
@@ -190,12 +192,12 @@ func (d *Driver) find(id string) (ref string, n overlay.NetworkID, s overlay.Sub
 		}
 	}
 	return ref, n, s, overlay.Errorf(overlay.NotFound,
-		"heddle has no network with the address pool %.60q; remove the Docker network, and make it again with -d heddle", id)
+		"no heddle network has the address pool %.60q; remove the Docker network and recreate it with -d heddle", id)
 }
 
-// requestAddress gives an address: a network's gateway, or one for a container.
+// requestAddress allocates a network's gateway address or a container's address.
 func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, error) {
-	ref, n, s, err := d.find(r.PoolID)
+	ref, n, s, err := d.findPool(r.PoolID)
 	if err != nil {
 		return nil, err
 	}
@@ -206,7 +208,7 @@ func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, err
 		}
 		if !s.Prefix.Contains(asked) {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"address %s is not in subnet %s; choose one that is", asked, s.Prefix)
+				"address %s is not in subnet %s; choose an address in the subnet", asked, s.Prefix)
 		}
 	}
 	gateway := r.Options[addressType] == gatewayType
@@ -225,18 +227,18 @@ func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, err
 		d.pools[ref] = p
 		return reply(asked)
 	case n == "" && asked.IsValid() && asked != s.Gateway:
-		// --aux-address; CreateNetwork tells its name
+		// This is an --aux-address. Its name arrives with CreateNetwork.
 		return reply(asked)
 	case n == "" && asked.IsValid():
 		return nil, overlay.Errorf(overlay.Invalid,
-			"address %s is the gateway's; choose another --aux-address, or name another --gateway",
+			"address %s is the gateway address; choose another --aux-address or --gateway",
 			asked)
 	case n == "":
 		return nil, overlay.Errorf(overlay.Invalid,
-			"subnet %s is heddle's, but the Docker network has another driver; make it again with -d heddle", s.Prefix)
+			"subnet %s belongs to heddle, but the Docker network uses another driver; recreate it with -d heddle", s.Prefix)
 	case gateway && asked.IsValid() && asked != s.Gateway:
 		return nil, overlay.Errorf(overlay.Invalid,
-			"the gateway of subnet %s is %s, not %s; leave out --gateway", s.Prefix, s.Gateway,
+			"the gateway of subnet %s is %s, not %s; omit --gateway", s.Prefix, s.Gateway,
 			asked)
 	case gateway:
 		return reply(s.Gateway)
@@ -253,34 +255,34 @@ func (d *Driver) requestAddress(ctx context.Context, r addressRequest) (any, err
 	return reply(a)
 }
 
-// reserve keeps an address for a container: the one that it names, or the one that was returned
-// last. What another container has named is left to it as long as there are others: it may
-// start right after.
+// reserve reserves the address that a container requests, or else the most recently released one.
+// Another container's static address is used only if no other is free, because that container may
+// be about to start.
 func (d *Driver) reserve(
 	ctx context.Context, n overlay.NetworkID, s overlay.Subnet, asked netip.Addr,
 ) (netip.Addr, error) {
 	if asked.IsValid() {
-		a, err := d.node.Reserve(ctx, n, a4(s), asked)
+		a, err := d.node.Reserve(ctx, n, isIPv4(s), asked)
 		if err == nil {
-			d.remember(n, a)
+			d.saveStatic(n, a)
 		}
 		return a, err
 	}
-	for last := d.takeReturned(n, s.Prefix); last.IsValid(); last = d.takeReturned(n, s.Prefix) {
-		if a, err := d.node.Reserve(ctx, n, a4(s), last); err == nil {
+	for last := d.takeReleased(n, s.Prefix); last.IsValid(); last = d.takeReleased(n, s.Prefix) {
+		if a, err := d.node.Reserve(ctx, n, isIPv4(s), last); err == nil {
 			return a, nil
 		}
 	}
 	var aside []netip.Addr
 	defer func() {
 		for _, a := range aside {
-			// fails when the node ends, which forgets all of them
+			// This fails only at shutdown, which drops all reservations anyway.
 			_ = d.node.Return(context.WithoutCancel(ctx), n, a)
 		}
 	}()
 	for {
-		a, err := d.node.Reserve(ctx, n, a4(s), netip.Addr{})
-		if err == nil && d.isNamed(n, a) {
+		a, err := d.node.Reserve(ctx, n, isIPv4(s), netip.Addr{})
+		if err == nil && d.isStatic(n, a) {
 			aside = append(aside, a)
 			continue
 		}
@@ -291,51 +293,52 @@ func (d *Driver) reserve(
 	}
 }
 
-// remember keeps that a container has named an address, for the next start of the host.
-func (d *Driver) remember(n overlay.NetworkID, a netip.Addr) {
-	if d.isNamed(n, a) {
+// saveStatic persists that a container has requested a static address, so that it is still set
+// aside after a reboot.
+func (d *Driver) saveStatic(n overlay.NetworkID, a netip.Addr) {
+	if d.isStatic(n, a) {
 		return
 	}
 	err := d.change(func(s *State) {
 		named := append(slices.Clone(s.Named[n]), a)
-		s.Named[n] = named[max(0, len(named)-maxNamed):]
+		s.Named[n] = named[max(0, len(named)-maxStatic):]
 	})
 	if err != nil {
-		d.log.Warn("after a reboot another container may get this address", "address", a,
+		d.log.Warn("failed to save static address; another container may get it after a reboot", "address", a,
 			"err", err)
 	}
 }
 
-func (d *Driver) isNamed(n overlay.NetworkID, a netip.Addr) bool {
+func (d *Driver) isStatic(n overlay.NetworkID, a netip.Addr) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return slices.Contains(d.state.Named[n], a)
 }
 
-func a4(s overlay.Subnet) bool { return s.Prefix.Addr().Is4() }
+func isIPv4(s overlay.Subnet) bool { return s.Prefix.Addr().Is4() }
 
-func (d *Driver) takeReturned(n overlay.NetworkID, p netip.Prefix) (a netip.Addr) {
+func (d *Driver) takeReleased(n overlay.NetworkID, p netip.Prefix) (a netip.Addr) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.dropReturned()
-	for i, r := range slices.Backward(d.returned) {
+	d.expireReleased()
+	for i, r := range slices.Backward(d.released) {
 		if r.Network == n && p.Contains(r.Addr) {
-			d.returned = slices.Delete(d.returned, i, i+1)
+			d.released = slices.Delete(d.released, i, i+1)
 			return r.Addr
 		}
 	}
 	return a
 }
 
-// dropReturned forgets what is not given first any more.
-func (d *Driver) dropReturned() {
-	d.returned = slices.DeleteFunc(d.returned,
-		func(r Returned) bool { return time.Since(r.At) > backTime })
+// expireReleased forgets addresses that were released more than reuseWindow ago.
+func (d *Driver) expireReleased() {
+	d.released = slices.DeleteFunc(d.released,
+		func(r Returned) bool { return time.Since(r.At) > reuseWindow })
 }
 
-// releaseAddress takes an address back. That of a network that is gone went with it.
+// releaseAddress releases an address. It does nothing if the network no longer exists.
 func (d *Driver) releaseAddress(ctx context.Context, r addressRequest) (any, error) {
-	_, n, s, err := d.find(r.PoolID)
+	_, n, s, err := d.findPool(r.PoolID)
 	if overlay.KindOf(err) == overlay.NotFound || err == nil && n == "" {
 		return struct{}{}, nil
 	}
@@ -349,19 +352,19 @@ func (d *Driver) releaseAddress(ctx context.Context, r addressRequest) (any, err
 	if err := d.node.Return(ctx, n, a); err != nil {
 		return nil, err
 	}
-	d.offer(n, a)
+	d.queueForReuse(n, a)
 	return struct{}{}, nil
 }
 
-// offer keeps a returned address for the next container that starts.
-func (d *Driver) offer(n overlay.NetworkID, a netip.Addr) {
-	if d.isNamed(n, a) {
+// queueForReuse keeps a released address for the next container that starts.
+func (d *Driver) queueForReuse(n overlay.NetworkID, a netip.Addr) {
+	if d.isStatic(n, a) {
 		return
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if len(d.returned) == maxReturned {
-		d.returned = d.returned[1:]
+	if len(d.released) == maxReleased {
+		d.released = d.released[1:]
 	}
-	d.returned = append(d.returned, Returned{n, a, time.Now()})
+	d.released = append(d.released, Returned{n, a, time.Now()})
 }

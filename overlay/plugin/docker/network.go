@@ -22,8 +22,8 @@ type networkRequest struct {
 	IPv6Data  []addressData
 }
 
-// addressData is what the IPAM driver has given a network. Addresses are written with their
-// subnet's length.
+// addressData is a subnet that the IPAM driver has allocated to a network. Addresses are in CIDR
+// notation.
 type addressData struct {
 	AddressSpace string
 	Pool         string
@@ -31,8 +31,8 @@ type addressData struct {
 	AuxAddresses map[string]string
 }
 
-// createNetwork notes which network a Docker network is, or makes one for it. The engine repeats it
-// for all its networks when it starts.
+// createNetwork maps a Docker network to a heddle network, which it creates if necessary. At
+// startup, the engine repeats the call for all of its networks.
 func (d *Driver) createNetwork(ctx context.Context, r networkRequest) (any, error) {
 	if err := checkID("network", r.NetworkID); err != nil {
 		return nil, err
@@ -44,26 +44,26 @@ func (d *Driver) createNetwork(ctx context.Context, r networkRequest) (any, erro
 	before, again := d.state.Making[r.NetworkID]
 	d.mu.Unlock()
 	if again {
-		if id, err := d.finish(ctx, r.NetworkID, before); err != nil || id != "" {
+		if id, err := d.resumeCreate(ctx, r.NetworkID, before); err != nil || id != "" {
 			return struct{}{}, err
 		}
 	}
-	options := texts(r.Options["com.docker.network.generic"])
+	options := stringOptions(r.Options["com.docker.network.generic"])
 	id := overlay.NetworkID(options[OptionID])
 	if id == "" && BySwarm(ctx) {
-		return nil, errMadeBySwarm
+		return nil, errCreatedBySwarm
 	}
 	data := append(r.IPv4Data, r.IPv6Data...)
 	canHalve := id == "" && !(overlay.NetworkSpec{Driver: options["driver"]}).IsOnHostSegment()
 	for _, a := range data {
 		if a.AddressSpace != addressSpace && (a.AddressSpace != engineSpace || !canHalve) {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"the network needs addresses that no two hosts give out twice; add --ipam-driver heddle")
+				"the network needs addresses that are unique across hosts; add --ipam-driver heddle")
 		}
 	}
 	if id != "" {
 		if _, known := d.node.Network(id); !known {
-			return nil, unknown(string(id))
+			return nil, errUnknownNetwork(string(id))
 		}
 		return struct{}{}, d.change(func(s *State) { s.Networks[r.NetworkID] = id })
 	}
@@ -77,29 +77,29 @@ func (d *Driver) createNetwork(ctx context.Context, r networkRequest) (any, erro
 		return nil, err
 	}
 	if id, err = d.node.CreateNetwork(ctx, spec); err != nil {
-		if overlay.KindOf(err) != overlay.Unavailable { // it may be made all the same
+		if overlay.KindOf(err) != overlay.Unavailable { // otherwise it may have been created anyway
 			_ = d.change(func(s *State) { delete(s.Making, r.NetworkID) })
 		}
 		return nil, err
 	}
-	if err = d.made(r.NetworkID, id, pools); err != nil { // the engine forgets the network
+	if err = d.saveMapping(r.NetworkID, id, pools); err != nil { // the engine discards the network on error
 		_ = d.node.RemoveNetwork(context.WithoutCancel(ctx), id)
 	}
 	return struct{}{}, err
 }
 
-// checkID refuses what the engine does not call anything.
+// checkID returns an error if id is not a valid Docker ID.
 func checkID(what, id string) error {
 	if len(id) < 12 || len(id) > 64 ||
 		strings.Trim(id, "0123456789abcdefghijklmnopqrstuvwxyz") != "" {
-		return overlay.Errorf(overlay.Invalid, "%.70q is no ID that Docker's engine gives a %s", id,
+		return overlay.Errorf(overlay.Invalid, "invalid ID %.70q for a Docker %s", id,
 			what)
 	}
 	return nil
 }
 
-// texts are the options that are text.
-func texts(v any) map[string]string {
+// stringOptions returns the options in v that have string values.
+func stringOptions(v any) map[string]string {
 	out := map[string]string{}
 	all, _ := v.(map[string]any)
 	for k, v := range all {
@@ -110,8 +110,8 @@ func texts(v any) map[string]string {
 	return out
 }
 
-// specOf is the network that a user has asked Docker for, and the pools that are its subnets. The
-// name is not told: it is called by its ID until somebody renames it.
+// specOf returns the specification and pools of a network created through Docker. The request has
+// no name, so the network is named after its ID until it is renamed.
 func (d *Driver) specOf(
 	r networkRequest, data []addressData, options map[string]string,
 ) (spec overlay.NetworkSpec, pools []string, err error) {
@@ -127,7 +127,7 @@ func (d *Driver) specOf(
 		spec.Driver = v
 	default:
 		return spec, nil, overlay.Errorf(overlay.Unsupported,
-			"containers get interfaces of heddle's drivers overlay, bridge, macvlan and ipvlan, not of %.60q; use one of these", v)
+			"unsupported driver %.60q for containers; use overlay, bridge, macvlan or ipvlan", v)
 	}
 	delete(options, "driver")
 	ignored, err := applyOptions(&spec, options)
@@ -147,7 +147,7 @@ func (d *Driver) specOf(
 		}
 		if chosen && onSegment {
 			return spec, nil, overlay.Errorf(overlay.Invalid,
-				"the network is on the segment of %s, whose subnet and router it needs; add --subnet and --gateway, and --ip-range with a part of it that nobody else gives out", spec.Parent())
+				"the network is on the segment of %s and needs its subnet and router; add --subnet, --gateway, and an --ip-range that nothing else assigns addresses from", spec.Parent())
 		}
 		if chosen {
 			spec.Labels[LabelAutoSubnets] = strings.TrimSpace(spec.Labels[LabelAutoSubnets] + " " + s.Prefix.String())
@@ -160,8 +160,8 @@ func (d *Driver) specOf(
 	return spec, pools, spec.Validate()
 }
 
-// claim finds the pool that the engine has asked for, for a network that it makes now, and whether
-// heddle has chosen the subnet. A subnet of the engine's own IPAM driver has no pool.
+// claim returns the pool that the engine requested for a subnet of a new network, and reports
+// whether heddle chose the subnet. A subnet from Docker's own IPAM driver has no pool.
 func (d *Driver) claim(a addressData) (ref string, s overlay.Subnet, chosen bool, err error) {
 	prefix, err := overlay.ParsePrefix("subnet", a.Pool)
 	if err != nil {
@@ -176,16 +176,16 @@ func (d *Driver) claim(a addressData) (ref string, s overlay.Subnet, chosen bool
 	}
 	d.mu.Unlock()
 	if a.AddressSpace == engineSpace {
-		ref, s, chosen = "", halved(prefix, a.Gateway), false
+		ref, s, chosen = "", upperHalf(prefix, a.Gateway), false
 	} else if !found {
 		return "", s, false, overlay.Errorf(overlay.NotFound,
-			"subnet %s was not asked for, or too long ago; create the network again", prefix)
+			"the pool for subnet %s was not requested or has expired; create the network again", prefix)
 	}
 	for name, text := range a.AuxAddresses {
 		aux, err := netip.ParsePrefix(text)
 		if err != nil {
 			return "", s, false, overlay.Errorf(overlay.Invalid,
-				"aux-address %s=%.60q is no address with its subnet's length", name, text)
+				"invalid aux-address %s=%.60q: expected CIDR notation", name, text)
 		}
 		if s.Aux == nil {
 			s.Aux = map[string]netip.Addr{}
@@ -195,18 +195,18 @@ func (d *Driver) claim(a addressData) (ref string, s overlay.Subnet, chosen bool
 	return ref, s, chosen, nil
 }
 
-// engineSpace marks the addresses of the engine's own IPAM driver.
+// engineSpace is the address space of Docker's own IPAM driver.
 const engineSpace = "LocalDefault"
 
-// halved is a subnet of that driver. It gives this host's containers the lowest addresses that are
-// free, and knows of no other host: so heddle's come from the upper half.
-func halved(p netip.Prefix, gateway string) overlay.Subnet {
-	g, _ := netip.ParsePrefix(gateway) // without one the subnet gets the usual
+// upperHalf returns a subnet from Docker's own IPAM driver, with heddle's range limited to the
+// upper half. That driver assigns the lowest free addresses and is unaware of other hosts.
+func upperHalf(p netip.Prefix, gateway string) overlay.Subnet {
+	g, _ := netip.ParsePrefix(gateway) // a zero gateway selects the default
 	upper := netip.PrefixFrom(ipam.PrefixRange(p).Last, p.Bits()+1).Masked()
 	return overlay.Subnet{Prefix: p, Gateway: g.Addr(), Range: upper}
 }
 
-// networkOf is which network a Docker network is.
+// networkOf returns the heddle network that a Docker network maps to.
 func (d *Driver) networkOf(docker string) (overlay.NetworkID, bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -216,9 +216,9 @@ func (d *Driver) networkOf(docker string) (overlay.NetworkID, bool) {
 
 type networkID struct{ NetworkID string }
 
-// deleteNetwork forgets a Docker network and, if no other one stands for the same heddle network,
-// calls RemoveIfUnused. Docker deletes its network whatever the reply is. Swarm deletes its own
-// with a host's last task, which says nothing about the heddle network.
+// deleteNetwork forgets a Docker network and, if no other one maps to the same heddle network,
+// calls RemoveIfUnused. Docker deletes its network regardless of the reply. Swarm deletes its
+// network along with a host's last task, which does not mean that the heddle network is unused.
 func (d *Driver) deleteNetwork(ctx context.Context, r networkID) (any, error) {
 	id, known := d.networkOf(r.NetworkID)
 	if !known {

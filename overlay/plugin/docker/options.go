@@ -71,7 +71,7 @@ func isBoolean(name string) bool {
 type optionAction int
 
 const (
-	optionPassed    optionAction = iota // to heddle's driver, which validates it
+	optionPassed    optionAction = iota // passed to heddle's driver, which validates it
 	optionSatisfied                     // the network behaves that way already
 	optionPrefixesInterfaces
 	optionIgnored
@@ -133,7 +133,7 @@ func classifyOption(spec overlay.NetworkSpec, name, value string) (_ optionActio
 }
 
 // prefixForName returns the prefix from which Docker derives the interface name that an endpoint
-// asks for. A plugin can return only a prefix, to which Docker appends the lowest free number.
+// requests. A plugin can return only a prefix, to which Docker appends the lowest free number.
 func prefixForName(name string) (string, error) {
 	prefix, ok := strings.CutSuffix(name, "0")
 	if !ok || !interfacePrefix.MatchString(prefix) {

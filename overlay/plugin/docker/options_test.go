@@ -41,7 +41,7 @@ func TestApplyOptions(t *testing.T) {
 		{"bridge", "bridge.inhibit_ipv4=true", "not supported"},
 		{"bridge", "bridge.trusted_host_interfaces=eth1", "not supported"},
 		{"overlay", "advertise_addr_nmsgs=1", "map[] [] map[]"},
-		{"overlay", "bridge.enable_iccc=false", "is unknown"},
+		{"overlay", "bridge.enable_iccc=false", "unknown network option"},
 	} {
 		spec := overlay.NetworkSpec{Name: "app", Driver: tc.network, IPv4: true, Labels: map[string]string{}}
 		if tc.network == "internal" {

@@ -18,45 +18,47 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Places are where programs that speak the protocol are found. Copies share what is known of
-// those that hang.
+// Registry finds Docker plugins by their socket and spec files. Copies share the record of plugins
+// that have timed out.
 type Places struct {
 	sockets string   // directory of NAME.sock
-	specs   []string // directories of NAME.spec and NAME.json, which say where a program listens
-	hung    *hung
+	specs   []string // directories of NAME.spec and NAME.json, which contain a plugin's address
+	breaker *circuitBreaker
 }
 
-// NewPlaces are a directory of sockets, and directories of files that say where programs listen.
+// NewRegistry returns a registry that searches a directory of sockets and directories of spec
+// files.
 func NewPlaces(sockets string, specs ...string) Places {
-	return Places{sockets, specs, &hung{since: map[string]time.Time{}}}
+	return Places{sockets, specs, &circuitBreaker{since: map[string]time.Time{}}}
 }
 
-// EnginePlaces are where Docker's engine looks.
+// DefaultRegistry returns a registry that searches the same directories as Docker.
 func EnginePlaces() Places {
 	return NewPlaces("/run/docker/plugins", "/etc/docker/plugins", "/usr/lib/docker/plugins")
 }
 
-// Plugin is a network driver, or IPAM driver, of others. heddle asks it as Docker's engine does.
+// Plugin is a client of a third-party network or IPAM driver. It calls the driver as the Docker
+// engine would.
 type Plugin struct {
-	Name string
-	url  string
-	http *http.Client
-	hung *hung
-	// the file of the CA that is to have signed its certificate; "" is any of the host's
-	ca   string
-	lend Capabilities // of an IPAM driver
+	Name    string
+	url     string
+	http    *http.Client
+	breaker *circuitBreaker
+	// ca is the CA file that verifies the plugin's certificate, or "" for the system CAs.
+	ca           string
+	capabilities Capabilities // IPAM drivers only
 
-	patience time.Duration // for one answer
+	timeout time.Duration // per call
 }
 
-// Find looks for a plugin that implements a protocol: "NetworkDriver" or "IpamDriver".
+// Find finds and activates a plugin that implements a protocol: "NetworkDriver" or "IpamDriver".
 func (p Places) Find(ctx context.Context, name, protocol string) (*Plugin, error) {
-	plugin, err := p.named(name)
+	plugin, err := p.lookup(name)
 	if err != nil {
 		return nil, err
 	}
-	plugin.hung = p.hung
-	ctx, cancel := context.WithTimeout(ctx, helloTime)
+	plugin.breaker = p.breaker
+	ctx, cancel := context.WithTimeout(ctx, activateTimeout)
 	defer cancel()
 	var has struct{ Implements []string }
 	if err := plugin.call(ctx, "Plugin.Activate", nil, &has); err != nil {
@@ -64,11 +66,11 @@ func (p Places) Find(ctx context.Context, name, protocol string) (*Plugin, error
 	}
 	if !slices.Contains(has.Implements, protocol) {
 		return nil, overlay.Errorf(overlay.Unsupported,
-			"the plugin %s is no %s, but %s; use another", name, protocol,
+			"plugin %s does not implement %s, only %s; use another plugin", name, protocol,
 			strings.Join(has.Implements, " and "))
 	}
-	if protocol == "IpamDriver" { // which may be older than this question
-		if err := plugin.call(ctx, "IpamDriver.GetCapabilities", nil, &plugin.lend); overlay.KindOf(
+	if protocol == "IpamDriver" { // older drivers do not implement GetCapabilities
+		if err := plugin.call(ctx, "IpamDriver.GetCapabilities", nil, &plugin.capabilities); overlay.KindOf(
 			err,
 		) == overlay.Unavailable {
 			return nil, err
@@ -77,8 +79,8 @@ func (p Places) Find(ctx context.Context, name, protocol string) (*Plugin, error
 	return plugin, nil
 }
 
-// named finds the plugin by its files.
-func (p Places) named(name string) (*Plugin, error) {
+// lookup finds a plugin by its socket or spec file.
+func (p Places) lookup(name string) (*Plugin, error) {
 	for _, file := range []string{name + ".sock", filepath.Join(name, name+".sock")} {
 		path := filepath.Join(p.sockets, file)
 		if i, err := os.Stat(path); err == nil && i.Mode()&fs.ModeSocket != 0 {
@@ -91,27 +93,27 @@ func (p Places) named(name string) (*Plugin, error) {
 				return newPlugin(name, strings.TrimSpace(string(b)), nil)
 			}
 			if b, err := os.ReadFile(filepath.Join(dir, file+".json")); err == nil {
-				return described(name, filepath.Join(dir, file+".json"), b)
+				return pluginFromJSON(name, filepath.Join(dir, file+".json"), b)
 			}
 		}
 	}
-	// of plugins that the engine runs, by their IDs
+	// Managed plugins have their sockets in directories named after their IDs.
 	managed, _ := filepath.Glob(filepath.Join(p.sockets, "*", name+".sock"))
 	switch len(managed) {
 	case 0:
 		return nil, overlay.Errorf(overlay.NotFound,
-			"driver %q is none of heddle's (overlay, bridge, macvlan, ipvlan, host, none), and no Docker plugin of that name is in %s or %s; start it, or use another", name,
+			"driver %q not found: it is not built in (overlay, bridge, macvlan, ipvlan, host, none), and there is no such Docker plugin in %s or %s; start the plugin, or use another driver", name,
 			p.sockets, strings.Join(p.specs, " or "))
 	case 1:
 		return newPlugin(name, "unix://"+managed[0], nil)
 	}
 	return nil, overlay.Errorf(overlay.Invalid,
-		"%d plugins that Docker runs have a socket %s.sock (%s); disable all but one with `docker plugin disable`", len(managed), name,
+		"%d managed Docker plugins have a socket named %s.sock (%s); disable all but one with `docker plugin disable`", len(managed), name,
 		strings.Join(managed, ", "))
 }
 
-// described is the plugin that a JSON file tells of.
-func described(name, file string, b []byte) (*Plugin, error) {
+// pluginFromJSON returns the plugin that a JSON spec file describes.
+func pluginFromJSON(name, file string, b []byte) (*Plugin, error) {
 	var d struct {
 		Addr      string
 		TLSConfig struct {
@@ -120,7 +122,7 @@ func described(name, file string, b []byte) (*Plugin, error) {
 		}
 	}
 	if err := json.Unmarshal(b, &d); err != nil {
-		return nil, overlay.Errorf(overlay.Invalid, "%s does not say where the plugin %s is: %w",
+		return nil, overlay.Errorf(overlay.Invalid, "invalid spec file %s for plugin %s: %w",
 			file, name, err)
 	}
 	if !strings.HasPrefix(d.Addr, "https://") {
@@ -133,14 +135,14 @@ func described(name, file string, b []byte) (*Plugin, error) {
 		pem, err := os.ReadFile(f)
 		if c.RootCAs = x509.NewCertPool(); err != nil || !c.RootCAs.AppendCertsFromPEM(pem) {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"%s names the CA %s, which has no certificate (%v)", file, f, err)
+				"invalid CAFile in %s: no certificate found in %s (%v)", file, f, err)
 		}
 	}
 	if d.TLSConfig.CertFile != "" {
 		pair, err := tls.LoadX509KeyPair(d.TLSConfig.CertFile, d.TLSConfig.KeyFile)
 		if err != nil {
 			return nil, overlay.Errorf(overlay.Invalid,
-				"%s names a certificate that can't be used: %w", file, err)
+				"failed to load the client certificate named in %s: %w", file, err)
 		}
 		c.Certificates = []tls.Certificate{pair}
 	}
@@ -155,12 +157,12 @@ func newPlugin(name, addr string, c *tls.Config) (*Plugin, error) {
 	u, err := url.Parse(addr)
 	if err != nil || !slices.Contains([]string{"unix", "tcp", "http", "https"}, u.Scheme) {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"the plugin %s is said to be at %.60q; write unix:///path or tcp://host:port", name,
+			"plugin %s has invalid address %.60q; use unix:///path or tcp://host:port", name,
 			addr)
 	}
 	t := &http.Transport{DisableKeepAlives: true, TLSClientConfig: c}
 	p := &Plugin{
-		Name: name, url: "http://" + u.Host, http: &http.Client{Transport: t}, patience: callTime,
+		Name: name, url: "http://" + u.Host, http: &http.Client{Transport: t}, timeout: callTimeout,
 	}
 	switch u.Scheme {
 	case "https":

@@ -25,15 +25,15 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// places has a plugin that answers each method by a table, and keeps what it is asked.
-func places(t *testing.T, answers map[string]string) (p Places, asked func() []string) {
+// testRegistry returns a registry whose plugins respond from a table and record their requests.
+func testRegistry(t *testing.T, answers map[string]string) (p Places, asked func() []string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "plugins") // short enough for a socket's path
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
-	var mu sync.Mutex // an answer that nobody waits for may still be under way
+	var mu sync.Mutex // an abandoned request may still be in progress
 	var all []string
 	handler := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		b, _ := io.ReadAll(r.Body)
@@ -100,98 +100,99 @@ func places(t *testing.T, answers map[string]string) (p Places, asked func() []s
 }
 
 func TestPluginsAreFound(t *testing.T) {
-	p, _ := places(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`})
-	for name, says := range map[string]string{
-		"byname": "", "spec": "", "json": "", "gone": "does not answer Plugin.Activate", "odd": "unix:///path", "none": "start it",
+	p, _ := testRegistry(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`})
+	for name, wantErr := range map[string]string{
+		"byname": "", "spec": "", "json": "", "gone": "did not respond to Plugin.Activate", "odd": "unix:///path", "none": "start the plugin",
 		"managed": "", "twice": "disable all but one",
-		"signed": "", "strange": "/other.pem: ", "unnamed": "the host's own CAs: ",
+		"signed": "", "strange": "/other.pem: ", "unnamed": "the system CAs: ",
 	} {
 		_, err := p.Find(t.Context(), name, "NetworkDriver")
-		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
-			t.Errorf("%s: %v, want %q", name, err, says)
+		if (err == nil) != (wantErr == "") || err != nil && !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%s: %v, want %q", name, err, wantErr)
 		}
 	}
-	if _, err := p.Find(t.Context(), "byname", "IpamDriver"); err == nil || !strings.Contains(err.Error(), "is no IpamDriver") {
-		t.Errorf("a network driver does for another: %v", err)
+	if _, err := p.Find(t.Context(), "byname", "IpamDriver"); err == nil || !strings.Contains(err.Error(), "does not implement IpamDriver") {
+		t.Errorf("Find of a network driver as IpamDriver returned %v", err)
 	}
 }
 
-// A plugin that hangs is waited for once, and asked again later. Others are asked meanwhile.
-func TestAPluginHangs(t *testing.T) {
-	p, asked := places(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`, "NetworkDriver.DeleteNetwork": "hangs"})
+// After a plugin times out, calls to it fail fast until the backoff ends. Other plugins are
+// unaffected.
+func TestBackoffAfterPluginTimeout(t *testing.T) {
+	p, asked := testRegistry(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`, "NetworkDriver.DeleteNetwork": "hangs"})
 	plugin, err := p.Find(t.Context(), "byname", "NetworkDriver")
 	if err != nil {
 		t.Fatal(err)
 	}
-	plugin.patience = 20 * time.Millisecond
-	if err := plugin.DeleteNetwork(t.Context(), "n1"); err == nil || !strings.Contains(err.Error(), "does not answer") {
-		t.Errorf("it is waited for: %v", err)
+	plugin.timeout = 20 * time.Millisecond
+	if err := plugin.DeleteNetwork(t.Context(), "n1"); err == nil || !strings.Contains(err.Error(), "did not respond") {
+		t.Errorf("got %v, want a timeout", err)
 	}
 	before := len(asked())
-	if _, err := p.Find(t.Context(), "byname", "NetworkDriver"); err == nil || !strings.Contains(err.Error(), "is asked again in 30s") || len(asked()) > before {
-		t.Errorf("the next does not hear that it hangs: %v", err)
+	if _, err := p.Find(t.Context(), "byname", "NetworkDriver"); err == nil || !strings.Contains(err.Error(), "will be retried in 30s") || len(asked()) > before {
+		t.Errorf("got %v, want an immediate failure", err)
 	}
 	if _, err := p.Find(t.Context(), "spec", "NetworkDriver"); err != nil {
 		t.Errorf("another plugin: %v", err)
 	}
-	p.hung.since["byname"] = time.Now().Add(-hungTime)
+	p.breaker.since["byname"] = time.Now().Add(-backoffTime)
 	if _, err := p.Find(t.Context(), "byname", "NetworkDriver"); err != nil {
-		t.Errorf("it is not asked again: %v", err)
+		t.Errorf("the plugin was not retried after the backoff: %v", err)
 	}
 }
 
-// What a driver has made goes when a later step fails, and what it says is passed on in one line.
+// A failed Join undoes its earlier steps, and the driver's error is returned as a single line.
 func TestJoinIsUndone(t *testing.T) {
 	made := Endpoint{ID: "e1", MAC: overlay.MAC{2, 0, 0, 0, 0, 1}, Addrs: []netip.Prefix{netip.MustParsePrefix("10.1.0.5/24"), netip.MustParsePrefix("fd00::5/64")}, Namespace: "/run/netns/web"}
 	for _, tt := range []struct {
-		join string
-		says string
-		asks string
+		join      string
+		wantErr   string
+		wantCalls string
 	}{
 		{`{"InterfaceName":{"SrcName":"v1","DstPrefix":"eth"},"Gateway":"10.1.0.1","StaticRoutes":[{"Destination":"10.9.0.0/16","RouteType":1,"NextHop":"x"}]}`, "", "CreateEndpoint Join"},
-		{`{"Err":"no room\nin the\tbridge"}`, "refuses NetworkDriver.Join: no room in the bridge", "CreateEndpoint Join DeleteEndpoint"},
-		{`{}`, "names no interface", "CreateEndpoint Join Leave DeleteEndpoint"},
-		{`{"InterfaceName":{"SrcName":"v1"},"Gateway":"up"}`, "which is none", "CreateEndpoint Join Leave DeleteEndpoint"},
-		{`what`, "can be read", "CreateEndpoint Join DeleteEndpoint"},
+		{`{"Err":"no room\nin the\tbridge"}`, "rejected NetworkDriver.Join: no room in the bridge", "CreateEndpoint Join DeleteEndpoint"},
+		{`{}`, "returned no interface", "CreateEndpoint Join Leave DeleteEndpoint"},
+		{`{"InterfaceName":{"SrcName":"v1"},"Gateway":"up"}`, "invalid route", "CreateEndpoint Join Leave DeleteEndpoint"},
+		{`what`, "invalid response", "CreateEndpoint Join DeleteEndpoint"},
 	} {
-		p, asked := places(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`, "NetworkDriver.Join": tt.join})
+		p, asked := testRegistry(t, map[string]string{"Plugin.Activate": `{"Implements":["NetworkDriver"]}`, "NetworkDriver.Join": tt.join})
 		plugin, err := p.Find(t.Context(), "byname", "NetworkDriver")
 		if err != nil {
 			t.Fatal(err)
 		}
 		i, err := plugin.Join(t.Context(), "n1", made)
-		if (err == nil) != (tt.says == "") || err != nil && (!strings.Contains(err.Error(), tt.says) || strings.Contains(err.Error(), "\n")) {
-			t.Errorf("%s: %v, want %q", tt.join, err, tt.says)
+		if (err == nil) != (tt.wantErr == "") || err != nil && (!strings.Contains(err.Error(), tt.wantErr) || strings.Contains(err.Error(), "\n")) {
+			t.Errorf("%s: %v, want %q", tt.join, err, tt.wantErr)
 		}
 		var methods []string
 		for _, a := range asked()[1:] {
 			method, _, _ := strings.Cut(strings.TrimPrefix(a, "NetworkDriver."), " ")
 			methods = append(methods, method)
 		}
-		if got := strings.Join(methods, " "); got != tt.asks {
-			t.Errorf("%s: it was asked for %s, want %s", tt.join, got, tt.asks)
+		if got := strings.Join(methods, " "); got != tt.wantCalls {
+			t.Errorf("%s: got calls %s, want %s", tt.join, got, tt.wantCalls)
 		}
 		if want := []Route{{Prefix: netip.MustParsePrefix("10.9.0.0/16")}, {netip.MustParsePrefix("0.0.0.0/0"), netip.MustParseAddr("10.1.0.1")}}; err == nil && !slices.Equal(i.Routes, want) {
-			t.Errorf("the routes are %v", i.Routes)
+			t.Errorf("unexpected routes %v", i.Routes)
 		}
 	}
 }
 
-// An IPAM driver's pool comes with its gateway, or goes back.
-func TestPoolsAreLent(t *testing.T) {
+// RequestPool returns a pool with its gateway, or releases the pool on failure.
+func TestPluginRequestPool(t *testing.T) {
 	for _, tt := range []struct {
 		pool, address string
-		says          string // "" is a subnet by 10.1.0.9
-		asks          string
+		wantErr       string // "" means success, with gateway 10.1.0.9
+		wantCalls     string
 	}{
 		{`{"PoolID":"p","Pool":"10.1.0.0/24","Data":{"com.docker.network.gateway":"10.1.0.9/24"}}`, "", "", ""},
 		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Address":"10.1.0.9/24"}`, "", "RequestAddress"},
-		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Err":"none\nleft"}`, "refuses IpamDriver.RequestAddress: none left", "RequestAddress ReleasePool"},
-		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Error":"none\nleft"}`, "refuses IpamDriver.RequestAddress: none left", "RequestAddress ReleasePool"},
-		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Address":"up"}`, "which is none", "RequestAddress ReleasePool"},
-		{`{"PoolID":"p","Pool":"fd00::/64"}`, "", "none of the family", "ReleasePool"},
+		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Err":"none\nleft"}`, "rejected IpamDriver.RequestAddress: none left", "RequestAddress ReleasePool"},
+		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Error":"none\nleft"}`, "rejected IpamDriver.RequestAddress: none left", "RequestAddress ReleasePool"},
+		{`{"PoolID":"p","Pool":"10.1.0.0/24"}`, `{"Address":"up"}`, "invalid address", "RequestAddress ReleasePool"},
+		{`{"PoolID":"p","Pool":"fd00::/64"}`, "", "not a subnet of the requested family", "ReleasePool"},
 	} {
-		p, asked := places(t, map[string]string{
+		p, asked := testRegistry(t, map[string]string{
 			"Plugin.Activate": `{"Implements":["IpamDriver"]}`, "IpamDriver.GetDefaultAddressSpaces": `{"LocalDefaultAddressSpace":"here"}`,
 			"IpamDriver.RequestPool": tt.pool, "IpamDriver.RequestAddress": tt.address,
 		})
@@ -200,35 +201,35 @@ func TestPoolsAreLent(t *testing.T) {
 			t.Fatal(err)
 		}
 		id, s, err := plugin.RequestPool(overlay.Subnet{}, true, map[string]string{"k": "v"})
-		if (err == nil) != (tt.says == "") || err != nil && !strings.Contains(err.Error(), tt.says) {
-			t.Errorf("%s: %v, want %q", tt.pool, err, tt.says)
+		if (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: %v, want %q", tt.pool, err, tt.wantErr)
 		}
 		if err == nil && (id != "p" || s.Prefix.String() != "10.1.0.0/24" || s.Gateway.String() != "10.1.0.9") {
-			t.Errorf("%s: it is %s, %+v", tt.pool, id, s)
+			t.Errorf("%s: got pool %s, subnet %+v", tt.pool, id, s)
 		}
 		if want := `IpamDriver.RequestPool {"AddressSpace":"here","Pool":"","SubPool":"","Options":{"k":"v"},"V6":false}`; asked()[3] != want {
-			t.Errorf("it is asked %s, want %s", asked()[3], want)
+			t.Errorf("got request %s, want %s", asked()[3], want)
 		}
 		var methods []string
 		for _, a := range asked()[4:] {
 			method, _, _ := strings.Cut(strings.TrimPrefix(a, "IpamDriver."), " ")
 			methods = append(methods, method)
 		}
-		if got := strings.Join(methods, " "); got != tt.asks {
-			t.Errorf("%s: then it is asked for %s, want %s", tt.pool, got, tt.asks)
+		if got := strings.Join(methods, " "); got != tt.wantCalls {
+			t.Errorf("%s: got calls %s, want %s", tt.pool, got, tt.wantCalls)
 		}
 	}
 }
 
-// An IPAM driver hears the MAC, and after a start what it has given before, where it wants that.
-func TestCapabilitiesOfLenders(t *testing.T) {
+// An IPAM driver receives MAC addresses and replayed requests only if it requires them.
+func TestIPAMCapabilities(t *testing.T) {
 	s := overlay.Subnet{Prefix: netip.MustParsePrefix("10.1.0.0/24"), Gateway: netip.MustParseAddr("10.1.0.1")}
 	given := netip.MustParseAddr("10.1.0.7")
 	for _, tt := range []struct{ can, mac, replay string }{
 		{"", "null", ""},
 		{`{"RequiresMACAddress":true,"RequiresRequestReplay":true}`, `{"com.docker.network.endpoint.macaddress":"02:00:00:00:00:01"}`, "GetDefaultAddressSpaces RequestPool RequestAddress RequestAddress"},
 	} {
-		p, asked := places(t, map[string]string{
+		p, asked := testRegistry(t, map[string]string{
 			"Plugin.Activate": `{"Implements":["IpamDriver"]}`, "IpamDriver.GetCapabilities": tt.can,
 			"IpamDriver.RequestPool": `{"PoolID":"q","Pool":"10.1.0.0/24"}`, "IpamDriver.RequestAddress": `{"Address":"10.1.0.7/24"}`,
 		})
@@ -239,8 +240,8 @@ func TestCapabilitiesOfLenders(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if said := asked()[2]; !strings.Contains(said, `"Options":`+tt.mac) {
-			t.Errorf("%s: it is asked %s", tt.can, said)
+		if request := asked()[2]; !strings.Contains(request, `"Options":`+tt.mac) {
+			t.Errorf("%s: got request %s", tt.can, request)
 		}
 		now, err := plugin.Replay("p", s, nil, []netip.Addr{given})
 		var methods []string
@@ -249,7 +250,7 @@ func TestCapabilitiesOfLenders(t *testing.T) {
 			methods = append(methods, method)
 		}
 		if got := strings.Join(methods, " "); err != nil || got != tt.replay || (now == "q") != (tt.replay != "") {
-			t.Errorf("%s: at a start it is asked for %q, and answers %s, %v", tt.can, got, now, err)
+			t.Errorf("%s: Replay made calls %q and returned %s, %v", tt.can, got, now, err)
 		}
 	}
 }

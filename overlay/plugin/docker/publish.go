@@ -10,15 +10,16 @@ import (
 )
 
 type portMap struct {
-	Proto       int // as IP has it
+	Proto       int // IP protocol number
 	Port        uint16
 	HostIP      string
 	HostPort    uint16
 	HostPortEnd uint16
 }
 
-// publish makes the container's published ports lead to it. Of its networks, the engine names those
-// with a default route: from Docker 28 on one for IPv4 and one for IPv6, each with all ports.
+// publish publishes a container's ports. The engine calls it for the networks that provide a
+// default route. Since Docker 28 there may be one for IPv4 and one for IPv6, and each call lists
+// all ports.
 func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
 	ports, err := published(r.Options.Ports)
 	if err != nil {
@@ -44,7 +45,7 @@ func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
 		if other.ID == e.ID || other.Namespace != e.Namespace || len(other.Publish) == 0 {
 			continue
 		}
-		if split { // the other endpoint may have had both until now
+		if split { // the other endpoint may have published both families until now
 			if err := d.node.Publish(ctx, other.ID, ofFamily(other.Publish, !v4)); err != nil {
 				return nil, err
 			}
@@ -68,7 +69,7 @@ func (d *Driver) publish(ctx context.Context, r endpointRequest) (any, error) {
 	return struct{}{}, d.node.Publish(ctx, e.ID, ports)
 }
 
-// ofFamily are the ports at the host's addresses of one family.
+// ofFamily returns the ports restricted to host addresses of one family.
 func ofFamily(ports []overlay.Publish, v4 bool) (out []overlay.Publish) {
 	for _, p := range ports {
 		if !p.Addr.IsValid() {
@@ -84,8 +85,8 @@ func ofFamily(ports []overlay.Publish, v4 bool) (out []overlay.Publish) {
 	return out
 }
 
-func (d *Driver) conceal(ctx context.Context, r endpointRequest) (any, error) {
-	e, there, err := d.attached(ctx, r.EndpointID)
+func (d *Driver) unpublish(ctx context.Context, r endpointRequest) (any, error) {
+	e, there, err := d.findEndpoint(ctx, r.EndpointID)
 	if err != nil || !there || len(e.Publish) == 0 {
 		return struct{}{}, err
 	}
@@ -93,7 +94,7 @@ func (d *Driver) conceal(ctx context.Context, r endpointRequest) (any, error) {
 	return struct{}{}, d.node.Publish(ctx, e.ID, nil)
 }
 
-// published are ports as heddle has them. The engine names each port of a range.
+// published converts the engine's port map, which lists each port of a range separately.
 func published(all []portMap) (out []overlay.Publish, err error) {
 	for _, m := range all {
 		p := overlay.Publish{
@@ -102,11 +103,11 @@ func published(all []portMap) (out []overlay.Publish, err error) {
 		}
 		if p.Proto == "" {
 			return nil, overlay.Errorf(overlay.Unsupported,
-				"port %d is of IP protocol %d, and heddle publishes tcp, udp and sctp; leave it out", m.Port, m.Proto)
+				"cannot publish port %d with IP protocol %d; use tcp, udp or sctp", m.Port, m.Proto)
 		}
 		if m.HostPortEnd > m.HostPort {
 			return nil, overlay.Errorf(overlay.Unsupported,
-				"heddle does not choose a port for the container's %d from %d-%d; name one, or leave the host's port out for any that is free", m.Port, m.HostPort,
+				"cannot choose a host port for container port %d from %d-%d; specify one host port, or omit it to get any free port", m.Port, m.HostPort,
 				m.HostPortEnd)
 		}
 		if m.HostIP != "" {

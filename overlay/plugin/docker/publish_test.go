@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// container is one with an endpoint in an IPv4 network and one in a network of both families.
+// container sets up a container with one IPv4-only and one dual-stack endpoint.
 func container(t *testing.T) (n *node, publish func(endpoint int, options string)) {
 	t.Helper()
 	n = newNode()
@@ -24,15 +24,15 @@ func container(t *testing.T) (n *node, publish func(endpoint int, options string
 	return n, func(endpoint int, options string) {
 		t.Helper()
 		body := fmt.Sprintf(`{"EndpointID":"ep%d","Options":{%s"com.docker.network.portmap":[{"Proto":6,"Port":80,"HostPort":8080,"HostPortEnd":8080}]}}`, endpoint, options)
-		if code, said := ask(t, d, "NetworkDriver.ProgramExternalConnectivity", body); code != 200 {
-			t.Fatal(said)
+		if code, reply := ask(t, d, "NetworkDriver.ProgramExternalConnectivity", body); code != 200 {
+			t.Fatal(reply)
 		}
 	}
 }
 
-// From Docker 28 on the default routes of IPv4 and IPv6 may be through two networks of a container. The engine names
-// both, with all ports, in whatever order they come.
-func TestPortsByTwoNetworks(t *testing.T) {
+// Since Docker 28, a container's IPv4 and IPv6 default routes may use different networks. The
+// engine sends all ports for both, in any order.
+func TestPortsWithSplitGateways(t *testing.T) {
 	const ipv4Alone = `"com.docker.network.driver.private.no_proxy_6to4":true,`
 	type call struct {
 		endpoint int
@@ -59,8 +59,8 @@ func TestPortsByTwoNetworks(t *testing.T) {
 	}
 }
 
-// The engine names each port of a range by itself.
-func TestRangesOfContainers(t *testing.T) {
+// The engine lists each port of a range separately.
+func TestPortRangesAreMerged(t *testing.T) {
 	var all []portMap
 	for i := range uint16(10000) {
 		all = append(all, portMap{Proto: 17, Port: 39999 - i, HostPort: 39999 - i, HostPortEnd: 39999 - i})

@@ -7,44 +7,46 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// joinReply is what a driver answers when a workload joins an endpoint.
+// joinReply is a driver's response to Join.
 type joinReply struct {
 	InterfaceName         struct{ SrcName, DstPrefix string }
 	Gateway, GatewayIPv6  string        `json:",omitempty"`
 	StaticRoutes          []staticRoute `json:",omitempty"`
-	DisableGatewayService bool          // no second interface, to docker_gwbridge
+	DisableGatewayService bool          // do not add an interface on docker_gwbridge
 }
 
 type staticRoute struct {
 	Destination string
-	RouteType   int // 0: by NextHop
+	RouteType   int // 0 routes via NextHop
 	NextHop     string
 }
 
-const onLink = 1 // a RouteType: what is meant is on the link itself
+const onLink = 1 // the RouteType of a directly connected destination
 
-// Endpoint is a workload's place in a network, as a driver is told of it.
+// Endpoint describes a workload's endpoint to a third-party driver.
 type Endpoint struct {
 	ID        overlay.EndpointID
 	MAC       overlay.MAC
-	Addrs     []netip.Prefix // with their subnets' lengths
+	Addrs     []netip.Prefix // with the subnets' prefix lengths
 	Namespace string         // path
 }
 
-// Interface is what a driver has made for a workload.
+// Interface is the interface that a driver has created for a workload.
 type Interface struct {
-	Link   string // on the host
-	Prefix string // that its name in the workload's namespace begins with; "" is any
+	Link   string // name on the host
+	Prefix string // prefix of the name in the workload's namespace, or "" for any
 	Routes []Route
 }
 
-// Route is a route that a driver wants in the workload's namespace; without Via it is on the link.
+// Route is a route that a driver requests in the workload's namespace. It is on-link if Via is
+// zero.
 type Route struct {
 	Prefix netip.Prefix
 	Via    netip.Addr
 }
 
-// CreateNetwork tells the driver of a network. When it fails, the driver knows of none.
+// CreateNetwork creates a network in the driver. On failure, the network does not remain in the
+// driver.
 func (p *Plugin) CreateNetwork(ctx context.Context, n overlay.Network) error {
 	options := map[string]any{}
 	for k, v := range n.Options {
@@ -78,12 +80,13 @@ func (p *Plugin) CreateNetwork(ctx context.Context, n overlay.Network) error {
 	return err
 }
 
-// DeleteNetwork has the driver forget a network.
+// DeleteNetwork deletes a network from the driver.
 func (p *Plugin) DeleteNetwork(ctx context.Context, id overlay.NetworkID) error {
 	return p.call(ctx, "NetworkDriver.DeleteNetwork", networkID{string(id)}, nil)
 }
 
-// Join has the driver make an interface for a workload. When it fails, the driver knows of none.
+// Join creates and joins an endpoint, and returns its interface. On failure, the endpoint does not
+// remain in the driver.
 func (p *Plugin) Join(
 	ctx context.Context, id overlay.NetworkID, e Endpoint,
 ) (i Interface, err error) {
@@ -97,7 +100,7 @@ func (p *Plugin) Join(
 		}
 	}
 	after := context.WithoutCancel(ctx)
-	forget := func() { _ = p.DeleteEndpoint(after, id, e.ID) } // the first error says more
+	forget := func() { _ = p.DeleteEndpoint(after, id, e.ID) } // the first error is more useful
 	leave := func() { _ = p.Leave(after, id, e.ID); forget() }
 	if _, err := create(ctx, p, "NetworkDriver.CreateEndpoint", r, func(struct{}) {
 		forget()
@@ -109,18 +112,18 @@ func (p *Plugin) Join(
 		forget()
 		return i, err
 	}
-	if i, err = p.read(j); err != nil {
+	if i, err = p.parseJoinReply(j); err != nil {
 		leave()
 	}
 	return i, err
 }
 
-// read checks what the driver wants.
-func (p *Plugin) read(j joinReply) (i Interface, err error) {
+// parseJoinReply validates and converts a driver's response to Join.
+func (p *Plugin) parseJoinReply(j joinReply) (i Interface, err error) {
 	i = Interface{Link: j.InterfaceName.SrcName, Prefix: j.InterfaceName.DstPrefix}
 	if i.Link == "" {
 		return i, overlay.Errorf(overlay.Internal,
-			"the plugin %s names no interface for the workload; look at its log", p.Name)
+			"plugin %s returned no interface for the workload; check its log", p.Name)
 	}
 	route := func(to, via string) error {
 		var r Route
@@ -129,7 +132,7 @@ func (p *Plugin) read(j joinReply) (i Interface, err error) {
 		}
 		if err != nil {
 			return overlay.Errorf(overlay.Internal,
-				"the plugin %s wants a route to %.60q by %.60q, which is none: %w", p.Name, to, via,
+				"plugin %s returned an invalid route to %.60q via %.60q: %w", p.Name, to, via,
 				err)
 		}
 		i.Routes = append(i.Routes, r)
@@ -155,13 +158,13 @@ func (p *Plugin) read(j joinReply) (i Interface, err error) {
 	return i, nil
 }
 
-// Leave tells the driver that a workload leaves its endpoint.
+// Leave notifies the driver that a workload has left its endpoint.
 func (p *Plugin) Leave(ctx context.Context, id overlay.NetworkID, e overlay.EndpointID) error {
 	return p.call(ctx, "NetworkDriver.Leave",
 		endpointRequest{NetworkID: string(id), EndpointID: string(e)}, nil)
 }
 
-// DeleteEndpoint has the driver take an endpoint's interface away.
+// DeleteEndpoint makes the driver remove an endpoint and its interface.
 func (p *Plugin) DeleteEndpoint(
 	ctx context.Context, id overlay.NetworkID, e overlay.EndpointID,
 ) error {

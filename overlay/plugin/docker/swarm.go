@@ -10,23 +10,23 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// swarmHeader marks the requests that Forwarder has passed on.
+// swarmHeader marks requests that came through Forwarder.
 const swarmHeader = "Heddle-Swarm"
 
 type swarmKey struct{}
 
-// BySwarm says whether a request is about a network of Docker Swarm. Its caller is the Forwarder
-// then, not the engine.
+// BySwarm reports whether a request concerns a Docker Swarm network. Such requests come from
+// Forwarder instead of directly from the engine.
 func BySwarm(ctx context.Context) bool { return ctx.Value(swarmKey{}) == true }
 
-// Forwarder passes an engine's requests on to the Driver at a socket: Swarm takes only drivers that
-// the engine runs itself. What the engine asks just once, at its start, is answered also while the
-// daemon is away.
+// Forwarder returns a handler that proxies the engine's requests to the Driver at socket, because
+// Swarm accepts only managed plugins. It answers the requests that the engine makes only once, at
+// startup, even if the daemon is down.
 func Forwarder(socket string) http.Handler {
 	m := http.NewServeMux()
-	greet(m)
+	handleStatic(m)
 	m.Handle("/", &httputil.ReverseProxy{
-		// no connection outlives a daemon
+		// Keep-alives are disabled so that no connection outlives a daemon restart.
 		Transport: &http.Transport{DialContext: httpjson.Unix(socket), DisableKeepAlives: true},
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.Out.URL.Scheme, r.Out.URL.Host, r.Out.Host = "http", "heddle", ""
@@ -34,12 +34,12 @@ func Forwarder(socket string) http.Handler {
 		},
 		ErrorHandler: func(w http.ResponseWriter, _ *http.Request, _ error) {
 			w.WriteHeader(http.StatusInternalServerError)
-			_ = json.NewEncoder(w).Encode(map[string]string{"Err": "no heddle daemon answers on " +
+			_ = json.NewEncoder(w).Encode(map[string]string{"Err": "cannot connect to the heddle daemon at " +
 				DefaultSocket + "; start it with `systemctl start heddle`"})
 		},
 	})
 	return m
 }
 
-// errMadeBySwarm refuses a network that a swarm makes without saying which of heddle's it is.
-var errMadeBySwarm = overlay.Errorf(overlay.Unsupported, "a swarm can't make a network of heddle's; type `heddle swarm install --network NAME` on each host and use NAME-swarm as an external network, or do without Swarm by `heddle service create`")
+// errCreatedBySwarm rejects a Swarm network that does not refer to an existing heddle network.
+var errCreatedBySwarm = overlay.Errorf(overlay.Unsupported, "Swarm cannot create heddle networks; run `heddle swarm install --network NAME` on each host and use NAME-swarm as an external network, or use `heddle service create` instead of Swarm")

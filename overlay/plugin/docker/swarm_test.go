@@ -11,19 +11,19 @@ import (
 
 func TestForwarder(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "heddle.sock")
-	answers := func(method, body string, code int, says string) {
+	answers := func(method, body string, code int, want string) {
 		t.Helper()
 		w := httptest.NewRecorder()
 		Forwarder(socket).ServeHTTP(w, httptest.NewRequest("POST", "/NetworkDriver."+method, strings.NewReader(body)))
-		if w.Code != code || !strings.Contains(w.Body.String(), says) {
-			t.Errorf("%s: %d %s, want %d %s", method, w.Code, w.Body, code, says)
+		if w.Code != code || !strings.Contains(w.Body.String(), want) {
+			t.Errorf("%s: %d %s, want %d %s", method, w.Code, w.Body, code, want)
 		}
 	}
 	network := `{"NetworkID":"` + net1 + `"}`
 	answers("GetCapabilities", "", 200, "local")
-	answers("DeleteNetwork", network, 500, "no heddle daemon answers")
+	answers("DeleteNetwork", network, 500, "cannot connect to the heddle daemon")
 
-	n, d := known(t)
+	n, d := driverWithNetwork(t)
 	l, err := net.Listen("unix", socket)
 	if err != nil {
 		t.Fatal(err)
@@ -34,6 +34,6 @@ func TestForwarder(t *testing.T) {
 	answers("DeleteNetwork", network, 200, "{}")
 	answers("CreateNetwork", network, 500, "heddle swarm install")
 	if len(n.networks) != 1 {
-		t.Errorf("after a swarm has deleted its network, heddle has %v", n.networks)
+		t.Errorf("after Swarm deleted its network, got networks %v, want one", n.networks)
 	}
 }

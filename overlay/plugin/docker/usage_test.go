@@ -12,7 +12,7 @@ func TestDeleteNetworkKeepsWhatOthersNeed(t *testing.T) {
 		"used by another host":   {map[string]string{LabelNetwork: net1, UsageLabel("self"): "n1", UsageLabel("other"): "n2"}, true},
 		"used by a removed node": {map[string]string{LabelNetwork: net1, UsageLabel("removed"): "n3"}, false},
 	} {
-		n, d := known(t)
+		n, d := driverWithNetwork(t)
 		def := n.networks["a1"]
 		def.Labels = tc.labels
 		n.networks["a1"] = def

@@ -9,9 +9,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// RequestPool asks an IPAM driver for a subnet: the one given, or any of a family where its Prefix
-// is not set. It answers what the driver calls it, and the subnet with its gateway, which like the
-// aux addresses is taken from then on. When it fails, nothing is.
+// RequestPool requests a subnet from an IPAM driver: s, or any subnet of the family if s.Prefix is
+// zero. It also reserves the gateway and auxiliary addresses, and returns the driver's pool ID and
+// the subnet. On failure, it releases everything that it reserved.
 func (p *Plugin) RequestPool(
 	s overlay.Subnet, v4 bool, options map[string]string,
 ) (pool string, given overlay.Subnet, err error) {
@@ -21,14 +21,14 @@ func (p *Plugin) RequestPool(
 	}
 	defer func() {
 		if err != nil {
-			_ = p.ReleasePool(reply.PoolID, given) // the first error says more
+			_ = p.ReleasePool(reply.PoolID, given) // the first error is more useful
 		}
 	}()
 	given.Range = s.Range
 	if given.Prefix, err = netip.ParsePrefix(reply.Pool); err != nil ||
 		given.Prefix.Addr().Is4() != v4 {
 		return "", given, overlay.Errorf(overlay.Internal,
-			"the plugin %s gives the subnet %.60q, which is none of the family asked for; look at its log", p.Name, reply.Pool)
+			"plugin %s returned %.60q, which is not a subnet of the requested family; check its log", p.Name, reply.Pool)
 	}
 	if own := reply.Data[gatewayType]; own != "" && !s.Gateway.IsValid() {
 		given.Gateway, err = p.addr(own)
@@ -50,12 +50,12 @@ func (p *Plugin) RequestPool(
 	return reply.PoolID, given, err
 }
 
-// pool is the driver's answer to a request for a subnet.
+// pool calls RequestPool in the driver's default local address space.
 func (p *Plugin) pool(
 	s overlay.Subnet, v4 bool, options map[string]string,
 ) (reply poolReply, err error) {
 	var spaces struct{ LocalDefaultAddressSpace string }
-	if err := p.ask("GetDefaultAddressSpaces", nil, &spaces); err != nil {
+	if err := p.callIPAM("GetDefaultAddressSpaces", nil, &spaces); err != nil {
 		return reply, err
 	}
 	r := poolRequest{AddressSpace: spaces.LocalDefaultAddressSpace, Options: options, V6: !v4}
@@ -69,7 +69,7 @@ func (p *Plugin) pool(
 		func(late poolReply) { _ = p.release("ReleasePool", poolID{late.PoolID}) })
 }
 
-// ReleasePool returns a subnet with its gateway and aux addresses.
+// ReleasePool releases a subnet with its gateway and auxiliary addresses.
 func (p *Plugin) ReleasePool(pool string, s overlay.Subnet) error {
 	for _, a := range s.Aux {
 		if err := p.ReleaseAddress(pool, a); err != nil {
@@ -84,34 +84,34 @@ func (p *Plugin) ReleasePool(pool string, s overlay.Subnet) error {
 	return p.release("ReleasePool", poolID{pool})
 }
 
-// Capabilities are what an IPAM driver wants besides what it is asked.
+// Capabilities are the optional protocol features that an IPAM driver requires.
 type Capabilities struct {
 	RequiresMACAddress    bool
 	RequiresRequestReplay bool
 }
 
-// macOption says, in a request for an address, which MAC is to be behind it.
+// macOption passes the endpoint's MAC address in an address request.
 const macOption = "com.docker.network.endpoint.macaddress"
 
-// RequestAddress asks an IPAM driver for an address: the one given, or any where it is not set. It
-// hears the MAC where it wants to.
+// RequestAddress requests an address from an IPAM driver, or any address if asked is zero. It
+// passes the MAC address if the driver requires it.
 func (p *Plugin) RequestAddress(
 	pool string, asked netip.Addr, mac overlay.MAC,
 ) (netip.Addr, error) {
 	var options map[string]string
-	if p.lend.RequiresMACAddress && !mac.IsZero() {
+	if p.capabilities.RequiresMACAddress && !mac.IsZero() {
 		options = map[string]string{macOption: mac.String()}
 	}
 	return p.request(pool, asked, options)
 }
 
-// Replay tells an IPAM driver that wants it what it has given in an earlier life of this node: a
-// subnet with its gateway and aux addresses, and further addresses. It answers what the driver
-// calls the subnet now. What is refused the driver still knows.
+// Replay repeats the allocations from before a daemon restart, if the IPAM driver requires that: a
+// subnet with its gateway and auxiliary addresses, and the addresses in given. It returns the
+// current pool ID. A rejected request is taken to mean that the driver still has the allocation.
 func (p *Plugin) Replay(
 	pool string, s overlay.Subnet, options map[string]string, given []netip.Addr,
 ) (string, error) {
-	if !p.lend.RequiresRequestReplay {
+	if !p.capabilities.RequiresRequestReplay {
 		return pool, nil
 	}
 	refused := func(err error) bool { return overlay.KindOf(err) == overlay.Unsupported }
@@ -140,19 +140,19 @@ func (p *Plugin) ReleaseAddress(pool string, a netip.Addr) error {
 	return p.release("ReleaseAddress", addressRequest{PoolID: pool, Address: a.String()})
 }
 
-// release has the driver take something back. What it refuses it does not have: it would
-// do so each time.
-func (p *Plugin) release(method string, ask any) error {
-	if err := p.ask(method, ask, nil); overlay.KindOf(err) != overlay.Unsupported {
+// release calls a Release method. A rejection counts as success, because it means that the driver
+// does not have the resource and would reject every retry.
+func (p *Plugin) release(method string, request any) error {
+	if err := p.callIPAM(method, request, nil); overlay.KindOf(err) != overlay.Unsupported {
 		return err
 	}
 	return nil
 }
 
-// ask asks the IPAM driver. Nobody breaks it off: what it has given must be known,
-// to be given back.
-func (p *Plugin) ask(method string, ask, answer any) error {
-	return p.call(context.Background(), "IpamDriver."+method, ask, answer)
+// callIPAM calls an IPAM driver method. It cannot be canceled, because an allocation must be known
+// in order to be released.
+func (p *Plugin) callIPAM(method string, request, response any) error {
+	return p.call(context.Background(), "IpamDriver."+method, request, response)
 }
 
 func (p *Plugin) request(
@@ -174,12 +174,12 @@ func (p *Plugin) request(
 	return p.addr(reply.Address)
 }
 
-// addr reads an address, which comes with its subnet's length.
+// addr parses an address in CIDR notation.
 func (p *Plugin) addr(s string) (netip.Addr, error) {
 	a, err := netip.ParsePrefix(s)
 	if err != nil {
 		return netip.Addr{}, overlay.Errorf(overlay.Internal,
-			"the plugin %s gives the address %.60q, which is none; look at its log", p.Name, s)
+			"plugin %s returned invalid address %.60q; check its log", p.Name, s)
 	}
 	return a.Addr(), nil
 }

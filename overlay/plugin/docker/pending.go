@@ -1,0 +1,93 @@
+package docker
+
+import (
+	"context"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// pendingTimeout is how long a network may stay pending. If the daemon dies during a request, the
+// engine retries for 30 seconds.
+const pendingTimeout = time.Minute
+
+// PendingNetwork is a network whose creation was requested, with an outcome that is not known yet.
+type Making struct {
+	Since time.Time `json:"since"`
+	Pools []string  `json:"pools,omitempty"` // keys for State.Pools
+}
+
+// findCreated returns the heddle network that was created for a Docker network, or "".
+func (d *Driver) findCreated(ctx context.Context, docker string) (overlay.NetworkID, error) {
+	all, err := d.node.AskNetworks(ctx)
+	for id, n := range all {
+		if n.Labels[LabelNetwork] == docker {
+			return id, nil
+		}
+	}
+	return "", err
+}
+
+// resumeCreate completes an interrupted network creation when the engine retries it.
+func (d *Driver) resumeCreate(
+	ctx context.Context, docker string, m Making,
+) (id overlay.NetworkID, err error) {
+	if id, err = d.findCreated(ctx, docker); err != nil || id == "" {
+		return "", err
+	}
+	return id, d.saveMapping(docker, id, m.Pools)
+}
+
+// saveMapping records the heddle network that a Docker network and its pools map to.
+func (d *Driver) saveMapping(docker string, id overlay.NetworkID, pools []string) error {
+	return d.change(func(s *State) {
+		delete(s.Making, docker)
+		s.Networks[docker] = id
+		for _, ref := range pools {
+			s.Pools[ref] = id
+			delete(d.pools, ref)
+		}
+	})
+}
+
+// RunCleanup runs until ctx is done. It removes networks whose creation was never confirmed to the
+// engine. It also updates the held ports when endpoints change without a call from the engine, such
+// as after a restart.
+func (d *Driver) Tidy(ctx context.Context) {
+	for retry := time.Second; ; retry = min(2*retry, pendingTimeout) {
+		wait := pendingTimeout
+		if !d.holdPorts(ctx) {
+			wait = retry
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(wait):
+			d.removeAbandoned(ctx)
+		}
+	}
+}
+
+func (d *Driver) removeAbandoned(ctx context.Context) {
+	d.mu.Lock()
+	making := d.state.Making // safe to read unlocked, because change copies the map
+	d.mu.Unlock()
+	for docker, m := range making {
+		if time.Since(m.Since) < pendingTimeout {
+			continue
+		}
+		id, err := d.findCreated(ctx, docker)
+		if err == nil && id != "" {
+			d.log.Info("removing a network whose creation was never confirmed to Docker",
+				"network", id)
+			err = d.node.RemoveNetwork(ctx, id)
+		}
+		if err == nil || overlay.KindOf(err) == overlay.NotFound {
+			err = d.change(func(s *State) { delete(s.Making, docker) })
+		}
+		if err != nil {
+			d.log.Warn("failed to remove an abandoned network; will retry", "docker", docker,
+				"err", err)
+		}
+	}
+}
