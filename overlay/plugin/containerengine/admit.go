@@ -10,10 +10,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// Conflict is a network created in this engine whose name belongs to another of heddle's networks.
+// Conflict is a network created in this engine whose name is taken by another heddle network.
 type Conflict struct {
 	Engine      Network
-	New         overlay.Network // what Engine stands for; it still has its provisional name
+	New         overlay.Network // the network that Engine maps to; it still has its provisional name
 	Existing    overlay.Network
 	Differences []string // empty for a duplicate, which Existing can replace
 }
@@ -40,9 +40,9 @@ func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 	if !known || !isUnnamed(cluster[id]) {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	ask, stop := context.WithTimeout(ctx, askTime)
+	ask, stop := context.WithTimeout(ctx, shortTimeout)
 	defer stop()
 	engine, err := f.Client.Networks(ask)
 	if err != nil {
@@ -69,7 +69,7 @@ func (f *Follower) Admit(ctx context.Context, id overlay.NetworkID) error {
 // awaitNetwork returns the networks that this node knows, and reports whether id is among them. A
 // network that was just created may take a moment to arrive from the managers.
 func (f *Follower) awaitNetwork(ctx context.Context, id overlay.NetworkID) (map[overlay.NetworkID]overlay.Network, bool) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
 	for {
 		cluster := maps.Collect(f.networks.Networks())

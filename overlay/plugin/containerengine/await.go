@@ -6,10 +6,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// pass is a finished attempt to bring the engine's networks in line with the cluster's.
+// pass is a finished reconcile pass over the engine's networks.
 type pass struct {
 	networks map[overlay.NetworkID]overlay.Network
-	replaced chan struct{} // closed when a later pass has finished, or the engine has gone
+	replaced chan struct{} // closed when a later pass has finished or the engine has stopped
 }
 
 // setPass records the latest pass, or nil if no engine is being followed.
@@ -22,7 +22,7 @@ func (f *Follower) setPass(p *pass) {
 // Await waits briefly until the engine has been offered a new network, so that the next Docker
 // command can use it. It returns at once if no engine is running.
 func (f *Follower) Await(ctx context.Context, id overlay.NetworkID) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
 	for p := f.pass.Load(); p != nil; p = f.pass.Load() {
 		if _, offered := p.networks[id]; offered {

@@ -20,30 +20,30 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// Client speaks the HTTP API of Docker's engine, from 20.10 on, or Podman's that is compatible with
-// it, at a unix socket. All methods may be called concurrently.
+// Client is a client of the HTTP API of Docker 20.10 or later, or of Podman's compatible API, over
+// a Unix socket. It is safe for concurrent use.
 type Client struct {
-	Socket string // its path
+	Socket string // path of the socket
 	http   http.Client
 }
 
-// NewClient makes a client of the engine at a unix socket. It does not connect.
+// NewClient returns a client of the engine at a Unix socket. It does not connect.
 func NewClient(socket string) *Client {
 	c := &Client{Socket: socket}
 	c.http.Transport = &http.Transport{
 		DialContext: httpjson.Unix(socket),
-		// a socket-activated engine ends when nobody is connected
+		// Close idle connections, so that a socket-activated engine can exit.
 		IdleConnTimeout: 10 * time.Second,
 	}
 	return c
 }
 
-// Close ends connections that idle.
+// Close closes idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// Version is what an engine says of itself.
+// Version identifies an engine.
 type Version struct {
-	API    string // the newest version of the API that it speaks, as 1.41
+	API    string // the newest supported API version, such as 1.41
 	Podman bool
 }
 
@@ -59,7 +59,7 @@ type Network struct {
 		Config []struct{ Subnet, IPRange string }
 	}
 
-	// by container ID; in the answer of Network alone
+	// Containers is keyed by container ID. Only Client.Network sets it.
 	Containers map[string]struct{ EndpointID string }
 }
 
@@ -68,31 +68,31 @@ type Container struct {
 	ID        string
 	Name      string
 	Running   bool
-	Unhealthy bool   // or not yet healthy, by its health check; in the answer of Containers alone
-	PID       int    // of a running one; in the answer of Container alone, like the next
-	Mode      string // of its network: "host", "none", or what the engine has else
-	// why it did not start when the engine last tried, of one that the engine is to keep running
+	Unhealthy bool   // the health check is failing or starting; set only by Client.Containers
+	PID       int    // if running; set only by Client.Container
+	Mode      string // network mode, such as "host" or "none"; set only by Client.Container
+	// Failure is the error from the last start of an exited container that has a restart policy.
 	Failure string
 	Labels  map[string]string
-	Places  []Place
+	Places  []NetworkAttachment
 }
 
-// Place is a container's place in one of the engine's networks.
-type Place struct {
-	// as it was named when the container was made: by name, or by ID or the beginning of one
+// NetworkAttachment is a container's connection to one of the engine's networks.
+type NetworkAttachment struct {
+	// Network is the name, ID or ID prefix that was given when the container was created.
 	Network    string
-	NetworkID  string   // "" of a container that was never started
-	EndpointID string   // "" while the container does not run
-	Aliases    []string // in the answer of Container alone
+	NetworkID  string   // empty if the container was never started
+	EndpointID string   // empty while the container is not running
+	Aliases    []string // set only by Client.Container
 	// DNSNames has the host name and the short ID, which Aliases has lacked since Docker 26.
 	DNSNames []string
 }
 
 type settings struct {
-	Networks map[string]*Place
+	Networks map[string]*NetworkAttachment
 }
 
-func (s settings) places() (all []Place) {
+func (s settings) attachments() (all []NetworkAttachment) {
 	for name, p := range s.Networks {
 		if p != nil {
 			p.Network = name
@@ -102,8 +102,8 @@ func (s settings) places() (all []Place) {
 	return all
 }
 
-// Version asks what the engine is. It looks at the head of an answer: the list of versions takes
-// Podman seconds.
+// Version returns the engine's type and API version. It reads the headers of a ping, because Podman
+// takes seconds to answer /version.
 func (c *Client) Version(ctx context.Context) (Version, error) {
 	resp, err := c.do(ctx, http.MethodGet, "/_ping", nil)
 	if err != nil {
@@ -115,7 +115,7 @@ func (c *Client) Version(ctx context.Context) (Version, error) {
 	}
 	if v.API == "" {
 		return v, overlay.Errorf(overlay.Unsupported,
-			"what answers at %s is no container engine; name the engine's socket in heddle.toml",
+			"the server at %s is not a container engine; set the engine's socket in heddle.toml",
 			c.Socket)
 	}
 	return v, nil
@@ -127,14 +127,14 @@ func (c *Client) Networks(ctx context.Context) (all []Network, err error) {
 	return all, err
 }
 
-// Network is one network with its containers, also those that are just starting.
+// Network returns a network with its containers, including those that are still starting.
 func (c *Client) Network(ctx context.Context, id string) (n Network, err error) {
 	err = c.call(ctx, http.MethodGet, "/networks/"+url.PathEscape(id), nil, &n)
 	return n, err
 }
 
-// CreateNetwork makes a heddle network one of the engine's, by Docker's driver protocols.
-// It returns the engine's ID of the network.
+// CreateNetwork creates an engine network that maps to a heddle network, and returns its ID in the
+// engine.
 func (c *Client) CreateNetwork(ctx context.Context, n overlay.Network) (string, error) {
 	var created Network
 	err := c.call(ctx, http.MethodPost, "/networks/create", requestFor(n), &created)
@@ -207,7 +207,7 @@ func requestFor(n overlay.Network) networkRequest {
 	return r
 }
 
-// RemoveNetwork removes a network. One that is gone is no error.
+// RemoveNetwork removes a network. It succeeds if the network does not exist.
 func (c *Client) RemoveNetwork(ctx context.Context, id string) error {
 	err := c.call(ctx, http.MethodDelete, "/networks/"+url.PathEscape(id), nil, nil)
 	if overlay.KindOf(err) == overlay.NotFound {
@@ -216,8 +216,8 @@ func (c *Client) RemoveNetwork(ctx context.Context, id string) error {
 	return err
 }
 
-// Containers lists all containers, also those that don't run. It answers while one of them starts,
-// with what that was before.
+// Containers lists all containers, including stopped ones. It does not wait for a container that is
+// starting, and returns its previous state.
 func (c *Client) Containers(ctx context.Context) ([]Container, error) {
 	var rows []struct {
 		ID              string `json:"Id"`
@@ -231,11 +231,11 @@ func (c *Client) Containers(ctx context.Context) ([]Container, error) {
 	for _, r := range rows {
 		k := Container{
 			ID: r.ID, Running: r.State == "running" || r.State == "paused", Labels: r.Labels,
-			Places: r.NetworkSettings.places(),
+			Places: r.NetworkSettings.attachments(),
 			Unhealthy: strings.HasSuffix(r.Status, "(health: starting)") ||
 				strings.HasSuffix(r.Status, "(unhealthy)"),
 		}
-		for _, name := range r.Names { // links of other containers to it are /other/name
+		for _, name := range r.Names { // links from other containers appear as /other/name
 			if name = strings.TrimPrefix(name, "/"); !strings.Contains(name, "/") {
 				k.Name = name
 			}
@@ -245,8 +245,8 @@ func (c *Client) Containers(ctx context.Context) ([]Container, error) {
 	return all, err
 }
 
-// Container looks into one container, by name or ID. Docker answers no sooner than a container that
-// is starting has started.
+// Container inspects a container by name or ID. If the container is starting, Docker responds only
+// after it has started.
 func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 	var r struct {
 		ID    string `json:"Id"`
@@ -270,7 +270,7 @@ func (c *Client) Container(ctx context.Context, ref string) (Container, error) {
 	return Container{
 		ID: r.ID, Name: strings.TrimPrefix(r.Name, "/"), Running: r.State.Running, PID: r.State.Pid,
 		Mode: r.HostConfig.NetworkMode, Failure: r.State.Error,
-		Labels: r.Config.Labels, Places: r.NetworkSettings.places(),
+		Labels: r.Config.Labels, Places: r.NetworkSettings.attachments(),
 	}, err
 }
 
@@ -279,9 +279,9 @@ func (c *Client) Start(ctx context.Context, id string) error {
 	return c.call(ctx, http.MethodPost, "/containers/"+url.PathEscape(id)+"/start", nil, nil)
 }
 
-// Watch signals each time that a network or container comes, goes, starts, ends or gets another
-// name or health, and once when it begins, until the engine ends or ctx does. The action is the
-// engine's word for it.
+// Watch calls changed once at the start, and then whenever a network or container is created,
+// removed, connected, disconnected, started, stopped or renamed, or its health changes. The action
+// is the engine's name for the event. Watch returns when the engine stops or ctx is done.
 func (c *Client) Watch(ctx context.Context, changed func(action string)) error {
 	filter := `{"type":["network","container"],"event":` +
 		`["create","connect","disconnect","destroy","remove","rename","start","die",` +
@@ -296,7 +296,7 @@ func (c *Client) Watch(ctx context.Context, changed func(action string)) error {
 		var e struct{ Action string }
 		if err := d.Decode(&e); err != nil {
 			return overlay.Errorf(overlay.Unavailable,
-				"the events of the container engine at %s ended: %w", c.Socket, err)
+				"the event stream of the container engine at %s ended: %w", c.Socket, err)
 		}
 		changed(e.Action)
 	}
@@ -313,15 +313,15 @@ func (c *Client) call(ctx context.Context, method, path string, body, reply any)
 	}
 	if err := json.NewDecoder(resp.Body).Decode(reply); err != nil {
 		return overlay.Errorf(overlay.Unavailable,
-			"the container engine at %s gives no answer that can be read: %w", c.Socket, err)
+			"invalid response from the container engine at %s: %w", c.Socket, err)
 	}
 	return nil
 }
 
-// maxRefusal bounds what is read of an error's text.
-const maxRefusal = 64 << 10
+// maxErrorBody limits how much of an error response is read.
+const maxErrorBody = 64 << 10
 
-// do sends a request without a version in its path, which every engine answers by its newest.
+// do sends a request. The path has no API version, so every engine uses its newest one.
 func (c *Client) do(ctx context.Context, method, path string, body any) (*http.Response, error) {
 	var b bytes.Buffer
 	mediaType := "application/json"
@@ -330,7 +330,7 @@ func (c *Client) do(ctx context.Context, method, path string, body any) (*http.R
 	} else if body != nil {
 		if err := json.NewEncoder(&b).Encode(body); err != nil {
 			return nil, overlay.Errorf(overlay.Internal,
-				"encode a request to the container engine: %w", err)
+				"failed to encode a request to the container engine: %w", err)
 		}
 	}
 	req, err := http.NewRequestWithContext(ctx, method, "http://engine"+path, &b)
@@ -343,17 +343,17 @@ func (c *Client) do(ctx context.Context, method, path string, body any) (*http.R
 		return nil, fmt.Errorf("%w at %s", ErrAbsent, c.Socket)
 	}
 	if err != nil {
-		return nil, overlay.Errorf(overlay.Unavailable, "ask the container engine at %s: %w",
+		return nil, overlay.Errorf(overlay.Unavailable, "request to the container engine at %s failed: %w",
 			c.Socket, err)
 	}
 	if resp.StatusCode < 300 {
 		return resp, nil
 	}
 	defer resp.Body.Close()
-	text, _ := io.ReadAll(io.LimitReader(resp.Body, maxRefusal))
-	var said struct{ Message string }
-	if json.Unmarshal(text, &said) != nil || said.Message == "" {
-		said.Message = resp.Status
+	text, _ := io.ReadAll(io.LimitReader(resp.Body, maxErrorBody))
+	var apiErr struct{ Message string }
+	if json.Unmarshal(text, &apiErr) != nil || apiErr.Message == "" {
+		apiErr.Message = resp.Status
 	}
 	kind := map[int]overlay.Kind{
 		http.StatusNotFound: overlay.NotFound, http.StatusConflict: overlay.Exists,
@@ -362,9 +362,9 @@ func (c *Client) do(ctx context.Context, method, path string, body any) (*http.R
 	if kind == "" {
 		kind = overlay.Unavailable
 	}
-	return nil, overlay.Errorf(kind, "the container engine says: %s",
-		strings.ReplaceAll(strings.TrimSpace(said.Message), "\n", "; "))
+	return nil, overlay.Errorf(kind, "container engine error: %s",
+		strings.ReplaceAll(strings.TrimSpace(apiErr.Message), "\n", "; "))
 }
 
-// ErrAbsent says that no engine listens.
-var ErrAbsent = overlay.Errorf(overlay.Unavailable, "no container engine answers")
+// ErrAbsent means that no engine is listening on the socket.
+var ErrAbsent = overlay.Errorf(overlay.Unavailable, "no container engine is listening")

@@ -75,7 +75,7 @@ func userLabels(labels map[string]string) map[string]string {
 // networkLabels returns those labels of an engine's network that fit beside heddle's own.
 func networkLabels(n Network) map[string]string {
 	const room = overlay.MaxLabels - maxUsers - 8
-	labels := fitting(userLabels(n.Labels))
+	labels := fitLabels(userLabels(n.Labels))
 	keys := slices.Sorted(maps.Keys(labels))
 	for _, key := range keys[min(room, len(keys)):] {
 		delete(labels, key)

@@ -13,7 +13,7 @@ import (
 )
 
 func TestDifferences(t *testing.T) {
-	moved := of4(blue, "", "10.2.0.0/24").Subnets
+	moved := ipv4Network(blue, "", "10.2.0.0/24").Subnets
 	for _, tc := range []struct {
 		want   string
 		change func(*overlay.Network, *Network)
@@ -38,7 +38,7 @@ func TestDifferences(t *testing.T) {
 			n.Subnets[0].Aux = map[string]netip.Addr{"printer": netip.MustParseAddr("10.1.0.9")}
 		}},
 	} {
-		existing, wanted, e := of4(green, "app", "10.1.0.0/24"), made(of4(blue, "", "10.1.0.0/24")), Network{}
+		existing, wanted, e := ipv4Network(green, "app", "10.1.0.0/24"), viaDocker(ipv4Network(blue, "", "10.1.0.0/24")), Network{}
 		existing.Labels = map[string]string{composeHash: "h1"}
 		tc.change(&wanted, &e)
 		if got := strings.Join(differences(wanted, e, existing), ", "); got != tc.want {
@@ -49,7 +49,7 @@ func TestDifferences(t *testing.T) {
 
 func TestUsageUpdates(t *testing.T) {
 	const add, drop = "map[docker.used-by.self:n1] []", "map[] [docker.used-by.self]"
-	stopped := []Container{{Places: []Place{{NetworkID: "1"}}}}
+	stopped := []Container{{Places: []NetworkAttachment{{NetworkID: "1"}}}}
 	for _, tc := range []struct {
 		name       string
 		users      string
@@ -58,13 +58,13 @@ func TestUsageUpdates(t *testing.T) {
 		want       string
 	}{
 		{"idle", "", view("1", "app", blue), nil, "map[] []"},
-		{"created here", "", Network{ID: typed, Name: "app", Driver: Driver}, nil, add},
+		{"created here", "", Network{ID: dockerID, Name: "app", Driver: Driver}, nil, add},
 		{"a stopped container", "a", view("1", "app", blue), stopped, add},
 		{"already recorded", "self", view("1", "app", blue), stopped, "map[] []"},
 		{"no longer needed", "self a", view("1", "app", blue), nil, drop},
 		{"enough other users", "a b c d e f g h", view("1", "app", blue), stopped, "map[] []"},
 	} {
-		n := made(of4(blue, "app", "10.1.0.0/24"))
+		n := viaDocker(ipv4Network(blue, "app", "10.1.0.0/24"))
 		for user := range strings.FieldsSeq(tc.users) {
 			n.Labels[docker.UsageLabel(overlay.NodeID(user))] = user
 		}
@@ -75,12 +75,12 @@ func TestUsageUpdates(t *testing.T) {
 	}
 }
 
-// A changed network admits no container until the old one is unused, and then takes its name.
+// A changed network admits no container until the old one is unused, and then takes over its name.
 func TestAdmit(t *testing.T) {
-	changed, old := made(of4(blue, Provisional(typed), "10.1.0.0/24")), of4(green, "app", "10.1.0.0/24")
+	changed, old := viaDocker(ipv4Network(blue, Provisional(dockerID), "10.1.0.0/24")), ipv4Network(green, "app", "10.1.0.0/24")
 	changed.Internal, old.Labels = true, map[string]string{docker.UsageLabel("other"): "n2"}
 	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: changed, green: old}}
-	d := &daemon{networks: map[string]map[string]any{typed: {"Id": typed, "Name": "app", "Driver": Driver}}}
+	d := &daemon{networks: map[string]map[string]any{dockerID: {"Id": dockerID, "Name": "app", "Driver": Driver}}}
 	socket := filepath.Join(t.TempDir(), "docker.sock")
 	defer d.serve(t, socket)()
 	f := NewFollower(socket, h, h, slog.New(slog.DiscardHandler))

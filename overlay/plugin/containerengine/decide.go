@@ -10,24 +10,26 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// Steps bring an engine's networks in line with the cluster's.
+// Steps are the changes that reconcile an engine's networks with the cluster's.
 type Steps struct {
-	// networks of the cluster that have got a name and labels here
+	// Name holds the heddle networks that take their name and labels from an engine network.
 	Name   map[overlay.NetworkID]Network
-	Create []overlay.Network // in the engine
-	Gone   []Network         // in the engine, of networks that the cluster has not
-	Old    []Network         // in the engine, by a name that their network has no more
+	Create []overlay.Network // networks to create in the engine
+	Gone   []Network         // engine networks whose heddle network no longer exists
+	Old    []Network         // engine networks that have a heddle network's former name
 	// Duplicates are to be replaced by the existing network of their name. Conflicts cannot be.
 	Duplicates, Conflicts []Conflict
-	Problems              []string                       // what stands in the way of others, one line each
+	Problems              []string                       // why other networks cannot be synced, one line each
 	Has                   map[overlay.NetworkID][]string // the engine's IDs of the cluster's networks
 }
 
-// Decide compares the networks of the cluster, and of this node alone, with the engine's. A network
-// that was made by this engine gives its name to heddle's; all others are made here by the names
-// that heddle has. The engine has host and none of its own, and only with six networks that have
-// IPv6 alone. What has an old name, or one that is another's, stays for as long as containers are
-// in it, which would not start without.
+// Decide compares heddle's networks, including node-local ones, with the engine's. A network that
+// was created through this engine gives its name to the heddle network. All others are created in
+// the engine under their heddle names, except host and none networks, which the engine already has.
+// IPv6-only networks are included only if six is set.
+//
+// An engine network with an outdated or conflicting name is kept while containers use it, because
+// they could not start without it.
 func Decide(
 	cluster map[overlay.NetworkID]overlay.Network, engine []Network, containers []Container,
 	six bool,
@@ -40,7 +42,7 @@ func Decide(
 	byName, views := map[string]Network{}, map[overlay.NetworkID][]Network{}
 	for _, e := range engine {
 		byName[e.Name] = e
-		id, there := of(e, cluster)
+		id, there := heddleNetwork(e, cluster)
 		switch {
 		case there:
 			views[id], s.Has[id] = append(views[id], e), append(s.Has[id], e.ID)
@@ -59,19 +61,20 @@ func Decide(
 		}
 		if slices.ContainsFunc(views[id], func(e Network) bool { return e.Name == n.Name }) {
 			for _, e := range views[id] {
-				if e.Name != n.Name && !holds(containers, e) {
+				if e.Name != n.Name && !isUsedBy(containers, e) {
 					s.Old = append(s.Old, e)
 				}
 			}
 			continue
 		}
 		if byName[n.Name].Driver == Driver {
-			// of another network of ours, which goes, or of which something is said already
+			// The name belongs to another heddle network, which is being removed or has already
+			// been reported.
 			continue
 		}
 		if e, taken := byName[n.Name]; taken {
 			s.Problems = append(s.Problems,
-				fmt.Sprintf("network %s can't be used by containers of this host: the container engine has another network of that name (driver %s); rename ours with `heddle network update %s --name NAME`, or remove that one with `docker network rm %s`",
+				fmt.Sprintf("network %s is unavailable to containers on this host: the container engine has another network with that name (driver %s); rename the heddle network with `heddle network update %s --name NAME`, or remove the other with `docker network rm %s`",
 					n.Name, e.Driver, n.Name, e.ID[:min(len(e.ID), shortID)]))
 			continue
 		}
@@ -80,8 +83,9 @@ func Decide(
 	return s
 }
 
-// of is the cluster's network that one of the engine's stands for.
-func of(e Network, cluster map[overlay.NetworkID]overlay.Network) (overlay.NetworkID, bool) {
+// heddleNetwork returns the heddle network that an engine network maps to, and reports whether it
+// exists.
+func heddleNetwork(e Network, cluster map[overlay.NetworkID]overlay.Network) (overlay.NetworkID, bool) {
 	if e.Driver != Driver {
 		return "", false
 	}
@@ -112,7 +116,7 @@ func (s *Steps) name(
 		if other, taken := names[e.Name]; taken {
 			c := Conflict{Engine: e, New: n, Existing: other, Differences: differences(n, e, other)}
 			running := slices.DeleteFunc(slices.Clone(containers), func(c Container) bool { return !c.Running })
-			if len(c.Differences) == 0 && !holds(running, e) {
+			if len(c.Differences) == 0 && !isUsedBy(running, e) {
 				s.Duplicates = append(s.Duplicates, c)
 			} else {
 				s.Conflicts = append(s.Conflicts, c)
@@ -121,7 +125,7 @@ func (s *Steps) name(
 		}
 		if err := overlay.ValidateName("network", e.Name); err != nil {
 			s.Problems = append(s.Problems,
-				fmt.Sprintf("network %s can't have its name in the cluster: %s; give it another with `heddle network update %s --name NAME`", n.Name, err,
+				fmt.Sprintf("cannot apply the Docker name of network %s to the cluster: %s; choose another with `heddle network update %s --name NAME`", n.Name, err,
 					n.Name))
 			continue
 		}
@@ -129,10 +133,11 @@ func (s *Steps) name(
 	}
 }
 
-// holds says whether any container, running or not, is in one of the engine's networks.
-func holds(containers []Container, n Network) bool {
+// isUsedBy reports whether any of the containers, running or not, is connected to an engine
+// network.
+func isUsedBy(containers []Container, n Network) bool {
 	return slices.ContainsFunc(containers, func(c Container) bool {
-		return slices.ContainsFunc(c.Places, func(p Place) bool {
+		return slices.ContainsFunc(c.Places, func(p NetworkAttachment) bool {
 			return p.NetworkID == n.ID || p.NetworkID == "" &&
 				(p.Network == n.Name || p.Network != "" && strings.HasPrefix(n.ID, p.Network))
 		})

@@ -13,23 +13,23 @@ import (
 )
 
 const (
-	blue  = overlay.NetworkID("b1000000000000000000000000000000")
-	green = overlay.NetworkID("92000000000000000000000000000000")
-	typed = "0123456789abcdef" // Docker's ID of a network that somebody made there
+	blue     = overlay.NetworkID("b1000000000000000000000000000000")
+	green    = overlay.NetworkID("92000000000000000000000000000000")
+	dockerID = "0123456789abcdef" // the ID of a network created through Docker
 )
 
-func of4(id overlay.NetworkID, name, subnet string) overlay.Network {
+func ipv4Network(id overlay.NetworkID, name, subnet string) overlay.Network {
 	p := netip.MustParsePrefix(subnet)
 	return overlay.Network{ID: id, NetworkSpec: overlay.NetworkSpec{Name: name, Driver: overlay.DriverOverlay, IPv4: true, Subnets: []overlay.Subnet{{Prefix: p, Gateway: p.Addr().Next()}}}}
 }
 
-// made is a network that came by this or another host's Docker.
-func made(n overlay.Network) overlay.Network {
-	n.Labels = map[string]string{docker.LabelNetwork: typed}
+// viaDocker marks a network as created through Docker, on this or another host.
+func viaDocker(n overlay.Network) overlay.Network {
+	n.Labels = map[string]string{docker.LabelNetwork: dockerID}
 	return n
 }
 
-// view is the engine's network for one of the cluster's.
+// view returns an engine network that maps to a heddle network.
 func view(id string, name string, of overlay.NetworkID) Network {
 	return Network{ID: id, Name: name, Driver: Driver, Options: map[string]string{docker.OptionID: string(of)}}
 }
@@ -37,65 +37,65 @@ func view(id string, name string, of overlay.NetworkID) Network {
 func bridge(id, name string) Network { return Network{ID: id, Name: name, Driver: "bridge"} }
 
 func TestDecide(t *testing.T) {
-	six := of4(blue, "six", "10.1.0.0/24")
+	six := ipv4Network(blue, "six", "10.1.0.0/24")
 	six.IPv4 = false
-	anon := made(of4(blue, Provisional(typed), "10.1.0.0/24"))
+	anon := viaDocker(ipv4Network(blue, Provisional(dockerID), "10.1.0.0/24"))
 	anon.Labels[docker.LabelAutoSubnets] = "10.1.0.0/24"
 	encrypted := anon
 	encrypted.Encrypted = true
-	here := Network{ID: typed, Name: "app", Driver: Driver}
+	here := Network{ID: dockerID, Name: "app", Driver: Driver}
 	for _, tt := range []struct {
 		name       string
 		cluster    []overlay.Network
 		engine     []Network
 		containers []Container
 		six        bool
-		want       string // what Steps say, in the order of its fields
+		want       string // the steps, in the order of the fields of Steps
 		problem    string
 	}{
 		{name: "nothing"},
-		{name: "a new network", cluster: []overlay.Network{of4(blue, "blue", "10.1.0.0/24")}, engine: []Network{bridge("1", "bridge")}, want: "create blue"},
-		{name: "one that is there", cluster: []overlay.Network{of4(blue, "blue", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}},
-		{name: "one that is gone", engine: []Network{view("1", "blue", blue), bridge("2", "bridge")}, want: "gone blue"},
-		{name: "one that was made again by its name", cluster: []overlay.Network{of4(green, "blue", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "gone blue"},
-		{name: "made here, without a name yet", cluster: []overlay.Network{anon}, engine: []Network{here}, want: "name app"},
-		{name: "made elsewhere, without a name yet", cluster: []overlay.Network{anon}},
-		{name: "made here, named", cluster: []overlay.Network{made(of4(blue, "app", "10.1.0.0/24"))}, engine: []Network{here}},
-		{name: "made elsewhere, named", cluster: []overlay.Network{made(of4(blue, "app", "10.1.0.0/24"))}, want: "create app"},
-		{name: "made here, and gone", engine: []Network{here}, want: "gone app"},
+		{name: "a new network", cluster: []overlay.Network{ipv4Network(blue, "blue", "10.1.0.0/24")}, engine: []Network{bridge("1", "bridge")}, want: "create blue"},
+		{name: "already in the engine", cluster: []overlay.Network{ipv4Network(blue, "blue", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}},
+		{name: "removed from the cluster", engine: []Network{view("1", "blue", blue), bridge("2", "bridge")}, want: "gone blue"},
+		{name: "recreated with the same name", cluster: []overlay.Network{ipv4Network(green, "blue", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "gone blue"},
+		{name: "created here, unnamed", cluster: []overlay.Network{anon}, engine: []Network{here}, want: "name app"},
+		{name: "created elsewhere, unnamed", cluster: []overlay.Network{anon}},
+		{name: "created here, named", cluster: []overlay.Network{viaDocker(ipv4Network(blue, "app", "10.1.0.0/24"))}, engine: []Network{here}},
+		{name: "created elsewhere, named", cluster: []overlay.Network{viaDocker(ipv4Network(blue, "app", "10.1.0.0/24"))}, want: "create app"},
+		{name: "created here, then removed", engine: []Network{here}, want: "gone app"},
 		{
-			name: "made on two hosts by one name", cluster: []overlay.Network{anon, of4(green, "app", "10.2.0.0/24")}, engine: []Network{here},
-			containers: []Container{{Places: []Place{{NetworkID: typed}}}}, want: "replace app",
+			name: "created on two hosts with the same name", cluster: []overlay.Network{anon, ipv4Network(green, "app", "10.2.0.0/24")}, engine: []Network{here},
+			containers: []Container{{Places: []NetworkAttachment{{NetworkID: dockerID}}}}, want: "replace app",
 		},
 		{
-			name: "made on two hosts by one name, and held by a container", cluster: []overlay.Network{anon, of4(green, "app", "10.2.0.0/24")}, engine: []Network{here},
-			containers: []Container{{Running: true, Places: []Place{{NetworkID: typed}}}}, problem: "app already exists in the cluster",
+			name: "created on two hosts with the same name, with a running container", cluster: []overlay.Network{anon, ipv4Network(green, "app", "10.2.0.0/24")}, engine: []Network{here},
+			containers: []Container{{Running: true, Places: []NetworkAttachment{{NetworkID: dockerID}}}}, problem: "app already exists in the cluster",
 		},
-		{name: "created again with other settings", cluster: []overlay.Network{encrypted, of4(green, "app", "10.2.0.0/24")}, engine: []Network{here}, problem: "(encrypted: true instead of false)"},
-		{name: "a name that none can have", cluster: []overlay.Network{anon}, engine: []Network{{ID: typed, Name: strings.Repeat("x", 64), Driver: Driver}}, problem: "at most 63"},
-		{name: "renamed", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "create azure"},
-		{name: "renamed, and there by both", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)}, want: "old blue"},
+		{name: "created again with other settings", cluster: []overlay.Network{encrypted, ipv4Network(green, "app", "10.2.0.0/24")}, engine: []Network{here}, problem: "(encrypted: true instead of false)"},
+		{name: "invalid name", cluster: []overlay.Network{anon}, engine: []Network{{ID: dockerID, Name: strings.Repeat("x", 64), Driver: Driver}}, problem: "at most 63"},
+		{name: "renamed", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "create azure"},
+		{name: "renamed, with both names in the engine", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)}, want: "old blue"},
 		{
-			name: "renamed, and held by a container", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
-			containers: []Container{{Places: []Place{{NetworkID: "1"}}}},
-		},
-		{
-			name: "renamed, and held by a container that was never started", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
-			containers: []Container{{Places: []Place{{Network: "blue"}}}},
+			name: "renamed, and used by a container", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
+			containers: []Container{{Places: []NetworkAttachment{{NetworkID: "1"}}}},
 		},
 		{
-			name: "renamed, and held by one that names it by its ID", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1a2b", "blue", blue), view("2", "azure", blue)},
-			containers: []Container{{Places: []Place{{Network: "1a"}}}},
+			name: "renamed, and used by a container that was never started", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
+			containers: []Container{{Places: []NetworkAttachment{{Network: "blue"}}}},
 		},
 		{
-			name: "renamed, and a container is in another of the old name", cluster: []overlay.Network{of4(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
-			containers: []Container{{Places: []Place{{Network: "blue", NetworkID: "7"}}}}, want: "old blue",
+			name: "renamed, and used by a container that refers to it by ID", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1a2b", "blue", blue), view("2", "azure", blue)},
+			containers: []Container{{Places: []NetworkAttachment{{Network: "1a"}}}},
 		},
-		{name: "a name that is taken", cluster: []overlay.Network{of4(blue, "app", "10.1.0.0/24")}, engine: []Network{bridge("1234567890abcdef", "app")}, problem: "(driver bridge); rename ours with `heddle network update app --name NAME`, or remove that one with `docker network rm 1234567890ab`"},
-		{name: "a subnet of the engine's own", cluster: []overlay.Network{of4(blue, "app", "172.17.5.0/24")}, engine: []Network{bridge("1", "bridge")}, want: "create app"},
-		{name: "IPv6 alone", cluster: []overlay.Network{six}, six: true, want: "create six"},
-		{name: "IPv6 alone, in an engine without", cluster: []overlay.Network{six}},
-		{name: "equal subnets of two of ours", cluster: []overlay.Network{of4(blue, "blue", "10.1.0.0/24"), of4(green, "green", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "create green"},
+		{
+			name: "renamed, and a container uses another network with the old name", cluster: []overlay.Network{ipv4Network(blue, "azure", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue), view("2", "azure", blue)},
+			containers: []Container{{Places: []NetworkAttachment{{Network: "blue", NetworkID: "7"}}}}, want: "old blue",
+		},
+		{name: "a name that is taken", cluster: []overlay.Network{ipv4Network(blue, "app", "10.1.0.0/24")}, engine: []Network{bridge("1234567890abcdef", "app")}, problem: "(driver bridge); rename the heddle network with `heddle network update app --name NAME`, or remove the other with `docker network rm 1234567890ab`"},
+		{name: "subnet overlaps an engine network", cluster: []overlay.Network{ipv4Network(blue, "app", "172.17.5.0/24")}, engine: []Network{bridge("1", "bridge")}, want: "create app"},
+		{name: "IPv6-only", cluster: []overlay.Network{six}, six: true, want: "create six"},
+		{name: "IPv6-only, unsupported by the engine", cluster: []overlay.Network{six}},
+		{name: "two networks with the same subnet", cluster: []overlay.Network{ipv4Network(blue, "blue", "10.1.0.0/24"), ipv4Network(green, "green", "10.1.0.0/24")}, engine: []Network{view("1", "blue", blue)}, want: "create green"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			cluster := map[overlay.NetworkID]overlay.Network{}
@@ -137,10 +137,10 @@ func TestDescribe(t *testing.T) {
 		return overlay.Endpoint{ID: overlay.EndpointID(id), Name: name, Labels: map[string]string{docker.LabelEndpoint: at}}
 	}
 	own := []overlay.Endpoint{endpoint("e1", "docker-d1", "d1"), endpoint("e2", "web", "d2"), endpoint("e3", "docker-d3", "d3"), {ID: "e4", Name: "web"}}
-	places := map[string]place{"d1": {container: "c1", aliases: []string{"shop", "web", "c1", "not a name"}}, "d2": {container: "c1"}}
+	infos := map[string]endpointInfo{"d1": {container: "c1", aliases: []string{"shop", "web", "c1", "not a name"}}, "d2": {container: "c1"}}
 	long := strings.Repeat("x", 300)
 	containers := []Container{{ID: "c1", Name: "web", Labels: map[string]string{composeService: "front", LabelService: "store", "long": long}}, {ID: "c2", Name: "other"}}
-	all, problems := describe(containers, places, own)
+	all, problems := describe(containers, infos, own)
 	if len(problems) > 0 {
 		t.Errorf("problems are %q", problems)
 	}
@@ -159,22 +159,22 @@ func TestDescribe(t *testing.T) {
 		many[fmt.Sprint("org.example.", i)] = long[:100]
 	}
 	if got := labels(many, "d1"); got["tier"] != "front" || len(got) < 10 || len(got) > 25 {
-		t.Errorf("of many labels there are %d: %v", len(got), got)
+		t.Errorf("got %d labels, want 10 to 25 including tier: %v", len(got), got)
 	}
 	for i := range own {
 		if is, ours := all[0].Endpoints[own[i].ID]; ours {
 			own[i].Name, own[i].Aliases, own[i].Labels, own[i].Service = all[0].Name, is.Aliases, is.Labels, is.Service
 		}
 	}
-	if again, _ := describe(containers, places, own); len(again) != 0 {
-		t.Errorf("what is so already is said again: %+v", again)
+	if again, _ := describe(containers, infos, own); len(again) != 0 {
+		t.Errorf("got updates for unchanged containers: %+v", again)
 	}
 }
 
-// A container may have names that DNS can't have, and longer ones than a workload. It is found by their short forms.
+// Container names and aliases that are too long for DNS or for a workload name are shortened.
 func TestDescribeLongNames(t *testing.T) {
 	x := strings.Repeat("x", 70)
-	const short = "-c71bd109" // of 70 x
+	const short = "-c71bd109" // hash suffix for x
 	dotted := strings.Repeat("kafka.", 12) + "example"
 	for _, tt := range []struct {
 		name    string
@@ -183,22 +183,22 @@ func TestDescribeLongNames(t *testing.T) {
 		problem string
 	}{
 		{"web", []string{dotted}, "web [" + dotted + "]", ""},
-		{x, []string{"shop"}, x[:54] + short + " [shop]", "find container " + x + " as " + x[:54] + short + ", not as " + x},
+		{x, []string{"shop"}, x[:54] + short + " [shop]", "container " + x + " resolves as " + x[:54] + short + ", not as " + x},
 		{"web", []string{x, x + ".example"}, "web [" + x[:54] + short + " " + x[:54] + short + ".example]", "as " + x[:54] + short + ".example, not as " + x + ".example"},
 		{dotted, nil, overlay.ShortName(dotted) + " [" + dotted + "]", ""},
 	} {
 		own := []overlay.Endpoint{{ID: "e1", Name: "docker-d1", Labels: map[string]string{docker.LabelEndpoint: "d1"}}, {ID: "e2", Name: "docker-d2", Labels: map[string]string{docker.LabelEndpoint: "d2"}}}
-		at := place{container: "c1", aliases: tt.aliases}
-		all, problems := describe([]Container{{ID: "c1", Name: tt.name}}, map[string]place{"d1": at, "d2": at}, own)
+		at := endpointInfo{container: "c1", aliases: tt.aliases}
+		all, problems := describe([]Container{{ID: "c1", Name: tt.name}}, map[string]endpointInfo{"d1": at, "d2": at}, own)
 		if len(all) != 1 || all[0].Validate() != nil {
-			t.Errorf("%s: the descriptions are %v", tt.name, all)
+			t.Errorf("%s: got descriptions %v", tt.name, all)
 			continue
 		}
 		if got := fmt.Sprint(all[0].Name, " ", all[0].Endpoints["e2"].Aliases); got != tt.want {
-			t.Errorf("%s: it is %s, want %s", tt.name, got, tt.want)
+			t.Errorf("%s: got %s, want %s", tt.name, got, tt.want)
 		}
 		if said := strings.Join(problems, "\n"); (said == "") != (tt.problem == "") || !strings.Contains(said, tt.problem) {
-			t.Errorf("%s: the problems are %s, want %q", tt.name, said, tt.problem)
+			t.Errorf("%s: got problems %s, want %q", tt.name, said, tt.problem)
 		}
 	}
 }

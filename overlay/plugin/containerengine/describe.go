@@ -12,46 +12,46 @@ import (
 	"github.com/heddle-net/heddle/overlay/services/traefik"
 )
 
-// composeService is the label by which docker compose says which service a container is of.
+// composeService is the label in which Docker Compose stores a container's service name.
 const composeService = "com.docker.compose.service"
 
-// place is what is known of one of Docker's endpoints. It stays as it is for as long as there
-// is the endpoint.
-type place struct {
+// endpointInfo caches the container and aliases of a Docker endpoint, which do not change while the
+// endpoint exists.
+type endpointInfo struct {
 	container string
 	aliases   []string
-	looked    bool // the container has been asked for its aliases
+	inspected bool // the container has been inspected for its aliases
 }
 
-// describe says of each container that is in heddle networks what its workload is to be called, and
-// what with it, where that is not so yet. own are this node's endpoints, places those of Docker by
-// their IDs. What can't be found by a name that it has is a problem, one line each.
+// describe returns the name, aliases, labels and service for each container whose workload is out
+// of date. own lists this node's endpoints, and infos is keyed by Docker endpoint ID. Each name
+// that had to be shortened is reported as a one-line problem.
 func describe(
-	containers []Container, places map[string]place, own []overlay.Endpoint,
+	containers []Container, infos map[string]endpointInfo, own []overlay.Endpoint,
 ) (all []overlay.Description, problems []string) {
 	in := map[string][]overlay.Endpoint{}
 	for _, e := range own {
-		if p, known := places[e.Labels[docker.LabelEndpoint]]; known {
+		if p, known := infos[e.Labels[docker.LabelEndpoint]]; known {
 			in[p.container] = append(in[p.container], e)
 		}
 	}
 	for _, c := range containers {
-		d, news := overlay.Description{
-			Name: workload(c), Container: c.ID,
+		d, changed := overlay.Description{
+			Name: workloadName(c), Container: c.ID,
 			Endpoints: map[overlay.EndpointID]overlay.Described{},
 		}, false
 		for _, e := range in[c.ID] {
 			id := e.Labels[docker.LabelEndpoint]
-			names, short := aliases(c, places[id].aliases)
+			names, short := aliases(c, infos[id].aliases)
 			problems = append(problems, short...)
 			is := overlay.Described{
 				Aliases: names, Labels: labels(c.Labels, id), Service: c.Labels[LabelService],
 			}
 			d.Endpoints[e.ID] = is
-			news = news || e.Name != d.Name || !slices.Equal(e.Aliases, is.Aliases) ||
+			changed = changed || e.Name != d.Name || !slices.Equal(e.Aliases, is.Aliases) ||
 				!maps.Equal(e.Labels, is.Labels) || e.Service != is.Service
 		}
-		if news {
+		if changed {
 			all = append(all, d)
 		}
 	}
@@ -59,13 +59,13 @@ func describe(
 	return all, slices.Compact(problems)
 }
 
-// workload is what a container's workload is called.
-func workload(c Container) string { return overlay.ShortName(c.Name) }
+// workloadName returns the name of a container's workload.
+func workloadName(c Container) string { return overlay.ShortName(c.Name) }
 
-// aliases are a container's further names in a network, as far as they are names. Of those that DNS
-// can't have it has the short form, which is told.
+// aliases returns a container's additional DNS names in a network, omitting invalid ones. Names
+// that are too long for DNS are shortened, with a warning in short.
 func aliases(c Container, more []string) (out, short []string) {
-	if c.Running && !c.Unhealthy { // from when Swarm itself tells of a task
+	if c.Running && !c.Unhealthy { // Swarm also publishes a task only in this state
 		more = append(slices.Clip(more), c.Labels[swarmService])
 	}
 	for _, a := range append([]string{c.Name, c.Labels[composeService]}, more...) {
@@ -75,10 +75,10 @@ func aliases(c Container, more []string) (out, short []string) {
 		}
 		if name != a {
 			short = append(short,
-				fmt.Sprintf("workloads find container %s as %s, not as %s: between two dots a name has at most 63 characters; give it a shorter one",
+				fmt.Sprintf("container %s resolves as %s, not as %s, because a DNS label has at most 63 characters; use a shorter name",
 					c.Name, name, a))
 		}
-		if name != workload(c) && !slices.Contains(out, name) && len(out) < overlay.MaxAliases {
+		if name != workloadName(c) && !slices.Contains(out, name) && len(out) < overlay.MaxAliases {
 			out = append(out, name)
 		}
 	}
@@ -86,13 +86,13 @@ func aliases(c Container, more []string) (out, short []string) {
 	return out, short
 }
 
-// maxLabels bounds in bytes what goes from the engine's labels into a record.
+// maxLabels limits the bytes of engine labels that are copied into a record.
 const maxLabels = 2 << 10
 
-// labels are those of a container for its workload, which is known to Docker as an endpoint.
+// labels returns the workload labels for a container's labels and its Docker endpoint ID.
 func labels(of map[string]string, endpoint string) map[string]string {
-	out := fitting(of)
-	for k := range of { // the one that is missing may ask for a password
+	out := fitLabels(of)
+	for k := range of { // a dropped Traefik label may be the one that requires authentication
 		if _, fits := out[k]; !fits && labelRank(k) == 0 && out[traefik.LabelEnable] != "" {
 			out[traefik.LabelEnable] = traefik.Incomplete
 		}
@@ -101,7 +101,7 @@ func labels(of map[string]string, endpoint string) map[string]string {
 	return out
 }
 
-// labelRank is 0 for labels that a proxy depends on, which go before all others.
+// labelRank returns 0 for labels that a proxy depends on, which take precedence over all others.
 func labelRank(key string) int {
 	if strings.HasPrefix(strings.ToLower(key), "traefik.") || key == overlay.LabelSocketBalancing {
 		return 0
@@ -109,9 +109,9 @@ func labelRank(key string) int {
 	return 1
 }
 
-// fitting are labels of the engine's: the short ones first, as far as they fit beside one of
-// heddle's. Images and tools have long ones that say nothing to others.
-func fitting(of map[string]string) map[string]string {
+// fitLabels returns as many engine labels as fit, shortest first, leaving room for one label of
+// heddle's own. Images and tools add long labels that are of no use to other nodes.
+func fitLabels(of map[string]string) map[string]string {
 	out, size := map[string]string{}, 0
 	length := func(k string) int { return len(k) + len(of[k]) }
 	short := slices.SortedFunc(maps.Keys(of), func(a, b string) int {

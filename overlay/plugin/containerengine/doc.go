@@ -1,17 +1,18 @@
-// Package containerengine keeps a host's container engine in step with heddle: the engine's
-// networks with those of the cluster, and the names and places of workloads with the containers
-// that they are.
+// Package containerengine synchronizes a host's Docker or Podman engine with heddle. It mirrors the
+// cluster's networks into the engine, and keeps the names and endpoints of workloads consistent
+// with their containers.
 package containerengine
 
 const (
 	// Driver is the name under which heddle serves Docker's network and IPAM driver protocols.
 	Driver = "heddle"
-	// LabelService names, on a container, the heddle service that it belongs to.
+	// LabelService is the container label that names the heddle service that the container belongs
+	// to.
 	LabelService = "heddle.service"
 
-	shortID = 12 // what Docker shows of an ID
+	shortID = 12 // length of an ID as Docker displays it
 )
 
-// Provisional is what a network or workload is called that came by Docker's protocols, which have
-// no names, until the engine has told its name.
+// Provisional returns the temporary name of a network or workload created through Docker's driver
+// protocols, which carry no names. It is used until the real name has been read from the engine.
 func Provisional(id string) string { return "docker-" + id[:min(len(id), shortID)] }

@@ -20,24 +20,25 @@ import (
 )
 
 const (
-	retryEvery = time.Second // looks for an engine that is absent
-	// after news: an engine tells some things before its lists have them
-	settleTime = time.Second
-	lookEvery  = 30 * time.Second // when nothing has happened for long
-	callTime   = 10 * time.Second // for one request, behind which the engine may ask heddle
-	askTime    = 3 * time.Second  // for a look at a container, which may be starting
+	reconnectInterval = time.Second // between attempts to connect to the engine
+	// settleTime is the delay before a second pass after an event, because the engine reports some
+	// events before its lists reflect them.
+	settleTime     = time.Second
+	resyncInterval = 30 * time.Second // between passes when there are no events
+	callTimeout    = 10 * time.Second // for one request, during which the engine may call heddle
+	shortTimeout   = 3 * time.Second  // for inspecting a container, which may be starting
 
-	// of version 1 of Docker's API: 20.10. Podman says 40 up to its 4.1, and has all
-	// that is asked of it
-	oldestMinor = 41
-	sixMinor    = 48 // the first with networks that have no IPv4: 28.0
+	// oldestMinor is the oldest supported minor version of the Docker API, that of Docker 20.10.
+	// Podman reports 40 up to version 4.1, but supports everything that heddle needs.
+	oldestMinor   = 41
+	ipv6OnlyMinor = 48 // Docker 28.0, the first with IPv6-only networks
 )
 
-// Networks are the cluster's.
+// Networks provides access to heddle's networks.
 type Networks interface {
-	// Networks are those that this node knows of. It asks nobody.
+	// Networks returns the networks in the node's local state.
 	Networks() iter.Seq2[overlay.NetworkID, overlay.Network]
-	// AskNetworks asks the managers for all, with no more than their names and labels.
+	// AskNetworks fetches all networks from the managers. Only their names and labels are set.
 	AskNetworks(context.Context) (map[overlay.NetworkID]overlay.Network, error)
 	// UpdateNetwork returns the network's labels after the update.
 	UpdateNetwork(context.Context, overlay.NetworkID, overlay.NetworkUpdate) (map[string]string, error)
@@ -47,53 +48,53 @@ type Networks interface {
 	Self() (overlay.NodeID, string)
 }
 
-// Workloads are this node's own.
+// Workloads provides access to this node's workloads.
 type Workloads interface {
 	Endpoints(context.Context) ([]overlay.Endpoint, error)
 	Describe(context.Context, overlay.Description) error
 	Reattach(ctx context.Context, container overlay.ContainerRef, pid int) error
 	Detach(context.Context, overlay.DetachRequest) (overlay.DetachReply, error)
-	// Release takes off what a container had that has ended while heddle was away, for
-	// its next start.
+	// Release detaches the endpoint of a container that exited while heddle was down, and keeps its
+	// addresses for its next start.
 	Release(context.Context, overlay.Endpoint) error
 }
 
-// Follower keeps one engine and heddle in step, for as long as there is an engine.
+// Follower synchronizes one container engine with heddle whenever the engine is running.
 type Follower struct {
 	*Client
-	networks  Networks
-	workloads Workloads
-	log       *slog.Logger
-	shows     *side
-	names     *side
-	usage     *side
-	mirrors   map[overlay.NetworkID]mirror // owned by shows
-	destroyed atomic.Pointer[time.Time]    // when the engine last reported a removal
-	pass      atomic.Pointer[pass]
-	places    map[string]place // of Docker's endpoints, by their IDs. Of names
-	facts     wake.Signal      // the cluster's networks may have changed
+	networks     Networks
+	workloads    Workloads
+	log          *slog.Logger
+	networkLoop  *syncLoop
+	workloadLoop *syncLoop
+	usageLoop    *syncLoop
+	mirrors      map[overlay.NetworkID]mirror // owned by networkLoop
+	destroyed    atomic.Pointer[time.Time]    // when the engine last reported a removal
+	pass         atomic.Pointer[pass]
+	endpoints    map[string]endpointInfo // by Docker endpoint ID; owned by workloadLoop
+	stateChanged wake.Signal             // the cluster state has changed
 }
 
-// side is one half of the work, which does not wait for the other: the engine may ask others before
-// it has made a network.
-type side struct {
-	news wake.Signal // something has changed, here or there
+// syncLoop is the state of one reconcile loop. The loops run independently, because the engine may
+// block on other services while it creates a network.
+type syncLoop struct {
+	changed wake.Signal // something has changed in the engine or in heddle
 
 	mu       sync.Mutex
 	problems []string
 }
 
-func newSide() *side { return &side{news: wake.New()} }
+func newSyncLoop() *syncLoop { return &syncLoop{changed: wake.New()} }
 
-// standing is what stands in the way.
-func (s *side) standing() []string {
+// currentProblems returns the problems found by the last pass.
+func (s *syncLoop) currentProblems() []string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.problems
 }
 
-// replace replaces what stands in the way, and says what of it is new.
-func (s *side) replace(problems []string) (fresh []string) {
+// replace replaces the problems and returns those that are new.
+func (s *syncLoop) replace(problems []string) (fresh []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range problems {
@@ -105,21 +106,22 @@ func (s *side) replace(problems []string) (fresh []string) {
 	return fresh
 }
 
-// NewFollower makes a follower of the engine at a unix socket. It does not connect. Without
-// networks the engine has none of the cluster's.
+// NewFollower returns a follower of the engine at a Unix socket. It does not connect. If n is nil,
+// no networks are mirrored into the engine.
 func NewFollower(socket string, n Networks, w Workloads, log *slog.Logger) *Follower {
 	return &Follower{
 		Client: NewClient(socket), networks: n, workloads: w, log: log.With("engine", socket),
-		shows: newSide(), names: newSide(), places: map[string]place{},
-		usage: newSide(), mirrors: map[overlay.NetworkID]mirror{}, facts: wake.New(),
+		networkLoop: newSyncLoop(), workloadLoop: newSyncLoop(), endpoints: map[string]endpointInfo{},
+		usageLoop: newSyncLoop(), mirrors: map[overlay.NetworkID]mirror{}, stateChanged: wake.New(),
 	}
 }
 
-// Wake says that the facts have changed.
-func (f *Follower) Wake() { f.facts.Send() }
+// Wake signals that the cluster state has changed.
+func (f *Follower) Wake() { f.stateChanged.Send() }
 
-// heed has the engine asked when facts have changed that were about networks, until ctx ends.
-func (f *Follower) heed(ctx context.Context) {
+// watchNetworks wakes the loops that are affected by changes to the cluster's networks, until ctx
+// is done.
+func (f *Follower) watchNetworks(ctx context.Context) {
 	var known map[overlay.NetworkID]string
 	var knownUsers map[overlay.NetworkID]int
 	for {
@@ -131,80 +133,81 @@ func (f *Follower) heed(ctx context.Context) {
 			}
 		}
 		if !maps.Equal(knownUsers, users) {
-			f.usage.news.Send()
+			f.usageLoop.changed.Send()
 		}
 		if !maps.Equal(known, names) {
-			f.shows.news.Send()
+			f.networkLoop.changed.Send()
 		}
 		known, knownUsers = names, users
 		select {
 		case <-ctx.Done():
 			return
-		case <-f.facts:
+		case <-f.stateChanged:
 		}
 	}
 }
 
-// Problems are what stands between the engine and heddle, one line each.
+// Problems returns the current synchronization problems, one line each.
 func (f *Follower) Problems() []string {
-	return slices.Concat(f.shows.standing(), f.names.standing())
+	return slices.Concat(f.networkLoop.currentProblems(), f.workloadLoop.currentProblems())
 }
 
-// Run follows the engine until ctx ends. An engine that is absent or ends is looked for again.
+// Run follows the engine until ctx is done. It keeps reconnecting if the engine is absent or stops.
 func (f *Follower) Run(ctx context.Context) {
 	defer f.Close()
 	for failedBefore := false; ctx.Err() == nil; {
 		var problems []string
 		err := f.follow(ctx)
 		failed := err != nil && !errors.Is(err, ErrAbsent) && ctx.Err() == nil
-		// An engine that ends while it is asked fails once, and without delay.
+		// An engine that stops during a request causes one immediate failure, which is not worth
+		// reporting.
 		if failed && (failedBefore || errors.Is(err, context.DeadlineExceeded)) {
 			problems = []string{err.Error()}
 		}
 		failedBefore = failed
-		f.setProblems(f.shows, problems)
-		f.setProblems(f.names, nil)
+		f.setProblems(f.networkLoop, problems)
+		f.setProblems(f.workloadLoop, nil)
 		select {
 		case <-ctx.Done():
-		case <-time.After(retryEvery):
+		case <-time.After(reconnectInterval):
 		}
 	}
 }
 
-// follow works beside one life of the engine. Its error is of one that is there and
-// can't be followed.
+// follow synchronizes with the engine until it stops. It returns an error if the initial version
+// request fails.
 func (f *Follower) follow(ctx context.Context) error {
 	v, err := f.version(ctx)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	var sides sync.WaitGroup
+	var loops sync.WaitGroup
 	defer f.setPass(nil)
-	defer sides.Wait()
+	defer loops.Wait()
 	defer cancel()
 	minor, err := strconv.Atoi(strings.TrimPrefix(v.API, "1."))
 	switch {
 	case !v.Podman && (err != nil || minor < oldestMinor):
-		f.setProblems(f.shows,
+		f.setProblems(f.networkLoop,
 			[]string{
-				fmt.Sprintf("the container engine at %s is too old for heddle (API %s); upgrade it to Docker 20.10 or later, or leave it alone by the socket's line in heddle.toml", f.Socket, v.API),
+				fmt.Sprintf("the container engine at %s is too old for heddle (API %s); upgrade to Docker 20.10 or later, or disable its socket in heddle.toml", f.Socket, v.API),
 			})
-	case f.networks == nil, v.Podman: // which has no such drivers
-		sides.Go(func() { f.align(ctx, f.names, f.attached) })
+	case f.networks == nil, v.Podman: // Podman does not support Docker's remote drivers
+		loops.Go(func() { f.runLoop(ctx, f.workloadLoop, f.syncManual) })
 	default:
-		sides.Go(func() {
-			f.align(ctx, f.shows, func(ctx context.Context, problem func(error)) {
-				f.shown(ctx, minor >= sixMinor, problem)
+		loops.Go(func() {
+			f.runLoop(ctx, f.networkLoop, func(ctx context.Context, problem func(error)) {
+				f.syncNetworks(ctx, minor >= ipv6OnlyMinor, problem)
 			})
 		})
-		sides.Go(func() { f.align(ctx, f.usage, f.recordUsage) })
-		sides.Go(func() { f.heed(ctx) })
-		sides.Go(func() { f.revive(ctx) })
-		sides.Go(func() {
-			f.align(ctx, f.names, func(ctx context.Context, problem func(error)) {
-				f.attached(ctx, problem)
-				f.named(ctx, problem)
+		loops.Go(func() { f.runLoop(ctx, f.usageLoop, f.recordUsage) })
+		loops.Go(func() { f.watchNetworks(ctx) })
+		loops.Go(func() { f.restartFailed(ctx) })
+		loops.Go(func() {
+			f.runLoop(ctx, f.workloadLoop, func(ctx context.Context, problem func(error)) {
+				f.syncManual(ctx, problem)
+				f.syncNames(ctx, problem)
 			})
 		})
 	}
@@ -212,37 +215,38 @@ func (f *Follower) follow(ctx context.Context) error {
 		if action == "destroy" {
 			f.destroyed.Store(new(time.Now()))
 		}
-		// These change no network, and to list them all would slow down a container's start.
+		// These events change no network, and listing all networks would slow down container
+		// starts.
 		if action != "connect" && action != "start" {
-			f.shows.news.Send()
+			f.networkLoop.changed.Send()
 		}
 		if action != "start" && action != "die" && !strings.HasPrefix(action, "health_status") {
-			f.usage.news.Send()
+			f.usageLoop.changed.Send()
 		}
-		f.names.news.Send()
+		f.workloadLoop.changed.Send()
 	})
-	f.log.Debug("the container engine is not followed any more", "err", err)
+	f.log.Debug("stopped watching the container engine", "err", err)
 	return nil
 }
 
 func (f *Follower) version(ctx context.Context) (Version, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	return f.Version(ctx)
 }
 
-// align does what there is to do on one side, each time that something changes, until ctx ends.
-func (f *Follower) align(
-	ctx context.Context, s *side, do func(ctx context.Context, problem func(error)),
+// runLoop calls do after every change, and periodically, until ctx is done.
+func (f *Follower) runLoop(
+	ctx context.Context, s *syncLoop, do func(ctx context.Context, problem func(error)),
 ) {
-	for again := lookEvery; ; {
+	for again := resyncInterval; ; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.news:
+		case <-s.changed:
 			again = settleTime
 		case <-time.After(again):
-			again = min(3*again, lookEvery) // what did not succeed may do so soon
+			again = min(3*again, resyncInterval) // back off gradually, since a failed step may succeed soon
 		}
 		var problems []string
 		do(ctx, func(err error) {
@@ -256,12 +260,12 @@ func (f *Follower) align(
 	}
 }
 
-// both are this node's endpoints that are of a kind and, where there are any, the engine's
-// containers. A node in no cluster may have none.
-func (f *Follower) both(
+// endpointsAndContainers returns the local endpoints that match is and, if there are any, the
+// engine's containers. It ignores a failure to list endpoints, which is expected outside a cluster.
+func (f *Follower) endpointsAndContainers(
 	ctx context.Context, is func(overlay.Endpoint) bool,
 ) (own []overlay.Endpoint, containers []Container, err error) {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	own, err = f.workloads.Endpoints(ctx)
 	own = slices.DeleteFunc(own, func(e overlay.Endpoint) bool { return !is(e) })
@@ -272,9 +276,9 @@ func (f *Follower) both(
 	return own, containers, err
 }
 
-// named gives workloads that came by Docker's protocol the names of their containers.
-func (f *Follower) named(ctx context.Context, problem func(error)) {
-	own, containers, err := f.both(ctx, func(e overlay.Endpoint) bool {
+// syncNames gives workloads created through Docker's driver protocol the names of their containers.
+func (f *Follower) syncNames(ctx context.Context, problem func(error)) {
+	own, containers, err := f.endpointsAndContainers(ctx, func(e overlay.Endpoint) bool {
 		return e.Labels[docker.LabelEndpoint] != ""
 	})
 	problem(err)
@@ -287,8 +291,8 @@ func (f *Follower) named(ctx context.Context, problem func(error)) {
 	}
 	for _, e := range own {
 		if e.State == overlay.EndpointLost &&
-			f.places[e.Labels[docker.LabelEndpoint]].container == "" {
-			// it ended while heddle was away
+			f.endpoints[e.Labels[docker.LabelEndpoint]].container == "" {
+			// The container exited while heddle was down.
 			problem(f.detach(ctx, e))
 		}
 	}
@@ -296,41 +300,42 @@ func (f *Follower) named(ctx context.Context, problem func(error)) {
 		problem(err)
 		return
 	}
-	news, problems := describe(containers, f.places, own)
+	updates, problems := describe(containers, f.endpoints, own)
 	for _, p := range problems {
 		problem(errors.New(p))
 	}
-	for _, d := range news {
-		call, cancel := context.WithTimeout(ctx, callTime)
+	for _, d := range updates {
+		call, cancel := context.WithTimeout(ctx, callTimeout)
 		if err := f.workloads.Describe(call, d); err != nil {
-			problem(fmt.Errorf("other workloads don't find container %s by its name: %w", d.Name,
+			problem(fmt.Errorf("failed to register the DNS name of container %s: %w", d.Name,
 				err))
 		}
 		cancel()
 	}
 }
 
-// detachReplaced takes off what was attached to a container by hand in a network that it has from
-// Docker by now, which has connected it while it did not run.
+// detachReplaced detaches manually attached endpoints from networks that Docker has since connected
+// the same container to, while it was stopped.
 func (f *Follower) detachReplaced(ctx context.Context, dockers []overlay.Endpoint) error {
 	has := map[string][]overlay.NetworkID{}
 	for _, e := range dockers {
-		if id := f.places[e.Labels[docker.LabelEndpoint]].container; id != "" {
+		if id := f.endpoints[e.Labels[docker.LabelEndpoint]].container; id != "" {
 			has[id] = append(has[id], e.NetworkID)
 		}
 	}
 	own, err := f.workloads.Endpoints(ctx)
 	for _, e := range own {
 		if slices.Contains(has[e.Container.ID], e.NetworkID) {
-			f.log.Info("Docker has connected a container to a network in which it was by hand; that endpoint is detached", "workload", e.Name, "network", e.NetworkName)
+			f.log.Info("detaching a manually attached endpoint because Docker has connected the container to the same network", "workload", e.Name, "network", e.NetworkName)
 			err = errors.Join(err, f.detach(ctx, e))
 		}
 	}
 	return err
 }
 
-// locate finds the containers of Docker's endpoints. While a container starts, or gets a further
-// network, only the networks know. Its aliases it tells once it runs.
+// locate finds the container of each Docker endpoint. While a container is starting or being
+// connected, the endpoint appears only when the network is inspected. Aliases are available once
+// the container runs.
 func (f *Follower) locate(
 	ctx context.Context, containers []Container, own []overlay.Endpoint,
 ) error {
@@ -339,69 +344,69 @@ func (f *Follower) locate(
 		id := e.Labels[docker.LabelEndpoint]
 		there[id] = true
 		if e.State == overlay.EndpointLost {
-			delete(f.places, id) // the engine may have it no more
+			delete(f.endpoints, id) // the engine may no longer have it
 		}
-		if f.places[id].container == "" {
+		if f.endpoints[id].container == "" {
 			new[e.NetworkID] = true
 		}
 	}
-	maps.DeleteFunc(f.places, func(id string, _ place) bool { return !there[id] })
+	maps.DeleteFunc(f.endpoints, func(id string, _ endpointInfo) bool { return !there[id] })
 	if len(new) > 0 {
 		if err := f.search(ctx, new); err != nil {
 			return err
 		}
 	}
-	for id, p := range f.places {
-		if p.looked || !slices.ContainsFunc(containers, func(c Container) bool {
+	for id, p := range f.endpoints {
+		if p.inspected || !slices.ContainsFunc(containers, func(c Container) bool {
 			return c.ID == p.container && c.Running
 		}) {
 			continue
 		}
-		c, err := f.look(ctx, p.container)
+		c, err := f.inspect(ctx, p.container)
 		if err != nil {
-			f.log.Debug("ask for the aliases of a container", "err", err)
+			f.log.Debug("failed to get container aliases", "err", err)
 			continue
 		}
 		for _, at := range c.Places {
 			if at.EndpointID == id {
-				f.places[id] = place{p.container, slices.Concat(at.Aliases, at.DNSNames), true}
+				f.endpoints[id] = endpointInfo{p.container, slices.Concat(at.Aliases, at.DNSNames), true}
 			}
 		}
 	}
 	return nil
 }
 
-// search looks for containers in those of the engine's networks that may stand for some of ours.
+// search looks for containers in the engine networks that may map to the given heddle networks.
 func (f *Follower) search(ctx context.Context, in map[overlay.NetworkID]bool) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	engine, err := f.Client.Networks(ctx)
 	ours := maps.Collect(f.networks.Networks())
 	for _, n := range engine {
-		if id, known := of(n, ours); known && !in[id] {
+		if id, known := heddleNetwork(n, ours); known && !in[id] {
 			continue
 		}
 		if n.Driver != Driver && n.Driver != swarmDriver {
 			continue
 		}
 		n, err := f.Network(ctx, n.ID)
-		if err != nil && overlay.KindOf(err) != overlay.NotFound { // it may go just now
+		if err != nil && overlay.KindOf(err) != overlay.NotFound { // the network may have just been removed
 			return err
 		}
 		for id, c := range n.Containers {
-			// which Docker puts before the endpoint's own ID until then
+			// Until a container joins, Docker lists the endpoint under "ep-" and its own ID.
 			unjoined := strings.HasPrefix(id, "ep-")
-			if f.places[c.EndpointID].container == "" && !unjoined {
-				f.places[c.EndpointID] = place{container: id}
+			if f.endpoints[c.EndpointID].container == "" && !unjoined {
+				f.endpoints[c.EndpointID] = endpointInfo{container: id}
 			}
 		}
 	}
 	return err
 }
 
-// attached follows the containers that workloads were attached to by hand.
-func (f *Follower) attached(ctx context.Context, problem func(error)) {
-	own, containers, err := f.both(ctx, func(e overlay.Endpoint) bool {
+// syncManual reattaches manually attached containers after a restart, and detaches removed ones.
+func (f *Follower) syncManual(ctx context.Context, problem func(error)) {
+	own, containers, err := f.endpointsAndContainers(ctx, func(e overlay.Endpoint) bool {
 		return e.Container.Engine == f.Socket
 	})
 	problem(err)
@@ -414,20 +419,20 @@ func (f *Follower) attached(ctx context.Context, problem func(error)) {
 	}
 	for id, all := range follow {
 		i := slices.IndexFunc(containers, func(c Container) bool { return c.ID == id })
-		call, cancel := context.WithTimeout(ctx, callTime)
+		call, cancel := context.WithTimeout(ctx, callTimeout)
 		switch {
 		case i < 0:
 			for _, e := range all {
 				problem(f.detach(ctx, e))
 			}
 		case containers[i].Running:
-			c, err := f.look(ctx, id)
+			c, err := f.inspect(ctx, id)
 			if err == nil && c.Running {
 				err = f.workloads.Reattach(call, overlay.ContainerRef{Engine: f.Socket, ID: id},
 					c.PID)
 			}
 			if err != nil {
-				problem(fmt.Errorf("container %s is not attached again: %w", containers[i].Name,
+				problem(fmt.Errorf("failed to reattach container %s: %w", containers[i].Name,
 					err))
 			}
 		}
@@ -435,9 +440,10 @@ func (f *Follower) attached(ctx context.Context, problem func(error)) {
 	}
 }
 
-// detach takes off what was a container's. Nothing of it is left that could end its connections.
+// detach removes a container's endpoint without a grace period, since no process is left to finish
+// its connections.
 func (f *Follower) detach(ctx context.Context, e overlay.Endpoint) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	_, err := f.workloads.Detach(ctx, overlay.DetachRequest{
 		Name: e.Name, Network: string(e.NetworkID), Grace: new(time.Duration),
@@ -448,15 +454,16 @@ func (f *Follower) detach(ctx context.Context, e overlay.Endpoint) error {
 	return err
 }
 
-// look is Container for as long as one may take that does not start just now.
-func (f *Follower) look(ctx context.Context, id string) (Container, error) {
-	ctx, cancel := context.WithTimeout(ctx, askTime)
+// inspect calls Container with a short timeout, so that a starting container does not block the
+// loop.
+func (f *Follower) inspect(ctx context.Context, id string) (Container, error) {
+	ctx, cancel := context.WithTimeout(ctx, shortTimeout)
 	defer cancel()
 	return f.Container(ctx, id)
 }
 
-// setProblems keeps what stands in the way on one side, and logs what is new of it.
-func (f *Follower) setProblems(s *side, problems []string) {
+// setProblems stores a loop's problems and logs the new ones.
+func (f *Follower) setProblems(s *syncLoop, problems []string) {
 	for _, p := range s.replace(problems) {
 		f.log.Warn(p)
 	}

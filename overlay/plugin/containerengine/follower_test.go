@@ -25,16 +25,16 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// daemon is an engine in memory, by the answers that Docker 20.10 gives.
+// daemon is an in-memory engine that responds like Docker 20.10.
 type daemon struct {
 	mu         sync.Mutex
 	api        string
 	podman     bool
 	networks   map[string]map[string]any // by ID
 	containers map[string]map[string]any
-	refuse     string // why no network can be made
+	refuse     string // if set, creating a network fails with this message
 	events     chan string
-	inspected  []string // networks
+	inspected  []string // network IDs
 }
 
 func (d *daemon) handler() http.Handler {
@@ -113,7 +113,7 @@ func (d *daemon) handler() http.Handler {
 	return m
 }
 
-// serve opens the engine's socket; end closes it, as when the engine ends.
+// serve listens on the engine's socket. Calling end simulates the engine stopping.
 func (d *daemon) serve(t *testing.T, socket string) (end func()) {
 	t.Helper()
 	l, err := net.Listen("unix", socket)
@@ -126,14 +126,14 @@ func (d *daemon) serve(t *testing.T, socket string) (end func()) {
 	return sync.OnceFunc(func() { _ = srv.Close(); <-done })
 }
 
-// heddle is a node as the follower sees it.
+// heddle is a fake node that implements Networks and Workloads.
 type heddle struct {
-	mu       sync.Mutex
-	cluster  map[overlay.NetworkID]overlay.Network
-	late     overlay.NetworkID // that the managers know and this node does not yet
-	own      []overlay.Endpoint
-	returned int
-	detached []string
+	mu            sync.Mutex
+	cluster       map[overlay.NetworkID]overlay.Network
+	late          overlay.NetworkID // known to the managers but not yet to this node
+	own           []overlay.Endpoint
+	reattachedPID int
+	detached      []string
 }
 
 func (h *heddle) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
@@ -192,7 +192,7 @@ func (h *heddle) Describe(_ context.Context, d overlay.Description) error {
 func (h *heddle) Reattach(_ context.Context, _ overlay.ContainerRef, pid int) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.returned = pid
+	h.reattachedPID = pid
 	return nil
 }
 
@@ -209,7 +209,7 @@ func (h *heddle) Release(ctx context.Context, e overlay.Endpoint) error {
 	return err
 }
 
-// eventually waits for a condition that is looked at under both locks.
+// eventually waits for a condition, which it evaluates with both locks held.
 func eventually(t *testing.T, h *heddle, d *daemon, what string, is func() bool) {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(5 * time.Millisecond) {
@@ -222,7 +222,7 @@ func eventually(t *testing.T, h *heddle, d *daemon, what string, is func() bool)
 			return
 		}
 		if time.Now().After(end) {
-			t.Fatalf("%s does not come about: the engine has %v, the node %+v", what, d.networks, h.own)
+			t.Fatalf("timed out waiting for %s: the engine has %v, the node %+v", what, d.networks, h.own)
 		}
 	}
 }
@@ -237,69 +237,69 @@ func follow(t *testing.T, socket string, h *heddle) *Follower {
 	return f
 }
 
-// An engine that comes late, ends and comes back has the cluster's networks each time, and containers
-// are called what they are called there.
+// An engine gets the cluster's networks when it starts late or restarts, and workloads are named
+// after their containers.
 func TestFollow(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "docker.sock")
 	d := &daemon{api: "1.41", networks: map[string]map[string]any{}, containers: map[string]map[string]any{}, events: make(chan string)}
-	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: of4(blue, "blue", "10.1.0.0/24")}}
+	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
 	f := follow(t, socket, h)
 	end := d.serve(t, socket)
 	defer func() { end() }()
 	eventually(t, h, d, "the network", func() bool { return d.networks["id-blue"] != nil })
 	if got, _ := json.Marshal(d.networks["id-blue"]); string(got) != `{"CheckDuplicate":true,"Driver":"heddle","EnableIPv4":true,"EnableIPv6":false,"IPAM":{"Config":[{"Gateway":"10.1.0.1","Subnet":"10.1.0.0/24"}],"Driver":"heddle","Options":{"heddle.id":"b1000000000000000000000000000000"}},"Id":"id-blue","Internal":false,"Labels":null,"Name":"blue","Options":{"heddle.id":"b1000000000000000000000000000000"}}` {
-		t.Errorf("the engine was asked for %s", got)
+		t.Errorf("unexpected create request: %s", got)
 	}
 
-	// Somebody makes one here; the managers know it before this node does.
+	// A user creates a network in the engine. The managers learn of it before this node does.
 	h.mu.Lock()
 	d.mu.Lock()
-	h.cluster[green], h.late = made(of4(green, Provisional(typed), "10.2.0.0/24")), green
-	d.networks[typed] = map[string]any{"Id": typed, "Name": "app", "Driver": Driver, "Labels": map[string]string{"tier": "front"}}
+	h.cluster[green], h.late = viaDocker(ipv4Network(green, Provisional(dockerID), "10.2.0.0/24")), green
+	d.networks[dockerID] = map[string]any{"Id": dockerID, "Name": "app", "Driver": Driver, "Labels": map[string]string{"tier": "front"}}
 	d.mu.Unlock()
 	h.mu.Unlock()
 	d.events <- "create"
-	d.events <- "create" // the first was acted on by then
+	d.events <- "create" // the first event has been handled by now
 	h.mu.Lock()
 	h.late = ""
 	h.mu.Unlock()
 	f.Wake()
 	eventually(t, h, d, "the name", func() bool {
-		return h.cluster[green].Name == "app" && h.cluster[green].Labels["tier"] == "front" && d.networks[typed] != nil
+		return h.cluster[green].Name == "app" && h.cluster[green].Labels["tier"] == "front" && d.networks[dockerID] != nil
 	})
 
-	// Somebody removes it there. While the managers are being told it is not made again; then, since they
-	// refuse, it is.
+	// A user removes it from the engine. It is not recreated while the managers handle the removal,
+	// but it is after they refuse.
 	h.mu.Lock()
 	d.mu.Lock()
-	here := d.networks[typed]
-	delete(d.networks, typed)
+	here := d.networks[dockerID]
+	delete(d.networks, dockerID)
 	d.mu.Unlock()
 	h.mu.Unlock()
 	begin := time.Now()
 	d.events <- "disconnect"
 	d.events <- "destroy"
-	eventually(t, h, d, "the network's return", func() bool { return d.networks["id-app"] != nil })
+	eventually(t, h, d, "the network to be restored", func() bool { return d.networks["id-app"] != nil })
 	if took := time.Since(begin); took < settleTime {
-		t.Errorf("it is back after %v", took)
+		t.Errorf("the network was restored after only %v", took)
 	}
 	d.mu.Lock()
 	delete(d.networks, "id-app")
-	d.networks[typed] = here
+	d.networks[dockerID] = here
 	d.mu.Unlock()
 
 	// A container is starting, then runs.
 	h.mu.Lock()
 	d.mu.Lock()
 	h.own = []overlay.Endpoint{{ID: "e1", NetworkID: green, Name: "docker-d1", Labels: map[string]string{docker.LabelEndpoint: "d1"}}}
-	d.networks[typed]["Containers"] = map[string]any{"ep-d1": map[string]string{"EndpointID": "d1"}}
+	d.networks[dockerID]["Containers"] = map[string]any{"ep-d1": map[string]string{"EndpointID": "d1"}}
 	d.mu.Unlock()
 	h.mu.Unlock()
-	d.events <- "create" // of another, while this one has an endpoint and is not in it
+	d.events <- "create" // another container's event, before this one has joined its endpoint
 	d.events <- "create"
 	h.mu.Lock()
 	d.mu.Lock()
-	d.networks[typed]["Containers"] = map[string]any{"c1": map[string]string{"EndpointID": "d1"}}
+	d.networks[dockerID]["Containers"] = map[string]any{"c1": map[string]string{"EndpointID": "d1"}}
 	d.containers["c1"] = map[string]any{"Name": "web", "Is": "created", "Labels": map[string]string{LabelService: "store"}}
 	d.mu.Unlock()
 	h.mu.Unlock()
@@ -307,7 +307,7 @@ func TestFollow(t *testing.T) {
 	eventually(t, h, d, "the container's name", func() bool { return h.own[0].Name == "web" && h.own[0].Service == "store" })
 	d.mu.Lock()
 	if slices.Contains(d.inspected, "id-blue") {
-		t.Error("the container was looked for in another network than its own")
+		t.Error("an unrelated network was inspected")
 	}
 	d.containers["c1"]["Is"] = "running"
 	d.containers["c1"]["At"] = map[string]any{"Networks": map[string]any{"app": map[string]any{"EndpointID": "d1", "Aliases": []string{"shop"}, "DNSNames": []string{"web", "shop", "webhost"}}}}
@@ -315,41 +315,42 @@ func TestFollow(t *testing.T) {
 	d.events <- "start"
 	eventually(t, h, d, "its alias", func() bool { return slices.Equal(h.own[0].Aliases, []string{"shop", "webhost"}) })
 
-	// Docker has forgotten the endpoint while nobody listened.
+	// Docker removed the endpoint while heddle was down.
 	h.mu.Lock()
 	d.mu.Lock()
 	h.own[0].State = overlay.EndpointLost
-	delete(d.networks[typed], "Containers")
+	delete(d.networks[dockerID], "Containers")
 	d.mu.Unlock()
 	h.mu.Unlock()
 	d.events <- "die"
-	eventually(t, h, d, "the end of the workload", func() bool { return len(h.own) == 0 })
+	eventually(t, h, d, "the workload to be detached", func() bool { return len(h.own) == 0 })
 
 	end()
 	h.mu.Lock()
 	delete(h.cluster, blue)
 	h.mu.Unlock()
 	end = d.serve(t, socket)
-	eventually(t, h, d, "the end of a network while there was no engine", func() bool { return d.networks["id-blue"] == nil })
+	eventually(t, h, d, "the removal of a network deleted while the engine was down", func() bool { return d.networks["id-blue"] == nil })
 	d.mu.Lock()
 	d.refuse = "no plugin"
 	d.mu.Unlock()
 	h.mu.Lock()
-	h.cluster[blue] = of4(blue, "azure", "10.1.0.0/24")
+	h.cluster[blue] = ipv4Network(blue, "azure", "10.1.0.0/24")
 	h.mu.Unlock()
 	f.Wake()
 	eventually(t, h, d, "a problem", func() bool {
-		return strings.Contains(strings.Join(f.Problems(), ""), "network azure can't be used by containers of this host: the container engine says: no plugin")
+		return strings.Contains(strings.Join(f.Problems(), ""), "network azure available to containers on this host: container engine error: no plugin")
 	})
 	d.mu.Lock()
 	d.refuse = ""
 	d.mu.Unlock()
 	d.events <- "any"
-	eventually(t, h, d, "the end of the problem", func() bool { return d.networks["id-azure"] != nil && len(f.Problems()) == 0 })
+	eventually(t, h, d, "the problem to clear", func() bool { return d.networks["id-azure"] != nil && len(f.Problems()) == 0 })
 }
 
-// What the engine was to start, and could not without heddle, starts when heddle is back, and nothing else does.
-func TestFollowRevives(t *testing.T) {
+// Only containers that the engine failed to restart because heddle was down are started when it
+// returns.
+func TestRestartFailedContainers(t *testing.T) {
 	const gone = `legacy plugin: Post "http://%2Frun%2Fdocker%2Fplugins%2Fheddle.sock/Plugin.Activate": connection refused`
 	in := map[string]any{"Networks": map[string]any{"blue": map[string]string{"NetworkID": "id-blue"}}}
 	d := &daemon{api: "1.41", events: make(chan string), containers: map[string]map[string]any{
@@ -360,7 +361,7 @@ func TestFollowRevives(t *testing.T) {
 		"c5": {"Name": "c5", "Is": "exited", "In": in, "Error": "no such file", "Restart": "always"},
 		"c6": {"Name": "c6", "Is": "exited", "In": in, "Restart": "always"}, // was stopped
 	}}
-	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: of4(blue, "blue", "10.1.0.0/24")}}
+	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
 	h.own = []overlay.Endpoint{
 		{ID: "e1", Name: "c1", Labels: map[string]string{docker.LabelEndpoint: "d1"}},
 		{ID: "e6", Name: "c6", Labels: map[string]string{docker.LabelEndpoint: "d6"}},
@@ -370,7 +371,7 @@ func TestFollowRevives(t *testing.T) {
 	defer d.serve(t, socket)()
 	f := NewFollower(socket, h, h, slog.New(slog.DiscardHandler))
 	defer f.Close()
-	f.revive(t.Context())
+	f.restartFailed(t.Context())
 	var run []string
 	for id, c := range d.containers {
 		if c["Is"] == "running" {
@@ -378,11 +379,12 @@ func TestFollowRevives(t *testing.T) {
 		}
 	}
 	if slices.Sort(run); !slices.Equal(run, []string{"c1", "c2"}) || !slices.Equal(h.detached, []string{"c1"}) {
-		t.Errorf("it starts %v, and %v is released before", run, h.detached)
+		t.Errorf("started %v and released %v, want [c1 c2] and [c1]", run, h.detached)
 	}
 }
 
-// What was attached by hand follows its container, for as long as there is one.
+// A manually attached endpoint follows its container across restarts, until the container is
+// removed.
 func TestFollowContainers(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "podman.sock")
 	d := &daemon{api: "1.40", podman: true, containers: map[string]map[string]any{"c1": {"Name": "web", "Is": "running", "Pid": 7}}, events: make(chan string)}
@@ -392,17 +394,17 @@ func TestFollowContainers(t *testing.T) {
 	}}
 	defer d.serve(t, socket)()
 	follow(t, socket, h)
-	eventually(t, h, d, "the container's process", func() bool { return h.returned == 7 })
+	eventually(t, h, d, "the container's process", func() bool { return h.reattachedPID == 7 })
 	d.mu.Lock()
 	d.containers["c1"]["Pid"] = 8
 	d.mu.Unlock()
 	d.events <- "start"
-	eventually(t, h, d, "its next process", func() bool { return h.returned == 8 })
+	eventually(t, h, d, "its next process", func() bool { return h.reattachedPID == 8 })
 	d.mu.Lock()
 	delete(d.containers, "c1")
 	d.mu.Unlock()
 	d.events <- "destroy"
-	eventually(t, h, d, "its end", func() bool { return slices.Equal(h.detached, []string{"web"}) && len(h.own) == 1 })
+	eventually(t, h, d, "the endpoint to be detached", func() bool { return slices.Equal(h.detached, []string{"web"}) && len(h.own) == 1 })
 }
 
 func TestNoEngine(t *testing.T) {
@@ -417,13 +419,13 @@ func TestNoEngine(t *testing.T) {
 	defer func() { _ = srv.Close(); <-done }()
 	h := &heddle{}
 	f := follow(t, socket, h)
-	eventually(t, h, &daemon{}, "a problem", func() bool { return strings.Contains(strings.Join(f.Problems(), ""), "is no container engine") })
+	eventually(t, h, &daemon{}, "a problem", func() bool { return strings.Contains(strings.Join(f.Problems(), ""), "is not a container engine") })
 }
 
 func TestOldEngine(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "docker.sock")
 	d := &daemon{api: "1.40", events: make(chan string)}
-	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: of4(blue, "blue", "10.1.0.0/24")}}
+	h := &heddle{cluster: map[overlay.NetworkID]overlay.Network{blue: ipv4Network(blue, "blue", "10.1.0.0/24")}}
 	defer d.serve(t, socket)()
 	f := follow(t, socket, h)
 	eventually(t, h, d, "a problem", func() bool { return strings.Contains(strings.Join(f.Problems(), ""), "too old") })

@@ -11,8 +11,8 @@ import (
 // loopbackIPv6Minor is the API version of Docker 26, the first that leaves IPv6 enabled.
 const loopbackIPv6Minor = 45
 
-// DisablesIPv6Unasked reports whether the engine disables IPv6 in a container without an IPv6
-// network although the user has not asked for that.
+// DisablesIPv6ByDefault reports whether the engine disables IPv6 in a container that has no IPv6
+// network, without the user having requested that.
 func (c *Client) DisablesIPv6Unasked(ctx context.Context, id string) (bool, error) {
 	v, err := c.Version(ctx)
 	if err != nil || v.Podman {

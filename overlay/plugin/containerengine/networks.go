@@ -12,8 +12,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/docker"
 )
 
-// restoreDelay is how long a network that was removed from the engine, and that stays in the
-// cluster, is left out. Compose changes a network by removing it and creating it again at once.
+// restoreDelay is how long to wait before restoring a network that was removed from the engine but
+// stays in the cluster. Compose changes a network by removing it and immediately recreating it.
 const restoreDelay = 50 * time.Millisecond
 
 // mirror is what the follower remembers of a network that its engine has or had.
@@ -32,10 +32,10 @@ func (f *Follower) list(ctx context.Context) ([]Network, []Container, error) {
 	return engine, containers, err
 }
 
-// shown brings the engine's networks in line with the cluster's, including IPv6-only ones if six
+// syncNetworks reconciles the engine's networks with the cluster's, including IPv6-only ones if six
 // is set.
-func (f *Follower) shown(ctx context.Context, six bool, problem func(error)) {
-	call, cancel := context.WithTimeout(ctx, callTime)
+func (f *Follower) syncNetworks(ctx context.Context, six bool, problem func(error)) {
+	call, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	engine, containers, err := f.list(call)
 	if err != nil {
@@ -45,13 +45,13 @@ func (f *Follower) shown(ctx context.Context, six bool, problem func(error)) {
 	cluster := maps.Collect(f.networks.Networks())
 	defer f.setPass(&pass{cluster, make(chan struct{})})
 	steps := Decide(cluster, engine, containers, six)
-	if len(steps.Gone) > 0 { // this node may not have heard yet of what its engine has made
+	if len(steps.Gone) > 0 { // the local state may not include a network that the engine has just created
 		known, err := f.networks.AskNetworks(call)
 		if err != nil {
-			f.log.Debug("no manager says whether networks are gone that the engine has", "err", err)
+			f.log.Debug("failed to confirm with the managers that networks were removed", "err", err)
 		}
 		steps.Gone = slices.DeleteFunc(steps.Gone, func(e Network) bool {
-			_, there := of(e, known)
+			_, there := heddleNetwork(e, known)
 			return there || err != nil
 		})
 	}
@@ -76,7 +76,7 @@ func (f *Follower) shown(ctx context.Context, six bool, problem func(error)) {
 	for _, n := range slices.Concat(steps.Gone, steps.Old) {
 		if err := f.remove(ctx, n); err != nil {
 			problem(fmt.Errorf(
-				"network %s is no more, but this host's container engine keeps it: %w", n.Name, err,
+				"failed to remove deleted network %s from this host's container engine: %w", n.Name, err,
 			))
 		}
 	}
@@ -112,7 +112,7 @@ func (f *Follower) isDue(n overlay.Network) bool {
 		left = min(left, restoreDelay-time.Since(*at))
 	}
 	if left > 0 {
-		time.AfterFunc(left, f.shows.news.Send)
+		time.AfterFunc(left, f.networkLoop.changed.Send)
 	}
 	return left <= 0
 }
@@ -120,13 +120,13 @@ func (f *Follower) isDue(n overlay.Network) bool {
 // create creates a network in the engine. If the engine had it before, the stopped containers that
 // were connected to it are connected again: Docker looks their networks up by ID.
 func (f *Follower) create(ctx context.Context, n overlay.Network) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	id, err := f.CreateNetwork(ctx, n)
 	if err != nil {
-		return fmt.Errorf("network %s can't be used by containers of this host: %w", n.Name, err)
+		return fmt.Errorf("failed to make network %s available to containers on this host: %w", n.Name, err)
 	}
-	f.log.Info("containers of this host can use a network", "network", n.Name)
+	f.log.Info("created network in the container engine", "network", n.Name)
 	old := f.mirrors[n.ID].ids
 	f.mirrors[n.ID] = mirror{ids: []string{id}, seen: time.Now()}
 	if len(old) == 0 {
@@ -134,43 +134,44 @@ func (f *Follower) create(ctx context.Context, n overlay.Network) error {
 	}
 	containers, err := f.Containers(ctx)
 	for _, c := range containers {
-		if !c.Running && slices.ContainsFunc(c.Places, func(p Place) bool {
+		if !c.Running && slices.ContainsFunc(c.Places, func(p NetworkAttachment) bool {
 			return p.Network == n.Name && slices.Contains(old, p.NetworkID)
 		}) {
 			err = errors.Join(err, f.Reconnect(ctx, c.ID, n.Name))
 		}
 	}
 	if err != nil {
-		f.log.Warn("cannot reconnect stopped containers to a restored network; use `docker network connect`", "network", n.Name, "err", err)
+		f.log.Warn("failed to reconnect stopped containers to a restored network; use `docker network connect`", "network", n.Name, "err", err)
 	}
 	return nil
 }
 
-// replace puts an existing network in the place of its duplicate, and gives it the duplicate's labels.
+// replace replaces a duplicate with the existing network, and gives that network the duplicate's
+// labels.
 func (f *Follower) replace(ctx context.Context, c Conflict) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	n := c.Existing
 	f.log.Info("a network with this name and these settings already exists; using it", "network", n.Name)
 	if u, changed := relabel(n, c.Engine); changed {
 		var err error
 		if n.Labels, err = f.networks.UpdateNetwork(ctx, n.ID, u); err != nil {
-			return fmt.Errorf("cannot update the labels of network %s: %w", n.Name, err)
+			return fmt.Errorf("failed to update the labels of network %s: %w", n.Name, err)
 		}
 	}
 	if err := f.RemoveNetwork(ctx, c.Engine.ID); err != nil {
-		return fmt.Errorf("cannot replace this host's duplicate of network %s: %w", n.Name, err)
+		return fmt.Errorf("failed to replace this host's duplicate of network %s: %w", n.Name, err)
 	}
 	f.mirrors[n.ID] = mirror{ids: append(f.mirrors[n.ID].ids, c.Engine.ID)}
 	return f.create(ctx, n)
 }
 
 func (f *Follower) remove(ctx context.Context, n Network) error {
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	err := f.RemoveNetwork(ctx, n.ID)
 	if err == nil {
-		f.log.Info("a network is gone from the container engine, too", "network", n.Name)
+		f.log.Info("removed network from the container engine", "network", n.Name)
 	}
 	return err
 }

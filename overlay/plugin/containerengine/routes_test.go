@@ -8,17 +8,17 @@ import (
 	"github.com/heddle-net/heddle/overlay/services/traefik"
 )
 
-func TestLabelsOfRoutesGoFirstAndCountOnlyWhole(t *testing.T) {
+func TestTraefikLabelsAreKeptOrMarkedIncomplete(t *testing.T) {
 	const guard = "traefik.http.routers.shop.middlewares"
 	of := map[string]string{traefik.LabelEnable: "true", guard: "password"}
 	for i := range 100 {
 		of[fmt.Sprint("short", i)] = ""
 	}
 	if got := labels(of, "d1"); got[guard] != "password" || got[traefik.LabelEnable] != "true" {
-		t.Errorf("among many: %v", got)
+		t.Errorf("with many labels, got %v", got)
 	}
 	of[guard] = strings.Repeat("password,", 30)
 	if got := labels(of, "d1"); got[traefik.LabelEnable] != traefik.Incomplete {
-		t.Errorf("with one that is too long: %v", got)
+		t.Errorf("with an oversized label, got %v", got)
 	}
 }

@@ -15,18 +15,19 @@ import (
 )
 
 const (
-	// SwarmPlugin is the managed plugin by which a swarm has heddle's networks, and its program.
-	// If it were called as Driver is, it would hide that one.
+	// SwarmPlugin is the name of the managed plugin that gives Swarm access to heddle networks, and
+	// of its binary. It differs from Driver, which it would otherwise shadow.
 	SwarmPlugin = "heddle-swarm"
-	// SwarmTarget is where that program finds the daemon's dockerplugin.DefaultSocket.
+	// SwarmTarget is the path of docker.DefaultSocket inside the plugin's container.
 	SwarmTarget = "/host/heddle.sock"
 
 	swarmDriver = SwarmPlugin + ":latest"
-	// swarmService is the label by which a task's container says which service it is of.
+	// swarmService is the label in which Swarm stores the service name of a task's container.
 	swarmService = "com.docker.swarm.service.name"
 )
 
-// pluginConfig mounts the socket's directory, since each daemon makes the socket anew.
+// pluginConfig mounts the socket's directory, because the daemon recreates the socket at every
+// start.
 const pluginConfig = `{
 	"description": "heddle's networks for the services of a swarm",
 	"entrypoint": ["/` + SwarmPlugin + `"],
@@ -35,7 +36,8 @@ const pluginConfig = `{
 	"mounts": [{"source": %q, "destination": %q, "type": "bind", "options": ["rbind"]}]
 }`
 
-// InstallSwarmPlugin makes the plugin of a static program, unless it is there, and enables it.
+// InstallSwarmPlugin creates the plugin from a static binary, unless it already exists, and enables
+// it.
 func (c *Client) InstallSwarmPlugin(ctx context.Context, program []byte) error {
 	var plugin struct{ Enabled bool }
 	err := c.call(ctx, http.MethodGet, "/plugins/"+swarmDriver+"/json", nil, &plugin)
@@ -49,13 +51,13 @@ func (c *Client) InstallSwarmPlugin(ctx context.Context, program []byte) error {
 	return c.call(ctx, http.MethodPost, "/plugins/"+swarmDriver+"/enable?timeout=30", nil, nil)
 }
 
-// archive is a request's body that is a tar, not JSON.
+// archive is a request body that is sent as a tar archive instead of JSON.
 type archive []byte
 
 func pluginArchive(program []byte) archive {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
-	add := func(name string, data []byte) { // to memory, which does not fail
+	add := func(name string, data []byte) { // writing to memory cannot fail
 		_ = w.WriteHeader(&tar.Header{Name: name, Mode: 0o755, Size: int64(len(data))})
 		_, _ = w.Write(data)
 	}
@@ -66,14 +68,15 @@ func pluginArchive(program []byte) archive {
 	return b.Bytes()
 }
 
-// CreateSwarmNetwork lets this host's tasks be in a network: a swarm passes no options on, and
-// reads them on each host from NAME-swarm-config. On a manager of the swarm it also makes the
-// swarm's NAME-swarm. It returns the names of those that are there now.
+// CreateSwarmNetwork makes a network available to Swarm tasks on this host. Swarm does not
+// distribute driver options, so each host reads them from the config-only network
+// NAME-swarm-config. On a Swarm manager, it also creates the Swarm network NAME-swarm. It returns
+// the names of the networks that now exist.
 func (c *Client) CreateSwarmNetwork(ctx context.Context, n overlay.Network) ([]string, error) {
-	name := strings.ReplaceAll(n.Name, ".", "-") + "-swarm" // a swarm's has no dot
+	name := strings.ReplaceAll(n.Name, ".", "-") + "-swarm" // Swarm network names cannot contain dots
 	config := requestFor(n)
 	config.Name, config.ConfigOnly, config.IPAM.Driver = name+"-config", true, swarmDriver
-	config.Driver, config.Internal = "", false // these are the swarm's network's to say
+	config.Driver, config.Internal = "", false // these are set on the Swarm network
 	if err := c.createOnce(ctx, config.Name, config, func(is Network) bool {
 		return is.Options[docker.OptionID] == string(n.ID)
 	}); err != nil {
@@ -92,7 +95,8 @@ func (c *Client) CreateSwarmNetwork(ctx context.Context, n overlay.Network) ([]s
 	}, func(is Network) bool { return is.Driver == swarmDriver })
 }
 
-// createOnce makes a network, unless the one of its name is right.
+// createOnce creates a network unless one with that name exists. An existing one must satisfy
+// right.
 func (c *Client) createOnce(
 	ctx context.Context, name string, request any, right func(Network) bool,
 ) error {
@@ -103,7 +107,7 @@ func (c *Client) createOnce(
 	case i < 0:
 		return c.call(ctx, http.MethodPost, "/networks/create", request, nil)
 	case !right(all[i]):
-		return overlay.Errorf(overlay.Exists, "Docker has a network %s that stands for another; remove it with `docker network rm %s`", name, name)
+		return overlay.Errorf(overlay.Exists, "Docker network %s already exists and maps to a different network; remove it with `docker network rm %s`", name, name)
 	}
 	return nil
 }

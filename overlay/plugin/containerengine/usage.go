@@ -21,7 +21,7 @@ func usageUpdates(
 ) map[overlay.NetworkID]overlay.NetworkUpdate {
 	needed := map[overlay.NetworkID]bool{}
 	for _, e := range engine {
-		if id, ok := of(e, cluster); ok && (cluster[id].Labels[docker.LabelNetwork] == e.ID || holds(containers, e)) {
+		if id, ok := heddleNetwork(e, cluster); ok && (cluster[id].Labels[docker.LabelNetwork] == e.ID || isUsedBy(containers, e)) {
 			needed[id] = true
 		}
 	}
@@ -51,15 +51,15 @@ func (f *Follower) recordUsage(ctx context.Context, _ func(error)) {
 	if self == "" || len(cluster) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTime)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	engine, containers, err := f.list(ctx)
 	if err != nil {
-		return // shown reports it
+		return // syncNetworks reports it
 	}
 	for id, u := range usageUpdates(cluster, engine, containers, self, name) {
 		if _, err := f.networks.UpdateNetwork(ctx, id, u); err != nil {
-			f.log.Debug("cannot record this host's use of a network", "network", cluster[id].Name, "err", err)
+			f.log.Debug("failed to record this host's use of a network", "network", cluster[id].Name, "err", err)
 		}
 	}
 }

@@ -7,15 +7,16 @@ import (
 	"time"
 )
 
-// An engine that ends while it is asked is no problem. One that hangs up each time is.
-func TestEngineHangsUp(t *testing.T) {
+// An engine that stops during a request is not reported as a problem, but one that always
+// disconnects is.
+func TestEngineDisconnects(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "docker.sock")
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: socket})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if err := l.SetDeadline(time.Now().Add(callTime)); err != nil {
+	if err := l.SetDeadline(time.Now().Add(callTimeout)); err != nil {
 		t.Fatal(err)
 	}
 	f := follow(t, socket, &heddle{})
@@ -25,7 +26,7 @@ func TestEngineHangsUp(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got := f.Problems(); len(got) != want {
-			t.Errorf("after it hung up %d times: problems %q, want %d", times, got, want)
+			t.Errorf("after %d disconnects: got problems %q, want %d", times, got, want)
 		}
 		c.Close()
 	}
