@@ -18,7 +18,7 @@ func (n *strictNode) Attach(ctx context.Context, r overlay.AttachRequest) (overl
 			continue
 		}
 		if e.Namespace != r.Netns || !slices.Equal(e.Aliases, r.Aliases) {
-			return overlay.AttachReply{}, overlay.Errorf(overlay.Exists, "%s is attached already", r.Name)
+			return overlay.AttachReply{}, overlay.Errorf(overlay.Exists, "%s is already attached", r.Name)
 		}
 		return overlay.AttachReply{Endpoint: e}, nil
 	}

@@ -1,5 +1,6 @@
-// Package plugin has what the plugins share that a container runtime starts for each call:
-// cni and netavark. They keep no state: labels of the node's endpoints say whose these are.
+// Package plugin contains the code shared by the cni and netavark plugins, which a container
+// runtime executes once per request. They are stateless: labels on the node's endpoints identify
+// the container and network that each belongs to.
 package plugin
 
 import (
@@ -18,18 +19,19 @@ import (
 )
 
 const (
-	// LabelContainer has the ID of an endpoint's container in its runtime.
+	// LabelContainer is the endpoint label that holds the runtime's container ID.
 	LabelContainer = "runtime.container"
-	// LabelNetwork has what the runtime calls an endpoint's network, as "cni/app".
+	// LabelNetwork is the endpoint label that holds the runtime's name for the network, such as
+	// "cni/app".
 	LabelNetwork = "runtime.network"
 
-	// Timeout bounds one call.
+	// Timeout limits the duration of one invocation.
 	Timeout = 25 * time.Second
 
-	maxInput = 16 << 20 // bytes: 65,535 published ports, each by itself
+	maxInput = 16 << 20 // bytes; enough for 65,535 individually published ports
 )
 
-// Node is the daemon of this host.
+// Node is a client of the local daemon.
 type Node interface {
 	Attach(context.Context, overlay.AttachRequest) (overlay.AttachReply, error)
 	Detach(context.Context, overlay.DetachRequest) (overlay.DetachReply, error)
@@ -38,45 +40,46 @@ type Node interface {
 	CreateNetwork(context.Context, overlay.NetworkSpec) (overlay.NetworkRow, error)
 }
 
-// Process is what a plugin was started with.
+// Process holds the arguments, environment and standard streams of a plugin invocation.
 type Process struct {
-	Args    []string // without the program's name
+	Args    []string // without the binary's name
 	Env     func(string) string
 	In      io.Reader
 	Out     io.Writer
-	Version string // of heddle
-	// Node is the daemon at a socket, or at the usual one for "".
+	Version string // heddle's version
+	// Node returns a client of the daemon at socket, or at the default socket if it is empty.
 	Node func(socket string) Node
 }
 
-// Input is all that the runtime sends, up to 16 MiB.
+// Input reads the runtime's request, which may be up to 16 MiB long.
 func (p Process) Input() ([]byte, error) {
 	b, err := io.ReadAll(io.LimitReader(p.In, maxInput+1))
 	if len(b) > maxInput {
-		return nil, overlay.Errorf(overlay.Invalid, "the request has more than %d MiB; send a shorter one", maxInput>>20)
+		return nil, overlay.Errorf(overlay.Invalid, "request too large: more than %d MiB", maxInput>>20)
 	}
 	return b, err
 }
 
-// Attachment is how a runtime names an endpoint.
+// Attachment identifies an endpoint in the runtime's terms.
 type Attachment struct {
 	Network   string // the value of LabelNetwork
-	Container string // of LabelContainer
+	Container string // the value of LabelContainer
 	IfName    string
 }
 
-// AttachmentOf is the attachment that an endpoint is. Its Network is "" where no runtime made it.
+// AttachmentOf returns an endpoint's attachment. Its Network is empty if no runtime created the
+// endpoint.
 func AttachmentOf(e overlay.Endpoint) Attachment {
 	return Attachment{e.Labels[LabelNetwork], e.Labels[LabelContainer], e.Interface}
 }
 
-// Attach makes the endpoint that r asks for in r.Netns, or answers with the one that there is.
+// Attach creates the requested endpoint in r.Netns, or returns the existing one.
 func (a Attachment) Attach(
 	ctx context.Context, n Node, r overlay.AttachRequest,
 ) (reply overlay.AttachReply, err error) {
 	if !path.IsAbs(r.Netns) {
 		return reply, overlay.Errorf(overlay.Invalid,
-			"the container's namespace %.60q is no absolute path", r.Netns)
+			"invalid container namespace %.60q: not an absolute path", r.Netns)
 	}
 	r.IfName, r.PortsReserved = a.IfName, true
 	r.Labels = map[string]string{LabelNetwork: a.Network, LabelContainer: a.Container}
@@ -97,10 +100,11 @@ func (a Attachment) Attach(
 		}
 		r.Name = e.Name // the container may have been renamed
 		if other != a && len(e.Publish) > 0 {
-			r.Publish = nil // runtimes name all ports for each of a container's networks
+			r.Publish = nil // runtimes pass all ports with each of a container's networks
 		}
 	}
-	// The daemon decides first, because it notices if the holder of the name has just ended.
+	// Try the requested name first, because the daemon notices if its previous owner has just
+	// exited.
 	reply, err = n.Attach(ctx, r)
 	if overlay.KindOf(err) == overlay.Exists && a.isNameTaken(ctx, n, r.Name) {
 		return n.Attach(ctx, a.withUniqueName(r))
@@ -126,13 +130,13 @@ func (a Attachment) withUniqueName(r overlay.AttachRequest) overlay.AttachReques
 	return r
 }
 
-// Detach takes the endpoint off. It is no error that there is none.
+// Detach removes the endpoint. It succeeds if the endpoint does not exist.
 func (a Attachment) Detach(ctx context.Context, n Node) error {
 	return DetachFunc(ctx, n, func(other Attachment) bool { return other == a })
 }
 
-// DetachFunc takes off all attachments that are gone, without a grace: their programs have ended.
-// It goes on after an error.
+// DetachFunc removes every attachment for which gone returns true, and continues after errors.
+// There is no grace period, because the containers have already exited.
 func DetachFunc(ctx context.Context, n Node, gone func(Attachment) bool) error {
 	own, err := n.Endpoints(ctx, true)
 	if overlay.KindOf(err) == overlay.NotMember {
@@ -152,14 +156,14 @@ func DetachFunc(ctx context.Context, n Node, gone func(Attachment) bool) error {
 	return err
 }
 
-// SetAddresses asks for a MAC, unless that is "", and for addresses, at most one of each family.
-// A prefix length after them is ignored: it is the subnet's.
+// SetAddresses sets the requested MAC address, if any, and at most one IP address of each family.
+// Prefix lengths are ignored, because the subnet determines them.
 func SetAddresses(r *overlay.AttachRequest, mac string, ips []string) error {
 	for _, s := range ips {
 		if p, err := netip.ParsePrefix(s); err == nil {
 			s = p.Addr().String()
 		}
-		ip, err := overlay.ParseAddr("the container's address", s)
+		ip, err := overlay.ParseAddr("container address", s)
 		if err != nil {
 			return err
 		}
@@ -168,7 +172,7 @@ func SetAddresses(r *overlay.AttachRequest, mac string, ips []string) error {
 			to = &r.IP
 		}
 		if to.IsValid() && *to != ip {
-			return overlay.Errorf(overlay.Invalid, "a container has one address of each family in a network; ask for either %s or %s", *to, ip)
+			return overlay.Errorf(overlay.Invalid, "a container can have only one address per family in a network; use either %s or %s", *to, ip)
 		}
 		*to = ip
 	}
@@ -178,7 +182,7 @@ func SetAddresses(r *overlay.AttachRequest, mac string, ips []string) error {
 	return r.MAC.UnmarshalText([]byte(mac))
 }
 
-// Aliases are those of a runtime's names that DNS can have, sorted.
+// Aliases returns the names that are valid in DNS after shortening, sorted and without duplicates.
 func Aliases(names []string) (all []string) {
 	for _, name := range names {
 		if name = overlay.ShortAlias(name); overlay.ValidateAlias(name) == nil {
@@ -189,7 +193,7 @@ func Aliases(names []string) (all []string) {
 	return slices.Compact(all)
 }
 
-// Protocol is a port's as heddle writes it; runtimes may leave TCP out.
+// Protocol returns a port's protocol in lower case. Runtimes may omit it for TCP.
 func Protocol(s string) string {
 	if s == "" {
 		return "tcp"

@@ -21,13 +21,13 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin/netavark"
 )
 
-var update = flag.Bool("update", false, "write the transcripts anew")
+var update = flag.Bool("update", false, "rewrite the transcripts")
 
-// node is a daemon that has the network app, and notes the changes that it is asked for.
+// node is a fake daemon that has the network "app" and records the changes requested of it.
 type node struct {
 	own     []overlay.Endpoint
 	changes []string
-	away    error
+	err     error
 }
 
 func (n *node) note(what string, request any) {
@@ -58,7 +58,7 @@ func (n *node) Detach(_ context.Context, r overlay.DetachRequest) (overlay.Detac
 }
 
 func (n *node) Endpoints(context.Context, bool) ([]overlay.Endpoint, error) {
-	return slices.Clone(n.own), n.away
+	return slices.Clone(n.own), n.err
 }
 
 func (n *node) Network(_ context.Context, ref string) (row overlay.NetworkRow, err error) {
@@ -76,11 +76,11 @@ func (n *node) Network(_ context.Context, ref string) (row overlay.NetworkRow, e
 		return row, overlay.Errorf(overlay.NotFound, "no such network")
 	}
 	row.Name, row.IPAM.Config = ref, []overlay.IPAMConfigRow{{Subnet: netip.MustParsePrefix("10.0.0.0/24"), Gateway: netip.MustParseAddr("10.0.0.1")}}
-	return row, n.away
+	return row, n.err
 }
 
 func (n *node) CreateNetwork(_ context.Context, s overlay.NetworkSpec) (row overlay.NetworkRow, err error) {
-	if err := cmp.Or(n.away, s.Validate()); err != nil {
+	if err := cmp.Or(n.err, s.Validate()); err != nil {
 		return row, err
 	}
 	n.note("create", s)
@@ -93,14 +93,15 @@ func (n *node) CreateNetwork(_ context.Context, s overlay.NetworkSpec) (row over
 
 type entryPoint func(context.Context, plugin.Process) int
 
-// call runs a plugin by a line of variables, arguments, " < " and its input.
+// call runs a plugin. The line consists of variables and arguments, followed by " < " and the
+// input.
 func (n *node) call(ctx context.Context, run entryPoint, line string) (out string, code int) {
 	words, input, _ := strings.Cut(line, " < ")
 	env, b := map[string]string{}, &bytes.Buffer{}
 	p := plugin.Process{Env: func(k string) string { return env[k] }, In: strings.NewReader(input), Out: b, Version: "v1"}
 	p.Node = func(socket string) plugin.Node {
 		if socket != "" {
-			return &node{away: overlay.Errorf(overlay.Unavailable, "no daemon answers")}
+			return &node{err: overlay.Errorf(overlay.Unavailable, "the daemon is unreachable")}
 		}
 		return n
 	}
@@ -116,8 +117,9 @@ func (n *node) call(ctx context.Context, run entryPoint, line string) (out strin
 	return b.String(), code
 }
 
-// replay compares a transcript: after "$ " stands a call, and indented below it what it does and answers.
-// Its calls are where fuzzing begins: an answer is JSON, and a refusal has changed nothing.
+// replay checks a transcript, in which "$ " introduces a call and the indented lines below it are
+// its effects and reply. The calls also seed a fuzz test, which checks that replies are JSON and
+// that a failed call changes nothing.
 func replay(f *testing.F, file string, run entryPoint) {
 	want, err := os.ReadFile(file)
 	if err != nil {
@@ -142,7 +144,7 @@ func replay(f *testing.F, file string, run entryPoint) {
 			f.Fatal(err)
 		}
 	} else if d := gocmp.Diff(string(want), got.String()); d != "" {
-		f.Fatalf("%s differs (-update writes it):\n%s", file, d)
+		f.Fatalf("%s differs (-update rewrites it):\n%s", file, d)
 	}
 	f.Fuzz(func(t *testing.T, call string) {
 		n := &node{}
@@ -156,7 +158,7 @@ func replay(f *testing.F, file string, run entryPoint) {
 func FuzzCNI(f *testing.F)      { replay(f, "testdata/cni.txt", cni.Run) }
 func FuzzNetavark(f *testing.F) { replay(f, "testdata/netavark.txt", netavark.Run) }
 
-func TestLongInputIsRefused(t *testing.T) {
+func TestOversizedInputIsRejected(t *testing.T) {
 	for call, run := range map[string]entryPoint{"CNI_COMMAND=ADD": cni.Run, "create": netavark.Run} {
 		out, code := new(node).call(t.Context(), run, call+" < "+strings.Repeat(" ", 16<<20+1))
 		if code != 1 || !strings.Contains(out, "more than 16 MiB") {

@@ -1,5 +1,5 @@
-// Package cni is heddle as a plugin of the Container Network Interface, by its specification
-// from 0.3.0 to 1.1.0.
+// Package cni implements heddle's Container Network Interface (CNI) plugin. It supports versions
+// 0.3.0 to 1.1.0 of the specification.
 package cni
 
 import (
@@ -8,197 +8,236 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
+	"os"
 	"slices"
 	"time"
+
+	"github.com/containernetworking/cni/pkg/skel"
+	"github.com/containernetworking/cni/pkg/types"
+	types100 "github.com/containernetworking/cni/pkg/types/100"
+	"github.com/containernetworking/cni/pkg/version"
 
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
-// Type is the name of the plugin's program, and its type in configurations.
+// Type is the name of the plugin binary, and its type in network configurations.
 const Type = "heddle-cni"
 
-// Versions are those of the specification that the plugin speaks, the oldest first. They can be
-// compared as strings.
+// Versions lists the supported versions of the specification, oldest first.
 var Versions = []string{"0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"}
 
-// commands are what CNI_COMMAND may be, beside VERSION.
-var commands = map[string]struct {
-	since string   // the first version that has it
-	needs []string // variables
-	do    func(*call, context.Context) (any, error)
-}{
-	"ADD":    {"0.3.0", []string{envContainer, envNetns, envIfName}, (*call).add},
-	"DEL":    {"0.3.0", []string{envContainer, envIfName}, (*call).del},
-	"CHECK":  {"0.4.0", []string{envContainer, envNetns, envIfName}, (*call).check},
-	"GC":     {"1.1.0", nil, (*call).gc},
-	"STATUS": {"1.1.0", nil, (*call).status},
-}
+// errOther is the code of errors that the specification has no code for. Codes from 100 on are
+// reserved for plugins.
+const errOther = 100
 
-const (
-	envContainer = "CNI_CONTAINERID"
-	envNetns     = "CNI_NETNS"
-	envIfName    = "CNI_IFNAME"
-)
-
-// call is one run of the plugin.
+// call is one invocation of the plugin. It implements version.PluginInfo, because the library's
+// implementation does not answer VERSION in the version that the runtime requested.
 type call struct {
 	plugin.Process
-	input []byte
-	head  head
-	node  plugin.Node
+	conf baseConfig
+	node plugin.Node
 }
 
-// Run answers one call, and returns the exit code. Errors go to p.Out, too.
+// Run handles one invocation and returns the exit code. It writes the result or error to p.Out.
+//
+// Run changes the process's CNI_* variables and replaces os.Stdin while it runs, so it must not be
+// called concurrently.
 func Run(ctx context.Context, p plugin.Process) (code int) {
 	ctx, cancel := context.WithTimeout(ctx, plugin.Timeout)
 	defer cancel()
 	c := call{Process: p}
-	reply, err := c.answer(ctx)
+	err := c.dispatch(ctx)
+	if err == nil {
+		return 0
+	}
+	// The specification requires cniVersion in errors, but types.Error lacks it.
+	_ = json.NewEncoder(p.Out).Encode(struct {
+		CNIVersion string `json:"cniVersion"`
+		*types.Error
+	}{c.replyVersion(), toCNIError(err)})
+	return 1
+}
+
+func (c *call) dispatch(ctx context.Context) error {
+	// Check the command before reading stdin, which blocks if a user runs the binary in a terminal.
+	command := c.Env("CNI_COMMAND")
+	if !slices.Contains([]string{"ADD", "DEL", "CHECK", "GC", "STATUS", "VERSION"}, command) {
+		return errorf(types.ErrInvalidEnvironmentVariables, "unknown CNI_COMMAND %.20q; container runtimes call this plugin with ADD, DEL, CHECK, GC, STATUS or VERSION", command)
+	}
+	input, err := c.Input()
 	if err != nil {
-		f := failureOf(err)
-		f.Version = c.version()
-		reply, code = f, 1
+		return errorf(types.ErrIOFailure, "%s", err)
 	}
-	if reply != nil && json.NewEncoder(p.Out).Encode(reply) != nil {
-		return 1
+	// Older runtimes send no configuration with VERSION.
+	if err := decode(input, &c.conf); err != nil && command != "VERSION" {
+		return err
 	}
-	return code
-}
+	restore, err := prepareProcess(c.Env, input)
+	if err != nil {
+		return errorf(types.ErrIOFailure, "failed to prepare the request: %s", err)
+	}
+	defer restore()
 
-// version is the one to answer in.
-func (c *call) version() string {
-	if slices.Contains(Versions, c.head.CNIVersion) {
-		return c.head.CNIVersion
-	}
-	return slices.Max(Versions)
-}
-
-func (c *call) answer(ctx context.Context) (_ any, err error) {
-	name := c.Env("CNI_COMMAND")
-	command, known := commands[name]
-	if !known && name != "VERSION" {
-		return nil, fail(codeEnvironment, "CNI_COMMAND %.20q is unknown; container runtimes call this plugin with ADD, DEL, CHECK, GC, STATUS or VERSION", name)
-	}
-	if c.input, err = c.Input(); err != nil {
-		return nil, fail(codeIO, "%s", err)
-	}
-	err = decode(c.input, &c.head)
-	switch v := c.head.CNIVersion; {
-	case name == "VERSION": // older runtimes send nothing
-		return map[string]any{"cniVersion": c.version(), "supportedVersions": Versions}, nil
-	case err != nil:
-		return nil, err
-	case !slices.Contains(Versions, v) || v < command.since:
-		return nil, fail(codeVersion, "%s is not answered for cniVersion %.20q; use one from %s up to %s", name, v, command.since, slices.Max(Versions))
-	case c.head.Name == "":
-		return nil, fail(codeConfig, `the configuration has no "name"; `+useInstall)
-	}
-	for _, variable := range command.needs {
-		if c.Env(variable) == "" {
-			return nil, fail(codeEnvironment, "%s needs %s, which is not set", name, variable)
+	handle := func(f func(context.Context, *skel.CmdArgs) error) func(*skel.CmdArgs) error {
+		return func(args *skel.CmdArgs) error {
+			c.node = c.Node(c.conf.Socket)
+			if err := f(ctx, args); err != nil {
+				return toCNIError(err)
+			}
+			return nil
 		}
 	}
-	c.node = c.Node(c.head.Socket)
-	return command.do(c, ctx)
-}
-
-func (c *call) attachment() plugin.Attachment {
-	return plugin.Attachment{
-		Network: "cni/" + c.head.Name, Container: c.Env(envContainer), IfName: c.Env(envIfName),
+	if err := skel.PluginMainFuncsWithError(skel.CNIFuncs{
+		Add: handle(c.add), Del: handle(c.del), Check: handle(c.check), GC: handle(c.gc), Status: handle(c.status),
+	}, c, ""); err != nil {
+		return err
 	}
+	return nil
 }
 
-func (c *call) add(ctx context.Context) (any, error) {
-	conf, err := parseConfig(c.input)
+// prepareProcess puts a request into the process's environment and stdin, which are the only places
+// that skel reads it from. The returned function restores stdin.
+func prepareProcess(env func(string) string, input []byte) (restore func(), err error) {
+	for _, name := range []string{"CNI_COMMAND", "CNI_CONTAINERID", "CNI_NETNS", "CNI_IFNAME", "CNI_ARGS"} {
+		err = cmp.Or(err, os.Setenv(name, env(name)))
+	}
+	// skel requires CNI_PATH, which is optional here because heddle runs no other plugins. Its check
+	// of the namespace is disabled because it runs after the command has already taken effect.
+	if err := cmp.Or(err, os.Setenv("CNI_PATH", "unused"), os.Setenv("CNI_NETNS_OVERRIDE", "1")); err != nil {
+		return nil, err
+	}
+	r, w, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
-	r, err := conf.request(c.Env)
-	if err != nil {
-		return nil, err
-	}
-	reply, err := c.attachment().Attach(ctx, c.node, r)
-	if err != nil {
-		return nil, err
-	}
-	return conf.result(reply, r.Netns), nil
+	go func() {
+		_, _ = w.Write(input) // fails only if skel rejects the request without reading it
+		w.Close()
+	}()
+	stdin := os.Stdin
+	os.Stdin = r
+	return func() { os.Stdin = stdin; r.Close() }, nil
 }
 
-// del reads the head of the configuration alone: runtimes call it after an ADD that was refused.
-func (c *call) del(ctx context.Context) (any, error) {
-	return nil, c.attachment().Detach(ctx, c.node)
+// replyVersion returns the requested version if it is supported, and otherwise the newest one.
+func (c *call) replyVersion() string {
+	if slices.Contains(Versions, c.conf.CNIVersion) {
+		return c.conf.CNIVersion
+	}
+	return Versions[len(Versions)-1]
 }
 
-// check trusts the endpoint's state: the daemon repairs the kernel, and says so where it can't.
-func (c *call) check(ctx context.Context) (any, error) {
-	conf, err := parseConfig(c.input)
+var _ version.PluginInfo = (*call)(nil)
+
+// SupportedVersions returns Versions.
+func (c *call) SupportedVersions() []string { return Versions }
+
+// Encode writes the reply to VERSION. Like every reply it goes to c.Out, not to skel's os.Stdout.
+func (c *call) Encode(io.Writer) error {
+	return json.NewEncoder(c.Out).Encode(map[string]any{"cniVersion": c.replyVersion(), "supportedVersions": Versions})
+}
+
+func (c *call) attachment(args *skel.CmdArgs) plugin.Attachment {
+	return plugin.Attachment{Network: "cni/" + c.conf.Name, Container: args.ContainerID, IfName: args.IfName}
+}
+
+func (c *call) add(ctx context.Context, args *skel.CmdArgs) error {
+	conf, err := parseConfig(args.StdinData)
 	if err != nil {
-		return nil, err
+		return err
+	}
+	r, err := conf.request(args)
+	if err != nil {
+		return err
+	}
+	reply, err := c.attachment(args).Attach(ctx, c.node, r)
+	if err != nil {
+		return err
+	}
+	result, err := conf.result(reply, r.Netns).GetAsVersion(conf.CNIVersion)
+	if err != nil {
+		return err
+	}
+	return json.NewEncoder(c.Out).Encode(result)
+}
+
+// del does not validate the full configuration, because runtimes also call DEL after a failed ADD.
+func (c *call) del(ctx context.Context, args *skel.CmdArgs) error {
+	return c.attachment(args).Detach(ctx, c.node)
+}
+
+// check relies on the endpoint's state instead of inspecting the kernel. The daemon repairs the
+// kernel's configuration, and changes the state if it cannot.
+func (c *call) check(ctx context.Context, args *skel.CmdArgs) error {
+	conf, err := parseConfig(args.StdinData)
+	if err != nil {
+		return err
 	}
 	own, err := c.node.Endpoints(ctx, true)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	a := c.attachment()
+	a := c.attachment(args)
 	i := slices.IndexFunc(own, func(e overlay.Endpoint) bool {
 		return plugin.AttachmentOf(e) == a
 	})
 	if i < 0 {
-		return nil, fail(codeContainer, "container %s has no interface %s in network %s; start it again", a.Container, a.IfName, conf.Network)
+		return errorf(types.ErrUnknownContainer, "container %s has no interface %s in network %s; restart the container", a.Container, a.IfName, conf.Network)
 	}
 	e := own[i]
 	if e.State != overlay.EndpointReady {
-		return nil, fail(codeOther, "the endpoint of %s is %s; `heddle doctor` says why",
-			e.Name, e.State)
+		return errorf(errOther, "the endpoint of %s is %s; run `heddle doctor` to find the cause", e.Name, e.State)
 	}
 	for _, p := range e.Addresses() {
-		if !slices.ContainsFunc(conf.PrevResult.IPs, func(a address) bool {
-			return a.Address == p
+		if !slices.ContainsFunc(conf.PrevResult.IPs, func(ip *types100.IPConfig) bool {
+			return ip.Address.String() == p.String()
 		}) {
-			return nil, fail(codeOther, "%s has the address %s, which prevResult lacks; start the container again", e.Name, p)
+			return errorf(errOther, "address %s of %s is missing from prevResult; restart the container", p, e.Name)
 		}
 	}
-	return nil, nil
+	return nil
 }
 
-func (c *call) gc(ctx context.Context) (any, error) {
+func (c *call) gc(ctx context.Context, args *skel.CmdArgs) error {
 	var conf struct {
-		Valid []struct{ ContainerID, IfName string } `json:"cni.dev/valid-attachments"`
-		// as the first edition of 1.1.0 has it
-		Former []struct{ ContainerID, IfName string } `json:"cni.dev/attachments"`
+		Valid []types.GCAttachment `json:"cni.dev/valid-attachments"`
+		// The first edition of version 1.1.0 used this key.
+		Former []types.GCAttachment `json:"cni.dev/attachments"`
 	}
-	if err := decode(c.input, &conf); err != nil {
-		return nil, err
+	if err := decode(args.StdinData, &conf); err != nil {
+		return err
 	}
-	network, valid := c.attachment().Network, map[[2]string]bool{}
+	network, valid := c.attachment(args).Network, map[types.GCAttachment]bool{}
 	for _, a := range slices.Concat(conf.Valid, conf.Former) {
-		valid[[2]string{a.ContainerID, a.IfName}] = true
+		valid[a] = true
 	}
-	return nil, plugin.DetachFunc(ctx, c.node, func(a plugin.Attachment) bool {
-		return a.Network == network && !valid[[2]string{a.Container, a.IfName}]
+	return plugin.DetachFunc(ctx, c.node, func(a plugin.Attachment) bool {
+		return a.Network == network && !valid[types.GCAttachment{ContainerID: a.Container, IfName: a.IfName}]
 	})
 }
 
-// status does not fail while managers are away: the node attaches from its lease then.
-func (c *call) status(ctx context.Context) (any, error) {
-	conf, err := parseConfig(c.input)
+// status succeeds while the managers are unreachable, because the node can still allocate addresses
+// from its lease.
+func (c *call) status(ctx context.Context, args *skel.CmdArgs) error {
+	conf, err := parseConfig(args.StdinData)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if _, err := c.node.Endpoints(ctx, true); err != nil {
-		return nil, fail(codeUnavailable, "%s", err)
+		return errorf(types.ErrPluginNotAvailable, "%s", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	n, err := c.node.Network(ctx, conf.Network)
 	if overlay.KindOf(err) == overlay.NotFound {
-		return nil, fail(codeUnavailable, "%s", err)
+		return errorf(types.ErrPluginNotAvailable, "%s", err)
 	}
 	if family := exhaustedFamily(n); err == nil && family != "" {
-		return nil, fail(codeUnavailable, "network %s has no free %s address; add a subnet with `heddle network update %[1]s --subnet CIDR`", n.Name, family)
+		return errorf(types.ErrPluginNotAvailable, "network %s has no free %s address; add a subnet with `heddle network update %[1]s --subnet CIDR`", n.Name, family)
 	}
-	return nil, nil
+	return nil
 }
 
 // exhaustedFamily returns "IPv4" or "IPv6" if all of the network's subnets of that family are full,
@@ -218,39 +257,21 @@ func exhaustedFamily(n overlay.NetworkRow) string {
 	return ""
 }
 
-// Codes of errors. From 100 on they are a plugin's own.
-const (
-	codeVersion     = 1
-	codeField       = 2
-	codeContainer   = 3
-	codeEnvironment = 4
-	codeIO          = 5
-	codeDecode      = 6
-	codeConfig      = 7
-	codeLater       = 11
-	codeUnavailable = 50
-	codeOther       = 100
-)
-
-// failure is an error as runtimes read it.
-type failure struct {
-	Version string `json:"cniVersion"`
-	Code    int    `json:"code"`
-	Msg     string `json:"msg"`
+func errorf(code uint, format string, args ...any) error {
+	return types.NewError(code, fmt.Sprintf(format, args...), "")
 }
 
-func (f failure) Error() string { return f.Msg }
-
-func fail(code int, format string, args ...any) error {
-	return failure{Code: code, Msg: fmt.Sprintf(format, args...)}
-}
-
-func failureOf(err error) failure {
-	if f, ok := errors.AsType[failure](err); ok {
-		return f
+// toCNIError returns err with the CNI error code that matches its kind.
+func toCNIError(err error) *types.Error {
+	if e, ok := errors.AsType[*types.Error](err); ok {
+		return e
 	}
-	code := map[overlay.Kind]int{
-		overlay.Invalid: codeConfig, overlay.NotFound: codeConfig, overlay.Unavailable: codeLater,
-	}[overlay.KindOf(err)]
-	return failure{Code: cmp.Or(code, codeOther), Msg: err.Error()}
+	code := uint(errOther)
+	switch overlay.KindOf(err) {
+	case overlay.Invalid, overlay.NotFound:
+		code = types.ErrInvalidNetworkConfig
+	case overlay.Unavailable:
+		code = types.ErrTryAgainLater
+	}
+	return types.NewError(code, err.Error(), "")
 }

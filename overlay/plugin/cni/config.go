@@ -9,32 +9,34 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/containernetworking/cni/pkg/skel"
+	"github.com/containernetworking/cni/pkg/types"
+	types100 "github.com/containernetworking/cni/pkg/types/100"
+
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
-const useInstall = "`heddle cni install --network NETWORK` writes one that works"
-
-// head is what every command needs of a configuration.
-type head struct {
+// baseConfig is the part of the configuration that every command needs.
+type baseConfig struct {
 	CNIVersion string
 	Name       string
-	Socket     string // of the daemon; "" is the usual one
+	Socket     string // the daemon's socket, or "" for the default
 }
 
-// config is the plugin's part of a configuration list, with what the runtime adds.
+// config is the plugin's entry in a configuration list, with the fields that the runtime adds.
 type config struct {
-	head
+	baseConfig
 	Network       string
 	Service       string
-	DNS           dns
-	IPAM          struct{ Type string }
+	DNS           types.DNS
+	IPAM          types.IPAM
 	Args          struct{ CNI struct{ IPs []string } }
-	PrevResult    result
+	PrevResult    types100.Result // decodes the results of all supported versions
 	RuntimeConfig struct {
 		IPs          []string
 		MAC          string
-		Aliases      map[string][]string // Podman's, by the configuration's name
+		Aliases      map[string][]string // set by Podman, keyed by the configuration's name
 		DNS          struct{ Servers, Searches, Options []string }
 		PortMappings []struct {
 			HostIP                  netip.Addr
@@ -44,7 +46,7 @@ type config struct {
 	}
 }
 
-// keys are those that a configuration may have, beside the specification's own below cni.dev/.
+// keys lists the valid configuration keys, apart from those with the reserved prefix cni.dev/.
 var keys = []string{
 	"cniVersion", "cniVersions", "name", "type", "capabilities", "args", "runtimeConfig",
 	"prevResult", "dns", "ipam", "network", "service", "socket",
@@ -52,7 +54,7 @@ var keys = []string{
 
 func decode(input []byte, to any) error {
 	if err := json.Unmarshal(input, to); err != nil {
-		return fail(codeDecode, "the configuration can't be read: %.200s", err)
+		return errorf(types.ErrDecodingFailure, "failed to parse the configuration: %.200s", err)
 	}
 	return nil
 }
@@ -64,58 +66,58 @@ func parseConfig(input []byte) (c config, err error) {
 	}
 	for _, k := range slices.Sorted(maps.Keys(all)) {
 		if !slices.Contains(keys, k) && !strings.HasPrefix(k, "cni.dev/") {
-			return c, fail(codeField, "%.60q: %.60s is unknown to %s; its keys are network, service, socket and dns", k, all[k], Type)
+			return c, errorf(types.ErrUnsupportedField, "unknown configuration key %.60q: %.60s; %s supports network, service, socket and dns", k, all[k], Type)
 		}
 	}
 	switch {
 	case c.IPAM.Type != "":
-		return c, fail(codeField, `"ipam": %.60q can't be used, since heddle gives the addresses; `+
-			"leave it out", c.IPAM.Type)
+		return c, errorf(types.ErrUnsupportedField, `unsupported "ipam" type %.60q: heddle assigns the addresses; remove it from the configuration`, c.IPAM.Type)
 	case c.Network == "":
-		return c, fail(codeConfig, `the configuration names no "network"; `+useInstall)
+		return c, errorf(types.ErrInvalidNetworkConfig, "missing \"network\" in the configuration; generate one with `heddle cni install --network NETWORK`")
+	case slices.Contains(c.PrevResult.Interfaces, nil) || slices.Contains(c.PrevResult.IPs, nil):
+		return c, errorf(types.ErrDecodingFailure, "invalid prevResult: an interface or address is null")
 	}
 	return c, nil
 }
 
-// parseArgs reads CNI_ARGS. All plugins of a chain get the same, so that no key is refused.
+// parseArgs parses CNI_ARGS. It accepts any key, because all plugins in a chain get the same value.
 func parseArgs(s string) (map[string]string, error) {
 	args := map[string]string{}
 	for pair := range strings.SplitSeq(s, ";") {
 		k, v, ok := strings.Cut(pair, "=")
 		if !ok && pair != "" {
-			return nil, fail(codeEnvironment, "CNI_ARGS has %.60q; write KEY=VALUE;KEY=VALUE", pair)
+			return nil, errorf(types.ErrInvalidEnvironmentVariables, "invalid CNI_ARGS entry %.60q; use KEY=VALUE;KEY=VALUE", pair)
 		}
 		args[k] = v
 	}
 	return args, nil
 }
 
-// checkEnvironment refuses variables of an ADD that are not of their form.
-func checkEnvironment(env func(string) string) error {
-	id := env(envContainer)
-	link := overlay.AttachRequest{Name: "any", Network: "any", IfName: env(envIfName)}
+// validateArgs applies heddle's rules for the variables of an ADD, which are stricter than skel's.
+func validateArgs(cmd *skel.CmdArgs) error {
+	id := cmd.ContainerID
+	link := overlay.AttachRequest{Name: "any", Network: "any", IfName: cmd.IfName}
 	switch {
 	case len(id) > 256 || overlay.ValidateName("container", overlay.ShortName(id)) != nil:
-		return fail(codeEnvironment, "%s %.70q is not valid; use at most 256 letters, digits, '_', '.' and '-'", envContainer, id)
+		return errorf(types.ErrInvalidEnvironmentVariables, "invalid CNI_CONTAINERID %.70q; use at most 256 letters, digits, '_', '.' and '-'", id)
 	case link.Validate() != nil:
-		return fail(codeEnvironment, "%s %.30q is not valid; use a name as eth0", envIfName,
-			link.IfName)
-	case !path.IsAbs(env(envNetns)):
-		return fail(codeEnvironment, "%s %.60q is no absolute path", envNetns, env(envNetns))
+		return errorf(types.ErrInvalidEnvironmentVariables, "invalid CNI_IFNAME %.30q; use a name such as eth0", cmd.IfName)
+	case !path.IsAbs(cmd.Netns):
+		return errorf(types.ErrInvalidEnvironmentVariables, "invalid CNI_NETNS %.60q; use an absolute path", cmd.Netns)
 	}
 	return nil
 }
 
-// request is the attach that an ADD asks for.
-func (c config) request(env func(string) string) (r overlay.AttachRequest, err error) {
-	args, err := parseArgs(env("CNI_ARGS"))
-	if err := cmp.Or(err, checkEnvironment(env)); err != nil {
+// request returns the attach request for an ADD.
+func (c config) request(cmd *skel.CmdArgs) (r overlay.AttachRequest, err error) {
+	args, err := parseArgs(cmd.Args)
+	if err := cmp.Or(err, validateArgs(cmd)); err != nil {
 		return r, err
 	}
 	runtime := c.RuntimeConfig
 	r = overlay.AttachRequest{
-		Name:    workloadName(env(envContainer), args),
-		Network: c.Network, Netns: env(envNetns),
+		Name:    workloadName(cmd.ContainerID, args),
+		Network: c.Network, Netns: cmd.Netns,
 		Service: cmp.Or(args["HEDDLE_SERVICE"], c.Service),
 		Aliases: plugin.Aliases(append(runtime.Aliases[c.Name],
 			args["NERDCTL_CNI_DHCP_HOSTNAME"], args["NOMAD_GROUP_NAME"], qualifiedPodName(args))),
@@ -135,8 +137,9 @@ func (c config) request(env func(string) string) (r overlay.AttachRequest, err e
 	return r, err
 }
 
-// workloadName is what a runtime calls a container: Podman says it as Kubernetes does. Others tell
-// an ID alone, which is cut as they show it. nerdctl puts its containerd namespace before the ID.
+// workloadName returns the workload name for a container. Podman passes the container's name the
+// same way as Kubernetes. Other runtimes pass only an ID, which is shortened as they display it.
+// nerdctl prefixes the ID with its containerd namespace.
 func workloadName(id string, args map[string]string) string {
 	if hex := id[strings.LastIndex(id, "-")+1:]; len(hex) == 64 &&
 		strings.Trim(hex, "0123456789abcdef") == "" {
@@ -155,8 +158,9 @@ func qualifiedPodName(args map[string]string) string {
 	return pod + "." + namespace
 }
 
-// ConfigList is the file that gives runtimes a network by its own name. Those that know no
-// cniVersions speak 0.4.0, as all do from Podman 3 on. socket is "" for the usual one.
+// ConfigList returns a configuration list that offers a network to runtimes under its own name.
+// Runtimes that do not know cniVersions use 0.4.0, which all of them support from Podman 3 on. An
+// empty socket selects the default one.
 func ConfigList(n overlay.NetworkRow, socket string) []byte {
 	plugin := map[string]any{
 		"type": Type, "network": n.Name,
@@ -167,7 +171,7 @@ func ConfigList(n overlay.NetworkRow, socket string) []byte {
 	if socket != "" {
 		plugin["socket"] = socket
 	}
-	b, _ := json.MarshalIndent(map[string]any{ // of texts and booleans
+	b, _ := json.MarshalIndent(map[string]any{ // strings and booleans cannot fail to encode
 		"cniVersion": "0.4.0", "cniVersions": Versions, "name": n.Name, "plugins": []any{plugin},
 	}, "", "  ")
 	return append(b, '\n')

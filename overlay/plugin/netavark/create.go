@@ -11,10 +11,10 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
-// optionSocket is the option of a network that names the daemon's socket.
+// optionSocket is the network option that sets the daemon's socket.
 const optionSocket = "socket"
 
-// network is one of Podman's. It stands for heddle's of the same name.
+// network is a Podman network. It maps to the heddle network of the same name.
 type network struct {
 	Name            string
 	Subnets         []subnet
@@ -37,7 +37,8 @@ type leaseRange struct {
 	Last  netip.Addr `json:"end_ip"`
 }
 
-// prefix is what was typed as --ip-range. Podman leaves its first address out.
+// prefix returns the prefix that the user gave as --ip-range. Podman omits its first address from
+// the range.
 func (r leaseRange) prefix() (netip.Prefix, error) {
 	if r == (leaseRange{}) {
 		return netip.Prefix{}, nil
@@ -49,10 +50,10 @@ func (r leaseRange) prefix() (netip.Prefix, error) {
 		}
 	}
 	return netip.Prefix{}, overlay.Errorf(overlay.Invalid,
-		"--ip-range %s-%s is no subnet; write it as 10.20.1.0/24", r.First, r.Last)
+		"invalid --ip-range %s-%s: not a subnet; use CIDR notation, such as 10.20.1.0/24", r.First, r.Last)
 }
 
-// create finds or makes heddle's network, and answers with what Podman is to keep of it.
+// create finds or creates the heddle network, and returns the definition for Podman to store.
 func create(ctx context.Context, p plugin.Process) (any, error) {
 	var n network
 	var reply map[string]any
@@ -68,7 +69,7 @@ func create(ctx context.Context, p plugin.Process) (any, error) {
 		return nil, err
 	}
 	if what := n.difference(spec, row); what != "" {
-		return nil, overlay.Errorf(overlay.Exists, "heddle has a network %s already, without %s; leave that out to use it as it is, or choose another name", row.Name, what)
+		return nil, overlay.Errorf(overlay.Exists, "heddle network %s already exists without %s; omit that flag to use the existing network, or choose another name", row.Name, what)
 	}
 	var subnets []subnet
 	for _, s := range row.IPAM.Config {
@@ -76,7 +77,7 @@ func create(ctx context.Context, p plugin.Process) (any, error) {
 	}
 	maps.Copy(reply, map[string]any{
 		"subnets": subnets, "ipv6_enabled": row.EnableIPv6, "internal": row.Internal,
-		// Podman is to give neither addresses nor names
+		// Disable Podman's own IPAM and DNS.
 		"ipam_options": map[string]string{"driver": "none"}, "dns_enabled": false,
 	})
 	return reply, nil
@@ -86,12 +87,12 @@ func findOrCreate(
 	ctx context.Context, node plugin.Node, spec overlay.NetworkSpec,
 ) (overlay.NetworkRow, error) {
 	row, err := node.Network(ctx, spec.Name)
-	// A name as "db" may also be the beginning of another network's ID.
+	// Compare the name, because one such as "db" can also match a prefix of another network's ID.
 	if err == nil && row.Name == spec.Name {
 		return row, nil
 	}
 	row, err = node.CreateNetwork(ctx, spec)
-	if overlay.KindOf(err) == overlay.Exists { // another host may have been faster
+	if overlay.KindOf(err) == overlay.Exists { // another host may have just created it
 		if theirs, err := node.Network(ctx, spec.Name); err == nil && theirs.Name == spec.Name {
 			return theirs, nil
 		}
@@ -99,16 +100,16 @@ func findOrCreate(
 	return row, err
 }
 
-// spec is the network that a user has asked Podman for.
+// spec converts the Podman network to a heddle network specification.
 func (n network) spec() (s overlay.NetworkSpec, err error) {
 	if len(n.Routes)+len(n.Nameservers) > 0 || n.IPAM.Driver != "" && n.IPAM.Driver != "none" {
-		return s, overlay.Errorf(overlay.Unsupported, "heddle gives containers their addresses, routes and resolver; leave out --ipam-driver, --route and --dns")
+		return s, overlay.Errorf(overlay.Unsupported, "--ipam-driver, --route and --dns are not supported: heddle configures the addresses, routes and DNS of containers; omit these flags")
 	}
-	encrypted, said := n.Options["encrypted"]
+	encrypted, given := n.Options["encrypted"]
 	s = overlay.NetworkSpec{
 		Name: n.Name, Driver: cmp.Or(n.Options["driver"], overlay.DriverOverlay),
 		IPv4: true, IPv6: n.IPv6, Internal: n.Internal, Labels: n.Labels,
-		Encrypted: said && encrypted != "false",
+		Encrypted: given && encrypted != "false",
 	}
 	s.Options = overlay.Plain(s.Driver, n.Options)
 	for _, own := range []string{"driver", "encrypted", optionSocket} {
@@ -126,7 +127,7 @@ func (n network) spec() (s overlay.NetworkSpec, err error) {
 	return s, overlay.ValidateName("network", s.Name)
 }
 
-// difference is a flag that was typed and that heddle's network does not match, or "".
+// difference returns a flag given by the user that the existing network does not match, or "".
 func (n network) difference(asked overlay.NetworkSpec, is overlay.NetworkRow) string {
 	switch {
 	case n.Options["driver"] != "" && asked.Driver != is.Driver:
@@ -148,7 +149,7 @@ func (n network) difference(asked overlay.NetworkSpec, is overlay.NetworkRow) st
 			return c.Subnet == s.Prefix && cmp.Or(s.Gateway, c.Gateway) == c.Gateway &&
 				cmp.Or(s.Range, c.IPRange) == c.IPRange
 		}) {
-			return "--subnet " + s.Prefix.String() + " as it is asked for"
+			return "--subnet " + s.Prefix.String() + " with the requested gateway and range"
 		}
 	}
 	return ""

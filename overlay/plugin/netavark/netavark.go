@@ -1,5 +1,5 @@
-// Package netavark is heddle as a network driver of Podman, by version 1.0.0 of netavark's plugin
-// API.
+// Package netavark implements heddle's network driver for Podman, using version 1.0.0 of the
+// netavark plugin API.
 package netavark
 
 import (
@@ -12,11 +12,11 @@ import (
 	"github.com/heddle-net/heddle/overlay/plugin"
 )
 
-// Run answers one call, and returns the exit code. Errors go to p.Out, too.
+// Run handles one invocation and returns the exit code. It writes the result or error to p.Out.
 func Run(ctx context.Context, p plugin.Process) (code int) {
 	ctx, cancel := context.WithTimeout(ctx, plugin.Timeout)
 	defer cancel()
-	reply, err := answer(ctx, p)
+	reply, err := dispatch(ctx, p)
 	if err != nil {
 		reply, code = map[string]string{"error": err.Error()}, 1
 	}
@@ -26,13 +26,13 @@ func Run(ctx context.Context, p plugin.Process) (code int) {
 	return code
 }
 
-func answer(ctx context.Context, p plugin.Process) (any, error) {
+func dispatch(ctx context.Context, p plugin.Process) (any, error) {
 	is := func(verb string, args int) bool { return len(p.Args) == 1+args && p.Args[0] == verb }
 	switch uid := p.Env("_CONTAINERS_ROOTLESS_UID"); {
 	case is("info", 0):
 		return map[string]string{"version": p.Version, "api_version": "1.0.0"}, nil
 	case uid != "" && uid != "0":
-		return nil, overlay.Errorf(overlay.Unsupported, "rootless Podman keeps its namespaces where heddle does not see them; run podman as root, or have root attach the running container with `heddle attach NAME --network NETWORK --pid PID`")
+		return nil, overlay.Errorf(overlay.Unsupported, "rootless Podman is not supported, because heddle cannot access its namespaces; run podman as root, or attach the running container as root with `heddle attach NAME --network NETWORK --pid PID`")
 	case is("create", 0):
 		return create(ctx, p)
 	case is("setup", 1):
@@ -45,10 +45,11 @@ func answer(ctx context.Context, p plugin.Process) (any, error) {
 		return nil, c.attachment().Detach(ctx, p.Node(c.Network.Options[optionSocket]))
 	}
 	return nil, overlay.Errorf(overlay.Invalid,
-		"Podman calls this plugin with create, setup NETNS, teardown NETNS or info")
+		"invalid arguments; Podman calls this plugin with create, setup NETNS, teardown NETNS or info")
 }
 
-// read decodes the request into each of to. Fields that are not known are of a later Podman.
+// read decodes the request into each of to. It ignores unknown fields, which newer versions of
+// Podman may send.
 func read(p plugin.Process, to ...any) error {
 	b, err := p.Input()
 	if err != nil {
@@ -56,14 +57,14 @@ func read(p plugin.Process, to ...any) error {
 	}
 	for _, v := range to {
 		if err := json.Unmarshal(b, v); err != nil {
-			return overlay.Errorf(overlay.Invalid, "the request is not what Podman sends: %.200s",
+			return overlay.Errorf(overlay.Invalid, "invalid request from Podman: %.200s",
 				err)
 		}
 	}
 	return nil
 }
 
-// container is the request of setup and teardown.
+// container is the request body of setup and teardown.
 type container struct {
 	ID    string `json:"container_id"`
 	Name  string `json:"container_name"`
@@ -71,16 +72,16 @@ type container struct {
 		Addr     netip.Addr `json:"host_ip"`
 		Port     uint16     `json:"host_port"`
 		Target   uint16     `json:"container_port"`
-		Protocol string     // or several, with commas
+		Protocol string     // may be a comma-separated list
 		Range    uint16
 	} `json:"port_mappings"`
 	Network network
-	Place   struct {
+	Options struct {
 		Aliases []string
 		IfName  string                   `json:"interface_name"`
 		IPs     []string                 `json:"static_ips"`
 		MAC     string                   `json:"static_mac"`
-		Options struct{ Service string } // of --network NAME:service=SERVICE
+		Driver  struct{ Service string } `json:"options"` // from --network NAME:service=SERVICE
 	} `json:"network_options"`
 }
 
@@ -88,19 +89,20 @@ func readContainer(p plugin.Process) (c container, err error) {
 	if err := read(p, &c); err != nil {
 		return c, err
 	}
-	if c.ID == "" || c.Network.Name == "" || c.Place.IfName == "" {
-		return c, overlay.Errorf(overlay.Invalid, "the request is not what Podman sends: it needs container_id, network.name and network_options.interface_name")
+	if c.ID == "" || c.Network.Name == "" || c.Options.IfName == "" {
+		return c, overlay.Errorf(overlay.Invalid, "invalid request from Podman: container_id, network.name and network_options.interface_name are required")
 	}
 	return c, nil
 }
 
 func (c container) attachment() plugin.Attachment {
 	return plugin.Attachment{
-		Network: "netavark/" + c.Network.Name, Container: c.ID, IfName: c.Place.IfName,
+		Network: "netavark/" + c.Network.Name, Container: c.ID, IfName: c.Options.IfName,
 	}
 }
 
-// published are the container's ports. An internal network leaves them to its other networks.
+// published returns the container's published ports. It returns none for an internal network, so
+// that the container's other networks publish them.
 func (c container) published() (all []overlay.Publish) {
 	if c.Network.Internal {
 		return nil
@@ -123,10 +125,10 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 	}
 	r := overlay.AttachRequest{
 		Name: overlay.ShortName(c.Name), Network: c.Network.Name, Netns: p.Args[1],
-		Aliases: plugin.Aliases(c.Place.Aliases), Service: c.Place.Options.Service,
+		Aliases: plugin.Aliases(c.Options.Aliases), Service: c.Options.Driver.Service,
 		Publish: c.published(),
 	}
-	if err := plugin.SetAddresses(&r, c.Place.MAC, c.Place.IPs); err != nil {
+	if err := plugin.SetAddresses(&r, c.Options.MAC, c.Options.IPs); err != nil {
 		return nil, err
 	}
 	reply, err := c.attachment().Attach(ctx, p.Node(c.Network.Options[optionSocket]), r)
@@ -136,7 +138,8 @@ func setup(ctx context.Context, p plugin.Process) (any, error) {
 	return status(reply), nil
 }
 
-// status is the answer to setup: what `podman inspect` shows, and the container's resolv.conf has.
+// status returns the reply to setup. Podman uses it for `podman inspect` and the container's
+// resolv.conf.
 func status(reply overlay.AttachReply) any {
 	type address struct {
 		IPNet   netip.Prefix `json:"ipnet"`
