@@ -17,20 +17,20 @@ import (
 	"github.com/heddle-net/heddle/e2e/rest"
 )
 
-// api speaks to a host's daemon on its unix socket, so that the command line's own cost is
-// not measured.
+// api is a client for a daemon's Unix socket. Using it keeps the CLI's startup time out of the
+// measurements.
 type api struct{ *rest.Client }
 
-// client opens a connection for each call, as the command line does.
+// client returns a client that opens a connection for each request, as the CLI does.
 func client(h *lab.Host) *api { return clientOf(h, false) }
 
 func clientOf(h *lab.Host, keep bool) *api {
 	return &api{rest.NewClient(h.Path("/run/heddle/heddle.sock"), keep)}
 }
 
-// programs are n clients that keep their connections, as programs do. The function that it
-// returns closes these.
-func programs(h *lab.Host, n int) (all []*api, closeAll func()) {
+// persistentClients returns n clients that keep their connections open, and a function that closes
+// them.
+func persistentClients(h *lab.Host, n int) (all []*api, closeAll func()) {
 	for range n {
 		all = append(all, clientOf(h, true))
 	}
@@ -41,8 +41,8 @@ func programs(h *lab.Host, n int) (all []*api, closeAll func()) {
 	}
 }
 
-// share lets all clients work through the numbers below n.
-func share[C any](clients []C, n int, work func(a C, i int) error) error {
+// distribute calls work for 0 to n-1, spreading the calls over the clients, which run concurrently.
+func distribute[C any](clients []C, n int, work func(a C, i int) error) error {
 	var next atomic.Int64
 	var g errgroup.Group
 	for _, a := range clients {
@@ -61,7 +61,7 @@ func share[C any](clients []C, n int, work func(a C, i int) error) error {
 	return g.Wait()
 }
 
-// stream is Call for an operation that answers line by line.
+// stream is like Call for an operation with a streaming response.
 func (a *api) stream(ctx context.Context, path string, body, result any) error {
 	last, err := a.Call(ctx, http.MethodPost, path, body)
 	if err != nil {
@@ -85,8 +85,8 @@ func (a *api) stream(ctx context.Context, path string, body, result any) error {
 	return json.Unmarshal(e.Result, result)
 }
 
-// attach takes no notice of participants that have not acknowledged: its time shows them, since
-// it waits 100 ms for them.
+// attach ignores warnings about participants that did not acknowledge. They show up in the measured
+// time, because the daemon waits 100 ms for them.
 func (a *api) attach(ctx context.Context, name, network string) (cluster.Endpoint, error) {
 	return a.attachAs(ctx, map[string]any{"name": name, "network": network})
 }
@@ -103,7 +103,7 @@ func (a *api) detach(ctx context.Context, name string) error {
 	return a.stream(ctx, "/v1/detach", map[string]string{"name": name}, nil)
 }
 
-// createNetwork makes a network of both families, with the subnets that are named.
+// createNetwork creates a dual-stack overlay with the given subnets.
 func (a *api) createNetwork(ctx context.Context, name string, subnets ...string) error {
 	spec := map[string]any{"name": name, "driver": "overlay", "ipv4": true, "ipv6": true}
 	var named []map[string]string

@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// first measures the first attach of a network on a node, which takes a lease.
+// first measures a node's first attach to a network, which has to acquire a lease.
 func (b *bench) first(ctx context.Context) error {
 	other, h := client(b.c.Host(4)), client(b.c.Host(5))
 	name := func(i int) string { return fmt.Sprintf("first-%d", i) }
@@ -34,8 +34,8 @@ func (b *bench) first(ctx context.Context) error {
 		return err
 	}
 	b.add(figure{
-		Name: "attach, first of the network on a node", Unit: "ms",
-		Want: []want{atMost(median, 40)}, Swarm: "710*",
+		Name: "API attach, a node's first to the network", Unit: "ms",
+		Want: []want{atMost(median, 40)},
 	}, s)
 	for i := range s {
 		if err := b.remove(ctx, name(i)); err != nil {
@@ -45,8 +45,8 @@ func (b *bench) first(ctx context.Context) error {
 	return nil
 }
 
-// remove takes a network without endpoints away, and waits until no kernel has anything of it.
-// Else it would linger there, and the attaches of later steps meet it.
+// remove deletes an empty network and waits until it is gone from every host's kernel, so that it
+// does not affect later steps.
 func (b *bench) remove(ctx context.Context, net string) error {
 	var rows []cluster.Network
 	if err := client(b.c.Host(1)).Get(ctx, "/v1/networks", &rows); err != nil {
@@ -59,7 +59,7 @@ func (b *bench) remove(ctx context.Context, net string) error {
 	if err := client(b.c.Host(1)).removeNetwork(ctx, net); err != nil {
 		return err
 	}
-	ns := "/run/netns/heddle-" + rows[i].ID[:12] // rows name it only where a workload is
+	ns := "/run/netns/heddle-" + rows[i].ID[:12] // Network.Namespace is set only on nodes with a workload
 	return cluster.Eventually(ctx, 20*time.Second, func(context.Context) error {
 		for _, h := range b.c.Hosts() {
 			if _, err := os.Stat(h.Path(ns)); err == nil {
@@ -70,9 +70,9 @@ func (b *bench) remove(ctx context.Context, net string) error {
 	})
 }
 
-// everywhere makes a network with one endpoint on each host. The function that it returns
-// detaches them and removes it.
-func (b *bench) everywhere(
+// attachOnAll creates a network with one endpoint on each host. The returned function detaches them
+// and removes the network.
+func (b *bench) attachOnAll(
 	ctx context.Context, net string, subnets ...string,
 ) (func() error, error) {
 	if err := client(b.c.Host(1)).createNetwork(ctx, net, subnets...); err != nil {
@@ -93,13 +93,13 @@ func (b *bench) everywhere(
 	}, nil
 }
 
-// installed is the program that packages and `make install` call heddle.
+// installed is the binary that packages and `make install` install as heddle.
 const installed = "heddle-client"
 
-// warm measures attaches from a lease, told to five other participants; and, turn by turn, the
-// same typed on the command line.
+// warm measures attaches on a node that already has a lease, with five other participants. It
+// alternates between the API and the CLI.
 func (b *bench) warm(ctx context.Context) error {
-	undo, err := b.everywhere(ctx, "warm")
+	undo, err := b.attachOnAll(ctx, "warm")
 	if err != nil {
 		return err
 	}
@@ -108,7 +108,7 @@ func (b *bench) warm(ctx context.Context) error {
 	var atAPI, atCLI []float64
 	for i := range b.n {
 		name := fmt.Sprintf("warm-%d", i)
-		for _, way := range []struct {
+		for _, via := range []struct {
 			attach  func() error
 			samples *[]float64
 		}{
@@ -119,28 +119,28 @@ func (b *bench) warm(ctx context.Context) error {
 				}, &atCLI,
 			},
 		} {
-			ms, err := timed(way.attach)
+			ms, err := timed(via.attach)
 			if err != nil {
 				return err
 			}
-			*way.samples = append(*way.samples, ms)
+			*via.samples = append(*via.samples, ms)
 			if err := api.detach(ctx, name); err != nil {
 				return err
 			}
 		}
 	}
 	b.add(figure{
-		Name: "attach with a warm lease, 6 participants", Unit: "ms",
-		Want: []want{atMost(median, 6), atMost(p99, 15)}, Swarm: "322*",
+		Name: "API attach with an existing lease, 6 participants", Unit: "ms",
+		Want: []want{atMost(median, 6), atMost(p99, 15)},
 	}, atAPI)
 	b.add(figure{
-		Name: "the same as typed, with the program's own start", Unit: "ms",
-		Note: "in turns with those at the API", Want: []want{atMost(median, 12)},
+		Name: "`heddle attach`, including process startup", Unit: "ms",
+		Note: "interleaved with the API attaches", Want: []want{atMost(median, 12)},
 	}, atCLI)
 	return errors.Join(b.version(ctx), undo())
 }
 
-// version measures the program's own start, in turns with that of a program which does nothing.
+// version measures the CLI's startup time, interleaved with that of true(1).
 func (b *bench) version(ctx context.Context) error {
 	took := map[string][]float64{}
 	for range b.n {
@@ -153,18 +153,18 @@ func (b *bench) version(ctx context.Context) error {
 		}
 	}
 	b.add(figure{
-		Name: "`heddle version`, as packages install it", Unit: "ms",
+		Name: "`heddle version`, packaged binary", Unit: "ms",
 		Want: []want{atMost(median, 5)},
 		Note: fmt.Sprintf("`true` takes %s ms", number(medianOf(took["true"]))),
 	}, took[installed])
-	b.add(figure{Name: "`heddle version`, as `go install` builds it", Unit: "ms"}, took["heddle"])
+	b.add(figure{Name: "`heddle version`, `go install` binary", Unit: "ms"}, took["heddle"])
 	return nil
 }
 
-// convergence measures from the endpoint's last forwarding entry on its own node to the
-// last of its entries on another.
+// convergence measures the time from an endpoint's last FDB entry on its own node to its last entry
+// on another node.
 func (b *bench) convergence(ctx context.Context) error {
-	undo, err := b.everywhere(ctx, "conv")
+	undo, err := b.attachOnAll(ctx, "conv")
 	if err != nil {
 		return err
 	}
@@ -193,8 +193,8 @@ func (b *bench) convergence(ctx context.Context) error {
 		return ms, api.detach(ctx, name)
 	})
 	b.add(figure{
-		Name: "endpoint stands on B → its entries stand at A, 6 hosts", Unit: "ms",
-		Want: []want{atMost(median, 3), atMost(p99, 20)}, Swarm: "103, max 196*",
+		Name: "endpoint created → programmed on another node, 6 hosts", Unit: "ms",
+		Want: []want{atMost(median, 3), atMost(p99, 20)},
 	}, s)
 	return errors.Join(err, undo())
 }

@@ -8,15 +8,15 @@ import (
 	"time"
 )
 
-// burst makes 1,000 endpoints appear on one node at once: they are attached while nothing of
-// the node's gossip passes, and then it passes. Managers are reached all the while, so that
-// the lease grows.
+// burst measures how fast 1,000 new endpoints of one node propagate. They are attached while the
+// node's gossip is blocked, and the clock starts when it is unblocked. The managers stay reachable
+// so that the lease can grow.
 func (b *bench) burst(ctx context.Context) error {
 	var known []float64
 	for round := range max(1, b.n/50) {
-		// The endpoints stay, since it takes long to detach them all; and a bridge has room for
-		// 1,023. So each round has its own network.
-		s, err := b.appear(ctx, fmt.Sprintf("burst-%d", round),
+		// Each round uses a new network, because detaching is slow and a bridge has only 1,023
+		// ports.
+		s, err := b.burstRound(ctx, fmt.Sprintf("burst-%d", round),
 			fmt.Sprintf("10.200.%d.0/20", 16*round))
 		if err != nil {
 			return err
@@ -24,31 +24,31 @@ func (b *bench) burst(ctx context.Context) error {
 		known = append(known, s...)
 	}
 	b.add(figure{
-		Name: "1,000 endpoints appear on one node → known to each of 10", Unit: "ms",
-		Want: []want{atMost(most, 1000)}, Swarm: "about 49,000, modelled*",
-		Note: "attached while the node's gossip is cut off; from its healing to the last of 4,000 entries in a kernel; all 11 nodes on these cores",
+		Name: "1,000 new endpoints on one node → programmed on each of 10 others", Unit: "ms",
+		Want: []want{atMost(most, 1000)},
+		Note: "attached while the node's gossip is blocked; from unblocking to the last of 4,000 kernel entries; all 11 nodes share the cores",
 	}, known)
 	return nil
 }
 
-// appear is a round of burst: the milliseconds until each of the others knew all.
-func (b *bench) appear(ctx context.Context, network, subnet string) (known []float64, err error) {
-	if _, err := b.everywhere(ctx, network, subnet); err != nil {
+// burstRound returns, for each other node, the milliseconds until it had all the endpoints.
+func (b *bench) burstRound(ctx context.Context, network, subnet string) (known []float64, err error) {
+	if _, err := b.attachOnAll(ctx, network, subnet); err != nil {
 		return nil, err
 	}
-	watchers, hangUp, err := b.watchAll(ctx, network)
+	watchers, closeAll, err := b.watchAll(ctx, network)
 	if err != nil {
 		return nil, err
 	}
-	defer hangUp()
+	defer closeAll()
 	node := b.c.Host(len(b.c.Hosts()))
 	if err := node.Run(ctx, "nft", gossipCut); err != nil {
 		return nil, err
 	}
-	clients, bye := programs(node, 8)
-	defer bye()
+	clients, closeClients := persistentClients(node, 8)
+	defer closeClients()
 	macs := make([]string, 1000)
-	err = share(clients, len(macs), func(a *api, i int) error {
+	err = distribute(clients, len(macs), func(a *api, i int) error {
 		e, err := a.attach(ctx, fmt.Sprintf("%s-%d", network, i), network)
 		macs[i] = e.MAC
 		return err
@@ -70,7 +70,7 @@ func (b *bench) appear(ctx context.Context, network, subnet string) (known []flo
 	return known, nil
 }
 
-// gossipCut drops all that comes and goes by port 5378.
+// gossipCut drops all traffic to and from the gossip port.
 const gossipCut = `table inet bench {
 	chain in {
 		type filter hook input priority -300

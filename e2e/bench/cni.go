@@ -11,9 +11,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// cni measures ADD and DEL as a runtime waits for them: from the plugin's start to its end.
+// cni measures ADD and DEL as a runtime sees them, from the plugin's start to its exit.
 func (b *bench) cni(ctx context.Context) error {
-	undo, err := b.everywhere(ctx, "cni")
+	undo, err := b.attachOnAll(ctx, "cni")
 	if err != nil {
 		return err
 	}
@@ -39,13 +39,14 @@ func (b *bench) cni(ctx context.Context) error {
 	}
 	b.add(figure{
 		Name: "CNI ADD, 6 participants", Unit: "ms", Want: []want{atMost(median, 40)},
-		Note: "a new process and a new namespace each time; the node has a lease",
+		Note: "new process and namespace each time; the node has a lease",
 	}, adds)
 	b.add(figure{Name: "CNI DEL, 6 participants", Unit: "ms"}, dels)
 	return undo()
 }
 
-// callCNI is how many milliseconds a command takes for the container in /run/netns/NAME.
+// callCNI runs a CNI command for the namespace /run/netns/NAME and returns its duration in
+// milliseconds.
 func callCNI(ctx context.Context, h *lab.Host, command, name string) (float64, error) {
 	input, err := os.Open(h.Path("/run/cni/input"))
 	if err != nil {

@@ -15,14 +15,14 @@ import (
 	"github.com/heddle-net/heddle/e2e/dockerd"
 )
 
-// containers measures what a network adds to the start of Docker's containers: one of heddle's, and
-// a bridge of Docker's own beside it.
-func (b *bench) containers(ctx context.Context) error { return b.docked(ctx, b.starting) }
+// containers measures how much time networking adds to a container start, for heddle's networks and
+// for a Docker bridge.
+func (b *bench) containers(ctx context.Context) error { return b.withDocker(ctx, b.containerStarts) }
 
-// docked takes a step with Docker on the worker, if this machine has it.
-func (b *bench) docked(ctx context.Context, step func(context.Context, engine) error) error {
+// withDocker runs a step with dockerd on the first worker, or skips it if Docker is not installed.
+func (b *bench) withDocker(ctx context.Context, step func(context.Context, engine) error) error {
 	if err := dockerd.Missing(); err != nil {
-		fmt.Fprintln(os.Stderr, "rows of Docker's containers are left out:", err)
+		fmt.Fprintln(os.Stderr, "skipping the Docker benchmarks:", err)
 		return nil
 	}
 	e, err := startEngine(ctx, b.c.Workers()[0])
@@ -32,7 +32,7 @@ func (b *bench) docked(ctx context.Context, step func(context.Context, engine) e
 	return errors.Join(err, e.Close())
 }
 
-func (b *bench) starting(ctx context.Context, e engine) error {
+func (b *bench) containerStarts(ctx context.Context, e engine) error {
 	n := max(10, b.n/5)
 	for i := range n {
 		if err := makeNetwork(ctx, e, fmt.Sprintf("first-%d", i), "heddle"); err != nil {
@@ -52,30 +52,29 @@ func (b *bench) starting(ctx context.Context, e engine) error {
 	in := func(network string) func(int) string { return func(int) string { return network } }
 	err := b.starts(ctx, e, n, 0, []start{
 		{
-			figure{Name: "docker run, network part, later on a node", Unit: "ms", Swarm: "322*"},
+			figure{Name: "network share of a container start, heddle overlay", Unit: "ms"},
 			in("app"),
 		},
 		{
 			figure{
-				Name: "docker run, the same, first of the network on a node", Unit: "ms",
-				Swarm: "710*",
+				Name: "network share of a container start, a node's first on a heddle overlay", Unit: "ms",
 			}, func(i int) string { return fmt.Sprintf("first-%d", i) },
 		},
-		{figure{Name: "docker run, the same, a bridge of Docker's", Unit: "ms"}, in("own")},
-		{figure{Name: "docker run, the same, a bridge of heddle's", Unit: "ms"}, in("near")},
+		{figure{Name: "network share of a container start, Docker bridge", Unit: "ms"}, in("own")},
+		{figure{Name: "network share of a container start, heddle bridge", Unit: "ms"}, in("near")},
 	})
 	if err != nil {
 		return err
 	}
 	rows := b.figures[len(b.figures)-4:]
 	b.add(figure{
-		Name: "docker run, network part, against a bridge of Docker's", Unit: "ratio",
-		Note: "of the medians above", Want: []want{atMost(median, 1)},
+		Name: "network share of a container start, heddle overlay relative to Docker bridge", Unit: "ratio",
+		Note: "computed from the medians above", Want: []want{atMost(median, 1)},
 	}, []float64{rows[0].Median / rows[2].Median})
-	return b.together(ctx, e)
+	return b.concurrentStarts(ctx, e)
 }
 
-// makeNetwork makes a network as a user of Docker does.
+// makeNetwork creates a network with the Docker CLI.
 func makeNetwork(ctx context.Context, e engine, name, driver string, options ...string) error {
 	args := []string{"network", "create", "-d", driver, name}
 	if driver == "heddle" {
@@ -85,14 +84,14 @@ func makeNetwork(ctx context.Context, e engine, name, driver string, options ...
 	return err
 }
 
-// start is a container's in a network, which may be another each time.
+// start describes a series of container starts. network returns the network for round i.
 type start struct {
 	figure
 	network func(i int) string
 }
 
-// starts measures starts in networks in turns, each less the one without a network in the same
-// round. After each the engine has a rest: Swarm forgets late.
+// starts measures the kinds of start interleaved, and subtracts the time of a start without a
+// network in the same round. It pauses for rest after each, because Swarm cleans up asynchronously.
 func (b *bench) starts(
 	ctx context.Context, e engine, rounds int, rest time.Duration, kinds []start,
 ) error {
@@ -111,13 +110,13 @@ func (b *bench) starts(
 		}
 	}
 	for k, s := range kinds {
-		s.Note = fmt.Sprintf("start less one without a network, in turns; the whole start takes %s ms", number(medianOf(whole[k])))
+		s.Note = fmt.Sprintf("start time minus that of an interleaved start without a network; the whole start takes %s ms", number(medianOf(whole[k])))
 		b.add(s.figure, part[k])
 	}
 	return nil
 }
 
-// startTime is how many milliseconds the start of a container takes.
+// startTime returns the duration of one container start in milliseconds.
 func (e engine) startTime(
 	ctx context.Context, network string, rest time.Duration,
 ) (float64, error) {
@@ -128,11 +127,11 @@ func (e engine) startTime(
 	return took, errors.Join(err, e.remove(ctx, "probe"), pause(ctx, time.After(rest)))
 }
 
-// together measures containers that are started at once.
-func (b *bench) together(ctx context.Context, e engine) error {
+// concurrentStarts measures starting many containers at once.
+func (b *bench) concurrentStarts(ctx context.Context, e engine) error {
 	const many = 20
 	for _, at := range []struct{ network, what string }{
-		{"app", "a network of heddle"}, {"own", "a bridge of Docker's"}, {"none", "no network"},
+		{"app", "heddle overlay"}, {"own", "Docker bridge"}, {"none", "no network"},
 	} {
 		took, err := repeat(3, func(int) (float64, error) {
 			each := func(do func(ctx context.Context, name string) error) error {
@@ -155,16 +154,15 @@ func (b *bench) together(ctx context.Context, e engine) error {
 		}
 		b.add(figure{
 			Name: fmt.Sprintf("%d containers started at once, %s", many, at.what), Unit: "ms",
-			Note: "until all run",
+			Note: "until all are running",
 		}, took)
 	}
 	return nil
 }
 
-// bridges compares what containers of one host carry to each other, on a bridge of heddle's and on
-// one of Docker's.
+// bridges compares traffic between containers on one host over a heddle bridge and a Docker bridge.
 func (b *bench) bridges(ctx context.Context) error {
-	return b.docked(ctx, func(ctx context.Context, e engine) error {
+	return b.withDocker(ctx, func(ctx context.Context, e engine) error {
 		ours, err := e.pair(ctx, "flow-heddle", "heddle", "-o", "driver=bridge", "--ipv6")
 		if err != nil {
 			return err
@@ -173,14 +171,14 @@ func (b *bench) bridges(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		dockers.name = "a bridge of Docker's"
+		dockers.name = "Docker bridge"
 		return b.against(ctx, ours, dockers, "bridge: ", nil)
 	})
 }
 
-// pair makes a network with two containers.
-func (e engine) pair(ctx context.Context, network, driver string, options ...string) (way, error) {
-	w := way{addr: map[family]netip.Addr{}}
+// pair creates a network with two containers and returns the path between them.
+func (e engine) pair(ctx context.Context, network, driver string, options ...string) (netPath, error) {
+	w := netPath{addr: map[family]netip.Addr{}}
 	if err := makeNetwork(ctx, e, network, driver, options...); err != nil {
 		return w, err
 	}

@@ -23,16 +23,16 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-const image = "bench" // of this program, which is static
+const image = "bench" // contains only this binary, which is static
 
-// swarmLab is hosts that run dockerd, and after them two that do not.
+// swarmLab is a lab of hosts that run dockerd, followed by two that do not.
 type swarmLab struct {
 	*lab.Lab
 	managers, workers int
 	engines           map[*lab.Host]engine
 }
 
-// newSwarmLab makes the hosts, starts a dockerd on each and gives it the image.
+// newSwarmLab creates the hosts, starts dockerd on each node and imports the image.
 func newSwarmLab(ctx context.Context, managers, workers int) (*swarmLab, error) {
 	l, err := lab.New(ctx, "swarm", lab.Config{Hosts: managers + workers + 2})
 	if err != nil {
@@ -64,10 +64,10 @@ func (s *swarmLab) close() error {
 	return errors.Join(append(errs, s.Close())...)
 }
 
-// nodes are the hosts that run dockerd, managers first.
+// nodes returns the hosts that run dockerd, managers first.
 func (s *swarmLab) nodes() []*lab.Host { return s.Hosts()[:s.managers+s.workers] }
 
-// engine is a host's dockerd that has the image.
+// engine is a dockerd that has the benchmark image.
 type engine struct{ *dockerd.Engine }
 
 func startEngine(ctx context.Context, h *lab.Host, options ...string) (engine, error) {
@@ -79,7 +79,7 @@ func startEngine(ctx context.Context, h *lab.Host, options ...string) (engine, e
 	return engine{e}, err
 }
 
-// create makes a container in a network, with a program that only waits.
+// create creates an idle container in a network.
 func (e engine) create(ctx context.Context, name, network string) error {
 	_, err := e.Call(ctx, "POST", "/containers/create?name="+name, map[string]any{
 		"Image": image, "Cmd": append([]string{"/" + image}, probe.Args("serve")[1:]...),
@@ -100,7 +100,7 @@ func (e engine) remove(ctx context.Context, name string) error {
 	return err
 }
 
-// run is create and start.
+// run creates and starts a container.
 func (e engine) run(ctx context.Context, name, network string) (c dockerd.Container, err error) {
 	if err = e.create(ctx, name, network); err != nil {
 		return c, err
@@ -111,7 +111,7 @@ func (e engine) run(ctx context.Context, name, network string) (c dockerd.Contai
 	return e.Container(ctx, name)
 }
 
-// createOverlay makes an attachable overlay network and returns its ID.
+// createOverlay creates an attachable overlay network and returns its ID.
 func (e engine) createOverlay(ctx context.Context, name string) (string, error) {
 	b, err := e.Call(ctx, "POST", "/networks/create", map[string]any{
 		"Name": name, "Driver": "overlay", "Attachable": true, "CheckDuplicate": true,
@@ -124,7 +124,8 @@ func (e engine) createOverlay(ctx context.Context, name string) (string, error) 
 	return made.ID, err
 }
 
-// removeOverlay repeats while the managers still have the attachments of containers that went.
+// removeOverlay removes a network. It retries while the managers still list attachments of removed
+// containers.
 func (e engine) removeOverlay(ctx context.Context, id string) error {
 	return cluster.Eventually(ctx, 20*time.Second, func(ctx context.Context) error {
 		_, err := e.Call(ctx, "DELETE", "/networks/"+id, nil)
@@ -132,7 +133,7 @@ func (e engine) removeOverlay(ctx context.Context, id string) error {
 	})
 }
 
-// memory is the resident memory of dockerd and its containerd in MiB.
+// memory returns the RSS of dockerd and its containerd in MiB.
 func memory(h *lab.Host) (dockerd, containerd float64, err error) {
 	comms, err := filepath.Glob(h.Path("/proc/[0-9]*/comm"))
 	if err != nil {

@@ -13,20 +13,21 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// endpoints measures a node beside one that has 10,000 endpoints: until all are in its kernel, and
-// what one more costs then. The other has their records alone, since it takes long to make so many
-// namespaces, and a bridge has no room for their links.
+// endpoints measures how long a node takes to program a peer's 10,000 endpoints, and the cost of
+// one more. The endpoints are only records: creating that many namespaces is slow, and their links
+// would not fit on a bridge.
 func (b *bench) endpoints(ctx context.Context) error {
 	const network = "crowd"
-	if _, err := b.everywhere(ctx, network, "10.192.0.0/16"); err != nil {
+	if _, err := b.attachOnAll(ctx, network, "10.192.0.0/16"); err != nil {
 		return err
 	}
-	// before there are so many: it asks for the network with its endpoints
-	watchers, hangUp, err := b.watchAll(ctx, network)
+	// Start watching while the network is small, because watchAll inspects it with all its
+	// endpoints.
+	watchers, closeAll, err := b.watchAll(ctx, network)
 	if err != nil {
 		return err
 	}
-	defer hangUp()
+	defer closeAll()
 	at, on := b.c.Host(1), b.c.Host(2)
 	macs, err := b.crowd(ctx, network, 10_000)
 	if err != nil {
@@ -41,11 +42,11 @@ func (b *bench) endpoints(ctx context.Context) error {
 		return err
 	}
 	b.add(figure{
-		Name: "a node with 10,000 endpoints starts → all are programmed on another", Unit: "ms",
+		Name: "node with 10,000 endpoints starts → all programmed on another node", Unit: "ms",
 		Want: []want{atMost(most, 1000)},
-		Note: "to the last of 40,000 entries in the kernel; the other checks 10,000 signatures; both on these cores",
+		Note: "until the last of 40,000 kernel entries; includes verifying 10,000 signatures; both nodes share the cores",
 	}, []float64{ms(last.Sub(begin))})
-	b.add(figure{Name: "of it, first entry in the kernel → last", Unit: "ms"},
+	b.add(figure{Name: "10,000 endpoints: first kernel entry → last", Unit: "ms"},
 		[]float64{ms(last.Sub(watchers[at].first(begin)))})
 	if err := b.oneMore(ctx, network, watchers[at], watchers[on]); err != nil {
 		return err
@@ -61,8 +62,8 @@ func (b *bench) endpoints(ctx context.Context) error {
 	return nil
 }
 
-// crowd lets the second host state endpoints that are nowhere, as soon as its daemon starts again,
-// and returns their MACs.
+// crowd stops the second host's daemon and writes n endpoint records into its store, which it
+// publishes at its next start. It returns their MACs.
 func (b *bench) crowd(ctx context.Context, network string, n int) ([]string, error) {
 	on := b.c.Host(2)
 	bin, err := cluster.Bin()
@@ -77,8 +78,8 @@ func (b *bench) crowd(ctx context.Context, network string, n int) ([]string, err
 	return strings.Fields(out), err
 }
 
-// oneMore attaches and detaches an endpoint on the second host, again and again, among those that
-// the first knows.
+// oneMore repeatedly attaches and detaches an endpoint on the second host and measures the effect
+// on the first.
 func (b *bench) oneMore(ctx context.Context, network string, watchAt, watchOn *watcher) error {
 	at, on := b.c.Host(1), b.c.Host(2)
 	before, err := at.CPU()
@@ -106,12 +107,12 @@ func (b *bench) oneMore(ctx context.Context, network string, watchAt, watchOn *w
 	if err := errors.Join(err, cpuErr); err != nil {
 		return err
 	}
-	b.add(figure{Name: "one more stands on B → its entries stand at A, among 10,000", Unit: "ms"},
+	b.add(figure{Name: "endpoint created → programmed on another node, with 10,000 endpoints", Unit: "ms"},
 		s)
 	b.add(figure{
-		Name: "CPU of a daemon per change of a remote endpoint, among 10,000", Unit: "ms",
+		Name: "daemon CPU time per remote endpoint change, with 10,000 endpoints", Unit: "ms",
 		Want: []want{atMost(most, 10)},
-		Note: fmt.Sprintf("the mean of %d changes", 2*len(s)),
+		Note: fmt.Sprintf("mean of %d changes", 2*len(s)),
 	}, []float64{ms(after-before) / float64(2*len(s))})
 	return nil
 }

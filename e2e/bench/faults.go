@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// leader measures from the leader's end to the next accepted write.
+// leader measures the time from killing the Raft leader to the next accepted write.
 func (b *bench) leader(ctx context.Context) error {
 	ask := b.c.Host(5)
 	api := client(ask)
@@ -40,38 +40,37 @@ func (b *bench) leader(ctx context.Context) error {
 			return 0, err
 		}
 		return ms, cluster.Eventually(ctx, 20*time.Second, func(ctx context.Context) error {
-			return b.allFollow(ctx, ask)
+			return b.allManagersUp(ctx, ask)
 		})
 	})
 	b.add(figure{
 		Name: "leader killed → next write accepted", Unit: "ms", Want: []want{atMost(p99, 3000)},
-		Swarm: "10,700 / 13,600 / 17,600*",
 	}, s)
 	return err
 }
 
-// allFollow is an error unless three managers are reachable.
-func (b *bench) allFollow(ctx context.Context, ask *lab.Host) error {
+// allManagersUp returns an error unless three managers are reachable.
+func (b *bench) allManagersUp(ctx context.Context, ask *lab.Host) error {
 	var rows []cluster.Node
 	if err := b.c.JSON(ctx, ask, &rows, "node", "ls", "--format", "json"); err != nil {
 		return err
 	}
-	well := 0
+	reachable := 0
 	for _, r := range rows {
 		if r.ManagerStatus == "Leader" || r.ManagerStatus == "Reachable" {
-			well++
+			reachable++
 		}
 	}
-	if well != 3 {
-		return fmt.Errorf("%d managers are well", well)
+	if reachable != 3 {
+		return fmt.Errorf("%d of 3 managers are reachable", reachable)
 	}
 	return nil
 }
 
-// restart kills a worker's daemon and starts it again, as a supervisor would, while echo requests
-// of both families go to a workload there every millisecond.
+// restart kills and restarts a worker's daemon, as a supervisor would, while one of its workloads
+// is pinged over IPv4 and IPv6 every millisecond.
 func (b *bench) restart(ctx context.Context) error {
-	undo, err := b.everywhere(ctx, "restart")
+	undo, err := b.attachOnAll(ctx, "restart")
 	if err != nil {
 		return err
 	}
@@ -91,7 +90,7 @@ func (b *bench) restart(ctx context.Context) error {
 		defer s.out.Close()
 		streams = append(streams, s)
 	}
-	s, err := repeat(b.n, func(int) (float64, error) { return startAgain(ctx, on, name) })
+	s, err := repeat(b.n, func(int) (float64, error) { return killAndRestart(ctx, on, name) })
 	if err != nil {
 		return err
 	}
@@ -106,19 +105,19 @@ func (b *bench) restart(ctx context.Context) error {
 		all += sent
 	}
 	b.add(figure{
-		Name: fmt.Sprintf("packets lost, daemon killed and started again %d times", b.n),
-		Unit: "packets of a stream",
-		Want: []want{atMost(most, 0)}, Swarm: "for 26 s, or for ever*",
-		Note: fmt.Sprintf("started 100 ms after the kill; echo requests every millisecond, one stream of each family, %d requests", all),
+		Name: fmt.Sprintf("packet loss, daemon killed and restarted %d times", b.n),
+		Unit: "packets per stream",
+		Want: []want{atMost(most, 0)},
+		Note: fmt.Sprintf("restarted 100 ms after each kill; one ping per millisecond over each of IPv4 and IPv6, %d requests", all),
 	}, lost)
-	b.add(figure{Name: "daemon's start → its endpoint listed as ready", Unit: "ms"}, s)
+	b.add(figure{Name: "daemon start → endpoint listed as ready", Unit: "ms"}, s)
 	return undo()
 }
 
-// startAgain kills a host's daemon, starts it, and says how long it takes until an
+// killAndRestart kills and restarts a host's daemon, and returns the milliseconds until the named
 // endpoint is ready.
-func startAgain(ctx context.Context, on *lab.Host, name string) (float64, error) {
-	// let the last start have its effect
+func killAndRestart(ctx context.Context, on *lab.Host, name string) (float64, error) {
+	// Let the previous start settle.
 	if err := pause(ctx, time.After(200*time.Millisecond)); err != nil {
 		return 0, err
 	}
@@ -155,7 +154,7 @@ func endpoint(ctx context.Context, a *api, name string) (cluster.Endpoint, error
 	return cluster.Endpoint{}, fmt.Errorf("%s is not listed", name)
 }
 
-// stream is echo requests from a workload.
+// stream is a continuous ping from a workload.
 type stream struct {
 	p   *lab.Process
 	out *os.File
@@ -177,7 +176,7 @@ func startStream(h *lab.Host, workload, to string) (*stream, error) {
 	return &stream{p, out}, nil
 }
 
-// end stops the stream and says how many requests were sent and answered.
+// end stops the stream and returns how many requests were sent and answered.
 func (s *stream) end(ctx context.Context) (sent, answered int, err error) {
 	if err := s.p.Signal(unix.SIGINT); err != nil {
 		return 0, 0, err
@@ -191,28 +190,29 @@ func (s *stream) end(ctx context.Context) (sent, answered int, err error) {
 	if _, err := fmt.Sscanf(
 		string(said[:n]), "sent %d, answered %d", &sent, &answered,
 	); err != nil {
-		return 0, 0, fmt.Errorf("the stream said %q: %w", said[:n], err)
+		return 0, 0, fmt.Errorf("failed to parse ping output %q: %w", said[:n], err)
 	}
 	return sent, answered, nil
 }
 
-// cut cuts a worker off for a minute, in which endpoints come and go on both sides.
+// cut partitions a worker for a minute, changes endpoints on both sides, and measures convergence
+// after the partition heals.
 func (b *bench) cut(ctx context.Context) error {
-	undo, err := b.everywhere(ctx, "cut")
+	undo, err := b.attachOnAll(ctx, "cut")
 	if err != nil {
 		return err
 	}
-	watchers, hangUp, err := b.watchAll(ctx, "cut")
+	watchers, closeAll, err := b.watchAll(ctx, "cut")
 	if err != nil {
 		return err
 	}
-	defer hangUp()
+	defer closeAll()
 	other, off := b.c.Host(4), b.c.Host(5)
 	there, here := client(other), client(off)
 	s, err := repeat(max(1, b.n/33), func(i int) (float64, error) {
 		name := func(what string) string { return fmt.Sprintf("cut-%s-%d", what, i) }
 		old, err := there.attach(ctx, name("old"), "cut")
-		if err == nil { // an attach does not wait for a node that is still taken for dead
+		if err == nil { // an attach does not wait for a node that is still considered down
 			_, err = watchers[off].wait(ctx, time.Minute, []string{old.MAC}, nil)
 		}
 		if err != nil {
@@ -237,7 +237,7 @@ func (b *bench) cut(ctx context.Context) error {
 		if err := b.c.Heal(); err != nil {
 			return 0, err
 		}
-		last, err := lastToKnow(ctx, watchers, func(h *lab.Host) (came, went []string) {
+		last, err := lastToConverge(ctx, watchers, func(h *lab.Host) (came, went []string) {
 			if h == off {
 				return []string{newThere.MAC}, []string{old.MAC}
 			}
@@ -250,15 +250,16 @@ func (b *bench) cut(ctx context.Context) error {
 		return err
 	}
 	b.add(figure{
-		Name: "worker cut off 60 s, healed → changes of both sides known", Unit: "ms",
-		Want: []want{atMost(most, 1000)}, Swarm: "1,000 to 1,400*",
-		Note: "one endpoint came on each side, one went; the last entry in the last of six kernels",
+		Name: "60 s partition of a worker heals → all nodes converge", Unit: "ms",
+		Want: []want{atMost(most, 1000)},
+		Note: "one endpoint added on each side and one removed; until the last entry on the last of six hosts",
 	}, s)
 	return undo()
 }
 
-// lastToKnow is when the last host had all entries that came to it, and none of those that went.
-func lastToKnow(
+// lastToConverge returns the time at which the last host had added and removed all the expected
+// entries.
+func lastToConverge(
 	ctx context.Context, watchers map[*lab.Host]*watcher,
 	of func(*lab.Host) (came, went []string),
 ) (last time.Time, err error) {
@@ -266,7 +267,7 @@ func lastToKnow(
 		came, went := of(h)
 		at, err := w.wait(ctx, 10*time.Second, came, went)
 		if err != nil {
-			return last, fmt.Errorf("%s, after the healing: %w", h.Name(), err)
+			return last, fmt.Errorf("%s did not converge after the partition healed: %w", h.Name(), err)
 		}
 		if at.After(last) {
 			last = at
@@ -284,7 +285,7 @@ func pause(ctx context.Context, end <-chan time.Time) error {
 	}
 }
 
-// others are all hosts but one.
+// others returns all hosts except h.
 func (b *bench) others(h *lab.Host) (out []*lab.Host) {
 	for _, o := range b.c.Hosts() {
 		if o != h {

@@ -9,28 +9,25 @@ import (
 	"strings"
 )
 
-// figure is one row: what was measured, and what is wanted of it.
+// figure is one row of results, with its targets.
 type figure struct {
-	Step   string  `json:"step"` // that measured it
+	Step   string  `json:"step"` // the step that measured it
 	Name   string  `json:"name"`
 	Unit   string  `json:"unit"`
-	N      int     `json:"n"` // samples
+	N      int     `json:"n"` // number of samples
 	Min    float64 `json:"min"`
 	Median float64 `json:"median"`
 	P99    float64 `json:"p99"`
 	Max    float64 `json:"max"`
 	Want   []want  `json:"want,omitempty"`
-	// Swarm is Docker Swarm's figure. A star marks one that was measured at another time, in a lab
-	// of the same kind.
-	Swarm string `json:"swarm,omitempty"`
-	Note  string `json:"note,omitempty"` // how it was measured, where the name does not say it
+	Note   string  `json:"note,omitempty"` // the method, if the name does not make it clear
 }
 
-// want is a bound of one of a row's statistics.
+// want is a target: a bound on one of a row's statistics.
 type want struct {
 	Of    stat    `json:"of"`
 	Bound float64 `json:"bound"`
-	Least bool    `json:"least,omitempty"` // the bound is the least, not the most
+	Least bool    `json:"least,omitempty"` // a lower bound rather than an upper one
 }
 
 type stat string
@@ -53,7 +50,7 @@ func (w want) String() string {
 	return fmt.Sprintf("%s %s %g", w.Of, sign, w.Bound)
 }
 
-// measure fills the statistics in.
+// measure computes the statistics from the samples.
 func (f *figure) measure(samples []float64) {
 	s := slices.Sorted(slices.Values(samples))
 	f.N = len(s)
@@ -63,8 +60,7 @@ func (f *figure) measure(samples []float64) {
 	f.Min, f.Median, f.P99, f.Max = s[0], (s[(f.N-1)/2]+s[f.N/2])/2, quantile(s, 0.99), s[f.N-1]
 }
 
-// quantile is the smallest sample that at least that share of all does not exceed. The
-// samples are sorted, and there is one.
+// quantile returns the nearest-rank quantile of sorted, which must not be empty.
 func quantile(sorted []float64, share float64) float64 {
 	rank := int(math.Ceil(share * float64(len(sorted))))
 	return sorted[max(rank, 1)-1]
@@ -82,7 +78,7 @@ func (f figure) stat(of stat) float64 {
 	return f.Max
 }
 
-// verdict is "met", "MISSED", or "" where nothing is wanted.
+// verdict returns "met", "MISSED", or "" if the row has no target.
 func (f figure) verdict() string {
 	if len(f.Want) == 0 {
 		return ""
@@ -95,7 +91,7 @@ func (f figure) verdict() string {
 	return "met"
 }
 
-func (f figure) wanted() string {
+func (f figure) targets() string {
 	var out []string
 	for _, w := range f.Want {
 		out = append(out, w.String())

@@ -36,7 +36,7 @@ func TestStatistics(t *testing.T) {
 		}
 		for i := range first {
 			if first[i] != tc.samples[i] {
-				t.Fatalf("%s: the samples were put into another order", tc.name)
+				t.Fatalf("%s: measure reordered the samples", tc.name)
 			}
 		}
 	}
@@ -58,39 +58,39 @@ func TestVerdict(t *testing.T) {
 		{[]want{atLeast(median, 6)}, "MISSED"},
 	} {
 		if f.Want = tc.want; f.verdict() != tc.is {
-			t.Errorf("%s: %q, not %q", f.wanted(), f.verdict(), tc.is)
+			t.Errorf("%s: verdict is %q, want %q", f.targets(), f.verdict(), tc.is)
 		}
 	}
 	none := figure{Want: []want{atMost(median, 5)}}
 	if none.verdict() != "MISSED" {
-		t.Error("a figure without samples is met")
+		t.Error("a row without samples met its target")
 	}
 }
 
 func TestNumber(t *testing.T) {
 	for v, s := range map[float64]string{0: "0", 0.123: "0.12", 9.876: "9.88", 12.34: "12.3", 1306.185: "1306", -0.5: "-0.50", -12.34: "-12.3"} {
 		if number(v) != s {
-			t.Errorf("%v is %s, not %s", v, number(v), s)
+			t.Errorf("number(%v) = %s, want %s", v, number(v), s)
 		}
 	}
 }
 
-func TestReports(t *testing.T) {
+func TestMergeReports(t *testing.T) {
 	same := conditions{Version: "v1", Cores: 2}
 	old := report{same, []figure{{Step: "leader", Name: "old"}, {Step: "disk", Name: "a"}, {Step: "disk", Name: "b"}}}
 	young := report{same, []figure{{Step: "leader", Name: "new"}}}
-	if got := names(young.beside(old)); got != "a b new" {
-		t.Errorf("the figures together are %q", got)
+	if got := names(young.merge(old)); got != "a b new" {
+		t.Errorf("merged rows are %q", got)
 	}
 	old.Version = "v0"
-	if got := names(young.beside(old)); got != "new" {
-		t.Errorf("the figures of another version are there: %q", got)
+	if got := names(young.merge(old)); got != "new" {
+		t.Errorf("rows of another version were kept: %q", got)
 	}
 }
 
-func TestThePageKeepsItsText(t *testing.T) {
+func TestWritePreservesSurroundingText(t *testing.T) {
 	page := filepath.Join(t.TempDir(), "page.md")
-	r := report{conditions{Version: "v1"}, []figure{{Step: "disk", Name: "a", Unit: "ms", Swarm: "7*", Want: []want{atMost(median, 5)}}}}
+	r := report{conditions{Version: "v1"}, []figure{{Step: "disk", Name: "a", Unit: "ms", Want: []want{atMost(median, 5)}}}}
 	if err := os.WriteFile(page, []byte("before\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -106,7 +106,7 @@ func TestThePageKeepsItsText(t *testing.T) {
 		}
 	}
 	b, _ := os.ReadFile(page)
-	row := "| `disk` | a, ms | 0 | 0 | 0 | 0 | 0 | median ≤ 5 | **missed** | 7\\* |\n"
+	row := "| `disk` | a, ms | 0 | 0 | 0 | 0 | 0 | median ≤ 5 | **missed** |\n"
 	if got := string(b); !strings.HasPrefix(got, "before\n"+pageBegin) || !strings.HasSuffix(got, pageEnd+"after\n") || strings.Count(got, row) != 1 || strings.Contains(got, "old") {
 		t.Errorf("the page is\n%s", got)
 	}
@@ -120,35 +120,40 @@ func names(r report) string {
 	return strings.Join(out, " ")
 }
 
-// The page's short table is of the same measurement as the long one.
-func TestThePagesHeadlines(t *testing.T) {
+// The summary table must agree with the full table.
+func TestSummaryMatchesFullTable(t *testing.T) {
 	b, err := os.ReadFile("../../docs/figures.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	_, page, _ := strings.Cut(string(b), pageBegin)
-	short, long, ok := strings.Cut(page, "\n## All figures\n")
+	short, long, ok := strings.Cut(page, "\n## All results\n")
 	if !ok {
-		t.Fatal("the page has no two tables")
+		t.Fatal("the page does not have both tables")
 	}
 	var r report
-	for _, h := range headlines {
-		for line := range strings.Lines(long) {
-			if strings.HasPrefix(line, "| `"+h.step+"` | "+h.name) {
-				r.Figures = append(r.Figures, parseRow(t, h, line))
-				break
-			}
+	for line := range strings.Lines(long) {
+		if strings.HasPrefix(line, "| `") {
+			r.Figures = append(r.Figures, parseRow(t, line))
 		}
 	}
-	if want := r.short(); len(r.Figures) != len(headlines) || !strings.HasSuffix(short, want) {
-		t.Errorf("of %d headlines the long table has %d; the short one is to end with\n%s", len(headlines), len(r.Figures), want)
+	for _, h := range headlines {
+		if _, ok := r.find(h.step, h.name); !ok {
+			t.Errorf("the full table lacks %q in step %s", h.name, h.step)
+		}
+		if _, ok := r.find("swarm", h.swarm); !ok && h.swarm != "" {
+			t.Errorf("the full table lacks %q", h.swarm)
+		}
+	}
+	if want := r.summary(); !strings.HasSuffix(short, want) {
+		t.Errorf("the summary table must be\n%s", want)
 	}
 }
 
-// parseRow reads what the short table needs of a row of the long one.
-func parseRow(t *testing.T, h headline, line string) figure {
+// parseRow parses the statistics and targets of a row of the full table.
+func parseRow(t *testing.T, line string) figure {
 	cells := strings.Split(line, " | ")
-	f := figure{Step: h.step, Name: h.name, N: 1, Swarm: strings.TrimSuffix(strings.ReplaceAll(cells[len(cells)-1], `\`, ""), " |\n")}
+	f := figure{Step: strings.Trim(cells[0], "| `"), Name: cells[1], N: 1}
 	for i, to := range []*float64{&f.Min, &f.Median, &f.P99, &f.Max} {
 		if _, err := fmt.Sscan(cells[3+i], to); err != nil {
 			t.Fatalf("%s: %v", line, err)

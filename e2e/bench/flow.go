@@ -18,21 +18,20 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// The flows are sockets of this process in the workloads' namespaces, and a run of one takes
-// some milliseconds: so two ways can be measured one right after the other, in far more pairs
-// than with programs that must start and connect first, and what else the machine does meets
-// both. iperf3 has a second's grain, and spends more on its own loop for each small packet
-// than the overlay does.
+// Flows are sockets that this process opens in the workloads' namespaces. A run takes a few
+// milliseconds, so two paths can be measured back to back in many pairs, and background load
+// affects both equally. iperf3 is not suitable: its resolution is one second, and its own loop
+// costs more per small packet than the overlay does.
 
-// way is how one workload reaches another: by an overlay, or by what it is compared with.
-type way struct {
+// netPath is a path from one workload to another, over an overlay or a baseline.
+type netPath struct {
 	from, to string // paths of the workloads' network namespaces
 	addr     map[family]netip.Addr
-	via      map[family]netip.Addr // an address that leads to addr; zero is addr itself
-	// processes says that processes carry the packets: what sends and receives leaves them room on
-	// all cores, and since all is slower there are a quarter of the bytes and of the pairs.
-	processes bool
-	name      string // of what others are compared with
+	via      map[family]netip.Addr // a VIP or node address that forwards to addr; zero means addr itself
+	// userspace is set if processes forward the packets. The sender and receiver are then not
+	// pinned to cores, and because the path is slower, a quarter of the bytes and pairs are used.
+	userspace bool
+	name      string // shown in results if this is the baseline
 }
 
 type family string
@@ -48,7 +47,7 @@ type flow struct {
 	send    func(out, in int) (float64, error)
 }
 
-// run sends a fixed amount and returns what arrived in a second: Gbit or 1,000 packets.
+// run sends a fixed amount and returns the receive rate, in Gbit/s or thousands per second.
 func (f flow) run() (float64, error) { return f.send(f.out, f.in) }
 
 func (f flow) close() {
@@ -57,33 +56,33 @@ func (f flow) close() {
 }
 
 const (
-	flowPort    = 7001
-	streamBytes = 16 << 20
-	streamChunk = 128 << 10
-	burst       = 500 // packets, which take some 5 ms
-	payload     = 64  // bytes in each
-	stalled     = 5   // seconds after which a stream is given up
+	flowPort       = 7001
+	streamBytes    = 16 << 20
+	streamChunk    = 128 << 10
+	burst          = 500 // packets; takes about 5 ms
+	payload        = 64  // bytes per packet
+	timeoutSeconds = 5   // timeout in seconds
 )
 
 // stream opens a TCP connection.
-func (w way) stream(f family) (flow, error) {
-	if !w.processes {
+func (w netPath) stream(f family) (flow, error) {
+	if !w.userspace {
 		return w.open(f, unix.SOCK_STREAM, func(out, in int) (float64, error) {
 			return sendStream(out, in, streamBytes, pinned)
 		})
 	}
 	return w.open(f, unix.SOCK_STREAM, func(out, in int) (float64, error) {
-		return sendStream(out, in, streamBytes/4, anywhere)
+		return sendStream(out, in, streamBytes/4, unpinned)
 	})
 }
 
 // packets opens a pair of UDP sockets.
-func (w way) packets(f family) (flow, error) { return w.open(f, unix.SOCK_DGRAM, sendBurst) }
+func (w netPath) packets(f family) (flow, error) { return w.open(f, unix.SOCK_DGRAM, sendBurst) }
 
-func (w way) open(f family, kind int, send func(out, in int) (float64, error)) (flow, error) {
+func (w netPath) open(f family, kind int, send func(out, in int) (float64, error)) (flow, error) {
 	out, in, err := w.sockets(f, kind)
 	if err != nil {
-		return flow{}, fmt.Errorf("open a flow to %s: %w", w.addr[f], err)
+		return flow{}, fmt.Errorf("failed to open flow to %s: %w", w.addr[f], err)
 	}
 	return flow{out, in, send}, nil
 }
@@ -102,7 +101,7 @@ func domainOf(a netip.Addr) int {
 	return unix.AF_INET6
 }
 
-func (w way) sockets(f family, kind int) (out, in int, err error) {
+func (w netPath) sockets(f family, kind int) (out, in int, err error) {
 	domain, sa, to := domainOf(w.addr[f]), sockaddr(w.addr[f]), sockaddr(w.addr[f])
 	if via := w.via[f]; via.IsValid() {
 		to = sockaddr(via)
@@ -121,10 +120,10 @@ func (w way) sockets(f family, kind int) (out, in int, err error) {
 		unix.Close(in)
 		return 0, 0, err
 	}
-	err = again(func() error { return unix.Connect(out, to) })
+	err = ignoringEINTR(func() error { return unix.Connect(out, to) })
 	if err == nil && kind == unix.SOCK_STREAM {
 		listener := in
-		err = again(func() (err error) {
+		err = ignoringEINTR(func() (err error) {
 			in, _, err = unix.Accept4(listener, unix.SOCK_CLOEXEC)
 			return err
 		})
@@ -137,8 +136,8 @@ func (w way) sockets(f family, kind int) (out, in int, err error) {
 	return out, in, err
 }
 
-// socketIn makes a socket in a namespace, where it stays whoever uses it. It gives up after
-// some seconds, and holds a whole burst.
+// socketIn creates a socket in a network namespace. The socket has send and receive timeouts and,
+// for UDP, a buffer large enough for a whole burst.
 func socketIn(ns string, domain, kind int) (fd int, err error) {
 	err = lab.InNetNS(ns, func() error {
 		fd, err = unix.Socket(domain, kind|unix.SOCK_CLOEXEC, 0)
@@ -147,7 +146,7 @@ func socketIn(ns string, domain, kind int) (fd int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	limit := unix.Timeval{Sec: stalled}
+	limit := unix.Timeval{Sec: timeoutSeconds}
 	err = errors.Join(unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_SNDTIMEO, &limit),
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limit),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1))
@@ -161,7 +160,7 @@ func socketIn(ns string, domain, kind int) (fd int, err error) {
 	return fd, err
 }
 
-// sendStream sends on one core and reads on another, until all has arrived.
+// sendStream sends size bytes from one core, reads them on another, and returns the rate in Gbit/s.
 func sendStream(
 	out, in, size int, on func(core int, step func() error) <-chan error,
 ) (float64, error) {
@@ -197,8 +196,8 @@ func sendStream(
 	return 8e-9 * float64(size) / took.Seconds(), errors.Join(err, <-sent)
 }
 
-// sendBurst sends packets and counts those that stand in the receiver's queue right after the
-// last: a packet's whole way, from the write to that queue, is the work of the sender's core.
+// sendBurst sends a burst and counts the packets in the receiver's queue right after the last
+// write. This works because the sender's core carries each packet all the way to that queue.
 func sendBurst(out, in int) (rate float64, err error) {
 	err = <-pinned(cores()[0], func() error {
 		packet := make([]byte, payload)
@@ -228,7 +227,7 @@ func sendBurst(out, in int) (rate float64, err error) {
 	return rate, err
 }
 
-// cores are those that this process may run on.
+// cores returns the CPUs that this process may run on.
 func cores() (out []int) {
 	var set unix.CPUSet
 	_ = unix.SchedGetaffinity(0, &set)
@@ -240,15 +239,15 @@ func cores() (out []int) {
 	return out
 }
 
-// pinned runs a step on a core, before whatever else wants it.
+// pinned runs step on the given core with real-time priority.
 func pinned(core int, step func() error) <-chan error {
 	done := make(chan error, 1)
 	go func() {
-		runtime.LockOSThread() // for good: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		var set unix.CPUSet
 		set.Set(core)
 		err := unix.SchedSetaffinity(0, &set)
-		// Where that is not allowed, others disturb more.
+		// If this is not permitted, the results are only noisier.
 		_ = unix.SchedSetAttr(0,
 			&unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: 1}, 0)
 		if err == nil {
@@ -259,23 +258,23 @@ func pinned(core int, step func() error) <-chan error {
 	return done
 }
 
-// anywhere runs a step like any other.
-func anywhere(_ int, step func() error) <-chan error {
+// unpinned runs step in an ordinary goroutine.
+func unpinned(_ int, step func() error) <-chan error {
 	done := make(chan error, 1)
 	go func() { done <- step() }()
 	return done
 }
 
-// rates are what two flows of the same kind gave, run in turns.
-type rates struct{ ours, hand []float64 }
+// rates holds the paired samples of a path and its baseline.
+type rates struct{ ours, baseline []float64 }
 
 const (
-	rounds = 10 // each with connections of its own, since two of the same kind can differ
-	pairs  = 40 // in a round, and a quarter where processes carry the packets
+	rounds = 10 // each uses new connections, because identical connections can perform differently
+	pairs  = 40 // per round; a quarter as many for userspace paths
 )
 
-// inTurns runs a flow of each of two ways in pairs, in alternating order.
-func inTurns(ctx context.Context, pairs int, ours, hand func() (flow, error)) (r rates, err error) {
+// interleave runs two flows in pairs, alternating which goes first.
+func interleave(ctx context.Context, pairs int, ours, hand func() (flow, error)) (r rates, err error) {
 	for range rounds {
 		if err := r.round(ctx, pairs, ours, hand); err != nil {
 			return r, err
@@ -307,25 +306,25 @@ func (r *rates) round(ctx context.Context, pairs int, ours, hand func() (flow, e
 			}
 		}
 		if got[1] == 0 {
-			return errors.New("nothing of a burst arrived")
+			return errors.New("no packet of the burst arrived")
 		}
-		if i > 0 { // the first warms up
-			r.ours, r.hand = append(r.ours, got[0]), append(r.hand, got[1])
+		if i > 0 { // the first pair is a warm-up
+			r.ours, r.baseline = append(r.ours, got[0]), append(r.baseline, got[1])
 		}
 	}
 	return nil
 }
 
-// ratios are those within the pairs.
+// ratios returns the ratio within each pair.
 func (r rates) ratios() (out []float64) {
 	for i := range r.ours {
-		out = append(out, r.ours[i]/r.hand[i])
+		out = append(out, r.ours[i]/r.baseline[i])
 	}
 	return out
 }
 
-// medianInterval is where the median lies at 95 %, whatever the distribution: between two of
-// the sorted samples, by the binomial distribution's normal approximation.
+// medianInterval returns a distribution-free 95% confidence interval for the median, using the
+// normal approximation of the binomial distribution.
 func medianInterval(samples []float64) (low, high float64) {
 	s := slices.Sorted(slices.Values(samples))
 	n := float64(len(s))

@@ -23,22 +23,22 @@ func TestMedianInterval(t *testing.T) {
 		{hundred, 40, 60},
 	} {
 		if low, high := medianInterval(tc.samples); low != tc.low || high != tc.high {
-			t.Errorf("of %d samples: %v to %v, not %v to %v", len(tc.samples), low, high, tc.low, tc.high)
+			t.Errorf("%d samples: got %v to %v, want %v to %v", len(tc.samples), low, high, tc.low, tc.high)
 		}
 	}
 }
 
-// A flow goes by the VXLAN, in both families, and counts what arrives.
+// Flows must cross the VXLAN in both address families and count only packets that arrive.
 func TestFlows(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes namespaces")
+		t.Skip("requires root to create namespaces")
 	}
 	l, err := lab.New(t.Context(), t.Name(), lab.Config{Hosts: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	w, err := handmade(t.Context(), l.Host(1), l.Host(2), 1450)
+	w, err := plainVXLAN(t.Context(), l.Host(1), l.Host(2), 1450)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -62,6 +62,6 @@ func TestFlows(t *testing.T) {
 		t.Fatal(err)
 	}
 	if rate, err := last.run(); err != nil || rate != 0 {
-		t.Errorf("over a cut cable: %v, %v; want none", rate, err)
+		t.Errorf("with the link down: got %v, %v; want 0", rate, err)
 	}
 }

@@ -25,7 +25,7 @@ func vmRequest(name, network, tap string) map[string]any {
 	return map[string]any{"name": name, "network": network, "tap": map[string]string{"name": tap}}
 }
 
-// move has two workers take a virtual machine over from each other.
+// move migrates a virtual machine's endpoint back and forth between two workers.
 func (b *bench) move(ctx context.Context) error {
 	third, request := b.c.Host(1), vmRequest("moves", "move", "tap9")
 	if err := client(third).createNetwork(ctx, "move"); err != nil {
@@ -39,10 +39,11 @@ func (b *bench) move(ctx context.Context) error {
 		e, err = client(h).attachAs(ctx, request)
 		return err
 	}
-	if err := errors.Join(attach(b.c.Host(2)), attach(b.c.Host(3))); err != nil { // both enter
+	if err := errors.Join(attach(b.c.Host(2)), attach(b.c.Host(3))); err != nil { // both join the network
 		return err
 	}
-	// The caller knows the MAC: an ARP request that falls into a move is repeated after a second.
+	// Fill the client's ARP cache first: a request lost during a move is only retried after a
+	// second.
 	caller := third.Path("/run/netns/caller")
 	if _, err := arrivalAtTap(caller, b.c.Host(3), e); err != nil {
 		return err
@@ -50,13 +51,13 @@ func (b *bench) move(ctx context.Context) error {
 	machine, whole := e, []float64(nil)
 	reached, err := repeat(b.n/2, func(i int) (float64, error) {
 		to := b.c.Host(2 + i%2)
-		if err := cluster.Eventually(ctx, stalled*time.Second, func(ctx context.Context) error {
-			return to.Run(ctx, "test", "!", "-e", "/sys/class/net/tap9") // the last move is over
+		if err := cluster.Eventually(ctx, timeoutSeconds*time.Second, func(ctx context.Context) error {
+			return to.Run(ctx, "test", "!", "-e", "/sys/class/net/tap9") // the previous move has finished
 		}); err != nil {
 			return 0, err
 		}
 		begin := time.Now()
-		attached := anywhere(0, func() error {
+		attached := unpinned(0, func() error {
 			took, err := timed(func() error { return attach(to) })
 			whole = append(whole, took)
 			return err
@@ -65,20 +66,20 @@ func (b *bench) move(ctx context.Context) error {
 		return ms(at.Sub(begin)), errors.Join(<-attached, err)
 	})
 	b.add(figure{
-		Name: "a virtual machine moves: others reach it", Unit: "ms",
+		Name: "VM migration → reachable on the new host", Unit: "ms",
 		Want: []want{atMost(p99, 100)},
-		Note: "from the request on the new host until a third host's packet is at the tap",
+		Note: "from the attach request until a packet from a third host reaches the tap",
 	}, reached)
 	b.add(figure{
-		Name: "a virtual machine moves: attach returns", Unit: "ms",
-		Note: "it waits for the old host, too, which deletes two links first",
+		Name: "VM migration → attach returns", Unit: "ms",
+		Note: "includes waiting for the old host to delete two links",
 	}, whole)
 	return err
 }
 
-// awaitTap opens a host's tap as soon as it is there.
+// awaitTap opens a host's tap as soon as it exists.
 func awaitTap(h *lab.Host, name string) (fd int, err error) {
-	for range stalled * 1000 {
+	for range timeoutSeconds * 1000 {
 		if _, err = os.Stat(h.Path("/sys/class/net/" + name)); err == nil {
 			break
 		}
@@ -93,7 +94,8 @@ func awaitTap(h *lab.Host, name string) (fd int, err error) {
 	return fd, err
 }
 
-// arrivalAtTap sends from a namespace until something of it can be read at an endpoint's tap.
+// arrivalAtTap sends packets from a namespace and returns the time at which the first one reaches
+// an endpoint's tap.
 func arrivalAtTap(from string, h *lab.Host, e cluster.Endpoint) (at time.Time, err error) {
 	tap, err := awaitTap(h, e.Interface)
 	if err != nil {
@@ -106,7 +108,7 @@ func arrivalAtTap(from string, h *lab.Host, e cluster.Endpoint) (at time.Time, e
 	}
 	defer unix.Close(out)
 	text, frame := []byte("where are you?"), make([]byte, 1500)
-	for range stalled * 1000 {
+	for range timeoutSeconds * 1000 {
 		if err := unix.Sendto(out, text, 0, sockaddr(e.IPv4.Addr())); err != nil {
 			return at, err
 		}
@@ -116,10 +118,10 @@ func arrivalAtTap(from string, h *lab.Host, e cluster.Endpoint) (at time.Time, e
 			}
 		}
 	}
-	return at, errors.New("nothing comes to the tap")
+	return at, errors.New("no packet reached the tap")
 }
 
-// plainBridge joins a tap and a namespace as a person does, with the overlay's MTU.
+// plainBridge connects a tap to a namespace with a plain Linux bridge, using the overlay's MTU.
 const plainBridge = `
 for f in /proc/sys/net/bridge/bridge-nf-call-*; do test ! -e $f || echo 0 >$f; done
 ip netns add plain
@@ -131,14 +133,14 @@ ip -n plain addr add 10.200.0.2/24 dev eth0
 ip -n plain link set eth0 up
 `
 
-const plainCard = `
+const plainNIC = `
 ip link set eth1 mtu 1450 up
 ip addr add 10.200.0.1/24 dev eth1
 /lib/systemd/systemd-networkd-wait-online -4 -i eth0:routable
 `
 
-// guest compares two cards of one Debian guest: at heddle's tap, and at a plain bridge. Each sends
-// to a namespace on the guest's host.
+// guest compares two NICs of one Debian guest, one on a heddle tap and one on a plain bridge. Each
+// sends to a namespace on the guest's host.
 func (b *bench) guest(ctx context.Context) error {
 	h := b.c.Host(2)
 	if err := client(h).createNetwork(ctx, "guest"); err != nil {
@@ -162,19 +164,19 @@ func (b *bench) guest(ctx context.Context) error {
 		vm.Card{Tap: "tap1", MAC: "52:54:00:00:02:01"}); err != nil {
 		return err
 	}
-	if err := g.Run(ctx, "sh", "-ec", plainCard); err != nil {
+	if err := g.Run(ctx, "sh", "-ec", plainNIC); err != nil {
 		return err
 	}
-	return b.compareCards(ctx, guestWay{g, h.Path("/run/netns/sink"), sink.IPv4.Addr()},
-		guestWay{g, h.Path("/run/netns/plain"), netip.MustParseAddr("10.200.0.2")})
+	return b.compareNICs(ctx, guestPath{g, h.Path("/run/netns/sink"), sink.IPv4.Addr()},
+		guestPath{g, h.Path("/run/netns/plain"), netip.MustParseAddr("10.200.0.2")})
 }
 
-func (b *bench) compareCards(ctx context.Context, ours, plain guestWay) error {
+func (b *bench) compareNICs(ctx context.Context, ours, plain guestPath) error {
 	for _, k := range []struct {
 		name, unit string
-		rate       func(guestWay, context.Context) (float64, error)
-	}{{tcp, "Gbit/s", guestWay.stream}, {udp, "1,000/s", guestWay.packets}} {
-		by := func(w guestWay) func() (flow, error) {
+		rate       func(guestPath, context.Context) (float64, error)
+	}{{tcp, "Gbit/s", guestPath.stream}, {udp, "1,000/s", guestPath.packets}} {
+		by := func(w guestPath) func() (flow, error) {
 			send := func(int, int) (float64, error) { return k.rate(w, ctx) }
 			return func() (flow, error) { return flow{out: -1, in: -1, send: send}, nil }
 		}
@@ -183,16 +185,16 @@ func (b *bench) compareCards(ctx context.Context, ours, plain guestWay) error {
 			return fmt.Errorf("%s: %w", k.name, err)
 		}
 		b.add(figure{
-			Name: "guest: " + k.name + ", against a plain bridge", Unit: "ratio",
-			Note: fmt.Sprintf("pairs in turns; the emulated processor bounds both; a plain bridge: %s %s", number(medianOf(r.hand)), k.unit),
+			Name: "guest: " + k.name + ", relative to plain bridge", Unit: "ratio",
+			Note: fmt.Sprintf("interleaved pairs; both limited by the emulated CPU; plain bridge: %s %s", number(medianOf(r.baseline)), k.unit),
 		}, r.ratios())
 		b.add(figure{Name: "guest: " + k.name, Unit: k.unit}, r.ours)
 	}
 	return nil
 }
 
-// guestWay leads from a guest to an address in the namespace at a path.
-type guestWay struct {
+// guestPath is a path from a guest to an address in the network namespace named by to.
+type guestPath struct {
 	from *vm.Host
 	to   string
 	addr netip.Addr
@@ -200,13 +202,13 @@ type guestWay struct {
 
 const pourTime = 200 * time.Millisecond
 
-func (w guestWay) pour(ctx context.Context, to net.Addr, size int) error {
+func (w guestPath) pour(ctx context.Context, to net.Addr, size int) error {
 	return w.from.Run(ctx, vm.Program, probe.Command, "pour", "-size", fmt.Sprint(size),
 		"-for", pourTime.String(), to.Network(), to.String())
 }
 
-// stream is the Gbit that arrive in a second.
-func (w guestWay) stream(ctx context.Context) (rate float64, err error) {
+// stream returns the TCP throughput in Gbit/s.
+func (w guestPath) stream(ctx context.Context) (rate float64, err error) {
 	var l net.Listener
 	if err := lab.InNetNS(w.to, func() (err error) {
 		l, err = net.ListenTCP("tcp", &net.TCPAddr{IP: w.addr.AsSlice()})
@@ -214,14 +216,14 @@ func (w guestWay) stream(ctx context.Context) (rate float64, err error) {
 	}); err != nil {
 		return 0, err
 	}
-	read := anywhere(0, func() error {
+	read := unpinned(0, func() error {
 		c, err := l.Accept()
 		if err != nil {
 			return err
 		}
 		defer c.Close()
 		begin := time.Now()
-		_ = c.SetDeadline(begin.Add(stalled * time.Second))
+		_ = c.SetDeadline(begin.Add(timeoutSeconds * time.Second))
 		n, err := io.Copy(io.Discard, c)
 		rate = 8e-9 * float64(n) / time.Since(begin).Seconds()
 		return err
@@ -230,8 +232,8 @@ func (w guestWay) stream(ctx context.Context) (rate float64, err error) {
 	return rate, err
 }
 
-// packets is the 1,000 packets that arrive in a second.
-func (w guestWay) packets(ctx context.Context) (rate float64, err error) {
+// packets returns the UDP receive rate in thousands of packets per second.
+func (w guestPath) packets(ctx context.Context) (rate float64, err error) {
 	var c *net.UDPConn
 	if err := lab.InNetNS(w.to, func() (err error) {
 		c, err = net.ListenUDP("udp", &net.UDPAddr{IP: w.addr.AsSlice()})
@@ -239,7 +241,7 @@ func (w guestWay) packets(ctx context.Context) (rate float64, err error) {
 	}); err != nil {
 		return 0, err
 	}
-	read := anywhere(0, func() error {
+	read := unpinned(0, func() error {
 		for b := make([]byte, payload); ; rate += 1e-3 / pourTime.Seconds() {
 			if _, err := c.Read(b); err != nil {
 				return nil // closed

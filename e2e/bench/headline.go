@@ -8,86 +8,121 @@ import (
 	"strings"
 )
 
-// headline is a figure that readers look for first. Its median stands in the short table.
+// headline is a row of the summary table. Names are prefixes, and select the first matching result.
 type headline struct {
-	what       string // in plain words, with the unit
-	step, name string // of the figure; the name, or how it begins
+	label      string // includes the unit
+	step, name string // heddle's result
+	swarm      string // the swarm step's result for the same work, if there is one
 }
 
 var headlines = []headline{
-	{"attach a workload, ms", "attach-warm", "attach with a warm lease, 6 participants"},
 	{
-		"attach the first workload of a network on a node, ms", "attach-first",
-		"attach, first of the network on a node",
-	},
-	{"make a network, ms", "create", "network create"},
-	{
-		"a new host, from the install line until it is ready, s", "install",
-		"a new host: from the install line to ready",
+		"network share of a container start, ms",
+		"containers", "network share of a container start, heddle overlay",
+		"swarm: network share of a container start, overlay",
 	},
 	{
-		"a host joins, until it is ready, ms", "join",
-		"worker joins, until a manager lists it as ready",
+		"network share of a node's first container start on a network, ms",
+		"containers", "network share of a container start, a node's first",
+		"swarm: network share of a container start, a node's first",
 	},
 	{
-		"the leading manager is killed, until the next write, ms", "leader",
-		"leader killed → next write accepted",
+		"attach a namespace through the API, ms",
+		"attach-warm", "API attach with an existing lease", "",
 	},
 	{
-		"packets lost while the daemon is killed and started again", "restart",
-		"packets lost, daemon killed and started again",
+		"a node's first attach to a network through the API, ms",
+		"attach-first", "API attach, a node's first", "",
 	},
 	{
-		"somebody deletes an object from the kernel, until it is back, ms", "repair",
-		"deleted or changed by hand → repaired",
-	},
-	{"memory of the daemon, idle, MiB", "rss-idle", "daemon RSS, idle, each host"},
-	{
-		"TCP throughput, as a share of a VXLAN made by hand", "traffic",
-		"TCP throughput over IPv4, against a VXLAN by hand",
+		"create a network, ms",
+		"create", "network create",
+		"swarm: network create",
 	},
 	{
-		"small UDP packets, the same", "traffic",
-		"UDP packets of 64 bytes over IPv4, against a VXLAN by hand",
+		"install and join a new host, s",
+		"install", "install command", "",
 	},
 	{
-		"requests and responses, the same", "traffic",
-		"requests and responses over IPv4, against a VXLAN by hand",
+		"join a worker, until it is ready, ms",
+		"join", "worker join → listed as ready",
+		"swarm: worker join → listed as ready",
 	},
 	{
-		"TCP throughput of encrypted networks, as a share of wireguard-go by hand", "encrypted",
-		"encrypted: TCP throughput over IPv4, against a VXLAN by hand",
+		"leader failover, until the next write, ms",
+		"leader", "leader killed",
+		"swarm: leader killed",
 	},
 	{
-		"TCP throughput by a service's address, as a share of the way without", "vip",
-		"TCP throughput over IPv4 by a service's address, against the way without",
+		"packets lost during daemon restarts",
+		"restart", "packet loss", "",
+	},
+	{
+		"repair of manually changed kernel state, ms",
+		"repair", "kernel state changed manually", "",
+	},
+	{
+		"idle daemon memory, MiB",
+		"rss-idle", "daemon RSS per host, idle", "",
+	},
+	{
+		"TCP throughput, relative to plain VXLAN",
+		"traffic", "TCP throughput over IPv4, relative",
+		"swarm: TCP throughput over IPv4, relative",
+	},
+	{
+		"64-byte UDP packet rate, relative to plain VXLAN",
+		"traffic", "64-byte UDP packets over IPv4, relative",
+		"swarm: 64-byte UDP packets over IPv4, relative",
+	},
+	{
+		"TCP round trips per second, relative to plain VXLAN",
+		"traffic", "TCP round trips over IPv4, relative",
+		"swarm: TCP round trips over IPv4, relative",
+	},
+	{
+		"encrypted TCP throughput, relative to plain VXLAN over wireguard-go",
+		"encrypted", "encrypted: TCP throughput over IPv4, relative", "",
+	},
+	{
+		"TCP throughput to a VIP, relative to direct traffic",
+		"vip", "TCP throughput over IPv4 to a VIP, relative", "",
 	},
 }
 
-// short is the table of the headlines, as far as they were measured.
-func (r report) short() string {
+// find returns the first result of step whose name starts with prefix.
+func (r report) find(step, prefix string) (figure, bool) {
+	i := slices.IndexFunc(r.Figures,
+		func(f figure) bool { return f.Step == step && strings.HasPrefix(f.Name, prefix) })
+	if prefix == "" || i < 0 {
+		return figure{}, false
+	}
+	return r.Figures[i], true
+}
+
+// summary returns a Markdown table of the headlines that were measured.
+func (r report) summary() string {
 	var b strings.Builder
-	b.WriteString("| what | median | wanted | | Docker Swarm |\n|---|--:|---|---|---|\n")
+	b.WriteString("| benchmark (median) | heddle | Docker Swarm | target | |\n|---|--:|--:|---|---|\n")
 	for _, h := range headlines {
-		i := slices.IndexFunc(r.Figures,
-			func(f figure) bool { return f.Step == h.step && strings.HasPrefix(f.Name, h.name) })
-		if i < 0 {
+		f, ok := r.find(h.step, h.name)
+		if !ok {
 			continue
 		}
-		f := r.Figures[i]
-		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", h.what, number(f.Median), f.wanted(),
-			f.shown(), escaped(f.Swarm))
+		swarm := ""
+		if s, ok := r.find("swarm", h.swarm); ok {
+			swarm = number(s.Median)
+		}
+		fmt.Fprintf(&b, "| %s | %s | %s | %s | %s |\n", h.label, number(f.Median), swarm,
+			f.targets(), f.markdownVerdict())
 	}
 	return b.String()
 }
 
-// shown is the verdict as a page has it.
-func (f figure) shown() string {
+// markdownVerdict returns the verdict, with a miss in bold.
+func (f figure) markdownVerdict() string {
 	if v := f.verdict(); v != "MISSED" {
 		return v
 	}
 	return "**missed**"
 }
-
-// escaped keeps a star from beginning emphasis.
-func escaped(s string) string { return strings.ReplaceAll(s, "*", `\*`) }

@@ -20,7 +20,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// packages writes the release of this tree, for this machine, into a directory.
+// packages builds this tree's release packages for this architecture into dir.
 func packages(ctx context.Context, dir string) error {
 	bin, err := cluster.Bin()
 	if err != nil {
@@ -30,13 +30,13 @@ func packages(ctx context.Context, dir string) error {
 		"-platforms", "linux/"+runtime.GOARCH)
 	c.Dir = filepath.Dir(bin)
 	if out, err := c.CombinedOutput(); err != nil {
-		return fmt.Errorf("make packages: %w: %s", err, out)
+		return fmt.Errorf("failed to build packages: %w: %s", err, out)
 	}
 	return nil
 }
 
-// line is what an operator types on a new host, as README.md has it.
-// The manager serves the release, too.
+// installLine returns the README's command for installing and joining a new host. The manager also
+// serves the release.
 func installLine(manager, token string) []string {
 	return []string{
 		"env", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HEDDLE_RELEASES=http://" + manager + ":8000",
@@ -47,8 +47,8 @@ func installLine(manager, token string) []string {
 	}
 }
 
-// services stands for what starts services on a host that has no systemd. Nor does the host keep an
-// index of manuals: dpkg would have that of this machine made anew each time, which takes seconds.
+// services fakes an init system for a host without systemd. It also disables the man-db index,
+// which dpkg would otherwise spend seconds rebuilding on each install.
 const services = `
 rm -f /var/lib/man-db/auto-update
 mkdir /run/usr /run/usr/upper /run/usr/work
@@ -63,7 +63,7 @@ END
 printf '#!/bin/sh\n' >/usr/bin/rc-update
 chmod 755 /usr/bin/rc-service /usr/bin/rc-update`
 
-// install measures what a new host takes from the install line to its place in the cluster.
+// install measures the time from running the install command on a new host until the node is ready.
 func (b *bench) install(ctx context.Context) (err error) {
 	manager, spare := b.c.Host(1), b.c.Spare()[0]
 	release, err := os.MkdirTemp("", "heddle-release-")
@@ -100,14 +100,14 @@ func (b *bench) install(ctx context.Context) (err error) {
 		return took / 1000, errors.Join(err, spare.Run(ctx, "dpkg", "-P", "heddle"))
 	})
 	b.add(figure{
-		Name: "a new host: from the install line to ready", Unit: "s",
+		Name: "install command → new node ready", Unit: "s",
 		Want: []want{atMost(median, 5)},
-		Note: "download, package and join included, Debian's index of manuals left out",
+		Note: "includes download, package installation and join; excludes the man-db update",
 	}, s)
 	return err
 }
 
-// serve has a host serve a directory.
+// serve serves a directory over HTTP from a host.
 func serve(h *lab.Host, dir string) (stop func(), err error) {
 	var l net.Listener
 	err = lab.InNetNS(h.Path("/proc/1/ns/net"), func() (err error) {
@@ -135,10 +135,10 @@ func ready(
 	})
 }
 
-// machine measures the same on a Debian machine that has just booted, with an emulated processor.
+// machine is like install, on a freshly booted Debian VM with an emulated CPU.
 func (b *bench) machine(ctx context.Context) (err error) {
 	if why := vm.Missing(); why != "" {
-		fmt.Fprintln(os.Stderr, "left out:", why)
+		fmt.Fprintln(os.Stderr, "skipped:", why)
 		return nil
 	}
 	const release = "/opt/release"
@@ -167,9 +167,9 @@ func (b *bench) machine(ctx context.Context) (err error) {
 		return ready(ctx, manager.Output, newcomer.Name())
 	})
 	b.add(figure{
-		Name: "a new Debian machine: from the install line to ready", Unit: "s",
+		Name: "install command → new Debian VM ready", Unit: "s",
 		Want: []want{atMost(median, 30)},
-		Note: "under qemu, which emulates its processor, and the manager's",
+		Note: "the VM and the manager run in QEMU with emulated CPUs",
 	}, []float64{took / 1000})
 	return err
 }

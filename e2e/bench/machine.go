@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// disk measures what each durable write costs here.
+// disk measures the cost of a durable write on this machine.
 func (b *bench) disk(context.Context) error {
 	f, err := os.Create(filepath.Join(b.c.Dir(), "fdatasync"))
 	if err != nil {
@@ -25,15 +25,14 @@ func (b *bench) disk(context.Context) error {
 		}
 		return timed(func() error { return unix.Fdatasync(int(f.Fd())) })
 	})
-	b.add(figure{Name: "fdatasync of 4 KiB on the disk under all state", Unit: "ms"}, s)
+	b.add(figure{Name: "fdatasync of 4 KiB on the state disk", Unit: "ms"}, s)
 	return err
 }
 
-// idle measures the daemons of a fresh cluster.
+// idle measures the daemons' memory in a new cluster.
 func (b *bench) idle(context.Context) error {
 	return b.rss(figure{
-		Name: "daemon RSS, idle, each host", Want: []want{atMost(most, 45)},
-		Swarm: "94, and containerd 39 MB*",
+		Name: "daemon RSS per host, idle", Want: []want{atMost(most, 45)},
 	})
 }
 
@@ -51,7 +50,7 @@ func (b *bench) rss(f figure) error {
 	return nil
 }
 
-// memory measures the daemons with 50 endpoints of one network over all hosts.
+// memory measures the daemons' memory with 50 endpoints of one network spread over all hosts.
 func (b *bench) memory(ctx context.Context) error {
 	hosts := b.c.Hosts()
 	if err := client(hosts[0]).createNetwork(ctx, "mem"); err != nil {
@@ -65,8 +64,7 @@ func (b *bench) memory(ctx context.Context) error {
 		}
 	}
 	if err := b.rss(figure{
-		Name: "daemon RSS, 50 endpoints in the cluster, each host", Want: []want{atMost(most, 50)},
-		Swarm: "100, and containerd 41 MB*",
+		Name: "daemon RSS per host, 50 endpoints in the cluster", Want: []want{atMost(most, 50)},
 	}); err != nil {
 		return err
 	}

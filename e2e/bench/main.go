@@ -1,10 +1,8 @@
 //go:build linux
 
-// Command bench measures heddle's figures, those of docs/figures.md, and compares them with what
-// is wanted. It runs the built program on hosts in namespaces with their state on a real disk,
-// whose fdatasync time it prints beside.
-//
-// It is one thing because all steps use the same hosts and fill the same table.
+// Command bench runs the benchmarks of docs/figures.md and compares the results with their targets.
+// It runs the built binary on hosts in namespaces. Their state is on a real disk, whose fdatasync
+// latency is reported too.
 package main
 
 import (
@@ -30,12 +28,12 @@ func main() {
 	lab.Main()
 	vm.Main()
 	probe.Main()
-	n := flag.Int("n", 100, "samples of a figure that is cheap to take; the others have fewer")
+	n := flag.Int("n", 100, "number of samples for cheap benchmarks; expensive ones take fewer")
 	pick := flag.String("run", "", "run only the steps whose name matches this regexp")
-	list := flag.Bool("list", false, "list the steps and end")
+	list := flag.Bool("list", false, "list the steps and exit")
 	jsonFile := flag.String("json", "",
-		"keep the figures in this file, beside those of other steps that it has of the same program and machine")
-	page := flag.String("write", "", "write the figures into this page, between its markers")
+		"save the results to this file, keeping those of other steps from the same version and machine")
+	page := flag.String("write", "", "write the results into this Markdown page, between its markers")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, unix.SIGTERM)
 	err := measure(ctx, *n, *pick, *list, *jsonFile, *page)
@@ -49,7 +47,7 @@ func main() {
 func measure(ctx context.Context, n int, pick string, list bool, jsonFile, page string) error {
 	wanted, err := regexp.Compile(pick)
 	if err != nil {
-		return fmt.Errorf("-run: %w", err)
+		return fmt.Errorf("invalid -run: %w", err)
 	}
 	if list {
 		for _, s := range stages() {
@@ -65,9 +63,9 @@ func measure(ctx context.Context, n int, pick string, list bool, jsonFile, page 
 	}
 	b := &bench{n: n}
 	failed := b.run(ctx, wanted)
-	r.Figures = b.figures // what there is, also after a failure
+	r.Figures = b.figures // keep partial results after a failure
 	if jsonFile != "" {
-		if r, err = r.keep(jsonFile); err != nil {
+		if r, err = r.save(jsonFile); err != nil {
 			return errors.Join(failed, err)
 		}
 	}
@@ -78,17 +76,16 @@ func measure(ctx context.Context, n int, pick string, list bool, jsonFile, page 
 	return failed
 }
 
-// bench is a run. A step finds the cluster of its stage in it, and leaves it as it was but for
-// what the steps before it do not need. It is one thing because each of its methods is a step,
-// or a part of one.
+// bench holds the state of a run. The steps of a stage share one cluster, so each must leave it
+// usable for the following ones.
 type bench struct {
 	c       *cluster.Cluster // nil in a stage without hosts
 	n       int
-	step    string // under way
+	step    string // the current step
 	figures []figure
 }
 
-// stage is steps on one cluster, which is made for them.
+// stage is a list of steps that share a cluster.
 type stage struct {
 	hosts cluster.Config // without managers the stage has no cluster
 	steps []step
@@ -101,7 +98,7 @@ type step struct {
 
 func stages() []stage { return append(controlStages(), trafficStages()...) }
 
-// controlStages measure how long changes take.
+// controlStages returns the control plane benchmarks.
 func controlStages() []stage {
 	return []stage{
 		{cluster.Config{Managers: 3, Workers: 3}, []step{
@@ -136,12 +133,12 @@ func controlStages() []stage {
 	}
 }
 
-// trafficStages measure what workloads and their clients get, and what others give them.
+// trafficStages returns the data plane benchmarks and the comparisons with other systems.
 func trafficStages() []stage {
 	return []stage{
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 2}, []step{
 			{"traffic", (*bench).traffic},
-			{"locks", (*bench).locks},
+			{"locks", (*bench).sourceGuard},
 		}},
 		{cluster.Config{Managers: 1, Workers: 1}, []step{
 			{"vip", (*bench).vip},
@@ -205,33 +202,33 @@ func (b *bench) stage(ctx context.Context, hosts cluster.Config, steps []step) (
 		begin := time.Now()
 		if err := s.run(b, ctx); err != nil {
 			b.logs()
-			return fmt.Errorf("step %s: %w", s.name, err)
+			return fmt.Errorf("step %s failed: %w", s.name, err)
 		}
 		fmt.Fprintf(os.Stderr, "%-14s %s\n", s.name, time.Since(begin).Round(time.Second/10))
 	}
 	return nil
 }
 
-// logs prints how the daemons' logs end: the lab takes them away.
+// logs prints the end of each daemon's log before the lab removes it.
 func (b *bench) logs() {
 	if b.c == nil {
 		return
 	}
 	for _, h := range b.c.Hosts() {
 		lines := strings.SplitAfter(h.DaemonLog(), "\n")
-		fmt.Fprintf(os.Stderr, "%s: the daemon's log ends:\n%s", h.Name(),
+		fmt.Fprintf(os.Stderr, "%s: end of the daemon log:\n%s", h.Name(),
 			strings.Join(lines[max(0, len(lines)-15):], ""))
 	}
 }
 
-// add enters a figure whose samples were taken.
+// add records a row with its samples.
 func (b *bench) add(f figure, samples []float64) {
 	f.Step = b.step
 	f.measure(samples)
 	b.figures = append(b.figures, f)
 }
 
-// timed is how many milliseconds a step takes.
+// timed returns the duration of step in milliseconds.
 func timed(step func() error) (float64, error) {
 	begin := time.Now()
 	err := step()
@@ -240,7 +237,7 @@ func timed(step func() error) (float64, error) {
 
 func ms(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
-// repeat takes samples of a step, whose argument counts from 0.
+// repeat calls step for 0 to n-1 and returns the samples.
 func repeat(n int, step func(i int) (float64, error)) ([]float64, error) {
 	var out []float64
 	for i := range n {

@@ -12,13 +12,13 @@ import (
 )
 
 const (
-	nameRate = 20000 // questions a second
-	nameTime = 2     // seconds of them in a row
+	nameRate = 20000 // queries per second
+	nameTime = 2     // seconds per sample
 )
 
-// names has a workload ask for another's address at a rate, of a daemon that has one processor.
+// names sends DNS queries from a workload at a fixed rate to a daemon that is pinned to one CPU.
 func (b *bench) names(ctx context.Context) error {
-	undo, err := b.everywhere(ctx, "names")
+	undo, err := b.attachOnAll(ctx, "names")
 	if err != nil {
 		return err
 	}
@@ -55,13 +55,13 @@ func (b *bench) names(ctx context.Context) error {
 		}
 		answered = append(answered, float64(n)/nameTime)
 	}
-	note := fmt.Sprintf("one workload asks %d times a second for another's address, for %d s; the daemon has one processor, the asker the other", nameRate, nameTime)
+	note := fmt.Sprintf("one workload sends %d queries per second for %d s; daemon and client have one core each", nameRate, nameTime)
 	b.add(figure{
-		Name: "questions for names, answered", Unit: "1/s",
+		Name: "DNS queries answered", Unit: "1/s",
 		Want: []want{atLeast(median, 0.99*nameRate)}, Note: note,
 	}, answered)
 	b.add(figure{
-		Name: "an answer to a question for a name", Unit: "ms", Want: []want{atMost(p99, 2)},
+		Name: "DNS query latency", Unit: "ms", Want: []want{atMost(p99, 2)},
 	}, took)
 	if err := pin("0-1"); err != nil {
 		return err

@@ -17,15 +17,15 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// sealedMTU is that of heddle's encrypted networks on an underlay of 1500.
-const sealedMTU = 1370
+// encryptedMTU is the MTU of heddle's encrypted networks on a 1500-byte underlay.
+const encryptedMTU = 1370
 
-// nebula compares Nebula, an overlay that always encrypts, with the same VXLAN over WireGuard as
-// encrypted does. It joins hosts, not workloads, so that its packets pass no bridge and no veth.
+// nebula compares Nebula, which always encrypts, with the baseline of the encrypted step. Nebula
+// connects hosts rather than workloads, so its packets cross no bridge or veth.
 func (b *bench) nebula(ctx context.Context) (err error) {
 	version, err := exec.CommandContext(ctx, "nebula", "-version").Output()
 	if err != nil {
-		fmt.Fprintf(os.Stderr, "Nebula's rows are left out: %v; apt-get install nebula\n", err)
+		fmt.Fprintf(os.Stderr, "skipping the Nebula benchmarks: %v; apt-get install nebula\n", err)
 		return nil
 	}
 	l, err := lab.New(ctx, "nebula", lab.Config{Hosts: 4})
@@ -33,37 +33,37 @@ func (b *bench) nebula(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, l.Close()) }()
-	over, err := nebulaWay(ctx, l)
+	over, err := nebulaPath(ctx, l)
 	if err != nil {
-		return fmt.Errorf("start Nebula: %w", err)
+		return fmt.Errorf("failed to start Nebula: %w", err)
 	}
-	hand, err := handmadeSealed(ctx, l.Host(3), l.Host(4), sealedMTU)
+	hand, err := plainEncryptedVXLAN(ctx, l.Host(3), l.Host(4), encryptedMTU)
 	if err != nil {
 		return err
 	}
-	over.processes, hand.processes = true, true
+	over.userspace, hand.userspace = true, true
 	name := "nebula" + strings.TrimPrefix(strings.TrimSpace(string(version)), "Version:")
 	return b.against(ctx, over, hand, name+", encrypted: ", map[string]float64{tcp: 0})
 }
 
-// nebulaWay runs Nebula on the first two hosts, with which it ends.
-func nebulaWay(ctx context.Context, l *lab.Lab) (way, error) {
+// nebulaPath starts Nebula on the first two hosts. It exits with them.
+func nebulaPath(ctx context.Context, l *lab.Lab) (netPath, error) {
 	from, to := l.Host(1), l.Host(2)
 	if err := from.Run(ctx, "sh", "-ec", nebulaCertificates, "sh", l.Dir()); err != nil {
-		return way{}, err
+		return netPath{}, err
 	}
 	for _, h := range []*lab.Host{from, to} {
 		file := filepath.Join(l.Dir(), h.Name()+".yml")
-		config := fmt.Appendf(nil, nebulaConfig, l.Dir(), h.Name(), to.Addr(), sealedMTU)
+		config := fmt.Appendf(nil, nebulaConfig, l.Dir(), h.Name(), to.Addr(), encryptedMTU)
 		if err := os.WriteFile(file, config, 0o600); err != nil {
-			return way{}, err
+			return netPath{}, err
 		}
-		args := []string{"setsid", "nebula", "-config", file} // see wireguardByHand
+		args := []string{"setsid", "nebula", "-config", file} // see plainWireGuard
 		if _, err := h.Start(lab.Command{Args: args}); err != nil {
-			return way{}, err
+			return netPath{}, err
 		}
 	}
-	w := way{
+	w := netPath{
 		from: from.Path("/proc/1/ns/net"), to: to.Path("/proc/1/ns/net"),
 		addr: map[family]netip.Addr{ipv4: netip.MustParseAddr("10.202.0.2")},
 	}
@@ -79,7 +79,7 @@ nebula-cert sign -name n1 -ip 10.202.0.1/24
 nebula-cert sign -name n2 -ip 10.202.0.2/24
 `
 
-// nebulaConfig gives the socket the buffers that wireguard-go takes.
+// nebulaConfig uses the same socket buffer sizes as wireguard-go.
 const nebulaConfig = `
 pki: {ca: "%[1]s/ca.crt", cert: "%[1]s/%[2]s.crt", key: "%[1]s/%[2]s.key"}
 static_host_map: {"10.202.0.2": ["%[3]s:4242"]}

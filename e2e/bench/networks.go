@@ -10,15 +10,15 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// manyNetworks is how many there are while the step networks measures.
+// manyNetworks is the number of networks that exist during the networks step.
 const manyNetworks = 6000
 
-// networks measures what changes, reads and restarts cost among many networks.
+// networks measures writes, listing and restarts in a cluster with many networks.
 func (b *bench) networks(ctx context.Context) error {
 	manager := b.c.Host(1)
-	clients, hangUp := programs(manager, 8)
-	defer hangUp()
-	if err := share(clients, manyNetworks, func(a *api, i int) error {
+	clients, closeAll := persistentClients(manager, 8)
+	defer closeAll()
+	if err := distribute(clients, manyNetworks, func(a *api, i int) error {
 		return a.createNetwork(ctx, fmt.Sprintf("there-%d", i))
 	}); err != nil {
 		return err
@@ -29,7 +29,7 @@ func (b *bench) networks(ctx context.Context) error {
 			return timed(func() error { return do(i) })
 		})
 		b.add(figure{
-			Name: fmt.Sprintf("among %d networks: %s", manyNetworks, name), Unit: "ms",
+			Name: fmt.Sprintf("with %d networks: %s", manyNetworks, name), Unit: "ms",
 			Want: []want{atMost(median, bound)},
 		}, s)
 		return err
@@ -51,7 +51,7 @@ func (b *bench) networks(ctx context.Context) error {
 	}); err != nil {
 		return err
 	}
-	return add("the only manager is killed and started → next write accepted", 300, max(3, b.n/10),
+	return add("only manager killed and restarted → next write accepted", 300, max(3, b.n/10),
 		func(i int) error {
 			if err := manager.KillDaemon(); err != nil {
 				return err

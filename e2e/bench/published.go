@@ -19,15 +19,15 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// outside is the namespace of a client that is in no cluster.
+// outside returns the network namespace of a client outside the cluster.
 func (b *bench) outside() string { return b.c.Spare()[0].Path("/proc/1/ns/net") }
 
 func publishing(port int) []map[string]any {
 	return []map[string]any{{"proto": "tcp", "port": port, "target": flowPort, "mode": "ingress"}}
 }
 
-// publish makes a service at a port of every node, for the workloads that name it and those that
-// backendOn makes.
+// publish creates a service with an ingress port. Its backends are the workloads that name it and
+// those created by backendOn.
 func (b *bench) publish(ctx context.Context, network, name string, port int) error {
 	_, err := b.serviceAs(ctx, map[string]any{
 		"network": network, "name": name, "mode": "vip", "publish": publishing(port),
@@ -36,7 +36,7 @@ func (b *bench) publish(ctx context.Context, network, name string, port int) err
 	return err
 }
 
-// backendOn attaches a workload that takes connections until the listener is closed.
+// backendOn attaches a workload that accepts connections until the listener is closed.
 func backendOn(ctx context.Context, h *lab.Host, network string) (net.Listener, error) {
 	if _, err := client(h).attachAs(ctx, map[string]any{
 		"name": "backend", "network": network, "labels": map[string]string{"tier": "all"},
@@ -61,8 +61,8 @@ func acceptIn(ns string) (l net.Listener, err error) {
 	return l, nil
 }
 
-// reached returns when the client has had a connection to a port at each address.
-func (b *bench) reached(port int, at ...netip.Addr) error {
+// awaitPort waits until the external client has connected to port on each address.
+func (b *bench) awaitPort(port int, at ...netip.Addr) error {
 	return lab.InNetNS(b.outside(), func() error {
 		for end := time.Now().Add(30 * time.Second); len(at) > 0; {
 			c, err := net.DialTimeout("tcp", fmt.Sprint(at[0], ":", port), 10*time.Millisecond)
@@ -80,7 +80,8 @@ func (b *bench) reached(port int, at ...netip.Addr) error {
 	})
 }
 
-// ingress measures a published port through another node against the backend's own.
+// ingress compares reaching an ingress port through another node with reaching it on the backend's
+// node.
 func (b *bench) ingress(ctx context.Context) error {
 	if err := client(b.c.Host(1)).createNetwork(ctx, "ingress"); err != nil {
 		return err
@@ -94,21 +95,21 @@ func (b *bench) ingress(ctx context.Context) error {
 		return err
 	}
 	other, own := b.c.Host(1).Addr(), b.c.Host(2).Addr()
-	if err := errors.Join(b.reached(flowPort, other, own), l.Close()); err != nil {
+	if err := errors.Join(b.awaitPort(flowPort, other, own), l.Close()); err != nil {
 		return err
 	}
-	by := func(node netip.Addr) way {
-		return way{
+	by := func(node netip.Addr) netPath {
+		return netPath{
 			from: b.outside(), to: hop.to, addr: hop.addr, via: map[family]netip.Addr{ipv4: node},
 		}
 	}
-	r, err := inTurns(ctx, pairs/4, func() (flow, error) { return by(other).stream(ipv4) },
+	r, err := interleave(ctx, pairs/4, func() (flow, error) { return by(other).stream(ipv4) },
 		func() (flow, error) { return by(own).stream(ipv4) })
 	if err != nil {
 		return err
 	}
 	b.addThrough(tcp, "Gbit/s", 0.9, r)
-	if r, err = connectInTurns(ctx, by(other), by(own)); err != nil {
+	if r, err = interleaveConnects(ctx, by(other), by(own)); err != nil {
 		return err
 	}
 	b.addThrough("connections", "1,000/s", 0.8, r)
@@ -118,35 +119,35 @@ func (b *bench) ingress(ctx context.Context) error {
 func (b *bench) addThrough(what, unit string, least float64, r rates) {
 	name := what + " to a published port through another node"
 	b.add(figure{
-		Name: name + ", against the backend's node", Unit: "ratio",
+		Name: name + ", relative to the backend's node", Unit: "ratio",
 		Want: []want{atLeast(median, least)},
-		Note: "pairs in turns; the sender's core does the work of all hosts on the way",
+		Note: "interleaved pairs; the sender's core does the work of every host on the path",
 	}, r.ratios())
 	b.add(figure{Name: name, Unit: unit}, r.ours)
 }
 
-// connectInTurns makes connections by two ways that lead to one listener.
-func connectInTurns(ctx context.Context, through, straight way) (rates, error) {
+// interleaveConnects compares the connection rates of two paths to one listener.
+func interleaveConnects(ctx context.Context, through, straight netPath) (rates, error) {
 	listener, _, err := listenIn(through.to, through.addr[ipv4])
 	if err != nil {
 		return rates{}, err
 	}
 	defer unix.Close(listener)
-	by := func(w way) func() (flow, error) {
+	by := func(w netPath) func() (flow, error) {
 		return func() (flow, error) {
 			return flow{out: -1, in: -1, send: func(_, _ int) (float64, error) {
 				return connectAll(w.from, listener, sockaddr(w.via[ipv4]))
 			}}, nil
 		}
 	}
-	return inTurns(ctx, pairs/4, by(through), by(straight))
+	return interleave(ctx, pairs/4, by(through), by(straight))
 }
 
 // oneMoreHop compares a round trip through another node with the sum of its two parts.
-func (b *bench) oneMoreHop(ctx context.Context, through, straight, hop way) error {
+func (b *bench) oneMoreHop(ctx context.Context, through, straight, hop netPath) error {
 	var with [2]rates
-	for i, part := range []way{straight, hop} {
-		r, err := inTurns(ctx, pairs/4, func() (flow, error) { return through.requests(ipv4) },
+	for i, part := range []netPath{straight, hop} {
+		r, err := interleave(ctx, pairs/4, func() (flow, error) { return through.requests(ipv4) },
 			func() (flow, error) { return part.requests(ipv4) })
 		if err != nil {
 			return err
@@ -154,20 +155,20 @@ func (b *bench) oneMoreHop(ctx context.Context, through, straight, hop way) erro
 		with[i] = r
 	}
 	ratios, hops, times := with[0].ratios(), with[1].ratios(), with[0].ours
-	for i := range ratios { // a ratio of rates is the part's share of the time
+	for i := range ratios { // a ratio of rates is that part's fraction of the total time
 		ratios[i], times[i] = 1/(ratios[i]+hops[i]), 1000/times[i]
 	}
-	const name = "request and response at a published port through another node"
+	const name = "round-trip time to a published port through another node"
 	b.add(figure{
-		Name: name + ", against the backend's node and one hop", Unit: "ratio",
+		Name: name + ", relative to the backend's node plus one hop", Unit: "ratio",
 		Want: []want{atMost(median, 1)},
-		Note: "a hop is a round trip between workloads of the two nodes",
+		Note: "a hop is a round trip between workloads on the two nodes",
 	}, ratios)
 	b.add(figure{Name: name, Unit: "us"}, times)
 	return nil
 }
 
-// ports measures how soon all nodes answer at one more published port, among many.
+// ports measures how soon all nodes serve a new ingress port when many exist already.
 func (b *bench) ports(ctx context.Context) error {
 	const services, backends, first = 100, 10, 8000
 	manager := client(b.c.Host(1))
@@ -190,12 +191,12 @@ func (b *bench) ports(ctx context.Context) error {
 	for _, h := range slices.Concat(b.c.Managers(), b.c.Workers()) {
 		nodes = append(nodes, h.Addr())
 	}
-	if err := b.reached(first+services-1, nodes...); err != nil {
+	if err := b.awaitPort(first+services-1, nodes...); err != nil {
 		return err
 	}
 	took, err := repeat(min(services, max(5, b.n/10)), func(i int) (float64, error) {
 		port := first + services + i
-		// for what nodes still do after the last change
+		// Let the nodes finish processing the previous change.
 		if err := pause(ctx, time.After(time.Second/2)); err != nil {
 			return 0, err
 		}
@@ -204,18 +205,18 @@ func (b *bench) ports(ctx context.Context) error {
 				map[string]any{"publish": publishing(port)}); err != nil {
 				return err
 			}
-			return b.reached(port, nodes...)
+			return b.awaitPort(port, nodes...)
 		})
 	})
 	b.add(figure{
-		Name: fmt.Sprintf("a port is published → all %d nodes answer, beside %d ports of %d backends", len(nodes), services, backends),
-		Unit: "ms", Want: []want{atMost(median, 100)}, Note: "all nodes share this machine's cores",
+		Name: fmt.Sprintf("port published → reachable on all %d nodes, with %d existing ports of %d backends", len(nodes), services, backends),
+		Unit: "ms", Want: []want{atMost(median, 100)}, Note: "all nodes share the cores",
 	}, took)
 	return err
 }
 
-// floating pulls the cable of the manager that holds a floating address, be it the leader or not,
-// and measures until a published port answers there again.
+// floating disconnects the active node of a floating IP, which may or may not be the Raft leader,
+// and measures the time until a published port is reachable on that IP again.
 func (b *bench) floating(ctx context.Context) error {
 	address, first := netip.MustParseAddr("192.168.77.240"), b.c.Host(1)
 	if err := client(first).createNetwork(ctx, "floating"); err != nil {
@@ -232,27 +233,28 @@ func (b *bench) floating(ctx context.Context) error {
 		return err
 	}
 	took, err := repeat(max(5, b.n/6), func(int) (float64, error) {
-		holder, err := b.settledHolder(ctx)
-		if err = errors.Join(err, b.reached(flowPort, address)); err != nil {
+		holder, err := b.awaitActiveNode(ctx)
+		if err = errors.Join(err, b.awaitPort(flowPort, address)); err != nil {
 			return 0, err
 		}
 		took, err := timed(func() error {
-			return errors.Join(b.c.Cut(holder), b.reached(flowPort, address))
+			return errors.Join(b.c.Cut(holder), b.awaitPort(flowPort, address))
 		})
-		// One fault at a time: until TCP has found the node again, a second leaves no majority.
+		// Avoid overlapping faults: until TCP has reconnected to this node, losing another would
+		// lose the majority.
 		return took, errors.Join(err, b.c.Lab.Join(holder), pause(ctx, time.After(2*time.Second)))
 	})
 	b.add(figure{
-		Name: "a floating address's node is cut off → a published port answers there again",
+		Name: "floating IP failover: active node disconnected → published port reachable",
 		Unit: "ms", Want: []want{atMost(p99, 1000)},
-		Note: "the node that was cut off before has been back for 2 s",
+		Note: "2 s after the previously disconnected node returned",
 	}, took)
 	return err
 }
 
-// settledHolder waits until each manager sees one of them hold the floating address and the others
-// stand by, and then for some part of the time between two votes.
-func (b *bench) settledHolder(ctx context.Context) (holder *lab.Host, err error) {
+// awaitActiveNode waits until every manager sees one active node and two standbys for the floating
+// IP. It then sleeps for a random part of the voting interval.
+func (b *bench) awaitActiveNode(ctx context.Context) (holder *lab.Host, err error) {
 	err = cluster.Eventually(ctx, 20*time.Second, func(ctx context.Context) error {
 		for _, h := range b.c.Managers() {
 			var rows []struct {
@@ -268,7 +270,7 @@ func (b *bench) settledHolder(ctx context.Context) (holder *lab.Host, err error)
 			}
 		}
 		if holder == nil {
-			return errors.New("the address has moved meanwhile")
+			return errors.New("the floating IP moved during the check")
 		}
 		return nil
 	})

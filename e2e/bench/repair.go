@@ -12,9 +12,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// damages are what somebody does to a network by hand, in its namespace NS on one host, and how to
-// see that it is repaired. FAR and ADDR are the MAC and address of an endpoint of another host,
-// PORT is the port of one of this host.
+// damages are manual changes to a network's kernel state, each with a command that succeeds once it
+// is repaired. NS is the network's namespace, FAR and ADDR are the MAC and IP of a remote endpoint,
+// and PORT is the bridge port of a local one.
 var damages = []struct{ do, repaired string }{
 	{
 		"bridge -n NS fdb del FAR dev vxlan0 self",
@@ -40,9 +40,9 @@ var damages = []struct{ do, repaired string }{
 	{"nft flush chain inet heddle input", "nft list chain inet heddle input | grep -q goto"},
 }
 
-// repair measures from a damage's end until the kernel is as it was.
+// repair measures the time from a manual change until the daemon has reverted it.
 func (b *bench) repair(ctx context.Context) error {
-	undo, err := b.everywhere(ctx, "repair")
+	undo, err := b.attachOnAll(ctx, "repair")
 	if err != nil {
 		return err
 	}
@@ -78,9 +78,8 @@ func (b *bench) repair(ctx context.Context) error {
 		return err
 	}
 	b.add(figure{
-		Name: "deleted or changed by hand → repaired", Unit: "ms", Want: []want{atMost(p99, 1000)},
-		Swarm: "never*",
-		Note:  "entries, neighbours, links, routes, tables and rules in turn; seen by ip, bridge and nft, whose own time is in it",
+		Name: "kernel state changed manually → repaired", Unit: "ms", Want: []want{atMost(p99, 1000)},
+		Note: "cycles through FDB and neighbour entries, links, routes, tables and rules; includes the time to poll with ip, bridge and nft",
 	}, s)
 	return undo()
 }

@@ -21,15 +21,14 @@ import (
 )
 
 const (
-	behind      = 10     // backends
-	held        = 200    // connections that are open meanwhile
-	spreadOver  = 20_000 // connections
+	numBackends = 10
+	openConns   = 200    // connections kept open during the replacement
+	spreadConns = 20_000 // connections
 	killedTimes = 10
 )
 
-// replace measures what clients see of it when all backends of a service are replaced, one
-// after the other; how evenly new connections spread; and how soon a backend whose program has
-// ended gets no more.
+// replace measures failed requests during a rolling replacement of a service's backends, how evenly
+// new connections are distributed, and how soon a dead backend stops receiving them.
 func (b *bench) replace(ctx context.Context) error {
 	h := b.c.Host(1)
 	if err := client(h).createNetwork(ctx, "shops", "10.212.0.0/16", "fd00:212::/64"); err != nil {
@@ -48,10 +47,10 @@ func (b *bench) replace(ctx context.Context) error {
 		return err
 	}
 	s.vip = vips[ipv4]
-	if err := inForce(ctx, h, "shopper", s.vip); err != nil {
+	if err := awaitVIPs(ctx, h, "shopper", s.vip); err != nil {
 		return err
 	}
-	for i := range behind {
+	for i := range numBackends {
 		one, err := s.open(ctx, fmt.Sprint("old", i), b.c.Host(1+i%2))
 		if err != nil {
 			return err
@@ -72,10 +71,10 @@ func (b *bench) replace(ctx context.Context) error {
 	return s.killed(ctx)
 }
 
-// shop is a service with what is behind it, and a workload that asks.
+// shop is a service with its backends and a client workload.
 type shop struct {
 	*bench
-	ns       string // the workload's
+	ns       string // the client's network namespace
 	vip      netip.Addr
 	backends []*backend
 }
@@ -84,10 +83,10 @@ type backend struct {
 	name    string
 	host    *lab.Host
 	server  *http.Server
-	leaving atomic.Bool // each answer ends its connection
+	leaving atomic.Bool // close each connection after its next response
 }
 
-// open attaches a backend that answers with its name, and waits until the workload was led to it.
+// open attaches a backend that responds with its name, and waits until the client reaches it.
 func (s *shop) open(ctx context.Context, name string, h *lab.Host) (*backend, error) {
 	if _, err := client(h).attachAs(ctx, map[string]any{
 		"name": name, "network": "shops", "service": "shop",
@@ -98,7 +97,7 @@ func (s *shop) open(ctx context.Context, name string, h *lab.Host) (*backend, er
 	if err := b.serve(); err != nil {
 		return nil, err
 	}
-	return b, s.leadsTo(ctx, b)
+	return b, s.awaitServing(ctx, b)
 }
 
 func (b *backend) serve() error {
@@ -116,12 +115,12 @@ func (b *backend) serve() error {
 		}
 		_, _ = io.WriteString(w, b.name)
 	})}
-	go func() { _ = b.server.Serve(l) }() // until it is closed
+	go func() { _ = b.server.Serve(l) }() // returns when the server is closed
 	return nil
 }
 
-// customer is a client of its own, which keeps its connection or makes one for each request.
-func (s *shop) customer(keeps bool) *http.Client {
+// httpClient returns a new client that either keeps its connection or opens one per request.
+func (s *shop) httpClient(keeps bool) *http.Client {
 	return &http.Client{
 		Timeout: 2 * time.Second,
 		Transport: &http.Transport{
@@ -138,8 +137,8 @@ func (s *shop) customer(keeps bool) *http.Client {
 	}
 }
 
-// ask answers who has answered.
-func (s *shop) ask(c *http.Client) (by string, err error) {
+// get sends a request and returns the name of the backend that served it.
+func (s *shop) get(c *http.Client) (by string, err error) {
 	resp, err := c.Get("http://" + s.vip.String())
 	if err != nil {
 		return "", err
@@ -149,20 +148,20 @@ func (s *shop) ask(c *http.Client) (by string, err error) {
 	return string(b), err
 }
 
-// rolling replaces all backends while clients that keep their connections ask.
+// rolling replaces all backends while clients send requests over persistent connections.
 func (s *shop) rolling(ctx context.Context) error {
 	var asked, failed atomic.Int64
 	var first sync.Once
 	var why error
 	stop := make(chan struct{})
 	var all sync.WaitGroup
-	for range held {
+	for range openConns {
 		all.Go(func() {
-			c := s.customer(true)
+			c := s.httpClient(true)
 			defer c.CloseIdleConnections()
 			for tick := time.NewTicker(100 * time.Millisecond); ; {
 				asked.Add(1)
-				if _, err := s.ask(c); err != nil {
+				if _, err := s.get(c); err != nil {
 					failed.Add(1)
 					first.Do(func() { why = err })
 				}
@@ -180,20 +179,20 @@ func (s *shop) rolling(ctx context.Context) error {
 	all.Wait()
 	f := figure{
 		Name: fmt.Sprintf(
-			"rolling replacement of %d backends, %d connections open: failed requests", behind,
-			held,
+			"rolling replacement of %d backends, %d open connections: failures", numBackends,
+			openConns,
 		), Unit: "requests", Want: []want{atMost(most, 0)},
-		Note: fmt.Sprintf("of %d", asked.Load()),
+		Note: fmt.Sprintf("out of %d", asked.Load()),
 	}
 	if why != nil {
-		f.Note += fmt.Sprintf("; the first: %v", why)
+		f.Note += fmt.Sprintf("; first error: %v", why)
 	}
 	s.add(f, []float64{float64(failed.Load())})
 	return err
 }
 
-// replaceAll takes each backend off when another has its place. Its program ends each connection
-// with the next answer, which is what heddle waits for.
+// replaceAll detaches each backend once its replacement is serving. The old backend closes each
+// connection after the next response, which lets connection draining finish.
 func (s *shop) replaceAll(ctx context.Context) error {
 	for i, old := range s.backends {
 		one, err := s.open(ctx, fmt.Sprint("new", i), old.host)
@@ -211,16 +210,16 @@ func (s *shop) replaceAll(ctx context.Context) error {
 	return nil
 }
 
-// spread makes many connections, and compares what share each backend has.
+// spread opens many connections and records each backend's share.
 func (s *shop) spread(context.Context) error {
 	var mu sync.Mutex
 	by := map[string]float64{}
 	var g errgroup.Group
 	for range 8 {
 		g.Go(func() error {
-			c := s.customer(false)
-			for range spreadOver / 8 {
-				name, err := s.ask(c)
+			c := s.httpClient(false)
+			for range spreadConns / 8 {
+				name, err := s.get(c)
 				if err != nil {
 					return err
 				}
@@ -234,32 +233,33 @@ func (s *shop) spread(context.Context) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
-	shares := make([]float64, 0, behind)
+	shares := make([]float64, 0, numBackends)
 	for _, b := range s.backends {
-		shares = append(shares, by[b.name]/(spreadOver/behind))
+		shares = append(shares, by[b.name]/(spreadConns/numBackends))
 	}
 	f := figure{
-		Name: fmt.Sprintf("share of each of %d backends, against an even one, of %d connections",
-			behind, spreadOver), Unit: "ratio",
+		Name: fmt.Sprintf("connections per backend, %d backends, relative to an even split of %d connections",
+			numBackends, spreadConns), Unit: "ratio",
 		Want: []want{atLeast(least, 0.9), atMost(most, 1.1)},
 	}
 	s.add(f, shares)
 	return nil
 }
 
-// leadsTo waits until a backend answers.
-func (s *shop) leadsTo(ctx context.Context, b *backend) error {
-	c := s.customer(false)
+// awaitServing waits until b serves a request.
+func (s *shop) awaitServing(ctx context.Context, b *backend) error {
+	c := s.httpClient(false)
 	return cluster.Eventually(ctx, 10*time.Second, func(context.Context) error {
-		by, err := s.ask(c)
+		by, err := s.get(c)
 		if err == nil && by != b.name {
-			err = fmt.Errorf("%s answers, not %s", by, b.name)
+			err = fmt.Errorf("served by %s, want %s", by, b.name)
 		}
 		return err
 	})
 }
 
-// killed ends a backend's program, which nobody tells heddle of, when it is the only one left.
+// killed stops the server of the only remaining backend without detaching it, and measures how soon
+// the health check notices.
 func (s *shop) killed(ctx context.Context) error {
 	for _, b := range s.backends[1:] {
 		b.leaving.Store(true)
@@ -267,7 +267,7 @@ func (s *shop) killed(ctx context.Context) error {
 			return err
 		}
 	}
-	a, err := newAsker(s.c.Host(1), "shopper", s.vip, 80)
+	a, err := newVIPChecker(s.c.Host(1), "shopper", s.vip, 80)
 	if err != nil {
 		return err
 	}
@@ -279,7 +279,7 @@ func (s *shop) killed(ctx context.Context) error {
 		if err := b.server.Close(); err != nil {
 			return err
 		}
-		at, err := sees([]asker{a}, false)
+		at, err := awaitBackend([]vipChecker{a}, false)
 		if err != nil {
 			return err
 		}
@@ -287,12 +287,12 @@ func (s *shop) killed(ctx context.Context) error {
 		if err := b.serve(); err != nil {
 			return err
 		}
-		if err := s.leadsTo(ctx, b); err != nil {
+		if err := s.awaitServing(ctx, b); err != nil {
 			return err
 		}
 	}
 	f := figure{
-		Name: "a backend's program ends → out of rotation, with the default health check",
+		Name: "backend process exits → backend inactive, default health check",
 		Unit: "ms", Want: []want{atMost(most, 2000)},
 	}
 	s.add(f, samples)

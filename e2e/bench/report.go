@@ -21,14 +21,14 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// report is figures with what they hold for.
+// report holds results and the conditions under which they were measured.
 type report struct {
 	conditions
 	Figures []figure `json:"figures"`
 }
 
 type conditions struct {
-	Version string `json:"version"` // of the program that was measured: git describe
+	Version string `json:"version"` // git describe of the measured binary
 	Cores   int    `json:"cores"`
 	CPU     string `json:"cpu"`
 	Kernel  string `json:"kernel"`
@@ -43,18 +43,18 @@ func newReport(ctx context.Context) (report, error) {
 	out, err := exec.CommandContext(ctx, filepath.Join(bin, "heddle"), "version", "--format",
 		"{{.Version}}").Output()
 	if err != nil {
-		return r, fmt.Errorf("ask the program for its version: %w", err)
+		return r, fmt.Errorf("failed to get heddle's version: %w", err)
 	}
 	r.Version = strings.TrimSpace(string(out))
 	var u unix.Utsname
 	if err := unix.Uname(&u); err != nil {
-		return r, fmt.Errorf("ask for the kernel's release: %w", err)
+		return r, fmt.Errorf("failed to get the kernel release: %w", err)
 	}
 	r.Kernel = unix.ByteSliceToString(u.Release[:])
 	return r, nil
 }
 
-// cpu is the processor's name, as far as the kernel has one.
+// cpu returns the CPU model name, or the architecture if the kernel reports none.
 func cpu() string {
 	b, _ := os.ReadFile("/proc/cpuinfo")
 	for line := range strings.Lines(string(b)) {
@@ -65,9 +65,9 @@ func cpu() string {
 	return runtime.GOARCH
 }
 
-// keep adds to the report what the file has from other steps, if that was measured under the
-// same conditions, and writes the file anew.
-func (r report) keep(file string) (report, error) {
+// save merges the report with the results already in file, rewrites the file and returns the merged
+// report.
+func (r report) save(file string) (report, error) {
 	b, err := os.ReadFile(file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -76,9 +76,9 @@ func (r report) keep(file string) (report, error) {
 	default:
 		var old report
 		if err := json.Unmarshal(b, &old); err != nil {
-			return r, fmt.Errorf("read the figures in %s: %w; remove the file", file, err)
+			return r, fmt.Errorf("failed to parse results in %s: %w; remove the file", file, err)
 		}
-		r = r.beside(old)
+		r = r.merge(old)
 	}
 	if b, err = json.MarshalIndent(r, "", "  "); err != nil {
 		return r, err
@@ -86,9 +86,9 @@ func (r report) keep(file string) (report, error) {
 	return r, os.WriteFile(file, append(b, '\n'), 0o644)
 }
 
-// beside is the report with the figures that an older one of the same conditions has from
-// other steps, in the order of the steps.
-func (r report) beside(old report) report {
+// merge adds old's results for steps that r lacks, if the conditions are the same, and sorts the
+// rows by step.
+func (r report) merge(old report) report {
 	if old.conditions != r.conditions {
 		return r
 	}
@@ -106,13 +106,13 @@ func (r report) beside(old report) report {
 	return r
 }
 
-// The page's table stands between these lines.
+// The generated part of the page is between these markers.
 const (
 	pageBegin = "<!-- figures: written by heddle-bench -->\n"
 	pageEnd   = "<!-- end of figures -->\n"
 )
 
-// write puts the report into a page, between its markers.
+// write replaces the generated part of a page with the report.
 func (r report) write(page string) error {
 	b, err := os.ReadFile(page)
 	if err != nil {
@@ -121,7 +121,7 @@ func (r report) write(page string) error {
 	before, rest, ok := bytes.Cut(b, []byte(pageBegin))
 	_, after, ok2 := bytes.Cut(rest, []byte(pageEnd))
 	if !ok || !ok2 {
-		return fmt.Errorf("%s has no place for the figures: it needs the lines %q and %q", page,
+		return fmt.Errorf("%s lacks the markers %q and %q", page,
 			strings.TrimSpace(pageBegin), strings.TrimSpace(pageEnd))
 	}
 	return os.WriteFile(page, slices.Concat(before, []byte(pageBegin), []byte(r.markdown()),

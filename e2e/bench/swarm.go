@@ -15,10 +15,10 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// swarm measures Docker Swarm as heddle is measured, in a lab of the same kind.
+// swarm runs the equivalent benchmarks for Docker Swarm in the same kind of lab.
 func (b *bench) swarm(ctx context.Context) (err error) {
 	if err := dockerd.Missing(); err != nil {
-		fmt.Fprintln(os.Stderr, "Swarm's rows are left out:", err)
+		fmt.Fprintln(os.Stderr, "skipping the Swarm benchmarks:", err)
 		return nil
 	}
 	s, err := newSwarmLab(ctx, 3, 3)
@@ -27,7 +27,7 @@ func (b *bench) swarm(ctx context.Context) (err error) {
 	}
 	defer func() { err = errors.Join(err, s.close()) }()
 	for _, part := range []func(context.Context, *swarmLab) error{
-		b.swarmForms, b.swarmMemory, b.swarmCreates, b.swarmAttaches, b.swarmConverges,
+		b.swarmJoins, b.swarmMemory, b.swarmCreates, b.swarmAttaches, b.swarmConverges,
 		b.swarmTraffic, b.swarmLeader,
 	} {
 		if err := part(ctx, s); err != nil {
@@ -47,8 +47,8 @@ type swarmNode struct {
 	}
 }
 
-// swarmForms measures workers' joins.
-func (b *bench) swarmForms(ctx context.Context, s *swarmLab) error {
+// swarmJoins forms the swarm and measures the workers' joins.
+func (b *bench) swarmJoins(ctx context.Context, s *swarmLab) error {
 	first := s.engines[s.Host(1)]
 	if _, err := first.Call(ctx, "POST", "/swarm/init", map[string]any{
 		"ListenAddr": "0.0.0.0:2377", "AdvertiseAddr": s.Host(1).Addr(),
@@ -80,8 +80,8 @@ func (b *bench) swarmForms(ctx context.Context, s *swarmLab) error {
 		return err
 	}
 	b.add(figure{
-		Name: "swarm: worker joins, until a manager lists it as ready", Unit: "ms",
-		Note: "this and the following rows: Docker " + docker.Version,
+		Name: "swarm: worker join → listed as ready", Unit: "ms",
+		Note: "all Swarm rows: Docker " + docker.Version,
 	}, joins)
 	return nil
 }
@@ -95,7 +95,7 @@ func (s *swarmLab) join(ctx context.Context, manager, h *lab.Host, token string)
 		return err
 	}
 	return cluster.Eventually(ctx, 20*time.Second, func(ctx context.Context) error {
-		nodes, err := s.ask(ctx, manager)
+		nodes, err := s.listNodes(ctx, manager)
 		for _, n := range nodes {
 			if n.Description.Hostname == h.Name() && n.Status.State == "ready" {
 				return nil
@@ -105,7 +105,7 @@ func (s *swarmLab) join(ctx context.Context, manager, h *lab.Host, token string)
 	})
 }
 
-func (s *swarmLab) ask(ctx context.Context, h *lab.Host) (nodes []swarmNode, err error) {
+func (s *swarmLab) listNodes(ctx context.Context, h *lab.Host) (nodes []swarmNode, err error) {
 	err = s.engines[h].Get(ctx, "/nodes", &nodes)
 	return nodes, err
 }
@@ -119,8 +119,8 @@ func (b *bench) swarmMemory(_ context.Context, s *swarmLab) error {
 		}
 		daemons, helpers = append(daemons, d), append(helpers, c)
 	}
-	b.add(figure{Name: "swarm: dockerd RSS, idle, each host", Unit: "MiB"}, daemons)
-	b.add(figure{Name: "swarm: its containerd's RSS", Unit: "MiB"}, helpers)
+	b.add(figure{Name: "swarm: dockerd RSS per host, idle", Unit: "MiB"}, daemons)
+	b.add(figure{Name: "swarm: containerd RSS per host, idle", Unit: "MiB"}, helpers)
 	return nil
 }
 
@@ -152,7 +152,7 @@ func (b *bench) swarmCreates(ctx context.Context, s *swarmLab) error {
 	many, err := repeat(3, func(round int) (float64, error) {
 		made := make([]string, each)
 		took, err := timed(func() error {
-			return share(all, each, func(e engine, i int) (err error) {
+			return distribute(all, each, func(e engine, i int) (err error) {
 				made[i], err = e.createOverlay(ctx, fmt.Sprintf("many-%d-%d", round, i))
 				return err
 			})
@@ -160,7 +160,7 @@ func (b *bench) swarmCreates(ctx context.Context, s *swarmLab) error {
 		if err != nil {
 			return 0, err
 		}
-		return each / took * 1000, share(all, each,
+		return each / took * 1000, distribute(all, each,
 			func(e engine, i int) error { return e.removeOverlay(ctx, made[i]) })
 	})
 	if err != nil {
@@ -168,13 +168,13 @@ func (b *bench) swarmCreates(ctx context.Context, s *swarmLab) error {
 	}
 	b.add(figure{
 		Name: "swarm: network creates with 8 clients", Unit: "1/s",
-		Note: fmt.Sprintf("a sample is %d creates", each),
+		Note: fmt.Sprintf("each sample is %d creates", each),
 	}, many)
 	return nil
 }
 
-// swarmAttaches measures what the network adds to a container's start: where the node has an
-// endpoint of it already, and where it has none.
+// swarmAttaches measures how much time networking adds to a container start, on a node that already
+// has an endpoint in the network and on one that has none.
 func (b *bench) swarmAttaches(ctx context.Context, s *swarmLab) error {
 	id, err := s.engines[s.Host(1)].createOverlay(ctx, "attach")
 	if err != nil {
@@ -189,8 +189,8 @@ func (b *bench) swarmAttaches(ctx context.Context, s *swarmLab) error {
 		h    *lab.Host
 		n    int
 	}{
-		{"attach, network part of a container's start", s.Host(5), max(5, b.n/10)},
-		{"attach, the same, first of the network on a node", s.Host(4), max(5, b.n/10)},
+		{"network share of a container start, overlay", s.Host(5), max(5, b.n/10)},
+		{"network share of a container start, a node's first on an overlay", s.Host(4), max(5, b.n/10)},
 	} {
 		f := figure{Name: "swarm: " + at.name, Unit: "ms"}
 		if err := b.starts(ctx, s.engines[at.h], at.n, time.Second, []start{
@@ -205,9 +205,9 @@ func (b *bench) swarmAttaches(ctx context.Context, s *swarmLab) error {
 	return s.engines[s.Host(1)].removeOverlay(ctx, id)
 }
 
-// removeProbe waits until Swarm has forgotten the container, too. While it forgets, the
-// network may still be there on a node that has no endpoint of it any more, or a start may
-// fail since the network is not found.
+// removeProbe removes the container and waits for Swarm's asynchronous cleanup. Until that
+// finishes, the network may linger on a node without endpoints, or a start may fail with "network
+// not found".
 func removeProbe(ctx context.Context, e engine) error {
 	if err := e.remove(ctx, "probe"); err != nil {
 		return err
@@ -215,8 +215,8 @@ func removeProbe(ctx context.Context, e engine) error {
 	return pause(ctx, time.After(time.Second))
 }
 
-// swarmConverges measures from a container's link in the bridge of its own node to its
-// entries on another.
+// swarmConverges measures the time from a container's link joining the local bridge until its
+// entries exist on another node.
 func (b *bench) swarmConverges(ctx context.Context, s *swarmLab) error {
 	id, err := s.engines[s.Host(1)].createOverlay(ctx, "conv")
 	if err != nil {
@@ -247,24 +247,24 @@ func (b *bench) swarmConverges(ctx context.Context, s *swarmLab) error {
 		if err != nil {
 			return 0, err
 		}
-		stands := watchers[on].first(begin)
-		return ms(arrived.Sub(stands)), removeProbe(ctx, e)
+		local := watchers[on].first(begin)
+		return ms(arrived.Sub(local)), removeProbe(ctx, e)
 	})
 	if err != nil {
 		return err
 	}
-	b.add(figure{Name: "swarm: endpoint stands on B → its entries stand at A", Unit: "ms"}, took)
+	b.add(figure{Name: "swarm: endpoint created → programmed on another node", Unit: "ms"}, took)
 	return errors.Join(e.remove(ctx, "keep"), s.engines[at].remove(ctx, "keep"),
 		s.engines[s.Host(1)].removeOverlay(ctx, id))
 }
 
-// swarmEntries is when the second entry of a MAC came: Swarm writes one forwarding entry and
-// one neighbour.
+// swarmEntries returns the time of a MAC's second entry. Swarm writes one FDB entry and one
+// neighbour entry.
 func swarmEntries(ctx context.Context, w *watcher, mac string) (at time.Time, err error) {
 	err = cluster.Eventually(ctx, 5*time.Second, func(context.Context) error {
 		times := w.times(mac)
 		if len(times) < 2 {
-			return fmt.Errorf("%d of 2 entries of %s came", len(times), mac)
+			return fmt.Errorf("saw %d of 2 entries for %s", len(times), mac)
 		}
 		at = times[1]
 		return nil
@@ -272,7 +272,7 @@ func swarmEntries(ctx context.Context, w *watcher, mac string) (at time.Time, er
 	return at, err
 }
 
-// first is when the first entry after that time came, of whatever MAC.
+// first returns the time of the first entry, for any MAC, after the given time.
 func (w *watcher) first(after time.Time) (first time.Time) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -286,13 +286,13 @@ func (w *watcher) first(after time.Time) (first time.Time) {
 	return first
 }
 
-// swarmTraffic compares as traffic does.
+// swarmTraffic is the traffic step for a Swarm overlay.
 func (b *bench) swarmTraffic(ctx context.Context, s *swarmLab) error {
 	id, err := s.engines[s.Host(1)].createOverlay(ctx, "flow")
 	if err != nil {
 		return err
 	}
-	over := way{addr: map[family]netip.Addr{}}
+	over := netPath{addr: map[family]netip.Addr{}}
 	for i, end := range []*string{&over.from, &over.to} {
 		h := s.Host(4 + i)
 		c, err := s.engines[h].run(ctx, "flow", "flow")
@@ -301,8 +301,8 @@ func (b *bench) swarmTraffic(ctx context.Context, s *swarmLab) error {
 		}
 		*end, over.addr[ipv4] = s.engines[h].NetNS(c), c.NetworkSettings.Networks["flow"].IPAddress
 	}
-	const mtu = 1450 // Docker's for an underlay of 1500
-	hand, err := handmade(ctx, s.Host(7), s.Host(8), mtu)
+	const mtu = 1450 // Docker's MTU on a 1500-byte underlay
+	hand, err := plainVXLAN(ctx, s.Host(7), s.Host(8), mtu)
 	if err != nil {
 		return err
 	}
@@ -313,7 +313,8 @@ func (b *bench) swarmTraffic(ctx context.Context, s *swarmLab) error {
 		s.engines[s.Host(5)].remove(ctx, "flow"), s.engines[s.Host(1)].removeOverlay(ctx, id))
 }
 
-// swarmLeader kills the leader's dockerd and creates at the others until that works.
+// swarmLeader kills the leader's dockerd and retries creating a network on the other managers until
+// it succeeds.
 func (b *bench) swarmLeader(ctx context.Context, s *swarmLab) error {
 	took, err := repeat(max(2, b.n/50), func(i int) (float64, error) {
 		leader, others, err := s.leader(ctx)
@@ -326,7 +327,7 @@ func (b *bench) swarmLeader(ctx context.Context, s *swarmLab) error {
 		tries := 0
 		took, err := timed(func() error {
 			return cluster.Eventually(ctx, time.Minute, func(ctx context.Context) error {
-				// a try without a leader would hang
+				// Without a leader the request would hang.
 				ctx, cancel := context.WithTimeout(ctx, time.Second/2)
 				defer cancel()
 				tries++
@@ -350,14 +351,14 @@ func (b *bench) swarmLeader(ctx context.Context, s *swarmLab) error {
 	}
 	b.add(figure{
 		Name: "swarm: leader killed → next write accepted", Unit: "ms",
-		Note: "a try is given up after 0.5 s",
+		Note: "each attempt times out after 0.5 s",
 	}, took)
 	return nil
 }
 
-// leader returns the leading manager and the other managers.
+// leader returns the Raft leader and the other managers.
 func (s *swarmLab) leader(ctx context.Context) (leader *lab.Host, others []*lab.Host, err error) {
-	nodes, err := s.ask(ctx, s.Host(1))
+	nodes, err := s.listNodes(ctx, s.Host(1))
 	if err != nil {
 		return nil, nil, err
 	}
@@ -380,15 +381,15 @@ func (s *swarmLab) leader(ctx context.Context) (leader *lab.Host, others []*lab.
 }
 
 func (s *swarmLab) allReachable(ctx context.Context, ask *lab.Host) error {
-	nodes, err := s.ask(ctx, ask)
-	well := 0
+	nodes, err := s.listNodes(ctx, ask)
+	reachable := 0
 	for _, n := range nodes {
 		if n.ManagerStatus != nil && n.ManagerStatus.Reachability == "reachable" {
-			well++
+			reachable++
 		}
 	}
-	if err == nil && well < s.managers {
-		err = fmt.Errorf("%d managers are reachable", well)
+	if err == nil && reachable < s.managers {
+		err = fmt.Errorf("%d managers are reachable", reachable)
 	}
 	return err
 }

@@ -19,14 +19,14 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// swarmStartTime is how long Swarm may take to open its ports, on an emulated processor.
+// swarmStartTime is how long Swarm may take to open its ports on an emulated CPU.
 const swarmStartTime = 8 * time.Minute
 
-// swarmIngress compares published ports through another node, heddle's and Swarm's, on the same two
-// virtual machines: Swarm needs IPVS, which their kernel has. A third is the client.
+// swarmIngress compares heddle's ingress ports with Swarm's routing mesh on the same two VMs, with
+// a third as the client. It uses VMs because Swarm needs IPVS, which their kernel has.
 func (b *bench) swarmIngress(ctx context.Context) (err error) {
 	if why := vm.Missing(); why != "" {
-		fmt.Fprintln(os.Stderr, "left out:", why)
+		fmt.Fprintln(os.Stderr, "skipped:", why)
 		return nil
 	}
 	l, err := vm.New(ctx, vm.Config{Hosts: 3, Memory: 768})
@@ -60,15 +60,15 @@ func (b *bench) swarmIngress(ctx context.Context) (err error) {
 			return err
 		}
 		b.add(figure{
-			Name: k.name + " to a published port through another node, against Swarm's ingress",
+			Name: k.name + " to a published port through another node, relative to Swarm's routing mesh",
 			Unit: "ratio",
-			Note: "in turns under qemu, which emulates the processors; with the client's start",
+			Note: "interleaved, in QEMU with emulated CPUs; includes client startup",
 		}, ratios)
 	}
 	return nil
 }
 
-// publishByBoth makes a cluster and a swarm of two machines, each with a backend on the manager.
+// publishByBoth forms a heddle cluster and a swarm on two VMs, each with a backend on the manager.
 func publishByBoth(ctx context.Context, manager, worker *vm.Host) error {
 	var starts errgroup.Group
 	for _, h := range []*vm.Host{manager, worker} {
@@ -104,7 +104,7 @@ func publishByBoth(ctx context.Context, manager, worker *vm.Host) error {
 	return worker.Run(ctx, "sh", "-ec", joins)
 }
 
-// vmClient is a machine that calls another.
+// vmClient sends requests from one VM to another.
 type vmClient struct{ from, to *vm.Host }
 
 func (c vmClient) download(ctx context.Context, port, times int) error {

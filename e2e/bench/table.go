@@ -8,52 +8,45 @@ import (
 	"strings"
 )
 
-// starred explains the star of figure.Swarm.
-const starred = "* Docker 20.10.24 with six hosts in namespaces on two cores, measured at another time; ms unless it says otherwise."
-
-// table is the report for a terminal.
+// table formats the report for a terminal.
 func (r report) table() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "heddle %s, Linux %s, %d cores (%s)\n\n", r.Version, r.Kernel, r.Cores, r.CPU)
-	line := func(name, n, low, mid, p99, high, wanted, verdict, swarm string) {
-		fmt.Fprintf(&b, "%-62s %6s %9s %9s %9s %9s   %-26s %-6s  %s\n", name, n, low, mid, p99,
-			high, wanted, verdict, swarm)
+	line := func(name, n, low, mid, p99, high, wanted, verdict string) {
+		fmt.Fprintf(&b, "%-62s %6s %9s %9s %9s %9s   %-26s %s\n", name, n, low, mid, p99,
+			high, wanted, verdict)
 	}
-	line("", "n", "min", "median", "p99", "max", "wanted", "", "Swarm")
+	line("", "n", "min", "median", "p99", "max", "target", "")
 	for _, f := range r.Figures {
 		line(f.Name+", "+f.Unit, strconv.Itoa(f.N), number(f.Min), number(f.Median), number(f.P99),
-			number(f.Max), f.wanted(), f.verdict(), f.Swarm)
+			number(f.Max), f.targets(), f.verdict())
 		if f.Note != "" {
 			fmt.Fprintf(&b, "    %s\n", f.Note)
 		}
 	}
-	fmt.Fprintf(&b, "\n%s\n", starred)
 	return b.String()
 }
 
-// markdown is the report for a page: what a reader looks for first, then all of it.
+// markdown formats the report as a summary table followed by all results.
 func (r report) markdown() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "Measured at %s on Linux %s, %d cores (%s).\n\n", r.Version, r.Kernel, r.Cores,
 		r.CPU)
-	b.WriteString(r.short())
-	b.WriteString("\n## All figures\n\n")
-	b.WriteString("| step | what | n | min | median | p99 | max | wanted | | Swarm |\n|---|---|--:|--:|--:|--:|--:|---|---|---|\n")
+	b.WriteString(r.summary())
+	b.WriteString("\n## All results\n\n")
+	b.WriteString("| step | benchmark | n | min | median | p99 | max | target | |\n|---|---|--:|--:|--:|--:|--:|---|---|\n")
 	for _, f := range r.Figures {
 		name := f.Name + ", " + f.Unit
 		if f.Note != "" {
 			name += " (" + f.Note + ")"
 		}
-		fmt.Fprintf(&b, "| `%s` | %s | %d | %s | %s | %s | %s | %s | %s | %s |\n", f.Step, name,
-			f.N,
-			number(f.Min), number(f.Median), number(f.P99), number(f.Max), f.wanted(), f.shown(),
-			escaped(f.Swarm))
+		fmt.Fprintf(&b, "| `%s` | %s | %d | %s | %s | %s | %s | %s | %s |\n", f.Step, name, f.N,
+			number(f.Min), number(f.Median), number(f.P99), number(f.Max), f.targets(), f.markdownVerdict())
 	}
-	fmt.Fprintf(&b, "\n%s\n", escaped(starred))
 	return b.String()
 }
 
-// number has three significant digits, or all before the point.
+// number formats v with two decimals below 10, one below 100, and none otherwise.
 func number(v float64) string {
 	switch a := max(v, -v); {
 	case a >= 100 || v == 0:

@@ -13,8 +13,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// traffic compares an overlay with a VXLAN made by hand. That one has hosts of its own on the
-// same underlay, in no cluster: on heddle's it would go through rules, too.
+// traffic compares an overlay with plain VXLAN. The baseline runs on separate hosts outside the
+// cluster, because on a node it would pass through heddle's netfilter rules too.
 func (b *bench) traffic(ctx context.Context) error {
 	if err := client(b.c.Host(1)).createNetwork(ctx, "traffic"); err != nil {
 		return err
@@ -23,7 +23,7 @@ func (b *bench) traffic(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	hand, err := handmade(ctx, b.c.Host(3), b.c.Host(4), mtu)
+	hand, err := plainVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu)
 	if err != nil {
 		return err
 	}
@@ -44,26 +44,26 @@ func (b *bench) traffic(ctx context.Context) error {
 		return err
 	}
 	delete(ours.addr, ipv6)
-	return b.against(ctx, ours, hand, "behind a firewall of one rule: ", nil)
+	return b.against(ctx, ours, hand, "with a one-rule host firewall: ", nil)
 }
 
-// awaitFastPath waits until all nodes are on a stage, unless their kernel is too old for it.
+// awaitFastPath waits until the fast path of every node is at the given stage, unless the kernel is
+// too old for it.
 func (b *bench) awaitFastPath(ctx context.Context, stage string) error {
 	return cluster.Eventually(ctx, 10*time.Second, func(ctx context.Context) error {
 		var nodes []struct{ Name, FastPath string }
 		err := cluster.Daemon(b.c.Host(1)).Get(ctx, "/v1/nodes", &nodes)
 		for _, n := range nodes {
 			if !strings.HasPrefix(n.FastPath, stage) && !strings.Contains(n.FastPath, "Linux") {
-				return fmt.Errorf("the fast path of %s is %q, not %s", n.Name, n.FastPath, stage)
+				return fmt.Errorf("fast path of %s is %q, want %s", n.Name, n.FastPath, stage)
 			}
 		}
 		return err
 	})
 }
 
-// encrypted compares an encrypted overlay with a VXLAN over wireguard-go made by hand. Of what
-// that carries TCP alone can be compared in turns: packets pass through processes, and
-// are still under way when the last was written.
+// encrypted compares an encrypted overlay with plain VXLAN over wireguard-go. It measures only TCP:
+// packets pass through userspace, so a UDP burst is still in flight after the last write.
 func (b *bench) encrypted(ctx context.Context) error {
 	if _, err := b.c.Do(
 		ctx, b.c.Host(1), "network", "create", "sealed", "--encrypted", "--ipv6",
@@ -74,16 +74,16 @@ func (b *bench) encrypted(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	hand, err := handmadeSealed(ctx, b.c.Host(3), b.c.Host(4), mtu)
+	hand, err := plainEncryptedVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu)
 	if err != nil {
 		return err
 	}
-	ours.processes, hand.processes = true, true
+	ours.userspace, hand.userspace = true, true
 	return b.against(ctx, ours, hand, "encrypted: ", map[string]float64{tcp: 0.95})
 }
 
 // flowOver attaches a workload on each of the first two hosts.
-func (b *bench) flowOver(ctx context.Context, network string) (ours way, mtu int, err error) {
+func (b *bench) flowOver(ctx context.Context, network string) (ours netPath, mtu int, err error) {
 	ours.addr = map[family]netip.Addr{}
 	for i, end := range []*string{&ours.from, &ours.to} {
 		h := b.c.Host(1 + i)
@@ -103,32 +103,33 @@ func (b *bench) flowOver(ctx context.Context, network string) (ours way, mtu int
 
 const (
 	tcp        = "TCP throughput"
-	udp        = "UDP packets of 64 bytes"
-	roundTrips = "requests and responses"
+	udp        = "64-byte UDP packets"
+	roundTrips = "TCP round trips"
 )
 
-// against enters what a way carries, and its ratios to another. The names of the figures get the
-// prefix; least are the ratios that are wanted, of what is measured; nil measures all.
+// against measures path w and records its rates and their ratios to those of other. Row names start
+// with prefix. least maps each kind of traffic to measure to its target ratio; nil measures all
+// kinds without targets.
 func (b *bench) against(
-	ctx context.Context, w, other way, prefix string, least map[string]float64,
+	ctx context.Context, w, other netPath, prefix string, least map[string]float64,
 ) error {
 	for _, k := range []struct {
 		name, unit string
-		open       func(way, family) (flow, error)
+		open       func(netPath, family) (flow, error)
 	}{
-		{tcp, "Gbit/s", way.stream},
-		{udp, "1,000/s", way.packets},
-		{roundTrips, "1,000/s", way.requests},
+		{tcp, "Gbit/s", netPath.stream},
+		{udp, "1,000/s", netPath.packets},
+		{roundTrips, "1,000/s", netPath.requests},
 	} {
 		for _, f := range []family{ipv4, ipv6} {
 			if _, wanted := least[k.name]; !w.addr[f].IsValid() || least != nil && !wanted {
 				continue
 			}
 			n := pairs
-			if w.processes {
+			if w.userspace {
 				n /= 4
 			}
-			r, err := inTurns(ctx, n, func() (flow, error) { return k.open(w, f) },
+			r, err := interleave(ctx, n, func() (flow, error) { return k.open(w, f) },
 				func() (flow, error) { return k.open(other, f) })
 			if err != nil {
 				return fmt.Errorf("%s over %s: %w", k.name, f, err)
@@ -137,10 +138,10 @@ func (b *bench) against(
 			low, high := medianInterval(ratios)
 			name := fmt.Sprintf("%s%s over %s", prefix, k.name, f)
 			ratio := figure{
-				Name: name + ", against " + other.name, Unit: "ratio",
-				Note: fmt.Sprintf("pairs in turns; quartiles %.2f and %.2f; the median's 95 %% interval is %.3f to %.3f; %s: %s %s",
+				Name: name + ", relative to " + other.name, Unit: "ratio",
+				Note: fmt.Sprintf("interleaved pairs; quartiles %.2f and %.2f; 95%% CI of the median %.3f to %.3f; %s: %s %s",
 					ratios[len(ratios)/4], ratios[3*len(ratios)/4], low, high,
-					other.name, number(medianOf(r.hand)), k.unit),
+					other.name, number(medianOf(r.baseline)), k.unit),
 			}
 			if least[k.name] > 0 {
 				ratio.Want = []want{atLeast(median, least[k.name])}

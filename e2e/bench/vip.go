@@ -14,8 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// vip measures what a service's address costs, against the way without one in a network that has no
-// service, and how soon all of a node's workloads know of a change among few and many services.
+// vip compares traffic to a VIP with direct traffic in a network that has no services.
 func (b *bench) vip(ctx context.Context) error {
 	if err := client(b.c.Host(1)).createNetwork(ctx, "direct"); err != nil {
 		return err
@@ -36,21 +35,21 @@ func (b *bench) vip(ctx context.Context) error {
 	if by.via, err = b.service(ctx, "vips", "flow", nil); err != nil {
 		return err
 	}
-	if err := inForce(ctx, b.c.Host(1), "flow", by.via[ipv4]); err != nil {
+	if err := awaitVIPs(ctx, b.c.Host(1), "flow", by.via[ipv4]); err != nil {
 		return err
 	}
 	for _, k := range []struct {
 		name, unit string
-		open       func(way, family) (flow, error)
+		open       func(netPath, family) (flow, error)
 		want       want
-		time       bool // the ratio is of times
+		time       bool // compare durations instead of rates
 	}{
-		{tcp, "Gbit/s", way.stream, atLeast(median, 0.95), false},
-		{"connections, with a byte each", "1,000/s", way.connections, atLeast(median, 0.85), false},
-		{"request and response by TCP", "us", way.requests, atMost(median, 1.12), true},
+		{tcp, "Gbit/s", netPath.stream, atLeast(median, 0.95), false},
+		{"one-byte TCP connections", "1,000/s", netPath.connections, atLeast(median, 0.85), false},
+		{"TCP round-trip time", "us", netPath.requests, atMost(median, 1.12), true},
 	} {
 		for _, f := range []family{ipv4, ipv6} {
-			r, err := inTurns(ctx, pairs, func() (flow, error) { return k.open(by, f) },
+			r, err := interleave(ctx, pairs, func() (flow, error) { return k.open(by, f) },
 				func() (flow, error) { return k.open(direct, f) })
 			if err != nil {
 				return fmt.Errorf("%s over %s: %w", k.name, f, err)
@@ -62,10 +61,10 @@ func (b *bench) vip(ctx context.Context) error {
 				}
 			}
 			low, high := medianInterval(ratios)
-			name := fmt.Sprintf("%s over %s by a service's address", k.name, f)
+			name := fmt.Sprintf("%s over %s to a VIP", k.name, f)
 			b.add(figure{
-				Name: name + ", against the way without", Unit: "ratio", Want: []want{k.want},
-				Note: fmt.Sprintf("pairs in turns; the median's 95 %% interval is %.3f to %.3f",
+				Name: name + ", relative to direct traffic", Unit: "ratio", Want: []want{k.want},
+				Note: fmt.Sprintf("interleaved pairs; 95%% CI of the median %.3f to %.3f",
 					low, high),
 			}, ratios)
 			b.add(figure{Name: name, Unit: k.unit}, ours)
@@ -74,9 +73,9 @@ func (b *bench) vip(ctx context.Context) error {
 	return b.vipPackets(ctx, direct)
 }
 
-// vipPackets compares UDP, which rules translate, with the direct way. Its network is another,
-// since these rules would cost TCP, too.
-func (b *bench) vipPackets(ctx context.Context, direct way) error {
+// vipPackets compares UDP to a VIP, which uses DNAT rules, with direct UDP. It uses a separate
+// network because those rules would slow TCP down too.
+func (b *bench) vipPackets(ctx context.Context, direct netPath) error {
 	if err := client(b.c.Host(1)).createNetwork(ctx, "packets"); err != nil {
 		return err
 	}
@@ -94,21 +93,22 @@ func (b *bench) vipPackets(ctx context.Context, direct way) error {
 	if err != nil {
 		return err
 	}
-	if err := inForce(ctx, b.c.Host(1), "datagrams", by.via[ipv4]); err != nil {
+	if err := awaitVIPs(ctx, b.c.Host(1), "datagrams", by.via[ipv4]); err != nil {
 		return err
 	}
-	r, err := inTurns(ctx, pairs, func() (flow, error) { return by.packets(ipv4) },
+	r, err := interleave(ctx, pairs, func() (flow, error) { return by.packets(ipv4) },
 		func() (flow, error) { return direct.packets(ipv4) })
 	if err != nil {
 		return err
 	}
-	name := udp + " over IPv4 by a service's address, against the way without"
-	b.add(figure{Name: name, Unit: "ratio", Note: "pairs in turns"}, r.ratios())
+	name := udp + " over IPv4 to a VIP, relative to direct traffic"
+	b.add(figure{Name: name, Unit: "ratio", Note: "interleaved pairs"}, r.ratios())
 	return nil
 }
 
-// between attaches a workload on each of the first two hosts, that on the second behind a service.
-func (b *bench) between(ctx context.Context, network, name, service string) (w way, err error) {
+// between attaches a workload on each of the first two hosts. The second is a backend of service,
+// if that is not empty.
+func (b *bench) between(ctx context.Context, network, name, service string) (w netPath, err error) {
 	w.addr = map[family]netip.Addr{}
 	for i, end := range []*string{&w.from, &w.to} {
 		h := b.c.Host(1 + i)
@@ -126,7 +126,7 @@ func (b *bench) between(ctx context.Context, network, name, service string) (w w
 	return w, nil
 }
 
-// service makes a service, and answers its addresses.
+// service creates a service and returns its VIPs.
 func (b *bench) service(
 	ctx context.Context, network, name string, selector map[string]string,
 ) (map[family]netip.Addr, error) {
@@ -144,46 +144,46 @@ func (b *bench) serviceAs(ctx context.Context, spec map[string]any) (map[family]
 	}
 	var row struct{ VIPs []netip.Addr }
 	if err := json.Unmarshal(raw, &row); err != nil || len(row.VIPs) != 2 {
-		return nil, fmt.Errorf("service %s is %s: %w", spec["name"], raw, err)
+		return nil, fmt.Errorf("unexpected response for service %s: %s: %w", spec["name"], raw, err)
 	}
 	return map[family]netip.Addr{ipv4: row.VIPs[0], ipv6: row.VIPs[1]}, nil
 }
 
 const (
-	asked     = 300 // requests in a run
-	connected = 100 // connections in a run
+	requestsPerRun = 300 // requests in a run
+	connsPerRun    = 100 // connections in a run
 )
 
-// requests opens a TCP connection, by which each byte is answered by one.
-func (w way) requests(f family) (flow, error) {
+// requests opens a TCP connection for one-byte requests and responses.
+func (w netPath) requests(f family) (flow, error) {
 	return w.open(f, unix.SOCK_STREAM, func(out, in int) (rate float64, err error) {
 		err = <-pinned(cores()[0], func() error {
 			b, begin := make([]byte, 1), time.Now()
-			for range asked {
+			for range requestsPerRun {
 				for _, ends := range [][2]int{{out, in}, {in, out}} {
-					if err := again(func() error {
+					if err := ignoringEINTR(func() error {
 						_, err := unix.Write(ends[0], b)
 						return err
 					}); err != nil {
-						return fmt.Errorf("ask: %w", err)
+						return fmt.Errorf("write: %w", err)
 					}
-					if err := again(func() error {
+					if err := ignoringEINTR(func() error {
 						_, err := unix.Read(ends[1], b)
 						return err
 					}); err != nil {
-						return fmt.Errorf("answer: %w", err)
+						return fmt.Errorf("read: %w", err)
 					}
 				}
 			}
-			rate = asked / time.Since(begin).Seconds() / 1000
+			rate = requestsPerRun / time.Since(begin).Seconds() / 1000
 			return nil
 		})
 		return rate, err
 	})
 }
 
-// connections opens a listener, to which each run makes connections and sends a byte by each.
-func (w way) connections(f family) (flow, error) {
+// connections opens a listener. Each run opens connections to it and sends one byte on each.
+func (w netPath) connections(f family) (flow, error) {
 	to := w.to
 	listener, at, err := listenIn(to, w.addr[f])
 	if err != nil {
@@ -192,7 +192,7 @@ func (w way) connections(f family) (flow, error) {
 	if via := w.via[f]; via.IsValid() {
 		at = sockaddr(via)
 	}
-	out, err := unix.Dup(listener) // for close
+	out, err := unix.Dup(listener) // flow.close closes two descriptors
 	return flow{
 		out, listener, func(_, in int) (float64, error) { return connectAll(w.from, in, at) },
 	}, err
@@ -217,7 +217,7 @@ func connectAll(from string, listener int, at unix.Sockaddr) (rate float64, err 
 			unix.Close(fd)
 		}
 	}()
-	for range connected {
+	for range connsPerRun {
 		fd, err := socketIn(from, domain, unix.SOCK_STREAM)
 		if err != nil {
 			return 0, err
@@ -228,34 +228,34 @@ func connectAll(from string, listener int, at unix.Sockaddr) (rate float64, err 
 		b, begin := make([]byte, 1), time.Now()
 		for _, out := range fds {
 			in := 0
-			err := again(func() error { return unix.Connect(out, at) })
-			// it goes on by itself after a signal
+			err := ignoringEINTR(func() error { return unix.Connect(out, at) })
+			// An interrupted connect continues in the background.
 			if err != nil && err != unix.EALREADY && err != unix.EISCONN {
 				return fmt.Errorf("connect: %w", err)
 			}
-			if err := again(func() (err error) {
+			if err := ignoringEINTR(func() (err error) {
 				in, _, err = unix.Accept4(listener, unix.SOCK_CLOEXEC)
 				return err
 			}); err != nil {
 				return fmt.Errorf("accept: %w", err)
 			}
-			err = again(func() error { _, err := unix.Write(out, b); return err })
+			err = ignoringEINTR(func() error { _, err := unix.Write(out, b); return err })
 			if err == nil {
-				err = again(func() error { _, err := unix.Read(in, b); return err })
+				err = ignoringEINTR(func() error { _, err := unix.Read(in, b); return err })
 			}
 			unix.Close(in)
 			if err != nil {
 				return err
 			}
 		}
-		rate = connected / time.Since(begin).Seconds() / 1000
+		rate = connsPerRun / time.Since(begin).Seconds() / 1000
 		return nil
 	})
 	return rate, err
 }
 
-// again does a call again that a signal has interrupted.
-func again(call func() error) error {
+// ignoringEINTR retries call while it fails with EINTR.
+func ignoringEINTR(call func() error) error {
 	for {
 		if err := call(); err != unix.EINTR {
 			return err
@@ -263,11 +263,11 @@ func again(call func() error) error {
 	}
 }
 
-// clients are workloads of the first host in which changes are looked for.
+// clients is the number of workloads on the first host that watch for backend changes.
 const clients = 10
 
-// changes measures how soon all workloads of the first host know that one comes behind a service or
-// goes, with 10 services and with 1,000, of 10 backends each.
+// changes measures how soon adding or removing a backend takes effect in all workloads of another
+// node, with 10 and with 1,000 services of 10 backends each.
 func (b *bench) changes(ctx context.Context) error {
 	here, there := client(b.c.Host(1)), client(b.c.Host(2))
 	if err := here.createNetwork(ctx, "changes", "10.213.0.0/16", "fd00:213::/64"); err != nil {
@@ -277,7 +277,7 @@ func (b *bench) changes(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	askers, end, err := b.askers(ctx, changing[ipv4])
+	checkers, end, err := b.vipCheckers(ctx, changing[ipv4])
 	defer end()
 	if err != nil {
 		return err
@@ -301,13 +301,13 @@ func (b *bench) changes(ctx context.Context) error {
 			}
 			made = append(made, vips[ipv4])
 		}
-		came, went, err := b.comeAndGo(ctx, askers, made)
+		came, went, err := b.toggleBackend(ctx, checkers, made)
 		if err != nil {
 			return err
 		}
 		for name, s := range map[string][]float64{"attached": came, "detached": went} {
 			f := figure{
-				Name: fmt.Sprintf("a backend is %s → in force in %d workloads of another node, %d services", name, clients, services), Unit: "ms",
+				Name: fmt.Sprintf("backend %s → effective in %d workloads on another node, %d services", name, clients, services), Unit: "ms",
 			}
 			f.measure(s)
 			medians[name] = append(medians[name], f.Median)
@@ -320,15 +320,15 @@ func (b *bench) changes(ctx context.Context) error {
 	}
 	for name, m := range medians {
 		b.add(figure{
-			Name: "of a backend that is " + name + ": with 1,000 services against 10",
+			Name: "backend " + name + ": time with 1,000 services relative to 10",
 			Unit: "ratio", Want: []want{atMost(median, 1.3)},
 		}, []float64{m[1] / m[0]})
 	}
 	return nil
 }
 
-// askers attaches the clients, and has them ask whether a service's address leads somewhere.
-func (b *bench) askers(ctx context.Context, vip netip.Addr) (all []asker, end func(), err error) {
+// vipCheckers attaches the clients and returns a vipChecker for each.
+func (b *bench) vipCheckers(ctx context.Context, vip netip.Addr) (all []vipChecker, end func(), err error) {
 	end = func() {
 		for _, a := range all {
 			a.close()
@@ -339,7 +339,7 @@ func (b *bench) askers(ctx context.Context, vip netip.Addr) (all []asker, end fu
 		if _, err := client(b.c.Host(1)).attach(ctx, name, "changes"); err != nil {
 			return all, end, err
 		}
-		a, err := newAsker(b.c.Host(1), name, vip, flowPort)
+		a, err := newVIPChecker(b.c.Host(1), name, vip, flowPort)
 		if err != nil {
 			return all, end, err
 		}
@@ -348,13 +348,13 @@ func (b *bench) askers(ctx context.Context, vip netip.Addr) (all []asker, end fu
 	return all, end, nil
 }
 
-// comeAndGo says how long it took each time until all askers knew that a backend had come, and
-// gone, once the rules of the services made before are in force.
-func (b *bench) comeAndGo(
-	ctx context.Context, askers []asker, made []netip.Addr,
+// toggleBackend repeatedly attaches and detaches a backend, and returns the times until all clients
+// saw each change. It first waits until the VIPs in made are programmed.
+func (b *bench) toggleBackend(
+	ctx context.Context, checkers []vipChecker, made []netip.Addr,
 ) (came, went []float64, err error) {
 	for i := range clients {
-		if err := inForce(ctx, b.c.Host(1), fmt.Sprint("client", i), made...); err != nil {
+		if err := awaitVIPs(ctx, b.c.Host(1), fmt.Sprint("client", i), made...); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -362,7 +362,7 @@ func (b *bench) comeAndGo(
 	one := func(led bool, step func() error) (float64, error) {
 		begin, done := time.Now(), make(chan error, 1)
 		go func() { done <- step() }()
-		last, err := sees(askers, led)
+		last, err := awaitBackend(checkers, led)
 		return ms(last.Sub(begin)), errors.Join(err, <-done)
 	}
 	for range max(10, b.n/2) {
@@ -374,8 +374,8 @@ func (b *bench) comeAndGo(
 		if err != nil {
 			return nil, nil, err
 		}
-		// its own load is over
-		if err := inForce(ctx, b.c.Host(2), "one", made...); err != nil {
+		// Wait until the new workload's own VIPs are loaded.
+		if err := awaitVIPs(ctx, b.c.Host(2), "one", made...); err != nil {
 			return nil, nil, err
 		}
 		out, err := one(false, func() error { return there.detach(ctx, "one") })

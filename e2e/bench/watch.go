@@ -16,8 +16,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// watcher notes when the kernel announces forwarding and neighbour entries of a network's
-// namespace on one host.
+// watcher records the times of the kernel's FDB and neighbour notifications in one network
+// namespace.
 type watcher struct {
 	fd   int
 	quit chan struct{}
@@ -25,21 +25,21 @@ type watcher struct {
 
 	mu   sync.Mutex
 	seen map[string][]time.Time // new entries, by MAC
-	gone map[string][]time.Time // forwarding entries that went
+	gone map[string][]time.Time // removed FDB entries, by MAC
 }
 
-// watch starts a watcher; close ends it.
+// watch starts watching a network on a host. The caller must close the watcher.
 func watch(ctx context.Context, c *cluster.Cluster, h *lab.Host, network string) (*watcher, error) {
 	var rows []cluster.Network
 	if err := c.JSON(ctx, h, &rows, "network", "inspect", network); err != nil {
 		return nil, err
 	}
 	if len(rows) != 1 || rows[0].Namespace == "" {
-		return nil, fmt.Errorf("%s has no namespace of %s", h.Name(), network)
+		return nil, fmt.Errorf("%s has no namespace for %s", h.Name(), network)
 	}
 	w, err := watchNS(h.Path("/run/netns/" + rows[0].Namespace))
 	if err != nil {
-		return nil, fmt.Errorf("watch %s: %w", h.Name(), err)
+		return nil, fmt.Errorf("failed to watch %s: %w", h.Name(), err)
 	}
 	return w, nil
 }
@@ -56,7 +56,7 @@ func watchNS(path string) (*watcher, error) {
 		if err != nil {
 			return err
 		}
-		// thousands at once
+		// Thousands of notifications can arrive at once.
 		_ = unix.SetsockoptInt(w.fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 32<<20)
 		_ = unix.SetsockoptTimeval(w.fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO,
 			&unix.Timeval{Usec: 100_000})
@@ -87,7 +87,7 @@ func (w *watcher) read() {
 		}
 		n, _, err := unix.Recvfrom(w.fd, buf, 0)
 		if err != nil {
-			continue // the time-out, which lets quit be seen
+			continue // the receive timeout, which lets the loop check quit
 		}
 		at := time.Now()
 		w.mu.Lock()
@@ -103,8 +103,8 @@ func (w *watcher) read() {
 	}
 }
 
-// each calls f for the messages in a datagram that name a MAC: struct nlmsghdr, struct ndmsg,
-// attributes (rtnetlink(7)).
+// each calls f for every message in a netlink datagram that has a MAC. A message is a struct
+// nlmsghdr, a struct ndmsg and attributes; see rtnetlink(7).
 func each(b []byte, f func(kind uint16, mac string)) {
 	for len(b) >= 16 {
 		size := int(binary.NativeEndian.Uint32(b))
@@ -133,16 +133,17 @@ func (w *watcher) times(mac string) []time.Time {
 	return append([]time.Time(nil), w.seen[mac]...)
 }
 
-// entries is how many announcements one endpoint makes on another node: its MAC in the VXLAN
-// device and in the bridge, and a neighbour for each of two addresses. When it goes, only the
-// first two name the MAC.
+// A remote endpoint causes four notifications: an FDB entry each for the VXLAN device and the
+// bridge, and a neighbour entry for each of its two addresses. On removal, only the first two
+// include the MAC.
 const (
 	entries  = 4
 	removals = 2
 )
 
-// known is when the last entry of all the MACs was there, or the last of them went.
-func (w *watcher) known(came, went []string) (last time.Time, ok bool) {
+// converged reports whether all entries of came were added and all entries of went removed, and
+// when the last of them was.
+func (w *watcher) converged(came, went []string) (last time.Time, ok bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range []struct {
@@ -163,38 +164,38 @@ func (w *watcher) known(came, went []string) (last time.Time, ok bool) {
 	return last, true
 }
 
-// spread is the milliseconds from the MAC's last entry on its own node, before anything is
-// seen elsewhere, to its last entry on the other. A node tells the others while its own kernel
-// works, so that the other may be first: then it counts from the first entry on its own node,
-// and can be negative.
+// spread returns the milliseconds between two events: the MAC's last entry on its own node that
+// precedes any remote entry, and its last entry on the other node. A node publishes an endpoint
+// while it programs its own kernel, so the other node may be first. The time then counts from the
+// first local entry, and can be negative.
 func spread(on, at *watcher, mac string) (float64, error) {
 	var near, far []time.Time
 	for end := time.Now().Add(2 * time.Second); len(far) < entries ||
 		len(near) == 0; time.Sleep(time.Millisecond) {
 		if near, far = on.times(mac), at.times(mac); time.Now().After(end) {
-			return 0, fmt.Errorf("%d of %d entries came within 2 s, %d on the own node", len(far),
+			return 0, fmt.Errorf("saw %d of %d remote entries within 2 s, and %d local ones", len(far),
 				entries, len(near))
 		}
 	}
-	stands := near[0]
+	local := near[0]
 	for _, t := range near {
 		if t.Before(far[0]) {
-			stands = t
+			local = t
 		}
 	}
-	return float64(far[entries-1].Sub(stands).Microseconds()) / 1000, nil
+	return float64(far[entries-1].Sub(local).Microseconds()) / 1000, nil
 }
 
-// wait waits until known.
+// wait polls converged for at most d.
 func (w *watcher) wait(
 	ctx context.Context, d time.Duration, came, went []string,
 ) (time.Time, error) {
 	for end := time.Now().Add(d); ; {
-		if last, ok := w.known(came, went); ok {
+		if last, ok := w.converged(came, went); ok {
 			return last, nil
 		}
 		if time.Now().After(end) {
-			return time.Time{}, fmt.Errorf("not all entries of %d endpoints came, and of %d went, within %s", len(came), len(went), d)
+			return time.Time{}, fmt.Errorf("entries of %d added and %d removed endpoints did not converge within %s", len(came), len(went), d)
 		}
 		if err := pause(ctx, time.After(5*time.Millisecond)); err != nil {
 			return time.Time{}, err
@@ -202,13 +203,13 @@ func (w *watcher) wait(
 	}
 }
 
-// watchAll watches a network on all hosts, which take part in it. The function that it returns
-// ends that.
+// watchAll watches a network on all hosts, which must be participants. The returned function closes
+// the watchers.
 func (b *bench) watchAll(
 	ctx context.Context, network string,
 ) (map[*lab.Host]*watcher, func(), error) {
 	all := map[*lab.Host]*watcher{}
-	hangUp := func() {
+	closeAll := func() {
 		for _, w := range all {
 			w.close()
 		}
@@ -216,10 +217,10 @@ func (b *bench) watchAll(
 	for _, h := range b.c.Hosts() {
 		w, err := watch(ctx, b.c, h, network)
 		if err != nil {
-			hangUp()
+			closeAll()
 			return nil, nil, err
 		}
 		all[h] = w
 	}
-	return all, hangUp, nil
+	return all, closeAll, nil
 }

@@ -16,10 +16,10 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// One remote endpoint makes the announcements that are waited for, and its end does.
+// Adding and removing a remote endpoint must cause the notifications that wait expects.
 func TestWatcherSeesTheEntriesOfAnEndpoint(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes namespaces")
+		t.Skip("requires root to create namespaces")
 	}
 	l, err := lab.New(t.Context(), t.Name(), lab.Config{})
 	if err != nil {

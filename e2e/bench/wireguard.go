@@ -16,15 +16,15 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// wireguard is a short run of encrypted on Debian's kernel, which has WireGuard: this program runs
-// the step in a virtual machine, with hosts in namespaces there.
+// wireguard is a short version of encrypted that uses kernel WireGuard. It reruns this binary in a
+// Debian VM, with the hosts in namespaces there.
 func (b *bench) wireguard(ctx context.Context) (err error) {
 	if os.Args[0] == vm.Program {
 		return b.stage(ctx, cluster.Config{Managers: 1, Workers: 1, Spare: 2},
 			[]step{{b.step, (*bench).emulatedWireGuard}})
 	}
 	if why := vm.Missing(); why != "" {
-		fmt.Fprintln(os.Stderr, "left out:", why)
+		fmt.Fprintln(os.Stderr, "skipped:", why)
 		return nil
 	}
 	l, err := vm.New(ctx, vm.Config{Hosts: 1, Memory: 1024, Files: func(root string) error {
@@ -49,9 +49,9 @@ func (b *bench) wireguard(ctx context.Context) (err error) {
 	return err
 }
 
-// emulatedWireGuard is the part in the machine, where all is far slower.
+// emulatedWireGuard is the part that runs in the VM. It sends less data because emulation is slow.
 func (b *bench) emulatedWireGuard(ctx context.Context) error {
-	const pairs, size = 60, 256 << 10 // bytes of a turn
+	const pairs, size = 60, 256 << 10 // size is bytes per run
 	if _, err := b.c.Do(ctx, b.c.Host(1), "network", "create", "wg", "--encrypted"); err != nil {
 		return err
 	}
@@ -59,11 +59,11 @@ func (b *bench) emulatedWireGuard(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	hand, err := handmadeSealed(ctx, b.c.Host(3), b.c.Host(4), mtu)
+	hand, err := plainEncryptedVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu)
 	if err != nil {
 		return err
 	}
-	send := func(out, in int) (float64, error) { return sendStream(out, in, size, anywhere) }
+	send := func(out, in int) (float64, error) { return sendStream(out, in, size, unpinned) }
 	var r rates
 	err = r.round(ctx, pairs,
 		func() (flow, error) { return ours.open(ipv4, unix.SOCK_STREAM, send) },
@@ -73,10 +73,10 @@ func (b *bench) emulatedWireGuard(ctx context.Context) error {
 	}
 	low, high := medianInterval(r.ratios())
 	b.add(figure{
-		Name: "encrypted by the kernel: TCP throughput over IPv4, against " + hand.name,
+		Name: "kernel WireGuard: TCP throughput over IPv4, relative to " + hand.name,
 		Unit: "ratio", Want: []want{atLeast(median, 0.95)},
-		Note: fmt.Sprintf("under qemu, which emulates the processor; pairs in turns; the median's 95 %% interval is %.3f to %.3f; %s: %s Mbit/s",
-			low, high, hand.name, number(1000*medianOf(r.hand))),
+		Note: fmt.Sprintf("in QEMU with an emulated CPU; interleaved pairs; 95%% CI of the median %.3f to %.3f; %s: %s Mbit/s",
+			low, high, hand.name, number(1000*medianOf(r.baseline))),
 	}, r.ratios())
 	return nil
 }

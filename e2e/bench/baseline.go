@@ -13,33 +13,33 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// handmade joins two hosts by a VXLAN as a person makes it with iproute2, in heddle's own
-// shape: bridge and VXLAN device in a namespace, a veth into a workload's, entries written by
-// hand, no rules. It goes with the hosts.
-func handmade(ctx context.Context, a, b *lab.Host, mtu int) (way, error) {
+// plainVXLAN connects two hosts with a VXLAN configured by iproute2, as the baseline. It has
+// heddle's topology (a bridge and a VXLAN device in one namespace, and a veth to the workload),
+// static entries and no netfilter rules. It is removed with the hosts.
+func plainVXLAN(ctx context.Context, a, b *lab.Host, mtu int) (netPath, error) {
 	for i, at := range []struct{ here, there *lab.Host }{{a, b}, {b, a}} {
 		if err := at.here.Run(
-			ctx, "sh", "-ec", handmadeSide("", at.here.Addr(), at.there.Addr(), 1+i, 2-i, mtu),
+			ctx, "sh", "-ec", plainVXLANScript("", at.here.Addr(), at.there.Addr(), 1+i, 2-i, mtu),
 		); err != nil {
-			return way{}, fmt.Errorf("make a VXLAN by hand: %w", err)
+			return netPath{}, fmt.Errorf("failed to create plain VXLAN: %w", err)
 		}
 	}
-	return handmadeWay(a, b), nil
+	return plainVXLANPath(a, b), nil
 }
 
-// handmadeSealed is handmade over WireGuard, whose device is in a namespace that is the VXLAN's
-// underlay. As with heddle it is the kernel's where that has one, else wireguard-go.
-func handmadeSealed(ctx context.Context, a, b *lab.Host, mtu int) (way, error) {
+// plainEncryptedVXLAN is like plainVXLAN, but runs over a WireGuard device in a separate underlay
+// namespace. Like heddle, it uses kernel WireGuard if available and wireguard-go otherwise.
+func plainEncryptedVXLAN(ctx context.Context, a, b *lab.Host, mtu int) (netPath, error) {
 	self, err := os.Executable()
 	if err != nil {
-		return way{}, err
+		return netPath{}, err
 	}
 	program, hosts := filepath.Join(filepath.Dir(self), "wireguard-go"), []*lab.Host{a, b}
 	var keys [2]string
 	for i, h := range hosts {
-		key, err := h.Output(ctx, "sh", "-ec", wireguardByHand, "sh", program)
+		key, err := h.Output(ctx, "sh", "-ec", plainWireGuard, "sh", program)
 		if err != nil {
-			return way{}, fmt.Errorf("make a WireGuard device: %w", err)
+			return netPath{}, fmt.Errorf("failed to create WireGuard device: %w", err)
 		}
 		keys[i] = strings.TrimSpace(key)
 	}
@@ -48,17 +48,19 @@ func handmadeSealed(ctx context.Context, a, b *lab.Host, mtu int) (way, error) {
 		lines := fmt.Sprintf("wg set hand0 peer %s endpoint %s:51820 allowed-ips %s/128\n",
 			keys[1-i], hosts[1-i].Addr(), inner[1-i]) +
 			fmt.Sprintf("ip link set hand0 netns hand-wg\nip -n hand-wg addr add %s/64 dev hand0 nodad\nip -n hand-wg link set hand0 mtu 1440 up\n", inner[i]) +
-			handmadeSide("-n hand-wg", inner[i], inner[1-i], 1+i, 2-i, mtu)
+			plainVXLANScript("-n hand-wg", inner[i], inner[1-i], 1+i, 2-i, mtu)
 		if err := h.Run(ctx, "sh", "-ec", lines); err != nil {
-			return way{}, fmt.Errorf("make a VXLAN over WireGuard by hand: %w", err)
+			return netPath{}, fmt.Errorf("failed to create plain VXLAN over WireGuard: %w", err)
 		}
 	}
-	return handmadeWay(a, b), nil
+	p := plainVXLANPath(a, b)
+	p.name += " over WireGuard"
+	return p, nil
 }
 
-// wireguardByHand gives wireguard-go a session of its own, as heddle's has: the scheduler may share
-// the processors by sessions.
-const wireguardByHand = `
+// plainWireGuard starts wireguard-go in its own session, as heddle does, because the scheduler may
+// share CPU time by session.
+const plainWireGuard = `
 ip netns add hand-wg
 ip link add hand0 type wireguard 2>/dev/null || setsid -w "$1" hand0 >/dev/null 2>&1
 key=$(wg genkey)
@@ -66,9 +68,9 @@ echo "$key" | wg set hand0 listen-port 51820 private-key /dev/stdin
 echo "$key" | wg pubkey
 `
 
-func handmadeWay(a, b *lab.Host) way {
-	return way{
-		name: "a VXLAN by hand",
+func plainVXLANPath(a, b *lab.Host) netPath {
+	return netPath{
+		name: "plain VXLAN",
 		from: a.Path("/run/netns/hand-w"), to: b.Path("/run/netns/hand-w"),
 		addr: map[family]netip.Addr{
 			ipv4: netip.MustParseAddr("10.200.0.2"), ipv6: netip.MustParseAddr("fd00:200::2"),
@@ -76,9 +78,9 @@ func handmadeWay(a, b *lab.Host) way {
 	}
 }
 
-// handmadeSide is one host's part; under is ip's option for the underlay's namespace, here and
-// there are the workloads' numbers.
-func handmadeSide(under string, local, remote netip.Addr, here, there, mtu int) string {
+// plainVXLANScript returns the setup script for one host. under is the ip(8) option that selects
+// the underlay namespace; here and there number the local and remote workloads.
+func plainVXLANScript(under string, local, remote netip.Addr, here, there, mtu int) string {
 	return fmt.Sprintf(`
 ip netns add hand
 ip netns add hand-w

@@ -12,22 +12,22 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// lockVariants are what is done to the locks of ports that are otherwise alike, while the daemon
-// that would mend them is stopped. $T is the lock's table.
-var lockVariants = []struct{ name, nft string }{
-	{"no lock", `nft delete table $T`},
-	{"no lock, again", `nft delete table $T`},
-	{"the hook alone", `nft flush chain $T ingress`},
+// guardVariants strip parts of the source guard from otherwise identical ports. They are applied
+// while the daemon is paused, so that it does not repair them. $T is the guard's table.
+var guardVariants = []struct{ name, nft string }{
+	{"no source guard", `nft delete table $T`},
+	{"no source guard, control", `nft delete table $T`},
+	{"empty hook", `nft flush chain $T ingress`},
 	{
-		"MAC and IP",
+		"MAC and IP rules",
 		`nft -a list chain $T ingress | sed -n 's/.* dhcp".*handle \([0-9]*\).*/delete rule '"$T"' ingress handle \1/p' | nft -f -`,
 	},
-	{"the whole lock", `true`},
+	{"full source guard", `true`},
 }
 
-// locks measures what the rules on a port cost each packet that the fast path leaves to them:
-// bursts of flows through ports with more and with fewer of them, in turns.
-func (b *bench) locks(ctx context.Context) error {
+// sourceGuard measures the per-packet cost of the source guard when the fast path is not used, by
+// interleaving bursts through ports with more and fewer of its rules.
+func (b *bench) sourceGuard(ctx context.Context) error {
 	here, there := b.c.Host(1), b.c.Host(2)
 	if err := client(here).createNetwork(
 		ctx, "locks", "10.210.0.0/24", "fd00:210::/64",
@@ -35,9 +35,9 @@ func (b *bench) locks(ctx context.Context) error {
 		return err
 	}
 	var rows []cluster.Network
-	var ways []way
+	var ways []netPath
 	var ports []string
-	for i := range lockVariants {
+	for i := range guardVariants {
 		near, err := client(here).attach(ctx, fmt.Sprintf("near-%d", i), "locks")
 		if err != nil {
 			return err
@@ -47,7 +47,7 @@ func (b *bench) locks(ctx context.Context) error {
 			return err
 		}
 		ports = append(ports, "ep-"+near.ID[:12])
-		ways = append(ways, way{
+		ways = append(ways, netPath{
 			from: here.Path("/run/netns/" + near.Name), to: there.Path("/run/netns/" + far.Name),
 			addr: map[family]netip.Addr{ipv4: far.IPv4.Addr(), ipv6: far.IPv6.Addr()},
 		})
@@ -59,9 +59,9 @@ func (b *bench) locks(ctx context.Context) error {
 		return err
 	}
 	defer here.ContinueDaemon()
-	for i, v := range lockVariants {
+	for i, v := range guardVariants {
 		change := strings.ReplaceAll("set -e; "+v.nft, "$T", "netdev heddle-"+ports[i])
-		change = "tc qdisc del dev " + ports[i] + " clsact; " + change // the fast path, if any
+		change = "tc qdisc del dev " + ports[i] + " clsact; " + change // removes the fast path, if any
 		if err := here.Run(
 			ctx, "ip", "netns", "exec", rows[0].Namespace, "sh", "-c", change,
 		); err != nil {
@@ -69,15 +69,15 @@ func (b *bench) locks(ctx context.Context) error {
 		}
 	}
 	for _, f := range []family{ipv4, ipv6} {
-		if err := b.lockCosts(ctx, ways, f); err != nil {
+		if err := b.guardCosts(ctx, ways, f); err != nil {
 			return fmt.Errorf("over %s: %w", f, err)
 		}
 	}
 	return nil
 }
 
-// lockCosts enters by how much longer than through the first way a packet takes.
-func (b *bench) lockCosts(ctx context.Context, ways []way, f family) error {
+// guardCosts records how much longer a packet takes on each path than on the first.
+func (b *bench) guardCosts(ctx context.Context, ways []netPath, f family) error {
 	flows := make([]flow, len(ways))
 	for i, w := range ways {
 		var err error
@@ -88,7 +88,7 @@ func (b *bench) lockCosts(ctx context.Context, ways []way, f family) error {
 	}
 	base, more := []float64{}, make([][]float64, len(ways))
 	for round := range rounds*pairs + 1 {
-		took := make([]float64, len(ways)) // microseconds for each packet
+		took := make([]float64, len(ways)) // microseconds per packet
 		for turn := range ways {
 			i := (turn + round) % len(ways)
 			rate, err := flows[i].run()
@@ -96,11 +96,11 @@ func (b *bench) lockCosts(ctx context.Context, ways []way, f family) error {
 				return cmp.Or(err, ctx.Err())
 			}
 			if rate == 0 {
-				return fmt.Errorf("%s: nothing of a burst arrived", lockVariants[i].name)
+				return fmt.Errorf("%s: no packet of the burst arrived", guardVariants[i].name)
 			}
 			took[i] = 1000 / rate
 		}
-		if round == 0 { // warms up
+		if round == 0 { // warm-up
 			continue
 		}
 		base = append(base, took[0])
@@ -109,12 +109,12 @@ func (b *bench) lockCosts(ctx context.Context, ways []way, f family) error {
 		}
 	}
 	b.add(figure{
-		Name: fmt.Sprintf("a packet of 64 bytes over %s, no lock", f), Unit: "us",
-		Note: "between workloads of two nodes",
+		Name: fmt.Sprintf("time per 64-byte packet over %s, no source guard", f), Unit: "us",
+		Note: "between workloads on two nodes",
 	}, base)
 	for i := 1; i < len(ways); i++ {
 		b.add(figure{
-			Name: fmt.Sprintf("%s: longer than without, over %s", lockVariants[i].name, f),
+			Name: fmt.Sprintf("%s: added time per packet over %s", guardVariants[i].name, f),
 			Unit: "us",
 		}, more[i])
 	}
