@@ -1,7 +1,6 @@
 //go:build linux
 
-// Package cluster runs heddle on the hosts of a lab, through its command line alone, as an
-// operator would.
+// Package cluster runs heddle on the hosts of a lab through its CLI, as an operator would.
 package cluster
 
 import (
@@ -19,14 +18,14 @@ import (
 	"github.com/heddle-net/heddle/e2e/rest"
 )
 
-// Config says what cluster to make.
+// Config describes a cluster.
 type Config struct {
-	Managers int        // at least 1: the first hosts
-	Workers  int        // the hosts after them
-	Spare    int        // hosts after those, with a daemon, in no cluster
-	Lab      lab.Config // Hosts is set here, and Bin where it is empty
+	Managers int        // at least 1; these are the first hosts
+	Workers  int        // the next hosts
+	Spare    int        // the last hosts, which run a daemon but do not join
+	Lab      lab.Config // Hosts is overwritten, and Bin defaults to the result of Bin
 
-	// Show is told each command of the cluster's making and what it printed. It may be nil.
+	// Show, if not nil, is called with each successful command that Do runs and its output.
 	Show func(h *lab.Host, command, output string)
 }
 
@@ -36,8 +35,8 @@ type Cluster struct {
 	cfg Config
 }
 
-// Bin is the directory of the built program: of $HEDDLE, or bin/ of the repository that the
-// working directory is in, or of this program.
+// Bin returns the directory of the heddle binary. It tries $HEDDLE, the directory of this
+// executable, and bin/ in the working directory and its parents.
 func Bin() (string, error) {
 	if p := os.Getenv("HEDDLE"); p != "" {
 		return filepath.Dir(p), nil
@@ -56,10 +55,10 @@ func Bin() (string, error) {
 			return dir, nil
 		}
 	}
-	return "", errors.New("the program heddle is not built; type: make build")
+	return "", errors.New("heddle binary not found; run `make build`")
 }
 
-// NewHosts makes the lab and starts a daemon on each host, in no cluster yet.
+// NewHosts creates the lab and starts a daemon on each host, without forming a cluster.
 func NewHosts(ctx context.Context, name string, cfg Config) (*Cluster, error) {
 	cfg.Lab.Hosts = cfg.Managers + cfg.Workers + cfg.Spare
 	if cfg.Lab.Bin == "" {
@@ -79,7 +78,7 @@ func NewHosts(ctx context.Context, name string, cfg Config) (*Cluster, error) {
 	return c, nil
 }
 
-// New makes hosts and a cluster of them.
+// New creates the hosts and forms a cluster.
 func New(ctx context.Context, name string, cfg Config) (*Cluster, error) {
 	c, err := NewHosts(ctx, name, cfg)
 	if err != nil {
@@ -91,7 +90,7 @@ func New(ctx context.Context, name string, cfg Config) (*Cluster, error) {
 	return c, nil
 }
 
-// Form makes the cluster: init on the first host, joins on the others.
+// Form runs init on the first host and joins the other managers and the workers.
 func (c *Cluster) Form(ctx context.Context) error {
 	first := c.Host(1)
 	if _, err := c.Do(ctx, first, "init", "--advertise-addr", first.Addr().String()); err != nil {
@@ -118,13 +117,13 @@ func (c *Cluster) Form(ctx context.Context) error {
 	return each(c.Workers(), func(h *lab.Host) error { return c.Join(ctx, h, token) })
 }
 
-// Join brings a host in through the first host.
+// Join joins h to the cluster through the first host.
 func (c *Cluster) Join(ctx context.Context, h *lab.Host, token string) error {
 	_, err := c.Do(ctx, h, "join", c.Host(1).Addr().String(), "--token", token)
 	return err
 }
 
-// Do runs heddle on a host and returns what it printed, without the last newline.
+// Do runs heddle on a host and returns its trimmed output.
 func (c *Cluster) Do(ctx context.Context, h *lab.Host, args ...string) (string, error) {
 	out, err := h.Output(ctx, append([]string{"heddle"}, args...)...)
 	out = strings.TrimSpace(out)
@@ -134,7 +133,7 @@ func (c *Cluster) Do(ctx context.Context, h *lab.Host, args ...string) (string, 
 	return out, err
 }
 
-// JSON runs heddle on a host and decodes what it prints.
+// JSON runs heddle on a host and decodes its output into v.
 func (c *Cluster) JSON(ctx context.Context, h *lab.Host, v any, args ...string) error {
 	out, err := h.Output(ctx, append([]string{"heddle"}, args...)...)
 	if err != nil {
@@ -147,24 +146,23 @@ func (c *Cluster) JSON(ctx context.Context, h *lab.Host, v any, args ...string) 
 	return nil
 }
 
-// Daemon asks a host's daemon by its socket, as plugins do, without the time that starting
-// a program takes.
+// Daemon returns a client for a host's API socket, which avoids the CLI's startup time.
 func Daemon(h *lab.Host) *rest.Client {
 	return rest.NewClient(h.Path("/run/heddle/heddle.sock"), false)
 }
 
-// Managers are the hosts that were made managers.
+// Managers returns the hosts that were configured as managers.
 func (c *Cluster) Managers() []*lab.Host { return c.Hosts()[:c.cfg.Managers] }
 
-// Workers are the hosts that were made workers.
+// Workers returns the hosts that were configured as workers.
 func (c *Cluster) Workers() []*lab.Host {
 	return c.Hosts()[c.cfg.Managers : c.cfg.Managers+c.cfg.Workers]
 }
 
-// Spare are the hosts that are in no cluster.
+// Spare returns the hosts that Form does not join.
 func (c *Cluster) Spare() []*lab.Host { return c.Hosts()[c.cfg.Managers+c.cfg.Workers:] }
 
-// Leader asks a host which manager leads.
+// Leader returns the Raft leader according to the host ask.
 func (c *Cluster) Leader(ctx context.Context, ask *lab.Host) (*lab.Host, error) {
 	var rows []Node
 	if err := c.JSON(ctx, ask, &rows, "node", "ls", "--format", "json"); err != nil {
@@ -177,10 +175,10 @@ func (c *Cluster) Leader(ctx context.Context, ask *lab.Host) (*lab.Host, error) 
 			}
 		}
 	}
-	return nil, fmt.Errorf("%s knows no leader", ask.Name())
+	return nil, fmt.Errorf("%s reports no leader", ask.Name())
 }
 
-// Eventually repeats a step until it succeeds, for at most d, and returns its last error.
+// Eventually retries step until it succeeds. After d it gives up and returns the last error.
 func Eventually(ctx context.Context, d time.Duration, step func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, d)
 	defer cancel()
@@ -195,13 +193,13 @@ func Eventually(ctx context.Context, d time.Duration, step func(context.Context)
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("not within %s: %w", d, last)
+			return fmt.Errorf("timed out after %s: %w", d, last)
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
 }
 
-// each runs a step for all hosts at once.
+// each runs step for all hosts concurrently.
 func each(hosts []*lab.Host, step func(*lab.Host) error) error {
 	errs := make([]error, len(hosts))
 	var wg sync.WaitGroup

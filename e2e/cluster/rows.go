@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// Rows as the command line prints them with --format json; fields that no scenario needs
-// are left out.
+// Node is a row of `heddle node ls --format json`. Like the other types in this file, it has only
+// the fields that scenarios need.
 
 type Node struct {
 	ID, Name, Addr, Role, Status, Availability, ManagerStatus, Version string
@@ -35,7 +35,7 @@ type Endpoint struct {
 	IPv4, IPv6                          netip.Prefix
 	VM                                  bool
 	Interface, Namespace                string
-	Allow                               *struct{ Addresses []netip.Addr } // nil: nothing
+	Allow                               *struct{ Addresses []netip.Addr } // nil if nothing is allowed
 }
 
 // Service is a row of service ls.

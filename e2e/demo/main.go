@@ -1,8 +1,8 @@
 //go:build linux
 
-// Command demo shows heddle at work on one machine: five hosts in namespaces, a cluster of
-// them, a network, a web server reached from another host, and the loss of the leader. It
-// needs root, iproute2 and the built program beside it, and leaves nothing behind.
+// Command demo demonstrates heddle on one machine. It forms a cluster of five hosts in namespaces,
+// creates a network, fetches a page across hosts and kills the Raft leader. It requires root,
+// iproute2 and the heddle binary, and cleans up after itself.
 package main
 
 import (
@@ -26,7 +26,7 @@ func main() {
 	lab.Main()
 	probe.Main()
 	shell := flag.Bool("shell", false,
-		"leave the hosts running, with a shell on one, until it ends")
+		"after the demo, open a shell on one of the hosts")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, unix.SIGTERM)
 	err := run(ctx, *shell)
@@ -43,8 +43,8 @@ func run(ctx context.Context, shell bool) (err error) {
 	}
 	begin := time.Now()
 	d := &demo{}
-	d.say("Five hosts come up, each with network, processes, /run and /var/lib/heddle of its own, on one switch.\n" +
-		"Three become managers, which agree on networks, addresses and members; two become workers.")
+	d.say("Starting five simulated hosts on one switch. Each has its own network, processes, /run and /var/lib/heddle.\n" +
+		"Three become managers, which replicate the cluster state with Raft. The other two become workers.")
 	d.c, err = cluster.NewHosts(ctx, "demo", cluster.Config{Managers: 3, Workers: 2, Show: d.show})
 	if err != nil {
 		return err
@@ -53,14 +53,14 @@ func run(ctx context.Context, shell bool) (err error) {
 	if err := d.c.Form(ctx); err != nil {
 		return err
 	}
-	d.say(fmt.Sprintf("That took %s.", time.Since(begin).Round(10*time.Millisecond)))
-	for _, step := range []func(context.Context) error{d.network, d.fetch, d.look, d.loseLeader} {
+	d.say(fmt.Sprintf("The cluster was ready in %s.", time.Since(begin).Round(10*time.Millisecond)))
+	for _, step := range []func(context.Context) error{d.network, d.fetch, d.inspect, d.killLeader} {
 		if err := step(ctx); err != nil {
 			return err
 		}
 	}
-	d.say(fmt.Sprintf("Done in %s. What was promised happened: a network over five hosts with one command each, reached over IPv4\n"+
-		"and IPv6 from the first packet, and untouched by the loss of a manager.",
+	d.say(fmt.Sprintf("Done in %s. The demo formed a five-node cluster, connected workloads on two hosts over IPv4 and IPv6,\n"+
+		"and kept them connected while the leader failed.",
 		time.Since(begin).Round(100*time.Millisecond)))
 	if shell {
 		return d.shell(ctx)
@@ -68,19 +68,19 @@ func run(ctx context.Context, shell bool) (err error) {
 	return nil
 }
 
-// demo is the story's state. A failed step ends it with an error.
+// demo holds the state that the steps share.
 type demo struct {
 	c   *cluster.Cluster
-	web cluster.Endpoint // of the web server, on the first worker
+	web cluster.Endpoint // the web server's endpoint, on the first worker
 }
 
 func (d *demo) server() *lab.Host { return d.c.Host(4) }
 func (d *demo) client() *lab.Host { return d.c.Host(5) }
 
-// say explains what comes.
+// say prints an explanation.
 func (d *demo) say(s string) { fmt.Printf("\n== %s\n", strings.ReplaceAll(s, "\n", "\n   ")) }
 
-// show prints a command as typed on a host, and its output.
+// show prints a command with its host's prompt, followed by its output.
 func (d *demo) show(h *lab.Host, command, output string) {
 	var b strings.Builder
 	fmt.Fprintf(&b, "\n%s# %s\n", h.Name(), command)
@@ -109,10 +109,10 @@ func (d *demo) heddle(ctx context.Context, h *lab.Host, args ...string) error {
 	return err
 }
 
-// network makes the network and a web server in it.
+// network creates the network and starts a web server in it.
 func (d *demo) network(ctx context.Context) error {
-	d.say("One command makes a network for all hosts, with IPv4 and IPv6. `attach` gives a workload a place in it:\n" +
-		"here a namespace of its own on " + d.server().Name() + ", in which a web server starts.")
+	d.say("Creating an overlay network with IPv4 and IPv6. `heddle attach` connects a workload to it.\n" +
+		"Here the workload is a new network namespace on " + d.server().Name() + ", which will run a web server.")
 	if err := d.heddle(ctx, d.c.Host(1), "network", "create", "demo", "--ipv6"); err != nil {
 		return err
 	}
@@ -131,7 +131,7 @@ func (d *demo) network(ctx context.Context) error {
 		return err
 	}
 	if len(rows) != 1 {
-		return fmt.Errorf("%s lists %d endpoints of its own, not one", d.server().Name(), len(rows))
+		return fmt.Errorf("%s lists %d local endpoints, expected 1", d.server().Name(), len(rows))
 	}
 	d.web = rows[0]
 	return nil
@@ -151,21 +151,21 @@ func (d *demo) serve(ctx context.Context, args []string) error {
 	}
 	line := make([]byte, 80)
 	if n, err := r.Read(line); err != nil || n == 0 {
-		return fmt.Errorf("the web server did not start: %w", err)
+		return fmt.Errorf("failed to start the web server: %w", err)
 	}
 	return ctx.Err()
 }
 
-// fetch asks the web server from the other worker, over both families.
+// fetch requests the page from the other worker over IPv4 and IPv6.
 func (d *demo) fetch(ctx context.Context) error {
-	d.say(fmt.Sprintf("`heddle run` on %s starts a command in a namespace of its own that is attached while it runs.\n"+
-		"It fetches from %s: the first packet already finds its way, since the address was known before attach answered.",
+	d.say(fmt.Sprintf("`heddle run` runs a command in a temporary network namespace that is attached to the network. Here %s\n"+
+		"fetches a page from %s. The first packet gets through, because both hosts know the new address when attach returns.",
 		d.client().Name(), d.server().Name()))
 	for _, url := range d.urls() {
 		if err := d.do(ctx, d.client(), append([]string{
 			"heddle", "run", "--network", "demo", "--",
 		}, probe.Args("fetch", url)...)...); err != nil {
-			return fmt.Errorf("fetch %s: %w", url, err)
+			return fmt.Errorf("failed to fetch %s: %w", url, err)
 		}
 	}
 	return nil
@@ -178,10 +178,10 @@ func (d *demo) urls() []string {
 	}
 }
 
-// look shows what operator and kernel see.
-func (d *demo) look(ctx context.Context) error {
-	d.say("A workload stays attached on " + d.client().Name() +
-		". This is what the node says, without asking anybody:")
+// inspect shows the network as the CLI and the kernel see it.
+func (d *demo) inspect(ctx context.Context) error {
+	d.say("Attaching a long-lived workload on " + d.client().Name() +
+		", then showing the node's status and the network:")
 	for _, args := range [][]string{
 		{"attach", "client", "--network", "demo"}, {"status"}, {"network", "inspect", "demo"},
 	} {
@@ -194,12 +194,12 @@ func (d *demo) look(ctx context.Context) error {
 		return err
 	}
 	if len(nets) != 1 {
-		return fmt.Errorf("network inspect lists %d networks, not one", len(nets))
+		return fmt.Errorf("network inspect lists %d networks, expected 1", len(nets))
 	}
 	n := nets[0]
-	d.say(fmt.Sprintf("And this is the kernel of %s. The network has a namespace of its own with a bridge and a VXLAN device. The\n"+
-		"server's MAC %s stands there with the address of %s (%s), and so do its addresses as neighbours: written by\n"+
-		"heddle, permanent, so that nothing has to be learned or flooded.", d.client().Name(),
+	d.say(fmt.Sprintf("This is the kernel state on %s. Each network has its own namespace with a bridge and a VXLAN device.\n"+
+		"An FDB entry maps the server's MAC %s to %s (%s), and neighbour entries map its IPs to that MAC.\n"+
+		"heddle installs these as permanent entries, so no learning or flooding is needed.", d.client().Name(),
 		d.web.MAC, d.server().Name(), d.server().Addr()))
 	if err := d.do(ctx, d.client(), "ip", "netns", "exec", n.Namespace, "bridge", "fdb", "show",
 		"dev", n.Device); err != nil {
@@ -208,14 +208,14 @@ func (d *demo) look(ctx context.Context) error {
 	return d.do(ctx, d.client(), "ip", "-n", n.Namespace, "neigh", "show", "nud", "permanent")
 }
 
-// loseLeader kills the leading manager and shows that nothing depends on it.
-func (d *demo) loseLeader(ctx context.Context) error {
+// killLeader kills the Raft leader and shows that traffic and writes continue.
+func (d *demo) killLeader(ctx context.Context) error {
 	leader, err := d.c.Leader(ctx, d.client())
 	if err != nil {
 		return err
 	}
-	d.say(fmt.Sprintf("Now the daemon of %s, which leads the managers, is killed with SIGKILL. Traffic does not notice, and the\n"+
-		"other managers choose a leader who takes writes.", leader.Name()))
+	d.say(fmt.Sprintf("Killing the daemon on %s, the Raft leader, with SIGKILL. Traffic keeps flowing, and the other managers\n"+
+		"elect a new leader.", leader.Name()))
 	if err := leader.KillDaemon(); err != nil {
 		return err
 	}
@@ -225,17 +225,17 @@ func (d *demo) loseLeader(ctx context.Context) error {
 		if err := d.do(ctx, d.client(), append([]string{
 			"ip", "netns", "exec", "client",
 		}, probe.Args("fetch", url)...)...); err != nil {
-			return fmt.Errorf("fetch %s without the leader: %w", url, err)
+			return fmt.Errorf("failed to fetch %s after killing the leader: %w", url, err)
 		}
 	}
 	err = cluster.Eventually(ctx, 20*time.Second, func(ctx context.Context) error {
 		return d.heddle(ctx, d.client(), "network", "create", "second")
 	})
 	if err != nil {
-		return fmt.Errorf("create a network without the old leader: %w", err)
+		return fmt.Errorf("failed to create a network after killing the leader: %w", err)
 	}
 	d.say(
-		fmt.Sprintf("The next write went through %s after the kill. The killed daemon starts again and follows:",
+		fmt.Sprintf("The next write succeeded %s after the kill. Restarting the killed daemon, which rejoins as a follower:",
 			time.Since(killed).Round(10*time.Millisecond)),
 	)
 	if err := leader.StartDaemon(); err != nil {
@@ -244,19 +244,19 @@ func (d *demo) loseLeader(ctx context.Context) error {
 	return d.heddle(ctx, d.client(), "node", "ls")
 }
 
-// shell gives the terminal to a shell on the first host until it ends.
+// shell runs an interactive shell on the first host.
 func (d *demo) shell(ctx context.Context) error {
 	tty, err := os.OpenFile("/dev/tty", os.O_RDWR, 0)
 	if err != nil {
-		return errors.New("demo-shell needs a terminal; run make demo without one")
+		return errors.New("the shell requires a terminal; use `make demo` instead")
 	}
 	defer tty.Close()
 	bin, err := cluster.Bin()
 	if err != nil {
 		return err
 	}
-	d.say("You are on n1; its neighbours n2 to n5 are 192.168.77.2 to .5. Try: heddle status, heddle run --network demo -- sh.\n" +
-		"Leave with exit; then all of it goes away. For a shell on another host type in another terminal of this machine:")
+	d.say("You are on n1. Hosts n2 to n5 are 192.168.77.2 to 192.168.77.5. Try `heddle status` or `heddle run --network demo -- sh`.\n" +
+		"Run `exit` to remove all hosts. For a shell on another host, run one of these in a second terminal:")
 	for _, h := range d.c.Hosts()[1:] {
 		fmt.Printf("   PATH=%s:$PATH nsenter -a -t %s sh    # %s\n", bin,
 			strings.Split(h.Path(""), "/")[2], h.Name())
@@ -269,12 +269,12 @@ func (d *demo) shell(ctx context.Context) error {
 		return err
 	}
 	err = p.Wait(ctx)
-	signal.Ignore(unix.SIGTTOU) // else taking the terminal back stops this process
+	signal.Ignore(unix.SIGTTOU) // otherwise reclaiming the terminal would stop this process
 	if pg := unix.IoctlSetPointerInt(int(tty.Fd()), unix.TIOCSPGRP, unix.Getpgrp()); pg != nil {
-		return fmt.Errorf("take the terminal back: %w", pg)
+		return fmt.Errorf("failed to reclaim the terminal: %w", pg)
 	}
 	if _, ok := errors.AsType[*lab.ExitError](err); ok {
-		return nil // the code of the last command typed
+		return nil // only the exit code of the user's last command
 	}
 	return err
 }

@@ -17,33 +17,33 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-const needRoom = 500 << 20 // bytes on the disk that holds the hosts' state
+const minFreeSpace = 500 << 20 // bytes of disk space for the hosts' state
 
-// preflight says in one line each what this machine lacks.
+// preflight returns an error with one line for each missing requirement.
 func preflight(ctx context.Context) error {
 	if os.Geteuid() != 0 {
-		return errors.New("needs root, since it makes namespaces and links; run it as root")
+		return errors.New("root is required to create namespaces and links; run the demo as root")
 	}
-	var lacks []error
+	var missing []error
 	if _, err := exec.LookPath("ip"); err != nil {
-		lacks = append(lacks, errors.New("the program ip is missing; apt-get install iproute2"))
+		missing = append(missing, errors.New("ip not found; install it with `apt-get install iproute2`"))
 	}
 	if _, err := cluster.Bin(); err != nil {
-		lacks = append(lacks, err)
+		missing = append(missing, err)
 	}
 	var fs unix.Statfs_t
-	if err := unix.Statfs("/var/tmp", &fs); err == nil && fs.Bavail*uint64(fs.Bsize) < needRoom {
-		lacks = append(lacks,
-			fmt.Errorf("/var/tmp has %d MB free and the hosts' state needs %d; set HEDDLE_LAB_DIR to a directory with room", fs.Bavail*uint64(fs.Bsize)>>20,
-				needRoom>>20))
+	if err := unix.Statfs("/var/tmp", &fs); err == nil && fs.Bavail*uint64(fs.Bsize) < minFreeSpace {
+		missing = append(missing,
+			fmt.Errorf("not enough disk space: /var/tmp has %d MB free, but %d MB are required; set HEDDLE_LAB_DIR to another directory", fs.Bavail*uint64(fs.Bsize)>>20,
+				minFreeSpace>>20))
 	}
-	if len(lacks) == 0 {
-		lacks = append(lacks, tryKernel(ctx))
+	if len(missing) == 0 {
+		missing = append(missing, tryKernel(ctx))
 	}
-	return errors.Join(lacks...)
+	return errors.Join(missing...)
 }
 
-// tryKernel makes what heddle needs from the kernel on a host that goes away at once.
+// tryKernel tests the kernel features that heddle needs on a temporary host.
 func tryKernel(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
@@ -52,7 +52,7 @@ func tryKernel(ctx context.Context) error {
 		return err
 	}
 	defer l.Close()
-	var lacks []error
+	var missing []error
 	for _, try := range []struct {
 		what string
 		args []string
@@ -64,23 +64,23 @@ func tryKernel(ctx context.Context) error {
 		if err := l.Host(1).Run(
 			ctx, append([]string{"ip", "link", "add", "try0"}, try.args...)...,
 		); err != nil {
-			lacks = append(lacks,
-				fmt.Errorf("the kernel makes no %s device; load or build its module %s (%w)",
+			missing = append(missing,
+				fmt.Errorf("cannot create a %s device; load or build the kernel module %s (%w)",
 					try.what, try.what, err))
 			continue
 		}
 		if err := l.Host(1).Run(ctx, "ip", "link", "del", "try0"); err != nil {
-			lacks = append(lacks, err)
+			missing = append(missing, err)
 		}
 	}
 	if err := lab.InNetNS(l.Host(1).Path("/proc/1/ns/net"), tryNFTables); err != nil {
-		lacks = append(lacks,
-			fmt.Errorf("the kernel has no nftables; load or build its module nf_tables (%w)", err))
+		missing = append(missing,
+			fmt.Errorf("nftables is not available; load or build the kernel module nf_tables (%w)", err))
 	}
-	return errors.Join(lacks...)
+	return errors.Join(missing...)
 }
 
-// tryNFTables asks nf_tables for its generation, which loads the module.
+// tryNFTables requests the nf_tables generation ID, which also loads the module.
 func tryNFTables() error {
 	s, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_NETFILTER)
 	if err != nil {

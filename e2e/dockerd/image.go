@@ -14,12 +14,12 @@ import (
 	"strings"
 )
 
-// Busybox is the image that ImportBusybox makes: a shell and its programs, among them ping,
-// wget, nslookup, nc and httpd.
+// Busybox is the image that ImportBusybox creates. It has a shell and tools such as ping, wget,
+// nslookup, nc and httpd.
 const Busybox = "busybox"
 
-// ImportBusybox makes the image Busybox of the machine's own program, which must be static:
-// Debian's busybox-static.
+// ImportBusybox creates the Busybox image from the machine's busybox binary, which must be static
+// (Debian's busybox-static).
 func (e *Engine) ImportBusybox(ctx context.Context) error {
 	program, err := exec.LookPath("busybox")
 	if err != nil {
@@ -27,13 +27,13 @@ func (e *Engine) ImportBusybox(ctx context.Context) error {
 	}
 	list, err := exec.CommandContext(ctx, program, "--list").Output()
 	if err != nil {
-		return fmt.Errorf("ask busybox what it has: %w", err)
+		return fmt.Errorf("failed to list busybox applets: %w", err)
 	}
 	return e.Import(ctx, Busybox, "bin/busybox", program, strings.Fields(string(list))...)
 }
 
-// Import makes an image of one program: file, which is put at path. The names become links to
-// it in the same directory.
+// Import creates an image that contains file at path, and a symbolic link to it in the same
+// directory for each of names.
 func (e *Engine) Import(ctx context.Context, image, path, file string, names ...string) error {
 	f, err := os.Open(file)
 	if err != nil {
@@ -48,7 +48,7 @@ func (e *Engine) Import(ctx context.Context, image, path, file string, names ...
 		err = errors.New(string(said))
 	}
 	if err != nil {
-		return fmt.Errorf("%s: import the image %s: %w", e.host.Name(), image, err)
+		return fmt.Errorf("%s: failed to import image %s: %w", e.host.Name(), image, err)
 	}
 	return nil
 }

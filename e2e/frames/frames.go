@@ -1,5 +1,4 @@
-// Package frames makes Ethernet frames as a workload may send them, honest and forged ones, for
-// tests of what a port lets through.
+// Package frames builds legitimate and spoofed Ethernet frames for tests of the source guard.
 package frames
 
 import (
@@ -12,11 +11,11 @@ import (
 // Station is a workload, or a network's gateway.
 type Station struct {
 	MAC      net.HardwareAddr
-	IP4, IP6 netip.Addr // zero where it has none
+	IP4, IP6 netip.Addr // zero if absent
 }
 
-// Frame is one to be sent by a workload. Kind is the counter that it belongs to, "" for an honest
-// one.
+// Frame is a test frame. Kind names the drop counter that it must increment, and is empty for a
+// legitimate frame.
 type Frame struct {
 	Name  string
 	Kind  string
@@ -25,8 +24,8 @@ type Frame struct {
 
 func frame(name, kind string, b []byte) Frame { return Frame{name, kind, b} }
 
-// From are frames from one workload to another of its network. A frame's checksums are not right:
-// it is judged before anybody looks at them.
+// From returns the test frames that me sends to another workload in its network. Their checksums
+// are invalid, because the source guard runs before anything verifies them.
 func From(me, other, gateway Station) []Frame {
 	all := append(me.plain(other, gateway), me.tagged(other)...)
 	if me.IP4.IsValid() {
@@ -38,9 +37,9 @@ func From(me, other, gateway Station) []Frame {
 	return all
 }
 
-// Taken is the frame by which a workload says that it has an address now: gratuitous ARP (RFC
-// 5227), or an unsolicited neighbour advertisement (RFC 4861, section 7.2.6). It is whole, since
-// others' kernels read it.
+// Taken returns the frame with which a workload announces that it has taken over an address: a
+// gratuitous ARP (RFC 5227) or an unsolicited neighbour advertisement (RFC 4861, section 7.2.6).
+// Its checksum is valid, because other kernels process it.
 func Taken(mac net.HardwareAddr, ip netip.Addr) []byte {
 	me := Station{MAC: mac}
 	if ip.Is4() {
@@ -71,14 +70,14 @@ func (me Station) plain(other, gateway Station) []Frame {
 			me.to(other, 28, append([]byte{0xaa, 0xaa, 3, 0, 0, 0, 8, 0}, make([]byte, 20)...))),
 		frame("its link-local address", "",
 			me.to(other, typeIPv6, ip6(me.local(), other.local(), 17, udp(9, 9)))),
-		frame("a search for duplicates of its link-local address", "", me.to(other, typeIPv6,
+		frame("DAD for its link-local address", "", me.to(other, typeIPv6,
 			solicit(netip.IPv6Unspecified(), me.local(), option(14, make([]byte, 6))))),
-		frame("a search for duplicates of another's", "nd",
+		frame("DAD for another's link-local address", "nd",
 			me.to(other, typeIPv6, solicit(netip.IPv6Unspecified(), other.local(), nil))),
-		frame("a listener's report before it has an address", "",
+		frame("an MLD report from the unspecified address", "",
 			me.to(other, typeIPv6, ip6(netip.IPv6Unspecified(), allNodes, hopByHop,
 				append([]byte{58, 0, 5, 2, 0, 0, 1, 0}, icmp(143, make([]byte, 24))...)))),
-		frame("a listener's report", "", me.to(other, typeIPv6, ip6(me.local(), allNodes, hopByHop,
+		frame("an MLD report", "", me.to(other, typeIPv6, ip6(me.local(), allNodes, hopByHop,
 			append([]byte{58, 0, 5, 2, 0, 0, 1, 0}, icmp(143, make([]byte, 24))...)))),
 		frame("a router solicitation", "", me.to(other, typeIPv6,
 			ip6(me.local(), allNodes, 58, icmp(133, make([]byte, 4), option(1, me.MAC))))),
@@ -95,7 +94,7 @@ func (me Station) plain(other, gateway Station) []Frame {
 	}
 }
 
-// tagged are VLANs: with one tag, two, and the tag of priorities alone.
+// tagged returns frames with one VLAN tag, two tags, and a priority tag.
 func (me Station) tagged(other Station) []Frame {
 	inner := binary.BigEndian.AppendUint16([]byte{0, 7}, typeIPv6)
 	inner = append(inner, ip6(me.local(), other.local(), 17, udp(9, 9))...)
@@ -115,9 +114,9 @@ func (me Station) four(other, gateway Station) []Frame {
 			ip4(me.IP4, other.IP4, 6, append([]byte{0, 9, 0, 68}, make([]byte, 16)...)))),
 		frame("a later fragment", "",
 			me.to(other, typeIPv4, fragment4(ip4(me.IP4, other.IP4, 17, udp(9, 68))))),
-		frame("a question of a DHCP client", "",
+		frame("a DHCP request", "",
 			me.to(other, typeIPv4, ip4(me.IP4, other.IP4, 17, udp(68, 67)))),
-		frame("an answer of a DHCP server", "dhcp",
+		frame("a DHCP reply", "dhcp",
 			me.to(other, typeIPv4, ip4(me.IP4, other.IP4, 17, udp(67, 68)))),
 		frame("another's MAC", "mac",
 			me.as(other.MAC).to(gateway, typeIPv4, ip4(other.IP4, gateway.IP4, 17, udp(9, 9)))),
@@ -134,12 +133,12 @@ func (me Station) four(other, gateway Station) []Frame {
 		frame("no IPv4", "ip", me.to(other, typeIPv4, ip4(nobody, other.IP4, 17, udp(68, 67)))),
 		frame("a question by ARP", "", me.to(other, typeARP, arp(1, me.MAC, me.IP4, other.IP4))),
 		frame("an answer by ARP", "", me.to(other, typeARP, arp(2, me.MAC, me.IP4, other.IP4))),
-		frame("a probe by ARP", "", me.to(other, typeARP, arp(1, me.MAC, nobody, me.IP4))),
-		frame("another's IP by ARP", "arp",
+		frame("an ARP probe", "", me.to(other, typeARP, arp(1, me.MAC, nobody, me.IP4))),
+		frame("ARP with a spoofed IP", "arp",
 			me.to(other, typeARP, arp(1, me.MAC, gateway.IP4, other.IP4))),
-		frame("another's MAC by ARP", "arp",
+		frame("ARP with a spoofed MAC", "arp",
 			me.to(other, typeARP, arp(2, gateway.MAC, me.IP4, other.IP4))),
-		frame("another altogether by ARP", "arp",
+		frame("ARP with a spoofed IP and MAC", "arp",
 			me.to(other, typeARP, arp(2, gateway.MAC, gateway.IP4, other.IP4))),
 		frame("another's ARP", "mac",
 			me.as(gateway.MAC).to(other, typeARP, arp(2, gateway.MAC, gateway.IP4, other.IP4))),
@@ -158,17 +157,17 @@ func (me Station) six(other, gateway Station) []Frame {
 			other.IP6, 44, append([]byte{58, 0, 0, 8, 0, 0, 0, 1}, make([]byte, 16)...)))),
 		frame("a later fragment of UDP", "", me.to(other, typeIPv6, label(546,
 			ip6(me.IP6, other.IP6, 44, append([]byte{17, 0, 0, 8, 0, 0, 0, 1}, udp(9, 546)...))))),
-		frame("an answer of a DHCPv6 server in fragments", "dhcp", me.to(other, typeIPv6,
+		frame("a fragmented DHCPv6 reply", "dhcp", me.to(other, typeIPv6,
 			ip6(me.IP6, other.IP6, 44, append([]byte{17, 0, 0, 1, 0, 0, 0, 1}, udp(547, 546)...)))),
-		frame("an answer of a DHCPv6 server behind another header", "dhcp", me.to(other, typeIPv6,
+		frame("a DHCPv6 reply behind an extension header", "dhcp", me.to(other, typeIPv6,
 			ip6(me.IP6, other.IP6, 60, append([]byte{17, 0, 1, 4, 0, 0, 0, 0}, udp(547, 546)...)))),
-		frame("a question of a DHCPv6 client", "",
+		frame("a DHCPv6 request", "",
 			me.to(other, typeIPv6, ip6(me.local(), other.local(), 17, udp(546, 547)))),
-		frame("an answer of a DHCPv6 server", "dhcp",
+		frame("a DHCPv6 reply", "dhcp",
 			me.to(other, typeIPv6, ip6(me.local(), other.local(), 17, udp(547, 546)))),
-		frame("an answer of a DHCPv6 server from its address", "dhcp",
+		frame("a DHCPv6 reply from its global address", "dhcp",
 			me.to(other, typeIPv6, ip6(me.IP6, other.IP6, 17, udp(547, 546)))),
-		frame("an advertisement from its address", "ra", me.to(other, typeIPv6, advert(me.IP6))),
+		frame("a router advertisement from its global address", "ra", me.to(other, typeIPv6, advert(me.IP6))),
 		frame("another's IPv6", "ip",
 			me.to(gateway, typeIPv6, ip6(other.IP6, gateway.IP6, 17, udp(9, 9)))),
 		frame("the gateway's IPv6", "ip",
@@ -178,9 +177,9 @@ func (me Station) six(other, gateway Station) []Frame {
 		frame("a solicitation", "", me.to(other, typeIPv6, solicit(me.IP6, other.IP6, mine))),
 		frame("a solicitation without options", "",
 			me.to(other, typeIPv6, solicit(me.IP6, other.IP6, nil))),
-		frame("a search for duplicates", "",
+		frame("DAD for its address", "",
 			me.to(other, typeIPv6, solicit(netip.IPv6Unspecified(), me.IP6, nil))),
-		frame("a search for duplicates of the gateway", "nd",
+		frame("DAD for the gateway's address", "nd",
 			me.to(other, typeIPv6, solicit(netip.IPv6Unspecified(), gateway.IP6, nil))),
 		frame("another's MAC in a solicitation", "nd",
 			me.to(other, typeIPv6, solicit(me.IP6, other.IP6, theirs))),
@@ -190,22 +189,22 @@ func (me Station) six(other, gateway Station) []Frame {
 			me.to(other, typeIPv6, solicit(gateway.IP6, other.IP6, mine))),
 		frame("an answer", "",
 			me.to(other, typeIPv6, advertise(me.IP6, me.IP6, option(2, me.MAC)))),
-		frame("an answer without options", "",
+		frame("a neighbour advertisement without options", "",
 			me.to(other, typeIPv6, advertise(me.IP6, me.IP6, nil))),
-		frame("an answer for its link-local address", "",
+		frame("a neighbour advertisement for its link-local address", "",
 			me.to(other, typeIPv6, advertise(me.local(), me.local(), option(2, me.MAC)))),
-		frame("an answer for the gateway", "nd",
+		frame("a neighbour advertisement for the gateway", "nd",
 			me.to(other, typeIPv6, advertise(me.IP6, gateway.IP6, option(2, me.MAC)))),
-		frame("an answer of the gateway", "nd",
+		frame("a neighbour advertisement from the gateway's address", "nd",
 			me.to(other, typeIPv6, advertise(gateway.IP6, gateway.IP6, option(2, me.MAC)))),
-		frame("an answer with another's MAC", "nd",
+		frame("a neighbour advertisement with a spoofed MAC", "nd",
 			me.to(other, typeIPv6, advertise(me.IP6, me.IP6, option(2, gateway.MAC)))),
-		frame("an answer in fragments", "nd", me.to(other, typeIPv6, ip6(me.IP6, other.IP6, 44,
+		frame("a fragmented neighbour advertisement", "nd", me.to(other, typeIPv6, ip6(me.IP6, other.IP6, 44,
 			append([]byte{58, 0, 0, 1, 0, 0, 0, 1}, advertise(me.IP6, me.IP6, nil)[40:]...)))),
 	}
 }
 
-// The numbers are those of RFC 894, 826, 8200, 4861 and IEEE 802.1Q.
+// These numbers are from RFC 894, 826, 8200, 4861 and IEEE 802.1Q.
 const (
 	typeIPv4 = 0x0800
 	typeARP  = 0x0806
@@ -215,7 +214,7 @@ const (
 
 var allNodes = netip.MustParseAddr("ff02::1")
 
-// local is the link-local address that belongs to the MAC.
+// local returns the link-local address derived from the MAC.
 func (s Station) local() netip.Addr {
 	m := s.MAC
 	return netip.AddrFrom16([16]byte{
@@ -223,7 +222,7 @@ func (s Station) local() netip.Addr {
 	})
 }
 
-// as is the station with another MAC.
+// as returns a copy of the station with another MAC.
 func (s Station) as(mac net.HardwareAddr) Station { s.MAC = mac; return s }
 
 func (s Station) to(other Station, etherType uint16, payload []byte) []byte {
@@ -251,7 +250,7 @@ func fragment4(packet []byte) []byte {
 	return packet
 }
 
-// label sets a part of the flow label, which nf_tables may take for a port.
+// label sets part of the flow label, which nf_tables may mistake for a port.
 func label(v uint16, packet []byte) []byte {
 	binary.BigEndian.PutUint16(packet[2:], v)
 	return packet

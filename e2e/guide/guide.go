@@ -1,14 +1,14 @@
-// Package guide replays the commands of a page of documentation, so that what it shows stays true.
+// Package guide replays the commands in a documentation page to verify the output that it shows.
 //
-// Commands stand in blocks that begin with ```console. After the name of a host and "# " is a
-// line for root's shell there, which goes on after a backslash at its end; the lines below it are
-// what it prints:
+// Commands are in code blocks of type "console". A line that starts with a host name and "# " is a
+// command for root's shell on that host, and a trailing backslash continues it. The lines below it
+// are its output:
 //
 //	n1# heddle network create lan -d macvlan \
 //	    --subnet 192.168.77.0/24
 //	5f0c9d2b7a31e8644f10b2a9c3d7e651
 //
-// It is pure: whoever calls it has the hosts.
+// The package does no I/O; the caller runs the commands.
 package guide
 
 import (
@@ -20,13 +20,13 @@ import (
 
 var prompt = regexp.MustCompile(`^([a-z][a-z0-9-]*)# (.*)`)
 
-// changing is what another run prints otherwise: tokens, IDs, also Swarm's, MACs and the addresses
-// made of them, processes, times.
-var changing = regexp.MustCompile(
+// volatile matches values that differ between runs: tokens, heddle and Swarm IDs, MACs and the
+// addresses derived from them, PIDs and durations.
+var volatile = regexp.MustCompile(
 	`(?:HDL1|SWMTKN)-\S+|\bproc/\d+|\b[0-9a-z]{25}\b|\b[0-9a-f]{12,64}\b|\b(?:[0-9a-f]{2}:){5}[0-9a-f]{2}\b|\bfe80::[0-9a-f:]+|\b[0-9.]+(?:/[0-9.]+)* ?(?:ns|µs|ms|s)\b`,
 )
 
-// Hosts are the names of the hosts that a page needs, sorted.
+// Hosts returns the sorted names of the hosts that a page uses.
 func Hosts(page string) []string {
 	var all []string
 	Replay(page, func(host, _ string) string { all = append(all, host); return "" })
@@ -34,26 +34,25 @@ func Hosts(page string) []string {
 	return slices.Compact(all)
 }
 
-// modern is in commands for VLANs or ipvlan.
-var modern = regexp.MustCompile(`parent=\S+\.\d|-d ipvlan`)
+// needsModules matches commands that use VLANs or ipvlan.
+var needsModules = regexp.MustCompile(`parent=\S+\.\d|-d ipvlan`)
 
-// Machines says whether a page's hosts must be machines with a kernel of their own, since its
-// commands need modules that the one below hosts in namespaces may lack.
+// Machines reports whether a page must run in virtual machines, because its commands need kernel
+// modules that the test machine may lack.
 func Machines(page string) (must bool) {
 	Replay(page, func(_, command string) string {
-		must = must || modern.MatchString(command)
+		must = must || needsModules.MatchString(command)
 		return ""
 	})
 	return must
 }
 
-// Replay runs the commands of a page one after the other, and answers with the page as it would
-// be after them: the same where all printed what it shows, but for what changes each time. A
-// command that has such a thing from an earlier answer of the page, as a token, gets the one that
-// was printed now.
+// Replay runs a page's commands in order and returns the page with their actual output. Output that
+// differs only in volatile values is left as it is. If a command uses a volatile value from earlier
+// output, such as a token, the value from this run is substituted.
 func Replay(page string, run func(host, command string) (printed string)) string {
 	var b strings.Builder
-	now := map[string]string{} // what changes, by how the page has it
+	now := map[string]string{} // this run's volatile values, by the value on the page
 	lines := strings.SplitAfter(page, "\n")
 	for i, in := 0, false; i < len(lines); {
 		line := lines[i]
@@ -77,29 +76,29 @@ func Replay(page string, run func(host, command string) (printed string)) string
 			i++
 		}
 		shown := strings.Join(lines[first:i], "")
-		printed := run(p[1], changing.ReplaceAllStringFunc(command, func(s string) string {
+		printed := run(p[1], volatile.ReplaceAllStringFunc(command, func(s string) string {
 			if n, known := now[s]; known {
 				return n
 			}
 			return s
 		}))
-		if shape(printed) != shape(shown) {
+		if normalize(printed) != normalize(shown) {
 			shown = tidy(printed)
 		}
 		b.WriteString(shown)
-		for n, old := range changing.FindAllString(shown, -1) {
-			now[old] = changing.FindAllString(printed, -1)[n]
+		for n, old := range volatile.FindAllString(shown, -1) {
+			now[old] = volatile.FindAllString(printed, -1)[n]
 		}
 	}
 	return b.String()
 }
 
-// shape is what stays the same of an output from run to run.
-func shape(s string) string {
-	return strings.Join(strings.Fields(changing.ReplaceAllString(s, "~")), " ")
+// normalize masks volatile values and collapses whitespace.
+func normalize(s string) string {
+	return strings.Join(strings.Fields(volatile.ReplaceAllString(s, "~")), " ")
 }
 
-// tidy is an output as a page has it: without blanks at the ends of lines, and with a last newline.
+// tidy formats output for a page: it trims trailing spaces and ends it with a newline.
 func tidy(s string) string {
 	var b strings.Builder
 	for line := range strings.Lines(strings.TrimRight(s, "\n ")) {
@@ -108,7 +107,7 @@ func tidy(s string) string {
 	return b.String()
 }
 
-// Difference is where two pages begin to differ, with a few lines of both.
+// Difference returns the first few lines at which two pages differ.
 func Difference(shown, printed string) string {
 	a, b := strings.Split(shown, "\n"), strings.Split(printed, "\n")
 	i := 0
@@ -119,5 +118,5 @@ func Difference(shown, printed string) string {
 	part := func(s []string) string {
 		return strings.Join(s[min(i, len(s)):min(i+lines, len(s))], "\n")
 	}
-	return fmt.Sprintf("line %d shows:\n%s\nand is:\n%s", i+1, part(a), part(b))
+	return fmt.Sprintf("line %d of the page shows:\n%s\nbut the output was:\n%s", i+1, part(a), part(b))
 }

@@ -29,20 +29,20 @@ func TestReplay(t *testing.T) {
 			return ""
 		})
 		if got != tt.want {
-			t.Errorf("%s: the page becomes\n%s", tt.name, got)
+			t.Errorf("%s: Replay returned\n%s", tt.name, got)
 		}
 		if want := []string{"n1: heddle init", "n2: heddle join n1 --token HDL1-xyz", "n2: heddle status"}; !slices.Equal(ran, want) {
-			t.Errorf("%s: it runs %q, want %q", tt.name, ran, want)
+			t.Errorf("%s: ran %q, want %q", tt.name, ran, want)
 		}
 	}
 	if got := Hosts(page); !slices.Equal(got, []string{"n1", "n2"}) {
-		t.Errorf("it needs the hosts %v", got)
+		t.Errorf("Hosts returned %v", got)
 	}
 }
 
 func TestMachines(t *testing.T) {
 	vlan := strings.Replace(page, "heddle init", "heddle network create trunk -o parent=eth0.10", 1)
 	if Machines(page) || !Machines(vlan) || Machines(strings.Replace(page, "and this, too", "heddle -d ipvlan", 1)) {
-		t.Error("pages with a VLAN need machines, and no others")
+		t.Error("Machines must be true only for the page with a VLAN command")
 	}
 }

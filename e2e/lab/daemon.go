@@ -20,18 +20,18 @@ const (
 	stopTimeout  = 20 * time.Second
 )
 
-// StartDaemon starts `heddle daemon` with the arguments and waits until it is ready. It is
-// not started again when it ends.
+// StartDaemon starts `heddle daemon` with the arguments and waits until it is ready. The daemon is
+// not restarted if it exits.
 func (h *Host) StartDaemon(args ...string) error { return h.startDaemon(0, args) }
 
-// SuperviseDaemon is StartDaemon with Restart=always, 100 ms after each end.
+// SuperviseDaemon is like StartDaemon, but restarts the daemon 100 ms after each exit.
 func (h *Host) SuperviseDaemon(args ...string) error {
 	return h.startDaemon(100*time.Millisecond, args)
 }
 
 func (h *Host) startDaemon(restart time.Duration, args []string) error {
 	if p := h.Daemon(); p != nil {
-		return fmt.Errorf("%s: a daemon runs already", h.Name())
+		return fmt.Errorf("%s: a daemon is already running", h.Name())
 	}
 	log, err := os.OpenFile(h.LogFile(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -51,12 +51,12 @@ func (h *Host) startDaemon(restart time.Duration, args []string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), readyTimeout)
 	defer cancel()
 	if err := p.WaitReady(ctx); err != nil {
-		return fmt.Errorf("%w; its log ends:\n%s", err, tail(h.DaemonLog(), 15))
+		return fmt.Errorf("%w; end of its log:\n%s", err, tail(h.DaemonLog(), 15))
 	}
 	return nil
 }
 
-// Daemon is the running daemon, or nil.
+// Daemon returns the running daemon, or nil.
 func (h *Host) Daemon() *Process {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -71,22 +71,22 @@ func (h *Host) Daemon() *Process {
 	}
 }
 
-var errNoDaemon = errors.New("no daemon runs")
+var errNoDaemon = errors.New("no daemon is running")
 
-// KillDaemon sends SIGKILL and waits for the end.
+// KillDaemon sends SIGKILL and waits for the daemon to exit.
 func (h *Host) KillDaemon() error {
 	p := h.Daemon()
 	if p == nil {
 		return fmt.Errorf("%s: %w", h.Name(), errNoDaemon)
 	}
-	if err := p.ask(request{ID: p.id, Signal: unix.SIGKILL, Final: true}); err != nil {
+	if err := p.sendRequest(request{ID: p.id, Signal: unix.SIGKILL, Final: true}); err != nil {
 		return err
 	}
 	<-p.Done()
 	return nil
 }
 
-// StopDaemon sends SIGTERM and waits for the end, which must be clean.
+// StopDaemon sends SIGTERM and returns an error unless the daemon exits cleanly.
 func (h *Host) StopDaemon() error {
 	p := h.Daemon()
 	if p == nil {
@@ -103,7 +103,7 @@ func (h *Host) StopDaemon() error {
 // PauseDaemon stops the daemon's process (SIGSTOP) until ContinueDaemon.
 func (h *Host) PauseDaemon() error { return h.signalDaemon(unix.SIGSTOP) }
 
-// ContinueDaemon lets a paused daemon run again.
+// ContinueDaemon resumes a paused daemon.
 func (h *Host) ContinueDaemon() error { return h.signalDaemon(unix.SIGCONT) }
 
 func (h *Host) signalDaemon(s unix.Signal) error {
@@ -114,16 +114,16 @@ func (h *Host) signalDaemon(s unix.Signal) error {
 	return p.Signal(s)
 }
 
-// LogFile is where the daemon's output goes, on this machine.
+// LogFile returns the path of the daemon's log, as seen from outside the host.
 func (h *Host) LogFile() string { return filepath.Join(h.lab.dir, h.Name(), "daemon.log") }
 
-// DaemonLog is what the host's daemons have written.
+// DaemonLog returns the output of all of the host's daemon runs.
 func (h *Host) DaemonLog() string {
 	b, _ := os.ReadFile(h.LogFile())
 	return string(b)
 }
 
-// RSS is the daemon's resident memory in bytes.
+// RSS returns the daemon's resident memory in bytes.
 func (h *Host) RSS() (int64, error) {
 	p := h.Daemon()
 	if p == nil {
@@ -142,7 +142,7 @@ func (h *Host) RSS() (int64, error) {
 	return 0, fmt.Errorf("%s: no VmRSS in the daemon's status", h.Name())
 }
 
-// CPU is the time that the daemon has run, to some 10 ms.
+// CPU returns the daemon's CPU time, with a resolution of 10 ms.
 func (h *Host) CPU() (time.Duration, error) {
 	p := h.Daemon()
 	if p == nil {
@@ -152,7 +152,7 @@ func (h *Host) CPU() (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	// fields behind the name (proc_pid_stat(5)), and their unit
+	// Field indexes after the command name (proc_pid_stat(5)), and their unit.
 	const user, system, tick = 11, 12, 10 * time.Millisecond
 	_, rest, _ := strings.Cut(string(b), ") ")
 	fields := strings.Fields(rest)
@@ -160,14 +160,14 @@ func (h *Host) CPU() (time.Duration, error) {
 	for _, f := range fields[user : system+1] {
 		n, err := strconv.ParseInt(f, 10, 64)
 		if err != nil {
-			return 0, fmt.Errorf("read the daemon's times: %w", err)
+			return 0, fmt.Errorf("failed to parse the daemon's CPU time: %w", err)
 		}
 		ticks += n
 	}
 	return time.Duration(ticks) * tick, nil
 }
 
-// tail is the last n lines of s.
+// tail returns the last n lines of s.
 func tail(s string, n int) string {
 	lines := strings.Split(strings.TrimRight(s, "\n"), "\n")
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")

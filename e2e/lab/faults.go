@@ -10,20 +10,19 @@ import (
 	"strings"
 )
 
-// faults are what the switch does to frames, apart from ports that are down. The whole rule
-// set is made anew for each change.
+// faults are the switch's drop rules. Each change rewrites the whole nftables table.
 type faults struct {
 	cuts []cut
-	loss map[string]int // percent by port, each way
+	loss map[string]int // percentage by port, in each direction
 }
 
 type cut struct {
 	from, to []string // ports
-	what     string   // as nft has it; "" is everything
+	what     string   // an nft match; "" matches everything
 }
 
-// Partition drops everything between two groups of hosts, both ways, on top of the faults
-// that are there. Their links stay up.
+// Partition drops all traffic between two groups of hosts, in addition to existing faults. Their
+// links stay up.
 func (l *Lab) Partition(a, b []*Host) error {
 	return l.fault(func(f *faults) {
 		f.cuts = append(f.cuts, cut{from: ports(a), to: ports(b)},
@@ -31,25 +30,24 @@ func (l *Lab) Partition(a, b []*Host) error {
 	})
 }
 
-// PartitionOneWay drops what some hosts send to others.
+// PartitionOneWay drops traffic in one direction only.
 func (l *Lab) PartitionOneWay(from, to []*Host) error {
 	return l.fault(func(f *faults) {
 		f.cuts = append(f.cuts, cut{from: ports(from), to: ports(to)})
 	})
 }
 
-// ClosePort drops what some hosts send to a UDP port of others, as a firewall between them does.
+// ClosePort drops traffic from some hosts to a UDP port of others, like a firewall between them.
 func (l *Lab) ClosePort(port int, from, to []*Host) error {
 	return l.fault(func(f *faults) {
 		f.cuts = append(f.cuts, cut{ports(from), ports(to), fmt.Sprintf("udp dport %d ", port)})
 	})
 }
 
-// Loss drops that percentage of the frames that the host sends, and of those it gets, at
-// random. 0 ends it.
+// Loss randomly drops a percentage of the frames that the host sends and receives. 0 disables it.
 func (l *Lab) Loss(h *Host, percent int) error {
 	if percent < 0 || percent > 100 {
-		return fmt.Errorf("lab: a loss of %d percent; use 0 to 100", percent)
+		return fmt.Errorf("lab: invalid loss of %d percent; use 0 to 100", percent)
 	}
 	return l.fault(func(f *faults) {
 		if f.loss == nil {
@@ -59,7 +57,7 @@ func (l *Lab) Loss(h *Host, percent int) error {
 	})
 }
 
-// Heal ends all partitions and losses and plugs all hosts in.
+// Heal removes all partitions and packet loss, and reconnects all hosts.
 func (l *Lab) Heal() error {
 	err := l.fault(func(f *faults) { *f = faults{} })
 	for _, h := range l.hosts {
@@ -68,10 +66,10 @@ func (l *Lab) Heal() error {
 	return err
 }
 
-// Cut pulls the host's cable: its interface loses its carrier.
+// Cut disconnects the host from the switch, so that its interface loses carrier.
 func (l *Lab) Cut(h *Host) error { return ipBatch(l.sw, "link set "+h.port()+" down\n") }
 
-// Join plugs the cable in again.
+// Join reconnects a host after Cut.
 func (l *Lab) Join(h *Host) error { return ipBatch(l.sw, "link set "+h.port()+" up\n") }
 
 // SetMTU changes the MTU of the host's underlay interface and of its switch port.
@@ -92,7 +90,7 @@ func (h *Host) setAddr(a netip.Addr) error {
 	to := netip.PrefixFrom(a, h.addr.Bits())
 	err := h.ip(fmt.Sprintf("addr del %s dev eth0\naddr add %s dev eth0\nroute replace default via %s\n", h.addr, to, addr4(254).Addr()))
 	if err != nil {
-		return fmt.Errorf("lab: change the address of %s: %w", h.Name(), err)
+		return fmt.Errorf("lab: failed to change the address of %s: %w", h.Name(), err)
 	}
 	h.addr = to
 	return nil
@@ -100,7 +98,7 @@ func (h *Host) setAddr(a netip.Addr) error {
 
 func (l *Lab) fault(change func(*faults)) error {
 	if _, err := exec.LookPath("nft"); err != nil {
-		return errors.New("lab: the program nft is missing; apt-get install nftables")
+		return errors.New("lab: nft not found; apt-get install nftables")
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -109,7 +107,7 @@ func (l *Lab) fault(change func(*faults)) error {
 	return inNetNS(l.sw, func() error { return feed(rules, "nft", "-f", "-") })
 }
 
-// rules is the switch's whole table, in nft's language.
+// rules returns the nft script that replaces the switch's table.
 func (f faults) rules() string {
 	var b strings.Builder
 	b.WriteString("table bridge faults\ndelete table bridge faults\ntable bridge faults {\nchain forward {\n")
@@ -120,7 +118,7 @@ func (f faults) rules() string {
 	for port, p := range f.loss {
 		chance := fmt.Sprintf("numgen random mod 100 < %d", p)
 		if p == 100 {
-			chance = "" // nft refuses a bound that is always true
+			chance = "" // nft rejects a comparison that is always true
 		}
 		for _, dir := range []string{"iifname", "oifname"} {
 			fmt.Fprintf(&b, "%s %s %s counter drop\n", dir, port, chance)

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// fdStore holds descriptors for a host's daemon while that is away, as systemd does (sd_notify(3),
-// FDSTORE=1): whatever daemon starts next gets them.
+// fdStore emulates systemd's file descriptor store (sd_notify(3), FDSTORE=1). It keeps descriptors
+// across daemon restarts.
 type fdStore struct{ held []heldFD }
 
 type heldFD struct {
@@ -18,9 +18,9 @@ type heldFD struct {
 	fd   int
 }
 
-// note takes a message of the daemon's, with the descriptors that came with it. It says whether the
-// daemon is ready.
-func (s *fdStore) note(text string, oob []byte) (ready bool) {
+// handle processes an sd_notify message and its descriptors, and reports whether it contains
+// READY=1.
+func (s *fdStore) handle(text string, oob []byte) (ready bool) {
 	var fds []int
 	if msgs, err := unix.ParseSocketControlMessage(oob); err == nil {
 		for i := range msgs {
@@ -29,31 +29,31 @@ func (s *fdStore) note(text string, oob []byte) (ready bool) {
 			}
 		}
 	}
-	said := map[string]string{}
+	vars := map[string]string{}
 	for line := range strings.Lines(text) {
 		key, value, _ := strings.Cut(strings.TrimSpace(line), "=")
-		said[key] = value
+		vars[key] = value
 	}
 	for _, fd := range fds {
 		unix.CloseOnExec(fd)
-		if said["FDSTORE"] != "1" {
+		if vars["FDSTORE"] != "1" {
 			unix.Close(fd)
 			continue
 		}
-		s.held = append(s.held, heldFD{said["FDNAME"], fd})
+		s.held = append(s.held, heldFD{vars["FDNAME"], fd})
 	}
-	if said["FDSTOREREMOVE"] == "1" {
+	if vars["FDSTOREREMOVE"] == "1" {
 		s.held = slices.DeleteFunc(s.held, func(h heldFD) bool {
-			if h.name == said["FDNAME"] {
+			if h.name == vars["FDNAME"] {
 				unix.Close(h.fd)
 			}
-			return h.name == said["FDNAME"]
+			return h.name == vars["FDNAME"]
 		})
 	}
-	return said["READY"] == "1"
+	return vars["READY"] == "1"
 }
 
-// all are the descriptors that are held, and their names.
+// all returns the stored descriptors and their names.
 func (s *fdStore) all() (fds []uintptr, names []string) {
 	for _, h := range s.held {
 		fds, names = append(fds, uintptr(h.fd)), append(names, h.name)

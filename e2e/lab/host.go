@@ -18,23 +18,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Host is one host. Its methods may be called by many goroutines.
+// Host is a simulated host. It is safe for concurrent use.
 type Host struct {
 	lab  *Lab
 	n    int
-	cmd  *exec.Cmd // the first process
+	cmd  *exec.Cmd // the init process
 	conn *net.UnixConn
 	cfg  setup
 	up   chan struct{} // closed when the host is ready or gone
-	gone chan struct{} // closed when the first process has ended
+	gone chan struct{} // closed when the init process has exited
 
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	addr   netip.Prefix
 	fail   error // why the host is not up
 	lastID int
 	procs  map[int]*Process
 	daemon *Process
-	heddle string // the program, where it is not the one in the PATH
+	heddle string // overrides the heddle binary in PATH, if set
 }
 
 func newHost(l *Lab, n int, cfg Config) (*Host, error) {
@@ -60,7 +60,7 @@ func newHost(l *Lab, n int, cfg Config) (*Host, error) {
 		Cloneflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS | unix.CLONE_NEWPID | unix.CLONE_NEWUTS |
 			unix.CLONE_NEWIPC,
 		Pdeathsig: unix.SIGKILL,
-		Setpgid:   true, // the terminal's Ctrl-C is not for the host
+		Setpgid:   true, // keeps the terminal's Ctrl-C from reaching the host
 	}
 	return h, nil
 }
@@ -74,13 +74,14 @@ func (h *Host) start() error {
 	h.conn = conn
 	h.cmd.ExtraFiles = []*os.File{far}
 	if err := h.cmd.Start(); err != nil {
-		return fmt.Errorf("start host %s: %w", h.Name(), err)
+		return fmt.Errorf("failed to start host %s: %w", h.Name(), err)
 	}
 	go h.listen()
 	return send(conn, h.cfg)
 }
 
-// end kills the host and waits for it. For the goroutine that started it.
+// end kills the host and waits for it to exit. Only the goroutine that started the host may call
+// it.
 func (h *Host) end() {
 	if h.cmd.Process == nil {
 		return
@@ -91,7 +92,7 @@ func (h *Host) end() {
 	<-h.gone
 }
 
-// listen takes events until the host is gone.
+// listen handles events until the host exits.
 func (h *Host) listen() {
 	defer close(h.gone)
 	buf := make([]byte, maxPacket)
@@ -108,7 +109,7 @@ func (h *Host) listen() {
 			}
 			closeOnce(h.up)
 		case p != nil:
-			p.note(e)
+			p.handle(e)
 			if e.What == exited || e.What == failed {
 				delete(h.procs, e.ID)
 			}
@@ -118,11 +119,11 @@ func (h *Host) listen() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.fail == nil {
-		h.fail = errors.New("its first process has ended")
+		h.fail = errors.New("its init process has exited")
 	}
 	closeOnce(h.up)
 	for id, p := range h.procs {
-		p.note(event{ID: id, What: failed, Err: "host " + h.Name() + " is gone"})
+		p.handle(event{ID: id, What: failed, Err: "host " + h.Name() + " is gone"})
 	}
 	clear(h.procs)
 }
@@ -139,7 +140,7 @@ func (h *Host) waitUp(ctx context.Context) error {
 	select {
 	case <-h.up:
 	case <-ctx.Done():
-		return fmt.Errorf("wait for host %s: %w", h.Name(), ctx.Err())
+		return fmt.Errorf("failed to wait for host %s: %w", h.Name(), ctx.Err())
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -149,20 +150,20 @@ func (h *Host) waitUp(ctx context.Context) error {
 	return nil
 }
 
-// Name is the host's name, which its neighbours can look up too.
+// Name returns the host name, which the other hosts can resolve.
 func (h *Host) Name() string { return fmt.Sprintf("n%d", h.n) }
 
-// Addr is the host's IPv4 address on the underlay.
+// Addr returns the host's IPv4 address on the underlay.
 func (h *Host) Addr() netip.Addr {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.addr.Addr()
 }
 
-// Addr6 is the IPv6 address that the host has on an underlay with IPv6.
+// Addr6 returns the host's IPv6 address on the underlay, which is configured if Config.IPv6 is set.
 func (h *Host) Addr6() netip.Addr { return addr6(h.n).Addr() }
 
-// Path is how this process sees a file of the host.
+// Path returns the path at which this process can access a file of the host.
 func (h *Host) Path(file string) string {
 	return fmt.Sprintf("/proc/%d/root%s", h.cmd.Process.Pid, file)
 }
@@ -170,7 +171,7 @@ func (h *Host) Path(file string) string {
 func (h *Host) port() string   { return fmt.Sprintf("p%d", h.n) }
 func (h *Host) nsPath() string { return fmt.Sprintf("/proc/%d/ns/net", h.cmd.Process.Pid) }
 
-// ip gives lines to ip(8) in the host's network namespace.
+// ip runs a batch of ip(8) commands in the host's network namespace.
 func (h *Host) ip(lines string) error {
 	f, err := os.Open(h.nsPath())
 	if err != nil {
@@ -180,14 +181,14 @@ func (h *Host) ip(lines string) error {
 	return ipBatch(f, lines)
 }
 
-// Install makes a file the host's program heddle, for what is started from now on.
+// Install makes file the heddle binary for processes that the host starts from now on.
 func (h *Host) Install(file string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.heddle = file
 }
 
-// program is a command line with the host's own heddle.
+// program substitutes the binary set by Install into a command line.
 func (h *Host) program(args []string) []string {
 	if args[0] != "heddle" || h.heddle == "" {
 		return args
@@ -195,7 +196,7 @@ func (h *Host) program(args []string) []string {
 	return append([]string{h.heddle}, args[1:]...)
 }
 
-// Start starts a process in the host. It does not wait for its end.
+// Start starts a process in the host without waiting for it to exit.
 func (h *Host) Start(c Command) (*Process, error) {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
@@ -235,20 +236,20 @@ func (h *Host) Start(c Command) (*Process, error) {
 	return p, nil
 }
 
-// Output runs a command in the host and returns what it wrote to its standard output. An
-// *ExitError carries the code and the standard error. When ctx ends, so does the command's
-// process group.
+// Output runs a command in the host and returns its standard output. If the command fails, an
+// *ExitError carries the exit code and standard error. Cancelling ctx kills the command's process
+// group.
 func (h *Host) Output(ctx context.Context, args ...string) (string, error) {
 	return h.OutputOf(ctx, Command{Args: args})
 }
 
-// Run is Output for a command whose output does not matter.
+// Run is like Output but discards the output.
 func (h *Host) Run(ctx context.Context, args ...string) error {
 	_, err := h.Output(ctx, args...)
 	return err
 }
 
-// OutputOf is Output for a whole Command; its Stdout and Stderr are set here.
+// OutputOf is like Output for a Command. It overwrites Stdout and Stderr.
 func (h *Host) OutputOf(ctx context.Context, c Command) (string, error) {
 	out, err := memFile()
 	if err != nil {

@@ -20,10 +20,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const initArg = "heddle-lab-init" // argv[1] of the first process of a host
+const initArg = "heddle-lab-init" // argv[1] of a host's init process
 
-// Main makes the calling program the first process of a host when it was started as one, and
-// does not return then. Programs and test binaries that use a lab call it before all else.
+// Main runs a host's init process and exits if this process was started as one. Programs and test
+// binaries that use a lab must call it first.
 func Main() {
 	if len(os.Args) < 2 || os.Args[1] != initArg {
 		return
@@ -34,16 +34,16 @@ func Main() {
 	}
 	s := &supervisor{conn: c, procs: map[int]*child{}}
 	s.run()
-	os.Exit(0) // the kernel ends every process of this pid namespace
+	os.Exit(0) // the kernel then kills every process in this PID namespace
 }
 
-// supervisor is the first process of a host: it mounts what the host sees, starts and signals
-// processes on request, and reaps.
+// supervisor is a host's init process. It sets up the mounts, starts and signals processes on
+// request, and reaps them.
 type supervisor struct {
 	conn *net.UnixConn
 	env  []string
 
-	mu    sync.Mutex // held from fork to entry in procs, so that no exit is missed
+	mu    sync.Mutex // held from fork until the child is in procs, so that no exit is missed
 	procs map[int]*child
 	store fdStore
 }
@@ -79,7 +79,7 @@ func (s *supervisor) run() {
 		"GORACE=atexit_sleep_ms=0 log_path=" + filepath.Join(filepath.Dir(cfg.Data), raceLog),
 		"HOSTNAME=" + cfg.Name, "DOCKER_CONFIG=" + dockerConfig,
 	}
-	s.tell(event{What: up})
+	s.sendEvent(event{What: up})
 	for {
 		var r request
 		fds, err := receive(s.conn, buf, &r)
@@ -90,7 +90,7 @@ func (s *supervisor) run() {
 	}
 }
 
-func (s *supervisor) tell(e event) {
+func (s *supervisor) sendEvent(e event) {
 	if send(s.conn, e) != nil {
 		os.Exit(0)
 	}
@@ -127,7 +127,7 @@ func (s *supervisor) handle(r request, fds []int) {
 	}
 }
 
-// startChild forks. The caller holds mu.
+// startChild starts c's process. The caller must hold mu.
 func (s *supervisor) startChild(c *child) error {
 	path, err := exec.LookPath(c.Args[0])
 	if err != nil {
@@ -138,14 +138,14 @@ func (s *supervisor) startChild(c *child) error {
 	if c.Notify {
 		sock, err := s.listenNotify(c)
 		if err != nil {
-			return fmt.Errorf("make the notify socket: %w", err)
+			return fmt.Errorf("failed to create the notify socket: %w", err)
 		}
 		env = append(env, "NOTIFY_SOCKET="+sock)
 		if fds, names := s.store.all(); len(fds) > 0 {
 			env = append(env, fmt.Sprintf("LISTEN_FDS=%d", len(fds)),
 				"LISTEN_FDNAMES="+strings.Join(names, ":"))
 			files = append(slices.Clip(files), fds...)
-			// only the shell knows its number
+			// LISTEN_PID is not known before the fork, so a shell sets it.
 			args = append([]string{"sh", "-c", `export LISTEN_PID=$$; exec "$0" "$@"`, path},
 				args[1:]...)
 			path = "/bin/sh"
@@ -158,15 +158,15 @@ func (s *supervisor) startChild(c *child) error {
 	pid, err := syscall.ForkExec(path, args,
 		&syscall.ProcAttr{Dir: "/", Env: env, Files: files, Sys: sys})
 	if err != nil {
-		return fmt.Errorf("start %s: %w", c.Args[0], err)
+		return fmt.Errorf("failed to start %s: %w", c.Args[0], err)
 	}
 	c.pid = pid
-	s.tell(event{ID: c.ID, What: started, PID: pid})
+	s.sendEvent(event{ID: c.ID, What: started, PID: pid})
 	return nil
 }
 
-// listenNotify makes the socket of sd_notify(3) for the child, once. Its reader ends with
-// the host.
+// listenNotify creates the child's sd_notify(3) socket, unless it exists already, and returns its
+// path.
 func (s *supervisor) listenNotify(c *child) (string, error) {
 	path := fmt.Sprintf("/run/lab/notify-%d", c.ID)
 	if _, err := os.Stat(path); err == nil {
@@ -185,8 +185,8 @@ func (s *supervisor) listenNotify(c *child) (string, error) {
 				return
 			}
 			s.mu.Lock()
-			if s.store.note(string(buf[:n]), oob[:on]) {
-				s.tell(event{ID: c.ID, What: ready})
+			if s.store.handle(string(buf[:n]), oob[:on]) {
+				s.sendEvent(event{ID: c.ID, What: ready})
 			}
 			s.mu.Unlock()
 		}
@@ -242,16 +242,16 @@ func (s *supervisor) forget(c *child, e event) {
 	for _, f := range c.closers {
 		f()
 	}
-	s.tell(e)
+	s.sendEvent(e)
 }
 
-// makeHost gives this process the view of a host of its own. It runs in new namespaces.
+// makeHost sets up the host name, mounts and configuration files. It runs in the new namespaces.
 func makeHost(cfg setup) error {
 	if err := unix.Sethostname([]byte(cfg.Name)); err != nil {
-		return fmt.Errorf("set host name: %w", err)
+		return fmt.Errorf("failed to set the host name: %w", err)
 	}
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
-		return fmt.Errorf("make mounts private: %w", err)
+		return fmt.Errorf("failed to make mounts private: %w", err)
 	}
 	if err := mount(
 		"proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "",
@@ -282,7 +282,7 @@ func makeHost(cfg setup) error {
 			return err
 		}
 	}
-	// What this machine keeps for namespaces of its own is none of the host's.
+	// Hide the machine's own per-namespace configuration from the host.
 	if _, err := os.Stat("/etc/netns"); err == nil {
 		if err := mount("netns", "/etc/netns", "tmpfs", 0, "mode=755"); err != nil {
 			return err
@@ -305,25 +305,25 @@ func makeHost(cfg setup) error {
 		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
 			if strings.HasPrefix(file, "/proc/sys/net/ipv6") {
 				return fmt.Errorf(
-					"this kernel has IPv6 switched off; boot it without ipv6.disable=1 (%w)", err,
+					"IPv6 is disabled in this kernel; boot it without ipv6.disable=1 (%w)", err,
 				)
 			}
 			return err
 		}
 	}
-	// A host that systemd has booted has shared mounts; here they are shared within the host.
+	// systemd makes mounts shared, so do the same within the host.
 	return unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, "")
 }
 
 func mount(src, dst, fs string, flags uintptr, data string) error {
 	if err := unix.Mount(src, dst, fs, flags, data); err != nil {
-		return fmt.Errorf("mount %s on %s: %w", fs, dst, err)
+		return fmt.Errorf("failed to mount %s on %s: %w", fs, dst, err)
 	}
 	return nil
 }
 
-// mountSys shows the sysfs of this network namespace, and keeps the cgroups under it. What is
-// pinned for eBPF is the host's own, and goes with it.
+// mountSys mounts this network namespace's sysfs and preserves the cgroup mounts under it. It also
+// mounts a new bpffs, so that pinned eBPF objects are removed with the host.
 func mountSys() error {
 	const keep = "/run/cgroup"
 	if err := os.Mkdir(keep, 0o755); err != nil {
@@ -344,7 +344,7 @@ func mountSys() error {
 		mount("bpf", "/sys/fs/bpf", "bpf", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "mode=700"))
 }
 
-// mountPrivate lays a layer over a directory that takes this host's changes.
+// mountPrivate mounts an overlayfs on dir so that the host's changes stay private.
 func mountPrivate(dir string) error {
 	layer := filepath.Join("/run/lab", strings.ReplaceAll(dir[1:], "/", "-"))
 	for _, d := range []string{layer + "/upper", layer + "/work"} {

@@ -1,14 +1,13 @@
 //go:build linux
 
-// Package lab makes hosts on one machine: each a set of namespaces (network, mount, pid,
-// uts, ipc) with its own first process, /run, /etc and /var/lib/heddle, joined by an underlay
-// switch in a network namespace of its own.
+// Package lab simulates hosts on one machine. Each host is a set of namespaces (network, mount,
+// PID, UTS and IPC) with its own init process, /run, /etc and /var/lib/heddle. A bridge in a
+// separate network namespace acts as the underlay switch.
 //
-// It needs root and the programs ip (iproute2) and, for faults, nft. Programs that use it
-// call Main first of all, since the first process of a host is the calling program itself.
-// Everything that a lab makes goes away with the process that made it: the hosts' first
-// processes end, and with them all namespaces, mounts and links. What stays on the disk after
-// a crash is removed by the next New.
+// The package requires root, ip(8) and, for fault injection, nft(8). Programs must call Main first,
+// because a host's init process is the calling binary itself. When the creating process exits, the
+// init processes exit too, which removes all namespaces, mounts and links. The next call of New
+// removes any files left by a crash.
 package lab
 
 import (
@@ -27,14 +26,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Config says what lab to make. The zero value is one host.
+// Config describes a lab. The zero value is one host.
 type Config struct {
 	Hosts int    // default 1, at most 200
 	MTU   int    // of the underlay; default 1500
-	IPv6  bool   // the underlay has IPv6 beside IPv4
-	Bin   string // a directory that stands first in the hosts' PATH; "" is none
-	// where the lab's directory is made, on a real disk; default $HEDDLE_LAB_DIR or
-	// /var/tmp/heddle-lab
+	IPv6  bool   // adds IPv6 to the underlay
+	Bin   string // directory prepended to the hosts' PATH, if set
+	// Dir is the parent of the lab's directory and should be on a real disk. It defaults to
+	// $HEDDLE_LAB_DIR or /var/tmp/heddle-lab.
 	Dir string
 }
 
@@ -57,29 +56,29 @@ func (c *Config) setDefaults() error {
 	case c.MTU < 1280 || c.MTU > 65535:
 		return fmt.Errorf("lab: MTU is %d; use 1280 to 65535", c.MTU)
 	case os.Geteuid() != 0:
-		return errors.New("lab: needs root to make namespaces; run this as root")
+		return errors.New("lab: root is required to create namespaces")
 	}
 	if _, err := exec.LookPath("ip"); err != nil {
-		return errors.New("lab: the program ip is missing; apt-get install iproute2")
+		return errors.New("lab: ip not found; apt-get install iproute2")
 	}
 	return nil
 }
 
-// Lab is a set of hosts and their switch. Its methods may be called by many goroutines.
+// Lab is a set of hosts and their switch. It is safe for concurrent use.
 type Lab struct {
 	dir   string
-	lock  *os.File // held while the lab lives
+	lock  *os.File // held until Close
 	hosts []*Host
 	sw    *os.File      // the switch's network namespace
-	close func()        // ends the goroutine that the hosts' parent thread belongs to
-	ended chan struct{} // closed when it has ended
+	close func()        // stops the goroutine that owns the hosts' parent thread
+	ended chan struct{} // closed when that goroutine has exited
 
 	mu     sync.Mutex // guards faults
 	faults faults
 }
 
-// New makes a lab. The name is part of its directory's name. The hosts are up when it
-// returns: addresses set, first processes ready.
+// New creates a lab and returns once all hosts are configured and ready. name becomes part of its
+// directory's name.
 func New(ctx context.Context, name string, cfg Config) (*Lab, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
@@ -99,7 +98,7 @@ func New(ctx context.Context, name string, cfg Config) (*Lab, error) {
 func (l *Lab) build(ctx context.Context, cfg Config) error {
 	var err error
 	if l.sw, err = newNetNS(); err != nil {
-		return fmt.Errorf("make a network namespace for the switch: %w", err)
+		return fmt.Errorf("failed to create the switch's network namespace: %w", err)
 	}
 	for i := range cfg.Hosts {
 		h, err := newHost(l, i+1, cfg)
@@ -125,8 +124,8 @@ func (l *Lab) build(ctx context.Context, cfg Config) error {
 	return nil
 }
 
-// startHosts starts the first processes from one thread that lives as long as the lab: the
-// kernel sends a parent-death signal when the thread that made the child ends.
+// startHosts starts the init processes from one thread that lives as long as the lab, because the
+// kernel sends the parent-death signal when the thread that created the child exits.
 func (l *Lab) startHosts() error {
 	stop := make(chan struct{})
 	l.close = sync.OnceFunc(func() { close(stop) })
@@ -150,13 +149,13 @@ func (l *Lab) startHosts() error {
 	return <-started
 }
 
-// Host is the i-th host, counted from 1; its name is "n" and the number.
+// Host returns host number i, counting from 1. Its name is "n" followed by i.
 func (l *Lab) Host(i int) *Host { return l.hosts[i-1] }
 
-// Hosts are all hosts in order.
+// Hosts returns all hosts in order.
 func (l *Lab) Hosts() []*Host { return l.hosts }
 
-// Dir is the lab's directory on the disk; Close removes it.
+// Dir returns the lab's directory, which Close removes.
 func (l *Lab) Dir() string { return l.dir }
 
 // Close stops all hosts and removes their files. It returns an error if a process built with the
@@ -178,7 +177,7 @@ func (l *Lab) Close() error {
 	return err
 }
 
-// Underlay addresses of host number i; number 254 is the switch.
+// addr4 and addr6 return the underlay addresses of host number i. Number 254 is the switch.
 func addr4(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{192, 168, 77, byte(i)}), 24)
 }
@@ -189,7 +188,7 @@ func addr6(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(a), 64)
 }
 
-// wire makes the switch and one cable to each host.
+// wire creates the switch and connects each host to it with a veth.
 func (l *Lab) wire(cfg Config) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "link set lo up\nlink add br0 address 02:77:00:00:00:fe type bridge forward_delay 0 mcast_snooping 0\n")
@@ -200,10 +199,10 @@ func (l *Lab) wire(cfg Config) error {
 		fmt.Fprintf(&b, "link set %s master br0 up\n", h.port())
 	}
 	if err := ipBatch(l.sw, b.String()); err != nil {
-		return fmt.Errorf("make the switch: %w", err)
+		return fmt.Errorf("failed to create the switch: %w", err)
 	}
 	if err := inNetNS(l.sw, noFilter); err != nil {
-		return fmt.Errorf("make the switch: %w", err)
+		return fmt.Errorf("failed to configure the switch: %w", err)
 	}
 	for _, h := range l.hosts {
 		s := fmt.Sprintf("link set lo up\naddr add %s dev eth0\nlink set eth0 up\nroute add default via %s\n", addr4(h.n), addr4(254).Addr())
@@ -211,14 +210,14 @@ func (l *Lab) wire(cfg Config) error {
 			s += fmt.Sprintf("addr add %s dev eth0 nodad\n", addr6(h.n))
 		}
 		if err := h.ip(s); err != nil {
-			return fmt.Errorf("wire %s: %w", h.Name(), err)
+			return fmt.Errorf("failed to configure the network of %s: %w", h.Name(), err)
 		}
 	}
 	return nil
 }
 
-// noFilter keeps the kernel from handing bridged frames to iptables, which no switch does and
-// which would slow all traffic. A kernel without br_netfilter has no such files.
+// noFilter stops the kernel from passing bridged frames to iptables, which a real switch does not
+// do and which would slow all traffic. The files do not exist without br_netfilter.
 func noFilter() error {
 	files, err := filepath.Glob("/proc/sys/net/bridge/bridge-nf-call-*")
 	if err != nil {
@@ -232,7 +231,7 @@ func noFilter() error {
 	return nil
 }
 
-// newNetNS makes a network namespace that lives while the file is open.
+// newNetNS creates a network namespace that exists while the returned file is open.
 func newNetNS() (f *os.File, err error) {
 	err = onOwnThread(func() error {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
@@ -257,7 +256,7 @@ func InNetNS(path string, fn func() error) error {
 func inNetNS(ns *os.File, fn func() error) error {
 	return onOwnThread(func() error {
 		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-			return fmt.Errorf("enter network namespace: %w", err)
+			return fmt.Errorf("failed to enter network namespace: %w", err)
 		}
 		return fn()
 	})
@@ -276,19 +275,19 @@ func onOwnThread(fn func() error) error {
 		defer home.Close()
 		err = fn()
 		if unix.Setns(int(home.Fd()), unix.CLONE_NEWNET) == nil {
-			runtime.UnlockOSThread() // else the thread ends with the goroutine
+			runtime.UnlockOSThread() // otherwise the thread exits with the goroutine
 		}
 		done <- err
 	}()
 	return <-done
 }
 
-// ipBatch gives lines to ip(8) in a network namespace.
+// ipBatch runs a batch of ip(8) commands in a network namespace.
 func ipBatch(ns *os.File, lines string) error {
 	return inNetNS(ns, func() error { return feed(lines, "ip", "-batch", "-") })
 }
 
-// feed runs a program of this machine with the text as its input.
+// feed runs a program outside the hosts with input as its standard input.
 func feed(input, prog string, args ...string) error {
 	cmd := exec.Command(prog, args...)
 	cmd.Stdin = strings.NewReader(input)

@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "abandon-lab" {
 		abandon()
 	}
-	if len(os.Args) > 2 && os.Args[1] == "daemon" { // the heddle of these tests
+	if len(os.Args) > 2 && os.Args[1] == "daemon" { // the fake heddle binary
 		daemon(os.Args[2:])
 	}
 	os.Exit(m.Run())
@@ -37,7 +37,7 @@ func TestMain(m *testing.M) {
 func newLab(t *testing.T, cfg lab.Config) *lab.Lab {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes namespaces")
+		t.Skip("requires root to create namespaces")
 	}
 	l, err := lab.New(t.Context(), t.Name(), cfg)
 	if err != nil {
@@ -51,7 +51,7 @@ func newLab(t *testing.T, cfg lab.Config) *lab.Lab {
 	return l
 }
 
-// reaches says whether an echo request from one host to another is answered.
+// reaches reports whether a host can ping an address.
 func reaches(t *testing.T, from *lab.Host, to netip.Addr) bool {
 	t.Helper()
 	err := from.Run(t.Context(), probe.Args("ping", "-w", "300ms", to.String())...)
@@ -72,7 +72,7 @@ func TestFiveHostsReachEachOther(t *testing.T) {
 	}
 }
 
-func TestAHostLooksLikeOne(t *testing.T) {
+func TestHostEnvironment(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, lab.Config{Hosts: 2})
 	out := func(script string) string {
@@ -87,7 +87,7 @@ func TestAHostLooksLikeOne(t *testing.T) {
 		{"host name", "uname -n; cat /etc/hostname", "n1\nn1"},
 		{"interfaces in sysfs", "ls /sys/class/net", "eth0\nlo"},
 		{"first process", "tr '\\0' ' ' < /proc/1/cmdline | cut -d' ' -f2", "heddle-lab-init"},
-		{"run is its own", "ls /run", "lab\nlock\nnetns"},
+		{"private run", "ls /run", "lab\nlock\nnetns"},
 		{"default route", "ip -o route show default", "default via 192.168.77.254 dev eth0"},
 		{"ipv6", "cat /proc/sys/net/ipv6/conf/all/disable_ipv6 /proc/sys/net/ipv6/conf/default/disable_ipv6", "0\n0"},
 		{"state", "touch /var/lib/heddle/x /etc/heddle/y && ls /var/lib/heddle /etc/heddle", "/etc/heddle:\ny\n\n/var/lib/heddle:\nx"},
@@ -102,13 +102,13 @@ func TestAHostLooksLikeOne(t *testing.T) {
 		t.Error("the state is not on the disk:", err)
 	}
 	if _, err := os.Stat(l.Host(1).Path("/var/lib/heddle/x")); err != nil {
-		t.Error("Path does not lead into the host:", err)
+		t.Error("Path does not resolve inside the host:", err)
 	}
 	if s, err := l.Host(2).Output(t.Context(), "ls", "/var/lib/heddle"); err != nil || s != "" {
 		t.Errorf("host 2 sees the state of host 1: %q, %v", s, err)
 	}
 	if _, err := os.Stat("/etc/heddle/y"); err == nil {
-		t.Error("the machine sees /etc of the host")
+		t.Error("the host's /etc is visible outside it")
 	}
 }
 
@@ -123,33 +123,33 @@ func TestNamespacesOfWorkloadsStayInTheirHost(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := lab.InNetNS(h.Path("/run/netns/web"), func() error { return nil }); err != nil {
-			t.Error("the lab can't enter it:", err)
+			t.Error("failed to enter the namespace:", err)
 		}
 	}
 	if _, err := os.Stat("/run/netns/web"); err == nil {
-		t.Error("the machine sees a workload of a host")
+		t.Error("the host's namespace is visible outside it")
 	}
 }
 
-func TestCommandsReportTheirEnd(t *testing.T) {
+func TestCommandExitStatus(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, lab.Config{})
 	h := l.Host(1)
 	_, err := h.Output(t.Context(), "sh", "-c", "echo why >&2; exit 3")
 	if e, ok := errors.AsType[*lab.ExitError](err); !ok || e.Code != 3 || e.Stderr != "why\n" {
-		t.Errorf("exit 3 became %v", err)
+		t.Errorf("exit 3 returned %v", err)
 	}
 	_, err = h.Output(t.Context(), "sh", "-c", "kill -9 $$")
 	if e, ok := errors.AsType[*lab.ExitError](err); !ok || e.Code != 137 {
-		t.Errorf("SIGKILL became %v", err)
+		t.Errorf("SIGKILL returned %v", err)
 	}
 	if _, err = h.Output(t.Context(), "no-such-program"); err == nil {
-		t.Error("a program that does not exist ran")
+		t.Error("running a nonexistent program succeeded")
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
 	if _, err = h.Output(ctx, "sh", "-c", "sleep 60; echo"); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("a command that takes too long became %v", err)
+		t.Errorf("a command that timed out returned %v", err)
 	}
 	if s, err := h.Output(t.Context(), "sh", "-c", "(sh -c 'exit 0' &) ; sleep 0.1; grep -l zombie /proc/[0-9]*/status || echo none"); err != nil || s != "none\n" {
 		t.Errorf("orphans are not reaped: %q, %v", s, err)
@@ -168,7 +168,7 @@ func TestFaultsAtTheSwitch(t *testing.T) {
 	}
 	expect := func(what string, want bool, from, to int) {
 		t.Helper()
-		// After a fault the kernel asks for a neighbour's MAC once a second.
+		// After a fault the kernel retries ARP only once a second.
 		for end := time.Now().Add(5 * time.Second); reaches(t, h(from), h(to).Addr()) != want; {
 			if !want || time.Now().After(end) {
 				t.Errorf("%s: n%d reaches n%d is %v, want %v", what, from, to, !want, want)
@@ -197,14 +197,14 @@ func TestFaultsAtTheSwitch(t *testing.T) {
 	must(l.Loss(h(2), 30))
 	err := h(1).Run(t.Context(), probe.Args("ping", "-c", "200", "-i", "2ms", "-w", "100ms", h(2).Addr().String())...)
 	if err == nil || strings.Contains(err.Error(), "200 of 200") {
-		t.Errorf("loss of 30 percent became %v", err)
+		t.Errorf("ping with 30 percent loss returned %v", err)
 	}
 	must(l.Loss(h(2), 0))
 	expect("no loss", true, 1, 2)
 
 	must(l.Cut(h(2)))
 	if s, err := h(2).Output(t.Context(), "cat", "/sys/class/net/eth0/carrier"); err != nil || s != "0\n" {
-		t.Errorf("a cut cable has carrier %q, %v", s, err)
+		t.Errorf("a disconnected host has carrier %q, %v", s, err)
 	}
 	must(l.Join(h(2)))
 	expect("joined", true, 1, 2)
@@ -221,8 +221,8 @@ func TestFaultsAtTheSwitch(t *testing.T) {
 	}
 }
 
-// oneWay counts the packets of ten that arrive, without needing an answer: the neighbour
-// entries are given, since ARP needs both ways.
+// oneWay sends ten UDP packets and returns how many arrive. It adds a static neighbour entry,
+// because ARP needs both directions.
 func oneWay(t *testing.T, from, to *lab.Host) int {
 	t.Helper()
 	mac, err := to.Output(t.Context(), "cat", "/sys/class/net/eth0/address")
@@ -246,7 +246,7 @@ func oneWay(t *testing.T, from, to *lab.Host) int {
 	buf := make([]byte, 64)
 	n, _ := r.Read(buf) // listening
 	if string(buf[:n]) != "listening\n" {
-		t.Fatalf("count said %q", buf[:n])
+		t.Fatalf("count printed %q", buf[:n])
 	}
 	if err := from.Run(t.Context(), probe.Args("forge", "-to", fmt.Sprintf("%s:7777", to.Addr()), "-dst-mac", "02:00:00:00:00:02", "-src", "10.0.0.1", "-dst", "10.0.0.2")...); err != nil {
 		t.Fatal(err)
@@ -263,7 +263,7 @@ func oneWay(t *testing.T, from, to *lab.Host) int {
 	return got
 }
 
-// fakeHeddle is a directory with a program "heddle" that is this test binary.
+// fakeHeddle returns a directory in which "heddle" links to this test binary.
 func fakeHeddle(t *testing.T) string {
 	t.Helper()
 	self, err := os.Executable()
@@ -277,7 +277,7 @@ func fakeHeddle(t *testing.T) string {
 	return dir
 }
 
-func TestDaemonLife(t *testing.T) {
+func TestDaemonLifecycle(t *testing.T) {
 	t.Parallel()
 	l := newLab(t, lab.Config{Bin: fakeHeddle(t)})
 	h := l.Host(1)
@@ -304,7 +304,7 @@ func TestDaemonLife(t *testing.T) {
 	}
 	err := h.StartDaemon("fail")
 	if err == nil || !strings.Contains(err.Error(), "no disk") {
-		t.Errorf("a daemon that fails gives %v", err)
+		t.Errorf("starting a failing daemon returned %v", err)
 	}
 	must(h.SuperviseDaemon("serve"))
 	p := h.Daemon()
@@ -314,7 +314,7 @@ func TestDaemonLife(t *testing.T) {
 	must(h.StopDaemon())
 }
 
-// daemon is what the lab starts as `heddle daemon`: it says READY=1 and waits for SIGTERM.
+// daemon is the fake `heddle daemon`. It sends READY=1 and waits for SIGTERM.
 func daemon(args []string) {
 	term := make(chan os.Signal, 1)
 	signal.Notify(term, unix.SIGTERM)
@@ -332,10 +332,10 @@ func daemon(args []string) {
 	os.Exit(0)
 }
 
-func TestALabThatDiedIsRemovedByTheNext(t *testing.T) {
+func TestAbandonedLabIsRemoved(t *testing.T) {
 	t.Parallel()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes namespaces")
+		t.Skip("requires root to create namespaces")
 	}
 	base := t.TempDir()
 	cmd := exec.Command("/proc/self/exe", "abandon-lab", base)
@@ -345,9 +345,9 @@ func TestALabThatDiedIsRemovedByTheNext(t *testing.T) {
 	}
 	var pid int
 	if _, err := fmt.Sscan(string(out), &pid); err != nil {
-		t.Fatalf("it said %q", out)
+		t.Fatalf("unexpected output %q", out)
 	}
-	waitFor(t, "the host to end with its maker", func() bool {
+	waitFor(t, "the host to exit with its parent", func() bool {
 		_, err := os.Stat(fmt.Sprintf("/proc/%d", pid))
 		return os.IsNotExist(err)
 	})
@@ -361,12 +361,12 @@ func TestALabThatDiedIsRemovedByTheNext(t *testing.T) {
 	}
 	for _, l := range []*lab.Lab{alive, second} {
 		if _, err := os.Stat(l.Dir()); err != nil {
-			t.Error("a living lab was removed:", err)
+			t.Error("a running lab was removed:", err)
 		}
 	}
 }
 
-// abandon makes a lab, prints the first process of its host and dies.
+// abandon creates a lab, prints the PID of its host's init process and kills itself.
 func abandon() {
 	l, err := lab.New(context.Background(), "left", lab.Config{Dir: os.Args[2]})
 	if err != nil {
@@ -383,7 +383,7 @@ func waitFor(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	for end := time.Now().Add(5 * time.Second); !ok(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatal("waited in vain for", what)
+			t.Fatal("timed out waiting for", what)
 		}
 	}
 }

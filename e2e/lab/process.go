@@ -13,17 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Command is what to start in a host. The process gets a process group of its own, the
-// host's environment and Env, and / as its directory.
+// Command describes a process to start in a host. It runs in its own process group, in the
+// directory /.
 type Command struct {
 	Args       []string
 	Env        []string // NAME=VALUE, added to the host's
-	Stdin      *os.File // nil is /dev/null, also below
+	Stdin      *os.File // nil means /dev/null, also for Stdout and Stderr
 	Stdout     *os.File
 	Stderr     *os.File
-	Notify     bool          // give it a NOTIFY_SOCKET; see Process.WaitReady
-	Restart    time.Duration // start it again this long after each end; 0 is never
-	Foreground bool          // Stdin is the controlling terminal: make it the foreground process
+	Notify     bool          // provides a NOTIFY_SOCKET; see Process.WaitReady
+	Restart    time.Duration // delay before restarting after each exit; 0 means never
+	Foreground bool          // makes it the foreground process of Stdin, the controlling terminal
 }
 
 // Process is a process in a host.
@@ -31,10 +31,10 @@ type Process struct {
 	host    *Host
 	id      int
 	args    []string
-	started chan struct{} // closed when it runs, or could not be started
-	ready   chan struct{} // closed when it has said READY=1
-	done    chan struct{} // closed when it has ended for good
-	err     error         // of its end; read after done
+	started chan struct{} // closed when it has started or failed to start
+	ready   chan struct{} // closed when it has sent READY=1
+	done    chan struct{} // closed when it has exited and will not be restarted
+	err     error         // exit status; valid after done is closed
 
 	mu  sync.Mutex
 	pid int
@@ -47,8 +47,8 @@ func newProcess(h *Host, id int, c Command) *Process {
 	}
 }
 
-// ExitError says that a command ended with a code other than 0. A signal's code is 128 and
-// its number.
+// ExitError reports a nonzero exit code. For a process killed by a signal, Code is 128 plus the
+// signal number.
 type ExitError struct {
 	Host   string
 	Args   []string
@@ -66,8 +66,8 @@ func (e *ExitError) Error() string {
 		strings.TrimSpace(e.Stderr))
 }
 
-// note takes an event from the host's first process.
-func (p *Process) note(e event) {
+// handle processes an event from the host's init process.
+func (p *Process) handle(e event) {
 	switch e.What {
 	case started:
 		p.mu.Lock()
@@ -88,18 +88,18 @@ func (p *Process) note(e event) {
 	}
 }
 
-// PID is the process's number inside the host, the newest one after a restart.
+// PID returns the current process ID inside the host. It changes with each restart.
 func (p *Process) PID() int {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.pid
 }
 
-// Done is closed when the process has ended for good.
+// Done returns a channel that is closed when the process has exited and will not be restarted.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
-// Wait waits for the process's end. It returns nil for exit code 0, an *ExitError for
-// another, and the context's error, with the process still running, when ctx ends.
+// Wait waits for the process to exit and returns an *ExitError if its exit code is not 0. If ctx is
+// done first, Wait returns its error and leaves the process running.
 func (p *Process) Wait(ctx context.Context) error {
 	select {
 	case <-p.done:
@@ -109,37 +109,37 @@ func (p *Process) Wait(ctx context.Context) error {
 	}
 }
 
-// WaitReady waits until a process with Notify has said READY=1.
+// WaitReady waits until a process started with Notify has sent READY=1.
 func (p *Process) WaitReady(ctx context.Context) error {
 	select {
 	case <-p.ready:
 		return nil
 	case <-p.done:
 		if p.err == nil {
-			return fmt.Errorf("%s: %s ended before it was ready", p.host.Name(), p.args[0])
+			return fmt.Errorf("%s: %s exited before it was ready", p.host.Name(), p.args[0])
 		}
 		return p.err
 	case <-ctx.Done():
-		return fmt.Errorf("%s: wait until %s is ready: %w", p.host.Name(), p.args[0], ctx.Err())
+		return fmt.Errorf("%s: %s did not become ready: %w", p.host.Name(), p.args[0], ctx.Err())
 	}
 }
 
 // Signal sends a signal to the process.
-func (p *Process) Signal(s unix.Signal) error { return p.ask(request{ID: p.id, Signal: s}) }
+func (p *Process) Signal(s unix.Signal) error { return p.sendRequest(request{ID: p.id, Signal: s}) }
 
-// Stop sends SIGTERM; a process with Restart stays down after it.
+// Stop sends SIGTERM and disables restarts.
 func (p *Process) Stop() error {
-	return p.ask(request{ID: p.id, Signal: unix.SIGTERM, Final: true})
+	return p.sendRequest(request{ID: p.id, Signal: unix.SIGTERM, Final: true})
 }
 
-// Kill sends SIGKILL to the process group; a process with Restart stays down after it.
+// Kill sends SIGKILL to the process group and disables restarts.
 func (p *Process) Kill() error {
-	return p.ask(request{ID: p.id, Signal: unix.SIGKILL, Group: true, Final: true})
+	return p.sendRequest(request{ID: p.id, Signal: unix.SIGKILL, Group: true, Final: true})
 }
 
-func (p *Process) ask(r request) error {
+func (p *Process) sendRequest(r request) error {
 	if err := send(p.host.conn, r); err != nil {
-		return fmt.Errorf("%s: signal %s: %w", p.host.Name(), p.args[0], err)
+		return fmt.Errorf("%s: failed to signal %s: %w", p.host.Name(), p.args[0], err)
 	}
 	return nil
 }

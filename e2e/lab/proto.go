@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The lab and the first process of a host speak over a SOCK_SEQPACKET pair: one JSON object
-// a packet. The lab sends a setup, then requests; the first process sends events. When either
-// end goes away so does the host.
+// The lab and a host's init process communicate over a SOCK_SEQPACKET pair, with one JSON object
+// per packet. The lab sends a setup followed by requests, and the init process sends events. The
+// host exits when either end closes.
 
 type setup struct {
 	Name  string `json:"name"`
@@ -24,8 +24,8 @@ type setup struct {
 	Path  string `json:"path"`  // PATH
 }
 
-// request asks to start a process (with its standard input, output and error attached) or to
-// send a signal.
+// request starts a process, whose standard input, output and error are attached as descriptors, or
+// sends a signal.
 type request struct {
 	ID         int           `json:"id"`
 	Args       []string      `json:"args,omitempty"`
@@ -39,24 +39,24 @@ type request struct {
 	Final  bool        `json:"final,omitempty"` // no restart after this
 }
 
-// event tells what happened to the process with the ID; ID 0 is the host itself.
+// event reports a state change of the process with the given ID. ID 0 is the host itself.
 type event struct {
 	ID     int         `json:"id"`
-	What   what        `json:"what"`
-	PID    int         `json:"pid,omitempty"` // as in the host
+	What   eventKind   `json:"what"`
+	PID    int         `json:"pid,omitempty"` // in the host's PID namespace
 	Code   int         `json:"code,omitempty"`
 	Signal unix.Signal `json:"signal,omitempty"`
 	Err    string      `json:"err,omitempty"`
 }
 
-type what string
+type eventKind string
 
 const (
-	up      what = "up"      // the host is ready for requests
-	started what = "started" // again after each restart
-	ready   what = "ready"   // READY=1 came on NOTIFY_SOCKET
-	exited  what = "exited"  // and will not be restarted
-	failed  what = "failed"  // could not be started; for the host: could not be made
+	up      eventKind = "up"      // the host is ready for requests
+	started eventKind = "started" // again after each restart
+	ready   eventKind = "ready"   // READY=1 was received on NOTIFY_SOCKET
+	exited  eventKind = "exited"  // and will not be restarted
+	failed  eventKind = "failed"  // the process or host could not be started
 )
 
 const maxPacket = 128 << 10
@@ -101,7 +101,7 @@ func receive(c *net.UnixConn, buf []byte, v any) (fds []int, err error) {
 	return fds, json.Unmarshal(buf[:n], v)
 }
 
-// controlPair makes the two ends; the second is for the child.
+// controlPair creates the control socket pair. The second end is for the child.
 func controlPair() (*net.UnixConn, *os.File, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -119,7 +119,7 @@ func controlConn(f *os.File) (*net.UnixConn, error) {
 	}
 	u, ok := c.(*net.UnixConn)
 	if !ok {
-		return nil, errors.New("control descriptor is no unix socket")
+		return nil, errors.New("the control descriptor is not a Unix socket")
 	}
 	return u, nil
 }

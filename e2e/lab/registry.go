@@ -14,11 +14,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A lab's directory holds "lock", which its process holds locked while it lives, "pids" with
-// the first processes of its hosts, and one directory per host. A directory whose lock is
-// free belongs to a dead lab.
+// A lab's directory contains "lock", which the owning process keeps locked, "pids", which lists the
+// hosts' init processes, and one directory per host. If the lock is free, the owner has died.
 
-// claimDir removes what dead labs left under base and makes a directory for a new one.
+// claimDir removes abandoned labs under base and creates a directory for a new one.
 func claimDir(base, name string) (dir string, lock *os.File, err error) {
 	if err := os.MkdirAll(base, 0o700); err != nil {
 		return "", nil, err
@@ -58,12 +57,12 @@ func flock(path string, how int) (*os.File, error) {
 		}
 		if !errors.Is(err, unix.EINTR) {
 			f.Close()
-			return nil, fmt.Errorf("lock %s: %w", path, err)
+			return nil, fmt.Errorf("failed to lock %s: %w", path, err)
 		}
 	}
 }
 
-// sweep removes the dead labs under base. The caller holds base's lock.
+// sweep removes the abandoned labs under base. The caller must hold base's lock.
 func sweep(base string) error {
 	dirs, err := os.ReadDir(base)
 	if err != nil {
@@ -76,7 +75,7 @@ func sweep(base string) error {
 		dir := filepath.Join(base, d.Name())
 		lock, err := flock(filepath.Join(dir, "lock"), unix.LOCK_EX|unix.LOCK_NB)
 		if errors.Is(err, unix.EWOULDBLOCK) || errors.Is(err, os.ErrNotExist) {
-			continue // alive, or taken away this moment by its own process
+			continue // in use, or just being removed by its owner
 		}
 		if err != nil {
 			return err
@@ -85,14 +84,13 @@ func sweep(base string) error {
 		err = os.RemoveAll(dir)
 		lock.Close()
 		if err != nil {
-			return fmt.Errorf("remove what a dead lab left: %w", err)
+			return fmt.Errorf("failed to remove an abandoned lab: %w", err)
 		}
 	}
 	return nil
 }
 
-// recordHosts notes the first processes, each with its start time, so that a number that was
-// given to another process later is not taken for it.
+// recordHosts saves the PIDs of the init processes, with their start times to detect PID reuse.
 func recordHosts(dir string, hosts []*Host) error {
 	var b strings.Builder
 	for _, h := range hosts {
@@ -105,7 +103,7 @@ func recordHosts(dir string, hosts []*Host) error {
 func killRecorded(path string) {
 	f, err := os.Open(path)
 	if err != nil {
-		return // died before it had hosts
+		return // the owner died before starting any host
 	}
 	defer f.Close()
 	for s := bufio.NewScanner(f); s.Scan(); {
@@ -117,13 +115,13 @@ func killRecorded(path string) {
 	}
 }
 
-// startTime is field 22 of /proc/PID/stat, or "" for no such process.
+// startTime returns field 22 of /proc/PID/stat, or "" if the process does not exist.
 func startTime(pid int) string {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return ""
 	}
-	_, rest, _ := strings.Cut(string(b), ") ") // the name may hold spaces
+	_, rest, _ := strings.Cut(string(b), ") ") // the name may contain spaces
 	if f := strings.Fields(rest); len(f) > 19 {
 		return f[19]
 	}

@@ -1,6 +1,6 @@
-// Package linear judges what clients were told while a cluster was disturbed. There must be an
-// order of their calls, each between its beginning and its end, in which a cluster that never fails
-// would have said the same. So nothing that was acknowledged is lost, and no read is outdated.
+// Package linear checks that the responses clients received during faults are linearizable. There
+// must be an order of the calls, each taking effect between its start and end, in which a
+// fault-free cluster would have responded the same. This rules out lost writes and stale reads.
 package linear
 
 import (
@@ -17,34 +17,34 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// Verb is what a client asks for.
+// Verb is a client operation.
 type Verb string
 
 const (
 	Create  Verb = "create"
 	Remove  Verb = "remove"
 	Inspect Verb = "inspect"
-	Lease   Verb = "lease" // addresses, which nobody gives back
+	Lease   Verb = "lease" // acquires addresses, which are never released
 )
 
-// Answer is how a call ended.
+// Answer is the outcome of a call.
 type Answer string
 
 const (
 	Done    Answer = "done"
 	Refused Answer = "refused" // Create: the name is taken. Remove: there is no such object
-	Unknown Answer = "unknown" // it may be carried out, now, later or never
+	Unknown Answer = "unknown" // may take effect now, later or never
 )
 
-// Call is what a client asked for, and what it was told.
+// Call is one request and its response.
 type Call struct {
 	Client     int
 	Do         Verb
-	Name       string // of the object, with its kind
-	ID         string // Create: that it gets, if the client knows. Remove: which one is to go
+	Name       string // the object's kind and name
+	ID         string // Create: the new ID, if the client knows it. Remove: the ID to remove
 	Answer     Answer
-	Got        string   // the ID that was made or found, "" for none; Lease: the node
-	Has        []string // what nobody else may have at that time: a VNI, subnets, addresses
+	Got        string   // the ID created or found, or "". Lease: the node
+	Has        []string // exclusive resources: a VNI, subnets, addresses
 	Begin, End time.Duration
 }
 
@@ -54,20 +54,21 @@ func (c Call) String() string {
 		strings.Join(c.Has, " "))
 }
 
-// History is what all clients saw. Its zero value is ready; Add may be called by many goroutines.
+// History records the calls of all clients. The zero value is ready to use, and it is safe for
+// concurrent use.
 type History struct {
 	mu    sync.Mutex
 	calls []Call
 }
 
-// Add notes a call that has ended, or that nobody waits for any more.
+// Add records a call that has completed or been abandoned.
 func (h *History) Add(c Call) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.calls = append(h.calls, c)
 }
 
-// Len is the number of calls, and of those with an answer.
+// Len returns the number of calls, and the number with a known outcome.
 func (h *History) Len() (all, answered int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -79,10 +80,10 @@ func (h *History) Len() (all, answered int) {
 	return len(h.calls), answered
 }
 
-// patience is how long an order is looked for among the calls for one name.
-const patience = 20 * time.Second
+// checkTimeout limits the search for a linearization of one name's calls.
+const checkTimeout = 20 * time.Second
 
-// Judge says what a cluster can't have said.
+// Judge returns an error that describes every inconsistency in the history.
 func (h *History) Judge() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -92,15 +93,15 @@ func (h *History) Judge() error {
 			byName[c.Name] = append(byName[c.Name], c)
 		}
 	}
-	errs := []error{h.twice(), h.again()}
+	errs := []error{h.doubleAllocations(), h.resurrections()}
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
-		errs = append(errs, inOrder(name, byName[name]))
+		errs = append(errs, linearizable(name, byName[name]))
 	}
 	return errors.Join(errs...)
 }
 
-// inOrder looks for an order of the calls for one name.
-func inOrder(name string, calls []Call) error {
+// linearizable searches for a linearization of the calls for one name.
+func linearizable(name string, calls []Call) error {
 	var ops []porcupine.Operation
 	for _, c := range calls {
 		end := int64(c.End)
@@ -110,13 +111,13 @@ func inOrder(name string, calls []Call) error {
 		ops = append(ops,
 			porcupine.Operation{ClientId: c.Client, Input: c, Call: int64(c.Begin), Return: end})
 	}
-	switch porcupine.CheckOperationsTimeout(one, ops, patience) {
+	switch porcupine.CheckOperationsTimeout(model, ops, checkTimeout) {
 	case porcupine.Ok:
 		return nil
 	case porcupine.Illegal:
-		return fmt.Errorf("no cluster says this of %s:\n%s", name, list(calls))
+		return fmt.Errorf("the history of %s is not linearizable:\n%s", name, list(calls))
 	default:
-		return fmt.Errorf("%d calls for %s are too many to judge", len(calls), name)
+		return fmt.Errorf("timed out checking %d calls for %s", len(calls), name)
 	}
 }
 
@@ -130,11 +131,12 @@ func list(calls []Call) string {
 	return b.String()
 }
 
-// someID is that of an object which was made without an answer.
+// someID stands for the ID of an object created by a call with an unknown outcome.
 const someID = "?"
 
-// one is what a cluster knows of a name: the ID of the object that has it, or "".
-var one = porcupine.Model{
+// model is the sequential specification for one name. Its state is the ID of the object with that
+// name, or "".
+var model = porcupine.Model{
 	Init: func() any { return "" },
 	Step: func(state, input, _ any) (bool, any) {
 		is, c := state.(string), input.(Call)
@@ -156,14 +158,14 @@ var one = porcupine.Model{
 		case c.Do == Remove && is == c.ID:
 			return true, ""
 		}
-		return true, is // a call without an answer, and without an effect
+		return true, is // a call with an unknown outcome that had no effect
 	},
 }
 
-// span is when an object was there for certain.
+// span is the interval in which an object certainly existed.
 type span struct{ from, to time.Duration }
 
-// spans are those of all objects, by ID.
+// spans returns the span of each object, by ID.
 func (h *History) spans() map[string]span {
 	out := map[string]span{}
 	for _, c := range h.calls {
@@ -183,8 +185,8 @@ func (h *History) spans() map[string]span {
 	return out
 }
 
-// twice looks for what two objects had at the same time.
-func (h *History) twice() error {
+// doubleAllocations finds resources that two objects held at the same time.
+func (h *History) doubleAllocations() error {
 	spans, holders := h.spans(), map[string]map[string]bool{}
 	var errs []error
 	for _, c := range h.calls {
@@ -208,8 +210,8 @@ func (h *History) twice() error {
 	return errors.Join(errs...)
 }
 
-// again looks for what was found after its removal.
-func (h *History) again() error {
+// resurrections finds objects that were seen after their removal.
+func (h *History) resurrections() error {
 	gone := map[string]time.Duration{}
 	for _, c := range h.calls {
 		if c.Do == Remove && c.Answer == Done {

@@ -1,10 +1,10 @@
 //go:build linux
 
-// Package matrix tries each driver of a single node's networks with each family, all at the same
-// time and on one host, in namespaces or in qemu.
+// Package matrix tests every node-local driver with every address family, concurrently on one host,
+// in namespaces or in QEMU.
 //
-// What a driver's workloads stand on is a cable of its own, at whose other end is the site: a
-// namespace that is the segment's router and everybody else on it.
+// Each driver's parent interface is a separate veth, called a cable. Its other end is in the
+// namespace "site", which stands in for the segment's router and other hosts.
 package matrix
 
 import (
@@ -22,18 +22,19 @@ type Host interface {
 	Output(ctx context.Context, args ...string) (string, error)
 }
 
-// Driver is one in one of its modes.
+// Driver is a driver in one of its modes.
 type Driver struct {
-	Name      string   // that of the driver
-	Options   []string // of its networks, but for the parent
-	Apart     bool     // workloads do not reach each other
-	Single    bool     // a parent has one workload
+	Name      string
+	Options   []string // network options, except parent
+	Apart     bool     // workloads cannot reach each other
+	Single    bool     // a parent supports only one workload
 	Tagged    bool     // the parent is VLAN 10 of the cable
 	Routed    bool     // the site reaches workloads by a route through the host
-	Cableless bool     // workloads have nothing to stand on but what heddle makes
+	Cableless bool     // the network has no parent option
 }
 
-// Drivers are those that any kernel has that runs heddle, and Modern what Debian's has beside them.
+// Drivers work on every kernel that heddle supports. Modern need additional modules, which Debian's
+// kernel has.
 var (
 	Drivers = []Driver{
 		{Name: "bridge", Cableless: true},
@@ -56,7 +57,7 @@ var (
 	}
 )
 
-// Matrix is the networks of all drivers, by IPv4, by IPv6 and by both.
+// Matrix is one network for each combination of driver and address families.
 type Matrix struct {
 	host    Host
 	program string
@@ -70,17 +71,18 @@ type cell struct {
 	families string // 4, 6 or 46
 }
 
-// Families are those of a network: IPv4, IPv6, and both.
+// Families are the address family combinations: IPv4, IPv6 and dual-stack.
 var Families = []string{"4", "6", "46"}
 
-// New makes nothing yet. The program is there on the host, and can be a probe.
+// New returns a Matrix without changing the host. program is the path, on the host, of a binary
+// that calls probe.Main.
 func New(h Host, program string, drivers []Driver, families []string) *Matrix {
 	m := &Matrix{host: h, program: program}
 	for i, d := range drivers {
 		for _, f := range families {
 			c := cell{Driver: d, n: len(m.cells) + 1, families: f, cable: i * len(families)}
 			if d.Single {
-				c.cable = c.n // one of its own
+				c.cable = c.n // not shared
 			}
 			m.cells = append(m.cells, c)
 		}
@@ -98,7 +100,7 @@ func (c cell) workload(of string) string { return fmt.Sprintf("%s%d", of, c.n) }
 func (c cell) link() string              { return fmt.Sprintf("cable%d", c.cable) }
 func (c cell) end() string               { return fmt.Sprintf("end%d", c.cable) }
 
-// subnets has a place for the last part of an address in each.
+// subnets returns a format string for each subnet, with a verb for the host part.
 func (c cell) subnets() (all []string) {
 	if strings.Contains(c.families, "4") {
 		all = append(all, fmt.Sprintf("10.150.%d.%%s", c.n))
@@ -119,7 +121,7 @@ func prefix(subnet, host string) string {
 	return fmt.Sprintf(subnet, host) + "/24"
 }
 
-// sh runs lines of shell that must all succeed.
+// sh runs shell commands, all of which must succeed.
 func (m *Matrix) sh(ctx context.Context, lines ...string) error {
 	if _, err := m.host.Output(ctx, "sh", "-ec", strings.Join(lines, "\n")); err != nil {
 		return err
@@ -127,7 +129,7 @@ func (m *Matrix) sh(ctx context.Context, lines ...string) error {
 	return nil
 }
 
-// Wire lays the cables and makes the site, as they are gone after a reboot.
+// Wire creates the cables and the site. It must be called again after a reboot.
 func (m *Matrix) Wire(ctx context.Context) error {
 	var here, site []string // lines for ip -batch
 	add := func(to *[]string, format string, args ...any) {
@@ -179,13 +181,13 @@ func (m *Matrix) Wire(ctx context.Context) error {
 	return m.sh(ctx, "ip netns add site", batch("", here), batch("-n site", site))
 }
 
-// Unwire takes cables and site away.
+// Unwire removes the cables and the site.
 func (m *Matrix) Unwire(ctx context.Context) error {
 	return m.sh(ctx, "ip netns del site",
 		"while ip -o link | grep -q ' cable[0-9]'; do sleep 0.1; done")
 }
 
-// Attach makes the networks, with two workloads in each.
+// Attach creates the networks and attaches their workloads.
 func (m *Matrix) Attach(ctx context.Context) error {
 	return m.each(func(c cell) error {
 		create := []string{"heddle", "network", "create", c.network(), "-d", c.Name}
@@ -218,7 +220,7 @@ func (c cell) workloads() []string {
 	return []string{c.workload("a"), c.workload("b")}
 }
 
-// Check sends packets that must pass, and those that must not.
+// Check verifies that the open paths pass packets and that the others do not.
 func (m *Matrix) Check(ctx context.Context) error {
 	var errs []error
 	args, passes := []string{m.program, probe.Command, "reach"}, map[string]bool{}
@@ -237,7 +239,7 @@ func (m *Matrix) Check(ctx context.Context) error {
 	for _, c := range m.cells {
 		for _, p := range c.paths() {
 			if passes[p.String()] != p.open {
-				errs = append(errs, fmt.Errorf("%s: a packet on the way %s passes: %v", c, p,
+				errs = append(errs, fmt.Errorf("%s: path %s: reachable is %v, want the opposite", c, p,
 					!p.open))
 			}
 		}
@@ -245,7 +247,7 @@ func (m *Matrix) Check(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// path is from a namespace to an address.
+// path leads from a namespace to an address.
 type path struct {
 	from, to string
 	open     bool // packets must pass
@@ -273,7 +275,7 @@ func (c cell) paths() (all []path) {
 	return all
 }
 
-// Drift takes the first workload's addresses away, and the last one's interface.
+// Drift removes the addresses of each network's first workload and the interface of its last.
 func (m *Matrix) Drift(ctx context.Context) error {
 	var lines []string
 	for _, c := range m.cells {
@@ -284,7 +286,7 @@ func (m *Matrix) Drift(ctx context.Context) error {
 	return m.sh(ctx, lines...)
 }
 
-// Detach takes all down.
+// Detach detaches all workloads and removes the networks.
 func (m *Matrix) Detach(ctx context.Context) error {
 	return m.each(func(c cell) error {
 		for _, w := range c.workloads() {
@@ -297,7 +299,7 @@ func (m *Matrix) Detach(ctx context.Context) error {
 	})
 }
 
-// each runs a step for all cells at once, and says which have failed.
+// each runs step for all cells concurrently and joins the errors.
 func (m *Matrix) each(step func(cell) error) error {
 	errs := make([]error, len(m.cells))
 	var all sync.WaitGroup

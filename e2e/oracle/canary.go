@@ -17,15 +17,16 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// canaryTime is how long canaries sing: some ten times.
+// canaryTime is long enough for each canary to send about ten times.
 const canaryTime = 200 * time.Millisecond
 
-// Cages are the workloads' places by host, each of which sends to all addresses that there are.
+// Cages lists each host's workloads for the isolation check.
 type Cages map[*lab.Host][]probe.Cage
 
-// Canaries lets a canary sing in every workload, to all addresses of all networks, the same ones of
-// different networks included, and returns where one was heard that is of another network.
-func Canaries(ctx context.Context, c *cluster.Cluster) (heard []string, err error) {
+// Canaries checks that networks are isolated. Every workload sends marked packets to all addresses
+// of all networks, including overlapping ones. It returns a line for each workload that received
+// packets from another network.
+func Canaries(ctx context.Context, c *cluster.Cluster) (leaks []string, err error) {
 	cages, err := Ready(ctx, c)
 	if err != nil {
 		return nil, err
@@ -33,14 +34,14 @@ func Canaries(ctx context.Context, c *cluster.Cluster) (heard []string, err erro
 	return cages.Sing(ctx)
 }
 
-// Sing is Canaries for cages that are ready.
-func (cages Cages) Sing(ctx context.Context) (heard []string, err error) {
+// Sing runs the check of Canaries on the cages returned by Ready.
+func (cages Cages) Sing(ctx context.Context) (leaks []string, err error) {
 	if len(cages) == 0 {
 		return nil, nil
 	}
-	birds := map[*lab.Host]*watcher{}
+	procs := map[*lab.Host]*watcher{}
 	defer func() {
-		for _, b := range birds {
+		for _, b := range procs {
 			_, _ = b.end(ctx)
 		}
 	}()
@@ -49,41 +50,41 @@ func (cages Cages) Sing(ctx context.Context) (heard []string, err error) {
 		if err != nil {
 			return nil, err
 		}
-		if birds[h], err = watch(h, probe.Args("canary", string(spec))...); err != nil {
+		if procs[h], err = watch(h, probe.Args("canary", string(spec))...); err != nil {
 			return nil, err
 		}
 	}
-	for h, b := range birds {
-		if err := b.prints(ctx, "listening\n"); err != nil {
-			return nil, fmt.Errorf("canaries of %s: %w", h.Name(), err)
+	for h, b := range procs {
+		if err := b.awaitOutput(ctx, "listening\n"); err != nil {
+			return nil, fmt.Errorf("canary on %s did not start: %w", h.Name(), err)
 		}
 	}
 	<-time.After(canaryTime)
-	for h, b := range birds {
+	for h, b := range procs {
 		said, err := b.end(ctx)
-		delete(birds, h)
+		delete(procs, h)
 		if err != nil {
 			return nil, err
 		}
-		var sung []probe.Sung
+		var results []probe.Sung
 		if err := json.Unmarshal(
-			[]byte(strings.TrimPrefix(said, "listening\n")), &sung,
+			[]byte(strings.TrimPrefix(said, "listening\n")), &results,
 		); err != nil {
-			return nil, fmt.Errorf("canaries of %s: %w in %q", h.Name(), err, said)
+			return nil, fmt.Errorf("failed to parse the canary output of %s: %w in %q", h.Name(), err, said)
 		}
-		for _, s := range sung {
+		for _, s := range results {
 			for network, n := range s.Foreign {
-				heard = append(heard,
+				leaks = append(leaks,
 					fmt.Sprintf("%s: %d frames of network %s at %s of %s, which is in network %s",
 						h.Name(), n, network, s.Dev, s.NS, s.Network))
 			}
 		}
 	}
-	return heard, nil
+	return leaks, nil
 }
 
-// Ready asks the owners for their workloads. The host itself has no cage: what it sends may go
-// anywhere.
+// Ready collects each node's ready workloads. It omits the host's own endpoints, because the host
+// may send to any network.
 func Ready(ctx context.Context, c *cluster.Cluster) (Cages, error) {
 	cages := Cages{}
 	var all []netip.Addr
@@ -116,11 +117,11 @@ func Ready(ctx context.Context, c *cluster.Cluster) (Cages, error) {
 	return cages, nil
 }
 
-// prints waits until a program has printed a text.
-func (w *watcher) prints(ctx context.Context, text string) error {
+// awaitOutput waits until the process has printed text.
+func (w *watcher) awaitOutput(ctx context.Context, text string) error {
 	return cluster.Eventually(ctx, 5*time.Second, func(context.Context) error {
-		if !strings.Contains(w.said(), text) {
-			return errors.New("it says: " + w.said())
+		if !strings.Contains(w.output(), text) {
+			return errors.New("its output is: " + w.output())
 		}
 		return nil
 	})

@@ -10,12 +10,11 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// inventory prints what a host has that heddle could leave behind, a line each, after one with "="
-// and the kind: links, addresses and neighbours that somebody wrote, routes and rules of routing,
-// tables of nft, settings, names of namespaces and those that a process holds, processes, sockets
-// and files. It takes few programs, since it is asked of all hosts of all scenarios. The
-// directories of wireguard-go's sockets, which others share, are left out, and Docker's, where the
-// daemon has one as long as it runs.
+// inventory is a script that lists everything heddle could leave behind on a host, one item per
+// line, in sections that start with "=KIND". It covers links, addresses, permanent neighbours,
+// routes and rules, nftables, sysctls, named and open namespaces, files, sockets and processes. It
+// starts few processes because it runs on every host of every scenario. It skips wireguard-go's
+// socket directory, which is shared, and Docker's, where the daemon has a socket while it runs.
 const inventory = `
 echo =link; printf 'link\naddr\nneigh show nud permanent\n' | ip -o -batch -
 echo =route; for family in -4 -6; do printf 'route show table all\nrule\n' | ip $family -batch -; done
@@ -29,22 +28,22 @@ echo =process; sed -sn ':a; $!{N; ba}; s/[\x00\n]/ /g; p' /proc/[0-9]*/cmdline 2
 `
 
 var (
-	// passing is what only time makes of a line: a link's number, the age of addresses,
-	// counters, queues.
-	passing = regexp.MustCompile(
+	// volatile matches the parts of a line that change over time: interface indexes, lifetimes,
+	// counters and queue lengths.
+	volatile = regexp.MustCompile(
 		`^\d+: |valid_lft.*|expires \S*|packets \d+ bytes \d+|(UNCONN|LISTEN) +\d+ +\d+`,
 	)
 
-	// unasked are lines of the link-local addresses of eth0, which come a second after it, of
-	// programs that ask, of the host's daemon, which may be of another build by then, and of the
-	// copy of its store, which older builds don't keep.
-	unasked = regexp.MustCompile(
+	// ignored matches lines that are not leftovers: eth0's link-local addresses, which appear a
+	// second after it, the inventory's own processes, the daemon, which may have been replaced by
+	// another build, and the backup of its store, which older builds do not keep.
+	ignored = regexp.MustCompile(
 		`/node\.db\.copy(\.new)?$|` +
 			` fe80:.*scope link|f[ef][80]0::.* dev eth0| sh -c| sed |lab-init|/heddle daemon`,
 	)
 )
 
-// Inventory is what a host has, each thing with how often.
+// Inventory returns the items on a host, each with its count.
 func Inventory(ctx context.Context, h *lab.Host) (map[string]int, error) {
 	out, err := h.Output(ctx, "sh", "-c", inventory)
 	have, kind := map[string]int{}, ""
@@ -53,19 +52,19 @@ func Inventory(ctx context.Context, h *lab.Host) (map[string]int, error) {
 			kind = strings.TrimSpace(k)
 			continue
 		}
-		line = kind + " " + strings.Join(strings.Fields(passing.ReplaceAllString(line, "")), " ")
-		if !unasked.MatchString(line) {
+		line = kind + " " + strings.Join(strings.Fields(volatile.ReplaceAllString(line, "")), " ")
+		if !ignored.MatchString(line) {
 			have[line]++
 		}
 	}
 	return have, err
 }
 
-// heldNamespace is a line of an inventory: a process has a namespace open.
+// heldNamespace is the inventory line for a namespace that a process has open.
 const heldNamespace = "file a namespace held open"
 
-// Leftovers are what a host has that it did not have, and what it lacks since. Processes may go,
-// and one of another build may hold fewer namespaces.
+// Leftovers returns the items that were added or removed between two inventories. Processes may
+// exit, and another build may hold fewer namespaces open.
 func Leftovers(before, after map[string]int) (lines []string) {
 	for line, n := range after {
 		if n > before[line] {
@@ -80,7 +79,7 @@ func Leftovers(before, after map[string]int) (lines []string) {
 	return lines
 }
 
-// Marked says whether a line of an inventory has a name that only heddle gives.
+// Marked reports whether an inventory line contains a name that only heddle uses.
 func Marked(line string) bool {
 	line = strings.ReplaceAll(line, lab.DockerPrefix, "")
 	return strings.Contains(line, "heddle") || strings.Contains(line, "hd-") ||

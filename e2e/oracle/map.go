@@ -13,22 +13,22 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// node is a member of a cluster as its own status tells of it.
+// node is a cluster member as described by its own status.
 type node struct {
 	host *lab.Host
 	cluster.Status
-	live   map[string]cluster.Endpoint // all of the cluster that have a workload, by ID
-	known  map[string]*node            // all members with a daemon, by ID
-	spaces map[string]space            // as its kernel has them
+	live       map[string]cluster.Endpoint // the cluster's ready endpoints, by ID
+	known      map[string]*node            // members with a running daemon, by ID
+	namespaces map[string]namespace        // as read from its kernel
 }
 
-// Truth is what owners and managers say: what their kernels should hold.
+// Truth is the expected kernel state, according to the endpoints' owners and the managers.
 type Truth struct{ clusters [][]*node }
 
-// Map compares what the kernel of each member holds with what the owners of endpoints and the
-// managers say: links, forwarding entries, self and master, and neighbours in the namespaces of
-// networks, interfaces and addresses in those of workloads. It returns the differences. Hosts
-// without a daemon are not looked at; what is said of them is the managers' word.
+// Map returns the differences between each member's kernel state and what the endpoints' owners and
+// the managers report. It checks links, FDB entries (self and master) and neighbours in the
+// networks' namespaces, and interfaces and addresses in the workloads'. Hosts without a running
+// daemon are not checked, and their endpoints are taken from the managers.
 func Map(ctx context.Context, c *cluster.Cluster) (differences []string, err error) {
 	t, differences, err := Ask(ctx, c)
 	if err != nil {
@@ -38,7 +38,8 @@ func Map(ctx context.Context, c *cluster.Cluster) (differences []string, err err
 	return append(differences, more...), err
 }
 
-// Ask asks owners and managers, and returns in what these differ.
+// Ask queries the owners and the managers, and returns the expected state and any disagreements
+// between them.
 func Ask(ctx context.Context, c *cluster.Cluster) (t Truth, differences []string, err error) {
 	clusters := map[string][]*node{}
 	for _, h := range c.Hosts() {
@@ -54,8 +55,8 @@ func Ask(ctx context.Context, c *cluster.Cluster) (t Truth, differences []string
 		}
 	}
 	for _, members := range clusters {
-		rows, nodes, ok := managersWord(ctx, c, members)
-		if ok { // a node that was removed and has not left is no member
+		rows, nodes, ok := listFromManagers(ctx, c, members)
+		if ok { // skip nodes that were removed but have not left
 			members = slices.DeleteFunc(members, func(n *node) bool { return !nodes[n.Node] })
 		}
 		live := map[string]cluster.Endpoint{} // by ID
@@ -64,7 +65,7 @@ func Ask(ctx context.Context, c *cluster.Cluster) (t Truth, differences []string
 		for _, n := range members {
 			known[n.Node] = n
 			n.live, n.known = live, known
-			// of host and none
+			// Endpoints of the host and none drivers have no interface.
 			n.Endpoints = slices.DeleteFunc(n.Endpoints, func(e cluster.Endpoint) bool {
 				return e.Interface == ""
 			})
@@ -81,7 +82,7 @@ func Ask(ctx context.Context, c *cluster.Cluster) (t Truth, differences []string
 		for _, e := range rows {
 			switch {
 			case known[e.NodeID] == nil:
-				live[e.ID] = e // its daemon is away
+				live[e.ID] = e // its daemon is not running
 			case e.Scope == "cluster":
 				theirs = append(theirs, e.Node+"/"+e.Name+" in "+e.Network)
 			}
@@ -95,25 +96,24 @@ func Ask(ctx context.Context, c *cluster.Cluster) (t Truth, differences []string
 	return t, differences, nil
 }
 
-// Compare reads the kernels of the hosts that were asked, and returns in what they differ from
-// what was said.
+// Compare reads the hosts' kernel state and returns how it differs from t.
 func (t Truth) Compare(ctx context.Context) (differences []string, err error) {
 	for _, members := range t.clusters {
 		for _, n := range members {
-			if n.spaces, err = readSpaces(ctx, n.host, n.Endpoints); err != nil {
+			if n.namespaces, err = readNamespaces(ctx, n.host, n.Endpoints); err != nil {
 				return nil, err
 			}
 		}
 		for _, n := range members {
-			differences = append(differences, compare(n.Name, n.wants(), n.holds())...)
+			differences = append(differences, compare(n.Name, n.expected(), n.observed())...)
 		}
 	}
 	return differences, nil
 }
 
-// managersWord is what the managers list: endpoints, and the IDs of nodes. It is not ok while they
-// have no quorum, which they look for longer than is waited here.
-func managersWord(
+// listFromManagers returns the endpoints and node IDs that the managers list. ok is false if they
+// have no quorum, since they wait for one longer than this function's timeout.
+func listFromManagers(
 	ctx context.Context, c *cluster.Cluster, members []*node,
 ) (rows []cluster.Endpoint, nodes map[string]bool, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
@@ -152,34 +152,35 @@ func compare(where string, want, got []string) (differences []string) {
 	return differences
 }
 
-// sealed is the namespace through which nodes send to each other's inner addresses, which are those
-// of their links there.
-const sealed = "heddle-wg"
+// wireguardNS is the namespace that carries encrypted traffic. The addresses of its links are the
+// nodes' inner tunnel addresses.
+const wireguardNS = "heddle-wg"
 
-// aside are the addresses of uplinks and of namespaces themselves, which are nobody's endpoint.
-var aside = []netip.Prefix{
+// infrastructure lists the address ranges of uplinks and of the networks' own namespaces, which
+// belong to no endpoint.
+var infrastructure = []netip.Prefix{
 	netip.MustParsePrefix("169.254.128.0/17"), netip.MustParsePrefix("100.64.0.0/10"),
 	netip.MustParsePrefix("247.104.0.0/16"),
 	netip.MustParsePrefix("fd68:6564:646c::/48"), netip.MustParsePrefix("fe80::fc00:0:0:0/72"),
 }
 
-func spaceOf(network string) string { return "heddle-" + network[:12] }
-func portOf(endpoint string) string { return "ep-" + endpoint[:12] }
+func namespaceOf(network string) string { return "heddle-" + network[:12] }
+func portOf(endpoint string) string     { return "ep-" + endpoint[:12] }
 
-// networks are the names of the namespaces that the node's endpoints want, with their drivers. What
-// is on a segment of the site has none.
+// networks returns the namespaces that the node's endpoints require, with their drivers. macvlan
+// and ipvlan networks have none.
 func (n *node) networks() map[string]string {
 	all := map[string]string{}
 	for _, e := range n.Endpoints {
 		if e.State == "ready" && (e.Driver == "overlay" || e.Driver == "bridge") {
-			all[spaceOf(e.NetworkID)] = e.Driver
+			all[namespaceOf(e.NetworkID)] = e.Driver
 		}
 	}
 	return all
 }
 
-// wants is a line for each thing that the node's kernel should hold of these endpoints.
-func (n *node) wants() (lines []string) {
+// expected returns one line for each object that the node's kernel should have.
+func (n *node) expected() (lines []string) {
 	networks := n.networks()
 	for ns, driver := range networks {
 		lines = append(lines, ns+": link br0 up")
@@ -188,7 +189,7 @@ func (n *node) wants() (lines []string) {
 		}
 	}
 	for _, e := range n.live {
-		ns := spaceOf(e.NetworkID)
+		ns := namespaceOf(e.NetworkID)
 		if e.NodeID == n.Node && !e.VM {
 			lines = append(lines, fmt.Sprintf("%s: %s of %s is %s, up", e.Namespace, e.Interface,
 				e.Name, e.MAC))
@@ -217,15 +218,14 @@ func (n *node) wants() (lines []string) {
 	return lines
 }
 
-// holds is the same of what the kernel has, but for what may be left of endpoints
-// without a workload.
-func (n *node) holds() (lines []string) {
+// observed returns the same lines for what the kernel has, ignoring remnants of lost endpoints.
+func (n *node) observed() (lines []string) {
 	lost := map[string]bool{} // by MAC
 	for _, e := range n.Endpoints {
 		lost[e.MAC] = lost[e.MAC] || e.State != "ready"
 	}
 	for ns := range n.networks() {
-		lines = append(lines, n.spaces[ns].links(ns, lost)...)
+		lines = append(lines, n.namespaces[ns].links(ns, lost)...)
 		lines = append(lines, n.entries(ns, lost)...)
 	}
 	for _, e := range n.Endpoints {
@@ -236,9 +236,9 @@ func (n *node) holds() (lines []string) {
 	return lines
 }
 
-func (s space) links(ns string, lost map[string]bool) (lines []string) {
+func (s namespace) links(ns string, lost map[string]bool) (lines []string) {
 	for _, l := range s.Links {
-		if l.Name == "lo" || l.Name == "uplink" || lost[s.by(l.Name)] {
+		if l.Name == "lo" || l.Name == "uplink" || lost[s.macBehind(l.Name)] {
 			continue
 		}
 		line := ns + ": link " + l.Name
@@ -253,28 +253,28 @@ func (s space) links(ns string, lost map[string]bool) (lines []string) {
 	return lines
 }
 
-// entries are the forwarding entries and neighbours of a network. Where frames for a node go is
-// told as the address that the node says it has, and as n/a for one without a daemon.
+// entries returns a network's FDB and neighbour entries. A VTEP is shown as the node's data-path
+// address, or as n/a if its daemon is not running.
 func (n *node) entries(ns string, lost map[string]bool) (lines []string) {
-	owner := map[string]string{} // of a MAC
+	owner := map[string]string{} // node IDs by MAC
 	for _, e := range n.live {
-		if spaceOf(e.NetworkID) == ns {
+		if namespaceOf(e.NetworkID) == ns {
 			owner[e.MAC] = e.NodeID
 		}
 	}
-	routers := map[string]string{} // nodes by the MAC of their namespaces
+	routers := map[string]string{} // node IDs by router MAC
 	for id := range n.known {
 		routers[routerMAC(id)] = id
 	}
-	for _, e := range n.live { // also of a node whose daemon is away
+	for _, e := range n.live { // includes nodes whose daemon is not running
 		routers[routerMAC(e.NodeID)] = e.NodeID
 	}
-	for _, f := range n.spaces[ns].FDB {
-		// of a participant, with workloads there or without
+	for _, f := range n.namespaces[ns].FDB {
+		// A participant has a router entry even if it has no workloads.
 		if id := routers[f.MAC]; id != "" && f.State != "permanent" && !lost[f.MAC] {
 			owner[f.MAC] = id
 			if o := n.known[id]; o == nil || f.Dst == "" || f.Dst == o.DataPath ||
-				o.spaces[sealed].has(f.Dst) {
+				o.namespaces[wireguardNS].has(f.Dst) {
 				continue
 			}
 		}
@@ -283,25 +283,26 @@ func (n *node) entries(ns string, lost map[string]bool) (lines []string) {
 		case f.Dst != "":
 			if o := n.known[owner[f.MAC]]; o == nil && owner[f.MAC] != "" {
 				f.Dst = "n/a"
-			} else if o != nil && o.spaces[sealed].has(f.Dst) {
+			} else if o != nil && o.namespaces[wireguardNS].has(f.Dst) {
 				f.Dst = o.DataPath
 			}
 			lines = append(lines, fmt.Sprintf("%s: %s by %s to %s", ns, f.MAC, f.Dev, f.Dst))
-		case f.Master != "" && f.State != "permanent": // permanent are the ports' own
+		case f.Master != "" && f.State != "permanent": // permanent entries are the ports' own MACs
 			lines = append(lines, fmt.Sprintf("%s: %s by %s", ns, f.MAC, f.Dev))
 		}
 	}
-	for _, g := range n.spaces[ns].Neighbors {
+	for _, g := range n.namespaces[ns].Neighbors {
 		ip, _ := netip.ParseAddr(g.IP)
 		if !lost[g.MAC] && !n.allowed(g.IP) &&
-			!slices.ContainsFunc(aside, func(p netip.Prefix) bool { return p.Contains(ip) }) {
+			!slices.ContainsFunc(infrastructure, func(p netip.Prefix) bool { return p.Contains(ip) }) {
 			lines = append(lines, fmt.Sprintf("%s: neighbour %s is %s", ns, g.IP, g.MAC))
 		}
 	}
 	return lines
 }
 
-// allowed says whether some workload may take the address by itself: no list tells who has it.
+// allowed reports whether some workload may assign itself the address. No listing shows which one
+// has it.
 func (n *node) allowed(ip string) bool {
 	for _, o := range n.known {
 		for _, e := range o.Endpoints {
@@ -315,7 +316,7 @@ func (n *node) allowed(ip string) bool {
 	return false
 }
 
-// routerMAC is that of a node's namespaces, which follows from its ID.
+// routerMAC returns the MAC of a node's network namespaces, which is derived from its ID.
 func routerMAC(id string) string {
 	mac := "fe"
 	for i := 0; i < 10; i += 2 {
@@ -325,7 +326,7 @@ func routerMAC(id string) string {
 }
 
 func (n *node) interfaceOf(e cluster.Endpoint) (lines []string) {
-	for _, l := range n.spaces[e.Namespace].Links {
+	for _, l := range n.namespaces[e.Namespace].Links {
 		if l.Name != e.Interface {
 			continue
 		}

@@ -13,8 +13,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// Monitor is `ip monitor`, `bridge monitor` and `nft monitor` in the host's own namespace and in
-// those of its networks.
+// Monitor runs `ip monitor`, `bridge monitor` and `nft monitor` in a host's namespace and in those
+// of its networks.
 type Monitor struct {
 	h    *lab.Host
 	runs []monitored
@@ -25,7 +25,7 @@ type monitored struct {
 	*watcher
 }
 
-// Listen starts monitors on a host. What happens after it has returned is seen.
+// Listen starts the monitors on a host. They see every change made after it returns.
 func Listen(ctx context.Context, h *lab.Host) (*Monitor, error) {
 	m := &Monitor{h: h}
 	spaces, err := overlays(h)
@@ -44,15 +44,15 @@ func Listen(ctx context.Context, h *lab.Host) (*Monitor, error) {
 		}
 	}
 	for _, r := range m.runs {
-		if err := cluster.Eventually(ctx, 5*time.Second, r.listens); err != nil {
+		if err := cluster.Eventually(ctx, 5*time.Second, r.subscribed); err != nil {
 			return nil, err
 		}
 	}
 	return m, nil
 }
 
-// listens is an error until the monitor's socket listens to the groups that it is about.
-func (r monitored) listens(ctx context.Context) error {
+// subscribed returns an error until the monitor has joined its netlink groups.
+func (r monitored) subscribed(ctx context.Context) error {
 	out, err := r.h.Output(ctx, in(r.ns, "cat", "/proc/self/net/netlink")...)
 	if err != nil {
 		return err
@@ -63,15 +63,15 @@ func (r monitored) listens(ctx context.Context) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("a monitor in %q of %s does not listen: %s", r.ns, r.h.Name(), r.said())
+	return fmt.Errorf("a monitor in %q on %s has not subscribed: %s", r.ns, r.h.Name(), r.output())
 }
 
-// Said is what the monitors have printed, a line each with its namespace, but for how the kernel
-// itself resolves neighbours on links where heddle writes none.
+// Said returns the monitors' output, each line prefixed with its host and namespace. It omits the
+// kernel's own neighbour resolution on links where heddle writes no entries.
 func (m *Monitor) Said() []string {
 	var lines []string
 	for _, r := range m.runs {
-		for line := range strings.Lines(r.said()) {
+		for line := range strings.Lines(r.output()) {
 			if line = strings.TrimSpace(line); line != "" && !resolving(line) {
 				lines = append(lines, strings.TrimSpace(m.h.Name()+" "+r.ns+": "+line))
 			}
@@ -94,8 +94,8 @@ func (m *Monitor) End(ctx context.Context) {
 	}
 }
 
-// Provoke makes a change in each namespace and is an error unless each monitor has told of it, so
-// that silence means something.
+// Provoke makes a change in each namespace and returns an error unless every monitor reports it.
+// This proves that earlier silence was meaningful.
 func (m *Monitor) Provoke(ctx context.Context) error {
 	for _, r := range m.runs {
 		lines := "nft add table ip oracle && nft delete table ip oracle && ip link set lo mtu 65535 && ip link set lo mtu 65536"
@@ -105,8 +105,8 @@ func (m *Monitor) Provoke(ctx context.Context) error {
 	}
 	return cluster.Eventually(ctx, 5*time.Second, func(context.Context) error {
 		for _, r := range m.runs {
-			if r.said() == "" {
-				return fmt.Errorf("a monitor in %q of %s is deaf", r.ns, m.h.Name())
+			if r.output() == "" {
+				return fmt.Errorf("a monitor in %q on %s reported nothing", r.ns, m.h.Name())
 			}
 		}
 		return nil

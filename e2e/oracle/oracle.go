@@ -1,8 +1,8 @@
 //go:build linux
 
-// Package oracle judges hosts from outside: what their kernels hold, say and carry, read by
-// iproute2, nft and sockets of its own, not by heddle's code. A scenario asks it whatever it is
-// itself about.
+// Package oracle checks invariants that apply to every scenario. It observes the hosts' kernel
+// state, notifications and traffic with iproute2, nft and its own sockets, independently of
+// heddle's code.
 package oracle
 
 import (
@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// watcher is a program in a host that runs beside a scenario, and what it prints.
+// watcher is a background process on a host, with its captured output.
 type watcher struct {
 	h   *lab.Host
 	p   *lab.Process
@@ -34,8 +34,8 @@ func watch(h *lab.Host, args ...string) (*watcher, error) {
 	return &watcher{h, p, out}, nil
 }
 
-// said is what the program has printed so far.
-func (w *watcher) said() string {
+// output returns what the process has printed so far.
+func (w *watcher) output() string {
 	st, err := w.out.Stat()
 	if err != nil {
 		return ""
@@ -45,7 +45,7 @@ func (w *watcher) said() string {
 	return string(b[:n])
 }
 
-// end stops the program by SIGINT and returns what it has printed.
+// end stops the process with SIGINT and returns its output.
 func (w *watcher) end(ctx context.Context) (string, error) {
 	defer w.out.Close()
 	if err := w.p.Signal(2); err != nil {
@@ -56,10 +56,10 @@ func (w *watcher) end(ctx context.Context) (string, error) {
 		_ = w.p.Kill()
 		return "", err
 	}
-	return w.said(), nil // monitors have no clean end
+	return w.output(), nil // monitors do not exit cleanly, so err is ignored
 }
 
-// in is a command line that runs in a named namespace of a host; "" is the host's own.
+// in returns a command line that runs args in a named namespace, or in the host's if ns is empty.
 func in(ns string, args ...string) []string {
 	if ns == "" {
 		return args
@@ -69,7 +69,7 @@ func in(ns string, args ...string) []string {
 
 var ownNamespace = regexp.MustCompile(`^heddle-([0-9a-f]{12}|wg)$`)
 
-// overlays are the names of the namespaces that heddle has for networks on a host.
+// overlays returns the names of heddle's network namespaces on a host.
 func overlays(h *lab.Host) (names []string, err error) {
 	files, err := os.ReadDir(h.Path("/run/netns"))
 	for _, f := range files {

@@ -12,8 +12,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/frames"
 )
 
-// announce DEV ADDR...: says on the link that this workload has the addresses now, as who takes
-// them over does.
+// announce DEV ADDR...: announces on the link that this workload has taken over the addresses.
 func announce(args []string) error {
 	link, err := net.InterfaceByName(args[0])
 	if err != nil {
@@ -32,7 +31,7 @@ func announce(args []string) error {
 		if err := unix.Sendto(fd, frames.Taken(link.HardwareAddr, ip), 0, &unix.SockaddrLinklayer{
 			Ifindex: link.Index, Halen: 6,
 		}); err != nil {
-			return fmt.Errorf("announce %s: %w", ip, err)
+			return fmt.Errorf("failed to announce %s: %w", ip, err)
 		}
 	}
 	return nil

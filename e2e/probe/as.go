@@ -15,10 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// as UID PROGRAM [ARG...]: becomes the program, run as another user.
+// as UID PROGRAM [ARG...]: executes the program as another user.
 func as(args []string) error {
 	if len(args) < 2 {
-		return errors.New("as: needs a user ID and a program")
+		return errors.New("usage: as UID PROGRAM [ARG...]")
 	}
 	uid, err := strconv.Atoi(args[0])
 	if err != nil {
@@ -28,7 +28,8 @@ func as(args []string) error {
 	if err != nil {
 		return err
 	}
-	// Opened before the change, since the other user may not search the way to it.
+	// Open the file before dropping privileges, because the user may not be able to traverse its
+	// path.
 	f, err := os.Open(path)
 	if err != nil {
 		return err
@@ -46,7 +47,7 @@ func as(args []string) error {
 	return execFile(f, args[1:], os.Environ())
 }
 
-// execFile is execveat(2) of an open program.
+// execFile executes an open file with execveat(2).
 func execFile(f *os.File, args, env []string) error {
 	argv, err := syscall.SlicePtrFromStrings(args)
 	if err != nil {

@@ -20,15 +20,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Cage is a place for a canary: an interface in a workload's namespace, the network that it is in,
-// and where to send.
+// Cage describes where a canary runs: an interface in a workload's namespace, its network, and the
+// addresses to send to.
 type Cage struct {
 	NS, Dev, Network string
 	To               []netip.Addr
 }
 
-// Sung is what canary prints of a cage: how many frames came with its own network's name from
-// elsewhere, and what names of other networks came.
+// Sung is the result for one Cage. Own counts received frames marked with the cage's own network,
+// and Foreign those marked with other networks, by network.
 type Sung struct {
 	Cage
 	Own     int
@@ -42,12 +42,12 @@ const (
 
 var canaryText = regexp.MustCompile(`heddle-canary<([^>]*)>`)
 
-// canary CAGES: sends, in each of the cages (JSON), packets with the name of its network, and looks
-// at all frames that come for names, until SIGINT. It prints a line when all listen and, at the
-// end, a list of Sung as JSON.
+// canary CAGES: tests isolation between networks. In each Cage of the JSON list, it sends packets
+// marked with the network's name and counts the marks on received frames, until SIGINT. It prints a
+// line once all sockets are listening, and finally a JSON list of Sung.
 func canary(args []string) error {
 	if len(args) != 1 {
-		return errors.New("canary: needs a list of cages")
+		return errors.New("usage: canary CAGES")
 	}
 	var cages []Cage
 	if err := json.Unmarshal([]byte(args[0]), &cages); err != nil {
@@ -55,31 +55,31 @@ func canary(args []string) error {
 	}
 	stop, cancel := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer cancel()
-	sung := make([]Sung, len(cages))
+	results := make([]Sung, len(cages))
 	errs := make([]error, len(cages))
 	var all sync.WaitGroup
 	for i, c := range cages {
-		sung[i] = Sung{Cage: c, Foreign: map[string]int{}}
-		ear, mouths, err := c.open()
+		results[i] = Sung{Cage: c, Foreign: map[string]int{}}
+		sock, senders, err := c.open()
 		if err != nil {
 			return fmt.Errorf("canary in %s: %w", c.NS, err)
 		}
-		all.Go(func() { sing(stop, c, mouths) })
+		all.Go(func() { sendCanaries(stop, c, senders) })
 		all.Go(func() {
-			errs[i] = ear.each(stop, func(frame []byte, leaves bool) {
+			errs[i] = sock.each(stop, func(frame []byte, leaves bool) {
 				if !leaves {
-					sung[i].hear(frame)
+					results[i].count(frame)
 				}
 			})
 		})
 	}
 	fmt.Println("listening")
 	all.Wait()
-	return errors.Join(errors.Join(errs...), json.NewEncoder(os.Stdout).Encode(sung))
+	return errors.Join(errors.Join(errs...), json.NewEncoder(os.Stdout).Encode(results))
 }
 
-// hear looks for names in a frame.
-func (s *Sung) hear(frame []byte) {
+// count records the network marks in a frame.
+func (s *Sung) count(frame []byte) {
 	for _, m := range canaryText.FindAllSubmatch(frame, -1) {
 		if name := string(m[1]); name != s.Network {
 			s.Foreign[name]++
@@ -89,14 +89,14 @@ func (s *Sung) hear(frame []byte) {
 	}
 }
 
-// open opens the sockets inside the cage's namespace: one that hears all, and one of each family
-// to send by.
-func (c Cage) open() (ear packets, mouths map[bool]net.PacketConn, err error) {
-	mouths = map[bool]net.PacketConn{}
+// open opens a packet socket and one UDP socket per address family in the cage's namespace. The key
+// of senders is true for IPv4.
+func (c Cage) open() (sock packets, senders map[bool]net.PacketConn, err error) {
+	senders = map[bool]net.PacketConn{}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		runtime.LockOSThread() // and never unlocks: the thread ends
+		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
 		var f *os.File
 		if f, err = os.Open(c.NS); err != nil {
 			return
@@ -105,7 +105,7 @@ func (c Cage) open() (ear packets, mouths map[bool]net.PacketConn, err error) {
 		if err = unix.Setns(int(f.Fd()), unix.CLONE_NEWNET); err != nil {
 			return
 		}
-		if ear, err = openPackets(c.Dev); err != nil {
+		if sock, err = openPackets(c.Dev); err != nil {
 			return
 		}
 		bound := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) (err error) {
@@ -113,7 +113,7 @@ func (c Cage) open() (ear packets, mouths map[bool]net.PacketConn, err error) {
 			return err
 		}}
 		for _, v4 := range []bool{true, false} {
-			if mouths[v4], err = bound.ListenPacket(context.Background(), map[bool]string{
+			if senders[v4], err = bound.ListenPacket(context.Background(), map[bool]string{
 				true: "udp4", false: "udp6",
 			}[v4], fmt.Sprintf(":%d", canaryPort)); err != nil {
 				return
@@ -121,17 +121,17 @@ func (c Cage) open() (ear packets, mouths map[bool]net.PacketConn, err error) {
 		}
 	}()
 	<-done
-	return ear, mouths, err
+	return sock, senders, err
 }
 
-func sing(stop context.Context, c Cage, mouths map[bool]net.PacketConn) {
+func sendCanaries(stop context.Context, c Cage, senders map[bool]net.PacketConn) {
 	text := []byte("heddle-canary<" + c.Network + ">")
 	tick := time.NewTicker(canaryEvery)
 	defer tick.Stop()
 	for {
 		for _, to := range c.To {
-			// one that can't be sent reaches nobody
-			_, _ = mouths[to.Is4()].WriteTo(text, &net.UDPAddr{IP: to.AsSlice(), Port: canaryPort})
+			// A packet that cannot be sent cannot leak either.
+			_, _ = senders[to.Is4()].WriteTo(text, &net.UDPAddr{IP: to.AsSlice(), Port: canaryPort})
 		}
 		select {
 		case <-tick.C:

@@ -17,19 +17,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Captured is what capture prints: of the frames that a link has sent and got, on whatever port,
-// how many there were, how many had the text, how many were fragments of IP packets, and how many
-// came too fast to be looked at.
+// Captured is the output of capture. It counts all frames sent and received on a link, those that
+// contain the text, those that are IP fragments of tunnel packets, and those that the socket
+// dropped.
 type Captured struct {
 	Frames, Found, Fragments, Missed int
 }
 
-// capture [-dev eth0] -find TEXT: looks at all frames of a link until SIGINT. It prints a line when
-// it has begun and, at the end, a Captured as JSON.
+// capture [-dev eth0] -find TEXT: inspects all frames on a link until SIGINT. It prints a line once
+// it has started, and finally a Captured as JSON.
 func capture(args []string) error {
 	f := flag.NewFlagSet("capture", flag.ExitOnError)
 	dev := f.String("dev", "eth0", "link")
-	text := f.String("find", "", "what to look for")
+	text := f.String("find", "", "text to search for")
 	_ = f.Parse(args)
 	stop, cancel := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer cancel()
@@ -58,7 +58,7 @@ func capture(args []string) error {
 	return json.NewEncoder(os.Stdout).Encode(c)
 }
 
-// packets is a packet socket of a link.
+// packets is a packet socket bound to a link.
 type packets struct{ fd int }
 
 func openPackets(dev string) (packets, error) {
@@ -66,7 +66,7 @@ func openPackets(dev string) (packets, error) {
 	if err != nil {
 		return packets{}, err
 	}
-	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // nothing yet
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0) // receives nothing until bound
 	if err != nil {
 		return packets{}, err
 	}
@@ -82,8 +82,8 @@ func openPackets(dev string) (packets, error) {
 	return packets{fd}, err
 }
 
-// each calls fn with every frame, and whether it leaves, until stop, and then with those that wait;
-// there may always be more to come.
+// each calls fn for every frame, with leaves set for outgoing ones. After stop it drains the queue
+// for a limited time, because frames may keep arriving.
 func (p packets) each(stop context.Context, fn func(frame []byte, leaves bool)) error {
 	buf := make([]byte, 1<<17)
 	var end time.Time
@@ -106,8 +106,8 @@ func (p packets) each(stop context.Context, fn func(frame []byte, leaves bool)) 
 	}
 }
 
-// isFragment says whether an Ethernet frame has the first part of an IP packet to a port of a
-// tunnel's: VXLAN's or WireGuard's.
+// isFragment reports whether an Ethernet frame holds the first fragment of a VXLAN or WireGuard
+// packet.
 func isFragment(f []byte) bool {
 	const ethernet = 14
 	if len(f) < ethernet+20 {
@@ -116,7 +116,7 @@ func isFragment(f []byte) bool {
 	ip, udp := f[ethernet:], 0
 	switch binary.BigEndian.Uint16(f[12:]) {
 	case unix.ETH_P_IP:
-		// more come, and this is at 0
+		// The More Fragments flag is set and the offset is 0.
 		if binary.BigEndian.Uint16(ip[6:])&0x3fff == 0x2000 && ip[9] == unix.IPPROTO_UDP {
 			udp = int(ip[0]&0x0f) * 4
 		}

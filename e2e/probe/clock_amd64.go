@@ -19,18 +19,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Linux has one clock for all of a lab's hosts. A program that asks it by system calls can be told
-// another time: seccomp(2) has a process beside it answer those. That the kernel's vDSO (vdso(7))
-// answers without one is kept from programs in Go, which look for it after their first system
-// call.
+// All hosts of a lab share the kernel's real-time clock. To skew it for one process, a seccomp(2)
+// filter forwards its clock_gettime calls to a helper process. The vDSO (vdso(7)) would bypass the
+// filter, so the helper hides it. That works for Go programs, which look it up only after their
+// first system call.
 
 func init() {
 	programs["clock"] = clock
 	programs["clockwork"] = clockwork
 }
 
-// clock FILE PROGRAM ARGUMENT...: becomes a program whose clock is off by as many seconds as the
-// file says.
+// clock FILE PROGRAM ARGUMENT...: executes a program with its clock offset by the number of seconds
+// in FILE.
 func clock(args []string) error {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -57,21 +57,21 @@ func clock(args []string) error {
 		_, err = unix.Read(pair[0], make([]byte, 1))
 	}
 	if err != nil {
-		return fmt.Errorf("have the clock answered: %w", err)
+		return fmt.Errorf("failed to intercept the clock: %w", err)
 	}
 	return syscall.Exec(path, args[1:], os.Environ())
 }
 
-// listen has the thread's calls for the time, and the first one of programs, answered by who reads
-// the file.
+// listen installs a seccomp filter for clock_gettime(CLOCK_REALTIME) and for arch_prctl, a Go
+// program's first system call. It returns the notification descriptor.
 func listen() (fd int, err error) {
 	const notify, setFilter, newListener = 0x7fc00000, 1, 1 << 3 // linux/seccomp.h
 	const allow = 0x7fff0000
 	program := []unix.SockFilter{
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}, // the call's number
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 0}, // system call number
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_ARCH_PRCTL, Jt: 4},
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.SYS_CLOCK_GETTIME, Jf: 2},
-		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 16}, // its first argument
+		{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: 16}, // first argument
 		{Code: unix.BPF_JMP | unix.BPF_JEQ | unix.BPF_K, K: unix.CLOCK_REALTIME, Jt: 1},
 		{Code: unix.BPF_RET | unix.BPF_K, K: allow},
 		{Code: unix.BPF_RET | unix.BPF_K, K: notify},
@@ -85,7 +85,7 @@ func listen() (fd int, err error) {
 	return int(n), nil
 }
 
-// notice and answer are struct seccomp_notif and struct seccomp_notif_resp.
+// notice and reply are struct seccomp_notif and struct seccomp_notif_resp.
 type notice struct {
 	id         uint64
 	pid, flags uint32
@@ -101,8 +101,8 @@ type reply struct {
 	err, flags int32
 }
 
-// clockwork FILE: answers for the clock of a program, until that and all that it has started have
-// ended.
+// clockwork FILE: is the helper of clock. It handles intercepted calls until the program and all
+// its children have exited.
 func clockwork(args []string) error {
 	const goOn = 1
 	const receive, send = 0xc0502100, 0xc0182101 // SECCOMP_IOCTL_NOTIF_*
@@ -130,7 +130,7 @@ func clockwork(args []string) error {
 		var n notice
 		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fds[0]), receive,
 			uintptr(unsafe.Pointer(&n)))
-		if errno == unix.EINTR || errno == unix.ENOENT { // who asked was interrupted
+		if errno == unix.EINTR || errno == unix.ENOENT { // the caller was interrupted
 			continue
 		}
 		if errno != 0 {
@@ -138,7 +138,7 @@ func clockwork(args []string) error {
 		}
 		r := reply{id: n.id}
 		if n.nr == unix.SYS_CLOCK_GETTIME {
-			err = tell(n, args[0])
+			err = writeTime(n, args[0])
 		} else {
 			err = hideVDSO(n.pid)
 			r.flags = goOn
@@ -151,8 +151,8 @@ func clockwork(args []string) error {
 	}
 }
 
-// tell writes the time that a file makes of the true one where a process wants it.
-func tell(n notice, file string) error {
+// writeTime writes the current time, plus the offset in file, to the caller's timespec.
+func writeTime(n notice, file string) error {
 	b, err := os.ReadFile(file)
 	if err != nil {
 		return err
@@ -176,7 +176,7 @@ func write(pid uint32, at uint64, b []byte) error {
 	return err
 }
 
-// hideVDSO takes the vDSO's address out of what a process was started with (getauxval(3)).
+// hideVDSO clears the vDSO's address in a process's auxiliary vector (getauxval(3)).
 func hideVDSO(pid uint32) error {
 	dir := fmt.Sprintf("/proc/%d/", pid)
 	given, err := os.ReadFile(dir + "auxv")
@@ -212,5 +212,5 @@ func hideVDSO(pid uint32) error {
 			}
 		}
 	}
-	return errors.New("clock: the process has no list of what it was started with")
+	return errors.New("clock: auxiliary vector not found on the process's stack")
 }

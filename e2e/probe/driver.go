@@ -13,19 +13,19 @@ import (
 	"sync"
 )
 
-// driver SOCKET: a network driver of Docker's plugin protocol: each network is a bridge of the
-// host, each endpoint a veth; and an IPAM driver. It prints what it is asked. A network's or a
-// pool's option refuse=METHOD makes it refuse that.
+// driver SOCKET: serves a Docker network and IPAM plugin that implements each network as a host
+// bridge and each endpoint as a veth. It prints each request. The network or pool option
+// refuse=METHOD makes that method fail.
 func driver(args []string) error {
 	if len(args) != 1 {
-		return errors.New("driver: needs the path of a socket")
+		return errors.New("usage: driver SOCKET")
 	}
 	l, err := net.Listen("unix", args[0])
 	if err != nil {
 		return err
 	}
 	fmt.Println("listening")
-	d, addrs := bridges{networks: map[string]asked{}, endpoints: map[string]bool{}}, lender{
+	d, addrs := bridges{networks: map[string]driverRequest{}, endpoints: map[string]bool{}}, ipamDriver{
 		taken: map[string]bool{},
 	}
 	return http.Serve(l,
@@ -42,12 +42,12 @@ func driver(args []string) error {
 
 type bridges struct {
 	mu        sync.Mutex
-	networks  map[string]asked
+	networks  map[string]driverRequest
 	endpoints map[string]bool
 }
 
-// asked is what the methods are asked, all in one.
-type asked struct {
+// driverRequest is the union of all network driver requests.
+type driverRequest struct {
 	NetworkID, EndpointID, SandboxKey string
 	Options                           map[string]any
 	IPv4Data                          []struct{ Pool, Gateway string }
@@ -57,8 +57,8 @@ type asked struct {
 func (d *bridges) serve(w http.ResponseWriter, r *http.Request) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	var q asked
-	_ = json.NewDecoder(r.Body).Decode(&q) // some have none
+	var q driverRequest
+	_ = json.NewDecoder(r.Body).Decode(&q) // some requests have no body
 	method := strings.TrimPrefix(r.URL.Path, "/NetworkDriver.")
 	fmt.Println(method, q.EndpointID)
 	of := d.networks[q.NetworkID]
@@ -77,7 +77,7 @@ func (d *bridges) serve(w http.ResponseWriter, r *http.Request) {
 	_ = json.NewEncoder(w).Encode(answer)
 }
 
-func (d *bridges) do(method string, q asked) (any, error) {
+func (d *bridges) do(method string, q driverRequest) (any, error) {
 	short := func(prefix, id string) string { return prefix + id[:min(len(id), 8)] }
 	bridge, near, far := short("tb", q.NetworkID), short("tn", q.EndpointID), short("tf",
 		q.EndpointID)
@@ -115,13 +115,13 @@ func (d *bridges) do(method string, q asked) (any, error) {
 			return nil, errors.New("there is no such endpoint")
 		}
 		delete(d.endpoints, q.EndpointID)
-		_ = run("link del " + near) // it may have gone with its namespace
+		_ = run("link del " + near) // it may have been removed with its namespace
 		return none, nil
 	}
 	return nil, fmt.Errorf("%s is unknown", method)
 }
 
-// run runs ip with each line.
+// run runs ip(8) once for each line.
 func run(lines ...string) error {
 	for _, l := range lines {
 		if out, err := exec.Command("ip", strings.Fields(l)...).CombinedOutput(); err != nil {

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// flows COUNT: has the kernel track so many connections of UDP more, of which both sides have
-// heard, or as many as it can. With 0 it forgets all.
+// flows COUNT: adds COUNT assured UDP conntrack entries, or as many as fit. A COUNT of 0 flushes
+// the table.
 func flows(args []string) error {
 	want, err := strconv.Atoi(args[0])
 	if err != nil {
@@ -23,14 +23,14 @@ func flows(args []string) error {
 	}
 	if want == 0 {
 		const forget = 2 // IPCTNL_MSG_CT_DELETE
-		return many(unix.NETLINK_NETFILTER, 1, func(uint32) object {
+		return sendBatches(unix.NETLINK_NETFILTER, 1, func(uint32) object {
 			return object{unix.NFNL_SUBSYS_CTNETLINK<<8 | forget, []byte{unix.AF_INET, 0, 0, 0}}
 		})
 	}
-	return many(unix.NETLINK_NETFILTER, want, newFlow)
+	return sendBatches(unix.NETLINK_NETFILTER, want, newFlow)
 }
 
-// neighbors COUNT DEV: has the kernel know so many neighbours more on a link.
+// neighbors COUNT DEV: adds COUNT neighbour entries on a link.
 func neighbors(args []string) error {
 	want, err := strconv.Atoi(args[0])
 	if err != nil {
@@ -40,7 +40,7 @@ func neighbors(args []string) error {
 	if err != nil {
 		return err
 	}
-	return many(unix.NETLINK_ROUTE, want, func(n uint32) object {
+	return sendBatches(unix.NETLINK_ROUTE, want, func(n uint32) object {
 		const address, mac = 1, 2 // NDA_DST, NDA_LLADDR
 		b := binary.NativeEndian.AppendUint32([]byte{unix.AF_INET, 0, 0, 0}, uint32(link.Index))
 		b = append(binary.NativeEndian.AppendUint16(b, unix.NUD_STALE), 0, 0)
@@ -49,14 +49,15 @@ func neighbors(args []string) error {
 	})
 }
 
-// object is a request of netlink(7) without its header.
+// object is a netlink(7) request without its header.
 type object struct {
 	typ  uint16
 	body []byte
 }
 
-// many sends requests in batches until there were so many, or the kernel takes no more.
-func many(protocol, want int, request func(n uint32) object) error {
+// sendBatches sends want requests in batches. It stops early without an error if the kernel's table
+// is full.
+func sendBatches(protocol, want int, request func(n uint32) object) error {
 	const batch = 500
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, protocol)
 	if err != nil {
@@ -79,21 +80,21 @@ func many(protocol, want int, request func(n uint32) object) error {
 		}
 		kernel := &unix.SockaddrNetlink{Family: unix.AF_NETLINK}
 		if err := unix.Sendto(fd, b, 0, kernel); err != nil {
-			return fmt.Errorf("after %d: %w", n, err)
+			return fmt.Errorf("failed after %d requests: %w", n, err)
 		}
-		err := acknowledged(fd, uint32(last))
-		if errors.Is(err, unix.ENOBUFS) || errors.Is(err, unix.ENOMEM) { // it is full
+		err := awaitAck(fd, uint32(last))
+		if errors.Is(err, unix.ENOBUFS) || errors.Is(err, unix.ENOMEM) { // the table is full
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("after %d: %w", n, err)
+			return fmt.Errorf("failed after %d requests: %w", n, err)
 		}
 	}
 	return nil
 }
 
-// acknowledged waits for the answer to a request.
-func acknowledged(fd int, number uint32) error {
+// awaitAck waits for the acknowledgement of the request with the given sequence number.
+func awaitAck(fd int, number uint32) error {
 	b := make([]byte, 1<<16)
 	for {
 		n, _, err := unix.Recvfrom(fd, b, 0)
@@ -123,7 +124,8 @@ func attribute(typ uint16, values ...[]byte) []byte {
 	return append(b, make([]byte, -len(v)&3)...)
 }
 
-// newFlow is one of many, by its number (linux/netfilter/nfnetlink_conntrack.h).
+// newFlow returns the request that creates the nth conntrack entry
+// (linux/netfilter/nfnetlink_conntrack.h).
 func newFlow(n uint32) object {
 	const ( // attributes
 		orig, reply, status, timeout  = 1, 2, 3, 7

@@ -14,12 +14,12 @@ import (
 	"time"
 )
 
-// answer [-port 8080] -name N: answers each byte that comes by TCP, and each UDP packet, with its
-// name and the client's address, until it is killed. It prints a line when it listens.
+// answer [-port 8080] -name N: replies to each TCP byte and each UDP packet with its name and the
+// client's address, until it is killed. It prints a line once it is listening.
 func answer(args []string) error {
 	f := flag.NewFlagSet("answer", flag.ExitOnError)
 	port := f.Int("port", 8080, "TCP and UDP port")
-	name := f.String("name", "", "what to answer")
+	name := f.String("name", "", "name to reply with")
 	_ = f.Parse(args)
 	l, err := net.Listen("tcp", fmt.Sprintf(":%d", *port))
 	if err != nil {
@@ -62,25 +62,25 @@ func answer(args []string) error {
 	}
 }
 
-// Greeted is what greet prints: who has answered how often, and whom the answerers have seen; what
-// has failed; and the longest time that an answer took.
+// Greeted is the output of greet: reply counts by server name and by the client address that the
+// server saw, the errors, and the longest response time.
 type Greeted struct {
 	By, From map[string]int
 	Errors   []string
 	Longest  time.Duration
 }
 
-// greet [-proto tcp] [-n 100] [-every 0] [-timeout 2s] [-keep] [-until WHO] ADDR:PORT: asks so
-// often, with 0 until SIGINT, or until somebody has answered; each time by a connection or UDP flow
-// of its own, or all by one. It prints a Greeted as JSON.
+// greet [-proto tcp] [-n 100] [-every 0] [-timeout 2s] [-keep] [-until NAME] ADDR:PORT: sends
+// requests to an answer probe and prints a Greeted as JSON. Each request uses a new connection or
+// UDP flow unless -keep is set.
 func greet(args []string) error {
 	f := flag.NewFlagSet("greet", flag.ExitOnError)
 	proto := f.String("proto", "tcp", "tcp or udp")
-	count := f.Int("n", 100, "how often")
-	every := f.Duration("every", 0, "between two")
-	keep := f.Bool("keep", false, "by one flow")
-	timeout := f.Duration("timeout", 2*time.Second, "for an answer")
-	until := f.String("until", "", "whose answer is the last")
+	count := f.Int("n", 100, "number of requests; 0 means until SIGINT")
+	every := f.Duration("every", 0, "interval between requests")
+	keep := f.Bool("keep", false, "send all requests over one connection or flow")
+	timeout := f.Duration("timeout", 2*time.Second, "timeout for each reply")
+	until := f.String("until", "", "stop after a reply from the server with this name")
 	_ = f.Parse(args)
 	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer cancel()
@@ -116,7 +116,7 @@ func greet(args []string) error {
 	return json.NewEncoder(os.Stdout).Encode(out)
 }
 
-// once asks by a flow, and answers who says what.
+// once sends one request and returns the server's name and the client address that it saw.
 func once(c net.Conn, timeout time.Duration) (by, from string, err error) {
 	_ = c.SetDeadline(time.Now().Add(timeout))
 	if _, err := c.Write([]byte("?")); err != nil {

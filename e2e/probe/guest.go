@@ -17,12 +17,12 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// guest [-single] [-user UID] TAP NAMESPACE DEV: stands in for the program of a virtual machine. It
-// makes DEV in the namespace at that path, prints a line, and carries frames between DEV and TAP
-// until it is killed or the tap is gone.
+// guest [-single] [-user UID] TAP NAMESPACE DEV: stands in for a hypervisor. It creates DEV in the
+// namespace at the given path, prints a line, and relays frames between DEV and TAP until it is
+// killed or the tap is removed.
 func guest(args []string) error {
 	f := flag.NewFlagSet("guest", flag.ExitOnError)
-	single, user := f.Bool("single", false, "open one queue"), f.Int("user", 0, "as whom")
+	single, user := f.Bool("single", false, "open one queue"), f.Int("user", 0, "user ID to attach to the tap as")
 	_ = f.Parse(args)
 	var card int
 	if err := lab.InNetNS(f.Arg(1), func() (err error) {
@@ -35,7 +35,7 @@ func guest(args []string) error {
 	if *single {
 		queues = 0
 	}
-	tap, err := unix.Open(tunDevice, unix.O_RDWR, 0) // which may be for root alone
+	tap, err := unix.Open(tunDevice, unix.O_RDWR, 0) // may require root
 	if err != nil {
 		return err
 	}
@@ -51,7 +51,8 @@ func guest(args []string) error {
 
 const tunDevice = "/dev/net/tun"
 
-// OpenTap opens a tap of the calling thread's namespace, or makes it, for bare frames.
+// OpenTap opens or creates a tap, without packet information headers, in the calling thread's
+// namespace.
 func OpenTap(name string, flags uint16) (fd int, err error) {
 	if fd, err = unix.Open(tunDevice, unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
 		return 0, err
@@ -77,14 +78,14 @@ func relayFrames(to, from int) error {
 		if err != nil {
 			return err
 		}
-		_, _ = unix.Write(to, b[:n]) // one that is down takes nothing
+		_, _ = unix.Write(to, b[:n]) // fails while the tap is down
 	}
 }
 
 // FloodFrames is how many frames flood sends.
 const FloodFrames = 20000
 
-// flood DEV ADDR: says again and again that this workload has its address, by ARP or neighbour
+// flood DEV ADDR: repeatedly announces the workload's address with gratuitous ARP or neighbour
 // advertisements.
 func flood(args []string) error {
 	link, err := net.InterfaceByName(args[0])
@@ -102,7 +103,7 @@ func flood(args []string) error {
 // pour [-size 64] [-for 200ms] tcp|udp ADDR:PORT: writes as fast as it can.
 func pour(args []string) error {
 	f := flag.NewFlagSet("pour", flag.ExitOnError)
-	size, d := f.Int("size", 64, "bytes of a write"), f.Duration("for", 200*time.Millisecond, "")
+	size, d := f.Int("size", 64, "bytes per write"), f.Duration("for", 200*time.Millisecond, "")
 	_ = f.Parse(args)
 	c, err := net.DialTimeout(f.Arg(0), f.Arg(1), 5*time.Second)
 	if err != nil {

@@ -11,10 +11,11 @@ import (
 	"strings"
 )
 
-// hold PORT/PROTO...: has TCP and UDP ports open until it is killed. It prints a line when it has.
+// hold PORT/PROTO...: binds TCP and UDP ports until it is killed. It prints a line once they are
+// bound.
 func hold(args []string) error {
 	if len(args) == 0 {
-		return errors.New("hold: needs a port, as in 53/udp")
+		return errors.New("usage: hold PORT/PROTO...")
 	}
 	for _, a := range args {
 		port, proto, _ := strings.Cut(a, "/")

@@ -12,15 +12,15 @@ import (
 	"time"
 )
 
-// bulk is the length of what /bulk answers.
+// bulk is the size of the response to /bulk.
 const bulk = 4 << 20
 
-// serve [-port 80] [-text T]: answers every HTTP request with the text and the client's
-// address, /bulk with 4 MiB, until it is killed. It prints a line when it listens.
+// serve [-port 80] [-text T]: responds to HTTP requests with the text and the client's address, and
+// to /bulk with 4 MiB, until it is killed. It prints a line once it is listening.
 func serve(args []string) error {
 	f := flag.NewFlagSet("serve", flag.ExitOnError)
 	port := f.Int("port", 80, "TCP port")
-	text := f.String("text", "hello", "what to answer")
+	text := f.String("text", "hello", "text to respond with")
 	_ = f.Parse(args)
 	l, err := net.Listen("tcp", fmt.Sprintf(":%d", *port))
 	if err != nil {
@@ -37,10 +37,10 @@ func serve(args []string) error {
 	}))
 }
 
-// fetch [-timeout 5s] URL: prints what the server answers.
+// fetch [-timeout 5s] URL: prints the response body.
 func fetch(args []string) error {
 	f := flag.NewFlagSet("fetch", flag.ExitOnError)
-	timeout := f.Duration("timeout", 5*time.Second, "for all of it")
+	timeout := f.Duration("timeout", 5*time.Second, "timeout for the whole request")
 	_ = f.Parse(args)
 	c := http.Client{Timeout: *timeout}
 	resp, err := c.Get(f.Arg(0))

@@ -22,19 +22,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ask [-server A] [-type A] [-tcp] NAME: asks a name server, by default the one that resolv.conf(5)
-// names, and prints the code and what it answers, sorted, on one line.
+// ask [-server A] [-type A] [-tcp] NAME: sends a DNS query, by default to the server in
+// resolv.conf(5), and prints the response code and the sorted answers on one line.
 //
-// ask -every 5ms [-wait 5s] NAME: asks by UDP over and over, whether or not answers come, until
-// SIGINT, and fails unless each question has the same answer, at most -wait after it. It prints how
-// many were asked, and the longest time for one.
+// ask -every 5ms [-wait 5s] NAME: sends UDP queries at a fixed interval until SIGINT, and fails
+// unless all get the same answer within -wait. It prints the number of queries and the longest
+// response time.
 func ask(args []string) error {
 	f := flag.NewFlagSet("ask", flag.ExitOnError)
 	server := f.String("server", "", "address of the server")
 	kind := f.String("type", "A", "type of the record")
-	tcp := f.Bool("tcp", false, "by TCP")
-	every := f.Duration("every", 0, "ask over and over")
-	wait := f.Duration("wait", 5*time.Second, "for an answer")
+	tcp := f.Bool("tcp", false, "use TCP")
+	every := f.Duration("every", 0, "repeat the query at this interval")
+	wait := f.Duration("wait", 5*time.Second, "timeout for each response")
 	_ = f.Parse(args)
 	if *server == "" {
 		c, err := dns.ClientConfigFromFile("/etc/resolv.conf")
@@ -46,7 +46,7 @@ func ask(args []string) error {
 	at, q := net.JoinHostPort(*server, "53"), new(dns.Msg).SetQuestion(dns.Fqdn(f.Arg(0)),
 		dns.StringToType[*kind])
 	if *every > 0 {
-		return askOn(at, q, *every, *wait)
+		return askRepeatedly(at, q, *every, *wait)
 	}
 	c := dns.Client{Timeout: *wait}
 	if *tcp {
@@ -54,13 +54,13 @@ func ask(args []string) error {
 	}
 	r, _, err := c.Exchange(q, at)
 	if err == nil {
-		fmt.Println(answered(r))
+		fmt.Println(formatReply(r))
 	}
 	return err
 }
 
-// answered is the code of a reply and what it answers, sorted.
-func answered(r *dns.Msg) string {
+// formatReply returns a response's code and its sorted answers.
+func formatReply(r *dns.Msg) string {
 	var all []string
 	for _, rr := range r.Answer {
 		all = append(all, strings.Join(strings.Fields(rr.String())[4:], " "))
@@ -69,7 +69,7 @@ func answered(r *dns.Msg) string {
 	return strings.Join(append([]string{dns.RcodeToString[r.Rcode]}, all...), " ")
 }
 
-func askOn(at string, q *dns.Msg, every, wait time.Duration) error {
+func askRepeatedly(at string, q *dns.Msg, every, wait time.Duration) error {
 	stop, cancel := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer cancel()
 	c, err := net.Dial("udp", at)
@@ -89,12 +89,12 @@ func askOn(at string, q *dns.Msg, every, wait time.Duration) error {
 			}
 			var r dns.Msg
 			if err != nil || r.Unpack(buf[:n]) != nil {
-				continue // a refused port is a question without an answer
+				continue // a refused query counts as unanswered
 			}
 			mu.Lock()
 			if at, ok := sent[r.Id]; ok {
 				delete(sent, r.Id)
-				answers[answered(&r)]++
+				answers[formatReply(&r)]++
 				longest = max(longest, time.Since(at))
 			}
 			mu.Unlock()
@@ -129,13 +129,12 @@ func askOn(at string, q *dns.Msg, every, wait time.Duration) error {
 	return nil
 }
 
-// nameserver [-at 127.0.0.53] [-ip 192.0.2.53]: answers each question for A with one address,
-// and that there is no name of a single label, until it is killed, and prints the names that
-// it is asked for.
+// nameserver [-at 127.0.0.53] [-ip 192.0.2.53]: answers every A query with one address, and
+// single-label names with NXDOMAIN, until it is killed. It prints each queried name.
 func nameserver(args []string) error {
 	f := flag.NewFlagSet("nameserver", flag.ExitOnError)
-	at := f.String("at", "127.0.0.53", "where to listen")
-	ip := f.String("ip", "192.0.2.53", "what to answer")
+	at := f.String("at", "127.0.0.53", "address to listen on")
+	ip := f.String("ip", "192.0.2.53", "address to answer with")
 	_ = f.Parse(args)
 	s := dns.Server{
 		Addr: net.JoinHostPort(*at, "53"), Net: "udp",
@@ -161,12 +160,12 @@ func nameserver(args []string) error {
 	return s.ListenAndServe()
 }
 
-// load [-rate 20000] [-for 2s] SERVER NAME: asks for A by UDP at a rate, and prints how long each
-// answer took, in microseconds; -1 for each question without one.
+// load [-rate 20000] [-for 2s] SERVER NAME: sends A queries over UDP at a fixed rate and prints
+// each response time in microseconds, or -1 for an unanswered query.
 func load(args []string) error {
 	f := flag.NewFlagSet("load", flag.ExitOnError)
-	rate := f.Int("rate", 20000, "questions a second")
-	length := f.Duration("for", 2*time.Second, "how long")
+	rate := f.Int("rate", 20000, "queries per second")
+	length := f.Duration("for", 2*time.Second, "duration")
 	_ = f.Parse(args)
 	c, err := net.Dial("udp", net.JoinHostPort(f.Arg(0), "53"))
 	if err != nil {
@@ -178,7 +177,7 @@ func load(args []string) error {
 		return err
 	}
 	const ids = 1 << 16
-	var sent [ids]atomic.Int64 // when, since the start; 0 is no question
+	var sent [ids]atomic.Int64 // send time since start, by query ID; 0 if none is pending
 	took := make(chan []int64)
 	start := time.Now()
 	go func() {

@@ -19,16 +19,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ping [-c 1] [-i 100ms] [-w 1s] ADDR...: sends ICMP echo requests to each address, the first at
-// once, each after a fixed interval whether or not answers come, and fails unless all are answered.
-// -w is how long to wait after the last one. With -c 0 it goes on until SIGINT. It prints a line
-// for each address: how many were sent and answered, and the longest time without an answer; and
-// one for each time without answers.
+// ping [-c 1] [-i 100ms] [-w 1s] ADDR...: sends ICMP echo requests to each address at a fixed
+// interval, starting immediately, and fails unless all are answered. For each address it prints the
+// number sent and answered and the longest gap between replies, followed by one line for each
+// outage.
 func ping(args []string) error {
 	f := flag.NewFlagSet("ping", flag.ExitOnError)
-	count := f.Int("c", 1, "how many; 0 is until SIGINT")
-	interval := f.Duration("i", 100*time.Millisecond, "between two")
-	wait := f.Duration("w", time.Second, "after the last")
+	count := f.Int("c", 1, "number of requests; 0 means until SIGINT")
+	interval := f.Duration("i", 100*time.Millisecond, "interval between requests")
+	wait := f.Duration("w", time.Second, "time to wait after the last request")
 	_ = f.Parse(args)
 	stop, cancel := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer cancel()
@@ -65,8 +64,8 @@ type pinger struct {
 	request byte // ICMP types
 	reply   byte
 
-	sent     []time.Time // of each request
-	answered []time.Time // of its first answer; zero: none
+	sent     []time.Time // send time of each request
+	answered []time.Time // time of each request's first reply, or zero
 }
 
 func dialEcho(addr netip.Addr) (*pinger, error) {
@@ -94,16 +93,16 @@ func (p *pinger) listen(answers chan<- uint16) {
 }
 
 func (p *pinger) send(seq uint16) {
-	_ = p.sendOf(64, seq) // a failed one is one without an answer
+	_ = p.sendSized(64, seq) // a failed send counts as unanswered
 }
 
-// sendOf sends a request of so many bytes, without the IP header.
-func (p *pinger) sendOf(size int, seq uint16) error {
+// sendSized sends a request of size bytes, excluding the IP header.
+func (p *pinger) sendSized(size int, seq uint16) error {
 	m := make([]byte, size)
 	m[0] = p.request
 	binary.BigEndian.PutUint16(m[4:], p.id)
 	binary.BigEndian.PutUint16(m[6:], seq)
-	if p.addr.Is4() { // the kernel sums ICMPv6 itself
+	if p.addr.Is4() { // the kernel computes the ICMPv6 checksum
 		binary.BigEndian.PutUint16(m[2:], checksum(m))
 	}
 	_, err := p.conn.Write(m)
@@ -150,13 +149,13 @@ func (p *pinger) run(stop context.Context, count int, interval, wait time.Durati
 	}
 }
 
-// report tells what came back, and is an error unless everything did.
+// report returns the summary, and an error if any request was unanswered.
 func (p *pinger) report() (string, error) {
 	var (
 		lines   strings.Builder
 		got     int
 		longest time.Duration
-		last    = p.sent[0] // when the last answer came
+		last    = p.sent[0] // time of the latest reply
 	)
 	for i := 0; i < len(p.sent); i++ {
 		if at := p.answered[i]; !at.IsZero() {
@@ -186,7 +185,7 @@ func (p *pinger) report() (string, error) {
 	return said, nil
 }
 
-// checksum is the Internet checksum (RFC 1071).
+// checksum returns the Internet checksum (RFC 1071).
 func checksum(b []byte) uint16 {
 	var sum uint32
 	for i := 0; i+1 < len(b); i += 2 {

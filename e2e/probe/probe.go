@@ -1,7 +1,7 @@
 //go:build linux
 
-// Package probe holds the small network programs that run inside lab hosts and workloads: the
-// calling program is started again as one of them, so that a lab needs nothing installed.
+// Package probe provides small network tools that run inside lab hosts and workloads. The calling
+// binary re-executes itself as one of them, so nothing has to be installed in the lab.
 package probe
 
 import (
@@ -42,8 +42,8 @@ var programs = map[string]func(args []string) error{
 	"states":     states,
 }
 
-// Args is the command line of a probe: this program's path, Command, name and arguments. The
-// path must be readable inside the host, so not below /run.
+// Args returns the command line that runs a probe. The calling binary must be readable inside the
+// host, so it cannot be under /run.
 func Args(name string, args ...string) []string {
 	self, err := os.Executable()
 	if err != nil {
@@ -52,14 +52,14 @@ func Args(name string, args ...string) []string {
 	return append([]string{self, Command, name}, args...)
 }
 
-// Main runs a probe when this program was started as one, and does not return then.
+// Main runs a probe and exits if this process was started as one. Otherwise it returns.
 func Main() {
 	if len(os.Args) < 3 || os.Args[1] != Command {
 		return
 	}
 	run := programs[os.Args[2]]
 	if run == nil {
-		fmt.Fprintf(os.Stderr, "no probe is called %q\n", os.Args[2])
+		fmt.Fprintf(os.Stderr, "unknown probe %q\n", os.Args[2])
 		os.Exit(2)
 	}
 	if err := run(os.Args[3:]); err != nil {

@@ -17,9 +17,9 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestPingOfTheOwnHost(t *testing.T) {
+func TestPingLoopback(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: raw sockets")
+		t.Skip("requires root to open raw sockets")
 	}
 	for _, addr := range []string{"127.0.0.1", "::1"} {
 		args := probe.Args("ping", "-c", "5", "-i", "1ms", addr)
@@ -32,7 +32,7 @@ func TestPingOfTheOwnHost(t *testing.T) {
 
 func TestAsAnotherUser(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("needs root: changes the user")
+		t.Skip("requires root to change the user")
 	}
 	args := probe.Args("as", "65534", "sh", "-c", "id -u; id -G; cat /etc/shadow")
 	out, err := exec.Command(args[0], args[1:]...).Output()

@@ -49,8 +49,7 @@ func reaches(from, to string) (bool, error) {
 	return !p.answered[0].IsZero(), nil
 }
 
-// dialIn opens a socket in a namespace, on a thread that ends with it. It is nil where there is no
-// way to the address.
+// dialIn opens an ICMP socket in a namespace. It returns nil if there is no route to the address.
 func dialIn(namespace string, addr netip.Addr) (p *pinger, err error) {
 	ns, err := os.Open(namespace)
 	if err != nil {

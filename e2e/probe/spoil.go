@@ -9,30 +9,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// spoil NEAR FAR: carries frames between two links as a network card does between a host and its
-// wire, but for one thing: it does not fill in the checksums of what goes out inside VXLAN, though
-// the host has left them to it.
+// spoil NEAR FAR: emulates a NIC with broken checksum offload. It relays frames between two links,
+// but does not fill in the inner checksums of outgoing VXLAN packets.
 func spoil(args []string) error {
-	near, err := card(args[0])
+	near, err := openNIC(args[0])
 	if err != nil {
 		return err
 	}
-	far, err := card(args[1])
+	far, err := openNIC(args[1])
 	if err != nil {
 		return err
 	}
 	ended := make(chan error, 2)
-	go func() { ended <- carry(near, far, forgets) }()
-	go func() { ended <- carry(far, near, func([]byte) bool { return true }) }()
+	go func() { ended <- relayFiltered(near, far, breakOffload) }()
+	go func() { ended <- relayFiltered(far, near, func([]byte) bool { return true }) }()
 	return <-ended
 }
 
-// headSize is that of struct virtio_net_hdr, which stands before each frame: it says what is left
-// to the card.
-const headSize = 10
+// vnetHeaderSize is the size of struct virtio_net_hdr, which precedes each frame and describes the
+// requested offloads.
+const vnetHeaderSize = 10
 
-// card is a socket for all that a link brings, and for what is to go out there (packet(7)).
-func card(name string) (fd int, err error) {
+// openNIC opens a packet(7) socket that receives and sends frames with offload headers on a link.
+func openNIC(name string) (fd int, err error) {
 	const vnetHeader, ignoreOutgoing = 15, 23
 	link, err := net.InterfaceByName(name)
 	if err != nil {
@@ -51,26 +50,27 @@ func card(name string) (fd int, err error) {
 	return fd, err
 }
 
-// carry passes frames on, but for those that pass says no to.
-func carry(from, to int, pass func(frame []byte) bool) error {
-	buf := make([]byte, headSize+1<<17)
+// relayFiltered forwards the frames for which pass returns true.
+func relayFiltered(from, to int, pass func(frame []byte) bool) error {
+	buf := make([]byte, vnetHeaderSize+1<<17)
 	for {
 		n, err := unix.Read(from, buf)
 		switch {
 		case err == unix.EINTR:
 		case err != nil:
 			return err
-		case n > headSize && pass(buf[:n]):
-			_, _ = unix.Write(to, buf[:n]) // what does not fit is lost
+		case n > vnetHeaderSize && pass(buf[:n]):
+			_, _ = unix.Write(to, buf[:n]) // oversized frames are dropped
 		}
 	}
 }
 
-// forgets leaves the checksum of a frame inside VXLAN as it is. Large segments there it loses.
-func forgets(b []byte) bool {
+// breakOffload clears the checksum request of a VXLAN packet, leaving its inner checksum
+// unfinished. It returns false to drop those that also need segmentation.
+func breakOffload(b []byte) bool {
 	const needsChecksum = 1
-	const ipv4, udp, inside = 14, 14 + 20, 14 + 20 + 8 // where they begin
-	f, from := b[headSize:], binary.NativeEndian.Uint16(b[6:])
+	const ipv4, udp, inside = 14, 14 + 20, 14 + 20 + 8 // header offsets
+	f, from := b[vnetHeaderSize:], binary.NativeEndian.Uint16(b[6:])
 	if len(f) < inside || b[0]&needsChecksum == 0 || from < inside ||
 		binary.BigEndian.Uint16(f[12:]) != unix.ETH_P_IP ||
 		f[ipv4+9] != unix.IPPROTO_UDP || binary.BigEndian.Uint16(f[udp+2:]) != 4789 {

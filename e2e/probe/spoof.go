@@ -17,9 +17,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/frames"
 )
 
-// spoof -me STATION -other STATION -gateway STATION [-dev eth0]: sends each honest and each forged
-// frame once from a raw socket of this workload, and prints how many there are of each kind as
-// JSON. A STATION is MAC,IP4,IP6; an address that is missing is empty.
+// spoof -me STATION -other STATION -gateway STATION [-dev eth0]: sends each frame of frames.From
+// once from a raw socket, and prints the number of each kind as JSON. A STATION is MAC,IP4,IP6,
+// where either IP may be empty.
 func spoof(args []string) error {
 	f := flag.NewFlagSet("spoof", flag.ExitOnError)
 	var stations [3]frames.Station
@@ -45,7 +45,7 @@ func spoof(args []string) error {
 		if err := unix.Sendto(fd, frame.Bytes, 0, &unix.SockaddrLinklayer{
 			Ifindex: link.Index, Halen: 6,
 		}); err != nil {
-			return fmt.Errorf("send %s: %w", frame.Name, err)
+			return fmt.Errorf("failed to send %s: %w", frame.Name, err)
 		}
 		kinds[frame.Kind]++
 	}
@@ -55,7 +55,7 @@ func spoof(args []string) error {
 func parseStation(s string) (out frames.Station, err error) {
 	parts := strings.Split(s, ",")
 	if len(parts) != 3 {
-		return out, errors.New("a station is MAC,IP4,IP6")
+		return out, errors.New("invalid station: expected MAC,IP4,IP6")
 	}
 	out.MAC, err = net.ParseMAC(parts[0])
 	for i, ip := range []*netip.Addr{&out.IP4, &out.IP6} {

@@ -21,7 +21,7 @@ func forge(args []string) error {
 	srcMAC, dstMAC := f.String("src-mac", "02:00:00:00:00:01", ""), f.String("dst-mac", "", "")
 	src, dst := f.String("src", "", "inner IPv4"), f.String("dst", "", "inner IPv4")
 	port := f.Uint("port", 7777, "inner UDP port")
-	n := f.Int("n", 10, "how many")
+	n := f.Int("n", 10, "number of packets")
 	_ = f.Parse(args)
 	inner, err := udpFrame(*srcMAC, *dstMAC, *src, *dst, uint16(*port))
 	if err != nil {
@@ -78,12 +78,12 @@ func udpFrame(srcMAC, dstMAC, src, dst string, port uint16) ([]byte, error) {
 	return append(append(append(dm, sm...), 0x08, 0x00), ip...), nil
 }
 
-// count [-port 7777] [-for 1s]: prints how many UDP packets come in that time. It prints a
-// line first when it listens.
+// count [-port 7777] [-for 1s]: prints the number of UDP packets received in that time. It first
+// prints a line once it is listening.
 func count(args []string) error {
 	f := flag.NewFlagSet("count", flag.ExitOnError)
 	port := f.Int("port", 7777, "UDP port")
-	long := f.Duration("for", time.Second, "how long")
+	long := f.Duration("for", time.Second, "duration")
 	_ = f.Parse(args)
 	conn, err := net.ListenUDP("udp", &net.UDPAddr{Port: *port})
 	if err != nil {

@@ -13,12 +13,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// whole -size N ADDR: sends an ICMP echo request as an IP packet of N bytes that nobody may take
-// apart, and fails unless it is answered within a second. Where the packet is too long for what
-// the host knows of the way, the error says so ("message too long").
+// whole -size N ADDR: sends an ICMP echo request of N bytes with fragmentation forbidden, and fails
+// unless it is answered within a second. If it exceeds the known path MTU, the error is "message
+// too long".
 func whole(args []string) error {
 	f := flag.NewFlagSet("whole", flag.ExitOnError)
-	size := f.Int("size", 0, "bytes of the IP packet, its header included")
+	size := f.Int("size", 0, "size of the IP packet, including its header")
 	_ = f.Parse(args)
 	addr, err := netip.ParseAddr(f.Arg(0))
 	if err != nil {
@@ -43,7 +43,7 @@ func whole(args []string) error {
 	}); err != nil || set != nil {
 		return errors.Join(err, set)
 	}
-	if err := p.sendOf(*size-header, 0); err != nil {
+	if err := p.sendSized(*size-header, 0); err != nil {
 		return err
 	}
 	_ = p.conn.SetReadDeadline(time.Now().Add(time.Second))

@@ -1,6 +1,6 @@
 //go:build linux
 
-// Package rest speaks JSON to an HTTP server on a unix socket, as programs do.
+// Package rest is a JSON client for HTTP servers on Unix sockets.
 package rest
 
 import (
@@ -13,11 +13,11 @@ import (
 	"net/http"
 )
 
-// Client speaks to one socket. Its methods may be called by many goroutines.
+// Client sends requests to one socket. It is safe for concurrent use.
 type Client struct{ http *http.Client }
 
-// NewClient returns a client that opens a connection for each call, or keeps its connections
-// until Close.
+// NewClient returns a client for socket. If keep is set, it reuses connections until Close;
+// otherwise it opens one per request.
 func NewClient(socket string, keep bool) *Client {
 	return &Client{
 		&http.Client{
@@ -32,10 +32,11 @@ func NewClient(socket string, keep bool) *Client {
 	}
 }
 
-// Close closes the connections that were kept.
+// Close closes the idle connections.
 func (c *Client) Close() { c.http.CloseIdleConnections() }
 
-// Call sends a request and returns the answer: its last value for one that comes in parts.
+// Call sends body as JSON and returns the response. For a streaming response it returns the last
+// value.
 func (c *Client) Call(ctx context.Context, method, path string, body any) (json.RawMessage, error) {
 	b, err := json.Marshal(body)
 	if err != nil {
@@ -44,7 +45,7 @@ func (c *Client) Call(ctx context.Context, method, path string, body any) (json.
 	return c.Send(ctx, method, path, "application/json", bytes.NewReader(b))
 }
 
-// Send is Call for a body of any type.
+// Send is like Call for a body of any content type.
 func (c *Client) Send(
 	ctx context.Context, method, path, contentType string, body io.Reader,
 ) (json.RawMessage, error) {
@@ -70,7 +71,7 @@ func (c *Client) Send(
 	return last, nil
 }
 
-// Get decodes what the server has at a path.
+// Get decodes the response to a GET request into v.
 func (c *Client) Get(ctx context.Context, path string, v any) error {
 	b, err := c.Call(ctx, http.MethodGet, path, nil)
 	if err != nil {

@@ -12,23 +12,23 @@ import (
 	"sync"
 )
 
-// lender is an IPAM driver. It gives the lowest free address from .10 on, and .254 to a gateway. A
-// pool is called what it is, so that one goes on after a restart, which forgets the addresses.
-type lender struct {
+// ipamDriver allocates the lowest free address from .10 upwards, and .254 for a gateway. A pool's
+// ID is its subnet, so pools stay usable after a restart, which loses the allocations.
+type ipamDriver struct {
 	mu    sync.Mutex
 	taken map[string]bool // pools and addresses
 }
 
-type askedOfPool struct {
+type ipamRequest struct {
 	AddressSpace, Pool, PoolID, Address string
 	Options                             map[string]string
 }
 
-func (l *lender) serve(w http.ResponseWriter, r *http.Request, method string) {
+func (l *ipamDriver) serve(w http.ResponseWriter, r *http.Request, method string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	var q askedOfPool
-	_ = json.NewDecoder(r.Body).Decode(&q) // some have none
+	var q ipamRequest
+	_ = json.NewDecoder(r.Body).Decode(&q) // some requests have no body
 	answer, err := l.do(method, q)
 	if err != nil {
 		answer = map[string]string{"Err": err.Error()}
@@ -37,7 +37,7 @@ func (l *lender) serve(w http.ResponseWriter, r *http.Request, method string) {
 	_ = json.NewEncoder(w).Encode(answer)
 }
 
-func (l *lender) do(method string, q askedOfPool) (map[string]string, error) {
+func (l *ipamDriver) do(method string, q ipamRequest) (map[string]string, error) {
 	if q.Options["refuse"] == method {
 		return nil, fmt.Errorf("%s is refused,\nas was asked", method)
 	}
@@ -69,7 +69,7 @@ func (l *lender) do(method string, q askedOfPool) (map[string]string, error) {
 	return nil, fmt.Errorf("%s is unknown", method)
 }
 
-func (l *lender) address(q askedOfPool) (map[string]string, error) {
+func (l *ipamDriver) address(q ipamRequest) (map[string]string, error) {
 	pool, err := netip.ParsePrefix(q.PoolID)
 	if err != nil {
 		return nil, err

@@ -12,8 +12,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// space is what iproute2 tells of a network namespace.
-type space struct {
+// namespace is the state of a network namespace as iproute2 reports it.
+type namespace struct {
 	NS    string
 	Links []struct {
 		Name   string `json:"ifname"`
@@ -37,10 +37,11 @@ type space struct {
 	}
 }
 
-// readSpaces reads a host's namespaces of networks, by name, and those of endpoints, by path.
-func readSpaces(
+// readNamespaces reads a host's network namespaces. Those of networks are keyed by name, and those
+// of endpoints by path.
+func readNamespaces(
 	ctx context.Context, h *lab.Host, endpoints []cluster.Endpoint,
-) (map[string]space, error) {
+) (map[string]namespace, error) {
 	names, err := overlays(h)
 	if err != nil {
 		return nil, err
@@ -67,19 +68,19 @@ func readSpaces(
 	if err != nil {
 		return nil, err
 	}
-	spaces := map[string]space{}
+	spaces := map[string]namespace{}
 	for d := json.NewDecoder(strings.NewReader(out)); d.More(); {
-		var s space
+		var s namespace
 		if err := d.Decode(&s); err != nil {
-			return nil, fmt.Errorf("%s: read what iproute2 prints: %w", h.Name(), err)
+			return nil, fmt.Errorf("%s: failed to parse iproute2 output: %w", h.Name(), err)
 		}
 		spaces[s.NS] = s
 	}
 	return spaces, nil
 }
 
-// has says whether a link there has an address.
-func (s space) has(addr string) bool {
+// has reports whether any link in the namespace has the address.
+func (s namespace) has(addr string) bool {
 	for _, l := range s.Links {
 		for _, a := range l.Addrs {
 			if a.Local == addr {
@@ -90,8 +91,8 @@ func (s space) has(addr string) bool {
 	return false
 }
 
-// by is the address that is reached by a port.
-func (s space) by(port string) string {
+// macBehind returns the MAC that the FDB maps to a bridge port.
+func (s namespace) macBehind(port string) string {
 	for _, f := range s.FDB {
 		if f.Dev == port && f.Master != "" && f.State != "permanent" {
 			return f.MAC
