@@ -15,9 +15,9 @@ func TestAliases(t *testing.T) {
 		{whole, ""},
 		{whole + "x", "at most 253"},
 		{x + "x.example", "at most 63"},
-		{"", "is required"},
-		{"a b", "invalid alias"},
-		{whole[:200] + "/", "invalid alias"},
+		{"", "needs a name"},
+		{"a b", "is not valid"},
+		{whole[:200] + "/", "is not valid"},
 	} {
 		err := ValidateAlias(tt.alias)
 		if (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {

@@ -77,7 +77,8 @@ const maxName = 63 // maximum length of a DNS label (RFC 1035)
 // object in the error message.
 func ValidateName(what, name string) error {
 	if len(name) > maxName {
-		return Errorf(Invalid, "invalid %s name %q: it has %d characters; use at most %d", what, name[:20]+"…",
+		// Do not reword: this text is replicated state (see package cluster/state).
+		return Errorf(Invalid, "%s name %q has %d characters; use at most %d", what, name[:20]+"…",
 			len(name), maxName)
 	}
 	return validateForm(what, name)
@@ -86,9 +87,11 @@ func ValidateName(what, name string) error {
 func validateForm(what, name string) error {
 	switch {
 	case name == "":
-		return Errorf(Invalid, "%s name is required", what)
+		// Do not reword: this text is replicated state (see package cluster/state).
+		return Errorf(Invalid, "a %s needs a name", what)
 	case !nameForm.MatchString(name):
-		return Errorf(Invalid, "invalid %s name %q: use letters, digits, '_', '.' and '-', and start with a letter or digit", what, name)
+		// Do not reword: this text is replicated state (see package cluster/state).
+		return Errorf(Invalid, "%s name %q is not valid; use letters, digits, '_', '.' and '-', and begin with a letter or digit", what, name)
 	}
 	return nil
 }

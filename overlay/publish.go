@@ -120,7 +120,8 @@ func NewPorts(own []ServicePort, published []Publish) (doing string, is bool) {
 // ValidatePublish checks published ports. modes lists the permitted modes.
 func ValidatePublish(ports []Publish, modes ...PublishMode) error {
 	if len(ports) > maxPublish {
-		return Errorf(Invalid, "too many published ports (%d); use at most %d, or ranges such as 8080-8480:80-480", len(ports), maxPublish)
+		// Do not reword: this text is replicated state (see package cluster/state).
+		return Errorf(Invalid, "%d published ports are too many; use at most %d, or ranges as 8080-8480:80-480", len(ports), maxPublish)
 	}
 	for i, p := range ports {
 		last := p.Size() - 1
@@ -137,7 +138,8 @@ func ValidatePublish(ports []Publish, modes ...PublishMode) error {
 		}
 		for _, o := range ports[:i] {
 			if p.Clashes(o) {
-				return Errorf(Invalid, "port %d/%s is published twice; remove one of them",
+				// Do not reword: this text is replicated state (see package cluster/state).
+				return Errorf(Invalid, "port %d/%s is published twice; drop one of them",
 					max(p.Port, o.Port), p.Proto)
 			}
 		}

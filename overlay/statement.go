@@ -58,7 +58,8 @@ func (h Hello) Floors() bool { return h.Reads["floor"].Has(1) }
 // CheckVersion returns an error if this build cannot read version v of the format.
 func CheckVersion(format string, v int) error {
 	if r := reads[format]; !r.Has(v) {
-		return Errorf(Unread, "unsupported %s version %d (this build supports %s); upgrade heddle on this node", format, v, r)
+		// Do not reword: this text is replicated state (see package cluster/state).
+		return Errorf(Unread, "format %s version %d is unknown here (this build reads %s); upgrade heddle on this node", format, v, r)
 	}
 	return nil
 }
@@ -100,8 +101,9 @@ func Sign(d Domain, key ed25519.PrivateKey, body any) (Signed, error) {
 		return Signed{}, Errorf(Internal, "failed to encode %s: %w", d, err)
 	}
 	if len(b) > MaxStatement {
+		// Do not reword: this text is replicated state (see package cluster/state).
 		return Signed{}, Errorf(Invalid,
-			"%s is too large (%d bytes, at most %d are allowed); use fewer labels or names", d, len(b),
+			"%s has %d bytes; at most %d are allowed, so use fewer labels or names", d, len(b),
 			MaxStatement)
 	}
 	pub := key.Public().(ed25519.PublicKey)
@@ -118,10 +120,12 @@ func (s Signed) verify(d Domain, pub ed25519.PublicKey, v any) error {
 
 func (s Signed) checkSignature(d Domain, pub ed25519.PublicKey) error {
 	if len(s.Body) > MaxStatement {
-		return Errorf(Invalid, "%s is too large (%d bytes)", d, len(s.Body))
+		// Do not reword: this text is replicated state (see package cluster/state).
+		return Errorf(Invalid, "%s of %d bytes is too long", d, len(s.Body))
 	}
 	if len(pub) != ed25519.PublicKeySize || !ed25519.Verify(pub, toSign(d, s.Body), s.Sig) {
-		return Errorf(Denied, "%s: invalid signature", d)
+		// Do not reword: this text is replicated state (see package cluster/state).
+		return Errorf(Denied, "%s: wrong signature", d)
 	}
 	return nil
 }

@@ -107,7 +107,8 @@ func (s Signed) Resigned(d Domain, key ed25519.PrivateKey) Signed {
 
 func (t Trust) checkCluster(d Domain, p Place) error {
 	if p != t.Place {
-		return Errorf(Denied, "%s: belongs to cluster %s epoch %d, but this is cluster %s epoch %d", d,
+		// Do not reword: this text is replicated state (see package cluster/state).
+		return Errorf(Denied, "%s: of cluster %s epoch %d, not of this one (%s epoch %d)", d,
 			short(p.Cluster), p.Epoch, short(t.Cluster), t.Epoch)
 	}
 	return nil
@@ -221,7 +222,8 @@ func (t Trust) CheckRelease(s Signed, node NodeID, key ed25519.PublicKey) (Relea
 	for _, g := range r.Grants {
 		if !g.First.IsValid() || g.First.BitLen() != g.Last.BitLen() || g.Last.Less(g.First) ||
 			g.First.Zone() != "" || g.Last.Zone() != "" {
-			return Release{}, Errorf(Invalid, "release: invalid address range %s-%s", g.First,
+			// Do not reword: this text is replicated state (see package cluster/state).
+			return Release{}, Errorf(Invalid, "release: %s-%s is no run of addresses", g.First,
 				g.Last)
 		}
 	}

@@ -36,7 +36,7 @@ func TestCheckRecord(t *testing.T) {
 	}{
 		{name: "valid"},
 		{name: "tombstone", record: func(r *Record) { *r = tombstone() }},
-		{name: "signed by another node", signer: [2]string{"b", "signing"}, kind: Denied, part: "invalid signature"},
+		{name: "signed by another node", signer: [2]string{"b", "signing"}, kind: Denied, part: "wrong signature"},
 		{name: "lease by a node", signer: [2]string{"a", "a"}, kind: Denied, part: "unknown signing key"},
 		{name: "lease by a key that is not certified", signer: [2]string{"a", "other"}, kind: Denied, part: "unknown signing key"},
 		{name: "outside the lease", record: func(r *Record) { r.IPs[0] = addr("10.1.0.10") }, kind: Denied, part: "10.1.0.10 is outside the lease"},
@@ -117,7 +117,7 @@ func TestCheckNode(t *testing.T) {
 		part     string
 	}{
 		{name: "valid", signer: "a"},
-		{name: "signed by another node", signer: "b", kind: Denied, part: "invalid signature"},
+		{name: "signed by another node", signer: "b", kind: Denied, part: "wrong signature"},
 		{name: "identity of another node", signer: "b", identity: func(i *Identity) { i.Node, i.Key = nodeB, pub32("b") }, kind: Invalid, part: "does not match the identity"},
 		{name: "without data path", signer: "a", record: func(r *NodeRecord) { r.DataPath4, r.DataPath6 = netip.Addr{}, netip.Addr{} }, kind: Invalid, part: "data-path"},
 		{name: "without number", signer: "a", record: func(r *NodeRecord) { r.Number = 0 }, kind: Invalid, part: "number"},
@@ -155,8 +155,8 @@ func TestCheckRing(t *testing.T) {
 		part string
 	}{
 		{"valid", func(*Trust) {}, ""},
-		{"by another CA", func(t *Trust) { t.CA = pub32("x") }, "invalid signature"},
-		{"no CA", func(t *Trust) { t.CA = nil }, "invalid signature"},
+		{"by another CA", func(t *Trust) { t.CA = pub32("x") }, "wrong signature"},
+		{"no CA", func(t *Trust) { t.CA = nil }, "wrong signature"},
 		{"of another cluster", func(t *Trust) { t.Cluster = "beef" }, "not certified"},
 		{"another key", func(t *Trust) { t.Ring[0].Public = pub32("x") }, "not certified"},
 		{"another ID", func(t *Trust) { t.Ring[0].ID = "x" }, "not certified"},
@@ -206,7 +206,7 @@ func TestSignBounds(t *testing.T) {
 	s := signed(t, DomainRecord, "a", record())
 	s.Body = append(s.Body, bytes.Repeat([]byte(" "), MaxStatement)...)
 	_, err = trusting(t).CheckRecord(s, signed(t, DomainLease, "signing", lease()))
-	wantErr(t, err, Invalid, "too large")
+	wantErr(t, err, Invalid, "too long")
 }
 
 // TestBeats checks that any two different claims to one address are strictly ordered.

@@ -104,7 +104,7 @@ func TestRefused(t *testing.T) {
 		{"role of nobody", nil, SetRole{nid("x"), overlay.Worker}, overlay.NotFound, "no node"},
 		{"no availability", nil, SetAvailability{nid("w1"), "off"}, overlay.Invalid, "no availability"},
 		{"address without port", nil, UpdateNode{Node: nid("w1"), Control: netip.MustParseAddrPort("192.0.2.1:0")}, overlay.Invalid, "no port"},
-		{"label without key", nil, UpdateNode{Node: nid("w1"), Labels: map[string]string{"": "x"}}, overlay.Invalid, "not valid"},
+		{"label without key", nil, UpdateNode{Node: nid("w1"), Labels: map[string]string{"": "x"}}, overlay.Invalid, "invalid label"},
 		{"a label too many", nil, UpdateNode{Node: nid("w1"), Labels: numbered(overlay.MaxLabels + 1)}, overlay.Invalid, "too many"},
 		{"a label too many with those that are", []Command{UpdateNode{Node: nid("w1"), Labels: numbered(overlay.MaxLabels)}}, UpdateNode{Node: nid("w1"), Labels: map[string]string{"x": ""}}, overlay.Invalid, "too many"},
 		{"remove the last manager", nil, RemoveNode{Node: nid("m1")}, overlay.InUse, "last manager"},

@@ -6,7 +6,17 @@
 // the commands. In normal operation only [State.Apply] and [State.Restore] change it. Commands are
 // authorized before they are proposed.
 //
-// The error messages of commands are replicated state too. They are stored in snapshots and hashed
-// into the first history digest, so rewording one can give managers of different versions different
-// digests for the same log.
+// # Error messages are replicated state
+//
+// The state keeps the errors of the last 4096 requests, and the first history digest covers the
+// whole snapshot at the entry that raises the feature level to 7 or more. Every build must compute
+// the same digest from that log, so an error that a command can return below level 7 must keep its
+// exact text and kind. That includes errors from the packages overlay and overlay/ipam, which are
+// marked "Do not reword" and pinned by TestFirstDigestIsStable.
+//
+// Two kinds of error may be reworded. One is an error that managers have always ruled out before
+// proposing, with a check that does not depend on the state; a check that does can be overtaken by
+// a concurrent command. The other is an error of a command or field from level 7 on, because later
+// digests cover only the changed rows. A recovery also hashes the whole snapshot, but only one
+// manager computes that digest, and the others receive it in a snapshot.
 package state
