@@ -45,8 +45,7 @@ func TestOldManagerHoldsBackFeatureLevel(t *testing.T) {
 			overlay.NetworkUpdate{Labels: map[string]string{"a": "b"}}, nil)
 	}
 	waits := []string{
-		"needs feature level 2", "waits for n1 (heddle 0.1.0, reads level 1)",
-		"upgrade heddle there",
+		"requires feature level 2", "upgrade heddle on n1 (heddle 0.1.0, supports level 1)",
 	}
 	want("update a network", update(), overlay.Unsupported, append(waits, "updating a network")...)
 	want("add a pool",
@@ -76,9 +75,9 @@ func TestOldManagerHoldsBackFeatureLevel(t *testing.T) {
 			overlay.NetworkSpec{
 				Name: "sealed", Driver: overlay.DriverOverlay, IPv4: true, Encrypted: true,
 			}, nil),
-		overlay.Unsupported, "creating an encrypted network needs feature level 3")
+		overlay.Unsupported, "creating an encrypted network requires feature level 3")
 	want("a service", a.do("POST", "/v1/services", web("small"), nil), overlay.Unsupported,
-		"creating or changing a service needs feature level 4", "waits for n1")
+		"creating or changing a service requires feature level 4", "upgrade heddle on n1")
 	if w.holder.asked != 0 {
 		t.Error("a node was asked to release addresses at level 1")
 	}
@@ -101,7 +100,7 @@ func TestOldManagerHoldsBackFeatureLevel(t *testing.T) {
 	r := old.request(netip.MustParseAddrPort("127.0.0.9:4000"))
 	r.Hello = before()
 	_, err = joinAt(ctx(t), a.port.Addr().String(), token(t, tok(overlay.Manager)), r)
-	want("join as a manager", err, overlay.Unsupported, "old (heddle 0.1.0, reads level 1)",
+	want("join as a manager", err, overlay.Unsupported, "old (heddle 0.1.0, supports level 1)",
 		fmt.Sprint("feature level ", overlay.Level), "upgrade heddle on it")
 	if _, err := joinAt(ctx(t), a.port.Addr().String(), token(t, tok(overlay.Worker)),
 		r); err != nil {
@@ -123,7 +122,7 @@ func TestOldManagerHoldsBackFeatureLevel(t *testing.T) {
 		Policy: overlay.Policy{AllowFrom: []netip.Prefix{netip.MustParsePrefix("192.0.2.0/24")}},
 	}}
 	want("--allow-from with a node that would ignore it", a.do("POST", "/v1/services", few, nil),
-		overlay.Unsupported, "who may call", "waits for old")
+		overlay.Unsupported, "source allowlist", "upgrade heddle on old")
 	a.view.says(old, hello)
 	closed := overlay.NetworkSpec{Name: "closed", Driver: overlay.DriverOverlay, IPv4: true}
 	if err := a.do("POST", "/v1/networks", closed, nil); err != nil {
@@ -138,7 +137,7 @@ func TestOldManagerHoldsBackFeatureLevel(t *testing.T) {
 	promote := func(ref string) error {
 		return a.do("PATCH", "/v1/nodes/"+ref, overlay.NodeUpdate{Role: overlay.Manager}, nil)
 	}
-	want("promote", promote("old"), overlay.Unsupported, "old (heddle 0.1.0, reads level 1)",
+	want("promote", promote("old"), overlay.Unsupported, "old (heddle 0.1.0, supports level 1)",
 		fmt.Sprint("feature level ", overlay.Level), "upgrade heddle on it")
 	if err := promote("w"); err != nil {
 		t.Error(err)

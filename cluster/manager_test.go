@@ -694,9 +694,12 @@ func TestPromoteDemoteLeave(t *testing.T) {
 		_, ok := a.facts().Removals[a.id.Node]
 		return ok
 	})
+	// A manager authorizes callers by its watcher's copy of the cluster state, which can receive the
+	// removal later than the removed node does.
+	eventually(t, "the manager to see the removal", func() bool { return b.facts().Removed(a.id.Node) })
 	if err := a.do("GET", "/v1/networks", nil, nil); overlay.KindOf(err) != overlay.Denied ||
 		!strings.Contains(err.Error(), "removed") {
-		t.Errorf("%v", err)
+		t.Errorf("request from a removed node: got %v, want it denied", err)
 	}
 	if err := b.client.Leave(ctx(t)); overlay.KindOf(err) != overlay.InUse {
 		t.Errorf("the last manager left: %v", err)

@@ -35,9 +35,9 @@ func TestSubnetsAvoidNodeRoutes(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := []string{
-		"subnet 10.64.0.0/23 hides 10.64.0.0/24, which node n1 routes",
-		"subnet 10.64.0.0/23 hides 10.64.1.128/25, which node n1 routes",
-		"subnet 172.20.0.0/16 hides part of 172.16.0.0/12, which node n1 routes",
+		"subnet 10.64.0.0/23 shadows 10.64.0.0/24, which is routed by node n1",
+		"subnet 10.64.0.0/23 shadows 10.64.1.128/25, which is routed by node n1",
+		"subnet 172.20.0.0/16 shadows part of 172.16.0.0/12, which is routed by node n1",
 	}
 	if len(row.Notes) != len(want) {
 		t.Fatalf("the notes are %q", row.Notes)
@@ -62,7 +62,7 @@ func TestMacvlanShadowsNoRoute(t *testing.T) {
 		Parents: overlay.Parents{overlay.OtherNodes: "eth0"},
 		Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("192.168.1.0/24")}},
 	})
-	if said := strings.Join(row.Notes, "\n"); err != nil || strings.Contains(said, "hides") ||
+	if said := strings.Join(row.Notes, "\n"); err != nil || strings.Contains(said, "shadows") ||
 		!strings.Contains(said, "heddle attach this-host --network lan --host") {
 		t.Errorf("the notes are %q, %v", row.Notes, err)
 	}

@@ -92,7 +92,7 @@ func TestServices(t *testing.T) {
 		return r, h.do("GET", "/v1/services/"+url.PathEscape(ref), nil, &r)
 	}
 	if _, err := get(b, "web"); overlay.KindOf(err) != overlay.Invalid ||
-		!strings.Contains(err.Error(), "write NETWORK/NAME, which is one of blue/web, red/web") {
+		!strings.Contains(err.Error(), "use one of blue/web, red/web") {
 		t.Errorf("a name that exists in two networks: %v", err)
 	}
 	for _, ref := range []string{
@@ -142,7 +142,7 @@ func TestServices(t *testing.T) {
 	}
 	if err := b.do("POST", "/v1/services", web("none"),
 		nil); overlay.KindOf(err) != overlay.NotFound ||
-		!strings.Contains(err.Error(), `no network "none"`) {
+		!strings.Contains(err.Error(), `network "none" not found`) {
 		t.Errorf("%v", err)
 	}
 	sealed := overlay.Publish{Port: 5379, Target: 8080, Proto: "udp", Mode: overlay.PublishIngress}
@@ -195,7 +195,7 @@ func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 		"four": {Addr: netip.IPv4Unspecified(), Port: 80, Target: 80, Proto: "tcp"},
 	} {
 		if _, err := create(name, p); overlay.KindOf(err) != overlay.Unsupported ||
-			!strings.Contains(err.Error(), "waits for n2 (heddle 0.1.0") {
+			!strings.Contains(err.Error(), "upgrade heddle on n2 (heddle 0.1.0") {
 			t.Errorf("%s with an old node: %v", name, err)
 		}
 	}
