@@ -108,7 +108,7 @@ func TestAnAddressInUseIsRefused(t *testing.T) {
 		}
 		ip(t, other.Path, "addr", "del", at, "dev", "wire-end")
 		ip(t, host, "addr", "add", at, "dev", "wire", "nodad")
-		if err := refused(); datapath.FaultOf(err) != datapath.Claimed || !strings.Contains(err.Error(), "this host's own") {
+		if err := refused(); datapath.FaultOf(err) != datapath.Claimed || !strings.Contains(err.Error(), "in use by this host") {
 			t.Errorf("%s: got %v, want a conflict with the host's address", with, err)
 		}
 		ip(t, host, "addr", "del", at, "dev", "wire")

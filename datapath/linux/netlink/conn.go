@@ -11,59 +11,61 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Conn is a netlink socket (RFC 3549). It stays in the namespace of the thread that opened it. One
-// caller at a time.
+// Conn is a netlink socket (RFC 3549). It stays in the namespace of the thread that opened it, and
+// is not safe for concurrent use.
 //
-// Go's poller does not know it: the kernel has answered when the sending returns, and each answer
-// would wake another thread for nothing.
+// It is not registered with Go's network poller: the kernel's reply is ready when the send returns,
+// so the poller would only wake another thread needlessly.
 type Conn struct {
 	fd       int
-	seq      uint32 // of the last request
-	Requests int    // sent so far, Dumps among them
+	seq      uint32 // sequence number of the last request
+	Requests int    // number of requests sent, including dumps
 	Dumps    int
 }
 
 const (
-	answerTime = 10 * time.Second // that the kernel may take for a request
-	answerSize = 64 << 10         // bytes of a datagram, at most
+	// Timeout is how long to wait for the reply to a request.
+	Timeout = 10 * time.Second
+
+	maxReplySize = 64 << 10 // maximum size of a reply datagram, in bytes
 )
 
-var errInterrupted = errors.New("the kernel's table has changed while it was read")
+var errInterrupted = errors.New("netlink dump was interrupted by a concurrent change")
 
-// buffers are shared, since a node may have thousands of sockets.
-var buffers = sync.Pool{New: func() any { return new([answerSize]byte) }}
+// buffers holds receive buffers. They are shared because a node may have thousands of sockets.
+var buffers = sync.Pool{New: func() any { return new([maxReplySize]byte) }}
 
-// Dial opens a socket of a protocol, such as unix.NETLINK_ROUTE.
+// Dial opens a socket for a netlink protocol, such as unix.NETLINK_ROUTE.
 func Dial(protocol int) (*Conn, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, protocol)
 	if err != nil {
-		return nil, fmt.Errorf("open netlink socket: %w", err)
+		return nil, fmt.Errorf("failed to open netlink socket: %w", err)
 	}
-	if protocol == unix.NETLINK_ROUTE { // better messages, Linux 4.12
+	if protocol == unix.NETLINK_ROUTE { // extended acks have better error messages (Linux 4.12)
 		_ = unix.SetsockoptInt(fd, unix.SOL_NETLINK, unix.NETLINK_EXT_ACK, 1)
 	}
-	limit := unix.NsecToTimeval(int64(answerTime))
+	limit := unix.NsecToTimeval(int64(Timeout))
 	if err := cmp.Or(
 		unix.SetsockoptInt(fd, unix.SOL_NETLINK, unix.NETLINK_CAP_ACK, 1),
 		unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &limit),
 		unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK}),
 	); err != nil {
 		unix.Close(fd)
-		return nil, fmt.Errorf("set up netlink socket: %w", err)
+		return nil, fmt.Errorf("failed to configure netlink socket: %w", err)
 	}
 	return &Conn{fd: fd}, nil
 }
 
-// Close closes the socket. It may be called again.
+// Close closes the socket. It is safe to call more than once.
 func (c *Conn) Close() {
 	_ = unix.Close(c.fd)
 	c.fd = -1
 }
 
-// FD is the socket's descriptor.
+// FD returns the socket's file descriptor.
 func (c *Conn) FD() int { return c.fd }
 
-// PortID is the socket's address, by which notifications name it.
+// PortID returns the socket's port ID, which identifies it in the notifications that it causes.
 func (c *Conn) PortID() (uint32, error) {
 	a, err := unix.Getsockname(c.fd)
 	if err != nil {
@@ -75,13 +77,13 @@ func (c *Conn) PortID() (uint32, error) {
 // Do sends a request and waits for its acknowledgement.
 func (c *Conn) Do(m *Message) error { return c.execute(m, unix.NLM_F_ACK, func([]byte) {}) }
 
-// Get sends a request and hands the answer to fn.
+// Get sends a request and calls fn with the reply.
 func (c *Conn) Get(m *Message, fn func(payload []byte)) error {
 	return c.execute(m, unix.NLM_F_ACK, fn)
 }
 
-// Dump hands every object of a kind to fn; begin is called before the first, again when
-// the kernel's table changed meanwhile.
+// Dump sends a dump request and calls fn for each object. It calls begin first, and again whenever
+// a concurrent change makes it restart the dump.
 func (c *Conn) Dump(m *Message, begin func(), fn func(payload []byte)) error {
 	var err error
 	for range 10 {
@@ -91,7 +93,7 @@ func (c *Conn) Dump(m *Message, begin func(), fn func(payload []byte)) error {
 			return err
 		}
 	}
-	return fmt.Errorf("ten times: %w", err)
+	return fmt.Errorf("failed after 10 attempts: %w", err)
 }
 
 func (c *Conn) execute(m *Message, flags uint16, fn func([]byte)) error {
@@ -102,27 +104,27 @@ func (c *Conn) execute(m *Message, flags uint16, fn func([]byte)) error {
 	}
 	var interrupted error
 	for {
-		answers, err := c.receive(0)
+		replies, err := c.receive(0)
 		if err != nil {
 			return err
 		}
-		for _, a := range answers {
+		for _, a := range replies {
 			if a.Header.Seq != c.seq {
-				continue // to a request that was given up
+				continue // a reply to an abandoned request
 			}
 			if a.Header.Flags&unix.NLM_F_DUMP_INTR != 0 {
 				interrupted = errInterrupted
 			}
 			if a.Header.Type == unix.NLMSG_DONE || a.Header.Type == unix.NLMSG_ERROR {
-				return cmp.Or(refusal(a), interrupted)
+				return cmp.Or(errorOf(a), interrupted)
 			}
 			fn(a.Data)
 		}
 	}
 }
 
-// DoAll sends requests in one go, and says which the kernel refused. It works on them in their
-// order, and answers those that it refuses and the last.
+// DoAll sends requests in one datagram and reports which ones the kernel rejected. The kernel
+// processes them in order, and replies only to those that fail and to the last one.
 func (c *Conn) DoAll(all []*Message) (refused []bool, err error) {
 	first := c.seq + 1
 	c.seq += uint32(len(all))
@@ -136,16 +138,16 @@ func (c *Conn) DoAll(all []*Message) (refused []bool, err error) {
 	}
 	c.Requests += len(all)
 	if err := c.Send(b); err != nil {
-		return nil, fmt.Errorf("send %d requests: %w", len(all), err)
+		return nil, fmt.Errorf("failed to send %d netlink requests: %w", len(all), err)
 	}
 	refused = make([]bool, len(all))
 	for {
-		answers, err := c.receive(0)
+		replies, err := c.receive(0)
 		if err != nil {
-			return nil, fmt.Errorf("receive the answers to %d requests: %w", len(all), err)
+			return nil, fmt.Errorf("failed to receive the replies to %d netlink requests: %w", len(all), err)
 		}
-		for _, a := range answers {
-			// of an earlier request that was given up, it is far away
+		for _, a := range replies {
+			// For a reply to an abandoned request, i is out of range.
 			i := int(a.Header.Seq - first)
 			if a.Header.Type != unix.NLMSG_ERROR || i < 0 || i >= len(all) {
 				continue
@@ -158,33 +160,33 @@ func (c *Conn) DoAll(all []*Message) (refused []bool, err error) {
 	}
 }
 
-// Send sends whole requests, as AppendTo makes them, in one datagram.
+// Send sends one datagram of requests encoded by AppendTo.
 func (c *Conn) Send(b []byte) error {
 	return unix.Sendto(c.fd, b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
 }
 
-// Outcome is the first refusal among the answers to Send. No answer at all is an error, too.
+// Outcome returns the first error among the replies to Send. It also fails if there is no reply.
 func (c *Conn) Outcome() (first error) {
-	unanswered := errors.New("the kernel did not answer")
+	noReply := errors.New("no reply from the kernel")
 	for {
-		answers, err := c.receive(unix.MSG_DONTWAIT)
+		replies, err := c.receive(unix.MSG_DONTWAIT)
 		if errors.Is(err, unix.EAGAIN) {
-			return cmp.Or(first, unanswered)
+			return cmp.Or(first, noReply)
 		}
 		if err != nil {
-			return fmt.Errorf("receive the kernel's answer: %w", err)
+			return fmt.Errorf("failed to receive netlink reply: %w", err)
 		}
-		for _, a := range answers {
+		for _, a := range replies {
 			if a.Header.Type == unix.NLMSG_ERROR {
-				first, unanswered = cmp.Or(first, refusal(a)), nil
+				first, noReply = cmp.Or(first, errorOf(a)), nil
 			}
 		}
 	}
 }
 
-// receive reads the kernel's next datagram. The messages are the caller's to keep.
+// receive reads the next datagram from the kernel. The caller may retain the messages.
 func (c *Conn) receive(flags int) ([]syscall.NetlinkMessage, error) {
-	buf := buffers.Get().(*[answerSize]byte)
+	buf := buffers.Get().(*[maxReplySize]byte)
 	defer buffers.Put(buf)
 	for {
 		n, from, err := unix.Recvfrom(c.fd, buf[:], flags)
@@ -197,18 +199,19 @@ func (c *Conn) receive(flags int) ([]syscall.NetlinkMessage, error) {
 	}
 }
 
-// refusal is the error in an acknowledgement or in the end of a dump, with the kernel's own words.
-func refusal(m syscall.NetlinkMessage) error {
+// errorOf returns the error in an acknowledgement or at the end of a dump, including the kernel's
+// extended ack message.
+func errorOf(m syscall.NetlinkMessage) error {
 	code := int32(U32(m.Data))
 	if code == 0 {
 		return nil
 	}
-	head := 4 // the code
+	head := 4 // size of the error code
 	if m.Header.Type == unix.NLMSG_ERROR {
 		head = unix.SizeofNlMsgerr
 	}
-	if words := Attribute(m.Data[min(head, len(m.Data)):], unix.NLMSGERR_ATTR_MSG); words != nil {
-		return fmt.Errorf("%w: %s", unix.Errno(-code), Text(words))
+	if text := Attribute(m.Data[min(head, len(m.Data)):], unix.NLMSGERR_ATTR_MSG); text != nil {
+		return fmt.Errorf("%w: %s", unix.Errno(-code), Text(text))
 	}
 	return unix.Errno(-code)
 }

@@ -9,38 +9,39 @@ import (
 )
 
 const (
-	// NewsBuffer is how many bytes of notifications the kernel may keep for a reader that is
-	// behind: 40,000 of them.
+	// NotificationBuffer is the size of a listener's receive buffer, enough for about 40,000
+	// notifications.
 	NewsBuffer = 32 << 20
-	// NewsSize is the most that one datagram has, of one message or several of a transaction: the
-	// kernel makes them of a page or two.
+	// MaxNotificationSize is the maximum size of a notification datagram, which may hold several
+	// messages of one transaction. The kernel uses one or two pages.
 	NewsSize = 16 << 10
 )
 
-// Listen opens a socket for notifications, in the namespace of the calling thread.
+// Listen opens a socket in the calling thread's namespace and subscribes it to multicast groups.
 func Listen(protocol int, groups ...int) (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK,
 		protocol)
 	if err != nil {
-		return nil, fmt.Errorf("open a socket for notifications: %w", err)
+		return nil, fmt.Errorf("failed to open netlink socket for notifications: %w", err)
 	}
 	a := &unix.SockaddrNetlink{Family: unix.AF_NETLINK}
 	for _, g := range groups {
 		a.Groups |= 1 << (g - 1)
 	}
-	// more are lost without
+	// Best effort: a smaller buffer only overflows sooner.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, NewsBuffer)
 	if err := unix.Bind(fd, a); err != nil {
 		unix.Close(fd)
-		return nil, fmt.Errorf("subscribe to notifications: %w", err)
+		return nil, fmt.Errorf("failed to subscribe to netlink notifications: %w", err)
 	}
 	return os.NewFile(uintptr(fd), "netlink"), nil
 }
 
-// Receive passes on what such a socket tells, and the control messages that came with it, until it
-// is closed.
+// Receive reads from a socket opened by Listen until it is closed. It calls handle with the
+// notifications and control messages of each datagram, and lost when the receive buffer has
+// overflowed.
 func Receive(
-	s *os.File, tell func(messages []syscall.NetlinkMessage, oob []byte), lost func(),
+	s *os.File, handle func(messages []syscall.NetlinkMessage, oob []byte), lost func(),
 ) error {
 	raw, err := s.SyscallConn()
 	if err != nil {
@@ -58,7 +59,7 @@ func Receive(
 		switch err {
 		case nil:
 			if messages, err := syscall.ParseNetlinkMessage(buf[:n]); err == nil {
-				tell(messages, oob[:oobn])
+				handle(messages, oob[:oobn])
 			}
 		case unix.ENOBUFS:
 			lost()

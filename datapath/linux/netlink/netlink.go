@@ -1,5 +1,5 @@
-// Package netlink puts messages of netlink(7) together, takes them apart, and speaks with the
-// kernel by them.
+// Package netlink encodes, decodes and exchanges raw netlink(7) messages. It is used for batches,
+// for notifications and for requests that github.com/vishvananda/netlink cannot make.
 package netlink
 
 import (
@@ -17,11 +17,12 @@ type Message struct {
 	b          []byte
 }
 
-// Request starts a message. body is the family's header.
+// Request starts a message. body is the fixed header of the protocol family.
 func Request(typ, flags uint16, body []byte) *Message {
 	return &Message{typ, flags, append(make([]byte, 0, 256), body...)}
 }
 
+// Bytes adds an attribute.
 func (m *Message) Bytes(typ uint16, v []byte) *Message {
 	m.b = binary.NativeEndian.AppendUint16(m.b, uint16(4+len(v)))
 	m.b = binary.NativeEndian.AppendUint16(m.b, typ)
@@ -32,16 +33,19 @@ func (m *Message) Bytes(typ uint16, v []byte) *Message {
 	return m
 }
 
+// Str adds a NUL-terminated string attribute.
 func (m *Message) Str(typ uint16, v string) *Message { return m.Bytes(typ, append([]byte(v), 0)) }
 func (m *Message) U8(typ uint16, v uint8) *Message   { return m.Bytes(typ, []byte{v}) }
 func (m *Message) U32(typ uint16, v uint32) *Message {
 	return m.Bytes(typ, binary.NativeEndian.AppendUint32(nil, v))
 }
 
+// BE32 adds a big-endian attribute. U32 uses the host's byte order.
 func (m *Message) BE32(typ uint16, v uint32) *Message {
 	return m.Bytes(typ, binary.BigEndian.AppendUint32(nil, v))
 }
 
+// Flag adds a one-byte boolean attribute.
 func (m *Message) Flag(typ uint16, v bool) *Message {
 	if v {
 		return m.U8(typ, 1)
@@ -49,7 +53,7 @@ func (m *Message) Flag(typ uint16, v bool) *Message {
 	return m.U8(typ, 0)
 }
 
-// Nest puts what fn adds inside an attribute.
+// Nest adds a nested attribute that contains whatever fn adds.
 func (m *Message) Nest(typ uint16, fn func()) *Message {
 	start := len(m.b)
 	m.b = binary.NativeEndian.AppendUint16(m.b, 0)
@@ -59,10 +63,10 @@ func (m *Message) Nest(typ uint16, fn func()) *Message {
 	return m
 }
 
-// Raw adds a header inside an attribute.
+// Raw appends bytes without an attribute header.
 func (m *Message) Raw(b []byte) { m.b = append(m.b, b...) }
 
-// AppendTo adds a whole request to b: struct nlmsghdr (netlink(7)), with more flags, and the body.
+// AppendTo appends the encoded request to b, with additional flags in its struct nlmsghdr.
 func (m *Message) AppendTo(b []byte, flags uint16, seq uint32) []byte {
 	b = binary.NativeEndian.AppendUint32(b, uint32(unix.SizeofNlMsghdr+len(m.b)))
 	b = binary.NativeEndian.AppendUint16(b, m.typ)
@@ -73,7 +77,7 @@ func (m *Message) AppendTo(b []byte, flags uint16, seq uint32) []byte {
 	return append(b, make([]byte, align(len(b))-len(b))...)
 }
 
-// Attributes are the attributes of a payload.
+// Attributes iterates over the types and values of the attributes in b.
 func Attributes(b []byte) iter.Seq2[uint16, []byte] {
 	return func(yield func(uint16, []byte) bool) {
 		for len(b) >= 4 {
@@ -89,7 +93,7 @@ func Attributes(b []byte) iter.Seq2[uint16, []byte] {
 	}
 }
 
-// Attribute is the value of the first attribute of a type, or nil.
+// Attribute returns the value of the first attribute of a type, or nil.
 func Attribute(b []byte, typ uint16) []byte {
 	for t, v := range Attributes(b) {
 		if t == typ {
@@ -99,6 +103,7 @@ func Attribute(b []byte, typ uint16) []byte {
 	return nil
 }
 
+// BE32 returns the value of a big-endian attribute, or 0 if it is too short.
 func BE32(b []byte) uint32 {
 	if len(b) < 4 {
 		return 0
@@ -106,6 +111,7 @@ func BE32(b []byte) uint32 {
 	return binary.BigEndian.Uint32(b)
 }
 
+// Text returns the string before the first NUL in b.
 func Text(b []byte) string {
 	for i, c := range b {
 		if c == 0 {
@@ -115,6 +121,7 @@ func Text(b []byte) string {
 	return string(b)
 }
 
+// U32 returns the value of a host-order attribute, or 0 if it is too short.
 func U32(b []byte) uint32 {
 	if len(b) < 4 {
 		return 0
@@ -124,7 +131,7 @@ func U32(b []byte) uint32 {
 
 func U16(b []byte) uint16 { return binary.NativeEndian.Uint16(b) }
 
-// On is the first byte of a one-byte attribute.
+// U8 returns the value of a one-byte attribute, or 0 if it is empty.
 func On(v []byte) uint8 {
 	if len(v) == 0 {
 		return 0
@@ -132,10 +139,10 @@ func On(v []byte) uint8 {
 	return v[0]
 }
 
-// NetfilterSize is how many bytes come before the attributes in messages of netfilter's subsystems.
+// NetfilterSize is the size of the header that precedes the attributes in netfilter messages.
 const NetfilterSize = 4
 
-// Netfilter is what comes there: struct nfgenmsg (linux/netfilter/nfnetlink.h).
+// Netfilter returns that header, a struct nfgenmsg (linux/netfilter/nfnetlink.h).
 func Netfilter(family uint8, resource uint16) []byte {
 	return binary.BigEndian.AppendUint16([]byte{family, unix.NFNETLINK_V0}, resource)
 }

@@ -1,27 +1,34 @@
 package rtnl
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// Links that stand on another one, their parent.
+// A child is a VLAN, macvlan or ipvlan link, which sends and receives through a parent interface.
 
-// The modes and flags of macvlan and ipvlan (linux/if_link.h).
+// The macvlan and ipvlan modes and flags, by the names that ip-link(8) uses.
 var (
-	macvlanModes = map[string]uint32{"private": 1, "vepa": 2, "bridge": 4, "passthru": 8}
-	ipvlanModes  = map[string]uint32{"l2": 0, "l3": 1, "l3s": 2}
-	ipvlanFlags  = map[string]uint32{"bridge": 0, "private": 1, "vepa": 2}
+	macvlanModes = map[string]netlink.MacvlanMode{
+		"private": netlink.MACVLAN_MODE_PRIVATE, "vepa": netlink.MACVLAN_MODE_VEPA,
+		"bridge": netlink.MACVLAN_MODE_BRIDGE, "passthru": netlink.MACVLAN_MODE_PASSTHRU,
+	}
+	ipvlanModes = map[string]netlink.IPVlanMode{
+		"l2": netlink.IPVLAN_MODE_L2, "l3": netlink.IPVLAN_MODE_L3, "l3s": netlink.IPVLAN_MODE_L3S,
+	}
+	ipvlanFlags = map[string]netlink.IPVlanFlag{
+		"bridge": netlink.IPVLAN_FLAG_BRIDGE, "private": netlink.IPVLAN_FLAG_PRIVATE,
+		"vepa": netlink.IPVLAN_FLAG_VEPA,
+	}
 )
 
-func named(of map[string]uint32, n uint32) string {
+func nameOf[T comparable](of map[string]T, n T) string {
 	for name, number := range of {
 		if number == n {
 			return name
@@ -30,41 +37,7 @@ func named(of map[string]uint32, n uint32) string {
 	return fmt.Sprint(n)
 }
 
-func parseChild(kind datapath.Kind, data []byte) (c datapath.Child) {
-	for t, v := range netlink.Attributes(data) {
-		switch {
-		case kind == datapath.VLAN && t == unix.IFLA_VLAN_ID && len(v) >= 2:
-			c.VLAN = netlink.U16(v)
-		case kind == datapath.Macvlan && t == unix.IFLA_MACVLAN_MODE:
-			c.Mode = named(macvlanModes, netlink.U32(v))
-		case kind == datapath.IPvlan && t == unix.IFLA_IPVLAN_MODE && len(v) >= 2:
-			c.Mode = named(ipvlanModes, uint32(netlink.U16(v)))
-		case kind == datapath.IPvlan && t == unix.IFLA_IPVLAN_FLAGS && len(v) >= 2:
-			c.Flag = named(ipvlanFlags, uint32(netlink.U16(v)))
-		}
-	}
-	return c
-}
-
-func childInfo(m *netlink.Message, l datapath.Link) {
-	u16 := func(typ uint16, v uint32) {
-		m.Bytes(typ, binary.NativeEndian.AppendUint16(nil, uint16(v)))
-	}
-	m.Str(unix.IFLA_INFO_KIND, string(l.Kind))
-	m.Nest(unix.IFLA_INFO_DATA, func() {
-		switch l.Kind {
-		case datapath.VLAN:
-			u16(unix.IFLA_VLAN_ID, uint32(l.Child.VLAN))
-		case datapath.Macvlan:
-			m.U32(unix.IFLA_MACVLAN_MODE, macvlanModes[l.Child.Mode])
-		case datapath.IPvlan:
-			u16(unix.IFLA_IPVLAN_MODE, ipvlanModes[l.Child.Mode])
-			u16(unix.IFLA_IPVLAN_FLAGS, ipvlanFlags[l.Child.Flag])
-		}
-	})
-}
-
-// addChild makes a link by a request in its parent's namespace.
+// addChild creates a child. The request goes to the namespace of its parent.
 func (w *Writer) addChild(l datapath.Link) error {
 	h, err := w.in(l.NS)
 	if err != nil {
@@ -74,28 +47,29 @@ func (w *Writer) addChild(l datapath.Link) error {
 	if err != nil {
 		return err
 	}
-	m := netlink.Request(unix.RTM_NEWLINK, unix.NLM_F_CREATE|unix.NLM_F_EXCL, ifinfo(0, 0, 0)).
-		Str(unix.IFLA_IFNAME, l.Name)
-	m.U32(unix.IFLA_LINK, uint32(parent.Index)).U32(unix.IFLA_NET_NS_FD, uint32(h.File.Fd()))
-	if l.MTU != 0 {
-		m.U32(unix.IFLA_MTU, uint32(l.MTU))
+	attrs := linkAttrs(l.Name, l.MAC, l.MTU)
+	attrs.ParentIndex = int(parent.Index)
+	var link netlink.Link
+	switch c := l.Child; l.Kind {
+	case datapath.VLAN:
+		link = &netlink.Vlan{LinkAttrs: attrs, VlanId: int(c.VLAN)}
+	case datapath.Macvlan:
+		link = &netlink.Macvlan{LinkAttrs: attrs, Mode: macvlanModes[c.Mode]}
+	default:
+		link = &netlink.IPVlan{LinkAttrs: attrs, Mode: ipvlanModes[c.Mode], Flag: ipvlanFlags[c.Flag]}
 	}
-	if l.MAC != (datapath.MAC{}) {
-		m.Bytes(unix.IFLA_ADDRESS, l.MAC[:])
-	}
-	m.Nest(unix.IFLA_LINKINFO, func() { childInfo(m, l) })
 	delete(h.index, l.Name)
-	err = addFrom(in, h, l.Name, m)
-	came := errors.Is(err, unix.EEXIST) && h.has(l, parent)
-	if err != nil && !came {
+	err = h.addFrom(in, link)
+	exists := errors.Is(err, unix.EEXIST) && h.hasChild(l, parent)
+	if err != nil && !exists {
 		if err = w.explainChild(l, h, in, parent, err); err != nil {
 			return err
 		}
-		if err := in.Do(m); err != nil {
+		if err := h.addFrom(in, link); err != nil {
 			return err
 		}
 	}
-	if came {
+	if exists {
 		if err := w.setChild(l); err != nil {
 			return err
 		}
@@ -103,8 +77,9 @@ func (w *Writer) addChild(l datapath.Link) error {
 	return w.prepareChild(h, l, true)
 }
 
-// has says whether a wanted link is there already: somebody for whom it was made has brought it.
-func (h *Conn) has(l datapath.Link, parent Link) bool {
+// hasChild reports whether the desired link already exists, because the container runtime that it
+// was created for has moved it here.
+func (h *Conn) hasChild(l datapath.Link, parent Link) bool {
 	there, err := h.LinkByName(l.Name)
 	want := l.Child
 	want.Parent = datapath.LinkKey{}
@@ -112,7 +87,7 @@ func (h *Conn) has(l datapath.Link, parent Link) bool {
 		there.Child == want && there.Peer == parent.Index
 }
 
-// parentOf finds what a link is to stand on.
+// parentOf returns the parent interface of l and its namespace.
 func (w *Writer) parentOf(l datapath.Link) (*Conn, Link, error) {
 	at := l.Child.Parent
 	h, err := w.in(at.NS)
@@ -122,31 +97,31 @@ func (w *Writer) parentOf(l datapath.Link) (*Conn, Link, error) {
 	p, err := h.LinkByName(at.Name)
 	if errors.Is(err, unix.ENODEV) {
 		return nil, p, datapath.Errorf(datapath.NoParent,
-			"this host has no link %s, which %s is to stand on; `ip link` lists those that there are", at.Name, l.Name)
+			"parent interface %s of %s not found on this host; run `ip link` to list the interfaces", at.Name, l.Name)
 	}
 	return h, p, err
 }
 
-// explainChild turns the kernel's refusal into what stands in the way; nil means that a leftover
-// did, and is deleted.
-func (w *Writer) explainChild(l datapath.Link, h, in *Conn, parent Link, refusal error) error {
+// explainChild translates the kernel's error from creating a child into one that names the cause.
+// It returns nil if the cause was a stale link, which it has deleted.
+func (w *Writer) explainChild(l datapath.Link, h, in *Conn, parent Link, cause error) error {
 	module := map[datapath.Kind]string{datapath.VLAN: "8021q"}[l.Kind]
 	if module == "" {
 		module = string(l.Kind)
 	}
 	switch {
-	case errors.Is(refusal, unix.EOPNOTSUPP):
+	case errors.Is(cause, unix.EOPNOTSUPP):
 		return datapath.Errorf(datapath.Unsupported,
-			"this kernel cannot make %s links: %w; load the module %s", l.Kind, refusal, module)
-	case errors.Is(refusal, unix.EEXIST) && l.Kind == datapath.VLAN:
-		return vlanTaken(in, parent, l, refusal)
-	case errors.Is(refusal, unix.EEXIST):
+			"the kernel cannot create %s links: %w; load the module %s", l.Kind, cause, module)
+	case errors.Is(cause, unix.EEXIST) && l.Kind == datapath.VLAN:
+		return vlanTaken(in, parent, l, cause)
+	case errors.Is(cause, unix.EEXIST):
 		there, err := h.LinkByName(l.Name)
 		if err != nil {
-			return refusal
+			return cause
 		}
-		return takenName(h, l.NS, there, l.Owner, refusal)
-	case errors.Is(refusal, unix.EBUSY) && parent.Master != 0:
+		return takenName(h, l.NS, there, l.Owner, cause)
+	case errors.Is(cause, unix.EBUSY) && parent.Master != 0:
 		master := "a bridge or bond"
 		if links, err := in.Links(); err == nil {
 			for _, m := range links {
@@ -155,23 +130,23 @@ func (w *Writer) explainChild(l datapath.Link, h, in *Conn, parent Link, refusal
 				}
 			}
 		}
-		return datapath.Errorf(datapath.Taken, "link %s is a port of %s (%w); use that as parent",
-			parent.Name, master, refusal)
-	case errors.Is(refusal, unix.EBUSY):
+		return datapath.Errorf(datapath.Taken, "interface %s is a port of %s (%w); use the latter as the parent",
+			parent.Name, master, cause)
+	case errors.Is(cause, unix.EBUSY):
 		return datapath.Errorf(datapath.Taken,
-			"link %s has links of another kind on it (%w): macvlan and ipvlan can't share a parent; use another one, or one VLAN for each", parent.Name, refusal)
-	case errors.Is(refusal, unix.EINVAL) && l.Kind == datapath.Macvlan &&
+			"interface %s has child links of another kind (%w): macvlan and ipvlan cannot share a parent; use another parent, or a separate VLAN for each", parent.Name, cause)
+	case errors.Is(cause, unix.EINVAL) && l.Kind == datapath.Macvlan &&
 		l.Child.Mode == "passthru":
 		return datapath.Errorf(datapath.Taken,
-			"link %s is in use by other macvlan links, and passthru takes it alone (%w); detach those, or use another parent", parent.Name, refusal)
-	case errors.Is(refusal, unix.EINVAL) && l.Kind == datapath.Macvlan:
+			"interface %s is in use by other macvlan links, but passthru mode needs exclusive use (%w); detach them, or use another parent", parent.Name, cause)
+	case errors.Is(cause, unix.EINVAL) && l.Kind == datapath.Macvlan:
 		return datapath.Errorf(datapath.Taken,
-			"link %s is in use by a macvlan link in mode passthru, which takes it alone (%w); detach that, or use another parent", parent.Name, refusal)
+			"interface %s is in exclusive use by a macvlan link in passthru mode (%w); detach it, or use another parent", parent.Name, cause)
 	}
-	return refusal
+	return cause
 }
 
-// setChild writes everything that can change.
+// setChild updates the mutable attributes of a child.
 func (w *Writer) setChild(l datapath.Link) error {
 	h, err := w.in(l.NS)
 	if err != nil {
@@ -198,11 +173,10 @@ func (w *Writer) setChild(l datapath.Link) error {
 	return w.prepareChild(h, l, false)
 }
 
-// prepareChild marks the link. One of a workload tells the segment when it comes up which MAC is
-// behind its addresses now.
+// prepareChild sets the alias of a child. In a workload, it also makes the link announce its
+// addresses when it comes up, so that its neighbors learn the new MAC address.
 func (w *Writer) prepareChild(h *Conn, l datapath.Link, created bool) error {
-	if err := h.Do(netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(0, 0, 0)).
-		Str(unix.IFLA_IFNAME, l.Name).Str(unix.IFLA_IFALIAS, mark+string(l.Owner))); err != nil {
+	if err := h.setOwner(l.Name, l.Owner); err != nil {
 		return err
 	}
 	if !l.InWorkload() {
@@ -213,7 +187,7 @@ func (w *Writer) prepareChild(h *Conn, l datapath.Link, created bool) error {
 		sysctl.Setting("net/ipv6/conf/"+l.Name+"/ndisc_notify=1"))
 }
 
-// upChild sets a link up, and returns when frames pass, unless its parent has no carrier.
+// upChild sets a child up and waits until it passes traffic, unless its parent has no carrier.
 func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 	in, parent, err := w.parentOf(l)
 	if err != nil {
@@ -221,7 +195,7 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 	}
 	if !parent.Up {
 		return datapath.Errorf(datapath.NoParent,
-			"link %s, which %s stands on, is down; type `ip link set %s up`", parent.Name, l.Name,
+			"parent interface %s of %s is down; run `ip link set %s up`", parent.Name, l.Name,
 			parent.Name)
 	}
 	there, err := h.LinkByName(l.Name)
@@ -231,7 +205,7 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 	if there.Up {
 		return w.announceMAC(h, l, there.MAC)
 	}
-	if l.InWorkload() && parent.oper == operUp && l.Child.Parent.NS == (datapath.NS{}) &&
+	if l.InWorkload() && parent.oper == netlink.OperUp && l.Child.Parent.NS == (datapath.NS{}) &&
 		l.Child.Mode != "l3" && l.Child.Mode != "l3s" {
 		ips, err := h.ipsOf(l)
 		if err != nil {
@@ -241,7 +215,7 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 		if l.NS == (datapath.NS{}) {
 			self = there.Index
 		}
-		// before anybody hears of the link
+		// Check for address conflicts before the link announces itself.
 		if err := in.RefuseClaimed(parent, ips, self); err != nil {
 			return err
 		}
@@ -249,10 +223,10 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 	if !l.Handed.IsEmpty() {
 		return nil
 	}
-	if err := h.setUp(l.Name); err != nil || parent.oper != operUp {
+	if err := h.setUp(l.Name); err != nil || parent.oper != netlink.OperUp {
 		return err
 	}
-	if l.Kind != datapath.IPvlan { // whose state the kernel never tells
+	if l.Kind != datapath.IPvlan { // the kernel never reports the operational state of an ipvlan link
 		if err := h.waitReady(l.Name); err != nil {
 			return err
 		}
@@ -260,8 +234,8 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 	return h.waitAddresses(l.Name)
 }
 
-// announceMAC tells the segment which MAC is behind the addresses of a link that somebody else has
-// set up.
+// announceMAC announces the addresses of a link that another process has set up, so that its
+// neighbors learn its MAC address.
 func (w *Writer) announceMAC(h *Conn, l datapath.Link, mac datapath.MAC) error {
 	ips, err := h.ipsOf(l)
 	for _, ip := range ips {
@@ -272,7 +246,7 @@ func (w *Writer) announceMAC(h *Conn, l datapath.Link, mac datapath.MAC) error {
 	return err
 }
 
-// delOurs deletes a link unless others have made it.
+// delOurs deletes a link if heddle created it.
 func (h *Conn) delOurs(name string) error {
 	delete(h.index, name)
 	l, err := h.LinkByName(name)
@@ -282,16 +256,17 @@ func (h *Conn) delOurs(name string) error {
 	return h.DelLink(l)
 }
 
-// vlanTaken says which link a VLAN is already, of which a parent has one.
-func vlanTaken(in *Conn, parent Link, l datapath.Link, refusal error) error {
+// vlanTaken returns an error that names the existing link for a VLAN. A parent can have only one
+// link per VLAN ID.
+func vlanTaken(in *Conn, parent Link, l datapath.Link, cause error) error {
 	links, err := in.Links()
 	for _, there := range links {
 		if err == nil && there.Kind == string(datapath.VLAN) && there.Peer == parent.Index &&
 			there.Child.VLAN == l.Child.VLAN {
 			return datapath.Errorf(datapath.Taken,
-				"VLAN %d of %s is link %s already (%w); use that as parent", l.Child.VLAN,
-				parent.Name, there.Name, refusal)
+				"VLAN %d on %s already exists as interface %s (%w); use that interface as the parent", l.Child.VLAN,
+				parent.Name, there.Name, cause)
 		}
 	}
-	return refusal
+	return cause
 }

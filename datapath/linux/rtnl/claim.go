@@ -15,12 +15,13 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// claimTime is how long a machine on a segment has to say that an address is its own. RFC 5227
-// would wait for seconds, which no attach can; what answers at all on a wire does so in one
+// claimTime is how long to wait for a reply to an address conflict probe. RFC 5227 waits for
+// seconds, which is too long for an attach; a machine on a wired segment replies within a
 // millisecond.
 const claimTime = 25 * time.Millisecond
 
-// RefuseClaimed is that for addresses of which a link of the namespace, self, may have some.
+// CheckAddressConflict returns an error if any of ips is in use on the segment of parent, or on a
+// link in this namespace other than the one with index self.
 func (h *Conn) RefuseClaimed(parent Link, ips []netip.Addr, self int32) error {
 	own, err := h.ownAddress(ips, self)
 	if err != nil || len(ips) == 0 {
@@ -28,18 +29,18 @@ func (h *Conn) RefuseClaimed(parent Link, ips []netip.Addr, self int32) error {
 	}
 	if own.IsValid() {
 		return datapath.Errorf(datapath.Claimed,
-			"address %s is this host's own; keep it from workloads with --aux-address or --ip-range", own)
+			"address %s is in use by this host; exclude it with --aux-address or --ip-range", own)
 	}
 	ip, by, err := h.Claimant(parent, ips)
 	if err != nil || !ip.IsValid() {
 		return err
 	}
-	return datapath.Errorf(datapath.Claimed, "address %s is in use by %s on the segment of %s; keep it from workloads with --aux-address or --ip-range, or take it from there", ip, by,
+	return datapath.Errorf(datapath.Claimed, "address %s is in use by %s on the segment of %s; exclude it with --aux-address or --ip-range, or remove it from that machine", ip, by,
 		parent.Name)
 }
 
-// Claimant is another machine on the segment of a link that has one of some addresses, and which
-// it has; or the zero values.
+// Claimant probes the segment of parent for ips. It returns the first one that another machine
+// uses, with that machine's MAC address, or zero values if there is none.
 func (h *Conn) Claimant(
 	parent Link, ips []netip.Addr,
 ) (ip netip.Addr, by datapath.MAC, err error) {
@@ -49,13 +50,13 @@ func (h *Conn) Claimant(
 	}
 	links, err := h.Links()
 	if err != nil || slices.ContainsFunc(links, func(l Link) bool { return l.MAC == by }) {
-		// a host with two links on a segment answers by each for what is at the other
+		// A host with two links on one segment replies on each for the addresses of the other.
 		return netip.Addr{}, datapath.MAC{}, err
 	}
 	return ip, by, nil
 }
 
-// ipsOf are the addresses that a link has or is to get, without link-local ones.
+// ipsOf returns the addresses that a link has or will get, except link-local ones.
 func (h *Conn) ipsOf(l datapath.Link) (ips []netip.Addr, err error) {
 	if !l.Handed.IsEmpty() {
 		return l.Handed.All(), nil
@@ -73,8 +74,7 @@ func (h *Conn) ipsOf(l datapath.Link) (ips []netip.Addr, err error) {
 	return ips, err
 }
 
-// ownAddress is one of the addresses, which a link of the namespace has beside self, or the zero
-// value.
+// ownAddress returns one of ips that is assigned to a link other than self, or the zero Addr.
 func (h *Conn) ownAddress(ips []netip.Addr, self int32) (ip netip.Addr, err error) {
 	all, err := h.Addresses()
 	for _, a := range all {
@@ -85,7 +85,8 @@ func (h *Conn) ownAddress(ips []netip.Addr, self int32) (ip netip.Addr, err erro
 	return ip, err
 }
 
-// findClaimant asks on a segment for addresses, and answers the first that somebody has, and who.
+// findClaimant sends ARP or NDP probes for ips and returns the first address that is answered for,
+// with the sender's MAC address.
 func (h *Conn) findClaimant(
 	parent Link, ips []netip.Addr,
 ) (ip netip.Addr, by datapath.MAC, err error) {
@@ -95,19 +96,19 @@ func (h *Conn) findClaimant(
 		return err
 	})
 	if err != nil {
-		return ip, by, fmt.Errorf("open packet socket: %w", err)
+		return ip, by, fmt.Errorf("failed to open packet socket: %w", err)
 	}
 	defer unix.Close(fd)
 	all := binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL})
 	if err := unix.Bind(fd, &unix.SockaddrLinklayer{
 		Protocol: all, Ifindex: int(parent.Index),
 	}); err != nil {
-		return ip, by, fmt.Errorf("listen on %s: %w", parent.Name, err)
+		return ip, by, fmt.Errorf("failed to listen on %s: %w", parent.Name, err)
 	}
 	for _, ip := range ips {
 		if _, err := unix.Write(fd, arp.Ask(ip, netip.Addr{}, parent.MAC)); err != nil &&
 			!errors.Is(err, unix.ENOBUFS) {
-			return ip, by, fmt.Errorf("ask for %s on %s: %w", ip, parent.Name, err)
+			return ip, by, fmt.Errorf("failed to probe for %s on %s: %w", ip, parent.Name, err)
 		}
 	}
 	buf := make([]byte, 128)

@@ -1,37 +1,48 @@
-// Package rtnl reads and writes links, addresses, routes, neighbours and forwarding entries over
-// rtnetlink. WireGuard devices are links, too: their keys and peers are written here as well.
+// Package rtnl reads and writes links, addresses, routes, rules, tc filters, and neighbor and FDB
+// entries. It also configures the keys and peers of WireGuard devices.
+//
+// It uses github.com/vishvananda/netlink, and raw messages for batches and for what that library
+// lacks. See docs/decisions/0049-netlink-library.md.
 package rtnl
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
-// Conn is an open namespace with a socket in it.
+// Conn is a connection to rtnetlink in one network namespace. It is not safe for concurrent use.
 type Conn struct {
-	*netlink.Conn
-	File  *os.File
-	Inode uint64
+	*rawnl.Conn          // for batches and for requests that the netlink library lacks
+	File        *os.File // the namespace
+	Inode       uint64
 	// Workload is set for a workload's namespace, whose sysctls heddle must not override.
 	Workload bool
 
-	index map[string]int32 // of links, as last seen
-	// packets is a socket to send frames by, 0 before the first. To close one takes the kernel
-	// some 20 ms, so that it stays open.
+	handle *netlink.Handle  // use it through do; nil after Close
+	index  map[string]int32 // cached link indexes by name
+	// packets is a packet socket, or 0 until one is needed. It stays open because closing it takes
+	// the kernel about 20 ms.
 	packets int
 	tunnels *wireguard.Client // nil until needed
 }
 
+func init() {
+	nl.EnableErrorMessageReporting = true // include the kernel's extended ack in errors
+}
+
+// Open connects to the namespace at path. If inode is not 0, the namespace must have that inode.
 func Open(path string, inode uint64) (*Conn, error) {
 	f, err := netns.Open(path, inode)
 	if err != nil {
@@ -39,10 +50,7 @@ func Open(path string, inode uint64) (*Conn, error) {
 	}
 	h := &Conn{File: f, index: map[string]int32{}}
 	if h.Inode, err = netns.InodeOf(f); err == nil {
-		err = netns.Visit(f, func() (err error) {
-			h.Conn, err = netlink.Dial(unix.NETLINK_ROUTE)
-			return err
-		})
+		err = netns.Visit(f, h.dial)
 	}
 	if err != nil {
 		f.Close()
@@ -51,7 +59,48 @@ func Open(path string, inode uint64) (*Conn, error) {
 	return h, nil
 }
 
+// dial opens both sockets in the calling thread's namespace. The first socket in a namespace gets
+// the PID as its port ID, by which notifications are attributed, so the library's comes first.
+func (h *Conn) dial() (err error) {
+	options := netlink.HandleOptions{DisableVFInfoCollection: true, RetryInterrupted: true}
+	if h.handle, err = netlink.NewHandleWithOptions(options, unix.NETLINK_ROUTE); err != nil {
+		return fmt.Errorf("failed to open netlink socket: %w", err)
+	}
+	if err = h.handle.SetSocketTimeout(rawnl.Timeout); err == nil {
+		h.Conn, err = rawnl.Dial(unix.NETLINK_ROUTE)
+	}
+	if err != nil {
+		h.handle.Close()
+	}
+	return err
+}
+
+// do counts and runs one call to the netlink library. It fails after Close, because a closed
+// Handle would send the request to the calling thread's namespace, which is the host's.
+func (h *Conn) do(call func(*netlink.Handle) error) error {
+	if h.handle == nil {
+		return unix.EBADF
+	}
+	h.Requests++
+	return call(h.handle)
+}
+
+// list is like do for a call that dumps a table.
+func list[T any](h *Conn, call func(*netlink.Handle) ([]T, error)) (all []T, err error) {
+	h.Dumps++
+	err = h.do(func(n *netlink.Handle) error {
+		all, err = call(n)
+		return err
+	})
+	return all, err
+}
+
+// Close closes the sockets and the namespace.
 func (h *Conn) Close() {
+	if h.handle != nil {
+		h.handle.Close()
+		h.handle = nil
+	}
 	h.Conn.Close()
 	if h.packets != 0 {
 		_ = unix.Close(h.packets)
@@ -60,7 +109,8 @@ func (h *Conn) Close() {
 	h.File.Close()
 }
 
-// Gone makes the absence of what is to be deleted no error.
+// IgnoreNotFound returns nil if err means that an object or its namespace does not exist, and err
+// otherwise.
 func Gone(err error) error {
 	for _, e := range []error{os.ErrNotExist, unix.ENODEV, unix.ESRCH, unix.EADDRNOTAVAIL} {
 		if errors.Is(err, e) {
@@ -73,48 +123,44 @@ func Gone(err error) error {
 	return err
 }
 
-const rtgenmsg = 4 // bytes of rtnetlink's smallest header, aligned
-
-// Number is by what number this namespace knows another. Notifications from there have it.
-func (h *Conn) Number(other *os.File) (id uint32, err error) {
-	const any = 1<<32 - 1
-	m := netlink.Request(unix.RTM_NEWNSID, 0, make([]byte, rtgenmsg)).
-		U32(unix.NETNSA_FD, uint32(other.Fd())).U32(unix.NETNSA_NSID, any)
-	if err := h.Do(m); err != nil && !errors.Is(err, unix.EEXIST) {
-		return 0, fmt.Errorf("number the namespace %s: %w", other.Name(), err)
+// AssignNSID returns the ID of another namespace as seen from this one, and assigns one if
+// necessary. Notifications from the other namespace carry this ID.
+func (h *Conn) Number(other *os.File) (uint32, error) {
+	err := h.do(func(n *netlink.Handle) error {
+		return n.SetNetNsIdByFd(int(other.Fd()), unix.NETNSA_NSID_NOT_ASSIGNED) // the kernel chooses
+	})
+	if err != nil && !errors.Is(err, unix.EEXIST) {
+		return 0, fmt.Errorf("failed to assign an ID to namespace %s: %w", other.Name(), err)
 	}
-	id, ok, err := h.idOf(other)
-	if err == nil && !ok {
-		err = fmt.Errorf("namespace %s has no number", other.Name())
+	id, err := h.nsid(other)
+	if err == nil && id < 0 {
+		return 0, fmt.Errorf("namespace %s has no ID", other.Name())
 	}
-	return id, err
+	return uint32(id), err
 }
 
-// LeadsInto says whether the other side of a link is in another namespace.
+// HasPeerIn reports whether the peer or parent of l is in the namespace other.
 func (h *Conn) LeadsInto(l Link, other *os.File) (bool, error) {
-	if !l.abroad {
+	if !l.hasNSID {
 		return false, nil
 	}
-	id, ok, err := h.idOf(other)
-	return ok && id == l.netnsID, err
+	id, err := h.nsid(other)
+	return err == nil && id == l.nsid, err
 }
 
-// idOf is by what number this namespace knows another, if it does: asking makes none.
-func (h *Conn) idOf(other *os.File) (id uint32, ok bool, err error) {
-	err = h.Get(netlink.Request(unix.RTM_GETNSID, 0, make([]byte, rtgenmsg)).
-		U32(unix.NETNSA_FD, uint32(other.Fd())), func(b []byte) {
-		for t, v := range netlink.Attributes(b[min(rtgenmsg, len(b)):]) {
-			if t == unix.NETNSA_NSID {
-				id, ok = netlink.U32(v), int32(netlink.U32(v)) >= 0
-			}
-		}
+// nsid returns the ID of another namespace as seen from this one, or -1 if it has none.
+func (h *Conn) nsid(other *os.File) (id int, err error) {
+	err = h.do(func(n *netlink.Handle) error {
+		id, err = n.GetNetNsIdByFd(int(other.Fd()))
+		return err
 	})
 	if err != nil {
-		return 0, false, fmt.Errorf("find namespace %s: %w", other.Name(), err)
+		return 0, fmt.Errorf("failed to get the ID of namespace %s: %w", other.Name(), err)
 	}
-	return id, ok, nil
+	return id, nil
 }
 
+// Family returns the address family of a.
 func Family(a netip.Addr) uint8 {
 	if a.Is4() {
 		return unix.AF_INET
@@ -122,28 +168,20 @@ func Family(a netip.Addr) uint8 {
 	return unix.AF_INET6
 }
 
-// The headers of rtnetlink's families: struct ifinfomsg, ifaddrmsg, ndmsg.
-
-func ifinfo(index int32, flags, change uint32) []byte {
-	b := make([]byte, unix.SizeofIfInfomsg)
-	binary.NativeEndian.PutUint32(b[4:], uint32(index))
-	binary.NativeEndian.PutUint32(b[8:], flags)
-	binary.NativeEndian.PutUint32(b[12:], change)
-	return b
+func ipNet(p netip.Prefix) *net.IPNet {
+	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }
 
-func ifaddr(family uint8, bits int, index int32) []byte {
-	b := make([]byte, unix.SizeofIfAddrmsg)
-	b[0], b[1] = family, uint8(bits)
-	binary.NativeEndian.PutUint32(b[4:], uint32(index))
-	return b
+// device identifies a link to the netlink library. Always use an index: given only a name, the
+// library looks the link up and discards any error.
+func device(index int32) netlink.Link {
+	return &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: int(index)}}
 }
 
-func ndmsg(family uint8, index int32, state uint16, flags uint8) []byte {
-	b := make([]byte, unix.SizeofNdMsg)
-	b[0] = family
-	binary.NativeEndian.PutUint32(b[4:], uint32(index))
-	binary.NativeEndian.PutUint16(b[8:], state)
-	b[10] = flags
-	return b
+// linkRequest starts a raw request for the link with an index or, if that is 0, for all links or
+// the one named by IFLA_IFNAME.
+func linkRequest(typ uint16, index int32) *rawnl.Message {
+	head := nl.NewIfInfomsg(unix.AF_UNSPEC)
+	head.Index = index
+	return rawnl.Request(typ, 0, head.Serialize())
 }

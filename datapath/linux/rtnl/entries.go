@@ -1,21 +1,24 @@
 package rtnl
 
 import (
+	"errors"
 	"fmt"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// batchSize is how many requests go out at once: as many refusals, of about 1 KiB each, must fit
-// into the socket's buffer of 208 KiB.
+// batchSize is the number of requests per batch. If all of them fail, their errors (about 1 KiB
+// each) must fit in the socket's 208 KiB receive buffer.
 const batchSize = 128
 
-// ApplyEntries does operations on forwarding and neighbour entries, no two of them on the same,
-// many at once. The Nth error is of the Nth operation. What was refused is done again by one: who
-// asks to delete what is gone need not know, and the others learn why.
+// ApplyEntries applies operations on FDB and neighbor entries in batches, and returns one error for
+// each. No two operations may affect the same entry. An operation that the kernel rejects is
+// retried by calling one, which ignores the deletion of a missing entry and explains other
+// failures.
 func (w *Writer) ApplyEntries(ops []datapath.Op, one func(datapath.Op) error) []error {
 	errs := make([]error, len(ops))
 	for done := 0; done < len(ops); {
@@ -24,16 +27,16 @@ func (w *Writer) ApplyEntries(ops []datapath.Op, one func(datapath.Op) error) []
 	return errs
 }
 
-// applyBatch does the first operations that can be done at once, and says how many these are.
+// applyBatch applies as many leading operations as fit in one batch, and returns their number.
 func (w *Writer) applyBatch(ops []datapath.Op, errs []error, one func(datapath.Op) error) int {
 	var at *Conn
-	var batch []*netlink.Message
+	var batch []*rawnl.Message
 	for _, op := range ops[:min(batchSize, len(ops))] {
-		h, m, err := w.entry(op)
+		h, typ, e, err := w.entry(op)
 		if err != nil || at != nil && h != at {
 			break
 		}
-		at, batch = h, append(batch, m)
+		at, batch = h, append(batch, entryRequest(typ, &e))
 	}
 	if len(batch) < 2 {
 		errs[0] = one(ops[0])
@@ -51,31 +54,54 @@ func (w *Writer) applyBatch(ops []datapath.Op, errs []error, one func(datapath.O
 	return len(batch)
 }
 
-// entry is the request of an operation on a neighbour or forwarding entry, and where it goes.
-func (w *Writer) entry(op datapath.Op) (h *Conn, m *netlink.Message, err error) {
+// entry returns the connection, message type and entry for an operation on a neighbor or FDB entry.
+func (w *Writer) entry(op datapath.Op) (h *Conn, typ uint16, e netlink.Neigh, err error) {
 	at := op.At()
 	h, i, err := w.linkIn(at.NS, at.Name)
-	if err != nil {
-		return nil, nil, err
-	}
 	switch op := op.(type) {
 	case datapath.SetNeighbor:
-		m = neighbor(unix.RTM_NEWNEIGH, i, op.Neighbor)
+		typ, e = unix.RTM_NEWNEIGH, neighborEntry(i, op.IP, op.MAC)
 	case datapath.DelNeighbor:
-		m = neighbor(unix.RTM_DELNEIGH, i, op.Neighbor)
+		typ, e = unix.RTM_DELNEIGH, neighborEntry(i, op.IP, op.MAC)
 	case datapath.SetFDB:
-		m = newFDB(i, op.FDBEntry)
+		typ, e = unix.RTM_NEWNEIGH, fdbEntry(i, op.MAC, op.VTEP)
 	case datapath.DelFDB:
-		m = delFDB(i, op.FDBEntry, places(op.FDBEntry))
+		typ, e = unix.RTM_DELNEIGH, fdbEntry(i, op.MAC, op.VTEP)
+		e.IP = anyVTEP
 	}
-	return h, m, nil
+	return h, typ, e, err
 }
 
-// setEntry does one operation on an entry.
-func (w *Writer) setEntry(op datapath.Op) error {
-	h, m, err := w.entry(op)
+// entryRequest encodes an entry for a batch, as the library's NeighSet and NeighDel would.
+func entryRequest(typ uint16, e *netlink.Neigh) *rawnl.Message {
+	var flags uint16
+	if typ == unix.RTM_NEWNEIGH {
+		flags = unix.NLM_F_CREATE | unix.NLM_F_REPLACE
+	}
+	head := netlink.Ndmsg{
+		Family: uint8(e.Family), Index: uint32(e.LinkIndex), State: uint16(e.State), Flags: uint8(e.Flags),
+	}
+	return rawnl.Request(typ, flags, head.Serialize()).
+		Bytes(unix.NDA_DST, e.IP).Bytes(unix.NDA_LLADDR, e.HardwareAddr)
+}
+
+// applyEntry applies a single operation on a neighbor or FDB entry.
+func (w *Writer) applyEntry(op datapath.Op) error {
+	h, typ, e, err := w.entry(op)
 	if err != nil {
 		return err
 	}
-	return h.Do(m)
+	if typ == unix.RTM_NEWNEIGH {
+		return h.do(func(n *netlink.Handle) error { return n.NeighSet(&e) })
+	}
+	del := func(flags int) error {
+		e.Flags = flags
+		return h.do(func(n *netlink.Handle) error { return n.NeighDel(&e) })
+	}
+	err = del(e.Flags)
+	if e.Flags == unix.NTF_MASTER|unix.NTF_SELF && errors.Is(err, unix.ENOENT) {
+		// The kernel stops at the first half of an FDB entry that is missing.
+		return errors.Join(Gone(del(unix.NTF_MASTER)), Gone(del(unix.NTF_SELF)))
+	}
+	return err
 }

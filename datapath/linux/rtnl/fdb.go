@@ -1,48 +1,51 @@
 package rtnl
 
 import (
-	"errors"
+	"net"
 	"net/netip"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// FDBRow is one half of a forwarding entry.
+// FDBRow is one half of an FDB entry: the row in the bridge, or the row in the VXLAN device.
 type FDBRow struct {
 	Index  int32
 	MAC    datapath.MAC
-	Self   bool // in the device, else in the bridge
-	Static bool // in the bridge, written by somebody
+	Self   bool // in the device rather than the bridge
+	Static bool // in the bridge, and configured rather than learned
 	VTEP   netip.Addr
 }
 
+// ParseFDB decodes an FDB row from a dump or a notification.
 func ParseFDB(b []byte) (r FDBRow, ok bool) {
 	if len(b) < unix.SizeofNdMsg || b[0] != unix.AF_BRIDGE {
 		return r, false
 	}
-	r.Index = int32(netlink.U32(b[4:]))
-	state := netlink.U16(b[8:])
+	r.Index = int32(rawnl.U32(b[4:]))
+	state := rawnl.U16(b[8:])
 	r.Self = b[10]&unix.NTF_SELF != 0
 	r.Static = !r.Self && state&unix.NUD_NOARP != 0 && state&unix.NUD_PERMANENT == 0
-	for t, v := range netlink.Attributes(b[unix.SizeofNdMsg:]) {
+	for t, v := range rawnl.Attributes(b[unix.SizeofNdMsg:]) {
 		switch t {
 		case unix.NDA_LLADDR:
 			copy(r.MAC[:], v)
 		case unix.NDA_DST:
 			r.VTEP, _ = netip.AddrFromSlice(v)
 		case unix.NDA_VLAN:
-			return r, false // of a bridge that filters VLANs, which heddle's does not
+			return r, false // from a VLAN-filtering bridge, which heddle does not use
 		}
 	}
 	return r, true
 }
 
-// EachFDBRow hands all forwarding entries to each, as neighbors does.
+// EachFDBRow calls each for every FDB row. It calls begin first, and again if the dump restarts.
 func (h *Conn) EachFDBRow(begin func(), each func(FDBRow)) error {
-	return h.Dump(netlink.Request(unix.RTM_GETNEIGH, 0, ndmsg(unix.AF_BRIDGE, 0, 0, 0)), begin,
+	head := netlink.Ndmsg{Family: unix.AF_BRIDGE}
+	return h.Dump(rawnl.Request(unix.RTM_GETNEIGH, 0, head.Serialize()), begin,
 		func(b []byte) {
 			if row, ok := ParseFDB(b); ok {
 				each(row)
@@ -50,41 +53,19 @@ func (h *Conn) EachFDBRow(begin func(), each func(FDBRow)) error {
 		})
 }
 
-// newFDB is the request that writes an entry: a remote one into the bridge and the VXLAN device
-// at once.
-func newFDB(link int32, f datapath.FDBEntry) *netlink.Message {
-	m := netlink.Request(unix.RTM_NEWNEIGH, unix.NLM_F_CREATE|unix.NLM_F_REPLACE,
-		ndmsg(unix.AF_BRIDGE, link, nudStatic, places(f))).
-		Bytes(unix.NDA_LLADDR, f.MAC[:])
-	if f.VTEP.IsValid() {
-		m.Bytes(unix.NDA_DST, f.VTEP.AsSlice())
-	}
-	return m
-}
+// anyVTEP stands for no destination, because the netlink library always sends one. A bridge ignores
+// it, and a VXLAN device that is asked to delete an entry takes it as a wildcard.
+var anyVTEP = net.IPv4zero.To4()
 
-func delFDB(link int32, f datapath.FDBEntry, places uint8) *netlink.Message {
-	return netlink.Request(unix.RTM_DELNEIGH, 0, ndmsg(unix.AF_BRIDGE, link, nudStatic, places)).
-		Bytes(unix.NDA_LLADDR, f.MAC[:])
-}
-
-// places are where an entry stands.
-func places(f datapath.FDBEntry) uint8 {
-	if f.VTEP.IsValid() {
-		return unix.NTF_MASTER | unix.NTF_SELF
+// fdbEntry returns a static entry, which never ages. An entry with a VTEP is written to both the
+// bridge and the VXLAN device by one request.
+func fdbEntry(link int32, mac datapath.MAC, vtep netip.Addr) netlink.Neigh {
+	e := netlink.Neigh{
+		LinkIndex: int(link), Family: unix.AF_BRIDGE, State: unix.NUD_NOARP | unix.NUD_REACHABLE,
+		Flags: unix.NTF_MASTER, IP: anyVTEP, HardwareAddr: mac[:],
 	}
-	return unix.NTF_MASTER
-}
-
-func (w *Writer) delFDB(f datapath.FDBEntry) error {
-	h, i, err := w.linkIn(f.NS, f.Link)
-	if err != nil {
-		return Gone(err)
+	if vtep.IsValid() {
+		e.Flags, e.IP = unix.NTF_MASTER|unix.NTF_SELF, vtep.AsSlice()
 	}
-	err = h.Do(delFDB(i, f, places(f)))
-	// one half is missing: the kernel stops at the first
-	if f.VTEP.IsValid() && errors.Is(err, unix.ENOENT) {
-		return errors.Join(Gone(h.Do(delFDB(i, f, unix.NTF_MASTER))),
-			Gone(h.Do(delFDB(i, f, unix.NTF_SELF))))
-	}
-	return Gone(err)
+	return e
 }

@@ -1,49 +1,47 @@
 package rtnl
 
 import (
-	"encoding/binary"
+	"cmp"
 	"fmt"
+	"net"
 	"net/netip"
 	"strings"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 const (
-	mark             = "heddle:"       // starts the alias of every link that is heddle's
-	skipStats        = 1 << 3          // RTEXT_FILTER_SKIP_STATS
-	vethInfoPeer     = 1               // VETH_INFO_PEER
-	addrGenNone      = 1               // IN6_ADDR_GEN_MODE_NONE
-	inet6AddrGenMode = 8               // IFLA_INET6_ADDR_GEN_MODE
-	operUnknown      = 0               // IF_OPER_UNKNOWN: of devices that do not tell
-	operUp           = 6               // IF_OPER_UP
-	readyDeadline    = 3 * time.Second // linkwatch may put a carrier off for one
+	mark          = "heddle:"       // prefix of the alias of every link that heddle owns
+	skipStats     = 1 << 3          // RTEXT_FILTER_SKIP_STATS
+	addrGenNone   = 1               // IN6_ADDR_GEN_MODE_NONE
+	readyDeadline = 3 * time.Second // linkwatch may delay a carrier event by one second
 )
 
-// Link is a network device as the kernel tells of it.
+// Link is a network device as the kernel reports it.
 type Link struct {
-	Index, Master, Peer int32 // peer is IFLA_LINK
+	Index, Master, Peer int32 // Peer is IFLA_LINK: the veth peer or the parent
 	Up                  bool
-	oper                uint8
+	oper                netlink.LinkOperState
 	Name, alias, Kind   string
 	MAC                 datapath.MAC
 	MTU                 int
 	VXLAN               datapath.VXLANAttr
-	Tap                 datapath.TapAttr // but for Redirect
+	Tap                 datapath.TapAttr // without Redirect
 	Port                datapath.PortFlags
-	Child               datapath.Child // but for its parent, whose index is peer
-	altered             bool           // a setting that heddle always turns off is on
-	// the other side is in another namespace: its ID here is netnsID
-	abroad  bool
-	netnsID uint32
+	Child               datapath.Child // without Parent, whose index is Peer
+	altered             bool           // a setting that heddle always disables is enabled
+	ethernet            bool
+	hasNSID             bool // Peer is in another namespace, which has the ID nsid
+	nsid                int
 }
 
-// Owner is whom the link's mark names. A link with settings that heddle never leaves so
-// names nobody: it is written again.
+// Owner returns the owner named in the link's alias. It returns "" if the link's settings have been
+// altered, so that the reconciler rewrites the link.
 func (l *Link) Owner() datapath.Owner {
 	if o, ok := strings.CutPrefix(l.alias, mark); ok && !l.altered {
 		return datapath.Owner(o)
@@ -51,108 +49,79 @@ func (l *Link) Owner() datapath.Owner {
 	return ""
 }
 
+// Ours reports whether heddle created the link.
 func (l *Link) Ours() bool { return strings.HasPrefix(l.alias, mark) }
 
-// Running says whether frames pass, as far as the kernel tells.
-func (l *Link) Running() bool { return l.oper == operUp }
+// Running reports whether the link is operationally up.
+func (l *Link) Running() bool { return l.oper == netlink.OperUp }
 
-// State is "up", "down" or "no carrier".
+// State returns "up", "down" or "no carrier".
 func (l *Link) State() string {
 	switch {
 	case !l.Up:
 		return "down"
-	case l.oper != operUp && l.oper != operUnknown:
+	case l.oper != netlink.OperUp && l.oper != netlink.OperUnknown:
 		return "no carrier"
 	}
 	return "up"
 }
 
-func ParseLink(b []byte) Link {
-	l := Link{}
+// ParseLink decodes a link from a dump or a notification. It returns the zero Link if the message
+// is malformed.
+func ParseLink(b []byte) (l Link) {
 	if len(b) < unix.SizeofIfInfomsg {
 		return l
 	}
-	l.Index = int32(netlink.U32(b[4:]))
-	l.Up = netlink.U32(b[8:])&unix.IFF_UP != 0
-	for t, v := range netlink.Attributes(b[unix.SizeofIfInfomsg:]) {
-		switch t {
-		case unix.IFLA_IFNAME:
-			l.Name = netlink.Text(v)
-		case unix.IFLA_IFALIAS:
-			l.alias = netlink.Text(v)
-		case unix.IFLA_MTU:
-			l.MTU = int(netlink.U32(v))
-		case unix.IFLA_MASTER:
-			l.Master = int32(netlink.U32(v))
-		case unix.IFLA_LINK:
-			l.Peer = int32(netlink.U32(v))
-		case unix.IFLA_LINK_NETNSID:
-			l.abroad, l.netnsID = true, netlink.U32(v)
-		case unix.IFLA_OPERSTATE:
-			l.oper = netlink.On(v)
-		case unix.IFLA_ADDRESS:
-			copy(l.MAC[:], v)
-		case unix.IFLA_LINKINFO:
-			l.parseInfo(v)
+	defer func() {
+		if recover() != nil { // the library does not check the lengths of attributes
+			l = Link{}
+		}
+	}()
+	link, err := netlink.LinkDeserialize(nil, b)
+	if err != nil {
+		return l
+	}
+	a := link.Attrs()
+	l = Link{
+		Index: int32(a.Index), Master: int32(a.MasterIndex), Peer: int32(a.ParentIndex),
+		Up: a.Flags&net.FlagUp != 0, oper: a.OperState, Name: a.Name, alias: a.Alias, MTU: a.MTU,
+		ethernet: a.EncapType == "ether", hasNSID: a.NetNsID >= 0, nsid: a.NetNsID,
+	}
+	copy(l.MAC[:], a.HardwareAddr)
+
+	// The library renames some kinds, and decodes neither port flags nor STP settings.
+	info := rawnl.Attribute(b[unix.SizeofIfInfomsg:], unix.IFLA_LINKINFO)
+	l.Kind = rawnl.Text(rawnl.Attribute(info, unix.IFLA_INFO_KIND))
+	l.Port, l.altered = portFlags(rawnl.Attribute(info, unix.IFLA_INFO_SLAVE_DATA))
+
+	switch link := link.(type) {
+	case *netlink.Bridge:
+		data := rawnl.Attribute(info, unix.IFLA_INFO_DATA)
+		l.altered = l.altered || link.MulticastSnooping != nil && *link.MulticastSnooping ||
+			rawnl.U32(rawnl.Attribute(data, unix.IFLA_BR_STP_STATE)) != 0 ||
+			rawnl.U32(rawnl.Attribute(data, unix.IFLA_BR_FORWARD_DELAY)) != 0
+	case *netlink.Vxlan:
+		l.VXLAN.VNI, l.VXLAN.Port = uint32(link.VxlanId), uint16(link.Port)
+		l.VXLAN.Local, _ = netip.AddrFromSlice(link.SrcAddr)
+	case *netlink.Vlan:
+		l.Child.VLAN = uint16(link.VlanId)
+	case *netlink.Macvlan:
+		l.Child.Mode = nameOf(macvlanModes, link.Mode)
+	case *netlink.IPVlan:
+		l.Child.Mode, l.Child.Flag = nameOf(ipvlanModes, link.Mode), nameOf(ipvlanFlags, link.Flag)
+	case *netlink.Tuntap:
+		l.Kind = string(datapath.WireGuard) // a userspace device looks like any other TUN
+		if link.Mode == netlink.TUNTAP_MODE_TAP {
+			l.Kind, l.Tap.User = string(datapath.Tap), link.Owner
+			l.Tap.SingleQueue = link.Flags&netlink.TUNTAP_MULTI_QUEUE == 0
 		}
 	}
 	return l
 }
 
-func (l *Link) parseInfo(b []byte) {
-	var data, port []byte
-	for t, v := range netlink.Attributes(b) {
-		switch t {
-		case unix.IFLA_INFO_KIND:
-			l.Kind = netlink.Text(v)
-		case unix.IFLA_INFO_DATA:
-			data = v
-		case unix.IFLA_INFO_SLAVE_DATA:
-			port = v
-		}
-	}
-	l.Port, l.altered = portFlags(port)
-	switch datapath.Kind(l.Kind) {
-	case TunKind:
-		l.parseTun(data)
-	case datapath.Bridge:
-		l.parseBridge(data)
-	case datapath.VXLAN:
-		l.parseVXLAN(data)
-	case datapath.VLAN, datapath.Macvlan, datapath.IPvlan:
-		l.Child = parseChild(datapath.Kind(l.Kind), data)
-	}
-}
-
-func (l *Link) parseBridge(data []byte) {
-	for t, v := range netlink.Attributes(data) {
-		switch t {
-		case unix.IFLA_BR_STP_STATE, unix.IFLA_BR_FORWARD_DELAY:
-			l.altered = l.altered || netlink.U32(v) != 0
-		case unix.IFLA_BR_MCAST_SNOOPING:
-			l.altered = l.altered || netlink.On(v) != 0
-		}
-	}
-}
-
-func (l *Link) parseVXLAN(data []byte) {
-	for t, v := range netlink.Attributes(data) {
-		switch t {
-		case unix.IFLA_VXLAN_ID:
-			l.VXLAN.VNI = netlink.U32(v)
-		case unix.IFLA_VXLAN_PORT:
-			if len(v) == 2 {
-				l.VXLAN.Port = binary.BigEndian.Uint16(v)
-			}
-		case unix.IFLA_VXLAN_LOCAL, unix.IFLA_VXLAN_LOCAL6:
-			l.VXLAN.Local, _ = netip.AddrFromSlice(v)
-		}
-	}
-}
-
-// ParsePort reads the flags of a port from what its bridge tells.
+// ParsePort decodes the port flags in an AF_BRIDGE link message.
 func ParsePort(b []byte) (f datapath.PortFlags, learning, ok bool) {
-	for t, v := range netlink.Attributes(b[unix.SizeofIfInfomsg:]) {
+	for t, v := range rawnl.Attributes(b[unix.SizeofIfInfomsg:]) {
 		if t == unix.IFLA_PROTINFO {
 			f, learning = portFlags(v)
 			return f, learning, true
@@ -162,38 +131,46 @@ func ParsePort(b []byte) (f datapath.PortFlags, learning, ok bool) {
 }
 
 func portFlags(b []byte) (f datapath.PortFlags, learning bool) {
-	for t, v := range netlink.Attributes(b) {
+	for t, v := range rawnl.Attributes(b) {
 		switch t {
 		case unix.IFLA_BRPORT_UNICAST_FLOOD:
-			f.Flood = netlink.On(v) != 0
+			f.Flood = rawnl.On(v) != 0
 		case unix.IFLA_BRPORT_BCAST_FLOOD:
-			f.BroadcastFlood = netlink.On(v) != 0
+			f.BroadcastFlood = rawnl.On(v) != 0
 		case unix.IFLA_BRPORT_MCAST_FLOOD:
-			f.MulticastFlood = netlink.On(v) != 0
+			f.MulticastFlood = rawnl.On(v) != 0
 		case unix.IFLA_BRPORT_NEIGH_SUPPRESS:
-			f.NeighborSuppress = netlink.On(v) != 0
+			f.NeighborSuppress = rawnl.On(v) != 0
 		case unix.IFLA_BRPORT_ISOLATED:
-			f.Isolated = netlink.On(v) != 0
+			f.Isolated = rawnl.On(v) != 0
 		case unix.IFLA_BRPORT_LEARNING:
-			learning = netlink.On(v) != 0
+			learning = rawnl.On(v) != 0
 		}
 	}
 	return f, learning
 }
 
-// LinkByName asks for one link. A missing one is an error that wraps unix.ENODEV.
+// getLink sends a raw request for one link, because ParseLink needs the whole message.
+func (h *Conn) getLink(m *rawnl.Message) (l Link, err error) {
+	err = h.Get(m.U32(unix.IFLA_EXT_MASK, skipStats), func(b []byte) { l = ParseLink(b) })
+	return l, err
+}
+
+// LinkAt returns the link with an index.
+func (h *Conn) LinkAt(index int32) (Link, error) {
+	return h.getLink(linkRequest(unix.RTM_GETLINK, index))
+}
+
+// LinkByName returns the link with a name. If there is none, the error wraps unix.ENODEV.
 func (h *Conn) LinkByName(name string) (Link, error) {
-	var l Link
-	err := h.Get(netlink.Request(unix.RTM_GETLINK, 0, ifinfo(0, 0, 0)).Str(unix.IFLA_IFNAME, name).
-		U32(unix.IFLA_EXT_MASK, skipStats),
-		func(b []byte) { l = ParseLink(b) })
+	l, err := h.getLink(linkRequest(unix.RTM_GETLINK, 0).Str(unix.IFLA_IFNAME, name))
 	if err == nil {
 		h.index[name] = l.Index
 	}
 	return l, err
 }
 
-// indexOf is the index of a link, from the kernel when it is not known.
+// indexOf returns the index of a link, from the cache if possible.
 func (h *Conn) indexOf(name string) (int32, error) {
 	if i, ok := h.index[name]; ok {
 		return i, nil
@@ -202,18 +179,35 @@ func (h *Conn) indexOf(name string) (int32, error) {
 	return l.Index, err
 }
 
+// Links returns all links in the namespace.
 func (h *Conn) Links() ([]Link, error) {
 	var out []Link
-	err := h.Dump(netlink.Request(unix.RTM_GETLINK, 0, ifinfo(0, 0, 0)).
-		U32(unix.IFLA_EXT_MASK, skipStats),
+	err := h.Dump(linkRequest(unix.RTM_GETLINK, 0).U32(unix.IFLA_EXT_MASK, skipStats),
 		func() { out = out[:0] },
 		func(b []byte) { out = append(out, ParseLink(b)) })
 	if err != nil {
-		return nil, fmt.Errorf("list links of %s: %w", h.File.Name(), err)
+		return nil, fmt.Errorf("failed to list links in %s: %w", h.File.Name(), err)
 	}
 	clear(h.index)
 	for _, l := range out {
 		h.index[l.Name] = l.Index
 	}
 	return out, nil
+}
+
+// Traffic returns the counters of every link in the namespace, by name.
+func (h *Conn) Traffic() (map[string]datapath.LinkTraffic, error) {
+	links, err := list(h, (*netlink.Handle).LinkList)
+	if err != nil {
+		return nil, fmt.Errorf("failed to read link statistics: %w", err)
+	}
+	all := make(map[string]datapath.LinkTraffic, len(links))
+	for _, l := range links {
+		s := cmp.Or(l.Attrs().Statistics, &netlink.LinkStatistics{})
+		all[l.Attrs().Name] = datapath.LinkTraffic{
+			ReceivedPackets: s.RxPackets, SentPackets: s.TxPackets,
+			ReceivedBytes: s.RxBytes, SentBytes: s.TxBytes, Dropped: s.RxDropped + s.TxDropped,
+		}
+	}
+	return all, nil
 }

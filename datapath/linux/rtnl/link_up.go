@@ -4,9 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
-
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // setUp sets a link up. When it returns, the link has its IPv6 addresses and their subnet routes.
@@ -16,18 +15,17 @@ import (
 // succeeds, but the subnet route or the address is missing, and a route through a gateway in that
 // subnet is refused with EHOSTUNREACH. Explicit requests wait for memory and report errors.
 func (h *Conn) setUp(name string) error {
-	before, err := h.staticIPv6(name)
+	before, err := h.staticIPv6(name) // also refreshes the cached index
 	if err != nil {
 		return err
 	}
-	if err := h.Do(netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(0, unix.IFF_UP, unix.IFF_UP)).
-		Str(unix.IFLA_IFNAME, name)); err != nil {
+	if err := h.do(func(n *netlink.Handle) error { return n.LinkSetUp(device(h.index[name])) }); err != nil {
 		return err
 	}
 	return h.ensureIPv6(before)
 }
 
-// staticIPv6 returns the addresses that newAddress has added to a link that is still down.
+// staticIPv6 returns the IPv6 addresses that replaceAddress has added to a link that is still down.
 func (h *Conn) staticIPv6(name string) ([]Addr, error) {
 	l, err := h.LinkByName(name)
 	if err != nil || l.Up {
@@ -52,13 +50,13 @@ func (h *Conn) ensureIPv6(want []Addr) error {
 	for _, a := range want {
 		same := func(o Addr) bool { return o.Index == a.Index && o.Prefix == a.Prefix }
 		if !slices.ContainsFunc(have, same) {
-			err = h.Do(newAddress(a.Index, a.Prefix).U8(ifaProto, a.proto))
+			err = h.replaceAddress(a.Index, a.Prefix, a.proto)
 		}
 		if err == nil {
-			err = h.connect(a.Index, a.Prefix)
+			err = h.ensureSubnetRoute(a.Index, a.Prefix)
 		}
 		if err != nil {
-			return fmt.Errorf("restore address %s: %w", a.Prefix, err)
+			return fmt.Errorf("failed to restore address %s: %w", a.Prefix, err)
 		}
 	}
 	return nil

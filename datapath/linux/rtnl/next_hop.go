@@ -4,47 +4,43 @@ import (
 	"cmp"
 	"encoding/binary"
 	"net/netip"
+	"slices"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// NextHop is the neighbour that gets packets for an address by this route.
+// NextHop returns the neighbor to which the route sends packets for an address.
 func (r *Route) NextHop(to netip.Addr) netip.Addr { return cmp.Or(r.via, to) }
 
-// HasPlainRoute says whether the route to an address has one next hop, of its own family, and puts
-// no headers on.
+// HasPlainRoute reports whether the route to a has a single next hop of the same address family and
+// no encapsulation. It reads the raw reply because the netlink library hides encapsulation types
+// that it does not know.
 func (h *Conn) HasPlainRoute(a netip.Addr) (plain bool, err error) {
 	head := make([]byte, unix.SizeofRtMsg)
 	head[0], head[1] = Family(a), uint8(a.BitLen())
 	binary.NativeEndian.PutUint32(head[8:], unix.RTM_F_FIB_MATCH)
-	err = h.Get(netlink.Request(unix.RTM_GETROUTE, 0, head).Bytes(unix.RTA_DST, a.AsSlice()),
+	err = h.Get(rawnl.Request(unix.RTM_GETROUTE, 0, head).Bytes(unix.RTA_DST, a.AsSlice()),
 		func(b []byte) {
-			has := func(t uint16) bool { return netlink.Attribute(b[unix.SizeofRtMsg:], t) != nil }
+			has := func(t uint16) bool { return rawnl.Attribute(b[unix.SizeofRtMsg:], t) != nil }
 			plain = has(unix.RTA_OIF) && !has(unix.RTA_VIA) && !has(unix.RTA_ENCAP)
 		})
 	return plain, err
 }
 
-// HasPolicyRouting says whether IPv4 has other rules than the three that each namespace begins with
-// (ip-rule(8)). A VRF brings one.
-func (h *Conn) HasPolicyRouting() (has bool, err error) {
-	head := make([]byte, unix.SizeofRtMsg) // struct fib_rule_hdr is as long
-	head[0] = unix.AF_INET
-	err = h.Dump(netlink.Request(unix.RTM_GETRULE, 0, head), func() { has = false },
-		func(b []byte) {
-			rule := b[len(head):]
-			by := netlink.On(netlink.Attribute(rule, unix.FRA_PROTOCOL))
-			has = has || by != unix.RTPROT_KERNEL || netlink.Attribute(rule, unix.FRA_L3MDEV) != nil
-		})
-	return has, err
+// HasPolicyRouting reports whether there are IPv4 routing rules other than the three defaults
+// (ip-rule(8)). That includes the rule that the kernel adds for VRFs, which has no table.
+func (h *Conn) HasPolicyRouting() (bool, error) {
+	rules, err := list(h, func(n *netlink.Handle) ([]netlink.Rule, error) { return n.RuleList(unix.AF_INET) })
+	return slices.ContainsFunc(rules, func(r netlink.Rule) bool {
+		return r.Protocol != unix.RTPROT_KERNEL || r.Table == unix.RT_TABLE_UNSPEC
+	}), err
 }
 
-// IsEthernet says whether the frames of a link have Ethernet's header.
-func (h *Conn) IsEthernet(link int32) (is bool, err error) {
-	err = h.Get(netlink.Request(unix.RTM_GETLINK, 0, ifinfo(link, 0, 0)).
-		U32(unix.IFLA_EXT_MASK, skipStats),
-		func(b []byte) { is = netlink.U16(b[2:]) == unix.ARPHRD_ETHER })
-	return is, err
+// IsEthernet reports whether a link uses Ethernet framing.
+func (h *Conn) IsEthernet(link int32) (bool, error) {
+	l, err := h.LinkAt(link)
+	return l.ethernet, err
 }

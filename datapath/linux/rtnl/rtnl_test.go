@@ -4,18 +4,19 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// body is a message without its header.
-func body(m *netlink.Message) []byte { return m.AppendTo(nil, 0, 0)[unix.SizeofNlMsghdr:] }
+// body returns the payload of a message.
+func body(m *rawnl.Message) []byte { return m.AppendTo(nil, 0, 0)[unix.SizeofNlMsghdr:] }
 
-// FuzzAnswers: whatever a payload holds, reading it ends and stays inside.
-func FuzzAnswers(f *testing.F) {
-	m := netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(3, unix.IFF_UP, 0)).
+// FuzzParseLink checks that ParseLink terminates without panicking on any payload.
+func FuzzParseLink(f *testing.F) {
+	m := upLink(3).
 		Str(unix.IFLA_IFNAME, "br0").U32(unix.IFLA_MTU, 1450)
 	m.Nest(unix.IFLA_LINKINFO, func() { bridgeInfo(m) })
 	f.Add(body(m))
@@ -26,7 +27,7 @@ func FuzzAnswers(f *testing.F) {
 }
 
 func TestParseLink(t *testing.T) {
-	m := netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(3, unix.IFF_UP, 0)).
+	m := upLink(3).
 		Str(unix.IFLA_IFNAME, "br0").U32(unix.IFLA_MTU, 1450).Str(unix.IFLA_IFALIAS, "heddle:n1")
 	m.Nest(unix.IFLA_LINKINFO, func() { bridgeInfo(m) })
 	l := ParseLink(body(m))
@@ -36,12 +37,19 @@ func TestParseLink(t *testing.T) {
 	}
 }
 
-// The refusal is the kernel's own.
+// EOPNOTSUPP is what a kernel without the vxlan module returns.
 func TestKernelWithoutVXLAN(t *testing.T) {
 	err := (&Writer{}).explainAdd(datapath.Link{Kind: datapath.VXLAN, Name: "vxlan0"}, nil, nil,
 		unix.EOPNOTSUPP)
 	if datapath.FaultOf(err) != datapath.Unsupported ||
-		!strings.Contains(err.Error(), "cannot make vxlan devices") {
-		t.Errorf("a kernel without vxlan: %v", err)
+		!strings.Contains(err.Error(), "cannot create vxlan devices") {
+		t.Errorf("got %v, want an Unsupported error that names vxlan", err)
 	}
+}
+
+// upLink starts a message about a link that is up.
+func upLink(index int32) *rawnl.Message {
+	head := nl.NewIfInfomsg(unix.AF_UNSPEC)
+	head.Index, head.Flags = index, unix.IFF_UP
+	return rawnl.Request(unix.RTM_NEWLINK, 0, head.Serialize())
 }

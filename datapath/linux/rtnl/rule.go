@@ -5,16 +5,17 @@ import (
 	"fmt"
 	"math"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// markTables is the number from which the routing tables of marks are counted.
+// markTables is the base number of the per-mark routing tables.
 const markTables = 100000
 
-// tableOf is the routing table of packets with a mark, or with none.
+// tableOf returns the routing table for packets with a mark. Unmarked packets use the main table.
 func tableOf(mark uint16) uint32 {
 	if mark == 0 {
 		return unix.RT_TABLE_MAIN
@@ -22,7 +23,7 @@ func tableOf(mark uint16) uint32 {
 	return markTables + uint32(mark)
 }
 
-// markOf is the mark whose table that is; 0 for any other table.
+// markOf is the inverse of tableOf. It returns 0 for any other table.
 func markOf(table uint32) uint16 {
 	if table < markTables || table > markTables+math.MaxUint16 {
 		return 0
@@ -30,52 +31,49 @@ func markOf(table uint32) uint16 {
 	return uint16(table - markTables)
 }
 
-// rule adds or deletes a routing rule. Its protocol says that it is heddle's.
-func (w *Writer) rule(typ uint16, r datapath.Rule) error {
+// rule calls apply, which adds or deletes a routing rule, for one of heddle's rules.
+func (w *Writer) rule(apply func(*netlink.Handle, *netlink.Rule) error, r datapath.Rule) error {
 	h, err := w.in(r.NS)
 	if err != nil {
 		return err
 	}
-	head := make([]byte, unix.SizeofRtMsg) // struct fib_rule_hdr is as long
-	if head[0], head[7] = unix.AF_INET, unix.FR_ACT_TO_TBL; r.IPv6 {
-		head[0] = unix.AF_INET6
+	rule, mask := netlink.NewRule(), uint32(math.MaxUint32)
+	rule.Family, rule.Type, rule.Protocol = unix.AF_INET, unix.FR_ACT_TO_TBL, protoHeddle
+	if r.IPv6 {
+		rule.Family = unix.AF_INET6
 	}
-	var flags uint16
-	if typ == unix.RTM_NEWRULE {
-		flags = unix.NLM_F_CREATE | unix.NLM_F_EXCL
-	}
-	err = h.Do(netlink.Request(typ, flags, head).U8(unix.FRA_PROTOCOL, protoHeddle).
-		U32(unix.FRA_PRIORITY, 100+uint32(min(r.Mark, 1))).U32(unix.FRA_TABLE, tableOf(r.Mark)).
-		U32(unix.FRA_FWMARK, uint32(r.Mark)).U32(unix.FRA_FWMASK, math.MaxUint32))
+	rule.Priority, rule.Table = 100+int(min(r.Mark, 1)), int(tableOf(r.Mark))
+	rule.Mark, rule.Mask = uint32(r.Mark), &mask
+	err = h.do(func(n *netlink.Handle) error { return apply(n, rule) })
 	if errors.Is(err, unix.EEXIST) {
 		return nil
 	}
 	return err
 }
 
-// ParseRule reads a routing rule of a namespace; ok is false for one that is not heddle's.
+// ParseRule decodes a routing rule in ns. It reports false if the rule is not heddle's.
 func ParseRule(ns datapath.NS, b []byte) (r datapath.RuleKey, ok bool) {
 	if len(b) < unix.SizeofRtMsg {
 		return r, false
 	}
-	of := func(typ uint16) []byte { return netlink.Attribute(b[unix.SizeofRtMsg:], typ) }
+	of := func(typ uint16) []byte { return rawnl.Attribute(b[unix.SizeofRtMsg:], typ) }
 	r = datapath.RuleKey{
-		NS: ns, IPv6: b[0] == unix.AF_INET6, Mark: uint16(netlink.U32(of(unix.FRA_FWMARK))),
+		NS: ns, IPv6: b[0] == unix.AF_INET6, Mark: uint16(rawnl.U32(of(unix.FRA_FWMARK))),
 	}
-	return r, netlink.On(of(unix.FRA_PROTOCOL)) == protoHeddle &&
-		netlink.U32(of(unix.FRA_TABLE)) == tableOf(r.Mark)
+	return r, rawnl.On(of(unix.FRA_PROTOCOL)) == protoHeddle &&
+		rawnl.U32(of(unix.FRA_TABLE)) == tableOf(r.Mark)
 }
 
-// RoutingRules are heddle's in the namespace, which is ns.
+// RoutingRules returns heddle's routing rules. ns identifies the namespace of h.
 func (h *Conn) RoutingRules(ns datapath.NS) (all []datapath.RuleKey, err error) {
-	err = h.Dump(netlink.Request(unix.RTM_GETRULE, 0, make([]byte, unix.SizeofRtMsg)),
+	err = h.Dump(rawnl.Request(unix.RTM_GETRULE, 0, make([]byte, unix.SizeofRtMsg)),
 		func() { all = all[:0] }, func(b []byte) {
 			if r, ok := ParseRule(ns, b); ok {
 				all = append(all, r)
 			}
 		})
-	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) { // a kernel without rules has none
-		return nil, fmt.Errorf("list routing rules of %s: %w", ns, err)
+	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) { // the kernel may lack policy routing
+		return nil, fmt.Errorf("failed to list routing rules in %s: %w", ns, err)
 	}
 	return all, nil
 }

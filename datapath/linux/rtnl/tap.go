@@ -7,23 +7,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// parseTun tells a tap from the other devices of its driver.
-func (l *Link) parseTun(data []byte) {
-	if netlink.On(netlink.Attribute(data, unix.IFLA_TUN_TYPE)) != unix.IFF_TAP {
-		l.Kind = string(datapath.WireGuard) // as far as can be seen
-		return
-	}
-	l.Kind = string(datapath.Tap)
-	l.Tap.User = netlink.U32(netlink.Attribute(data, unix.IFLA_TUN_OWNER))
-	l.Tap.SingleQueue = netlink.On(netlink.Attribute(data, unix.IFLA_TUN_MULTI_QUEUE)) == 0
-}
-
-// addTap makes a tap. Until it is whole it ends with this process.
+// addTap creates a tap. It becomes persistent only once it is fully configured, so a crash leaves
+// nothing behind.
+//
+// The netlink library is not used because it always sets the tap's group, which would lock out an
+// owner who is not in that group.
 func (w *Writer) addTap(l datapath.Link) error {
 	h, err := w.in(l.NS)
 	if err != nil {
@@ -35,7 +27,7 @@ func (w *Writer) addTap(l datapath.Link) error {
 		return err
 	}); err != nil {
 		return datapath.Errorf(datapath.Unsupported,
-			"no tap can be made without /dev/net/tun: %w; load the module tun", err)
+			"cannot create a tap without /dev/net/tun: %w; load the module tun", err)
 	}
 	defer unix.Close(fd)
 	request, err := unix.NewIfreq(l.Name)
@@ -47,9 +39,9 @@ func (w *Writer) addTap(l datapath.Link) error {
 		request.SetUint16(request.Uint16() | unix.IFF_MULTI_QUEUE)
 	}
 	if err = unix.IoctlIfreq(fd, unix.TUNSETIFF, request); errors.Is(err, unix.EBUSY) {
-		return datapath.Errorf(datapath.Foreign, "link %s of this host is another program's (%w); delete it, or name another with --tap", l.Name, err)
+		return datapath.Errorf(datapath.Foreign, "link %s on this host belongs to another application (%w); delete it, or choose another name with --tap", l.Name, err)
 	}
-	if err == nil { // one without an owner is open to all users
+	if err == nil { // a tap without an owner is open to all users
 		err = unix.IoctlSetInt(fd, unix.TUNSETOWNER, int(l.Tap.User))
 	}
 	if err == nil {
@@ -61,7 +53,7 @@ func (w *Writer) addTap(l datapath.Link) error {
 	return unix.IoctlSetInt(fd, unix.TUNSETPERSIST, 1)
 }
 
-// setTap writes what can change in a tap, and joins it with its veth.
+// setTap updates the mutable attributes of a tap and connects it to its veth.
 func (w *Writer) setTap(l datapath.Link) error {
 	h, err := w.in(l.NS)
 	if err != nil {
@@ -71,21 +63,21 @@ func (w *Writer) setTap(l datapath.Link) error {
 	if err := h.change(l.Name, l.MAC, l.MTU, &noMaster); err != nil {
 		return err
 	}
-	if err := writeLink(h, l); err != nil {
+	if err := h.writeLink(l); err != nil {
 		return err
 	}
 	veth, err := h.LinkByName(l.Tap.Redirect)
 	if err != nil {
-		return fmt.Errorf("link %s: %w", l.Tap.Redirect, err)
+		return fmt.Errorf("failed to find link %s: %w", l.Tap.Redirect, err)
 	}
 	tap := h.index[l.Name]
-	if err := redirect(h, tap, veth.Index); err != nil {
+	if err := h.redirect(tap, veth.Index); err != nil {
 		return err
 	}
-	if err := redirect(h, veth.Index, tap); err != nil {
+	if err := h.redirect(veth.Index, tap); err != nil {
 		return err
 	}
-	return netns.Do(h.File, func() error { // the host has nothing to say on either
+	return netns.Do(h.File, func() error { // the host must not send on either link
 		return sysctl.Write([]sysctl.Setting{
 			sysctl.Setting("net/ipv6/conf/" + l.Name + "/disable_ipv6=1"),
 			sysctl.Setting("net/ipv6/conf/" + veth.Name + "/disable_ipv6=1"),
@@ -93,16 +85,16 @@ func (w *Writer) setTap(l datapath.Link) error {
 	})
 }
 
-// AreJoined says whether all that comes in by a tap goes out by the link of a name, and back.
+// AreJoined reports whether a tap and the named link redirect all their traffic to each other.
 func (h *Conn) AreJoined(tap Link, name string) (bool, error) {
 	veth, err := h.LinkByName(name)
 	if err != nil {
 		return false, Gone(err)
 	}
-	out, err := redirectOf(h, tap.Index)
+	out, err := h.redirectOf(tap.Index)
 	if err != nil {
 		return false, err
 	}
-	back, err := redirectOf(h, veth.Index)
+	back, err := h.redirectOf(veth.Index)
 	return out == veth.Index && back == tap.Index, err
 }

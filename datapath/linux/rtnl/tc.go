@@ -1,76 +1,37 @@
 package rtnl
 
 import (
-	"encoding/binary"
+	"errors"
 
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// Of traffic control (linux/pkt_sched.h, linux/pkt_cls.h).
 const (
-	sizeofTcMsg   = 20
-	clsactHandle  = 0xffff0000
-	clsactParent  = 0xfffffff1 // TC_H_CLSACT
-	ingressParent = 0xfffffff2 // TC_H_MIN_INGRESS below it
+	// heddle's eBPF filter has the lowest priority, so other filters see each frame first.
+	filterPriority, filterHandle = 0xffff, 1
 
-	tcaKind, tcaOptions                         = 1, 2
-	tcaBPFFD, tcaBPFName, tcaBPFFlags, tcaBPFID = 6, 7, 8, 11
-	directAction                                = 1 // TCA_BPF_FLAG_ACT_DIRECT
+	redirectPriority, redirectHandle = 1, 0x80000800 // 800::800
 )
 
-// heddle's filter is the last of a link: those of others see each frame before it.
-const filterPriority, filterHandle = 0xffff, 1
-
-// tcmsg is struct tcmsg.
-func tcmsg(link int32, handle, parent, info uint32) []byte {
-	return words(0, uint32(link), handle, parent, info)
+func (h *Conn) addClsact(link int32) error {
+	return h.do(func(n *netlink.Handle) error {
+		return n.QdiscAdd(&netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{
+			LinkIndex: int(link), Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
+		}})
+	})
 }
 
-func newClsact(link int32) *netlink.Message {
-	return netlink.Request(unix.RTM_NEWQDISC, unix.NLM_F_CREATE|unix.NLM_F_EXCL,
-		tcmsg(link, clsactHandle, clsactParent, 0)).Str(tcaKind, "clsact")
-}
-
-// ingressFilter is the header of a filter for all protocols.
-func ingressFilter(link int32, handle, priority uint32) []byte {
-	all := binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL})
-	return tcmsg(link, handle, ingressParent, priority<<16|uint32(all))
-}
-
-func ownFilter(link int32) []byte { return ingressFilter(link, filterHandle, filterPriority) }
-
-// IngressFilters are the ID of the eBPF program in heddle's filter at a link's ingress, or 0, and
-// the kinds of others' filters there.
-func (h *Conn) IngressFilters(link int32) (program uint32, others []string, err error) {
-	err = h.Dump(netlink.Request(unix.RTM_GETTFILTER, 0, tcmsg(link, 0, ingressParent, 0)),
-		func() { program, others = 0, nil },
-		func(b []byte) {
-			if len(b) < sizeofTcMsg {
-				return
-			}
-			handle, priority := netlink.U32(b[8:]), netlink.U32(b[16:])>>16
-			kind := netlink.Text(netlink.Attribute(b[sizeofTcMsg:], tcaKind))
-			switch {
-			case priority != filterPriority || kind != "bpf":
-				others = append(others, kind)
-			case handle == filterHandle:
-				options := netlink.Attribute(b[sizeofTcMsg:], tcaOptions)
-				program = netlink.U32(netlink.Attribute(options, tcaBPFID))
-			}
-		})
-	return program, others, err
-}
-
-// AddClsact makes room for filters at a new port of a bridge, and at both ends of a new uplink. The
-// link must still be down: it loses frames while it gets a qdisc. A kernel that lacks this one
-// refuses the filter later.
+// AddClsact adds a clsact qdisc to a new bridge port, or to both ends of a new uplink. The link must
+// still be down, because it drops frames while a qdisc is added. Errors are ignored: on a kernel
+// without clsact, adding a filter fails later.
 func (w *Writer) AddClsact(l datapath.Link) {
 	add := func(at datapath.LinkKey) {
 		if h, i, err := w.linkIn(at.NS, at.Name); err == nil {
-			_ = h.Do(newClsact(i))
+			_ = h.addClsact(i)
 		}
 	}
 	switch {
@@ -82,18 +43,85 @@ func (w *Writer) AddClsact(l datapath.Link) {
 	}
 }
 
-// SetIngressFilter makes heddle's filter, or replaces its program in one step. program is a file
-// descriptor. It fails where the link has no clsact.
-func (h *Conn) SetIngressFilter(link int32, program int) error {
-	m := netlink.Request(unix.RTM_NEWTFILTER, unix.NLM_F_CREATE|unix.NLM_F_REPLACE,
-		ownFilter(link)).Str(tcaKind, "bpf")
-	m.Nest(tcaOptions, func() {
-		m.U32(tcaBPFFD, uint32(program)).Str(tcaBPFName, "heddle").U32(tcaBPFFlags, directAction)
+// ingressFilter returns the attributes of an ingress filter for all protocols.
+func ingressFilter(link int32, handle uint32, priority uint16) netlink.FilterAttrs {
+	return netlink.FilterAttrs{
+		LinkIndex: int(link), Parent: netlink.HANDLE_MIN_INGRESS,
+		Handle: handle, Priority: priority, Protocol: unix.ETH_P_ALL,
+	}
+}
+
+func (h *Conn) listIngress(link int32) ([]netlink.Filter, error) {
+	return list(h, func(n *netlink.Handle) ([]netlink.Filter, error) {
+		return n.FilterList(device(link), netlink.HANDLE_MIN_INGRESS)
 	})
-	return h.Do(m)
+}
+
+// IngressFilters returns the ID of the eBPF program in heddle's ingress filter on a link, or 0, and
+// the kinds of the other ingress filters.
+func (h *Conn) IngressFilters(link int32) (program uint32, others []string, err error) {
+	filters, err := h.listIngress(link)
+	for _, f := range filters {
+		switch bpf, ok := f.(*netlink.BpfFilter); {
+		case !ok || bpf.Priority != filterPriority:
+			others = append(others, f.Type())
+		case bpf.Handle == filterHandle:
+			program = uint32(bpf.Id)
+		}
+	}
+	return program, others, err
+}
+
+func bpfFilter(link int32, program int) *netlink.BpfFilter {
+	return &netlink.BpfFilter{
+		FilterAttrs: ingressFilter(link, filterHandle, filterPriority),
+		Fd:          program, Name: "heddle", DirectAction: true,
+	}
+}
+
+// SetIngressFilter adds heddle's filter, or atomically replaces its program, which is given as a
+// file descriptor. It fails if the link has no clsact qdisc.
+func (h *Conn) SetIngressFilter(link int32, program int) error {
+	return h.do(func(n *netlink.Handle) error { return n.FilterReplace(bpfFilter(link, program)) })
 }
 
 // DelIngressFilter removes heddle's filter.
 func (h *Conn) DelIngressFilter(link int32) error {
-	return Gone(h.Do(netlink.Request(unix.RTM_DELTFILTER, 0, ownFilter(link)).Str(tcaKind, "bpf")))
+	return Gone(h.do(func(n *netlink.Handle) error { return n.FilterDel(bpfFilter(link, -1)) }))
+}
+
+// redirect sends everything that one link receives out through another. It is equivalent to:
+//
+//	tc qdisc add dev FROM clsact
+//	tc filter replace dev FROM ingress pref 1 handle 800::800 u32 match u32 0 0 \
+//		action mirred egress redirect dev TO
+func (h *Conn) redirect(from, to int32) error {
+	err := h.addClsact(from)
+	if err == nil || errors.Is(err, unix.EEXIST) {
+		err = h.do(func(n *netlink.Handle) error {
+			return n.FilterReplace(&netlink.U32{
+				FilterAttrs: ingressFilter(from, redirectHandle, redirectPriority),
+				Sel:         &nl.TcU32Sel{Flags: nl.TC_U32_TERMINAL}, // no keys: matches everything
+				Actions:     []netlink.Action{netlink.NewMirredAction(int(to))},
+			})
+		})
+	}
+	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP) {
+		return datapath.Errorf(datapath.Unsupported,
+			"the kernel cannot redirect a tap's traffic: %w; load the modules sch_ingress, cls_u32 and act_mirred", err)
+	}
+	return err
+}
+
+// redirectOf returns the index of the link that a link redirects to, or 0.
+func (h *Conn) redirectOf(from int32) (to int32, err error) {
+	filters, err := h.listIngress(from)
+	for _, f := range filters {
+		if u32, ok := f.(*netlink.U32); ok && len(u32.Actions) > 0 {
+			if mirred, ok := u32.Actions[0].(*netlink.MirredAction); ok {
+				to = int32(mirred.Ifindex)
+			}
+		}
+	}
+	return to, err
 }

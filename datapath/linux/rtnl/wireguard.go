@@ -5,27 +5,19 @@ import (
 	"net"
 	"time"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
 const (
-	TunKind = "tun" // of a device whose packets a process carries
+	TunKind = "tun" // the link kind of a userspace WireGuard device
 )
 
-func newWireGuard(name string) *netlink.Message {
-	m := netlink.Request(unix.RTM_NEWLINK, unix.NLM_F_CREATE|unix.NLM_F_EXCL, ifinfo(0, 0, 0)).
-		Str(unix.IFLA_IFNAME, name)
-	return m.Nest(unix.IFLA_LINKINFO, func() {
-		m.Str(unix.IFLA_INFO_KIND, string(datapath.WireGuard))
-	})
-}
-
-// WireGuard speaks with the namespace's devices.
+// WireGuard returns a client for the WireGuard devices in the namespace.
 func (h *Conn) WireGuard(command []string) (t *wireguard.Client, err error) {
 	if h.tunnels == nil {
 		h.tunnels, err = wireguard.Dial(h.File, command)
@@ -33,8 +25,8 @@ func (h *Conn) WireGuard(command []string) (t *wireguard.Client, err error) {
 	return h.tunnels, err
 }
 
-// addWireGuard makes a device by the kernel, or where it has none by a process. In both cases the
-// UDP socket is in the host's namespace.
+// addWireGuard creates a kernel WireGuard device, or a userspace one if the kernel lacks support.
+// In both cases the UDP socket is in the host's namespace.
 func (w *Writer) addWireGuard(l datapath.Link) error {
 	h, err := w.in(l.NS)
 	if err != nil {
@@ -46,7 +38,7 @@ func (w *Writer) addWireGuard(l datapath.Link) error {
 	}
 	delete(h.index, l.Name)
 	if !w.UserspaceWireGuard {
-		err = addFrom(host, h, l.Name, newWireGuard(l.Name).U32(unix.IFLA_NET_NS_FD, uint32(h.File.Fd())))
+		err = h.addFrom(host, &netlink.Wireguard{LinkAttrs: linkAttrs(l.Name, datapath.MAC{}, 0)})
 	}
 	if w.UserspaceWireGuard || errors.Is(err, unix.EOPNOTSUPP) {
 		err = w.startWireGuard(l, host, h)
@@ -68,7 +60,8 @@ func (w *Writer) startWireGuard(l datapath.Link, host, h *Conn) error {
 	return err
 }
 
-// Reap takes note of processes of WireGuard devices that have ended, and says which run.
+// Reap collects the userspace WireGuard processes that have exited, and returns the PIDs of the
+// others.
 func (w *Writer) Reap() (running []int) {
 	for _, pid := range w.children {
 		if ended, err := unix.Wait4(pid, nil, unix.WNOHANG, nil); ended == 0 && err == nil {
@@ -79,7 +72,8 @@ func (w *Writer) Reap() (running []int) {
 	return running
 }
 
-// setWireGuard writes what differs alone: a port that is written makes a process bind again.
+// setWireGuard updates a device. It writes only what differs, because writing the port makes a
+// userspace device rebind its socket.
 func (w *Writer) setWireGuard(l datapath.Link) error {
 	h, err := w.in(l.NS)
 	if err != nil {
@@ -88,7 +82,7 @@ func (w *Writer) setWireGuard(l datapath.Link) error {
 	if err := h.change(l.Name, l.MAC, l.MTU, nil); err != nil {
 		return err
 	}
-	if err := writeLink(h, l); err != nil {
+	if err := h.writeLink(l); err != nil {
 		return err
 	}
 	t, err := h.WireGuard(w.command)
@@ -112,12 +106,10 @@ func (w *Writer) setWireGuard(l datapath.Link) error {
 	return t.Configure(l.Name, c)
 }
 
-// DelWireGuard deletes a device. When it returns, its port is free.
+// DelWireGuard deletes a device. Its UDP port is free when DelWireGuard returns.
 func (w *Writer) DelWireGuard(h *Conn, name string) error {
 	p, there := wireguard.Find(name)
-	delete(h.index, name)
-	if err := Gone(h.Do(netlink.Request(unix.RTM_DELLINK, 0, ifinfo(0, 0, 0)).
-		Str(unix.IFLA_IFNAME, name))); err != nil {
+	if err := h.delLinkNamed(name); err != nil {
 		return err
 	}
 	defer w.Reap()
@@ -127,7 +119,7 @@ func (w *Writer) DelWireGuard(h *Conn, name string) error {
 	return nil
 }
 
-// setWGPeer also begins a session, where the device is up.
+// setWGPeer adds or updates a peer, and starts a handshake if the device is up.
 func (w *Writer) setWGPeer(p datapath.WGPeer) error {
 	interval := time.Duration(0)
 	if p.Keepalive {
@@ -148,10 +140,10 @@ func (w *Writer) setWGPeer(p datapath.WGPeer) error {
 	return w.beginSessions(p.NS, p.Link, row.PublicKey)
 }
 
-// beginSessions begins sessions with peers that are not kept alive. Packets that one side has sent
-// before the other knew it are lost, and it would try again after 5 s only: the side that comes to
-// know the other later makes up for it. What WireGuard sends at once is a keepalive that is turned
-// on.
+// beginSessions starts handshakes with peers that have no persistent keepalive. A handshake sent
+// before the other side knows the sender is lost, and is retried only after 5 s, so the side that
+// learns of its peer last starts a new one. Briefly enabling the keepalive makes WireGuard send at
+// once.
 func (w *Writer) beginSessions(ns datapath.NS, link string, peers ...wgtypes.Key) error {
 	for _, interval := range []time.Duration{wireguard.Keepalive, 0} {
 		var rows []wgtypes.PeerConfig
@@ -167,7 +159,7 @@ func (w *Writer) beginSessions(ns datapath.NS, link string, peers ...wgtypes.Key
 	return nil
 }
 
-// upWireGuard begins the sessions of a device that is up now.
+// upWireGuard starts handshakes with the peers of a device that has just come up.
 func (w *Writer) upWireGuard(h *Conn, l datapath.Link) error {
 	t, err := h.WireGuard(w.command)
 	if err != nil {
@@ -192,7 +184,7 @@ func (w *Writer) delWGPeer(p datapath.WGPeer) error {
 	}))
 }
 
-// configurePeers changes some peers. The sessions of others stay.
+// configurePeers updates the given peers without affecting the sessions of others.
 func (w *Writer) configurePeers(ns datapath.NS, link string, rows ...wgtypes.PeerConfig) error {
 	h, err := w.in(ns)
 	if err != nil {

@@ -1,19 +1,20 @@
 package rtnl
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
 	"os"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
+// AddLink creates a link, and leaves it down.
 func (w *Writer) AddLink(l datapath.Link) error {
 	switch l.Kind {
 	case datapath.WireGuard:
@@ -27,80 +28,124 @@ func (w *Writer) AddLink(l datapath.Link) error {
 	if err != nil {
 		return err
 	}
-	m := netlink.Request(unix.RTM_NEWLINK, unix.NLM_F_CREATE|unix.NLM_F_EXCL, ifinfo(0, 0, 0)).
-		Str(unix.IFLA_IFNAME, l.Name)
-	m.U32(unix.IFLA_MTU, uint32(l.MTU)).Bytes(unix.IFLA_ADDRESS, l.MAC[:])
+	var master int32
 	if l.Master != "" {
-		i, err := h.indexOf(l.Master)
-		if err != nil {
-			return fmt.Errorf("bridge %s: %w", l.Master, err)
+		if master, err = h.indexOf(l.Master); err != nil {
+			return fmt.Errorf("failed to find bridge %s: %w", l.Master, err)
 		}
-		m.U32(unix.IFLA_MASTER, uint32(i))
 	}
+	var link netlink.Link
 	var far *Conn
-	in := h // where the request goes
-	switch l.Kind {
+	in := h // the namespace that receives the request
+	switch attrs := linkAttrs(l.Name, l.MAC, l.MTU); l.Kind {
 	case datapath.Bridge:
-		m.Nest(unix.IFLA_LINKINFO, func() { bridgeInfo(m) })
-	case datapath.VXLAN: // the underlay is the namespace of the socket
+		link = &netlink.Bridge{LinkAttrs: attrs, MulticastSnooping: new(bool)}
+	case datapath.VXLAN: // its UDP socket stays in the namespace that receives the request
 		if in, err = w.in(l.VXLAN.Underlay); err != nil {
 			return err
 		}
-		m.U32(unix.IFLA_NET_NS_FD, uint32(h.File.Fd()))
-		m.Nest(unix.IFLA_LINKINFO, func() { vxlanInfo(m, l.VXLAN) })
+		link = &netlink.Vxlan{
+			LinkAttrs: attrs, VxlanId: int(l.VXLAN.VNI), Port: int(l.VXLAN.Port), SrcAddr: l.VXLAN.Local.AsSlice(),
+		}
 	case datapath.Veth:
 		if far, err = w.in(l.Peer.NS); err != nil {
 			return err
 		}
-		oneQueue(m).Nest(unix.IFLA_LINKINFO, func() { vethInfo(m, l.Peer, far) })
+		// A veth uses one queue. By default the kernel allocates one per CPU, and then waits for an
+		// RCU grace period to disable the others. The peer inherits these values.
+		attrs.NumTxQueues, attrs.NumRxQueues = 1, 1
+		link = &netlink.Veth{
+			LinkAttrs: attrs, PeerName: l.Peer.Name, PeerHardwareAddr: l.Peer.MAC[:],
+			PeerMTU: uint32(l.Peer.MTU), PeerTxQLen: -1, PeerNamespace: netlink.NsFd(far.File.Fd()),
+		}
 	default:
-		return fmt.Errorf("link kind %q is unknown", l.Kind)
+		return fmt.Errorf("unknown link kind %q", l.Kind)
 	}
 	delete(h.index, l.Name)
-	if err := addFrom(in, h, l.Name, m); err != nil {
+	if err := h.addFrom(in, link); err != nil {
 		if err = w.explainAdd(l, h, far, err); err != nil {
 			return err
 		}
-		if err := in.Do(m); err != nil {
+		if err := h.addFrom(in, link); err != nil {
 			return err
+		}
+	}
+	if master != 0 {
+		// LinkAdd would look for the new link in the wrong namespace, and keep it if this fails.
+		err := h.modify(l.Name, func(n *netlink.Handle, port netlink.Link) error {
+			return n.LinkSetMasterByIndex(port, int(master))
+		})
+		if err != nil {
+			return errors.Join(err, h.delLinkNamed(l.Name))
 		}
 	}
 	if far != nil {
 		delete(far.index, l.Peer.Name)
-		if err := far.prepareFarEnd(l.Peer, true); err != nil {
+		if err := far.preparePeer(l.Peer, true); err != nil {
 			return err
 		}
 	}
 	w.AddClsact(l)
-	return writeLink(h, l)
+	return h.writeLink(l)
 }
 
-// passingName is a link's between its making and its naming.
-const passingName = "heddle-making"
+// linkAttrs returns the attributes of a new link. A zero MAC or MTU selects the kernel's default.
+func linkAttrs(name string, mac datapath.MAC, mtu int) netlink.LinkAttrs {
+	attrs := netlink.NewLinkAttrs()
+	attrs.Name, attrs.MTU = name, mtu
+	if mac != (datapath.MAC{}) {
+		attrs.HardwareAddr = mac[:]
+	}
+	return attrs
+}
 
-// addFrom makes a link of h by a request in the namespace in. Linux before 6.2 looks for links of
-// the name there: where it finds one, ours gets its name afterwards.
-func addFrom(in, h *Conn, name string, m *netlink.Message) error {
-	err := in.Do(m)
+// temporaryName is the name of a link between its creation and its renaming by addFrom.
+const temporaryName = "heddle-making"
+
+// addFrom creates a link in h by sending the request to the namespace in. Before Linux 6.2, the name
+// must also be free in that namespace; if it is not, the link is created and then renamed.
+func (h *Conn) addFrom(in *Conn, link netlink.Link) error {
+	attrs, name := link.Attrs(), link.Attrs().Name
+	if in != h {
+		attrs.Namespace = netlink.NsFd(h.File.Fd())
+	}
+	add := func(as string) error {
+		attrs.Name = as
+		defer func() { attrs.Name = name }()
+		return in.do(func(n *netlink.Handle) error { return n.LinkAdd(link) })
+	}
+	err := add(name)
 	if in == h || !errors.Is(err, unix.EEXIST) {
 		return err
 	}
 	if _, missing := h.LinkByName(name); missing == nil {
 		return err
 	}
-	if err := in.Do(m.Str(unix.IFLA_IFNAME, passingName)); err != nil { // of two the last counts
-		return err // it was not for the name alone
+	if err := add(temporaryName); err != nil {
+		return err // the name was not the only conflict
 	}
-	l, err := h.LinkByName(passingName)
+	defer delete(h.index, temporaryName)
+	return h.modify(temporaryName, func(n *netlink.Handle, l netlink.Link) error { return n.LinkSetName(l, name) })
+}
+
+// modify calls the netlink library for the link with a name. It does not use the cached index,
+// which may by now belong to a link with another name.
+func (h *Conn) modify(name string, call func(*netlink.Handle, netlink.Link) error) error {
+	l, err := h.LinkByName(name)
 	if err != nil {
 		return err
 	}
-	delete(h.index, passingName)
-	return h.Do(netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(l.Index, 0, 0)).
-		Str(unix.IFLA_IFNAME, name))
+	return h.do(func(n *netlink.Handle) error { return call(n, device(l.Index)) })
 }
 
-func bridgeInfo(m *netlink.Message) {
+// setOwner records the owner of a link in its alias.
+func (h *Conn) setOwner(name string, owner datapath.Owner) error {
+	return h.modify(name, func(n *netlink.Handle, l netlink.Link) error {
+		return n.LinkSetAlias(l, mark+string(owner))
+	})
+}
+
+func bridgeInfo(m *rawnl.Message) {
 	m.Str(unix.IFLA_INFO_KIND, "bridge")
 	m.Nest(unix.IFLA_INFO_DATA, func() {
 		m.U32(unix.IFLA_BR_FORWARD_DELAY, 0).U32(unix.IFLA_BR_STP_STATE, 0).
@@ -108,16 +153,7 @@ func bridgeInfo(m *netlink.Message) {
 	})
 }
 
-func vxlanInfo(m *netlink.Message, v datapath.VXLANAttr) {
-	m.Str(unix.IFLA_INFO_KIND, "vxlan")
-	m.Nest(unix.IFLA_INFO_DATA, func() {
-		m.U32(unix.IFLA_VXLAN_ID, v.VNI).U8(unix.IFLA_VXLAN_LEARNING, 0)
-		m.Bytes(unix.IFLA_VXLAN_PORT, binary.BigEndian.AppendUint16(nil, v.Port))
-		vxlanLocal(m, v.Local)
-	})
-}
-
-func vxlanLocal(m *netlink.Message, a netip.Addr) {
+func vxlanLocal(m *rawnl.Message, a netip.Addr) {
 	if a.Is4() {
 		m.Bytes(unix.IFLA_VXLAN_LOCAL, a.AsSlice())
 	} else if a.IsValid() {
@@ -125,81 +161,66 @@ func vxlanLocal(m *netlink.Message, a netip.Addr) {
 	}
 }
 
-// oneQueue asks for as many queues as a veth uses anyway. Else the kernel makes one for each
-// processor, and waits for an RCU grace period to take them out of use.
-func oneQueue(m *netlink.Message) *netlink.Message {
-	return m.U32(unix.IFLA_NUM_TX_QUEUES, 1).U32(unix.IFLA_NUM_RX_QUEUES, 1)
-}
-
-func vethInfo(m *netlink.Message, p datapath.Peer, far *Conn) {
-	m.Str(unix.IFLA_INFO_KIND, "veth")
-	m.Nest(unix.IFLA_INFO_DATA, func() {
-		m.Nest(vethInfoPeer, func() {
-			m.Raw(ifinfo(0, 0, 0))
-			m.Str(unix.IFLA_IFNAME, p.Name).U32(unix.IFLA_MTU, uint32(p.MTU)).
-				Bytes(unix.IFLA_ADDRESS, p.MAC[:])
-			oneQueue(m).U32(unix.IFLA_NET_NS_FD, uint32(far.File.Fd()))
-		})
-	})
-}
-
-// explainAdd turns the kernel's refusal to make a link into what stands in the way. Nil
-// means that a leftover of heddle's stood there and is deleted.
-func (w *Writer) explainAdd(l datapath.Link, h, far *Conn, refusal error) error {
-	if errors.Is(refusal, unix.EOPNOTSUPP) {
+// explainAdd translates the kernel's error from creating a link into one that names the cause. It
+// returns nil if the cause was a stale link of heddle's, which it has deleted.
+func (w *Writer) explainAdd(l datapath.Link, h, far *Conn, cause error) error {
+	if errors.Is(cause, unix.EOPNOTSUPP) {
 		return datapath.Errorf(datapath.Unsupported,
-			"this kernel cannot make %s devices: %w; load the module %s", l.Kind, refusal, l.Kind)
+			"the kernel cannot create %s devices: %w; load the module %s", l.Kind, cause, l.Kind)
 	}
-	if !errors.Is(refusal, unix.EEXIST) {
-		return refusal
+	if !errors.Is(cause, unix.EEXIST) {
+		return cause
 	}
 	if there, err := h.LinkByName(l.Name); err == nil {
 		if _, ours := netns.OwnName(l.NS); ours {
-			return refusal // everything there is heddle's: the next reading shows it
+			return cause // heddle owns the namespace, so the next read will find the link
 		}
-		return takenName(h, l.NS, there, l.Owner, refusal)
+		return takenName(h, l.NS, there, l.Owner, cause)
 	}
 	if far != nil {
 		if there, err := far.LinkByName(l.Peer.Name); err == nil {
-			return takenName(far, l.Peer.NS, there, l.Peer.Owner, refusal)
+			return takenName(far, l.Peer.NS, there, l.Peer.Owner, cause)
 		}
 	}
 	if l.Kind == datapath.VXLAN {
-		return datapath.Errorf(datapath.Taken, "VNI %d on UDP port %d is taken by a VXLAN device that is not heddle's (%w); remove that device", l.VXLAN.VNI, l.VXLAN.Port, refusal)
+		return datapath.Errorf(datapath.Taken, "VNI %d on UDP port %d is in use by a VXLAN device that heddle does not manage (%w); remove that device", l.VXLAN.VNI, l.VXLAN.Port, cause)
 	}
-	return refusal
+	return cause
 }
 
-func takenName(h *Conn, ns datapath.NS, there Link, owner datapath.Owner, refusal error) error {
+func takenName(h *Conn, ns datapath.NS, there Link, owner datapath.Owner, cause error) error {
 	switch {
 	case !there.Ours():
 		return datapath.Errorf(datapath.Foreign,
-			"link %s in namespace %s is not heddle's (%w); rename or delete it, or choose another interface name", there.Name, ns, refusal)
-	case there.Owner() != owner: // another endpoint's, which may be on its way out
-		return fmt.Errorf("link %s in namespace %s is there for %s: %w", there.Name, ns,
-			there.alias, refusal)
+			"link %s already exists in namespace %s and is not managed by heddle (%w); rename or delete it, or choose another interface name", there.Name, ns, cause)
+	case there.Owner() != owner: // it belongs to another endpoint, which may be detaching
+		return fmt.Errorf("link %s in namespace %s belongs to %s: %w", there.Name, ns,
+			there.alias, cause)
 	}
 	return h.DelLink(there)
 }
 
-// DelLink deletes a link, which may be gone.
+// DelLink deletes a link if it still exists.
 func (h *Conn) DelLink(l Link) error {
-	return Gone(h.Do(netlink.Request(unix.RTM_DELLINK, 0, ifinfo(l.Index, 0, 0))))
+	return Gone(h.do(func(n *netlink.Handle) error { return n.LinkDel(device(l.Index)) }))
 }
 
-// MarkLoopback sets the calling thread's loopback up and marks it, by which the namespace is
-// heddle's.
+// delLinkNamed deletes the link with a name if it exists.
+func (h *Conn) delLinkNamed(name string) error {
+	defer delete(h.index, name)
+	return Gone(h.modify(name, (*netlink.Handle).LinkDel))
+}
+
+// MarkLoopback marks the calling thread's namespace as heddle's by setting the alias of its loopback
+// interface, and brings that interface up.
 func MarkLoopback(owner datapath.Owner) error {
-	c, err := netlink.Dial(unix.NETLINK_ROUTE)
-	if err != nil {
+	if err := netlink.LinkSetAlias(device(loopbackIndex), mark+string(owner)); err != nil {
 		return err
 	}
-	defer c.Close()
-	return c.Do(netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(0, unix.IFF_UP, unix.IFF_UP)).
-		Str(unix.IFLA_IFNAME, "lo").Str(unix.IFLA_IFALIAS, mark+string(owner)))
+	return netlink.LinkSetUp(device(loopbackIndex))
 }
 
-// SetLink writes everything that can change in a link and its far end.
+// SetLink updates the mutable attributes of a link and of its veth peer.
 func (w *Writer) SetLink(l datapath.Link) error {
 	switch l.Kind {
 	case datapath.WireGuard:
@@ -216,7 +237,7 @@ func (w *Writer) SetLink(l datapath.Link) error {
 	var master int32
 	if l.Master != "" {
 		if master, err = h.indexOf(l.Master); err != nil {
-			return fmt.Errorf("bridge %s: %w", l.Master, err)
+			return fmt.Errorf("failed to find bridge %s: %w", l.Master, err)
 		}
 	}
 	if err := h.change(l.Name, l.MAC, l.MTU, &master); err != nil {
@@ -230,12 +251,13 @@ func (w *Writer) SetLink(l datapath.Link) error {
 		if err := far.change(l.Peer.Name, l.Peer.MAC, l.Peer.MTU, nil); err != nil {
 			return err
 		}
-		if err := far.prepareFarEnd(l.Peer, false); err != nil {
+		if err := far.preparePeer(l.Peer, false); err != nil {
 			return err
 		}
 	}
 	if l.Kind == datapath.VXLAN {
-		m := netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(0, 0, 0)).Str(unix.IFLA_IFNAME, l.Name)
+		// LinkModify would send every attribute, and the kernel refuses to change most of them.
+		m := linkRequest(unix.RTM_NEWLINK, 0).Str(unix.IFLA_IFNAME, l.Name)
 		m.Nest(unix.IFLA_LINKINFO, func() {
 			m.Str(unix.IFLA_INFO_KIND, "vxlan").Nest(unix.IFLA_INFO_DATA, func() {
 				vxlanLocal(m, l.VXLAN.Local)
@@ -245,33 +267,31 @@ func (w *Writer) SetLink(l datapath.Link) error {
 			return err
 		}
 	}
-	return writeLink(h, l)
+	return h.writeLink(l)
 }
 
-// change writes what differs alone: a MAC that is written, even the same, makes the kernel
-// forget the link's neighbours.
+// change sets the MAC address, MTU and, unless it is nil, the master of a link. It writes only what
+// differs, because setting even the same MAC address flushes the link's neighbor entries.
 func (h *Conn) change(name string, mac datapath.MAC, mtu int, master *int32) error {
-	there, err := h.LinkByName(name)
-	if err != nil {
-		return err
+	have, err := h.LinkByName(name)
+	link := device(have.Index)
+	if err == nil && have.MAC != mac {
+		err = h.do(func(n *netlink.Handle) error { return n.LinkSetHardwareAddr(link, mac[:]) })
 	}
-	m := netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(there.Index, 0, 0))
-	if there.MAC != mac {
-		m.Bytes(unix.IFLA_ADDRESS, mac[:])
+	if err == nil && have.MTU != mtu {
+		err = h.do(func(n *netlink.Handle) error { return n.LinkSetMTU(link, mtu) })
 	}
-	if there.MTU != mtu {
-		m.U32(unix.IFLA_MTU, uint32(mtu))
+	if err == nil && master != nil && have.Master != *master {
+		err = h.do(func(n *netlink.Handle) error { return n.LinkSetMasterByIndex(link, int(*master)) })
 	}
-	if master != nil && there.Master != *master {
-		m.U32(unix.IFLA_MASTER, uint32(*master))
-	}
-	return h.Do(m)
+	return err
 }
 
-// writeLink writes the mark and what only an existing link takes: the flags of a port, and
-// that no link-local address is made.
-func writeLink(h *Conn, l datapath.Link) error {
-	m := netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(0, 0, 0)).Str(unix.IFLA_IFNAME, l.Name)
+// writeLink sets the link's alias, bridge options and port flags, and disables its IPv6 link-local
+// address. It uses one raw request: the netlink library lacks several of these attributes, and
+// needs a request for each of the others.
+func (h *Conn) writeLink(l datapath.Link) error {
+	m := linkRequest(unix.RTM_NEWLINK, 0).Str(unix.IFLA_IFNAME, l.Name)
 	m.Str(unix.IFLA_IFALIAS, mark+string(l.Owner))
 	m.Nest(unix.IFLA_LINKINFO, func() {
 		if l.Kind == datapath.Bridge {
@@ -292,7 +312,7 @@ func writeLink(h *Conn, l datapath.Link) error {
 	})
 	if hasIPv6() {
 		m.Nest(unix.IFLA_AF_SPEC, func() {
-			m.Nest(unix.AF_INET6, func() { m.U8(inet6AddrGenMode, addrGenNone) })
+			m.Nest(unix.AF_INET6, func() { m.U8(unix.IFLA_INET6_ADDR_GEN_MODE, addrGenNone) })
 		})
 	}
 	return h.Do(m)
@@ -303,16 +323,15 @@ func hasIPv6() bool {
 	return err == nil
 }
 
-// prepareFarEnd marks the far end of a veth and writes its sysctls.
-func (h *Conn) prepareFarEnd(p datapath.Peer, created bool) error {
-	m := netlink.Request(unix.RTM_NEWLINK, 0, ifinfo(0, 0, 0)).Str(unix.IFLA_IFNAME, p.Name).
-		Str(unix.IFLA_IFALIAS, mark+string(p.Owner))
-	if err := h.Do(m); err != nil {
+// preparePeer sets the alias and the sysctls of a veth's peer.
+func (h *Conn) preparePeer(p datapath.Peer, created bool) error {
+	if err := h.setOwner(p.Name, p.Owner); err != nil {
 		return err
 	}
 	return h.writeSysctls(p.Name, created)
 }
 
+// UpLink sets a link and its veth peer up, and waits until they pass traffic.
 func (w *Writer) UpLink(l datapath.Link) error {
 	h, err := w.in(l.NS)
 	if err != nil {
@@ -329,8 +348,8 @@ func (w *Writer) UpLink(l datapath.Link) error {
 			return err
 		}
 	}
-	// the bridge has a carrier since its first port, and drops what the namespace itself sends
-	// until that is told
+	// The bridge gains carrier with its first port, but drops locally generated packets until the
+	// kernel has processed that event.
 	if l.Kind == datapath.VXLAN && l.Master != "" {
 		if err := h.waitReady(l.Master); err != nil {
 			return err
@@ -358,13 +377,13 @@ func (w *Writer) UpLink(l datapath.Link) error {
 	return far.waitAddresses(l.Peer.Name)
 }
 
-// waitReady returns when the link passes frames. Setting a link up is not enough: carrier
-// is reported to the queueing layer, the bridge and IPv6 by a kernel worker. Asking for
-// the link makes it run first, on kernels since 6.8.
+// waitReady waits until a link passes traffic. Setting it up is not enough, because a kernel worker
+// reports the carrier to the qdisc layer, the bridge and IPv6. Since Linux 6.8, querying the link
+// runs that work immediately.
 func (h *Conn) waitReady(name string) error {
 	return poll("carrier of "+name, func() (bool, error) {
 		l, err := h.LinkByName(name)
-		return l.oper == operUp, err
+		return l.oper == netlink.OperUp, err
 	})
 }
 
@@ -379,7 +398,5 @@ func (w *Writer) delLink(l datapath.Link) error {
 	if l.Child != (datapath.Child{}) {
 		return h.delOurs(l.Name)
 	}
-	delete(h.index, l.Name)
-	return Gone(h.Do(netlink.Request(unix.RTM_DELLINK, 0, ifinfo(0, 0, 0)).
-		Str(unix.IFLA_IFNAME, l.Name)))
+	return h.delLinkNamed(l.Name)
 }

@@ -4,38 +4,38 @@ import (
 	"fmt"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"github.com/vishvananda/netlink"
 
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// Writer makes, changes and deletes what rtnetlink and WireGuard have, in the namespaces that in
-// opens. It is for one goroutine.
+// Writer applies operations to rtnetlink and WireGuard objects. It is not safe for concurrent use.
 type Writer struct {
 	// UserspaceWireGuard selects wireguard-go even if the kernel has WireGuard.
 	UserspaceWireGuard bool
 
 	in       func(datapath.NS) (*Conn, error)
-	command  []string // carries packets of WireGuard devices where the kernel can't
-	children []int    // processes of such devices that this one has started
+	command  []string // runs a userspace WireGuard device
+	children []int    // PIDs of the userspace devices that this process started
 }
 
-// NewWriter makes one for the namespaces that in opens, and keeps. The command carries packets of a
-// WireGuard device where the kernel can't.
+// NewWriter returns a Writer that gets its connections from in, which remains their owner. command
+// runs a userspace WireGuard device if the kernel lacks support.
 func NewWriter(in func(datapath.NS) (*Conn, error), command []string) *Writer {
 	return &Writer{in: in, command: command}
 }
 
+// Apply applies one operation.
 func (w *Writer) Apply(op datapath.Op) error {
 	switch op := op.(type) {
 	case datapath.SetRoute:
-		return w.route(unix.RTM_NEWROUTE, op.Route)
+		return w.route((*netlink.Handle).RouteReplace, op.Route)
 	case datapath.DelRoute:
-		return Gone(w.route(unix.RTM_DELROUTE, op.Route))
+		return Gone(w.route(delRoute, op.Route))
 	case datapath.SetRule:
-		return w.rule(unix.RTM_NEWRULE, op.Rule)
+		return w.rule((*netlink.Handle).RuleAdd, op.Rule)
 	case datapath.DelRule:
-		return Gone(w.rule(unix.RTM_DELRULE, op.Rule))
+		return Gone(w.rule((*netlink.Handle).RuleDel, op.Rule))
 	case datapath.DelLink:
 		return w.delLink(op.Link)
 	case datapath.SetAddress:
@@ -43,22 +43,20 @@ func (w *Writer) Apply(op datapath.Op) error {
 	case datapath.DelAddress:
 		return w.delAddress(op.Address)
 	case datapath.SetNeighbor, datapath.SetFDB:
-		return w.setEntry(op)
-	case datapath.DelNeighbor:
-		return Gone(w.setEntry(op))
+		return w.applyEntry(op)
+	case datapath.DelNeighbor, datapath.DelFDB:
+		return Gone(w.applyEntry(op))
 	case datapath.Announce:
 		return w.announce(op.Neighbor)
 	case datapath.SetWGPeer:
 		return w.setWGPeer(op.WGPeer)
 	case datapath.DelWGPeer:
 		return w.delWGPeer(op.WGPeer)
-	case datapath.DelFDB:
-		return w.delFDB(op.FDBEntry)
 	}
 	return fmt.Errorf("unknown operation %T", op)
 }
 
-// linkIn is an open handle of the namespace and the link's index there.
+// linkIn returns the connection to a namespace and the index of a link in it.
 func (w *Writer) linkIn(ns datapath.NS, name string) (*Conn, int32, error) {
 	h, err := w.in(ns)
 	if err != nil {
@@ -68,7 +66,7 @@ func (w *Writer) linkIn(ns datapath.NS, name string) (*Conn, int32, error) {
 	return h, i, err
 }
 
-// poll asks until the answer is yes.
+// poll calls fn until it reports true or fails, for at most readyDeadline.
 func poll(what string, fn func() (bool, error)) error {
 	for end := time.Now().Add(readyDeadline); ; time.Sleep(100 * time.Microsecond) {
 		ok, err := fn()
@@ -76,7 +74,7 @@ func poll(what string, fn func() (bool, error)) error {
 			return err
 		}
 		if time.Now().After(end) {
-			return fmt.Errorf("no %s after %v", what, readyDeadline)
+			return fmt.Errorf("timed out waiting for %s after %v", what, readyDeadline)
 		}
 	}
 }
