@@ -13,22 +13,22 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// HostAddr is an address of the host with its link.
+// HostAddr is an address of the host and the link that has it.
 type HostAddr struct {
 	Addr netip.Addr
 	Link string
 	MTU  int
 }
 
-// GlobalAddrs are the host's addresses of global scope on devices that lead out: no
-// loopback, tunnel or virtual bridge, nothing of heddle's. Sorted by link and address.
+// GlobalAddrs returns the host's global addresses, sorted by link and address. It omits those on
+// loopback devices, tunnels, virtual bridges and heddle's own links.
 func (h *Host) GlobalAddrs() ([]HostAddr, error) {
 	links, addrs, err := h.hostAddrs()
 	if err != nil {
 		return nil, err
 	}
 	out := slices.DeleteFunc(addrs, func(a HostAddr) bool {
-		return !a.Addr.IsGlobalUnicast() || a.Addr.IsLinkLocalUnicast() || !leadsOut(links, a.Link)
+		return !a.Addr.IsGlobalUnicast() || a.Addr.IsLinkLocalUnicast() || !isExternal(links, a.Link)
 	})
 	slices.SortFunc(out, func(a, b HostAddr) int {
 		if c := strings.Compare(a.Link, b.Link); c != 0 {
@@ -39,7 +39,7 @@ func (h *Host) GlobalAddrs() ([]HostAddr, error) {
 	return out, nil
 }
 
-// LinkMTU is the link that has the address, with its MTU in bytes.
+// LinkMTU returns the name and MTU of the link that has an address.
 func (h *Host) LinkMTU(addr netip.Addr) (name string, mtu int, err error) {
 	_, addrs, err := h.hostAddrs()
 	if err != nil {
@@ -50,12 +50,12 @@ func (h *Host) LinkMTU(addr netip.Addr) (name string, mtu int, err error) {
 			return a.Link, a.MTU, nil
 		}
 	}
-	return "", 0, fmt.Errorf("no link of this host has the address %s", addr)
+	return "", 0, fmt.Errorf("no interface on this host has the address %s", addr)
 }
 
-// leadsOut says whether a device may be one to reach other hosts by: a physical one, what
-// is built on such, or a bridge that has one as its port.
-func leadsOut(links []rtnl.Link, name string) bool {
+// isExternal reports whether a link may reach other hosts: a physical device, a device stacked on
+// one, or a bridge that has one as a port.
+func isExternal(links []rtnl.Link, name string) bool {
 	i := slices.IndexFunc(links, func(l rtnl.Link) bool { return l.Name == name })
 	if i < 0 || links[i].Ours() || name == "lo" || strings.HasPrefix(name, "docker") {
 		return false
@@ -73,8 +73,7 @@ func leadsOut(links []rtnl.Link, name string) bool {
 	}
 }
 
-// hostAddrs reads links and addresses with a socket of its own, so that any goroutine may
-// ask.
+// hostAddrs returns the host's links and its stable, usable addresses.
 func (h *Host) hostAddrs() (links []rtnl.Link, addrs []HostAddr, err error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
@@ -90,9 +89,9 @@ func (h *Host) hostAddrs() (links []rtnl.Link, addrs []HostAddr, err error) {
 	}
 	all, err := c.Addresses()
 	for _, a := range all {
-		const passing = unix.IFA_F_DEPRECATED | unix.IFA_F_DADFAILED
+		const unusable = unix.IFA_F_DEPRECATED | unix.IFA_F_DADFAILED
 		ip, l := a.Prefix.Addr(), byIndex[a.Index]
-		if temporary := ip.Is6() && a.Flags&unix.IFA_F_TEMPORARY != 0; a.Flags&passing == 0 &&
+		if temporary := ip.Is6() && a.Flags&unix.IFA_F_TEMPORARY != 0; a.Flags&unusable == 0 &&
 			!temporary {
 			addrs = append(addrs, HostAddr{Addr: ip, Link: l.Name, MTU: l.MTU})
 		}
@@ -100,9 +99,9 @@ func (h *Host) hostAddrs() (links []rtnl.Link, addrs []HostAddr, err error) {
 	return links, addrs, err
 }
 
-// RefuseClaimed refuses an address that somebody on the segment of a link of the host has already,
-// be it this host: leases know of heddle's alone. Where there is no such link, or nothing passes,
-// nobody is asked.
+// CheckAddressConflict returns an error if ip is in use by this host or by a machine on the segment
+// of the named link. Leases cover only the addresses that heddle assigns. The check is skipped if
+// the link is missing or not running.
 func (h *Host) RefuseClaimed(name string, ip netip.Addr) error {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
@@ -119,8 +118,8 @@ func (h *Host) RefuseClaimed(name string, ip netip.Addr) error {
 	return c.RefuseClaimed(at, []netip.Addr{ip}, 0)
 }
 
-// Claimant is another machine on the segment of a link of the host that has an address, too, or the
-// zero value.
+// Claimant returns the MAC address of another machine that uses ip on the segment of the named
+// link, or the zero value.
 func (h *Host) Claimant(name string, ip netip.Addr) (by datapath.MAC, err error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {

@@ -16,8 +16,8 @@ const (
 	viaProcess = "wireguard-go"
 )
 
-// Encryption is what this host encrypts by: "kernel", or "wireguard-go" in a process. An error
-// says what it lacks. It is tried in a namespace that is gone afterwards.
+// Encryption returns the WireGuard implementation that this host can use, "kernel" or
+// "wireguard-go", or an error that says what is missing. It tests them in a temporary namespace.
 func (*Host) Encryption() (kind string, err error) {
 	err = netns.Temporary(func() error {
 		kind = viaKernel

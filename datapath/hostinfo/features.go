@@ -12,13 +12,13 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Feature is something that heddle needs of a kernel.
+// Feature is a kernel feature that heddle requires.
 type Feature struct {
 	Name string
-	Err  error // nil when it is there; else one line that says what to do
+	Err  error // nil if it is available; otherwise one line that includes the fix
 }
 
-// Features tries what this kernel has, in a namespace that is gone afterwards.
+// Features tests for the required kernel features in a temporary namespace.
 func Features() []Feature {
 	before := []Feature{{"release", tryRelease()}, {"ends of processes", tryProcess()}}
 	names := []string{"network namespaces", "bridge", "veth", "VXLAN", "nf_tables", "IPv6"}
@@ -45,7 +45,7 @@ func Features() []Feature {
 func tryDevice(kind datapath.Kind) error {
 	if err := rtnl.TryLink(kind); err != nil {
 		return datapath.Errorf(datapath.Unsupported,
-			"this kernel cannot make %s devices: %w; load the module %s", kind, err, kind)
+			"the kernel cannot create %s devices: %w; load the module %s", kind, err, kind)
 	}
 	return nil
 }
@@ -56,38 +56,38 @@ func tryFilter() error {
 	return t.SetFilter(nil, datapath.Filter{Port: 4789, MinVNI: 1 << 23})
 }
 
-// oldest is the first Linux that heddle is for.
+// oldest is the oldest supported Linux version.
 var oldest = [2]int{5, 10}
 
-// tryRelease refuses a Linux that is older.
+// tryRelease returns an error if the running kernel is too old.
 func tryRelease() error {
 	var u unix.Utsname
 	if err := unix.Uname(&u); err != nil {
-		return fmt.Errorf("ask for the kernel's release: %w", err)
+		return fmt.Errorf("failed to get the kernel version: %w", err)
 	}
 	return checkRelease(unix.ByteSliceToString(u.Release[:]))
 }
 
-// checkRelease judges what uname(2) calls a release, as 6.1.0-37-amd64.
+// checkRelease checks a release string from uname(2), such as "6.1.0-37-amd64".
 func checkRelease(release string) error {
 	var is [2]int
 	if n, _ := fmt.Sscanf(release, "%d.%d", &is[0], &is[1]); n != 2 {
-		return nil // who names it so knows what it is
+		return nil // assume that a custom kernel is recent enough
 	}
 	if is[0] > oldest[0] || is[0] == oldest[0] && is[1] >= oldest[1] {
 		return nil
 	}
 	return datapath.Errorf(datapath.Unsupported,
-		"this is Linux %s, and heddle needs %d.%d or later; install a newer kernel", release,
+		"Linux %s is not supported; upgrade the kernel to %d.%d or later", release,
 		oldest[0], oldest[1])
 }
 
-// tryProcess looks at this process as at workloads' ones, to see when they end.
+// tryProcess tests for pidfd_open(2), which heddle uses to detect that a workload has exited.
 func tryProcess() error {
 	fd, err := unix.PidfdOpen(os.Getpid(), 0)
 	if err != nil {
 		return datapath.Errorf(datapath.Unsupported,
-			"this kernel does not tell when a process ends (pidfd_open): %w; endpoints of workloads that ended stay until they are detached", err)
+			"the kernel cannot report process exits (pidfd_open): %w; endpoints of exited workloads remain until they are detached", err)
 	}
 	return unix.Close(fd)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-func TestReleases(t *testing.T) {
+func TestCheckRelease(t *testing.T) {
 	for release, old := range map[string]bool{
 		"4.18.0-553.el8_10.x86_64": true,
 		"5.4.0-42-generic":         true,
@@ -28,15 +28,14 @@ func TestReleases(t *testing.T) {
 	}
 }
 
-// TestKernelWithoutADevice: a kind of link that no kernel has stands for one that this
-// kernel lacks; the refusal is the kernel's own.
-func TestKernelWithoutADevice(t *testing.T) {
+// A link kind that no kernel has stands in for one whose module is missing.
+func TestMissingLinkKindIsUnsupported(t *testing.T) {
 	if os.Getuid() != 0 {
-		t.Skip("needs root: makes a network namespace")
+		t.Skip("needs root to create a network namespace")
 	}
 	err := netns.Temporary(func() error { return tryDevice("heddle-none") })
 	if datapath.FaultOf(err) != datapath.Unsupported ||
 		!strings.Contains(err.Error(), "load the module heddle-none") {
-		t.Errorf("a device that no kernel makes: %v", err)
+		t.Errorf("got %v, want an Unsupported error that names the module", err)
 	}
 }

@@ -19,32 +19,32 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Netdev chains number their hooks on their own.
+// The netdev family has its own hook numbers.
 const netdevIngress, netdevEgress = 0, 1
 
-// What passes on its way in and out.
+// Traffic directions, as they appear in messages.
 const (
-	wayIn  = "other nodes send to"
-	wayOut = "this node sends to others at"
+	incoming = "incoming traffic"
+	outgoing = "outgoing traffic"
 )
 
-// directionOf is what passes a base chain's hook to or from a port of heddle's, in words; "" for
-// other hooks.
+// directionOf returns the direction of the host's own traffic that passes a base chain, or "" for
+// hooks such as forward.
 func directionOf(ch *nftables.Chain) string {
 	hook := *ch.Hooknum
 	if ch.Table.Family == nftables.TableFamilyNetdev {
-		return map[nftables.ChainHook]string{netdevIngress: wayIn, netdevEgress: wayOut}[hook]
+		return map[nftables.ChainHook]string{netdevIngress: incoming, netdevEgress: outgoing}[hook]
 	}
 	switch hook {
 	case *nftables.ChainHookPrerouting, *nftables.ChainHookInput:
-		return wayIn
+		return incoming
 	case *nftables.ChainHookOutput, *nftables.ChainHookPostrouting:
-		return wayOut
+		return outgoing
 	}
 	return ""
 }
 
-// otherFamily says whether no packet for the port passes the chain.
+// otherFamily reports whether the chain's address family or device excludes all packets for a port.
 func otherFamily(ch *nftables.Chain, p datapath.Port) bool {
 	f := ch.Table.Family
 	return p.At.IsValid() && (f == nftables.TableFamilyIPv4 && !p.At.Is4() ||
@@ -52,8 +52,7 @@ func otherFamily(ch *nftables.Chain, p datapath.Port) bool {
 		f == nftables.TableFamilyNetdev && p.Link != "" && ch.Device != "" && ch.Device != p.Link
 }
 
-// droppingRules are the lines about rules that drop what is for a port in a chain that lets other
-// things through.
+// droppingRules returns a message for each port that is dropped by a specific rule in a base chain.
 func (w firewall) droppingRules(
 	ch *nftables.Chain, ports []datapath.Port,
 ) (out []string, err error) {
@@ -62,36 +61,37 @@ func (w firewall) droppingRules(
 		if otherFamily(ch, p) {
 			continue
 		}
-		in, r, _, err := w.droppingRule(ch, p, depthMost)
+		in, r, _, err := w.droppingRule(ch, p, maxDepth)
 		if err != nil {
 			return nil, err
 		}
 		if r != nil {
 			out = append(out, fmt.Sprintf(
-				"a rule in the chain `%s` drops what %s; type `%s`",
-				chainName(in), passes(what, p), w.unblockPortCommand(ch, in, r, p)))
+				"a rule in the chain `%s` drops %s; type `%s`",
+				chainName(in), describeTraffic(what, p), w.unblockPortCommand(ch, in, r, p)))
 		}
 	}
 	return out, nil
 }
 
-// droppingRule is the rule that drops what is for a port in a chain, or in those that it calls,
-// with its chain. decided says that the packets go no further here, or may have been let through.
+// droppingRule returns the rule that drops a port's packets in a chain or in one that it calls, and
+// the chain that contains the rule. decided reports that evaluation ends here, because the packets
+// are dropped or may have been accepted.
 func (w firewall) droppingRule(
 	ch *nftables.Chain, p datapath.Port, depth int,
 ) (in *nftables.Chain, _ *nftables.Rule, decided bool, err error) {
 	rules, err := w.c.GetRules(ch.Table, ch)
 	if err != nil {
-		return nil, nil, false, fmt.Errorf("list rules of %s: %w", chainName(ch), err)
+		return nil, nil, false, fmt.Errorf("failed to list the rules of %s: %w", chainName(ch), err)
 	}
 	for _, r := range rules {
-		holds := w.matchesRule(r, p)
+		match := w.matchesRule(r, p)
 		v, is := last(r).(*expr.Verdict)
 		switch {
-		case holds == no:
+		case match == no:
 		case refuses(last(r)):
-			// that one is judged as a policy is
-			if general := depth == depthMost && refusesAll(r); holds == yes && !general {
+			// A catch-all rule in a base chain is treated as its policy.
+			if general := depth == maxDepth && refusesAll(r); match == yes && !general {
 				return ch, r, true, nil
 			}
 		case !is:
@@ -99,7 +99,7 @@ func (w firewall) droppingRule(
 			return nil, nil, true, nil
 		case v.Kind == expr.VerdictReturn:
 			// In a called chain, the caller's remaining rules still apply.
-			return nil, nil, holds == maybe && depth == depthMost, nil
+			return nil, nil, match == maybe && depth == maxDepth, nil
 		case v.Kind == expr.VerdictJump || v.Kind == expr.VerdictGoto:
 			called := w.calledBy(r)
 			if called == nil || depth == 0 {
@@ -108,7 +108,7 @@ func (w firewall) droppingRule(
 			in, drops, decided, err := w.droppingRule(called, p, depth-1)
 			switch {
 			case err != nil || decided && drops == nil,
-				holds == yes && (decided || v.Kind == expr.VerdictGoto):
+				match == yes && (decided || v.Kind == expr.VerdictGoto):
 				return in, drops, true, err
 			}
 		}
@@ -116,32 +116,32 @@ func (w firewall) droppingRule(
 	return nil, nil, false, nil
 }
 
-const depthMost = 8 // of chains that call each other
+const maxDepth = 8 // of nested jumps
 
-// holds says whether a rule's conditions hold for all that is for a port; maybe where one is not
-// understood.
-type holds int
+// matchResult says whether a rule's conditions match all the packets in question. It is maybe if a
+// condition is not understood.
+type matchResult int
 
 const (
-	no holds = iota
+	no matchResult = iota
 	maybe
 	yes
 )
 
-func (w firewall) matchesRule(r *nftables.Rule, p datapath.Port) holds {
-	return allConditions(r, func(exprs []expr.Any) (holds, int) { return w.condition(r, exprs, p) })
+func (w firewall) matchesRule(r *nftables.Rule, p datapath.Port) matchResult {
+	return allConditions(r, func(exprs []expr.Any) (matchResult, int) { return w.condition(r, exprs, p) })
 }
 
 // allConditions combines the conditions of a rule. first evaluates the first condition in a list of
 // expressions, and returns how many of them it used.
-func allConditions(r *nftables.Rule, first func([]expr.Any) (holds, int)) holds {
+func allConditions(r *nftables.Rule, first func([]expr.Any) (matchResult, int)) matchResult {
 	all := yes
 	for i := 0; i < len(r.Exprs); i++ {
 		switch r.Exprs[i].(type) {
 		case *expr.Counter, *expr.Log, *expr.Verdict, *expr.Reject, *expr.Target:
 			continue
 		}
-		switch holds, used := first(r.Exprs[i:]); holds {
+		switch match, used := first(r.Exprs[i:]); match {
 		case no:
 			return no
 		case maybe:
@@ -154,26 +154,27 @@ func allConditions(r *nftables.Rule, first func([]expr.Any) (holds, int)) holds 
 	return all
 }
 
-// protocols are those that a port may be of, by their names in /etc/protocols. Those of ICMP have
-// no ports.
+// protocols maps the values of datapath.Port.Proto, which are names from /etc/protocols, to
+// numbers.
 var protocols = map[string]byte{
 	"tcp": unix.IPPROTO_TCP, "udp": unix.IPPROTO_UDP, "icmp": unix.IPPROTO_ICMP,
 	"ipv6-icmp": unix.IPPROTO_ICMPV6,
 }
 
-// passes is what passes a hook for a port, in words.
-func passes(way string, p datapath.Port) string {
+// describeTraffic describes a port's traffic in one direction, such as "incoming traffic to
+// 4789/udp".
+func describeTraffic(direction string, p datapath.Port) string {
 	if p.Port == 0 { // ICMP
-		return way[:strings.LastIndex(way, " ")] + " by " + p.Proto
+		return direction + " over " + p.Proto
 	}
-	return fmt.Sprintf("%s %d/%s", way, p.Port, p.Proto)
+	return fmt.Sprintf("%s to %d/%s", direction, p.Port, p.Proto)
 }
 
-// condition judges the one that a rule's expressions begin with, and says how many it takes up.
+// condition evaluates the first condition in exprs, and returns how many expressions it used.
 func (w firewall) condition(
 	r *nftables.Rule, exprs []expr.Any, p datapath.Port,
-) (_ holds, used int) {
-	equal := func(known bool, ok func(data []byte) bool) (holds, int) {
+) (_ matchResult, used int) {
+	equal := func(known bool, ok func(data []byte) bool) (matchResult, int) {
 		if len(exprs) < 2 {
 			return maybe, 1
 		}
@@ -220,7 +221,7 @@ func (w firewall) condition(
 		}
 	case *expr.Payload:
 		switch {
-		// IPv4's protocol
+		// the protocol field of the IPv4 header
 		case e.Base == expr.PayloadBaseNetworkHeader && e.Offset == 9 && e.Len == 1:
 			return equal(true, proto)
 		// source and destination port in one comparison, as in ufw's rule for DHCP
@@ -241,14 +242,15 @@ func (w firewall) condition(
 	return maybe, 1
 }
 
-// ctCondition judges what a packet's connection is asked for. A rule for those that are established
-// lets none of them begin, and what comes for heddle is of no translated one.
+// ctCondition evaluates a conntrack condition. heddle's traffic must be able to start new
+// connections and is not NATed, so conditions that require an existing or NATed connection do not
+// match.
 func (w firewall) ctCondition(
 	r *nftables.Rule, key expr.CtKey, exprs []expr.Any,
-) (_ holds, used int) {
+) (_ matchResult, used int) {
 	var bits uint32
 	if mask, is := next[*expr.Bitwise](exprs); is && len(mask.Mask) == 4 {
-		bits, used = binary.NativeEndian.Uint32(mask.Mask), 3 // with what it is compared with
+		bits, used = binary.NativeEndian.Uint32(mask.Mask), 3 // including the comparison
 	} else if set, is := next[*expr.Lookup](exprs); is {
 		used = 2
 		for _, v := range w.elements(r, set) {
@@ -266,9 +268,9 @@ func (w firewall) ctCondition(
 	return maybe, used
 }
 
-// matchCondition judges one of iptables' own.
-func matchCondition(m *expr.Match, p datapath.Port) holds {
-	ports := func(proto string, to [2]uint16, inverted, whole bool) holds {
+// matchCondition evaluates an iptables match extension.
+func matchCondition(m *expr.Match, p datapath.Port) matchResult {
+	ports := func(proto string, to [2]uint16, inverted, whole bool) matchResult {
 		switch {
 		case proto != p.Proto || !inverted && (p.Port < to[0] || p.Port > to[1]):
 			return no
@@ -277,7 +279,7 @@ func matchCondition(m *expr.Match, p datapath.Port) holds {
 		}
 		return maybe
 	}
-	state := func(b xt.ConntrackMtinfoBase, mask uint16) holds {
+	state := func(b xt.ConntrackMtinfoBase, mask uint16) matchResult {
 		const stateNew = 1 << 3 // XT_CONNTRACK_STATE_BIT(IP_CT_NEW)
 		if b.MatchFlags == uint16(xt.ConntrackState) && b.InvertFlags == 0 && mask&stateNew == 0 {
 			return no
@@ -309,7 +311,7 @@ func matchCondition(m *expr.Match, p datapath.Port) holds {
 }
 
 // multiportCondition evaluates a struct xt_multiport_v1, which ufw uses for lists of ports.
-func multiportCondition(info []byte, port uint16) holds {
+func multiportCondition(info []byte, port uint16) matchResult {
 	const destination, maxPorts = 1, 15            // XT_MULTIPORT_DESTINATION, XT_MULTI_PORTS
 	const ports, startsRange, inverted = 2, 32, 47 // offsets
 	if len(info) <= inverted || info[0] != destination {
@@ -326,10 +328,10 @@ func multiportCondition(info []byte, port uint16) holds {
 	return yes
 }
 
-// portCondition judges what a port is compared with: a set, or one or two limits.
+// portCondition evaluates the comparison of a port with a set, a range or one or two bounds.
 func (w firewall) portCondition(
 	r *nftables.Rule, exprs []expr.Any, port []byte,
-) (all holds, used int) {
+) (all matchResult, used int) {
 	if r, is := exprs[0].(*expr.Range); is {
 		inside := string(r.FromData) <= string(port) && string(port) <= string(r.ToData)
 		if inside == (r.Op == expr.CmpOpEq) {

@@ -78,7 +78,7 @@ func (w firewall) allowPortCommand(ch *nftables.Chain, p datapath.Port) string {
 			file = "before6.rules"
 		}
 		return "editor /etc/ufw/" + file + " && ufw reload   # accept echo-request"
-	case tool == toolUFW && directionOf(ch) == wayOut:
+	case tool == toolUFW && directionOf(ch) == outgoing:
 		return fmt.Sprintf("ufw allow out %d/%s", p.Port, p.Proto)
 	case tool == toolUFW:
 		return fmt.Sprintf("ufw allow %d/%s", p.Port, p.Proto)

@@ -39,8 +39,8 @@ func (h *Host) defaultLink() (rtnl.Link, error) {
 	return rtnl.Link{}, nil
 }
 
-// forwardObstacles returns one line if a forward chain blocks egress, published ports or both.
-func (w firewall) forwardObstacles(ch *nftables.Chain, e datapath.Egress, outside rtnl.Link) ([]string, error) {
+// forwardProblems returns one line if a forward chain blocks egress, published ports or both.
+func (w firewall) forwardProblems(ch *nftables.Chain, e datapath.Egress, outside rtnl.Link) ([]string, error) {
 	pool := e.Pool4
 	if ch.Table.Family == nftables.TableFamilyIPv6 {
 		pool = e.Pool6
@@ -48,7 +48,7 @@ func (w firewall) forwardObstacles(ch *nftables.Chain, e datapath.Egress, outsid
 	var blocked, commands []string
 	for _, inbound := range []bool{false, true} {
 		f := forwardedFlow{inbound, e.Uplinks, pool.Addr().Next(), outside}
-		d, err := w.decide(ch, f, depthMost)
+		d, err := w.decide(ch, f, maxDepth)
 		if err != nil {
 			return nil, err
 		}
@@ -83,7 +83,7 @@ type decision struct {
 func (w firewall) decide(ch *nftables.Chain, f forwardedFlow, depth int) (decision, error) {
 	rules, err := w.c.GetRules(ch.Table, ch)
 	if err != nil {
-		return decision{}, fmt.Errorf("list rules of %s: %w", chainName(ch), err)
+		return decision{}, fmt.Errorf("failed to list the rules of %s: %w", chainName(ch), err)
 	}
 	for i, r := range rules {
 		match := w.matchesFlow(r, f)
@@ -115,8 +115,8 @@ func (f forwardedFlow) isNamedBy(r *nftables.Rule) bool {
 	})
 }
 
-func (w firewall) matchesFlow(r *nftables.Rule, f forwardedFlow) holds {
-	return allConditions(r, func(exprs []expr.Any) (holds, int) {
+func (w firewall) matchesFlow(r *nftables.Rule, f forwardedFlow) matchResult {
+	return allConditions(r, func(exprs []expr.Any) (matchResult, int) {
 		switch e := exprs[0].(type) {
 		case *expr.Meta:
 			with, compared := next[*expr.Cmp](exprs)
@@ -147,7 +147,7 @@ func (w firewall) matchesFlow(r *nftables.Rule, f forwardedFlow) holds {
 	})
 }
 
-func (f forwardedFlow) matchesLink(key expr.MetaKey, with *expr.Cmp) holds {
+func (f forwardedFlow) matchesLink(key expr.MetaKey, with *expr.Cmp) matchResult {
 	name, isUplink := string(with.Data), (key == expr.MetaKeyOIFNAME) == f.inbound
 	switch {
 	case !isUplink:
@@ -171,7 +171,7 @@ func (f forwardedFlow) addressOffset() uint32 {
 }
 
 // matchesAddress evaluates a load of an address, an optional mask and a comparison.
-func matchesAddress(a netip.Addr, exprs []expr.Any) (_ holds, used int) {
+func matchesAddress(a netip.Addr, exprs []expr.Any) (_ matchResult, used int) {
 	address := a.AsSlice()
 	if mask, ok := next[*expr.Bitwise](exprs); ok {
 		for i := range min(len(mask.Mask), len(address)) {
@@ -187,7 +187,7 @@ func matchesAddress(a netip.Addr, exprs []expr.Any) (_ holds, used int) {
 }
 
 // equalIf returns the result of a comparison, given whether its operands are equal.
-func equalIf(equal bool, with *expr.Cmp) holds {
+func equalIf(equal bool, with *expr.Cmp) matchResult {
 	switch {
 	case with.Op != expr.CmpOpEq && with.Op != expr.CmpOpNeq:
 		return maybe

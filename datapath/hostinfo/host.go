@@ -1,6 +1,6 @@
-// Package hostinfo reads what a host has besides heddle's own objects: its addresses and routes,
-// the programs that listen, the firewalls of others, and what its kernel can do. It changes
-// nothing.
+// Package hostinfo inspects the host: its addresses, routes, listening sockets, third-party
+// firewall rules and kernel features. It also sends and captures test packets. It does not change
+// the host's configuration.
 package hostinfo
 
 import (
@@ -10,19 +10,19 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Host reads what the host has. Any goroutine may call its methods.
+// Host inspects a host. It is safe for concurrent use.
 type Host struct {
 	places    netns.Places
 	tables    *nft.Tables
-	wireguard []string // the command that carries packets of WireGuard devices
+	wireguard []string // command that runs a userspace WireGuard device
 }
 
-// New prepares access by the tables' connections.
+// New returns a Host that reads nftables through tables.
 func New(places netns.Places, tables *nft.Tables, wireguard []string) *Host {
 	return &Host{places, tables, wireguard}
 }
 
-// open opens a namespace by a socket of its own.
+// open returns a new connection to a namespace, so that concurrent callers do not share one.
 func (h *Host) open(ns datapath.NS) (*rtnl.Conn, error) {
 	return rtnl.Open(h.places.Path(ns), ns.Inode)
 }

@@ -9,7 +9,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// Links are the host's links, by name, with their addresses. Any goroutine may call it.
+// Links returns the addresses of the host's links by link name. It omits heddle's own links, except
+// VLANs.
 func (h *Host) Links() (map[string][]netip.Prefix, error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
@@ -35,7 +36,7 @@ func (h *Host) Links() (map[string][]netip.Prefix, error) {
 	return all, err
 }
 
-// LinkNames are the names of all links in a namespace.
+// LinkNames returns the names of all links in a namespace.
 func (h *Host) LinkNames(ns datapath.NS) ([]string, error) {
 	c, err := h.open(ns)
 	if err != nil {
@@ -50,7 +51,7 @@ func (h *Host) LinkNames(ns datapath.NS) ([]string, error) {
 	return names, err
 }
 
-// LinkStates are the host's links by name: each is "up", "down" or has "no carrier".
+// LinkStates returns the state of each of the host's links by name: "up", "down" or "no carrier".
 func (h *Host) LinkStates() (map[string]string, error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
@@ -65,8 +66,8 @@ func (h *Host) LinkStates() (map[string]string, error) {
 	return states, err
 }
 
-// LinkOf is an owner's link that is up in the namespace at path, and that namespace. Any goroutine
-// may call it.
+// LinkOf finds a link of owner that is up in the namespace at path. It returns the namespace, with
+// its inode, and the link's name.
 func (h *Host) LinkOf(path string, owner datapath.Owner) (ns datapath.NS, link string, err error) {
 	ns.Path = path
 	c, err := h.open(ns)
@@ -85,7 +86,8 @@ func (h *Host) LinkOf(path string, owner datapath.Owner) (ns datapath.NS, link s
 		"no link of %s is up in namespace %s", owner, path))
 }
 
-// Settings reads files under /proc/sys in a namespace. What this kernel does not have is left out.
+// Settings reads files under /proc/sys in a namespace. It omits those that the kernel does not
+// have.
 func (h *Host) Settings(ns datapath.NS, paths ...string) (map[string]string, error) {
 	out := map[string]string{}
 	err := h.places.Do(ns, func() error {

@@ -19,32 +19,32 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// askEvery is how often Listen asks for each address.
-const askEvery = time.Second
+// probeInterval is how often Listen probes for each address.
+const probeInterval = time.Second
 
-// Listen reports who on a bridge says that it has one of the addresses, until ctx ends. It asks,
-// too, so that one who says nothing by itself is found. The first report is the zero value: nothing
-// is missed from then on. Any goroutine may call it.
+// Listen calls report whenever a machine on a bridge claims one of the addresses by ARP or NDP,
+// until ctx is done. It also probes for them, to find machines that do not announce themselves. The
+// first call passes the zero value, to signal that Listen is receiving.
 func (h *Host) Listen(
-	ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced),
+	ctx context.Context, at datapath.ListenPoint, report func(datapath.Announced),
 ) error {
 	socket, err := listenAt(h.places, at, arp.Filter)
 	if err != nil {
-		return fmt.Errorf("listen for addresses on %s/%s: %w", at.NS, at.Link, err)
+		return fmt.Errorf("failed to listen for ARP and NDP on %s/%s: %w", at.NS, at.Link, err)
 	}
 	defer context.AfterFunc(ctx, func() { socket.Close() })()
 	defer socket.Close()
-	heard(datapath.Announced{})
+	report(datapath.Announced{})
 	next := time.Time{}
 	for b := make([]byte, 128); ctx.Err() == nil; {
 		if now := time.Now(); now.After(next) {
-			next = now.Add(askEvery)
+			next = now.Add(probeInterval)
 			for _, ip := range at.Addrs {
 				own := slices.IndexFunc(at.From, func(a netip.Addr) bool {
 					return a.Is4() == ip.Is4()
 				})
 				if own >= 0 {
-					_, _ = socket.Write(arp.Ask(ip, at.From[own], at.MAC)) // it is asked again
+					_, _ = socket.Write(arp.Ask(ip, at.From[own], at.MAC)) // retried at the next interval
 				}
 			}
 			if err := socket.SetReadDeadline(next); err != nil {
@@ -59,14 +59,14 @@ func (h *Host) Listen(
 			return cmp.Or(ctx.Err(), err)
 		}
 		if a, ok := arp.Read(b[:n]); ok && slices.Contains(at.Addrs, a.IP) {
-			heard(a)
+			report(a)
 		}
 	}
 	return ctx.Err()
 }
 
-// listenAt opens a socket at a link, for the frames that a filter picks and to send. It does not
-// hear what the host sends.
+// listenAt opens a packet socket on a link. It can send, and it receives the incoming frames that
+// pass filter.
 func listenAt(
 	places netns.Places, at datapath.ListenPoint, filter []unix.SockFilter,
 ) (socket *os.File, err error) {
@@ -102,5 +102,5 @@ func listenAt(
 	return socket, err
 }
 
-// network16 is a number whose bytes are in network order in memory.
+// network16 converts v to network byte order, like htons(3).
 func network16(v uint16) uint16 { return binary.NativeEndian.Uint16([]byte{byte(v >> 8), byte(v)}) }

@@ -10,22 +10,22 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// NeighborTable is ARP's or ND's table: the kernel has one for all namespaces.
+// NeighborTable describes the ARP or NDP table, which all namespaces share.
 type NeighborTable struct {
 	Six     bool
-	Limit   int    // gc_thresh3: entries, but for permanent ones, that there can be at most
-	Entries int    // with permanent ones
-	Full    uint64 // how often an entry was refused, since the boot
+	Limit   int    // gc_thresh3: the maximum number of non-permanent entries
+	Entries int    // including permanent ones
+	Full    uint64 // number of overflows since boot
 }
 
-// NeighborTables reads the limits of neighbour entries.
+// NeighborTables returns the limits and usage of the neighbor tables.
 func (h *Host) NeighborTables() (out []NeighborTable, err error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	const ( // of struct ndtmsg and what follows it (linux/neighbour.h)
+	const ( // sizes, attributes and offsets from linux/neighbour.h
 		headSize               = 4
 		thresh3, config, stats = 4, 5, 7
 		entriesAt, fullsAt     = 4, 10 * 8
@@ -42,7 +42,7 @@ func (h *Host) NeighborTables() (out []NeighborTable, err error) {
 				switch typ {
 				case thresh3:
 					t.Limit = int(netlink.U32(v))
-				case config: // of the table, not of a link
+				case config: // present for the table itself, but not in per-link messages
 					if main = len(v) >= entriesAt+4; main {
 						t.Entries = int(netlink.U32(v[entriesAt:]))
 					}
@@ -57,7 +57,7 @@ func (h *Host) NeighborTables() (out []NeighborTable, err error) {
 			}
 		})
 	if err != nil {
-		err = fmt.Errorf("read the limits of neighbour entries: %w", err)
+		err = fmt.Errorf("failed to read the neighbor table limits: %w", err)
 	}
 	return out, err
 }

@@ -12,10 +12,10 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// Offload is what a device can do by itself.
+// Offload is the state of one offload feature of a device.
 type Offload struct {
 	On    bool
-	Fixed bool // it can't be switched
+	Fixed bool // cannot be changed
 }
 
 // Commands and structures of SIOCETHTOOL (linux/ethtool.h).
@@ -28,8 +28,7 @@ const (
 	featureWords      = 4 // available, requested, active, never changed
 )
 
-// Offloads are the features of a host's device by the names that ethtool(8) has for them. Any
-// goroutine may ask.
+// Offloads returns the offload features of a host device by their ethtool(8) names.
 func (h *Host) Offloads(link string) (out map[string]Offload, err error) {
 	err = h.places.Do(datapath.NS{}, func() error {
 		names, err := featureNames(link)
@@ -76,11 +75,11 @@ func featureNames(link string) ([]string, error) {
 	return names, nil
 }
 
-// ethtool does one command on a device of the calling thread's namespace.
+// ethtool runs one SIOCETHTOOL command on a device in the calling thread's namespace.
 func ethtool(link string, command []byte) error {
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
-		return fmt.Errorf("open a socket for ethtool: %w", err)
+		return fmt.Errorf("failed to open a socket for ethtool: %w", err)
 	}
 	defer unix.Close(s)
 	var req struct { // struct ifreq
@@ -94,7 +93,7 @@ func ethtool(link string, command []byte) error {
 		uintptr(unsafe.Pointer(&req)))
 	runtime.KeepAlive(command)
 	if errno != 0 {
-		return fmt.Errorf("ask device %s for its offloads: %w", link, errno)
+		return fmt.Errorf("failed to read the offload features of %s: %w", link, errno)
 	}
 	return nil
 }

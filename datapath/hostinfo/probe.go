@@ -11,14 +11,14 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// Tracer follows packets through the namespaces of a host. Any goroutine may call its methods.
+// Tracer follows packets through the namespaces of a host. It is safe for concurrent use.
 type Tracer struct{ *Host }
 
-// ErrNoAnswer says that nothing has come back.
+// ErrNoAnswer means that a probe got no reply. Its text is sent between nodes and must not change.
 var ErrNoAnswer = errors.New("no answer")
 
-// SendProbe sends a probe from a namespace, to a port unless it is an echo request, until it is
-// answered or ctx ends. That a port is closed is syscall.ECONNREFUSED.
+// SendProbe sends a probe from a namespace until it gets a reply or ctx is done. port is ignored
+// for ICMP. If the port is closed, the error wraps syscall.ECONNREFUSED.
 func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uint16) error {
 	from, to := netip.AddrPortFrom(p.From, p.Mark), netip.AddrPortFrom(p.To, port)
 	if p.Proto == "tcp" {
@@ -46,12 +46,12 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 		return err
 	})
 	if err != nil {
-		return fmt.Errorf("send a probe from %s to %s: %w", p.From, to, err)
+		return fmt.Errorf("failed to send a probe from %s to %s: %w", p.From, to, err)
 	}
 	answered := false
 	if udp != nil {
 		defer udp.Close()
-		err = answers(ctx, udp, func() { _, _ = udp.Write([]byte("heddle trace")) },
+		err = exchange(ctx, udp, func() { _, _ = udp.Write([]byte("heddle trace")) },
 			func(got []byte) bool { answered = len(got) > 0; return true })
 	} else {
 		defer echo.Close()
@@ -66,15 +66,15 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 	return ErrNoAnswer
 }
 
-// Way is how a namespace sends to an address.
+// RouteResult is the result of a route lookup.
 type Way struct {
-	Link string // "" where a route drops it, or there is none
+	Link string // "" if the packets are dropped or there is no route
 	Sink string // blackhole, unreachable or prohibit, if a route or routing rule drops the packets
 	// SinkRoute is the dropping route in ip-route(8) syntax. It is empty for a routing rule.
 	SinkRoute string `json:",omitempty"`
 }
 
-// WayTo asks the routing of a namespace.
+// LookupRoute looks up the route to an address in a namespace.
 func (t Tracer) WayTo(ns datapath.NS, a netip.Addr) (w Way, err error) {
 	c, err := t.open(ns)
 	if err != nil {
@@ -88,7 +88,7 @@ func (t Tracer) WayTo(ns datapath.NS, a netip.Addr) (w Way, err error) {
 		return w, err
 	}
 	if err != nil {
-		return Way{}, fmt.Errorf("look up the route to %s: %w", a, err)
+		return Way{}, fmt.Errorf("failed to look up the route to %s: %w", a, err)
 	}
 	links, err := c.Links()
 	for _, l := range links {
@@ -99,7 +99,7 @@ func (t Tracer) WayTo(ns datapath.NS, a netip.Addr) (w Way, err error) {
 	return w, err
 }
 
-// LinkState is that of a link: "up", "down", "no carrier", or "" where there is none.
+// LinkState returns "up", "down" or "no carrier", or "" if the link does not exist.
 func (t Tracer) LinkState(ns datapath.NS, name string) (string, error) {
 	c, err := t.open(ns)
 	if err != nil {
@@ -115,13 +115,13 @@ func (t Tracer) LinkState(ns datapath.NS, name string) (string, error) {
 	return "", err
 }
 
-// Listens says whether a program in a namespace waits at a port of an address.
+// Listens reports whether a process in a namespace listens on a port and address.
 func (t Tracer) Listens(ns datapath.NS, at datapath.Port) (yes bool, err error) {
 	err = t.places.Do(ns, func() error {
 		eachSocket(at.Proto, func(s socket) bool {
 			yes = yes ||
-				s.waits && s.at.Port == at.Port && (!s.at.At.IsValid() || s.at.At == at.At)
-			return !yes && (s.waits || at.Proto != "tcp")
+				s.listening && s.at.Port == at.Port && (!s.at.At.IsValid() || s.at.At == at.At)
+			return !yes && (s.listening || at.Proto != "tcp")
 		})
 		return nil
 	})

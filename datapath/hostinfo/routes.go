@@ -14,8 +14,8 @@ import (
 // 128.0.0.0/1, which would otherwise leave no subnet free.
 const minSubnetBits = 8
 
-// Routes are the destinations that the host routes by its main table, without the default
-// routes, heddle's own, and those within another, sorted by length, then address.
+// Routes returns the destinations in the host's main routing table, sorted by length and address.
+// It omits default routes, heddle's own, and prefixes contained in another.
 func (h *Host) Routes() ([]netip.Prefix, error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
@@ -43,7 +43,7 @@ func (h *Host) Routes() ([]netip.Prefix, error) {
 	return widest(all), err
 }
 
-// widest sorts prefixes by length, then address, and leaves out those within another.
+// widest sorts prefixes by length and address, and omits those contained in another.
 func widest(all []netip.Prefix) []netip.Prefix {
 	slices.SortFunc(all, func(a, b netip.Prefix) int {
 		if a.Bits() != b.Bits() {
@@ -60,13 +60,13 @@ func widest(all []netip.Prefix) []netip.Prefix {
 	return out
 }
 
-// Path is how the host sends to an address.
+// Path is the host's route to an address.
 type Path struct {
 	Link string
-	MTU  int // of packets to it as far as the host has learned; 0 is the link's
+	MTU  int // path MTU known to the host, or 0 for the link's MTU
 }
 
-// PathTo asks the host's routing for the way to an address.
+// PathTo looks up the host's route to an address.
 func (h *Host) PathTo(a netip.Addr) (p Path, err error) {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
@@ -75,7 +75,7 @@ func (h *Host) PathTo(a netip.Addr) (p Path, err error) {
 	defer c.Close()
 	r, err := c.RouteTo(a)
 	if err != nil {
-		return p, fmt.Errorf("look up the route to %s: %w", a, err)
+		return p, fmt.Errorf("failed to look up the route to %s: %w", a, err)
 	}
 	links, err := c.Links()
 	for _, l := range links {

@@ -8,19 +8,19 @@ import (
 	"github.com/heddle-net/heddle/datapath/wireguard"
 )
 
-// Session is what a WireGuard device has with a peer.
+// Session is the state of one peer of a WireGuard device.
 type Session struct {
-	Link      string             // the device
-	Own       datapath.PublicKey // the device's
-	Key       datapath.PublicKey // the peer's
-	Handshake time.Time          // the last one; zero is none
+	Link      string             // device name
+	Own       datapath.PublicKey // the device's key
+	Key       datapath.PublicKey // the peer's key
+	Handshake time.Time          // latest handshake, or zero
 	Received  uint64             // bytes
 	Sent      uint64
-	Routed    bool // what is for the peer's address goes by this device
+	Routed    bool // the peer's address is routed through this device
 }
 
-// Sessions are those of the WireGuard devices of a namespace as they are now; of one that is not
-// there, none. Any goroutine may ask.
+// Sessions returns the peers of heddle's WireGuard devices in a namespace, or nil if the namespace
+// does not exist.
 func (h *Host) Sessions(ns datapath.NS) ([]Session, error) {
 	c, err := h.open(ns)
 	if datapath.FaultOf(err) == datapath.NoNamespace {
@@ -52,13 +52,13 @@ func (h *Host) sessionsIn(c *rtnl.Conn) (out []Session, err error) {
 		}
 		for i := range d.Peers {
 			p := &d.Peers[i]
-			// there is none to an unreachable address
-			way, _ := c.RouteTo(wireguard.ParsePeer(datapath.NS{}, l.Name, p).Address)
+			// The lookup fails if the address is unreachable.
+			route, _ := c.RouteTo(wireguard.ParsePeer(datapath.NS{}, l.Name, p).Address)
 			out = append(out, Session{
 				Link: l.Name, Own: datapath.PublicKey(d.PublicKey),
 				Key: datapath.PublicKey(p.PublicKey), Handshake: p.LastHandshakeTime,
 				Received: uint64(p.ReceiveBytes), Sent: uint64(p.TransmitBytes),
-				Routed: way.Link == l.Index,
+				Routed: route.Link == l.Index,
 			})
 		}
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// ListenAtTap opens a socket that reads the frames of a virtual machine which a filter picks, and
-// writes frames to that machine alone. Reading fails once the tap is down or gone. The error wraps
-// os.ErrNotExist while the owner has no such tap that is up.
+// ListenAtTap opens a socket that receives those frames from a virtual machine that pass filter,
+// and sends frames only to that machine. Reads fail once the tap is down or deleted. The error
+// wraps os.ErrNotExist if the owner has no such tap that is up.
 func (h *Host) ListenAtTap(
 	name string, owner datapath.Owner, filter []unix.SockFilter,
 ) (*os.File, error) {
@@ -26,7 +26,7 @@ func (h *Host) ListenAtTap(
 		err = os.ErrNotExist
 	}
 	if err != nil {
-		return nil, fmt.Errorf("listen at tap %s: %w", name, err)
+		return nil, fmt.Errorf("failed to listen on tap %s: %w", name, err)
 	}
 	return listenAt(h.places, datapath.ListenPoint{Link: name}, filter)
 }

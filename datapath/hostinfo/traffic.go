@@ -2,7 +2,7 @@ package hostinfo
 
 import "github.com/heddle-net/heddle/datapath"
 
-// LinkTraffic is what each link of a namespace has carried. Any goroutine may call it.
+// LinkTraffic returns the counters of every link in a namespace, by name.
 func (h *Host) LinkTraffic(ns datapath.NS) (map[string]datapath.LinkTraffic, error) {
 	c, err := h.open(ns)
 	if err != nil {

@@ -12,32 +12,32 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/xt"
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Underlay is all that the host's IP stack decides of VXLAN packets, where that is little enough
-// for others to do the same.
+// Underlay describes how the host's IP stack forwards VXLAN packets, when that is simple enough for
+// the fast path to do the same.
 type Underlay struct {
 	Link  string
 	Index int32
-	Hops  map[netip.Addr]Hop // by the other node's address; none where there is no route
+	Hops  map[netip.Addr]Hop // by node address; nodes without a route are omitted
 }
 
-// Hop is how packets leave for a node.
+// Hop is the next hop toward a node.
 type Hop struct {
 	Next netip.Addr
-	MTU  int // of the path, in bytes
+	MTU  int // path MTU in bytes
 }
 
-// Underlay reads how VXLAN goes between an address of this host and other nodes. An error says what
-// has a say in that besides plain routes, or may have. Any goroutine may ask.
+// Underlay returns how VXLAN packets travel from a local address to other nodes. If anything other
+// than plain routes may affect them, it returns an error that names it.
 func (h *Host) Underlay(local netip.AddrPort, nodes []netip.Addr) (u Underlay, err error) {
 	if !local.Addr().Is4() {
 		return u, errors.New("the underlay is IPv6")
@@ -56,8 +56,8 @@ func (h *Host) Underlay(local netip.AddrPort, nodes []netip.Addr) (u Underlay, e
 		return u, err
 	}
 	port := datapath.Port{Proto: "udp", Port: local.Port(), At: local.Addr(), Link: name}
-	err = cmp.Or(refuseLink(c, link), refusePolicyRouting(c), refuseXFRM(c),
-		refuseLegacyTables(h), refuseChains(h.tables, port))
+	err = cmp.Or(checkLink(c, link), checkPolicyRouting(c), checkXFRM(c),
+		checkLegacyTables(h), checkChains(h.tables, port))
 	if err != nil {
 		return u, err
 	}
@@ -73,27 +73,28 @@ func hopsBy(c *rtnl.Conn, link rtnl.Link, nodes []netip.Addr) (map[netip.Addr]Ho
 			continue
 		}
 		if plain, _ := c.HasPlainRoute(node); !plain || r.Link != link.Index {
-			return nil, fmt.Errorf("the route to %s is not by one next hop on %s", node, link.Name)
+			return nil, fmt.Errorf("the route to %s does not have exactly one next hop on %s", node, link.Name)
 		}
 		hops[node] = Hop{r.NextHop(node), min(cmp.Or(r.MTU, link.MTU), link.MTU)}
 	}
 	return hops, nil
 }
 
-// refuseLink refuses a bridge, too: with br_netfilter its frames have met the host's rules already.
-func refuseLink(c *rtnl.Conn, l rtnl.Link) error {
+// checkLink returns an error unless l is a plain Ethernet link without tc filters. A bridge does
+// not qualify, because with br_netfilter its frames have already passed the host's rules.
+func checkLink(c *rtnl.Conn, l rtnl.Link) error {
 	ethernet, err := c.IsEthernet(l.Index)
 	if !ethernet || !slices.Contains([]string{"", "veth", "vlan", "bond", "macvlan"}, l.Kind) {
-		return cmp.Or(err, fmt.Errorf("%s is no plain Ethernet link", l.Name))
+		return cmp.Or(err, fmt.Errorf("%s is not a plain Ethernet link", l.Name))
 	}
 	_, others, err := c.IngressFilters(l.Index)
 	if len(others) > 0 {
-		return fmt.Errorf("%s has a tc filter (%s) at its ingress", l.Name, others[0])
+		return fmt.Errorf("%s has an ingress tc filter (%s)", l.Name, others[0])
 	}
 	return err
 }
 
-func refusePolicyRouting(c *rtnl.Conn) error {
+func checkPolicyRouting(c *rtnl.Conn) error {
 	has, err := c.HasPolicyRouting()
 	if has {
 		return errors.New("the host has routing rules (`ip rule`)")
@@ -101,28 +102,22 @@ func refusePolicyRouting(c *rtnl.Conn) error {
 	return err
 }
 
-// Of linux/xfrm.h.
-const xfrmGetPolicy, xfrmGroupPolicy = 0x15, 4
+// xfrmGroupPolicy is XFRMNLGRP_POLICY from linux/xfrm.h.
+const xfrmGroupPolicy = 4
 
-func refuseXFRM(host *rtnl.Conn) error {
-	var c *netlink.Conn
+func checkXFRM(host *rtnl.Conn) error {
+	var policies []netlink.XfrmPolicy
 	err := netns.Visit(host.File, func() (err error) {
-		c, err = netlink.Dial(unix.NETLINK_XFRM)
+		policies, err = netlink.XfrmPolicyList(netlink.FAMILY_ALL)
 		return err
 	})
-	if err != nil {
-		return unlessUnsupported(err)
-	}
-	defer c.Close()
-	has := false
-	err = c.Dump(netlink.Request(xfrmGetPolicy, 0, nil), func() {}, func([]byte) { has = true })
-	if has {
+	if len(policies) > 0 {
 		return errors.New("the host has IPsec policies (`ip xfrm policy`)")
 	}
-	return err
+	return unlessUnsupported(err)
 }
 
-// unlessUnsupported makes it no error that the kernel lacks a protocol of netlink.
+// unlessUnsupported returns nil if err means that the kernel lacks a netlink protocol.
 func unlessUnsupported(err error) error {
 	if errors.Is(err, unix.EPROTONOSUPPORT) {
 		return nil
@@ -130,17 +125,17 @@ func unlessUnsupported(err error) error {
 	return err
 }
 
-func refuseLegacyTables(h *Host) error {
+func checkLegacyTables(h *Host) error {
 	tables, err := h.LegacyTables()
 	if len(tables) > 0 {
-		return errors.New("the host has tables of iptables-legacy, which heddle can't read")
+		return errors.New("the host has iptables-legacy tables, which heddle cannot read")
 	}
 	return err
 }
 
-// refuseChains refuses a chain of others that may drop, count or change packets of a port. Those
-// for NAT see none of VXLAN's, which are not tracked.
-func refuseChains(tables *nft.Tables, p datapath.Port) error {
+// checkChains returns an error if a third-party chain may drop, count or modify a port's packets.
+// NAT chains are ignored, because VXLAN packets are not tracked and so never reach them.
+func checkChains(tables *nft.Tables, p datapath.Port) error {
 	var found error
 	err := tables.In(nil, func(c *nftables.Conn) error {
 		chains, err := c.ListChains()
@@ -154,9 +149,9 @@ func refuseChains(tables *nft.Tables, p datapath.Port) error {
 			rules, err := c.GetRules(ch.Table, ch)
 			if err != nil || ch.Policy != nil && *ch.Policy == nftables.ChainPolicyDrop ||
 				slices.ContainsFunc(rules, func(r *nftables.Rule) bool {
-					return !excludes(r, p, directionOf(ch) == wayIn)
+					return !excludes(r, p, directionOf(ch) == incoming)
 				}) {
-				found = fmt.Errorf("the firewall's chain `%s` may judge %d/udp",
+				found = fmt.Errorf("the firewall chain `%s` may filter %d/udp",
 					chainName(ch), p.Port)
 				return err
 			}
@@ -166,15 +161,15 @@ func refuseChains(tables *nft.Tables, p datapath.Port) error {
 	return cmp.Or(found, err)
 }
 
-// excludes says whether a rule is surely for other packets than those of a port: by their protocol,
-// port or link, or by the address for which they come in.
+// excludes reports whether a rule certainly does not match a port's packets, because of their
+// protocol, port, link or, for incoming packets, destination address.
 func excludes(r *nftables.Rule, p datapath.Port, in bool) bool {
-	const destination = 16 // bytes into IPv4's header
+	const destination = 16 // offset in the IPv4 header
 	for i, e := range r.Exprs {
 		with, compared := next[*expr.Cmp](r.Exprs[i:])
 		switch e := e.(type) {
 		case *expr.Counter, *expr.Log, *expr.Dynset, *expr.Objref:
-			return false // it has had its effect by now
+			return false // it takes effect before any later condition
 		case *expr.Match:
 			switch e.Info.(type) {
 			case *xt.Udp, *xt.Tcp:
@@ -190,19 +185,19 @@ func excludes(r *nftables.Rule, p datapath.Port, in bool) bool {
 		if !compared {
 			continue
 		}
-		if holds, _ := (firewall{}).condition(r, r.Exprs[i:], p); holds == no {
+		if match, _ := (firewall{}).condition(r, r.Exprs[i:], p); match == no {
 			return true
 		}
 	}
 	return false
 }
 
-// WatchUnderlay calls changed when Underlay may say something else, until ctx ends. That the kernel
-// has learned the MTU of a path it does not tell. Any goroutine may call it.
+// WatchUnderlay calls changed whenever the result of Underlay may have changed, until ctx is done.
+// The kernel sends no notification when it learns a path MTU.
 func (h *Host) WatchUnderlay(ctx context.Context, changed func()) error {
 	all := func(syscall.NetlinkMessage) bool { return true }
 	others := func(m syscall.NetlinkMessage) bool {
-		const end = unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWGEN // of each transaction
+		const end = unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWGEN // ends each transaction
 		return m.Header.Type != end && !nft.IsOurs(nft.TableOf(m))
 	}
 	notOurLink := func(m syscall.NetlinkMessage) bool {
@@ -213,7 +208,7 @@ func (h *Host) WatchUnderlay(ctx context.Context, changed func()) error {
 		return !l.Ours()
 	}
 	g, ctx := errgroup.WithContext(ctx)
-	for _, w := range []watching{
+	for _, w := range []subscription{
 		{protocol: unix.NETLINK_NETFILTER, relevant: others, groups: []int{unix.NFNLGRP_NFTABLES}},
 		{protocol: unix.NETLINK_XFRM, relevant: all, groups: []int{xfrmGroupPolicy}},
 		{protocol: unix.NETLINK_ROUTE, relevant: notOurLink, groups: []int{

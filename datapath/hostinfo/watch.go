@@ -17,38 +17,38 @@ import (
 )
 
 const (
-	// from a change until it is looked at, with what came along
+	// Delays after a notification, to coalesce related changes.
 	chainSettle = 100 * time.Millisecond
 	hostSettle  = 500 * time.Millisecond
 	hostSweep   = 30 * time.Second // in case a notification was lost
 )
 
-// WatchChains calls changed when it has begun, and when others have made or removed chains of the
-// host's firewall, as a container engine does at its start, until ctx ends. Any goroutine may
-// call it.
+// WatchChains calls changed once it has subscribed, and then whenever another process adds or
+// removes a chain in the host's firewall, as a container engine does when it starts. It runs until
+// ctx is done.
 func (h *Host) WatchChains(ctx context.Context, changed func()) error {
-	w := watching{
+	w := subscription{
 		protocol: unix.NETLINK_NETFILTER, groups: []int{unix.NFNLGRP_NFTABLES},
-		relevant: othersChain, settle: chainSettle,
+		relevant: isForeignChain, settle: chainSettle,
 	}
 	if err := h.watch(ctx, w, changed); err != nil {
-		return fmt.Errorf("watch nf_tables: %w", err)
+		return fmt.Errorf("failed to watch nftables: %w", err)
 	}
 	return nil
 }
 
-// othersChain says whether a message tells of a chain in a table that is not heddle's.
-func othersChain(m syscall.NetlinkMessage) bool {
+// isForeignChain reports whether m adds or deletes a chain in a table that is not heddle's.
+func isForeignChain(m syscall.NetlinkMessage) bool {
 	const subsystem = unix.NFNL_SUBSYS_NFTABLES << 8
 	made, removed := m.Header.Type == subsystem|unix.NFT_MSG_NEWCHAIN,
 		m.Header.Type == subsystem|unix.NFT_MSG_DELCHAIN
 	return (made || removed) && !nft.IsOurs(nft.TableOf(m))
 }
 
-// WatchHost calls changed when it has begun, when links, addresses or routes of the host have
-// changed, and now and then, until ctx ends. Any goroutine may call it.
+// WatchHost calls changed once it has subscribed, whenever the host's links, addresses or routes
+// change, and periodically. It runs until ctx is done.
 func (h *Host) WatchHost(ctx context.Context, changed func()) error {
-	w := watching{
+	w := subscription{
 		protocol: unix.NETLINK_ROUTE, settle: hostSettle, sweep: hostSweep,
 		groups: []int{
 			unix.RTNLGRP_LINK, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
@@ -57,23 +57,23 @@ func (h *Host) WatchHost(ctx context.Context, changed func()) error {
 		relevant: func(syscall.NetlinkMessage) bool { return true },
 	}
 	if err := h.watch(ctx, w, changed); err != nil {
-		return fmt.Errorf("watch the host's addresses: %w", err)
+		return fmt.Errorf("failed to watch the host's addresses: %w", err)
 	}
 	return nil
 }
 
-// watching says which of the kernel's notifications count.
-type watching struct {
+// subscription selects kernel notifications.
+type subscription struct {
 	protocol int
 	groups   []int
 	relevant func(syscall.NetlinkMessage) bool
 	settle   time.Duration
-	sweep    time.Duration // 0 is never
+	sweep    time.Duration // interval of unconditional calls, or 0 for none
 }
 
-// watch calls changed when it listens, after relevant notifications in the host's namespace, and
-// after any that were lost, until ctx ends.
-func (h *Host) watch(ctx context.Context, w watching, changed func()) error {
+// watch calls changed once it has subscribed in the host's namespace, after relevant notifications,
+// and after any were lost. It runs until ctx is done.
+func (h *Host) watch(ctx context.Context, w subscription, changed func()) error {
 	var s *os.File
 	err := h.places.Do(datapath.NS{}, func() (err error) {
 		s, err = netlink.Listen(w.protocol, w.groups...)
@@ -82,8 +82,8 @@ func (h *Host) watch(ctx context.Context, w watching, changed func()) error {
 	if err != nil {
 		return err
 	}
-	ended, news := make(chan error, 1), wake.New()
-	go func() { ended <- w.read(s, news) }()
+	ended, signal := make(chan error, 1), wake.New()
+	go func() { ended <- w.read(s, signal) }()
 	defer func() { s.Close(); <-ended }()
 	var sweep <-chan time.Time
 	if w.sweep > 0 {
@@ -100,25 +100,25 @@ func (h *Host) watch(ctx context.Context, w watching, changed func()) error {
 			ended <- err
 			return err
 		case <-sweep:
-		case <-news:
+		case <-signal:
 			select {
 			case <-ctx.Done():
 				return nil
 			case <-time.After(w.settle):
 			}
-			select { // what came meanwhile
-			case <-news:
+			select { // discard a signal from the settling period
+			case <-signal:
 			default:
 			}
 		}
 	}
 }
 
-// read signals news until the socket is closed.
-func (w watching) read(s *os.File, news wake.Signal) error {
+// read signals relevant notifications until the socket is closed.
+func (w subscription) read(s *os.File, signal wake.Signal) error {
 	return netlink.Receive(s, func(messages []syscall.NetlinkMessage, _ []byte) {
 		if slices.ContainsFunc(messages, w.relevant) {
-			news.Send()
+			signal.Send()
 		}
-	}, news.Send) // what was lost must be looked up
+	}, signal.Send) // a lost notification may have been relevant
 }

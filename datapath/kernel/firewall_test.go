@@ -23,20 +23,20 @@ func TestRulesThatDrop(t *testing.T) {
 		rules string
 		words string // part of the report, or "" for none
 	}{
-		{"by port", base("udp dport 4789 drop"), "`inet other input` drops what other nodes send to 4789/udp"},
+		{"by port", base("udp dport 4789 drop"), "`inet other input` drops incoming traffic to 4789/udp"},
 		{"by a set of ports", base("udp dport { 53, 4789 } counter reject"), "inet other input"},
 		{"by a range", base("udp dport 4000-5000 drop"), "inet other input"},
 		{"by any port of its link", base(`iifname "eth0" meta l4proto udp log drop`), "inet other input"},
 		{"in a chain that is called", base("udp dport 4789 jump blocked"), "`inet other blocked`"},
 		{"after what is established", base("ct state established,related accept\nudp dport 4789 drop"), "inet other input"},
 		{"after another link's", base("iifname lo accept\ntcp dport 22 accept\nudp dport 4789 drop"), "inet other input"},
-		{"in a raw chain", "table ip other {\nchain pre { type filter hook prerouting priority raw;\nip protocol udp drop\n}\n}\n", "`ip other pre` drops what other nodes send"},
-		{"on its way out", "table ip other {\nchain out { type filter hook output priority 0;\nudp dport 4789 drop\n}\n}\n", "`ip other out` drops what this node sends to others at 4789/udp"},
+		{"in a raw chain", "table ip other {\nchain pre { type filter hook prerouting priority raw;\nip protocol udp drop\n}\n}\n", "`ip other pre` drops incoming traffic"},
+		{"on its way out", "table ip other {\nchain out { type filter hook output priority 0;\nudp dport 4789 drop\n}\n}\n", "`ip other out` drops outgoing traffic to 4789/udp"},
 		{"at the device", "table netdev other {\nchain in { type filter hook ingress device eth0 priority 0;\nmeta protocol ip udp dport 4789 drop\n}\n}\n", "`netdev other in`"},
 		{"by iptables' rules", "table ip filter {\nchain INPUT { type filter hook input priority 0;\nmeta l4proto udp udp dport 4789 counter drop\n}\n}\n", "`ip filter INPUT`"},
 
-		{"by a policy", "table inet other {\nchain in { type filter hook input priority 0; policy drop;\niifname lo accept\nct state { established, related } accept\nct status dnat accept\ntcp dport 22 ct state { new, untracked } accept\nip protocol icmp accept\n}\n}\n", "the chain `inet other in` drops what other nodes send to 4789/udp"},
-		{"by the policy for what goes out", "table inet other {\nchain out { type filter hook output priority 0; policy drop;\nudp dport 53 accept\n}\n}\n", "drops what this node sends to others at 4789/udp"},
+		{"by a policy", "table inet other {\nchain in { type filter hook input priority 0; policy drop;\niifname lo accept\nct state { established, related } accept\nct status dnat accept\ntcp dport 22 ct state { new, untracked } accept\nip protocol icmp accept\n}\n}\n", "the chain `inet other in` drops incoming traffic to 4789/udp"},
+		{"by the policy for what goes out", "table inet other {\nchain out { type filter hook output priority 0; policy drop;\nudp dport 53 accept\n}\n}\n", "drops outgoing traffic to 4789/udp"},
 
 		{"by a policy, but for some hosts", "table inet other {\nchain in { type filter hook input priority 0; policy drop;\nip saddr 10.99.0.0/24 accept\n}\n}\n", ""},
 		{"by a policy, but for its link", "table inet other {\nchain in { type filter hook input priority 0; policy drop;\niifname eth0 accept\n}\n}\n", ""},
@@ -84,8 +84,8 @@ func TestRulesThatDropICMP(t *testing.T) {
 		return strings.Join(out, "\n")
 	}
 	for rules, want := range map[string]string{
-		"policy drop; udp dport 53 accept":           "the chain `inet f i` drops what other nodes send by icmp; type `nft insert rule inet f i meta l4proto icmp accept`",
-		"policy accept; ip protocol icmp drop":       "a rule in the chain `inet f i` drops what other nodes send by icmp; type `nft delete rule inet f i handle 2`",
+		"policy drop; udp dport 53 accept":           "the chain `inet f i` drops incoming traffic over icmp; type `nft insert rule inet f i meta l4proto icmp accept`",
+		"policy accept; ip protocol icmp drop":       "a rule in the chain `inet f i` drops incoming traffic over icmp; type `nft delete rule inet f i handle 2`",
 		"policy drop; icmp type echo-request accept": "",
 		"policy accept; udp dport 53 drop":           "",
 	} {
@@ -115,7 +115,7 @@ func TestIptablesRulesThatDrop(t *testing.T) {
 		iptables(rule)
 	}
 	const open = "iptables -I INPUT -p udp --dport 4789 -j ACCEPT"
-	if got := lines(); got != "the chain `ip filter INPUT` drops what other nodes send to 4789/udp; type `"+open+"`" {
+	if got := lines(); got != "the chain `ip filter INPUT` drops incoming traffic to 4789/udp; type `"+open+"`" {
 		t.Fatalf("got %q", got)
 	}
 	iptables(strings.TrimPrefix(open, "iptables "))

@@ -127,7 +127,7 @@ func TestInANamespace(t *testing.T) {
 		checkErr(t, "TCP to itself", TCP(within(t, time.Second), ns, netip.MustParseAddrPort("[fd00::2]:40001")), "connection refused")
 	}
 	ns.Inode = 1
-	checkErr(t, "another namespace", TCP(within(t, time.Second), ns, nobody), "another namespace stands at")
+	checkErr(t, "another namespace", TCP(within(t, time.Second), ns, nobody), "has been replaced")
 	checkErr(t, "no namespace", TCP(within(t, time.Second), datapath.NS{Path: "/nowhere"}, nobody), "does not exist")
 }
 

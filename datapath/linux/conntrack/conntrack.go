@@ -1,4 +1,4 @@
-// Package conntrack ends flows that the kernel's connection tracking has.
+// Package conntrack deletes entries from the kernel's connection tracking table.
 package conntrack
 
 import (
@@ -13,32 +13,32 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// Flow is a connection, or what UDP has of one.
+// Flow is a tracked TCP, UDP or SCTP connection.
 type Flow struct {
-	Front   datapath.Front // what it was for
-	Backend netip.AddrPort // who answers
-	From    netip.AddrPort // who began it
-	Answers netip.AddrPort // whom the backend answers
-	orig    []byte         // the tuple that it began with, as an attribute's value
+	Front   datapath.Front // original destination
+	Backend netip.AddrPort // reply source: the destination after DNAT
+	From    netip.AddrPort // original source
+	Answers netip.AddrPort // reply destination: the source after SNAT
+	orig    []byte         // encoded CTA_TUPLE_ORIG
 	id      []byte
 }
 
-// End ends those flows of a namespace that is picks. The connection is netfilter's there.
-func End(c *netlink.Conn, ns datapath.NS, is func(Flow) bool) error {
-	any, err := hasFlows(c, ns)
-	if err != nil || !any {
+// Delete deletes the flows in ns for which match reports true. c must be a netfilter socket in ns.
+func End(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) error {
+	found, err := hasFlows(c, ns)
+	if err != nil || !found {
 		return err
 	}
 	var old []Flow
 	err = c.Dump(netlink.Request(subsystem|nl.IPCTNL_MSG_CT_GET, 0,
 		netlink.Netfilter(unix.AF_UNSPEC, 0)),
 		func() { old = nil }, func(m []byte) {
-			if f, ok := parseFlow(m); ok && is(f) {
+			if f, ok := parseFlow(m); ok && match(f) {
 				old = append(old, f)
 			}
 		})
 	if err != nil {
-		return fmt.Errorf("list the flows in %s: %w", ns, err)
+		return fmt.Errorf("failed to list conntrack entries in %s: %w", ns, err)
 	}
 	for _, f := range old {
 		family := uint8(unix.NFPROTO_IPV4)
@@ -48,38 +48,39 @@ func End(c *netlink.Conn, ns datapath.NS, is func(Flow) bool) error {
 		m := netlink.Request(subsystem|nl.IPCTNL_MSG_CT_DELETE, 0, netlink.Netfilter(family, 0)).
 			Bytes(nl.CTA_TUPLE_ORIG|unix.NLA_F_NESTED, f.orig).Bytes(nl.CTA_ID, f.id)
 		if err := c.Do(m); err != nil && !errors.Is(err, unix.ENOENT) {
-			return fmt.Errorf("end a flow in %s: %w", ns, err)
+			return fmt.Errorf("failed to delete a conntrack entry in %s: %w", ns, err)
 		}
 	}
 	return nil
 }
 
-// hasFlows says whether there are any. To list none takes as long as to list the whole host's.
-func hasFlows(c *netlink.Conn, ns datapath.NS) (any bool, err error) {
+// hasFlows reports whether the namespace has any flows. It saves a dump, which scans the table of
+// the whole host even for an empty namespace.
+func hasFlows(c *netlink.Conn, ns datapath.NS) (found bool, err error) {
 	const stats, entries = 5, 1 // IPCTNL_MSG_CT_GET_STATS, CTA_STATS_GLOBAL_ENTRIES
 	err = c.Get(netlink.Request(subsystem|stats, 0, netlink.Netfilter(unix.AF_UNSPEC, 0)),
 		func(m []byte) {
-			any = len(m) > netlink.NetfilterSize &&
+			found = len(m) > netlink.NetfilterSize &&
 				netlink.BE32(netlink.Attribute(m[netlink.NetfilterSize:], entries)) > 0
 		})
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EINVAL) {
 		return false, datapath.Errorf(datapath.Unsupported,
-			"this kernel can't end flows to backends that are gone: %w; load the module nf_conntrack_netlink", err)
+			"the kernel cannot delete conntrack entries for removed backends: %w; load the module nf_conntrack_netlink", err)
 	}
 	if err != nil {
-		return false, fmt.Errorf("count the flows in %s: %w", ns, err)
+		return false, fmt.Errorf("failed to count conntrack entries in %s: %w", ns, err)
 	}
-	return any, nil
+	return found, nil
 }
 
-// Protocols are the protocols that have ports, by their numbers.
+// Protocols maps the numbers of the IP protocols that have ports to their names.
 var Protocols = map[byte]string{
 	unix.IPPROTO_TCP: "tcp", unix.IPPROTO_UDP: "udp", unix.IPPROTO_SCTP: "sctp",
 }
 
 const subsystem = unix.NFNL_SUBSYS_CTNETLINK << 8
 
-// parseFlow reads a flow of a protocol with ports: what it was for, and who answers.
+// parseFlow decodes a conntrack entry. It reports false if the protocol has no ports.
 func parseFlow(b []byte) (f Flow, ok bool) {
 	if len(b) < netlink.NetfilterSize {
 		return f, false

@@ -9,25 +9,25 @@ import (
 )
 
 const (
-	udpBuffer = 4 << 20 // bytes that wait in a UDP socket, with what the kernel adds to each packet
-	backlog   = 128     // connections that wait to be taken
+	udpBuffer = 4 << 20 // UDP receive buffer in bytes, including the kernel's per-packet overhead
+	backlog   = 128     // TCP accept queue length
 )
 
-// Listen opens a socket for "udp" or "tcp" inside a namespace, bound to an address that need not be
-// there yet.
+// Listen opens a "udp" or "tcp" socket in a namespace and binds it to an address, which need not be
+// assigned yet.
 func Listen(ns *os.File, proto string, at netip.AddrPort) (*os.File, error) {
 	fd := -1
 	err := Visit(ns, func() (err error) {
-		fd, err = bound(proto, at)
+		fd, err = bindSocket(proto, at)
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open %s %s in %s: %w", proto, at, ns.Name(), err)
+		return nil, fmt.Errorf("failed to listen on %s %s in %s: %w", proto, at, ns.Name(), err)
 	}
 	return os.NewFile(uintptr(fd), proto), nil
 }
 
-func bound(proto string, at netip.AddrPort) (fd int, err error) {
+func bindSocket(proto string, at netip.AddrPort) (fd int, err error) {
 	family, kind, address := unix.AF_INET, unix.SOCK_DGRAM, unix.Sockaddr(nil)
 	if at.Addr().Is4() {
 		address = &unix.SockaddrInet4{Addr: at.Addr().As4(), Port: int(at.Port())}
@@ -55,7 +55,7 @@ func bound(proto string, at netip.AddrPort) (fd int, err error) {
 		return -1, err
 	}
 	if kind == unix.SOCK_DGRAM {
-		// it works with less
+		// Best effort: the socket also works with a smaller buffer.
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, udpBuffer)
 		return fd, unix.Bind(fd, address)
 	}
@@ -68,7 +68,7 @@ func bound(proto string, at netip.AddrPort) (fd int, err error) {
 	return fd, unix.Listen(fd, backlog)
 }
 
-// OfSocket is the inode of the namespace that a socket is in.
+// OfSocket returns the inode of a socket's network namespace.
 func OfSocket(socket *os.File) (inode uint64, err error) {
 	raw, err := socket.SyscallConn()
 	if err != nil {
@@ -78,7 +78,7 @@ func OfSocket(socket *os.File) (inode uint64, err error) {
 	err = raw.Control(func(fd uintptr) {
 		ns, err := unix.IoctlRetInt(int(fd), unix.SIOCGSKNS)
 		if err != nil {
-			failed = fmt.Errorf("find a socket's namespace: %w", err)
+			failed = fmt.Errorf("failed to get the namespace of a socket: %w", err)
 			return
 		}
 		f := os.NewFile(uintptr(ns), "socket's namespace")

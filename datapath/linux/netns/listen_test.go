@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// A socket is where it was opened: who is elsewhere finds it free. Its address need not be there yet.
+// Listen opens the socket in the given namespace, even if the address is not assigned there.
 func TestListen(t *testing.T) {
 	d := newDir(t)
 	if err := d.Make("a", nothing); err != nil {
@@ -30,7 +30,7 @@ func TestListen(t *testing.T) {
 			}
 			defer f.Close()
 			if got, err := OfSocket(f); err != nil || got != want {
-				t.Errorf("%s %s is in %d (%v), want %d", proto, at, got, err, want)
+				t.Errorf("%s %s is in namespace %d (%v), want %d", proto, at, got, err, want)
 			}
 			var bound string
 			if proto == "udp" {
@@ -40,9 +40,9 @@ func TestListen(t *testing.T) {
 				}
 				defer c.Close()
 				bound = c.LocalAddr().String()
-				_ = c.SetReadDeadline(time.Unix(1, 0)) // works on what does not block
+				_ = c.SetReadDeadline(time.Unix(1, 0)) // deadlines work only on non-blocking sockets
 				if _, _, err := c.ReadFrom(make([]byte, 1)); err == nil {
-					t.Error("something was read")
+					t.Error("read succeeded after the deadline")
 				}
 			} else {
 				l, err := net.FileListener(f)
@@ -56,7 +56,7 @@ func TestListen(t *testing.T) {
 				t.Errorf("%s is bound to %s, want %s", proto, bound, at)
 			}
 			if _, err := Listen(ns, proto, netip.MustParseAddrPort(at)); err == nil {
-				t.Errorf("%s %s was opened twice", proto, at)
+				t.Errorf("a second Listen on %s %s succeeded", proto, at)
 			}
 		}
 	}

@@ -1,5 +1,5 @@
-// Package netns makes, opens and enters network namespaces. It is the only place that
-// locks operating-system threads.
+// Package netns creates, opens and enters network namespaces. It is the only package that locks OS
+// threads.
 package netns
 
 import (
@@ -18,14 +18,13 @@ import (
 // Run is where `ip netns` keeps named namespaces.
 const Run Dir = "/run/netns"
 
-// Dir is a directory of named network namespaces: each a file onto which the namespace is
-// mounted.
+// Dir is a directory of named network namespaces. Each is bind-mounted on a file.
 type Dir string
 
-// Path is where the namespace of that name stands.
+// Path returns the path of the namespace with a name.
 func (d Dir) Path(name string) string { return filepath.Join(string(d), name) }
 
-// Open opens the namespace at path. With an inode, it must be the one that is meant.
+// Open opens the namespace at path. If inode is not 0, the namespace must have that inode.
 func Open(path string, inode uint64) (*os.File, error) {
 	f, err := open(path)
 	if errors.Is(err, os.ErrNotExist) {
@@ -33,11 +32,11 @@ func Open(path string, inode uint64) (*os.File, error) {
 			"namespace %s does not exist; start the workload, or detach it", path)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("open namespace %s: %w", path, err)
+		return nil, fmt.Errorf("failed to open namespace %s: %w", path, err)
 	}
 	ino, err := InodeOf(f)
 	if err == nil && inode != 0 && ino != inode {
-		err = datapath.Errorf(datapath.Replaced, "another namespace stands at %s than the one that was attached; detach the workload and attach it again", path)
+		err = datapath.Errorf(datapath.Replaced, "namespace %s has been replaced since it was attached; detach the workload and attach it again", path)
 	}
 	if err != nil {
 		f.Close()
@@ -46,7 +45,7 @@ func Open(path string, inode uint64) (*os.File, error) {
 	return f, nil
 }
 
-// open is os.Open without the five system calls by which that tries the poller.
+// open is like os.Open but skips the five system calls that try to register with the poller.
 func open(path string) (*os.File, error) {
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -55,7 +54,7 @@ func open(path string) (*os.File, error) {
 	return os.NewFile(uintptr(fd), path), nil
 }
 
-// Inode is the inode of the namespace at path, which tells it from every other that exists.
+// Inode returns the inode of the namespace at path, which is unique among existing namespaces.
 func Inode(path string) (uint64, error) {
 	f, err := Open(path, 0)
 	if err != nil {
@@ -65,37 +64,37 @@ func Inode(path string) (uint64, error) {
 	return InodeOf(f)
 }
 
-// InodeOf is the inode of an open namespace.
+// InodeOf returns the inode of an open namespace.
 func InodeOf(f *os.File) (uint64, error) {
 	var st unix.Statfs_t
 	if err := unix.Fstatfs(int(f.Fd()), &st); err != nil {
-		return 0, fmt.Errorf("statfs %s: %w", f.Name(), err)
+		return 0, fmt.Errorf("failed to statfs %s: %w", f.Name(), err)
 	}
 	if st.Type != unix.NSFS_MAGIC {
 		return 0, datapath.Errorf(datapath.NoNamespace,
-			"%s is no network namespace; name one under /run/netns or /proc/PID/ns/net", f.Name())
+			"%s is not a network namespace; use a path under /run/netns, or /proc/PID/ns/net", f.Name())
 	}
 	var s unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &s); err != nil {
-		return 0, fmt.Errorf("stat %s: %w", f.Name(), err)
+		return 0, fmt.Errorf("failed to stat %s: %w", f.Name(), err)
 	}
 	return s.Ino, nil
 }
 
-// Do runs fn on a thread of its own inside the namespace, and ends the thread. Goroutines
-// that fn starts run elsewhere; sockets that it opens stay in the namespace.
+// Do runs fn in a namespace on a dedicated thread, which exits afterwards. Sockets that fn opens
+// stay in the namespace, but goroutines that it starts do not run there.
 func Do(ns *os.File, fn func() error) error {
 	return onThread(func() error {
 		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-			return datapath.Errorf(faultOf(err), "enter namespace %s: %w; heddle needs root",
+			return datapath.Errorf(faultOf(err), "failed to enter namespace %s: %w; heddle needs root",
 				ns.Name(), err)
 		}
 		return fn()
 	})
 }
 
-// Visit is Do for what takes no time, such as to open a socket: its thread comes back, which costs
-// a fifteenth of a new one. fn must not wait for anything.
+// Visit is like Do for short calls such as opening a socket. It reuses the thread, which is about
+// 15 times cheaper than starting a new one. fn must not block.
 func Visit(ns *os.File, fn func() error) error {
 	done := make(chan error, 1)
 	go func() {
@@ -103,22 +102,22 @@ func Visit(ns *os.File, fn func() error) error {
 		back, err := visit(ns, fn)
 		if back {
 			runtime.UnlockOSThread()
-		} // else the thread ends with this goroutine
+		} // otherwise the thread exits with this goroutine
 		done <- err
 	}()
 	return <-done
 }
 
-// visit runs fn inside a namespace, and says whether the calling thread is back where it was.
+// visit runs fn in a namespace and reports whether the thread is back in its original one.
 func visit(ns *os.File, fn func() error) (back bool, err error) {
-	// The process's own is that of its first thread, which may have been left elsewhere.
+	// /proc/self refers to the main thread, which may have been left in another namespace.
 	home, err := open("/proc/thread-self/ns/net")
 	if err != nil {
-		return true, fmt.Errorf("open the own namespace: %w", err)
+		return true, fmt.Errorf("failed to open the current namespace: %w", err)
 	}
 	defer home.Close()
 	if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-		return true, datapath.Errorf(faultOf(err), "enter namespace %s: %w; heddle needs root",
+		return true, datapath.Errorf(faultOf(err), "failed to enter namespace %s: %w; heddle needs root",
 			ns.Name(), err)
 	}
 	err = fn()
@@ -135,8 +134,8 @@ func faultOf(err error) datapath.Fault {
 	return ""
 }
 
-// onThread never unlocks: the runtime ends a thread whose locked goroutine returns, so that
-// no other goroutine meets a thread that stayed in a foreign namespace.
+// onThread runs fn on a locked thread that it never unlocks. The runtime then terminates the
+// thread, so no other goroutine can run in the namespace that fn entered.
 func onThread(fn func() error) error {
 	done := make(chan error, 1)
 	go func() {
@@ -146,7 +145,7 @@ func onThread(fn func() error) error {
 	return <-done
 }
 
-// Temporary runs fn inside a namespace that is gone afterwards.
+// Temporary runs fn in a new, temporary namespace.
 func Temporary(fn func() error) error {
 	return onThread(func() error {
 		if err := unshare(); err != nil {
@@ -159,18 +158,17 @@ func Temporary(fn func() error) error {
 func unshare() error {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		return datapath.Errorf(faultOf(err),
-			"make a network namespace: %w; heddle needs root and a kernel with CONFIG_NET_NS", err)
+			"failed to create a network namespace: %w; heddle needs root and a kernel with CONFIG_NET_NS", err)
 	}
 	return nil
 }
 
-// mountPoint is what a file holds that heddle made to mount a namespace on: one that a crash
-// has left without a namespace is known by it, and removed.
+// mountPoint is the content of the files on which heddle mounts namespaces. It identifies those
+// left unmounted by a crash, so that they can be removed.
 const mountPoint = "heddle\n"
 
-// Make makes a namespace and, after prepare has run inside it, gives it the name. A name
-// is never seen on a namespace that is not prepared. An existing one is an error that
-// wraps os.ErrExist.
+// Make creates a namespace, runs prepare in it, and only then gives it a name, so an unprepared
+// namespace is never visible. If the name is taken, the error wraps os.ErrExist.
 func (d Dir) Make(name string, prepare func() error) error {
 	if err := d.share(); err != nil {
 		return err
@@ -179,7 +177,7 @@ func (d Dir) Make(name string, prepare func() error) error {
 	if ok, err := mounted(path); err != nil {
 		return err
 	} else if ok {
-		return fmt.Errorf("make namespace %s: %w", path, os.ErrExist)
+		return fmt.Errorf("failed to create namespace %s: %w", path, os.ErrExist)
 	}
 	err := onThread(func() error {
 		if err := unshare(); err != nil {
@@ -197,31 +195,31 @@ func (d Dir) Make(name string, prepare func() error) error {
 }
 
 func (d Dir) mount(ns, path string) error {
-	// A file that is there has no namespace: a crash or an unmount has left it.
+	// An existing file has no namespace on it: it was left by a crash or an unmount.
 	if err := os.WriteFile(path, []byte(mountPoint), 0o444); err != nil {
-		return fmt.Errorf("make namespace: %w", err)
+		return fmt.Errorf("failed to create namespace mount point: %w", err)
 	}
 	if err := unix.Mount(ns, path, "none", unix.MS_BIND, ""); err != nil {
-		return fmt.Errorf("mount namespace %s: %w", path, err)
+		return fmt.Errorf("failed to mount namespace %s: %w", path, err)
 	}
 	return nil
 }
 
-// Name gives an open namespace a name again that somebody has taken away. What runs in it goes on.
-// Where another one has the name meanwhile, it is an error that wraps os.ErrExist.
+// Name mounts an open namespace under a name, for example after the name was deleted. Its processes
+// are not affected. If the name is taken, the error wraps os.ErrExist.
 func (d Dir) Name(name string, ns *os.File) error {
 	path := d.Path(name)
 	if ok, err := mounted(path); err != nil || ok {
-		return cmp.Or(err, fmt.Errorf("name namespace %s: %w", path, os.ErrExist))
+		return cmp.Or(err, fmt.Errorf("failed to mount namespace %s: %w", path, os.ErrExist))
 	}
 	return d.mount(fmt.Sprintf("/proc/self/fd/%d", ns.Fd()), path)
 }
 
-// share makes the directory a shared mount, as `ip netns add` does, so that the names in
-// it reach mount namespaces made before them.
+// share makes the directory a shared mount, as `ip netns add` does, so that new names propagate to
+// existing mount namespaces.
 func (d Dir) share() error {
 	if err := os.MkdirAll(string(d), 0o755); err != nil {
-		return fmt.Errorf("make %s: %w", d, err)
+		return fmt.Errorf("failed to create %s: %w", d, err)
 	}
 	share := func() error {
 		return unix.Mount("", string(d), "none", unix.MS_SHARED|unix.MS_REC, "")
@@ -234,43 +232,42 @@ func (d Dir) share() error {
 		}
 	}
 	if err != nil {
-		return datapath.Errorf(faultOf(err), "share mount %s: %w; heddle needs root", d, err)
+		return datapath.Errorf(faultOf(err), "failed to make %s a shared mount: %w; heddle needs root", d, err)
 	}
 	return nil
 }
 
-// mounted says whether a namespace stands at path.
+// mounted reports whether a namespace is mounted at path.
 func mounted(path string) (bool, error) {
 	var st unix.Statfs_t
 	switch err := unix.Statfs(path, &st); {
 	case errors.Is(err, unix.ENOENT):
 		return false, nil
 	case err != nil:
-		return false, fmt.Errorf("statfs %s: %w", path, err)
+		return false, fmt.Errorf("failed to statfs %s: %w", path, err)
 	}
 	return st.Type == unix.NSFS_MAGIC, nil
 }
 
-// Remove takes the name away; the namespace ends when nobody else holds it. A name that
-// does not exist is no error.
+// Remove deletes a name if it exists. The namespace is destroyed once nothing else refers to it.
 func (d Dir) Remove(name string) error {
 	path := d.Path(name)
 	if err := unix.Unmount(path, unix.MNT_DETACH); err != nil && !errors.Is(err, unix.EINVAL) &&
 		!errors.Is(err, unix.ENOENT) {
-		return fmt.Errorf("unmount namespace %s: %w", path, err)
+		return fmt.Errorf("failed to unmount namespace %s: %w", path, err)
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return fmt.Errorf("remove namespace: %w", err)
+		return fmt.Errorf("failed to remove namespace: %w", err)
 	}
 	return nil
 }
 
-// List names the namespaces of the directory, and clears away what a crash of Make has left.
-// It is not for use beside Make.
+// List returns the names of the namespaces in the directory, and removes mount points left by a
+// crash in Make. It must not run concurrently with Make.
 func (d Dir) List() ([]string, error) {
 	entries, err := os.ReadDir(string(d))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, fmt.Errorf("list namespaces: %w", err)
+		return nil, fmt.Errorf("failed to list namespaces: %w", err)
 	}
 	var names []string
 	for _, e := range entries {

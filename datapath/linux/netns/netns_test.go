@@ -14,7 +14,7 @@ import (
 
 func newDir(t *testing.T) Dir {
 	if os.Getuid() != 0 {
-		t.Skip("needs root: makes network namespaces")
+		t.Skip("needs root to create network namespaces")
 	}
 	d := Dir(t.TempDir())
 	t.Cleanup(func() {
@@ -47,10 +47,10 @@ func TestNamespace(t *testing.T) {
 	}
 	inode, err := Inode(d.Path("a"))
 	if err != nil || inode != inside || inode == here {
-		t.Fatalf("inode %d, %v; made %d, here %d", inode, err, inside, here)
+		t.Fatalf("got inode %d, %v; want the new namespace %d, not the caller's %d", inode, err, inside, here)
 	}
 	if err := d.Make("a", nothing); !errors.Is(err, os.ErrExist) {
-		t.Errorf("made twice: %v", err)
+		t.Errorf("second Make returned %v, want ErrExist", err)
 	}
 	f, err := Open(d.Path("a"), inode)
 	if err != nil {
@@ -59,7 +59,7 @@ func TestNamespace(t *testing.T) {
 	defer f.Close()
 	for range 100 {
 		if err := Visit(f, func() error { inside = current(t); return nil }); err != nil || inside != inode || current(t) != here {
-			t.Fatalf("visited %d, then at %d: %v", inside, current(t), err)
+			t.Fatalf("Visit ran in namespace %d and left the caller in %d: %v", inside, current(t), err)
 		}
 	}
 	boom := errors.New("boom")
@@ -84,7 +84,7 @@ func TestNamespace(t *testing.T) {
 		}
 	}
 	if names, _ := d.List(); len(names) > 0 {
-		t.Errorf("left: %v", names)
+		t.Errorf("namespaces left after Remove: %v", names)
 	}
 }
 
@@ -104,8 +104,8 @@ func TestFaults(t *testing.T) {
 		want       datapath.Fault
 	}{
 		{"any", d.Path("a"), 0, ""},
-		{"the one", d.Path("a"), inode, ""},
-		{"another one", d.Path("a"), inode + 1, datapath.Replaced},
+		{"matching inode", d.Path("a"), inode, ""},
+		{"other inode", d.Path("a"), inode + 1, datapath.Replaced},
 		{"none", d.Path("b"), 0, datapath.NoNamespace},
 		{"a plain file", plain, 0, datapath.NoNamespace},
 	} {
@@ -124,19 +124,19 @@ func TestFaults(t *testing.T) {
 func TestMakeAfterACrash(t *testing.T) {
 	d := newDir(t)
 	if err := d.Make("half", func() error { return errors.New("no") }); err == nil {
-		t.Fatal("prepare failed, Make did not")
+		t.Fatal("Make succeeded although prepare failed")
 	}
 	if _, err := os.Stat(d.Path("half")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("a failed Make leaves %v", err)
+		t.Errorf("a failed Make left its file: stat returned %v", err)
 	}
-	if err := os.WriteFile(d.Path("stale"), nil, 0o444); err != nil { // between file and mount
+	if err := os.WriteFile(d.Path("stale"), nil, 0o444); err != nil { // a crash between creating the file and mounting
 		t.Fatal(err)
 	}
 	if names, _ := d.List(); len(names) > 0 {
 		t.Errorf("list: %v", names)
 	}
 	if err := d.Make("stale", nothing); err != nil {
-		t.Errorf("over a stale file: %v", err)
+		t.Errorf("Make over a stale file: %v", err)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestTemporary(t *testing.T) {
 	here := current(t)
 	if err := Temporary(func() error {
 		if current(t) == here {
-			t.Error("not in a namespace of its own")
+			t.Error("Temporary ran in the caller's namespace")
 		}
 		return nil
 	}); err != nil {
@@ -153,9 +153,8 @@ func TestTemporary(t *testing.T) {
 	}
 }
 
-// A crash between the file and its namespace leaves a file that the next listing removes. An
-// empty one, as ip netns makes, is somebody else's.
-func TestListClearsWhatACrashLeft(t *testing.T) {
+// List removes a mount point left by a crash, but not an empty file such as `ip netns` creates.
+func TestListRemovesStaleMountPoints(t *testing.T) {
 	d := Dir(t.TempDir())
 	for name, content := range map[string]string{"ours": mountPoint, "theirs": ""} {
 		if err := os.WriteFile(d.Path(name), []byte(content), 0o444); err != nil {
@@ -166,9 +165,9 @@ func TestListClearsWhatACrashLeft(t *testing.T) {
 		t.Fatalf("List: %v, %v", names, err)
 	}
 	if _, err := os.Stat(d.Path("ours")); !os.IsNotExist(err) {
-		t.Errorf("our leftover stays: %v", err)
+		t.Errorf("heddle's stale mount point was not removed: %v", err)
 	}
 	if _, err := os.Stat(d.Path("theirs")); err != nil {
-		t.Errorf("a file of somebody else is gone: %v", err)
+		t.Errorf("another application's file was removed: %v", err)
 	}
 }

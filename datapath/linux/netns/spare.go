@@ -6,19 +6,20 @@ import (
 	"time"
 )
 
-// spareDelay is how long after its use a spare is replaced: whoever took it needs the processor and
-// the kernel's locks first.
+// spareDelay is how long to wait before replacing a used spare, so that the caller that took it
+// does not compete for the CPU and the kernel's locks.
 const spareDelay = 15 * time.Millisecond
 
-// Spare keeps one namespace ready, since the kernel takes a millisecond to make one. It has no
-// name, and so ends with the process. The zero value has none. One goroutine uses it.
+// Spare keeps one namespace ready, because creating one takes about a millisecond. The spare has no
+// name, so it disappears with the process. The zero value has no spare yet. A Spare is not safe for
+// concurrent use.
 type Spare struct {
 	timer  *time.Timer
 	making sync.WaitGroup
 	ns     *os.File
 }
 
-// Make is [Dir.Make] with the namespace that is ready, if one is. It has the next one made.
+// Make is like [Dir.Make] but uses the spare if there is one, and schedules its replacement.
 func (s *Spare) Make(d Dir, name string, prepare func() error) error {
 	ns := s.take()
 	defer s.replace()
@@ -35,7 +36,7 @@ func (s *Spare) Make(d Dir, name string, prepare func() error) error {
 	return d.Name(name, ns)
 }
 
-// Drop ends the namespace that is ready. There is none until after the next Make.
+// Drop destroys the spare. There is none until after the next Make.
 func (s *Spare) Drop() {
 	if ns := s.take(); ns != nil {
 		ns.Close()
@@ -55,7 +56,7 @@ func (s *Spare) replace() {
 	s.making.Add(1)
 	s.timer = time.AfterFunc(spareDelay, func() {
 		defer s.making.Done()
-		_ = Temporary(func() (err error) { // the next Make meets the same error, and tells it
+		_ = Temporary(func() (err error) { // the next Make hits the same error and reports it
 			s.ns, err = open("/proc/thread-self/ns/net")
 			return err
 		})

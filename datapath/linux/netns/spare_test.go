@@ -10,7 +10,7 @@ import (
 
 func TestSpare(t *testing.T) {
 	if os.Getuid() != 0 {
-		t.Skip("needs root: makes network namespaces")
+		t.Skip("needs root to create network namespaces")
 	}
 	d := Dir(t.TempDir())
 	defer unix.Unmount(string(d), unix.MNT_DETACH)
@@ -28,19 +28,19 @@ func TestSpare(t *testing.T) {
 	err := s.Make(d, "second", prepare)
 	defer d.Remove("second")
 	if named, _ := Inode(d.Path("second")); err != nil || named != spare || prepared != spare {
-		t.Errorf("%d was ready, %d is prepared, %d has the name: %v", spare, prepared, named, err)
+		t.Errorf("the spare was %d, but %d was prepared and %d was named: %v", spare, prepared, named, err)
 	}
 	ready()
 	if err := s.Make(d, "second", prepare); !errors.Is(err, os.ErrExist) {
-		t.Errorf("a name that is taken: %v", err)
+		t.Errorf("Make with a name in use returned %v, want ErrExist", err)
 	}
 	ready()
 	err = s.Make(d, "third", func() error { return unix.EIO })
 	if _, missing := os.Stat(d.Path("third")); !errors.Is(err, unix.EIO) || missing == nil {
-		t.Errorf("one that could not be prepared: %v; its name: %v", err, missing)
+		t.Errorf("Make with a failing prepare returned %v, want EIO; stat returned %v, want an error", err, missing)
 	}
 	last := ready()
 	if s.Drop(); last.Close() == nil {
-		t.Error("Drop leaves it open")
+		t.Error("Drop left the spare open")
 	}
 }

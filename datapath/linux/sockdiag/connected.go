@@ -1,4 +1,4 @@
-// Package sockdiag asks for the connections in a namespace, and ends some of them, by sock_diag(7).
+// Package sockdiag lists and closes the connections in a network namespace with sock_diag(7).
 package sockdiag
 
 import (
@@ -14,32 +14,32 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// States of TCP (net/tcp_states.h) in which a connection may still carry what one of its ends waits
-// for: also those in which what was sent before the end is not acknowledged yet.
-const busyStates = 1<<1 | // established
-	1<<3 | // a SYN was answered
-	1<<4 | // closed here, and not all was acknowledged
-	1<<8 | // closed by the other side alone
-	1<<9 | // closed by both, and not all was acknowledged
-	1<<11 // the same, closed at the same time
+// busyStates is the set of TCP states (net/tcp_states.h) in which a connection may still have data
+// to deliver. It includes closing states in which sent data is not yet acknowledged.
+const busyStates = 1<<1 | // ESTABLISHED
+	1<<3 | // SYN_RECV
+	1<<4 | // FIN_WAIT1
+	1<<8 | // CLOSE_WAIT
+	1<<9 | // LAST_ACK
+	1<<11 // CLOSING
 
-// What sock_diag(7) has for the sockets of the internet families (linux/inet_diag.h).
+// Constants from linux/inet_diag.h.
 const (
 	sockDiagByFamily = 20
 	inetDiagBytecode = 1
 	inetDiagSource   = 7  // INET_DIAG_BC_S_COND
-	inetDiagRequest  = 56 // bytes of struct inet_diag_req_v2
-	inetDiagUnread   = 56 // where struct inet_diag_msg has the bytes that wait to be read
+	inetDiagRequest  = 56 // size of struct inet_diag_req_v2
+	inetDiagUnread   = 56 // offset of idiag_rqueue in struct inet_diag_msg
 )
 
-// Sockets are those of the namespaces of a host. Any goroutine may call its methods.
+// Sockets inspects the sockets in a host's namespaces. It is safe for concurrent use.
 type Sockets struct{ places netns.Places }
 
-// New is for a host.
+// New returns the Sockets of a host.
 func New(places netns.Places) Sockets { return Sockets{places} }
 
-// Connected says whether a TCP connection stands in a namespace that has one of the addresses at
-// its end there, or a UDP packet waits there to be read.
+// Connected reports whether a namespace has an active TCP connection whose local address is one of
+// ips, or a UDP socket with unread packets.
 func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (is bool, err error) {
 	if len(ips) == 0 {
 		return false, nil
@@ -52,16 +52,16 @@ func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (is bool, err error
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		found, err := hasUnread(c, family)
 		if err != nil {
-			return false, fmt.Errorf("look for unread packets in %s: %w", s.places.Path(ns), err)
+			return false, fmt.Errorf("failed to check for unread packets in %s: %w", s.places.Path(ns), err)
 		}
 		is = is || found
 		for _, ip := range ips {
-			// a socket of IPv6 may have an IPv4 connection
+			// An IPv6 socket may carry an IPv4 connection, but not the reverse.
 			if is || ip.Is6() && family == unix.AF_INET {
 				continue
 			}
 			if is, err = hasConnection(c, family, ip); err != nil {
-				return false, fmt.Errorf("look for connections of %s in %s: %w", ip,
+				return false, fmt.Errorf("failed to list the connections of %s in %s: %w", ip,
 					s.places.Path(ns), err)
 			}
 		}
@@ -69,7 +69,7 @@ func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (is bool, err error
 	return is, nil
 }
 
-// open opens sock_diag of a namespace.
+// open opens a sock_diag socket in a namespace.
 func (s Sockets) open(ns datapath.NS) (c *netlink.Conn, err error) {
 	err = s.places.Do(ns, func() (err error) {
 		c, err = netlink.Dial(unix.NETLINK_INET_DIAG)
@@ -78,8 +78,8 @@ func (s Sockets) open(ns datapath.NS) (c *netlink.Conn, err error) {
 	return c, err
 }
 
-// socketsOf asks for the sockets of a protocol that are in some states, and for more of each: bits
-// by the numbers of attributes.
+// socketsOf returns a request for the sockets of a protocol in the given states. more is the bit
+// mask of additional attributes to report (idiag_ext).
 func socketsOf(family, protocol uint8, states uint32, more uint8) *netlink.Message {
 	body := make([]byte, inetDiagRequest)
 	body[0], body[1], body[inetDiagExt] = family, protocol, more
@@ -87,38 +87,39 @@ func socketsOf(family, protocol uint8, states uint32, more uint8) *netlink.Messa
 	return netlink.Request(sockDiagByFamily, 0, body)
 }
 
-// hasUnread says whether a socket of UDP has something to be read. Most are bound to no address.
+// hasUnread reports whether any UDP socket has unread packets. It does not filter by address,
+// because most UDP sockets are bound to the wildcard.
 func hasUnread(c *netlink.Conn, family uint8) (is bool, err error) {
 	const anyState = 1<<32 - 1
 	err = c.Dump(socketsOf(family, unix.IPPROTO_UDP, anyState, 0), func() {}, func(m []byte) {
 		is = is || len(m) >= inetDiagUnread+4 && netlink.U32(m[inetDiagUnread:]) > 0
 	})
-	if errors.Is(err, unix.ENOENT) { // this kernel can't tell
+	if errors.Is(err, unix.ENOENT) { // the kernel lacks udp_diag
 		return false, nil
 	}
 	return is, err
 }
 
-// hasConnection says whether a connection has the address at its end here: the kernel picks those.
+// hasConnection reports whether an active TCP connection has the local address ip.
 func hasConnection(c *netlink.Conn, family uint8, ip netip.Addr) (is bool, err error) {
-	all := socketsOf(family, unix.IPPROTO_TCP, busyStates, 0).Bytes(inetDiagBytecode, ofAddress(ip))
+	all := socketsOf(family, unix.IPPROTO_TCP, busyStates, 0).Bytes(inetDiagBytecode, localAddrFilter(ip))
 	err = c.Dump(all, func() {}, func([]byte) { is = true })
 	return is, err
 }
 
-// ofAddress is a program of one instruction for the kernel, which picks sockets with the address at
-// their own end: struct inet_diag_bc_op and inet_diag_hostcond.
-func ofAddress(ip netip.Addr) []byte {
+// localAddrFilter returns inet_diag bytecode that selects sockets with the local address ip. It is
+// a struct inet_diag_bc_op followed by a struct inet_diag_hostcond.
+func localAddrFilter(ip netip.Addr) []byte {
 	family := uint8(unix.AF_INET)
 	if ip.Is6() {
 		family = unix.AF_INET6
 	}
 	const anyPort = 0xffffffff
 	size := 12 + ip.BitLen()/8
-	// with the address, go on behind it: the end
+	// On a match, jump to the end of the program, which accepts the socket.
 	b := []byte{inetDiagSource, uint8(size)}
-	b = binary.NativeEndian.AppendUint16(b, uint16(size+4))  // else go further: no
-	b = append(b, family, uint8(ip.BitLen()), 0, 0)          // the whole address
-	b = binary.NativeEndian.AppendUint32(b, uint32(anyPort)) // at any port
+	b = binary.NativeEndian.AppendUint16(b, uint16(size+4)) // otherwise jump past it to reject
+	b = append(b, family, uint8(ip.BitLen()), 0, 0)         // full prefix length
+	b = binary.NativeEndian.AppendUint32(b, uint32(anyPort))
 	return append(b, ip.AsSlice()...)
 }

@@ -11,22 +11,22 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// Connection is a TCP connection that stands, as the end in a namespace sees it.
+// Connection is an established TCP connection, as seen from its local end.
 type Connection struct {
 	Local, Peer    netip.AddrPort
-	Sent, Received uint64 // bytes that were acknowledged, and that came
+	Sent, Received uint64 // bytes acknowledged by the peer, and bytes received
 }
 
-// What an answer says of a connection: struct tcp_info of linux/tcp.h.
+// INET_DIAG_INFO and offsets in its struct tcp_info (linux/tcp.h).
 const (
 	inetDiagInfo  = 2
 	askInfo       = 1 << (inetDiagInfo - 1)
 	bytesAcked    = 120
 	bytesReceived = 128
-	inetDiagExt   = 2 // where struct inet_diag_req_v2 has what is asked for beside the sockets
+	inetDiagExt   = 2 // offset of idiag_ext in struct inet_diag_req_v2
 )
 
-// Connections lists the TCP connections of a namespace that are established.
+// Connections returns the established TCP connections in a namespace.
 func (s Sockets) Connections(ns datapath.NS) (all []Connection, err error) {
 	c, err := s.open(ns)
 	if err != nil {
@@ -52,13 +52,13 @@ func (s Sockets) Connections(ns datapath.NS) (all []Connection, err error) {
 			})
 		})
 		if err != nil {
-			return nil, fmt.Errorf("list the connections in %s: %w", s.places.Path(ns), err)
+			return nil, fmt.Errorf("failed to list connections in %s: %w", s.places.Path(ns), err)
 		}
 	}
 	return all, nil
 }
 
-// endOf is one of the two ends that struct inet_diag_sockid has.
+// endOf returns the local or, if far is set, the remote address in a struct inet_diag_msg.
 func endOf(family byte, m []byte, far bool) netip.AddrPort {
 	port, at := m[inetDiagID:], m[inetDiagID+4:]
 	if far {

@@ -1,4 +1,4 @@
-// Package sysctl reads and writes settings of the kernel, as sysctl(8) does.
+// Package sysctl reads and writes kernel parameters under /proc/sys.
 package sysctl
 
 import (
@@ -10,22 +10,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Setting is a file under /proc/sys with its value, as sysctl.conf(5) has it:
-// net/ipv4/ip_forward=1. It is that of the calling thread's namespace.
+// Setting is a path under /proc/sys and a value, such as "net/ipv4/ip_forward=1". It applies to the
+// calling thread's network namespace.
 type Setting string
 
-// Cut is the path of the file, and the value.
+// Cut returns the absolute path and the value.
 func (s Setting) Cut() (path, value string) {
-	at := strings.LastIndexByte(string(s), '=') // a link's name may have one too
+	at := strings.LastIndexByte(string(s), '=') // a link name may contain '=' too
 	return dir + string(s[:at]), string(s[at+1:])
 }
 
 const dir = "/proc/sys/"
 
-// Read is the value that a file under /proc/sys has.
+// Read returns the value of a file under /proc/sys.
 func Read(file string) (string, error) { return read(dir + file) }
 
-// Write writes what differs. What this kernel does not have is left out.
+// Write applies the settings that differ from the current values. It skips those that the kernel
+// does not have.
 func Write(list []Setting) error {
 	for _, s := range list {
 		if s.Holds() {
@@ -33,27 +34,28 @@ func Write(list []Setting) error {
 		}
 		path, value := s.Cut()
 		if err := write(path, value); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("write %s: %w", path, err)
+			return fmt.Errorf("failed to write %s: %w", path, err)
 		}
 	}
 	return nil
 }
 
-// Is says whether the setting has the value.
+// Is reports whether the parameter exists and has the value.
 func (s Setting) Is() bool {
 	path, value := s.Cut()
 	is, err := read(path)
 	return err == nil && is == value
 }
 
-// Holds says whether the setting is as wanted, or does not exist.
+// Holds reports whether the parameter has the value or does not exist.
 func (s Setting) Holds() bool {
 	path, value := s.Cut()
 	is, err := read(path)
 	return errors.Is(err, os.ErrNotExist) || err == nil && is == value
 }
 
-// write is os.WriteFile without the poller, which takes longer than the writing.
+// write is like os.WriteFile but skips registering with the poller, which takes longer than the
+// write.
 func write(path, value string) error {
 	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -64,7 +66,7 @@ func write(path, value string) error {
 	return err
 }
 
-// read reads a short file. It is done often: os.ReadFile takes twice as long.
+// read reads a short file. It is called often, and os.ReadFile takes twice as long.
 func read(path string) (string, error) {
 	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {

@@ -12,14 +12,15 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
-// Refuser is a chain of others that drops or rejects some of what passes it, as nft(8) names it.
+// DroppingChain is a third-party base chain that drops or rejects some packets. Chain is its name
+// in nft(8) syntax.
 type Refuser struct {
 	Chain string
-	Out   bool // what leaves the namespace passes it, else what comes in
+	Out   bool // it filters outgoing rather than incoming packets
 }
 
-// Refusers are the base chains of a namespace on the way in and out that refuse something, whatever
-// that is. Any goroutine may ask.
+// DroppingChains returns the base chains in a namespace that drop or reject any incoming or
+// outgoing packets.
 func (h *Host) Refusers(ns datapath.NS) (out []Refuser, err error) {
 	f, err := h.places.Open(ns)
 	if err != nil {
@@ -29,7 +30,7 @@ func (h *Host) Refusers(ns datapath.NS) (out []Refuser, err error) {
 	err = h.tables.In(f, func(c *nftables.Conn) error {
 		chains, err := c.ListChains()
 		if err != nil {
-			return fmt.Errorf("list chains: %w", err)
+			return fmt.Errorf("failed to list nftables chains: %w", err)
 		}
 		w := firewall{c: c, byName: map[string]*nftables.Chain{}}
 		for _, ch := range chains {
@@ -40,12 +41,12 @@ func (h *Host) Refusers(ns datapath.NS) (out []Refuser, err error) {
 				nft.IsOurs(ch.Table.Name) {
 				continue
 			}
-			refuses, err := w.refusesSome(ch, depthMost)
+			refuses, err := w.refusesSome(ch, maxDepth)
 			if err != nil {
 				return err
 			}
 			if refuses || ch.Policy != nil && *ch.Policy == nftables.ChainPolicyDrop {
-				out = append(out, Refuser{Chain: chainName(ch), Out: directionOf(ch) == wayOut})
+				out = append(out, Refuser{Chain: chainName(ch), Out: directionOf(ch) == outgoing})
 			}
 		}
 		return nil
@@ -54,11 +55,11 @@ func (h *Host) Refusers(ns datapath.NS) (out []Refuser, err error) {
 	return out, err
 }
 
-// refusesSome says whether a rule of a chain, or of those that it calls, refuses anything.
+// refusesSome reports whether a chain, or one that it calls, has a rule that drops or rejects.
 func (w firewall) refusesSome(ch *nftables.Chain, depth int) (bool, error) {
 	rules, err := w.c.GetRules(ch.Table, ch)
 	if err != nil {
-		return false, fmt.Errorf("list rules of %s: %w", chainName(ch), err)
+		return false, fmt.Errorf("failed to list the rules of %s: %w", chainName(ch), err)
 	}
 	for _, r := range rules {
 		if refuses(last(r)) {

@@ -13,7 +13,7 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
-// Cookie names a namespace as no other is named, or was, since the host runs.
+// Cookie returns the cookie of a namespace. Unlike an inode number, it is not reused until reboot.
 func (s Sockets) Cookie(ns datapath.NS) (id uint64, err error) {
 	err = s.places.Do(ns, func() error {
 		fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
@@ -25,30 +25,31 @@ func (s Sockets) Cookie(ns datapath.NS) (id uint64, err error) {
 		return err
 	})
 	if err != nil {
-		return 0, fmt.Errorf("tell the namespace %s from others: %w", ns, err)
+		return 0, fmt.Errorf("failed to get the cookie of namespace %s: %w", ns, err)
 	}
 	return id, nil
 }
 
-// More of sock_diag(7): linux/sock_diag.h and linux/inet_diag.h.
+// Constants from linux/sock_diag.h and linux/inet_diag.h.
 const (
 	sockDestroy = 21
 
-	inetDiagStorages = 2  // of a request
-	inetDiagStorage  = 20 // of an answer
+	inetDiagStorages = 2  // INET_DIAG_REQ_SK_BPF_STORAGES
+	inetDiagStorage  = 20 // INET_DIAG_SK_BPF_STORAGES
 	storageOfMap     = 1  // SK_DIAG_BPF_STORAGE_REQ_MAP_FD
 	storageValue     = 3  // SK_DIAG_BPF_STORAGE_MAP_VALUE
-	inetDiagID       = 4  // where struct inet_diag_msg has the socket's name, and
-	inetDiagIDSize   = 48 // its bytes; the other end is in it
-	inetDiagMessage  = 72 // bytes of struct inet_diag_msg
+	inetDiagID       = 4  // offset of struct inet_diag_sockid in struct inet_diag_msg
+	inetDiagIDSize   = 48 // size of struct inet_diag_sockid
+	inetDiagMessage  = 72 // size of struct inet_diag_msg
 
-	liveStates = busyStates | 1<<2 | 1<<5 // also those that still connect, or have only closed here
+	liveStates = busyStates | 1<<2 | 1<<5 // adds SYN_SENT and FIN_WAIT2
 )
 
-// EndConnections ends those TCP connections of a namespace that ends picks. It is asked about those
-// of whose sockets a map of eBPF has something, with that, and with the other end.
+// CloseConnections aborts the TCP connections in a namespace for which match reports true. sockets
+// is the file descriptor of an eBPF socket storage map. match is called for each socket that has a
+// value in that map, with the value and the remote address.
 func (s Sockets) EndConnections(
-	ns datapath.NS, sockets int, ends func(value []byte, peer netip.AddrPort) bool,
+	ns datapath.NS, sockets int, match func(value []byte, peer netip.AddrPort) bool,
 ) error {
 	c, err := s.open(ns)
 	if err != nil {
@@ -68,21 +69,21 @@ func (s Sockets) EndConnections(
 			for _, kept := range netlink.Attributes(
 				netlink.Attribute(m[inetDiagMessage:], inetDiagStorage)) {
 				if value := netlink.Attribute(kept, storageValue); value != nil &&
-					ends(value, endOf(family, m, true)) {
+					match(value, endOf(family, m, true)) {
 					old = append(old, slices.Clone(m[inetDiagID:][:inetDiagIDSize]))
 				}
 			}
 		})
 		if err != nil {
-			return fmt.Errorf("list the connections in %s: %w", ns, err)
+			return fmt.Errorf("failed to list connections in %s: %w", ns, err)
 		}
 		for _, id := range old {
 			body := binary.NativeEndian.AppendUint32([]byte{family, unix.IPPROTO_TCP, 0, 0},
 				liveStates)
-			// it has ended by itself
+			// ENOENT means that the connection has already closed.
 			if err := c.Do(netlink.Request(sockDestroy, 0, append(body, id...))); err != nil &&
 				!errors.Is(err, unix.ENOENT) {
-				return fmt.Errorf("end a connection in %s: %w", ns, err)
+				return fmt.Errorf("failed to close a connection in %s: %w", ns, err)
 			}
 		}
 	}

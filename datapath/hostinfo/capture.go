@@ -15,22 +15,22 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// Probe is a packet that can be told from all others wherever it passes, and so can its answer.
+// Probe describes a test packet. The packet and its reply can be recognized anywhere on their path.
 type Probe struct {
-	From, To netip.Addr // of one family; one of them may be translated on the way
+	From, To netip.Addr // same family; one of them may be changed by NAT on the path
 	Proto    string     // "icmp" for an echo request, "tcp" or "udp"
-	Mark     uint16     // the echo request's identifier, or the port that it comes from
+	Mark     uint16     // ICMP echo identifier or source port
 }
 
-// Lookout is a link where probes may pass.
+// CapturePoint is a link on which to capture probes.
 type Lookout struct {
 	NS      datapath.NS
 	Link    string
-	Wrapped int // bytes of other headers between the link's and a probe's: see InVXLAN
+	Wrapped int // bytes of encapsulation between the link header and the probe; see VXLANOverhead
 }
 
-// InVXLAN is how many bytes of headers are before a packet that is inside VXLAN to an address: IP,
-// UDP, VXLAN's and Ethernet's (RFC 7348, section 5).
+// VXLANOverhead returns the size of the headers that precede the inner IP packet in a VXLAN packet
+// to an address: IP, UDP, VXLAN and Ethernet (RFC 7348, section 5).
 func InVXLAN(to netip.Addr) int {
 	if to.Is6() {
 		return 40 + 8 + 8 + 14
@@ -38,15 +38,16 @@ func InVXLAN(to netip.Addr) int {
 	return 20 + 8 + 8 + 14
 }
 
-// Sighting is what passed a lookout.
+// CaptureResult records whether a probe and its reply were seen at a capture point.
 type Sighting struct{ Probe, Answer bool }
 
-// Sightings are those of each lookout, by the place of a probe; nil where there is no such link.
+// CaptureResults is indexed by capture point and then by probe. A row is nil if its link does not
+// exist.
 type Sightings [][]Sighting
 
-// Watch looks for probes until ctx ends, or enough says so of what was seen until then, which it is
-// asked after each. It calls ready when nothing is missed any more. Other packets cost the kernel a
-// filter of some instructions.
+// Watch captures probes until ctx is done or enough, which is called after each match, reports
+// true. It calls ready once all captures have started. Other packets are discarded in the kernel by
+// a short BPF filter.
 func (t Tracer) Watch(
 	ctx context.Context, at []Lookout, probes []Probe, ready func(), enough func(Sightings) bool,
 ) Sightings {
@@ -66,7 +67,7 @@ func (t Tracer) Watch(
 			defer context.AfterFunc(ctx, func() { _ = socket.SetReadDeadline(time.Unix(1, 0)) })()
 			for b := make([]byte, snapSize); ; {
 				n, err := socket.Read(b)
-				if err != nil && !errors.Is(err, unix.ENETDOWN) { // for a while, perhaps
+				if err != nil && !errors.Is(err, unix.ENETDOWN) { // the link may come up again
 					return
 				}
 				p, answer := find(b[min(n, l.Wrapped):n], probes)
@@ -92,10 +93,9 @@ func (t Tracer) Watch(
 	return seen
 }
 
-const snapSize = 256 // bytes of a packet that are looked at
+const snapSize = 256 // bytes captured per packet
 
-// watchAt opens a socket for packets of a link that may be probes. What the link has before them is
-// left out.
+// watchAt opens a socket that receives a link's possible probes, without their link-layer header.
 func (t Tracer) watchAt(at Lookout, probes []Probe) (socket *os.File, err error) {
 	err = t.places.Do(at.NS, func() error {
 		link, err := net.InterfaceByName(at.Link)
@@ -123,11 +123,11 @@ func (t Tracer) watchAt(at Lookout, probes []Probe) (socket *os.File, err error)
 	return socket, err
 }
 
-// layout is where an IP packet has what tells a probe.
+// layout describes the fields of an IP packet that identify a probe.
 type layout struct {
-	version, number byte // of IP, as its first half byte, and of the protocol
-	proto, head     int  // where the protocol's number is, and how long the header
-	request, reply  byte // of an echo
+	version, number byte // IP version in the high nibble, and protocol number
+	proto, head     int  // offset of the protocol number, and header length
+	request, reply  byte // ICMP echo types
 }
 
 func (p Probe) layout() layout {
@@ -147,7 +147,8 @@ func (p Probe) layout() layout {
 	return l
 }
 
-// filter picks packets with the protocol and mark of one of the probes, as a classic BPF program.
+// filter returns a classic BPF program that accepts packets with the protocol and mark of any
+// probe.
 func filter(wrapped int, probes []Probe) (out []unix.SockFilter) {
 	const (
 		load8  = unix.BPF_LD | unix.BPF_B | unix.BPF_ABS
@@ -157,7 +158,7 @@ func filter(wrapped int, probes []Probe) (out []unix.SockFilter) {
 	)
 	for _, p := range probes {
 		l := p.layout()
-		source := wrapped + l.head // the ports are first
+		source := wrapped + l.head // the ports start the transport header
 		target := source + 2
 		if p.Proto == "icmp" {
 			source, target = source+4, source+4 // the identifier
@@ -178,7 +179,8 @@ func filter(wrapped int, probes []Probe) (out []unix.SockFilter) {
 	return append(out, unix.SockFilter{Code: unix.BPF_RET})
 }
 
-// find is which of the probes an IP packet is, or -1, and whether it is the answer.
+// find returns the index of the probe that an IP packet belongs to, or -1, and whether it is the
+// reply.
 func find(ip []byte, probes []Probe) (i int, answer bool) {
 	for i, p := range probes {
 		l := p.layout()
@@ -189,18 +191,18 @@ func find(ip []byte, probes []Probe) (i int, answer bool) {
 		if p.To.Is6() {
 			from, to = netip.AddrFrom16([16]byte(ip[8:])), netip.AddrFrom16([16]byte(ip[24:]))
 		}
-		switch forth, back := p.marks(l, ip[l.head:]); {
-		case forth && (from == p.From || to == p.To):
+		switch request, reply := p.marks(l, ip[l.head:]); {
+		case request && (from == p.From || to == p.To):
 			return i, false
-		case back && (from == p.To || to == p.From):
+		case reply && (from == p.To || to == p.From):
 			return i, true
 		}
 	}
 	return -1, false
 }
 
-// marks says whether what an IP packet carries has the mark of a probe, or of its answer.
-func (p Probe) marks(l layout, b []byte) (forth, back bool) {
+// marks reports whether the transport header b has the mark of the probe or of its reply.
+func (p Probe) marks(l layout, b []byte) (request, reply bool) {
 	if p.Proto == "icmp" {
 		own := binary.BigEndian.Uint16(b[4:]) == p.Mark
 		return own && b[0] == l.request, own && b[0] == l.reply

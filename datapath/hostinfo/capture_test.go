@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// packet is an IP packet with the first bytes of what it carries.
+// packet returns an IP packet whose payload starts with the given bytes.
 func packet(from, to string, proto byte, carried ...byte) []byte {
 	a, b := netip.MustParseAddr(from), netip.MustParseAddr(to)
 	head := make([]byte, 12)
@@ -21,8 +21,8 @@ func packet(from, to string, proto byte, carried ...byte) []byte {
 	return append(append(append(head, a.AsSlice()...), b.AsSlice()...), append(carried, make([]byte, 12)...)...)
 }
 
-// The kernel hands over probes and their answers alone, and each is known for what it is.
-func TestProbesAreToldFromAllElse(t *testing.T) {
+// The BPF filter and find accept only probes and their replies, and identify each correctly.
+func TestFilterMatchesOnlyProbes(t *testing.T) {
 	v4, v6 := [2]string{"10.0.0.2", "10.0.0.9"}, [2]string{"fd00::2", "fd00::9"}
 	probe := func(ends [2]string, proto string, mark uint16) Probe {
 		return Probe{From: netip.MustParseAddr(ends[0]), To: netip.MustParseAddr(ends[1]), Proto: proto, Mark: mark}
@@ -31,20 +31,20 @@ func TestProbesAreToldFromAllElse(t *testing.T) {
 	port := func(p uint16) []byte { return binary.BigEndian.AppendUint16(nil, p) }
 	for name, tt := range map[string]struct {
 		packet []byte
-		probe  int // -1 for others
+		probe  int // -1 if it is not a probe
 		answer bool
 	}{
-		"an echo request":             {packet(v4[0], v4[1], 1, 8, 0, 0, 0, 0xab, 0xcd), 0, false},
-		"its reply":                   {packet(v4[1], v4[0], 1, 0, 0, 0, 0, 0xab, 0xcd), 0, true},
-		"another echo request":        {packet(v4[0], v4[1], 1, 8, 0, 0, 0, 0xab, 0xce), -1, false},
-		"one by IPv6":                 {packet(v6[0], v6[1], 58, 128, 0, 0, 0, 0, 7), 3, false},
-		"its reply by IPv6":           {packet(v6[1], v6[0], 58, 129, 0, 0, 0, 0, 7), 3, true},
-		"a segment":                   {packet(v4[0], v4[1], 6, append(port(50000), port(80)...)...), 1, false},
-		"a translated one":            {packet("192.0.2.1", v4[1], 6, append(port(50000), port(80)...)...), 1, false},
-		"its answer":                  {packet(v4[1], v4[0], 6, append(port(80), port(50000)...)...), 1, true},
-		"one by UDP":                  {packet(v4[0], v4[1], 17, append(port(50000), port(80)...)...), -1, false},
-		"a datagram":                  {packet(v6[0], v6[1], 17, append(port(50001), port(53)...)...), 2, false},
-		"another's, by the same port": {packet("fd00::5", "fd00::6", 17, append(port(50001), port(53)...)...), -1, false},
+		"echo request":                  {packet(v4[0], v4[1], 1, 8, 0, 0, 0, 0xab, 0xcd), 0, false},
+		"echo reply":                    {packet(v4[1], v4[0], 1, 0, 0, 0, 0, 0xab, 0xcd), 0, true},
+		"echo request with another ID":  {packet(v4[0], v4[1], 1, 8, 0, 0, 0, 0xab, 0xce), -1, false},
+		"IPv6 echo request":             {packet(v6[0], v6[1], 58, 128, 0, 0, 0, 0, 7), 3, false},
+		"IPv6 echo reply":               {packet(v6[1], v6[0], 58, 129, 0, 0, 0, 0, 7), 3, true},
+		"TCP probe":                     {packet(v4[0], v4[1], 6, append(port(50000), port(80)...)...), 1, false},
+		"TCP probe after SNAT":          {packet("192.0.2.1", v4[1], 6, append(port(50000), port(80)...)...), 1, false},
+		"TCP reply":                     {packet(v4[1], v4[0], 6, append(port(80), port(50000)...)...), 1, true},
+		"UDP from the TCP probe's port": {packet(v4[0], v4[1], 17, append(port(50000), port(80)...)...), -1, false},
+		"UDP probe":                     {packet(v6[0], v6[1], 17, append(port(50001), port(53)...)...), 2, false},
+		"same port between other hosts": {packet("fd00::5", "fd00::6", 17, append(port(50001), port(53)...)...), -1, false},
 	} {
 		for _, wrapped := range []int{0, InVXLAN(probes[0].To), InVXLAN(probes[2].To)} {
 			got := filtered(t, filter(wrapped, probes), append(bytes.Repeat([]byte{0x45}, wrapped), tt.packet...))
@@ -53,13 +53,13 @@ func TestProbesAreToldFromAllElse(t *testing.T) {
 				i, answer = find(got[wrapped:], probes)
 			}
 			if i != tt.probe || answer != tt.answer {
-				t.Errorf("%s behind %d bytes is %d %v, want %d %v", name, wrapped, i, answer, tt.probe, tt.answer)
+				t.Errorf("%s after %d bytes of encapsulation: got probe %d, reply %v; want %d, %v", name, wrapped, i, answer, tt.probe, tt.answer)
 			}
 		}
 	}
 }
 
-// filtered is what the kernel hands over of a packet that passes a filter, or nil.
+// filtered runs a packet through a BPF filter in the kernel, and returns what is delivered, or nil.
 func filtered(t *testing.T, f []unix.SockFilter, packet []byte) []byte {
 	t.Helper()
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
@@ -71,7 +71,7 @@ func filtered(t *testing.T, f []unix.SockFilter, packet []byte) []byte {
 	if err := unix.SetsockoptSockFprog(pair[1], unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{Len: uint16(len(f)), Filter: &f[0]}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := unix.Write(pair[0], packet); err != nil && !errors.Is(err, unix.EPERM) { // which a filter answers
+	if _, err := unix.Write(pair[0], packet); err != nil && !errors.Is(err, unix.EPERM) { // EPERM means that the filter dropped it
 		t.Fatal(err)
 	}
 	b := make([]byte, snapSize)

@@ -23,16 +23,16 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 )
 
-// Changer is a program of this host that takes heddle's objects away.
+// InterferingProcess is a process on this host that deletes heddle's kernel objects.
 type Changer struct {
 	PID     int
-	Command string // its command line
-	Unit    string // the service of systemd that it belongs to, or ""
+	Command string // command line
+	Unit    string // systemd service, or ""
 }
 
-// Changers watches some namespaces until ctx ends, and names the programs that have deleted
-// something of heddle's there meanwhile. Where a tool did that which has ended, as nft(8), it names
-// who ran it. Any goroutine may call it.
+// InterferingProcesses watches namespaces until ctx is done, and returns the processes that deleted
+// heddle's objects in that time. For a short-lived tool such as nft(8), it returns the process that
+// ran the tool.
 func (h *Host) Changers(ctx context.Context, spaces []datapath.NS) ([]Changer, error) {
 	var mu sync.Mutex
 	var by []int
@@ -48,7 +48,7 @@ func (h *Host) Changers(ctx context.Context, spaces []datapath.NS) ([]Changer, e
 		for protocol, list := range deletions {
 			s, err := h.listen(ns, protocol, list)
 			if err != nil {
-				continue // a namespace that is gone, perhaps since somebody deletes it
+				continue // the namespace is gone, possibly deleted by the process in question
 			}
 			sockets = append(sockets, s)
 			readers.Go(func() {
@@ -73,7 +73,7 @@ func (h *Host) Changers(ctx context.Context, spaces []datapath.NS) ([]Changer, e
 	return begun.changers(by, h.inodes(append(slices.Clip(spaces), datapath.NS{}))), nil
 }
 
-// inodes returns the inode numbers of those namespaces that exist.
+// inodes returns the inode numbers of the namespaces that exist.
 func (h *Host) inodes(spaces []datapath.NS) (out []uint64) {
 	for _, ns := range spaces {
 		f, err := h.places.Open(ns)
@@ -88,7 +88,7 @@ func (h *Host) inodes(spaces []datapath.NS) (out []uint64) {
 	return out
 }
 
-// deletions are the notifications among which deletions are.
+// deletions lists, by netlink protocol, the multicast groups that report deletions.
 var deletions = map[int][]int{
 	unix.NETLINK_ROUTE: {
 		unix.RTNLGRP_LINK, unix.RTNLGRP_NEIGH, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
@@ -110,8 +110,8 @@ func (h *Host) listen(ns datapath.NS, protocol int, groups []int) (s *os.File, e
 	return s, err
 }
 
-// isDeletion says whether somebody else has deleted what may be heddle's. Of links, addresses and
-// routes in the host's own namespace nearly all are others'.
+// isDeletion reports whether m says that another process deleted an object that may be heddle's. It
+// ignores links, addresses and routes in the host's namespace, because few of them are heddle's.
 func (h *Host) isDeletion(ns datapath.NS, m syscall.NetlinkMessage) bool {
 	port := m.Header.Pid
 	if port == uint32(os.Getpid()) || h.tables.Did(port) {
@@ -132,22 +132,22 @@ func (h *Host) isDeletion(ns datapath.NS, m syscall.NetlinkMessage) bool {
 	}
 }
 
-// processes are those that have begun while somebody looked, by their numbers.
+// processes holds the processes that started during a watch, by PID.
 type processes map[int]process
 
 type process struct {
 	parent  int
-	command string // its words, each with a NUL behind it
+	command string // NUL-terminated arguments
 	netns   uint64 // inode of its network namespace; 0 if that could not be read
 }
 
 const (
-	lookEvery   = 200 * time.Microsecond // ip(8) runs for a millisecond
-	mostAtOnce  = 64                     // processes that begin between two looks
-	mostAtOneGo = 16                     // of the newest, that may still become another program
+	pollInterval = 200 * time.Microsecond // ip(8) runs for about a millisecond
+	maxNewPIDs   = 64                     // new PIDs considered per poll
+	maxYoungPIDs = 16                     // newest processes that are reread, because they may still call exec
 )
 
-// processesUntil notes all processes that begin until ctx ends.
+// processesUntil records the processes that start until ctx is done.
 func processesUntil(ctx context.Context) (processes, error) {
 	out := processes{}
 	last, err := newestProcess()
@@ -160,11 +160,11 @@ func processesUntil(ctx context.Context) (processes, error) {
 		if err != nil {
 			return nil, err
 		}
-		for pid := max(last+1, newest-mostAtOnce); pid <= newest; pid++ {
+		for pid := max(last+1, newest-maxNewPIDs); pid <= newest; pid++ {
 			young = append(young, pid)
 		}
 		last = newest
-		young = young[max(0, len(young)-mostAtOneGo):]
+		young = young[max(0, len(young)-maxYoungPIDs):]
 		young = slices.DeleteFunc(young, func(pid int) bool {
 			p, there := readProcess(pid)
 			if there && p.command != "" {
@@ -173,12 +173,12 @@ func processesUntil(ctx context.Context) (processes, error) {
 			}
 			return !there
 		})
-		time.Sleep(lookEvery)
+		time.Sleep(pollInterval)
 	}
 	return out, nil
 }
 
-// newestProcess is the number that was given last (proc_loadavg(5)).
+// newestProcess returns the most recently allocated PID (proc_loadavg(5)).
 func newestProcess() (int, error) {
 	b, err := os.ReadFile("/proc/loadavg")
 	if err != nil {
@@ -194,7 +194,7 @@ func readProcess(pid int) (p process, there bool) {
 	if err != nil {
 		return p, false
 	}
-	// the name before has blanks and parentheses as it likes (proc_pid_stat(5))
+	// The command name may itself contain spaces and parentheses (proc_pid_stat(5)).
 	words := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	if len(words) < 2 || words[0] == "Z" {
 		return p, false
@@ -206,7 +206,7 @@ func readProcess(pid int) (p process, there bool) {
 	return p, err == nil
 }
 
-// tools change what the kernel has when somebody runs them.
+// tools are the commands that change network configuration on behalf of another process.
 var tools = []string{
 	"ip", "bridge", "nft", "iptables", "ip6tables", "iptables-restore", "ip6tables-restore", "tc",
 }
@@ -246,7 +246,7 @@ func (all processes) changers(ports []int, watched []uint64) (out []Changer) {
 
 var service = regexp.MustCompile(`/([^/\n]+\.service)(/|\n|$)`)
 
-// unitOf is the service that a process belongs to by its control group (systemd.service(5)).
+// unitOf returns the systemd service of a process, from its cgroup, or "".
 func unitOf(pid int) string {
 	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 	if m := service.FindSubmatch(b); m != nil {

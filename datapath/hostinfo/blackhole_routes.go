@@ -11,12 +11,12 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Sink is a route that drops what it is for.
+// BlackholeRoute is a route that drops packets.
 type Sink struct {
-	Kind   string // as ip-route(8) has it: blackhole, unreachable or prohibit
+	Kind   string // blackhole, unreachable or prohibit, as in ip-route(8)
 	Prefix netip.Prefix
 	Table  uint32
-	To     netip.Prefix // of those asked about, the one that it keeps packets from
+	To     netip.Prefix // the queried prefix that it affects
 }
 
 var sinkKinds = map[byte]string{
@@ -54,8 +54,8 @@ func sinkRoute(routes []rtnl.Route, kind string, a netip.Addr) (route string) {
 	return route
 }
 
-// Sinks are the routes of others in a namespace by which nothing gets to some of the addresses in
-// to, once for each prefix. Any goroutine may ask.
+// BlackholeRoutes returns the third-party routes in a namespace that drop packets to any of the
+// given prefixes. A route appears once for each prefix that it affects.
 func (h *Host) Sinks(ns datapath.NS, to ...netip.Prefix) (out []Sink, err error) {
 	c, err := h.open(ns)
 	if err != nil {
@@ -84,8 +84,8 @@ func narrower(a, b netip.Prefix) netip.Prefix {
 	return b
 }
 
-// drops says whether the routing of a namespace has no way to the first addresses of a prefix, of
-// which one may be for broadcasts, and one the namespace's own.
+// drops reports whether the route lookup fails for any of the first three addresses of a prefix. It
+// tries three because one may be a broadcast address and one a local address.
 func drops(c *rtnl.Conn, p netip.Prefix) bool {
 	a := p.Masked().Addr()
 	for range 3 {

@@ -18,19 +18,19 @@ import (
 	"github.com/heddle-net/heddle/datapath/arp"
 )
 
-// Frames says what of a workload's packets was answered by another's. That a port is closed is an
-// answer, too. Summed packets go out with their checksum; with the others it is left to the device
-// at the end of the host, which some of them get wrong inside VXLAN.
+// OffloadResult records which kinds of packets from one workload were answered by another. A "port
+// closed" reply counts as an answer. Summed packets have their checksum computed in software. The
+// others leave it to the NIC, and some NICs get it wrong inside VXLAN.
 type Frames struct {
 	Echo                 bool
 	TCP, UDP             bool
 	SummedTCP, SummedUDP bool
 }
 
-const discardPort = 9 // where hardly anybody listens
+const discardPort = 9 // rarely has a listener
 
-// TryFrames sends from one workload's address to another's until all is answered or ctx ends. Any
-// goroutine may call it.
+// CheckOffload sends each kind of packet from one workload's address to another's, until all are
+// answered or ctx is done.
 func (h *Host) TryFrames(
 	ctx context.Context, ns datapath.NS, from, to netip.Addr,
 ) (f Frames, err error) {
@@ -61,11 +61,11 @@ func (h *Host) TryFrames(
 		}
 	}
 	if err != nil {
-		return f, fmt.Errorf("try frames from %s to %s: %w", from, to, err)
+		return f, fmt.Errorf("failed to open sockets for test packets from %s to %s: %w", from, to, err)
 	}
 	defer udp.Close()
 	var wg sync.WaitGroup
-	wg.Go(func() { f.Echo = len(echoes(ctx, echo, to, anyID(), []int{84})) > 0 })
+	wg.Go(func() { f.Echo = len(echoes(ctx, echo, to, randomID(), []int{84})) > 0 })
 	wg.Go(func() { f.UDP = answersDatagram(ctx, udp, []byte("heddle doctor")) })
 	wg.Go(func() { f.SummedUDP = answersDatagram(ctx, rawUDP, summedUDP(from, to)) })
 	wg.Go(func() { f.SummedTCP = answersSYN(ctx, rawTCP, from, to) })
@@ -74,7 +74,7 @@ func (h *Host) TryFrames(
 	return f, nil
 }
 
-// connects says whether a connection is taken or refused.
+// connects reports whether a TCP connection attempt is accepted or refused.
 func (h *Host) connects(ctx context.Context, ns datapath.NS, from, to netip.Addr) (yes bool) {
 	d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(from, 0))}
 	_ = h.places.Do(ns, func() error {
@@ -88,46 +88,46 @@ func (h *Host) connects(ctx context.Context, ns datapath.NS, from, to netip.Addr
 	return yes
 }
 
-// answersDatagram says whether something comes back, be it that the port is closed.
+// answersDatagram reports whether a datagram gets a reply, including "port unreachable".
 func answersDatagram(ctx context.Context, c net.Conn, b []byte) (yes bool) {
-	err := answers(ctx, c, func() { _, _ = c.Write(b) }, func(got []byte) bool {
+	err := exchange(ctx, c, func() { _, _ = c.Write(b) }, func(got []byte) bool {
 		yes = len(got) > 0
 		return true
 	})
 	return yes || errors.Is(err, syscall.ECONNREFUSED)
 }
 
-// answersSYN says whether a first segment of TCP is answered, by the other side's kernel: this one
-// knows of no connection, and ends it.
+// answersSYN reports whether the peer's kernel answers a raw TCP SYN. The local kernel has no
+// socket for the connection, so it resets it.
 func answersSYN(ctx context.Context, c *net.IPConn, from, to netip.Addr) (yes bool) {
 	b := summedSYN(from, to)
-	answers(ctx, c, func() { _, _ = c.Write(b) }, func(got []byte) bool {
+	exchange(ctx, c, func() { _, _ = c.Write(b) }, func(got []byte) bool {
 		yes = len(got) >= 4 && slices.Equal(got[:2], b[2:4]) && slices.Equal(got[2:4], b[:2])
 		return yes
 	})
 	return yes
 }
 
-// summedUDP is a datagram to the discard port (RFC 768).
+// summedUDP returns a UDP datagram (RFC 768) to the discard port, with its checksum.
 func summedUDP(from, to netip.Addr) []byte {
 	b := append(make([]byte, 8), "heddle doctor."...)
-	binary.BigEndian.PutUint16(b, anyPort())
+	binary.BigEndian.PutUint16(b, randomPort())
 	binary.BigEndian.PutUint16(b[2:], discardPort)
 	binary.BigEndian.PutUint16(b[4:], uint16(len(b)))
 	binary.BigEndian.PutUint16(b[6:], arp.TransportChecksum(from, to, unix.IPPROTO_UDP, b))
 	return b
 }
 
-// summedSYN is the first segment of a connection to the discard port (RFC 9293).
+// summedSYN returns a TCP SYN (RFC 9293) to the discard port, with its checksum.
 func summedSYN(from, to netip.Addr) []byte {
 	b := make([]byte, 20)
-	binary.BigEndian.PutUint16(b, anyPort())
+	binary.BigEndian.PutUint16(b, randomPort())
 	binary.BigEndian.PutUint16(b[2:], discardPort)
 	binary.BigEndian.PutUint32(b[4:], rand.Uint32())
-	b[12], b[13] = 5<<4, 0x02 // length in words; SYN
+	b[12], b[13] = 5<<4, 0x02 // data offset in words; SYN flag
 	binary.BigEndian.PutUint16(b[14:], 1024)
 	binary.BigEndian.PutUint16(b[16:], arp.TransportChecksum(from, to, unix.IPPROTO_TCP, b))
 	return b
 }
 
-func anyPort() uint16 { return uint16(49152 + rand.N(16384)) } // RFC 6335's dynamic ones
+func randomPort() uint16 { return uint16(49152 + rand.N(16384)) } // the dynamic range of RFC 6335

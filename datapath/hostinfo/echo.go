@@ -17,13 +17,13 @@ import (
 )
 
 const (
-	echoHead  = 8 // bytes of an echo request before its data (RFC 792, RFC 4443)
-	echoEvery = 200 * time.Millisecond
+	echoHead     = 8 // size of the ICMP echo header (RFC 792, RFC 4443)
+	echoInterval = 200 * time.Millisecond
 )
 
-// Sizes says which packets of these sizes, in bytes with their IP header, reach an address in one
-// piece: echo requests that nobody may cut. It waits for answers until ctx ends. Any goroutine may
-// call it.
+// ProbeMTU returns those packet sizes, in bytes including the IP header, that reach an address
+// unfragmented. It sends echo requests with fragmentation disabled until all are answered or ctx is
+// done.
 func (h *Host) Sizes(ctx context.Context, to netip.Addr, sizes []int) (passed []int, err error) {
 	var c *net.IPConn
 	err = h.places.Do(datapath.NS{}, func() (err error) {
@@ -31,13 +31,13 @@ func (h *Host) Sizes(ctx context.Context, to netip.Addr, sizes []int) (passed []
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("open a socket for echo requests to %s: %w", to, err)
+		return nil, fmt.Errorf("failed to open a socket for echo requests to %s: %w", to, err)
 	}
 	defer c.Close()
-	if err := neverCut(c, to); err != nil {
+	if err := disableFragmentation(c, to); err != nil {
 		return nil, err
 	}
-	return echoes(ctx, c, to, anyID(), sizes), nil
+	return echoes(ctx, c, to, randomID(), sizes), nil
 }
 
 // dialEcho opens a socket for echo requests in the calling thread's namespace.
@@ -57,10 +57,10 @@ func dialIP(network string, from, to netip.Addr) (*net.IPConn, error) {
 	return net.DialIP(network, local, &net.IPAddr{IP: to.AsSlice(), Zone: to.Zone()})
 }
 
-func anyID() uint16 { return uint16(rand.N(1 << 16)) }
+func randomID() uint16 { return uint16(rand.N(1 << 16)) }
 
-// echoes sends echo requests of each size until all are answered or ctx ends, and returns the sizes
-// that were, sorted.
+// echoes sends echo requests of each size until all are answered or ctx is done. It returns the
+// answered sizes in order.
 func echoes(
 	ctx context.Context, c *net.IPConn, to netip.Addr, id uint16, sizes []int,
 ) (passed []int) {
@@ -77,14 +77,14 @@ func echoes(
 			m[0] = request
 			binary.BigEndian.PutUint16(m[4:], id)
 			binary.BigEndian.PutUint16(m[6:], uint16(i))
-			if to.Is4() { // the kernel sums ICMPv6 itself
+			if to.Is4() { // the kernel computes ICMPv6 checksums
 				binary.BigEndian.PutUint16(m[2:],
 					arp.Checksum(append(slices.Clip(m), make([]byte, len(m)%2)...)))
 			}
-			_, _ = c.Write(m) // one that is too long for the link does not pass
+			_, _ = c.Write(m) // a packet above the link's MTU counts as unanswered
 		}
 	}
-	answers(ctx, c, send, func(b []byte) bool {
+	exchange(ctx, c, send, func(b []byte) bool {
 		if len(b) >= echoHead && b[0] == reply && binary.BigEndian.Uint16(b[4:]) == id {
 			if i := int(binary.BigEndian.Uint16(b[6:])); i < len(sizes) &&
 				!slices.Contains(passed, sizes[i]) {
@@ -97,10 +97,10 @@ func echoes(
 	return passed
 }
 
-// answers sends, now and again, and hands what comes in to enough, without an IPv4 header, until
-// that is content or ctx ends. With an error that is no timeout it hands over nothing; it returns
-// the last one.
-func answers(
+// exchange calls send periodically and passes each reply, without its IPv4 header, to enough, until
+// that reports true or ctx is done. After a read error other than a timeout it passes an empty
+// reply. It returns the last such error.
+func exchange(
 	ctx context.Context, c net.Conn, send func(), enough func(b []byte) bool,
 ) (last error) {
 	stop := context.AfterFunc(ctx, func() { _ = c.SetReadDeadline(time.Unix(1, 0)) })
@@ -109,14 +109,14 @@ func answers(
 	buf := make([]byte, 1<<16)
 	for ctx.Err() == nil {
 		send()
-		_ = c.SetReadDeadline(time.Now().Add(echoEvery))
+		_ = c.SetReadDeadline(time.Now().Add(echoInterval))
 		for ctx.Err() == nil {
 			n, err := c.Read(buf)
 			if t, is := err.(net.Error); is && t.Timeout() {
 				break
 			}
 			if err != nil {
-				last = err // what an ICMP message says of something sent
+				last = err // an ICMP error for an earlier packet
 			}
 			b := buf[:n]
 			if raw && n > 0 && b[0]>>4 == 4 && c.RemoteAddr().(*net.IPAddr).IP.To4() != nil {
@@ -130,8 +130,8 @@ func answers(
 	return last
 }
 
-// neverCut makes a socket send whole packets alone, whatever is known of the path.
-func neverCut(c *net.IPConn, to netip.Addr) error {
+// disableFragmentation makes a socket send unfragmented packets regardless of the cached path MTU.
+func disableFragmentation(c *net.IPConn, to netip.Addr) error {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return err
@@ -147,7 +147,7 @@ func neverCut(c *net.IPConn, to netip.Addr) error {
 		}
 	})
 	if err == nil && opt != nil {
-		err = fmt.Errorf("forbid to cut echo requests: %w", opt)
+		err = fmt.Errorf("failed to disable fragmentation of echo requests: %w", opt)
 	}
 	return err
 }

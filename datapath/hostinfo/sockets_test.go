@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// Lines as the kernel prints them: net/ipv4/tcp_ipv4.c and net/sctp/proc.c.
-func TestSocketsOfPrograms(t *testing.T) {
+// The samples follow the formats in the kernel's net/ipv4/tcp_ipv4.c and net/sctp/proc.c.
+func TestParseProcNetSockets(t *testing.T) {
 	const tcp = `  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
    0: 0100007F:1538 00000000:0000 0A 00000000:00000000 00:00000000 00000000   113        0 21233 1 0000000000000000 100 0 0 10 0
    1: 00000000:0016 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 20044 1 0000000000000000 100 0 0 10 0
@@ -29,7 +29,7 @@ func TestSocketsOfPrograms(t *testing.T) {
 	} {
 		var got []string
 		tt.read(tt.proto, strings.NewReader(tt.text), func(s socket) bool {
-			got = append(got, fmt.Sprint(s.at.At, " ", s.at.Port, " ", s.waits, " ", s.inode))
+			got = append(got, fmt.Sprint(s.at.At, " ", s.at.Port, " ", s.listening, " ", s.inode))
 			return true
 		})
 		if is := strings.Join(got, ", "); is != tt.want {

@@ -18,8 +18,8 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
-// Program names the process that has a port of the host open, as in "dnsmasq (PID 812)", or is ""
-// when none is found. Any goroutine may call it.
+// ProcessOnPort describes the process that has a host port open, such as "dnsmasq (PID 812)". It
+// returns "" if it finds none.
 func (h *Host) Program(p datapath.Port) string {
 	f, err := h.places.Open(datapath.NS{})
 	if err != nil {
@@ -33,17 +33,17 @@ func (h *Host) Program(p datapath.Port) string {
 	return processWith(sockets)
 }
 
-// Holder names who has the UDP port of a VXLAN device that can't be set up.
+// UDPPortUser describes the process or VXLAN device that uses a UDP port, for error messages.
 func (h *Host) Holder(port uint16) string {
 	return cmp.Or(h.Program(datapath.Port{Proto: "udp", Port: port}), h.deviceAt(port),
-		"something that is not seen from here")
+		"an unknown process or device")
 }
 
-// socketsAt are the inodes of the sockets in the calling thread's namespace that are bound to a
-// port.
+// socketsAt returns the sockets bound to a port in the calling thread's namespace, in the form of
+// their links in /proc/PID/fd.
 func socketsAt(p datapath.Port) (inodes []string) {
 	eachSocket(p.Proto, func(s socket) bool {
-		if s.at.Port == p.Port && (p.Proto == "udp" || s.waits) {
+		if s.at.Port == p.Port && (p.Proto == "udp" || s.listening) {
 			inodes = append(inodes, "socket:["+s.inode+"]")
 		}
 		return true
@@ -51,21 +51,20 @@ func socketsAt(p datapath.Port) (inodes []string) {
 	return inodes
 }
 
-// Bound are the ports of the host at which programs wait for whoever comes. Any goroutine may call
-// it. An IPv4 wildcard socket has the address 0.0.0.0. An IPv6 one, which may accept both families,
-// has the zero address.
+// ListeningPorts returns the host ports on which processes listen. An IPv4 wildcard socket has the
+// address 0.0.0.0. An IPv6 one, which may accept both families, has the zero address.
 func (h *Host) Bound() (out []datapath.Port, err error) {
 	err = h.places.Do(datapath.NS{}, func() error {
 		for _, proto := range []string{"tcp", "udp", "sctp"} {
 			eachSocket(proto, func(s socket) bool {
-				if s.at.Port != 0 && s.waits {
+				if s.at.Port != 0 && s.listening {
 					if s.ipv4 && !s.at.At.IsValid() {
 						s.at.At = netip.IPv4Unspecified()
 					}
 					out = append(out, s.at)
 				}
-				// those that listen come first, and connections may be many
-				return s.waits || proto != "tcp"
+				// Listening TCP sockets come first, so skip the many connections.
+				return s.listening || proto != "tcp"
 			})
 		}
 		return nil
@@ -73,19 +72,20 @@ func (h *Host) Bound() (out []datapath.Port, err error) {
 	return out, err
 }
 
-// socket is a line about one. Its address is zero where it is bound to all.
+// socket is an entry in a socket table under /proc/net. A wildcard address is the zero Addr.
 type socket struct {
-	at    datapath.Port
-	waits bool // for whoever comes: it listens, or is connected to nobody
-	inode string
-	ipv4  bool // an AF_INET socket of TCP or UDP
+	at        datapath.Port
+	listening bool // listening or, for UDP, unconnected
+	inode     string
+	ipv4      bool // an AF_INET socket for TCP or UDP
 }
 
-// waitingState is the state of sockets that wait (proc_net_tcp in the kernel's documentation). A
-// half-open connection is no sign of one: it may outlive its listener by half a minute.
-var waitingState = map[string]string{"tcp": "0A", "udp": "07", "sctp": "10"}
+// listenState is the state of a listening socket (proc_net_tcp in the kernel's documentation). A
+// half-open connection does not prove that there is a listener, which it may outlive by 30 seconds.
+var listenState = map[string]string{"tcp": "0A", "udp": "07", "sctp": "10"}
 
-// eachSocket reads the calling thread's namespace, as long as fn wants more of a file.
+// eachSocket calls fn for the sockets in the calling thread's namespace. If fn returns false, it
+// skips to the next address family.
 func eachSocket(proto string, fn func(socket) bool) {
 	files, read := []string{proto, proto + "6"}, inetSockets
 	if proto == "sctp" {
@@ -100,7 +100,7 @@ func eachSocket(proto string, fn func(socket) bool) {
 }
 
 func inetSockets(proto string, r io.Reader, fn func(socket) bool) {
-	const local, state, inode = 1, 3, 9 // fields of a line
+	const local, state, inode = 1, 3, 9 // column numbers
 	for s := bufio.NewScanner(r); s.Scan(); {
 		fields := strings.Fields(s.Text())
 		if len(fields) <= inode {
@@ -112,15 +112,15 @@ func inetSockets(proto string, r io.Reader, fn func(socket) bool) {
 			continue
 		}
 		at := datapath.Port{Proto: proto, Port: uint16(port), At: boundTo(addr)}
-		if !fn(socket{at, fields[state] == waitingState[proto], fields[inode], len(addr) == hex.EncodedLen(4)}) {
+		if !fn(socket{at, fields[state] == listenState[proto], fields[inode], len(addr) == hex.EncodedLen(4)}) {
 			return
 		}
 	}
 }
 
-// sctpSockets reads endpoints of SCTP, which may have several addresses each.
+// sctpSockets parses SCTP endpoints, each of which may have several addresses.
 func sctpSockets(proto string, r io.Reader, fn func(socket) bool) {
-	const state, port, inode, addrs = 3, 5, 7, 8 // fields of a line
+	const state, port, inode, addrs = 3, 5, 7, 8 // column numbers
 	for s := bufio.NewScanner(r); s.Scan(); {
 		fields := strings.Fields(s.Text())
 		if len(fields) <= addrs {
@@ -137,7 +137,7 @@ func sctpSockets(proto string, r io.Reader, fn func(socket) bool) {
 			}
 			if !fn(socket{
 				datapath.Port{Proto: proto, Port: uint16(number), At: a},
-				fields[state] == waitingState[proto], fields[inode], false,
+				fields[state] == listenState[proto], fields[inode], false,
 			}) {
 				return
 			}
@@ -145,7 +145,7 @@ func sctpSockets(proto string, r io.Reader, fn func(socket) bool) {
 	}
 }
 
-// boundTo reads an address: words of four bytes, each as the number that the host sees in them.
+// boundTo parses an address printed as hexadecimal 32-bit words in host byte order.
 func boundTo(s string) netip.Addr {
 	words, err := hex.DecodeString(s)
 	if err != nil || len(words)%4 != 0 {
@@ -161,7 +161,7 @@ func boundTo(s string) netip.Addr {
 	return a
 }
 
-// processWith names the first process that has one of the sockets open.
+// processWith describes the first process that has one of the sockets open.
 func processWith(sockets []string) string {
 	if len(sockets) == 0 {
 		return ""
@@ -177,7 +177,7 @@ func processWith(sockets []string) string {
 	return ""
 }
 
-// deviceAt names a VXLAN device of the host that has a port: its socket is the kernel's own.
+// deviceAt describes a third-party VXLAN device that uses a port. No process owns its socket.
 func (h *Host) deviceAt(port uint16) string {
 	c, err := h.open(datapath.NS{})
 	if err != nil {

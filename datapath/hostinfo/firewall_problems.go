@@ -16,16 +16,17 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Obstacles are chains of others that drop, unless a rule says otherwise, what heddle needs: one
-// line each, with what to type. It judges by reading: a rule that it does not understand may let
-// the traffic through all the same. ICMP, which has no ports, is asked for by port 0 of "icmp" or
-// "ipv6-icmp". Any goroutine may ask.
+// FirewallProblems returns one line, with a suggested command, for each third-party chain or rule
+// that drops traffic that heddle needs. It only analyzes the rules, so a rule that it does not
+// understand may still accept the traffic. To check ICMP, pass port 0 of "icmp" or "ipv6-icmp".
+//
+// The doctor package splits each line at "; type `" to extract the command.
 func (h *Host) Obstacles(e datapath.Egress, ports ...datapath.Port) (out []string, err error) {
 	outside := sync.OnceValues(h.defaultLink)
 	err = h.tables.In(nil, func(c *nftables.Conn) error {
 		chains, err := c.ListChains()
 		if err != nil {
-			return fmt.Errorf("list chains: %w", err)
+			return fmt.Errorf("failed to list nftables chains: %w", err)
 		}
 		w := firewall{c: c, byName: map[string]*nftables.Chain{}}
 		for _, ch := range chains {
@@ -38,12 +39,12 @@ func (h *Host) Obstacles(e datapath.Egress, ports ...datapath.Port) (out []strin
 			}
 			var lines []string
 			if directionOf(ch) != "" {
-				lines, err = w.portObstacles(ch, ports)
+				lines, err = w.portProblems(ch, ports)
 			} else if e.Uplinks != "" && *ch.Hooknum == *nftables.ChainHookForward &&
 				ch.Table.Family != nftables.TableFamilyBridge {
 				var link rtnl.Link
 				if link, err = outside(); err == nil {
-					lines, err = w.forwardObstacles(ch, e, link)
+					lines, err = w.forwardProblems(ch, e, link)
 				}
 			}
 			if err != nil {
@@ -64,7 +65,7 @@ func (h *Host) Obstacles(e datapath.Egress, ports ...datapath.Port) (out []strin
 	}), err
 }
 
-// LegacyTables are iptables' own tables of before nf_tables, which heddle does not read.
+// LegacyTables returns the iptables-legacy tables in use. heddle cannot read their rules.
 func (h *Host) LegacyTables() (out []string, err error) {
 	err = h.places.Do(datapath.NS{}, func() error {
 		for _, file := range []string{"ip_tables_names", "ip6_tables_names"} {
@@ -89,7 +90,7 @@ func chainName(ch *nftables.Chain) string {
 	return family + " " + ch.Table.Name + " " + ch.Name
 }
 
-// firewall judges others' base chains.
+// firewall analyzes third-party nftables rules.
 type firewall struct {
 	c      *nftables.Conn
 	byName map[string]*nftables.Chain
@@ -112,14 +113,14 @@ func dropsByPolicy(ch *nftables.Chain) bool {
 	return ch.Policy != nil && *ch.Policy == nftables.ChainPolicyDrop
 }
 
-// portObstacles returns a line for each rule or policy by which a base chain blocks a port.
-func (w firewall) portObstacles(ch *nftables.Chain, ports []datapath.Port) (out []string, err error) {
+// portProblems returns a line for each rule or policy by which a base chain blocks a port.
+func (w firewall) portProblems(ch *nftables.Chain, ports []datapath.Port) (out []string, err error) {
 	if out, err = w.droppingRules(ch, ports); err != nil {
 		return nil, err
 	}
 	rules, err := w.c.GetRules(ch.Table, ch)
 	if err != nil {
-		return nil, fmt.Errorf("list rules of %s: %w", chainName(ch), err)
+		return nil, fmt.Errorf("failed to list the rules of %s: %w", chainName(ch), err)
 	}
 	if !dropsByPolicy(ch) && (len(rules) == 0 || !refusesAll(rules[len(rules)-1])) {
 		return out, nil
@@ -128,13 +129,13 @@ func (w firewall) portObstacles(ch *nftables.Chain, ports []datapath.Port) (out 
 		if otherFamily(ch, p) {
 			continue
 		}
-		ok, err := w.mayAccept(ch, p, depthMost)
+		ok, err := w.mayAccept(ch, p, maxDepth)
 		if err != nil {
 			return nil, err
 		}
 		if !ok {
-			out = append(out, fmt.Sprintf("the chain `%s` drops what %s; type `%s`", chainName(ch),
-				passes(directionOf(ch), p), w.allowPortCommand(ch, p)))
+			out = append(out, fmt.Sprintf("the chain `%s` drops %s; type `%s`", chainName(ch),
+				describeTraffic(directionOf(ch), p), w.allowPortCommand(ch, p)))
 		}
 	}
 	return out, nil
@@ -144,7 +145,7 @@ func (w firewall) portObstacles(ch *nftables.Chain, ports []datapath.Port) (out 
 func (w firewall) mayAccept(ch *nftables.Chain, p datapath.Port, depth int) (bool, error) {
 	rules, err := w.c.GetRules(ch.Table, ch)
 	if err != nil {
-		return false, fmt.Errorf("list rules of %s: %w", chainName(ch), err)
+		return false, fmt.Errorf("failed to list the rules of %s: %w", chainName(ch), err)
 	}
 	for _, r := range rules {
 		if w.matchesRule(r, p) == no {
@@ -169,7 +170,7 @@ func last(r *nftables.Rule) expr.Any {
 	return r.Exprs[len(r.Exprs)-1]
 }
 
-// refusesAll says whether a rule drops or rejects whatever comes.
+// refusesAll reports whether a rule drops or rejects unconditionally.
 func refusesAll(r *nftables.Rule) bool {
 	for _, e := range r.Exprs[:max(0, len(r.Exprs)-1)] {
 		if _, counts := e.(*expr.Counter); !counts {
@@ -179,7 +180,7 @@ func refusesAll(r *nftables.Rule) bool {
 	return refuses(last(r))
 }
 
-// refuses says whether a verdict is to drop or reject.
+// refuses reports whether an expression drops or rejects the packet.
 func refuses(e expr.Any) bool {
 	switch e := e.(type) {
 	case *expr.Verdict:
@@ -209,7 +210,7 @@ func (w firewall) matchesPort(r *nftables.Rule, e expr.Any, port []byte) bool {
 	return false
 }
 
-// elements are those of a set that a rule looks into; none where it can't be read.
+// elements returns the elements of the set that a rule looks up, or nil if it cannot be read.
 func (w firewall) elements(r *nftables.Rule, l *expr.Lookup) []nftables.SetElement {
 	set, err := w.c.GetSetByName(r.Table, l.SetName)
 	if err != nil {

@@ -7,14 +7,13 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// Places says where the namespaces are that a datapath.NS means. The zero value is a daemon's own
-// host.
+// Resolver maps a datapath.NS to a path. The zero value describes the daemon's own host.
 type Places struct {
-	Host  string // path of the host's; "" is the daemon's own
-	Named Dir    // what stands for Run; "" is that
+	Host  string // path of the host namespace; "" means the daemon's own
+	Named Dir    // directory to use instead of Run, if not ""
 }
 
-// Path is where a namespace is.
+// Path returns the path of a namespace.
 func (p Places) Path(ns datapath.NS) string {
 	name, named := strings.CutPrefix(ns.Path, string(Run)+"/")
 	switch {
@@ -28,10 +27,10 @@ func (p Places) Path(ns datapath.NS) string {
 	return ns.Path
 }
 
-// Open opens a namespace, as Open does.
+// Open opens a namespace and checks its inode, if ns has one.
 func (p Places) Open(ns datapath.NS) (*os.File, error) { return Open(p.Path(ns), ns.Inode) }
 
-// Do runs fn in a namespace, which nothing keeps open afterwards.
+// Do runs fn in a namespace without keeping it open afterwards.
 func (p Places) Do(ns datapath.NS, fn func() error) error {
 	f, err := p.Open(ns)
 	if err != nil {
@@ -41,7 +40,7 @@ func (p Places) Do(ns datapath.NS, fn func() error) error {
 	return Do(f, fn)
 }
 
-// OwnName is the name of a namespace in Run that may be heddle's.
+// OwnName returns the name of a namespace in Run, and reports whether heddle may have created it.
 func OwnName(ns datapath.NS) (name string, ok bool) {
 	name, ok = strings.CutPrefix(ns.Path, string(Run)+"/")
 	return name, ok && ns.Inode == 0 && name != "" && !strings.Contains(name, "/")
