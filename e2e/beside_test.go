@@ -58,13 +58,13 @@ func TestPortConflictNamesProcess(t *testing.T) {
 	a, b := w.Host(1), w.Host(2)
 	for _, port := range []string{"5377/tcp", "5378/tcp", "5378/udp", "4789/udp"} {
 		free := w.hold(a, port)
-		w.refused(a, 1, []string{"port " + port + ` is taken by \S+ \(PID \d+\)`}, "init")
+		w.refused(a, 1, []string{"port " + port + ` is in use by \S+ \(PID \d+\)`}, "init")
 		free()
 	}
 	w.ok(a, "init", "--advertise-addr", a.Addr().String())
 	token := w.ok(a, "token", "create", "worker", "-q")
 	free := w.hold(b, "4789/udp")
-	w.refused(b, 1, []string{`4789/udp is taken by \S+ \(PID \d+\)`}, "join", a.Addr().String(), "--token", token)
+	w.refused(b, 1, []string{`4789/udp is in use by \S+ \(PID \d+\)`}, "join", a.Addr().String(), "--token", token)
 	free()
 	w.ok(b, "join", a.Addr().String(), "--token", token)
 	w.ok(a, "network", "create", "net")

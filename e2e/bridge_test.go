@@ -21,18 +21,18 @@ func TestStandaloneBridgeNetworks(t *testing.T) {
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
 	h, outside := w.Host(1), w.Host(2)
 	w.serve(outside)
-	w.refused(h, 1, []string{"no cluster", "heddle init"}, "attach", "web", "--network", "here")
+	w.refused(h, 1, []string{"not in a cluster", "heddle init"}, "attach", "web", "--network", "here")
 	for _, what := range []string{"network", "endpoint"} {
 		if all := w.ok(h, what, "ls", "-q"); all != "" {
 			t.Errorf("a host without networks lists %q", all)
 		}
 	}
-	w.refused(h, 1, []string{"no network"}, "network", "inspect", "here")
+	w.refused(h, 1, []string{`network "here" not found`}, "network", "inspect", "here")
 	w.ok(h, "network", "create", "here", "-d", "bridge", "--ipv6")
 	w.ok(h, "network", "create", "there", "-d", "bridge", "--ipv6")
 	w.ok(h, "network", "create", "closed", "-d", "bridge", "--internal")
-	w.refused(h, 1, []string{"needs a cluster", "-d bridge"}, "network", "create", "blue")
-	w.refused(h, 1, []string{"there already"}, "network", "create", "here", "-d", "bridge")
+	w.refused(h, 1, []string{"requires a cluster", "-d bridge"}, "network", "create", "blue")
+	w.refused(h, 1, []string{"already exists"}, "network", "create", "here", "-d", "bridge")
 
 	web := w.attach(h, "web", "here", "-p", "8080:80")
 	db := w.attach(h, "db", "here", "--ip", "10.96.0.77")
@@ -140,10 +140,10 @@ func (w world) checkHostAndNoneNetworks(h *lab.Host) {
 	for _, network := range []string{"host", "none"} {
 		w.refused(h, 1, []string{"published"}, "attach", "other", "--network", network, "-p", "80:80")
 		w.refused(h, 1, []string{"--service"}, "attach", "other", "--network", network, "--service", "shop")
-		w.refused(h, 1, []string{"makes no interface"}, "attach", "other", "--network", network, "--ip", "10.0.0.1")
+		w.refused(h, 1, []string{"creates no interface"}, "attach", "other", "--network", network, "--ip", "10.0.0.1")
 	}
-	w.refused(h, 1, []string{"beside it"}, "attach", "job", "--network", "here")
-	w.refused(h, 1, []string{"beside it"}, "attach", "web", "--network", "host")
+	w.refused(h, 1, []string{"cannot also be attached"}, "attach", "job", "--network", "here")
+	w.refused(h, 1, []string{"cannot also be attached"}, "attach", "web", "--network", "host")
 	for _, e := range []string{"agent", "job"} {
 		if w.endpoint(h, e).State != "ready" {
 			w.t.Errorf("%s is not listed as ready: %+v", e, w.endpoint(h, e))

@@ -265,7 +265,7 @@ func TestClientAddressOverAnUpgrade(t *testing.T) {
 	s.soon(testenv.Timeout, "the managers have feature level 9", func(ctx context.Context) error {
 		return m.Run(ctx, "sh", "-c", "test $(heddle status --format '{{.Level}}') -ge 9")
 	})
-	s.refused(m, 1, []string{"who may call", "waits for n3"}, "service", "update", "shop", "--allow-from", "192.0.2.0/24")
+	s.refused(m, 1, []string{"source allowlist", "upgrade heddle on n3"}, "service", "update", "shop", "--allow-from", "192.0.2.0/24")
 	install(b, this)
 	s.sees(true, s.calls(8080, m, a, b)...)
 	still("after upgrading all nodes")

@@ -27,8 +27,8 @@ func TestAttachDockerContainer(t *testing.T) {
 	do := func(args ...string) { t.Helper(); w.docker(a, args...) }
 	do("run", "-d", "--name", "job", "--network", "none", dockerd.Busybox, "sleep", "1000")
 	do("create", "--name", "idle", dockerd.Busybox, "true")
-	w.refused(a, 1, []string{"no container engine of this host has a container none"}, "attach", "--container", "none", "--network", "net")
-	w.refused(a, 1, []string{"container idle does not run; start it first"}, "attach", "--container", "idle", "--network", "net")
+	w.refused(a, 1, []string{"container none not found on this host"}, "attach", "--container", "none", "--network", "net")
+	w.refused(a, 1, []string{"container idle is not running; start it first"}, "attach", "--container", "idle", "--network", "net")
 
 	w.ok(a, "attach", "--container", "job", "--network", "net", "--alias", "work")
 	first := w.endpoint(a, "job")
@@ -92,7 +92,7 @@ func TestConnectThroughDockerAndHeddle(t *testing.T) {
 	w.ok(a, "attach", "--container", "job", "--network", "blue")
 	w.docker(a, "network", "connect", "green", "job")
 	has("blue", "green")
-	w.refused(a, 1, []string{"in network green already"}, "attach", "twice", "--container", "job", "--network", "green")
+	w.refused(a, 1, []string{"already attached to network green"}, "attach", "twice", "--container", "job", "--network", "green")
 	w.ok(a, "network", "connect", "red", "job")
 	has("blue", "green", "red")
 	w.docker(a, "stop", "job")

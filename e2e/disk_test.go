@@ -53,7 +53,7 @@ func TestAWorkersDiskIsFull(t *testing.T) {
 		name = fmt.Sprint("w", i)
 		_, err = w.Do(t.Context(), b, "attach", name, "--network", "net")
 	}
-	w.isRefusal(err, 1, []string{"no space left", "/var/lib/heddle/node.db", "free space"})
+	w.isRefusal(err, 1, []string{"no space left", "/var/lib/heddle/node.db", "free some disk space"})
 	if row := w.endpoint(b, name); row.Name != "" {
 		t.Errorf("the failed attach of %s left an endpoint: %+v", name, row)
 	}
@@ -107,7 +107,7 @@ func TestAManagersDiskIsFull(t *testing.T) {
 			created[name] = true
 		}
 		out, err := w.Do(ctx, m, "status")
-		if err == nil && !strings.Contains(out, "no manager runs on this node, which should be one: ") {
+		if err == nil && !strings.Contains(out, "the manager on this node is not running: ") {
 			err = errors.New(out)
 		}
 		return err
@@ -140,7 +140,7 @@ func (w world) awaitManagerRunning(m *lab.Host) {
 	w.t.Helper()
 	w.soon(testenv.Timeout, m.Name()+" runs its manager again", func(ctx context.Context) error {
 		out, err := w.Do(ctx, m, "status")
-		if err == nil && strings.Contains(out, "should be one") {
+		if err == nil && strings.Contains(out, "the manager on this node is not running") {
 			err = errors.New(out)
 		}
 		return err
@@ -161,7 +161,7 @@ func TestTheOnlyManagersDiskIsFull(t *testing.T) {
 			made++
 		}
 		out, err := w.Do(ctx, m, "status")
-		if err == nil && !strings.Contains(out, "no manager runs on this node") {
+		if err == nil && !strings.Contains(out, "the manager on this node is not running") {
 			err = errors.New(out)
 		}
 		return err
@@ -228,7 +228,7 @@ func TestTornFiles(t *testing.T) {
 	w.role(peer, m.Name(), "manager")
 	out := w.ok(m, "status")
 	for _, file := range []string{"node.db", "identity.json", "raft"} {
-		if !strings.Contains(out, file+" was damaged") {
+		if !strings.Contains(out, file+" was corrupt") {
 			t.Errorf("status does not name %s: %s", file, out)
 		}
 	}

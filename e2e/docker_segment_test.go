@@ -27,7 +27,7 @@ func TestDockerMacvlan(t *testing.T) {
 		_, err := d.on[h].Do(t.Context(), append([]string{"network", "create", "-d", "heddle", "--ipam-driver", "heddle", "-o", "driver=macvlan", "-o", "parent=eth0", name}, more...)...)
 		return err
 	}
-	if err := create("lan"); err == nil || !strings.Contains(err.Error(), "add --subnet and --gateway") {
+	if err := create("lan"); err == nil || !strings.Contains(err.Error(), "add --subnet, --gateway") {
 		t.Errorf("creating a macvlan network without a subnet: got %v, want a hint to add one", err)
 	}
 	if err := create("lan", "--subnet", "192.168.77.0/24", "--gateway", "192.168.77.254", "--ip-range", "192.168.77.128/26", "--ipv6", "--subnet", "fd77::/64", "--gateway", "fd77::fe", "--ip-range", "fd77::8000/113"); err != nil {

@@ -209,7 +209,7 @@ func TestDockerContainers(t *testing.T) {
 				return err
 			})
 		}
-		if _, err := w.on[a].Do(t.Context(), "run", "--rm", "--network", "app", "-p", "8080:80", dockerd.Busybox, "true"); err == nil || !strings.Contains(fmt.Sprint(err), "port 8080/tcp of this host is taken by the workload") {
+		if _, err := w.on[a].Do(t.Context(), "run", "--rm", "--network", "app", "-p", "8080:80", dockerd.Busybox, "true"); err == nil || !strings.Contains(fmt.Sprint(err), "host port 8080/tcp is in use by workload") {
 			t.Errorf("a port was published twice: %v", err)
 		}
 		w.docker(a, "rm", "-f", "served")

@@ -239,7 +239,7 @@ func (w world) typed(h *lab.Host, line string) {
 		}
 	case line == "timedatectl set-ntp true":
 		w.sh(h, "echo 0 > /run/clock")
-	case strings.HasPrefix(line, "curl ") && strings.Contains(line, "/install.sh"):
+	case line == "sudo HEDDLE_RELEASES=dist sh dist/install.sh":
 		if err := errors.Join(h.StopDaemon(), func() error { h.Install(""); return h.StartDaemon() }()); err != nil {
 			w.t.Error(err)
 		}

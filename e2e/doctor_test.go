@@ -136,7 +136,7 @@ func TestDoctorFindsNothing(t *testing.T) {
 	w.inOrder(a, "with workloads")
 	w.inOrder(b, "with workloads and a host endpoint")
 	out := w.ok(a, "doctor", "-v")
-	for _, words := range []string{"VXLAN: workloads on n2 answer", "those that devices fill in inside VXLAN are right at n2", "the largest packets pass to n2", "objects are as wanted", "WireGuard: workloads on n2 answer"} {
+	for _, words := range []string{"VXLAN: workloads on n2 are reachable", "checksum offload inside VXLAN works with n2", "full-size packets reach n2", "objects match the desired state", "WireGuard: workloads on n2 are reachable"} {
 		if !strings.Contains(out, words) {
 			t.Errorf("the output does not contain %q:\n%s", words, out)
 		}
@@ -159,12 +159,12 @@ func TestDoctorFixesThirdPartyConflicts(t *testing.T) {
 	w.sh(a, "cp $(command -v sleep) /run/NetworkManager && mkdir -p /etc/NetworkManager/conf.d /etc/systemd/network && (/run/NetworkManager 300 >/dev/null 2>&1 &)")
 	w.sh(a, "cp $(command -v sleep) /run/systemd-networkd && (/run/systemd-networkd 300 >/dev/null 2>&1 &)")
 	w.sh(a, `printf '[Match]\nName=*\n[Network]\nDHCP=yes\n' > /etc/systemd/network/50-all.network`)
-	w.finds(a, "firewall", "problem", "a rule in the chain `inet other in` drops what other nodes send to 4789/udp")
+	w.finds(a, "firewall", "problem", "a rule in the chain `inet other in` drops incoming traffic to 4789/udp")
 	d := w.examine(a)
-	w.among(d, "port 4789/udp", "problem", "nothing that web sends is answered by db on n2")
-	w.finds(b, "port 4789/udp", "problem", "nothing that db sends is answered by web on n1")
-	fix(w.among(d, "NetworkManager", "warning", "not told to leave"))
-	fix(w.among(d, "systemd-networkd", "problem", "/etc/systemd/network/50-all.network is for heddle's links too"))
+	w.among(d, "port 4789/udp", "problem", "web gets no ICMP, TCP or UDP reply from db on n2")
+	w.finds(b, "port 4789/udp", "problem", "db gets no ICMP, TCP or UDP reply from web on n1")
+	fix(w.among(d, "NetworkManager", "warning", "not marked as unmanaged"))
+	fix(w.among(d, "systemd-networkd", "problem", "/etc/systemd/network/50-all.network also matches heddle's interfaces"))
 	fix(w.among(d, "firewall", "problem", ""))
 	w.inOrder(a, "after the suggested fixes")
 	w.inOrder(b, "after the suggested fixes on its peer")
@@ -172,7 +172,7 @@ func TestDoctorFixesThirdPartyConflicts(t *testing.T) {
 	// Simulate a NIC that corrupts checksums inside VXLAN, by dropping TCP segments with options.
 	// All segments that the kernel sends have them.
 	w.rules(b, "table ip spoil {\nchain in { type filter hook prerouting priority -500;\nudp dport 4789 @th,312,8 6 @th,496,4 != 5 drop\n}\n}\n")
-	w.finds(a, "checksums", "problem", "TCP does not pass from web to db on n2")
+	w.finds(a, "checksums", "problem", "TCP traffic from web to db on n2")
 	w.sh(b, "nft delete table ip spoil")
 	w.inOrder(a, "without the broken NIC")
 	w.sh(a, "rm /etc/NetworkManager/conf.d/heddle.conf /etc/systemd/network/00-heddle.network") // written by the suggested commands
@@ -212,16 +212,16 @@ func TestDoctorReportsSimultaneousFaults(t *testing.T) {
 	w.sh(a, "ip netns exec till busybox httpd -p 80 -h /etc")
 
 	faults := []hostFault{
-		{"a blackhole over the overlay", a, "ping -c 1 -W 1 " + far, "ip route add blackhole " + far, "routes", "`blackhole " + far + "/32` drops what self sends to network " + net, ""},
-		{"a route of a workload", a, within("web") + "ping -c 1 -W 1 " + far, within("web") + "ip route add unreachable " + far, "routes", "drops what web sends", ""},
-		{"a workload's address on the host", a, page(taken), "ip addr add " + taken + "/32 dev eth0", "workloads' addresses", taken + " on eth0, which is the address of taken on n2", ""},
-		{"a service without a living backend", a, within("web") + page("shop"), "kill $(pidof busybox)", "services", "service shop of network " + net + ": till on n1 takes no connection", "PROGRAM=busybox httpd -p 80 -h /etc"},
-		{"a full subnet", a, "heddle attach more --network tiny && heddle detach more", "heddle attach only --network tiny", "subnets", "network tiny has no address left in 10.99.0.0/30", ""},
-		{"one of two name servers", a, within("web") + "timeout 1 getent hosts out.example", "sed -i '1i nameserver 192.0.2.1' /etc/resolv.conf", "name servers", "192.0.2.1, which /etc/resolv.conf names, is of no use (no answer)", ""},
+		{"a blackhole over the overlay", a, "ping -c 1 -W 1 " + far, "ip route add blackhole " + far, "routes", "`blackhole " + far + "/32` drops traffic from self to network " + net, ""},
+		{"a route of a workload", a, within("web") + "ping -c 1 -W 1 " + far, within("web") + "ip route add unreachable " + far, "routes", "drops traffic from web to", ""},
+		{"a workload's address on the host", a, page(taken), "ip addr add " + taken + "/32 dev eth0", "workloads' addresses", taken + " on eth0, which is also the address of taken on n2", ""},
+		{"a service without a living backend", a, within("web") + page("shop"), "kill $(pidof busybox)", "services", "service shop in network " + net + " has no working backend: till on n1 does not accept connections", "PROGRAM=busybox httpd -p 80 -h /etc"},
+		{"a full subnet", a, "heddle attach more --network tiny && heddle detach more", "heddle attach only --network tiny", "subnets", "network tiny has no free address in 10.99.0.0/30", ""},
+		{"one of two name servers", a, within("web") + "timeout 1 getent hosts out.example", "sed -i '1i nameserver 192.0.2.1' /etc/resolv.conf", "name servers", "192.0.2.1 in /etc/resolv.conf is not working (no response)", ""},
 
-		{"a workload's own firewall", b, within("db") + "ping -c 1 -W 1 " + walled, within("walled") + "nft 'table inet own { chain in { type filter hook input priority 0; policy drop; }; }'", "workloads", "walled answers to nothing", ""},
-		{"a rule, and no table inet filter", b, "busybox nc -w 1 " + a.Addr().String() + " 5378 </dev/null", "nft 'table ip other { chain out { type filter hook output priority 0; tcp dport 5378 drop; }; }'", "firewall", "`ip other out` drops what this node sends to others at 5378/tcp", ""},
-		{"the only name server", b, within("db") + "timeout 1 getent hosts out.example", "echo nameserver 192.0.2.1 > /etc/resolv.conf", "name servers", "workloads find no names but heddle's", "ADDRESS=127.0.0.53"},
+		{"a workload's own firewall", b, within("db") + "ping -c 1 -W 1 " + walled, within("walled") + "nft 'table inet own { chain in { type filter hook input priority 0; policy drop; }; }'", "workloads", "walled does not respond, even to its own host", ""},
+		{"a rule, and no table inet filter", b, "busybox nc -w 1 " + a.Addr().String() + " 5378 </dev/null", "nft 'table ip other { chain out { type filter hook output priority 0; tcp dport 5378 drop; }; }'", "firewall", "`ip other out` drops outgoing traffic to 5378/tcp", ""},
+		{"the only name server", b, within("db") + "timeout 1 getent hosts out.example", "echo nameserver 192.0.2.1 > /etc/resolv.conf", "name servers", "workloads cannot resolve external names", "ADDRESS=127.0.0.53"},
 	}
 	all := func(when string, works bool) {
 		t.Helper()
@@ -290,7 +290,7 @@ func TestDoctorChecksUnderlay(t *testing.T) {
 	w.finds(a, "link MTU", "ok", "1500 here and 1400 on n2")
 	w.finds(b, "link MTU", "ok", "1400 here and 1500 on n1")
 	w.sh(b, "ip link set eth0 mtu 1500") // the switch port stays at 1400
-	w.finds(a, "path MTU", "problem", "packets of 1400 bytes reach n2 and come back, those of 1500")
+	w.finds(a, "path MTU", "problem", "packets of 1400 bytes reach n2 and return, but packets of 1500")
 	if err := w.SetMTU(b, 1500); err != nil {
 		t.Fatal(err)
 	}
@@ -299,7 +299,7 @@ func TestDoctorChecksUnderlay(t *testing.T) {
 	w.sh(a, "sysctl -qw net.ipv4.conf.eth0.rp_filter=1")
 	w.inOrder(a, "with a strict rp_filter that drops nothing")
 	w.sh(a, "ip link add side type bridge && ip link set side up && ip route add "+b.Addr().String()+" dev side")
-	f := w.finds(a, "rp_filter", "problem", "it is strict on eth0, and the host would answer n2 ("+b.Addr().String()+") by side")
+	f := w.finds(a, "rp_filter", "problem", "strict on eth0, but replies to n2 ("+b.Addr().String()+") are routed through side")
 	if f.Mend != "sysctl -w net.ipv4.conf.eth0.rp_filter=2" {
 		t.Errorf("got the suggested fix %q", f.Mend)
 	}
@@ -308,10 +308,10 @@ func TestDoctorChecksUnderlay(t *testing.T) {
 	if err := b.KillDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.finds(a, "peers", "problem", "n2 answers at none of its ports")
+	w.finds(a, "peers", "problem", "n2 is unreachable on all ports")
 	d := w.examine(b)
 	if !slices.ContainsFunc(d.Findings, func(f cluster.Finding) bool {
-		return f.Name == "daemon" && f.Verdict == "problem" && strings.Contains(f.Found, "no heddle daemon answers")
+		return f.Name == "daemon" && f.Verdict == "problem" && strings.Contains(f.Found, "cannot connect to the heddle daemon")
 	}) || len(d.Findings) < 6 {
 		t.Errorf("without a daemon: %+v", d.Findings)
 	}
@@ -334,7 +334,7 @@ func TestDoctorShowsDrift(t *testing.T) {
 	if err := a.ContinueDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.finds(a, "kernel state", "problem", "link eth0 in namespace web is not heddle's")
+	w.finds(a, "kernel state", "problem", "link eth0 already exists in namespace web and is not managed by heddle")
 	rows := w.examine(a).Drift
 	if len(rows) != 1 || rows[0].What != "link" || rows[0].Found != "missing" || !strings.Contains(rows[0].Do, "add link") || !strings.Contains(rows[0].Do, "peer web/eth0") {
 		t.Errorf("drift: %+v", rows)

@@ -38,7 +38,7 @@ func TestThirdPartyDriver(t *testing.T) {
 	if err != nil || !strings.Contains(routes, "default via 10.72.0.1 dev tst0") || !strings.Contains(routes, "198.51.100.0/24 dev tst0") {
 		t.Errorf("the routes of web are %s, %v", routes, err)
 	}
-	w.refused(h, 1, []string{"leave out --publish"}, "attach", "other", "--network", "lan", "-p", "80:80")
+	w.refused(h, 1, []string{"omit --publish"}, "attach", "other", "--network", "lan", "-p", "80:80")
 
 	before, pings := p.calls(), w.stream(h, "web", addrs(db)...)
 	if err := errors.Join(h.KillDaemon(), h.StartDaemon()); err != nil {
@@ -54,11 +54,11 @@ func TestThirdPartyDriver(t *testing.T) {
 
 	w.ok(h, "network", "create", "odd", "-d", "tester", "--subnet", "10.73.0.0/24", "-o", "refuse=Join")
 	before = p.calls()
-	w.refused(h, 1, []string{"tester refuses NetworkDriver.Join: Join is refused, as was asked"}, "attach", "web", "--network", "odd")
+	w.refused(h, 1, []string{"tester rejected NetworkDriver.Join: Join is refused, as was asked"}, "attach", "web", "--network", "odd")
 	if got := p.calls()[len(before):]; !slices.Equal(got, []string{"CreateEndpoint", "Join", "DeleteEndpoint"}) {
 		t.Errorf("a failed attach made the plugin calls %v", got)
 	}
-	w.refused(h, 1, []string{"refuses NetworkDriver.CreateNetwork"}, "network", "create", "none-such", "-d", "tester", "--subnet", "10.74.0.0/24", "-o", "refuse=CreateNetwork")
+	w.refused(h, 1, []string{"rejected NetworkDriver.CreateNetwork"}, "network", "create", "none-such", "-d", "tester", "--subnet", "10.74.0.0/24", "-o", "refuse=CreateNetwork")
 	if got := w.ok(h, "network", "ls", "--format", "{{.Name}}"); got != "lan\nodd" {
 		t.Errorf("got networks %q, want lan and odd", got)
 	}

@@ -137,7 +137,7 @@ func TestDockerSeesClusterNetworks(t *testing.T) {
 	w.has(b, "late", "taken")
 	w.soon(patience, "status reports the conflicting network", func(ctx context.Context) error {
 		said, err := w.Do(ctx, a, "status")
-		if err == nil && !strings.Contains(said, "network taken can't be used by containers of this host") {
+		if err == nil && !strings.Contains(said, "network taken is unavailable to containers on this host") {
 			err = fmt.Errorf("got status %s", said)
 		}
 		return err

@@ -367,7 +367,7 @@ func (w *failpointRun) truncateLog() {
 	w.soon(testenv.Timeout, "the failpoint is passed and the manager runs again", func(ctx context.Context) error {
 		var st cluster.Status
 		err := cluster.Daemon(h).Get(ctx, "/v1/status", &st)
-		if said := strings.Join(st.Problems, "\n"); err == nil && (!w.passed() || strings.Contains(said, "should be one")) {
+		if said := strings.Join(st.Problems, "\n"); err == nil && (!w.passed() || strings.Contains(said, "the manager on this node is not running")) {
 			err = errors.New(said)
 		}
 		return err
@@ -446,7 +446,7 @@ func (w *failpointRun) restore() {
 	}
 	w.soon(30*time.Second, h.Name()+" restores the backup", func(ctx context.Context) error {
 		_, err := w.Do(ctx, h, "restore", "/run/cluster", "--yes")
-		if err != nil && strings.Contains(err.Error(), "is in cluster") { // the restore completed before the crash
+		if err != nil && strings.Contains(err.Error(), "is already in cluster") { // the restore completed before the crash
 			return nil
 		}
 		return err

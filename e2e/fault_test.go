@@ -192,7 +192,7 @@ func TestAWorkerIsCutOffAndComesBack(t *testing.T) {
 			}{{a, "n3"}, {b, "n2"}} {
 				w.mourns(side.at, side.node)
 			}
-			w.refused(a, 1, []string{onB.Name, "rotation"}, "resolve", onB.Name, "--network", "net")
+			w.refused(a, 1, []string{onB.Name, "no workload of that name is active"}, "resolve", onB.Name, "--network", "net")
 		}
 		newA, newB := w.attach(a, fmt.Sprint("new-a", dead), "net"), w.attach(b, fmt.Sprint("new-b", dead), "net")
 		w.ok(a, "detach", gone.Name)
