@@ -58,6 +58,8 @@ need dockerd docker.io
 need podman podman
 need /usr/lib/cni/portmap containernetworking-plugins
 need ufw ufw
+need firewalld firewalld
+need dbus-daemon dbus-daemon
 need dnsmasq dnsmasq-base
 need musl-gcc musl-tools
 need sshd openssh-server
