@@ -19,7 +19,7 @@ func alone(t *testing.T) (*consensus, *view) {
 		t.Fatal(err)
 	}
 	at := netip.MustParseAddrPort("192.0.2.1:5377")
-	f, err := Found(id, Founding{Name: "n1", Control: at, Gossip: at, Params: params}, time.Now())
+	f, err := Prepare(id, InitConfig{Name: "n1", Control: at, Gossip: at, Params: params}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 // them.
 type fences struct {
 	*consensus
-	holders *rpc.Holders
+	holders *rpc.NodeClient
 	seen    map[overlay.NodeID]*fence // by removed node
 }
 

@@ -26,7 +26,7 @@ const mergeTimeout = 2 * time.Second
 // nodes.
 type histories struct {
 	*voters
-	holders *rpc.Holders
+	holders *rpc.NodeClient
 
 	setBack atomic.Bool
 
@@ -84,13 +84,13 @@ func (h *histories) checkDivergence(ctx context.Context) error {
 			name = m.Name
 		}
 	}
-	return h.raft.StandStill(fmt.Sprintf("its state differs from the other managers' at Raft log entry %d; run `heddle node demote %s`, then `heddle node promote %s`, to replace it with theirs (if there is no leader, first run `heddle recover` on another manager)", own.Entry, name, name))
+	return h.raft.Halt(fmt.Sprintf("its state differs from the other managers' at Raft log entry %d; run `heddle node demote %s`, then `heddle node promote %s`, to replace it with theirs (if there is no leader, first run `heddle recover` on another manager)", own.Entry, name, name))
 }
 
 // checkRollback compares the only manager with its own node's cached state, to detect a Raft log
 // that was rolled back.
 func (h *histories) checkRollback(ctx context.Context) {
-	w, is := h.Holder.(rpc.Witness)
+	w, is := h.Holder.(rpc.StateCache)
 	if !is || h.WasSetBack() {
 		return
 	}
@@ -198,7 +198,7 @@ func (h *histories) mergeLateNode(ctx context.Context, node overlay.NodeID, entr
 	var revision uint64
 	if err == nil {
 		addUpdates(ctx, h.holders, node, end, &held)
-		revision, err = h.Client.Learn(ctx, rpc.Late{Node: node, Held: held})
+		revision, err = h.Client.Learn(ctx, rpc.LateState{Node: node, Held: held})
 	}
 	if err != nil {
 		h.Log.Warn("failed to merge the state of a node that was unreachable during recovery; its addresses may be reassigned", "node", node, "err", err)
@@ -213,7 +213,7 @@ func (h *histories) mergeLateNode(ctx context.Context, node overlay.NodeID, entr
 }
 
 // Learn implements rpc.Backend.
-func (h *histories) Learn(ctx context.Context, l rpc.Late) (revision uint64, err error) {
+func (h *histories) Learn(ctx context.Context, l rpc.LateState) (revision uint64, err error) {
 	c := state.Learn{Node: l.Node, Held: l.Held}
 	c.Held.Told = nil // a node that was away cannot prove that something was removed
 	if h.state.Level() < overlay.CoexistenceLevel {

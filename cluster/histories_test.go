@@ -49,16 +49,16 @@ func TestAManagerWithAnotherStateStandsStill(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := <-ended; !errors.Is(err, raftnode.ErrDiffers) {
+	if err := <-ended; !errors.Is(err, raftnode.ErrDiverged) {
 		t.Fatalf("Run returned %v, want a divergence error", err)
 	}
 	if err := hosts[2].do("POST", "/v1/networks", spec("red"), nil); err != nil {
 		t.Errorf("the other managers stopped serving: %v", err)
 	}
-	if _, err := Open(f.config()); !errors.Is(err, raftnode.ErrDiffers) {
+	if _, err := Open(f.config()); !errors.Is(err, raftnode.ErrDiverged) {
 		t.Errorf("Open after a restart returned %v, want a divergence error", err)
 	}
-	if err := raftnode.Anew(f.dir); err != nil {
+	if err := raftnode.ResetHalted(f.dir); err != nil {
 		t.Fatal(err)
 	}
 	f.openManager()

@@ -30,7 +30,7 @@ const (
 // removed node knows it. Each step waits until all live members have the keys that it depends on.
 type keys struct {
 	*consensus
-	holders *rpc.Holders
+	holders *rpc.NodeClient
 
 	mu   sync.Mutex
 	have keyConfirmations

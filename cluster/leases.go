@@ -30,7 +30,7 @@ const (
 // leases allocates addresses to nodes and reclaims them.
 type leases struct {
 	*consensus
-	holders *rpc.Holders
+	holders *rpc.NodeClient
 }
 
 // Grant leases addresses to the calling node. If none are left, or a requested one is leased to

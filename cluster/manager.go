@@ -49,7 +49,7 @@ type Config struct {
 	Port        *control.Port
 	Client      *rpc.Client // this node's client, for requests to the leader
 	Observer    Observer
-	Holder      rpc.Holder // this node
+	Holder      rpc.NodeBackend // this node
 	Hello       overlay.Hello
 	Now         func() time.Time
 	Log         *slog.Logger
@@ -71,7 +71,7 @@ type Manager struct {
 	levels  *levels
 	fences  *fences
 	clock   *clockMonitor
-	holders *rpc.Holders
+	holders *rpc.NodeClient
 	*histories
 }
 
@@ -99,7 +99,7 @@ func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error)
 		voters:    &voters{consensus: all, raft: raft},
 		tokens:    &tokens{consensus: all},
 		levels:    &levels{consensus: all},
-		holders:   rpc.NewHolders(c.Credentials, c.Holder, all.address),
+		holders:   rpc.NewNodeClient(c.Credentials, c.Holder, all.address),
 	}
 	m.nodes = &nodes{all, m.voters, m.tokens, m.levels}
 	m.leases = &leases{all, m.holders}
@@ -126,7 +126,7 @@ func Forget(dir string) error {
 }
 
 // InitConfig describes a new single-node cluster.
-type Founding struct {
+type InitConfig struct {
 	Name    string
 	Control netip.AddrPort
 	Gossip  netip.AddrPort
@@ -135,14 +135,14 @@ type Founding struct {
 
 // PendingCluster is a new cluster whose first manager has not started yet. It holds the cluster's
 // secrets.
-type Founded struct {
+type PendingCluster struct {
 	Identity pki.Identity // the first manager's; save it after Init
 	init     state.Init
 }
 
 // Prepare generates a new cluster's CA, signing key and gossip key, and the first manager's
 // certificate.
-func Found(id pki.Identity, f Founding, now time.Time) (*Founded, error) {
+func Prepare(id pki.Identity, f InitConfig, now time.Time) (*PendingCluster, error) {
 	var name [16]byte
 	_, _ = rand.Read(name[:]) // never fails
 	place := overlay.Place{Cluster: hex.EncodeToString(name[:]), Epoch: 1}
@@ -161,7 +161,7 @@ func Found(id pki.Identity, f Founding, now time.Time) (*Founded, error) {
 	signing, gossip := make([]byte, ed25519.SeedSize), make([]byte, 32)
 	_, _ = rand.Read(signing)
 	_, _ = rand.Read(gossip)
-	return &Founded{id, state.Init{
+	return &PendingCluster{id, state.Init{
 		Place: place, Level: state.Level, Params: f.Params, CA: ca.Cert.Raw, CAKey: ca.Key,
 		SigningKeys: [][]byte{signing}, GossipKeys: [][]byte{gossip},
 		Node: state.NewNode{
@@ -172,11 +172,11 @@ func Found(id pki.Identity, f Founding, now time.Time) (*Founded, error) {
 
 // Bootstrap makes this the first manager of a new cluster. Call it between Open and Run, then call
 // Init.
-func (m *Manager) Bootstrap(f *Founded) error { return m.raft.Bootstrap(f.init.Node.Control) }
+func (m *Manager) Bootstrap(f *PendingCluster) error { return m.raft.Bootstrap(f.init.Node.Control) }
 
 // Init waits until this manager is the leader, then creates the cluster and its first worker token.
 // Run must be running.
-func (m *Manager) Init(ctx context.Context, f *Founded) (overlay.TokenReply, error) {
+func (m *Manager) Init(ctx context.Context, f *PendingCluster) (overlay.TokenReply, error) {
 	if err := m.Led(ctx); err != nil {
 		return overlay.TokenReply{}, err
 	}
@@ -220,7 +220,7 @@ func (m *Manager) Run(ctx context.Context) error {
 // ServeWorker serves a worker's API on l until ctx is done or a manager takes over the listener.
 func ServeWorker(
 	ctx context.Context, l net.Listener, cred *pki.Credentials, hello overlay.Hello,
-	holder rpc.Holder, log *slog.Logger,
+	holder rpc.NodeBackend, log *slog.Logger,
 ) error {
 	h := rpc.NewHandler(rpc.HandlerConfig{Credentials: cred, Hello: hello, Holder: holder})
 	defer h.Close()
@@ -228,7 +228,7 @@ func ServeWorker(
 }
 
 // FactsFor implements rpc.Source. It returns nil before the cluster is initialized.
-func (m *Manager) FactsFor(n overlay.NodeID) *overlay.Facts {
+func (m *Manager) FactsFor(n overlay.NodeID) *overlay.ClusterState {
 	if !m.state.View().Ready() {
 		return nil
 	}

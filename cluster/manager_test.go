@@ -32,16 +32,16 @@ var hello = overlay.Hello{Version: "test", Reads: overlay.Reads()}
 // memory is a Store.
 type memory struct {
 	mu sync.Mutex
-	f  *overlay.Facts
+	f  *overlay.ClusterState
 }
 
-func (m *memory) LoadFacts() (*overlay.Facts, error) {
+func (m *memory) LoadFacts() (*overlay.ClusterState, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.f, nil
 }
 
-func (m *memory) SaveFacts(f *overlay.Facts) error {
+func (m *memory) SaveFacts(f *overlay.ClusterState) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.f = f
@@ -169,7 +169,7 @@ func newHost(t *testing.T, name string) *host {
 	return h
 }
 
-func (h *host) facts() *overlay.Facts {
+func (h *host) facts() *overlay.ClusterState {
 	if !h.watching.Load() {
 		return nil
 	}
@@ -207,7 +207,7 @@ func (h *host) end() {
 	h.client.Close()
 }
 
-func (h *host) watch(first *overlay.Facts) {
+func (h *host) watch(first *overlay.ClusterState) {
 	var err error
 	h.watcher, err = rpc.NewWatcher(rpc.WatcherConfig{
 		Self: h.id.Node, Client: h.client, Store: &memory{}, First: first, Log: logger(),
@@ -284,8 +284,8 @@ func foundAt(t *testing.T, level int, says overlay.Hello) (*host, overlay.TokenR
 	}
 	at := probe.Addr()
 	probe.Close()
-	f, err := Found(h.id,
-		Founding{
+	f, err := Prepare(h.id,
+		InitConfig{
 			Name: h.name, Control: at, Gossip: netip.AddrPortFrom(at.Addr(), 5378), Params: params,
 		}, time.Now())
 	if err != nil {
@@ -312,7 +312,7 @@ func mustCredentials(t *testing.T) *pki.Credentials {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f, err := Found(id, Founding{}, time.Now())
+	f, err := Prepare(id, InitConfig{}, time.Now())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -89,7 +89,7 @@ func (ns *networks) checkSharedParent(s overlay.NetworkSpec, id overlay.NetworkI
 	}
 	for _, o := range ns.state.View().Networks() {
 		if o.ID != id {
-			if err := ipam.Beside(s, o.NetworkSpec); err != nil {
+			if err := ipam.CheckSharedParent(s, o.NetworkSpec); err != nil {
 				return err
 			}
 		}

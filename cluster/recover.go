@@ -14,15 +14,15 @@ import (
 )
 
 // RecoveryInput is the input for recovering a cluster with a single manager.
-type Alone = state.Alone
+type RecoveryInput = state.RecoveryInput
 
 // ErrCurrent means that a manager's disk was not rolled back.
 var ErrCurrent = state.ErrCurrent
 
 // CollectState fetches cached cluster state newer than since from all other nodes in f, and from
 // the nodes that those know of. Nodes that do not respond in time are omitted.
-func AskOthers(
-	ctx context.Context, all *rpc.Holders, f *overlay.Facts, since uint64,
+func CollectState(
+	ctx context.Context, all *rpc.NodeClient, f *overlay.ClusterState, since uint64,
 ) map[overlay.NodeID]overlay.Held {
 	held, nodes := map[overlay.NodeID]overlay.Held{}, maps.Clone(f.Nodes)
 	asked := map[overlay.NodeID]bool{all.Self(): true}
@@ -71,7 +71,7 @@ func AskOthers(
 // node returned them. A network does not record its last change, and older versions return only
 // newly created services, so this takes a request for the node's whole state.
 func addUpdates(
-	ctx context.Context, all *rpc.Holders, id overlay.NodeID, since uint64, h *overlay.Held,
+	ctx context.Context, all *rpc.NodeClient, id overlay.NodeID, since uint64, h *overlay.Held,
 ) bool {
 	whole, err := all.Held(ctx, id, 0)
 	if err != nil {
@@ -86,14 +86,14 @@ func addUpdates(
 
 // LoggedRevision returns the revision reached by replaying this manager's whole log. Without a
 // quorum, the manager cannot tell which entries are committed.
-func (m *Manager) Logged() (uint64, error) {
+func (m *Manager) LoggedRevision() (uint64, error) {
 	s := state.New()
 	err := m.raft.Replay(machine{s})
 	return s.View().Revision, err
 }
 
 // PlanRecovery is a dry run of Recover.
-func (m *Manager) TryAlone(a Alone) (overlay.Recovery, error) {
+func (m *Manager) PlanRecovery(a RecoveryInput) (overlay.Recovery, error) {
 	s := state.New()
 	if err := m.raft.Replay(machine{s}); err != nil {
 		return overlay.Recovery{}, err
@@ -103,7 +103,7 @@ func (m *Manager) TryAlone(a Alone) (overlay.Recovery, error) {
 
 // Recover starts a new epoch with this node as the only manager. Call it between Open and Run, and
 // close the manager if it fails.
-func (m *Manager) Recover(a Alone, control netip.AddrPort) (r overlay.Recovery, err error) {
+func (m *Manager) Recover(a RecoveryInput, control netip.AddrPort) (r overlay.Recovery, err error) {
 	err = m.raft.Recover(control, func() (uint64, error) {
 		var err error
 		r, err = m.state.Recover(a)

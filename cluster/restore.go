@@ -20,7 +20,7 @@ func (m *Manager) Backup(context.Context) (overlay.Backup, error) {
 
 // BackupLocal returns a snapshot of this manager's whole log, including entries that may be
 // uncommitted. It needs no leader.
-func (m *Manager) BackupAlone() (overlay.Backup, error) {
+func (m *Manager) BackupLocal() (overlay.Backup, error) {
 	s := state.New()
 	if err := m.raft.Replay(machine{s}); err != nil {
 		return overlay.Backup{}, err
@@ -38,7 +38,7 @@ type NewNode = state.NewNode
 type Saved struct {
 	state []byte
 	*state.View
-	facts *overlay.Facts // as a manager sees it
+	facts *overlay.ClusterState // as a manager sees it
 }
 
 // NewSaved parses the State field of a Backup.
@@ -55,7 +55,7 @@ func NewSaved(b []byte) (*Saved, error) {
 }
 
 // Facts returns the cluster state in the backup.
-func (s *Saved) Facts() *overlay.Facts { return s.facts }
+func (s *Saved) Facts() *overlay.ClusterState { return s.facts }
 
 // Anytime is higher than every revision. It is for a manager whose first revision is not known yet.
 const Anytime uint64 = math.MaxUint64
@@ -76,12 +76,12 @@ func (s *Saved) Manager(id pki.Identity, revision uint64, now time.Time) (pki.Id
 }
 
 // Try is a dry run of Restore. It also returns the first revision of the new epoch.
-func (s *Saved) Try(n NewNode, a Alone) (r overlay.Recovery, revision uint64, err error) {
+func (s *Saved) Try(n NewNode, a RecoveryInput) (r overlay.Recovery, revision uint64, err error) {
 	return s.restore(state.New(), n, a)
 }
 
 func (s *Saved) restore(
-	to *state.State, n NewNode, a Alone,
+	to *state.State, n NewNode, a RecoveryInput,
 ) (r overlay.Recovery, revision uint64, err error) {
 	if err = to.Restore(bytes.NewReader(s.state)); err == nil {
 		err = to.Admit(n, a)
@@ -94,7 +94,7 @@ func (s *Saved) restore(
 
 // Restore starts a new epoch of a saved cluster with this node, which has no log, as the only
 // manager. Call it between Open and Run, and close the manager if it fails.
-func (m *Manager) Restore(s *Saved, n NewNode, a Alone) (r overlay.Recovery, err error) {
+func (m *Manager) Restore(s *Saved, n NewNode, a RecoveryInput) (r overlay.Recovery, err error) {
 	if err := m.raft.Bootstrap(n.Control); err != nil {
 		return r, err
 	}

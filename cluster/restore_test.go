@@ -25,7 +25,7 @@ func TestRestore(t *testing.T) {
 	old.quit()
 	old.quit = nil
 	old.openManager()
-	alone, err := old.manager.BackupAlone()
+	alone, err := old.manager.BackupLocal()
 	if err != nil || string(alone.State) != string(b.State) || !alone.Alone || alone.Age >= 0 {
 		t.Errorf("backup without a leader: %d bytes, age %v, %v", len(alone.State), alone.Age, err)
 	}
@@ -46,7 +46,7 @@ func TestRestore(t *testing.T) {
 	at := probe.Addr()
 	probe.Close()
 	self := NewNode{ID: h.id.Node, Key: h.id.Public(), Name: h.name, Control: at, Gossip: netip.AddrPortFrom(at.Addr(), 5378)}
-	a := Alone{Self: self.ID, Now: time.Now().Unix(), Held: map[overlay.NodeID]overlay.Held{self.ID: {Revision: saved.Revision}}}
+	a := RecoveryInput{Self: self.ID, Now: time.Now().Unix(), Held: map[overlay.NodeID]overlay.Held{self.ID: {Revision: saved.Revision}}}
 	_, revision, err := saved.Try(self, a)
 	if err != nil {
 		t.Fatal(err)

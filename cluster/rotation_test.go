@@ -15,7 +15,7 @@ import (
 
 // takeKeys does what a daemon does when the leader asks whether it has the keys of a revision.
 func (h *host) takeKeys(ctx context.Context, revision uint64) error {
-	err := h.watcher.Await(ctx, func(f *overlay.Facts) bool { return f.Revision >= revision })
+	err := h.watcher.Await(ctx, func(f *overlay.ClusterState) bool { return f.Revision >= revision })
 	if err != nil || bytes.Equal(h.cred.Identity().CA, h.facts().CA) {
 		return err
 	}

@@ -20,7 +20,7 @@ import (
 // services creates, updates, removes and lists services.
 type services struct {
 	*consensus
-	holders *rpc.Holders
+	holders *rpc.NodeClient
 }
 
 func (ss *services) findService(ref string) (*overlay.Service, error) {

@@ -125,14 +125,14 @@ func compareAddresses(a, b AddressKey) int {
 }
 
 // AddressEvent reports that an address was added or removed.
-type AddressNews struct {
+type AddressEvent struct {
 	Address
 	Gone bool
 }
 
-func (n AddressNews) Key() any { return n.Address.Key() }
+func (n AddressEvent) Key() any { return n.Address.Key() }
 
-func (n AddressNews) matches(b *indexedState) bool {
+func (n AddressEvent) matches(b *indexedState) bool {
 	_, there := b.Addresses[n.Address.Key()]
 	return there != n.Gone || !there && !b.ownsNamespace(n.NS)
 }

@@ -116,7 +116,7 @@ type Traffic struct {
 }
 
 // BalancerState is the observed state of a Balancer.
-type Standing struct {
+type BalancerState struct {
 	Generation uint32 // of the namespace's ruleset; changes with any rule
 	There      bool   // some of heddle's balancer state exists
 	Sound      bool   // the parts shared by all VIPs are intact; if not, everything is rebuilt
@@ -177,7 +177,7 @@ func (v *VIP) Keeps(f Front, backend netip.AddrPort) bool {
 }
 
 // BackendsFor returns the backends in the address family of f.
-func (p VIPPort) Behind(f Front) (out []netip.AddrPort) {
+func (p VIPPort) BackendsFor(f Front) (out []netip.AddrPort) {
 	for _, b := range p.Backends {
 		if b.Addr().Is4() == f.Addr.Is4() {
 			out = append(out, b)

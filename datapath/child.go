@@ -34,7 +34,7 @@ func (s *State) dropChildren(parent LinkKey) {
 }
 
 // matches reports whether an event for a parent interface agrees with its known state.
-func (p Parent) matches(n LinkNews) bool {
+func (p Parent) matches(n LinkEvent) bool {
 	if n.Gone {
 		return p.Index == 0
 	}

@@ -48,7 +48,7 @@ func drawConfig(t *rapid.T, k *datapathtest.Kernel) datapath.Config {
 		}
 		one := o.Config()
 		if n == 0 && rapid.Bool().Draw(t, "sealed") {
-			one = o.Sealed()
+			one = o.Encrypted()
 		}
 		alter(t, &one)
 		c.Namespaces = append(c.Namespaces, one.Namespaces...)
@@ -189,7 +189,7 @@ func damage(t *rapid.T, k *datapathtest.Kernel) {
 				delete(s.FDB, key)
 			case 1:
 				if f.VTEP.IsValid() {
-					f.VTEP = datapath.Damaged
+					f.VTEP = datapath.IncompleteVTEP
 					s.FDB[key] = f
 				}
 			}

@@ -54,7 +54,7 @@ func TestDifferences(t *testing.T) {
 		{"half an entry", func(s *datapath.State) {
 			k := fdb(s)
 			f := s.FDB[k]
-			f.VTEP = datapath.Damaged
+			f.VTEP = datapath.IncompleteVTEP
 			s.FDB[k] = f
 		}, []string{"fdb heddle-n1/vx0: not whole: in the bridge or in the device alone"}},
 		{"a device is gone, and with it its entries", func(s *datapath.State) {

@@ -2,7 +2,7 @@ package datapath
 
 // Event is a kernel notification that gives an object's new state or reports its removal. Only the
 // latest event for each object matters.
-type News interface {
+type Event interface {
 	// Key identifies the object.
 	Key() any
 	// matches reports whether the event agrees with the cached state.
@@ -10,18 +10,18 @@ type News interface {
 }
 
 // TableEvent reports that another process modified one of heddle's nftables tables.
-type TableNews struct {
+type TableEvent struct {
 	NS    NS
 	Table string
 }
 
 // SysctlEvent reports that a sysctl no longer has the required value.
-type SettingsNews struct{ NS NS }
+type SysctlEvent struct{ NS NS }
 
 // UnexpectedEvents returns the events that contradict s, and so require the kernel state to be read
 // again. Events caused by heddle's own operations, or about links that it does not own, are
 // expected.
-func Surprises(s *State, events []News) (out []News) {
+func UnexpectedEvents(s *State, events []Event) (out []Event) {
 	b := indexedState{State: s}
 	for _, n := range events {
 		if !n.matches(&b) {
@@ -63,7 +63,7 @@ func (b *indexedState) ownsNamespace(ns NS) bool {
 	return b.owned[ns]
 }
 
-func (n TableNews) Key() any                    { return n }
-func (n SettingsNews) Key() any                 { return n }
-func (TableNews) matches(*indexedState) bool    { return false }
-func (SettingsNews) matches(*indexedState) bool { return false }
+func (n TableEvent) Key() any                  { return n }
+func (n SysctlEvent) Key() any                 { return n }
+func (TableEvent) matches(*indexedState) bool  { return false }
+func (SysctlEvent) matches(*indexedState) bool { return false }

@@ -64,10 +64,10 @@ func TestUnexpectedEvents(t *testing.T) {
 	}
 	s.Apply(AddLink{wg})
 	s.Apply(SetWGPeer{peer})
-	device := func(a WireGuardAttr, peers ...WGPeer) WGNews { return WGNews{wg.Key(), a, peers} }
+	device := func(a WireGuardAttr, peers ...WGPeer) WGEvent { return WGEvent{wg.Key(), a, peers} }
 	altered := func(change func(*WGPeer)) WGPeer { p := peer; change(&p); return p }
-	up := func(l Link) LinkNews { return LinkNews{Link: LinkState{Link: l, Up: true}} }
-	changed := func(l Link, change func(*LinkNews)) LinkNews { n := up(l); change(&n); return n }
+	up := func(l Link) LinkEvent { return LinkEvent{Link: LinkState{Link: l, Up: true}} }
+	changed := func(l Link, change func(*LinkEvent)) LinkEvent { n := up(l); change(&n); return n }
 	named := func(l Link, ns NS, name string) Link { l.NS, l.Name = ns, name; return l }
 	strange := func(a Address, ns NS) Address {
 		a.NS, a.Prefix = ns, netip.MustParsePrefix("10.9.9.9/32")
@@ -75,34 +75,34 @@ func TestUnexpectedEvents(t *testing.T) {
 	}
 	for _, tc := range []struct {
 		name  string
-		event News
+		event Event
 		want  bool
 	}{
 		{"a link as it is", up(link), false},
-		{"a link that is gone", changed(link, func(n *LinkNews) { n.Gone = true }), true},
-		{"a link that is down", changed(link, func(n *LinkNews) { n.Link.Up = false }), true},
-		{"another MTU", changed(link, func(n *LinkNews) { n.Link.MTU = 9000 }), true},
-		{"another MAC", changed(link, func(n *LinkNews) { n.Link.MAC = MAC{} }), true},
-		{"an interface that was taken", changed(taken, func(n *LinkNews) { n.Gone = true }), false},
-		{"its port without a carrier", changed(handed, func(n *LinkNews) {
+		{"a link that is gone", changed(link, func(n *LinkEvent) { n.Gone = true }), true},
+		{"a link that is down", changed(link, func(n *LinkEvent) { n.Link.Up = false }), true},
+		{"another MTU", changed(link, func(n *LinkEvent) { n.Link.MTU = 9000 }), true},
+		{"another MAC", changed(link, func(n *LinkEvent) { n.Link.MAC = MAC{} }), true},
+		{"an interface that was taken", changed(taken, func(n *LinkEvent) { n.Gone = true }), false},
+		{"its port without a carrier", changed(handed, func(n *LinkEvent) {
 			n.Link.Up = false
 		}), false},
-		{"its port that is gone", changed(handed, func(n *LinkNews) { n.Gone = true }), true},
-		{"a child that was taken", changed(child, func(n *LinkNews) { n.Gone = true }), false},
+		{"its port that is gone", changed(handed, func(n *LinkEvent) { n.Gone = true }), true},
+		{"a child that was taken", changed(child, func(n *LinkEvent) { n.Gone = true }), false},
 		{"where it came to", up(named(child, guest, "eth1")), false},
-		{"a far end that is gone", changed(far, func(n *LinkNews) { n.Gone = true }), true},
-		{"no mark", changed(link, func(n *LinkNews) { n.Link.Owner = "" }), true},
+		{"a far end that is gone", changed(far, func(n *LinkEvent) { n.Gone = true }), true},
+		{"no mark", changed(link, func(n *LinkEvent) { n.Link.Owner = "" }), true},
 		{"a strange link among heddle's", up(named(Link{Kind: Bridge}, in, "odd")), true},
 		{"one that has gone again", changed(named(Link{Kind: Bridge}, in,
-			"odd"), func(n *LinkNews) { n.Gone = true }), false},
+			"odd"), func(n *LinkEvent) { n.Gone = true }), false},
 		{"a strange link of the host", up(named(Link{Kind: Bridge}, NS{}, "docker0")), false},
 		{"a marked link of the host", up(named(link, NS{}, "hd-old")), true},
 		{"a far end as it is", up(far), false},
-		{"a far end that is down", changed(far, func(n *LinkNews) { n.Link.Up = false }), true},
+		{"a far end that is down", changed(far, func(n *LinkEvent) { n.Link.Up = false }), true},
 		{"a link of a workload's own", up(named(Link{Kind: Veth}, guest, "tun0")), false},
 		{"a namespace's loopback", changed(named(Link{Owner: "n"}, in, "lo"),
-			func(*LinkNews) {}), false},
-		{"a loopback that is down", changed(named(Link{Owner: "n"}, in, "lo"), func(n *LinkNews) {
+			func(*LinkEvent) {}), false},
+		{"a loopback that is down", changed(named(Link{Owner: "n"}, in, "lo"), func(n *LinkEvent) {
 			n.Link.Up = false
 		}), true},
 		{"a device as it is", device(wg.WireGuard, peer), false},
@@ -117,38 +117,38 @@ func TestUnexpectedEvents(t *testing.T) {
 		{"a peer that is kept alive", device(wg.WireGuard,
 			altered(func(p *WGPeer) { p.Keepalive = true })), true},
 		{"another private key", device(WireGuardAttr{PrivateKey{9}, 5379}, peer), true},
-		{"a device of others", WGNews{Link: LinkKey{guest, "wg0"}}, false},
-		{"port flags as they are", PortNews{Link: port.Key(), Port: port.Port}, false},
-		{"other port flags", PortNews{Link: port.Key()}, true},
-		{"a port that learns", PortNews{Link: port.Key(), Port: port.Port, Altered: true}, true},
-		{"an address as it is", AddressNews{Address: address}, false},
-		{"an address that is gone", AddressNews{address, true}, true},
-		{"a strange address", AddressNews{Address: strange(address, in)}, true},
-		{"an address of a workload's own", AddressNews{Address: strange(address, guest)}, false},
-		{"a neighbour as it is", NeighborNews{Neighbor: neighbor}, false},
-		{"a neighbour that is gone", NeighborNews{neighbor, true}, true},
-		{"a neighbour elsewhere", NeighborNews{
+		{"a device of others", WGEvent{Link: LinkKey{guest, "wg0"}}, false},
+		{"port flags as they are", PortEvent{Link: port.Key(), Port: port.Port}, false},
+		{"other port flags", PortEvent{Link: port.Key()}, true},
+		{"a port that learns", PortEvent{Link: port.Key(), Port: port.Port, Altered: true}, true},
+		{"an address as it is", AddressEvent{Address: address}, false},
+		{"an address that is gone", AddressEvent{address, true}, true},
+		{"a strange address", AddressEvent{Address: strange(address, in)}, true},
+		{"an address of a workload's own", AddressEvent{Address: strange(address, guest)}, false},
+		{"a neighbour as it is", NeighborEvent{Neighbor: neighbor}, false},
+		{"a neighbour that is gone", NeighborEvent{neighbor, true}, true},
+		{"a neighbour elsewhere", NeighborEvent{
 			Neighbor: Neighbor{NS: in, Link: "br0", IP: ip},
 		}, true},
-		{"half of a remote entry", FDBNews{FDBEntry: remote, Self: true}, false},
-		{"the other half", FDBNews{FDBEntry: half}, false},
-		{"half of it gone", FDBNews{FDBEntry: remote, Self: true, Gone: true}, true},
-		{"the other half gone", FDBNews{FDBEntry: half, Gone: true}, true},
-		{"an entry to elsewhere", FDBNews{
+		{"half of a remote entry", FDBEvent{FDBEntry: remote, Self: true}, false},
+		{"the other half", FDBEvent{FDBEntry: half}, false},
+		{"half of it gone", FDBEvent{FDBEntry: remote, Self: true, Gone: true}, true},
+		{"the other half gone", FDBEvent{FDBEntry: half, Gone: true}, true},
+		{"an entry to elsewhere", FDBEvent{
 			FDBEntry: FDBEntry{NS: in, Link: "vx0", MAC: mac, VTEP: ip}, Self: true,
 		}, true},
-		{"a local entry", FDBNews{FDBEntry: local}, false},
-		{"a local entry that is gone", FDBNews{FDBEntry: local, Gone: true}, true},
-		{"a route as it is", RouteNews{Route: route}, false},
-		{"a route that is gone", RouteNews{route, true}, true},
-		{"a route to elsewhere", RouteNews{
+		{"a local entry", FDBEvent{FDBEntry: local}, false},
+		{"a local entry that is gone", FDBEvent{FDBEntry: local, Gone: true}, true},
+		{"a route as it is", RouteEvent{Route: route}, false},
+		{"a route that is gone", RouteEvent{route, true}, true},
+		{"a route to elsewhere", RouteEvent{
 			Route: Route{NS: guest, Link: "eth0", Prefix: route.Prefix, Via: vtep, Metric: 7},
 		}, true},
-		{"a namespace's name that is gone", NamespaceNews{"net"}, true},
-		{"another's name", NamespaceNews{"web"}, false},
-		{"a table", TableNews{in, "heddle"}, true},
+		{"a namespace's name that is gone", NamespaceEvent{"net"}, true},
+		{"another's name", NamespaceEvent{"web"}, false},
+		{"a table", TableEvent{in, "heddle"}, true},
 	} {
-		if got := len(Surprises(s, []News{tc.event})) > 0; got != tc.want {
+		if got := len(UnexpectedEvents(s, []Event{tc.event})) > 0; got != tc.want {
 			t.Errorf("%s: unexpected = %v", tc.name, got)
 		}
 	}

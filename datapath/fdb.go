@@ -47,7 +47,7 @@ type FDBKey struct {
 
 // IncompleteVTEP is the VTEP of an FDB entry that is only partly present, and must be deleted
 // before it is set again.
-var Damaged = netip.IPv4Unspecified()
+var IncompleteVTEP = netip.IPv4Unspecified()
 
 // SetFDB adds or replaces an FDB entry.
 type SetFDB struct{ FDBEntry }
@@ -58,7 +58,7 @@ func (o SetFDB) apply(s *State) { s.FDB[o.Key()] = o.FDBEntry }
 
 func (o SetFDB) found(s *State) string {
 	f, there := s.FDB[o.Key()]
-	if f.VTEP == Damaged {
+	if f.VTEP == IncompleteVTEP {
 		return "not whole: in the bridge or in the device alone"
 	}
 	return describeRow(there, f.same(o.FDBEntry), f.text())
@@ -79,7 +79,7 @@ func (d *differ) addFDB() {
 		case !ok, d.isNewLink(f.At()), d.moved[f.At()]:
 			d.do(SetFDB{f})
 		case have.same(f):
-		case have.VTEP == Damaged:
+		case have.VTEP == IncompleteVTEP:
 			d.do(DelFDB{have})
 			d.do(SetFDB{f})
 		default:
@@ -106,25 +106,25 @@ func compareFDB(a, b FDBKey) int {
 
 // FDBEvent reports a change to one half of an FDB entry: the one in the device (Self) or the one in
 // the bridge.
-type FDBNews struct {
+type FDBEvent struct {
 	FDBEntry
 	Self bool
 	Gone bool
 }
 
-func (n FDBNews) Key() any {
+func (n FDBEvent) Key() any {
 	return struct {
 		FDBKey
 		self bool
 	}{n.FDBEntry.Key(), n.Self}
 }
 
-func (n FDBNews) matches(b *indexedState) bool {
+func (n FDBEvent) matches(b *indexedState) bool {
 	have, there := b.FDB[n.FDBEntry.Key()]
 	switch {
 	case !there:
 		return n.Gone || !b.ownsNamespace(n.NS)
-	case have.VTEP == Damaged:
+	case have.VTEP == IncompleteVTEP:
 		return true // it will be set anyway
 	case n.Self:
 		return n.Gone != have.VTEP.IsValid() && have.VTEP == n.VTEP
@@ -139,7 +139,7 @@ func (s *State) dropFDB(l LinkKey, left bool) {
 		switch {
 		case k.NS != l.NS || k.Link != l.Name:
 		case left && f.VTEP.IsValid():
-			f.VTEP = Damaged
+			f.VTEP = IncompleteVTEP
 			s.FDB[k] = f
 		default:
 			delete(s.FDB, k)

@@ -378,15 +378,15 @@ func compareLinks(a, b LinkKey) int {
 
 // LinkEvent reports a change to a link or veth peer. Only the key, Owner, Kind, MAC, MTU and Up of
 // Link are set.
-type LinkNews struct {
+type LinkEvent struct {
 	Link  LinkState
 	Index int32
 	Gone  bool
 }
 
-func (n LinkNews) Key() any { return n.Link.Key() }
+func (n LinkEvent) Key() any { return n.Link.Key() }
 
-func (n LinkNews) matches(b *indexedState) bool {
+func (n LinkEvent) matches(b *indexedState) bool {
 	key := n.Link.Key()
 	if key.Name == "lo" { // carries its namespace's ownership mark
 		return n.matchesNamespace(b)
@@ -425,7 +425,7 @@ func (n LinkNews) matches(b *indexedState) bool {
 		l.Owner == have.Owner && (l.Up || !have.Up || have.Peer.Handed)
 }
 
-func (n LinkNews) matchesNamespace(b *indexedState) bool {
+func (n LinkEvent) matchesNamespace(b *indexedState) bool {
 	for _, ns := range b.Namespaces {
 		if ns.NS() == n.Link.NS {
 			return n.Link.Up && n.Link.Owner == ns.Owner
@@ -436,15 +436,15 @@ func (n LinkNews) matchesNamespace(b *indexedState) bool {
 
 // PortEvent reports the flags of a bridge port. Altered means that a flag which heddle always
 // clears is set.
-type PortNews struct {
+type PortEvent struct {
 	Link    LinkKey
 	Port    PortFlags
 	Altered bool
 }
 
-func (n PortNews) Key() any { return struct{ port LinkKey }{n.Link} }
+func (n PortEvent) Key() any { return struct{ port LinkKey }{n.Link} }
 
-func (n PortNews) matches(b *indexedState) bool {
+func (n PortEvent) matches(b *indexedState) bool {
 	have, there := b.Links[n.Link]
 	return !there || have.Master == "" || have.Port == n.Port && !n.Altered
 }

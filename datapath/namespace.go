@@ -88,7 +88,7 @@ func (o DelNamespace) apply(s *State) {
 	delete(s.Filters, o.NS())
 	delete(s.PublishedPorts, o.NS())
 	delete(s.Served, o.NS())
-	s.dropRoutes(LinkKey{o.NS(), Nowhere}, false)
+	s.dropRoutes(LinkKey{o.NS(), UnreachableLink}, false)
 	maps.DeleteFunc(s.Rules, func(k RuleKey, _ Rule) bool { return k.NS == o.NS() })
 	for k := range s.Behind {
 		if k.NS == o.NS() {
@@ -129,11 +129,11 @@ func (d *differ) delNamespaces() {
 }
 
 // NamespaceEvent reports that a namespace's name was removed, or now refers to another namespace.
-type NamespaceNews struct{ Name string }
+type NamespaceEvent struct{ Name string }
 
-func (n NamespaceNews) Key() any { return n }
+func (n NamespaceEvent) Key() any { return n }
 
-func (n NamespaceNews) matches(b *indexedState) bool {
+func (n NamespaceEvent) matches(b *indexedState) bool {
 	_, there := b.Namespaces[n.Name]
 	return !there
 }

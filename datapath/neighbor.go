@@ -116,14 +116,14 @@ func compareNeighbors(a, b NeighborKey) int {
 
 // NeighborEvent reports a change to a permanent neighbour entry. An entry that is no longer
 // permanent counts as Gone.
-type NeighborNews struct {
+type NeighborEvent struct {
 	Neighbor
 	Gone bool
 }
 
-func (n NeighborNews) Key() any { return n.Neighbor.Key() }
+func (n NeighborEvent) Key() any { return n.Neighbor.Key() }
 
-func (n NeighborNews) matches(b *indexedState) bool {
+func (n NeighborEvent) matches(b *indexedState) bool {
 	have, there := b.Neighbors[n.Neighbor.Key()]
 	if n.Gone {
 		return !there

@@ -32,7 +32,7 @@ func onEntry(op Op) bool {
 	case SetNeighbor, DelNeighbor, SetFDB:
 		return true
 	case DelFDB:
-		return op.VTEP != Damaged // an incomplete entry must be deleted before it is set
+		return op.VTEP != IncompleteVTEP // an incomplete entry must be deleted before it is set
 	}
 	return false
 }

@@ -154,7 +154,7 @@ func (e PublishedPorts) State() PublishedPortsState {
 }
 
 // BackendsFor returns the active and draining backends of the given destination.
-func (e PublishedPorts) Leads(proto string, to netip.AddrPort) (backends []Backend) {
+func (e PublishedPorts) BackendsFor(proto string, to netip.AddrPort) (backends []Backend) {
 	for _, p := range []PortForwards{e.Workloads, e.Services} {
 		for _, row := range p.Ports {
 			if row.Proto != proto || to.Port() < row.Port || to.Port() > row.last() ||

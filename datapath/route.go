@@ -7,7 +7,7 @@ import (
 )
 
 // UnreachableLink is the Link of an unreachable route.
-const Nowhere = "lo"
+const UnreachableLink = "lo"
 
 // Route is a unicast route. Key: (NS, Link, Prefix, Metric, Mark). Setting one replaces a route
 // with the same prefix and metric on another link.
@@ -148,14 +148,14 @@ func compareRoutes(a, b RouteKey) int {
 }
 
 // RouteEvent reports a change to one of heddle's routes.
-type RouteNews struct {
+type RouteEvent struct {
 	Route
 	Gone bool
 }
 
-func (n RouteNews) Key() any { return n.Route.Key() }
+func (n RouteEvent) Key() any { return n.Route.Key() }
 
-func (n RouteNews) matches(b *indexedState) bool {
+func (n RouteEvent) matches(b *indexedState) bool {
 	have, there := b.Routes[n.Route.Key()]
 	if n.Gone {
 		return !there

@@ -78,14 +78,14 @@ func compareRules(a, b RuleKey) int {
 }
 
 // RuleEvent reports a change to one of heddle's routing rules.
-type RuleNews struct {
+type RuleEvent struct {
 	RuleKey
 	Gone bool
 }
 
-func (n RuleNews) Key() any { return n.RuleKey }
+func (n RuleEvent) Key() any { return n.RuleKey }
 
-func (n RuleNews) matches(b *indexedState) bool {
+func (n RuleEvent) matches(b *indexedState) bool {
 	_, there := b.Rules[n.RuleKey]
 	return there != n.Gone
 }

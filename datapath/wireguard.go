@@ -165,15 +165,15 @@ func compareWGPeers(a, b WGPeerKey) int {
 
 // WGEvent reports the configuration of a WireGuard device and its peers, without their endpoints
 // and owners.
-type WGNews struct {
+type WGEvent struct {
 	Link      LinkKey
 	WireGuard WireGuardAttr
 	Peers     []WGPeer
 }
 
-func (n WGNews) Key() any { return struct{ wireguard LinkKey }{n.Link} }
+func (n WGEvent) Key() any { return struct{ wireguard LinkKey }{n.Link} }
 
-func (n WGNews) matches(b *indexedState) bool {
+func (n WGEvent) matches(b *indexedState) bool {
 	have, there := b.Links[n.Link]
 	if !there || have.Kind != WireGuard {
 		return true // a LinkEvent covers this case

@@ -61,7 +61,7 @@ func (t *Told) Lacks(n NetworkID, made uint64) bool {
 }
 
 // HeldSince returns the part of the state that is newer than revision.
-func (f *Facts) HeldSince(revision uint64) Held {
+func (f *ClusterState) HeldSince(revision uint64) Held {
 	h := Held{
 		Revision: f.Revision, Ring: f.Ring,
 		Nodes: map[NodeID]Node{}, Removals: map[NodeID]Signed{},

@@ -25,7 +25,7 @@ func (id Identity) Under(d DiskLock) Identity {
 	if d.Lock == nil || len(id.Lock) > 0 {
 		return id
 	}
-	id.Lock, id.LockRevision = d.Lock.Kept(d.Key), d.Revision
+	id.Lock, id.LockRevision = d.Lock.WrappedKey(d.Key), d.Revision
 	if d.Key == nil {
 		return id
 	}

@@ -173,11 +173,11 @@ func TestRevokedBy(t *testing.T) {
 	named := func(c string) overlay.NodeID { return overlay.NodeID(strings.Repeat(c, 32)) }
 	worker, manager, removed, late := named("a"), named("b"), named("c"), named("d")
 	key := func(c string) ed25519.PublicKey { return ed25519.PublicKey(strings.Repeat(c, ed25519.PublicKeySize)) }
-	old := &overlay.Facts{
+	old := &overlay.ClusterState{
 		Revision: 10, Removals: map[overlay.NodeID]overlay.Signed{removed: {}},
 		Nodes: map[overlay.NodeID]overlay.Node{worker: {Key: key("a"), Role: overlay.Worker}, manager: {Key: key("b"), Role: overlay.Manager}},
 	}
-	next := &overlay.Facts{Revision: 12, Removals: old.Removals, Nodes: maps.Clone(old.Nodes)}
+	next := &overlay.ClusterState{Revision: 12, Removals: old.Removals, Nodes: maps.Clone(old.Nodes)}
 	next.Nodes[late] = overlay.Node{Key: key("d"), Role: overlay.Manager}
 	next.Nodes[worker] = overlay.Node{Key: key("a"), Role: overlay.Manager}
 	const (
@@ -209,7 +209,7 @@ func TestRevokedBy(t *testing.T) {
 		{"a manager that joined while this node was offline", late, "d", overlay.Manager, 11, noReach, false},
 	} {
 		f := old
-		revoked := RevokedBy(func() *overlay.Facts { return f }, func(uint64) bool {
+		revoked := RevokedBy(func() *overlay.ClusterState { return f }, func(uint64) bool {
 			if tc.news == inTime {
 				f = next
 			}
@@ -219,14 +219,14 @@ func TestRevokedBy(t *testing.T) {
 			t.Errorf("%s, %s: revoked is %v", tc.name, tc.news, got)
 		}
 	}
-	alone := RevokedBy(func() *overlay.Facts { return old }, func(uint64) bool { return true })
+	alone := RevokedBy(func() *overlay.ClusterState { return old }, func(uint64) bool { return true })
 	if alone(Subject{Node: manager, Key: overlay.KeyIDOf(key("b")), Role: overlay.Manager, Outdated: true}) {
 		t.Error("a manager in the cluster state was rejected for its dates")
 	}
 	if !alone(Subject{Node: late, Key: overlay.KeyIDOf(key("d")), Role: overlay.Manager, Revision: 11, Outdated: true}) {
 		t.Error("an unknown manager with an expired certificate was trusted")
 	}
-	if RevokedBy(func() *overlay.Facts { return nil }, nil)(Subject{}) {
+	if RevokedBy(func() *overlay.ClusterState { return nil }, nil)(Subject{}) {
 		t.Error("a certificate was revoked before there was any cluster state")
 	}
 }

@@ -86,7 +86,7 @@ func Peer(cs tls.ConnectionState) (overlay.NodeID, error) {
 //
 // Dates matter only in that case. A cluster whose certificates expired while it was shut down can
 // therefore start and renew them, and clock skew locks nobody out.
-func RevokedBy(facts func() *overlay.Facts, lacks func(revision uint64) bool) func(Subject) bool {
+func RevokedBy(facts func() *overlay.ClusterState, lacks func(revision uint64) bool) func(Subject) bool {
 	return func(s Subject) bool {
 		f := facts()
 		if f == nil || s.listedIn(f) {
@@ -103,7 +103,7 @@ func RevokedBy(facts func() *overlay.Facts, lacks func(revision uint64) bool) fu
 }
 
 // listedIn reports whether the cluster state lists the subject's node with its key and role.
-func (s Subject) listedIn(f *overlay.Facts) bool {
+func (s Subject) listedIn(f *overlay.ClusterState) bool {
 	row, known := f.Nodes[s.Node]
 	return known && !f.Removed(s.Node) && overlay.KeyIDOf(row.Key) == s.Key &&
 		(s.Role == overlay.Worker || row.Role == overlay.Manager)

@@ -10,15 +10,15 @@ import (
 // ErrDiverged means that a manager has halted because its state differs from that of the others
 // despite having the same log. Its vote and log would be harmless, but its API responses would be
 // wrong.
-var ErrDiffers = errors.New("this manager has halted")
+var ErrDiverged = errors.New("this manager has halted")
 
 // haltFile marks a halted manager and contains the reason. It is next to the log.
 const haltFile = "differs"
 
 // Halt stops a manager whose state has diverged, and keeps it from restarting.
-func (n *Node) StandStill(why string) error {
+func (n *Node) Halt(why string) error {
 	err := os.WriteFile(filepath.Join(n.Dir, haltFile), []byte(why), 0o600)
-	n.fsm.fail(fmt.Errorf("%w: %s", ErrDiffers, why))
+	n.fsm.fail(fmt.Errorf("%w: %s", ErrDiverged, why))
 	return err
 }
 
@@ -28,12 +28,12 @@ func checkHalted(dir string) error {
 	if err != nil {
 		return nil
 	}
-	return fmt.Errorf("%w: %s", ErrDiffers, why)
+	return fmt.Errorf("%w: %s", ErrDiverged, why)
 }
 
 // ResetHalted deletes the log of a halted manager that has since been demoted. If it is promoted
 // again, it replicates the state from the others.
-func Anew(dir string) error {
+func ResetHalted(dir string) error {
 	if checkHalted(dir) == nil {
 		return nil
 	}

@@ -67,7 +67,7 @@ func TestALostLogIsFound(t *testing.T) {
 	}
 	disktest.Write(t, path, old)
 	disktest.Write(t, markPath(m.dir), mark)
-	if err := TakeOld(m.dir); err != nil {
+	if err := AcceptRollback(m.dir); err != nil {
 		t.Fatal(err)
 	}
 	if n, err := Open(m.config()); err != nil {
@@ -124,7 +124,7 @@ func TestWhoForgotHasNoVote(t *testing.T) {
 	g.propose("b")
 	g.agree([]string{"a", "b"})
 	forgetful.end()
-	if _, err := disk.PutAside(forgetful.dir, time.Now()); err != nil {
+	if _, err := disk.Quarantine(forgetful.dir, time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	n, err := Open(forgetful.config())

@@ -113,7 +113,7 @@ func Forget(dir string) error {
 }
 
 // AcceptRollback makes the next Open accept a log that was rolled back.
-func TakeOld(dir string) error {
+func AcceptRollback(dir string) error {
 	if err := os.Remove(innerMark(dir)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}

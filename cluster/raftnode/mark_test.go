@@ -27,10 +27,10 @@ func TestDirectoryRollbackIsDetected(t *testing.T) {
 	m.c.propose("b")
 	m.end()
 	replace(t, image, m.dir)
-	if _, err := Open(m.config()); !errors.Is(err, ErrOld) {
+	if _, err := Open(m.config()); !errors.Is(err, ErrRolledBack) {
 		t.Errorf("rolled-back directory: got %v, want a rollback error", err)
 	}
-	if err := TakeOld(m.dir); err != nil {
+	if err := AcceptRollback(m.dir); err != nil {
 		t.Fatal(err)
 	}
 	opens := func(what string) {
@@ -56,7 +56,7 @@ func TestDirectoryRollbackIsDetected(t *testing.T) {
 	if err := os.WriteFile(innerMark(m.dir), old, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Open(m.config()); !errors.Is(err, ErrOld) {
+	if _, err := Open(m.config()); !errors.Is(err, ErrRolledBack) {
 		t.Errorf("the mark of an older version: %v", err)
 	}
 }

@@ -22,7 +22,7 @@ var ErrLost = errors.New("this manager's Raft log is unusable")
 
 // ErrRolledBack is the cause of ErrLost for a log that was rolled back. A sole manager can still
 // use the log; see AcceptRollback.
-var ErrOld = errors.New("it is older than what this manager has acknowledged")
+var ErrRolledBack = errors.New("it is older than what this manager has acknowledged")
 
 func lost(path string, err error) error { return fmt.Errorf("%w: %s: %w", ErrLost, path, err) }
 
@@ -107,7 +107,7 @@ func checkLogFile(dir string) error {
 		return err
 	}
 	if want := marked(dir); tx < want {
-		return lost(path, fmt.Errorf("%w (transaction %d of %d)", ErrOld, tx, want))
+		return lost(path, fmt.Errorf("%w (transaction %d of %d)", ErrRolledBack, tx, want))
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ func openStore(dir string) (store, error) { return openFile(filepath.Join(dir, l
 func openFile(path string) (store, error) {
 	s, err := raftboltdb.New(raftboltdb.Options{Path: path, BoltOptions: disk.Options()})
 	if err != nil {
-		return nil, disk.Explain(path, err)
+		return nil, disk.WrapOpenError(path, err)
 	}
 	return failpointStore{s}, nil
 }

@@ -51,13 +51,13 @@ type Backend interface {
 	ManagerReady(context.Context, Ready) error
 	ManagerForgot(context.Context) (Learner, error)
 	// Learn merges a node's state from an earlier epoch and returns the resulting revision.
-	Learn(context.Context, Late) (revision uint64, err error)
+	Learn(context.Context, LateState) (revision uint64, err error)
 
 	Source // feeds watch streams
 }
 
 // NodeBackend serves the requests that managers send to any node about its leases, keys and ports.
-type Holder interface {
+type NodeBackend interface {
 	// Release gives up idle addresses.
 	Release(context.Context, overlay.ReleaseRequest) (overlay.ReleaseReply, error)
 	// Forgot returns nil once this node's kernel has no entries that point to a removed node.
@@ -72,14 +72,14 @@ type Holder interface {
 // Source is a cluster state that can be watched.
 type Source interface {
 	// FactsFor returns the cluster state that a node may see.
-	FactsFor(overlay.NodeID) *overlay.Facts
+	FactsFor(overlay.NodeID) *overlay.ClusterState
 	// Since returns the changes visible to a node after a revision. It reports false if the node
 	// needs the full state.
 	Since(revision uint64, node overlay.NodeID) (overlay.Delta, bool)
 	// Changed returns a channel that is closed when the state is newer than the revision.
 	Changed(revision uint64) <-chan struct{}
 	// Beat reports how fresh the state is.
-	Beat() Beat
+	Beat() Heartbeat
 	// History returns the digest at a log index, or at the last applied index if that is lower.
 	History(entry uint64) History
 	// Meet checks the history of a node that starts watching. If it returns an error, the node is
@@ -88,7 +88,7 @@ type Source interface {
 }
 
 // Heartbeat reports how fresh a manager's state is.
-type Beat struct {
+type Heartbeat struct {
 	Leader overlay.NodeID `json:"leader,omitempty"` // "" if unknown
 	Commit uint64         `json:"commit"`           // its Raft commit index
 	Age    int64          `json:"age"`              // ms since leader contact; 0 on the leader, -1 if never
@@ -143,10 +143,10 @@ type Certificate struct {
 
 // JoinReply is the response to a JoinRequest.
 type JoinReply struct {
-	V     int           `json:"v"`
-	Node  overlay.Node  `json:"node"`
-	Facts overlay.Facts `json:"facts"`
-	Hello overlay.Hello `json:"hello"`
+	V     int                  `json:"v"`
+	Node  overlay.Node         `json:"node"`
+	Facts overlay.ClusterState `json:"facts"`
+	Hello overlay.Hello        `json:"hello"`
 	Certificate
 
 	// If the dial-back fails, the node is not admitted and only these fields are set.

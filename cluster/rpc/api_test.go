@@ -38,9 +38,9 @@ var place = overlay.Place{Cluster: "c1", Epoch: 1}
 // stub is a fake Backend and Source whose cluster state the test sets.
 type stub struct {
 	mu      sync.Mutex
-	facts   overlay.Facts
+	facts   overlay.ClusterState
 	changed chan struct{}
-	beat    Beat
+	beat    Heartbeat
 	asked   []Caller
 	grants  []overlay.NodeID
 	whole   bool // Since reports false
@@ -51,7 +51,7 @@ type stub struct {
 }
 
 func newStub() *stub {
-	return &stub{met: map[string]int{}, changed: make(chan struct{}), beat: Beat{Leader: "x", Commit: 1 << 40}, facts: overlay.Facts{V: 1, Level: 1, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}}
+	return &stub{met: map[string]int{}, changed: make(chan struct{}), beat: Heartbeat{Leader: "x", Commit: 1 << 40}, facts: overlay.ClusterState{V: 1, Level: 1, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}}
 }
 
 func (s *stub) Leader() (overlay.NodeID, bool) {
@@ -154,7 +154,7 @@ func (s *stub) Release(context.Context, overlay.Signed) (g GrantReply, _ error) 
 func (s *stub) ManagerReady(context.Context, Ready) error      { return nil }
 func (s *stub) ManagerForgot(context.Context) (Learner, error) { return Learner{}, nil }
 
-func (s *stub) FactsFor(overlay.NodeID) *overlay.Facts {
+func (s *stub) FactsFor(overlay.NodeID) *overlay.ClusterState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.facts
@@ -188,7 +188,7 @@ func (s *stub) Changed(rev uint64) <-chan struct{} {
 	return s.changed
 }
 
-func (s *stub) Beat() Beat {
+func (s *stub) Beat() Heartbeat {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.beat

@@ -22,7 +22,7 @@ const hedgeDelay = 200 * time.Millisecond
 // caller must close its body. All attempts share one request ID, so a write is applied once. Any
 // error has kind Unavailable.
 func (c *Client) Do(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
-	ctx, cancel := context.WithTimeout(ctx, Patience)
+	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	id := rand.Text()
 	ask := func(ctx context.Context, manager overlay.NodeID) (*http.Response, error) {
 		return c.sendTo(ctx, manager, method, path, body, id)
@@ -170,5 +170,5 @@ func unavailable(method string, cause error) error {
 		return overlay.Errorf(overlay.Unavailable, "no manager is known; %s", hint)
 	}
 	return overlay.Errorf(overlay.Unavailable,
-		"no manager responded within %v (%w); %s", Patience, cause, hint)
+		"no manager responded within %v (%w); %s", RequestTimeout, cause, hint)
 }

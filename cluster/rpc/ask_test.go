@@ -24,7 +24,7 @@ func (c *cluster) hung() Manager {
 // If a manager hangs, the next one is tried. Callers with short deadlines are soon served too,
 // because the client accumulates their waiting time.
 func TestClientSkipsHungManager(t *testing.T) {
-	for _, patience := range []time.Duration{Patience, 60 * time.Millisecond} {
+	for _, patience := range []time.Duration{RequestTimeout, 60 * time.Millisecond} {
 		c := newCluster(t)
 		good := c.serve(overlay.Manager, newStub())
 		hung := c.hung()
@@ -63,7 +63,7 @@ func TestForwardAbortsOnLeaderChange(t *testing.T) {
 		s.leader = ""
 		close(s.elected)
 	})
-	if _, err := cl.Grant(t.Context(), GrantRequest{Network: "blue"}); err != nil || time.Since(begin) >= Patience {
+	if _, err := cl.Grant(t.Context(), GrantRequest{Network: "blue"}); err != nil || time.Since(begin) >= RequestTimeout {
 		t.Errorf("answered after %v: %v", time.Since(begin), err)
 	}
 }

@@ -21,7 +21,7 @@ import (
 
 const (
 	// RequestTimeout is the total time for a request, across all managers.
-	Patience = 4500 * time.Millisecond
+	RequestTimeout = 4500 * time.Millisecond
 
 	dialTimeout = 2 * time.Second
 	pauseMin    = 50 * time.Millisecond // between rounds over the managers
@@ -39,7 +39,7 @@ type Manager struct {
 }
 
 // Managers returns the managers in the cluster state.
-func Managers(f *overlay.Facts) []Manager {
+func Managers(f *overlay.ClusterState) []Manager {
 	var out []Manager
 	for _, n := range f.Managers() {
 		out = append(out, Manager{n.ID, n.Control})

@@ -32,7 +32,7 @@ func TestFindClone(t *testing.T) {
 		{"nobody answers", copied, []netip.AddrPort{nobody}, netip.AddrPort{}},
 		{"no address is known", copied, nil, netip.AddrPort{}},
 	} {
-		if got := Twin(t.Context(), tc.who, tc.at...); got != tc.want {
+		if got := FindClone(t.Context(), tc.who, tc.at...); got != tc.want {
 			t.Errorf("%s: %v, want %v", tc.name, got, tc.want)
 		}
 	}

@@ -37,7 +37,7 @@ type call struct {
 type HandlerConfig struct {
 	Credentials *pki.Credentials
 	Hello       overlay.Hello
-	Holder      Holder
+	Holder      NodeBackend
 	Backend     Backend // nil on a worker
 	// Address returns a manager's address, for forwarding. It is unused without Backend.
 	Address func(overlay.NodeID) (netip.AddrPort, bool)
@@ -64,7 +64,7 @@ func NewHandler(c HandlerConfig) *Handler {
 	if c.Holder != nil {
 		ofNode = append(ofNode, nodeRoutes(c.Holder)...)
 	}
-	if w, is := c.Holder.(Witness); is {
+	if w, is := c.Holder.(StateCache); is {
 		ofNode = append(ofNode, holds.By(w))
 	}
 	if v, is := c.Backend.(Voter); is {
@@ -202,7 +202,7 @@ func (h *Handler) caller(r *http.Request, need calls.Who) (Caller, error) {
 // checkNonMember returns the error for a caller that is not a member, or nil if the route allows
 // that caller.
 func (h *Handler) checkNonMember(s pki.Subject, need calls.Who) error {
-	var f *overlay.Facts
+	var f *overlay.ClusterState
 	if h.Backend != nil {
 		f = h.Backend.FactsFor(s.Node)
 	}

@@ -14,7 +14,7 @@ type History struct {
 	Digest string `json:"digest,omitempty"`
 }
 
-func historyOf(f *overlay.Facts) History { return History{since(f), f.Digest} }
+func historyOf(f *overlay.ClusterState) History { return History{since(f), f.Digest} }
 
 // Differs reports whether two histories have different digests at the same index.
 func (h History) Differs(from History) bool {
@@ -28,7 +28,7 @@ var history = calls.On(calls.Operator, calls.Here, "POST /v1/manager/history", /
 	})
 
 // LateState is the state of a node that was unreachable when its epoch ended.
-type Late struct {
+type LateState struct {
 	Node overlay.NodeID `json:"node"`
 	Held overlay.Held   `json:"held"`
 }
@@ -37,12 +37,12 @@ var learn = calls.On(calls.Operator, calls.Leader, "POST /v1/manager/learn", // 
 	"Merges a node's state from an earlier epoch.", calls.With(Backend.Learn))
 
 // Learn asks the leader to merge a node's state from an earlier epoch.
-func (c *Client) Learn(ctx context.Context, l Late) (revision uint64, err error) {
+func (c *Client) Learn(ctx context.Context, l LateState) (revision uint64, err error) {
 	return learn.Ask(ctx, c.callClient(), calls.To{}, l)
 }
 
 // History returns another manager's history digest at a log index.
-func (h *Holders) History(
+func (h *NodeClient) History(
 	ctx context.Context, manager overlay.NodeID, entry uint64,
 ) (History, error) {
 	return history.Ask(ctx, calls.Client{Send: h.to(manager)}, calls.To{}, entry)

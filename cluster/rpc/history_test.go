@@ -16,7 +16,7 @@ func TestWatchFromAnotherHistory(t *testing.T) {
 	m.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
 	had := func(digest string) *disk {
 		lost := overlay.Node{ID: nodeID(2), Name: "lost", Index: 4}
-		return &disk{f: &overlay.Facts{
+		return &disk{f: &overlay.ClusterState{
 			V: 1, Level: 1, Reads: overlay.Level, Place: place, Revision: 5, Digest: digest, Nodes: map[overlay.NodeID]overlay.Node{lost.ID: lost},
 		}}
 	}
@@ -39,4 +39,4 @@ func TestWatchFromAnotherHistory(t *testing.T) {
 	}
 }
 
-func (s *stub) Learn(context.Context, Late) (uint64, error) { return 0, nil }
+func (s *stub) Learn(context.Context, LateState) (uint64, error) { return 0, nil }

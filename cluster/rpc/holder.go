@@ -13,29 +13,29 @@ import (
 
 // NodeClient sends requests to individual nodes of any role. It is safe for concurrent use. Close
 // closes its idle connections.
-type Holders struct {
+type NodeClient struct {
 	// At is this manager's control address, if set. It is sent to nodes, which may not know it.
 	At netip.AddrPort
 
 	self  overlay.NodeID
-	own   Holder
+	own   NodeBackend
 	trans *http.Transport
 }
 
 // NewNodeClient returns a client with a node's credentials. own serves requests to that node
 // itself, and address locates the others.
-func NewHolders(
-	cred *pki.Credentials, own Holder, address func(overlay.NodeID) (netip.AddrPort, bool),
-) *Holders {
-	return &Holders{
+func NewNodeClient(
+	cred *pki.Credentials, own NodeBackend, address func(overlay.NodeID) (netip.AddrPort, bool),
+) *NodeClient {
+	return &NodeClient{
 		self: cred.Identity().Node, own: own, trans: newTransport(cred.ForNode, address),
 	}
 }
 
-func (h *Holders) Close() { h.trans.CloseIdleConnections() }
+func (h *NodeClient) Close() { h.trans.CloseIdleConnections() }
 
 // Of returns the backend of one node.
-func (h *Holders) Of(node overlay.NodeID) Holder {
+func (h *NodeClient) Of(node overlay.NodeID) NodeBackend {
 	if node == h.self {
 		return h.own
 	}
@@ -48,10 +48,10 @@ type sendFunc = func(
 ) (*http.Response, error)
 
 // to returns a function that sends requests to a node.
-func (h *Holders) to(node overlay.NodeID) sendFunc { return h.upTo(httpjson.MaxBody, node) }
+func (h *NodeClient) to(node overlay.NodeID) sendFunc { return h.upTo(httpjson.MaxBody, node) }
 
 // upTo is like to, but limits responses to most bytes.
-func (h *Holders) upTo(most int64, node overlay.NodeID) sendFunc {
+func (h *NodeClient) upTo(most int64, node overlay.NodeID) sendFunc {
 	return func(
 		ctx context.Context, method, target string, body []byte,
 	) (*http.Response, error) {

@@ -13,7 +13,7 @@ import (
 )
 
 // talker is a node that sends an oversized response.
-type talker struct{ Holder }
+type talker struct{ NodeBackend }
 
 func (talker) Release(context.Context, overlay.ReleaseRequest) (overlay.ReleaseReply, error) {
 	return overlay.ReleaseReply{InUse: map[netip.Addr]string{netip.MustParseAddr("10.0.0.1"): strings.Repeat("x", 2<<20)}}, nil
@@ -40,7 +40,7 @@ func answering(t *testing.T, c HandlerConfig) func(overlay.NodeID) (netip.AddrPo
 func TestOversizedResponseIsRejected(t *testing.T) {
 	c := newCluster(t)
 	cred := c.node(overlay.Worker)
-	asks := NewHolders(c.node(overlay.Manager), nil, answering(t, HandlerConfig{Credentials: cred, Holder: talker{}, Address: c.address}))
+	asks := NewNodeClient(c.node(overlay.Manager), nil, answering(t, HandlerConfig{Credentials: cred, Holder: talker{}, Address: c.address}))
 	defer asks.Close()
 	if _, err := asks.Of(cred.Identity().Node).Release(t.Context(), overlay.ReleaseRequest{}); overlay.KindOf(err) != overlay.Exhausted {
 		t.Errorf("%v", err)

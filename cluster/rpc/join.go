@@ -56,7 +56,7 @@ func dialJoin(
 		return nil, overlay.Errorf(overlay.Invalid,
 			"invalid manager address %q; use HOST or HOST:PORT", at)
 	}
-	ctx, cancel := context.WithTimeout(ctx, Patience)
+	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
 	d := tls.Dialer{NetDialer: from, Config: pki.ForJoin(token.CA, time.Now)}
 	c, err := d.DialContext(ctx, "tcp", at)
@@ -125,7 +125,7 @@ func (c *JoinConn) callClient() calls.Client { return calls.Client{Send: c.send}
 func (c *JoinConn) send(
 	ctx context.Context, method, target string, body []byte,
 ) (resp *http.Response, err error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*Patience)
+	ctx, cancel := context.WithTimeout(ctx, 2*RequestTimeout)
 	stop := context.AfterFunc(ctx, func() { c.conn.Close() })
 	end := func() { stop(); cancel() }
 	t := &http.Transport{

@@ -28,7 +28,7 @@ func journalRoutes(j Journals) []calls.Served {
 }
 
 // Journal returns another node's event log. Each call takes at most ReadTimeout.
-func (h *Holders) Journal(node overlay.NodeID) Journals {
+func (h *NodeClient) Journal(node overlay.NodeID) Journals {
 	return journal{calls.Client{Send: h.upTo(maxRead, node)}}
 }
 
@@ -45,7 +45,7 @@ func (j journal) ClusterEvents(ctx context.Context, r event.Request) (event.Page
 func (j journal) ask(
 	ctx context.Context, c *calls.Call[Journals, event.Request, event.Page], r event.Request,
 ) (event.Page, error) {
-	ctx, cancel := context.WithTimeout(ctx, ReadTime)
+	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
 	return c.Ask(ctx, j.Client, calls.To{}, r)
 }

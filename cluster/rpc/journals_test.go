@@ -27,7 +27,7 @@ func TestEventAuthorization(t *testing.T) {
 	at := answering(t, HandlerConfig{Credentials: w, Holder: eventSource{}})
 	since := time.Unix(1, 0).UTC()
 	for role, want := range map[overlay.Role]overlay.Kind{overlay.Manager: "", overlay.Worker: overlay.Denied} {
-		asks := NewHolders(c.node(role), nil, at)
+		asks := NewNodeClient(c.node(role), nil, at)
 		of := asks.Journal(w.Identity().Node)
 		page, err := of.Events(t.Context(), event.Request{After: "x"})
 		if (err == nil) != (want == "") || err != nil && overlay.KindOf(err) != want || err == nil && page.Next != "node x" {

@@ -25,7 +25,7 @@ type follower interface {
 const managerAddrParam = "at"
 
 // withOwnAddr adds this manager's address to a path.
-func (h *Holders) withOwnAddr(path string) string {
+func (h *NodeClient) withOwnAddr(path string) string {
 	if !h.At.IsValid() {
 		return path
 	}
@@ -57,7 +57,7 @@ func (w *Watcher) Led() bool {
 
 // Led asks a node whether it is connected to managers that have a leader. runs reports whether the
 // node responded; an older manager that lacks this request counts as running.
-func (h *Holders) Led(ctx context.Context, node overlay.NodeID) (led, runs bool) {
+func (h *NodeClient) Led(ctx context.Context, node overlay.NodeID) (led, runs bool) {
 	resp, err := h.to(node)(ctx, http.MethodGet, h.withOwnAddr(pathLed), nil)
 	if err != nil {
 		return false, false

@@ -41,7 +41,7 @@ func inspectorRoutes(r Readable) []calls.Served {
 
 const (
 	// ReadTimeout limits a request that inspects another node.
-	ReadTime = 5 * time.Second
+	ReadTimeout = 5 * time.Second
 
 	// gatherTimeout limits the work for such a request, so that the response arrives within
 	// ReadTimeout.
@@ -51,7 +51,7 @@ const (
 )
 
 // Read returns an inspector for another node. Each call takes at most ReadTimeout.
-func (h *Holders) Read(node overlay.NodeID) Readable {
+func (h *NodeClient) Read(node overlay.NodeID) Readable {
 	return reader{node, calls.Client{Send: h.upTo(maxRead, node)}}
 }
 
@@ -79,7 +79,7 @@ func (r reader) TraceEnd(
 func read[In, Out any](
 	ctx context.Context, r reader, c *calls.Call[Readable, In, Out], in In,
 ) (out Out, err error) {
-	ctx, cancel := context.WithTimeout(ctx, ReadTime)
+	ctx, cancel := context.WithTimeout(ctx, ReadTimeout)
 	defer cancel()
 	out, err = c.Ask(ctx, r.Client, calls.To{}, in)
 	switch {

@@ -33,14 +33,14 @@ func TestNodesReadEachOther(t *testing.T) {
 	w, old := c.node(overlay.Worker), c.node(overlay.Worker)
 	at := map[*pki.Credentials]func(overlay.NodeID) (netip.AddrPort, bool){
 		w:   answering(t, HandlerConfig{Credentials: w, Holder: holder{}}),
-		old: answering(t, HandlerConfig{Credentials: old, Holder: struct{ Holder }{holder{}}}),
+		old: answering(t, HandlerConfig{Credentials: old, Holder: struct{ NodeBackend }{holder{}}}),
 	}
 	for _, tt := range []struct {
 		by   overlay.Role
 		of   *pki.Credentials
 		want overlay.Kind
 	}{{overlay.Manager, w, ""}, {overlay.Worker, w, overlay.Denied}, {overlay.Manager, old, overlay.Unsupported}} {
-		asks := NewHolders(c.node(tt.by), nil, at[tt.of])
+		asks := NewNodeClient(c.node(tt.by), nil, at[tt.of])
 		_, err := asks.Read(tt.of.Identity().Node).Doctor(t.Context())
 		if (err == nil) != (tt.want == "") || err != nil && overlay.KindOf(err) != tt.want {
 			t.Errorf("%s: %v, want %q", tt.by, err, tt.want)
@@ -58,7 +58,7 @@ func TestInspectTimesOut(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}}}
-		if _, err := hangs.Doctor(t.Context()); overlay.KindOf(err) != overlay.Unavailable || time.Since(begun) != ReadTime {
+		if _, err := hangs.Doctor(t.Context()); overlay.KindOf(err) != overlay.Unavailable || time.Since(begun) != ReadTimeout {
 			t.Errorf("after %v: %v", time.Since(begun), err)
 		}
 		c := newCluster(t)
@@ -67,7 +67,7 @@ func TestInspectTimesOut(t *testing.T) {
 		r, w := httptest.NewRequest(doctor.Method, doctor.Path, nil), httptest.NewRecorder()
 		begun = time.Now()
 		h.ServeHTTP(w, r.WithContext(context.WithValue(t.Context(), peerKey{}, peer{c.node(overlay.Manager).Subject(), true})))
-		if !strings.Contains(w.Body.String(), `"Name":"w"`) || time.Since(begun) >= ReadTime {
+		if !strings.Contains(w.Body.String(), `"Name":"w"`) || time.Since(begun) >= ReadTimeout {
 			t.Errorf("after %v: %s", time.Since(begun), w.Body)
 		}
 	})

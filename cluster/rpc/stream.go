@@ -20,7 +20,7 @@ const (
 type watchLine struct {
 	Hello *overlay.Hello `json:"hello,omitempty"`
 	Delta *overlay.Delta `json:"delta,omitempty"`
-	Beat  *Beat          `json:"beat,omitempty"`
+	Beat  *Heartbeat     `json:"beat,omitempty"`
 }
 
 // watch streams the cluster state that the caller may see, starting from the caller's revision,

@@ -47,13 +47,13 @@ var (
 			return helloResponse{h.Hello, h.Credentials.Run()}, nil
 		})
 	giveUp = calls.On(calls.Operator, calls.Here, "POST /v1/holder/release",
-		"Asks the node to release idle addresses.", calls.With(Holder.Release))
+		"Asks the node to release idle addresses.", calls.With(NodeBackend.Release))
 	forgot = calls.On(calls.Operator, calls.Here, "POST /v1/holder/forgot",
-		"Checks that the node has applied a removal.", calls.Do(Holder.Forgot))
+		"Checks that the node has applied a removal.", calls.Do(NodeBackend.Forgot))
 	takeKeys = calls.On(calls.Operator, calls.Here, "POST /v1/holder/gossip-keys", // level 6
-		"Checks that the node has the keys of a revision.", calls.Do(Holder.TakeKeys))
+		"Checks that the node has the keys of a revision.", calls.Do(NodeBackend.TakeKeys))
 	keeps = calls.On(calls.Operator, calls.Here, "POST /v1/holder/ports", // level 6
-		"Returns those of the given ports on which local processes are listening.", calls.With(Holder.Keeps))
+		"Returns those of the given ports on which local processes are listening.", calls.With(NodeBackend.Keeps))
 )
 
 // managerRoutes returns the routes that managers serve. All others are rejected.
@@ -64,6 +64,6 @@ func managerRoutes(b Backend) []calls.Served {
 }
 
 // nodeRoutes returns the routes that every node serves to managers.
-func nodeRoutes(h Holder) []calls.Served {
+func nodeRoutes(h NodeBackend) []calls.Served {
 	return []calls.Served{giveUp.By(h), forgot.By(h), takeKeys.By(h), keeps.By(h)}
 }

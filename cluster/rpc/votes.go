@@ -17,7 +17,7 @@ var vote = calls.On(calls.Member, calls.Here, "POST /v1/address-votes", // level
 	"Votes on the node's bids for floating IPs.", calls.With(Voter.Vote))
 
 // Vote asks a manager for its votes.
-func (h *Holders) Vote(
+func (h *NodeClient) Vote(
 	ctx context.Context, manager overlay.NodeID, r election.Request,
 ) (election.Votes, error) {
 	return vote.Ask(ctx, calls.Client{Send: h.to(manager)}, calls.To{}, r)

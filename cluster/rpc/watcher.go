@@ -30,8 +30,8 @@ const (
 // Store persists the latest cluster state on the node's disk.
 type Store interface {
 	// LoadFacts returns the saved cluster state, or nil if there is none.
-	LoadFacts() (*overlay.Facts, error)
-	SaveFacts(*overlay.Facts) error
+	LoadFacts() (*overlay.ClusterState, error)
+	SaveFacts(*overlay.ClusterState) error
 }
 
 // WatcherConfig configures a Watcher. All fields except First are required.
@@ -39,7 +39,7 @@ type WatcherConfig struct {
 	Self   overlay.NodeID
 	Client *Client // the watcher keeps its list of managers current
 	Store  Store
-	First  *overlay.Facts // from the join reply; if nil, the stored state is used
+	First  *overlay.ClusterState // from the join reply; if nil, the stored state is used
 	Log    *slog.Logger
 }
 
@@ -51,13 +51,13 @@ type Watcher struct {
 	began   time.Time
 
 	mu     sync.Mutex
-	facts  *overlay.Facts
+	facts  *overlay.ClusterState
 	newer  chan struct{} // closed when facts changes
 	local  Source
 	swap   chan struct{} // closed when local changes
 	source overlay.NodeID
 	heard  time.Time // last contact with a source
-	beat   Beat
+	beat   Heartbeat
 	dirty  bool // facts is not saved yet
 }
 
@@ -87,7 +87,7 @@ func NewWatcher(c WatcherConfig) (*Watcher, error) {
 }
 
 // Facts returns the latest cluster state. It is never nil.
-func (w *Watcher) Facts() *overlay.Facts {
+func (w *Watcher) Facts() *overlay.ClusterState {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.facts
@@ -97,7 +97,7 @@ func (w *Watcher) Facts() *overlay.Facts {
 func (w *Watcher) Changed() <-chan struct{} { return w.changed }
 
 // Await waits until the cluster state satisfies is, or ctx is done.
-func (w *Watcher) Await(ctx context.Context, is func(*overlay.Facts) bool) error {
+func (w *Watcher) Await(ctx context.Context, is func(*overlay.ClusterState) bool) error {
 	for {
 		w.mu.Lock()
 		f, newer := w.facts, w.newer
@@ -116,7 +116,7 @@ func (w *Watcher) Await(ctx context.Context, is func(*overlay.Facts) bool) error
 // Lacks waits briefly for a revision that another node has. It reports true if the revision cannot
 // arrive because no manager is reachable.
 func (w *Watcher) Lacks(revision uint64) bool {
-	there := func(f *overlay.Facts) bool { return f.Revision >= revision }
+	there := func(f *overlay.ClusterState) bool { return f.Revision >= revision }
 	if w.lost() {
 		return !there(w.Facts())
 	}
@@ -135,7 +135,7 @@ func (w *Watcher) lost() bool {
 }
 
 // Source returns the manager being watched, or "" if none is reachable, and its last heartbeat.
-func (w *Watcher) Source() (overlay.NodeID, Beat) {
+func (w *Watcher) Source() (overlay.NodeID, Heartbeat) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.source, w.beat
@@ -174,7 +174,7 @@ func (w *Watcher) Run(ctx context.Context) error {
 		if time.Since(begin) > 2*sourceTimeout {
 			pause = saveEvery
 		}
-		w.setSource("", Beat{Age: -1})
+		w.setSource("", Heartbeat{Age: -1})
 		select {
 		case <-ctx.Done():
 		case <-swap:
@@ -270,13 +270,13 @@ func (w *Watcher) followLocal(ctx context.Context, s Source, swap <-chan struct{
 }
 
 // next returns the delta from f to the source's state, if that is newer.
-func next(s Source, f *overlay.Facts, self overlay.NodeID) (overlay.Delta, bool) {
+func next(s Source, f *overlay.ClusterState, self overlay.NodeID) (overlay.Delta, bool) {
 	return nextSince(s, f.Place, historyOf(f), self)
 }
 
 // since returns the revision that deltas build on. It is 0, which requests the full state, if f was
 // stored by an older build that dropped fields it did not know.
-func since(f *overlay.Facts) uint64 {
+func since(f *overlay.ClusterState) uint64 {
 	if f.Level == 0 || f.Reads < overlay.Level {
 		return 0
 	}
@@ -284,7 +284,7 @@ func since(f *overlay.Facts) uint64 {
 }
 
 // markComplete returns a copy of a full state, marked as read by this build.
-func markComplete(f *overlay.Facts) *overlay.Facts {
+func markComplete(f *overlay.ClusterState) *overlay.ClusterState {
 	own := *f
 	own.Reads = overlay.Level
 	return &own
@@ -320,11 +320,11 @@ type health struct{ good time.Time }
 func newHealth() *health { return &health{time.Now()} }
 
 // Led reports whether the manager is in contact with a leader.
-func (b Beat) Led() bool {
+func (b Heartbeat) Led() bool {
 	return b.Leader != "" && b.Age >= 0 && time.Duration(b.Age)*time.Millisecond < sourceTimeout
 }
 
-func (h *health) check(b Beat, f *overlay.Facts) error {
+func (h *health) check(b Heartbeat, f *overlay.ClusterState) error {
 	if b.Led() && b.Commit >= f.Revision {
 		h.good = time.Now()
 	}
@@ -439,7 +439,7 @@ func (w *Watcher) apply(d overlay.Delta) error {
 	return nil
 }
 
-func (w *Watcher) setSource(id overlay.NodeID, b Beat) {
+func (w *Watcher) setSource(id overlay.NodeID, b Heartbeat) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.source, w.beat = id, b

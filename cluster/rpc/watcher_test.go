@@ -17,16 +17,16 @@ import (
 
 type disk struct {
 	mu sync.Mutex
-	f  *overlay.Facts
+	f  *overlay.ClusterState
 }
 
-func (d *disk) LoadFacts() (*overlay.Facts, error) {
+func (d *disk) LoadFacts() (*overlay.ClusterState, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.f, nil
 }
 
-func (d *disk) SaveFacts(f *overlay.Facts) error {
+func (d *disk) SaveFacts(f *overlay.ClusterState) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.f = f
@@ -45,7 +45,7 @@ func eventually(t *testing.T, what string, ok func() bool) {
 }
 
 // watching runs a watcher until stop.
-func watching(t *testing.T, cred *pki.Credentials, d *disk, first *overlay.Facts, managers ...*site) (*Watcher, func()) {
+func watching(t *testing.T, cred *pki.Credentials, d *disk, first *overlay.ClusterState, managers ...*site) (*Watcher, func()) {
 	t.Helper()
 	var at []Manager
 	for _, m := range managers {
@@ -69,7 +69,7 @@ func TestWatchAndResume(t *testing.T) {
 	m := c.serve(overlay.Manager, newStub())
 	cred, d := c.node(overlay.Worker), &disk{}
 	m.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
-	w, stop := watching(t, cred, d, &overlay.Facts{V: 1, Level: 1, Place: place}, m)
+	w, stop := watching(t, cred, d, &overlay.ClusterState{V: 1, Level: 1, Place: place}, m)
 	eventually(t, "initial state", func() bool { return w.Facts().Revision == 5 })
 	<-w.Changed()
 	m.put(6, overlay.Node{ID: nodeID(2), Name: "b"})
@@ -107,7 +107,7 @@ func TestWatchFromDisk(t *testing.T) {
 	c := newCluster(t)
 	m := c.serve(overlay.Manager, newStub())
 	m.stop()
-	w, _ := watching(t, c.node(overlay.Worker), &disk{f: &overlay.Facts{V: 1, Level: 1, Place: place, Revision: 3}}, nil, m)
+	w, _ := watching(t, c.node(overlay.Worker), &disk{f: &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: 3}}, nil, m)
 	if w.Facts().Revision != 3 {
 		t.Error("the stored state was lost")
 	}
@@ -123,18 +123,18 @@ func TestWatchFromDisk(t *testing.T) {
 func TestLeavesBadManagers(t *testing.T) {
 	for _, tc := range []struct {
 		name string
-		beat Beat
+		beat Heartbeat
 	}{
-		{"leaderless", Beat{Commit: 1 << 40, Age: 60_000}},
-		{"cut off from the leader", Beat{Leader: "x", Commit: 1 << 40, Age: 60_000}},
-		{"behind", Beat{Leader: "x", Commit: 2}},
+		{"leaderless", Heartbeat{Commit: 1 << 40, Age: 60_000}},
+		{"cut off from the leader", Heartbeat{Leader: "x", Commit: 1 << 40, Age: 60_000}},
+		{"behind", Heartbeat{Leader: "x", Commit: 2}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()
 			c := newCluster(t)
 			bad, good := c.serve(overlay.Manager, newStub()), c.serve(overlay.Manager, newStub())
 			bad.beat = tc.beat
-			w, _ := watching(t, c.node(overlay.Worker), &disk{}, &overlay.Facts{V: 1, Level: 1, Place: place, Revision: 3}, bad, good)
+			w, _ := watching(t, c.node(overlay.Worker), &disk{}, &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: 3}, bad, good)
 			good.put(4, overlay.Node{ID: nodeID(1)})
 			begin := time.Now()
 			eventually(t, "another manager", func() bool { return w.Facts().Revision == 4 })
@@ -150,7 +150,7 @@ func TestWatchLocal(t *testing.T) {
 	c := newCluster(t)
 	remote, cred := c.serve(overlay.Manager, newStub()), c.node(overlay.Manager)
 	remote.put(5, overlay.Node{ID: nodeID(1)})
-	w, _ := watching(t, cred, &disk{}, &overlay.Facts{V: 1, Level: 1, Place: place}, remote)
+	w, _ := watching(t, cred, &disk{}, &overlay.ClusterState{V: 1, Level: 1, Place: place}, remote)
 	eventually(t, "facts", func() bool { return w.Facts().Revision == 5 })
 	local := newStub() // just started, so it is behind
 	w.SetLocal(local)
@@ -166,17 +166,17 @@ func TestWatchLocal(t *testing.T) {
 }
 
 // idle returns a watcher that is not running and has no store.
-func idle(c WatcherConfig, facts *overlay.Facts) *Watcher {
+func idle(c WatcherConfig, facts *overlay.ClusterState) *Watcher {
 	return &Watcher{WatcherConfig: c, changed: make(chan struct{}, 1), newer: make(chan struct{}), facts: facts}
 }
 
 // Await returns as soon as its condition holds or its context is canceled.
 func TestAwait(t *testing.T) {
-	w := idle(WatcherConfig{Client: NewClient("", nil, nil)}, &overlay.Facts{V: 1, Level: 1, Place: place, Revision: 9})
+	w := idle(WatcherConfig{Client: NewClient("", nil, nil)}, &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: 9})
 	ctx, cancel := context.WithCancel(t.Context())
 	at := func(revision uint64) <-chan error {
 		done := make(chan error, 1)
-		go func() { done <- w.Await(ctx, func(f *overlay.Facts) bool { return f.Revision >= revision }) }()
+		go func() { done <- w.Await(ctx, func(f *overlay.ClusterState) bool { return f.Revision >= revision }) }()
 		return done
 	}
 	now, soon, never := at(9), at(11), at(12)
@@ -184,7 +184,7 @@ func TestAwait(t *testing.T) {
 		t.Error(err)
 	}
 	for rev := uint64(10); rev <= 11; rev++ {
-		if err := w.apply(overlay.Delta{V: 1, Revision: rev, Full: &overlay.Facts{V: 1, Level: 1, Place: place, Revision: rev}}); err != nil {
+		if err := w.apply(overlay.Delta{V: 1, Revision: rev, Full: &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: rev}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -198,9 +198,9 @@ func TestAwait(t *testing.T) {
 }
 
 func TestFactsNeverGoBack(t *testing.T) {
-	w := idle(WatcherConfig{Client: NewClient("", nil, nil)}, &overlay.Facts{V: 1, Level: 1, Place: place, Revision: 9})
+	w := idle(WatcherConfig{Client: NewClient("", nil, nil)}, &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: 9})
 	full := func(p overlay.Place, rev uint64) overlay.Delta {
-		return overlay.Delta{V: 1, Revision: rev, Full: &overlay.Facts{V: 1, Level: 1, Place: p, Revision: rev}}
+		return overlay.Delta{V: 1, Revision: rev, Full: &overlay.ClusterState{V: 1, Level: 1, Place: p, Revision: rev}}
 	}
 	for _, tc := range []struct {
 		name  string
@@ -226,12 +226,12 @@ func TestFactsNeverGoBack(t *testing.T) {
 // start.
 func TestRemovedNodeKeepsItsState(t *testing.T) {
 	self, m := nodeID(1), nodeID(2)
-	old := &overlay.Facts{
+	old := &overlay.ClusterState{
 		V: 1, Level: 1, Place: place, Revision: 9, GossipKeys: [][]byte{{1}},
 		Nodes: map[overlay.NodeID]overlay.Node{self: {ID: self}, m: {ID: m, Role: overlay.Manager}},
 	}
 	w := idle(WatcherConfig{Self: self, Client: NewClient(self, nil, nil)}, old)
-	err := w.apply(overlay.Delta{V: 1, Revision: 10, Full: &overlay.Facts{
+	err := w.apply(overlay.Delta{V: 1, Revision: 10, Full: &overlay.ClusterState{
 		V: 1, Level: 1, Place: place, Revision: 10, Removals: map[overlay.NodeID]overlay.Signed{self: {}},
 	}})
 	f := w.Facts()
@@ -245,7 +245,7 @@ func TestRemovedNodeKeepsItsState(t *testing.T) {
 
 // State stored by an older build lacks fields that it did not know, so it is fetched in full, once.
 func TestStateFromOlderBuildIsRefetched(t *testing.T) {
-	for name, old := range map[string]overlay.Facts{
+	for name, old := range map[string]overlay.ClusterState{
 		"without feature levels": {V: 1, Place: place, Revision: 5},
 		"without Reads":          {V: 1, Place: place, Revision: 5, Level: 1},
 		"of the previous level":  {V: 1, Place: place, Revision: 5, Level: 1, Reads: overlay.Level - 1},
@@ -254,7 +254,7 @@ func TestStateFromOlderBuildIsRefetched(t *testing.T) {
 	}
 }
 
-func checkFullFetch(t *testing.T, old *overlay.Facts) {
+func checkFullFetch(t *testing.T, old *overlay.ClusterState) {
 	c := newCluster(t)
 	m, cred := c.serve(overlay.Manager, newStub()), c.node(overlay.Worker)
 	m.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
@@ -278,7 +278,7 @@ func checkFullFetch(t *testing.T, old *overlay.Facts) {
 // Lacks waits for a newer revision, unless there has been no manager contact for a while.
 func TestLacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := idle(WatcherConfig{Client: NewClient("", nil, nil)}, &overlay.Facts{V: 1, Level: 1, Place: place, Revision: 9})
+		w := idle(WatcherConfig{Client: NewClient("", nil, nil)}, &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: 9})
 		w.began = time.Now()
 		asks := func(revision uint64, want bool, wait time.Duration) {
 			t.Helper()
@@ -294,7 +294,7 @@ func TestLacks(t *testing.T) {
 		time.Sleep(lostAfter)
 		asks(10, false, 0)
 		asks(11, true, 0)
-		w.setSource("m", Beat{})
+		w.setSource("m", Heartbeat{})
 		asks(11, false, replicationDelay)
 	})
 }

@@ -11,7 +11,7 @@ import (
 
 // StateCache gives access to a node's cached cluster state. Managers use it during disaster
 // recovery, and to detect that the cluster was recovered without them.
-type Witness interface {
+type StateCache interface {
 	// Held returns the node's cached state that is newer than a revision.
 	Held(ctx context.Context, since uint64) (overlay.Held, error)
 	// Removal returns the signed removal of a node, if this node has it.
@@ -20,7 +20,7 @@ type Witness interface {
 
 var holds = calls.On(calls.Operator, calls.Here, "POST /v1/holder/held",
 	"Returns the node's cached cluster state that is newer than a revision.",
-	calls.With(Witness.Held))
+	calls.With(StateCache.Held))
 
 // maxHeld limits a Held response in bytes. It fits the largest supported cluster.
 const maxHeld = 64 << 20
@@ -29,11 +29,11 @@ const maxHeld = 64 << 20
 const pathRemoval = "/v1/removal"
 
 // Self returns the ID of the local node.
-func (h *Holders) Self() overlay.NodeID { return h.self }
+func (h *NodeClient) Self() overlay.NodeID { return h.self }
 
 // Held returns a node's cached state that is newer than a revision. An older manager that lacks
 // this request counts as reachable, with empty state.
-func (h *Holders) Held(
+func (h *NodeClient) Held(
 	ctx context.Context, node overlay.NodeID, since uint64,
 ) (overlay.Held, error) {
 	held, err := holds.Ask(ctx, calls.Client{Send: h.upTo(maxHeld, node)}, calls.To{}, since)
@@ -44,7 +44,7 @@ func (h *Holders) Held(
 }
 
 // Removal asks a node whether this one was removed. It does not verify the signature.
-func (h *Holders) Removal(
+func (h *NodeClient) Removal(
 	ctx context.Context, node overlay.NodeID,
 ) (s overlay.Signed, out bool, err error) {
 	resp, err := h.to(node)(ctx, http.MethodGet, h.withOwnAddr(pathRemoval), nil)
@@ -61,7 +61,7 @@ func (h *Holders) Removal(
 func (h *Handler) serveRemoval(w http.ResponseWriter, r *http.Request) {
 	var s overlay.Signed
 	p := h.meet(r)
-	if witness, is := h.Holder.(Witness); is && p.known {
+	if witness, is := h.Holder.(StateCache); is && p.known {
 		s, _ = witness.Removal(p.Node)
 	}
 	httpjson.Write(w, s, nil)

@@ -48,7 +48,7 @@ func TestWorkerServesRemovalToRemovedManager(t *testing.T) {
 	c.mu.Unlock()
 	worker := cred.Identity().Node
 
-	asks := NewHolders(old, nil, at)
+	asks := NewNodeClient(old, nil, at)
 	defer asks.Close()
 	var r overlay.Removal
 	s, out, err := asks.Removal(t.Context(), worker)
@@ -58,7 +58,7 @@ func TestWorkerServesRemovalToRemovedManager(t *testing.T) {
 	if _, err := asks.Held(t.Context(), worker, 1); err == nil {
 		t.Error("the removed manager could read the worker's state")
 	}
-	asks = NewHolders(good, nil, at)
+	asks = NewNodeClient(good, nil, at)
 	defer asks.Close()
 	if _, out, err := asks.Removal(t.Context(), worker); out || err != nil {
 		t.Errorf("a current manager got a removal: %v", err)
@@ -72,7 +72,7 @@ func TestWorkerServesRemovalToRemovedManager(t *testing.T) {
 func TestHeldFromOlderManager(t *testing.T) {
 	c := newCluster(t)
 	older := c.serve(overlay.Manager, newStub())
-	asks := NewHolders(c.node(overlay.Manager), nil, func(overlay.NodeID) (netip.AddrPort, bool) { return older.port.Addr(), true })
+	asks := NewNodeClient(c.node(overlay.Manager), nil, func(overlay.NodeID) (netip.AddrPort, bool) { return older.port.Addr(), true })
 	defer asks.Close()
 	if held, err := asks.Held(t.Context(), older.cred.Identity().Node, 1); err != nil || held.Revision != 0 {
 		t.Errorf("Held = %+v, %v", held, err)
@@ -90,7 +90,7 @@ func TestLeavesManagersOfAnEarlierEpoch(t *testing.T) {
 	old, next := c.serve(overlay.Manager, newStub()), c.serve(overlay.Manager, newStub())
 	gone, later := old.cred.Identity().Node, overlay.NextEpoch(5)
 	old.put(5, overlay.Node{ID: nodeID(1), Name: "a"})
-	w, _ := watching(t, c.node(overlay.Worker), &disk{}, &overlay.Facts{V: 1, Level: 1, Place: place}, old, next)
+	w, _ := watching(t, c.node(overlay.Worker), &disk{}, &overlay.ClusterState{V: 1, Level: 1, Place: place}, old, next)
 	eventually(t, "state of the old epoch", func() bool { return w.Facts().Revision == 5 })
 	other := next.cred.Identity().Node
 	w.Leave(map[overlay.NodeID]overlay.Signed{other: removal(t, other, 6)})

@@ -17,11 +17,11 @@ import (
 // with their services, and all ingress services along with their networks. From feature level 5 it
 // also sees the definitions of all networks. A non-member sees the removals, so that it can find
 // its own.
-func (s *State) FactsFor(node overlay.NodeID) *overlay.Facts {
+func (s *State) FactsFor(node overlay.NodeID) *overlay.ClusterState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.t
-	f := &overlay.Facts{
+	f := &overlay.ClusterState{
 		V: 1, Revision: t.revision, Digest: t.digest, Place: t.Place, Level: t.level,
 		Params: t.Params, CA: t.CA, Ring: t.Ring, Made: t.made(),
 		Nodes: map[overlay.NodeID]overlay.Node{}, Removals: t.removals.share(),
@@ -69,7 +69,7 @@ const catalogLevel = 5
 
 // putServices adds to f the services of the networks in seen, and all ingress services. It adds the
 // networks of the latter to seen.
-func (t *tables) putServices(f *overlay.Facts, seen map[overlay.NetworkID]overlay.Network) {
+func (t *tables) putServices(f *overlay.ClusterState, seen map[overlay.NetworkID]overlay.Network) {
 	services := map[overlay.ServiceID]overlay.Service{}
 	put := func(id overlay.ServiceID) { services[id] = *t.services.m[id] }
 	for id := range seen {

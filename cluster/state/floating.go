@@ -62,8 +62,8 @@ func floatingResult(t *tables, _ ref) (any, error) { return FloatingResult{t.rev
 
 // Floating returns a cluster state that contains only the floating IPs and the nodes. Unlike View,
 // it does not force the next network or service change to copy a table, so it can be called often.
-func (s *State) Floating() *overlay.Facts {
+func (s *State) Floating() *overlay.ClusterState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &overlay.Facts{Floating: s.t.Floating, Nodes: s.t.nodes.share()}
+	return &overlay.ClusterState{Floating: s.t.Floating, Nodes: s.t.nodes.share()}
 }

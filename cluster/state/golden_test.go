@@ -185,7 +185,7 @@ func kept(t *testing.T, name string) [][]byte {
 	return bytes.Split(bytes.TrimSpace(b), []byte("\n"))
 }
 
-func factsText(t *testing.T, f *overlay.Facts) []byte {
+func factsText(t *testing.T, f *overlay.ClusterState) []byte {
 	t.Helper()
 	b, err := json.MarshalIndent(f, "", " ")
 	if err != nil {

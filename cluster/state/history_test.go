@@ -238,7 +238,7 @@ func TestAnyHistory(t *testing.T) {
 
 // seen is a state that a node received, with its encoding at the time.
 type seen struct {
-	f    *overlay.Facts
+	f    *overlay.ClusterState
 	text string
 }
 

@@ -38,7 +38,7 @@ type witness struct {
 
 // divergence returns the last entry that this history is known to share with the other nodes, the
 // rows that it has changed since, and the nodes that hold a later or a different history.
-func (s *State) divergence(a Alone) (base uint64, edited map[key]bool, ahead []overlay.NodeID) {
+func (s *State) divergence(a RecoveryInput) (base uint64, edited map[key]bool, ahead []overlay.NodeID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.t

@@ -66,7 +66,7 @@ func heldBy(w *world, nodes ...string) map[overlay.NodeID]overlay.Held {
 }
 
 // recoverWith recovers m1 and checks that the result is a valid snapshot.
-func recoverWith(t *testing.T, w *world, a Alone) overlay.Recovery {
+func recoverWith(t *testing.T, w *world, a RecoveryInput) overlay.Recovery {
 	t.Helper()
 	a.Self, a.Now = nid("m1"), now
 	r, err := w.s.Recover(a)
@@ -94,7 +94,7 @@ func wantReverted(t *testing.T, r overlay.Recovery, parts ...string) {
 }
 
 func TestRecoverAdoptsEveryKindOfChange(t *testing.T) {
-	for name, a := range map[string]Alone{"restore": {}, "old disk": {SetBack: true}, "fork": {Forked: true}} {
+	for name, a := range map[string]RecoveryInput{"restore": {}, "old disk": {SetBack: true}, "fork": {Forked: true}} {
 		t.Run(name, func(t *testing.T) {
 			live, backup := backedUp(t)
 			live.do(RotateSigningKey{Seed: seed("next"), Now: now})
@@ -168,7 +168,7 @@ func TestRecoverListsUnverifiedChanges(t *testing.T) {
 			h := held[nid("w1")]
 			c.edit(&h, old)
 			held[nid("w1")] = h
-			wantReverted(t, recoverWith(t, backup, Alone{Held: held}), slices.Concat(unverified, c.reverted)...)
+			wantReverted(t, recoverWith(t, backup, RecoveryInput{Held: held}), slices.Concat(unverified, c.reverted)...)
 			if backup.s.t.settings().Digest() != before {
 				t.Errorf("a worker changed the settings to %s", asJSON(t, backup.s.t.settings()))
 			}
@@ -186,7 +186,7 @@ func TestRecoverUsesTheNewerRoles(t *testing.T) {
 	live.do(join("m2", "mt"))
 	backup.do(join("m2", "mt"))
 	live.do(SetRole{nid("w2"), overlay.Manager}, SetRole{nid("m2"), overlay.Worker})
-	r := recoverWith(t, backup, Alone{Held: heldBy(live, "w1")})
+	r := recoverWith(t, backup, RecoveryInput{Held: heldBy(live, "w1")})
 	if !slices.Equal(r.Removed, []string{"w2"}) || !slices.Equal(r.Silent, []string{"m2"}) {
 		t.Errorf("the result is %+v", r)
 	}
@@ -196,7 +196,7 @@ func TestRecoverUsesTheNewerRoles(t *testing.T) {
 func TestRecoverClosesPortsOfVanishedServices(t *testing.T) {
 	live, backup := backedUp(t)
 	live.do(RemoveService{servID("shop")})
-	wantReverted(t, recoverWith(t, backup, Alone{Held: heldBy(live, "w2")}), "service blue/shop")
+	wantReverted(t, recoverWith(t, backup, RecoveryInput{Held: heldBy(live, "w2")}), "service blue/shop")
 	if backup.s.View().Services()[servID("shop")].Ingress() {
 		t.Error("the port is open again")
 	}
@@ -208,7 +208,7 @@ func TestRecoverAsksParticipantsAboutRemovedServices(t *testing.T) {
 	held := heldBy(live, "w1")
 	live.do(network4("later"))
 	maps.Copy(held, heldBy(live, "w2"))
-	if r := recoverWith(t, backup, Alone{Held: held}); !slices.Equal(r.Gone, []string{"service db"}) {
+	if r := recoverWith(t, backup, RecoveryInput{Held: held}); !slices.Equal(r.Gone, []string{"service db"}) {
 		t.Errorf("the result is %+v", r)
 	}
 }
@@ -217,7 +217,7 @@ func TestRecoverKeepsOwnChangeAfterAFork(t *testing.T) {
 	live, backup := backedUp(t)
 	changeEverything(live)
 	backup.do(UpdateService{servID("shop"), overlay.ServiceUpdate{Publish: ingress(8088)}})
-	wantReverted(t, recoverWith(t, backup, Alone{Forked: true, Held: heldBy(live, "w1")}), "allowFrom", "service red/db")
+	wantReverted(t, recoverWith(t, backup, RecoveryInput{Forked: true, Held: heldBy(live, "w1")}), "allowFrom", "service red/db")
 	if shop := backup.s.View().Services()[servID("shop")]; len(shop.Publish) != 2 || shop.Publish[1].Port != 8088 {
 		t.Errorf("the service is %+v", shop)
 	}
@@ -226,7 +226,7 @@ func TestRecoverKeepsOwnChangeAfterAFork(t *testing.T) {
 func TestLearnAdoptsServiceUpdates(t *testing.T) {
 	live, backup := backedUp(t)
 	changeEverything(live)
-	recoverWith(t, backup, Alone{})
+	recoverWith(t, backup, RecoveryInput{})
 	before, facts := backup.s.View().Revision, backup.s.FactsFor(nid("w2"))
 	learn := Learn{nid("w1"), heldBy(live, "w1")[nid("w1")]}
 	learn.Held.Told = nil

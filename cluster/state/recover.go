@@ -11,7 +11,7 @@ import (
 )
 
 // RecoveryInput is the input for recovering a cluster with a single manager.
-type Alone struct {
+type RecoveryInput struct {
 	Self overlay.NodeID
 	// Held is the cached state of each reachable node, including this one.
 	Held map[overlay.NodeID]overlay.Held
@@ -32,7 +32,7 @@ var ErrCurrent = errors.New("no node has newer state than this manager")
 //
 // It is not a command: the Raft log restarts at the resulting View().Revision. On error, the state
 // is unchanged.
-func (s *State) Recover(a Alone) (overlay.Recovery, error) {
+func (s *State) Recover(a RecoveryInput) (overlay.Recovery, error) {
 	f := s.Snapshot().f
 	if f.Cluster == "" {
 		return overlay.Recovery{}, overlay.Errorf(overlay.NotMember,

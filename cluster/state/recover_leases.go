@@ -101,7 +101,7 @@ func trimCooldown(taken *ipam.Set, cooling []cooldown) (left []cooldown) {
 
 // makeSoleManager leaves this node as the only manager. Reachable managers are demoted. Unreachable
 // ones are removed, because nothing else could stop them from leading a cluster of their own.
-func (l *merger) makeSoleManager(t *tables, a Alone) error {
+func (l *merger) makeSoleManager(t *tables, a RecoveryInput) error {
 	if slices.Contains(l.removed, a.Self) || t.nodes.m[a.Self].ID == "" {
 		return overlay.Errorf(overlay.Denied,
 			"this node was removed from the cluster; recover another manager, then run `heddle leave --force` here, and join again")

@@ -26,7 +26,7 @@ func TestRecover(t *testing.T) {
 		GrantLease{Network: netID("old"), Node: nid("w2")}, GrantLease{Network: netID("old"), Node: nid("w1"), Want: 4},
 		GrantLease{Network: netID("new"), Node: nid("w2")}, GrantLease{Network: netID("new"), Node: nid("w3")})
 	self := initCmd().Node.ID
-	got, err := survivor.s.Recover(Alone{Self: self, Now: 1000, Held: map[overlay.NodeID]overlay.Held{
+	got, err := survivor.s.Recover(RecoveryInput{Self: self, Now: 1000, Held: map[overlay.NodeID]overlay.Held{
 		self: survivor.s.FactsFor(self).HeldSince(since), nid("w1"): w.s.FactsFor(nid("w1")).HeldSince(since), nid("w2"): w.s.FactsFor(nid("w2")).HeldSince(since),
 		nid("n3"): survivor.s.FactsFor(nid("n3")).HeldSince(since),
 	}})
@@ -93,7 +93,7 @@ func TestRecoverKeepsRemovals(t *testing.T) {
 	w.do(RemoveNetwork{netID("gone")}, RemoveService{servID("old")}, network4("short"))
 	stale := w.s.FactsFor(nid("w2")).HeldSince(since)
 	w.do(RemoveNetwork{netID("short")}, network4("new"), service("since", "stays"))
-	r, err := survivor.Recover(Alone{Self: nid("m1"), Held: map[overlay.NodeID]overlay.Held{nid("w1"): w.s.FactsFor(nid("w1")).HeldSince(since), nid("w2"): stale}})
+	r, err := survivor.Recover(RecoveryInput{Self: nid("m1"), Held: map[overlay.NodeID]overlay.Held{nid("w1"): w.s.FactsFor(nid("w1")).HeldSince(since), nid("w2"): stale}})
 	if err != nil || !slices.Equal(r.Gone, []string{"service old", "network gone"}) {
 		t.Errorf("Recover = %+v, %v", r, err)
 	}
@@ -120,7 +120,7 @@ func TestARemovedManagerDoesNotRecover(t *testing.T) {
 	}
 	before, since := snapshot(t, old), old.View().Revision
 	w.do(RemoveNode{Node: nid("n2"), Force: true, Now: 1})
-	_, err := old.Recover(Alone{Self: nid("n2"), Held: map[overlay.NodeID]overlay.Held{
+	_, err := old.Recover(RecoveryInput{Self: nid("n2"), Held: map[overlay.NodeID]overlay.Held{
 		nid("n2"): old.FactsFor(nid("n2")).HeldSince(since), nid("n3"): w.s.FactsFor(nid("n3")).HeldSince(since),
 	}})
 	if overlay.KindOf(err) != overlay.Denied || !bytes.Equal(snapshot(t, old), before) {
@@ -141,7 +141,7 @@ func TestLearn(t *testing.T) {
 		Name: "s", Mode: overlay.ModeVIP, Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp", Mode: overlay.PublishIngress}},
 	}, now}, GrantLease{Network: netID("old"), Node: nid("w1"), Addrs: []netip.Addr{addr("10.1.0.100"), addr("10.1.0.101")}})
 	held := w.s.FactsFor(nid("w1")).HeldSince(0)
-	if _, err := left.s.Recover(Alone{Self: nid("m1")}); err != nil {
+	if _, err := left.s.Recover(RecoveryInput{Self: nid("m1")}); err != nil {
 		t.Fatal(err)
 	}
 	if end, known := left.s.Ended(1); !known || end >= held.Revision {
@@ -190,8 +190,8 @@ func TestRecoverRolledBackManager(t *testing.T) {
 	if err := old.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
 		t.Fatal(err)
 	}
-	alone := func() Alone {
-		return Alone{Self: nid("m1"), SetBack: true, Held: map[overlay.NodeID]overlay.Held{
+	alone := func() RecoveryInput {
+		return RecoveryInput{Self: nid("m1"), SetBack: true, Held: map[overlay.NodeID]overlay.Held{
 			nid("w1"): w.s.FactsFor(nid("w1")).HeldSince(since), nid("w2"): w.s.FactsFor(nid("w2")).HeldSince(since),
 		}}
 	}
@@ -221,7 +221,7 @@ func TestTwoHistories(t *testing.T) {
 	again.ID = netID("another")
 	back.do(again)
 	held := w.s.FactsFor(nid("w1")).HeldSince(0)
-	r, err := back.s.Recover(Alone{Self: nid("m1"), Forked: true, Held: map[overlay.NodeID]overlay.Held{nid("w1"): held}})
+	r, err := back.s.Recover(RecoveryInput{Self: nid("m1"), Forked: true, Held: map[overlay.NodeID]overlay.Held{nid("w1"): held}})
 	if err != nil {
 		t.Fatal(err)
 	}

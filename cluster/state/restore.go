@@ -9,7 +9,7 @@ import (
 // Admit adds the node on which a backup is being restored, in preparation for Recover. If an
 // unreachable node has the same name, that node is renamed to NAME-old. A node whose ID and key are
 // in the backup keeps its row.
-func (s *State) Admit(n NewNode, a Alone) error {
+func (s *State) Admit(n NewNode, a RecoveryInput) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	t := s.t

@@ -30,7 +30,7 @@ func TestRestore(t *testing.T) {
 		if err := s.Restore(bytes.NewReader(kept)); err != nil {
 			t.Fatal(err)
 		}
-		a := Alone{Self: n.ID, Now: 1000, Held: map[overlay.NodeID]overlay.Held{n.ID: {Revision: since}}}
+		a := RecoveryInput{Self: n.ID, Now: 1000, Held: map[overlay.NodeID]overlay.Held{n.ID: {Revision: since}}}
 		for _, id := range []overlay.NodeID{nid("w1"), nid("w2"), nid("late")} {
 			if !slices.Contains(silent, id) {
 				a.Held[id] = w.s.FactsFor(id).HeldSince(since)

@@ -205,7 +205,7 @@ func TestServiceDeltaVisibility(t *testing.T) {
 	for i := range 20 {
 		w.do(service(fmt.Sprint("s", i)))
 	}
-	have := map[string]*overlay.Facts{}
+	have := map[string]*overlay.ClusterState{}
 	for _, node := range []string{"m1", "w1", "w2"} {
 		have[node] = w.s.FactsFor(nid(node))
 	}

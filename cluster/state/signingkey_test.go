@@ -32,7 +32,7 @@ func TestStatementsCountWhileTheSigningKeyChanges(t *testing.T) {
 			w.do(GrantLease{Network: netID("a"), Node: nid(n), Want: 1})
 			first[n] = w.s.View().Leases(netID("a"))[nid(n)]
 		}
-		has := map[string]*overlay.Facts{}
+		has := map[string]*overlay.ClusterState{}
 		take := func(n string) { has[n] = w.s.FactsFor(nid(n)) }
 		for _, n := range names {
 			take(n)

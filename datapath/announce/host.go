@@ -24,7 +24,7 @@ import (
 // Host manages floating IPs in the namespace of this process.
 type Host struct{ *nft.Tables }
 
-func open() (*rtnl.Conn, error) { return rtnl.Open(netns.Places{}.Path(datapath.NS{}), 0) }
+func open() (*rtnl.Conn, error) { return rtnl.Open(netns.Resolver{}.Path(datapath.NS{}), 0) }
 
 // Locate returns the interface on which the host can serve a: the named one or, if name is "", the
 // one whose subnet contains a. An error explains why the host cannot serve it.
@@ -138,7 +138,7 @@ func (Host) HasFlows(a netip.Addr) (has bool, err error) {
 		return false, err
 	}
 	defer c.Close()
-	err = conntrack.End(c, datapath.NS{}, func(f conntrack.Flow) bool {
+	err = conntrack.Delete(c, datapath.NS{}, func(f conntrack.Flow) bool {
 		has = has || f.Front.Addr == a
 		return false // delete nothing
 	})

@@ -90,7 +90,7 @@ func (r *responder) read(may func() bool) {
 		if a, ok := arp.Read(b[:n]); ok && a.IP == r.address && a.MAC != r.mac {
 			r.rival.Store(&a.MAC)
 		}
-		if answer := arp.Answer(b[:n], r.address, r.mac); answer != nil && may() {
+		if answer := arp.Reply(b[:n], r.address, r.mac); answer != nil && may() {
 			_ = r.send(answer) // the client retries if the reply is lost
 		}
 	}
@@ -104,10 +104,10 @@ func (r *responder) send(frame []byte) error {
 	return err
 }
 
-func (r *responder) Probe() error { return r.send(arp.Ask(r.address, netip.Addr{}, r.mac)) }
+func (r *responder) Probe() error { return r.send(arp.Request(r.address, netip.Addr{}, r.mac)) }
 
 func (r *responder) Announce() error {
-	frame, _ := arp.Tell(r.address, r.mac)
+	frame, _ := arp.Announcement(r.address, r.mac)
 	return r.send(frame)
 }
 

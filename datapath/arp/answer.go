@@ -23,7 +23,7 @@ var NeighborFilter = []unix.SockFilter{
 
 // Reply returns the ARP reply or neighbour advertisement that answers frame, or nil if frame is not
 // a request for ip.
-func Answer(frame []byte, ip netip.Addr, mac datapath.MAC) []byte {
+func Reply(frame []byte, ip netip.Addr, mac datapath.MAC) []byte {
 	if len(frame) < headerSize {
 		return nil
 	}
@@ -43,7 +43,7 @@ func Answer(frame []byte, ip netip.Addr, mac datapath.MAC) []byte {
 		}
 		from := [16]byte(b[8:])
 		if from == [16]byte{} {
-			out, _ := Tell(ip, mac)
+			out, _ := Announcement(ip, mac)
 			return out
 		}
 		const solicitedOverride = 0x60

@@ -25,7 +25,7 @@ const (
 // Announcement returns a frame that announces ip at mac, and its destination. The frame is a
 // gratuitous ARP request (RFC 5227) or an unsolicited neighbour advertisement with the override
 // flag (RFC 4861, section 4.4).
-func Tell(ip netip.Addr, mac datapath.MAC) (frame []byte, to datapath.MAC) {
+func Announcement(ip netip.Addr, mac datapath.MAC) (frame []byte, to datapath.MAC) {
 	if ip.Is4() {
 		return request(mac, ip, ip), broadcast
 	}
@@ -38,7 +38,7 @@ func Tell(ip netip.Addr, mac datapath.MAC) (frame []byte, to datapath.MAC) {
 
 // Request returns an ARP request or neighbour solicitation for ip. If from is invalid, the frame is
 // a duplicate address probe (RFC 5227, section 2.1.1; RFC 4862, section 5.4.2).
-func Ask(ip, from netip.Addr, mac datapath.MAC) []byte {
+func Request(ip, from netip.Addr, mac datapath.MAC) []byte {
 	if ip.Is4() {
 		if !from.IsValid() {
 			from = netip.IPv4Unspecified()

@@ -13,11 +13,11 @@ func TestFrames(t *testing.T) {
 	for _, ip := range []netip.Addr{
 		netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1"),
 	} {
-		frame, _ := Tell(ip, mac)
+		frame, _ := Announcement(ip, mac)
 		if a, ok := Read(frame); !ok || a != (datapath.Announced{IP: ip, MAC: mac, Unasked: true}) {
 			t.Errorf("%s is read as %+v, %v", ip, a, ok)
 		}
-		if a, _ := Read(Ask(ip, netip.Addr{}, mac)); a.IP == ip {
+		if a, _ := Read(Request(ip, netip.Addr{}, mac)); a.IP == ip {
 			t.Errorf("a probe for %s was parsed as a claim", ip)
 		}
 	}
@@ -26,7 +26,7 @@ func TestFrames(t *testing.T) {
 // FuzzRead checks that Read does not panic on any input.
 func FuzzRead(f *testing.F) {
 	for _, ip := range []string{"10.0.0.1", "fd00::1"} {
-		frame, _ := Tell(netip.MustParseAddr(ip), datapath.MAC{2})
+		frame, _ := Announcement(netip.MustParseAddr(ip), datapath.MAC{2})
 		f.Add(frame)
 	}
 	f.Fuzz(func(_ *testing.T, b []byte) { Read(b) })

@@ -367,14 +367,14 @@ func twoNetworks(t *testing.T, e Env) []step {
 func uplinks(t *testing.T, e Env) []step {
 	a, b := e.Workload(t, "a"), e.Workload(t, "b")
 	o := sample(a, b)
-	open := o.Open()
+	open := o.WithEgress()
 	var up datapath.Link
 	for _, l := range open.Links {
 		if l.Name == "up0" {
 			up = l
 		}
 	}
-	other := o.Open()
+	other := o.WithEgress()
 	for i := range other.Routes {
 		other.Routes[i].Metric++
 	}
@@ -414,12 +414,12 @@ func encrypted(t *testing.T, e Env) []step {
 	o.Local, o.Members = netip.MustParseAddr("fd07::1"),
 		[]netip.Addr{netip.MustParseAddr("fd07::2"), netip.MustParseAddr("fd07::3")}
 	o.Endpoints[2].VTEP, o.Endpoints[3].VTEP = o.Members[0], o.Members[1]
-	c := o.Sealed()
-	flipped := o.Sealed()
+	c := o.Encrypted()
+	flipped := o.Encrypted()
 	flipped.Routes[0].Link = o.Tunnel(1)
-	rekeyed := o.Sealed()
+	rekeyed := o.Encrypted()
 	rekeyed.Links[len(rekeyed.Links)-1].WireGuard.Key = privateKey(7)
-	renewed := o.Sealed()
+	renewed := o.Encrypted()
 	renewed.WGPeers[0].Key[2], renewed.WGPeers[1].Keepalive = 9, true
 	fewer := o
 	fewer.Members = o.Members[:1]
@@ -433,7 +433,7 @@ func encrypted(t *testing.T, e Env) []step {
 		{name: "and back", want: c, ops: 1},
 		{name: "another key of a peer", want: renewed, ops: 3},
 		{name: "and back", want: c, ops: 3},
-		{name: "a member less", want: fewer.Sealed()},
+		{name: "a member less", want: fewer.Encrypted()},
 		{name: "and back", want: c},
 		{name: "unencrypted", want: plain.Config()},
 		{name: "encrypted again", want: c},

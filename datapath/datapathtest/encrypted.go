@@ -19,7 +19,7 @@ const (
 // Encrypted is like Config, but over WireGuard: two devices that each have every member as a peer,
 // and routes through the first. Local, Members and the endpoints' VTEPs are IPv6 addresses inside
 // the tunnels.
-func (o Overlay) Sealed() datapath.Config {
+func (o Overlay) Encrypted() datapath.Config {
 	c, ns, owner := o.Config(), Tunnels.NS(), Tunnels.Owner
 	c.Namespaces = append(c.Namespaces, Tunnels)
 	c.Links[1].VXLAN.Underlay, c.Links[1].VXLAN.Port = ns, encryptedPort

@@ -21,7 +21,7 @@ type Kernel struct {
 	log       []datapath.Op
 	fail      func(datapath.Op) error
 	reads     int
-	events    []datapath.News
+	events    []datapath.Event
 	lost      bool
 	notified  wake.Signal
 }
@@ -35,7 +35,7 @@ func NewKernel() *Kernel {
 }
 
 // Notify queues events. Without arguments, it simulates lost events.
-func (k *Kernel) Tell(events ...datapath.News) {
+func (k *Kernel) Notify(events ...datapath.Event) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.events, k.lost = append(k.events, events...), k.lost || len(events) == 0
@@ -46,7 +46,7 @@ func (k *Kernel) Tell(events ...datapath.News) {
 func (k *Kernel) Notified() <-chan struct{} { return k.notified }
 
 // TakeNotifications returns and clears the queued events.
-func (k *Kernel) TakeNotifications() (events []datapath.News, lost bool) {
+func (k *Kernel) TakeNotifications() (events []datapath.Event, lost bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	events, lost, k.events, k.lost = k.events, k.lost, nil, false
@@ -219,7 +219,7 @@ func (k *Kernel) checkExists(op datapath.Op) error {
 		return err
 	}
 	if _, ok := k.state.Links[op.At()]; ok || k.isPeer(op.At()) ||
-		op.At().Name == datapath.Nowhere {
+		op.At().Name == datapath.UnreachableLink {
 		return nil
 	}
 	return fmt.Errorf("%s: no such link", op)

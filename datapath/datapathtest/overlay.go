@@ -127,7 +127,7 @@ func (e Endpoint) add(c *datapath.Config, ns datapath.NS) {
 }
 
 // WithEgress is like Config, but adds an uplink to the host and default routes through it.
-func (o Overlay) Open() datapath.Config {
+func (o Overlay) WithEgress() datapath.Config {
 	c, owner, ns := o.Config(), datapath.Owner(o.ID), o.NS()
 	c.Namespaces[0].Uplink = "up0"
 	c.Namespaces[0].Names = datapath.ListOf(netip.MustParseAddr("10.64.255.254"),
@@ -172,7 +172,7 @@ func (o Overlay) Open() datapath.Config {
 				NS: ns, Link: "up0", Prefix: dst, Via: host.Addr(), Metric: 1000, Owner: owner,
 			},
 			datapath.Route{
-				NS: ns, Link: datapath.Nowhere, Prefix: netip.MustParsePrefix(family.subnet),
+				NS: ns, Link: datapath.UnreachableLink, Prefix: netip.MustParsePrefix(family.subnet),
 				Metric: 1000, Owner: owner,
 			})
 		for _, e := range o.Endpoints {

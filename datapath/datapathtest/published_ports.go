@@ -10,7 +10,7 @@ import (
 // Publish is like WithEgress, but also forwards each port to port Target of the local endpoints
 // listed in Ns.
 func (o Overlay) Publish(ports ...Published) datapath.Config {
-	c := o.Open()
+	c := o.WithEgress()
 	inner := datapath.PublishedPorts{
 		NS: o.NS(), Owner: datapath.Owner(o.ID), From: "up0", Bridge: "br0",
 		Within: []netip.Prefix{
@@ -74,7 +74,7 @@ func publishedPorts(t *testing.T, e Env) []step {
 		both.PublishedPorts[i].Services = both.PublishedPorts[i].Workloads
 	}
 	steps := []step{
-		{name: "without ports", want: o.Open()},
+		{name: "without ports", want: o.WithEgress()},
 		{name: "ports", want: published},
 		{name: "again", want: published, ops: -1},
 		{name: "fewer", want: o.Publish(few...), ops: 2},
@@ -91,6 +91,6 @@ func publishedPorts(t *testing.T, e Env) []step {
 	return append(steps,
 		step{name: "no services", want: o.Publish(few...), ops: 2},
 		step{name: "no ports", want: o.Publish(), ops: 2},
-		step{name: "none at all", want: o.Open(), ops: -1},
+		step{name: "none at all", want: o.WithEgress(), ops: -1},
 		step{name: "nothing", want: datapath.Config{}})
 }

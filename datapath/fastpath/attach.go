@@ -14,7 +14,7 @@ import (
 
 // attacher attaches programs to links during one pass. If objects is nil, it detaches them.
 type attacher struct {
-	places  netns.Places
+	places  netns.Resolver
 	host    *rtnl.Conn
 	objects *objects
 	repairs int // programs that had been removed externally
@@ -105,12 +105,12 @@ func (t *attacher) detachUnderlays(but int32) error {
 	for _, l := range links {
 		if l.Index != but && !l.Ours() {
 			_, failed := tcx(t.host, l.Index, program{})
-			err = errors.Join(err, rtnl.Gone(failed))
+			err = errors.Join(err, rtnl.IgnoreNotFound(failed))
 		}
 	}
 	return err
 }
 
-func openHost(places netns.Places) (*rtnl.Conn, error) {
+func openHost(places netns.Resolver) (*rtnl.Conn, error) {
 	return rtnl.Open(places.Path(datapath.NS{}), 0)
 }

@@ -49,7 +49,7 @@ type Host interface {
 
 // Config configures a Loop.
 type Config struct {
-	Places netns.Places
+	Places netns.Resolver
 	Dir    string // a dedicated directory for pins, directly under a bpffs mount
 	Object []byte // the ELF file from Object; nil disables the fast path
 }

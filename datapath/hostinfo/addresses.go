@@ -102,7 +102,7 @@ func (h *Host) hostAddrs() (links []rtnl.Link, addrs []HostAddr, err error) {
 // CheckAddressConflict returns an error if ip is in use by this host or by a machine on the segment
 // of the named link. Leases cover only the addresses that heddle assigns. The check is skipped if
 // the link is missing or not running.
-func (h *Host) RefuseClaimed(name string, ip netip.Addr) error {
+func (h *Host) CheckAddressConflict(name string, ip netip.Addr) error {
 	c, err := h.open(datapath.NS{})
 	if err != nil {
 		return err
@@ -115,7 +115,7 @@ func (h *Host) RefuseClaimed(name string, ip netip.Addr) error {
 	if err != nil {
 		return err
 	}
-	return c.RefuseClaimed(at, []netip.Addr{ip}, 0)
+	return c.CheckAddressConflict(at, []netip.Addr{ip}, 0)
 }
 
 // Claimant returns the MAC address of another machine that uses ip on the segment of the named

@@ -12,7 +12,7 @@ import (
 )
 
 // BlackholeRoute is a route that drops packets.
-type Sink struct {
+type BlackholeRoute struct {
 	Kind   string // blackhole, unreachable or prohibit, as in ip-route(8)
 	Prefix netip.Prefix
 	Table  uint32
@@ -56,7 +56,7 @@ func sinkRoute(routes []rtnl.Route, kind string, a netip.Addr) (route string) {
 
 // BlackholeRoutes returns the third-party routes in a namespace that drop packets to any of the
 // given prefixes. A route appears once for each prefix that it affects.
-func (h *Host) Sinks(ns datapath.NS, to ...netip.Prefix) (out []Sink, err error) {
+func (h *Host) BlackholeRoutes(ns datapath.NS, to ...netip.Prefix) (out []BlackholeRoute, err error) {
 	c, err := h.open(ns)
 	if err != nil {
 		return nil, err
@@ -70,7 +70,7 @@ func (h *Host) Sinks(ns datapath.NS, to ...netip.Prefix) (out []Sink, err error)
 		}
 		for _, p := range to {
 			if r.Prefix.Overlaps(p) && drops(c, narrower(r.Prefix, p)) {
-				out = append(out, Sink{Kind: kind, Prefix: r.Prefix, Table: r.Table, To: p})
+				out = append(out, BlackholeRoute{Kind: kind, Prefix: r.Prefix, Table: r.Table, To: p})
 			}
 		}
 	}

@@ -23,7 +23,7 @@ type Probe struct {
 }
 
 // CapturePoint is a link on which to capture probes.
-type Lookout struct {
+type CapturePoint struct {
 	NS      datapath.NS
 	Link    string
 	Wrapped int // bytes of encapsulation between the link header and the probe; see VXLANOverhead
@@ -31,7 +31,7 @@ type Lookout struct {
 
 // VXLANOverhead returns the size of the headers that precede the inner IP packet in a VXLAN packet
 // to an address: IP, UDP, VXLAN and Ethernet (RFC 7348, section 5).
-func InVXLAN(to netip.Addr) int {
+func VXLANOverhead(to netip.Addr) int {
 	if to.Is6() {
 		return 40 + 8 + 8 + 14
 	}
@@ -39,29 +39,29 @@ func InVXLAN(to netip.Addr) int {
 }
 
 // CaptureResult records whether a probe and its reply were seen at a capture point.
-type Sighting struct{ Probe, Answer bool }
+type CaptureResult struct{ Probe, Answer bool }
 
 // CaptureResults is indexed by capture point and then by probe. A row is nil if its link does not
 // exist.
-type Sightings [][]Sighting
+type CaptureResults [][]CaptureResult
 
 // Watch captures probes until ctx is done or enough, which is called after each match, reports
 // true. It calls ready once all captures have started. Other packets are discarded in the kernel by
 // a short BPF filter.
 func (t Tracer) Watch(
-	ctx context.Context, at []Lookout, probes []Probe, ready func(), enough func(Sightings) bool,
-) Sightings {
+	ctx context.Context, at []CapturePoint, probes []Probe, ready func(), enough func(CaptureResults) bool,
+) CaptureResults {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var mu sync.Mutex
-	seen := make(Sightings, len(at))
+	seen := make(CaptureResults, len(at))
 	var wg sync.WaitGroup
 	for i, l := range at {
 		socket, err := t.watchAt(l, probes)
 		if err != nil {
 			continue
 		}
-		seen[i] = make([]Sighting, len(probes))
+		seen[i] = make([]CaptureResult, len(probes))
 		wg.Go(func() {
 			defer socket.Close()
 			defer context.AfterFunc(ctx, func() { _ = socket.SetReadDeadline(time.Unix(1, 0)) })()
@@ -96,7 +96,7 @@ func (t Tracer) Watch(
 const snapSize = 256 // bytes captured per packet
 
 // watchAt opens a socket that receives a link's possible probes, without their link-layer header.
-func (t Tracer) watchAt(at Lookout, probes []Probe) (socket *os.File, err error) {
+func (t Tracer) watchAt(at CapturePoint, probes []Probe) (socket *os.File, err error) {
 	err = t.places.Do(at.NS, func() error {
 		link, err := net.InterfaceByName(at.Link)
 		if err != nil {

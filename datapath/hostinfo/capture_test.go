@@ -46,7 +46,7 @@ func TestFilterMatchesOnlyProbes(t *testing.T) {
 		"UDP probe":                     {packet(v6[0], v6[1], 17, append(port(50001), port(53)...)...), 2, false},
 		"same port between other hosts": {packet("fd00::5", "fd00::6", 17, append(port(50001), port(53)...)...), -1, false},
 	} {
-		for _, wrapped := range []int{0, InVXLAN(probes[0].To), InVXLAN(probes[2].To)} {
+		for _, wrapped := range []int{0, VXLANOverhead(probes[0].To), VXLANOverhead(probes[2].To)} {
 			got := filtered(t, filter(wrapped, probes), append(bytes.Repeat([]byte{0x45}, wrapped), tt.packet...))
 			i, answer := -1, false
 			if got != nil {

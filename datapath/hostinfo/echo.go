@@ -24,7 +24,7 @@ const (
 // ProbeMTU returns those packet sizes, in bytes including the IP header, that reach an address
 // unfragmented. It sends echo requests with fragmentation disabled until all are answered or ctx is
 // done.
-func (h *Host) Sizes(ctx context.Context, to netip.Addr, sizes []int) (passed []int, err error) {
+func (h *Host) ProbeMTU(ctx context.Context, to netip.Addr, sizes []int) (passed []int, err error) {
 	var c *net.IPConn
 	err = h.places.Do(datapath.NS{}, func() (err error) {
 		c, err = dialEcho(netip.Addr{}, to)

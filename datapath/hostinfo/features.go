@@ -51,7 +51,7 @@ func tryDevice(kind datapath.Kind) error {
 }
 
 func tryFilter() error {
-	t := nft.NewTables(netns.Places{})
+	t := nft.NewTables(netns.Resolver{})
 	defer t.Close()
 	return t.SetFilter(nil, datapath.Filter{Port: 4789, MinVNI: 1 << 23})
 }

@@ -14,14 +14,14 @@ import (
 
 // DroppingChain is a third-party base chain that drops or rejects some packets. Chain is its name
 // in nft(8) syntax.
-type Refuser struct {
+type DroppingChain struct {
 	Chain string
 	Out   bool // it filters outgoing rather than incoming packets
 }
 
 // DroppingChains returns the base chains in a namespace that drop or reject any incoming or
 // outgoing packets.
-func (h *Host) Refusers(ns datapath.NS) (out []Refuser, err error) {
+func (h *Host) DroppingChains(ns datapath.NS) (out []DroppingChain, err error) {
 	f, err := h.places.Open(ns)
 	if err != nil {
 		return nil, err
@@ -46,12 +46,12 @@ func (h *Host) Refusers(ns datapath.NS) (out []Refuser, err error) {
 				return err
 			}
 			if refuses || ch.Policy != nil && *ch.Policy == nftables.ChainPolicyDrop {
-				out = append(out, Refuser{Chain: chainName(ch), Out: directionOf(ch) == outgoing})
+				out = append(out, DroppingChain{Chain: chainName(ch), Out: directionOf(ch) == outgoing})
 			}
 		}
 		return nil
 	})
-	slices.SortFunc(out, func(a, b Refuser) int { return strings.Compare(a.Chain, b.Chain) })
+	slices.SortFunc(out, func(a, b DroppingChain) int { return strings.Compare(a.Chain, b.Chain) })
 	return out, err
 }
 

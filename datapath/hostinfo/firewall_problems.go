@@ -21,7 +21,7 @@ import (
 // understand may still accept the traffic. To check ICMP, pass port 0 of "icmp" or "ipv6-icmp".
 //
 // The doctor package splits each line at "; type `" to extract the command.
-func (h *Host) Obstacles(e datapath.Egress, ports ...datapath.Port) (out []string, err error) {
+func (h *Host) FirewallProblems(e datapath.Egress, ports ...datapath.Port) (out []string, err error) {
 	outside := sync.OnceValues(h.defaultLink)
 	err = h.tables.In(nil, func(c *nftables.Conn) error {
 		chains, err := c.ListChains()

@@ -12,13 +12,13 @@ import (
 
 // Host inspects a host. It is safe for concurrent use.
 type Host struct {
-	places    netns.Places
+	places    netns.Resolver
 	tables    *nft.Tables
 	wireguard []string // command that runs a userspace WireGuard device
 }
 
 // New returns a Host that reads nftables through tables.
-func New(places netns.Places, tables *nft.Tables, wireguard []string) *Host {
+func New(places netns.Resolver, tables *nft.Tables, wireguard []string) *Host {
 	return &Host{places, tables, wireguard}
 }
 

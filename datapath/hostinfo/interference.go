@@ -24,7 +24,7 @@ import (
 )
 
 // InterferingProcess is a process on this host that deletes heddle's kernel objects.
-type Changer struct {
+type InterferingProcess struct {
 	PID     int
 	Command string // command line
 	Unit    string // systemd service, or ""
@@ -33,7 +33,7 @@ type Changer struct {
 // InterferingProcesses watches namespaces until ctx is done, and returns the processes that deleted
 // heddle's objects in that time. For a short-lived tool such as nft(8), it returns the process that
 // ran the tool.
-func (h *Host) Changers(ctx context.Context, spaces []datapath.NS) ([]Changer, error) {
+func (h *Host) InterferingProcesses(ctx context.Context, spaces []datapath.NS) ([]InterferingProcess, error) {
 	var mu sync.Mutex
 	var by []int
 	var readers sync.WaitGroup
@@ -114,7 +114,7 @@ func (h *Host) listen(ns datapath.NS, protocol int, groups []int) (s *os.File, e
 // ignores links, addresses and routes in the host's namespace, because few of them are heddle's.
 func (h *Host) isDeletion(ns datapath.NS, m syscall.NetlinkMessage) bool {
 	port := m.Header.Pid
-	if port == uint32(os.Getpid()) || h.tables.Did(port) {
+	if port == uint32(os.Getpid()) || h.tables.IsOwnPortID(port) {
 		return false
 	}
 	switch t := m.Header.Type; {
@@ -214,7 +214,7 @@ var tools = []string{
 // changers returns the processes behind the netlink port IDs of deletions, which are usually PIDs.
 // The kernel omits the port ID when an FDB entry or a namespace is deleted. Such a deletion is
 // attributed to the networking tools that ran in one of the watched namespaces.
-func (all processes) changers(ports []int, watched []uint64) (out []Changer) {
+func (all processes) changers(ports []int, watched []uint64) (out []InterferingProcess) {
 	unknown := !slices.ContainsFunc(ports, func(port int) bool {
 		_, err := os.Stat("/proc/" + strconv.Itoa(port))
 		_, seen := all[port]
@@ -231,16 +231,16 @@ func (all processes) changers(ports []int, watched []uint64) (out []Changer) {
 			pid = p.parent
 		}
 		p, there := readProcess(pid)
-		known := slices.ContainsFunc(out, func(c Changer) bool { return c.PID == pid })
+		known := slices.ContainsFunc(out, func(c InterferingProcess) bool { return c.PID == pid })
 		if !there || known || pid <= 1 || pid == os.Getpid() {
 			continue
 		}
-		out = append(out, Changer{
+		out = append(out, InterferingProcess{
 			PID: pid, Unit: unitOf(pid),
 			Command: strings.TrimSpace(strings.ReplaceAll(p.command, "\x00", " ")),
 		})
 	}
-	slices.SortFunc(out, func(a, b Changer) int { return a.PID - b.PID })
+	slices.SortFunc(out, func(a, b InterferingProcess) int { return a.PID - b.PID })
 	return out
 }
 

@@ -44,7 +44,7 @@ func (h *Host) Listen(
 					return a.Is4() == ip.Is4()
 				})
 				if own >= 0 {
-					_, _ = socket.Write(arp.Ask(ip, at.From[own], at.MAC)) // retried at the next interval
+					_, _ = socket.Write(arp.Request(ip, at.From[own], at.MAC)) // retried at the next interval
 				}
 			}
 			if err := socket.SetReadDeadline(next); err != nil {
@@ -68,7 +68,7 @@ func (h *Host) Listen(
 // listenAt opens a packet socket on a link. It can send, and it receives the incoming frames that
 // pass filter.
 func listenAt(
-	places netns.Places, at datapath.ListenPoint, filter []unix.SockFilter,
+	places netns.Resolver, at datapath.ListenPoint, filter []unix.SockFilter,
 ) (socket *os.File, err error) {
 	f, err := places.Open(at.NS)
 	if err != nil {

@@ -21,7 +21,7 @@ import (
 // OffloadResult records which kinds of packets from one workload were answered by another. A "port
 // closed" reply counts as an answer. Summed packets have their checksum computed in software. The
 // others leave it to the NIC, and some NICs get it wrong inside VXLAN.
-type Frames struct {
+type OffloadResult struct {
 	Echo                 bool
 	TCP, UDP             bool
 	SummedTCP, SummedUDP bool
@@ -31,9 +31,9 @@ const discardPort = 9 // rarely has a listener
 
 // CheckOffload sends each kind of packet from one workload's address to another's, until all are
 // answered or ctx is done.
-func (h *Host) TryFrames(
+func (h *Host) CheckOffload(
 	ctx context.Context, ns datapath.NS, from, to netip.Addr,
-) (f Frames, err error) {
+) (f OffloadResult, err error) {
 	family := map[bool]string{true: "4", false: "6"}[to.Is4()]
 	var echo, rawUDP, rawTCP *net.IPConn
 	var udp *net.UDPConn

@@ -67,7 +67,7 @@ func (t Tracer) SendProbe(ctx context.Context, ns datapath.NS, p Probe, port uin
 }
 
 // RouteResult is the result of a route lookup.
-type Way struct {
+type RouteResult struct {
 	Link string // "" if the packets are dropped or there is no route
 	Sink string // blackhole, unreachable or prohibit, if a route or routing rule drops the packets
 	// SinkRoute is the dropping route in ip-route(8) syntax. It is empty for a routing rule.
@@ -75,7 +75,7 @@ type Way struct {
 }
 
 // LookupRoute looks up the route to an address in a namespace.
-func (t Tracer) WayTo(ns datapath.NS, a netip.Addr) (w Way, err error) {
+func (t Tracer) LookupRoute(ns datapath.NS, a netip.Addr) (w RouteResult, err error) {
 	c, err := t.open(ns)
 	if err != nil {
 		return w, err
@@ -88,7 +88,7 @@ func (t Tracer) WayTo(ns datapath.NS, a netip.Addr) (w Way, err error) {
 		return w, err
 	}
 	if err != nil {
-		return Way{}, fmt.Errorf("failed to look up the route to %s: %w", a, err)
+		return RouteResult{}, fmt.Errorf("failed to look up the route to %s: %w", a, err)
 	}
 	links, err := c.Links()
 	for _, l := range links {

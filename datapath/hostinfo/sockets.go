@@ -20,7 +20,7 @@ import (
 
 // ProcessOnPort describes the process that has a host port open, such as "dnsmasq (PID 812)". It
 // returns "" if it finds none.
-func (h *Host) Program(p datapath.Port) string {
+func (h *Host) ProcessOnPort(p datapath.Port) string {
 	f, err := h.places.Open(datapath.NS{})
 	if err != nil {
 		return ""
@@ -34,8 +34,8 @@ func (h *Host) Program(p datapath.Port) string {
 }
 
 // UDPPortUser describes the process or VXLAN device that uses a UDP port, for error messages.
-func (h *Host) Holder(port uint16) string {
-	return cmp.Or(h.Program(datapath.Port{Proto: "udp", Port: port}), h.deviceAt(port),
+func (h *Host) UDPPortUser(port uint16) string {
+	return cmp.Or(h.ProcessOnPort(datapath.Port{Proto: "udp", Port: port}), h.deviceAt(port),
 		"an unknown process or device")
 }
 
@@ -53,7 +53,7 @@ func socketsAt(p datapath.Port) (inodes []string) {
 
 // ListeningPorts returns the host ports on which processes listen. An IPv4 wildcard socket has the
 // address 0.0.0.0. An IPv6 one, which may accept both families, has the zero address.
-func (h *Host) Bound() (out []datapath.Port, err error) {
+func (h *Host) ListeningPorts() (out []datapath.Port, err error) {
 	err = h.places.Do(datapath.NS{}, func() error {
 		for _, proto := range []string{"tcp", "udp", "sctp"} {
 			eachSocket(proto, func(s socket) bool {

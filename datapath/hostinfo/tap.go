@@ -22,7 +22,7 @@ func (h *Host) ListenAtTap(
 	}
 	defer host.Close()
 	tap, err := host.LinkByName(name)
-	if rtnl.Gone(err) == nil && (tap.Owner() != owner || !tap.Up) {
+	if rtnl.IgnoreNotFound(err) == nil && (tap.Owner() != owner || !tap.Up) {
 		err = os.ErrNotExist
 	}
 	if err != nil {

@@ -90,7 +90,7 @@ func (s *segment) balanceWithSockets(t *testing.T, b datapath.Balancer) {
 	go func() { done <- l.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-done })
 	l.Set([]datapath.Balancer{b})
-	must(t, errors.Join(l.Wait(ctx, b.NS), l.ByRules()))
+	must(t, errors.Join(l.Wait(ctx, b.NS), l.FallbackReason()))
 }
 
 // A workload gets rules for TCP when it starts to route, whichever of the interface and the setting

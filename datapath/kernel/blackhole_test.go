@@ -34,7 +34,7 @@ func TestBlackholeRoutes(t *testing.T) {
 		{[]string{"blackhole", "10.61.0.8/29", "table", "100"}, "[]"}, // no rule uses this table
 	} {
 		ip(t, ns.Path, append([]string{"route", "add"}, tt.route...)...)
-		got, err := h.Host.Sinks(ns, to...)
+		got, err := h.Host.BlackholeRoutes(ns, to...)
 		if fmt.Sprint(got) != tt.want || err != nil {
 			t.Errorf("%v: %v, %v; want %s", tt.route, got, err, tt.want)
 		}
@@ -59,12 +59,12 @@ func TestWayToNamesTheDroppingRoute(t *testing.T) {
 		{"rule add to 192.0.2.0/24 blackhole", "192.0.2.1", "blackhole", ""},
 	} {
 		ip(t, ns.Path, strings.Fields(tt.add)...)
-		got, err := hostinfo.Tracer{Host: h.Host}.WayTo(ns, netip.MustParseAddr(tt.to))
-		if want := (hostinfo.Way{Sink: tt.kind, SinkRoute: tt.route}); got != want || err != nil {
+		got, err := hostinfo.Tracer{Host: h.Host}.LookupRoute(ns, netip.MustParseAddr(tt.to))
+		if want := (hostinfo.RouteResult{Sink: tt.kind, SinkRoute: tt.route}); got != want || err != nil {
 			t.Errorf("after ip %s: got %+v, %v; want %+v", tt.add, got, err, want)
 		}
 	}
-	if got, _ := (hostinfo.Tracer{Host: h.Host}).WayTo(ns, netip.MustParseAddr("198.51.100.1")); got != (hostinfo.Way{}) {
+	if got, _ := (hostinfo.Tracer{Host: h.Host}).LookupRoute(ns, netip.MustParseAddr("198.51.100.1")); got != (hostinfo.RouteResult{}) {
 		t.Errorf("without a route: got %+v", got)
 	}
 }
@@ -83,7 +83,7 @@ func TestRejectingChains(t *testing.T) {
 		file := filepath.Join(t.TempDir(), "rules")
 		must(t, os.WriteFile(file, []byte("flush ruleset\n"+tt.rules), 0o600))
 		run(t, path, "nft", "-f", file)
-		if got, err := h.Host.Refusers(datapath.NS{}); fmt.Sprint(got) != tt.want || err != nil {
+		if got, err := h.Host.DroppingChains(datapath.NS{}); fmt.Sprint(got) != tt.want || err != nil {
 			t.Errorf("%s: %v, %v; want %s", tt.rules, got, err, tt.want)
 		}
 	}

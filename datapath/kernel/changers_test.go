@@ -24,7 +24,7 @@ func TestChangersAreNamed(t *testing.T) {
 	defer func() { _ = bystander.Process.Kill(); _ = bystander.Wait() }()
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 	defer cancel()
-	got, err := n.Changers(ctx, []datapath.NS{{}, n.o.NS()})
+	got, err := n.InterferingProcesses(ctx, []datapath.NS{{}, n.o.NS()})
 	must(t, err)
 	if len(got) != 1 || got[0].PID != script.Process.Pid {
 		t.Errorf("got %+v, want process %d", got, script.Process.Pid)

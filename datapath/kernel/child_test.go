@@ -206,13 +206,13 @@ func TestLinkDeletionInForeignNamespaceIsReported(t *testing.T) {
 	must(t, err)
 	h.CloseForeign()
 	time.Sleep(100 * time.Millisecond)
-	if news, lost := h.TakeNotifications(); lost || len(datapath.Surprises(have, news)) > 0 {
+	if news, lost := h.TakeNotifications(); lost || len(datapath.UnexpectedEvents(have, news)) > 0 {
 		t.Errorf("heddle's own changes are reported as unexpected: %v", news)
 	}
 	ip(t, one.NS.Path, "link", "del", "eth0")
 	for end := time.Now().Add(time.Second); ; {
 		news, _ := h.TakeNotifications()
-		if len(datapath.Surprises(have, news)) > 0 {
+		if len(datapath.UnexpectedEvents(have, news)) > 0 {
 			return
 		}
 		if time.Now().After(end) {

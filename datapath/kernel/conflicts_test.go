@@ -127,7 +127,7 @@ func TestFilterIsRepaired(t *testing.T) {
 		"no members": func(c *nftables.Conn) { c.FlushSet(&nftables.Set{Table: table, Name: "members4"}) },
 	} {
 		changeRules(t, hostPath(n.host), change)
-		n.loop.Doubt()
+		n.loop.Resync()
 		n.apply(t)
 		f, _, err := n.Tables.Filter(nil)
 		if err != nil || f.Port != datapathtest.Port || f.MinVNI != datapathtest.MinVNI || len(f.Allowed) != 1 {
@@ -142,7 +142,7 @@ func TestNamespaceSettings(t *testing.T) {
 	path := n.dir.Path("heddle-n1")
 	spoil := []sysctl.Setting{"net/ipv4/ip_forward=1", "net/bridge/bridge-nf-call-iptables=1"}
 	inside(t, path, func() error { return sysctl.Write(spoil) })
-	n.loop.Doubt()
+	n.loop.Resync()
 	n.apply(t)
 	inside(t, path, func() error {
 		for _, s := range namespaceSysctls {

@@ -244,7 +244,7 @@ func (g egress) set(e datapath.Egress) error {
 		}
 	}
 	g.settings.watch(datapath.NS{}, watchedSettings{p.host, p.settings})
-	return g.tables.LetUplinksPass(e.Uplinks)
+	return g.tables.AcceptUplinks(e.Uplinks)
 }
 
 func (g egress) read(want datapath.Egress) (e datapath.Egress, err error) {
@@ -260,7 +260,7 @@ func (g egress) read(want datapath.Egress) (e datapath.Egress, err error) {
 	if err != nil {
 		return e, ignoreUnsupported(err)
 	}
-	current, err := g.tables.EgressStands(want, p.guards)
+	current, err := g.tables.IsEgressCurrent(want, p.guards)
 	if err == nil && len(p.missing) == 0 {
 		g.settings.watch(datapath.NS{}, watchedSettings{p.host, p.settings})
 		if current {

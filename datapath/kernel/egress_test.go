@@ -53,7 +53,7 @@ func TestRouterAdvertisements(t *testing.T) {
 	}
 	ip(t, path, "link", "set", "global", "up")
 	ip(t, path, "addr", "add", "2001:db8::1/64", "dev", "global", "nodad")
-	e := datapathtest.Overlay{ID: "n1"}.Open().Egress
+	e := datapathtest.Overlay{ID: "n1"}.WithEgress().Egress
 
 	must(t, h.egress.set(e))
 	link("later")
@@ -88,11 +88,11 @@ func TestSubnetTrafficNeverLeavesByUplink(t *testing.T) {
 	n := newNode(t)
 	e := datapathtest.Endpoint{N: 1, NS: n.Workload(t, "w")}
 	n.o.Endpoints = []datapathtest.Endpoint{e}
-	must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.Open()), "n1", e.Owner()))
+	must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.WithEgress()), "n1", e.Owner()))
 	n.stop() // prevent repairs
 	ns, uplink := n.dir.Path("heddle-n1"), capture(t, hostPath(n.host), "hd-n1")
 	// rp_filter drops packets from a link without addresses, which would mask the guard.
-	must(t, netns.Places{}.Do(datapath.NS{Path: ns}, func() error {
+	must(t, netns.Resolver{}.Do(datapath.NS{Path: ns}, func() error {
 		return sysctl.Write([]sysctl.Setting{"net/ipv4/conf/all/rp_filter=0", "net/ipv4/conf/br0/rp_filter=0"})
 	}))
 	for _, way := range []struct{ from, to, subnet, gateway string }{
@@ -130,7 +130,7 @@ func TestGuardsOfEarlierVersions(t *testing.T) {
 	ip(t, path, "link", "set", "lan", "up")
 	ip(t, path, "addr", "add", "10.1.0.1/24", "dev", "lan")
 	ip(t, path, "addr", "add", "2001:db8::1/64", "dev", "lan", "nodad")
-	e := datapathtest.Overlay{ID: "n1"}.Open().Egress
+	e := datapathtest.Overlay{ID: "n1"}.WithEgress().Egress
 	must(t, h.egress.set(e))
 	rules := run(t, path, "nft", "list", "table", "inet", "heddle-egress")
 	for _, chain := range []string{"output", "resets"} { // earlier versions lack these

@@ -65,7 +65,7 @@ func startEncrypted(t *testing.T, hosts []*host) *encryptedLab {
 // config returns the desired state of host i.
 func (s *encryptedLab) config(i int) datapath.Config {
 	o := s.nodes[i].o
-	c := o.Sealed()
+	c := o.Encrypted()
 	for j := range c.Links {
 		l := &c.Links[j]
 		for d := range 2 {

@@ -266,7 +266,7 @@ func TestFastPathWithAFullMap(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	l.a.stopFast()
 	l.a.stop() // skip writing the FDB entries, which would be slow
-	c, room := l.a.o.Open(), int(l.a.pinnedMap(t, "destinations").MaxEntries())
+	c, room := l.a.o.WithEgress(), int(l.a.pinnedMap(t, "destinations").MaxEntries())
 	many := make([]datapath.FDBEntry, room)
 	for i := range many {
 		many[i] = datapath.FDBEntry{NS: l.a.o.NS(), Link: "vx0", MAC: datapath.MAC{6, 3: byte(i >> 16), byte(i >> 8), byte(i)}, VTEP: vtep(1)}

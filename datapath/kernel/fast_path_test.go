@@ -87,7 +87,7 @@ func newFastLab(t *testing.T, stage fastpath.Stage) *fastLab {
 	a.o.Endpoints = []datapathtest.Endpoint{l.one, l.beside, {N: 3, VTEP: vtep(1)}}
 	b.o.Endpoints = []datapathtest.Endpoint{{N: 1, VTEP: vtep(0)}, {N: 2, VTEP: vtep(0)}, l.far}
 	for _, n := range []*fastNode{l.a, l.b} {
-		must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.Open()), "n1"))
+		must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.WithEgress()), "n1"))
 		object := fastpath.Object()
 		switch {
 		case stage == fastpath.Off:
@@ -283,12 +283,12 @@ func TestFastPathFollowsDesiredState(t *testing.T) {
 		{"the node of an entry", l.one, l.far, func(c *datapath.Config) { c.FDB[2].VTEP = vtep(2) }},
 		{"traffic between ports", l.one, l.beside, func(c *datapath.Config) { c.Links[2].Port.Isolated, c.Links[3].Port.Isolated = true, true }},
 	} {
-		l.a.want(t, l.a.o.Open())
+		l.a.want(t, l.a.o.WithEgress())
 		must(t, l.a.fast.Sync(t.Context()))
 		if !datagram(t, c.from, c.to, c.to.IPv4(), 9, longTimeout) {
 			t.Fatalf("with %s nothing passes", c.name)
 		}
-		without := l.a.o.Open()
+		without := l.a.o.WithEgress()
 		c.change(&without)
 		l.a.want(t, without)
 		for _, when := range []string{"at once", "later"} {
@@ -324,7 +324,7 @@ func TestFastPathFollowsMTUsAndRoutes(t *testing.T) {
 	ip(t, a, "link", "add", "jumbo", "mtu", "9000", "type", "veth", "peer", "name", "jumbo", "mtu", "9000", "netns", b)
 	for i, n := range []*fastNode{l.a, l.b} {
 		run(t, hostPath(n.host), "sh", "-ec", fmt.Sprintf("ip addr flush eth0; ip addr add %s/24 dev jumbo; ip link set jumbo up", vtep(i)))
-		c := n.o.Open()
+		c := n.o.WithEgress()
 		for i := range c.Links {
 			if c.Links[i].MTU = 8950; c.Links[i].Kind == datapath.Veth {
 				c.Links[i].Peer.MTU = 8950

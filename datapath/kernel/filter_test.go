@@ -9,7 +9,7 @@ import (
 func TestNftListsVTEPAllowlist(t *testing.T) {
 	n := newNode(t)
 	n.o.Members = append(n.o.Members, vtep(2), vtep(3))
-	c := n.o.Open()
+	c := n.o.WithEgress()
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1"))
 	rules := run(t, hostPath(n.host), "nft", "list", "ruleset")
 	for i := 1; i <= 3; i++ {

@@ -54,7 +54,7 @@ func TestRulesThatDrop(t *testing.T) {
 			run(t, path, "nft", "-f", file)
 			defer run(t, path, "nft", "flush", "ruleset")
 			lines := func() string {
-				out, err := h.Host.Obstacles(datapath.Egress{}, datapath.Port{Proto: "udp", Port: 4789, At: vtep(0), Link: "eth0"})
+				out, err := h.Host.FirewallProblems(datapath.Egress{}, datapath.Port{Proto: "udp", Port: 4789, At: vtep(0), Link: "eth0"})
 				must(t, err)
 				return strings.Join(out, "\n")
 			}
@@ -79,7 +79,7 @@ func TestRulesThatDropICMP(t *testing.T) {
 	h := underlay(t, 1)[0]
 	path := hostPath(h)
 	lines := func() string {
-		out, err := h.Host.Obstacles(datapath.Egress{}, datapath.Port{Proto: "icmp", At: vtep(0), Link: "eth0"})
+		out, err := h.Host.FirewallProblems(datapath.Egress{}, datapath.Port{Proto: "icmp", At: vtep(0), Link: "eth0"})
 		must(t, err)
 		return strings.Join(out, "\n")
 	}
@@ -107,7 +107,7 @@ func TestIptablesRulesThatDrop(t *testing.T) {
 	path := hostPath(h)
 	iptables := func(rule string) { run(t, path, append([]string{"iptables-nft"}, strings.Fields(rule)...)...) }
 	lines := func() string {
-		out, err := h.Host.Obstacles(datapath.Egress{}, datapath.Port{Proto: "udp", Port: 4789, At: vtep(0), Link: "eth0"})
+		out, err := h.Host.FirewallProblems(datapath.Egress{}, datapath.Port{Proto: "udp", Port: 4789, At: vtep(0), Link: "eth0"})
 		must(t, err)
 		return strings.Join(out, "\n")
 	}
@@ -138,7 +138,7 @@ func TestForwardObstacles(t *testing.T) {
 	path := hostPath(h)
 	ip(t, path, "route", "replace", "default", "dev", "eth0")
 	obstacles := func() string {
-		out, err := h.Host.Obstacles(datapathtest.Overlay{ID: "n1"}.Open().Egress)
+		out, err := h.Host.FirewallProblems(datapathtest.Overlay{ID: "n1"}.WithEgress().Egress)
 		must(t, err)
 		return strings.Join(out, "\n")
 	}

@@ -34,7 +34,7 @@ func TestTryFrames(t *testing.T) {
 		n.apply(t, ends[i].Owner())
 		nodes = append(nodes, n)
 	}
-	try := func(six bool) hostinfo.Frames {
+	try := func(six bool) hostinfo.OffloadResult {
 		t.Helper()
 		from, to := ends[0].IPv4(), ends[1].IPv4()
 		if six {
@@ -42,11 +42,11 @@ func TestTryFrames(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
-		f, err := nodes[0].Host.TryFrames(ctx, ends[0].NS, from, to)
+		f, err := nodes[0].Host.CheckOffload(ctx, ends[0].NS, from, to)
 		must(t, err)
 		return f
 	}
-	all := hostinfo.Frames{Echo: true, TCP: true, UDP: true, SummedTCP: true, SummedUDP: true}
+	all := hostinfo.OffloadResult{Echo: true, TCP: true, UDP: true, SummedTCP: true, SummedUDP: true}
 	for _, six := range []bool{false, true} {
 		if got := try(six); got != all {
 			t.Errorf("IPv6 %v: %+v", six, got)
@@ -54,12 +54,12 @@ func TestTryFrames(t *testing.T) {
 	}
 	for _, tt := range []struct {
 		rules string
-		want  hostinfo.Frames
+		want  hostinfo.OffloadResult
 	}{
-		{spoilTCP, hostinfo.Frames{Echo: true, UDP: true, SummedTCP: true, SummedUDP: true}},
-		{spoilUDP, hostinfo.Frames{Echo: true, TCP: true, SummedTCP: true, SummedUDP: true}},
-		{spoilTCP + "\n" + spoilUDP, hostinfo.Frames{Echo: true, SummedTCP: true, SummedUDP: true}},
-		{spoilAll, hostinfo.Frames{}},
+		{spoilTCP, hostinfo.OffloadResult{Echo: true, UDP: true, SummedTCP: true, SummedUDP: true}},
+		{spoilUDP, hostinfo.OffloadResult{Echo: true, TCP: true, SummedTCP: true, SummedUDP: true}},
+		{spoilTCP + "\n" + spoilUDP, hostinfo.OffloadResult{Echo: true, SummedTCP: true, SummedUDP: true}},
+		{spoilAll, hostinfo.OffloadResult{}},
 	} {
 		file := filepath.Join(t.TempDir(), "rules")
 		must(t, os.WriteFile(file, []byte("table ip spoil {\nchain in { type filter hook prerouting priority -500;\n"+tt.rules+"\n}\n}\n"), 0o600))

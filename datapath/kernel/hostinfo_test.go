@@ -98,7 +98,7 @@ func TestSizes(t *testing.T) {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), 600*time.Millisecond)
 		defer cancel()
-		got, err := hosts[0].Host.Sizes(ctx, to, sizes)
+		got, err := hosts[0].Host.ProbeMTU(ctx, to, sizes)
 		must(t, err)
 		return got
 	}

@@ -49,7 +49,7 @@ type Kernel struct {
 	*notifications
 	*foreignNamespaces
 
-	places    netns.Places
+	places    netns.Resolver
 	wireguard []string
 	links     *rtnl.Writer
 
@@ -75,7 +75,7 @@ type Kernel struct {
 
 // New returns a Kernel. Namespaces and sockets are opened on first use.
 func New(cfg Config) *Kernel {
-	places := netns.Places{Host: cfg.Host, Named: cmp.Or(cfg.Netns, netns.Run)}
+	places := netns.Resolver{Host: cfg.Host, Named: cmp.Or(cfg.Netns, netns.Run)}
 	if cfg.WireGuard == nil {
 		program, _ := os.Executable() // a failure is reported when the command is started
 		cfg.WireGuard = []string{program, "wireguard"}
@@ -168,7 +168,7 @@ func (k *Kernel) apply(op datapath.Op) error {
 	case datapath.SetFilter, datapath.AddAllow, datapath.DelAllow:
 		return k.applyFilter(op)
 	case datapath.DelFilter:
-		return rtnl.Gone(k.applyFilter(op))
+		return rtnl.IgnoreNotFound(k.applyFilter(op))
 	case datapath.SetEgress:
 		return k.egress.set(op.Egress)
 	case datapath.DelEgress:
@@ -177,7 +177,7 @@ func (k *Kernel) apply(op datapath.Op) error {
 		return k.setPublishedPorts(op)
 	case datapath.DelPublishedPorts:
 		none := datapath.PublishedPorts{NS: op.NS}
-		return rtnl.Gone(k.setPublishedPorts(datapath.SetPublishedPorts{
+		return rtnl.IgnoreNotFound(k.setPublishedPorts(datapath.SetPublishedPorts{
 			PublishedPorts: none, Workload: true, Service: true,
 		}))
 	case datapath.SetNamespace:
@@ -193,7 +193,7 @@ func (k *Kernel) apply(op datapath.Op) error {
 	case datapath.SetSourceGuard:
 		return k.setSourceGuard(op.SourceGuard)
 	case datapath.DelSourceGuard:
-		return rtnl.Gone(k.delSourceGuard(op.SourceGuard))
+		return rtnl.IgnoreNotFound(k.delSourceGuard(op.SourceGuard))
 	}
 	return k.links.Apply(op)
 }

@@ -66,7 +66,7 @@ func (r *reader) findLeftoverLinks() {
 // namespace or in one of heddle's.
 func (k *Kernel) hasParentHere(h *rtnl.Conn, l rtnl.Link) bool {
 	is := func(at *namespace) bool {
-		into, err := h.LeadsInto(l, at.File)
+		into, err := h.HasPeerIn(l, at.File)
 		return err == nil && into
 	}
 	for _, n := range k.own {

@@ -50,7 +50,7 @@ func TestListen(t *testing.T) {
 	}
 	from := rawSocket(t, two.NS.Path, "eth0")
 	for _, ip := range shared {
-		frame, _ := arp.Tell(ip, two.MAC())
+		frame, _ := arp.Announcement(ip, two.MAC())
 		_, err := unix.Write(from, frame)
 		must(t, err)
 		wait(datapath.Announced{IP: ip, MAC: two.MAC(), Unasked: true})

@@ -174,7 +174,7 @@ func delVXLANsOver(underlay, h *rtnl.Conn) error {
 			continue
 		}
 		var over bool
-		if over, err = h.LeadsInto(l, underlay.File); over {
+		if over, err = h.HasPeerIn(l, underlay.File); over {
 			err = h.DelLink(l)
 		}
 	}
@@ -270,7 +270,7 @@ func (k *Kernel) namespace(
 	if err != nil {
 		return n, err
 	}
-	current, err := k.Tables.NamespaceRulesStand(h.File, n)
+	current, err := k.Tables.AreNamespaceRulesCurrent(h.File, n)
 	if !current {
 		n.Owner = ""
 	}

@@ -23,17 +23,17 @@ type notifications struct {
 	ready chan struct{} // capacity 1
 
 	mu     sync.Mutex
-	events map[any]datapath.News
+	events map[any]datapath.Event
 	lost   bool
 
 	overruns atomic.Uint64
 }
 
 func newNotifications() *notifications {
-	return &notifications{ready: make(chan struct{}, 1), events: map[any]datapath.News{}}
+	return &notifications{ready: make(chan struct{}, 1), events: map[any]datapath.Event{}}
 }
 
-func (r *notifications) add(events []datapath.News, lost bool) {
+func (r *notifications) add(events []datapath.Event, lost bool) {
 	if len(events) == 0 && !lost {
 		return
 	}
@@ -58,14 +58,14 @@ func (r *notifications) Notified() <-chan struct{} { return r.ready }
 
 // TakeNotifications returns the events since the last call, and whether any were lost. It is safe
 // for concurrent use.
-func (r *notifications) TakeNotifications() (events []datapath.News, lost bool) {
+func (r *notifications) TakeNotifications() (events []datapath.Event, lost bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, n := range r.events {
 		events = append(events, n)
 	}
 	lost = r.lost
-	r.events, r.lost = map[any]datapath.News{}, false // a new map, to free the memory of a burst
+	r.events, r.lost = map[any]datapath.Event{}, false // a new map, to free the memory of a burst
 	return events, lost
 }
 
@@ -161,7 +161,7 @@ func (w *watcher) read(s *os.File) {
 	if err != nil {
 		return // closed
 	}
-	buf := make([]byte, netlink.NewsSize)
+	buf := make([]byte, netlink.MaxNotificationSize)
 	for lost := false; ; {
 		var n int
 		var err error
@@ -190,7 +190,7 @@ func (w *watcher) read(s *os.File) {
 }
 
 func (w *watcher) dispatch(messages []syscall.NetlinkMessage) {
-	var events []datapath.News
+	var events []datapath.Event
 	w.mu.Lock()
 	for _, m := range messages {
 		events = append(events, w.decode(m)...)
@@ -201,7 +201,7 @@ func (w *watcher) dispatch(messages []syscall.NetlinkMessage) {
 
 // decode returns the events in a notification that concern heddle's objects or the namespaces that
 // it owns.
-func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.News {
+func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.Event {
 	if t := m.Header.Type; t>>8 == unix.NFNL_SUBSYS_NFTABLES {
 		return w.decodeTable(m)
 	}
@@ -219,17 +219,17 @@ func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.News {
 	case unix.RTM_NEWRULE, unix.RTM_DELRULE:
 		if r, ours := rtnl.ParseRule(w.ns, b); ours && w.ns != (datapath.NS{}) {
 			gone := m.Header.Type == unix.RTM_DELRULE
-			return []datapath.News{datapath.RuleNews{RuleKey: r, Gone: gone}}
+			return []datapath.Event{datapath.RuleEvent{RuleKey: r, Gone: gone}}
 		}
 	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
 		r, ok := rtnl.ParseRoute(b)
 		link, gone := w.links[r.Link].Name, m.Header.Type == unix.RTM_DELROUTE
 		if row, ours := r.Row(w.ns, link); ok && ours {
-			return []datapath.News{datapath.RouteNews{Route: row, Gone: gone}}
+			return []datapath.Event{datapath.RouteEvent{Route: row, Gone: gone}}
 		}
 		if gone && r.Connected() && r.Source.IsValid() && link != "" { // see readAddresses
 			at := netip.PrefixFrom(r.Source, r.Prefix.Bits())
-			return []datapath.News{datapath.AddressNews{
+			return []datapath.Event{datapath.AddressEvent{
 				Address: datapath.Address{NS: w.ns, Link: link, Prefix: at}, Gone: true,
 			}}
 		}
@@ -237,7 +237,7 @@ func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.News {
 	return nil
 }
 
-func (w *watcher) decodeLink(b []byte, gone bool) []datapath.News {
+func (w *watcher) decodeLink(b []byte, gone bool) []datapath.Event {
 	l := rtnl.ParseLink(b)
 	key := datapath.LinkKey{NS: w.ns, Name: l.Name}
 	switch {
@@ -245,14 +245,14 @@ func (w *watcher) decodeLink(b []byte, gone bool) []datapath.News {
 		return nil
 	case b[0] == unix.AF_BRIDGE: // a bridge port's attributes
 		if flags, learning, ok := rtnl.ParsePort(b); ok && !gone {
-			return []datapath.News{datapath.PortNews{Link: key, Port: flags, Altered: learning}}
+			return []datapath.Event{datapath.PortEvent{Link: key, Port: flags, Altered: learning}}
 		}
 		return nil
 	case l.Name == "lo" && w.ns == (datapath.NS{}),
 		l.Kind == "" && l.Name != "lo" && w.ns != (datapath.NS{}), fallbackDevices[l.Name]:
 		return nil
 	}
-	var events []datapath.News
+	var events []datapath.Event
 	if old := w.links[l.Index]; old.Name != "" && old.Name != l.Name {
 		events = append(events, linkEvent(w.ns, old, true))
 	}
@@ -265,24 +265,24 @@ func (w *watcher) decodeLink(b []byte, gone bool) []datapath.News {
 	return append(events, linkEvent(w.ns, l, gone))
 }
 
-func linkEvent(ns datapath.NS, l rtnl.Link, gone bool) datapath.News {
+func linkEvent(ns datapath.NS, l rtnl.Link, gone bool) datapath.Event {
 	up := l.Up && (l.Kind != string(datapath.Veth) || l.Running())
 	row := datapath.Link{
 		NS: ns, Name: l.Name, Owner: l.Owner(), Kind: datapath.Kind(l.Kind), MAC: l.MAC, MTU: l.MTU,
 	}
-	return datapath.LinkNews{
+	return datapath.LinkEvent{
 		Link: datapath.LinkState{Link: row, Up: up}, Index: l.Index, Gone: gone,
 	}
 }
 
-func (w *watcher) decodeAddr(b []byte, gone bool) []datapath.News {
+func (w *watcher) decodeAddr(b []byte, gone bool) []datapath.Event {
 	row, ok := rtnl.ParseAddr(b)
 	l := w.links[row.Index]
 	if !ok || l.Name == "" {
 		return nil
 	}
-	events := []datapath.News{
-		datapath.AddressNews{
+	events := []datapath.Event{
+		datapath.AddressEvent{
 			Address: datapath.Address{NS: w.ns, Link: l.Name, Prefix: row.Prefix}, Gone: gone,
 		},
 	}
@@ -292,21 +292,21 @@ func (w *watcher) decodeAddr(b []byte, gone bool) []datapath.News {
 	// Replies to workloads may start or stop arriving on this link, so its forwarding setting has
 	// to be checked.
 	if w.settings.lacks(w.ns, forwarding(l.Name)) != gone {
-		events = append(events, datapath.SettingsNews{NS: w.ns})
+		events = append(events, datapath.SysctlEvent{NS: w.ns})
 	}
 	return events
 }
 
-func (w *watcher) decodeNeighbor(b []byte, gone bool) []datapath.News {
+func (w *watcher) decodeNeighbor(b []byte, gone bool) []datapath.Event {
 	n, index, permanent, ok := rtnl.ParseNeighbor(b)
 	if !ok || w.links[index].Name == "" {
 		return nil
 	}
 	n.NS, n.Link = w.ns, w.links[index].Name
-	return []datapath.News{datapath.NeighborNews{Neighbor: n, Gone: gone || !permanent}}
+	return []datapath.Event{datapath.NeighborEvent{Neighbor: n, Gone: gone || !permanent}}
 }
 
-func (w *watcher) decodeFDB(b []byte, gone bool) []datapath.News {
+func (w *watcher) decodeFDB(b []byte, gone bool) []datapath.Event {
 	e, ok := rtnl.ParseFDB(b)
 	l := w.links[e.Index]
 	if !ok || l.Name == "" || !e.Self && !e.Static {
@@ -319,15 +319,15 @@ func (w *watcher) decodeFDB(b []byte, gone bool) []datapath.News {
 	if e.Self {
 		f.VTEP = e.VTEP
 	}
-	return []datapath.News{datapath.FDBNews{FDBEntry: f, Self: e.Self, Gone: gone}}
+	return []datapath.Event{datapath.FDBEvent{FDBEntry: f, Self: e.Self, Gone: gone}}
 }
 
 // decodeTable reports changes by other processes to heddle's tables and to the iptables chains
 // that it shares with them.
-func (w *watcher) decodeTable(m syscall.NetlinkMessage) []datapath.News {
+func (w *watcher) decodeTable(m syscall.NetlinkMessage) []datapath.Event {
 	shared := w.ns == (datapath.NS{}) && nft.AffectsAcceptRules(m)
-	if table := nft.TableOf(m); (shared || nft.IsOurs(table)) && !w.tables.Did(m.Header.Pid) {
-		return []datapath.News{datapath.TableNews{NS: w.ns, Table: table}}
+	if table := nft.TableOf(m); (shared || nft.IsOurs(table)) && !w.tables.IsOwnPortID(m.Header.Pid) {
+		return []datapath.Event{datapath.TableEvent{NS: w.ns, Table: table}}
 	}
 	return nil
 }
@@ -372,13 +372,13 @@ func (n *nameWatch) read(queue *notifications) {
 		if err != nil {
 			return // closed
 		}
-		var events []datapath.News
+		var events []datapath.Event
 		lost := false
 		for b := buf[:c]; len(b) >= unix.SizeofInotifyEvent; {
 			length := int(netlink.U32(b[12:]))
 			lost = lost || netlink.U32(b[4:])&unix.IN_Q_OVERFLOW != 0
 			if name := netlink.Text(b[unix.SizeofInotifyEvent:][:length]); name != "" {
-				events = append(events, datapath.NamespaceNews{Name: name})
+				events = append(events, datapath.NamespaceEvent{Name: name})
 			}
 			b = b[unix.SizeofInotifyEvent+length:]
 		}

@@ -12,7 +12,7 @@ func (k *Kernel) Take(g datapath.PluginLink) error { return k.withBoth(g, rtnl.T
 // GiveBack returns a plugin's link to the host under its original name. It is safe for concurrent
 // use.
 func (k *Kernel) GiveBack(g datapath.PluginLink) error {
-	return rtnl.Gone(k.withBoth(g, rtnl.GiveBack))
+	return rtnl.IgnoreNotFound(k.withBoth(g, rtnl.GiveBack))
 }
 
 // withBoth opens the host's namespace and the workload's, and calls do.

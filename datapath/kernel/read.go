@@ -69,7 +69,7 @@ type reader struct {
 func (r *reader) inheritOwners() {
 	owner := make(map[datapath.LinkKey]datapath.Owner, 2*len(r.s.Links))
 	for _, n := range r.s.Namespaces {
-		owner[datapath.LinkKey{NS: n.NS(), Name: datapath.Nowhere}] = n.Owner
+		owner[datapath.LinkKey{NS: n.NS(), Name: datapath.UnreachableLink}] = n.Owner
 	}
 	for k, l := range r.s.Links {
 		owner[k] = l.Owner
@@ -273,7 +273,7 @@ func (r *reader) readFDB(ns datapath.NS, h *rtnl.Conn, links map[int32]rtnl.Link
 			f.VTEP = e.vtep
 		case e.self > 0 ||
 			r.s.Links[datapath.LinkKey{NS: ns, Name: key.Link}].Kind == datapath.VXLAN:
-			f.VTEP = datapath.Damaged
+			f.VTEP = datapath.IncompleteVTEP
 		}
 		r.s.FDB[key] = f
 	}

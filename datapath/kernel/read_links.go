@@ -84,7 +84,7 @@ func (r *reader) findUnderlay(h *rtnl.Conn, l rtnl.Link, row *datapath.Link) err
 		if err != nil {
 			continue // the underlay is gone
 		}
-		over, err := h.LeadsInto(l, exists.File)
+		over, err := h.HasPeerIn(l, exists.File)
 		if err != nil {
 			return err
 		}

@@ -44,7 +44,7 @@ func (c *changers) note(m syscall.NetlinkMessage) {
 	defer c.mu.Unlock()
 	port := m.Header.Pid
 	switch {
-	case nft.IsOurs(nft.TableOf(m)) && !c.tables.Did(port):
+	case nft.IsOurs(nft.TableOf(m)) && !c.tables.IsOwnPortID(port):
 		c.port = port
 	case nft.GenerationOf(m) != 0:
 		if port == c.port && port != 0 {

@@ -15,7 +15,7 @@ func TestRuleChangerIsNamed(t *testing.T) {
 	n := newNode(t)
 	go func() { _ = n.WatchRules(t.Context(), func(datapath.NS, uint32, bool) {}) }()
 	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NS: n.Workload(t, "w1")}}
-	must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.Open()), "n1", "endpoint1"))
+	must(t, n.loop.Wait(t.Context(), n.loop.Set(n.o.WithEgress()), "n1", "endpoint1"))
 	time.Sleep(100 * time.Millisecond) // wait for the last notifications
 	if by := n.TakeChangers(); len(by) > 0 {
 		t.Errorf("heddle's own changes are attributed to %s", by)

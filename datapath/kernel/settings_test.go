@@ -20,7 +20,7 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	host := hostPath(n.host)
 	ip(t, host, "addr", "add", "2001:db8::1/64", "dev", "eth0", "nodad")
 	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NS: n.Workload(t, "w1")}, {N: 2, Make: "made"}}
-	c := n.o.Open()
+	c := n.o.WithEgress()
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "endpoint1", "endpoint2"))
 
 	n.settings.mu.Lock()
@@ -41,7 +41,7 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 			file, value := change.Cut()
 			err := os.WriteFile(file, []byte(value), 0)
 			missing = os.IsNotExist(err)
-			return rtnl.Gone(err)
+			return rtnl.IgnoreNotFound(err)
 		})
 		if missing {
 			return

@@ -38,7 +38,7 @@ func (k *Kernel) setPublishedPorts(op datapath.SetPublishedPorts) error {
 	if err != nil {
 		return err
 	}
-	return c.EndMisled(op.PublishedPorts)
+	return c.DeleteStaleFlows(op.PublishedPorts)
 }
 
 func (k *Kernel) setSourceGuard(l datapath.SourceGuard) error {

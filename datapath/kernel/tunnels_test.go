@@ -112,7 +112,7 @@ func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 		}
 	}
 	done := n.loop.Status().Ops
-	n.loop.Doubt()
+	n.loop.Resync()
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), datapathtest.Tunnels.Owner))
 	if st := n.loop.Status(); st.Ops != done || at().Addr() != moved {
 		t.Errorf("%d operations more, the peer at %s", st.Ops-done, at())
@@ -250,7 +250,7 @@ func TestWireGuardPortIsTaken(t *testing.T) {
 	c := udp(t, hostPath(hosts[0]), netip.MustParseAddrPort("0.0.0.0:5379"))
 	o := datapathtest.Overlay{ID: "n1", VNI: datapathtest.MinVNI + 1, Local: inner(0), Members: []netip.Addr{inner(1)}}
 	n := startNode(t, hosts[0], o)
-	gen := n.loop.Set(o.Sealed())
+	gen := n.loop.Set(o.Encrypted())
 	err := n.loop.Wait(t.Context(), gen, datapathtest.Tunnels.Owner)
 	if datapath.FaultOf(err) != datapath.Taken || !strings.Contains(err.Error(), fmt.Sprintf("(PID %d)", os.Getpid())) {
 		t.Errorf("got %v; want an error that names this process", err)
@@ -316,7 +316,7 @@ func TestASlowProcessLives(t *testing.T) {
 	s.pass(t, 0, 1)
 	flow := s.stream(t, 0, 1, time.Millisecond)
 	before := flow.got.Load()
-	must(t, tun.Ask(name, func() error {
+	must(t, tun.Do(name, func() error {
 		waitFor(t, "some seconds' traffic", func() bool { return flow.got.Load() > before+3000 })
 		return nil
 	}))

@@ -13,7 +13,7 @@ func TestUplinkIsRenumbered(t *testing.T) {
 	n := newNode(t)
 	e := datapathtest.Endpoint{N: 1, NS: n.Workload(t, "w")}
 	n.o.Endpoints = []datapathtest.Endpoint{e}
-	old := n.o.Open()
+	old := n.o.WithEgress()
 	to := map[netip.Addr]netip.Addr{
 		netip.MustParseAddr("169.254.128.0"): netip.MustParseAddr("169.254.169.254"),
 		netip.MustParseAddr("169.254.128.1"): netip.MustParseAddr("169.254.169.255"),
@@ -35,7 +35,7 @@ func TestUplinkIsRenumbered(t *testing.T) {
 		move(&old.Routes[i].Via)
 	}
 	serveIdentity(t, hostPath(n.host), "host", 9000)
-	for _, c := range []datapath.Config{old, n.o.Open()} {
+	for _, c := range []datapath.Config{old, n.o.WithEgress()} {
 		must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", e.Owner()))
 		if wrong := n.pendingOps(t, &c); len(wrong) > 0 {
 			t.Errorf("operations remain: %v", wrong)

@@ -36,6 +36,6 @@ func (r *notifications) Listening() (l Listening, err error) {
 		l.Buffer, opt = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_RCVBUF)
 	})
 	l.Buffer /= 2 // the kernel doubles the requested size
-	l.Wanted, l.Lost = netlink.NewsBuffer, r.overruns.Load()
+	l.Wanted, l.Lost = netlink.NotificationBuffer, r.overruns.Load()
 	return l, errors.Join(err, opt)
 }

@@ -24,7 +24,7 @@ import (
 // listens to every namespace that has an ID (nsid) there. An ID does not keep its namespace alive,
 // and is released with it.
 type foreignNamespaces struct {
-	places netns.Places
+	places netns.Resolver
 	queue  *notifications
 	changers
 
@@ -52,7 +52,7 @@ func (a *foreignNamespaces) addNamespace(ns datapath.NS, file *os.File, inode ui
 		return err
 	}
 	defer host.Close()
-	id, err := host.Number(file)
+	id, err := host.AssignNSID(file)
 	if err != nil {
 		return err
 	}
@@ -143,7 +143,7 @@ func (a *foreignNamespaces) readLinks(messages []syscall.NetlinkMessage, oob []b
 	if !known || ns.Inode == 0 { // the host's and heddle's namespaces have their own watchers
 		return
 	}
-	var events []datapath.News
+	var events []datapath.Event
 	for _, m := range messages {
 		if l := rtnl.ParseLink(m.Data); l.Kind != "" && m.Data[0] != unix.AF_BRIDGE {
 			events = append(events, linkEvent(ns, l, m.Header.Type == unix.RTM_DELLINK))

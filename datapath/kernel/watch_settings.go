@@ -101,10 +101,10 @@ func (w *settingsWatch) poll() {
 	w.mu.Lock()
 	all := slices.Collect(maps.Keys(w.watched))
 	w.mu.Unlock()
-	var events []datapath.News
+	var events []datapath.Event
 	for _, ns := range all {
 		if !w.check(ns) {
-			events = append(events, datapath.SettingsNews{NS: ns})
+			events = append(events, datapath.SysctlEvent{NS: ns})
 		}
 	}
 	w.queue.add(events, false)

@@ -41,7 +41,7 @@ func (k *Kernel) share(w *watcher) (stop func(), err error) {
 			return nil, fmt.Errorf("failed to watch namespaces: %w", err)
 		}
 	}
-	id, err := host.Number(w.file)
+	id, err := host.AssignNSID(w.file)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +56,7 @@ func (k *Kernel) listenShared() (*sharedListener, error) {
 	raw, _ := s.SyscallConn() // cannot fail for an open file
 	l := &sharedListener{
 		socket: s, raw: raw, queue: k.notifications, watchers: map[uint32]*watcher{},
-		buf: make([]byte, netlink.NewsSize), oob: make([]byte, unix.CmsgSpace(4)),
+		buf: make([]byte, netlink.MaxNotificationSize), oob: make([]byte, unix.CmsgSpace(4)),
 	}
 	l.reader.Go(func() {
 		for raw.Read(l.next) == nil { // until it is closed

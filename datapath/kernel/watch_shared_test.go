@@ -25,8 +25,8 @@ func TestManyNamespacesShareAListener(t *testing.T) {
 		for told := false; !told; {
 			eventually(t, "the address in "+n.Name, h.Notified())
 			news, _ := h.TakeNotifications()
-			told = slices.ContainsFunc(news, func(one datapath.News) bool {
-				a, is := one.(datapath.AddressNews)
+			told = slices.ContainsFunc(news, func(one datapath.Event) bool {
+				a, is := one.(datapath.AddressEvent)
 				return is && a.NS == n.NS() && a.Prefix.String() == "10.9.0.1/32"
 			})
 		}

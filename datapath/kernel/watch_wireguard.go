@@ -47,9 +47,9 @@ func (w *watcher) pollWireGuard() {
 		if len(names) == 0 {
 			return
 		}
-		var events []datapath.News
+		var events []datapath.Event
 		for _, name := range names {
-			n := datapath.WGNews{Link: datapath.LinkKey{NS: w.ns, Name: name}}
+			n := datapath.WGEvent{Link: datapath.LinkKey{NS: w.ns, Name: name}}
 			if d, err := t.Device(name); err == nil {
 				n.WireGuard, n.Peers = wireguard.ParseDevice(w.ns, d)
 			}

@@ -47,7 +47,7 @@ func TestWorkloadKeepsItsSysctls(t *testing.T) {
 				}
 			}
 			n.o.Endpoints = []datapathtest.Endpoint{e}
-			c := n.o.Open()
+			c := n.o.WithEgress()
 			for i, ns := range c.Namespaces {
 				if ns.Name == e.Make {
 					c.Namespaces[i].Owner = datapath.WorkloadOwnerPrefix + "made"
@@ -55,7 +55,7 @@ func TestWorkloadKeepsItsSysctls(t *testing.T) {
 			}
 			reconcile := func() {
 				t.Helper()
-				n.loop.Doubt()
+				n.loop.Resync()
 				must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", e.Owner()))
 				if left, err := n.loop.Plan(t.Context()); err != nil || len(left) > 0 {
 					t.Fatalf("differences remain: %+v, %v", left, err)

@@ -31,7 +31,7 @@ type Rules interface {
 	// Generation returns the ruleset's generation, which changes with every transaction.
 	Generation() (uint32, error)
 	// Read returns the observed state. An error with a datapath.Fault has a known cause.
-	Read(want []*datapath.VIP) (datapath.Standing, error)
+	Read(want []*datapath.VIP) (datapath.BalancerState, error)
 	// Write applies the changes atomically, or not at all if the ruleset's generation differs. If
 	// recreate is set, it first replaces the parts that all VIPs share.
 	Write(generation uint32, recreate bool, changes []datapath.VIPChange) (uint32, error)
@@ -271,7 +271,7 @@ func (l *Loop) retire(k *worker) bool {
 }
 
 // FallbackReason returns why TCP is balanced per packet instead of per socket, or nil if it is not.
-func (l *Loop) ByRules() error {
+func (l *Loop) FallbackReason() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.fallback

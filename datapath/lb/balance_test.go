@@ -113,11 +113,11 @@ func (p *fakeNS) Generation() (uint32, error) {
 	return p.generation, nil
 }
 
-func (p *fakeNS) Read(want []*datapath.VIP) (datapath.Standing, error) {
+func (p *fakeNS) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.reads++
-	return datapath.Standing{Generation: p.generation, There: p.there, Sound: p.there, VIPs: p.vips}, p.fail
+	return datapath.BalancerState{Generation: p.generation, There: p.there, Sound: p.there, VIPs: p.vips}, p.fail
 }
 
 func (p *fakeNS) Write(g uint32, recreate bool, changes []datapath.VIPChange) (uint32, error) {
@@ -460,8 +460,8 @@ func TestRulesCoverWhatSocketsDoNot(t *testing.T) {
 	w.namespaces[b].vips, w.namespaces[b].there = old, true // left by an older version or an earlier fallback
 	bubble(t, w, func(t *testing.T, l *Loop) {
 		l.Set([]datapath.Balancer{balancer(a, []*datapath.VIP{mixed, tcp}), balancer(b, []*datapath.VIP{mixed, tcp, other})})
-		if err := l.Wait(t.Context(), a, b); err != nil || l.ByRules() != nil {
-			t.Fatal(err, l.ByRules())
+		if err := l.Wait(t.Context(), a, b); err != nil || l.FallbackReason() != nil {
+			t.Fatal(err, l.FallbackReason())
 		}
 		w.expectVIPs(t, a, []*datapath.VIP{mixed.NoTCP})
 		w.expectVIPs(t, b, []*datapath.VIP{mixed, tcp, other})
@@ -486,8 +486,8 @@ func TestRulesCoverWhatSocketsDoNot(t *testing.T) {
 	bubble(t, w, func(t *testing.T, l *Loop) {
 		l.sockets.(*sockets).fail = errors.New("none here")
 		l.Set([]datapath.Balancer{balancer(a, old)})
-		if err := l.Wait(t.Context(), a); err != nil || l.ByRules() == nil {
-			t.Errorf("%v; fallback reason: %v", err, l.ByRules())
+		if err := l.Wait(t.Context(), a); err != nil || l.FallbackReason() == nil {
+			t.Errorf("%v; fallback reason: %v", err, l.FallbackReason())
 		}
 		w.expectVIPs(t, a, old)
 	})

@@ -20,7 +20,7 @@ func TestEventsAreEvaluatedBeforePass(t *testing.T) {
 			both, one := sample(stays, datapathtest.Endpoint{N: 2, VTEP: peer}), sample(stays)
 			wait(t, l, l.Set(both), "n1")
 			for _, n := range both.Neighbors {
-				k.Tell(datapath.NeighborNews{Neighbor: n, Gone: gone})
+				k.Notify(datapath.NeighborEvent{Neighbor: n, Gone: gone})
 			}
 			wait(t, l, l.Set(one), "n1")
 			time.Sleep(time.Second)
@@ -38,12 +38,12 @@ func TestLateEventsDoNotTriggerRead(t *testing.T) {
 		l, _ := start(t, k)
 		wait(t, l, l.Set(sample()), "n1")
 		c := sample(datapathtest.Endpoint{N: 1, VTEP: peer})
-		k.Tell(datapath.NamespaceNews{Name: "another's"})
+		k.Notify(datapath.NamespaceEvent{Name: "another's"})
 		time.Sleep(eventSettle - time.Millisecond)
 		wait(t, l, l.Set(c), "n1")
-		k.Tell(datapath.NeighborNews{Neighbor: c.Neighbors[0], Gone: true})
+		k.Notify(datapath.NeighborEvent{Neighbor: c.Neighbors[0], Gone: true})
 		time.Sleep(2 * time.Millisecond)
-		k.Tell(datapath.NeighborNews{Neighbor: c.Neighbors[0]})
+		k.Notify(datapath.NeighborEvent{Neighbor: c.Neighbors[0]})
 		time.Sleep(time.Second)
 		if n := k.Reads(); n != 1 {
 			t.Errorf("the loop's own changes caused %d reads", n-1)

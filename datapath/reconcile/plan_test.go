@@ -33,7 +33,7 @@ func TestPlan(t *testing.T) {
 	if ops := k.Ops(); len(ops) > 0 || len(l.Status().Drift) > 0 {
 		t.Errorf("Plan applied %v and counted drift %v", ops, l.Status().Drift)
 	}
-	l.Doubt()
+	l.Resync()
 	wait(t, l, l.Set(c), "n1")
 	if got := l.Status().Drift["fdb"]; got != 1 {
 		t.Errorf("FDB drift = %d, want 1", got)

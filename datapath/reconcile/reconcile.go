@@ -36,7 +36,7 @@ type Kernel interface {
 	Notified() <-chan struct{}
 	// TakeNotifications returns the events since the last call, including those caused by the loop
 	// itself. lost reports whether any were dropped.
-	TakeNotifications() (events []datapath.News, lost bool)
+	TakeNotifications() (events []datapath.Event, lost bool)
 }
 
 // Config sets the loop's timing. Zero values mean the defaults.
@@ -128,7 +128,7 @@ func (l *Loop) Set(c datapath.Config) uint64 {
 
 // Resync makes the loop read the kernel state again immediately. Call it if something else may have
 // changed that state.
-func (l *Loop) Doubt() {
+func (l *Loop) Resync() {
 	l.mu.Lock()
 	l.resync = true
 	l.mu.Unlock()

@@ -104,7 +104,7 @@ func TestNothingIsTouchedBeforeSet(t *testing.T) {
 		k := newKernel()
 		k.Edit(func(s *datapath.State) { *s = *datapathtest.StateOf(c) })
 		l, stop := start(t, k)
-		l.Doubt()
+		l.Resync()
 		time.Sleep(time.Hour)
 		stop()
 		if ops := k.Ops(); len(ops) > 0 || k.Reads() > 0 {
@@ -192,7 +192,7 @@ func TestDriftIsRepairedInTime(t *testing.T) {
 		c := sample(datapathtest.Endpoint{N: 1, VTEP: peer})
 		wait(t, l, l.Set(c), "n1")
 		for _, wakeUp := range []func(){
-			func() { time.Sleep(31 * time.Second) }, func() { l.Doubt(); synctest.Wait() },
+			func() { time.Sleep(31 * time.Second) }, func() { l.Resync(); synctest.Wait() },
 		} {
 			k.Edit(func(s *datapath.State) { clear(s.FDB); clear(s.Neighbors) })
 			wakeUp()
@@ -213,7 +213,7 @@ func TestEventsTriggerRepair(t *testing.T) {
 		c := sample(datapathtest.Endpoint{N: 1, VTEP: peer})
 		wait(t, l, l.Set(c), "n1")
 		for range 100 {
-			k.Tell(datapath.NeighborNews{Neighbor: c.Neighbors[0]}, datapath.FDBNews{
+			k.Notify(datapath.NeighborEvent{Neighbor: c.Neighbors[0]}, datapath.FDBEvent{
 				FDBEntry: c.FDB[0], Self: true,
 			})
 			time.Sleep(10 * time.Millisecond)
@@ -221,12 +221,12 @@ func TestEventsTriggerRepair(t *testing.T) {
 		if n := k.Reads(); n != 1 {
 			t.Errorf("the loop's own changes caused %d reads", n-1)
 		}
-		for _, events := range [][]datapath.News{
-			{datapath.NeighborNews{Neighbor: c.Neighbors[0], Gone: true}}, nil,
+		for _, events := range [][]datapath.Event{
+			{datapath.NeighborEvent{Neighbor: c.Neighbors[0], Gone: true}}, nil,
 		} { // nil simulates lost events
 			before := k.Reads()
 			k.Edit(func(s *datapath.State) { clear(s.Neighbors) })
-			k.Tell(events...)
+			k.Notify(events...)
 			time.Sleep(100 * time.Millisecond)
 			expect(t, k, c)
 			if n := k.Reads() - before; n != 1 {

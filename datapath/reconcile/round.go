@@ -18,8 +18,8 @@ type worker struct {
 	quietUntil time.Time     // events are not evaluated until then, because reads are expensive
 	retry      time.Duration // delay until the next attempt; 0 after a successful pass
 
-	unexpected []datapath.News // events that contradict the cache, waiting for eventSettle
-	lost       bool            // some events were dropped
+	unexpected []datapath.Event // events that contradict the cache, waiting for eventSettle
+	lost       bool             // some events were dropped
 }
 
 // round runs one reconcile pass and returns the longest time to wait before the next.
@@ -84,14 +84,14 @@ func (w *worker) takeEvents() {
 	if w.cache == nil {
 		return
 	}
-	earlier := map[any]datapath.News{}
+	earlier := map[any]datapath.Event{}
 	for _, n := range w.unexpected {
 		earlier[n.Key()] = n
 	}
 	for i := 0; i < len(events) && len(earlier) > 0; i++ {
 		delete(earlier, events[i].Key())
 	}
-	w.unexpected = datapath.Surprises(w.cache, slices.AppendSeq(events, maps.Values(earlier)))
+	w.unexpected = datapath.UnexpectedEvents(w.cache, slices.AppendSeq(events, maps.Values(earlier)))
 	w.lost = w.lost || lost
 }
 

@@ -53,7 +53,7 @@ func (t *Client) Close() {
 // Device reads a device. If it does not exist, the error wraps os.ErrNotExist.
 func (t *Client) Device(name string) (*wgtypes.Device, error) {
 	var d *wgtypes.Device
-	err := t.Ask(name, func() (err error) {
+	err := t.Do(name, func() (err error) {
 		d, err = t.client.Device(name)
 		return err
 	})
@@ -64,7 +64,7 @@ func (t *Client) Device(name string) (*wgtypes.Device, error) {
 }
 
 func (t *Client) Configure(name string, c wgtypes.Config) error {
-	if err := t.Ask(name, func() error { return t.client.ConfigureDevice(name, c) }); err != nil {
+	if err := t.Do(name, func() error { return t.client.ConfigureDevice(name, c) }); err != nil {
 		return fmt.Errorf("failed to configure WireGuard device %s: %w", name, err)
 	}
 	return nil
@@ -73,7 +73,7 @@ func (t *Client) Configure(name string, c wgtypes.Config) error {
 // Do runs fn, a request to the named device, with a timeout. A userspace process that hangs is
 // killed so that it can be replaced. One that is only slow gets more time, because killing it would
 // interrupt its traffic.
-func (t *Client) Ask(name string, fn func() error) error {
+func (t *Client) Do(name string, fn func() error) error {
 	done := make(chan error, 1)
 	go func() { done <- fn() }()
 	begin, used := time.Now(), time.Duration(-1)
@@ -88,7 +88,7 @@ func (t *Client) Ask(name string, fn func() error) error {
 		if !there || !p.Ours(t.command, name) {
 			return fmt.Errorf("no response within %v from %s", waited, p)
 		}
-		if now := p.Used(); now != used && waited < busyTimeout {
+		if now := p.CPUTime(); now != used && waited < busyTimeout {
 			used = now
 			continue
 		}

@@ -138,7 +138,7 @@ func (p Process) String() string {
 
 // CPUTime returns the CPU time that the process has used, with a resolution of 10 ms (utime and
 // stime in proc_pid_stat(5)), or 0 if that is unknown.
-func (p Process) Used() time.Duration {
+func (p Process) CPUTime() time.Duration {
 	b, _ := os.ReadFile("/proc/" + strconv.Itoa(p.PID) + "/stat")
 	_, rest, _ := strings.Cut(string(b), ") ") // the name may have spaces
 	fields := strings.Fields(rest)
@@ -195,7 +195,7 @@ func waitExit(pidfd int, wait time.Duration) bool {
 
 // RemoveOrphan stops a heddle process that holds the device's name although the device is not where
 // it should be. If another program holds the name, the error identifies it.
-func Orphan(command []string, name string) error {
+func RemoveOrphan(command []string, name string) error {
 	p, there := Find(name)
 	if !there {
 		return nil

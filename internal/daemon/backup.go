@@ -28,7 +28,7 @@ func (r router) Backup(ctx context.Context) (b overlay.Backup, err error) {
 	switch overlay.KindOf(err) {
 	case overlay.Unavailable, overlay.NotFound: // older leaders return NotFound
 		if manager := m.role.running(); manager != nil {
-			return manager.BackupAlone()
+			return manager.BackupLocal()
 		}
 	}
 	return b, err

@@ -137,7 +137,7 @@ func (d *Daemon) checkKernel(context.Context) error {
 // watchFirewall triggers a resync when another process changes the firewall's chains.
 func (d *Daemon) watchFirewall(ctx context.Context) error {
 	for {
-		err := d.core.kernel.WatchChains(ctx, d.core.loop.Doubt)
+		err := d.core.kernel.WatchChains(ctx, d.core.loop.Resync)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -147,7 +147,7 @@ func (d *Daemon) watchFirewall(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(10 * time.Second):
-			d.core.loop.Doubt()
+			d.core.loop.Resync()
 		}
 	}
 }
@@ -171,8 +171,8 @@ func (d *Daemon) listenDocker() net.Listener {
 func (d *Daemon) serveDocker(ctx context.Context, l net.Listener) error {
 	var tidy sync.WaitGroup
 	defer tidy.Wait()
-	tidy.Go(func() { d.docker.Tidy(ctx) })
-	if err := unixhttp.ServeWhole(ctx, l, d.docker.Handler(), dockerGracePeriod, d.core.log); err != nil {
+	tidy.Go(func() { d.docker.RunCleanup(ctx) })
+	if err := unixhttp.ServeGracefully(ctx, l, d.docker.Handler(), dockerGracePeriod, d.core.log); err != nil {
 		d.core.log.Error("Docker plugin server failed; Docker containers can no longer attach to heddle networks", "err", err)
 	}
 	return nil

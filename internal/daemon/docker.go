@@ -38,15 +38,15 @@ func (n dockerNode) Attach(
 }
 
 // state returns the cluster state, if any, merged with the node-local networks.
-func (n dockerNode) state() (*overlay.Facts, error) {
+func (n dockerNode) state() (*overlay.ClusterState, error) {
 	if n.d.membership.currentStandalone() != nil {
-		return localnet.Facts{Networks: n.d.core.localNets}.Facts(), nil
+		return localnet.StateSource{Networks: n.d.core.localNets}.Facts(), nil
 	}
 	m, err := n.d.membership.joined()
 	if err != nil {
 		return nil, err
 	}
-	return localnet.Facts{Networks: n.d.core.localNets, Cluster: m.state}.Facts(), nil
+	return localnet.StateSource{Networks: n.d.core.localNets, Cluster: m.state}.Facts(), nil
 }
 
 // Network returns a network that this node knows. It also checks the agent's grants, which may be
@@ -76,7 +76,7 @@ func (n dockerNode) Network(id overlay.NetworkID) (overlay.Network, bool) {
 func (n dockerNode) Networks() iter.Seq2[overlay.NetworkID, overlay.Network] {
 	f, err := n.state()
 	if err != nil {
-		f = &overlay.Facts{}
+		f = &overlay.ClusterState{}
 	}
 	return f.All()
 }

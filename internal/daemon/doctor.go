@@ -43,7 +43,7 @@ func (m *member) doctorInput() *doctor.Membership {
 	from, beat := m.watcher.Source()
 	return &doctor.Membership{
 		Facts: f, Follows: from, Leader: beat.Leader, Behind: m.managersBelow(overlay.Level),
-		ManagerErr: m.role.problem(), StandsStill: errors.Is(m.role.problem(), raftnode.ErrDiffers),
+		ManagerErr: m.role.problem(), StandsStill: errors.Is(m.role.problem(), raftnode.ErrDiverged),
 		Ahead: m.nodesAhead(), Gossip: m.gossip.Load(), Credentials: m.cred,
 		DataPath: m.addrs.Local(), FramePorts: m.dataPorts(),
 		Ports: doctor.Ports{

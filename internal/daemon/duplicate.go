@@ -30,7 +30,7 @@ func checkDuplicate(id pki.Identity, at ...netip.AddrPort) error {
 		return nil // reported when the identity is used
 	}
 	at = slices.DeleteFunc(at, func(a netip.AddrPort) bool { return !a.IsValid() })
-	if twin := rpc.Twin(context.Background(), cred, slices.Compact(at)...); twin.IsValid() {
+	if twin := rpc.FindClone(context.Background(), cred, slices.Compact(at)...); twin.IsValid() {
 		return errDuplicateIdentity(twin)
 	}
 	return nil
@@ -39,7 +39,7 @@ func checkDuplicate(id pki.Identity, at ...netip.AddrPort) error {
 // detectDuplicate reports whether another host responds with this node's identity at the address in
 // row, which is not this node's. If so, it has this node fenced.
 func (m *member) detectDuplicate(ctx context.Context, row overlay.Node) bool {
-	twin := rpc.Twin(ctx, m.cred, row.Control)
+	twin := rpc.FindClone(ctx, m.cred, row.Control)
 	if !twin.IsValid() {
 		return false
 	}

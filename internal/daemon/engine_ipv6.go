@@ -18,7 +18,7 @@ func (d *Daemon) undoIPv6Default(ctx context.Context, c overlay.ContainerRef, pi
 		if f.Socket != c.Engine {
 			continue
 		}
-		unasked, err := f.DisablesIPv6Unasked(ctx, c.ID)
+		unasked, err := f.DisablesIPv6ByDefault(ctx, c.ID)
 		if unasked {
 			err = d.core.kernel.EnableIPv6ByDefault(datapath.NS{Path: fmt.Sprintf("/proc/%d/ns/net", pid)})
 		}

@@ -20,7 +20,7 @@ const epochCheckInterval = time.Second
 // known node at a time. watchEpoch also triggers a new epoch if this node is the only manager and
 // its disk was rolled back.
 func (m *member) watchEpoch(ctx context.Context) error {
-	all := rpc.NewHolders(m.cred, nil, m.controlAddr)
+	all := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
 	all.At = netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort)
 	defer all.Close()
 	tick := time.NewTicker(epochCheckInterval)
@@ -43,7 +43,7 @@ func (m *member) watchEpoch(ctx context.Context) error {
 }
 
 // pollRemoval asks one other node whether this node was removed. It does so only on a manager.
-func (m *member) pollRemoval(ctx context.Context, all *rpc.Holders) (s overlay.Signed, out bool) {
+func (m *member) pollRemoval(ctx context.Context, all *rpc.NodeClient) (s overlay.Signed, out bool) {
 	self := m.cred.Identity().Node
 	if m.role.running() == nil {
 		return s, false

@@ -139,8 +139,8 @@ const (
 // reporter logs cluster events by comparing successive snapshots of this node's view.
 type reporter struct {
 	m       *member
-	tracker changes.Story
-	now     changes.Look
+	tracker changes.Tracker
+	now     changes.Snapshot
 
 	// When services were last listed, and the gossip and cluster state revisions at that time.
 	listed                  time.Time
@@ -159,7 +159,7 @@ func (r *reporter) run(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 		newer, cancel := context.WithTimeout(ctx, snapshotInterval-snapshotMinInterval)
-		_ = r.m.watcher.Await(newer, func(f *overlay.Facts) bool { return f != r.now.Facts })
+		_ = r.m.watcher.Await(newer, func(f *overlay.ClusterState) bool { return f != r.now.Facts })
 		cancel()
 	}
 	return nil
@@ -168,7 +168,7 @@ func (r *reporter) run(ctx context.Context) error {
 // snapshot records the current view of the cluster in r.now.
 func (r *reporter) snapshot(ctx context.Context) {
 	m, last, g := r.m, r.now, r.m.gossip.Load()
-	r.now = changes.Look{
+	r.now = changes.Snapshot{
 		At: time.Now(), Self: m.cred.Identity().Node, Facts: m.state(), Peers: g.Peers(),
 		Services: last.Services,
 	}

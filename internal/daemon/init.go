@@ -51,7 +51,7 @@ func (ms *membership) Init(
 	if err != nil {
 		return reply, err
 	}
-	f, err := cluster.Found(id, cluster.Founding{
+	f, err := cluster.Prepare(id, cluster.InitConfig{
 		Name: self.Name, Control: self.Control, Gossip: self.Gossip, Params: params,
 	}, time.Now())
 	if err != nil {

@@ -53,7 +53,7 @@ func hostPort(s string, port uint16) string {
 }
 
 // finishJoin builds, persists and starts a member that has just entered a cluster.
-func (ms *membership) finishJoin(m *member, first *overlay.Facts) error {
+func (ms *membership) finishJoin(m *member, first *overlay.ClusterState) error {
 	if err := ms.core.store.SaveAddresses(m.addrs); err != nil {
 		return err
 	}
@@ -171,7 +171,7 @@ func (ms *membership) awaitPeers(ctx context.Context, m *member) (warnings []str
 			fmt.Sprintf("this node → other nodes, %d/tcp and %d/udp: no response yet; open these ports on the other nodes and check `heddle status`",
 				ms.core.cfg.GossipPort, ms.core.cfg.GossipPort))
 	}
-	return slices.Concat(warnings, m.gossip.Load().Conflicts(), ms.core.localNets.Twins(m.networkNames()))
+	return slices.Concat(warnings, m.gossip.Load().Conflicts(), ms.core.localNets.NameConflicts(m.networkNames()))
 }
 
 // readyTimeout is how long a join waits for contact with another node. The join succeeds even

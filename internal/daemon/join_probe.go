@@ -171,7 +171,7 @@ func (ms *membership) errUnreachable(r rpc.JoinReply, req rpc.JoinRequest, seen 
 		port := datapath.Port{Proto: b.Proto, Port: b.Addr.Port()}
 		line := fmt.Sprintf("%s → this node, %s %d/%s: %s", r.Manager, b.Addr.Addr(), port.Port,
 			port.Proto, b.Err)
-		rules, err := ms.core.kernel.Obstacles(datapath.Egress{}, port)
+		rules, err := ms.core.kernel.FirewallProblems(datapath.Egress{}, port)
 		switch {
 		case err == nil && len(rules) > 0:
 			line += ": " + strings.Join(rules, "; ")

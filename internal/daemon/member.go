@@ -33,7 +33,7 @@ type member struct {
 	cred       *pki.Credentials
 	port       *control.Port
 	client     *rpc.Client
-	peers      *rpc.Holders // client for queries to other nodes
+	peers      *rpc.NodeClient // client for queries to other nodes
 	events     *clusterEvents
 	role       *role
 	watcher    *rpc.Watcher
@@ -54,7 +54,7 @@ type member struct {
 
 // trustCache is a Trust and the cluster state from which it was derived.
 type trustCache struct {
-	state *overlay.Facts
+	state *overlay.ClusterState
 	trust overlay.Trust
 }
 
@@ -75,7 +75,7 @@ func (ms *membership) openMember(
 	m.client = rpc.NewClient(id.Node, m.cred, managers)
 	m.client.Where, m.client.Leads = m.gossipedControlAddr, m.role.isLeader
 	m.tasks.atStop(m.client.Close)
-	m.peers = rpc.NewHolders(m.cred, nil, m.controlAddr)
+	m.peers = rpc.NewNodeClient(m.cred, nil, m.controlAddr)
 	m.tasks.atStop(m.peers.Close)
 	m.events = newClusterEvents(m)
 	m.tasks.atStop(m.events.gatherer.Close)
@@ -96,7 +96,7 @@ func (m *member) revocationCheck() func(pki.Subject) bool {
 
 // build creates the components that depend on the cluster state. It uses first, or the saved state
 // if first is nil.
-func (m *member) build(first *overlay.Facts) error {
+func (m *member) build(first *overlay.ClusterState) error {
 	id := m.cred.Identity()
 	var err error
 	m.watcher, err = rpc.NewWatcher(rpc.WatcherConfig{
@@ -141,7 +141,7 @@ func (m *member) build(first *overlay.Facts) error {
 		return err
 	}
 	c.Underlay, c.Tunnels = m.addrs.Underlay, m.tunnels
-	c.Facts = localnet.Facts{Networks: m.core.localNets, Cluster: m.state}
+	c.Facts = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
 	c.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
 	c.Peers = localnet.Peers{Peers: g, Own: m.core.localNets}
 	m.floating = m.newFloating()
@@ -184,7 +184,7 @@ func (m *member) run() {
 func (m *member) stop() { m.tasks.stop() }
 
 // state returns the latest cluster state, or nil if there is none yet.
-func (m *member) state() *overlay.Facts {
+func (m *member) state() *overlay.ClusterState {
 	if m.watcher == nil {
 		return nil
 	}

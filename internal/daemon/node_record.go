@@ -51,7 +51,7 @@ func (r *nodeRecord) describe() (record overlay.NodeRecord, row overlay.Node, er
 	record = overlay.NodeRecord{
 		V: 1, Place: m.state().Place, Node: row.ID, Name: row.Name, MTU: mtu,
 		Routes: routes[:min(len(routes), overlay.MaxRoutes)],
-		Hello:  m.core.hello(), WireGuard: m.tunnels.Says(),
+		Hello:  m.core.hello(), WireGuard: m.tunnels.Advertised(),
 		FastPath: fmt.Sprintf("%.*s", maxFastPathLength, m.core.fastPath.Status().Host),
 		Control:  netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort),
 		Gossip:   netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),

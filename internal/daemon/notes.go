@@ -40,7 +40,7 @@ func (d *Daemon) addHostNotes(row *overlay.NetworkRow) {
 // addSubnetNotes adds notes about a node-local network's subnets: which other networks they
 // overlap, and which host routes they hide from workloads.
 func (d *Daemon) addSubnetNotes(row *overlay.NetworkRow) {
-	facts := []*overlay.Facts{localnet.Facts{Networks: d.core.localNets}.Facts()}
+	facts := []*overlay.ClusterState{localnet.StateSource{Networks: d.core.localNets}.Facts()}
 	if m := d.membership.current(); m != nil {
 		facts = append(facts, m.state())
 	}

@@ -105,7 +105,7 @@ func (c *peerKeeper) reconnect(ctx context.Context) {
 }
 
 // managersFirst moves managers to the front, and otherwise preserves the order.
-func managersFirst(nodes []overlay.NodeID, f *overlay.Facts) {
+func managersFirst(nodes []overlay.NodeID, f *overlay.ClusterState) {
 	place := func(id overlay.NodeID) int {
 		if f.Nodes[id].Role == overlay.Manager {
 			return 0

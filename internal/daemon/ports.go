@@ -45,7 +45,7 @@ func (ms *membership) checkPorts(at store.Addresses, dataPath uint16) error {
 		err := tryListen(p.Proto, netip.AddrPortFrom(p.where, p.Port.Port).String())
 		by := ""
 		if err != nil {
-			by = ms.core.kernel.Program(p.Port)
+			by = ms.core.kernel.ProcessOnPort(p.Port)
 		}
 		if err == nil || by == "" && p.Port == (datapath.Port{Proto: "udp", Port: dataPath}) {
 			continue

@@ -53,8 +53,8 @@ func (ms *membership) Recover(
 		return reply, errHasQuorum(err)
 	}
 	httpjson.Waiting(ctx, "the other nodes")
-	alone := cluster.Alone{Self: m.cred.Identity().Node, Now: time.Now().Unix()}
-	since, err := manager.Logged()
+	alone := cluster.RecoveryInput{Self: m.cred.Identity().Node, Now: time.Now().Unix()}
+	since, err := manager.LoggedRevision()
 	if err != nil {
 		return reply, err
 	}
@@ -65,7 +65,7 @@ func (ms *membership) Recover(
 		return reply, err
 	}
 	if r.Try {
-		return manager.TryAlone(alone)
+		return manager.PlanRecovery(alone)
 	}
 	return ms.forceNewCluster(ctx, m, alone)
 }
@@ -83,9 +83,9 @@ func errHasQuorum(err error) error {
 func (m *member) collectState(
 	ctx context.Context, since uint64,
 ) (map[overlay.NodeID]overlay.Held, error) {
-	all := rpc.NewHolders(m.cred, nil, m.controlAddr)
+	all := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
 	defer all.Close()
-	held := cluster.AskOthers(ctx, all, m.state(), since)
+	held := cluster.CollectState(ctx, all, m.state(), since)
 	own, err := nodeService{m: m}.Held(ctx, since)
 	held[all.Self()] = own
 	return held, err
@@ -102,7 +102,7 @@ func (m *member) controlAddr(id overlay.NodeID) (netip.AddrPort, bool) {
 
 // checkNoMajority returns an error if a majority of the managers is running, because they can still
 // regain quorum.
-func (m *member) checkNoMajority(a cluster.Alone) error {
+func (m *member) checkNoMajority(a cluster.RecoveryInput) error {
 	var up []string
 	all := m.state().Managers()
 	for _, n := range all {
@@ -120,7 +120,7 @@ func (m *member) checkNoMajority(a cluster.Alone) error {
 
 // forceNewCluster makes this node the only manager, in a new epoch.
 func (ms *membership) forceNewCluster(
-	ctx context.Context, m *member, a cluster.Alone,
+	ctx context.Context, m *member, a cluster.RecoveryInput,
 ) (overlay.Recovery, error) {
 	return m.restartAsSoleManager(ctx, m.cred.Identity(),
 		func(r *role) (manager *cluster.Manager, did overlay.Recovery, err error) {

@@ -98,7 +98,7 @@ func (c *core) newNode(id pki.Identity, name string, at store.Addresses) cluster
 type restoration struct {
 	*cluster.Saved
 	self  cluster.NewNode
-	alone cluster.Alone
+	alone cluster.RecoveryInput
 }
 
 // plan returns what the restore will do, and this node's identity in the restored cluster.
@@ -137,7 +137,7 @@ func (m *member) restore(
 	}
 	reply, err = m.restartAsSoleManager(ctx, id,
 		func(r *role) (manager *cluster.Manager, did overlay.Recovery, err error) {
-			if _, err = disk.PutAside(m.core.raftDir(), time.Now()); err == nil {
+			if _, err = disk.Quarantine(m.core.raftDir(), time.Now()); err == nil {
 				manager, err = cluster.Open(r.config())
 			}
 			if err == nil {
@@ -170,7 +170,7 @@ func collectForRestore(
 		return nil, err
 	}
 	f := *saved.Facts()
-	all := rpc.NewHolders(cred, nil, func(n overlay.NodeID) (netip.AddrPort, bool) {
+	all := rpc.NewNodeClient(cred, nil, func(n overlay.NodeID) (netip.AddrPort, bool) {
 		row, known := f.Nodes[n]
 		return row.Control, known
 	})
@@ -183,7 +183,7 @@ func collectForRestore(
 			return nil, overlay.Errorf(overlay.InUse, "cannot restore while the cluster is running: %s can reach managers that have a leader; to roll back to the backup, first stop the daemon on all managers",
 				overlay.Several(slices.Sorted(maps.Values(led))))
 		}
-		held := cluster.AskOthers(ctx, all, &f, saved.Revision)
+		held := cluster.CollectState(ctx, all, &f, saved.Revision)
 		nodes, more := mergeNodes(f.Nodes, held)
 		if f.Nodes = nodes; more {
 			continue
@@ -227,7 +227,7 @@ func mergeNodes(
 // survey returns the names of the nodes that can reach managers with a leader, and of all nodes
 // that are running.
 func survey(
-	ctx context.Context, all *rpc.Holders, f *overlay.Facts,
+	ctx context.Context, all *rpc.NodeClient, f *overlay.ClusterState,
 ) (led, running map[overlay.NodeID]string) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()

@@ -50,9 +50,9 @@ func (r *role) open() (*cluster.Manager, error) {
 	if m.state() == nil || r.hasOtherManagers() {
 		return manager, err
 	}
-	if errors.Is(err, raftnode.ErrOld) {
+	if errors.Is(err, raftnode.ErrRolledBack) {
 		m.log.Warn("Raft log is outdated; using it because this is the only manager", "err", err)
-		if err = raftnode.TakeOld(c.Dir); err == nil {
+		if err = raftnode.AcceptRollback(c.Dir); err == nil {
 			manager, err = cluster.Open(c)
 		}
 	}
@@ -109,7 +109,7 @@ func (r *role) sync(ctx context.Context) bool {
 	}
 	if row.Role == overlay.Worker {
 		r.m.watcher.SetLocal(nil)
-		if err := raftnode.Anew(r.m.core.raftDir()); err != nil {
+		if err := raftnode.ResetHalted(r.m.core.raftDir()); err != nil {
 			r.m.log.Error("failed to remove the Raft log of a halted manager", "err", err)
 		}
 	}

@@ -157,7 +157,7 @@ func (r *role) resetLog(ctx context.Context, lost error) (*cluster.Manager, erro
 	if err := failpoint.At("return/demoted"); err != nil {
 		return nil, err
 	}
-	aside, err := disk.PutAside(m.core.raftDir(), time.Now())
+	aside, err := disk.Quarantine(m.core.raftDir(), time.Now())
 	if err == nil {
 		err = failpoint.At("return/aside")
 	}

@@ -29,11 +29,11 @@ func (m *member) recoverFromRollback() *cluster.Manager {
 	if all := f.Managers(); len(all) != 1 || all[0].ID != self {
 		return nil // other managers have the current log
 	}
-	all := rpc.NewHolders(m.cred, nil, m.controlAddr)
+	all := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
 	defer all.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), rollbackCheckTimeout)
 	defer cancel()
-	held := cluster.AskOthers(ctx, all, f, f.Revision)
+	held := cluster.CollectState(ctx, all, f, f.Revision)
 	later := false
 	for _, h := range held {
 		later = later || h.Revision > f.Revision
@@ -46,7 +46,7 @@ func (m *member) recoverFromRollback() *cluster.Manager {
 	if err != nil {
 		return nil // the role retries and logs the error
 	}
-	r, err := manager.Recover(cluster.Alone{
+	r, err := manager.Recover(cluster.RecoveryInput{
 		Self: self, Now: time.Now().Unix(), Held: held, SetBack: true,
 	}, netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort))
 	if err != nil {
@@ -87,7 +87,7 @@ func (m *member) recoverFromFork(ctx context.Context) {
 		return
 	}
 	m.log.Warn("this manager's disk was rolled back and its history has diverged; recovering state from other nodes")
-	alone := cluster.Alone{Self: m.cred.Identity().Node, Now: time.Now().Unix(), Forked: true}
+	alone := cluster.RecoveryInput{Self: m.cred.Identity().Node, Now: time.Now().Unix(), Forked: true}
 	var err error
 	if alone.Held, err = m.collectState(ctx, 0); err == nil {
 		_, err = m.membership.forceNewCluster(ctx, m, alone)

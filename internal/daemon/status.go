@@ -75,7 +75,7 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 }
 
 // managers returns the status of the managers, sorted by name.
-func (m *member) managers(f *overlay.Facts) []overlay.ManagerStatus {
+func (m *member) managers(f *overlay.ClusterState) []overlay.ManagerStatus {
 	from, beat := m.watcher.Source()
 	rows := []overlay.ManagerStatus{}
 	for _, n := range f.Managers() {
@@ -139,7 +139,7 @@ func (m *member) conflicts(ctx context.Context) []string {
 
 // corruptFiles describes this node's quarantined files, each with the command to run.
 func (c *core) corruptFiles() (out []string) {
-	for _, f := range doctor.Damages(c.cfg.DataDir) {
+	for _, f := range doctor.QuarantinedFiles(c.cfg.DataDir) {
 		out = append(out, fmt.Sprintf("%s: `%s`", f.Found, f.Mend))
 	}
 	return out
@@ -175,7 +175,7 @@ func (d *Daemon) problems(
 	}
 	out = append(out, m.overdueKeys(s.Keys)...)
 	out = append(out, m.conflicts(ctx)...)
-	out = append(out, d.core.localNets.Twins(m.networkNames())...)
+	out = append(out, d.core.localNets.NameConflicts(m.networkNames())...)
 	for _, e := range s.Endpoints {
 		if e.State == overlay.EndpointLost && e.Container.ID == "" {
 			out = append(out,

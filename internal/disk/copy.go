@@ -21,7 +21,7 @@ func Restore(path string, validate func(*bbolt.DB) error) (db *bbolt.DB, why, er
 	if db, why = openValid(path, copied, validate); !errors.Is(why, ErrDamaged) {
 		return db, nil, why
 	}
-	aside, err := PutAside(path, time.Now())
+	aside, err := Quarantine(path, time.Now())
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		_ = NoteMissing(path, time.Now()) // the caller reports why in any case
@@ -93,7 +93,7 @@ func Copy(db *bbolt.DB) error {
 
 // Compact rewrites an open database so that no deleted data remains in it, and returns it reopened.
 // It removes the backup; call Copy to create a new one.
-func Renew(db *bbolt.DB) (*bbolt.DB, error) {
+func Compact(db *bbolt.DB) (*bbolt.DB, error) {
 	path := db.Path()
 	next := path + ".new"
 	_ = os.Remove(next) // left by an interrupted attempt

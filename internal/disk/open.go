@@ -57,7 +57,7 @@ func Open(path string) (*bbolt.DB, error) {
 			return db, nil
 		}
 	}
-	return db, Explain(path, err)
+	return db, WrapOpenError(path, err)
 }
 
 // ReadOnly reports whether err means that a disk or file is not writable.
@@ -67,7 +67,7 @@ func ReadOnly(err error) bool {
 
 // WrapOpenError adds a kind and the path to an error from opening a database. It returns nil if err
 // is nil.
-func Explain(path string, err error) error {
+func WrapOpenError(path string, err error) error {
 	if errors.Is(err, berrors.ErrTimeout) {
 		return overlay.Errorf(overlay.InUse,
 			"%s is in use by another heddle daemon; stop it, or use another --data-dir", path)

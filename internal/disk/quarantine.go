@@ -19,7 +19,7 @@ const (
 )
 
 // Quarantined describes a corrupt file that was moved aside.
-type Aside struct {
+type Quarantined struct {
 	File string // the original name
 	Path string
 	When time.Time
@@ -29,7 +29,7 @@ type Aside struct {
 
 // Quarantine renames a corrupt file or directory, which frees its path without losing its contents.
 // It returns the new path.
-func PutAside(path string, now time.Time) (string, error) {
+func Quarantine(path string, now time.Time) (string, error) {
 	to := path + corruptMark + now.UTC().Format(markTimeLayout)
 	if err := os.RemoveAll(to); err != nil { // from the same second
 		return "", fmt.Errorf("failed to quarantine %s: %w", path, err)
@@ -53,7 +53,7 @@ func NoteMissing(path string, now time.Time) error {
 func pruneQuarantined(path string) error {
 	var errs []error
 	kept := 0
-	for _, a := range Asides(filepath.Dir(path)) {
+	for _, a := range ListQuarantined(filepath.Dir(path)) {
 		if a.File != filepath.Base(path) {
 			continue
 		}
@@ -65,26 +65,26 @@ func pruneQuarantined(path string) error {
 }
 
 // ListQuarantined returns the quarantined files in dir, newest first.
-func Asides(dir string) (out []Aside) {
+func ListQuarantined(dir string) (out []Quarantined) {
 	entries, _ := os.ReadDir(dir) // treat an unreadable directory as empty
 	for _, e := range entries {
 		for _, mark := range []string{corruptMark, missingMark} {
 			file, when, ok := strings.Cut(e.Name(), mark)
 			if at, err := time.Parse(markTimeLayout, when); ok && err == nil {
-				out = append(out, Aside{file, filepath.Join(dir, e.Name()), at, mark == missingMark})
+				out = append(out, Quarantined{file, filepath.Join(dir, e.Name()), at, mark == missingMark})
 			}
 		}
 	}
-	slices.SortFunc(out, func(a, b Aside) int {
+	slices.SortFunc(out, func(a, b Quarantined) int {
 		return cmp.Or(b.When.Compare(a.When), strings.Compare(a.File, b.File))
 	})
 	return out
 }
 
 // RemoveQuarantined removes all quarantined files in dir.
-func RemoveAsides(dir string) error {
+func RemoveQuarantined(dir string) error {
 	var errs []error
-	for _, a := range Asides(dir) {
+	for _, a := range ListQuarantined(dir) {
 		errs = append(errs, os.RemoveAll(a.Path))
 	}
 	return errors.Join(errs...)

@@ -32,7 +32,7 @@ func Rewrite(path string) error {
 		err = syncDir(filepath.Dir(path))
 	}
 	if err != nil {
-		return fmt.Errorf("failed to rewrite %s: %w", path, Explain(path, err))
+		return fmt.Errorf("failed to rewrite %s: %w", path, WrapOpenError(path, err))
 	}
 	return nil
 }

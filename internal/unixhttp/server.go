@@ -14,7 +14,7 @@ import (
 // ServeGracefully serves h until ctx is canceled, and then lets in-flight requests finish, because
 // a client that retries a broken request may omit its body. Requests that outlast the grace period
 // have their contexts canceled, so that they respond with an error.
-func ServeWhole(
+func ServeGracefully(
 	ctx context.Context, l net.Listener, h http.Handler, grace time.Duration, log *slog.Logger,
 ) error {
 	life, cancel := context.WithCancel(context.WithoutCancel(ctx))

@@ -37,7 +37,7 @@ func TestShutdownCompletesResponses(t *testing.T) {
 	})
 	done := make(chan error, 1)
 	go func() {
-		done <- ServeWhole(ctx, l, h, 100*time.Millisecond, slog.New(slog.DiscardHandler))
+		done <- ServeGracefully(ctx, l, h, 100*time.Millisecond, slog.New(slog.DiscardHandler))
 	}()
 	conns := map[string]net.Conn{"/slow": nil, "/stuck": nil}
 	for what := range conns {

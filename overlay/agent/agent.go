@@ -87,7 +87,7 @@ func New(c Config) (*Agent, error) {
 	a.health = &probes.Health{Probe: c.Workloads.Probe, Changed: a.healthChanged}
 	a.processes = &probes.Processes{Ended: c.Processes.Ended, Gone: a.processEnded, Log: c.Log}
 	a.listener = sharedip.New(sharedip.Listener{
-		Wanted: func(ctx context.Context) (at sharedip.Wanted, err error) {
+		Wanted: func(ctx context.Context) (at sharedip.ListenPoints, err error) {
 			err = a.do(ctx, func(st *state) { at = st.listenPoints() })
 			return at, err
 		},
@@ -103,7 +103,7 @@ func newState(a *Agent, saved Saved) *state {
 		endpoints: endpoints{}, networks: map[overlay.NetworkID]*network{},
 		planner: planner{
 			listening: ports.Listening{},
-			disputes:  conflicts.NewReport(a.Self, &overlay.Facts{}),
+			disputes:  conflicts.NewReport(a.Self, &overlay.ClusterState{}),
 		},
 	}
 	for _, row := range saved.Endpoints {
@@ -163,8 +163,8 @@ func (st *state) run(ctx context.Context) {
 	st.resumeLeaving()
 	st.applyClusterState()
 	st.updateAllHealthChecks()
-	if bound, err := st.Datapath.Bound(); err == nil {
-		st.planner.listening.Look(time.Now(), bound, true)
+	if bound, err := st.Datapath.ListeningPorts(); err == nil {
+		st.planner.listening.Update(time.Now(), bound, true)
 	}
 	st.replan()
 	for {

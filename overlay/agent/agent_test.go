@@ -42,7 +42,7 @@ var (
 // world is an in-memory fake of all the agent's dependencies. It is safe for concurrent use.
 type world struct {
 	mu          sync.Mutex
-	facts       *overlay.Facts
+	facts       *overlay.ClusterState
 	factsCh     chan struct{}
 	peersCh     chan struct{}
 	grants      int         // number of requests to the managers
@@ -98,7 +98,7 @@ func newWorld() *world {
 	return &world{
 		def: blueNet, factsCh: make(chan struct{}, 1), peersCh: make(chan struct{}, 1), size: 4, limit: 8, ended: make(chan struct{}), publishedCh: make(chan overlay.Signed, 64), announced: make(chan datapath.Announced),
 		broken: map[datapath.Owner]error{}, probeErrs: map[string]string{}, probed: map[string]int{}, inodes: map[string]uint64{}, boot: "b1", saved: Saved{Counters: map[overlay.NetworkID]records.Counter{}, Released: map[overlay.NetworkID][]overlay.GrantedRange{}},
-		facts: &overlay.Facts{V: 1, Place: place, Level: overlay.Level, Params: overlay.Params{DataPathPort: 4789}, Nodes: map[overlay.NodeID]overlay.Node{
+		facts: &overlay.ClusterState{V: 1, Place: place, Level: overlay.Level, Params: overlay.Params{DataPathPort: 4789}, Nodes: map[overlay.NodeID]overlay.Node{
 			other: {ID: other, Name: "bee", Role: overlay.Manager},
 		}},
 	}
@@ -106,8 +106,8 @@ func newWorld() *world {
 
 type factsOf struct{ *world }
 
-func (w factsOf) Facts() *overlay.Facts    { w.mu.Lock(); defer w.mu.Unlock(); return w.facts }
-func (w factsOf) Changed() <-chan struct{} { return w.factsCh }
+func (w factsOf) Facts() *overlay.ClusterState { w.mu.Lock(); defer w.mu.Unlock(); return w.facts }
+func (w factsOf) Changed() <-chan struct{}     { return w.factsCh }
 
 var blueNet = overlay.Network{ID: blue, VNI: overlay.MinVNI, NetworkSpec: overlay.NetworkSpec{
 	Name: "blue", Driver: overlay.DriverOverlay, IPv4: true, IPv6: true,
@@ -339,10 +339,10 @@ func (w *world) Unclaimed(_ string, ip netip.Addr) error {
 }
 func (w *world) LinkNames(datapath.NS) ([]string, error) { return w.links, nil }
 func (w *world) Err(datapath.Owner) error                { return nil }
-func (w *world) Program(datapath.Port) string            { return "nginx (PID 7)" }
+func (w *world) ProcessOnPort(datapath.Port) string      { return "nginx (PID 7)" }
 func (w *world) Obstacles(bool, ...uint16) []string      { return w.obstacles }
 
-func (w *world) Bound() ([]datapath.Port, error) {
+func (w *world) ListeningPorts() ([]datapath.Port, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.bound, nil
@@ -385,8 +385,8 @@ func (w *world) Save(c Change) error {
 	return nil
 }
 
-func (w *world) Answer(t *zone.Table) { w.mu.Lock(); defer w.mu.Unlock(); w.table = t }
-func (w *world) Follow()              { time.Sleep(w.followDelay) }
+func (w *world) SetTable(t *zone.Table) { w.mu.Lock(); defer w.mu.Unlock(); w.table = t }
+func (w *world) Follow()                { time.Sleep(w.followDelay) }
 
 func (w *world) Started(pid int) (uint64, error) { return uint64(pid) * 10, nil }
 func (w *world) Ended(ctx context.Context, _ int, _ uint64) error {
@@ -711,13 +711,13 @@ func TestRemovedNetworkAndNode(t *testing.T) {
 	w := newWorld()
 	a, _ := start(t, w)
 	attach(t, a, "web")
-	tell := func(f overlay.Facts) {
+	tell := func(f overlay.ClusterState) {
 		w.mu.Lock()
 		w.facts = &f
 		w.mu.Unlock()
 		w.factsCh <- struct{}{}
 	}
-	tell(overlay.Facts{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}})
+	tell(overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}})
 	for range 2 { // the second call runs after the loop has seen the new state
 		if _, err := a.Endpoints(t.Context()); err != nil {
 			t.Fatal(err)

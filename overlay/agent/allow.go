@@ -27,8 +27,8 @@ func (e *endpoint) allow(to overlay.Allowance) bool {
 
 // listenPoints returns the networks and shared addresses for which the node must watch ARP and
 // neighbor discovery.
-func (st *state) listenPoints() sharedip.Wanted {
-	out := sharedip.Wanted{}
+func (st *state) listenPoints() sharedip.ListenPoints {
+	out := sharedip.ListenPoints{}
 	for _, e := range st.endpoints {
 		n := st.network(e.Network)
 		mine := e.Allow.Within(n.def.Allow).Addresses
@@ -58,7 +58,7 @@ func (st *state) listenPoints() sharedip.Wanted {
 }
 
 // takeOver applies announcements of shared addresses, waiting for endpoints that are busy.
-func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, heard sharedip.Said) {
+func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, heard sharedip.Announcements) {
 	for {
 		var busy chan struct{}
 		if a.do(ctx, func(st *state) { busy = st.takeOver(id, heard) }) != nil || busy == nil {
@@ -72,7 +72,7 @@ func (a *Agent) takeOver(ctx context.Context, id overlay.NetworkID, heard shared
 
 // takeOver republishes the local endpoints whose shared addresses change because of the
 // announcements. If one of them is busy, it does nothing and returns the channel to wait on.
-func (st *state) takeOver(id overlay.NetworkID, heard sharedip.Said) (busy chan struct{}) {
+func (st *state) takeOver(id overlay.NetworkID, heard sharedip.Announcements) (busy chan struct{}) {
 	n := st.network(id)
 	var local []plan.Endpoint
 	for _, e := range st.endpoints {

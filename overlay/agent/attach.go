@@ -291,7 +291,7 @@ func (st *state) allocate(
 	}
 	st.reclaimRequested(n, r.Name, requestedAddrs(r))
 	if err := st.reclaiming(n, func(used leases.Used) (err error) {
-		asked := leases.Ask{Workload: r.Name, IP: r.IP, IP6: r.IP6, Kept: kept.IPs}
+		asked := leases.Request{Workload: r.Name, IP: r.IP, IP6: r.IP6, Kept: kept.IPs}
 		// Docker requests no IPv6 address for a container that has IPv6 disabled.
 		asked.NoIPv6 = t.Handover && r.IP.IsValid() && !r.IP6.IsValid()
 		e.IPs, err = n.held.Choose(n.def, asked, used, time.Now())
@@ -411,14 +411,14 @@ func (c *common) warnings(at attaching) (all []string) {
 		all = c.Datapath.Obstacles(!n.Internal, dataPathPorts(n, c.Facts.Facts(),
 			c.Tunnels.Tunnels())...)
 	}
-	for _, p := range ports.Unreached(n, at.publish) {
-		all = append(all, ports.Nowhere(n, p))
+	for _, p := range ports.Unreachable(n, at.publish) {
+		all = append(all, ports.UnreachableWarning(n, p))
 	}
 	return all
 }
 
 // dataPathPorts returns the UDP ports on which the node receives the network's traffic.
-func dataPathPorts(n overlay.Network, f *overlay.Facts, t plan.Tunnels) []uint16 {
+func dataPathPorts(n overlay.Network, f *overlay.ClusterState, t plan.Tunnels) []uint16 {
 	switch {
 	case n.Driver != overlay.DriverOverlay:
 		return nil

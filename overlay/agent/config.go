@@ -13,8 +13,8 @@ import (
 )
 
 // ClusterStateSource provides the latest cluster state and signals when it changes.
-type Facts interface {
-	Facts() *overlay.Facts
+type ClusterStateSource interface {
+	Facts() *overlay.ClusterState
 	Changed() <-chan struct{}
 }
 
@@ -102,8 +102,8 @@ type Datapath interface {
 	Unclaimed(link string, ip netip.Addr) error
 	// Bound returns the ports that host processes listen on. Program returns the name of the
 	// process that listens on a port, or "" if it is unknown.
-	Bound() ([]datapath.Port, error)
-	Program(p datapath.Port) string
+	ListeningPorts() ([]datapath.Port, error)
+	ProcessOnPort(p datapath.Port) string
 	// Err returns the reason why an owner's objects could not be reconciled, or nil.
 	Err(datapath.Owner) error
 	// Obstacles describes host firewall rules that drop traffic to the data-path ports or, if
@@ -137,7 +137,7 @@ type Config struct {
 	Boot string // kernel boot ID; namespaces from another boot are gone
 	// Underlay is the host's local data-path address if the node is behind NAT, or else zero.
 	Underlay  netip.Addr
-	Facts     Facts
+	Facts     ClusterStateSource
 	Control   Control
 	Peers     Peers
 	Tunnels   Tunnels

@@ -62,7 +62,7 @@ func TestHandover(t *testing.T) {
 			t.Errorf("endpoint remains after the handover timed out: %+v", left)
 		}
 		w.set(func() { w.inodes["/sandbox"] = gone })
-		time.Sleep(2 * probes.NamespacesEvery)
+		time.Sleep(2 * probes.NamespacePollInterval)
 		if left := w.row(t, a, "job"); left.Name != "" || len(w.saved.Endpoints) > 0 {
 			t.Errorf("endpoint remains without its namespace: %+v", left)
 		}

@@ -11,7 +11,7 @@ import (
 )
 
 // healthChecks returns the checks that apply to the endpoint.
-func (e *endpoint) healthChecks(f *overlay.Facts) []overlay.Health {
+func (e *endpoint) healthChecks(f *overlay.ClusterState) []overlay.Health {
 	r := e.record()
 	r.Network = e.Network
 	return health.Checks(&r, e.Check, servicesOf(f, e.Network, e))
@@ -48,7 +48,7 @@ func (st *state) updateHealthChecks(e *endpoint) {
 	if now, known := st.health.Follow(st.runCtx, at, e.healthChecks(st.Facts.Facts())); known &&
 		now != e.Health {
 		// Keep the timestamp if only the reason changed.
-		if health.Stated(now).State != health.Stated(e.Health).State || e.Since == 0 {
+		if health.ParseVerdict(now).State != health.ParseVerdict(e.Health).State || e.Since == 0 {
 			e.Since = time.Now().Unix()
 		}
 		e.Health = now

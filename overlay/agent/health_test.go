@@ -222,7 +222,7 @@ func TestProbesEndWithTheWorkload(t *testing.T) {
 		"lost": func(t *testing.T, w *world, a *Agent) { w.set(func() { w.inodes["/w1"] = gone }) },
 		"its network is removed": func(t *testing.T, w *world, a *Agent) {
 			w.set(func() {
-				w.facts = &overlay.Facts{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
+				w.facts = &overlay.ClusterState{V: 1, Revision: 99, Place: place, Nodes: map[overlay.NodeID]overlay.Node{}}
 			})
 			w.factsCh <- struct{}{}
 		},

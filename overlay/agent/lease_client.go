@@ -183,7 +183,7 @@ func (l *leaseClient) forgetReleased(ctx context.Context, id overlay.NetworkID) 
 		if !known {
 			return
 		}
-		if left, less := n.held.Unheard(); less {
+		if left, less := n.held.PendingRelease(); less {
 			c = n.change()
 			c.Grant, c.Released = &NetworkLeases{n.def, n.leases, n.revision}, &left
 		}

@@ -13,14 +13,14 @@ import (
 // watchHostListeners polls the ports that host processes listen on, so that services do not take
 // them over.
 func (a *Agent) watchHostListeners(ctx context.Context) {
-	every(ctx, ports.ListenEvery, func() {
-		bound, err := a.Datapath.Bound()
+	every(ctx, ports.PollInterval, func() {
+		bound, err := a.Datapath.ListeningPorts()
 		if err != nil {
 			a.Log.Debug("failed to list listening ports", "err", err)
 			return
 		}
 		_ = a.do(ctx, func(st *state) {
-			if slices.ContainsFunc(st.planner.listening.Look(time.Now(), bound, false),
+			if slices.ContainsFunc(st.planner.listening.Update(time.Now(), bound, false),
 				func(p datapath.Port) bool {
 					return isPublished(st.Facts.Facts(), p)
 				}) {
@@ -31,7 +31,7 @@ func (a *Agent) watchHostListeners(ctx context.Context) {
 }
 
 // isPublished reports whether a service publishes a port that conflicts with p.
-func isPublished(f *overlay.Facts, p datapath.Port) bool {
+func isPublished(f *overlay.ClusterState, p datapath.Port) bool {
 	own := overlay.Publish{Proto: p.Proto, Port: p.Port, Addr: p.At}
 	for _, s := range f.Services.All() {
 		if slices.ContainsFunc(s.Publish, own.Clashes) {
@@ -46,7 +46,7 @@ const maxKept = 16
 
 // Keeps returns the ports among wanted that a host process listens on, and therefore keeps.
 func (a *Agent) Keeps(wanted []overlay.Publish) (kept []overlay.KeptPort, err error) {
-	bound, err := a.Datapath.Bound()
+	bound, err := a.Datapath.ListeningPorts()
 	if err != nil {
 		return nil, err
 	}
@@ -61,7 +61,7 @@ func (a *Agent) Keeps(wanted []overlay.Publish) (kept []overlay.KeptPort, err er
 		seen[at] = true
 		kept = append(kept, overlay.KeptPort{
 			Proto: b.Proto, Port: b.Port, At: b.At,
-			Program: a.Datapath.Program(datapath.Port{Proto: b.Proto, Port: b.Port}),
+			Program: a.Datapath.ProcessOnPort(datapath.Port{Proto: b.Proto, Port: b.Port}),
 		})
 	}
 	return kept, nil

@@ -26,7 +26,7 @@ func (st *state) markLostAfterReboot() {
 
 // watchNamespaces periodically checks for namespaces that were deleted or replaced.
 func (a *Agent) watchNamespaces(ctx context.Context) {
-	every(ctx, probes.NamespacesEvery, func() { a.checkNamespaces(ctx, "") })
+	every(ctx, probes.NamespacePollInterval, func() { a.checkNamespaces(ctx, "") })
 }
 
 // checkNamespaces checks the namespaces of one workload, or of all if workload is empty.

@@ -12,7 +12,7 @@ import (
 // Resolver is the DNS server for workloads.
 type Resolver interface {
 	// Answer sets the table to answer queries from. It does not block.
-	Answer(*zone.Table)
+	SetTable(*zone.Table)
 	// Follow opens and closes DNS sockets to match the latest table. When it returns, every network
 	// that exists in the kernel is served. The next call retries any failures.
 	Follow()
@@ -37,7 +37,7 @@ func (st *state) updateNames(v plan.View) {
 		})
 	}
 	st.planner.table = st.planner.table.Next(in)
-	st.Resolver.Answer(st.planner.table)
+	st.Resolver.SetTable(st.planner.table)
 	st.tableChanged.Send()
 }
 
@@ -69,7 +69,7 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 		Labels: e.Labels, Health: e.Health,
 		Priority: e.Priority, Named: e.state == overlay.EndpointReady &&
 			e.Health != overlay.HealthLeaving,
-		Card: zone.Card{Tap: e.Tap.Name, MAC: e.MAC},
+		Card: zone.NIC{Tap: e.Tap.Name, MAC: e.MAC},
 	}
 }
 

@@ -16,7 +16,7 @@ import (
 func (w *world) lookup(name string) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	a := w.table.Asker(blue, netip.MustParseAddr("10.20.0.2"))
+	a := w.table.Client(blue, netip.MustParseAddr("10.20.0.2"))
 	if a == nil {
 		return "unknown client"
 	}

@@ -55,7 +55,7 @@ type network struct {
 	entering   bool // a lease is being requested for an ingress service
 	reclaiming bool // addresses in use but missing from the lease are being requested
 	compared   bool // the current lease has been compared with the addresses in use
-	mtu        plan.HeldMTU
+	mtu        plan.MTUTracker
 	macs       conflicts.MACs
 }
 
@@ -73,13 +73,13 @@ func (st *state) network(id overlay.NetworkID) *network {
 func (n *network) change() Change {
 	return Change{
 		Network: n.def.ID, Counter: n.records.Counter(),
-		Delete: slices.Clone(n.undeleted), Records: n.records.Restated(),
+		Delete: slices.Clone(n.undeleted), Records: n.records.Reissued(),
 	}
 }
 
 // hasLeft reports whether the node participated in the network without addresses, and no longer
 // does.
-func (n *network) hasLeft(f *overlay.Facts, self overlay.NodeID) bool {
+func (n *network) hasLeft(f *overlay.ClusterState, self overlay.NodeID) bool {
 	_, was := n.leases[self]
 	_, is := f.Leases[n.def.ID][self]
 	return was && !is && n.held.IsEmpty()
@@ -283,7 +283,7 @@ func (st *state) adoptLocalNetworks() {
 			continue
 		}
 		n := st.updateNetwork(NetworkLeases{def, f.Leases[id], f.Own})
-		if n.records.IsSaidByAnother(st.Self) {
+		if n.records.SignedByOtherNode(st.Self) {
 			n.records.Renew(n.records.Counter().Incarnation + 1)
 		}
 	}
@@ -296,7 +296,7 @@ func (st *state) isTornDown(n *network) bool {
 
 // findAmong finds a network by name, ID or ID prefix. Node-local networks take precedence. If ref
 // is the name of any other network, it is not treated as an ID prefix.
-func findAmong(f *overlay.Facts, ref string, among []*network) (*network, error) {
+func findAmong(f *overlay.ClusterState, ref string, among []*network) (*network, error) {
 	// Sort the scope "node" before "cluster".
 	slices.SortFunc(among, func(x, y *network) int {
 		return -strings.Compare(x.def.Scope(), y.def.Scope())

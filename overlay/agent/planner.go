@@ -109,10 +109,10 @@ func (st *state) planNetwork(
 	if n.def.Driver == overlay.DriverOverlay {
 		next.Remote = n.macs.Undisputed(st.planner.disputes, n.def, claims, routers)
 	}
-	next.MTU = n.mtu.Follow(plan.MTU(next, v), time.Now())
+	next.MTU = n.mtu.Update(plan.MTU(next, v), time.Now())
 	next.Services = st.findBackends(n, next.Remote)
 	next.VIPs = n.services.vips(next.Services)
-	n.services.affine = n.services.affine.Follow(next.Services, v.Local)
+	n.services.affine = n.services.affine.Update(next.Services, v.Local)
 	next.Affine = n.services.affine
 	return next
 }

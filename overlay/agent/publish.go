@@ -12,10 +12,10 @@ import (
 // portRequest returns a workload's request for published ports, along with the ports in use.
 func (st *state) portRequest(
 	n *network, r overlay.AttachRequest, kept []overlay.Publish, bound []datapath.Port,
-) ports.Ask {
-	return ports.Ask{
+) ports.Request {
+	return ports.Request{
 		Network: n.def, Workload: r.Name, Ports: r.Publish, Kept: kept,
-		Held: append(st.portHolders(), ports.Programs(bound)...), Program: st.Datapath.Program,
+		Held: append(st.portHolders(), ports.Programs(bound)...), Program: st.Datapath.ProcessOnPort,
 	}
 }
 
@@ -27,7 +27,7 @@ func (st *state) portHolders() (out []ports.Holder) {
 		}
 		n := st.network(e.Network).def
 		for _, p := range e.Publish {
-			if len(ports.Unreached(n, []overlay.Publish{p})) == 0 {
+			if len(ports.Unreachable(n, []overlay.Publish{p})) == 0 {
 				out = append(out, ports.Holder{
 					Publish: n.Opened(p),
 					By:      "workload " + e.Workload,
@@ -49,7 +49,7 @@ func (st *state) portHolders() (out []ports.Holder) {
 }
 
 // carriesIngress reports whether an ingress service needs the network on this node.
-func (n *network) carriesIngress(f *overlay.Facts, self overlay.NodeID) bool {
+func (n *network) carriesIngress(f *overlay.ClusterState, self overlay.NodeID) bool {
 	if _, in := n.leases[self]; !in || n.def.Internal {
 		return false
 	}
@@ -74,7 +74,7 @@ func (st *state) enterIngressNetworks() {
 }
 
 // hasIngressService reports whether a service in the network has an ingress port.
-func hasIngressService(f *overlay.Facts, id overlay.NetworkID) bool {
+func hasIngressService(f *overlay.ClusterState, id overlay.NetworkID) bool {
 	for _, s := range f.Services.All() {
 		if s.Network == id && s.Ingress() {
 			return true
@@ -87,7 +87,7 @@ func hasIngressService(f *overlay.Facts, id overlay.NetworkID) bool {
 func (a *Agent) Publish(
 	ctx context.Context, id overlay.EndpointID, wanted []overlay.Publish,
 ) error {
-	bound, err := a.Datapath.Bound()
+	bound, err := a.Datapath.ListeningPorts()
 	if err != nil {
 		return err
 	}
@@ -115,8 +115,8 @@ func (a *Agent) Publish(
 				return
 			}
 			// Only warn, because Docker serves these ports with a process of its own.
-			for _, p := range ports.Unreached(n.def, now) {
-				st.Log.Warn(ports.Nowhere(n.def, p), "workload", e.Workload)
+			for _, p := range ports.Unreachable(n.def, now) {
+				st.Log.Warn(ports.UnreachableWarning(n.def, p), "workload", e.Workload)
 			}
 			e.beginChange()
 			e.Publish = now

@@ -222,25 +222,25 @@ func TestHostKeepsWhatItListensAt(t *testing.T) {
 		if got := kept(); !slices.Equal(got, []datapath.Port{sshd}) {
 			t.Fatalf("when the service is published: %v", got)
 		}
-		time.Sleep(ports.ListenEvery / 2) // between two polls
+		time.Sleep(ports.PollInterval / 2) // between two polls
 		w.set(func() { w.bound = nil })
-		time.Sleep(ports.ListenRest / 2)
+		time.Sleep(ports.HoldTime / 2)
 		if got := kept(); len(got) != 1 {
 			t.Errorf("while sshd restarts: %v", got)
 		}
-		time.Sleep(ports.ListenRest)
+		time.Sleep(ports.HoldTime)
 		if got := kept(); len(got) != 0 {
 			t.Errorf("without it: %v", got)
 		}
 		w.set(func() { w.bound = []datapath.Port{sshd} })
-		time.Sleep(ports.ListenEvery)
+		time.Sleep(ports.PollInterval)
 		w.set(func() { w.bound = nil })
-		time.Sleep(3 * ports.ListenEvery)
+		time.Sleep(3 * ports.PollInterval)
 		if got := kept(); len(got) != 0 {
 			t.Errorf("after a short-lived client: %v", got)
 		}
 		w.set(func() { w.bound = []datapath.Port{sshd} })
-		time.Sleep(3 * ports.ListenEvery)
+		time.Sleep(3 * ports.PollInterval)
 		if got := kept(); len(got) != 1 {
 			t.Errorf("when it listens again: %v", got)
 		}

@@ -25,7 +25,7 @@ type statement struct {
 // sign signs an endpoint's next record. The resulting change also saves the endpoint's row.
 func (st *state) sign(e *endpoint, r overlay.Record) (s statement, err error) {
 	n := st.network(e.Network)
-	if s.Statement, err = n.records.State(n.signer(st.common), r); err != nil {
+	if s.Statement, err = n.records.Append(n.signer(st.common), r); err != nil {
 		return s, err
 	}
 	row := e.Row
@@ -75,14 +75,14 @@ func (st *state) republishRecords() {
 	for id, n := range st.networks {
 		lease, ok := n.leases[st.Self]
 		all := st.endpoints.records(id)
-		half := n.records.IsHalfRestated(all)
+		half := n.records.NeedsReissue(all)
 		if !ok || n.records.Counter().Number == 0 && !half {
 			continue
 		}
 		if half {
 			c := n.change()
 			n.reissue(st.common, &c, func(by records.Signer) ([]records.Statement, error) {
-				return n.records.Restate(by, all)
+				return n.records.Reissue(by, all)
 			})
 			st.spawn(func(a *Agent) { a.records.saveUntilDone(a.runCtx, c) })
 		}
@@ -107,7 +107,7 @@ func (st *state) startNewIncarnations() {
 	for id, n := range st.networks {
 		stated := st.Peers.Stated(id)
 		lease, leased := n.leases[st.Self]
-		if n.def.ID == "" || !leased || !n.records.IsForgotten(stated) {
+		if n.def.ID == "" || !leased || !n.records.IsBehind(stated) {
 			continue
 		}
 		st.Log.Warn("peers hold newer records than this node remembers, possibly because its disk was restored from a snapshot; republishing its endpoints",
@@ -167,7 +167,7 @@ func (p *recordPublisher) publishUntil(
 	// Publish even if the caller has given up.
 	_ = p.do(context.WithoutCancel(ctx), func(st *state) {
 		if n := st.networks[s.Network]; n != nil {
-			restated = n.records.Restated()
+			restated = n.records.Reissued()
 		}
 	})
 	late, err := p.Peers.Publish(ctx, s.Network, records.Signed(append(restated, s.Statement)),

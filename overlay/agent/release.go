@@ -26,9 +26,9 @@ func (a *Agent) Release(
 	reply.InUse = map[netip.Addr]string{}
 	reply.Release, err = a.leases.release(ctx, r.Network,
 		func(st *state, n *network) (runs []overlay.GrantedRange) {
-			lacking := n.held.Lacking(n.def, r.Want, st.endpoints.used(r.Network))
+			lacking := n.held.Shortfall(n.def, r.Want, st.endpoints.used(r.Network))
 			st.reclaimLostAddresses(n, lacking, r.Addrs)
-			runs, reply.InUse = n.held.Wanted(r, st.endpoints.used(r.Network))
+			runs, reply.InUse = n.held.Releasable(r, st.endpoints.used(r.Network))
 			return runs
 		})
 	return reply, err

@@ -34,7 +34,7 @@ func (st *state) lookUpName(r overlay.ResolveRequest) ([]netip.Addr, error) {
 		return nil, err
 	}
 	network := asker.Zones()[0].Name
-	short, _ := zone.Below(strings.TrimSuffix(strings.ToLower(r.Name), "."))
+	short, _ := zone.TrimDomain(strings.TrimSuffix(strings.ToLower(r.Name), "."))
 	ips, known := asker.Addrs(short)
 	switch {
 	case len(ips) > 0:
@@ -56,7 +56,7 @@ func (st *state) lookUpName(r overlay.ResolveRequest) ([]netip.Addr, error) {
 
 // dnsClientIn returns a DNS client's view of the network with the given name, ID or ID prefix. The
 // node must participate in the network or be a manager.
-func (st *state) dnsClientIn(ref string) (*zone.Asker, error) {
+func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
 	known := map[overlay.NetworkID]*network{}
 	for id, n := range st.networks {
 		if _, leased := n.leases[st.Self]; leased {
@@ -81,7 +81,7 @@ func (st *state) dnsClientIn(ref string) (*zone.Asker, error) {
 		return nil, err
 	}
 	id := n.def.ID
-	if asker := st.planner.table.In(id); asker != nil {
+	if asker := st.planner.table.HostClient(id); asker != nil {
 		return asker, nil
 	}
 	claims := st.remoteClaims(n)
@@ -90,5 +90,5 @@ func (st *state) dnsClientIn(ref string) (*zone.Asker, error) {
 		Network: n.def, Claims: claims,
 		Services: st.findBackends(n, claims), Partial: !n.synced,
 	}}
-	return (*zone.Table)(nil).Next(in).In(id), nil
+	return (*zone.Table)(nil).Next(in).HostClient(id), nil
 }

@@ -15,16 +15,16 @@ import (
 // plan.
 type serviceState struct {
 	input      services.Input
-	source     *overlay.Facts // the cluster state that input was built from
+	source     *overlay.ClusterState // the cluster state that input was built from
 	finder     services.Finder
 	found      []*services.Service // the finder's latest result
-	balanced   plan.Balanced
-	affine     plan.Affine
+	balanced   plan.VIPSet
+	affine     plan.AffinityVIPs
 	nextReplan time.Time // when the next replan for a slow start is due
 }
 
 // update loads the network's services from the cluster state.
-func (s *serviceState) update(f *overlay.Facts, id overlay.NetworkID) {
+func (s *serviceState) update(f *overlay.ClusterState, id overlay.NetworkID) {
 	if s.source == f {
 		return
 	}
@@ -50,7 +50,7 @@ func (s *serviceState) next(
 
 // vips returns the VIPs of the services, with their backends.
 func (s *serviceState) vips(found []*services.Service) []*datapath.VIP {
-	s.balanced = s.balanced.Follow(found)
+	s.balanced = s.balanced.Update(found)
 	return s.balanced.VIPs
 }
 
@@ -103,7 +103,7 @@ func (n *network) isUnsettled() bool { return !n.synced && time.Since(n.since) <
 
 // servicesOf returns the services of a network, sorted by name. If e is not nil, it returns only
 // those that select e.
-func servicesOf(f *overlay.Facts, id overlay.NetworkID, e *endpoint) (in []overlay.Service) {
+func servicesOf(f *overlay.ClusterState, id overlay.NetworkID, e *endpoint) (in []overlay.Service) {
 	var r overlay.Record
 	if e != nil {
 		r = e.record()
@@ -119,14 +119,14 @@ func servicesOf(f *overlay.Facts, id overlay.NetworkID, e *endpoint) (in []overl
 
 // isExposed reports whether the endpoint is reachable through a service, a published port or a
 // proxy's routes, in addition to its own name.
-func (e *endpoint) isExposed(f *overlay.Facts) bool {
+func (e *endpoint) isExposed(f *overlay.ClusterState) bool {
 	return len(e.Publish) > 0 || e.Service != "" || e.Labels["traefik.enable"] == "true" ||
 		len(e.Labels) > 0 && len(servicesOf(f, e.Network, e)) > 0
 }
 
 // hasClients reports whether the endpoint may have inbound connections to drain. Without published
 // ports, that requires another endpoint or participant in its network.
-func (all endpoints) hasClients(e *endpoint, n *network, f *overlay.Facts) bool {
+func (all endpoints) hasClients(e *endpoint, n *network, f *overlay.ClusterState) bool {
 	alone := len(n.leases) <= 1 && all.isAlone(e)
 	return len(e.Publish) > 0 || !alone && e.isExposed(f)
 }

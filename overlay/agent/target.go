@@ -102,7 +102,7 @@ func (c *common) inspectTarget(t *target, r overlay.AttachRequest) (err error) {
 		t.start, err = c.Processes.Started(r.Session)
 	}
 	if err == nil && len(r.Publish) > 0 && !r.PortsReserved {
-		t.bound, err = c.Datapath.Bound()
+		t.bound, err = c.Datapath.ListeningPorts()
 	}
 	if err == nil && r.Host {
 		t.routes, err = c.Datapath.Routes()

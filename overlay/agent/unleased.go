@@ -14,7 +14,7 @@ import (
 
 // reconcileLease compares the node's lease in f, which may be missing, with the addresses in use,
 // and requests any that it lacks. It returns true if the node must stay in the network.
-func (st *state) reconcileLease(f *overlay.Facts, n *network) bool {
+func (st *state) reconcileLease(f *overlay.ClusterState, n *network) bool {
 	id := n.def.ID
 	_, has := f.Leases[id][st.Self]
 	if has && n.compared {

@@ -21,7 +21,7 @@ const (
 )
 
 // NICConfig is the configuration of one NIC of a virtual machine.
-type Card struct {
+type NICConfig struct {
 	Tap        string
 	Hostname   string
 	MAC        datapath.MAC // requests from other MACs are ignored
@@ -39,7 +39,7 @@ type Family struct {
 }
 
 // answer returns the reply to a frame from the guest, or nil.
-func (c *Card) answer(frame []byte) []byte {
+func (c *NICConfig) answer(frame []byte) []byte {
 	p, ok := parse(frame)
 	switch {
 	case !ok || p.mac != c.MAC:

@@ -23,7 +23,7 @@ import (
 
 var update = flag.Bool("update", false, "write testdata/answers.txt")
 
-var card = Card{
+var card = NICConfig{
 	Tap: "tap0", Hostname: "vm1", MAC: datapath.MAC{2, 5: 9}, GatewayMAC: datapath.MAC{2, 5: 1}, MTU: 1450,
 	Search: []string{"heddle.internal", "example.org"},
 	V4:     Family{netip.MustParsePrefix("10.0.0.9/24"), netip.MustParseAddr("10.0.0.1"), true},
@@ -31,7 +31,7 @@ var card = Card{
 }
 
 // machine builds frames from the guest to the gateway.
-var machine = Card{MAC: card.GatewayMAC, GatewayMAC: card.MAC}
+var machine = NICConfig{MAC: card.GatewayMAC, GatewayMAC: card.MAC}
 
 func ask4(kind dhcpv4.MessageType, with ...dhcpv4.Modifier) []byte {
 	q, _ := dhcpv4.New(append(with, dhcpv4.WithMessageType(kind), dhcpv4.WithHwAddr(card.MAC[:]), dhcpv4.WithTransactionID([4]byte{7}))...)
@@ -149,7 +149,7 @@ func TestAFloodIsAnsweredSlowly(t *testing.T) {
 	defer s.Close()
 	c := card
 	c.V6 = Family{} // disables unsolicited router advertisements
-	if err := s.Follow(map[datapath.Owner]*Card{"e": &c}); err != nil {
+	if err := s.Reconcile(map[datapath.Owner]*NICConfig{"e": &c}); err != nil {
 		t.Fatal(err)
 	}
 	begun := time.Now()

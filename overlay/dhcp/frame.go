@@ -85,14 +85,14 @@ func be(parts ...any) (b []byte) {
 }
 
 // datagram returns a UDP frame from the gateway to the NIC.
-func (c *Card) datagram(from, to netip.AddrPort, body []byte) []byte {
+func (c *NICConfig) datagram(from, to netip.AddrPort, body []byte) []byte {
 	return c.frame(from.Addr(), to.Addr(), unix.IPPROTO_UDP, 6,
 		be(from.Port(), to.Port(), uint16(udpSize+len(body)), uint16(0), body))
 }
 
 // frame returns an IP frame from the gateway to the NIC. It writes the transport checksum into body
 // at offset checksumAt.
-func (c *Card) frame(from, to netip.Addr, proto byte, checksumAt int, body []byte) []byte {
+func (c *NICConfig) frame(from, to netip.Addr, proto byte, checksumAt int, body []byte) []byte {
 	addrs, size := slices.Concat(from.AsSlice(), to.AsSlice()), uint16(len(body))
 	sum := arp.Checksum(be(addrs, uint16(proto), size, body, make([]byte, size%2)))
 	binary.BigEndian.PutUint16(body[checksumAt:], cmp.Or(sum, 0xffff))

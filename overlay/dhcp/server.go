@@ -37,7 +37,7 @@ type Server struct {
 // port is the socket on one tap.
 type port struct {
 	socket     *os.File
-	card       atomic.Pointer[Card]
+	card       atomic.Pointer[NICConfig]
 	ended      atomic.Bool
 	advertised time.Time
 }
@@ -47,7 +47,7 @@ func NewServer(t Taps) *Server { return &Server{taps: t, ports: map[datapath.Own
 
 // Reconcile sets the NICs to serve, by endpoint. Call it periodically: it also reopens the sockets
 // of recreated taps and repeats router advertisements.
-func (s *Server) Follow(cards map[datapath.Owner]*Card) (errs error) {
+func (s *Server) Reconcile(cards map[datapath.Owner]*NICConfig) (errs error) {
 	for owner, p := range s.ports {
 		if cards[owner] == nil || p.ended.Load() {
 			_ = p.socket.SetReadDeadline(time.Unix(1, 0)) // serve closes the socket, which is slow
@@ -66,11 +66,11 @@ func (s *Server) Follow(cards map[datapath.Owner]*Card) (errs error) {
 
 // Close stops serving and waits for the sockets to close.
 func (s *Server) Close() {
-	_ = s.Follow(nil) // cannot fail: it opens nothing
+	_ = s.Reconcile(nil) // cannot fail: it opens nothing
 	s.serving.Wait()
 }
 
-func (s *Server) listen(owner datapath.Owner, c *Card) error {
+func (s *Server) listen(owner datapath.Owner, c *NICConfig) error {
 	socket, err := s.taps.ListenAtTap(c.Tap, owner, filter)
 	if err != nil {
 		return err
@@ -84,7 +84,7 @@ func (s *Server) listen(owner datapath.Owner, c *Card) error {
 
 // set updates the port's configuration, and sends a router advertisement if it has changed or one
 // is due.
-func (p *port) set(c *Card) {
+func (p *port) set(c *NICConfig) {
 	changed := !reflect.DeepEqual(p.card.Swap(c), c)
 	if c.V6.Address.IsValid() && (changed || time.Since(p.advertised) >= renewTime) {
 		p.advertised = time.Now()

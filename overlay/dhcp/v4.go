@@ -10,7 +10,7 @@ import (
 )
 
 // answer4 returns the reply to a DHCP message, or nil (RFC 2131, section 4.3).
-func (c *Card) answer4(message []byte) []byte {
+func (c *NICConfig) answer4(message []byte) []byte {
 	q, err := dhcpv4.FromBytes(message)
 	if err != nil || q.OpCode != dhcpv4.OpcodeBootRequest {
 		return nil
@@ -32,7 +32,7 @@ func (c *Card) answer4(message []byte) []byte {
 		netip.AddrPortFrom(to, clientPort4), r.ToBytes())
 }
 
-func (c *Card) replyType4(q *dhcpv4.DHCPv4) dhcpv4.MessageType {
+func (c *NICConfig) replyType4(q *dhcpv4.DHCPv4) dhcpv4.MessageType {
 	switch q.MessageType() {
 	case dhcpv4.MessageTypeDiscover:
 		return dhcpv4.MessageTypeOffer
@@ -52,7 +52,7 @@ func (c *Card) replyType4(q *dhcpv4.DHCPv4) dhcpv4.MessageType {
 }
 
 // fill4 adds the NIC's settings to a reply.
-func (c *Card) fill4(r, q *dhcpv4.DHCPv4) {
+func (c *NICConfig) fill4(r, q *dhcpv4.DHCPv4) {
 	r.ClientIPAddr = q.ClientIPAddr
 	r.UpdateOption(dhcpv4.OptSubnetMask(net.CIDRMask(c.V4.Address.Bits(), 32)))
 	r.UpdateOption(dhcpv4.OptGeneric(dhcpv4.OptionInterfaceMTU, be(uint16(c.MTU))))

@@ -13,7 +13,7 @@ import (
 )
 
 // answer6 returns the reply to a DHCPv6 message, or nil (RFC 8415, section 18.3).
-func (c *Card) answer6(from netip.Addr, message []byte) []byte {
+func (c *NICConfig) answer6(from netip.Addr, message []byte) []byte {
 	q, err := dhcpv6.MessageFromBytes(message)
 	// The DUID is the same on all nodes, so that a migrated guest can renew on its new node.
 	server := &dhcpv6.DUIDLL{HWType: iana.HWTypeEthernet, LinkLayerAddr: c.GatewayMAC[:]}
@@ -81,7 +81,7 @@ func refusePrefixes(r, q *dhcpv6.Message) {
 }
 
 // fill6 adds the NIC's settings to a reply, and its address if the client requested one.
-func (c *Card) fill6(r *dhcpv6.Message, asked *dhcpv6.OptIANA) {
+func (c *NICConfig) fill6(r *dhcpv6.Message, asked *dhcpv6.OptIANA) {
 	dhcpv6.WithDNS(c.V6.Gateway.AsSlice())(r)
 	dhcpv6.WithDomainSearchList(c.Search...)(r)
 	if asked == nil {
@@ -96,7 +96,7 @@ func (c *Card) fill6(r *dhcpv6.Message, asked *dhcpv6.OptIANA) {
 }
 
 // withdrawn returns the requested addresses that are not the NIC's own, with zero lifetimes.
-func (c *Card) withdrawn(asked *dhcpv6.OptIANA) (all dhcpv6.Options) {
+func (c *NICConfig) withdrawn(asked *dhcpv6.OptIANA) (all dhcpv6.Options) {
 	for _, a := range asked.Options.Addresses() {
 		if !a.IPv6Addr.Equal(c.V6.Address.Addr().AsSlice()) && !a.IPv6Addr.IsUnspecified() {
 			all.Add(&dhcpv6.OptIAAddress{IPv6Addr: a.IPv6Addr})
@@ -107,7 +107,7 @@ func (c *Card) withdrawn(asked *dhcpv6.OptIANA) (all dhcpv6.Options) {
 
 // advertisement returns a router advertisement (RFC 4861, section 4.2; RFC 8106). It directs the
 // guest to DHCPv6, because the source guard would drop a SLAAC address.
-func (c *Card) advertisement() []byte {
+func (c *NICConfig) advertisement() []byte {
 	const (
 		managed, other, onLink                    = 0x80, 0x40, 0x80
 		linkAddress, prefix, mtu, servers, search = 1, 3, 5, 25, 31

@@ -42,7 +42,7 @@ type query struct {
 
 // answer returns the reply to a client's query, or the outcome if there is no local reply. Without
 // EDNS, a UDP reply is limited to 512 bytes (RFC 1035).
-func answer(a *zone.Asker, raw []byte, udp bool) (reply []byte, q *query, what outcome) {
+func answer(a *zone.Client, raw []byte, udp bool) (reply []byte, q *query, what outcome) {
 	if len(raw) < headerSize || raw[2]&0x80 != 0 {
 		return nil, nil, drop
 	}
@@ -113,7 +113,7 @@ func (q *query) pack(r *msg.Msg) []byte {
 }
 
 // resolve builds the reply to a well-formed query.
-func (q *query) resolve(a *zone.Asker) (*msg.Msg, outcome) {
+func (q *query) resolve(a *zone.Client) (*msg.Msg, outcome) {
 	r := q.reply()
 	r.Rcode = msg.RcodeRefused
 	if q.Opcode != msg.OpcodeQuery {
@@ -130,7 +130,7 @@ func (q *query) resolve(a *zone.Asker) (*msg.Msg, outcome) {
 		return r, replied
 	}
 	name := strings.TrimSuffix(strings.ToLower(asked.Name), ".")
-	short, below := zone.Below(name)
+	short, below := zone.TrimDomain(name)
 	r.Rcode, r.Authoritative = msg.RcodeSuccess, true
 	ours := q.fill(r, a, short)
 	switch {
@@ -156,13 +156,13 @@ func (q *query) resolve(a *zone.Asker) (*msg.Msg, outcome) {
 }
 
 // hasDescendants reports whether any forward or reverse name of heddle's is below name.
-func hasDescendants(a *zone.Asker, name string) bool {
+func hasDescendants(a *zone.Client, name string) bool {
 	p, is := parseReversePrefix(name)
-	return is && a.Near(p) || a.Parent(name)
+	return is && a.Overlaps(p) || a.HasDescendants(name)
 }
 
 // mayBeOurs reports whether a name outside heddle's domain could be a workload or service name.
-func mayBeOurs(a *zone.Asker, name string) bool {
+func mayBeOurs(a *zone.Client, name string) bool {
 	if !strings.Contains(name, ".") {
 		return true
 	}
@@ -188,7 +188,7 @@ func rrHeader(name string, kind uint16, ttl uint32) msg.RR_Header {
 
 // fill adds the records for name to r, and reports whether the name is known. The name is in lower
 // case, without heddle's domain.
-func (q *query) fill(r *msg.Msg, a *zone.Asker, name string) (known bool) {
+func (q *query) fill(r *msg.Msg, a *zone.Client, name string) (known bool) {
 	asked := q.Question[0]
 	if ip, ok := parseReverse(name); ok {
 		all, ours := a.Names(ip)
@@ -234,7 +234,7 @@ func shuffle(all []msg.RR) {
 }
 
 // fillPorts adds the SRV records for a service's named port to r, with the targets' addresses.
-func (q *query) fillPorts(r *msg.Msg, a *zone.Asker, port, proto, service string) (known bool) {
+func (q *query) fillPorts(r *msg.Msg, a *zone.Client, port, proto, service string) (known bool) {
 	ports, is := a.Ports(port, proto, service)
 	if !is || len(ports) == 0 {
 		return false

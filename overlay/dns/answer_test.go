@@ -55,8 +55,8 @@ func input() zone.Input {
 	}}
 }
 
-func clientOf(in zone.Input, n overlay.NetworkID, ip string) *zone.Asker {
-	return (*zone.Table)(nil).Next(in).Asker(n, netip.MustParseAddr(ip))
+func clientOf(in zone.Input, n overlay.NetworkID, ip string) *zone.Client {
+	return (*zone.Table)(nil).Next(in).Client(n, netip.MustParseAddr(ip))
 }
 
 // summarize returns a reply's code, its sorted answers and the types of its other records.
@@ -93,14 +93,14 @@ func summarize(t *testing.T, reply []byte, what outcome) string {
 
 func TestAnswers(t *testing.T) {
 	table := (*zone.Table)(nil).Next(input())
-	here, shut := table.Asker(blue, netip.MustParseAddr("10.1.0.5")), table.Asker(walled, netip.MustParseAddr("10.3.0.5"))
-	host := table.Asker(blue, netip.MustParseAddr("10.1.0.7"))
+	here, shut := table.Client(blue, netip.MustParseAddr("10.1.0.5")), table.Client(walled, netip.MustParseAddr("10.3.0.5"))
+	host := table.Client(blue, netip.MustParseAddr("10.1.0.7"))
 	late := input()
 	late.Networks[0].Partial = true
 	for _, tc := range []struct {
 		name string
 		kind uint16
-		by   *zone.Asker
+		by   *zone.Client
 		want string
 	}{
 		{"here.", msg.TypeA, here, "NOERROR A 10.1.0.5"},
@@ -249,7 +249,7 @@ func TestMalformedQueries(t *testing.T) {
 // the query.
 func FuzzAnswer(f *testing.F) {
 	table := (*zone.Table)(nil).Next(input())
-	here := table.Asker(blue, netip.MustParseAddr("10.1.0.5"))
+	here := table.Client(blue, netip.MustParseAddr("10.1.0.5"))
 	for _, name := range []string{"here.", "many.", "_http._tcp.web.", "5.0.1.10.in-addr.arpa.", "nobody.heddle.internal.", `a\.b\000c.heddle.internal.`} {
 		for _, kind := range []uint16{msg.TypeA, msg.TypeANY, msg.TypeSRV, msg.TypePTR} {
 			raw, err := new(msg.Msg).SetQuestion(name, kind).SetEdns0(1232, true).Pack()

@@ -11,7 +11,7 @@ import (
 
 // Chained is an Upstream for a resolver that the workload already had, such as Docker's embedded
 // DNS server. It receives all queries that heddle cannot answer.
-type Behind struct {
+type Chained struct {
 	At   netip.AddrPort
 	Dial Dial
 }
@@ -20,7 +20,7 @@ type Behind struct {
 const chainedAttempts = 3 // in total, about as long as a stub resolver waits
 
 // Ask implements Upstream.
-func (b Behind) Ask(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
+func (b Chained) Ask(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error) {
 	var errs error
 	for range chainedAttempts {
 		reply, err := exchange(ctx, b.Dial, b.At, raw)
@@ -34,7 +34,7 @@ func (b Behind) Ask(ctx context.Context, raw []byte, q *msg.Msg) ([]byte, error)
 }
 
 // Probe returns nil, because a chained resolver does not forward queries back to heddle.
-func (Behind) Probe() func(context.Context) { return nil }
+func (Chained) Probe() func(context.Context) { return nil }
 
 // MarkLoop implements Upstream. It never reports a loop.
-func (Behind) MarkLoop(string) (netip.AddrPort, bool) { return netip.AddrPort{}, false }
+func (Chained) MarkLoop(string) (netip.AddrPort, bool) { return netip.AddrPort{}, false }

@@ -18,7 +18,7 @@ type Counts struct {
 }
 
 // Stats holds query latencies and failure counts.
-type Questions struct {
+type Stats struct {
 	Own, Others histogram.Counts // latencies of local and forwarded queries
 	Partial     uint64           // local queries that failed because records were still missing
 	Unanswered  uint64           // forwarded queries that no server answered
@@ -26,8 +26,8 @@ type Questions struct {
 }
 
 // Questions returns the statistics so far.
-func (c *Counts) Questions() Questions {
-	return Questions{
+func (c *Counts) Questions() Stats {
+	return Stats{
 		Own: c.own.Counts(), Others: c.others.Counts(), Partial: c.partial.Load(),
 		Unanswered: c.unanswered.Load(), Dropped: c.dropped.Load(),
 	}

@@ -76,17 +76,17 @@ func NewServerInside(ns datapath.NS, u Upstream, c *Counts, log *slog.Logger) *S
 // Clone returns a server with the same upstream and the current names, which is closed separately.
 func (s *Server) Clone() *Server {
 	c := NewServerInside(s.inside, s.upstream, s.counts, s.log)
-	c.Answer(s.table.Load())
+	c.SetTable(s.table.Load())
 	return c
 }
 
 // client returns the client that sent a query from an address in a network, or nil.
-func (s *Server) client(network overlay.NetworkID, from netip.Addr) *zone.Asker {
+func (s *Server) client(network overlay.NetworkID, from netip.Addr) *zone.Client {
 	if s.inside == (datapath.NS{}) {
-		return s.table.Load().Asker(network, from)
+		return s.table.Load().Client(network, from)
 	}
-	a := s.table.Load().Inside(s.inside)
-	if _, behind := s.upstream.(Behind); behind && a != nil {
+	a := s.table.Load().ClientIn(s.inside)
+	if _, behind := s.upstream.(Chained); behind && a != nil {
 		backed := *a
 		backed.Backed = true
 		return &backed
@@ -95,7 +95,7 @@ func (s *Server) client(network overlay.NetworkID, from netip.Addr) *zone.Asker 
 }
 
 // SetTable replaces the table that queries are answered from.
-func (s *Server) Answer(t *zone.Table) { s.table.Store(t) }
+func (s *Server) SetTable(t *zone.Table) { s.table.Store(t) }
 
 // Close waits briefly for queries in flight, then cancels them. ServePackets and ServeStreams must
 // have returned.

@@ -61,7 +61,7 @@ func newLab(t *testing.T, upstreams ...msg.HandlerFunc) *lab {
 	b := networkOf(blue, "blue", "127.0.0.0/24", false)
 	one, two := own("1", blue, "one", "127.0.0.11"), own("2", blue, "two", "127.0.0.12")
 	one.Namespace, two.Namespace = datapath.NS{Path: "one"}, datapath.NS{Path: "two"}
-	l.server.Answer((*zone.Table)(nil).Next(zone.Input{Self: "a1", Networks: []zone.Network{b}, Own: []zone.Endpoint{one, two}}))
+	l.server.SetTable((*zone.Table)(nil).Next(zone.Input{Self: "a1", Networks: []zone.Network{b}, Own: []zone.Endpoint{one, two}}))
 	c, tcp := listen(t, "127.0.0.1", 0)
 	l.at = c.LocalAddr().String()
 	var serving sync.WaitGroup

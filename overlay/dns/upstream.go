@@ -74,23 +74,23 @@ func (s *Servers) load() conf {
 func (s *Servers) Search() []string { return s.load().search }
 
 // CheckResult is the result of checking one server. Err is nil if workloads can use it.
-type Tried struct {
+type CheckResult struct {
 	At  netip.Addr
 	Err error
 }
 
 // Try checks that each server responds; any reply counts. It returns nil if the host has no
 // configured server and runs none on localhost.
-func (s *Servers) Try(ctx context.Context) []Tried {
+func (s *Servers) Try(ctx context.Context) []CheckResult {
 	raw, _ := new(msg.Msg).SetQuestion(".", msg.TypeNS).Pack()
 	now := s.load()
 	servers := now.servers
-	all := make([]Tried, len(servers))
+	all := make([]CheckResult, len(servers))
 	var under sync.WaitGroup
 	for i, at := range servers {
 		under.Go(func() {
 			_, err := exchange(ctx, dialTo, at, raw)
-			if all[i] = (Tried{at.Addr(), err}); err == nil && !slices.Contains(s.usable(), at) {
+			if all[i] = (CheckResult{at.Addr(), err}); err == nil && !slices.Contains(s.usable(), at) {
 				all[i].Err = errLoop
 			}
 		})

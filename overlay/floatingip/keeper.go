@@ -28,15 +28,15 @@ type Host interface {
 }
 
 // StateSource provides the latest cluster state.
-type Facts interface {
-	Facts() *overlay.Facts
-	Await(context.Context, func(*overlay.Facts) bool) error
+type StateSource interface {
+	Facts() *overlay.ClusterState
+	Await(context.Context, func(*overlay.ClusterState) bool) error
 }
 
 // Keeper manages the floating IPs of one node. The caller must also run its Candidate.
 type Keeper struct {
 	Self      overlay.NodeID
-	Facts     Facts
+	Facts     StateSource
 	Candidate *election.Candidate
 	Host      Host
 	Log       *slog.Logger
@@ -57,7 +57,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		wait := k.step(k.Facts.Facts())
 		if len(k.addresses)+len(k.written) == 0 {
-			_ = k.Facts.Await(ctx, func(f *overlay.Facts) bool { return len(k.wanted(f)) > 0 })
+			_ = k.Facts.Await(ctx, func(f *overlay.ClusterState) bool { return len(k.wanted(f)) > 0 })
 			continue
 		}
 		select {
@@ -97,7 +97,7 @@ func (k *Keeper) resume() {
 	}
 }
 
-func (k *Keeper) wanted(f *overlay.Facts) []overlay.FloatingAddress {
+func (k *Keeper) wanted(f *overlay.ClusterState) []overlay.FloatingAddress {
 	if f.Removed(k.Self) {
 		return nil
 	}
@@ -105,7 +105,7 @@ func (k *Keeper) wanted(f *overlay.Facts) []overlay.FloatingAddress {
 }
 
 // syncAddresses updates k.addresses to match the cluster state.
-func (k *Keeper) syncAddresses(f *overlay.Facts) {
+func (k *Keeper) syncAddresses(f *overlay.ClusterState) {
 	old := map[netip.Addr]*address{}
 	for _, a := range k.addresses {
 		old[a.Address] = a
@@ -126,7 +126,7 @@ func (k *Keeper) syncAddresses(f *overlay.Facts) {
 }
 
 // step runs one reconcile pass, and returns the delay until the next.
-func (k *Keeper) step(f *overlay.Facts) time.Duration {
+func (k *Keeper) step(f *overlay.ClusterState) time.Duration {
 	k.syncAddresses(f)
 	var accepted []datapath.Floating
 	for _, a := range k.addresses {

@@ -21,7 +21,7 @@ import (
 type site struct {
 	sync.Mutex
 	t     *testing.T
-	facts *overlay.Facts
+	facts *overlay.ClusterState
 	down  bool // the manager is unreachable
 	a, b  *host
 }
@@ -32,9 +32,11 @@ func locked[T any](s *site, get func() T) T {
 	return get()
 }
 
-func (s *site) Facts() *overlay.Facts { return locked(s, func() *overlay.Facts { return s.facts }) }
+func (s *site) Facts() *overlay.ClusterState {
+	return locked(s, func() *overlay.ClusterState { return s.facts })
+}
 
-func (s *site) Await(ctx context.Context, _ func(*overlay.Facts) bool) error {
+func (s *site) Await(ctx context.Context, _ func(*overlay.ClusterState) bool) error {
 	<-ctx.Done()
 	return ctx.Err()
 }
@@ -78,7 +80,7 @@ func (*host) Close()                           {}
 // onSite runs test once a is the active node. The test holds the mutex, except while time passes.
 func onSite(t *testing.T, test func(s *site)) {
 	synctest.Test(t, func(t *testing.T) {
-		s := &site{t: t, facts: &overlay.Facts{
+		s := &site{t: t, facts: &overlay.ClusterState{
 			Floating: []overlay.FloatingAddress{{Address: netip.MustParseAddr("192.0.2.50")}},
 			Nodes:    map[overlay.NodeID]overlay.Node{"m": {Role: overlay.Manager}},
 		}}

@@ -4,7 +4,7 @@ import "github.com/heddle-net/heddle/overlay"
 
 // CheckSharedParent returns an error if the two networks have the same parent interface and either
 // cannot coexist on it or allocate overlapping addresses.
-func Beside(spec, o overlay.NetworkSpec) error {
+func CheckSharedParent(spec, o overlay.NetworkSpec) error {
 	link := spec.SharedLink(o)
 	switch {
 	case link == "":

@@ -11,7 +11,7 @@ import (
 )
 
 // VIPSet holds the VIPs of a network's services. The zero value is empty.
-type Balanced struct {
+type VIPSet struct {
 	of   []*services.Service // sorted by ID
 	each []*datapath.VIP     // parallel to of; nil for a service without a VIP
 	VIPs []*datapath.VIP     // the non-nil elements of each
@@ -21,8 +21,8 @@ type Balanced struct {
 
 // Update returns the set for the given services, which are sorted by ID. A VIP whose targets are
 // unchanged keeps its pointer.
-func (b Balanced) Follow(now []*services.Service) Balanced {
-	next := Balanced{
+func (b VIPSet) Update(now []*services.Service) VIPSet {
+	next := VIPSet{
 		of: now, each: make([]*datapath.VIP, len(now)), client: b.client,
 		VIPs: make([]*datapath.VIP, 0, len(now)),
 	}
@@ -52,10 +52,10 @@ func (b Balanced) Follow(now []*services.Service) Balanced {
 
 // AffinityVIPs holds each local endpoint's VIPs for the services that have client affinity. Each
 // forwards to a single backend, and takes precedence over the shared VIP.
-type Affine map[overlay.EndpointID]Balanced
+type AffinityVIPs map[overlay.EndpointID]VIPSet
 
 // Update is like [VIPSet.Update], for each local endpoint in the services' network.
-func (a Affine) Follow(now []*services.Service, local []Endpoint) Affine {
+func (a AffinityVIPs) Update(now []*services.Service, local []Endpoint) AffinityVIPs {
 	var with []*services.Service
 	for _, s := range now {
 		if s.Policy.Affinity != "" {
@@ -65,11 +65,11 @@ func (a Affine) Follow(now []*services.Service, local []Endpoint) Affine {
 	if len(with) == 0 {
 		return nil
 	}
-	next := Affine{}
+	next := AffinityVIPs{}
 	for _, e := range local {
 		if b := a[e.ID]; e.Network == with[0].Network && len(e.IPs) > 0 {
 			b.client = e.IPs[0]
-			next[e.ID] = b.Follow(with)
+			next[e.ID] = b.Update(with)
 		}
 	}
 	return next

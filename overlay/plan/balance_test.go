@@ -43,7 +43,7 @@ func TestVIPBackends(t *testing.T) {
 		"last resorts": {[]services.Backend{last, backend(3, services.Unhealthy)}, "7 (3)", "7"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			v := Balanced{}.Follow([]*services.Service{served("100", both, tc.backends...)}).VIPs[0]
+			v := VIPSet{}.Update([]*services.Service{served("100", both, tc.backends...)}).VIPs[0]
 			for i, want := range []string{tc.tcp, tc.udp} {
 				p := v.Ports[i]
 				if p.Proto != both[i].Proto || p.Port != both[i].Port {
@@ -82,21 +82,21 @@ func TestUnchangedVIPKeepsItsPointer(t *testing.T) {
 	one, two := served("100", both, backend(2, "")), served("101", both, backend(3, ""))
 	names := served("102", both, backend(3, ""))
 	names.Mode = overlay.ModeDNSRR
-	b := Balanced{}.Follow([]*services.Service{one, two, names})
+	b := VIPSet{}.Update([]*services.Service{one, two, names})
 	if len(b.VIPs) != 2 {
 		t.Fatalf("%d VIPs", len(b.VIPs))
 	}
 	said := served("101", both, backend(3, ""))
 	said.Backends[0].Detail = "more"
-	next := b.Follow([]*services.Service{one, said, names})
+	next := b.Update([]*services.Service{one, said, names})
 	if &next.VIPs[0] != &b.VIPs[0] {
 		t.Error("the slice was replaced although no VIP changed")
 	}
-	changed := next.Follow([]*services.Service{one, served("101", both, backend(4, "")), names})
+	changed := next.Update([]*services.Service{one, served("101", both, backend(4, "")), names})
 	if changed.VIPs[0] != b.VIPs[0] || changed.VIPs[1] == b.VIPs[1] {
 		t.Error("want a new pointer for the changed VIP only")
 	}
-	if got := changed.Follow(nil); len(got.VIPs) != 0 {
+	if got := changed.Update(nil); len(got.VIPs) != 0 {
 		t.Errorf("without services: %v", got.VIPs)
 	}
 }

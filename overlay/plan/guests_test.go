@@ -11,7 +11,7 @@ import (
 
 // A network's namespace balances only while the network has both a local guest and a virtual IP.
 func TestBalanceForGuests(t *testing.T) {
-	vips := Balanced{}.Follow([]*services.Service{served("100", both, backend(2, ""))}).VIPs
+	vips := VIPSet{}.Update([]*services.Service{served("100", both, backend(2, ""))}).VIPs
 	ip := netip.MustParseAddr("10.20.0.7")
 	for name, c := range map[string]struct {
 		ns   datapath.NS

@@ -11,24 +11,24 @@ const growTime = time.Minute
 
 // MTUTracker tracks a network's effective MTU. It decreases immediately, but increases only after
 // growTime.
-type HeldMTU struct {
+type MTUTracker struct {
 	now   int // in use; 0 initially
 	next  int // pending increase, or 0
 	since time.Time
 }
 
 // Update takes the largest MTU that all participants support, and returns the MTU to use.
-func (h *HeldMTU) Follow(least int, at time.Time) int {
+func (h *MTUTracker) Update(least int, at time.Time) int {
 	switch {
 	case h.now == 0 || least <= h.now:
-		*h = HeldMTU{now: least}
+		*h = MTUTracker{now: least}
 	case h.next == 0 || least < h.next:
 		h.next, h.since = least, cmp.Or(h.since, at)
 	case least > h.next:
 		h.next, h.since = least, at
 	}
 	if h.next != 0 && at.Sub(h.since) >= growTime {
-		*h = HeldMTU{now: h.next}
+		*h = MTUTracker{now: h.next}
 	}
 	return h.now
 }

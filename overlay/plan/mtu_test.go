@@ -7,7 +7,7 @@ import (
 
 func TestMTUShrinksAtOnceAndGrowsLater(t *testing.T) {
 	begin := time.Unix(1e9, 0)
-	var h HeldMTU
+	var h MTUTracker
 	for _, step := range []struct {
 		after time.Duration
 		least int
@@ -29,7 +29,7 @@ func TestMTUShrinksAtOnceAndGrowsLater(t *testing.T) {
 		{180 * time.Second, 1450, 1450, "the increase is withdrawn"},
 		{231 * time.Second, 8950, 1450, "a minute after the first try, which does not count"},
 	} {
-		if got := h.Follow(step.least, begin.Add(step.after)); got != step.want {
+		if got := h.Update(step.least, begin.Add(step.after)); got != step.want {
 			t.Errorf("after %s (%s): got %d, want %d", step.after, step.why, got, step.want)
 		}
 	}

@@ -38,7 +38,7 @@ type Network struct {
 	Remote       []*overlay.Claim    // other nodes' live endpoints
 	Services     []*services.Service // with their backends
 	VIPs         []*datapath.VIP     // from a VIPSet
-	Affine       Affine
+	Affine       AffinityVIPs
 	MTU          int // in bytes; if not zero, it overrides [MTU]
 
 	Partial bool // Remote is not yet known to be complete

@@ -83,7 +83,7 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 	// Keep traffic for the network's subnets inside it, even if the bridge loses its address.
 	for _, s := range n.Subnets {
 		c.Routes = append(c.Routes, datapath.Route{
-			NS: ns, Link: datapath.Nowhere, Prefix: s.Prefix,
+			NS: ns, Link: datapath.UnreachableLink, Prefix: s.Prefix,
 			Metric: routeMetric, Owner: owner,
 		})
 	}

@@ -181,7 +181,7 @@ func MTU(n Network, v View) int {
 
 // MinUnderlayMTU returns the smallest MTU that the interface of a data-path address needs to carry
 // unencrypted networks without fragmentation.
-func LeastUnderlay(at netip.Addr) int {
+func MinUnderlayMTU(at netip.Addr) int {
 	if at.Is6() {
 		return minMTU + overhead6
 	}

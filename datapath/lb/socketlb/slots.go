@@ -57,7 +57,7 @@ func (s slots) add(network [8]byte, v *datapath.VIP) {
 			continue
 		}
 		p, _ := v.At(f)
-		backends := p.Behind(f)
+		backends := p.BackendsFor(f)
 		k := key{Bits: keyBits, Network: network, Addr: f.Addr.As16(), Port: port(f.Port)}
 		s[k] = slot{}
 		for i, b := range backends {

@@ -28,7 +28,7 @@ type Kernel interface {
 	Cookie(datapath.NS) (uint64, error)
 	// EndConnections terminates the TCP connections in ns for which ends returns true. ends
 	// receives the socket's value in the storage map with the descriptor sockets, and its peer.
-	EndConnections(
+	CloseConnections(
 		ns datapath.NS, sockets int, ends func(value []byte, peer netip.AddrPort) bool,
 	) error
 }
@@ -211,7 +211,7 @@ func (s *Sockets) End() (more bool, err error) {
 				}
 			}
 		}
-		err = s.kernel.EndConnections(ns, s.tables.peers.FD(),
+		err = s.kernel.CloseConnections(ns, s.tables.peers.FD(),
 			func(value []byte, peer netip.AddrPort) bool {
 				front := frontOf(value)
 				return !at[front.Addr].Keeps(front, peer)

@@ -24,7 +24,7 @@ type Flow struct {
 }
 
 // Delete deletes the flows in ns for which match reports true. c must be a netfilter socket in ns.
-func End(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) error {
+func Delete(c *netlink.Conn, ns datapath.NS, match func(Flow) bool) error {
 	found, err := hasFlows(c, ns)
 	if err != nil || !found {
 		return err

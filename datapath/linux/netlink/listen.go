@@ -11,10 +11,10 @@ import (
 const (
 	// NotificationBuffer is the size of a listener's receive buffer, enough for about 40,000
 	// notifications.
-	NewsBuffer = 32 << 20
+	NotificationBuffer = 32 << 20
 	// MaxNotificationSize is the maximum size of a notification datagram, which may hold several
 	// messages of one transaction. The kernel uses one or two pages.
-	NewsSize = 16 << 10
+	MaxNotificationSize = 16 << 10
 )
 
 // Listen opens a socket in the calling thread's namespace and subscribes it to multicast groups.
@@ -29,7 +29,7 @@ func Listen(protocol int, groups ...int) (*os.File, error) {
 		a.Groups |= 1 << (g - 1)
 	}
 	// Best effort: a smaller buffer only overflows sooner.
-	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, NewsBuffer)
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, NotificationBuffer)
 	if err := unix.Bind(fd, a); err != nil {
 		unix.Close(fd)
 		return nil, fmt.Errorf("failed to subscribe to netlink notifications: %w", err)
@@ -47,7 +47,7 @@ func Receive(
 	if err != nil {
 		return err
 	}
-	buf, oob := make([]byte, NewsSize), make([]byte, 64)
+	buf, oob := make([]byte, MaxNotificationSize), make([]byte, 64)
 	for {
 		var n, oobn int
 		if closed := raw.Read(func(fd uintptr) bool {

@@ -132,7 +132,7 @@ func U32(b []byte) uint32 {
 func U16(b []byte) uint16 { return binary.NativeEndian.Uint16(b) }
 
 // U8 returns the value of a one-byte attribute, or 0 if it is empty.
-func On(v []byte) uint8 {
+func U8(v []byte) uint8 {
 	if len(v) == 0 {
 		return 0
 	}

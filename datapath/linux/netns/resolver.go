@@ -8,13 +8,13 @@ import (
 )
 
 // Resolver maps a datapath.NS to a path. The zero value describes the daemon's own host.
-type Places struct {
+type Resolver struct {
 	Host  string // path of the host namespace; "" means the daemon's own
 	Named Dir    // directory to use instead of Run, if not ""
 }
 
 // Path returns the path of a namespace.
-func (p Places) Path(ns datapath.NS) string {
+func (p Resolver) Path(ns datapath.NS) string {
 	name, named := strings.CutPrefix(ns.Path, string(Run)+"/")
 	switch {
 	case ns.Path == "" && p.Host == "":
@@ -28,10 +28,10 @@ func (p Places) Path(ns datapath.NS) string {
 }
 
 // Open opens a namespace and checks its inode, if ns has one.
-func (p Places) Open(ns datapath.NS) (*os.File, error) { return Open(p.Path(ns), ns.Inode) }
+func (p Resolver) Open(ns datapath.NS) (*os.File, error) { return Open(p.Path(ns), ns.Inode) }
 
 // Do runs fn in a namespace without keeping it open afterwards.
-func (p Places) Do(ns datapath.NS, fn func() error) error {
+func (p Resolver) Do(ns datapath.NS, fn func() error) error {
 	f, err := p.Open(ns)
 	if err != nil {
 		return err

@@ -110,7 +110,7 @@ func ruleComment(r *nftables.Rule) string {
 }
 
 // AcceptUplinks puts the accept rules in place for the links whose names start with uplinks.
-func (t *Tables) LetUplinksPass(uplinks string) error {
+func (t *Tables) AcceptUplinks(uplinks string) error {
 	return t.In(nil, func(c *nftables.Conn) error { return setAcceptRules(c, uplinks) })
 }
 

@@ -59,9 +59,9 @@ func (b *Balancer) Generation() (uint32, error) { return b.c.generation() }
 
 // Read returns the installed VIPs, compared with want. It fails if the table exists but is not
 // heddle's.
-func (b *Balancer) Read(want []*datapath.VIP) (datapath.Standing, error) {
+func (b *Balancer) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
 	for range 10 {
-		s := datapath.Standing{}
+		s := datapath.BalancerState{}
 		var err error
 		if s.Generation, err = b.c.generation(); err != nil {
 			return s, err
@@ -80,7 +80,7 @@ func (b *Balancer) Read(want []*datapath.VIP) (datapath.Standing, error) {
 		t.compare(want, &s)
 		return s, nil
 	}
-	return datapath.Standing{},
+	return datapath.BalancerState{},
 		fmt.Errorf("failed to read the service rules in %s: another process keeps changing the ruleset", b.ns)
 }
 
@@ -195,7 +195,7 @@ func (b *Balancer) Flush(now []*datapath.VIP, gone []netip.Addr) error {
 	for _, a := range gone {
 		without[a] = at[a] == nil
 	}
-	return conntrack.End(b.c.Conn, b.ns, func(f conntrack.Flow) bool {
+	return conntrack.Delete(b.c.Conn, b.ns, func(f conntrack.Flow) bool {
 		if at[f.Front.Addr] == nil && !without[f.Front.Addr] {
 			return false
 		}

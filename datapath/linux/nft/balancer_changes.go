@@ -44,7 +44,7 @@ func (w *frontWriter) change(c datapath.VIPChange) {
 	for _, f := range fronts {
 		was, before := c.Was.At(f)
 		now, after := c.Now.At(f)
-		w.changeFront(f, before, was.Behind(f), after, now.Behind(f))
+		w.changeFront(f, before, was.BackendsFor(f), after, now.BackendsFor(f))
 	}
 	for _, a := range c.Was.Addresses() {
 		if !c.Now.Has(a) {

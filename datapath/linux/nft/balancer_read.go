@@ -138,7 +138,7 @@ func (t *balancerState) addVIP(_ inetFamily, key, _ []byte) bool {
 
 // compare fills in s with the installed VIPs. Anything that heddle would not have written, such as
 // a backend without a port, marks the whole table as damaged.
-func (t *balancerState) compare(want []*datapath.VIP, s *datapath.Standing) {
+func (t *balancerState) compare(want []*datapath.VIP, s *datapath.BalancerState) {
 	s.There, s.Sound = t.table, t.isIntact()
 	at := map[netip.Addr][]datapath.Front{}
 	for f := range t.fronts {
@@ -253,7 +253,7 @@ func sameVIP(v, was *datapath.VIP) bool {
 	for _, f := range v.Fronts() {
 		p, _ := v.At(f)
 		is, there := was.At(f)
-		if !there || !slices.Equal(is.Behind(f), p.Behind(f)) {
+		if !there || !slices.Equal(is.BackendsFor(f), p.BackendsFor(f)) {
 			return false
 		}
 	}

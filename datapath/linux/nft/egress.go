@@ -229,7 +229,7 @@ func (t *Tables) SetEgress(e datapath.Egress, g ForwardingGuards) error {
 
 // IsEgressCurrent reports whether all egress rules are up to date, including those in iptables
 // chains.
-func (t *Tables) EgressStands(e datapath.Egress, g ForwardingGuards) (current bool, err error) {
+func (t *Tables) IsEgressCurrent(e datapath.Egress, g ForwardingGuards) (current bool, err error) {
 	err = t.In(nil, func(c *nftables.Conn) error {
 		for _, t := range []table{egressRules(e, g), localnetRules()} {
 			if current, err = t.isCurrent(c); err != nil || !current {

@@ -25,7 +25,7 @@ func newTables(t *testing.T) (*Tables, *os.File) {
 		return err
 	}))
 	t.Cleanup(func() { ns.Close() })
-	tables := NewTables(netns.Places{Host: fmt.Sprint("/proc/self/fd/", ns.Fd())})
+	tables := NewTables(netns.Resolver{Host: fmt.Sprint("/proc/self/fd/", ns.Fd())})
 	t.Cleanup(tables.Close)
 	return tables, ns
 }
@@ -49,7 +49,7 @@ func TestDescriptorsAbove1024(t *testing.T) {
 	n := datapath.Namespace{Name: "one", Owner: "o", Uplink: "up0"}
 	for _, in := range []*os.File{ns, nil} {
 		mustDo(t, tables.SetNamespaceRules(in, n))
-		if ok, err := tables.NamespaceRulesStand(in, n); !ok || err != nil {
+		if ok, err := tables.AreNamespaceRulesCurrent(in, n); !ok || err != nil {
 			t.Errorf("rules are current: %v, %v; want true", ok, err)
 		}
 	}

@@ -143,7 +143,7 @@ func removeNamespaceRules(c *nftables.Conn) error {
 }
 
 // AreNamespaceRulesCurrent reports whether the rules of a network's namespace are up to date.
-func (t *Tables) NamespaceRulesStand(ns *os.File, n datapath.Namespace) (current bool, err error) {
+func (t *Tables) AreNamespaceRulesCurrent(ns *os.File, n datapath.Namespace) (current bool, err error) {
 	if n.Uplink == "" && n.Names.IsEmpty() {
 		return true, nil
 	}

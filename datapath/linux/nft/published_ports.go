@@ -459,9 +459,9 @@ func (c *Conn) SetPublishedPorts(op datapath.SetPublishedPorts) error {
 
 // DeleteStaleFlows deletes the conntrack entries that no longer match the published ports. Listing
 // flows takes milliseconds, so it is skipped if ports were only added.
-func (c *Conn) EndMisled(e datapath.PublishedPorts) (err error) {
+func (c *Conn) DeleteStaleFlows(e datapath.PublishedPorts) (err error) {
 	if c.flowsMatch == nil || !e.OnlyAdds(*c.flowsMatch) {
-		err = conntrack.End(c.Conn, e.NS, func(f conntrack.Flow) bool { return isStale(f, e) })
+		err = conntrack.Delete(c.Conn, e.NS, func(f conntrack.Flow) bool { return isStale(f, e) })
 	}
 	if c.flowsMatch = &e; err != nil {
 		c.flowsMatch = nil
@@ -477,7 +477,7 @@ func isStale(f conntrack.Flow, e datapath.PublishedPorts) bool {
 		return slices.ContainsFunc(e.Within, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
 	to := netip.AddrPortFrom(f.Front.Addr, f.Front.Port)
-	leads := e.Leads(f.Front.Proto, to)
+	leads := e.BackendsFor(f.Front.Proto, to)
 	switch {
 	case within(f.Backend.Addr()) && !within(to.Addr()): // translated
 		if e.Partial && len(leads) == 0 {

@@ -80,7 +80,7 @@ func (t *Tables) changeRedirect(
 	}
 	defer c.Close()
 	front := datapath.Front{Addr: r.From.Addr(), Proto: "udp", Port: r.From.Port()}
-	err = conntrack.End(c.Conn, ns, func(f conntrack.Flow) bool {
+	err = conntrack.Delete(c.Conn, ns, func(f conntrack.Flow) bool {
 		return f.Front == front && f.Backend.Port() != r.UDP
 	})
 	if datapath.FaultOf(err) == datapath.Unsupported {

@@ -142,7 +142,7 @@ type GuardTable struct {
 }
 
 // Matches reports whether the installed guard is the desired one.
-func (l *GuardTable) Stands(want datapath.SourceGuard) bool {
+func (l *GuardTable) Matches(want datapath.SourceGuard) bool {
 	allows := want.Allows()
 	if l.matched != allows && l.device == want.Link &&
 		slices.Equal(l.comments, guardComments(want, guardRules(want))) {

@@ -24,7 +24,7 @@ import (
 // Tables manages this node's tables. Methods that take a namespace as an *os.File, with nil for the
 // host's, must be called from one goroutine. The others are safe for concurrent use.
 type Tables struct {
-	places netns.Places
+	places netns.Resolver
 	own    portIDs
 
 	mu   sync.Mutex // guards host
@@ -32,7 +32,7 @@ type Tables struct {
 }
 
 // NewTables returns a Tables. Connections are opened on first use.
-func NewTables(places netns.Places) *Tables { return &Tables{places: places} }
+func NewTables(places netns.Resolver) *Tables { return &Tables{places: places} }
 
 // Close closes the host's connection. It leaves the tables in place.
 func (t *Tables) Close() {
@@ -80,7 +80,7 @@ func IsOurs(table string) bool { return strings.HasPrefix(table, tableName) }
 
 // IsOwnPortID reports whether a netlink port ID belongs to one of heddle's connections, and so
 // whether heddle made the change that a notification describes.
-func (t *Tables) Did(portID uint32) bool { return t.own.has(portID) }
+func (t *Tables) IsOwnPortID(portID uint32) bool { return t.own.has(portID) }
 
 // TableOf returns the name of the table that a notification is about, or "".
 func TableOf(m syscall.NetlinkMessage) string {

@@ -43,7 +43,7 @@ func ParseAddr(b []byte) (a Addr, ok bool) {
 		case t == unix.IFA_FLAGS:
 			a.Flags = rawnl.U32(v)
 		case t == netlink.IFA_PROTO:
-			a.proto = rawnl.On(v)
+			a.proto = rawnl.U8(v)
 		}
 	}
 	a.Prefix = netip.PrefixFrom(ip, int(b[1]))
@@ -76,7 +76,7 @@ func (h *Conn) replaceAddress(link int32, p netip.Prefix, proto uint8) error {
 
 // removeAddress removes an address from a link, if both exist.
 func (h *Conn) removeAddress(link int32, p netip.Prefix) error {
-	return Gone(h.do(func(n *netlink.Handle) error {
+	return IgnoreNotFound(h.do(func(n *netlink.Handle) error {
 		return n.AddrDel(device(link), &netlink.Addr{IPNet: ipNet(p), Broadcast: net.IPv4zero})
 	}))
 }
@@ -162,7 +162,7 @@ func (h *Conn) waitAddresses(name string) error {
 func (w *Writer) delAddress(a datapath.Address) error {
 	h, i, err := w.linkIn(a.NS, a.Link)
 	if err != nil {
-		return Gone(err)
+		return IgnoreNotFound(err)
 	}
 	return h.keepingSecondaries(a.Link, func() error { return h.removeAddress(i, a.Prefix) })
 }

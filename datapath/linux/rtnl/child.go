@@ -216,7 +216,7 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 			self = there.Index
 		}
 		// Check for address conflicts before the link announces itself.
-		if err := in.RefuseClaimed(parent, ips, self); err != nil {
+		if err := in.CheckAddressConflict(parent, ips, self); err != nil {
 			return err
 		}
 	}
@@ -251,7 +251,7 @@ func (h *Conn) delOurs(name string) error {
 	delete(h.index, name)
 	l, err := h.LinkByName(name)
 	if err != nil || !l.Ours() {
-		return Gone(err)
+		return IgnoreNotFound(err)
 	}
 	return h.DelLink(l)
 }

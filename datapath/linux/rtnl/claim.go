@@ -22,7 +22,7 @@ const claimTime = 25 * time.Millisecond
 
 // CheckAddressConflict returns an error if any of ips is in use on the segment of parent, or on a
 // link in this namespace other than the one with index self.
-func (h *Conn) RefuseClaimed(parent Link, ips []netip.Addr, self int32) error {
+func (h *Conn) CheckAddressConflict(parent Link, ips []netip.Addr, self int32) error {
 	own, err := h.ownAddress(ips, self)
 	if err != nil || len(ips) == 0 {
 		return err
@@ -106,7 +106,7 @@ func (h *Conn) findClaimant(
 		return ip, by, fmt.Errorf("failed to listen on %s: %w", parent.Name, err)
 	}
 	for _, ip := range ips {
-		if _, err := unix.Write(fd, arp.Ask(ip, netip.Addr{}, parent.MAC)); err != nil &&
+		if _, err := unix.Write(fd, arp.Request(ip, netip.Addr{}, parent.MAC)); err != nil &&
 			!errors.Is(err, unix.ENOBUFS) {
 			return ip, by, fmt.Errorf("failed to probe for %s on %s: %w", ip, parent.Name, err)
 		}

@@ -111,7 +111,7 @@ func (h *Conn) Close() {
 
 // IgnoreNotFound returns nil if err means that an object or its namespace does not exist, and err
 // otherwise.
-func Gone(err error) error {
+func IgnoreNotFound(err error) error {
 	for _, e := range []error{os.ErrNotExist, unix.ENODEV, unix.ESRCH, unix.EADDRNOTAVAIL} {
 		if errors.Is(err, e) {
 			return nil
@@ -125,7 +125,7 @@ func Gone(err error) error {
 
 // AssignNSID returns the ID of another namespace as seen from this one, and assigns one if
 // necessary. Notifications from the other namespace carry this ID.
-func (h *Conn) Number(other *os.File) (uint32, error) {
+func (h *Conn) AssignNSID(other *os.File) (uint32, error) {
 	err := h.do(func(n *netlink.Handle) error {
 		return n.SetNetNsIdByFd(int(other.Fd()), unix.NETNSA_NSID_NOT_ASSIGNED) // the kernel chooses
 	})
@@ -140,7 +140,7 @@ func (h *Conn) Number(other *os.File) (uint32, error) {
 }
 
 // HasPeerIn reports whether the peer or parent of l is in the namespace other.
-func (h *Conn) LeadsInto(l Link, other *os.File) (bool, error) {
+func (h *Conn) HasPeerIn(l Link, other *os.File) (bool, error) {
 	if !l.hasNSID {
 		return false, nil
 	}

@@ -101,7 +101,7 @@ func (w *Writer) applyEntry(op datapath.Op) error {
 	err = del(e.Flags)
 	if e.Flags == unix.NTF_MASTER|unix.NTF_SELF && errors.Is(err, unix.ENOENT) {
 		// The kernel stops at the first half of an FDB entry that is missing.
-		return errors.Join(Gone(del(unix.NTF_MASTER)), Gone(del(unix.NTF_SELF)))
+		return errors.Join(IgnoreNotFound(del(unix.NTF_MASTER)), IgnoreNotFound(del(unix.NTF_SELF)))
 	}
 	return err
 }

@@ -134,17 +134,17 @@ func portFlags(b []byte) (f datapath.PortFlags, learning bool) {
 	for t, v := range rawnl.Attributes(b) {
 		switch t {
 		case unix.IFLA_BRPORT_UNICAST_FLOOD:
-			f.Flood = rawnl.On(v) != 0
+			f.Flood = rawnl.U8(v) != 0
 		case unix.IFLA_BRPORT_BCAST_FLOOD:
-			f.BroadcastFlood = rawnl.On(v) != 0
+			f.BroadcastFlood = rawnl.U8(v) != 0
 		case unix.IFLA_BRPORT_MCAST_FLOOD:
-			f.MulticastFlood = rawnl.On(v) != 0
+			f.MulticastFlood = rawnl.U8(v) != 0
 		case unix.IFLA_BRPORT_NEIGH_SUPPRESS:
-			f.NeighborSuppress = rawnl.On(v) != 0
+			f.NeighborSuppress = rawnl.U8(v) != 0
 		case unix.IFLA_BRPORT_ISOLATED:
-			f.Isolated = rawnl.On(v) != 0
+			f.Isolated = rawnl.U8(v) != 0
 		case unix.IFLA_BRPORT_LEARNING:
-			learning = rawnl.On(v) != 0
+			learning = rawnl.U8(v) != 0
 		}
 	}
 	return f, learning

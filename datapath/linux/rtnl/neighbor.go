@@ -68,7 +68,7 @@ func (w *Writer) announce(n datapath.Neighbor) error {
 			return fmt.Errorf("failed to open packet socket: %w", err)
 		}
 	}
-	frame, to := arp.Tell(n.IP, n.MAC)
+	frame, to := arp.Announcement(n.IP, n.MAC)
 	at := &unix.SockaddrLinklayer{Ifindex: int(i), Halen: 6}
 	copy(at.Addr[:], to[:])
 	err = unix.Sendto(h.packets, frame, 0, at)

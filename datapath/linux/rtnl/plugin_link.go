@@ -66,7 +66,7 @@ func Take(host, in *Conn, g datapath.PluginLink) error {
 // GiveBack moves a link back to the host under its original name. It is not an error if the link or
 // its namespace no longer exists.
 func GiveBack(host, in *Conn, g datapath.PluginLink) error {
-	return Gone(move(in, host, g.As, g.Name))
+	return IgnoreNotFound(move(in, host, g.As, g.Name))
 }
 
 // move moves a link to another namespace and renames it. Both happen in one request, which the

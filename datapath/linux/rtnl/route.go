@@ -43,7 +43,7 @@ func newRoute(link int32, r datapath.Route, protocol netlink.RouteProtocol) *net
 	if r.Mark != 0 {
 		route.Table = int(tableOf(r.Mark))
 	}
-	if r.Link == datapath.Nowhere {
+	if r.Link == datapath.UnreachableLink {
 		route.LinkIndex, route.Type = 0, unix.RTN_UNREACHABLE
 	}
 	switch {
@@ -131,7 +131,7 @@ func (r *Route) isPinned() bool { return r.protocol == protoPinned && r.Table ==
 // is not heddle's.
 func (r *Route) Row(ns datapath.NS, link string) (row datapath.Route, ok bool) {
 	if r.Kind == unix.RTN_UNREACHABLE {
-		link = datapath.Nowhere
+		link = datapath.UnreachableLink
 	}
 	table := r.Table == unix.RT_TABLE_MAIN || r.Table == unix.RT_TABLE_LOCAL
 	kind := r.Kind == unix.RTN_UNICAST || r.Kind == unix.RTN_LOCAL || r.Kind == unix.RTN_UNREACHABLE

@@ -60,7 +60,7 @@ func ParseRule(ns datapath.NS, b []byte) (r datapath.RuleKey, ok bool) {
 	r = datapath.RuleKey{
 		NS: ns, IPv6: b[0] == unix.AF_INET6, Mark: uint16(rawnl.U32(of(unix.FRA_FWMARK))),
 	}
-	return r, rawnl.On(of(unix.FRA_PROTOCOL)) == protoHeddle &&
+	return r, rawnl.U8(of(unix.FRA_PROTOCOL)) == protoHeddle &&
 		rawnl.U32(of(unix.FRA_TABLE)) == tableOf(r.Mark)
 }
 

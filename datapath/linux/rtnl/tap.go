@@ -89,7 +89,7 @@ func (w *Writer) setTap(l datapath.Link) error {
 func (h *Conn) AreJoined(tap Link, name string) (bool, error) {
 	veth, err := h.LinkByName(name)
 	if err != nil {
-		return false, Gone(err)
+		return false, IgnoreNotFound(err)
 	}
 	out, err := h.redirectOf(tap.Index)
 	if err != nil {

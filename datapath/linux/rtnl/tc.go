@@ -87,7 +87,7 @@ func (h *Conn) SetIngressFilter(link int32, program int) error {
 
 // DelIngressFilter removes heddle's filter.
 func (h *Conn) DelIngressFilter(link int32) error {
-	return Gone(h.do(func(n *netlink.Handle) error { return n.FilterDel(bpfFilter(link, -1)) }))
+	return IgnoreNotFound(h.do(func(n *netlink.Handle) error { return n.FilterDel(bpfFilter(link, -1)) }))
 }
 
 // redirect sends everything that one link receives out through another. It is equivalent to:

@@ -50,7 +50,7 @@ func (w *Writer) addWireGuard(l datapath.Link) error {
 }
 
 func (w *Writer) startWireGuard(l datapath.Link, host, h *Conn) error {
-	if err := wireguard.Orphan(w.command, l.Name); err != nil {
+	if err := wireguard.RemoveOrphan(w.command, l.Name); err != nil {
 		return err
 	}
 	pid, err := wireguard.Start(w.command, host.File, h.File, l.Name)
@@ -179,7 +179,7 @@ func (w *Writer) upWireGuard(h *Conn, l datapath.Link) error {
 }
 
 func (w *Writer) delWGPeer(p datapath.WGPeer) error {
-	return Gone(w.configurePeers(p.NS, p.Link, wgtypes.PeerConfig{
+	return IgnoreNotFound(w.configurePeers(p.NS, p.Link, wgtypes.PeerConfig{
 		PublicKey: wgtypes.Key(p.Key), Remove: true, UpdateOnly: true,
 	}))
 }

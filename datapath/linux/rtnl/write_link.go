@@ -202,13 +202,13 @@ func takenName(h *Conn, ns datapath.NS, there Link, owner datapath.Owner, cause 
 
 // DelLink deletes a link if it still exists.
 func (h *Conn) DelLink(l Link) error {
-	return Gone(h.do(func(n *netlink.Handle) error { return n.LinkDel(device(l.Index)) }))
+	return IgnoreNotFound(h.do(func(n *netlink.Handle) error { return n.LinkDel(device(l.Index)) }))
 }
 
 // delLinkNamed deletes the link with a name if it exists.
 func (h *Conn) delLinkNamed(name string) error {
 	defer delete(h.index, name)
-	return Gone(h.modify(name, (*netlink.Handle).LinkDel))
+	return IgnoreNotFound(h.modify(name, (*netlink.Handle).LinkDel))
 }
 
 // MarkLoopback marks the calling thread's namespace as heddle's by setting the alias of its loopback
@@ -390,7 +390,7 @@ func (h *Conn) waitReady(name string) error {
 func (w *Writer) delLink(l datapath.Link) error {
 	h, err := w.in(l.NS)
 	if err != nil {
-		return Gone(err)
+		return IgnoreNotFound(err)
 	}
 	if l.Kind == datapath.WireGuard || l.Kind == TunKind {
 		return w.DelWireGuard(h, l.Name)

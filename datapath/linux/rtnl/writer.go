@@ -31,11 +31,11 @@ func (w *Writer) Apply(op datapath.Op) error {
 	case datapath.SetRoute:
 		return w.route((*netlink.Handle).RouteReplace, op.Route)
 	case datapath.DelRoute:
-		return Gone(w.route(delRoute, op.Route))
+		return IgnoreNotFound(w.route(delRoute, op.Route))
 	case datapath.SetRule:
 		return w.rule((*netlink.Handle).RuleAdd, op.Rule)
 	case datapath.DelRule:
-		return Gone(w.rule((*netlink.Handle).RuleDel, op.Rule))
+		return IgnoreNotFound(w.rule((*netlink.Handle).RuleDel, op.Rule))
 	case datapath.DelLink:
 		return w.delLink(op.Link)
 	case datapath.SetAddress:
@@ -45,7 +45,7 @@ func (w *Writer) Apply(op datapath.Op) error {
 	case datapath.SetNeighbor, datapath.SetFDB:
 		return w.applyEntry(op)
 	case datapath.DelNeighbor, datapath.DelFDB:
-		return Gone(w.applyEntry(op))
+		return IgnoreNotFound(w.applyEntry(op))
 	case datapath.Announce:
 		return w.announce(op.Neighbor)
 	case datapath.SetWGPeer:

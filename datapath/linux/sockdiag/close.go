@@ -48,7 +48,7 @@ const (
 // CloseConnections aborts the TCP connections in a namespace for which match reports true. sockets
 // is the file descriptor of an eBPF socket storage map. match is called for each socket that has a
 // value in that map, with the value and the remote address.
-func (s Sockets) EndConnections(
+func (s Sockets) CloseConnections(
 	ns datapath.NS, sockets int, match func(value []byte, peer netip.AddrPort) bool,
 ) error {
 	c, err := s.open(ns)

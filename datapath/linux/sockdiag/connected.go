@@ -33,10 +33,10 @@ const (
 )
 
 // Sockets inspects the sockets in a host's namespaces. It is safe for concurrent use.
-type Sockets struct{ places netns.Places }
+type Sockets struct{ places netns.Resolver }
 
 // New returns the Sockets of a host.
-func New(places netns.Places) Sockets { return Sockets{places} }
+func New(places netns.Resolver) Sockets { return Sockets{places} }
 
 // Connected reports whether a namespace has an active TCP connection whose local address is one of
 // ips, or a UDP socket with unread packets.

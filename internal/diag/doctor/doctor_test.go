@@ -224,10 +224,10 @@ func TestFindings(t *testing.T) {
 		{"a full table of connections", func(r *Readings) { r.Kernel.Flows = []Flows{{"this host", 990, 1000}} }, overlay.Problem, "conntrack", "this host tracks 990 connections, and the limit is 1000", "sysctl -w net.netfilter.nf_conntrack_max=2000"},
 		{"many connections", func(r *Readings) { r.Kernel.Flows = []Flows{{"this host", 5, 1000}, {"heddle-b1", 850, 1000}} }, overlay.Warning, "conntrack", "heddle-b1 tracks 850", "nf_conntrack_max=2000"},
 		{"a program that removes our rules", func(r *Readings) {
-			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.Changer{{PID: 812, Command: "sh /opt/clean"}}}
+			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.InterferingProcess{{PID: 812, Command: "sh /opt/clean"}}}
 		}, overlay.Problem, "other programs", "`sh /opt/clean` (process 812) keeps removing heddle's kernel objects (filter)", "kill 812"},
 		{"a service that removes our rules", func(r *Readings) {
-			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.Changer{{PID: 812, Command: "/usr/bin/wall", Unit: "wall.service"}}}
+			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.InterferingProcess{{PID: 812, Command: "/usr/bin/wall", Unit: "wall.service"}}}
 		}, overlay.Problem, "other programs", "/usr/bin/wall", "systemctl stop wall.service"},
 		{"something that removes routes unseen", func(r *Readings) { r.Kernel.Removals = &Removals{Kinds: []string{"route"}} }, overlay.Problem, "other programs", "unidentified process", "heddle doctor   # again"},
 		{"blocking firewall rule", func(r *Readings) { r.Kernel.Obstacles = []string{"the chain `inet f i` drops it; type `nft x`"} }, overlay.Problem, "firewall", "drops it", "nft x"},

@@ -49,7 +49,7 @@ type Node struct {
 
 // Membership holds the components that exist only on a cluster member.
 type Membership struct {
-	Facts       *overlay.Facts
+	Facts       *overlay.ClusterState
 	Follows     overlay.NodeID // the manager that this node gets the cluster state from, or ""
 	Leader      overlay.NodeID // the Raft leader, or ""
 	Behind      []string       // see Cluster
@@ -83,7 +83,7 @@ func Examine(ctx context.Context, n Node) overlay.Diagnosis {
 	}
 	name, _ := os.Hostname()
 	var ports []datapath.Port
-	var f overlay.Facts
+	var f overlay.ClusterState
 	if n.Cluster != nil {
 		f = *n.Cluster.Facts
 	}

@@ -19,9 +19,9 @@ var fileDescriptions = map[string]string{
 
 // QuarantinedFiles returns a warning for each corrupt or missing file that the daemon replaced. The
 // warning remains until the operator deletes the quarantined file.
-func Damages(dataDir string) []overlay.Finding {
+func QuarantinedFiles(dataDir string) []overlay.Finding {
 	var out findings
-	for _, a := range disk.Asides(dataDir) {
+	for _, a := range disk.ListQuarantined(dataDir) {
 		if what, known := fileDescriptions[a.File]; known && a.Missing {
 			out.add("files", overlay.Warning, "rm "+a.Path,
 				"%s was missing and was restored from this node's own copy at %s. Find out what deleted it, then remove this notice",

@@ -52,7 +52,7 @@ func (m *Membership) tryFrames(
 				})
 			}
 			wg.Go(func() {
-				got, err := x.kernel.TryFrames(ctx, datapath.NS{Path: from.Namespace},
+				got, err := x.kernel.CheckOffload(ctx, datapath.NS{Path: from.Namespace},
 					source(from, to), to)
 				if err != nil {
 					return
@@ -87,7 +87,7 @@ func (m *Membership) carries(
 	from, _ := overlay.TransitAddr(subnet, m.self().Number)
 	to, _ := overlay.TransitAddr(subnet, peer.Number)
 	ns := datapath.Namespace{Name: n.NamespaceName()}.NS()
-	got, err := x.kernel.TryFrames(ctx, ns, from, to)
+	got, err := x.kernel.CheckOffload(ctx, ns, from, to)
 	return err == nil && got.Echo
 }
 

@@ -158,7 +158,7 @@ type Feature struct{ Name, Err string }
 
 // readHost collects the host's data and queries its upstream resolvers. It needs no daemon.
 func readHost(ctx context.Context, k *kernel.Kernel, dataDir string, servers *dns.Servers) Host {
-	h := Host{DataDir: dataDir, Damages: Damages(dataDir)}
+	h := Host{DataDir: dataDir, Damages: QuarantinedFiles(dataDir)}
 	for _, f := range hostinfo.Features() {
 		row := Feature{Name: f.Name}
 		if f.Err != nil {

@@ -80,7 +80,7 @@ func (x kernelReader) readKernel(ports []datapath.Port) (k Kernel) {
 	if x.want.Egress != egress {
 		egress = plan.Egress()
 	}
-	lines, err := x.kernel.Obstacles(egress, ports...)
+	lines, err := x.kernel.FirewallProblems(egress, ports...)
 	if k.Obstacles = lines; err != nil {
 		k.ObstaclesErr = err.Error()
 	}
@@ -90,7 +90,7 @@ func (x kernelReader) readKernel(ports []datapath.Port) (k Kernel) {
 			p.Proto = "ipv6-icmp"
 		}
 		// A failure to read the rules was recorded above.
-		k.EchoObstacles, _ = x.kernel.Obstacles(datapath.Egress{}, p)
+		k.EchoObstacles, _ = x.kernel.FirewallProblems(datapath.Egress{}, p)
 	}
 	if l, err := x.kernel.Listening(); err == nil {
 		k.LostNotifications = l.Lost
@@ -108,7 +108,7 @@ func (n Node) readDrift(ctx context.Context, x kernelReader, k *Kernel) {
 	for owner, err := range n.Reconciler.Status().Errors {
 		k.Errors[owner] = err.Error()
 	}
-	if err := n.Balancer.ByRules(); err != nil {
+	if err := n.Balancer.FallbackReason(); err != nil {
 		k.ByRules = strings.ReplaceAll(err.Error(), "\n", "; ")
 	}
 	w := x.want

@@ -131,7 +131,7 @@ func linkMTUs(c Cluster) (out findings) {
 		return nil
 	}
 	const small = "the MTU is %d on %s, but networks need %d: their largest packets are fragmented or dropped"
-	if need := plan.LeastUnderlay(c.Link.Addr); c.Link.MTU < need {
+	if need := plan.MinUnderlayMTU(c.Link.Addr); c.Link.MTU < need {
 		out = finding("link MTU", overlay.Problem,
 			fmt.Sprintf("ip link set %s mtu 1500", c.Link.Name), small, c.Link.MTU, c.Link.Name,
 			need)
@@ -141,7 +141,7 @@ func linkMTUs(c Cluster) (out findings) {
 		if theirs == 0 || theirs == c.Link.MTU {
 			continue
 		}
-		if need := plan.LeastUnderlay(p.Record.DataPath()); theirs < need {
+		if need := plan.MinUnderlayMTU(p.Record.DataPath()); theirs < need {
 			out.add("link MTU", overlay.Problem, "ip link set LINK mtu 1500   # on "+p.Name, small,
 				theirs, p.Name, need)
 			continue

@@ -197,7 +197,7 @@ func (m *Membership) readPeer(
 		p.Full = min(link.MTU, cmp.Or(p.Record.MTU, link.MTU))
 		wg.Go(func() {
 			var err error
-			if p.Passed, err = x.kernel.Sizes(ctx, at, sizes(p.Full)); err != nil {
+			if p.Passed, err = x.kernel.ProbeMTU(ctx, at, sizes(p.Full)); err != nil {
 				p.SizesErr = err.Error()
 			}
 		})

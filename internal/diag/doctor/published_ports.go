@@ -23,8 +23,8 @@ type PortConflict struct {
 
 // programsAtPorts finds host processes that listen on published ports. Those in out are shadowed by
 // a workload's port; those in kept take precedence over a service's port.
-func (x kernelReader) programsAtPorts(f overlay.Facts) (out, kept []PortConflict) {
-	bound, _ := x.kernel.Bound()
+func (x kernelReader) programsAtPorts(f overlay.ClusterState) (out, kept []PortConflict) {
+	bound, _ := x.kernel.ListeningPorts()
 	seen := map[overlay.ProtoPort]bool{}
 	find := func(listening []datapath.Port,
 		leads func(overlay.Publish) string,
@@ -37,7 +37,7 @@ func (x kernelReader) programsAtPorts(f overlay.Facts) (out, kept []PortConflict
 			}
 			seen[at] = true
 			p := datapath.Port{Proto: l.Proto, Port: l.Port}
-			found = append(found, PortConflict{Port: p, Program: x.kernel.Program(p), Leads: to})
+			found = append(found, PortConflict{Port: p, Program: x.kernel.ProcessOnPort(p), Leads: to})
 		}
 		return found
 	}
@@ -73,7 +73,7 @@ func publishedAs(row datapath.PortForward) overlay.Publish {
 
 // publishedTwice returns the ports of local workloads that are also ingress ports. This happens if
 // a node already published them when it joined.
-func (x kernelReader) publishedTwice(f overlay.Facts) (out []PortConflict) {
+func (x kernelReader) publishedTwice(f overlay.ClusterState) (out []PortConflict) {
 	for _, e := range x.want.PublishedPorts {
 		for _, row := range e.Workloads.Ports {
 			p := publishedAs(row)

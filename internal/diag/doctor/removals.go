@@ -20,7 +20,7 @@ import (
 // restores.
 type Removals struct {
 	Kinds []string // object kinds
-	By    []hostinfo.Changer
+	By    []hostinfo.InterferingProcess
 }
 
 const (
@@ -61,7 +61,7 @@ func (x kernelReader) removals(ctx context.Context, loop *reconcile.Loop) *Remov
 			}
 		}
 	}
-	by, _ := x.kernel.Changers(ctx, spaces)
+	by, _ := x.kernel.InterferingProcesses(ctx, spaces)
 	after := loop.Status()
 	if !repeated(after.Repairs, time.Now()) {
 		return nil // it stopped while we were watching

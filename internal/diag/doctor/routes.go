@@ -32,7 +32,7 @@ func (x kernelReader) findDroppingRoutes(peers []Peer) {
 			}
 		}
 	}
-	all, _ := x.kernel.Sinks(datapath.NS{}, to...)
+	all, _ := x.kernel.BlackholeRoutes(datapath.NS{}, to...)
 	for _, s := range all {
 		p := &peers[of[s.To]]
 		p.DroppingRoutes = append(p.DroppingRoutes, DroppingRoute{
@@ -54,7 +54,7 @@ func (l workloadReader) droppingRoutes() (out []DroppingRoute) {
 			to = append(to, s.Prefix)
 		}
 		// A namespace that no longer exists has no routes.
-		all, _ := l.kernel.Sinks(datapath.NS{Path: e.Namespace}, to...)
+		all, _ := l.kernel.BlackholeRoutes(datapath.NS{Path: e.Namespace}, to...)
 		for _, s := range all {
 			route := DroppingRoute{
 				Of: e.Name, To: "network " + z.Name, Enter: enter(e.Namespace), Kind: s.Kind,

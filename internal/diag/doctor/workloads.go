@@ -108,7 +108,7 @@ type workloadReader struct {
 
 // readWorkloads collects the data about local workloads. f is empty if the node is not in a
 // cluster.
-func (n Node) readWorkloads(ctx context.Context, x kernelReader, f overlay.Facts) *Workloads {
+func (n Node) readWorkloads(ctx context.Context, x kernelReader, f overlay.ClusterState) *Workloads {
 	l := workloadReader{kernelReader: x, zones: n.Zones, nodes: f.Nodes, next: n.FreeSubnet}
 	if n.Agent != nil {
 		l.self = n.Agent.Self
@@ -171,7 +171,7 @@ func (l workloadReader) unresponsive(ctx context.Context) (tried int, out []Unre
 			if from.Is6() {
 				to = e.IPv6.Addr()
 			}
-			got, err := l.kernel.TryFrames(ctx, datapath.Namespace{Name: z.NamespaceName()}.NS(),
+			got, err := l.kernel.CheckOffload(ctx, datapath.Namespace{Name: z.NamespaceName()}.NS(),
 				from, to)
 			if err != nil {
 				return
@@ -199,7 +199,7 @@ func (l workloadReader) describeUnresponsive(
 	for _, n := range z.Subnets {
 		s.Subnets = append(s.Subnets, n.Prefix)
 	}
-	chains, _ := l.kernel.Refusers(datapath.NS{Path: e.Namespace})
+	chains, _ := l.kernel.DroppingChains(datapath.NS{Path: e.Namespace})
 	for _, c := range chains {
 		s.Firewall = append(s.Firewall, RefusingChain(c))
 	}

@@ -59,7 +59,7 @@ func (f *fake) Status() reconcile.Status {
 	return reconcile.Status{Drift: map[string]uint64{"route": 3}}
 }
 func (f *fake) Rounds() (c histogram.Counts, all []reconcile.Round) { return c, all }
-func (f *fake) Questions() (q dns.Questions)                        { return q }
+func (f *fake) Questions() (q dns.Stats)                            { return q }
 func (f *fake) Peers() []overlay.PeerStatus                         { return f.peers }
 func (f *fake) Acknowledged() histogram.Counts                      { return new(histogram.Durations).Counts() }
 
@@ -86,7 +86,7 @@ func (f *fake) node() Node {
 			}
 		},
 		Member: &Member{
-			Facts:  &overlay.Facts{Made: overlay.KeyTimes{CA: 1, Signing: 1, Gossip: 1}},
+			Facts:  &overlay.ClusterState{Made: overlay.KeyTimes{CA: 1, Signing: 1, Gossip: 1}},
 			Gossip: f, Credentials: f, Manager: fakeManager{f}, Connected: true,
 		},
 	}

@@ -19,7 +19,7 @@ type Node struct {
 	Self       overlay.NodeID // "" until the node has an identity
 	Kernel     Kernel
 	Reconciler Reconciler
-	Resolver   interface{ Questions() dns.Questions }
+	Resolver   interface{ Questions() dns.Stats }
 	// Connections calls each with the connections that local workloads opened to virtual IPs, and
 	// the location of the counter.
 	Connections func(each func(place string, t datapath.Traffic))
@@ -49,7 +49,7 @@ type Agent interface {
 
 // Member holds the components that exist only on a cluster member.
 type Member struct {
-	Facts       *overlay.Facts
+	Facts       *overlay.ClusterState
 	Connected   bool // connected to a manager
 	Gossip      Gossip
 	Credentials interface{ Expires() (own, ca time.Time) }

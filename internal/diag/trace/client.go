@@ -57,8 +57,8 @@ func (n Node) onIngressNode(
 	ctx context.Context, q tracing.EndRequest, p Published, all []datapath.PublishedPorts,
 ) (out tracing.EndReply) {
 	r := Reading{Node: n.Name, Other: Workload{Addr: q.Client}}
-	r.Out, _ = hostinfo.Tracer{Host: n.Kernel.Host}.WayTo(datapath.NS{}, q.Client)
-	r.Obstacles, _ = n.Kernel.Obstacles(plan.Egress())
+	r.Out, _ = hostinfo.Tracer{Host: n.Kernel.Host}.LookupRoute(datapath.NS{}, q.Client)
+	r.Obstacles, _ = n.Kernel.FirewallProblems(plan.Egress())
 	out.In = []tracing.Stage{n.reversePath(r, q.Published)}
 	out.Out = []tracing.Stage{r.hostRoute("")}
 	if len(p.To) == 0 {
@@ -158,7 +158,7 @@ func (n Node) onBackendNode(
 	}
 	r.Here = Workload{Link: e.here.Interface, Enter: doctor.Enter(e.here.Namespace)}
 	if r.Here.State, _ = e.host().LinkState(e.ns(), r.Here.Link); r.Here.State == "up" {
-		r.Way, _ = e.host().WayTo(e.ns(), r.Other.Addr)
+		r.Way, _ = e.host().LookupRoute(e.ns(), r.Other.Addr)
 		out.Out = append(out.Out, r.route())
 	}
 	if caller := n.Nodes[q.Caller]; q.Caller != n.Agent.Self {

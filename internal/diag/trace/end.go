@@ -151,10 +151,10 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	wg.Go(func() { e.compare(ctx) })
 	wg.Go(func() {
 		r.Here.State, _ = e.host().LinkState(e.ns(), r.Here.Link)
-		r.Way, _ = e.host().WayTo(e.ns(), r.Other.Addr)
+		r.Way, _ = e.host().LookupRoute(e.ns(), r.Other.Addr)
 	})
 	wg.Go(func() {
-		refusers, _ := e.Kernel.Refusers(e.ns())
+		refusers, _ := e.Kernel.DroppingChains(e.ns())
 		for _, c := range refusers {
 			r.Firewall = append(r.Firewall, doctor.RefusingChain(c))
 		}
@@ -167,7 +167,7 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	}
 	switch {
 	case r.Outside:
-		wg.Go(func() { r.Obstacles, _ = e.Kernel.Obstacles(plan.Egress()) })
+		wg.Go(func() { r.Obstacles, _ = e.Kernel.FirewallProblems(plan.Egress()) })
 	case r.VTEP.IsValid():
 		wg.Go(func() { e.inspectHost(ctx) })
 	}
@@ -201,7 +201,7 @@ func (e inspector) underlay() {
 		return
 	}
 	if r.Outside {
-		r.Out, _ = e.host().WayTo(datapath.NS{}, r.Other.Addr)
+		r.Out, _ = e.host().LookupRoute(datapath.NS{}, r.Other.Addr)
 		return
 	}
 	if want == nil || r.Peer == e.Name {
@@ -219,7 +219,7 @@ func (e inspector) underlay() {
 		}
 	}
 	if r.VTEP.IsValid() {
-		r.Out, _ = e.host().WayTo(r.Outer, r.VTEP)
+		r.Out, _ = e.host().LookupRoute(r.Outer, r.VTEP)
 	}
 }
 
@@ -232,23 +232,23 @@ const (
 )
 
 // capturePoints returns the interfaces to capture on, indexed by the constants above.
-func (e inspector) capturePoints() []hostinfo.Lookout {
+func (e inspector) capturePoints() []hostinfo.CapturePoint {
 	r := e.r
-	at := []hostinfo.Lookout{
+	at := []hostinfo.CapturePoint{
 		atWorkload: {NS: e.ns(), Link: r.Here.Link},
 		atPort:     {NS: e.network(), Link: plan.PortName(e.here.ID)},
 	}
 	switch {
 	case r.Segment != "":
-		return []hostinfo.Lookout{at[atWorkload], {}, {}, {Link: r.Segment}}
+		return []hostinfo.CapturePoint{at[atWorkload], {}, {}, {Link: r.Segment}}
 	case r.Outside:
-		at = append(at, hostinfo.Lookout{Link: plan.UplinkHostName(e.here.NetworkID)})
+		at = append(at, hostinfo.CapturePoint{Link: plan.UplinkHostName(e.here.NetworkID)})
 		if r.Out.Link != "lo" { // "lo" means that the address is this host's own
-			at = append(at, hostinfo.Lookout{Link: r.Out.Link})
+			at = append(at, hostinfo.CapturePoint{Link: r.Out.Link})
 		}
 	case r.VTEP.IsValid():
-		at = append(at, hostinfo.Lookout{NS: e.network(), Link: plan.DeviceName}, hostinfo.Lookout{
-			NS: r.Outer, Link: r.Out.Link, Wrapped: hostinfo.InVXLAN(r.VTEP),
+		at = append(at, hostinfo.CapturePoint{NS: e.network(), Link: plan.DeviceName}, hostinfo.CapturePoint{
+			NS: r.Outer, Link: r.Out.Link, Wrapped: hostinfo.VXLANOverhead(r.VTEP),
 		})
 	}
 	return at
@@ -276,7 +276,7 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 				time.AfterFunc(graceTime, cancel)
 			}
 		})
-	}, func(s hostinfo.Sightings) bool {
+	}, func(s hostinfo.CaptureResults) bool {
 		w := s[atWorkload]
 		return w != nil && w[0].Answer && (w[1].Answer || r.Outside)
 	})
@@ -367,11 +367,11 @@ func (e inspector) inspectHost(ctx context.Context) {
 	for _, p := range of {
 		ports = append(ports, datapath.Port{Proto: "udp", Port: p, At: e.DataPath, Link: link})
 	}
-	if r.Obstacles, err = e.Kernel.Obstacles(datapath.Egress{}, ports...); err != nil {
+	if r.Obstacles, err = e.Kernel.FirewallProblems(datapath.Egress{}, ports...); err != nil {
 		r.Obstacles = []string{fmt.Sprintf("cannot read the host's firewall rules: %v", err)}
 	}
 	if !r.Encrypted {
 		r.MTU = mtu
-		r.Passed, _ = e.Kernel.Sizes(ctx, r.VTEP, doctor.Sizes(mtu))
+		r.Passed, _ = e.Kernel.ProbeMTU(ctx, r.VTEP, doctor.Sizes(mtu))
 	}
 }

@@ -87,7 +87,7 @@ func (n Node) published(ctx context.Context, q tracing.EndRequest) (out tracing.
 	}
 	port := datapath.Port{Proto: q.Own.Proto, Port: q.Own.Port, At: q.Published}
 	p := Published{
-		Node: n.Name, Port: q.Own, Program: n.Kernel.Program(port), To: backendsOf(all, port),
+		Node: n.Name, Port: q.Own, Program: n.Kernel.ProcessOnPort(port), To: backendsOf(all, port),
 	}
 	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

@@ -28,7 +28,7 @@ type Reading struct {
 	Port       overlay.ProtoPort // the port that should be listening here, or zero
 	Listens    bool
 
-	Way      hostinfo.Way           // the workload's route to the other end
+	Way      hostinfo.RouteResult   // the workload's route to the other end
 	Firewall []doctor.RefusingChain // the workload's own firewall
 	Guarded  uint64                 // frames that its source guard dropped during the trace
 	FastPath *fastpath.Path         // nil if the network is not an overlay
@@ -40,11 +40,11 @@ type Reading struct {
 	VTEP      netip.Addr
 	VNI       uint32
 	Encrypted bool
-	Outer     datapath.NS  // the namespace that sends the VXLAN packets
-	Out       hostinfo.Way // the route from that namespace
-	MTU       int          // of the host's interface, in bytes
-	Passed    []int        // the packet sizes that got a reply
-	Obstacles []string     // third-party firewall rules that block the traffic
+	Outer     datapath.NS          // the namespace that sends the VXLAN packets
+	Out       hostinfo.RouteResult // the route from that namespace
+	MTU       int                  // of the host's interface, in bytes
+	Passed    []int                // the packet sizes that got a reply
+	Obstacles []string             // third-party firewall rules that block the traffic
 
 	// Segment is the parent interface, if the network is on the host's segment. Such a network has
 	// no bridge or tunnel.
@@ -55,8 +55,8 @@ type Reading struct {
 	Service    netip.AddrPort // the virtual IP and port that also reach the other end, or zero
 	ServiceErr error          // the result of connecting to Service
 
-	Answer string             // the result of this end's probe
-	Seen   hostinfo.Sightings // indexed by capture point, then by probe: ours, theirs
+	Answer string                  // the result of this end's probe
+	Seen   hostinfo.CaptureResults // indexed by capture point, then by probe: ours, theirs
 }
 
 // Workload is one end of a path.
@@ -74,7 +74,7 @@ type Workload struct {
 type Differences struct{ Bridge, Port, Neighbor, Entry, Device, Allow, Uplink string }
 
 // saw returns what a capture point saw of a probe: 0 is this end's, and 1 is the other end's.
-func (r Reading) saw(point, probe int) (s hostinfo.Sighting) {
+func (r Reading) saw(point, probe int) (s hostinfo.CaptureResult) {
 	if point < len(r.Seen) && r.Seen[point] != nil {
 		s = r.Seen[point][probe]
 	}
@@ -232,7 +232,7 @@ func (r Reading) firewall(out bool) tracing.Stage {
 
 // dropped returns the stage with the route or routing rule that drops its packets. enter is the
 // command prefix that enters the namespace.
-func dropped(s tracing.Stage, w hostinfo.Way, enter string) tracing.Stage {
+func dropped(s tracing.Stage, w hostinfo.RouteResult, enter string) tracing.Stage {
 	s.Verdict = overlay.Problem
 	if w.SinkRoute == "" {
 		s.Found = fmt.Sprintf("dropped by a routing rule of type %s", w.Sink)

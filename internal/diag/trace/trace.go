@@ -118,7 +118,7 @@ func (t Tracer) ask(
 	if id != t.Self {
 		node = t.Node(id)
 	}
-	ctx, cancel := context.WithTimeout(ctx, rpc.ReadTime)
+	ctx, cancel := context.WithTimeout(ctx, rpc.ReadTimeout)
 	got, out := make(chan reply, 1), make(chan reply, 1)
 	go func() {
 		end, err := node.TraceEnd(ctx, q)
@@ -130,7 +130,7 @@ func (t Tracer) ask(
 		case r := <-got:
 			out <- r
 		case <-ctx.Done():
-			out <- reply{node: name, err: fmt.Errorf("no response within %v", rpc.ReadTime)}
+			out <- reply{node: name, err: fmt.Errorf("no response within %v", rpc.ReadTimeout)}
 		}
 	}()
 	return out

@@ -24,12 +24,12 @@ func reading(here, other string) Reading {
 		Node: "n-" + here, Peer: "n-" + other, Network: "blue", Subnets: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")},
 		Here:  Workload{Name: here, Addr: netip.MustParseAddr("10.0.0.2"), Link: "eth0", State: "up", Enter: "in " + here + " "},
 		Other: Workload{Name: other, Addr: netip.MustParseAddr("10.0.0.9")},
-		Way:   hostinfo.Way{Link: "eth0"}, Out: hostinfo.Way{Link: "ens1"},
+		Way:   hostinfo.RouteResult{Link: "eth0"}, Out: hostinfo.RouteResult{Link: "ens1"},
 		VTEP: netip.MustParseAddr("192.0.2.9"), VNI: 7, MTU: 1500, Passed: []int{576, 1500},
-		Seen: make(hostinfo.Sightings, 4),
+		Seen: make(hostinfo.CaptureResults, 4),
 	}
 	for i := range r.Seen {
-		r.Seen[i] = make([]hostinfo.Sighting, 2)
+		r.Seen[i] = make([]hostinfo.CaptureResult, 2)
 	}
 	return r
 }
@@ -64,16 +64,20 @@ func TestFaultIsLocated(t *testing.T) {
 		change    func(near, far *Reading)
 		want, fix string // STAGE on NODE
 	}{
-		"all is well":                    {8, func(_, _ *Reading) {}, "", ""},
-		"a firewall at the start":        {0, func(n, _ *Reading) { n.Firewall = firewall(true) }, "own firewall on n-a", "in a nft insert rule"},
-		"no route":                       {0, func(n, _ *Reading) { n.Way = hostinfo.Way{Sink: "blackhole", SinkRoute: "blackhole 10.0.0.0/8"} }, "route on n-a", "in a ip route del blackhole 10.0.0.0/8"},
-		"a routing rule":                 {0, func(n, _ *Reading) { n.Way = hostinfo.Way{Sink: "prohibit"} }, "route on n-a", "in a ip rule show"},
-		"no neighbour":                   {0, func(n, _ *Reading) { n.Differs.Neighbor = "missing" }, "neighbour on n-a", "heddle doctor   # on n-a"},
-		"an interface is down":           {0, func(n, _ *Reading) { n.Here.State, n.Way = "down", hostinfo.Way{} }, "interface on n-a", "in a ip link set eth0 up"},
-		"a spoofed address":              {2, func(n, _ *Reading) { n.Guarded = 3 }, "source guard on n-a", "heddle doctor   # on n-a"},
-		"no bridge":                      {2, func(n, _ *Reading) { n.Differs.Bridge = "missing" }, "bridge on n-a", ""},
-		"no forwarding entry":            {2, func(n, _ *Reading) { n.Differs.Entry = "missing" }, "forwarding entry on n-a", ""},
-		"a route of the host":            {3, func(n, _ *Reading) { n.Out = hostinfo.Way{Sink: "unreachable", SinkRoute: "unreachable 192.0.2.9/32"} }, "underlay on n-a", "ip route del unreachable 192.0.2.9"},
+		"all is well":             {8, func(_, _ *Reading) {}, "", ""},
+		"a firewall at the start": {0, func(n, _ *Reading) { n.Firewall = firewall(true) }, "own firewall on n-a", "in a nft insert rule"},
+		"no route": {0, func(n, _ *Reading) {
+			n.Way = hostinfo.RouteResult{Sink: "blackhole", SinkRoute: "blackhole 10.0.0.0/8"}
+		}, "route on n-a", "in a ip route del blackhole 10.0.0.0/8"},
+		"a routing rule":       {0, func(n, _ *Reading) { n.Way = hostinfo.RouteResult{Sink: "prohibit"} }, "route on n-a", "in a ip rule show"},
+		"no neighbour":         {0, func(n, _ *Reading) { n.Differs.Neighbor = "missing" }, "neighbour on n-a", "heddle doctor   # on n-a"},
+		"an interface is down": {0, func(n, _ *Reading) { n.Here.State, n.Way = "down", hostinfo.RouteResult{} }, "interface on n-a", "in a ip link set eth0 up"},
+		"a spoofed address":    {2, func(n, _ *Reading) { n.Guarded = 3 }, "source guard on n-a", "heddle doctor   # on n-a"},
+		"no bridge":            {2, func(n, _ *Reading) { n.Differs.Bridge = "missing" }, "bridge on n-a", ""},
+		"no forwarding entry":  {2, func(n, _ *Reading) { n.Differs.Entry = "missing" }, "forwarding entry on n-a", ""},
+		"a route of the host": {3, func(n, _ *Reading) {
+			n.Out = hostinfo.RouteResult{Sink: "unreachable", SinkRoute: "unreachable 192.0.2.9/32"}
+		}, "underlay on n-a", "ip route del unreachable 192.0.2.9"},
 		"between the hosts":              {4, func(_, _ *Reading) {}, "underlay on n-a", ""},
 		"a firewall of the host":         {5, func(_, f *Reading) { f.Obstacles = []string{"a chain drops it; type `nft x`"} }, "host's firewall on n-b", "nft x"},
 		"the allow-set":                  {5, func(_, f *Reading) { f.Differs.Allow = "missing" }, "allow-set on n-b", ""},
@@ -190,7 +194,7 @@ func TestHungNodeIsReported(t *testing.T) {
 		begun := time.Now()
 		tr := Tracer{Self: "n-a", Here: healthyNode{}, Node: func(overlay.NodeID) rpc.Readable { return hungNode{} }}
 		got, err := tr.Trace(t.Context(), known, tracing.Request{From: "a", To: "b"})
-		if f := got.There.Fault; err != nil || f == nil || f.Name != "node" || f.Node != "n-b" || time.Since(begun) > rpc.ReadTime {
+		if f := got.There.Fault; err != nil || f == nil || f.Name != "node" || f.Node != "n-b" || time.Since(begun) > rpc.ReadTimeout {
 			t.Errorf("after %v: %+v, %v", time.Since(begun), got.There, err)
 		}
 		time.Sleep(time.Hour) // let hungNode's goroutine exit

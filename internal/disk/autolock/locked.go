@@ -76,7 +76,7 @@ func gcm(key []byte) cipher.AEAD {
 
 // WrappedKey returns the data key for storing on disk: encrypted with k, or in plaintext if k is
 // nil.
-func (l *Lock) Kept(k Key) []byte {
+func (l *Lock) WrappedKey(k Key) []byte {
 	if k == nil {
 		return l.data
 	}

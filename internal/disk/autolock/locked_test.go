@@ -44,7 +44,7 @@ func TestUnlockKey(t *testing.T) {
 	l, k := New(), NewKey()
 	s := l.Seal([]byte("secret"))
 	for name, of := range map[string]struct{ made, used Key }{"locked": {k, k}, "open": {nil, nil}, "open, with a key": {nil, k}} {
-		same, err := Open(l.Kept(of.made), of.used)
+		same, err := Open(l.WrappedKey(of.made), of.used)
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		} else if got, err := same.Unseal(s); string(got) != "secret" {
@@ -52,7 +52,7 @@ func TestUnlockKey(t *testing.T) {
 		}
 	}
 	for name, k := range map[string]Key{"no key": nil, "another key": NewKey()} {
-		if _, err := Open(l.Kept(NewKey()), k); overlay.KindOf(err) != overlay.Denied {
+		if _, err := Open(l.WrappedKey(NewKey()), k); overlay.KindOf(err) != overlay.Denied {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -18,7 +18,7 @@ func BenchmarkChangeAmong10000(b *testing.B) {
 			MAC: overlay.MAC{2, 0, 0, 0, byte(i >> 8), byte(i)},
 		}})
 	}
-	r := NewReport(self, &overlay.Facts{})
+	r := NewReport(self, &overlay.ClusterState{})
 	at := 0
 	for b.Loop() {
 		at = (at + 7001) % len(claims)

@@ -16,7 +16,7 @@ import (
 // Report has a line for each node that claims something already in use.
 type Report struct {
 	self  overlay.NodeID
-	facts *overlay.Facts
+	facts *overlay.ClusterState
 	lines map[claimant]string
 }
 
@@ -27,7 +27,7 @@ type claimant struct {
 }
 
 // NewReport returns an empty report for node self.
-func NewReport(self overlay.NodeID, f *overlay.Facts) *Report {
+func NewReport(self overlay.NodeID, f *overlay.ClusterState) *Report {
 	return &Report{self, f, map[claimant]string{}}
 }
 

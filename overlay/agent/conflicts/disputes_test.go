@@ -45,7 +45,7 @@ func TestTheFirstWithAKeyKeepsIt(t *testing.T) {
 			self:  keyed(7, 8),
 		}, ""},
 	} {
-		for id, r := range k.Undisputed(NewReport(self, &overlay.Facts{}), maps.Clone(tt.nodes)) {
+		for id, r := range k.Undisputed(NewReport(self, &overlay.ClusterState{}), maps.Clone(tt.nodes)) {
 			if (r.WireGuard == nil) != (id == tt.out) {
 				t.Errorf("%s: node %s has %v", tt.name, id.Short(), r.WireGuard)
 			}

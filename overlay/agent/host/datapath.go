@@ -98,15 +98,15 @@ func (k Datapath) Listen(
 }
 
 func (k Datapath) Unclaimed(link string, ip netip.Addr) error {
-	return WithKind(k.Kernel.RefuseClaimed(link, ip))
+	return WithKind(k.Kernel.CheckAddressConflict(link, ip))
 }
 
-func (k Datapath) Bound() ([]datapath.Port, error) {
-	p, err := k.Kernel.Bound()
+func (k Datapath) ListeningPorts() ([]datapath.Port, error) {
+	p, err := k.Kernel.ListeningPorts()
 	return p, WithKind(err)
 }
 
-func (k Datapath) Program(p datapath.Port) string { return k.Kernel.Program(p) }
+func (k Datapath) ProcessOnPort(p datapath.Port) string { return k.Kernel.ProcessOnPort(p) }
 
 func (k Datapath) Err(o datapath.Owner) error { return WithKind(k.Reconciler.Status().Errors[o]) }
 
@@ -119,7 +119,7 @@ func (k Datapath) Obstacles(egress bool, ports ...uint16) []string {
 	for _, p := range ports {
 		udp = append(udp, datapath.Port{Proto: "udp", Port: p})
 	}
-	lines, err := k.Kernel.Obstacles(e, udp...)
+	lines, err := k.Kernel.FirewallProblems(e, udp...)
 	if err != nil {
 		return []string{"failed to read the host's firewall: " + err.Error()}
 	}

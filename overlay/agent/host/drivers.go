@@ -17,7 +17,7 @@ import (
 
 // Drivers calls third-party network plugins, which it discovers in the same way as Docker Engine.
 type Drivers struct {
-	docker.Places
+	docker.Registry
 	Kernel interface {
 		Take(datapath.PluginLink) error
 		GiveBack(datapath.PluginLink) error

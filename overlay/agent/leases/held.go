@@ -98,7 +98,7 @@ func (h *Held) NoteForeign(ips []netip.Addr, now time.Time) {
 }
 
 // Request is a workload's request for addresses. IP and IP6 are optional.
-type Ask struct {
+type Request struct {
 	Workload string
 	IP, IP6  netip.Addr
 	Kept     []netip.Addr // addresses of its lost endpoint
@@ -108,7 +108,7 @@ type Ask struct {
 // Choose returns one address for each of the network's families: the requested one, the kept one,
 // or else the next idle one.
 func (h *Held) Choose(
-	n overlay.Network, a Ask, used Used, now time.Time,
+	n overlay.Network, a Request, used Used, now time.Time,
 ) (ips []netip.Addr, err error) {
 	for _, v4 := range []bool{true, false} {
 		asked, flag := a.IP, "--ip"

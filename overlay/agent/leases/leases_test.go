@@ -44,15 +44,15 @@ func TestChoose(t *testing.T) {
 	for _, tt := range []struct {
 		name string
 		prep func(*Held)
-		ask  Ask
+		ask  Request
 		used Used
 		want string // addresses, or part of the error
 		err  error
 	}{
 		{name: "the next", used: Used{ip("10.1.0.2"): "db"}, want: "[10.1.0.3 fd00::2]"},
-		{name: "the one asked for", ask: Ask{IP: ip("10.1.0.5")}, want: "[10.1.0.5 fd00::2]"},
+		{name: "the one asked for", ask: Request{IP: ip("10.1.0.5")}, want: "[10.1.0.5 fd00::2]"},
 		{
-			name: "the one that it had", ask: Ask{
+			name: "the one that it had", ask: Request{
 				Workload: "web",
 				Kept:     []netip.Addr{ip("10.1.0.4"), ip("fd00::4")},
 			},
@@ -60,7 +60,7 @@ func TestChoose(t *testing.T) {
 		},
 		{
 			name: "a kept address that is no longer leased",
-			ask:  Ask{Kept: []netip.Addr{ip("10.1.0.9")}}, want: "[10.1.0.2 fd00::2]",
+			ask:  Request{Kept: []netip.Addr{ip("10.1.0.9")}}, want: "[10.1.0.2 fd00::2]",
 		},
 		{
 			name: "the least recently used", want: "[10.1.0.5 fd00::2]",
@@ -85,14 +85,14 @@ func TestChoose(t *testing.T) {
 			},
 		},
 		{
-			name: "another's", ask: Ask{Workload: "web", IP: ip("10.1.0.2")},
+			name: "another's", ask: Request{Workload: "web", IP: ip("10.1.0.2")},
 			used: Used{ip("10.1.0.2"): "db"}, want: "in use by db",
 		},
 		{
-			name: "one of no subnet", ask: Ask{IP6: ip("fd01::1")},
+			name: "one of no subnet", ask: Request{IP6: ip("fd01::1")},
 			want: "--ip6 fd01::1 is not in a subnet of network blue",
 		},
-		{name: "one that is not leased", ask: Ask{IP: ip("10.1.0.9")}, err: ErrNotLeased},
+		{name: "one that is not leased", ask: Request{IP: ip("10.1.0.9")}, err: ErrNotLeased},
 		{
 			name: "none is left", err: ErrFull,
 			prep: func(h *Held) { h.Release([]overlay.GrantedRange{run("fd00::2", "fd00::5")}) },
@@ -128,7 +128,7 @@ func TestAnAddressIsOneWorkloads(t *testing.T) {
 			switch rapid.SampledFrom([]string{"attach", "reserve", "detach", "give back"}).Draw(t,
 				"step") {
 			case "attach":
-				ips, _ = h.Choose(blue, Ask{Workload: fmt.Sprint(i)}, used, now)
+				ips, _ = h.Choose(blue, Request{Workload: fmt.Sprint(i)}, used, now)
 			case "reserve":
 				if ip, err := h.Reserve(blue, rapid.Bool().Draw(t, "v4"), netip.Addr{}, used,
 					now); err == nil {
@@ -141,7 +141,7 @@ func TestAnAddressIsOneWorkloads(t *testing.T) {
 					h.MarkReleased(all[:1])
 				}
 			case "give back":
-				runs, _ := h.Wanted(overlay.ReleaseRequest{Want: 1}, used)
+				runs, _ := h.Releasable(overlay.ReleaseRequest{Want: 1}, used)
 				h.Release(runs)
 			}
 			for _, ip := range ips {

@@ -53,7 +53,7 @@ func (h *Held) Size() (n int) {
 }
 
 // Shortfall returns want minus the number of idle addresses in the network's first family.
-func (h *Held) Lacking(n overlay.Network, want int, used Used) int {
+func (h *Held) Shortfall(n overlay.Network, want int, used Used) int {
 	if len(n.Subnets) == 0 {
 		return 0
 	}
@@ -63,7 +63,7 @@ func (h *Held) Lacking(n overlay.Network, want int, used Used) int {
 
 // Releasable returns the idle addresses that satisfy a manager's request, and the users of any
 // requested addresses that are not idle.
-func (h *Held) Wanted(
+func (h *Held) Releasable(
 	r overlay.ReleaseRequest, used Used,
 ) (runs []overlay.GrantedRange, inUse map[netip.Addr]string) {
 	inUse = map[netip.Addr]string{}
@@ -129,7 +129,7 @@ func (h *Held) Release(runs []overlay.GrantedRange) {
 
 // PendingRelease returns the released addresses that are still in the lease. less reports whether
 // the managers have removed some since they were set.
-func (h *Held) Unheard() (left []overlay.GrantedRange, less bool) {
+func (h *Held) PendingRelease() (left []overlay.GrantedRange, less bool) {
 	_, left = overlay.Split(h.lease.Grants, h.released)
 	return left, len(left) < len(h.released)
 }

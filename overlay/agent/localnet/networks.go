@@ -77,7 +77,7 @@ type Networks struct {
 	mu     sync.Mutex
 	self   Self
 	state  State
-	facts  *overlay.Facts // nil until SetSelf is called
+	facts  *overlay.ClusterState // nil until SetSelf is called
 	merged mergedState
 	claims map[overlay.NetworkID]map[overlay.EndpointID]*overlay.Claim
 }
@@ -92,7 +92,7 @@ func Open(c Config) (*Networks, error) {
 
 // SetSelf sets the node's identity. It discards the previous agent's records, which the next agent
 // republishes.
-func (n *Networks) Be(self Self) (err error) {
+func (n *Networks) SetSelf(self Self) (err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.self = self
@@ -160,7 +160,7 @@ func (n *Networks) create(spec overlay.NetworkSpec, pools []string) (overlay.Net
 func (n *Networks) checkSharedParent(spec overlay.NetworkSpec, i int) error {
 	for j, o := range n.state.Networks {
 		if j != i {
-			if err := ipam.Beside(spec, o.NetworkSpec); err != nil {
+			if err := ipam.CheckSharedParent(spec, o.NetworkSpec); err != nil {
 				return err
 			}
 		}
@@ -350,7 +350,7 @@ func (n *Networks) Rows() []overlay.NetworkRow {
 
 // NameConflicts returns a warning for each node-local network that has the name of a cluster
 // network in theirs.
-func (n *Networks) Twins(theirs map[string]overlay.NetworkID) (out []string) {
+func (n *Networks) NameConflicts(theirs map[string]overlay.NetworkID) (out []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, o := range n.state.Networks {
@@ -415,9 +415,9 @@ func (n *Networks) commit(s State) error {
 
 // clusterStateOf presents s as the state of a single-node cluster that manages itself. It has no
 // other networks, so an agent drops any that remain from a former cluster.
-func (n *Networks) clusterStateOf(s State) (*overlay.Facts, error) {
+func (n *Networks) clusterStateOf(s State) (*overlay.ClusterState, error) {
 	self := n.self.ID
-	f := &overlay.Facts{
+	f := &overlay.ClusterState{
 		V: 1, Revision: math.MaxUint64, Own: s.Revision, Level: overlay.Level,
 		Params: overlay.Params{
 			Pools: []netip.Prefix{Pool4, n.pool6()}, PoolBits4: bits4, PoolBits6: bits6,

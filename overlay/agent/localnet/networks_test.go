@@ -36,7 +36,7 @@ func open(t *testing.T, d *disk, routes ...string) *Networks {
 		Random: func(b []byte) { drawn++; b[0], b[1] = byte(len(d.Networks)), drawn },
 	})
 	if err == nil {
-		err = n.Be(Self{self, "a", key})
+		err = n.SetSelf(Self{self, "a", key})
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -108,7 +108,7 @@ func TestGrants(t *testing.T) {
 	n := open(t, d)
 	id, _ := mustCreate(t, n, spec("one", "10.20.0.0/29", "fd00:20::/64"))
 	has := func(n *Networks) (all []string) {
-		f := Facts{Networks: n}.Facts()
+		f := StateSource{Networks: n}.Facts()
 		var l overlay.Lease
 		if err := f.Leases[id][self].Decode(overlay.DomainLease, &l); err != nil {
 			t.Fatal(err)
@@ -175,7 +175,7 @@ func TestRemove(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := (Peers{Nobody{}, n}).Publish(t.Context(), id, []overlay.Signed{s}, overlay.Signed{}); err != nil {
+		if _, err := (Peers{NoPeers{}, n}).Publish(t.Context(), id, []overlay.Signed{s}, overlay.Signed{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -197,8 +197,8 @@ func TestMergeWithClusterState(t *testing.T) {
 	n := open(t, &disk{})
 	id, _ := mustCreate(t, n, spec("one"))
 	const blue = overlay.NetworkID("b1000000000000000000000000000000")
-	theirs := &overlay.Facts{Revision: 7, Networks: immutable.Of(map[overlay.NetworkID]overlay.Network{blue: {ID: blue, NetworkSpec: overlay.NetworkSpec{Name: "blue", Driver: overlay.DriverOverlay}}})}
-	facts := Facts{n, func() *overlay.Facts { return theirs }}
+	theirs := &overlay.ClusterState{Revision: 7, Networks: immutable.Of(map[overlay.NetworkID]overlay.Network{blue: {ID: blue, NetworkSpec: overlay.NetworkSpec{Name: "blue", Driver: overlay.DriverOverlay}}})}
+	facts := StateSource{n, func() *overlay.ClusterState { return theirs }}
 	f := facts.Facts()
 	if f.Networks.Len() != 2 || f.Since(f.Networks.At(blue)) != 7 || f.Since(f.Networks.At(id)) != n.state.Revision || f.Leases[id][self].Body == nil {
 		t.Errorf("merged state is %+v", f)

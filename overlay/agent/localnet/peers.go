@@ -100,29 +100,29 @@ func (p Peers) Sync(ctx context.Context, id overlay.NetworkID, lease overlay.Sig
 }
 
 // NoPeers implements agent.Peers for a node that is not in a cluster.
-type Nobody struct{}
+type NoPeers struct{}
 
-var _ agent.Peers = Nobody{}
+var _ agent.Peers = NoPeers{}
 
-func (Nobody) Publish(
+func (NoPeers) Publish(
 	context.Context, overlay.NetworkID, []overlay.Signed, overlay.Signed,
 ) ([]overlay.NodeID, error) {
 	return nil, nil
 }
-func (Nobody) Skip(overlay.NetworkID, overlay.Version, overlay.Version) {}
-func (Nobody) Sync(context.Context, overlay.NetworkID, overlay.Signed) error {
+func (NoPeers) Skip(overlay.NetworkID, overlay.Version, overlay.Version) {}
+func (NoPeers) Sync(context.Context, overlay.NetworkID, overlay.Signed) error {
 	return nil
 }
-func (Nobody) SetParticipants(map[overlay.NetworkID][]overlay.NodeID, []overlay.NodeID) {}
-func (Nobody) Claims(overlay.NetworkID) []*overlay.Claim {
+func (NoPeers) SetParticipants(map[overlay.NetworkID][]overlay.NodeID, []overlay.NodeID) {}
+func (NoPeers) Claims(overlay.NetworkID) []*overlay.Claim {
 	return nil
 }
 
-func (Nobody) Suspended() map[overlay.NodeID]time.Time { return nil }
+func (NoPeers) Suspended() map[overlay.NodeID]time.Time { return nil }
 
-func (Nobody) Stated(overlay.NetworkID) overlay.Version { return overlay.Version{} }
+func (NoPeers) Stated(overlay.NetworkID) overlay.Version { return overlay.Version{} }
 
-func (Nobody) Nodes() map[overlay.NodeID]overlay.NodeRecord { return nil }
-func (Nobody) Revision() uint64                             { return 0 }
-func (Nobody) Applied(uint64)                               {}
-func (Nobody) Changed() <-chan struct{}                     { return nil }
+func (NoPeers) Nodes() map[overlay.NodeID]overlay.NodeRecord { return nil }
+func (NoPeers) Revision() uint64                             { return 0 }
+func (NoPeers) Applied(uint64)                               {}
+func (NoPeers) Changed() <-chan struct{}                     { return nil }

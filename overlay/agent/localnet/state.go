@@ -9,21 +9,21 @@ import (
 
 // StateSource provides an agent with the cluster state merged with the node-local networks. Outside
 // a cluster, it provides only those networks.
-type Facts struct {
+type StateSource struct {
 	*Networks
-	Cluster func() *overlay.Facts // nil outside a cluster; changes are signaled on News
+	Cluster func() *overlay.ClusterState // nil outside a cluster; changes are signaled on News
 }
 
-var _ agent.Facts = Facts{}
+var _ agent.ClusterStateSource = StateSource{}
 
 // mergedState caches the result of merging the cluster state with the node-local networks.
-type mergedState struct{ cluster, own, both *overlay.Facts }
+type mergedState struct{ cluster, own, both *overlay.ClusterState }
 
 // Facts returns the latest state. It returns the same pointer until something changes.
-func (f Facts) Facts() *overlay.Facts { return f.merge(f.Cluster) }
+func (f StateSource) Facts() *overlay.ClusterState { return f.merge(f.Cluster) }
 
 // merge merges the cluster state, if any, with the node-local networks.
-func (n *Networks) merge(cluster func() *overlay.Facts) *overlay.Facts {
+func (n *Networks) merge(cluster func() *overlay.ClusterState) *overlay.ClusterState {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if cluster == nil {
@@ -45,7 +45,7 @@ func (n *Networks) merge(cluster func() *overlay.Facts) *overlay.Facts {
 }
 
 // Changed signals that the state has changed.
-func (f Facts) Changed() <-chan struct{} { return f.News }
+func (f StateSource) Changed() <-chan struct{} { return f.News }
 
 // union returns the entries of a and b without modifying either.
 func union[K comparable, V any](a, b map[K]V) map[K]V {

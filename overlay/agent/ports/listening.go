@@ -10,8 +10,8 @@ import (
 )
 
 const (
-	ListenEvery = time.Second      // between calls to Update
-	ListenRest  = 10 * time.Second // lets a restarting process keep its ports
+	PollInterval = time.Second      // between calls to Update
+	HoldTime     = 10 * time.Second // lets a restarting process keep its ports
 )
 
 // Listening tracks the ports that host processes listen on. A port counts from the second time it
@@ -34,7 +34,7 @@ func Widened(p datapath.Port) datapath.Port {
 
 // Update records the currently bound ports, and returns those that started or stopped counting. If
 // first is set, they count immediately.
-func (l Listening) Look(
+func (l Listening) Update(
 	now time.Time, bound []datapath.Port, first bool,
 ) (changed []datapath.Port) {
 	for _, p := range bound {
@@ -51,7 +51,7 @@ func (l Listening) Look(
 		s.last = now
 	}
 	for p, s := range l {
-		if s.last == now || s.counts && now.Sub(s.last) < ListenRest {
+		if s.last == now || s.counts && now.Sub(s.last) < HoldTime {
 			continue
 		}
 		delete(l, p)

@@ -28,7 +28,7 @@ func Programs(bound []datapath.Port) (out []Holder) {
 }
 
 // Request is a workload's request to publish ports.
-type Ask struct {
+type Request struct {
 	Network  overlay.Network
 	Workload string
 	Ports    []overlay.Publish
@@ -39,8 +39,8 @@ type Ask struct {
 
 // Reachable rejects a host address of a family that the network lacks, unless it is the wildcard
 // address.
-func (a Ask) Reachable() error {
-	for _, p := range Unreached(a.Network, a.Ports) {
+func (a Request) Reachable() error {
+	for _, p := range Unreachable(a.Network, a.Ports) {
 		if !p.Addr.IsUnspecified() {
 			return overlay.Errorf(overlay.Invalid,
 				"cannot publish port %d on %s because network %s has no %s; specify another host address or omit it",
@@ -52,7 +52,7 @@ func (a Ask) Reachable() error {
 
 // Choose allocates the host ports: the requested ones, those that the workload had before, or else
 // the first free ones.
-func (a Ask) Choose() (out []overlay.Publish, err error) {
+func (a Request) Choose() (out []overlay.Publish, err error) {
 	n := a.Network
 	if len(a.Ports) > 0 && n.IsOnHostSegment() && n.Parent() != "" {
 		return nil, overlay.Errorf(overlay.Invalid,
@@ -92,7 +92,7 @@ func (a Ask) Choose() (out []overlay.Publish, err error) {
 }
 
 // name describes the user of a port.
-func (a Ask) name(h Holder) string {
+func (a Request) name(h Holder) string {
 	if h.By != "" {
 		return h.By
 	}
@@ -103,7 +103,7 @@ func (a Ask) name(h Holder) string {
 }
 
 // UnreachableWarning returns the warning for a port that Unreachable returned.
-func Nowhere(n overlay.Network, p overlay.Publish) string {
+func UnreachableWarning(n overlay.Network, p overlay.Publish) string {
 	return fmt.Sprintf(
 		"published port %s is unreachable because network %s has no %s; omit the address to publish on the families that the network has",
 		p, n.Name, family(p.Addr))
@@ -149,7 +149,7 @@ func Same(asked, have []overlay.Publish) bool {
 }
 
 // Unreachable returns the ports whose host address is of a family that the network lacks.
-func Unreached(n overlay.Network, ports []overlay.Publish) (out []overlay.Publish) {
+func Unreachable(n overlay.Network, ports []overlay.Publish) (out []overlay.Publish) {
 	for _, p := range ports {
 		if p.Addr.IsValid() && !slices.ContainsFunc(n.Subnets, func(s overlay.Subnet) bool {
 			return s.Prefix.Addr().Is4() == p.Addr.Is4()

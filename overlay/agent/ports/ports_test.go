@@ -23,25 +23,25 @@ func TestChoose(t *testing.T) {
 	first := uint16(overlay.FirstDynamicPort)
 	for _, tt := range []struct {
 		name string
-		ask  Ask
+		ask  Request
 		port uint16
 		says string // part of the expected error, if any
 	}{
-		{"the one asked for", Ask{Ports: []overlay.Publish{tcp(8080)}}, 8080, ""},
-		{"the first", Ask{Ports: []overlay.Publish{tcp(0)}}, first, ""},
-		{"the first that nobody has", Ask{
+		{"the one asked for", Request{Ports: []overlay.Publish{tcp(8080)}}, 8080, ""},
+		{"the first", Request{Ports: []overlay.Publish{tcp(0)}}, first, ""},
+		{"the first that nobody has", Request{
 			Ports: []overlay.Publish{tcp(0)}, Held: []Holder{{Publish: tcp(first), By: "db"}},
 		}, first + 1, ""},
-		{"the one that it had", Ask{
+		{"the one that it had", Request{
 			Ports: []overlay.Publish{tcp(0)}, Kept: []overlay.Publish{tcp(first + 9)},
 		}, first + 9, ""},
-		{"another workload's", Ask{
+		{"another workload's", Request{
 			Ports: []overlay.Publish{tcp(80)}, Held: []Holder{{
 				Publish: tcp(80),
 				By:      "workload db",
 			}},
 		}, 0, "in use by workload db"},
-		{"a program's", Ask{
+		{"a program's", Request{
 			Ports: []overlay.Publish{tcp(80)}, Held: Programs([]datapath.Port{{
 				Proto: "tcp",
 				Port:  80,
@@ -74,9 +74,9 @@ func TestListening(t *testing.T) {
 		{0, sshd, 0, 0},
 		{time.Second, sshd, 1, 1},
 		{2 * time.Second, nil, 0, 1},
-		{time.Second + ListenRest, nil, 1, 0},
+		{time.Second + HoldTime, nil, 1, 0},
 	} {
-		changed := l.Look(at.Add(step.after), step.bound, false)
+		changed := l.Update(at.Add(step.after), step.bound, false)
 		if len(changed) != step.changed || len(l.Ports()) != step.counts {
 			t.Errorf("poll %d: changed %v, counting %v", i, changed, l.Ports())
 		}

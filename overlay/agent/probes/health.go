@@ -103,8 +103,8 @@ func (p *Health) Wait() { p.tasks.Wait() }
 // start runs a check until it is stopped. The caller must hold mu.
 func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check {
 	ctx, stop := context.WithCancel(ctx)
-	c := &check{what: h, verdict: health.Stated(e.Stated), stop: stop}
-	course, began := health.Begin(h, c.verdict), time.Now()
+	c := &check{what: h, verdict: health.ParseVerdict(e.Stated), stop: stop}
+	course, began := health.NewCheckState(h, c.verdict), time.Now()
 	p.tasks.Go(func() {
 		defer stop()
 		for heard := false; ctx.Err() == nil; {
@@ -112,7 +112,7 @@ func (p *Health) start(ctx context.Context, e Endpoint, h overlay.Health) *check
 			if ctx.Err() != nil {
 				return
 			}
-			changed := course.Take(failed)
+			changed := course.Observe(failed)
 			if time.Since(began) >= health.StartPeriod && course.EndStart() {
 				changed = true
 			}

@@ -11,7 +11,7 @@ import (
 )
 
 const (
-	NamespacesEvery = time.Second // between checks for missing namespaces
+	NamespacePollInterval = time.Second // between checks for missing namespaces
 
 	watchRetryDelay = 20 * time.Second      // after failing to watch a process
 	minConnPoll     = 10 * time.Millisecond // between checks for open connections

@@ -17,7 +17,7 @@ type Endpoint struct {
 
 // IsBehind reports whether peers hold a newer record of this node than it had on disk at startup,
 // as after a restore from a snapshot. The node may have reused those numbers since.
-func (l *Log) IsForgotten(stated overlay.Version) bool {
+func (l *Log) IsBehind(stated overlay.Version) bool {
 	return stated.Compare(l.known) > 0 && stated.Incarnation >= l.counter.Incarnation
 }
 
@@ -31,7 +31,7 @@ func (l *Log) Renew(incarnation uint64) {
 // until Settle is called.
 func (l *Log) Begin(by Signer, incarnation uint64, all []Endpoint) (s []Statement, err error) {
 	l.Renew(incarnation)
-	s, err = l.Restate(by, all)
+	s, err = l.Reissue(by, all)
 	l.reissued = s
 	return s, err
 }
@@ -44,7 +44,7 @@ func (l *Log) Settle(incarnation uint64) {
 }
 
 // SignedByOtherNode reports whether a record of this incarnation was signed under another node ID.
-func (l *Log) IsSaidByAnother(self overlay.NodeID) bool {
+func (l *Log) SignedByOtherNode(self overlay.NodeID) bool {
 	for _, s := range l.newest {
 		var r overlay.Record
 		if s.version.Incarnation == l.counter.Incarnation &&
@@ -56,7 +56,7 @@ func (l *Log) IsSaidByAnother(self overlay.NodeID) bool {
 }
 
 // NeedsReissue reports whether a live endpoint has no record in the current incarnation.
-func (l *Log) IsHalfRestated(all []Endpoint) bool { return slices.ContainsFunc(all, l.isOld) }
+func (l *Log) NeedsReissue(all []Endpoint) bool { return slices.ContainsFunc(all, l.isOld) }
 
 func (l *Log) isOld(e Endpoint) bool {
 	return !e.Lost && l.newest[e.Record.Endpoint].version.Incarnation != l.counter.Incarnation
@@ -65,7 +65,7 @@ func (l *Log) isOld(e Endpoint) bool {
 // Reissue drops the records of earlier incarnations and signs one for each live endpoint that then
 // has none. It adds a placeholder tombstone, so that even an empty incarnation is announced.
 // Records that cannot be signed are omitted and reported in err.
-func (l *Log) Restate(by Signer, all []Endpoint) (s []Statement, err error) {
+func (l *Log) Reissue(by Signer, all []Endpoint) (s []Statement, err error) {
 	maps.DeleteFunc(l.newest, func(_ overlay.EndpointID, s entry) bool {
 		return s.version.Incarnation < l.counter.Incarnation
 	})
@@ -76,7 +76,7 @@ func (l *Log) Restate(by Signer, all []Endpoint) (s []Statement, err error) {
 		}
 	}
 	for _, r := range next {
-		now, failed := l.State(by, r)
+		now, failed := l.Append(by, r)
 		if failed != nil {
 			err = errors.Join(err, failed)
 			continue

@@ -92,7 +92,7 @@ func (l *Log) Newest(id overlay.EndpointID) Statement { return l.newest[id].Stat
 
 // Reissued returns the records from Begin. Until Settle, they must accompany everything that is
 // saved or published.
-func (l *Log) Restated() []Statement { return slices.Clone(l.reissued) }
+func (l *Log) Reissued() []Statement { return slices.Clone(l.reissued) }
 
 // All returns the latest statement of each endpoint, ordered by version.
 func (l *Log) All() (all []Statement) {
@@ -114,7 +114,7 @@ func Signed(all []Statement) (s []overlay.Signed) {
 
 // Append signs an endpoint's next record and adds it to the log. It must be saved before it is
 // published.
-func (l *Log) State(by Signer, r overlay.Record) (Statement, error) {
+func (l *Log) Append(by Signer, r overlay.Record) (Statement, error) {
 	s, err := l.sign(by, r)
 	if err == nil {
 		l.newest[r.Endpoint] = s

@@ -70,11 +70,11 @@ func TestPeerSeesLiveEndpoints(t *testing.T) {
 			return out
 		}
 		say := func(r overlay.Record) {
-			s, err := l.State(by, r)
+			s, err := l.Append(by, r)
 			if err != nil {
 				t.Fatal(err)
 			}
-			other.receive(t, append(l.Restated(), s))
+			other.receive(t, append(l.Reissued(), s))
 		}
 		for range rapid.IntRange(1, 10).Draw(t, "steps") {
 			switch rapid.SampledFrom([]string{
@@ -111,7 +111,7 @@ func TestPeerSeesLiveEndpoints(t *testing.T) {
 				if stated.Number == 0 {
 					continue
 				}
-				if !l.IsForgotten(stated) {
+				if !l.IsBehind(stated) {
 					t.Fatalf("IsBehind(%v) = false after a restore", stated)
 				}
 				s, err := l.Begin(by, stated.Incarnation+1, all())

@@ -15,7 +15,7 @@ import (
 )
 
 // Announcements is a batch of address announcements from a network's workloads, in order.
-type Said struct {
+type Announcements struct {
 	All   []datapath.Announced
 	Quiet func(netip.Addr, overlay.MAC) bool // reports whether a MAC has stopped answering for an address
 }
@@ -23,7 +23,7 @@ type Said struct {
 // Taken returns the new shared addresses of each local endpoint that the announcements affect. An
 // unsolicited announcement takes an address over. A reply wins it only if it has no responsive
 // owner.
-func (s Said) Taken(
+func (s Announcements) Taken(
 	n overlay.Network, local []plan.Endpoint, remote []*overlay.Claim, now time.Time,
 ) map[overlay.EndpointID][]overlay.Taken {
 	before := plan.Holders(n, local, remote)
@@ -61,7 +61,7 @@ func (s Said) Taken(
 }
 
 // holders returns the owner of each address after the announcements.
-func (s Said) holders(
+func (s Announcements) holders(
 	n overlay.Network, here map[overlay.MAC]plan.Endpoint, before map[netip.Addr]plan.Holder,
 	now time.Time,
 ) map[netip.Addr]plan.Holder {

@@ -54,7 +54,7 @@ func TestTaken(t *testing.T) {
 		if tt.has.Turn > 0 {
 			local[0].Taken = []overlay.Taken{tt.has}
 		}
-		said := Said{
+		said := Announcements{
 			All:   []datapath.Announced{{IP: ip, MAC: datapath.MAC(tt.by), Unasked: tt.unasked}},
 			Quiet: func(netip.Addr, overlay.MAC) bool { return false },
 		}

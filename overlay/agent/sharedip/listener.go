@@ -22,18 +22,18 @@ const (
 )
 
 // ListenPoints holds the interface and addresses to listen for in each network.
-type Wanted map[overlay.NetworkID]datapath.ListenPoint
+type ListenPoints map[overlay.NetworkID]datapath.ListenPoint
 
 // Listener watches for announcements in each network in which local workloads are allowed
 // additional addresses.
 type Listener struct {
 	// Wanted returns where to listen. An error stops the listener.
-	Wanted func(context.Context) (Wanted, error)
+	Wanted func(context.Context) (ListenPoints, error)
 	// Listen reports address announcements until ctx is done. It first reports a zero value, after
 	// which no announcement is missed.
 	Listen func(ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced)) error
 	// Heard is called with each batch of announcements.
-	Heard func(context.Context, overlay.NetworkID, Said)
+	Heard func(context.Context, overlay.NetworkID, Announcements)
 	Log   *slog.Logger
 
 	updates chan chan struct{} // requests an immediate update; the channel sent is closed when it is done
@@ -160,7 +160,7 @@ func (l *Listener) listenIn(
 		for _, s := range all {
 			answered[s.IP][overlay.MAC(s.MAC)] = time.Now()
 		}
-		l.Heard(ctx, id, Said{all, func(ip netip.Addr, mac overlay.MAC) bool {
+		l.Heard(ctx, id, Announcements{all, func(ip netip.Addr, mac overlay.MAC) bool {
 			return time.Since(begun) > quietAfter && time.Since(answered[ip][mac]) > quietAfter
 		}})
 	}

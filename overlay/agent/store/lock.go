@@ -44,7 +44,7 @@ func (s *Store) SetLock(lock *autolock.Lock) error {
 // rewrite rewrites the file and its backup copy.
 func (s *Store) rewrite() error {
 	s.mu.Lock()
-	db, err := disk.Renew(s.db)
+	db, err := disk.Compact(s.db)
 	if db != nil {
 		s.db = db
 	}

@@ -15,7 +15,7 @@ import (
 func TestLock(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "node.db")
 	secret := []byte("a gossip key, which is a secret.")
-	f := &overlay.Facts{V: 1, Revision: 7, GossipKeys: [][]byte{secret}}
+	f := &overlay.ClusterState{V: 1, Revision: 7, GossipKeys: [][]byte{secret}}
 	open := func() *Store {
 		t.Helper()
 		s, err := Open(path, "")

@@ -66,8 +66,8 @@ type Store struct {
 
 	path    string
 	lock    atomic.Pointer[autolock.Lock]
-	facts   atomic.Pointer[overlay.Facts] // caches the stored cluster state
-	mu      sync.RWMutex                  // held to replace db
+	facts   atomic.Pointer[overlay.ClusterState] // caches the stored cluster state
+	mu      sync.RWMutex                         // held to replace db
 	db      *bbolt.DB
 	changed wake.Signal
 	end     sync.Once
@@ -418,7 +418,7 @@ func forget(tx *bbolt.Tx, id overlay.NetworkID) error {
 }
 
 // SaveFacts stores the cluster state.
-func (s *Store) SaveFacts(f *overlay.Facts) error {
+func (s *Store) SaveFacts(f *overlay.ClusterState) error {
 	err := s.save(keyFacts, f)
 	if err == nil {
 		s.facts.Store(f)
@@ -427,11 +427,11 @@ func (s *Store) SaveFacts(f *overlay.Facts) error {
 }
 
 // LoadFacts returns the stored cluster state, or nil.
-func (s *Store) LoadFacts() (*overlay.Facts, error) {
+func (s *Store) LoadFacts() (*overlay.ClusterState, error) {
 	if f := s.facts.Load(); f != nil {
 		return f, nil
 	}
-	var f *overlay.Facts
+	var f *overlay.ClusterState
 	if err := s.get(keyFacts, &f); err != nil || f == nil {
 		return nil, err
 	}

@@ -117,7 +117,7 @@ func TestLeave(t *testing.T) {
 func TestClusterStateIsParsedOnce(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "node.db")
 	s := open(t, path)
-	if err := s.SaveFacts(&overlay.Facts{V: 1, Revision: 7}); err != nil {
+	if err := s.SaveFacts(&overlay.ClusterState{V: 1, Revision: 7}); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {

@@ -141,7 +141,7 @@ func (r *Rotator) advertised() overlay.WireGuard {
 }
 
 // Advertised returns the device settings to publish, or nil if this node cannot encrypt.
-func (r *Rotator) Says() *overlay.WireGuard {
+func (r *Rotator) Advertised() *overlay.WireGuard {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if w := r.advertised(); w.Kind != "" {
@@ -243,7 +243,7 @@ func (r *Rotator) pollSessions() {
 	r.mu.Lock()
 	fresh := r.noteNewKeys(sessions, time.Now())
 	seen := sessionsByNode(sessions, r.advertised(), r.cfg.Nodes(), r.since, r.received, time.Now())
-	changed := !maps.EqualFunc(seen, r.sessions, tunnel.Session.Alike)
+	changed := !maps.EqualFunc(seen, r.sessions, tunnel.Session.Equivalent)
 	r.sessions, r.received = seen, map[peerKey]uint64{}
 	for _, s := range sessions {
 		r.received[peerKey{s.Link, s.Key}] = s.Received

@@ -15,9 +15,9 @@ import (
 // nicConfigs returns the DHCP settings of the local virtual machines. They correspond to the
 // resolv.conf and routes that heddle writes for other workloads. search holds the host's search
 // domains.
-func nicConfigs(t *zone.Table, search []string) map[datapath.Owner]*dhcp.Card {
-	all := map[datapath.Owner]*dhcp.Card{}
-	for _, a := range t.Askers() {
+func nicConfigs(t *zone.Table, search []string) map[datapath.Owner]*dhcp.NICConfig {
+	all := map[datapath.Owner]*dhcp.NICConfig{}
+	for _, a := range t.Clients() {
 		if !a.Namespace.IsVM() {
 			continue
 		}
@@ -28,7 +28,7 @@ func nicConfigs(t *zone.Table, search []string) map[datapath.Owner]*dhcp.Card {
 		routed := map[bool]bool{} // keyed by Is4
 		for _, e := range a.Endpoints {
 			z := t.Zones()[e.Network]
-			c := &dhcp.Card{
+			c := &dhcp.NICConfig{
 				Tap: e.Card.Tap, Hostname: e.Workload, MAC: datapath.MAC(e.Card.MAC),
 				GatewayMAC: plan.GatewayMAC, MTU: e.Card.MTU, Search: domains,
 			}

@@ -27,9 +27,9 @@ import (
 var dockerResolver = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 11}), dnsPort)
 
 // containers returns the clients that are Docker containers, by listener ID.
-func containers(t *zone.Table) map[overlay.NetworkID]*zone.Asker {
-	all := map[overlay.NetworkID]*zone.Asker{}
-	for _, a := range t.Askers() {
+func containers(t *zone.Table) map[overlay.NetworkID]*zone.Client {
+	all := map[overlay.NetworkID]*zone.Client{}
+	for _, a := range t.Clients() {
 		byHand := strings.HasSuffix(path.Dir(a.Namespace.Path), "/docker/netns")
 		if a.Namespace.Inode != 0 && (t.Guest(a.Namespace) || byHand) {
 			all[containerID(a)] = a
@@ -40,7 +40,7 @@ func containers(t *zone.Table) map[overlay.NetworkID]*zone.Asker {
 
 // containerID returns the ID of a container's listener. Paths in /proc all have the same last
 // element, so the inode is used for those.
-func containerID(a *zone.Asker) overlay.NetworkID {
+func containerID(a *zone.Client) overlay.NetworkID {
 	if strings.HasPrefix(a.Namespace.Path, "/proc/") {
 		return overlay.NetworkID(fmt.Sprint("inode-", a.Namespace.Inode))
 	}
@@ -49,10 +49,10 @@ func containerID(a *zone.Asker) overlay.NetworkID {
 
 // standalone returns the clients that have neither a heddle gateway nor Docker's resolver, by
 // listener ID.
-func standalone(t *zone.Table) map[overlay.NetworkID]*zone.Asker {
-	all, inContainers := map[overlay.NetworkID]*zone.Asker{}, containers(t)
-	for _, a := range t.Askers() {
-		if a.Alone() && inContainers[containerID(a)] != a {
+func standalone(t *zone.Table) map[overlay.NetworkID]*zone.Client {
+	all, inContainers := map[overlay.NetworkID]*zone.Client{}, containers(t)
+	for _, a := range t.Clients() {
+		if a.UsesLoopback() && inContainers[containerID(a)] != a {
 			all[overlay.NetworkID(fmt.Sprintf("in-%s-%d", path.Base(a.Namespace.Path),
 				a.Namespace.Inode))] = a
 		}
@@ -90,7 +90,7 @@ func (r *Resolver) serverInside(ns datapath.NS) *dns.Server {
 		})
 		return errors.Join(err, cerr)
 	}
-	return dns.NewServerInside(ns, dns.Behind{
+	return dns.NewServerInside(ns, dns.Chained{
 		At: dockerResolver,
 		Dial: func(ctx context.Context, network string, at netip.AddrPort) (c net.Conn, err error) {
 			f, err := netns.Open(ns.Path, ns.Inode)

@@ -126,7 +126,7 @@ func takeStored(t *testing.T) {
 		}
 		defer again.Close()
 	}
-	if _, err := k.Obstacles(datapath.Egress{}); err != nil {
+	if _, err := k.FirewallProblems(datapath.Egress{}); err != nil {
 		t.Error(err)
 	}
 }

@@ -77,7 +77,7 @@ func (r *Resolver) listen(
 		}
 	}
 	if l.redirect != nil {
-		l.server.Answer(r.table.Load()) // before the first waiting query is read
+		l.server.SetTable(r.table.Load()) // before the first waiting query is read
 	}
 	if l.serving = l.serving || !partial || time.Since(l.since) >= holdTime; l.serving {
 		for _, s := range l.sockets {

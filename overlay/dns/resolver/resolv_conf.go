@@ -34,7 +34,7 @@ func (r *resolvFiles) write(t *zone.Table, search []string) (err error) {
 		r.written = r.find()
 	}
 	want := map[string]string{}
-	for _, a := range t.Askers() {
+	for _, a := range t.Clients() {
 		if a.Make != "" {
 			want[a.Make] = resolvText(a, search)
 		}
@@ -54,7 +54,7 @@ func (r *resolvFiles) write(t *zone.Table, search []string) (err error) {
 
 // resolvText returns a client's resolv.conf. The host's search domains follow heddle's, unless the
 // client has no egress and so could not resolve them.
-func resolvText(a *zone.Asker, search []string) string {
+func resolvText(a *zone.Client, search []string) string {
 	if a.Internal() {
 		search = nil
 	}

@@ -152,7 +152,7 @@ func TestInternalWorkloadOmitsHostSearchDomains(t *testing.T) {
 			},
 		},
 	}
-	for _, a := range (*zone.Table)(nil).Next(in).Askers() {
+	for _, a := range (*zone.Table)(nil).Next(in).Clients() {
 		if got := resolvText(a, []string{"corp.example"}); strings.Contains(got, "corp") {
 			t.Errorf("resolv.conf has the host's search domain: %q", got)
 		}

@@ -68,11 +68,11 @@ func New(c Config) *Resolver {
 func (r *Resolver) Zones() map[overlay.NetworkID]*zone.Zone { return r.table.Load().Zones() }
 
 // Questions returns the query statistics.
-func (r *Resolver) Questions() dns.Questions { return r.counts.Questions() }
+func (r *Resolver) Questions() dns.Stats { return r.counts.Questions() }
 
 // Answer replaces the table that queries are answered from.
-func (r *Resolver) Answer(t *zone.Table) {
-	r.server.Answer(t)
+func (r *Resolver) SetTable(t *zone.Table) {
+	r.server.SetTable(t)
 	r.table.Store(t)
 }
 
@@ -118,7 +118,7 @@ func (r *Resolver) Follow() {
 	if r.cfg.Search {
 		search = r.cfg.Servers.Search()
 	}
-	errs = errors.Join(errs, r.dhcp.Follow(nicConfigs(t, search)))
+	errs = errors.Join(errs, r.dhcp.Reconcile(nicConfigs(t, search)))
 	r.logError(errors.Join(errs, r.cfg.Store.dropUnclaimed(), r.files.write(t, search)))
 }
 
@@ -163,6 +163,6 @@ func (r *Resolver) Close() {
 
 // Clear removes all sockets and files, for example when the node leaves its cluster.
 func (r *Resolver) Clear() {
-	r.Answer(&zone.Table{})
+	r.SetTable(&zone.Table{})
 	r.Follow()
 }

@@ -39,7 +39,7 @@ type routeServer struct {
 	in       datapath.NS
 
 	mu       sync.Mutex
-	from     *zone.Asker
+	from     *zone.Client
 	made     time.Time
 	config   []byte
 	problems []string
@@ -47,7 +47,7 @@ type routeServer struct {
 
 // reconcileProxies runs a routeServer in the namespace of each proxy, and stops all others. The
 // caller holds mu.
-func (r *Resolver) reconcileProxies(proxies []*zone.Asker) (errs error) {
+func (r *Resolver) reconcileProxies(proxies []*zone.Client) (errs error) {
 	old := r.proxies
 	r.proxies = map[datapath.NS]*routeServer{}
 	for _, a := range proxies {
@@ -67,7 +67,7 @@ func (r *Resolver) reconcileProxies(proxies []*zone.Asker) (errs error) {
 }
 
 func (r *Resolver) serveRoutes(in datapath.NS) error {
-	ns, err := netns.Places{}.Open(in)
+	ns, err := netns.Resolver{}.Open(in)
 	if f := datapath.FaultOf(err); f == datapath.NoNamespace || f == datapath.Replaced {
 		return nil // the namespace does not exist yet, or was removed
 	}
@@ -92,7 +92,7 @@ func (r *Resolver) serveRoutes(in datapath.NS) error {
 }
 
 func (s *routeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	a := s.resolver.table.Load().Inside(s.in)
+	a := s.resolver.table.Load().ClientIn(s.in)
 	if a == nil || a.Partial() { // Traefik keeps its current configuration
 		http.Error(w, "not all workloads are known yet", http.StatusServiceUnavailable)
 		return
@@ -111,7 +111,7 @@ func (s *routeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // routes returns the current configuration. It logs each problem when it first appears.
-func (s *routeServer) routes(a *zone.Asker) (config []byte, problems []string) {
+func (s *routeServer) routes(a *zone.Client) (config []byte, problems []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if a == s.from || time.Since(s.made) < routesCacheTime {

@@ -12,7 +12,7 @@ import (
 
 // Client is the view of one workload namespace. It resolves only names in the networks that the
 // namespace is attached to.
-type Asker struct {
+type Client struct {
 	Namespace datapath.NS
 	Host      bool       // the client is the host itself
 	Backed    bool       // it has its own resolver for names that heddle does not know
@@ -23,21 +23,21 @@ type Asker struct {
 }
 
 // Zones returns the client's networks, starting with that of its default route.
-func (a *Asker) Zones() []*Zone { return a.zones }
+func (a *Client) Zones() []*Zone { return a.zones }
 
 // Loopback is the resolver address of a workload that has no network with a heddle gateway. It is
 // in the workload's own namespace, next to Docker's 127.0.0.11.
 var Loopback = netip.MustParseAddr("127.0.0.12")
 
 // UsesLoopback reports whether the client's resolver is at Loopback. It is false for the host.
-func (a *Asker) Alone() bool {
+func (a *Client) UsesLoopback() bool {
 	return !a.Host &&
 		!slices.ContainsFunc(a.zones, func(z *Zone) bool { return !z.IsOnHostSegment() })
 }
 
 // Servers returns the client's resolver addresses: the gateways of its first network that has
 // heddle gateways, or else Loopback.
-func (a *Asker) Servers() (all []netip.Addr) {
+func (a *Client) Servers() (all []netip.Addr) {
 	for _, z := range a.zones {
 		for _, s := range z.Subnets {
 			if !z.IsOnHostSegment() {
@@ -52,18 +52,18 @@ func (a *Asker) Servers() (all []netip.Addr) {
 }
 
 // Internal reports whether all of the client's networks are internal.
-func (a *Asker) Internal() bool {
+func (a *Client) Internal() bool {
 	return !slices.ContainsFunc(a.zones, func(z *Zone) bool { return !z.Internal })
 }
 
 // Partial reports whether records may still be missing in any of the client's networks.
-func (a *Asker) Partial() bool {
+func (a *Client) Partial() bool {
 	return slices.ContainsFunc(a.zones, func(z *Zone) bool { return z.Partial })
 }
 
 // TrimDomain removes Domain from a lower-case name, and reports whether the name was in it. It
 // returns "" for Domain itself.
-func Below(name string) (string, bool) {
+func TrimDomain(name string) (string, bool) {
 	if name == Domain {
 		return "", true
 	}
@@ -72,7 +72,7 @@ func Below(name string) (string, bool) {
 
 // each calls try for each interpretation of name until one is found: first as a name in each of the
 // client's networks, then as NAME.NETWORK. The name is in lower case, without Domain.
-func (a *Asker) each(name string, try func(z *Zone, name string) (found bool)) {
+func (a *Client) each(name string, try func(z *Zone, name string) (found bool)) {
 	for _, z := range a.zones {
 		if try(z, name) {
 			return
@@ -90,7 +90,7 @@ func (a *Asker) each(name string, try func(z *Zone, name string) (found bool)) {
 //
 // A service resolves to its VIPs, or else to its active backends; "tasks.SERVICE" always resolves
 // to the backends. Other names match workload names and aliases.
-func (a *Asker) Addrs(name string) (ips []netip.Addr, known bool) {
+func (a *Client) Addrs(name string) (ips []netip.Addr, known bool) {
 	a.each(name, func(z *Zone, name string) bool {
 		now, is := a.addrs(z, name)
 		ips, known = now, known || is
@@ -101,7 +101,7 @@ func (a *Asker) Addrs(name string) (ips []netip.Addr, known bool) {
 
 // HasDescendants reports whether any name ends in the given one, which is in lower case, without
 // Domain. Such a name exists even if it has no records (RFC 8020).
-func (a *Asker) Parent(name string) (is bool) {
+func (a *Client) HasDescendants(name string) (is bool) {
 	above := "." + name
 	if slices.ContainsFunc(a.zones, func(z *Zone) bool {
 		return strings.HasSuffix("."+strings.ToLower(z.Name), above)
@@ -118,7 +118,7 @@ func (a *Asker) Parent(name string) (is bool) {
 // usesVIP reports whether a service's name resolves to its virtual IPs.
 func usesVIP(s *services.Service) bool { return len(s.VIPs) > 0 && s.Mode == overlay.ModeVIP }
 
-func (a *Asker) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
+func (a *Client) addrs(z *Zone, name string) (ips []netip.Addr, known bool) {
 	if s := z.service(name); s != nil {
 		if usesVIP(s) {
 			return slices.Clone(s.VIPs), true
@@ -154,7 +154,7 @@ func activeAddrs(s *services.Service) (ips []netip.Addr) {
 
 // Names returns the fully qualified names of ip, without the trailing dot. ours reports whether ip
 // is in one of the client's networks, in which case the query must not be forwarded.
-func (a *Asker) Names(ip netip.Addr) (names []string, ours bool) {
+func (a *Client) Names(ip netip.Addr) (names []string, ours bool) {
 	for _, z := range a.zones {
 		if _, in := z.SubnetOf(ip); !in {
 			continue
@@ -201,7 +201,7 @@ func (z *Zone) Taken() (all []netip.Addr) {
 }
 
 // Overlaps reports whether p overlaps a subnet of the client's networks.
-func (a *Asker) Near(p netip.Prefix) bool {
+func (a *Client) Overlaps(p netip.Prefix) bool {
 	return slices.ContainsFunc(a.zones, func(z *Zone) bool {
 		return slices.ContainsFunc(z.Subnets,
 			func(s overlay.Subnet) bool { return s.Prefix.Overlaps(p) })
@@ -220,7 +220,7 @@ type Port struct {
 
 // Ports returns the SRV targets for a service's named port, and whether the service exists. The
 // arguments are in lower case, without Domain.
-func (a *Asker) Ports(port, proto, service string) (ports []Port, known bool) {
+func (a *Client) Ports(port, proto, service string) (ports []Port, known bool) {
 	a.each(service, func(z *Zone, name string) bool {
 		s, tasks := z.service(name), false
 		if of, ok := strings.CutPrefix(name, "tasks."); s == nil && ok {

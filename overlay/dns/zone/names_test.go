@@ -89,11 +89,11 @@ func strs[T fmt.Stringer](all []T) string {
 
 func TestForwardLookup(t *testing.T) {
 	table := (*Table)(nil).Next(world())
-	here, redder := table.Asker(blue, netip.MustParseAddr("fd00::5")), table.Asker(red, netip.MustParseAddr("10.2.0.6"))
+	here, redder := table.Client(blue, netip.MustParseAddr("fd00::5")), table.Client(red, netip.MustParseAddr("10.2.0.6"))
 	for _, tc := range []struct {
 		what, name, want string
 		known            bool
-		by               *Asker
+		by               *Client
 	}{
 		{"a remote workload", "far", "10.1.0.9 fd00::9", true, here},
 		{"its alias", "db", "10.1.0.9 fd00::9", true, here},
@@ -135,17 +135,17 @@ func TestEmptyNonTerminals(t *testing.T) {
 	in.Networks[0].Name = "Red.Eu"
 	in.Networks[1].Services[0].Name = "web.v2"
 	table := (*Table)(nil).Next(in)
-	here, redder := table.Asker(blue, netip.MustParseAddr("10.1.0.5")), table.Asker(red, netip.MustParseAddr("10.2.0.6"))
+	here, redder := table.Client(blue, netip.MustParseAddr("10.1.0.5")), table.Client(red, netip.MustParseAddr("10.2.0.6"))
 	for name, want := range map[string]bool{
 		"b": true, "b.blue": true, "a.b": false, "c": false, "blue": true, "red.eu": true, "eu": true, "d.eu": false, "lue": false, "": false,
 		"tasks": false, "v2": true, "_tcp.rr": true, "_tcp.tasks.rr.blue": true, "_udp.web.v2": false, "_udp": false, "_tcp.down": false,
 	} {
-		if got := here.Parent(name); got != want {
+		if got := here.HasDescendants(name); got != want {
 			t.Errorf("%q has descendants: got %v", name, got)
 		}
 	}
 	for _, name := range []string{"b", "blue", "_tcp.rr"} {
-		if redder.Parent(name) {
+		if redder.HasDescendants(name) {
 			t.Errorf("%q has descendants for a client in another network", name)
 		}
 	}
@@ -154,11 +154,11 @@ func TestEmptyNonTerminals(t *testing.T) {
 func TestUnknownSourcesHaveNoClient(t *testing.T) {
 	table := (*Table)(nil).Next(world())
 	for _, s := range []source{{blue, netip.MustParseAddr("10.1.0.9")}, {blue, netip.MustParseAddr("10.2.0.5")}, {"x", netip.MustParseAddr("10.1.0.5")}} {
-		if a := table.Asker(s.network, s.ip); a != nil {
+		if a := table.Client(s.network, s.ip); a != nil {
 			t.Errorf("%v is the client %v, want nil", s, a)
 		}
 	}
-	if (*Table)(nil).Asker(blue, netip.MustParseAddr("10.1.0.5")) != nil {
+	if (*Table)(nil).Client(blue, netip.MustParseAddr("10.1.0.5")) != nil {
 		t.Error("a nil table returned a client")
 	}
 }
@@ -167,19 +167,19 @@ func TestZonesFollowDefaultRouteOrder(t *testing.T) {
 	in := world()
 	in.Own[0].Priority = 1 // red
 	in.Networks[0].Internal = true
-	if got := (*Table)(nil).Next(in).Asker(blue, netip.MustParseAddr("10.1.0.5")).Zones()[0].Name; got != "blue" {
+	if got := (*Table)(nil).Next(in).Client(blue, netip.MustParseAddr("10.1.0.5")).Zones()[0].Name; got != "blue" {
 		t.Errorf("the first zone is the internal network %s", got)
 	}
 	in.Networks[0].Internal = false
 	table := (*Table)(nil).Next(in)
-	if got, _ := table.Asker(blue, netip.MustParseAddr("10.1.0.5")).Addrs("both"); strs(got) != "10.2.0.15" {
+	if got, _ := table.Client(blue, netip.MustParseAddr("10.1.0.5")).Addrs("both"); strs(got) != "10.2.0.15" {
 		t.Errorf("both has %s", got)
 	}
 }
 
 func TestReverseLookup(t *testing.T) {
 	table := (*Table)(nil).Next(world())
-	here := table.Asker(blue, netip.MustParseAddr("10.1.0.5"))
+	here := table.Client(blue, netip.MustParseAddr("10.1.0.5"))
 	for ip, want := range map[string]string{
 		"10.1.0.9": "far.blue.heddle.internal true", "10.1.0.200": "web.blue.heddle.internal true", "10.1.0.77": " true", "10.1.0.13": " true",
 		"10.2.0.15": "both.red.heddle.internal true", "192.0.2.1": " false",
@@ -209,7 +209,7 @@ func TestHolderAndTaken(t *testing.T) {
 
 func TestSRVLookup(t *testing.T) {
 	table := (*Table)(nil).Next(world())
-	here := table.Asker(blue, netip.MustParseAddr("10.1.0.5"))
+	here := table.Client(blue, netip.MustParseAddr("10.1.0.5"))
 	for name, want := range map[string]string{
 		"http.tcp.web":       "[{web.blue.heddle.internal 80 [10.1.0.200 fd00::200]}] true",
 		"http.tcp.tasks.web": "[{w1.blue.heddle.internal 8080 [10.1.0.21 10.1.0.22]}] true",
@@ -273,13 +273,13 @@ func TestIncrementalUpdateMatchesRebuild(t *testing.T) {
 
 // everything returns the results of all relevant lookups in a table.
 func everything(t *Table) string {
-	a := t.Asker(blue, netip.MustParseAddr("10.1.0.5"))
+	a := t.Client(blue, netip.MustParseAddr("10.1.0.5"))
 	s := ""
 	for _, name := range []string{"a", "b", "c.d", "alias", "here"} {
 		got, known := a.Addrs(name)
 		s += fmt.Sprintln(name, strs(got), known)
 	}
-	s += fmt.Sprintln(a.Parent("d"))
+	s += fmt.Sprintln(a.HasDescendants("d"))
 	for i := range 20 {
 		got, _ := a.Names(netip.AddrFrom4([4]byte{10, 1, 0, byte(i)}))
 		slices.Sort(got)
@@ -320,9 +320,9 @@ func TestResolverAddresses(t *testing.T) {
 		want  string
 		alone bool
 	}{{"10.1.0.5", "10.2.0.1 fd00::1", false}, {"10.1.0.7", "127.0.0.12", true}, {"10.1.0.8", "127.0.0.12", false}} {
-		a := table.Asker(blue, netip.MustParseAddr(tt.at))
-		if got := strs(a.Servers()); got != tt.want || a.Alone() != tt.alone {
-			t.Errorf("%s uses servers %s, loopback %v; want %s, %v", tt.at, got, a.Alone(), tt.want, tt.alone)
+		a := table.Client(blue, netip.MustParseAddr(tt.at))
+		if got := strs(a.Servers()); got != tt.want || a.UsesLoopback() != tt.alone {
+			t.Errorf("%s uses servers %s, loopback %v; want %s, %v", tt.at, got, a.UsesLoopback(), tt.want, tt.alone)
 		}
 	}
 }

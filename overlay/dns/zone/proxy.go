@@ -11,7 +11,7 @@ import (
 const LabelProxy = "heddle.proxy"
 
 // Proxies returns the local clients whose LabelProxy is program.
-func (t *Table) Proxies(program string) (all []*Asker) {
+func (t *Table) Proxies(program string) (all []*Client) {
 	for _, e := range t.own {
 		if e.Labels[LabelProxy] == program && t.zones[e.Network] != nil {
 			all = append(all, t.byNS[e.Namespace])
@@ -30,7 +30,7 @@ func (z *Zone) HasProxy() bool {
 }
 
 // HealthyRecords returns the workloads in z that may receive new connections.
-func (a *Asker) Working(z *Zone) (all []*overlay.Record) {
+func (a *Client) HealthyRecords(z *Zone) (all []*overlay.Record) {
 	for _, e := range z.own {
 		r := e.record(a.table.self)
 		r.Labels, r.Health = e.Labels, e.Health

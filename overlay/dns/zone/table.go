@@ -53,11 +53,11 @@ type Endpoint struct {
 	Guest    bool // a container engine created the namespace and runs its own resolver there
 	Host     bool // the host itself is the workload
 	Priority int  // as in plan.Endpoint
-	Card     Card
+	Card     NIC
 }
 
 // NIC holds the additional settings that DHCP needs for a virtual machine.
-type Card struct {
+type NIC struct {
 	Tap string
 	MAC overlay.MAC
 	MTU int // in bytes
@@ -68,8 +68,8 @@ type Table struct {
 	self    overlay.NodeID
 	zones   map[overlay.NetworkID]*Zone
 	own     []Endpoint
-	clients map[source]*Asker
-	byNS    map[datapath.NS]*Asker
+	clients map[source]*Client
+	byNS    map[datapath.NS]*Client
 	guests  map[datapath.NS]bool
 	out     map[overlay.NodeID]bool
 }
@@ -112,8 +112,8 @@ func (t *Table) indexClients() {
 			byPlace[e.Namespace] = append(byPlace[e.Namespace], e)
 		}
 	}
-	t.clients, t.byNS, t.guests = make(map[source]*Asker, 2*len(t.own)),
-		make(map[datapath.NS]*Asker, len(byPlace)), map[datapath.NS]bool{}
+	t.clients, t.byNS, t.guests = make(map[source]*Client, 2*len(t.own)),
+		make(map[datapath.NS]*Client, len(byPlace)), map[datapath.NS]bool{}
 	for ns, all := range byPlace {
 		rank := func(e Endpoint) overlay.RouteRank {
 			return overlay.RouteRank{
@@ -127,7 +127,7 @@ func (t *Table) indexClients() {
 			}
 			return rank(a).Compare(rank(b))
 		})
-		a := &Asker{Namespace: ns, Host: all[0].Host, Make: all[0].Make, Endpoints: all, table: t}
+		a := &Client{Namespace: ns, Host: all[0].Host, Make: all[0].Make, Endpoints: all, table: t}
 		t.byNS[ns] = a
 		for _, e := range all {
 			if e.Guest {
@@ -144,7 +144,7 @@ func (t *Table) indexClients() {
 }
 
 // Client returns the local workload that has ip in the network, or nil. The table may be nil.
-func (t *Table) Asker(network overlay.NetworkID, ip netip.Addr) *Asker {
+func (t *Table) Client(network overlay.NetworkID, ip netip.Addr) *Client {
 	if t == nil {
 		return nil
 	}
@@ -152,7 +152,7 @@ func (t *Table) Asker(network overlay.NetworkID, ip netip.Addr) *Asker {
 }
 
 // ClientIn returns the client in namespace ns, or nil. The table may be nil.
-func (t *Table) Inside(ns datapath.NS) *Asker {
+func (t *Table) ClientIn(ns datapath.NS) *Client {
 	if t == nil {
 		return nil
 	}
@@ -163,15 +163,15 @@ func (t *Table) Inside(ns datapath.NS) *Asker {
 func (t *Table) Guest(ns datapath.NS) bool { return t.guests[ns] }
 
 // Clients returns all local clients.
-func (t *Table) Askers() []*Asker { return slices.Collect(maps.Values(t.byNS)) }
+func (t *Table) Clients() []*Client { return slices.Collect(maps.Values(t.byNS)) }
 
 // HostClient returns a client for queries from the host that sees only the given network. It
 // returns nil if the network is not on this node.
-func (t *Table) In(network overlay.NetworkID) *Asker {
+func (t *Table) HostClient(network overlay.NetworkID) *Client {
 	if t == nil || t.zones[network] == nil {
 		return nil
 	}
-	return &Asker{Host: true, zones: []*Zone{t.zones[network]}, table: t}
+	return &Client{Host: true, zones: []*Zone{t.zones[network]}, table: t}
 }
 
 // Zones returns the zones by network ID.

@@ -10,10 +10,10 @@ import (
 )
 
 // Snapshot is a node's view of the cluster at one moment.
-type Look struct {
+type Snapshot struct {
 	At     time.Time
 	Self   overlay.NodeID
-	Facts  *overlay.Facts
+	Facts  *overlay.ClusterState
 	Leader overlay.NodeID // the Raft leader; "" if none is known
 	Peers  []overlay.PeerStatus
 	// Services includes the backends. It is nil on a worker, which does not see them all.
@@ -30,8 +30,8 @@ type Change struct {
 
 // Tracker remembers what has been reported about a cluster. The zero value is ready to use, and
 // does not report the initial state.
-type Story struct {
-	last   Look
+type Tracker struct {
+	last   Snapshot
 	nodes  map[overlay.NodeID]health
 	leader overlay.NodeID
 	led    time.Time // when there last was a leader
@@ -39,7 +39,7 @@ type Story struct {
 }
 
 // Next returns the changes since the previous snapshot.
-func (s *Story) Next(now Look) (out []Change) {
+func (s *Tracker) Next(now Snapshot) (out []Change) {
 	emit := func(c Change) {
 		c.Scope = overlay.ScopeCluster
 		out = append(out, c)

@@ -14,7 +14,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
-type snapshot = changes.Look
+type snapshot = changes.Snapshot
 
 // cluster builds snapshots.
 type cluster struct {
@@ -54,9 +54,9 @@ func (c *cluster) is(state string, names ...string) {
 }
 
 // look advances the clock and returns a snapshot.
-func (c *cluster) look(later time.Duration) changes.Look {
+func (c *cluster) look(later time.Duration) changes.Snapshot {
 	c.At = c.At.Add(later)
-	c.Facts = &overlay.Facts{Nodes: maps.Clone(c.nodes), Networks: immutable.Of(c.networks)}
+	c.Facts = &overlay.ClusterState{Nodes: maps.Clone(c.nodes), Networks: immutable.Of(c.networks)}
 	return c.snapshot
 }
 
@@ -76,7 +76,7 @@ func summarize(all []changes.Change) string {
 
 // Each change is reported once, and the initial state is not reported.
 func TestChangesAreReportedOnce(t *testing.T) {
-	c, tracker := newCluster(), changes.Story{}
+	c, tracker := newCluster(), changes.Tracker{}
 	web := overlay.BackendRow{Endpoint: "e", Workload: "web", Node: "n2", Used: true}
 	for _, step := range []struct {
 		what string
@@ -136,7 +136,7 @@ func TestQuorum(t *testing.T) {
 		{"this node is cut off", 5 * time.Second, func(c *cluster) { c.is("dead", "n1", "n2", "n3") }, []string{"cannot reach any other node", "heddle doctor"}},
 		{"the cause is unknown", 10 * time.Second, func(*cluster) {}, []string{"no Raft leader", "heddle doctor"}},
 	} {
-		c, tracker := newCluster(), changes.Story{}
+		c, tracker := newCluster(), changes.Tracker{}
 		tt.do(c)
 		tracker.Next(c.look(0))
 		tracker.Next(c.look(2 * time.Second))

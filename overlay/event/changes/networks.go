@@ -10,7 +10,7 @@ import (
 )
 
 // networks reports networks that were created, updated or removed.
-func (s *Story) networks(now Look, emit func(Change)) {
+func (s *Tracker) networks(now Snapshot, emit func(Change)) {
 	was, is := s.last.Facts, now.Facts
 	if was == is {
 		return
@@ -36,7 +36,7 @@ func (s *Story) networks(now Look, emit func(Change)) {
 }
 
 // services reports services that were created, updated or removed, and changes of their backends.
-func (s *Story) services(now Look, emit func(Change)) {
+func (s *Tracker) services(now Snapshot, emit func(Change)) {
 	if s.last.Services == nil {
 		return
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // members reports nodes that joined, left, or changed their role or availability.
-func (s *Story) members(now Look, emit func(Change)) {
+func (s *Tracker) members(now Snapshot, emit func(Change)) {
 	if now.Facts == s.last.Facts {
 		return
 	}
@@ -59,7 +59,7 @@ const leaderless = 5 * time.Second
 const unexplained = 2 * leaderless
 
 // managers reports leader changes, and the loss and return of quorum.
-func (s *Story) managers(now Look, emit func(Change)) {
+func (s *Tracker) managers(now Snapshot, emit func(Change)) {
 	if now.Leader == "" {
 		why, known := noQuorum(now)
 		since := now.At.Sub(s.led)
@@ -89,7 +89,7 @@ func (s *Story) managers(now Look, emit func(Change)) {
 }
 
 // unreachableManagers returns the sorted names of the managers that this node cannot reach.
-func unreachableManagers(now Look) (names []string) {
+func unreachableManagers(now Snapshot) (names []string) {
 	for _, p := range now.Peers {
 		if now.Facts.Nodes[p.Node].Role == overlay.Manager && p.State != "alive" {
 			names = append(names, p.Name)
@@ -101,7 +101,7 @@ func unreachableManagers(now Look) (names []string) {
 
 // noQuorum returns a message with the likely cause of a loss of quorum, its impact and the remedy.
 // known is false if the cause is unknown.
-func noQuorum(now Look) (sentence string, known bool) {
+func noQuorum(now Snapshot) (sentence string, known bool) {
 	all, silent := now.Facts.Managers(), unreachableManagers(now)
 	var why, do string
 	met := slices.ContainsFunc(now.Peers,
@@ -133,7 +133,7 @@ type health struct {
 const debounce = time.Second
 
 // liveness reports nodes that became unreachable or reachable again.
-func (s *Story) liveness(now Look, emit func(Change)) {
+func (s *Tracker) liveness(now Snapshot, emit func(Change)) {
 	next := map[overlay.NodeID]health{}
 	for _, p := range now.Peers {
 		n, member := now.Facts.Nodes[p.Node]

@@ -50,7 +50,7 @@ func NewCandidate(ask Ask) *Candidate {
 
 // Bid sets the bids to send to the managers. Once it returns, the node is not elected for any
 // address that it is not a candidate for.
-func (c *Candidate) Bid(f *overlay.Facts, bids map[netip.Addr]Bid) {
+func (c *Candidate) Bid(f *overlay.ClusterState, bids map[netip.Addr]Bid) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if managers := managersOf(f); !slices.Equal(managers, c.managers) {

@@ -67,7 +67,7 @@ type Vote struct {
 }
 
 // managersOf returns the sorted IDs of the managers.
-func managersOf(f *overlay.Facts) (ids []overlay.NodeID) {
+func managersOf(f *overlay.ClusterState) (ids []overlay.NodeID) {
 	for id, n := range f.Nodes {
 		if n.Role == overlay.Manager {
 			ids = append(ids, id)

@@ -24,7 +24,7 @@ type world struct {
 
 	mu       sync.Mutex
 	random   *rand.Rand
-	facts    *overlay.Facts
+	facts    *overlay.ClusterState
 	voters   map[overlay.NodeID]*Voter
 	cut      map[[2]overlay.NodeID]bool // from, to
 	delay    time.Duration              // maximum latency of a message
@@ -33,8 +33,8 @@ type world struct {
 
 func id(i int) overlay.NodeID { return overlay.NodeID(fmt.Sprintf("n%03d", i)) }
 
-func factsOf(nodes, managers int) *overlay.Facts {
-	f := &overlay.Facts{Nodes: map[overlay.NodeID]overlay.Node{}, Floating: []overlay.FloatingAddress{{Address: address}}}
+func factsOf(nodes, managers int) *overlay.ClusterState {
+	f := &overlay.ClusterState{Nodes: map[overlay.NodeID]overlay.Node{}, Floating: []overlay.FloatingAddress{{Address: address}}}
 	for i := range nodes {
 		n := overlay.Node{ID: id(i), Name: string(id(i)), Role: overlay.Worker}
 		if i < managers {

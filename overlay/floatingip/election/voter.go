@@ -42,7 +42,7 @@ const headStart = 3 * Tick
 
 // Vote responds to a node's request, using the manager's cluster state. It grants no votes for a
 // Term after it starts or the managers change, because an earlier vote may still be valid.
-func (v *Voter) Vote(f *overlay.Facts, by overlay.NodeID, r Request) Votes {
+func (v *Voter) Vote(f *overlay.ClusterState, by overlay.NodeID, r Request) Votes {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now := time.Now()
@@ -153,7 +153,7 @@ func (v *Voter) Forget(a netip.Addr) {
 }
 
 // Row returns the status of an address, according to the nodes' recent bids.
-func (v *Voter) Row(f *overlay.Facts, a overlay.FloatingAddress) overlay.FloatingRow {
+func (v *Voter) Row(f *overlay.ClusterState, a overlay.FloatingAddress) overlay.FloatingRow {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now := time.Now()

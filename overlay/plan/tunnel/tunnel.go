@@ -35,7 +35,7 @@ func Between(self, peer overlay.WireGuard, device int) Pair {
 func (s Session) established(device int) bool { return s.Made[device] != Pair{} }
 
 // Equivalent reports whether Choose treats the two sessions the same.
-func (s Session) Alike(o Session) bool {
+func (s Session) Equivalent(o Session) bool {
 	s.Heard, o.Heard = [2]bool{}, [2]bool{}
 	return s == o
 }

@@ -13,7 +13,7 @@ const loopbackIPv6Minor = 45
 
 // DisablesIPv6ByDefault reports whether the engine disables IPv6 in a container that has no IPv6
 // network, without the user having requested that.
-func (c *Client) DisablesIPv6Unasked(ctx context.Context, id string) (bool, error) {
+func (c *Client) DisablesIPv6ByDefault(ctx context.Context, id string) (bool, error) {
 	v, err := c.Version(ctx)
 	if err != nil || v.Podman {
 		return false, err

@@ -86,13 +86,13 @@ type State struct {
 	Networks map[string]overlay.NetworkID `json:"networks"` // by Docker network ID
 	// Pools is keyed by the first part of the engine's pool ID.
 	Pools  map[string]overlay.NetworkID `json:"pools"`
-	Making map[string]Making            `json:"making,omitempty"`
+	Making map[string]PendingNetwork    `json:"making,omitempty"`
 	// Named lists the static addresses that containers have requested, oldest first. The engine
 	// requests them again each time a container starts.
 	Named map[overlay.NetworkID][]netip.Addr `json:"named,omitempty"`
 	// Returned lists the addresses that were released shortly before the daemon stopped, oldest
 	// first.
-	Returned []Returned `json:"returned,omitempty"`
+	Returned []ReleasedAddress `json:"returned,omitempty"`
 }
 
 // Store persists the state on the node's disk.
@@ -113,7 +113,7 @@ type Driver struct {
 	state     State
 	pools     map[string]pool     // pools whose network does not exist yet
 	endpoints map[string]endpoint // created endpoints, by Docker endpoint ID
-	released  []Returned
+	released  []ReleasedAddress
 }
 
 // New returns a driver with the state loaded from s.
@@ -246,7 +246,7 @@ func (d *Driver) change(f func(*State)) error {
 	defer d.mu.Unlock()
 	next := State{
 		V: 1, Networks: map[string]overlay.NetworkID{}, Pools: map[string]overlay.NetworkID{},
-		Making: map[string]Making{}, Named: map[overlay.NetworkID][]netip.Addr{},
+		Making: map[string]PendingNetwork{}, Named: map[overlay.NetworkID][]netip.Addr{},
 	}
 	maps.Copy(next.Networks, d.state.Networks)
 	maps.Copy(next.Pools, d.state.Pools)

@@ -379,7 +379,7 @@ func TestCrashDuringCreateNetwork(t *testing.T) {
 			t.Error("the network was removed before pendingTimeout")
 		}
 		for docker, m := range d.state.Making {
-			d.state.Making[docker] = Making{m.Since.Add(-pendingTimeout), m.Pools}
+			d.state.Making[docker] = PendingNetwork{m.Since.Add(-pendingTimeout), m.Pools}
 		}
 		d.removeAbandoned(t.Context())
 		if want := map[bool]int{true: 1}[again]; len(n.networks) != want || len(d.state.Making) > 0 {

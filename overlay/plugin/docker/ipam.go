@@ -41,7 +41,7 @@ type pool struct {
 }
 
 // ReleasedAddress is an address that a container recently released.
-type Returned struct {
+type ReleasedAddress struct {
 	Network overlay.NetworkID `json:"network"`
 	Addr    netip.Addr        `json:"addr"`
 	At      time.Time         `json:"-"`
@@ -333,7 +333,7 @@ func (d *Driver) takeReleased(n overlay.NetworkID, p netip.Prefix) (a netip.Addr
 // expireReleased forgets addresses that were released more than reuseWindow ago.
 func (d *Driver) expireReleased() {
 	d.released = slices.DeleteFunc(d.released,
-		func(r Returned) bool { return time.Since(r.At) > reuseWindow })
+		func(r ReleasedAddress) bool { return time.Since(r.At) > reuseWindow })
 }
 
 // releaseAddress releases an address. It does nothing if the network no longer exists.
@@ -366,5 +366,5 @@ func (d *Driver) queueForReuse(n overlay.NetworkID, a netip.Addr) {
 	if len(d.released) == maxReleased {
 		d.released = d.released[1:]
 	}
-	d.released = append(d.released, Returned{n, a, time.Now()})
+	d.released = append(d.released, ReleasedAddress{n, a, time.Now()})
 }

@@ -72,7 +72,7 @@ func (d *Driver) createNetwork(ctx context.Context, r networkRequest) (any, erro
 		return nil, err
 	}
 	if err := d.change(func(s *State) {
-		s.Making[r.NetworkID] = Making{time.Now(), pools}
+		s.Making[r.NetworkID] = PendingNetwork{time.Now(), pools}
 	}); err != nil {
 		return nil, err
 	}

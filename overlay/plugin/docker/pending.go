@@ -12,7 +12,7 @@ import (
 const pendingTimeout = time.Minute
 
 // PendingNetwork is a network whose creation was requested, with an outcome that is not known yet.
-type Making struct {
+type PendingNetwork struct {
 	Since time.Time `json:"since"`
 	Pools []string  `json:"pools,omitempty"` // keys for State.Pools
 }
@@ -30,7 +30,7 @@ func (d *Driver) findCreated(ctx context.Context, docker string) (overlay.Networ
 
 // resumeCreate completes an interrupted network creation when the engine retries it.
 func (d *Driver) resumeCreate(
-	ctx context.Context, docker string, m Making,
+	ctx context.Context, docker string, m PendingNetwork,
 ) (id overlay.NetworkID, err error) {
 	if id, err = d.findCreated(ctx, docker); err != nil || id == "" {
 		return "", err
@@ -53,7 +53,7 @@ func (d *Driver) saveMapping(docker string, id overlay.NetworkID, pools []string
 // RunCleanup runs until ctx is done. It removes networks whose creation was never confirmed to the
 // engine. It also updates the held ports when endpoints change without a call from the engine, such
 // as after a restart.
-func (d *Driver) Tidy(ctx context.Context) {
+func (d *Driver) RunCleanup(ctx context.Context) {
 	for retry := time.Second; ; retry = min(2*retry, pendingTimeout) {
 		wait := pendingTimeout
 		if !d.holdPorts(ctx) {

@@ -20,7 +20,7 @@ import (
 
 // Registry finds Docker plugins by their socket and spec files. Copies share the record of plugins
 // that have timed out.
-type Places struct {
+type Registry struct {
 	sockets string   // directory of NAME.sock
 	specs   []string // directories of NAME.spec and NAME.json, which contain a plugin's address
 	breaker *circuitBreaker
@@ -28,13 +28,13 @@ type Places struct {
 
 // NewRegistry returns a registry that searches a directory of sockets and directories of spec
 // files.
-func NewPlaces(sockets string, specs ...string) Places {
-	return Places{sockets, specs, &circuitBreaker{since: map[string]time.Time{}}}
+func NewRegistry(sockets string, specs ...string) Registry {
+	return Registry{sockets, specs, &circuitBreaker{since: map[string]time.Time{}}}
 }
 
 // DefaultRegistry returns a registry that searches the same directories as Docker.
-func EnginePlaces() Places {
-	return NewPlaces("/run/docker/plugins", "/etc/docker/plugins", "/usr/lib/docker/plugins")
+func DefaultRegistry() Registry {
+	return NewRegistry("/run/docker/plugins", "/etc/docker/plugins", "/usr/lib/docker/plugins")
 }
 
 // Plugin is a client of a third-party network or IPAM driver. It calls the driver as the Docker
@@ -52,7 +52,7 @@ type Plugin struct {
 }
 
 // Find finds and activates a plugin that implements a protocol: "NetworkDriver" or "IpamDriver".
-func (p Places) Find(ctx context.Context, name, protocol string) (*Plugin, error) {
+func (p Registry) Find(ctx context.Context, name, protocol string) (*Plugin, error) {
 	plugin, err := p.lookup(name)
 	if err != nil {
 		return nil, err
@@ -80,7 +80,7 @@ func (p Places) Find(ctx context.Context, name, protocol string) (*Plugin, error
 }
 
 // lookup finds a plugin by its socket or spec file.
-func (p Places) lookup(name string) (*Plugin, error) {
+func (p Registry) lookup(name string) (*Plugin, error) {
 	for _, file := range []string{name + ".sock", filepath.Join(name, name+".sock")} {
 		path := filepath.Join(p.sockets, file)
 		if i, err := os.Stat(path); err == nil && i.Mode()&fs.ModeSocket != 0 {

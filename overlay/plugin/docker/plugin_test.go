@@ -26,7 +26,7 @@ import (
 )
 
 // testRegistry returns a registry whose plugins respond from a table and record their requests.
-func testRegistry(t *testing.T, answers map[string]string) (p Places, asked func() []string) {
+func testRegistry(t *testing.T, answers map[string]string) (p Registry, asked func() []string) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "plugins") // short enough for a socket's path
 	if err != nil {
@@ -92,7 +92,7 @@ func testRegistry(t *testing.T, answers map[string]string) (p Places, asked func
 			t.Fatal(err)
 		}
 	}
-	return NewPlaces(dir, dir), func() []string {
+	return NewRegistry(dir, dir), func() []string {
 		mu.Lock()
 		defer mu.Unlock()
 		return slices.Clone(all)

@@ -67,7 +67,7 @@ func Target(ips []netip.Addr, h overlay.Health) netip.AddrPort {
 }
 
 // CheckState tracks the results of one check. It is not safe for concurrent use.
-type Course struct {
+type CheckState struct {
 	rise, fall int
 	verdict    Verdict
 	against    int    // consecutive results that contradict the state; failures while starting
@@ -83,13 +83,13 @@ type Verdict struct {
 
 // NewCheckState returns a CheckState with the verdict v: starting for a new endpoint, and otherwise
 // the last published one.
-func Begin(h overlay.Health, v Verdict) *Course {
+func NewCheckState(h overlay.Health, v Verdict) *CheckState {
 	h = h.DefaultHealth()
-	return &Course{rise: h.Rise, fall: h.Fall, verdict: v}
+	return &CheckState{rise: h.Rise, fall: h.Fall, verdict: v}
 }
 
 // Verdict returns the current verdict.
-func (c *Course) Verdict() Verdict { return c.verdict }
+func (c *CheckState) Verdict() Verdict { return c.verdict }
 
 // Observe records a result, which is "" for a success and otherwise the cause of the failure. It
 // reports whether the verdict changed.
@@ -97,7 +97,7 @@ func (c *Course) Verdict() Verdict { return c.verdict }
 // The first success makes a starting endpoint healthy. Until then, or until [CheckState.EndStart],
 // it stays starting, and gets a cause after as many failures as make a healthy endpoint unhealthy.
 // Another cause replaces it after as many consecutive occurrences.
-func (c *Course) Take(failed string) (changed bool) {
+func (c *CheckState) Observe(failed string) (changed bool) {
 	before := c.verdict
 	if c.same++; failed != c.last {
 		c.last, c.same = failed, 1
@@ -139,7 +139,7 @@ const StartPeriod = 30 * time.Second
 
 // EndStart makes a starting endpoint that has a cause unhealthy, and reports whether it did. Call
 // it after each result once StartPeriod has passed.
-func (c *Course) EndStart() (changed bool) {
+func (c *CheckState) EndStart() (changed bool) {
 	if c.verdict.State != overlay.HealthStarting || c.verdict.Cause == "" {
 		return false
 	}
@@ -166,7 +166,7 @@ func Sum(all []Verdict) string {
 }
 
 // ParseVerdict parses a published health string. Empty and unknown states count as healthy.
-func Stated(health string) Verdict {
+func ParseVerdict(health string) Verdict {
 	state, cause := overlay.SplitHealth(health)
 	if state != overlay.HealthStarting && state != overlay.HealthUnhealthy {
 		return Verdict{State: overlay.HealthHealthy}

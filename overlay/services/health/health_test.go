@@ -43,10 +43,10 @@ func TestCheckState(t *testing.T) {
 		{"failures before a state changed don't count after", 1, 2, unhealthy, "-+-+", "2 healthy"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			course := Begin(overlay.Health{Kind: overlay.HealthTCP, Rise: c.rise, Fall: c.fall}, Verdict{State: c.from})
+			course := NewCheckState(overlay.Health{Kind: overlay.HealthTCP, Rise: c.rise, Fall: c.fall}, Verdict{State: c.from})
 			var told []string
 			for i, r := range c.results {
-				if course.Take(map[rune]string{'-': "refused", 'x': "late"}[r]) {
+				if course.Observe(map[rune]string{'-': "refused", 'x': "late"}[r]) {
 					told = append(told, fmt.Sprint(i+1, " ", Sum([]Verdict{course.Verdict()})))
 				}
 			}
@@ -61,7 +61,7 @@ func TestCheckState(t *testing.T) {
 func TestStateFollowsConsecutiveResults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		rise, fall := rapid.IntRange(1, 4).Draw(t, "rise"), rapid.IntRange(1, 4).Draw(t, "fall")
-		c := Begin(overlay.Health{Kind: overlay.HealthTCP, Rise: rise, Fall: fall}, Verdict{State: healthy})
+		c := NewCheckState(overlay.Health{Kind: overlay.HealthTCP, Rise: rise, Fall: fall}, Verdict{State: healthy})
 		state, row, last := healthy, 0, true
 		for _, ok := range rapid.SliceOf(rapid.Bool()).Draw(t, "results") {
 			if row++; ok != last {
@@ -74,7 +74,7 @@ func TestStateFollowsConsecutiveResults(t *testing.T) {
 				state = unhealthy
 			}
 			before := c.Verdict()
-			if c.Take(map[bool]string{false: "why"}[ok]) != (before != c.Verdict()) || c.Verdict().State != state {
+			if c.Observe(map[bool]string{false: "why"}[ok]) != (before != c.Verdict()) || c.Verdict().State != state {
 				t.Fatalf("got %v after %d results of %v, want %s", c.Verdict(), row, ok, state)
 			}
 		}
@@ -94,13 +94,13 @@ func TestSum(t *testing.T) {
 		if got := Sum(all); got != want {
 			t.Errorf("%v is %q, want %q", all, got, want)
 		}
-		if len(all) == 1 && Stated(want) != v(unhealthy, "two lines") {
-			t.Errorf("%q parses as %v", want, Stated(want))
+		if len(all) == 1 && ParseVerdict(want) != v(unhealthy, "two lines") {
+			t.Errorf("%q parses as %v", want, ParseVerdict(want))
 		}
 	}
 	for _, other := range []string{"", "healthy", "leaving", "of a later version: x"} {
-		if Stated(other) != v(healthy, "") {
-			t.Errorf("%q parses as %v", other, Stated(other))
+		if ParseVerdict(other) != v(healthy, "") {
+			t.Errorf("%q parses as %v", other, ParseVerdict(other))
 		}
 	}
 }

@@ -38,7 +38,7 @@ func TestNetworkLabel(t *testing.T) {
 				IPs: []netip.Addr{gateway.Next()},
 			})
 		}
-		config, problems := Routes((*zone.Table)(nil).Next(in).Inside(proxy))
+		config, problems := Routes((*zone.Table)(nil).Next(in).ClientIn(proxy))
 		text, err := json.Marshal(config)
 		if err != nil {
 			t.Fatal(err)

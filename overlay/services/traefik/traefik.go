@@ -38,7 +38,7 @@ type source struct {
 
 // Routes returns the configuration for a proxy, to be encoded as JSON, and a sorted list of
 // problems. It covers the services and workloads in the proxy's networks.
-func Routes(proxy *zone.Asker) (config map[string]any, problems []string) {
+func Routes(proxy *zone.Client) (config map[string]any, problems []string) {
 	all, mismatches := sources(proxy)
 	config, problems = merge(all)
 	problems = append(problems, mismatches...)
@@ -49,7 +49,7 @@ func Routes(proxy *zone.Asker) (config map[string]any, problems []string) {
 // sources returns the services and workloads that have route labels. Each is reached through the
 // network that its label names, or else through the first network that it shares with the proxy. As
 // in Traefik's Docker provider, a label that names none of the proxy's networks is only a warning.
-func sources(proxy *zone.Asker) (all []source, problems []string) {
+func sources(proxy *zone.Client) (all []source, problems []string) {
 	seen, skipped := map[string]bool{}, map[string]string{}
 	for _, z := range proxy.Zones() {
 		counts := func(id, name string, labels map[string]string) bool {
@@ -84,7 +84,7 @@ func sources(proxy *zone.Asker) (all []source, problems []string) {
 			}
 			all = append(all, from)
 		}
-		for _, r := range proxy.Working(z) {
+		for _, r := range proxy.HealthyRecords(z) {
 			if counts(string(r.Owner)+"/"+r.Workload, "workload "+r.Workload, r.Labels) {
 				all = append(all, source{"workload", r.Workload, r.Labels, nil, r.IPs[:1]})
 			}

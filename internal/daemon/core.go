@@ -46,7 +46,7 @@ type core struct {
 	servers   *dns.Servers // the host's upstream resolvers
 	resolver  *resolver.Resolver
 	localNets *localnet.Networks // node-local networks
-	plugins   docker.Places      // where to find third-party plugins
+	plugins   docker.Registry    // where to find third-party plugins
 	failed    chan error         // capacity 1; receives the error that stops the daemon
 }
 
@@ -57,7 +57,7 @@ const programsDir = "/sys/fs/bpf/heddle"
 func openCore(cfg Config, version string, log *slog.Logger, t *tasks) (*core, error) {
 	c := &core{
 		cfg: cfg, version: version, log: log,
-		servers: dns.NewServers(), plugins: docker.EnginePlaces(),
+		servers: dns.NewServers(), plugins: docker.DefaultRegistry(),
 		failed: make(chan error, 1),
 	}
 	t.failed = c.fail
@@ -159,7 +159,7 @@ func (c *core) loadIdentity() (pki.Identity, error) {
 			disk.ErrDamaged, id.Node.Short())
 	}
 	if errors.Is(err, disk.ErrDamaged) {
-		aside, e := disk.PutAside(path, time.Now())
+		aside, e := disk.Quarantine(path, time.Now())
 		c.log.Error("identity file is corrupt and was quarantined", "err", err, "aside", aside, "known", known)
 		if e != nil && !disk.ReadOnly(e) {
 			return id, errors.Join(err, e)
@@ -197,7 +197,7 @@ func (c *core) datapath() host.Datapath {
 	}
 }
 
-func (c *core) drivers() host.Drivers { return host.Drivers{Places: c.plugins, Kernel: c.kernel} }
+func (c *core) drivers() host.Drivers { return host.Drivers{Registry: c.plugins, Kernel: c.kernel} }
 
 // findIPAM returns a third-party IPAM driver.
 func (c *core) findIPAM(name string) (localnet.IPAM, error) {
@@ -215,7 +215,7 @@ func (c *core) agentConfig(id pki.Identity, name string) (agent.Config, error) {
 		Self: id.Node, Name: name, Key: id.Key, Boot: host.BootID(), Datapath: c.datapath(),
 		Processes: host.Processes{}, Workloads: host.Workloads{Kernel: c.kernel},
 		Drivers: c.drivers(), Resolver: c.resolver, Store: c.store, Random: random, Log: c.log,
-	}, c.localNets.Be(localnet.Self{ID: id.Node, Name: name, Key: id.Key})
+	}, c.localNets.SetSelf(localnet.Self{ID: id.Node, Name: name, Key: id.Key})
 }
 
 func random(b []byte) { _, _ = rand.Read(b) }

@@ -8,10 +8,15 @@ import (
 	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
+// Facts is the former name of [ClusterState].
+//
+// Deprecated: Use ClusterState.
+type Facts = ClusterState
+
 // ClusterState is one node's view of the state that the managers replicate, at one revision. It has
 // all nodes and removals, and the networks in which this node has a lease, with their leases. It is
 // immutable once published; [Delta.Apply] returns a new value.
-type Facts struct {
+type ClusterState struct {
 	V        int    `json:"v"`
 	Revision uint64 `json:"revision"` // Raft index of the latest change
 	// Digest covers all changes up to Revision. It distinguishes histories that have the same
@@ -51,12 +56,12 @@ type Facts struct {
 
 // All returns all networks of the cluster, including those in which this node does not participate.
 // Managers below level 5 send a worker only the networks in which it does.
-func (f *Facts) All() iter.Seq2[NetworkID, Network] { return f.all().All() }
+func (f *ClusterState) All() iter.Seq2[NetworkID, Network] { return f.all().All() }
 
 // Network looks up a network among those that All returns.
-func (f *Facts) Network(id NetworkID) (Network, bool) { return f.all().Get(id) }
+func (f *ClusterState) Network(id NetworkID) (Network, bool) { return f.all().Get(id) }
 
-func (f *Facts) all() immutable.Map[NetworkID, Network] {
+func (f *ClusterState) all() immutable.Map[NetworkID, Network] {
 	if f.Catalog.Len() > 0 {
 		return f.Catalog
 	}
@@ -69,7 +74,7 @@ type Delta struct {
 	V          int               `json:"v"`
 	Revision   uint64            `json:"revision"`
 	Digest     string            `json:"digest,omitempty"`
-	Full       *Facts            `json:"full,omitempty"` // if set, replaces the whole state
+	Full       *ClusterState     `json:"full,omitempty"` // if set, replaces the whole state
 	Level      int               `json:"level,omitempty"`
 	Params     *Params           `json:"params,omitempty"`
 	CA         []byte            `json:"ca,omitempty"` // sent with CAKey and Made when keys change
@@ -100,7 +105,7 @@ type LeaseRow struct {
 }
 
 // Apply returns the state that results from applying d to f. It is idempotent.
-func (d Delta) Apply(f *Facts) *Facts {
+func (d Delta) Apply(f *ClusterState) *ClusterState {
 	if d.Full != nil {
 		return d.Full
 	}
@@ -195,7 +200,7 @@ func cloned[K comparable, V any](m map[K]V) map[K]V {
 
 // Since returns the revision that applies to network n: Own for a node-local network, and Revision
 // otherwise.
-func (f *Facts) Since(n Network) uint64 {
+func (f *ClusterState) Since(n Network) uint64 {
 	if n.Scope() == ScopeNode {
 		return f.Own
 	}
@@ -203,7 +208,7 @@ func (f *Facts) Since(n Network) uint64 {
 }
 
 // Trust returns the keys and membership against which this node verifies signed statements.
-func (f *Facts) Trust() Trust {
+func (f *ClusterState) Trust() Trust {
 	t := Trust{
 		Place: f.Place, CA: f.CAKey, Ring: f.Ring, Removed: make(map[NodeID]bool, len(f.Removals)),
 		Nodes: f.Nodes, Leases: f.Leases,
@@ -215,13 +220,13 @@ func (f *Facts) Trust() Trust {
 }
 
 // Removed reports whether the node was removed from the cluster.
-func (f *Facts) Removed(id NodeID) bool {
+func (f *ClusterState) Removed(id NodeID) bool {
 	_, out := f.Removals[id]
 	return out
 }
 
 // NodeName returns the node's name, or its short ID if the node is unknown.
-func (f *Facts) NodeName(id NodeID) string {
+func (f *ClusterState) NodeName(id NodeID) string {
 	if n, known := f.Nodes[id]; known {
 		return n.Name
 	}
@@ -229,12 +234,12 @@ func (f *Facts) NodeName(id NodeID) string {
 }
 
 // Participants returns the sorted IDs of the nodes that have a lease in the network.
-func (f *Facts) Participants(id NetworkID) []NodeID {
+func (f *ClusterState) Participants(id NetworkID) []NodeID {
 	return slices.Sorted(maps.Keys(f.Leases[id]))
 }
 
 // Managers returns the nodes with the manager role, sorted by ID.
-func (f *Facts) Managers() []Node {
+func (f *ClusterState) Managers() []Node {
 	var out []Node
 	for _, id := range slices.Sorted(maps.Keys(f.Nodes)) {
 		if f.Nodes[id].Role == Manager {
