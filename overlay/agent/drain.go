@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -17,6 +18,9 @@ const (
 	// proxyRefreshTime is the time for proxies to look up the backends again. It exceeds the DNS
 	// TTL.
 	proxyRefreshTime = 3 * time.Second
+	// udpReplyTime is the time to answer UDP requests that the workload has already read, which no
+	// socket shows.
+	udpReplyTime = 500 * time.Millisecond
 
 	noDrain = -time.Second // skips draining, including its announcement
 )
@@ -93,11 +97,24 @@ func (a *Agent) announceLeaving(runCtx context.Context, s statement) ([]string, 
 	return silent, err
 }
 
+// servesUDP reports whether a published port or a service forwards UDP to the endpoint.
+func (e *endpoint) servesUDP(f *overlay.ClusterState) bool {
+	published := func(p overlay.Publish) bool { return p.Proto == "udp" }
+	virtual := func(p overlay.ServicePort) bool { return p.Proto == "udp" }
+	return slices.ContainsFunc(e.Publish, published) ||
+		slices.ContainsFunc(servicesOf(f, e.Network, e), func(s overlay.Service) bool {
+			return slices.ContainsFunc(s.VirtualPorts(), virtual)
+		})
+}
+
 // finishLeaving waits until the endpoint has no connections or the grace period ends, then deletes
 // it. If the agent stops first, draining resumes at the next start.
 func (a *Agent) finishLeaving(runCtx context.Context, e *endpoint, l *leaving, end time.Time) error {
 	var stays time.Time
 	_ = a.do(runCtx, func(st *state) {
+		if e.servesUDP(st.Facts.Facts()) {
+			stays = time.Now().Add(udpReplyTime)
+		}
 		if st.planner.table.Zones()[e.Network].HasProxy() {
 			stays = time.Now().Add(proxyRefreshTime)
 		}

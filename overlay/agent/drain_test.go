@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
+	"github.com/heddle-net/heddle/overlay/immutable"
 )
 
 // departing is a world in which a service backend is being detached.
@@ -108,6 +109,19 @@ func TestDetachDrainsConnections(t *testing.T) {
 	depart(t, "0s", nothing, func(d *departing) { d.wantGone("without grace", 0, time.Millisecond) })
 	quiet := func(d *departing) { d.busy = false }
 	depart(t, "", quiet, func(d *departing) { d.wantGone("without connections", 0, 50*time.Millisecond) })
+	udp := func(d *departing) {
+		d.set(func() {
+			f := *d.facts
+			for id, s := range f.Services.All() {
+				s.Ports = []overlay.ServicePort{{Proto: "udp", Port: 53, Target: 53}}
+				f.Services = immutable.Of(map[overlay.ServiceID]overlay.Service{id: s})
+			}
+			d.facts, d.busy = &f, false
+		})
+	}
+	depart(t, "", udp, func(d *departing) {
+		d.wantGone("with UDP replies outstanding", udpReplyTime-time.Millisecond, udpReplyTime+150*time.Millisecond)
+	})
 	unseen := func(d *departing) { d.err = errors.New("no sock_diag") }
 	depart(t, "4s", unseen, func(d *departing) { d.wantGone("connections cannot be listed", 3900*time.Millisecond, 4*time.Second) })
 	gone := func(d *departing) { d.err = overlay.Errorf(overlay.NotFound, "no namespace") }
