@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -79,6 +80,9 @@ func (w world) recordInventory() {
 	all.Wait()
 }
 
+// notInCluster matches the error of a host that is not a member, in the current and released wording.
+var notInCluster = regexp.MustCompile("not in a cluster|in no cluster")
+
 // leave removes all hosts from their clusters and checks that only what the test itself created
 // remains. It does nothing if a daemon is not running.
 func (w world) leave() {
@@ -91,7 +95,7 @@ func (w world) leave() {
 		ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 		defer cancel()
 		_, err := w.Do(ctx, h, "leave", "--force")
-		if e, refused := errors.AsType[*lab.ExitError](err); err != nil && !(refused && strings.Contains(e.Stderr, "no cluster")) {
+		if e, refused := errors.AsType[*lab.ExitError](err); err != nil && !(refused && notInCluster.MatchString(e.Stderr)) {
 			w.t.Error(err)
 		}
 	}
