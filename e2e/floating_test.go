@@ -145,9 +145,9 @@ func (f floatingCluster) refusals() {
 	}
 	f.refused(m, 1, []string{"node's own"}, "address", "create", m.Addr().String())
 	f.refused(m, 1, []string{"already"}, "address", "create", floatingIPs[0].String())
-	f.refused(m, 2, []string{"can't be"}, "address", "create", "224.0.0.1")
+	f.refused(m, 2, []string{"invalid floating IP"}, "address", "create", "224.0.0.1")
 	f.refused(f.worker, 1, []string{"on a manager"}, "address", "create", "192.168.77.241")
-	if output := f.stdout(m, "heddle address create 198.51.100.7 2>&1"); !strings.Contains(output, "subnet of no link") {
+	if output := f.stdout(m, "heddle address create 198.51.100.7 2>&1"); !strings.Contains(output, "not in the subnet of any interface") {
 		f.t.Errorf("address create outside the hosts' subnets printed %q, want a warning", output)
 	}
 	f.ok(m, "address", "rm", "198.51.100.7")

@@ -33,7 +33,7 @@ func TestTheGossipKeyIsReplaced(t *testing.T) {
 				t.Errorf("during the rotation, %s reports %s as %s", h.Name(), other.Name(), state)
 			}
 		}
-		if !strings.Contains(m.DaemonLog(), "the cluster has a new gossip key") {
+		if !strings.Contains(m.DaemonLog(), "rotated the cluster's gossip key") {
 			return fmt.Errorf("the manager has not logged the rotation")
 		}
 		return nil

@@ -121,17 +121,17 @@ func (g guests) refusals() {
 		code int
 		says string
 	}{
-		{"attach vm2 --network app --tap theirs", 1, "another program's"},
-		{"attach vm2 --network app --tap tap0", 1, "vm1 has tap tap0"},
-		{"attach vm2 --network app --tap hd-1", 1, "heddle's own"},
-		{"attach vm2 --network none --tap tap2", 1, "has no taps"},
-		{"attach vm2 --network host --tap tap2", 1, "has no taps"},
-		{"attach vm2 --network app --tap tap%d", 2, "no interface name"},
-		{"attach vm2 --network app --tap tap2 --pid 1", 2, "leave out"},
+		{"attach vm2 --network app --tap theirs", 1, "already exists on this host"},
+		{"attach vm2 --network app --tap tap0", 1, "vm1 already uses tap tap0"},
+		{"attach vm2 --network app --tap hd-1", 1, "reserved for heddle"},
+		{"attach vm2 --network none --tap tap2", 1, "does not support taps"},
+		{"attach vm2 --network host --tap tap2", 1, "does not support taps"},
+		{"attach vm2 --network app --tap tap%d", 2, "invalid --tap .*letters"},
+		{"attach vm2 --network app --tap tap2 --pid 1", 2, "cannot use --tap with"},
 		{"attach vm2 --network app --tap tap2 --health-cmd true", 2, "use --health"},
 		{"attach vm2 --network app --tap tap2 --tap-user nemo", 2, "no user"},
 		{"attach vm2 --network app --tap-single-queue", 2, "add --tap"},
-		{"attach vm1 --network app --tap tap2", 1, "attached .* already"},
+		{"attach vm1 --network app --tap tap2", 1, "already attached"},
 		{"attach vm1 --network app --host", 1, "virtual machine"},
 	} {
 		g.refused(g.a, c.code, []string{c.says}, strings.Fields(c.line)...)
@@ -164,7 +164,7 @@ func (g guests) isGuarded() {
 			g.t.Errorf("no frames of kind %s were dropped: %v", kind, dropped)
 		}
 	}
-	g.finds(g.a, "source guard", "warning", "give its card the MAC "+g.vm.MAC)
+	g.finds(g.a, "source guard", "warning", "set its NIC's MAC address to "+g.vm.MAC)
 	g.sh(g.a, fmt.Sprint("ip -n guest link set eth0 txqueuelen ", probe.FloodFrames+1000))
 	for i, ip := range addrs(g.vm) {
 		send("flood", "eth0", ip.String())
@@ -270,9 +270,9 @@ func (g guests) moves() {
 	move := []string{"attach", "vm1", "--network", "app", "--tap", "tap0"}
 	g.refused(g.b, 1, []string{"in use by vm1"}, "attach", "vm2", "--network", "app", "--tap", "tap0", "--ip", g.vm.IPv4.Addr().String())
 	g.refused(g.b, 1, []string{"on node n2"}, append(move, "--ip", "10.71.0.222")...)
-	g.refused(g.b, 1, []string{"another program's"}, "attach", "vm1", "--network", "app", "--tap", "eth0")
+	g.refused(g.b, 1, []string{"already exists on this host"}, "attach", "vm1", "--network", "app", "--tap", "eth0")
 	g.stopAll(g.a)
-	g.refused(g.b, 1, []string{"n2 does not answer"}, move...)
+	g.refused(g.b, 1, []string{"n2 is unreachable"}, move...)
 	g.startAll(g.a)
 	g.isBack(g.a)
 	g.reaches(g.m, "client", g.vm)

@@ -129,11 +129,11 @@ func TestErrorsWithoutDaemon(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1})
 	h := w.Host(1)
-	w.refused(h, 1, []string{"no cluster", "heddle init"}, "node", "ls")
+	w.refused(h, 1, []string{"not in a cluster", "heddle init"}, "node", "ls")
 	if err := h.StopDaemon(); err != nil {
 		t.Fatal(err)
 	}
 	for _, args := range [][]string{{"status"}, {"init"}, {"network", "ls"}, {"attach", "a", "--network", "b"}} {
-		w.refused(h, 1, []string{"no heddle daemon", "systemctl start heddle"}, args...)
+		w.refused(h, 1, []string{"cannot connect to the heddle daemon", "systemctl start heddle"}, args...)
 	}
 }

@@ -46,5 +46,5 @@ func TestInstalledClient(t *testing.T) {
 	must(h.StartDaemon())
 	w.attach(h, "web", w.network(h))
 	must(os.Remove(whole))
-	w.refused(h, 1, []string{whole, "install heddle again"}, "daemon")
+	w.refused(h, 1, []string{whole, "reinstall heddle"}, "daemon")
 }

@@ -41,7 +41,7 @@ func TestJoinReportsBlockedPorts(t *testing.T) {
 			w.sh(late, "nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }; add rule inet wall in "+tc.rule+"'")
 			defer w.sh(late, "nft delete table inet wall")
 			output, err := late.Output(t.Context(), "sh", "-c", "heddle "+strings.Join(join, " ")+" 2>&1; true")
-			if err != nil || !strings.Contains(output, "not joined") {
+			if err != nil || !strings.Contains(output, "failed to join") {
 				t.Fatalf("got %q, %v", output, err)
 			}
 			for _, p := range []string{"5378/tcp", "5378/udp", "4789/udp"} {
@@ -59,7 +59,7 @@ func TestJoinReportsBlockedPorts(t *testing.T) {
 			if out := w.ok(m, "node", "ls", "-q"); strings.Contains(out, "\n") {
 				t.Errorf("the failed join left a node behind: %q", out)
 			}
-			if out := w.ok(late, "status"); !strings.Contains(out, "in no cluster") {
+			if out := w.ok(late, "status"); !strings.Contains(out, "not in a cluster") {
 				t.Errorf("the host is partly joined: %s", out)
 			}
 		})
@@ -119,7 +119,7 @@ func TestJoinReportsFirewallChain(t *testing.T) {
 		}
 		w.sh(late, strings.ReplaceAll(command, "iptables ", "iptables-nft "))
 	}
-	if output, err := late.Output(t.Context(), "sh", "-c", line); err != nil || !strings.Contains(output, "is a worker") {
+	if output, err := late.Output(t.Context(), "sh", "-c", line); err != nil || !strings.Contains(output, "joined the cluster as a worker") {
 		t.Errorf("%q, %v", output, err)
 	}
 }
@@ -133,7 +133,7 @@ func TestJoinThroughNAT(t *testing.T) {
 	w.sh(late, "ip addr flush dev eth0 scope global; ip addr add 10.5.5.2/24 dev eth0; ip route add 192.168.77.0/24 dev eth0 src 10.5.5.2; ip addr add "+outside+"/32 dev lo; "+ // answer ARP for the NAT address, since this host's kernel does the translation
 		"nft 'add table ip nat; add chain ip nat out { type nat hook postrouting priority 100; }; add rule ip nat out oifname eth0 ip saddr 10.5.5.2 snat to "+outside+"'")
 	join := []string{"join", m.Addr().String(), "--token", token}
-	w.refused(late, 1, []string{"10.5.5.2", outside, "does not traverse NAT", "--advertise-addr"}, join...)
+	w.refused(late, 1, []string{"10.5.5.2", outside, "cannot join through NAT", "--advertise-addr"}, join...)
 	w.sh(late, "nft delete table ip nat; nft 'add table ip one; add chain ip one in { type filter hook prerouting priority -400; }; add rule ip one in ip daddr "+outside+" ip daddr set 10.5.5.2; add chain ip one out { type filter hook postrouting priority 400; }; add rule ip one out oifname eth0 ip saddr 10.5.5.2 ip saddr set "+outside+"'")
 	w.ok(late, append(join, "--advertise-addr", outside)...)
 	w.ok(m, "network", "create", "net", "--ipv6")

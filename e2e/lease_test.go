@@ -52,7 +52,7 @@ func TestSmallSubnetExhaustion(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = w.Do(t.Context(), a, "attach", "a3", "--network", "small")
-	w.isRefusal(err, 1, []string{"n3", "does not answer", "heddle node rm n3"})
+	w.isRefusal(err, 1, []string{"n3", "is unreachable", "heddle node rm n3"})
 	if err := b.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}

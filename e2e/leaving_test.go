@@ -94,7 +94,7 @@ func TestHealthPropagates(t *testing.T) {
 	w.attachWithCheck(h, "web", net, map[string]any{"kind": "http", "port": 80, "path": "/"})
 	w.attachWithCheck(h, "job", net, map[string]any{"kind": "cmd", "command": "test -e " + file + " && ip -4 addr | grep -q eth0 || { echo it is away; exit 7; }"})
 	begin := time.Now()
-	w.awaitHealth(begin, net, "web", "starting: connect to 10.")
+	w.awaitHealth(begin, net, "web", "starting: failed to connect to 10.")
 	w.awaitHealth(begin, net, "job", "starting: exit status 7: it is away")
 	web := w.run(h, "web", probe.Args("serve")...)
 	if err := os.WriteFile(file, nil, 0o600); err != nil {

@@ -55,7 +55,7 @@ func TestManagersAreLocked(t *testing.T) {
 		_, err := h.Output(t.Context(), "sh", "-c", `printf '%s\n' "$1" | heddle unlock`, "sh", key)
 		return err
 	}
-	w.isRefusal(unlock(b, "HDLKEY-1-"+strings.Repeat("A", 52)), 1, []string{"not that of this disk"})
+	w.isRefusal(unlock(b, "HDLKEY-1-"+strings.Repeat("A", 52)), 1, []string{"wrong unlock key"})
 	if err := unlock(b, key); err != nil {
 		t.Fatal(err)
 	}

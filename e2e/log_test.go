@@ -52,14 +52,14 @@ func TestQuorumLossIsLogged(t *testing.T) {
 	for _, h := range w.Managers() {
 		if h != leader {
 			gone = append(gone, h)
-			silent = append(silent, "node "+h.Name()+" does not answer", "node "+h.Name()+" is dead",
-				"node "+h.Name()+" answers again")
+			silent = append(silent, "node "+h.Name()+" is not responding", "node "+h.Name()+" is down",
+				"node "+h.Name()+" is reachable again")
 		}
 	}
 	observers, since := []*lab.Host{leader, w.Workers()[0]}, map[*lab.Host]int{}
 	for _, h := range observers {
 		w.soon(testenv.Timeout, "the log of "+h.Name()+" names the leader", func(context.Context) error {
-			if !strings.Contains(h.DaemonLog(), "leads the managers") {
+			if !strings.Contains(h.DaemonLog(), "is the Raft leader") {
 				return errors.New("not logged yet")
 			}
 			return nil
@@ -71,7 +71,7 @@ func TestQuorumLossIsLogged(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	lost := []string{"the managers have no quorum: of 3, these do not answer: .*heddle recover"}
+	lost := []string{"the managers have no quorum: of 3, these are unreachable: .*heddle recover"}
 	for _, h := range observers {
 		if err := logged(t.Context(), h, since[h], lost, silent); err != nil {
 			t.Errorf("%s: %v", h.Name(), err)
@@ -86,7 +86,7 @@ func TestQuorumLossIsLogged(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	back := append(lost, "the managers have a quorum again", "leads the managers")
+	back := append(lost, "the managers have a quorum again", "is the Raft leader")
 	for _, h := range observers {
 		if err := logged(t.Context(), h, since[h], back, silent); err != nil {
 			t.Errorf("%s: %v", h.Name(), err)

@@ -131,7 +131,7 @@ func TestNodeLifecycle(t *testing.T) {
 	if out, _ := leaver.Output(t.Context(), "ip", "netns", "list"); strings.Contains(out, "heddle-") {
 		t.Errorf("namespaces remain after leave: %s", out)
 	}
-	w.refused(leaver, 1, []string{"no cluster"}, "node", "ls")
+	w.refused(leaver, 1, []string{"not in a cluster"}, "node", "ls")
 
 	if err := lost.KillDaemon(); err != nil {
 		t.Fatal(err)
@@ -206,7 +206,7 @@ func TestPromotionRetriesUnreachableManagers(t *testing.T) {
 	w.sh(b, `nft 'add table inet silent; add chain inet silent out { type filter hook output priority 0; }; add rule inet silent out tcp dport 5377 ct state new drop'`)
 	w.ok(m, "node", "promote", b.Name())
 	w.soon(testenv.Timeout, "the first attempt fails", func(context.Context) error {
-		if !strings.Contains(b.DaemonLog(), "get a certificate for this node's role") {
+		if !strings.Contains(b.DaemonLog(), "failed to get a certificate for the new role") {
 			return errors.New("not yet")
 		}
 		return nil

@@ -140,7 +140,7 @@ func rollingUpgrade(t *testing.T, from release) {
 	})
 
 	via := w.Host(1).Addr().String()
-	behind := []string{fmt.Sprintf("n6 .*reads level %d", from.level), "upgrade heddle there"}
+	behind := []string{fmt.Sprintf("n6 .*supports level %d", from.level), "upgrade heddle on n6"}
 	if from.level < overlay.Level {
 		w.refused(last, 1, behind, "join", via, "--token", w.ok(w.Host(1), "token", "create", "manager", "-q"))
 	}
@@ -295,7 +295,7 @@ func (w *upgrading) checkLevelBlockedBy(h *lab.Host, managers ...string) {
 	}
 	words := []string{"upgrade heddle there"}
 	for _, name := range managers {
-		words = append(words, fmt.Sprintf(`%s \(heddle %s, reads level %d\)`, name, w.from.commit[:7], w.from.level))
+		words = append(words, fmt.Sprintf(`%s \(heddle %s, supports level %d\)`, name, w.from.commit[:7], w.from.level))
 	}
 	var s cluster.Status
 	w.decode(h, &s, "status", "--format", "json")

@@ -99,7 +99,7 @@ func TestWorkloadDNS(t *testing.T) {
 	if out := w.ok(b, "resolve", "NEAR", "--network", net); out != near.IPv4.Addr().String()+"\n"+near.IPv6.Addr().String() {
 		t.Errorf("resolve printed %q", out)
 	}
-	w.refused(b, 1, []string{"there is no nobody", "endpoint ls"}, "resolve", "nobody", "--network", net)
+	w.refused(b, 1, []string{"name nobody not found", "endpoint ls"}, "resolve", "nobody", "--network", net)
 	if out := w.ok(a, "run", "--network", net, "--", "getent", "ahostsv4", "far"); !strings.HasPrefix(out, far.IPv4.Addr().String()+" ") {
 		t.Errorf("getent under heddle run printed %q", out)
 	}

@@ -60,9 +60,9 @@ func TestNodeLocalNetworksSurviveMembershipChanges(t *testing.T) {
 	if got := w.ok(m, "network", "ls", "--format", "{{.Name}} {{.Scope}}"); got != "blue cluster\nthere node" {
 		t.Errorf("the manager lists %q", got)
 	}
-	w.refused(h, 1, []string{"blue", "the cluster has"}, "network", "create", "blue", "-d", "bridge")
-	w.refused(h, 1, []string{"here", "of its own"}, "network", "create", "here")
-	w.refused(h, 1, []string{"here", "services are the cluster's"}, "service", "create", "shop", "--network", "here")
+	w.refused(h, 1, []string{"blue", "cluster network .* already exists"}, "network", "create", "blue", "-d", "bridge")
+	w.refused(h, 1, []string{"here", "node-local network .* already exists"}, "network", "create", "here")
+	w.refused(h, 1, []string{"here", "cannot create a service on node-local network"}, "service", "create", "shop", "--network", "here")
 	w.ok(h, "network", "update", "here", "--label", "c=d", "--label-rm", "a")
 	if got := w.ok(h, "network", "inspect", "here", "--format", "{{.Labels}}"); got != "map[c:d]" {
 		t.Errorf("the labels are %q", got)
@@ -81,7 +81,7 @@ func TestNodeLocalNetworksSurviveMembershipChanges(t *testing.T) {
 	if strings.Count(out, "\n") != 1 {
 		t.Errorf("without managers it lists %q", out)
 	}
-	w.isRefusal(err, 1, []string{"no manager", "this node's own"})
+	w.isRefusal(err, 1, []string{"no manager", "listing node-local networks"})
 	if err := m.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +119,7 @@ func TestNodeLocalNetworksSurviveMembershipChanges(t *testing.T) {
 		t.Error("join without arguments succeeded")
 	}
 	joined, err := h.Output(t.Context(), "sh", "-c", "heddle join "+m.Addr().String()+" --token "+w.ok(m, "token", "create", "worker", "-q")+" 2>&1")
-	if err != nil || !strings.Contains(joined, "both this node and the cluster have a network here") {
+	if err != nil || !strings.Contains(joined, "both this node and the cluster have a network named here") {
 		t.Errorf("join did not warn about the duplicate network name: %q, %v", joined, err)
 	}
 	checkIntact("with a network of the same name in the cluster")

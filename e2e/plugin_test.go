@@ -99,9 +99,9 @@ func (p *plugin) expect(when string, want ...string) {
 func (w world) lentAddresses(h *lab.Host, driver string, flags ...string) {
 	w.t.Helper()
 	create := slices.Concat([]string{"network", "create", "lent", "-d", driver, "--ipam-driver", "lender"}, flags)
-	w.refused(h, 1, []string{"lender is not there"}, create...)
+	w.refused(h, 1, []string{`driver "lender" not found`}, create...)
 	p := w.plugin(h, "lender")
-	w.refused(h, 1, []string{"lender refuses IpamDriver.RequestPool: RequestPool is refused, as was asked"}, slices.Concat(create, []string{"--ipam-opt", "refuse=RequestPool"})...)
+	w.refused(h, 1, []string{"lender rejected IpamDriver.RequestPool: RequestPool is refused, as was asked"}, slices.Concat(create, []string{"--ipam-opt", "refuse=RequestPool"})...)
 	p.expect("a pool is refused", "GetDefaultAddressSpaces:", "RequestPool:")
 	if driver == "tester" {
 		w.checkIPAMRollback(h, p, create)
@@ -113,7 +113,7 @@ func (w world) lentAddresses(h *lab.Host, driver string, flags ...string) {
 	}
 	w.reaches(h, "web", db)
 	p.expect("two workloads", "GetDefaultAddressSpaces:", "RequestPool:", "RequestAddress:10.76.0.254/24", "RequestAddress:10.76.0.10/24", "RequestAddress:10.76.0.77/24")
-	w.refused(h, 1, []string{"has an interface"}, "attach", "job", "--network", "lent", "--netns", "/run/netns/web", "--ifname", web.Interface)
+	w.refused(h, 1, []string{"already has an interface"}, "attach", "job", "--network", "lent", "--netns", "/run/netns/web", "--ifname", web.Interface)
 	p.expect("an attach fails", "RequestAddress:10.76.0.11/24", "ReleaseAddress:10.76.0.11")
 
 	p.kill()
@@ -121,7 +121,7 @@ func (w world) lentAddresses(h *lab.Host, driver string, flags ...string) {
 		w.t.Fatal(err)
 	}
 	w.reaches(h, "web", db)
-	w.refused(h, 1, []string{"lender does not answer"}, "attach", "job", "--network", "lent")
+	w.refused(h, 1, []string{"lender did not respond"}, "attach", "job", "--network", "lent")
 	w.ok(h, "detach", "db")
 	p.start()
 	if job := w.attach(h, "job", "lent"); job.IPv4.String() != "10.76.0.11/24" {
@@ -136,7 +136,7 @@ func (w world) lentAddresses(h *lab.Host, driver string, flags ...string) {
 		w.t.Errorf("after a restart, the IPAM plugin received calls %q, want %q", got, want)
 	}
 	p.kill()
-	w.refused(h, 1, []string{"lender does not answer"}, "network", "rm", "lent")
+	w.refused(h, 1, []string{"lender did not respond"}, "network", "rm", "lent")
 	p.start()
 	w.ok(h, "network", "rm", "lent")
 	p.expect("the network is removed", "ReleaseAddress:10.76.0.254", "ReleasePool:")
@@ -150,10 +150,10 @@ func (w world) checkIPAMRollback(h *lab.Host, p *plugin, create []string) {
 	w.t.Helper()
 	pool := []string{"GetDefaultAddressSpaces:", "RequestPool:", "RequestAddress:10.76.0.254/24"}
 	back := []string{"ReleaseAddress:10.76.0.254", "ReleasePool:"}
-	w.refused(h, 1, []string{"refuses NetworkDriver.CreateNetwork"}, slices.Concat(create, []string{"-o", "refuse=CreateNetwork"})...)
+	w.refused(h, 1, []string{"rejected NetworkDriver.CreateNetwork"}, slices.Concat(create, []string{"-o", "refuse=CreateNetwork"})...)
 	p.expect("CreateNetwork fails", slices.Concat(pool, back)...)
 	w.ok(h, slices.Concat(create, []string{"-o", "refuse=Join"})...)
-	w.refused(h, 1, []string{"refuses NetworkDriver.Join"}, "attach", "web", "--network", "lent")
+	w.refused(h, 1, []string{"rejected NetworkDriver.Join"}, "attach", "web", "--network", "lent")
 	w.ok(h, "network", "rm", "lent")
 	p.expect("Join fails", slices.Concat(pool, []string{"RequestAddress:10.76.0.10/24", "ReleaseAddress:10.76.0.10"}, back)...)
 }

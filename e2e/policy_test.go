@@ -244,7 +244,7 @@ func (s site) traced(client netip.Addr, words ...string) {
 func (s site) traceFromOutside() {
 	b := s.Host(3)
 	for _, client := range []netip.Addr{s.client.Addr(), s.client.Addr6()} {
-		s.traced(client, "sees "+client.String(), "answers leave by n3", "exit 0")
+		s.traced(client, "sees "+client.String(), "replies leave through n3", "exit 0")
 	}
 	s.sh(b, "ip route add blackhole 203.0.113.9")
 	s.traced(netip.MustParseAddr("203.0.113.9"), "host's route on n3: ", "exit 1")
@@ -258,7 +258,7 @@ func (s site) traceFromOutside() {
 	defer s.sh(b, "ip link del side; sysctl -qw net.ipv4.conf.eth0.rp_filter=0")
 	s.sh(b, "sysctl -qw net.ipv4.conf.eth0.rp_filter=1")
 	const fix = "sysctl -w net/ipv4/conf/eth0/rp_filter=2"
-	s.traced(c.from.Addr(), "rp_filter on n3: it is strict on eth0", fix)
+	s.traced(c.from.Addr(), "rp_filter on n3: strict on eth0", fix)
 	s.sh(b, fix)
 	if _, seen, err := c.ask(); seen != c.from.Addr().String() {
 		s.t.Errorf("with asymmetric routes the backend sees %q: %v", seen, err)

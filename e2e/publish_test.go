@@ -102,8 +102,8 @@ func TestPublishedPorts(t *testing.T) {
 
 	w.portsBehindOtherFirewalls(a, m)
 	w.serve(a) // a host process on port 80
-	w.refused(a, 1, []string{"port 8080/tcp", "the workload web"}, "attach", "db", "--network", "net", "-p", "8080:80")
-	w.refused(a, 1, []string{"port 80/tcp", "the program", "PID"}, "attach", "db", "--network", "net", "-p", "80:80")
+	w.refused(a, 1, []string{"port 8080/tcp", "workload web"}, "attach", "db", "--network", "net", "-p", "8080:80")
+	w.refused(a, 1, []string{"port 80/tcp", "in use by process", "PID"}, "attach", "db", "--network", "net", "-p", "80:80")
 	w.refused(a, 1, []string{"closed", "internal"}, "attach", "db", "--network", "closed", "-p", "8081:80")
 	w.ok(a, "detach", "web")
 	if output, err := w.get(m, "", v4+":8080"); err == nil {
@@ -260,10 +260,10 @@ func TestIngress(t *testing.T) {
 			return err
 		})
 	}
-	w.finds(b, "published ports", "warning", "port 80/tcp of the service asked of network sealed stays with ")
+	w.finds(b, "published ports", "warning", "port 80/tcp of service asked in network sealed is in use by ")
 	w.ok(m, "service", "rm", "sealed/asked")
 	output, err := m.Output(t.Context(), "sh", "-c", "heddle service create late --network net --publish 80:8080 2>&1")
-	if err != nil || !regexp.MustCompile(`warning: port 80/tcp stays with \S+ \(PID \d+\) on node `+b.Name()).MatchString(output) {
+	if err != nil || !regexp.MustCompile(`warning: port 80/tcp remains in use by \S+ \(PID \d+\) on node `+b.Name()).MatchString(output) {
 		t.Errorf("%s, %v", output, err)
 	}
 }
