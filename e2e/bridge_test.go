@@ -138,7 +138,7 @@ func (w world) checkHostAndNoneNetworks(h *lab.Host) {
 		w.t.Errorf("links in the none network: got %q, %v; want only loopback", links, err)
 	}
 	for _, network := range []string{"host", "none"} {
-		w.refused(h, 1, []string{"published"}, "attach", "other", "--network", network, "-p", "80:80")
+		w.refused(h, 1, []string{"cannot publish ports"}, "attach", "other", "--network", network, "-p", "80:80")
 		w.refused(h, 1, []string{"--service"}, "attach", "other", "--network", network, "--service", "shop")
 		w.refused(h, 1, []string{"creates no interface"}, "attach", "other", "--network", network, "--ip", "10.0.0.1")
 	}

@@ -217,7 +217,7 @@ func TestDoctorReportsSimultaneousFaults(t *testing.T) {
 		{"a workload's address on the host", a, page(taken), "ip addr add " + taken + "/32 dev eth0", "workloads' addresses", taken + " on eth0, which is also the address of taken on n2", ""},
 		{"a service without a living backend", a, within("web") + page("shop"), "kill $(pidof busybox)", "services", "service shop in network " + net + " has no working backend: till on n1 does not accept connections", "PROGRAM=busybox httpd -p 80 -h /etc"},
 		{"a full subnet", a, "heddle attach more --network tiny && heddle detach more", "heddle attach only --network tiny", "subnets", "network tiny has no free address in 10.99.0.0/30", ""},
-		{"one of two name servers", a, within("web") + "timeout 1 getent hosts out.example", "sed -i '1i nameserver 192.0.2.1' /etc/resolv.conf", "name servers", "192.0.2.1 in /etc/resolv.conf is not working (no response)", ""},
+		{"one of two name servers", a, within("web") + "timeout 1 getent hosts out.example", "sed -i '1i nameserver 192.0.2.1' /etc/resolv.conf", "name servers", "192.0.2.1 in /etc/resolv.conf is not working (no answer)", ""},
 
 		{"a workload's own firewall", b, within("db") + "ping -c 1 -W 1 " + walled, within("walled") + "nft 'table inet own { chain in { type filter hook input priority 0; policy drop; }; }'", "workloads", "walled does not respond, even to its own host", ""},
 		{"a rule, and no table inet filter", b, "busybox nc -w 1 " + a.Addr().String() + " 5378 </dev/null", "nft 'table ip other { chain out { type filter hook output priority 0; tcp dport 5378 drop; }; }'", "firewall", "`ip other out` drops outgoing traffic to 5378/tcp", ""},
