@@ -41,7 +41,7 @@ func TestFiveHostsJoin(t *testing.T) {
 	}
 }
 
-func TestAWebServerIsReachedFromAnyHostOverBothFamilies(t *testing.T) {
+func TestHTTPFromEveryHostDualStack(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	net := w.network(w.Host(1), "--ipv6")
@@ -64,14 +64,13 @@ func TestAWebServerIsReachedFromAnyHostOverBothFamilies(t *testing.T) {
 		for _, url := range []string{"http://" + web.IPv4.Addr().String(), "http://[" + web.IPv6.Addr().String() + "]"} {
 			got, err := h.Output(t.Context(), append([]string{"heddle", "run", "--network", net, "--"}, probe.Args("fetch", url)...)...)
 			if err != nil || !strings.Contains(got, "it works") {
-				t.Errorf("%s fetches %q from %s: %v", h.Name(), got, url, err)
+				t.Errorf("%s fetched %q from %s: %v", h.Name(), got, url, err)
 			}
 		}
 	}
 }
 
-// An attach that has returned is reachable: the first packet from other hosts to the
-// workload, and from it to others, passes.
+// A workload is reachable as soon as attach returns: the first packet passes in both directions.
 func TestFirstPacketsPass(t *testing.T) {
 	w := common(t)
 	net := w.network(w.Host(1), "--ipv6")
@@ -115,7 +114,7 @@ func TestNothingIsLearnedOrFlooded(t *testing.T) {
 	var rows []cluster.Network
 	w.decode(w.Host(2), &rows, "network", "inspect", net)
 	if len(rows) != 1 || rows[0].Namespace == "" || rows[0].Device == "" || rows[0].Bridge == "" {
-		t.Fatalf("network inspect on a participant says %+v", rows)
+		t.Fatalf("network inspect on a participant returned %+v", rows)
 	}
 	n := rows[0]
 	show := func(args ...string) string {
@@ -129,10 +128,10 @@ func TestNothingIsLearnedOrFlooded(t *testing.T) {
 	fdb := show("bridge", "fdb", "show", "dev", n.Device)
 	self := fmt.Sprintf("%s dst %s", a.MAC, w.Host(1).Addr())
 	if !strings.Contains(fdb, self) || !strings.Contains(fdb, "permanent") || strings.Count(fdb, a.MAC) != 2 {
-		t.Errorf("the forwarding entries are not %q with self and master:\n%s", self, fdb)
+		t.Errorf("want FDB entries %q for both self and master, got:\n%s", self, fdb)
 	}
 	if strings.Contains(fdb, "00:00:00:00:00:00") {
-		t.Errorf("there is a flood list:\n%s", fdb)
+		t.Errorf("the FDB has a flood list:\n%s", fdb)
 	}
 	link := show("ip", "-d", "link", "show", n.Device)
 	for _, want := range []string{"nolearning", "learning off", "flood off", "neigh_suppress on", fmt.Sprintf("local %s", w.Host(2).Addr())} {
@@ -143,11 +142,11 @@ func TestNothingIsLearnedOrFlooded(t *testing.T) {
 	neigh := show("ip", "neigh", "show", "nud", "permanent")
 	for _, addr := range addrs(a) {
 		if !strings.Contains(neigh, fmt.Sprintf("%s dev %s lladdr %s", addr, n.Bridge, a.MAC)) {
-			t.Errorf("no permanent neighbour %s:\n%s", addr, neigh)
+			t.Errorf("no permanent neighbor entry for %s:\n%s", addr, neigh)
 		}
 	}
 	w.ok(w.Host(1), "detach", "a")
-	w.soon(testenv.Timeout, "the entries go with the workload", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the FDB entries are removed with the workload", func(ctx context.Context) error {
 		if fdb := show("bridge", "fdb", "show", "dev", n.Device); strings.Contains(fdb, a.MAC) {
 			return fmt.Errorf("%s", fdb)
 		}
@@ -155,7 +154,7 @@ func TestNothingIsLearnedOrFlooded(t *testing.T) {
 	})
 }
 
-func TestAttachTakesNamespacesOfOthers(t *testing.T) {
+func TestAttachExistingNamespace(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	h := w.Host(3)
@@ -181,20 +180,20 @@ func TestAttachTakesNamespacesOfOthers(t *testing.T) {
 	w.ok(h, "detach", "by-path")
 	w.ok(h, "detach", "by-pid")
 	if err := h.Run(t.Context(), "ip", "netns", "exec", "theirs", "true"); err != nil {
-		t.Error("detach removed a namespace that heddle did not make:", err)
+		t.Error("detach removed a namespace that heddle did not create:", err)
 	}
 	if out, _ := h.Output(t.Context(), in("theirs", []string{"ls", "/sys/class/net"})...); strings.TrimSpace(out) != "lo" {
-		t.Errorf("after detach the namespace holds %q", out)
+		t.Errorf("interfaces after detach: %q, want only lo", out)
 	}
 }
 
-func TestAttachIsRepeatable(t *testing.T) {
+func TestAttachIsIdempotent(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	net := w.network(w.Host(1))
 	first := w.attach(w.Host(4), "web", net)
 	if again := w.attach(w.Host(4), "web", net); again != first {
-		t.Errorf("the second attach gave %+v, the first %+v", again, first)
+		t.Errorf("the second attach returned %+v, want %+v", again, first)
 	}
 }
 
@@ -204,12 +203,12 @@ func TestRunCleansUp(t *testing.T) {
 	h := w.Host(5)
 	net := w.network(h)
 	if out, err := h.Output(t.Context(), "heddle", "run", "--network", net, "--name", "short", "--", "ip", "-o", "-4", "addr", "show", "dev", "eth0"); err != nil || !strings.Contains(out, "inet ") {
-		t.Errorf("the command sees %q, %v", out, err)
+		t.Errorf("the command printed %q, %v; want an IPv4 address", out, err)
 	}
 	w.isGone(h, "short")
 	err := h.Run(t.Context(), "heddle", "run", "--network", net, "--", "sh", "-c", "exit 7")
 	if e, ok := err.(*lab.ExitError); !ok || e.Code != 7 {
-		t.Errorf("the exit code of the command became %v", err)
+		t.Errorf("got %v, want exit code 7", err)
 	}
 	for _, c := range []struct {
 		name string
@@ -236,28 +235,28 @@ func TestRunCleansUp(t *testing.T) {
 	}
 }
 
-// isGone fails the test unless the workload and its namespace go away soon.
+// isGone waits until a workload and its namespace have been removed.
 func (w world) isGone(h *lab.Host, name string) {
 	w.t.Helper()
 	w.soon(testenv.Timeout, name+" is gone", func(context.Context) error {
 		if e := w.endpoint(h, name); e.Name != "" {
-			return fmt.Errorf("the endpoint is there: %+v", e)
+			return fmt.Errorf("the endpoint still exists: %+v", e)
 		}
 		if _, err := os.Stat(h.Path("/run/netns/" + name)); err == nil {
-			return fmt.Errorf("its namespace is there")
+			return fmt.Errorf("the namespace still exists")
 		}
 		return nil
 	})
 }
 
-func TestAddressesCanBeAskedFor(t *testing.T) {
+func TestStaticAddresses(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	h := w.Host(4)
 	net := w.network(h, "--ipv6", "--subnet", "10.20.0.0/24")
 	first := w.attach(h, "first", net)
 	if !strings.HasPrefix(first.IPv4.String(), "10.20.0.") {
-		t.Errorf("the address %s is not of the subnet asked for", first.IPv4)
+		t.Errorf("address %s is not in the requested subnet", first.IPv4)
 	}
 	w.ok(h, "detach", "first")
 	again := w.attach(h, "asked", net, "--ip", first.IPv4.Addr().String(), "--mac", "02:00:00:00:be:ef", "--ifname", "net7")
@@ -267,7 +266,7 @@ func TestAddressesCanBeAskedFor(t *testing.T) {
 	w.refused(h, 1, []string{first.IPv4.Addr().String()}, "attach", "late", "--network", net, "--ip", first.IPv4.Addr().String())
 }
 
-func TestTheSocketIsRootsAlone(t *testing.T) {
+func TestSocketAndDataDirAreRootOnly(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	st, err := os.Stat(w.Host(1).Path("/run/heddle/heddle.sock"))
@@ -279,7 +278,7 @@ func TestTheSocketIsRootsAlone(t *testing.T) {
 	}
 	st, err = os.Stat(filepath.Dir(w.Host(1).Path("/var/lib/heddle/x")))
 	if err != nil || st.Mode().Perm() != 0o700 {
-		t.Errorf("the data directory: %v, %v", st.Mode(), err)
+		t.Errorf("the data directory has mode %v (%v), want 0700", st.Mode(), err)
 	}
 }
 
@@ -289,12 +288,12 @@ func TestStatusShowsPeersPortsAndProbes(t *testing.T) {
 	var s cluster.Status
 	w.decode(w.Host(5), &s, "status", "--format", "json")
 	if !s.Member || s.Role != "worker" || len(s.Peers) != 4 || len(s.Managers) != 3 {
-		t.Fatalf("status says %+v", s)
+		t.Fatalf("unexpected status: %+v", s)
 	}
 	ports := fmt.Sprint(s.Ports)
 	for _, p := range []string{"5377", "5378", "4789"} {
 		if !strings.Contains(ports, p) {
-			t.Errorf("status does not name port %s: %s", p, ports)
+			t.Errorf("status does not list port %s: %s", p, ports)
 		}
 	}
 	w.soon(testenv.Timeout, "each peer has been probed", func(ctx context.Context) error {

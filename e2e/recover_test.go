@@ -18,9 +18,9 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// Two of three managers are gone for good, and the third had not heard their last word. It goes on
-// alone with all that is, the workers follow, and two of them are promoted at once. What comes back
-// of the others leads nobody, and says how to join again.
+// Two of three managers are lost permanently, and the survivor has missed their last writes. It
+// recovers those from the workers, and two workers are then promoted concurrently. When the lost
+// managers return, they reject writes and explain how to rejoin.
 func TestRecover(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 3, Workers: 3})
@@ -50,9 +50,9 @@ func TestRecover(t *testing.T) {
 	if err := errors.Join(silent.KillDaemon(), lost[0].KillDaemon(), lost[1].KillDaemon(), w.Heal(), left.KillDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	// Without a daemon the command runs one. Who says no changes nothing.
+	// With no daemon running, recover starts a temporary one. Declining the prompt changes nothing.
 	if out, err := left.Output(t.Context(), "sh", "-c", "echo n | heddle recover"); err != nil || !strings.Contains(out, "networks 2") {
-		t.Errorf("without a daemon it says %s, %v", out, err)
+		t.Errorf("recover without a daemon printed %s, %v", out, err)
 	}
 	if err := left.StartDaemon(); err != nil {
 		t.Fatal(err)
@@ -62,7 +62,7 @@ func TestRecover(t *testing.T) {
 	if out, err := left.Output(t.Context(), "sh", "-c", "echo y | heddle recover"); err != nil {
 		t.Fatal(err)
 	} else if !strings.Contains(out, "epoch 2") || !strings.Contains(out, "networks 2") {
-		t.Errorf("it says %s", out)
+		t.Errorf("recover printed %s", out)
 	}
 	w.soon(testenv.Timeout, "a write through a worker", func(ctx context.Context) error {
 		_, err := w.Do(ctx, a, "network", "create", "after")
@@ -71,7 +71,7 @@ func TestRecover(t *testing.T) {
 	measured(t, after(begun, "a write"))
 	for i := range 3 {
 		if other := w.attach(a, fmt.Sprint("new", i), "late"); other.IPv4 == last.IPv4 {
-			t.Errorf("%s was given twice", last.IPv4)
+			t.Errorf("%s was allocated twice", last.IPv4)
 		} else {
 			w.reaches(a, other.Name, last)
 		}
@@ -90,37 +90,37 @@ func TestRecover(t *testing.T) {
 		w.role(left, h, "manager")
 	}
 
-	// Who was silent comes back with what it alone was leased.
+	// The node that was down during recovery returns with a lease that only it knows about.
 	w.startAll(silent)
-	w.soon(testenv.Timeout, "the silent node's word", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the returning node's lease is adopted", func(ctx context.Context) error {
 		out, err := w.Do(ctx, a, "network", "inspect", "lonely", "--format", "{{range .Participants}}{{.Name}}{{end}}")
 		if err == nil && out != silent.Name() {
-			err = fmt.Errorf("%q take part", out)
+			err = fmt.Errorf("the participants are %q", out)
 		}
 		return err
 	})
 	if other := w.attach(a, "other", "lonely"); other.IPv4 == lonely.IPv4 {
-		t.Errorf("%s was given twice", lonely.IPv4)
+		t.Errorf("%s was allocated twice", lonely.IPv4)
 	} else {
 		w.reaches(a, other.Name, lonely)
 	}
 
-	// The lost ones have a quorum of their own.
+	// The two lost managers could form a quorum of their own.
 	for _, h := range lost {
 		if err := h.StartDaemon(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, h := range lost {
-		w.soon(testenv.Timeout, h.Name()+" says how to join again", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, h.Name()+" explains how to rejoin", func(ctx context.Context) error {
 			out, err := w.Do(ctx, h, "status")
 			if err == nil && !strings.Contains(out, "heddle leave --force") {
-				err = fmt.Errorf("it says %s", out)
+				err = fmt.Errorf("status printed %s", out)
 			}
 			return err
 		})
 		if _, err := w.Do(t.Context(), h, "network", "create", "wrong"); err == nil {
-			t.Errorf("%s still takes writes", h.Name())
+			t.Errorf("%s still accepts writes", h.Name())
 		}
 	}
 	token := w.ok(left, "token", "create", "worker", "-q")
@@ -132,8 +132,8 @@ func TestRecover(t *testing.T) {
 	done()
 }
 
-// A cluster's only manager is set back to an older image of its disk: it goes on with what the
-// workers know, and gives no address twice.
+// The only manager's disk is rolled back to an older image. The manager recovers newer state from
+// the workers and allocates no address twice.
 func TestTheOnlyManagerIsSetBack(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2})
@@ -158,21 +158,22 @@ func TestTheOnlyManagerIsSetBack(t *testing.T) {
 	for _, e := range []cluster.Endpoint{first, second} {
 		name := "x" + e.Name
 		if other := w.attach(b, name, e.Network); other.IPv4 == e.IPv4 {
-			t.Errorf("%s was given twice", e.IPv4)
+			t.Errorf("%s was allocated twice", e.IPv4)
 		}
 		w.reaches(b, name, e)
 	}
-	if log := m.DaemonLog(); !strings.Contains(log, "was set back") {
-		t.Error("the manager's log does not say that its disk was set back")
+	if log := m.DaemonLog(); !strings.Contains(log, "disk was rolled back") {
+		t.Error("the manager did not log that its disk was rolled back")
 	}
 
-	// Once more, with nobody there who could tell, and it writes more than they have heard.
+	// Roll back again while the workers are down, and write until the manager's log is longer than
+	// what they have seen.
 	w.stopAll(m)
 	w.sh(m, "cp -a /var/lib/heddle /run/image")
 	w.startAll(m)
 	w.ok(a, "network", "create", "later")
 	third := w.attach(a, "c", "later")
-	for i := range 9 { // more than its lease had
+	for i := range 9 { // more than its lease holds
 		w.attach(a, fmt.Sprint("more", i), "net")
 	}
 	w.stopAll(a, b, m)
@@ -182,7 +183,7 @@ func TestTheOnlyManagerIsSetBack(t *testing.T) {
 		w.ok(m, "network", "create", fmt.Sprint("beyond", i))
 	}
 	w.startAll(a, b)
-	w.soon(testenv.Timeout, "what only the workers knew", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "state that only the workers had is recovered", func(ctx context.Context) error {
 		_, err := w.Do(ctx, m, "network", "inspect", "later", "beyond5")
 		return err
 	})
@@ -199,7 +200,7 @@ func TestTheOnlyManagerIsSetBack(t *testing.T) {
 				continue
 			}
 			if by, twice := seen[e.IPv4.Addr()]; twice {
-				t.Errorf("%s and %s have %s", by, e.Name, e.IPv4)
+				t.Errorf("%s and %s both have %s", by, e.Name, e.IPv4)
 			}
 			seen[e.IPv4.Addr()] = e.Name
 		}

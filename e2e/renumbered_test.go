@@ -15,7 +15,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// All hosts get other addresses while none can tell another: one that is told the new ones leads back.
+// All hosts change address while isolated from each other. Giving one node the new addresses
+// reunites the cluster.
 func TestAllHostsAreRenumbered(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 3})
@@ -41,7 +42,7 @@ func TestAllHostsAreRenumbered(t *testing.T) {
 	}
 	all.Wait()
 	for i, h := range w.Hosts() {
-		w.soon(testenv.Timeout, "the host's own new address", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "the host detects its new address", func(ctx context.Context) error {
 			out, err := w.Do(ctx, h, "status", "--format", "{{.Addr}}")
 			if err == nil && out != new[i] {
 				err = errors.New(out)
@@ -63,7 +64,7 @@ func TestAllHostsAreRenumbered(t *testing.T) {
 		return err
 	})
 	w.soon(testenv.Timeout, "answers", func(context.Context) error { return w.ping(a, "a", e.IPv4.Addr()) })
-	w.soon(testenv.Timeout, "rows of the new addresses", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "node ls shows the new addresses", func(ctx context.Context) error {
 		out, err := w.Do(ctx, b, "node", "ls", "--format", "{{.Addr}}")
 		if err == nil && out != strings.Join(new, ":5377\n")+":5377" {
 			err = errors.New(out)
@@ -72,8 +73,8 @@ func TestAllHostsAreRenumbered(t *testing.T) {
 	})
 }
 
-// A user can move a node to another address that its host has; its name says which node.
-func TestANodeIsGivenAnotherAddress(t *testing.T) {
+// node update moves a node to another address of its host, but only when run on that node.
+func TestNodeUpdateAdvertiseAddr(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
 	m, a := w.Host(1), w.Host(2)
@@ -81,12 +82,12 @@ func TestANodeIsGivenAnotherAddress(t *testing.T) {
 	w.attach(m, "m", net)
 	e := w.attach(a, "a", net)
 	w.sh(a, "ip addr add 192.168.77.120/24 dev eth0")
-	w.refused(m, 1, []string{a.Name(), "there"}, "node", "update", a.Name(), "--advertise-addr", "192.168.77.120")
-	w.refused(a, 1, []string{"neither an IP address nor an interface"}, "node", "update", a.Name(), "--advertise-addr", "eth7")
+	w.refused(m, 1, []string{a.Name(), "on that node"}, "node", "update", a.Name(), "--advertise-addr", "192.168.77.120")
+	w.refused(a, 1, []string{"not an IP address or an interface"}, "node", "update", a.Name(), "--advertise-addr", "eth7")
 	if said := w.ok(a, "node", "update", a.Name(), "--advertise-addr", "192.168.77.120"); !strings.Contains(said, "192.168.77.120") {
-		t.Errorf("it says %q", said)
+		t.Errorf("node update printed %q", said)
 	}
-	w.soon(testenv.Timeout, "its row has the new address", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "node inspect shows the new address", func(ctx context.Context) error {
 		at, err := w.Do(ctx, m, "node", "inspect", a.Name(), "--format", "{{.Addr}}")
 		if err == nil && at != "192.168.77.120:5377" {
 			err = errors.New(at)

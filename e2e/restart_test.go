@@ -21,16 +21,16 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// networkKind is a way in which a network may carry its frames.
+// networkKind describes a plain or encrypted overlay network.
 type networkKind struct {
 	name         string
-	flags        []string // of its making
-	over4, over6 int      // bytes that it adds to a packet, over an underlay of either family
-	rate         string   // of a stream of TCP that it carries beside others, where processes encrypt, too
+	flags        []string // for network create
+	over4, over6 int      // encapsulation overhead in bytes on an IPv4 and an IPv6 underlay
+	rate         string   // TCP rate that it sustains alongside other tests, even with userspace WireGuard
 
-	// every is how often an echo is asked for. The kernel does not answer while what its socket for
-	// ICMP may hold, some 60 to 160 answers, is still under way on the host (IcmpOutErrors counts
-	// it), and a process that encrypts may wait for a processor for a quarter of a second.
+	// every is the ping interval. The kernel stops replying while its ICMP socket buffer, about 60
+	// to 160 replies, is in flight on the host (counted as IcmpOutErrors), and userspace WireGuard
+	// may wait 250 ms for a CPU.
 	every time.Duration
 }
 
@@ -39,8 +39,8 @@ var networkKinds = []networkKind{
 	{"encrypted", []string{"--encrypted"}, 130, 150, "20M", 10 * time.Millisecond},
 }
 
-// A daemon that is killed and started again adopts what stands. No packet is lost, and nothing at
-// all happens in the kernel: its monitors are silent.
+// A daemon that is killed and restarted adopts the existing kernel state. No packet is lost, and
+// the kernel monitors report no change.
 func TestRestartsAreNotNoticed(t *testing.T) {
 	w := start(t, cluster.Config{Managers: 1, Workers: 3})
 	m, a, b, c := w.Host(1), w.Host(2), w.Host(3), w.Host(4)
@@ -51,7 +51,7 @@ func TestRestartsAreNotNoticed(t *testing.T) {
 		}
 	}
 	for _, h := range []*lab.Host{a, b} {
-		w.soon(testenv.Timeout, "the host's own addresses are settled", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, "duplicate address detection has finished", func(ctx context.Context) error {
 			return h.Run(ctx, "sh", "-c", "! ip -6 addr show tentative | grep .")
 		})
 	}
@@ -69,11 +69,11 @@ func TestRestartsAreNotNoticed(t *testing.T) {
 	}
 	for _, tc := range []struct {
 		name string
-		do   func(w world) (news []string) // words of which one is in each line that may be heard
+		do   func(w world) (expected []string) // returns substrings that mark monitor lines as expected
 	}{
-		{"killed and started", func(world) []string { restart(restarts); return nil }},
-		{"beside others that come and go", func(w world) []string {
-			end := w.comeAndGo(c, networkKinds[0].name)
+		{"killed and restarted", func(world) []string { restart(restarts); return nil }},
+		{"during endpoint churn", func(w world) []string {
+			end := w.churnEndpoint(c, networkKinds[0].name)
 			restart(max(3, restarts/5))
 			return end()
 		}},
@@ -81,7 +81,7 @@ func TestRestartsAreNotNoticed(t *testing.T) {
 			if err := b.KillDaemon(); err != nil {
 				w.t.Fatal(err)
 			}
-			<-time.After(away) // the time without a daemon
+			<-time.After(away) // how long the daemon stays down
 			if err := b.StartDaemon(); err != nil {
 				w.t.Fatal(err)
 			}
@@ -106,32 +106,32 @@ func TestRestartsAreNotNoticed(t *testing.T) {
 			var ends []func()
 			for _, k := range networkKinds {
 				e := w.endpoint(b, k.name)
-				ends = append(ends, w.flow(a, k.name, b, e, k.rate), w.streamBy(a, k.every, addrs(e), func(args []string) []string { return in(k.name, args) }))
+				ends = append(ends, w.tcpFlow(a, k.name, b, e, k.rate), w.streamBy(a, k.every, addrs(e), func(args []string) []string { return in(k.name, args) }))
 			}
-			quiet := []*oracle.Monitor{w.listen(a), w.listen(b)}
-			news := tc.do(w)
+			quiet := []*oracle.Monitor{w.startMonitor(a), w.startMonitor(b)}
+			expected := tc.do(w)
 			for _, end := range ends {
 				end()
 			}
 			for _, q := range quiet {
 				said := slices.DeleteFunc(q.Said(), func(line string) bool {
-					return slices.ContainsFunc(news, func(word string) bool { return strings.Contains(line, word) })
+					return slices.ContainsFunc(expected, func(word string) bool { return strings.Contains(line, word) })
 				})
 				if len(said) > 0 {
-					t.Errorf("%d lines were said, such as\n%s", len(said), strings.Join(said[:min(len(said), 20)], "\n"))
+					t.Errorf("the monitors reported %d unexpected lines, including\n%s", len(said), strings.Join(said[:min(len(said), 20)], "\n"))
 				}
 			}
 			if after := w.links(a) + w.links(b); after != before {
-				t.Errorf("the links are not the same ones:\nbefore\n%s\nafter\n%s", before, after)
+				t.Errorf("the links changed:\nbefore\n%s\nafter\n%s", before, after)
 			}
-			w.hears(quiet)
+			w.checkMonitorsWork(quiet)
 		})
 	}
 }
 
-// comeAndGo attaches and detaches a workload on a host, over and over, until the function that it
-// returns is called, which tells the addresses that the workload had.
-func (w world) comeAndGo(h *lab.Host, network string) func() []string {
+// churnEndpoint repeatedly attaches and detaches a workload on h. The returned function stops it
+// and returns the addresses that the workload had.
+func (w world) churnEndpoint(h *lab.Host, network string) func() []string {
 	var had []string
 	var err error
 	stop, done := make(chan struct{}), make(chan struct{})
@@ -160,13 +160,13 @@ func (w world) comeAndGo(h *lab.Host, network string) func() []string {
 		close(stop)
 		<-done
 		if err != nil || len(had) < 6 {
-			w.t.Errorf("visitors had %v: %v", had, err)
+			w.t.Errorf("the churning workload had addresses %v: %v", had, err)
 		}
 		return had
 	}
 }
 
-// restartDaemon kills a host's daemon, starts it again and waits until it is back.
+// restartDaemon kills a host's daemon, restarts it and waits until it has recovered.
 func (w world) restartDaemon(h *lab.Host) {
 	w.t.Helper()
 	if err := h.KillDaemon(); err != nil {
@@ -178,10 +178,11 @@ func (w world) restartDaemon(h *lab.Host) {
 	w.isBack(h)
 }
 
-// isBack waits until a host has its endpoints, its peers and, where there is one, a manager.
+// isBack waits until a host's endpoints are ready, its peers are alive and, if the manager is
+// running, it is connected to the manager.
 func (w world) isBack(h *lab.Host) {
 	w.t.Helper()
-	w.soon(testenv.Timeout, h.Name()+" is back", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, h.Name()+" has recovered", func(ctx context.Context) error {
 		var s cluster.Status
 		if err := w.JSON(ctx, h, &s, "status", "--format", "json"); err != nil {
 			return err
@@ -201,14 +202,14 @@ func (w world) isBack(h *lab.Host) {
 			followed = followed || m.Following
 		}
 		if w.Host(1).Daemon() != nil && !followed {
-			return errors.New("it follows no manager")
+			return errors.New("not connected to a manager")
 		}
 		return nil
 	})
 }
 
-// listen starts monitors on a host, which end with the test.
-func (w world) listen(h *lab.Host) *oracle.Monitor {
+// startMonitor starts kernel monitors on a host. They stop when the test ends.
+func (w world) startMonitor(h *lab.Host) *oracle.Monitor {
 	w.t.Helper()
 	m, err := oracle.Listen(w.t.Context(), h)
 	if err != nil {
@@ -218,9 +219,9 @@ func (w world) listen(h *lab.Host) *oracle.Monitor {
 	return m
 }
 
-// flow sends a stream of TCP by iperf3 from a workload to another. The function that it returns
-// ends it and fails the test when a segment was lost, or none was sent for a second.
-func (w world) flow(from *lab.Host, workload string, to *lab.Host, e cluster.Endpoint, rate string) func() {
+// tcpFlow starts an iperf3 TCP stream between two workloads. The returned function stops it and
+// fails the test if a segment was lost or the stream stalled for a second.
+func (w world) tcpFlow(from *lab.Host, workload string, to *lab.Host, e cluster.Endpoint, rate string) func() {
 	w.t.Helper()
 	testenv.NeedTools(w.t, "iperf3")
 	server, err := to.Start(lab.Command{Args: in(e.Name, []string{"iperf3", "-s", "-1"})})
@@ -242,10 +243,10 @@ func (w world) flow(from *lab.Host, workload string, to *lab.Host, e cluster.End
 	return func() {
 		w.t.Helper()
 		_ = p.Signal(syscall.SIGSTOP)
-		w.arrived(from, workload, to, e.Name)
+		w.awaitSegments(from, workload, to, e.Name)
 		_ = p.Signal(syscall.SIGINT)
 		_ = p.Signal(syscall.SIGCONT)
-		_ = p.Wait(w.t.Context()) // by a signal it ends with an error
+		_ = p.Wait(w.t.Context()) // iperf3 exits with an error when interrupted
 		b, err := os.ReadFile(said.Name())
 		if err != nil {
 			w.t.Fatal(err)
@@ -259,24 +260,23 @@ func (w world) flow(from *lab.Host, workload string, to *lab.Host, e cluster.End
 			}
 		}
 		if err := json.Unmarshal(b, &r); err != nil || len(r.Intervals) == 0 {
-			w.t.Errorf("iperf3 said %q: %v", b, err)
+			w.t.Errorf("iperf3 printed %q: %v", b, err)
 		}
 		var bytes int64
 		for _, i := range r.Intervals {
 			bytes += i.Sum.Bytes
 			if i.Sum.Bytes == 0 && i.Sum.Seconds > 0.5 {
-				w.t.Errorf("%.1f s after its start the stream stands still for %.1f s", i.Sum.Start, i.Sum.Seconds)
+				w.t.Errorf("%.1f s after it started, the stream stalled for %.1f s", i.Sum.Start, i.Sum.Seconds)
 			}
 		}
 		w.t.Logf("%s: a TCP stream of %d MB in %d s", workload, bytes>>20, len(r.Intervals))
 	}
 }
 
-// arrived waits until a workload has all segments with data that another has sent it by TCP, those
-// that were sent twice included: the kernel counts them at both ends of a connection. Counts of
-// what was sent again tell nothing, since where processors are short an answer comes too late for
-// the sender's patience. The sender must be at rest.
-func (w world) arrived(from *lab.Host, sender string, to *lab.Host, receiver string) {
+// awaitSegments waits until the receiver has counted as many TCP data segments as the sender,
+// including retransmissions. The retransmission count alone proves nothing, because a CPU shortage
+// delays ACKs past the sender's timeout. The sender must be paused.
+func (w world) awaitSegments(from *lab.Host, sender string, to *lab.Host, receiver string) {
 	w.t.Helper()
 	w.soon(testenv.Timeout, "all segments from "+sender+" have arrived", func(ctx context.Context) error {
 		sent, err := segments(ctx, from, sender, "dst", "data_segs_out:")
@@ -285,13 +285,13 @@ func (w world) arrived(from *lab.Host, sender string, to *lab.Host, receiver str
 		}
 		got, err := segments(ctx, to, receiver, "src", "data_segs_in:")
 		if err == nil && (got != sent || sent == 0) {
-			err = fmt.Errorf("%d of %d have", got, sent)
+			err = fmt.Errorf("%d of %d segments arrived", got, sent)
 		}
 		return err
 	})
 }
 
-// segments sums up a count over the connections of iperf3 in a workload.
+// segments sums a counter over the iperf3 connections in a workload.
 func segments(ctx context.Context, h *lab.Host, workload, side, count string) (sum int, err error) {
 	out, err := h.Output(ctx, in(workload, []string{"ss", "-Htin", "state", "established", side, ":5201"})...)
 	if err != nil {
@@ -309,11 +309,11 @@ func segments(ctx context.Context, h *lab.Host, workload, side, count string) (s
 	return sum, nil
 }
 
-// hears fails the test unless the monitors hear of a change in each namespace that they were in:
-// else their silence means nothing.
-func (w world) hears(all []*oracle.Monitor) {
+// checkMonitorsWork fails the test unless the monitors report a deliberate change in each of their
+// namespaces. Without this check, their silence would prove nothing.
+func (w world) checkMonitorsWork(all []*oracle.Monitor) {
 	w.t.Helper()
 	for _, m := range all {
-		w.soon(testenv.Timeout, "the monitors are heard", func(ctx context.Context) error { return m.Provoke(ctx) })
+		w.soon(testenv.Timeout, "the monitors report a change", func(ctx context.Context) error { return m.Provoke(ctx) })
 	}
 }

@@ -17,8 +17,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// All managers are gone for good. A new host goes on by a backup, and by what the workers know that
-// is later: their workloads talk throughout, and no address is given twice.
+// All managers are lost permanently. A new host restores a backup and recovers later changes from
+// the workers. Traffic continues throughout, and no address is allocated twice.
 func TestRestore(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 3, Workers: 2, Spare: 2})
@@ -47,12 +47,12 @@ func TestRestore(t *testing.T) {
 	w.ok(guest, "join", m.Addr().String(), "--token", token)
 	w.ok(guest, "leave")
 	w.soon(20*time.Second, "a new gossip key", func(context.Context) error {
-		if !slices.ContainsFunc(w.Managers(), func(h *lab.Host) bool { return strings.Contains(h.DaemonLog(), "has a new gossip key") }) {
-			return errors.New("no manager has said so")
+		if !slices.ContainsFunc(w.Managers(), func(h *lab.Host) bool { return strings.Contains(h.DaemonLog(), "rotated the cluster's gossip key") }) {
+			return errors.New("no manager has logged the rotation")
 		}
 		return nil
 	})
-	w.refused(fresh, 1, []string{"the cluster lives", "on all managers first"}, "restore", "/run/cluster", "--yes")
+	w.refused(fresh, 1, []string{"while the cluster is running", "first stop the daemon on all managers"}, "restore", "/run/cluster", "--yes")
 
 	done := w.stream(a, "a", second.IPv4.Addr())
 	for _, h := range w.Managers() {
@@ -62,8 +62,8 @@ func TestRestore(t *testing.T) {
 	}
 	begun := time.Now()
 	says := w.ok(fresh, "restore", "/run/cluster", "--yes")
-	if !strings.Contains(says, "epoch 2") || !strings.Contains(says, "n1, n2, n3: do not answer") {
-		t.Errorf("it says %s", says)
+	if !strings.Contains(says, "epoch 2") || !strings.Contains(says, "n1, n2, n3: unreachable; removed") {
+		t.Errorf("restore printed %s", says)
 	}
 	for _, want := range []string{"Updated from other nodes: node " + b.Name() + ", network net, service net/shop\n", "Reverted: the creation of join token"} {
 		if !strings.Contains(says, want) {
@@ -83,14 +83,14 @@ func TestRestore(t *testing.T) {
 	})
 	measured(t, after(begun, "a write"))
 	w.ok(guest, "join", fresh.Addr().String(), "--token", token)
-	for _, h := range []*lab.Host{a, b} { // they take the gossip key of before first
+	for _, h := range []*lab.Host{a, b} { // they first adopt the gossip key from the backup
 		w.peers(guest, h, "alive")
 		w.peers(h, guest, "alive")
 	}
 	for _, e := range []cluster.Endpoint{first, second, third} {
 		name := "x" + e.Name
 		if other := w.attach(guest, name, e.Network); other.IPv4 == e.IPv4 || other.IPv6 == e.IPv6 && e.IPv6.IsValid() {
-			t.Errorf("%s was given twice", e.IPv4)
+			t.Errorf("%s was allocated twice", e.IPv4)
 		}
 		w.reaches(guest, name, e)
 	}
@@ -102,17 +102,17 @@ func TestRestore(t *testing.T) {
 	w.sh(m, "rm /run/cluster")
 	w.sh(fresh, "rm /run/cluster")
 
-	// The old managers have a quorum of their own.
+	// The old managers could form a quorum of their own.
 	for _, h := range w.Managers() {
 		if err := h.StartDaemon(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, h := range w.Managers() {
-		w.soon(testenv.Timeout, h.Name()+" says how to join again", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, h.Name()+" explains how to rejoin", func(ctx context.Context) error {
 			out, err := w.Do(ctx, h, "status")
 			if err == nil && !strings.Contains(out, "heddle leave --force") {
-				err = fmt.Errorf("it says %s", out)
+				err = fmt.Errorf("status printed %s", out)
 			}
 			return err
 		})

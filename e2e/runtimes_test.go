@@ -20,10 +20,10 @@ import (
 	"github.com/heddle-net/heddle/e2e/oracle"
 )
 
-// newer is where tools/setup.sh puts the programs that are too old in Debian 12.
+// newer is where tools/setup.sh installs programs whose Debian 12 versions are too old.
 const newer = "/opt/heddle-tests"
 
-// prints runs a line of shell, which must print each of the words.
+// prints runs a shell command and fails the test unless its output contains all of words.
 func (w world) prints(h *lab.Host, line string, words ...string) {
 	w.t.Helper()
 	out := w.shell(h.Name(), line)
@@ -34,7 +34,7 @@ func (w world) prints(h *lab.Host, line string, words ...string) {
 	}
 }
 
-// put writes a file of a host.
+// put writes a file on a host.
 func (w world) put(h *lab.Host, file, text string) {
 	w.t.Helper()
 	w.touch(h)
@@ -43,7 +43,7 @@ func (w world) put(h *lab.Host, file, text string) {
 	}
 }
 
-// forRuntimes gives a host directories for plugins that are its own, and /run/root, a root file system of busybox.
+// forRuntimes gives a host private plugin directories and a busybox root file system at /run/root.
 func (w world) forRuntimes(h *lab.Host) {
 	w.t.Helper()
 	w.sh(h, `set -e
@@ -57,7 +57,8 @@ func (w world) forRuntimes(h *lab.Host) {
 	w.t.Cleanup(func() { _ = h.Run(context.Background(), "rm", "-rf", "/etc/cni/net.d") })
 }
 
-// usePodman makes `podman` on a host Debian's with the backend cni, or a newer one with netavark, with the image busybox.
+// usePodman sets up `podman` on a host and imports a busybox image. It uses Debian's Podman for the
+// cni backend and a newer one for netavark.
 func (w world) usePodman(h *lab.Host, backend string) {
 	w.t.Helper()
 	prefix := map[string]string{"cni": "/usr", "netavark": newer}[backend]
@@ -77,7 +78,7 @@ func (w world) usePodman(h *lab.Host, backend string) {
 // useContainerd starts containerd on a host.
 func (w world) useContainerd(h *lab.Host) {
 	w.t.Helper()
-	w.sh(h, "rm -f /etc/cni/net.d/*podman*") // ctr takes the first
+	w.sh(h, "rm -f /etc/cni/net.d/*podman*") // ctr uses the first configuration
 	w.put(h, "/run/lab/containerd.toml", "version = 2\ndisabled_plugins = [\"io.containerd.grpc.v1.cri\"]\n")
 	p, err := h.Start(lab.Command{Args: []string{"containerd", "-c", "/run/lab/containerd.toml"}, Notify: true})
 	if err != nil {
@@ -89,8 +90,8 @@ func (w world) useContainerd(h *lab.Host) {
 	}
 }
 
-// Runtimes that start a plugin for each call put containers on the network app of the second host.
-// The first has the workload far there.
+// Runtimes that execute a plugin for each call attach containers on the second host to network app.
+// The first host has a workload named far in that network.
 func TestRuntimes(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
@@ -108,32 +109,33 @@ func TestRuntimes(t *testing.T) {
 		name string
 		run  func(w world, m, a *lab.Host)
 	}{
-		{"cnitool", byCNITool},
-		{"chain", inAChain},
+		{"cnitool", testCNITool},
+		{"chain", testCNIChain},
 		{"faults", cniFaults},
 		{"same-name", cniSameName},
 		{"rounds", cniRounds},
-		{"rootless", byRootless},
-		{"containerd", byContainerd},
-		{"podman-cni", byPodmanWithCNI},
-		{"podman-netavark", byPodmanWithNetavark},
+		{"rootless", testRootless},
+		{"containerd", testContainerd},
+		{"podman-cni", testPodmanWithCNI},
+		{"podman-netavark", testPodmanWithNetavark},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			w := world{w.Cluster, t, w.judges}
 			c.run(w, m, a)
 			if left := w.ok(a, "endpoint", "ls", "--local", "--format", "{{.Name}}"); left != "" {
-				t.Errorf("left are: %s", left)
+				t.Errorf("leftover endpoints: %s", left)
 			}
 		})
 	}
 }
 
-// cnitool is a line of shell that calls the plugins of a configuration for a workload in /run/netns.
+// cnitool returns a shell command that calls the plugins of a configuration for a namespace in
+// /run/netns.
 func cnitool(verb, config, workload string) string {
 	return fmt.Sprintf("CNI_PATH=/opt/cni/bin:/usr/lib/cni CNI_ARGS='IgnoreUnknown=1;HEDDLE_NAME=%[4]s' %[1]s/go/cnitool %[2]s %[3]s /run/netns/%[4]s", newer, verb, config, workload)
 }
 
-func byCNITool(w world, m, a *lab.Host) {
+func testCNITool(w world, m, a *lab.Host) {
 	w.sh(a, "ip netns add job && "+cnitool("status", "app", "job")+" && "+cnitool("del", "app", "job"))
 	out := w.shell(a.Name(), cnitool("add", "app", "job"))
 	var result struct {
@@ -142,19 +144,19 @@ func byCNITool(w world, m, a *lab.Host) {
 	}
 	e := w.endpoint(a, "job")
 	if json.Unmarshal([]byte(out), &result) != nil || result.CNIVersion != "1.1.0" || len(result.IPs) != 2 || result.IPs[0].Address != e.IPv4 || result.IPs[1].Address != e.IPv6 {
-		w.t.Fatalf("the endpoint is %+v, and ADD says %s", e, out)
+		w.t.Fatalf("the endpoint is %+v, but ADD returned %s", e, out)
 	}
 	w.reaches(m, "far", e)
 	w.prints(a, cnitool("add", "app", "job"), out)
 	w.sh(a, cnitool("check", "app", "job")+" && heddle detach job")
 	w.prints(a, cnitool("check", "app", "job"), "has no interface eth0")
 	w.sh(a, "ip -n job link add eth0 type bridge")
-	w.prints(a, cnitool("add", "app", "job"), "has an interface eth0 already")
+	w.prints(a, cnitool("add", "app", "job"), "already has an interface eth0")
 	w.sh(a, cnitool("del", "app", "job")+" && ip -n job link del eth0 && ip netns del job")
 }
 
-// The list has the shape that Nomad's manual shows.
-func inAChain(w world, m, a *lab.Host) {
+// testCNIChain uses a plugin list like the one in Nomad's documentation.
+func testCNIChain(w world, m, a *lab.Host) {
 	w.put(a, "/etc/cni/net.d/zz.conflist", `{"cniVersion": "1.0.0", "name": "chain", "plugins": [
 		{"type": "loopback"},
 		{"type": "heddle-cni", "network": "app", "capabilities": {"portMappings": true, "ips": true, "mac": true}},
@@ -176,7 +178,7 @@ func inAChain(w world, m, a *lab.Host) {
 	w.sh(a, cnitool("del", "chain", "job")+" && ip netns del job && rm /etc/cni/net.d/zz.conflist")
 }
 
-// servesRoot fails the test unless a port of a host soon leads to a server of /run/root.
+// servesRoot waits until a published port on a host serves /run/root/index.html.
 func (w world) servesRoot(from, at *lab.Host, port uint16) {
 	w.t.Helper()
 	w.soon(patience, "the published port answers", func(ctx context.Context) error {
@@ -197,19 +199,20 @@ func cniFaults(w world, _, a *lab.Host) {
 	if err := a.StopDaemon(); err != nil {
 		w.t.Fatal(err)
 	}
-	w.prints(a, cnitool("status", "app", "job"), "no heddle daemon answers")
-	w.prints(a, cnitool("del", "app", "job"), "no heddle daemon answers")
+	w.prints(a, cnitool("status", "app", "job"), "cannot connect to the heddle daemon")
+	w.prints(a, cnitool("del", "app", "job"), "cannot connect to the heddle daemon")
 	if err := a.StartDaemon(); err != nil {
 		w.t.Fatal(err)
 	}
-	w.soon(patience, "the attachment is as it was", func(ctx context.Context) error {
+	w.soon(patience, "the attachment is unchanged", func(ctx context.Context) error {
 		return a.Run(ctx, "sh", "-c", cnitool("check", "app", "job"))
 	})
 	// Without its cache cnitool has no DEL to repeat.
 	w.sh(a, "rm -r /var/lib/cni/results/* && "+cnitool("gc", "app", "job")+" && ! ip -n job link show eth0 && ip netns del job")
 }
 
-// Pods of one name in two Kubernetes namespaces both start, and each has a name of its own.
+// cniSameName checks that pods with the same name in two Kubernetes namespaces both start and get
+// distinct DNS names.
 func cniSameName(w world, m, a *lab.Host) {
 	call := func(verb, namespace string) string {
 		return fmt.Sprintf(`echo '{"cniVersion": "1.1.0", "name": "app", "network": "app"}' |
@@ -232,9 +235,9 @@ func cniSameName(w world, m, a *lab.Host) {
 	}
 }
 
-// cniRounds adds and deletes 20 containers for each of -rounds.
+// cniRounds adds and deletes 20 containers per round.
 func cniRounds(w world, _, a *lab.Host) {
-	w.ok(a, "attach", "stays", "--network", "app") // and so does the network
+	w.ok(a, "attach", "stays", "--network", "app") // keeps the network on this host
 	defer w.ok(a, "detach", "stays")
 	w.soon(patience, "the uplink has its link-local address", func(ctx context.Context) error {
 		return a.Run(ctx, "sh", "-c", "ip -6 route show table local | grep 'local fe80.* hd-' && ! ip -6 addr show tentative | grep .")
@@ -251,36 +254,37 @@ func cniRounds(w world, _, a *lab.Host) {
 	done`, 20**rounds))
 	w.soon(patience, "nothing is left", func(context.Context) error {
 		if now := w.shell(a.Name(), inside); now != words {
-			return fmt.Errorf("the network's namespace is described by %s words, and was by %s", now, words)
+			return fmt.Errorf("the listing of the network's namespace has %s words, want %s", now, words)
 		}
 		return lines(oracle.Leftovers(before, w.inventory(a)), nil)
 	})
 }
 
-// Rootless Podman is told what to do, and that works for a namespace which a user has made.
-func byRootless(w world, m, a *lab.Host) {
+// testRootless checks that rootless Podman gets a workaround, and that the workaround succeeds for
+// a namespace created by an unprivileged user.
+func testRootless(w world, m, a *lab.Host) {
 	const nobody = "setpriv --reuid 65534 --regid 65534 --clear-groups "
 	w.sh(a, "heddle podman install && install -d -m 700 -o 65534 -g 65534 /run/nobody")
 	w.prints(a, "cd /; HOME=/run/nobody XDG_RUNTIME_DIR=/run/nobody PATH=$PATH:"+newer+"/bin "+nobody+newer+
 		"/bin/podman --storage-driver vfs --network-backend netavark --network-config-dir /run/nobody/networks network create -d heddle app", "rootless Podman", "--pid")
-	w.sh(a, "kill $(cat /run/nobody/libpod/tmp/pause.pid)") // which keeps its user namespace
+	w.sh(a, "kill $(cat /run/nobody/libpod/tmp/pause.pid)") // the pause process holds the user namespace open
 	w.sh(a, "heddle attach job --network app --pid $("+nobody+"unshare -Urn sh -c 'sleep 1000 >/dev/null & echo $!')")
 	w.reaches(m, "far", w.endpoint(a, "job"))
 	w.ok(a, "detach", "job")
 }
 
-func byContainerd(w world, m, a *lab.Host) {
+func testContainerd(w world, m, a *lab.Host) {
 	w.useContainerd(a)
 	w.sh(a, "ctr run --rm --cni --cgroup '' --rootfs /run/root job /bin/ping -c 1 -W 5 "+w.endpoint(m, "far").IPv4.Addr().String())
 }
 
-func byPodmanWithCNI(w world, m, a *lab.Host) {
+func testPodmanWithCNI(w world, m, a *lab.Host) {
 	w.usePodman(a, "cni")
 	w.sh(a, "heddle network create back && heddle cni install --network back")
-	byPodman(w, m, a, "back")
+	testPodman(w, m, a, "back")
 }
 
-func byPodmanWithNetavark(w world, m, a *lab.Host) {
+func testPodmanWithNetavark(w world, m, a *lab.Host) {
 	w.usePodman(a, "netavark")
 	w.sh(a, "heddle podman install && podman network create -d heddle app")
 	w.sh(a, "podman network create -d heddle --subnet 10.71.0.0/16 --ip-range 10.71.3.0/24 made")
@@ -288,11 +292,11 @@ func byPodmanWithNetavark(w world, m, a *lab.Host) {
 	w.prints(a, "podman network create -d heddle -o colour=red bad", "Error", "colour")
 	w.sh(a, "podman run -d --name job --network app:service=store --mac-address 02:00:00:00:00:07 busybox sleep 1000")
 	w.prints(a, "heddle endpoint ls --local --format '{{.Service}} {{.MAC}}'; podman rm -f -t 0 job", "store 02:00:00:00:00:07")
-	byPodman(w, m, a, "made")
+	testPodman(w, m, a, "made")
 }
 
-// byPodman runs a container in app, which gets a second network for a while.
-func byPodman(w world, m, a *lab.Host, second string) {
+// testPodman runs a container in app and temporarily connects it to a second network.
+func testPodman(w world, m, a *lab.Host, second string) {
 	w.sh(a, "podman run -d --name web --network app --network-alias shop --ip 10.70.0.201 -p 8080:80 busybox httpd -f")
 	w.sh(a, "podman exec web ping -c 1 -W 5 far")
 	w.prints(a, "podman inspect web", `"IPAddress": "10.70.0.201"`)
@@ -306,12 +310,12 @@ func byPodman(w world, m, a *lab.Host, second string) {
 	w.sh(a, "podman network disconnect "+second+" web")
 	w.isIn(a, "web", "app")
 	w.reaches(m, "far", w.endpoint(a, "web"))
-	w.sh(a, "podman network reload web") // the ports may have been the other network's
+	w.sh(a, "podman network reload web") // the ports may have been published through the other network
 	w.servesRoot(m, a, 8080)
 	w.sh(a, "podman rm -f -t 0 web")
 }
 
-// isIn waits until a workload is ready in these networks, and in no others.
+// isIn waits until a workload is ready in exactly these networks.
 func (w world) isIn(h *lab.Host, workload string, networks ...string) {
 	w.t.Helper()
 	w.soon(patience, fmt.Sprintf("%s is in %q", workload, networks), func(ctx context.Context) error {

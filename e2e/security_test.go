@@ -15,8 +15,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// The host's INPUT rules see what comes to its own programs, from workloads too, and not what comes to a
-// published port, of a workload or a service; the rules that docs/security.md gives do.
+// The host's INPUT rules apply to traffic for its own programs, including traffic from workloads,
+// but not to the published ports of workloads and services. The rules in docs/security.md do apply
+// to those.
 func TestPublishedPortsPassInputRules(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
@@ -25,24 +26,24 @@ func TestPublishedPortsPassInputRules(t *testing.T) {
 	w.ok(m, "service", "create", "shop", "--network", "net", "--publish", "8088:80")
 	w.attach(a, "web", "net", "--service", "shop", "-p", "8080:80", "-p", "127.0.0.1:8081:80")
 	w.serveIn(a, "web")
-	w.serve(a) // a program of the host, at port 80
+	w.serve(a) // a host process on port 80
 	reachedBy := func(h *lab.Host, workload string, port int, want bool, why string) {
 		t.Helper()
 		for _, host := range []string{a.Addr().String(), "[" + a.Addr6().String() + "]"} {
 			if said, err := w.get(h, workload, fmt.Sprint(host, ":", port)); (err == nil) != want {
-				t.Errorf("%s: %s:%d says %q, %v", why, host, port, said, err)
+				t.Errorf("%s: %s:%d returned %q, %v", why, host, port, said, err)
 			}
 		}
 	}
 	reached := func(port int, want bool, why string) { t.Helper(); reachedBy(m, "", port, want, why) }
 	reached(80, true, "no rules")
-	reachedBy(a, "web", 80, true, "no rules, and a workload asks")
+	reachedBy(a, "web", 80, true, "no rules, from a workload")
 	w.sh(a, "for t in iptables-nft ip6tables-nft; do $t -I INPUT -p tcp -m multiport --dports 80,8080,8088 -j DROP; done")
-	reached(80, false, "a program of the host")
-	reachedBy(a, "web", 80, false, "a program of the host, and a workload asks")
+	reached(80, false, "host process")
+	reachedBy(a, "web", 80, false, "host process, from a workload")
 	reached(8080, true, "a workload's port")
 	reached(8088, true, "a service's port")
-	reached(8081, false, "a port at 127.0.0.1 alone")
+	reached(8081, false, "port bound to 127.0.0.1")
 
 	page, err := os.ReadFile("../docs/security.md")
 	if err != nil {
@@ -56,20 +57,20 @@ func TestPublishedPortsPassInputRules(t *testing.T) {
 	}
 	guard := strings.Join(rules, " && ")
 	w.sh(a, guard)
-	reached(8080, false, "the page's rules, and who asks is outside")
-	reached(8088, true, "a port that they don't name")
+	reached(8080, false, "documented rules, client not allowed")
+	reached(8088, true, "documented rules, unlisted port")
 	w.sh(a, "nft delete table inet guard && "+strings.NewReplacer("192.168.1.0/24", m.Addr().String(), "fd00:1::/64", m.Addr6().String()).Replace(guard))
-	reached(8080, true, "the page's rules, and who asks is inside")
-	reachedBy(a, "web", 8080, false, "the page's rules, and a workload of the host asks")
+	reached(8080, true, "documented rules, client allowed")
+	reachedBy(a, "web", 8080, false, "documented rules, from a local workload")
 	w.sh(a, "nft delete table inet guard")
 }
 
-// A member of the socket's group changes everything in the cluster, and runs nothing as root.
+// A member of the socket's group has full control of the cluster, but cannot run commands as root.
 func TestTheSocketsGroup(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1})
 	h := w.Host(1)
-	const nobody = "65534" // whose group is nogroup
+	const nobody = "65534" // a member of nogroup
 	as := func(args ...string) error {
 		_, err := h.Output(t.Context(), probe.Args("as", append([]string{nobody, "heddle"}, args...)...)...)
 		return err
@@ -94,7 +95,7 @@ func TestTheSocketsGroup(t *testing.T) {
 		}
 	}
 	w.isRefusal(as("attach", "web", "--network", "net", "--health-cmd", "true"), 1, []string{"only root"})
-	if err := errors.Join(h.StopDaemon(), h.StartDaemon()); err != nil { // as the test has found it
+	if err := errors.Join(h.StopDaemon(), h.StartDaemon()); err != nil { // restore the original configuration
 		t.Error(err)
 	}
 }

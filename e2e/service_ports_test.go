@@ -55,7 +55,7 @@ func TestVirtualIPPorts(t *testing.T) {
 	}
 	reach("client", "tcp", "udp")
 
-	// As Docker in Docker sets it up.
+	// Nest a namespace the way Docker in Docker does.
 	w.sh(a, "ip netns add inner")
 	t.Cleanup(func() { _ = a.Run(context.Background(), "ip", "netns", "del", "inner") })
 	w.sh(a, `set -e

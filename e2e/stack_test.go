@@ -23,15 +23,15 @@ networks:
   default: {external: true, name: app-swarm}
 `
 
-// The tasks of a stack on two hosts are in one network with containers that the swarm knows nothing of.
-func TestAStackOfSwarm(t *testing.T) {
+// The tasks of a Swarm stack on two hosts share a network with containers outside the swarm.
+func TestSwarmStack(t *testing.T) {
 	t.Parallel()
 	w := docked(t)
 	m, a, b := w.Host(1), w.Host(2), w.Host(3)
 	w.shown("app", "--ipv6")
 	w.ok(m, "service", "create", "store", "--network", "app", "--port", "80", "--publish", "8080:80")
-	w.refused(m, 1, []string{"no container engine answers"}, "swarm", "install", "--network", "app")
-	for _, h := range []*lab.Host{a, b} { // first: a swarm takes 20 s to hear of a new plugin
+	w.refused(m, 1, []string{"request to the container engine at .* failed"}, "swarm", "install", "--network", "app")
+	for _, h := range []*lab.Host{a, b} { // before swarm init, because a swarm takes 20 s to notice a new plugin
 		w.ok(h, "swarm", "install", "--network", "app")
 		t.Cleanup(func() { _, _ = w.on[h].Do(context.Background(), "plugin", "rm", "-f", "heddle-swarm") })
 	}
@@ -55,7 +55,7 @@ func TestAStackOfSwarm(t *testing.T) {
 
 	w.docker(a, "service", "rm", "shop_web")
 	w.docker(b, "rm", "-f", "alone")
-	w.soon(patience, "all addresses are back", func(ctx context.Context) error {
+	w.soon(patience, "all addresses are released", func(ctx context.Context) error {
 		said, err := w.Do(ctx, m, "endpoint", "ls", "-q")
 		return lines(strings.Fields(said), err)
 	})

@@ -23,33 +23,33 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// format1 is the commit whose stored data is format 1, and storedFile what five of its nodes stored: three
-// managers and two workers, switched off at once. It was made by this test: `go test ./e2e -run TestStoredFormat
-// -store` writes it anew.
+// format1 is the commit that defines storage format 1. storedFile holds the data directories of
+// three managers and two workers of that commit, killed at the same time. To regenerate it, run `go
+// test ./e2e -run TestStoredFormat -store`.
 const (
 	format1    = "88a9634ffd8edb67f6174ce803359cfcfd57db42"
 	storedFile = "testdata/format1.tar.gz"
-	saidFile   = "said.json" // in it: what the nodes answered before
+	saidFile   = "said.json" // in the archive: the output of listCommands before shutdown
 )
 
-var store = flag.Bool("store", false, "write "+storedFile+" anew, by a build of commit "+format1[:7])
+var store = flag.Bool("store", false, "regenerate "+storedFile+" with a build of commit "+format1[:7])
 
-// asked is what an operator would miss.
-var asked = []string{"node ls", "network ls", "service ls", "token ls", "endpoint ls"}
+// listCommands show the state that must survive.
+var listCommands = []string{"node ls", "network ls", "service ls", "token ls", "endpoint ls"}
 
-// passing are fields that tell of the moment.
-var passing = map[string]bool{
+// volatileFields may differ after a restart.
+var volatileFields = map[string]bool{
 	"Status": true, "ManagerStatus": true, "State": true, "Health": true, "Version": true, "Backends": true,
 	"Hostname": true, "Participants": true, "Endpoints": true,
 }
 
-// What nodes of format 1 stored opens whole: a cluster that was switched off goes on with this build.
+// A cluster that was shut down with data in format 1 resumes on this build with nothing lost.
 func TestStoredFormat(t *testing.T) {
 	t.Parallel()
 	if *store {
 		makeStored(t)
 	}
-	dir := t.TempDir() // outlives the hosts, which run what is in it
+	dir := t.TempDir() // must outlive the hosts, which run programs from it
 	w := startHosts(t, cluster.Config{Managers: 3, Workers: 2})
 	for _, h := range w.Hosts() {
 		if err := h.StopDaemon(); err != nil {
@@ -57,7 +57,7 @@ func TestStoredFormat(t *testing.T) {
 		}
 	}
 	said := w.unpack(storedFile)
-	// Tokens, certificates and keys age: whatever the date is, the hosts were off for an hour.
+	// Tokens, certificates and keys expire, so set the clocks to an hour after the data was stored.
 	stored, err := time.Parse(time.RFC3339, fmt.Sprint(said["token ls"][0]["Created"]))
 	if err != nil {
 		t.Fatal(err)
@@ -74,12 +74,12 @@ func TestStoredFormat(t *testing.T) {
 		return err
 	})
 	for line, before := range said {
-		w.soon(testenv.Timeout, line+" has all of before", func(ctx context.Context) error {
+		w.soon(testenv.Timeout, line+" shows all stored rows", func(ctx context.Context) error {
 			var now []map[string]any
 			if err := w.JSON(ctx, w.Host(1), &now, append(strings.Fields(line), "--format", "json")...); err != nil {
 				return err
 			}
-			return holds(now, before)
+			return containsRows(now, before)
 		})
 	}
 	for _, h := range w.Hosts()[1:] {
@@ -87,8 +87,8 @@ func TestStoredFormat(t *testing.T) {
 	}
 }
 
-// holds says which of the rows are missing in what a command prints now, or have changed.
-func holds(now, before []map[string]any) error {
+// containsRows returns an error for each row of before that is missing from now or has changed.
+func containsRows(now, before []map[string]any) error {
 	byID := map[any]map[string]any{}
 	for _, row := range now {
 		byID[row["ID"]] = row
@@ -96,15 +96,15 @@ func holds(now, before []map[string]any) error {
 	var errs []error
 	for _, row := range before {
 		for field, value := range row {
-			if is := byID[row["ID"]][field]; !passing[field] && fmt.Sprint(is) != fmt.Sprint(value) {
-				errs = append(errs, fmt.Errorf("%v: %s is %v, and was %v", row["Name"], field, is, value))
+			if is := byID[row["ID"]][field]; !volatileFields[field] && fmt.Sprint(is) != fmt.Sprint(value) {
+				errs = append(errs, fmt.Errorf("%v: %s is %v, want %v", row["Name"], field, is, value))
 			}
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// makeStored has a cluster of format 1 store something of each kind.
+// makeStored creates one object of each kind in a format 1 cluster and writes storedFile.
 func makeStored(t *testing.T) {
 	w := start(t, cluster.Config{Managers: 3, Workers: 2, Lab: lab.Config{Bin: filepath.Dir(build(t, format1))}})
 	m := w.Host(1)
@@ -120,7 +120,7 @@ func makeStored(t *testing.T) {
 		w.ok(h, "attach", "db-"+h.Name(), "--network", "back")
 	}
 	said := map[string][]map[string]any{}
-	for _, line := range asked {
+	for _, line := range listCommands {
 		var rows []map[string]any
 		w.decode(m, &rows, append(strings.Fields(line), "--format", "json")...)
 		if len(rows) == 0 {
@@ -140,7 +140,7 @@ func makeStored(t *testing.T) {
 
 const stateDir = "/var/lib/heddle"
 
-// pack keeps what the hosts have on their disks, and what they said.
+// pack archives the hosts' data directories together with the command output in said.
 func (w world) pack(file string, said any) (err error) {
 	f, err := os.Create(file)
 	if err != nil {
@@ -176,7 +176,7 @@ func (w world) pack(file string, said any) (err error) {
 	return err
 }
 
-// unpack has the hosts find on their disks what was kept, and returns what was said.
+// unpack extracts an archive into the hosts' data directories and returns the saved command output.
 func (w world) unpack(file string) (said map[string][]map[string]any) {
 	w.t.Helper()
 	f, err := os.Open(file)

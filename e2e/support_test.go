@@ -19,11 +19,11 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// secretFields are those of the managers' state that nobody else may read.
+// secretFields matches the secrets in the managers' state.
 var secretFields = regexp.MustCompile(`"(?:caKey|signingKeys|gossipKeys|unlockKey)":\s*\[?\s*"([^"]+)"`)
 
-// The archive has what the daemon, its log and the kernel say, and none of the cluster's secrets. A
-// daemon that hangs costs its own words alone.
+// The bundle contains daemon and kernel diagnostics, and none of the cluster's secrets. If the
+// daemon hangs, only its own parts are missing.
 func TestSupportBundle(t *testing.T) {
 	t.Parallel()
 	w := common(t)
@@ -44,7 +44,7 @@ func TestSupportBundle(t *testing.T) {
 		secrets = append(secrets, m[1], base64.RawStdEncoding.EncodeToString(key), hex.EncodeToString(key))
 	}
 	if len(secrets) < 1+3*3 {
-		t.Fatalf("only %d secrets are looked for", len(secrets))
+		t.Fatalf("found only %d secrets to search for", len(secrets))
 	}
 
 	whole := w.bundle(h)
@@ -60,7 +60,7 @@ func TestSupportBundle(t *testing.T) {
 	for file, text := range whole {
 		for _, s := range secrets {
 			if strings.Contains(text, strings.TrimSpace(s)) {
-				t.Errorf("%s has a secret", file)
+				t.Errorf("%s contains a secret", file)
 			}
 		}
 	}
@@ -69,22 +69,22 @@ func TestSupportBundle(t *testing.T) {
 		t.Fatal(err)
 	}
 	hung := w.bundle(h)
-	w.refused(w.Host(2), 1, []string{"problems were found: .* of 5 nodes"}, "doctor", "--cluster")
+	w.refused(w.Host(2), 1, []string{"problems found: .* of 5 nodes"}, "doctor", "--cluster")
 	if err := h.ContinueDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	if !strings.Contains(hung["status.json"], "not whole") || !strings.Contains(hung["host-network.txt"], "link/ether") {
-		t.Errorf("of a daemon that hangs: %.300s", hung["status.json"])
+	if !strings.Contains(hung["status.json"], "this part is incomplete") || !strings.Contains(hung["host-network.txt"], "link/ether") {
+		t.Errorf("status.json from a hung daemon: %.300s", hung["status.json"])
 	}
 }
 
-// bundle is what support-bundle writes, by the names of the files.
+// bundle runs support-bundle and returns the archive's contents by file name.
 func (w world) bundle(h *lab.Host) map[string]string {
 	w.t.Helper()
 	w.ok(h, "support-bundle", "/run/bundle.tar.gz", "--force")
 	file := h.Path("/run/bundle.tar.gz")
 	if info, err := os.Stat(file); err != nil || info.Size() > 10<<20 || info.Mode().Perm() != 0o600 {
-		w.t.Errorf("the archive: %v, %v", info, err)
+		w.t.Errorf("unexpected archive size or mode: %v, %v", info, err)
 	}
 	list, err := h.Output(w.t.Context(), "tar", "-xzf", "/run/bundle.tar.gz", "-C", "/run", "-v")
 	if err != nil {
@@ -101,7 +101,7 @@ func (w world) bundle(h *lab.Host) map[string]string {
 	return out
 }
 
-// The page has what the cluster has, for who opens the link first.
+// The dashboard shows the cluster's state to the first client that opens its link.
 func TestDashboard(t *testing.T) {
 	t.Parallel()
 	w := common(t)
@@ -123,11 +123,11 @@ func TestDashboard(t *testing.T) {
 	address, err := bufio.NewReader(says).ReadString('\n')
 	page, _, ok := strings.Cut(strings.TrimSpace(address), "enter?")
 	if err != nil || !ok {
-		t.Fatalf("it says %q, %v", address, err)
+		t.Fatalf("dashboard printed %q, %v", address, err)
 	}
 	get := func(args ...string) string {
 		out, err := h.Output(t.Context(), append([]string{"curl", "-sN", "-c", "/run/jar", "-b", "/run/jar"}, args...)...)
-		if err != nil && !strings.Contains(err.Error(), "28") { // the time that a stream is read for
+		if err != nil && !strings.Contains(err.Error(), "28") { // curl's timeout, which ends the read of a stream
 			t.Fatal(err)
 		}
 		return out
@@ -140,7 +140,7 @@ func TestDashboard(t *testing.T) {
 		t.Errorf("the page: %s", got)
 	}
 	done := w.stream(h, "client", web.IPv4.Addr())
-	w.soon(testenv.Timeout, "the workloads on the page", func(context.Context) error {
+	w.soon(testenv.Timeout, "the dashboard shows the workloads", func(context.Context) error {
 		sent := get("-m", "3", page+"live")
 		for _, word := range []string{`"Name":"web"`, `"Name":"client"`, `"rates":{"set"`} {
 			if !strings.Contains(sent, word) {
@@ -152,7 +152,7 @@ func TestDashboard(t *testing.T) {
 	done()
 }
 
-// A node shows the page to other machines by TLS, to who knows the token, and its metrics beside it.
+// A node serves its metrics over TLS, and its dashboard to remote clients that have the token.
 func TestDashboardForOtherMachines(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Spare: 1})
@@ -169,15 +169,15 @@ func TestDashboardForOtherMachines(t *testing.T) {
 	get := func(args ...string) (string, error) {
 		return other.Output(t.Context(), append([]string{"curl", "-sk", "-c", dir + "/jar", "-b", dir + "/jar"}, args...)...)
 	}
-	w.soon(testenv.Timeout, "metrics by TLS", func(context.Context) error {
+	w.soon(testenv.Timeout, "metrics over TLS", func(context.Context) error {
 		out, err := get(base + "metrics")
 		if err == nil && !strings.Contains(out, "heddle_build_info") {
-			err = fmt.Errorf("it says %.200q", out)
+			err = fmt.Errorf("got %.200q", out)
 		}
 		return err
 	})
 	for _, step := range []struct{ says, key string }{
-		{"The token of this cluster's dashboard", ""}, {"The token of this cluster's dashboard", "wrong"}, {"<main>", "correct-horse-battery-staple"},
+		{"Dashboard token", ""}, {"Dashboard token", "wrong"}, {"<main>", "correct-horse-battery-staple"},
 	} {
 		if step.key != "" {
 			if _, err := get("--data-urlencode", "key="+step.key, base+"dashboard/enter"); err != nil {
@@ -188,7 +188,7 @@ func TestDashboardForOtherMachines(t *testing.T) {
 			t.Errorf("with the token %q: %v, %.300s", step.key, err, out)
 		}
 	}
-	if err := errors.Join(h.StopDaemon(), h.StartDaemon()); err != nil { // as it was
+	if err := errors.Join(h.StopDaemon(), h.StartDaemon()); err != nil { // restore the original configuration
 		t.Error(err)
 	}
 }

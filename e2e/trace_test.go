@@ -11,10 +11,10 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// traced is what the test reads of heddle trace.
-type traced struct{ There, Back tracedWay }
+// traced is the part of heddle trace's JSON output that the tests read.
+type traced struct{ There, Back tracedPath }
 
-type tracedWay struct {
+type tracedPath struct {
 	Answer string
 	Stages []tracedStage
 	Fault  *tracedStage
@@ -22,16 +22,16 @@ type tracedWay struct {
 
 type tracedStage struct{ Name, Node, Found, Probe, Mend string }
 
-// at is where a way fails, as STAGE on NODE, or "".
-func (w tracedWay) at() string {
+// at returns where the path fails, as "STAGE on NODE", or "" if it does not.
+func (w tracedPath) at() string {
 	if w.Fault == nil {
 		return ""
 	}
 	return w.Fault.Name + " on " + w.Fault.Node
 }
 
-// traces runs heddle trace on a host, and checks where the ways there and back fail.
-func (w world) traces(h *lab.Host, there, back string, args ...string) (got traced) {
+// checkTrace runs heddle trace on h and checks where the forward and return paths fail.
+func (w world) checkTrace(h *lab.Host, there, back string, args ...string) (got traced) {
 	w.t.Helper()
 	out, err := h.Output(w.t.Context(), append([]string{"heddle", "trace", "--format", "json"}, args...)...)
 	if jerr := json.Unmarshal([]byte(out), &got); jerr != nil {
@@ -44,29 +44,29 @@ func (w world) traces(h *lab.Host, there, back string, args ...string) (got trac
 	return got
 }
 
-// Each fault is named by its place, on whichever node it is, and what is said to mend it does.
+// Trace reports the stage and node of each fault, and the suggested fix works.
 func TestTraceNamesTheFault(t *testing.T) {
-	t.Parallel() // most of it is waiting
+	t.Parallel() // mostly waits
 	w, a, b := doctored(t)
 	net := w.endpoint(a, "web").Network
-	whole := w.traces(a, "", "", "web", "db")
+	whole := w.checkTrace(a, "", "", "web", "db")
 	for _, s := range append(whole.There.Stages, whole.Back.Stages...) {
 		if s.Probe != "arrived" || s.Mend != "" {
-			t.Errorf("on a way that is whole: %+v", s)
+			t.Errorf("unexpected stage on a working path: %+v", s)
 		}
 	}
 	if len(whole.There.Stages) < 15 {
-		t.Errorf("there are %d places: %+v", len(whole.There.Stages), whole.There.Stages)
+		t.Errorf("got only %d stages: %+v", len(whole.There.Stages), whole.There.Stages)
 	}
 
 	w.ok(a, "service", "create", "api", "--network", net, "--port", "80:8080")
-	w.traces(a, "service on n1", "", "web", "api")
+	w.checkTrace(a, "service on n1", "", "web", "api")
 	w.attach(b, "be", net, "--service", "api")
-	w.traces(a, "listener on n2", "", "web", "api", "--port", "80")
+	w.checkTrace(a, "listener on n2", "", "web", "api", "--port", "80")
 	w.ok(a, "service", "rm", "api")
-	w.traces(a, "", "", "web", b.Addr().String())
-	w.traces(a, "published port on n2", "", "web", "n2", "--port", "8080")
-	w.traces(b, "node on n1", "", "web", a.Addr().String()) // b is a worker, and has nobody else send outside
+	w.checkTrace(a, "", "", "web", b.Addr().String())
+	w.checkTrace(a, "published port on n2", "", "web", "n2", "--port", "8080")
+	w.checkTrace(b, "node on n1", "", "web", a.Addr().String()) // b is a worker and cannot make another node send probes outside
 
 	for i := range 3 {
 		w.attach(a, fmt.Sprint("w", i), net)
@@ -76,22 +76,22 @@ func TestTraceNamesTheFault(t *testing.T) {
 	w.sh(b, "ip -n d1 route add prohibit "+w.endpoint(a, "w1").IPv4.Addr().String())
 	w.sh(b, "ip netns exec d2 nft 'add table inet own; add chain inet own in { type filter hook input priority 0; policy drop; }'")
 	var all sync.WaitGroup
-	all.Go(func() { w.traces(a, "listener on n2", "", "web", "db", "--port", "80") })
-	all.Go(func() { w.traces(b, "route on n1", "", "w0", "d0") })
-	all.Go(func() { w.traces(a, "", "route on n2", "w1", "d1") })
-	all.Go(func() { w.traces(b, "own firewall on n2", "", "w2", "d2") })
+	all.Go(func() { w.checkTrace(a, "listener on n2", "", "web", "db", "--port", "80") })
+	all.Go(func() { w.checkTrace(b, "route on n1", "", "w0", "d0") })
+	all.Go(func() { w.checkTrace(a, "", "route on n2", "w1", "d1") })
+	all.Go(func() { w.checkTrace(b, "own firewall on n2", "", "w2", "d2") })
 	all.Wait()
 
 	w.rules(b, "table inet other {\nchain in { type filter hook input priority 0;\nudp dport 4789 drop\n}\n}\n")
-	got := w.traces(a, "host's firewall on n2", "", "web", "db")
+	got := w.checkTrace(a, "host's firewall on n2", "", "web", "db")
 	if f := got.There.Fault; f != nil {
 		w.sh(b, f.Mend)
-		w.traces(a, "", "", "web", "db")
+		w.checkTrace(a, "", "", "web", "db")
 	}
 	if err := w.ClosePort(4789, []*lab.Host{b}, []*lab.Host{a}); err != nil {
 		t.Fatal(err)
 	}
-	w.traces(a, "", "underlay on n2", "web", "db")
+	w.checkTrace(a, "", "underlay on n2", "web", "db")
 	if err := w.Heal(); err != nil {
 		t.Fatal(err)
 	}

@@ -16,7 +16,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// copyState starts a host with a copy of another one's state, as a VM from a template.
+// copyState copies one host's state to another, like cloning a VM from a template.
 func (w world) copyState(from, to *lab.Host) {
 	w.t.Helper()
 	const dir = "/var/lib/heddle/"
@@ -39,7 +39,8 @@ func (w world) copyState(from, to *lab.Host) {
 	w.isBack(from)
 }
 
-// Of two hosts with one identity the original goes on, and the copy stands still and says what to do.
+// When two hosts share an identity, the original keeps working, and the clone stays inactive and
+// explains the fix.
 func TestACopiedHostStandsStill(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2, Spare: 1})
@@ -54,15 +55,15 @@ func TestACopiedHostStandsStill(t *testing.T) {
 		if err := twin.StartDaemon(); err != nil {
 			t.Fatal(err)
 		}
-		say := "identity is in use at " + original.Addr().String() + "; run `heddle leave --force`, then join"
+		say := "identity is already in use at " + original.Addr().String() + "; run `heddle leave --force`, then join"
 		for _, command := range []string{"status", "doctor"} {
-			if out, _ := w.Do(t.Context(), twin, command); !strings.Contains(out, "identity is in use at "+original.Addr().String()) {
-				t.Errorf("%s on the copy of %s says %q, not %q", command, original.Name(), out, say)
+			if out, _ := w.Do(t.Context(), twin, command); !strings.Contains(out, "identity is already in use at "+original.Addr().String()) {
+				t.Errorf("%s on the clone of %s printed %q, want %q", command, original.Name(), out, say)
 			}
 		}
 		w.refused(twin, 1, []string{"in use at", "leave --force"}, "network", "create", "of-the-copy")
 		if at := w.ok(m, "node", "inspect", original.Name(), "--format", "{{.Addr}}"); at != original.Addr().String()+":5377" {
-			t.Errorf("%s is at %s by its row", original.Name(), at)
+			t.Errorf("node inspect shows %s at %s", original.Name(), at)
 		}
 		done()
 		w.ok(twin, "leave", "--force")
@@ -71,7 +72,8 @@ func TestACopiedHostStandsStill(t *testing.T) {
 	w.reaches(a, "a", w.attach(twin, "c", net))
 }
 
-// A copy that began while the original was off has its place: the original stands still then.
+// A clone that starts while the original is down takes its place. The original stays inactive when
+// it returns.
 func TestAHostComesBackBesideItsCopy(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1})
@@ -80,17 +82,17 @@ func TestAHostComesBackBesideItsCopy(t *testing.T) {
 	if err := errors.Join(b.KillDaemon(), twin.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "the copy's address in the row", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "node inspect shows the clone's address", func(ctx context.Context) error {
 		at, err := w.Do(ctx, m, "node", "inspect", b.Name(), "--format", "{{.Addr}}")
 		if err == nil && !strings.HasPrefix(at, twin.Addr().String()) {
-			err = fmt.Errorf("it is at %s", at)
+			err = fmt.Errorf("the address is %s", at)
 		}
 		return err
 	})
 	if err := b.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "the original gives way", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "the original reports the conflict", func(ctx context.Context) error {
 		out, err := w.Do(ctx, b, "status")
 		if err == nil && !strings.Contains(out, "in use at "+twin.Addr().String()) {
 			err = errors.New(out)

@@ -16,8 +16,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// A cluster over IPv6 carries networks of either family; a host without it is refused.
-func TestTheUnderlayIsIPv6(t *testing.T) {
+// A cluster on an IPv6 underlay carries networks of either family. A host without IPv6 cannot join.
+func TestIPv6Underlay(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1, Lab: lab.Config{IPv6: true}})
 	m, a, none := w.Host(1), w.Host(2), w.Host(3)
@@ -36,12 +36,12 @@ func TestTheUnderlayIsIPv6(t *testing.T) {
 		w.ok(a, "detach", "two")
 	}
 	w.sh(none, "ip -6 addr flush dev eth0 scope global")
-	w.refused(none, 1, []string{"can't be reached|unreachable"}, "join", m.Addr6().String(), "--token", token)
+	w.refused(none, 1, []string{"cannot reach manager|unreachable"}, "join", m.Addr6().String(), "--token", token)
 }
 
-// The control plane may be of another family than the data path, whose family the whole cluster
-// has in common.
-func TestTheDataPathHasItsOwnFamily(t *testing.T) {
+// The control plane may use a different address family than the data path. The data path's family
+// is the same across the cluster.
+func TestDataPathUsesOtherAddressFamily(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1, Lab: lab.Config{IPv6: true}})
 	m, a, none := w.Host(1), w.Host(2), w.Host(3)
@@ -56,12 +56,12 @@ func TestTheDataPathHasItsOwnFamily(t *testing.T) {
 	if !strings.Contains(dev, "local "+a.Addr6().String()) {
 		t.Errorf("the device is %q", dev)
 	}
-	w.refused(none, 1, []string{"no address of this host|IPv6"}, "join", m.Addr().String(), "--token", token, "--data-path-addr", none.Addr().String())
+	w.refused(none, 1, []string{"not an address of this host|IPv6"}, "join", m.Addr().String(), "--token", token, "--data-path-addr", none.Addr().String())
 	w.sh(none, "ip -6 addr flush dev eth0 scope global")
 	w.refused(none, 1, []string{"IPv6", "no global IPv6 address"}, "join", m.Addr().String(), "--token", token)
 }
 
-// inNetwork runs a line of shell in a network's namespace.
+// inNetwork runs a shell command in a network's namespace.
 func (w world) inNetwork(h *lab.Host, network, line string) string {
 	w.t.Helper()
 	var n []cluster.Network
@@ -73,7 +73,8 @@ func (w world) inNetwork(h *lab.Host, network, line string) string {
 	return out
 }
 
-// Two networks may have the same addresses: nothing passes between them, and no workload can be in both.
+// Two networks may have overlapping subnets. They are isolated from each other, and no workload can
+// join both.
 func TestSubnetsOverlap(t *testing.T) {
 	t.Parallel()
 	w := common(t)
@@ -92,22 +93,22 @@ func TestSubnetsOverlap(t *testing.T) {
 		w.serveIn(b, "blue-b")
 		for _, name := range []string{"red", "blue"} {
 			if said, err := w.fetches(a, name+"-a", "10.70.0.11"); err != nil || !strings.Contains(said, "from "+name+"-b") {
-				t.Errorf("%s-a hears %q, %v", name, said, err)
+				t.Errorf("%s-a got %q, %v", name, said, err)
 			}
 		}
 		if w.ping(a, "blue-a", netip.MustParseAddr("10.70.0.12")) == nil {
-			t.Error("blue-a reaches what only red has")
+			t.Error("blue-a reached an address that exists only in red")
 		}
 		w.refused(a, 1, []string{red, blue, "--subnet"}, "network", "connect", blue, "red-a")
 		w.refused(a, 1, []string{red, blue, "--subnet"}, "attach", "red-a", "--network", blue)
 		var rows []struct{ Notes []string }
 		if w.decode(a, &rows, "network", "inspect", blue); !strings.Contains(strings.Join(rows[0].Notes, "\n"), red+" (10.70.0.0/24)") {
-			t.Errorf("it is not said that another network has its addresses: %q", rows[0].Notes)
+			t.Errorf("the notes do not mention the overlapping network: %q", rows[0].Notes)
 		}
 	})
 }
 
-// Hosts of three MTUs share a network: its MTU is what the smallest can carry, and follows it.
+// A network's MTU follows the smallest MTU among its hosts.
 func TestMixedMTUs(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{MTU: 9000}})
@@ -120,7 +121,7 @@ func TestMixedMTUs(t *testing.T) {
 		w.soon(testenv.Timeout, "the MTU of "+workload, func(ctx context.Context) error {
 			out, err := h.Output(ctx, in(workload, []string{"cat", "/sys/class/net/eth0/mtu"})...)
 			if err == nil && strings.TrimSpace(out) != fmt.Sprint(mtu) {
-				err = fmt.Errorf("it is %s, want %d", strings.TrimSpace(out), mtu)
+				err = fmt.Errorf("got %s, want %d", strings.TrimSpace(out), mtu)
 			}
 			return err
 		})
@@ -146,7 +147,7 @@ func TestMixedMTUs(t *testing.T) {
 				e := w.endpoint(to, fmt.Sprint("w", j))
 				for _, at := range []string{e.IPv4.Addr().String(), "[" + e.IPv6.Addr().String() + "]"} {
 					if out, err := from.Output(t.Context(), in(fmt.Sprint("w", i), probe.Args("fetch", "-timeout", "5s", "http://"+at+"/bulk"))...); err != nil || len(out) != 4<<20 {
-						t.Errorf("w%d gets %d bytes from w%d at %s: %v", i, len(out), j, at, err)
+						t.Errorf("w%d got %d bytes from w%d at %s: %v", i, len(out), j, at, err)
 					}
 				}
 			}
@@ -166,7 +167,7 @@ func TestMixedMTUs(t *testing.T) {
 	bulks()
 }
 
-// A host gets another address under traffic: the others follow, with the managers away too.
+// A host changes address under traffic. Its peers follow, even while the manager is down.
 func TestAHostGetsAnotherAddress(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2})
@@ -195,25 +196,25 @@ func TestAHostGetsAnotherAddress(t *testing.T) {
 			}
 		}
 	}
-	move(b, "192.168.77.101") // who is asked
-	w.soon(testenv.Timeout, "its row has the new address", func(ctx context.Context) error {
+	move(b, "192.168.77.101") // the ping target
+	w.soon(testenv.Timeout, "node inspect shows the new address", func(ctx context.Context) error {
 		out, err := w.Do(ctx, m, "node", "inspect", b.Name(), "--format", "{{.Addr}}")
 		if err == nil && out != "192.168.77.101:5377" {
-			err = fmt.Errorf("it is %s", out)
+			err = fmt.Errorf("the address is %s", out)
 		}
 		return err
 	})
 	if err := m.KillDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	move(a, "192.168.77.102") // who asks
+	move(a, "192.168.77.102") // the ping source
 	move(b, "192.168.77.103")
 	late := w.attach(b, "late", net)
 	w.reaches(a, "a", late)
 	if err := m.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "all rows have the new addresses", func(ctx context.Context) error {
+	w.soon(testenv.Timeout, "node ls shows the new addresses", func(ctx context.Context) error {
 		out, err := w.Do(ctx, m, "node", "ls", "--format", "{{.Name}} {{.Addr}} {{.Status}}")
 		want := fmt.Sprintf("n1 %s:5377 ready\nn2 192.168.77.102:5377 ready\nn3 192.168.77.103:5377 ready", m.Addr())
 		if err == nil && out != want {
@@ -228,9 +229,9 @@ func TestAHostGetsAnotherAddress(t *testing.T) {
 	})
 }
 
-// A node that moves to an address that another node holds gets nothing of its traffic, and both
-// are named.
-func TestAnAddressIsClaimedByTwoNodes(t *testing.T) {
+// A node that moves to another node's address gets none of that node's traffic, and status names
+// both nodes.
+func TestDuplicateNodeAddress(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2, Spare: 1})
 	m, a, b, c := w.Host(1), w.Host(2), w.Host(3), w.Host(4)
@@ -243,11 +244,12 @@ func TestAnAddressIsClaimedByTwoNodes(t *testing.T) {
 	w.attach(c, "c", net)
 	done := w.stream(a, "a", e.IPv4.Addr())
 	w.sh(c, "ip addr add "+b.Addr().String()+"/32 dev side && ip addr del 10.9.9.9/32 dev side")
-	// What c sends to b it sends to itself: b hears of it from the others, in time.
+	// Packets from c to b now stay on c, so b learns of the conflict only later, from the other
+	// nodes.
 	for h, within := range map[*lab.Host]time.Duration{m: 5 * time.Second, a: 5 * time.Second, b: 30 * time.Second} {
 		w.soon(within, "the conflict is reported", func(ctx context.Context) error {
 			out, err := w.Do(ctx, h, "status")
-			if err == nil && !strings.Contains(out, "nodes n3 and n4 both say that they are at "+b.Addr().String()) {
+			if err == nil && !strings.Contains(out, "nodes n3 and n4 both claim the address "+b.Addr().String()) {
 				err = fmt.Errorf("%s", out)
 			}
 			return err
@@ -258,7 +260,7 @@ func TestAnAddressIsClaimedByTwoNodes(t *testing.T) {
 	w.sh(c, "ip addr add 10.9.9.10/32 dev side && ip addr del "+b.Addr().String()+"/32 dev side")
 	w.soon(testenv.Timeout, "the conflict is over", func(ctx context.Context) error {
 		out, err := w.Do(ctx, a, "status")
-		if err == nil && strings.Contains(out, "both say") {
+		if err == nil && strings.Contains(out, "both claim") {
 			err = fmt.Errorf("%s", out)
 		}
 		return err

@@ -14,30 +14,30 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// rounds is how often faults are repeated; `make soak` asks for more.
-var rounds = flag.Int("rounds", 1, "how often tests of faults repeat theirs")
+// rounds is how many times faults are repeated. `make soak` raises it.
+var rounds = flag.Int("rounds", 1, "how many times fault tests repeat their faults")
 
-// once fails the test unless every acknowledged network is among the rows, once, under its ID, and no
-// two have a VNI or an automatic subnet in common.
+// once fails the test unless rows contains every acknowledged network exactly once, with its ID,
+// and no two networks share a VNI or an automatic subnet.
 func (w world) once(rows []cluster.Network, acked map[string]string) {
 	w.t.Helper()
 	names, vnis, subnets := map[string]string{}, map[uint32]string{}, map[string]string{}
 	for _, n := range rows {
 		subnet := n.IPAM.Config[0].Subnet.String()
 		if names[n.Name] != "" || vnis[n.VNI] != "" || subnets[subnet] != "" {
-			w.t.Errorf("network %s (VNI %d, %s): its name, VNI or subnet is there twice", n.Name, n.VNI, subnet)
+			w.t.Errorf("network %s (VNI %d, %s) has a duplicate name, VNI or subnet", n.Name, n.VNI, subnet)
 		}
 		names[n.Name], vnis[n.VNI], subnets[subnet] = n.ID, n.Name, n.Name
 	}
 	for name, id := range acked {
 		if names[name] != id {
-			w.t.Errorf("network %s was acknowledged as %s, and is %q", name, id, names[name])
+			w.t.Errorf("network %s was acknowledged with ID %s, but has ID %q", name, id, names[name])
 		}
 	}
 }
 
-// A network grows by a subnet, and networks without endpoints are pruned.
-func TestANetworkIsUpdated(t *testing.T) {
+// A subnet can be added to a network, and networks without endpoints can be pruned.
+func TestNetworkUpdateAndPrune(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1})
 	m, a := w.Host(1), w.Host(2)
@@ -53,7 +53,7 @@ func TestANetworkIsUpdated(t *testing.T) {
 	three := w.attach(a, "three", "blue")
 	w.reaches(a, "three", two)
 	w.reaches(m, "two", three)
-	// Two subnets of one segment meet through the gateway, which is where the sender is.
+	// Traffic between two subnets of a network is routed by the gateway on the sender's host.
 	w.soon(testenv.Timeout, "one reaches two", func(context.Context) error { return w.ping(a, "one", two.IPv4.Addr()) })
 	if out := w.ok(a, "network", "inspect", "blue", "--format", "{{.Labels}}"); out != "map[tier:front]" {
 		t.Errorf("the labels are %s", out)
@@ -66,7 +66,7 @@ func TestANetworkIsUpdated(t *testing.T) {
 	w.ok(m, "update", "--default-addr-pool", "172.20.0.0/22")
 }
 
-// With the managers away for good, reads say how to read this node's copy, within 5 s.
+// Without a quorum, reads fail within 5 s and suggest --stale, which reads this node's copy.
 func TestReadsWithoutManagers(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 3, Workers: 1})
@@ -101,7 +101,7 @@ func TestReadsWithoutManagers(t *testing.T) {
 		{m, []string{"service", "ls", "--stale", "--format", "{{.Network}}/{{.Name}}"}, "blue/shop\nred/shop"},
 	} {
 		if out, err := w.Do(t.Context(), tc.h, tc.args...); err != nil || out != tc.want {
-			t.Errorf("%s: %v prints %q (%v), not %q", tc.h.Name(), tc.args, out, err, tc.want)
+			t.Errorf("%s: %v printed %q (%v), want %q", tc.h.Name(), tc.args, out, err, tc.want)
 		}
 	}
 	out := w.ok(a, "node", "ls", "--stale", "--format", "{{.Name}}")

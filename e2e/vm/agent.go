@@ -21,28 +21,27 @@ import (
 
 const (
 	agentArg = "heddle-vm-agent" // argv[1] of the agent
-	portName = "heddle.agent"    // of the serial port between host and agent
+	portName = "heddle.agent"    // the serial port between the lab and the agent
 )
 
-// A request asks the agent to start a command, or to send a signal to one. An answer is its
-// end; the one with number 0 says that an agent has started. Both travel as lines of JSON.
+// A request asks the agent to start a command or to signal one. A response reports a command's
+// exit, or, with ID 0, that the agent has started. Both are sent as JSON lines.
 type (
 	request struct {
 		ID     int
 		Args   []string
 		Signal unix.Signal // to the command's process group
 	}
-	answer struct {
+	response struct {
 		ID       int
 		Out, Err []byte
-		Code     int    // as a shell counts: 128 and the number for a signal
-		Failed   string // why it could not be started
-		Boot     string // with number 0: the kernel's boot_id
+		Code     int    // exit code, or 128 plus the signal number, as in a shell
+		Failed   string // why the command could not be started
+		Boot     string // the kernel's boot_id, if ID is 0
 	}
 )
 
-// Main makes the calling program the agent of a host when it was started as one, and does not
-// return then.
+// Main runs the agent if the program was started as one, and then does not return.
 func Main() {
 	if len(os.Args) < 2 || os.Args[1] != agentArg {
 		return
@@ -51,7 +50,7 @@ func Main() {
 	os.Exit(1)
 }
 
-// serve returns why it can't go on.
+// serve handles requests until an error occurs.
 func serve() error {
 	port, err := openPort()
 	if err != nil {
@@ -62,8 +61,8 @@ func serve() error {
 		return err
 	}
 	a := &agent{port: port, running: map[int]int{}}
-	fmt.Fprintln(port) // ends what a former agent may have begun to say
-	a.tell(answer{Boot: strings.TrimSpace(string(boot))})
+	fmt.Fprintln(port) // terminates any partial line from a previous agent
+	a.respond(response{Boot: strings.TrimSpace(string(boot))})
 	lines := bufio.NewReader(port)
 	for {
 		line, err := lines.ReadBytes('\n')
@@ -71,7 +70,7 @@ func serve() error {
 			return err
 		}
 		var r request
-		if json.Unmarshal(line, &r) == nil { // else the rest of a line to a former agent
+		if json.Unmarshal(line, &r) == nil { // skip the rest of a line sent to a previous agent
 			a.handle(r)
 		}
 	}
@@ -88,16 +87,16 @@ func openPort() (*os.File, error) {
 			return os.OpenFile("/dev/"+filepath.Base(filepath.Dir(f)), os.O_RDWR, 0)
 		}
 	}
-	return nil, errors.New("there is no serial port for the agent")
+	return nil, errors.New("the agent's serial port was not found")
 }
 
 type agent struct {
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	port    io.Writer
-	running map[int]int // request → process
+	running map[int]int // PIDs by request ID
 }
 
-func (a *agent) tell(v answer) {
+func (a *agent) respond(v response) {
 	b, err := json.Marshal(v)
 	if err != nil {
 		b = fmt.Appendf(nil, `{"ID":%d,"Failed":%q}`, v.ID, err)
@@ -121,7 +120,7 @@ func (a *agent) handle(r request) {
 	cmd.Stdout, cmd.Stderr, cmd.Dir = &out, &errs, "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := cmd.Start(); err != nil {
-		a.tell(answer{ID: r.ID, Failed: err.Error()})
+		a.respond(response{ID: r.ID, Failed: err.Error()})
 		return
 	}
 	a.mu.Lock()
@@ -132,7 +131,7 @@ func (a *agent) handle(r request) {
 		a.mu.Lock()
 		delete(a.running, r.ID)
 		a.mu.Unlock()
-		v := answer{ID: r.ID, Out: out.Bytes(), Err: errs.Bytes()}
+		v := response{ID: r.ID, Out: out.Bytes(), Err: errs.Bytes()}
 		if e, ok := errors.AsType[*exec.ExitError](err); ok {
 			st := e.Sys().(syscall.WaitStatus)
 			if v.Code = st.ExitStatus(); st.Signaled() {
@@ -141,6 +140,6 @@ func (a *agent) handle(r request) {
 		} else if err != nil {
 			v.Failed = err.Error()
 		}
-		a.tell(v)
+		a.respond(v)
 	}()
 }

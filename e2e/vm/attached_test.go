@@ -12,8 +12,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// unit makes page.service as docs/guide/containers-and-units.md says, and starts it: it says "a-unit" on the
-// common network, where it has the name shop, too. It goes with the test.
+// unit creates and starts page.service as described in docs/guide/containers-and-units.md. The unit
+// serves "a-unit" on the common network under the alias shop, and is removed when the test ends.
 func (w world) unit(h *vm.Host) {
 	w.t.Helper()
 	w.ok(h, "sh", "-ec", `mkdir -p /etc/heddle/attach /etc/systemd/system/page.service.d
@@ -34,21 +34,21 @@ func (w world) unit(h *vm.Host) {
 	})
 }
 
-// serves fails the test unless a workload gets the unit's answer soon, by its alias.
+// serves waits until a workload reaches the unit by its alias.
 func (w world) serves(h *vm.Host, to string) {
 	w.t.Helper()
 	w.soon(time.Minute, "the unit answers by its alias", func(ctx context.Context) error {
 		said, err := h.Output(ctx, in(to, "fetch", "http://shop/")...)
 		if err == nil && !strings.HasPrefix(said, "a-unit") {
-			err = fmt.Errorf("it says %q", said)
+			err = fmt.Errorf("got %q", said)
 		}
 		return err
 	})
 }
 
-// A unit of a user's own runs in what heddle has attached before it starts, is found by its name and finds
-// others. A restart keeps its workload as it is; it is detached when the unit stops.
-func TestAUnitOnANetwork(t *testing.T) {
+// A user's unit runs in a namespace that heddle attached before the unit started. It is reachable
+// by name and resolves other names. A restart keeps its endpoint, and stopping it detaches it.
+func TestAttachedSystemdUnit(t *testing.T) {
 	w := common(t)
 	b := w.attach(w.two, "b")
 	w.unit(w.one)
@@ -56,18 +56,18 @@ func TestAUnitOnANetwork(t *testing.T) {
 	first := w.endpoint(w.one, "page")
 	inside := append([]string{"nsenter", "-m", "-n", "-t", w.ok(w.one, "systemctl", "show", "-P", "MainPID", "page")}, program("ask", "b")...)
 	if said := w.ok(w.one, inside...); !strings.Contains(said, b.IPv4.Addr().String()) {
-		t.Errorf("the unit asks for b and is told %q", said)
+		t.Errorf("the unit resolved b to %q", said)
 	}
 	w.ok(w.one, "systemctl", "restart", "page")
 	w.serves(w.two, "b")
 	if again := w.endpoint(w.one, "page"); again != first {
-		t.Errorf("the unit's workload was %+v and is %+v", first, again)
+		t.Errorf("the unit's endpoint changed from %+v to %+v", first, again)
 	}
 	w.ok(w.one, "systemctl", "stop", "page")
 	w.soon(time.Minute, "the unit is detached", func(ctx context.Context) error {
 		said, err := w.one.Output(ctx, "heddle", "endpoint", "ls", "--local", "-q")
 		if err == nil && strings.TrimSpace(said) != "" {
-			err = fmt.Errorf("there is still %s", said)
+			err = fmt.Errorf("leftover endpoint %s", said)
 		}
 		return err
 	})

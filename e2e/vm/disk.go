@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Program is where the calling program stands in the hosts.
+// Program is the path of the calling program inside the hosts.
 const Program = "/usr/local/lib/heddle-lab/program"
 
-// diskSize is in bytes; what a host has not written takes no memory.
+// diskSize is in bytes. Unwritten blocks use no memory.
 const diskSize = 1 << 30
 
 const agentUnit = `[Unit]
@@ -32,9 +32,9 @@ Environment=HOME=/root LANG=C.UTF-8
 WantedBy=sysinit.target
 `
 
-// underlay configures the network card. Without KeepConfiguration=, networkd takes the addresses
-// away for some 50 ms each time that it starts. No router advertises itself here: networkd would
-// ask for one for 12 seconds before it says that the host is online.
+// underlay configures the NIC. Without KeepConfiguration=, networkd removes the addresses for about
+// 50 ms each time it starts. There are no router advertisements here, and networkd would solicit
+// them for 12 seconds before reporting the host online.
 const underlay = `[Match]
 MACAddress=%s
 
@@ -46,8 +46,8 @@ KeepConfiguration=static
 IPv6AcceptRA=no
 `
 
-// stage lays out a disk below dir: in "upper" what stands over the shared root file system,
-// in "state" what becomes /var/lib/heddle, a directory of a plain ext4.
+// stage lays out a disk under dir. "upper" is the overlay on the shared root file system, and
+// "state" becomes /var/lib/heddle, on plain ext4.
 func stage(dir string) error {
 	for _, d := range []string{
 		"work", "state", "upper/etc/systemd/network",
@@ -59,7 +59,7 @@ func stage(dir string) error {
 		}
 	}
 	upper := filepath.Join(dir, "upper")
-	// For dpkg nothing is installed.
+	// Start with an empty dpkg database.
 	if err := os.WriteFile(upper+"/var/lib/dpkg/status", nil, 0o644); err != nil {
 		return err
 	}
@@ -80,7 +80,7 @@ func stage(dir string) error {
 	return os.Symlink("../lab-agent.service", units+"/sysinit.target.wants/lab-agent.service")
 }
 
-// newDisk makes the disk of a host, a file in memory. It adds the host's own files to dir.
+// newDisk adds a host's own files to dir and creates its disk from dir, as an in-memory file.
 func newDisk(ctx context.Context, dir string, h *Host, hosts int) (*os.File, error) {
 	names := "127.0.0.1 localhost\n::1 localhost\n"
 	for i := range hosts {

@@ -13,8 +13,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// containers starts Docker on a host, with an image "box" of busybox. Docker and all that it has made go
-// with the test.
+// containers starts Docker on a host with a busybox image named "box". Docker and its data are
+// removed when the test ends.
 func (w world) containers(h *vm.Host) {
 	w.t.Helper()
 	w.ok(h, "sh", "-ec", `mkdir -p /etc/docker
@@ -35,8 +35,8 @@ func (w world) containers(h *vm.Host) {
 	})
 }
 
-// Docker starts containers again when the host has booted. They are who they were: one that names its
-// addresses, and one beside it that does not. What is not to come back holds nothing.
+// Containers that Docker restarts after a reboot keep their addresses, whether static or dynamic. A
+// container that is not restarted leaves no endpoint.
 func TestContainersAfterAReboot(t *testing.T) {
 	w := common(t)
 	b := w.attach(w.two, "b")
@@ -66,21 +66,21 @@ func TestContainersAfterAReboot(t *testing.T) {
 		w.soon(2*time.Minute, name+" reaches the other host", func(ctx context.Context) error {
 			return w.one.Run(ctx, "docker", "exec", name, "busybox", "ping", "-c", "1", "-W", "2", b.IPv4.Addr().String())
 		})
-		w.meets(w.two, "b", w.endpoint(w.one, name))
+		w.awaitReachable(w.two, "b", w.endpoint(w.one, name))
 	}
 	if after := [2]string{w.addresses("web"), w.addresses("db")}; after != before {
-		t.Errorf("the containers had %q and have %q", before, after)
+		t.Errorf("the containers' addresses changed from %q to %q", before, after)
 	}
-	w.soon(time.Minute, "only these two are left", func(ctx context.Context) error {
+	w.soon(time.Minute, "only the two restarted containers have endpoints", func(ctx context.Context) error {
 		said, err := w.one.Output(ctx, "heddle", "endpoint", "ls", "--local", "-q")
 		if n := len(strings.Fields(said)); err == nil && n != 2 {
-			err = fmt.Errorf("there are %d:\n%s", n, said)
+			err = fmt.Errorf("got %d endpoints:\n%s", n, said)
 		}
 		return err
 	})
 }
 
-// addresses are those of a container on the common network, as Docker tells them.
+// addresses returns a container's addresses on the common network, as reported by Docker.
 func (w world) addresses(container string) string {
 	w.t.Helper()
 	return w.ok(w.one, "docker", "inspect", "-f", "{{with .NetworkSettings.Networks."+network+"}}{{.IPAddress}} {{.GlobalIPv6Address}}{{end}}", container)

@@ -14,14 +14,14 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// Debian's kernel has ipvlan and VLANs, too. A host in no cluster tries all modes of all drivers with each
-// family: packets pass where they should, and nowhere else, whatever happens to the kernel's state, the
-// daemon and the host; and after a reboot all workloads are who they were.
-func TestDriversOfOneNode(t *testing.T) {
+// Debian's kernel also has ipvlan and VLANs. A standalone host runs every driver mode with each
+// address family. Packets pass only where they should, through kernel drift, a daemon crash and a
+// reboot, and workloads keep their identities across the reboot.
+func TestNodeLocalDrivers(t *testing.T) {
 	w := alone(t)
 	families := matrix.Families
 	if testing.Short() {
-		families = families[2:] // both at once
+		families = families[2:] // dual stack only
 	}
 	m := matrix.New(w.one, vm.Program, slices.Concat(matrix.Drivers, matrix.Modern), families)
 	do := func(what string, steps ...func(context.Context) error) {
@@ -51,23 +51,23 @@ func TestDriversOfOneNode(t *testing.T) {
 		t.Errorf("the workloads were\n%s\nand are\n%s", before, after)
 	}
 	if links := w.ok(w.one, "ip", "-n", "lonely", "-br", "link"); !strings.HasPrefix(links, "lo") || strings.Contains(links, "\n") {
-		t.Errorf("a workload on none has the links\n%s", links)
+		t.Errorf("a workload on network none has links\n%s", links)
 	}
 	w.ok(w.one, "heddle", "detach", "shares")
 	w.ok(w.one, "heddle", "detach", "lonely")
 	w.ok(w.one, "heddle", "network", "rm", "host", "none")
 	do("detach", m.Detach)
-	w.soon(3*time.Minute, "VLAN links go with the last workload", func(ctx context.Context) error {
+	w.soon(3*time.Minute, "VLAN links are removed with the last workload", func(ctx context.Context) error {
 		left, err := w.one.Output(ctx, "ip", "-br", "link", "show", "type", "vlan")
 		if err == nil && left != "" {
-			err = fmt.Errorf("there are still %s", left)
+			err = fmt.Errorf("leftover links: %s", left)
 		}
 		return err
 	})
 	do("unwire", m.Unwire)
 }
 
-// workloads are all of a host, with their networks and addresses.
+// workloads lists a host's workloads with their networks and addresses.
 func (w world) workloads(h *vm.Host) string {
 	w.t.Helper()
 	return w.ok(h, "heddle", "endpoint", "ls", "--local", "--format", "{{.ID}} {{.Name}} {{.Network}} {{.IPv4}} {{.IPv6}} {{.MAC}} {{.State}}")

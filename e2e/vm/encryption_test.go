@@ -15,9 +15,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// Debian's kernel has WireGuard, so it is what encrypts. Nothing of the workloads' packets is
-// to be read on the underlay; on a plain network it is, which shows that it would be seen.
-func TestTheKernelEncrypts(t *testing.T) {
+// Debian's kernel has WireGuard, so heddle uses it. Workload packets must not be readable on the
+// underlay. A plain network serves as the control.
+func TestKernelWireGuard(t *testing.T) {
 	w := common(t)
 	w.ok(w.one, "heddle", "network", "create", "sealed", "--encrypted", "--ipv6")
 	t.Cleanup(func() {
@@ -30,11 +30,11 @@ func TestTheKernelEncrypts(t *testing.T) {
 	})
 	a, b := w.attachTo("sealed", w.one, "sa"), w.attachTo("sealed", w.two, "sb")
 	for _, h := range []*vm.Host{w.one, w.two} {
-		w.soon(time.Minute, h.Name()+" tells what it encrypts by", func(context.Context) error {
+		w.soon(time.Minute, h.Name()+" reports its encryption implementation", func(context.Context) error {
 			var rows []struct{ Encryption string }
 			err := json.Unmarshal([]byte(w.ok(h, "heddle", "node", "inspect", h.Name())), &rows)
 			if err == nil && (len(rows) != 1 || rows[0].Encryption != "kernel") {
-				err = fmt.Errorf("it is %+v, want it to encrypt by its kernel", rows)
+				err = fmt.Errorf("got %+v, want kernel encryption", rows)
 			}
 			return err
 		})
@@ -47,17 +47,17 @@ func TestTheKernelEncrypts(t *testing.T) {
 		t.Errorf("%d of %d frames show addresses of an encrypted network", n, len(frames))
 	}
 	if n := toWireGuard(frames); n < 8 {
-		t.Errorf("%d frames to WireGuard's ports, want 4 requests and 4 answers at least", n)
+		t.Errorf("got %d frames to WireGuard ports, want at least 4 requests and 4 replies", n)
 	}
 	p, q := w.attach(w.one, "a"), w.attach(w.two, "b")
 	end = w.Capture()
 	w.reaches(w.one, "a", q)
 	if n := readable(end(), p, q); n < 2 {
-		t.Errorf("%d frames show addresses of a plain network, want 2 at least", n)
+		t.Errorf("%d frames show addresses of a plain network, want at least 2", n)
 	}
 }
 
-// readable counts frames in which a packet's header from the one workload to the other stands.
+// readable counts the frames that contain a cleartext IP header from one workload to the other.
 func readable(frames [][]byte, from, to cluster.Endpoint) (n int) {
 	for _, f := range frames {
 		for i, src := range addrs(from) {
@@ -69,7 +69,7 @@ func readable(frames [][]byte, from, to cluster.Endpoint) (n int) {
 	return n
 }
 
-// toWireGuard counts IPv4 UDP datagrams to heddle's ports for WireGuard.
+// toWireGuard counts IPv4 UDP datagrams to heddle's WireGuard ports.
 func toWireGuard(frames [][]byte) (n int) {
 	for _, f := range frames {
 		if len(f) < 38 || binary.BigEndian.Uint16(f[12:]) != 0x0800 || f[23] != 17 {

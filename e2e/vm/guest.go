@@ -9,13 +9,13 @@ import (
 	"os"
 )
 
-// Card is a guest's network card, at a tap with several queues. The first is eth0.
+// Card is a guest's NIC, backed by a multiqueue tap. The first one is eth0.
 type Card struct{ Tap, MAC string }
 
-// byDHCP is all that a guest is told of its first card.
+// byDHCP is the guest's entire configuration for its first NIC.
 const byDHCP = "[Match]\nName=eth0\n\n[Network]\nDHCP=yes\n\n[DHCPv4]\nUseMTU=yes\nUseDomains=yes\n"
 
-// NewGuest makes a lab of one machine without heddle, which is off until BootAt.
+// NewGuest returns a lab with one VM without heddle. The VM stays off until BootAt is called.
 func NewGuest(ctx context.Context) (*Lab, error) {
 	l := &Lab{sw: newSwitch()}
 	err := l.prepare(ctx, Config{Hosts: 1, Memory: 512, Bare: true, Files: func(root string) error {
@@ -27,14 +27,14 @@ func NewGuest(ctx context.Context) (*Lab, error) {
 	return l, nil
 }
 
-// BootAt is Boot with qemu in the network namespace at a path, and with cards at taps there in
-// place of the one at the lab's switch.
+// BootAt is like Boot, but runs qemu in the network namespace at the given path, and connects the
+// NICs to taps there instead of the lab's switch.
 func (h *Host) BootAt(ctx context.Context, namespace string, cards ...Card) error {
 	h.namespace, h.cards = namespace, cards
 	return h.Boot(ctx)
 }
 
-// cardArgs are qemu's arguments for the machine's cards.
+// cardArgs returns qemu's arguments for the VM's NICs.
 func (h *Host) cardArgs() (args []string) {
 	if len(h.cards) == 0 {
 		return []string{

@@ -15,8 +15,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// Debian under qemu learns all by DHCP and router advertisements. A container on another host reaches it by
-// name: where it began, on the host that it has moved to, and after a reboot.
+// A Debian guest configures itself by DHCP and router advertisements. A container on another host
+// reaches it by name after the first boot, after a move to another host, and after a reboot.
 func TestDebianGuest(t *testing.T) {
 	if why := vm.Missing(); why != "" {
 		t.Skip(why)
@@ -68,11 +68,11 @@ func TestDebianGuest(t *testing.T) {
 		for _, family := range []string{"-4", "-6"} {
 			must(docker("exec", "web", "busybox", "ping", family, "-c1", "-W10", "-s1400", "vm1")(ctx))
 		}
-		// The image has nothing that writes the resolver down.
+		// Nothing in the image writes resolv.conf.
 		w.ok(guest, "sh", "-ec", "echo nameserver fd00:71::1 >/etc/resolv.conf; ping -c1 web; ping -c1 fe80::68:65ff:fe64:1%eth0")
 	}
 	bootOn(c.Host(2), "--mac", mac, "--ip", "10.71.0.200", "--ip6", "fd00:71::200")
-	isInPlace("at first")
+	isInPlace("after the first boot")
 	must(guest.PullPlug())
 	bootOn(c.Host(3))
 	isInPlace("after the move")
@@ -82,7 +82,7 @@ func TestDebianGuest(t *testing.T) {
 	must(c.JSON(ctx, c.Host(3), &s, "status", "--format", "json"))
 	for name, n := range s.Counters {
 		if strings.Contains(name, "forged") {
-			t.Errorf("the guest is honest, but %s: %d", name, n)
+			t.Errorf("the guest spoofed nothing, but counter %s is %d", name, n)
 		}
 	}
 }

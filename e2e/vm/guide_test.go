@@ -12,9 +12,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-var updateGuide = flag.Bool("update-guide", false, "write what the guide's commands print into its pages")
+var updateGuide = flag.Bool("update-guide", false, "update the guide's pages with the output of their commands")
 
-// What the pages of docs/guide show that need VLANs or ipvlan is what happens on Debian's kernel.
+// TestGuide replays the pages of docs/guide that need VLANs or ipvlan on Debian's kernel.
 func TestGuide(t *testing.T) {
 	pages, err := filepath.Glob("../../docs/guide/*.md")
 	if err != nil {
@@ -39,7 +39,7 @@ func TestGuide(t *testing.T) {
 			if hosts[host] == nil {
 				t.Fatalf("%s: there is no host %s", file, host)
 			}
-			out, _ := hosts[host].Output(t.Context(), "sh", "-c", "exec 2>&1\n"+line) // what fails says so
+			out, _ := hosts[host].Output(t.Context(), "sh", "-c", "exec 2>&1\n"+line) // a failure shows in the output
 			return out
 		})
 		switch {
@@ -49,10 +49,10 @@ func TestGuide(t *testing.T) {
 				t.Fatal(err)
 			}
 		default:
-			t.Errorf("the commands of %s print something else (go test ./e2e/vm -run TestGuide -update-guide writes that down):\n%s", file, guide.Difference(string(page), got))
+			t.Errorf("the output of the commands in %s has changed (to update the page, run go test ./e2e/vm -run TestGuide -update-guide):\n%s", file, guide.Difference(string(page), got))
 		}
 	}
 	if tried == 0 {
-		t.Error("no page needs machines: the test is blind")
+		t.Error("no page needs virtual machines, so nothing was tested")
 	}
 }

@@ -21,39 +21,38 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// bootTimeout is thirty times what a boot takes when the machine has nothing else to do.
+// bootTimeout is thirty times as long as a boot on an idle machine.
 const bootTimeout = 5 * time.Minute
 
-// kernelArgs leave out what costs an emulated processor time and protects nothing here. The
-// network card is eth0.
+// kernelArgs disables features that are slow under emulation and protect nothing here, and names
+// the NIC eth0.
 const kernelArgs = "console=ttyS0 quiet mitigations=off apparmor=0 net.ifnames=0 panic=-1"
 
-// Host is one virtual machine. Its methods may be called by many goroutines, but Boot and
-// PullPlug by one at a time.
+// Host is a virtual machine. Its methods are safe for concurrent use, except for Boot and PullPlug.
 type Host struct {
 	lab    *Lab
 	n      int
 	memory int
 	disk   *os.File
 
-	namespace string // of a guest's qemu
-	cards     []Card // of a guest
+	namespace string // network namespace of qemu; guests only
+	cards     []Card // guests only
 
-	console screen
+	console tailBuffer
 	link    *link
-	ended   chan struct{} // closed when qemu has ended
-	off     func()        // ends qemu
+	ended   chan struct{} // closed when qemu has exited
+	off     func()        // kills qemu
 }
 
-// Name is the host's name, which its neighbours can look up too.
+// Name returns the host's name, which the other hosts can resolve.
 func (h *Host) Name() string { return fmt.Sprintf("n%d", h.n) }
 
-// Addr is the host's IPv4 address on the underlay.
+// Addr returns the host's IPv4 underlay address.
 func (h *Host) Addr() netip.Addr { return addr4(h.n).Addr() }
 
 func (h *Host) mac() string { return fmt.Sprintf("52:54:00:77:00:%02x", h.n) }
 
-// Underlay addresses of host number i.
+// addr4 and addr6 return the underlay addresses of host i.
 func addr4(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom4([4]byte{192, 168, 77, byte(i)}), 24)
 }
@@ -64,16 +63,16 @@ func addr6(i int) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(a), 64)
 }
 
-// Boot switches the host on and waits until systemd has started everything; a unit that has
-// failed is an error. It must be off.
+// Boot powers the host on and waits until systemd has finished starting. A failed unit is an error.
+// The host must be off.
 func (h *Host) Boot(ctx context.Context) error {
-	if err := h.switchOn(); err != nil {
-		return fmt.Errorf("switch %s on: %w", h.Name(), err)
+	if err := h.powerOn(); err != nil {
+		return fmt.Errorf("failed to power on %s: %w", h.Name(), err)
 	}
 	return h.waitBooted(ctx, "")
 }
 
-// Reboot has systemd reboot the host, and waits as Boot does.
+// Reboot reboots the host through systemd and waits as Boot does.
 func (h *Host) Reboot(ctx context.Context) error {
 	before, _, _ := h.link.state()
 	if err := h.Run(ctx, "systemctl", "reboot"); err != nil && !errors.Is(err, errNewBoot) {
@@ -82,23 +81,23 @@ func (h *Host) Reboot(ctx context.Context) error {
 	return h.waitBooted(ctx, before)
 }
 
-// waitBooted waits for another system than the one of before, and for its end of booting.
+// waitBooted waits until the boot ID differs from before and systemd has finished starting.
 func (h *Host) waitBooted(ctx context.Context, before string) error {
 	ctx, cancel := context.WithTimeout(ctx, bootTimeout)
 	defer cancel()
 	for {
-		boot, news, down := h.link.state()
+		boot, changed, down := h.link.state()
 		if down != nil {
-			return fmt.Errorf("%s did not boot, %w; its console shows:\n%s", h.Name(), down,
+			return fmt.Errorf("%s did not boot: %w; console output:\n%s", h.Name(), down,
 				h.Console())
 		}
 		if boot != before {
 			break
 		}
 		select {
-		case <-news:
+		case <-changed:
 		case <-ctx.Done():
-			return fmt.Errorf("%s did not boot, %w; its console shows:\n%s", h.Name(), ctx.Err(),
+			return fmt.Errorf("%s did not boot: %w; console output:\n%s", h.Name(), ctx.Err(),
 				h.Console())
 		}
 	}
@@ -110,9 +109,9 @@ func (h *Host) waitBooted(ctx context.Context, before string) error {
 	return fmt.Errorf("%s has booted and is %s: %s", h.Name(), strings.TrimSpace(state), failed)
 }
 
-// switchOn starts qemu from a thread that lives as long as it: the kernel sends a
-// parent-death signal when the thread that made the child ends.
-func (h *Host) switchOn() error {
+// powerOn starts qemu from a thread that lives as long as qemu does, because the kernel sends the
+// parent-death signal when the thread that created the child exits.
+func (h *Host) powerOn() error {
 	agent, agentFar, err := socketPair(unix.SOCK_STREAM)
 	if err != nil {
 		return err
@@ -146,7 +145,8 @@ func (h *Host) switchOn() error {
 	return nil
 }
 
-// qemu is the command for a machine with a disk, a serial line to its agent and a cable.
+// qemu returns the command for a VM with a disk, a serial port to its agent and a link to the
+// switch.
 func (h *Host) qemu(disk, agent, cable *os.File) *exec.Cmd {
 	image := func(name string) string { return filepath.Join(h.lab.image, name) }
 	cmd := exec.Command("qemu-system-x86_64",
@@ -167,13 +167,12 @@ func (h *Host) qemu(disk, agent, cable *os.File) *exec.Cmd {
 	cmd.Stdout, cmd.Stderr = &h.console, &h.console
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Pdeathsig: unix.SIGKILL,
-		Setpgid:   true, // the terminal's Ctrl-C is not for the host
+		Setpgid:   true, // keep the terminal's Ctrl-C away from qemu
 	}
 	return cmd
 }
 
-// PullPlug switches the host off without a warning: what it had not written to its disk is
-// lost.
+// PullPlug powers the host off abruptly. Data that it has not written to disk is lost.
 func (h *Host) PullPlug() error {
 	if h.off != nil {
 		h.off()
@@ -189,10 +188,10 @@ type Process struct {
 	link *link
 	id   int
 	args []string
-	end  <-chan ending
+	end  <-chan result
 }
 
-// Start starts a command. It does not wait for its end.
+// Start starts a command without waiting for it to exit.
 func (h *Host) Start(args ...string) (*Process, error) {
 	id, end, err := h.link.start(args)
 	if err != nil {
@@ -204,11 +203,11 @@ func (h *Host) Start(args ...string) (*Process, error) {
 // Signal sends a signal to the process group.
 func (p *Process) Signal(s unix.Signal) error { return p.link.signal(p.id, s) }
 
-// Wait waits for the command's end and returns what it wrote to its standard output. An
-// *lab.ExitError carries the code and the standard error. When ctx ends, so does the command.
-// It is called once.
+// Wait waits for the command to exit and returns its standard output. A nonzero exit code is
+// returned as a *lab.ExitError, with the standard error. The command is killed when ctx is done.
+// Wait may be called only once.
 func (p *Process) Wait(ctx context.Context) (string, error) {
-	var a ending
+	var a result
 	select {
 	case a = <-p.end:
 	case <-ctx.Done():
@@ -229,7 +228,7 @@ func (p *Process) Wait(ctx context.Context) (string, error) {
 	return string(a.Out), nil
 }
 
-// Output runs a command in the host, as Process.Wait says.
+// Output runs a command in the host and returns the result of Process.Wait.
 func (h *Host) Output(ctx context.Context, args ...string) (string, error) {
 	p, err := h.Start(args...)
 	if err != nil {
@@ -238,32 +237,32 @@ func (h *Host) Output(ctx context.Context, args ...string) (string, error) {
 	return p.Wait(ctx)
 }
 
-// Run is Output for a command whose output does not matter.
+// Run is like Output, but discards the output.
 func (h *Host) Run(ctx context.Context, args ...string) error {
 	_, err := h.Output(ctx, args...)
 	return err
 }
 
-// Console is the end of what the host's kernel and qemu have said.
+// Console returns the most recent output of the host's kernel and qemu.
 func (h *Host) Console() string { return h.console.String() }
 
-// screen keeps the end of what is written to it.
-type screen struct {
+// tailBuffer keeps the last bytes written to it.
+type tailBuffer struct {
 	mu   sync.Mutex
 	text []byte
 }
 
-const screenSize = 4 << 10
+const tailSize = 4 << 10
 
-func (s *screen) Write(b []byte) (int, error) {
+func (s *tailBuffer) Write(b []byte) (int, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.text = append(s.text, b...)
-	s.text = s.text[max(0, len(s.text)-screenSize):]
+	s.text = s.text[max(0, len(s.text)-tailSize):]
 	return len(b), nil
 }
 
-func (s *screen) String() string {
+func (s *tailBuffer) String() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return strings.TrimSpace(string(s.text))

@@ -12,16 +12,16 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// A firewall that is loaded anew leaves heddle's rules alone, and traffic flows as soon as it
-// is done. While it loads, firewalld drops all that conntrack does not know as established,
-// which VXLAN never is: its two directions share no pair of ports.
+// A firewalld reload leaves heddle's rules intact, and traffic flows as soon as it finishes. During
+// the reload, firewalld drops everything that conntrack does not consider established. That
+// includes VXLAN, whose two directions use different port pairs.
 func TestFirewalldReloads(t *testing.T) {
 	w := common(t)
 	w.ok(w.one, "firewall-offline-cmd", "--add-port=5377/tcp", "--add-port=5378/tcp", "--add-port=5378/udp", "--add-port=4789/udp")
 	w.ok(w.one, "systemctl", "start", "firewalld")
 	t.Cleanup(func() { _ = w.one.Run(context.Background(), "systemctl", "stop", "firewalld") })
 	a, b := w.attach(w.one, "a"), w.attach(w.two, "b")
-	w.ok(w.one, "firewall-cmd", "--state") // it answers when it has loaded all
+	w.ok(w.one, "firewall-cmd", "--state") // blocks until firewalld has loaded its rules
 	w.reaches(w.two, "b", a)
 	before := w.rules(w.one)
 	w.ok(w.one, "firewall-cmd", "--reload")
@@ -32,8 +32,8 @@ func TestFirewalldReloads(t *testing.T) {
 	}
 }
 
-// Published ports are open beside firewalld, which knows nothing of them, before and after it loads
-// anew; and only they: what the host itself serves stays behind it.
+// Published ports are reachable without firewalld configuration, before and after a reload. The
+// host's own ports stay closed.
 func TestFirewalldLetsPublishedPortsThrough(t *testing.T) {
 	w := common(t)
 	w.ok(w.one, "firewall-offline-cmd", "--add-port=5377/tcp", "--add-port=5378/tcp", "--add-port=5378/udp", "--add-port=4789/udp")
@@ -57,24 +57,24 @@ func TestFirewalldLetsPublishedPortsThrough(t *testing.T) {
 	fetch := func(ctx context.Context, port string) error {
 		return w.manager.Run(ctx, program("fetch", "-timeout", "2s", "http://"+w.one.Addr().String()+":"+port+"/")...)
 	}
-	for _, when := range []string{"beside firewalld", "after it has loaded anew"} {
+	for _, when := range []string{"with firewalld", "after a reload"} {
 		for _, port := range []string{"8080", "8081"} {
 			w.soon(time.Minute, "port "+port+" "+when, func(ctx context.Context) error { return fetch(ctx, port) })
 		}
 		if fetch(t.Context(), "80") == nil {
-			t.Errorf("%s the host's own port 80 is open: the test is blind", when)
+			t.Errorf("%s, the host's own port 80 is open, so the test is ineffective", when)
 		}
 		w.ok(w.one, "firewall-cmd", "--reload")
 	}
 }
 
-// rules are heddle's own tables in the host's namespace, without what they have counted.
+// rules returns heddle's nftables tables in the host's namespace, without counter values.
 func (w world) rules(h *vm.Host) string {
 	w.t.Helper()
 	return w.ok(h, "sh", "-c", "nft -s list tables | grep heddle | while read -r table; do nft -s list $table; done")
 }
 
-// Networkd starts anew and finds addresses and routes that it hasn't made. They are heddle's.
+// Restarting systemd-networkd leaves heddle's addresses and routes in place.
 func TestNetworkdRestartsUnderTraffic(t *testing.T) {
 	w := common(t)
 	w.attach(w.one, "a")

@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// The daemon also runs in a container, by the lines that docs/installing.md has: workloads of the host get
-// their networks from it, and keep them when it is started again.
+// The daemon runs in a container, using the commands in docs/installing.md. It attaches workloads
+// on the host, and they stay connected across a restart of the container.
 func TestTheDaemonInAContainer(t *testing.T) {
 	w := bare.world(t)
 	h := w.Hosts()[1]

@@ -9,11 +9,10 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// Debian's kernel has what the one of this machine may lack: WireGuard, VLAN filtering of
-// bridges, each of nftables' hooks. What is tested of the data path here is tested there, all
-// but what must be done in a time, which an emulated processor takes longer for, the processes that
-// stand in for the kernel's WireGuard, and iptables and ethtool, which are not installed there. A host has one processor, so
-// that two share the work.
+// This test runs the datapath/kernel tests on Debian's kernel, which has features that the local
+// one may lack: WireGuard, bridge VLAN filtering and all nftables hooks. It skips tests with
+// deadlines that an emulated CPU would miss, tests of userspace WireGuard, and tests that need
+// iptables or ethtool, which are not installed. Each VM has one CPU, so two share the work.
 func TestTheDataPathOnDebiansKernel(t *testing.T) {
 	w := common(t)
 	const most, never = "^TestCases$", "TestRepairedAtOnce|TestSettingsAreRepaired|TestTenThousand|TestSealedStaysSealed/in_time|TestProcessHangs|TestASlowProcess|TestIptablesRulesThatDrop|TestFastPathWithoutOffloads"

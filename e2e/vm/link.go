@@ -12,33 +12,33 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// link is the near end of the serial port to a host's agent.
+// link is the lab's end of the serial port to a host's agent.
 type link struct {
 	conn net.Conn
 
-	mu      sync.Mutex // guards what follows
+	mu      sync.Mutex // guards the fields below
 	lastID  int
-	waiting map[int]chan ending // each takes one
-	boot    string              // the last agent's boot_id, "" before the first
-	news    chan struct{}       // closed and replaced when boot changes, and at the end
-	down    error               // why nothing comes any more
+	waiting map[int]chan result // each channel receives one value
+	boot    string              // the latest agent's boot_id, or "" before the first
+	changed chan struct{}       // closed and replaced when boot or down changes
+	down    error               // why the connection ended
 }
 
-// ending is the end of a command, or why it isn't known.
-type ending struct {
-	answer
+// result is a command's response, or the reason why there is none.
+type result struct {
+	response
 	err error
 }
 
 func newLink(conn net.Conn) *link {
-	l := &link{conn: conn, waiting: map[int]chan ending{}, news: make(chan struct{})}
+	l := &link{conn: conn, waiting: map[int]chan result{}, changed: make(chan struct{})}
 	go l.listen()
 	return l
 }
 
-var errNewBoot = errors.New("it has been booted again meanwhile")
+var errNewBoot = errors.New("the host has rebooted")
 
-// listen takes answers until the connection ends.
+// listen reads responses until the connection ends.
 func (l *link) listen() {
 	lines := bufio.NewReader(l.conn)
 	for {
@@ -46,53 +46,53 @@ func (l *link) listen() {
 		if err != nil {
 			l.mu.Lock()
 			defer l.mu.Unlock()
-			l.down = errors.New("it is off")
-			l.forget(l.down)
+			l.down = errors.New("the host is off")
+			l.failPending(l.down)
 			return
 		}
-		var a answer
+		var a response
 		if json.Unmarshal(line, &a) != nil {
-			continue // a former agent was cut off
+			continue // a partial line from a previous agent
 		}
 		l.mu.Lock()
 		if a.ID == 0 && a.Boot != "" {
 			l.boot = a.Boot
-			l.forget(errNewBoot)
+			l.failPending(errNewBoot)
 		} else if c := l.waiting[a.ID]; c != nil {
 			delete(l.waiting, a.ID)
-			c <- ending{answer: a}
+			c <- result{response: a}
 		}
 		l.mu.Unlock()
 	}
 }
 
-// forget tells all who wait that no answer comes. The caller holds mu.
-func (l *link) forget(why error) {
+// failPending fails all pending requests. The caller must hold mu.
+func (l *link) failPending(why error) {
 	for _, c := range l.waiting {
-		c <- ending{err: why}
+		c <- result{err: why}
 	}
 	clear(l.waiting)
-	close(l.news)
-	l.news = make(chan struct{})
+	close(l.changed)
+	l.changed = make(chan struct{})
 }
 
-// state is the running system's boot_id, why there is none any more, and a channel that is
-// closed at the next change.
-func (l *link) state() (boot string, news <-chan struct{}, down error) {
+// state returns the current boot_id, a channel that is closed on the next change, and an error if
+// the host is down.
+func (l *link) state() (boot string, changed <-chan struct{}, down error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.boot, l.news, l.down
+	return l.boot, l.changed, l.down
 }
 
-// start sends a command and returns its number and where its end is told.
-func (l *link) start(args []string) (int, <-chan ending, error) {
+// start sends a command and returns its ID and a channel for its result.
+func (l *link) start(args []string) (int, <-chan result, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.down != nil {
 		return 0, nil, l.down
 	}
 	l.lastID++
-	c := make(chan ending, 1)
+	c := make(chan result, 1)
 	if err := l.send(request{ID: l.lastID, Args: args}); err != nil {
 		return 0, nil, err
 	}
@@ -106,7 +106,7 @@ func (l *link) signal(id int, s unix.Signal) error {
 	return l.send(request{ID: id, Signal: s})
 }
 
-// send writes one line. The caller holds mu.
+// send writes one line. The caller must hold mu.
 func (l *link) send(r request) error {
 	b, err := json.Marshal(r)
 	if err != nil {

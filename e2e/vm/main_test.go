@@ -28,22 +28,22 @@ func TestMain(m *testing.M) {
 	vm.Main()
 	probe.Main()
 	code := m.Run()
-	if err := errors.Join(shared.close(), apart.close(), bare.close()); err != nil {
+	if err := errors.Join(shared.close(), standalone.close(), bare.close()); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		code = 1
 	}
 	os.Exit(code)
 }
 
-// shared is the one cluster of all scenarios: a manager and two workers. apart are two hosts that are in no
-// cluster. Each scenario leaves them as it found them.
+// shared is the cluster that the tests share: a manager and two workers. standalone is two hosts
+// outside any cluster. Each test must leave them as it found them.
 var (
-	shared = once{cfg: vm.Config{Hosts: 3, Files: addKernelTests}, prepare: form}
-	apart  = once{cfg: vm.Config{Hosts: 2}, prepare: enable}
+	shared     = lazyLab{cfg: vm.Config{Hosts: 3, Files: addKernelTests}, prepare: formCluster}
+	standalone = lazyLab{cfg: vm.Config{Hosts: 2}, prepare: enable}
 )
 
-// once boots hosts for the first scenario that needs them.
-type once struct {
+// lazyLab boots its hosts for the first test that needs them.
+type lazyLab struct {
 	cfg     vm.Config
 	prepare func(ctx context.Context, hosts []*vm.Host) error
 
@@ -52,7 +52,7 @@ type once struct {
 	err error
 }
 
-func (o *once) world(t *testing.T) world {
+func (o *lazyLab) world(t *testing.T) world {
 	t.Helper()
 	if why := vm.Missing(); why != "" {
 		t.Skip(why)
@@ -65,14 +65,14 @@ func (o *once) world(t *testing.T) world {
 		}
 	}
 	if o.err != nil {
-		t.Fatal("the hosts of several scenarios:", o.err)
+		t.Fatal("failed to set up the shared hosts:", o.err)
 	}
 	w := world{Lab: o.lab, t: t}
 	t.Cleanup(w.logs)
 	return w
 }
 
-func (o *once) close() error {
+func (o *lazyLab) close() error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.lab == nil {
@@ -81,17 +81,17 @@ func (o *once) close() error {
 	return o.lab.Close()
 }
 
-// network is the one that form makes.
+// network is the network that formCluster creates.
 const network = "blue"
 
-// kernelTests is where the tests of datapath/kernel stand in the hosts.
+// kernelTests is the path of the datapath/kernel test binary in the hosts.
 const kernelTests = "/usr/local/lib/heddle-lab/kernel.test"
 
 func addKernelTests(root string) error {
 	cmd := exec.Command("go", "test", "-c", "-ldflags", "-s -w", "-o", root+kernelTests, "github.com/heddle-net/heddle/datapath/kernel")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("build the tests of datapath/kernel: %w: %s", err, out)
+		return fmt.Errorf("failed to build the datapath/kernel tests: %w: %s", err, out)
 	}
 	return nil
 }
@@ -100,10 +100,10 @@ func addKernelTests(root string) error {
 type world struct {
 	*vm.Lab
 	t                 *testing.T
-	manager, one, two *vm.Host // no manager where there is no cluster
+	manager, one, two *vm.Host // manager is nil without a cluster
 }
 
-// common is the cluster.
+// common returns the shared cluster.
 func common(t *testing.T) world {
 	t.Helper()
 	w := shared.world(t)
@@ -111,15 +111,15 @@ func common(t *testing.T) world {
 	return w
 }
 
-// alone are the hosts that are in no cluster.
+// alone returns the standalone hosts.
 func alone(t *testing.T) world {
 	t.Helper()
-	w := apart.world(t)
+	w := standalone.world(t)
 	w.one, w.two = w.Hosts()[0], w.Hosts()[1]
 	return w
 }
 
-// enable has systemd start heddle, now and at each boot.
+// enable enables and starts the heddle unit on all hosts.
 func enable(ctx context.Context, hosts []*vm.Host) error {
 	errs := make([]error, len(hosts))
 	var wg sync.WaitGroup
@@ -130,8 +130,8 @@ func enable(ctx context.Context, hosts []*vm.Host) error {
 	return errors.Join(errs...)
 }
 
-// form makes a cluster with a network.
-func form(ctx context.Context, hosts []*vm.Host) error {
+// formCluster creates a cluster with one network.
+func formCluster(ctx context.Context, hosts []*vm.Host) error {
 	if err := enable(ctx, hosts); err != nil {
 		return err
 	}
@@ -150,7 +150,7 @@ func form(ctx context.Context, hosts []*vm.Host) error {
 	return hosts[0].Run(ctx, "heddle", "network", "create", network, "--ipv6")
 }
 
-// logs prints what the hosts say of themselves when the test has failed.
+// logs prints the hosts' logs if the test has failed.
 func (w world) logs() {
 	if !w.t.Failed() {
 		return
@@ -162,7 +162,7 @@ func (w world) logs() {
 			out, err := h.Output(ctx, args...)
 			w.t.Logf("%s: %s: %v\n%s", h.Name(), strings.Join(args, " "), err, out)
 		}
-		w.t.Logf("%s: the console ends:\n%s", h.Name(), h.Console())
+		w.t.Logf("%s: recent console output:\n%s", h.Name(), h.Console())
 	}
 }
 
@@ -176,7 +176,7 @@ func (w world) ok(h *vm.Host, args ...string) string {
 	return strings.TrimSpace(out)
 }
 
-// attach attaches a workload that goes away with the test.
+// attach attaches a workload that is detached when the test ends.
 func (w world) attach(h *vm.Host, name string, flags ...string) cluster.Endpoint {
 	w.t.Helper()
 	return w.attachTo(network, h, name, flags...)
@@ -193,7 +193,7 @@ func (w world) attachTo(network string, h *vm.Host, name string, flags ...string
 	return w.endpoint(h, name)
 }
 
-// endpoint is a workload of a host as this host lists it.
+// endpoint returns the endpoint of a workload on h.
 func (w world) endpoint(h *vm.Host, name string) cluster.Endpoint {
 	w.t.Helper()
 	var rows []cluster.Endpoint
@@ -205,26 +205,26 @@ func (w world) endpoint(h *vm.Host, name string) cluster.Endpoint {
 			return r
 		}
 	}
-	w.t.Fatalf("%s does not list %s, which it has attached", h.Name(), name)
+	w.t.Fatalf("%s does not list its workload %s", h.Name(), name)
 	return cluster.Endpoint{}
 }
 
-// program is a probe's command line on a host.
+// program returns the command line that runs a probe on a host.
 func program(args ...string) []string {
 	p := probe.Args(args[0], args[1:]...)
 	p[0] = vm.Program
 	return p
 }
 
-// in is a probe's command line that runs in a workload's namespace.
+// in returns the command line that runs a probe in a workload's namespace.
 func in(workload string, args ...string) []string {
 	return append([]string{"ip", "netns", "exec", workload}, program(args...)...)
 }
 
 func addrs(e cluster.Endpoint) []netip.Addr { return []netip.Addr{e.IPv4.Addr(), e.IPv6.Addr()} }
 
-// reaches fails the test unless the first packet to each address is answered; an emulated host
-// may take more than a second for it.
+// reaches fails the test unless the first ping to each address gets a reply, which may take more
+// than a second under emulation.
 func (w world) reaches(h *vm.Host, workload string, to cluster.Endpoint) {
 	w.t.Helper()
 	for _, a := range addrs(to) {
@@ -234,8 +234,8 @@ func (w world) reaches(h *vm.Host, workload string, to cluster.Endpoint) {
 	}
 }
 
-// stream starts echo requests every 10 ms to both addresses of a workload. The function that
-// it returns ends them and fails the test when one had no answer.
+// stream pings both addresses of a workload every 10 ms. The returned function stops it and fails
+// the test if any ping was lost.
 func (w world) stream(h *vm.Host, workload string, to cluster.Endpoint) func() {
 	w.t.Helper()
 	return w.streamEvery("10ms", h, workload, to)

@@ -14,10 +14,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
-// Whether or not a manager is there, a node that reboots comes back from its own disk, its
-// workloads with their namespaces and addresses, on overlays and on a VLAN of the site, and a unit
-// on a network; and nodes go on whose certificates and leases are a year old at once, with nobody
-// to renew them.
+// With the manager off, a rebooted node restores its workloads from its own disk, with their
+// namespaces and addresses: on an overlay, on a VLAN and in a unit. Nodes also keep working when
+// their certificates and leases suddenly age by a year and cannot be renewed.
 func TestWhileTheManagerIsOff(t *testing.T) {
 	w := common(t)
 	a, b := w.attach(w.one, "a"), w.attach(w.two, "b")
@@ -30,19 +29,19 @@ func TestWhileTheManagerIsOff(t *testing.T) {
 		if err := w.one.Reboot(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		w.meets(w.one, "a", b)
-		w.meets(w.one, "va", vb)
+		w.awaitReachable(w.one, "a", b)
+		w.awaitReachable(w.one, "va", vb)
 		w.serves(w.two, "b")
 		if after := w.workloads(w.one); after != before {
 			t.Errorf("the workloads were\n%s\nand are\n%s", before, after)
 		}
 		w.reaches(w.two, "b", a)
 		w.reaches(w.two, "vb", va)
-		w.agesAYear(a, b)
+		w.checkClockJump(a, b)
 	})
 }
 
-func (w world) agesAYear(a, b cluster.Endpoint) {
+func (w world) checkClockJump(a, b cluster.Endpoint) {
 	w.t.Helper()
 	end := w.stream(w.one, "a", b)
 	w.setClocks(365 * 24 * time.Hour)
@@ -50,12 +49,12 @@ func (w world) agesAYear(a, b cluster.Endpoint) {
 	w.ok(w.one, "systemctl", "restart", "heddle")
 	w.ok(w.two, "systemctl", "restart", "heddle")
 	c := w.attach(w.one, "c")
-	w.meets(w.two, "b", c)
+	w.awaitReachable(w.two, "b", c)
 	end()
 	w.reaches(w.two, "b", a)
 }
 
-// setClocks sets the workers' clocks to so much more than this machine's.
+// setClocks sets the workers' clocks ahead of this machine's by the given duration.
 func (w world) setClocks(ahead time.Duration) {
 	w.t.Helper()
 	for _, h := range []*vm.Host{w.one, w.two} {
@@ -63,7 +62,7 @@ func (w world) setClocks(ahead time.Duration) {
 	}
 }
 
-// withoutManager pulls the manager's plug while the step runs, and waits until it leads again.
+// withoutManager powers the manager off while step runs, then waits until it is the leader again.
 func (w world) withoutManager(step func()) {
 	w.t.Helper()
 	if err := w.manager.PullPlug(); err != nil {
@@ -73,7 +72,7 @@ func (w world) withoutManager(step func()) {
 		if err := w.manager.Boot(context.Background()); err != nil {
 			w.t.Fatal(err)
 		}
-		w.soon(time.Minute, "the manager leads again", func(ctx context.Context) error {
+		w.soon(time.Minute, "the manager is the leader again", func(ctx context.Context) error {
 			out, err := w.manager.Output(ctx, "heddle", "node", "ls", "--format", "{{.Name}} {{.Status}}")
 			if err == nil && strings.Count(out, "ready") < 3 {
 				err = fmt.Errorf("the nodes are %q", out)
@@ -84,8 +83,8 @@ func (w world) withoutManager(step func()) {
 	step()
 }
 
-// meets fails the test unless a workload reaches another soon, with each address.
-func (w world) meets(h *vm.Host, workload string, to cluster.Endpoint) {
+// awaitReachable waits until a workload reaches each address of another.
+func (w world) awaitReachable(h *vm.Host, workload string, to cluster.Endpoint) {
 	w.t.Helper()
 	for _, a := range addrs(to) {
 		w.soon(time.Minute, workload+" reaches "+to.Name, func(ctx context.Context) error {

@@ -11,7 +11,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
-// trunk makes an ipvlan network of the cluster on a VLAN of the hosts' segment, which goes with the test.
+// trunk creates a cluster-scoped ipvlan network on a VLAN of the hosts' segment. It is removed when
+// the test ends.
 func (w world) trunk() string {
 	w.t.Helper()
 	w.ok(w.manager, "heddle", "network", "create", "trunk", "-d", "ipvlan", "--scope", "cluster", "-o", "parent=eth0.20",
@@ -26,8 +27,8 @@ func (w world) trunk() string {
 	return "trunk"
 }
 
-// Workloads of all hosts are on one VLAN of their segment, and none has another's address.
-func TestTheClustersVLAN(t *testing.T) {
+// Workloads on different hosts share a VLAN and have unique addresses.
+func TestClusterScopedVLAN(t *testing.T) {
 	w := common(t)
 	trunk := w.trunk()
 	all := []cluster.Endpoint{
@@ -38,14 +39,14 @@ func TestTheClustersVLAN(t *testing.T) {
 	for _, e := range all {
 		for _, a := range addrs(e) {
 			if other := seen[a.String()]; other != "" || !a.IsValid() {
-				t.Errorf("%s has the address %s, and so has %q", e.Name, a, other)
+				t.Errorf("%s has address %s, which is invalid or also belongs to %q", e.Name, a, other)
 			}
 			seen[a.String()] = e.Name
 		}
 	}
 	w.ok(w.one, "sh", "-ec", "ip link add link eth0 name office up type vlan id 21\nheddle network create late -d macvlan -o parent=eth0.21 --subnet 10.21.0.0/24")
-	if err := w.one.Run(t.Context(), "heddle", "attach", "ve", "--network", "late"); err == nil || !strings.Contains(err.Error(), "VLAN 21 of eth0 is link office already") {
-		t.Errorf("a VLAN that has a link of another name: %v", err)
+	if err := w.one.Run(t.Context(), "heddle", "attach", "ve", "--network", "late"); err == nil || !strings.Contains(err.Error(), "VLAN 21 on eth0 already exists as interface office") {
+		t.Errorf("attach to a VLAN whose interface has another name returned %v", err)
 	}
 	w.ok(w.one, "sh", "-ec", "heddle network rm late\nip link del office")
 	w.reaches(w.one, "va", all[1])

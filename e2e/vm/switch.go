@@ -11,16 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxFrame is more than any frame that a host sends.
+// maxFrame is larger than any frame that a host sends.
 const maxFrame = 1 << 16
 
-// portQueue is how many frames a port holds for a host that does not take them; what comes
-// on top is dropped, as a switch does.
+// portQueue is how many frames a port buffers for a slow host. Further frames are dropped.
 const portQueue = 1000
 
-// netSwitch joins the hosts' network cards. It sends each frame to all other ports.
+// netSwitch connects the hosts' NICs. It floods each frame to all other ports.
 type netSwitch struct {
-	mu        sync.Mutex // guards what follows
+	mu        sync.Mutex // guards the fields below
 	ports     map[*port]bool
 	capturing bool
 	captured  [][]byte
@@ -33,8 +32,8 @@ type port struct {
 
 func newSwitch() *netSwitch { return &netSwitch{ports: map[*port]bool{}} }
 
-// plug adds a port and returns the cable's other end, each of whose packets is a frame, and
-// what pulls the cable.
+// plug adds a port. It returns the far end, which carries one frame per datagram, and a function
+// that removes the port.
 func (s *netSwitch) plug() (far *os.File, unplug func(), err error) {
 	conn, far, err := socketPair(unix.SOCK_DGRAM)
 	if err != nil {
@@ -49,7 +48,7 @@ func (s *netSwitch) plug() (far *os.File, unplug func(), err error) {
 	return far, func() { conn.Close() }, nil
 }
 
-// receive takes a port's frames until its connection is closed.
+// receive reads a port's frames until its connection is closed.
 func (s *netSwitch) receive(p *port) {
 	buf := make([]byte, maxFrame)
 	for {
@@ -86,17 +85,17 @@ func (s *netSwitch) flood(from *port, frame []byte) {
 
 func (p *port) send() {
 	for frame := range p.out {
-		_, _ = p.conn.Write(frame) // one that can't be taken is a lost one
+		_, _ = p.conn.Write(frame) // a failed write is a dropped frame
 	}
 }
 
-// Capture keeps all frames on the underlay until the function that it returns is called.
+// Capture records all underlay frames until the returned function is called.
 func (l *Lab) Capture() (end func() [][]byte) {
 	l.sw.capture(true)
 	return func() [][]byte { return l.sw.capture(false) }
 }
 
-// capture begins or ends to keep frames, and gives those that were kept.
+// capture starts or stops recording and returns the frames recorded so far.
 func (s *netSwitch) capture(on bool) [][]byte {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,7 +104,7 @@ func (s *netSwitch) capture(on bool) [][]byte {
 	return was
 }
 
-// socketPair is a connection and its far end, for a process that is started with it.
+// socketPair returns a connection and its far end, to be passed to a child process.
 func socketPair(kind int) (net.Conn, *os.File, error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, kind|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

@@ -1,13 +1,13 @@
 //go:build linux
 
-// Package vm makes hosts that are virtual machines: Debian's kernel and Debian's systemd
-// under qemu, which emulates the processor, joined by an underlay switch in this process. The
-// machine that they run on is not touched: no link, no mount, no installed package but qemu.
+// Package vm runs test hosts as virtual machines, with Debian's kernel and systemd under qemu's CPU
+// emulation, connected by an in-process switch. It creates no links or mounts on the local machine,
+// and needs no package installed there but qemu.
 //
-// Programs that use it call Main first of all, since the agent that runs commands in a host
-// is the calling program itself; CGO_ENABLED=0 keeps it independent of the C library there.
-// Everything that a Lab makes goes away with the process that made it: qemu ends with it, and
-// the disks are files without a name.
+// Programs that use it must call Main first, because the calling program is also the agent that
+// runs commands in a host. Build it with CGO_ENABLED=0, so that it does not depend on the host's C
+// library. A Lab does not outlive its process: qemu is killed with it, and the disks are anonymous
+// files.
 package vm
 
 import (
@@ -22,12 +22,12 @@ import (
 	"sync"
 )
 
-// Config says what machines to make.
+// Config describes the machines to create.
 type Config struct {
 	Hosts  int                     // at most 200
-	Memory int                     // MiB of each; default 512
-	Bare   bool                    // without heddle
-	Files  func(root string) error // puts more files into the hosts' root file systems, below root
+	Memory int                     // MiB per host; default 512
+	Bare   bool                    // do not install heddle
+	Files  func(root string) error // adds files to the hosts' root file system, staged at root
 }
 
 // Lab is a set of virtual machines and their switch.
@@ -37,17 +37,17 @@ type Lab struct {
 	hosts []*Host
 }
 
-// Missing says what this machine lacks for virtual machines, or is "".
+// Missing describes what this machine lacks to run virtual machines, or returns "".
 func Missing() string {
 	if runtime.GOARCH != "amd64" {
-		return "virtual machines are made of Debian's packages for amd64"
+		return "virtual machines require amd64"
 	}
 	for prog, pkg := range map[string]string{
 		"qemu-system-x86_64": "qemu-system-x86", "mke2fs": "e2fsprogs", "dpkg-deb": "dpkg",
 		"apt-get": "apt",
 	} {
 		if _, err := exec.LookPath(prog); err != nil {
-			return fmt.Sprintf("the program %s is missing; apt-get install %s", prog, pkg)
+			return fmt.Sprintf("%s is not installed; run apt-get install %s", prog, pkg)
 		}
 	}
 	if os.Geteuid() != 0 {
@@ -56,8 +56,8 @@ func Missing() string {
 	return ""
 }
 
-// New boots hosts and waits until systemd has started all of each. heddle is installed in
-// them by `make install` and not yet enabled, if they aren't to be bare.
+// New boots the hosts and waits until systemd has finished starting on each. Unless cfg.Bare is
+// set, heddle is installed with `make install` but not enabled.
 func New(ctx context.Context, cfg Config) (*Lab, error) {
 	if cfg.Memory == 0 {
 		cfg.Memory = 512
@@ -73,7 +73,7 @@ func New(ctx context.Context, cfg Config) (*Lab, error) {
 	return l, nil
 }
 
-// prepare makes the image and the hosts' disks.
+// prepare builds the image and the hosts' disks.
 func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 	repo, err := repository()
 	if err != nil {
@@ -82,7 +82,7 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 	if l.image, err = output(
 		exec.CommandContext(ctx, filepath.Join(repo, "tools/vm-image.sh")),
 	); err != nil {
-		return fmt.Errorf("make the image: %w", err)
+		return fmt.Errorf("failed to build the image: %w", err)
 	}
 	root, err := os.MkdirTemp("", "heddle-vm-")
 	if err != nil {
@@ -92,7 +92,7 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 	if err := stage(root); err != nil {
 		return err
 	}
-	if !cfg.Bare { // what runs is what was built, as with the other scenarios
+	if !cfg.Bare { // install the existing build, as the other end-to-end tests use it too
 		if _, err := output(exec.CommandContext(ctx,
 			"make", "-s", "-C", repo, "install", "DESTDIR="+filepath.Join(root, "upper"),
 		)); err != nil {
@@ -107,17 +107,17 @@ func (l *Lab) prepare(ctx context.Context, cfg Config) error {
 	for i := range cfg.Hosts {
 		h := &Host{lab: l, n: i + 1, memory: cfg.Memory}
 		if h.disk, err = newDisk(ctx, root, h, cfg.Hosts); err != nil {
-			return fmt.Errorf("make the disk of %s: %w", h.Name(), err)
+			return fmt.Errorf("failed to create the disk of %s: %w", h.Name(), err)
 		}
 		l.hosts = append(l.hosts, h)
 	}
 	return nil
 }
 
-// Hosts are all hosts in order.
+// Hosts returns all hosts in order.
 func (l *Lab) Hosts() []*Host { return l.hosts }
 
-// Close ends all hosts and removes everything. It may be called more than once.
+// Close powers off all hosts and releases their disks. It may be called more than once.
 func (l *Lab) Close() error {
 	err := each(l.hosts, (*Host).PullPlug)
 	for _, h := range l.hosts {
@@ -126,7 +126,7 @@ func (l *Lab) Close() error {
 	return err
 }
 
-// repository is the directory of go.mod, at or above the working directory.
+// repository returns the directory that contains go.mod, at or above the working directory.
 func repository() (string, error) {
 	dir, err := os.Getwd()
 	if err != nil {
@@ -140,8 +140,8 @@ func repository() (string, error) {
 	return "", errors.New("the working directory is not in heddle's repository")
 }
 
-// output runs a program of this machine. What it says besides its output is this process's
-// own to say.
+// output runs a local command and returns its standard output. Its standard error is passed
+// through.
 func output(cmd *exec.Cmd) (string, error) {
 	cmd.Stderr = os.Stderr
 	out, err := cmd.Output()
@@ -151,7 +151,7 @@ func output(cmd *exec.Cmd) (string, error) {
 	return strings.TrimSpace(string(out)), err
 }
 
-// each runs a step for all hosts at once.
+// each runs step for all hosts concurrently.
 func each(hosts []*Host, step func(*Host) error) error {
 	errs := make([]error, len(hosts))
 	var wg sync.WaitGroup

@@ -16,8 +16,9 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// Each row of the page "Ways in" makes a workload that another host reaches, and that gets and loses a further network.
-func TestWaysIn(t *testing.T) {
+// Each row of the table in attaching-workloads.md creates a workload that another host can reach,
+// and that can join and leave a second network.
+func TestDocumentedAttachMethods(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../docs/guide/attaching-workloads.md")
 	if err != nil {
@@ -40,13 +41,13 @@ func TestWaysIn(t *testing.T) {
 		what := strings.TrimSpace(row[1])
 		t.Run(what, func(t *testing.T) {
 			w := world{hosts.Cluster, t, hosts.judges}
-			w.prepareWay(a, what)
+			w.prepareRow(a, what)
 			for _, quoted := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(row[2], -1) {
-				w.typeWay(a, quoted[1])
+				w.runRowCommand(a, quoted[1])
 			}
 			e := w.newEndpoint(a, "app", seen)
 			defer w.ok(a, "detach", e.Name)
-			if what == "a virtual machine" { // other scenarios start one at the tap
+			if what == "a virtual machine" { // other tests boot a VM on the tap
 				w.sh(a, "ip link show tap0")
 				return
 			}
@@ -59,8 +60,8 @@ func TestWaysIn(t *testing.T) {
 	}
 }
 
-// prepareWay gives a host what the reader of a row has already.
-func (w world) prepareWay(h *lab.Host, what string) {
+// prepareRow sets up what a row assumes that the reader already has.
+func (w world) prepareRow(h *lab.Host, what string) {
 	atEnd := func(line string) { w.t.Cleanup(func() { _ = h.Run(context.Background(), "sh", "-c", line) }) }
 	switch what {
 	case "Compose":
@@ -82,8 +83,8 @@ func (w world) prepareWay(h *lab.Host, what string) {
 	}
 }
 
-// typeWay runs a command of the page, with what this host has for its placeholders.
-func (w world) typeWay(h *lab.Host, command string) {
+// runRowCommand runs a command from the page with its placeholders filled in.
+func (w world) runRowCommand(h *lab.Host, command string) {
 	w.t.Helper()
 	line := strings.NewReplacer(
 		"IMAGE job", "--cgroup '' --rootfs /run/root job /bin/sleep 1000",
@@ -102,7 +103,8 @@ func (w world) typeWay(h *lab.Host, command string) {
 	w.t.Cleanup(func() { _ = p.Signal(unix.SIGTERM); <-p.Done() })
 }
 
-// newEndpoint waits until a host has an endpoint in a network that was not seen yet, with its name and in its place.
+// newEndpoint waits until h has a ready endpoint in network that is not in seen and has its final
+// workload and interface names.
 func (w world) newEndpoint(h *lab.Host, network string, seen map[string]bool) (e cluster.Endpoint) {
 	w.t.Helper()
 	if err := eventually(w.t.Context(), 2*patience, func(ctx context.Context) error {
