@@ -30,7 +30,7 @@ func TestRestore(t *testing.T) {
 	token := w.ok(m, "token", "create", "worker", "-q")
 	w.refused(a, 1, []string{"worker", "n1, n2, n3"}, "backup", "/run/x", "--plain")
 	w.ok(m, "backup", "/run/cluster", "--plain")
-	w.refused(m, 1, []string{"cluster .* already"}, "restore", "/run/cluster", "--yes")
+	w.refused(m, 1, []string{"already in cluster"}, "restore", "/run/cluster", "--yes")
 	text, err := os.ReadFile(m.Path("/run/cluster"))
 	if err == nil {
 		err = os.WriteFile(fresh.Path("/run/cluster"), text, 0o600)

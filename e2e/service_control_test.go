@@ -33,7 +33,7 @@ func (w world) behind(h *lab.Host, ref, node, workload, state, detail string) {
 		out, err := w.Do(ctx, h, "service", "ps", ref, "--format", line)
 		want := strings.TrimSpace(fmt.Sprintf("%s/%s %s %s", node, workload, state, detail))
 		if err == nil && !slices.ContainsFunc(strings.Split(out, "\n"), func(l string) bool { return strings.HasPrefix(l, want) }) {
-			err = fmt.Errorf("there is no %q in:\n%s", want, out)
+			err = fmt.Errorf("no line starts with %q in:\n%s", want, out)
 		}
 		return err
 	})
@@ -119,7 +119,7 @@ func (w shopFixture) checkConflicts(h *lab.Host, taken cluster.Endpoint) {
 // checkBackendStates takes the service's backends through every state.
 func (w shopFixture) checkBackendStates(m, a *lab.Host) {
 	w.t.Helper()
-	w.behind(m, "shop", "n4", "web1", "unhealthy", "connect to ") // attached before the health check was configured
+	w.behind(m, "shop", "n4", "web1", "unhealthy", "failed to connect to ") // attached before the health check was configured
 	web := w.run(a, "web1", probe.Args("serve", "-port", "8080")...)
 	w.run(m, "web2", probe.Args("serve", "-port", "8080")...)
 	w.behind(m, "shop", "n4", "web1", "used", "")
@@ -133,7 +133,7 @@ func (w shopFixture) checkBackendStates(m, a *lab.Host) {
 	if err := web.Kill(); err != nil {
 		w.t.Fatal(err)
 	}
-	w.behind(m, "shop", "n4", "web1", "unhealthy", "connect to ")
+	w.behind(m, "shop", "n4", "web1", "unhealthy", "failed to connect to ")
 	if s := w.service(a, "shop"); len(s.Backends) != 2 || !strings.Contains(s.Backends[1].Detail, "refused") || time.Since(s.Backends[1].Since).Abs() > time.Minute {
 		w.t.Errorf("unexpected backends: %+v", s.Backends)
 	}
