@@ -18,25 +18,25 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-var updateGuide = flag.Bool("update-guide", false, "write what the guide's commands print into its pages")
+var updateGuide = flag.Bool("update-guide", false, "rewrite the guide's pages with the commands' actual output")
 
-// What the pages of docs/guide show is what happens.
+// The commands in docs/guide print the output that the pages show.
 func TestGuide(t *testing.T) {
 	t.Parallel()
-	replay(t, func(page string) bool { return !strings.Contains(page, swarms) })
+	replay(t, func(page string) bool { return !strings.Contains(page, swarmMarker) })
 }
 
-// swarms is in the page that moves what runs in a swarm, which takes its time.
-const swarms = "# docker swarm "
+// swarmMarker identifies the Swarm migration page, which is slow and has its own test.
+const swarmMarker = "# docker swarm "
 
-// A stack of Docker Swarm goes over to heddle while it runs, as the guide has it.
+// A running Swarm stack migrates to heddle as the guide describes.
 func TestFromSwarm(t *testing.T) {
 	t.Parallel()
-	replay(t, func(page string) bool { return strings.Contains(page, swarms) })
+	replay(t, func(page string) bool { return strings.Contains(page, swarmMarker) })
 }
 
-// replay runs the commands of some pages.
-func replay(t *testing.T, some func(page string) bool) {
+// replay runs the commands of the pages that match.
+func replay(t *testing.T, match func(page string) bool) {
 	t.Helper()
 	pages, err := filepath.Glob("../docs/guide/*.md")
 	if err != nil {
@@ -49,7 +49,7 @@ func replay(t *testing.T, some func(page string) bool) {
 			t.Fatal(err)
 		}
 		hosts := guide.Hosts(string(page))
-		if len(hosts) == 0 || guide.Machines(string(page)) || !some(string(page)) { // e2e/vm has machines
+		if len(hosts) == 0 || guide.Machines(string(page)) || !match(string(page)) { // e2e/vm replays those that need qemu
 			continue
 		}
 		tried++
@@ -61,7 +61,7 @@ func replay(t *testing.T, some func(page string) bool) {
 			}
 			run := w.shell
 			if strings.Contains(string(page), "# docker ") {
-				// With the default bridge, as readers have it: Docker warns at each start otherwise.
+				// Keep the default bridge, as readers do. Without it, Docker warns at each start.
 				run = w.dockWith(w.Hosts(), func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") }).shell
 			}
 			got := guide.Replay(string(page), run)
@@ -74,28 +74,28 @@ func replay(t *testing.T, some func(page string) bool) {
 				}
 				return
 			}
-			t.Errorf("the commands of %s print something else (go test ./e2e -run TestGuide -update-guide writes that down):\n%s", file, guide.Difference(string(page), got))
+			t.Errorf("the output of the commands in %s differs (update it with go test ./e2e -run TestGuide -update-guide):\n%s", file, guide.Difference(string(page), got))
 		})
 	}
 	if tried == 0 {
-		t.Error("there is no such page: the test is blind")
+		t.Error("no page matched")
 	}
 }
 
-// shell runs a line of root's shell on a host, by name, and answers with all that it prints.
+// shell runs a command line as root on the named host and returns its combined output.
 func (w world) shell(host, line string) string {
-	out, _ := w.called(host).Output(w.t.Context(), "sh", "-c", "exec 2>&1\n"+line) // what fails says so
+	out, _ := w.called(host).Output(w.t.Context(), "sh", "-c", "exec 2>&1\n"+line) // errors appear in the output
 	return out
 }
 
-// shell asks Docker for nothing before it has the networks that heddle has: readers type slower than that.
+// shell waits for Docker to have heddle's networks before a docker command, as a reader's typing would.
 func (w engines) shell(host, line string) string {
 	if h := w.called(host); strings.HasPrefix(line, "docker ") {
 		w.soon(testenv.Timeout, "Docker on "+host+" has heddle's networks", func(ctx context.Context) error {
-			// Each time anew: one that Docker has made gets its name in heddle a moment later.
+			// List them on every attempt: a network created through Docker gets its name a moment later.
 			names, err := w.Do(ctx, h, "network", "ls", "--format", "{{.Name}}")
 			if err != nil {
-				return ctx.Err() // where heddle lists none, there is nothing to wait for
+				return ctx.Err() // if heddle cannot list networks, there is nothing to wait for
 			}
 			return w.hasNow(ctx, h, slices.Sorted(slices.Values(strings.Fields(names))))
 		})
@@ -103,12 +103,12 @@ func (w engines) shell(host, line string) string {
 	return w.world.shell(host, line)
 }
 
-// called is the host of a name.
+// called returns the host with the given name.
 func (w world) called(name string) *lab.Host {
 	w.t.Helper()
 	i := slices.IndexFunc(w.Hosts(), func(h *lab.Host) bool { return h.Name() == name })
 	if i < 0 {
-		w.t.Fatalf("there is no host %s", name)
+		w.t.Fatalf("host %s not found", name)
 	}
 	return w.Hosts()[i]
 }
