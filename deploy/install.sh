@@ -1,18 +1,18 @@
 #!/bin/sh
-# Installs heddle on this host, starts it, and joins a cluster where a join line follows:
+# Installs and starts heddle on this host. If the arguments are a join command, it also joins that cluster:
 #
 #   curl -fsSL https://github.com/heddle-net/heddle/releases/latest/download/install.sh | sudo sh
 #   curl -fsSL … | sudo sh -s -- heddle join 10.0.0.1 --token HDL1-…
 #
-# It takes the package of this distribution, checks its sum, and gives it to the package manager. Run again, it
-# upgrades. HEDDLE_RELEASES names another place of the packages: an address, or a folder.
+# The script downloads the package for this distribution, verifies its checksum and installs it. Run it again to
+# upgrade. Set HEDDLE_RELEASES to a URL or a directory to install from there instead.
 set -eu
 
 source=https://github.com/heddle-net/heddle
 releases=${HEDDLE_RELEASES:-$source/releases/latest/download}
-manual="build it yourself: $source#quick-start"
+manual="build from source: $source#quick-start"
 
-export HEDDLE_HOST='' HEDDLE_SOCKET="${HEDDLE_SOCKET:-/run/heddle/heddle.sock}" # this host's, whatever context is in use
+export HEDDLE_HOST='' HEDDLE_SOCKET="${HEDDLE_SOCKET:-/run/heddle/heddle.sock}" # ignore the current context
 
 say() { printf 'heddle: %s\n' "$*" >&2; }
 fail() {
@@ -21,35 +21,35 @@ fail() {
 }
 has() { command -v "$1" >/dev/null 2>&1; }
 
-# architecture is the host's, as packages call it.
+# architecture prints the host's architecture as it appears in package names.
 architecture() {
 	case $(uname -s) in
 	Linux) ;;
-	*) fail "networks need Linux, and this is $(uname -s); the command line alone is in the archives at $releases" ;;
+	*) fail "the daemon requires Linux, but this is $(uname -s); archives with only the CLI are at $releases" ;;
 	esac
 	machine=$(uname -m)
 	[ "$(getconf LONG_BIT 2>/dev/null || echo 64)" = 64 ] || machine="$machine with 32-bit programs"
 	case $machine in
 	x86_64 | amd64) echo amd64 ;;
 	aarch64 | arm64) echo arm64 ;;
-	*) fail "there is no package for $machine; $manual" ;;
+	*) fail "no package for $machine; $manual" ;;
 	esac
 }
 
-# format is that of the packages which this distribution takes.
+# format prints this distribution's package format.
 format() {
-	if has apk; then # before others: busybox has some of its own
+	if has apk; then # first, because busybox provides its own dpkg and rpm
 		echo apk
 	elif has dpkg; then
 		echo deb
 	elif has rpm; then
 		echo rpm
 	else
-		fail "this distribution has neither dpkg, rpm nor apk; $manual"
+		fail "no supported package manager found (dpkg, rpm or apk); $manual"
 	fi
 }
 
-# fetch copies a file of the release into the working directory.
+# fetch copies a release file into the working directory.
 fetch() {
 	case $releases in
 	http://* | https://*)
@@ -58,57 +58,57 @@ fetch() {
 		elif has wget; then
 			wget -q -O "$1" "$releases/$1"
 		else
-			fail "neither curl nor wget is there; install one of them"
+			fail "neither curl nor wget was found; install one of them"
 		fi
 		;;
 	*) cp "$releases/$1" "$1" ;;
-	esac || fail "$releases/$1 could not be fetched whole; nothing is installed"
+	esac || fail "failed to download $releases/$1; nothing was installed"
 }
 
-# package gives a file to the package manager, which keeps a configuration that was changed. The packages are not
-# signed, which apk and RPM 6 refuse by default; main has verified the checksum.
+# package installs a package file, keeping any modified configuration. The packages are not signed, which apk and
+# RPM 6 refuse by default; main has verified the checksum.
 package() {
 	case $1 in
 	*.deb) dpkg --force-confold -i "./$1" ;;
 	*.rpm) rpm -U --nosignature --replacepkgs --oldpackage "./$1" ;;
 	*.apk) apk add --allow-untrusted "./$1" ;;
-	esac </dev/null >&2 || fail "the package manager refused $1, as it says above"
+	esac </dev/null >&2 || fail "failed to install $1; see the package manager's output above"
 }
 
-# start runs the daemon, now and after each boot.
+# start starts the daemon and enables it at boot.
 start() {
 	if [ -d /run/systemd/system ]; then
-		systemctl enable --now heddle >&2 || fail "the daemon does not start: journalctl -u heddle says why"
+		systemctl enable --now heddle >&2 || fail "failed to start the daemon; see journalctl -u heddle"
 	elif has rc-service; then
 		{ rc-update -q add heddle && rc-service -q heddle restart; } >&2 ||
-			fail "the daemon does not start: /var/log/heddle.log says why"
+			fail "failed to start the daemon; see /var/log/heddle.log"
 	else
-		fail "heddle is installed. Nothing that starts services was found: have this run as root: heddle daemon   # $source/blob/main/docs/installing.md has how"
+		fail "heddle is installed, but no service manager was found; run \`heddle daemon\` as root (see $source/blob/main/docs/installing.md)"
 	fi
 	tries=50
 	until heddle status >/dev/null 2>&1; do
-		[ "$((tries -= 1))" -gt 0 ] || fail "the daemon does not answer: heddle doctor says why"
+		[ "$((tries -= 1))" -gt 0 ] || fail "the daemon is not responding; run \`heddle doctor\`"
 		sleep 0.2
 	done
 }
 
-# Nothing runs before the last line is read: a script that was cut off does nothing.
+# main is called on the last line, so a truncated download does nothing.
 main() {
-	[ "$(id -u)" = 0 ] || fail "this installs a package and needs root; put sudo before sh"
+	[ "$(id -u)" = 0 ] || fail "installing a package requires root; run this script with sudo"
 	case "${1-} ${2-}" in
 	"sudo heddle") shift 2 ;;
 	"heddle "*) shift ;;
 	esac
 	case ${1-join} in
 	join) ;;
-	*) fail "the arguments are no join line, as heddle init prints one: heddle join 10.0.0.1 --token HDL1-…" ;;
+	*) fail "the arguments are not a join command; use the one that \`heddle init\` prints: heddle join 10.0.0.1 --token HDL1-…" ;;
 	esac
 	arch=$(architecture)
 	format=$(format)
 	end="_linux_$arch.$format"
 	case $releases in
 	http://* | https://*) ;;
-	*) releases=$(cd "$releases" 2>/dev/null && pwd) || fail "the folder $HEDDLE_RELEASES is not there; nothing is installed" ;;
+	*) releases=$(cd "$releases" 2>/dev/null && pwd) || fail "directory $HEDDLE_RELEASES not found; nothing was installed" ;;
 	esac
 	dir=$(mktemp -d)
 	trap 'rm -rf "$dir"' EXIT
@@ -119,14 +119,14 @@ main() {
 	say "installing $file from $releases"
 	fetch "$file"
 	printf '%s\n' "$line" | sha256sum -c >/dev/null 2>&1 ||
-		fail "$file is not what the release says (SHA256SUMS); nothing is installed: try again, or tell its maintainers"
+		fail "the checksum of $file does not match SHA256SUMS; nothing was installed. Try again, or report this to the maintainers"
 	package "$file"
 	start
 	member=$(heddle status --format '{{.Member}}')
 	case $member$# in
-	true0) say "it runs, and this host is in its cluster as before" ;;
-	true*) say "this host is in a cluster already; \`heddle leave\` takes it out" ;;
-	*0) say "it runs. Make a cluster with \`heddle init\`, or join one as \`heddle token create worker\` there says" ;;
+	true0) say "the daemon is running, and this host is in its cluster as before" ;;
+	true*) say "this host is already in a cluster; run \`heddle leave\` first" ;;
+	*0) say "the daemon is running. Create a cluster with \`heddle init\`, or run \`heddle token create worker\` on a manager to get a join command" ;;
 	*) heddle "$@" ;;
 	esac
 }

@@ -1,4 +1,5 @@
-// Package deploy_test checks what `make install` puts on a host.
+// Package deploy_test tests `make install`, the installer, the package scripts and the Prometheus
+// files.
 package deploy_test
 
 import (
@@ -9,7 +10,7 @@ import (
 	"testing"
 )
 
-// Root often has no Go in its PATH: what the user has built is copied, and nothing is built again.
+// Root often has no Go in its PATH, so an existing binary is installed without a rebuild.
 func TestInstallCopiesWhatIsBuilt(t *testing.T) {
 	tree, root := t.TempDir(), t.TempDir()
 	if err := os.CopyFS(filepath.Join(tree, "deploy"), os.DirFS(".")); err != nil {
@@ -26,10 +27,10 @@ func TestInstallCopiesWhatIsBuilt(t *testing.T) {
 		return string(out), err
 	}
 	if out, err := install(); err == nil || !strings.Contains(out, "make build") {
-		t.Errorf("with nothing built, make install ends with %v and says\n%s", err, out)
+		t.Errorf("make install without a binary: error %v, output:\n%s", err, out)
 	}
 	if left, _ := os.ReadDir(root); len(left) > 0 {
-		t.Errorf("with nothing built, make install leaves %v", left)
+		t.Errorf("make install without a binary left %v", left)
 	}
 
 	program := "#!/bin/sh\necho heddle v1.2.3\n"

@@ -15,9 +15,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// answers is what the programs of a host do: they note how they are called. Of heddle the daemon runs until
-// it is ended, and answers while it does.
-const answers = `#!/bin/sh
+// hostStub stands in for the host's programs and logs each invocation. The fake daemon runs until
+// it is killed, and status succeeds while it runs.
+const hostStub = `#!/bin/sh
 me=${0##*/}
 echo "$me $*" >> /done
 case "$me $1" in
@@ -30,14 +30,14 @@ case "$me $1" in
 	*Member*) if [ -e /left ]; then echo false; else echo true; fi ;;
 	esac ;;
 "heddle status")
-	[ -z "$HEDDLE_HOST" ] && [ -n "$HEDDLE_SOCKET" ] || exit 1 # else another host may be asked
+	[ -z "$HEDDLE_HOST" ] && [ -n "$HEDDLE_SOCKET" ] || exit 1 # otherwise a remote context could be used
 	[ ! -e /answers ] || cat /answers ;;
 "systemctl -q") [ ! -e /inactive ] ;;
 "deb-systemd-invoke start") [ ! -e /broken ] ;;
 esac
 `
 
-// host is a root directory with busybox and what a distribution has beside it.
+// host returns a root directory with busybox and stubs for the given programs.
 func host(t *testing.T, programs ...string) string {
 	t.Helper()
 	testenv.NeedRoot(t)
@@ -64,7 +64,7 @@ func host(t *testing.T, programs ...string) string {
 		}
 	}
 	for _, p := range append(programs, "heddle", "../libexec/heddle/heddle") {
-		write(t, filepath.Join(root, "usr/bin", p), answers, 0o755)
+		write(t, filepath.Join(root, "usr/bin", p), hostStub, 0o755)
 	}
 	if err := os.CopyFS(filepath.Join(root, "package"), os.DirFS("package")); err != nil {
 		t.Fatal(err)
@@ -72,8 +72,8 @@ func host(t *testing.T, programs ...string) string {
 	return root
 }
 
-// runScript runs one of a package's scripts, and returns what it said, and what it asked of the host.
-func runScript(t *testing.T, root, line, kernel string) (says, done string, ok bool) {
+// runScript runs a package script in a chroot, and returns its output and the commands that it ran.
+func runScript(t *testing.T, root, line, kernel string) (output, done string, ok bool) {
 	t.Helper()
 	_ = os.Remove(filepath.Join(root, "done"))
 	script, args, _ := strings.Cut(line, " ")
@@ -90,13 +90,13 @@ func runScript(t *testing.T, root, line, kernel string) (says, done string, ok b
 	return string(out), string(b), err == nil
 }
 
-func TestScriptsOfPackages(t *testing.T) {
+func TestPackageScripts(t *testing.T) {
 	debian := []string{"systemctl", "deb-systemd-helper", "deb-systemd-invoke"}
 	for line, tc := range map[string]struct {
 		programs []string
-		says     string
+		output   string
 		done     string
-		never    string // done
+		never    string // a command that must not run
 	}{
 		"postinstall configure":       {debian, "heddle init", "deb-systemd-invoke start heddle.service", "disable"},
 		"postinstall configure 0.1.0": {debian, "", "systemctl try-restart heddle.service", "invoke start"},
@@ -109,33 +109,33 @@ func TestScriptsOfPackages(t *testing.T) {
 		"postremove remove":           {debian, "", "daemon-reload", "heddle"},
 	} {
 		t.Run(line, func(t *testing.T) {
-			says, done, ok := runScript(t, host(t, tc.programs...), line, "")
-			if !ok || !strings.Contains(says, tc.says) || !strings.Contains(done, tc.done) || strings.Contains(done, tc.never) {
-				t.Errorf("it says\n%s\nand does\n%s", says, done)
+			output, done, ok := runScript(t, host(t, tc.programs...), line, "")
+			if !ok || !strings.Contains(output, tc.output) || !strings.Contains(done, tc.done) || strings.Contains(done, tc.never) {
+				t.Errorf("output:\n%s\ncommands:\n%s", output, done)
 			}
-			if tc.says == "" && says != "" {
-				t.Errorf("it says\n%s", says)
+			if tc.output == "" && output != "" {
+				t.Errorf("unexpected output:\n%s", output)
 			}
 		})
 	}
 }
 
-// What else of heddle is on the host, or keeps the daemon from running, gets one sentence, and the package is
-// installed whole.
-func TestAPackageMeetsAnotherHeddle(t *testing.T) {
+// A conflicting installation or a daemon that fails to start produces a one-line message, and the
+// installation still succeeds.
+func TestPackageWithConflictingInstall(t *testing.T) {
 	const byHand = "usr/local/lib/systemd/system/heddle.service"
 	for name, tc := range map[string]struct {
-		files []string // that are there
-		line  string
-		says  string
-		never string // done
+		files  []string // files to create first
+		line   string
+		output string
+		never  string // a command that must not run
 	}{
-		"a daemon built by hand":           {[]string{byHand, "usr/local/bin/heddle"}, "postinstall configure", "make uninstall", "start"},
-		"the same at an upgrade":           {[]string{byHand, "usr/local/bin/heddle"}, "postinstall configure 0.1.0", "make uninstall", "start"},
-		"a program before it in the path":  {[]string{"usr/local/bin/heddle"}, "postinstall configure 0.1.0", "remove it: sudo rm /usr/local/bin/heddle", "make"},
-		"a daemon that somebody has typed": {[]string{"inactive"}, "postinstall configure", "systemd did not start", "invoke"},
-		"a daemon that does not start":     {[]string{"broken"}, "postinstall configure", "journalctl -u heddle", "disable"},
-		"what a removal has kept":          {[]string{"var/lib/heddle/program"}, "postinstall configure 0.1.0", "heddle runs", "try-restart"},
+		"a daemon built by hand":          {[]string{byHand, "usr/local/bin/heddle"}, "postinstall configure", "make uninstall", "start"},
+		"the same at an upgrade":          {[]string{byHand, "usr/local/bin/heddle"}, "postinstall configure 0.1.0", "make uninstall", "start"},
+		"a program before it in the path": {[]string{"usr/local/bin/heddle"}, "postinstall configure 0.1.0", "remove it: sudo rm /usr/local/bin/heddle", "make"},
+		"a manually started daemon":       {[]string{"inactive"}, "postinstall configure", "systemd did not start", "invoke"},
+		"a daemon that does not start":    {[]string{"broken"}, "postinstall configure", "journalctl -u heddle", "disable"},
+		"a reinstall after removal":       {[]string{"var/lib/heddle/program"}, "postinstall configure 0.1.0", "heddle is running", "try-restart"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			root := host(t, "systemctl", "deb-systemd-helper", "deb-systemd-invoke")
@@ -146,9 +146,9 @@ func TestAPackageMeetsAnotherHeddle(t *testing.T) {
 				}
 				write(t, f, "#!/bin/sh\n", 0o755)
 			}
-			says, done, ok := runScript(t, root, tc.line, "")
-			if !ok || !strings.Contains(says, tc.says) || strings.Count(says, "\n") != 1 || strings.Contains(done, tc.never) {
-				t.Errorf("it says\n%s\nand does\n%s", says, done)
+			output, done, ok := runScript(t, root, tc.line, "")
+			if !ok || !strings.Contains(output, tc.output) || strings.Count(output, "\n") != 1 || strings.Contains(done, tc.never) {
+				t.Errorf("output:\n%s\ncommands:\n%s", output, done)
 			}
 		})
 	}
@@ -170,8 +170,8 @@ func TestPackageRaisesOnlyDefaultNeighborLimits(t *testing.T) {
 		}
 		write(t, file, limit.before, 0o644)
 	}
-	if says, _, ok := runScript(t, root, "postinstall 1", ""); !ok {
-		t.Fatal(says)
+	if output, _, ok := runScript(t, root, "postinstall 1", ""); !ok {
+		t.Fatal(output)
 	}
 	for name, limit := range limits {
 		if got, err := os.ReadFile(filepath.Join(root, "proc/sys/net", name)); string(got) != limit.after {
@@ -180,7 +180,7 @@ func TestPackageRaisesOnlyDefaultNeighborLimits(t *testing.T) {
 	}
 }
 
-func TestAPackageRefusesAReadOnlySystem(t *testing.T) {
+func TestPackageRefusesReadOnlySystem(t *testing.T) {
 	root := host(t)
 	usr := filepath.Join(root, "usr")
 	for _, flags := range []uintptr{syscall.MS_BIND, syscall.MS_BIND | syscall.MS_REMOUNT | syscall.MS_RDONLY} {
@@ -189,38 +189,38 @@ func TestAPackageRefusesAReadOnlySystem(t *testing.T) {
 		}
 	}
 	t.Cleanup(func() { _ = syscall.Unmount(usr, syscall.MNT_DETACH) })
-	if says, _, ok := runScript(t, root, "preinstall install", "6.1.0"); ok || !strings.Contains(says, "/usr is read-only") {
-		t.Errorf("it ends with %v and says\n%s", ok, says)
+	if output, _, ok := runScript(t, root, "preinstall install", "6.1.0"); ok || !strings.Contains(output, "/usr is read-only") {
+		t.Errorf("succeeded: %v, output:\n%s", ok, output)
 	}
 }
 
-// A manager can't go back to a build that does not read what the managers have written since.
-func TestAPackageRefusesToGoBackTooFar(t *testing.T) {
+// A manager cannot be downgraded to a build that does not support the cluster's feature level.
+func TestPackageRefusesUnsupportedDowngrade(t *testing.T) {
 	script, err := os.ReadFile("package/preinstall.sh")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if reads := fmt.Sprintf("\nreads=%d ", overlay.Level); !strings.Contains(string(script), reads) {
-		t.Errorf("package/preinstall.sh must say what this build reads:%s", reads)
+		t.Errorf("package/preinstall.sh must contain this build's feature level:%s", reads)
 	}
 	root := host(t)
 	for level, want := range map[string]bool{"": true, "1": true, fmt.Sprint(overlay.Level): true, fmt.Sprint(overlay.Level + 1): false} {
 		write(t, filepath.Join(root, "answers"), level, 0o644)
-		says, _, ok := runScript(t, root, "preinstall upgrade 9.0.0", "6.1.0")
-		if ok != want || !ok && !strings.Contains(says, "feature level "+level) {
-			t.Errorf("level %q: %v, %s", level, ok, says)
+		output, _, ok := runScript(t, root, "preinstall upgrade 9.0.0", "6.1.0")
+		if ok != want || !ok && !strings.Contains(output, "feature level "+level) {
+			t.Errorf("level %q: %v, %s", level, ok, output)
 		}
 	}
 }
 
-func TestAPurgeLeavesNothing(t *testing.T) {
+func TestPurgeRemovesEverything(t *testing.T) {
 	root := host(t, "systemctl", "deb-systemd-helper")
-	if says, _, ok := runScript(t, root, "preremove remove", ""); !ok {
-		t.Fatal(says)
+	if output, _, ok := runScript(t, root, "preremove remove", ""); !ok {
+		t.Fatal(output)
 	}
-	says, done, ok := runScript(t, root, "postremove purge", "")
+	output, done, ok := runScript(t, root, "postremove purge", "")
 	if !ok {
-		t.Fatal(says)
+		t.Fatal(output)
 	}
 	at := 0
 	for _, step := range []string{
@@ -229,25 +229,25 @@ func TestAPurgeLeavesNothing(t *testing.T) {
 	} {
 		i := strings.Index(done[at:], step+"\n")
 		if i < 0 {
-			t.Fatalf("%q is missing, or not in its place:\n%s", step, done)
+			t.Fatalf("%q is missing or out of order:\n%s", step, done)
 		}
 		at += i
 	}
 	for _, dir := range []string{"var/lib/heddle", "etc/heddle"} {
 		if _, err := os.Stat(filepath.Join(root, dir)); err == nil {
-			t.Errorf("/%s is left", dir)
+			t.Errorf("/%s still exists", dir)
 		}
 	}
 }
 
-func TestAPackageRefusesAnOldKernel(t *testing.T) {
+func TestPackageRefusesOldKernel(t *testing.T) {
 	root := host(t)
 	for kernel, want := range map[string]bool{
 		"4.19.0-27-amd64": false, "5.9.16": false, "5.10.0-33-amd64": true, "6.1.0-28-amd64": true, "7.0": true, "6.12-rc1": true,
 	} {
-		says, _, ok := runScript(t, root, "preinstall install", kernel)
-		if ok != want || !ok && !strings.Contains(says, kernel) {
-			t.Errorf("%s: %v, %s", kernel, ok, says)
+		output, _, ok := runScript(t, root, "preinstall install", kernel)
+		if ok != want || !ok && !strings.Contains(output, kernel) {
+			t.Errorf("%s: %v, %s", kernel, ok, output)
 		}
 	}
 }

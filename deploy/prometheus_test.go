@@ -12,7 +12,7 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// promtool runs the program that comes with Prometheus, in the directory of its files.
+// promtool runs promtool in the prometheus directory.
 func promtool(t *testing.T, args ...string) {
 	t.Helper()
 	c := exec.Command("promtool", args...)
@@ -29,8 +29,8 @@ func TestPrometheusTakesItsFiles(t *testing.T) {
 	promtool(t, "test", "rules", "heddle.rules.test.yml")
 }
 
-// questions are what Grafana's board asks Prometheus, with its variables filled in.
-func questions(t *testing.T) (all []string) {
+// dashboardQueries returns the Grafana dashboard's queries, with variables substituted.
+func dashboardQueries(t *testing.T) (all []string) {
 	t.Helper()
 	text, err := os.ReadFile("prometheus/grafana.json")
 	if err != nil {
@@ -48,7 +48,7 @@ func questions(t *testing.T) (all []string) {
 		}
 	}
 	if len(all) < 20 {
-		t.Fatalf("the board asks only %d questions", len(all))
+		t.Fatalf("the dashboard has only %d queries", len(all))
 	}
 	return all
 }
@@ -57,7 +57,7 @@ func TestTheBoardAsksWhatPrometheusReads(t *testing.T) {
 	testenv.NeedTools(t, "promtool")
 	var rules strings.Builder
 	rules.WriteString("groups:\n- name: board\n  rules:\n")
-	for _, q := range questions(t) {
+	for _, q := range dashboardQueries(t) {
 		expr, _ := json.Marshal(q)
 		rules.WriteString("  - {record: \"board\", expr: " + string(expr) + "}\n")
 	}
@@ -68,8 +68,8 @@ func TestTheBoardAsksWhatPrometheusReads(t *testing.T) {
 	promtool(t, "check", "rules", "--lint=none", file)
 }
 
-// Alerts and the board use metrics that there are.
-func TestMetricsAreThere(t *testing.T) {
+// The alerts and the dashboard use only documented metrics.
+func TestUsedMetricsExist(t *testing.T) {
 	guide, err := os.ReadFile("../docs/guide/metrics.md")
 	if err != nil {
 		t.Fatal(err)
@@ -78,11 +78,11 @@ func TestMetricsAreThere(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	used := regexp.MustCompile(`heddle_\w+`).FindAllString(string(rules)+strings.Join(questions(t), "\n"), -1)
+	used := regexp.MustCompile(`heddle_\w+`).FindAllString(string(rules)+strings.Join(dashboardQueries(t), "\n"), -1)
 	for _, name := range used {
 		name = regexp.MustCompile(`(_seconds)_(bucket|count|sum)$`).ReplaceAllString(name, "$1")
 		if !strings.Contains(string(guide), "| `"+name+"` |") {
-			t.Errorf("there is no metric %s", name)
+			t.Errorf("unknown metric %s", name)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// `make uninstall` leaves the configuration, and what a package has put there, too.
+// `make uninstall` keeps the configuration and any files that a package also owns.
 func TestUninstall(t *testing.T) {
 	root, program := t.TempDir(), filepath.Join(t.TempDir(), "heddle")
 	write(t, program, "#!/bin/sh\n", 0o755)
@@ -45,7 +45,7 @@ func TestUninstall(t *testing.T) {
 		"usr/lib/NetworkManager/conf.d/heddle.conf", "usr/lib/firewalld/services/heddle.xml",
 	}
 	if got := left(); !slices.Equal(got, want) {
-		t.Errorf("beside a package it leaves %q, want %q", got, want)
+		t.Errorf("with a package installed, remaining files = %q, want %q", got, want)
 	}
 	if err := os.Remove(packaged); err != nil {
 		t.Fatal(err)
@@ -53,6 +53,6 @@ func TestUninstall(t *testing.T) {
 	run("uninstall")
 	want = []string{"etc/heddle", "etc/heddle/heddle.toml", "opt/heddle"}
 	if got := left(); !slices.Equal(got, want) {
-		t.Errorf("it leaves %q, want %q", got, want)
+		t.Errorf("remaining files = %q, want %q", got, want)
 	}
 }

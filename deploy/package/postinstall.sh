@@ -1,13 +1,13 @@
 #!/bin/sh
-# Debian's way is to start a service when it is installed; elsewhere the next command is printed. An upgrade
-# restarts the daemon where it runs: workloads don't notice. Where another heddle is on the host, it goes on, and
-# what to do is said.
+# On Debian, starts the service after installation, as is the convention there; elsewhere, prints the command to do
+# so. An upgrade restarts a running daemon, which does not affect workloads. If another installation of heddle
+# exists, it is left running and the script prints how to switch.
 #
-# Arguments: dpkg gives "configure" and the version before, if any; rpm the number of versions there are; apk the
-# version, and the one before at an upgrade.
+# Arguments: dpkg passes "configure" and the previous version, if any; rpm passes the number of installed versions;
+# apk passes the version, followed by the previous one on an upgrade.
 set -e
 
-export HEDDLE_HOST='' HEDDLE_SOCKET="${HEDDLE_SOCKET:-/run/heddle/heddle.sock}" # this host's, whatever context is in use
+export HEDDLE_HOST='' HEDDLE_SOCKET="${HEDDLE_SOCKET:-/run/heddle/heddle.sock}" # ignore the current context
 
 say() { echo "heddle: $*" >&2; }
 has() { command -v "$1" >/dev/null 2>&1; }
@@ -21,10 +21,10 @@ raise() {
 
 upgrade=
 case "$1:$2" in
-abort-upgrade:*) exit 0 ;; # the other version was refused, and nothing has changed
+abort-upgrade:*) exit 0 ;; # the new version was refused, so nothing changed
 2: | abort-*:* | *:?*) upgrade=yes ;;
 esac
-if [ -e /var/lib/heddle/program ]; then # it was removed, which has kept this, and comes back
+if [ -e /var/lib/heddle/program ]; then # left by preremove: this is a reinstall after a removal
 	rm /var/lib/heddle/program
 	upgrade=
 fi
@@ -40,28 +40,28 @@ if [ -z "$upgrade" ] && has deb-systemd-helper; then
 fi
 
 if [ -e /usr/local/lib/systemd/system/heddle.service ]; then
-	say "the daemon that was built by hand stays in use until you type where it was built:" \
+	say "the daemon that was built by hand is still in use; to switch, run in its source directory:" \
 		"sudo make uninstall && sudo systemctl daemon-reload && sudo systemctl restart heddle"
 	exit 0
 fi
 found=$(command -v heddle || echo /usr/bin/heddle)
 if [ "$(readlink -f "$found")" != /usr/bin/heddle ]; then
-	say "$found goes before /usr/bin/heddle in the path; remove it: sudo rm $found"
+	say "$found comes before /usr/bin/heddle in PATH; remove it: sudo rm $found"
 fi
 if systemd && ! systemctl -q is-active heddle.service && /usr/bin/heddle status >/dev/null 2>&1; then
-	say "a daemon that systemd did not start stays in use; end it, then type: sudo systemctl restart heddle"
+	say "a daemon that systemd did not start is still running; stop it, then run: sudo systemctl restart heddle"
 	exit 0
 fi
 
 if systemd && [ -n "$upgrade" ]; then
-	systemctl try-restart heddle.service || say "the daemon does not start again; journalctl -u heddle says why"
+	systemctl try-restart heddle.service || say "failed to restart the daemon; see journalctl -u heddle"
 elif systemd && has deb-systemd-invoke; then
 	if ! deb-systemd-invoke start heddle.service; then
-		say "the daemon does not start; journalctl -u heddle says why"
+		say "failed to start the daemon; see journalctl -u heddle"
 	elif [ "$(/usr/bin/heddle status --format '{{.Member}}' 2>/dev/null)" = true ]; then
-		echo "heddle runs, and this host is in its cluster as before"
+		echo "heddle is running, and this host is in its cluster as before"
 	else
-		echo "heddle runs. Make a cluster: heddle init   # or join one, as heddle token create worker there says"
+		echo "heddle is running. Create a cluster with 'heddle init', or run 'heddle token create worker' on a manager to get a join command."
 	fi
 elif systemd; then
 	echo "Start heddle: systemctl enable --now heddle"
@@ -70,5 +70,5 @@ elif [ -n "$upgrade" ]; then
 elif has rc-update; then
 	echo "Start heddle: rc-update add heddle && rc-service heddle start"
 else
-	echo "Nothing that starts services runs here. Have this run as root: heddle daemon"
+	echo "No service manager was found. Start the daemon as root: heddle daemon"
 fi

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Stops the daemon when the package is removed, and says what stays.
+# Stops the daemon when the package is removed, and prints what remains.
 #
-# The first argument: dpkg gives "remove" or another word, rpm the number of versions that will be left, apk the version.
+# First argument: dpkg passes "remove" or another action, rpm the number of versions that will remain, apk the version.
 set -e
 
 case "$1" in
@@ -13,14 +13,14 @@ elif command -v rc-service >/dev/null 2>&1; then
 	rc-service --ifstarted heddle stop
 	rc-update -q delete heddle || true
 fi
-echo "heddle is stopped. Workloads keep their networks until the next boot, the node stays a member of its cluster,"
-echo "and its identity stays in /var/lib/heddle."
+echo "heddle is stopped. Workloads stay connected until the next boot. The node is still a member of its cluster,"
+echo "and its identity is kept in /var/lib/heddle."
 if [ "$1" = remove ]; then
-	if [ -d /var/lib/heddle ]; then # a purge needs the program to clean up
+	if [ -d /var/lib/heddle ]; then # a purge needs the binary to clean up
 		whole=/usr/libexec/heddle/heddle
 		ln -f $whole /var/lib/heddle/program 2>/dev/null || cp $whole /var/lib/heddle/program
 	fi
-	echo "This ends all of it: apt-get purge heddle"
+	echo "To remove everything, run: apt-get purge heddle"
 else
-	echo "Where it does not come back, type on a manager: heddle node rm NODE   # and here: rm -r /var/lib/heddle /etc/heddle"
+	echo "To remove the node permanently, run 'heddle node rm NODE' on a manager and 'rm -r /var/lib/heddle /etc/heddle' here."
 fi

@@ -4,7 +4,7 @@ rule_files:
 evaluation_interval: 1m
 
 tests:
-  - name: all is well
+  - name: healthy cluster
     interval: 1m
     input_series:
       - {series: 'up{job="heddle",instance="n1"}', values: '1x60'}
@@ -26,7 +26,7 @@ tests:
     promql_expr_test:
       - {expr: 'ALERTS', eval_time: 50m, exp_samples: []}
 
-  - name: everything is wrong
+  - name: every alert fires
     interval: 1m
     input_series:
       - {series: 'up{job="heddle",instance="n1"}', values: '0x60'}
@@ -68,4 +68,4 @@ tests:
           - exp_labels: {severity: warning, job: heddle, network: net}
             exp_annotations:
               summary: Network net has 3 free addresses left
-              description: "`heddle network update net --subnet PREFIX` adds some."
+              description: "Add a subnet with `heddle network update net --subnet PREFIX`."

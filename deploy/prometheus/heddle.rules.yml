@@ -1,5 +1,5 @@
-# Alerts about heddle. "critical" is what workloads notice, or soon will; "warning" can wait until
-# somebody is at work. What each needs is said by `heddle doctor` on the node that it names.
+# Alerting rules for heddle. A "critical" alert affects workloads, or soon will; a "warning" can wait
+# for working hours. Run `heddle doctor` on the affected node for a suggested fix.
 
 groups:
   - name: heddle
@@ -9,60 +9,60 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: The daemon on {{ $labels.instance }} does not answer
+          summary: The daemon on {{ $labels.instance }} is not responding
           description: >-
-            Workloads there go on, and nobody repairs their networks. Type there: systemctl status heddle
+            Its workloads keep running, but their networks are no longer updated. On that node, run: systemctl status heddle
 
       - alert: HeddleNoLeader
         expr: sum by (job) (heddle_raft_leader) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: No manager leads
+          summary: The managers have no Raft leader
           description: >-
-            Networks, services and leases can't change; workloads go on. More than half of the managers
-            have to reach each other. Type on one of them: heddle doctor
+            Workloads keep running, but networks, services and leases cannot change. A majority of the
+            managers must be able to reach each other. On a manager, run: heddle doctor
 
       - alert: HeddleNoManager
         expr: heddle_manager_connected == 0
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: No manager answers {{ $labels.instance }}
-          description: "Its workloads go on; new ones may get no address. Type there: heddle doctor"
+          summary: "{{ $labels.instance }} cannot reach any manager"
+          description: "Its workloads keep running, but new ones may not get an address. On that node, run: heddle doctor"
 
       - alert: HeddleNodeDead
         expr: max by (job) (heddle_peers{state="dead"}) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} nodes are dead to others"
-          description: "`heddle node ls` names them; `heddle node rm` takes one out that is gone for good."
+          summary: "{{ $value }} nodes are unreachable"
+          description: "List them with `heddle node ls`. If a node is permanently gone, remove it with `heddle node rm`."
 
       - alert: HeddleKernelNotAsWanted
         expr: heddle_unapplied_owners > 0
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} networks or endpoints on {{ $labels.instance }} lack something in the kernel"
-          description: "Type there: heddle status"
+          summary: "{{ $value }} networks or endpoints on {{ $labels.instance }} are not fully applied to the kernel"
+          description: "On that node, run: heddle status"
 
       - alert: HeddleRepairsGoOn
         expr: sum by (job, instance) (increase(heddle_repairs_total[15m])) > 50
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: Something on {{ $labels.instance }} keeps changing what heddle makes
+          summary: Another process on {{ $labels.instance }} keeps changing heddle's kernel state
           description: >-
-            Another program removes links, routes or rules, and heddle puts them back. Type there: heddle doctor
+            heddle is repeatedly restoring deleted interfaces, routes or rules. On that node, run: heddle doctor
 
       - alert: HeddleServiceDown
         expr: sum by (job, network, service) (heddle_service_backends{state="used"}) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: Nothing answers for the service {{ $labels.service }} of {{ $labels.network }}
-          description: "Type on any node: heddle service inspect {{ $labels.service }}"
+          summary: Service {{ $labels.service }} in network {{ $labels.network }} has no active backend
+          description: "On any node, run: heddle service inspect {{ $labels.service }}"
 
       - alert: HeddleNetworkFull
         expr: min by (job, network) (heddle_network_free_addresses) < 10
@@ -70,37 +70,37 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Network {{ $labels.network }} has {{ $value }} free addresses left
-          description: "`heddle network update {{ $labels.network }} --subnet PREFIX` adds some."
+          description: "Add a subnet with `heddle network update {{ $labels.network }} --subnet PREFIX`."
 
       - alert: HeddleForgery
         expr: sum by (job, instance, network, reason) (increase(heddle_network_dropped_packets_total{reason=~"forged_.*"}[5m])) > 0
         labels: {severity: warning}
         annotations:
-          summary: A workload in {{ $labels.network }} on {{ $labels.instance }} sends in another's name
-          description: "`heddle status` there names it. A workload with addresses of its own needs them allowed."
+          summary: A workload in {{ $labels.network }} on {{ $labels.instance }} is sending spoofed packets
+          description: "`heddle status` on that node names the workload. If it needs additional addresses, allow them explicitly."
 
       - alert: HeddleCertificateEnds
         expr: heddle_certificate_expiry_timestamp_seconds - time() < 30 * 86400
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: The certificate of the {{ $labels.certificate }} on {{ $labels.instance }} ends in {{ $value | humanizeDuration }}
+          summary: The {{ $labels.certificate }} certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
           description: >-
-            A node's is renewed halfway through its 90 days, unless no manager answers: type heddle doctor
-            there. The cluster's is replaced by: heddle ca rotate
+            A node certificate is renewed after 45 of its 90 days if a manager is reachable; run heddle doctor
+            on that node. To replace the CA certificate, run: heddle ca rotate
 
       - alert: HeddleDiskSlow
         expr: histogram_quantile(0.99, sum by (job, instance, le) (rate(heddle_raft_write_duration_seconds_bucket[5m]))) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: The disk under the manager {{ $labels.instance }} takes {{ $value | humanizeDuration }} for a write
-          description: Above 0.75 seconds another manager takes over.
+          summary: Raft log writes on manager {{ $labels.instance }} take {{ $value | humanizeDuration }}
+          description: If a write takes more than 0.75 seconds, another manager takes over as leader.
 
       - alert: HeddleChangesSlow
         expr: histogram_quantile(0.9, sum by (job, le) (rate(heddle_convergence_duration_seconds_bucket[10m]))) > 1
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: One change in ten takes over {{ $value | humanizeDuration }} until all nodes have it
-          description: A node is overloaded, or packets are lost between nodes.
+          summary: 10% of changes take more than {{ $value | humanizeDuration }} to reach all nodes
+          description: A node is overloaded, or there is packet loss between nodes.

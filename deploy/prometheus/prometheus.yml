@@ -1,6 +1,6 @@
-# What Prometheus needs to read heddle's metrics: copy it into /etc/prometheus/prometheus.yml. Each node
-# has metrics-address = "ADDRESS:5380" in its /etc/heddle/heddle.toml; ADDRESS is to be one that only
-# your own hosts reach.
+# Example configuration for scraping heddle; copy it to /etc/prometheus/prometheus.yml. On each node,
+# set metrics-address = "ADDRESS:5380" in /etc/heddle/heddle.toml. Use an address that only trusted
+# hosts can reach.
 
 rule_files:
   - heddle.rules.yml
