@@ -1,10 +1,10 @@
 #!/bin/sh
-# Makes what `make vm` boots, in a cache directory: Debian's kernel, a small initial RAM disk and a root file
-# system with Debian's systemd. Packages are unpacked there and never installed. Prints the directory.
+# Builds the image that `make vm` boots and prints its cache directory. The image consists of Debian's kernel, a small
+# initramfs and a root file system with systemd. Packages are only unpacked; nothing is installed on the host.
 set -eu
 
 packages='linux-image-amd64 systemd systemd-sysv udev dbus kmod iproute2 iputils-ping nftables firewalld docker.io netbase busybox-static xz-utils'
-early='virtio_pci virtio_blk virtio_console ext4 overlay' # modules that the initial RAM disk loads
+early='virtio_pci virtio_blk virtio_console ext4 overlay' # modules that the initramfs loads
 
 say() { echo "vm-image: $*" >&2; }
 
@@ -16,20 +16,20 @@ if [ -e "$image/done" ]; then
 	echo "$image"
 	exit 0
 fi
-[ "$(id -u)" = 0 ] || { say 'unpacking a root file system needs root; type it again as root'; exit 1; }
-[ "$(dpkg --print-architecture 2>/dev/null)" = amd64 ] || { say "needs Debian's packages for amd64"; exit 1; }
+[ "$(id -u)" = 0 ] || { say 'unpacking a root file system requires root'; exit 1; }
+[ "$(dpkg --print-architecture 2>/dev/null)" = amd64 ] || { say 'building the image requires Debian on amd64'; exit 1; }
 
 mkdir -p "$cache"
 exec 9>"$cache/lock"
 flock 9
-[ ! -e "$image/done" ] || exec "$self" # made by another run meanwhile
+[ ! -e "$image/done" ] || exec "$self" # another run built it while we waited
 work=$cache/work
 trap 'rm -rf "$work"' EXIT
 rm -rf "$work"
 mkdir -p "$work/apt/partial" "$work/root" "$work/image"
 cd "$work"
 
-# apt is told that nothing is installed, so it finds and checks the whole closure.
+# With an empty status file, apt downloads and verifies all dependencies.
 say "fetching Debian's kernel and systemd into $cache"
 apt-get -qq update
 # shellcheck disable=SC2086
@@ -49,7 +49,7 @@ for deb in apt/*.deb; do
 		--exclude='./usr/share/doc/*' --exclude='./usr/share/man/*' --exclude='./usr/share/locale/*'
 done
 
-# What the packages' scripts would have done and this root needs.
+# Do the necessary parts of the packages' maintainer scripts.
 cp root/usr/share/base-passwd/passwd.master root/etc/passwd
 cp root/usr/share/base-passwd/group.master root/etc/group
 chroot root systemd-sysusers >&2 2>/dev/null
@@ -63,8 +63,8 @@ ln -s org.fedoraproject.FirewallD1.server.policy.choice root/usr/share/polkit-1/
 mkdir -p root/var/lib/heddle
 chroot root python3 -m compileall -q /usr/lib/python3 # firewalld starts in half the time
 
-# Only drivers that a host under qemu can meet. A module that is not there is not looked for: without
-# cfg80211, say, networkd is up a second earlier.
+# Keep only the drivers that a qemu guest needs. Missing modules are not probed: without cfg80211, for
+# example, networkd starts a second earlier.
 modules=$(echo root/lib/modules/*)
 release=${modules##*/}
 (
@@ -81,8 +81,8 @@ release=${modules##*/}
 )
 chroot root depmod "$release"
 
-# The boot is that of a server, less what a host without screen, users and odd file systems can do without:
-# under emulation it counts.
+# Boot like a normal server, but mask the units for consoles, logins and unused file systems, which are slow
+# under emulation.
 units=root/etc/systemd/system
 for unit in \
 	modprobe@configfs.service modprobe@dm_mod.service modprobe@drm.service modprobe@efi_pstore.service \
@@ -100,20 +100,20 @@ cat >"$units/systemd-udev-trigger.service.d/few.conf" <<'END'
 ExecStart=
 ExecStart=udevadm trigger --type=devices --action=add --subsystem-match=net --subsystem-match=virtio
 END
-rm root/lib/systemd/system-generators/* # they run anew at each daemon-reload
+rm root/lib/systemd/system-generators/* # they would run on every daemon-reload
 chroot root systemctl -q enable systemd-networkd
 chroot root systemctl -q set-default multi-user.target
 
-# The kernel as it is inside its compressed file, at the offset that its header names: the emulated machine
-# would take two seconds to unpack it.
-say 'making kernel, initial RAM disk and root file system'
+# Extract the uncompressed kernel, using the payload offset in the bzImage header. Decompressing it under
+# emulation would take two seconds.
+say 'building the kernel image, initramfs and root file system'
 kernel=root/boot/vmlinuz-$release
 number() { od -An -t "u$2" -j "$1" -N "$2" "$kernel" | tr -d ' '; }
 offset=$((($(number 497 1) + 1) * 512 + $(number 584 4)))
 tail -c "+$((offset + 1))" "$kernel" | head -c "$(($(number 588 4) - 4))" |
 	chroot root xz -dc >image/vmlinux
 
-# The initial RAM disk lays a machine's own disk over the root file system that all share.
+# The initramfs overlays each machine's own disk on the shared root file system.
 mkdir -p ram/bin ram/proc ram/dev ram/modules ram/shared ram/disk ram/root
 cp root/bin/busybox ram/bin
 # shellcheck disable=SC2086
@@ -138,6 +138,6 @@ chmod 755 ram/init
 rm -rf root/boot
 mke2fs -q -t ext4 -O ^has_journal -d root image/root.ext4 1000M >&2
 touch image/done
-find "$cache" -mindepth 2 -maxdepth 2 -name done -mtime +7 -printf '%h\0' | xargs -0r rm -rf # images of other versions
+find "$cache" -mindepth 2 -maxdepth 2 -name done -mtime +7 -printf '%h\0' | xargs -0r rm -rf # remove images unused for a week
 mv image "$image"
 echo "$image"

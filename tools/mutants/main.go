@@ -1,8 +1,8 @@
-// Mutants breaks heddle on purpose, one way after the other, and runs the tests that must notice. It
-// fails when one passes: then nothing keeps what that line does.
+// Mutants injects bugs into heddle one at a time and runs the tests that should catch each. It
+// fails if those tests pass, because the mutated line is then untested.
 //
-// A mutant is an edit of the source, given to the compiler by an overlay: no file is changed. To add
-// one, add it to the table in mutants.go.
+// A mutant is a source edit passed to the compiler with -overlay, so no file changes. The mutants
+// are listed in mutants.go.
 package main
 
 import (
@@ -17,22 +17,23 @@ import (
 	"sync/atomic"
 )
 
-// mutant is a way in which heddle could be broken.
+// mutant is a deliberately injected bug.
 type mutant struct {
-	what  string   // is wrong, for people
-	file  string   // from the repository's root
-	edits []string // old text, which is there once, and new, in pairs
-	tests string   // the package, and the tests that must fail there, as a regexp
+	what  string   // description of the bug
+	file  string   // relative to the repository root
+	edits []string // pairs of old text, which must occur once, and new text
+	tests string   // the package, and a regexp for the tests that must fail
 }
 
-// atOnce is how many are tried side by side: most of a test's time is waiting.
-const atOnce = 4
+// parallelism is the number of mutants tested at once. The tests mostly wait, so it can exceed the
+// number of CPUs.
+const parallelism = 4
 
 func main() {
 	pick := regexp.MustCompile(strings.Join(os.Args[1:], "|"))
 	var all sync.WaitGroup
 	var run, passed atomic.Int32
-	free := make(chan struct{}, atOnce)
+	free := make(chan struct{}, parallelism)
 	for _, m := range mutants {
 		if !pick.MatchString(m.what) {
 			continue
@@ -41,7 +42,7 @@ func main() {
 		free <- struct{}{}
 		all.Go(func() {
 			defer func() { <-free }()
-			if by, err := m.judge(); err != nil {
+			if by, err := m.run(); err != nil {
 				passed.Add(1)
 				fmt.Printf("NOT REJECTED  %s: %v\n", m.what, err)
 			} else {
@@ -57,13 +58,13 @@ func main() {
 }
 
 var (
-	failed = regexp.MustCompile(`(?m)^--- FAIL: (\w+)`)
-	broken = regexp.MustCompile(`\[(build|setup) failed\]`)
-	paniky = regexp.MustCompile(`(?m)^(panic|fatal error): .*`)
+	failed   = regexp.MustCompile(`(?m)^--- FAIL: (\w+)`)
+	broken   = regexp.MustCompile(`\[(build|setup) failed\]`)
+	panicked = regexp.MustCompile(`(?m)^(panic|fatal error): .*`)
 )
 
-// judge runs the tests with the mutant, and names the one that rejected it.
-func (m mutant) judge() (by string, err error) {
+// run runs the tests against the mutant and returns the name of the test that failed.
+func (m mutant) run() (by string, err error) {
 	dir, err := os.MkdirTemp("", "mutant")
 	if err != nil {
 		return "", err
@@ -78,19 +79,20 @@ func (m mutant) judge() (by string, err error) {
 		"-failfast", "-timeout", "40s", "-run", tests, where).CombinedOutput()
 	switch text := string(out); {
 	case broken.MatchString(text):
-		return "", fmt.Errorf("it does not build:\n%s", text)
+		return "", fmt.Errorf("failed to build:\n%s", text)
 	case err == nil:
 		return "", fmt.Errorf("%s passes", m.tests)
 	case failed.MatchString(text):
 		return failed.FindStringSubmatch(text)[1], nil
-	case paniky.MatchString(text):
-		return paniky.FindString(text), nil
+	case panicked.MatchString(text):
+		return panicked.FindString(text), nil
 	default:
 		return "", fmt.Errorf("%w:\n%s", err, text)
 	}
 }
 
-// overlay writes what `go help build` calls so: which file stands for which.
+// overlay writes the mutated source and a file for `go build -overlay`, and returns the latter's
+// path.
 func (m mutant) overlay(dir string) (string, error) {
 	path, err := filepath.Abs(m.file)
 	if err != nil {
@@ -103,7 +105,7 @@ func (m mutant) overlay(dir string) (string, error) {
 	text := string(b)
 	for i := 0; i < len(m.edits); i += 2 {
 		if n := strings.Count(text, m.edits[i]); n != 1 {
-			return "", fmt.Errorf("%s has this %d times, not once: %q", m.file, n, m.edits[i])
+			return "", fmt.Errorf("%s contains the snippet %d times, want once: %q", m.file, n, m.edits[i])
 		}
 		text = strings.Replace(text, m.edits[i], m.edits[i+1], 1)
 	}

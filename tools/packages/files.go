@@ -18,10 +18,10 @@ import (
 	"time"
 )
 
-// file is one that goes into packages and archives.
+// file is an entry in a package or archive.
 type file struct {
-	name   string // its path there, without a slash before it
-	source string // where it is now; "" where it is text
+	name   string // destination path, without a leading slash
+	source string // path on disk, or "" to use text
 	text   []byte
 	mode   fs.FileMode
 }
@@ -33,7 +33,8 @@ func (f file) read() ([]byte, error) {
 	return os.ReadFile(f.source)
 }
 
-// stage makes a root directory as a package fills it: what `make install` puts there, and more.
+// stage fills root with a package's contents: the files of `make install`, the manual and the
+// licences.
 func (r release) stage(root, program string, licences []byte) error {
 	if err := call(nil, "make", "-s", "install", "PROGRAM="+program, "PREFIX=/usr", "DESTDIR="+root); err != nil {
 		return err
@@ -43,7 +44,7 @@ func (r release) stage(root, program string, licences []byte) error {
 		return err
 	}
 	pages, _ := filepath.Glob(filepath.Join(share, "man/man1/*.1"))
-	for _, page := range pages { // as distributions have them
+	for _, page := range pages { // distributions ship them compressed
 		b, err := os.ReadFile(page)
 		if err != nil {
 			return err
@@ -56,8 +57,8 @@ func (r release) stage(root, program string, licences []byte) error {
 	return errors.Join(os.MkdirAll(doc, 0o755), os.WriteFile(filepath.Join(doc, "copyright"), licences, 0o644))
 }
 
-// below are the files of a directory, sorted.
-func below(root string) (out []file, err error) {
+// listFiles returns the files under root, sorted by path.
+func listFiles(root string) (out []file, err error) {
 	err = filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
 			return err
@@ -70,7 +71,7 @@ func below(root string) (out []file, err error) {
 		if err != nil {
 			return err
 		}
-		mode := fs.FileMode(0o644) // whatever the umask
+		mode := fs.FileMode(0o644) // independent of the umask
 		if info.Mode()&0o100 != 0 {
 			mode = 0o755
 		}
@@ -80,7 +81,7 @@ func below(root string) (out []file, err error) {
 	return out, err
 }
 
-// licences are the texts of heddle's licence, Go's, and those of the modules in a program.
+// licences returns the licence texts of heddle, Go and the modules linked into program.
 func licences(program string) ([]byte, error) {
 	info, err := buildinfo.ReadFile(program)
 	if err != nil {
@@ -112,11 +113,11 @@ func licences(program string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	_ = add("Go", strings.TrimSpace(string(goroot))) // distributions keep its licence elsewhere
+	_ = add("Go", strings.TrimSpace(string(goroot))) // distribution packages of Go keep the licence elsewhere
 	for _, m := range info.Deps {
 		dir, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", m.Path).Output()
 		if err != nil {
-			return nil, fmt.Errorf("find %s: %w", m.Path, err)
+			return nil, fmt.Errorf("failed to locate module %s: %w", m.Path, err)
 		}
 		if err := add(m.Path+" "+m.Version, strings.TrimSpace(string(dir))); err != nil {
 			return nil, err
@@ -157,7 +158,7 @@ func (r release) archive(system, arch string, files []file) error {
 	return os.WriteFile(r.path(system, arch, "zip"), b.Bytes(), 0o644)
 }
 
-// path is that of a release's file.
+// path returns the output path of a release file.
 func (r release) path(system, arch, end string) string {
 	return filepath.Join(r.out, fmt.Sprintf("heddle_%s_%s_%s.%s",
 		strings.TrimPrefix(r.version, "v"), system, arch, end))
@@ -185,13 +186,13 @@ func tarOf(files []file, at time.Time) ([]byte, error) {
 
 func compress(b []byte) []byte {
 	var out bytes.Buffer
-	w, _ := gzip.NewWriterLevel(&out, gzip.BestCompression) // this level exists
-	_, _ = w.Write(b)                                       // memory takes all
+	w, _ := gzip.NewWriterLevel(&out, gzip.BestCompression) // the level is valid
+	_, _ = w.Write(b)                                       // writes to a buffer cannot fail
 	_ = w.Close()
 	return out.Bytes()
 }
 
-// finish adds the installer, and the sums of all files.
+// finish adds the installer and SHA256SUMS.
 func (r release) finish() error {
 	script, err := os.ReadFile("deploy/install.sh")
 	if err != nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// image writes an image with the program alone, as an archive in the form of OCI that also has the
-// manifest by which `docker load` finds its way.
+// image writes a container image with only the binary and its licences. The archive is an OCI
+// layout that also has the manifest.json that `docker load` needs.
 func (r release) image(arch string, list []file) error {
 	var only []file
 	for _, f := range list {
@@ -89,7 +89,7 @@ func (r release) save(arch string, img v1.Image) error {
 	if err := os.WriteFile(filepath.Join(dir, "manifest.json"), b, 0o644); err != nil {
 		return err
 	}
-	files, err := below(dir)
+	files, err := listFiles(dir)
 	if err != nil {
 		return err
 	}

@@ -17,10 +17,10 @@ import (
 
 const (
 	home    = "https://github.com/heddle-net/heddle"
-	summary = "Overlay networks for the workloads of any Linux hosts"
-	about   = `heddle joins hosts into one cluster and gives their containers, units and
-network namespaces one L2 segment across hosts, with addresses, names, service
-addresses, published ports and encryption. It needs Linux 5.10 or later.`
+	summary = "Multi-host overlay networking for Linux workloads"
+	about   = `heddle connects containers, systemd units and network namespaces on multiple
+hosts to shared layer 2 networks, with address management, DNS, load balancing,
+published ports and encryption. It requires Linux 5.10 or later.`
 )
 
 // scripts is the directory with the packages' scripts.
@@ -48,7 +48,7 @@ func (r release) packages(arch string, list []file) error {
 	return nil
 }
 
-// info is what the package of a format says and holds.
+// info returns the metadata and contents of the package in the given format.
 func (r release) info(format, arch string, list []file) *nfpm.Info {
 	pre := strings.TrimPrefix(semver.Prerelease(r.version), "-")
 	info := nfpm.Info{
@@ -79,7 +79,7 @@ func (r release) info(format, arch string, list []file) *nfpm.Info {
 		if format == "apk" && strings.HasPrefix(f.name, "usr/lib/systemd/") {
 			continue
 		}
-		if format != "deb" { // Debian's zsh has a place of its own for packages
+		if format != "deb" { // only Debian's zsh uses vendor-completions
 			f.name = strings.Replace(f.name, "/vendor-completions/", "/site-functions/", 1)
 		}
 		kind := files.TypeFile
@@ -96,7 +96,7 @@ func (r release) info(format, arch string, list []file) *nfpm.Info {
 
 func script(name string) string { return filepath.Join(scripts, name+".sh") }
 
-// dateScripts gives the scripts the commit's time, since an apk has that of their files.
+// dateScripts sets the scripts' modification time to the commit time, because an apk records it.
 func (r release) dateScripts() error {
 	files, err := filepath.Glob(script("*"))
 	for _, f := range files {
@@ -110,7 +110,7 @@ var (
 	dated = regexp.MustCompile(`\d{14}`)
 )
 
-// apkPrerelease is the part of a version before its release in the words that apk knows.
+// apkPrerelease converts a semver prerelease to a suffix that apk accepts.
 func apkPrerelease(pre string) string {
 	if m := named.FindStringSubmatch(pre); m != nil {
 		return m[1] + m[2]

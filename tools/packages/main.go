@@ -1,6 +1,6 @@
-// Command packages writes what a release consists of into a directory: packages for Linux, archives
-// for all systems, an image, the installer, and the sums of all. What it writes depends on the
-// commit and the Go version alone.
+// Command packages builds the release files: Linux packages, archives for all platforms, a
+// container image, the installer and checksums. The output depends only on the commit and the Go
+// version.
 package main
 
 import (
@@ -21,8 +21,8 @@ import (
 const all = "linux/amd64,linux/arm64,darwin/amd64,darwin/arm64,windows/amd64,windows/arm64"
 
 func main() {
-	out := flag.String("out", "dist", "`directory` of the release")
-	platforms := flag.String("platforms", all, "`systems` to build for, with commas between them")
+	out := flag.String("out", "dist", "output `directory`")
+	platforms := flag.String("platforms", all, "comma-separated `platforms` to build for")
 	flag.Parse()
 	if err := run(*out, strings.Split(*platforms, ",")); err != nil {
 		fmt.Fprintf(os.Stderr, "packages: %v\n", err)
@@ -30,16 +30,16 @@ func main() {
 	}
 }
 
-// release is what all of its files have in common.
+// release holds the settings shared by all release files.
 type release struct {
 	out     string // directory
-	version string // as Go has them: v1.2.3
+	version string // in Go's format, such as v1.2.3
 	commit  string
-	time    time.Time // of the commit: the time of all files in packages
-	manual  string    // directory with man pages and completions, as below /usr/share
+	time    time.Time // commit time, used for every packaged file
+	manual  string    // man pages and completions, laid out like /usr/share
 }
 
-// run builds heddle for each platform, in the tree that it is called in.
+// run builds and packages the current directory's source for each platform.
 func run(out string, platforms []string) error {
 	tmp, err := os.MkdirTemp("", "heddle-packages-")
 	if err != nil {
@@ -100,7 +100,7 @@ func (r release) pack(system, arch, program, tmp string) error {
 	if err := r.stage(root, program, licences); err != nil {
 		return err
 	}
-	files, err := below(root)
+	files, err := listFiles(root)
 	if err != nil {
 		return err
 	}
@@ -108,8 +108,8 @@ func (r release) pack(system, arch, program, tmp string) error {
 	return errors.Join(r.packages(arch, files), r.archive(system, arch, one), r.image(arch, one))
 }
 
-// withoutClient has the whole program in the client's place: people copy that one file out of
-// archives and images.
+// withoutClient replaces the client with the full binary, because people copy that single file out
+// of archives and images.
 func withoutClient(files []file, program string) (out []file) {
 	for _, f := range files {
 		if f.name == "usr/bin/heddle" {
@@ -122,7 +122,7 @@ func withoutClient(files []file, program string) (out []file) {
 	return out
 }
 
-// describe reads the version from git: that of the tag, or what Go calls a commit without one.
+// describe reads the version from git: the commit's tag, or else a Go pseudo-version.
 func describe(out string) (r release, err error) {
 	git := func(args ...string) string {
 		b, e := exec.Command("git", args...).Output()
@@ -152,7 +152,7 @@ func describe(out string) (r release, err error) {
 	return r, err
 }
 
-// call runs a command, whose output is seen where it fails.
+// call runs a command and includes its output in the error if it fails.
 func call(env []string, name string, args ...string) error {
 	cmd := exec.Command(name, args...)
 	cmd.Env = append(os.Environ(), env...)

@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// A tag is the version of its commit, and of what follows the part from which Go's own versions count.
+// A tagged commit has the tag as its version, and later commits have pseudo-versions based on it.
 func TestVersions(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("GIT_CONFIG_GLOBAL", os.DevNull)
@@ -25,7 +25,7 @@ func TestVersions(t *testing.T) {
 		}
 		r, err := describe("dist")
 		if err != nil || r.version != step.want && (!strings.HasSuffix(step.want, "-") || !strings.HasPrefix(r.version, step.want)) {
-			t.Errorf("after %s it is version %s: %v", step.line, r.version, err)
+			t.Errorf("after %s: version %s, error %v", step.line, r.version, err)
 		}
 	}
 }

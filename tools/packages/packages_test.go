@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// small builds a program that stands for heddle: what is packed matters here, not what it does.
+// small builds a tiny stand-in for the heddle binary.
 func small(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -27,8 +27,8 @@ func small(t *testing.T) string {
 	return program
 }
 
-// write makes a release for one Linux and one other system, in a copy of the tree: each has other times
-// than the one before.
+// write builds a release for Linux and Windows in a fresh copy of the tree, so that file times
+// differ between calls.
 func write(t *testing.T, tree, program string) release {
 	t.Helper()
 	work := t.TempDir()
@@ -76,7 +76,7 @@ func sums(t *testing.T, r release) string {
 	return string(b)
 }
 
-func TestARelease(t *testing.T) {
+func TestReleaseFiles(t *testing.T) {
 	tree, err := filepath.Abs("../..")
 	if err != nil {
 		t.Fatal(err)
@@ -94,21 +94,21 @@ func TestARelease(t *testing.T) {
 		}
 	}
 	if again := sums(t, write(t, tree, program)); again != got {
-		t.Errorf("the same commit gives\n%sand then\n%s", got, again)
+		t.Errorf("the build is not reproducible; first:\n%ssecond:\n%s", got, again)
 	}
 	whole, _ := os.ReadFile(program)
 	archived, err := exec.Command("tar", "-xzOf", first.path("linux", "amd64", "tar.gz"), "usr/bin/heddle").Output()
 	if err != nil || string(archived) != string(whole) {
-		t.Errorf("the archive's heddle is not the whole program: %.20q, %v", archived, err)
+		t.Errorf("the archive does not contain the full binary: %.20q, %v", archived, err)
 	}
 	if _, err := exec.LookPath("dpkg-deb"); err != nil {
-		t.Log("no dpkg here: the deb is not opened")
+		t.Log("dpkg-deb not found; not inspecting the deb")
 		return
 	}
 	deb := first.path("linux", "amd64", "deb")
 	out, err := exec.Command("dpkg-deb", "-I", deb).CombinedOutput()
 	if err != nil || !strings.Contains(string(out), "Version: 1.2.3~rc.1") || !strings.Contains(string(out), "conffiles") {
-		t.Errorf("dpkg reads %v\n%s", err, out)
+		t.Errorf("dpkg-deb -I: %v\n%s", err, out)
 	}
 	out, err = exec.Command("dpkg-deb", "-c", deb).CombinedOutput()
 	if err != nil {
@@ -125,7 +125,7 @@ func TestARelease(t *testing.T) {
 	}
 }
 
-func TestVersionsOfApk(t *testing.T) {
+func TestApkPrerelease(t *testing.T) {
 	for pre, want := range map[string]string{
 		"": "", "rc.1": "rc1", "beta2": "beta2",
 		"20261220223800.8607ee4aa0b1": "pre20261220223800", "0.20261220223800.8607ee4aa0b1": "pre20261220223800",

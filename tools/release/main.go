@@ -1,6 +1,5 @@
-// Command release makes a release of the tree that it is called in: it checks that there can be one,
-// runs the whole suite, tags the commit and builds the files. It publishes nothing: what does so is
-// printed.
+// Command release checks that the current tree can be released, runs the full test suite, tags the
+// commit and builds the release files. It publishes nothing, but prints the commands to do so.
 package main
 
 import (
@@ -15,18 +14,18 @@ import (
 	"golang.org/x/mod/semver"
 )
 
-// What a release is made from, in the tree.
+// Paths relative to the repository root.
 const (
-	pageFile     = "docs/releases.md"         // what users must know of each release, under its version
+	pageFile     = "docs/releases.md"         // release notes, one section per version
 	releasedFile = "e2e/released/released.go" // the commit that the tests upgrade from
-	suite        = ".ci/run"                  // what a change must pass
-	notesFile    = "dist/NOTES.md"            // the release's part of the page
+	suite        = ".ci/run"                  // the full test suite
+	notesFile    = "dist/NOTES.md"            // this release's section of pageFile
 	sumsFile     = "dist/SHA256SUMS"          // the files that were built
 )
 
 func main() {
 	if len(os.Args) != 2 {
-		fmt.Fprintln(os.Stderr, "release: say the version: make release VERSION=v0.1.0")
+		fmt.Fprintln(os.Stderr, "release: missing version; usage: make release VERSION=v0.1.0")
 		os.Exit(2)
 	}
 	if err := release(os.Args[1]); err != nil {
@@ -38,30 +37,30 @@ func main() {
 func release(version string) error {
 	notes, err := check(version)
 	if err != nil {
-		return fmt.Errorf("%w; nothing is tagged", err)
+		return fmt.Errorf("%w; nothing was tagged", err)
 	}
 	if err := show(suite); err != nil {
-		return fmt.Errorf("the suite fails, and nothing is tagged: %w", err)
+		return fmt.Errorf("the test suite failed, so nothing was tagged: %w", err)
 	}
 	if _, err := git("tag", "-a", version, "-m", "heddle "+version+"\n\n"+notes); err != nil {
 		return err
 	}
 	if err := build(version, notes); err != nil {
 		_, e := git("tag", "-d", version)
-		return errors.Join(fmt.Errorf("%w; the tag is taken back", err), e)
+		return errors.Join(fmt.Errorf("%w; the tag was deleted", err), e)
 	}
-	fmt.Printf(`%s is tagged, and its files are in dist. To publish it, type:
+	fmt.Printf(`%s is tagged, and its files are in dist. To publish it, run:
   git push origin main %[1]s
   gh release create %[1]s --verify-tag --notes-file %s $(ls -d dist/* | grep -v %[2]s)
-Then have the tests upgrade from it: its commit and feature level go into %s.
+Then write its commit and feature level into %s, so that the tests upgrade from it.
 `, version, notesFile, releasedFile)
 	return nil
 }
 
-// check returns what users must know of the release, or why there can't be one.
+// check verifies that version can be released and returns its release notes.
 func check(version string) (notes string, err error) {
 	if semver.Canonical(version) != version {
-		return "", fmt.Errorf("%q is no version, as v0.1.0 or v1.2.3-rc.1 is (https://semver.org)",
+		return "", fmt.Errorf("invalid version %q; use a semantic version such as v0.1.0 or v1.2.3-rc.1",
 			version)
 	}
 	last, err := lastTag()
@@ -69,14 +68,14 @@ func check(version string) (notes string, err error) {
 		return "", err
 	}
 	if last != "" && semver.Compare(version, last) <= 0 {
-		return "", fmt.Errorf("%s does not come after %s, the last release", version, last)
+		return "", fmt.Errorf("%s is not newer than %s, the last release", version, last)
 	}
 	if branch, err := git("branch", "--show-current"); err != nil || branch != "main" {
-		return "", errors.Join(fmt.Errorf("releases are made on main, and this is %q", branch),
+		return "", errors.Join(fmt.Errorf("releases must be made on main, not on %q", branch),
 			err)
 	}
 	if changed, err := git("status", "--porcelain"); err != nil || changed != "" {
-		return "", errors.Join(fmt.Errorf("there are changes without a commit:\n%s", changed), err)
+		return "", errors.Join(fmt.Errorf("there are uncommitted changes:\n%s", changed), err)
 	}
 	if err := upgradesFrom(last); err != nil {
 		return "", err
@@ -86,13 +85,13 @@ func check(version string) (notes string, err error) {
 		return "", err
 	}
 	if notes = section(string(page), version); notes == "" {
-		return "", fmt.Errorf("%s has nothing under \"## %s\": write there what users must know",
+		return "", fmt.Errorf("%s has no section \"## %s\"; add the release notes there",
 			pageFile, version)
 	}
 	return notes, nil
 }
 
-// lastTag is the highest version that has a tag, or "".
+// lastTag returns the highest tagged version, or "".
 func lastTag() (last string, err error) {
 	tags, err := git("tag", "--list", "v*")
 	for tag := range strings.FieldsSeq(tags) {
@@ -105,7 +104,7 @@ func lastTag() (last string, err error) {
 
 var commit = regexp.MustCompile(`Commit *= "([0-9a-f]{40})"`)
 
-// upgradesFrom refuses a tree whose tests upgrade from anything but the last release.
+// upgradesFrom checks that the upgrade tests start from the last release.
 func upgradesFrom(last string) error {
 	if last == "" {
 		return nil
@@ -124,7 +123,7 @@ func upgradesFrom(last string) error {
 	return nil
 }
 
-// section is the text of a page under a heading of the second order.
+// section returns the text under a second-level Markdown heading.
 func section(page, heading string) string {
 	_, text, _ := strings.Cut("\n"+page, "\n## "+heading+"\n")
 	text, _, _ = strings.Cut(text, "\n## ")
@@ -134,7 +133,7 @@ func section(page, heading string) string {
 // build writes the files of the release.
 func build(version, notes string) error {
 	if err := show("make", "packages"); err != nil {
-		return fmt.Errorf("the packages can't be built: %w", err)
+		return fmt.Errorf("failed to build the packages: %w", err)
 	}
 	sums, err := os.ReadFile(sumsFile)
 	if err != nil {
@@ -142,13 +141,13 @@ func build(version, notes string) error {
 	}
 	name := "heddle_" + strings.TrimPrefix(version, "v") + "_linux_"
 	if !strings.Contains(string(sums), name) {
-		return fmt.Errorf("what was built is not %s:\n%s", version, sums)
+		return fmt.Errorf("the built packages are not %s:\n%s", version, sums)
 	}
 	return os.WriteFile(filepath.FromSlash(notesFile), []byte(notes+"\n"), 0o644)
 }
 
-// show runs a program whose output is for who makes the release. VERSION= of the command line that
-// started this is none of its business.
+// show runs a program with its output on the terminal. It removes make's variables from the
+// environment, so that VERSION does not reach a nested make.
 func show(name string, args ...string) error {
 	cmd := exec.Command(name, args...)
 	for _, v := range os.Environ() {

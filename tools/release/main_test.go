@@ -7,7 +7,8 @@ import (
 	"testing"
 )
 
-// tree makes a repository with a remote one, whose suite passes and whose packages are named by the tag.
+// tree creates a repository with a remote, a passing test suite, and a Makefile that names packages
+// after the tag.
 func tree(t *testing.T) {
 	t.Helper()
 	t.Chdir(t.TempDir())
@@ -42,19 +43,19 @@ func sh(t *testing.T, line string) string {
 
 func TestReleases(t *testing.T) {
 	tree(t)
-	t.Setenv("MAKEFLAGS", " -- VERSION=v0.1.0") // as make gives it
+	t.Setenv("MAKEFLAGS", " -- VERSION=v0.1.0") // as make sets it
 	t.Setenv("VERSION", "v0.1.0")
 	if err := release("v0.1.0"); err != nil {
 		t.Fatal(err)
 	}
 	if said := sh(t, "git cat-file -p v0.1.0"); !strings.Contains(said, "The first one.") {
-		t.Errorf("the tag says\n%s", said)
+		t.Errorf("unexpected tag message:\n%s", said)
 	}
 	if notes := sh(t, "cat dist/NOTES.md"); notes != "The first one." {
-		t.Errorf("the notes are\n%s", notes)
+		t.Errorf("unexpected notes:\n%s", notes)
 	}
 	if published := sh(t, "git ls-remote origin"); published != "" {
-		t.Errorf("it has published %s", published)
+		t.Errorf("the release was pushed: %s", published)
 	}
 
 	if err := release("v0.2.0"); err == nil || !strings.Contains(err.Error(), "do not upgrade from v0.1.0") {
@@ -68,30 +69,30 @@ func TestReleases(t *testing.T) {
 
 func TestNoRelease(t *testing.T) {
 	for name, tc := range map[string]struct {
-		spoil   string
+		setup   string
 		version string
 		want    string
 	}{
-		"no version":         {"", "0.1.0", "no version"},
-		"half a version":     {"", "v0.1", "no version"},
-		"an older one":       {"git tag v0.2.0", "v0.1.0", "does not come after v0.2.0"},
-		"the same":           {"git tag v0.1.0", "v0.1.0", "does not come after v0.1.0"},
-		"a changed file":     {"echo >> Makefile", "v0.1.0", "without a commit"},
-		"a new file":         {"touch new", "v0.1.0", "without a commit"},
-		"another branch":     {"git switch -qc other", "v0.1.0", `this is "other"`},
-		"nothing to tell":    {"", "v0.3.0", "write there"},
-		"a red suite":        {"echo false >> .ci/run && git commit -qam red", "v0.1.0", "the suite fails"},
-		"packages that fail": {"printf 'packages:\n\tfalse\n' > Makefile && git commit -qam broken", "v0.1.0", "taken back"},
-		"another's packages": {"printf 'packages:\n\tmkdir dist; touch dist/SHA256SUMS\n' > Makefile && git commit -qam other", "v0.1.0", "not v0.1.0"},
+		"no version":         {"", "0.1.0", "invalid version"},
+		"half a version":     {"", "v0.1", "invalid version"},
+		"an older one":       {"git tag v0.2.0", "v0.1.0", "is not newer than v0.2.0"},
+		"the same":           {"git tag v0.1.0", "v0.1.0", "is not newer than v0.1.0"},
+		"a changed file":     {"echo >> Makefile", "v0.1.0", "uncommitted"},
+		"a new file":         {"touch new", "v0.1.0", "uncommitted"},
+		"another branch":     {"git switch -qc other", "v0.1.0", `not on "other"`},
+		"no release notes":   {"", "v0.3.0", "add the release notes"},
+		"a red suite":        {"echo false >> .ci/run && git commit -qam red", "v0.1.0", "suite failed"},
+		"packages that fail": {"printf 'packages:\n\tfalse\n' > Makefile && git commit -qam broken", "v0.1.0", "tag was deleted"},
+		"wrong packages":     {"printf 'packages:\n\tmkdir dist; touch dist/SHA256SUMS\n' > Makefile && git commit -qam other", "v0.1.0", "not v0.1.0"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			tree(t)
-			before := sh(t, tc.spoil+"\ngit tag")
+			before := sh(t, tc.setup+"\ngit tag")
 			if err := release(tc.version); err == nil || !strings.Contains(err.Error(), tc.want) {
-				t.Errorf("it ends with %v", err)
+				t.Errorf("unexpected error: %v", err)
 			}
 			if after := sh(t, "git tag"); after != before {
-				t.Errorf("the tags were %q and are %q", before, after)
+				t.Errorf("tags changed from %q to %q", before, after)
 			}
 		})
 	}

@@ -18,7 +18,7 @@ func TestVerdict(t *testing.T) {
 		{"all pass", pass, true, ""},
 		{"nothing ran", `{"Action":"pass","Package":"p"}` + "\n", false, "no test ran"},
 		{"a failure", pass + `{"Action":"fail","Package":"p","Test":"B"}` + "\n", false, "tests failed"},
-		{"a skip at home", pass + `{"Action":"skip","Package":"p","Test":"B"}` + "\n", false, ""},
+		{"a local skip", pass + `{"Action":"skip","Package":"p","Test":"B"}` + "\n", false, ""},
 		{"a skip in CI", pass + `{"Action":"skip","Package":"p","Test":"B"}` + "\n", true, "tests were skipped, which CI does not allow"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
