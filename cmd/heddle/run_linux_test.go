@@ -271,7 +271,7 @@ func TestSocketDenied(t *testing.T) {
 	cmd.Path = "/proc/self/exe"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	_ = cmd.Run()
-	if code := cmd.ProcessState.ExitCode(); code != exitFailed || !strings.Contains(stderr.String(), "no permission on the daemon's socket") {
+	if code := cmd.ProcessState.ExitCode(); code != exitFailed || !strings.Contains(stderr.String(), "permission denied on the daemon's socket") {
 		t.Errorf("exit %d, stderr %q", code, stderr)
 	}
 }

@@ -29,6 +29,7 @@ func (w world) containers(h *vm.Host) {
 		}
 		if err := h.Run(ctx, "sh", "-ec", `docker ps -aq | xargs -r docker rm -f
 			systemctl disable --now docker.service docker.socket containerd
+			iptables -P FORWARD ACCEPT # Docker leaves it at DROP
 			rm -r /etc/docker /var/lib/heddle/docker`); err != nil {
 			w.t.Error(err)
 		}

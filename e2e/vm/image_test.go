@@ -16,6 +16,12 @@ import (
 func TestTheDaemonInAContainer(t *testing.T) {
 	w := bare.world(t)
 	h := w.Hosts()[1]
+	t.Cleanup(func() { // after the container is gone; TestLifeOfAPackage needs this host without heddle
+		if err := h.Run(context.Background(), "sh", "-ec", `umount /run/netns || true
+			rm -rf /run/netns /run/heddle /run/docker/plugins /var/lib/heddle/node.db* /var/lib/heddle/identity.json`); err != nil {
+			t.Error(err)
+		}
+	})
 	w.containers(h)
 	page, err := os.ReadFile("../../docs/installing.md")
 	if err != nil {
