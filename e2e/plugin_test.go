@@ -99,7 +99,7 @@ func (p *plugin) expect(when string, want ...string) {
 func (w world) lentAddresses(h *lab.Host, driver string, flags ...string) {
 	w.t.Helper()
 	create := slices.Concat([]string{"network", "create", "lent", "-d", driver, "--ipam-driver", "lender"}, flags)
-	w.refused(h, 1, []string{`driver "lender" not found`}, create...)
+	w.refused(h, 1, []string{"IPAM driver lender not found"}, create...)
 	p := w.plugin(h, "lender")
 	w.refused(h, 1, []string{"lender rejected IpamDriver.RequestPool: RequestPool is refused, as was asked"}, slices.Concat(create, []string{"--ipam-opt", "refuse=RequestPool"})...)
 	p.expect("a pool is refused", "GetDefaultAddressSpaces:", "RequestPool:")
