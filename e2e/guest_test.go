@@ -129,7 +129,7 @@ func (g guests) refusals() {
 		{"attach vm2 --network app --tap tap%d", 2, "invalid --tap .*letters"},
 		{"attach vm2 --network app --tap tap2 --pid 1", 2, "cannot use --tap with"},
 		{"attach vm2 --network app --tap tap2 --health-cmd true", 2, "use --health"},
-		{"attach vm2 --network app --tap tap2 --tap-user nemo", 2, "no user"},
+		{"attach vm2 --network app --tap tap2 --tap-user nemo", 2, "no such user"},
 		{"attach vm2 --network app --tap-single-queue", 2, "add --tap"},
 		{"attach vm1 --network app --tap tap2", 1, "already attached"},
 		{"attach vm1 --network app --host", 1, "virtual machine"},
