@@ -140,7 +140,7 @@ func rollingUpgrade(t *testing.T, from release) {
 	})
 
 	via := w.Host(1).Addr().String()
-	behind := []string{fmt.Sprintf("n6 .*supports level %d", from.level), "upgrade heddle on n6"}
+	behind := []string{fmt.Sprintf("n6 .*supports level %d", from.level), "upgrade heddle on (it|n6)"}
 	if from.level < overlay.Level {
 		w.refused(last, 1, behind, "join", via, "--token", w.ok(w.Host(1), "token", "create", "manager", "-q"))
 	}
