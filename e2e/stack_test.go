@@ -30,7 +30,7 @@ func TestSwarmStack(t *testing.T) {
 	m, a, b := w.Host(1), w.Host(2), w.Host(3)
 	w.shown("app", "--ipv6")
 	w.ok(m, "service", "create", "store", "--network", "app", "--port", "80", "--publish", "8080:80")
-	w.refused(m, 1, []string{"request to the container engine at .* failed"}, "swarm", "install", "--network", "app")
+	w.refused(m, 1, []string{"no container engine is listening"}, "swarm", "install", "--network", "app")
 	for _, h := range []*lab.Host{a, b} { // before swarm init, because a swarm takes 20 s to notice a new plugin
 		w.ok(h, "swarm", "install", "--network", "app")
 		t.Cleanup(func() { _, _ = w.on[h].Do(context.Background(), "plugin", "rm", "-f", "heddle-swarm") })
