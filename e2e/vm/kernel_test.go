@@ -15,7 +15,7 @@ import (
 // iptables or ethtool, which are not installed. Each VM has one CPU, so two share the work.
 func TestTheDataPathOnDebiansKernel(t *testing.T) {
 	w := common(t)
-	const most, never = "^TestCases$", "TestRepairedAtOnce|TestSettingsAreRepaired|TestTenThousand|TestSealedStaysSealed/in_time|TestProcessHangs|TestASlowProcess|TestIptablesRulesThatDrop|TestFastPathWithoutOffloads"
+	const most, never = "^TestCases$", "TestRepairedAtOnce|TestSettingsAreRepaired|TestTenThousand|TestProcessHangs|TestASlowProcess|TestIptablesRulesThatDrop|TestFastPathWithoutOffloads"
 	rest := "."
 	if testing.Short() {
 		rest = "TestSealedForged|TestForgedFrames|TestRestart|TestFeatures|TestWhatStandsInTheWay|TestTheHostHasALink|TestSocketsSee|TestSocketsOutlive|TestALinkIsHadAlone|TestFastPathOverRestarts"

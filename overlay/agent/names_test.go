@@ -96,7 +96,7 @@ func TestResolve(t *testing.T) {
 		{"WEB.blue.heddle.internal.", string(blue[:4]), "", "[10.20.0.2 fd00:20::2]"},
 		{"nobody", "blue", overlay.NotFound, "name nobody not found in network blue"},
 		{"web", "red", overlay.NotFound, "network red: it has had no workload on this node"},
-		{"", "blue", overlay.Invalid, "is no name"},
+		{"", "blue", overlay.Invalid, "invalid DNS name"},
 		{"web", "", overlay.Invalid, "--network"},
 	} {
 		reply, err := a.Resolve(t.Context(), overlay.ResolveRequest{Name: tc.name, Network: tc.network})
