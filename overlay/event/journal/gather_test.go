@@ -21,7 +21,7 @@ type node struct {
 	name    string
 	manager bool
 	hangs   bool
-	asked   int
+	asked   atomic.Int64
 }
 
 func (n *node) emit(name, scope string) {
@@ -30,7 +30,7 @@ func (n *node) emit(name, scope string) {
 
 func (n *node) source() journal.Source {
 	return journal.Source{Name: n.name, Manager: n.manager, Read: func(ctx context.Context, r event.Request) (event.Page, error) {
-		n.asked++
+		n.asked.Add(1)
 		if n.hangs {
 			<-ctx.Done()
 			return event.Page{}, ctx.Err()
@@ -103,9 +103,9 @@ func TestGathering(t *testing.T) {
 
 		time.Sleep(5 * time.Minute)
 		synctest.Wait()
-		asked := w.asked
+		asked := w.asked.Load()
 		time.Sleep(5 * time.Minute)
-		if w.asked != asked {
+		if w.asked.Load() != asked {
 			t.Error("nodes are still polled without a client")
 		}
 		w.emit("late", overlay.ScopeNode)
