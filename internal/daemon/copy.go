@@ -25,7 +25,7 @@ func (d *Daemon) Copy(context.Context) (c overlay.Copy, err error) {
 		Revision: f.Revision, Age: -1, Networks: []overlay.NetworkRow{},
 		Nodes: m.nodeRows(), Endpoints: []overlay.Endpoint{}, Services: []overlay.ServiceRow{},
 	}
-	if at := m.watcher.Heard(); !at.IsZero() {
+	if at := m.watcher.Load().Heard(); !at.IsZero() {
 		c.Age = time.Since(at)
 	}
 	add := func(row overlay.NetworkRow) {
@@ -73,7 +73,7 @@ func (d *Daemon) knownNetworks(m *member) map[overlay.NetworkID]agent.NetworkLea
 
 // nodeRows returns the cluster's nodes as seen from this node, sorted by name.
 func (m *member) nodeRows() []overlay.NodeRow {
-	_, beat := m.watcher.Source()
+	_, beat := m.watcher.Load().Source()
 	seen, all := observer{m}, []overlay.NodeRow{}
 	for id, row := range m.state().Nodes {
 		r := overlay.NodeRow{

@@ -74,7 +74,7 @@ func (d *Daemon) metricSources() metrics.Node {
 	if m == nil {
 		return n
 	}
-	from, _ := m.watcher.Source()
+	from, _ := m.watcher.Load().Source()
 	n.Member = &metrics.Member{
 		Facts: m.state(), Connected: from != "", Gossip: m.gossip.Load(), Credentials: m.cred,
 	}

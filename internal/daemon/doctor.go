@@ -40,7 +40,7 @@ func (d *Daemon) Doctor(ctx context.Context) (overlay.Diagnosis, error) {
 // doctorInput returns the membership state that doctor checks.
 func (m *member) doctorInput() *doctor.Membership {
 	f, cfg := m.state(), m.core.cfg
-	from, beat := m.watcher.Source()
+	from, beat := m.watcher.Load().Source()
 	return &doctor.Membership{
 		Facts: f, Follows: from, Leader: beat.Leader, Behind: m.managersBelow(overlay.Level),
 		ManagerErr: m.role.problem(), StandsStill: errors.Is(m.role.problem(), raftnode.ErrDiverged),

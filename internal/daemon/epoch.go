@@ -30,7 +30,7 @@ func (m *member) watchEpoch(ctx context.Context) error {
 		if s, is := m.pollRemoval(ctx, all); is {
 			out[m.cred.Identity().Node] = s
 		}
-		m.watcher.Leave(out)
+		m.watcher.Load().Leave(out)
 		if manager := m.role.running(); manager != nil && manager.WasSetBack() {
 			m.membership.rolledBack.Send()
 		}

@@ -73,7 +73,7 @@ func (e *clusterEvents) query(ctx context.Context, r event.Request) (event.Page,
 	if e.m.role.running() != nil {
 		return e.gatherer.Answer(ctx, r)
 	}
-	from, _ := e.m.watcher.Source()
+	from, _ := e.m.watcher.Load().Source()
 	if from == "" {
 		return event.Page{}, overlay.Errorf(overlay.Unavailable, "no manager is reachable")
 	}
@@ -159,7 +159,7 @@ func (r *reporter) run(ctx context.Context) error {
 		case <-ctx.Done():
 		}
 		newer, cancel := context.WithTimeout(ctx, snapshotInterval-snapshotMinInterval)
-		_ = r.m.watcher.Await(newer, func(f *overlay.ClusterState) bool { return f != r.now.Facts })
+		_ = r.m.watcher.Load().Await(newer, func(f *overlay.ClusterState) bool { return f != r.now.Facts })
 		cancel()
 	}
 	return nil
@@ -172,7 +172,7 @@ func (r *reporter) snapshot(ctx context.Context) {
 		At: time.Now(), Self: m.cred.Identity().Node, Facts: m.state(), Peers: g.Peers(),
 		Services: last.Services,
 	}
-	if from, beat := m.watcher.Source(); from != "" && beat.Led() {
+	if from, beat := m.watcher.Load().Source(); from != "" && beat.Led() {
 		r.now.Leader = beat.Leader
 	}
 	manager := m.role.running()

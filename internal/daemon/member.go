@@ -36,7 +36,7 @@ type member struct {
 	peers      *rpc.NodeClient // client for queries to other nodes
 	events     *clusterEvents
 	role       *role
-	watcher    *rpc.Watcher
+	watcher    atomic.Pointer[rpc.Watcher] // atomic because TLS handshakes may read it before it is set
 	gossip     atomic.Pointer[gossip.Node] // atomic because the manager may read it before it is set
 	tunnels    *wgkeys.Rotator
 	agent      *agent.Agent
@@ -87,7 +87,7 @@ func (ms *membership) openMember(
 // removal.
 func (m *member) revocationCheck() func(pki.Subject) bool {
 	byFacts := pki.RevokedBy(m.state,
-		func(revision uint64) bool { return m.watcher.Lacks(revision) })
+		func(revision uint64) bool { return m.watcher.Load().Lacks(revision) })
 	return func(s pki.Subject) bool {
 		g := m.gossip.Load()
 		return g != nil && g.Removed(s.Node) || byFacts(s)
@@ -98,13 +98,13 @@ func (m *member) revocationCheck() func(pki.Subject) bool {
 // if first is nil.
 func (m *member) build(first *overlay.ClusterState) error {
 	id := m.cred.Identity()
-	var err error
-	m.watcher, err = rpc.NewWatcher(rpc.WatcherConfig{
+	w, err := rpc.NewWatcher(rpc.WatcherConfig{
 		Self: id.Node, Client: m.client, Store: m.core.store, First: first, Log: m.log,
 	})
 	if err != nil {
 		return err
 	}
+	m.watcher.Store(w)
 	f := m.state()
 	g, err := gossip.New(gossip.Config{
 		Self: id.Node, Label: f.Cluster, Keys: f.GossipKeys,
@@ -164,7 +164,7 @@ func (m *member) serveControl(manager *cluster.Manager) {
 // run starts the components that build created. If one of them fails, the daemon exits and its
 // supervisor restarts it.
 func (m *member) run() {
-	m.tasks.start("cluster state", m.watcher.Run)
+	m.tasks.start("cluster state", m.watcher.Load().Run)
 	m.tasks.start("gossip", m.gossip.Load().Run)
 	m.tasks.start("agent", m.agent.Run)
 	m.tasks.start("WireGuard keys", m.tunnels.Run)
@@ -185,10 +185,10 @@ func (m *member) stop() { m.tasks.stop() }
 
 // state returns the latest cluster state, or nil if there is none yet.
 func (m *member) state() *overlay.ClusterState {
-	if m.watcher == nil {
-		return nil
+	if w := m.watcher.Load(); w != nil {
+		return w.Facts()
 	}
-	return m.watcher.Facts()
+	return nil
 }
 
 func (m *member) place() overlay.Place { return m.cred.Identity().Place }
@@ -233,7 +233,7 @@ func (m *member) watchState(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-m.watcher.Changed():
+		case <-m.watcher.Load().Changed():
 		case <-again:
 		}
 	}

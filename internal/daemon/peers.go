@@ -121,7 +121,7 @@ func managersFirst(nodes []overlay.NodeID, f *overlay.ClusterState) {
 // recognizes non-managers by their certificates.
 func (c *peerKeeper) discoverManagers() {
 	m := c.m
-	if source, _ := m.watcher.Source(); source != "" {
+	if source, _ := m.watcher.Load().Source(); source != "" {
 		return
 	}
 	for id, r := range m.gossip.Load().Nodes() {

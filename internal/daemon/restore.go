@@ -24,7 +24,7 @@ import (
 )
 
 // Led reports whether this node can reach managers that have a leader.
-func (h nodeService) Led() bool { return h.m.watcher != nil && h.m.watcher.Led() }
+func (h nodeService) Led() bool { return h.m.watcher.Load() != nil && h.m.watcher.Load().Led() }
 
 // Meet remembers a manager as a fallback for those in the cluster state.
 func (h nodeService) Meet(m rpc.Manager) { h.m.client.Meet(m) }
@@ -114,7 +114,7 @@ func (b *restoration) plan(id pki.Identity) (overlay.Recovery, pki.Identity, err
 // lacksLog reports whether this node is a manager that has lost its Raft log and sees no leader.
 func (m *member) lacksLog() bool {
 	row, member := m.self()
-	return member && row.Role == overlay.Manager && m.role.running() == nil && !m.watcher.Led() &&
+	return member && row.Role == overlay.Manager && m.role.running() == nil && !m.watcher.Load().Led() &&
 		errors.Is(m.role.problem(), raftnode.ErrLost)
 }
 

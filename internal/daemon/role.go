@@ -86,7 +86,7 @@ func (r *role) sync(ctx context.Context) bool {
 	r.mu.Unlock()
 	if same {
 		if manager != nil {
-			r.m.watcher.SetLocal(manager)
+			r.m.watcher.Load().SetLocal(manager)
 		}
 		return true
 	}
@@ -108,7 +108,7 @@ func (r *role) sync(ctx context.Context) bool {
 		r.m.core.copyIdentity(r.m.cred.Identity())
 	}
 	if row.Role == overlay.Worker {
-		r.m.watcher.SetLocal(nil)
+		r.m.watcher.Load().SetLocal(nil)
 		if err := raftnode.ResetHalted(r.m.core.raftDir()); err != nil {
 			r.m.log.Error("failed to remove the Raft log of a halted manager", "err", err)
 		}
@@ -151,11 +151,11 @@ func (r *role) setManager(manager *cluster.Manager, failed error) {
 		r.m.log.Error("manager failed; running as a worker and retrying", "err", failed)
 	}
 	switch {
-	case r.m.watcher == nil:
+	case r.m.watcher.Load() == nil:
 	case manager != nil:
-		r.m.watcher.SetLocal(manager)
+		r.m.watcher.Load().SetLocal(manager)
 	case failed != nil:
-		r.m.watcher.SetLocal(nil)
+		r.m.watcher.Load().SetLocal(nil)
 	}
 }
 

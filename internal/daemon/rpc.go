@@ -33,7 +33,7 @@ func (c managerControl) granted(
 	return func(g rpc.GrantReply, err error) (agent.NetworkLeases, error) {
 		ctx, cancel := context.WithTimeout(ctx, stateTimeout)
 		defer cancel()
-		_ = c.m.watcher.Await(ctx, func(f *overlay.ClusterState) bool {
+		_ = c.m.watcher.Load().Await(ctx, func(f *overlay.ClusterState) bool {
 			return err != nil ||
 				overlay.Trust{Ring: f.Ring}.Signs(g.Leases[c.m.cred.Identity().Node])
 		})
@@ -48,7 +48,7 @@ func (c managerControl) granted(
 func (c managerControl) Hear(ctx context.Context, id overlay.NetworkID) {
 	ctx, cancel := context.WithTimeout(ctx, stateTimeout)
 	defer cancel()
-	err := c.m.watcher.Await(ctx,
+	err := c.m.watcher.Load().Await(ctx,
 		func(f *overlay.ClusterState) bool { return f.Leases[id][c.m.cred.Identity().Node].Body != nil })
 	if err != nil {
 		c.m.log.Debug("timed out waiting for the network's cluster state", "network", id)
@@ -115,7 +115,7 @@ func (h nodeService) TakeKeys(ctx context.Context, revision uint64) error {
 	if h.m.rpcAgent.Load() == nil {
 		return errStarting
 	}
-	if err := h.m.watcher.Await(ctx, func(f *overlay.ClusterState) bool {
+	if err := h.m.watcher.Load().Await(ctx, func(f *overlay.ClusterState) bool {
 		return f.Revision >= revision
 	}); err != nil {
 		return overlay.Errorf(overlay.Unavailable, "this node has not received the new keys yet: %w", err)

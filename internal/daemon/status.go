@@ -76,7 +76,7 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 
 // managers returns the status of the managers, sorted by name.
 func (m *member) managers(f *overlay.ClusterState) []overlay.ManagerStatus {
-	from, beat := m.watcher.Source()
+	from, beat := m.watcher.Load().Source()
 	rows := []overlay.ManagerStatus{}
 	for _, n := range f.Managers() {
 		rows = append(rows,
@@ -159,7 +159,7 @@ func (d *Daemon) problems(
 	if ahead := m.nodesAhead(); len(ahead) > 0 {
 		out = append(out, fmt.Sprintf("the cluster state on %s is ahead of the managers, whose disks were rolled back; run `heddle doctor` for the fix", overlay.Several(ahead)))
 	}
-	if from, _ := m.watcher.Source(); from == "" {
+	if from, _ := m.watcher.Load().Source(); from == "" {
 		out = append(out, "no manager is reachable: networks and leases cannot be changed, but workloads keep running with their addresses")
 	}
 	for _, p := range s.Peers {
