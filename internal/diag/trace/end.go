@@ -180,6 +180,10 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	}
 	wg.Wait()
 	r.Answer = out.Answer
+	out.Replied = r.saw(atWorkload, 1).Answer
+	if r.Outside {
+		out.Replied = r.saw(atDevice, 0).Answer || r.saw(atHost, 0).Answer
+	}
 	// A UDP server need not reply to a datagram that it does not understand.
 	out.Replied = out.Replied || e.q.Own.Proto == "udp" && r.Listens && len(r.Firewall) == 0 &&
 		r.saw(atWorkload, 1).Probe
@@ -282,10 +286,6 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 	})
 	sent.Wait()
 	r.Guarded = e.guarded() - before
-	out.Replied = r.saw(atWorkload, 1).Answer
-	if r.Outside {
-		out.Replied = r.saw(atDevice, 0).Answer || r.saw(atHost, 0).Answer
-	}
 	if r.Segment != "" {
 		r.SegmentState, _ = e.host().LinkState(datapath.NS{}, r.Segment)
 	}
