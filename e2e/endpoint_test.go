@@ -37,7 +37,9 @@ func TestANamespaceIsLost(t *testing.T) {
 	t.Cleanup(func() { _ = b.Run(context.Background(), "ip", "netns", "del", "lost-x") })
 	x := w.attach(b, "x", net, "--netns", "lost-x")
 	w.reaches(a, "peer", x)
-	for _, loss := range []string{"ip netns del lost-x && ip netns add lost-x", "ip netns del lost-x"} {
+	// The old namespace stays open while it is replaced. Otherwise the kernel may reuse its inode
+	// number, and heddle would repair the endpoint in the new namespace instead.
+	for _, loss := range []string{"exec 3</run/netns/lost-x && ip netns del lost-x && ip netns add lost-x", "ip netns del lost-x"} {
 		w.sh(b, loss)
 		w.is(b, "x", "lost")
 		w.soon(testenv.Timeout, "forgotten", func(ctx context.Context) error { return w.holds(ctx, a, x.MAC, false) })

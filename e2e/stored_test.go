@@ -69,7 +69,7 @@ func TestStoredFormat(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	w.soon(20*time.Second, "a write", func(ctx context.Context) error {
+	w.soon(2*patience, "a write", func(ctx context.Context) error {
 		_, err := w.Do(ctx, w.Host(4), "network", "create", "after")
 		return err
 	})
