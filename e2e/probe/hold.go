@@ -15,7 +15,7 @@ import (
 // bound.
 func hold(args []string) error {
 	if len(args) == 0 {
-		return errors.New("usage: hold PORT/PROTO...")
+		return errors.New("usage: hold PORT/PROTO [PORT/PROTO ...]")
 	}
 	for _, a := range args {
 		port, proto, _ := strings.Cut(a, "/")
