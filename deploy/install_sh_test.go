@@ -78,6 +78,7 @@ func (s *site) install(shell []string, from string, args ...string) (output, don
 }
 
 func TestInstaller(t *testing.T) {
+	testenv.NeedRoot(t) // a static busybox runs its own id applet instead of the fake
 	testenv.NeedTools(t, "/bin/bash", "/bin/busybox")
 	deb, dash := newSite(t, "dpkg"), []string{"/bin/sh"}
 	served := httptest.NewServer(http.FileServer(http.Dir(deb.release)))

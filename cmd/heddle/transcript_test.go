@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 var update = flag.Bool("update", false, "regenerate the golden files")
@@ -21,6 +23,9 @@ func TestTranscripts(t *testing.T) {
 	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
+			if filepath.Base(file) == "daemon.txt" {
+				testenv.NeedRoot(t)
+			}
 			want, err := os.ReadFile(file)
 			if err != nil {
 				t.Fatal(err)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/kernel"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // supervisor returns a fake NOTIFY_SOCKET, and a function that returns the messages sent to it.
@@ -55,6 +56,7 @@ func longName(i int) string { return fmt.Sprintf("dns-%032x-udp-%032x", i, i) }
 // A daemon that inherits more descriptors than select(2) supports can still use nftables. It
 // recovers every descriptor, including those that an earlier version stored under long names.
 func TestManyStoredDescriptors(t *testing.T) {
+	testenv.NeedRoot(t)
 	if os.Getenv("HEDDLE_TEST_STORED") != "" {
 		takeStored(t)
 		return
