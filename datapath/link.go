@@ -221,6 +221,7 @@ func (o DelLink) apply(s *State) {
 	if !ok {
 		return
 	}
+	delete(s.Parents, o.Key()) // otherwise a deleted VLAN would later pass for an external one
 	s.dropChildren(o.Key())
 	switch have.Kind {
 	case Veth:
