@@ -7,6 +7,7 @@ CLIENT  ?= $(PROGRAM)-client
 GO      ?= go
 RUN     ?= .
 ROUNDS  ?= 20
+NODES ?= 200
 FUZZTIME ?= 30s
 # Without -short, `make vm` repeats every kernel test under emulation.
 VMFLAGS ?= -short
@@ -30,7 +31,7 @@ names        = '^($(shell grep '^Test' $(1) | paste -sd '|'))$$'
 CORE         = $(call names,tools/core-scenarios.txt)
 THIRD_PARTY  = $(call names,tools/third-party-tests.txt)
 
-.PHONY: help build generate check test test-all test-extended race fuzz e2e slow vm mutants soak sim demo demo-shell bench figures
+.PHONY: help build generate check test test-all test-extended race fuzz e2e slow vm mutants soak scale sim demo demo-shell bench figures
 .PHONY: install uninstall packages release clean fmt setup setup-all reporter need-go need-build need-root
 
 help: ## list the targets
@@ -94,6 +95,10 @@ mutants: need-go ## check that the tests catch deliberately injected bugs; RUN=R
 
 soak: build setup-all reporter ## repeat the failure scenarios ROUNDS times (root)
 	bin/testreport -count=1 -v -timeout 80m -run 'TestClientsAmidFaults|TestRestartsAreNotNoticed|TestTheMTUFollowsTheUnderlay|TestTapsLeaveNothing|TestRuntimes' ./e2e -rounds $(ROUNDS)
+
+scale: need-root build ## run 200 daemons through churn, restarts and a partition; NODES=N, RUN=REGEXP selects steps (root)
+	$(BUILD) -o bin/heddle-scale ./e2e/scale
+	bin/heddle-scale -nodes $(NODES) -run '$(RUN)'
 
 sim: need-go ## measure gossip with 1,000 simulated nodes
 	$(GO) test -count=1 -v -timeout 10m -run TestFigures ./gossip -participants 1000 -endpoints 1000

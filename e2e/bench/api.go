@@ -4,9 +4,6 @@ package main
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
 	"net/http"
 	"sync/atomic"
 
@@ -63,26 +60,7 @@ func distribute[C any](clients []C, n int, work func(a C, i int) error) error {
 
 // stream is like Call for an operation with a streaming response.
 func (a *api) stream(ctx context.Context, path string, body, result any) error {
-	last, err := a.Call(ctx, http.MethodPost, path, body)
-	if err != nil {
-		return err
-	}
-	var e struct {
-		Result json.RawMessage `json:"result"`
-		Error  *struct {
-			Msg string `json:"error"`
-		} `json:"error"`
-	}
-	if err := json.Unmarshal(last, &e); err != nil {
-		return fmt.Errorf("%s: %w in %q", path, err, last)
-	}
-	if e.Error != nil {
-		return errors.New(e.Error.Msg)
-	}
-	if result == nil {
-		return nil
-	}
-	return json.Unmarshal(e.Result, result)
+	return cluster.Stream(ctx, a.Client, path, body, result)
 }
 
 // attach ignores warnings about participants that did not acknowledge. They show up in the measured

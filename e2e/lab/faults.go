@@ -57,6 +57,9 @@ func (l *Lab) Loss(h *Host, percent int) error {
 	})
 }
 
+// EndPartitions removes all partitions. Unlike Heal, it does not start a process for each host.
+func (l *Lab) EndPartitions() error { return l.fault(func(f *faults) { f.cuts = nil }) }
+
 // Heal removes all partitions and packet loss, and reconnects all hosts.
 func (l *Lab) Heal() error {
 	err := l.fault(func(f *faults) { *f = faults{} })

@@ -1,0 +1,97 @@
+//go:build linux
+
+// Command scale runs the scale tests of docs/sizing.md. It grows a cluster of real daemons,
+// disrupts it, and checks every kernel's FDB after each step.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"regexp"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/e2e/fleet"
+	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+type options struct {
+	nodes       int
+	steps       *regexp.Regexp
+	idle, limit time.Duration
+	logs        string
+	hold        bool
+}
+
+func main() {
+	lab.Main()
+	o := options{steps: regexp.MustCompile("")}
+	flag.IntVar(&o.nodes, "nodes", 200, "number of real daemons, including three managers")
+	flag.Func("run", "run only the steps that match this `regexp`: idle, churn, rolling-restart, restart-all, partition, rotate-keys",
+		func(s string) (err error) {
+			o.steps, err = regexp.Compile(s)
+			return err
+		})
+	flag.DurationVar(&o.idle, "idle", 20*time.Second, "how long to measure an idle cluster")
+	flag.DurationVar(&o.limit, "timeout", 5*time.Minute, "time limit of each step")
+	flag.StringVar(&o.logs, "logs", "", "copy the daemons' logs to this `directory` at the end")
+	flag.BoolVar(&o.hold, "hold", false, "keep the cluster running at the end, until interrupted")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, unix.SIGTERM, unix.SIGHUP, unix.SIGPIPE)
+	err := o.run(ctx)
+	stop()
+	if err != nil {
+		fmt.Fprintln(os.Stderr, "scale:", err)
+		os.Exit(1)
+	}
+}
+
+func (o options) run(ctx context.Context) error {
+	if o.nodes < fleet.MinNodes {
+		return fmt.Errorf("invalid -nodes %d: use at least %d", o.nodes, fleet.MinNodes)
+	}
+	return o.withFleet(ctx, o.nodes, o.daemons)
+}
+
+// withFleet calls fn with new hosts, and removes them afterwards.
+func (o options) withFleet(
+	ctx context.Context, hosts int, fn func(context.Context, *fleet.Fleet) error,
+) (err error) {
+	f, err := fleet.New(ctx, "scale", hosts)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, o.saveLogs(f), f.Close()) }()
+	for _, h := range f.Hosts() {
+		link := filepath.Join(f.Dir(), h.Name(), "heddle.sock")
+		if err := os.Symlink(h.Path("/run/heddle/heddle.sock"), link); err != nil {
+			return err
+		}
+	}
+	fmt.Printf("%d hosts; each has its daemon.log and heddle.sock in %s/HOST\n", hosts, f.Dir())
+	err = fn(ctx, f)
+	if o.hold && ctx.Err() == nil {
+		fmt.Println("the cluster keeps running until you press Ctrl-C")
+		<-ctx.Done()
+	}
+	return err
+}
+
+func (o options) saveLogs(f *fleet.Fleet) error {
+	if o.logs == "" {
+		return nil
+	}
+	err := os.MkdirAll(o.logs, 0o755)
+	for _, h := range f.Hosts() {
+		if err == nil {
+			err = os.WriteFile(filepath.Join(o.logs, h.Name()+".log"), []byte(h.DaemonLog()), 0o644)
+		}
+	}
+	return err
+}
