@@ -14,14 +14,14 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // namespace returns the path of a network namespace that exists until the test ends.
 func namespace(t *testing.T) string {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to create a network namespace")
-	}
+	testenv.NeedRoot(t)
 	holder := exec.Command("sleep", "600")
 	holder.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNET} // no Pdeathsig: this thread may end first
 	if err := holder.Start(); err != nil {
@@ -265,9 +265,7 @@ func TestDaemonNeedsRoot(t *testing.T) {
 func TestSocketDenied(t *testing.T) {
 	d := startFake(t)
 	cmd, _, stderr := d.process(t, "status")
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to switch to another user")
-	}
+	testenv.NeedRoot(t)
 	cmd.Path = "/proc/self/exe"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	_ = cmd.Run()

@@ -1,12 +1,12 @@
 package hostinfo
 
 import (
-	"os"
 	"strings"
 	"testing"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestCheckRelease(t *testing.T) {
@@ -30,9 +30,7 @@ func TestCheckRelease(t *testing.T) {
 
 // A link kind that no kernel has stands in for one whose module is missing.
 func TestMissingLinkKindIsUnsupported(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root to create a network namespace")
-	}
+	testenv.NeedRoot(t)
 	err := netns.Temporary(func() error { return tryDevice("heddle-none") })
 	if datapath.FaultOf(err) != datapath.Unsupported ||
 		!strings.Contains(err.Error(), "load the module heddle-none") {

@@ -20,6 +20,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -27,9 +28,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 // newNamespace creates a namespace with loopback and an address of each family.
 func newNamespace(t *testing.T) datapath.NS {
 	t.Helper()
-	if os.Getuid() != 0 {
-		t.Skip("needs root: makes network namespaces")
-	}
+	testenv.NeedRoot(t)
 	d := netns.Dir(t.TempDir())
 	t.Cleanup(func() {
 		_ = d.Remove("web")

@@ -12,15 +12,15 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/device"
 	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 const offset = device.MessageTransportHeaderSize
 
 // newLink moves the test into a new namespace and creates the device test0 there.
 func newLink(t *testing.T) tun.Device {
-	if os.Getuid() != 0 {
-		t.Skip("needs root: makes a network namespace")
-	}
+	testenv.NeedRoot(t)
 	runtime.LockOSThread() // never unlocked, so the thread exits with the test
 	must(t, unix.Unshare(unix.CLONE_NEWNET))
 	f, err := TUN("test0")

@@ -3,10 +3,10 @@
 package main
 
 import (
-	"os"
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestMedianInterval(t *testing.T) {
@@ -30,9 +30,7 @@ func TestMedianInterval(t *testing.T) {
 
 // Flows must cross the VXLAN in both address families and count only packets that arrive.
 func TestFlows(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("requires root to create namespaces")
-	}
+	testenv.NeedRoot(t)
 	l, err := lab.New(t.Context(), t.Name(), lab.Config{Hosts: 2})
 	if err != nil {
 		t.Fatal(err)

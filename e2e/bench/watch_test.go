@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -18,9 +19,7 @@ func TestMain(m *testing.M) {
 
 // Adding and removing a remote endpoint must cause the notifications that wait expects.
 func TestWatcherSeesTheEntriesOfAnEndpoint(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("requires root to create namespaces")
-	}
+	testenv.NeedRoot(t)
 	l, err := lab.New(t.Context(), t.Name(), lab.Config{})
 	if err != nil {
 		t.Fatal(err)

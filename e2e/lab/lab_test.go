@@ -20,6 +20,7 @@ import (
 
 	"github.com/heddle-net/heddle/e2e/lab"
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -36,9 +37,7 @@ func TestMain(m *testing.M) {
 
 func newLab(t *testing.T, cfg lab.Config) *lab.Lab {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("requires root to create namespaces")
-	}
+	testenv.NeedRoot(t)
 	l, err := lab.New(t.Context(), t.Name(), cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -334,9 +333,7 @@ func daemon(args []string) {
 
 func TestAbandonedLabIsRemoved(t *testing.T) {
 	t.Parallel()
-	if os.Geteuid() != 0 {
-		t.Skip("requires root to create namespaces")
-	}
+	testenv.NeedRoot(t)
 	base := t.TempDir()
 	cmd := exec.Command("/proc/self/exe", "abandon-lab", base)
 	out, err := cmd.Output()

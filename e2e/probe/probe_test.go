@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -18,9 +19,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestPingLoopback(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("requires root to open raw sockets")
-	}
+	testenv.NeedRoot(t)
 	for _, addr := range []string{"127.0.0.1", "::1"} {
 		args := probe.Args("ping", "-c", "5", "-i", "1ms", addr)
 		out, err := exec.Command(args[0], args[1:]...).CombinedOutput()
@@ -31,9 +30,7 @@ func TestPingLoopback(t *testing.T) {
 }
 
 func TestAsAnotherUser(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("requires root to change the user")
-	}
+	testenv.NeedRoot(t)
 	args := probe.Args("as", "65534", "sh", "-c", "id -u; id -G; cat /etc/shadow")
 	out, err := exec.Command(args[0], args[1:]...).Output()
 	if e, ok := errors.AsType[*exec.ExitError](err); !ok || string(out) != "65534\n65534\n" {

@@ -13,15 +13,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/heddle-net/heddle/internal/testenv"
 	"github.com/heddle-net/heddle/internal/unixhttp"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // A non-root user with access to the socket must not be able to make root run a command.
 func TestOnlyRootNamesAHealthCommand(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("requires root to switch to another user")
-	}
+	testenv.NeedRoot(t)
 	dir, err := os.MkdirTemp("", "heddle-caller") // t.TempDir is not accessible to other users
 	if err != nil {
 		t.Fatal(err)

@@ -7,13 +7,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // The permission error names the group that may use the socket, and what that access implies.
 func TestNoPermission(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root to change a file's group")
-	}
+	testenv.NeedRoot(t)
 	socket := filepath.Join(t.TempDir(), "heddle.sock")
 	if err := os.WriteFile(socket, nil, 0o600); err != nil {
 		t.Fatal(err)

@@ -10,12 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func newDir(t *testing.T) Dir {
-	if os.Getuid() != 0 {
-		t.Skip("needs root to create network namespaces")
-	}
+	testenv.NeedRoot(t)
 	d := Dir(t.TempDir())
 	t.Cleanup(func() {
 		names, _ := d.List()

@@ -6,12 +6,12 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 func TestSpare(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root to create network namespaces")
-	}
+	testenv.NeedRoot(t)
 	d := Dir(t.TempDir())
 	defer unix.Unmount(string(d), unix.MNT_DETACH)
 	var s Spare

@@ -12,13 +12,12 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/internal/testenv"
 )
 
 // newTables returns a new network namespace, and Tables for which it is the host's.
 func newTables(t *testing.T) (*Tables, *os.File) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root: makes a network namespace")
-	}
+	testenv.NeedRoot(t)
 	var ns *os.File
 	mustDo(t, netns.Temporary(func() (err error) {
 		ns, err = netns.Open("/proc/thread-self/ns/net", 0)
