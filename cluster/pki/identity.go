@@ -6,12 +6,9 @@ import (
 	"crypto/rand"
 	"crypto/x509"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
@@ -170,46 +167,13 @@ func (id Identity) Equal(other Identity) bool {
 }
 
 // Save atomically and durably writes the identity to a file with mode 0600.
-func (id Identity) Save(path string) (err error) {
+func (id Identity) Save(path string) error {
 	b, err := json.Marshal(id)
 	if err != nil {
 		return fmt.Errorf("failed to encode node identity: %w", err)
 	}
-	tmp := path + ".new"
-	defer func() {
-		if err != nil {
-			_ = os.Remove(tmp)
-			err = fmt.Errorf("failed to save node identity: %w", err)
-		}
-	}()
-	if err := os.Remove(tmp); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+	if err := disk.WriteFile(path, bytes.NewReader(b)); err != nil {
+		return fmt.Errorf("failed to save node identity: %w", err)
 	}
-	f, err := os.OpenFile(tmp, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(b)
-	if err == nil {
-		err = f.Sync()
-	}
-	if e := f.Close(); err == nil {
-		err = e
-	}
-	if err != nil {
-		return err
-	}
-	if err := os.Rename(tmp, path); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(path))
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	defer d.Close()
-	return d.Sync()
+	return nil
 }

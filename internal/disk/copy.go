@@ -3,7 +3,6 @@ package disk
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 	"os"
 	"time"
@@ -74,10 +73,7 @@ func restoreCopy(path string) error {
 		return err
 	}
 	defer from.Close()
-	return replace(path, func(to *os.File) error {
-		_, err := io.Copy(to, from)
-		return errors.Join(err, to.Sync())
-	})
+	return WriteFile(path, from)
 }
 
 // Copy writes a backup next to an open database. The copy is not synced, because the original
@@ -113,21 +109,6 @@ func Compact(db *bbolt.DB) (*bbolt.DB, error) {
 	}
 	db, e := Open(path)
 	return db, errors.Join(err, e)
-}
-
-// replace writes a file atomically.
-func replace(path string, write func(*os.File) error) error {
-	f, err := os.OpenFile(path+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	if err = errors.Join(write(f), f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name())
-	}
-	return err
 }
 
 // ReadCopy calls read with a transaction on the backup of the database at path.

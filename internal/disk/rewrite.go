@@ -23,13 +23,7 @@ func Rewrite(path string) error {
 		err = lock(from)
 	}
 	if err == nil {
-		err = replace(path, func(to *os.File) error {
-			_, err := io.Copy(to, from)
-			return errors.Join(err, to.Sync())
-		})
-	}
-	if err == nil {
-		err = syncDir(filepath.Dir(path))
+		err = WriteFile(path, from)
 	}
 	if err != nil {
 		return fmt.Errorf("failed to rewrite %s: %w", path, WrapOpenError(path, err))
@@ -37,11 +31,35 @@ func Rewrite(path string) error {
 	return nil
 }
 
-// syncDir makes renames in dir durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
+// WriteFile atomically and durably replaces a file with the contents of r. The file has mode 0600.
+func WriteFile(path string, r io.Reader) error {
+	err := replace(path, func(to *os.File) error {
+		_, err := io.Copy(to, r)
+		return errors.Join(err, to.Sync())
+	})
 	if err != nil {
 		return err
 	}
-	return errors.Join(d.Sync(), d.Close())
+	dir, err := os.Open(filepath.Dir(path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// replace writes a file atomically, but does not sync it.
+func replace(path string, write func(*os.File) error) error {
+	next := path + ".new"
+	_ = os.Remove(next) // left by an interrupted attempt, possibly with another mode
+	f, err := os.OpenFile(next, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	if err = errors.Join(write(f), f.Close()); err == nil {
+		err = os.Rename(next, path)
+	}
+	if err != nil {
+		_ = os.Remove(next)
+	}
+	return err
 }
