@@ -83,6 +83,7 @@ type Node struct {
 	log   *lockedLog // wrapped by store
 	snaps *lockedSnapshots
 	fsm   *fsm
+	acks  acks
 
 	raft    atomic.Pointer[raft.Raft] // nil before Run
 	stream  atomic.Pointer[stream]
@@ -216,7 +217,7 @@ func (n *Node) run(ctx context.Context, trans transport) error {
 	defer close(n.dead)
 	done, stop := context.WithCancel(context.Background())
 	defer stop()
-	r, gained, err := n.start(stallAwareTransport{trans, n.store, n.filterVotes(trans.Consumer(), done.Done())})
+	r, gained, err := n.start(stallAwareTransport{ackingTransport{trans, &n.acks}, n.store, n.filterVotes(trans.Consumer(), done.Done())})
 	if err != nil {
 		stop()
 		trans.Close()

@@ -100,6 +100,7 @@ func (n *Node) VerifyLeader(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	read := n.acks.beginRead()
 	for {
 		wait := n.changed.wait()
 		if r.State() != raft.Leader {
@@ -114,7 +115,8 @@ func (n *Node) VerifyLeader(ctx context.Context) error {
 					"failed to confirm leadership (%v): %w", err,
 					ErrNotLeader)
 			}
-			if r.CurrentTerm() == term {
+			servers := r.GetConfiguration().Configuration().Servers
+			if n.acks.confirm(read, raft.ServerID(n.Self), servers) && r.CurrentTerm() == term {
 				return nil
 			}
 			continue

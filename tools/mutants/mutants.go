@@ -48,8 +48,8 @@ var mutants = []mutant{
 	},
 	{
 		"a former leader serves reads", "cluster/raftnode/propose.go",
-		[]string{"n.await(ctx, r.VerifyLeader())", "error(nil)"},
-		"./cluster TestNoQuorum",
+		[]string{"n.acks.confirm(read, raft.ServerID(n.Self), servers)", "(read > 0 && servers != nil)"},
+		"./cluster/raftnode TestDelayedRepliesDoNotConfirmLeadership",
 	},
 	{
 		"a retried request is applied twice", "cluster/state/state.go",
