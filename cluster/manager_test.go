@@ -253,10 +253,13 @@ func (h *host) runManager() {
 	})
 }
 
+// runWorker starts the worker's API. The port accepts its connections when runWorker returns.
 func (h *host) runWorker() {
-	h.role(func(ctx context.Context) {
-		_ = ServeWorker(ctx, h.port.Listener(pki.ALPNAPI), h.cred, hello, h.holder, logger())
-	})
+	if h.quit != nil {
+		h.quit()
+	}
+	l := h.port.Listener(pki.ALPNAPI)
+	h.role(func(ctx context.Context) { _ = ServeWorker(ctx, l, h.cred, hello, h.holder, logger()) })
 }
 
 var params = overlay.Params{
