@@ -7,7 +7,8 @@ CLIENT  ?= $(PROGRAM)-client
 GO      ?= go
 RUN     ?= .
 ROUNDS  ?= 20
-NODES ?= 200
+NODES   ?= 200
+MINUTES ?= 30
 FUZZTIME ?= 30s
 # Without -short, `make vm` repeats every kernel test under emulation.
 VMFLAGS ?= -short
@@ -31,7 +32,7 @@ names        = '^($(shell grep '^Test' $(1) | paste -sd '|'))$$'
 CORE         = $(call names,tools/core-scenarios.txt)
 THIRD_PARTY  = $(call names,tools/third-party-tests.txt)
 
-.PHONY: help build generate check test test-all test-extended race fuzz e2e slow vm mutants soak scale sim demo demo-shell bench figures
+.PHONY: help build generate check test test-all test-extended race fuzz e2e slow vm mutants soak soak-leaks scale sim demo demo-shell bench figures
 .PHONY: install uninstall packages release clean fmt setup setup-all reporter need-go need-build need-root
 
 help: ## list the targets
@@ -96,8 +97,13 @@ mutants: need-go ## check that the tests catch deliberately injected bugs; RUN=R
 soak: build setup-all reporter ## repeat the failure scenarios ROUNDS times (root)
 	bin/testreport -count=1 -v -timeout 80m -run 'TestClientsAmidFaults|TestRestartsAreNotNoticed|TestTheMTUFollowsTheUnderlay|TestTapsLeaveNothing|TestRuntimes' ./e2e -rounds $(ROUNDS)
 
-scale: need-root build ## run 200 daemons through churn, restarts and a partition; NODES=N, RUN=REGEXP selects steps (root)
+soak-leaks: need-root build ## run MINUTES of churn and fail if a daemon's use of any resource grows (root)
 	$(BUILD) -o bin/heddle-scale ./e2e/scale
+	bin/heddle-scale -soak $(MINUTES)m
+
+scale: need-root build ## test NODES real daemons, then 997 lightweight workers; RUN=REGEXP selects steps (root)
+	$(BUILD) -o bin/heddle-scale ./e2e/scale
+	$(BUILD) -o bin/heddle-workers ./internal/cmd/heddle-workers
 	bin/heddle-scale -nodes $(NODES) -run '$(RUN)'
 
 sim: need-go ## measure gossip with 1,000 simulated nodes
@@ -114,10 +120,10 @@ bench: need-root build ## run the benchmarks and write bin/bench.json; RUN=REGEX
 	$(BUILD) -o bin/wireguard-go golang.zx2c4.com/wireguard
 	$(BUILD) -o bin/heddle-crowd ./internal/cmd/heddle-crowd
 	$(GO) build -C tools -o ../bin/packages ./packages
-	bin/heddle-bench -run '$(RUN)' -json bin/bench.json
+	bin/heddle-bench -run '$(RUN)' -json bin/bench.json $(BENCHFLAGS)
 
+figures: BENCHFLAGS += -write docs/figures.md
 figures: bench ## run the benchmarks and update docs/figures.md
-	bin/heddle-bench -run '^$$' -json bin/bench.json -write docs/figures.md
 
 install: need-build ## build if needed, then install the binaries, systemd units and configuration (PREFIX, DESTDIR)
 	if test -e $(CLIENT); then \

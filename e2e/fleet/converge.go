@@ -124,13 +124,14 @@ func poll(ctx context.Context, check func() error) error {
 		if ctx.Err() == nil || last == nil {
 			last = err
 		}
-		if err := sleep(ctx, pause); err != nil {
+		if err := Sleep(ctx, pause); err != nil {
 			return fmt.Errorf("%w: %w", err, last)
 		}
 	}
 }
 
-func sleep(ctx context.Context, d time.Duration) error {
+// Sleep waits for d, or returns an error if ctx is done first.
+func Sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-time.After(d):
 		return nil

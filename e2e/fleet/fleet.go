@@ -63,6 +63,9 @@ func New(ctx context.Context, name string, hosts int) (*Fleet, error) {
 	if err != nil {
 		return nil, errors.Join(err, restore())
 	}
+	if err := pinNeighbours(ctx, l); err != nil {
+		return nil, errors.Join(err, l.Close(), restore())
+	}
 	return &Fleet{
 		Cluster: &cluster.Cluster{Lab: l}, restore: restore, logs: map[*lab.Host]int64{},
 		extra:     map[*lab.Host]workload{},
@@ -100,18 +103,9 @@ func (f *Fleet) form(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	created, err := cluster.Daemon(first).Call(ctx, http.MethodPost, "/v1/networks", map[string]any{
-		"name": network, "driver": "overlay", "ipv4": true,
-		"subnets": []map[string]string{{"prefix": "10.192.0.0/16"}},
-	})
-	if err != nil {
+	if f.placement.Network, err = createNetwork(ctx, first, network, "10.192.0.0/16"); err != nil {
 		return err
 	}
-	var n struct{ ID string }
-	if err := json.Unmarshal(created, &n); err != nil {
-		return err
-	}
-	f.placement.Network = n.ID
 	if _, err := f.attach(ctx, first); err != nil {
 		return err
 	}
@@ -127,6 +121,22 @@ func (f *Fleet) form(ctx context.Context) error {
 	f.members = f.Hosts()[:Managers]
 	f.token, err = f.Do(ctx, first, "token", "create", "worker", "-q")
 	return err
+}
+
+// createNetwork creates an IPv4 overlay network and returns its ID.
+func createNetwork(ctx context.Context, h *lab.Host, name string, subnets ...string) (string, error) {
+	var prefixes []map[string]string
+	for _, s := range subnets {
+		prefixes = append(prefixes, map[string]string{"prefix": s})
+	}
+	created, err := cluster.Daemon(h).Call(ctx, http.MethodPost, "/v1/networks",
+		map[string]any{"name": name, "driver": "overlay", "ipv4": true, "subnets": prefixes})
+	if err != nil {
+		return "", err
+	}
+	var n struct{ ID string }
+	err = json.Unmarshal(created, &n)
+	return n.ID, err
 }
 
 // join starts a host's daemon, joins it to the cluster and attaches its permanent workload.

@@ -23,8 +23,24 @@ func (u Usage) String() string {
 	return fmt.Sprintf("%.2f%% of a core, %.1f kB/s, %.0f MiB", u.CPU, u.Bytes/1000, u.RSS)
 }
 
-// Measure returns each host's usage while during runs.
-func Measure(hosts []*lab.Host, during func() error) (map[*lab.Host]Usage, error) {
+// DaemonPIDs returns the process ID of each host's daemon, or 0 if it is not running.
+func DaemonPIDs(hosts []*lab.Host) map[*lab.Host]int {
+	pids := map[*lab.Host]int{}
+	for _, h := range hosts {
+		pids[h] = 0
+		if p := h.Daemon(); p != nil {
+			pids[h] = p.PID()
+		}
+	}
+	return pids
+}
+
+// Measure returns the usage of one process on each host while during runs.
+func Measure(pids map[*lab.Host]int, during func() error) (map[*lab.Host]Usage, error) {
+	processes, err := findProcesses(pids)
+	if err != nil {
+		return nil, err
+	}
 	type counters struct {
 		at    time.Time
 		cpu   time.Duration
@@ -32,28 +48,25 @@ func Measure(hosts []*lab.Host, during func() error) (map[*lab.Host]Usage, error
 	}
 	var failed error
 	read := func(h *lab.Host) counters {
-		cpu, cpuErr := h.CPU()
+		cpu, cpuErr := processes[h].cpu()
 		bytes, bytesErr := cluster.UnderlayBytes(h)
 		failed = errors.Join(failed, cpuErr, bytesErr)
 		return counters{time.Now(), cpu, bytes}
 	}
 	before := map[*lab.Host]counters{}
-	for _, h := range hosts {
+	for h := range pids {
 		before[h] = read(h)
 	}
 	if err := during(); err != nil {
 		return nil, err
 	}
 	usage := map[*lab.Host]Usage{}
-	for _, h := range hosts {
+	for h := range pids {
 		a, b := before[h], read(h)
-		rss, err := h.RSS()
+		rss, err := processes[h].rss()
 		failed = errors.Join(failed, err)
 		seconds := b.at.Sub(a.at).Seconds()
-		usage[h] = Usage{
-			100 * (b.cpu - a.cpu).Seconds() / seconds, float64(b.bytes-a.bytes) / seconds,
-			float64(rss) / (1 << 20),
-		}
+		usage[h] = Usage{100 * (b.cpu - a.cpu).Seconds() / seconds, float64(b.bytes-a.bytes) / seconds, rss}
 	}
 	return usage, failed
 }
@@ -65,10 +78,10 @@ func (f *Fleet) Idle(ctx context.Context, period time.Duration) (worker, leader 
 	if err != nil {
 		return worker, leader, err
 	}
-	if err := sleep(ctx, period/4); err != nil {
+	if err := Sleep(ctx, period/4); err != nil {
 		return worker, leader, err
 	}
-	usage, err := Measure(f.members, func() error { return sleep(ctx, period) })
+	usage, err := Measure(DaemonPIDs(f.members), func() error { return Sleep(ctx, period) })
 	workers := f.members[Managers:]
 	for _, w := range workers {
 		n := float64(len(workers))

@@ -3,12 +3,42 @@
 package fleet
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"strconv"
 	"strings"
+
+	"github.com/heddle-net/heddle/e2e/lab"
 )
+
+// fewHosts is the number of hosts that can share a kernel with its default limits.
+const fewHosts = 16
+
+// pinNeighbours gives each host a permanent ARP entry for every other host. Dynamic entries would
+// overflow the neighbour table, which all namespaces share, and one kernel would have to deliver
+// every ARP request to every host.
+func pinNeighbours(ctx context.Context, l *lab.Lab) error {
+	if len(l.Hosts()) <= fewHosts {
+		return nil
+	}
+	var batch strings.Builder
+	for _, h := range l.Hosts() {
+		mac, err := os.ReadFile(h.Path("/sys/class/net/eth0/address"))
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(&batch, "neigh replace %s dev eth0 nud permanent lladdr %s", h.Addr(), mac)
+	}
+	const file = "/run/lab/neighbours"
+	return each(l.Hosts(), 4, func(h *lab.Host) error {
+		if err := os.WriteFile(h.Path(file), []byte(batch.String()), 0o600); err != nil {
+			return err
+		}
+		return h.Run(ctx, "ip", "-batch", file)
+	})
+}
 
 // raiseLimits raises the sysctls that all namespaces share to what the hosts would have between
 // them on separate machines. It returns a function that restores the previous values.
@@ -21,16 +51,12 @@ func raiseLimits(hosts int) (restore func() error, err error) {
 		clear(previous)
 		return err
 	}
-	if hosts <= 16 { // the kernel's defaults are enough
+	if hosts <= fewHosts {
 		return restore, nil
 	}
-	neighbours := 2 * hosts * hosts // every host has an ARP entry for every other host
 	for name, need := range map[string]int{
-		"net/ipv4/neigh/default/gc_thresh1": neighbours,
-		"net/ipv4/neigh/default/gc_thresh2": 2 * neighbours,
-		"net/ipv4/neigh/default/gc_thresh3": 3 * neighbours,
-		"net/core/netdev_max_backlog":       50 * hosts, // a broadcast is queued once for each host
-		"fs/inotify/max_user_instances":     128 + 4*hosts,
+		"net/core/netdev_max_backlog":   50 * hosts, // a broadcast is queued once for each host
+		"fs/inotify/max_user_instances": 128 + 4*hosts,
 	} {
 		file := "/proc/sys/" + name
 		old, err := os.ReadFile(file)

@@ -47,7 +47,7 @@ type Result struct {
 // place, so Run then changes workloads to check that changes still reach every kernel. The result
 // is valid even if there is an error.
 func (f *Fleet) Run(ctx context.Context, s Step) (r Result, err error) {
-	term, cpu, begin := f.term(), f.cpu(), time.Now()
+	term, cpu, begin := f.Term(), f.cpu(), time.Now()
 	if err = s.Run(f, ctx); err == nil {
 		err = f.Converge(ctx)
 	}
@@ -59,14 +59,14 @@ func (f *Fleet) Run(ctx context.Context, s Step) (r Result, err error) {
 		err = f.awaitFDB(ctx)
 	}
 	if term > 0 { // the first election creates the cluster
-		r.Elections = max(0, f.term()-term)
+		r.Elections = max(0, f.Term()-term)
 	}
 	r.FalseDown = f.falseDownReports()
 	return r, err
 }
 
-// term returns the highest Raft term of the managers that respond.
-func (f *Fleet) term() (term int) {
+// Term returns the highest Raft term of the managers that respond.
+func (f *Fleet) Term() (term int) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	for _, h := range f.Hosts()[:Managers] {

@@ -1,7 +1,8 @@
 //go:build linux
 
 // Command scale runs the scale tests of docs/sizing.md. It grows a cluster of real daemons,
-// disrupts it, and checks every kernel's FDB after each step.
+// disrupts it, and checks every kernel's FDB after each step. It also loads real managers with
+// lightweight workers, and runs the soak test.
 package main
 
 import (
@@ -23,6 +24,8 @@ import (
 
 type options struct {
 	nodes       int
+	workers     int
+	soak        time.Duration
 	steps       *regexp.Regexp
 	idle, limit time.Duration
 	logs        string
@@ -32,8 +35,10 @@ type options struct {
 func main() {
 	lab.Main()
 	o := options{steps: regexp.MustCompile("")}
-	flag.IntVar(&o.nodes, "nodes", 200, "number of real daemons, including three managers")
-	flag.Func("run", "run only the steps that match this `regexp`: idle, churn, rolling-restart, restart-all, partition, rotate-keys",
+	flag.IntVar(&o.nodes, "nodes", 200, "number of real daemons, including three managers; 0 skips their steps")
+	flag.IntVar(&o.workers, "workers", 1000-fleet.Managers, "number of lightweight workers in the step workers")
+	flag.DurationVar(&o.soak, "soak", 0, "instead of the steps, run a soak test of this duration on six nodes")
+	flag.Func("run", "run only the steps that match this `regexp`: idle, churn, rolling-restart, restart-all, partition, rotate-keys, workers",
 		func(s string) (err error) {
 			o.steps, err = regexp.Compile(s)
 			return err
@@ -53,10 +58,20 @@ func main() {
 }
 
 func (o options) run(ctx context.Context) error {
-	if o.nodes < fleet.MinNodes {
-		return fmt.Errorf("invalid -nodes %d: use at least %d", o.nodes, fleet.MinNodes)
+	if o.soak > 0 {
+		return o.withFleet(ctx, fleet.MinNodes, o.soakTest)
 	}
-	return o.withFleet(ctx, o.nodes, o.daemons)
+	if o.nodes != 0 && o.nodes < fleet.MinNodes {
+		return fmt.Errorf("invalid -nodes %d: use 0, or at least %d", o.nodes, fleet.MinNodes)
+	}
+	var err error
+	if o.nodes > 0 {
+		err = o.withFleet(ctx, o.nodes, o.daemons)
+	}
+	if o.workers > 0 && o.steps.MatchString("workers") && ctx.Err() == nil {
+		err = errors.Join(err, o.withFleet(ctx, fleet.Managers+1, o.lightweight))
+	}
+	return err
 }
 
 // withFleet calls fn with new hosts, and removes them afterwards.
