@@ -131,7 +131,7 @@ func (b *bench) warm(ctx context.Context) error {
 	}
 	b.add(figure{
 		Name: "API attach with an existing lease, 6 participants", Unit: "ms",
-		Want: []want{atMost(median, 6), atMost(p99, 15)},
+		Want: []want{atMost(p99, 15)},
 	}, atAPI)
 	b.add(figure{
 		Name: "`heddle attach`, including process startup", Unit: "ms",

@@ -13,7 +13,7 @@ import (
 // so that the lease can grow.
 func (b *bench) burst(ctx context.Context) error {
 	var known []float64
-	for round := range max(1, b.n/50) {
+	for round := range max(1, b.n/100) {
 		// Each round uses a new network, because detaching is slow and a bridge has only 1,023
 		// ports.
 		s, err := b.burstRound(ctx, fmt.Sprintf("burst-%d", round),

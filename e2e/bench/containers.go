@@ -97,7 +97,7 @@ func (b *bench) starts(
 ) error {
 	whole, part := make([][]float64, len(kinds)), make([][]float64, len(kinds))
 	for i := range rounds {
-		none, err := e.startTime(ctx, "none", rest)
+		none, err := e.startTime(ctx, "none", 0)
 		if err != nil {
 			return err
 		}

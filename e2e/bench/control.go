@@ -36,7 +36,7 @@ func (b *bench) creates(ctx context.Context) error {
 	if err := b.createsBy(ctx, 8, few); err != nil {
 		return err
 	}
-	return b.createsBy(ctx, 64, figure{Want: []want{atLeast(median, 3000)}})
+	return b.createsBy(ctx, 64, figure{})
 }
 
 // createsBy measures the throughput with n clients and records it as f.

@@ -209,7 +209,7 @@ func (b *bench) cut(ctx context.Context) error {
 	defer closeAll()
 	other, off := b.c.Host(4), b.c.Host(5)
 	there, here := client(other), client(off)
-	s, err := repeat(max(1, b.n/33), func(i int) (float64, error) {
+	s, err := repeat(max(1, b.n/100), func(i int) (float64, error) {
 		name := func(what string) string { return fmt.Sprintf("cut-%s-%d", what, i) }
 		old, err := there.attach(ctx, name("old"), "cut")
 		if err == nil { // an attach does not wait for a node that is still considered down

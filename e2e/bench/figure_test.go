@@ -3,11 +3,15 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
 )
 
 func TestStatistics(t *testing.T) {
@@ -109,6 +113,29 @@ func TestWritePreservesSurroundingText(t *testing.T) {
 	row := "| `disk` | a, ms | 0 | 0 | 0 | 0 | 0 | median ≤ 5 | **missed** |\n"
 	if got := string(b); !strings.HasPrefix(got, "before\n"+pageBegin) || !strings.HasSuffix(got, pageEnd+"after\n") || strings.Count(got, row) != 1 || strings.Contains(got, "old") {
 		t.Errorf("the page is\n%s", got)
+	}
+}
+
+func TestEarlierRowsAreKeptAndMarked(t *testing.T) {
+	old := "Measured at v1 on Linux.\n\n| step | benchmark |\n| `disk` | again |\n| `guest` | once |\n" +
+		"| `retired` | gone |\n| `machine` | (measured at v0) older |\n"
+	want := "| `guest` | (measured at v1) once |\n| `machine` | (measured at v0) older |\n"
+	if got := (report{Figures: []figure{{Step: "disk"}}}).earlierRows(old); got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
+	}
+}
+
+func TestAFailedStepDoesNotStopTheOthers(t *testing.T) {
+	measure := func(err error) func(*bench, context.Context) error {
+		return func(b *bench, _ context.Context) error {
+			b.add(figure{Name: b.step}, []float64{1})
+			return err
+		}
+	}
+	b, broken := new(bench), errors.New("broken")
+	err := b.stage(t.Context(), cluster.Config{}, []step{{"a", measure(nil)}, {"b", measure(broken)}, {"c", measure(nil)}})
+	if got := names(report{Figures: b.figures}); !errors.Is(err, broken) || got != "a c" {
+		t.Errorf("got the rows %q and the error %v", got, err)
 	}
 }
 

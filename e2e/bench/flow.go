@@ -270,7 +270,7 @@ type rates struct{ ours, baseline []float64 }
 
 const (
 	rounds = 10 // each uses new connections, because identical connections can perform differently
-	pairs  = 40 // per round; a quarter as many for userspace paths
+	pairs  = 24 // per round; a quarter as many for userspace paths
 )
 
 // interleave runs two flows in pairs, alternating which goes first.

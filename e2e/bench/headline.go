@@ -100,6 +100,20 @@ func (r report) find(step, prefix string) (figure, bool) {
 	return r.Figures[i], true
 }
 
+// missingHeadlines returns the steps whose results the summary table needs and r lacks.
+func (r report) missingHeadlines() (steps []string) {
+	for _, h := range headlines {
+		if _, ok := r.find(h.step, h.name); !ok {
+			steps = append(steps, h.step)
+		}
+		if _, ok := r.find("swarm", h.swarm); !ok && h.swarm != "" {
+			steps = append(steps, "swarm")
+		}
+	}
+	slices.Sort(steps)
+	return slices.Compact(steps)
+}
+
 // summary returns a Markdown table of the headlines that were measured.
 func (r report) summary() string {
 	var b strings.Builder

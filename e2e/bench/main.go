@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/signal"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -28,6 +29,7 @@ func main() {
 	lab.Main()
 	vm.Main()
 	probe.Main()
+	socketsMain()
 	n := flag.Int("n", 100, "number of samples for cheap benchmarks; expensive ones take fewer")
 	pick := flag.String("run", "", "run only the steps whose name matches this regexp")
 	list := flag.Bool("list", false, "list the steps and exit")
@@ -62,18 +64,24 @@ func measure(ctx context.Context, n int, pick string, list bool, jsonFile, page 
 		return err
 	}
 	b := &bench{n: n}
+	begin := time.Now()
 	failed := b.run(ctx, wanted)
-	r.Figures = b.figures // keep partial results after a failure
+	fmt.Fprintf(os.Stderr, "%-14s %s\n", "total", time.Since(begin).Round(time.Second))
+	r.Figures = b.figures // of the steps that succeeded
 	if jsonFile != "" {
 		if r, err = r.save(jsonFile); err != nil {
 			return errors.Join(failed, err)
 		}
 	}
 	fmt.Println(r.table())
-	if failed == nil && page != "" {
-		failed = r.write(page)
+	if page == "" {
+		return failed
 	}
-	return failed
+	if missing := r.missingHeadlines(); len(missing) > 0 {
+		return errors.Join(failed, fmt.Errorf("cannot update %s without the results of these steps: %s",
+			page, strings.Join(missing, ", ")))
+	}
+	return errors.Join(failed, r.write(page))
 }
 
 // bench holds the state of a run. The steps of a stage share one cluster, so each must leave it
@@ -96,7 +104,9 @@ type step struct {
 	run  func(*bench, context.Context) error
 }
 
-func stages() []stage { return append(controlStages(), trafficStages()...) }
+// stages returns all benchmarks. The emulated ones are last, because they are slow and the summary
+// table does not need them, so a run can be interrupted there.
+func stages() []stage { return slices.Concat(controlStages(), trafficStages(), emulatedStages()) }
 
 // controlStages returns the control plane benchmarks.
 func controlStages() []stage {
@@ -119,6 +129,10 @@ func controlStages() []stage {
 		{cluster.Config{Managers: 3, Workers: 2, Spare: 1}, []step{
 			{"join", (*bench).join},
 			{"install", (*bench).install},
+		}},
+		{cluster.Config{Managers: 3, Workers: 7}, []step{{"idle", (*bench).idleClusters}}},
+		{cluster.Config{Managers: 1, Workers: 2}, []step{
+			{"idle-dense", (*bench).idleDense},
 		}},
 		{cluster.Config{Managers: 3, Workers: 8}, []step{
 			{"burst", (*bench).burst},
@@ -155,58 +169,77 @@ func trafficStages() []stage {
 		{cluster.Config{Managers: 1, Workers: 1, Spare: 1}, []step{{"ingress", (*bench).ingress}}},
 		{cluster.Config{Managers: 1, Workers: 19, Spare: 1}, []step{{"ports", (*bench).ports}}},
 		{cluster.Config{Managers: 3, Workers: 1, Spare: 1}, []step{{"address", (*bench).floating}}},
-		{cluster.Config{Managers: 1, Workers: 2}, []step{
-			{"move", (*bench).move},
-			{"guest", (*bench).guest},
-		}},
+		{cluster.Config{Managers: 1, Workers: 2}, []step{{"move", (*bench).move}}},
 		{cluster.Config{}, []step{
 			{"swarm", (*bench).swarm},
-			{"swarm-ingress", (*bench).swarmIngress},
 			{"nebula", (*bench).nebula},
-			{"wireguard", (*bench).wireguard},
-			{"machine", (*bench).machine},
 		}},
 	}
 }
 
-func (b *bench) run(ctx context.Context, wanted *regexp.Regexp) error {
-	for _, s := range stages() {
-		var steps []step
-		for _, step := range s.steps {
-			if wanted.MatchString(step.name) {
-				steps = append(steps, step)
-			}
-		}
-		if len(steps) == 0 {
-			continue
-		}
-		if err := b.stage(ctx, s.hosts, steps); err != nil {
-			return err
-		}
+// emulatedStages returns the benchmarks that run in QEMU.
+func emulatedStages() []stage {
+	return []stage{
+		{cluster.Config{Managers: 1, Workers: 2}, []step{{"guest", (*bench).guest}}},
+		{cluster.Config{}, []step{
+			{"wireguard", (*bench).wireguard},
+			{"machine", (*bench).machine},
+			{"swarm-ingress", (*bench).swarmIngress},
+		}},
 	}
-	return nil
 }
 
-func (b *bench) stage(ctx context.Context, hosts cluster.Config, steps []step) (err error) {
+// run runs the wanted steps, and returns the errors of those that failed.
+func (b *bench) run(ctx context.Context, wanted *regexp.Regexp) (failed error) {
+	for _, s := range stages() {
+		steps := slices.DeleteFunc(s.steps, func(s step) bool { return !wanted.MatchString(s.name) })
+		failed = errors.Join(failed, b.stage(ctx, s.hosts, steps))
+	}
+	return failed
+}
+
+// stage runs steps on one cluster. A step that fails may leave it unusable, so the remaining steps
+// get a new one.
+func (b *bench) stage(ctx context.Context, hosts cluster.Config, steps []step) (failed error) {
+	for len(steps) > 0 && ctx.Err() == nil {
+		done, err := b.untilFailure(ctx, hosts, steps)
+		steps, failed = steps[done:], errors.Join(failed, err)
+	}
+	return failed
+}
+
+// stepTimeout keeps a step that hangs from blocking the others.
+const stepTimeout = 12 * time.Minute
+
+// untilFailure runs steps on a new cluster until one fails, and returns how many it has dealt with.
+func (b *bench) untilFailure(ctx context.Context, hosts cluster.Config, steps []step) (done int, err error) {
 	if hosts.Managers > 0 {
 		if b.c, err = cluster.New(ctx, "bench", hosts); err != nil {
-			return err
+			return len(steps), fmt.Errorf("failed to create the cluster for step %s: %w", steps[0].name, err)
 		}
 		defer func() {
 			err = errors.Join(err, b.c.Close())
 			b.c = nil
 		}()
 	}
-	for _, s := range steps {
+	for i, s := range steps {
 		b.step = s.name
-		begin := time.Now()
-		if err := s.run(b, ctx); err != nil {
-			b.logs()
-			return fmt.Errorf("step %s failed: %w", s.name, err)
+		begin, before := time.Now(), len(b.figures)
+		limited, cancel := context.WithTimeout(ctx, stepTimeout)
+		err := s.run(b, limited)
+		cancel()
+		took := time.Since(begin).Round(time.Second / 10)
+		if err != nil {
+			b.figures = b.figures[:before] // incomplete samples would look better than they are
+			if ctx.Err() == nil {
+				b.logs()
+			}
+			fmt.Fprintf(os.Stderr, "%-14s %s FAILED: %v\n", s.name, took, err)
+			return i + 1, fmt.Errorf("step %s failed: %w", s.name, err)
 		}
-		fmt.Fprintf(os.Stderr, "%-14s %s\n", s.name, time.Since(begin).Round(time.Second/10))
+		fmt.Fprintf(os.Stderr, "%-14s %s\n", s.name, took)
 	}
-	return nil
+	return len(steps), nil
 }
 
 // logs prints the end of each daemon's log before the lab removes it.

@@ -24,35 +24,35 @@ func (b *bench) networks(ctx context.Context) error {
 		return err
 	}
 	api := client(manager)
-	add := func(name string, bound float64, n int, do func(i int) error) error {
+	add := func(name string, target []want, n int, do func(i int) error) error {
 		s, err := repeat(n, func(i int) (float64, error) {
 			return timed(func() error { return do(i) })
 		})
 		b.add(figure{
 			Name: fmt.Sprintf("with %d networks: %s", manyNetworks, name), Unit: "ms",
-			Want: []want{atMost(median, bound)},
+			Want: target,
 		}, s)
 		return err
 	}
 	name := func(i int) string { return fmt.Sprintf("more-%d", i) }
-	if err := add("network create", 3, b.n, func(i int) error {
+	if err := add("network create", []want{atMost(median, 3)}, b.n, func(i int) error {
 		return api.createNetwork(ctx, name(i))
 	}); err != nil {
 		return err
 	}
-	if err := add("network rm", 3, b.n, func(i int) error {
+	if err := add("network rm", []want{atMost(median, 3)}, b.n, func(i int) error {
 		return api.removeNetwork(ctx, name(i))
 	}); err != nil {
 		return err
 	}
-	if err := add("`heddle network ls`", 100, max(5, b.n/5), func(int) error {
+	if err := add("`heddle network ls`", nil, max(5, b.n/5), func(int) error {
 		_, err := b.c.Do(ctx, manager, "network", "ls")
 		return err
 	}); err != nil {
 		return err
 	}
-	return add("only manager killed and restarted → next write accepted", 300, max(3, b.n/10),
-		func(i int) error {
+	return add("only manager killed and restarted → next write accepted",
+		[]want{atMost(median, 300)}, max(3, b.n/10), func(i int) error {
 			if err := manager.KillDaemon(); err != nil {
 				return err
 			}

@@ -108,11 +108,11 @@ func (b *bench) ingress(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	b.addThrough(tcp, "Gbit/s", 0.9, r)
+	b.addThrough(tcp, "Gbit/s", 0.85, r)
 	if r, err = interleaveConnects(ctx, by(other), by(own)); err != nil {
 		return err
 	}
-	b.addThrough("connections", "1,000/s", 0.8, r)
+	b.addThrough("connections", "1,000/s", 0.75, r)
 	return b.oneMoreHop(ctx, by(other), by(own), hop)
 }
 

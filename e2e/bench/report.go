@@ -112,18 +112,43 @@ const (
 	pageEnd   = "<!-- end of figures -->\n"
 )
 
-// write replaces the generated part of a page with the report.
+// write replaces the generated part of a page with the report. Steps without results keep their
+// rows.
 func (r report) write(page string) error {
 	b, err := os.ReadFile(page)
 	if err != nil {
 		return err
 	}
 	before, rest, ok := bytes.Cut(b, []byte(pageBegin))
-	_, after, ok2 := bytes.Cut(rest, []byte(pageEnd))
+	old, after, ok2 := bytes.Cut(rest, []byte(pageEnd))
 	if !ok || !ok2 {
 		return fmt.Errorf("%s lacks the markers %q and %q", page,
 			strings.TrimSpace(pageBegin), strings.TrimSpace(pageEnd))
 	}
 	return os.WriteFile(page, slices.Concat(before, []byte(pageBegin), []byte(r.markdown()),
-		[]byte(pageEnd), after), 0o644)
+		[]byte(r.earlierRows(string(old))), []byte(pageEnd), after), 0o644)
+}
+
+// earlierRows returns the rows of the old table whose steps r lacks, each marked with the version
+// that it was measured at.
+func (r report) earlierRows(old string) string {
+	const mark = "(measured at "
+	var version string
+	_, _ = fmt.Sscanf(old, "Measured at %s", &version) // without this line there are no rows
+	var rows strings.Builder
+	for line := range strings.Lines(old) {
+		rest, isRow := strings.CutPrefix(line, "| `")
+		name, rest, _ := strings.Cut(rest, "` | ")
+		exists := slices.ContainsFunc(stages(), func(s stage) bool {
+			return slices.ContainsFunc(s.steps, func(s step) bool { return s.name == name })
+		})
+		if !isRow || !exists || slices.ContainsFunc(r.Figures, func(f figure) bool { return f.Step == name }) {
+			continue
+		}
+		if !strings.HasPrefix(rest, mark) {
+			rest = mark + version + ") " + rest
+		}
+		rows.WriteString("| `" + name + "` | " + rest)
+	}
+	return rows.String()
 }

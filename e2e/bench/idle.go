@@ -1,0 +1,151 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/dockerd"
+	"github.com/heddle-net/heddle/e2e/fleet"
+	"github.com/heddle-net/heddle/e2e/lab"
+)
+
+const percent = "% of a core"
+
+// idlePeriod returns how long idle daemons are measured. By default it is a minute, so that it
+// includes their slow periodic work.
+func (b *bench) idlePeriod() time.Duration { return time.Duration(b.n) * 600 * time.Millisecond }
+
+// whileIdle lets earlier work finish, and then measures the daemons of hosts and the dockerd
+// processes of engines over the same period.
+func (b *bench) whileIdle(ctx context.Context, hosts, engines []*lab.Host) (map[*lab.Host]fleet.Usage, error) {
+	if err := fleet.Sleep(ctx, b.idlePeriod()/10); err != nil {
+		return nil, err
+	}
+	pids := fleet.DaemonPIDs(hosts)
+	for _, h := range engines {
+		out, err := h.Output(ctx, "pidof", "-s", "dockerd")
+		var pid int
+		if _, scanErr := fmt.Sscan(out, &pid); err != nil || scanErr != nil {
+			return nil, fmt.Errorf("%s: dockerd not found: %w", h.Name(), errors.Join(err, scanErr))
+		}
+		pids[h] = pid
+	}
+	return fleet.Measure(pids, func() error { return fleet.Sleep(ctx, b.idlePeriod()) })
+}
+
+// addIdle records the CPU time and traffic of hosts, and returns the medians.
+func (b *bench) addIdle(name string, usage map[*lab.Host]fleet.Usage, hosts []*lab.Host, cpu ...want) (u fleet.Usage) {
+	var used, bytes []float64
+	for _, h := range hosts {
+		used, bytes = append(used, usage[h].CPU), append(bytes, usage[h].Bytes/1000)
+	}
+	b.add(figure{Name: name + ": CPU", Unit: percent, Want: cpu}, used)
+	b.add(figure{Name: name + ": underlay traffic", Unit: "kB/s"}, bytes)
+	return fleet.Usage{CPU: medianOf(used), Bytes: 1000 * medianOf(bytes)}
+}
+
+// idleClusters measures three idle clusters over the same period: the stage's, one of three nodes,
+// and a swarm of three nodes. Each has one network, with one workload on every node.
+func (b *bench) idleClusters(ctx context.Context) (err error) {
+	if _, err := b.attachOnAll(ctx, "idle"); err != nil {
+		return err
+	}
+	small, err := cluster.New(ctx, "bench", cluster.Config{Managers: 1, Workers: 2})
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, small.Close()) }()
+	if _, err := (&bench{c: small}).attachOnAll(ctx, "idle"); err != nil {
+		return err
+	}
+	var swarmWorkers []*lab.Host
+	if why := dockerd.Missing(); why != nil {
+		fmt.Fprintln(os.Stderr, "skipping the comparison with Swarm:", why)
+	} else {
+		s, startErr := newSwarmLab(ctx, 1, 2)
+		if startErr != nil {
+			return startErr
+		}
+		defer func() { err = errors.Join(err, s.close()) }()
+		if err := s.runOnAll(ctx, "idle"); err != nil {
+			return err
+		}
+		swarmWorkers = s.nodes()[1:]
+	}
+	leader, err := b.c.Leader(ctx, b.c.Host(1))
+	if err != nil {
+		return err
+	}
+	hosts := append([]*lab.Host{leader}, b.c.Workers()...)
+	usage, err := b.whileIdle(ctx, append(hosts, small.Workers()...), swarmWorkers)
+	if err != nil {
+		return err
+	}
+	size := fmt.Sprintf(", %d nodes", len(b.c.Hosts()))
+	b.addIdle("idle leader"+size, usage, []*lab.Host{leader}, atMost(median, 2))
+	b.addIdle("idle worker"+size, usage, b.c.Workers())
+	ours := b.addIdle("idle worker, 3 nodes", usage, small.Workers())
+	if swarmWorkers == nil {
+		return nil
+	}
+	theirs := b.addIdle("swarm: idle worker's dockerd, 3 nodes", usage, swarmWorkers)
+	b.add(figure{
+		Name: "idle worker: CPU relative to a Swarm worker's dockerd", Unit: "ratio", Want: []want{atMost(median, 1)},
+		Note: fmt.Sprintf("over the same %.0f s; one workload on each node; excludes containerd", b.idlePeriod().Seconds()),
+	}, []float64{ours.CPU / theirs.CPU})
+	b.add(figure{Name: "idle worker: underlay traffic relative to a Swarm worker", Unit: "ratio"},
+		[]float64{ours.Bytes / max(theirs.Bytes, 1)})
+	return nil
+}
+
+// runOnAll forms the swarm and runs a container on each node in a new overlay network.
+func (s *swarmLab) runOnAll(ctx context.Context, network string) error {
+	if err := new(bench).swarmJoins(ctx, s); err != nil {
+		return err
+	}
+	if _, err := s.engines[s.Host(1)].createOverlay(ctx, network); err != nil {
+		return err
+	}
+	for _, h := range s.nodes() {
+		if _, err := s.engines[h].run(ctx, "idle", network); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hostSockets is the number of TCP sockets that other processes have open on a busy host.
+const hostSockets = 50_000
+
+// idleDense measures a dense node, and a node that serves its published ports while the host has
+// many sockets. It reuses a dense node that an earlier step has left on the first worker.
+func (b *bench) idleDense(ctx context.Context) error {
+	dense, busy := b.c.Workers()[0], b.c.Workers()[1]
+	if _, err := endpoint(ctx, client(dense), denseName(0)+"-0"); err != nil {
+		if err := b.growDense(ctx, dense, 0, denseNetworks); err != nil {
+			return err
+		}
+	}
+	if err := openSockets(busy, hostSockets); err != nil {
+		return err
+	}
+	usage, err := b.whileIdle(ctx, b.c.Workers(), nil)
+	if err != nil {
+		return err
+	}
+	name := fmt.Sprintf("idle worker with %d workloads, %d networks and %[2]d published services",
+		denseNetworks*denseBackends, denseNetworks)
+	b.add(figure{Name: name + ": CPU", Unit: percent, Want: []want{atMost(median, 1)}}, []float64{usage[dense].CPU})
+	b.add(figure{Name: name + ": RSS", Unit: "MiB"}, []float64{usage[dense].RSS})
+	b.add(figure{
+		Name: "idle worker with 50,000 host sockets: CPU", Unit: percent, Want: []want{atMost(median, 1)},
+		Note: fmt.Sprintf("established TCP sockets; the node serves %d published ports", denseNetworks),
+	}, []float64{usage[busy].CPU})
+	return nil
+}
