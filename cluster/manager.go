@@ -189,6 +189,8 @@ func (m *Manager) Init(ctx context.Context, f *PendingCluster) (overlay.TokenRep
 // Run serves the API, joins and Raft on the control port until ctx is done. It returns an error if
 // the manager cannot continue; the rest of the node can keep running.
 func (m *Manager) Run(ctx context.Context) error {
+	// Listen before Raft starts, so that a manager that leads never refuses a connection.
+	api, joins := m.Port.Listener(pki.ALPNAPI), m.Port.Listener(pki.ALPNJoin)
 	raftCtx, stopRaft := context.WithCancel(context.Background())
 	defer stopRaft()
 	raftDone := make(chan error, 1)
@@ -207,8 +209,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	m.Client.SetOwn(h)
 	defer m.Client.SetOwn(nil)
 	g, gctx := errgroup.WithContext(serveCtx)
-	g.Go(func() error { return rpc.Serve(gctx, m.Port.Listener(pki.ALPNAPI), h, m.Log) })
-	g.Go(func() error { return rpc.ServeJoin(gctx, m.Port.Listener(pki.ALPNJoin), h, m.Log) })
+	g.Go(func() error { return rpc.Serve(gctx, api, h, m.Log) })
+	g.Go(func() error { return rpc.ServeJoin(gctx, joins, h, m.Log) })
 	g.Go(func() error { return m.announce(gctx) })
 	g.Go(func() error { return m.runLeaderTasks(gctx) })
 	g.Go(func() error { return m.compare(gctx) })
