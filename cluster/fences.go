@@ -29,9 +29,6 @@ type fence struct {
 // lift frees the addresses of removed nodes once every participant of their networks has applied
 // the removal, or a forced removal has timed out.
 func (fs *fences) lift(ctx context.Context) error {
-	if fs.state.Level() < 2 {
-		return nil
-	}
 	for _, f := range fs.state.View().Fences() {
 		seen := fs.seen[f.Node]
 		if seen == nil {

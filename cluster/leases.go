@@ -58,7 +58,7 @@ func (ls *leases) Grant(
 			}, nil
 		}
 		if kind := overlay.KindOf(err); try == tries-1 || r.Spare || r.Bare ||
-			ls.state.Level() < 2 || (kind != overlay.Exhausted && kind != overlay.Exists) {
+			(kind != overlay.Exhausted && kind != overlay.Exists) {
 			return reply, err
 		}
 		p := leaseReclaimer{leases: ls, network: n, try: try, refused: err}

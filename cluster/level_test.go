@@ -18,7 +18,7 @@ func before() overlay.Hello {
 	return overlay.Hello{Version: "0.1.0", Reads: reads}
 }
 
-// While a manager supports only level 1, later features are rejected or silently skipped.
+// While a manager supports only level 1, later features are rejected.
 func TestOldManagerHoldsBackFeatureLevel(t *testing.T) {
 	a, _ := foundAt(t, 1, before())
 	small := overlay.NetworkSpec{
@@ -63,13 +63,6 @@ func TestOldManagerHoldsBackFeatureLevel(t *testing.T) {
 		return tok.Token
 	}
 	w := join(t, a, "w", tok(overlay.Worker))
-	if _, err := w.client.Grant(ctx(t), rpc.GrantRequest{
-		Network: "small", Spare: true,
-	}); err != nil {
-		t.Fatal(err)
-	}
-	_, err := a.client.Grant(ctx(t), rpc.GrantRequest{Network: "small"})
-	want("the last address is another's", err, overlay.Exhausted, "no IPv4 address left")
 	want("an encrypted network",
 		a.do("POST", "/v1/networks",
 			overlay.NetworkSpec{
@@ -78,13 +71,6 @@ func TestOldManagerHoldsBackFeatureLevel(t *testing.T) {
 		overlay.Unsupported, "creating an encrypted network requires feature level 3")
 	want("a service", a.do("POST", "/v1/services", web("small"), nil), overlay.Unsupported,
 		"creating or changing a service requires feature level 4", "upgrade heddle on n1")
-	if w.holder.asked != 0 {
-		t.Error("a node was asked to release addresses at level 1")
-	}
-	join(t, a, "gone", tok(overlay.Worker))
-	if err := a.do("DELETE", "/v1/nodes/gone?force=1", nil, nil); err != nil {
-		t.Fatal(err)
-	}
 	if m := a.manager.state.Level(); m != 1 || a.facts().Level != 1 {
 		t.Errorf("level = %d, and %d in the node's copy; want 1", m, a.facts().Level)
 	}
@@ -99,7 +85,7 @@ func TestOldManagerHoldsBackFeatureLevel(t *testing.T) {
 	old := newHost(t, "old")
 	r := old.request(netip.MustParseAddrPort("127.0.0.9:4000"))
 	r.Hello = before()
-	_, err = joinAt(ctx(t), a.port.Addr().String(), token(t, tok(overlay.Manager)), r)
+	_, err := joinAt(ctx(t), a.port.Addr().String(), token(t, tok(overlay.Manager)), r)
 	want("join as a manager", err, overlay.Unsupported, "old (heddle 0.1.0, supports level 1)",
 		fmt.Sprint("feature level ", overlay.Level), "upgrade heddle on it")
 	if _, err := joinAt(ctx(t), a.port.Addr().String(), token(t, tok(overlay.Worker)),

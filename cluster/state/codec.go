@@ -31,7 +31,7 @@ func Encode(level int, req string, c Command) ([]byte, error) {
 			"request ID of %d bytes is too long; use at most %d", len(req), maxReq)
 	}
 	k := kindOf(c)
-	c, level, err := k.forLevel(c, level)
+	level, err := k.entryLevel(c, level)
 	if err != nil {
 		return nil, err
 	}

@@ -31,17 +31,15 @@ type requirement struct {
 	doing   string // the operation, for error messages
 }
 
-// forLevel returns the command as it is written at the given feature level, or a [*TooNew] error. A
-// command that sets the level is written at the new level, so that older builds reject it.
-func (k kind) forLevel(c Command, level int) (Command, int, error) {
+// entryLevel returns the level of a command's log entry in a cluster at the given feature level, or
+// a [*TooNew] error. A command that sets the level is written at the new level, so that older builds
+// reject it.
+func (k kind) entryLevel(c Command, level int) (int, error) {
 	switch c := c.(type) {
 	case Init:
-		if c.Level <= 1 {
-			c.Level = 0
-		}
-		return c, max(1, c.Level), nil
+		return max(1, c.Level), nil
 	case SetLevel:
-		return c, c.Level, nil
+		return c.Level, nil
 	}
 	var needs []requirement
 	if c, ok := c.(extended); ok {
@@ -49,26 +47,10 @@ func (k kind) forLevel(c Command, level int) (Command, int, error) {
 	}
 	for _, n := range append(needs, requirement{k.level, true, k.doing}) {
 		if n.applies && level < n.level {
-			return nil, level, &TooNew{n.level, n.doing}
+			return 0, &TooNew{n.level, n.doing}
 		}
 	}
-	if level < 2 {
-		c = downgradeToLevel1(c)
-	}
-	return c, level, nil
-}
-
-// downgradeToLevel1 clears the optional fields that feature level 1 does not have.
-func downgradeToLevel1(c Command) Command {
-	switch c := c.(type) {
-	case GrantLease:
-		c.Spare, c.Now = false, 0
-		return c
-	case RemoveNode:
-		c.Force, c.Now = false, 0
-		return c
-	}
-	return c
+	return level, nil
 }
 
 // SetLevel raises the cluster's feature level; a lower level is ignored. Every manager must support

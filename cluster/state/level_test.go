@@ -2,15 +2,11 @@ package state
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"maps"
 	"slices"
 	"testing"
 
 	"github.com/heddle-net/heddle/overlay"
-	"pgregory.net/rapid"
 )
 
 // TestLevel1Golden checks that the log of a level 1 build produces its snapshot, and that this
@@ -46,87 +42,6 @@ func TestLevel1Golden(t *testing.T) {
 			t.Errorf("%s is written as %s (%v)", e, again, err)
 		}
 	}
-}
-
-// At level 1, no command or snapshot has a field that level 1 builds lack, because they stop on
-// unknown fields.
-func TestLevel1HasNoNewFields(t *testing.T) {
-	fields := map[string]map[string]bool{}
-	for _, e := range kept(t, "commands-v1.jsonl") {
-		env, _, err := decode(e)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if fields[env.Kind] == nil {
-			fields[env.Kind] = map[string]bool{}
-		}
-		maps.Copy(fields[env.Kind], fieldsOf(t, env.Body))
-	}
-	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(t)
-		begin := initCmd()
-		begin.Level = 1
-		w.do(begin, CreateToken{token("t1", overlay.Worker)}, join("n1", "t1"), join("n2", "t1"), network4("a", "10.1.0.0/28"))
-		for i := range rapid.IntRange(10, 40).Draw(t, "commands") {
-			c := anyCommand(t)
-			if kindOf(c).name == "set-level" {
-				continue
-			}
-			e, err := Encode(w.s.View().Level, "", c)
-			if fields[kindOf(c).name] == nil {
-				if new, ok := errors.AsType[*TooNew](err); !ok || !slices.Contains([]int{2, 4, 5, 6, 7, 8, 9, 10}, new.Level) || new.Doing == "" {
-					t.Fatalf("%s was encoded at level 1: %s %v", kindOf(c).name, e, err)
-				}
-				continue
-			}
-			if err != nil {
-				t.Fatal(err)
-			}
-			var env envelope
-			if err := json.Unmarshal(e, &env); err != nil || env.Level != 1 {
-				t.Fatalf("%s has another level (%v)", e, err)
-			}
-			for f := range fieldsOf(t, env.Body) {
-				if !fields[env.Kind][f] {
-					t.Fatalf("%s has the field %q", e, f)
-				}
-			}
-			w.tryReq(fmt.Sprint("r", i), c)
-			checkInvariants(t, w)
-		}
-		for _, o := range w.s.t.done.list {
-			if o.Error != nil && o.ref != (ref{}) {
-				t.Fatalf("a rejected %s is stored as %+v", o.Kind, o)
-			}
-		}
-		if w.s.View().Level != 1 {
-			t.Fatal("the level rose without a SetLevel command")
-		}
-		for id, m := range w.s.t.members.m {
-			if m.Removed != 0 || m.Forced {
-				t.Fatalf("member %s is %+v", id, m)
-			}
-		}
-		for id, n := range w.s.t.networks.m {
-			if len(n.cooling) > 0 {
-				t.Fatalf("network %s has cooldowns %v", id, n.cooling)
-			}
-		}
-	})
-}
-
-// fieldsOf returns the field names of a JSON object.
-func fieldsOf(t tb, b []byte) map[string]bool {
-	t.Helper()
-	var m map[string]json.RawMessage
-	if err := json.Unmarshal(b, &m); err != nil {
-		t.Fatal(err)
-	}
-	out := map[string]bool{}
-	for f := range m {
-		out[f] = true
-	}
-	return out
 }
 
 // TestLaterLevels checks the golden logs, snapshots and cluster states of all intermediate levels.

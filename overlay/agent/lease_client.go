@@ -153,9 +153,6 @@ func (l *leaseClient) shrink(ctx context.Context, id overlay.NetworkID) error {
 	if err := l.forgetReleased(ctx, id); err != nil {
 		return err
 	}
-	if l.Facts.Facts().Level < 2 && l.pluginIPAMNetwork(id) == nil {
-		return nil // managers below level 2 do not accept releases
-	}
 	s, err := l.release(ctx, id, func(st *state, n *network) []overlay.GrantedRange {
 		return n.held.Surplus(n.def, st.endpoints.used(id))
 	})

@@ -36,27 +36,6 @@ func (w *world) set(f func()) {
 	f()
 }
 
-// Managers at feature level 1 do not accept releases, so idle addresses stay usable.
-func TestNoReleaseAtFeatureLevel1(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		w := newWorld()
-		w.size, w.limit, w.facts.Level = 72, 72, 1
-		a, _ := start(t, w)
-		attach(t, a, "web")
-		time.Sleep(5 * time.Minute)
-		if n := held(w.leased(), true); n != 72 {
-			t.Errorf("%d of 72 addresses are leased", n)
-		}
-		_ = a.do(t.Context(), func(st *state) {
-			for _, n := range st.networks {
-				if len(n.held.Released()) > 0 {
-					t.Errorf("released %v", n.held.Released())
-				}
-			}
-		})
-	})
-}
-
 // After 55 of 60 workloads are detached, idle addresses are released within two minutes, and those
 // in use are not.
 func TestALeaseShrinks(t *testing.T) {
