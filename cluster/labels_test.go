@@ -16,14 +16,14 @@ func TestNodeLabels(t *testing.T) {
 	if err := a.do("PATCH", "/v1/nodes/n2", overlay.NodeUpdate{
 		Availability: overlay.Pause, Labels: map[string]string{"rack": "a4", "old": ""},
 	}, &row); err != nil || row.Labels["rack"] != "a4" || row.Availability != overlay.Pause {
-		t.Errorf("%+v %v", row, err)
+		t.Errorf("update returned %+v, %v; want a paused node with rack=a4", row, err)
 	}
 	if err := a.do("PATCH", "/v1/nodes/n2", overlay.NodeUpdate{DropLabels: []string{"old"}}, nil); err != nil {
 		t.Error(err)
 	}
 	var all []overlay.NodeRow
 	if err := a.do("GET", "/v1/nodes", nil, &all); err != nil || fmt.Sprint(all[0].Labels, all[1].Labels) != "map[] map[rack:a4]" {
-		t.Errorf("%+v %v", all, err)
+		t.Errorf("list returned %+v, %v; want only rack=a4, on n2", all, err)
 	}
 	err := a.do("PATCH", "/v1/nodes/n2", overlay.NodeUpdate{
 		Availability: overlay.Active, Labels: map[string]string{strings.Repeat("k", 129): ""},

@@ -20,7 +20,7 @@ import (
 func TestTheLeaderHangs(t *testing.T) {
 	t.Parallel() // mostly idle
 	w := start(t, cluster.Config{Managers: 3, Workers: 2})
-	for round, patience := range []time.Duration{10 * time.Second, 500 * time.Millisecond} {
+	for round, timeout := range []time.Duration{10 * time.Second, 500 * time.Millisecond} {
 		for _, h := range w.Hosts() { // give every node a connection to the managers
 			w.ok(h, "network", "create", fmt.Sprintf("before-%d-%s", round, h.Name()))
 		}
@@ -32,21 +32,21 @@ func TestTheLeaderHangs(t *testing.T) {
 			t.Fatal(err)
 		}
 		hung := time.Now()
-		var all sync.WaitGroup
+		var wg sync.WaitGroup
 		for _, h := range w.Hosts() {
 			if h == leader {
 				continue
 			}
-			all.Go(func() {
-				tries, err := w.tryWithin(patience, h, "network", "create", fmt.Sprintf("after-%d-%s", round, h.Name()))
+			wg.Go(func() {
+				tries, err := w.retryWithTimeout(timeout, h, "network", "create", fmt.Sprintf("after-%d-%s", round, h.Name()))
 				took := time.Since(hung)
-				t.Logf("%s, client timeout %v: write succeeded %v after the leader hung, on attempt %d", h.Name(), patience, took.Round(time.Millisecond), tries)
+				t.Logf("%s, client timeout %v: write succeeded %v after the leader hung, on attempt %d", h.Name(), timeout, took.Round(time.Millisecond), tries)
 				if err != nil {
 					t.Errorf("%s: the first write failed: %v", h.Name(), err)
 				}
 			})
 		}
-		all.Wait()
+		wg.Wait()
 		if err := leader.ContinueDaemon(); err != nil {
 			t.Fatal(err)
 		}
@@ -57,12 +57,12 @@ func TestTheLeaderHangs(t *testing.T) {
 	}
 }
 
-// tryWithin retries a command for up to 10 s until it succeeds. Each attempt times out after
-// patience.
-func (w world) tryWithin(patience time.Duration, h *lab.Host, args ...string) (tries int, err error) {
+// retryWithTimeout retries a command for up to 10 s until it succeeds. The timeout applies to each
+// attempt.
+func (w world) retryWithTimeout(timeout time.Duration, h *lab.Host, args ...string) (tries int, err error) {
 	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); {
 		tries++
-		ctx, cancel := context.WithTimeout(w.t.Context(), patience)
+		ctx, cancel := context.WithTimeout(w.t.Context(), timeout)
 		_, err = w.Do(ctx, h, args...)
 		cancel()
 		if tries > 1 && err != nil && strings.Contains(err.Error(), "exists already") { // an attempt that timed out has succeeded

@@ -30,9 +30,9 @@ func (b *bench) cni(ctx context.Context) error {
 		if err := h.Run(ctx, "ip", "netns", "add", name); err != nil {
 			return err
 		}
-		add, notAdded := callCNI(ctx, h, "ADD", name)
+		add, addErr := callCNI(ctx, h, "ADD", name)
 		del, err := callCNI(ctx, h, "DEL", name)
-		if err := errors.Join(notAdded, err, h.Run(ctx, "ip", "netns", "del", name)); err != nil {
+		if err := errors.Join(addErr, err, h.Run(ctx, "ip", "netns", "del", name)); err != nil {
 			return err
 		}
 		adds, dels = append(adds, add), append(dels, del)
@@ -54,14 +54,14 @@ func callCNI(ctx context.Context, h *lab.Host, command, name string) (float64, e
 	}
 	defer input.Close()
 	return timed(func() error {
-		said, err := h.OutputOf(ctx, lab.Command{
+		out, err := h.OutputOf(ctx, lab.Command{
 			Args: []string{"/run/cni/heddle-cni"}, Stdin: input, Env: []string{
 				"CNI_COMMAND=" + command, "CNI_CONTAINERID=" + name, "CNI_IFNAME=eth0",
 				"CNI_NETNS=/run/netns/" + name,
 			},
 		})
 		if err != nil {
-			return fmt.Errorf("%w: %s", err, said)
+			return fmt.Errorf("%w: %s", err, out)
 		}
 		return nil
 	})

@@ -39,26 +39,26 @@ func TestKernelWireGuard(t *testing.T) {
 			return err
 		})
 	}
-	end := w.Capture()
+	stopCapture := w.Capture()
 	w.reaches(w.one, "sa", b)
 	w.reaches(w.two, "sb", a)
-	frames := end()
-	if n := readable(frames, a, b); n > 0 {
+	frames := stopCapture()
+	if n := countCleartext(frames, a, b); n > 0 {
 		t.Errorf("%d of %d frames show addresses of an encrypted network", n, len(frames))
 	}
-	if n := toWireGuard(frames); n < 8 {
+	if n := countWireGuard(frames); n < 8 {
 		t.Errorf("got %d frames to WireGuard ports, want at least 4 requests and 4 replies", n)
 	}
 	p, q := w.attach(w.one, "a"), w.attach(w.two, "b")
-	end = w.Capture()
+	stopCapture = w.Capture()
 	w.reaches(w.one, "a", q)
-	if n := readable(end(), p, q); n < 2 {
+	if n := countCleartext(stopCapture(), p, q); n < 2 {
 		t.Errorf("%d frames show addresses of a plain network, want at least 2", n)
 	}
 }
 
-// readable counts the frames that contain a cleartext IP header from one workload to the other.
-func readable(frames [][]byte, from, to cluster.Endpoint) (n int) {
+// countCleartext counts the frames that contain a cleartext IP header from one workload to the other.
+func countCleartext(frames [][]byte, from, to cluster.Endpoint) (n int) {
 	for _, f := range frames {
 		for i, src := range addrs(from) {
 			if bytes.Contains(f, append(src.AsSlice(), addrs(to)[i].AsSlice()...)) {
@@ -69,8 +69,8 @@ func readable(frames [][]byte, from, to cluster.Endpoint) (n int) {
 	return n
 }
 
-// toWireGuard counts IPv4 UDP datagrams to heddle's WireGuard ports.
-func toWireGuard(frames [][]byte) (n int) {
+// countWireGuard counts IPv4 UDP datagrams to heddle's WireGuard ports.
+func countWireGuard(frames [][]byte) (n int) {
 	for _, f := range frames {
 		if len(f) < 38 || binary.BigEndian.Uint16(f[12:]) != 0x0800 || f[23] != 17 {
 			continue

@@ -16,7 +16,7 @@ import (
 func TestTheDaemonInAContainer(t *testing.T) {
 	w := bare.world(t)
 	h := w.Hosts()[1]
-	t.Cleanup(func() { // after the container is gone; TestLifeOfAPackage needs this host without heddle
+	t.Cleanup(func() { // after the container is gone; TestPackageLifecycle needs this host without heddle
 		if err := h.Run(context.Background(), "sh", "-ec", `umount /run/netns || true
 			rm -rf /run/netns /run/heddle /run/docker/plugins /var/lib/heddle/node.db* /var/lib/heddle/identity.json`); err != nil {
 			t.Error(err)
@@ -34,15 +34,15 @@ func TestTheDaemonInAContainer(t *testing.T) {
 	file := w.ok(h, "sh", "-c", "basename "+newRelease+"/*_image_amd64.tar")
 	version := strings.TrimSuffix(strings.TrimPrefix(file, "heddle_"), "_image_amd64.tar")
 	for _, line := range lines {
-		typed := strings.ReplaceAll(line[1], "heddle:0.1.0", "heddle:"+strings.ReplaceAll(version, "+", "-"))
-		w.ok(h, "sh", "-ec", "cd "+newRelease+"\n"+strings.ReplaceAll(typed, "0.1.0", version))
+		command := strings.ReplaceAll(line[1], "heddle:0.1.0", "heddle:"+strings.ReplaceAll(version, "+", "-"))
+		w.ok(h, "sh", "-ec", "cd "+newRelease+"\n"+strings.ReplaceAll(command, "0.1.0", version))
 	}
 	heddle := func(args ...string) string {
 		t.Helper()
 		return w.ok(h, append([]string{"docker", "exec", "heddle", "heddle"}, args...)...)
 	}
-	answers := func(ctx context.Context) error { return h.Run(ctx, "docker", "exec", "heddle", "heddle", "status") }
-	w.soon(time.Minute, "the daemon answers", answers)
+	responds := func(ctx context.Context) error { return h.Run(ctx, "docker", "exec", "heddle", "heddle", "status") }
+	w.soon(time.Minute, "the daemon responds", responds)
 	heddle("network", "create", "-d", "bridge", "own")
 	for _, name := range []string{"a", "b"} {
 		heddle("attach", name, "--network", "own")
@@ -55,7 +55,7 @@ func TestTheDaemonInAContainer(t *testing.T) {
 	}
 	reach()
 	w.ok(h, "docker", "restart", "heddle")
-	w.soon(time.Minute, "the daemon answers again", answers)
+	w.soon(time.Minute, "the daemon responds again", responds)
 	reach()
 	heddle("detach", "a")
 	heddle("detach", "b")

@@ -33,7 +33,7 @@ func segment(c *datapath.Config, v View, n Network) datapath.LinkKey {
 	owner := datapath.Owner(n.ID)
 	space := datapath.Namespace{Name: n.NamespaceName(), Owner: owner}
 	c.Namespaces = append(c.Namespaces, space)
-	near, far, mtu := derived(string(n.ID)), derived(string(n.ID)), cmp.Or(n.MTU, MTU(n, v))
+	near, far, mtu := macFromID(string(n.ID)), macFromID(string(n.ID)), cmp.Or(n.MTU, MTU(n, v))
 	far[0] = 0xfa
 	c.Links = append(c.Links, datapath.Link{
 		NS: space.NS(), Name: SegmentName, Owner: owner, Kind: datapath.Veth, MAC: near, MTU: mtu,

@@ -44,7 +44,7 @@ func UplinkHostName(id overlay.NetworkID) string {
 // uplink adds a network's egress: a veth pair to the host, and the default route over it.
 func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 	owner, far := datapath.Owner(n.ID), UplinkHostName(n.ID)
-	near, host := derived(string(n.ID)), derived(string(n.ID))
+	near, host := macFromID(string(n.ID)), macFromID(string(n.ID))
 	host[0] = 0xfa
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: UplinkName, Owner: owner, Kind: datapath.Veth, MAC: near, MTU: mtu,

@@ -69,7 +69,7 @@ func uplinkStart(n Network) int {
 	if n.VNI != 0 {
 		return int(n.VNI-overlay.MinVNI) % maxUplinks
 	}
-	d := derived(string(n.ID))
+	d := macFromID(string(n.ID))
 	return (int(d[1])<<8 | int(d[2])) % maxUplinks
 }
 

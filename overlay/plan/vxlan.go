@@ -39,21 +39,21 @@ func vxlan(c *datapath.Config, v View, n Network, local []Endpoint) {
 		Master: BridgeName, Port: datapath.PortFlags{NeighborSuppress: true},
 		VXLAN: device,
 	})
-	remote(c, ns, owner, v, n, local)
+	addRemoteEndpoints(c, ns, owner, v, n, local)
 }
 
-// remote adds the entries for remote endpoints, and puts their nodes on the VTEP allowlist. It
-// skips claims that conflict with a local endpoint, because the previous owner of an address may
-// still claim it.
-func remote(
+// addRemoteEndpoints adds the entries for remote endpoints, and puts their nodes on the VTEP
+// allowlist. It skips claims that conflict with a local endpoint, because the previous owner of an
+// address may still claim it.
+func addRemoteEndpoints(
 	c *datapath.Config, ns datapath.NS, owner datapath.Owner, v View, n Network, local []Endpoint,
 ) {
 	// Exclude the zero MAC, which would become the VXLAN device's default destination.
-	own, macs := map[netip.Addr]bool{}, map[overlay.MAC]bool{{}: true}
+	localIPs, localMACs := map[netip.Addr]bool{}, map[overlay.MAC]bool{{}: true}
 	for _, e := range local {
-		macs[e.MAC] = true
+		localMACs[e.MAC] = true
 		for _, ip := range e.IPs {
-			own[ip] = true
+			localIPs[ip] = true
 		}
 	}
 	vteps := map[overlay.NodeID]netip.Addr{}
@@ -74,22 +74,22 @@ func remote(
 	claims := n.Remote
 	c.FDB, c.Neighbors = slices.Grow(c.FDB, len(claims)), slices.Grow(c.Neighbors, 2*len(claims))
 	for _, claim := range claims {
-		vtep, in := vteps[claim.Record.Owner]
-		if !in || macs[claim.Record.MAC] ||
+		vtep, ok := vteps[claim.Record.Owner]
+		if !ok || localMACs[claim.Record.MAC] ||
 			slices.ContainsFunc(claim.Record.IPs, func(ip netip.Addr) bool {
-				return own[ip]
+				return localIPs[ip]
 			}) {
 			continue
 		}
-		mac, of := datapath.MAC(claim.Record.MAC), datapath.Owner(claim.Record.Endpoint)
+		mac, endpoint := datapath.MAC(claim.Record.MAC), datapath.Owner(claim.Record.Endpoint)
 		c.FDB = append(c.FDB, datapath.FDBEntry{
 			NS: ns, Link: DeviceName, MAC: mac, VTEP: vtep,
-			Owner: of,
+			Owner: endpoint,
 		})
 		for _, ip := range claim.Record.IPs {
 			c.Neighbors = append(c.Neighbors, datapath.Neighbor{
 				NS: ns, Link: BridgeName, IP: ip,
-				MAC: mac, Owner: of,
+				MAC: mac, Owner: endpoint,
 			})
 		}
 	}
@@ -105,7 +105,7 @@ func (v View) underlay() netip.Addr {
 
 // routerMAC returns the MAC of a node's VXLAN devices. Other nodes use it to reach the network's
 // namespace itself, because a bridge delivers frames for a port's own address locally.
-func routerMAC(id overlay.NodeID) datapath.MAC { return derived(string(id)) }
+func routerMAC(id overlay.NodeID) datapath.MAC { return macFromID(string(id)) }
 
 // Routers returns the MACs that heddle reserves in every network, with a description of each owner:
 // the gateway or a node.
@@ -119,11 +119,11 @@ func Routers(nodes map[overlay.NodeID]overlay.NodeRecord) map[overlay.MAC]string
 
 // portMAC returns the MAC of the bridge side of a port. The bridge does not adopt it, because its
 // own address is fixed.
-func portMAC(e Endpoint) datapath.MAC { return derived(string(e.ID)) }
+func portMAC(e Endpoint) datapath.MAC { return macFromID(string(e.ID)) }
 
-// derived returns a MAC made of fe and the first five bytes of a hexadecimal ID. It is locally
+// macFromID returns a MAC made of fe and the first five bytes of a hexadecimal ID. It is locally
 // administered, and higher than any workload's, since a bridge prefers the lowest.
-func derived(id string) datapath.MAC {
+func macFromID(id string) datapath.MAC {
 	m := datapath.MAC{0xfe}
 	for i := 1; i < len(m) && 2*i < len(id); i++ {
 		m[i] = nibble(id[2*i-2])<<4 | nibble(id[2*i-1])
@@ -164,7 +164,7 @@ func MTU(n Network, v View) int {
 	if n.Driver == overlay.DriverBridge || n.IsOnHostSegment() { // there is no encapsulation
 		return max(cmp.Or(v.Nodes[v.Self].MTU, defaultMTU), minMTU)
 	}
-	overhead, least := overhead4, v.Nodes[v.Self].MTU
+	overhead, smallest := overhead4, v.Nodes[v.Self].MTU
 	switch {
 	case n.Encrypted:
 		overhead = overhead6 + wireGuardOverhead(v.Nodes[v.Self])
@@ -172,11 +172,11 @@ func MTU(n Network, v View) int {
 		overhead = overhead6
 	}
 	for _, id := range n.Participants {
-		if m := v.Nodes[id].MTU; m > 0 && (least == 0 || m < least) {
-			least = m
+		if m := v.Nodes[id].MTU; m > 0 && (smallest == 0 || m < smallest) {
+			smallest = m
 		}
 	}
-	return max(cmp.Or(least, defaultMTU)-overhead, minMTU)
+	return max(cmp.Or(smallest, defaultMTU)-overhead, minMTU)
 }
 
 // MinUnderlayMTU returns the smallest MTU that the interface of a data-path address needs to carry

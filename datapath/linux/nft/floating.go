@@ -27,7 +27,7 @@ import (
 //	table ip heddle-floating { # and ip6: the family inet has no dup
 //		chain rules { type filter hook prerouting priority mangle
 //			ip daddr ADDR iif LINK ip ttl > 1 tcp flags ! syn ct state new,invalid
-//				dup to FORMER device LINK drop
+//				dup to PREVIOUS device LINK drop
 //		}
 //	}
 const floatingTable = tableName + "-floating"
@@ -42,10 +42,10 @@ func (t *Tables) SilenceARP(all []datapath.Floating) error {
 		if !f.Address.Is4() {
 			continue
 		}
-		claims := is(atNetwork, sender, f.Address.AsSlice())
+		fromFloatingIP := is(atNetwork, sender, f.Address.AsSlice())
 		rules = append(rules,
-			slices.Concat(claims, is(atNetwork, operation, be(reply)), verdict(expr.VerdictDrop)),
-			append(claims, &expr.Immediate{Register: 1, Data: f.Own.AsSlice()}, &expr.Payload{
+			slices.Concat(fromFloatingIP, is(atNetwork, operation, be(reply)), verdict(expr.VerdictDrop)),
+			append(fromFloatingIP, &expr.Immediate{Register: 1, Data: f.Own.AsSlice()}, &expr.Payload{
 				OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atNetwork,
 				Offset: sender, Len: 4,
 			}))
@@ -61,7 +61,7 @@ func (t *Tables) PassOn(all []datapath.Floating) (err error) {
 		var rules [][]expr.Any
 		for _, f := range all {
 			if f.Address.Is4() == family.is4() && f.Former.BitLen() == f.Address.BitLen() {
-				rules = append(rules, passOnRule(f.Address, f.Former, f.Index))
+				rules = append(rules, forwardToPreviousRule(f.Address, f.Former, f.Index))
 			}
 		}
 		err = errors.Join(err, t.setFloating(nftables.TableFamily(family.proto), filterChain(
@@ -70,7 +70,7 @@ func (t *Tables) PassOn(all []datapath.Floating) (err error) {
 	return err
 }
 
-func passOnRule(a, former netip.Addr, index int32) []expr.Any {
+func forwardToPreviousRule(a, previous netip.Addr, index int32) []expr.Any {
 	const flags, syn = 13, 2
 	hops := uint32(7) // offset of the hop limit; dup decrements it but does not stop at zero
 	if a.Is4() {
@@ -89,7 +89,7 @@ func passOnRule(a, former netip.Addr, index int32) []expr.Any {
 			&expr.Cmp{Op: expr.CmpOpGt, Register: 1, Data: []byte{1}},
 			&expr.Meta{Key: expr.MetaKeyIIF, Register: 1},
 			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: link},
-			&expr.Immediate{Register: 1, Data: former.AsSlice()},
+			&expr.Immediate{Register: 1, Data: previous.AsSlice()},
 			&expr.Immediate{Register: 2, Data: link},
 			&expr.Dup{RegAddr: 1, RegDev: 2, IsRegDevSet: true},
 		}, verdict(expr.VerdictDrop))
@@ -109,11 +109,11 @@ func (t *Tables) setFloating(family nftables.TableFamily, ch chain) error {
 		Name: ch.name, Table: nt, Type: ch.kind, Hooknum: ch.hook, Priority: &ch.priority,
 	}
 	return t.In(nil, func(c *nftables.Conn) error {
-		there, err := c.GetRules(nt, nc)
+		installed, err := c.GetRules(nt, nc)
 		if ignoreNotFound(err) != nil {
 			return fmt.Errorf("failed to list the rules of table %s: %w", floatingTable, err)
 		}
-		if slices.EqualFunc(there, ch.rules, func(r *nftables.Rule, _ []expr.Any) bool {
+		if slices.EqualFunc(installed, ch.rules, func(r *nftables.Rule, _ []expr.Any) bool {
 			return slices.Equal(r.UserData, comment)
 		}) {
 			return nil

@@ -19,12 +19,12 @@ import (
 var ErrNoEgressHook = errors.New("the kernel lacks the nftables netdev egress hook")
 
 // SetSourceGuard writes a source guard, replacing an existing one.
-func (c *Conn) SetSourceGuard(l datapath.SourceGuard) error {
+func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 	hook := uint32(unix.NF_NETDEV_INGRESS)
-	if l.Out {
+	if g.Out {
 		hook = unix.NF_NETDEV_EGRESS
 	}
-	name := guardPrefix + l.Link
+	name := guardPrefix + g.Link
 	table := func(typ, flags uint16) *netlink.Message {
 		return netdev(typ, flags).Str(unix.NFTA_TABLE_NAME, name)
 	}
@@ -39,11 +39,11 @@ func (c *Conn) SetSourceGuard(l datapath.SourceGuard) error {
 		Str(unix.NFTA_CHAIN_NAME, guardChain).Str(unix.NFTA_CHAIN_TYPE, "filter")
 	chain.Nest(unix.NFTA_CHAIN_HOOK|unix.NLA_F_NESTED, func() {
 		chain.BE32(unix.NFTA_HOOK_HOOKNUM, hook).BE32(unix.NFTA_HOOK_PRIORITY, 0).
-			Str(unix.NFTA_HOOK_DEV, l.Link)
+			Str(unix.NFTA_HOOK_DEV, g.Link)
 	})
 	all = append(all, table(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE), newSpoofedSet(name), chain)
-	rules := guardRules(l)
-	for i, comment := range guardComments(l, rules) {
+	rules := guardRules(g)
+	for i, comment := range guardComments(g, rules) {
 		m := netdev(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
 			Str(unix.NFTA_RULE_TABLE, name).Str(unix.NFTA_RULE_CHAIN, guardChain)
 		if err := addRule(m, unix.NFPROTO_NETDEV, rules[i].exprs(), comment); err != nil {
@@ -52,7 +52,7 @@ func (c *Conn) SetSourceGuard(l datapath.SourceGuard) error {
 		all = append(all, m)
 	}
 	err := c.transact(all...)
-	if l.Out && errors.Is(err, unix.EOPNOTSUPP) {
+	if g.Out && errors.Is(err, unix.EOPNOTSUPP) {
 		return ErrNoEgressHook
 	}
 	return explainGuard(err)
@@ -96,8 +96,8 @@ func (t *Tables) Dropped(ns datapath.NS) (map[string]map[datapath.Forgery]uint64
 	defer c.Close()
 	guards, err := c.readGuards()
 	out := map[string]map[datapath.Forgery]uint64{}
-	for port, l := range guards {
-		out[port] = l.dropped
+	for port, g := range guards {
+		out[port] = g.dropped
 	}
 	return out, err
 }
@@ -142,13 +142,13 @@ type GuardTable struct {
 }
 
 // Matches reports whether the installed guard is the desired one.
-func (l *GuardTable) Matches(want datapath.SourceGuard) bool {
+func (g *GuardTable) Matches(want datapath.SourceGuard) bool {
 	allows := want.Allows()
-	if l.matched != allows && l.device == want.Link &&
-		slices.Equal(l.comments, guardComments(want, guardRules(want))) {
-		l.matched = allows
+	if g.matched != allows && g.device == want.Link &&
+		slices.Equal(g.comments, guardComments(want, guardRules(want))) {
+		g.matched = allows
 	}
-	return l.matched == allows
+	return g.matched == allows
 }
 
 // SourceGuards returns the installed guards by port. A thousand guards have 30,000 rules, so the
@@ -181,20 +181,20 @@ func (c *Conn) generation() (g uint32, err error) {
 // readGuards reads the source guards, by port.
 func (c *Conn) readGuards() (map[string]*GuardTable, error) {
 	all := map[string]*GuardTable{}
-	list := func(typ uint16, begin func(l *GuardTable), row func(l *GuardTable, b []byte)) error {
+	list := func(typ uint16, begin func(g *GuardTable), row func(g *GuardTable, b []byte)) error {
 		err := c.Dump(netdev(typ, 0), func() {
-			for _, l := range all {
-				begin(l)
+			for _, g := range all {
+				begin(g)
 			}
 		}, func(b []byte) {
 			if len(b) < netlink.NetfilterSize {
 				return
 			}
 			// The first attribute is the table name in every type of message.
-			port, is := strings.CutPrefix(
+			port, ok := strings.CutPrefix(
 				netlink.Text(netlink.Attribute(b[netlink.NetfilterSize:], unix.NFTA_TABLE_NAME)),
 				guardPrefix)
-			if !is {
+			if !ok {
 				return
 			}
 			if all[port] == nil {
@@ -209,27 +209,27 @@ func (c *Conn) readGuards() (map[string]*GuardTable, error) {
 	}
 	err := list(unix.NFT_MSG_GETTABLE, func(*GuardTable) {}, func(*GuardTable, []byte) {})
 	if err == nil {
-		err = list(unix.NFT_MSG_GETCHAIN, func(l *GuardTable) { l.device = "" }, (*GuardTable).addChain)
+		err = list(unix.NFT_MSG_GETCHAIN, func(g *GuardTable) { g.device = "" }, (*GuardTable).addChain)
 	}
 	if err == nil {
-		err = list(unix.NFT_MSG_GETRULE, func(l *GuardTable) { l.comments = nil; clear(l.dropped) },
+		err = list(unix.NFT_MSG_GETRULE, func(g *GuardTable) { g.comments = nil; clear(g.dropped) },
 			(*GuardTable).addRule)
 	}
 	return all, err
 }
 
-func (l *GuardTable) addChain(b []byte) {
+func (g *GuardTable) addChain(b []byte) {
 	hook := netlink.Attribute(b, unix.NFTA_CHAIN_HOOK)
 	if netlink.Text(netlink.Attribute(b, unix.NFTA_CHAIN_NAME)) == guardChain &&
 		netlink.BE32(netlink.Attribute(hook, unix.NFTA_HOOK_PRIORITY)) == 0 {
-		l.device = netlink.Text(netlink.Attribute(hook, unix.NFTA_HOOK_DEV))
+		g.device = netlink.Text(netlink.Attribute(hook, unix.NFTA_HOOK_DEV))
 	}
 }
 
-func (l *GuardTable) addRule(b []byte) {
+func (g *GuardTable) addRule(b []byte) {
 	comment, _ := userdata.GetString(netlink.Attribute(b, unix.NFTA_RULE_USERDATA),
 		userdata.TypeComment)
-	l.comments = append(l.comments, comment)
+	g.comments = append(g.comments, comment)
 	kind := datapath.Forgery(comment[strings.LastIndexByte(comment, ' ')+1:])
 	if kind == "" {
 		return
@@ -239,7 +239,7 @@ func (l *GuardTable) addRule(b []byte) {
 			packets := netlink.Attribute(netlink.Attribute(e, unix.NFTA_EXPR_DATA),
 				unix.NFTA_COUNTER_PACKETS)
 			if len(packets) == 8 {
-				l.dropped[kind] += binary.BigEndian.Uint64(packets)
+				g.dropped[kind] += binary.BigEndian.Uint64(packets)
 			}
 		}
 	}

@@ -23,13 +23,13 @@ func (t Tracer) fromClient(ctx context.Context, w path, all []overlay.Endpoint) 
 	out := tracing.Trace{
 		From: tracing.End{Name: w.client.String(), Addr: w.client}, To: w.to, Port: w.port,
 	}
-	q := tracing.EndRequest{Published: w.outside, Own: w.port, Client: w.client}
-	ingress := <-t.ask(ctx, w.node.ID, w.node.Name, q)
+	q := tracing.EndRequest{Published: w.external, Own: w.port, Client: w.client}
+	ingress := <-t.queryEnd(ctx, w.node.ID, w.node.Name, q)
 	forward, back := stagesOf(ingress, ingress.In), ingress.Out
 	for _, e := range all {
-		if led := ingress.Led; e.NetworkID == led.Network && address(e, w.six) == led.To {
+		if led := ingress.Led; e.NetworkID == led.Network && address(e, w.ipv6) == led.To {
 			q.Endpoint, q.Client, q.Caller = e.ID, led.From, w.node.ID
-			far := <-t.ask(ctx, e.Node, e.NodeName, q)
+			far := <-t.queryEnd(ctx, e.Node, e.NodeName, q)
 			forward, back = append(forward, stagesOf(far, far.In)...), append(far.Out, back...)
 			out.Network = e.NetworkName
 		}
@@ -43,7 +43,7 @@ func unprobed(stages []tracing.Stage) tracing.Way {
 	if len(stages) == 0 {
 		return tracing.Way{Answer: "unknown"}
 	}
-	w := tracing.Way{Answer: "open, as far as the nodes can tell", Stages: stages}
+	w := tracing.Way{Answer: "no problem found by inspection", Stages: stages}
 	if i := slices.IndexFunc(stages, func(s tracing.Stage) bool {
 		return s.Verdict != overlay.Good
 	}); i >= 0 {
@@ -78,7 +78,7 @@ func (n Node) onIngressNode(
 	if inside { // the host masquerades it with its uplink address
 		out.Led.From = b.uplink.Prev()
 	}
-	if inside || b.hides || !slices.ContainsFunc(want.Routes, func(r datapath.Route) bool {
+	if inside || b.snat || !slices.ContainsFunc(want.Routes, func(r datapath.Route) bool {
 		return r.NS == e.NS && r.Link == plan.DeviceName && r.Prefix.Addr() == out.Led.To
 	}) {
 		out.Led.From = seenAs(e.Services, out.Led.To, out.Led.From)
@@ -149,14 +149,14 @@ func (n Node) onBackendNode(
 		seen.Found, seen.Verdict = "the backend no longer exists", overlay.Problem
 		return tracing.EndReply{In: []tracing.Stage{seen}}
 	}
-	e := inspector{Node: n, here: eps[i]}
+	e := inspector{Node: n, endpoint: eps[i]}
 	ports := portsIn(all, e.network())
-	r.Other.Addr = seenAs(ports.Workloads, address(e.here, q.Client.Is6()), q.Client)
-	seen.Found = fmt.Sprintf("%s sees %s", e.here.Name, r.Other.Addr)
+	r.Other.Addr = seenAs(ports.Workloads, address(e.endpoint, q.Client.Is6()), q.Client)
+	seen.Found = fmt.Sprintf("%s sees %s", e.endpoint.Name, r.Other.Addr)
 	if r.Other.Addr != q.Client {
 		seen.Found += ", its gateway, because its default route is in another network"
 	}
-	r.Here = Workload{Link: e.here.Interface, Enter: doctor.Enter(e.here.Namespace)}
+	r.Here = Workload{Link: e.endpoint.Interface, Enter: doctor.Enter(e.endpoint.Namespace)}
 	if r.Here.State, _ = e.host().LinkState(e.ns(), r.Here.Link); r.Here.State == "up" {
 		r.Way, _ = e.host().LookupRoute(e.ns(), r.Other.Addr)
 		out.Out = append(out.Out, r.route())

@@ -89,7 +89,7 @@ func (n Node) End(ctx context.Context, q tracing.EndRequest) (out tracing.EndRep
 		r.Other, r.Peer = n.other(eps, eps[i].NetworkID, q)
 	}
 	if !r.Other.Addr.IsValid() {
-		return tracing.EndReply{Out: []tracing.Stage{unknown(r, q.Other)}}, nil
+		return tracing.EndReply{Out: []tracing.Stage{missingRecordStage(r, q.Other)}}, nil
 	}
 	e := inspector{n, eps[i], q, &r}
 	return e.inspect(ctx), nil
@@ -125,18 +125,18 @@ func (n Node) other(
 // inspector collects the Reading for one end of a path.
 type inspector struct {
 	Node
-	here overlay.Endpoint
-	q    tracing.EndRequest
-	r    *Reading
+	endpoint overlay.Endpoint
+	q        tracing.EndRequest
+	r        *Reading
 }
 
 func (e inspector) host() hostinfo.Tracer { return hostinfo.Tracer{Host: e.Kernel.Host} }
 
-func (e inspector) ns() datapath.NS { return datapath.NS{Path: e.here.Namespace} }
+func (e inspector) ns() datapath.NS { return datapath.NS{Path: e.endpoint.Namespace} }
 
 // network returns the namespace of the endpoint's network.
 func (e inspector) network() datapath.NS {
-	return datapath.Namespace{Name: overlay.Network{ID: e.here.NetworkID}.NamespaceName()}.NS()
+	return datapath.Namespace{Name: overlay.Network{ID: e.endpoint.NetworkID}.NamespaceName()}.NS()
 }
 
 // inspect runs all probes and lookups concurrently, and returns the stages.
@@ -180,13 +180,13 @@ func (e inspector) inspect(ctx context.Context) (out tracing.EndReply) {
 	}
 	wg.Wait()
 	r.Answer = out.Answer
-	out.Replied = r.saw(atWorkload, 1).Answer
+	out.Replied = r.captured(atWorkload, 1).Answer
 	if r.Outside {
-		out.Replied = r.saw(atDevice, 0).Answer || r.saw(atHost, 0).Answer
+		out.Replied = r.captured(atDevice, 0).Answer || r.captured(atHost, 0).Answer
 	}
 	// A UDP server need not reply to a datagram that it does not understand.
 	out.Replied = out.Replied || e.q.Own.Proto == "udp" && r.Listens && len(r.Firewall) == 0 &&
-		r.saw(atWorkload, 1).Probe
+		r.captured(atWorkload, 1).Probe
 	out.Out, out.In = r.out(), r.in()
 	return out
 }
@@ -196,7 +196,7 @@ func (e inspector) underlay() {
 	r, want := e.r, e.Reconciler.Wanted()
 	if want != nil {
 		for _, l := range want.Links {
-			if l.InWorkload() && l.Owner == datapath.Owner(e.here.ID) {
+			if l.InWorkload() && l.Owner == datapath.Owner(e.endpoint.ID) {
 				r.Segment = l.Child.Parent.Name
 			}
 		}
@@ -240,13 +240,13 @@ func (e inspector) capturePoints() []hostinfo.CapturePoint {
 	r := e.r
 	at := []hostinfo.CapturePoint{
 		atWorkload: {NS: e.ns(), Link: r.Here.Link},
-		atPort:     {NS: e.network(), Link: plan.PortName(e.here.ID)},
+		atPort:     {NS: e.network(), Link: plan.PortName(e.endpoint.ID)},
 	}
 	switch {
 	case r.Segment != "":
 		return []hostinfo.CapturePoint{at[atWorkload], {}, {}, {Link: r.Segment}}
 	case r.Outside:
-		at = append(at, hostinfo.CapturePoint{Link: plan.UplinkHostName(e.here.NetworkID)})
+		at = append(at, hostinfo.CapturePoint{Link: plan.UplinkHostName(e.endpoint.NetworkID)})
 		if r.Out.Link != "lo" { // "lo" means that the address is this host's own
 			at = append(at, hostinfo.CapturePoint{Link: r.Out.Link})
 		}
@@ -271,11 +271,11 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 	if e.q.Own.Port != 0 {
 		others.Proto = e.q.Own.Proto
 	}
-	before := e.guarded()
+	before := e.spoofedFrames()
 	var sent sync.WaitGroup
 	r.Seen = e.host().Watch(ctx, e.capturePoints(), []hostinfo.Probe{own, others}, func() {
 		sent.Go(func() {
-			out.Answer = answer(e.host().SendProbe(ctx, e.ns(), own, e.q.Port.Port))
+			out.Answer = probeResult(e.host().SendProbe(ctx, e.ns(), own, e.q.Port.Port))
 			if out.Answer == answered || out.Answer == refused {
 				time.AfterFunc(graceTime, cancel)
 			}
@@ -285,22 +285,22 @@ func (e inspector) probe(ctx context.Context, out *tracing.EndReply) {
 		return w != nil && w[0].Answer && (w[1].Answer || r.Outside)
 	})
 	sent.Wait()
-	r.Guarded = e.guarded() - before
+	r.Guarded = e.spoofedFrames() - before
 	if r.Segment != "" {
 		r.SegmentState, _ = e.host().LinkState(datapath.NS{}, r.Segment)
 	}
 }
 
-// guarded returns how many of the endpoint's frames the source guard has dropped.
-func (e inspector) guarded() (n uint64) {
+// spoofedFrames returns how many of the endpoint's frames the source guard has dropped.
+func (e inspector) spoofedFrames() (n uint64) {
 	all, _ := e.Kernel.Dropped(e.network())
-	for _, dropped := range all[plan.PortName(e.here.ID)] {
+	for _, dropped := range all[plan.PortName(e.endpoint.ID)] {
 		n += dropped
 	}
 	return n
 }
 
-func answer(err error) string {
+func probeResult(err error) string {
 	switch {
 	case err == nil:
 		return answered
@@ -323,9 +323,9 @@ func (e inspector) compare(ctx context.Context) {
 		r.Unread = err.Error()
 		return
 	}
-	ns, port := e.network().String(), plan.PortName(e.here.ID)
+	ns, port := e.network().String(), plan.PortName(e.endpoint.ID)
 	allowed := datapath.Allow{Source: r.VTEP, VNI: r.VNI}.String()
-	uplink := plan.UplinkHostName(e.here.NetworkID)
+	uplink := plan.UplinkHostName(e.endpoint.NetworkID)
 	for _, d := range all {
 		text := d.Found + ": heddle would " + d.Do
 		switch {
@@ -334,16 +334,16 @@ func (e inspector) compare(ctx context.Context) {
 		case d.Where == ns+"/"+port:
 			r.Differs.Port = text
 		case d.Where == ns+"/"+plan.BridgeName && d.Kind == "neighbor" &&
-			has(d.Do, r.Other.Addr.String()):
+			containsWords(d.Do, r.Other.Addr.String()):
 			r.Differs.Neighbor = text
 		case d.Where == ns+"/"+plan.DeviceName && d.Kind == "link":
 			r.Differs.Device = text
-		case d.Where == ns+"/"+plan.DeviceName && has(d.Do, r.Other.MAC.String()):
+		case d.Where == ns+"/"+plan.DeviceName && containsWords(d.Do, r.Other.MAC.String()):
 			r.Differs.Entry = text
 		case d.Where == ns+"/"+plan.UplinkName, d.Where == "host/"+uplink, d.Kind == "egress":
 			r.Differs.Uplink = text
 		case d.Kind == "filter" && d.Where == r.Outer.String() &&
-			(d.Found == "missing" || has(d.Do, allowed)):
+			(d.Found == "missing" || containsWords(d.Do, allowed)):
 			r.Differs.Allow = text
 		}
 	}

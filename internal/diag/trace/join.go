@@ -26,11 +26,11 @@ const (
 )
 
 // joinBoth builds the forward and return paths from the replies of both nodes.
-func joinBoth(near, far reply) (forward, back tracing.Way) {
-	forward = join(near, far, false)
-	back = join(far, near, forward.Fault != nil)
+func joinBoth(src, dst reply) (forward, back tracing.Way) {
+	forward = join(src, dst, false)
+	back = join(dst, src, forward.Fault != nil)
 	if back.Fault != nil {
-		forward = join(near, far, true)
+		forward = join(src, dst, true)
 	}
 	if back.Answer != answered {
 		return forward, back
@@ -52,18 +52,18 @@ const noFurther = "the probe reaches this stage and goes no further"
 
 // join builds one direction of a path from the replies of its first and last nodes. otherFails is
 // set if the opposite direction has a fault, which explains a probe that arrives but gets no reply.
-func join(near, far reply, otherFails bool) (w tracing.Way) {
-	w.Answer = near.Answer
-	w.Stages = append(stagesOf(near, near.Out), stagesOf(far, far.In)...)
+func join(src, dst reply, otherFails bool) (w tracing.Way) {
+	w.Answer = src.Answer
+	w.Stages = append(stagesOf(src, src.Out), stagesOf(dst, dst.In)...)
 	at := -1
 	switch {
-	case w.Answer == answered || w.Answer == refused || far.Replied:
+	case w.Answer == answered || w.Answer == refused || dst.Replied:
 		at = markPassed(w.Stages, w.Answer == refused)
 	default:
 		at = markFault(w.Stages, otherFails)
 	}
 	switch {
-	case near.err != nil:
+	case src.err != nil:
 		w.Answer = "unknown"
 	case at < 0 && w.Answer == hostinfo.ErrNoAnswer.Error():
 		w.Answer = lostAnswer
@@ -160,14 +160,14 @@ func markFault(all []tracing.Stage, otherFails bool) (at int) {
 	if next >= len(all) && otherFails {
 		return -1
 	}
-	all[last].Found = strings.TrimPrefix(all[last].Found+"; ", asWanted+"; ") + lost(between)
+	all[last].Found = strings.TrimPrefix(all[last].Found+"; ", asWanted+"; ") + describeLoss(between)
 	all[last].Verdict = overlay.Problem
 	return last
 }
 
-// lost describes an unexplained loss. between runs from the last capture point that saw the probe
+// describeLoss describes an unexplained loss. between runs from the last capture point that saw the probe
 // to the next one.
-func lost(between []tracing.Stage) string {
+func describeLoss(between []tracing.Stage) string {
 	from, to := between[0], between[len(between)-1]
 	switch {
 	case from.Probe != tracing.Arrived:

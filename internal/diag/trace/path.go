@@ -15,23 +15,23 @@ import (
 
 // path is a resolved trace request: from an endpoint to another endpoint or to an external address.
 type path struct {
-	from  overlay.Endpoint
-	other overlay.Endpoint
-	to    tracing.End
-	port  overlay.ProtoPort // the destination port
-	six   bool
+	from   overlay.Endpoint
+	target overlay.Endpoint
+	to     tracing.End
+	port   overlay.ProtoPort // the destination port
+	ipv6   bool
 
 	service *tracing.Stage // how the backend was chosen, if the destination is a service
-	via     netip.AddrPort // the service's virtual IP and port, which are tested too
+	vip     netip.AddrPort // the service's virtual IP and port, which are tested too
 
-	outside netip.Addr
-	node    overlay.NodeRow // the node that has the outside address, or zero
-	client  netip.Addr      // an external client of that node; replaces from
+	external netip.Addr
+	node     overlay.NodeRow // the node that has the external address, or zero
+	client   netip.Addr      // an external client of that node; replaces from
 }
 
 func (w path) source() tracing.End {
 	return tracing.End{
-		Name: w.from.Name, Node: w.from.NodeName, Addr: address(w.from, w.six),
+		Name: w.from.Name, Node: w.from.NodeName, Addr: address(w.from, w.ipv6),
 	}
 }
 
@@ -48,7 +48,7 @@ func resolve(known overlay.Copy, r tracing.Request) (w path, err error) {
 			err := w.setIngress(known.Nodes, r.To)
 			return w, err
 		}
-		return w, overlay.Errorf(overlay.NotFound, "workload %s not found%s; list workloads with `heddle endpoint ls`", r.From, in(r.Network))
+		return w, overlay.Errorf(overlay.NotFound, "workload %s not found%s; list workloads with `heddle endpoint ls`", r.From, networkSuffix(r.Network))
 	}
 	w.from = from[0]
 	others := matchingEndpoints(known.Endpoints, r.To, "")
@@ -74,21 +74,21 @@ func resolve(known overlay.Copy, r tracing.Request) (w path, err error) {
 			overlay.Several(networks(from)), r.To, overlay.Several(networks(others)))
 	}
 	w.setExternal(known.Nodes, r.To)
-	if !w.outside.IsValid() {
+	if !w.external.IsValid() {
 		return w, overlay.Errorf(overlay.NotFound, "%s is not a node, or a workload or service in a network of %s; for an external host, use its IP address", r.To, r.From)
 	}
-	w.to.Addr, w.six = w.outside, w.outside.Is6()
+	w.to.Addr, w.ipv6 = w.external, w.external.Is6()
 	return w, nil
 }
 
 // setExternal sets the destination to an external address or to a node's address.
 func (w *path) setExternal(nodes []overlay.NodeRow, to string) {
 	w.to = tracing.End{Name: to}
-	w.outside, _ = netip.ParseAddr(to)
+	w.external, _ = netip.ParseAddr(to)
 	for _, n := range nodes {
 		at, _ := netip.ParseAddrPort(n.Addr)
-		if n.Name == to || at.Addr().IsValid() && at.Addr() == w.outside {
-			w.node, w.outside, w.to.Node = n, at.Addr(), n.Name
+		if n.Name == to || at.Addr().IsValid() && at.Addr() == w.external {
+			w.node, w.external, w.to.Node = n, at.Addr(), n.Name
 		}
 	}
 }
@@ -98,22 +98,22 @@ func (w *path) setIngress(nodes []overlay.NodeRow, to string) error {
 	if w.setExternal(nodes, to); w.node.ID == "" || w.port.Port == 0 {
 		return overlay.Errorf(overlay.NotFound, "workload %s not found; to trace from an external client, run `heddle trace %[1]s NODE --port PORT`", w.client)
 	}
-	switch w.six = w.client.Is6(); {
-	case w.outside.Is6() == w.six:
-		w.to.Addr = w.outside
-	case w.six: // the node's address in the client's family is unknown here
-		w.outside = netip.IPv6Unspecified()
+	switch w.ipv6 = w.client.Is6(); {
+	case w.external.Is6() == w.ipv6:
+		w.to.Addr = w.external
+	case w.ipv6: // the node's address in the client's family is unknown here
+		w.external = netip.IPv6Unspecified()
 	default:
-		w.outside = netip.IPv4Unspecified()
+		w.external = netip.IPv4Unspecified()
 	}
 	return nil
 }
 
 // setEndpoints sets the ends to two endpoints in the same network.
 func (w *path) setEndpoints(from, to overlay.Endpoint) {
-	w.from, w.other = from, to
-	w.six = !from.IPv4.IsValid() || !to.IPv4.IsValid()
-	w.to = tracing.End{Name: to.Name, Node: to.NodeName, Addr: address(to, w.six)}
+	w.from, w.target = from, to
+	w.ipv6 = !from.IPv4.IsValid() || !to.IPv4.IsValid()
+	w.to = tracing.End{Name: to.Name, Node: to.NodeName, Addr: address(to, w.ipv6)}
 }
 
 // chooseBackend sets the destination to a service's first active backend and its target port.
@@ -166,8 +166,8 @@ func (w *path) chooseBackend(from overlay.Endpoint, s overlay.ServiceRow, all []
 // setVIP adds a test of the service's virtual IP, if it has one and the port is TCP.
 func (w *path) setVIP(s overlay.ServiceRow, p overlay.ServicePort) {
 	for _, a := range s.VIPs {
-		if p.Proto == "tcp" && a.Is6() == w.six {
-			w.via = netip.AddrPortFrom(a, p.Port)
+		if p.Proto == "tcp" && a.Is6() == w.ipv6 {
+			w.vip = netip.AddrPortFrom(a, p.Port)
 		}
 	}
 }
@@ -193,7 +193,7 @@ func matchingEndpoints(all []overlay.Endpoint, ref, network string) (out []overl
 	return out
 }
 
-func in(network string) string {
+func networkSuffix(network string) string {
 	if network == "" {
 		return ""
 	}

@@ -73,8 +73,8 @@ type Workload struct {
 // is "" if the object is correct.
 type Differences struct{ Bridge, Port, Neighbor, Entry, Device, Allow, Uplink string }
 
-// saw returns what a capture point saw of a probe: 0 is this end's, and 1 is the other end's.
-func (r Reading) saw(point, probe int) (s hostinfo.CaptureResult) {
+// captured returns what a capture point saw of a probe: 0 is this end's, and 1 is the other end's.
+func (r Reading) captured(point, probe int) (s hostinfo.CaptureResult) {
 	if point < len(r.Seen) && r.Seen[point] != nil {
 		s = r.Seen[point][probe]
 	}
@@ -369,8 +369,8 @@ func (r Reading) listener() tracing.Stage {
 	return s
 }
 
-// unknown returns the stage for an endpoint of which this node has no record.
-func unknown(r Reading, other overlay.EndpointID) tracing.Stage {
+// missingRecordStage returns the stage for an endpoint of which this node has no record.
+func missingRecordStage(r Reading, other overlay.EndpointID) tracing.Stage {
 	return tracing.Stage{
 		Name: "record", Node: r.Node, Wanted: "the other end is known", Verdict: overlay.Problem,
 		Found: fmt.Sprintf("%s has no record of endpoint %s in network %s", r.Node, other.Short(),
@@ -379,8 +379,8 @@ func unknown(r Reading, other overlay.EndpointID) tracing.Stage {
 	}
 }
 
-// has reports whether line contains words, delimited by spaces or brackets.
-func has(line, words string) bool {
+// containsWords reports whether line contains words, delimited by spaces or brackets.
+func containsWords(line, words string) bool {
 	return strings.Contains(" "+strings.NewReplacer("[", " ", "]", " ").Replace(line)+" ",
 		" "+words+" ")
 }

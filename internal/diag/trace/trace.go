@@ -42,10 +42,10 @@ func (t Tracer) Trace(
 		From: path.source(), To: path.to, Network: path.from.NetworkName, Port: path.port,
 	}
 	switch {
-	case path.outside.IsValid():
-		out.There, out.Back = t.outside(ctx, path)
-	case path.other.ID != "":
-		out.There, out.Back = t.between(ctx, path)
+	case path.external.IsValid():
+		out.There, out.Back = t.toExternal(ctx, path)
+	case path.target.ID != "":
+		out.There, out.Back = t.betweenEndpoints(ctx, path)
 	default: // a service without a backend
 		out.There.Answer, out.Back.Answer = notSent, notSent
 	}
@@ -55,52 +55,52 @@ func (t Tracer) Trace(
 	return out, nil
 }
 
-// between traces between two endpoints, which may be on the same node.
-func (t Tracer) between(ctx context.Context, w path) (forward, back tracing.Way) {
+// betweenEndpoints traces between two endpoints, which may be on the same node.
+func (t Tracer) betweenEndpoints(ctx context.Context, p path) (forward, back tracing.Way) {
 	q := tracing.EndRequest{
-		Endpoint: w.from.ID, Other: w.other.ID, Six: w.six, Port: w.port, Service: w.via,
-		Mark: mark(), OtherMark: mark(),
+		Endpoint: p.from.ID, Other: p.target.ID, Six: p.ipv6, Port: p.port, Service: p.vip,
+		Mark: newProbeMark(), OtherMark: newProbeMark(),
 	}
-	answer := t.ask(ctx, w.other.Node, w.other.NodeName, tracing.EndRequest{
-		Endpoint: w.other.ID, Other: w.from.ID, Six: w.six, Own: w.port,
+	pending := t.queryEnd(ctx, p.target.Node, p.target.NodeName, tracing.EndRequest{
+		Endpoint: p.target.ID, Other: p.from.ID, Six: p.ipv6, Own: p.port,
 		Mark: q.OtherMark, OtherMark: q.Mark,
 	})
-	near, far := <-t.ask(ctx, w.from.Node, w.from.NodeName, q), <-answer
-	forward, back = joinBoth(near, far)
-	if far.err != nil && (near.Answer == answered || near.Answer == refused) {
+	src, dst := <-t.queryEnd(ctx, p.from.Node, p.from.NodeName, q), <-pending
+	forward, back = joinBoth(src, dst)
+	if dst.err != nil && (src.Answer == answered || src.Answer == refused) {
 		back.Answer = "replies arrive"
 	}
 	return forward, back
 }
 
-// outside traces from an endpoint to an external address. If the address belongs to a node, it also
-// queries that node about the published port.
-func (t Tracer) outside(ctx context.Context, w path) (forward, back tracing.Way) {
-	answer := t.ask(ctx, w.from.Node, w.from.NodeName, tracing.EndRequest{
-		Endpoint: w.from.ID, Outside: w.outside, Six: w.six, Port: w.port, Mark: mark(),
+// toExternal traces from an endpoint to an external address. If the address belongs to a node, it
+// also queries that node about the published port.
+func (t Tracer) toExternal(ctx context.Context, p path) (forward, back tracing.Way) {
+	pending := t.queryEnd(ctx, p.from.Node, p.from.NodeName, tracing.EndRequest{
+		Endpoint: p.from.ID, Outside: p.external, Six: p.ipv6, Port: p.port, Mark: newProbeMark(),
 	})
-	far := reply{}
-	if w.node.ID != "" && w.port.Port != 0 {
-		far = <-t.ask(ctx, w.node.ID, w.node.Name,
-			tracing.EndRequest{Published: w.outside, Own: w.port})
+	dst := reply{}
+	if p.node.ID != "" && p.port.Port != 0 {
+		dst = <-t.queryEnd(ctx, p.node.ID, p.node.Name,
+			tracing.EndRequest{Published: p.external, Own: p.port})
 	}
-	near := <-answer
-	far.Replied = near.Replied
-	forward = join(near, far, false)
-	if !near.Replied && near.Answer != answered {
+	src := <-pending
+	dst.Replied = src.Replied
+	forward = join(src, dst, false)
+	if !src.Replied && src.Answer != answered {
 		return forward, tracing.Way{Answer: "no reply"}
 	}
-	if near.Answer == refused { // a refusal also proves that the return path works
-		near.Answer = answered
+	if src.Answer == refused { // a refusal also proves that the return path works
+		src.Answer = answered
 	}
-	near.Out = near.In
-	return forward, join(near, reply{}, false)
+	src.Out = src.In
+	return forward, join(src, reply{}, false)
 }
 
 const notSent = "not sent"
 
-// mark returns a random dynamic port (RFC 6335) that identifies a probe.
-func mark() uint16 { return uint16(49152 + rand.N(16384)) }
+// newProbeMark returns a random dynamic port (RFC 6335) that identifies a probe.
+func newProbeMark() uint16 { return uint16(49152 + rand.N(16384)) }
 
 // reply is a node's report on its end, or the error from requesting it.
 type reply struct {
@@ -109,9 +109,9 @@ type reply struct {
 	err  error
 }
 
-// ask queries a node, which may be this one. The reply arrives within rpc.ReadTime even if the node
-// hangs.
-func (t Tracer) ask(
+// queryEnd queries a node, which may be this one. The reply arrives within rpc.ReadTimeout even if
+// the node hangs.
+func (t Tracer) queryEnd(
 	ctx context.Context, id overlay.NodeID, name string, q tracing.EndRequest,
 ) <-chan reply {
 	node := t.Here
@@ -136,8 +136,8 @@ func (t Tracer) ask(
 	return out
 }
 
-func address(e overlay.Endpoint, six bool) netip.Addr {
-	if six {
+func address(e overlay.Endpoint, ipv6 bool) netip.Addr {
+	if ipv6 {
 		return e.IPv6.Addr()
 	}
 	return e.IPv4.Addr()

@@ -3,7 +3,7 @@
 
 import { lists } from './model.js';
 import { shape } from './element.js';
-import { anchors, coloured } from './picture.js';
+import { anchors, coloured } from './map.js';
 
 const maxLines = 80;
 const lane = 6; // pixels from a label's bottom edge to the middle of the gap below it

@@ -2,7 +2,7 @@
 
 import { apply, broken, find, forget, highlighted, lists } from './model.js';
 import { element, link } from './element.js';
-import { drawNetworks, drawNodes, drawServices, highlight, moveFocus } from './picture.js';
+import { drawNetworks, drawNodes, drawServices, highlight, moveFocus } from './map.js';
 import { drawLines } from './lines.js';
 import { drawDetails, forgetFindings } from './details.js';
 

@@ -119,7 +119,7 @@ type Backend struct {
 
 	uplink netip.Addr // the address through which the host forwards into that namespace
 	allow  datapath.AllowFrom
-	hides  bool
+	snat   bool
 }
 
 // backendsOf follows a host port through its network's namespace to the backends. Workloads' ports
@@ -166,7 +166,7 @@ func forwardTargets(all []datapath.PortForward, port datapath.Port) (out []Backe
 			to := netip.AddrPortFrom(b.At.Addr(), b.At.Port()+port.Port-f.Port)
 			if to.Addr().Is4() == port.At.Is4() && !b.Leaves &&
 				!slices.ContainsFunc(out, func(o Backend) bool { return o.At == to }) {
-				out = append(out, Backend{At: to, allow: f.Allow, hides: f.Hides})
+				out = append(out, Backend{At: to, allow: f.Allow, snat: f.Hides})
 			}
 		}
 	}
