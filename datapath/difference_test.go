@@ -56,7 +56,7 @@ func TestDifferences(t *testing.T) {
 			f := s.FDB[k]
 			f.VTEP = datapath.IncompleteVTEP
 			s.FDB[k] = f
-		}, []string{"fdb heddle-n1/vx0: not whole: in the bridge or in the device alone"}},
+		}, []string{"fdb heddle-n1/vx0: incomplete: only in the bridge or only in the device"}},
 		{"a device is gone, and with it its entries", func(s *datapath.State) {
 			s.Apply(datapath.DelLink{Link: s.Links[link(s, datapath.VXLAN)].Link})
 		}, []string{"link heddle-n1/vx0: missing"}},
@@ -74,7 +74,7 @@ func TestDifferences(t *testing.T) {
 		}, []string{"filter host: 1 members missing"}},
 		{"a stranger is a member", func(s *datapath.State) {
 			s.Filters[datapath.NS{}].Allowed[datapath.Allow{Source: other, VNI: 1}] = true
-		}, []string{"filter host: 1 members not wanted"}},
+		}, []string{"filter host: 1 unexpected members"}},
 		{"settings differ", func(s *datapath.State) {
 			n := s.Namespaces["heddle-n1"]
 			n.Owner = ""

@@ -76,7 +76,7 @@ func (o SetEgress) String() string { return "set egress for " + o.Uplinks + "*" 
 func (o SetEgress) apply(s *State) { s.Egress = o.Egress }
 
 func (SetEgress) found(*State) string {
-	return "rules, forwarding or an accept in another's chain missing"
+	return "missing rules, forwarding or accept rule in a third-party chain"
 }
 
 // DelEgress undoes SetEgress.

@@ -59,7 +59,7 @@ func (o SetFDB) apply(s *State) { s.FDB[o.Key()] = o.FDBEntry }
 func (o SetFDB) found(s *State) string {
 	f, there := s.FDB[o.Key()]
 	if f.VTEP == IncompleteVTEP {
-		return "not whole: in the bridge or in the device alone"
+		return "incomplete: only in the bridge or only in the device"
 	}
 	return describeRow(there, f.same(o.FDBEntry), f.text())
 }

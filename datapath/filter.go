@@ -118,7 +118,7 @@ func (o DelAllow) apply(s *State) {
 }
 
 func (o DelAllow) found(*State) string {
-	return fmt.Sprintf("%d members not wanted", len(o.Allowed))
+	return fmt.Sprintf("%d unexpected members", len(o.Allowed))
 }
 
 // addFilters writes the filters of heddle's namespaces if inner is set, and the host's otherwise.

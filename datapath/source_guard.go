@@ -117,7 +117,7 @@ func (d *differ) delSourceGuards() {
 // SetSourceGuard installs or replaces a port's guard in one transaction.
 type SetSourceGuard struct{ SourceGuard }
 
-func (o SetSourceGuard) String() string { return "set lock " + o.SourceGuard.String() }
+func (o SetSourceGuard) String() string { return "set source guard " + o.SourceGuard.String() }
 
 func (o SetSourceGuard) apply(s *State) { s.SourceGuards[o.Key()] = o.SourceGuard }
 
@@ -129,7 +129,7 @@ func (o SetSourceGuard) found(s *State) string {
 // DelSourceGuard removes a port's guard.
 type DelSourceGuard struct{ SourceGuard }
 
-func (o DelSourceGuard) String() string { return "delete lock " + o.SourceGuard.String() }
+func (o DelSourceGuard) String() string { return "delete source guard " + o.SourceGuard.String() }
 
 func (o DelSourceGuard) apply(s *State)    { delete(s.SourceGuards, o.Key()) }
 func (DelSourceGuard) found(*State) string { return notWanted }

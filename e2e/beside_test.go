@@ -69,10 +69,10 @@ func TestPortConflictNamesProcess(t *testing.T) {
 	w.ok(b, "join", a.Addr().String(), "--token", token)
 	w.ok(a, "network", "create", "net")
 	free = w.hold(b, "4789/udp") // after the join, before the first VXLAN device exists
-	w.refused(b, 1, []string{`UDP port 4789 for VXLAN is taken by \S+ \(PID \d+\)`}, "attach", "x", "--network", "net")
+	w.refused(b, 1, []string{`UDP port 4789 for VXLAN is in use by \S+ \(PID \d+\)`}, "attach", "x", "--network", "net")
 	free()
 	w.ok(b, "attach", "x", "--network", "net")
-	if out := w.ok(b, "status"); strings.Contains(out, "is taken") {
+	if out := w.ok(b, "status"); strings.Contains(out, "for VXLAN is in use") {
 		t.Errorf("status still reports the port conflict: %s", out)
 	}
 }

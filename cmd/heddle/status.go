@@ -125,7 +125,7 @@ func managerConnection(managers []overlay.ManagerStatus) string {
 func (c *cli) nextRotation(k overlay.KeyRow) string {
 	switch left := k.Due.Sub(c.now()); {
 	case k.Due.IsZero():
-		return "when asked for"
+		return "on request"
 	case left <= 0:
 		return "now"
 	default:
@@ -139,7 +139,7 @@ func managerState(m overlay.ManagerStatus) string {
 		s = append(s, "leader")
 	}
 	if m.Following {
-		s = append(s, "followed")
+		s = append(s, "connected")
 	}
 	if m.Error != "" {
 		s = append(s, m.Error)

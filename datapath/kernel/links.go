@@ -24,10 +24,10 @@ func (k *Kernel) explainPort(l datapath.Link, err error) error {
 	switch l.Kind {
 	case datapath.VXLAN:
 		return datapath.Errorf(datapath.Taken,
-			"UDP port %d for VXLAN is taken by %s (%w); stop it, or choose another port with `heddle init --data-path-port`", l.VXLAN.Port, k.Host.UDPPortUser(l.VXLAN.Port), err)
+			"UDP port %d for VXLAN is in use by %s (%w); stop it, or choose another port with `heddle init --data-path-port`", l.VXLAN.Port, k.Host.UDPPortUser(l.VXLAN.Port), err)
 	case datapath.WireGuard:
 		return datapath.Errorf(datapath.Taken,
-			"UDP port %d for WireGuard is taken by %s (%w); stop it, or change wireguard-port in /etc/heddle/heddle.toml", l.WireGuard.Port,
+			"UDP port %d for WireGuard is in use by %s (%w); stop it, or change wireguard-port in /etc/heddle/heddle.toml", l.WireGuard.Port,
 			k.Host.UDPPortUser(l.WireGuard.Port), err)
 	}
 	return err

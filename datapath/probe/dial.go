@@ -16,7 +16,7 @@ import (
 )
 
 // errTimeout means that ctx expired before a response arrived.
-var errTimeout = errors.New("no answer in time")
+var errTimeout = errors.New("timed out")
 
 // dial opens a TCP connection in a namespace. It does not block a thread there, because a node runs
 // hundreds of health checks per second.

@@ -121,7 +121,7 @@ func Command(ctx context.Context, ns datapath.NS, line string) error {
 	case c.ProcessState == nil, err == nil:
 		return err
 	case ctx.Err() != nil:
-		return out.errorWith("not finished in time")
+		return out.errorWith("timed out")
 	case errors.Is(err, exec.ErrWaitDelay): // a background child still holds the output pipe
 		return nil
 	}

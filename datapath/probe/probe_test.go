@@ -81,7 +81,7 @@ func TestConnectWaits(t *testing.T) {
 	}
 	to := listen(t, ns, "10.0.0.2:80", func(http.ResponseWriter, *http.Request) {})
 	begin := time.Now()
-	checkErr(t, "no answer to a SYN", TCP(within(t, 200*time.Millisecond), ns, to), "no answer in time")
+	checkErr(t, "no answer to a SYN", TCP(within(t, 200*time.Millisecond), ns, to), "timed out")
 	if took := time.Since(begin); took < 190*time.Millisecond {
 		t.Errorf("it took %s", took)
 	}
@@ -145,7 +145,7 @@ func TestProbesTimeOut(t *testing.T) {
 		}
 	})
 	checkErr(t, "an answer without end", HTTP(within(t, 5*time.Second), ns, endless, "/endless"), "")
-	checkErr(t, "no answer", HTTP(within(t, 50*time.Millisecond), ns, endless, "/silent"), "no answer in time")
+	checkErr(t, "no answer", HTTP(within(t, 50*time.Millisecond), ns, endless, "/silent"), "timed out")
 	huge := listen(t, ns, "10.0.0.2:81", func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X", strings.Repeat("x", 2*maxHeader))
 	})
@@ -163,7 +163,7 @@ func TestCommand(t *testing.T) {
 		{"nosuchcommand", "not found"},
 		{"test $(pwd) = / && test -z \"$HEDDLE_SECRET\" && ! read line", ""},
 		{"sleep 1 & true", ""}, // background children do not affect the result
-		{"echo begun; sleep 100; true", "not finished in time: begun"},
+		{"echo begun; sleep 100; true", "timed out: begun"},
 		{"kill -9 $$", "signal: killed"},
 	} {
 		t.Setenv("HEDDLE_SECRET", "x")
@@ -181,7 +181,7 @@ func TestTheGroupIsKilled(t *testing.T) {
 	ns := newNamespace(t)
 	file := filepath.Join(t.TempDir(), "pids")
 	err := Command(within(t, 500*time.Millisecond), ns, fmt.Sprintf("sleep 100 & echo $! >>%[1]s; sh -c 'sleep 100 & echo $! >>%[1]s; wait'", file))
-	checkErr(t, "a command with children", err, "not finished in time")
+	checkErr(t, "a command with children", err, "timed out")
 	b, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
