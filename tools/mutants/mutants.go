@@ -12,8 +12,8 @@ var mutants = []mutant{
 		"./overlay/agent/store TestWhatIsSavedIsOnTheDisk",
 	},
 	{
-		"the identity file is not synced", "cluster/pki/identity.go",
-		[]string{"err = f.Sync()", "err = nil", "return d.Sync()", "return nil"},
+		"the identity file is not synced", "internal/disk/rewrite.go",
+		[]string{"errors.Join(err, to.Sync())", "err", "errors.Join(dir.Sync(), dir.Close())", "dir.Close()"},
 		"./cluster/pki TestAnIdentityIsOnTheDisk",
 	},
 	{
