@@ -51,27 +51,6 @@ func socketsAt(p datapath.Port) (inodes []string) {
 	return inodes
 }
 
-// ListeningPorts returns the host ports on which processes listen. An IPv4 wildcard socket has the
-// address 0.0.0.0. An IPv6 one, which may accept both families, has the zero address.
-func (h *Host) ListeningPorts() (out []datapath.Port, err error) {
-	err = h.places.Do(datapath.NS{}, func() error {
-		for _, proto := range []string{"tcp", "udp", "sctp"} {
-			eachSocket(proto, func(s socket) bool {
-				if s.at.Port != 0 && s.listening {
-					if s.ipv4 && !s.at.At.IsValid() {
-						s.at.At = netip.IPv4Unspecified()
-					}
-					out = append(out, s.at)
-				}
-				// Listening TCP sockets come first, so skip the many connections.
-				return s.listening || proto != "tcp"
-			})
-		}
-		return nil
-	})
-	return out, err
-}
-
 // socket is an entry in a socket table under /proc/net. A wildcard address is the zero Addr.
 type socket struct {
 	at        datapath.Port

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
@@ -76,6 +77,7 @@ func newHost(t testing.TB) *host {
 	h := &host{dir: namedDir(t), lab: namedDir(t)}
 	must(t, h.lab.Make("host", func() error { return nil }))
 	h.Kernel = New(Config{Host: h.lab.Path("host"), Netns: h.dir})
+	h.wireGuardPoll = 500 * time.Millisecond
 	t.Cleanup(func() { // userspace WireGuard processes outlive their parent
 		if err := h.findNamespaces(); err != nil {
 			t.Error(err)

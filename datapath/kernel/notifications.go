@@ -7,6 +7,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -27,10 +28,15 @@ type notifications struct {
 	lost   bool
 
 	overruns atomic.Uint64
+
+	wireGuardPoll time.Duration // interval of the events that WireGuard devices are polled for
 }
 
 func newNotifications() *notifications {
-	return &notifications{ready: make(chan struct{}, 1), events: map[any]datapath.Event{}}
+	return &notifications{
+		ready: make(chan struct{}, 1), events: map[any]datapath.Event{},
+		wireGuardPoll: wireGuardPollInterval,
+	}
 }
 
 func (r *notifications) add(events []datapath.Event, lost bool) {
@@ -76,6 +82,7 @@ var groups = map[int][]int{
 		unix.RTNLGRP_LINK, unix.RTNLGRP_NEIGH, unix.RTNLGRP_IPV4_IFADDR, unix.RTNLGRP_IPV6_IFADDR,
 		unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV6_ROUTE,
 		unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_IPV6_RULE,
+		unix.RTNLGRP_IPV4_NETCONF, unix.RTNLGRP_IPV6_NETCONF,
 	},
 	unix.NETLINK_NETFILTER: {unix.NFNLGRP_NFTABLES},
 }
@@ -216,6 +223,8 @@ func (w *watcher) decode(m syscall.NetlinkMessage) []datapath.Event {
 			return w.decodeFDB(b, m.Header.Type == unix.RTM_DELNEIGH)
 		}
 		return w.decodeNeighbor(b, m.Header.Type == unix.RTM_DELNEIGH)
+	case unix.RTM_NEWNETCONF:
+		w.settings.recheck(w.ns)
 	case unix.RTM_NEWRULE, unix.RTM_DELRULE:
 		if r, ours := rtnl.ParseRule(w.ns, b); ours && w.ns != (datapath.NS{}) {
 			gone := m.Header.Type == unix.RTM_DELRULE

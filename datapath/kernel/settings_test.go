@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
@@ -13,10 +14,11 @@ import (
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
 )
 
-// Every sysctl that the node relies on, on the host and in its networks, is restored promptly after
-// a change.
+// Every sysctl that the node relies on, on the host and in its networks, is restored after a change:
+// on the kernel's notification if there is one, and otherwise by the next poll.
 func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	n := newNode(t)
+	n.settings.interval = time.Hour // the test polls
 	host := hostPath(n.host)
 	ip(t, host, "addr", "add", "2001:db8::1/64", "dev", "eth0", "nodad")
 	n.o.Endpoints = []datapathtest.Endpoint{{N: 1, NS: n.Workload(t, "w1")}, {N: 2, Make: "made"}}
@@ -46,7 +48,11 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 		if missing {
 			return
 		}
+		notifies := strings.Contains(string(change), "forward") || strings.Contains(string(change), "rp_filter")
 		waitFor(t, fmt.Sprintf("%s of %s after %s", watched, ns, change), func() (back bool) {
+			if !notifies {
+				n.settings.report(n.settings.nextBatch())
+			}
 			inside(t, path, func() error { back = watched.Holds(); return nil })
 			return back
 		})
@@ -70,4 +76,28 @@ func TestSettingsAreRepairedAtOnce(t *testing.T) {
 	change(datapath.NS{}, sysctl.Setting("net/ipv4/conf/late/forwarding=0"), forwarding("late"))
 	ip(t, host, "link", "del", "late") // this must leave no pending operation
 	waitFor(t, "no operation remains for the deleted link", func() bool { return len(n.pendingOps(t, &c)) == 0 })
+}
+
+// A poll checks a bounded number of namespaces, and each has its turn.
+func TestSettingsArePolledInBatches(t *testing.T) {
+	w := newSettingsWatch(newNotifications())
+	const batches = 5
+	for i := range batches * settingsPollBatch {
+		w.watched[datapath.NS{Path: fmt.Sprint("/", i)}] = watchedSettings{settings: namespaceSysctls}
+	}
+	polled := map[datapath.NS]int{}
+	for range 2 * batches {
+		batch := w.nextBatch()
+		if len(batch) != settingsPollBatch {
+			t.Fatalf("a poll checks %d namespaces, want %d", len(batch), settingsPollBatch)
+		}
+		for _, ns := range batch {
+			polled[ns]++
+		}
+	}
+	for ns := range w.watched {
+		if polled[ns] != 2 {
+			t.Errorf("%s was checked %d times in two rounds", ns, polled[ns])
+		}
+	}
 }

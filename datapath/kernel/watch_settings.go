@@ -10,40 +10,57 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/linux/sysctl"
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
 const (
-	settingsPollInterval = 250 * time.Millisecond // minimum
-	// Polling takes at most 1/settingsShare of the time.
-	settingsShare = 50
+	settingsPollInterval = 5 * time.Second
+	settingsPollBatch    = 8 // namespaces per poll
+	// settingsSettle is the delay after a notification. It merges bursts, and lets heddle finish
+	// its own changes.
+	settingsSettle = 200 * time.Millisecond
 )
 
-// settingsWatch polls the sysctls that heddle relies on, because the kernel sends notifications for
-// few of them.
+// settingsWatch reports changes to the sysctls that heddle relies on. It checks a namespace when
+// the kernel sends a netconf notification there. Those cover only forwarding and rp_filter, so it
+// also polls a few namespaces at a time. That is enough to notice that loading br_netfilter has
+// changed all of them, because one difference makes the reconciler read everything.
 type settingsWatch struct {
-	queue *notifications
-	stop  chan struct{}
-	done  sync.WaitGroup
+	queue    *notifications
+	interval time.Duration // between polls
+	notified wake.Signal
+	stop     chan struct{}
+	done     sync.WaitGroup
 
 	mu      sync.Mutex
-	watched map[datapath.NS]watchedSettings // namespaces that were correct when last polled
+	watched map[datapath.NS]watchedSettings // namespaces that were correct when last checked
+	suspect map[datapath.NS]bool            // those to check after settingsSettle
+	due     []datapath.NS                   // those that the current round of polls has not reached
 }
 
-// watchedSettings are the sysctls to poll in an open namespace.
+// watchedSettings are the sysctls to check in an open namespace.
 type watchedSettings struct {
 	file     *os.File
 	settings []sysctl.Setting
 }
 
 func newSettingsWatch(queue *notifications) *settingsWatch {
-	return &settingsWatch{queue: queue, watched: map[datapath.NS]watchedSettings{}}
+	return &settingsWatch{
+		queue: queue, interval: settingsPollInterval, notified: wake.New(),
+		watched: map[datapath.NS]watchedSettings{}, suspect: map[datapath.NS]bool{},
+	}
 }
 
-// watch polls the settings of a namespace until forget is called. The caller keeps ownership of the
+// watch watches the settings of a namespace until forget is called. The caller keeps ownership of the
 // file.
 func (w *settingsWatch) watch(ns datapath.NS, p watchedSettings) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	// A notification since the caller's own check may have been ignored.
+	if !slices.Equal(w.watched[ns].settings, p.settings) {
+		w.suspect[ns] = true
+		w.notified.Send()
+	}
 	w.watched[ns] = p
 	if w.stop == nil {
 		w.stop = make(chan struct{})
@@ -83,24 +100,58 @@ func (w *settingsWatch) close() {
 	}
 }
 
-func (w *settingsWatch) run() {
-	for pause := settingsPollInterval; ; {
-		select {
-		case <-w.stop:
-			return
-		case <-time.After(pause):
-		}
-		begin := time.Now()
-		w.poll()
-		pause = max(settingsPollInterval, settingsShare*time.Since(begin))
+// recheck schedules a check of a namespace in which a setting may have changed.
+func (w *settingsWatch) recheck(ns datapath.NS) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if _, exists := w.watched[ns]; exists {
+		w.suspect[ns] = true
+		w.notified.Send()
 	}
 }
 
-// poll queues one event for each namespace in which a setting has changed.
-func (w *settingsWatch) poll() {
+func (w *settingsWatch) run() {
+	var settled <-chan time.Time
+	for poll := wake.Tick(w.interval); ; {
+		select {
+		case <-w.stop:
+			return
+		case <-w.notified:
+			if settled == nil {
+				settled = time.After(settingsSettle)
+			}
+		case <-settled:
+			settled = nil
+			w.report(w.takeSuspects())
+		case <-poll:
+			poll = wake.Tick(w.interval)
+			w.report(w.nextBatch())
+		}
+	}
+}
+
+func (w *settingsWatch) takeSuspects() []datapath.NS {
 	w.mu.Lock()
-	all := slices.Collect(maps.Keys(w.watched))
-	w.mu.Unlock()
+	defer w.mu.Unlock()
+	defer clear(w.suspect)
+	return slices.Collect(maps.Keys(w.suspect))
+}
+
+// nextBatch returns the namespaces to poll, so that each has its turn.
+func (w *settingsWatch) nextBatch() (batch []datapath.NS) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.due = slices.DeleteFunc(w.due, func(ns datapath.NS) bool { return w.watched[ns].settings == nil })
+	if len(w.due) == 0 {
+		w.due = slices.Collect(maps.Keys(w.watched))
+	}
+	n := min(len(w.due), settingsPollBatch)
+	batch, w.due = slices.Clone(w.due[:n]), w.due[n:]
+	return batch
+}
+
+// report queues one event for each of the namespaces in which a setting has changed.
+func (w *settingsWatch) report(all []datapath.NS) {
 	var events []datapath.Event
 	for _, ns := range all {
 		if !w.check(ns) {

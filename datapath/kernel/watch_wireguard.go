@@ -5,10 +5,12 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/wireguard"
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
-// wireGuardPollInterval is how often WireGuard devices are polled. They send no notifications.
-const wireGuardPollInterval = 500 * time.Millisecond
+// wireGuardPollInterval is how often WireGuard devices are polled. Changes to their keys and peers
+// cause no notifications. The exit of a userspace process does, because it deletes the device.
+const wireGuardPollInterval = 10 * time.Second
 
 // startPollingWireGuard starts polling the namespace's WireGuard devices, if it has any. w.mu must
 // be held.
@@ -37,8 +39,6 @@ func (w *watcher) pollWireGuard() {
 		return
 	}
 	defer t.Close()
-	again := time.NewTicker(wireGuardPollInterval)
-	defer again.Stop()
 	for {
 		w.mu.Lock()
 		names := w.devices()
@@ -57,7 +57,7 @@ func (w *watcher) pollWireGuard() {
 		}
 		w.queue.add(events, false)
 		select {
-		case <-again.C:
+		case <-wake.Tick(w.queue.wireGuardPoll):
 		case <-w.closed:
 			return
 		}

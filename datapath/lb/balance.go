@@ -79,7 +79,7 @@ type Sockets interface {
 
 // Config sets the loop's timing. Zero values mean the defaults.
 type Config struct {
-	Sweep    time.Duration // interval of checks for changes that caused no event; default 30 s
+	Sweep    time.Duration // base of wake.ResyncDelay between checks of all namespaces; default 30 s
 	RetryMin time.Duration // first retry delay, doubled on each failure; default 20 ms
 	RetryMax time.Duration // longest retry delay; default 30 s
 }
@@ -288,13 +288,18 @@ func (l *Loop) Run(ctx context.Context) error {
 	l.work.Go(func() {
 		l.watch(ctx, func() error { return l.kernel.WatchForwarding(ctx, l.forwardingChanged) })
 	})
-	sweep := time.NewTicker(l.cfg.Sweep)
-	defer sweep.Stop()
-	look := time.NewTicker(checkEvery)
-	defer look.Stop()
+	var sweep, look <-chan time.Time
 	again, wait := time.NewTimer(0), l.cfg.RetryMin
 	defer again.Stop()
 	for {
+		if n := l.countBalancers(); n > 0 || l.FallbackReason() != nil {
+			if sweep == nil {
+				sweep = time.After(wake.ResyncDelay(l.cfg.Sweep, n))
+			}
+			if look == nil {
+				look = wake.Tick(checkEvery)
+			}
+		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -302,11 +307,12 @@ func (l *Loop) Run(ctx context.Context) error {
 			wait = l.cfg.RetryMin
 		case <-again.C:
 			wait = min(2*wait, l.cfg.RetryMax)
-		case <-look.C:
-			if !l.sockets.Harmed() {
+		case <-look:
+			if look = nil; !l.sockets.Harmed() {
 				continue
 			}
-		case <-sweep.C:
+		case <-sweep:
+			sweep = nil
 			l.recheckAll()
 		}
 		if l.syncSockets(); len(l.absent) > 0 { // poll, because a namespace's creation may not be reported yet
@@ -314,6 +320,12 @@ func (l *Loop) Run(ctx context.Context) error {
 		}
 		l.endConnections(ctx)
 	}
+}
+
+func (l *Loop) countBalancers() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return len(l.all)
 }
 
 // endConnections terminates connections to removed backends until there is other work.

@@ -14,5 +14,6 @@ func (l *Loop) CountDrift(kind string, repairs int) {
 	defer l.mu.Unlock()
 	if repairs > 0 {
 		l.status.Drift[kind] += uint64(repairs)
+		l.repaired.Send()
 	}
 }

@@ -41,7 +41,7 @@ type Kernel interface {
 
 // Config sets the loop's timing. Zero values mean the defaults.
 type Config struct {
-	Resync   time.Duration // interval between full reads; default 30 s
+	Resync   time.Duration // base of wake.ResyncDelay between full reads; default 30 s
 	RetryMin time.Duration // first retry delay, doubled on each failure; default 100 ms
 	RetryMax time.Duration // longest retry delay; default 30 s
 }
@@ -92,6 +92,8 @@ type Loop struct {
 	wake   wake.Signal
 	plans  chan plan
 
+	repaired wake.Signal
+
 	mu     sync.Mutex
 	want   *datapath.Config
 	status Status
@@ -106,7 +108,7 @@ func New(k Kernel, cfg Config, log *slog.Logger) (*Loop, error) {
 		return nil, err
 	}
 	return &Loop{
-		kernel: k, cfg: cfg, log: log,
+		kernel: k, cfg: cfg, log: log, repaired: wake.New(),
 		wake:   wake.New(),
 		plans:  make(chan plan),
 		done:   make(chan struct{}),
@@ -179,6 +181,9 @@ func (l *Loop) Status() Status {
 	s.Drift, s.Repairs = maps.Clone(s.Drift), slices.Clone(s.Repairs)
 	return s
 }
+
+// Repaired signals that Status.Drift has increased. It is for one receiver.
+func (l *Loop) Repaired() <-chan struct{} { return l.repaired }
 
 // Run reconciles until ctx is done. It leaves the kernel state in place when it returns.
 func (l *Loop) Run(ctx context.Context) error {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
 // worker holds the state that only the loop's goroutine uses.
@@ -142,7 +143,8 @@ func (w *worker) attempt(ctx context.Context, want *datapath.Config) result {
 		} else {
 			seen.MarkFirstRead()
 		}
-		w.cache, w.nextRead, r.read = seen, time.Now().Add(w.cfg.Resync), true
+		w.cache, r.read = seen, true
+		w.nextRead = time.Now().Add(wake.ResyncDelay(w.cfg.Resync, len(want.Links)))
 	}
 	defer w.kernel.CloseForeign()
 	for _, run := range datapath.Batches(datapath.Diff(w.cache, want)) {
@@ -270,6 +272,7 @@ func (l *Loop) finish(gen uint64, r result, begun time.Time) {
 		}
 	}
 	if len(r.drift) > 0 {
+		l.repaired.Send()
 		l.status.Repairs = append(l.status.Repairs, time.Now())
 		l.status.Repairs = l.status.Repairs[max(0, len(l.status.Repairs)-keptRepairs):]
 	}

@@ -82,30 +82,31 @@ func (ms *membership) move(m *member, at store.Addresses) error {
 	return nil
 }
 
-// registerInterval is how often this node's addresses are compared with the cluster state.
+// registerInterval is how often this node's addresses are sent until the cluster state has them.
 const registerInterval = time.Second
 
 // register sends this node's addresses to the managers when they differ from the cluster state.
 func (m *member) register(ctx context.Context) error {
-	tick := time.NewTicker(registerInterval)
-	defer tick.Stop()
+	here := rpc.Addresses{
+		Control: netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort),
+		Gossip:  netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),
+	}
+	differs := func(row overlay.Node) bool { return row.Control != here.Control || row.Gossip != here.Gossip }
 	for {
-		here := rpc.Addresses{
-			Control: netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort),
-			Gossip:  netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.GossipPort),
-		}
-		row, ok := m.self()
-		moved := ok && (row.Control != here.Control || row.Gossip != here.Gossip)
-		if moved && !m.detectDuplicate(ctx, row) {
+		if row, ok := m.self(); ok && differs(row) && !m.detectDuplicate(ctx, row) {
 			if _, err := m.client.UpdateSelf(ctx, here); err != nil && ctx.Err() == nil {
 				m.log.Warn("failed to register this node's address with the managers; retrying",
 					"addr", here.Control, "err", err)
 			}
 		}
+		_ = m.watcher.Load().Await(ctx, func(f *overlay.ClusterState) bool { // fails only if ctx is done
+			row, ok := f.Nodes[m.cred.Identity().Node]
+			return ok && differs(row)
+		})
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-time.After(registerInterval):
 		}
 	}
 }

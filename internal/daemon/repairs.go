@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/event/journal"
 )
@@ -16,13 +17,16 @@ import (
 // reportRepairs logs an event when kernel state that another process changed has been repaired,
 // naming the process if the kernel reports it. Repairs are batched per second.
 func (c *core) reportRepairs(ctx context.Context) error {
-	tick := time.NewTicker(time.Second)
-	defer tick.Stop()
-	for before := c.loop.Status().Drift; ; {
+	for before := map[string]uint64(nil); ; {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-c.loop.Repaired():
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-wake.Tick(time.Second):
 		}
 		now := c.loop.Status().Drift
 		if !maps.Equal(before, now) {

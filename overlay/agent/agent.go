@@ -54,6 +54,7 @@ type common struct {
 	runCtx       context.Context // canceled when the loop stops
 	planChanged  wake.Signal     // signals a change of planner.planned
 	tableChanged wake.Signal     // signals a change of planner.table
+	replanned    broadcast       // resumes the polls that had nothing to check
 
 	health    *probes.Health
 	processes *probes.Processes
@@ -91,7 +92,7 @@ func New(c Config) (*Agent, error) {
 			err = a.do(ctx, func(st *state) { at = st.listenPoints() })
 			return at, err
 		},
-		Listen: c.Datapath.Listen, Heard: a.takeOver, Log: c.Log,
+		Changed: a.replanned.next, Listen: c.Datapath.Listen, Heard: a.takeOver, Log: c.Log,
 	})
 	a.run = newState(a, saved).run
 	return a, nil
@@ -163,9 +164,6 @@ func (st *state) run(ctx context.Context) {
 	st.resumeLeaving()
 	st.applyClusterState()
 	st.updateAllHealthChecks()
-	if bound, err := st.Datapath.ListeningPorts(); err == nil {
-		st.planner.listening.Update(time.Now(), bound, true)
-	}
 	st.replan()
 	for {
 		select {
@@ -218,20 +216,6 @@ func (l *loop) save(c Change) error {
 			})
 		}
 	})
-}
-
-// every calls f at intervals of d until ctx is done.
-func every(ctx context.Context, d time.Duration, f func()) {
-	tick := time.NewTicker(d)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			f()
-		}
-	}
 }
 
 // pause sleeps for d or until ctx is done.

@@ -89,6 +89,9 @@ type world struct {
 	listenedFor []netip.Addr                          // addresses passed to Listen
 	announced   chan datapath.Announced               // announcements for Listen to report
 	nodes       map[overlay.NodeID]overlay.NodeRecord // in addition to the two default nodes
+
+	portScans int                    // calls to ListeningPorts
+	scanned   []datapath.PortForward // its last argument
 }
 
 // gone is the inode of a namespace that does not exist.
@@ -342,9 +345,10 @@ func (w *world) Err(datapath.Owner) error                { return nil }
 func (w *world) ProcessOnPort(datapath.Port) string      { return "nginx (PID 7)" }
 func (w *world) Obstacles(bool, ...uint16) []string      { return w.obstacles }
 
-func (w *world) ListeningPorts() ([]datapath.Port, error) {
+func (w *world) ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.portScans, w.scanned = w.portScans+1, among
 	return w.bound, nil
 }
 
@@ -386,7 +390,7 @@ func (w *world) Save(c Change) error {
 }
 
 func (w *world) SetTable(t *zone.Table) { w.mu.Lock(); defer w.mu.Unlock(); w.table = t }
-func (w *world) Follow()                { time.Sleep(w.followDelay) }
+func (w *world) Follow() bool           { time.Sleep(w.followDelay); return false }
 
 func (w *world) Started(pid int) (uint64, error) { return uint64(pid) * 10, nil }
 func (w *world) Ended(ctx context.Context, _ int, _ uint64) error {

@@ -100,9 +100,10 @@ type Datapath interface {
 	Listen(ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced)) error
 	// Unclaimed returns an error if another machine on the link's segment uses the address.
 	Unclaimed(link string, ip netip.Addr) error
-	// Bound returns the ports that host processes listen on. Program returns the name of the
-	// process that listens on a port, or "" if it is unknown.
-	ListeningPorts() ([]datapath.Port, error)
+	// ListeningPorts returns the ports that host processes listen on. If among is not empty, it
+	// looks only at those ports.
+	ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error)
+	// ProcessOnPort returns the name of the process that listens on a port, or "" if it is unknown.
 	ProcessOnPort(p datapath.Port) string
 	// Err returns the reason why an owner's objects could not be reconciled, or nil.
 	Err(datapath.Owner) error

@@ -10,14 +10,62 @@ import (
 	"github.com/heddle-net/heddle/overlay/agent/ports"
 )
 
-// watchHostListeners polls the ports that host processes listen on, so that services do not take
-// them over.
+// servicePorts holds the ports that the services in a cluster state publish.
+type servicePorts struct {
+	of     *overlay.ClusterState
+	ranges []datapath.PortForward // never modified
+	known  map[portRange]bool
+}
+
+type portRange struct {
+	proto       string
+	port, count uint16
+}
+
+// update switches to the services in f, and reports whether they publish an additional range.
+func (s *servicePorts) update(f *overlay.ClusterState) (added bool) {
+	if s.of == f {
+		return false
+	}
+	next := servicePorts{of: f, known: map[portRange]bool{}}
+	for _, service := range f.Services.All() {
+		for _, p := range service.Publish {
+			if r := (portRange{p.Proto, p.Port, p.Count}); !next.known[r] {
+				next.known[r], added = true, added || !s.known[r]
+				next.ranges = append(next.ranges, datapath.PortForward{Proto: p.Proto, Port: p.Port, Count: p.Count})
+			}
+		}
+	}
+	*s = next
+	return added
+}
+
+// hostListeners returns the services' ports that host processes listen on. It checks newly
+// published ports immediately, so that a service never takes one over, even briefly.
+func (st *state) hostListeners() []datapath.Port {
+	p := &st.planner
+	if p.published.update(st.Facts.Facts()) {
+		if bound, err := st.Datapath.ListeningPorts(p.published.ranges...); err == nil {
+			p.listening.Update(time.Now(), bound, true)
+		}
+	} else if len(p.published.ranges) == 0 {
+		clear(p.listening)
+	}
+	return p.listening.Ports()
+}
+
+// watchHostListeners polls for host processes that listen on the ports of services, so that the
+// services do not take them over. The kernel sends no notification for a new listener.
 func (a *Agent) watchHostListeners(ctx context.Context) {
-	every(ctx, ports.PollInterval, func() {
-		bound, err := a.Datapath.ListeningPorts()
+	a.poll(ctx, ports.PollInterval, func() bool {
+		var ranges []datapath.PortForward
+		if a.do(ctx, func(st *state) { ranges = st.planner.published.ranges }) != nil || len(ranges) == 0 {
+			return false
+		}
+		bound, err := a.Datapath.ListeningPorts(ranges...)
 		if err != nil {
 			a.Log.Debug("failed to list listening ports", "err", err)
-			return
+			return true
 		}
 		_ = a.do(ctx, func(st *state) {
 			if slices.ContainsFunc(st.planner.listening.Update(time.Now(), bound, false),
@@ -27,6 +75,7 @@ func (a *Agent) watchHostListeners(ctx context.Context) {
 				st.replan()
 			}
 		})
+		return true
 	})
 }
 

@@ -26,14 +26,16 @@ func (st *state) markLostAfterReboot() {
 
 // watchNamespaces periodically checks for namespaces that were deleted or replaced.
 func (a *Agent) watchNamespaces(ctx context.Context) {
-	every(ctx, probes.NamespacePollInterval, func() { a.checkNamespaces(ctx, "") })
+	a.poll(ctx, probes.NamespacePollInterval, func() bool { return a.checkNamespaces(ctx, "") })
 }
 
-// checkNamespaces checks the namespaces of one workload, or of all if workload is empty.
-func (l *loop) checkNamespaces(ctx context.Context, workload string) {
+// checkNamespaces checks the namespaces of one workload, or of all if workload is empty. It reports
+// whether any endpoint is in a namespace that heddle did not create.
+func (l *loop) checkNamespaces(ctx context.Context, workload string) (external bool) {
 	given := map[overlay.EndpointID]datapath.NS{}
 	_ = l.do(ctx, func(st *state) {
 		for id, e := range st.endpoints {
+			external = external || e.hasExternalNamespace()
 			if e.state == overlay.EndpointReady && e.hasExternalNamespace() && e.HostIfName == "" &&
 				(workload == "" || e.Workload == workload) {
 				given[id] = e.Namespace
@@ -49,6 +51,7 @@ func (l *loop) checkNamespaces(ctx context.Context, workload string) {
 			}
 		})
 	}
+	return external
 }
 
 // namespaceGone handles the loss of an endpoint's namespace, unless the endpoint is busy.

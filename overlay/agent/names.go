@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/dns/zone"
 	"github.com/heddle-net/heddle/overlay/plan"
@@ -11,11 +12,12 @@ import (
 
 // Resolver is the DNS server for workloads.
 type Resolver interface {
-	// Answer sets the table to answer queries from. It does not block.
+	// SetTable sets the table to answer queries from. It does not block.
 	SetTable(*zone.Table)
 	// Follow opens and closes DNS sockets to match the latest table. When it returns, every network
-	// that exists in the kernel is served. The next call retries any failures.
-	Follow()
+	// that exists in the kernel is served. It reports whether it must be called again
+	// periodically, to check the sockets or to retry a failure.
+	Follow() (again bool)
 }
 
 // resolverSyncInterval bounds how long a missing DNS socket goes unnoticed.
@@ -75,15 +77,16 @@ func (e *endpoint) nameEntry() zone.Endpoint {
 
 // syncResolver keeps the resolver's sockets in sync with the networks.
 func (a *Agent) syncResolver(ctx context.Context) {
-	tick := time.NewTicker(resolverSyncInterval)
-	defer tick.Stop()
+	var again <-chan time.Time
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-a.tableChanged:
-		case <-tick.C:
+		case <-again:
 		}
-		a.Resolver.Follow()
+		if again = nil; a.Resolver.Follow() {
+			again = wake.Tick(resolverSyncInterval)
+		}
 	}
 }

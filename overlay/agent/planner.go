@@ -20,6 +20,7 @@ type planner struct {
 	keys      conflicts.Keys
 	disputes  *conflicts.Report // found in the latest view
 	listening ports.Listening
+	published servicePorts // the ports that listening covers
 }
 
 // planned is the latest revision of the peers' records that was planned, and its datapath
@@ -30,7 +31,9 @@ type planned struct{ gen, revision uint64 }
 func (st *state) replan() uint64 {
 	revision := st.Peers.Revision() // read first, so that the view is at least as new
 	v := st.view()
+	v.Listening = st.hostListeners() // after the view, so that it covers the view's services
 	gen := st.Datapath.Set(plan.Build(v))
+	st.replanned.send()
 	st.updateNames(v)
 	if revision > st.planner.planned.revision {
 		st.planner.planned = planned{gen, revision}
@@ -68,7 +71,7 @@ func (st *state) view() plan.View {
 		Tunnels:  st.Tunnels.Tunnels(),
 		Nodes:    st.planner.keys.Undisputed(st.planner.disputes, st.Peers.Nodes()),
 		Numbers:  make(map[overlay.NodeID]uint32, len(f.Nodes)),
-		Networks: map[overlay.NetworkID]plan.Network{}, Listening: st.planner.listening.Ports(),
+		Networks: map[overlay.NetworkID]plan.Network{},
 	}
 	v.TransitSubnet = f.Params.ActiveTransitSubnet(v.Nodes)
 	for id, node := range f.Nodes {

@@ -109,12 +109,14 @@ func (p *pluginLinks) remove(ctx context.Context, e *endpoint) error {
 // repair periodically recreates missing plugin interfaces, for example after a reboot.
 func (p *pluginLinks) repair(ctx context.Context) {
 	failed := map[*endpoint]time.Time{}
-	every(ctx, pluginRepairInterval, func() {
+	p.poll(ctx, pluginRepairInterval, func() (needed bool) {
 		candidates := map[*endpoint]PluginLink{}
 		_ = p.do(ctx, func(st *state) {
 			for _, e := range st.endpoints {
-				if st.network(e.Network).def.HasPluginDriver() &&
-					e.state == overlay.EndpointReady && e.changing == nil &&
+				if !st.network(e.Network).def.HasPluginDriver() {
+					continue
+				}
+				if needed = true; e.state == overlay.EndpointReady && e.changing == nil &&
 					time.Since(failed[e]) > pluginRetryDelay {
 					candidates[e] = e.pluginLink(st.network(e.Network).def)
 				}
@@ -131,6 +133,7 @@ func (p *pluginLinks) repair(ctx context.Context) {
 					e.Workload, "err", err)
 			}
 		}
+		return needed
 	})
 }
 

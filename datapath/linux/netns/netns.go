@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -56,6 +57,11 @@ func open(path string) (*os.File, error) {
 
 // Inode returns the inode of the namespace at path, which is unique among existing namespaces.
 func Inode(path string) (uint64, error) {
+	// This is polled for every workload, so the usual case takes one system call.
+	var s unix.Stat_t
+	if unix.Stat(path, &s) == nil && s.Dev == nsfs().Dev && nsfs().Ino != 0 {
+		return s.Ino, nil
+	}
 	f, err := Open(path, 0)
 	if err != nil {
 		return 0, err
@@ -63,6 +69,12 @@ func Inode(path string) (uint64, error) {
 	defer f.Close()
 	return InodeOf(f)
 }
+
+// nsfs returns the status of a file on the file system that holds all namespaces, or zero.
+var nsfs = sync.OnceValue(func() (s unix.Stat_t) {
+	_ = unix.Stat("/proc/thread-self/ns/net", &s)
+	return s
+})
 
 // InodeOf returns the inode of an open namespace.
 func InodeOf(f *os.File) (uint64, error) {

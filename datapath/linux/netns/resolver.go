@@ -40,6 +40,16 @@ func (p Resolver) Do(ns datapath.NS, fn func() error) error {
 	return Do(f, fn)
 }
 
+// Visit is like Do for short calls. See the function Visit.
+func (p Resolver) Visit(ns datapath.NS, fn func() error) error {
+	f, err := p.Open(ns)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return Visit(f, fn)
+}
+
 // OwnName returns the name of a namespace in Run, and reports whether heddle may have created it.
 func OwnName(ns datapath.NS) (name string, ok bool) {
 	name, ok = strings.CutPrefix(ns.Path, string(Run)+"/")

@@ -101,8 +101,8 @@ func (k Datapath) Unclaimed(link string, ip netip.Addr) error {
 	return WithKind(k.Kernel.CheckAddressConflict(link, ip))
 }
 
-func (k Datapath) ListeningPorts() ([]datapath.Port, error) {
-	p, err := k.Kernel.ListeningPorts()
+func (k Datapath) ListeningPorts(among ...datapath.PortForward) ([]datapath.Port, error) {
+	p, err := k.Kernel.ListeningPorts(among...)
 	return p, WithKind(err)
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -29,6 +30,8 @@ type ListenPoints map[overlay.NetworkID]datapath.ListenPoint
 type Listener struct {
 	// Wanted returns where to listen. An error stops the listener.
 	Wanted func(context.Context) (ListenPoints, error)
+	// Changed returns a channel that is closed when the result of Wanted may have changed.
+	Changed func() <-chan struct{}
 	// Listen reports address announcements until ctx is done. It first reports a zero value, after
 	// which no announcement is missed.
 	Listen func(ctx context.Context, at datapath.ListenPoint, heard func(datapath.Announced)) error
@@ -89,9 +92,8 @@ func (l *Listener) Run(ctx context.Context) {
 	var all sync.WaitGroup
 	defer all.Wait()
 	defer close(l.ended)
-	tick := time.NewTicker(pollInterval)
-	defer tick.Stop()
 	for asked := (chan struct{})(nil); ; {
+		changed := l.Changed()
 		wanted, err := l.Wanted(ctx)
 		if err != nil {
 			return
@@ -122,11 +124,30 @@ func (l *Listener) Run(ctx context.Context) {
 			}
 			close(asked)
 		}
-		asked = nil
+		if len(watchers) > 0 {
+			changed = nil
+		}
+		asked = l.awaitUpdate(ctx, changed)
+	}
+}
+
+// awaitUpdate waits for a request from Update and returns it. Without one, it returns nil at the
+// next poll. If changed is not nil, there are no polls until it is closed.
+func (l *Listener) awaitUpdate(ctx context.Context, changed <-chan struct{}) chan struct{} {
+	for {
+		var poll <-chan time.Time
+		if changed == nil {
+			poll = wake.Tick(pollInterval)
+		}
 		select {
-		case asked = <-l.updates:
-		case <-tick.C:
+		case <-changed:
+			changed = nil
+		case asked := <-l.updates:
+			return asked
+		case <-poll:
+			return nil
 		case <-ctx.Done():
+			return nil
 		}
 	}
 }

@@ -28,10 +28,10 @@ import (
 )
 
 const (
-	tick         = time.Second
-	pollTicks    = 5               // ticks between session polls outside a rotation
-	supportTicks = 10              // ticks between checks for WireGuard support
-	sessionLife  = 3 * time.Minute // WireGuard's Reject-After-Time
+	stepInterval    = time.Second      // between the steps of a rotation
+	pollInterval    = 5 * time.Second  // between session polls outside a rotation
+	supportInterval = 10 * time.Second // between checks for WireGuard support
+	sessionLife     = 3 * time.Minute  // WireGuard's Reject-After-Time
 )
 
 // Config holds the dependencies of a Rotator.
@@ -189,23 +189,39 @@ func (r *Rotator) Rotate(ctx context.Context) error {
 
 // Run watches the sessions and rotates keys until ctx is done.
 func (r *Rotator) Run(ctx context.Context) error {
-	tick := time.NewTicker(tick)
-	defer tick.Stop()
-	for n := 0; ; n++ {
-		if n%pollTicks == 0 || r.moving() {
+	var nextPoll time.Time
+	interval := pollInterval
+	for nextCheck := time.Now().Add(supportInterval); ; {
+		now := time.Now()
+		if interval == pollInterval || now.After(nextPoll) || r.moving() {
+			nextPoll = now.Add(pollInterval - stepInterval/2) // in time for the tick
 			r.pollSessions()
 		}
 		r.advance(time.Now())
-		if n%supportTicks == supportTicks-1 && r.tryEncryption() {
-			r.announceKeys()
+		if now.After(nextCheck) {
+			if nextCheck = now.Add(supportInterval - stepInterval/2); r.tryEncryption() {
+				r.announceKeys()
+			}
 		}
+		interval = r.interval()
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-r.requested:
-		case <-tick.C:
+		case <-wake.Tick(interval):
 		}
 	}
+}
+
+// interval returns how often Run must work. Without sessions, no peer's rotation concerns this
+// node.
+func (r *Rotator) interval() time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.renewing() || len(r.sessions) > 0 {
+		return stepInterval
+	}
+	return pollInterval
 }
 
 // renewing reports whether a key is due to be replaced or has not been announced yet. The caller
@@ -221,6 +237,9 @@ func (r *Rotator) moving() bool {
 	defer r.mu.Unlock()
 	if r.renewing() {
 		return true
+	}
+	if len(r.sessions) == 0 {
+		return false
 	}
 	says, nodes := r.advertised(), r.cfg.Nodes()
 	for id, s := range r.sessions {

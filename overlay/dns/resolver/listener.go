@@ -19,7 +19,8 @@ import (
 // listener holds the DNS sockets of a network, or those inside one workload's namespace.
 type listener struct {
 	server  *dns.Server
-	inode   uint64 // of the namespace
+	path    string // of the namespace
+	inode   uint64
 	since   time.Time
 	sockets map[string]*socket // by name in the FDStore
 	serving bool
@@ -71,6 +72,7 @@ func (r *Resolver) listen(
 		l.inode, l.since, l.sockets = inode, time.Now(), map[string]*socket{}
 		r.listeners[id] = l
 	}
+	l.path = in.Path
 	for _, a := range at {
 		for _, proto := range []string{"udp", "tcp"} {
 			err = errors.Join(err, r.open(l, id, ns, proto, a))

@@ -10,11 +10,13 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/nft"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 const (
-	// redirectCheck is how often a redirect is verified: a workload may flush its ruleset.
+	// redirectCheck is the base of wake.ResyncDelay between checks of a redirect: a workload may
+	// flush its ruleset.
 	redirectCheck = 10 * time.Second
 	// An old socket on port 53 is closed once it has been idle for drainIdle, or after drainLimit.
 	drainIdle  = 200 * time.Millisecond
@@ -24,9 +26,9 @@ const (
 // redirect is the state of the DNAT rule that sends a workload's queries to a listener in its own
 // namespace. It keeps port 53 free there for the workload.
 type redirect struct {
-	ns      datapath.NS
-	from    netip.AddrPort
-	checked time.Time // when the rule was last written or verified
+	ns   datapath.NS
+	from netip.AddrPort
+	due  time.Time // when the rule must be written or verified
 
 	// old are the sockets on port 53 that an earlier release left in the FDStore, by name.
 	old map[string]*socket
@@ -39,7 +41,7 @@ func (r *Resolver) maintainRedirect(id overlay.NetworkID, l *listener) error {
 	if rd.old == nil {
 		rd.old = r.takeOldSockets(id, rd.from.Addr())
 	}
-	if time.Since(rd.checked) >= redirectCheck {
+	if !time.Now().Before(rd.due) {
 		rule := nft.ResolverRedirect{From: rd.from}
 		for _, s := range l.sockets {
 			if s.packets != nil {
@@ -51,7 +53,7 @@ func (r *Resolver) maintainRedirect(id overlay.NetworkID, l *listener) error {
 		if err := r.cfg.Kernel.RedirectResolver(rd.ns, rule); err != nil {
 			return ignoreGone(err)
 		}
-		rd.checked = time.Now()
+		rd.due = time.Now().Add(wake.ResyncDelay(redirectCheck, len(r.listeners)))
 	}
 	if !l.serving {
 		return nil
@@ -113,7 +115,7 @@ func (r *Resolver) removeRedirect(l *listener) (errs error) {
 	}
 	for _, other := range r.listeners {
 		if other.redirect != nil && other.inode == l.inode {
-			other.redirect.checked = time.Time{} // a namespace has only one such rule
+			other.redirect.due = time.Time{} // a namespace has only one such rule
 		}
 	}
 	ns := datapath.NS{Path: l.redirect.ns.Path, Inode: l.inode}

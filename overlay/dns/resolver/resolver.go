@@ -42,6 +42,7 @@ type Resolver struct {
 	files     resolvFiles
 	dhcp      *dhcp.Server
 	lastError string // the last error that was logged
+	completed inputs // of the last pass, if it left nothing to retry
 	served    sync.WaitGroup
 }
 
@@ -76,16 +77,40 @@ func (r *Resolver) SetTable(t *zone.Table) {
 	r.table.Store(t)
 }
 
-// Follow updates the sockets and files to match the latest table.
-func (r *Resolver) Follow() {
+// Follow updates the sockets and files to match the latest table. It reports whether it must be
+// called again periodically, to check the sockets or to retry a failure.
+func (r *Resolver) Follow() (again bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	t := r.table.Load()
-	if t == nil {
-		return
+	in := inputs{table: r.table.Load()}
+	if in.table == nil {
+		return false
 	}
+	if r.cfg.Search {
+		in.search = r.cfg.Servers.Search()
+	}
+	if !r.isUnchanged(in) {
+		if r.completed = (inputs{}); !r.update(in.table, in.search) {
+			return true
+		}
+		r.completed = in
+	}
+	return len(r.listeners)+len(r.files.written) > 0
+}
+
+// update runs one pass, and reports whether it left nothing to retry or to repeat. The caller holds
+// mu.
+func (r *Resolver) update(t *zone.Table, search []string) (complete bool) {
 	zones := t.Zones()
 	var errs error
+	complete = true
+	listen := func(
+		id overlay.NetworkID, in datapath.NS, at []netip.Addr, partial bool, create func(datapath.NS) *listener,
+	) {
+		errs = errors.Join(errs, r.listen(id, in, at, partial, create))
+		l := r.listeners[id]
+		complete = complete && l != nil && l.serving
+	}
 	inContainers, alone := containers(t), standalone(t)
 	for id, l := range r.listeners {
 		if inContainers[id] == nil && alone[id] == nil && zones[id] == nil {
@@ -101,25 +126,20 @@ func (r *Resolver) Follow() {
 		for _, s := range z.Subnets {
 			at = append(at, s.Gateway)
 		}
-		err := r.listen(id, datapath.Namespace{Name: z.NamespaceName()}.NS(), at, z.Partial,
-			r.forNetwork)
-		errs = errors.Join(errs, err)
+		listen(id, datapath.Namespace{Name: z.NamespaceName()}.NS(), at, z.Partial, r.forNetwork)
 	}
 	for id, a := range alone {
-		err := r.listen(id, a.Namespace, a.Servers(), a.Partial(), r.forStandalone)
-		errs = errors.Join(errs, err)
+		listen(id, a.Namespace, a.Servers(), a.Partial(), r.forStandalone)
 	}
 	for id, a := range inContainers {
-		at := []netip.Addr{dockerResolver.Addr()}
-		errs = errors.Join(errs, r.listen(id, a.Namespace, at, a.Partial(), r.forContainer))
+		listen(id, a.Namespace, []netip.Addr{dockerResolver.Addr()}, a.Partial(), r.forContainer)
 	}
-	errs = errors.Join(errs, r.reconcileProxies(t.Proxies("traefik")))
-	var search []string
-	if r.cfg.Search {
-		search = r.cfg.Servers.Search()
-	}
-	errs = errors.Join(errs, r.dhcp.Reconcile(nicConfigs(t, search)))
-	r.logError(errors.Join(errs, r.cfg.Store.dropUnclaimed(), r.files.write(t, search)))
+	proxies, nics := t.Proxies("traefik"), nicConfigs(t, search)
+	errs = errors.Join(errs, r.reconcileProxies(proxies), r.dhcp.Reconcile(nics),
+		r.cfg.Store.dropUnclaimed(), r.files.write(t, search))
+	r.logError(errs)
+	// The DHCP server repeats its router advertisements only when it is called.
+	return complete && errs == nil && len(r.proxies) == len(proxies) && len(nics) == 0
 }
 
 // logError logs err, unless the previous call had the same error.

@@ -167,9 +167,13 @@ func (f *Follower) Run(ctx context.Context) {
 		failedBefore = failed
 		f.setProblems(f.networkLoop, problems)
 		f.setProblems(f.workloadLoop, nil)
+		again := time.After
+		if errors.Is(err, ErrAbsent) { // this is permanent on most hosts
+			again = wake.Tick
+		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(reconnectInterval):
+		case <-again(reconnectInterval):
 		}
 	}
 }

@@ -1,0 +1,67 @@
+package sockdiag
+
+import (
+	"encoding/binary"
+	"net/netip"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/heddle-net/heddle/datapath/linux/netlink"
+)
+
+// Constants from linux/inet_diag.h and net/tcp_states.h.
+const (
+	inetDiagPortAtLeast = 2 // INET_DIAG_BC_S_GE
+	inetDiagPortAtMost  = 3 // INET_DIAG_BC_S_LE
+
+	stateUnconnected = 1 << 7 // TCP_CLOSE, which UDP uses too
+	stateListen      = 1 << 10
+)
+
+// Listeners returns the local addresses of the listening TCP sockets, or of the unconnected UDP
+// sockets, with a port from first to last in the calling thread's namespace. An IPv6 socket has an
+// IPv6 address, which may be IPv4-mapped. The kernel keeps TCP listeners in a table of their own,
+// so the number of connections does not affect the cost.
+func Listeners(protocol uint8, first, last uint16) (all []netip.AddrPort, err error) {
+	c, err := netlink.Dial(unix.NETLINK_INET_DIAG)
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	states := uint32(stateListen)
+	if protocol == unix.IPPROTO_UDP {
+		states = stateUnconnected
+	}
+	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
+		before := len(all)
+		m := socketsOf(family, protocol, states, 0).Bytes(inetDiagBytecode, localPortFilter(first, last))
+		err := c.Dump(m, func() { all = all[:before] }, func(m []byte) {
+			if len(m) < inetDiagMessage {
+				return
+			}
+			at := endOf(family, m, false)
+			if family == unix.AF_INET6 {
+				at = netip.AddrPortFrom(netip.AddrFrom16(at.Addr().As16()), at.Port())
+			}
+			all = append(all, at)
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// localPortFilter returns inet_diag bytecode that selects sockets with a local port from first to
+// last. Each comparison is a struct inet_diag_bc_op, followed by another that holds the port. A
+// jump past the end of the program rejects the socket.
+func localPortFilter(first, last uint16) (b []byte) {
+	const size = 8
+	compare := func(op uint8, port, remaining uint16) {
+		b = binary.NativeEndian.AppendUint16(append(b, op, size), remaining+4)
+		b = binary.NativeEndian.AppendUint16(append(b, 0, 0), port)
+	}
+	compare(inetDiagPortAtLeast, first, 2*size)
+	compare(inetDiagPortAtMost, last, size)
+	return b
+}

@@ -1,0 +1,26 @@
+package wake
+
+import (
+	"math/rand/v2"
+	"time"
+)
+
+// Tick returns a channel that receives at the next multiple of d on the clock. Tasks that poll with
+// it run together, so they wake the process once. A wake-up costs more than most checks do.
+func Tick(d time.Duration) <-chan time.Time {
+	return time.After(d - time.Duration(time.Now().UnixNano())%d)
+}
+
+const (
+	resyncObjects = 50 // the number of objects up to which a resync runs at its base interval
+	maxStretch    = 10
+)
+
+// ResyncDelay returns the time until the next periodic check of a number of objects. It is base for
+// up to 50 objects, and then grows in proportion up to ten times base, so that the checks take a
+// constant share of the CPU. A random part of up to a fifth is subtracted, so that nodes that
+// started together do not stay in step.
+func ResyncDelay(base time.Duration, objects int) time.Duration {
+	d := base * time.Duration(min(max(objects, resyncObjects), maxStretch*resyncObjects)) / resyncObjects
+	return d - rand.N(d/5+1)
+}

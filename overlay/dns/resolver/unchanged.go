@@ -1,0 +1,33 @@
+//go:build linux
+
+package resolver
+
+import (
+	"slices"
+
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/overlay/dns/zone"
+)
+
+// inputs are what the sockets and files are derived from.
+type inputs struct {
+	table  *zone.Table
+	search []string
+}
+
+// isUnchanged reports whether the last pass completed with the same inputs, and every listener's
+// namespace is still in place. It also verifies the redirects that are due. The caller holds mu.
+func (r *Resolver) isUnchanged(now inputs) bool {
+	if r.completed.table != now.table || !slices.Equal(r.completed.search, now.search) {
+		return false
+	}
+	for id, l := range r.listeners {
+		if inode, err := netns.Inode(l.path); err != nil || inode != l.inode {
+			return false
+		}
+		if l.redirect != nil && r.maintainRedirect(id, l) != nil {
+			return false
+		}
+	}
+	return true
+}
