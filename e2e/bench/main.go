@@ -154,6 +154,9 @@ func trafficStages() []stage {
 			{"traffic", (*bench).traffic},
 			{"locks", (*bench).sourceGuard},
 		}},
+		{cluster.Config{Managers: 1, Workers: 1, Spare: 2}, []step{
+			{"ufw", (*bench).ufw},
+		}},
 		{cluster.Config{Managers: 1, Workers: 1}, []step{
 			{"vip", (*bench).vip},
 			{"changes", (*bench).changes},

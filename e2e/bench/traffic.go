@@ -16,35 +16,42 @@ import (
 // traffic compares an overlay with plain VXLAN. The baseline runs on separate hosts outside the
 // cluster, because on a node it would pass through heddle's netfilter rules too.
 func (b *bench) traffic(ctx context.Context) error {
-	if err := client(b.c.Host(1)).createNetwork(ctx, "traffic"); err != nil {
-		return err
-	}
-	ours, mtu, err := b.flowOver(ctx, "traffic")
+	ours, hand, err := b.overlayAndPlainVXLAN(ctx)
 	if err != nil {
 		return err
 	}
-	hand, err := plainVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu)
-	if err != nil {
-		return err
-	}
-	if err := b.awaitFastPath(ctx, "second stage"); err != nil {
-		return err
-	}
-	least := map[string]float64{tcp: 1, udp: 1.35, roundTrips: 1.2}
-	if err := b.against(ctx, ours, hand, "", least); err != nil {
-		return err
-	}
-	const firewall = "table ip other { chain in { type filter hook input priority 0; accept; }; }"
+	return b.against(ctx, ours, hand, "", map[string]float64{tcp: 1, udp: 1.35, roundTrips: 1.2})
+}
+
+// ufw is like traffic, with ufw enabled on the nodes. The baseline's hosts still have no rules.
+func (b *bench) ufw(ctx context.Context) error {
+	const enable = "for p in 5377/tcp 5378 4789/udp; do ufw allow $p; done; ufw --force enable"
 	for _, h := range b.c.Hosts()[:2] {
-		if err := h.Run(ctx, "nft", firewall); err != nil {
+		if err := h.Run(ctx, "sh", "-ec", enable); err != nil {
 			return err
 		}
 	}
-	if err := b.awaitFastPath(ctx, "first stage"); err != nil {
+	ours, hand, err := b.overlayAndPlainVXLAN(ctx)
+	if err != nil {
 		return err
 	}
 	delete(ours.addr, ipv6)
-	return b.against(ctx, ours, hand, "with a one-rule host firewall: ", nil)
+	return b.against(ctx, ours, hand, "behind ufw: ", map[string]float64{tcp: 1, udp: 1.3, roundTrips: 0})
+}
+
+// overlayAndPlainVXLAN returns a path over the fast path's second stage, and its baseline.
+func (b *bench) overlayAndPlainVXLAN(ctx context.Context) (ours, hand netPath, err error) {
+	if err := client(b.c.Host(1)).createNetwork(ctx, "traffic"); err != nil {
+		return ours, hand, err
+	}
+	ours, mtu, err := b.flowOver(ctx, "traffic")
+	if err != nil {
+		return ours, hand, err
+	}
+	if hand, err = plainVXLAN(ctx, b.c.Host(3), b.c.Host(4), mtu); err != nil {
+		return ours, hand, err
+	}
+	return ours, hand, b.awaitFastPath(ctx, "second stage")
 }
 
 // awaitFastPath waits until the fast path of every node is at the given stage, unless the kernel is
