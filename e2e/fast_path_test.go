@@ -61,7 +61,7 @@ func TestTheFastPath(t *testing.T) {
 	defer w.stream(a, "web", addrs(db)...)()
 	is("second stage", "second stage")
 
-	w.sh(b, "iptables-nft -A INPUT -p udp --dport 4789 -j ACCEPT")
+	w.sh(b, "iptables-nft -A INPUT -p udp --dport 4789 -m limit --limit 1/s -j ACCEPT")
 	is("first stage", "ip filter INPUT")
 	w.sh(b, "nft delete table ip filter; umount /sys/fs/bpf")
 	is("off", "mount -t bpf")

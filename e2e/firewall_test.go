@@ -33,6 +33,18 @@ func (w world) enableUFW(h *lab.Host) {
 	w.sh(h, "ufw --force enable")
 }
 
+// startFirewalld starts firewalld after passing settings to firewall-offline-cmd.
+func (w world) startFirewalld(h *lab.Host, settings string) {
+	w.t.Helper()
+	w.sh(h, "mount -t tmpfs none /var/log && mkdir /run/dbus && dbus-daemon --system && firewall-offline-cmd "+settings)
+	daemon, err := h.Start(lab.Command{Args: []string{"firewalld", "--nofork", "--nopid"}})
+	if err != nil {
+		w.t.Fatal(err)
+	}
+	w.t.Cleanup(func() { daemon.Kill() })
+	w.awaitShell(h, "firewall-cmd --state")
+}
+
 // firewallFixes returns the commands that doctor prints for a host's firewall.
 func (w world) firewallFixes(h *lab.Host) (commands []string) {
 	w.t.Helper()
@@ -97,13 +109,7 @@ func TestFirewalld(t *testing.T) {
 	w, h, other := hostWithWebPort(t)
 	w.attach(other, "peer", "net")
 	w.installProfile(h, "firewalld/heddle.xml", "/etc/firewalld/services/heddle.xml")
-	w.sh(h, "mount -t tmpfs none /var/log && mkdir /run/dbus && dbus-daemon --system && firewall-offline-cmd --zone=work --add-interface=eth0")
-	daemon, err := h.Start(lab.Command{Args: []string{"firewalld", "--nofork", "--nopid"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { daemon.Kill() })
-	w.awaitShell(h, "firewall-cmd --state")
+	w.startFirewalld(h, "--zone=work --add-interface=eth0")
 	w.followDoctor(h, other, "firewall-cmd ", "--zone=work --add-port=4789/udp", "firewall-cmd --reload")
 
 	w.sh(h, "firewall-cmd --zone=public --add-service=heddle && firewall-cmd --zone=public --change-interface=eth0")

@@ -24,7 +24,7 @@ type NodeRow struct {
 	Self       bool              `json:",omitempty"`
 	Labels     map[string]string `json:",omitempty"`
 	// FastPath is "second stage", or else "first stage" or "off" followed by a colon and the
-	// reason.
+	// reason. If some nodes are limited to the first stage, "second stage: except" names them.
 	FastPath string `json:",omitempty"`
 }
 
@@ -266,6 +266,7 @@ type Status struct {
 	Role      Role         `json:",omitempty"`
 	Addr      string       `json:",omitempty"`
 	DataPath  string       `json:",omitempty"`
+	FastPath  string       `json:",omitempty"` // as in NodeRow
 	Ports     []PortStatus `json:",omitempty"`
 	Revision  uint64
 	Level     int `json:",omitempty"` // the cluster's feature level, as known to this node

@@ -56,6 +56,9 @@ func (c *cli) printStatus(s overlay.Status) error {
 	}
 	c.printf("node       %s (%s), %s, %s\n", s.Name, s.Node.Short(), s.Role, s.Addr)
 	c.printf("data path  %s\n", s.DataPath)
+	if s.FastPath != "" {
+		c.printf("fast path  %s\n", s.FastPath)
+	}
 	c.printf("cluster    %s, revision %d, %s\n", shorten(s.Cluster), s.Revision,
 		managerConnection(s.Managers))
 	c.printf("local      networks: %d, endpoints: %d, heddle %s\n", s.Networks, len(s.Endpoints),

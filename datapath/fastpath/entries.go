@@ -2,10 +2,8 @@ package fastpath
 
 import (
 	"math"
-	"net/netip"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/hostinfo"
 )
 
 // The keys and values of the maps, which are documented in bpf/maps.h.
@@ -55,14 +53,6 @@ type view struct {
 	networks map[datapath.NS]*network
 	attached map[datapath.NS]*attached
 	underlay underlay
-}
-
-// underlay is the host's part of the second stage. If that is unavailable, Underlay is zero and
-// obstacle is the reason.
-type underlay struct {
-	hostinfo.Underlay
-	local    netip.AddrPort
-	obstacle error
 }
 
 // onSecondStage reports whether a network's frames bypass the host's IP stack.
@@ -179,17 +169,17 @@ func (v view) destination(f *datapath.FDBEntry, ports map[datapath.LinkKey]port)
 		return d
 	}
 	d.Link = a.device
-	if hop, routed := v.underlay.Hops[f.VTEP]; routed && v.onSecondStage(a) {
+	if hop := v.underlay.hops[f.VTEP]; hop.Next.IsValid() && v.onSecondStage(a) {
 		d.Uplink, d.Underlay, d.VTEP = a.uplink, v.underlay.Index, f.VTEP.As4()
 		d.NextHop, d.PathMTU = hop.Next.As4(), clamp(hop.MTU)
 	}
 	return d
 }
 
-// senders returns the members of the host's VTEP allowlist to which there is a route.
+// senders returns the members of the host's VTEP allowlist that may bypass the host's IP stack.
 func (v view) senders() (all []entry[sender, member]) {
 	for _, a := range allowedOnHost(v.want) {
-		if _, routed := v.underlay.Hops[a.Source]; routed {
+		if v.underlay.hops[a.Source].Next.IsValid() {
 			all = append(all, entry[sender, member]{key: sender{a.VNI, a.Source.As4()}})
 		}
 	}

@@ -1,6 +1,6 @@
 // Package fastpath forwards overlay traffic with eBPF. The first stage bypasses the bridge. The
-// second stage also bypasses the VXLAN device and the host's IP stack, if no firewall or routing
-// policy applies to the underlay.
+// second stage also bypasses the VXLAN device and the host's IP stack, for the nodes whose packets
+// the host's firewall and routing policy certainly let through unchanged.
 //
 // The maps are a cache of the reconciler's desired FDB entries, source guards and VTEP allowlist.
 // Any frame that the programs (bpf/fastpath.c) cannot validate takes the regular kernel path, which
@@ -13,6 +13,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -27,7 +28,8 @@ const (
 	// be missing a new firewall rule or a workload that has moved.
 	Lifetime = 10 * time.Second
 
-	sweepEvery = 2 * time.Second        // interval of checks for changes that cause no event
+	renewEvery = 2 * time.Second        // also the interval of checks for filters that cause no event
+	resyncTime = 30 * time.Second       // base interval of rereading the host and the maps
 	settleTime = 100 * time.Millisecond // delay before new links get their programs
 	restTime   = 20 * time.Millisecond  // minimum pause after a pass caused by a host change
 )
@@ -43,7 +45,9 @@ type Reconciler interface {
 
 // Host inspects and watches the underlay.
 type Host interface {
-	Underlay(local netip.AddrPort, nodes []netip.Addr) (hostinfo.Underlay, error)
+	Underlay(local netip.AddrPort) (hostinfo.Underlay, error)
+	Hops(u hostinfo.Underlay, nodes []netip.Addr) (map[netip.Addr]hostinfo.Hop, error)
+	CheckLegacyTables() error
 	WatchUnderlay(ctx context.Context, changed func()) error
 }
 
@@ -101,16 +105,18 @@ func (l *Loop) Run(ctx context.Context) error {
 	expireAll(l.cfg.Dir) // until the maps have been verified
 	defer l.forwarding.close()
 	hostChanged := wake.New()
+	var unwatched atomic.Bool
 	var watch sync.WaitGroup
 	defer watch.Wait()
 	watch.Go(func() {
 		if err := l.host.WatchUnderlay(ctx, hostChanged.Send); err != nil {
+			unwatched.Store(true)
 			l.log.Warn("failed to watch the underlay; the fast path will detect host changes late", "err", err)
 		}
 	})
-	sweep := time.NewTicker(sweepEvery)
-	defer sweep.Stop()
 	w := worker{Loop: l, underlayLink: unknownLink}
+	nextResync := func() time.Time { return time.Now().Add(wake.ResyncDelay(resyncTime, len(w.cached.hops))) }
+	renew, resync := wake.Tick(renewEvery), nextResync()
 	var settled <-chan time.Time
 	for ended := l.reconciler.RoundEnded(); ctx.Err() == nil; {
 		select {
@@ -126,11 +132,17 @@ func (l *Loop) Run(ctx context.Context) error {
 			w.round(ctx, newLinks)
 		case <-hostChanged:
 			if w.objects != nil {
-				w.round(ctx, theHost)
+				w.hostRead = false
+				w.round(ctx, newLinks)
 				time.Sleep(restTime)
 			}
-		case <-sweep.C:
-			w.round(ctx, someNetworks)
+		case <-renew:
+			renew = wake.Tick(renewEvery)
+			if time.Now().After(resync) {
+				resync, w.hostRead, w.unverified = nextResync(), false, true
+			}
+			w.hostRead = w.hostRead && !unwatched.Load()
+			w.round(ctx, periodic)
 		case done := <-l.syncs:
 			w.round(ctx, everything)
 			close(done)

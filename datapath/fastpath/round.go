@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"net/netip"
 	"os"
 	"slices"
 	"time"
@@ -15,9 +14,9 @@ import (
 type scope int
 
 const (
-	newLinks     scope = iota
-	theHost            // the host's firewall and routes
-	someNetworks       // the maps, and the programs of sweptNetworks networks in rotation
+	newLinks     scope = iota // also new nodes, and the host if it has changed
+	periodic                  // packet filters for which the kernel sends no notification
+	someNetworks              // the maps, and the programs of sweptNetworks networks in rotation
 	everything
 )
 
@@ -32,11 +31,14 @@ const (
 // worker holds the state that only the loop's goroutine uses.
 type worker struct {
 	*Loop
-	objects          *objects     // nil while the fast path is off
-	removed          bool         // no programs or pins are left in the kernel
-	underlayLink     int32        // index of the interface with the program, 0, or unknownLink
-	nodes            []netip.Addr // for which the underlay was read
-	swept            int          // networks verified so far
+	underlayCache
+	objects          *objects // nil while the fast path is off
+	removed          bool     // no programs or pins are left in the kernel
+	underlayLink     int32    // index of the interface with the program, 0, or unknownLink
+	ops              uint64   // the reconciler's count of operations at the last pass
+	unverified       bool     // programs and maps may have changed since the last pass
+	swept, sweepEnd  int      // networks verified so far, and how many that should be
+	renewed          time.Time
 	nextTry          time.Time
 	nextRead         time.Time // of programs and maps
 	lastRepair       time.Time // by the reconciler
@@ -75,7 +77,10 @@ func (w *worker) round(ctx context.Context, s scope) {
 		w.remove(t, v)
 		return
 	}
-	v = w.forwarding.follow(w.reconciler.Wanted) // load may have reset the view
+	v = w.forwarding.follow(w.reconciler.Wanted)               // load may have reset the view
+	if s == everything || time.Since(w.renewed) > Lifetime/2 { // after a stall, events may be queued
+		w.hostRead = false
+	}
 	u := w.syncUnderlay(t, v, s)
 	if u.Index != v.underlay.Index {
 		s = everything
@@ -85,8 +90,8 @@ func (w *worker) round(ctx context.Context, s scope) {
 		return
 	}
 	begun := time.Now()
-	if s == someNetworks && begun.Before(w.nextRead) {
-		s = theHost
+	if w.scheduleSweep(len(v.networks)); s == periodic && w.swept < w.sweepEnd && begun.After(w.nextRead) {
+		s = someNetworks
 	}
 	if w.syncNetworks(t, v, s, u.Index != 0); s >= someNetworks {
 		t.repairs += w.forwarding.repair()
@@ -95,6 +100,15 @@ func (w *worker) round(ctx context.Context, s scope) {
 	w.reconciler.CountDrift("fast path", t.repairs)
 	if err := w.forwarding.renew(); err != nil {
 		w.turnOff(err)
+	}
+	w.renewed = time.Now()
+}
+
+// scheduleSweep makes all networks due for verification on a resync, and after the reconciler has
+// changed the kernel, because it may have recreated a link.
+func (w *worker) scheduleSweep(networks int) {
+	if ops := w.reconciler.Status().Ops; ops != w.ops || w.unverified {
+		w.ops, w.unverified, w.sweepEnd = ops, false, w.swept+networks
 	}
 }
 
@@ -114,7 +128,7 @@ func (w *worker) load(needed bool) {
 			w.turnOff(err)
 			return
 		}
-		w.objects = o
+		w.objects, w.hostRead = o, false // the host was not followed while the fast path was off
 		w.forwarding.use(o, nil)
 	}
 }
@@ -140,30 +154,6 @@ func (w *worker) remove(t *attacher, v view) {
 	w.removed, w.underlayLink = true, 0
 }
 
-// syncUnderlay enables or disables the second stage, depending on whether the host qualifies.
-func (w *worker) syncUnderlay(t *attacher, v view, s scope) underlay {
-	local, nodes := tunnelEnds(v.want, v.networks)
-	if s < theHost && local.IsValid() && local == v.underlay.local && slices.Equal(nodes, w.nodes) {
-		return v.underlay
-	}
-	u, err := underlay{local: local}, errNoUplinks
-	if local.IsValid() {
-		u.Underlay, err = w.host.Underlay(local, nodes)
-	}
-	if err == nil {
-		err = t.underlay(u, v.underlay.Index)
-	}
-	if err != nil {
-		u = underlay{local: local, obstacle: err}
-	}
-	w.nodes = nodes
-	w.forwarding.setUnderlay(u)
-	if u.Index != w.underlayLink && t.detachUnderlays(u.Index) == nil {
-		w.underlayLink = u.Index
-	}
-	return u
-}
-
 // syncNetworks attaches programs in the networks that have changed or are due for verification.
 func (w *worker) syncNetworks(t *attacher, v view, s scope, secondStage bool) {
 	all := slices.SortedFunc(maps.Values(v.networks), func(a, b *network) int {
@@ -183,6 +173,9 @@ func (w *worker) syncNetworks(t *attacher, v view, s scope, secondStage bool) {
 		w.swept += sweptNetworks
 	}
 	w.forwarding.setAttached(found)
+	if s == periodic {
+		return
+	}
 	if err := w.objects.keepOnly(vnis); err != nil {
 		w.log.Debug("failed to remove the programs of deleted networks", "err", err)
 	}

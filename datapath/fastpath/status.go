@@ -17,10 +17,11 @@ const (
 	SecondStage              // also the VXLAN device, and the host's IP stack and firewall
 )
 
-// Path is the active stage, and the reason why the next one is not in use.
+// Path is the active stage, and the reason why the next one is not in use. On the second stage, a
+// reason names the nodes whose traffic is limited to the first.
 type Path struct {
 	Stage  Stage
-	Reason error // nil on the second stage
+	Reason error
 }
 
 func (p Path) String() string {
@@ -62,7 +63,7 @@ func (f *forwarding) status() Status {
 	defer f.mu.Unlock()
 	s := Status{Host: Path{Off, f.off}, Networks: map[datapath.NS]Path{}}
 	if f.off == nil {
-		if s.Host.Stage = SecondStage; f.view.underlay.Index == 0 {
+		if s.Host = (Path{SecondStage, f.view.underlay.exceptions}); f.view.underlay.Index == 0 {
 			s.Host = Path{FirstStage, cmp.Or(f.view.underlay.obstacle, errNotYet)}
 		}
 		s.LeftOut = f.sources.leftOut + f.destinations.leftOut + f.senders.leftOut
@@ -86,7 +87,7 @@ func (v view) pathOf(n *network, host Path) Path {
 	case !n.hasUplink():
 		return Path{FirstStage, errInternal}
 	case !v.onSecondStage(a):
-		return Path{FirstStage, cmp.Or(host.Reason, errNotYet)}
+		return Path{FirstStage, cmp.Or(v.underlay.obstacle, errNotYet)}
 	}
 	return host
 }

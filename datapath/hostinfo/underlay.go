@@ -6,39 +6,44 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 	"syscall"
 
-	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
-	"github.com/google/nftables/xt"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/hostinfo/ruleset"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 	"github.com/heddle-net/heddle/datapath/linux/nft"
 	"github.com/heddle-net/heddle/datapath/linux/rtnl"
 )
 
-// Underlay describes how the host's IP stack forwards VXLAN packets, when that is simple enough for
-// the fast path to do the same.
+// Underlay is a snapshot of the host settings that apply to the VXLAN packets of all nodes.
 type Underlay struct {
 	Link  string
 	Index int32
-	Hops  map[netip.Addr]Hop // by node address; nodes without a route are omitted
+
+	local        netip.AddrPort
+	mtu          int
+	firewall     ruleset.Ruleset
+	policyRouted bool
 }
 
-// Hop is the next hop toward a node.
+// Hop is the next hop toward a node. Next is invalid if there is no route, or if the node's packets
+// must pass the host's IP stack because of Obstacle.
 type Hop struct {
-	Next netip.Addr
-	MTU  int // path MTU in bytes
+	Next     netip.Addr
+	MTU      int // path MTU in bytes
+	Obstacle error
 }
 
-// Underlay returns how VXLAN packets travel from a local address to other nodes. If anything other
-// than plain routes may affect them, it returns an error that names it.
-func (h *Host) Underlay(local netip.AddrPort, nodes []netip.Addr) (u Underlay, err error) {
+// Underlay reads the settings for VXLAN packets from and to a local address. If they keep the
+// packets of all nodes from bypassing the host's IP stack, it returns an error that says why.
+func (h *Host) Underlay(local netip.AddrPort) (u Underlay, err error) {
 	if !local.Addr().Is4() {
 		return u, errors.New("the underlay is IPv6")
 	}
@@ -55,36 +60,75 @@ func (h *Host) Underlay(local netip.AddrPort, nodes []netip.Addr) (u Underlay, e
 	if err != nil {
 		return u, err
 	}
-	port := datapath.Port{Proto: "udp", Port: local.Port(), At: local.Addr(), Link: name}
-	err = cmp.Or(checkLink(c, link), checkPolicyRouting(c), checkXFRM(c),
-		checkLegacyTables(h), checkChains(h.tables, port))
-	if err != nil {
+	routing, err := c.PolicyRouting()
+	if routing.Selector != "" {
+		return u, fmt.Errorf("a routing rule (`ip rule`) selects by %s", routing.Selector)
+	}
+	if err := cmp.Or(err, checkLink(c, link), checkXFRM(c)); err != nil {
 		return u, err
 	}
-	hops, err := hopsBy(c, link, nodes)
-	return Underlay{name, link.Index, hops}, err
+	u = Underlay{Link: name, Index: link.Index, local: local, mtu: link.MTU, policyRouted: routing.Custom}
+	err = netns.Visit(c.File, func() error {
+		tables, err := rawnl.Dial(unix.NETLINK_NETFILTER)
+		if err != nil {
+			return err
+		}
+		defer tables.Close()
+		if link.Kind == "bridge" && !scrubsRedirects() {
+			if err := checkBridgeFilters(tables, name); err != nil {
+				return err
+			}
+		}
+		u.firewall, err = ruleset.Read(tables, nft.IsOurs)
+		return err
+	})
+	return u, err
 }
 
-func hopsBy(c *rtnl.Conn, link rtnl.Link, nodes []netip.Addr) (map[netip.Addr]Hop, error) {
+// Hops returns the next hop toward each node.
+func (h *Host) Hops(u Underlay, nodes []netip.Addr) (map[netip.Addr]Hop, error) {
+	c, err := h.open(datapath.NS{})
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
 	hops := make(map[netip.Addr]Hop, len(nodes))
 	for _, node := range nodes {
-		r, err := c.RouteTo(node)
-		if err != nil || r.Kind != unix.RTN_UNICAST || !node.Is4() {
-			continue
-		}
-		if plain, _ := c.HasPlainRoute(node); !plain || r.Link != link.Index {
-			return nil, fmt.Errorf("the route to %s does not have exactly one next hop on %s", node, link.Name)
-		}
-		hops[node] = Hop{r.NextHop(node), min(cmp.Or(r.MTU, link.MTU), link.MTU)}
+		hops[node] = u.hop(c, node)
 	}
 	return hops, nil
 }
 
-// checkLink returns an error unless l is a plain Ethernet link without tc filters. A bridge does
-// not qualify, because with br_netfilter its frames have already passed the host's rules.
+func (u Underlay) hop(c *rtnl.Conn, node netip.Addr) Hop {
+	if !node.Is4() {
+		return Hop{}
+	}
+	local, port := u.local.Addr(), u.local.Port()
+	out := rtnl.UDPFlow{From: local, To: netip.AddrPortFrom(node, port)}
+	r, err := c.RouteOf(out)
+	if err != nil || r.Kind != unix.RTN_UNICAST {
+		return Hop{}
+	}
+	if plain, _ := c.HasPlainRoute(out); !plain || r.Link != u.Index {
+		return Hop{Obstacle: fmt.Errorf("the route to %s does not have exactly one next hop on %s", node, u.Link)}
+	}
+	if u.policyRouted {
+		in, err := c.RouteOf(rtnl.UDPFlow{From: node, To: u.local, In: u.Index})
+		if err != nil || in.Kind != unix.RTN_LOCAL {
+			return Hop{Obstacle: fmt.Errorf("a routing rule (`ip rule`) diverts packets from %s", node)}
+		}
+	}
+	flow := ruleset.Flow{Local: local, Peer: node, Port: port, Link: u.Link, Index: u.Index}
+	if err := u.firewall.Check(flow); err != nil {
+		return Hop{Obstacle: err}
+	}
+	return Hop{Next: r.NextHop(node), MTU: min(cmp.Or(r.MTU, u.mtu), u.mtu)}
+}
+
+// checkLink returns an error unless l is a plain Ethernet link or a bridge, without tc filters.
 func checkLink(c *rtnl.Conn, l rtnl.Link) error {
 	ethernet, err := c.IsEthernet(l.Index)
-	if !ethernet || !slices.Contains([]string{"", "veth", "vlan", "bond", "macvlan"}, l.Kind) {
+	if !ethernet || !slices.Contains([]string{"", "veth", "vlan", "bond", "macvlan", "bridge"}, l.Kind) {
 		return cmp.Or(err, fmt.Errorf("%s is not a plain Ethernet link", l.Name))
 	}
 	_, others, err := c.IngressFilters(l.Index)
@@ -94,10 +138,24 @@ func checkLink(c *rtnl.Conn, l rtnl.Link) error {
 	return err
 }
 
-func checkPolicyRouting(c *rtnl.Conn) error {
-	has, err := c.HasPolicyRouting()
-	if has {
-		return errors.New("the host has routing rules (`ip rule`)")
+// scrubsRedirects reports whether bpf_redirect_peer resets a packet's conntrack state, which it does
+// since Linux 6.15.
+func scrubsRedirects() bool {
+	var name unix.Utsname
+	var major, minor int
+	if unix.Uname(&name) == nil {
+		_, _ = fmt.Sscanf(unix.ByteSliceToString(name.Release[:]), "%d.%d", &major, &minor)
+	}
+	return major > 6 || major == 6 && minor >= 15
+}
+
+// checkBridgeFilters returns an error if a bridge may give a frame a conntrack state before the fast
+// path sees it. The inner packet would carry that state into the workload's namespace. The calling
+// thread must be in the host's namespace.
+func checkBridgeFilters(tables *rawnl.Conn, bridge string) error {
+	filtered, err := ruleset.HasBridgeChains(tables, nft.IsOurs)
+	if _, absent := os.Stat("/proc/sys/net/bridge"); filtered || absent == nil {
+		return fmt.Errorf("%s is a bridge with br_netfilter or bridge rules, which requires Linux 6.15", bridge)
 	}
 	return err
 }
@@ -125,7 +183,9 @@ func unlessUnsupported(err error) error {
 	return err
 }
 
-func checkLegacyTables(h *Host) error {
+// CheckLegacyTables returns an error if the host has iptables-legacy tables. The kernel sends no
+// notification when they are created.
+func (h *Host) CheckLegacyTables() error {
 	tables, err := h.LegacyTables()
 	if len(tables) > 0 {
 		return errors.New("the host has iptables-legacy tables, which heddle cannot read")
@@ -133,67 +193,8 @@ func checkLegacyTables(h *Host) error {
 	return err
 }
 
-// checkChains returns an error if a third-party chain may drop, count or modify a port's packets.
-// NAT chains are ignored, because VXLAN packets are not tracked and so never reach them.
-func checkChains(tables *nft.Tables, p datapath.Port) error {
-	var found error
-	err := tables.In(nil, func(c *nftables.Conn) error {
-		chains, err := c.ListChains()
-		for _, ch := range chains {
-			family := ch.Table.Family
-			if ch.Hooknum == nil || ch.Type == nftables.ChainTypeNAT || nft.IsOurs(ch.Table.Name) ||
-				family == nftables.TableFamilyBridge || family == nftables.TableFamilyARP ||
-				otherFamily(ch, p) || *ch.Hooknum == *nftables.ChainHookForward {
-				continue
-			}
-			rules, err := c.GetRules(ch.Table, ch)
-			if err != nil || ch.Policy != nil && *ch.Policy == nftables.ChainPolicyDrop ||
-				slices.ContainsFunc(rules, func(r *nftables.Rule) bool {
-					return !excludes(r, p, directionOf(ch) == incoming)
-				}) {
-				found = fmt.Errorf("the firewall chain `%s` may filter %d/udp",
-					chainName(ch), p.Port)
-				return err
-			}
-		}
-		return err
-	})
-	return cmp.Or(found, err)
-}
-
-// excludes reports whether a rule certainly does not match a port's packets, because of their
-// protocol, port, link or, for incoming packets, destination address.
-func excludes(r *nftables.Rule, p datapath.Port, in bool) bool {
-	const destination = 16 // offset in the IPv4 header
-	for i, e := range r.Exprs {
-		with, compared := next[*expr.Cmp](r.Exprs[i:])
-		switch e := e.(type) {
-		case *expr.Counter, *expr.Log, *expr.Dynset, *expr.Objref:
-			return false // it takes effect before any later condition
-		case *expr.Match:
-			switch e.Info.(type) {
-			case *xt.Udp, *xt.Tcp:
-				compared = true
-			}
-		case *expr.Payload:
-			if in && compared && with.Op == expr.CmpOpEq && e.Offset == destination &&
-				e.Base == expr.PayloadBaseNetworkHeader && e.Len == 4 &&
-				!slices.Equal(with.Data, p.At.AsSlice()) {
-				return true
-			}
-		}
-		if !compared {
-			continue
-		}
-		if match, _ := (firewall{}).condition(r, r.Exprs[i:], p); match == no {
-			return true
-		}
-	}
-	return false
-}
-
-// WatchUnderlay calls changed whenever the result of Underlay may have changed, until ctx is done.
-// The kernel sends no notification when it learns a path MTU.
+// WatchUnderlay calls changed whenever the result of Underlay or Hops may have changed, until ctx
+// is done. The kernel sends no notification when it learns a path MTU.
 func (h *Host) WatchUnderlay(ctx context.Context, changed func()) error {
 	all := func(syscall.NetlinkMessage) bool { return true }
 	others := func(m syscall.NetlinkMessage) bool {
@@ -213,6 +214,7 @@ func (h *Host) WatchUnderlay(ctx context.Context, changed func()) error {
 		{protocol: unix.NETLINK_XFRM, relevant: all, groups: []int{xfrmGroupPolicy}},
 		{protocol: unix.NETLINK_ROUTE, relevant: notOurLink, groups: []int{
 			unix.RTNLGRP_LINK, unix.RTNLGRP_TC, unix.RTNLGRP_IPV4_ROUTE, unix.RTNLGRP_IPV4_RULE,
+			unix.RTNLGRP_NEXTHOP,
 		}},
 	} {
 		g.Go(func() error { return unlessUnsupported(h.watch(ctx, w, changed)) })

@@ -220,14 +220,20 @@ func TestSecondStageGivesWay(t *testing.T) {
 	}
 	const noTable = "nft delete table inet other"
 	for _, c := range []struct{ do, undo, reason string }{
-		{chain("input", "udp dport 4789 counter"), noTable, "inet other c"},
+		{chain("input", "udp dport 4789 limit rate 1/second accept"), noTable, "inet other c"},
 		{chain("output", "udp dport { 4000-5000 } meta mark set 1"), noTable, "inet other c"},
-		{chain("input", "policy drop; ct state untracked accept"), noTable, "inet other c"},
-		{chain("prerouting", "counter tcp dport 22 drop"), noTable, "inet other c"},
+		{chain("input", "policy drop; ct state untracked accept"), noTable, ""},
+		{chain("prerouting", "counter tcp dport 22 drop"), noTable, ""},
 		{chain("input", "tcp dport 22 drop; udp dport 53 drop; iifname lo accept"), noTable, ""},
 		{chain("prerouting", "ip daddr 172.17.0.2 iifname != docker0 drop"), noTable, ""},
 		{chain("forward", "policy drop"), noTable, ""},
-		{"ip rule add from 10.99.0.2 table 7", "ip rule del table 7", "ip rule"},
+		{chain("input", "meta length 9 drop"), noTable, "inet other c"},
+		{"ip rule add fwmark 7 table 7", "ip rule del table 7", ""},
+		{"ip rule add sport 9 table 7", "ip rule del table 7", "ip rule"},
+		{
+			"ip route add 10.99.0.1 table 7 nexthop dev eth0 nexthop via 10.99.0.1; ip rule add from 10.99.0.2 ipproto udp dport 4789 table 7",
+			"ip rule del table 7", "one next hop",
+		},
 		{"ip xfrm policy add dst 10.99.0.1 dir out", "ip xfrm policy flush", "IPsec"},
 		{"tc filter add dev eth0 ingress bpf bytecode '1,6 0 0 0'", "tc filter del dev eth0 ingress", "tc filter"},
 		{"ip route add 10.99.0.1 nexthop dev eth0 nexthop via 10.99.0.1", "ip route del 10.99.0.1", "one next hop"},

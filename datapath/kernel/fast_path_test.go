@@ -93,7 +93,7 @@ func newFastLab(t *testing.T, stage fastpath.Stage) *fastLab {
 		case stage == fastpath.Off:
 			object = nil
 		case stage < bestStage():
-			ip(t, hostPath(n.host), "rule", "add", "from", "192.0.2.1", "table", "7")
+			ip(t, hostPath(n.host), "rule", "add", "sport", "9", "table", "7")
 		}
 		if n.startFast(t, object); n.path().Stage != stage {
 			t.Fatalf("the path is %v, want %v", n.path(), fastpath.Path{Stage: stage})
@@ -224,7 +224,7 @@ func TestFastPathSendsWhatTheKernelWould(t *testing.T) {
 		return all
 	}
 	fast := headers()
-	ip(t, hostPath(l.a.host), "rule", "add", "from", "192.0.2.1", "table", "7")
+	ip(t, hostPath(l.a.host), "rule", "add", "sport", "9", "table", "7")
 	must(t, l.a.fast.Sync(t.Context()))
 	if slow := headers(); len(slow) != 5 || !slices.Equal(fast, slow) {
 		t.Errorf("the programs send\n%s\nthe kernel\n%s", fast, slow)

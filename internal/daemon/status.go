@@ -40,6 +40,7 @@ func (d *Daemon) Status(ctx context.Context) (s overlay.Status, err error) {
 	s.Member, s.Cluster, s.Node, s.Role, s.Revision = true, id.Cluster, id.Node,
 		m.cred.Subject().Role, f.Revision
 	s.Addr, s.DataPath, s.Networks = m.addrs.Advertise.String(), m.addrs.DataPath.String(), 0
+	s.FastPath = m.core.fastPath.Status().Host.String()
 	s.Level = f.Level
 	row, member := m.self()
 	if member {

@@ -3,10 +3,9 @@ package rtnl
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"net/netip"
-	"slices"
 
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
@@ -15,28 +14,94 @@ import (
 // NextHop returns the neighbor to which the route sends packets for an address.
 func (r *Route) NextHop(to netip.Addr) netip.Addr { return cmp.Or(r.via, to) }
 
-// HasPlainRoute reports whether the route to a has a single next hop of the same address family and
-// no encapsulation. It reads the raw reply because the netlink library hides encapsulation types
-// that it does not know.
-func (h *Conn) HasPlainRoute(a netip.Addr) (plain bool, err error) {
+// UDPFlow is the key of a route lookup, including the fields that routing rules can select.
+type UDPFlow struct {
+	From netip.Addr
+	To   netip.AddrPort
+	In   int32 // index of the input link, or 0 for packets that the host sends
+}
+
+func (f UDPFlow) request(flags uint32) *rawnl.Message {
 	head := make([]byte, unix.SizeofRtMsg)
-	head[0], head[1] = Family(a), uint8(a.BitLen())
-	binary.NativeEndian.PutUint32(head[8:], unix.RTM_F_FIB_MATCH)
-	err = h.Get(rawnl.Request(unix.RTM_GETROUTE, 0, head).Bytes(unix.RTA_DST, a.AsSlice()),
-		func(b []byte) {
-			has := func(t uint16) bool { return rawnl.Attribute(b[unix.SizeofRtMsg:], t) != nil }
-			plain = has(unix.RTA_OIF) && !has(unix.RTA_VIA) && !has(unix.RTA_ENCAP)
-		})
+	head[0], head[1], head[2] = Family(f.From), uint8(f.From.BitLen()), uint8(f.From.BitLen())
+	binary.NativeEndian.PutUint32(head[8:], flags)
+	m := rawnl.Request(unix.RTM_GETROUTE, 0, head).
+		Bytes(unix.RTA_SRC, f.From.AsSlice()).Bytes(unix.RTA_DST, f.To.Addr().AsSlice()).
+		U8(unix.RTA_IP_PROTO, unix.IPPROTO_UDP).
+		Bytes(unix.RTA_DPORT, binary.BigEndian.AppendUint16(nil, f.To.Port()))
+	if f.In != 0 {
+		m.U32(unix.RTA_IIF, uint32(f.In))
+	}
+	return m
+}
+
+// RouteOf looks up the route of a flow. It returns an error if there is none.
+func (h *Conn) RouteOf(f UDPFlow) (r Route, err error) {
+	err = h.Get(f.request(0), func(b []byte) { r, _ = ParseRoute(b) })
+	return r, err
+}
+
+// HasPlainRoute reports whether the route of a flow has a single next hop of the same address family
+// and no encapsulation. It reads the raw reply because the netlink library hides encapsulation
+// types that it does not know.
+func (h *Conn) HasPlainRoute(f UDPFlow) (plain bool, err error) {
+	err = h.Get(f.request(unix.RTM_F_FIB_MATCH), func(b []byte) {
+		has := func(t uint16) bool { return rawnl.Attribute(b[unix.SizeofRtMsg:], t) != nil }
+		plain = has(unix.RTA_OIF) && !has(unix.RTA_VIA) && !has(unix.RTA_ENCAP)
+	})
 	return plain, err
 }
 
-// HasPolicyRouting reports whether there are IPv4 routing rules other than the three defaults
-// (ip-rule(8)). That includes the rule that the kernel adds for VRFs, which has no table.
-func (h *Conn) HasPolicyRouting() (bool, error) {
-	rules, err := list(h, func(n *netlink.Handle) ([]netlink.Rule, error) { return n.RuleList(unix.AF_INET) })
-	return slices.ContainsFunc(rules, func(r netlink.Rule) bool {
-		return r.Protocol != unix.RTPROT_KERNEL || r.Table == unix.RT_TABLE_UNSPEC
-	}), err
+// PolicyRouting summarizes the IPv4 routing rules (ip-rule(8)).
+type PolicyRouting struct {
+	Custom bool // there are rules other than the three defaults
+	// Selector names something that a rule selects and that a UDPFlow lacks, or is "".
+	Selector string
+}
+
+// PolicyRouting reads the IPv4 routing rules.
+func (h *Conn) PolicyRouting() (p PolicyRouting, err error) {
+	head := make([]byte, unix.SizeofRtMsg)
+	head[0] = unix.AF_INET
+	err = h.Dump(rawnl.Request(unix.RTM_GETRULE, 0, head), func() { p = PolicyRouting{} },
+		func(b []byte) {
+			protocol := rawnl.Attribute(b[unix.SizeofRtMsg:], unix.FRA_PROTOCOL)
+			p.Custom = p.Custom || rawnl.U8(protocol) != unix.RTPROT_KERNEL
+			p.Selector = cmp.Or(p.Selector, otherSelector(b))
+		})
+	if errors.Is(err, unix.EOPNOTSUPP) { // the kernel lacks policy routing
+		err = nil
+	}
+	return p, err
+}
+
+// otherSelector returns the name of a rule's first selector that a UDPFlow lacks, or "". The mark of
+// a flow is 0.
+func otherSelector(rule []byte) string {
+	const tos = 3                        // offset in struct fib_rule_hdr
+	const fraDSCP, fraDPortMask = 25, 29 // Linux 6.12 and 6.15
+	if rule[tos] != 0 {
+		return "TOS"
+	}
+	for typ := range rawnl.Attributes(rule[unix.SizeofRtMsg:]) {
+		switch typ {
+		case unix.FRA_DST, unix.FRA_SRC, unix.FRA_IIFNAME, unix.FRA_OIFNAME, unix.FRA_FWMARK,
+			unix.FRA_FWMASK, unix.FRA_IP_PROTO, unix.FRA_DPORT_RANGE, fraDPortMask,
+			unix.FRA_PRIORITY, unix.FRA_TABLE, unix.FRA_GOTO, unix.FRA_PROTOCOL, unix.FRA_PAD,
+			unix.FRA_SUPPRESS_PREFIXLEN, unix.FRA_SUPPRESS_IFGROUP:
+		case unix.FRA_SPORT_RANGE:
+			return "source port"
+		case unix.FRA_UID_RANGE:
+			return "user"
+		case unix.FRA_L3MDEV:
+			return "VRF"
+		case fraDSCP:
+			return "TOS"
+		default:
+			return "an unsupported attribute"
+		}
+	}
+	return ""
 }
 
 // IsEthernet reports whether a link uses Ethernet framing.

@@ -1,0 +1,86 @@
+package kernel
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/datapath/datapathtest"
+	"github.com/heddle-net/heddle/datapath/fastpath"
+)
+
+// A rule for one node applies to that node's packets, and leaves the others on the second stage.
+func TestSecondStageExcludesOneNode(t *testing.T) {
+	if bestStage() < fastpath.SecondStage {
+		t.Skip("requires Linux 6.6")
+	}
+	l := newFastLab(t, fastpath.SecondStage)
+	l.b.o.Members = append(l.b.o.Members, vtep(2))
+	l.b.want(t, l.b.o.WithEgress())
+	host := hostPath(l.b.host)
+	run(t, host, "sh", "-ec", "ip rule add pref 9 lookup local; ip rule del pref 0") // makes room for a rule
+	is := func(want string) {
+		t.Helper()
+		waitFor(t, want, func() bool { return strings.HasPrefix(l.b.path().String()+".", want) })
+	}
+	const table, noTable = "nft 'table ip other { chain c { type filter hook ", "nft delete table ip other"
+	for _, c := range []struct {
+		do, undo, reason string
+		from, to         datapathtest.Endpoint
+	}{
+		{table + "input priority 0; ip saddr %s drop; }; }'", noTable, "firewall chain", l.one, l.far},
+		{table + "output priority 0; ip daddr %s drop; }; }'", noTable, "firewall chain", l.far, l.one},
+		{"ip rule add pref 1 from %s ipproto udp blackhole", "ip rule del pref 1", "a routing rule", l.one, l.far},
+	} {
+		run(t, host, "sh", "-ec", fmt.Sprintf(c.do, vtep(2)))
+		is(fmt.Sprintf("second stage: except %s: %s", vtep(2), c.reason))
+		if got := l.stageTaken(t, l.far.IPv4(), 9); got != fastpath.SecondStage {
+			t.Errorf("%s: another node's packets take stage %d", c.do, got)
+		}
+		run(t, host, "sh", "-ec", c.undo)
+		is("second stage.")
+
+		// The rule is added while the daemon is stopped, and its maps still allow the node.
+		l.b.stopFast()
+		run(t, host, "sh", "-ec", fmt.Sprintf(c.do, vtep(0)))
+		l.b.startFast(t, fastpath.Object())
+		is(fmt.Sprintf("second stage: except %s: %s", vtep(0), c.reason))
+		if datagram(t, c.from, c.to, c.to.IPv4(), 9, shortTimeout) {
+			t.Errorf("%s: a datagram bypassed the rule", c.do)
+		}
+		run(t, host, "sh", "-ec", c.undo)
+		is("second stage.")
+	}
+}
+
+func TestSecondStageOnABridge(t *testing.T) {
+	if bestStage() < fastpath.SecondStage {
+		t.Skip("requires Linux 6.6")
+	}
+	l := newFastLab(t, fastpath.SecondStage)
+	host := hostPath(l.b.host)
+	run(t, host, "sh", "-ec", fmt.Sprintf(`mac=$(ip -br link show eth0 | grep -Eo '(..:){5}..')
+		ip link add lan address $mac type bridge; ip addr flush eth0; ip link set eth0 master lan
+		ip addr add %s/24 dev lan; ip link set lan up`, vtep(1)))
+	must(t, l.b.fast.Sync(t.Context()))
+	if path := l.b.path(); strings.Contains(path.String(), "requires Linux 6.15") {
+		t.Skip(path)
+	}
+	waitFor(t, "the second stage", func() bool {
+		return datagram(t, l.one, l.far, l.far.IPv4(), 9, shortTimeout) && l.stageTaken(t, l.far.IPv4(), 9) == fastpath.SecondStage
+	})
+	transfer(t, l.one, l.far, l.far.IPv4())
+
+	// A stateful firewall in the workload must not see the outer packet's conntrack state.
+	run(t, l.far.NS.Path, "nft", "table ip own { chain c { type filter hook input priority 0; ct state untracked drop; }; }")
+	if !datagram(t, l.one, l.far, l.far.IPv4(), 9, longTimeout) {
+		t.Error("a datagram arrived untracked")
+	}
+	run(t, host, "nft", `table bridge other {
+		chain in { type filter hook input priority 0; udp dport 4789 drop; }
+		chain out { type filter hook output priority 0; udp dport 4789 drop; }
+	}`)
+	if datagram(t, l.one, l.far, l.far.IPv4(), 9, shortTimeout) || datagram(t, l.far, l.one, l.one.IPv4(), 9, shortTimeout) {
+		t.Error("a datagram bypassed the bridge's rules")
+	}
+}

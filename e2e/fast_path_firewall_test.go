@@ -1,0 +1,111 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"fmt"
+	"regexp"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/internal/testenv"
+)
+
+// firewalledNode is a host with the workload web, and two peers with one workload each.
+type firewalledNode struct {
+	world
+	host, denied, allowed *lab.Host
+	web                   cluster.Endpoint
+	namespace             string // of the network
+}
+
+func startFirewalledNode(t *testing.T) firewalledNode {
+	w := start(t, cluster.Config{Managers: 1, Workers: 2})
+	n := firewalledNode{world: w, allowed: w.Host(1), host: w.Host(2), denied: w.Host(3)}
+	w.ok(n.allowed, "network", "create", "net")
+	for name, h := range map[string]*lab.Host{"allowed": n.allowed, "web": n.host, "denied": n.denied} {
+		w.ok(h, "attach", name, "--network", "net")
+	}
+	var rows []cluster.Network
+	w.decode(n.host, &rows, "network", "inspect", "net")
+	n.web, n.namespace = w.endpoint(n.host, "web"), rows[0].Namespace
+	return n
+}
+
+// awaitPath waits until `heddle status` shows a fast path that matches a regular expression.
+func (n firewalledNode) awaitPath(pattern string) {
+	n.t.Helper()
+	n.soon(testenv.Timeout, "status", func(ctx context.Context) error {
+		out, err := n.Do(ctx, n.host, "status")
+		if !regexp.MustCompile("(?m)^fast path +" + pattern + "$").MatchString(out) {
+			return fmt.Errorf("the fast path does not match %q (%v):\n%s", pattern, err, out)
+		}
+		return nil
+	})
+}
+
+// awaitBypass waits until pings to a peer's workload are answered, and either bypass the VXLAN
+// device in both directions or pass it.
+func (n firewalledNode) awaitBypass(peer *lab.Host, workload string, want bool) {
+	n.t.Helper()
+	count := fmt.Sprintf("$(ip netns exec %s sh -c 'cd /sys/class/net/vxlan0/statistics; echo $(cat tx_packets) + $(cat rx_packets)')", n.namespace)
+	n.awaitShell(n.host, fmt.Sprintf("was=$((%s)); ip netns exec web ping -q -c 10 -i 0.01 -w 2 %s; test $((%[1]s - was)) %[3]s",
+		count, n.endpoint(peer, workload).IPv4.Addr(), map[bool]string{true: "-lt 10", false: "-ge 20"}[want]))
+}
+
+// followsRules checks a firewall that is running and allows heddle's ports. Each pair of commands
+// adds and removes a rule.
+func (n firewalledNode) followsRules(deny, log [2]string) {
+	n.t.Helper()
+	n.awaitPath("second stage")
+	n.awaitBypass(n.denied, "denied", true)
+
+	n.sh(n.host, deny[0])
+	except := "second stage: except " + n.denied.Addr().String() + ": firewall chain .* may drop 4789/udp"
+	n.awaitPath(except)
+	if n.ping(n.denied, "denied", n.web.IPv4.Addr()) == nil {
+		n.t.Error("the denied peer's packets bypass the firewall")
+	}
+	n.awaitBypass(n.allowed, "allowed", true)
+	n.sh(n.host, deny[1])
+	n.awaitPath("second stage")
+	n.awaitBypass(n.denied, "denied", true)
+
+	n.sh(n.host, log[0])
+	n.awaitPath("first stage: firewall chain .* may (log|limit) 4789/udp")
+	n.awaitBypass(n.allowed, "allowed", false)
+	n.sh(n.host, log[1])
+	n.awaitPath("second stage")
+}
+
+func TestFastPathBehindUFW(t *testing.T) {
+	t.Parallel()
+	testenv.NeedTools(t, "ufw")
+	n := startFirewalledNode(t)
+	n.installProfile(n.host, "ufw/heddle", "/etc/ufw/applications.d/heddle")
+	n.sh(n.host, "ufw limit 22/tcp && ufw allow heddle && ufw --force enable")
+	deny := fmt.Sprintf("deny from %s to any port 4789 proto udp", n.denied.Addr())
+	const log = "allow log-all from 0.0.0.0/0 to any port 4789 proto udp" // `log` applies only to tracked connections
+	n.followsRules([2]string{"ufw prepend " + deny, "ufw delete " + deny}, [2]string{"ufw prepend " + log, "ufw delete " + log})
+
+	n.sh(n.host, "ufw prepend deny from 0.0.0.0/0 to any port 4789 proto udp")
+	n.awaitPath("first stage: firewall chain `ip filter ufw-user-input` may drop 4789/udp")
+	n.sh(n.host, "ufw disable")
+	n.awaitPath("second stage")
+	n.awaitBypass(n.denied, "denied", true)
+}
+
+func TestFastPathBehindFirewalld(t *testing.T) {
+	t.Parallel()
+	testenv.NeedTools(t, "firewalld", "dbus-daemon")
+	n := startFirewalledNode(t)
+	n.installProfile(n.host, "firewalld/heddle.xml", "/etc/firewalld/services/heddle.xml")
+	n.startFirewalld(n.host, "--add-service=heddle")
+	rule := func(text string) [2]string {
+		return [2]string{"firewall-cmd --add-rich-rule='" + text + "'", "firewall-cmd --remove-rich-rule='" + text + "'"}
+	}
+	n.followsRules(rule(fmt.Sprintf("rule family=ipv4 source address=%s port port=4789 protocol=udp drop", n.denied.Addr())),
+		rule("rule port port=4789 protocol=udp log accept"))
+}
