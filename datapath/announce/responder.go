@@ -1,7 +1,6 @@
 package announce
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/arp"
+	"github.com/heddle-net/heddle/datapath/linux/afpacket"
 )
 
 type responder struct {
@@ -38,24 +38,16 @@ func (Host) Respond(
 	return r, nil
 }
 
-func (r *responder) open(link int32) error {
-	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
-	if err != nil {
-		return err
-	}
-	r.frames = os.NewFile(uintptr(fd), "packet socket")
-	proto := uint16(unix.ETH_P_ARP)
+func (r *responder) open(link int32) (err error) {
+	c := afpacket.Config{Link: int(link), Protocol: unix.ETH_P_ARP}
 	if r.address.Is6() {
-		proto = unix.ETH_P_IPV6
-		err = errors.Join(r.join(link),
-			unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, &unix.SockFprog{
-				Len: uint16(len(arp.NeighborFilter)), Filter: &arp.NeighborFilter[0],
-			}))
+		c.Protocol, c.Filter = unix.ETH_P_IPV6, arp.NeighborFilter
+		if err := r.join(link); err != nil {
+			return err
+		}
 	}
-	return errors.Join(err, unix.Bind(fd, &unix.SockaddrLinklayer{
-		Protocol: binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, proto)),
-		Ifindex:  int(link),
-	}))
+	r.frames, err = afpacket.Open(c)
+	return err
 }
 
 // join joins the address's solicited-node group (RFC 4291, section 2.7.1), so that switches forward

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/afpacket"
 )
 
 // Probe describes a test packet. The packet and its reply can be recognized anywhere on their path.
@@ -102,24 +103,11 @@ func (t Tracer) watchAt(at CapturePoint, probes []Probe) (socket *os.File, err e
 		if err != nil {
 			return err
 		}
-		fd, err := unix.Socket(unix.AF_PACKET,
-			unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
-		if err != nil {
-			return err
-		}
-		socket = os.NewFile(uintptr(fd), "packets of "+at.Link)
-		f := filter(at.Wrapped, probes)
-		return errors.Join(
-			unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
-				&unix.SockFprog{Len: uint16(len(f)), Filter: &f[0]}),
-			unix.Bind(fd, &unix.SockaddrLinklayer{
-				Protocol: network16(unix.ETH_P_ALL), Ifindex: link.Index,
-			}),
-		)
+		socket, err = afpacket.Open(afpacket.Config{
+			Link: link.Index, Protocol: unix.ETH_P_ALL, Filter: filter(at.Wrapped, probes), NoHeader: true,
+		})
+		return err
 	})
-	if err != nil && socket != nil {
-		socket.Close()
-	}
 	return socket, err
 }
 

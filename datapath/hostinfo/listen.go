@@ -3,7 +3,6 @@ package hostinfo
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/arp"
+	"github.com/heddle-net/heddle/datapath/linux/afpacket"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
@@ -70,37 +70,15 @@ func (h *Host) Listen(
 func listenAt(
 	places netns.Resolver, at datapath.ListenPoint, filter []unix.SockFilter,
 ) (socket *os.File, err error) {
-	f, err := places.Open(at.NS)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	err = netns.Do(f, func() error {
+	err = places.Do(at.NS, func() error {
 		link, err := net.InterfaceByName(at.Link)
 		if err != nil {
 			return err
 		}
-		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC,
-			0)
-		if err != nil {
-			return err
-		}
-		socket = os.NewFile(uintptr(fd), "packets of "+at.Link)
-		const ignoreOutgoing = 23 // PACKET_IGNORE_OUTGOING
-		return errors.Join(
-			unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER,
-				&unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}),
-			unix.SetsockoptInt(fd, unix.SOL_PACKET, ignoreOutgoing, 1),
-			unix.Bind(fd, &unix.SockaddrLinklayer{
-				Protocol: network16(unix.ETH_P_ALL), Ifindex: link.Index,
-			}),
-		)
+		socket, err = afpacket.Open(afpacket.Config{
+			Link: link.Index, Protocol: unix.ETH_P_ALL, Filter: filter, IncomingOnly: true,
+		})
+		return err
 	})
-	if err != nil && socket != nil {
-		socket.Close()
-	}
 	return socket, err
 }
-
-// network16 converts v to network byte order, like htons(3).
-func network16(v uint16) uint16 { return binary.NativeEndian.Uint16([]byte{byte(v >> 8), byte(v)}) }

@@ -2,7 +2,6 @@ package rtnl
 
 import (
 	"errors"
-	"fmt"
 	"net/netip"
 
 	"github.com/vishvananda/netlink"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/arp"
+	"github.com/heddle-net/heddle/datapath/linux/afpacket"
 	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
@@ -60,12 +60,11 @@ func (w *Writer) announce(n datapath.Neighbor) error {
 	}
 	if h.packets == 0 {
 		err = netns.Do(h.File, func() (err error) {
-			h.packets, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+			h.packets, err = afpacket.Socket(afpacket.Config{})
 			return err
 		})
 		if err != nil {
-			h.packets = 0
-			return fmt.Errorf("failed to open packet socket: %w", err)
+			return err
 		}
 	}
 	frame, to := arp.Announcement(n.IP, n.MAC)

@@ -1,7 +1,6 @@
 package rtnl
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -12,6 +11,7 @@ import (
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/arp"
+	"github.com/heddle-net/heddle/datapath/linux/afpacket"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
@@ -92,19 +92,13 @@ func (h *Conn) findClaimant(
 ) (ip netip.Addr, by datapath.MAC, err error) {
 	var fd int
 	err = netns.Do(h.File, func() (err error) {
-		fd, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0)
+		fd, err = afpacket.Socket(afpacket.Config{Link: int(parent.Index), Protocol: unix.ETH_P_ALL})
 		return err
 	})
 	if err != nil {
-		return ip, by, fmt.Errorf("failed to open packet socket: %w", err)
-	}
-	defer unix.Close(fd)
-	all := binary.NativeEndian.Uint16([]byte{0, unix.ETH_P_ALL})
-	if err := unix.Bind(fd, &unix.SockaddrLinklayer{
-		Protocol: all, Ifindex: int(parent.Index),
-	}); err != nil {
 		return ip, by, fmt.Errorf("failed to listen on %s: %w", parent.Name, err)
 	}
+	defer unix.Close(fd)
 	for _, ip := range ips {
 		if _, err := unix.Write(fd, arp.Request(ip, netip.Addr{}, parent.MAC)); err != nil &&
 			!errors.Is(err, unix.ENOBUFS) {
