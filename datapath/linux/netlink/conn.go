@@ -8,6 +8,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
@@ -27,7 +28,7 @@ const (
 	// Timeout is how long to wait for the reply to a request.
 	Timeout = 10 * time.Second
 
-	maxReplySize = 64 << 10 // maximum size of a reply datagram, in bytes
+	maxReplySize = nl.RECEIVE_BUFFER_SIZE // of one datagram, in bytes
 )
 
 var errInterrupted = errors.New("netlink dump was interrupted by a concurrent change")
@@ -128,7 +129,7 @@ func (c *Conn) execute(m *Message, flags uint16, fn func([]byte)) error {
 func (c *Conn) DoAll(all []*Message) (refused []bool, err error) {
 	first := c.seq + 1
 	c.seq += uint32(len(all))
-	var b []byte
+	b := make([]byte, 0, 64*len(all)) // enough for FDB and neighbor entries
 	for i, m := range all {
 		flags := uint16(0)
 		if i == len(all)-1 {

@@ -1,49 +1,46 @@
-// Package netlink encodes, decodes and exchanges raw netlink(7) messages. It is used for batches,
-// for notifications and for requests that github.com/vishvananda/netlink cannot make.
+// Package netlink exchanges raw netlink(7) messages: batches, notifications, and the requests that
+// github.com/vishvananda/netlink cannot make. That library's nl package encodes them. See
+// docs/decisions/0049-netlink-library.md.
 package netlink
 
 import (
 	"encoding/binary"
 	"iter"
 
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 )
 
 func align(n int) int { return (n + 3) &^ 3 }
 
-// Message is the body of a netlink request under construction.
-type Message struct {
-	typ, flags uint16
-	b          []byte
-}
+// Message is a netlink request under construction.
+type Message struct{ req nl.NetlinkRequest }
 
 // Request starts a message. body is the fixed header of the protocol family.
 func Request(typ, flags uint16, body []byte) *Message {
-	return &Message{typ, flags, append(make([]byte, 0, 256), body...)}
+	m := &Message{nl.NetlinkRequest{RawData: make([]byte, 0, 128)}}
+	m.req.Type, m.req.Flags = typ, flags|unix.NLM_F_REQUEST
+	m.req.AddRawData(body)
+	return m
 }
 
 // Bytes adds an attribute.
 func (m *Message) Bytes(typ uint16, v []byte) *Message {
-	m.b = binary.NativeEndian.AppendUint16(m.b, uint16(4+len(v)))
-	m.b = binary.NativeEndian.AppendUint16(m.b, typ)
-	m.b = append(m.b, v...)
-	for len(m.b)%4 != 0 {
-		m.b = append(m.b, 0)
-	}
+	m.req.AddRawData(nl.NewRtAttr(int(typ), v).Serialize())
 	return m
 }
 
 // Str adds a NUL-terminated string attribute.
-func (m *Message) Str(typ uint16, v string) *Message { return m.Bytes(typ, append([]byte(v), 0)) }
-func (m *Message) U8(typ uint16, v uint8) *Message   { return m.Bytes(typ, []byte{v}) }
-func (m *Message) U32(typ uint16, v uint32) *Message {
-	return m.Bytes(typ, binary.NativeEndian.AppendUint32(nil, v))
-}
+func (m *Message) Str(typ uint16, v string) *Message { return m.Bytes(typ, nl.ZeroTerminated(v)) }
 
-// BE32 adds a big-endian attribute. U32 uses the host's byte order.
-func (m *Message) BE32(typ uint16, v uint32) *Message {
-	return m.Bytes(typ, binary.BigEndian.AppendUint32(nil, v))
-}
+// U8 adds a one-byte attribute.
+func (m *Message) U8(typ uint16, v uint8) *Message { return m.Bytes(typ, nl.Uint8Attr(v)) }
+
+// U32 adds an attribute in the host's byte order.
+func (m *Message) U32(typ uint16, v uint32) *Message { return m.Bytes(typ, nl.Uint32Attr(v)) }
+
+// BE32 adds a big-endian attribute.
+func (m *Message) BE32(typ uint16, v uint32) *Message { return m.Bytes(typ, nl.BEUint32Attr(v)) }
 
 // Flag adds a one-byte boolean attribute.
 func (m *Message) Flag(typ uint16, v bool) *Message {
@@ -55,29 +52,23 @@ func (m *Message) Flag(typ uint16, v bool) *Message {
 
 // Nest adds a nested attribute that contains whatever fn adds.
 func (m *Message) Nest(typ uint16, fn func()) *Message {
-	start := len(m.b)
-	m.b = binary.NativeEndian.AppendUint16(m.b, 0)
-	m.b = binary.NativeEndian.AppendUint16(m.b, typ)
+	start := len(m.req.RawData)
 	fn()
-	binary.NativeEndian.PutUint16(m.b[start:], uint16(len(m.b)-start))
-	return m
+	nested := m.req.RawData[start:]
+	m.req.RawData = m.req.RawData[:start]
+	return m.Bytes(typ, nested)
 }
-
-// Raw appends bytes without an attribute header.
-func (m *Message) Raw(b []byte) { m.b = append(m.b, b...) }
 
 // AppendTo appends the encoded request to b, with additional flags in its struct nlmsghdr.
 func (m *Message) AppendTo(b []byte, flags uint16, seq uint32) []byte {
-	b = binary.NativeEndian.AppendUint32(b, uint32(unix.SizeofNlMsghdr+len(m.b)))
-	b = binary.NativeEndian.AppendUint16(b, m.typ)
-	b = binary.NativeEndian.AppendUint16(b, m.flags|flags|unix.NLM_F_REQUEST)
-	b = binary.NativeEndian.AppendUint32(b, seq)
-	b = binary.NativeEndian.AppendUint32(b, 0)
-	b = append(b, m.b...)
+	req := m.req
+	req.Flags, req.Seq = req.Flags|flags, seq
+	b = append(b, req.Serialize()...)
 	return append(b, make([]byte, align(len(b))-len(b))...)
 }
 
-// Attributes iterates over the types and values of the attributes in b.
+// Attributes iterates over the types and values of the attributes in b. Unlike nl.ParseRouteAttr,
+// it does not allocate, and does not panic if the last attribute lacks its padding.
 func Attributes(b []byte) iter.Seq2[uint16, []byte] {
 	return func(yield func(uint16, []byte) bool) {
 		for len(b) >= 4 {
@@ -112,14 +103,7 @@ func BE32(b []byte) uint32 {
 }
 
 // Text returns the string before the first NUL in b.
-func Text(b []byte) string {
-	for i, c := range b {
-		if c == 0 {
-			return string(b[:i])
-		}
-	}
-	return string(b)
-}
+func Text(b []byte) string { return unix.ByteSliceToString(b) }
 
 // U32 returns the value of a host-order attribute, or 0 if it is too short.
 func U32(b []byte) uint32 {
@@ -129,6 +113,7 @@ func U32(b []byte) uint32 {
 	return binary.NativeEndian.Uint32(b)
 }
 
+// U16 returns a 16-bit value in the host's byte order.
 func U16(b []byte) uint16 { return binary.NativeEndian.Uint16(b) }
 
 // U8 returns the value of a one-byte attribute, or 0 if it is empty.
@@ -140,9 +125,10 @@ func U8(v []byte) uint8 {
 }
 
 // NetfilterSize is the size of the header that precedes the attributes in netfilter messages.
-const NetfilterSize = 4
+const NetfilterSize = nl.SizeofNfgenmsg
 
 // Netfilter returns that header, a struct nfgenmsg (linux/netfilter/nfnetlink.h).
 func Netfilter(family uint8, resource uint16) []byte {
-	return binary.BigEndian.AppendUint16([]byte{family, unix.NFNETLINK_V0}, resource)
+	head := nl.Nfgenmsg{NfgenFamily: family, Version: unix.NFNETLINK_V0, ResId: nl.Swap16(resource)}
+	return head.Serialize()
 }

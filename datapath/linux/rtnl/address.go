@@ -1,6 +1,7 @@
 package rtnl
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -29,12 +30,13 @@ type Addr struct {
 // Ours reports whether heddle added the address. It is always false before Linux 5.18.
 func (a Addr) Ours() bool { return a.proto == protoHeddle }
 
-// ParseAddr decodes an address from a dump or a notification.
+// ParseAddr decodes an address from a notification or a raw dump.
 func ParseAddr(b []byte) (a Addr, ok bool) {
 	if len(b) < unix.SizeofIfAddrmsg {
 		return a, false
 	}
-	a.Index, a.Scope, a.Flags = int32(rawnl.U32(b[4:])), b[3], uint32(b[2])
+	head := nl.DeserializeIfAddrmsg(b)
+	a.Index, a.Scope, a.Flags = int32(head.Index), head.Scope, uint32(head.Flags)
 	var ip netip.Addr
 	for t, v := range rawnl.Attributes(b[unix.SizeofIfAddrmsg:]) {
 		switch {
@@ -46,20 +48,27 @@ func ParseAddr(b []byte) (a Addr, ok bool) {
 			a.proto = rawnl.U8(v)
 		}
 	}
-	a.Prefix = netip.PrefixFrom(ip, int(b[1]))
+	a.Prefix = netip.PrefixFrom(ip, int(head.Prefixlen))
 	return a, a.Prefix.IsValid()
 }
 
 // Addresses returns the addresses of all links in the namespace.
 func (h *Conn) Addresses() (all []Addr, err error) {
-	err = h.Dump(rawnl.Request(unix.RTM_GETADDR, 0, nl.NewIfAddrmsg(unix.AF_UNSPEC).Serialize()),
-		func() { all = all[:0] }, func(b []byte) {
-			if a, ok := ParseAddr(b); ok {
-				all = append(all, a)
-			}
-		})
+	addrs, err := list(h, func(n *netlink.Handle) ([]netlink.Addr, error) { return n.AddrList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return nil, fmt.Errorf("failed to list addresses in %s: %w", h.File.Name(), err)
+	}
+	for _, a := range addrs {
+		if a.IPNet == nil {
+			continue
+		}
+		bits, _ := cmp.Or(a.Peer, a.IPNet).Mask.Size() // the library gives the prefix length to the peer
+		if ip, ok := netip.AddrFromSlice(a.IP); ok {
+			all = append(all, Addr{
+				Index: int32(a.LinkIndex), Prefix: netip.PrefixFrom(ip, bits),
+				proto: uint8(a.Protocol), Scope: uint8(a.Scope), Flags: uint32(a.Flags),
+			})
+		}
 	}
 	return all, nil
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net/netip"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
@@ -72,6 +74,33 @@ func TestLibraryDefaultsAreNotApplied(t *testing.T) {
 	addrs, err := netlink.AddrList(nil, unix.AF_INET)
 	if err != nil || len(addrs) != 1 || addrs[0].Broadcast != nil {
 		t.Errorf("got %#v, %v; want one address without a broadcast address", addrs, err)
+	}
+}
+
+// Addresses uses the library's decoder and notifications use ParseAddr. If they disagreed, the
+// reconciler would see changes that did not happen.
+func TestAddressDecodersAgree(t *testing.T) {
+	h, w := newNamespace(t)
+	must(t, w.AddLink(testBridge))
+	link, err := netlink.LinkByName("br0")
+	must(t, err)
+	for _, p := range [][3]string{
+		{"10.0.0.2/24", "10.1.0.2/32", "10.2.0.0/16"},
+		{"fd00::2/64", "fd01::2/128", "fd02::/48"},
+	} {
+		must(t, h.replaceAddress(int32(link.Attrs().Index), netip.MustParsePrefix(p[0]), protoHeddle))
+		must(t, netlink.AddrAdd(link, &netlink.Addr{
+			IPNet: ipNet(netip.MustParsePrefix(p[1])), Peer: ipNet(netip.MustParsePrefix(p[2])),
+		}))
+	}
+	var want []Addr
+	must(t, h.Dump(rawnl.Request(unix.RTM_GETADDR, 0, make([]byte, unix.SizeofIfAddrmsg)), func() { want = nil },
+		func(b []byte) {
+			a, _ := ParseAddr(b)
+			want = append(want, a)
+		}))
+	if got, err := h.Addresses(); err != nil || len(got) != 4 || !slices.Equal(got, want) {
+		t.Errorf("got %+v, %v; want the 4 addresses %+v", got, err, want)
 	}
 }
 

@@ -32,7 +32,7 @@ func (h *Conn) Floating() (map[netip.Addr]time.Duration, error) {
 			times := rawnl.Attribute(b, unix.IFA_CACHEINFO)
 			if len(times) >= unix.SizeofIfaCacheinfo &&
 				rawnl.U32(rawnl.Attribute(b, unix.IFA_RT_PRIORITY)) == floatingMetric {
-				all[a.Prefix.Addr()] = time.Duration(rawnl.U32(times[4:])) * time.Second
+				all[a.Prefix.Addr()] = time.Duration(nl.DeserializeIfaCacheInfo(times).Valid) * time.Second
 			}
 		})
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -83,13 +84,14 @@ func ParseRoute(b []byte) (r Route, ok bool) {
 	if len(b) < unix.SizeofRtMsg {
 		return r, false
 	}
-	r.Table, r.protocol, r.Kind = uint32(b[4]), b[5], b[7]
-	if rawnl.U32(b[8:])&unix.RTM_F_CLONED != 0 {
+	head := nl.DeserializeRtMsg(b)
+	r.Table, r.protocol, r.Kind = uint32(head.Table), head.Protocol, head.Type
+	if head.Flags&unix.RTM_F_CLONED != 0 {
 		// A cached path MTU inherits the protocol of its route, but belongs to the kernel.
 		r.protocol = unix.RTPROT_UNSPEC
 	}
 	dst := netip.IPv4Unspecified()
-	if b[0] == unix.AF_INET6 {
+	if head.Family == unix.AF_INET6 {
 		dst = netip.IPv6Unspecified()
 	}
 	for t, v := range rawnl.Attributes(b[unix.SizeofRtMsg:]) {
@@ -112,7 +114,7 @@ func ParseRoute(b []byte) (r Route, ok bool) {
 			r.MTU = int(rawnl.U32(rawnl.Attribute(v, unix.RTAX_MTU)))
 		}
 	}
-	r.Prefix = netip.PrefixFrom(dst, int(b[1]))
+	r.Prefix = netip.PrefixFrom(dst, int(head.Dst_len))
 	return r, r.Prefix.IsValid()
 }
 
@@ -142,7 +144,7 @@ func (r *Route) Row(ns datapath.NS, link string) (row datapath.Route, ok bool) {
 
 // Routes returns the routes in all tables of the namespace.
 func (h *Conn) Routes() (all []Route, err error) {
-	err = h.Dump(rawnl.Request(unix.RTM_GETROUTE, 0, make([]byte, unix.SizeofRtMsg)),
+	err = h.Dump(rawnl.Request(unix.RTM_GETROUTE, 0, new(nl.RtMsg).Serialize()),
 		func() { all = all[:0] }, func(b []byte) {
 			if r, ok := ParseRoute(b); ok {
 				all = append(all, r)
@@ -159,11 +161,12 @@ func (h *Conn) RouteTo(a netip.Addr) (r Route, err error) {
 	if !a.IsValid() {
 		return r, unix.EINVAL
 	}
-	head := make([]byte, unix.SizeofRtMsg)
-	head[0], head[1] = Family(a), uint8(a.BitLen())
-	err = h.Get(rawnl.Request(unix.RTM_GETROUTE, 0, head).Bytes(unix.RTA_DST, a.AsSlice()),
-		func(b []byte) {
-			r, _ = ParseRoute(b)
-		})
+	err = h.Get(routeLookup(a, 0), func(b []byte) { r, _ = ParseRoute(b) })
 	return r, err
+}
+
+// routeLookup returns the request for the route to an address. flags are unix.RTM_F_* values.
+func routeLookup(a netip.Addr, flags uint32) *rawnl.Message {
+	head := nl.RtMsg{RtMsg: unix.RtMsg{Family: Family(a), Dst_len: uint8(a.BitLen()), Flags: flags}}
+	return rawnl.Request(unix.RTM_GETROUTE, 0, head.Serialize()).Bytes(unix.RTA_DST, a.AsSlice())
 }

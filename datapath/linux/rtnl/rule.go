@@ -6,6 +6,7 @@ import (
 	"math"
 
 	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
@@ -51,29 +52,35 @@ func (w *Writer) rule(apply func(*netlink.Handle, *netlink.Rule) error, r datapa
 	return err
 }
 
-// ParseRule decodes a routing rule in ns. It reports false if the rule is not heddle's.
+// ParseRule decodes a notification about a routing rule in ns. It reports false if the rule is not
+// heddle's.
 func ParseRule(ns datapath.NS, b []byte) (r datapath.RuleKey, ok bool) {
 	if len(b) < unix.SizeofRtMsg {
 		return r, false
 	}
 	of := func(typ uint16) []byte { return rawnl.Attribute(b[unix.SizeofRtMsg:], typ) }
-	r = datapath.RuleKey{
-		NS: ns, IPv6: b[0] == unix.AF_INET6, Mark: uint16(rawnl.U32(of(unix.FRA_FWMARK))),
-	}
-	return r, rawnl.U8(of(unix.FRA_PROTOCOL)) == protoHeddle &&
-		rawnl.U32(of(unix.FRA_TABLE)) == tableOf(r.Mark)
+	return ruleKey(ns, netlink.Rule{
+		Family: int(nl.DeserializeRtMsg(b).Family), Mark: rawnl.U32(of(unix.FRA_FWMARK)),
+		Protocol: rawnl.U8(of(unix.FRA_PROTOCOL)), Table: int(rawnl.U32(of(unix.FRA_TABLE))),
+	})
+}
+
+// ruleKey returns the key of a rule in ns, and reports whether the rule is heddle's.
+func ruleKey(ns datapath.NS, r netlink.Rule) (datapath.RuleKey, bool) {
+	key := datapath.RuleKey{NS: ns, IPv6: r.Family == unix.AF_INET6, Mark: uint16(r.Mark)}
+	return key, r.Protocol == protoHeddle && r.Table == int(tableOf(key.Mark))
 }
 
 // RoutingRules returns heddle's routing rules. ns identifies the namespace of h.
 func (h *Conn) RoutingRules(ns datapath.NS) (all []datapath.RuleKey, err error) {
-	err = h.Dump(rawnl.Request(unix.RTM_GETRULE, 0, make([]byte, unix.SizeofRtMsg)),
-		func() { all = all[:0] }, func(b []byte) {
-			if r, ok := ParseRule(ns, b); ok {
-				all = append(all, r)
-			}
-		})
+	rules, err := list(h, func(n *netlink.Handle) ([]netlink.Rule, error) { return n.RuleList(netlink.FAMILY_ALL) })
 	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) { // the kernel may lack policy routing
 		return nil, fmt.Errorf("failed to list routing rules in %s: %w", ns, err)
+	}
+	for _, r := range rules {
+		if key, ours := ruleKey(ns, r); ours {
+			all = append(all, key)
+		}
 	}
 	return all, nil
 }

@@ -7,10 +7,12 @@ import (
 	"net/netip"
 	"slices"
 
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // Cookie returns the cookie of a namespace. Unlike an inode number, it is not reused until reboot.
@@ -32,17 +34,14 @@ func (s Sockets) Cookie(ns datapath.NS) (id uint64, err error) {
 
 // Constants from linux/sock_diag.h and linux/inet_diag.h.
 const (
-	sockDestroy = 21
-
 	inetDiagStorages = 2  // INET_DIAG_REQ_SK_BPF_STORAGES
-	inetDiagStorage  = 20 // INET_DIAG_SK_BPF_STORAGES
 	storageOfMap     = 1  // SK_DIAG_BPF_STORAGE_REQ_MAP_FD
 	storageValue     = 3  // SK_DIAG_BPF_STORAGE_MAP_VALUE
 	inetDiagID       = 4  // offset of struct inet_diag_sockid in struct inet_diag_msg
 	inetDiagIDSize   = 48 // size of struct inet_diag_sockid
 	inetDiagMessage  = 72 // size of struct inet_diag_msg
 
-	liveStates = busyStates | 1<<2 | 1<<5 // adds SYN_SENT and FIN_WAIT2
+	liveStates = busyStates | 1<<netlink.TCP_SYN_SENT | 1<<netlink.TCP_FIN_WAIT2
 )
 
 // CloseConnections aborts the TCP connections in a namespace for which match reports true. sockets
@@ -66,9 +65,9 @@ func (s Sockets) CloseConnections(
 			if len(m) < inetDiagMessage {
 				return
 			}
-			for _, kept := range netlink.Attributes(
-				netlink.Attribute(m[inetDiagMessage:], inetDiagStorage)) {
-				if value := netlink.Attribute(kept, storageValue); value != nil &&
+			for _, kept := range rawnl.Attributes(
+				rawnl.Attribute(m[inetDiagMessage:], netlink.INET_DIAG_SK_BPF_STORAGES)) {
+				if value := rawnl.Attribute(kept, storageValue); value != nil &&
 					match(value, endOf(family, m, true)) {
 					old = append(old, slices.Clone(m[inetDiagID:][:inetDiagIDSize]))
 				}
@@ -81,7 +80,7 @@ func (s Sockets) CloseConnections(
 			body := binary.NativeEndian.AppendUint32([]byte{family, unix.IPPROTO_TCP, 0, 0},
 				liveStates)
 			// ENOENT means that the connection has already closed.
-			if err := c.Do(netlink.Request(sockDestroy, 0, append(body, id...))); err != nil &&
+			if err := c.Do(rawnl.Request(nl.SOCK_DESTROY, 0, append(body, id...))); err != nil &&
 				!errors.Is(err, unix.ENOENT) {
 				return fmt.Errorf("failed to close a connection in %s: %w", ns, err)
 			}

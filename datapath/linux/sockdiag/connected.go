@@ -7,25 +7,22 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 	"github.com/heddle-net/heddle/datapath/linux/netns"
 )
 
 // busyStates is the set of TCP states (net/tcp_states.h) in which a connection may still have data
 // to deliver. It includes closing states in which sent data is not yet acknowledged.
-const busyStates = 1<<1 | // ESTABLISHED
-	1<<3 | // SYN_RECV
-	1<<4 | // FIN_WAIT1
-	1<<8 | // CLOSE_WAIT
-	1<<9 | // LAST_ACK
-	1<<11 // CLOSING
+const busyStates = 1<<netlink.TCP_ESTABLISHED | 1<<netlink.TCP_SYN_RECV | 1<<netlink.TCP_FIN_WAIT1 |
+	1<<netlink.TCP_CLOSE_WAIT | 1<<netlink.TCP_LAST_ACK | 1<<netlink.TCP_CLOSING
 
 // Constants from linux/inet_diag.h.
 const (
-	sockDiagByFamily = 20
 	inetDiagBytecode = 1
 	inetDiagSource   = 7  // INET_DIAG_BC_S_COND
 	inetDiagRequest  = 56 // size of struct inet_diag_req_v2
@@ -70,9 +67,9 @@ func (s Sockets) Connected(ns datapath.NS, ips []netip.Addr) (is bool, err error
 }
 
 // open opens a sock_diag socket in a namespace.
-func (s Sockets) open(ns datapath.NS) (c *netlink.Conn, err error) {
+func (s Sockets) open(ns datapath.NS) (c *rawnl.Conn, err error) {
 	err = s.places.Do(ns, func() (err error) {
-		c, err = netlink.Dial(unix.NETLINK_INET_DIAG)
+		c, err = rawnl.Dial(unix.NETLINK_INET_DIAG)
 		return err
 	})
 	return c, err
@@ -80,19 +77,19 @@ func (s Sockets) open(ns datapath.NS) (c *netlink.Conn, err error) {
 
 // socketsOf returns a request for the sockets of a protocol in the given states. more is the bit
 // mask of additional attributes to report (idiag_ext).
-func socketsOf(family, protocol uint8, states uint32, more uint8) *netlink.Message {
+func socketsOf(family, protocol uint8, states uint32, more uint8) *rawnl.Message {
 	body := make([]byte, inetDiagRequest)
 	body[0], body[1], body[inetDiagExt] = family, protocol, more
 	binary.NativeEndian.PutUint32(body[4:], states)
-	return netlink.Request(sockDiagByFamily, 0, body)
+	return rawnl.Request(nl.SOCK_DIAG_BY_FAMILY, 0, body)
 }
 
 // hasUnread reports whether any UDP socket has unread packets. It does not filter by address,
 // because most UDP sockets are bound to the wildcard.
-func hasUnread(c *netlink.Conn, family uint8) (is bool, err error) {
+func hasUnread(c *rawnl.Conn, family uint8) (is bool, err error) {
 	const anyState = 1<<32 - 1
 	err = c.Dump(socketsOf(family, unix.IPPROTO_UDP, anyState, 0), func() {}, func(m []byte) {
-		is = is || len(m) >= inetDiagUnread+4 && netlink.U32(m[inetDiagUnread:]) > 0
+		is = is || len(m) >= inetDiagUnread+4 && rawnl.U32(m[inetDiagUnread:]) > 0
 	})
 	if errors.Is(err, unix.ENOENT) { // the kernel lacks udp_diag
 		return false, nil
@@ -101,7 +98,7 @@ func hasUnread(c *netlink.Conn, family uint8) (is bool, err error) {
 }
 
 // hasConnection reports whether an active TCP connection has the local address ip.
-func hasConnection(c *netlink.Conn, family uint8, ip netip.Addr) (is bool, err error) {
+func hasConnection(c *rawnl.Conn, family uint8, ip netip.Addr) (is bool, err error) {
 	all := socketsOf(family, unix.IPPROTO_TCP, busyStates, 0).Bytes(inetDiagBytecode, localAddrFilter(ip))
 	err = c.Dump(all, func() {}, func([]byte) { is = true })
 	return is, err

@@ -5,10 +5,11 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
+	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // Connection is an established TCP connection, as seen from its local end.
@@ -17,10 +18,8 @@ type Connection struct {
 	Sent, Received uint64 // bytes acknowledged by the peer, and bytes received
 }
 
-// INET_DIAG_INFO and offsets in its struct tcp_info (linux/tcp.h).
+// Offsets in struct tcp_info (linux/tcp.h).
 const (
-	inetDiagInfo  = 2
-	askInfo       = 1 << (inetDiagInfo - 1)
 	bytesAcked    = 120
 	bytesReceived = 128
 	inetDiagExt   = 2 // offset of idiag_ext in struct inet_diag_req_v2
@@ -35,13 +34,12 @@ func (s Sockets) Connections(ns datapath.NS) (all []Connection, err error) {
 	defer c.Close()
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
 		before := len(all)
-		const established = 1 << 1
-		m := socketsOf(family, unix.IPPROTO_TCP, established, askInfo)
+		m := socketsOf(family, unix.IPPROTO_TCP, 1<<netlink.TCP_ESTABLISHED, 1<<(netlink.INET_DIAG_INFO-1))
 		err := c.Dump(m, func() { all = all[:before] }, func(m []byte) {
 			if len(m) < inetDiagMessage {
 				return
 			}
-			info := netlink.Attribute(m[inetDiagMessage:], inetDiagInfo)
+			info := rawnl.Attribute(m[inetDiagMessage:], netlink.INET_DIAG_INFO)
 			if len(info) < bytesReceived+8 {
 				return
 			}
@@ -58,10 +56,10 @@ func (s Sockets) Connections(ns datapath.NS) (all []Connection, err error) {
 	return all, nil
 }
 
-// endOf returns the local or, if far is set, the remote address in a struct inet_diag_msg.
-func endOf(family byte, m []byte, far bool) netip.AddrPort {
+// endOf returns the local or, if remote is set, the remote address in a struct inet_diag_msg.
+func endOf(family byte, m []byte, remote bool) netip.AddrPort {
 	port, at := m[inetDiagID:], m[inetDiagID+4:]
-	if far {
+	if remote {
 		port, at = port[2:], at[16:]
 	}
 	size := 16
