@@ -57,7 +57,7 @@ func serveMock(t *testing.T, at string) *mock {
 }
 
 // A token holder can make a manager dial only its own addresses, and only heddle's ports.
-func TestAManagerDialsBackToTheCallerAlone(t *testing.T) {
+func TestDialBackReachesOnlyTheCaller(t *testing.T) {
 	a, tok := found(t)
 	own, other := serveMock(t, "127.0.0.1:0"), serveMock(t, "127.0.0.1:0")
 	foreign := serveMock(t,

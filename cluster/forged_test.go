@@ -13,7 +13,7 @@ import (
 
 // A removed manager still knows the CA key. No certificate that it signs makes it a manager or a
 // member, or lets it impersonate another node.
-func TestARemovedManagerSignsForItself(t *testing.T) {
+func TestRemovedManagerCannotForgeCertificates(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
 	gone, victim := hosts[0], hosts[1]

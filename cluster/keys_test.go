@@ -13,7 +13,7 @@ import (
 
 // Removing a node rotates the gossip key. Nobody encrypts with the new key while a member lacks it,
 // and a new leader continues the rotation.
-func TestTheGossipKeyIsReplaced(t *testing.T) {
+func TestNodeRemovalRotatesGossipKey(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
 	var tok overlay.TokenReply
@@ -86,7 +86,7 @@ func TestDueKeysAreRotated(t *testing.T) {
 
 // Members that cannot confirm the keys, because they are too old or unreachable, delay a rotation
 // only for a limited time.
-func TestTheGossipKeyWaitsForAWhile(t *testing.T) {
+func TestGossipKeyRotationTimesOutOnMembers(t *testing.T) {
 	older := overlay.Hello{Version: "0.5.0", Reads: maps.Clone(overlay.Reads())}
 	older.Reads["level"] = overlay.Range{Min: 1, Max: keyLevel - 1}
 	for _, tc := range []struct {

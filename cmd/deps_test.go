@@ -235,7 +235,7 @@ func TestEveryRuleFailsWhenBroken(t *testing.T) {
 }
 
 // `go install` refuses a module that replaces or excludes others.
-func TestGoInstallTakesTheModule(t *testing.T) {
+func TestModuleSupportsGoInstall(t *testing.T) {
 	b, err := os.ReadFile("../go.mod")
 	if err != nil {
 		t.Fatal(err)

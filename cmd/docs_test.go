@@ -9,7 +9,7 @@ import (
 )
 
 // Every test that the pages on security and faults name is where they say.
-func TestPagesNameTests(t *testing.T) {
+func TestDocsCiteExistingTests(t *testing.T) {
 	for _, page := range []string{"security", "failure-modes"} {
 		t.Run(page, func(t *testing.T) { namesTests(t, "../docs/"+page+".md") })
 	}

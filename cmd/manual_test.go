@@ -16,7 +16,7 @@ var (
 )
 
 // What the manual's pages link to is there, and so are the files that docs/architecture.md names.
-func TestTheManualNamesFilesThatExist(t *testing.T) {
+func TestDocsLinkToExistingFiles(t *testing.T) {
 	links := 0
 	err := filepath.WalkDir("..", func(page string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || filepath.Ext(page) != ".md" {

@@ -22,7 +22,7 @@ func promtool(t *testing.T, args ...string) {
 	}
 }
 
-func TestPrometheusTakesItsFiles(t *testing.T) {
+func TestPrometheusAcceptsShippedFiles(t *testing.T) {
 	testenv.NeedTools(t, "promtool")
 	promtool(t, "check", "config", "prometheus.yml")
 	promtool(t, "check", "rules", "--lint-fatal", "heddle.rules.yml")
@@ -53,7 +53,7 @@ func dashboardQueries(t *testing.T) (all []string) {
 	return all
 }
 
-func TestTheBoardAsksWhatPrometheusReads(t *testing.T) {
+func TestGrafanaQueriesAreValidPromQL(t *testing.T) {
 	testenv.NeedTools(t, "promtool")
 	var rules strings.Builder
 	rules.WriteString("groups:\n- name: board\n  rules:\n")

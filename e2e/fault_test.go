@@ -380,7 +380,7 @@ func TestTheKernelIsRepaired(t *testing.T) {
 }
 
 // VXLAN frames from a host outside the cluster are dropped and counted.
-func TestFramesOfStrangersAreDroppedAndCounted(t *testing.T) {
+func TestUnknownVTEPFramesAreDroppedAndCounted(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1})
 	a, b, stranger := w.Host(1), w.Host(2), w.Host(3)

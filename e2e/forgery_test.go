@@ -19,7 +19,7 @@ import (
 
 // Spoofed frames are dropped, and counted by kind, on the sender's node. Legitimate frames are not,
 // however the workload obtained its addresses.
-func TestForgingWorkload(t *testing.T) {
+func TestSpoofedFramesAreDropped(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	a, b := w.Host(4), w.Host(5)

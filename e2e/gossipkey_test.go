@@ -15,7 +15,7 @@ import (
 
 // Removing a node rotates the gossip key, and no member appears to fail during the rotation. A node
 // that was down at the time cannot gossip until a manager gives it the new key.
-func TestTheGossipKeyIsReplaced(t *testing.T) {
+func TestNodeRemovalRotatesGossipKey(t *testing.T) {
 	t.Parallel() // mostly idle
 	w := start(t, cluster.Config{Managers: 1, Workers: 3})
 	m, stays, out, sleeps := w.Host(1), w.Host(2), w.Host(3), w.Host(4)

@@ -49,7 +49,7 @@ func TestServiceSpecs(t *testing.T) {
 	}
 }
 
-func TestPortsThatClash(t *testing.T) {
+func TestPortConflicts(t *testing.T) {
 	one, two := addr("192.0.2.1"), addr("192.0.2.2")
 	for _, c := range []struct {
 		a, b Publish

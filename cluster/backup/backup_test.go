@@ -153,7 +153,7 @@ func TestBadFiles(t *testing.T) {
 }
 
 // A truncated or modified backup either fails to open or yields the original state.
-func TestDamageIsSeen(t *testing.T) {
+func TestCorruptionIsDetected(t *testing.T) {
 	key, want := keyPair(t), snapshot(t)
 	for name, b := range map[string][]byte{"open": write(t), "encrypted": write(t, key.Recipient())} {
 		for i := range b {

@@ -87,7 +87,7 @@ func handshake(server, client *tls.Config) (seen Subject, serverErr, clientErr e
 	return seen, serverErr, clientErr
 }
 
-func TestWhoMayConnect(t *testing.T) {
+func TestTLSAuthorization(t *testing.T) {
 	c, other := newCluster(t, "c1"), newCluster(t, "c2")
 	impostor := newCluster(t, "c1") // same name, different CA
 	m, m2 := c.node(overlay.Manager, 1, now), c.node(overlay.Manager, 1, now)

@@ -35,7 +35,7 @@ func written(t *testing.T, commands ...string) *member {
 }
 
 // Any corruption of the log is detected before it causes a panic or is acted on.
-func TestALostLogIsFound(t *testing.T) {
+func TestLogCorruptionIsDetected(t *testing.T) {
 	m, other := written(t, "first"), written(t, strings.Split(strings.Repeat("x", 20), "")...)
 	path := filepath.Join(m.dir, logFile)
 	old := disktest.Read(t, path)
@@ -194,7 +194,7 @@ func TestALearnerRefusesVotes(t *testing.T) {
 }
 
 // A manager whose disk was full restarts on the same log, in the same process.
-func TestAFullDiskIsLeftBehind(t *testing.T) {
+func TestRestartAfterFullDisk(t *testing.T) {
 	g := newGroup(t, 1)
 	g.up()
 	g.propose("a")

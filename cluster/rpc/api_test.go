@@ -401,7 +401,7 @@ func TestRoutesByRole(t *testing.T) {
 }
 
 // Only managers may forward requests, and a grant always goes to the caller.
-func TestSpeakingForOthers(t *testing.T) {
+func TestOnlyManagersForwardRequests(t *testing.T) {
 	c := newCluster(t)
 	m := c.serve(overlay.Manager, newStub())
 	victim := c.node(overlay.Worker).Identity().Node

@@ -197,7 +197,7 @@ func TestAwait(t *testing.T) {
 	}
 }
 
-func TestFactsNeverGoBack(t *testing.T) {
+func TestRevisionNeverDecreases(t *testing.T) {
 	w := idle(WatcherConfig{Client: NewClient("", nil, nil)}, &overlay.ClusterState{V: 1, Level: 1, Place: place, Revision: 9})
 	full := func(p overlay.Place, rev uint64) overlay.Delta {
 		return overlay.Delta{V: 1, Revision: rev, Full: &overlay.ClusterState{V: 1, Level: 1, Place: p, Revision: rev}}

@@ -282,7 +282,7 @@ func TestNodeLabels(t *testing.T) {
 	}
 }
 
-func TestDeadTokensArePruned(t *testing.T) {
+func TestUnusableTokensArePruned(t *testing.T) {
 	w := cluster3(t)
 	for i := range maxDeadTokens + 10 {
 		name := "t" + strings.Repeat("x", i%7) + string(rune('a'+i%26)) + strings.Repeat("y", i/26)

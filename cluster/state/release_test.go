@@ -20,7 +20,7 @@ func (w *world) next(node string, at int64, g GrantLease) (string, error) {
 	return grantsText(overlay.Lease{Grants: w.leaseOf("blue", node).Grants[len(before):]}), nil
 }
 
-func TestReleasedAddressesRest(t *testing.T) {
+func TestReleasedAddressCooldown(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue", "10.1.0.0/29")) // .2 to .6
 	w.do(GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 3, Now: now})

@@ -144,7 +144,7 @@ func TestPublishedPorts(t *testing.T) {
 	want("a removed one's", ports(published("h", 443)), "443/tcp/ingress")
 }
 
-func TestNoPortIsLeft(t *testing.T) {
+func TestDynamicPortsExhausted(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("blue", "10.0.0.0/16"))
 	n := overlay.LastDynamicPort - overlay.FirstDynamicPort + 1

@@ -22,7 +22,7 @@ func (w *world) step(all func(since uint64) bool) bool {
 // Nodes receive the cluster state at different times during a signing key rotation, and one is
 // offline throughout. Every node always accepts the others' leases and identities, and in the end
 // the first key is rejected.
-func TestStatementsCountWhileTheSigningKeyChanges(t *testing.T) {
+func TestStatementsStayValidDuringKeyRotation(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := cluster3(t)
 		w.do(join("gone", "wt"), RemoveNode{Node: nid("gone"), Now: now}, network4("a", "10.1.0.0/24"))

@@ -32,7 +32,7 @@ func taint(v reflect.Value) {
 }
 
 // Strings from other nodes cannot inject terminal escape sequences into any table or message.
-func TestWhatIsShownIsPrintable(t *testing.T) {
+func TestOutputEscapesControlCharacters(t *testing.T) {
 	d := startFake(t)
 	for _, rows := range []any{&d.networks, &d.nodes, &d.tokens, &d.endpoints, &d.services} {
 		taint(reflect.ValueOf(rows))

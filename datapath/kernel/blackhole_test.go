@@ -43,7 +43,7 @@ func TestBlackholeRoutes(t *testing.T) {
 }
 
 // The kernel answers a route lookup with a different error for each type of dropping route.
-func TestWayToNamesTheDroppingRoute(t *testing.T) {
+func TestLookupRouteNamesBlackholeRoute(t *testing.T) {
 	h := underlay(t, 1)[0]
 	ns := h.Workload(t, "web")
 	ip(t, ns.Path, "link", "set", "lo", "up")

@@ -243,7 +243,7 @@ func TestPluginCannotTakeHostLink(t *testing.T) {
 
 // A parent in passthru mode is refused to a second workload, even if the host has a link with the
 // name that the second one would get.
-func TestALinkIsHadAlone(t *testing.T) {
+func TestPassthruParentIsExclusive(t *testing.T) {
 	h := newHost(t)
 	h.Wire(t, "wire")
 	if !strings.Contains(ip(t, h.lab.Path("host"), "-o", "link"), "eth0") {

@@ -51,7 +51,7 @@ func newNode(t *testing.T) *node {
 
 // A conflicting object is named in a one-line error and left alone. The network comes up once it is
 // removed.
-func TestWhatStandsInTheWay(t *testing.T) {
+func TestConflictingObjectsAreReported(t *testing.T) {
 	table := &nftables.Table{Name: "heddle", Family: nftables.TableFamilyINet}
 	for _, tt := range []struct {
 		name        string
@@ -248,7 +248,7 @@ func TestInterfaceNameIsReused(t *testing.T) {
 
 // The host may have links with the same names as heddle's, which are in other namespaces. Before
 // 6.2, Linux looks up the name of a new link in the namespace of the request.
-func TestTheHostHasALinkOfTheDevicesName(t *testing.T) {
+func TestHostLinkWithSameName(t *testing.T) {
 	n := newNode(t)
 	ip(t, hostPath(n.host), "link", "add", n.o.Config().Links[1].Name, "type", "bridge")
 	n.apply(t)

@@ -214,7 +214,7 @@ func clearText(frames [][]byte) (out [][]byte) {
 }
 
 // Whatever is deleted under traffic, nothing is sent in clear text, and traffic recovers.
-func TestSealedStaysSealed(t *testing.T) {
+func TestNoCleartextDuringRepair(t *testing.T) {
 	s := startEncrypted(t, underlay(t, 2))
 	n, other := s.nodes[0], s.nodes[1]
 	taps := []func() [][]byte{capture(t, hostPath(n.host), "eth0"), capture(t, hostPath(other.host), "eth0")}

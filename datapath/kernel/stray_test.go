@@ -47,7 +47,7 @@ func sendIP(t testing.TB, path, proto string, from, to netip.Addr, b []byte) {
 }
 
 // A packet that belongs to no connection is not masqueraded, so it must not leave its network.
-func TestStraysOfWorkloadsStayInside(t *testing.T) {
+func TestInvalidPacketsStayInNetwork(t *testing.T) {
 	n, client, w1, _ := published(t)
 	n.publish(t)
 	const echoReply4, echoReply6 = "\x00\x00\xff\xff\x00\x00\x00\x00", "\x81\x00\x00\x00\x00\x01\x00\x01"
@@ -177,7 +177,7 @@ func parseSent(f []byte) (s sent, ok bool) {
 }
 
 // Other hosts on the segment cannot reach ports on the host's loopback addresses.
-func TestNobodyElseReachesTheLoopback(t *testing.T) {
+func TestLoopbackIsUnreachableFromOtherHosts(t *testing.T) {
 	n, client, _, _ := published(t)
 	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}},
 		datapathtest.Published{Proto: "udp", At: netip.MustParseAddr("127.0.0.1"), Port: 8081, Target: 80, Ns: []int{1}})

@@ -123,7 +123,7 @@ func TestRoamedPeerKeepsEndpoint(t *testing.T) {
 
 // Packets from a WireGuard peer that has no lease in the network are dropped and counted. WireGuard
 // itself drops those with another peer's source address.
-func TestSealedForged(t *testing.T) {
+func TestWireGuardPeerWithoutLeaseIsDropped(t *testing.T) {
 	s := startEncrypted(t, underlay(t, 3))
 	c := s.config(0)
 	c.Filters[0].Allowed = slices.DeleteFunc(c.Filters[0].Allowed, func(a datapath.Allow) bool { return a.Source == inner(2) })
@@ -298,7 +298,7 @@ func TestProcessHangs(t *testing.T) {
 }
 
 // A process that is slow to respond but still carries packets is not treated as hung.
-func TestASlowProcessLives(t *testing.T) {
+func TestSlowWireGuardProcessIsNotKilled(t *testing.T) {
 	s := startUserspace(t)
 	n := s.nodes[0]
 	name := n.o.Tunnel(0)

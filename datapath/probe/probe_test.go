@@ -177,7 +177,7 @@ func TestCommand(t *testing.T) {
 }
 
 // On timeout, the command is killed with all of its children.
-func TestTheGroupIsKilled(t *testing.T) {
+func TestTimeoutKillsProcessGroup(t *testing.T) {
 	ns := newNamespace(t)
 	file := filepath.Join(t.TempDir(), "pids")
 	err := Command(within(t, 500*time.Millisecond), ns, fmt.Sprintf("sleep 100 & echo $! >>%[1]s; sh -c 'sleep 100 & echo $! >>%[1]s; wait'", file))

@@ -15,10 +15,10 @@ import (
 // iptables or ethtool, which are not installed. Each VM has one CPU, so two share the work.
 func TestTheDataPathOnDebiansKernel(t *testing.T) {
 	w := common(t)
-	const most, never = "^TestCases$", "TestRepairedAtOnce|TestSettingsAreRepaired|TestTenThousand|TestProcessHangs|TestASlowProcess|TestIptablesRulesThatDrop|TestFastPathWithoutOffloads"
+	const most, never = "^TestCases$", "TestRepairedAtOnce|TestSettingsAreRepaired|TestTenThousand|TestProcessHangs|TestSlowWireGuardProcessIsNotKilled|TestIptablesRulesThatDrop|TestFastPathWithoutOffloads"
 	rest := "."
 	if testing.Short() {
-		rest = "TestSealedForged|TestForgedFrames|TestRestart|TestFeatures|TestWhatStandsInTheWay|TestTheHostHasALink|TestSocketsSee|TestSocketsOutlive|TestALinkIsHadAlone|TestFastPathOverRestarts"
+		rest = "TestWireGuardPeerWithoutLeaseIsDropped|TestForgedFrames|TestRestart|TestFeatures|TestConflictingObjectsAreReported|TestHostLinkWithSameName|TestSocketsSee|TestSocketsOutlive|TestPassthruParentIsExclusive|TestFastPathOverRestarts"
 	}
 	var both sync.WaitGroup
 	try := func(h *vm.Host, pick, skip string) {

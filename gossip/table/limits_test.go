@@ -17,7 +17,7 @@ func sized(number uint64, e int, ip string, bytes int) overlay.Claim {
 
 // An owner's records are limited in number and size, and the error names the limit. An existing
 // endpoint can always be deleted.
-func TestWhatAnOwnerMayHave(t *testing.T) {
+func TestPerOwnerLimits(t *testing.T) {
 	for _, tc := range []struct {
 		what   string
 		bytes  int
@@ -51,7 +51,7 @@ func TestWhatAnOwnerMayHave(t *testing.T) {
 }
 
 // The limits allow a node to replace 10,000 endpoints twice while this node is partitioned.
-func TestWhatPeopleBringHasRoom(t *testing.T) {
+func TestLimitsAllowChurnDuringPartition(t *testing.T) {
 	owner := publisher{own: map[int]overlay.Claim{}}
 	own, tb := New(), New()
 	const many = 10_000

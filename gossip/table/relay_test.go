@@ -12,7 +12,7 @@ import (
 
 // A relay may forward any subset of an owner's records, with any UpTo. That never removes a live
 // endpoint, and the next exchange with the owner fills all gaps.
-func TestARelayTakesNothingAway(t *testing.T) {
+func TestRelayCannotRemoveEndpoints(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		owner := publisher{own: map[int]overlay.Claim{}}
 		own, tb := New(), New()
@@ -68,7 +68,7 @@ func TestARelayTakesNothingAway(t *testing.T) {
 }
 
 // A batch without a signed record leaves no state, whoever sends it.
-func TestAnInventedOwner(t *testing.T) {
+func TestUnsignedBatchLeavesNoState(t *testing.T) {
 	tb := New()
 	for _, by := range []overlay.NodeID{a, b, ""} {
 		tb.MergeBatch(net, by, Batch{Owner: a, UpTo: overlay.Version{Incarnation: 7, Number: 7}})

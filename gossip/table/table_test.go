@@ -244,7 +244,7 @@ func TestRemoval(t *testing.T) {
 
 // An address is granted to A, released, and granted to B, and A then gets other addresses. B ends
 // up with it in every order of arrival, with or without A's tombstone.
-func TestAnAddressEndsWhereItWasGrantedLast(t *testing.T) {
+func TestAddressBelongsToLatestGrantee(t *testing.T) {
 	said := []overlay.Claim{
 		claim(a, 1, 1, 1, "10.0.0.1", 5),
 		claim(a, 1, 2, 1, "", 0),          // detached, then released

@@ -27,7 +27,7 @@ func TestProfilesRequireRoot(t *testing.T) {
 }
 
 // The metrics address must not expose the API or the debug endpoints.
-func TestTheMetricsAddressHasMetricsAlone(t *testing.T) {
+func TestMetricsAddressServesOnlyMetrics(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -19,7 +19,7 @@ import (
 )
 
 // A non-root user with access to the socket must not be able to make root run a command.
-func TestOnlyRootNamesAHealthCommand(t *testing.T) {
+func TestHealthCommandRequiresRoot(t *testing.T) {
 	testenv.NeedRoot(t)
 	dir, err := os.MkdirTemp("", "heddle-caller") // t.TempDir is not accessible to other users
 	if err != nil {

@@ -33,7 +33,7 @@ func (w *world) vtepsFor(mac overlay.MAC) (to []string) {
 
 // A node that claims a MAC address already in use receives none of its frames, and the conflict is
 // reported.
-func TestTheFirstWithAMACKeepsIt(t *testing.T) {
+func TestFirstClaimantKeepsMAC(t *testing.T) {
 	w := newWorld()
 	w.facts.Nodes[other], w.facts.Nodes[third] = overlay.Node{ID: other, Name: "bee", Number: 2}, overlay.Node{ID: third, Name: "sea", Number: 1}
 	w.nodes = map[overlay.NodeID]overlay.NodeRecord{third: {Name: "sea", DataPath4: netip.MustParseAddr("192.0.2.3"), MTU: 1500}}

@@ -199,7 +199,7 @@ func TestRangesOfPorts(t *testing.T) {
 
 // A host process keeps its port even if a service publishes it, and also while it restarts. A
 // client that binds the port briefly does not.
-func TestHostKeepsWhatItListensAt(t *testing.T) {
+func TestHostProcessKeepsListeningPort(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
 		sshd := datapath.Port{Proto: "tcp", Port: 80}

@@ -163,7 +163,7 @@ func TestReleaseOnAFullDisk(t *testing.T) {
 
 // A node that has not fetched all remote records may have entries that point to a removed node, so
 // it does not confirm the removal.
-func TestForgot(t *testing.T) {
+func TestRemovalIsConfirmedOnlyAfterSync(t *testing.T) {
 	for _, partial := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld()

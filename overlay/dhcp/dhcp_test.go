@@ -139,7 +139,7 @@ func (o oneTap) ListenAtTap(string, datapath.Owner, []unix.SockFilter) (*os.File
 	return o.File, nil
 }
 
-func TestAFloodIsAnsweredSlowly(t *testing.T) {
+func TestRepliesAreRateLimited(t *testing.T) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		t.Fatal(err)

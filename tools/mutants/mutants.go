@@ -19,7 +19,7 @@ var mutants = []mutant{
 	{
 		"a failed write is acknowledged", "cluster/raftnode/store.go",
 		[]string{"\t\tg.fail(err)\n\t\treturn err", "\t\treturn nil"},
-		"./cluster/raftnode TestAFullDiskIsLeftBehind",
+		"./cluster/raftnode TestRestartAfterFullDisk",
 	},
 	{
 		"a manager that lost its log votes", "cluster/raftnode/learner.go",
@@ -29,12 +29,12 @@ var mutants = []mutant{
 	{
 		"a rolled-back log is accepted", "cluster/raftnode/sound.go",
 		[]string{"; tx < want {", "; false && tx < want {"},
-		"./cluster/raftnode TestALostLogIsFound",
+		"./cluster/raftnode TestLogCorruptionIsDetected",
 	},
 	{
 		"a corrupt log entry is accepted", "cluster/raftnode/sound.go",
 		[]string{"!bytes.Equal(l.Extensions, checksum(&l))", "bytes.Equal(l.Extensions, nil)"},
-		"./cluster/raftnode TestALostLogIsFound",
+		"./cluster/raftnode TestLogCorruptionIsDetected",
 	},
 	{
 		"a torn file is opened", "internal/disk/open.go",
@@ -64,7 +64,7 @@ var mutants = []mutant{
 	{
 		"a released address is reused immediately", "cluster/state/tables.go",
 		[]string{"const cooldownSeconds = 60", "const cooldownSeconds = 0"},
-		"./cluster/state TestReleasedAddressesRest",
+		"./cluster/state TestReleasedAddressCooldown",
 	},
 	{
 		"a removed node's addresses are not fenced", "cluster/state/grant.go",
@@ -104,7 +104,7 @@ var mutants = []mutant{
 	{
 		"the cluster state's revision decreases", "cluster/rpc/watcher.go",
 		[]string{"next.Revision < old.Revision", "false"},
-		"./cluster/rpc TestFactsNeverGoBack",
+		"./cluster/rpc TestRevisionNeverDecreases",
 	},
 	{
 		"a record is accepted for addresses outside its lease", "overlay/trust.go",
@@ -124,7 +124,7 @@ var mutants = []mutant{
 	{
 		"a certificate from any CA is accepted", "cluster/pki/verify.go",
 		[]string{"return signs(ca, leaf)", "return true"},
-		"./cluster/pki TestWhoMayConnect",
+		"./cluster/pki TestTLSAuthorization",
 	},
 	{
 		"a removed manager's certificate is accepted", "cluster/pki/verify.go",
@@ -134,7 +134,7 @@ var mutants = []mutant{
 	{
 		"two workloads get the same address", "overlay/agent/leases/held.go",
 		[]string{"\t\t\t\th.holder(ip, used) != \"\" {", "\t\t\t\th.reserved[ip] {"},
-		"./overlay/agent/leases TestAnAddressIsOneWorkloads",
+		"./overlay/agent/leases TestAllocatedAddressesAreUnique",
 	},
 	{
 		"autolock does not encrypt the store", "overlay/agent/store/store.go",
@@ -149,11 +149,11 @@ var mutants = []mutant{
 	{
 		"a retired signing key stays valid", "cluster/state/signingkey.go",
 		[]string{"next.Signing, next.Resigning = t.Signing[:1], signingRotation{}", "next.Resigning = signingRotation{}"},
-		"./cluster/state TestStatementsCountWhileTheSigningKeyChanges",
+		"./cluster/state TestStatementsStayValidDuringKeyRotation",
 	},
 	{
 		"a gossip key is used before all members have it", "cluster/keys.go",
 		[]string{"return len(lack) == 0", "return true"},
-		"./cluster TestTheGossipKeyWaitsForAWhile",
+		"./cluster TestGossipKeyRotationTimesOutOnMembers",
 	},
 }

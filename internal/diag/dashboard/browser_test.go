@@ -171,7 +171,7 @@ const linesAvoidLabels = `(() => {
 	});
 })()`
 
-func TestThePage(t *testing.T) {
+func TestDashboardInBrowser(t *testing.T) {
 	browser := open(t, fakeCluster{time.Now(), 5, 3, 6})
 	for _, what := range []string{
 		shows("#summary", "5 nodes, 3 networks, 1 service, 30 endpoints: 3 problems"),
@@ -215,7 +215,7 @@ func TestThePage(t *testing.T) {
 	}
 }
 
-func TestALargeCluster(t *testing.T) {
+func TestDashboardWithLargeCluster(t *testing.T) {
 	browser := open(t, fakeCluster{time.Now(), 200, 12, 25})
 	began := time.Now()
 	until(t, browser, "document.querySelectorAll('.workload').length === 5000")
@@ -231,7 +231,7 @@ func TestALargeCluster(t *testing.T) {
 	t.Logf("5,000 endpoints loaded in %v; selecting a network took %.0f ms", time.Since(began), took)
 }
 
-func TestThePageIsSmall(t *testing.T) {
+func TestPageSizeIsBounded(t *testing.T) {
 	size := 0
 	files, err := embedded.ReadDir("page")
 	if err != nil {

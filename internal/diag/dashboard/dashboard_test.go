@@ -63,7 +63,7 @@ func status(t *testing.T, c *http.Client, address string) int {
 	return resp.StatusCode
 }
 
-func TestTheLinkOpensOnce(t *testing.T) {
+func TestLoginLinkIsSingleUse(t *testing.T) {
 	auth, key := OneTime()
 	s := httptest.NewServer(NewHandler(fakeSource{time.Now()}, auth))
 	defer s.Close()
@@ -89,7 +89,7 @@ func TestTheLinkOpensOnce(t *testing.T) {
 	}
 }
 
-func TestATokenOpensToMany(t *testing.T) {
+func TestTokenAllowsManySessions(t *testing.T) {
 	const token = "correct horse battery staple"
 	s := httptest.NewTLSServer(NewHandler(fakeSource{time.Now()}, ByToken(token)))
 	defer s.Close()

@@ -22,7 +22,7 @@ func TestChanges(t *testing.T) {
 	}
 }
 
-func TestBroken(t *testing.T) {
+func TestProblemDescriptions(t *testing.T) {
 	for _, c := range []struct{ got, want string }{
 		{brokenNode(overlay.NodeRow{Status: "ready"}), ""},
 		{brokenNode(overlay.NodeRow{Status: "down"}), "is unreachable"},

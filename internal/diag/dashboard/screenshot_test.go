@@ -14,7 +14,7 @@ import (
 	"github.com/heddle-net/heddle/overlay/traffic"
 )
 
-// screenshotForGuide writes TestThePage-guide.png, which is docs/images/dashboard.png.
+// screenshotForGuide writes TestDashboardInBrowser-guide.png, which is docs/images/dashboard.png.
 func screenshotForGuide(t *testing.T) {
 	browser := open(t, exampleCluster{fakeCluster{began: time.Now()}})
 	if err := chromedp.Do(browser, chromedp.EmulateViewport(960, 475)); err != nil {

@@ -10,7 +10,7 @@ import (
 const self, other, third = overlay.NodeID("aa"), overlay.NodeID("bb"), overlay.NodeID("cc")
 
 // A node that claims another node's WireGuard key becomes unreachable itself.
-func TestTheFirstWithAKeyKeepsIt(t *testing.T) {
+func TestFirstClaimantKeepsWireGuardKey(t *testing.T) {
 	var k Keys
 	keyed := func(keys ...byte) overlay.NodeRecord {
 		r := overlay.NodeRecord{WireGuard: &overlay.WireGuard{}}

@@ -114,7 +114,7 @@ func TestChoose(t *testing.T) {
 }
 
 // After any sequence of operations, an allocated address is unique, leased and not released.
-func TestAnAddressIsOneWorkloads(t *testing.T) {
+func TestAllocatedAddressesAreUnique(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		h, used, now := holding(), Used{}, time.Unix(1e9, 0)
 		for i := range rapid.IntRange(1, 30).Draw(t, "steps") {

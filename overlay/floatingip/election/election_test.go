@@ -183,7 +183,7 @@ func TestRequestRateInLargeCluster(t *testing.T) {
 	})
 }
 
-func TestWhatAVoterRefuses(t *testing.T) {
+func TestVoterRejections(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var v Voter
 		f := factsOf(3, 1)
