@@ -4,6 +4,7 @@ import (
 	"maps"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -15,7 +16,7 @@ import (
 
 const (
 	settingsPollInterval = 5 * time.Second
-	settingsPollBatch    = 8 // namespaces per poll
+	settingsPollBatch    = 4 // namespaces per poll
 	// settingsSettle is the delay after a notification. It merges bursts, and lets heddle finish
 	// its own changes.
 	settingsSettle = 200 * time.Millisecond
@@ -143,7 +144,9 @@ func (w *settingsWatch) nextBatch() (batch []datapath.NS) {
 	defer w.mu.Unlock()
 	w.due = slices.DeleteFunc(w.due, func(ns datapath.NS) bool { return w.watched[ns].settings == nil })
 	if len(w.due) == 0 {
-		w.due = slices.Collect(maps.Keys(w.watched))
+		w.due = slices.SortedFunc(maps.Keys(w.watched), func(a, b datapath.NS) int {
+			return strings.Compare(a.Path, b.Path)
+		})
 	}
 	n := min(len(w.due), settingsPollBatch)
 	batch, w.due = slices.Clone(w.due[:n]), w.due[n:]

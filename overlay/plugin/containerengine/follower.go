@@ -7,6 +7,7 @@ import (
 	"iter"
 	"log/slog"
 	"maps"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -167,13 +168,28 @@ func (f *Follower) Run(ctx context.Context) {
 		failedBefore = failed
 		f.setProblems(f.networkLoop, problems)
 		f.setProblems(f.workloadLoop, nil)
-		again := time.After
-		if errors.Is(err, ErrAbsent) { // this is permanent on most hosts
-			again = wake.Tick
+		if errors.Is(err, ErrAbsent) {
+			f.awaitSocket(ctx)
+			continue
 		}
 		select {
 		case <-ctx.Done():
-		case <-again(reconnectInterval):
+		case <-time.After(reconnectInterval):
+		}
+	}
+}
+
+// awaitSocket waits for the next poll at which the engine's socket exists, or until ctx is done.
+// Most hosts never run one of the engines, and a failed request costs far more than this check.
+func (f *Follower) awaitSocket(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-wake.Tick(reconnectInterval):
+		}
+		if _, err := os.Stat(f.Socket); !errors.Is(err, os.ErrNotExist) {
+			return
 		}
 	}
 }
