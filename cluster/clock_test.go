@@ -77,7 +77,7 @@ func TestNotYetValidCertificatesAreRenewed(t *testing.T) {
 }
 
 // A leader whose clock is skewed gives up leadership.
-func TestALeadersClockIsOff(t *testing.T) {
+func TestLeaderWithSkewedClockStepsDown(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
 	l.clock.Store(int64(200 * day))

@@ -6,7 +6,7 @@ import (
 )
 
 // A manager that has lost its log is a non-voter until it has caught up.
-func TestAManagerForgets(t *testing.T) {
+func TestManagerWithLostLogIsNonVoter(t *testing.T) {
 	hosts := three(t)
 	if err := hosts[1].do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)

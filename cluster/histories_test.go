@@ -23,7 +23,7 @@ func (w wrong) Apply(index uint64, entry []byte) (any, error) {
 
 // One of three managers diverges despite the same log. It is detected and halts, even across
 // restarts, until it has replicated the others' state.
-func TestAManagerWithAnotherStateStandsStill(t *testing.T) {
+func TestDivergedManagerHalts(t *testing.T) {
 	hosts := three(t)
 	f := hosts[0]
 	if f == leader(t, hosts) {

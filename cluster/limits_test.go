@@ -6,7 +6,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-func TestRoom(t *testing.T) {
+func TestObjectLimits(t *testing.T) {
 	for have, want := range map[int]overlay.Kind{
 		0: "", maxNetworks - 1: "", maxNetworks: overlay.Exhausted, maxNetworks + 1: overlay.Exhausted,
 	} {

@@ -8,7 +8,7 @@ import (
 
 // A manager is demoted and promoted again while it is down. Its log still lists it as a voter but
 // the others' does not, so it must rejoin Raft like a new manager.
-func TestAManagerMissesItsDemotion(t *testing.T) {
+func TestManagerDemotedWhileDownRejoinsRaft(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
 	off := hosts[0]

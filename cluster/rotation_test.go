@@ -67,7 +67,7 @@ func load(t *testing.T, hosts []*host) (down func(*host), stop func()) {
 // All keys are rotated while all nodes keep opening new connections. One node is slow to take them,
 // the leader stops midway, another node is offline throughout, and one joins with an older token.
 // No connection is refused.
-func TestAllKeysAreReplacedUnderLoad(t *testing.T) {
+func TestRotateAllKeysUnderLoad(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
 	var tok overlay.TokenReply
@@ -147,7 +147,7 @@ func TestAllKeysAreReplacedUnderLoad(t *testing.T) {
 }
 
 // A removed node's certificate is soon rejected by all managers and workers.
-func TestARemovalEndsTheCertificateEverywhere(t *testing.T) {
+func TestRemovalRevokesCertificateOnAllNodes(t *testing.T) {
 	hosts := three(t)
 	l := leader(t, hosts)
 	var tok overlay.TokenReply

@@ -22,7 +22,7 @@ import (
 // Clients on all hosts create, remove and inspect networks and services and attach workloads, while
 // successive leaders are killed, paused and partitioned. Every response must be one that a healthy
 // cluster could have returned. cluster/raftnode runs the same test in virtual time.
-func TestClientsAmidFaults(t *testing.T) {
+func TestLinearizableUnderFaults(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 3, Workers: 2})
 	w.ok(w.Host(4), "network", "create", "base", "--subnet", "10.200.0.0/22")

@@ -38,7 +38,7 @@ type doctorScenario struct {
 // Faults are injected one at a time into a healthy cluster. Doctor must report each one. After its
 // suggested command has run on the hosts that it names, the symptom and all findings must be gone.
 // If packets are lost, trace must report the stage that drops them.
-func TestDoctorMendsFaults(t *testing.T) {
+func TestDoctorFixesInjectedFaults(t *testing.T) {
 	w, all := doctorScenarios(t)
 	diagnosed, fixed := 0, 0
 	for _, f := range all {

@@ -175,7 +175,7 @@ func TestTheDaemonIsKilledInTheMiddleOfAnAttach(t *testing.T) {
 
 // A worker is partitioned, first briefly and then until it is considered dead. After the partition
 // heals, both sides learn the changes that they missed.
-func TestAWorkerIsCutOffAndComesBack(t *testing.T) {
+func TestWorkerCatchesUpAfterPartition(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2})
 	a, b := w.Host(2), w.Host(3)

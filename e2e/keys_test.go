@@ -28,7 +28,7 @@ type key struct {
 // traffic, new ones attach, and a worker polls the managers. One node hangs and then stays down
 // until the end, and the leader is killed halfway. No request fails, and every node ends up with
 // the new keys.
-func TestAllKeysAreReplaced(t *testing.T) {
+func TestRotateAllKeys(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 3, Workers: 3})
 	a, b, off := w.Host(4), w.Host(5), w.Host(6)

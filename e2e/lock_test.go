@@ -17,7 +17,7 @@ import (
 
 // With autolock, a manager's state is encrypted at rest, and a restarted manager waits for the
 // unlock key. Its workloads and the rest of the cluster keep running.
-func TestManagersAreLocked(t *testing.T) {
+func TestAutolock(t *testing.T) {
 	t.Parallel()
 	w := startHosts(t, cluster.Config{Managers: 3})
 	a, b, late := w.Host(1), w.Host(2), w.Host(3)

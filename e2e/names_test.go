@@ -356,7 +356,7 @@ func TestDNSWithMultipleNetworks(t *testing.T) {
 }
 
 // DNS queries sent while the daemon is restarting are answered once it is back.
-func TestARestartLosesNoQuestion(t *testing.T) {
+func TestRestartLosesNoDNSQueries(t *testing.T) {
 	t.Parallel()
 	w := common(t)
 	a, b := w.Host(4), w.Host(5)

@@ -134,7 +134,7 @@ func TestRecover(t *testing.T) {
 
 // The only manager's disk is rolled back to an older image. The manager recovers newer state from
 // the workers and allocates no address twice.
-func TestTheOnlyManagerIsSetBack(t *testing.T) {
+func TestSingleManagerDiskRollback(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2})
 	m, a, b := w.Host(1), w.Host(2), w.Host(3)

@@ -41,7 +41,7 @@ func (w world) copyState(from, to *lab.Host) {
 
 // When two hosts share an identity, the original keeps working, and the clone stays inactive and
 // explains the fix.
-func TestACopiedHostStandsStill(t *testing.T) {
+func TestClonedNodeIsFenced(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 2, Spare: 1})
 	m, a, b, twin := w.Host(1), w.Host(2), w.Host(3), w.Host(4)
@@ -74,7 +74,7 @@ func TestACopiedHostStandsStill(t *testing.T) {
 
 // A clone that starts while the original is down takes its place. The original stays inactive when
 // it returns.
-func TestAHostComesBackBesideItsCopy(t *testing.T) {
+func TestOriginalIsFencedAfterCloneTakesOver(t *testing.T) {
 	t.Parallel()
 	w := start(t, cluster.Config{Managers: 1, Workers: 1, Spare: 1})
 	m, b, twin := w.Host(1), w.Host(2), w.Host(3)

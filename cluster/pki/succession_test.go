@@ -40,7 +40,7 @@ func (c *cluster) renewed(n *Credentials, former [][]byte) *Credentials {
 
 // Nodes can connect across any number of CA rotations. A certificate from a previous CA is not
 // trusted unless its node is in the cluster state.
-func TestTheCAIsReplaced(t *testing.T) {
+func TestCARotation(t *testing.T) {
 	c := newCluster(t, "c1")
 	first := *c
 	m, w := c.node(overlay.Manager, 1, now), c.node(overlay.Worker, 1, now)

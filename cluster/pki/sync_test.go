@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/internal/disk/disktest"
 )
 
-func TestAnIdentityIsOnTheDisk(t *testing.T) {
+func TestIdentityIsSynced(t *testing.T) {
 	disktest.Unsynced(t, func(dir string, fail func()) error {
 		id, err := NewIdentity()
 		if err != nil {

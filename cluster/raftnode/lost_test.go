@@ -107,7 +107,7 @@ func TestCorruptSnapshotIsDetected(t *testing.T) {
 
 // One of the two managers that stored a write loses its log. It must not help elect the third,
 // which lacks the write. It regains its vote only after catching up.
-func TestWhoForgotHasNoVote(t *testing.T) {
+func TestManagerWithLostLogCannotVote(t *testing.T) {
 	g := newGroup(t, 3)
 	g.up()
 	g.propose("a")

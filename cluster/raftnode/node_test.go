@@ -405,7 +405,7 @@ func TestHungDisk(t *testing.T) {
 
 // While a leader's disk hangs, another manager leads. The old leader follows once its disk
 // recovers.
-func TestALeadersDiskHangsForAWhile(t *testing.T) {
+func TestFailoverWhileLeaderDiskHangs(t *testing.T) {
 	g := newGroup(t, 3)
 	g.up()
 	g.propose("a")

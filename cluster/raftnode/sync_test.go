@@ -11,7 +11,7 @@ import (
 	"github.com/heddle-net/heddle/internal/disk/disktest"
 )
 
-func TestAnEntryIsOnTheDisk(t *testing.T) {
+func TestLogEntryIsSynced(t *testing.T) {
 	disktest.Unsynced(t, func(dir string, fail func()) error {
 		s, err := openStore(dir)
 		if err != nil {

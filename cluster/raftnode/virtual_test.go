@@ -27,7 +27,7 @@ var (
 // Clients create, remove and read networks and services and lease addresses, while three managers
 // are killed, partitioned, lose their logs and suffer disk failures. The history must be
 // linearizable.
-func TestClientsAmidFaults(t *testing.T) {
+func TestLinearizableUnderFaults(t *testing.T) {
 	first, n := rand.Uint64(), *seeds
 	if *seed != 0 {
 		first, n = *seed, 1
@@ -63,7 +63,7 @@ func TestClientsAmidFaults(t *testing.T) {
 					t.Errorf("only %d of %d calls were answered", answered, all)
 				}
 				if err := w.Judge(); err != nil {
-					t.Errorf("%v\nrepeat it with: go test ./cluster/raftnode -run TestClientsAmidFaults -seed %d -count 20", err, first+i)
+					t.Errorf("%v\nrepeat it with: go test ./cluster/raftnode -run TestLinearizableUnderFaults -seed %d -count 20", err, first+i)
 				}
 			})
 		})

@@ -208,7 +208,7 @@ func TestRecoverRolledBackManager(t *testing.T) {
 
 // A rolled-back manager wrote new entries before the rollback was detected. Recovery keeps as much
 // of both histories as it can.
-func TestTwoHistories(t *testing.T) {
+func TestRecoverMergesDivergedHistories(t *testing.T) {
 	w := cluster3(t)
 	w.do(network4("old", "10.1.0.0/24"), network4("gone"))
 	back := &world{tb: t, s: New(), index: w.index}

@@ -183,7 +183,7 @@ func TestFastPathOverRestarts(t *testing.T) {
 	}
 }
 
-func TestFastPathThatCannotBeHad(t *testing.T) {
+func TestFastPathUnavailable(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	defer l.startTraffic(t)()
 	call := func(helper byte) []byte { return []byte{0x85, 0, 0, 0, helper, 0, 0, 0} }
@@ -210,7 +210,7 @@ func TestFastPathThatCannotBeHad(t *testing.T) {
 }
 
 // The host-stack bypass is disabled whenever it would skip the host's firewall or routing policy.
-func TestSecondStageGivesWay(t *testing.T) {
+func TestHostBypassRespectsHostPolicy(t *testing.T) {
 	l := newFastLab(t, bestStage())
 	host, free := hostPath(l.b.host), l.b.path().String()
 	run(t, host, "tc", "qdisc", "add", "dev", "eth0", "ingress")

@@ -77,7 +77,7 @@ func use(path string) error {
 }
 
 // Without the check, most of these files crash the process in bbolt.
-func TestDamageIsAnError(t *testing.T) {
+func TestCorruptFileReturnsError(t *testing.T) {
 	whole := sample(t)
 	random := rand.New(rand.NewPCG(1, 2))
 	changed := func(f func(b []byte) []byte) []byte { return f(bytes.Clone(whole)) }

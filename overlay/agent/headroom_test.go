@@ -11,7 +11,7 @@ import (
 
 // Without a manager, a node can attach as many more workloads as it has in the network, or as many
 // as the network's label specifies. It refills its lease when a manager is reachable again.
-func TestACutOffNodeCanGrow(t *testing.T) {
+func TestPartitionedNodeCanAttach(t *testing.T) {
 	for _, tt := range []struct {
 		had, more int
 		label     string

@@ -161,7 +161,7 @@ func TestDrainWaitsForStandbyAndConnections(t *testing.T) {
 	})
 }
 
-func TestWithoutManagersTheKernelAloneGoesOn(t *testing.T) {
+func TestLastActiveNodeAcceptsPacketsWithoutManagers(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.down = true
 		s.after(election.Term, "")
@@ -183,7 +183,7 @@ func TestFailingNodeReleasesAddress(t *testing.T) {
 	})
 }
 
-func TestAMachineThatComesLaterIsNamed(t *testing.T) {
+func TestLaterAddressConflictIsReported(t *testing.T) {
 	onSite(t, func(s *site) {
 		s.a.rival, s.b.rival = true, true
 		s.after(time.Second, "a")

@@ -4,17 +4,17 @@ var mutants = []mutant{
 	{
 		"a write is acknowledged before it is synced", "cluster/raftnode/store.go",
 		[]string{"BoltOptions: disk.Options()}", "BoltOptions: disk.Options(), NoSync: true}"},
-		"./cluster/raftnode TestAnEntryIsOnTheDisk",
+		"./cluster/raftnode TestLogEntryIsSynced",
 	},
 	{
 		"the node's store is not synced", "internal/disk/open.go",
 		[]string{"NoFreelistSync: true,", "NoFreelistSync: true, NoSync: true,"},
-		"./overlay/agent/store TestWhatIsSavedIsOnTheDisk",
+		"./overlay/agent/store TestSavesAreSynced",
 	},
 	{
 		"the identity file is not synced", "internal/disk/rewrite.go",
 		[]string{"errors.Join(err, to.Sync())", "err", "errors.Join(dir.Sync(), dir.Close())", "dir.Close()"},
-		"./cluster/pki TestAnIdentityIsOnTheDisk",
+		"./cluster/pki TestIdentityIsSynced",
 	},
 	{
 		"a failed write is acknowledged", "cluster/raftnode/store.go",
@@ -39,12 +39,12 @@ var mutants = []mutant{
 	{
 		"a torn file is opened", "internal/disk/open.go",
 		[]string{"return damaged(examine(f, st.Size()))", "return nil"},
-		"./internal/disk TestDamageIsAnError",
+		"./internal/disk TestCorruptFileReturnsError",
 	},
 	{
 		"a leader with a hung disk keeps leading", "cluster/raftnode/node.go",
 		[]string{"if v.disk.hangs() {", "if false {"},
-		"./cluster/raftnode TestALeadersDiskHangsForAWhile",
+		"./cluster/raftnode TestFailoverWhileLeaderDiskHangs",
 	},
 	{
 		"a former leader serves reads", "cluster/raftnode/propose.go",
@@ -144,7 +144,7 @@ var mutants = []mutant{
 	{
 		"a former CA's certificates are accepted", "cluster/pki/verify.go",
 		[]string{"\t\ts.Outdated = true\n", ""},
-		"./cluster/pki TestTheCAIsReplaced",
+		"./cluster/pki TestCARotation",
 	},
 	{
 		"a retired signing key stays valid", "cluster/state/signingkey.go",

@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/internal/disk/disktest"
 )
 
-func TestWhatIsSavedIsOnTheDisk(t *testing.T) {
+func TestSavesAreSynced(t *testing.T) {
 	disktest.Unsynced(t, func(dir string, fail func()) error {
 		s, err := Open(filepath.Join(dir, "node.db"), "")
 		if err != nil {

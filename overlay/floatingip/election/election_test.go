@@ -110,7 +110,7 @@ func (w *world) pass(d time.Duration) (holder int) {
 	return holder
 }
 
-func TestNeverTwoWhateverHappens(t *testing.T) {
+func TestAtMostOneActiveNode(t *testing.T) {
 	for seed := range uint64(20) {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, seed, 5)
