@@ -3,9 +3,9 @@
 package main
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 
 	"golang.org/x/sys/unix"
@@ -28,12 +28,12 @@ func openSockets(h *lab.Host, n int) error {
 		}
 		_, err = h.Start(lab.Command{Args: []string{"/proc/1/exe", socketsArg}, Stdout: w})
 		w.Close()
-		out, _ := io.ReadAll(r)
+		out, _ := bufio.NewReader(r).ReadString('\n')
 		r.Close()
 		if err != nil {
 			return err
 		}
-		if string(out) != "open" {
+		if out != "open\n" {
 			return fmt.Errorf("%s: failed to open sockets: %s", h.Name(), out)
 		}
 	}
@@ -49,8 +49,7 @@ func socketsMain() {
 		fmt.Print(err)
 		os.Exit(1)
 	}
-	fmt.Print("open")
-	os.Stdout.Close()
+	fmt.Println("open")
 	for {
 		_ = unix.Pause()
 	}

@@ -23,7 +23,7 @@ func (f *Fleet) Converge(ctx context.Context) error {
 }
 
 // awaitReady waits until the managers list all nodes as ready, and each of the hosts is connected
-// to a manager and sees all other nodes as alive.
+// to a manager and sees all other nodes as up. As for the managers, a suspected node is still up.
 func (f *Fleet) awaitReady(ctx context.Context, hosts []*lab.Host) error {
 	if err := poll(ctx, func() error { _, err := f.leader(ctx); return err }); err != nil {
 		return err
@@ -44,7 +44,7 @@ func (f *Fleet) awaitReady(ctx context.Context, hosts []*lab.Host) error {
 			return fmt.Errorf("%s has %d peers, want %d", h.Name(), len(s.Peers), len(f.members)-1)
 		}
 		for _, p := range s.Peers {
-			if p.State != "alive" {
+			if p.State != "alive" && p.State != "suspect" {
 				return fmt.Errorf("%s sees %s as %s", h.Name(), p.Name, p.State)
 			}
 		}

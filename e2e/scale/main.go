@@ -69,6 +69,9 @@ func (o options) run(ctx context.Context) error {
 		err = o.withFleet(ctx, o.nodes, o.daemons)
 	}
 	if o.workers > 0 && o.steps.MatchString("workers") && ctx.Err() == nil {
+		if o.logs != "" {
+			o.logs = filepath.Join(o.logs, "workers")
+		}
 		err = errors.Join(err, o.withFleet(ctx, fleet.Managers+1, o.lightweight))
 	}
 	return err

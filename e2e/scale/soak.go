@@ -106,20 +106,26 @@ du -sk /var/lib/heddle | cut -f1`
 
 // sample returns a host's current use of each resource.
 func sample(ctx context.Context, h *lab.Host) ([]float64, error) {
-	// Collect the garbage first, so that the heap size is that of the live objects.
-	if _, err := cluster.Fetch(ctx, h, "/debug/pprof/heap?gc=1"); err != nil {
+	// The profile starts with a garbage collection, and then reads the heap size. The metric would
+	// include the garbage of the profile itself.
+	profile, err := cluster.Fetch(ctx, h, "/debug/pprof/heap?gc=1&debug=1")
+	if err != nil {
 		return nil, err
+	}
+	var heap float64
+	_, size, _ := strings.Cut(string(profile), "# HeapAlloc = ")
+	if _, err := fmt.Sscan(size, &heap); err != nil {
+		return nil, fmt.Errorf("failed to read the heap size: %w", err)
 	}
 	m, err := cluster.Metrics(ctx, h)
 	if err != nil {
 		return nil, err
 	}
-	var values []float64
+	values := []float64{heap / 1024}
 	for _, metric := range []struct {
 		name string
 		unit float64
 	}{
-		{"go_memstats_heap_alloc_bytes", 1024},
 		{"process_resident_memory_bytes", 1024},
 		{"go_goroutines", 1},
 		{"process_open_fds", 1},
