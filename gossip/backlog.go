@@ -1,7 +1,10 @@
 package gossip
 
 import (
+	"cmp"
 	"context"
+	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 
@@ -12,10 +15,14 @@ import (
 )
 
 const (
-	pingEvery    = 250 * time.Millisecond
-	maxPings     = 256 // nodes pinged per round
-	catchUpWidth = 16  // concurrent exchanges with nodes that have responded
-	blindWidth   = 4   // concurrent exchanges with nodes that have not
+	pingEvery = 250 * time.Millisecond
+	// fewPings is the number of nodes that a round pings in turn, and also the number of the most
+	// recently lost nodes that it pings, if more than largeCluster nodes are unreachable.
+	fewPings     = 4
+	catchUpWidth = 16 // concurrent exchanges with nodes that have responded
+	blindWidth   = 4  // concurrent exchanges with nodes that have not
+	// blindEvery is the mean interval between the latter in a large cluster.
+	blindEvery = 4 * time.Second
 )
 
 // backlog tracks the nodes that have missed updates, until an exchange brings them up to date. It
@@ -25,52 +32,97 @@ const (
 type backlog struct {
 	nodes    *directory
 	exchange func(context.Context, overlay.NodeID) error // brings a node up to date
+	compare  func(context.Context, overlay.NodeID) error // the same, unless its checksum matches
 	ping     func([]overlay.NodeID)
-	reached  wake.Signal // signaled when a lagging node responds
+	changed  wake.Signal // signaled when a node falls behind, responds or has caught up
 
-	mu      sync.Mutex
-	behind  map[overlay.NodeID]bool // lagging nodes; true once they have responded
-	syncing map[overlay.NodeID]bool // exchange in progress after a response
-	trying  map[overlay.NodeID]bool // exchange in progress without a response
+	mu       sync.Mutex
+	clock    uint64 // logical time; see now
+	behind   map[overlay.NodeID]*lag
+	current  map[overlay.NodeID]uint64 // when each node was last known to be up to date
+	syncing  map[overlay.NodeID]bool   // exchange in progress after a response
+	trying   map[overlay.NodeID]bool   // exchange in progress without a response
+	returned int                       // lagging nodes that have responded since the last round
+	nextTry  time.Time                 // earliest exchange without a response, in a large cluster
+}
+
+// lag is the state of a node that has missed updates. Its times are logical.
+type lag struct {
+	first, last uint64 // when it missed the first and the last update
+	pinged      uint64
+	answered    bool
 }
 
 func newBacklog(nodes *directory) *backlog {
 	return &backlog{
 		nodes:   nodes,
-		reached: wake.New(),
-		behind:  map[overlay.NodeID]bool{},
+		changed: wake.New(),
+		behind:  map[overlay.NodeID]*lag{},
+		current: map[overlay.NodeID]uint64{},
 		syncing: map[overlay.NodeID]bool{},
 		trying:  map[overlay.NodeID]bool{},
 	}
 }
 
-// add records that a node has missed an update.
-func (b *backlog) add(id overlay.NodeID) {
+// now returns a logical time that is later than all earlier ones.
+func (b *backlog) now() uint64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if _, there := b.behind[id]; !there && !b.nodes.isRemoved(id) {
-		b.behind[id] = false
-	}
+	b.clock++
+	return b.clock
 }
 
+// add records that a node has missed an update.
+func (b *backlog) add(id overlay.NodeID) { b.note(id, false) }
+
 // addReachable records that a node is reachable and may have missed an update.
-func (b *backlog) addReachable(id overlay.NodeID) {
+func (b *backlog) addReachable(id overlay.NodeID) { b.note(id, true) }
+
+func (b *backlog) note(id overlay.NodeID, reachable bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if !b.nodes.isRemoved(id) {
-		b.behind[id] = true
-		b.reached.Send()
+	if b.nodes.isRemoved(id) {
+		return
 	}
+	b.clock++
+	l := b.behind[id]
+	if l == nil || reachable {
+		b.changed.Send()
+	}
+	if l == nil {
+		l = &lag{first: b.clock}
+		b.behind[id] = l
+	}
+	l.last, l.answered = b.clock, l.answered || reachable
 }
 
 // markAnswered records that a node has responded, so that it can be caught up if it is lagging.
 func (b *backlog) markAnswered(id overlay.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if _, lacks := b.behind[id]; lacks {
-		b.behind[id] = true
-		b.reached.Send()
+	if l := b.behind[id]; l != nil && !l.answered {
+		l.answered = true
+		b.returned++
+		b.changed.Send()
 	}
+}
+
+// markCurrent records that this node and a peer have all of each other's updates from before the
+// given time.
+func (b *backlog) markCurrent(id overlay.NodeID, at uint64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.current[id] = max(b.current[id], at)
+	if l := b.behind[id]; l != nil && l.last < at {
+		delete(b.behind, id)
+	}
+}
+
+// isCurrent reports whether a node has been marked current for a time after since.
+func (b *backlog) isCurrent(id overlay.NodeID, since uint64) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.current[id] > since
 }
 
 // forget drops a node that was removed from the cluster.
@@ -78,6 +130,7 @@ func (b *backlog) forget(id overlay.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.behind, id)
+	delete(b.current, id)
 }
 
 // each calls f for each lagging node.
@@ -89,34 +142,42 @@ func (b *backlog) each(f func(overlay.NodeID)) {
 	}
 }
 
+func (b *backlog) isEmpty() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.behind) == 0
+}
+
 // run catches up lagging nodes until ctx is done.
 func (b *backlog) run(ctx context.Context) {
 	var sure, blind errgroup.Group
 	sure.SetLimit(catchUpWidth)
 	blind.SetLimit(blindWidth)
 	defer func() { _, _ = sure.Wait(), blind.Wait() }()
-	tick := time.NewTicker(pingEvery)
-	defer tick.Stop()
+	var round <-chan time.Time // nil while no node is lagging
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-b.reached:
-			b.exchangeWithReachable(ctx, &sure)
-		case <-tick.C:
-			b.ping(b.silent())
+		case <-b.changed:
+		case <-round:
+			round = nil
+			b.ping(b.nextPings())
 			b.exchangeWithSilent(ctx, &blind)
+		}
+		b.exchangeWithReachable(ctx, &sure)
+		if round == nil && !b.isEmpty() {
+			round = time.After(pingEvery)
 		}
 	}
 }
 
-// exchangeWithReachable starts exchanges with the nodes that have responded, up to the group's
-// limit.
+// exchangeWithReachable starts exchanges with the nodes that have responded, up to catchUpWidth.
 func (b *backlog) exchangeWithReachable(ctx context.Context, room *errgroup.Group) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for id, answered := range b.behind {
-		if answered && !b.syncing[id] &&
+	for id, l := range b.behind {
+		if l.answered && !b.syncing[id] &&
 			room.TryGo(func() error { b.catchUp(ctx, id); return nil }) {
 			b.syncing[id] = true
 			delete(b.behind, id) // updates missed from now on add it again
@@ -125,36 +186,61 @@ func (b *backlog) exchangeWithReachable(ctx context.Context, room *errgroup.Grou
 }
 
 func (b *backlog) catchUp(ctx context.Context, id overlay.NodeID) {
-	err := b.exchange(ctx, id)
-	if err != nil {
+	update := b.exchange
+	if b.nodes.IsLarge() {
+		update = b.compare
+	}
+	if update(ctx, id) != nil {
 		b.add(id)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	delete(b.syncing, id)
-	b.reached.Send() // a slot is free for the next node
+	b.changed.Send() // a slot is free for the next node
 }
 
-// silent returns the lagging nodes that have not responded and whose address is known.
-func (b *backlog) silent() (ids []overlay.NodeID) {
+// nextPings returns the nodes to ping in this round, among those that have not responded and whose
+// address is known. If there are many, it returns only a few. Each response adds two to the next
+// round, so that a partition still heals within a few rounds.
+func (b *backlog) nextPings() (ids []overlay.NodeID) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for id, answered := range b.behind {
-		if !answered && len(ids) < maxPings && b.nodes.gossipAddress(id).IsValid() {
+	for id, l := range b.behind {
+		if !l.answered && b.nodes.gossipAddress(id).IsValid() {
 			ids = append(ids, id)
 		}
 	}
+	if len(ids) > largeCluster {
+		slices.SortFunc(ids, func(x, y overlay.NodeID) int {
+			return cmp.Compare(b.behind[y].first, b.behind[x].first)
+		})
+		slices.SortFunc(ids[fewPings:], func(x, y overlay.NodeID) int {
+			return cmp.Compare(b.behind[x].pinged, b.behind[y].pinged)
+		})
+		ids = ids[:min(len(ids), 2*fewPings+2*b.returned)]
+	}
+	b.clock++
+	for _, id := range ids {
+		b.behind[id].pinged = b.clock
+	}
+	b.returned = 0
 	return ids
 }
 
 // exchangeWithSilent starts exchanges with nodes that do not respond to pings, since they may not
-// know this node's address.
+// know this node's address. In a large cluster they are more likely to be overloaded, so it tries
+// only one every few seconds.
 func (b *backlog) exchangeWithSilent(ctx context.Context, room *errgroup.Group) {
+	large := b.nodes.IsLarge()
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for id, answered := range b.behind {
-		if !answered && !b.trying[id] && room.TryGo(func() error { b.try(ctx, id); return nil }) {
+	for id, l := range b.behind {
+		if large && time.Now().Before(b.nextTry) {
+			return
+		}
+		if !l.answered && !b.trying[id] && room.TryGo(func() error { b.try(ctx, id); return nil }) {
 			b.trying[id] = true
+			b.nextTry = time.Now().Add(blindEvery/2 + rand.N(blindEvery))
 		}
 	}
 }
@@ -163,6 +249,9 @@ func (b *backlog) try(ctx context.Context, id overlay.NodeID) {
 	err := b.exchange(ctx, id)
 	b.mu.Lock()
 	delete(b.trying, id)
+	if err == nil {
+		b.nextTry = time.Time{} // the others may also be reachable only over TCP
+	}
 	b.mu.Unlock()
 	if err == nil {
 		b.markAnswered(id)

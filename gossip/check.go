@@ -12,7 +12,7 @@ import (
 
 const (
 	chunkSize      = 128 // records that one goroutine verifies at a time
-	leaseCacheSize = 256
+	leaseCacheSize = 1024
 )
 
 // checker verifies records and their leases. It caches verified leases, because every push carries

@@ -9,7 +9,9 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 
+	"github.com/heddle-net/heddle/gossip/table"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -21,11 +23,15 @@ type directory struct {
 	counters  *counters
 	revisions *revisions
 	surpassed chan uint64
+	version   atomic.Uint64 // counts changes to the node records
 
 	mu        sync.Mutex
 	nodes     map[overlay.NodeID]nodeEntry
 	addresses addressOwners
 	removals  map[overlay.NodeID]overlay.Signed
+	// signatures maps the signatures of the stored records and removals to their nodes, so that
+	// duplicates are not verified again.
+	signatures map[string]overlay.NodeID
 }
 
 // nodeEntry is a verified node record.
@@ -40,10 +46,11 @@ func (e nodeEntry) digest() string { return e.signed.Record.Digest()[:16] }
 func newDirectory(c Config, counters *counters, revisions *revisions) *directory {
 	return &directory{
 		self: c.Self, trust: c.Trust, log: c.Log, counters: counters, revisions: revisions,
-		surpassed: make(chan uint64, 1),
-		nodes:     map[overlay.NodeID]nodeEntry{},
-		addresses: addressOwners{},
-		removals:  map[overlay.NodeID]overlay.Signed{},
+		surpassed:  make(chan uint64, 1),
+		nodes:      map[overlay.NodeID]nodeEntry{},
+		addresses:  addressOwners{},
+		removals:   map[overlay.NodeID]overlay.Signed{},
+		signatures: map[string]overlay.NodeID{},
 	}
 }
 
@@ -186,6 +193,12 @@ func (d *directory) dropRemoved(ids map[overlay.NodeID]bool) {
 // merge stores a node record if it is valid and newer. A record of this node is stored only if own
 // is set, that is, if this node has just created it.
 func (d *directory) merge(s overlay.SignedNode, own bool) error {
+	d.mu.Lock()
+	held := d.nodes[d.signatures[string(s.Record.Sig)]].signed
+	d.mu.Unlock()
+	if sameStatement(held.Record, s.Record) {
+		return nil
+	}
 	r, _, err := d.trust().CheckNode(s)
 	if err != nil {
 		d.counters.refused("node record", "", err)
@@ -212,6 +225,9 @@ func (d *directory) merge(s overlay.SignedNode, own bool) error {
 	}
 	d.addresses.changeAddress(r.Node, known.record.DataPath(), r.DataPath())
 	d.nodes[r.Node] = nodeEntry{s, r}
+	delete(d.signatures, string(known.signed.Record.Sig))
+	d.signatures[string(s.Record.Sig)] = r.Node
+	d.version.Add(1)
 	if a := r.DataPath(); !d.addresses.isOwner(r.Node, a) {
 		d.log.Warn("data-path address conflict; the first node to claim it keeps it",
 			"node", d.nameLocked(r.Node), "addr", a, "held-by", d.nameLocked(d.addresses[a][0]))
@@ -220,8 +236,21 @@ func (d *directory) merge(s overlay.SignedNode, own bool) error {
 	return nil
 }
 
+// sameStatement reports whether a stored statement exists and is identical to s.
+func sameStatement(held, s overlay.Signed) bool {
+	return held.Body != nil && held.Key == s.Key && bytes.Equal(held.Sig, s.Sig) &&
+		bytes.Equal(held.Body, s.Body)
+}
+
 // remove applies a signed removal. It returns the node and reports whether the removal is new.
 func (d *directory) remove(s overlay.Signed) (id overlay.NodeID, fresh bool, err error) {
+	d.mu.Lock()
+	id = d.signatures[string(s.Sig)]
+	held := d.removals[id]
+	d.mu.Unlock()
+	if sameStatement(held, s) {
+		return id, false, nil
+	}
 	r, err := d.trust().CheckRemoval(s)
 	if err != nil {
 		d.counters.refused("removal", "", err)
@@ -229,13 +258,17 @@ func (d *directory) remove(s overlay.Signed) (id overlay.NodeID, fresh bool, err
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	_, known := d.removals[r.Node]
+	before, known := d.removals[r.Node]
+	delete(d.signatures, string(before.Sig))
+	d.signatures[string(s.Sig)] = r.Node
 	d.removals[r.Node] = s // it may have been re-signed with a newer key
 	if known {
 		return r.Node, false, nil
 	}
 	d.addresses.changeAddress(r.Node, d.nodes[r.Node].record.DataPath(), netip.Addr{})
+	delete(d.signatures, string(d.nodes[r.Node].signed.Record.Sig))
 	delete(d.nodes, r.Node)
+	d.version.Add(1)
 	d.revisions.markChanged()
 	return r.Node, true, nil
 }
@@ -254,6 +287,25 @@ func (d *directory) digest(f *frame) {
 	for _, s := range d.removals {
 		f.Removals = append(f.Removals, s)
 	}
+}
+
+// checksum summarizes the removals, and the records of this node and a peer. If all is set, it also
+// covers the numbers of the other records.
+func (d *directory) checksum(with overlay.NodeID, all bool, salt uint64) (sum uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for id := range d.removals {
+		sum += table.MixText(salt, id)
+	}
+	for _, id := range []overlay.NodeID{d.self, with} {
+		sum += table.MixText(salt, string(d.nodes[id].signed.Record.Sig))
+	}
+	if all {
+		for id := range d.nodes {
+			sum += table.Mix(table.MixText(salt, id), d.nodes[id].record.Number)
+		}
+	}
+	return sum
 }
 
 // missing returns the node records that the sender of f lacks, up to the size limit. more reports

@@ -35,9 +35,11 @@ const (
 // Sync exchanges digests with all participants of a network and fetches the missing records. Each
 // peer learns that this node is a participant before it responds, and pushes to it from then on.
 // Sync fails if a live peer does not respond. It also fails if no peer does, because the endpoints
-// of dead nodes would then be unknown.
+// of dead nodes would then be unknown. In a large cluster, the next attempt asks only the peers that
+// are left.
 func (n *Node) Sync(ctx context.Context, network overlay.NetworkID, lease overlay.Signed) error {
-	n.records.setLease(network, lease)
+	since := n.records.beginSync(network, lease, n.backlog.now)
+	lease = n.Trust().CurrentLease(lease, network, n.Self)
 	var ask []overlay.NodeID
 	all := n.records.audience(network)
 	for id := range all {
@@ -45,10 +47,13 @@ func (n *Node) Sync(ctx context.Context, network overlay.NetworkID, lease overla
 			ask = append(ask, id)
 		}
 	}
-	answered, err := n.exchangeAll(ctx, ask, n.isGone)
+	answered, err := n.exchangeAll(ctx, ask, since, []part{{Network: network, Lease: &lease}}, n.isGone)
 	if err == nil && answered == 0 && len(all) > 0 {
 		err = overlay.Errorf(overlay.Unavailable, "cannot sync endpoint records: none of the %d peers is reachable",
 			len(all))
+	}
+	if err == nil {
+		n.records.endSync(network)
 	}
 	return err
 }
@@ -68,22 +73,37 @@ func (n *Node) Refresh(ctx context.Context, nodes []overlay.NodeID) error {
 		return overlay.Errorf(overlay.Unavailable, "node %s is unreachable",
 			n.directory.name(ask[i]))
 	}
-	_, err := n.exchangeAll(ctx, ask, func(overlay.NodeID) bool { return false })
+	_, err := n.exchangeAll(ctx, ask, n.backlog.now(), nil, func(overlay.NodeID) bool { return false })
 	return err
 }
 
 // exchangeAll exchanges with the nodes concurrently and returns how many exchanges succeeded. The
-// error is the first failure for which excused returned false.
+// error is the first failure for which excused returned false. In a large cluster, it skips
+// the nodes that have been current since the given backlog time, and compares checksums with the
+// others first.
 func (n *Node) exchangeAll(
-	ctx context.Context, ask []overlay.NodeID, excused func(overlay.NodeID) bool,
+	ctx context.Context, ask []overlay.NodeID, since uint64, leases []part,
+	excused func(overlay.NodeID) bool,
 ) (answered int, err error) {
 	var g errgroup.Group // a failure does not cancel the others
 	var done atomic.Int64
-	g.SetLimit(syncWidth)
+	large := n.IsLarge()
+	if large {
+		g.SetLimit(compareWidth)
+	} else {
+		g.SetLimit(syncWidth)
+	}
 	for _, id := range ask {
 		g.Go(func() error {
 			n.waitForRecord(ctx, id)
-			err := n.exchange(ctx, id, exchangeTime)
+			var err error
+			if !large {
+				err = n.exchange(ctx, id, exchangeTime)
+			} else if !n.backlog.isCurrent(id, since) {
+				if err = n.catchUp(ctx, id, leases); err != nil && ctx.Err() == nil {
+					n.backlog.add(id) // it tries a stream, in case only UDP is blocked
+				}
+			}
 			switch {
 			case err == nil:
 				done.Add(1)
@@ -115,7 +135,8 @@ func (n *Node) waitForRecord(ctx context.Context, id overlay.NodeID) {
 	}
 }
 
-// exchangeOnTimer runs periodic anti-entropy exchanges with one peer per network.
+// exchangeOnTimer runs periodic anti-entropy exchanges with one peer per network, unless their
+// checksums match.
 func (n *Node) exchangeOnTimer(ctx context.Context) {
 	for {
 		pause := time.NewTimer(exchangeEvery/2 + rand.N(exchangeEvery))
@@ -126,6 +147,9 @@ func (n *Node) exchangeOnTimer(ctx context.Context) {
 		case <-pause.C:
 		}
 		for _, id := range n.pickPartners() {
+			if same, _ := n.compare(ctx, id, scopeAll, nil); same {
+				continue
+			}
 			// The timeout keeps a peer with a large backlog from delaying the others.
 			turn, cancel := context.WithTimeout(ctx, exchangeTime)
 			err := n.exchange(turn, id, dialTime)
@@ -156,8 +180,12 @@ func (n *Node) pickPartners() []overlay.NodeID {
 // each connection attempt.
 func (n *Node) exchange(ctx context.Context, id overlay.NodeID, dialTimeout time.Duration) error {
 	var before [2]inventory
+	begun := n.backlog.now()
 	for range maxRounds {
 		held, more, err := n.round(ctx, id, dialTimeout)
+		if err == nil && !more && n.IsLarge() {
+			n.backlog.markCurrent(id, begun)
+		}
 		if err != nil || !more {
 			return err
 		}
@@ -228,8 +256,17 @@ func (n *Node) round(
 	return held, more, err
 }
 
-// probe returns nil if the node accepts a stream, which authenticates it, and responds on it.
+// probe returns nil if the node accepts a stream, which authenticates it, and responds on it. In a
+// large cluster, acknowledging a packet is enough; only the node can know the packet's ID.
 func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
+	if n.IsLarge() {
+		brief, cancel := context.WithTimeout(ctx, probeTimeout/2)
+		_, ok := n.pushes.request(brief, id, n.emptyFrame())
+		cancel()
+		if ok {
+			return nil
+		}
+	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	return n.withStream(ctx, id, probeTimeout, func(c net.Conn) error {

@@ -56,6 +56,10 @@ type frame struct {
 	// More means, in an ask, that the sender will ask again while records remain; every build sets
 	// it. In a give, it means that records remain.
 	More bool `json:"more,omitempty"`
+	// Compare, in a packet of kindNodes, requests a checksum with this scope. The acknowledgement
+	// returns it in Sum, salted with ID.
+	Compare string `json:"compare,omitempty"`
+	Sum     uint64 `json:"sum,omitempty"`
 }
 
 // part is the section of a frame about one network.

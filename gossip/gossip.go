@@ -58,7 +58,10 @@ type Node struct {
 	*revisions  // which changes the kernel has applied
 	*counters   // incoming messages by outcome
 
-	backlog *backlog // peers that have missed updates
+	backlog *backlog      // peers that have missed updates
+	repairs chan struct{} // limits exchanges after a checksum mismatch
+	// earlier holds the nodes that were in the cluster when this one started. Later ones contact it.
+	earlier map[overlay.NodeID]overlay.Node
 	inbox   *inbox
 	life    *lifetime
 	wire    wire
@@ -89,9 +92,11 @@ func New(c Config) (*Node, error) {
 func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n := &Node{
 		Config: c, wire: w, inbox: newInbox(), life: newLifetime(), revisions: newRevisions(),
-		counters: newCounters(c.Log),
+		counters: newCounters(c.Log), repairs: make(chan struct{}, repairWidth),
+		earlier: c.Trust().Nodes,
 	}
 	n.directory = newDirectory(c, n.counters, n.revisions)
+	n.revisions.interval = n.directory.batchInterval
 	n.records = newRecords(c, n.directory, n.counters, n.revisions)
 	n.backlog = newBacklog(n.directory)
 	n.liveness = newLiveness(n.directory, n.revisions, n.life)
@@ -104,7 +109,16 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n.backlog.exchange = func(ctx context.Context, id overlay.NodeID) error {
 		return n.exchange(ctx, id, dialTime)
 	}
+	n.backlog.compare = func(ctx context.Context, id overlay.NodeID) error {
+		return n.catchUp(ctx, id, n.records.syncingLease())
+	}
 	n.liveness.probe = n.probe
+	n.liveness.missed = func(id overlay.NodeID) {
+		// memberlist's next ping of this node may be minutes away, and it is suspect until then.
+		if n.IsLarge() {
+			n.backlog.add(id)
+		}
+	}
 	n.liveness.suspended = func(id overlay.NodeID) {
 		// From now on the backlog pings it, which is cheaper and faster than dialing.
 		n.pushes.giveUp(id)
@@ -155,7 +169,7 @@ func (n *Node) Seek(ctx context.Context, id overlay.NodeID, addrs []netip.AddrPo
 	n.liveness.markDead(id)
 	// memberlist may have found the node in the meantime. After this check, its own event clears
 	// the mark.
-	if n.membership.alive()[id] {
+	if n.IsMember(id) {
 		n.liveness.markAlive(id)
 	}
 	return err
@@ -164,10 +178,23 @@ func (n *Node) Seek(ctx context.Context, id overlay.NodeID, addrs []netip.AddrPo
 // SetSelf replaces this node's record and pushes it to all members, retrying until they acknowledge
 // it.
 func (n *Node) SetSelf(s overlay.SignedNode) error {
+	_, replaces := n.Record(n.Self)
 	if err := n.directory.merge(s, true); err != nil {
 		return err
 	}
 	n.pushes.publishNodes(frame{Nodes: []overlay.SignedNode{s}})
+	if !replaces || !n.IsLarge() { // every member would relay it several times
+		n.membership.update()
+	}
+	return nil
+}
+
+// ResumeSelf sets this node's record to one that it published before a restart, without pushing it.
+// A peer that lacks it finds out when the two next compare their records.
+func (n *Node) ResumeSelf(s overlay.SignedNode) error {
+	if err := n.directory.merge(s, true); err != nil {
+		return err
+	}
 	n.membership.update()
 	return nil
 }
@@ -185,10 +212,11 @@ func (n *Node) Introduce(ctx context.Context, to overlay.NodeID) error {
 // AddNodes adds other nodes' records from another source, such as this node's disk.
 func (n *Node) AddNodes(nodes []overlay.SignedNode) { n.mergeNodes(frame{Nodes: nodes}) }
 
-// AddRemoval applies a signed removal and relays it to all nodes.
+// AddRemoval applies a signed removal and relays it to all nodes. In a large cluster, only managers
+// relay it, because every node gets it from them at the same time.
 func (n *Node) AddRemoval(s overlay.Signed) error {
 	fresh, err := n.mergeRemoval(s)
-	if err == nil && fresh {
+	if err == nil && fresh && (!n.IsLarge() || n.records.isManager()) {
 		n.pushes.publishNodes(frame{Removals: []overlay.Signed{s}})
 	}
 	return err
@@ -198,6 +226,10 @@ func (n *Node) AddRemoval(s overlay.Signed) error {
 func (n *Node) mergeNodes(f frame) {
 	for _, s := range f.Removals {
 		_, _ = n.mergeRemoval(s) // errors are counted
+	}
+	if len(f.Nodes) >= bulkSize { // concurrent exchanges often deliver the same records
+		n.records.bulk.Lock()
+		defer n.records.bulk.Unlock()
 	}
 	for _, s := range f.Nodes {
 		_ = n.directory.merge(s, false) // errors are counted
@@ -234,14 +266,11 @@ func (n *Node) Publish(
 // Peers returns the status of the other nodes, sorted by name. A suspect is a member that does not
 // respond to this node.
 func (n *Node) Peers() []overlay.PeerStatus {
-	members := n.membership.alive()
 	var out []overlay.PeerStatus
 	for id := range n.directory.others() {
-		p := overlay.PeerStatus{
-			Node: id, Name: n.directory.name(id), Addr: n.directory.gossipAddress(id).String(),
+		if p, ok := n.PeerStatus(id); ok {
+			out = append(out, p)
 		}
-		n.liveness.describe(&p, members[id])
-		out = append(out, p)
 	}
 	slices.SortFunc(out, func(x, y overlay.PeerStatus) int {
 		return cmp.Or(strings.Compare(x.Name, y.Name),
@@ -249,6 +278,20 @@ func (n *Node) Peers() []overlay.PeerStatus {
 	})
 	return out
 }
+
+// PeerStatus returns the status of another node. It reports false until that node's record arrives.
+func (n *Node) PeerStatus(id overlay.NodeID) (p overlay.PeerStatus, ok bool) {
+	r, ok := n.directory.Record(id)
+	if !ok || id == n.Self {
+		return p, false
+	}
+	p = overlay.PeerStatus{Node: id, Name: n.directory.name(id), Addr: r.Gossip.String()}
+	n.liveness.describe(&p)
+	return p, true
+}
+
+// PeersVersion returns a number that changes when a node record or the state of a peer does.
+func (n *Node) PeersVersion() uint64 { return n.directory.version.Load() + n.liveness.version.Load() }
 
 // readInbox processes packets. Their order does not matter, so it may run in several goroutines.
 func (n *Node) readInbox(ctx context.Context) {
@@ -278,6 +321,7 @@ func (n *Node) handlePacket(f frame) {
 		if !n.pushes.acknowledge(f.From, f.ID) {
 			n.count("acknowledgements refused: of nothing that this node has sent to theirs")
 		}
+		n.pushes.respond(f)
 	case kindPush:
 		if !fillLeases(f.Networks, n.records.trust()) {
 			return
@@ -286,7 +330,9 @@ func (n *Node) handlePacket(f frame) {
 		n.whenApplied(func() { n.answer(f) })
 	case kindNodes:
 		n.mergeNodes(f)
-		if f.ID != 0 {
+		if f.Compare != "" {
+			n.answerComparison(f)
+		} else if f.ID != 0 {
 			n.answer(f)
 		}
 	default:

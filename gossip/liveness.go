@@ -4,6 +4,7 @@ import (
 	"context"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -24,9 +25,12 @@ type liveness struct {
 	life      *lifetime
 	probe     func(context.Context, overlay.NodeID) error // authenticated reachability check
 	suspended func(overlay.NodeID)                        // called when a node is suspended
+	missed    func(overlay.NodeID)                        // called when memberlist fails to reach a node
 	slots     chan struct{}                               // limits concurrent probes
+	version   atomic.Uint64                               // counts changes that may affect a peer's state
 
 	mu         sync.Mutex
+	members    map[overlay.NodeID]bool // alive according to memberlist
 	dead       map[overlay.NodeID]bool // according to memberlist
 	suspicions map[overlay.NodeID]*suspicion
 	pings      map[overlay.NodeID]ping
@@ -53,6 +57,7 @@ func newLiveness(nodes *directory, revisions *revisions, life *lifetime) *livene
 	return &liveness{
 		nodes: nodes, revisions: revisions, life: life,
 		slots:      make(chan struct{}, maxProbes),
+		members:    map[overlay.NodeID]bool{},
 		dead:       map[overlay.NodeID]bool{},
 		suspicions: map[overlay.NodeID]*suspicion{},
 		pings:      map[overlay.NodeID]ping{},
@@ -88,11 +93,31 @@ func (l *liveness) isDead(id overlay.NodeID) bool {
 	return l.dead[id]
 }
 
+// IsMember reports whether memberlist considers another node alive.
+func (l *liveness) IsMember(id overlay.NodeID) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.members[id]
+}
+
+// setMember records whether memberlist lists a node.
+func (l *liveness) setMember(id overlay.NodeID, is bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if is {
+		l.members[id] = true
+	} else {
+		delete(l.members, id)
+	}
+	l.version.Add(1)
+}
+
 // markDead records that memberlist considers a node dead, and starts probing it.
 func (l *liveness) markDead(id overlay.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.dead[id] = true
+	l.version.Add(1)
 	if l.nodes.isRemoved(id) || l.suspicions[id] != nil {
 		return
 	}
@@ -111,6 +136,7 @@ func (l *liveness) markAlive(id overlay.NodeID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.dead, id)
+	l.version.Add(1)
 	if !l.suspicions[id].isSuspended() {
 		l.clearSuspicion(id)
 	}
@@ -126,6 +152,7 @@ func (l *liveness) forget(id overlay.NodeID) {
 // clearSuspicion stops probing a node that is alive or removed. The caller must hold mu.
 func (l *liveness) clearSuspicion(id overlay.NodeID) {
 	delete(l.dead, id)
+	l.version.Add(1)
 	d := l.suspicions[id]
 	if d == nil {
 		return
@@ -140,29 +167,49 @@ func (l *liveness) clearSuspicion(id overlay.NodeID) {
 // probeSuspect probes a node until its suspicion is cleared.
 func (l *liveness) probeSuspect(ctx context.Context, id overlay.NodeID, d *suspicion) {
 	for {
-		select {
-		case l.slots <- struct{}{}:
-		case <-ctx.Done():
-			return
+		// The backlog pings a suspended node. After a partition of a large cluster, probing each one
+		// as well would overload the nodes on both sides.
+		if !l.nodes.IsLarge() || !l.isSuspended(id) {
+			l.probeOnce(ctx, id, d)
 		}
-		begun := time.Now()
-		err := l.probe(ctx, id)
-		<-l.slots
-		if ctx.Err() != nil {
-			return
-		}
-		if err == nil {
-			l.markAnswered(id)
-		} else if l.suspend(id, d, begun) {
-			l.suspended(id)
-		}
-		again := time.NewTimer(probeEvery/2 + rand.N(probeEvery))
+		every := l.probeInterval()
+		again := time.NewTimer(every/2 + rand.N(every))
 		select {
 		case <-again.C:
 		case <-ctx.Done():
 			again.Stop()
 			return
 		}
+	}
+}
+
+// probeInterval returns the mean time between probes of one node. In a large cluster, it limits all
+// probes together to four a second.
+func (l *liveness) probeInterval() time.Duration {
+	if !l.nodes.IsLarge() {
+		return probeEvery
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return max(probeEvery, time.Duration(len(l.suspicions))*probeEvery/4)
+}
+
+// probeOnce probes a node, and suspends or resumes it accordingly.
+func (l *liveness) probeOnce(ctx context.Context, id overlay.NodeID, d *suspicion) {
+	select {
+	case l.slots <- struct{}{}:
+	case <-ctx.Done():
+		return
+	}
+	begun := time.Now()
+	err := l.probe(ctx, id)
+	<-l.slots
+	switch {
+	case ctx.Err() != nil:
+	case err == nil:
+		l.markAnswered(id)
+	case l.suspend(id, d, begun):
+		l.suspended(id)
 	}
 }
 
@@ -175,6 +222,7 @@ func (l *liveness) suspend(id overlay.NodeID, d *suspicion, begun time.Time) boo
 		return false
 	}
 	d.suspended = time.Now()
+	l.version.Add(1)
 	l.revisions.markChanged()
 	return true
 }
@@ -187,11 +235,15 @@ func (l *liveness) markAnswered(id overlay.NodeID) {
 	if d == nil {
 		return
 	}
+	if d.answered.IsZero() {
+		l.version.Add(1)
+	}
 	d.answered = time.Now()
 	if !l.dead[id] {
 		l.clearSuspicion(id)
 	} else if d.isSuspended() {
 		d.suspended = time.Time{}
+		l.version.Add(1)
 		l.revisions.markChanged()
 	}
 }
@@ -200,6 +252,9 @@ func (l *liveness) markAnswered(id overlay.NodeID) {
 func (l *liveness) notePing(id overlay.NodeID, rtt time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.pings[id].missed {
+		l.version.Add(1)
+	}
 	l.pings[id] = ping{at: time.Now(), rtt: rtt}
 }
 
@@ -208,15 +263,18 @@ func (l *liveness) noteMissed(id overlay.NodeID, missed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.pings[id]
+	if p.missed != missed {
+		l.version.Add(1)
+	}
 	p.missed = missed
 	l.pings[id] = p
 }
 
-// describe fills in the reachability fields of p. member is whether memberlist lists the node.
-func (l *liveness) describe(p *overlay.PeerStatus, member bool) {
+// describe fills in the reachability fields of p.
+func (l *liveness) describe(p *overlay.PeerStatus) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	last := l.pings[p.Node]
+	last, member := l.pings[p.Node], l.members[p.Node]
 	p.LastProbe, p.RTT = last.at, last.rtt
 	if d := l.suspicions[p.Node]; d != nil {
 		p.Suspended = d.suspended
@@ -226,6 +284,12 @@ func (l *liveness) describe(p *overlay.PeerStatus, member bool) {
 		p.State = "suspect"
 	case member:
 		p.State = "alive"
+	case l.dead[p.Node] && p.Suspended.IsZero() && l.nodes.IsLarge():
+		// A refutation can take longer to spread than memberlist waits for it.
+		p.State = "alive"
+		if d := l.suspicions[p.Node]; d == nil || d.answered.IsZero() {
+			p.State = "suspect"
+		}
 	case l.dead[p.Node]:
 		p.State = "dead"
 	default:

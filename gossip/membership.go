@@ -47,6 +47,9 @@ func (m *membership) config(c Config) *memberlist.Config {
 	l.DeadNodeReclaimTime = time.Second
 	l.TCPTimeout = 2 * time.Second
 	l.EnableCompression = false
+	if m.nodes.IsLarge() { // every node relays every announcement, so send fewer and fuller packets
+		l.GossipInterval, l.RetransmitMult = 400*time.Millisecond, 3
+	}
 	l.Logger = slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug)
 	return l
 }
@@ -112,15 +115,6 @@ func (m *membership) SetKeys(keys [][]byte) error {
 		}
 	}
 	return nil
-}
-
-// alive returns the nodes that memberlist considers alive.
-func (m *membership) alive() map[overlay.NodeID]bool {
-	ids := map[overlay.NodeID]bool{}
-	for _, other := range m.list.Members() {
-		ids[overlay.NodeID(other.Name)] = true
-	}
-	return ids
 }
 
 // send sends a packet to a node, if its address is known.
@@ -191,21 +185,39 @@ func (d delegate) MergeRemoteState([]byte, bool)   {}
 
 // NotifyJoin implements memberlist.EventDelegate.
 func (d delegate) NotifyJoin(m *memberlist.Node) {
-	if id := overlay.NodeID(m.Name); id != d.n.Self {
-		d.n.liveness.markAlive(id)
-		d.n.backlog.addReachable(id)
+	id := overlay.NodeID(m.Name)
+	if id == d.n.Self {
+		return
 	}
+	d.n.liveness.setMember(id, true)
+	d.n.liveness.markAlive(id)
+	// A peer that has missed an update since it was last current is in the backlog already.
+	_, earlier := d.n.earlier[id]
+	if d.n.IsLarge() && (!earlier || d.n.backlog.isCurrent(id, 0)) && !d.isOutdated(m) {
+		d.n.backlog.markAnswered(id)
+		return
+	}
+	d.n.backlog.addReachable(id)
 }
 
 // NotifyUpdate implements memberlist.EventDelegate. Usually the new record has already arrived.
 func (d delegate) NotifyUpdate(m *memberlist.Node) {
-	if known, ok := d.n.Record(overlay.NodeID(m.Name)); !ok || known.Number < recordNumber(m.Meta) {
+	if d.isOutdated(m) {
 		d.NotifyJoin(m)
 	}
 }
 
+// isOutdated reports whether a member announces a newer node record than this node has.
+func (d delegate) isOutdated(m *memberlist.Node) bool {
+	known, ok := d.n.Record(overlay.NodeID(m.Name))
+	return !ok || known.Number < recordNumber(m.Meta)
+}
+
 // NotifyLeave implements memberlist.EventDelegate.
-func (d delegate) NotifyLeave(m *memberlist.Node) { d.n.liveness.markDead(overlay.NodeID(m.Name)) }
+func (d delegate) NotifyLeave(m *memberlist.Node) {
+	d.n.liveness.setMember(overlay.NodeID(m.Name), false)
+	d.n.liveness.markDead(overlay.NodeID(m.Name))
+}
 
 // NotifyAlive implements memberlist.AliveDelegate. Any member can announce any node at any address,
 // so the node must have been admitted by the managers. Its address must match its record or, until
@@ -274,7 +286,9 @@ func (a dialObserver) DialAddressTimeout(
 ) (net.Conn, error) {
 	c, err := a.DialTimeout(to.Addr, timeout)
 	if id := overlay.NodeID(to.Name); id != "" {
-		a.liveness.noteMissed(id, err != nil)
+		if a.liveness.noteMissed(id, err != nil); err != nil {
+			a.liveness.missed(id)
+		}
 	}
 	return c, err
 }

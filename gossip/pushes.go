@@ -48,6 +48,7 @@ type pushes struct {
 
 	mu       sync.Mutex
 	pending  map[uint64]*push
+	requests map[uint64]request
 	queue    []*push // pushes not sent yet
 	draining bool
 	last     uint64 // ID of the latest push
@@ -65,6 +66,7 @@ type push struct {
 	abandoned bool                    // the caller has stopped waiting
 	done      chan struct{}           // closed when waits is empty
 	begun     time.Time
+	acked     time.Time            // when the last acknowledgement arrived
 	took      *histogram.Durations // records its latency; nil unless it changes endpoints
 }
 
@@ -75,10 +77,11 @@ func newPushes(
 	p := &pushes{
 		self: c.Self, log: c.Log, life: life, nodes: nodes, records: records, liveness: liveness,
 		backlog: backlog, members: members,
-		streams: make(chan struct{}, pushWidth),
-		turns:   make(chan struct{}, pushTurns),
-		pending: map[uint64]*push{},
-		last:    rand.Uint64N(1 << 52),
+		streams:  make(chan struct{}, pushWidth),
+		turns:    make(chan struct{}, pushTurns),
+		pending:  map[uint64]*push{},
+		requests: map[uint64]request{},
+		last:     rand.Uint64N(1 << 52),
 	}
 	_, _ = cryptorand.Read(p.secret[:]) // never fails
 	return p
@@ -120,11 +123,13 @@ func (s *pushes) publishNodes(f frame) {
 	s.mu.Unlock()
 	s.life.begin(func() {
 		if len(b) > maxPush { // try fragmented UDP first; it is cheaper than streams
-			s.sendPackets(p, b)
-			select {
-			case <-p.done:
-			case <-time.After(retryMax):
-			case <-s.life.Done():
+			late, tries := time.Now().Add(streamTime), 1
+			if s.nodes.IsLarge() {
+				tries = 3
+			}
+			for try := range tries {
+				s.sendPackets(p, b)
+				s.awaitRetry(p, retryMax<<try, late, func() {})
 			}
 		}
 		s.deliver(p, b, func() {})
@@ -228,29 +233,45 @@ func (s *pushes) next() *push {
 // rest are left to an exchange. It calls sent once the first attempt is complete or due for a
 // retry.
 func (s *pushes) deliver(p *push, b []byte, sent func()) {
-	late := time.NewTimer(pushTime)
-	defer late.Stop()
+	// An overloaded peer may collect changes for this much longer before it acknowledges them.
+	slack := 2 * s.nodes.batchInterval()
+	late, longest := time.Now().Add(pushTime+slack), max(retryMax, slack/4)
 	defer s.end(p)
 	defer sent()
-	for wait := retryFirst; ; wait = min(2*wait, retryMax) {
+	for wait := retryFirst; ; wait = min(2*wait, longest) {
 		s.skipBehind(p)
 		s.send(p, b)
-		p.short = nil
-		again := time.NewTimer(wait)
+		if !s.awaitRetry(p, wait, late, sent) {
+			return
+		}
+		// A peer that is only slow must not be sent a stream, least of all in a large cluster.
+		if !s.nodes.IsLarge() || time.Until(late) < pushTime/2 {
+			p.short = nil
+		}
+	}
+}
+
+// awaitRetry waits until no acknowledgement has arrived for the given time, and reports whether the
+// push should be retried. While they keep arriving, the remaining peers are more likely to be busy
+// than to have lost it, and a retry would add to their load. It calls due once the time has passed.
+func (s *pushes) awaitRetry(p *push, wait time.Duration, late time.Time, due func()) bool {
+	for left := wait; left > 0; {
 		select {
 		case <-p.done:
-			again.Stop()
-			return
-		case <-late.C:
-			again.Stop()
-			return
+			return false
 		case <-s.life.Done():
-			again.Stop()
-			return
-		case <-again.C:
+			return false
+		case <-time.After(min(left, time.Until(late))):
 		}
-		sent()
+		if !time.Now().Before(late) {
+			return false
+		}
+		due()
+		s.mu.Lock()
+		left = wait - time.Since(p.acked)
+		s.mu.Unlock()
 	}
+	return true
 }
 
 // skipBehind stops pushing to peers that are already in the backlog, once no caller is waiting for
@@ -376,6 +397,9 @@ func (s *pushes) acknowledge(by overlay.NodeID, number uint64) bool {
 	s.mu.Lock()
 	known := s.last-id <= maxLate
 	if p := s.pending[id]; p != nil && known {
+		if p.waits[by] {
+			p.acked = time.Now()
+		}
 		p.stopWaiting(by)
 	}
 	s.mu.Unlock()

@@ -12,7 +12,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// bulkSize is the batch size from which it pays to filter out known records before verifying.
+// bulkSize is the size from which batches are verified one at a time, so that a second copy of a
+// batch is recognized as known.
 const bulkSize = 16
 
 // records holds the endpoint records and participants of the networks that this node follows.
@@ -32,6 +33,9 @@ type records struct {
 	managers map[overlay.NodeID]bool
 	leases   map[overlay.NetworkID]overlay.Signed  // this node's leases
 	stated   map[overlay.NetworkID]overlay.Version // see Stated
+	// syncs holds, for each network whose Sync has not succeeded yet, the backlog time of the first
+	// attempt.
+	syncs map[overlay.NetworkID]uint64
 }
 
 func newRecords(c Config, nodes *directory, counters *counters, revisions *revisions) *records {
@@ -42,6 +46,7 @@ func newRecords(c Config, nodes *directory, counters *counters, revisions *revis
 		managers: map[overlay.NodeID]bool{},
 		leases:   map[overlay.NetworkID]overlay.Signed{},
 		stated:   map[overlay.NetworkID]overlay.Version{},
+		syncs:    map[overlay.NetworkID]uint64{},
 	}
 }
 
@@ -66,6 +71,7 @@ func (r *records) SetParticipants(
 		if !still && !early {
 			delete(r.follows, id)
 			delete(r.leases, id)
+			delete(r.syncs, id)
 			r.table.DropNetwork(id)
 		}
 	}
@@ -110,11 +116,43 @@ func (r *records) Skip(id overlay.NetworkID, from, to overlay.Version) {
 	r.table.Skip(id, r.self, from, to)
 }
 
-// setLease stores this node's lease in a network.
-func (r *records) setLease(network overlay.NetworkID, lease overlay.Signed) {
+// beginSync stores this node's lease in a network. It returns the time of the first attempt since
+// the last endSync, reading the clock if this is the first.
+func (r *records) beginSync(network overlay.NetworkID, lease overlay.Signed, now func() uint64) uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.leases[network] = lease
+	if r.syncs[network] == 0 {
+		r.syncs[network] = now()
+	}
+	return r.syncs[network]
+}
+
+// syncingLease returns this node's lease in one of the networks whose Sync has not succeeded yet, or
+// nil. Peers may not know yet that it participates there.
+func (r *records) syncingLease() []part {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for id := range r.syncs {
+		if l, ok := r.leases[id]; ok {
+			return []part{{Network: id, Lease: &l}}
+		}
+	}
+	return nil
+}
+
+// endSync records that a Sync has succeeded.
+func (r *records) endSync(network overlay.NetworkID) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.syncs, network)
+}
+
+// isManager reports whether this node is a manager.
+func (r *records) isManager() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.managers[r.self]
 }
 
 // audience returns the peers that receive a network's endpoint records.
@@ -204,8 +242,8 @@ func (r *records) merge(from overlay.NodeID, parts []part) (unknownKey bool) {
 }
 
 // mergeBatch verifies and merges the records of a batch. Invalid records are counted and ignored,
-// and keep the batch's UpTo from advancing the mark. After a partition, two exchanges often deliver
-// the same records, so known records in a large batch are not verified again.
+// and keep the batch's UpTo from advancing the mark. Retried pushes and concurrent exchanges
+// deliver the same records, so known records are not verified again.
 func (r *records) mergeBatch(from overlay.NodeID, network overlay.NetworkID, b batch) {
 	if len(b.Leases) > len(b.Records) {
 		r.counters.refused("record", from, overlay.Errorf(overlay.Invalid,
@@ -215,7 +253,9 @@ func (r *records) mergeBatch(from overlay.NodeID, network overlay.NetworkID, b b
 	if len(b.Records) >= bulkSize {
 		r.bulk.Lock()
 		defer r.bulk.Unlock()
-		b.Records = r.unknown(network, b)
+	}
+	if b.Records = r.unknown(network, b); len(b.Records) == 0 {
+		b.Leases = nil
 	}
 	claims, errs := r.check.records(r.trust(), b)
 	in, whole := table.Batch{Owner: b.Owner, UpTo: b.UpTo, Claims: claims[:0]}, true
@@ -336,6 +376,24 @@ func (r *records) digests(with overlay.NodeID) (parts []part) {
 	return parts
 }
 
+// checksum summarizes the networks whose audience includes both this node and a peer. It covers the
+// records of the two nodes or, if all is set, the digests of all owners.
+func (r *records) checksum(with overlay.NodeID, all bool, salt uint64) (sum uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for id, ids := range r.follows {
+		if !ids[with] && !r.managers[with] || !ids[r.self] && !r.managers[r.self] {
+			continue
+		}
+		seed := table.MixText(salt, id)
+		sum += seed + r.table.OwnerChecksum(id, r.self, seed) + r.table.OwnerChecksum(id, with, seed)
+		if all {
+			sum += r.table.Checksum(id, r.self, with, seed)
+		}
+	}
+	return sum
+}
+
 // missing returns the records that a peer lacks according to its digests, up to the size limit.
 func (r *records) missing(to overlay.NodeID, theirs []part) (parts []part, more bool) {
 	trust := r.trust()
@@ -370,7 +428,10 @@ func (r *records) missing(to overlay.NodeID, theirs []part) (parts []part, more 
 func (r *records) learnParticipants(from overlay.NodeID, parts []part) {
 	trust := r.trust()
 	for _, p := range parts {
-		if p.Lease == nil {
+		r.mu.Lock()
+		known := r.follows[p.Network][from]
+		r.mu.Unlock()
+		if p.Lease == nil || known {
 			continue
 		}
 		l := r.check.lease(trust, *p.Lease)

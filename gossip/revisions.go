@@ -3,22 +3,42 @@ package gossip
 import (
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/heddle-net/heddle/internal/wake"
 )
 
-// maxPendingAcks is the maximum number of acknowledgements that wait for this node's kernel.
-const maxPendingAcks = 4096
+const (
+	// maxPendingAcks is the maximum number of acknowledgements that wait for this node's kernel.
+	maxPendingAcks = 4096
+
+	// A node that takes longer than slowApply to apply changes twice in a row is overloaded. It then
+	// collects further changes for backoffFactor times the excess, so that one pass handles many.
+	slowApply     = 25 * time.Millisecond
+	backoffFactor = 16
+)
 
 // revisions counts changes to the gossip state, and delays acknowledgements until the kernel has
 // applied them.
 type revisions struct {
 	changed wake.Signal
+	// interval returns the minimum time between signals while no acknowledgement is waiting. It is
+	// also the longest backoff.
+	interval func() time.Duration
 
 	mu      sync.Mutex
 	newest  uint64
 	applied uint64       // the revision that the kernel has
 	acks    []pendingAck // acknowledgements waiting for the kernel
+
+	signaled   uint64 // the revision of the last signal
+	signaledAt time.Time
+	timed      uint64 // the oldest signaled revision that is not applied yet, or 0
+	timedAt    time.Time
+	took       time.Duration // how long the last signal took to apply
+	backoff    time.Time     // no signal is sent before this
+	delayed    *time.Timer   // sends the next signal; nil if none is due
+	due        time.Time     // when delayed fires
 }
 
 // pendingAck is an acknowledgement to send once the kernel has applied the revision.
@@ -27,7 +47,9 @@ type pendingAck struct {
 	send     func()
 }
 
-func newRevisions() *revisions { return &revisions{changed: wake.New()} }
+func newRevisions() *revisions {
+	return &revisions{changed: wake.New(), interval: func() time.Duration { return 0 }}
+}
 
 // Changed signals that the result of Claims, Nodes or Suspended has changed since the channel was
 // last read.
@@ -43,8 +65,14 @@ func (r *revisions) Revision() uint64 {
 // Applied reports that this node's kernel is up to date with a revision, which releases the pending
 // acknowledgements. A sender that has all acknowledgements therefore knows that traffic can flow.
 func (r *revisions) Applied(revision uint64) {
+	longest := r.interval()
 	r.mu.Lock()
 	r.applied = max(r.applied, revision)
+	if r.timed != 0 && r.timed <= r.applied {
+		took := time.Since(r.timedAt)
+		r.backoff = time.Now().Add(min(backoffFactor*(min(took, r.took)-slowApply), longest))
+		r.timed, r.took = 0, took
+	}
 	var due []func()
 	r.acks = slices.DeleteFunc(r.acks, func(o pendingAck) bool {
 		if o.revision > r.applied {
@@ -66,6 +94,7 @@ func (r *revisions) whenApplied(send func()) {
 		if len(r.acks) < maxPendingAcks {
 			r.acks = append(r.acks, pendingAck{r.newest, send})
 		} // otherwise the sender retries
+		r.signalAt(time.Now())
 		r.mu.Unlock()
 		return
 	}
@@ -77,8 +106,54 @@ func (r *revisions) whenApplied(send func()) {
 // under which it made the change. Otherwise a duplicate push could find nothing new and be
 // acknowledged before the kernel has it.
 func (r *revisions) markChanged() {
+	interval := r.interval()
 	r.mu.Lock()
+	defer r.mu.Unlock()
 	r.newest++
-	r.mu.Unlock()
+	r.signalAt(r.signaledAt.Add(interval))
+}
+
+// Postpone reports whether this node is backing off because it is overloaded. If so, Changed is
+// signaled when that ends, and the caller may leave its own changes until then.
+func (r *revisions) Postpone() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !time.Now().Before(r.backoff) {
+		return false
+	}
+	r.newest++
+	r.signalAt(r.backoff)
+	return true
+}
+
+// signalAt signals the changes so far at the given time or when the backoff ends, whichever is
+// later, unless an earlier signal is due. The caller must hold mu.
+func (r *revisions) signalAt(at time.Time) {
+	if at.Before(r.backoff) {
+		at = r.backoff
+	}
+	if r.signaled == r.newest || r.delayed != nil && !r.due.After(at) {
+		return
+	}
+	if r.delayed != nil {
+		r.delayed.Stop()
+	}
+	if r.delayed = nil; at.After(time.Now()) {
+		var t *time.Timer
+		t = time.AfterFunc(time.Until(at), func() {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			if r.delayed == t {
+				r.delayed = nil
+				r.signalAt(time.Now())
+			}
+		})
+		r.delayed, r.due = t, at
+		return
+	}
+	r.signaled, r.signaledAt = r.newest, time.Now()
+	if r.timed == 0 && r.applied < r.newest {
+		r.timed, r.timedAt = r.newest, r.signaledAt
+	}
 	r.changed.Send()
 }

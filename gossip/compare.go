@@ -1,0 +1,187 @@
+package gossip
+
+import (
+	"context"
+	"encoding/json"
+	"sync"
+	"time"
+
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// An exchange costs a TLS handshake and digests that grow with the cluster, and usually finds
+// nothing to transfer. Two nodes therefore first compare checksums, which takes one packet in each
+// direction. A matching checksum only avoids an exchange; it never advances a mark. An older build
+// acknowledges the request without a checksum, which counts as a mismatch.
+
+// Scopes of a checksum. Both cover the removals, and the networks that the two nodes share.
+const (
+	scopePair = "pair" // the records that the two nodes own
+	scopeAll  = "all"  // the records of all nodes
+)
+
+const (
+	// largeCluster is the number of nodes above which a node no longer runs an exchange with each
+	// peer that may have missed something. See docs/decisions/0051-checksums-before-exchanges.md.
+	largeCluster = 16
+
+	compareWidth = 32 // concurrent comparisons in one Sync
+	compareRetry = 150 * time.Millisecond
+	compareTries = 3 // the wait doubles after each
+
+	// repairWidth limits concurrent exchanges after a mismatch. Each one also relays the records of
+	// other nodes, so most of the comparisons that queue behind it will match.
+	repairWidth = 2
+	repairHold  = 3 * time.Second // after this, a stalled exchange no longer counts
+
+	// batchPerNode scales the interval at which a large cluster applies changes that no sender is
+	// waiting for, because the cost of a plan grows with the number of nodes.
+	batchPerNode = 10 * time.Millisecond
+	batchMax     = 2 * time.Second
+)
+
+// IsLarge reports whether the cluster has so many nodes that work for every pair must be avoided.
+func (d *directory) IsLarge() bool { return len(d.trust().Nodes) > largeCluster }
+
+// batchInterval returns the minimum time between signals of changes that no sender is waiting for.
+func (d *directory) batchInterval() time.Duration {
+	if !d.IsLarge() {
+		return 0
+	}
+	return min(time.Duration(len(d.trust().Nodes))*batchPerNode, batchMax)
+}
+
+// checksum summarizes what an exchange with a peer would compare. The peer computes the same value
+// if it holds the same data. It is never 0.
+func (n *Node) checksum(with overlay.NodeID, scope string, salt uint64) uint64 {
+	all := scope == scopeAll
+	return (n.directory.checksum(with, all, salt) + n.records.checksum(with, all, salt)) | 1
+}
+
+// compare reports whether a peer's checksum matches this node's. It fails if the peer does not
+// respond. leases prove to the peer that this node participates in their networks.
+func (n *Node) compare(
+	ctx context.Context, id overlay.NodeID, scope string, leases []part,
+) (same bool, err error) {
+	if !n.gossipAddress(id).IsValid() {
+		return false, nil // an exchange can use memberlist's address
+	}
+	f := frame{V: version, Kind: kindNodes, From: n.Self, Compare: scope, Networks: leases}
+	b, _ := json.Marshal(f) // cannot fail
+	if len(b) > maxPush {
+		f.Networks = nil
+		b, _ = json.Marshal(f)
+	}
+	ack, ok := n.pushes.request(ctx, id, b)
+	if !ok {
+		return false, overlay.Errorf(overlay.Unavailable, "node %s is unreachable", n.directory.name(id))
+	}
+	return ack.Sum == n.checksum(id, scope, ack.ID), nil
+}
+
+// answerComparison responds to a request for a checksum.
+func (n *Node) answerComparison(f frame) {
+	if len(f.Networks) == 1 {
+		n.records.learnParticipants(f.From, f.Networks)
+	}
+	ack := n.ack(f)
+	ack.Sum = n.checksum(f.From, f.Compare, f.ID)
+	if b, err := json.Marshal(ack); err == nil {
+		n.membership.send(f.From, b)
+	}
+}
+
+// catchUp ensures that this node and a peer have each other's own records. It runs an exchange only
+// if their checksums differ.
+func (n *Node) catchUp(ctx context.Context, id overlay.NodeID, leases []part) error {
+	matches := func() (bool, error) {
+		begun := n.backlog.now()
+		same, err := n.compare(ctx, id, scopePair, leases)
+		if same {
+			n.liveness.markAnswered(id)
+			n.backlog.markCurrent(id, begun)
+		}
+		return same, err
+	}
+	if same, err := matches(); same || err != nil {
+		return err
+	}
+	release := sync.OnceFunc(func() { <-n.repairs })
+	select {
+	case n.repairs <- struct{}{}:
+	default:
+		select {
+		case n.repairs <- struct{}{}:
+		case <-ctx.Done():
+			return overlay.Errorf(overlay.Unavailable,
+				"timed out waiting to exchange records with node %s: %w", id.Short(), ctx.Err())
+		}
+		if same, err := matches(); same || err != nil {
+			release()
+			return err
+		}
+	}
+	// The exchange outlives the caller's deadline. On an overloaded host, one that is canceled and
+	// started again would never finish.
+	done := make(chan error, 1)
+	if !n.life.begin(func() {
+		defer release()
+		defer time.AfterFunc(repairHold, release).Stop()
+		done <- n.exchange(n.life, id, handshakeTime)
+	}) {
+		release()
+		return n.life.Err()
+	}
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return overlay.Errorf(overlay.Unavailable,
+			"timed out exchanging records with node %s: %w", id.Short(), ctx.Err())
+	}
+}
+
+// request is a packet whose sender is waiting for the content of the acknowledgement.
+type request struct {
+	to  overlay.NodeID
+	ack chan frame
+}
+
+// request sends an encoded frame to a peer until it is acknowledged, and returns the
+// acknowledgement. It reports false if there is none after compareTries attempts.
+func (s *pushes) request(ctx context.Context, to overlay.NodeID, b []byte) (ack frame, ok bool) {
+	r := request{to, make(chan frame, 1)}
+	s.mu.Lock()
+	s.last++
+	id := s.last
+	s.requests[id] = r
+	s.mu.Unlock()
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.requests, id)
+	}()
+	for try := 0; try < compareTries && ctx.Err() == nil; try++ {
+		s.members.send(to, numbered(b, s.number(id, to)))
+		select {
+		case ack = <-r.ack:
+			return ack, true
+		case <-ctx.Done():
+		case <-time.After(compareRetry << try):
+		}
+	}
+	return frame{}, false
+}
+
+// respond passes an acknowledgement to the request that is waiting for it, if any.
+func (s *pushes) respond(ack frame) {
+	id := s.number(ack.ID, ack.From)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if r := s.requests[id]; r.to == ack.From {
+		select {
+		case r.ack <- ack:
+		default: // a duplicate
+		}
+	}
+}
