@@ -157,7 +157,7 @@ func (n *Node) raftConfig() *raft.Config {
 	c := raft.DefaultConfig()
 	c.LocalID = raft.ServerID(n.Self)
 	c.HeartbeatTimeout, c.ElectionTimeout = n.Timing.Heartbeat, n.Timing.Election
-	c.LeaderLeaseTimeout, c.CommitTimeout = n.Timing.Lease, n.Timing.Commit
+	c.LeaderLeaseTimeout, c.CommitTimeout = n.Timing.Lease, idleReplication
 	c.SnapshotThreshold, c.SnapshotInterval = snapshotAfter, snapshotEvery
 	c.TrailingLogs = trailingLogs
 	if failpoint.Enabled { // snapshot often, so that tests reach those failpoints
@@ -217,7 +217,11 @@ func (n *Node) run(ctx context.Context, trans transport) error {
 	defer close(n.dead)
 	done, stop := context.WithCancel(context.Background())
 	defer stop()
-	r, gained, err := n.start(stallAwareTransport{ackingTransport{trans, &n.acks}, n.store, n.filterVotes(trans.Consumer(), done.Done())})
+	notifier := &commitNotifier{
+		transport: trans, delay: n.Timing.Commit, committed: n.committedIn,
+		pending: map[raft.ServerID]*notice{},
+	}
+	r, gained, err := n.start(stallAwareTransport{ackingTransport{notifier, &n.acks}, n.store, n.filterVotes(trans.Consumer(), done.Done())})
 	if err != nil {
 		stop()
 		trans.Close()
