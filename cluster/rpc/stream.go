@@ -3,7 +3,9 @@ package rpc
 import (
 	"encoding/json"
 	"net/http"
+	"reflect"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/httpjson"
@@ -23,11 +25,50 @@ type watchLine struct {
 	Beat  *Heartbeat     `json:"beat,omitempty"`
 }
 
+// deltaEncoder encodes a delta once for all streams that send the same one. The zero value is ready
+// to use.
+type deltaEncoder struct {
+	mu     sync.Mutex
+	recent [4]encodedDelta // nodes in different networks get different deltas
+	next   int
+}
+
+type encodedDelta struct {
+	delta overlay.Delta
+	line  []byte
+}
+
+// encode returns the line for a delta. The caller must not modify either.
+func (e *deltaEncoder) encode(d overlay.Delta) ([]byte, error) {
+	if d.Full != nil { // specific to one node, and too large to keep
+		return encodeLine(watchLine{Delta: &d})
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for _, r := range e.recent {
+		// The rows share their contents with the state, so the comparison is shallow.
+		if r.line != nil && r.delta.Revision == d.Revision && reflect.DeepEqual(r.delta, d) {
+			return r.line, nil
+		}
+	}
+	line, err := encodeLine(watchLine{Delta: &d})
+	e.recent[e.next], e.next = encodedDelta{d, line}, (e.next+1)%len(e.recent)
+	return line, err
+}
+
+func encodeLine(l watchLine) ([]byte, error) {
+	b, err := json.Marshal(l)
+	if err != nil {
+		return nil, err
+	}
+	return append(b, '\n'), nil
+}
+
 // watch streams the cluster state that the caller may see, starting from the caller's revision,
 // with a heartbeat every second.
 func watch(
 	w http.ResponseWriter, r *http.Request, s Source, node overlay.NodeID, hello overlay.Hello,
-	done <-chan struct{},
+	deltas *deltaEncoder, done <-chan struct{},
 ) {
 	rev, _ := strconv.ParseUint(r.URL.Query().Get("since"), 10, 64)
 	epoch, _ := strconv.ParseUint(r.URL.Query().Get("epoch"), 10, 64)
@@ -37,12 +78,15 @@ func watch(
 		return
 	}
 	w.Header().Set("Content-Type", "application/x-ndjson")
-	out, enc := http.NewResponseController(w), json.NewEncoder(w)
-	send := func(e watchLine) bool {
-		_ = out.SetWriteDeadline(time.Now().Add(writeLimit))
-		return enc.Encode(e) == nil && out.Flush() == nil
+	out := http.NewResponseController(w)
+	send := func(line []byte, err error) bool {
+		if err == nil {
+			_ = out.SetWriteDeadline(time.Now().Add(writeLimit))
+			_, err = w.Write(line)
+		}
+		return err == nil && out.Flush() == nil
 	}
-	if !send(watchLine{Hello: &hello}) {
+	if !send(encodeLine(watchLine{Hello: &hello})) {
 		return
 	}
 	first := s.FactsFor(node)
@@ -60,7 +104,7 @@ func watch(
 	for {
 		changed := s.Changed(has.Entry)
 		if d, ok := nextSince(s, place, has, node); ok {
-			if !send(watchLine{Delta: &d}) {
+			if !send(deltas.encode(d)) {
 				return
 			}
 			has = History{d.Revision, d.Digest}
@@ -68,7 +112,7 @@ func watch(
 		}
 		if beat {
 			b := s.Beat()
-			if !send(watchLine{Beat: &b}) {
+			if !send(encodeLine(watchLine{Beat: &b})) {
 				return
 			}
 		}

@@ -23,11 +23,28 @@ func TestWatchBatchesChanges(t *testing.T) {
 				time.Sleep(time.Millisecond)
 			}
 		}()
-		watch(out, httptest.NewRequestWithContext(ctx, "GET", pathWatch, nil), s, nodeID(1), overlay.Hello{}, nil)
+		watch(out, httptest.NewRequestWithContext(ctx, "GET", pathWatch, nil), s, nodeID(1), overlay.Hello{}, &deltaEncoder{}, nil)
 		told := out.Body.String()
 		deltas, beats := strings.Count(told, `{"delta"`), strings.Count(told, `{"beat"`)
 		if last := strings.Contains(told, ":5000"); deltas > 300 || beats < 5 || !last {
 			t.Errorf("5,000 changes in 5 s: %d deltas, %d heartbeats, last change sent: %v", deltas, beats, last)
 		}
 	})
+}
+
+// Streams share the encoding of equal deltas, but not of different ones at the same revision.
+func TestDeltaIsEncodedOnce(t *testing.T) {
+	var e deltaEncoder
+	encode := func(node int) []byte {
+		line, err := e.encode(overlay.Delta{V: 1, Revision: 7, Nodes: []overlay.Node{{ID: nodeID(node)}}})
+		if err != nil || !strings.Contains(string(line), string(nodeID(node))) {
+			t.Fatalf("node %d: %s, %v", node, line, err)
+		}
+		return line
+	}
+	first := encode(1)
+	encode(2)
+	if again := encode(1); &again[0] != &first[0] {
+		t.Error("an equal delta was encoded again")
+	}
 }

@@ -21,10 +21,21 @@ const (
 	sourceTimeout    = 3 * time.Second        // before leaving a silent, leaderless or lagging manager
 	saveEvery        = 100 * time.Millisecond // minimum interval between saves
 	saveShare        = 20                     // the interval is this many times the last save's duration
-	saveMax          = 5 * time.Second        // maximum interval between saves
+	saveMax          = 5 * time.Second        // limit of that interval
 	retryMax         = 2 * time.Second        // maximum pause between rounds over the managers
 	replicationDelay = time.Second            // expected replication delay if a manager is reachable
 	lostAfter        = 10 * time.Second       // without manager contact, before the node counts as partitioned
+)
+
+// spreadAbove is the number of nodes above which a worker starts with a random manager, so that the
+// managers share the streams.
+const spreadAbove = 16
+
+// Each save writes the rows of all nodes, and each node causes changes, so the interval between
+// saves also grows with the square of their number.
+const (
+	savePerPair  = 500 * time.Microsecond
+	saveMaxLarge = 30 * time.Second
 )
 
 // Store persists the latest cluster state on the node's disk.
@@ -48,6 +59,7 @@ type WatcherConfig struct {
 type Watcher struct {
 	WatcherConfig
 	changed wake.Signal
+	unsaved wake.Signal // sent when dirty is set
 	began   time.Time
 
 	mu     sync.Mutex
@@ -65,7 +77,7 @@ type Watcher struct {
 func NewWatcher(c WatcherConfig) (*Watcher, error) {
 	w := &Watcher{
 		WatcherConfig: c, began: time.Now(), facts: c.First,
-		changed: wake.New(), swap: make(chan struct{}), newer: make(chan struct{}),
+		changed: wake.New(), unsaved: wake.New(), swap: make(chan struct{}), newer: make(chan struct{}),
 	}
 	if w.facts == nil {
 		f, err := c.Store.LoadFacts()
@@ -82,7 +94,11 @@ func NewWatcher(c WatcherConfig) (*Watcher, error) {
 			return nil, err
 		}
 	}
-	w.Client.SetManagers(Managers(w.facts))
+	managers := Managers(w.facts)
+	w.Client.SetManagers(managers)
+	if len(w.facts.Nodes) > spreadAbove && len(managers) > 0 && w.facts.Nodes[c.Self].Role == overlay.Worker {
+		w.Client.prefer(managers[rand.N(len(managers))].ID)
+	}
 	return w, nil
 }
 
@@ -95,6 +111,18 @@ func (w *Watcher) Facts() *overlay.ClusterState {
 
 // Changed signals that the cluster state has changed. It supports only one reader.
 func (w *Watcher) Changed() <-chan struct{} { return w.changed }
+
+// Newer returns a channel that is closed once f is no longer the latest cluster state.
+func (w *Watcher) Newer(f *overlay.ClusterState) <-chan struct{} {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if f == w.facts {
+		return w.newer
+	}
+	closed := make(chan struct{})
+	close(closed)
+	return closed
+}
 
 // Await waits until the cluster state satisfies is, or ctx is done.
 func (w *Watcher) Await(ctx context.Context, is func(*overlay.ClusterState) bool) error {
@@ -429,6 +457,7 @@ func (w *Watcher) apply(d overlay.Delta) error {
 		next = markComplete(next)
 	}
 	w.facts, w.dirty = next, true
+	w.unsaved.Send()
 	close(w.newer)
 	w.newer = make(chan struct{})
 	w.mu.Unlock()
@@ -450,14 +479,19 @@ func (w *Watcher) setSource(id overlay.NodeID, b Heartbeat) {
 
 // save writes the cluster state to disk when it changes, and once more when ctx is done.
 func (w *Watcher) save(ctx context.Context) {
-	failing, pause := false, saveEvery
+	failing, next := false, time.Now()
 	for end := false; !end; {
 		select {
 		case <-ctx.Done():
 			end = true
-		case <-time.After(pause):
+		case <-w.unsaved:
+			// The jitter keeps the write away from the request that caused the change.
+			select {
+			case <-ctx.Done():
+				end = true
+			case <-time.After(max(time.Until(next), rand.N(saveEvery))):
+			}
 		}
-		pause = saveEvery
 		w.mu.Lock()
 		f, dirty := w.facts, w.dirty
 		w.dirty = false
@@ -468,11 +502,13 @@ func (w *Watcher) save(ctx context.Context) {
 		begin := time.Now()
 		err := w.Store.SaveFacts(f)
 		// The whole state is written each time, so a large one must not saturate the disk.
-		pause = min(max(saveEvery, saveShare*time.Since(begin)), saveMax)
+		next = time.Now().Add(max(saveEvery, min(saveShare*time.Since(begin), saveMax),
+			min(time.Duration(len(f.Nodes)*len(f.Nodes))*savePerPair, saveMaxLarge)))
 		if err != nil {
 			w.mu.Lock()
 			w.dirty = true
 			w.mu.Unlock()
+			w.unsaved.Send()
 		}
 		if err != nil && !failing {
 			w.Log.Error("failed to save cluster state; retrying",

@@ -90,6 +90,7 @@ func (w *Watcher) Leave(removals map[overlay.NodeID]overlay.Signed) {
 	}
 	w.facts = overlay.Delta{Revision: f.Revision, Removals: fresh}.Apply(f)
 	w.dirty = true
+	w.unsaved.Send()
 	close(w.newer)
 	close(w.swap)
 	w.newer, w.swap = make(chan struct{}), make(chan struct{})
