@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
@@ -23,8 +24,6 @@ func (m *member) watchEpoch(ctx context.Context) error {
 	all := rpc.NewNodeClient(m.cred, nil, m.controlAddr)
 	all.At = netip.AddrPortFrom(m.addrs.Advertise, m.core.cfg.ControlPort)
 	defer all.Close()
-	tick := time.NewTicker(epochCheckInterval)
-	defer tick.Stop()
 	for {
 		out := m.gossip.Load().Removals()
 		if s, is := m.pollRemoval(ctx, all); is {
@@ -37,7 +36,7 @@ func (m *member) watchEpoch(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-tick.C:
+		case <-wake.Tick(epochCheckInterval):
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/heddle-net/heddle/cluster"
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/event"
 	"github.com/heddle-net/heddle/overlay/event/changes"
@@ -141,6 +142,7 @@ type reporter struct {
 	m       *member
 	tracker changes.Tracker
 	now     changes.Snapshot
+	peers   peerView // the view from which now.Peers was listed
 
 	// When services were last listed, and the gossip and cluster state revisions at that time.
 	listed                  time.Time
@@ -155,12 +157,14 @@ func (r *reporter) run(ctx context.Context) error {
 			report(r.m.log, c)
 		}
 		select {
-		case <-time.After(snapshotMinInterval):
 		case <-ctx.Done():
+		case <-wake.Tick(snapshotInterval):
+		case <-r.m.watcher.Load().Newer(r.now.Facts):
+			select {
+			case <-time.After(snapshotMinInterval - time.Since(r.now.At)):
+			case <-ctx.Done():
+			}
 		}
-		newer, cancel := context.WithTimeout(ctx, snapshotInterval-snapshotMinInterval)
-		_ = r.m.watcher.Load().Await(newer, func(f *overlay.ClusterState) bool { return f != r.now.Facts })
-		cancel()
 	}
 	return nil
 }
@@ -168,9 +172,13 @@ func (r *reporter) run(ctx context.Context) error {
 // snapshot records the current view of the cluster in r.now.
 func (r *reporter) snapshot(ctx context.Context) {
 	m, last, g := r.m, r.now, r.m.gossip.Load()
+	view := m.peerView()
 	r.now = changes.Snapshot{
-		At: time.Now(), Self: m.cred.Identity().Node, Facts: m.state(), Peers: g.Peers(),
+		At: time.Now(), Self: m.cred.Identity().Node, Facts: view.state, Peers: last.Peers,
 		Services: last.Services,
+	}
+	if view != r.peers {
+		r.now.Peers, r.peers = g.Peers(), view
 	}
 	if from, beat := m.watcher.Load().Source(); from != "" && beat.Led() {
 		r.now.Leader = beat.Leader

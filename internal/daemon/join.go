@@ -193,7 +193,9 @@ func (m *member) awaitReady(ctx context.Context) bool {
 			manages := m.state().Nodes[p.Node].Role == overlay.Manager
 			if p.State == "alive" && !manager && (manages || !met) &&
 				m.gossip.Load().Introduce(ctx, p.Node) == nil {
-				met, manager = true, manages
+				if met, manager = true, manages; manager {
+					m.announceToManagers(ctx)
+				}
 			}
 		}
 		if manager && votes() {
@@ -203,6 +205,29 @@ func (m *member) awaitReady(ctx context.Context) bool {
 		case <-ctx.Done():
 			return met && votes()
 		case <-tick.C:
+		}
+	}
+}
+
+// announceTimeout is how long a join waits for the slowest manager.
+const announceTimeout = 250 * time.Millisecond
+
+// announceToManagers joins the gossip membership through every manager, so that each lists this
+// node as ready at once. The others would otherwise wait for a gossip round, or for their next
+// attempt to reconnect if the round missed them.
+func (m *member) announceToManagers(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, announceTimeout)
+	defer cancel()
+	g, managers := m.gossip.Load(), m.state().Managers()
+	done := make(chan error, len(managers))
+	for _, n := range managers {
+		go func() { done <- g.Join(ctx, []netip.AddrPort{n.Gossip}) }() // memberlist has its own timeout
+	}
+	for range managers {
+		select {
+		case <-done: // gossip repairs failures
+		case <-ctx.Done():
+			return
 		}
 	}
 }

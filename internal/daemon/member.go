@@ -15,6 +15,7 @@ import (
 	"github.com/heddle-net/heddle/cluster/pki"
 	"github.com/heddle-net/heddle/cluster/rpc"
 	"github.com/heddle-net/heddle/gossip"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent"
 	"github.com/heddle-net/heddle/overlay/agent/localnet"
@@ -63,7 +64,7 @@ func (ms *membership) openMember(
 	id pki.Identity, at store.Addresses, managers []rpc.Manager,
 ) (m *member, err error) {
 	m = &member{core: ms.core, membership: ms, log: ms.core.log, addrs: at, tasks: tasks{failed: ms.core.fail}}
-	m.role, m.record = &role{m: m}, &nodeRecord{m: m}
+	m.role, m.record = &role{m: m}, &nodeRecord{m: m, deferred: wake.New()}
 	if m.cred, err = pki.NewCredentials(id, m.revocationCheck(), time.Now); err != nil {
 		return nil, err
 	}
@@ -129,7 +130,12 @@ func (m *member) build(first *overlay.ClusterState) error {
 	if err != nil {
 		return err
 	}
+	own := others[id.Node]
+	delete(others, id.Node)
 	g.AddNodes(orderSavedNodes(others, f.Nodes))
+	if g.IsLarge() {
+		m.record.resume(own.Record)
+	}
 	if err := m.record.update(0); err != nil {
 		return err
 	}
@@ -144,6 +150,7 @@ func (m *member) build(first *overlay.ClusterState) error {
 	c.Facts = localnet.StateSource{Networks: m.core.localNets, Cluster: m.state}
 	c.Control = localnet.Control{Networks: m.core.localNets, Cluster: managerControl{m}}
 	c.Peers = localnet.Peers{Peers: g, Own: m.core.localNets}
+	c.Postpone = g.Postpone
 	m.floating = m.newFloating()
 	m.agent, err = agent.New(c)
 	m.rpcAgent.Store(m.agent)
@@ -170,7 +177,7 @@ func (m *member) run() {
 	m.tasks.start("WireGuard keys", m.tunnels.Run)
 	m.tasks.start("state changes", m.watchState)
 	m.tasks.start("events", (&reporter{m: m}).run)
-	m.tasks.start("peer reconnection", (&peerKeeper{m: m, saved: map[overlay.NodeID]string{}}).run)
+	m.tasks.start("peer reconnection", newPeerKeeper(m).run)
 	m.tasks.start("epoch", m.watchEpoch)
 	m.tasks.start("certificate", m.renewLoop)
 	m.tasks.start("address", m.register)

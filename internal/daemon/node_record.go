@@ -3,18 +3,23 @@
 package daemon
 
 import (
+	"bytes"
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
 	"net/netip"
 	"reflect"
 	"sync"
 	"time"
 
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 	"github.com/heddle-net/heddle/overlay/agent/host"
 )
 
-// routesInterval is the minimum time between two records that differ only in their routes.
+// routesInterval is the minimum time between two records that differ only in their routes or, in a
+// large cluster, in the fast path's status, which changes several times at each start.
 const routesInterval = 30 * time.Second
 
 // maxFastPathLength limits the fast path status, in characters, so that a record fits in a packet.
@@ -22,7 +27,8 @@ const maxFastPathLength = 100
 
 // nodeRecord publishes this node's signed description through gossip.
 type nodeRecord struct {
-	m *member
+	m        *member
+	deferred wake.Signal // sent when a change is held back for routesInterval
 
 	mu        sync.Mutex
 	last      overlay.NodeRecord // the last record published, without its number
@@ -85,12 +91,47 @@ func (r *nodeRecord) publish(record overlay.NodeRecord, row overlay.Node, above 
 	return r.m.gossip.Load().SetSelf(overlay.SignedNode{Identity: row.Identity, Record: s})
 }
 
-// reassert republishes the record when peers hold one for this node that it does not recognize.
+// resume continues with the record that was saved before a restart, if it is the last one published
+// and still describes this node. Every peer would have to verify, apply and save a new one.
+func (r *nodeRecord) resume(saved overlay.Signed) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var old overlay.NodeRecord
+	last, err := r.m.core.store.LastNumber()
+	if err != nil || saved.Decode(overlay.DomainNodeRecord, &old) != nil || old.Number != last {
+		return
+	}
+	now, row, err := r.describe()
+	if err != nil {
+		return // update reports it
+	}
+	now.Number, now.FastPath = old.Number, old.FastPath
+	if body, err := json.Marshal(now); err != nil || !bytes.Equal(body, saved.Body) {
+		return
+	}
+	if r.m.gossip.Load().ResumeSelf(overlay.SignedNode{Identity: row.Identity, Record: saved}) == nil {
+		now.Number = 0
+		r.last, r.number, r.published = now, last, time.Now()
+	}
+}
+
+// reassert republishes the record when peers hold one for this node that it does not recognize, and
+// publishes changes that update has held back.
 func (r *nodeRecord) reassert(ctx context.Context) error {
+	var due <-chan time.Time
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
+		case <-r.deferred:
+			if due == nil {
+				due = time.After(routesInterval)
+			}
+		case <-due:
+			due = nil
+			if err := r.update(0); err != nil && !errors.Is(err, errRemoved) {
+				r.m.log.Error("failed to republish the node record", "err", err)
+			}
 		case number := <-r.m.gossip.Load().Surpassed():
 			if err := r.update(number); err != nil {
 				r.m.log.Error("failed to republish the node record", "above", number, "err", err)
@@ -118,7 +159,11 @@ func (r *nodeRecord) update(theirs uint64) error {
 	}
 	before := r.last
 	before.Routes = now.Routes
+	if r.m.gossip.Load().IsLarge() {
+		before.FastPath = now.FastPath
+	}
 	if reflect.DeepEqual(now, before) && time.Since(r.published) < routesInterval {
+		r.deferred.Send()
 		return nil
 	}
 	return r.publish(now, row, 0)

@@ -6,39 +6,77 @@ import (
 	"cmp"
 	"context"
 	"maps"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/heddle-net/heddle/cluster/rpc"
+	"github.com/heddle-net/heddle/internal/wake"
 	"github.com/heddle-net/heddle/overlay"
 )
 
 // peerKeeper reconnects this node to its gossip peers and persists their node records.
 type peerKeeper struct {
-	m     *member
-	saved map[overlay.NodeID]string // digests of the node records on disk
+	m *member
+
+	complete peerView                     // the last view in which no peer was missing
+	joined   map[overlay.NodeID]time.Time // when each new node was first missing
+	nextSeek time.Time
+
+	saved        map[overlay.NodeID]string // signatures of the node records on disk
+	savedVersion uint64                    // gossip's PeersVersion at the last save
+	nextSave     time.Time
 }
 
-// reconnectInterval is how often a node retries missing peers and saves changed node records.
-const reconnectInterval = time.Second
+// peerView identifies what this node knows about its peers, so that periodic work whose cost grows
+// with their number can be skipped while nothing changes.
+type peerView struct {
+	state   *overlay.ClusterState
+	version uint64
+}
+
+func (m *member) peerView() peerView { return peerView{m.state(), m.gossip.Load().PeersVersion()} }
+
+func newPeerKeeper(m *member) *peerKeeper {
+	c := &peerKeeper{m: m, joined: map[overlay.NodeID]time.Time{}}
+	for id := range m.state().Nodes {
+		c.joined[id] = time.Time{}
+	}
+	return c
+}
+
+const (
+	// reconnectInterval is how often a node retries missing peers and saves changed node records.
+	reconnectInterval = time.Second
+
+	// In a large cluster, all nodes miss the same peer, and one of them finding it is enough. Workers
+	// therefore retry less often, and a new node gets some time to announce itself.
+	workerSeekInterval = 10 * time.Second
+	joinGracePeriod    = 10 * time.Second
+
+	// Each save writes the records of all nodes, and each node causes saves, so the interval grows
+	// with the square of their number.
+	saveIntervalPerPair = time.Millisecond
+	maxSaveInterval     = time.Minute
+)
 
 // run reconnects to missing peers and saves their node records until ctx is canceled.
 func (c *peerKeeper) run(ctx context.Context) error {
-	tick := time.NewTicker(reconnectInterval)
-	defer tick.Stop()
 	for {
 		c.reconnect(ctx)
 		c.discoverManagers()
-		if err := c.saveRecords(); err != nil {
-			c.m.log.Warn("failed to save peer node records", "err", err)
+		if time.Now().After(c.nextSave) {
+			if err := c.saveRecords(); err != nil {
+				c.m.log.Warn("failed to save peer node records", "err", err)
+			}
 		}
 		select {
 		case <-ctx.Done():
 			// Save once more: a node that is about to restart on a new address needs current
 			// addresses to find its peers.
 			return c.saveRecords()
-		case <-tick.C:
+		case <-wake.Tick(reconnectInterval):
 		}
 	}
 }
@@ -72,22 +110,34 @@ func orderSavedNodes(
 // could connect only to each other.
 func (c *peerKeeper) reconnect(ctx context.Context) {
 	m := c.m
-	f, g, self := m.state(), m.gossip.Load(), m.cred.Identity().Node
+	view, g, self := m.peerView(), m.gossip.Load(), m.cred.Identity().Node
+	if view == c.complete || time.Now().Before(c.nextSeek) {
+		return
+	}
+	f := view.state
 	alive := map[overlay.NodeID]bool{}
 	for _, p := range g.Peers() {
-		if p.State == "alive" || p.State == "suspect" {
+		if g.IsMember(p.Node) {
 			alive[p.Node] = true
 		}
 	}
 	candidates := slices.Collect(maps.Keys(f.Nodes)) // map order is random enough
+	candidates = slices.DeleteFunc(candidates, func(id overlay.NodeID) bool { return id == self || alive[id] })
+	if len(candidates) == 0 {
+		c.complete = view
+		return
+	}
+	if g.IsLarge() && len(alive) > 0 {
+		candidates = c.withoutNewNodes(candidates, f)
+		if f.Nodes[self].Role != overlay.Manager {
+			c.nextSeek = time.Now().Add(workerSeekInterval/2 + rand.N(workerSeekInterval))
+		}
+	}
 	if len(alive) == 0 {
 		managersFirst(candidates, f)
 	}
 	for _, id := range candidates {
 		n := f.Nodes[id]
-		if id == self || alive[id] {
-			continue
-		}
 		var at []netip.AddrPort
 		if r, ok := g.Record(id); ok { // usually newer than the cluster state
 			at = append(at, r.Gossip)
@@ -102,6 +152,17 @@ func (c *peerKeeper) reconnect(ctx context.Context) {
 		}
 		m.log.Debug("peer is unreachable", "node", id, "err", err)
 	}
+}
+
+// withoutNewNodes removes the nodes that joined less than joinGracePeriod ago.
+func (c *peerKeeper) withoutNewNodes(nodes []overlay.NodeID, f *overlay.ClusterState) []overlay.NodeID {
+	maps.DeleteFunc(c.joined, func(id overlay.NodeID, _ time.Time) bool { return f.Removed(id) })
+	return slices.DeleteFunc(nodes, func(id overlay.NodeID) bool {
+		if _, known := c.joined[id]; !known {
+			c.joined[id] = time.Now()
+		}
+		return time.Since(c.joined[id]) < joinGracePeriod
+	})
 }
 
 // managersFirst moves managers to the front, and otherwise preserves the order.
@@ -131,15 +192,22 @@ func (c *peerKeeper) discoverManagers() {
 	}
 }
 
+// saveRecords saves the node records if any has changed.
 func (c *peerKeeper) saveRecords() error {
-	nodes, changed := c.m.gossip.Load().SignedNodes(), false
-	for id, s := range nodes {
-		if d := s.Record.Digest(); c.saved[id] != d {
-			c.saved[id], changed = d, true
-		}
+	g := c.m.gossip.Load()
+	version := g.PeersVersion()
+	if version == c.savedVersion {
+		return nil
 	}
+	nodes, signatures := g.SignedNodes(), map[overlay.NodeID]string{}
+	for id, s := range nodes {
+		signatures[id] = string(s.Record.Sig)
+	}
+	changed := !maps.Equal(signatures, c.saved)
+	c.saved, c.savedVersion = signatures, version
 	if !changed {
 		return nil
 	}
+	c.nextSave = time.Now().Add(min(time.Duration(len(nodes)*len(nodes))*saveIntervalPerPair, maxSaveInterval))
 	return c.m.core.store.SaveNodes(nodes)
 }

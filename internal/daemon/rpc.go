@@ -172,19 +172,16 @@ func (o observer) Peer(id overlay.NodeID) (status, version string) {
 	if g == nil {
 		return "unknown", ""
 	}
-	version = g.Nodes()[id].Hello.Version
+	r, _ := g.Record(id)
+	version = r.Hello.Version
 	if id == o.m.cred.Identity().Node {
 		return "ready", version
 	}
-	for _, p := range g.Peers() {
-		if p.Node == id {
-			switch p.State {
-			case "alive", "suspect":
-				return "ready", version
-			case "dead":
-				return "down", version
-			}
-		}
+	switch p, _ := g.PeerStatus(id); p.State {
+	case "alive", "suspect":
+		return "ready", version
+	case "dead":
+		return "down", version
 	}
 	return "unknown", version
 }

@@ -172,7 +172,9 @@ func (st *state) run(ctx context.Context) {
 		case <-st.Facts.Changed():
 			st.applyClusterState()
 			st.updateAllHealthChecks()
-			st.replan()
+			if st.Postpone == nil || !st.Postpone() {
+				st.replan()
+			}
 		case <-st.Peers.Changed():
 			st.startNewIncarnations()
 			st.replan()

@@ -137,10 +137,13 @@ type Config struct {
 	Key  ed25519.PrivateKey
 	Boot string // kernel boot ID; namespaces from another boot are gone
 	// Underlay is the host's local data-path address if the node is behind NAT, or else zero.
-	Underlay  netip.Addr
-	Facts     ClusterStateSource
-	Control   Control
-	Peers     Peers
+	Underlay netip.Addr
+	Facts    ClusterStateSource
+	Control  Control
+	Peers    Peers
+	// Postpone optionally reports whether the node is overloaded. A change of the cluster state is then
+	// planned when Peers next signals a change, which it must do.
+	Postpone  func() bool
 	Tunnels   Tunnels
 	Datapath  Datapath
 	Processes Processes

@@ -454,6 +454,12 @@ func (s *Store) LoadNodes() (n map[overlay.NodeID]overlay.SignedNode, err error)
 	return n, err
 }
 
+// LastNumber returns the last result of NextNumber, or 0.
+func (s *Store) LastNumber() (n uint64, err error) {
+	err = s.get(keyNumber, &n)
+	return n, err
+}
+
 // NextNumber returns the next sequence number for this node's node record, which is greater than
 // above. A number returned with an error may be returned again.
 func (s *Store) NextNumber(above uint64) (n uint64, err error) {

@@ -134,7 +134,7 @@ const debounce = time.Second
 
 // liveness reports nodes that became unreachable or reachable again.
 func (s *Tracker) liveness(now Snapshot, emit func(Change)) {
-	next := map[overlay.NodeID]health{}
+	next := make(map[overlay.NodeID]health, len(now.Peers))
 	for _, p := range now.Peers {
 		n, member := now.Facts.Nodes[p.Node]
 		if !member {
