@@ -174,9 +174,12 @@ func parseNetns(option, s string) (string, error) {
 // attach creates an endpoint and prints warnings about anything that may make it unreachable.
 func (c *cli) attach(cmd *cobra.Command, r overlay.AttachRequest) (overlay.Endpoint, error) {
 	reply, err := send(c, cmd, (*local.Client).Attach, r)
-	for _, node := range reply.Silent {
+	if len(reply.Silent) == 1 {
 		c.note("warning: node %s has not acknowledged %s yet, and may be unable to reach it until it does",
-			node, r.Name)
+			reply.Silent[0], r.Name)
+	} else if len(reply.Silent) > 1 {
+		c.note("warning: %d nodes have not acknowledged %s yet, and may be unable to reach it until they do: %s",
+			len(reply.Silent), r.Name, overlay.Several(slices.Sorted(slices.Values(reply.Silent))))
 	}
 	if reply.MovedFrom != "" {
 		c.note("%s was moved here from node %s", r.Name, reply.MovedFrom)

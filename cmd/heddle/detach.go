@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -56,8 +57,11 @@ func addGrace(cmd *cobra.Command, to **time.Duration) {
 // detach detaches a workload and warns about nodes that may still send traffic to it.
 func (c *cli) detach(cmd *cobra.Command, r overlay.DetachRequest) error {
 	reply, err := send(c, cmd, (*local.Client).Detach, r)
-	for _, node := range reply.Silent {
-		c.note("warning: node %s did not acknowledge the detach of %s in time, and may have sent it new connections", node, r.Name)
+	if len(reply.Silent) == 1 {
+		c.note("warning: node %s did not acknowledge the detach of %s in time, and may have sent it new connections", reply.Silent[0], r.Name)
+	} else if len(reply.Silent) > 1 {
+		c.note("warning: %d nodes did not acknowledge the detach of %s in time, and may have sent it new connections: %s",
+			len(reply.Silent), r.Name, overlay.Several(slices.Sorted(slices.Values(reply.Silent))))
 	}
 	return err
 }

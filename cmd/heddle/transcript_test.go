@@ -113,6 +113,8 @@ func (d *fakeDaemon) become(t *testing.T, what string) {
 		d.networks, d.nodes, d.tokens, d.endpoints, d.services = nil, nil, nil, nil, nil
 	case "gamma is silent":
 		d.silent = []string{"gamma"}
+	case "many are silent":
+		d.silent = []string{"n8", "n7", "n6", "n5", "n4", "n3", "n2", "n1"}
 	case "has problems":
 		d.problems = []string{"192.0.2.3 does not answer on 5378/udp; open it there: nft add rule …"}
 	default:
