@@ -17,6 +17,14 @@ type Balancer struct {
 	PerPacket bool
 }
 
+// Equal reports whether two balancers have the same namespace, mode and VIP pointers.
+func (b Balancer) Equal(o Balancer) bool {
+	return b.NS == o.NS && b.PerPacket == o.PerPacket &&
+		slices.EqualFunc(b.Served, o.Served, func(x, y Served) bool {
+			return x.Network == y.Network && slices.Equal(x.VIPs, y.VIPs)
+		})
+}
+
 // Served lists the VIPs that the workloads of a network can use.
 type Served struct {
 	Network string // network ID, or endpoint ID if the VIPs are for one endpoint only

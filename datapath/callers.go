@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"net/netip"
+	"slices"
 )
 
 // Callers describes the ingress nodes that forward client connections into a network's namespace
@@ -21,6 +22,13 @@ type Caller struct {
 	MAC     MAC          // source MAC of its frames
 	Mark    uint16       // nonzero
 	Transit []netip.Addr // replies to these addresses are routed without a mark
+}
+
+func (c Callers) equal(o Callers) bool {
+	return c.Device == o.Device && slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) &&
+		slices.EqualFunc(c.Nodes, o.Nodes, func(a, b Caller) bool {
+			return a.MAC == b.MAC && a.Mark == b.Mark && slices.Equal(a.Transit, b.Transit)
+		})
 }
 
 // digest returns a hash of everything that the rules for ingress nodes depend on, or "" if there

@@ -12,8 +12,24 @@ import (
 // device is never up without its port flags and the VTEP allowlist, nor an endpoint's port without
 // its source guard. Removals come last, unless a replacement needs the name.
 func Diff(have *State, want *Config) []Op {
-	d := differ{
-		have: have, want: want,
+	partial := map[NS]bool{}
+	for i := range want.Namespaces {
+		if n := &want.Namespaces[i]; n.Partial {
+			partial[n.NS()] = true
+		}
+	}
+	if h, w, ok := narrow(have, want); ok {
+		if d := compare(h, w, have.Links, partial); !d.changesOtherRows() {
+			return d.ops
+		}
+	}
+	return compare(have, want, have.Links, partial).ops
+}
+
+// compare computes the operations for some or all of a node's objects.
+func compare(have *State, want *Config, allLinks map[LinkKey]LinkState, partial map[NS]bool) *differ {
+	d := &differ{
+		have: have, want: want, allLinks: allLinks, partial: partial,
 		links:      make(map[LinkKey]*Link, len(want.Links)),
 		added:      map[LinkKey]bool{},
 		moved:      map[LinkKey]bool{},
@@ -21,7 +37,6 @@ func Diff(have *State, want *Config) []Op {
 		flushed:    map[LinkKey]bool{},
 		deleted:    map[LinkKey]bool{},
 		removedNS:  map[NS]bool{},
-		partial:    map[NS]bool{},
 	}
 	d.oldNamespaces = stale(have.Namespaces, want.Namespaces,
 		func(n Namespace) string { return n.Name }, strings.Compare)
@@ -36,7 +51,6 @@ func Diff(have *State, want *Config) []Op {
 	d.addSourceGuards()
 	d.addAddresses()
 	d.addWGPeers()
-	d.findChangedEntries()
 	d.addNeighbors()
 	d.addFDB()
 	d.upLinks()
@@ -57,12 +71,13 @@ func Diff(have *State, want *Config) []Op {
 	d.delSourceGuards()
 	d.delEgress()
 	d.delFilters()
-	return d.ops
+	return d
 }
 
 type differ struct {
 	have       *State
 	want       *Config
+	allLinks   map[LinkKey]LinkState // the observed links, including those that narrow left out
 	ops        []Op
 	links      map[LinkKey]*Link // desired links
 	added      map[LinkKey]bool  // links that ops create, which therefore have no rows yet
@@ -78,9 +93,6 @@ type differ struct {
 	changed       []Neighbor // entries for which workloads may have cached another MAC
 	oldAddresses  []Address  // to be removed at the end
 	oldNamespaces []Namespace
-
-	fdb       entries[FDBKey, FDBEntry]
-	neighbors entries[NeighborKey, Neighbor]
 }
 
 func (d *differ) do(op Op) { d.ops = append(d.ops, op) }

@@ -174,6 +174,15 @@ func nudged(t *rapid.T, c datapath.Config) datapath.Config {
 	c.Addresses = slices.DeleteFunc(slices.Clone(c.Addresses), func(datapath.Address) bool {
 		return rarely("no address")
 	})
+	c.Routes = slices.DeleteFunc(slices.Clone(c.Routes), func(datapath.Route) bool {
+		return rarely("no route")
+	})
+	c.SourceGuards = slices.DeleteFunc(slices.Clone(c.SourceGuards), func(datapath.SourceGuard) bool {
+		return rarely("no guard")
+	})
+	if len(c.Links) > 0 && rarely("a link twice") { // as the VLAN that two networks share
+		c.Links = append(c.Links, c.Links[len(c.Links)-1])
+	}
 	c.FDB = slices.DeleteFunc(slices.Clone(c.FDB), func(datapath.FDBEntry) bool {
 		return rarely("no entry")
 	})

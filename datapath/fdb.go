@@ -73,8 +73,8 @@ func (o DelFDB) apply(s *State)    { delete(s.FDB, o.Key()) }
 func (DelFDB) found(*State) string { return notWanted }
 
 func (d *differ) addFDB() {
-	for _, f := range d.fdb.want {
-		have, ok := d.fdb.have[f.Key()]
+	for _, f := range d.want.FDB {
+		have, ok := d.have.FDB[f.Key()]
 		switch {
 		case !ok, d.isNewLink(f.At()), d.moved[f.At()]:
 			d.do(SetFDB{f})
@@ -85,14 +85,11 @@ func (d *differ) addFDB() {
 		default:
 			d.do(SetFDB{f})
 		}
-		if ok {
-			d.fdb.found++
-		}
 	}
 }
 
 func (d *differ) delFDB() {
-	for _, f := range d.fdb.stale(FDBEntry.Key, compareFDB) {
+	for _, f := range stale(d.have.FDB, d.want.FDB, FDBEntry.Key, compareFDB) {
 		if d.survives(f.At()) && !d.partial[f.NS] {
 			d.do(DelFDB{f})
 		}

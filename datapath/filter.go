@@ -29,6 +29,11 @@ func (f Filter) At() LinkKey { return LinkKey{NS: f.NS} }
 func (f Filter) For() Owner   { return f.Owner }
 func (Filter) object() string { return "filter" }
 
+func (f Filter) equal(o Filter) bool {
+	return f.NS == o.NS && f.Port == o.Port && f.MinVNI == o.MinVNI && f.Partial == o.Partial &&
+		slices.Equal(f.Allowed, o.Allowed)
+}
+
 // Allow is one member of the VTEP allowlist.
 type Allow struct {
 	Source netip.Addr

@@ -34,6 +34,17 @@ func (l List[T]) With(more ...T) List[T] {
 	return List[T]{b.String()}
 }
 
+// ConcatLists returns the elements of all lists, in order.
+func ConcatLists[T Item](lists ...List[T]) List[T] {
+	texts := make([]string, 0, len(lists))
+	for _, l := range lists {
+		if !l.IsEmpty() {
+			texts = append(texts, l.text)
+		}
+	}
+	return List[T]{strings.Join(texts, ",")}
+}
+
 // IsEmpty reports whether the list has no elements.
 func (l List[T]) IsEmpty() bool { return l.text == "" }
 

@@ -112,10 +112,7 @@ func (DelNamespace) found(*State) string { return notWanted }
 
 func (d *differ) addNamespaces() {
 	for _, n := range d.want.Namespaces {
-		if n.Partial { // describes the Config, so it is not part of the kernel state
-			d.partial[n.NS()] = true
-			n.Partial = false
-		}
+		n.Partial = false // describes the Config, so it is not part of the kernel state
 		if d.have.Namespaces[n.Name] != n {
 			d.do(SetNamespace{n})
 		}

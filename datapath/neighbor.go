@@ -74,8 +74,8 @@ func (Announce) apply(*State)        {}
 func (Announce) found(*State) string { return "" }
 
 func (d *differ) addNeighbors() {
-	for _, n := range d.neighbors.want {
-		have, ok := d.neighbors.have[n.Key()]
+	for _, n := range d.want.Neighbors {
+		have, ok := d.have.Neighbors[n.Key()]
 		if !ok || !have.same(n) || d.neighborGone(n) {
 			d.do(SetNeighbor{n})
 			mac, known := d.have.Behind[n.Key()]
@@ -83,14 +83,11 @@ func (d *differ) addNeighbors() {
 				d.changed = append(d.changed, n)
 			}
 		}
-		if ok {
-			d.neighbors.found++
-		}
 	}
 }
 
 func (d *differ) delNeighbors() {
-	for _, n := range d.neighbors.stale(Neighbor.Key, compareNeighbors) {
+	for _, n := range stale(d.have.Neighbors, d.want.Neighbors, Neighbor.Key, compareNeighbors) {
 		if d.survives(n.At()) && !d.partial[n.NS] && !d.neighborGone(n) {
 			d.do(DelNeighbor{n})
 		}

@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"io"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -73,6 +72,13 @@ type AllowCounts struct {
 	Denied  uint64 // packets
 }
 
+// Equal reports whether two port forwards are the same.
+func (p PortForward) Equal(o PortForward) bool {
+	return p.Proto == o.Proto && p.At == o.At && p.Port == o.Port && p.Count == o.Count &&
+		p.Hides == o.Hides && p.ByClient == o.ByClient && slices.Equal(p.To, o.To) &&
+		p.Allow.Service == o.Allow.Service && slices.Equal(p.Allow.From, o.Allow.From)
+}
+
 // last returns the last port of the range.
 func (p PortForward) last() uint16 { return p.Port + max(1, p.Count) - 1 }
 
@@ -116,36 +122,60 @@ var publishedPorts = object{
 // Altered replaces the digest of port forwards that another process has modified.
 const Altered = "altered"
 
-// digest returns a hash of everything that the rules for p depend on, or "" if p is empty.
+// digest returns a hash of everything that the rules for p depend on, or "" if p is empty. It
+// matches the digest of earlier releases, so that an upgrade leaves their tables in place.
 func (e PublishedPorts) digest(p PortForwards) string {
 	if len(p.Ports) == 0 && len(p.Sources) == 0 {
 		return ""
 	}
+	// There may be thousands of ports and backends, for which fmt is too slow.
 	h := sha256.New()
-	fmt.Fprintln(h, e.From, e.Bridge)
-	var b []byte
+	b := fmt.Appendln(nil, e.From, e.Bridge)
 	for _, row := range p.Ports {
-		fmt.Fprintln(h, row.Proto, row.At, row.Port, len(row.To))
-		for _, to := range row.To { // there may be thousands, for which fmt is too slow
-			b, _ = to.At.AppendBinary(b[:0])
+		b = appendAddr(append(append(b, row.Proto...), ' '), row.At)
+		b = strconv.AppendInt(append(b, ' '), int64(row.Port), 10)
+		b = append(strconv.AppendInt(append(b, ' '), int64(len(row.To)), 10), '\n')
+		for _, to := range row.To {
+			b, _ = to.At.AppendBinary(b)
 			b = strconv.AppendBool(binary.AppendVarint(b, int64(to.Weight)), to.Leaves)
-			h.Write(b)
 		}
 		if row.Count > 1 {
-			fmt.Fprintln(h, row.Count)
+			b = fmt.Appendln(b, row.Count)
 		}
 		if row.Hides || row.ByClient || len(row.Allow.From) > 0 {
-			fmt.Fprintln(h, row.Hides, row.ByClient, row.Allow)
+			b = fmt.Appendln(b, row.Hides, row.ByClient, row.Allow)
 		}
+		h.Write(b)
+		b = b[:0]
 	}
 	if e.Callers.Device != "" {
-		fmt.Fprintln(h, e.Callers.Device, e.Callers.Local)
+		b = fmt.Appendln(b, e.Callers.Device, e.Callers.Local)
 	}
 	if len(p.Kept) > 0 {
-		fmt.Fprintln(h, p.Kept)
+		b = fmt.Appendln(b, p.Kept)
 	}
-	io.WriteString(h, fmt.Sprint(p.Sources))
+	h.Write(fmt.Append(b, p.Sources))
 	return fmt.Sprintf("%x", h.Sum(nil)[:8])
+}
+
+// appendAddr appends the result of a.String.
+func appendAddr(b []byte, a netip.Addr) []byte {
+	if !a.IsValid() {
+		return append(b, a.String()...)
+	}
+	return a.AppendTo(b)
+}
+
+// Equal reports whether two namespaces have the same port forwards, in the same order.
+func (e PublishedPorts) Equal(o PublishedPorts) bool {
+	return e.NS == o.NS && e.Owner == o.Owner && e.From == o.From && e.Bridge == o.Bridge &&
+		e.Partial == o.Partial && slices.Equal(e.Within, o.Within) &&
+		e.Workloads.equal(o.Workloads) && e.Services.equal(o.Services) && e.Callers.equal(o.Callers)
+}
+
+func (p PortForwards) equal(o PortForwards) bool {
+	return slices.EqualFunc(p.Ports, o.Ports, PortForward.Equal) &&
+		slices.Equal(p.Sources, o.Sources) && slices.Equal(p.Kept, o.Kept)
 }
 
 // State returns the state that is observed once e is installed.
@@ -173,7 +203,7 @@ func (e PublishedPorts) BackendsFor(proto string, to netip.AddrPort) (backends [
 // OnlyAdds reports whether e differs from was, but only in ways that cannot terminate a flow:
 // additional ports or backends other than for UDP, or a different distribution of new flows.
 func (e PublishedPorts) OnlyAdds(was PublishedPorts) bool {
-	return !was.Partial && !e.Partial && e.State() != was.State() &&
+	return !was.Partial && !e.Partial && !e.Equal(was) &&
 		e.Workloads.onlyAdds(was.Workloads) && e.Services.onlyAdds(was.Services)
 }
 
@@ -183,9 +213,9 @@ func (p PortForwards) onlyAdds(was PortForwards) bool {
 		count uint16
 		to    netip.AddrPort
 	}
-	mappings := func(of PortForwards) (all map[mapping]bool) { // true if new UDP flows use the mapping
+	mappings := func(of []PortForward) (all map[mapping]bool) { // true if new UDP flows use the mapping
 		all = map[mapping]bool{}
-		for _, f := range of.Ports {
+		for _, f := range of {
 			for _, b := range f.To {
 				w := mapping{Front{f.At, f.Proto, f.Port}, f.Count, b.At}
 				all[w] = f.Proto == "udp" && !b.Leaves
@@ -193,8 +223,9 @@ func (p PortForwards) onlyAdds(was PortForwards) bool {
 		}
 		return all
 	}
-	old := mappings(was)
-	for w, udp := range mappings(p) {
+	before, now := withoutCommon(was.Ports, p.Ports, PortForward.Equal)
+	old := mappings(before)
+	for w, udp := range mappings(now) {
 		if udp && !old[w] {
 			return false
 		}
@@ -228,7 +259,8 @@ func (d *differ) addPublishedPorts() {
 		keeps := e.Partial && have.Services != "" && have.Services != Altered
 		if op := (SetPublishedPorts{
 			e, have.Workloads != want.Workloads, have.Services != want.Services && !keeps,
-		}); op.Workload || op.Service || have.Callers != want.Callers {
+			have.Callers != want.Callers,
+		}); op.Workload || op.Service || op.Caller {
 			d.do(op)
 		}
 	}
@@ -261,11 +293,11 @@ type Port struct {
 	Link string
 }
 
-// SetPublishedPorts writes the port forwards of workloads, services or both, and terminates flows
-// to backends that are no longer listed. It also writes the rules for ingress nodes if they differ.
+// SetPublishedPorts writes the selected parts: the port forwards of workloads, those of services,
+// and the rules for ingress nodes. It terminates flows to backends that are no longer listed.
 type SetPublishedPorts struct {
 	PublishedPorts
-	Workload, Service bool
+	Workload, Service, Caller bool
 }
 
 func (o SetPublishedPorts) String() string { return "set " + o.PublishedPorts.String() }
@@ -278,7 +310,9 @@ func (o SetPublishedPorts) apply(s *State) {
 	if o.Service {
 		have.Services = want.Services
 	}
-	have.Callers = want.Callers
+	if o.Caller {
+		have.Callers = want.Callers
+	}
 	s.PublishedPorts[o.NS] = have
 	if have == (PublishedPortsState{}) {
 		delete(s.PublishedPorts, o.NS)

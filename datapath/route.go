@@ -133,7 +133,7 @@ func (d *differ) delRoutes() {
 	for _, r := range old {
 		flushed := r.Prefix.Addr().Is4() && d.flushed[r.At()]
 		// Connections to a backend whose record has not arrived yet still need their route.
-		pending := d.partial[r.NS] && r.Mark == 0 && d.have.Links[r.At()].Kind == VXLAN
+		pending := d.partial[r.NS] && r.Mark == 0 && d.allLinks[r.At()].Kind == VXLAN
 		if d.survives(r.At()) && !flushed && !pending &&
 			!taken[slot{r.NS, r.Prefix, r.Metric, r.Mark}] {
 			d.do(DelRoute{r})

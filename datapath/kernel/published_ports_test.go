@@ -145,6 +145,20 @@ func (n *node) publish(t *testing.T, ports ...datapathtest.Published) datapath.C
 	return c
 }
 
+// withOwnPorts returns c with a copy of its published ports, because a Config that was set must not
+// be modified.
+func withOwnPorts(c datapath.Config) datapath.Config {
+	c.PublishedPorts = slices.Clone(c.PublishedPorts)
+	for i := range c.PublishedPorts {
+		w := &c.PublishedPorts[i].Workloads
+		w.Ports = slices.Clone(w.Ports)
+		for j := range w.Ports {
+			w.Ports[j].To = slices.Clone(w.Ports[j].To)
+		}
+	}
+	return c
+}
+
 // A published port is reachable from outside, with the source IP preserved; from the host, on any
 // of its addresses; and from workloads, including its own backend.
 func TestPublishedPorts(t *testing.T) {
@@ -230,6 +244,7 @@ func TestPublishedRanges(t *testing.T) {
 	must(t, err)
 	before, _, err := a.ask()
 	must(t, err)
+	c = withOwnPorts(c)
 	c.PublishedPorts[0].Workloads.Ports[0].Count-- // changing another range must not affect this flow
 	must(t, n.loop.Wait(t.Context(), n.loop.Set(c), "n1", "publish"))
 	if after, _, err := a.ask(); err != nil || after != before {
@@ -318,6 +333,7 @@ func TestHostKeepsItsPorts(t *testing.T) {
 	answered(client, "udp", "10.99.0.1:8079", "w1")
 	answered(host, "udp", "10.99.0.1:8079", "w1")
 	answered(host, "udp", "127.0.0.1:8079", "")
+	c = withOwnPorts(c)
 	c.PublishedPorts[1].Services.Kept = nil
 	set()
 	answered(client, "tcp", "10.99.0.1:8080", "w1")
@@ -369,6 +385,7 @@ func TestFlowsFollowPublishedPorts(t *testing.T) {
 		t.Errorf("the flow from before the port was published: %s, %v", name, err)
 	}
 
+	c = withOwnPorts(c)
 	for i := range c.PublishedPorts[0].Workloads.Ports { // drain the second backend
 		c.PublishedPorts[0].Workloads.Ports[i].To[1].Leaves = true
 	}

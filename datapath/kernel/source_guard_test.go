@@ -172,6 +172,7 @@ func TestSourceGuardOfRouter(t *testing.T) {
 		{"0.0.0.0/0 ::/0", "192.168.51.7", "2001:db8:51::7", true},
 		{"0.0.0.0/0 ::/0", two.IPv4().String(), two.IPv6().String(), false},
 	} {
+		c.SourceGuards = slices.Clone(c.SourceGuards) // the loop keeps the previous Config
 		c.SourceGuards[0].Sources, c.SourceGuards[0].Except = nil, []netip.Prefix{all("10.64.0.0/16"), all("fd00:64::/64"), all("fe80::/10")}
 		for _, p := range strings.Fields(tt.sources) {
 			c.SourceGuards[0].Sources = append(c.SourceGuards[0].Sources, all(p))

@@ -28,11 +28,7 @@ func (k *Kernel) applyFilter(op datapath.Op) error {
 
 func (k *Kernel) setPublishedPorts(op datapath.SetPublishedPorts) error {
 	c, err := k.rulesOf(op.NS)
-	switch {
-	case err != nil:
-	case op.NS == datapath.NS{}: // on the host, a table of this name may not be heddle's
-		err = k.Tables.SetPublishedPorts(nil, op)
-	default:
+	if err == nil {
 		err = c.SetPublishedPorts(op)
 	}
 	if err != nil {

@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"maps"
 	"net/netip"
+	"slices"
 	"sync"
 	"time"
 
@@ -141,6 +142,10 @@ func New(k Kernel, s Sockets, cfg Config, log *slog.Logger) *Loop {
 func (l *Loop) Set(all []datapath.Balancer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	isInstalled := l.done > 0 && l.done == l.version && len(l.absent) == 0 && l.fallback == nil
+	if isInstalled && slices.EqualFunc(l.all, all, datapath.Balancer.Equal) {
+		return
+	}
 	l.all = all
 	l.version++
 	if l.done > 0 { // it is known whether socket-level balancing works

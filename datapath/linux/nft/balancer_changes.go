@@ -114,16 +114,9 @@ func (w *frontWriter) messages(
 			all = append(all, rule)
 		}
 	}
-	list := func(typ uint16, sets map[string][]setElement) {
-		for set, elements := range sets {
-			for part := range slices.Chunk(elements, maxElementsPerMessage) {
-				all = append(all, setElements(typ, set, part))
-			}
-		}
-	}
-	list(unix.NFT_MSG_DELSETELEM, w.deleted)
-	list(unix.NFT_MSG_NEWSETELEM, w.added)
-	return all, nil
+	t := table{name: balancerTable}
+	return slices.Concat(all, t.elementMessages(unix.NFT_MSG_DELSETELEM, w.deleted),
+		t.elementMessages(unix.NFT_MSG_NEWSETELEM, w.added)), nil
 }
 
 // hasChain reports whether the balancer's table has a chain.

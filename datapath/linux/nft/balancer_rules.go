@@ -343,17 +343,6 @@ type setElement struct {
 	chain string
 }
 
-// setElements returns a message that adds or deletes elements, depending on typ.
-func setElements(typ uint16, set string, list []setElement) *netlink.Message {
-	m := inet(typ, unix.NLM_F_CREATE).Str(unix.NFTA_SET_ELEM_LIST_SET, set)
-	m.Nest(unix.NFTA_SET_ELEM_LIST_ELEMENTS|unix.NLA_F_NESTED, func() {
-		for _, e := range list {
-			m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() { addElement(m, e) })
-		}
-	})
-	return m
-}
-
 func addElement(m *netlink.Message, e setElement) {
 	m.Nest(unix.NFTA_SET_ELEM_KEY|unix.NLA_F_NESTED, func() {
 		m.Bytes(unix.NFTA_DATA_VALUE, e.key)

@@ -16,10 +16,12 @@ import (
 // client connected to (docs/decisions/0033). As nft would print it, for one family:
 //
 //	table inet heddle-callers {
+//		set transit4 { type ipv4_addr }
+//		map zones { elements = { MAC : 2, … } }
 //		chain zone { type filter hook prerouting priority raw
 //			iifname != "br0" accept
-//			ip saddr { TRANSIT, … } accept
-//			ct original zone set ether saddr map { MAC : 2, … }
+//			ip saddr @transit4 accept
+//			ct original zone set ether saddr map @zones
 //		}
 //		chain answers { type filter hook prerouting priority mangle
 //			ct zone != 0 ct direction reply meta mark set ct zone
@@ -36,8 +38,8 @@ import (
 //	}
 const callersTable = tableName + "-callers"
 
-func callersRules(e datapath.PublishedPorts, digest string) table {
-	w := portForwardWriter{t: table{name: callersTable}}
+func callersRules(e datapath.PublishedPorts, digest string) *elementTable {
+	w := portForwardWriter{t: newElementTable(callersTable, digest)}
 	if digest == "" {
 		return w.t
 	}
@@ -63,7 +65,7 @@ func callersRules(e datapath.PublishedPorts, digest string) table {
 			append(linkIs(expr.MetaKeyOIFNAME, WholeName(e.From)), verdict(expr.VerdictDrop)...),
 			[]expr.Any{&expr.Immediate{Register: 1, Data: make([]byte, 4)}, mark}),
 	}
-	return w.finish(digest)
+	return w.t.finish()
 }
 
 // zones returns the rules that put the connections from each ingress node in their own conntrack
@@ -72,26 +74,25 @@ func (w *portForwardWriter) zones(e datapath.PublishedPorts) (rules [][]expr.Any
 	accept := verdict(expr.VerdictAccept)
 	rules = append(rules,
 		append(linkBegins(expr.MetaKeyIIFNAME, WholeName(e.Bridge), expr.CmpOpNeq), accept...))
-	var zones []nftables.SetElement
-	transit := map[inetFamily][]nftables.SetElement{}
+	const zones, transit = "zones", "transit"
+	short := nftables.TypeInteger
+	short.Bytes = 2
 	for _, n := range e.Callers.Nodes {
-		zones = append(zones, nftables.SetElement{
-			Key: n.MAC[:], Val: binary.NativeEndian.AppendUint16(nil, n.Mark),
-		})
+		w.t.put(zones, namedSet{nftables.TypeEtherAddr, short}, n.MAC[:],
+			binary.NativeEndian.AppendUint16(nil, n.Mark))
 		for _, a := range n.Transit {
 			f := familyOf(a)
-			transit[f] = append(transit[f], nftables.SetElement{Key: a.AsSlice()})
+			w.t.put(transit+f.number, namedSet{key: f.address()}, a.AsSlice(), nil)
 		}
 	}
 	for _, f := range families {
-		rules = append(rules, slices.Concat(proto(f.proto),
-			[]expr.Any{f.source(), w.has(f.address(), transit[f])}, accept))
+		if set := transit + f.number; w.t.hasSet(set) {
+			rules = append(rules, slices.Concat(proto(f.proto),
+				[]expr.Any{f.source(), inSet(set)}, accept))
+		}
 	}
-	short := nftables.TypeInteger
-	short.Bytes = 2
 	return append(rules, []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: atLink, Offset: 6, Len: 6},
-		w.lookup(nftables.TypeEtherAddr, short, zones),
+		&expr.Payload{DestRegister: 1, Base: atLink, Offset: 6, Len: 6}, fromMap(zones),
 		setOriginalZone{},
 	})
 }

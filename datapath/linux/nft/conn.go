@@ -23,13 +23,15 @@ type Conn struct {
 	// guards caches the source guards as of generation guardsAt. It is nil before the first read.
 	guards   map[string]*GuardTable
 	guardsAt uint32
+	// installed holds the tables of published ports as they were last written, by name.
+	installed map[string]*elementTable
 	// flowsMatch holds the published ports that all flows are known to match, or nil.
 	flowsMatch *datapath.PublishedPorts
 }
 
 // Open opens a connection in a namespace. Changes made through it are recognised as heddle's own.
 func (t *Tables) Open(ns *os.File) (*Conn, error) {
-	c := &Conn{own: &t.own}
+	c := &Conn{own: &t.own, installed: map[string]*elementTable{}}
 	err := netns.Visit(ns, func() (err error) {
 		c.Conn, err = netlink.Dial(unix.NETLINK_NETFILTER)
 		return err

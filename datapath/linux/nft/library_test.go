@@ -41,7 +41,7 @@ func TestDescriptorsAbove1024(t *testing.T) {
 			break
 		}
 	}
-	mustDo(t, tables.SetPublishedPorts(nil, datapath.SetPublishedPorts{Workload: true}))
+	mustDo(t, tables.DelFilter(nil))
 	if fd := tables.host.FD(); fd <= fdSetSize {
 		t.Errorf("the connection has descriptor %d, so the test is ineffective", fd)
 	}

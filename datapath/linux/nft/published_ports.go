@@ -1,35 +1,32 @@
 package nft
 
 import (
-	"cmp"
 	"encoding/binary"
-	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
-	"os"
 	"slices"
+	"strings"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
-	"github.com/google/nftables/userdata"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/linux/conntrack"
-	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
 
 // Published ports use two tables, one for the ports of workloads and one for those of services. As
 // nft would print one on the host:
 //
 //	table inet heddle-publish {
+//		map addressed4 { elements = { ADDR . tcp . 8080 : 169.254.128.1 . 8080 } }
+//		map wildcard4 { elements = { tcp . 8081 : 169.254.128.1 . 8081 } }
 //		chain ports {
-//			dnat ip to ip daddr . meta l4proto . th dport
-//				map { ADDR . tcp . 8080 : 169.254.128.1 . 8080 }
+//			dnat ip to ip daddr . meta l4proto . th dport map @addressed4
 //			fib daddr type local meta l4proto udp th dport 30000-39999 dnat ip to 169.254.128.1
-//			fib daddr type local dnat ip to meta l4proto . th dport
-//				map { tcp . 8081 : 169.254.128.1 . 8081 }
+//			fib daddr type local dnat ip to meta l4proto . th dport map @wildcard4
 //			# … and the same for ip6
 //		}
 //		chain prerouting { type nat hook prerouting priority dstnat - 1;  jump ports }
@@ -39,29 +36,33 @@ import (
 // and in an overlay's namespace:
 //
 //	table inet heddle-publish {
+//		map addressed4 { elements = { 169.254.128.1 . tcp . 8080 : 10.20.0.7 . 80 } }
+//		map ports4 { elements = { 169.254.128.1 . tcp . 8081 : goto random4-2 } }
+//		map backends4 { elements = { 169.254.128.1 . tcp . 8081 . 0 : 10.20.0.7 . 80, … } }
+//		map sources4 { elements = { 10.20.0.7 : 10.20.0.1 } }
+//		set masqueraded4-tcp { elements = { 8081 } }
 //		chain ports {
-//			dnat ip to ip daddr . meta l4proto . th dport
-//				map { 169.254.128.1 . tcp . 8080 : 10.20.0.7 . 80 }
-//			ip daddr 169.254.128.1 meta l4proto tcp th dport 8081 dnat ip to numgen random mod 2
-//				map { 0 : 10.20.0.7 . 80, 1 : 10.20.0.8 . 80 }
+//			dnat ip to ip daddr . meta l4proto . th dport map @addressed4
+//			ip daddr . meta l4proto . th dport vmap @ports4
 //			…
+//		}
+//		chain random4-2 {
+//			dnat ip to ip daddr . meta l4proto . th dport . numgen random mod 2 map @backends4
 //		}
 //		chain prerouting { type nat hook prerouting priority dstnat - 1
 //			iifname "uplink" jump ports
 //		}
-//		chain sources { oifname != "uplink" snat ip to ip daddr map { 10.20.0.7 : 10.20.0.1 } }
+//		chain sources { oifname != "uplink" snat ip to ip daddr map @sources4 }
 //		chain postrouting { type nat hook postrouting priority srcnat - 1
 //			ip saddr LOCAL goto sources
-//			meta l4proto tcp ct original proto-dst 8081 goto sources  # a port with SNAT
-//			oifname "vxlan0" ct status dnat accept                    # source IP preserved
+//			meta l4proto tcp ct original proto-dst @masqueraded4-tcp goto sources
+//			oifname "vxlan0" ct status dnat accept  # source IP preserved
 //			goto sources
 //		}
 //	}
 //
-// Service ports on which a host process listens return from the chain before these rules.
-//
-// All maps are anonymous, so that they cannot be changed without their rules. Only the first packet
-// of a flow traverses the rules.
+// Service ports on which a host process listens return from the chain before these rules. Only the
+// first packet of a flow traverses the rules.
 const (
 	workloadsTable = tableName + "-publish"
 	servicesTable  = tableName + "-ingress"
@@ -70,23 +71,17 @@ const (
 	localAddress   = unix.RTN_LOCAL
 )
 
-// publishedPortsTables returns the tables for the ports of workloads and of services. A table
-// without chains should not exist.
-func publishedPortsTables(e datapath.PublishedPorts) [2]table {
-	is := e.State()
-	return [2]table{
-		portForwardTable(e, workloadsTable, is.Workloads, e.Workloads, -1),
-		portForwardTable(e, servicesTable, is.Services, e.Services, 0),
-	}
-}
-
-// portForwardTable builds one table. order is added to its chain priorities, so the table with the
-// lower order takes precedence.
+// portForwardTable builds one table. A table without chains should not exist. order is added to its
+// chain priorities, so the table with the lower order takes precedence. was is the previous version
+// of the table, or nil.
 func portForwardTable(
 	e datapath.PublishedPorts, name, digest string, p datapath.PortForwards,
-	order nftables.ChainPriority,
-) table {
-	w := portForwardWriter{t: table{name: name}}
+	order nftables.ChainPriority, was *elementTable,
+) *elementTable {
+	w := portForwardWriter{t: newElementTable(name, digest)}
+	if was != nil {
+		w.reusable = was.groups
+	}
 	if digest == "" {
 		return w.t
 	}
@@ -98,8 +93,8 @@ func portForwardTable(
 			rules: rules,
 		})
 	}
-	w.t.chains = append(w.t.chains,
-		chain{name: portsChain, rules: append(w.kept(p.Kept), w.ports(p.Ports)...)})
+	rules := append(w.kept(p.Kept), w.ports(p.Ports)...)
+	w.t.chains = append(w.t.chains, chain{name: portsChain, rules: rules})
 	jump := []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: portsChain}}
 	if e.From == "" {
 		at("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest, jump)
@@ -112,24 +107,17 @@ func portForwardTable(
 		w.t.chains = append(w.t.chains,
 			chain{name: sourcesChain, rules: w.sources(e.From, p.Sources)})
 		at("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
-			snatSelectors(e.Callers, p.Ports)...)
+			w.snatSelectors(e.Callers, p.Ports)...)
 	}
 	w.allowFrom(p.Ports)
-	return w.finish(digest)
+	return w.t.finish()
 }
 
-// finish returns the table, with the comment text that installedDigest parses.
-func (w *portForwardWriter) finish(digest string) table {
-	rules := 0
-	for _, ch := range w.t.chains {
-		rules += len(ch.rules)
-	}
-	w.t.text = fmt.Sprintf("entrance %s of %d", digest, rules)
-	return w.t
+// portForwardWriter builds a table and its sets.
+type portForwardWriter struct {
+	t        *elementTable
+	reusable map[string]*elementGroup // the groups of the table's previous version
 }
-
-// portForwardWriter builds a table and its anonymous maps.
-type portForwardWriter struct{ t table }
 
 func (f inetFamily) is4() bool { return f.proto == unix.NFPROTO_IPV4 }
 
@@ -144,45 +132,69 @@ func (f inetFamily) address() nftables.SetDatatype {
 // ports returns the DNAT rules. Single ports on a specific address come first.
 func (w *portForwardWriter) ports(ports []datapath.PortForward) (rules [][]expr.Any) {
 	for _, f := range families {
-		var exact, any []nftables.SetElement
-		var more [][]expr.Any
+		addressed, wildcard := "addressed"+f.number, "wildcard"+f.number
+		front := f.addressedKey()
+		backend := nftables.MustConcatSetType(f.address(), nftables.TypeInetService)
+		var ranges [][]expr.Any
+		pickers := map[picker]bool{}
 		for _, p := range ports {
-			to := activeBackends(p, f.is4())
-			if len(to) == 0 || p.At.IsValid() && p.At.Is4() != f.is4() {
+			if p.At.IsValid() && p.At.Is4() != f.is4() {
 				continue
 			}
-			key := be([]byte{protoNumber(p.Proto), 0, 0, 0}, p.Port, uint16(0))
-			named := p.At.IsValid() && !p.At.IsUnspecified()
+			specific := p.At.IsValid() && !p.At.IsUnspecified()
+			only, active := countActive(p, f.is4())
 			switch {
-			case p.Count > 1:
-				more = append(more, w.ranged(f, p, to))
-			case len(to) == 1 && named:
-				exact = append(exact, nftables.SetElement{
-					Key: append(p.At.AsSlice(), key...), Val: target(to[0]),
-				})
-			case len(to) == 1:
-				any = append(any, nftables.SetElement{Key: key, Val: target(to[0])})
+			case active == 0:
+			case p.Count > 1 || active > 1 && !specific:
+				ranges = append(ranges, w.ranged(f, p, activeBackends(p, f.is4())))
+			case active > 1:
+				pickers[w.balance(f, p)] = true
+			case specific:
+				w.t.put(addressed, namedSet{front, backend}, portKey(p.At, p), target(only))
 			default:
-				more = append(more, w.balanced(f, p, to))
+				w.t.put(wildcard, namedSet{protoPortKey, backend}, portKey(netip.Addr{}, p),
+					target(only))
 			}
 		}
-		here, to := proto(f.proto), nftables.MustConcatSetType(f.address(),
-			nftables.TypeInetService)
-		nat := &expr.NAT{
-			Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegProtoMin: f.next,
-			Specified: true,
+		if w.t.hasSet(addressed) {
+			rules = append(rules, slices.Concat(proto(f.proto), f.addressed(), f.dnat(addressed)))
 		}
-		if len(exact) > 0 {
-			rules = append(rules, slices.Concat(here, f.addressed(),
-				[]expr.Any{w.lookup(f.addressedKey(), to, exact), nat}))
+		if len(pickers) > 0 {
+			w.t.named[f.ports] = namedSet{front, nftables.TypeVerdict}
+			w.t.named[f.backends] = namedSet{nftables.MustConcatSetType(f.address(),
+				nftables.TypeInetProto, nftables.TypeInetService, nftables.TypeMark), backend}
+			w.addPickers(f, pickers)
+			rules = append(rules, slices.Concat(proto(f.proto), f.addressed(),
+				[]expr.Any{&expr.Lookup{SourceRegister: 1, IsDestRegSet: true, SetName: f.ports}}))
 		}
-		rules = append(rules, more...)
-		if len(any) > 0 {
-			rules = append(rules, slices.Concat(here, toLocalAddress(), protoPort(firstRegister),
-				[]expr.Any{w.lookup(protoPortKey, to, any), nat}))
+		rules = append(rules, ranges...)
+		if w.t.hasSet(wildcard) {
+			rules = append(rules, slices.Concat(proto(f.proto), toLocalAddress(),
+				protoPort(firstRegister), f.dnat(wildcard)))
 		}
 	}
 	return rules
+}
+
+// portKey encodes an address, which may be zero, and the protocol and port of p as a map key.
+func portKey(at netip.Addr, p datapath.PortForward) []byte {
+	return append(at.AsSlice(), protoNumber(p.Proto), 0, 0, 0, byte(p.Port>>8), byte(p.Port), 0, 0)
+}
+
+// dnat translates a packet to the address and port that a map has for the key in register 1.
+func (f inetFamily) dnat(set string) []expr.Any {
+	return []expr.Any{fromMap(set), &expr.NAT{
+		Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegProtoMin: f.next,
+		Specified: true,
+	}}
+}
+
+// inSet matches if register 1 is in a named set.
+func inSet(name string) expr.Any { return &expr.Lookup{SourceRegister: 1, SetName: name} }
+
+// fromMap replaces the key in register 1 with its value in a named map.
+func fromMap(name string) expr.Any {
+	return &expr.Lookup{SourceRegister: 1, DestRegister: 1, IsDestRegSet: true, SetName: name}
 }
 
 const firstRegister = 8 // the first 4-byte register; register 1 overlaps it and the next three
@@ -250,7 +262,7 @@ func (f inetFamily) here(p datapath.PortForward) []expr.Any {
 }
 
 // ranged returns the DNAT rule for a port range. nftables cannot add an offset to a port, so a map
-// is used if the backends' ports differ from the published ones.
+// is used if the backends' ports differ from the published ones. All backends have the same port.
 func (w *portForwardWriter) ranged(
 	f inetFamily, p datapath.PortForward, to []netip.AddrPort,
 ) []expr.Any {
@@ -265,12 +277,12 @@ func (w *portForwardWriter) ranged(
 				Key: binary.NativeEndian.AppendUint32(nil, uint32(i)), Val: b.Addr().AsSlice(),
 			}
 		}
-		rule = append(rule, f.pickBackend(p, len(to))...)
+		rule = append(rule, f.pickBackend(picker{p.ByClient, len(to)}, 1)...)
 		rule = append(rule, w.lookup(nftables.TypeInteger, f.address(), elements))
 	}
 	nat := &expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1}
 	if to[0].Port() != p.Port {
-		elements := make([]nftables.SetElement, p.Count)
+		elements := make([]nftables.SetElement, max(1, p.Count))
 		for i := range elements {
 			elements[i] = nftables.SetElement{
 				Key: be(p.Port + uint16(i)), Val: be(to[0].Port() + uint16(i)),
@@ -284,31 +296,60 @@ func (w *portForwardWriter) ranged(
 	return append(rule, nat)
 }
 
-// balanced returns the DNAT rule for a port with several backends.
-func (w *portForwardWriter) balanced(
-	f inetFamily, p datapath.PortForward, to []netip.AddrPort,
-) []expr.Any {
-	elements := make([]nftables.SetElement, len(to))
-	for i, b := range to {
-		elements[i] = nftables.SetElement{
-			Key: binary.NativeEndian.AppendUint32(nil, uint32(i)), Val: target(b),
-		}
+// picker describes a chain that picks a backend. Ports with as many backends share it.
+type picker struct {
+	byClient bool
+	backends int
+}
+
+func (p picker) chain(f inetFamily) string {
+	if p.byClient {
+		return fmt.Sprintf("hash%s-%d", f.number, p.backends)
 	}
-	return slices.Concat(proto(f.proto), f.here(p), carries(protoNumber(p.Proto)),
-		is(atTransport, 2, be(p.Port)), f.pickBackend(p, len(to)), []expr.Any{
-			w.lookup(nftables.TypeInteger, nftables.MustConcatSetType(f.address(),
-				nftables.TypeInetService), elements),
-			&expr.NAT{
-				Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1,
-				RegProtoMin: f.next,
-				Specified:   true,
-			},
-		})
+	return fmt.Sprintf("random%s-%d", f.number, p.backends)
+}
+
+// balance adds the elements of a port with several backends, and returns the chain that they need.
+func (w *portForwardWriter) balance(f inetFamily, p datapath.PortForward) picker {
+	key := string(portKey(p.At, p))
+	id := f.ports + key
+	g := w.t.groups[id] // the first of two equal ports takes precedence
+	if was := w.reusable[id]; g == nil && was != nil && was.from.Equal(p) {
+		g = was
+	}
+	if g == nil {
+		to := activeBackends(p, f.is4())
+		all := []namedElement{{set: f.ports, key: key, chain: picker{p.ByClient, len(to)}.chain(f)}}
+		for i, b := range to {
+			all = append(all, namedElement{
+				set: f.backends, key: string(binary.NativeEndian.AppendUint32([]byte(key), uint32(i))),
+				data: string(target(b)),
+			})
+		}
+		g = newGroup(all...)
+		g.from, g.from.To = p, slices.Clone(p.To)
+	}
+	w.t.groups[id] = g
+	return picker{g.from.ByClient, len(g.elements) - 1}
+}
+
+// addPickers adds the chains that pick a backend.
+func (w *portForwardWriter) addPickers(f inetFamily, pickers map[picker]bool) {
+	for _, p := range slices.SortedFunc(maps.Keys(pickers), func(a, b picker) int {
+		return strings.Compare(a.chain(f), b.chain(f))
+	}) {
+		w.t.chains = append(w.t.chains, chain{name: p.chain(f), rules: [][]expr.Any{
+			slices.Concat(proto(f.proto), f.addressed(), f.pickBackend(p, f.next+2),
+				f.dnat(f.backends)),
+		}})
+	}
 }
 
 // snatSelectors returns the rules that send a flow to the SNAT chain unless its source IP is
 // preserved.
-func snatSelectors(c datapath.Callers, ports []datapath.PortForward) (rules [][]expr.Any) {
+func (w *portForwardWriter) snatSelectors(
+	c datapath.Callers, ports []datapath.PortForward,
+) (rules [][]expr.Any) {
 	hide := &expr.Verdict{Kind: expr.VerdictGoto, Chain: sourcesChain}
 	if c.Device == "" {
 		return [][]expr.Any{{hide}}
@@ -316,12 +357,29 @@ func snatSelectors(c datapath.Callers, ports []datapath.PortForward) (rules [][]
 	for _, p := range c.Local {
 		rules = append(rules, append(from(p), hide))
 	}
+	bySet := map[string][]expr.Any{}
 	for _, p := range ports {
-		if p.Hides {
-			called := &expr.Ct{Key: expr.CtKeyPROTODST, Register: 1, Direction: expr.CtDirOriginal}
-			rules = append(rules, slices.Concat(proto(familyOf(p.At).proto),
-				carries(protoNumber(p.Proto)), []expr.Any{called, among(p.Port, p.Count), hide}))
+		if !p.Hides {
+			continue
 		}
+		f := familyOf(p.At)
+		rule := func(match expr.Any) []expr.Any {
+			called := &expr.Ct{Key: expr.CtKeyPROTODST, Register: 1, Direction: expr.CtDirOriginal}
+			return slices.Concat(proto(f.proto), carries(protoNumber(p.Proto)),
+				[]expr.Any{called, match, hide})
+		}
+		if p.Count > 1 {
+			rules = append(rules, rule(among(p.Port, p.Count)))
+			continue
+		}
+		set := "masqueraded" + f.number + "-" + p.Proto
+		w.t.put(set, namedSet{key: nftables.TypeInetService}, be(p.Port), nil)
+		if bySet[set] == nil {
+			bySet[set] = rule(inSet(set))
+		}
+	}
+	for _, set := range slices.Sorted(maps.Keys(bySet)) {
+		rules = append(rules, bySet[set])
 	}
 	return append(rules, slices.Concat(linkIs(expr.MetaKeyOIFNAME, WholeName(c.Device)), published,
 		verdict(expr.VerdictAccept)), []expr.Any{hide})
@@ -338,21 +396,19 @@ func among(first, count uint16) expr.Any {
 func (w *portForwardWriter) sources(uplink string, sources []datapath.Source) (rules [][]expr.Any) {
 	inward := linkBegins(expr.MetaKeyOIFNAME, WholeName(uplink), expr.CmpOpNeq)
 	for _, f := range families {
-		var elements []nftables.SetElement
+		set := sourcesChain + f.number
 		for _, s := range sources {
 			if s.Of.Is4() == f.is4() {
-				elements = append(elements, nftables.SetElement{
-					Key: s.Of.AsSlice(), Val: s.As.AsSlice(),
-				})
+				w.t.put(set, namedSet{f.address(), f.address()}, s.Of.AsSlice(), s.As.AsSlice())
 			}
 		}
-		if len(elements) > 0 {
+		if w.t.hasSet(set) {
 			rules = append(rules, slices.Concat(inward, proto(f.proto), []expr.Any{
 				&expr.Payload{
 					DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: f.at,
 					Len: f.bytes,
 				},
-				w.lookup(f.address(), f.address(), elements),
+				fromMap(set),
 				&expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(f.proto), RegAddrMin: 1},
 			}))
 		}
@@ -396,6 +452,16 @@ func toLocalAddress() []expr.Any {
 	}
 }
 
+// countActive returns the number of backends of one family that get new flows, and one of them.
+func countActive(p datapath.PortForward, v4 bool) (one netip.AddrPort, n int) {
+	for _, b := range p.To {
+		if !b.Leaves && b.At.Addr().Is4() == v4 {
+			one, n = b.At, n+1
+		}
+	}
+	return one, n
+}
+
 // activeBackends returns the backends of one family from which pickBackend chooses for a new flow.
 func activeBackends(p datapath.PortForward, v4 bool) []netip.AddrPort {
 	to := slices.DeleteFunc(slices.Clone(p.To), func(b datapath.Backend) bool {
@@ -407,52 +473,38 @@ func activeBackends(p datapath.PortForward, v4 bool) []netip.AddrPort {
 	return datapath.Weighted(to)
 }
 
-// pickBackend loads a number below n into register 1, either at random or by hashing the client's
-// address.
-func (f inetFamily) pickBackend(p datapath.PortForward, n int) []expr.Any {
-	if !p.ByClient {
-		return []expr.Any{&expr.Numgen{Register: 1, Modulus: uint32(n), Type: unix.NFT_NG_RANDOM}}
+// pickBackend loads the index of a backend into a register, either at random or by hashing the
+// client's address.
+func (f inetFamily) pickBackend(p picker, register uint32) []expr.Any {
+	n := uint32(p.backends)
+	if !p.byClient {
+		return []expr.Any{&expr.Numgen{Register: register, Modulus: n, Type: unix.NFT_NG_RANDOM}}
 	}
-	const seed = 0x68656464 // the same on all nodes
-	return []expr.Any{f.source(), &expr.Hash{
-		SourceRegister: 1, DestRegister: 1, Length: f.bytes, Modulus: uint32(n), Seed: seed,
-		Type: expr.HashTypeJenkins,
-	}}
+	const seed = 0x68656464      // the same on all nodes
+	const spare = unix.NFT_REG_4 // no key reaches it
+	return []expr.Any{
+		&expr.Payload{DestRegister: spare, Base: atNetwork, Offset: f.at - f.bytes, Len: f.bytes},
+		&expr.Hash{
+			SourceRegister: spare, DestRegister: register, Length: f.bytes, Modulus: n, Seed: seed,
+			Type: expr.HashTypeJenkins,
+		},
+	}
 }
 
-// SetPublishedPorts writes the tables that op selects, or deletes them if they have no ports.
-func (t *Tables) SetPublishedPorts(ns *os.File, op datapath.SetPublishedPorts) error {
-	return t.In(ns, func(c *nftables.Conn) error {
-		tables := publishedPortsTables(op.PublishedPorts)
-		for i, write := range []bool{op.Workload, op.Service} {
-			switch {
-			case !write:
-			case len(tables[i].chains) == 0:
-				if err := tables[i].remove(c); err != nil {
-					return err
-				}
-			default:
-				if err := tables[i].write(c); err != nil {
-					return err
-				}
-			}
-		}
-		return nil
-	})
-}
-
-// SetPublishedPorts is like Tables.SetPublishedPorts, but for a network's namespace, whose tables
-// change with every backend. It also updates the table for ingress nodes.
-func (c *Conn) SetPublishedPorts(op datapath.SetPublishedPorts) error {
-	have, err := c.installedDigest(callersTable)
-	if want := op.State().Callers; err == nil && have != want {
-		err = c.replace(callersRules(op.PublishedPorts, want))
+// SetPublishedPorts updates the tables that op selects, each in one transaction. It deletes those
+// that are empty.
+func (c *Conn) SetPublishedPorts(op datapath.SetPublishedPorts) (err error) {
+	e, want, onHost := op.PublishedPorts, op.State(), op.NS == datapath.NS{}
+	if op.Caller {
+		err = c.install(callersRules(e, want.Callers), onHost)
 	}
-	tables := publishedPortsTables(op.PublishedPorts)
-	for i, write := range []bool{op.Workload, op.Service} {
-		if write && err == nil {
-			err = c.replace(tables[i])
-		}
+	if op.Workload && err == nil {
+		err = c.install(portForwardTable(e, workloadsTable, want.Workloads, e.Workloads, -1,
+			c.installed[workloadsTable]), onHost)
+	}
+	if op.Service && err == nil {
+		err = c.install(portForwardTable(e, servicesTable, want.Services, e.Services, 0,
+			c.installed[servicesTable]), onHost)
 	}
 	return err
 }
@@ -504,39 +556,4 @@ func (c *Conn) PublishedPorts() (is datapath.PublishedPortsState, err error) {
 		is.Callers, err = c.installedDigest(callersTable)
 	}
 	return is, err
-}
-
-// installedDigest returns the digest in a table's rule comments. It returns "" if the table does
-// not exist, and datapath.Altered if rules were added or removed.
-func (c *Conn) installedDigest(name string) (digest string, err error) {
-	inet := func(typ uint16) *netlink.Message { return table{name: name}.message(typ, 0) }
-	if err := c.Get(inet(unix.NFT_MSG_GETTABLE), func([]byte) {}); err != nil {
-		if errors.Is(err, unix.ENOENT) {
-			return "", nil
-		}
-		return "", explainNFT(fmt.Errorf("failed to look up table %s: %w", name, err))
-	}
-	var comments []string
-	err = c.Dump(inet(unix.NFT_MSG_GETRULE), func() { comments = comments[:0] }, func(b []byte) {
-		if len(b) > netlink.NetfilterSize && netlink.Text(
-			netlink.Attribute(b[netlink.NetfilterSize:], unix.NFTA_RULE_TABLE)) == name {
-			comment, _ := userdata.GetString(
-				netlink.Attribute(b[netlink.NetfilterSize:], unix.NFTA_RULE_USERDATA),
-				userdata.TypeComment)
-			comments = append(comments, comment)
-		}
-	})
-	if err != nil {
-		return "", fmt.Errorf("failed to list the rules of table %s: %w", name, err)
-	}
-	for i, comment := range comments {
-		var d string
-		var of, chain, rule int
-		if n, _ := fmt.Sscanf(comment, "heddle entrance %s of %d %d.%d", &d, &of, &chain,
-			&rule); n != 4 || i > 0 && d != digest || of != len(comments) {
-			return datapath.Altered, nil
-		}
-		digest = d
-	}
-	return cmp.Or(digest, datapath.Altered), nil
 }

@@ -3,7 +3,6 @@ package nft
 import (
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -17,12 +16,11 @@ import (
 // comment, which shows whether the installed table is up to date: a replaced rule loses its
 // comment.
 type table struct {
-	name     string
-	bridge   bool   // family bridge instead of inet
-	text     string // identifies everything that the rules depend on
-	chains   []chain
-	sets     []tableSet // the sets and maps that the rules use
-	counters []string   // named counters, whose values survive a rewrite
+	name   string
+	bridge bool   // family bridge instead of inet
+	text   string // identifies everything that the rules depend on
+	chains []chain
+	sets   []tableSet // the sets and maps that the rules use
 }
 
 // tableSet is a set with its initial elements. Its Table is set when it is written.
@@ -69,12 +67,6 @@ func (t table) write(c *nftables.Conn) error {
 	if err != nil {
 		return err
 	}
-	var counted map[string]uint64
-	if there && len(t.counters) > 0 {
-		if counted, err = t.counterValues(c); err != nil {
-			return err
-		}
-	}
 	nt := t.nft()
 	if there { // avoid a needless deletion, which delays closing the socket by about 10 ms
 		if err := t.checkOwned(c); err != nil {
@@ -83,9 +75,6 @@ func (t table) write(c *nftables.Conn) error {
 		c.DelTable(nt)
 	}
 	c.AddTable(nt)
-	for _, name := range slices.Compact(slices.Sorted(slices.Values(t.counters))) {
-		c.AddObj(&nftables.CounterObj{Table: nt, Name: name, Packets: counted[name]})
-	}
 	for _, s := range t.sets {
 		s.set.Table = nt
 		if err := c.AddSet(s.set, s.elements); err != nil {

@@ -1,43 +1,16 @@
 package nft
 
 import (
-	"fmt"
+	"encoding/binary"
 	"slices"
 
+	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
 	"golang.org/x/sys/unix"
 
 	"github.com/heddle-net/heddle/datapath/linux/netlink"
 )
-
-// replace atomically replaces any table of the same name, or deletes it if t has no chains. It does
-// not check ownership, so it is only for heddle's own namespaces. Sets must be anonymous and have
-// no intervals.
-func (c *Conn) replace(t table) error {
-	create := t.message(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE)
-	all := []*netlink.Message{create, t.message(unix.NFT_MSG_DELTABLE, 0)}
-	if len(t.chains) > 0 {
-		all = append(all, create)
-	}
-	for _, s := range t.sets {
-		all = append(all, t.setMessages(s)...)
-	}
-	for i, ch := range t.chains {
-		all = append(all, t.chainMessage(ch))
-		for j, exprs := range ch.rules {
-			m, err := t.ruleMessage(ch.name, exprs, t.comment(i, j))
-			if err != nil {
-				return fmt.Errorf("failed to encode a rule of table %s: %w", t.name, err)
-			}
-			all = append(all, m)
-		}
-	}
-	if err := c.transact(all...); err != nil {
-		return explainNFT(fmt.Errorf("failed to write table %s: %w", t.name, err))
-	}
-	return nil
-}
 
 // message starts a message about the table. The first attribute is the table name in every type of
 // message.
@@ -46,17 +19,31 @@ func (t table) message(typ, flags uint16) *netlink.Message {
 		netlink.Netfilter(unix.NFPROTO_INET, 0)).Str(unix.NFTA_TABLE_NAME, t.name)
 }
 
-func (t table) setMessages(s tableSet) []*netlink.Message {
-	m := t.message(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_NAME, s.set.Name).
-		BE32(unix.NFTA_SET_ID, s.set.ID).BE32(unix.NFTA_SET_KEY_TYPE, s.set.KeyType.GetNFTMagic()).
-		BE32(unix.NFTA_SET_KEY_LEN, s.set.KeyType.Bytes)
-	flags := uint32(unix.NFT_SET_ANONYMOUS | unix.NFT_SET_CONSTANT)
-	if s.set.IsMap {
-		flags |= unix.NFT_SET_MAP
-		m.BE32(unix.NFTA_SET_DATA_TYPE, s.set.DataType.GetNFTMagic()).
-			BE32(unix.NFTA_SET_DATA_LEN, s.set.DataType.Bytes)
+// setMessage returns the message that creates an empty set. id must be unique in the transaction.
+func (t table) setMessage(name string, id, flags uint32, typ namedSet) *netlink.Message {
+	m := t.message(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_NAME, name).
+		BE32(unix.NFTA_SET_ID, id).BE32(unix.NFTA_SET_KEY_TYPE, typ.key.GetNFTMagic()).
+		BE32(unix.NFTA_SET_KEY_LEN, typ.key.Bytes)
+	switch typ.data {
+	case nftables.SetDatatype{}:
+		return m.BE32(unix.NFTA_SET_FLAGS, flags)
+	case nftables.TypeVerdict:
+		m.BE32(unix.NFTA_SET_DATA_TYPE, dataVerdict)
+	default:
+		m.BE32(unix.NFTA_SET_DATA_TYPE, typ.data.GetNFTMagic()).
+			BE32(unix.NFTA_SET_DATA_LEN, typ.data.Bytes)
 	}
-	m.BE32(unix.NFTA_SET_FLAGS, flags).Nest(unix.NFTA_SET_DESC|unix.NLA_F_NESTED, func() {
+	return m.BE32(unix.NFTA_SET_FLAGS, flags|unix.NFT_SET_MAP)
+}
+
+// anonymousSetMessages returns the messages that create an anonymous set with its elements.
+func (t table) anonymousSetMessages(s tableSet) []*netlink.Message {
+	flags := uint32(unix.NFT_SET_ANONYMOUS | unix.NFT_SET_CONSTANT)
+	if s.set.Interval {
+		flags |= unix.NFT_SET_INTERVAL
+	}
+	m := t.setMessage(s.set.Name, s.set.ID, flags, namedSet{s.set.KeyType, s.set.DataType})
+	m.Nest(unix.NFTA_SET_DESC|unix.NLA_F_NESTED, func() {
 		m.BE32(unix.NFTA_SET_DESC_SIZE, uint32(len(s.elements)))
 	})
 	all := []*netlink.Message{m}
@@ -68,11 +55,43 @@ func (t table) setMessages(s tableSet) []*netlink.Message {
 			for _, e := range part {
 				m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() {
 					addElement(m, setElement{key: e.Key, data: e.Val})
+					if e.IntervalEnd {
+						m.BE32(unix.NFTA_SET_ELEM_FLAGS, unix.NFT_SET_ELEM_INTERVAL_END)
+					}
 				})
 			}
 		}))
 	}
 	return all
+}
+
+// elementMessages returns the messages that add elements to named sets or delete them, depending on
+// typ.
+func (t table) elementMessages(typ uint16, sets map[string][]setElement) (all []*netlink.Message) {
+	for set, elements := range sets {
+		for part := range slices.Chunk(elements, maxElementsPerMessage) {
+			m := t.message(typ, unix.NLM_F_CREATE).Str(unix.NFTA_SET_ELEM_LIST_SET, set)
+			all = append(all, m.Nest(unix.NFTA_SET_ELEM_LIST_ELEMENTS|unix.NLA_F_NESTED, func() {
+				for _, e := range part {
+					m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() { addElement(m, e) })
+				}
+			}))
+		}
+	}
+	return all
+}
+
+// counterMessage starts a message about a named counter.
+func (t table) counterMessage(typ, flags uint16, name string) *netlink.Message {
+	return t.message(typ, flags).Str(unix.NFTA_OBJ_NAME, name).
+		BE32(unix.NFTA_OBJ_TYPE, unix.NFT_OBJECT_COUNTER)
+}
+
+func (t table) newCounterMessage(name string, packets uint64) *netlink.Message {
+	m := t.counterMessage(unix.NFT_MSG_NEWOBJ, unix.NLM_F_CREATE, name)
+	return m.Nest(unix.NFTA_OBJ_DATA|unix.NLA_F_NESTED, func() {
+		m.Bytes(unix.NFTA_COUNTER_PACKETS, binary.BigEndian.AppendUint64(nil, packets))
+	})
 }
 
 func (t table) chainMessage(ch chain) *netlink.Message {
@@ -110,7 +129,7 @@ func (t table) ruleMessage(
 }
 
 // setOriginalZone sets the conntrack zone of a connection's original direction from register 1. The
-// nftables library cannot encode a direction for a zone, so only Conn.replace can write it.
+// nftables library cannot encode a direction for a zone, so only Conn.install can write it.
 type setOriginalZone struct{ expr.Any }
 
 func (setOriginalZone) addTo(m *netlink.Message) {

@@ -2,9 +2,9 @@
 // would print it.
 //
 // All requests use a Conn. Most tables are encoded by github.com/google/nftables and written as a
-// whole (see table). Those that are numerous or change often, such as source guards and balancers,
-// use the library only for expressions, because it requests a reply to every rule and decodes every
-// expression to read one comment.
+// whole (see table). Those that are numerous or change often, such as source guards, balancers and
+// published ports, use the library only for expressions, because it requests a reply to every rule
+// and decodes every expression to read one comment.
 package nft
 
 import (

@@ -1,0 +1,298 @@
+package nft
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"net/netip"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/nftables"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/datapath/linux/netns"
+	"github.com/heddle-net/heddle/internal/testenv"
+)
+
+// portsNamespace is a network namespace in which a test publishes ports.
+type portsNamespace struct {
+	*Conn
+	t  *testing.T
+	ns *os.File
+}
+
+func newPortsNamespace(t *testing.T) portsNamespace {
+	tables, ns := newTables(t)
+	testenv.NeedTools(t, "nft")
+	c, err := tables.Open(ns)
+	mustDo(t, err)
+	t.Cleanup(c.Close)
+	return portsNamespace{c, t, ns}
+}
+
+func (n portsNamespace) set(e datapath.PublishedPorts) {
+	n.t.Helper()
+	mustDo(n.t, n.SetPublishedPorts(datapath.SetPublishedPorts{
+		PublishedPorts: e, Workload: true, Service: true, Caller: true,
+	}))
+	if got := n.state(); got != e.State() {
+		n.t.Fatalf("installed state = %v, want %v", got, e.State())
+	}
+}
+
+func (n portsNamespace) state() datapath.PublishedPortsState {
+	n.t.Helper()
+	s, err := n.PublishedPorts()
+	mustDo(n.t, err)
+	return s
+}
+
+func (n portsNamespace) nft(args ...string) string {
+	n.t.Helper()
+	var out []byte
+	if err := netns.Do(n.ns, func() (err error) {
+		out, err = exec.Command("nft", args...).CombinedOutput()
+		return err
+	}); err != nil {
+		n.t.Fatalf("nft %v: %v\n%s", args, err, out)
+	}
+	return string(out)
+}
+
+var (
+	elementList = regexp.MustCompile(`(?s)\{ [^{}]* \}`)
+	tableLine   = regexp.MustCompile(`(?m)^table .*$`)
+)
+
+// ruleset returns the objects that nft lists, in an order that does not depend on when they were
+// created, and the first line of the table for services, which includes its handle.
+func (n portsNamespace) ruleset() (objects []string, handle string) {
+	all := n.nft("-a", "list", "ruleset")
+	for _, line := range tableLine.FindAllString(all, -1) {
+		if strings.Contains(line, servicesTable) {
+			handle = line
+		}
+	}
+	all = regexp.MustCompile(` # handle \d+`).ReplaceAllString(all, "")
+	all = elementList.ReplaceAllStringFunc(all, func(list string) string {
+		elements := regexp.MustCompile(`,\s+`).Split(strings.Trim(list, "{ }"), -1)
+		slices.Sort(elements)
+		return fmt.Sprint(elements)
+	})
+	for table := range strings.SplitSeq(all, "\n}\n") {
+		name, body, _ := strings.Cut(table, "\n")
+		for object := range strings.SplitSeq(body, "\n\n") {
+			objects = append(objects, name+"\n"+object)
+		}
+	}
+	slices.Sort(objects)
+	return objects, handle
+}
+
+func testAddr(v4 bool, group, n int) netip.Addr {
+	if v4 {
+		return netip.AddrFrom4([4]byte{10, byte(group), byte(n >> 8), byte(n)})
+	}
+	return netip.AddrFrom16([16]byte{0xfd, byte(group), 14: byte(n >> 8), 15: byte(n)})
+}
+
+// randomPort returns a port forward like those on the host, or like those in a network's namespace.
+func randomPort(r *rand.Rand, port uint16, onHost bool) datapath.PortForward {
+	v4, rarely := r.IntN(3) > 0, func() bool { return r.IntN(5) == 0 }
+	p := datapath.PortForward{
+		Proto: []string{"tcp", "udp"}[r.IntN(2)], At: testAddr(v4, 1, 1), Port: port,
+	}
+	if rarely() {
+		p.Count = 3
+	}
+	backends := 1
+	if onHost {
+		if !rarely() {
+			p.At = netip.Addr{}
+		}
+		if rarely() {
+			p.Allow = datapath.AllowFrom{
+				Service: fmt.Sprint("s", port),
+				From:    []netip.Prefix{netip.PrefixFrom(testAddr(v4, 3, 4*r.IntN(9)), 30).Masked()},
+			}
+		}
+	} else {
+		backends, p.Hides, p.ByClient = 1+r.IntN(4), rarely(), r.IntN(30) == 0
+	}
+	for _, n := range r.Perm(6)[:backends] {
+		p.To = append(p.To, datapath.Backend{
+			At: netip.AddrPortFrom(testAddr(v4, 2, n), 80), Leaves: rarely(), Weight: r.IntN(3),
+		})
+	}
+	return p
+}
+
+// mutate returns e with a few random changes.
+func mutate(r *rand.Rand, e datapath.PublishedPorts) datapath.PublishedPorts {
+	onHost := e.NS == datapath.NS{}
+	for range 1 + r.IntN(3) {
+		port := uint16(8000 + 10*r.IntN(6))
+		e.Services.Ports = slices.DeleteFunc(slices.Clone(e.Services.Ports),
+			func(p datapath.PortForward) bool { return p.Port == port })
+		if r.IntN(4) > 0 {
+			e.Services.Ports = append(e.Services.Ports, randomPort(r, port, onHost))
+		}
+	}
+	switch {
+	case r.IntN(2) == 0:
+	case onHost:
+		e.Services.Kept = []datapath.Port{{Proto: "tcp", Port: uint16(8000 + r.IntN(2))}}[:r.IntN(2)]
+	default:
+		e.Services.Sources, e.Callers.Nodes = nil, nil
+		for _, n := range r.Perm(5)[:r.IntN(4)] {
+			v4 := n%2 == 0
+			e.Services.Sources = append(e.Services.Sources,
+				datapath.Source{Of: testAddr(v4, 2, n), As: testAddr(v4, 4, r.IntN(2))})
+			e.Callers.Nodes = append(e.Callers.Nodes, datapath.Caller{
+				MAC: datapath.MAC{0xfe, 5: byte(n)}, Mark: uint16(1 + n + 5*r.IntN(2)),
+				Transit: []netip.Addr{testAddr(v4, 5, n)},
+			})
+		}
+	}
+	return e
+}
+
+func networkPorts() datapath.PublishedPorts {
+	return datapath.PublishedPorts{
+		NS: datapath.NS{Path: "network"}, From: "uplink", Bridge: "br0",
+		Callers: datapath.Callers{Device: "vxlan0", Self: []netip.Addr{testAddr(true, 5, 99)}},
+	}
+}
+
+// After every update in a random sequence, the kernel has the same rules and elements as after a
+// full rewrite.
+func TestUpdatesMatchRewrite(t *testing.T) {
+	for name, e := range map[string]datapath.PublishedPorts{"host": {}, "network": networkPorts()} {
+		t.Run(name, func(t *testing.T) {
+			updated, rewritten := newPortsNamespace(t), newPortsNamespace(t)
+			r, handle := rand.New(rand.NewPCG(1, 2)), ""
+			for step := range 50 {
+				e = mutate(r, e)
+				updated.set(e)
+				clear(rewritten.installed)
+				rewritten.set(e)
+				got, now := updated.ruleset()
+				if want, _ := rewritten.ruleset(); !slices.Equal(got, want) {
+					t.Fatalf("step %d: the updates left\n%s\nwant\n%s", step, got, want)
+				}
+				if handle != "" && now != "" && now != handle {
+					t.Fatalf("step %d: the table was replaced instead of updated", step)
+				}
+				handle = now
+			}
+		})
+	}
+}
+
+// balancedPorts returns n service ports with ten backends each.
+func balancedPorts(n int) datapath.PublishedPorts {
+	e := networkPorts()
+	for i := range n {
+		p := datapath.PortForward{Proto: "tcp", At: testAddr(true, 1, 1), Port: uint16(8000 + i)}
+		for b := range 10 {
+			p.To = append(p.To, datapath.Backend{At: netip.AddrPortFrom(testAddr(true, 2, b), 80)})
+		}
+		e.Services.Ports = append(e.Services.Ports, p)
+	}
+	return e
+}
+
+func TestUpdateSizeIsIndependentOfTableSize(t *testing.T) {
+	size := func(ports int) (bytes int) {
+		build := func(e datapath.PublishedPorts, was *elementTable) *elementTable {
+			return portForwardTable(e, servicesTable, "digest", e.Services, 0, was)
+		}
+		was := build(balancedPorts(ports), nil)
+		all, err := build(balancedPorts(ports+1), was).update(was, nil)
+		mustDo(t, err)
+		for _, m := range all {
+			bytes += len(m.AppendTo(nil, 0, 0))
+		}
+		return bytes
+	}
+	// The checksum is printed without leading zeros.
+	if few, many := size(1), size(500); many > few+4 {
+		t.Errorf("one more port takes %d bytes after 500 ports, and %d after one", many, few)
+	}
+}
+
+// A change by another process is detected and repaired, even if an update comes before the next
+// read.
+func TestAlteredElementsAreRepaired(t *testing.T) {
+	const table, front = "inet " + servicesTable, "10.1.0.1 . tcp . "
+	n := newPortsNamespace(t)
+	n.set(balancedPorts(2))
+	want, _ := n.ruleset()
+	for _, command := range []string{
+		"flush map " + table + " backends4",
+		"delete element " + table + " ports4 { " + front + "8000 }",
+		"add element " + table + " ports4 { " + front + "9000 : goto random4-10 }",
+		"delete element " + table + " backends4 { " + front + "8000 . 3 }; " +
+			"add element " + table + " backends4 { " + front + "8000 . 3 : 10.9.9.9 . 80 }",
+		"flush chain " + table + " random4-10",
+		"insert rule " + table + " ports accept",
+	} {
+		for _, updateFirst := range []bool{false, true} {
+			n.nft(command)
+			e := balancedPorts(2)
+			if updateFirst {
+				e = balancedPorts(3)
+				mustDo(t, n.SetPublishedPorts(datapath.SetPublishedPorts{PublishedPorts: e, Service: true}))
+			}
+			if got := n.state().Services; got != datapath.Altered {
+				t.Errorf("after `nft %s`, digest = %q, want %q", command, got, datapath.Altered)
+			}
+			n.set(balancedPorts(2))
+			if got, _ := n.ruleset(); !slices.Equal(got, want) {
+				t.Fatalf("after `nft %s`, the repair left\n%s\nwant\n%s", command, got, want)
+			}
+		}
+	}
+	n.nft("delete table " + table)
+	n.set(balancedPorts(3)) // the update fails, so the table is replaced
+}
+
+// An upgrade recognises the table of an earlier release, and a downgrade finds this one intact.
+func TestTablesOfEarlierReleases(t *testing.T) {
+	n := newPortsNamespace(t)
+	n.nft(`add table inet heddle-ingress { chain ports { return comment "heddle entrance 0123abcd of 1 0.0"; }; }`)
+	if got := n.state().Services; got != "0123abcd" {
+		t.Errorf("digest = %q, want that in the comment", got)
+	}
+	n.set(balancedPorts(2))
+	var comments []string
+	mustDo(t, n.withLibrary(func(c *nftables.Conn) (err error) {
+		comments, err = n.installed[servicesTable].comments(c)
+		return err
+	}))
+	if len(comments) == 0 {
+		t.Fatal("the table has no rules")
+	}
+	for _, c := range comments {
+		var digest string
+		var of, chain, rule int
+		if _, err := fmt.Sscanf(c, "heddle entrance %s of %d %d.%d", &digest, &of, &chain,
+			&rule); err != nil || digest != elementLayout || of != len(comments) {
+			t.Errorf("earlier releases would reject the comment %q", c)
+		}
+	}
+}
+
+func TestForeignPortsTableIsKept(t *testing.T) {
+	n := newPortsNamespace(t)
+	n.nft("add table inet heddle-ingress { chain mine { accept; }; }")
+	e := datapath.PublishedPorts{Services: balancedPorts(1).Services}
+	err := n.SetPublishedPorts(datapath.SetPublishedPorts{PublishedPorts: e, Service: true})
+	if datapath.FaultOf(err) != datapath.Foreign || !strings.Contains(n.nft("list ruleset"), "mine") {
+		t.Errorf("got %v, want an error about a foreign table that stays in place", err)
+	}
+}
