@@ -321,7 +321,7 @@ func (st *state) allocate(
 // register signs the new endpoint's record and adds the endpoint to the plan.
 func (st *state) register(at *attaching) (err error) {
 	e, n := at.e, at.n
-	if len(e.healthChecks(st.Facts.Facts())) > 0 {
+	if len(st.healthChecks(e)) > 0 {
 		e.Health, e.Since = overlay.HealthStarting, time.Now().Unix()
 	}
 	if at.statement, err = st.sign(e, e.record()); err != nil {

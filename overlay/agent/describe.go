@@ -65,7 +65,7 @@ func (st *state) rename(e *endpoint, name string, is overlay.Described) {
 		return
 	}
 	e.Workload, e.Aliases, e.Labels, e.Service = name, is.Aliases, is.Labels, is.Service
-	if e.Health == "" && len(e.healthChecks(st.Facts.Facts())) > 0 {
+	if e.Health == "" && len(st.healthChecks(e)) > 0 {
 		e.Health, e.Since = overlay.HealthStarting, time.Now().Unix()
 	}
 	st.republishEndpoint(e)

@@ -10,8 +10,9 @@ import (
 // endpoint is a local endpoint. It is owned by the loop.
 type endpoint struct {
 	Row
-	state   overlay.EndpointState
-	leaving *leaving // non-nil while the endpoint is draining
+	state     overlay.EndpointState
+	leaving   *leaving        // non-nil while the endpoint is draining
+	asBackend *overlay.Record // see backendRecord
 
 	// changing is closed when the pending operation finishes: an attach, a detach, the endpoint's
 	// loss or a record update. It is nil if there is none.

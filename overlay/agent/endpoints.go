@@ -3,6 +3,7 @@ package agent
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/heddle-net/heddle/overlay"
@@ -21,6 +22,23 @@ func (all endpoints) target(workload string) *target {
 		}
 	}
 	return nil
+}
+
+// in returns the endpoints in a network.
+func (all endpoints) in(id overlay.NetworkID) (out []*endpoint) {
+	for _, e := range all {
+		if e.Network == id {
+			out = append(out, e)
+		}
+	}
+	return out
+}
+
+// sorted returns the endpoints in the order of their IDs.
+func (all endpoints) sorted() []*endpoint {
+	out := slices.AppendSeq(make([]*endpoint, 0, len(all)), maps.Values(all))
+	slices.SortFunc(out, func(x, y *endpoint) int { return cmp.Compare(x.ID, y.ID) })
+	return out
 }
 
 // changing returns the channel of a pending operation on the workload's endpoint in a network, or

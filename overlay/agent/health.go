@@ -11,10 +11,12 @@ import (
 )
 
 // healthChecks returns the checks that apply to the endpoint.
-func (e *endpoint) healthChecks(f *overlay.ClusterState) []overlay.Health {
+func (st *state) healthChecks(e *endpoint) []overlay.Health {
 	r := e.record()
 	r.Network = e.Network
-	return health.Checks(&r, e.Check, servicesOf(f, e.Network, e))
+	all := &st.network(e.Network).services
+	all.update(st.Facts.Facts(), e.Network)
+	return health.Checks(&r, e.Check, all.selecting(&r))
 }
 
 // healthChanged handles a change in the result of an endpoint's health checks.
@@ -45,7 +47,7 @@ func (st *state) updateHealthChecks(e *endpoint) {
 	if e.Namespace.IsVM() { // a VM is probed from its gateway
 		at.Namespace = datapath.Namespace{Name: overlay.Network{ID: e.Network}.NamespaceName()}.NS()
 	}
-	if now, known := st.health.Follow(st.runCtx, at, e.healthChecks(st.Facts.Facts())); known &&
+	if now, known := st.health.Follow(st.runCtx, at, st.healthChecks(e)); known &&
 		now != e.Health {
 		// Keep the timestamp if only the reason changed.
 		if health.ParseVerdict(now).State != health.ParseVerdict(e.Health).State || e.Since == 0 {

@@ -26,9 +26,11 @@ const resolverSyncInterval = time.Second
 // updateNames rebuilds the DNS table from a view.
 func (st *state) updateNames(v plan.View) {
 	in := st.nameInput()
-	for i, e := range in.Own {
-		in.Own[i].Card.MTU = v.Networks[e.Network].MTU
+	for i := range in.Own {
+		e := &in.Own[i]
+		e.Card.MTU = v.Networks[e.Network].MTU
 	}
+	in.Networks = make([]zone.Network, 0, len(v.Networks))
 	for _, n := range v.Networks {
 		if n.HasNoLinks() || n.HasPluginDriver() {
 			continue // these networks have no DNS server
@@ -54,7 +56,8 @@ func (st *state) nameInput() zone.Input {
 			in.Out[id] = true
 		}
 	}
-	for _, e := range st.endpoints {
+	in.Own = make([]zone.Endpoint, 0, len(st.endpoints))
+	for _, e := range st.endpoints.sorted() { // so that the resolver can compare tables
 		if e.state != overlay.EndpointLost && !st.isTornDown(st.network(e.Network)) {
 			in.Own = append(in.Own, e.nameEntry())
 		}

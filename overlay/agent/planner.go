@@ -16,6 +16,7 @@ import (
 // planner holds what the loop carries from one plan to the next.
 type planner struct {
 	planned   planned
+	builder   plan.Planner
 	table     *zone.Table
 	keys      conflicts.Keys
 	disputes  *conflicts.Report // found in the latest view
@@ -32,7 +33,7 @@ func (st *state) replan() uint64 {
 	revision := st.Peers.Revision() // read first, so that the view is at least as new
 	v := st.view()
 	v.Listening = st.hostListeners() // after the view, so that it covers the view's services
-	gen := st.Datapath.Set(plan.Build(v))
+	gen := st.Datapath.Set(st.planner.builder.Build(v))
 	st.replanned.send()
 	st.updateNames(v)
 	if revision > st.planner.planned.revision {
@@ -77,18 +78,20 @@ func (st *state) view() plan.View {
 	for id, node := range f.Nodes {
 		v.Numbers[id] = node.Number
 	}
-	busy := map[overlay.NetworkID]bool{}
+	v.Local = make([]plan.Endpoint, 0, len(st.endpoints))
+	local := make(map[overlay.NetworkID][]*endpoint, len(st.networks))
 	for _, e := range st.endpoints {
 		if e.state != overlay.EndpointLost && !st.isTornDown(st.network(e.Network)) {
 			v.Local = append(v.Local, e.planned())
-			busy[e.Network] = true
+			local[e.Network] = append(local[e.Network], e)
 		}
 	}
-	routers := plan.Routers(v.Nodes)
+	routers, ingress := plan.Routers(v.Nodes), ingressNetworks(f)
 	for id, n := range st.networks {
-		linger := (time.Now().Before(n.linger) || n.carriesIngress(f, st.Self)) && !st.isTornDown(n)
-		if n.def.ID != "" && (busy[id] || linger) {
-			next := st.planNetwork(n, v, routers)
+		linger := (time.Now().Before(n.linger) || ingress[id] && n.carriesIngress(st.Self)) &&
+			!st.isTornDown(n)
+		if n.def.ID != "" && (len(local[id]) > 0 || linger) {
+			next := st.planNetwork(n, local[id], v, routers)
 			next.Linger = linger
 			v.Networks[id] = next
 		}
@@ -102,7 +105,7 @@ func (st *state) view() plan.View {
 
 // planNetwork returns one network's part of the view.
 func (st *state) planNetwork(
-	n *network, v plan.View, routers map[overlay.MAC]string,
+	n *network, local []*endpoint, v plan.View, routers map[overlay.MAC]string,
 ) plan.Network {
 	claims := st.remoteClaims(n)
 	next := plan.Network{
@@ -113,7 +116,7 @@ func (st *state) planNetwork(
 		next.Remote = n.macs.Undisputed(st.planner.disputes, n.def, claims, routers)
 	}
 	next.MTU = n.mtu.Update(plan.MTU(next, v), time.Now())
-	next.Services = st.findBackends(n, next.Remote)
+	next.Services = st.findBackends(n, local, next.Remote)
 	next.VIPs = n.services.vips(next.Services)
 	n.services.affine = n.services.affine.Update(next.Services, v.Local)
 	next.Affine = n.services.affine

@@ -48,12 +48,21 @@ func (st *state) portHolders() (out []ports.Holder) {
 	return out
 }
 
-// carriesIngress reports whether an ingress service needs the network on this node.
-func (n *network) carriesIngress(f *overlay.ClusterState, self overlay.NodeID) bool {
-	if _, in := n.leases[self]; !in || n.def.Internal {
-		return false
+// carriesIngress reports whether the network's ingress services, if any, need it on this node.
+func (n *network) carriesIngress(self overlay.NodeID) bool {
+	_, in := n.leases[self]
+	return in && !n.def.Internal
+}
+
+// ingressNetworks returns the networks in which a service has an ingress port.
+func ingressNetworks(f *overlay.ClusterState) map[overlay.NetworkID]bool {
+	all := map[overlay.NetworkID]bool{}
+	for _, s := range f.Services.All() {
+		if s.Ingress() {
+			all[s.Network] = true
+		}
 	}
-	return hasIngressService(f, n.def.ID)
+	return all
 }
 
 // enterIngressNetworks makes the node a participant of every network that has an ingress service.

@@ -88,7 +88,7 @@ func (st *state) dnsClientIn(ref string) (*zone.Client, error) {
 	in := st.nameInput()
 	in.Networks = []zone.Network{{
 		Network: n.def, Claims: claims,
-		Services: st.findBackends(n, claims), Partial: !n.synced,
+		Services: st.findBackends(n, st.endpoints.in(n.def.ID), claims), Partial: !n.synced,
 	}}
 	return (*zone.Table)(nil).Next(in).HostClient(id), nil
 }

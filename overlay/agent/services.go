@@ -2,6 +2,7 @@ package agent
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -38,6 +39,17 @@ func (s *serviceState) update(f *overlay.ClusterState, id overlay.NetworkID) {
 	}
 }
 
+// selecting returns the services that select r, sorted by name.
+func (s *serviceState) selecting(r *overlay.Record) (in []overlay.Service) {
+	for i := range s.input.Services {
+		if service := &s.input.Services[i]; service.Selects(r) {
+			in = append(in, *service)
+		}
+	}
+	slices.SortFunc(in, func(x, y overlay.Service) int { return cmp.Compare(x.Name, y.Name) })
+	return in
+}
+
 // next returns the services with their backends, given the records of live endpoints.
 func (s *serviceState) next(
 	records []*overlay.Record, suspended map[overlay.NodeID]time.Time,
@@ -57,23 +69,21 @@ func (s *serviceState) vips(found []*services.Service) []*datapath.VIP {
 // findBackends returns a network's services with their backends. Changes to local endpoints take
 // effect here before peers have received them.
 func (st *state) findBackends(
-	n *network, claims []*overlay.Claim,
+	n *network, local []*endpoint, claims []*overlay.Claim,
 ) []*services.Service {
 	if n.services.update(st.Facts.Facts(), n.def.ID); len(n.services.input.Services) == 0 {
 		n.services.found = nil
 		return nil
 	}
-	var records []*overlay.Record
+	records := make([]*overlay.Record, 0, len(claims)+len(local))
 	for _, c := range claims {
 		if c.Record.Owner != st.Self {
 			records = append(records, &c.Record)
 		}
 	}
-	for _, e := range st.endpoints {
-		if e.Network == n.def.ID && e.state == overlay.EndpointReady {
-			r := e.record()
-			r.Network, r.Owner = e.Network, st.Self
-			records = append(records, &r)
+	for _, e := range local {
+		if e.state == overlay.EndpointReady {
+			records = append(records, e.backendRecord(st.Self))
 		}
 	}
 	in := &n.services.input
@@ -83,6 +93,20 @@ func (st *state) findBackends(
 	found := n.services.next(records, st.Peers.Suspended())
 	n.services.awaitSlowStart(st)
 	return found
+}
+
+// backendRecord returns the part of the endpoint's record on which its role as a backend depends.
+// The result is immutable, and is reused while it is up to date.
+func (e *endpoint) backendRecord(self overlay.NodeID) *overlay.Record {
+	if r := e.asBackend; r == nil || r.Workload != e.Workload || r.Service != e.Service ||
+		r.Health != e.Health || r.Since != e.Since || !slices.Equal(r.IPs, e.IPs) ||
+		!maps.Equal(r.Labels, e.Labels) {
+		e.asBackend = &overlay.Record{
+			Network: e.Network, Owner: self, Endpoint: e.ID, Workload: e.Workload, Service: e.Service,
+			Health: e.Health, Since: e.Since, IPs: e.IPs, Labels: e.Labels,
+		}
+	}
+	return e.asBackend
 }
 
 // awaitSlowStart schedules a replan for when a backend's weight next increases.

@@ -126,25 +126,20 @@ func vip(s *services.Service, client netip.Addr) *datapath.VIP {
 
 // balance adds a balancer to each workload namespace, with the VIPs of all its networks. If two
 // networks have the same VIP, the one with the default route wins.
-func balance(c *datapath.Config, v View, rank map[overlay.EndpointID]int) {
-	byNS := map[datapath.NS][]Endpoint{}
-	for _, e := range v.Local {
-		if e.Namespace.IsVM() {
-			continue
-		}
-		if _, known := v.Networks[e.Network]; known && (e.Handed == "" || e.Namespace.Inode != 0) {
-			byNS[e.Namespace] = append(byNS[e.Namespace], e)
-		}
-	}
-	for ns, eps := range byNS {
-		slices.SortFunc(eps, func(a, b Endpoint) int { return rank[a.ID] - rank[b.ID] })
-		b := datapath.Balancer{NS: ns}
+func balance(c *datapath.Config, v View, workloads [][]*Endpoint) {
+	c.Balancers = slices.Grow(c.Balancers, len(workloads))
+	for _, eps := range workloads {
+		b := datapath.Balancer{NS: eps[0].Namespace}
 		for _, e := range eps {
-			b.PerPacket = b.PerPacket ||
-				!overlay.SocketBalancing(e.Labels, v.Networks[e.Network].Labels)
-			b.Served = append(b.Served, v.Networks[e.Network].vipsFor(e)...)
+			n, known := v.Networks[e.Network]
+			if known && !b.NS.IsVM() && (e.Handed == "" || b.NS.Inode != 0) {
+				b.PerPacket = b.PerPacket || !overlay.SocketBalancing(e.Labels, n.Labels)
+				b.Served = n.appendVIPs(b.Served, e)
+			}
 		}
-		c.Balancers = append(c.Balancers, b)
+		if len(b.Served) > 0 {
+			c.Balancers = append(c.Balancers, b)
+		}
 	}
 	balanceForGuests(c, v)
 	slices.SortFunc(c.Balancers, func(a, b datapath.Balancer) int {
@@ -152,9 +147,9 @@ func balance(c *datapath.Config, v View, rank map[overlay.EndpointID]int) {
 	})
 }
 
-// vipsFor returns the network's VIPs for an endpoint: its own for services with affinity, then those
-// that all endpoints share.
-func (n Network) vipsFor(e Endpoint) (all []datapath.Served) {
+// appendVIPs appends the network's VIPs for an endpoint: its own for services with affinity, then
+// those that all endpoints share.
+func (n Network) appendVIPs(all []datapath.Served, e *Endpoint) []datapath.Served {
 	if own := n.Affine[e.ID].VIPs; len(own) > 0 {
 		all = append(all, datapath.Served{Network: string(e.ID), VIPs: own})
 	}

@@ -115,10 +115,8 @@ func TestSocketBalancingLabel(t *testing.T) {
 		var n Network
 		n.Labels = labels(c.network)
 		var config datapath.Config
-		balance(&config, View{
-			Networks: map[overlay.NetworkID]Network{"blue": n},
-			Local:    []Endpoint{{Network: "blue", Labels: labels(c.workload)}},
-		}, nil)
+		balance(&config, View{Networks: map[overlay.NetworkID]Network{"blue": n}},
+			[][]*Endpoint{{{Network: "blue", Labels: labels(c.workload)}}})
 		if got := config.Balancers[0].PerPacket; got != c.perPacket {
 			t.Errorf("%+v: per packet is %v", c, got)
 		}

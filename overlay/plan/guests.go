@@ -14,9 +14,9 @@ import (
 // virtual machines, which have no namespace of their own (decision 44).
 func balanceForGuests(c *datapath.Config, v View) {
 	guests := map[overlay.NetworkID][]Endpoint{}
-	for _, e := range v.Local {
-		if e.Namespace.IsVM() && len(v.Networks[e.Network].VIPs) > 0 {
-			guests[e.Network] = append(guests[e.Network], e)
+	for i := range v.Local {
+		if e := &v.Local[i]; e.Namespace.IsVM() && len(v.Networks[e.Network].VIPs) > 0 {
+			guests[e.Network] = append(guests[e.Network], *e)
 		}
 	}
 	for i := range c.Namespaces {
@@ -32,7 +32,7 @@ func balanceForGuests(c *datapath.Config, v View) {
 		}
 		// The guests share the rules, and so the backend that affinity picks for the first.
 		c.Balancers = append(c.Balancers, datapath.Balancer{
-			NS: space.NS(), PerPacket: true, Served: v.Networks[id].vipsFor(guests[id][0]),
+			NS: space.NS(), PerPacket: true, Served: v.Networks[id].appendVIPs(nil, &guests[id][0]),
 		})
 		routeGuests(c, space.NS(), v.Networks[id])
 	}

@@ -5,10 +5,7 @@
 package plan
 
 import (
-	"cmp"
-	"maps"
 	"net/netip"
-	"slices"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
@@ -76,6 +73,10 @@ type Endpoint struct {
 	Labels map[string]string
 
 	EngineRoutes bool // its container engine adds the default route
+
+	// Build sets these from the other endpoints in Namespace.
+	rank  int     // the order of its default route; the lowest is in effect
+	exits [2]bool // whether it provides the default route for IPv4, and for IPv6
 }
 
 // NamespaceOwner returns the owner of a namespace that heddle creates for a workload. No endpoint
@@ -99,76 +100,4 @@ func links(c *datapath.Config, v View, n Network, local []Endpoint) (spans bool)
 		return true
 	}
 	return false
-}
-
-// Build returns the complete desired configuration. A network has kernel objects on a node while it
-// has local endpoints, and briefly afterwards: recreating them would cost each short-lived workload
-// 20 ms or more.
-func Build(v View) datapath.Config {
-	c := datapath.Config{Filters: []datapath.Filter{{Port: v.DataPathPort, MinVNI: overlay.MinVNI}}}
-	pairs := uplinkPairs(v.Networks)
-	byNet := endpointsByNetwork(v)
-	made, rank, guarded := map[string]bool{}, ranks(v), false
-	var encrypted []Network
-	published := newPublisher(v, rank)
-	// Use a stable order, because the result is compared with the previous one.
-	for _, id := range slices.Sorted(maps.Keys(byNet)) {
-		eps := slices.SortedFunc(slices.Values(byNet[id]), func(a, b Endpoint) int {
-			return cmp.Compare(a.ID, b.ID)
-		})
-		n, ok := v.Networks[id]
-		if !ok || n.Driver == overlay.DriverOverlay && !v.Nodes[v.Self].DataPath().IsValid() {
-			continue // the cluster state for it has not arrived yet
-		}
-		n.uplink, n.transit = pairs[id], v.transitSubnet()
-		for _, e := range eps {
-			if e.Make != "" && !made[e.Make] {
-				made[e.Make] = true
-				c.Namespaces = append(c.Namespaces,
-					datapath.Namespace{Name: e.Make, Owner: NamespaceOwner(e.Make)})
-			}
-		}
-		if n.HasNoLinks() || n.HasPluginDriver() { // any other objects are created by the plugin
-			continue
-		}
-		if n.Encrypted {
-			encrypted = append(encrypted, n)
-		}
-		guarded = links(&c, v, n, eps) || guarded
-		for _, e := range eps {
-			defaultRoutes(&c, n, e, rank[e.ID])
-		}
-		if !n.Internal && !n.IsOnHostSegment() {
-			c.PublishedPorts = append(c.PublishedPorts,
-				published.network(&c, datapath.Namespace{Name: n.NamespaceName()}.NS(), n, eps))
-		}
-		c.Filters[0].Partial = c.Filters[0].Partial || n.Partial
-	}
-	balance(&c, v, rank)
-	if c.Egress != (datapath.Egress{}) {
-		c.Egress.Inside = hostLinks(v)
-		c.PublishedPorts = append(c.PublishedPorts, published.hostPorts())
-	}
-	if len(encrypted) > 0 {
-		tunnels(&c, v, encrypted)
-	}
-	if !guarded {
-		c.Filters = nil
-	}
-	return c
-}
-
-// endpointsByNetwork groups the local endpoints by network. It includes lingering networks that
-// have none.
-func endpointsByNetwork(v View) map[overlay.NetworkID][]Endpoint {
-	all := map[overlay.NetworkID][]Endpoint{}
-	for _, e := range v.Local {
-		all[e.Network] = append(all[e.Network], e)
-	}
-	for id, n := range v.Networks {
-		if _, busy := all[id]; n.Linger && !busy {
-			all[id] = nil
-		}
-	}
-	return all
 }

@@ -13,31 +13,18 @@ import (
 // PublishOwner owns the host's side of published ports.
 const PublishOwner datapath.Owner = "publish"
 
-// publisher collects the host's published ports.
-type publisher struct {
-	view  View
-	host  datapath.PublishedPorts
-	exits map[exit]overlay.EndpointID
-}
-
-func newPublisher(v View, rank map[overlay.EndpointID]int) publisher {
-	return publisher{v, datapath.PublishedPorts{
-		Owner:  PublishOwner,
-		Within: []netip.Prefix{uplinkPool4, uplinkPool6},
-	}, exits(v, rank)}
-}
-
-// network returns the published ports of a network's workloads and services. The host DNATs each to
-// the inner end of the uplink, and the network's namespace DNATs it to a local or remote workload.
-func (p *publisher) network(
-	c *datapath.Config, ns datapath.NS, n Network, local []Endpoint,
+// publish returns the published ports of a network's workloads and services, and adds the host's
+// side of them to host. The host DNATs each to the inner end of the uplink, and the network's
+// namespace DNATs it to a local or remote workload.
+func publish(
+	c *datapath.Config, host *datapath.PublishedPorts, v View, n Network, local []Endpoint,
 ) datapath.PublishedPorts {
-	v := p.view
+	ns := datapath.Namespace{Name: n.NamespaceName()}.NS()
 	e := datapath.PublishedPorts{
 		NS: ns, Owner: datapath.Owner(n.ID), From: UplinkName,
 		Bridge: BridgeName, Partial: n.Unsettled,
 	}
-	p.host.Partial = p.host.Partial || e.Partial
+	host.Partial = e.Partial
 	for _, s := range n.Subnets {
 		e.Within = append(e.Within, s.Prefix)
 	}
@@ -62,13 +49,13 @@ func (p *publisher) network(
 	for _, o := range ports {
 		for _, at := range near {
 			if o.service {
-				o.open(&p.host.Services, &e.Services, at)
+				o.open(&host.Services, &e.Services, at)
 			} else {
-				o.open(&p.host.Workloads, &e.Workloads, at)
+				o.open(&host.Workloads, &e.Workloads, at)
 			}
 		}
 	}
-	e.Workloads.Sources = p.gatewaySNAT(n, local)
+	e.Workloads.Sources = gatewaySNAT(n, local)
 	e.Callers = v.returnPaths(c, ns, n)
 	e.Services.Sources = v.remoteBackends(c, ns, e.Owner, n, local)
 	return e
@@ -76,13 +63,20 @@ func (p *publisher) network(
 
 // hostPorts returns the host's published ports. If two services with local backends publish the
 // same port, the first wins. Ports that host processes listen on are not intercepted.
-func (p *publisher) hostPorts() datapath.PublishedPorts {
+func hostPorts(v View, parts []*part) datapath.PublishedPorts {
 	type front struct {
 		proto       string
 		at          netip.Addr
 		port, count uint16
 	}
-	e, by := p.host, map[front]netip.AddrPort{}
+	e := datapath.PublishedPorts{Owner: PublishOwner, Within: []netip.Prefix{uplinkPool4, uplinkPool6}}
+	e.Workloads.Ports = concat(parts,
+		func(p *part) []datapath.PortForward { return p.host.Workloads.Ports })
+	for _, p := range parts {
+		e.Partial = e.Partial || p.host.Partial
+		e.Services.Ports = append(e.Services.Ports, p.host.Services.Ports...)
+	}
+	by := make(map[front]netip.AddrPort, len(e.Services.Ports))
 	e.Services.Ports = slices.DeleteFunc(e.Services.Ports, func(port datapath.PortForward) bool {
 		at, to := front{port.Proto, port.At, port.Port, port.Count}, port.To[0].At
 		if _, taken := by[at]; !taken {
@@ -90,7 +84,7 @@ func (p *publisher) hostPorts() datapath.PublishedPorts {
 		}
 		return by[at] != to
 	})
-	for _, l := range p.view.Listening {
+	for _, l := range v.Listening {
 		own := overlay.Publish{Proto: l.Proto, Addr: l.At, Port: l.Port}
 		if slices.ContainsFunc(e.Services.Ports, func(port datapath.PortForward) bool {
 			return own.Clashes(overlay.Publish{
@@ -197,37 +191,11 @@ func (s *portSet) take(start uint16, size int) uint16 {
 
 // gatewaySNAT returns SNAT rules for the local endpoints whose default route uses another network.
 // External clients must appear to them as the gateway, so that replies take the same path.
-func (p *publisher) gatewaySNAT(n Network, local []Endpoint) (out []datapath.Source) {
+func gatewaySNAT(n Network, local []Endpoint) (out []datapath.Source) {
 	for _, e := range local {
 		for _, ip := range e.IPs {
-			if s, ok := n.SubnetOf(ip); ok && (e.Host || p.exits[exit{
-				e.Namespace,
-				ip.Is4(),
-			}] != e.ID) {
+			if s, ok := n.SubnetOf(ip); ok && (e.Host || !e.exits[boolToInt(ip.Is6())]) {
 				out = append(out, datapath.Source{Of: ip, As: s.Gateway})
-			}
-		}
-	}
-	return out
-}
-
-// exit identifies the default route of one address family in a namespace.
-type exit struct {
-	ns datapath.NS
-	v4 bool
-}
-
-// exits returns the endpoint that provides each default route.
-func exits(v View, rank map[overlay.EndpointID]int) map[exit]overlay.EndpointID {
-	out := map[exit]overlay.EndpointID{}
-	for _, e := range v.Local {
-		if v.Networks[e.Network].Internal {
-			continue
-		}
-		for _, ip := range e.IPs {
-			to := exit{e.Namespace, ip.Is4()}
-			if other, ok := out[to]; !ok || rank[e.ID] < rank[other] {
-				out[to] = e.ID
 			}
 		}
 	}

@@ -1,8 +1,10 @@
 package plan
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
@@ -24,11 +26,24 @@ func Egress() datapath.Egress {
 	return datapath.Egress{Uplinks: UplinkPrefix, Pool4: uplinkPool4, Pool6: uplinkPool6}
 }
 
+// hostEgress returns the host configuration for all uplinks, given that of each.
+func hostEgress(v View, uplinks []datapath.Egress) datapath.Egress {
+	sources := make([]datapath.List[datapath.UplinkSource], len(uplinks))
+	subnets := make([]datapath.List[netip.Prefix], len(uplinks))
+	for i, u := range uplinks {
+		sources[i], subnets[i] = u.Sources, u.Subnets
+	}
+	e := Egress()
+	e.Inside = hostLinks(v)
+	e.Sources, e.Subnets = datapath.ConcatLists(sources...), datapath.ConcatLists(subnets...)
+	return e
+}
+
 // hostLinks returns the interfaces through which the host itself is attached to networks.
 func hostLinks(v View) datapath.List[string] {
 	var links []string
-	for _, e := range v.Local {
-		if e.Host && e.IfName != "" {
+	for i := range v.Local {
+		if e := &v.Local[i]; e.Host && e.IfName != "" {
 			links = append(links, e.IfName)
 		}
 	}
@@ -88,7 +103,6 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 		})
 	}
 	out := Egress()
-	out.Sources, out.Subnets = c.Egress.Sources, c.Egress.Subnets
 	for i, near := range uplinkInner(n) {
 		if as := n.Source(i == 0); as.IsValid() {
 			out.Sources = out.Sources.With(datapath.UplinkSource{Near: near, Source: as})
@@ -101,7 +115,7 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 }
 
 // defaultRoutes adds an endpoint's default routes through its network's gateway.
-func defaultRoutes(c *datapath.Config, n Network, e Endpoint, rank int) {
+func defaultRoutes(c *datapath.Config, n Network, e Endpoint) {
 	if n.Internal || e.Host || e.Handed != "" || e.Namespace.IsVM() {
 		return
 	}
@@ -112,7 +126,7 @@ func defaultRoutes(c *datapath.Config, n Network, e Endpoint, rank int) {
 			}
 			c.Routes = append(c.Routes, datapath.Route{
 				NS: e.Namespace, Link: e.IfName, Prefix: defaultPrefix(ip), Via: s.Gateway,
-				Metric: routeMetric + rank, Owner: datapath.Owner(e.ID), WithLink: e.EngineRoutes,
+				Metric: routeMetric + e.rank, Owner: datapath.Owner(e.ID), WithLink: e.EngineRoutes,
 			})
 		}
 	}
@@ -125,30 +139,56 @@ func defaultPrefix(a netip.Addr) netip.Prefix {
 	return netip.PrefixFrom(netip.IPv6Unspecified(), 0)
 }
 
-// ranks orders the endpoints of each namespace by priority, then by network name. The first
+// rankEndpoints groups the endpoints in v.Local by namespace, and sets their rank and exits. The
+// groups are sorted by namespace, and each group by rank.
+func rankEndpoints(v View) (workloads [][]*Endpoint) {
+	all := make([]*Endpoint, len(v.Local))
+	for i := range v.Local {
+		all[i] = &v.Local[i]
+	}
+	slices.SortFunc(all, func(a, b *Endpoint) int {
+		return cmp.Or(strings.Compare(a.Namespace.Path, b.Namespace.Path),
+			cmp.Compare(a.Namespace.Inode, b.Namespace.Inode))
+	})
+	workloads = make([][]*Endpoint, 0, len(all))
+	for len(all) > 0 {
+		n := 1
+		for n < len(all) && all[n].Namespace == all[0].Namespace {
+			n++
+		}
+		rankWorkload(v, all[:n])
+		workloads, all = append(workloads, all[:n]), all[n:]
+	}
+	return workloads
+}
+
+// rankWorkload orders the endpoints of one namespace by priority, then by network name. The first
 // provides the effective default route.
-func ranks(v View) map[overlay.EndpointID]int {
-	byNS := map[datapath.NS][]Endpoint{}
-	for _, e := range v.Local {
-		byNS[e.Namespace] = append(byNS[e.Namespace], e)
-	}
-	out := map[overlay.EndpointID]int{}
-	for _, eps := range byNS {
-		place := func(e Endpoint) overlay.RouteRank {
-			return overlay.RouteRank{
-				Priority: e.Priority, Network: v.Networks[e.Network].Name,
-				Endpoint: e.ID,
-			}
-		}
-		slices.SortFunc(eps, func(a, b Endpoint) int { return place(a).Compare(place(b)) })
-		for i, e := range eps {
-			out[e.ID] = i
-			if slices.ContainsFunc(eps, func(o Endpoint) bool {
-				return v.Networks[o.Network].HasPluginDriver() && o.Priority > e.Priority
-			}) {
-				out[e.ID] += 2 * (ForeignMetric - routeMetric)
-			}
+func rankWorkload(v View, eps []*Endpoint) {
+	place := func(e *Endpoint) overlay.RouteRank {
+		return overlay.RouteRank{
+			Priority: e.Priority, Network: v.Networks[e.Network].Name, Endpoint: e.ID,
 		}
 	}
-	return out
+	slices.SortFunc(eps, func(a, b *Endpoint) int { return place(a).Compare(place(b)) })
+	for i, e := range eps {
+		e.rank, e.exits = i, [2]bool{}
+		if slices.ContainsFunc(eps, func(o *Endpoint) bool {
+			return o.Priority > e.Priority && v.Networks[o.Network].HasPluginDriver()
+		}) {
+			e.rank += 2 * (ForeignMetric - routeMetric)
+		}
+	}
+	slices.SortFunc(eps, func(a, b *Endpoint) int { return a.rank - b.rank })
+	var taken [2]bool
+	for _, e := range eps {
+		if v.Networks[e.Network].Internal {
+			continue
+		}
+		for _, ip := range e.IPs {
+			if family := boolToInt(ip.Is6()); !taken[family] {
+				taken[family], e.exits[family] = true, true
+			}
+		}
+	}
 }

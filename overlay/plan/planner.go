@@ -1,0 +1,264 @@
+package plan
+
+import (
+	"cmp"
+	"maps"
+	"reflect"
+	"slices"
+
+	"github.com/heddle-net/heddle/datapath"
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// Planner builds a series of configurations. It plans a network again only if the network's part of
+// the view has changed. The zero value is ready to use. It is not safe for concurrent use.
+type Planner struct {
+	cluster View // the last view, without the fields that no network's part depends on
+	parts   map[overlay.NetworkID]*part
+
+	links     rows[datapath.Link]
+	guards    rows[datapath.SourceGuard]
+	addresses rows[datapath.Address]
+	neighbors rows[datapath.Neighbor]
+	fdb       rows[datapath.FDBEntry]
+	routes    rows[datapath.Route]
+	rules     rows[datapath.Rule]
+}
+
+// part is one network's part of the configuration, with its inputs. It is immutable.
+type part struct {
+	network Network
+	local   []Endpoint // sorted by ID
+
+	// config has no workload namespaces or balancers. Its filter and egress are the network's part
+	// of the host's.
+	config datapath.Config
+	host   datapath.PublishedPorts // the network's part of the host's ports
+	spans  bool                    // the network receives VXLAN traffic from other nodes
+}
+
+// Build returns the complete desired configuration. A network has kernel objects on a node while it
+// has local endpoints, and briefly afterwards: recreating them would cost each short-lived workload
+// 20 ms or more.
+func Build(v View) datapath.Config {
+	v.Local = slices.Clone(v.Local)
+	return new(Planner).Build(v)
+}
+
+// Build is like the function [Build], but sets unexported fields in v.Local. Afterwards, the caller
+// must modify neither the result nor anything that v refers to, except for v.Local and v.Networks
+// themselves.
+func (p *Planner) Build(v View) datapath.Config {
+	cluster := v
+	cluster.Networks, cluster.Local, cluster.Listening, cluster.Tunnels = nil, nil, nil, Tunnels{}
+	before := p.parts
+	if !reflect.DeepEqual(cluster, p.cluster) {
+		before = nil
+	}
+	p.cluster, p.parts = cluster, make(map[overlay.NetworkID]*part, len(v.Networks))
+
+	workloads := rankEndpoints(v)
+	pairs, byNet := uplinkPairs(v.Networks), endpointsByNetwork(v)
+	var parts []*part
+	// Use a stable order, because the result is compared with the previous one.
+	for _, id := range slices.Sorted(maps.Keys(byNet)) {
+		n, ok := v.Networks[id]
+		if !ok || n.Driver == overlay.DriverOverlay && !v.Nodes[v.Self].DataPath().IsValid() {
+			continue // the cluster state for it has not arrived yet
+		}
+		n.uplink, n.transit = pairs[id], v.transitSubnet()
+		next := before[id]
+		if next == nil || !next.isFor(&n, byNet[id]) {
+			next = newPart(cluster, n, byNet[id])
+		}
+		p.parts[id], parts = next, append(parts, next)
+	}
+	c := p.join(v, parts)
+	balance(&c, v, workloads)
+	return c
+}
+
+// newPart plans one network.
+func newPart(v View, n Network, local []*Endpoint) *part {
+	p := &part{network: n, local: make([]Endpoint, len(local))}
+	for i, e := range local {
+		p.local[i] = *e
+	}
+	if !p.hasLinks() {
+		return p
+	}
+	c := &p.config
+	c.Filters = []datapath.Filter{{}}
+	p.spans = links(c, v, n, p.local)
+	for _, e := range p.local {
+		defaultRoutes(c, n, e)
+	}
+	if !n.Internal && !n.IsOnHostSegment() {
+		c.PublishedPorts = []datapath.PublishedPorts{publish(c, &p.host, v, n, p.local)}
+	}
+	return p
+}
+
+// hasLinks reports whether heddle creates the network's objects. A plugin creates its own.
+func (p *part) hasLinks() bool { return !p.network.HasNoLinks() && !p.network.HasPluginDriver() }
+
+// isFor reports whether the part was planned from these inputs.
+func (p *part) isFor(n *Network, local []*Endpoint) bool {
+	if len(local) != len(p.local) {
+		return false
+	}
+	for i, e := range local {
+		if !e.equal(&p.local[i]) {
+			return false
+		}
+	}
+	return n.equal(&p.network)
+}
+
+// equal reports whether two networks have the same part. Claims and services are immutable, so
+// their pointers are compared. Only balancers depend on VIPs and Affine.
+func (n *Network) equal(o *Network) bool {
+	return n.MTU == o.MTU && n.Partial == o.Partial && n.Unsettled == o.Unsettled &&
+		n.uplink == o.uplink && n.transit == o.transit &&
+		slices.Equal(n.Participants, o.Participants) && slices.Equal(n.Remote, o.Remote) &&
+		slices.Equal(n.Services, o.Services) && reflect.DeepEqual(&n.Network, &o.Network)
+}
+
+// equal reports whether two endpoints are the same, apart from Labels, on which only balancers
+// depend.
+func (e *Endpoint) equal(o *Endpoint) bool {
+	return e.ID == o.ID && e.Network == o.Network && e.MAC == o.MAC && e.Namespace == o.Namespace &&
+		e.Make == o.Make && e.IfName == o.IfName && e.Host == o.Host && e.Priority == o.Priority &&
+		e.Handed == o.Handed && e.Leaves == o.Leaves && e.Tap == o.Tap &&
+		e.EngineRoutes == o.EngineRoutes && e.rank == o.rank && e.exits == o.exits &&
+		slices.Equal(e.IPs, o.IPs) && slices.Equal(e.Publish, o.Publish) &&
+		slices.Equal(e.Allow.Addresses, o.Allow.Addresses) &&
+		slices.Equal(e.Allow.Sources, o.Allow.Sources) && slices.Equal(e.Taken, o.Taken)
+}
+
+// join combines the networks' parts, and adds the objects that they share.
+func (p *Planner) join(v View, parts []*part) datapath.Config {
+	type config = *datapath.Config
+	c := datapath.Config{
+		Namespaces: namespaces(parts, len(v.Local)),
+		Links: p.links.join(parts, slices.Equal,
+			func(c config) []datapath.Link { return c.Links }),
+		SourceGuards: p.guards.join(parts,
+			func(a, b []datapath.SourceGuard) bool { return reflect.DeepEqual(a, b) },
+			func(c config) []datapath.SourceGuard { return c.SourceGuards }),
+		Addresses: p.addresses.join(parts, slices.Equal,
+			func(c config) []datapath.Address { return c.Addresses }),
+		Neighbors: p.neighbors.join(parts, slices.Equal,
+			func(c config) []datapath.Neighbor { return c.Neighbors }),
+		FDB: p.fdb.join(parts, slices.Equal,
+			func(c config) []datapath.FDBEntry { return c.FDB }),
+		Routes: p.routes.join(parts, slices.Equal,
+			func(c config) []datapath.Route { return c.Routes }),
+		Rules: p.rules.join(parts, slices.Equal,
+			func(c config) []datapath.Rule { return c.Rules }),
+		PublishedPorts: concat(parts,
+			func(p *part) []datapath.PublishedPorts { return p.config.PublishedPorts }),
+	}
+	filter := datapath.Filter{Port: v.DataPathPort, MinVNI: overlay.MinVNI}
+	var encrypted []Network
+	var uplinks []datapath.Egress
+	spans := false
+	for _, n := range parts {
+		if !n.hasLinks() {
+			continue
+		}
+		spans = spans || n.spans
+		filter.Allowed = append(filter.Allowed, n.config.Filters[0].Allowed...)
+		filter.Partial = filter.Partial || n.network.Partial
+		if n.network.Encrypted {
+			encrypted = append(encrypted, n.network)
+		}
+		if n.config.Egress != (datapath.Egress{}) {
+			uplinks = append(uplinks, n.config.Egress)
+		}
+	}
+	if len(uplinks) > 0 {
+		c.Egress = hostEgress(v, uplinks)
+		c.PublishedPorts = append(c.PublishedPorts, hostPorts(v, parts))
+	}
+	c.Filters = []datapath.Filter{filter}
+	if len(encrypted) > 0 {
+		tunnels(&c, v, encrypted)
+	}
+	if !spans {
+		c.Filters = nil
+	}
+	return c
+}
+
+// namespaces returns the namespaces of the networks, each after those that heddle creates for its
+// workloads.
+func namespaces(parts []*part, workloads int) (all []datapath.Namespace) {
+	if len(parts) > 0 {
+		all = make([]datapath.Namespace, 0, len(parts)+workloads)
+	}
+	made := make(map[string]bool, workloads)
+	for _, p := range parts {
+		for i := range p.local {
+			if name := p.local[i].Make; name != "" && !made[name] {
+				made[name] = true
+				all = append(all, datapath.Namespace{Name: name, Owner: NamespaceOwner(name)})
+			}
+		}
+		all = append(all, p.config.Namespaces...)
+	}
+	return all
+}
+
+// concat returns the rows of all parts in a new list.
+func concat[R any](parts []*part, of func(*part) []R) []R {
+	lists := make([][]R, len(parts))
+	for i, p := range parts {
+		lists[i] = of(p)
+	}
+	return slices.Concat(lists...)
+}
+
+// rows holds the objects of one kind, by part and joined.
+type rows[R any] struct {
+	lists [][]R
+	all   []R
+}
+
+// join returns the rows of all parts. If they are unchanged, it returns the same slice as before,
+// which later stages need not compare. Appending to the result modifies nothing.
+func (r *rows[R]) join(parts []*part, equal func(a, b []R) bool, of func(*datapath.Config) []R) []R {
+	before := r.lists
+	r.lists = make([][]R, len(parts))
+	for i, p := range parts {
+		r.lists[i] = of(&p.config)
+	}
+	switch {
+	case len(parts) == 1: // a large network is not copied
+		r.all = r.lists[0]
+	case !slices.EqualFunc(before, r.lists, func(a, b []R) bool {
+		return datapath.SameRows(a, b) || equal(a, b)
+	}):
+		r.all = slices.Concat(r.lists...)
+	}
+	return slices.Clip(r.all)
+}
+
+// endpointsByNetwork groups the local endpoints by network, sorted by ID. It includes lingering
+// networks that have none.
+func endpointsByNetwork(v View) map[overlay.NetworkID][]*Endpoint {
+	all := make(map[overlay.NetworkID][]*Endpoint, len(v.Networks))
+	for i := range v.Local {
+		e := &v.Local[i]
+		all[e.Network] = append(all[e.Network], e)
+	}
+	for _, local := range all {
+		slices.SortFunc(local, func(a, b *Endpoint) int { return cmp.Compare(a.ID, b.ID) })
+	}
+	for id := range v.Networks {
+		if _, busy := all[id]; !busy && v.Networks[id].Linger {
+			all[id] = nil
+		}
+	}
+	return all
+}
