@@ -30,8 +30,8 @@ var dockerResolver = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 11}),
 func containers(t *zone.Table) map[overlay.NetworkID]*zone.Client {
 	all := map[overlay.NetworkID]*zone.Client{}
 	for _, a := range t.Clients() {
-		byHand := strings.HasSuffix(path.Dir(a.Namespace.Path), "/docker/netns")
-		if a.Namespace.Inode != 0 && (t.Guest(a.Namespace) || byHand) {
+		if a.Namespace.Inode != 0 && (t.Guest(a.Namespace) ||
+			strings.HasSuffix(path.Dir(a.Namespace.Path), "/docker/netns")) { // attached manually
 			all[containerID(a)] = a
 		}
 	}

@@ -33,7 +33,7 @@ func (r *resolvFiles) write(t *zone.Table, search []string) (err error) {
 	if r.written == nil {
 		r.written = r.find()
 	}
-	want := map[string]string{}
+	want := make(map[string]string, len(r.written))
 	for _, a := range t.Clients() {
 		if a.Make != "" {
 			want[a.Make] = resolvText(a, search)
@@ -58,17 +58,18 @@ func resolvText(a *zone.Client, search []string) string {
 	if a.Internal() {
 		search = nil
 	}
-	text := fmt.Sprintf("%s%s; it changes with its networks\n%s\n", resolvMark, a.Make,
-		searchLine(search))
+	text := append(make([]byte, 0, 256), resolvMark+a.Make+"; it changes with its networks\n"...)
+	text = append(append(text, searchLine(search)...), '\n')
+	servers := a.Servers()
 	for _, four := range []bool{true, false} {
-		for _, at := range a.Servers() {
+		for _, at := range servers {
 			if at.Is4() == four {
-				text += fmt.Sprintf("nameserver %s\n", at)
+				text = append(at.AppendTo(append(text, "nameserver "...)), '\n')
 				break
 			}
 		}
 	}
-	return text
+	return string(text)
 }
 
 // Older versions of glibc accept six search domains, and musl accepts lines of 255 bytes including

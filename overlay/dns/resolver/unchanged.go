@@ -15,19 +15,28 @@ type inputs struct {
 	search []string
 }
 
-// isUnchanged reports whether the last pass completed with the same inputs, and every listener's
-// namespace is still in place. It also verifies the redirects that are due. The caller holds mu.
+// isUnchanged reports whether the last pass completed with the same networks, workloads and search
+// domains, and every listener's namespace is still in place. It also passes the table on to the
+// workloads' own servers, and verifies the redirects that are due. The caller holds mu.
 func (r *Resolver) isUnchanged(now inputs) bool {
-	if r.completed.table != now.table || !slices.Equal(r.completed.search, now.search) {
+	if !now.table.HasSameClients(r.completed.table) ||
+		!slices.Equal(r.completed.search, now.search) {
 		return false
 	}
 	for id, l := range r.listeners {
 		if inode, err := netns.Inode(l.path); err != nil || inode != l.inode {
 			return false
 		}
-		if l.redirect != nil && r.maintainRedirect(id, l) != nil {
+		if l.redirect == nil {
+			continue
+		}
+		if now.table != r.completed.table {
+			l.server.SetTable(now.table)
+		}
+		if r.maintainRedirect(id, l) != nil {
 			return false
 		}
 	}
+	r.completed = now
 	return true
 }

@@ -14,7 +14,7 @@ const LabelProxy = "heddle.proxy"
 func (t *Table) Proxies(program string) (all []*Client) {
 	for _, e := range t.own {
 		if e.Labels[LabelProxy] == program && t.zones[e.Network] != nil {
-			all = append(all, t.byNS[e.Namespace])
+			all = append(all, t.ClientIn(e.Namespace))
 		}
 	}
 	return all
@@ -22,7 +22,7 @@ func (t *Table) Proxies(program string) (all []*Client) {
 
 // HasProxy reports whether the network has a proxy on any node. The zone may be nil.
 func (z *Zone) HasProxy() bool {
-	return z != nil && (slices.ContainsFunc(z.own, func(e Endpoint) bool {
+	return z != nil && (slices.ContainsFunc(z.own, func(e *Endpoint) bool {
 		return e.Labels[LabelProxy] != ""
 	}) || slices.ContainsFunc(z.claims, func(c *overlay.Claim) bool {
 		return c.Record.Labels[LabelProxy] != ""

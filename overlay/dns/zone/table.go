@@ -9,7 +9,9 @@ import (
 	"cmp"
 	"maps"
 	"net/netip"
+	"reflect"
 	"slices"
+	"sync"
 
 	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/overlay"
@@ -65,13 +67,16 @@ type NIC struct {
 
 // Table is a snapshot of a node's DNS data.
 type Table struct {
-	self    overlay.NodeID
-	zones   map[overlay.NetworkID]*Zone
-	own     []Endpoint
+	self  overlay.NodeID
+	zones map[overlay.NetworkID]*Zone
+	own   []Endpoint
+	out   map[overlay.NodeID]bool
+
+	// The clients are indexed on first use, because most tables are replaced before that.
+	indexed sync.Once
 	clients map[source]*Client
 	byNS    map[datapath.NS]*Client
 	guests  map[datapath.NS]bool
-	out     map[overlay.NodeID]bool
 }
 
 // source identifies the sender of a query.
@@ -89,27 +94,46 @@ func (t *Table) Next(in Input) *Table {
 		self: in.Self, zones: make(map[overlay.NetworkID]*Zone, len(in.Networks)), own: in.Own,
 		out: in.Out,
 	}
-	byNetwork := map[overlay.NetworkID][]Endpoint{}
-	for _, e := range in.Own {
-		if e.Named {
+	byNetwork := make(map[overlay.NetworkID][]*Endpoint, len(in.Networks))
+	for i := range in.Own {
+		if e := &in.Own[i]; e.Named {
 			byNetwork[e.Network] = append(byNetwork[e.Network], e)
 		}
 	}
 	for _, n := range in.Networks {
 		own := byNetwork[n.ID]
-		slices.SortFunc(own, func(a, b Endpoint) int { return cmp.Compare(a.ID, b.ID) })
+		slices.SortFunc(own, func(a, b *Endpoint) int { return cmp.Compare(a.ID, b.ID) })
 		next.zones[n.ID] = t.zones[n.ID].next(in.Self, n, own)
 	}
-	next.indexClients()
 	return next
+}
+
+// HasSameClients reports whether two tables have the same networks and the same local endpoints, in
+// the same order. They may differ in names, and so in answers. o may be nil.
+func (t *Table) HasSameClients(o *Table) bool {
+	return t == o || o != nil && slices.EqualFunc(t.own, o.own, isSameClient) &&
+		maps.EqualFunc(t.zones, o.zones, func(a, b *Zone) bool {
+			return a.Partial == b.Partial && reflect.DeepEqual(&a.Network, &b.Network)
+		})
+}
+
+func isSameClient(e, o Endpoint) bool {
+	return e.equal(&o) && e.Network == o.Network && e.Namespace == o.Namespace && e.Make == o.Make &&
+		e.Guest == o.Guest && e.Host == o.Host && e.Priority == o.Priority && e.Card == o.Card &&
+		maps.Equal(e.Labels, o.Labels)
 }
 
 // indexClients creates a Client for each workload namespace, and indexes it by its addresses.
 func (t *Table) indexClients() {
-	byPlace := map[datapath.NS][]Endpoint{}
-	for _, e := range t.own {
-		if t.zones[e.Network] != nil {
-			byPlace[e.Namespace] = append(byPlace[e.Namespace], e)
+	byPlace := make(map[datapath.NS][]Endpoint, len(t.own))
+	for i, e := range t.own {
+		if t.zones[e.Network] == nil {
+			continue
+		}
+		if all := byPlace[e.Namespace]; all != nil {
+			byPlace[e.Namespace] = append(all, e)
+		} else { // most workloads have one endpoint, which needs no copy
+			byPlace[e.Namespace] = t.own[i : i+1 : i+1]
 		}
 	}
 	t.clients, t.byNS, t.guests = make(map[source]*Client, 2*len(t.own)),
@@ -148,6 +172,7 @@ func (t *Table) Client(network overlay.NetworkID, ip netip.Addr) *Client {
 	if t == nil {
 		return nil
 	}
+	t.indexed.Do(t.indexClients)
 	return t.clients[source{network, ip}]
 }
 
@@ -156,14 +181,21 @@ func (t *Table) ClientIn(ns datapath.NS) *Client {
 	if t == nil {
 		return nil
 	}
+	t.indexed.Do(t.indexClients)
 	return t.byNS[ns]
 }
 
 // Guest reports whether a container engine created ns and runs its own resolver there.
-func (t *Table) Guest(ns datapath.NS) bool { return t.guests[ns] }
+func (t *Table) Guest(ns datapath.NS) bool {
+	t.indexed.Do(t.indexClients)
+	return t.guests[ns]
+}
 
 // Clients returns all local clients.
-func (t *Table) Clients() []*Client { return slices.Collect(maps.Values(t.byNS)) }
+func (t *Table) Clients() []*Client {
+	t.indexed.Do(t.indexClients)
+	return slices.AppendSeq(make([]*Client, 0, len(t.byNS)), maps.Values(t.byNS))
+}
 
 // HostClient returns a client for queries from the host that sees only the given network. It
 // returns nil if the network is not on this node.

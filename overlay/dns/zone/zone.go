@@ -15,7 +15,7 @@ type Zone struct {
 	overlay.Network
 	Partial  bool
 	claims   []*overlay.Claim
-	own      []Endpoint
+	own      []*Endpoint
 	services []*services.Service
 	byName   map[string]int // indexes into services, by lower-case name
 	byVIP    map[netip.Addr]int
@@ -25,7 +25,7 @@ type Zone struct {
 }
 
 // next returns the successor of z, which may be nil.
-func (z *Zone) next(self overlay.NodeID, n Network, own []Endpoint) *Zone {
+func (z *Zone) next(self overlay.NodeID, n Network, own []*Endpoint) *Zone {
 	if z == nil {
 		z = &Zone{names: &index[string]{}, addrs: &index[[16]byte]{}}
 	}
@@ -54,7 +54,7 @@ func (z *Zone) next(self overlay.NodeID, n Network, own []Endpoint) *Zone {
 			c.add(&now.Record)
 		}
 	})
-	if !slices.EqualFunc(z.own, own, Endpoint.equal) {
+	if !slices.EqualFunc(z.own, own, (*Endpoint).equal) {
 		for _, o := range z.own {
 			c.remove(o.record(self))
 		}
@@ -180,13 +180,13 @@ func resolvable(r *overlay.Record) bool {
 	return state != overlay.HealthLeaving && !r.Deleted
 }
 
-func (e Endpoint) record(self overlay.NodeID) *overlay.Record {
+func (e *Endpoint) record(self overlay.NodeID) *overlay.Record {
 	return &overlay.Record{
 		Endpoint: e.ID, Owner: self, Workload: e.Workload, IPs: e.IPs, Names: e.Aliases,
 	}
 }
 
-func (e Endpoint) equal(o Endpoint) bool {
+func (e *Endpoint) equal(o *Endpoint) bool {
 	return e.ID == o.ID && e.Workload == o.Workload && slices.Equal(e.IPs, o.IPs) &&
 		slices.Equal(e.Aliases, o.Aliases)
 }
