@@ -132,6 +132,7 @@ func controlStages() []stage {
 		}},
 		{cluster.Config{Managers: 3, Workers: 7}, []step{{"idle", (*bench).idleClusters}}},
 		{cluster.Config{Managers: 1, Workers: 2}, []step{
+			{"change-cost", (*bench).changeCost},
 			{"idle-dense", (*bench).idleDense},
 		}},
 		{cluster.Config{Managers: 3, Workers: 8}, []step{
