@@ -114,7 +114,7 @@ func (l *Loop) Run(ctx context.Context) error {
 			l.log.Warn("failed to watch the underlay; the fast path will detect host changes late", "err", err)
 		}
 	})
-	w := worker{Loop: l, underlayLink: unknownLink}
+	w := worker{Loop: l, hostChanged: hostChanged, underlayLink: unknownLink}
 	nextResync := func() time.Time { return time.Now().Add(wake.ResyncDelay(resyncTime, len(w.cached.hops))) }
 	renew, resync := wake.Tick(renewEvery), nextResync()
 	var settled <-chan time.Time

@@ -8,6 +8,8 @@ import (
 	"os"
 	"slices"
 	"time"
+
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
 // scope is how much a pass checks. Each scope includes the previous ones.
@@ -32,6 +34,7 @@ const (
 type worker struct {
 	*Loop
 	underlayCache
+	hostChanged      wake.Signal
 	objects          *objects // nil while the fast path is off
 	removed          bool     // no programs or pins are left in the kernel
 	underlayLink     int32    // index of the interface with the program, 0, or unknownLink
@@ -82,12 +85,24 @@ func (w *worker) round(ctx context.Context, s scope) {
 		w.hostRead = false
 	}
 	u := w.syncUnderlay(t, v, s)
-	if u.Index != v.underlay.Index {
-		s = everything
+	switched := u.Index != v.underlay.Index
+	for applied := w.applied(ctx); applied != nil; {
+		select {
+		case <-applied:
+			applied = nil
+		case <-w.hostChanged: // a new firewall rule must not wait for a slow reconciler
+			w.hostRead = false
+			was := u.Index
+			u = w.syncUnderlay(t, w.forwarding.follow(w.reconciler.Wanted), newLinks)
+			switched = switched || u.Index != was
+			time.Sleep(restTime)
+		}
 	}
-	// The error can be ignored, because a failure shows up as a missing link.
-	if _ = w.reconciler.Wait(ctx, w.reconciler.Status().Set); ctx.Err() != nil {
+	if ctx.Err() != nil {
 		return
+	}
+	if switched {
+		s = everything
 	}
 	begun := time.Now()
 	if w.scheduleSweep(len(v.networks)); s == periodic && w.swept < w.sweepEnd && begun.After(w.nextRead) {
@@ -102,6 +117,17 @@ func (w *worker) round(ctx context.Context, s scope) {
 		w.turnOff(err)
 	}
 	w.renewed = time.Now()
+}
+
+// applied returns a channel that is closed once the reconciler has applied the current desired
+// state, or ctx is done.
+func (w *worker) applied(ctx context.Context) <-chan struct{} {
+	done, generation := make(chan struct{}), w.reconciler.Status().Set
+	go func() {
+		defer close(done)
+		_ = w.reconciler.Wait(ctx, generation) // a failure shows up as a missing link
+	}()
+	return done
 }
 
 // scheduleSweep makes all networks due for verification on a resync, and after the reconciler has

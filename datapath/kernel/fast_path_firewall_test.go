@@ -1,16 +1,22 @@
 package kernel
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
+	"github.com/heddle-net/heddle/datapath"
 	"github.com/heddle-net/heddle/datapath/datapathtest"
 	"github.com/heddle-net/heddle/datapath/fastpath"
+	"github.com/heddle-net/heddle/internal/wake"
 )
 
 // A rule for one node applies to that node's packets, and leaves the others on the second stage.
-func TestSecondStageExcludesOneNode(t *testing.T) {
+func TestHostBypassExcludesOneNode(t *testing.T) {
 	if bestStage() < fastpath.SecondStage {
 		t.Skip("requires Linux 6.6")
 	}
@@ -53,7 +59,39 @@ func TestSecondStageExcludesOneNode(t *testing.T) {
 	}
 }
 
-func TestSecondStageOnABridge(t *testing.T) {
+// stalledReconciler makes Wait block, and signals that it does, while stalled is set.
+type stalledReconciler struct {
+	fastpath.Reconciler
+	stalled atomic.Bool
+	waiting wake.Signal
+}
+
+func (r *stalledReconciler) Wait(ctx context.Context, generation uint64, owners ...datapath.Owner) error {
+	if r.stalled.Load() {
+		r.waiting.Send()
+		<-ctx.Done()
+	}
+	return r.Reconciler.Wait(ctx, generation, owners...)
+}
+
+func TestHostBypassEndsWhileReconcilerIsBusy(t *testing.T) {
+	n := newFastLab(t, bestStage()).b
+	n.stopFast()
+	r := &stalledReconciler{Reconciler: n.loop, waiting: wake.New()}
+	cfg := fastpath.Config{Places: n.places, Dir: n.pins, Object: fastpath.Object()}
+	n.fast = fastpath.New(r, n.Kernel, cfg, slog.New(slog.DiscardHandler))
+	var running sync.WaitGroup
+	t.Cleanup(running.Wait)
+	running.Go(func() { n.fast.Run(t.Context()) })
+	must(t, n.fast.Sync(t.Context()))
+	r.stalled.Store(true)
+	running.Go(func() { n.fast.Sync(t.Context()) })
+	<-r.waiting
+	run(t, hostPath(n.host), "nft", "table ip other { chain c { type filter hook input priority 0; policy drop; }; }")
+	waitFor(t, "the first stage", func() bool { return strings.Contains(n.path().String(), "ip other c") })
+}
+
+func TestHostBypassOnBridge(t *testing.T) {
 	if bestStage() < fastpath.SecondStage {
 		t.Skip("requires Linux 6.6")
 	}
