@@ -95,7 +95,7 @@ mutants: need-go ## check that the tests catch deliberately injected bugs; RUN=R
 	bin/mutants '$(RUN)'
 
 soak: build setup-all reporter ## repeat the failure scenarios ROUNDS times (root)
-	bin/testreport -count=1 -v -timeout 80m -run 'TestClientsAmidFaults|TestRestartsAreNotNoticed|TestTheMTUFollowsTheUnderlay|TestTapsLeaveNothing|TestRuntimes' ./e2e -rounds $(ROUNDS)
+	bin/testreport -count=1 -v -timeout 80m -run 'TestLinearizableUnderFaults|TestRestartsAreNotNoticed|TestTheMTUFollowsTheUnderlay|TestTapsLeaveNothing|TestRuntimes' ./e2e -rounds $(ROUNDS)
 
 soak-leaks: need-root build ## run MINUTES of churn and fail if a daemon's use of any resource grows (root)
 	$(BUILD) -o bin/heddle-scale ./e2e/scale
