@@ -59,7 +59,7 @@ func (c managerControl) Refill(
 	ctx context.Context, network overlay.NetworkID,
 ) (agent.NetworkLeases, error) {
 	return c.granted(ctx)(c.m.client.Grant(ctx,
-		rpc.GrantRequest{Network: string(network), Spare: c.m.state().Level >= 2}))
+		rpc.GrantRequest{Network: string(network), Spare: true}))
 }
 
 func (c managerControl) Enter(
