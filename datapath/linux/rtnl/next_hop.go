@@ -2,10 +2,10 @@ package rtnl
 
 import (
 	"cmp"
-	"encoding/binary"
 	"errors"
 	"net/netip"
 
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	rawnl "github.com/heddle-net/heddle/datapath/linux/netlink"
@@ -22,13 +22,12 @@ type UDPFlow struct {
 }
 
 func (f UDPFlow) request(flags uint32) *rawnl.Message {
-	head := make([]byte, unix.SizeofRtMsg)
-	head[0], head[1], head[2] = Family(f.From), uint8(f.From.BitLen()), uint8(f.From.BitLen())
-	binary.NativeEndian.PutUint32(head[8:], flags)
-	m := rawnl.Request(unix.RTM_GETROUTE, 0, head).
+	bits := uint8(f.From.BitLen())
+	head := nl.RtMsg{RtMsg: unix.RtMsg{Family: Family(f.From), Dst_len: bits, Src_len: bits, Flags: flags}}
+	m := rawnl.Request(unix.RTM_GETROUTE, 0, head.Serialize()).
 		Bytes(unix.RTA_SRC, f.From.AsSlice()).Bytes(unix.RTA_DST, f.To.Addr().AsSlice()).
 		U8(unix.RTA_IP_PROTO, unix.IPPROTO_UDP).
-		Bytes(unix.RTA_DPORT, binary.BigEndian.AppendUint16(nil, f.To.Port()))
+		Bytes(unix.RTA_DPORT, nl.BEUint16Attr(f.To.Port()))
 	if f.In != 0 {
 		m.U32(unix.RTA_IIF, uint32(f.In))
 	}

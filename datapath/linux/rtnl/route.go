@@ -161,12 +161,8 @@ func (h *Conn) RouteTo(a netip.Addr) (r Route, err error) {
 	if !a.IsValid() {
 		return r, unix.EINVAL
 	}
-	err = h.Get(routeLookup(a, 0), func(b []byte) { r, _ = ParseRoute(b) })
+	head := nl.RtMsg{RtMsg: unix.RtMsg{Family: Family(a), Dst_len: uint8(a.BitLen())}}
+	err = h.Get(rawnl.Request(unix.RTM_GETROUTE, 0, head.Serialize()).Bytes(unix.RTA_DST, a.AsSlice()),
+		func(b []byte) { r, _ = ParseRoute(b) })
 	return r, err
-}
-
-// routeLookup returns the request for the route to an address. flags are unix.RTM_F_* values.
-func routeLookup(a netip.Addr, flags uint32) *rawnl.Message {
-	head := nl.RtMsg{RtMsg: unix.RtMsg{Family: Family(a), Dst_len: uint8(a.BitLen()), Flags: flags}}
-	return rawnl.Request(unix.RTM_GETROUTE, 0, head.Serialize()).Bytes(unix.RTA_DST, a.AsSlice())
 }
