@@ -450,7 +450,7 @@ func TestPublishedPortsAreAdopted(t *testing.T) {
 }
 
 // An uplink gives no access to the host's loopback or to another network's uplink.
-func TestUplinksLeadNowhereElse(t *testing.T) {
+func TestUplinksAreIsolated(t *testing.T) {
 	n, client, w1, _ := published(t)
 	n.publish(t, datapathtest.Published{Proto: "tcp", Port: 8080, Target: 80, Ns: []int{1}})
 	host, ns := hostPath(n.host), n.dir.Path("heddle-n1")
