@@ -3,7 +3,6 @@ package plan
 import (
 	"cmp"
 	"encoding/binary"
-	"maps"
 	"net/netip"
 	"slices"
 
@@ -43,11 +42,20 @@ func uplinkPairs(networks map[overlay.NetworkID]Network) map[overlay.NetworkID]i
 		}
 		pairs[id], taken[from] = from, true
 	}
-	all := slices.SortedFunc(maps.Values(networks), func(a, b Network) int {
+	type preference struct { // a Network is too large to sort on every change
+		ID   overlay.NetworkID
+		VNI  uint32
+		pair int
+	}
+	all := make([]preference, 0, len(networks))
+	for _, n := range networks {
+		all = append(all, preference{n.ID, n.VNI, uplinkStart(n)})
+	}
+	slices.SortFunc(all, func(a, b preference) int {
 		return cmp.Or(cmp.Compare(a.VNI, b.VNI), cmp.Compare(a.ID, b.ID))
 	})
 	for _, n := range all {
-		place(n.ID, uplinkStart(n), func(i int) bool { return !taken[i] })
+		place(n.ID, n.pair, func(i int) bool { return !taken[i] })
 	}
 	for _, n := range all {
 		if i := pairs[n.ID]; isReserved(i) {
