@@ -225,7 +225,7 @@ func TestThirdPartyFirewalls(t *testing.T) {
 				t.Error("the test's firewall blocks nothing")
 			}
 			_, line, _ := strings.Cut(said, "warning: the chain `"+tc.chain+"` drops")
-			_, command, _ := strings.Cut(line, "type `")
+			_, command, _ := strings.Cut(line, "run `")
 			command, _, ok := strings.Cut(command, "`")
 			if !ok {
 				t.Fatalf("attach printed %q, which suggests no command for %s", said, tc.chain)

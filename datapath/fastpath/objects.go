@@ -49,7 +49,7 @@ var errNoFS = errors.New("no BPF file system is mounted")
 func openObjects(dir string, elf []byte) (*objects, error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(filepath.Dir(dir), &fs); err != nil || fs.Type != unix.BPF_FS_MAGIC {
-		return nil, fmt.Errorf("%w at %s; type `mount -t bpf bpf %[2]s`",
+		return nil, fmt.Errorf("%w at %s; run `mount -t bpf bpf %[2]s`",
 			errNoFS, filepath.Dir(dir))
 	}
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(elf))

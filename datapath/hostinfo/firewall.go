@@ -67,7 +67,7 @@ func (w firewall) droppingRules(
 		}
 		if r != nil {
 			out = append(out, fmt.Sprintf(
-				"a rule in the chain `%s` drops %s; type `%s`",
+				"a rule in the chain `%s` drops %s; run `%s`",
 				chainName(in), describeTraffic(what, p), w.unblockPortCommand(ch, in, r, p)))
 		}
 	}

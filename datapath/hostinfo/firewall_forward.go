@@ -67,7 +67,7 @@ func (w firewall) forwardProblems(ch *nftables.Chain, e datapath.Egress, outside
 	if len(blocked) == 0 {
 		return nil, nil
 	}
-	return []string{fmt.Sprintf("the chain `%s` drops %s; type `%s`", chainName(ch),
+	return []string{fmt.Sprintf("the chain `%s` drops %s; run `%s`", chainName(ch),
 		strings.Join(blocked, " and "), strings.Join(slices.Compact(commands), " && "))}, nil
 }
 

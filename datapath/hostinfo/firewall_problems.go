@@ -20,7 +20,7 @@ import (
 // that drops traffic that heddle needs. It only analyzes the rules, so a rule that it does not
 // understand may still accept the traffic. To check ICMP, pass port 0 of "icmp" or "ipv6-icmp".
 //
-// The doctor package splits each line at "; type `" to extract the command.
+// The doctor package splits each line at "; run `" to extract the command.
 func (h *Host) FirewallProblems(e datapath.Egress, ports ...datapath.Port) (out []string, err error) {
 	outside := sync.OnceValues(h.defaultLink)
 	err = h.tables.In(nil, func(c *nftables.Conn) error {
@@ -134,7 +134,7 @@ func (w firewall) portProblems(ch *nftables.Chain, ports []datapath.Port) (out [
 			return nil, err
 		}
 		if !ok {
-			out = append(out, fmt.Sprintf("the chain `%s` drops %s; type `%s`", chainName(ch),
+			out = append(out, fmt.Sprintf("the chain `%s` drops %s; run `%s`", chainName(ch),
 				describeTraffic(directionOf(ch), p), w.allowPortCommand(ch, p)))
 		}
 	}

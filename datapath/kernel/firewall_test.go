@@ -65,7 +65,7 @@ func TestRulesThatDrop(t *testing.T) {
 			if got == "" {
 				return
 			}
-			_, fix, _ := strings.Cut(got, "; type `")
+			_, fix, _ := strings.Cut(got, "; run `")
 			run(t, path, append([]string{"nft"}, strings.Fields(strings.TrimPrefix(strings.TrimSuffix(fix, "`"), "nft "))...)...)
 			if left := lines(); left != "" {
 				t.Errorf("after %s there is %q", fix, left)
@@ -84,8 +84,8 @@ func TestRulesThatDropICMP(t *testing.T) {
 		return strings.Join(out, "\n")
 	}
 	for rules, want := range map[string]string{
-		"policy drop; udp dport 53 accept":           "the chain `inet f i` drops incoming traffic over icmp; type `nft insert rule inet f i meta l4proto icmp accept`",
-		"policy accept; ip protocol icmp drop":       "a rule in the chain `inet f i` drops incoming traffic over icmp; type `nft delete rule inet f i handle 2`",
+		"policy drop; udp dport 53 accept":           "the chain `inet f i` drops incoming traffic over icmp; run `nft insert rule inet f i meta l4proto icmp accept`",
+		"policy accept; ip protocol icmp drop":       "a rule in the chain `inet f i` drops incoming traffic over icmp; run `nft delete rule inet f i handle 2`",
 		"policy drop; icmp type echo-request accept": "",
 		"policy accept; udp dport 53 drop":           "",
 	} {
@@ -96,7 +96,7 @@ func TestRulesThatDropICMP(t *testing.T) {
 		run(t, path, "nft", "flush ruleset")
 	}
 	run(t, path, "iptables-nft", "-P", "INPUT", "DROP")
-	if got := lines(); !strings.HasSuffix(got, "type `iptables -I INPUT -p icmp -j ACCEPT`") {
+	if got := lines(); !strings.HasSuffix(got, "run `iptables -I INPUT -p icmp -j ACCEPT`") {
 		t.Errorf("iptables chain: got %q", got)
 	}
 }
@@ -115,7 +115,7 @@ func TestIptablesRulesThatDrop(t *testing.T) {
 		iptables(rule)
 	}
 	const open = "iptables -I INPUT -p udp --dport 4789 -j ACCEPT"
-	if got := lines(); got != "the chain `ip filter INPUT` drops incoming traffic to 4789/udp; type `"+open+"`" {
+	if got := lines(); got != "the chain `ip filter INPUT` drops incoming traffic to 4789/udp; run `"+open+"`" {
 		t.Fatalf("got %q", got)
 	}
 	iptables(strings.TrimPrefix(open, "iptables "))
@@ -160,7 +160,7 @@ func TestForwardObstacles(t *testing.T) {
 		if !strings.Contains(got, tt.want) || tt.want == "" && got != "" {
 			t.Errorf("%s: got %q, want %q", tt.rules, got, tt.want)
 		}
-		if _, fix, ok := strings.Cut(got, "; type `"); ok {
+		if _, fix, ok := strings.Cut(got, "; run `"); ok {
 			run(t, path, "sh", "-c", strings.TrimSuffix(fix, "`"))
 			if left := obstacles(); left != "" {
 				t.Errorf("%s: after %s: %s", tt.rules, fix, left)

@@ -50,7 +50,7 @@ func openTables(dir string) (*tables, error) {
 	var fs unix.Statfs_t
 	if err := unix.Statfs(filepath.Dir(dir), &fs); err != nil || fs.Type != unix.BPF_FS_MAGIC {
 		return nil, datapath.Errorf(datapath.Unsupported,
-			"no BPF file system is mounted at %s; type `mount -t bpf bpf %[1]s`", filepath.Dir(dir))
+			"no BPF file system is mounted at %s; run `mount -t bpf bpf %[1]s`", filepath.Dir(dir))
 	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err

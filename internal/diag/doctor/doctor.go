@@ -120,9 +120,9 @@ func (f findings) orGood(name, format string, args ...any) findings {
 	return finding(name, overlay.Good, "", format, args...)
 }
 
-// cut splits a message of the form "PROBLEM; type `COMMAND`" into the problem and the command.
+// cut splits a message of the form "PROBLEM; run `COMMAND`" into the problem and the command.
 func cut(line string) (found, fix string) {
-	found, fix, _ = strings.Cut(line, "; type `")
+	found, fix, _ = strings.Cut(line, "; run `")
 	return found, strings.TrimSuffix(fix, "`")
 }
 

@@ -161,7 +161,7 @@ func TestFindings(t *testing.T) {
 		{"systemd-resolved is gone", func(r *Readings) {
 			r.Host.Servers = []Server{{netip.MustParseAddr("127.0.0.53"), "connection refused"}}
 		}, overlay.Warning, "name servers", "systemd-resolved is not responding", "systemctl restart systemd-resolved"},
-		{"pings are dropped", func(r *Readings) { r.Kernel.EchoObstacles = []string{"the chain `inet f i` drops them; type `nft y`"} }, overlay.Warning, "firewall", "need ICMP echo", "nft y"},
+		{"pings are dropped", func(r *Readings) { r.Kernel.EchoObstacles = []string{"the chain `inet f i` drops them; run `nft y`"} }, overlay.Warning, "firewall", "need ICMP echo", "nft y"},
 
 		{
 			"a workload's own firewall", func(r *Readings) {
@@ -230,7 +230,7 @@ func TestFindings(t *testing.T) {
 			r.Kernel.Removals = &Removals{[]string{"filter"}, []hostinfo.InterferingProcess{{PID: 812, Command: "/usr/bin/wall", Unit: "wall.service"}}}
 		}, overlay.Problem, "other programs", "/usr/bin/wall", "systemctl stop wall.service"},
 		{"something that removes routes unseen", func(r *Readings) { r.Kernel.Removals = &Removals{Kinds: []string{"route"}} }, overlay.Problem, "other programs", "unidentified process", "heddle doctor   # again"},
-		{"blocking firewall rule", func(r *Readings) { r.Kernel.Obstacles = []string{"the chain `inet f i` drops it; type `nft x`"} }, overlay.Problem, "firewall", "drops it", "nft x"},
+		{"blocking firewall rule", func(r *Readings) { r.Kernel.Obstacles = []string{"the chain `inet f i` drops it; run `nft x`"} }, overlay.Problem, "firewall", "drops it", "nft x"},
 		{"a program behind a published port", func(r *Readings) {
 			r.Kernel.HiddenPrograms = []PortConflict{{datapath.Port{Proto: "tcp", Port: 80}, "nginx", "a workload"}}
 		}, overlay.Warning, "published ports", "port 80/tcp forwards to a workload, so nginx, which also listens on it, is unreachable", ""},
@@ -241,7 +241,7 @@ func TestFindings(t *testing.T) {
 		{"a port of a service that a workload had before", func(r *Readings) {
 			r.Kernel.PublishedTwice = []PortConflict{{Port: datapath.Port{Proto: "tcp", Port: 80}, Leads: "service web in network blue"}}
 		}, overlay.Warning, "published ports", "port 80/tcp forwards to a local workload on this node, but to service web", ""},
-		{"no socket-level load balancing", func(r *Readings) { r.Kernel.ByRules = "nothing can be pinned at /x; type `mount /x`" }, overlay.Warning, "service addresses", "slower: nothing can be pinned at /x", "mount /x"},
+		{"no socket-level load balancing", func(r *Readings) { r.Kernel.ByRules = "nothing can be pinned at /x; run `mount /x`" }, overlay.Warning, "service addresses", "slower: nothing can be pinned at /x", "mount /x"},
 		{"unreadable firewall rules", func(r *Readings) { r.Kernel.ObstaclesErr = "no" }, overlay.Warning, "firewall", "cannot read", ""},
 
 		{"no manager", func(r *Readings) { r.Cluster.Leader = "" }, overlay.Problem, "managers", "no leader, although all managers are reachable (n1)", "heddle doctor   # on n1"},

@@ -21,7 +21,7 @@ func TestFastPath(t *testing.T) {
 	}{
 		{fastpath.Path{Stage: fastpath.SecondStage}, 0, overlay.Good, "second stage", ""},
 		{fastpath.Path{Stage: fastpath.FirstStage, Reason: errors.New("a firewall")}, 0, overlay.Good, "first stage: a firewall", ""},
-		{fastpath.Path{Reason: errors.New("no bpffs; type `mount`")}, 0, overlay.Warning, "slower: no bpffs", "mount"},
+		{fastpath.Path{Reason: errors.New("no bpffs; run `mount`")}, 0, overlay.Warning, "slower: no bpffs", "mount"},
 		{fastpath.Path{Stage: fastpath.SecondStage}, 7, overlay.Warning, "full: packets for 7 entries", ""},
 	} {
 		networks := map[datapath.NS]fastpath.Path{{Path: "a"}: c.path, {Path: "b"}: c.path}

@@ -79,7 +79,7 @@ func TestFaultIsLocated(t *testing.T) {
 			n.Out = hostinfo.RouteResult{Sink: "unreachable", SinkRoute: "unreachable 192.0.2.9/32"}
 		}, "underlay on n-a", "ip route del unreachable 192.0.2.9"},
 		"between the hosts":              {4, func(_, _ *Reading) {}, "underlay on n-a", ""},
-		"a firewall of the host":         {5, func(_, f *Reading) { f.Obstacles = []string{"a chain drops it; type `nft x`"} }, "host's firewall on n-b", "nft x"},
+		"a firewall of the host":         {5, func(_, f *Reading) { f.Obstacles = []string{"a chain drops it; run `nft x`"} }, "host's firewall on n-b", "nft x"},
 		"the allow-set":                  {5, func(_, f *Reading) { f.Differs.Allow = "missing" }, "allow-set on n-b", ""},
 		"the last port":                  {6, func(_, f *Reading) { f.Differs.Port = "down" }, "bridge on n-b", ""},
 		"a firewall at the end":          {8, func(_, f *Reading) { f.Firewall = firewall(false) }, "own firewall on n-b", "in b nft insert rule"},
