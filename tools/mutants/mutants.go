@@ -27,12 +27,12 @@ var mutants = []mutant{
 		"./cluster/raftnode TestALearnerRefusesVotes",
 	},
 	{
-		"a rolled-back log is accepted", "cluster/raftnode/sound.go",
+		"a rolled-back log is accepted", "cluster/raftnode/verify.go",
 		[]string{"; tx < want {", "; false && tx < want {"},
 		"./cluster/raftnode TestLogCorruptionIsDetected",
 	},
 	{
-		"a corrupt log entry is accepted", "cluster/raftnode/sound.go",
+		"a corrupt log entry is accepted", "cluster/raftnode/verify.go",
 		[]string{"!bytes.Equal(l.Extensions, checksum(&l))", "bytes.Equal(l.Extensions, nil)"},
 		"./cluster/raftnode TestLogCorruptionIsDetected",
 	},
