@@ -149,7 +149,10 @@ type table struct {
 func (r *reader) table(family byte, name string) *table {
 	t := &table{
 		r, family, name,
-		map[string][]attributes{}, map[string]bool{}, map[string]*chain{}, map[string]*set{},
+		map[string][]attributes{},
+		map[string]bool{},
+		map[string]*chain{},
+		map[string]*set{},
 	}
 	for _, rule := range r.dump(request(unix.NFT_MSG_GETRULE, family).Str(unix.NFTA_RULE_TABLE, name)) {
 		in, list := rule.text(unix.NFTA_RULE_CHAIN), rule.get(unix.NFTA_RULE_EXPRESSIONS)
