@@ -51,10 +51,9 @@ func (f *Fleet) StartWorkers(ctx context.Context, n int) (*Workers, error) {
 	}
 	defer stdout.Close()
 	w := &Workers{in: in, out: out, lines: bufio.NewScanner(out)}
-	// The low priority keeps the simulation from taking CPU time that the managers need.
 	_, err = f.Hosts()[len(f.members)].Start(lab.Command{
 		Args: []string{
-			"nice", "heddle-workers", "-count", fmt.Sprint(n), "-token", f.token,
+			"heddle-workers", "-count", fmt.Sprint(n), "-token", f.token,
 			"-managers", strings.Join(managers, ","), "-networks", strings.Join(networks, ","),
 		},
 		Stdin: stdin, Stdout: stdout, Stderr: stdout,
@@ -75,9 +74,11 @@ func (w *Workers) Close() {
 // AwaitJoins waits until all workers have joined.
 func (w *Workers) AwaitJoins(ctx context.Context) error { return w.expect(ctx, "joined") }
 
-// AwaitLeases waits until all workers stream the cluster state and hold a lease. Call it after
-// AwaitJoins.
+// AwaitLeases waits until all workers hold a lease. Call it after AwaitJoins.
 func (w *Workers) AwaitLeases(ctx context.Context) error { return w.expect(ctx, "leased") }
+
+// AwaitStreams waits until all workers stream the cluster state. Call it after AwaitLeases.
+func (w *Workers) AwaitStreams(ctx context.Context) error { return w.expect(ctx, "streaming") }
 
 // Change creates a network through a manager, and waits until all workers have received it.
 func (w *Workers) Change(ctx context.Context, manager *lab.Host) error {

@@ -53,7 +53,8 @@ func (o options) lightweight(ctx context.Context, f *fleet.Fleet) error {
 		run  func() error
 	}{
 		{fmt.Sprintf("%d lightweight workers join", o.workers), func() error { return w.AwaitJoins(ctx) }},
-		{"each opens its stream and gets a lease", func() error { return w.AwaitLeases(ctx) }},
+		{"each gets a lease", func() error { return w.AwaitLeases(ctx) }},
+		{"each opens its stream and catches up", func() error { return w.AwaitStreams(ctx) }},
 		{"idle", func() error { return fleet.Sleep(ctx, o.idle) }},
 		{"one change per second", change},
 	} {

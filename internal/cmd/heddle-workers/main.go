@@ -2,9 +2,9 @@
 // worker joins with its own key, streams the cluster state over mutual TLS and holds a lease, using
 // the daemon's own client. It has no gossip, agent or kernel state.
 //
-// The command prints "joined" when all workers have joined, and "leased" when each has received its
-// lease through its stream. It then reads network IDs from standard input, and prints "received"
-// once all workers know that network.
+// The command prints "joined", "leased" and "streaming" as all workers complete each of those
+// phases. It then reads network IDs from standard input, and prints "received" once all workers
+// know that network.
 package main
 
 import (
@@ -44,8 +44,8 @@ func run(ctx context.Context, count int, secret string, managers, networks []str
 	if err != nil {
 		return err
 	}
-	// The streams start after the last join. Otherwise this one process would have to apply every
-	// join to every worker's copy of the state, and would be slower than the managers.
+	// The streams start after the last join and the last lease. Otherwise this one process would
+	// have to apply each of those changes to every worker's copy of the state.
 	workers := make([]*worker, count)
 	if err := each(count, func(i int) (err error) {
 		workers[i], err = join(ctx, i, managers[i%len(managers)], token)
@@ -54,10 +54,14 @@ func run(ctx context.Context, count int, secret string, managers, networks []str
 		return err
 	}
 	fmt.Println("joined")
-	if err := each(count, func(i int) error { return workers[i].start(ctx, networks[i%len(networks)]) }); err != nil {
+	if err := each(count, func(i int) error { return workers[i].lease(ctx, networks[i%len(networks)]) }); err != nil {
 		return err
 	}
 	fmt.Println("leased")
+	if err := each(count, func(i int) error { return workers[i].stream(ctx) }); err != nil {
+		return err
+	}
+	fmt.Println("streaming")
 	in := bufio.NewScanner(os.Stdin)
 	for in.Scan() {
 		for _, w := range workers {
@@ -88,7 +92,10 @@ func each(n int, fn func(i int) error) error {
 	return g.Wait()
 }
 
-type worker struct{ *rpc.Watcher }
+type worker struct {
+	*rpc.Watcher
+	network overlay.NetworkID // in which it has a lease
+}
 
 // firstPort is the first of the ports that the workers advertise. Nothing listens on them.
 const firstPort = 20000
@@ -124,17 +131,20 @@ func join(ctx context.Context, i int, manager string, token pki.Token) (*worker,
 		Self: id.Node, Client: rpc.NewClient(id.Node, cred, rpc.Managers(&reply.Facts)),
 		Store: noStore{}, First: &reply.Facts, Log: slog.Default(),
 	})
-	return &worker{w}, err
+	return &worker{Watcher: w}, err
 }
 
-// start starts the worker's stream, requests a lease, and waits until the stream has delivered it.
-func (w *worker) start(ctx context.Context, network string) error {
-	go func() { _ = w.Run(ctx) }() // it only ends with ctx
+// lease requests a lease in a network.
+func (w *worker) lease(ctx context.Context, network string) error {
 	g, err := w.Client.Grant(ctx, rpc.GrantRequest{Network: network, Want: 1})
-	if err != nil {
-		return err
-	}
-	return w.Await(ctx, func(s *overlay.ClusterState) bool { return s.Leases[g.Network.ID][w.Self].Body != nil })
+	w.network = g.Network.ID
+	return err
+}
+
+// stream starts the worker's stream, and waits until that has delivered its lease.
+func (w *worker) stream(ctx context.Context) error {
+	go func() { _ = w.Run(ctx) }() // it only ends with ctx
+	return w.Await(ctx, func(s *overlay.ClusterState) bool { return s.Leases[w.network][w.Self].Body != nil })
 }
 
 // noStore discards the cluster state, because these workers never restart.
