@@ -243,10 +243,8 @@ func TestAlteredElementsAreRepaired(t *testing.T) {
 	} {
 		for _, updateFirst := range []bool{false, true} {
 			n.nft(command)
-			e := balancedPorts(2)
 			if updateFirst {
-				e = balancedPorts(3)
-				mustDo(t, n.SetPublishedPorts(datapath.SetPublishedPorts{PublishedPorts: e, Service: true}))
+				mustDo(t, n.SetPublishedPorts(datapath.SetPublishedPorts{PublishedPorts: balancedPorts(3), Service: true}))
 			}
 			if got := n.state().Services; got != datapath.Altered {
 				t.Errorf("after `nft %s`, digest = %q, want %q", command, got, datapath.Altered)
