@@ -42,7 +42,7 @@ func logged(ctx context.Context, h *lab.Host, since int, must, may []string) err
 // The log is enough to tell an operator that quorum is lost and what to do. Each event is one line,
 // and nothing else is logged.
 func TestQuorumLossIsLogged(t *testing.T) {
-	w := common(t)
+	w := start(t, cluster.Config{Managers: 3, Workers: 2})
 	leader, err := w.Leader(t.Context(), w.Host(1))
 	if err != nil {
 		t.Fatal(err)
@@ -57,13 +57,20 @@ func TestQuorumLossIsLogged(t *testing.T) {
 		}
 	}
 	observers, since := []*lab.Host{leader, w.Workers()[0]}, map[*lab.Host]int{}
+	awaitLine := func(text string) {
+		for _, h := range observers {
+			w.soon(testenv.Timeout, h.Name()+" logs "+text, func(context.Context) error {
+				if !strings.Contains(h.DaemonLog(), text) {
+					return errors.New("not logged yet")
+				}
+				return nil
+			})
+		}
+	}
+	awaitLine("is the Raft leader")
+	// Events are logged with a delay, but in order, so this one follows those of the cluster's start.
+	awaitLine("network " + w.network(leader) + " was created")
 	for _, h := range observers {
-		w.soon(testenv.Timeout, "the log of "+h.Name()+" names the leader", func(context.Context) error {
-			if !strings.Contains(h.DaemonLog(), "is the Raft leader") {
-				return errors.New("not logged yet")
-			}
-			return nil
-		})
 		since[h] = len(h.DaemonLog())
 	}
 	for _, h := range gone {
