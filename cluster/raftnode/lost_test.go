@@ -136,7 +136,8 @@ func TestManagerWithLostLogCannotVote(t *testing.T) {
 	}
 	late.open()
 	late.run()
-	l = g.leader()
+	// Until it reaches the restarted manager, the leader has no quorum and may step down.
+	l.wait("a quorum", func() bool { return l.VerifyLeader(g.ctx()) == nil })
 	if err := l.Demote(g.ctx(), n.Self); err != nil {
 		t.Fatal(err)
 	}
