@@ -57,20 +57,20 @@ func TestQuorumLossIsLogged(t *testing.T) {
 		}
 	}
 	observers, since := []*lab.Host{leader, w.Workers()[0]}, map[*lab.Host]int{}
-	awaitLine := func(text string) {
-		for _, h := range observers {
-			w.soon(testenv.Timeout, h.Name()+" logs "+text, func(context.Context) error {
-				if !strings.Contains(h.DaemonLog(), text) {
-					return errors.New("not logged yet")
-				}
-				return nil
-			})
-		}
+	awaitLine := func(h *lab.Host, text string) {
+		w.soon(testenv.Timeout, h.Name()+" logs "+text, func(context.Context) error {
+			if !strings.Contains(h.DaemonLog(), text) {
+				return errors.New("not logged yet")
+			}
+			return nil
+		})
 	}
-	awaitLine("is the Raft leader")
 	// Events are logged with a delay, but in order, so this one follows those of the cluster's start.
-	awaitLine("network " + w.network(leader) + " was created")
+	// Workers do not log it, and may still log that the other worker has joined.
+	awaitLine(leader, "network "+w.network(leader)+" was created")
+	silent = append(silent, "node "+w.Workers()[1].Name()+" joined")
 	for _, h := range observers {
+		awaitLine(h, "is the Raft leader")
 		since[h] = len(h.DaemonLog())
 	}
 	for _, h := range gone {
