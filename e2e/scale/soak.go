@@ -20,7 +20,7 @@ var resources = []struct {
 	name  string
 	slack float64
 }{
-	{"heap KiB", 1536}, // the tombstones of six nodes take up to 1 MiB between compactions
+	{"heap KiB", 512},
 	{"RSS KiB", 8192},
 	{"goroutines", 5},
 	{"descriptors", 5},
