@@ -28,9 +28,7 @@ func TestTheObjectMatchesItsSource(t *testing.T) {
 }
 
 func TestLoadWithoutCapabilities(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root: mounts a file system")
-	}
+	testenv.NeedRoot(t)
 	dir := t.TempDir()
 	if err := unix.Mount("bpf", dir, "bpf", 0, ""); err != nil {
 		t.Fatal(err)
