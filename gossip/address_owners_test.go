@@ -10,7 +10,7 @@ import (
 
 // An address stays with its first claimant until that node gives it up. Two nodes may swap
 // addresses.
-func TestPlaces(t *testing.T) {
+func TestAddressOwnership(t *testing.T) {
 	ip := func(n byte) netip.Addr { return netip.AddrFrom4([4]byte{192, 0, 2, n}) }
 	p := addressOwners{}
 	at := map[overlay.NodeID]netip.Addr{}
@@ -46,19 +46,19 @@ func TestPlaces(t *testing.T) {
 
 // A conflict uses the node names from the cluster state, because a node record can claim any name.
 func TestConflictUsesClusterStateNames(t *testing.T) {
-	a, rows := node(t, nodeA, true), rowsOf(t)
-	rows.add(overlay.Node{ID: nodeA, Name: "good"})
-	rows.add(overlay.Node{ID: nodeB, Name: "liar"})
+	a, nodeList := node(t, nodeA, true), nodeListOf(t)
+	nodeList.add(overlay.Node{ID: nodeA, Name: "good"})
+	nodeList.add(overlay.Node{ID: nodeB, Name: "liar"})
 	a.AddNodes([]overlay.SignedNode{{
-		Identity: mustSign(t, overlay.DomainIdentity, sign, overlay.Identity{V: 1, Place: place, Node: nodeB, Key: public(seed(string(nodeB))), Number: 2}),
-		Record: mustSign(t, overlay.DomainNodeRecord, seed(string(nodeB)), overlay.NodeRecord{
-			V: 1, Place: place, Node: nodeB, Number: 1, Name: "good", DataPath4: netip.MustParseAddr("127.0.0.1"),
+		Identity: mustSign(t, overlay.DomainIdentity, signingKey, overlay.Identity{V: 1, Place: testPlace, Node: nodeB, Key: public(keyFor(string(nodeB))), Number: 2}),
+		Record: mustSign(t, overlay.DomainNodeRecord, keyFor(string(nodeB)), overlay.NodeRecord{
+			V: 1, Place: testPlace, Node: nodeB, Number: 1, Name: "good", DataPath4: netip.MustParseAddr("127.0.0.1"),
 		}),
 	}})
 	if c := a.Conflicts(); len(c) != 1 || !strings.HasPrefix(c[0], "nodes good and liar ") {
-		t.Errorf("%q", c)
+		t.Errorf("Conflicts() = %q, want one between good and liar", c)
 	}
 	if p := a.Peers(); len(p) != 1 || p[0].Name != "liar" {
-		t.Errorf("%v", p)
+		t.Errorf("Peers() = %v, want one named liar", p)
 	}
 }

@@ -15,14 +15,14 @@ import (
 )
 
 const (
-	pingEvery = 250 * time.Millisecond
-	// fewPings is the number of nodes that a round pings in turn, and also the number of the most
-	// recently lost nodes that it pings, if more than largeCluster nodes are unreachable.
-	fewPings     = 4
-	catchUpWidth = 16 // concurrent exchanges with nodes that have responded
-	blindWidth   = 4  // concurrent exchanges with nodes that have not
-	// blindEvery is the mean interval between the latter in a large cluster.
-	blindEvery = 4 * time.Second
+	pingInterval = 250 * time.Millisecond
+	// pingsPerRound is the number of nodes that a round pings in turn, and also the number of the
+	// most recently lost nodes that it pings, if more than largeCluster nodes are unreachable.
+	pingsPerRound     = 4
+	maxCatchUps       = 16 // concurrent exchanges with nodes that have responded
+	maxBlindExchanges = 4  // concurrent exchanges with nodes that have not
+	// blindInterval is the mean interval between the latter in a large cluster.
+	blindInterval = 4 * time.Second
 )
 
 // backlog tracks the nodes that have missed updates, until an exchange brings them up to date. It
@@ -73,12 +73,12 @@ func (b *backlog) now() uint64 {
 }
 
 // add records that a node has missed an update.
-func (b *backlog) add(id overlay.NodeID) { b.note(id, false) }
+func (b *backlog) add(id overlay.NodeID) { b.markBehind(id, false) }
 
 // addReachable records that a node is reachable and may have missed an update.
-func (b *backlog) addReachable(id overlay.NodeID) { b.note(id, true) }
+func (b *backlog) addReachable(id overlay.NodeID) { b.markBehind(id, true) }
 
-func (b *backlog) note(id overlay.NodeID, reachable bool) {
+func (b *backlog) markBehind(id overlay.NodeID, reachable bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.nodes.isRemoved(id) {
@@ -150,10 +150,10 @@ func (b *backlog) isEmpty() bool {
 
 // run catches up lagging nodes until ctx is done.
 func (b *backlog) run(ctx context.Context) {
-	var sure, blind errgroup.Group
-	sure.SetLimit(catchUpWidth)
-	blind.SetLimit(blindWidth)
-	defer func() { _, _ = sure.Wait(), blind.Wait() }()
+	var reachable, blind errgroup.Group
+	reachable.SetLimit(maxCatchUps)
+	blind.SetLimit(maxBlindExchanges)
+	defer func() { _, _ = reachable.Wait(), blind.Wait() }()
 	var round <-chan time.Time // nil while no node is lagging
 	for {
 		select {
@@ -163,22 +163,22 @@ func (b *backlog) run(ctx context.Context) {
 		case <-round:
 			round = nil
 			b.ping(b.nextPings())
-			b.exchangeWithSilent(ctx, &blind)
+			b.exchangeBlindly(ctx, &blind)
 		}
-		b.exchangeWithReachable(ctx, &sure)
+		b.exchangeWithReachable(ctx, &reachable)
 		if round == nil && !b.isEmpty() {
-			round = time.After(pingEvery)
+			round = time.After(pingInterval)
 		}
 	}
 }
 
-// exchangeWithReachable starts exchanges with the nodes that have responded, up to catchUpWidth.
-func (b *backlog) exchangeWithReachable(ctx context.Context, room *errgroup.Group) {
+// exchangeWithReachable starts exchanges with the nodes that have responded, up to maxCatchUps.
+func (b *backlog) exchangeWithReachable(ctx context.Context, group *errgroup.Group) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for id, l := range b.behind {
 		if l.answered && !b.syncing[id] &&
-			room.TryGo(func() error { b.catchUp(ctx, id); return nil }) {
+			group.TryGo(func() error { b.catchUp(ctx, id); return nil }) {
 			b.syncing[id] = true
 			delete(b.behind, id) // updates missed from now on add it again
 		}
@@ -214,10 +214,10 @@ func (b *backlog) nextPings() (ids []overlay.NodeID) {
 		slices.SortFunc(ids, func(x, y overlay.NodeID) int {
 			return cmp.Compare(b.behind[y].first, b.behind[x].first)
 		})
-		slices.SortFunc(ids[fewPings:], func(x, y overlay.NodeID) int {
+		slices.SortFunc(ids[pingsPerRound:], func(x, y overlay.NodeID) int {
 			return cmp.Compare(b.behind[x].pinged, b.behind[y].pinged)
 		})
-		ids = ids[:min(len(ids), 2*fewPings+2*b.returned)]
+		ids = ids[:min(len(ids), 2*pingsPerRound+2*b.returned)]
 	}
 	b.clock++
 	for _, id := range ids {
@@ -227,10 +227,10 @@ func (b *backlog) nextPings() (ids []overlay.NodeID) {
 	return ids
 }
 
-// exchangeWithSilent starts exchanges with nodes that do not respond to pings, since they may not
+// exchangeBlindly starts exchanges with nodes that do not respond to pings, since they may not
 // know this node's address. In a large cluster they are more likely to be overloaded, so it tries
 // only one every few seconds.
-func (b *backlog) exchangeWithSilent(ctx context.Context, room *errgroup.Group) {
+func (b *backlog) exchangeBlindly(ctx context.Context, group *errgroup.Group) {
 	large := b.nodes.IsLarge()
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -238,14 +238,14 @@ func (b *backlog) exchangeWithSilent(ctx context.Context, room *errgroup.Group) 
 		if large && time.Now().Before(b.nextTry) {
 			return
 		}
-		if !l.answered && !b.trying[id] && room.TryGo(func() error { b.try(ctx, id); return nil }) {
+		if !l.answered && !b.trying[id] && group.TryGo(func() error { b.tryExchange(ctx, id); return nil }) {
 			b.trying[id] = true
-			b.nextTry = time.Now().Add(blindEvery/2 + rand.N(blindEvery))
+			b.nextTry = time.Now().Add(blindInterval/2 + rand.N(blindInterval))
 		}
 	}
 }
 
-func (b *backlog) try(ctx context.Context, id overlay.NodeID) {
+func (b *backlog) tryExchange(ctx context.Context, id overlay.NodeID) {
 	err := b.exchange(ctx, id)
 	b.mu.Lock()
 	delete(b.trying, id)

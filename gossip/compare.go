@@ -25,14 +25,14 @@ const (
 	// peer that may have missed something. See docs/decisions/0051-checksums-before-exchanges.md.
 	largeCluster = 16
 
-	compareWidth = 32 // concurrent comparisons in one Sync
-	compareRetry = 150 * time.Millisecond
-	compareTries = 3 // the wait doubles after each
+	maxComparisons = 32 // concurrent comparisons in one Sync
+	compareRetry   = 150 * time.Millisecond
+	compareTries   = 3 // the wait doubles after each
 
-	// repairWidth limits concurrent exchanges after a mismatch. Each one also relays the records of
+	// maxRepairs limits concurrent exchanges after a mismatch. Each one also relays the records of
 	// other nodes, so most of the comparisons that queue behind it will match.
-	repairWidth = 2
-	repairHold  = 3 * time.Second // after this, a stalled exchange no longer counts
+	maxRepairs        = 2
+	repairSlotTimeout = 3 * time.Second // after this, a stalled exchange no longer counts
 
 	// batchPerNode scales the interval at which a large cluster applies changes that no sender is
 	// waiting for, because the cost of a plan grows with the number of nodes.
@@ -68,7 +68,7 @@ func (n *Node) compare(
 	}
 	f := frame{V: version, Kind: kindNodes, From: n.Self, Compare: scope, Networks: leases}
 	b, _ := json.Marshal(f) // cannot fail
-	if len(b) > maxPush {
+	if len(b) > maxPushPacket {
 		f.Networks = nil
 		b, _ = json.Marshal(f)
 	}
@@ -79,8 +79,8 @@ func (n *Node) compare(
 	return ack.Sum == n.checksum(id, scope, ack.ID), nil
 }
 
-// answerComparison responds to a request for a checksum.
-func (n *Node) answerComparison(f frame) {
+// sendChecksum responds to a request for a checksum.
+func (n *Node) sendChecksum(f frame) {
 	if len(f.Networks) == 1 {
 		n.records.learnParticipants(f.From, f.Networks)
 	}
@@ -126,8 +126,8 @@ func (n *Node) catchUp(ctx context.Context, id overlay.NodeID, leases []part) er
 	done := make(chan error, 1)
 	if !n.life.begin(func() {
 		defer release()
-		defer time.AfterFunc(repairHold, release).Stop()
-		done <- n.exchange(n.life, id, handshakeTime)
+		defer time.AfterFunc(repairSlotTimeout, release).Stop()
+		done <- n.exchange(n.life, id, handshakeTimeout)
 	}) {
 		release()
 		return n.life.Err()
@@ -162,7 +162,7 @@ func (s *pushes) request(ctx context.Context, to overlay.NodeID, b []byte) (ack 
 		delete(s.requests, id)
 	}()
 	for try := 0; try < compareTries && ctx.Err() == nil; try++ {
-		s.members.send(to, numbered(b, s.number(id, to)))
+		s.members.send(to, withID(b, s.peerPushID(id, to)))
 		select {
 		case ack = <-r.ack:
 			return ack, true
@@ -175,7 +175,7 @@ func (s *pushes) request(ctx context.Context, to overlay.NodeID, b []byte) (ack 
 
 // respond passes an acknowledgement to the request that is waiting for it, if any.
 func (s *pushes) respond(ack frame) {
-	id := s.number(ack.ID, ack.From)
+	id := s.peerPushID(ack.ID, ack.From)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if r := s.requests[id]; r.to == ack.From {

@@ -12,10 +12,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// static runs a test in a world of n nodes that have each other's node records.
-func static(t *testing.T, n int, f func(w *world)) {
+// runStatic runs a test in a simulated cluster of n nodes that have each other's node records.
+func runStatic(t *testing.T, n int, f func(w *sim)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, n)
+		w := newSim(t, n)
 		defer w.stop()
 		w.startStatic()
 		f(w)
@@ -25,13 +25,13 @@ func static(t *testing.T, n int, f func(w *world)) {
 // store adds a node's next record to its own table without pushing it.
 func (p *peer) store(e int) {
 	if _, err := p.addOwn(blue, []overlay.Signed{p.record(e)}, p.lease); err != nil {
-		p.world.t.Fatal(err)
+		p.sim.t.Fatal(err)
 	}
 }
 
 // Periodic anti-entropy opens a stream only if two nodes differ.
 func TestIdleNodesOpenNoStreams(t *testing.T) {
-	static(t, 4, func(w *world) {
+	runStatic(t, 4, func(w *sim) {
 		for i, p := range w.peers {
 			p.attach(i)
 		}
@@ -41,14 +41,14 @@ func TestIdleNodesOpenNoStreams(t *testing.T) {
 			t.Errorf("%d streams between nodes that have the same records", n)
 		}
 		w.peers[0].store(9)
-		w.within(5*time.Minute, "a record that was never pushed spreads", func() bool { return w.agree(w.peers[0]) })
+		w.waitFor(5*time.Minute, "a record that was never pushed spreads", func() bool { return w.converged(w.peers[0]) })
 	})
 }
 
 // In a large cluster, Sync gets most records from the first few peers, and still gets one that only
 // its owner has.
 func TestSyncInLargeCluster(t *testing.T) {
-	static(t, 2*largeCluster, func(w *world) {
+	runStatic(t, 2*largeCluster, func(w *sim) {
 		p := w.peers[0]
 		p.SetParticipants(nil, nil)
 		for i, other := range w.peers[1:] {
@@ -71,22 +71,22 @@ func TestSyncInLargeCluster(t *testing.T) {
 
 // A peer that has not yet heard of a new participant learns of it from the comparison.
 func TestComparisonAddsParticipant(t *testing.T) {
-	static(t, largeCluster+1, func(w *world) {
+	runStatic(t, largeCluster+1, func(w *sim) {
 		p, other := w.peers[0], w.peers[1]
 		other.SetParticipants(nil, nil)
 		other.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: w.all[1:]}, nil)
 		if err := p.Sync(w.t.Context(), blue, p.lease); err != nil {
 			t.Fatal(err)
 		}
-		if n := w.lan.dials.Load(); n != 0 || !other.waitedFor(p) {
-			t.Errorf("after %d streams, the peer pushes to the new participant: %v", n, other.waitedFor(p))
+		if n := w.lan.dials.Load(); n != 0 || !other.pushesTo(p) {
+			t.Errorf("after %d streams, the peer pushes to the new participant: %v", n, other.pushesTo(p))
 		}
 	})
 }
 
 // A Sync that fails keeps its progress, so it succeeds although no attempt reaches all peers.
 func TestSyncKeepsProgress(t *testing.T) {
-	static(t, largeCluster+1, func(w *world) {
+	runStatic(t, largeCluster+1, func(w *sim) {
 		p := w.peers[0]
 		for attempt, away := range [][]overlay.NodeID{w.all[1:8], w.all[8:]} {
 			w.lan.partition(func(_, to overlay.NodeID) bool { return slices.Contains(away, to) })
@@ -102,7 +102,7 @@ func TestSyncKeepsProgress(t *testing.T) {
 
 // An older build acknowledges a comparison without a checksum, which must not count as a match.
 func TestAcknowledgementWithoutChecksum(t *testing.T) {
-	static(t, 2, func(w *world) {
+	runStatic(t, 2, func(w *sim) {
 		a, b := w.peers[0], w.peers[1]
 		if same, err := a.compare(w.t.Context(), b.Self, scopePair, nil); !same || err != nil {
 			t.Fatalf("equal nodes: same %v, %v", same, err)
@@ -120,13 +120,13 @@ func TestAcknowledgementWithoutChecksum(t *testing.T) {
 // The traffic to unreachable nodes does not grow with their number, and all of them are resumed
 // soon after they return.
 func TestPartitionTrafficIsBounded(t *testing.T) {
-	static(t, 60, func(w *world) {
+	runStatic(t, 60, func(w *sim) {
 		p := w.peers[0]
 		w.split(1)
 		for _, id := range w.all[1:] {
 			p.markDead(id)
 		}
-		w.within(time.Minute, "all peers are suspended", func() bool { return len(p.Suspended()) == 59 })
+		w.waitFor(time.Minute, "all peers are suspended", func() bool { return len(p.Suspended()) == 59 })
 		packets := 0
 		w.lan.partition(func(from, to overlay.NodeID) bool {
 			if from == p.Self {
@@ -139,7 +139,7 @@ func TestPartitionTrafficIsBounded(t *testing.T) {
 		if packets > 500 {
 			t.Errorf("%d packets in 10 s", packets)
 		}
-		w.within(2*time.Second, "all peers are resumed", func() bool { return len(p.Suspended()) == 0 })
+		w.waitFor(2*time.Second, "all peers are resumed", func() bool { return len(p.Suspended()) == 0 })
 	})
 }
 
@@ -153,7 +153,7 @@ func TestChangesAreBatched(t *testing.T) {
 			t.Helper()
 			synctest.Wait()
 			if got := len(r.changed) > 0; got != want {
-				t.Fatalf("%s: signaled is %v", when, got)
+				t.Fatalf("%s: signaled = %v, want %v", when, got, want)
 			}
 			if want {
 				<-r.Changed()

@@ -45,12 +45,12 @@ func TestConnectRetriesLostSYN(t *testing.T) {
 		t.Fatal("the listener queued more than one connection")
 	}
 	begin := time.Now()
-	room := time.AfterFunc(connectEvery/2, func() {
-		if taken, _, err := unix.Accept(fd); err == nil {
-			unix.Close(taken)
+	drain := time.AfterFunc(connectStagger/2, func() {
+		if conn, _, err := unix.Accept(fd); err == nil {
+			unix.Close(conn)
 		}
 	})
-	defer room.Stop()
+	defer drain.Stop()
 	c, err := connect(t.Context(), addr)
 	if err != nil {
 		t.Fatal(err)

@@ -10,7 +10,7 @@ import (
 // Each change is timed until all live nodes have acknowledged it. An unacknowledged change counts
 // above all bucket bounds.
 func TestChangesAreTimed(t *testing.T) {
-	virtual(t, 5, func(w *world) {
+	runJoined(t, 5, func(w *sim) {
 		p := w.peers[0]
 		begun := time.Now()
 		for e := range 3 {

@@ -32,7 +32,7 @@ func measure(t testing.TB) (c costs, record time.Duration) {
 	if n := b.Counters()["records accepted"]; n != 300 {
 		t.Fatalf("%d of 300 records were accepted", n)
 	}
-	c.takeByte = float64(record) / float64(len(push[0]))
+	c.mergeByte = float64(record) / float64(len(push[0]))
 
 	nowhere, err := net.ListenPacket("udp", "127.0.0.1:0") // never read
 	if err != nil {
@@ -50,17 +50,17 @@ func measure(t testing.TB) (c costs, record time.Duration) {
 		s.Close()
 	}) / 2
 
-	near, far := tlsPair(t)
-	defer near.Close()
-	go func() { defer far.Close(); _, _ = io.Copy(io.Discard, far) }() // exits when near is closed
+	local, remote := tlsPair(t)
+	defer local.Close()
+	go func() { defer remote.Close(); _, _ = io.Copy(io.Discard, remote) }() // exits when local is closed
 	bulk := make([]byte, 1<<20)
-	c.streamByte = float64(fastest(6, 4, func() { _, _ = near.Write(bulk) })) / float64(len(bulk))
+	c.streamByte = float64(fastest(6, 4, func() { _, _ = local.Write(bulk) })) / float64(len(bulk))
 	return c, record
 }
 
 // tlsPair returns both ends of a TLS connection on loopback.
-func tlsPair(t testing.TB) (near, far net.Conn) {
-	server, client := tlsOf(t, nodeA)
+func tlsPair(t testing.TB) (local, remote net.Conn) {
+	server, client := tlsConfigs(t, nodeA)
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -79,10 +79,10 @@ func tlsPair(t testing.TB) (near, far net.Conn) {
 		}
 		got <- c
 	}()
-	if near, err = w.Dial(t.Context(), l.Addr().String(), nodeA); err != nil {
+	if local, err = w.Dial(t.Context(), l.Addr().String(), nodeA); err != nil {
 		t.Fatal(err)
 	}
-	return near, <-got
+	return local, <-got
 }
 
 // packets returns n pushes from nodeA, each with one record.
@@ -117,7 +117,7 @@ func fastest(rounds, calls int, f func()) time.Duration {
 	return best
 }
 
-func BenchmarkTakeIn(b *testing.B) {
+func BenchmarkMergePush(b *testing.B) {
 	n := node(b, nodeB, true)
 	push := packets(b, 1000)
 	b.SetBytes(int64(len(push[0])))

@@ -14,19 +14,19 @@ type counters struct {
 	log      *slog.Logger
 	refusals logLimiter
 
-	mu sync.Mutex
-	of map[string]uint64
+	mu     sync.Mutex
+	counts map[string]uint64
 }
 
 func newCounters(log *slog.Logger) *counters {
-	return &counters{log: log, of: map[string]uint64{}}
+	return &counters{log: log, counts: map[string]uint64{}}
 }
 
 // Counters returns the counts of incoming messages by outcome.
 func (c *counters) Counters() map[string]uint64 {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return maps.Clone(c.of)
+	return maps.Clone(c.counts)
 }
 
 func (c *counters) count(what string) { c.add(what, 1) }
@@ -34,7 +34,7 @@ func (c *counters) count(what string) { c.add(what, 1) }
 func (c *counters) add(what string, n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.of[what] += uint64(n)
+	c.counts[what] += uint64(n)
 }
 
 // refused counts a rejected message by its type and error kind. from is the sender, if known.

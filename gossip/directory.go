@@ -17,13 +17,13 @@ import (
 
 // directory holds the node records and removals.
 type directory struct {
-	self      overlay.NodeID
-	trust     func() overlay.Trust
-	log       *slog.Logger
-	counters  *counters
-	revisions *revisions
-	surpassed chan uint64
-	version   atomic.Uint64 // counts changes to the node records
+	self       overlay.NodeID
+	trust      func() overlay.Trust
+	log        *slog.Logger
+	counters   *counters
+	revisions  *revisions
+	superseded chan uint64
+	version    atomic.Uint64 // counts changes to the node records
 
 	mu        sync.Mutex
 	nodes     map[overlay.NodeID]nodeEntry
@@ -46,7 +46,7 @@ func (e nodeEntry) digest() string { return e.signed.Record.Digest()[:16] }
 func newDirectory(c Config, counters *counters, revisions *revisions) *directory {
 	return &directory{
 		self: c.Self, trust: c.Trust, log: c.Log, counters: counters, revisions: revisions,
-		surpassed:  make(chan uint64, 1),
+		superseded: make(chan uint64, 1),
 		nodes:      map[overlay.NodeID]nodeEntry{},
 		addresses:  addressOwners{},
 		removals:   map[overlay.NodeID]overlay.Signed{},
@@ -54,9 +54,9 @@ func newDirectory(c Config, counters *counters, revisions *revisions) *directory
 	}
 }
 
-// Surpassed receives the number of a record of this node that a peer holds but this node does not
+// Superseded receives the number of a record of this node that a peer holds but this node does not
 // know, which means that its disk was rolled back. Peers accept only records with a higher number.
-func (d *directory) Surpassed() <-chan uint64 { return d.surpassed }
+func (d *directory) Superseded() <-chan uint64 { return d.superseded }
 
 // Removals returns the known removals.
 func (d *directory) Removals() map[overlay.NodeID]overlay.Signed {
@@ -70,11 +70,11 @@ func (d *directory) Removals() map[overlay.NodeID]overlay.Signed {
 func (d *directory) Nodes() map[overlay.NodeID]overlay.NodeRecord {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	out := make(map[overlay.NodeID]overlay.NodeRecord, len(d.nodes))
+	result := make(map[overlay.NodeID]overlay.NodeRecord, len(d.nodes))
 	for id, e := range d.nodes {
-		out[id] = d.withoutConflicts(e.record)
+		result[id] = d.withoutConflicts(e.record)
 	}
-	return out
+	return result
 }
 
 // Record returns a node's latest record, filtered as in Nodes.
@@ -90,11 +90,11 @@ func (d *directory) SignedNodes() map[overlay.NodeID]overlay.SignedNode {
 	trust := d.trust()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	out := make(map[overlay.NodeID]overlay.SignedNode, len(d.nodes))
+	result := make(map[overlay.NodeID]overlay.SignedNode, len(d.nodes))
 	for id, e := range d.nodes {
-		out[id] = trust.CurrentNode(e.signed, id)
+		result[id] = trust.CurrentNode(e.signed, id)
 	}
-	return out
+	return result
 }
 
 // Conflicts returns a message for each data-path address that several nodes claim.
@@ -102,8 +102,8 @@ func (d *directory) Conflicts() (lines []string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for a, ids := range d.addresses {
-		for _, late := range ids[1:] {
-			first, second := d.nameLocked(ids[0]), d.nameLocked(late)
+		for _, other := range ids[1:] {
+			first, second := d.nameLocked(ids[0]), d.nameLocked(other)
 			lines = append(lines, fmt.Sprintf("nodes %s and %s both claim the address %s; %s claimed it first and keeps it; give %s another address, or, if %s is permanently gone, run `heddle node rm %s`; until then, the workloads on %s are unreachable",
 				first, second, a, first, second, first, first, second))
 		}
@@ -143,14 +143,14 @@ func (d *directory) gossipAddress(id overlay.NodeID) netip.AddrPort {
 }
 
 // expectedAddress returns a node's gossip address from its record, or else from the cluster state.
-func (d *directory) expectedAddress(id overlay.NodeID) (at netip.AddrPort, there bool) {
+func (d *directory) expectedAddress(id overlay.NodeID) (at netip.AddrPort, found bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if e, ok := d.nodes[id]; ok {
 		return e.record.Gossip, true
 	}
-	row, ok := d.trust().Nodes[id]
-	return row.Gossip, ok
+	node, ok := d.trust().Nodes[id]
+	return node.Gossip, ok
 }
 
 // others returns the other nodes whose records have arrived.
@@ -172,12 +172,13 @@ func (d *directory) Removed(id overlay.NodeID) bool { return d.isRemoved(id) }
 func (d *directory) isRemoved(id overlay.NodeID) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	_, out := d.removals[id]
-	return out
+	_, removed := d.removals[id]
+	return removed
 }
 
-// isRefused reports whether a node is removed, according to either gossip or the cluster state.
-func (d *directory) isRefused(id overlay.NodeID) bool {
+// isRemovedAnywhere reports whether a node is removed, according to either gossip or the cluster
+// state.
+func (d *directory) isRemovedAnywhere(id overlay.NodeID) bool {
 	return d.isRemoved(id) || d.trust().Removed[id]
 }
 
@@ -207,18 +208,18 @@ func (d *directory) merge(s overlay.SignedNode, own bool) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	known := d.nodes[r.Node]
-	_, out := d.removals[r.Node]
+	_, removed := d.removals[r.Node]
 	same := known.record.Number == r.Number
 	switch {
-	case out, known.record.Number > r.Number,
+	case removed, known.record.Number > r.Number,
 		same && bytes.Equal(known.signed.Record.Body, s.Record.Body):
 		return nil
 	case r.Node == d.self && !own:
 		select {
-		case <-d.surpassed: // discard an older notification
+		case <-d.superseded: // discard an older notification
 		default:
 		}
-		d.surpassed <- r.Number
+		d.superseded <- r.Number
 		return nil
 	case same: // keep the first record with this number
 		return nil
@@ -277,12 +278,12 @@ func (d *directory) remove(s overlay.Signed) (id overlay.NodeID, fresh bool, err
 func (d *directory) digest(f *frame) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	f.Held = map[overlay.NodeID]uint64{}
+	f.NodeNumbers = map[overlay.NodeID]uint64{}
 	for id, e := range d.nodes {
-		f.Held[id] = e.record.Number
+		f.NodeNumbers[id] = e.record.Number
 	}
 	if e, ok := d.nodes[d.self]; ok {
-		f.Said = e.digest()
+		f.SelfDigest = e.digest()
 	}
 	for _, s := range d.removals {
 		f.Removals = append(f.Removals, s)
@@ -314,15 +315,15 @@ func (d *directory) missing(f frame) (nodes []overlay.SignedNode, more bool) {
 	trust := d.trust()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	room := maxNodes
+	budget := maxNodeBytes
 	for id, e := range d.nodes {
 		// The sender may have lost its own record and reused the number for a different one.
-		forgot := id == f.From && f.Said != "" && f.Said != e.digest() &&
-			e.record.Number == f.Held[id]
-		if e.record.Number <= f.Held[id] && !forgot {
+		reused := id == f.From && f.SelfDigest != "" && f.SelfDigest != e.digest() &&
+			e.record.Number == f.NodeNumbers[id]
+		if e.record.Number <= f.NodeNumbers[id] && !reused {
 			continue
 		}
-		if room -= size(e.signed.Identity) + size(e.signed.Record); room < 0 {
+		if budget -= size(e.signed.Identity) + size(e.signed.Record); budget < 0 {
 			return nodes, true
 		}
 		nodes = append(nodes, trust.CurrentNode(e.signed, id))

@@ -9,7 +9,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-const echoEvery = 200 * time.Millisecond // interval between attempts
+const echoInterval = 200 * time.Millisecond // interval between attempts
 
 // ping sends an empty frame to each node. The acknowledgement shows that the node is reachable.
 func (s *pushes) ping(ids []overlay.NodeID) {
@@ -18,7 +18,7 @@ func (s *pushes) ping(ids []overlay.NodeID) {
 	push := s.last
 	s.mu.Unlock()
 	for _, id := range ids {
-		s.members.send(id, numbered(s.emptyFrame(), s.number(push, id)))
+		s.members.send(id, withID(s.emptyFrame(), s.peerPushID(push, id)))
 	}
 }
 
@@ -32,7 +32,7 @@ func (s *pushes) emptyFrame() []byte {
 func (s *pushes) Echo(ctx context.Context, to overlay.NodeID) error {
 	s.mu.Lock()
 	s.last++
-	p := &push{id: s.last, waits: map[overlay.NodeID]bool{to: true}, done: make(chan struct{})}
+	p := &push{id: s.last, unacked: map[overlay.NodeID]bool{to: true}, done: make(chan struct{})}
 	s.pending[p.id] = p
 	s.mu.Unlock()
 	defer func() {
@@ -40,8 +40,8 @@ func (s *pushes) Echo(ctx context.Context, to overlay.NodeID) error {
 		defer s.mu.Unlock()
 		delete(s.pending, p.id)
 	}()
-	again := time.NewTicker(echoEvery)
-	defer again.Stop()
+	retry := time.NewTicker(echoInterval)
+	defer retry.Stop()
 	for {
 		s.sendPackets(p, s.emptyFrame())
 		select {
@@ -53,7 +53,7 @@ func (s *pushes) Echo(ctx context.Context, to overlay.NodeID) error {
 			return nil
 		case <-ctx.Done():
 			return fmt.Errorf("node %s does not respond over UDP: %w", to.Short(), ctx.Err())
-		case <-again.C:
+		case <-retry.C:
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 
 // Echo succeeds only if UDP works in both directions.
 func TestEcho(t *testing.T) {
-	virtual(t, 3, func(w *world) {
+	runJoined(t, 3, func(w *sim) {
 		echo := func(timeout time.Duration) error {
 			ctx, cancel := context.WithTimeout(context.Background(), timeout)
 			defer cancel()

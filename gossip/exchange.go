@@ -20,13 +20,13 @@ import (
 )
 
 const (
-	exchangeEvery = 10 * time.Second
-	exchangeTime  = 10 * time.Second
-	dialTime      = time.Second
+	exchangeInterval    = 10 * time.Second
+	exchangeTimeout     = 10 * time.Second
+	exchangeDialTimeout = time.Second
 
-	syncWidth   = 8 // concurrent exchanges in one Sync
-	addressWait = 500 * time.Millisecond
-	maxRounds   = 256 // rounds per exchange
+	maxSyncExchanges = 8 // concurrent exchanges in one Sync
+	addressWait      = 500 * time.Millisecond
+	maxRounds        = 256 // rounds per exchange
 
 	maxExchanges        = 128 // exchanges served concurrently
 	maxExchangesPerPeer = 16  // of which per peer, including pushes over streams
@@ -40,14 +40,14 @@ const (
 func (n *Node) Sync(ctx context.Context, network overlay.NetworkID, lease overlay.Signed) error {
 	since := n.records.beginSync(network, lease, n.backlog.now)
 	lease = n.Trust().CurrentLease(lease, network, n.Self)
-	var ask []overlay.NodeID
+	var peers []overlay.NodeID
 	all := n.records.audience(network)
 	for id := range all {
 		if !n.liveness.isSuspended(id) {
-			ask = append(ask, id)
+			peers = append(peers, id)
 		}
 	}
-	answered, err := n.exchangeAll(ctx, ask, since, []part{{Network: network, Lease: &lease}}, n.isGone)
+	answered, err := n.exchangeAll(ctx, peers, since, []part{{Network: network, Lease: &lease}}, n.isGone)
 	if err == nil && answered == 0 && len(all) > 0 {
 		err = overlay.Errorf(overlay.Unavailable, "cannot sync endpoint records: none of the %d peers is reachable",
 			len(all))
@@ -66,39 +66,39 @@ func (n *Node) isGone(id overlay.NodeID) bool {
 // Refresh fetches missing records from the given nodes. It fails if any of them is unreachable,
 // because that node may host endpoints that no other node knows about.
 func (n *Node) Refresh(ctx context.Context, nodes []overlay.NodeID) error {
-	ask := slices.DeleteFunc(slices.Clone(nodes), func(id overlay.NodeID) bool {
+	peers := slices.DeleteFunc(slices.Clone(nodes), func(id overlay.NodeID) bool {
 		return id == n.Self
 	})
-	if i := slices.IndexFunc(ask, n.liveness.isSuspended); i >= 0 {
+	if i := slices.IndexFunc(peers, n.liveness.isSuspended); i >= 0 {
 		return overlay.Errorf(overlay.Unavailable, "node %s is unreachable",
-			n.directory.name(ask[i]))
+			n.directory.name(peers[i]))
 	}
-	_, err := n.exchangeAll(ctx, ask, n.backlog.now(), nil, func(overlay.NodeID) bool { return false })
+	_, err := n.exchangeAll(ctx, peers, n.backlog.now(), nil, func(overlay.NodeID) bool { return false })
 	return err
 }
 
 // exchangeAll exchanges with the nodes concurrently and returns how many exchanges succeeded. The
-// error is the first failure for which excused returned false. In a large cluster, it skips
+// error is the first failure for which ignorable returned false. In a large cluster, it skips
 // the nodes that have been current since the given backlog time, and compares checksums with the
 // others first.
 func (n *Node) exchangeAll(
-	ctx context.Context, ask []overlay.NodeID, since uint64, leases []part,
-	excused func(overlay.NodeID) bool,
+	ctx context.Context, peers []overlay.NodeID, since uint64, leases []part,
+	ignorable func(overlay.NodeID) bool,
 ) (answered int, err error) {
 	var g errgroup.Group // a failure does not cancel the others
 	var done atomic.Int64
 	large := n.IsLarge()
 	if large {
-		g.SetLimit(compareWidth)
+		g.SetLimit(maxComparisons)
 	} else {
-		g.SetLimit(syncWidth)
+		g.SetLimit(maxSyncExchanges)
 	}
-	for _, id := range ask {
+	for _, id := range peers {
 		g.Go(func() error {
 			n.waitForRecord(ctx, id)
 			var err error
 			if !large {
-				err = n.exchange(ctx, id, exchangeTime)
+				err = n.exchange(ctx, id, exchangeTimeout)
 			} else if !n.backlog.isCurrent(id, since) {
 				if err = n.catchUp(ctx, id, leases); err != nil && ctx.Err() == nil {
 					n.backlog.add(id) // it tries a stream, in case only UDP is blocked
@@ -107,7 +107,7 @@ func (n *Node) exchangeAll(
 			switch {
 			case err == nil:
 				done.Add(1)
-			case excused(id):
+			case ignorable(id):
 				return nil
 			}
 			return err
@@ -135,11 +135,11 @@ func (n *Node) waitForRecord(ctx context.Context, id overlay.NodeID) {
 	}
 }
 
-// exchangeOnTimer runs periodic anti-entropy exchanges with one peer per network, unless their
+// runAntiEntropy runs periodic anti-entropy exchanges with one peer per network, unless their
 // checksums match.
-func (n *Node) exchangeOnTimer(ctx context.Context) {
+func (n *Node) runAntiEntropy(ctx context.Context) {
 	for {
-		pause := time.NewTimer(exchangeEvery/2 + rand.N(exchangeEvery))
+		pause := time.NewTimer(exchangeInterval/2 + rand.N(exchangeInterval))
 		select {
 		case <-ctx.Done():
 			pause.Stop()
@@ -151,8 +151,8 @@ func (n *Node) exchangeOnTimer(ctx context.Context) {
 				continue
 			}
 			// The timeout keeps a peer with a large backlog from delaying the others.
-			turn, cancel := context.WithTimeout(ctx, exchangeTime)
-			err := n.exchange(turn, id, dialTime)
+			attempt, cancel := context.WithTimeout(ctx, exchangeTimeout)
+			err := n.exchange(attempt, id, exchangeDialTimeout)
 			cancel()
 			if err != nil && ctx.Err() == nil {
 				n.count("exchanges failed")
@@ -203,7 +203,7 @@ type inventory struct {
 	nodes    map[overlay.NodeID]uint64
 }
 
-func inventoryOf(f frame) inventory { return inventory{digestsOf(f), f.Held} }
+func inventoryOf(f frame) inventory { return inventory{digestsOf(f), f.NodeNumbers} }
 
 func digestsOf(f frame) map[overlay.NetworkID]table.Digest {
 	d := map[overlay.NetworkID]table.Digest{}
@@ -218,7 +218,7 @@ func digestsOf(f frame) map[overlay.NetworkID]table.Digest {
 func (n *Node) round(
 	ctx context.Context, id overlay.NodeID, dialTimeout time.Duration,
 ) (held [2]inventory, more bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, exchangeTime)
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	err = n.withStream(ctx, id, dialTimeout, func(c net.Conn) error {
 		ours := n.digestFrame(id)
@@ -260,8 +260,8 @@ func (n *Node) round(
 // large cluster, acknowledging a packet is enough; only the node can know the packet's ID.
 func (n *Node) probe(ctx context.Context, id overlay.NodeID) error {
 	if n.IsLarge() {
-		brief, cancel := context.WithTimeout(ctx, probeTimeout/2)
-		_, ok := n.pushes.request(brief, id, n.emptyFrame())
+		pingCtx, cancel := context.WithTimeout(ctx, probeTimeout/2)
+		_, ok := n.pushes.request(pingCtx, id, n.emptyFrame())
 		cancel()
 		if ok {
 			return nil
@@ -299,13 +299,13 @@ func (n *Node) missingFrame(f frame) frame {
 func (n *Node) serveExchanges(ctx context.Context) {
 	var all sync.WaitGroup
 	defer all.Wait()
-	room := newConnLimiter[overlay.NodeID](maxExchanges, maxExchangesPerPeer)
+	limiter := newConnLimiter[overlay.NodeID](maxExchanges, maxExchangesPerPeer)
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case c := <-n.wire.Exchanges():
-			v := room.enter(c.peer)
+			v := limiter.acquire(c.peer)
 			if v == nil {
 				n.refused("exchange", c.peer, overlay.Errorf(overlay.Exhausted,
 					"too many concurrent exchanges; the limits are %d per node and %d in total", maxExchangesPerPeer, maxExchanges))
@@ -313,25 +313,25 @@ func (n *Node) serveExchanges(ctx context.Context) {
 				continue
 			}
 			all.Go(func() {
-				defer room.leave(c.peer)
-				n.serveStream(ctx, c, v.turn)
+				defer limiter.release(c.peer)
+				n.serveStream(ctx, c, v.largeReads)
 			})
 		}
 	}
 }
 
-// serveStream serves one stream. turn serializes the reading of large frames across the peer's
-// streams.
-func (n *Node) serveStream(ctx context.Context, c stream, turn chan struct{}) {
+// serveStream serves one stream. largeReads serializes the reading of large frames across the
+// peer's streams.
+func (n *Node) serveStream(ctx context.Context, c stream, largeReads chan struct{}) {
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
-	_ = c.SetDeadline(time.Now().Add(exchangeTime))
-	f, err := receiveInTurn(c, turn)
+	_ = c.SetDeadline(time.Now().Add(exchangeTimeout))
+	f, err := receiveLimited(c, largeReads)
 	if err == nil && f.From != c.peer {
 		err = overlay.Errorf(overlay.Denied, "node %s sent a frame as node %s", c.peer.Short(), f.From.Short())
 	}
-	if err == nil && n.isRefused(c.peer) {
+	if err == nil && n.isRemovedAnywhere(c.peer) {
 		err = overlay.Errorf(overlay.Denied, "node %s was removed from the cluster", c.peer.Short())
 	}
 	if err == nil {
@@ -339,7 +339,7 @@ func (n *Node) serveStream(ctx context.Context, c stream, turn chan struct{}) {
 		if n.liveness.isSuspended(f.From) {
 			n.backlog.addReachable(f.From)
 		}
-		err = n.serveExchange(ctx, c, f, turn)
+		err = n.serveExchange(ctx, c, f, largeReads)
 	}
 	if err != nil && !errors.Is(err, context.Canceled) {
 		n.refused("frame", c.peer, err)
@@ -347,7 +347,7 @@ func (n *Node) serveStream(ctx context.Context, c stream, turn chan struct{}) {
 }
 
 // serveExchange responds to the first frame of a stream.
-func (n *Node) serveExchange(ctx context.Context, c stream, f frame, turn chan struct{}) error {
+func (n *Node) serveExchange(ctx context.Context, c stream, f frame, largeReads chan struct{}) error {
 	switch f.Kind {
 	case kindPush:
 		n.records.merge(f.From, f.Networks)
@@ -372,7 +372,7 @@ func (n *Node) serveExchange(ctx context.Context, c stream, f frame, turn chan s
 	n.records.learnParticipants(f.From, f.Networks)
 	mine := n.digestFrame(f.From)
 	out := n.missingFrame(f)
-	out.Kind, out.Hello, out.Held = kindGive, mine.Hello, mine.Held
+	out.Kind, out.Hello, out.NodeNumbers = kindGive, mine.Hello, mine.NodeNumbers
 	out.Removals = mine.Removals
 	held := digestsOf(mine)
 	for i, p := range out.Networks {
@@ -381,7 +381,7 @@ func (n *Node) serveExchange(ctx context.Context, c stream, f frame, turn chan s
 	if err := send(c, out); err != nil {
 		return err
 	}
-	theirs, err := receiveInTurn(c, turn)
+	theirs, err := receiveLimited(c, largeReads)
 	if err != nil {
 		return err
 	}

@@ -30,39 +30,39 @@ func TestFigures(t *testing.T) {
 	var table bytes.Buffer
 	out := tabwriter.NewWriter(&table, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(out, "what\tp50\tp99\tlast\ttarget p99\t\tpackets\tdropped\tstreams")
-	figure := func(what string, n int, loss float64, wanted time.Duration, run func(w *world) []time.Duration) {
+	simulate := func(what string, n int, loss float64, target time.Duration, run func(w *sim) []time.Duration) {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t, n)
+			w := newSim(t, n)
 			defer w.stop()
 			w.startStatic()
 			w.lan.delay, w.lan.jitter, w.lan.loss, w.lan.cost = 500*time.Microsecond, time.Millisecond, loss, cost
 			took := run(w)
 			slices.Sort(took)
 			p99, verdict := took[len(took)*99/100], "met"
-			if p99 > wanted {
+			if p99 > target {
 				verdict = "MISSED"
-				t.Errorf("%s: p99 is %s, want at most %s", what, p99, wanted)
+				t.Errorf("%s: p99 is %s, want at most %s", what, p99, target)
 			}
 			fmt.Fprintf(out, "%s\t%.1f ms\t%.1f ms\t%.1f ms\t≤ %s\t%s\t%d\t%d\t%d\n",
-				what, ms(took[len(took)/2]), ms(p99), ms(took[len(took)-1]), wanted, verdict, w.lan.sent, w.lan.over, w.lan.dials.Load())
+				what, ms(took[len(took)/2]), ms(p99), ms(took[len(took)-1]), target, verdict, w.lan.sent, w.lan.overflows, w.lan.dials.Load())
 		})
 	}
-	change := func(w *world) (all []time.Duration) {
+	change := func(w *sim) (all []time.Duration) {
 		for i := range 5 {
-			all = append(all, w.spread(w.peers[i], func() { w.peers[i].attach(0) })...)
+			all = append(all, w.propagationTimes(w.peers[i], func() { w.peers[i].attach(0) })...)
 			time.Sleep(time.Second)
 		}
 		return all
 	}
 	one := fmt.Sprintf("one change on one node → at %d others", *participants-1)
 	many := fmt.Sprintf("%d endpoints on one node → at 100 others", *endpoints)
-	figure(one+", no loss", *participants, 0, 250*time.Millisecond, change)
-	figure(one+", 30 % loss", *participants, 0.3, 2*time.Second, change)
-	figure(many+", in one push", 101, 0, time.Second, func(w *world) []time.Duration {
-		return w.spread(w.peers[0], func() { w.peers[0].attach(upTo(*endpoints)...) })
+	simulate(one+", no loss", *participants, 0, 250*time.Millisecond, change)
+	simulate(one+", 30 % loss", *participants, 0.3, 2*time.Second, change)
+	simulate(many+", in one push", 101, 0, time.Second, func(w *sim) []time.Duration {
+		return w.propagationTimes(w.peers[0], func() { w.peers[0].attach(upTo(*endpoints)...) })
 	})
-	figure(many+", attached at the same time", 101, 0, time.Second, func(w *world) []time.Duration {
-		return w.spread(w.peers[0], func() {
+	simulate(many+", attached at the same time", 101, 0, time.Second, func(w *sim) []time.Duration {
+		return w.propagationTimes(w.peers[0], func() {
 			var g sync.WaitGroup
 			for e := range *endpoints {
 				r := w.peers[0].record(e)
@@ -78,9 +78,9 @@ func TestFigures(t *testing.T) {
 
 func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
 
-// spread returns, for each other node, the time from the start of publish until it has all the
-// records.
-func (w *world) spread(owner *peer, publish func()) (took []time.Duration) {
+// propagationTimes returns, for each other node, the time from the start of publish until it has
+// all the records.
+func (w *sim) propagationTimes(owner *peer, publish func()) (took []time.Duration) {
 	var mu sync.Mutex
 	at := map[*peer]time.Time{}
 	begin := time.Now()
@@ -96,7 +96,7 @@ func (w *world) spread(owner *peer, publish func()) (took []time.Duration) {
 		}
 	}
 	publish()
-	w.within(time.Minute, "all nodes converge", func() bool { return w.agree(owner) })
+	w.waitFor(time.Minute, "all nodes converge", func() bool { return w.converged(owner) })
 	synctest.Wait()
 	for _, t := range at {
 		took = append(took, t.Sub(begin))

@@ -25,18 +25,18 @@ const (
 )
 
 const (
-	maxFrame   = 8 << 20   // bytes per frame on a stream; an ask takes about 800 per network
-	largeFrame = 256 << 10 // bytes; larger frames are read one at a time per peer
-	maxGive    = 1 << 20   // bytes of endpoint records per frame
-	maxNodes   = 4 << 20   // bytes of node records per frame
-	// maxPush is the size of the largest push, excluding its ID, that is sent as a packet. Larger
-	// ones use a stream.
-	maxPush = 1300
+	maxFrame       = 8 << 20   // bytes per frame on a stream; an ask takes about 800 per network
+	largeFrame     = 256 << 10 // bytes; larger frames are read one at a time per peer
+	maxRecordBytes = 1 << 20   // bytes of endpoint records per frame
+	maxNodeBytes   = 4 << 20   // bytes of node records per frame
+	// maxPushPacket is the size of the largest push, excluding its ID, that is sent as a packet.
+	// Larger ones use a stream.
+	maxPushPacket = 1300
 
-	// minPart is the minimum average number of bytes per JSON element in a frame, estimated by
-	// counting commas. Without it, a frame of empty elements would take fifty times its size when
-	// decoded.
-	minPart = 16
+	// minElementSize is the minimum average number of bytes per JSON element in a frame, estimated
+	// by counting commas. Without it, a frame of empty elements would take fifty times its size
+	// when decoded.
+	minElementSize = 16
 )
 
 // frame is a message between two nodes.
@@ -45,14 +45,14 @@ type frame struct {
 	Kind string         `json:"kind"`
 	From overlay.NodeID `json:"from"`
 	// ID matches a push with its acknowledgement.
-	ID       uint64                    `json:"id,omitempty"`
-	Hello    *overlay.Hello            `json:"hello,omitempty"`
-	Networks []part                    `json:"networks,omitempty"`
-	Held     map[overlay.NodeID]uint64 `json:"held,omitempty"` // in an ask: the known node record numbers
-	// Said is, in an ask, the digest of the sender's own node record.
-	Said     string               `json:"said,omitempty"`
-	Nodes    []overlay.SignedNode `json:"nodes,omitempty"`
-	Removals []overlay.Signed     `json:"removals,omitempty"`
+	ID          uint64                    `json:"id,omitempty"`
+	Hello       *overlay.Hello            `json:"hello,omitempty"`
+	Networks    []part                    `json:"networks,omitempty"`
+	NodeNumbers map[overlay.NodeID]uint64 `json:"held,omitempty"` // in an ask: the known node record numbers
+	// SelfDigest is, in an ask, the digest of the sender's own node record.
+	SelfDigest string               `json:"said,omitempty"`
+	Nodes      []overlay.SignedNode `json:"nodes,omitempty"`
+	Removals   []overlay.Signed     `json:"removals,omitempty"`
 	// More means, in an ask, that the sender will ask again while records remain; every build sets
 	// it. In a give, it means that records remain.
 	More bool `json:"more,omitempty"`
@@ -113,8 +113,8 @@ func encodeBatch(b table.Batch, trust overlay.Trust) batch {
 // size estimates the number of bytes that a signed statement takes in a frame.
 func size(s overlay.Signed) int { return 4*len(s.Body)/3 + 256 }
 
-// cutBatch truncates a batch to fit in *room bytes, and subtracts its size from *room.
-func cutBatch(b table.Batch, room *int) (cut table.Batch, whole bool) {
+// truncateBatch truncates a batch to fit in *budget bytes, and subtracts its size from *budget.
+func truncateBatch(b table.Batch, budget *int) (cut table.Batch, complete bool) {
 	var lease []byte
 	for i, c := range b.Claims {
 		need := size(c.Signed)
@@ -122,7 +122,7 @@ func cutBatch(b table.Batch, room *int) (cut table.Batch, whole bool) {
 			need += size(c.Lease)
 		}
 		lease = c.Lease.Sig
-		if *room -= need; *room >= 0 {
+		if *budget -= need; *budget >= 0 {
 			continue
 		}
 		if i == 0 {
@@ -136,9 +136,9 @@ func cutBatch(b table.Batch, room *int) (cut table.Batch, whole bool) {
 // decode parses a frame. It rejects unknown versions.
 func decode(b []byte) (frame, error) {
 	var f frame
-	if n := bytes.Count(b, []byte(",")); n > 64+len(b)/minPart {
+	if n := bytes.Count(b, []byte(",")); n > 64+len(b)/minElementSize {
 		return f, overlay.Errorf(overlay.Exhausted,
-			"gossip frame: too many elements (%d in %d bytes); at most one per %d bytes is allowed", n, len(b), minPart)
+			"gossip frame: too many elements (%d in %d bytes); at most one per %d bytes is allowed", n, len(b), minElementSize)
 	}
 	if err := json.Unmarshal(b, &f); err != nil {
 		return f, overlay.Errorf(overlay.Invalid, "gossip frame: %w", err)
@@ -169,11 +169,11 @@ func sendBytes(w io.Writer, b []byte) error {
 }
 
 // receive reads a frame from a stream.
-func receive(r io.Reader) (frame, error) { return receiveInTurn(r, nil) }
+func receive(r io.Reader) (frame, error) { return receiveLimited(r, nil) }
 
-// receiveInTurn reads a frame. If turn is not nil, it is a semaphore that is held while a large
-// frame is read.
-func receiveInTurn(r io.Reader, turn chan struct{}) (frame, error) {
+// receiveLimited reads a frame. If largeReads is not nil, it is a semaphore that is held while a
+// large frame is read.
+func receiveLimited(r io.Reader, largeReads chan struct{}) (frame, error) {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return frame{}, err
@@ -183,9 +183,9 @@ func receiveInTurn(r io.Reader, turn chan struct{}) (frame, error) {
 		return frame{}, overlay.Errorf(overlay.Exhausted,
 			"gossip frame: too large (%d bytes); at most %d are allowed", n, maxFrame)
 	}
-	if n > largeFrame && turn != nil {
-		turn <- struct{}{} // the current holder is bounded by its deadline
-		defer func() { <-turn }()
+	if n > largeFrame && largeReads != nil {
+		largeReads <- struct{}{} // the current holder is bounded by its deadline
+		defer func() { <-largeReads }()
 	}
 	// The buffer grows with the data received, not with the claimed length. It also doubles,
 	// whereas io.ReadAll leaves five times the size of 10,000 records as garbage.

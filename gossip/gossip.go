@@ -60,11 +60,12 @@ type Node struct {
 
 	backlog *backlog      // peers that have missed updates
 	repairs chan struct{} // limits exchanges after a checksum mismatch
-	// earlier holds the nodes that were in the cluster when this one started. Later ones contact it.
-	earlier map[overlay.NodeID]overlay.Node
-	inbox   *inbox
-	life    *lifetime
-	wire    wire
+	// initialNodes holds the nodes that were in the cluster when this one started. Later ones
+	// contact it.
+	initialNodes map[overlay.NodeID]overlay.Node
+	inbox        *inbox
+	life         *lifetime
+	wire         wire
 }
 
 // New opens the gossip port and initializes memberlist. It starts only the goroutines that read the
@@ -79,7 +80,7 @@ func New(c Config) (*Node, error) {
 	}
 	n, err := newWithoutMembership(c, t)
 	if err == nil {
-		err = n.start(n.listConfig())
+		err = n.start(n.memberlistConfig())
 	}
 	if err != nil {
 		t.Shutdown()
@@ -92,8 +93,8 @@ func New(c Config) (*Node, error) {
 func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n := &Node{
 		Config: c, wire: w, inbox: newInbox(), life: newLifetime(), revisions: newRevisions(),
-		counters: newCounters(c.Log), repairs: make(chan struct{}, repairWidth),
-		earlier: c.Trust().Nodes,
+		counters: newCounters(c.Log), repairs: make(chan struct{}, maxRepairs),
+		initialNodes: c.Trust().Nodes,
 	}
 	n.directory = newDirectory(c, n.counters, n.revisions)
 	n.revisions.interval = n.directory.batchInterval
@@ -107,7 +108,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 	n.pushes = newPushes(c, n.life, n.directory, n.records, n.liveness, n.backlog, n.membership)
 	n.backlog.ping = n.pushes.ping
 	n.backlog.exchange = func(ctx context.Context, id overlay.NodeID) error {
-		return n.exchange(ctx, id, dialTime)
+		return n.exchange(ctx, id, exchangeDialTimeout)
 	}
 	n.backlog.compare = func(ctx context.Context, id overlay.NodeID) error {
 		return n.catchUp(ctx, id, n.records.syncingLease())
@@ -127,7 +128,7 @@ func newWithoutMembership(c Config, w wire) (*Node, error) {
 	return n, nil
 }
 
-func (n *Node) listConfig() *memberlist.Config {
+func (n *Node) memberlistConfig() *memberlist.Config {
 	c := n.membership.config(n.Config)
 	c.Delegate, c.Events, c.Alive, c.Ping = delegate{n}, delegate{n}, delegate{n}, delegate{n}
 	return c
@@ -138,7 +139,7 @@ func (n *Node) listConfig() *memberlist.Config {
 func (n *Node) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	for _, task := range []func(context.Context){
-		n.readInbox, n.readInbox, n.serveExchanges, n.exchangeOnTimer, n.backlog.run,
+		n.readInbox, n.readInbox, n.serveExchanges, n.runAntiEntropy, n.backlog.run,
 	} {
 		g.Go(func() error { task(ctx); return nil })
 	}
@@ -159,9 +160,9 @@ func (n *Node) Close() error {
 	return n.wire.Shutdown()
 }
 
-// Seek contacts a node that memberlist does not know, at the first of addrs that responds. If none
-// does, the node counts as dead until memberlist reports it alive.
-func (n *Node) Seek(ctx context.Context, id overlay.NodeID, addrs []netip.AddrPort) error {
+// JoinNode contacts a node that memberlist does not know, at the first of addrs that responds. If
+// none does, the node counts as dead until memberlist reports it alive.
+func (n *Node) JoinNode(ctx context.Context, id overlay.NodeID, addrs []netip.AddrPort) error {
 	err := n.Join(ctx, addrs)
 	if err == nil || ctx.Err() != nil {
 		return err
@@ -202,7 +203,7 @@ func (n *Node) ResumeSelf(s overlay.SignedNode) error {
 // Introduce fetches all node records from a member and then pushes this node's record to every
 // node, so that none of them has to wait for anti-entropy.
 func (n *Node) Introduce(ctx context.Context, to overlay.NodeID) error {
-	if err := n.exchange(ctx, to, exchangeTime); err != nil {
+	if err := n.exchange(ctx, to, exchangeTimeout); err != nil {
 		return err
 	}
 	n.pushes.publishNodes(frame{Nodes: []overlay.SignedNode{n.SignedNodes()[n.Self]}})
@@ -215,8 +216,8 @@ func (n *Node) AddNodes(nodes []overlay.SignedNode) { n.mergeNodes(frame{Nodes: 
 // AddRemoval applies a signed removal and relays it to all nodes. In a large cluster, only managers
 // relay it, because every node gets it from them at the same time.
 func (n *Node) AddRemoval(s overlay.Signed) error {
-	fresh, err := n.mergeRemoval(s)
-	if err == nil && fresh && (!n.IsLarge() || n.records.isManager()) {
+	isNew, err := n.mergeRemoval(s)
+	if err == nil && isNew && (!n.IsLarge() || n.records.isManager()) {
 		n.pushes.publishNodes(frame{Removals: []overlay.Signed{s}})
 	}
 	return err
@@ -238,15 +239,15 @@ func (n *Node) mergeNodes(f frame) {
 
 // mergeRemoval deletes a removed node from all components. The directory goes first, because the
 // others consult it to reject further input about the node.
-func (n *Node) mergeRemoval(s overlay.Signed) (fresh bool, err error) {
-	id, fresh, err := n.directory.remove(s)
-	if fresh {
+func (n *Node) mergeRemoval(s overlay.Signed) (isNew bool, err error) {
+	id, isNew, err := n.directory.remove(s)
+	if isNew {
 		n.records.dropOwner(id)
 		n.pushes.giveUp(id)
 		n.liveness.forget(id)
 		n.backlog.forget(id)
 	}
-	return fresh, err
+	return isNew, err
 }
 
 // Publish stores this node's own records and pushes them to the participants and the managers. It
@@ -255,7 +256,7 @@ func (n *Node) mergeRemoval(s overlay.Signed) (fresh bool, err error) {
 // is retried for a while, and then left to an exchange.
 func (n *Node) Publish(
 	ctx context.Context, network overlay.NetworkID, records []overlay.Signed, lease overlay.Signed,
-) (silent []overlay.NodeID, err error) {
+) (unacked []overlay.NodeID, err error) {
 	claims, err := n.records.addOwn(network, records, lease)
 	if err != nil {
 		return nil, err
@@ -312,7 +313,7 @@ func (n *Node) readInbox(ctx context.Context) {
 // handlePacket processes a frame received over UDP. Any member could have sent it, whatever its
 // From field says.
 func (n *Node) handlePacket(f frame) {
-	if n.isRefused(f.From) {
+	if n.isRemovedAnywhere(f.From) {
 		n.count("frames refused: from a removed node")
 		return
 	}
@@ -327,21 +328,21 @@ func (n *Node) handlePacket(f frame) {
 			return
 		}
 		n.records.merge("", f.Networks)
-		n.whenApplied(func() { n.answer(f) })
+		n.whenApplied(func() { n.sendAck(f) })
 	case kindNodes:
 		n.mergeNodes(f)
 		if f.Compare != "" {
-			n.answerComparison(f)
+			n.sendChecksum(f)
 		} else if f.ID != 0 {
-			n.answer(f)
+			n.sendAck(f)
 		}
 	default:
 		n.count("frames refused: unknown kind of packet")
 	}
 }
 
-// answer acknowledges a push that arrived as a packet.
-func (n *Node) answer(f frame) {
+// sendAck acknowledges a push that arrived as a packet.
+func (n *Node) sendAck(f frame) {
 	if b, err := json.Marshal(n.ack(f)); err == nil {
 		n.membership.send(f.From, b)
 	}

@@ -34,23 +34,23 @@ const (
 )
 
 var (
-	place = overlay.Place{Cluster: "c1", Epoch: 1}
-	caKey = seed("ca")
-	sign  = seed("signing")
+	testPlace  = overlay.Place{Cluster: "c1", Epoch: 1}
+	caKey      = keyFor("ca")
+	signingKey = keyFor("signing")
 )
 
-func seed(s string) ed25519.PrivateKey {
+func keyFor(s string) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed([]byte((s + strings.Repeat(".", 32))[:32]))
 }
 
 func public(k ed25519.PrivateKey) ed25519.PublicKey { return k.Public().(ed25519.PublicKey) }
 
 func trust(t testing.TB) overlay.Trust {
-	k, err := overlay.CertifyRingKey(caKey, place, public(sign))
+	k, err := overlay.CertifyRingKey(caKey, testPlace, public(signingKey))
 	if err != nil {
 		t.Fatal(err)
 	}
-	return overlay.Trust{Place: place, CA: public(caKey), Ring: []overlay.RingKey{k}}
+	return overlay.Trust{Place: testPlace, CA: public(caKey), Ring: []overlay.RingKey{k}}
 }
 
 func mustSign(t testing.TB, d overlay.Domain, key ed25519.PrivateKey, body any) overlay.Signed {
@@ -65,22 +65,22 @@ func mustSign(t testing.TB, d overlay.Domain, key ed25519.PrivateKey, body any) 
 func lease(t testing.TB, node overlay.NodeID) overlay.Signed {
 	first := map[overlay.NodeID]string{nodeA: "10.0.0.2", nodeB: "10.0.0.18"}[node]
 	a := netip.MustParseAddr(first)
-	return mustSign(t, overlay.DomainLease, sign, overlay.Lease{
-		V: 1, Place: place, Network: blue, Node: node, Key: public(seed(string(node))), Index: 3,
+	return mustSign(t, overlay.DomainLease, signingKey, overlay.Lease{
+		V: 1, Place: testPlace, Network: blue, Node: node, Key: public(keyFor(string(node))), Index: 3,
 		Grants: []overlay.GrantedRange{{First: a, Last: a.Next().Next().Next(), Index: 3}},
 	})
 }
 
 func endpoint(t testing.TB, owner overlay.NodeID, number uint64, ip string, labels map[string]string) overlay.Signed {
-	return mustSign(t, overlay.DomainRecord, seed(string(owner)), overlay.Record{
-		V: 1, Place: place, Network: blue, Owner: owner, Endpoint: web, Workload: "web",
+	return mustSign(t, overlay.DomainRecord, keyFor(string(owner)), overlay.Record{
+		V: 1, Place: testPlace, Network: blue, Owner: owner, Endpoint: web, Workload: "web",
 		Incarnation: 1, Number: number, MAC: overlay.MAC{2, 0, 0, 0, 0, 1}, IPs: []netip.Addr{netip.MustParseAddr(ip)}, Labels: labels,
 	})
 }
 
-// tlsOf returns TLS configurations that identify a peer by the name in its certificate.
-func tlsOf(t testing.TB, id overlay.NodeID) (server func(...string) *tls.Config, client func(overlay.NodeID, ...string) *tls.Config) {
-	key := seed(string(id))
+// tlsConfigs returns TLS configurations that identify a peer by the name in its certificate.
+func tlsConfigs(t testing.TB, id overlay.NodeID) (server func(...string) *tls.Config, client func(overlay.NodeID, ...string) *tls.Config) {
+	key := keyFor(string(id))
 	c := &x509.Certificate{SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: string(id)}, NotAfter: time.Now().Add(time.Hour)}
 	der, err := x509.CreateCertificate(rand.Reader, c, c, public(key), key)
 	if err != nil {
@@ -94,40 +94,40 @@ func tlsOf(t testing.TB, id overlay.NodeID) (server func(...string) *tls.Config,
 	return with, func(_ overlay.NodeID, alpns ...string) *tls.Config { return with(alpns...) }
 }
 
-// rows is the node list of a test's cluster state.
-type rows struct {
-	mu   sync.Mutex
-	all  map[overlay.NodeID]overlay.Node
-	news func(to overlay.NodeID, t *overlay.Trust) // modifies the trust that a node sees
+// nodeList is the node list of a test's cluster state.
+type nodeList struct {
+	mu        sync.Mutex
+	all       map[overlay.NodeID]overlay.Node
+	editTrust func(to overlay.NodeID, t *overlay.Trust) // modifies the trust that a node sees
 }
 
-func (r *rows) trust(of overlay.NodeID, t overlay.Trust) overlay.Trust {
+func (r *nodeList) trust(of overlay.NodeID, t overlay.Trust) overlay.Trust {
 	t.Nodes = r.get()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.news != nil {
-		r.news(of, &t)
+	if r.editTrust != nil {
+		r.editTrust(of, &t)
 	}
 	return t
 }
 
-var rowsOfTests sync.Map
+var nodeLists sync.Map
 
-func rowsOf(t testing.TB) *rows {
-	r, known := rowsOfTests.LoadOrStore(t, &rows{})
+func nodeListOf(t testing.TB) *nodeList {
+	r, known := nodeLists.LoadOrStore(t, &nodeList{})
 	if !known {
-		t.Cleanup(func() { rowsOfTests.Delete(t) })
+		t.Cleanup(func() { nodeLists.Delete(t) })
 	}
-	return r.(*rows)
+	return r.(*nodeList)
 }
 
-func (r *rows) get() map[overlay.NodeID]overlay.Node {
+func (r *nodeList) get() map[overlay.NodeID]overlay.Node {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.all
 }
 
-func (r *rows) add(n overlay.Node) {
+func (r *nodeList) add(n overlay.Node) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.all = maps.Clone(r.all)
@@ -137,20 +137,20 @@ func (r *rows) add(n overlay.Node) {
 	r.all[n.ID] = n
 }
 
-// node starts a node on loopback. If kernel is true, it applies every change immediately.
-func node(t testing.TB, id overlay.NodeID, kernel bool) *Node {
+// node starts a node on loopback. If autoApply is true, it applies every change immediately.
+func node(t testing.TB, id overlay.NodeID, autoApply bool) *Node {
 	t.Helper()
-	return nodeWith(t, id, kernel, slog.New(slog.DiscardHandler))
+	return nodeWith(t, id, autoApply, slog.New(slog.DiscardHandler))
 }
 
-func nodeWith(t testing.TB, id overlay.NodeID, kernel bool, log *slog.Logger) *Node {
+func nodeWith(t testing.TB, id overlay.NodeID, autoApply bool, log *slog.Logger) *Node {
 	t.Helper()
-	server, client := tlsOf(t, id)
-	tr, rows := trust(t), rowsOf(t)
+	server, client := tlsConfigs(t, id)
+	tr, nodeList := trust(t), nodeListOf(t)
 	n, err := New(Config{
 		Self: id, Bind: netip.MustParseAddrPort("127.0.0.1:0"), Advertise: netip.MustParseAddrPort("127.0.0.1:0"), Label: "c1",
 		Keys: [][]byte{make([]byte, 32)}, Server: server, Client: client, Log: log,
-		Trust: func() overlay.Trust { return rows.trust(id, tr) },
+		Trust: func() overlay.Trust { return nodeList.trust(id, tr) },
 		Peer: func(cs tls.ConnectionState) (overlay.NodeID, error) {
 			return overlay.NodeID(cs.PeerCertificates[0].Subject.CommonName), nil
 		},
@@ -158,11 +158,11 @@ func nodeWith(t testing.TB, id overlay.NodeID, kernel bool, log *slog.Logger) *N
 	if err != nil {
 		t.Fatal(err)
 	}
-	rows.add(overlay.Node{ID: id, Gossip: n.Advertised()})
+	nodeList.add(overlay.Node{ID: id, Gossip: n.Advertised()})
 	self := overlay.SignedNode{
-		Identity: mustSign(t, overlay.DomainIdentity, sign, overlay.Identity{V: 1, Place: place, Node: id, Key: public(seed(string(id))), Number: 1}),
-		Record: mustSign(t, overlay.DomainNodeRecord, seed(string(id)), overlay.NodeRecord{
-			V: 1, Place: place, Node: id, Number: 1, Name: string(id[:2]),
+		Identity: mustSign(t, overlay.DomainIdentity, signingKey, overlay.Identity{V: 1, Place: testPlace, Node: id, Key: public(keyFor(string(id))), Number: 1}),
+		Record: mustSign(t, overlay.DomainNodeRecord, keyFor(string(id)), overlay.NodeRecord{
+			V: 1, Place: testPlace, Node: id, Number: 1, Name: string(id[:2]),
 			Gossip: n.Advertised(), DataPath4: netip.MustParseAddr("127.0.0.1"), MTU: 1500,
 		}),
 	}
@@ -173,7 +173,7 @@ func nodeWith(t testing.TB, id overlay.NodeID, kernel bool, log *slog.Logger) *N
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	go func() { defer close(done); _ = n.Run(ctx) }()
-	if kernel {
+	if autoApply {
 		go func() {
 			for {
 				select {
@@ -190,9 +190,9 @@ func nodeWith(t testing.TB, id overlay.NodeID, kernel bool, log *slog.Logger) *N
 }
 
 // pair starts two nodes that have joined each other.
-func pair(t testing.TB, kernel bool) (a, b *Node) {
+func pair(t testing.TB, autoApply bool) (a, b *Node) {
 	t.Helper()
-	a, b = node(t, nodeA, true), node(t, nodeB, kernel)
+	a, b = node(t, nodeA, true), node(t, nodeB, autoApply)
 	if err := b.Join(t.Context(), []netip.AddrPort{a.Advertised()}); err != nil {
 		t.Fatal(err)
 	}
@@ -218,7 +218,7 @@ func TestRapidNodeRecordUpdates(t *testing.T) {
 	a, b := pair(t, true)
 	r := a.Nodes()[nodeA]
 	for r.Number = 2; r.Number <= 20; r.Number++ {
-		s := overlay.SignedNode{Identity: a.SignedNodes()[nodeA].Identity, Record: mustSign(t, overlay.DomainNodeRecord, seed(string(nodeA)), r)}
+		s := overlay.SignedNode{Identity: a.SignedNodes()[nodeA].Identity, Record: mustSign(t, overlay.DomainNodeRecord, keyFor(string(nodeA)), r)}
 		if err := a.SetSelf(s); err != nil {
 			t.Fatal(err)
 		}
@@ -227,26 +227,26 @@ func TestRapidNodeRecordUpdates(t *testing.T) {
 }
 
 // Publish does not wait for a node that memberlist has never seen and that is unreachable.
-func TestSeekMarksUnreachableNodeDead(t *testing.T) {
+func TestJoinNodeMarksUnreachableNodeDead(t *testing.T) {
 	a := node(t, nodeA, true)
 	b := node(t, nodeB, true)
 	at := b.Advertised()
 	a.AddNodes([]overlay.SignedNode{b.SignedNodes()[nodeB]})
 	if s := a.Peers()[0].State; s != "unknown" {
-		t.Errorf("state before Seek is %s, want unknown", s)
+		t.Errorf("state before JoinNode is %s, want unknown", s)
 	}
 	if err := b.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.Seek(t.Context(), nodeB, []netip.AddrPort{at}); err == nil {
-		t.Error("Seek succeeded for a closed node")
+	if err := a.JoinNode(t.Context(), nodeB, []netip.AddrPort{at}); err == nil {
+		t.Error("JoinNode succeeded for a closed node")
 	}
 	if s := a.Peers()[0].State; s != "dead" {
 		t.Errorf("state is %s, want dead", s)
 	}
-	silent, err := a.Publish(t.Context(), blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA))
-	if err != nil || len(silent) > 0 {
-		t.Errorf("silent %v, %v", silent, err)
+	unacked, err := a.Publish(t.Context(), blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA))
+	if err != nil || len(unacked) > 0 {
+		t.Errorf("Publish: unacknowledged by %v, error %v; want neither", unacked, err)
 	}
 	if err := a.Refresh(t.Context(), []overlay.NodeID{nodeA, nodeB}); err == nil || !strings.Contains(err.Error(), "node bb") {
 		t.Errorf("Refresh must fail for the dead node, got %v", err)
@@ -259,10 +259,10 @@ func TestPushIsAcknowledgedOnceApplied(t *testing.T) {
 	for i := range 50 {
 		begin := time.Now()
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		silent, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, uint64(i+1), "10.0.0.2", nil)}, lease(t, nodeA))
+		unacked, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, uint64(i+1), "10.0.0.2", nil)}, lease(t, nodeA))
 		cancel()
-		if err != nil || len(silent) > 0 {
-			t.Fatalf("silent %v, %v", silent, err)
+		if err != nil || len(unacked) > 0 {
+			t.Fatalf("Publish: unacknowledged by %v, error %v; want neither", unacked, err)
 		}
 		took = append(took, time.Since(begin))
 		if c := b.Claims(blue); len(c) != 1 || c[0].Record.Number != uint64(i+1) {
@@ -278,9 +278,9 @@ func TestLargePush(t *testing.T) {
 	a, b := pair(t, true)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	silent, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", map[string]string{"k": strings.Repeat("v", 4000)})}, lease(t, nodeA))
-	if err != nil || len(silent) > 0 || len(b.Claims(blue)) != 1 {
-		t.Errorf("silent %v, %v, b has %v", silent, err, b.Claims(blue))
+	unacked, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", map[string]string{"k": strings.Repeat("v", 4000)})}, lease(t, nodeA))
+	if err != nil || len(unacked) > 0 || len(b.Claims(blue)) != 1 {
+		t.Errorf("Publish: unacknowledged by %v, error %v; b has %v, want one claim", unacked, err, b.Claims(blue))
 	}
 }
 
@@ -290,49 +290,50 @@ func TestKnownRecordsAreNotVerifiedAgain(t *testing.T) {
 	all := table.Batch{Owner: nodeA}
 	for i := range 2 * bulkSize {
 		r := overlay.Record{
-			V: 1, Place: place, Network: blue, Owner: nodeA, Endpoint: overlay.EndpointID(fmt.Sprintf("%032x", i+1)), Workload: "w", Incarnation: 1, Number: uint64(i + 1), Deleted: true,
+			V: 1, Place: testPlace, Network: blue, Owner: nodeA, Endpoint: overlay.EndpointID(fmt.Sprintf("%032x", i+1)), Workload: "w", Incarnation: 1, Number: uint64(i + 1), Deleted: true,
 		}
-		all.Claims = append(all.Claims, overlay.Claim{Signed: mustSign(t, overlay.DomainRecord, seed(string(nodeA)), r), Lease: lease(t, nodeA)})
+		all.Claims = append(all.Claims, overlay.Claim{Signed: mustSign(t, overlay.DomainRecord, keyFor(string(nodeA)), r), Lease: lease(t, nodeA)})
 	}
 	half, whole := all, all
 	half.Claims = all.Claims[:bulkSize]
 	whole.UpTo = overlay.Version{Incarnation: 1, Number: 2 * bulkSize}
-	for _, come := range []struct {
+	for _, step := range []struct {
 		batch table.Batch
 		want  uint64
 	}{{half, bulkSize}, {half, bulkSize}, {whole, 2 * bulkSize}, {whole, 2 * bulkSize}} {
-		b.records.mergeBatch(nodeA, blue, encodeBatch(come.batch, trust(t)))
-		if n := b.Counters()["records accepted"]; n != come.want {
-			t.Errorf("%d records were checked and accepted, want %d", n, come.want)
+		b.records.mergeBatch(nodeA, blue, encodeBatch(step.batch, trust(t)))
+		if n := b.Counters()["records accepted"]; n != step.want {
+			t.Errorf("%d records were checked and accepted, want %d", n, step.want)
 		}
 	}
 	b.records.mu.Lock()
 	defer b.records.mu.Unlock()
 	if m := b.records.table.Mark(blue, nodeA); m != whole.UpTo {
-		t.Errorf("b's mark is %v", m)
+		t.Errorf("b's mark is %v, want %v", m, whole.UpTo)
 	}
 }
 
-// A node does not acknowledge a record until its kernel has it, and is reported as silent.
-func TestSilentNodesAreNamed(t *testing.T) {
+// A node does not acknowledge a record until its kernel has it, and is reported as unacknowledged.
+func TestPublishReportsUnacknowledgedPeers(t *testing.T) {
 	a, b := pair(t, false)
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	silent, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA))
-	if err != nil || !slices.Equal(silent, []overlay.NodeID{nodeB}) {
-		t.Errorf("silent %v, %v; want b", silent, err)
+	unacked, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA))
+	if err != nil || !slices.Equal(unacked, []overlay.NodeID{nodeB}) {
+		t.Errorf("Publish: unacknowledged by %v, error %v; want only b", unacked, err)
 	}
 	waitUntil(t, "b has the record anyway", func() bool { return len(b.Claims(blue)) == 1 })
 }
 
-// A participant with an unknown address is reported as silent, and gets the record once it joins.
+// A participant with an unknown address is reported as unacknowledged, and gets the record once it
+// joins.
 func TestParticipantWithUnknownAddress(t *testing.T) {
 	a := node(t, nodeA, true)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	silent, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA))
-	if err != nil || !slices.Equal(silent, []overlay.NodeID{nodeB}) {
-		t.Errorf("silent %v, %v; want b", silent, err)
+	unacked, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA))
+	if err != nil || !slices.Equal(unacked, []overlay.NodeID{nodeB}) {
+		t.Errorf("Publish: unacknowledged by %v, error %v; want only b", unacked, err)
 	}
 	b := node(t, nodeB, true)
 	if err := b.Join(t.Context(), []netip.AddrPort{a.Advertised()}); err != nil {
@@ -351,7 +352,7 @@ func TestIntroduce(t *testing.T) {
 	}
 	waitUntil(t, "b knows c", func() bool { _, ok := b.Nodes()[nodeC]; return ok })
 	if len(c.Nodes()) != 3 {
-		t.Errorf("c knows %d nodes", len(c.Nodes()))
+		t.Errorf("c knows %d nodes, want 3", len(c.Nodes()))
 	}
 }
 
@@ -366,14 +367,14 @@ func TestAddressChangesOwner(t *testing.T) {
 	}
 	before := b.Revision()
 	ip := netip.MustParseAddr("10.0.0.2")
-	later := mustSign(t, overlay.DomainLease, sign, overlay.Lease{
-		V: 1, Place: place, Network: blue, Node: nodeB, Key: public(seed(string(nodeB))), Index: 9, Grants: []overlay.GrantedRange{{First: ip, Last: ip, Index: 9}},
+	later := mustSign(t, overlay.DomainLease, signingKey, overlay.Lease{
+		V: 1, Place: testPlace, Network: blue, Node: nodeB, Key: public(keyFor(string(nodeB))), Index: 9, Grants: []overlay.GrantedRange{{First: ip, Last: ip, Index: 9}},
 	})
 	if _, err := b.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeB, 1, "10.0.0.2", nil)}, later); err != nil {
 		t.Fatal(err)
 	}
 	if c := b.Claims(blue); len(c) != 1 || c[0].Record.Owner != nodeB {
-		t.Errorf("b has %v", c)
+		t.Errorf("b has claims %v, want exactly one", c)
 	}
 	if b.Revision() == before {
 		t.Error("the revision did not change when a's claim was superseded")
@@ -412,7 +413,7 @@ func TestRefresh(t *testing.T) {
 		t.Fatal(err)
 	}
 	if c := b.Claims(blue); len(c) != 1 {
-		t.Errorf("b has %v", c)
+		t.Errorf("b has claims %v, want exactly one", c)
 	}
 	if err := a.Close(); err != nil {
 		t.Fatal(err)
@@ -423,20 +424,20 @@ func TestRefresh(t *testing.T) {
 }
 
 // Invalid records are counted and change nothing.
-func TestRefusedRecords(t *testing.T) {
+func TestInvalidRecordsAreRejected(t *testing.T) {
 	good := endpoint(t, nodeA, 1, "10.0.0.2", nil)
 	forged := good
 	forged.Sig = slices.Clone(good.Sig)
 	forged.Sig[0] ^= 1
-	stranger := mustSign(t, overlay.DomainLease, seed("stranger"), overlay.Lease{V: 1, Place: place, Network: blue, Node: nodeA, Key: public(seed(string(nodeA)))})
+	untrusted := mustSign(t, overlay.DomainLease, keyFor("stranger"), overlay.Lease{V: 1, Place: testPlace, Network: blue, Node: nodeA, Key: public(keyFor(string(nodeA)))})
 	cases := []struct {
 		name          string
-		stated, lease overlay.Signed
+		record, lease overlay.Signed
 	}{
 		{"wrong signature", forged, lease(t, nodeA)},
 		{"address outside the lease", endpoint(t, nodeA, 1, "10.0.0.99", nil), lease(t, nodeA)},
 		{"another node's lease", endpoint(t, nodeB, 1, "10.0.0.2", nil), lease(t, nodeA)},
-		{"lease with an unknown signer", good, stranger},
+		{"lease with an unknown signer", good, untrusted},
 	}
 	n := node(t, nodeB, true)
 	for _, tc := range cases {
@@ -444,7 +445,7 @@ func TestRefusedRecords(t *testing.T) {
 			before := n.Counters()["records refused: "+string(overlay.Denied)]
 			n.records.merge(nodeA, []part{{Network: blue, Batches: []batch{{
 				Owner: nodeA, UpTo: overlay.Version{Incarnation: 1, Number: 9},
-				Leases: []overlay.Signed{tc.lease}, Records: []record{{Signed: tc.stated}},
+				Leases: []overlay.Signed{tc.lease}, Records: []record{{Signed: tc.record}},
 			}}}})
 			if c := n.Claims(blue); len(c) > 0 {
 				t.Errorf("the record was accepted: %v", c)
@@ -464,10 +465,10 @@ func TestGiveFrameIsBounded(t *testing.T) {
 	n := node(t, nodeB, true)
 	n.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: {nodeA, nodeB, nodeC}}, nil)
 	var claims []overlay.Claim
-	under, key := lease(t, nodeA), overlay.KeyIDOf(public(seed(string(nodeA))))
+	signedLease, key := lease(t, nodeA), overlay.KeyIDOf(public(keyFor(string(nodeA))))
 	for i := range 60_000 {
-		c := overlay.Claim{Lease: under, Record: overlay.Record{
-			V: 1, Place: place, Network: blue, Owner: nodeA, Endpoint: overlay.EndpointID(fmt.Sprintf("%032x", i+1)), Workload: "web", Incarnation: 1, Number: uint64(i + 1), Deleted: true,
+		c := overlay.Claim{Lease: signedLease, Record: overlay.Record{
+			V: 1, Place: testPlace, Network: blue, Owner: nodeA, Endpoint: overlay.EndpointID(fmt.Sprintf("%032x", i+1)), Workload: "web", Incarnation: 1, Number: uint64(i + 1), Deleted: true,
 		}}
 		b, err := json.Marshal(c.Record)
 		if err != nil {
@@ -486,8 +487,8 @@ func TestGiveFrameIsBounded(t *testing.T) {
 		t.Fatal(err)
 	}
 	up := give.Networks[0].Batches[0]
-	if len(b) > maxGive || len(b) < maxGive/2 || !give.More || up.UpTo.Number != uint64(len(up.Records)) {
-		t.Errorf("limit %d: got %d bytes, up to %v in %d records; more: %v", maxGive, len(b), up.UpTo, len(up.Records), give.More)
+	if len(b) > maxRecordBytes || len(b) < maxRecordBytes/2 || !give.More || up.UpTo.Number != uint64(len(up.Records)) {
+		t.Errorf("limit %d: got %d bytes, up to %v in %d records; more: %v", maxRecordBytes, len(b), up.UpTo, len(up.Records), give.More)
 	}
 }
 
@@ -499,8 +500,8 @@ func TestManagerKeepsEarlyRecords(t *testing.T) {
 	b.SetParticipants(nil, managers)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	if silent, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA)); err != nil || len(silent) > 0 {
-		t.Fatalf("silent %v, %v", silent, err)
+	if unacked, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA)); err != nil || len(unacked) > 0 {
+		t.Fatalf("Publish: unacknowledged by %v, error %v; want neither", unacked, err)
 	}
 	for _, step := range []struct {
 		networks map[overlay.NetworkID][]overlay.NodeID
@@ -513,22 +514,22 @@ func TestManagerKeepsEarlyRecords(t *testing.T) {
 	} {
 		b.SetParticipants(step.networks, managers)
 		if c := b.Claims(blue); len(c) != step.want {
-			t.Errorf("with networks %v it has %v", step.networks, c)
+			t.Errorf("with networks %v: got claims %v, want %d", step.networks, c, step.want)
 		}
 	}
 }
 
-func TestARemovedNodeIsForgotten(t *testing.T) {
+func TestRemovalDropsNodeAndRecords(t *testing.T) {
 	a, b := pair(t, true)
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
 	if _, err := a.Publish(ctx, blue, []overlay.Signed{endpoint(t, nodeA, 1, "10.0.0.2", nil)}, lease(t, nodeA)); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.AddRemoval(mustSign(t, overlay.DomainRemoval, seed("stranger"), overlay.Removal{V: 1, Place: place, Node: nodeA})); err == nil {
+	if err := b.AddRemoval(mustSign(t, overlay.DomainRemoval, keyFor("stranger"), overlay.Removal{V: 1, Place: testPlace, Node: nodeA})); err == nil {
 		t.Errorf("a removal that the managers did not sign was accepted")
 	}
-	if err := b.AddRemoval(mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: nodeA, Index: 9})); err != nil {
+	if err := b.AddRemoval(mustSign(t, overlay.DomainRemoval, signingKey, overlay.Removal{V: 1, Place: testPlace, Node: nodeA, Index: 9})); err != nil {
 		t.Fatal(err)
 	}
 	if len(b.Claims(blue)) > 0 || len(b.Nodes()) != 1 {
@@ -544,10 +545,10 @@ func TestMemberAddressMustMatchRecord(t *testing.T) {
 	newer := slices.Clone(meta)
 	newer[len(newer)-1]++
 	for _, tc := range []struct {
-		name   string
-		addr   netip.AddrPort
-		meta   []byte
-		passes bool
+		name     string
+		addr     netip.AddrPort
+		meta     []byte
+		accepted bool
 	}{
 		{"its own", at, meta, true},
 		{"its own, as an IPv6 address", netip.AddrPortFrom(netip.AddrFrom16(at.Addr().As16()), at.Port()), meta, true},
@@ -559,7 +560,7 @@ func TestMemberAddressMustMatchRecord(t *testing.T) {
 		before := a.Counters()["members refused: another address than their record"]
 		err := delegate{a}.NotifyAlive(&memberlist.Node{Name: string(nodeB), Addr: tc.addr.Addr().AsSlice(), Port: tc.addr.Port(), Meta: tc.meta})
 		after := a.Counters()["members refused: another address than their record"]
-		if (err == nil) != tc.passes || (after > before) == tc.passes {
+		if (err == nil) != tc.accepted || (after > before) == tc.accepted {
 			t.Errorf("%s: %v, counted %d", tc.name, err, after-before)
 		}
 	}
@@ -576,7 +577,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-func TestNoKeys(t *testing.T) {
+func TestNewRequiresKey(t *testing.T) {
 	if _, err := New(Config{Self: nodeA, Log: slog.New(slog.DiscardHandler)}); err == nil {
 		t.Error("gossip started without a key")
 	}

@@ -29,18 +29,18 @@ import (
 //
 // If costs are set, each host has one core, which does its sending and receiving in sequence.
 type lan struct {
-	delay, jitter time.Duration // one-way latency is delay plus up to jitter
-	loss, twice   float64       // probabilities of dropping and duplicating a packet
-	mtu           int           // larger packets are dropped, as if fragments were blocked
-	cost          costs
+	delay, jitter     time.Duration // one-way latency is delay plus up to jitter
+	loss, duplication float64       // probabilities of dropping and duplicating a packet
+	mtu               int           // larger packets are dropped, as if fragments were blocked
+	cost              costs
 
-	mu    sync.Mutex
-	cut   func(from, to overlay.NodeID) bool
-	hosts map[string]*host
-	sent  int // packets
-	large int // packets above the MTU
-	over  int // packets dropped because the receiver was busy
-	frame int // bytes of the largest frame on a stream
+	mu           sync.Mutex
+	cut          func(from, to overlay.NodeID) bool
+	hosts        map[string]*host
+	sent         int // packets
+	oversized    int // packets above the MTU
+	overflows    int // packets dropped because the receiver was busy
+	largestFrame int // bytes of the largest frame on a stream
 
 	dials atomic.Int64 // streams opened for exchanges
 }
@@ -49,17 +49,17 @@ type lan struct {
 type costs struct {
 	packet     time.Duration // to send or receive one packet
 	streamByte float64       // ns to send or receive one byte on a stream
-	takeByte   float64       // ns to decode, verify and merge one byte; charged for all input
+	mergeByte  float64       // ns to decode, verify and merge one byte; charged for all input
 	handshake  time.Duration // per stream, on each side
 }
 
 const (
-	mss        = 1440
-	headers    = 28 // IPv4 and UDP headers
-	rto        = 200 * time.Millisecond
-	rtoSYN     = time.Second
-	rtoMost    = time.Minute
-	socketRoom = 256 // packets that fit in Linux's default socket buffer
+	mss              = 1440
+	headers          = 28 // IPv4 and UDP headers
+	rto              = 200 * time.Millisecond
+	rtoSYN           = time.Second
+	rtoMax           = time.Minute
+	socketBufferSize = 256 // packets that fit in Linux's default socket buffer
 )
 
 func newLAN() *lan {
@@ -78,8 +78,8 @@ func (l *lan) partition(cut func(from, to overlay.NodeID) bool) {
 
 func (l *lan) heal() { l.partition(func(_, _ overlay.NodeID) bool { return false }) }
 
-// loses reports whether a packet is dropped.
-func (l *lan) loses(from, to overlay.NodeID) bool {
+// drops reports whether a packet is dropped.
+func (l *lan) drops(from, to overlay.NodeID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.cut(from, to) || rand.Float64() < l.loss
@@ -105,11 +105,11 @@ type host struct {
 	closed  chan struct{}
 	once    sync.Once
 
-	dialling atomic.Int64 // exchange streams being opened
+	dialing atomic.Int64 // exchange streams being opened
 
-	mu      sync.Mutex
-	free    time.Time // when the core finishes its queued work
-	waiting int       // packets in the socket buffer
+	mu        sync.Mutex
+	busyUntil time.Time // when the core finishes its queued work
+	waiting   int       // packets in the socket buffer
 }
 
 var _ wire = (*host)(nil)
@@ -135,11 +135,11 @@ func (h *host) work(d time.Duration, perByte float64, size int) time.Duration {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	now := time.Now()
-	if h.free.Before(now) {
-		h.free = now
+	if h.busyUntil.Before(now) {
+		h.busyUntil = now
 	}
-	h.free = h.free.Add(d)
-	return h.free.Sub(now)
+	h.busyUntil = h.busyUntil.Add(d)
+	return h.busyUntil.Sub(now)
 }
 
 func (h *host) WriteTo(b []byte, addr string) (time.Time, error) {
@@ -148,16 +148,16 @@ func (h *host) WriteTo(b []byte, addr string) (time.Time, error) {
 	h.lan.mu.Lock()
 	h.lan.sent++
 	copies := 1
-	if rand.Float64() < h.lan.twice {
+	if rand.Float64() < h.lan.duplication {
 		copies = 2
 	}
 	if len(b)+headers > h.lan.mtu {
-		h.lan.large++
+		h.lan.oversized++
 		copies = 0
 	}
 	h.lan.mu.Unlock()
 	for range copies {
-		if to == nil || h.lan.loses(h.id, to.id) {
+		if to == nil || h.lan.drops(h.id, to.id) {
 			continue
 		}
 		p := &memberlist.Packet{Buf: bytes.Clone(b), From: net.UDPAddrFromAddrPort(h.at)}
@@ -169,18 +169,18 @@ func (h *host) WriteTo(b []byte, addr string) (time.Time, error) {
 // arrive puts a packet in the socket buffer and charges the core for reading it.
 func (h *host) arrive(p *memberlist.Packet) {
 	h.mu.Lock()
-	full := h.waiting >= socketRoom
+	full := h.waiting >= socketBufferSize
 	if !full {
 		h.waiting++
 	}
 	h.mu.Unlock()
 	if full {
 		h.lan.mu.Lock()
-		h.lan.over++
+		h.lan.overflows++
 		h.lan.mu.Unlock()
 		return
 	}
-	time.Sleep(h.work(h.lan.cost.packet, h.lan.cost.takeByte, len(p.Buf)))
+	time.Sleep(h.work(h.lan.cost.packet, h.lan.cost.mergeByte, len(p.Buf)))
 	h.mu.Lock()
 	h.waiting--
 	h.mu.Unlock()
@@ -194,37 +194,37 @@ func (h *host) arrive(p *memberlist.Packet) {
 
 func (h *host) Dial(ctx context.Context, addr string, node overlay.NodeID) (net.Conn, error) {
 	h.lan.dials.Add(1)
-	h.dialling.Add(1)
-	defer h.dialling.Add(-1)
-	near, far, to, err := h.connect(ctx, addr)
+	h.dialing.Add(1)
+	defer h.dialing.Add(-1)
+	local, remote, to, err := h.connect(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
 	if to.id != node {
 		return nil, fmt.Errorf("%s is not node %s", addr, node)
 	}
-	give(to, to.syncs, stream{far, h.id})
-	return near, nil
+	handOver(to, to.syncs, stream{remote, h.id})
+	return local, nil
 }
 
 func (h *host) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	near, far, to, err := h.connect(ctx, addr)
+	local, remote, to, err := h.connect(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
-	give(to, to.streams, net.Conn(far))
-	return near, nil
+	handOver(to, to.streams, net.Conn(remote))
+	return local, nil
 }
 
-// give delivers a stream to the server when the last handshake message arrives.
-func give[C io.Closer](h *host, takers chan<- C, c C) {
+// handOver delivers a stream to the server when the last handshake message arrives.
+func handOver[C io.Closer](h *host, accepted chan<- C, c C) {
 	time.AfterFunc(h.lan.oneWay(), func() {
-		late := time.NewTimer(handshakeTime)
+		late := time.NewTimer(handshakeTimeout)
 		defer late.Stop()
 		select {
-		case takers <- c:
+		case accepted <- c:
 		case <-late.C:
 			c.Close()
 		case <-h.closed:
@@ -235,8 +235,8 @@ func give[C io.Closer](h *host, takers chan<- C, c C) {
 }
 
 // connect simulates the TCP and TLS 1.3 handshakes, which take two round trips.
-func (h *host) connect(ctx context.Context, addr string) (near, far net.Conn, to *host, err error) {
-	if err := h.meet(ctx, addr); err != nil {
+func (h *host) connect(ctx context.Context, addr string) (local, remote net.Conn, to *host, err error) {
+	if err := h.tcpHandshake(ctx, addr); err != nil {
 		return nil, nil, nil, err
 	}
 	if to = h.lan.host(addr); to == nil {
@@ -258,12 +258,12 @@ func (h *host) connect(ctx context.Context, addr string) (near, far net.Conn, to
 		<-to.slots
 		return nil, nil, nil, err
 	}
-	there, back := newFlow(h, to), newFlow(to, h)
-	return &conn{in: back, out: there, at: h.at, to: to.at}, &conn{in: there, out: back, at: to.at, to: h.at}, to, nil
+	forward, back := newFlow(h, to), newFlow(to, h)
+	return &conn{in: back, out: forward, at: h.at, to: to.at}, &conn{in: forward, out: back, at: to.at, to: h.at}, to, nil
 }
 
-// meet blocks until the first of the parallel connection attempts succeeds.
-func (h *host) meet(ctx context.Context, addr string) error {
+// tcpHandshake blocks until the first of the parallel connection attempts succeeds.
+func (h *host) tcpHandshake(ctx context.Context, addr string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan error, maxConnects)
 	var all sync.WaitGroup
@@ -271,7 +271,7 @@ func (h *host) meet(ctx context.Context, addr string) error {
 	defer cancel()
 	for i := range maxConnects {
 		all.Go(func() {
-			err := pause(ctx, time.Duration(i)*connectEvery)
+			err := pause(ctx, time.Duration(i)*connectStagger)
 			if err == nil {
 				err = h.roundTrip(ctx, addr, rtoSYN, 1)
 			}
@@ -283,11 +283,11 @@ func (h *host) meet(ctx context.Context, addr string) error {
 
 // roundTrip blocks until one attempt gets through in both directions.
 func (h *host) roundTrip(ctx context.Context, addr string, again time.Duration, segments int) error {
-	for ; ; again = min(2*again, rtoMost) {
+	for ; ; again = min(2*again, rtoMax) {
 		lost := false
 		to := h.lan.host(addr)
 		for range segments + 1 {
-			lost = lost || (to != nil && (h.lan.loses(h.id, to.id) || h.lan.loses(to.id, h.id)))
+			lost = lost || (to != nil && (h.lan.drops(h.id, to.id) || h.lan.drops(to.id, h.id)))
 		}
 		if !lost {
 			return pause(ctx, h.lan.oneWay()+h.lan.oneWay())
@@ -331,14 +331,14 @@ func (h *host) Shutdown() error {
 type flow struct {
 	from, to *host
 
-	mu    sync.Mutex
-	next  int            // segments sent
-	due   int            // segments received in order
-	early map[int][]byte // segments received out of order
-	data  []byte
-	eof   bool // the writer has closed
-	gone  bool // the reader has closed
-	wake  wake.Signal
+	mu       sync.Mutex
+	next     int            // segments sent
+	received int            // segments received in order
+	early    map[int][]byte // segments received out of order
+	data     []byte
+	eof      bool // the writer has closed
+	gone     bool // the reader has closed
+	wake     wake.Signal
 }
 
 func newFlow(from, to *host) *flow {
@@ -351,8 +351,8 @@ func (f *flow) transmit(seq int, seg []byte, again time.Duration) {
 	gone := f.gone
 	f.mu.Unlock()
 	switch {
-	case gone || again > rtoMost:
-	case f.from.lan.loses(f.from.id, f.to.id):
+	case gone || again > rtoMax:
+	case f.from.lan.drops(f.from.id, f.to.id):
 		time.AfterFunc(again, func() { f.transmit(seq, seg, 2*again) })
 	default:
 		time.AfterFunc(f.from.lan.oneWay(), func() { f.arrive(seq, seg) })
@@ -363,24 +363,24 @@ func (f *flow) arrive(seq int, seg []byte) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.early[seq] = seg
-	for s, ok := f.early[f.due]; ok; s, ok = f.early[f.due] {
-		delete(f.early, f.due)
-		f.due++
+	for s, ok := f.early[f.received]; ok; s, ok = f.early[f.received] {
+		delete(f.early, f.received)
+		f.received++
 		c := f.from.lan.cost
-		if wait := f.to.work(0, c.streamByte+c.takeByte, len(s)); wait == 0 {
-			f.taken(s)
+		if wait := f.to.work(0, c.streamByte+c.mergeByte, len(s)); wait == 0 {
+			f.deliver(s)
 		} else {
 			time.AfterFunc(wait, func() { // stays in order, because the core is sequential
 				f.mu.Lock()
 				defer f.mu.Unlock()
-				f.taken(s)
+				f.deliver(s)
 			})
 		}
 	}
 }
 
-// taken delivers a segment to the reader. The caller must hold mu.
-func (f *flow) taken(seg []byte) {
+// deliver passes a segment to the reader. The caller must hold mu.
+func (f *flow) deliver(seg []byte) {
 	f.data = append(f.data, seg...)
 	f.eof = f.eof || len(seg) == 0
 	f.wake.Send()
@@ -442,7 +442,7 @@ func (c *conn) Write(b []byte) (int, error) {
 		return 0, net.ErrClosed
 	}
 	c.out.from.lan.mu.Lock()
-	c.out.from.lan.frame = max(c.out.from.lan.frame, len(b))
+	c.out.from.lan.largestFrame = max(c.out.from.lan.largestFrame, len(b))
 	c.out.from.lan.mu.Unlock()
 	for rest := b; len(rest) > 0; {
 		seg := rest[:min(mss, len(rest))]

@@ -9,49 +9,50 @@ import (
 type connLimiter[S comparable] struct {
 	maxTotal, maxPerSource int
 
-	mu    sync.Mutex
-	total int
-	of    map[S]*sourceState
+	mu      sync.Mutex
+	total   int
+	sources map[S]*sourceState
 }
 
 type sourceState struct {
-	n    int
-	turn chan struct{} // semaphore of size 1 that serializes the source's large reads
+	n          int
+	largeReads chan struct{} // semaphore of size 1 that serializes the source's large reads
 }
 
-func newConnLimiter[S comparable](all, each int) *connLimiter[S] {
-	return &connLimiter[S]{maxTotal: all, maxPerSource: each, of: map[S]*sourceState{}}
+func newConnLimiter[S comparable](total, perSource int) *connLimiter[S] {
+	return &connLimiter[S]{maxTotal: total, maxPerSource: perSource, sources: map[S]*sourceState{}}
 }
 
-// enter reserves a slot for the source until leave is called. It returns nil if a limit is reached.
-func (g *connLimiter[S]) enter(from S) *sourceState {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	v := g.of[from]
+// acquire reserves a slot for the source until release is called. It returns nil if a limit is
+// reached.
+func (l *connLimiter[S]) acquire(from S) *sourceState {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	v := l.sources[from]
 	if v == nil {
-		v = &sourceState{turn: make(chan struct{}, 1)}
+		v = &sourceState{largeReads: make(chan struct{}, 1)}
 	}
-	if g.total >= g.maxTotal || v.n >= g.maxPerSource {
+	if l.total >= l.maxTotal || v.n >= l.maxPerSource {
 		return nil
 	}
-	g.total++
+	l.total++
 	v.n++
-	g.of[from] = v
+	l.sources[from] = v
 	return v
 }
 
-func (g *connLimiter[S]) leave(from S) {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.total--
-	if g.of[from].n--; g.of[from].n == 0 {
-		delete(g.of, from)
+func (l *connLimiter[S]) release(from S) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.total--
+	if l.sources[from].n--; l.sources[from].n == 0 {
+		delete(l.sources, from)
 	}
 }
 
 const (
-	logEvery   = time.Minute
-	maxLogKeys = 1024
+	logInterval = time.Minute
+	maxLogKeys  = 1024
 )
 
 // logLimiter rate-limits repeated log messages.
@@ -61,23 +62,23 @@ type logLimiter struct {
 }
 
 // allow reports whether the message with the given key may be logged, which is once a minute.
-func (s *logLimiter) allow(what string) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if at, ok := s.logged[what]; ok && time.Since(at) < logEvery {
+func (l *logLimiter) allow(key string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if at, ok := l.logged[key]; ok && time.Since(at) < logInterval {
 		return false
 	}
-	for old, at := range s.logged {
-		if time.Since(at) >= logEvery {
-			delete(s.logged, old)
+	for old, at := range l.logged {
+		if time.Since(at) >= logInterval {
+			delete(l.logged, old)
 		}
 	}
-	if len(s.logged) >= maxLogKeys {
+	if len(l.logged) >= maxLogKeys {
 		return false
 	}
-	if s.logged == nil {
-		s.logged = map[string]time.Time{}
+	if l.logged == nil {
+		l.logged = map[string]time.Time{}
 	}
-	s.logged[what] = time.Now()
+	l.logged[key] = time.Now()
 	return true
 }

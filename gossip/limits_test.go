@@ -39,7 +39,7 @@ func (l *logBuffer) has(parts ...string) bool {
 }
 
 // An oversized frame is rejected before it is read, and the log names the sender and the limit.
-func TestAFrameWithoutEnd(t *testing.T) {
+func TestOversizedFrameIsRejected(t *testing.T) {
 	log := &logBuffer{}
 	a, b := node(t, nodeA, true), nodeWith(t, nodeB, true, slog.New(slog.NewTextHandler(log, nil)))
 	c, err := a.wire.Dial(t.Context(), hostPort(b.Advertised()), nodeB)
@@ -59,14 +59,14 @@ func TestAFrameWithoutEnd(t *testing.T) {
 func TestFrameOfEmptyElementsIsRejected(t *testing.T) {
 	b := []byte(`{"v":1,"kind":"nodes","from":"` + string(nodeA) + `","nodes":[{}` + strings.Repeat(",{}", 1<<20) + `]}`)
 	if _, err := decode(b); overlay.KindOf(err) != overlay.Exhausted || !strings.Contains(err.Error(), "at most one per 16") {
-		t.Errorf("%v", err)
+		t.Errorf("decode returned %v, want an error that names the limit", err)
 	}
 }
 
 // A frame is large enough for the biggest clusters: a node that knows 1,000 nodes and is in 10,000
 // networks, each with two other participants.
-func TestALargeClusterHasRoom(t *testing.T) {
-	f := frame{V: version, Kind: kindAsk, From: nodeA, Held: map[overlay.NodeID]uint64{}}
+func TestLargeClusterDigestFitsInFrame(t *testing.T) {
+	f := frame{V: version, Kind: kindAsk, From: nodeA, NodeNumbers: map[overlay.NodeID]uint64{}}
 	under := lease(t, nodeA)
 	for i := range 10_000 {
 		d := table.Digest{}
@@ -76,7 +76,7 @@ func TestALargeClusterHasRoom(t *testing.T) {
 		f.Networks = append(f.Networks, part{Network: overlay.NetworkID(fmt.Sprintf("%032x", i)), Digest: d, Lease: &under})
 	}
 	for i := range 1000 {
-		f.Held[nodeID(i)] = 1
+		f.NodeNumbers[nodeID(i)] = 1
 	}
 	b, err := json.Marshal(f)
 	if err != nil {
@@ -86,8 +86,8 @@ func TestALargeClusterHasRoom(t *testing.T) {
 	if g, err := decode(b); len(b) > maxFrame || err != nil || len(g.Networks) != len(f.Networks) {
 		t.Errorf("%d bytes, limit %d: %v", len(b), maxFrame, err)
 	}
-	for _, id := range slices.Collect(maps.Keys(f.Held)) { // the shortest possible elements
-		f.Held[id] = 0
+	for _, id := range slices.Collect(maps.Keys(f.NodeNumbers)) { // the shortest possible elements
+		f.NodeNumbers[id] = 0
 	}
 	f.Networks = nil
 	if b, err = json.Marshal(f); err == nil {
@@ -99,7 +99,7 @@ func TestALargeClusterHasRoom(t *testing.T) {
 }
 
 // A node that opens streams and sends nothing does not block other nodes' exchanges.
-func TestSilentExchanges(t *testing.T) {
+func TestIdleStreamsDoNotBlockExchanges(t *testing.T) {
 	t.Parallel()
 	a, b, c := node(t, nodeA, true), node(t, nodeB, true), node(t, nodeC, true)
 	for range 40 {
@@ -113,7 +113,7 @@ func TestSilentExchanges(t *testing.T) {
 	c.AddNodes([]overlay.SignedNode{b.SignedNodes()[nodeB]})
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 	defer cancel()
-	if err := c.exchange(ctx, nodeB, dialTime); err != nil {
+	if err := c.exchange(ctx, nodeB, exchangeDialTimeout); err != nil {
 		t.Error(err)
 	}
 }

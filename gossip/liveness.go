@@ -11,9 +11,9 @@ import (
 )
 
 const (
-	probeEvery   = time.Second // between probes of a node that memberlist reports dead
-	probeTimeout = time.Second // for one probe
-	maxProbes    = 16          // concurrent probes
+	baseProbeInterval = time.Second // between probes of a node that memberlist reports dead
+	probeTimeout      = time.Second // for one probe
+	maxProbes         = 16          // concurrent probes
 )
 
 // liveness decides which nodes are suspended. memberlist is only a hint, because any member can
@@ -173,11 +173,11 @@ func (l *liveness) probeSuspect(ctx context.Context, id overlay.NodeID, d *suspi
 			l.probeOnce(ctx, id, d)
 		}
 		every := l.probeInterval()
-		again := time.NewTimer(every/2 + rand.N(every))
+		retry := time.NewTimer(every/2 + rand.N(every))
 		select {
-		case <-again.C:
+		case <-retry.C:
 		case <-ctx.Done():
-			again.Stop()
+			retry.Stop()
 			return
 		}
 	}
@@ -187,11 +187,11 @@ func (l *liveness) probeSuspect(ctx context.Context, id overlay.NodeID, d *suspi
 // probes together to four a second.
 func (l *liveness) probeInterval() time.Duration {
 	if !l.nodes.IsLarge() {
-		return probeEvery
+		return baseProbeInterval
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return max(probeEvery, time.Duration(len(l.suspicions))*probeEvery/4)
+	return max(baseProbeInterval, time.Duration(len(l.suspicions))*baseProbeInterval/4)
 }
 
 // probeOnce probes a node, and suspends or resumes it accordingly.

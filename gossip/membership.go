@@ -147,9 +147,9 @@ func (m *membership) withStream(
 	if err != nil {
 		return err
 	}
-	dialling, cancel := context.WithTimeout(ctx, dialTimeout)
+	dialCtx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	c, err := m.wire.Dial(dialling, at, with)
+	c, err := m.wire.Dial(dialCtx, at, with)
 	if err != nil {
 		return overlay.Errorf(overlay.Unavailable, "failed to connect to the gossip port of node %s at %s: %w",
 			with.Short(), at, err)
@@ -192,8 +192,8 @@ func (d delegate) NotifyJoin(m *memberlist.Node) {
 	d.n.liveness.setMember(id, true)
 	d.n.liveness.markAlive(id)
 	// A peer that has missed an update since it was last current is in the backlog already.
-	_, earlier := d.n.earlier[id]
-	if d.n.IsLarge() && (!earlier || d.n.backlog.isCurrent(id, 0)) && !d.isOutdated(m) {
+	_, initial := d.n.initialNodes[id]
+	if d.n.IsLarge() && (!initial || d.n.backlog.isCurrent(id, 0)) && !d.isOutdated(m) {
 		d.n.backlog.markAnswered(id)
 		return
 	}
@@ -222,26 +222,26 @@ func (d delegate) NotifyLeave(m *memberlist.Node) {
 // NotifyAlive implements memberlist.AliveDelegate. Any member can announce any node at any address,
 // so the node must have been admitted by the managers. Its address must match its record or, until
 // that arrives, the cluster state. A node that is rejected too early is announced again by the next
-// message, or found by Seek.
+// message, or found by JoinNode.
 func (d delegate) NotifyAlive(m *memberlist.Node) error {
-	id, claims := overlay.NodeID(m.Name), netip.AddrPortFrom(addrOf(m.Addr), m.Port)
+	id, announced := overlay.NodeID(m.Name), netip.AddrPortFrom(addrOf(m.Addr), m.Port)
 	refuse := func(why, format string, args ...any) error {
 		d.n.count("members refused: " + why)
 		return overlay.Errorf(overlay.Denied, format, args...)
 	}
-	if d.n.isRefused(id) {
+	if d.n.isRemovedAnywhere(id) {
 		return refuse("removed", "node %.32q was removed from the cluster", id)
 	}
-	at, there := d.n.expectedAddress(id)
+	at, found := d.n.expectedAddress(id)
 	if id == d.n.Self {
-		at, there = d.n.Advertised(), true
+		at, found = d.n.Advertised(), true
 	}
-	if !there {
+	if !found {
 		return refuse("unknown to the managers", "node %.32q is not in the cluster state", id)
 	}
-	if claims != at {
+	if announced != at {
 		return refuse("another address than their record",
-			"node %s was announced at %s, but its address is %s", id.Short(), claims, at)
+			"node %s was announced at %s, but its address is %s", id.Short(), announced, at)
 	}
 	return nil
 }

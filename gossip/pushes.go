@@ -21,30 +21,30 @@ import (
 )
 
 const (
-	retryFirst = 15 * time.Millisecond // first retry interval; doubles up to retryMax
-	retryMax   = 250 * time.Millisecond
-	pushTime   = 2 * time.Second // after this, delivery is left to an exchange
-	pushTurns  = 8               // pushes in their first attempt; the rest are queued
-	packAbove  = 16              // queue length above which pushes are merged and streamed
-	pushWidth  = 64              // concurrent push streams
-	streamTime = 5 * time.Second
-	maxLate    = 1 << 20 // how many pushes back an acknowledgement is still valid
+	retryFirst       = 15 * time.Millisecond // first retry interval; doubles up to retryMax
+	retryMax         = 250 * time.Millisecond
+	pushTimeout      = 2 * time.Second // after this, delivery is left to an exchange
+	maxFirstAttempts = 8               // pushes in their first attempt; the rest are queued
+	mergeThreshold   = 16              // queue length above which pushes are merged and streamed
+	maxPushStreams   = 64              // concurrent push streams
+	streamTimeout    = 5 * time.Second
+	ackWindow        = 1 << 20 // how many pushes back an acknowledgement is still valid
 )
 
 // pushes sends updates to peers immediately and retries until they are acknowledged.
 type pushes struct {
-	self     overlay.NodeID
-	log      *slog.Logger
-	life     *lifetime
-	nodes    *directory
-	records  *records
-	liveness *liveness
-	backlog  *backlog
-	members  *membership
-	secret   [32]byte      // derives the per-peer push IDs; see number
-	streams  chan struct{} // limits concurrent streams
-	turns    chan struct{} // limits pushes in their first attempt
-	took     histogram.Durations
+	self          overlay.NodeID
+	log           *slog.Logger
+	life          *lifetime
+	nodes         *directory
+	records       *records
+	liveness      *liveness
+	backlog       *backlog
+	members       *membership
+	secret        [32]byte      // derives the per-peer push IDs; see peerPushID
+	streams       chan struct{} // limits concurrent streams
+	firstAttempts chan struct{} // limits pushes in their first attempt
+	took          histogram.Durations
 
 	mu       sync.Mutex
 	pending  map[uint64]*push
@@ -60,8 +60,8 @@ type push struct {
 	network   overlay.NetworkID
 	claims    []overlay.Claim
 	short     []byte  // short form for the first attempt, or nil; see shortPush
-	packs     []*push // the pushes that were merged into this one
-	waits     map[overlay.NodeID]bool
+	merged    []*push // the pushes that were merged into this one
+	unacked   map[overlay.NodeID]bool
 	streams   map[overlay.NodeID]bool // peers with a stream in progress or queued
 	abandoned bool                    // the caller has stopped waiting
 	done      chan struct{}           // closed when waits is empty
@@ -77,11 +77,11 @@ func newPushes(
 	p := &pushes{
 		self: c.Self, log: c.Log, life: life, nodes: nodes, records: records, liveness: liveness,
 		backlog: backlog, members: members,
-		streams:  make(chan struct{}, pushWidth),
-		turns:    make(chan struct{}, pushTurns),
-		pending:  map[uint64]*push{},
-		requests: map[uint64]request{},
-		last:     rand.Uint64N(1 << 52),
+		streams:       make(chan struct{}, maxPushStreams),
+		firstAttempts: make(chan struct{}, maxFirstAttempts),
+		pending:       map[uint64]*push{},
+		requests:      map[uint64]request{},
+		last:          rand.Uint64N(1 << 52),
 	}
 	_, _ = cryptorand.Read(p.secret[:]) // never fails
 	return p
@@ -90,7 +90,7 @@ func newPushes(
 // publish pushes claims to a network's audience. See Node.Publish for when it returns.
 func (s *pushes) publish(
 	ctx context.Context, network overlay.NetworkID, claims []overlay.Claim,
-) (silent []overlay.NodeID) {
+) (unacked []overlay.NodeID) {
 	s.mu.Lock()
 	p := s.add(s.records.audience(network))
 	p.network, p.claims, p.begun, p.took = network, claims, time.Now(), &s.took
@@ -108,7 +108,7 @@ func (s *pushes) publish(
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	p.abandoned = true
-	return slices.Sorted(maps.Keys(p.waits))
+	return slices.Sorted(maps.Keys(p.unacked))
 }
 
 // publishNodes pushes node records and removals to all nodes.
@@ -122,14 +122,14 @@ func (s *pushes) publishNodes(f frame) {
 	p := s.add(s.nodes.others())
 	s.mu.Unlock()
 	s.life.begin(func() {
-		if len(b) > maxPush { // try fragmented UDP first; it is cheaper than streams
-			late, tries := time.Now().Add(streamTime), 1
+		if len(b) > maxPushPacket { // try fragmented UDP first; it is cheaper than streams
+			deadline, tries := time.Now().Add(streamTimeout), 1
 			if s.nodes.IsLarge() {
 				tries = 3
 			}
 			for try := range tries {
 				s.sendPackets(p, b)
-				s.awaitRetry(p, retryMax<<try, late, func() {})
+				s.awaitRetry(p, retryMax<<try, deadline, func() {})
 			}
 		}
 		s.deliver(p, b, func() {})
@@ -141,17 +141,17 @@ func (s *pushes) publishNodes(f frame) {
 func (s *pushes) add(nodes map[overlay.NodeID]bool) *push {
 	s.last++
 	p := &push{
-		id: s.last, waits: map[overlay.NodeID]bool{}, streams: map[overlay.NodeID]bool{},
+		id: s.last, unacked: map[overlay.NodeID]bool{}, streams: map[overlay.NodeID]bool{},
 		done: make(chan struct{}),
 	}
 	for id := range nodes {
 		if s.liveness.isSuspended(id) {
 			s.backlog.add(id) // it catches up as soon as it responds
 		} else {
-			p.waits[id] = true
+			p.unacked[id] = true
 		}
 	}
-	if len(p.waits) > 0 {
+	if len(p.unacked) > 0 {
 		s.pending[p.id] = p
 	} else {
 		close(p.done)
@@ -163,7 +163,7 @@ func (s *pushes) add(nodes map[overlay.NodeID]bool) *push {
 func (s *pushes) sendQueued() {
 	for {
 		select {
-		case s.turns <- struct{}{}:
+		case s.firstAttempts <- struct{}{}:
 		case <-s.life.Done():
 			return
 		}
@@ -172,7 +172,7 @@ func (s *pushes) sendQueued() {
 		s.draining = p != nil
 		s.mu.Unlock()
 		if p == nil {
-			<-s.turns
+			<-s.firstAttempts
 			return
 		}
 		trust := s.records.trust()
@@ -184,10 +184,10 @@ func (s *pushes) sendQueued() {
 		}
 		if err != nil || len(b) > maxFrame { // exchanges deliver it in parts
 			s.end(p)
-			<-s.turns
+			<-s.firstAttempts
 			continue
 		}
-		s.life.begin(func() { s.deliver(p, b, sync.OnceFunc(func() { <-s.turns })) })
+		s.life.begin(func() { s.deliver(p, b, sync.OnceFunc(func() { <-s.firstAttempts })) })
 	}
 }
 
@@ -204,48 +204,48 @@ func (s *pushes) next() *push {
 	if len(s.queue) == 0 {
 		return nil
 	}
-	oldest, room := s.queue[0], maxGive
+	oldest, budget := s.queue[0], maxRecordBytes
 	var same, others []*push
 	for _, p := range s.queue {
-		if p.network == oldest.network && room > 0 {
+		if p.network == oldest.network && budget > 0 {
 			same = append(same, p)
 			for _, c := range p.claims {
-				room -= size(c.Signed)
+				budget -= size(c.Signed)
 			}
 		} else {
 			others = append(others, p)
 		}
 	}
-	if len(same) <= packAbove {
+	if len(same) <= mergeThreshold {
 		s.queue = s.queue[1:]
 		return oldest
 	}
 	s.queue = others
 	all := s.add(s.records.audience(oldest.network))
-	all.network, all.packs = oldest.network, same
+	all.network, all.merged = oldest.network, same
 	for _, p := range same {
 		all.claims = append(all.claims, p.claims...)
 	}
 	return all
 }
 
-// deliver retries a push until all peers have acknowledged it, or until pushTime has passed and the
-// rest are left to an exchange. It calls sent once the first attempt is complete or due for a
+// deliver retries a push until all peers have acknowledged it, or until pushTimeout has passed and
+// the rest are left to an exchange. It calls sent once the first attempt is complete or due for a
 // retry.
 func (s *pushes) deliver(p *push, b []byte, sent func()) {
 	// An overloaded peer may collect changes for this much longer before it acknowledges them.
 	slack := 2 * s.nodes.batchInterval()
-	late, longest := time.Now().Add(pushTime+slack), max(retryMax, slack/4)
+	deadline, longest := time.Now().Add(pushTimeout+slack), max(retryMax, slack/4)
 	defer s.end(p)
 	defer sent()
 	for wait := retryFirst; ; wait = min(2*wait, longest) {
 		s.skipBehind(p)
 		s.send(p, b)
-		if !s.awaitRetry(p, wait, late, sent) {
+		if !s.awaitRetry(p, wait, deadline, sent) {
 			return
 		}
 		// A peer that is only slow must not be sent a stream, least of all in a large cluster.
-		if !s.nodes.IsLarge() || time.Until(late) < pushTime/2 {
+		if !s.nodes.IsLarge() || time.Until(deadline) < pushTimeout/2 {
 			p.short = nil
 		}
 	}
@@ -254,16 +254,16 @@ func (s *pushes) deliver(p *push, b []byte, sent func()) {
 // awaitRetry waits until no acknowledgement has arrived for the given time, and reports whether the
 // push should be retried. While they keep arriving, the remaining peers are more likely to be busy
 // than to have lost it, and a retry would add to their load. It calls due once the time has passed.
-func (s *pushes) awaitRetry(p *push, wait time.Duration, late time.Time, due func()) bool {
+func (s *pushes) awaitRetry(p *push, wait time.Duration, deadline time.Time, due func()) bool {
 	for left := wait; left > 0; {
 		select {
 		case <-p.done:
 			return false
 		case <-s.life.Done():
 			return false
-		case <-time.After(min(left, time.Until(late))):
+		case <-time.After(min(left, time.Until(deadline))):
 		}
-		if !time.Now().Before(late) {
+		if !time.Now().Before(deadline) {
 			return false
 		}
 		due()
@@ -281,7 +281,7 @@ func (s *pushes) skipBehind(p *push) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	waited := func(q *push) bool { return !q.abandoned }
-	if len(p.packs) == 0 && waited(p) || slices.ContainsFunc(p.packs, waited) {
+	if len(p.merged) == 0 && waited(p) || slices.ContainsFunc(p.merged, waited) {
 		return
 	}
 	s.backlog.each(p.stopWaiting)
@@ -291,13 +291,13 @@ func (s *pushes) skipBehind(p *push) {
 func (s *pushes) end(p *push) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, q := range append(slices.Clip(p.packs), p) {
+	for _, q := range append(slices.Clip(p.merged), p) {
 		delete(s.pending, q.id)
-		if q.took != nil && len(q.waits) > 0 {
+		if q.took != nil && len(q.unacked) > 0 {
 			q.took.AddUnfinished(time.Since(q.begun))
 		}
 	}
-	for id := range p.waits {
+	for id := range p.unacked {
 		s.backlog.add(id)
 	}
 }
@@ -305,19 +305,19 @@ func (s *pushes) end(p *push) {
 func (s *pushes) waiting(p *push) []overlay.NodeID {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.Sorted(maps.Keys(p.waits))
+	return slices.Sorted(maps.Keys(p.unacked))
 }
 
 func (s *pushes) waitsFor(p *push, id overlay.NodeID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return p.waits[id]
+	return p.unacked[id]
 }
 
 // send makes one attempt to deliver a push to the remaining peers. It uses a packet if the push
 // fits, and otherwise at most one stream per peer.
 func (s *pushes) send(p *push, b []byte) {
-	if len(b) <= maxPush {
+	if len(b) <= maxPushPacket {
 		s.sendPackets(p, b)
 		return
 	}
@@ -325,15 +325,15 @@ func (s *pushes) send(p *push, b []byte) {
 		if !s.nodes.gossipAddress(to).IsValid() {
 			continue
 		}
-		if p.short != nil && s.nodes.readsShortPushes(to) {
-			s.members.send(to, numbered(p.short, s.number(p.id, to)))
+		if p.short != nil && s.nodes.supportsShortPushes(to) {
+			s.members.send(to, withID(p.short, s.peerPushID(p.id, to)))
 			continue
 		}
 		s.mu.Lock()
-		under := p.streams[to]
+		inProgress := p.streams[to]
 		p.streams[to] = true
 		s.mu.Unlock()
-		if under {
+		if inProgress {
 			continue
 		}
 		s.life.begin(func() {
@@ -348,7 +348,7 @@ func (s *pushes) send(p *push, b []byte) {
 // sendPackets sends a push over UDP to the remaining peers whose address is known.
 func (s *pushes) sendPackets(p *push, b []byte) {
 	for _, to := range s.waiting(p) {
-		s.members.send(to, numbered(b, s.number(p.id, to)))
+		s.members.send(to, withID(b, s.peerPushID(p.id, to)))
 	}
 }
 
@@ -363,11 +363,11 @@ func (s *pushes) sendStream(to overlay.NodeID, p *push, b []byte) {
 	if !s.waitsFor(p, to) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(s.life, streamTime)
+	ctx, cancel := context.WithTimeout(s.life, streamTimeout)
 	defer cancel()
-	_ = s.members.withStream(ctx, to, dialTime, func(c net.Conn) error { // failures are retried
-		id := s.number(p.id, to)
-		if !s.waitsFor(p, to) || sendBytes(c, numbered(b, id)) != nil {
+	_ = s.members.withStream(ctx, to, exchangeDialTimeout, func(c net.Conn) error { // failures are retried
+		id := s.peerPushID(p.id, to)
+		if !s.waitsFor(p, to) || sendBytes(c, withID(b, id)) != nil {
 			return nil
 		}
 		if a, err := receive(c); err == nil && a.Kind == kindAck && a.ID == id {
@@ -377,27 +377,27 @@ func (s *pushes) sendStream(to overlay.NodeID, p *push, b []byte) {
 	})
 }
 
-// number maps a push ID to the ID that one peer sees, and back. An acknowledgement echoes that ID,
-// which other members cannot guess, so they cannot acknowledge on the peer's behalf.
-func (s *pushes) number(push uint64, to overlay.NodeID) uint64 {
+// peerPushID maps a push ID to the ID that one peer sees, and back. An acknowledgement echoes that
+// ID, which other members cannot guess, so they cannot acknowledge on the peer's behalf.
+func (s *pushes) peerPushID(push uint64, to overlay.NodeID) uint64 {
 	sum := sha256.Sum256(append(s.secret[:], to...))
 	return push ^ binary.BigEndian.Uint64(sum[:])
 }
 
-// numbered inserts an ID into an encoded frame that has none.
-func numbered(b []byte, id uint64) []byte {
+// withID inserts an ID into an encoded frame that has none.
+func withID(b []byte, id uint64) []byte {
 	out := strconv.AppendUint(append(make([]byte, 0, len(b)+32), `{"id":`...), id, 10)
 	return append(append(out, ','), b[1:]...)
 }
 
 // acknowledge records a peer's acknowledgement, and reports whether the ID is a plausible one for
 // that peer.
-func (s *pushes) acknowledge(by overlay.NodeID, number uint64) bool {
-	id := s.number(number, by)
+func (s *pushes) acknowledge(by overlay.NodeID, ackID uint64) bool {
+	id := s.peerPushID(ackID, by)
 	s.mu.Lock()
-	known := s.last-id <= maxLate
+	known := s.last-id <= ackWindow
 	if p := s.pending[id]; p != nil && known {
-		if p.waits[by] {
+		if p.unacked[by] {
 			p.acked = time.Now()
 		}
 		p.stopWaiting(by)
@@ -420,7 +420,7 @@ func (s *pushes) giveUp(id overlay.NodeID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, p := range s.pending {
-		if p.waits[id] {
+		if p.unacked[id] {
 			s.backlog.add(id)
 		}
 		p.stopWaiting(id)
@@ -429,16 +429,16 @@ func (s *pushes) giveUp(id overlay.NodeID) {
 
 // stopWaiting removes a peer from the push. The caller must hold pushes.mu.
 func (p *push) stopWaiting(id overlay.NodeID) {
-	if p.waits[id] {
-		delete(p.waits, id)
-		if len(p.waits) == 0 {
+	if p.unacked[id] {
+		delete(p.unacked, id)
+		if len(p.unacked) == 0 {
 			if p.took != nil {
 				p.took.Add(time.Since(p.begun))
 			}
 			close(p.done)
 		}
 	}
-	for _, q := range p.packs {
+	for _, q := range p.merged {
 		q.stopWaiting(id)
 	}
 }

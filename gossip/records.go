@@ -23,16 +23,16 @@ type records struct {
 	nodes     *directory
 	counters  *counters
 	revisions *revisions
-	check     checker
+	check     verifier
 	bulk      sync.Mutex // serializes the verification of large batches
 
-	mu       sync.Mutex
-	table    *table.Table
-	follows  map[overlay.NetworkID]map[overlay.NodeID]bool // participants of each followed network
-	named    map[overlay.NetworkID]bool                    // networks in the last SetParticipants call
-	managers map[overlay.NodeID]bool
-	leases   map[overlay.NetworkID]overlay.Signed  // this node's leases
-	stated   map[overlay.NetworkID]overlay.Version // see Stated
+	mu           sync.Mutex
+	table        *table.Table
+	participants map[overlay.NetworkID]map[overlay.NodeID]bool // participants of each followed network
+	listed       map[overlay.NetworkID]bool                    // networks in the last SetParticipants call
+	managers     map[overlay.NodeID]bool
+	leases       map[overlay.NetworkID]overlay.Signed  // this node's leases
+	stated       map[overlay.NetworkID]overlay.Version // see Stated
 	// syncs holds, for each network whose Sync has not succeeded yet, the backlog time of the first
 	// attempt.
 	syncs map[overlay.NetworkID]uint64
@@ -41,12 +41,12 @@ type records struct {
 func newRecords(c Config, nodes *directory, counters *counters, revisions *revisions) *records {
 	return &records{
 		self: c.Self, trust: c.Trust, nodes: nodes, counters: counters, revisions: revisions,
-		table:    table.New(),
-		follows:  map[overlay.NetworkID]map[overlay.NodeID]bool{},
-		managers: map[overlay.NodeID]bool{},
-		leases:   map[overlay.NetworkID]overlay.Signed{},
-		stated:   map[overlay.NetworkID]overlay.Version{},
-		syncs:    map[overlay.NetworkID]uint64{},
+		table:        table.New(),
+		participants: map[overlay.NetworkID]map[overlay.NodeID]bool{},
+		managers:     map[overlay.NodeID]bool{},
+		leases:       map[overlay.NetworkID]overlay.Signed{},
+		stated:       map[overlay.NetworkID]overlay.Version{},
+		syncs:        map[overlay.NetworkID]uint64{},
 	}
 }
 
@@ -65,30 +65,30 @@ func (r *records) SetParticipants(
 	for id, nodes := range networks {
 		r.follow(id, nodes...)
 	}
-	for id := range r.follows {
-		_, still := networks[id]
-		early := r.managers[r.self] && !r.named[id]
-		if !still && !early {
-			delete(r.follows, id)
+	for id := range r.participants {
+		_, present := networks[id]
+		early := r.managers[r.self] && !r.listed[id]
+		if !present && !early {
+			delete(r.participants, id)
 			delete(r.leases, id)
 			delete(r.syncs, id)
 			r.table.DropNetwork(id)
 		}
 	}
-	r.named = map[overlay.NetworkID]bool{}
+	r.listed = map[overlay.NetworkID]bool{}
 	for id := range networks {
-		r.named[id] = true
+		r.listed[id] = true
 	}
 }
 
 // follow starts following a network and adds the nodes to its participants. The caller must hold
 // mu.
 func (r *records) follow(network overlay.NetworkID, nodes ...overlay.NodeID) {
-	if r.follows[network] == nil {
-		r.follows[network] = map[overlay.NodeID]bool{}
+	if r.participants[network] == nil {
+		r.participants[network] = map[overlay.NodeID]bool{}
 	}
 	for _, id := range nodes {
-		r.follows[network][id] = true
+		r.participants[network][id] = true
 	}
 }
 
@@ -164,7 +164,7 @@ func (r *records) audience(network overlay.NetworkID) map[overlay.NodeID]bool {
 
 // audienceLocked is audience for callers that hold mu.
 func (r *records) audienceLocked(network overlay.NetworkID) map[overlay.NodeID]bool {
-	all := maps.Clone(r.follows[network])
+	all := maps.Clone(r.participants[network])
 	if all == nil {
 		all = map[overlay.NodeID]bool{}
 	}
@@ -179,7 +179,7 @@ func (r *records) audienceLocked(network overlay.NetworkID) map[overlay.NodeID]b
 func (r *records) sources() (sets []map[overlay.NodeID]bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for id := range r.follows {
+	for id := range r.participants {
 		unconfirmed := map[overlay.NodeID]bool{}
 		for _, owner := range r.table.Unconfirmed(id) {
 			unconfirmed[owner] = true
@@ -258,7 +258,7 @@ func (r *records) mergeBatch(from overlay.NodeID, network overlay.NetworkID, b b
 		b.Leases = nil
 	}
 	claims, errs := r.check.records(r.trust(), b)
-	in, whole := table.Batch{Owner: b.Owner, UpTo: b.UpTo, Claims: claims[:0]}, true
+	in, complete := table.Batch{Owner: b.Owner, UpTo: b.UpTo, Claims: claims[:0]}, true
 	for i, c := range claims {
 		err := errs[i]
 		if err == nil && (c.Record.Network != network || c.Record.Owner != b.Owner) {
@@ -266,12 +266,12 @@ func (r *records) mergeBatch(from overlay.NodeID, network overlay.NetworkID, b b
 		}
 		if err != nil {
 			r.counters.refused("record", from, err)
-			whole = false
+			complete = false
 			continue
 		}
 		in.Claims = append(in.Claims, c)
 	}
-	if !whole {
+	if !complete {
 		in.UpTo = overlay.Version{}
 	}
 	if err := r.mergeClaims(from, network, in); err != nil {
@@ -311,7 +311,7 @@ func (r *records) mergeClaims(from overlay.NodeID, network overlay.NetworkID, b 
 	if r.nodes.isRemoved(b.Owner) {
 		return nil
 	}
-	if r.follows[network] == nil {
+	if r.participants[network] == nil {
 		if !r.managers[r.self] || len(b.Claims) == 0 {
 			r.counters.add("records refused: network not followed", len(b.Claims))
 			return nil
@@ -363,7 +363,7 @@ func (r *records) digests(with overlay.NodeID) (parts []part) {
 	trust := r.trust()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for id, ids := range r.follows {
+	for id, ids := range r.participants {
 		if ids[with] || r.managers[with] || r.managers[r.self] {
 			p := part{Network: id, Digest: r.table.Digest(id, with)}
 			if l, ok := r.leases[id]; ok {
@@ -381,7 +381,7 @@ func (r *records) digests(with overlay.NodeID) (parts []part) {
 func (r *records) checksum(with overlay.NodeID, all bool, salt uint64) (sum uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for id, ids := range r.follows {
+	for id, ids := range r.participants {
 		if !ids[with] && !r.managers[with] || !ids[r.self] && !r.managers[r.self] {
 			continue
 		}
@@ -399,9 +399,9 @@ func (r *records) missing(to overlay.NodeID, theirs []part) (parts []part, more 
 	trust := r.trust()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	room := maxGive
+	budget := maxRecordBytes
 	for _, p := range theirs {
-		if r.follows[p.Network] == nil || !(r.follows[p.Network][to] || r.managers[to]) {
+		if r.participants[p.Network] == nil || !(r.participants[p.Network][to] || r.managers[to]) {
 			continue // not followed here, or the peer is not in its audience
 		}
 		q := part{Network: p.Network}
@@ -414,8 +414,8 @@ func (r *records) missing(to overlay.NodeID, theirs []part) (parts []part, more 
 			if b.Owner == to && b.UpTo.Compare(p.Digest[to]) <= 0 {
 				continue
 			}
-			b, whole := cutBatch(b, &room)
-			if more = more || !whole; b.Owner != "" {
+			b, complete := truncateBatch(b, &budget)
+			if more = more || !complete; b.Owner != "" {
 				q.Batches = append(q.Batches, encodeBatch(b, trust))
 			}
 		}
@@ -429,7 +429,7 @@ func (r *records) learnParticipants(from overlay.NodeID, parts []part) {
 	trust := r.trust()
 	for _, p := range parts {
 		r.mu.Lock()
-		known := r.follows[p.Network][from]
+		known := r.participants[p.Network][from]
 		r.mu.Unlock()
 		if p.Lease == nil || known {
 			continue
@@ -445,7 +445,7 @@ func (r *records) learnParticipants(from overlay.NodeID, parts []part) {
 			continue
 		}
 		r.mu.Lock()
-		if r.follows[p.Network] != nil || r.managers[r.self] {
+		if r.participants[p.Network] != nil || r.managers[r.self] {
 			r.follow(p.Network, from)
 		}
 		r.mu.Unlock()

@@ -13,7 +13,7 @@ import (
 // acknowledge, and gets the full push on the next attempt.
 const (
 	shortPushLevel = 9  // first feature level that supports short pushes
-	leaseNameSize  = 12 // bytes
+	leaseRefSize   = 12 // bytes
 )
 
 // shortPush returns the short form of a batch. It returns nil if that is too large, or if the lease
@@ -23,9 +23,9 @@ func shortPush(network overlay.NetworkID, b batch, trust overlay.Trust) []byte {
 	if len(b.Records) != 1 || !bytes.Equal(b.Leases[0].Sig, sig) {
 		return nil
 	}
-	b.Leases = []overlay.Signed{{Sig: sig[:leaseNameSize]}}
+	b.Leases = []overlay.Signed{{Sig: sig[:leaseRefSize]}}
 	packet, err := json.Marshal(pushFrame(network, b))
-	if err != nil || len(packet) > maxPush {
+	if err != nil || len(packet) > maxPushPacket {
 		return nil
 	}
 	return packet
@@ -36,7 +36,7 @@ func shortPush(network overlay.NetworkID, b batch, trust overlay.Trust) []byte {
 func fillLeases(parts []part, trust overlay.Trust) bool {
 	for _, p := range parts {
 		for _, b := range p.Batches {
-			if len(b.Leases) != 1 || len(b.Leases[0].Sig) != leaseNameSize {
+			if len(b.Leases) != 1 || len(b.Leases[0].Sig) != leaseRefSize {
 				continue
 			}
 			known := trust.Leases[p.Network][b.Owner]
@@ -49,7 +49,7 @@ func fillLeases(parts []part, trust overlay.Trust) bool {
 	return true
 }
 
-func (d *directory) readsShortPushes(id overlay.NodeID) bool {
+func (d *directory) supportsShortPushes(id overlay.NodeID) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.nodes[id].record.Hello.Level() >= shortPushLevel

@@ -20,20 +20,20 @@ func TestShortPush(t *testing.T) {
 	}{
 		{"is sent without the lease", func(_, _ *peer) {}, 0, false},
 		{"uses a stream while the lease is new", func(from, _ *peer) {
-			delete(from.world.trust.Leases, blue)
+			delete(from.sim.trust.Leases, blue)
 		}, 1, false},
 		{"uses a stream to an older build", func(from, to *peer) {
 			from.directory.nodes[to.Self].record.Hello.Reads["level"] = overlay.Range{Min: 1, Max: 8}
 		}, 1, false},
 		{"is retried over a stream if the receiver has another lease", func(from, to *peer) {
-			behind := to.world.trust
+			behind := to.sim.trust
 			behind.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: {from.Self: to.lease}}
 			to.records.trust = func() overlay.Trust { return behind }
 		}, 1, true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, 2)
+				w := newSim(t, 2)
 				w.startStatic()
 				defer w.stop()
 				synctest.Wait()
@@ -46,9 +46,9 @@ func TestShortPush(t *testing.T) {
 				}
 				r.Labels = map[string]string{"text": strings.Repeat("x", 250)}
 				dials, begun := w.lan.dials.Load(), time.Now()
-				silent := from.publishRecords(100*time.Millisecond, mustSign(t, overlay.DomainRecord, seed(string(from.Self)), r))
-				if len(silent) > 0 || len(to.Claims(blue)) != 1 {
-					t.Errorf("silent: %v; claims: %v", silent, to.Claims(blue))
+				unacked := from.publishRecords(100*time.Millisecond, mustSign(t, overlay.DomainRecord, keyFor(string(from.Self)), r))
+				if len(unacked) > 0 || len(to.Claims(blue)) != 1 {
+					t.Errorf("unacknowledged by %v; claims: %v", unacked, to.Claims(blue))
 				}
 				if n, took := w.lan.dials.Load()-dials, time.Since(begun); n != c.streams || took >= retryFirst != c.retried {
 					t.Errorf("%d streams in %v; want %d, retried: %v", n, took, c.streams, c.retried)

@@ -12,7 +12,7 @@ import (
 
 // After the signing key is rotated and the old one retired, existing records are still relayed,
 // even to a new node, without being published again.
-func TestStatementsOutliveTheirSigningKey(t *testing.T) {
+func TestRecordsSurviveSigningKeyRotation(t *testing.T) {
 	a, b := node(t, nodeA, true), node(t, nodeB, true)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -20,8 +20,8 @@ func TestStatementsOutliveTheirSigningKey(t *testing.T) {
 	if _, err := a.Publish(ended, blue, []overlay.Signed{web}, lease(t, nodeA)); err != nil {
 		t.Fatal(err)
 	}
-	next := seed("next signing")
-	ring, err := overlay.CertifyRingKey(caKey, place, public(next))
+	next := keyFor("next signing")
+	ring, err := overlay.CertifyRingKey(caKey, testPlace, public(next))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -31,30 +31,30 @@ func TestStatementsOutliveTheirSigningKey(t *testing.T) {
 		}
 		return mustSign(t, d, next, body)
 	}
-	out := mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: nodeC})
+	out := mustSign(t, overlay.DomainRemoval, signingKey, overlay.Removal{V: 1, Place: testPlace, Node: nodeC})
 	if err := a.AddRemoval(out); err != nil {
 		t.Fatal(err)
 	}
-	leases, nodes := map[overlay.NodeID]overlay.Signed{}, maps.Clone(rowsOf(t).get())
+	leases, nodes := map[overlay.NodeID]overlay.Signed{}, maps.Clone(nodeListOf(t).get())
 	for _, id := range []overlay.NodeID{nodeA, nodeB} {
 		leases[id] = again(overlay.DomainLease, lease(t, id), &overlay.Lease{})
 		row := nodes[id]
 		row.Identity = mustSign(t, overlay.DomainIdentity, next, overlay.Identity{
-			V: 1, Place: place, Node: id, Key: public(seed(string(id))), Number: 1,
+			V: 1, Place: testPlace, Node: id, Key: public(keyFor(string(id))), Number: 1,
 		})
 		nodes[id] = row
 	}
 	var late atomic.Bool // b has not received the new key
-	rows := rowsOf(t)
-	rows.mu.Lock()
-	rows.news = func(to overlay.NodeID, t *overlay.Trust) {
+	nodeList := nodeListOf(t)
+	nodeList.mu.Lock()
+	nodeList.editTrust = func(to overlay.NodeID, t *overlay.Trust) {
 		if to == nodeB && late.Load() {
 			return
 		}
 		t.Ring, t.Nodes = []overlay.RingKey{ring}, nodes
 		t.Leases = map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{blue: leases}
 	}
-	rows.mu.Unlock()
+	nodeList.mu.Unlock()
 	// The daemon does this for each removal in the cluster state.
 	if err := a.AddRemoval(again(overlay.DomainRemoval, out, &overlay.Removal{})); err != nil {
 		t.Fatal(err)

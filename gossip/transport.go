@@ -26,20 +26,20 @@ const (
 
 const (
 	// firstByteTimeout bounds the wait for the first byte, which a client sends immediately.
-	firstByteTimeout = 2 * time.Second
-	handshakeTime    = 5 * time.Second
-	maxHandshakes    = 512 // unauthenticated connections
-	maxFromSource    = 32  // of which per IPv4 address or IPv6 /64
-	maxPacket        = 65536
+	firstByteTimeout       = 2 * time.Second
+	handshakeTimeout       = 5 * time.Second
+	maxHandshakes          = 512 // unauthenticated connections
+	maxHandshakesPerSource = 32  // of which per IPv4 address or IPv6 /64
+	maxPacket              = 65536
 
 	// memberlist buffers up to 20 MB per stream, but a node takes only about 130 bytes.
-	maxMembership         = 2 << 20 // bytes that memberlist may read from one stream
-	maxMemberships        = 64      // concurrent memberlist streams
-	maxMembershipsPerPeer = 4       // of which per peer
+	maxMemberlistBytes          = 2 << 20 // bytes that memberlist may read from one stream
+	maxMemberlistStreams        = 64      // concurrent memberlist streams
+	maxMemberlistStreamsPerPeer = 4       // of which per peer
 
-	// connectEvery is the delay before an additional connection attempt starts.
-	connectEvery = 250 * time.Millisecond
-	maxConnects  = 4
+	// connectStagger is the delay before an additional connection attempt starts.
+	connectStagger = 250 * time.Millisecond
+	maxConnects    = 4
 )
 
 // wire is a node's transport: memberlist's packets and streams, and the streams for exchanges.
@@ -104,8 +104,8 @@ func listen(c Config) (*transport, error) {
 		client: c.Client, peer: c.Peer, log: c.Log,
 		packets: make(chan *memberlist.Packet, 1024), streams: make(chan net.Conn),
 		syncs:      make(chan stream),
-		handshakes: newConnLimiter[netip.Prefix](maxHandshakes, maxFromSource),
-		members:    newConnLimiter[overlay.NodeID](maxMemberships, maxMembershipsPerPeer),
+		handshakes: newConnLimiter[netip.Prefix](maxHandshakes, maxHandshakesPerSource),
+		members:    newConnLimiter[overlay.NodeID](maxMemberlistStreams, maxMemberlistStreamsPerPeer),
 		closed:     make(chan struct{}),
 	}
 	t.running.Go(t.readPackets)
@@ -155,18 +155,18 @@ func (t *transport) accept() {
 			continue
 		}
 		from := source(c.RemoteAddr())
-		if t.handshakes.enter(from) == nil {
+		if t.handshakes.acquire(from) == nil {
 			c.Close()
 			if t.refusals.allow(from.String()) {
 				t.log.Warn(
 					"rejecting gossip connections: too many pending handshakes",
-					"from", from, "most", maxFromSource, "most-of-all", maxHandshakes,
+					"from", from, "most", maxHandshakesPerSource, "most-of-all", maxHandshakes,
 				)
 			}
 			continue
 		}
 		t.running.Go(func() {
-			defer t.handshakes.leave(from)
+			defer t.handshakes.release(from)
 			t.handshake(&firstByteConn{Conn: c})
 		})
 	}
@@ -200,7 +200,7 @@ func (o *firstByteConn) Read(b []byte) (int, error) {
 
 func (t *transport) handshake(c net.Conn) {
 	tc := tls.Server(c, t.server)
-	ctx, cancel := context.WithTimeout(context.Background(), handshakeTime)
+	ctx, cancel := context.WithTimeout(context.Background(), handshakeTimeout)
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
@@ -227,11 +227,11 @@ func (t *transport) handshake(c net.Conn) {
 func (t *transport) dispatch(ctx context.Context, s stream, alpn string) (taken bool) {
 	switch alpn {
 	case alpnGossip:
-		if t.members.enter(s.peer) == nil {
+		if t.members.acquire(s.peer) == nil {
 			return false
 		}
 		m := &memberStream{
-			stream: s, left: maxMembership, end: sync.OnceFunc(func() { t.members.leave(s.peer) }),
+			stream: s, left: maxMemberlistBytes, end: sync.OnceFunc(func() { t.members.release(s.peer) }),
 		}
 		select {
 		case t.streams <- m:
@@ -258,7 +258,7 @@ type memberStream struct {
 
 func (m *memberStream) Read(b []byte) (int, error) {
 	if m.left == 0 {
-		return 0, overlay.Errorf(overlay.Invalid, "node %s sent a member list of more than %d bytes", m.peer.Short(), maxMembership)
+		return 0, overlay.Errorf(overlay.Invalid, "node %s sent a member list of more than %d bytes", m.peer.Short(), maxMemberlistBytes)
 	}
 	n, err := m.stream.Read(b[:min(len(b), m.left)])
 	m.left -= n
@@ -321,18 +321,18 @@ func (t *transport) dial(
 func connect(ctx context.Context, addr string) (net.Conn, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // cancels the remaining attempts
-	type answer struct {
+	type result struct {
 		c   net.Conn
 		err error
 	}
-	answers, waits := make(chan answer), 0
+	results, pending := make(chan result), 0
 	try := func() {
-		waits++
+		pending++
 		go func() { // exits when ctx is done, at the latest
 			var d net.Dialer
 			c, err := d.DialContext(ctx, "tcp", addr)
 			select {
-			case answers <- answer{c, err}:
+			case results <- result{c, err}:
 			case <-ctx.Done():
 				if c != nil {
 					c.Close()
@@ -340,16 +340,16 @@ func connect(ctx context.Context, addr string) (net.Conn, error) {
 			}
 		}()
 	}
-	again := time.NewTicker(connectEvery)
-	defer again.Stop()
+	retry := time.NewTicker(connectStagger)
+	defer retry.Stop()
 	for try(); ; {
 		select {
-		case a := <-answers:
-			if waits--; a.err == nil || waits == 0 {
+		case a := <-results:
+			if pending--; a.err == nil || pending == 0 {
 				return a.c, a.err
 			}
-		case <-again.C:
-			if waits < maxConnects {
+		case <-retry.C:
+			if pending < maxConnects {
 				try()
 			}
 		case <-ctx.Done():

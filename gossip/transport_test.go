@@ -28,18 +28,18 @@ func openIdle(t *testing.T, from string, to *Node, n int) (open []net.Conn) {
 }
 
 // Idle connections from one host do not delay other hosts, and are closed soon.
-func TestSilentConnections(t *testing.T) {
+func TestIdleConnectionsDoNotBlockOthers(t *testing.T) {
 	t.Parallel()
 	a, b := node(t, nodeA, true), node(t, nodeB, true)
-	silent := openIdle(t, "127.0.0.2", b, 200)
+	idle := openIdle(t, "127.0.0.2", b, 200)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 	defer cancel()
 	c, err := a.wire.Dial(ctx, hostPort(b.Advertised()), nodeB)
 	if err != nil {
-		t.Fatalf("failed to connect while another host had %d idle connections: %v", len(silent), err)
+		t.Fatalf("failed to connect while another host had %d idle connections: %v", len(idle), err)
 	}
 	c.Close()
-	for _, c := range silent {
+	for _, c := range idle {
 		_ = c.SetReadDeadline(time.Now().Add(2 * firstByteTimeout))
 		if _, err := c.Read(make([]byte, 1)); err == nil || strings.Contains(err.Error(), "timeout") {
 			t.Fatalf("an idle connection is still open after %s: %v", 2*firstByteTimeout, err)
@@ -73,18 +73,18 @@ func TestSource(t *testing.T) {
 }
 
 // The size of a memberlist stream and the number of streams per peer are limited.
-func TestMembershipIsBounded(t *testing.T) {
+func TestMemberlistStreamLimits(t *testing.T) {
 	a, b := node(t, nodeA, true), node(t, nodeB, true)
 	w := b.wire.(*transport)
-	near, far := net.Pipe()
-	defer near.Close()
-	go func() { _, _ = io.Copy(far, zeros{}) }() // exits when near is closed
-	m := &memberStream{stream: stream{near, nodeA}, left: maxMembership, end: func() {}}
-	if n, err := io.Copy(io.Discard, m); n != maxMembership || err == nil || !strings.Contains(err.Error(), "node "+nodeA.Short()) || !strings.Contains(err.Error(), "2097152") {
+	local, remote := net.Pipe()
+	defer local.Close()
+	go func() { _, _ = io.Copy(remote, zeros{}) }() // exits when local is closed
+	m := &memberStream{stream: stream{local, nodeA}, left: maxMemberlistBytes, end: func() {}}
+	if n, err := io.Copy(io.Discard, m); n != maxMemberlistBytes || err == nil || !strings.Contains(err.Error(), "node "+nodeA.Short()) || !strings.Contains(err.Error(), "2097152") {
 		t.Errorf("after %d bytes: %v", n, err)
 	}
 	var open []net.Conn
-	for range maxMembershipsPerPeer {
+	for range maxMemberlistStreamsPerPeer {
 		c, err := a.wire.DialTimeout(hostPort(b.Advertised()), time.Second)
 		if err != nil {
 			t.Fatal(err)
@@ -92,15 +92,15 @@ func TestMembershipIsBounded(t *testing.T) {
 		defer c.Close()
 		open = append(open, c)
 	}
-	waitUntil(t, "all are served", func() bool { return w.members.enter(nodeA) == nil || leave(w.members, nodeA) })
+	waitUntil(t, "all are served", func() bool { return w.members.acquire(nodeA) == nil || release(w.members, nodeA) })
 	for _, c := range open {
 		c.Close()
 	}
-	waitUntil(t, "there is room again", func() bool { return w.members.enter(nodeA) != nil && !leave(w.members, nodeA) })
+	waitUntil(t, "there is room again", func() bool { return w.members.acquire(nodeA) != nil && !release(w.members, nodeA) })
 }
 
-// leave releases the slot that a check has taken, and returns false.
-func leave(g *connLimiter[overlay.NodeID], id overlay.NodeID) bool { g.leave(id); return false }
+// release frees the slot that a check has taken, and returns false.
+func release(g *connLimiter[overlay.NodeID], id overlay.NodeID) bool { g.release(id); return false }
 
 type zeros struct{}
 

@@ -22,10 +22,10 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// virtual runs a test in a world of n nodes that have joined each other.
-func virtual(t *testing.T, n int, f func(w *world)) {
+// runJoined runs a test in a simulated cluster of n nodes that have joined each other.
+func runJoined(t *testing.T, n int, f func(w *sim)) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, n)
+		w := newSim(t, n)
 		defer w.stop()
 		w.startAndJoin()
 		f(w)
@@ -33,7 +33,7 @@ func virtual(t *testing.T, n int, f func(w *world)) {
 }
 
 // split partitions the first n nodes from the others.
-func (w *world) split(n int) {
+func (w *sim) split(n int) {
 	side := map[overlay.NodeID]bool{}
 	for _, id := range w.all[:n] {
 		side[id] = true
@@ -42,27 +42,27 @@ func (w *world) split(n int) {
 }
 
 // restart stops a node and starts it with an empty table, then republishes its endpoints.
-func (w *world) restart(i int) *peer {
+func (w *sim) restart(i int) *peer {
 	w.peers[i].stop()
 	p := w.start(i)
 	for p.Join(context.Background(), []netip.AddrPort{w.peers[(i+1)%len(w.peers)].host.at}) != nil {
 		time.Sleep(time.Second) // as the daemon does
 	}
-	said := p.lastNumber
+	published := p.lastNumber
 	p.lastNumber = 0
-	for e := range int(said) {
+	for e := range int(published) {
 		p.attach(e)
 	}
 	return p
 }
 
 // A change reaches every node before the attach returns.
-func TestAPushReachesAll(t *testing.T) {
-	virtual(t, 25, func(w *world) {
-		if silent := w.peers[3].attach(1); len(silent) > 0 {
-			t.Errorf("silent: %v", silent)
+func TestPushReachesAllNodes(t *testing.T) {
+	runJoined(t, 25, func(w *sim) {
+		if unacked := w.peers[3].attach(1); len(unacked) > 0 {
+			t.Errorf("unacknowledged by %v, want none", unacked)
 		}
-		if !w.agree(w.peers[3]) {
+		if !w.converged(w.peers[3]) {
 			t.Error("not all nodes have the records")
 		}
 	})
@@ -70,7 +70,7 @@ func TestAPushReachesAll(t *testing.T) {
 
 // A node with an empty table has all records when Sync returns.
 func TestSyncFillsEmptyTable(t *testing.T) {
-	virtual(t, 10, func(w *world) {
+	runJoined(t, 10, func(w *sim) {
 		for i, p := range w.peers {
 			p.attach(i)
 		}
@@ -99,7 +99,7 @@ func TestSyncFillsEmptyTable(t *testing.T) {
 // A node whose disk was rolled back learns how many of its records peers hold, even if it has since
 // reused those numbers. Its new records do not affect the result.
 func TestRollbackOfEndpointRecordsIsDetected(t *testing.T) {
-	virtual(t, 2, func(w *world) {
+	runJoined(t, 2, func(w *sim) {
 		a := w.peers[0]
 		for e := range 5 {
 			a.attach(e)
@@ -131,16 +131,16 @@ func TestRollbackOfEndpointRecordsIsDetected(t *testing.T) {
 // number that it must exceed.
 func TestRollbackOfNodeRecordIsDetected(t *testing.T) {
 	for _, lost := range []uint64{1000, 0} { // record numbers lost; 0 reuses the last one
-		virtual(t, 3, func(w *world) {
+		runJoined(t, 3, func(w *sim) {
 			before := w.peers[1].Nodes()[w.all[0]].Number
 			w.peers[0].stop()
 			p := w.make(0)
-			if err := p.start(p.listConfig()); err != nil {
+			if err := p.start(p.memberlistConfig()); err != nil {
 				t.Fatal(err)
 			}
 			p.AddNodes([]overlay.SignedNode{w.peers[1].SignedNodes()[w.all[1]]})
 			p.host.at = netip.AddrPortFrom(netip.MustParseAddr("192.168.9.9"), 5378)
-			if err := p.SetSelf(w.describeAs(0, before-lost)); err != nil {
+			if err := p.SetSelf(w.nodeRecordWithNumber(0, before-lost)); err != nil {
 				t.Fatal(err)
 			}
 			w.run(p)
@@ -149,23 +149,23 @@ func TestRollbackOfNodeRecordIsDetected(t *testing.T) {
 			}
 			var theirs uint64
 			select {
-			case theirs = <-p.Surpassed():
+			case theirs = <-p.Superseded():
 			case <-time.After(time.Minute):
 			}
 			if r := p.Nodes()[p.Self]; theirs != before || r.Number != before-lost || r.Gossip != p.host.at {
-				t.Fatalf("Surpassed reported %d, want %d; own record is %d, at %s", theirs, before, r.Number, r.Gossip)
+				t.Fatalf("Superseded reported %d, want %d; own record is %d, at %s", theirs, before, r.Number, r.Gossip)
 			}
-			if err := p.SetSelf(w.describeAs(0, theirs+1)); err != nil {
+			if err := p.SetSelf(w.nodeRecordWithNumber(0, theirs+1)); err != nil {
 				t.Fatal(err)
 			}
-			took := w.within(10*time.Second, "the peers accept the new record", func() bool {
+			took := w.waitFor(10*time.Second, "the peers accept the new record", func() bool {
 				return w.peers[1].Nodes()[p.Self].Gossip == p.host.at && w.peers[2].Nodes()[p.Self].Gossip == p.host.at
 			})
 			if took > time.Second {
 				t.Errorf("the peers accepted the new record only after %s", took)
 			}
-			if n := len(p.Surpassed()); n > 0 {
-				t.Error("Surpassed fired again")
+			if n := len(p.Superseded()); n > 0 {
+				t.Error("Superseded fired again")
 			}
 		})
 	}
@@ -178,23 +178,23 @@ func TestConvergesAfterFaults(t *testing.T) {
 	steps := rapid.SliceOfN(rapid.Custom(func(t *rapid.T) step {
 		return step{
 			rapid.IntRange(0, nodes-1).Draw(t, "node"), rapid.IntRange(0, nodes-1).Draw(t, "cut off"), rapid.IntRange(0, 3000).Draw(t, "ms"),
-			rapid.IntRange(0, 60).Draw(t, "% lost"), rapid.IntRange(0, 30).Draw(t, "% doubled"),
+			rapid.IntRange(0, 60).Draw(t, "% lost"), rapid.IntRange(0, 30).Draw(t, "% duplicated"),
 		}
 	}), 1, 8)
 	rapid.Check(t, func(rt *rapid.T) {
 		todo, ok := steps.Draw(rt, "steps"), true
-		virtual(t, nodes, func(w *world) {
+		runJoined(t, nodes, func(w *sim) {
 			w.lan.jitter = 100 * time.Millisecond
 			for e, s := range todo {
-				w.lan.loss, w.lan.twice = float64(s.Loss)/100, float64(s.Twice)/100
+				w.lan.loss, w.lan.duplication = float64(s.Loss)/100, float64(s.Twice)/100
 				w.split(s.Cut)
 				w.peers[s.Node].attach(e % 3)
 				time.Sleep(time.Duration(s.Pause) * time.Millisecond)
 			}
 			w.lan.heal()
-			w.lan.loss, w.lan.twice = 0, 0
+			w.lan.loss, w.lan.duplication = 0, 0
 			time.Sleep(10 * time.Second)
-			ok = w.agree(w.peers...)
+			ok = w.converged(w.peers...)
 		})
 		if !ok {
 			rt.Error("the nodes did not converge")
@@ -203,17 +203,17 @@ func TestConvergesAfterFaults(t *testing.T) {
 }
 
 // A removed node is neither waited for nor kept in the backlog.
-func TestARemovedNodeIsNotWaitedFor(t *testing.T) {
-	virtual(t, 4, func(w *world) {
-		removal := mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: w.all[3], Index: 9})
+func TestPushSkipsRemovedNode(t *testing.T) {
+	runJoined(t, 4, func(w *sim) {
+		removal := mustSign(t, overlay.DomainRemoval, signingKey, overlay.Removal{V: 1, Place: testPlace, Node: w.all[3], Index: 9})
 		w.split(3)
 		w.peers[0].attach(0) // misses node 3
 		w.peers[0].AddRemoval(removal)
 		for e := range 3 {
-			if silent := w.peers[0].attach(e); len(silent) > 0 {
-				t.Errorf("silent: %v", silent)
+			if unacked := w.peers[0].attach(e); len(unacked) > 0 {
+				t.Errorf("unacknowledged by %v, want none", unacked)
 			}
-			if err := w.peers[0].SetSelf(w.describe(0)); err != nil {
+			if err := w.peers[0].SetSelf(w.nodeRecord(0)); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(5 * time.Second)
@@ -227,22 +227,22 @@ func TestARemovedNodeIsNotWaitedFor(t *testing.T) {
 
 // Sync succeeds if an unresponsive node is removed or declared dead in the meantime.
 func TestRemovedNodeDoesNotBlockSync(t *testing.T) {
-	for _, fate := range []string{"lives", "is removed", "dies"} {
-		virtual(t, 4, func(w *world) {
+	for _, outcome := range []string{"lives", "is removed", "dies"} {
+		runJoined(t, 4, func(w *sim) {
 			w.split(3)
 			p := w.peers[0]
 			time.AfterFunc(500*time.Millisecond, func() {
-				switch fate {
+				switch outcome {
 				case "is removed":
-					_ = p.AddRemoval(mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: w.all[3], Index: 9}))
+					_ = p.AddRemoval(mustSign(t, overlay.DomainRemoval, signingKey, overlay.Removal{V: 1, Place: testPlace, Node: w.all[3], Index: 9}))
 				case "dies":
 					delegate{p.Node}.NotifyLeave(&memberlist.Node{Name: string(w.all[3])})
 				}
 			})
 			ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 			defer cancel()
-			if err := p.Sync(ctx, blue, p.lease); (err != nil) != (fate == "lives") {
-				t.Errorf("an unreachable node that %s: %v", fate, err)
+			if err := p.Sync(ctx, blue, p.lease); (err != nil) != (outcome == "lives") {
+				t.Errorf("an unreachable node that %s: %v", outcome, err)
 			}
 		})
 	}
@@ -250,13 +250,13 @@ func TestRemovedNodeDoesNotBlockSync(t *testing.T) {
 
 // Sync fails if all peers are dead, because their endpoints are then unknown.
 func TestSyncFailsWithoutPeers(t *testing.T) {
-	virtual(t, 3, func(w *world) {
+	runJoined(t, 3, func(w *sim) {
 		p := w.peers[0]
 		w.split(1)
 		for _, id := range w.all[1:] {
 			delegate{p.Node}.NotifyLeave(&memberlist.Node{Name: string(id)})
 		}
-		w.within(3*time.Second, "all others are suspended", func() bool { return len(p.Suspended()) == 2 })
+		w.waitFor(3*time.Second, "all others are suspended", func() bool { return len(p.Suspended()) == 2 })
 		if err := p.Sync(context.Background(), blue, p.lease); overlay.KindOf(err) != overlay.Unavailable {
 			t.Errorf("Sync without reachable peers returned %v", err)
 		}
@@ -265,11 +265,11 @@ func TestSyncFailsWithoutPeers(t *testing.T) {
 
 // All background work stops when Run returns.
 func TestRunStopsBackgroundWork(t *testing.T) {
-	virtual(t, 3, func(w *world) {
+	runJoined(t, 3, func(w *sim) {
 		w.split(1)
 		w.peers[0].attach(upTo(50)...)
 		w.peers[0].stop()
-		if n := w.peers[0].host.dialling.Load(); n != 0 {
+		if n := w.peers[0].host.dialing.Load(); n != 0 {
 			t.Errorf("%d streams are being opened after Run has returned", n)
 		}
 	})
@@ -278,15 +278,15 @@ func TestRunStopsBackgroundWork(t *testing.T) {
 // A large push is sent to each node once, however long it takes.
 func TestLargePushIsSentOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 100)
+		w := newSim(t, 100)
 		defer w.stop()
 		w.startStatic()
 		w.lan.delay = 50 * time.Millisecond
-		if silent := w.peers[0].attach(upTo(50)...); len(silent) != 99 {
-			t.Errorf("%d nodes are silent, want all because of the latency", len(silent))
+		if unacked := w.peers[0].attach(upTo(50)...); len(unacked) != 99 {
+			t.Errorf("%d nodes did not acknowledge, want all because of the latency", len(unacked))
 		}
 		time.Sleep(time.Second)
-		if !w.agree(w.peers[0]) {
+		if !w.converged(w.peers[0]) {
 			t.Error("not all nodes have the records")
 		}
 		if n := w.lan.dials.Load(); n != 99 {
@@ -297,20 +297,20 @@ func TestLargePushIsSentOnce(t *testing.T) {
 
 // Both sides of a partition have each other's records within a second after it heals.
 func TestPartitionHeals(t *testing.T) {
-	for _, alone := range []int{1, 12} {
-		virtual(t, 25, func(w *world) {
+	for _, partitioned := range []int{1, 12} {
+		runJoined(t, 25, func(w *sim) {
 			a, b := w.peers[0], w.peers[20]
 			for round := range 5 {
-				w.split(alone)
+				w.split(partitioned)
 				time.Sleep(time.Minute + time.Duration(rand.Int64N(int64(time.Second))))
 				a.attach(2 * round)
 				b.attach(2*round + 1)
 				time.Sleep(time.Duration(round) * 7 * time.Second)
 				w.lan.heal()
-				took := w.within(10*time.Second, "both sides converge", func() bool { return w.agree(a, b) })
-				t.Logf("%d nodes cut off, round %d: %s", alone, round, took)
+				took := w.waitFor(10*time.Second, "both sides converge", func() bool { return w.converged(a, b) })
+				t.Logf("%d nodes cut off, round %d: %s", partitioned, round, took)
 				if took > time.Second {
-					t.Errorf("with %d nodes partitioned, convergence took %s", alone, took)
+					t.Errorf("with %d nodes partitioned, convergence took %s", partitioned, took)
 				}
 				time.Sleep(5 * time.Second)
 			}
@@ -320,14 +320,14 @@ func TestPartitionHeals(t *testing.T) {
 
 // Large pushes, which use streams, also converge quickly after a partition of any length.
 func TestShortPartitionHeals(t *testing.T) {
-	virtual(t, 3, func(w *world) {
+	runJoined(t, 3, func(w *sim) {
 		for cut := 50 * time.Millisecond; cut < 4*time.Second; cut += 150 * time.Millisecond {
 			w.split(1)
 			w.peers[0].attach(upTo(20)...)
 			w.peers[2].attach(upTo(20)...)
 			time.Sleep(cut)
 			w.lan.heal()
-			if took := w.within(10*time.Second, "both sides converge", func() bool { return w.agree(w.peers...) }); took > 600*time.Millisecond {
+			if took := w.waitFor(10*time.Second, "both sides converge", func() bool { return w.converged(w.peers...) }); took > 600*time.Millisecond {
 				t.Errorf("after a partition of %s, convergence took %s", cut, took)
 			}
 			time.Sleep(5 * time.Second)
@@ -337,8 +337,8 @@ func TestShortPartitionHeals(t *testing.T) {
 
 // Records that are published during restarts, partitions and 20% packet loss converge soon after.
 func TestChurn(t *testing.T) {
-	virtual(t, 25, func(w *world) {
-		w.lan.loss, w.lan.twice = 0.2, 0.05
+	runJoined(t, 25, func(w *sim) {
+		w.lan.loss, w.lan.duplication = 0.2, 0.05
 		for round := range 30 {
 			i := rand.IntN(len(w.peers))
 			w.peers[i].attach(int(w.peers[i].lastNumber))
@@ -352,43 +352,43 @@ func TestChurn(t *testing.T) {
 			}
 			time.Sleep(time.Duration(rand.Int64N(int64(2 * time.Second))))
 		}
-		took := w.within(time.Minute, "all nodes converge", func() bool { return w.agree(w.peers...) })
+		took := w.waitFor(time.Minute, "all nodes converge", func() bool { return w.converged(w.peers...) })
 		t.Logf("converged after %s", took)
-		if took > 2*exchangeTime { // a stream that keeps losing one segment hangs until the exchange times out
-			t.Errorf("it took %s", took)
+		if took > 2*exchangeTimeout { // a stream that keeps losing one segment hangs until the exchange times out
+			t.Errorf("convergence took too long: %s", took)
 		}
 	})
 }
 
-// Nodes that miss a push are reported as silent, and catch up when the partition heals.
+// Nodes that miss a push are reported as unacknowledged, and catch up when the partition heals.
 func TestMissedPushes(t *testing.T) {
-	virtual(t, 10, func(w *world) {
+	runJoined(t, 10, func(w *sim) {
 		w.split(3)
 		for e := range 5 {
-			if silent := w.peers[9].attach(e); len(silent) != 3 {
-				t.Errorf("silent: %v, want the first three", silent)
+			if unacked := w.peers[9].attach(e); len(unacked) != 3 {
+				t.Errorf("unacknowledged by %v, want the first three", unacked)
 			}
 		}
 		w.lan.heal()
-		if took := w.within(5*time.Second, "they know", func() bool { return w.agree(w.peers[9]) }); took > time.Second {
-			t.Errorf("it took %s", took)
+		if took := w.waitFor(5*time.Second, "the partitioned nodes catch up", func() bool { return w.converged(w.peers[9]) }); took > time.Second {
+			t.Errorf("convergence took too long: %s", took)
 		}
 	})
 }
 
 // Records that do not fit in one frame are exchanged in several, in both directions.
-func TestExchangesInParts(t *testing.T) {
-	virtual(t, 2, func(w *world) {
+func TestExchangeSpansSeveralFrames(t *testing.T) {
+	runJoined(t, 2, func(w *sim) {
 		w.split(1)
 		w.peers[0].attach(upTo(3000)...)
 		w.peers[1].attach(upTo(3000)...)
 		time.Sleep(10 * time.Second)
-		w.lan.frame = 0
+		w.lan.largestFrame = 0
 		w.lan.heal()
-		took := w.within(10*time.Second, "both sides converge", func() bool { return w.agree(w.peers...) })
-		t.Logf("converged after %s; the largest frame had %d bytes", took, w.lan.frame)
-		if took > time.Second || w.lan.frame > maxGive {
-			t.Errorf("it took %s, in frames of up to %d bytes", took, w.lan.frame)
+		took := w.waitFor(10*time.Second, "both sides converge", func() bool { return w.converged(w.peers...) })
+		t.Logf("converged after %s; the largest frame had %d bytes", took, w.lan.largestFrame)
+		if took > time.Second || w.lan.largestFrame > maxRecordBytes {
+			t.Errorf("it took %s, in frames of up to %d bytes", took, w.lan.largestFrame)
 		}
 	})
 }
@@ -396,7 +396,7 @@ func TestExchangesInParts(t *testing.T) {
 // An exchange stops instead of requesting rejected records over and over.
 func TestRejectedRecordsEndExchange(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newSim(t, 2)
 		defer w.stop()
 		w.startStatic()
 		a, b := w.peers[0], w.peers[1]
@@ -410,7 +410,7 @@ func TestRejectedRecordsEndExchange(t *testing.T) {
 		}
 		a.records.mu.Unlock()
 		before := w.lan.dials.Load()
-		if err := b.exchange(context.Background(), a.Self, exchangeTime); overlay.KindOf(err) != overlay.Unavailable {
+		if err := b.exchange(context.Background(), a.Self, exchangeTimeout); overlay.KindOf(err) != overlay.Unavailable {
 			t.Errorf("exchange returned %v, want kind unavailable", err)
 		}
 		if n := w.lan.dials.Load() - before; n > 2 {
@@ -423,19 +423,19 @@ func TestRejectedRecordsEndExchange(t *testing.T) {
 // one stream each.
 func TestPushesDoNotPileUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 11)
+		w := newSim(t, 11)
 		defer w.stop()
 		w.startStatic()
 		p := w.peers[10]
 		w.split(10)
 		for range 100 {
-			if silent := p.attach(upTo(10)...); len(silent) != 10 { // too large for packets
-				t.Fatalf("silent: %v, want all others", silent)
+			if unacked := p.attach(upTo(10)...); len(unacked) != 10 { // too large for packets
+				t.Fatalf("unacknowledged by %v, want all others", unacked)
 			}
 		}
 		w.lan.heal()
 		before := w.lan.dials.Load()
-		took := w.within(10*time.Second, "all nodes converge", func() bool { return w.agree(p) })
+		took := w.waitFor(10*time.Second, "all nodes converge", func() bool { return w.converged(p) })
 		time.Sleep(5 * time.Second)
 		if took > time.Second {
 			t.Errorf("convergence took %s", took)
@@ -449,7 +449,7 @@ func TestPushesDoNotPileUp(t *testing.T) {
 // Powered-off hosts do not delay reachable ones.
 func TestUnreachableNodesCauseNoDelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 60)
+		w := newSim(t, 60)
 		defer w.stop()
 		w.startStatic()
 		a, b := w.peers[58], w.peers[59]
@@ -461,7 +461,7 @@ func TestUnreachableNodesCauseNoDelay(t *testing.T) {
 			a.attach(2*e + 1)
 			time.Sleep(5 * time.Second)
 			w.split(58)
-			took := w.within(10*time.Second, "the other running node has the record", func() bool { return b.mark(a.Self).Number == a.lastNumber })
+			took := w.waitFor(10*time.Second, "the other running node has the record", func() bool { return b.mark(a.Self).Number == a.lastNumber })
 			if took > time.Second {
 				t.Errorf("with 58 hosts off it took %s", took)
 			}
@@ -472,7 +472,7 @@ func TestUnreachableNodesCauseNoDelay(t *testing.T) {
 // A node stays in the backlog if a partition interrupts the exchange before the records arrive.
 func TestInterruptedExchangeIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newSim(t, 2)
 		defer w.stop()
 		w.startStatic()
 		a, b := w.peers[0], w.peers[1]
@@ -489,8 +489,8 @@ func TestInterruptedExchangeIsRetried(t *testing.T) {
 		w.split(1)
 		time.Sleep(15 * time.Second)
 		w.lan.heal()
-		if took := w.within(20*time.Second, "it is there", func() bool { return w.agree(a) }); took > 1500*time.Millisecond {
-			t.Errorf("it took %s", took)
+		if took := w.waitFor(20*time.Second, "the record arrives", func() bool { return w.converged(a) }); took > 1500*time.Millisecond {
+			t.Errorf("convergence took too long: %s", took)
 		}
 	})
 }
@@ -498,7 +498,7 @@ func TestInterruptedExchangeIsRetried(t *testing.T) {
 // Concurrent pushes are merged.
 func TestConcurrentPushesAreMerged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 20)
+		w := newSim(t, 20)
 		defer w.stop()
 		w.startStatic()
 		p := w.peers[0]
@@ -506,13 +506,13 @@ func TestConcurrentPushesAreMerged(t *testing.T) {
 		for e := range 500 {
 			r := p.record(e)
 			g.Go(func() {
-				if silent := p.publishRecords(100*time.Millisecond, r); len(silent) > 0 {
-					t.Errorf("silent: %v", silent)
+				if unacked := p.publishRecords(100*time.Millisecond, r); len(unacked) > 0 {
+					t.Errorf("unacknowledged by %v, want none", unacked)
 				}
 			})
 		}
 		g.Wait()
-		if !w.agree(p) {
+		if !w.converged(p) {
 			t.Error("not all nodes have the records")
 		}
 		if w.lan.sent > 1000 {
@@ -524,18 +524,18 @@ func TestConcurrentPushesAreMerged(t *testing.T) {
 // A node that dies during a push gets the records when it returns.
 func TestNodeDiesDuringPush(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 2)
+		w := newSim(t, 2)
 		defer w.stop()
 		w.startStatic()
 		w.split(1)
 		time.AfterFunc(50*time.Millisecond, func() { delegate{w.peers[0].Node}.NotifyLeave(&memberlist.Node{Name: string(w.all[1])}) })
-		if silent := w.peers[0].publishRecords(3*time.Second, w.peers[0].record(0)); len(silent) > 0 {
-			t.Errorf("silent: %v, want none because the node is dead", silent)
+		if unacked := w.peers[0].publishRecords(3*time.Second, w.peers[0].record(0)); len(unacked) > 0 {
+			t.Errorf("unacknowledged by %v, want none because the node is dead", unacked)
 		}
 		time.Sleep(time.Minute)
 		w.lan.heal()
-		if took := w.within(time.Minute, "it knows", func() bool { return w.agree(w.peers[0]) }); took > time.Second {
-			t.Errorf("it took %s", took)
+		if took := w.waitFor(time.Minute, "the peer has the record", func() bool { return w.converged(w.peers[0]) }); took > time.Second {
+			t.Errorf("convergence took too long: %s", took)
 		}
 	})
 }
@@ -543,16 +543,16 @@ func TestNodeDiesDuringPush(t *testing.T) {
 // A recipient of a push cannot acknowledge it on behalf of another node.
 func TestSpoofedAcknowledgement(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 3)
+		w := newSim(t, 3)
 		defer w.stop()
 		w.startStatic()
-		a, liar, away := w.peers[0], w.peers[1], w.peers[2]
-		w.lan.partition(func(from, to overlay.NodeID) bool { return from == away.Self || to == away.Self })
+		a, spoofer, partitioned := w.peers[0], w.peers[1], w.peers[2]
+		w.lan.partition(func(from, to overlay.NodeID) bool { return from == partitioned.Self || to == partitioned.Self })
 		time.AfterFunc(10*time.Millisecond, func() {
-			a.handlePacket(frame{V: version, Kind: kindAck, From: away.Self, ID: a.lastPush(liar.Self)})
+			a.handlePacket(frame{V: version, Kind: kindAck, From: partitioned.Self, ID: a.lastPush(spoofer.Self)})
 		})
-		if silent := a.attach(0); !slices.Equal(silent, []overlay.NodeID{away.Self}) {
-			t.Errorf("silent: %v, want the partitioned node", silent)
+		if unacked := a.attach(0); !slices.Equal(unacked, []overlay.NodeID{partitioned.Self}) {
+			t.Errorf("unacknowledged by %v, want the partitioned node", unacked)
 		}
 		if n := a.Counters()["acknowledgements refused: of nothing that this node has sent to theirs"]; n != 1 {
 			t.Errorf("%d acknowledgements were rejected, want 1", n)
@@ -562,7 +562,7 @@ func TestSpoofedAcknowledgement(t *testing.T) {
 
 // A push that is too large for a frame is delivered in parts by exchanges.
 func TestPushLargerThanFrame(t *testing.T) {
-	virtual(t, 2, func(w *world) {
+	runJoined(t, 2, func(w *sim) {
 		a, b := w.peers[0], w.peers[1]
 		var records []overlay.Signed
 		for e := range 800 {
@@ -571,13 +571,13 @@ func TestPushLargerThanFrame(t *testing.T) {
 				t.Fatal(err)
 			}
 			r.Labels = map[string]string{"k": strings.Repeat("v", 10_000)}
-			records = append(records, mustSign(t, overlay.DomainRecord, seed(string(a.Self)), r))
+			records = append(records, mustSign(t, overlay.DomainRecord, keyFor(string(a.Self)), r))
 		}
-		w.lan.frame = 0
+		w.lan.largestFrame = 0
 		a.publishRecords(0, records...)
-		took := w.within(10*time.Second, "the other knows", func() bool { return b.mark(a.Self).Number == 800 })
-		if w.lan.frame > maxGive {
-			t.Errorf("converged after %s, with a frame of %d bytes", took, w.lan.frame)
+		took := w.waitFor(10*time.Second, "the peer has all records", func() bool { return b.mark(a.Self).Number == 800 })
+		if w.lan.largestFrame > maxRecordBytes {
+			t.Errorf("converged after %s, with a frame of %d bytes", took, w.lan.largestFrame)
 		}
 	})
 }

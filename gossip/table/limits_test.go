@@ -19,25 +19,25 @@ func sized(number uint64, e int, ip string, bytes int) overlay.Claim {
 // endpoint can always be deleted.
 func TestPerOwnerLimits(t *testing.T) {
 	for _, tc := range []struct {
-		what   string
-		bytes  int
-		ip     string
-		most   int
-		naming string
+		what     string
+		bytes    int
+		ip       string
+		limit    int
+		wantText string
 	}{
 		{"tombstones", 0, "", MaxRecords, fmt.Sprintf("at most %d", MaxRecords)},
 		{"labels", 16 << 10, "10.0.0.1", MaxSize / (17 << 10), fmt.Sprintf("at most %d MiB", MaxSize>>20)},
 	} {
 		tb := New()
 		var refusal error
-		for i := range tc.most + 100 {
+		for i := range tc.limit + 100 {
 			_, err := tb.MergeBatch(net, a, Batch{Owner: a, Claims: []overlay.Claim{sized(uint64(i+1), i, tc.ip, tc.bytes)}})
-			if (err != nil) != (i >= tc.most) {
+			if (err != nil) != (i >= tc.limit) {
 				t.Fatalf("%s: record %d: %v", tc.what, i+1, err)
 			}
 			refusal = err
 		}
-		if overlay.KindOf(refusal) != overlay.Exhausted || !strings.Contains(refusal.Error(), "node "+a.Short()) || !strings.Contains(refusal.Error(), tc.naming) {
+		if overlay.KindOf(refusal) != overlay.Exhausted || !strings.Contains(refusal.Error(), "node "+a.Short()) || !strings.Contains(refusal.Error(), tc.wantText) {
 			t.Errorf("%s: %v", tc.what, refusal)
 		}
 		up := overlay.Version{Incarnation: 1, Number: 1 << 20}
@@ -72,7 +72,7 @@ func TestLimitsAllowChurnDuringPartition(t *testing.T) {
 		for exchange(tb, own, a, 2000) {
 		}
 		if round == 1 {
-			for _, c := range owner.raise(owner.number) {
+			for _, c := range owner.compact(owner.number) {
 				own.Merge(c)
 			}
 		}

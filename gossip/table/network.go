@@ -12,16 +12,16 @@ import (
 // change only examines the claims to its own addresses.
 type network struct {
 	owners map[overlay.NodeID]*owner
-	// at lists the claims to each address, of which there is nearly always one. The winner is
+	// byAddr lists the claims to each address, of which there is nearly always one. The winner is
 	// first.
-	at    map[netip.Addr][]*overlay.Claim
-	live  []*overlay.Claim       // sorted
-	sizes map[overlay.NodeID]int // shared with the Table
+	byAddr map[netip.Addr][]*overlay.Claim
+	live   []*overlay.Claim       // sorted
+	sizes  map[overlay.NodeID]int // shared with the Table
 }
 
 func newNetwork(sizes map[overlay.NodeID]int) *network {
 	return &network{
-		sizes: sizes, owners: map[overlay.NodeID]*owner{}, at: map[netip.Addr][]*overlay.Claim{},
+		sizes: sizes, owners: map[overlay.NodeID]*owner{}, byAddr: map[netip.Addr][]*overlay.Claim{},
 	}
 }
 
@@ -67,8 +67,8 @@ func (n *network) account(old, next *overlay.Claim) {
 
 // addClaim adds a claim to an address.
 func (n *network) addClaim(ip netip.Addr, c *overlay.Claim) {
-	all := append(n.at[ip], c)
-	n.at[ip] = all
+	all := append(n.byAddr[ip], c)
+	n.byAddr[ip] = all
 	if last := len(all) - 1; last > 0 && c.Beats(*all[0], ip) {
 		all[0], all[last] = all[last], all[0]
 		n.checkClaim(all[last])
@@ -77,14 +77,14 @@ func (n *network) addClaim(ip netip.Addr, c *overlay.Claim) {
 
 // removeClaim removes a claim to an address.
 func (n *network) removeClaim(ip netip.Addr, c *overlay.Claim) {
-	all := n.at[ip]
+	all := n.byAddr[ip]
 	i := slices.Index(all, c)
 	all = slices.Delete(all, i, i+1)
 	if len(all) == 0 {
-		delete(n.at, ip)
+		delete(n.byAddr, ip)
 		return
 	}
-	n.at[ip] = all
+	n.byAddr[ip] = all
 	if i > 0 {
 		return
 	}
@@ -98,7 +98,7 @@ func (n *network) removeClaim(ip netip.Addr, c *overlay.Claim) {
 
 // checkClaim updates whether a claim is live, which requires it to win all of its addresses.
 func (n *network) checkClaim(c *overlay.Claim) {
-	lost := func(ip netip.Addr) bool { return n.at[ip][0] != c }
+	lost := func(ip netip.Addr) bool { return n.byAddr[ip][0] != c }
 	n.setLive(c, !c.Record.Deleted && !slices.ContainsFunc(c.Record.IPs, lost))
 }
 

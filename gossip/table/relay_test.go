@@ -16,7 +16,7 @@ func TestRelayCannotRemoveEndpoints(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		owner := publisher{own: map[int]overlay.Claim{}}
 		own, tb := New(), New()
-		stands := func(c overlay.Claim) bool {
+		isLive := func(c overlay.Claim) bool {
 			for _, o := range owner.own {
 				if o.Record.Version() == c.Record.Version() {
 					return !c.Record.Deleted
@@ -30,30 +30,30 @@ func TestRelayCannotRemoveEndpoints(t *testing.T) {
 				ip := rapid.SampledFrom([]string{"", "10.0.0." + string(rune('1'+e))}).Draw(t, "ip")
 				own.Merge(owner.publish(e, ip, 0))
 			},
-			"raise": func(t *rapid.T) {
+			"compact": func(t *rapid.T) {
 				if owner.number > 0 {
-					for _, c := range owner.raise(rapid.Uint64Range(1, owner.number).Draw(t, "floor")) {
+					for _, c := range owner.compact(rapid.Uint64Range(1, owner.number).Draw(t, "floor")) {
 						own.Merge(c)
 					}
 				}
 			},
 			"exchange with the owner": func(t *rapid.T) {
-				exchange(tb, own, a, rapid.IntRange(1, 4).Draw(t, "most"))
+				exchange(tb, own, a, rapid.IntRange(1, 4).Draw(t, "limit"))
 			},
 			"receive from a relay": func(t *rapid.T) {
 				given := Batch{Owner: a, UpTo: overlay.Version{
 					Incarnation: rapid.Uint64Range(0, 3).Draw(t, "incarnation"),
 					Number:      rapid.OneOf(rapid.Uint64Range(0, 20), rapid.Uint64()).Draw(t, "up to"),
 				}}
-				for _, c := range owner.ever {
-					if rapid.Bool().Draw(t, "passed on") {
+				for _, c := range owner.published {
+					if rapid.Bool().Draw(t, "relayed") {
 						given.Claims = append(given.Claims, c)
 					}
 				}
 				before := tb.Live(net)
 				tb.MergeBatch(net, rapid.SampledFrom([]overlay.NodeID{b, ""}).Draw(t, "by"), given)
 				for _, c := range before {
-					if stands(*c) && !slices.Contains(numbers(tb.Live(net)), c.Record.Number) {
+					if isLive(*c) && !slices.Contains(numbers(tb.Live(net)), c.Record.Number) {
 						t.Fatalf("live record %d was dropped", c.Record.Number)
 					}
 				}

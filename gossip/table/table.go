@@ -264,7 +264,7 @@ func (t *Table) Live(n overlay.NetworkID) []*overlay.Claim {
 func (t *Table) Contested(c overlay.Claim) bool {
 	m := t.networks[c.Record.Network]
 	return m != nil && slices.ContainsFunc(c.Record.IPs, func(ip netip.Addr) bool {
-		return slices.ContainsFunc(m.at[ip],
+		return slices.ContainsFunc(m.byAddr[ip],
 			func(o *overlay.Claim) bool { return o.Record.Owner != c.Record.Owner })
 	})
 }

@@ -35,7 +35,7 @@ func history(t *rapid.T, owner overlay.NodeID, granted uint64) []overlay.Claim {
 	var out []overlay.Claim
 	for i := range rapid.IntRange(0, 12).Draw(t, "changes of "+string(owner[:1])) {
 		ip := ""
-		if rapid.Bool().Draw(t, "stands") {
+		if rapid.Bool().Draw(t, "live") {
 			ip = fmt.Sprintf("10.0.0.%d", rapid.IntRange(1, 4).Draw(t, "ip"))
 		}
 		out = append(out, claim(owner, 1, uint64(i+1), rapid.IntRange(0, 3).Draw(t, "endpoint"), ip, granted))
@@ -56,7 +56,7 @@ func TestHolds(t *testing.T) {
 		all := append(history(t, a, 1), claim(a, 2, 1, 9, "10.0.0.5", 3))
 		some := New()
 		for _, c := range all {
-			if rapid.Bool().Draw(t, "comes") {
+			if rapid.Bool().Draw(t, "delivered") {
 				some.Merge(c)
 				if r := c.Record; !some.Holds(net, a, r.Endpoint, r.Version()) {
 					t.Fatalf("%s %d was merged and is not held", r.Endpoint, r.Number)
@@ -191,7 +191,7 @@ func TestMarkStopsAtGap(t *testing.T) {
 }
 
 // A batch may omit superseded numbers, and the mark advances past them.
-func TestABatchFillsGaps(t *testing.T) {
+func TestBatchFillsGaps(t *testing.T) {
 	tb := New()
 	tb.MergeBatch(net, a, Batch{Owner: a, UpTo: overlay.Version{Incarnation: 1, Number: 9}, Claims: []overlay.Claim{claim(a, 1, 9, 1, "10.0.0.1", 1)}})
 	if m := tb.Mark(net, a); m.Number != 9 {
@@ -212,7 +212,7 @@ func TestNewIncarnationDropsOldRecords(t *testing.T) {
 }
 
 // If two owners claim one address, the later grant wins in any order of arrival.
-func TestTheLaterGrantWins(t *testing.T) {
+func TestLaterGrantWins(t *testing.T) {
 	older, newer := claim(a, 1, 7, 1, "10.0.0.1", 5), claim(b, 1, 1, 1, "10.0.0.1", 6)
 	for _, order := range [][]overlay.Claim{{older, newer}, {newer, older}, {newer, older, newer}} {
 		tb := New()
@@ -225,7 +225,7 @@ func TestTheLaterGrantWins(t *testing.T) {
 	}
 }
 
-func TestRemoval(t *testing.T) {
+func TestDropOwnerAndNetwork(t *testing.T) {
 	tb := New()
 	tb.Merge(claim(a, 1, 1, 1, "10.0.0.1", 1))
 	tb.Merge(claim(b, 1, 1, 1, "10.0.0.2", 1))
@@ -245,7 +245,7 @@ func TestRemoval(t *testing.T) {
 // An address is granted to A, released, and granted to B, and A then gets other addresses. B ends
 // up with it in every order of arrival, with or without A's tombstone.
 func TestAddressBelongsToLatestGrantee(t *testing.T) {
-	said := []overlay.Claim{
+	records := []overlay.Claim{
 		claim(a, 1, 1, 1, "10.0.0.1", 5),
 		claim(a, 1, 2, 1, "", 0),          // detached, then released
 		claim(b, 1, 1, 1, "10.0.0.1", 9),  // granted to B
@@ -274,10 +274,10 @@ func TestAddressBelongsToLatestGrantee(t *testing.T) {
 				permute(slices.Concat(left[:i], left[i+1:]), append(slices.Clip(order), c))
 			}
 		}
-		said := said
+		records := records
 		if !tombstone {
-			said = slices.Delete(slices.Clone(said), 1, 2)
+			records = slices.Delete(slices.Clone(records), 1, 2)
 		}
-		permute(said, nil)
+		permute(records, nil)
 	}
 }

@@ -132,7 +132,7 @@ func (r *nodeRecord) reassert(ctx context.Context) error {
 			if err := r.update(0); err != nil && !errors.Is(err, errRemoved) {
 				r.m.log.Error("failed to republish the node record", "err", err)
 			}
-		case number := <-r.m.gossip.Load().Surpassed():
+		case number := <-r.m.gossip.Load().Superseded():
 			if err := r.update(number); err != nil {
 				r.m.log.Error("failed to republish the node record", "above", number, "err", err)
 			}

@@ -146,7 +146,7 @@ func (c *peerKeeper) reconnect(ctx context.Context) {
 			at = append(at, n.Gossip)
 		}
 		at = slices.DeleteFunc(at, func(a netip.AddrPort) bool { return !a.IsValid() })
-		err := g.Seek(ctx, id, at)
+		err := g.JoinNode(ctx, id, at)
 		if err == nil || len(alive) > 0 || ctx.Err() != nil {
 			return
 		}

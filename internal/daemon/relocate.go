@@ -81,7 +81,7 @@ func (m *member) contactPeers(ctx context.Context, at []netip.Addr) error {
 	var all sync.WaitGroup
 	for i, a := range at {
 		all.Go(func() {
-			errs[i] = m.gossip.Load().Meet(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
+			errs[i] = m.gossip.Load().AnnounceTo(ctx, netip.AddrPortFrom(a, m.core.cfg.GossipPort))
 		})
 	}
 	all.Wait()

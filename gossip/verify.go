@@ -15,23 +15,23 @@ const (
 	leaseCacheSize = 1024
 )
 
-// checker verifies records and their leases. It caches verified leases, because every push carries
+// verifier verifies records and their leases. It caches verified leases, because every push carries
 // the same one. The zero value is ready to use.
-type checker struct {
-	mu     sync.Mutex
-	passed map[string]checkedLease // by signature
+type verifier struct {
+	mu       sync.Mutex
+	verified map[string]verifiedLease // by signature
 }
 
-type checkedLease struct {
+type verifiedLease struct {
 	overlay.Lease
 	signed overlay.Signed
 	err    error
 }
 
 // lease is Trust.CheckLease with a cache.
-func (c *checker) lease(trust overlay.Trust, s overlay.Signed) checkedLease {
+func (c *verifier) lease(trust overlay.Trust, s overlay.Signed) verifiedLease {
 	c.mu.Lock()
-	l, known := c.passed[string(s.Sig)]
+	l, known := c.verified[string(s.Sig)]
 	c.mu.Unlock()
 	if known && l.signed.Key == s.Key && bytes.Equal(l.signed.Body, s.Body) &&
 		trust.Signs(s) && trust.Place == l.Place && !trust.Removed[l.Node] {
@@ -43,25 +43,25 @@ func (c *checker) lease(trust overlay.Trust, s overlay.Signed) checkedLease {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.passed == nil || len(c.passed) >= leaseCacheSize {
-		c.passed = map[string]checkedLease{}
+	if c.verified == nil || len(c.verified) >= leaseCacheSize {
+		c.verified = map[string]verifiedLease{}
 	}
-	c.passed[string(s.Sig)] = l
+	c.verified[string(s.Sig)] = l
 	return l
 }
 
 // records verifies the records of a batch against their leases, on all CPUs. The claims and errors
 // are in the order of the records.
-func (c *checker) records(trust overlay.Trust, b batch) ([]overlay.Claim, []error) {
-	leases := map[int]checkedLease{}
+func (c *verifier) records(trust overlay.Trust, b batch) ([]overlay.Claim, []error) {
+	leases := map[int]verifiedLease{}
 	for i, s := range b.Leases {
 		leases[i] = c.lease(trust, s)
 	}
 	claims, errs := make([]overlay.Claim, len(b.Records)), make([]error, len(b.Records))
 	inChunks(len(b.Records), func(i, end int) {
 		for i < end {
-			l, there := leases[b.Records[i].Lease]
-			if !there {
+			l, ok := leases[b.Records[i].Lease]
+			if !ok {
 				l.err = overlay.Errorf(overlay.Invalid, "record: missing lease")
 			}
 			if l.err != nil {
@@ -69,17 +69,17 @@ func (c *checker) records(trust overlay.Trust, b batch) ([]overlay.Claim, []erro
 				i++
 				continue
 			}
-			run := underOneLease(b.Records[i:end])
-			passed, refused := trust.CheckRecordsUnder(run, l.signed, l.Lease)
-			copy(claims[i:], passed)
-			i += copy(errs[i:], refused)
+			run := leadingWithSameLease(b.Records[i:end])
+			verified, failures := trust.CheckRecordsUnder(run, l.signed, l.Lease)
+			copy(claims[i:], verified)
+			i += copy(errs[i:], failures)
 		}
 	})
 	return claims, errs
 }
 
-// underOneLease returns the leading records that share the first record's lease.
-func underOneLease(all []record) (run []overlay.Signed) {
+// leadingWithSameLease returns the leading records that share the first record's lease.
+func leadingWithSameLease(all []record) (run []overlay.Signed) {
 	for _, r := range all {
 		if r.Lease != all[0].Lease {
 			break

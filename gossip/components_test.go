@@ -26,11 +26,11 @@ func directoryOf(t *testing.T, ids ...overlay.NodeID) *directory {
 	for i, id := range ids {
 		at := netip.AddrPortFrom(addrAt(i, 0), 5378)
 		err := d.merge(overlay.SignedNode{
-			Identity: mustSign(t, overlay.DomainIdentity, sign, overlay.Identity{
-				V: 1, Place: place, Node: id, Key: public(seed(string(id))), Number: uint32(i + 1),
+			Identity: mustSign(t, overlay.DomainIdentity, signingKey, overlay.Identity{
+				V: 1, Place: testPlace, Node: id, Key: public(keyFor(string(id))), Number: uint32(i + 1),
 			}),
-			Record: mustSign(t, overlay.DomainNodeRecord, seed(string(id)), overlay.NodeRecord{
-				V: 1, Place: place, Node: id, Number: 1, Gossip: at, DataPath4: at.Addr(),
+			Record: mustSign(t, overlay.DomainNodeRecord, keyFor(string(id)), overlay.NodeRecord{
+				V: 1, Place: testPlace, Node: id, Number: 1, Gossip: at, DataPath4: at.Addr(),
 			}),
 		}, id == nodeA)
 		if err != nil {
@@ -41,7 +41,7 @@ func directoryOf(t *testing.T, ids ...overlay.NodeID) *directory {
 }
 
 func removalOf(t *testing.T, id overlay.NodeID) overlay.Signed {
-	return mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: id, Index: 9})
+	return mustSign(t, overlay.DomainRemoval, signingKey, overlay.Removal{V: 1, Place: testPlace, Node: id, Index: 9})
 }
 
 // An acknowledgement waits until the kernel is up to date, even if its own push changed nothing.
@@ -67,11 +67,11 @@ func TestAcknowledgementsWaitForTheKernel(t *testing.T) {
 func TestBacklogDrains(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := newBacklog(directoryOf(t, nodeA, nodeB, nodeC))
-		var met []overlay.NodeID
+		var exchanged []overlay.NodeID
 		var pinged atomic.Int64
 		b.exchange = func(_ context.Context, id overlay.NodeID) error {
 			time.Sleep(time.Millisecond)
-			if met = append(met, id); len(met) == 1 {
+			if exchanged = append(exchanged, id); len(exchanged) == 1 {
 				return errors.New("cut off again")
 			}
 			return nil
@@ -81,11 +81,11 @@ func TestBacklogDrains(t *testing.T) {
 		defer cancel()
 		go b.run(ctx)
 		b.addReachable(nodeB)
-		time.Sleep(pingEvery / 2)
-		if !slices.Equal(met, []overlay.NodeID{nodeB}) {
-			t.Fatalf("exchanges with %v, want one with b", met)
+		time.Sleep(pingInterval / 2)
+		if !slices.Equal(exchanged, []overlay.NodeID{nodeB}) {
+			t.Fatalf("exchanges with %v, want one with b", exchanged)
 		}
-		time.Sleep(pingEvery)
+		time.Sleep(pingInterval)
 		if pinged.Load() != 1 {
 			t.Errorf("%d pings, want one for b after the failed exchange", pinged.Load())
 		}
@@ -97,7 +97,7 @@ func TestBacklogDrains(t *testing.T) {
 		b.addReachable(nodeC)
 		time.Sleep(time.Minute)
 		b.each(func(id overlay.NodeID) { t.Errorf("%s is still in the backlog", id) })
-		if slices.Contains(met, nodeC) {
+		if slices.Contains(exchanged, nodeC) {
 			t.Error("exchanged with a removed node")
 		}
 	})
@@ -107,26 +107,26 @@ func TestBacklogDrains(t *testing.T) {
 // callback runs once.
 func TestDeadNodeIsProbed(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		life, silent, told := newLifetime(), atomic.Bool{}, 0
+		life, unreachable, calls := newLifetime(), atomic.Bool{}, 0
 		l := newLiveness(directoryOf(t, nodeA, nodeB), newRevisions(), life)
 		l.probe = func(context.Context, overlay.NodeID) error {
-			if silent.Load() {
+			if unreachable.Load() {
 				return errors.New("no answer")
 			}
 			return nil
 		}
-		l.suspended = func(overlay.NodeID) { told++ }
+		l.suspended = func(overlay.NodeID) { calls++ }
 		l.markDead(nodeB)
 		time.Sleep(time.Minute)
-		if l.isSuspended(nodeB) || told != 0 {
+		if l.isSuspended(nodeB) || calls != 0 {
 			t.Error("a reachable node is suspended")
 		}
-		silent.Store(true)
+		unreachable.Store(true)
 		time.Sleep(time.Minute)
-		if !l.isSuspended(nodeB) || told != 1 {
-			t.Errorf("suspended: %v, callback ran %d times", l.isSuspended(nodeB), told)
+		if !l.isSuspended(nodeB) || calls != 1 {
+			t.Errorf("suspended: %v, callback ran %d times", l.isSuspended(nodeB), calls)
 		}
-		silent.Store(false)
+		unreachable.Store(false)
 		time.Sleep(time.Minute)
 		if l.isSuspended(nodeB) {
 			t.Error("the node responds but is still suspended")
@@ -147,7 +147,7 @@ func TestPushWaitsForAllPeers(t *testing.T) {
 	backlog := newBacklog(nodes)
 	s := newPushes(c, life, nodes, records, newLiveness(nodes, nodes.revisions, life), backlog, nil)
 	p := s.add(nodes.others())
-	if !s.acknowledge(nodeB, s.number(p.id, nodeB)) || s.acknowledge(nodeC, s.number(p.id, nodeB)) {
+	if !s.acknowledge(nodeB, s.peerPushID(p.id, nodeB)) || s.acknowledge(nodeC, s.peerPushID(p.id, nodeB)) {
 		t.Error("a push ID must be valid only for the node that it was sent to")
 	}
 	if w := s.waiting(p); !slices.Equal(w, []overlay.NodeID{nodeC}) {

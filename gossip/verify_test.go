@@ -15,7 +15,7 @@ func TestInvalidRecordsInLargeBatch(t *testing.T) {
 	b.Records[150].Signed = endpoint(t, nodeA, 151, "10.0.0.99", nil)
 	b.Records[300].Lease, b.Records[301].Lease, b.Records[302].Lease = 1, 2, 3
 	wrong := map[int]bool{7: true, 150: true, 300: true, 301: true, 302: true}
-	claims, errs := new(checker).records(trust(t), b)
+	claims, errs := new(verifier).records(trust(t), b)
 	for i := range b.Records {
 		if (errs[i] != nil) != wrong[i] || !wrong[i] && claims[i].Record.Number != uint64(i+1) {
 			t.Errorf("record %d: number %d, error %v", i, claims[i].Record.Number, errs[i])
@@ -30,7 +30,7 @@ func TestCachedLeaseIsRevalidated(t *testing.T) {
 		"another cluster": func(tr *overlay.Trust, _ *overlay.Signed) { tr.Cluster = "c2" },
 		"node removed":    func(tr *overlay.Trust, _ *overlay.Signed) { tr.Removed = map[overlay.NodeID]bool{nodeA: true} },
 	} {
-		var c checker
+		var c verifier
 		tr, s := trust(t), lease(t, nodeA)
 		if err := c.lease(tr, s).err; err != nil {
 			t.Fatal(err)

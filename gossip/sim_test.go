@@ -14,9 +14,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// world is a cluster in virtual time. Its nodes share one lan and all participate in the network
+// sim is a cluster in virtual time. Its nodes share one lan and all participate in the network
 // blue.
-type world struct {
+type sim struct {
 	t     testing.TB
 	lan   *lan
 	trust overlay.Trust
@@ -24,10 +24,10 @@ type world struct {
 	peers []*peer
 }
 
-// peer is a node of a world. It applies every change immediately.
+// peer is a node of a sim. It applies every change immediately.
 type peer struct {
 	*Node
-	world      *world
+	sim        *sim
 	host       *host
 	lease      overlay.Signed
 	lastNumber uint64 // number of its latest record
@@ -46,38 +46,38 @@ func addrAt(i, k int) netip.Addr {
 	return netip.AddrFrom4([4]byte{byte(n >> 24), byte(n >> 16), byte(n >> 8), byte(n)})
 }
 
-func gossipOf(i int) netip.AddrPort {
+func gossipAddrOf(i int) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 168, byte(i >> 8), byte(i)}), 5378)
 }
 
-// newWorld prepares a world of n nodes without starting them.
-func newWorld(t testing.TB, n int) *world {
-	w := &world{t: t, lan: newLAN(), trust: trust(t), peers: make([]*peer, n)}
+// newSim prepares a cluster of n nodes without starting them.
+func newSim(t testing.TB, n int) *sim {
+	w := &sim{t: t, lan: newLAN(), trust: trust(t), peers: make([]*peer, n)}
 	w.trust.Nodes = map[overlay.NodeID]overlay.Node{}
 	for i := range n {
 		w.all = append(w.all, nodeID(i))
-		w.trust.Nodes[nodeID(i)] = overlay.Node{ID: nodeID(i), Gossip: gossipOf(i)}
+		w.trust.Nodes[nodeID(i)] = overlay.Node{ID: nodeID(i), Gossip: gossipAddrOf(i)}
 	}
 	return w
 }
 
 // start starts a node with an empty table.
-func (w *world) start(i int) *peer {
+func (w *sim) start(i int) *peer {
 	p := w.make(i)
-	if err := p.start(p.listConfig()); err != nil {
+	if err := p.start(p.memberlistConfig()); err != nil {
 		w.t.Fatal(err)
 	}
-	if err := p.SetSelf(w.describe(i)); err != nil {
+	if err := p.SetSelf(w.nodeRecord(i)); err != nil {
 		w.t.Fatal(err)
 	}
 	w.run(p)
 	return p
 }
 
-func (w *world) make(i int) *peer {
+func (w *sim) make(i int) *peer {
 	w.t.Helper()
-	id, at := nodeID(i), gossipOf(i)
-	p := &peer{world: w, host: w.lan.join(id, at), marks: map[overlay.NodeID]uint64{}, watch: map[overlay.NodeID]func(){}}
+	id, at := nodeID(i), gossipAddrOf(i)
+	p := &peer{sim: w, host: w.lan.join(id, at), marks: map[overlay.NodeID]uint64{}, watch: map[overlay.NodeID]func(){}}
 	var err error
 	p.Node, err = newWithoutMembership(Config{
 		Self: id, Label: "c1", Keys: [][]byte{make([]byte, 32)},
@@ -86,8 +86,8 @@ func (w *world) make(i int) *peer {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	p.lease = mustSign(w.t, overlay.DomainLease, sign, overlay.Lease{
-		V: 1, Place: place, Network: blue, Node: id, Key: public(seed(string(id))), Index: 3,
+	p.lease = mustSign(w.t, overlay.DomainLease, signingKey, overlay.Lease{
+		V: 1, Place: testPlace, Network: blue, Node: id, Key: public(keyFor(string(id))), Index: 3,
 		Grants: []overlay.GrantedRange{{First: addrAt(i, 0), Last: addrAt(i, 4095), Index: 3}},
 	})
 	if w.peers[i] != nil {
@@ -98,16 +98,16 @@ func (w *world) make(i int) *peer {
 }
 
 // startStatic starts all nodes with each other's records preloaded. memberlist only sends packets.
-func (w *world) startStatic() {
+func (w *sim) startStatic() {
 	all := map[overlay.NodeID]nodeEntry{}
 	for i := range w.peers {
 		p := w.make(i)
-		c := p.listConfig()
+		c := p.memberlistConfig()
 		c.ProbeInterval, c.GossipInterval, c.PushPullInterval = 0, 0, 0
 		if err := p.start(c); err != nil {
 			w.t.Fatal(err)
 		}
-		s := w.describe(i)
+		s := w.nodeRecord(i)
 		r, _, err := w.trust.CheckNode(s)
 		if err != nil {
 			w.t.Fatal(err)
@@ -123,24 +123,24 @@ func (w *world) startStatic() {
 	}
 }
 
-// describe returns node i's signed record.
-func (w *world) describe(i int) overlay.SignedNode {
-	return w.describeAs(i, uint64(time.Now().UnixMilli()))
+// nodeRecord returns node i's signed record.
+func (w *sim) nodeRecord(i int) overlay.SignedNode {
+	return w.nodeRecordWithNumber(i, uint64(time.Now().UnixMilli()))
 }
 
-func (w *world) describeAs(i int, number uint64) overlay.SignedNode {
+func (w *sim) nodeRecordWithNumber(i int, number uint64) overlay.SignedNode {
 	id := nodeID(i)
 	return overlay.SignedNode{
-		Identity: mustSign(w.t, overlay.DomainIdentity, sign, overlay.Identity{V: 1, Place: place, Node: id, Key: public(seed(string(id))), Number: uint32(i + 1)}),
-		Record: mustSign(w.t, overlay.DomainNodeRecord, seed(string(id)), overlay.NodeRecord{
-			V: 1, Place: place, Node: id, Number: number, Name: string(id),
+		Identity: mustSign(w.t, overlay.DomainIdentity, signingKey, overlay.Identity{V: 1, Place: testPlace, Node: id, Key: public(keyFor(string(id))), Number: uint32(i + 1)}),
+		Record: mustSign(w.t, overlay.DomainNodeRecord, keyFor(string(id)), overlay.NodeRecord{
+			V: 1, Place: testPlace, Node: id, Number: number, Name: string(id),
 			Gossip: w.peers[i].host.at, DataPath4: w.peers[i].host.at.Addr(), MTU: 1500, Hello: overlay.Hello{Version: "test", Reads: overlay.Reads()},
 		}),
 	}
 }
 
 // run runs a peer created by make.
-func (w *world) run(p *peer) {
+func (w *sim) run(p *peer) {
 	p.SetParticipants(map[overlay.NetworkID][]overlay.NodeID{blue: w.all}, nil)
 	ctx, cancel := context.WithCancel(context.Background())
 	var g sync.WaitGroup
@@ -182,12 +182,12 @@ func (p *peer) mark(of overlay.NodeID) overlay.Version {
 func (p *peer) lastPush(to overlay.NodeID) uint64 {
 	p.pushes.mu.Lock()
 	defer p.pushes.mu.Unlock()
-	return p.number(p.last, to)
+	return p.peerPushID(p.last, to)
 }
 
 // stop stops all nodes. It then advances virtual time, because some of memberlist's goroutines exit
 // only on a timeout.
-func (w *world) stop() {
+func (w *sim) stop() {
 	var g sync.WaitGroup
 	for _, p := range w.peers {
 		if p != nil {
@@ -199,7 +199,7 @@ func (w *world) stop() {
 }
 
 // startAndJoin starts all nodes and waits until they know each other.
-func (w *world) startAndJoin() {
+func (w *sim) startAndJoin() {
 	w.t.Helper()
 	for i := range w.peers {
 		p := w.start(i)
@@ -209,7 +209,7 @@ func (w *world) startAndJoin() {
 			}
 		}
 	}
-	w.within(3*time.Minute, "all know each other", func() bool {
+	w.waitFor(3*time.Minute, "all know each other", func() bool {
 		for _, p := range w.peers {
 			if len(p.Nodes()) != len(w.all) || len(p.list.Members()) != len(w.all) {
 				return false
@@ -219,21 +219,21 @@ func (w *world) startAndJoin() {
 	})
 }
 
-// within waits in virtual time until ok returns true, and returns how long that took.
-func (w *world) within(d time.Duration, what string, ok func() bool) time.Duration {
+// waitFor waits in virtual time until ok returns true, and returns how long that took.
+func (w *sim) waitFor(d time.Duration, what string, ok func() bool) time.Duration {
 	w.t.Helper()
 	begin := time.Now()
 	for !ok() {
 		if time.Since(begin) > d {
-			w.t.Fatalf("not within %s: %s", d, what)
+			w.t.Fatalf("timed out after %s waiting until %s", d, what)
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
 	return time.Since(begin)
 }
 
-// attach publishes endpoints with a 100 ms timeout, as the agent does, and returns the silent
-// peers.
+// attach publishes endpoints with a 100 ms timeout, as the agent does, and returns the peers that
+// did not acknowledge them.
 func (p *peer) attach(endpoints ...int) []overlay.NodeID {
 	var records []overlay.Signed
 	for _, e := range endpoints {
@@ -245,25 +245,25 @@ func (p *peer) attach(endpoints ...int) []overlay.NodeID {
 func (p *peer) publishRecords(timeout time.Duration, records ...overlay.Signed) []overlay.NodeID {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
-	silent, err := p.Publish(ctx, blue, records, p.lease)
+	unacked, err := p.Publish(ctx, blue, records, p.lease)
 	if err != nil {
-		p.world.t.Error(err)
+		p.sim.t.Error(err)
 	}
-	return silent
+	return unacked
 }
 
 // record returns the node's next record, for endpoint e.
 func (p *peer) record(e int) overlay.Signed {
-	i := slices.Index(p.world.all, p.Self)
+	i := slices.Index(p.sim.all, p.Self)
 	p.lastNumber++
-	return mustSign(p.world.t, overlay.DomainRecord, seed(string(p.Self)), overlay.Record{
-		V: 1, Place: place, Network: blue, Owner: p.Self, Endpoint: overlay.EndpointID(fmt.Sprintf("%08x%024x", i, e+1)),
+	return mustSign(p.sim.t, overlay.DomainRecord, keyFor(string(p.Self)), overlay.Record{
+		V: 1, Place: testPlace, Network: blue, Owner: p.Self, Endpoint: overlay.EndpointID(fmt.Sprintf("%08x%024x", i, e+1)),
 		Workload: fmt.Sprint("web-", e), Incarnation: 1, Number: p.lastNumber, MAC: overlay.MAC{2, 0, byte(i >> 8), byte(i), byte(e >> 8), byte(e)}, IPs: []netip.Addr{addrAt(i, e)},
 	})
 }
 
-// agree reports whether every started node has all records of the given owners.
-func (w *world) agree(owners ...*peer) bool {
+// converged reports whether every started node has all records of the given owners.
+func (w *sim) converged(owners ...*peer) bool {
 	for _, p := range w.peers {
 		for _, s := range owners {
 			if p != nil && p.mark(s.Self).Number < s.lastNumber {

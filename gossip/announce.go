@@ -8,11 +8,11 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// Meet sends this node's record to whichever node listens at an address. That node then connects
-// back, and the two exchange the rest. This reconnects a cluster in which all addresses have
-// changed.
-func (n *Node) Meet(ctx context.Context, at netip.AddrPort) error {
-	ctx, cancel := context.WithTimeout(ctx, exchangeTime)
+// AnnounceTo sends this node's record to whichever node listens at an address. That node then
+// connects back, and the two exchange the rest. This reconnects a cluster in which all addresses
+// have changed.
+func (n *Node) AnnounceTo(ctx context.Context, at netip.AddrPort) error {
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
 	defer cancel()
 	c, err := n.wire.Dial(ctx, at.String(), "")
 	if err != nil {

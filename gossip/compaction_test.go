@@ -20,26 +20,26 @@ import (
 // compacts tombstones.
 type owner struct {
 	*peer
-	own  map[overlay.EndpointID]overlay.Record
-	ever []overlay.Signed
+	own       map[overlay.EndpointID]overlay.Record
+	published []overlay.Signed
 }
 
 func (o *owner) publishRecords(rs ...overlay.Record) {
 	var signed []overlay.Signed
 	for _, r := range rs {
 		o.lastNumber++
-		r.V, r.Place, r.Network, r.Owner, r.Incarnation, r.Number = 1, place, blue, o.Self, 1, o.lastNumber
+		r.V, r.Place, r.Network, r.Owner, r.Incarnation, r.Number = 1, testPlace, blue, o.Self, 1, o.lastNumber
 		o.own[r.Endpoint] = r
-		signed = append(signed, mustSign(o.world.t, overlay.DomainRecord, seed(string(o.Self)), r))
+		signed = append(signed, mustSign(o.sim.t, overlay.DomainRecord, keyFor(string(o.Self)), r))
 	}
-	o.ever = append(o.ever, signed...)
+	o.published = append(o.published, signed...)
 	o.peer.publishRecords(100*time.Millisecond, signed...)
 }
 
 // change attaches or detaches an endpoint.
 func (o *owner) change(e int) {
 	r := overlay.Record{Endpoint: overlay.EndpointID(fmt.Sprintf("%032x", e+1)), Deleted: true}
-	if old, there := o.own[r.Endpoint]; !there || old.Deleted {
+	if old, ok := o.own[r.Endpoint]; !ok || old.Deleted {
 		r.Deleted, r.Workload, r.MAC, r.IPs = false, "web", overlay.MAC{2, 0, 0, 0, 0, byte(e)}, []netip.Addr{addrAt(0, e)}
 	}
 	o.publishRecords(r)
@@ -48,28 +48,28 @@ func (o *owner) change(e int) {
 // compact drops all tombstones except those among the last keep records.
 func (o *owner) compact(keep uint64) {
 	floor := o.lastNumber - keep
-	var again []overlay.Record
+	var republished []overlay.Record
 	for id, r := range o.own {
 		if r.Number <= floor {
 			delete(o.own, id)
 			if !r.Deleted {
-				again = append(again, r)
+				republished = append(republished, r)
 			}
 		}
 	}
-	o.publishRecords(append(again, overlay.Record{Endpoint: overlay.EndpointID(fmt.Sprintf("ff%030x", o.lastNumber)), Deleted: true, Floor: floor})...)
+	o.publishRecords(append(republished, overlay.Record{Endpoint: overlay.EndpointID(fmt.Sprintf("ff%030x", o.lastNumber)), Deleted: true, Floor: floor})...)
 }
 
 // restart restarts the owner with the records that it has stored.
 func (o *owner) restart() {
 	o.stop()
-	o.peer = o.world.start(0)
-	for o.Join(context.Background(), []netip.AddrPort{o.world.peers[1].host.at}) != nil {
+	o.peer = o.sim.start(0)
+	for o.Join(context.Background(), []netip.AddrPort{o.sim.peers[1].host.at}) != nil {
 		time.Sleep(time.Second)
 	}
 	var signed []overlay.Signed
 	for _, r := range slices.SortedFunc(maps.Values(o.own), func(x, y overlay.Record) int { return x.Version().Compare(y.Version()) }) {
-		signed = append(signed, mustSign(o.world.t, overlay.DomainRecord, seed(string(o.Self)), r))
+		signed = append(signed, mustSign(o.sim.t, overlay.DomainRecord, keyFor(string(o.Self)), r))
 	}
 	o.peer.publishRecords(0, signed...)
 	o.Skip(blue, overlay.Version{Incarnation: 1, Number: 1}, overlay.Version{Incarnation: 1, Number: o.lastNumber})
@@ -102,10 +102,10 @@ func (p *peer) live() (ids []overlay.EndpointID) {
 // nothing.
 func TestCompactionConverges(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 5)
+		w := newSim(t, 5)
 		defer w.stop()
 		w.startAndJoin()
-		w.lan.loss, w.lan.twice, w.lan.jitter = 0.1, 0.1, 20*time.Millisecond
+		w.lan.loss, w.lan.duplication, w.lan.jitter = 0.1, 0.1, 20*time.Millisecond
 		o := owner{peer: w.peers[0], own: map[overlay.EndpointID]overlay.Record{}}
 		for round := range 24 {
 			switch round % 6 {
@@ -120,7 +120,7 @@ func TestCompactionConverges(t *testing.T) {
 			}
 			for range 25 {
 				o.change(rand.IntN(20))
-				o.replay(w.peers[1+rand.IntN(4)], o.ever[rand.IntN(len(o.ever))])
+				o.replay(w.peers[1+rand.IntN(4)], o.published[rand.IntN(len(o.published))])
 			}
 			if round%2 == 1 {
 				o.compact(20)
@@ -137,8 +137,8 @@ func TestCompactionConverges(t *testing.T) {
 		}
 		o.compact(0)
 		w.lan.heal()
-		w.lan.loss, w.lan.twice = 0, 0
-		w.within(time.Minute, "all nodes converge", func() bool { return w.agree(o.peer) })
+		w.lan.loss, w.lan.duplication = 0, 0
+		w.waitFor(time.Minute, "all nodes converge", func() bool { return w.converged(o.peer) })
 		for range 2 {
 			for i, p := range w.peers {
 				p.records.mu.Lock()
@@ -147,11 +147,11 @@ func TestCompactionConverges(t *testing.T) {
 				if !slices.Equal(p.live(), o.live()) || held > len(o.own) {
 					t.Errorf("node %d holds %d records and has live endpoints %v, want %v", i, held, p.live(), o.live())
 				}
-				for _, s := range o.ever {
+				for _, s := range o.published {
 					o.replay(p, s)
 				}
 			}
 		}
-		t.Logf("%d records were published and %d remain, for %d endpoints; the largest frame had %d bytes", len(o.ever), len(o.own), len(o.live()), w.lan.frame)
+		t.Logf("%d records were published and %d remain, for %d endpoints; the largest frame had %d bytes", len(o.published), len(o.own), len(o.live()), w.lan.largestFrame)
 	})
 }

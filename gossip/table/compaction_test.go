@@ -14,9 +14,9 @@ import (
 // publisher simulates an owner. It keeps its current records, and every record that it ever
 // published.
 type publisher struct {
-	number uint64
-	own    map[int]overlay.Claim // by endpoint
-	ever   []overlay.Claim
+	number    uint64
+	own       map[int]overlay.Claim // by endpoint
+	published []overlay.Claim
 }
 
 func (s *publisher) publish(e int, ip string, floor uint64) overlay.Claim {
@@ -24,22 +24,22 @@ func (s *publisher) publish(e int, ip string, floor uint64) overlay.Claim {
 	c := claim(a, 1, s.number, e, ip, 1)
 	c.Record.Floor = floor
 	s.own[e] = c
-	s.ever = append(s.ever, c)
+	s.published = append(s.published, c)
 	return c
 }
 
-// raise republishes the live endpoints at or below floor, and then publishes the new floor.
-func (s *publisher) raise(floor uint64) (said []overlay.Claim) {
+// compact republishes the live endpoints at or below floor, and then publishes the new floor.
+func (s *publisher) compact(floor uint64) (records []overlay.Claim) {
 	for e, c := range s.own {
 		switch {
 		case c.Record.Number > floor:
 		case c.Record.Deleted:
 			delete(s.own, e)
 		default:
-			said = append(said, s.publish(e, c.Record.IPs[0].String(), 0))
+			records = append(records, s.publish(e, c.Record.IPs[0].String(), 0))
 		}
 	}
-	return append(said, s.publish(1000+int(s.number), "", floor))
+	return append(records, s.publish(1000+int(s.number), "", floor))
 }
 
 func (s *publisher) live() (ns []uint64) {
@@ -68,10 +68,10 @@ func held(t *Table) *owner {
 
 // exchange copies missing claims from one table to another, at most the given number per owner. by
 // is the node that holds from.
-func exchange(to, from *Table, by overlay.NodeID, most int) (more bool) {
+func exchange(to, from *Table, by overlay.NodeID, limit int) (more bool) {
 	for _, b := range from.Missing(net, to.Digest(net, by)) {
-		if more = len(b.Claims) > most; more {
-			b = b.First(most)
+		if more = len(b.Claims) > limit; more {
+			b = b.First(limit)
 		}
 		to.MergeBatch(net, by, b)
 	}
@@ -89,31 +89,31 @@ func TestCompactedRecordsStayDeleted(t *testing.T) {
 		t.Repeat(map[string]func(*rapid.T){
 			"change": func(t *rapid.T) {
 				e, ip := rapid.IntRange(0, 5).Draw(t, "endpoint"), ""
-				if rapid.Bool().Draw(t, "stands") {
+				if rapid.Bool().Draw(t, "live") {
 					ip = fmt.Sprint("10.0.0.", e+1)
 				}
 				tables[0].Merge(owner.publish(e, ip, 0))
 			},
-			"raise": func(t *rapid.T) {
+			"compact": func(t *rapid.T) {
 				if owner.number == 0 {
 					return
 				}
-				for _, c := range owner.raise(rapid.Uint64Range(1, owner.number).Draw(t, "floor")) {
+				for _, c := range owner.compact(rapid.Uint64Range(1, owner.number).Draw(t, "floor")) {
 					tables[0].Merge(c)
 				}
 			},
 			"push": func(t *rapid.T) {
-				if len(owner.ever) > 0 {
-					pick("to").Merge(owner.ever[rapid.IntRange(0, len(owner.ever)-1).Draw(t, "record index")])
+				if len(owner.published) > 0 {
+					pick("to").Merge(owner.published[rapid.IntRange(0, len(owner.published)-1).Draw(t, "record index")])
 				}
 			},
-			"meet": func(t *rapid.T) {
+			"exchange": func(t *rapid.T) {
 				to, from, by := pick("to"), pick("from"), b
 				if from == tables[0] {
 					by = a
 				}
 				if to != from && to != tables[0] { // an owner never accepts its own records from others
-					exchange(to, from, by, rapid.IntRange(1, 4).Draw(t, "most"))
+					exchange(to, from, by, rapid.IntRange(1, 4).Draw(t, "limit"))
 				}
 			},
 			"": func(t *rapid.T) {
@@ -133,7 +133,7 @@ func TestCompactedRecordsStayDeleted(t *testing.T) {
 				if len(o.claims) > len(owner.own) {
 					t.Fatalf("%d claims are held, and the owner has %d", len(o.claims), len(owner.own))
 				}
-				for _, c := range owner.ever { // replay
+				for _, c := range owner.published { // replay
 					to.Merge(c)
 				}
 			}
@@ -149,8 +149,8 @@ func TestFloorWaitsForRepublishedRecords(t *testing.T) {
 	tb.Merge(owner.publish(1, "10.0.0.1", 0))
 	tb.Merge(owner.publish(2, "10.0.0.2", 0))
 	tb.Merge(owner.publish(2, "", 0))
-	said := owner.raise(3)
-	for _, c := range slices.Backward(said) {
+	records := owner.compact(3)
+	for _, c := range slices.Backward(records) {
 		tb.Merge(c)
 		if live := tb.Live(net); len(live) != 1 {
 			t.Errorf("after record %d it has %v", c.Record.Number, names(live))
@@ -164,25 +164,25 @@ func TestFloorWaitsForRepublishedRecords(t *testing.T) {
 // A node that missed both a deletion and its compacted tombstone still drops the endpoint.
 func TestDeletionAfterTombstoneIsCompacted(t *testing.T) {
 	owner := publisher{own: map[int]overlay.Claim{}}
-	near, far, third := New(), New(), New()
+	current, stale, third := New(), New(), New()
 	c := owner.publish(1, "10.0.0.1", 0)
-	near.Merge(c)
-	far.Merge(c)
-	near.Merge(owner.publish(1, "", 0))
-	for _, c := range owner.raise(2) {
-		near.Merge(c)
+	current.Merge(c)
+	stale.Merge(c)
+	current.Merge(owner.publish(1, "", 0))
+	for _, c := range owner.compact(2) {
+		current.Merge(c)
 	}
-	exchange(third, far, b, 9) // the partitioned node relays its stale record
+	exchange(third, stale, b, 9) // the partitioned node relays its stale record
 	if len(third.Live(net)) != 1 {
 		t.Fatal("the third table did not receive the endpoint")
 	}
-	for name, tb := range map[string]*Table{"cut off": far, "third": third} {
-		exchange(tb, near, a, 9)
+	for name, tb := range map[string]*Table{"cut off": stale, "third": third} {
+		exchange(tb, current, a, 9)
 		if live := tb.Live(net); len(live) > 0 {
 			t.Errorf("%s: %v", name, names(live))
 		}
 	}
-	if exchange(near, far, b, 9); near.Merge(c) || len(near.Live(net)) > 0 {
+	if exchange(current, stale, b, 9); current.Merge(c) || len(current.Live(net)) > 0 {
 		t.Error("the deleted endpoint came back")
 	}
 }
@@ -191,22 +191,22 @@ func TestDeletionAfterTombstoneIsCompacted(t *testing.T) {
 func TestTombstonesDoNotPileUp(t *testing.T) {
 	owner := publisher{own: map[int]overlay.Claim{}}
 	tb, late := New(), New()
-	most := 0
+	peak := 0
 	for e := range 100_000 {
 		tb.Merge(owner.publish(e, "10.0.0.1", 0))
 		if e%1000 != 0 { // a few stay
 			tb.Merge(owner.publish(e, "", 0))
 		}
 		if e%500 == 499 {
-			for _, c := range owner.raise(owner.number - 100) {
+			for _, c := range owner.compact(owner.number - 100) {
 				tb.Merge(c)
 			}
 		}
-		most = max(most, len(held(tb).claims))
+		peak = max(peak, len(held(tb).claims))
 	}
 	exchange(late, tb, a, 10_000)
-	if late := len(held(late).claims); most > 1000 || late > 300 || len(held(tb).ahead) > 0 {
-		t.Errorf("up to %d claims were held; a late joiner got %d", most, late)
+	if late := len(held(late).claims); peak > 1000 || late > 300 || len(held(tb).ahead) > 0 {
+		t.Errorf("up to %d claims were held; a late joiner got %d", peak, late)
 	}
 }
 

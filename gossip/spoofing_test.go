@@ -25,15 +25,15 @@ const green = overlay.NetworkID("22000000000000000000000000000000")
 // scenario has three nodes: a receiver, a sender whose frames the test crafts, and a bystander. The
 // sender has its own key and everything that others have signed.
 type scenario struct {
-	*world
+	*sim
 	receiver, sender, third *peer
-	silent                  []overlay.NodeID // peers that did not acknowledge the last push
+	unacked                 []overlay.NodeID // peers that did not acknowledge the last push
 }
 
 func newScenario(t *testing.T) *scenario {
-	w := newWorld(t, 3)
+	w := newSim(t, 3)
 	w.startStatic()
-	s := &scenario{world: w, receiver: w.peers[0], sender: w.peers[1], third: w.peers[2]}
+	s := &scenario{sim: w, receiver: w.peers[0], sender: w.peers[1], third: w.peers[2]}
 	s.third.attach(0, 1)
 	s.sender.attach(0)
 	s.sender.stop()
@@ -70,10 +70,10 @@ func (s *scenario) stream(frames ...frame) {
 // claim completeness up to made-up versions.
 func (s *scenario) records(of *peer) []part {
 	r := overlay.Record{
-		V: 1, Place: place, Network: blue, Owner: of.Self, Endpoint: "e7000000000000000000000000000000", Workload: "new", Incarnation: 1, Number: of.lastNumber + 1,
+		V: 1, Place: testPlace, Network: blue, Owner: of.Self, Endpoint: "e7000000000000000000000000000000", Workload: "new", Incarnation: 1, Number: of.lastNumber + 1,
 		MAC: overlay.MAC{2, 0, 0, 0, 0, 7}, IPs: []netip.Addr{addrAt(slices.Index(s.all, of.Self), 7)},
 	}
-	signed := record{Signed: mustSign(s.t, overlay.DomainRecord, seed(string(s.sender.Self)), r)}
+	signed := record{Signed: mustSign(s.t, overlay.DomainRecord, keyFor(string(s.sender.Self)), r)}
 	return []part{{Network: blue, Batches: []batch{
 		{Owner: of.Self, UpTo: overlay.Version{Incarnation: 2, Number: 9}},
 		{Owner: of.Self, UpTo: overlay.Version{Incarnation: 1, Number: 1 << 40}},
@@ -102,39 +102,39 @@ var kinds = []struct {
 	{kindAck, func(s *scenario, of *peer) {
 		s.lan.partition(func(_, _ overlay.NodeID) bool { return true })
 		time.AfterFunc(10*time.Millisecond, func() {
-			told := s.receiver.lastPush(s.sender.Self)
-			s.packet(frame{Kind: kindAck, From: of.Self, ID: told})
+			id := s.receiver.lastPush(s.sender.Self)
+			s.packet(frame{Kind: kindAck, From: of.Self, ID: id})
 		})
-		s.silent = s.receiver.attach(0)
+		s.unacked = s.receiver.attach(0)
 	}, func(s *scenario, of *peer) bool {
-		return s.receiver.waitedFor(of) && !slices.Contains(s.silent, of.Self)
+		return s.receiver.pushesTo(of) && !slices.Contains(s.unacked, of.Self)
 	}},
 	{kindNodes, func(s *scenario, of *peer) {
-		signed := s.describe(slices.Index(s.all, of.Self))
+		signed := s.nodeRecord(slices.Index(s.all, of.Self))
 		var r overlay.NodeRecord
 		if err := signed.Record.Decode(overlay.DomainNodeRecord, &r); err != nil {
 			s.t.Fatal(err)
 		}
 		r.Number, r.MTU = r.Number+1_000_000, 1234
-		signed.Record = mustSign(s.t, overlay.DomainNodeRecord, seed(string(s.sender.Self)), r)
-		out := mustSign(s.t, overlay.DomainRemoval, seed(string(s.sender.Self)), overlay.Removal{V: 1, Place: place, Node: of.Self, Index: 9})
+		signed.Record = mustSign(s.t, overlay.DomainNodeRecord, keyFor(string(s.sender.Self)), r)
+		out := mustSign(s.t, overlay.DomainRemoval, keyFor(string(s.sender.Self)), overlay.Removal{V: 1, Place: testPlace, Node: of.Self, Index: 9})
 		f := frame{Kind: kindNodes, From: s.sender.Self, ID: 1, Nodes: []overlay.SignedNode{signed}, Removals: []overlay.Signed{out}}
 		s.packet(f)
 		s.stream(f)
 	}, func(s *scenario, of *peer) bool { return s.receiver.Nodes()[of.Self].MTU == 1234 }},
 	{kindAsk, func(s *scenario, of *peer) {
-		l := mustSign(s.t, overlay.DomainLease, sign, overlay.Lease{V: 1, Place: place, Network: green, Node: of.Self, Key: public(seed(string(of.Self))), Index: 3})
+		l := mustSign(s.t, overlay.DomainLease, signingKey, overlay.Lease{V: 1, Place: testPlace, Network: green, Node: of.Self, Key: public(keyFor(string(of.Self))), Index: 3})
 		s.stream(frame{Kind: kindAsk, From: of.Self, Networks: []part{{Network: green, Lease: &l}}})
 		s.stream(frame{Kind: kindAsk, From: s.sender.Self, Networks: []part{{Network: green, Lease: &l}}})
 	}, func(s *scenario, of *peer) bool {
 		s.receiver.records.mu.Lock()
 		defer s.receiver.records.mu.Unlock()
-		return s.receiver.follows[green][of.Self]
+		return s.receiver.participants[green][of.Self]
 	}},
 	{kindGive + " after an ask", func(s *scenario, of *peer) {
 		s.stream(frame{Kind: kindAsk, From: s.sender.Self}, frame{Kind: kindGive, From: s.sender.Self, Networks: s.records(of)})
 	}, (*scenario).hasRecords},
-	{kindGive + " that was asked for", func(s *scenario, of *peer) {
+	{kindGive + " in response to the receiver's ask", func(s *scenario, of *peer) {
 		for _, from := range []overlay.NodeID{of.Self, s.sender.Self} {
 			go func() { _ = s.receiver.exchange(context.Background(), s.sender.Self, time.Second) }()
 			select {
@@ -166,12 +166,12 @@ var kinds = []struct {
 	}, func(s *scenario, of *peer) bool { return s.receiver.isSuspended(of.Self) }},
 }
 
-// waitedFor reports whether pushes need an acknowledgement from the node.
-func (p *peer) waitedFor(of *peer) bool { return p.audience(blue)[of.Self] }
+// pushesTo reports whether pushes need an acknowledgement from the node.
+func (p *peer) pushesTo(of *peer) bool { return p.audience(blue)[of.Self] }
 
 // A member is trusted only about itself, and a removed node not at all. Nothing that it sends
 // changes what is known about a third node.
-func TestWhatAMemberCanSay(t *testing.T) {
+func TestMemberIsTrustedOnlyAboutItself(t *testing.T) {
 	for _, kind := range kinds {
 		for _, about := range []string{"itself", "another", "itself, removed", "another, removed"} {
 			t.Run(kind.name+" about "+about, func(t *testing.T) {
@@ -183,7 +183,7 @@ func TestWhatAMemberCanSay(t *testing.T) {
 						of = s.third
 					}
 					if about != "itself" && about != "another" {
-						if err := s.receiver.AddRemoval(mustSign(t, overlay.DomainRemoval, sign, overlay.Removal{V: 1, Place: place, Node: s.sender.Self, Index: 9})); err != nil {
+						if err := s.receiver.AddRemoval(mustSign(t, overlay.DomainRemoval, signingKey, overlay.Removal{V: 1, Place: testPlace, Node: s.sender.Self, Index: 9})); err != nil {
 							t.Fatal(err)
 						}
 					}
@@ -192,7 +192,7 @@ func TestWhatAMemberCanSay(t *testing.T) {
 					synctest.Wait()
 					time.Sleep(time.Second)
 					if got := kind.accepted(s, of); got != (about == "itself") {
-						t.Errorf("accepted: %v", got)
+						t.Errorf("accepted = %v, want %v", got, !got)
 					}
 					if d := cmp.Diff(before, s.known(s.third), cmpopts.EquateComparable(netip.Addr{}, netip.AddrPort{})); d != "" {
 						t.Errorf("the state of the third node changed:\n%s", d)
@@ -218,7 +218,7 @@ func (s *scenario) known(of *peer) map[string]any {
 }
 
 // Members that are not in the cluster state are rejected, however many there are.
-func TestInventedMembers(t *testing.T) {
+func TestUnknownMembersAreRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newScenario(t)
 		defer s.stop()
