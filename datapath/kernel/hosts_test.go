@@ -433,6 +433,7 @@ func TestRestart(t *testing.T) {
 	again.o.Endpoints = nil
 	again.apply(t)
 	must(t, again.loop.Wait(t.Context(), again.loop.Set(datapath.Config{})))
+	again.stop() // Read must not run concurrently with the reconciler
 	if names, _ := h.dir.List(); len(names) > 0 {
 		t.Errorf("an empty Config leaves namespaces %v", names)
 	}
