@@ -169,7 +169,7 @@ func (w world) checkReplacesSourceInstall(h *vm.Host) {
 	if runs := w.daemons(h); runs != "/usr/local/libexec/heddle/heddle" {
 		w.t.Errorf("with both installed, the running daemons are %q", runs)
 	}
-	removal, err := exec.Command("make", "-s", "-n", "-C", "../..", "uninstall").Output()
+	removal, err := exec.Command("make", "--no-print-directory", "-n", "-C", "../..", "uninstall").Output()
 	if err != nil {
 		w.t.Fatal(err)
 	}
