@@ -3,32 +3,59 @@
 package vm_test
 
 import (
+	"regexp"
+	"strings"
 	"sync"
 	"testing"
 
 	"github.com/heddle-net/heddle/e2e/vm"
 )
 
+// The following are the names of tests in datapath/kernel.
+var (
+	// conformanceTests take about as long as kernelSpecificTests together.
+	conformanceTests = []string{"TestCases"}
+	// kernelSpecificTests depend most on the kernel's version and features.
+	kernelSpecificTests = []string{
+		"TestConflictingObjectsAreReported", "TestFastPathOverRestarts", "TestFeatures", "TestForgedFrames",
+		"TestHostLinkWithSameName", "TestPassthruParentIsExclusive", "TestRestart", "TestSocketsOutliveTheDaemon",
+		"TestSocketsSeeVIPs", "TestWireGuardPeerWithoutLeaseIsDropped",
+	}
+	// unsupportedTests have deadlines that an emulated CPU would miss, test userspace WireGuard, or
+	// need iptables or ethtool, which are not installed. They are matched as prefixes.
+	unsupportedTests = []string{
+		"TestFastPathWithoutOffloads", "TestIptablesRulesThatDrop", "TestProcessHangs", "TestRepairedAtOnce",
+		"TestSettingsAreRepaired", "TestSlowWireGuardProcessIsNotKilled", "TestTenThousand",
+	}
+)
+
+// progressLines matches the lines of `go test -v` that say nothing about a failure.
+var progressLines = regexp.MustCompile(`(?m)^\s*(=== |--- PASS).*\n`)
+
 // This test runs the datapath/kernel tests on Debian's kernel, which has features that the local
-// one may lack: WireGuard, bridge VLAN filtering and all nftables hooks. It skips tests with
-// deadlines that an emulated CPU would miss, tests of userspace WireGuard, and tests that need
-// iptables or ethtool, which are not installed. Each VM has one CPU, so two share the work.
+// one may lack: WireGuard, bridge VLAN filtering and all nftables hooks. Each VM has one CPU, so
+// two share the work.
 func TestTheDataPathOnDebiansKernel(t *testing.T) {
 	w := common(t)
-	const most, never = "^TestCases$", "TestRepairedAtOnce|TestSettingsAreRepaired|TestTenThousand|TestProcessHangs|TestSlowWireGuardProcessIsNotKilled|TestIptablesRulesThatDrop|TestFastPathWithoutOffloads"
-	rest := "."
-	if testing.Short() {
-		rest = "TestWireGuardPeerWithoutLeaseIsDropped|TestForgedFrames|TestRestart|TestFeatures|TestConflictingObjectsAreReported|TestHostLinkWithSameName|TestSocketsSee|TestSocketsOutlive|TestPassthruParentIsExclusive|TestFastPathOverRestarts"
+	run := func(h *vm.Host, required []string, flags ...string) {
+		out, err := h.Output(t.Context(), append([]string{kernelTests, "-test.v"}, flags...)...)
+		if err != nil {
+			t.Errorf("%v\n%s", err, progressLines.ReplaceAllString(out, ""))
+			return
+		}
+		for _, name := range required {
+			if !strings.Contains(out, "--- PASS: "+name+" ") {
+				t.Errorf("%s: %s did not run; was it renamed or skipped?", h.Name(), name)
+			}
+		}
+	}
+	exactly := func(names []string) string { return "^(" + strings.Join(names, "|") + ")$" }
+	rest := []string{"-test.run", exactly(kernelSpecificTests)}
+	if !testing.Short() {
+		rest = []string{"-test.skip", exactly(conformanceTests) + "|" + strings.Join(unsupportedTests, "|")}
 	}
 	var both sync.WaitGroup
-	try := func(h *vm.Host, pick, skip string) {
-		both.Go(func() {
-			if out, err := h.Output(t.Context(), kernelTests, "-test.v", "-test.run", pick, "-test.skip", skip); err != nil {
-				t.Errorf("%s: %v\n%s", h.Name(), err, out)
-			}
-		})
-	}
-	try(w.one, most, never)
-	try(w.two, rest, most+"|"+never)
+	both.Go(func() { run(w.one, conformanceTests, "-test.run", exactly(conformanceTests)) })
+	both.Go(func() { run(w.two, kernelSpecificTests, rest...) })
 	both.Wait()
 }
