@@ -1,6 +1,6 @@
 // Testreport runs `go test` once with its arguments and prints a summary: a line for each package,
-// the output of failed tests, the reason for each skip, and the slowest tests. It fails if go test
-// fails, if no test matched, or, with CI=true, if a test was skipped.
+// the output of failed tests, the reason for each skip, the slowest tests, and a digest of the
+// failures. It fails if go test fails, if no test matched, or, with CI=true, if a test was skipped.
 package main
 
 import (
@@ -13,6 +13,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 )
@@ -32,6 +33,7 @@ type report struct {
 	output map[string][]string // by package and test, until its result is known
 	counts map[string]int      // by result: pass, fail or skip
 	slow   []event             // tests of slowTime or more
+	digest []string            // abridged output of the failed tests
 }
 
 const slowTime = 30 // seconds after which a test is listed as slow
@@ -44,6 +46,7 @@ func main() {
 	r := newReport(os.Stdout)
 	err := r.run(os.Args[1:])
 	r.slowest()
+	fmt.Print(strings.Join(r.digest, "")) // last, because CI systems may keep only the end of a log
 	fmt.Printf("%d passed, %d failed, %d skipped\n", r.counts["pass"], r.counts["fail"], r.counts["skip"])
 	if why := r.verdict(os.Getenv("CI") == "true"); err != nil || why != "" {
 		fmt.Fprintln(os.Stderr, "FAIL", why)
@@ -129,6 +132,10 @@ func (r *report) take(e event) {
 		if e.Action != "pass" {
 			r.print(key)
 		}
+		if e.Action == "fail" {
+			r.digest = append(r.digest, "failed: "+e.Test+"\n")
+			r.digest = append(r.digest, abridge(r.output[key])...)
+		}
 		delete(r.output, key)
 	}
 }
@@ -143,6 +150,28 @@ func (r *report) unfinished(pkg string) {
 			delete(r.output, key)
 		}
 	}
+}
+
+// messageStart matches the first line of a message from t.Log or t.Error.
+var messageStart = regexp.MustCompile(`^ +\w+\.go:\d+: `)
+
+// abridge returns the first lines of each message in a test's output. This keeps the assertions and
+// drops most of the daemon logs that follow them.
+func abridge(output []string) (kept []string) {
+	const linesPerMessage, maxLines, maxWidth = 4, 40, 300
+	remaining := 0
+	for _, line := range output {
+		if messageStart.MatchString(line) {
+			remaining = linesPerMessage
+		} else if !strings.HasPrefix(line, " ") {
+			remaining = 0
+		}
+		if remaining > 0 && len(kept) < maxLines {
+			kept = append(kept, fmt.Sprintf("%.*s\n", maxWidth, strings.TrimSuffix(line, "\n")))
+			remaining--
+		}
+	}
+	return kept
 }
 
 func (r *report) print(key string) {

@@ -4,6 +4,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -46,6 +47,15 @@ func TestFailuresAreShownWhole(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, want := b.String(), "why it broke\nFAIL\tp\t0.1s\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestAbridgeKeepsTheStartOfEachMessage(t *testing.T) {
+	const assertion, logHead, logLine = "    a_test.go:7: got 1, want 2\n", "    main_test.go:9: log:\n", "        line\n"
+	output := "=== RUN   TestA\n" + logHead + strings.Repeat(logLine, 100) + assertion + "--- FAIL: TestA\n"
+	want := logHead + strings.Repeat(logLine, 3) + assertion
+	if got := strings.Join(abridge(slices.Collect(strings.Lines(output))), ""); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
