@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"iter"
 	"maps"
 	"slices"
@@ -241,10 +242,11 @@ func (f *ClusterState) Participants(id NetworkID) []NodeID {
 // Managers returns the nodes with the manager role, sorted by ID.
 func (f *ClusterState) Managers() []Node {
 	var out []Node
-	for _, id := range slices.Sorted(maps.Keys(f.Nodes)) {
-		if f.Nodes[id].Role == Manager {
-			out = append(out, f.Nodes[id])
+	for _, n := range f.Nodes {
+		if n.Role == Manager {
+			out = append(out, n)
 		}
 	}
+	slices.SortFunc(out, func(a, b Node) int { return cmp.Compare(a.ID, b.ID) })
 	return out
 }

@@ -49,7 +49,7 @@ type Handler struct {
 	mux      http.ServeMux
 	leader   *http.Transport
 	inFlight keyedMutex
-	deltas   deltaEncoder
+	streams  streams
 	once     sync.Once
 	done     chan struct{} // closed to end streams
 }
@@ -231,7 +231,7 @@ func (h *Handler) watch(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	h.authorize(calls.Member, func(w http.ResponseWriter, r *http.Request, by Caller) {
-		watch(w, r, h.Backend, by.Node, h.Hello, &h.deltas, h.done)
+		watch(w, r, h.Backend, by.Node, h.Hello, &h.streams, h.done)
 	})(w, r)
 }
 

@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/heddle-net/heddle/internal/httpjson"
@@ -17,6 +18,29 @@ const (
 	beatEvery  = time.Second
 	writeLimit = 10 * time.Second // for one line of a stream
 )
+
+// Every join changes every node's state. While a manager serves more than spreadAbove streams, each
+// of them therefore pauses after a delta with nodes or leases, so that the next one covers several
+// joins. The pause stays well below replicationDelay.
+const (
+	pausePerStream = 2 * time.Millisecond
+	maxStreamPause = 500 * time.Millisecond
+)
+
+// streams holds what the watch streams of one manager share. The zero value is ready to use.
+type streams struct {
+	deltaEncoder
+	open atomic.Int64
+}
+
+// pauseAfter returns how long a stream collects changes after it has sent d.
+func (s *streams) pauseAfter(d overlay.Delta) time.Duration {
+	n := s.open.Load()
+	if n <= spreadAbove || len(d.Nodes)+len(d.Leases) == 0 {
+		return 0
+	}
+	return min(time.Duration(n)*pausePerStream, maxStreamPause)
+}
 
 // watchLine is a line of a watch stream.
 type watchLine struct {
@@ -68,8 +92,10 @@ func encodeLine(l watchLine) ([]byte, error) {
 // with a heartbeat every second.
 func watch(
 	w http.ResponseWriter, r *http.Request, s Source, node overlay.NodeID, hello overlay.Hello,
-	deltas *deltaEncoder, done <-chan struct{},
+	all *streams, done <-chan struct{},
 ) {
+	all.open.Add(1)
+	defer all.open.Add(-1)
 	rev, _ := strconv.ParseUint(r.URL.Query().Get("since"), 10, 64)
 	epoch, _ := strconv.ParseUint(r.URL.Query().Get("epoch"), 10, 64)
 	has := History{rev, r.URL.Query().Get("digest")}
@@ -104,11 +130,17 @@ func watch(
 	for {
 		changed := s.Changed(has.Entry)
 		if d, ok := nextSince(s, place, has, node); ok {
-			if !send(deltas.encode(d)) {
+			if !send(all.encode(d)) {
 				return
 			}
 			has = History{d.Revision, d.Digest}
 			pace.Wait(r.Context())
+			if pause := all.pauseAfter(d); pause > 0 {
+				select {
+				case <-wake.Tick(pause): // streams that resume together can share the next delta
+				case <-r.Context().Done():
+				}
+			}
 		}
 		if beat {
 			b := s.Beat()
@@ -120,7 +152,12 @@ func watch(
 		case <-tick.C:
 			beat = true
 		case <-changed:
-			beat = false
+			select { // constant changes must not delay a heartbeat that is due
+			case <-tick.C:
+				beat = true
+			default:
+				beat = false
+			}
 		case <-r.Context().Done():
 			return
 		case <-done:

@@ -23,11 +23,36 @@ func TestWatchBatchesChanges(t *testing.T) {
 				time.Sleep(time.Millisecond)
 			}
 		}()
-		watch(out, httptest.NewRequestWithContext(ctx, "GET", pathWatch, nil), s, nodeID(1), overlay.Hello{}, &deltaEncoder{}, nil)
+		watch(out, httptest.NewRequestWithContext(ctx, "GET", pathWatch, nil), s, nodeID(1), overlay.Hello{}, &streams{}, nil)
 		told := out.Body.String()
 		deltas, beats := strings.Count(told, `{"delta"`), strings.Count(told, `{"beat"`)
 		if last := strings.Contains(told, ":5000"); deltas > 300 || beats < 5 || !last {
 			t.Errorf("5,000 changes in 5 s: %d deltas, %d heartbeats, last change sent: %v", deltas, beats, last)
+		}
+	})
+}
+
+// A manager with many streams sends a burst of joins in a few deltas, without missing heartbeats.
+func TestManyStreamsCollectJoins(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, out, all := newStub(), httptest.NewRecorder(), &streams{}
+		all.open.Store(300)
+		ctx, cancel := context.WithTimeout(t.Context(), 5900*time.Millisecond)
+		defer cancel()
+		go func() {
+			for i := range 500 {
+				s.put(uint64(i+1), overlay.Node{ID: nodeID(i + 1)})
+				time.Sleep(10 * time.Millisecond)
+			}
+		}()
+		watch(out, httptest.NewRequestWithContext(ctx, "GET", pathWatch, nil), s, nodeID(1), overlay.Hello{}, all, nil)
+		sent := out.Body.String()
+		deltas, beats := strings.Count(sent, `{"delta"`), strings.Count(sent, `{"beat"`)
+		if last := strings.Contains(sent, string(nodeID(500))); deltas > 14 || beats < 5 || !last {
+			t.Errorf("500 joins in 5 s: %d deltas, %d heartbeats, last join sent: %v", deltas, beats, last)
+		}
+		if d := all.pauseAfter(overlay.Delta{Networks: []overlay.Network{{}}}); d != 0 {
+			t.Errorf("a stream pauses for %v after a new network", d)
 		}
 	})
 }

@@ -461,8 +461,10 @@ func (w *Watcher) apply(d overlay.Delta) error {
 	close(w.newer)
 	w.newer = make(chan struct{})
 	w.mu.Unlock()
-	if !slices.Equal(Managers(old), Managers(next)) {
-		w.Client.SetManagers(Managers(next))
+	if d.Full != nil || len(d.Nodes)+len(d.GoneNodes) > 0 {
+		if managers := Managers(next); !slices.Equal(Managers(old), managers) {
+			w.Client.SetManagers(managers)
+		}
 	}
 	w.changed.Send()
 	return nil

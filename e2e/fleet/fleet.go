@@ -244,6 +244,7 @@ func (f *Fleet) stop(ctx context.Context, h *lab.Host) error {
 func (f *Fleet) restart(ctx context.Context, hosts ...*lab.Host) error {
 	from := time.Now()
 	if err := each(hosts, len(hosts), func(h *lab.Host) error { return f.stop(ctx, h) }); err != nil {
+		f.recordOutage(hosts, f.members, from)
 		return err
 	}
 	return each(hosts, len(hosts), func(h *lab.Host) error {

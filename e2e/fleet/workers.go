@@ -71,14 +71,12 @@ func (w *Workers) Close() {
 	w.out.Close()
 }
 
-// AwaitJoins waits until all workers have joined.
+// AwaitJoins waits until all workers have joined and hold a lease.
 func (w *Workers) AwaitJoins(ctx context.Context) error { return w.expect(ctx, "joined") }
 
-// AwaitLeases waits until all workers hold a lease. Call it after AwaitJoins.
-func (w *Workers) AwaitLeases(ctx context.Context) error { return w.expect(ctx, "leased") }
-
-// AwaitStreams waits until all workers stream the cluster state. Call it after AwaitLeases.
-func (w *Workers) AwaitStreams(ctx context.Context) error { return w.expect(ctx, "streaming") }
+// AwaitConvergence waits until every worker's stream has delivered its lease and all nodes. Call it
+// after AwaitJoins.
+func (w *Workers) AwaitConvergence(ctx context.Context) error { return w.expect(ctx, "converged") }
 
 // Change creates a network through a manager, and waits until all workers have received it.
 func (w *Workers) Change(ctx context.Context, manager *lab.Host) error {

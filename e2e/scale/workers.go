@@ -52,9 +52,8 @@ func (o options) lightweight(ctx context.Context, f *fleet.Fleet) error {
 		name string
 		run  func() error
 	}{
-		{fmt.Sprintf("%d lightweight workers join", o.workers), func() error { return w.AwaitJoins(ctx) }},
-		{"each gets a lease", func() error { return w.AwaitLeases(ctx) }},
-		{"each opens its stream and catches up", func() error { return w.AwaitStreams(ctx) }},
+		{fmt.Sprintf("%d lightweight workers join, stream and get a lease", o.workers), func() error { return w.AwaitJoins(ctx) }},
+		{"all streams catch up", func() error { return w.AwaitConvergence(ctx) }},
 		{"idle", func() error { return fleet.Sleep(ctx, o.idle) }},
 		{"one change per second", change},
 	} {

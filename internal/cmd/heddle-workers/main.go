@@ -2,9 +2,9 @@
 // worker joins with its own key, streams the cluster state over mutual TLS and holds a lease, using
 // the daemon's own client. It has no gossip, agent or kernel state.
 //
-// The command prints "joined", "leased" and "streaming" as all workers complete each of those
-// phases. It then reads network IDs from standard input, and prints "received" once all workers
-// know that network.
+// Each worker opens its stream as soon as it has joined, and then requests its lease. The command
+// prints "joined" when all have done so, and "converged" when all know every node. It then reads
+// network IDs from standard input, and prints "received" once all workers know that network.
 package main
 
 import (
@@ -44,24 +44,25 @@ func run(ctx context.Context, count int, secret string, managers, networks []str
 	if err != nil {
 		return err
 	}
-	// The streams start after the last join and the last lease. Otherwise this one process would
-	// have to apply each of those changes to every worker's copy of the state.
 	workers := make([]*worker, count)
 	if err := each(count, func(i int) (err error) {
-		workers[i], err = join(ctx, i, managers[i%len(managers)], token)
-		return err
+		if workers[i], err = join(ctx, i, managers[i%len(managers)], token); err != nil {
+			return err
+		}
+		go func() { _ = workers[i].Run(ctx) }() // it only ends with ctx
+		return workers[i].lease(ctx, networks[i%len(networks)])
 	}); err != nil {
 		return err
 	}
 	fmt.Println("joined")
-	if err := each(count, func(i int) error { return workers[i].lease(ctx, networks[i%len(networks)]) }); err != nil {
-		return err
+	for _, w := range workers {
+		if err := w.Await(ctx, func(s *overlay.ClusterState) bool {
+			return len(s.Nodes) >= count+len(managers) && s.Leases[w.network][w.Self].Body != nil
+		}); err != nil {
+			return err
+		}
 	}
-	fmt.Println("leased")
-	if err := each(count, func(i int) error { return workers[i].stream(ctx) }); err != nil {
-		return err
-	}
-	fmt.Println("streaming")
+	fmt.Println("converged")
 	in := bufio.NewScanner(os.Stdin)
 	for in.Scan() {
 		for _, w := range workers {
@@ -139,12 +140,6 @@ func (w *worker) lease(ctx context.Context, network string) error {
 	g, err := w.Client.Grant(ctx, rpc.GrantRequest{Network: network, Want: 1})
 	w.network = g.Network.ID
 	return err
-}
-
-// stream starts the worker's stream, and waits until that has delivered its lease.
-func (w *worker) stream(ctx context.Context) error {
-	go func() { _ = w.Run(ctx) }() // it only ends with ctx
-	return w.Await(ctx, func(s *overlay.ClusterState) bool { return s.Leases[w.network][w.Self].Body != nil })
 }
 
 // noStore discards the cluster state, because these workers never restart.
