@@ -36,9 +36,9 @@ func responseSchemas(t *testing.T) map[string]*jsonschema.Resolved {
 	all := map[string]*jsonschema.Resolved{}
 	for path, methods := range api.Paths {
 		for method, op := range methods {
-			for _, answer := range op.Responses["200"].Content {
-				answer.Schema.Defs = api.Components.Schemas
-				r, err := answer.Schema.CloneSchemas().Resolve(nil)
+			for _, content := range op.Responses["200"].Content {
+				content.Schema.Defs = api.Components.Schemas
+				r, err := content.Schema.CloneSchemas().Resolve(nil)
 				if err != nil {
 					t.Fatalf("%s %s: %v", method, path, err)
 				}
@@ -51,13 +51,13 @@ func responseSchemas(t *testing.T) map[string]*jsonschema.Resolved {
 
 // The daemons' responses match the schemas in docs/openapi.json.
 func TestAPIResponsesMatchOpenAPI(t *testing.T) {
-	w := common(t)
+	env := sharedCluster(t)
 	api := responseSchemas(t)
-	n := w.Workers()[0]
-	ask := func(method, path, ref, body string) {
+	node := env.Workers()[0]
+	request := func(method, path, ref, body string) {
 		t.Helper()
 		address, r := strings.Replace(path, "{ref}", ref, 1), strings.NewReader(body)
-		resp, err := cluster.Daemon(n).Send(t.Context(), method, address, "application/json", r)
+		resp, err := cluster.Daemon(node).Send(t.Context(), method, address, "application/json", r)
 		if err != nil {
 			t.Error(err)
 			return
@@ -71,36 +71,36 @@ func TestAPIResponsesMatchOpenAPI(t *testing.T) {
 			t.Errorf("%s %s: %v: %s", method, address, err, resp)
 		}
 	}
-	ask("POST", "/v1/networks", "", `{"name":"told","driver":"overlay","ipv4":true,"ipv6":true}`)
+	request("POST", "/v1/networks", "", `{"name":"told","driver":"overlay","ipv4":true,"ipv6":true}`)
 	// A node ignores unknown fields in a request for a node-local network. Managers reject them.
-	ask("POST", "/v1/networks", "", `{"name":"mine","driver":"bridge","ipv4":true,"colour":"red"}`)
-	_, err := cluster.Daemon(n).Call(t.Context(), "POST", "/v1/networks",
+	request("POST", "/v1/networks", "", `{"name":"mine","driver":"bridge","ipv4":true,"colour":"red"}`)
+	_, err := cluster.Daemon(node).Call(t.Context(), "POST", "/v1/networks",
 		map[string]string{"name": "red", "driver": "overlay", "colour": "red"})
 	if err == nil || !strings.Contains(err.Error(), `400 Bad Request: {"kind":"invalid"`) {
 		t.Errorf("request with an unknown field: got %v, want 400 Bad Request", err)
 	}
-	ask("PATCH", "/v1/networks/{ref}", "told", `{"labels":{"a":"b"}}`)
-	ask("POST", "/v1/attach", "", `{"name":"me","network":"told","host":true}`)
-	ask("POST", "/v1/services", "", `{"name":"web","network":"told","mode":"vip",`+
+	request("PATCH", "/v1/networks/{ref}", "told", `{"labels":{"a":"b"}}`)
+	request("POST", "/v1/attach", "", `{"name":"me","network":"told","host":true}`)
+	request("POST", "/v1/services", "", `{"name":"web","network":"told","mode":"vip",`+
 		`"selector":{"name":"me"},"ports":[{"proto":"tcp","port":80,"target":80}]}`)
-	ask("PATCH", "/v1/services/{ref}", "told%2Fweb", `{"labels":{"a":"b"}}`)
+	request("PATCH", "/v1/services/{ref}", "told%2Fweb", `{"labels":{"a":"b"}}`)
 	for _, path := range []string{
 		"/v1/status", "/v1/doctor", "/v1/copy", "/v1/nodes", "/v1/services",
 		"/v1/networks", "/v1/networks?scope=node", "/v1/networks?stale=1",
 		"/v1/endpoints", "/v1/endpoints?local=1", "/v1/endpoints?scope=node",
 		"/v1/resolve?name=me&network=told",
 	} {
-		ask("GET", path, "", "")
+		request("GET", path, "", "")
 	}
-	ask("GET", "/v1/networks/{ref}", "told", "")
-	ask("GET", "/v1/networks/{ref}", "mine", "")
-	ask("GET", "/v1/services/{ref}", "web", "")
-	ask("POST", "/v1/detach", "", `{"name":"me"}`)
-	ask("DELETE", "/v1/services/{ref}", "web", "")
-	ask("DELETE", "/v1/networks/{ref}", "told", "")
-	ask("DELETE", "/v1/networks/{ref}", "mine", "")
-	n = w.Managers()[0]
-	ask("POST", "/v1/tokens", "", `{"role":"worker"}`)
-	ask("GET", "/v1/tokens", "", "")
-	ask("PATCH", "/v1/nodes/{ref}", w.Workers()[0].Name(), `{"availability":"active"}`)
+	request("GET", "/v1/networks/{ref}", "told", "")
+	request("GET", "/v1/networks/{ref}", "mine", "")
+	request("GET", "/v1/services/{ref}", "web", "")
+	request("POST", "/v1/detach", "", `{"name":"me"}`)
+	request("DELETE", "/v1/services/{ref}", "web", "")
+	request("DELETE", "/v1/networks/{ref}", "told", "")
+	request("DELETE", "/v1/networks/{ref}", "mine", "")
+	node = env.Managers()[0]
+	request("POST", "/v1/tokens", "", `{"role":"worker"}`)
+	request("GET", "/v1/tokens", "", "")
+	request("PATCH", "/v1/nodes/{ref}", env.Workers()[0].Name(), `{"availability":"active"}`)
 }

@@ -11,61 +11,61 @@ import (
 
 func TestAttachToSeveralNetworks(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1})
-	h := w.Host(1)
-	w.ok(h, "network", "create", "heddle-front", "--subnet", "10.71.0.0/24")
-	w.ok(h, "network", "create", "back", "--subnet", "10.72.0.0/24", "--internal")
+	env := startCluster(t, cluster.Config{Managers: 1})
+	h := env.Host(1)
+	env.heddle(h, "network", "create", "heddle-front", "--subnet", "10.71.0.0/24")
+	env.heddle(h, "network", "create", "back", "--subnet", "10.72.0.0/24", "--internal")
 	both := []string{"--network", "back", "--network", "heddle-front"}
 
-	w.refused(h, 1, []string{"missing"}, append(append([]string{"attach", "heddle-web"}, both...), "--network", "missing")...)
-	if left := w.ok(h, "endpoint", "ls", "--local", "-q"); left != "" {
+	env.heddleFails(h, 1, []string{"missing"}, append(append([]string{"attach", "heddle-web"}, both...), "--network", "missing")...)
+	if left := env.heddle(h, "endpoint", "ls", "--local", "-q"); left != "" {
 		t.Errorf("a failed attach left endpoints: %s", left)
 	}
 
-	out := w.ok(h, append([]string{"attach", "heddle-web", "--ip", "10.71.0.50", "--ip", "10.72.0.50", "-p", "8080:80"}, both...)...)
+	out := env.heddle(h, append([]string{"attach", "heddle-web", "--ip", "10.71.0.50", "--ip", "10.72.0.50", "-p", "8080:80"}, both...)...)
 	if lines := strings.Split(out, "\n"); len(lines) != 2 || !strings.Contains(lines[0], "10.72.0.50") ||
 		!strings.Contains(lines[1], "10.71.0.50") || !strings.Contains(lines[1], "8080") {
 		t.Errorf("attach printed:\n%s", out)
 	}
-	out = w.ok(h, append(append([]string{"run"}, both...), "ip", "-4", "-o", "addr")...)
+	out = env.heddle(h, append(append([]string{"run"}, both...), "ip", "-4", "-o", "addr")...)
 	if !strings.Contains(out, "10.71.0.") || !strings.Contains(out, "10.72.0.") {
-		t.Errorf("the command of heddle run has the addresses:\n%s", out)
+		t.Errorf("heddle run did not attach both networks; addresses:\n%s", out)
 	}
 
-	w.ok(h, append([]string{"detach", "heddle-web"}, both...)...)
-	if left := w.ok(h, "endpoint", "ls", "--local", "-q"); left != "" {
+	env.heddle(h, append([]string{"detach", "heddle-web"}, both...)...)
+	if left := env.heddle(h, "endpoint", "ls", "--local", "-q"); left != "" {
 		t.Errorf("endpoints are left: %s", left)
 	}
 }
 
 // A runtime that lost its state in a reboot never sends DEL, and its new container has another ID.
-func TestSuccessorAfterReboot(t *testing.T) {
+func TestCNIAddressReuseAfterReboot(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1})
-	h := w.Host(1)
-	w.forRuntimes(h)
-	net := w.network(h, "--subnet", "10.73.0.0/24")
-	w.ok(h, "cni", "install", "--network", net)
+	env := startCluster(t, cluster.Config{Managers: 1})
+	h := env.Host(1)
+	env.prepareForRuntimes(h)
+	net := env.createNetwork(h, "--subnet", "10.73.0.0/24")
+	env.heddle(h, "cni", "install", "--network", net)
 	add := func(id string) string {
 		return `ip netns add pod && echo '{"cniVersion": "1.1.0", "name": "app", "network": "` + net + `", "runtimeConfig": {
 			"ips": ["10.73.0.50"], "mac": "02:00:00:00:00:50", "aliases": {"app": ["shop"]},
 			"portMappings": [{"hostPort": 8080, "containerPort": 80}]}}' |
 			CNI_COMMAND=ADD CNI_CONTAINERID=` + id + ` CNI_NETNS=/run/netns/pod CNI_IFNAME=eth0 /opt/cni/bin/heddle-cni`
 	}
-	w.sh(h, add("old"))
+	env.sh(h, add("old"))
 	if err := h.KillDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.reboots(h)
+	env.simulateReboot(h)
 	if err := h.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.sh(h, add("new"))
-	w.attach(h, "peer", net)
-	w.reaches(h, "peer", w.endpoint(h, "new"))
-	if got := w.ok(h, "endpoint", "ls", "--local", "--format", "{{.Name}}"); got != "new\npeer" {
+	env.sh(h, add("new"))
+	env.attach(h, "peer", net)
+	env.checkReachable(h, "peer", env.endpoint(h, "new"))
+	if got := env.heddle(h, "endpoint", "ls", "--local", "--format", "{{.Name}}"); got != "new\npeer" {
 		t.Errorf("the endpoints are %q, want new and peer", got)
 	}
-	w.ok(h, "detach", "new")
-	w.sh(h, "ip netns del pod")
+	env.heddle(h, "detach", "new")
+	env.sh(h, "ip netns del pod")
 }

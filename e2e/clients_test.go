@@ -24,32 +24,32 @@ import (
 // cluster could have returned. cluster/raftnode runs the same test in virtual time.
 func TestLinearizableUnderFaults(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 3, Workers: 2})
-	w.ok(w.Host(4), "network", "create", "base", "--subnet", "10.200.0.0/22")
+	env := startCluster(t, cluster.Config{Managers: 3, Workers: 2})
+	env.heddle(env.Host(4), "network", "create", "base", "--subnet", "10.200.0.0/22")
 	for range *rounds {
-		h := &clientHistory{world: w, begun: time.Now(), attached: map[string]*lab.Host{}}
-		over := make(chan struct{})
+		h := &clientHistory{testEnv: env, start: time.Now(), attached: map[string]*lab.Host{}}
+		stop := make(chan struct{})
 		var clients sync.WaitGroup
-		for i := range w.Hosts() {
-			clients.Go(func() { h.work(i, over) })
+		for i := range env.Hosts() {
+			clients.Go(func() { h.runClient(i, stop) })
 		}
 		for _, f := range leaderFaults {
-			leader, err := w.Leader(t.Context(), w.Host(4))
+			leader, err := env.Leader(t.Context(), env.Host(4))
 			if err == nil {
-				err = f.do(w, leader)
+				err = f.do(env, leader)
 			}
 			if err != nil {
 				t.Errorf("%s: %v", f.name, err)
 			}
 			time.Sleep(time.Second) // let the cluster run without faults
 		}
-		close(over)
+		close(stop)
 		clients.Wait()
 		for _, name := range objectPaths {
 			h.inspect(0, name)
 		}
 		all, answered := h.Len()
-		measured(t, fmt.Sprintf("%d of %d calls answered", answered, all))
+		recordMeasurement(t, fmt.Sprintf("%d of %d calls answered", answered, all))
 		if answered < all*3/4 {
 			t.Errorf("only %d of %d requests got a response", answered, all)
 		}
@@ -57,7 +57,7 @@ func TestLinearizableUnderFaults(t *testing.T) {
 			t.Error(err)
 		}
 		for name, host := range h.attached {
-			w.ok(host, "detach", name)
+			env.heddle(host, "detach", name)
 		}
 	}
 }
@@ -67,29 +67,29 @@ const leaderFaultDuration = 2500 * time.Millisecond
 
 var leaderFaults = []struct {
 	name string
-	do   func(w world, l *lab.Host) error
+	do   func(env testEnv, leader *lab.Host) error
 }{
-	{"killed", func(_ world, l *lab.Host) error { return errors.Join(l.KillDaemon(), l.StartDaemon()) }},
-	{"paused", func(_ world, l *lab.Host) error {
-		err := l.PauseDaemon()
+	{"killed", func(_ testEnv, leader *lab.Host) error { return errors.Join(leader.KillDaemon(), leader.StartDaemon()) }},
+	{"paused", func(_ testEnv, leader *lab.Host) error {
+		err := leader.PauseDaemon()
 		time.Sleep(leaderFaultDuration)
-		return errors.Join(err, l.ContinueDaemon())
+		return errors.Join(err, leader.ContinueDaemon())
 	}},
-	{"partitioned", func(w world, l *lab.Host) error {
-		err := w.Partition([]*lab.Host{l}, w.otherManagers(l))
+	{"partitioned", func(env testEnv, leader *lab.Host) error {
+		err := env.Partition([]*lab.Host{leader}, env.otherManagers(leader))
 		time.Sleep(leaderFaultDuration)
-		return errors.Join(err, w.Heal())
+		return errors.Join(err, env.Heal())
 	}},
-	{"one-way partition", func(w world, l *lab.Host) error {
-		err := w.PartitionOneWay([]*lab.Host{l}, w.otherManagers(l))
+	{"one-way partition", func(env testEnv, leader *lab.Host) error {
+		err := env.PartitionOneWay([]*lab.Host{leader}, env.otherManagers(leader))
 		time.Sleep(leaderFaultDuration)
-		return errors.Join(err, w.Heal())
+		return errors.Join(err, env.Heal())
 	}},
 }
 
-func (w world) otherManagers(l *lab.Host) (out []*lab.Host) {
-	for _, h := range w.Managers() {
-		if h != l {
+func (env testEnv) otherManagers(leader *lab.Host) (out []*lab.Host) {
+	for _, h := range env.Managers() {
+		if h != leader {
 			out = append(out, h)
 		}
 	}
@@ -99,8 +99,8 @@ func (w world) otherManagers(l *lab.Host) (out []*lab.Host) {
 // clientHistory records the clients' requests and responses.
 type clientHistory struct {
 	linear.History
-	world
-	begun time.Time
+	testEnv
+	start time.Time
 
 	mu       sync.Mutex
 	attached map[string]*lab.Host
@@ -109,11 +109,11 @@ type clientHistory struct {
 // objectPaths are the API paths of the objects that the clients create.
 var objectPaths = []string{"/v1/networks/blue", "/v1/networks/red", "/v1/services/shop", "/v1/services/mail"}
 
-// work sends random requests to one host's daemon until over is closed.
-func (h *clientHistory) work(host int, over <-chan struct{}) {
+// runClient sends random requests to one host's daemon until stop is closed.
+func (h *clientHistory) runClient(host int, stop <-chan struct{}) {
 	for i := 0; ; i++ {
 		select {
-		case <-over:
+		case <-stop:
 			return
 		case <-time.After(rand.N(150 * time.Millisecond)):
 		}
@@ -138,9 +138,9 @@ func (h *clientHistory) work(host int, over <-chan struct{}) {
 func (h *clientHistory) call(c linear.Call, method, path string, body any) (row cluster.Network) {
 	ctx, cancel := context.WithTimeout(h.t.Context(), 3*time.Second)
 	defer cancel()
-	c.Begin = time.Since(h.begun)
+	c.Begin = time.Since(h.start)
 	b, err := cluster.Daemon(h.Host(c.Client+1)).Call(ctx, method, path, body)
-	c.End, c.Answer = time.Since(h.begun), linear.Unknown
+	c.End, c.Answer = time.Since(h.start), linear.Unknown
 	switch {
 	case errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.ENOENT):
 		return row
@@ -193,7 +193,7 @@ func (h *clientHistory) remove(host int, path, id string) {
 // one.
 func (h *clientHistory) attach(host int, name string) {
 	at := h.Host(host + 1)
-	c := linear.Call{Client: host, Do: linear.Lease, Name: name, Answer: linear.Done, Got: name, Begin: time.Since(h.begun)}
+	c := linear.Call{Client: host, Do: linear.Lease, Name: name, Answer: linear.Done, Got: name, Begin: time.Since(h.start)}
 	ctx, cancel := context.WithTimeout(h.t.Context(), 10*time.Second)
 	defer cancel()
 	b, err := cluster.Daemon(at).Call(ctx, "POST", "/v1/attach", map[string]any{"name": name, "network": "base"})
@@ -203,7 +203,7 @@ func (h *clientHistory) attach(host int, name string) {
 	if err != nil || json.Unmarshal(b, &resp) != nil || resp.Result.Endpoint.Name == "" {
 		return
 	}
-	c.End, c.Has = time.Since(h.begun), []string{resp.Result.Endpoint.IPv4.Addr().String()}
+	c.End, c.Has = time.Since(h.start), []string{resp.Result.Endpoint.IPv4.Addr().String()}
 	h.Add(c)
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -44,11 +44,11 @@ networks:
 )
 
 // compose runs docker compose for a project on a host.
-func (w engines) compose(h *lab.Host, project string, args ...string) {
-	w.t.Helper()
+func (env dockerEnv) compose(h *lab.Host, project string, args ...string) {
+	env.t.Helper()
 	file := "/run/" + project + ".yml"
-	if err := h.Run(w.t.Context(), append([]string{"docker", "compose", "-p", project, "-f", file}, args...)...); err != nil {
-		w.t.Fatal(err)
+	if err := h.Run(env.t.Context(), append([]string{"docker", "compose", "-p", project, "-f", file}, args...)...); err != nil {
+		env.t.Fatal(err)
 	}
 }
 
@@ -56,36 +56,36 @@ func (w engines) compose(h *lab.Host, project string, args ...string) {
 // nothing behind.
 func TestCompose(t *testing.T) {
 	t.Parallel()
-	w := docked(t)
-	m, a, b := w.Host(1), w.Host(2), w.Host(3)
+	env := startDockerCluster(t)
+	m, a, b := env.Host(1), env.Host(2), env.Host(3)
 	for file, text := range map[string]string{a.Path("/run/shop.yml"): createsNetwork, b.Path("/run/jobs.yml"): usesNetwork} {
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for range *rounds {
-		w.compose(a, "shop", "up", "-d")
-		w.has(b, "shop_app")
-		w.compose(b, "jobs", "up", "-d")
-		w.resolves(b, "jobs-job-1", "web", w.addr(a, "shop-web-1", "shop_app"))
-		w.resolves(a, "shop-web-1", "job", w.addr(b, "jobs-job-1", "shop_app"))
-		w.compose(a, "shop", "up", "-d", "--scale", "web=3")
-		w.soon(patience, "another node resolves all replicas", func(ctx context.Context) error {
-			said, err := w.Do(ctx, m, "resolve", "web", "--network", "shop_app")
-			if err == nil && len(strings.Fields(said)) != 3 {
-				err = fmt.Errorf("got addresses %q, want 3", said)
+		env.compose(a, "shop", "up", "-d")
+		env.awaitDockerNetworks(b, "shop_app")
+		env.compose(b, "jobs", "up", "-d")
+		env.awaitResolves(b, "jobs-job-1", "web", env.containerAddr(a, "shop-web-1", "shop_app"))
+		env.awaitResolves(a, "shop-web-1", "job", env.containerAddr(b, "jobs-job-1", "shop_app"))
+		env.compose(a, "shop", "up", "-d", "--scale", "web=3")
+		env.waitFor(slowTimeout, "another node resolves all replicas", func(ctx context.Context) error {
+			output, err := env.Do(ctx, m, "resolve", "web", "--network", "shop_app")
+			if err == nil && len(strings.Fields(output)) != 3 {
+				err = fmt.Errorf("got addresses %q, want 3", output)
 			}
 			return err
 		})
-		w.compose(b, "jobs", "down")
-		w.usedBy("shop_app", a)
-		w.compose(a, "shop", "down")
-		w.has(a)
-		w.has(b)
-		w.soon(patience, "nothing is left", func(ctx context.Context) error {
+		env.compose(b, "jobs", "down")
+		env.awaitNetworkUsers("shop_app", a)
+		env.compose(a, "shop", "down")
+		env.awaitDockerNetworks(a)
+		env.awaitDockerNetworks(b)
+		env.waitFor(slowTimeout, "nothing is left", func(ctx context.Context) error {
 			for _, args := range [][]string{{"endpoint", "ls", "-q"}, {"network", "ls", "-q"}} {
-				if said, err := w.Do(ctx, m, args...); err != nil || said != "" {
-					return fmt.Errorf("%s: %q, %v", slices.Concat(args), said, err)
+				if output, err := env.Do(ctx, m, args...); err != nil || output != "" {
+					return fmt.Errorf("%s: %q, %v", slices.Concat(args), output, err)
 				}
 			}
 			return nil
@@ -112,15 +112,15 @@ networks:
     driver: heddle
 `
 
-// finds waits until a name resolves, in a container, to the given number of distinct addresses,
-// each of which runs a web server.
-func (w engines) finds(h *lab.Host, container, name string, addresses int) {
-	w.t.Helper()
+// awaitReplicas waits until a name resolves, in a container, to the given number of distinct
+// addresses, each of which runs a web server.
+func (env dockerEnv) awaitReplicas(h *lab.Host, container, name string, addresses int) {
+	env.t.Helper()
 	script := fmt.Sprintf(`set -e; for a in $(nslookup -type=a %s | awk '/^Address: /{print $2}' | sort -u); do timeout 3 wget -qO- http://$a/hostname; done`, name)
-	w.soon(2*patience, fmt.Sprintf("%s resolves %d addresses for %s", container, addresses, name), func(ctx context.Context) error {
-		said, err := w.on[h].Do(ctx, "exec", container, "sh", "-c", script)
-		if err == nil && len(strings.Fields(said)) != addresses {
-			err = fmt.Errorf("got responses from %q", said)
+	env.waitFor(2*slowTimeout, fmt.Sprintf("%s resolves %d addresses for %s", container, addresses, name), func(ctx context.Context) error {
+		output, err := env.engines[h].Do(ctx, "exec", container, "sh", "-c", script)
+		if err == nil && len(strings.Fields(output)) != addresses {
+			err = fmt.Errorf("got responses from %q", output)
 		}
 		return err
 	})
@@ -129,22 +129,22 @@ func (w engines) finds(h *lab.Host, container, name string, addresses int) {
 // The same Compose file runs on two hosts, and each of its services spans both.
 func TestOneComposeFileOnTwoHosts(t *testing.T) {
 	t.Parallel()
-	w := docked(t)
-	a, b := w.Host(2), w.Host(3)
+	env := startDockerCluster(t)
+	a, b := env.Host(2), env.Host(3)
 	const compose = "docker compose -p shop -f /run/shop.yml "
-	w.put(a, "/run/shop.yml", ordinaryProject)
-	w.put(b, "/run/shop.yml", ordinaryProject)
-	w.sh(a, compose+"up -d")
-	w.has(b, "shop_default")
-	w.sh(b, compose+"up -d --no-deps web")
-	w.finds(a, "shop-db-1", "web", 4)
-	w.finds(b, "shop-web-1", "db", 1)
-	w.sh(a, compose+"up -d --scale web=3")
-	w.finds(b, "shop-web-1", "web", 5)
-	w.sh(b, compose+"down")
-	w.finds(a, "shop-db-1", "web", 3)
-	w.usedBy("shop_default", a)
-	w.sh(a, compose+"down")
-	w.has(a)
-	w.has(b)
+	env.writeFile(a, "/run/shop.yml", ordinaryProject)
+	env.writeFile(b, "/run/shop.yml", ordinaryProject)
+	env.sh(a, compose+"up -d")
+	env.awaitDockerNetworks(b, "shop_default")
+	env.sh(b, compose+"up -d --no-deps web")
+	env.awaitReplicas(a, "shop-db-1", "web", 4)
+	env.awaitReplicas(b, "shop-web-1", "db", 1)
+	env.sh(a, compose+"up -d --scale web=3")
+	env.awaitReplicas(b, "shop-web-1", "web", 5)
+	env.sh(b, compose+"down")
+	env.awaitReplicas(a, "shop-db-1", "web", 3)
+	env.awaitNetworkUsers("shop_default", a)
+	env.sh(a, compose+"down")
+	env.awaitDockerNetworks(a)
+	env.awaitDockerNetworks(b)
 }

@@ -33,38 +33,38 @@ networks:
 func TestComposeBehindUFW(t *testing.T) {
 	t.Parallel()
 	testenv.NeedTools(t, "ufw", "dnsmasq")
-	w := docked(t)
-	client, a, b := w.Host(1), w.Host(2), w.Host(3)
+	env := startDockerCluster(t)
+	client, a, b := env.Host(1), env.Host(2), env.Host(3)
 	const compose = "docker compose -p home -f /run/home.yml "
-	w.serve(client)
-	for _, h := range w.Workers() {
-		w.enableUFW(h)
-		w.sh(h, fmt.Sprintf("ufw allow from %s to any app heddle", netip.PrefixFrom(h.Addr(), 24).Masked()))
-		w.put(h, "/run/home.yml", dnsAndWebProject)
+	env.serve(client)
+	for _, h := range env.Workers() {
+		env.enableUFW(h)
+		env.sh(h, fmt.Sprintf("ufw allow from %s to any app heddle", netip.PrefixFrom(h.Addr(), 24).Masked()))
+		env.writeFile(h, "/run/home.yml", dnsAndWebProject)
 	}
-	w.sh(a, compose+"up -d dns")
-	w.has(b, "home_default")
-	w.sh(b, compose+"up -d web")
+	env.sh(a, compose+"up -d dns")
+	env.awaitDockerNetworks(b, "home_default")
+	env.sh(b, compose+"up -d web")
 
-	w.sh(a, "docker logs home-dns-1; docker top home-dns-1") // fails with the log if dnsmasq has exited
+	env.sh(a, "docker logs home-dns-1; docker top home-dns-1") // fails with the log if dnsmasq has exited
 	const inWeb = "docker exec home-web-1 "
-	w.awaitShell(b, inWeb+"nslookup -type=a printer.home.test dns | grep -F 192.0.2.7")
-	w.awaitShell(b, inWeb+"nslookup -type=a web. dns | grep -F "+w.addr(b, "home-web-1", "home_default").String())
-	w.awaitShell(b, inWeb+"timeout 5 wget -qO- http://"+client.Addr().String())
-	w.awaitShell(a, "docker exec home-dns-1 /bin/timeout 5 /bin/wget -qO- http://web/hostname")
-	w.awaitShell(client, "busybox nslookup -type=a printer.home.test "+a.Addr().String()+" | grep -F 192.0.2.7")
+	env.awaitShell(b, inWeb+"nslookup -type=a printer.home.test dns | grep -F 192.0.2.7")
+	env.awaitShell(b, inWeb+"nslookup -type=a web. dns | grep -F "+env.containerAddr(b, "home-web-1", "home_default").String())
+	env.awaitShell(b, inWeb+"timeout 5 wget -qO- http://"+client.Addr().String())
+	env.awaitShell(a, "docker exec home-dns-1 /bin/timeout 5 /bin/wget -qO- http://web/hostname")
+	env.awaitShell(client, "busybox nslookup -type=a printer.home.test "+a.Addr().String()+" | grep -F 192.0.2.7")
 	fetch := "busybox timeout 5 busybox wget -qO- http://" + b.Addr().String() + ":8080/hostname"
-	w.awaitShell(client, fetch)
-	w.sh(b, "ufw reload")
-	w.awaitShell(client, fetch)
+	env.awaitShell(client, fetch)
+	env.sh(b, "ufw reload")
+	env.awaitShell(client, fetch)
 
-	w.sh(b, "iptables -I DOCKER-USER -i eth0 ! -s "+a.Addr().String()+" -j REJECT")
-	w.awaitShell(a, fetch)
-	w.sh(client, "! "+fetch)
+	env.sh(b, "iptables -I DOCKER-USER -i eth0 ! -s "+a.Addr().String()+" -j REJECT")
+	env.awaitShell(a, fetch)
+	env.sh(client, "! "+fetch)
 
-	w.sh(b, compose+"down")
-	w.sh(a, compose+"down")
-	for _, h := range w.Workers() {
-		w.sh(h, "ufw disable")
+	env.sh(b, compose+"down")
+	env.sh(a, compose+"down")
+	for _, h := range env.Workers() {
+		env.sh(h, "ufw disable")
 	}
 }

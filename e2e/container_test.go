@@ -19,42 +19,42 @@ import (
 // across restarts of the container, the engine and the daemon.
 func TestAttachDockerContainer(t *testing.T) {
 	t.Parallel()
-	w := docked(t, "--live-restore")
-	m, a := w.Host(1), w.Host(2)
-	w.ok(m, "network", "create", "net", "--ipv6")
-	w.attach(m, "far", "net")
-	e := w.on[a]
-	do := func(args ...string) { t.Helper(); w.docker(a, args...) }
+	env := startDockerCluster(t, "--live-restore")
+	m, a := env.Host(1), env.Host(2)
+	env.heddle(m, "network", "create", "net", "--ipv6")
+	env.attach(m, "far", "net")
+	e := env.engines[a]
+	do := func(args ...string) { t.Helper(); env.docker(a, args...) }
 	do("run", "-d", "--name", "job", "--network", "none", dockerd.Busybox, "sleep", "1000")
 	do("create", "--name", "idle", dockerd.Busybox, "true")
-	w.refused(a, 1, []string{"container none not found on this host"}, "attach", "--container", "none", "--network", "net")
-	w.refused(a, 1, []string{"container idle is not running; start it first"}, "attach", "--container", "idle", "--network", "net")
+	env.heddleFails(a, 1, []string{"container none not found on this host"}, "attach", "--container", "none", "--network", "net")
+	env.heddleFails(a, 1, []string{"container idle is not running; start it first"}, "attach", "--container", "idle", "--network", "net")
 
-	w.ok(a, "attach", "--container", "job", "--network", "net", "--alias", "work")
-	first := w.endpoint(a, "job")
-	meets := func(after string) {
+	env.heddle(a, "attach", "--container", "job", "--network", "net", "--alias", "work")
+	first := env.endpoint(a, "job")
+	checkAttached := func(after string) {
 		t.Helper()
-		w.soon(testenv.Timeout, "the container is attached after "+after, func(ctx context.Context) error {
+		env.waitFor(testenv.Timeout, "the container is attached after "+after, func(ctx context.Context) error {
 			c, err := e.Container(ctx, "job")
 			want := first
 			want.Namespace = fmt.Sprintf("/proc/%d/ns/net", c.State.Pid)
-			if is := w.endpoint(a, "job"); err == nil && is != want {
-				err = fmt.Errorf("got endpoint %+v, want %+v", is, want)
+			if got := env.endpoint(a, "job"); err == nil && got != want {
+				err = fmt.Errorf("got endpoint %+v, want %+v", got, want)
 			}
 			return err
 		})
-		w.reaches(m, "far", first)
+		env.checkReachable(m, "far", first)
 	}
-	meets("the attach")
+	checkAttached("the attach")
 	do("restart", "-t", "0", "job")
-	meets("a restart")
+	checkAttached("a restart")
 	if err := e.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	if err := e.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	meets("a crash of dockerd")
+	checkAttached("a crash of dockerd")
 	do("kill", "job")
 	if err := a.KillDaemon(); err != nil {
 		t.Fatal(err)
@@ -63,57 +63,57 @@ func TestAttachDockerContainer(t *testing.T) {
 		t.Fatal(err)
 	}
 	do("start", "job")
-	meets("a daemon restart while it was stopped")
+	checkAttached("a daemon restart while it was stopped")
 	do("rm", "-f", "job")
-	w.isGone(a, "job")
+	env.awaitWorkloadRemoved(a, "job")
 }
 
 // A container can be connected to networks through Docker and through heddle at the same time, in
 // either order.
 func TestConnectThroughDockerAndHeddle(t *testing.T) {
 	t.Parallel()
-	hosts := start(t, cluster.Config{Managers: 1, Workers: 1})
-	w := hosts.dock(hosts.Workers())
-	m, a := w.Host(1), w.Host(2)
+	hosts := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	env := hosts.startEngines(hosts.Workers())
+	m, a := env.Host(1), env.Host(2)
 	for _, n := range []string{"blue", "green", "red"} {
-		w.shown(n)
-		w.attach(m, "in-"+n, n)
+		env.createSharedNetwork(n)
+		env.attach(m, "in-"+n, n)
 	}
-	has := func(networks ...string) {
+	checkNetworks := func(networks ...string) {
 		t.Helper()
-		w.isIn(a, "job", networks...)
+		env.awaitNetworks(a, "job", networks...)
 		for _, n := range networks {
-			w.resolves(a, "job", "in-"+n, w.endpoint(m, "in-"+n).IPv4.Addr())
-			w.docker(a, "exec", "job", "ping", "-c", "1", "-W", "5", "in-"+n)
+			env.awaitResolves(a, "job", "in-"+n, env.endpoint(m, "in-"+n).IPv4.Addr())
+			env.docker(a, "exec", "job", "ping", "-c", "1", "-W", "5", "in-"+n)
 		}
 	}
-	w.docker(a, "network", "create", "--internal", "dockers")
-	w.runs(a, "job", "dockers")
-	w.ok(a, "attach", "--container", "job", "--network", "blue")
-	w.docker(a, "network", "connect", "green", "job")
-	has("blue", "green")
-	w.refused(a, 1, []string{"already attached to network green"}, "attach", "twice", "--container", "job", "--network", "green")
-	w.ok(a, "network", "connect", "red", "job")
-	has("blue", "green", "red")
-	w.docker(a, "stop", "job")
-	w.docker(a, "start", "job")
-	has("blue", "green", "red")
-	w.docker(a, "network", "disconnect", "green", "job")
-	w.docker(a, "network", "connect", "blue", "job") // replaces the manual attachment
-	w.soon(patience, "the workload has Docker's address", func(context.Context) error {
-		if e := w.endpoint(a, "job"); e.IPv4.Addr() != w.addr(a, "job", "blue") {
+	env.docker(a, "network", "create", "--internal", "dockers")
+	env.runContainer(a, "job", "dockers")
+	env.heddle(a, "attach", "--container", "job", "--network", "blue")
+	env.docker(a, "network", "connect", "green", "job")
+	checkNetworks("blue", "green")
+	env.heddleFails(a, 1, []string{"already attached to network green"}, "attach", "twice", "--container", "job", "--network", "green")
+	env.heddle(a, "network", "connect", "red", "job")
+	checkNetworks("blue", "green", "red")
+	env.docker(a, "stop", "job")
+	env.docker(a, "start", "job")
+	checkNetworks("blue", "green", "red")
+	env.docker(a, "network", "disconnect", "green", "job")
+	env.docker(a, "network", "connect", "blue", "job") // replaces the manual attachment
+	env.waitFor(slowTimeout, "the workload has Docker's address", func(context.Context) error {
+		if e := env.endpoint(a, "job"); e.IPv4.Addr() != env.containerAddr(a, "job", "blue") {
 			return fmt.Errorf("got endpoint %+v", e)
 		}
 		return nil
 	})
-	has("blue", "red")
-	w.ok(a, "network", "disconnect", "red", "job")
-	has("blue")
-	w.ok(a, "network", "connect", "green", "job")
-	w.sh(a, "docker stop job && docker network connect green job && docker start job")
-	has("blue", "green")
-	w.docker(a, "rm", "-f", "job")
-	w.isIn(a, "job")
+	checkNetworks("blue", "red")
+	env.heddle(a, "network", "disconnect", "red", "job")
+	checkNetworks("blue")
+	env.heddle(a, "network", "connect", "green", "job")
+	env.sh(a, "docker stop job && docker network connect green job && docker start job")
+	checkNetworks("blue", "green")
+	env.docker(a, "rm", "-f", "job")
+	env.awaitNetworks(a, "job")
 }
 
 // podman returns a Podman command line that keeps all state in the host's /run.
@@ -127,12 +127,12 @@ func podman(args ...string) []string {
 // Podman containers can be attached too, through Podman's Docker-compatible API.
 func TestAttachPodmanContainer(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1, Workers: 1})
-	m, a := w.Host(1), w.Host(2)
-	w.touch(a)
-	w.ok(m, "network", "create", "net", "--ipv6")
-	w.attach(m, "far", "net")
-	w.sh(a, "mkdir -p /run/podman/root/bin && cp $(command -v busybox) /run/podman/root/bin/ && ln -s busybox /run/podman/root/bin/sleep")
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	m, a := env.Host(1), env.Host(2)
+	env.markModified(a)
+	env.heddle(m, "network", "create", "net", "--ipv6")
+	env.attach(m, "far", "net")
+	env.sh(a, "mkdir -p /run/podman/root/bin && cp $(command -v busybox) /run/podman/root/bin/ && ln -s busybox /run/podman/root/bin/sleep")
 	p, err := a.Start(lab.Command{Args: podman("system", "service", "--time=0", "unix:///run/podman/podman.sock")})
 	if err != nil {
 		t.Fatal(err)
@@ -146,20 +146,20 @@ func TestAttachPodmanContainer(t *testing.T) {
 	}
 	do("run", "-d", "--name", "job", "--network", "none", "--ulimit", "nofile=1024:1024", "--ulimit", "nproc=1024:1024", "--rootfs", "/run/podman/root", "sleep", "1000")
 	t.Cleanup(func() { _ = a.Run(context.Background(), podman("rm", "-f", "-t", "0", "job")...) })
-	w.soon(testenv.Timeout, "the container is attached", func(ctx context.Context) error { // retry until the API socket is up
-		_, err := w.Do(ctx, a, "attach", "--container", "job", "--network", "net")
+	env.waitFor(testenv.Timeout, "the container is attached", func(ctx context.Context) error { // retry until the API socket is up
+		_, err := env.Do(ctx, a, "attach", "--container", "job", "--network", "net")
 		return err
 	})
-	first := w.endpoint(a, "job")
-	w.reaches(m, "far", first)
+	first := env.endpoint(a, "job")
+	env.checkReachable(m, "far", first)
 	do("restart", "-t", "0", "job")
-	w.soon(testenv.Timeout, "the container is reattached", func(context.Context) error {
-		if is := w.endpoint(a, "job"); is.State != "ready" || is.Namespace == first.Namespace || is.IPv4 != first.IPv4 || is.IPv6 != first.IPv6 {
-			return fmt.Errorf("got endpoint %+v; before the restart: %+v", is, first)
+	env.waitFor(testenv.Timeout, "the container is reattached", func(context.Context) error {
+		if got := env.endpoint(a, "job"); got.State != "ready" || got.Namespace == first.Namespace || got.IPv4 != first.IPv4 || got.IPv6 != first.IPv6 {
+			return fmt.Errorf("got endpoint %+v; before the restart: %+v", got, first)
 		}
 		return nil
 	})
-	w.reaches(m, "far", first)
+	env.checkReachable(m, "far", first)
 	do("rm", "-f", "-t", "0", "job")
-	w.isGone(a, "job")
+	env.awaitWorkloadRemoved(a, "job")
 }

@@ -52,9 +52,9 @@ func TestDockerDifferences(t *testing.T) {
 	}
 	hosts := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
 	h, outside := hosts.Host(1), hosts.Host(2)
-	hosts.ok(h, "init", "--advertise-addr", h.Addr().String())
-	hosts.serveBy(outside, probe.Args("states", "-listen", "7000"))
-	hosts.serveBy(h, probe.Args("states", "-listen", "7000"))
+	hosts.heddle(h, "init", "--advertise-addr", h.Addr().String())
+	hosts.startServer(outside, probe.Args("states", "-listen", "7000"))
+	hosts.startServer(h, probe.Args("states", "-listen", "7000"))
 	upstream := []string{"dnsmasq", "-k", "--pid-file", "--no-resolv", "--no-hosts", "--local=/#/", "--host-record=db.corp.test,192.0.2.7,2001:db8::7"}
 	for i := range 12 { // too long for 512 bytes
 		upstream = append(upstream, fmt.Sprintf("--host-record=many.corp.test,192.0.2.%d,2001:db8::%[1]d", 100+i), fmt.Sprintf("--txt-record=long.corp.test,%060d", i))
@@ -62,16 +62,16 @@ func TestDockerDifferences(t *testing.T) {
 	server, err := outside.Start(lab.Command{Args: upstream})
 	hosts.must(err)
 	defer func() { _ = server.Kill() }()
-	hosts.put(h, "/etc/resolv.conf", fmt.Sprintf("search corp.test\nnameserver %s\n", outside.Addr()))
+	hosts.writeFile(h, "/etc/resolv.conf", fmt.Sprintf("search corp.test\nnameserver %s\n", outside.Addr()))
 	hosts.awaitShell(h, "busybox nslookup db.corp.test")
-	w := hosts.dock([]*lab.Host{h})
+	env := hosts.startEngines([]*lab.Host{h})
 
-	w.docker(h, "network", "create", "--ipv6", "--subnet", "10.81.0.0/24", "--subnet", "fd00:81::/64", "net-docker")
-	w.ok(h, "network", "create", "net-heddle", "--subnet", "10.82.0.0/24", "--subnet", "fd00:82::/64")
-	w.has(h, "net-heddle")
-	onDocker := w.observe(h, outside, "net-docker", programs)
-	onHeddle := w.observe(h, outside, "net-heddle", programs)
-	w.docker(h, "network", "rm", "net-docker")
+	env.docker(h, "network", "create", "--ipv6", "--subnet", "10.81.0.0/24", "--subnet", "fd00:81::/64", "net-docker")
+	env.heddle(h, "network", "create", "net-heddle", "--subnet", "10.82.0.0/24", "--subnet", "fd00:82::/64")
+	env.awaitDockerNetworks(h, "net-heddle")
+	onDocker := env.observe(h, outside, "net-docker", programs)
+	onHeddle := env.observe(h, outside, "net-heddle", programs)
+	env.docker(h, "network", "rm", "net-docker")
 
 	// Equal failures must not pass for equal behaviour.
 	for name, want := range map[string]string{
@@ -89,7 +89,7 @@ func TestDockerDifferences(t *testing.T) {
 		}
 	}
 	doc, err := os.ReadFile("../docs/docker-differences.md")
-	w.must(err)
+	env.must(err)
 	all := maps.Clone(onDocker)
 	maps.Copy(all, onHeddle)
 	maps.DeleteFunc(all, func(name, _ string) bool { return onDocker[name] == onHeddle[name] })
@@ -107,16 +107,16 @@ func TestDockerDifferences(t *testing.T) {
 
 // observe runs the containers "self" and "peer" on a network, and returns what self observes, by
 // name. Addresses are replaced by their roles.
-func (w engines) observe(h, outside *lab.Host, network, programs string) map[string]string {
-	w.t.Helper()
-	w.runs(h, "self", network, "--hostname", "selfhost", "--cap-add", "NET_ADMIN", "-v", programs+":/lookup:ro",
+func (env dockerEnv) observe(h, outside *lab.Host, network, programs string) map[string]string {
+	env.t.Helper()
+	env.runContainer(h, "self", network, "--hostname", "selfhost", "--cap-add", "NET_ADMIN", "-v", programs+":/lookup:ro",
 		"-p", "7100-7101:7000-7001", "-p", "7100-7101:7000-7001/udp")
-	w.runs(h, "peer", network, "--network-alias", "nickname", "--hostname", "peerhost", "-p", "7200-7201:7000-7001", "-p", "7200-7201:7000-7001/udp")
-	defer w.docker(h, "rm", "-f", "self", "peer")
+	env.runContainer(h, "peer", network, "--network-alias", "nickname", "--hostname", "peerhost", "-p", "7200-7201:7000-7001", "-p", "7200-7201:7000-7001/udp")
+	defer env.docker(h, "rm", "-f", "self", "peer")
 	ips := map[string]netip.Addr{"HOST4": h.Addr(), "HOST6": h.Addr6(), "OUTSIDE4": outside.Addr(), "OUTSIDE6": outside.Addr6()}
 	for _, name := range []string{"self", "peer"} {
-		c, err := w.on[h].Container(w.t.Context(), name)
-		w.must(err)
+		c, err := env.engines[h].Container(env.t.Context(), name)
+		env.must(err)
 		n := c.NetworkSettings.Networks[network]
 		ips[strings.ToUpper(name)+"4"], ips[strings.ToUpper(name)+"6"] = n.IPAddress, n.GlobalIPv6Address
 	}
@@ -125,19 +125,19 @@ func (w engines) observe(h, outside *lab.Host, network, programs string) map[str
 		ips["SUBNET"+family], ips["GATEWAY"+family] = subnet, subnet.Next()
 	}
 	if network == "net-heddle" {
-		w.endpointAt(h, "self")
-		w.endpointAt(h, "peer")
-		w.resolves(h, "self", "nickname."+network+".heddle.internal", ips["PEER4"])
-		w.attach(h, "barrier", network) // returns after a reconcile pass that includes the containers
+		env.awaitContainerEndpoint(h, "self")
+		env.awaitContainerEndpoint(h, "peer")
+		env.awaitResolves(h, "self", "nickname."+network+".heddle.internal", ips["PEER4"])
+		env.attach(h, "barrier", network) // returns after a reconcile pass that includes the containers
 	}
 
 	seen := map[string]string{}
 	var mu sync.Mutex
 	// record runs a command whose lines have the form "name: value". Values of one name accumulate.
 	record := func(on *lab.Host, prefix string, args ...string) {
-		out, err := on.Output(w.t.Context(), args...)
+		out, err := on.Output(env.t.Context(), args...)
 		if err != nil {
-			w.t.Errorf("%s on %s: %v", prefix, network, err)
+			env.t.Errorf("%s on %s: %v", prefix, network, err)
 		}
 		mu.Lock()
 		defer mu.Unlock()
@@ -147,10 +147,10 @@ func (w engines) observe(h, outside *lab.Host, network, programs string) map[str
 			seen[name] = strings.TrimPrefix(seen[name]+"; "+strings.Join(strings.Fields(value), " "), "; ")
 		}
 	}
-	inSelf := w.inContainer(h, "self", nil)
+	inSelf := env.inContainer(h, "self", nil)
 	inNamespace := func(args ...string) []string { return slices.Concat(inSelf, args) }
 	inShell := func(script string) []string { return []string{"docker", "exec", "self", "sh", "-c", script} }
-	w.awaitShell(h, "test -z \"$(docker exec self ip -6 addr | grep tentative)\"")
+	env.awaitShell(h, "test -z \"$(docker exec self ip -6 addr | grep tentative)\"")
 	record(h, "", inNamespace("sh", "-c", observeNamespace)...)
 	record(h, "", inShell(observeContainer)...)
 	for _, libc := range []string{"glibc", "musl"} {
@@ -162,8 +162,8 @@ func (w engines) observe(h, outside *lab.Host, network, programs string) map[str
 		record(h, "query "+query, inNamespace("sh", "-c", "echo \"answer: $("+strings.Join(probe.Args("ask", "-server", "127.0.0.11", query), " ")+")\"")...)
 	}
 
-	w.serveBy(h, inNamespace(probe.Args("states", "-listen", "7000")...))
-	w.serveBy(h, w.inContainer(h, "peer", probe.Args("states", "-listen", "7000")))
+	env.startServer(h, inNamespace(probe.Args("states", "-listen", "7000")...))
+	env.startServer(h, env.inContainer(h, "peer", probe.Args("states", "-listen", "7000")))
 	states := func(ip netip.Addr, port uint16) []string {
 		return probe.Args("states", netip.AddrPortFrom(ip, port).String())
 	}
@@ -187,10 +187,10 @@ func (w engines) observe(h, outside *lab.Host, network, programs string) map[str
 	record(h, "", "sh", "-c", fmt.Sprintf(`echo "host route to container: $(ip route show match %s | grep -vc ^default)"`, ips["SELF4"]))
 
 	// A VPN client replaces the default route, and expects that to last.
-	w.docker(h, "exec", "self", "sh", "-c", "ip route del default && ip -6 route del default && ip link set eth0 mtu 1300")
+	env.docker(h, "exec", "self", "sh", "-c", "ip route del default && ip -6 route del default && ip link set eth0 mtu 1300")
 	if network == "net-heddle" {
-		w.restartDaemon(h)
-		w.attach(h, "barrier2", network)
+		env.restartDaemon(h)
+		env.attach(h, "barrier2", network)
 	}
 	record(h, "", inShell(`echo "default routes after deletion: $( (ip route; ip -6 route) | grep -c default)"
 		echo "mtu after change: $(cat /sys/class/net/eth0/mtu)"`)...)

@@ -15,23 +15,23 @@ import (
 func TestSystemDocker(t *testing.T) {
 	t.Parallel()
 	testenv.NeedTools(t, "dockerd", "docker")
-	hosts := start(t, cluster.Config{Managers: 1, Workers: 1})
+	hosts := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
 	current, old := hosts.Host(1), hosts.Host(2)
-	w := hosts.dockWith(hosts.Hosts(), func(h *lab.Host) *dockerd.Engine {
+	env := hosts.startEnginesWith(hosts.Hosts(), func(h *lab.Host) *dockerd.Engine {
 		e := dockerd.New(h)
 		e.System = h == old
 		return e
 	})
-	for _, h := range w.Hosts() {
-		t.Logf("%s runs Docker %s", h.Name(), w.docker(h, "version", "--format", "{{.Server.Version}}"))
+	for _, h := range env.Hosts() {
+		t.Logf("%s runs Docker %s", h.Name(), env.docker(h, "version", "--format", "{{.Server.Version}}"))
 	}
-	w.docker(old, "network", "create", "-d", "heddle", "--ipam-driver", "heddle", "app")
-	w.has(current, "app")
-	web := w.runs(old, "web", "app", "--hostname", "webhost", "-p", "8080:80")
-	db := w.runs(current, "db", "app")
-	w.resolves(current, "db", "webhost", web)
-	w.resolves(old, "web", "db", db)
-	w.docker(old, "exec", "web", "httpd", "-h", "/etc")
-	w.awaitShell(current, "docker exec db timeout 5 wget -qO- http://web/hostname")
-	w.awaitShell(current, "busybox timeout 5 busybox wget -qO- http://"+old.Addr().String()+":8080/hostname")
+	env.docker(old, "network", "create", "-d", "heddle", "--ipam-driver", "heddle", "app")
+	env.awaitDockerNetworks(current, "app")
+	web := env.runContainer(old, "web", "app", "--hostname", "webhost", "-p", "8080:80")
+	db := env.runContainer(current, "db", "app")
+	env.awaitResolves(current, "db", "webhost", web)
+	env.awaitResolves(old, "web", "db", db)
+	env.docker(old, "exec", "web", "httpd", "-h", "/etc")
+	env.awaitShell(current, "docker exec db timeout 5 wget -qO- http://web/hostname")
+	env.awaitShell(current, "busybox timeout 5 busybox wget -qO- http://"+old.Addr().String()+":8080/hostname")
 }

@@ -20,24 +20,24 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// engines is a world with Docker engines on some of its hosts.
-type engines struct {
-	world
-	on map[*lab.Host]*dockerd.Engine
+// dockerEnv is a testEnv with Docker engines on some of its hosts.
+type dockerEnv struct {
+	testEnv
+	engines map[*lab.Host]*dockerd.Engine
 }
 
-// docked returns a cluster of one manager and two workers. The workers run dockerd.
-func docked(t *testing.T, options ...string) engines {
+// startDockerCluster returns a cluster of one manager and two workers. The workers run dockerd.
+func startDockerCluster(t *testing.T, options ...string) dockerEnv {
 	t.Helper()
 	needDocker(t)
-	w := start(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{IPv6: true}})
-	return w.dock(w.Workers(), options...)
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{IPv6: true}})
+	return env.startEngines(env.Workers(), options...)
 }
 
-// dock starts dockerd on hosts. The options apply only to the first host.
-func (w world) dock(hosts []*lab.Host, options ...string) engines {
-	w.t.Helper()
-	return w.dockWith(hosts, func(h *lab.Host) *dockerd.Engine {
+// startEngines starts dockerd on hosts. The options apply only to the first host.
+func (env testEnv) startEngines(hosts []*lab.Host, options ...string) dockerEnv {
+	env.t.Helper()
+	return env.startEnginesWith(hosts, func(h *lab.Host) *dockerd.Engine {
 		if h != hosts[0] {
 			return dockerd.New(h)
 		}
@@ -53,77 +53,77 @@ func needDocker(t *testing.T) {
 	}
 }
 
-// dockWith starts the engine that newEngine returns for each host.
-func (w world) dockWith(hosts []*lab.Host, newEngine func(*lab.Host) *dockerd.Engine) engines {
-	w.t.Helper()
-	needDocker(w.t)
-	d := engines{w, map[*lab.Host]*dockerd.Engine{}}
-	g, ctx := errgroup.WithContext(w.t.Context())
+// startEnginesWith starts the engine that newEngine returns for each host.
+func (env testEnv) startEnginesWith(hosts []*lab.Host, newEngine func(*lab.Host) *dockerd.Engine) dockerEnv {
+	env.t.Helper()
+	needDocker(env.t)
+	d := dockerEnv{env, map[*lab.Host]*dockerd.Engine{}}
+	g, ctx := errgroup.WithContext(env.t.Context())
 	for _, h := range hosts {
 		e := newEngine(h)
-		d.on[h] = e
-		w.touch(h)
-		w.t.Cleanup(func() {
-			if w.t.Failed() {
-				w.t.Logf("%s: tail of dockerd's log:\n%s", h.Name(), e.LogEnd(3000))
+		d.engines[h] = e
+		env.markModified(h)
+		env.t.Cleanup(func() {
+			if env.t.Failed() {
+				env.t.Logf("%s: tail of dockerd's log:\n%s", h.Name(), e.LogTail(3000))
 			}
 			if err := e.Close(); err != nil {
-				w.t.Error(err)
+				env.t.Error(err)
 			}
 		})
 		g.Go(func() error { return errors.Join(e.Start(ctx), e.ImportBusybox(ctx)) })
 	}
 	if err := g.Wait(); err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	return d
 }
 
 // docker runs the Docker CLI on a host and returns its output. It fails the test on error.
-func (w engines) docker(h *lab.Host, args ...string) string {
-	w.t.Helper()
-	out, err := w.on[h].Do(w.t.Context(), args...)
+func (env dockerEnv) docker(h *lab.Host, args ...string) string {
+	env.t.Helper()
+	out, err := env.engines[h].Do(env.t.Context(), args...)
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	return out
 }
 
-// runs starts an idle container and returns its IPv4 address. The stop signal is KILL because PID 1
-// ignores SIGTERM.
-func (w engines) runs(h *lab.Host, name, network string, flags ...string) netip.Addr {
-	w.t.Helper()
-	w.docker(h, append(append([]string{"run", "-d", "--name", name, "--network", network, "--stop-signal", "KILL"}, flags...), dockerd.Busybox, "sleep", "1000")...)
-	return w.addr(h, name, network)
+// runContainer starts an idle container and returns its IPv4 address. The stop signal is KILL
+// because PID 1 ignores SIGTERM.
+func (env dockerEnv) runContainer(h *lab.Host, name, network string, flags ...string) netip.Addr {
+	env.t.Helper()
+	env.docker(h, append(append([]string{"run", "-d", "--name", name, "--network", network, "--stop-signal", "KILL"}, flags...), dockerd.Busybox, "sleep", "1000")...)
+	return env.containerAddr(h, name, network)
 }
 
-// addr returns a container's IPv4 address in a network.
-func (w engines) addr(h *lab.Host, container, network string) netip.Addr {
-	w.t.Helper()
-	c, err := w.on[h].Container(w.t.Context(), container)
+// containerAddr returns a container's IPv4 address in a network.
+func (env dockerEnv) containerAddr(h *lab.Host, container, network string) netip.Addr {
+	env.t.Helper()
+	c, err := env.engines[h].Container(env.t.Context(), container)
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	return c.NetworkSettings.Networks[network].IPAddress
 }
 
-// shown creates a cluster network and waits until it appears in the workers' engines.
-func (w engines) shown(name string, flags ...string) {
-	w.t.Helper()
-	w.ok(w.Host(1), append([]string{"network", "create", name}, flags...)...)
-	for _, h := range w.Workers() {
-		w.soon(patience, "Docker on "+h.Name()+" has network "+name, func(ctx context.Context) error {
-			_, err := w.on[h].Do(ctx, "network", "inspect", name)
+// createSharedNetwork creates a cluster network and waits until it appears in the workers' engines.
+func (env dockerEnv) createSharedNetwork(name string, flags ...string) {
+	env.t.Helper()
+	env.heddle(env.Host(1), append([]string{"network", "create", name}, flags...)...)
+	for _, h := range env.Workers() {
+		env.waitFor(slowTimeout, "Docker on "+h.Name()+" has network "+name, func(ctx context.Context) error {
+			_, err := env.engines[h].Do(ctx, "network", "inspect", name)
 			return err
 		})
 	}
 }
 
-// resolves waits until a name resolves to want in a container.
-func (w engines) resolves(h *lab.Host, container, name string, want netip.Addr) {
-	w.t.Helper()
-	w.soon(patience, container+" resolves "+name, func(ctx context.Context) error {
-		out, err := w.on[h].Do(ctx, "exec", container, "nslookup", "-type=a", name)
+// awaitResolves waits until a name resolves to want in a container.
+func (env dockerEnv) awaitResolves(h *lab.Host, container, name string, want netip.Addr) {
+	env.t.Helper()
+	env.waitFor(slowTimeout, container+" resolves "+name, func(ctx context.Context) error {
+		out, err := env.engines[h].Do(ctx, "exec", container, "nslookup", "-type=a", name)
 		if err == nil && !strings.Contains(out, "Address: "+want.String()) {
 			err = errors.New(out)
 		}
@@ -133,121 +133,121 @@ func (w engines) resolves(h *lab.Host, container, name string, want netip.Addr) 
 
 func TestDockerContainers(t *testing.T) {
 	t.Parallel()
-	w := docked(t, "--exec-root=/run/snap.docker")
-	a, b := w.Host(3), w.Host(2)
-	w.shown("app", "--ipv6")
-	w.shown("walled", "--internal")
-	of := func(t *testing.T) engines { w := w; w.t = t; return w }
+	env := startDockerCluster(t, "--exec-root=/run/snap.docker")
+	a, b := env.Host(3), env.Host(2)
+	env.createSharedNetwork("app", "--ipv6")
+	env.createSharedNetwork("walled", "--internal")
+	subtestEnv := func(t *testing.T) dockerEnv { env := env; env.t = t; return env }
 
 	t.Run("first packets pass", func(t *testing.T) {
-		w := of(t)
-		at := w.runs(a, "web", "app")
-		w.resolves(a, "web", "web", at)
+		env := subtestEnv(t)
+		addr := env.runContainer(a, "web", "app")
+		env.awaitResolves(a, "web", "web", addr)
 		for range 2 {
-			w.docker(b, "run", "--rm", "--network", "app", dockerd.Busybox, "sh", "-c", "nslookup -type=a web | grep 'Address: "+at.String()+"' && ping -c 1 -W 1 "+at.String())
+			env.docker(b, "run", "--rm", "--network", "app", dockerd.Busybox, "sh", "-c", "nslookup -type=a web | grep 'Address: "+addr.String()+"' && ping -c 1 -W 1 "+addr.String())
 		}
-		if links := w.docker(a, "exec", "web", "ip", "-o", "link"); strings.Count(links, "\n") != 1 {
-			t.Errorf("the container has other interfaces than lo and eth0:\n%s", links)
+		if links := env.docker(a, "exec", "web", "ip", "-o", "link"); strings.Count(links, "\n") != 1 {
+			t.Errorf("the container has interfaces other than lo and eth0:\n%s", links)
 		}
 	})
-	t.Run("names", func(t *testing.T) {
-		w := of(t)
+	t.Run("DNS", func(t *testing.T) {
+		env := subtestEnv(t)
 		for _, network := range []string{"app", "walled"} {
-			far, near, asks := network+"-far", network+"-near", network+"-asks"
-			at := w.runs(a, far, network)
-			for _, e := range w.listed(a) {
-				if e.IPv4.Addr() == at && e.Network == network {
+			far, near, querier := network+"-far", network+"-near", network+"-asks"
+			addr := env.runContainer(a, far, network)
+			for _, e := range env.listEndpoints(a) {
+				if e.IPv4.Addr() == addr && e.Network == network {
 					far = e.Name
 				}
 			}
-			next := w.runs(b, near, network)
-			w.runs(b, asks, network)
-			w.resolves(b, asks, far, at)
-			w.resolves(b, asks, near, next)
+			next := env.runContainer(b, near, network)
+			env.runContainer(b, querier, network)
+			env.awaitResolves(b, querier, far, addr)
+			env.awaitResolves(b, querier, near, next)
 		}
 		long, dotted := strings.Repeat("long-", 14)+"web", "kafka-0.kafka-headless.production-eu-west-1.svc.cluster.example.com"
-		at := w.runs(a, long, "app", "--network-alias", dotted)
-		w.resolves(b, "app-asks", overlay.ShortName(long), at)
-		w.resolves(b, "app-asks", dotted, at)
-		if said := w.ok(a, "status"); !strings.Contains(said, "as "+overlay.ShortName(long)+", not as "+long) {
-			t.Errorf("status does not report the shortened name: %s", said)
+		addr := env.runContainer(a, long, "app", "--network-alias", dotted)
+		env.awaitResolves(b, "app-asks", overlay.ShortName(long), addr)
+		env.awaitResolves(b, "app-asks", dotted, addr)
+		if output := env.heddle(a, "status"); !strings.Contains(output, "as "+overlay.ShortName(long)+", not as "+long) {
+			t.Errorf("status does not report the shortened name: %s", output)
 		}
-		m := w.Host(1)
+		m := env.Host(1)
 		server, err := m.Start(lab.Command{Args: probe.Args("nameserver", "-at", m.Addr().String())})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer func() { _ = server.Kill() }()
-		w.runs(b, "elsewhere", "app", "--dns", m.Addr().String())
-		w.resolves(b, "elsewhere", "out.example", netip.MustParseAddr("192.0.2.53"))
-		w.sh(b, "cp /etc/resolv.conf /run/resolv.conf.before; printf 'search corp.example\\nnameserver "+m.Addr().String()+"\\n' > /etc/resolv.conf")
-		defer func() { w.sh(b, "cp /run/resolv.conf.before /etc/resolv.conf") }()
-		w.runs(b, "searches", "app")
-		w.docker(b, "exec", "searches", "sh", "-c", "ping -c 1 -W 1 db1 | grep 192.0.2.53") // uses the host's search domain
+		env.runContainer(b, "elsewhere", "app", "--dns", m.Addr().String())
+		env.awaitResolves(b, "elsewhere", "out.example", netip.MustParseAddr("192.0.2.53"))
+		env.sh(b, "cp /etc/resolv.conf /run/resolv.conf.before; printf 'search corp.example\\nnameserver "+m.Addr().String()+"\\n' > /etc/resolv.conf")
+		defer func() { env.sh(b, "cp /run/resolv.conf.before /etc/resolv.conf") }()
+		env.runContainer(b, "searches", "app")
+		env.docker(b, "exec", "searches", "sh", "-c", "ping -c 1 -W 1 db1 | grep 192.0.2.53") // uses the host's search domain
 	})
 	t.Run("published ports", func(t *testing.T) {
-		w := of(t)
-		w.shown("four") // without IPv6
-		w.runs(a, "copied", "four", "-p", "[::]:8181:80", "-p", "8182:80", "-p", "3868:3868/sctp", "-p", "40000-40999:40000-40999/udp")
-		if said := w.ok(a, "endpoint", "ls", "--filter", "name=copied"); !strings.Contains(said, "3868->3868/sctp") || !strings.Contains(said, "40000-40999->40000-40999/udp") {
-			t.Errorf("endpoint ls does not show the container's ports:\n%s", said)
+		env := subtestEnv(t)
+		env.createSharedNetwork("four") // without IPv6
+		env.runContainer(a, "copied", "four", "-p", "[::]:8181:80", "-p", "8182:80", "-p", "3868:3868/sctp", "-p", "40000-40999:40000-40999/udp")
+		if output := env.heddle(a, "endpoint", "ls", "--filter", "name=copied"); !strings.Contains(output, "3868->3868/sctp") || !strings.Contains(output, "40000-40999->40000-40999/udp") {
+			t.Errorf("endpoint ls does not show the container's ports:\n%s", output)
 		}
-		w.runs(a, "served", "app", "-p", "8080:80")
-		c, err := w.on[a].Container(t.Context(), "served")
+		env.runContainer(a, "served", "app", "-p", "8080:80")
+		c, err := env.engines[a].Container(t.Context(), "served")
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := a.Start(lab.Command{Args: append([]string{"nsenter", "--net=" + c.NetworkSettings.SandboxKey}, probe.Args("serve")...)}); err != nil {
 			t.Fatal(err)
 		}
-		for _, path := range []struct{ client, host netip.Addr }{{w.Host(1).Addr(), a.Addr()}, {w.Host(1).Addr6(), a.Addr6()}} {
-			w.soon(patience, "a port of "+path.host.String(), func(ctx context.Context) error {
-				out, err := w.Host(1).Output(ctx, probe.Args("fetch", "-timeout", "1s", "http://"+netip.AddrPortFrom(path.host, 8080).String())...)
+		for _, path := range []struct{ client, host netip.Addr }{{env.Host(1).Addr(), a.Addr()}, {env.Host(1).Addr6(), a.Addr6()}} {
+			env.waitFor(slowTimeout, "the published port responds at "+path.host.String(), func(ctx context.Context) error {
+				out, err := env.Host(1).Output(ctx, probe.Args("fetch", "-timeout", "1s", "http://"+netip.AddrPortFrom(path.host, 8080).String())...)
 				if err == nil && !strings.Contains(out, "asked by "+path.client.String()+"\n") {
 					err = errors.New(out)
 				}
 				return err
 			})
 		}
-		if _, err := w.on[a].Do(t.Context(), "run", "--rm", "--network", "app", "-p", "8080:80", dockerd.Busybox, "true"); err == nil || !strings.Contains(fmt.Sprint(err), "host port 8080/tcp is in use by workload") {
+		if _, err := env.engines[a].Do(t.Context(), "run", "--rm", "--network", "app", "-p", "8080:80", dockerd.Busybox, "true"); err == nil || !strings.Contains(fmt.Sprint(err), "host port 8080/tcp is in use by workload") {
 			t.Errorf("a port was published twice: %v", err)
 		}
-		w.docker(a, "rm", "-f", "served")
-		w.docker(a, "run", "--rm", "--network", "app", "-p", "8080:80", dockerd.Busybox, "true")
+		env.docker(a, "rm", "-f", "served")
+		env.docker(a, "run", "--rm", "--network", "app", "-p", "8080:80", dockerd.Busybox, "true")
 	})
 	t.Run("services", func(t *testing.T) {
-		w := of(t)
-		w.ok(w.Host(1), "service", "create", "shop", "--network", "app", "--port", "80")
-		for _, h := range w.Workers() {
-			w.docker(h, "run", "-d", "--name", "shop", "--network", "app", "--label", "heddle.service=shop", dockerd.Busybox, "httpd", "-f", "-p", "80", "-h", "/bin")
+		env := subtestEnv(t)
+		env.heddle(env.Host(1), "service", "create", "shop", "--network", "app", "--port", "80")
+		for _, h := range env.Workers() {
+			env.docker(h, "run", "-d", "--name", "shop", "--network", "app", "--label", "heddle.service=shop", dockerd.Busybox, "httpd", "-f", "-p", "80", "-h", "/bin")
 		}
 		var rows []cluster.Service
-		w.decode(w.Host(1), &rows, "service", "ls", "--format", "json")
+		env.heddleJSON(env.Host(1), &rows, "service", "ls", "--format", "json")
 		vip := rows[0].VIPs[0]
-		w.resolves(b, "app-near", "shop", vip)
-		answers := []string{"sh", "-c", "echo GET /busybox | nc -w 1 " + vip.String() + " 80 | grep -q HTTP"}
-		w.soon(patience, "a service of containers", func(ctx context.Context) error {
-			_, err := w.on[b].Do(ctx, append([]string{"exec", "app-near"}, answers...)...)
+		env.awaitResolves(b, "app-near", "shop", vip)
+		fetchCmd := []string{"sh", "-c", "echo GET /busybox | nc -w 1 " + vip.String() + " 80 | grep -q HTTP"}
+		env.waitFor(slowTimeout, "the service's virtual IP responds", func(ctx context.Context) error {
+			_, err := env.engines[b].Do(ctx, append([]string{"exec", "app-near"}, fetchCmd...)...)
 			return err
 		})
 		for range 2 { // must also work immediately after a container starts
-			w.docker(b, append([]string{"run", "--rm", "--network", "app", dockerd.Busybox}, answers...)...)
+			env.docker(b, append([]string{"run", "--rm", "--network", "app", dockerd.Busybox}, fetchCmd...)...)
 		}
 	})
 	t.Run("several networks", func(t *testing.T) {
-		w := of(t)
-		w.docker(b, "network", "connect", "walled", "app-near")
-		w.docker(b, "exec", "app-near", "ping", "-c", "1", "-W", "1", w.addr(a, "walled-far", "walled").String())
-		w.docker(b, "network", "disconnect", "walled", "app-near")
-		w.docker(b, "exec", "app-near", "ping", "-c", "1", "-W", "1", w.addr(a, "web", "app").String())
+		env := subtestEnv(t)
+		env.docker(b, "network", "connect", "walled", "app-near")
+		env.docker(b, "exec", "app-near", "ping", "-c", "1", "-W", "1", env.containerAddr(a, "walled-far", "walled").String())
+		env.docker(b, "network", "disconnect", "walled", "app-near")
+		env.docker(b, "exec", "app-near", "ping", "-c", "1", "-W", "1", env.containerAddr(a, "web", "app").String())
 	})
 	t.Run("doctor finds nothing", func(t *testing.T) {
-		w := of(t)
-		w.haveNameServers(b) // not a, which warns about the long name
-		w.inOrder(b, "with Docker")
+		env := subtestEnv(t)
+		env.startResolvers(b) // not a, which warns about the long name
+		env.awaitHealthy(b, "with Docker")
 	})
-	t.Run("a segment without --ipam-driver", func(t *testing.T) {
-		_, err := w.on[a].Do(t.Context(), "network", "create", "-d", "heddle", "-o", "driver=macvlan", "bad")
+	t.Run("macvlan without --ipam-driver", func(t *testing.T) {
+		_, err := env.engines[a].Do(t.Context(), "network", "create", "-d", "heddle", "-o", "driver=macvlan", "bad")
 		if err == nil || !strings.Contains(err.Error(), "add --ipam-driver heddle") {
 			t.Errorf("got %v, want a hint to add --ipam-driver", err)
 		}
@@ -258,19 +258,19 @@ func TestDockerContainers(t *testing.T) {
 // container.
 func TestDockerRestarts(t *testing.T) {
 	t.Parallel()
-	w := docked(t, "--live-restore", "--exec-root=/run/snap.docker")
-	a, b := w.Host(2), w.Host(3)
-	w.shown("app")
-	at := w.runs(a, "lives", "app")
-	w.ok(w.Host(1), "attach", "watcher", "--network", "app")
-	end := w.stream(w.Host(1), "watcher", at)
+	env := startDockerCluster(t, "--live-restore", "--exec-root=/run/snap.docker")
+	a, b := env.Host(2), env.Host(3)
+	env.createSharedNetwork("app")
+	addr := env.runContainer(a, "lives", "app")
+	env.heddle(env.Host(1), "attach", "watcher", "--network", "app")
+	stopPing := env.startPing(env.Host(1), "watcher", addr)
 	must := func(errs ...error) {
 		t.Helper()
 		if err := errors.Join(errs...); err != nil {
 			t.Fatal(err)
 		}
 	}
-	engine := w.on[a]
+	engine := env.engines[a]
 	must(a.KillDaemon(), a.StartDaemon())
 	must(engine.Kill(), engine.Start(t.Context()))
 	must(engine.Kill(), a.KillDaemon(), a.StartDaemon(), engine.Start(t.Context()))
@@ -278,53 +278,53 @@ func TestDockerRestarts(t *testing.T) {
 	started := make(chan error, 1)
 	go func() { started <- engine.Start(t.Context()) }()
 	must(a.StartDaemon(), <-started)
-	end()
-	if now := w.addr(a, "lives", "app"); now != at {
-		t.Errorf("the container's address changed from %s to %s", at, now)
+	stopPing()
+	if now := env.containerAddr(a, "lives", "app"); now != addr {
+		t.Errorf("the container's address changed from %s to %s", addr, now)
 	}
-	next := w.runs(b, "new", "app")
-	w.docker(a, "exec", "lives", "ping", "-c", "1", "-W", "1", next.String())
-	w.resolves(a, "lives", "new", next)
+	next := env.runContainer(b, "new", "app")
+	env.docker(a, "exec", "lives", "ping", "-c", "1", "-W", "1", next.String())
+	env.awaitResolves(a, "lives", "new", next)
 
 	// Without --live-restore, the engine stops its containers and restarts those with a restart
 	// policy.
-	other, back := w.on[b], w.runs(b, "comes", "app", "--restart", "always")
-	w.docker(b, "rm", "-f", "new")
+	other, restartedAddr := env.engines[b], env.runContainer(b, "comes", "app", "--restart", "always")
+	env.docker(b, "rm", "-f", "new")
 	for _, before := range []func(){
 		func() { must(other.Kill()) },
 		func() { must(other.Kill(), b.KillDaemon(), b.StartDaemon()) },
 		func() {
 			must(b.KillDaemon(), other.Halt(t.Context()))
-			w.reboots(b)
+			env.simulateReboot(b)
 			must(b.StartDaemon())
 		},
 	} {
 		before()
 		must(other.Start(t.Context()))
-		w.soon(20*time.Second, "the container restarts with the same address", func(ctx context.Context) error {
+		env.waitFor(20*time.Second, "the container restarts with the same address", func(ctx context.Context) error {
 			c, err := other.Container(ctx, "comes")
-			if now := c.NetworkSettings.Networks["app"].IPAddress; err == nil && (!c.State.Running || now != back) {
-				err = fmt.Errorf("running: %t, at %s, not %s", c.State.Running, now, back)
+			if now := c.NetworkSettings.Networks["app"].IPAddress; err == nil && (!c.State.Running || now != restartedAddr) {
+				err = fmt.Errorf("running = %t, address = %s; want true, %s", c.State.Running, now, restartedAddr)
 			}
 			return err
 		})
-		w.docker(b, "exec", "comes", "ping", "-c", "1", "-W", "1", at.String())
-		if all := w.ok(b, "endpoint", "ls", "--local", "-q"); strings.Contains(all, "\n") {
+		env.docker(b, "exec", "comes", "ping", "-c", "1", "-W", "1", addr.String())
+		if all := env.heddle(b, "endpoint", "ls", "--local", "-q"); strings.Contains(all, "\n") {
 			t.Errorf("endpoints are left behind: %s", all)
 		}
 	}
 
 	// The endpoint of a container that is removed while the daemon and the managers are down is
 	// released.
-	must(w.Host(1).KillDaemon(), a.KillDaemon())
-	gone := make(chan error, 1)
-	go func() { _, err := engine.Do(t.Context(), "rm", "-f", "lives"); gone <- err }()
-	must(a.StartDaemon(), <-gone)
-	w.soon(patience, "the removed container's endpoint is released", func(context.Context) error {
-		if out := w.ok(a, "endpoint", "ls", "--local", "-q"); out != "" {
+	must(env.Host(1).KillDaemon(), a.KillDaemon())
+	removed := make(chan error, 1)
+	go func() { _, err := engine.Do(t.Context(), "rm", "-f", "lives"); removed <- err }()
+	must(a.StartDaemon(), <-removed)
+	env.waitFor(slowTimeout, "the removed container's endpoint is released", func(context.Context) error {
+		if out := env.heddle(a, "endpoint", "ls", "--local", "-q"); out != "" {
 			return errors.New(out)
 		}
 		return nil
 	})
-	must(w.Host(1).StartDaemon())
+	must(env.Host(1).StartDaemon())
 }

@@ -36,11 +36,11 @@ func repeatInBackground(line string) string {
 
 // doctorScenarios starts three managers and a spare host, and returns them with the faults to
 // inject.
-func doctorScenarios(t *testing.T) (world, []doctorScenario) {
-	old := build(t, format1)
-	w := startHosts(t, cluster.Config{Managers: 3, Spare: 1})
-	a, b, c, d := w.Host(1), w.Host(2), w.Host(3), w.Host(4)
-	runs := func(file string, hosts ...*lab.Host) {
+func doctorScenarios(t *testing.T) (testEnv, []doctorScenario) {
+	old := buildCommit(t, format1)
+	env := startHosts(t, cluster.Config{Managers: 3, Spare: 1})
+	a, b, c, d := env.Host(1), env.Host(2), env.Host(3), env.Host(4)
+	install := func(file string, hosts ...*lab.Host) {
 		for _, h := range hosts {
 			if err := h.StopDaemon(); err != nil {
 				t.Fatal(err)
@@ -51,119 +51,119 @@ func doctorScenarios(t *testing.T) (world, []doctorScenario) {
 			}
 		}
 	}
-	runs(old, a, b, c)
-	if err := w.Form(t.Context()); err != nil {
+	install(old, a, b, c)
+	if err := env.Form(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	runs("", a, b)
-	w.haveNameServers(w.Hosts()...)
-	w.ok(a, "network", "create", "blue")
-	w.attach(a, "web", "blue")
-	w.attach(a, "self", "blue", "--host")
-	w.attach(b, "db", "blue")
-	far := w.attach(c, "far", "blue").IPv4.Addr().String()
-	db := w.endpoint(b, "db").IPv4.Addr().String()
-	w.ok(a, "network", "create", "sealed", "--encrypted")
-	w.attach(a, "safe", "sealed")
-	vault := w.attach(b, "vault", "sealed").IPv4.Addr().String()
-	w.ok(a, "service", "create", "shop", "--network", "blue", "--port", "80")
-	w.attach(a, "till", "blue", "--service", "shop")
-	w.sh(a, "ip netns exec till busybox httpd -p 80 -h /etc")
-	w.sh(b, "ip netns exec db busybox httpd -p 80 -h /etc")
-	w.ok(a, "network", "create", "tiny", "--subnet", "10.99.0.0/30")
+	install("", a, b)
+	env.startResolvers(env.Hosts()...)
+	env.heddle(a, "network", "create", "blue")
+	env.attach(a, "web", "blue")
+	env.attach(a, "self", "blue", "--host")
+	env.attach(b, "db", "blue")
+	far := env.attach(c, "far", "blue").IPv4.Addr().String()
+	db := env.endpoint(b, "db").IPv4.Addr().String()
+	env.heddle(a, "network", "create", "sealed", "--encrypted")
+	env.attach(a, "safe", "sealed")
+	vault := env.attach(b, "vault", "sealed").IPv4.Addr().String()
+	env.heddle(a, "service", "create", "shop", "--network", "blue", "--port", "80")
+	env.attach(a, "till", "blue", "--service", "shop")
+	env.sh(a, "ip netns exec till busybox httpd -p 80 -h /etc")
+	env.sh(b, "ip netns exec db busybox httpd -p 80 -h /etc")
+	env.heddle(a, "network", "create", "tiny", "--subnet", "10.99.0.0/30")
 
 	ping := func(to string) string { return "ping -c 1 -W 1 " + to }
 	all, dir := losslessPing(far), t.TempDir()
 	overlay := "$(ip netns list | grep -o '^heddle-[^ ]*' | head -1)"
-	return w, []doctorScenario{
-		{name: "an outdated version", at: a, says: "requires an upgrade of n3", on: c},
-		{name: "an underlay port is blocked in one direction", trace: "web db", lost: "host's firewall on n2: a rule in the chain", at: a, works: within("web") + ping(db), on: b, make: "nft 'table inet other { chain in { type filter hook input priority 0; udp dport 4789 drop; }; }'", says: "VXLAN is blocked", end: "nft delete table inet other"},
-		{name: "the path MTU is below the link MTU", trace: "web db", lost: "underlay on n1: via eth0, packets of 1400 bytes pass", at: a, works: within("web") + "ping -M dont -s 1400 -c 1 -W 1 " + db, begin: func(w world) {
-			if err := w.SetMTU(b, 1400); err != nil {
-				w.t.Fatal(err)
+	return env, []doctorScenario{
+		{name: "an outdated version", host: a, wantFinding: "requires an upgrade of n3", faultHost: c},
+		{name: "an underlay port is blocked in one direction", traceArgs: "web db", wantTrace: "host's firewall on n2: a rule in the chain", host: a, symptomCheck: netnsPrefix("web") + ping(db), faultHost: b, inject: "nft 'table inet other { chain in { type filter hook input priority 0; udp dport 4789 drop; }; }'", wantFinding: "VXLAN is blocked", cleanup: "nft delete table inet other"},
+		{name: "the path MTU is below the link MTU", traceArgs: "web db", wantTrace: "underlay on n1: via eth0, packets of 1400 bytes pass", host: a, symptomCheck: netnsPrefix("web") + "ping -M dont -s 1400 -c 1 -W 1 " + db, setup: func(env testEnv) {
+			if err := env.SetMTU(b, 1400); err != nil {
+				env.t.Fatal(err)
 			}
-		}, on: b, make: "ip link set eth0 mtu 1500", says: "large packets are dropped", after: func(w world) {
-			if err := errors.Join(w.SetMTU(a, 1500), w.SetMTU(b, 1500)); err != nil {
-				w.t.Error(err)
+		}, faultHost: b, inject: "ip link set eth0 mtu 1500", wantFinding: "large packets are dropped", teardown: func(env testEnv) {
+			if err := errors.Join(env.SetMTU(a, 1500), env.SetMTU(b, 1500)); err != nil {
+				env.t.Error(err)
 			}
 		}},
-		{name: "bridge-nf is on", at: a, works: "ip netns exec " + overlay + " sysctl -n net.bridge.bridge-nf-call-iptables | grep 0", make: "ip netns exec " + overlay + " sysctl -w net.bridge.bridge-nf-call-iptables=1", heals: "namespace"},
+		{name: "bridge-nf is on", host: a, symptomCheck: "ip netns exec " + overlay + " sysctl -n net.bridge.bridge-nf-call-iptables | grep 0", inject: "ip netns exec " + overlay + " sysctl -w net.bridge.bridge-nf-call-iptables=1", repairedKind: "namespace"},
 		{
-			name: "rp_filter is strict", trace: "web db", lost: "node on n2: no response within", at: a, works: within("web") + ping(db), make: "ip link add side link eth0 type macvlan mode bridge && sysctl -qw net.ipv4.conf.side.arp_ignore=1 && ip link set side up && ip neigh add " + b.Addr().String() + " lladdr " + w.macOf(b) + " dev side nud permanent && ip route add " + b.Addr().String() + " dev side src " + a.Addr().String() + " && sysctl -qw net.ipv4.conf.eth0.rp_filter=1",
-			says: "strict on eth0", end: "ip link del side; sysctl -qw net.ipv4.conf.eth0.rp_filter=0",
+			name: "rp_filter is strict", traceArgs: "web db", wantTrace: "node on n2: no response within", host: a, symptomCheck: netnsPrefix("web") + ping(db), inject: "ip link add side link eth0 type macvlan mode bridge && sysctl -qw net.ipv4.conf.side.arp_ignore=1 && ip link set side up && ip neigh add " + b.Addr().String() + " lladdr " + env.macOf(b) + " dev side nud permanent && ip route add " + b.Addr().String() + " dev side src " + a.Addr().String() + " && sysctl -qw net.ipv4.conf.eth0.rp_filter=1",
+			wantFinding: "strict on eth0", cleanup: "ip link del side; sysctl -qw net.ipv4.conf.eth0.rp_filter=0",
 		},
-		{name: "checksum offload is broken", trace: "web db --port 80", lost: "underlay on n1", at: a, works: within("web") + "timeout 3 busybox wget -q -O /dev/null http://" + db + "/hostname", make: insertBrokenNIC(a, w.macOf(a)), says: "is lost with checksum offload inside VXLAN", end: removeBrokenNIC(a)},
-		{name: "the neighbour table is full", at: a, make: "ip link add side type bridge && ip link set side up && " + strings.Join(probe.Args("neighbors", w.mostNeighbors(), "side"), " "), says: "in use across all namespaces", end: "ip link del side"},
-		{name: "conntrack is full", at: a, works: within("web") + ping(b.Addr().String()), make: strings.Join(probe.Args("flows", "1000000"), " "), says: "connections, and the limit is", end: strings.Join(probe.Args("flows", "0"), " ")},
-		{name: "WireGuard is blocked", trace: "safe vault", lost: "underlay on n1: via WireGuard", at: a, works: within("safe") + ping(vault), on: b, make: "nft 'table inet other { chain in { type filter hook input priority 0; udp dport 5379 drop; }; }'", says: "WireGuard is blocked in", end: "nft delete table inet other"},
-		{name: "a full disk", at: c, works: "head -c 1M /dev/zero > /var/lib/heddle/try && rm /var/lib/heddle/try", begin: func(w world) { w.shareSmallDisk(c) }, make: "head -c 1G /dev/zero > /var/log/app.log 2>/dev/null || true", says: "MiB free in /var/lib/heddle"},
-		{name: "a blackhole route", trace: "self far", lost: "route on n1: dropped by the route `blackhole", at: a, works: ping(far), make: "ip route add blackhole " + far, says: "drops traffic from self to network blue"},
-		{name: "the same subnet on the host", trace: "self far", lost: "route on n1: via side", at: a, works: ping(far), make: "ip link add side type bridge && ip link set side up && ip addr add " + far[:strings.LastIndex(far, ".")] + ".100/25 dev side", says: "on side overlaps", end: "ip link del side"},
-		{name: "two hosts with one address", trace: "db web", lost: "node on n1", at: b, works: within("db") + ping(w.endpoint(a, "web").IPv4.Addr().String()), on: d, make: "ip addr add " + b.Addr().String() + "/24 dev eth0 && " + strings.Join(probe.Args("announce", "eth0", b.Addr().String()), " "), says: "another machine", fill: "LINK=eth0"},
-		{name: "a cloned node", at: d, begin: func(w world) {
-			w.copyState(c, d)
+		{name: "checksum offload is broken", traceArgs: "web db --port 80", wantTrace: "underlay on n1", host: a, symptomCheck: netnsPrefix("web") + "timeout 3 busybox wget -q -O /dev/null http://" + db + "/hostname", inject: insertBrokenNIC(a, env.macOf(a)), wantFinding: "is lost with checksum offload inside VXLAN", cleanup: removeBrokenNIC(a)},
+		{name: "the neighbour table is full", host: a, inject: "ip link add side type bridge && ip link set side up && " + strings.Join(probe.Args("neighbors", env.nearNeighborLimit(), "side"), " "), wantFinding: "in use across all namespaces", cleanup: "ip link del side"},
+		{name: "conntrack is full", host: a, symptomCheck: netnsPrefix("web") + ping(b.Addr().String()), inject: strings.Join(probe.Args("flows", "1000000"), " "), wantFinding: "connections, and the limit is", cleanup: strings.Join(probe.Args("flows", "0"), " ")},
+		{name: "WireGuard is blocked", traceArgs: "safe vault", wantTrace: "underlay on n1: via WireGuard", host: a, symptomCheck: netnsPrefix("safe") + ping(vault), faultHost: b, inject: "nft 'table inet other { chain in { type filter hook input priority 0; udp dport 5379 drop; }; }'", wantFinding: "WireGuard is blocked in", cleanup: "nft delete table inet other"},
+		{name: "a full disk", host: c, symptomCheck: "head -c 1M /dev/zero > /var/lib/heddle/try && rm /var/lib/heddle/try", setup: func(env testEnv) { env.shareSmallDisk(c) }, inject: "head -c 1G /dev/zero > /var/log/app.log 2>/dev/null || true", wantFinding: "MiB free in /var/lib/heddle"},
+		{name: "a blackhole route", traceArgs: "self far", wantTrace: "route on n1: dropped by the route `blackhole", host: a, symptomCheck: ping(far), inject: "ip route add blackhole " + far, wantFinding: "drops traffic from self to network blue"},
+		{name: "the same subnet on the host", traceArgs: "self far", wantTrace: "route on n1: via side", host: a, symptomCheck: ping(far), inject: "ip link add side type bridge && ip link set side up && ip addr add " + far[:strings.LastIndex(far, ".")] + ".100/25 dev side", wantFinding: "on side overlaps", cleanup: "ip link del side"},
+		{name: "two hosts with one address", traceArgs: "db web", wantTrace: "node on n1", host: b, symptomCheck: netnsPrefix("db") + ping(env.endpoint(a, "web").IPv4.Addr().String()), faultHost: d, inject: "ip addr add " + b.Addr().String() + "/24 dev eth0 && " + strings.Join(probe.Args("announce", "eth0", b.Addr().String()), " "), wantFinding: "another machine", placeholder: "LINK=eth0"},
+		{name: "a cloned node", host: d, setup: func(env testEnv) {
+			env.copyState(c, d)
 			if err := d.StartDaemon(); err != nil {
-				w.t.Fatal(err)
+				env.t.Fatal(err)
 			}
-		}, says: "identity is already in use"},
-		{name: "a full subnet", at: a, works: "heddle attach more --network tiny && heddle detach more", make: "heddle attach only --network tiny", says: "network tiny has no free address", end: "heddle detach only"},
-		{name: "dead backends", trace: "web shop --port 80", lost: "listener on n1: nothing listens on port 80/tcp", at: a, works: within("web") + "timeout 2 busybox wget -q -O /dev/null http://shop/hostname", make: "kill $(pidof busybox)", says: "service shop in network blue has no working backend", fill: "PROGRAM=busybox httpd -p 80 -h /etc"},
-		{name: "an unreachable upstream resolver", at: b, works: within("db") + "timeout 1 getent hosts out.example", make: "echo nameserver 192.0.2.1 > /etc/resolv.conf", says: "workloads cannot resolve external names", fill: "ADDRESS=127.0.0.53"},
-		{name: "a chain that ends in reject", trace: "web db", lost: "host's firewall on n2: the chain `inet zones", at: a, works: "busybox nc -w 1 " + b.Addr().String() + " 5377 </dev/null", on: b, make: "nft 'table inet zones { chain filter_INPUT { type filter hook input priority filter + 10; ct state established,related accept; iifname lo accept; tcp dport 22 accept; reject with icmpx admin-prohibited; }; }'", says: "n2", end: "nft delete table inet zones", begin: func(w world) {
-			w.ok(a, "trace", "web", "db") // once the rules are in place, only an established connection reaches n2
+		}, wantFinding: "identity is already in use"},
+		{name: "a full subnet", host: a, symptomCheck: "heddle attach more --network tiny && heddle detach more", inject: "heddle attach only --network tiny", wantFinding: "network tiny has no free address", cleanup: "heddle detach only"},
+		{name: "dead backends", traceArgs: "web shop --port 80", wantTrace: "listener on n1: nothing listens on port 80/tcp", host: a, symptomCheck: netnsPrefix("web") + "timeout 2 busybox wget -q -O /dev/null http://shop/hostname", inject: "kill $(pidof busybox)", wantFinding: "service shop in network blue has no working backend", placeholder: "PROGRAM=busybox httpd -p 80 -h /etc"},
+		{name: "an unreachable upstream resolver", host: b, symptomCheck: netnsPrefix("db") + "timeout 1 getent hosts out.example", inject: "echo nameserver 192.0.2.1 > /etc/resolv.conf", wantFinding: "workloads cannot resolve external names", placeholder: "ADDRESS=127.0.0.53"},
+		{name: "a chain that ends in reject", traceArgs: "web db", wantTrace: "host's firewall on n2: the chain `inet zones", host: a, symptomCheck: "busybox nc -w 1 " + b.Addr().String() + " 5377 </dev/null", faultHost: b, inject: "nft 'table inet zones { chain filter_INPUT { type filter hook input priority filter + 10; ct state established,related accept; iifname lo accept; tcp dport 22 accept; reject with icmpx admin-prohibited; }; }'", wantFinding: "n2", cleanup: "nft delete table inet zones", setup: func(env testEnv) {
+			env.heddle(a, "trace", "web", "db") // once the rules are in place, only an established connection reaches n2
 		}},
-		{name: "a workload's own firewall", trace: "web db", lost: "own firewall on n2", at: a, works: within("web") + ping(db), on: b, make: within("db") + "nft 'table inet own { chain in { type filter hook input priority 0; policy drop; }; }'", says: "db on n2 does not respond to", end: within("db") + "nft delete table inet own"},
-		{name: "kernel state is deleted repeatedly", at: a, works: all, make: repeatInBackground(deleteKernelState), says: "keeps removing heddle's kernel objects"},
-		{name: "another process flushes the ruleset", at: a, works: within("web") + "sh -c 'for i in $(seq 30); do " + "ping -q -c 1 -W 0.3 " + b.Addr().String() + " || exit 1; done'", make: repeatInBackground("nft flush ruleset"), says: "keeps removing heddle's kernel objects"},
-		{name: "no quorum", at: a, works: "heddle node update n1 --availability active", begin: func(w world) {
+		{name: "a workload's own firewall", traceArgs: "web db", wantTrace: "own firewall on n2", host: a, symptomCheck: netnsPrefix("web") + ping(db), faultHost: b, inject: netnsPrefix("db") + "nft 'table inet own { chain in { type filter hook input priority 0; policy drop; }; }'", wantFinding: "db on n2 does not respond to", cleanup: netnsPrefix("db") + "nft delete table inet own"},
+		{name: "kernel state is deleted repeatedly", host: a, symptomCheck: all, inject: repeatInBackground(deleteKernelState), wantFinding: "keeps removing heddle's kernel objects"},
+		{name: "another process flushes the ruleset", host: a, symptomCheck: netnsPrefix("web") + "sh -c 'for i in $(seq 30); do " + "ping -q -c 1 -W 0.3 " + b.Addr().String() + " || exit 1; done'", inject: repeatInBackground("nft flush ruleset"), wantFinding: "keeps removing heddle's kernel objects"},
+		{name: "no quorum", host: a, symptomCheck: "heddle node update n1 --availability active", setup: func(env testEnv) {
 			if err := errors.Join(b.KillDaemon(), c.KillDaemon()); err != nil {
-				w.t.Fatal(err)
+				env.t.Fatal(err)
 			}
-		}, says: "of 3 managers are reachable"},
-		{name: "clock skew", at: a, begin: func(w world) {
+		}, wantFinding: "of 3 managers are reachable"},
+		{name: "clock skew", host: a, setup: func(env testEnv) {
 			err := c.StopDaemon()
-			w.setClock(dir, 2*time.Hour, c)
+			env.setClock(dir, 2*time.Hour, c)
 			if err = errors.Join(err, c.StartDaemon()); err != nil {
-				w.t.Fatal(err)
+				env.t.Fatal(err)
 			}
-		}, says: "differs from the other nodes by 2h0m"},
-		{name: "a certificate is about to expire", at: a, begin: func(w world) { // the hosts were off for 80 days, and two still are
+		}, wantFinding: "differs from the other nodes by 2h0m"},
+		{name: "a certificate is about to expire", host: a, setup: func(env testEnv) { // the hosts were off for 80 days, and two still are
 			err := errors.Join(a.KillDaemon(), b.KillDaemon(), c.KillDaemon())
-			w.setClock(dir, 80*24*time.Hour, a, b, c)
+			env.setClock(dir, 80*24*time.Hour, a, b, c)
 			if err = errors.Join(err, a.StartDaemon()); err != nil {
-				w.t.Fatal(err)
+				env.t.Fatal(err)
 			}
-		}, says: "renewal has been failing"},
+		}, wantFinding: "renewal has been failing"},
 	}
 }
 
 // setClock offsets the clock of heddle processes that start on hosts from now on.
-func (w world) setClock(dir string, off time.Duration, hosts ...*lab.Host) {
-	w.t.Helper()
+func (env testEnv) setClock(dir string, offset time.Duration, hosts ...*lab.Host) {
+	env.t.Helper()
 	program, err := cluster.Bin()
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	file := filepath.Join(dir, "heddle")
 	line := strings.Join(probe.Args("clock", "/run/clock", filepath.Join(program, "heddle")), " ")
 	if err := os.WriteFile(file, []byte("#!/bin/sh\nexec "+line+" \"$@\"\n"), 0o755); err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	for _, h := range hosts {
-		w.sh(h, fmt.Sprintf("echo %d > /run/clock", int(off.Seconds())))
+		env.sh(h, fmt.Sprintf("echo %d > /run/clock", int(offset.Seconds())))
 		h.Install(file)
 	}
 }
 
-// mostNeighbors returns a number of neighbors just below the kernel's limit.
-func (w world) mostNeighbors() string {
-	w.t.Helper()
+// nearNeighborLimit returns a number of neighbors just below the kernel's limit.
+func (env testEnv) nearNeighborLimit() string {
+	env.t.Helper()
 	b, err := os.ReadFile("/proc/sys/net/ipv4/neigh/default/gc_thresh3")
-	most, bad := strconv.Atoi(strings.TrimSpace(string(b)))
-	if err = errors.Join(err, bad); err != nil {
-		w.t.Fatal(err)
+	limit, parseErr := strconv.Atoi(strings.TrimSpace(string(b)))
+	if err = errors.Join(err, parseErr); err != nil {
+		env.t.Fatal(err)
 	}
-	return fmt.Sprint(most / 100 * 96)
+	return fmt.Sprint(limit / 100 * 96)
 }
 
 // insertBrokenNIC returns a command that puts a simulated NIC with broken checksum offload between
@@ -184,19 +184,19 @@ func configureEth0(h *lab.Host) string {
 
 // shareSmallDisk puts a host's daemon state and /var/log on one small file system until the test
 // ends.
-func (w world) shareSmallDisk(h *lab.Host) {
-	w.t.Helper()
+func (env testEnv) shareSmallDisk(h *lab.Host) {
+	env.t.Helper()
 	if err := h.StopDaemon(); err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
-	w.sh(h, "mkdir /run/small && mount -t tmpfs -o size=600m tmpfs /run/small && mkdir /run/small/log && cp -a /var/lib/heddle /run/small/ && mount --bind /run/small/heddle /var/lib/heddle && mount --bind /run/small/log /var/log")
+	env.sh(h, "mkdir /run/small && mount -t tmpfs -o size=600m tmpfs /run/small && mkdir /run/small/log && cp -a /var/lib/heddle /run/small/ && mount --bind /run/small/heddle /var/lib/heddle && mount --bind /run/small/log /var/log")
 	if err := h.StartDaemon(); err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 }
 
 // losslessPing returns a command that succeeds only if none of 40 pings from web to an address is
 // lost.
 func losslessPing(to string) string {
-	return within("web") + "ping -q -c 40 -i 0.02 -W 1 " + to + " | grep -q ' 0% packet loss'"
+	return netnsPrefix("web") + "ping -q -c 40 -i 0.02 -W 1 " + to + " | grep -q ' 0% packet loss'"
 }

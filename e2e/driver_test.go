@@ -20,27 +20,27 @@ import (
 // which heddle moves into workloads and back.
 func TestThirdPartyDriver(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 1})
-	h := w.alone(1)
-	w.refused(h, 1, []string{"tester", "/run/docker/plugins"}, "network", "create", "lan", "-d", "tester")
-	p := w.plugin(h, "tester")
-	w.ok(h, "network", "create", "lan", "-d", "tester", "--subnet", "10.72.0.0/24", "-o", "colour=red")
-	web, db := w.attach(h, "web", "lan"), w.attach(h, "db", "lan", "--ifname", "net0")
+	env := startHosts(t, cluster.Config{Managers: 1})
+	h := env.standaloneHost(1)
+	env.heddleFails(h, 1, []string{"tester", "/run/docker/plugins"}, "network", "create", "lan", "-d", "tester")
+	p := env.startPlugin(h, "tester")
+	env.heddle(h, "network", "create", "lan", "-d", "tester", "--subnet", "10.72.0.0/24", "-o", "colour=red")
+	web, db := env.attach(h, "web", "lan"), env.attach(h, "db", "lan", "--ifname", "net0")
 	if web.Interface != "tst0" || db.Interface != "net0" || web.State != "ready" {
-		t.Errorf("web is %+v, db %+v", web, db)
+		t.Errorf("got web %+v and db %+v; want web ready on tst0, and db on net0", web, db)
 	}
-	w.reaches(h, "web", db)
-	w.reaches(h, "db", web)
-	if err := w.ping(h, "web", netip.MustParseAddr("10.72.0.1")); err != nil {
+	env.checkReachable(h, "web", db)
+	env.checkReachable(h, "db", web)
+	if err := env.ping(h, "web", netip.MustParseAddr("10.72.0.1")); err != nil {
 		t.Errorf("web does not reach its gateway: %v", err)
 	}
-	routes, err := h.Output(t.Context(), in("web", []string{"ip", "route"})...)
+	routes, err := h.Output(t.Context(), inNetns("web", []string{"ip", "route"})...)
 	if err != nil || !strings.Contains(routes, "default via 10.72.0.1 dev tst0") || !strings.Contains(routes, "198.51.100.0/24 dev tst0") {
 		t.Errorf("the routes of web are %s, %v", routes, err)
 	}
-	w.refused(h, 1, []string{"omit --publish"}, "attach", "other", "--network", "lan", "-p", "80:80")
+	env.heddleFails(h, 1, []string{"omit --publish"}, "attach", "other", "--network", "lan", "-p", "80:80")
 
-	before, pings := p.calls(), w.stream(h, "web", addrs(db)...)
+	before, pings := p.calls(), env.startPing(h, "web", endpointAddrs(db)...)
 	if err := errors.Join(h.KillDaemon(), h.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
@@ -49,32 +49,32 @@ func TestThirdPartyDriver(t *testing.T) {
 	if after := p.calls(); !slices.Equal(after, before) {
 		t.Errorf("the restart caused the plugin calls %v, want none", after[len(before):])
 	}
-	w.sh(h, "ip -n web link del tst0")
-	w.soon(testenv.Timeout, "the deleted interface is recreated", func(context.Context) error { return w.ping(h, "web", addrs(db)...) })
+	env.sh(h, "ip -n web link del tst0")
+	env.waitFor(testenv.Timeout, "the deleted interface is recreated", func(context.Context) error { return env.ping(h, "web", endpointAddrs(db)...) })
 
-	w.ok(h, "network", "create", "odd", "-d", "tester", "--subnet", "10.73.0.0/24", "-o", "refuse=Join")
+	env.heddle(h, "network", "create", "odd", "-d", "tester", "--subnet", "10.73.0.0/24", "-o", "refuse=Join")
 	before = p.calls()
-	w.refused(h, 1, []string{"tester rejected NetworkDriver.Join: Join is refused, as was asked"}, "attach", "web", "--network", "odd")
+	env.heddleFails(h, 1, []string{"tester rejected NetworkDriver.Join: Join is refused, as was asked"}, "attach", "web", "--network", "odd")
 	if got := p.calls()[len(before):]; !slices.Equal(got, []string{"CreateEndpoint", "Join", "DeleteEndpoint"}) {
 		t.Errorf("a failed attach made the plugin calls %v", got)
 	}
-	w.refused(h, 1, []string{"rejected NetworkDriver.CreateNetwork"}, "network", "create", "none-such", "-d", "tester", "--subnet", "10.74.0.0/24", "-o", "refuse=CreateNetwork")
-	if got := w.ok(h, "network", "ls", "--format", "{{.Name}}"); got != "lan\nodd" {
+	env.heddleFails(h, 1, []string{"rejected NetworkDriver.CreateNetwork"}, "network", "create", "none-such", "-d", "tester", "--subnet", "10.74.0.0/24", "-o", "refuse=CreateNetwork")
+	if got := env.heddle(h, "network", "ls", "--format", "{{.Name}}"); got != "lan\nodd" {
 		t.Errorf("got networks %q, want lan and odd", got)
 	}
-	w.ok(h, "network", "rm", "odd")
-	w.refused(h, 1, []string{"in use by db, web"}, "network", "rm", "lan")
+	env.heddle(h, "network", "rm", "odd")
+	env.heddleFails(h, 1, []string{"in use by db, web"}, "network", "rm", "lan")
 	for _, name := range []string{"web", "db"} {
-		w.ok(h, "detach", name)
+		env.heddle(h, "detach", name)
 	}
-	w.ok(h, "network", "rm", "lan")
+	env.heddle(h, "network", "rm", "lan")
 	if links, err := h.Output(t.Context(), "ip", "-br", "link"); err != nil || strings.Contains(links, "tn") || strings.Contains(links, "tf") || strings.Contains(links, "tb") {
-		t.Errorf("links are left: %s, %v", links, err)
+		t.Errorf("the plugin's links were not removed: %s, %v", links, err)
 	}
 	if got := fmt.Sprint(p.calls()); !strings.HasSuffix(got, "Leave DeleteEndpoint Leave DeleteEndpoint DeleteNetwork]") {
 		t.Errorf("got the plugin calls %s", got)
 	}
-	w.lentAddresses(h, "tester")
-	w.lentAddresses(h, "bridge")
-	w.lentAddresses(h, "macvlan", "-o", "parent=eth0")
+	env.checkIPAMPlugin(h, "tester")
+	env.checkIPAMPlugin(h, "bridge")
+	env.checkIPAMPlugin(h, "macvlan", "-o", "parent=eth0")
 }

@@ -15,29 +15,29 @@ import (
 
 // firewalledNode is a host with the workload web, and two peers with one workload each.
 type firewalledNode struct {
-	world
+	testEnv
 	host, denied, allowed *lab.Host
 	web                   cluster.Endpoint
 	namespace             string // of the network
 }
 
 func startFirewalledNode(t *testing.T) firewalledNode {
-	w := start(t, cluster.Config{Managers: 1, Workers: 2})
-	n := firewalledNode{world: w, allowed: w.Host(1), host: w.Host(2), denied: w.Host(3)}
-	w.ok(n.allowed, "network", "create", "net")
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 2})
+	n := firewalledNode{testEnv: env, allowed: env.Host(1), host: env.Host(2), denied: env.Host(3)}
+	env.heddle(n.allowed, "network", "create", "net")
 	for name, h := range map[string]*lab.Host{"allowed": n.allowed, "web": n.host, "denied": n.denied} {
-		w.ok(h, "attach", name, "--network", "net")
+		env.heddle(h, "attach", name, "--network", "net")
 	}
 	var rows []cluster.Network
-	w.decode(n.host, &rows, "network", "inspect", "net")
-	n.web, n.namespace = w.endpoint(n.host, "web"), rows[0].Namespace
+	env.heddleJSON(n.host, &rows, "network", "inspect", "net")
+	n.web, n.namespace = env.endpoint(n.host, "web"), rows[0].Namespace
 	return n
 }
 
 // awaitPath waits until `heddle status` shows a fast path that matches a regular expression.
 func (n firewalledNode) awaitPath(pattern string) {
 	n.t.Helper()
-	n.soon(testenv.Timeout, "status", func(ctx context.Context) error {
+	n.waitFor(testenv.Timeout, "status", func(ctx context.Context) error {
 		out, err := n.Do(ctx, n.host, "status")
 		if !regexp.MustCompile("(?m)^fast path +" + pattern + "$").MatchString(out) {
 			return fmt.Errorf("the fast path does not match %q (%v):\n%s", pattern, err, out)
@@ -55,9 +55,9 @@ func (n firewalledNode) awaitBypass(peer *lab.Host, workload string, want bool) 
 		count, n.endpoint(peer, workload).IPv4.Addr(), map[bool]string{true: "-lt 10", false: "-ge 20"}[want]))
 }
 
-// followsRules checks a firewall that is running and allows heddle's ports. Each pair of commands
-// adds and removes a rule.
-func (n firewalledNode) followsRules(deny, log [2]string) {
+// checkFollowsRules checks a firewall that is running and allows heddle's ports. Each pair of
+// commands adds and removes a rule.
+func (n firewalledNode) checkFollowsRules(deny, log [2]string) {
 	n.t.Helper()
 	n.awaitPath("second stage")
 	n.awaitBypass(n.denied, "denied", true)
@@ -88,7 +88,7 @@ func TestFastPathBehindUFW(t *testing.T) {
 	n.sh(n.host, "ufw limit 22/tcp && ufw allow heddle && ufw --force enable")
 	deny := fmt.Sprintf("deny from %s to any port 4789 proto udp", n.denied.Addr())
 	const log = "allow log-all from 0.0.0.0/0 to any port 4789 proto udp" // `log` applies only to tracked connections
-	n.followsRules([2]string{"ufw prepend " + deny, "ufw delete " + deny}, [2]string{"ufw prepend " + log, "ufw delete " + log})
+	n.checkFollowsRules([2]string{"ufw prepend " + deny, "ufw delete " + deny}, [2]string{"ufw prepend " + log, "ufw delete " + log})
 
 	n.sh(n.host, "ufw prepend deny from 0.0.0.0/0 to any port 4789 proto udp")
 	n.awaitPath("first stage: firewall chain `ip filter ufw-user-input` may drop 4789/udp")
@@ -106,6 +106,6 @@ func TestFastPathBehindFirewalld(t *testing.T) {
 	rule := func(text string) [2]string {
 		return [2]string{"firewall-cmd --add-rich-rule='" + text + "'", "firewall-cmd --remove-rich-rule='" + text + "'"}
 	}
-	n.followsRules(rule(fmt.Sprintf("rule family=ipv4 source address=%s port port=4789 protocol=udp drop", n.denied.Addr())),
+	n.checkFollowsRules(rule(fmt.Sprintf("rule family=ipv4 source address=%s port port=4789 protocol=udp drop", n.denied.Addr())),
 		rule("rule port port=4789 protocol=udp log accept"))
 }

@@ -20,43 +20,43 @@ import (
 // floatingCluster has three managers that are eligible for two floating IPs, a worker that runs the
 // backend of port 80, and an external client.
 type floatingCluster struct {
-	world
+	testEnv
 	worker, client *lab.Host
 }
 
 var floatingIPs = []netip.Addr{netip.MustParseAddr("192.168.77.240"), netip.MustParseAddr("fd77::f0")}
 
-func TestFloatingAddresses(t *testing.T) {
+func TestFloatingIPs(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 3, Workers: 1, Spare: 1, Lab: lab.Config{IPv6: true}})
-	m, f := w.Host(1), floatingCluster{w, w.Host(4), w.Host(5)}
-	w.ok(m, "init", "--advertise-addr", m.Addr().String())
+	env := startHosts(t, cluster.Config{Managers: 3, Workers: 1, Spare: 1, Lab: lab.Config{IPv6: true}})
+	m, f := env.Host(1), floatingCluster{env, env.Host(4), env.Host(5)}
+	env.heddle(m, "init", "--advertise-addr", m.Addr().String())
 	for i, role := range []string{"manager", "manager", "worker"} {
-		w.ok(w.Host(i+2), "join", m.Addr().String(), "--token", w.ok(m, "token", "create", role, "-q"))
-		w.ok(m, "node", "update", w.Host(i+1).Name(), "--label-add", "edge=yes")
+		env.heddle(env.Host(i+2), "join", m.Addr().String(), "--token", env.heddle(m, "token", "create", role, "-q"))
+		env.heddle(m, "node", "update", env.Host(i+1).Name(), "--label-add", "edge=yes")
 	}
-	for _, h := range w.Managers() {
-		w.touch(h)
-		w.sh(h, "echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter")
+	for _, h := range env.Managers() {
+		env.markModified(h)
+		env.sh(h, "echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter")
 	}
-	w.ok(m, "network", "create", "net", "--ipv6")
-	w.ok(m, "service", "create", "shop", "--network", "net", "--publish", "80:8080", "--publish", "80:8080/udp")
-	w.backend(f.worker, "web1", "net")
+	env.heddle(m, "network", "create", "net", "--ipv6")
+	env.heddle(m, "service", "create", "shop", "--network", "net", "--publish", "80:8080", "--publish", "80:8080/udp")
+	env.startBackend(f.worker, "web1", "net")
 	for _, a := range floatingIPs {
-		w.ok(m, "address", "create", a.String(), "--node-label", "edge=yes")
+		env.heddle(m, "address", "create", a.String(), "--node-label", "edge=yes")
 	}
 	for _, step := range []struct {
 		name string
 		run  func(floatingCluster)
 	}{
-		{"published ports", floatingCluster.served},
-		{"invalid addresses", floatingCluster.refusals},
-		{"drain", floatingCluster.drain},
-		{"restart", floatingCluster.restart},
-		{"partitioned or hung active node", floatingCluster.fenced},
-		{"lost announcements", floatingCluster.lostAnnouncements},
-		{"second cluster", floatingCluster.secondCluster},
-		{"removal", floatingCluster.removal},
+		{"published ports", floatingCluster.checkServed},
+		{"invalid addresses", floatingCluster.checkInvalidAddresses},
+		{"drain", floatingCluster.checkDrain},
+		{"restart", floatingCluster.checkRestart},
+		{"partitioned or hung active node", floatingCluster.checkFencing},
+		{"lost announcements", floatingCluster.checkLostAnnouncements},
+		{"second cluster", floatingCluster.checkSecondCluster},
+		{"removal", floatingCluster.checkRemoval},
 	} {
 		if !t.Run(step.name, func(t *testing.T) { f.t = t; step.run(f) }) {
 			return
@@ -64,18 +64,18 @@ func TestFloatingAddresses(t *testing.T) {
 	}
 }
 
-func (w world) must(err error) {
-	w.t.Helper()
+func (env testEnv) must(err error) {
+	env.t.Helper()
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 }
 
 // stdout runs a shell command, which must succeed, and returns its trimmed output.
-func (w world) stdout(h *lab.Host, line string) string {
-	w.t.Helper()
-	out, err := h.Output(w.t.Context(), "sh", "-c", line)
-	w.must(err)
+func (env testEnv) stdout(h *lab.Host, line string) string {
+	env.t.Helper()
+	out, err := h.Output(env.t.Context(), "sh", "-c", line)
+	env.must(err)
 	return strings.TrimSpace(out)
 }
 
@@ -83,33 +83,33 @@ func (f floatingCluster) mac(h *lab.Host) string {
 	return f.stdout(h, "cat /sys/class/net/eth0/address")
 }
 
-// activeNode waits until the client's neighbour table resolves a to a manager other than but, and
+// activeNode waits until the client's neighbour table resolves a to a manager other than except, and
 // returns that manager.
-func (f floatingCluster) activeNode(a netip.Addr, but *lab.Host) (is *lab.Host) {
+func (f floatingCluster) activeNode(a netip.Addr, except *lab.Host) (active *lab.Host) {
 	f.t.Helper()
 	f.must(eventually(f.t.Context(), testenv.Timeout, func(context.Context) error {
 		entry := f.stdout(f.client, "ip neigh show "+a.String())
-		for _, is = range f.Managers() {
-			if is != but && strings.Contains(entry, f.mac(is)) {
+		for _, active = range f.Managers() {
+			if active != except && strings.Contains(entry, f.mac(active)) {
 				return nil
 			}
 		}
 		return fmt.Errorf("the client's neighbour entry is %q", entry)
 	}))
-	return is
+	return active
 }
 
 // responders returns the managers that reply to the client's ARP requests or neighbour
 // solicitations for a.
 func (f floatingCluster) responders(a netip.Addr) (names []string) {
 	f.t.Helper()
-	claims := "arp saddr ip " + a.String()
+	match := "arp saddr ip " + a.String()
 	if a.Is6() {
-		claims = "icmpv6 type nd-neighbor-advert ip6 saddr " + a.String()
+		match = "icmpv6 type nd-neighbor-advert ip6 saddr " + a.String()
 	}
 	seen := f.stdout(f.client, fmt.Sprintf(`nft 'table netdev seen { set by { type ether_addr; flags dynamic; };
 		chain in { type filter hook ingress device eth0 priority 0; %s add @by { ether saddr }; }; }' &&
-		ip neigh flush to %[2]s && { ping -c 2 -i 0.2 -W 2 %[2]s; nft list set netdev seen by; nft delete table netdev seen; }`, claims, a))
+		ip neigh flush to %[2]s && { ping -c 2 -i 0.2 -W 2 %[2]s; nft list set netdev seen by; nft delete table netdev seen; }`, match, a))
 	for _, h := range f.Managers() {
 		if strings.Contains(seen, f.mac(h)) {
 			names = append(names, h.Name())
@@ -118,17 +118,17 @@ func (f floatingCluster) responders(a netip.Addr) (names []string) {
 	return names
 }
 
-func (f floatingCluster) served() {
+func (f floatingCluster) checkServed() {
 	for _, a := range floatingIPs {
 		for _, proto := range []string{"tcp", "udp"} {
-			f.soon(testenv.Timeout, proto+" to "+a.String(), func(context.Context) error {
-				if got := f.greets(f.client, onHost, a, "-n", "1", "-proto", proto); got.By["web1"] != 1 {
+			f.waitFor(testenv.Timeout, proto+" to "+a.String(), func(context.Context) error {
+				if got := f.greet(f.client, onHost, a, "-n", "1", "-proto", proto); got.By["web1"] != 1 {
 					return fmt.Errorf("%+v", got)
 				}
 				return nil
 			})
 		}
-		f.soon(testenv.Timeout, "address ls shows the active node", func(ctx context.Context) error {
+		f.waitFor(testenv.Timeout, "address ls shows the active node", func(ctx context.Context) error {
 			got, err := f.Do(ctx, f.Host(1), "address", "ls", "-f", "address="+a.String(), "--format", "{{.Node}} {{len .Standby}}")
 			if want := f.activeNode(a, nil).Name() + " 2"; got != want {
 				return fmt.Errorf("%q, %v; want %q", got, err, want)
@@ -138,20 +138,20 @@ func (f floatingCluster) served() {
 	}
 }
 
-func (f floatingCluster) refusals() {
+func (f floatingCluster) checkInvalidAddresses() {
 	m := f.Host(1)
 	for _, a := range []netip.Addr{f.client.Addr(), f.client.Addr6()} {
-		f.refused(m, 1, []string{"in use", f.mac(f.client)}, "address", "create", a.String())
+		f.heddleFails(m, 1, []string{"in use", f.mac(f.client)}, "address", "create", a.String())
 	}
-	f.refused(m, 1, []string{"node's own"}, "address", "create", m.Addr().String())
-	f.refused(m, 1, []string{"already"}, "address", "create", floatingIPs[0].String())
-	f.refused(m, 2, []string{"invalid floating IP"}, "address", "create", "224.0.0.1")
-	f.refused(f.worker, 1, []string{"on a manager"}, "address", "create", "192.168.77.241")
+	f.heddleFails(m, 1, []string{"node's own"}, "address", "create", m.Addr().String())
+	f.heddleFails(m, 1, []string{"already"}, "address", "create", floatingIPs[0].String())
+	f.heddleFails(m, 2, []string{"invalid floating IP"}, "address", "create", "224.0.0.1")
+	f.heddleFails(f.worker, 1, []string{"on a manager"}, "address", "create", "192.168.77.241")
 	if output := f.stdout(m, "heddle address create 198.51.100.7 2>&1"); !strings.Contains(output, "not in the subnet of any interface") {
 		f.t.Errorf("address create outside the hosts' subnets printed %q, want a warning", output)
 	}
-	f.ok(m, "address", "rm", "198.51.100.7")
-	if got := f.ok(m, "address", "ls", "-q"); got != "192.168.77.240\nfd77::f0" {
+	f.heddle(m, "address", "rm", "198.51.100.7")
+	if got := f.heddle(m, "address", "ls", "-q"); got != "192.168.77.240\nfd77::f0" {
 		f.t.Errorf("address ls printed %q", got)
 	}
 }
@@ -161,7 +161,7 @@ func (f floatingCluster) refusals() {
 // second.
 func (f floatingCluster) withoutDisruption(a netip.Addr, do func()) {
 	f.t.Helper()
-	talk := func(c net.Conn) error {
+	exchange := func(c net.Conn) error {
 		_ = c.SetDeadline(time.Now().Add(5 * time.Second))
 		_, err := c.Write([]byte("?"))
 		if err == nil {
@@ -169,72 +169,72 @@ func (f floatingCluster) withoutDisruption(a netip.Addr, do func()) {
 		}
 		return err
 	}
-	resent := func() string { return f.stdout(f.client, "nstat -asz TcpExtTCPSynRetrans") }
-	before, at := resent(), netip.AddrPortFrom(a, 80).String()
+	synRetransmits := func() string { return f.stdout(f.client, "nstat -asz TcpExtTCPSynRetrans") }
+	before, at := synRetransmits(), netip.AddrPortFrom(a, 80).String()
 	ctx, stop := context.WithCancel(f.t.Context())
 	defer stop()
-	begun, ended := make(chan struct{}), make(chan error, 1)
+	start, ended := make(chan struct{}), make(chan error, 1)
 	go func() {
 		ended <- lab.InNetNS(f.client.Path("/proc/1/ns/net"), func() error {
 			established, err := net.DialTimeout("tcp", at, 5*time.Second)
-			if close(begun); err != nil {
+			if close(start); err != nil {
 				return err
 			}
 			defer established.Close()
 			for ; ctx.Err() == nil; time.Sleep(time.Millisecond) {
 				c, err := net.DialTimeout("tcp", at, 5*time.Second)
 				if err == nil {
-					err = talk(c)
+					err = exchange(c)
 					c.Close()
 				}
 				if err != nil {
 					return fmt.Errorf("new connection failed: %w", err)
 				}
 			}
-			return talk(established)
+			return exchange(established)
 		})
 	}()
 	select {
-	case <-begun:
+	case <-start:
 		do()
 	case err := <-ended:
 		f.t.Fatal(err)
 	}
 	stop()
-	if err := <-ended; err != nil || resent() != before {
-		f.t.Errorf("connections to %s were disrupted: %v; SYN retransmissions before: %s, after: %s", a, err, before, resent())
+	if err := <-ended; err != nil || synRetransmits() != before {
+		f.t.Errorf("connections to %s were disrupted: %v; SYN retransmissions before: %s, after: %s", a, err, before, synRetransmits())
 	}
 }
 
-func (f floatingCluster) drain() {
+func (f floatingCluster) checkDrain() {
 	for _, a := range floatingIPs {
 		old := f.activeNode(a, nil)
 		f.withoutDisruption(a, func() {
-			f.ok(old, "node", "update", old.Name(), "--availability", "drain")
+			f.heddle(old, "node", "update", old.Name(), "--availability", "drain")
 			f.activeNode(a, old)
 		})
-		if events := f.ok(old, "events", "--since", "1m", "--until", "0s", "--filter", "kind=address"); !strings.Contains(events, "availability is drain") {
+		if events := f.heddle(old, "events", "--since", "1m", "--until", "0s", "--filter", "kind=address"); !strings.Contains(events, "availability is drain") {
 			f.t.Errorf("events do not mention the drain: %q", events)
 		}
-		f.ok(old, "node", "update", old.Name(), "--availability", "active")
-		f.served()
+		f.heddle(old, "node", "update", old.Name(), "--availability", "active")
+		f.checkServed()
 	}
 }
 
-func (f floatingCluster) restart() {
+func (f floatingCluster) checkRestart() {
 	a := floatingIPs[0]
 	old := f.activeNode(a, nil)
 	f.withoutDisruption(a, func() {
 		f.must(old.KillDaemon())
 		f.activeNode(a, old)
 		f.must(old.StartDaemon())
-		f.served()
+		f.checkServed()
 	})
 }
 
-// fenced checks that a partitioned or hung node stops responding for a floating IP. In both cases
-// it is still on the client's segment, and its kernel still has the address.
-func (f floatingCluster) fenced() {
+// checkFencing checks that a partitioned or hung node stops responding for a floating IP. In both
+// cases it is still on the client's segment, and its kernel still has the address.
+func (f floatingCluster) checkFencing() {
 	checkMoved := func(old *lab.Host) {
 		for _, a := range floatingIPs {
 			next := f.activeNode(a, old)
@@ -248,15 +248,15 @@ func (f floatingCluster) fenced() {
 	f.must(f.Partition([]*lab.Host{old}, others))
 	checkMoved(old)
 	f.must(f.Heal())
-	f.served()
+	f.checkServed()
 
 	old = f.activeNode(floatingIPs[0], nil)
 	f.must(old.PauseDaemon())
-	defer func() { f.must(old.ContinueDaemon()); f.served() }()
+	defer func() { f.must(old.ContinueDaemon()); f.checkServed() }()
 	checkMoved(old)
 }
 
-func (f floatingCluster) lostAnnouncements() {
+func (f floatingCluster) checkLostAnnouncements() {
 	a := floatingIPs[0]
 	old := f.activeNode(a, nil)
 	f.sh(f.client, fmt.Sprintf(`ip neigh change %[1]s dev eth0 nud reachable && nft 'table arp deaf { chain in { type filter hook input priority 0;
@@ -265,28 +265,28 @@ func (f floatingCluster) lostAnnouncements() {
 	f.activeNode(a, old)
 	f.sh(f.client, "nft delete table arp deaf")
 	f.must(f.Heal())
-	f.served()
+	f.checkServed()
 }
 
-func (f floatingCluster) secondCluster() {
-	f.ok(f.client, "init", "--advertise-addr", f.client.Addr().String())
+func (f floatingCluster) checkSecondCluster() {
+	f.heddle(f.client, "init", "--advertise-addr", f.client.Addr().String())
 	for _, a := range floatingIPs {
-		f.refused(f.client, 1, []string{"in use", f.mac(f.activeNode(a, nil))}, "address", "create", a.String())
+		f.heddleFails(f.client, 1, []string{"in use", f.mac(f.activeNode(a, nil))}, "address", "create", a.String())
 	}
-	f.ok(f.client, "address", "create", "192.168.77.241")
+	f.heddle(f.client, "address", "create", "192.168.77.241")
 	f.sh(f.worker, "ping -c 1 -w 10 192.168.77.241")
-	f.ok(f.client, "leave", "--force")
+	f.heddle(f.client, "leave", "--force")
 	f.awaitNoFloatingIPs(f.client)
 }
 
-func (f floatingCluster) removal() {
-	f.ok(f.Host(1), "address", "rm", floatingIPs[0].String(), floatingIPs[1].String())
+func (f floatingCluster) checkRemoval() {
+	f.heddle(f.Host(1), "address", "rm", floatingIPs[0].String(), floatingIPs[1].String())
 	f.awaitNoFloatingIPs(f.Managers()...)
 }
 
 func (f floatingCluster) awaitNoFloatingIPs(hosts ...*lab.Host) {
 	for _, h := range hosts {
-		f.soon(testenv.Timeout, h.Name(), func(context.Context) error {
+		f.waitFor(testenv.Timeout, h.Name(), func(context.Context) error {
 			if has := f.stdout(h, "nft list tables; ip addr show lo"); strings.Contains(has, "floating") || strings.Contains(has, "deprecated") {
 				return fmt.Errorf("floating IP state remains: %s", has)
 			}

@@ -23,7 +23,7 @@ var updateGuide = flag.Bool("update-guide", false, "rewrite the guide's pages wi
 // The commands in docs/guide print the output that the pages show.
 func TestGuide(t *testing.T) {
 	t.Parallel()
-	replay(t, func(page string) bool { return !strings.Contains(page, swarmMarker) })
+	replayGuides(t, func(page string) bool { return !strings.Contains(page, swarmMarker) })
 }
 
 // swarmMarker identifies the Swarm migration page, which is slow and has its own test.
@@ -32,11 +32,11 @@ const swarmMarker = "# docker swarm "
 // A running Swarm stack migrates to heddle as the guide describes.
 func TestFromSwarm(t *testing.T) {
 	t.Parallel()
-	replay(t, func(page string) bool { return strings.Contains(page, swarmMarker) })
+	replayGuides(t, func(page string) bool { return strings.Contains(page, swarmMarker) })
 }
 
-// replay runs the commands of the pages that match.
-func replay(t *testing.T, match func(page string) bool) {
+// replayGuides runs the commands of the pages that match.
+func replayGuides(t *testing.T, match func(page string) bool) {
 	t.Helper()
 	pages, err := filepath.Glob("../docs/guide/*.md")
 	if err != nil {
@@ -49,20 +49,20 @@ func replay(t *testing.T, match func(page string) bool) {
 			t.Fatal(err)
 		}
 		hosts := guide.Hosts(string(page))
-		if len(hosts) == 0 || guide.Machines(string(page)) || !match(string(page)) { // e2e/vm replays those that need qemu
+		if len(hosts) == 0 || guide.NeedsVM(string(page)) || !match(string(page)) { // e2e/vm replays those that need qemu
 			continue
 		}
 		tried++
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".md"), func(t *testing.T) {
 			t.Parallel()
-			w := startHosts(t, cluster.Config{Managers: len(hosts), Lab: lab.Config{IPv6: true}})
+			env := startHosts(t, cluster.Config{Managers: len(hosts), Lab: lab.Config{IPv6: true}})
 			for i := range hosts {
-				w.alone(i + 1)
+				env.standaloneHost(i + 1)
 			}
-			run := w.shell
+			run := env.shell
 			if strings.Contains(string(page), "# docker ") {
 				// Keep the default bridge, as readers do. Without it, Docker warns at each start.
-				run = w.dockWith(w.Hosts(), func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") }).shell
+				run = env.startEnginesWith(env.Hosts(), func(h *lab.Host) *dockerd.Engine { return dockerd.New(h, "--bridge=") }).shell
 			}
 			got := guide.Replay(string(page), run)
 			if got == string(page) {
@@ -74,7 +74,7 @@ func replay(t *testing.T, match func(page string) bool) {
 				}
 				return
 			}
-			t.Errorf("the output of the commands in %s differs (update it with go test ./e2e -run TestGuide -update-guide):\n%s", file, guide.Difference(string(page), got))
+			t.Errorf("the output of the commands in %s differs (update it with go test ./e2e -run TestGuide -update-guide):\n%s", file, guide.Diff(string(page), got))
 		})
 	}
 	if tried == 0 {
@@ -83,32 +83,32 @@ func replay(t *testing.T, match func(page string) bool) {
 }
 
 // shell runs a command line as root on the named host and returns its combined output.
-func (w world) shell(host, line string) string {
-	out, _ := w.called(host).Output(w.t.Context(), "sh", "-c", "exec 2>&1\n"+line) // errors appear in the output
+func (env testEnv) shell(host, line string) string {
+	out, _ := env.hostNamed(host).Output(env.t.Context(), "sh", "-c", "exec 2>&1\n"+line) // errors appear in the output
 	return out
 }
 
 // shell waits for Docker to have heddle's networks before a docker command, as a reader's typing would.
-func (w engines) shell(host, line string) string {
-	if h := w.called(host); strings.HasPrefix(line, "docker ") {
-		w.soon(testenv.Timeout, "Docker on "+host+" has heddle's networks", func(ctx context.Context) error {
+func (env dockerEnv) shell(host, line string) string {
+	if h := env.hostNamed(host); strings.HasPrefix(line, "docker ") {
+		env.waitFor(testenv.Timeout, "Docker on "+host+" has heddle's networks", func(ctx context.Context) error {
 			// List them on every attempt: a network created through Docker gets its name a moment later.
-			names, err := w.Do(ctx, h, "network", "ls", "--format", "{{.Name}}")
+			names, err := env.Do(ctx, h, "network", "ls", "--format", "{{.Name}}")
 			if err != nil {
 				return ctx.Err() // if heddle cannot list networks, there is nothing to wait for
 			}
-			return w.hasNow(ctx, h, slices.Sorted(slices.Values(strings.Fields(names))))
+			return env.checkDockerNetworks(ctx, h, slices.Sorted(slices.Values(strings.Fields(names))))
 		})
 	}
-	return w.world.shell(host, line)
+	return env.testEnv.shell(host, line)
 }
 
-// called returns the host with the given name.
-func (w world) called(name string) *lab.Host {
-	w.t.Helper()
-	i := slices.IndexFunc(w.Hosts(), func(h *lab.Host) bool { return h.Name() == name })
+// hostNamed returns the host with the given name.
+func (env testEnv) hostNamed(name string) *lab.Host {
+	env.t.Helper()
+	i := slices.IndexFunc(env.Hosts(), func(h *lab.Host) bool { return h.Name() == name })
 	if i < 0 {
-		w.t.Fatalf("host %s not found", name)
+		env.t.Fatalf("host %s not found", name)
 	}
-	return w.Hosts()[i]
+	return env.Hosts()[i]
 }

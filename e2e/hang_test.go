@@ -17,14 +17,14 @@ import (
 
 // The leader's daemon hangs: its connections stay open, but it does not respond. The first write
 // through every other node still succeeds promptly, even for clients that time out early and retry.
-func TestTheLeaderHangs(t *testing.T) {
+func TestHungLeader(t *testing.T) {
 	t.Parallel() // mostly idle
-	w := start(t, cluster.Config{Managers: 3, Workers: 2})
+	env := startCluster(t, cluster.Config{Managers: 3, Workers: 2})
 	for round, timeout := range []time.Duration{10 * time.Second, 500 * time.Millisecond} {
-		for _, h := range w.Hosts() { // give every node a connection to the managers
-			w.ok(h, "network", "create", fmt.Sprintf("before-%d-%s", round, h.Name()))
+		for _, h := range env.Hosts() { // give every node a connection to the managers
+			env.heddle(h, "network", "create", fmt.Sprintf("before-%d-%s", round, h.Name()))
 		}
-		leader, err := w.Leader(t.Context(), w.Host(4))
+		leader, err := env.Leader(t.Context(), env.Host(4))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -33,12 +33,12 @@ func TestTheLeaderHangs(t *testing.T) {
 		}
 		hung := time.Now()
 		var wg sync.WaitGroup
-		for _, h := range w.Hosts() {
+		for _, h := range env.Hosts() {
 			if h == leader {
 				continue
 			}
 			wg.Go(func() {
-				tries, err := w.retryWithTimeout(timeout, h, "network", "create", fmt.Sprintf("after-%d-%s", round, h.Name()))
+				tries, err := env.retryWithTimeout(timeout, h, "network", "create", fmt.Sprintf("after-%d-%s", round, h.Name()))
 				took := time.Since(hung)
 				t.Logf("%s, client timeout %v: write succeeded %v after the leader hung, on attempt %d", h.Name(), timeout, took.Round(time.Millisecond), tries)
 				if err != nil {
@@ -50,8 +50,8 @@ func TestTheLeaderHangs(t *testing.T) {
 		if err := leader.ContinueDaemon(); err != nil {
 			t.Fatal(err)
 		}
-		w.soon(testenv.Timeout, "the old leader catches up", func(ctx context.Context) error {
-			_, err := w.Do(ctx, leader, "network", "inspect", fmt.Sprintf("after-%d-%s", round, w.Host(5).Name()))
+		env.waitFor(testenv.Timeout, "the old leader catches up", func(ctx context.Context) error {
+			_, err := env.Do(ctx, leader, "network", "inspect", fmt.Sprintf("after-%d-%s", round, env.Host(5).Name()))
 			return err
 		})
 	}
@@ -59,16 +59,16 @@ func TestTheLeaderHangs(t *testing.T) {
 
 // retryWithTimeout retries a command for up to 10 s until it succeeds. The timeout applies to each
 // attempt.
-func (w world) retryWithTimeout(timeout time.Duration, h *lab.Host, args ...string) (tries int, err error) {
+func (env testEnv) retryWithTimeout(timeout time.Duration, h *lab.Host, args ...string) (tries int, err error) {
 	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); {
 		tries++
-		ctx, cancel := context.WithTimeout(w.t.Context(), timeout)
-		_, err = w.Do(ctx, h, args...)
+		ctx, cancel := context.WithTimeout(env.t.Context(), timeout)
+		_, err = env.Do(ctx, h, args...)
 		cancel()
 		if tries > 1 && err != nil && strings.Contains(err.Error(), "exists already") { // an attempt that timed out has succeeded
 			err = nil
 		}
-		if err == nil || w.t.Context().Err() != nil {
+		if err == nil || env.t.Context().Err() != nil {
 			break
 		}
 	}

@@ -18,13 +18,13 @@ import (
 
 // hostWithWebPort returns a host whose dual-stack workload "web" is published on port 8080, and a
 // second host that serves HTTP on port 80.
-func hostWithWebPort(t *testing.T) (w world, h, other *lab.Host) {
+func hostWithWebPort(t *testing.T) (env testEnv, h, other *lab.Host) {
 	t.Helper()
-	w, h, other = outside(t)
-	w.ok(h, "network", "create", "net", "--ipv6")
-	w.ok(h, "attach", "web", "--network", "net", "-p", "8080:80")
-	w.serveIn(h, "web")
-	return w, h, other
+	env, h, other = startEgressCluster(t)
+	env.heddle(h, "network", "create", "net", "--ipv6")
+	env.heddle(h, "attach", "web", "--network", "net", "-p", "8080:80")
+	env.serveIn(h, "web")
+	return env, h, other
 }
 
 // bothFamilies returns a port of a host at its IPv4 and IPv6 addresses.
@@ -33,56 +33,56 @@ func bothFamilies(h *lab.Host, port uint16) []string {
 }
 
 // awaitHTTP waits until each address answers a workload, or the host if workload is empty.
-func (w world) awaitHTTP(h *lab.Host, workload string, addresses ...string) {
-	w.t.Helper()
+func (env testEnv) awaitHTTP(h *lab.Host, workload string, addresses ...string) {
+	env.t.Helper()
 	for _, at := range addresses {
-		w.soon(time.Minute, "a response from "+at, func(context.Context) error {
-			_, err := w.get(h, workload, at)
+		env.waitFor(time.Minute, "a response from "+at, func(context.Context) error {
+			_, err := env.httpGet(h, workload, at)
 			return err
 		})
-		if w.t.Failed() {
-			w.t.FailNow()
+		if env.t.Failed() {
+			env.t.FailNow()
 		}
 	}
 }
 
-// blockedHTTP fails the test if any of the addresses answers.
-func (w world) blockedHTTP(h *lab.Host, workload string, addresses ...string) {
-	w.t.Helper()
+// checkHTTPBlocked fails the test if any of the addresses answers.
+func (env testEnv) checkHTTPBlocked(h *lab.Host, workload string, addresses ...string) {
+	env.t.Helper()
 	for _, at := range addresses {
-		if body, err := w.get(h, workload, at); err == nil {
-			w.t.Errorf("%s should be blocked, but responded %q", at, body)
+		if body, err := env.httpGet(h, workload, at); err == nil {
+			env.t.Errorf("%s should be blocked, but responded %q", at, body)
 		}
 	}
 }
 
 // awaitShell waits until a shell condition holds on a host.
-func (w world) awaitShell(h *lab.Host, condition string) {
-	w.t.Helper()
-	w.soon(time.Minute, condition, func(ctx context.Context) error { return h.Run(ctx, "sh", "-ec", condition) })
-	if w.t.Failed() {
-		w.t.FailNow()
+func (env testEnv) awaitShell(h *lab.Host, condition string) {
+	env.t.Helper()
+	env.waitFor(time.Minute, condition, func(ctx context.Context) error { return h.Run(ctx, "sh", "-ec", condition) })
+	if env.t.Failed() {
+		env.t.FailNow()
 	}
 }
 
 func TestAdministratorRulesWin(t *testing.T) {
 	t.Parallel()
 	testenv.NeedTools(t, "iptables-nft")
-	w, h, client := hostWithWebPort(t)
+	env, h, client := hostWithWebPort(t)
 	iptables := func(script string) {
 		t.Helper()
 		const each = "set -e; for t in iptables-nft ip6tables-nft; do %s; done"
-		w.sh(h, fmt.Sprintf(each, script))
-		w.awaitShell(h, fmt.Sprintf(each, "test $($t -S | grep -c heddle) = 2; test $($t -S FORWARD | tail -2 | grep -c heddle) = 2"))
+		env.sh(h, fmt.Sprintf(each, script))
+		env.awaitShell(h, fmt.Sprintf(each, "test $($t -S | grep -c heddle) = 2; test $($t -S FORWARD | tail -2 | grep -c heddle) = 2"))
 	}
 	port := bothFamilies(h, 8080)
 
 	// The rule exists before heddle's, behind a saved rule of an earlier release.
 	iptables("$t -N DOCKER-USER; $t -A DOCKER-USER -i eth0 -j REJECT; $t -A FORWARD -j DOCKER-USER; $t -P FORWARD DROP; $t -I DOCKER-USER -o hd-+ -m comment --comment 'heddle door' -j ACCEPT")
-	w.blockedHTTP(client, "", port...)
+	env.checkHTTPBlocked(client, "", port...)
 	// Allowlists usually RETURN for the allowed clients.
 	iptables("$t -I DOCKER-USER -i eth0 -j RETURN")
-	w.awaitHTTP(client, "", port...)
+	env.awaitHTTP(client, "", port...)
 	iptables("$t -F DOCKER-USER; rules=$($t-save -t filter); echo \"$rules\" | $t-restore")
 
 	for _, chain := range []string{"DOCKER-USER", "FORWARD"} {
@@ -90,62 +90,62 @@ func TestAdministratorRulesWin(t *testing.T) {
 			rule := " " + chain + " -p tcp --syn -j REJECT --reject-with tcp-reset"
 			t.Log(add + rule)
 			iptables("$t " + add + rule)
-			w.blockedHTTP(client, "", port...)
-			w.blockedHTTP(h, "web", bothFamilies(client, 80)...)
+			env.checkHTTPBlocked(client, "", port...)
+			env.checkHTTPBlocked(h, "web", bothFamilies(client, 80)...)
 			iptables("$t -D" + rule)
-			w.awaitHTTP(client, "", port...)
-			w.awaitHTTP(h, "web", bothFamilies(client, 80)...)
+			env.awaitHTTP(client, "", port...)
+			env.awaitHTTP(h, "web", bothFamilies(client, 80)...)
 		}
 	}
 	iptables("$t -F FORWARD")
-	w.awaitHTTP(client, "", port...)
+	env.awaitHTTP(client, "", port...)
 }
 
 // With icc=false, no route or neighbour entry lets one workload reach another. The same steps on a
 // network with icc=true show that each path would otherwise work.
 func TestICCCannotBeBypassed(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 1, Lab: lab.Config{IPv6: true}})
-	h := w.Host(1)
-	w.ok(h, "init", "--advertise-addr", h.Addr().String())
+	env := startHosts(t, cluster.Config{Managers: 1, Lab: lab.Config{IPv6: true}})
+	h := env.Host(1)
+	env.heddle(h, "init", "--advertise-addr", h.Addr().String())
 	for i, icc := range []bool{true, false} {
 		network, one, two := fmt.Sprint("net", i), fmt.Sprint("one", i), fmt.Sprint("two", i)
-		w.ok(h, "network", "create", network, "-d", "bridge", "--ipv6", "-o", fmt.Sprint("icc=", icc))
-		w.ok(h, "attach", one, "--network", network)
-		w.ok(h, "attach", two, "--network", network, "-p", fmt.Sprint(8080+i, ":80"))
-		w.serveIn(h, two)
+		env.heddle(h, "network", "create", network, "-d", "bridge", "--ipv6", "-o", fmt.Sprint("icc=", icc))
+		env.heddle(h, "attach", one, "--network", network)
+		env.heddle(h, "attach", two, "--network", network, "-p", fmt.Sprint(8080+i, ":80"))
+		env.serveIn(h, two)
 		for _, path := range []string{
 			"neigh replace $peer lladdr $mac dev eth0",
 			"neigh replace $peer lladdr 02:68:65:64:00:01 dev eth0", // the gateway's MAC
 			"route add $peer via $gateway",
 		} {
 			for from, to := range map[string]string{one: two, two: one} {
-				e := w.endpoint(h, to)
+				e := env.endpoint(h, to)
 				for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {
-					w.sh(h, fmt.Sprintf("peer=%s mac=%s gateway=%s; ip -n %s %s", p.Addr(), e.MAC, p.Masked().Addr().Next(), from, path))
+					env.sh(h, fmt.Sprintf("peer=%s mac=%s gateway=%s; ip -n %s %s", p.Addr(), e.MAC, p.Masked().Addr().Next(), from, path))
 				}
 			}
 			t.Log(network, path)
-			for _, peer := range addrs(w.endpoint(h, two)) {
+			for _, peer := range endpointAddrs(env.endpoint(h, two)) {
 				if at := netip.AddrPortFrom(peer, 80).String(); icc {
-					w.awaitHTTP(h, one, at)
+					env.awaitHTTP(h, one, at)
 				} else {
-					w.blockedHTTP(h, one, at)
+					env.checkHTTPBlocked(h, one, at)
 				}
 			}
 		}
-		w.awaitHTTP(h, one, bothFamilies(h, uint16(8080+i))...)
-		w.ok(h, "detach", one)
-		w.ok(h, "detach", two)
-		w.ok(h, "network", "rm", network)
+		env.awaitHTTP(h, one, bothFamilies(h, uint16(8080+i))...)
+		env.heddle(h, "detach", one)
+		env.heddle(h, "detach", two)
+		env.heddle(h, "network", "rm", network)
 	}
 }
 
 // The host bridges and routes unrelated traffic as it would without heddle.
 func TestUnrelatedTrafficIsUnchanged(t *testing.T) {
 	t.Parallel()
-	w, h, server := outside(t)
-	w.sh(h, `set -e
+	env, h, server := startEgressCluster(t)
+	env.sh(h, `set -e
 		sysctl -qew net.bridge.bridge-nf-call-iptables=1 net.bridge.bridge-nf-call-ip6tables=1 net.ipv6.conf.default.accept_dad=0
 		guest() { # name, bridge, subnet, host number
 			ip netns add $1
@@ -158,42 +158,42 @@ func TestUnrelatedTrafficIsUnchanged(t *testing.T) {
 		}
 		ip link add lan1 up type bridge; ip link add lan2 up type bridge
 		guest g1 lan1 1 2; guest g2 lan1 1 3; guest g3 lan1 2 4; guest g4 lan2 3 5`)
-	w.sh(server, fmt.Sprintf("ip route add 10.99.0.0/16 via %s && ip route add fd99::/16 via %s", h.Addr(), h.Addr6()))
+	env.sh(server, fmt.Sprintf("ip route add 10.99.0.0/16 via %s && ip route add fd99::/16 via %s", h.Addr(), h.Addr6()))
 	for _, guest := range []string{"g2", "g3", "g4"} {
-		w.serveIn(h, guest)
+		env.serveIn(h, guest)
 	}
-	w.serve(h)
+	env.serve(h)
 	onLink := []string{"10.99.1.3", "[fd99:1::3]", "169.254.200.3", "10.99.1.1", "[fd99:1::1]"}
 	routed := append(bothFamilies(server, 80), "10.99.2.4", "[fd99:2::4]", "10.99.3.5", "[fd99:3::5]")
 
-	w.ok(h, "network", "create", "four")
-	w.ok(h, "attach", "four", "--network", "four")
-	w.sh(h, "test $(sysctl -n net.ipv6.conf.all.forwarding) = 0")
-	w.ok(h, "network", "create", "dual", "--ipv6")
-	w.ok(h, "attach", "dual", "--network", "dual")
-	w.awaitHTTP(h, "dual", bothFamilies(server, 80)...)
-	w.awaitHTTP(h, "g1", onLink...)
-	w.answered(h, "g1", "169.254.200.3", "g2", "169.254.200.2")
-	w.blockedHTTP(h, "g1", routed...)
+	env.heddle(h, "network", "create", "four")
+	env.heddle(h, "attach", "four", "--network", "four")
+	env.sh(h, "test $(sysctl -n net.ipv6.conf.all.forwarding) = 0")
+	env.heddle(h, "network", "create", "dual", "--ipv6")
+	env.heddle(h, "attach", "dual", "--network", "dual")
+	env.awaitHTTP(h, "dual", bothFamilies(server, 80)...)
+	env.awaitHTTP(h, "g1", onLink...)
+	env.checkHTTPResponse(h, "g1", "169.254.200.3", "g2", "169.254.200.2")
+	env.checkHTTPBlocked(h, "g1", routed...)
 
-	w.sh(h, "sysctl -qw net.ipv6.conf.all.forwarding=1")
-	w.awaitHTTP(h, "g1", "[fd99:3::5]")
-	w.sh(h, "sysctl -qw net.ipv4.ip_forward=1")
-	w.awaitHTTP(h, "g1", routed...)
+	env.sh(h, "sysctl -qw net.ipv6.conf.all.forwarding=1")
+	env.awaitHTTP(h, "g1", "[fd99:3::5]")
+	env.sh(h, "sysctl -qw net.ipv4.ip_forward=1")
+	env.awaitHTTP(h, "g1", routed...)
 	for _, name := range []string{"four", "dual"} {
-		w.ok(h, "detach", name)
-		w.ok(h, "network", "rm", name)
+		env.heddle(h, "detach", name)
+		env.heddle(h, "network", "rm", name)
 	}
-	w.awaitShell(h, "! nft list table inet heddle-egress")
-	w.awaitHTTP(h, "g1", routed...)
+	env.awaitShell(h, "! nft list table inet heddle-egress")
+	env.awaitHTTP(h, "g1", routed...)
 }
 
 // Egress and published ports work with the routing and firewall rules of VPN clients, and egress
 // stays inside the tunnel. A veth pair replaces the tunnel device.
 func TestVPNPolicyRouting(t *testing.T) {
 	t.Parallel()
-	w, h, lan := hostWithWebPort(t)
-	w.sh(h, `set -e
+	env, h, lan := hostWithWebPort(t)
+	env.sh(h, `set -e
 		ip netns add exit
 		ip link add vpn0 up mtu 1280 type veth peer name eth0 netns exit
 		ip addr add 100.101.0.2/24 dev vpn0; ip addr add fd7a::2/64 dev vpn0 nodad
@@ -201,11 +201,11 @@ func TestVPNPolicyRouting(t *testing.T) {
 		for a in 100.101.0.1/24 198.51.100.1/32 'fd7a::1/64 nodad' '2001:db8:7::1/128 nodad'; do ip -n exit addr add $a dev eth0; done
 		ip route add default via 100.101.0.1 table 52; ip route add default via fd7a::1 table 52
 		sysctl -qw net.ipv4.conf.all.src_valid_mark=1 net.ipv4.conf.all.rp_filter=1`)
-	w.sh(h, fmt.Sprintf("ip route add throw %s table 52 && ip route add throw %s table 52", lan.Addr(), lan.Addr6()))
-	w.serveIn(h, "exit")
+	env.sh(h, fmt.Sprintf("ip route add throw %s table 52 && ip route add throw %s table 52", lan.Addr(), lan.Addr6()))
+	env.serveIn(h, "exit")
 	// Responses larger than the tunnel's MTU depend on path MTU discovery.
-	w.ok(h, "attach", "large", "--network", "net", "-p", "8081:80")
-	w.serveBy(h, in("large", probe.Args("serve", "-text", strings.Repeat("x", 3000))))
+	env.heddle(h, "attach", "large", "--network", "net", "-p", "8081:80")
+	env.startServer(h, inNetns("large", probe.Args("serve", "-text", strings.Repeat("x", 3000))))
 	for _, client := range []struct {
 		name    string
 		rules   []string
@@ -227,21 +227,21 @@ func TestVPNPolicyRouting(t *testing.T) {
 		t.Log(client.name)
 		rules := func(verb string) {
 			for _, rule := range client.rules {
-				w.sh(h, fmt.Sprintf("ip -4 rule %s %s && ip -6 rule %[1]s %[2]s", verb, rule))
+				env.sh(h, fmt.Sprintf("ip -4 rule %s %s && ip -6 rule %[1]s %[2]s", verb, rule))
 			}
 		}
 		rules("add")
-		w.sh(h, "nft 'table inet vpn { chain forward { type filter hook forward priority 0; "+client.forward+" }; }'")
-		w.awaitHTTP(h, "web", "198.51.100.1", "[2001:db8:7::1]")
-		w.awaitHTTP(h, "exit", "100.101.0.2:8081", "[fd7a::2]:8081")
-		w.awaitHTTP(h, "", "127.0.0.1:8080", "[::1]:8080")
-		w.awaitHTTP(lan, "", bothFamilies(h, 8080)...)
-		d := w.examine(h)
-		w.among(d, "firewall", "ok", "")
+		env.sh(h, "nft 'table inet vpn { chain forward { type filter hook forward priority 0; "+client.forward+" }; }'")
+		env.awaitHTTP(h, "web", "198.51.100.1", "[2001:db8:7::1]")
+		env.awaitHTTP(h, "exit", "100.101.0.2:8081", "[fd7a::2]:8081")
+		env.awaitHTTP(h, "", "127.0.0.1:8080", "[::1]:8080")
+		env.awaitHTTP(lan, "", bothFamilies(h, 8080)...)
+		d := env.doctor(h)
+		env.mustFind(d, "firewall", "ok", "")
 		if len(d.Drift) > 0 {
 			t.Errorf("kernel state differs from the desired state: %v", d.Drift)
 		}
-		w.sh(h, "nft delete table inet vpn")
+		env.sh(h, "nft delete table inet vpn")
 		rules("del")
 	}
 }

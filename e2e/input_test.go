@@ -17,25 +17,25 @@ import (
 // creates nothing.
 func TestBadInput(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	h := w.Host(4)
-	net := w.network(h, "--subnet", "10.30.0.0/24")
-	w.attach(h, "taken", net)
-	far := w.attach(w.Host(5), "far", net)
+	env := sharedCluster(t)
+	h := env.Host(4)
+	net := env.createNetwork(h, "--subnet", "10.30.0.0/24")
+	env.attach(h, "taken", net)
+	far := env.attach(env.Host(5), "far", net)
 	if err := h.Run(t.Context(), "ip", "netns", "add", "occupied"); err != nil {
 		t.Fatal(err)
 	}
 	defer h.Run(context.Background(), "ip", "netns", "del", "occupied")
-	if err := h.Run(t.Context(), in("occupied", []string{"ip", "link", "add", "eth0", "type", "bridge"})...); err != nil {
+	if err := h.Run(t.Context(), inNetns("occupied", []string{"ip", "link", "add", "eth0", "type", "bridge"})...); err != nil {
 		t.Fatal(err)
 	}
 	long := strings.Repeat("n", 64)
-	before := w.describeHost(h)
+	before := env.describeHost(h)
 	for _, c := range []struct {
 		name string
 		code int
 		args string
-		says []string
+		want []string
 	}{
 		{"attach to an unknown network", 1, "attach a --network nowhere", []string{"nowhere", "network (ls|create)"}},
 		{"attach without a network", 2, "attach a", []string{"--network"}},
@@ -76,10 +76,10 @@ func TestBadInput(t *testing.T) {
 		{"run a missing executable", 127, "run --network " + net + " -- no-such-program", []string{"no-such-program"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			w := w
-			w.t = t
-			w.refused(h, c.code, c.says, strings.Fields(c.args)...)
-			if after := w.describeHost(h); after != before {
+			env := env
+			env.t = t
+			env.heddleFails(h, c.code, c.want, strings.Fields(c.args)...)
+			if after := env.describeHost(h); after != before {
 				t.Errorf("the failed request changed the host:\nbefore\n%s\nafter\n%s", before, after)
 			}
 		})
@@ -87,18 +87,18 @@ func TestBadInput(t *testing.T) {
 }
 
 // describeHost returns a host's networks, endpoints, nodes, namespaces and interfaces as text.
-func (w world) describeHost(h *lab.Host) string {
-	w.t.Helper()
+func (env testEnv) describeHost(h *lab.Host) string {
+	env.t.Helper()
 	var b strings.Builder
 	for _, args := range [][]string{{"network", "ls", "-q"}, {"endpoint", "ls", "-q"}, {"node", "ls", "-q"}} {
-		b.WriteString(w.ok(h, args...) + "\n")
+		b.WriteString(env.heddle(h, args...) + "\n")
 	}
 	names, err := os.ReadDir(h.Path("/run/netns"))
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	for _, n := range names {
-		links, _ := h.Output(w.t.Context(), "ip", "-n", n.Name(), "-br", "link")
+		links, _ := h.Output(env.t.Context(), "ip", "-n", n.Name(), "-br", "link")
 		b.WriteString(n.Name() + "\n" + links)
 	}
 	return b.String()
@@ -106,34 +106,34 @@ func (w world) describeHost(h *lab.Host) string {
 
 func TestRemoveNetworkInUse(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	net := w.network(w.Host(1))
-	w.attach(w.Host(4), "holder-a", net)
-	w.attach(w.Host(5), "holder-b", net)
-	w.refused(w.Host(2), 1, []string{"n4/holder-a", "n5/holder-b"}, "network", "rm", net)
+	env := sharedCluster(t)
+	net := env.createNetwork(env.Host(1))
+	env.attach(env.Host(4), "holder-a", net)
+	env.attach(env.Host(5), "holder-b", net)
+	env.heddleFails(env.Host(2), 1, []string{"n4/holder-a", "n5/holder-b"}, "network", "rm", net)
 }
 
 func TestNonRootErrors(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	h := w.Host(4)
+	env := sharedCluster(t)
+	h := env.Host(4)
 	for _, args := range [][]string{{"heddle", "status"}, {"heddle", "network", "ls"}} {
 		_, err := h.Output(t.Context(), probe.Args("as", append([]string{"65534"}, args...)...)...)
-		w.isRefusal(err, 1, []string{"root", "permission"})
+		env.checkFailure(err, 1, []string{"root", "permission"})
 	}
 	_, err := h.Output(t.Context(), probe.Args("as", "65534", "heddle", "daemon")...)
-	w.isRefusal(err, 1, []string{"root"})
+	env.checkFailure(err, 1, []string{"root"})
 }
 
 func TestErrorsWithoutDaemon(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 1})
-	h := w.Host(1)
-	w.refused(h, 1, []string{"not in a cluster", "heddle init"}, "node", "ls")
+	env := startHosts(t, cluster.Config{Managers: 1})
+	h := env.Host(1)
+	env.heddleFails(h, 1, []string{"not in a cluster", "heddle init"}, "node", "ls")
 	if err := h.StopDaemon(); err != nil {
 		t.Fatal(err)
 	}
 	for _, args := range [][]string{{"status"}, {"init"}, {"network", "ls"}, {"attach", "a", "--network", "b"}} {
-		w.refused(h, 1, []string{"cannot connect to the heddle daemon", "systemctl start heddle"}, args...)
+		env.heddleFails(h, 1, []string{"cannot connect to the heddle daemon", "systemctl start heddle"}, args...)
 	}
 }

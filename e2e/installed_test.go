@@ -18,18 +18,18 @@ import (
 // binary.
 func TestInstalledClient(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1})
+	env := startCluster(t, cluster.Config{Managers: 1})
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	h, root := w.Host(1), t.TempDir()
+	h, root := env.Host(1), t.TempDir()
 	if out, err := exec.Command("make", "-C", "..", "install", "PREFIX=", "DESTDIR="+root).CombinedOutput(); err != nil {
 		t.Fatalf("make install: %v\n%s", err, out)
 	}
-	client, whole := filepath.Join(root, "bin/heddle"), filepath.Join(root, "libexec/heddle/heddle")
+	client, fullBinary := filepath.Join(root, "bin/heddle"), filepath.Join(root, "libexec/heddle/heddle")
 	info, err := buildinfo.ReadFile(client)
 	must(err)
 	for _, m := range info.Deps {
@@ -44,7 +44,7 @@ func TestInstalledClient(t *testing.T) {
 		t.Errorf("doctor without a daemon printed %q: %v", out, err)
 	}
 	must(h.StartDaemon())
-	w.attach(h, "web", w.network(h))
-	must(os.Remove(whole))
-	w.refused(h, 1, []string{whole, "reinstall heddle"}, "daemon")
+	env.attach(h, "web", env.createNetwork(h))
+	must(os.Remove(fullBinary))
+	env.heddleFails(h, 1, []string{fullBinary, "reinstall heddle"}, "daemon")
 }

@@ -13,19 +13,19 @@ import (
 )
 
 // startWithSpare starts a single-manager cluster and a host that has not joined it.
-func startWithSpare(t *testing.T, cfg lab.Config) (w world, m, late *lab.Host, token string) {
+func startWithSpare(t *testing.T, cfg lab.Config) (env testEnv, m, late *lab.Host, token string) {
 	t.Helper()
-	w = start(t, cluster.Config{Managers: 1, Spare: 1, Lab: cfg})
-	m, late = w.Host(1), w.Host(2)
-	return w, m, late, w.ok(m, "token", "create", "worker", "-q")
+	env = startCluster(t, cluster.Config{Managers: 1, Spare: 1, Lab: cfg})
+	m, late = env.Host(1), env.Host(2)
+	return env, m, late, env.heddle(m, "token", "create", "worker", "-q")
 }
 
 // A node that the others cannot reach is not admitted. The error lists each blocked port with its
 // direction and the command that opens it. Once the ports are open, the same join succeeds.
 func TestJoinReportsBlockedPorts(t *testing.T) {
 	t.Parallel() // mostly idle
-	w, m, late, _ := startWithSpare(t, lab.Config{})
-	join := []string{"join", m.Addr().String(), "--token", w.ok(m, "token", "create", "manager", "-q")} // single use
+	env, m, late, _ := startWithSpare(t, lab.Config{})
+	join := []string{"join", m.Addr().String(), "--token", env.heddle(m, "token", "create", "manager", "-q")} // single use
 	for _, tc := range []struct {
 		name, rule string
 		ports      []string
@@ -36,10 +36,10 @@ func TestJoinReportsBlockedPorts(t *testing.T) {
 		{"all", "ip daddr " + late.Addr().String() + " ct state new drop", []string{"5378/tcp", "5378/udp", "4789/udp"}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			w := w
-			w.t = t
-			w.sh(late, "nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }; add rule inet wall in "+tc.rule+"'")
-			defer w.sh(late, "nft delete table inet wall")
+			env := env
+			env.t = t
+			env.sh(late, "nft 'add table inet wall; add chain inet wall in { type filter hook input priority 0; }; add rule inet wall in "+tc.rule+"'")
+			defer env.sh(late, "nft delete table inet wall")
 			output, err := late.Output(t.Context(), "sh", "-c", "heddle "+strings.Join(join, " ")+" 2>&1; true")
 			if err != nil || !strings.Contains(output, "failed to join") {
 				t.Fatalf("got %q, %v", output, err)
@@ -56,33 +56,33 @@ func TestJoinReportsBlockedPorts(t *testing.T) {
 			if named := strings.Contains(output, "a rule in the chain `inet wall in` drops"); named == (tc.name == "all") {
 				t.Errorf("firewall rule identified = %v in %q", named, output)
 			}
-			if out := w.ok(m, "node", "ls", "-q"); strings.Contains(out, "\n") {
+			if out := env.heddle(m, "node", "ls", "-q"); strings.Contains(out, "\n") {
 				t.Errorf("the failed join left a node behind: %q", out)
 			}
-			if out := w.ok(late, "status"); !strings.Contains(out, "not in a cluster") {
+			if out := env.heddle(late, "status"); !strings.Contains(out, "not in a cluster") {
 				t.Errorf("the host is partly joined: %s", out)
 			}
 		})
 	}
-	begin := time.Now()
-	w.ok(late, join...) // the failed joins did not use up the token
-	t.Logf("joined in %s", time.Since(begin).Round(time.Millisecond))
+	start := time.Now()
+	env.heddle(late, join...) // the failed joins did not use up the token
+	t.Logf("joined in %s", time.Since(start).Round(time.Millisecond))
 }
 
 // When several nodes join concurrently, each is in gossip contact with a manager by the time its
 // join returns, and not only with the other new nodes.
 func TestConcurrentJoins(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1, Spare: 6})
-	token := w.ok(w.Host(1), "token", "create", "worker", "-q")
+	env := startCluster(t, cluster.Config{Managers: 1, Spare: 6})
+	token := env.heddle(env.Host(1), "token", "create", "worker", "-q")
 	var all sync.WaitGroup
-	for _, h := range w.Spare() {
+	for _, h := range env.Spare() {
 		all.Go(func() {
-			if err := w.Join(t.Context(), h, token); err != nil {
+			if err := env.Join(t.Context(), h, token); err != nil {
 				t.Error(err)
 				return
 			}
-			out, err := w.Do(t.Context(), h, "status", "--format", "{{range .Peers}}{{.Name}} {{.State}},{{end}}")
+			out, err := env.Do(t.Context(), h, "status", "--format", "{{range .Peers}}{{.Name}} {{.State}},{{end}}")
 			if err != nil || !strings.Contains(out, "n1 alive") {
 				t.Errorf("%s has joined, but its peers are %q, %v", h.Name(), out, err)
 			}
@@ -95,19 +95,19 @@ func TestConcurrentJoins(t *testing.T) {
 // from spoofing VXLAN traffic. Half of the probes would look like heddle's own VXLAN frames.
 func TestJoinManagerWithWorkloads(t *testing.T) {
 	t.Parallel()
-	w, m, late, token := startWithSpare(t, lab.Config{})
-	w.attach(m, "web", w.network(m))
+	env, m, late, token := startWithSpare(t, lab.Config{})
+	env.attach(m, "web", env.createNetwork(m))
 	for range 4 {
-		w.ok(late, "join", m.Addr().String(), "--token", token)
-		w.ok(late, "leave")
+		env.heddle(late, "join", m.Addr().String(), "--token", token)
+		env.heddle(late, "leave")
 	}
 }
 
 // If a chain's policy blocks a port, the error names the chain and the rule that opens the port.
 func TestJoinReportsFirewallChain(t *testing.T) {
 	t.Parallel()
-	w, m, late, token := startWithSpare(t, lab.Config{})
-	w.sh(late, "iptables-nft -P INPUT DROP; iptables-nft -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT; iptables-nft -A INPUT -i lo -j ACCEPT")
+	env, m, late, token := startWithSpare(t, lab.Config{})
+	env.sh(late, "iptables-nft -P INPUT DROP; iptables-nft -A INPUT -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT; iptables-nft -A INPUT -i lo -j ACCEPT")
 	line := "heddle join " + m.Addr().String() + " --token " + token + " 2>&1; true"
 	output, err := late.Output(t.Context(), "sh", "-c", line)
 	if err != nil {
@@ -117,10 +117,10 @@ func TestJoinReportsFirewallChain(t *testing.T) {
 		if !strings.Contains(output, "`ip filter INPUT`") || !strings.Contains(output, command) {
 			t.Errorf("the output lacks the chain or the command %q: %q", command, output)
 		}
-		w.sh(late, strings.ReplaceAll(command, "iptables ", "iptables-nft "))
+		env.sh(late, strings.ReplaceAll(command, "iptables ", "iptables-nft "))
 	}
 	if output, err := late.Output(t.Context(), "sh", "-c", line); err != nil || !strings.Contains(output, "joined the cluster as a worker") {
-		t.Errorf("%q, %v", output, err)
+		t.Errorf("join failed after the ports were opened: %q, %v", output, err)
 	}
 }
 
@@ -128,17 +128,17 @@ func TestJoinReportsFirewallChain(t *testing.T) {
 // advertised, the join and the data path work.
 func TestJoinThroughNAT(t *testing.T) {
 	t.Parallel()
-	w, m, late, token := startWithSpare(t, lab.Config{})
+	env, m, late, token := startWithSpare(t, lab.Config{})
 	const outside = "192.168.77.200"
-	w.sh(late, "ip addr flush dev eth0 scope global; ip addr add 10.5.5.2/24 dev eth0; ip route add 192.168.77.0/24 dev eth0 src 10.5.5.2; ip addr add "+outside+"/32 dev lo; "+ // answer ARP for the NAT address, since this host's kernel does the translation
+	env.sh(late, "ip addr flush dev eth0 scope global; ip addr add 10.5.5.2/24 dev eth0; ip route add 192.168.77.0/24 dev eth0 src 10.5.5.2; ip addr add "+outside+"/32 dev lo; "+ // answer ARP for the NAT address, since this host's kernel does the translation
 		"nft 'add table ip nat; add chain ip nat out { type nat hook postrouting priority 100; }; add rule ip nat out oifname eth0 ip saddr 10.5.5.2 snat to "+outside+"'")
 	join := []string{"join", m.Addr().String(), "--token", token}
-	w.refused(late, 1, []string{"10.5.5.2", outside, "cannot join through NAT", "--advertise-addr"}, join...)
-	w.sh(late, "nft delete table ip nat; nft 'add table ip one; add chain ip one in { type filter hook prerouting priority -400; }; add rule ip one in ip daddr "+outside+" ip daddr set 10.5.5.2; add chain ip one out { type filter hook postrouting priority 400; }; add rule ip one out oifname eth0 ip saddr 10.5.5.2 ip saddr set "+outside+"'")
-	w.ok(late, append(join, "--advertise-addr", outside)...)
-	w.ok(m, "network", "create", "net", "--ipv6")
-	a := w.attach(m, "a", "net")
-	b := w.attach(late, "b", "net")
-	w.reaches(m, "a", b)
-	w.reaches(late, "b", a)
+	env.heddleFails(late, 1, []string{"10.5.5.2", outside, "cannot join through NAT", "--advertise-addr"}, join...)
+	env.sh(late, "nft delete table ip nat; nft 'add table ip one; add chain ip one in { type filter hook prerouting priority -400; }; add rule ip one in ip daddr "+outside+" ip daddr set 10.5.5.2; add chain ip one out { type filter hook postrouting priority 400; }; add rule ip one out oifname eth0 ip saddr 10.5.5.2 ip saddr set "+outside+"'")
+	env.heddle(late, append(join, "--advertise-addr", outside)...)
+	env.heddle(m, "network", "create", "net", "--ipv6")
+	a := env.attach(m, "a", "net")
+	b := env.attach(late, "b", "net")
+	env.checkReachable(m, "a", b)
+	env.checkReachable(late, "b", a)
 }

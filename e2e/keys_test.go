@@ -16,8 +16,8 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// key describes a cluster key, as reported by a manager or by a node's status.
-type key struct {
+// keyStatus describes a cluster key, as reported by a manager or by a node's status.
+type keyStatus struct {
 	Key       string
 	Made      time.Time
 	Replacing bool
@@ -30,73 +30,73 @@ type key struct {
 // the new keys.
 func TestRotateAllKeys(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 3, Workers: 3})
-	a, b, off := w.Host(4), w.Host(5), w.Host(6)
-	w.ok(a, "network", "create", "net")
-	w.attach(a, "a", "net")
-	e, old := w.attach(b, "b", "net"), w.attach(off, "old", "net")
-	done := w.stream(a, "a", e.IPv4.Addr(), old.IPv4.Addr())
-	stop := w.pollManagers(a)
-	leader, err := w.Leader(t.Context(), a)
+	env := startCluster(t, cluster.Config{Managers: 3, Workers: 3})
+	a, b, offline := env.Host(4), env.Host(5), env.Host(6)
+	env.heddle(a, "network", "create", "net")
+	env.attach(a, "a", "net")
+	e, old := env.attach(b, "b", "net"), env.attach(offline, "old", "net")
+	done := env.startPing(a, "a", e.IPv4.Addr(), old.IPv4.Addr())
+	stop := env.pollManagers(a)
+	leader, err := env.Leader(t.Context(), a)
 	if err != nil {
 		t.Fatal(err)
 	}
-	others := slices.DeleteFunc(slices.Clone(w.Managers()), func(h *lab.Host) bool {
+	others := slices.DeleteFunc(slices.Clone(env.Managers()), func(h *lab.Host) bool {
 		return h.Name() == leader.Name()
 	})
 
-	begun, before := time.Now(), time.Now().Truncate(time.Second)
-	if err := off.PauseDaemon(); err != nil {
+	start, before := time.Now(), time.Now().Truncate(time.Second)
+	if err := offline.PauseDaemon(); err != nil {
 		t.Fatal(err)
 	}
 	rotated := make(chan error, 1)
 	go func() {
-		_, err := w.Do(t.Context(), others[0], "ca", "rotate")
+		_, err := env.Do(t.Context(), others[0], "ca", "rotate")
 		rotated <- err
 	}()
-	w.soon(testenv.Timeout, "the CA rotation waits for "+off.Name(), func(ctx context.Context) error {
-		var keys []key
+	env.waitFor(testenv.Timeout, "the CA rotation waits for "+offline.Name(), func(ctx context.Context) error {
+		var keys []keyStatus
 		err := cluster.Daemon(others[1]).Get(ctx, "/v1/cluster/keys", &keys)
-		if err == nil && !slices.ContainsFunc(keys, func(k key) bool {
-			return k.Replacing && slices.Contains(k.Waits, off.Name())
+		if err == nil && !slices.ContainsFunc(keys, func(k keyStatus) bool {
+			return k.Replacing && slices.Contains(k.Waits, offline.Name())
 		}) {
 			err = fmt.Errorf("keys are %+v", keys)
 		}
 		return err
 	})
-	if err := errors.Join(leader.KillDaemon(), off.KillDaemon()); err != nil {
+	if err := errors.Join(leader.KillDaemon(), offline.KillDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	w.reaches(a, "a", w.attach(b, "late", "net"))
+	env.checkReachable(a, "a", env.attach(b, "late", "net"))
 	if err := <-rotated; err != nil {
 		t.Error(err)
 	}
-	measured(t, after(begun, "a new CA"))
-	begun = time.Now()
+	recordMeasurement(t, formatElapsed(start, "a new CA"))
+	start = time.Now()
 	change := map[string]bool{"keys": true}
 	if _, err := cluster.Daemon(others[0]).Call(t.Context(), "POST", "/v1/cluster/keys", change); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "the signing key and the gossip key are rotated", func(ctx context.Context) error {
-		return w.replaced(ctx, others[1])
+	env.waitFor(testenv.Timeout, "the signing key and the gossip key are rotated", func(ctx context.Context) error {
+		return env.checkRotationDone(ctx, others[1])
 	})
-	t.Logf("rotating the other keys took %v", time.Since(begun).Round(time.Millisecond))
+	t.Logf("rotating the other keys took %v", time.Since(start).Round(time.Millisecond))
 
-	later := w.attach(b, "later", "net")
-	if err := errors.Join(b.KillDaemon(), b.StartDaemon(), leader.StartDaemon(), off.StartDaemon()); err != nil {
+	later := env.attach(b, "later", "net")
+	if err := errors.Join(b.KillDaemon(), b.StartDaemon(), leader.StartDaemon(), offline.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "the node that was down learns the new endpoints", func(context.Context) error {
-		return w.ping(off, "old", later.IPv4.Addr())
+	env.waitFor(testenv.Timeout, "the node that was down learns the new endpoints", func(context.Context) error {
+		return env.ping(offline, "old", later.IPv4.Addr())
 	})
-	w.reaches(a, "a", w.attach(off, "back", "net"))
+	env.checkReachable(a, "a", env.attach(offline, "back", "net"))
 	stop()
 	done()
-	for _, h := range w.Hosts() {
-		w.soon(testenv.Timeout, h.Name()+" knows the new keys", func(ctx context.Context) error {
-			var s struct{ Keys []key }
-			err := w.JSON(ctx, h, &s, "status", "--format", "json")
-			if err == nil && (len(s.Keys) != 3 || slices.ContainsFunc(s.Keys, func(k key) bool {
+	for _, h := range env.Hosts() {
+		env.waitFor(testenv.Timeout, h.Name()+" knows the new keys", func(ctx context.Context) error {
+			var s struct{ Keys []keyStatus }
+			err := env.JSON(ctx, h, &s, "status", "--format", "json")
+			if err == nil && (len(s.Keys) != 3 || slices.ContainsFunc(s.Keys, func(k keyStatus) bool {
 				return k.Made.Before(before)
 			})) {
 				err = fmt.Errorf("keys are %+v", s.Keys)
@@ -106,11 +106,11 @@ func TestRotateAllKeys(t *testing.T) {
 	}
 }
 
-// replaced returns an error while any key is being rotated.
-func (w world) replaced(ctx context.Context, m *lab.Host) error {
-	var keys []key
+// checkRotationDone returns an error while any key is being rotated.
+func (env testEnv) checkRotationDone(ctx context.Context, m *lab.Host) error {
+	var keys []keyStatus
 	err := cluster.Daemon(m).Get(ctx, "/v1/cluster/keys", &keys)
-	if err == nil && slices.ContainsFunc(keys, func(k key) bool { return k.Replacing }) {
+	if err == nil && slices.ContainsFunc(keys, func(k keyStatus) bool { return k.Replacing }) {
 		err = fmt.Errorf("keys are %+v", keys)
 	}
 	return err
@@ -118,17 +118,17 @@ func (w world) replaced(ctx context.Context, m *lab.Host) error {
 
 // pollManagers sends requests to the managers through a worker until stop is called. Any error
 // fails the test.
-func (w world) pollManagers(h *lab.Host) (stop func()) {
-	ctx, cancel := context.WithCancel(w.t.Context())
-	var asking sync.WaitGroup
-	asking.Go(func() {
+func (env testEnv) pollManagers(h *lab.Host) (stop func()) {
+	ctx, cancel := context.WithCancel(env.t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		for n := 0; ctx.Err() == nil; n++ {
 			var nodes []cluster.Node
 			if err := cluster.Daemon(h).Get(ctx, "/v1/nodes", &nodes); err != nil && ctx.Err() == nil {
-				w.t.Errorf("request %d failed: %v", n, err)
+				env.t.Errorf("request %d failed: %v", n, err)
 			}
 			time.Sleep(20 * time.Millisecond)
 		}
 	})
-	return func() { cancel(); asking.Wait() }
+	return func() { cancel(); wg.Wait() }
 }

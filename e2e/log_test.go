@@ -19,15 +19,15 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// logged waits until the daemon's log, from offset since, has exactly one line for each pattern in
-// must, at most one for each pattern in may, and no other lines.
-func logged(ctx context.Context, h *lab.Host, since int, must, may []string) error {
+// awaitLogLines waits until the daemon's log, from offset since, has exactly one line for each
+// pattern in required, at most one for each pattern in optional, and no other lines.
+func awaitLogLines(ctx context.Context, h *lab.Host, since int, required, optional []string) error {
 	return cluster.Eventually(ctx, testenv.Timeout, func(context.Context) error {
 		rest := h.DaemonLog()[since:]
 		var bad []error
-		for i, p := range slices.Concat(must, may) {
+		for i, p := range slices.Concat(required, optional) {
 			line := regexp.MustCompile("(?m)^.*" + p + ".*\n")
-			if n := len(line.FindAllString(rest, -1)); n > 1 || n < 1 && i < len(must) {
+			if n := len(line.FindAllString(rest, -1)); n > 1 || n < 1 && i < len(required) {
 				bad = append(bad, fmt.Errorf("%d lines match %q", n, p))
 			}
 			rest = line.ReplaceAllString(rest, "")
@@ -42,23 +42,23 @@ func logged(ctx context.Context, h *lab.Host, since int, must, may []string) err
 // The log is enough to tell an operator that quorum is lost and what to do. Each event is one line,
 // and nothing else is logged.
 func TestQuorumLossIsLogged(t *testing.T) {
-	w := start(t, cluster.Config{Managers: 3, Workers: 2})
-	leader, err := w.Leader(t.Context(), w.Host(1))
+	env := startCluster(t, cluster.Config{Managers: 3, Workers: 2})
+	leader, err := env.Leader(t.Context(), env.Host(1))
 	if err != nil {
 		t.Fatal(err)
 	}
-	var gone []*lab.Host
-	var silent []string
-	for _, h := range w.Managers() {
+	var killed []*lab.Host
+	var allowed []string
+	for _, h := range env.Managers() {
 		if h != leader {
-			gone = append(gone, h)
-			silent = append(silent, "node "+h.Name()+" is not responding", "node "+h.Name()+" is down",
+			killed = append(killed, h)
+			allowed = append(allowed, "node "+h.Name()+" is not responding", "node "+h.Name()+" is down",
 				"node "+h.Name()+" is reachable again")
 		}
 	}
-	observers, since := []*lab.Host{leader, w.Workers()[0]}, map[*lab.Host]int{}
+	observers, since := []*lab.Host{leader, env.Workers()[0]}, map[*lab.Host]int{}
 	awaitLine := func(h *lab.Host, text string) {
-		w.soon(testenv.Timeout, h.Name()+" logs "+text, func(context.Context) error {
+		env.waitFor(testenv.Timeout, h.Name()+" logs "+text, func(context.Context) error {
 			if !strings.Contains(h.DaemonLog(), text) {
 				return errors.New("not logged yet")
 			}
@@ -67,58 +67,58 @@ func TestQuorumLossIsLogged(t *testing.T) {
 	}
 	// Events are logged with a delay, but in order, so this one follows those of the cluster's start.
 	// Workers do not log it, and may still log that the other worker has joined.
-	awaitLine(leader, "network "+w.network(leader)+" was created")
-	silent = append(silent, "node "+w.Workers()[1].Name()+" joined")
+	awaitLine(leader, "network "+env.createNetwork(leader)+" was created")
+	allowed = append(allowed, "node "+env.Workers()[1].Name()+" joined")
 	for _, h := range observers {
 		awaitLine(h, "is the Raft leader")
 		since[h] = len(h.DaemonLog())
 	}
-	for _, h := range gone {
+	for _, h := range killed {
 		if err := h.KillDaemon(); err != nil {
 			t.Fatal(err)
 		}
 	}
 	lost := []string{"the managers have no quorum: of 3, these are unreachable: .*heddle recover"}
 	for _, h := range observers {
-		if err := logged(t.Context(), h, since[h], lost, silent); err != nil {
+		if err := awaitLogLines(t.Context(), h, since[h], lost, allowed); err != nil {
 			t.Errorf("%s: %v", h.Name(), err)
 		}
 	}
-	out := w.ok(observers[1], "events", "--since", "1m", "--until", "0s", "--filter", "kind=quorum")
+	out := env.heddle(observers[1], "events", "--since", "1m", "--until", "0s", "--filter", "kind=quorum")
 	if !strings.Contains(out, "quorum lost") {
 		t.Errorf("a worker's events do not report the quorum loss: %q", out)
 	}
-	for _, h := range gone {
+	for _, h := range killed {
 		if err := h.StartDaemon(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	back := append(lost, "the managers have a quorum again", "is the Raft leader")
+	recovered := append(lost, "the managers have a quorum again", "is the Raft leader")
 	for _, h := range observers {
-		if err := logged(t.Context(), h, since[h], back, silent); err != nil {
+		if err := awaitLogLines(t.Context(), h, since[h], recovered, allowed); err != nil {
 			t.Errorf("%s: %v", h.Name(), err)
 		}
 	}
-	for _, h := range w.Hosts() {
+	for _, h := range env.Hosts() {
 		if noise := regexp.MustCompile("(?m)^.*(raft|memberlist): .*$").FindString(h.DaemonLog()); noise != "" {
 			t.Errorf("%s: a library's log line was not filtered: %s", h.Name(), noise)
 		}
 	}
-	if out = w.ok(leader, "events", "--since", "1m", "--until", "0s", "--filter", "kind=quorum"); strings.Count(out, "\n") != 1 {
+	if out = env.heddle(leader, "events", "--since", "1m", "--until", "0s", "--filter", "kind=quorum"); strings.Count(out, "\n") != 1 {
 		t.Errorf("want two quorum events, got\n%s", out)
 	}
 }
 
 // Events from any node are streamed live on every other node, and can be listed while a node hangs.
 func TestEventsOfAllNodes(t *testing.T) {
-	w := common(t)
-	a, b := w.Workers()[0], w.Workers()[1]
+	env := sharedCluster(t)
+	a, b := env.Workers()[0], env.Workers()[1]
 	stream, err := os.Create(filepath.Join(t.TempDir(), "events"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer stream.Close()
-	name := w.network(a)
+	name := env.createNetwork(a)
 	follower, err := b.Start(lab.Command{
 		Args:   []string{"heddle", "events", "--since", "10s", "--filter", "network=" + name, "--format", "{{.Node}} {{.Kind}} {{.Action}} {{.Name}}"},
 		Stdout: stream, Stderr: stream,
@@ -130,7 +130,7 @@ func TestEventsOfAllNodes(t *testing.T) {
 	expect := func(events ...string) {
 		t.Helper()
 		want = append(want, events...)
-		w.soon(testenv.Timeout, "the events of another node", func(context.Context) error {
+		env.waitFor(testenv.Timeout, "the events of another node", func(context.Context) error {
 			text, err := os.ReadFile(stream.Name())
 			lines := strings.Split(strings.TrimSpace(string(text)), "\n")
 			if err == nil && (len(lines) != len(want) || !slices.EqualFunc(lines, want, strings.HasSuffix)) {
@@ -139,22 +139,22 @@ func TestEventsOfAllNodes(t *testing.T) {
 			return err
 		})
 	}
-	w.ok(a, "service", "create", "shop", "--network", name)
+	env.heddle(a, "service", "create", "shop", "--network", name)
 	expect("network created "+name, "service created shop")
-	w.ok(a, "attach", "web", "--network", name, "--service", "shop")
+	env.heddle(a, "attach", "web", "--network", name, "--service", "shop")
 	expect(a.Name()+" endpoint attached web", "backend in web")
 	if err := a.Run(t.Context(), "sh", "-c", "for ns in $(ip netns | grep -o '^heddle-[^ ]*'); do ip netns exec $ns nft flush ruleset; done"); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "an event names the process that changed the rules", func(ctx context.Context) error {
-		out, err := w.Do(ctx, w.Host(1), "events", "--since", "10s", "--until", "0s", "--filter", "kind=repaired", "--filter", "node="+a.Name())
+	env.waitFor(testenv.Timeout, "an event names the process that changed the rules", func(ctx context.Context) error {
+		out, err := env.Do(ctx, env.Host(1), "events", "--since", "10s", "--until", "0s", "--filter", "kind=repaired", "--filter", "node="+a.Name())
 		if err == nil && !strings.Contains(out, "by=nft") {
 			err = fmt.Errorf("got events %q", out)
 		}
 		return err
 	})
-	w.ok(a, "detach", "web", "--grace", "0s")
-	w.ok(a, "service", "rm", "shop")
+	env.heddle(a, "detach", "web", "--grace", "0s")
+	env.heddle(a, "service", "rm", "shop")
 	if err := follower.Signal(syscall.SIGINT); err != nil {
 		t.Error(err)
 	}
@@ -166,8 +166,8 @@ func TestEventsOfAllNodes(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = a.ContinueDaemon() }()
-	for _, h := range []*lab.Host{b, w.Host(1)} {
-		out := w.ok(h, "events", "--since", "1h", "--until", "0s", "--filter", "name="+name)
+	for _, h := range []*lab.Host{b, env.Host(1)} {
+		out := env.heddle(h, "events", "--since", "1h", "--until", "0s", "--filter", "name="+name)
 		if !strings.Contains(out, "network created") {
 			t.Errorf("%s: the events are %q", h.Name(), out)
 		}

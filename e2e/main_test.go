@@ -27,7 +27,7 @@ func TestMain(m *testing.M) {
 	lab.Main()
 	probe.Main()
 	code := m.Run()
-	if c := idle.Load(); c != nil {
+	if c := idleCluster.Load(); c != nil {
 		if err := c.Close(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			code = 1
@@ -36,42 +36,42 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// world is a cluster under test.
-type world struct {
+// testEnv is a cluster under test. Its helpers report failures to t.
+type testEnv struct {
 	*cluster.Cluster
 	t *testing.T
-	*judges
+	*finalChecks
 }
 
-// start creates a cluster for this test only.
-func start(t *testing.T, cfg cluster.Config) world {
+// startCluster creates a cluster for this test only.
+func startCluster(t *testing.T, cfg cluster.Config) testEnv {
 	t.Helper()
-	w := startHosts(t, cfg)
-	if err := w.Form(t.Context()); err != nil {
+	env := startHosts(t, cfg)
+	if err := env.Form(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	return w
+	return env
 }
 
-// startHosts is like start, but does not run init or join.
-func startHosts(t *testing.T, cfg cluster.Config) world {
+// startHosts is like startCluster, but does not run init or join.
+func startHosts(t *testing.T, cfg cluster.Config) testEnv {
 	t.Helper()
 	needRoot(t)
 	c, err := cluster.NewHosts(t.Context(), t.Name(), cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := world{c, t, newJudges()}
+	env := testEnv{c, t, newFinalChecks()}
 	t.Cleanup(func() {
-		w.judge()
-		w.leave()
-		w.logs()
+		env.runFinalChecks()
+		env.leaveAll()
+		env.dumpLogsOnFailure()
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
 	})
-	w.recordInventory()
-	return w
+	env.recordInventory()
+	return env
 }
 
 func needRoot(t *testing.T) {
@@ -83,136 +83,137 @@ func needRoot(t *testing.T) {
 	}
 }
 
-// logs prints the end of each daemon's log if the test has failed.
-func (w world) logs() {
-	if !w.t.Failed() {
+// dumpLogsOnFailure prints the end of each daemon's log if the test has failed.
+func (env testEnv) dumpLogsOnFailure() {
+	if !env.t.Failed() {
 		return
 	}
-	for _, h := range w.Hosts() {
+	for _, h := range env.Hosts() {
 		lines := strings.Split(strings.TrimSpace(h.DaemonLog()), "\n")
-		w.t.Logf("%s: end of the daemon's log:\n%s", h.Name(), strings.Join(lines[max(0, len(lines)-25):], "\n"))
+		env.t.Logf("%s: end of the daemon's log:\n%s", h.Name(), strings.Join(lines[max(0, len(lines)-25):], "\n"))
 	}
 }
 
-// idle holds a shared cluster that no test is using. At most one is kept, because even idle
+// idleCluster holds a shared cluster that no test is using. At most one is kept, because even idle
 // managers use CPU.
-var idle atomic.Pointer[cluster.Cluster]
+var idleCluster atomic.Pointer[cluster.Cluster]
 
-// common returns a cluster of three managers and two workers. The test must leave it unchanged, so
-// that another test can reuse it.
-func common(t *testing.T) world {
+// sharedCluster returns a cluster of three managers and two workers. The test must leave it
+// unchanged, so that another test can reuse it.
+func sharedCluster(t *testing.T) testEnv {
 	t.Helper()
 	needRoot(t)
-	c := idle.Swap(nil)
+	c := idleCluster.Swap(nil)
 	if c == nil {
 		var err error
 		if c, err = cluster.New(context.Background(), "common", cluster.Config{Managers: 3, Workers: 2}); err != nil {
 			t.Fatal("failed to start the shared cluster:", err)
 		}
 	}
-	w := world{c, t, newJudges()}
+	env := testEnv{c, t, newFinalChecks()}
 	t.Cleanup(func() {
-		w.judge()
-		w.logs()
-		if !t.Failed() && idle.CompareAndSwap(nil, c) {
+		env.runFinalChecks()
+		env.dumpLogsOnFailure()
+		if !t.Failed() && idleCluster.CompareAndSwap(nil, c) {
 			return
 		}
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
 	})
-	return w
+	return env
 }
 
-// ok runs heddle on a host and returns its output. The command must succeed.
-func (w world) ok(h *lab.Host, args ...string) string {
-	w.t.Helper()
-	out, err := w.Do(w.t.Context(), h, args...)
+// heddle runs the CLI on a host and returns its output. The command must succeed.
+func (env testEnv) heddle(h *lab.Host, args ...string) string {
+	env.t.Helper()
+	out, err := env.Do(env.t.Context(), h, args...)
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	return out
 }
 
-// decode is like ok, but decodes the JSON output into v.
-func (w world) decode(h *lab.Host, v any, args ...string) {
-	w.t.Helper()
-	if err := w.JSON(w.t.Context(), h, v, args...); err != nil {
-		w.t.Fatal(err)
+// heddleJSON is like heddle, but decodes the JSON output into v.
+func (env testEnv) heddleJSON(h *lab.Host, v any, args ...string) {
+	env.t.Helper()
+	if err := env.JSON(env.t.Context(), h, v, args...); err != nil {
+		env.t.Fatal(err)
 	}
 }
 
-// refused runs heddle on a host and expects it to exit with code and a one-line error. The error
-// must match every regular expression in words, ignoring case.
-func (w world) refused(h *lab.Host, code int, words []string, args ...string) {
-	w.t.Helper()
-	_, err := w.Do(w.t.Context(), h, args...)
-	w.isRefusal(err, code, words)
+// heddleFails runs heddle on a host and expects it to exit with code and a one-line error. The
+// error must match every regular expression in patterns, ignoring case.
+func (env testEnv) heddleFails(h *lab.Host, code int, patterns []string, args ...string) {
+	env.t.Helper()
+	_, err := env.Do(env.t.Context(), h, args...)
+	env.checkFailure(err, code, patterns)
 }
 
-func (w world) isRefusal(err error, code int, words []string) {
-	w.t.Helper()
+// checkFailure checks the error of a command in the same way as heddleFails.
+func (env testEnv) checkFailure(err error, code int, patterns []string) {
+	env.t.Helper()
 	e, ok := errors.AsType[*lab.ExitError](err)
 	if !ok {
-		w.t.Errorf("got %v, want a non-zero exit code", err)
+		env.t.Errorf("got %v, want a non-zero exit code", err)
 		return
 	}
 	if e.Code != code {
-		w.t.Errorf("%v: exit code = %d, want %d", e.Args, e.Code, code)
+		env.t.Errorf("%v: exit code = %d, want %d", e.Args, e.Code, code)
 	}
 	lines := strings.Split(strings.TrimSuffix(e.Stderr, "\n"), "\n")
 	lines = slices.DeleteFunc(lines, func(l string) bool { return strings.HasPrefix(l, "waiting for ") }) // older versions print progress even without a terminal
 	if len(lines) != 1 {
-		w.t.Errorf("%v: the error has %d lines, want one:\n%s", e.Args, len(lines), e.Stderr)
+		env.t.Errorf("%v: the error has %d lines, want one:\n%s", e.Args, len(lines), e.Stderr)
 	}
-	for _, word := range words {
-		if !regexp.MustCompile("(?i)" + word).MatchString(e.Stderr) {
-			w.t.Errorf("%v: the error does not match %q: %s", e.Args, word, e.Stderr)
+	for _, pattern := range patterns {
+		if !regexp.MustCompile("(?i)" + pattern).MatchString(e.Stderr) {
+			env.t.Errorf("%v: the error does not match %q: %s", e.Args, pattern, e.Stderr)
 		}
 	}
 }
 
-// network creates a network that is removed when the test ends, and returns its name.
-func (w world) network(h *lab.Host, flags ...string) string {
-	w.t.Helper()
-	name := strings.ToLower(regexp.MustCompile("[^a-zA-Z0-9]+").ReplaceAllString(w.t.Name(), "-"))
+// createNetwork creates a network that is removed when the test ends, and returns its name.
+func (env testEnv) createNetwork(h *lab.Host, flags ...string) string {
+	env.t.Helper()
+	name := strings.ToLower(regexp.MustCompile("[^a-zA-Z0-9]+").ReplaceAllString(env.t.Name(), "-"))
 	name = name[max(0, len(name)-50):] + fmt.Sprint(time.Now().UnixNano()%1e6)
 	name = strings.TrimLeft(name, "-")
-	w.ok(h, append([]string{"network", "create", name}, flags...)...)
-	w.t.Cleanup(func() {
-		w.judge()
+	env.heddle(h, append([]string{"network", "create", name}, flags...)...)
+	env.t.Cleanup(func() {
+		env.runFinalChecks()
 		err := eventually(context.Background(), testenv.Timeout, func(ctx context.Context) error {
-			_, err := w.Do(ctx, h, "network", "rm", name)
+			_, err := env.Do(ctx, h, "network", "rm", name)
 			return err
 		})
-		if err != nil && !w.t.Failed() {
-			w.t.Error(err)
+		if err != nil && !env.t.Failed() {
+			env.t.Error(err)
 		}
 	})
 	return name
 }
 
 // attach attaches a workload that is detached when the test ends.
-func (w world) attach(h *lab.Host, name, network string, flags ...string) cluster.Endpoint {
-	w.t.Helper()
-	w.ok(h, append([]string{"attach", name, "--network", network}, flags...)...)
-	w.t.Cleanup(func() {
-		w.judge()
-		_, _ = w.Do(context.Background(), h, "detach", name)
+func (env testEnv) attach(h *lab.Host, name, network string, flags ...string) cluster.Endpoint {
+	env.t.Helper()
+	env.heddle(h, append([]string{"attach", name, "--network", network}, flags...)...)
+	env.t.Cleanup(func() {
+		env.runFinalChecks()
+		_, _ = env.Do(context.Background(), h, "detach", name)
 	})
-	e := w.endpoint(h, name)
+	e := env.endpoint(h, name)
 	if e.Name == "" {
-		w.t.Fatalf("%s does not list %s after attaching it", h.Name(), name)
+		env.t.Fatalf("%s does not list %s after attaching it", h.Name(), name)
 	}
 	return e
 }
 
 // endpoint returns the endpoint of a workload on h, or the zero Endpoint if there is none.
-func (w world) endpoint(h *lab.Host, name string) cluster.Endpoint {
-	w.t.Helper()
+func (env testEnv) endpoint(h *lab.Host, name string) cluster.Endpoint {
+	env.t.Helper()
 	var rows []cluster.Endpoint
-	if err := cluster.Daemon(h).Get(w.t.Context(), "/v1/endpoints?local=1", &rows); err != nil {
-		w.t.Fatal(err)
+	if err := cluster.Daemon(h).Get(env.t.Context(), "/v1/endpoints?local=1", &rows); err != nil {
+		env.t.Fatal(err)
 	}
 	for _, r := range rows {
 		if r.Name == name {
@@ -222,32 +223,33 @@ func (w world) endpoint(h *lab.Host, name string) cluster.Endpoint {
 	return cluster.Endpoint{}
 }
 
-// in wraps a command so that it runs in a workload's network namespace.
-func in(workload string, args []string) []string {
+// inNetns wraps a command so that it runs in a workload's network namespace.
+func inNetns(workload string, args []string) []string {
 	return append([]string{"ip", "netns", "exec", workload}, args...)
 }
 
 // ping sends one echo request from a workload to each address. The replies must arrive within a
 // second.
-func (w world) ping(h *lab.Host, workload string, to ...netip.Addr) error {
+func (env testEnv) ping(h *lab.Host, workload string, to ...netip.Addr) error {
 	args := []string{}
 	for _, a := range to {
 		args = append(args, a.String())
 	}
-	return h.Run(w.t.Context(), in(workload, probe.Args("ping", args...))...)
+	return h.Run(env.t.Context(), inNetns(workload, probe.Args("ping", args...))...)
 }
 
-// reaches fails the test unless the first ping to each of the endpoint's addresses gets a reply.
-func (w world) reaches(h *lab.Host, workload string, to cluster.Endpoint) {
-	w.t.Helper()
-	for _, a := range addrs(to) {
-		if err := w.ping(h, workload, a); err != nil {
-			w.t.Errorf("%s cannot reach %s: %v", workload, to.Name, err)
+// checkReachable fails the test unless the first ping to each of the endpoint's addresses gets a
+// reply.
+func (env testEnv) checkReachable(h *lab.Host, workload string, to cluster.Endpoint) {
+	env.t.Helper()
+	for _, a := range endpointAddrs(to) {
+		if err := env.ping(h, workload, a); err != nil {
+			env.t.Errorf("%s cannot reach %s: %v", workload, to.Name, err)
 		}
 	}
 }
 
-func addrs(e cluster.Endpoint) (out []netip.Addr) {
+func endpointAddrs(e cluster.Endpoint) (out []netip.Addr) {
 	for _, p := range []netip.Prefix{e.IPv4, e.IPv6} {
 		if p.IsValid() {
 			out = append(out, p.Addr())
@@ -256,11 +258,11 @@ func addrs(e cluster.Endpoint) (out []netip.Addr) {
 	return out
 }
 
-// soon retries step and fails the test unless it succeeds within d.
-func (w world) soon(d time.Duration, what string, step func(context.Context) error) {
-	w.t.Helper()
-	if err := eventually(w.t.Context(), d, step); err != nil {
-		w.t.Errorf("%s: %v", what, err)
+// waitFor retries step and fails the test unless it succeeds within d.
+func (env testEnv) waitFor(d time.Duration, what string, step func(context.Context) error) {
+	env.t.Helper()
+	if err := eventually(env.t.Context(), d, step); err != nil {
+		env.t.Errorf("%s: %v", what, err)
 	}
 }
 
@@ -268,46 +270,46 @@ func (w world) soon(d time.Duration, what string, step func(context.Context) err
 // for as long as the attempt took, so that polling does not starve other tests of CPU.
 func eventually(ctx context.Context, d time.Duration, step func(context.Context) error) error {
 	return cluster.Eventually(ctx, d, func(ctx context.Context) error {
-		begun := time.Now()
+		start := time.Now()
 		err := step(ctx)
 		if err != nil {
-			time.Sleep(min(time.Since(begun), d/20))
+			time.Sleep(min(time.Since(start), d/20))
 		}
 		return err
 	})
 }
 
-// stream pings from a workload every 10 ms. The returned function stops it and fails the test, with
-// the times of the losses, if any ping was lost.
-func (w world) stream(h *lab.Host, workload string, to ...netip.Addr) func() {
-	w.t.Helper()
-	return w.streamBy(h, 10*time.Millisecond, to, func(args []string) []string { return in(workload, args) })
+// startPing pings from a workload every 10 ms. The returned function stops it and fails the test,
+// with the times of the losses, if any ping was lost.
+func (env testEnv) startPing(h *lab.Host, workload string, to ...netip.Addr) func() {
+	env.t.Helper()
+	return env.startPingWith(h, 10*time.Millisecond, to, func(args []string) []string { return inNetns(workload, args) })
 }
 
-// streamBy is like stream, with a custom interval and command wrapper.
-func (w world) streamBy(h *lab.Host, every time.Duration, to []netip.Addr, in func(args []string) []string) func() {
-	w.t.Helper()
-	errs, err := os.CreateTemp(w.t.TempDir(), "ping")
+// startPingWith is like startPing, with a custom interval and command wrapper.
+func (env testEnv) startPingWith(h *lab.Host, every time.Duration, to []netip.Addr, wrap func(args []string) []string) func() {
+	env.t.Helper()
+	errs, err := os.CreateTemp(env.t.TempDir(), "ping")
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	args := []string{"-c", "0", "-i", every.String()}
 	for _, a := range to {
 		args = append(args, a.String())
 	}
-	p, err := h.Start(lab.Command{Args: in(probe.Args("ping", args...)), Stdout: errs, Stderr: errs})
+	p, err := h.Start(lab.Command{Args: wrap(probe.Args("ping", args...)), Stdout: errs, Stderr: errs})
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	return func() {
-		w.t.Helper()
+		env.t.Helper()
 		_ = p.Signal(2)
-		err := p.Wait(w.t.Context())
+		err := p.Wait(env.t.Context())
 		b, _ := os.ReadFile(errs.Name())
 		if output := strings.TrimSpace(string(b)); err != nil {
-			w.t.Errorf("traffic to %s was lost: %s", to, output)
+			env.t.Errorf("traffic to %s was lost: %s", to, output)
 		} else {
-			w.t.Log(output)
+			env.t.Log(output)
 		}
 	}
 }

@@ -17,14 +17,14 @@ import (
 // recreated. Drivers that this machine's kernel may lack are tested in QEMU.
 func TestEachDriverWithEachFamily(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 1, Lab: lab.Config{IPv6: true}})
-	h := w.alone(1)
+	env := startHosts(t, cluster.Config{Managers: 1, Lab: lab.Config{IPv6: true}})
+	h := env.standaloneHost(1)
 	m := matrix.New(h, probe.Args("")[0], matrix.Drivers, matrix.Families)
 	for _, step := range []struct {
 		what string
 		do   func() error
 	}{
-		{"wire", func() error { return m.Wire(t.Context()) }},
+		{"create the parent interfaces", func() error { return m.CreateParents(t.Context()) }},
 		{"attach", func() error { return m.Attach(t.Context()) }},
 		{"", nil},
 		{"drift", func() error { return m.Drift(t.Context()) }},
@@ -33,14 +33,14 @@ func TestEachDriverWithEachFamily(t *testing.T) {
 		{"", nil},
 		{"start the daemon", func() error { return h.StartDaemon() }},
 		{"", nil},
-		{"remove the parent interfaces", func() error { return m.Unwire(t.Context()) }},
-		{"restore the parent interfaces", func() error { return m.Wire(t.Context()) }},
+		{"remove the parent interfaces", func() error { return m.RemoveParents(t.Context()) }},
+		{"restore the parent interfaces", func() error { return m.CreateParents(t.Context()) }},
 		{"", nil},
 		{"detach", func() error { return m.Detach(t.Context()) }},
-		{"unwire", func() error { return m.Unwire(t.Context()) }},
+		{"clean up the parent interfaces", func() error { return m.RemoveParents(t.Context()) }},
 	} {
 		if step.do == nil {
-			w.soon(30*time.Second, "connectivity is as expected", m.Check)
+			env.waitFor(30*time.Second, "connectivity is as expected", m.Check)
 			continue
 		}
 		if err := step.do(); err != nil {

@@ -17,84 +17,84 @@ import (
 
 func TestTokens(t *testing.T) {
 	t.Parallel() // mostly idle
-	w := startHosts(t, cluster.Config{Managers: 1, Spare: 2})
-	h, a, b := w.Host(1), w.Host(2), w.Host(3)
+	env := startHosts(t, cluster.Config{Managers: 1, Spare: 2})
+	h, a, b := env.Host(1), env.Host(2), env.Host(3)
 	addr := h.Addr().String()
-	join := w.ok(h, "init", "--advertise-addr", addr)
+	join := env.heddle(h, "init", "--advertise-addr", addr)
 	if !strings.Contains(join, "heddle join "+addr+" --token HDL1-") {
 		t.Errorf("init did not print a join command: %s", join)
 	}
-	good := w.ok(h, "token", "create", "worker", "-q")
-	w.refused(a, 1, []string{"token"}, "join", addr, "--token", "HDL1-nonsense")
+	good := env.heddle(h, "token", "create", "worker", "-q")
+	env.heddleFails(a, 1, []string{"token"}, "join", addr, "--token", "HDL1-nonsense")
 	last := good[len(good)-1]
 	other := byte('A')
 	if last == 'A' || last == 'a' {
 		other = 'B'
 	}
-	w.refused(a, 1, []string{"token"}, "join", addr, "--token", good[:len(good)-1]+string(other))
+	env.heddleFails(a, 1, []string{"token"}, "join", addr, "--token", good[:len(good)-1]+string(other))
 
-	expired := w.ok(h, "token", "create", "worker", "-q", "--ttl", "1s")
+	expired := env.heddle(h, "token", "create", "worker", "-q", "--ttl", "1s")
 	<-time.After(1100 * time.Millisecond) // let the token expire
-	w.refused(a, 1, []string{"token", "expired", "token create"}, "join", addr, "--token", expired)
+	env.heddleFails(a, 1, []string{"token", "expired", "token create"}, "join", addr, "--token", expired)
 
-	once := w.ok(h, "token", "create", "worker", "-q", "--uses", "1")
-	w.ok(a, "join", addr, "--token", once)
-	w.refused(b, 1, []string{"token", "used", "token create"}, "join", addr, "--token", once)
+	singleUse := env.heddle(h, "token", "create", "worker", "-q", "--uses", "1")
+	env.heddle(a, "join", addr, "--token", singleUse)
+	env.heddleFails(b, 1, []string{"token", "used", "token create"}, "join", addr, "--token", singleUse)
 
 	var rows []struct{ ID, Role string }
-	w.decode(h, &rows, "token", "ls", "--format", "json")
-	if out := w.ok(h, "token", "ls", "--no-trunc"); strings.Contains(out, good) {
+	env.heddleJSON(h, &rows, "token", "ls", "--format", "json")
+	if out := env.heddle(h, "token", "ls", "--no-trunc"); strings.Contains(out, good) {
 		t.Error("token ls shows a secret")
 	}
 	for _, r := range rows {
-		w.ok(h, "token", "revoke", r.ID)
+		env.heddle(h, "token", "revoke", r.ID)
 	}
-	w.refused(b, 1, []string{"token", "revoked|unknown|not valid"}, "join", addr, "--token", good)
-	for _, h := range w.Hosts() {
+	env.heddleFails(b, 1, []string{"token", "revoked|unknown|not valid"}, "join", addr, "--token", good)
+	for _, h := range env.Hosts() {
 		if strings.Contains(h.DaemonLog(), "HDL1-") {
 			t.Errorf("%s has logged a token", h.Name())
 		}
 	}
-	if out := w.ok(b, "status"); strings.Contains(strings.ToLower(out), "worker") {
+	if out := env.heddle(b, "status"); strings.Contains(strings.ToLower(out), "worker") {
 		t.Errorf("the status of a rejected host shows it as a worker: %s", out)
 	}
 }
 
 func TestJoinRejectsOtherClustersToken(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 2, Spare: 1})
-	for _, h := range w.Managers() {
-		w.ok(h, "init", "--advertise-addr", h.Addr().String())
+	env := startHosts(t, cluster.Config{Managers: 2, Spare: 1})
+	for _, h := range env.Managers() {
+		env.heddle(h, "init", "--advertise-addr", h.Addr().String())
 	}
-	token := w.ok(w.Host(1), "token", "create", "worker", "-q")
-	w.refused(w.Host(3), 1, []string{"another cluster|other cluster"}, "join", w.Host(2).Addr().String(), "--token", token)
+	token := env.heddle(env.Host(1), "token", "create", "worker", "-q")
+	env.heddleFails(env.Host(3), 1, []string{"another cluster|other cluster"}, "join", env.Host(2).Addr().String(), "--token", token)
 }
 
 func TestJoinReportsUnreachableManager(t *testing.T) {
 	t.Parallel() // mostly idle
-	w := startHosts(t, cluster.Config{Managers: 1, Spare: 1})
-	w.ok(w.Host(1), "init", "--advertise-addr", w.Host(1).Addr().String())
-	token := w.ok(w.Host(1), "token", "create", "worker", "-q")
-	w.refused(w.Host(2), 1, []string{"192.168.77.99"}, "join", "192.168.77.99", "--token", token)
-	if err := w.Partition(w.Hosts()[:1], w.Hosts()[1:]); err != nil {
+	env := startHosts(t, cluster.Config{Managers: 1, Spare: 1})
+	env.heddle(env.Host(1), "init", "--advertise-addr", env.Host(1).Addr().String())
+	token := env.heddle(env.Host(1), "token", "create", "worker", "-q")
+	env.heddleFails(env.Host(2), 1, []string{"192.168.77.99"}, "join", "192.168.77.99", "--token", token)
+	if err := env.Partition(env.Hosts()[:1], env.Hosts()[1:]); err != nil {
 		t.Fatal(err)
 	}
-	w.refused(w.Host(2), 1, []string{"192.168.77.1", "5377"}, "join", "192.168.77.1", "--token", token)
-	if err := w.Heal(); err != nil {
+	env.heddleFails(env.Host(2), 1, []string{"192.168.77.1", "5377"}, "join", "192.168.77.1", "--token", token)
+	if err := env.Heal(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "join succeeds after the partition heals", func(ctx context.Context) error {
-		_, err := w.Do(ctx, w.Host(2), "join", "192.168.77.1", "--token", token)
+	env.waitFor(testenv.Timeout, "join succeeds after the partition heals", func(ctx context.Context) error {
+		_, err := env.Do(ctx, env.Host(2), "join", "192.168.77.1", "--token", token)
 		return err
 	})
 }
 
 func TestInitRejectsAmbiguousAddress(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 1})
-	h := w.Host(1)
-	w.sh(h, "ip addr add 172.20.0.7/24 dev eth0")
-	_, err := w.Do(t.Context(), h, "init")
+	env := startHosts(t, cluster.Config{Managers: 1})
+	h := env.Host(1)
+	env.sh(h, "ip addr add 172.20.0.7/24 dev eth0")
+	_, err := env.Do(t.Context(), h, "init")
 	e, ok := err.(*lab.ExitError)
 	if !ok {
 		t.Fatalf("init did not reject the ambiguous address: %v", err)
@@ -104,44 +104,44 @@ func TestInitRejectsAmbiguousAddress(t *testing.T) {
 			t.Errorf("the error does not suggest %q: %s", want, e.Stderr)
 		}
 	}
-	w.ok(h, "init", "--advertise-addr", "192.168.77.1")
+	env.heddle(h, "init", "--advertise-addr", "192.168.77.1")
 }
 
 func TestInitDetectsAddress(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 1})
-	if out := w.ok(w.Host(1), "init"); !strings.Contains(out, "heddle join 192.168.77.1 ") {
+	env := startHosts(t, cluster.Config{Managers: 1})
+	if out := env.heddle(env.Host(1), "init"); !strings.Contains(out, "heddle join 192.168.77.1 ") {
 		t.Errorf("init printed %s", out)
 	}
 }
 
 func TestNodeLifecycle(t *testing.T) {
 	t.Parallel() // mostly idle
-	w := start(t, cluster.Config{Managers: 3, Workers: 2})
-	m, leaver, lost := w.Host(1), w.Host(4), w.Host(5)
-	net := w.network(m)
-	w.attach(leaver, "here", net)
-	gone := w.attach(lost, "there", net)
-	w.attach(m, "observer", net)
+	env := startCluster(t, cluster.Config{Managers: 3, Workers: 2})
+	m, leaver, lost := env.Host(1), env.Host(4), env.Host(5)
+	net := env.createNetwork(m)
+	env.attach(leaver, "here", net)
+	gone := env.attach(lost, "there", net)
+	env.attach(m, "observer", net)
 
-	w.refused(leaver, 1, []string{"here", "--force|detach"}, "leave")
-	w.ok(leaver, "detach", "here")
-	w.ok(leaver, "leave")
-	w.nodes(m, 4)
+	env.heddleFails(leaver, 1, []string{"here", "--force|detach"}, "leave")
+	env.heddle(leaver, "detach", "here")
+	env.heddle(leaver, "leave")
+	env.awaitNodeCount(m, 4)
 	if out, _ := leaver.Output(t.Context(), "ip", "netns", "list"); strings.Contains(out, "heddle-") {
 		t.Errorf("namespaces remain after leave: %s", out)
 	}
-	w.refused(leaver, 1, []string{"not in a cluster"}, "node", "ls")
+	env.heddleFails(leaver, 1, []string{"not in a cluster"}, "node", "ls")
 
 	if err := lost.KillDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "the killed node is removed", func(ctx context.Context) error {
-		_, err := w.Do(ctx, m, "node", "rm", lost.Name())
+	env.waitFor(testenv.Timeout, "the killed node is removed", func(ctx context.Context) error {
+		_, err := env.Do(ctx, m, "node", "rm", lost.Name())
 		return err
 	})
-	w.nodes(m, 3)
-	w.soon(testenv.Timeout, "the removed node's FDB entries are deleted", func(ctx context.Context) error {
+	env.awaitNodeCount(m, 3)
+	env.waitFor(testenv.Timeout, "the removed node's FDB entries are deleted", func(ctx context.Context) error {
 		out, err := m.Output(ctx, "sh", "-c", "for n in $(ls /run/netns | grep heddle-); do ip netns exec $n bridge fdb show; done")
 		if err == nil && strings.Contains(out, gone.MAC) {
 			err = fmt.Errorf("%s", out)
@@ -149,72 +149,72 @@ func TestNodeLifecycle(t *testing.T) {
 		return err
 	})
 
-	w.ok(m, "node", "demote", "n3")
-	w.role(m, "n3", "worker")
-	w.ok(m, "node", "promote", "n3")
-	w.role(m, "n3", "manager")
-	token := w.ok(m, "token", "create", "worker", "-q")
-	w.ok(leaver, "join", m.Addr().String(), "--token", token)
-	w.nodes(m, 4)
-	e := w.attach(leaver, "back", net)
-	w.reaches(m, "observer", e)
+	env.heddle(m, "node", "demote", "n3")
+	env.awaitRole(m, "n3", "worker")
+	env.heddle(m, "node", "promote", "n3")
+	env.awaitRole(m, "n3", "manager")
+	token := env.heddle(m, "token", "create", "worker", "-q")
+	env.heddle(leaver, "join", m.Addr().String(), "--token", token)
+	env.awaitNodeCount(m, 4)
+	e := env.attach(leaver, "back", net)
+	env.checkReachable(m, "observer", e)
 }
 
 // A running node that is forcibly removed tears down its overlays, even if its daemon is killed
 // first. The daemon starts again, and the node can leave and rejoin.
 func TestRemovedNodeCanRejoin(t *testing.T) {
 	t.Parallel() // mostly idle
-	w := start(t, cluster.Config{Managers: 1, Workers: 1})
-	m, out := w.Host(1), w.Host(2)
-	net := w.network(m)
-	w.attach(m, "observer", net)
-	w.attach(out, "there", net)
-	w.ok(m, "node", "rm", "--force", out.Name())
-	w.soon(testenv.Timeout, "the node learns of its removal", func(ctx context.Context) error {
-		s, err := w.Do(ctx, out, "status")
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	m, removed := env.Host(1), env.Host(2)
+	net := env.createNetwork(m)
+	env.attach(m, "observer", net)
+	env.attach(removed, "there", net)
+	env.heddle(m, "node", "rm", "--force", removed.Name())
+	env.waitFor(testenv.Timeout, "the node learns of its removal", func(ctx context.Context) error {
+		s, err := env.Do(ctx, removed, "status")
 		if err == nil && !strings.Contains(s, "was removed") {
 			err = fmt.Errorf("%s", s)
 		}
 		return err
 	})
-	if err := out.StopDaemon(); err != nil { // the removal has been saved by now
+	if err := removed.StopDaemon(); err != nil { // the removal has been saved by now
 		t.Fatal(err)
 	}
-	w.sh(out, "ip netns add heddle-left && ip -n heddle-left link set lo alias heddle:left") // simulate an interrupted teardown
-	if err := out.StartDaemon(); err != nil {
+	env.sh(removed, "ip netns add heddle-left && ip -n heddle-left link set lo alias heddle:left") // simulate an interrupted teardown
+	if err := removed.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.refused(out, 1, []string{"was removed", "leave --force"}, "network", "ls")
-	w.refused(out, 1, []string{"was removed", "leave --force"}, "init")
-	if s := w.ok(out, "status"); !strings.Contains(s, "was removed") || !strings.Contains(s, "leave --force") {
+	env.heddleFails(removed, 1, []string{"was removed", "leave --force"}, "network", "ls")
+	env.heddleFails(removed, 1, []string{"was removed", "leave --force"}, "init")
+	if s := env.heddle(removed, "status"); !strings.Contains(s, "was removed") || !strings.Contains(s, "leave --force") {
 		t.Errorf("status does not explain the removal: %s", s)
 	}
-	w.soon(testenv.Timeout, "the overlays are removed", func(ctx context.Context) error {
-		return out.Run(ctx, "sh", "-c", "! ls /run/netns | grep heddle-")
+	env.waitFor(testenv.Timeout, "the overlays are removed", func(ctx context.Context) error {
+		return removed.Run(ctx, "sh", "-c", "! ls /run/netns | grep heddle-")
 	})
-	w.ok(out, "leave", "--force")
-	w.ok(out, "join", m.Addr().String(), "--token", w.ok(m, "token", "create", "worker", "-q"))
-	w.reaches(m, "observer", w.attach(out, "back", net))
+	env.heddle(removed, "leave", "--force")
+	env.heddle(removed, "join", m.Addr().String(), "--token", env.heddle(m, "token", "create", "worker", "-q"))
+	env.checkReachable(m, "observer", env.attach(removed, "back", net))
 }
 
 // A promoted node that cannot reach a manager keeps retrying to get its new certificate. In an idle
 // cluster, no state change would trigger another attempt.
 func TestPromotionRetriesUnreachableManagers(t *testing.T) {
 	t.Parallel() // mostly idle
-	w := start(t, cluster.Config{Managers: 1, Workers: 1})
-	m, b := w.Host(1), w.Host(2)
-	w.sh(b, `nft 'add table inet silent; add chain inet silent out { type filter hook output priority 0; }; add rule inet silent out tcp dport 5377 ct state new drop'`)
-	w.ok(m, "node", "promote", b.Name())
-	w.soon(testenv.Timeout, "the first attempt fails", func(context.Context) error {
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	m, b := env.Host(1), env.Host(2)
+	env.sh(b, `nft 'add table inet silent; add chain inet silent out { type filter hook output priority 0; }; add rule inet silent out tcp dport 5377 ct state new drop'`)
+	env.heddle(m, "node", "promote", b.Name())
+	env.waitFor(testenv.Timeout, "the first attempt fails", func(context.Context) error {
 		if !strings.Contains(b.DaemonLog(), "failed to get a certificate for the new role") {
 			return errors.New("not yet")
 		}
 		return nil
 	})
-	w.sh(b, "nft delete table inet silent")
-	w.soon(testenv.Timeout, "the node is a reachable manager", func(ctx context.Context) error {
+	env.sh(b, "nft delete table inet silent")
+	env.waitFor(testenv.Timeout, "the node is a reachable manager", func(ctx context.Context) error {
 		var rows []cluster.Node
-		err := w.JSON(ctx, m, &rows, "node", "inspect", b.Name())
+		err := env.JSON(ctx, m, &rows, "node", "inspect", b.Name())
 		if err == nil && rows[0].ManagerStatus != "Reachable" {
 			err = fmt.Errorf("%+v", rows)
 		}
@@ -224,17 +224,17 @@ func TestPromotionRetriesUnreachableManagers(t *testing.T) {
 
 func TestLastManagerCannotLeave(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1, Workers: 1})
-	w.refused(w.Host(1), 1, []string{"last manager"}, "leave")
-	w.refused(w.Host(1), 1, []string{"last manager"}, "node", "demote", "n1")
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	env.heddleFails(env.Host(1), 1, []string{"last manager"}, "leave")
+	env.heddleFails(env.Host(1), 1, []string{"last manager"}, "node", "demote", "n1")
 }
 
-// nodes waits until a host lists want nodes.
-func (w world) nodes(h *lab.Host, want int) {
-	w.t.Helper()
-	w.soon(testenv.Timeout, "the node count", func(ctx context.Context) error {
+// awaitNodeCount waits until a host lists want nodes.
+func (env testEnv) awaitNodeCount(h *lab.Host, want int) {
+	env.t.Helper()
+	env.waitFor(testenv.Timeout, "the node count", func(ctx context.Context) error {
 		var rows []cluster.Node
-		if err := w.JSON(ctx, h, &rows, "node", "ls", "--format", "json"); err != nil {
+		if err := env.JSON(ctx, h, &rows, "node", "ls", "--format", "json"); err != nil {
 			return err
 		}
 		if len(rows) != want {
@@ -244,12 +244,13 @@ func (w world) nodes(h *lab.Host, want int) {
 	})
 }
 
-// role waits until a node has the given role, and has a manager status only if it is a manager.
-func (w world) role(ask *lab.Host, name, want string) {
-	w.t.Helper()
-	w.soon(testenv.Timeout, name+" as "+want, func(ctx context.Context) error {
+// awaitRole waits until a node has the given role, and has a manager status only if it is a
+// manager.
+func (env testEnv) awaitRole(h *lab.Host, name, want string) {
+	env.t.Helper()
+	env.waitFor(testenv.Timeout, name+" as "+want, func(ctx context.Context) error {
 		var rows []cluster.Node
-		if err := w.JSON(ctx, ask, &rows, "node", "inspect", name); err != nil {
+		if err := env.JSON(ctx, h, &rows, "node", "inspect", name); err != nil {
 			return err
 		}
 		if len(rows) != 1 || rows[0].Role != want || (want == "manager") != (rows[0].ManagerStatus != "") {

@@ -26,15 +26,15 @@ import (
 )
 
 // metrics scrapes a daemon through its socket and returns the values by series.
-func (w world) metrics(h *lab.Host) map[string]float64 {
-	w.t.Helper()
-	text := w.getFromSocket(h, "/metrics")
+func (env testEnv) metrics(h *lab.Host) map[string]float64 {
+	env.t.Helper()
+	text := env.getFromSocket(h, "/metrics")
 	all := map[string]float64{}
 	for line := range strings.Lines(text) {
 		if at := strings.LastIndexByte(line, ' '); at > 0 && line[0] != '#' {
 			v, err := strconv.ParseFloat(strings.TrimSpace(line[at:]), 64)
 			if err != nil {
-				w.t.Fatalf("%s: %v", line, err)
+				env.t.Fatalf("%s: %v", line, err)
 			}
 			all[line[:at]] = v
 		}
@@ -43,8 +43,8 @@ func (w world) metrics(h *lab.Host) map[string]float64 {
 }
 
 // getFromSocket returns the response body for a GET request to a daemon's socket.
-func (w world) getFromSocket(h *lab.Host, path string) string {
-	w.t.Helper()
+func (env testEnv) getFromSocket(h *lab.Host, path string) string {
+	env.t.Helper()
 	client := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true,
 		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -53,45 +53,45 @@ func (w world) getFromSocket(h *lab.Host, path string) string {
 	}}
 	r, err := client.Get("http://heddle" + path)
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	defer r.Body.Close()
 	var text strings.Builder
 	if _, err := bufio.NewReader(r.Body).WriteTo(&text); err != nil || r.StatusCode != http.StatusOK {
-		w.t.Fatalf("%s: %s, %v: %s", path, r.Status, err, text.String())
+		env.t.Fatalf("%s: %s, %v: %s", path, r.Status, err, text.String())
 	}
 	return text.String()
 }
 
-// measures checks the metrics and debug endpoints of a manager and a worker. Each must have a
+// checkMetrics checks the metrics and debug endpoints of a manager and a worker. Each must have a
 // workload in the networks "one" and "two", and the worker must have repaired kernel drift in one
 // of them.
-func (w world) measures(manager, worker *lab.Host) {
-	w.t.Helper()
-	before := w.metrics(worker)
+func (env testEnv) checkMetrics(manager, worker *lab.Host) {
+	env.t.Helper()
+	before := env.metrics(worker)
 	const packets, size = 5, 1000
-	to := w.endpoint(manager, "a-one").IPv4.Addr()
+	to := env.endpoint(manager, "a-one").IPv4.Addr()
 	for range packets {
-		if err := w.pingUnfragmented(worker, "b-one", size, []netip.Addr{to}); err != nil {
-			w.t.Fatal(err)
+		if err := env.pingUnfragmented(worker, "b-one", size, []netip.Addr{to}); err != nil {
+			env.t.Fatal(err)
 		}
 	}
-	now := w.metrics(worker)
+	now := env.metrics(worker)
 	for _, side := range []string{`receive_bytes_total{network="one",side="workloads"}`, `transmit_bytes_total{network="one",side="nodes"}`} {
-		grown := now["heddle_network_"+side] - before["heddle_network_"+side]
-		if grown < packets*size || grown > packets*size+2000 { // allow for headers and ARP
-			w.t.Errorf("%s increased by %v after %d packets of %d bytes", side, grown, packets, size)
+		delta := now["heddle_network_"+side] - before["heddle_network_"+side]
+		if delta < packets*size || delta > packets*size+2000 { // allow for headers and ARP
+			env.t.Errorf("%s increased by %v after %d packets of %d bytes", side, delta, packets, size)
 		}
 	}
-	lead := w.metrics(manager)
+	onManager := env.metrics(manager)
 	for series, want := range map[string]float64{
 		`heddle_endpoints{network="one",state="ready"}`: 1,
 		`heddle_peers{state="alive"}`:                   1,
 		`heddle_manager_connected`:                      1,
 		`heddle_unapplied_owners`:                       0,
 	} {
-		if now[series] != want || lead[series] != want {
-			w.t.Errorf("%s is %v on the worker and %v on the manager, want %v", series, now[series], lead[series], want)
+		if now[series] != want || onManager[series] != want {
+			env.t.Errorf("%s is %v on the worker and %v on the manager, want %v", series, now[series], onManager[series], want)
 		}
 	}
 	for series, least := range map[string]float64{
@@ -100,59 +100,59 @@ func (w world) measures(manager, worker *lab.Host) {
 		`heddle_reconcile_duration_seconds_count`: 3,
 	} {
 		if now[series] < least {
-			w.t.Errorf("%s is %v, want %v or more", series, now[series], least)
+			env.t.Errorf("%s is %v, want %v or more", series, now[series], least)
 		}
 	}
-	if lead["heddle_raft_leader"] != 1 || lead["heddle_nodes"] != 2 || lead["heddle_networks"] != 2 ||
-		lead["heddle_raft_commit_duration_seconds_count"] < 4 || lead[`heddle_network_free_addresses{network="one"}`] < 100 {
-		w.t.Errorf("unexpected manager metrics: %v", lead)
+	if onManager["heddle_raft_leader"] != 1 || onManager["heddle_nodes"] != 2 || onManager["heddle_networks"] != 2 ||
+		onManager["heddle_raft_commit_duration_seconds_count"] < 4 || onManager[`heddle_network_free_addresses{network="one"}`] < 100 {
+		env.t.Errorf("unexpected manager metrics: %v", onManager)
 	}
-	if rounds := w.getFromSocket(worker, "/debug/rounds"); !regexp.MustCompile(`(?m)^BEGAN .*\n20\S+Z +[0-9.]+m?s +`).MatchString(rounds) {
-		w.t.Errorf("unexpected list of slowest reconcile passes:\n%s", rounds)
+	if rounds := env.getFromSocket(worker, "/debug/rounds"); !regexp.MustCompile(`(?m)^BEGAN .*\n20\S+Z +[0-9.]+m?s +`).MatchString(rounds) {
+		env.t.Errorf("unexpected list of slowest reconcile passes:\n%s", rounds)
 	}
 	if err := worker.Daemon().Signal(unix.SIGUSR1); err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	dump := worker.Path("/run/heddle/goroutines.txt")
 	defer os.Remove(dump) // the daemon does not remove it
-	w.soon(testenv.Timeout, "the goroutine dump is written", func(context.Context) error {
+	env.waitFor(testenv.Timeout, "the goroutine dump is written", func(context.Context) error {
 		text, err := os.ReadFile(dump)
 		if err == nil && !strings.Contains(string(text), "reconcile.(*Loop).Run") {
 			err = fmt.Errorf("the dump starts with %.200q", text)
 		}
 		return err
 	})
-	if all := w.getFromSocket(worker, "/debug/pprof/goroutine?debug=1"); !strings.Contains(all, "reconcile") {
-		w.t.Errorf("unexpected goroutine profile: %s", fmt.Sprintf("%.300s", all))
+	if all := env.getFromSocket(worker, "/debug/pprof/goroutine?debug=1"); !strings.Contains(all, "reconcile") {
+		env.t.Errorf("unexpected goroutine profile: %s", fmt.Sprintf("%.300s", all))
 	}
 }
 
 // restartWithFlags restarts a daemon with the given flags.
-func (w world) restartWithFlags(h *lab.Host, flags ...string) {
-	w.t.Helper()
+func (env testEnv) restartWithFlags(h *lab.Host, flags ...string) {
+	env.t.Helper()
 	if err := h.StopDaemon(); err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	if err := h.StartDaemon(flags...); err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 }
 
 // Prometheus scrapes a cluster with the configuration in deploy/. The alert rules evaluate, and the
 // Grafana dashboard's queries return data.
 func TestPrometheusScrapesCluster(t *testing.T) {
-	w := start(t, cluster.Config{Managers: 1, Workers: 1})
-	a, b := w.Host(1), w.Host(2)
-	w.ok(a, "network", "create", "net")
-	w.ok(a, "service", "create", "web", "--network", "net", "--selector", "app=web")
-	w.attach(a, "a", "net", "--label", "app=web")
-	w.attach(b, "b", "net")
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	a, b := env.Host(1), env.Host(2)
+	env.heddle(a, "network", "create", "net")
+	env.heddle(a, "service", "create", "web", "--network", "net", "--selector", "app=web")
+	env.attach(a, "a", "net", "--label", "app=web")
+	env.attach(b, "b", "net")
 	hosts, dir, targets := []*lab.Host{a, b}, t.TempDir(), ""
 	for _, h := range hosts {
 		at := h.Addr().String() + ":5380"
 		targets += "\n          - " + at
-		w.restartWithFlags(h, "--metrics-address", at)
-		defer w.restartWithFlags(h) // otherwise the leak check would find the open port
+		env.restartWithFlags(h, "--metrics-address", at)
+		defer env.restartWithFlags(h) // otherwise the leak check would find the open port
 	}
 	const config = "../deploy/prometheus/prometheus.yml"
 	text, err := os.ReadFile(config)
@@ -179,7 +179,7 @@ func TestPrometheusScrapesCluster(t *testing.T) {
 	defer func() { p.Kill(); <-p.Done() }()
 	// ask sends all requests with one curl process, because starting it takes longer than a
 	// request.
-	ask := func(ctx context.Context, data any, paths ...string) error {
+	apiGet := func(ctx context.Context, data any, paths ...string) error {
 		args := []string{"curl", "-sSf"}
 		for _, p := range paths {
 			args = append(args, "http://"+at+"/api/v1/"+p)
@@ -195,8 +195,8 @@ func TestPrometheusScrapesCluster(t *testing.T) {
 	var answers []struct {
 		Data struct{ Result []struct{ Value [2]any } }
 	}
-	w.soon(testenv.Timeout, "Prometheus has scraped both daemons twice", func(ctx context.Context) error {
-		err := ask(ctx, &answers, query(`count(count_over_time(heddle_manager_connected[1m]) > 1)`))
+	env.waitFor(testenv.Timeout, "Prometheus has scraped both daemons twice", func(ctx context.Context) error {
+		err := apiGet(ctx, &answers, query(`count(count_over_time(heddle_manager_connected[1m]) > 1)`))
 		if err == nil && (len(answers[0].Data.Result) != 1 || answers[0].Data.Result[0].Value[1] != "2") {
 			err = fmt.Errorf("got %v", answers)
 		}
@@ -215,7 +215,7 @@ func TestPrometheusScrapesCluster(t *testing.T) {
 		q = strings.NewReplacer("$node", ".*", "$__rate_interval", "1m").Replace(q)
 		queries, paths = append(queries, q), append(paths, query(q))
 	}
-	if err := ask(t.Context(), &answers, paths...); err != nil {
+	if err := apiGet(t.Context(), &answers, paths...); err != nil {
 		t.Fatal(err)
 	}
 	for i, a := range answers {
@@ -231,7 +231,7 @@ func TestPrometheusScrapesCluster(t *testing.T) {
 			}
 		}
 	}
-	if err := ask(t.Context(), &rulesNow, "rules"); err != nil || len(rulesNow[0].Data.Groups) != 1 {
+	if err := apiGet(t.Context(), &rulesNow, "rules"); err != nil || len(rulesNow[0].Data.Groups) != 1 {
 		t.Fatalf("got rules %+v: %v", rulesNow, err)
 	}
 	for _, r := range rulesNow[0].Data.Groups[0].Rules {

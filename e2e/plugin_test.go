@@ -14,42 +14,42 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// plugin is a fake Docker network and IPAM plugin that runs on a host.
-type plugin struct {
-	world
+// fakePlugin is a fake Docker network and IPAM plugin that runs on a host.
+type fakePlugin struct {
+	testEnv
 	host    *lab.Host
 	name    string
 	process *lab.Process
-	said    *os.File
+	output  *os.File
 	seen    int // number of calls that expect has already checked
 }
 
-func (w world) plugin(h *lab.Host, name string) *plugin {
-	w.t.Helper()
-	p := &plugin{world: w, host: h, name: name}
+func (env testEnv) startPlugin(h *lab.Host, name string) *fakePlugin {
+	env.t.Helper()
+	p := &fakePlugin{testEnv: env, host: h, name: name}
 	p.start()
-	w.t.Cleanup(func() {
+	env.t.Cleanup(func() {
 		_ = p.process.Kill()
 		_ = h.Run(context.Background(), "rm", "-f", p.socket())
 	})
 	return p
 }
 
-func (p *plugin) socket() string { return "/run/docker/plugins/" + p.name + ".sock" }
+func (p *fakePlugin) socket() string { return "/run/docker/plugins/" + p.name + ".sock" }
 
 // start starts or restarts the plugin, which keeps no state across restarts.
-func (p *plugin) start() {
+func (p *fakePlugin) start() {
 	p.t.Helper()
 	p.sh(p.host, "rm -f "+p.socket())
 	var err error
-	if p.said, err = os.CreateTemp(p.t.TempDir(), p.name); err == nil {
-		p.process, err = p.host.Start(lab.Command{Args: probe.Args("driver", p.socket()), Stdout: p.said, Stderr: p.said})
+	if p.output, err = os.CreateTemp(p.t.TempDir(), p.name); err == nil {
+		p.process, err = p.host.Start(lab.Command{Args: probe.Args("driver", p.socket()), Stdout: p.output, Stderr: p.output})
 	}
 	if err != nil {
 		p.t.Fatal(err)
 	}
 	p.seen = 0
-	p.soon(testenv.Timeout, "the plugin listens", func(context.Context) error {
+	p.waitFor(testenv.Timeout, "the plugin listens", func(context.Context) error {
 		if len(p.lines()) == 0 {
 			return errors.New("not yet")
 		}
@@ -57,16 +57,16 @@ func (p *plugin) start() {
 	})
 }
 
-func (p *plugin) kill() {
+func (p *fakePlugin) kill() {
 	p.t.Helper()
 	if err := p.process.Kill(); err != nil {
 		p.t.Fatal(err)
 	}
 }
 
-func (p *plugin) lines() []string {
+func (p *fakePlugin) lines() []string {
 	p.t.Helper()
-	b, err := os.ReadFile(p.said.Name())
+	b, err := os.ReadFile(p.output.Name())
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -74,7 +74,7 @@ func (p *plugin) lines() []string {
 }
 
 // calls returns the calls that the plugin has received since it started.
-func (p *plugin) calls() (out []string) {
+func (p *fakePlugin) calls() (out []string) {
 	p.t.Helper()
 	for _, line := range p.lines() {
 		if f := strings.Fields(line); !slices.Contains([]string{"listening", "/Plugin.Activate", "GetCapabilities:"}, f[0]) {
@@ -85,7 +85,7 @@ func (p *plugin) calls() (out []string) {
 }
 
 // expect checks the calls received since the previous expect.
-func (p *plugin) expect(when string, want ...string) {
+func (p *fakePlugin) expect(when string, want ...string) {
 	p.t.Helper()
 	all := p.calls()
 	if got := all[p.seen:]; !slices.Equal(got, want) {
@@ -94,66 +94,66 @@ func (p *plugin) expect(when string, want ...string) {
 	p.seen = len(all)
 }
 
-// lentAddresses checks a network that uses an IPAM plugin: each address is requested once and
+// checkIPAMPlugin checks a network that uses an IPAM plugin: each address is requested once and
 // released afterwards.
-func (w world) lentAddresses(h *lab.Host, driver string, flags ...string) {
-	w.t.Helper()
+func (env testEnv) checkIPAMPlugin(h *lab.Host, driver string, flags ...string) {
+	env.t.Helper()
 	create := slices.Concat([]string{"network", "create", "lent", "-d", driver, "--ipam-driver", "lender"}, flags)
-	w.refused(h, 1, []string{"IPAM driver lender not found"}, create...)
-	p := w.plugin(h, "lender")
-	w.refused(h, 1, []string{"lender rejected IpamDriver.RequestPool: RequestPool is refused, as was asked"}, slices.Concat(create, []string{"--ipam-opt", "refuse=RequestPool"})...)
+	env.heddleFails(h, 1, []string{"IPAM driver lender not found"}, create...)
+	p := env.startPlugin(h, "lender")
+	env.heddleFails(h, 1, []string{"lender rejected IpamDriver.RequestPool: RequestPool is refused, as was asked"}, slices.Concat(create, []string{"--ipam-opt", "refuse=RequestPool"})...)
 	p.expect("a pool is refused", "GetDefaultAddressSpaces:", "RequestPool:")
 	if driver == "tester" {
-		w.checkIPAMRollback(h, p, create)
+		env.checkIPAMRollback(h, p, create)
 	}
-	w.ok(h, create...)
-	web, db := w.attach(h, "web", "lent"), w.attach(h, "db", "lent", "--ip", "10.76.0.77")
+	env.heddle(h, create...)
+	web, db := env.attach(h, "web", "lent"), env.attach(h, "db", "lent", "--ip", "10.76.0.77")
 	if web.IPv4.String() != "10.76.0.10/24" || db.IPv4.String() != "10.76.0.77/24" {
-		w.t.Errorf("unexpected addresses: web has %s, db has %s", web.IPv4, db.IPv4)
+		env.t.Errorf("unexpected addresses: web has %s, db has %s", web.IPv4, db.IPv4)
 	}
-	w.reaches(h, "web", db)
+	env.checkReachable(h, "web", db)
 	p.expect("two workloads", "GetDefaultAddressSpaces:", "RequestPool:", "RequestAddress:10.76.0.254/24", "RequestAddress:10.76.0.10/24", "RequestAddress:10.76.0.77/24")
-	w.refused(h, 1, []string{"already has an interface"}, "attach", "job", "--network", "lent", "--netns", "/run/netns/web", "--ifname", web.Interface)
+	env.heddleFails(h, 1, []string{"already has an interface"}, "attach", "job", "--network", "lent", "--netns", "/run/netns/web", "--ifname", web.Interface)
 	p.expect("an attach fails", "RequestAddress:10.76.0.11/24", "ReleaseAddress:10.76.0.11")
 
 	p.kill()
 	if err := errors.Join(h.KillDaemon(), h.StartDaemon()); err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
-	w.reaches(h, "web", db)
-	w.refused(h, 1, []string{"lender did not respond"}, "attach", "job", "--network", "lent")
-	w.ok(h, "detach", "db")
+	env.checkReachable(h, "web", db)
+	env.heddleFails(h, 1, []string{"lender did not respond"}, "attach", "job", "--network", "lent")
+	env.heddle(h, "detach", "db")
 	p.start()
-	if job := w.attach(h, "job", "lent"); job.IPv4.String() != "10.76.0.11/24" {
-		w.t.Errorf("job got %s from a restarted plugin that forgot that 10.76.0.10 is in use", job.IPv4)
+	if job := env.attach(h, "job", "lent"); job.IPv4.String() != "10.76.0.11/24" {
+		env.t.Errorf("job got %s from a restarted plugin that forgot that 10.76.0.10 is in use", job.IPv4)
 	}
-	w.ok(h, "detach", "job")
-	w.ok(h, "detach", "web")
+	env.heddle(h, "detach", "job")
+	env.heddle(h, "detach", "web")
 	got, want := p.calls(), []string{
 		"ReleaseAddress:10.76.0.10", "ReleaseAddress:10.76.0.11", "ReleaseAddress:10.76.0.77", "RequestAddress:10.76.0.10/24", "RequestAddress:10.76.0.11/24",
 	}
 	if slices.Sort(got); !slices.Equal(got, want) { // db's address may be released at any point
-		w.t.Errorf("after a restart, the IPAM plugin received calls %q, want %q", got, want)
+		env.t.Errorf("after a restart, the IPAM plugin received calls %q, want %q", got, want)
 	}
 	p.kill()
-	w.refused(h, 1, []string{"lender did not respond"}, "network", "rm", "lent")
+	env.heddleFails(h, 1, []string{"lender did not respond"}, "network", "rm", "lent")
 	p.start()
-	w.ok(h, "network", "rm", "lent")
+	env.heddle(h, "network", "rm", "lent")
 	p.expect("the network is removed", "ReleaseAddress:10.76.0.254", "ReleasePool:")
 	p.kill()
-	w.sh(h, "rm "+p.socket())
+	env.sh(h, "rm "+p.socket())
 }
 
 // checkIPAMRollback checks that pools and addresses are released when the network plugin rejects a
 // request.
-func (w world) checkIPAMRollback(h *lab.Host, p *plugin, create []string) {
-	w.t.Helper()
+func (env testEnv) checkIPAMRollback(h *lab.Host, p *fakePlugin, create []string) {
+	env.t.Helper()
 	pool := []string{"GetDefaultAddressSpaces:", "RequestPool:", "RequestAddress:10.76.0.254/24"}
 	back := []string{"ReleaseAddress:10.76.0.254", "ReleasePool:"}
-	w.refused(h, 1, []string{"rejected NetworkDriver.CreateNetwork"}, slices.Concat(create, []string{"-o", "refuse=CreateNetwork"})...)
+	env.heddleFails(h, 1, []string{"rejected NetworkDriver.CreateNetwork"}, slices.Concat(create, []string{"-o", "refuse=CreateNetwork"})...)
 	p.expect("CreateNetwork fails", slices.Concat(pool, back)...)
-	w.ok(h, slices.Concat(create, []string{"-o", "refuse=Join"})...)
-	w.refused(h, 1, []string{"rejected NetworkDriver.Join"}, "attach", "web", "--network", "lent")
-	w.ok(h, "network", "rm", "lent")
+	env.heddle(h, slices.Concat(create, []string{"-o", "refuse=Join"})...)
+	env.heddleFails(h, 1, []string{"rejected NetworkDriver.Join"}, "attach", "web", "--network", "lent")
+	env.heddle(h, "network", "rm", "lent")
 	p.expect("Join fails", slices.Concat(pool, []string{"RequestAddress:10.76.0.10/24", "ReleaseAddress:10.76.0.10"}, back)...)
 }

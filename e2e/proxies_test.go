@@ -22,8 +22,8 @@ import (
 	"github.com/heddle-net/heddle/e2e/probe"
 )
 
-// listings returns a guide's code blocks in the given language.
-func listings(t *testing.T, page, language string) []string {
+// codeBlocks returns a guide's code blocks in the given language.
+func codeBlocks(t *testing.T, page, language string) []string {
 	text, err := os.ReadFile("../docs/guide/" + page)
 	if err != nil {
 		t.Fatal(err)
@@ -41,41 +41,41 @@ type webProxy struct {
 	http.Client
 }
 
-func (w world) webProxy(h *lab.Host, name, language string, args ...string) *webProxy {
+func (env testEnv) startWebProxy(h *lab.Host, name, language string, args ...string) *webProxy {
 	program, err := exec.LookPath(name)
 	if err != nil { // Debian has no Traefik package, so tools/setup.sh installs it there
 		program, err = exec.LookPath("/opt/heddle-traefik/bin/" + name)
 	}
 	if err != nil && os.Getenv("CI") == "" {
-		w.t.Skip(err)
+		env.t.Skip(err)
 	}
-	w.must(err)
-	w.attach(h, name, "blue", "--label", "heddle.proxy="+name)
+	env.must(err)
+	env.attach(h, name, "blue", "--label", "heddle.proxy="+name)
 	file := "/run/proxy." + language
-	w.must(os.WriteFile(h.Path(file), []byte(listings(w.t, "web-proxies.md", language)[0]), 0o600))
-	log, err := os.CreateTemp(w.t.TempDir(), name)
-	w.must(err)
+	env.must(os.WriteFile(h.Path(file), []byte(codeBlocks(env.t, "web-proxies.md", language)[0]), 0o600))
+	log, err := os.CreateTemp(env.t.TempDir(), name)
+	env.must(err)
 	p, err := h.Start(lab.Command{
-		Args: in(name, slices.Concat([]string{program}, args, []string{file})), Stdout: log, Stderr: log,
+		Args: inNetns(name, slices.Concat([]string{program}, args, []string{file})), Stdout: log, Stderr: log,
 		Env: []string{"XDG_CONFIG_HOME=/run/proxy", "XDG_DATA_HOME=/run/proxy"},
 	})
-	w.must(err)
+	env.must(err)
 	// Without keep-alives, a detached backend is removed soonest, which is the hardest case.
-	by := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (c net.Conn, err error) {
+	transport := &http.Transport{DisableKeepAlives: true, DialContext: func(context.Context, string, string) (c net.Conn, err error) {
 		err = lab.InNetNS(h.Path("/run/netns/"+name), func() (err error) {
 			c, err = net.Dial("tcp", "127.0.0.1:80")
 			return err
 		})
 		return c, err
 	}}
-	w.t.Cleanup(func() {
+	env.t.Cleanup(func() {
 		_, _, _ = p.Kill(), p.Wait(context.Background()), h.Run(context.Background(), "rm", "-rf", file, "/run/proxy")
-		if output, _ := os.ReadFile(log.Name()); w.t.Failed() {
-			w.t.Logf("%s: %s", name, output[max(0, len(output)-1500):])
+		if output, _ := os.ReadFile(log.Name()); env.t.Failed() {
+			env.t.Logf("%s: %s", name, output[max(0, len(output)-1500):])
 		}
 		log.Close()
 	})
-	return &webProxy{name, http.Client{Transport: by, Timeout: 5 * time.Second}}
+	return &webProxy{name, http.Client{Transport: transport, Timeout: 5 * time.Second}}
 }
 
 // get returns the backend that serves a site, or the error or HTTP status.
@@ -93,10 +93,10 @@ func (p *webProxy) get(site string) string {
 	return by
 }
 
-func (w world) proxied(proxies []*webProxy, site string, want ...string) {
-	w.t.Helper()
+func (env testEnv) awaitProxyBackends(proxies []*webProxy, site string, want ...string) {
+	env.t.Helper()
 	for _, p := range proxies {
-		w.must(eventually(w.t.Context(), 30*time.Second, func(context.Context) error {
+		env.must(eventually(env.t.Context(), 30*time.Second, func(context.Context) error {
 			got := map[string]bool{}
 			for range 8 {
 				got[p.get(site)] = true
@@ -112,26 +112,26 @@ func (w world) proxied(proxies []*webProxy, site string, want ...string) {
 // Three running proxies follow a service as it is created, scaled up, scaled down and removed.
 func TestWebProxiesFollowAService(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1, Workers: 1})
-	m, h := w.Host(1), w.Host(2)
-	w.ok(m, "network", "create", "blue", "--internal", "--ipv6")
-	w.ok(m, "network", "create", "other")
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	m, h := env.Host(1), env.Host(2)
+	env.heddle(m, "network", "create", "blue", "--internal", "--ipv6")
+	env.heddle(m, "network", "create", "other")
 	all := []*webProxy{
-		w.webProxy(h, "traefik", "yaml", "--configfile"),
-		w.webProxy(h, "caddy", "caddyfile", "run", "--adapter", "caddyfile", "--config"),
-		w.webProxy(h, "haproxy", "haproxy", "-n", "100", "-f"),
+		env.startWebProxy(h, "traefik", "yaml", "--configfile"),
+		env.startWebProxy(h, "caddy", "caddyfile", "run", "--adapter", "caddyfile", "--config"),
+		env.startWebProxy(h, "haproxy", "haproxy", "-n", "100", "-f"),
 	}
 	traefik := all[:1]
 	serve := func(on *lab.Host, name, network string, flags ...string) {
-		w.attach(on, name, network, flags...)
-		w.run(on, name, probe.Args("serve", "-port", "8080", "-text", name)...)
+		env.attach(on, name, network, flags...)
+		env.startInWorkload(on, name, probe.Args("serve", "-port", "8080", "-text", name)...)
 	}
-	w.proxied(traefik, "shop", "404")
-	w.sh(m, listings(t, "web-proxies.md", "sh")[1])
-	w.ok(m, "service", "update", "shop", "--health", "tcp", "--health-timeout", "5s")
-	w.proxied(traefik, "shop", "503")
+	env.awaitProxyBackends(traefik, "shop", "404")
+	env.sh(m, codeBlocks(t, "web-proxies.md", "sh")[1])
+	env.heddle(m, "service", "update", "shop", "--health", "tcp", "--health-timeout", "5s")
+	env.awaitProxyBackends(traefik, "shop", "503")
 	serve(m, "web1", "blue", "--service", "shop")
-	w.proxied(all, "shop", "web1")
+	env.awaitProxyBackends(all, "shop", "web1")
 
 	ctx, stop := context.WithCancel(t.Context())
 	var load sync.WaitGroup
@@ -148,46 +148,46 @@ func TestWebProxiesFollowAService(t *testing.T) {
 		})
 	}
 	serve(h, "web2", "blue", "--service", "shop")
-	w.proxied(all, "shop", "web1", "web2")
-	w.ok(m, "detach", "web1", "--grace", "4s")
-	w.proxied(all, "shop", "web2")
+	env.awaitProxyBackends(all, "shop", "web1", "web2")
+	env.heddle(m, "detach", "web1", "--grace", "4s")
+	env.awaitProxyBackends(all, "shop", "web2")
 
 	blog := []string{
 		"--label", "traefik.enable=true", "--label", "traefik.http.routers.blog.rule=Host(`blog.example.com`)",
 		"--label", "traefik.http.services.blog.loadbalancer.server.port=8080",
 	}
-	options := w.everyOption(m)
+	options := env.createServicesWithAllOptions(m)
 	serve(h, "stranger", "other", blog...)
 	serve(m, "wrong", "blue", append(blog, "--label", "traefik.http.routers.blog.middleware=auth")...)
 	serve(m, "blog1", "blue", blog...)
 	serve(h, "blog2", "blue", blog...)
-	w.proxied(traefik, "blog", "blog1", "blog2")
-	if output := w.stdout(h, "ip netns exec traefik curl -s --noproxy '*' 127.0.0.12:5382/problems"); !strings.HasPrefix(output, "workload wrong has no routes") || strings.Contains(output, "\n") {
+	env.awaitProxyBackends(traefik, "blog", "blog1", "blog2")
+	if output := env.stdout(h, "ip netns exec traefik curl -s --noproxy '*' 127.0.0.12:5382/problems"); !strings.HasPrefix(output, "workload wrong has no routes") || strings.Contains(output, "\n") {
 		t.Errorf("unexpected problems: %q", output)
 	}
-	if output, err := w.get(h, "caddy", "127.0.0.12:5382/traefik"); err == nil {
+	if output, err := env.httpGet(h, "caddy", "127.0.0.12:5382/traefik"); err == nil {
 		t.Errorf("a workload other than Traefik can read its configuration: %s", output)
 	}
-	w.attach(m, "idle", "blue", "--service", "shop")
-	begin := time.Now()
-	if w.ok(m, "detach", "idle"); time.Since(begin) < 3*time.Second {
-		t.Errorf("an idle backend was removed after %s, before the proxies could notice", time.Since(begin))
+	env.attach(m, "idle", "blue", "--service", "shop")
+	start := time.Now()
+	if env.heddle(m, "detach", "idle"); time.Since(start) < 3*time.Second {
+		t.Errorf("an idle backend was removed after %s, before the proxies could notice", time.Since(start))
 	}
 	stop()
 	load.Wait()
 
-	w.ok(m, append([]string{"service", "rm", "shop"}, options...)...)
-	w.proxied(traefik, "shop", "404")
-	w.ok(m, "detach", "blog1", "--grace", "0")
-	w.ok(h, "detach", "blog2", "--grace", "0")
-	w.proxied(traefik, "blog", "404") // the last route is removed too
+	env.heddle(m, append([]string{"service", "rm", "shop"}, options...)...)
+	env.awaitProxyBackends(traefik, "shop", "404")
+	env.heddle(m, "detach", "blog1", "--grace", "0")
+	env.heddle(h, "detach", "blog2", "--grace", "0")
+	env.awaitProxyBackends(traefik, "blog", "404") // the last route is removed too
 }
 
-// everyOption creates services whose labels use every Traefik option that heddle allows. If Traefik
-// cannot parse one, it ignores all later changes.
-func (w world) everyOption(m *lab.Host) (services []string) {
+// createServicesWithAllOptions creates services whose labels use every Traefik option that heddle
+// allows. If Traefik cannot parse one, it ignores all later changes.
+func (env testEnv) createServicesWithAllOptions(m *lab.Host) (services []string) {
 	table, err := os.ReadFile("../overlay/services/traefik/options.txt")
-	w.must(err)
+	env.must(err)
 	values := map[string]string{"text": "http", "list": "a,b", "number": "2", "bool": "true", "section": "true", "time": "1m"}
 	var labels []string
 	for line := range strings.Lines(strings.NewReplacer("*", "Mine", "[]", "[0]").Replace(string(table))) {
@@ -202,7 +202,7 @@ func (w world) everyOption(m *lab.Host) (services []string) {
 	}
 	for some := range slices.Chunk(labels, 30) {
 		services = append(services, fmt.Sprint("options", len(services)))
-		w.sh(m, "set -f; heddle service create --network blue --port 80 --port 80/udp --selector traefik.enable=true --label traefik.enable=true "+services[len(services)-1]+" "+strings.Join(some, " "))
+		env.sh(m, "set -f; heddle service create --network blue --port 80 --port 80/udp --selector traefik.enable=true --label traefik.enable=true "+services[len(services)-1]+" "+strings.Join(some, " "))
 	}
 	return services
 }

@@ -17,22 +17,22 @@ import (
 	"github.com/heddle-net/heddle/internal/testenv"
 )
 
-// get fetches a page from a workload, or from the host if workload is empty.
-func (w world) get(h *lab.Host, workload, at string) (string, error) {
+// httpGet fetches a page from a workload, or from the host if workload is empty.
+func (env testEnv) httpGet(h *lab.Host, workload, at string) (string, error) {
 	args := probe.Args("fetch", "-timeout", "1s", "http://"+at+"/")
 	if workload != "" {
-		args = in(workload, args)
+		args = inNetns(workload, args)
 	}
-	output, err := h.Output(w.t.Context(), args...)
+	output, err := h.Output(env.t.Context(), args...)
 	return strings.TrimSpace(output), err
 }
 
-// answered fails the test unless the page is served by the workload named by. If asker is not
-// empty, the server must see it as the source IP.
-func (w world) answered(h *lab.Host, workload, at, by, asker string) {
-	w.t.Helper()
-	if output, err := w.get(h, workload, at); err != nil || !strings.HasPrefix(output, "from "+by+", ") || asker != "" && !strings.HasSuffix(output, " asked by "+asker) {
-		w.t.Errorf("GET http://%s from %s%s = %q, %v; want server %s and source IP %s", at, h.Name(), workload, output, err, by, asker)
+// checkHTTPResponse fails the test unless the page is served by the workload named by. If source is
+// not empty, the server must see it as the source IP.
+func (env testEnv) checkHTTPResponse(h *lab.Host, workload, at, by, source string) {
+	env.t.Helper()
+	if output, err := env.httpGet(h, workload, at); err != nil || !strings.HasPrefix(output, "from "+by+", ") || source != "" && !strings.HasSuffix(output, " asked by "+source) {
+		env.t.Errorf("GET http://%s from %s%s = %q, %v; want server %s and source IP %s", at, h.Name(), workload, output, err, by, source)
 	}
 }
 
@@ -40,32 +40,32 @@ func (w world) answered(h *lab.Host, workload, at, by, asker string) {
 // network. The error for a port conflict names the port's current owner.
 func TestPublishedPorts(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
-	m, a := w.Host(1), w.Host(2)
-	w.ok(m, "init", "--advertise-addr", m.Addr().String())
-	w.ok(a, "join", m.Addr().String(), "--token", w.ok(m, "token", "create", "worker", "-q"))
-	w.ok(m, "network", "create", "net", "--ipv6")
-	w.ok(m, "network", "create", "other", "--ipv6")
-	w.ok(m, "network", "create", "closed", "--internal")
+	env := startHosts(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
+	m, a := env.Host(1), env.Host(2)
+	env.heddle(m, "init", "--advertise-addr", m.Addr().String())
+	env.heddle(a, "join", m.Addr().String(), "--token", env.heddle(m, "token", "create", "worker", "-q"))
+	env.heddle(m, "network", "create", "net", "--ipv6")
+	env.heddle(m, "network", "create", "other", "--ipv6")
+	env.heddle(m, "network", "create", "closed", "--internal")
 
-	output := w.ok(a, "attach", "web", "--network", "net", "-p", "8080:80", "-p", "9000-9002:80-82", "-p", a.Addr().String()+":8443:80", "-p", "80",
+	output := env.heddle(a, "attach", "web", "--network", "net", "-p", "8080:80", "-p", "9000-9002:80-82", "-p", a.Addr().String()+":8443:80", "-p", "80",
 		"-p", "0.0.0.0:8090:80, [::]:8091:80", "-p", "40000-49999:80-10079")
 	if !strings.Contains(output, "30000") {
 		t.Errorf("attach did not print the allocated port: %q", output)
 	}
-	if output := w.ok(a, "endpoint", "ls", "--filter", "name=web"); !strings.Contains(output, "30000->80/tcp") {
+	if output := env.heddle(a, "endpoint", "ls", "--filter", "name=web"); !strings.Contains(output, "30000->80/tcp") {
 		t.Errorf("endpoint ls does not show the published port:\n%s", output)
 	}
-	w.serveIn(a, "web")
-	w.attach(a, "beside", "net")
-	w.attach(a, "stranger", "other")
-	w.attach(m, "far", "other")
+	env.serveIn(a, "web")
+	env.attach(a, "beside", "net")
+	env.attach(a, "stranger", "other")
+	env.attach(m, "far", "other")
 	v4, v6 := a.Addr().String(), "["+a.Addr6().String()+"]"
 	for _, tt := range []struct {
 		from     *lab.Host
 		workload string
 		at       string
-		asker    string
+		source   string
 	}{
 		{m, "", v4 + ":8080", m.Addr().String()},
 		{m, "", v6 + ":8080", m.Addr6().String()},
@@ -86,76 +86,76 @@ func TestPublishedPorts(t *testing.T) {
 		{a, "web", v4 + ":8080", ""},
 		{m, "far", v4 + ":8080", m.Addr().String()},
 	} {
-		w.answered(tt.from, tt.workload, tt.at, "web", tt.asker)
+		env.checkHTTPResponse(tt.from, tt.workload, tt.at, "web", tt.source)
 	}
 	for _, at := range []string{v4 + ":80", v4 + ":9003", v6 + ":8443", v6 + ":8090", v4 + ":8091", v4 + ":40001"} {
-		if output, err := w.get(m, "", at); err == nil {
+		if output, err := env.httpGet(m, "", at); err == nil {
 			t.Errorf("http://%s should be closed, but responded %q", at, output)
 		}
 	}
 
-	w.ok(m, "network", "create", "lan", "--subnet", netip.PrefixFrom(a.Addr(), 24).Masked().String()) // overlaps the underlay
-	w.ok(a, "attach", "inside", "--network", "lan", "-p", "8190:80")
-	w.serveIn(a, "inside")
-	w.answered(m, "", v4+":8190", "inside", "")
-	w.answered(a, "", v4+":8190", "inside", "")
+	env.heddle(m, "network", "create", "lan", "--subnet", netip.PrefixFrom(a.Addr(), 24).Masked().String()) // overlaps the underlay
+	env.heddle(a, "attach", "inside", "--network", "lan", "-p", "8190:80")
+	env.serveIn(a, "inside")
+	env.checkHTTPResponse(m, "", v4+":8190", "inside", "")
+	env.checkHTTPResponse(a, "", v4+":8190", "inside", "")
 
-	w.portsBehindOtherFirewalls(a, m)
-	w.serve(a) // a host process on port 80
-	w.refused(a, 1, []string{"port 8080/tcp", "workload web"}, "attach", "db", "--network", "net", "-p", "8080:80")
-	w.refused(a, 1, []string{"port 80/tcp", "in use by process", "PID"}, "attach", "db", "--network", "net", "-p", "80:80")
-	w.refused(a, 1, []string{"closed", "internal"}, "attach", "db", "--network", "closed", "-p", "8081:80")
-	w.ok(a, "detach", "web")
-	if output, err := w.get(m, "", v4+":8080"); err == nil {
+	env.checkPortsBehindForwardDrop(a, m)
+	env.serve(a) // a host process on port 80
+	env.heddleFails(a, 1, []string{"port 8080/tcp", "workload web"}, "attach", "db", "--network", "net", "-p", "8080:80")
+	env.heddleFails(a, 1, []string{"port 80/tcp", "in use by process", "PID"}, "attach", "db", "--network", "net", "-p", "80:80")
+	env.heddleFails(a, 1, []string{"closed", "internal"}, "attach", "db", "--network", "closed", "-p", "8081:80")
+	env.heddle(a, "detach", "web")
+	if output, err := env.httpGet(m, "", v4+":8080"); err == nil {
 		t.Errorf("the port still responds after detach: %q", output)
 	}
 }
 
-// portsBehindOtherFirewalls sets the host's FORWARD policy to DROP. Published ports work if the
+// checkPortsBehindForwardDrop sets the host's FORWARD policy to DROP. Published ports work if the
 // firewall has a DOCKER-USER chain; otherwise status prints the command that allows them.
-func (w world) portsBehindOtherFirewalls(h, client *lab.Host) {
-	w.t.Helper()
-	w.sh(h, "iptables-nft -P FORWARD DROP && ip6tables-nft -P FORWARD DROP")
+func (env testEnv) checkPortsBehindForwardDrop(h, client *lab.Host) {
+	env.t.Helper()
+	env.sh(h, "iptables-nft -P FORWARD DROP && ip6tables-nft -P FORWARD DROP")
 	at := h.Addr().String() + ":8080"
-	if output, err := w.get(client, "", at); err == nil {
-		w.t.Errorf("the firewall did not block %q, so the test proves nothing", output)
+	if output, err := env.httpGet(client, "", at); err == nil {
+		env.t.Errorf("the firewall did not block %q, so the test proves nothing", output)
 	}
-	if output := w.ok(h, "status", "--format", "{{.Problems}}"); !strings.Contains(output, "iptables -A FORWARD -o hd-+ -j ACCEPT") {
-		w.t.Errorf("status does not suggest a firewall rule: %q", output)
+	if output := env.heddle(h, "status", "--format", "{{.Problems}}"); !strings.Contains(output, "iptables -A FORWARD -o hd-+ -j ACCEPT") {
+		env.t.Errorf("status does not suggest a firewall rule: %q", output)
 	}
-	w.sh(h, "for t in iptables-nft ip6tables-nft; do $t -N DOCKER-USER; $t -I FORWARD -j DOCKER-USER; done")
-	w.soon(testenv.Timeout, "published ports through Docker's chain", func(context.Context) error {
-		_, err := w.get(client, "", at)
+	env.sh(h, "for t in iptables-nft ip6tables-nft; do $t -N DOCKER-USER; $t -I FORWARD -j DOCKER-USER; done")
+	env.waitFor(testenv.Timeout, "published ports through Docker's chain", func(context.Context) error {
+		_, err := env.httpGet(client, "", at)
 		return err
 	})
-	w.answered(client, "", "["+h.Addr6().String()+"]:8080", "web", client.Addr6().String())
+	env.checkHTTPResponse(client, "", "["+h.Addr6().String()+"]:8080", "web", client.Addr6().String())
 }
 
 // An ingress port is open on every node, even those without backends, and a host-mode port only on
 // nodes with a backend. Flushed rules are restored, and a daemon restart changes none.
 func TestIngress(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{IPv6: true}})
-	m, a, b := w.Host(1), w.Host(2), w.Host(3)
-	w.ok(m, "init", "--advertise-addr", m.Addr().String())
-	token := w.ok(m, "token", "create", "worker", "-q")
-	w.ok(a, "join", m.Addr().String(), "--token", token)
-	w.ok(b, "join", m.Addr().String(), "--token", token)
-	w.ok(m, "network", "create", "net", "--ipv6")
-	w.ok(m, "service", "create", "-q", "shop", "--network", "net", "--publish", "8080:80", "--publish", "published=8081,target=80,mode=host")
-	w.attach(m, "web1", "net", "--service", "shop")
-	w.attach(a, "web2", "net", "--service", "shop")
-	w.attach(a, "client", "net")
-	w.serveIn(m, "web1")
-	w.serveIn(a, "web2")
-	w.sh(b, "ip netns add box") // a namespace that heddle does not own
+	env := startHosts(t, cluster.Config{Managers: 1, Workers: 2, Lab: lab.Config{IPv6: true}})
+	m, a, b := env.Host(1), env.Host(2), env.Host(3)
+	env.heddle(m, "init", "--advertise-addr", m.Addr().String())
+	token := env.heddle(m, "token", "create", "worker", "-q")
+	env.heddle(a, "join", m.Addr().String(), "--token", token)
+	env.heddle(b, "join", m.Addr().String(), "--token", token)
+	env.heddle(m, "network", "create", "net", "--ipv6")
+	env.heddle(m, "service", "create", "-q", "shop", "--network", "net", "--publish", "8080:80", "--publish", "published=8081,target=80,mode=host")
+	env.attach(m, "web1", "net", "--service", "shop")
+	env.attach(a, "web2", "net", "--service", "shop")
+	env.attach(a, "client", "net")
+	env.serveIn(m, "web1")
+	env.serveIn(a, "web2")
+	env.sh(b, "ip netns add box") // a namespace that heddle does not own
 
-	both := func(from *lab.Host, workload, at string) {
+	awaitBothBackends := func(from *lab.Host, workload, at string) {
 		t.Helper()
-		w.soon(testenv.Timeout, "both backends at "+at, func(context.Context) error {
+		env.waitFor(testenv.Timeout, "both backends at "+at, func(context.Context) error {
 			seen := map[string]bool{}
 			for range 30 {
-				output, err := w.get(from, workload, at)
+				output, err := env.httpGet(from, workload, at)
 				if err != nil {
 					return err
 				}
@@ -167,14 +167,14 @@ func TestIngress(t *testing.T) {
 			return fmt.Errorf("only %v", seen)
 		})
 	}
-	both(a, "", b.Addr().String()+":8080") // b has no workload in the network
-	both(a, "", "["+b.Addr6().String()+"]:8080")
-	both(b, "", "127.0.0.1:8080")
-	both(b, "", a.Addr().String()+":8080")
-	both(a, "client", a.Addr().String()+":8080")
-	w.answered(b, "", a.Addr().String()+":8081", "web2", b.Addr().String())
-	w.answered(b, "", m.Addr().String()+":8081", "web1", b.Addr().String())
-	if output, err := w.get(a, "", b.Addr().String()+":8081"); err == nil {
+	awaitBothBackends(a, "", b.Addr().String()+":8080") // b has no workload in the network
+	awaitBothBackends(a, "", "["+b.Addr6().String()+"]:8080")
+	awaitBothBackends(b, "", "127.0.0.1:8080")
+	awaitBothBackends(b, "", a.Addr().String()+":8080")
+	awaitBothBackends(a, "client", a.Addr().String()+":8080")
+	env.checkHTTPResponse(b, "", a.Addr().String()+":8081", "web2", b.Addr().String())
+	env.checkHTTPResponse(b, "", m.Addr().String()+":8081", "web1", b.Addr().String())
+	if output, err := env.httpGet(a, "", b.Addr().String()+":8081"); err == nil {
 		t.Errorf("a host-mode port responds on a node without a backend: %q", output)
 	}
 
@@ -190,12 +190,12 @@ func TestIngress(t *testing.T) {
 	if err := b.KillDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	both(a, "", b.Addr().String()+":8080")
+	awaitBothBackends(a, "", b.Addr().String()+":8080")
 	if err := b.StartDaemon(); err != nil {
 		t.Fatal(err)
 	}
 	for range 20 {
-		if _, err := w.get(a, "", b.Addr().String()+":8080"); err != nil {
+		if _, err := env.httpGet(a, "", b.Addr().String()+":8080"); err != nil {
 			t.Error("after a restart:", err)
 		}
 	}
@@ -203,37 +203,37 @@ func TestIngress(t *testing.T) {
 		t.Errorf("a restart changed the rules from\n%s\nto\n%s", before, after)
 	}
 
-	w.sh(b, "nft flush ruleset; for n in /run/netns/heddle-*; do nsenter --net=$n nft flush ruleset; done")
-	w.soon(testenv.Timeout, "the flushed rules are restored", func(context.Context) error {
-		_, err := w.get(a, "", b.Addr().String()+":8080")
+	env.sh(b, "nft flush ruleset; for n in /run/netns/heddle-*; do nsenter --net=$n nft flush ruleset; done")
+	env.waitFor(testenv.Timeout, "the flushed rules are restored", func(context.Context) error {
+		_, err := env.httpGet(a, "", b.Addr().String()+":8080")
 		return err
 	})
 
 	// Move the service, with its published ports, to another network.
-	w.ok(m, "network", "create", "green", "--ipv6")
-	w.ok(m, "service", "update", "shop", "--network-add", "green")
-	w.ok(m, "network", "connect", "green", "web1", "--service", "shop")
-	w.ok(a, "network", "connect", "green", "web2", "--service", "shop")
-	w.behind(b, "green/shop", "n1", "web1", "used", "")
-	w.behind(b, "green/shop", "n2", "web2", "used", "")
-	w.ok(m, "service", "update", "shop", "--network-rm", "net")
-	both(a, "", b.Addr().String()+":8080")
-	if s := w.service(m, "shop"); s.Network != "green" || len(s.Publish) != 2 {
+	env.heddle(m, "network", "create", "green", "--ipv6")
+	env.heddle(m, "service", "update", "shop", "--network-add", "green")
+	env.heddle(m, "network", "connect", "green", "web1", "--service", "shop")
+	env.heddle(a, "network", "connect", "green", "web2", "--service", "shop")
+	env.awaitBackendState(b, "green/shop", "n1", "web1", "used", "")
+	env.awaitBackendState(b, "green/shop", "n2", "web2", "used", "")
+	env.heddle(m, "service", "update", "shop", "--network-rm", "net")
+	awaitBothBackends(a, "", b.Addr().String()+":8080")
+	if s := env.inspectService(m, "shop"); s.Network != "green" || len(s.Publish) != 2 {
 		t.Errorf("after the move, the service is %+v", s)
 	}
 
-	w.ok(m, "detach", "web1")
+	env.heddle(m, "detach", "web1")
 	for range 10 {
-		w.answered(b, "", m.Addr().String()+":8080", "web2", "")
+		env.checkHTTPResponse(b, "", m.Addr().String()+":8080", "web2", "")
 	}
-	w.ok(m, "service", "update", "shop", "--publish-rm", "8080")
-	w.soon(testenv.Timeout, "the port is closed", func(context.Context) error {
-		if output, err := w.get(a, "", b.Addr().String()+":8080"); err == nil {
+	env.heddle(m, "service", "update", "shop", "--publish-rm", "8080")
+	env.waitFor(testenv.Timeout, "the port is closed", func(context.Context) error {
+		if output, err := env.httpGet(a, "", b.Addr().String()+":8080"); err == nil {
 			return errors.New(output)
 		}
 		return nil
 	})
-	w.soon(testenv.Timeout, "the network is removed from a node that no longer needs it", func(ctx context.Context) error {
+	env.waitFor(testenv.Timeout, "the network is removed from a node that no longer needs it", func(ctx context.Context) error {
 		out, err := b.Output(ctx, "sh", "-c", "ls /run/netns | grep heddle-; ip -br link | grep hd-; nft list tables")
 		if err == nil && strings.TrimSpace(out) != "" {
 			err = errors.New(out)
@@ -241,45 +241,45 @@ func TestIngress(t *testing.T) {
 		return err
 	})
 
-	if in := w.ok(m, "network", "inspect", "net", "--format", "{{range .Participants}}{{.Name}} {{end}}"); strings.Contains(in, b.Name()) || !strings.Contains(in, a.Name()) {
+	if in := env.heddle(m, "network", "inspect", "net", "--format", "{{range .Participants}}{{.Name}} {{end}}"); strings.Contains(in, b.Name()) || !strings.Contains(in, a.Name()) {
 		t.Errorf("unexpected participants after the port moved: %q", in)
 	}
 
-	w.ok(m, "network", "create", "sealed", "--encrypted", "--ipv6")
-	w.checkIngress(m, a, b, "net")
-	w.ok(m, "service", "rm", "net/asked")
-	w.checkIngress(m, a, b, "sealed")
+	env.heddle(m, "network", "create", "sealed", "--encrypted", "--ipv6")
+	env.checkIngress(m, a, b, "net")
+	env.heddle(m, "service", "rm", "net/asked")
+	env.checkIngress(m, a, b, "sealed")
 
-	w.serve(b) // a host process takes over port 80
+	env.serve(b) // a host process takes over port 80
 	for at, from := range map[string]*lab.Host{b.Addr().String(): m, "127.0.0.1": b} {
-		w.soon(testenv.Timeout, "the host process responds at "+at, func(context.Context) error {
-			output, err := w.get(from, "", at)
+		env.waitFor(testenv.Timeout, "the host process responds at "+at, func(context.Context) error {
+			output, err := env.httpGet(from, "", at)
 			if err == nil && !strings.HasPrefix(output, "from outside") {
 				err = errors.New(output)
 			}
 			return err
 		})
 	}
-	w.finds(b, "published ports", "warning", "port 80/tcp of service asked in network sealed is in use by ")
-	w.ok(m, "service", "rm", "sealed/asked")
+	env.awaitFinding(b, "published ports", "warning", "port 80/tcp of service asked in network sealed is in use by ")
+	env.heddle(m, "service", "rm", "sealed/asked")
 	output, err := m.Output(t.Context(), "sh", "-c", "heddle service create late --network net --publish 80:8080 2>&1")
 	if err != nil || !regexp.MustCompile(`warning: port 80/tcp remains in use by \S+ \(PID \d+\) on node `+b.Name()).MatchString(output) {
-		t.Errorf("%s, %v", output, err)
+		t.Errorf("service create printed %q, %v; want a warning about the port", output, err)
 	}
 }
 
 // checkIngress publishes a service in a network and checks that its backend is reachable through a
 // node without workloads, over TCP and UDP, and IPv4 and IPv6.
-func (w world) checkIngress(from, backend, at *lab.Host, network string) {
-	w.t.Helper()
-	w.ok(from, "service", "create", "-q", "asked", "--network", network, "--publish", "80:8080", "--publish", "80:8080/udp")
+func (env testEnv) checkIngress(from, backend, at *lab.Host, network string) {
+	env.t.Helper()
+	env.heddle(from, "service", "create", "-q", "asked", "--network", network, "--publish", "80:8080", "--publish", "80:8080/udp")
 	by := "far-" + network
-	w.attach(backend, by, network, "--service", "asked")
-	w.run(backend, by, probe.Args("answer", "-name", by)...)
+	env.attach(backend, by, network, "--service", "asked")
+	env.startInWorkload(backend, by, probe.Args("answer", "-name", by)...)
 	for _, addr := range []netip.Addr{at.Addr(), at.Addr6()} {
 		for _, proto := range []string{"tcp", "udp"} {
-			w.soon(testenv.Timeout, fmt.Sprintf("%s in %s over %s", addr, network, proto), func(context.Context) error {
-				if got := w.greets(from, onHost, addr, "-n", "20", "-timeout", "500ms", "-proto", proto); got.By[by] != 20 {
+			env.waitFor(testenv.Timeout, fmt.Sprintf("%s in %s over %s", addr, network, proto), func(context.Context) error {
+				if got := env.greet(from, onHost, addr, "-n", "20", "-timeout", "500ms", "-proto", proto); got.By[by] != 20 {
 					return fmt.Errorf("got %+v", got)
 				}
 				return nil

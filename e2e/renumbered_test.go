@@ -19,54 +19,54 @@ import (
 // reunites the cluster.
 func TestAllHostsAreRenumbered(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 3})
-	a, b := w.Host(1), w.Host(2)
-	net := w.network(a)
-	w.attach(a, "a", net)
-	e := w.attach(b, "b", net)
-	for _, h := range w.Hosts() {
-		if err := w.Cut(h); err != nil {
+	env := startCluster(t, cluster.Config{Managers: 3})
+	a, b := env.Host(1), env.Host(2)
+	net := env.createNetwork(a)
+	env.attach(a, "a", net)
+	e := env.attach(b, "b", net)
+	for _, h := range env.Hosts() {
+		if err := env.Cut(h); err != nil {
 			t.Fatal(err)
 		}
 	}
 	var all sync.WaitGroup
-	var new []string
-	for i, h := range w.Hosts() {
+	var newAddrs []string
+	for i, h := range env.Hosts() {
 		at := fmt.Sprintf("192.168.77.%d", 111+i)
-		new = append(new, at)
+		newAddrs = append(newAddrs, at)
 		all.Go(func() {
-			if err := w.SetAddr(h, netip.MustParseAddr(at)); err != nil {
+			if err := env.SetAddr(h, netip.MustParseAddr(at)); err != nil {
 				t.Error(err)
 			}
 		})
 	}
 	all.Wait()
-	for i, h := range w.Hosts() {
-		w.soon(testenv.Timeout, "the host detects its new address", func(ctx context.Context) error {
-			out, err := w.Do(ctx, h, "status", "--format", "{{.Addr}}")
-			if err == nil && out != new[i] {
+	for i, h := range env.Hosts() {
+		env.waitFor(testenv.Timeout, "the host detects its new address", func(ctx context.Context) error {
+			out, err := env.Do(ctx, h, "status", "--format", "{{.Addr}}")
+			if err == nil && out != newAddrs[i] {
 				err = errors.New(out)
 			}
 			return err
 		})
 	}
-	for _, h := range w.Hosts() {
-		if err := w.Lab.Join(h); err != nil {
+	for _, h := range env.Hosts() {
+		if err := env.Lab.Join(h); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if out, _ := w.Do(t.Context(), a, "doctor"); !strings.Contains(out, "heddle node update "+a.Name()+" --nodes") {
+	if out, _ := env.Do(t.Context(), a, "doctor"); !strings.Contains(out, "heddle node update "+a.Name()+" --nodes") {
 		t.Errorf("doctor does not mention --nodes: %s", out)
 	}
-	w.ok(a, "node", "update", a.Name(), "--nodes", strings.Join(new[1:], ","))
-	w.soon(testenv.Timeout, "a write", func(ctx context.Context) error {
-		_, err := w.Do(ctx, a, "network", "create", "after")
+	env.heddle(a, "node", "update", a.Name(), "--nodes", strings.Join(newAddrs[1:], ","))
+	env.waitFor(testenv.Timeout, "a write succeeds", func(ctx context.Context) error {
+		_, err := env.Do(ctx, a, "network", "create", "after")
 		return err
 	})
-	w.soon(testenv.Timeout, "answers", func(context.Context) error { return w.ping(a, "a", e.IPv4.Addr()) })
-	w.soon(testenv.Timeout, "node ls shows the new addresses", func(ctx context.Context) error {
-		out, err := w.Do(ctx, b, "node", "ls", "--format", "{{.Addr}}")
-		if err == nil && out != strings.Join(new, ":5377\n")+":5377" {
+	env.waitFor(testenv.Timeout, "the workloads reach each other", func(context.Context) error { return env.ping(a, "a", e.IPv4.Addr()) })
+	env.waitFor(testenv.Timeout, "node ls shows the new addresses", func(ctx context.Context) error {
+		out, err := env.Do(ctx, b, "node", "ls", "--format", "{{.Addr}}")
+		if err == nil && out != strings.Join(newAddrs, ":5377\n")+":5377" {
 			err = errors.New(out)
 		}
 		return err
@@ -76,23 +76,23 @@ func TestAllHostsAreRenumbered(t *testing.T) {
 // node update moves a node to another address of its host, but only when run on that node.
 func TestNodeUpdateAdvertiseAddr(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1, Workers: 1})
-	m, a := w.Host(1), w.Host(2)
-	net := w.network(m)
-	w.attach(m, "m", net)
-	e := w.attach(a, "a", net)
-	w.sh(a, "ip addr add 192.168.77.120/24 dev eth0")
-	w.refused(m, 1, []string{a.Name(), "on that node"}, "node", "update", a.Name(), "--advertise-addr", "192.168.77.120")
-	w.refused(a, 1, []string{"not an IP address or an interface"}, "node", "update", a.Name(), "--advertise-addr", "eth7")
-	if said := w.ok(a, "node", "update", a.Name(), "--advertise-addr", "192.168.77.120"); !strings.Contains(said, "192.168.77.120") {
-		t.Errorf("node update printed %q", said)
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
+	m, a := env.Host(1), env.Host(2)
+	net := env.createNetwork(m)
+	env.attach(m, "m", net)
+	e := env.attach(a, "a", net)
+	env.sh(a, "ip addr add 192.168.77.120/24 dev eth0")
+	env.heddleFails(m, 1, []string{a.Name(), "on that node"}, "node", "update", a.Name(), "--advertise-addr", "192.168.77.120")
+	env.heddleFails(a, 1, []string{"not an IP address or an interface"}, "node", "update", a.Name(), "--advertise-addr", "eth7")
+	if output := env.heddle(a, "node", "update", a.Name(), "--advertise-addr", "192.168.77.120"); !strings.Contains(output, "192.168.77.120") {
+		t.Errorf("node update printed %q", output)
 	}
-	w.soon(testenv.Timeout, "node inspect shows the new address", func(ctx context.Context) error {
-		at, err := w.Do(ctx, m, "node", "inspect", a.Name(), "--format", "{{.Addr}}")
+	env.waitFor(testenv.Timeout, "node inspect shows the new address", func(ctx context.Context) error {
+		at, err := env.Do(ctx, m, "node", "inspect", a.Name(), "--format", "{{.Addr}}")
 		if err == nil && at != "192.168.77.120:5377" {
 			err = errors.New(at)
 		}
 		return err
 	})
-	w.reaches(m, "m", e)
+	env.checkReachable(m, "m", e)
 }

@@ -21,9 +21,9 @@ func TestScale(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := world{f.Cluster, t, newJudges()}
+	env := testEnv{f.Cluster, t, newFinalChecks()}
 	t.Cleanup(func() {
-		w.logs()
+		env.dumpLogsOnFailure()
 		if err := f.Close(); err != nil {
 			t.Error(err)
 		}
@@ -43,7 +43,7 @@ func TestScale(t *testing.T) {
 	if err := h.PauseDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	w.sh(h, `for ns in /run/netns/heddle-*; do bridge -n "${ns##*/}" fdb add 02:00:00:00:00:99 dev vxlan0 dst 192.168.77.1 self; done`)
+	env.sh(h, `for ns in /run/netns/heddle-*; do bridge -n "${ns##*/}" fdb add 02:00:00:00:00:99 dev vxlan0 dst 192.168.77.1 self; done`)
 	if f.CheckFDB(h) == nil {
 		t.Error("the FDB check missed an extra entry")
 	}

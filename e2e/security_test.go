@@ -20,25 +20,25 @@ import (
 // to those.
 func TestPublishedPortsPassInputRules(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
-	m, a := w.Host(1), w.Host(2)
-	w.ok(m, "network", "create", "net", "--ipv6")
-	w.ok(m, "service", "create", "shop", "--network", "net", "--publish", "8088:80")
-	w.attach(a, "web", "net", "--service", "shop", "-p", "8080:80", "-p", "127.0.0.1:8081:80")
-	w.serveIn(a, "web")
-	w.serve(a) // a host process on port 80
-	reachedBy := func(h *lab.Host, workload string, port int, want bool, why string) {
+	env := startCluster(t, cluster.Config{Managers: 1, Workers: 1, Lab: lab.Config{IPv6: true}})
+	m, a := env.Host(1), env.Host(2)
+	env.heddle(m, "network", "create", "net", "--ipv6")
+	env.heddle(m, "service", "create", "shop", "--network", "net", "--publish", "8088:80")
+	env.attach(a, "web", "net", "--service", "shop", "-p", "8080:80", "-p", "127.0.0.1:8081:80")
+	env.serveIn(a, "web")
+	env.serve(a) // a host process on port 80
+	reachedBy := func(h *lab.Host, workload string, port int, want bool, desc string) {
 		t.Helper()
 		for _, host := range []string{a.Addr().String(), "[" + a.Addr6().String() + "]"} {
-			if said, err := w.get(h, workload, fmt.Sprint(host, ":", port)); (err == nil) != want {
-				t.Errorf("%s: %s:%d returned %q, %v", why, host, port, said, err)
+			if output, err := env.httpGet(h, workload, fmt.Sprint(host, ":", port)); (err == nil) != want {
+				t.Errorf("%s: %s:%d returned %q, %v", desc, host, port, output, err)
 			}
 		}
 	}
-	reached := func(port int, want bool, why string) { t.Helper(); reachedBy(m, "", port, want, why) }
+	reached := func(port int, want bool, desc string) { t.Helper(); reachedBy(m, "", port, want, desc) }
 	reached(80, true, "no rules")
 	reachedBy(a, "web", 80, true, "no rules, from a workload")
-	w.sh(a, "for t in iptables-nft ip6tables-nft; do $t -I INPUT -p tcp -m multiport --dports 80,8080,8088 -j DROP; done")
+	env.sh(a, "for t in iptables-nft ip6tables-nft; do $t -I INPUT -p tcp -m multiport --dports 80,8080,8088 -j DROP; done")
 	reached(80, false, "host process")
 	reachedBy(a, "web", 80, false, "host process, from a workload")
 	reached(8080, true, "a workload's port")
@@ -56,26 +56,26 @@ func TestPublishedPortsPassInputRules(t *testing.T) {
 		}
 	}
 	guard := strings.Join(rules, " && ")
-	w.sh(a, guard)
+	env.sh(a, guard)
 	reached(8080, false, "documented rules, client not allowed")
 	reached(8088, true, "documented rules, unlisted port")
-	w.sh(a, "nft delete table inet guard && "+strings.NewReplacer("192.168.1.0/24", m.Addr().String(), "fd00:1::/64", m.Addr6().String()).Replace(guard))
+	env.sh(a, "nft delete table inet guard && "+strings.NewReplacer("192.168.1.0/24", m.Addr().String(), "fd00:1::/64", m.Addr6().String()).Replace(guard))
 	reached(8080, true, "documented rules, client allowed")
 	reachedBy(a, "web", 8080, false, "documented rules, from a local workload")
-	w.sh(a, "nft delete table inet guard")
+	env.sh(a, "nft delete table inet guard")
 }
 
 // A member of the socket's group has full control of the cluster, but cannot run commands as root.
-func TestTheSocketsGroup(t *testing.T) {
+func TestSocketGroup(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1})
-	h := w.Host(1)
+	env := startCluster(t, cluster.Config{Managers: 1})
+	h := env.Host(1)
 	const nobody = "65534" // a member of nogroup
 	as := func(args ...string) error {
 		_, err := h.Output(t.Context(), probe.Args("as", append([]string{nobody, "heddle"}, args...)...)...)
 		return err
 	}
-	w.isRefusal(as("network", "create", "net"), 1, []string{"root", "permission"})
+	env.checkFailure(as("network", "create", "net"), 1, []string{"root", "permission"})
 	file := filepath.Join(t.TempDir(), "heddle.toml")
 	if err := os.WriteFile(file, []byte("socket-group = \"nogroup\"\n"), 0o600); err != nil {
 		t.Fatal(err)
@@ -94,7 +94,7 @@ func TestTheSocketsGroup(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	w.isRefusal(as("attach", "web", "--network", "net", "--health-cmd", "true"), 1, []string{"only root"})
+	env.checkFailure(as("attach", "web", "--network", "net", "--health-cmd", "true"), 1, []string{"only root"})
 	if err := errors.Join(h.StopDaemon(), h.StartDaemon()); err != nil { // restore the original configuration
 		t.Error(err)
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-const stack = `version: "3.8"
+const swarmStack = `version: "3.8"
 services:
   web:
     image: busybox
@@ -26,37 +26,37 @@ networks:
 // The tasks of a Swarm stack on two hosts share a network with containers outside the swarm.
 func TestSwarmStack(t *testing.T) {
 	t.Parallel()
-	w := docked(t)
-	m, a, b := w.Host(1), w.Host(2), w.Host(3)
-	w.shown("app", "--ipv6")
-	w.ok(m, "service", "create", "store", "--network", "app", "--port", "80", "--publish", "8080:80")
-	w.refused(m, 1, []string{"no container engine is listening"}, "swarm", "install", "--network", "app")
+	env := startDockerCluster(t)
+	m, a, b := env.Host(1), env.Host(2), env.Host(3)
+	env.createSharedNetwork("app", "--ipv6")
+	env.heddle(m, "service", "create", "store", "--network", "app", "--port", "80", "--publish", "8080:80")
+	env.heddleFails(m, 1, []string{"no container engine is listening"}, "swarm", "install", "--network", "app")
 	for _, h := range []*lab.Host{a, b} { // before swarm init, because a swarm takes 20 s to notice a new plugin
-		w.ok(h, "swarm", "install", "--network", "app")
-		t.Cleanup(func() { _, _ = w.on[h].Do(context.Background(), "plugin", "rm", "-f", "heddle-swarm") })
+		env.heddle(h, "swarm", "install", "--network", "app")
+		t.Cleanup(func() { _, _ = env.engines[h].Do(context.Background(), "plugin", "rm", "-f", "heddle-swarm") })
 	}
-	w.docker(a, "swarm", "init", "--advertise-addr", a.Addr().String(), "--data-path-port", "4790")
-	w.docker(b, "swarm", "join", "--token", w.docker(a, "swarm", "join-token", "-q", "worker"), a.Addr().String())
+	env.docker(a, "swarm", "init", "--advertise-addr", a.Addr().String(), "--data-path-port", "4790")
+	env.docker(b, "swarm", "join", "--token", env.docker(a, "swarm", "join-token", "-q", "worker"), a.Addr().String())
 	for range 2 {
-		w.prints(a, "heddle swarm install --network app", "app-swarm-config\napp-swarm\n")
+		env.checkOutput(a, "heddle swarm install --network app", "app-swarm-config\napp-swarm\n")
 	}
-	w.put(a, "/run/shop.yml", stack)
-	w.docker(a, "stack", "deploy", "-c", "/run/shop.yml", "--resolve-image", "never", "shop")
-	w.runs(b, "alone", "app")
-	w.finds(b, "alone", "shop_web", 2)
-	task := w.docker(a, "ps", "-qf", "name=shop_web")
-	w.finds(a, task, "web", 2)
-	w.finds(a, task, "store", 1)
-	w.resolves(a, task, "alone", w.addr(b, "alone", "app"))
-	w.servesRoot(b, m, 8080)
+	env.writeFile(a, "/run/shop.yml", swarmStack)
+	env.docker(a, "stack", "deploy", "-c", "/run/shop.yml", "--resolve-image", "never", "shop")
+	env.runContainer(b, "alone", "app")
+	env.awaitReplicas(b, "alone", "shop_web", 2)
+	task := env.docker(a, "ps", "-qf", "name=shop_web")
+	env.awaitReplicas(a, task, "web", 2)
+	env.awaitReplicas(a, task, "store", 1)
+	env.awaitResolves(a, task, "alone", env.containerAddr(b, "alone", "app"))
+	env.awaitIndexPage(b, m, 8080)
 
-	w.put(a, "/run/own.yml", strings.Replace(stack, "external: true, name: app-swarm", `driver: "heddle-swarm:latest"`, 1))
-	w.prints(a, "docker stack deploy -c /run/own.yml --resolve-image never own", "heddle swarm install", "heddle service create")
+	env.writeFile(a, "/run/own.yml", strings.Replace(swarmStack, "external: true, name: app-swarm", `driver: "heddle-swarm:latest"`, 1))
+	env.checkOutput(a, "docker stack deploy -c /run/own.yml --resolve-image never own", "heddle swarm install", "heddle service create")
 
-	w.docker(a, "service", "rm", "shop_web")
-	w.docker(b, "rm", "-f", "alone")
-	w.soon(patience, "all addresses are released", func(ctx context.Context) error {
-		said, err := w.Do(ctx, m, "endpoint", "ls", "-q")
-		return lines(strings.Fields(said), err)
+	env.docker(a, "service", "rm", "shop_web")
+	env.docker(b, "rm", "-f", "alone")
+	env.waitFor(slowTimeout, "all addresses are released", func(ctx context.Context) error {
+		output, err := env.Do(ctx, m, "endpoint", "ls", "-q")
+		return linesError(strings.Fields(output), err)
 	})
 }

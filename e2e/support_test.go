@@ -26,12 +26,12 @@ var secretFields = regexp.MustCompile(`"(?:caKey|signingKeys|gossipKeys|unlockKe
 // daemon hangs, only its own parts are missing.
 func TestSupportBundle(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	h := w.Host(1)
-	net := w.network(h)
-	w.attach(h, "web", net)
-	secrets := []string{w.ok(h, "token", "create", "worker", "-q")}
-	w.ok(h, "backup", "/run/state", "--plain", "--force")
+	env := sharedCluster(t)
+	h := env.Host(1)
+	net := env.createNetwork(h)
+	env.attach(h, "web", net)
+	secrets := []string{env.heddle(h, "token", "create", "worker", "-q")}
+	env.heddle(h, "backup", "/run/state", "--plain", "--force")
 	state, err := h.Output(t.Context(), "sh", "-c", "tail -n +2 /run/state | gunzip")
 	if err != nil {
 		t.Fatal(err)
@@ -47,17 +47,17 @@ func TestSupportBundle(t *testing.T) {
 		t.Fatalf("found only %d secrets to search for", len(secrets))
 	}
 
-	whole := w.bundle(h)
+	files := env.supportBundle(h)
 	for file, word := range map[string]string{
 		"status.json": net, "doctor.json": "Findings", "cluster.json": "web", "events.json": "Events",
 		"metrics.txt": "heddle_build_info", "goroutines.txt": "goroutine", "host-network.txt": "link/ether",
 		"host-rules.txt": "table",
 	} {
-		if !strings.Contains(whole[file], word) {
-			t.Errorf("%s lacks %q: %.300s", file, word, whole[file])
+		if !strings.Contains(files[file], word) {
+			t.Errorf("%s lacks %q: %.300s", file, word, files[file])
 		}
 	}
-	for file, text := range whole {
+	for file, text := range files {
 		for _, s := range secrets {
 			if strings.Contains(text, strings.TrimSpace(s)) {
 				t.Errorf("%s contains a secret", file)
@@ -68,8 +68,8 @@ func TestSupportBundle(t *testing.T) {
 	if err := h.PauseDaemon(); err != nil {
 		t.Fatal(err)
 	}
-	hung := w.bundle(h)
-	w.refused(w.Host(2), 1, []string{"problems found: .* of 5 nodes"}, "doctor", "--cluster")
+	hung := env.supportBundle(h)
+	env.heddleFails(env.Host(2), 1, []string{"problems found: .* of 5 nodes"}, "doctor", "--cluster")
 	if err := h.ContinueDaemon(); err != nil {
 		t.Fatal(err)
 	}
@@ -78,23 +78,23 @@ func TestSupportBundle(t *testing.T) {
 	}
 }
 
-// bundle runs support-bundle and returns the archive's contents by file name.
-func (w world) bundle(h *lab.Host) map[string]string {
-	w.t.Helper()
-	w.ok(h, "support-bundle", "/run/bundle.tar.gz", "--force")
+// supportBundle runs support-bundle and returns the archive's contents by file name.
+func (env testEnv) supportBundle(h *lab.Host) map[string]string {
+	env.t.Helper()
+	env.heddle(h, "support-bundle", "/run/bundle.tar.gz", "--force")
 	file := h.Path("/run/bundle.tar.gz")
 	if info, err := os.Stat(file); err != nil || info.Size() > 10<<20 || info.Mode().Perm() != 0o600 {
-		w.t.Errorf("unexpected archive size or mode: %v, %v", info, err)
+		env.t.Errorf("unexpected archive size or mode: %v, %v", info, err)
 	}
-	list, err := h.Output(w.t.Context(), "tar", "-xzf", "/run/bundle.tar.gz", "-C", "/run", "-v")
+	list, err := h.Output(env.t.Context(), "tar", "-xzf", "/run/bundle.tar.gz", "-C", "/run", "-v")
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	out := map[string]string{}
 	for name := range strings.FieldsSeq(list) {
 		text, err := os.ReadFile(h.Path("/run/" + name))
 		if err != nil {
-			w.t.Fatal(err)
+			env.t.Fatal(err)
 		}
 		out[strings.TrimPrefix(name, "heddle-support/")] = string(text)
 	}
@@ -104,23 +104,23 @@ func (w world) bundle(h *lab.Host) map[string]string {
 // The dashboard shows the cluster's state to the first client that opens its link.
 func TestDashboard(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	h := w.Host(1)
-	net := w.network(h)
-	web := w.attach(w.Host(2), "web", net)
-	w.attach(h, "client", net)
-	says, to, err := os.Pipe()
+	env := sharedCluster(t)
+	h := env.Host(1)
+	net := env.createNetwork(h)
+	web := env.attach(env.Host(2), "web", net)
+	env.attach(h, "client", net)
+	stdout, to, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer says.Close()
+	defer stdout.Close()
 	p, err := h.Start(lab.Command{Args: []string{"heddle", "dashboard"}, Stdout: to})
 	to.Close()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer func() { p.Kill(); <-p.Done() }()
-	address, err := bufio.NewReader(says).ReadString('\n')
+	address, err := bufio.NewReader(stdout).ReadString('\n')
 	page, _, ok := strings.Cut(strings.TrimSpace(address), "enter?")
 	if err != nil || !ok {
 		t.Fatalf("dashboard printed %q, %v", address, err)
@@ -133,14 +133,14 @@ func TestDashboard(t *testing.T) {
 		return out
 	}
 	if got := get(page); !strings.Contains(got, "heddle dashboard") {
-		t.Errorf("without the link's key: %s", got)
+		t.Errorf("without the link's key, got %s; want a hint to run heddle dashboard", got)
 	}
 	get(strings.TrimSpace(address))
 	if got := get(page); !strings.Contains(got, "<main>") {
-		t.Errorf("the page: %s", got)
+		t.Errorf("with the link's key, got %s; want the dashboard", got)
 	}
-	done := w.stream(h, "client", web.IPv4.Addr())
-	w.soon(testenv.Timeout, "the dashboard shows the workloads", func(context.Context) error {
+	done := env.startPing(h, "client", web.IPv4.Addr())
+	env.waitFor(testenv.Timeout, "the dashboard shows the workloads", func(context.Context) error {
 		sent := get("-m", "3", page+"live")
 		for _, word := range []string{`"Name":"web"`, `"Name":"client"`, `"rates":{"set"`} {
 			if !strings.Contains(sent, word) {
@@ -153,12 +153,12 @@ func TestDashboard(t *testing.T) {
 }
 
 // A node serves its metrics over TLS, and its dashboard to remote clients that have the token.
-func TestDashboardForOtherMachines(t *testing.T) {
+func TestRemoteDashboard(t *testing.T) {
 	t.Parallel()
-	w := start(t, cluster.Config{Managers: 1, Spare: 1})
-	h, other := w.Host(1), w.Host(2)
+	env := startCluster(t, cluster.Config{Managers: 1, Spare: 1})
+	h, other := env.Host(1), env.Host(2)
 	dir := t.TempDir()
-	w.sh(h, "cd "+dir+` && echo correct-horse-battery-staple > token && printf '%s\n' \
+	env.sh(h, "cd "+dir+` && echo correct-horse-battery-staple > token && printf '%s\n' \
 		'metrics-address = ":5380"' 'metrics-certificate = "'$PWD'/crt"' 'metrics-key = "'$PWD'/key"' \
 		'dashboard-token-file = "'$PWD'/token"' > shown.toml &&
 		openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=n1 -keyout key -out crt 2>/dev/null`)
@@ -169,14 +169,14 @@ func TestDashboardForOtherMachines(t *testing.T) {
 	get := func(args ...string) (string, error) {
 		return other.Output(t.Context(), append([]string{"curl", "-sk", "-c", dir + "/jar", "-b", dir + "/jar"}, args...)...)
 	}
-	w.soon(testenv.Timeout, "metrics over TLS", func(context.Context) error {
+	env.waitFor(testenv.Timeout, "metrics over TLS", func(context.Context) error {
 		out, err := get(base + "metrics")
 		if err == nil && !strings.Contains(out, "heddle_build_info") {
 			err = fmt.Errorf("got %.200q", out)
 		}
 		return err
 	})
-	for _, step := range []struct{ says, key string }{
+	for _, step := range []struct{ want, key string }{
 		{"Dashboard token", ""}, {"Dashboard token", "wrong"}, {"<main>", "correct-horse-battery-staple"},
 	} {
 		if step.key != "" {
@@ -184,7 +184,7 @@ func TestDashboardForOtherMachines(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		if out, err := get(base + "dashboard/"); err != nil || !strings.Contains(out, step.says) {
+		if out, err := get(base + "dashboard/"); err != nil || !strings.Contains(out, step.want) {
 			t.Errorf("with the token %q: %v, %.300s", step.key, err, out)
 		}
 	}

@@ -28,64 +28,64 @@ func TestDocumentedAttachMethods(t *testing.T) {
 	if len(rows) < 10 {
 		t.Fatalf("the page has only %d rows", len(rows))
 	}
-	hosts := start(t, cluster.Config{Managers: 1, Workers: 1})
+	hosts := startCluster(t, cluster.Config{Managers: 1, Workers: 1})
 	m, a := hosts.Host(1), hosts.Host(2)
-	hosts.forRuntimes(a)
-	d := hosts.dock(hosts.Workers())
-	d.shown("app")
-	d.shown("more")
+	hosts.prepareForRuntimes(a)
+	d := hosts.startEngines(hosts.Workers())
+	d.createSharedNetwork("app")
+	d.createSharedNetwork("more")
 	d.attach(m, "far", "app")
 	d.attach(m, "further", "more")
 	seen := map[string]bool{}
 	for _, row := range rows {
 		what := strings.TrimSpace(row[1])
 		t.Run(what, func(t *testing.T) {
-			w := world{hosts.Cluster, t, hosts.judges}
-			w.prepareRow(a, what)
+			env := testEnv{hosts.Cluster, t, hosts.finalChecks}
+			env.prepareRow(a, what)
 			for _, quoted := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(row[2], -1) {
-				w.runRowCommand(a, quoted[1])
+				env.runRowCommand(a, quoted[1])
 			}
-			e := w.newEndpoint(a, "app", seen)
-			defer w.ok(a, "detach", e.Name)
+			e := env.awaitNewEndpoint(a, "app", seen)
+			defer env.heddle(a, "detach", e.Name)
 			if what == "a virtual machine" { // other tests boot a VM on the tap
-				w.sh(a, "ip link show tap0")
+				env.sh(a, "ip link show tap0")
 				return
 			}
-			w.reaches(m, "far", e)
-			w.ok(a, "network", "connect", "more", e.Name)
-			w.reaches(m, "further", w.newEndpoint(a, "more", seen))
-			w.ok(a, "network", "disconnect", "more", e.Name)
-			w.isIn(a, e.Name, "app")
+			env.checkReachable(m, "far", e)
+			env.heddle(a, "network", "connect", "more", e.Name)
+			env.checkReachable(m, "further", env.awaitNewEndpoint(a, "more", seen))
+			env.heddle(a, "network", "disconnect", "more", e.Name)
+			env.awaitNetworks(a, e.Name, "app")
 		})
 	}
 }
 
 // prepareRow sets up what a row assumes that the reader already has.
-func (w world) prepareRow(h *lab.Host, what string) {
-	atEnd := func(line string) { w.t.Cleanup(func() { _ = h.Run(context.Background(), "sh", "-c", line) }) }
+func (env testEnv) prepareRow(h *lab.Host, what string) {
+	atEnd := func(line string) { env.t.Cleanup(func() { _ = h.Run(context.Background(), "sh", "-c", line) }) }
 	switch what {
 	case "Compose":
-		w.put(h, "/run/compose.yml", "services: {job: {image: busybox, command: sleep 1000}}\nnetworks: {default: {external: true, name: app}}\n")
+		env.writeFile(h, "/run/compose.yml", "services: {job: {image: busybox, command: sleep 1000}}\nnetworks: {default: {external: true, name: app}}\n")
 	case "a service of Swarm":
-		w.sh(h, "docker swarm init --data-path-port 4790 --advertise-addr "+h.Addr().String())
+		env.sh(h, "docker swarm init --data-path-port 4790 --advertise-addr "+h.Addr().String())
 		atEnd("docker plugin rm -f heddle-swarm")
 	case "a container that runs already":
-		w.sh(h, "docker run -d --name web busybox sleep 1000")
+		env.sh(h, "docker run -d --name web busybox sleep 1000")
 	case "containerd":
-		w.useContainerd(h)
+		env.useContainerd(h)
 		atEnd("ctr task rm -f job")
 	case "Podman with CNI":
-		w.usePodman(h, "cni")
+		env.usePodman(h, "cni")
 	case "Podman with netavark":
-		w.usePodman(h, "netavark")
+		env.usePodman(h, "netavark")
 	case "a network namespace":
-		w.sh(h, "ip netns add box")
+		env.sh(h, "ip netns add box")
 	}
 }
 
 // runRowCommand runs a command from the page with its placeholders filled in.
-func (w world) runRowCommand(h *lab.Host, command string) {
-	w.t.Helper()
+func (env testEnv) runRowCommand(h *lab.Host, command string) {
+	env.t.Helper()
 	line := strings.NewReplacer(
 		"IMAGE job", "--cgroup '' --rootfs /run/root job /bin/sleep 1000",
 		"app-swarm IMAGE", "app-swarm --no-resolve-image busybox sleep 1000",
@@ -93,21 +93,21 @@ func (w world) runRowCommand(h *lab.Host, command string) {
 		"docker compose", "docker compose -f /run/compose.yml",
 	).Replace(command)
 	if !strings.HasSuffix(command, "PROGRAM") {
-		w.sh(h, line)
+		env.sh(h, line)
 		return
 	}
 	p, err := h.Start(lab.Command{Args: strings.Fields(line)})
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
-	w.t.Cleanup(func() { _ = p.Signal(unix.SIGTERM); <-p.Done() })
+	env.t.Cleanup(func() { _ = p.Signal(unix.SIGTERM); <-p.Done() })
 }
 
-// newEndpoint waits until h has a ready endpoint in network that is not in seen and has its final
-// workload and interface names.
-func (w world) newEndpoint(h *lab.Host, network string, seen map[string]bool) (e cluster.Endpoint) {
-	w.t.Helper()
-	if err := eventually(w.t.Context(), 2*patience, func(ctx context.Context) error {
+// awaitNewEndpoint waits until h has a ready endpoint in network that is not in seen and has its
+// final workload and interface names.
+func (env testEnv) awaitNewEndpoint(h *lab.Host, network string, seen map[string]bool) (e cluster.Endpoint) {
+	env.t.Helper()
+	if err := eventually(env.t.Context(), 2*slowTimeout, func(ctx context.Context) error {
 		var all []cluster.Endpoint
 		err := cluster.Daemon(h).Get(ctx, "/v1/endpoints?local=1", &all)
 		for _, e = range all {
@@ -118,7 +118,7 @@ func (w world) newEndpoint(h *lab.Host, network string, seen map[string]bool) (e
 		}
 		return errors.Join(err, errors.New("there is no new endpoint"))
 	}); err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	return e
 }

@@ -116,7 +116,7 @@ func (c vmClient) download(ctx context.Context, port, times int) error {
 func (c vmClient) connect(ctx context.Context, port, times int) error {
 	out, err := c.from.Output(ctx, vm.Program, probe.Command, "greet", "-n", strconv.Itoa(times),
 		fmt.Sprint(c.to.Addr(), ":", port))
-	var got probe.Greeted
+	var got probe.GreetResult
 	if err == nil && (json.Unmarshal([]byte(out), &got) != nil || got.By["one"] != times) {
 		err = fmt.Errorf("of %d connections to port %d: %s", times, port, out)
 	}

@@ -102,7 +102,7 @@ func (e *Engine) Start(ctx context.Context) error {
 	})
 	if err != nil {
 		return fmt.Errorf("dockerd on %s is not responding: %w; end of its log:\n%s", e.host.Name(),
-			err, e.LogEnd(2000))
+			err, e.LogTail(2000))
 	}
 	return nil
 }
@@ -120,10 +120,10 @@ func (e *Engine) LogFile() string {
 	return filepath.Join(filepath.Dir(e.host.LogFile()), "docker.log")
 }
 
-// LogEnd returns the last n bytes of dockerd's log.
-func (e *Engine) LogEnd(n int) string {
-	said, _ := os.ReadFile(e.LogFile())
-	return string(said[max(0, len(said)-n):])
+// LogTail returns the last n bytes of dockerd's log.
+func (e *Engine) LogTail(n int) string {
+	output, _ := os.ReadFile(e.LogFile())
+	return string(output[max(0, len(output)-n):])
 }
 
 // Kill simulates a crash of dockerd. containerd and the containers keep running.

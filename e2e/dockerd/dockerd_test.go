@@ -16,7 +16,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-func TestContainersOutliveACrash(t *testing.T) {
+func TestContainersSurviveDockerdCrash(t *testing.T) {
 	testenv.NeedRoot(t)
 	if err := dockerd.Missing(); err != nil {
 		t.Skip(err)

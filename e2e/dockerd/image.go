@@ -43,9 +43,9 @@ func (e *Engine) Import(ctx context.Context, image, path, file string, names ...
 	r, w := io.Pipe()
 	defer r.Close()
 	go func() { w.CloseWithError(writeImage(w, f, path, names)) }()
-	said, err := e.Send(ctx, "POST", "/images/create?fromSrc=-&repo="+image, "application/x-tar", r)
-	if err == nil && strings.Contains(string(said), `"error"`) {
-		err = errors.New(string(said))
+	output, err := e.Send(ctx, "POST", "/images/create?fromSrc=-&repo="+image, "application/x-tar", r)
+	if err == nil && strings.Contains(string(output), `"error"`) {
+		err = errors.New(string(output))
 	}
 	if err != nil {
 		return fmt.Errorf("%s: failed to import image %s: %w", e.host.Name(), image, err)

@@ -37,9 +37,9 @@ func Hosts(page string) []string {
 // needsModules matches commands that use VLANs or ipvlan.
 var needsModules = regexp.MustCompile(`parent=\S+\.\d|-d ipvlan`)
 
-// Machines reports whether a page must run in virtual machines, because its commands need kernel
+// NeedsVM reports whether a page must run in virtual machines, because its commands need kernel
 // modules that the test machine may lack.
-func Machines(page string) (must bool) {
+func NeedsVM(page string) (must bool) {
 	Replay(page, func(_, command string) string {
 		must = must || needsModules.MatchString(command)
 		return ""
@@ -107,8 +107,8 @@ func tidy(s string) string {
 	return b.String()
 }
 
-// Difference returns the first few lines at which two pages differ.
-func Difference(shown, printed string) string {
+// Diff returns the first few lines at which two pages differ.
+func Diff(shown, printed string) string {
 	a, b := strings.Split(shown, "\n"), strings.Split(printed, "\n")
 	i := 0
 	for i < min(len(a), len(b)) && a[i] == b[i] {

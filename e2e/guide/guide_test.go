@@ -12,10 +12,10 @@ const page = "# A page\n\n" +
 
 func TestReplay(t *testing.T) {
 	for _, tt := range []struct{ name, status, want string }{
-		{"as shown", "n2   ready for 12 s  \n", page},
-		{"otherwise", "n2   lost for 12 s  \n", strings.Replace(page, "n2  ready for 3 s", "n2   lost for 12 s", 1)},
-		{"nothing", "", strings.Replace(page, "n2  ready for 3 s\n", "", 1)},
-		{"more", "n2  ready for 3 s\nand more\n", strings.Replace(page, "for 3 s\n", "for 3 s\nand more\n", 1)},
+		{"same output", "n2   ready for 12 s  \n", page},
+		{"different output", "n2   lost for 12 s  \n", strings.Replace(page, "n2  ready for 3 s", "n2   lost for 12 s", 1)},
+		{"no output", "", strings.Replace(page, "n2  ready for 3 s\n", "", 1)},
+		{"extra line", "n2  ready for 3 s\nand more\n", strings.Replace(page, "for 3 s\n", "for 3 s\nand more\n", 1)},
 	} {
 		var ran []string
 		got := Replay(page, func(host, command string) string {
@@ -40,9 +40,9 @@ func TestReplay(t *testing.T) {
 	}
 }
 
-func TestMachines(t *testing.T) {
+func TestNeedsVM(t *testing.T) {
 	vlan := strings.Replace(page, "heddle init", "heddle network create trunk -o parent=eth0.10", 1)
-	if Machines(page) || !Machines(vlan) || Machines(strings.Replace(page, "and this, too", "heddle -d ipvlan", 1)) {
-		t.Error("Machines must be true only for the page with a VLAN command")
+	if NeedsVM(page) || !NeedsVM(vlan) || NeedsVM(strings.Replace(page, "and this, too", "heddle -d ipvlan", 1)) {
+		t.Error("NeedsVM must be true only for the page with a VLAN command")
 	}
 }

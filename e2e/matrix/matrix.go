@@ -24,36 +24,36 @@ type Host interface {
 
 // Driver is a driver in one of its modes.
 type Driver struct {
-	Name      string
-	Options   []string // network options, except parent
-	Apart     bool     // workloads cannot reach each other
-	Single    bool     // a parent supports only one workload
-	Tagged    bool     // the parent is VLAN 10 of the cable
-	Routed    bool     // the site reaches workloads by a route through the host
-	Cableless bool     // the network has no parent option
+	Name     string
+	Options  []string // network options, except parent
+	Isolated bool     // workloads cannot reach each other
+	Single   bool     // a parent supports only one workload
+	Tagged   bool     // the parent is VLAN 10 of the cable
+	Routed   bool     // the site reaches workloads by a route through the host
+	NoParent bool     // the network has no parent option
 }
 
-// Drivers work on every kernel that heddle supports. Modern need additional modules, which Debian's
-// kernel has.
+// Drivers work on every kernel that heddle supports. ModuleDrivers need additional modules, which
+// Debian's kernel has.
 var (
 	Drivers = []Driver{
-		{Name: "bridge", Cableless: true},
-		{Name: "bridge", Cableless: true, Apart: true, Options: []string{"icc=false"}},
+		{Name: "bridge", NoParent: true},
+		{Name: "bridge", NoParent: true, Isolated: true, Options: []string{"icc=false"}},
 		{Name: "macvlan"},
-		{Name: "macvlan", Options: []string{"mode=private"}, Apart: true},
-		{Name: "macvlan", Options: []string{"macvlan_mode=vepa"}, Apart: true},
+		{Name: "macvlan", Options: []string{"mode=private"}, Isolated: true},
+		{Name: "macvlan", Options: []string{"macvlan_mode=vepa"}, Isolated: true},
 		{Name: "macvlan", Options: []string{"mode=passthru"}, Single: true},
-		{Name: "macvlan", Cableless: true},
+		{Name: "macvlan", NoParent: true},
 	}
-	Modern = []Driver{
+	ModuleDrivers = []Driver{
 		{Name: "macvlan", Tagged: true},
 		{Name: "ipvlan"},
 		{Name: "ipvlan", Tagged: true},
-		{Name: "ipvlan", Options: []string{"ipvlan_flag=private"}, Apart: true},
-		{Name: "ipvlan", Options: []string{"flag=vepa"}, Apart: true},
+		{Name: "ipvlan", Options: []string{"ipvlan_flag=private"}, Isolated: true},
+		{Name: "ipvlan", Options: []string{"flag=vepa"}, Isolated: true},
 		{Name: "ipvlan", Options: []string{"mode=l3"}, Routed: true},
 		{Name: "ipvlan", Options: []string{"ipvlan_mode=l3s"}, Routed: true},
-		{Name: "ipvlan", Cableless: true},
+		{Name: "ipvlan", NoParent: true},
 	}
 )
 
@@ -129,8 +129,8 @@ func (m *Matrix) sh(ctx context.Context, lines ...string) error {
 	return nil
 }
 
-// Wire creates the cables and the site. It must be called again after a reboot.
-func (m *Matrix) Wire(ctx context.Context) error {
+// CreateParents creates the cables and the site. It must be called again after a reboot.
+func (m *Matrix) CreateParents(ctx context.Context) error {
 	var here, site []string // lines for ip -batch
 	add := func(to *[]string, format string, args ...any) {
 		*to = append(*to, fmt.Sprintf(format, args...))
@@ -138,7 +138,7 @@ func (m *Matrix) Wire(ctx context.Context) error {
 	add(&site, "link set lo up")
 	laid := map[int]bool{}
 	for _, c := range m.cells {
-		if c.Cableless {
+		if c.NoParent {
 			continue
 		}
 		link, end := c.link(), c.end()
@@ -181,8 +181,8 @@ func (m *Matrix) Wire(ctx context.Context) error {
 	return m.sh(ctx, "ip netns add site", batch("", here), batch("-n site", site))
 }
 
-// Unwire removes the cables and the site.
-func (m *Matrix) Unwire(ctx context.Context) error {
+// RemoveParents removes the cables and the site.
+func (m *Matrix) RemoveParents(ctx context.Context) error {
 	return m.sh(ctx, "ip netns del site",
 		"while ip -o link | grep -q ' cable[0-9]'; do sleep 0.1; done")
 }
@@ -197,7 +197,7 @@ func (m *Matrix) Attach(ctx context.Context) error {
 		for _, s := range c.subnets() {
 			create = append(create, "--subnet", prefix(s, ""))
 		}
-		if !c.Cableless {
+		if !c.NoParent {
 			create = append(create, "-o", "parent="+c.link()+map[bool]string{true: ".10"}[c.Tagged])
 		}
 		for _, o := range c.Options {
@@ -265,10 +265,10 @@ func (c cell) paths() (all []path) {
 			}
 		}
 		if !c.Single {
-			all = append(all, path{c.workload("a"), b, !c.Apart},
-				path{c.workload("b"), a, !c.Apart})
+			all = append(all, path{c.workload("a"), b, !c.Isolated},
+				path{c.workload("b"), a, !c.Isolated})
 		}
-		if !c.Cableless {
+		if !c.NoParent {
 			all = append(all, path{c.workload("a"), site, true}, path{"site", a, true})
 		}
 	}

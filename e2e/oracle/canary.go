@@ -20,37 +20,37 @@ import (
 // canaryTime is long enough for each canary to send about ten times.
 const canaryTime = 200 * time.Millisecond
 
-// Cages lists each host's workloads for the isolation check.
-type Cages map[*lab.Host][]probe.Cage
+// Workloads lists each host's workloads for the isolation check.
+type Workloads map[*lab.Host][]probe.CanaryWorkload
 
-// Canaries checks that networks are isolated. Every workload sends marked packets to all addresses
-// of all networks, including overlapping ones. It returns a line for each workload that received
-// packets from another network.
-func Canaries(ctx context.Context, c *cluster.Cluster) (leaks []string, err error) {
-	cages, err := Ready(ctx, c)
+// CheckIsolation checks that networks are isolated. Every workload sends marked packets to all
+// addresses of all networks, including overlapping ones. It returns a line for each workload that
+// received packets from another network.
+func CheckIsolation(ctx context.Context, c *cluster.Cluster) (leaks []string, err error) {
+	workloads, err := ReadyWorkloads(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	return cages.Sing(ctx)
+	return workloads.CheckIsolation(ctx)
 }
 
-// Sing runs the check of Canaries on the cages returned by Ready.
-func (cages Cages) Sing(ctx context.Context) (leaks []string, err error) {
-	if len(cages) == 0 {
+// CheckIsolation is like the function CheckIsolation, for workloads that were collected earlier.
+func (workloads Workloads) CheckIsolation(ctx context.Context) (leaks []string, err error) {
+	if len(workloads) == 0 {
 		return nil, nil
 	}
-	procs := map[*lab.Host]*watcher{}
+	procs := map[*lab.Host]*backgroundProcess{}
 	defer func() {
 		for _, b := range procs {
-			_, _ = b.end(ctx)
+			_, _ = b.stop(ctx)
 		}
 	}()
-	for h, list := range cages {
+	for h, list := range workloads {
 		spec, err := json.Marshal(list)
 		if err != nil {
 			return nil, err
 		}
-		if procs[h], err = watch(h, probe.Args("canary", string(spec))...); err != nil {
+		if procs[h], err = startBackground(h, probe.Args("canary", string(spec))...); err != nil {
 			return nil, err
 		}
 	}
@@ -61,16 +61,16 @@ func (cages Cages) Sing(ctx context.Context) (leaks []string, err error) {
 	}
 	<-time.After(canaryTime)
 	for h, b := range procs {
-		said, err := b.end(ctx)
+		output, err := b.stop(ctx)
 		delete(procs, h)
 		if err != nil {
 			return nil, err
 		}
-		var results []probe.Sung
+		var results []probe.CanaryResult
 		if err := json.Unmarshal(
-			[]byte(strings.TrimPrefix(said, "listening\n")), &results,
+			[]byte(strings.TrimPrefix(output, "listening\n")), &results,
 		); err != nil {
-			return nil, fmt.Errorf("failed to parse the canary output of %s: %w in %q", h.Name(), err, said)
+			return nil, fmt.Errorf("failed to parse the canary output of %s: %w in %q", h.Name(), err, output)
 		}
 		for _, s := range results {
 			for network, n := range s.Foreign {
@@ -83,10 +83,10 @@ func (cages Cages) Sing(ctx context.Context) (leaks []string, err error) {
 	return leaks, nil
 }
 
-// Ready collects each node's ready workloads. It omits the host's own endpoints, because the host
-// may send to any network.
-func Ready(ctx context.Context, c *cluster.Cluster) (Cages, error) {
-	cages := Cages{}
+// ReadyWorkloads collects each node's ready workloads. It omits the host's own endpoints, because
+// the host may send to any network.
+func ReadyWorkloads(ctx context.Context, c *cluster.Cluster) (Workloads, error) {
+	workloads := Workloads{}
 	var all []netip.Addr
 	for _, h := range c.Hosts() {
 		if h.Daemon() == nil {
@@ -100,8 +100,8 @@ func Ready(ctx context.Context, c *cluster.Cluster) (Cages, error) {
 			if e.State != "ready" || e.Namespace == "" || e.VM {
 				continue
 			}
-			cages[h] = append(cages[h],
-				probe.Cage{NS: e.Namespace, Dev: e.Interface, Network: e.Network})
+			workloads[h] = append(workloads[h],
+				probe.CanaryWorkload{NS: e.Namespace, Dev: e.Interface, Network: e.Network})
 			for _, p := range prefixes(e) {
 				if !slices.Contains(all, p.Addr()) {
 					all = append(all, p.Addr())
@@ -109,16 +109,16 @@ func Ready(ctx context.Context, c *cluster.Cluster) (Cages, error) {
 			}
 		}
 	}
-	for _, list := range cages {
+	for _, list := range workloads {
 		for i := range list {
 			list[i].To = all
 		}
 	}
-	return cages, nil
+	return workloads, nil
 }
 
 // awaitOutput waits until the process has printed text.
-func (w *watcher) awaitOutput(ctx context.Context, text string) error {
+func (w *backgroundProcess) awaitOutput(ctx context.Context, text string) error {
 	return cluster.Eventually(ctx, 5*time.Second, func(context.Context) error {
 		if !strings.Contains(w.output(), text) {
 			return errors.New("its output is: " + w.output())

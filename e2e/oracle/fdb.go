@@ -15,8 +15,8 @@ import (
 )
 
 // Placement records where a scenario has put the workloads of an unencrypted overlay network. It
-// is the expected state for clusters that are too large for Map, which starts processes on every
-// host.
+// is the expected state for clusters that are too large for CheckKernelState, which starts
+// processes on every host.
 type Placement struct {
 	Network   string               // its ID
 	Workloads map[string]*lab.Host // by MAC

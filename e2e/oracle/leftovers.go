@@ -79,8 +79,8 @@ func Leftovers(before, after map[string]int) (lines []string) {
 	return lines
 }
 
-// Marked reports whether an inventory line contains a name that only heddle uses.
-func Marked(line string) bool {
+// OwnedByHeddle reports whether an inventory line contains a name that only heddle uses.
+func OwnedByHeddle(line string) bool {
 	line = strings.ReplaceAll(line, lab.DockerPrefix, "")
 	return strings.Contains(line, "heddle") || strings.Contains(line, "hd-") ||
 		strings.Contains(line, heldNamespace)

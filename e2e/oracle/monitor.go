@@ -22,13 +22,13 @@ type Monitor struct {
 
 type monitored struct {
 	ns string
-	*watcher
+	*backgroundProcess
 }
 
-// Listen starts the monitors on a host. They see every change made after it returns.
-func Listen(ctx context.Context, h *lab.Host) (*Monitor, error) {
+// StartMonitor starts the monitors on a host. They see every change made after it returns.
+func StartMonitor(ctx context.Context, h *lab.Host) (*Monitor, error) {
 	m := &Monitor{h: h}
-	spaces, err := overlays(h)
+	spaces, err := heddleNamespaces(h)
 	if err != nil {
 		return nil, err
 	}
@@ -36,7 +36,7 @@ func Listen(ctx context.Context, h *lab.Host) (*Monitor, error) {
 		for _, args := range [][]string{
 			{"ip", "-ts", "monitor", "all"}, {"bridge", "monitor", "all"}, {"nft", "monitor"},
 		} {
-			w, err := watch(h, in(ns, args...)...)
+			w, err := startBackground(h, inNetns(ns, args...)...)
 			if err != nil {
 				return nil, err
 			}
@@ -53,7 +53,7 @@ func Listen(ctx context.Context, h *lab.Host) (*Monitor, error) {
 
 // subscribed returns an error until the monitor has joined its netlink groups.
 func (r monitored) subscribed(ctx context.Context) error {
-	out, err := r.h.Output(ctx, in(r.ns, "cat", "/proc/self/net/netlink")...)
+	out, err := r.h.Output(ctx, inNetns(r.ns, "cat", "/proc/self/net/netlink")...)
 	if err != nil {
 		return err
 	}
@@ -66,9 +66,9 @@ func (r monitored) subscribed(ctx context.Context) error {
 	return fmt.Errorf("a monitor in %q on %s has not subscribed: %s", r.ns, r.h.Name(), r.output())
 }
 
-// Said returns the monitors' output, each line prefixed with its host and namespace. It omits the
+// Lines returns the monitors' output, each line prefixed with its host and namespace. It omits the
 // kernel's own neighbour resolution on links where heddle writes no entries.
-func (m *Monitor) Said() []string {
+func (m *Monitor) Lines() []string {
 	var lines []string
 	for _, r := range m.runs {
 		for line := range strings.Lines(r.output()) {
@@ -87,19 +87,19 @@ func resolving(line string) bool {
 		(f[i+1] == "eth0" || f[i+1] == "uplink" || strings.HasPrefix(f[i+1], "hd-"))
 }
 
-// End stops the monitors.
-func (m *Monitor) End(ctx context.Context) {
+// Stop stops the monitors.
+func (m *Monitor) Stop(ctx context.Context) {
 	for _, r := range m.runs {
-		_, _ = r.end(ctx)
+		_, _ = r.stop(ctx)
 	}
 }
 
-// Provoke makes a change in each namespace and returns an error unless every monitor reports it.
+// SelfTest makes a change in each namespace and returns an error unless every monitor reports it.
 // This proves that earlier silence was meaningful.
-func (m *Monitor) Provoke(ctx context.Context) error {
+func (m *Monitor) SelfTest(ctx context.Context) error {
 	for _, r := range m.runs {
 		lines := "nft add table ip oracle && nft delete table ip oracle && ip link set lo mtu 65535 && ip link set lo mtu 65536"
-		if err := m.h.Run(ctx, in(r.ns, "sh", "-c", lines)...); err != nil {
+		if err := m.h.Run(ctx, inNetns(r.ns, "sh", "-c", lines)...); err != nil {
 			return err
 		}
 	}

@@ -42,7 +42,7 @@ type namespace struct {
 func readNamespaces(
 	ctx context.Context, h *lab.Host, endpoints []cluster.Endpoint,
 ) (map[string]namespace, error) {
-	names, err := overlays(h)
+	names, err := heddleNamespaces(h)
 	if err != nil {
 		return nil, err
 	}

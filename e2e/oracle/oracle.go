@@ -13,14 +13,14 @@ import (
 	"github.com/heddle-net/heddle/e2e/lab"
 )
 
-// watcher is a background process on a host, with its captured output.
-type watcher struct {
+// backgroundProcess is a background process on a host, with its captured output.
+type backgroundProcess struct {
 	h   *lab.Host
 	p   *lab.Process
 	out *os.File
 }
 
-func watch(h *lab.Host, args ...string) (*watcher, error) {
+func startBackground(h *lab.Host, args ...string) (*backgroundProcess, error) {
 	out, err := os.CreateTemp("", "oracle")
 	if err != nil {
 		return nil, err
@@ -31,11 +31,11 @@ func watch(h *lab.Host, args ...string) (*watcher, error) {
 		out.Close()
 		return nil, err
 	}
-	return &watcher{h, p, out}, nil
+	return &backgroundProcess{h, p, out}, nil
 }
 
 // output returns what the process has printed so far.
-func (w *watcher) output() string {
+func (w *backgroundProcess) output() string {
 	st, err := w.out.Stat()
 	if err != nil {
 		return ""
@@ -45,8 +45,8 @@ func (w *watcher) output() string {
 	return string(b[:n])
 }
 
-// end stops the process with SIGINT and returns its output.
-func (w *watcher) end(ctx context.Context) (string, error) {
+// stop stops the process with SIGINT and returns its output.
+func (w *backgroundProcess) stop(ctx context.Context) (string, error) {
 	defer w.out.Close()
 	if err := w.p.Signal(2); err != nil {
 		return "", err
@@ -59,8 +59,9 @@ func (w *watcher) end(ctx context.Context) (string, error) {
 	return w.output(), nil // monitors do not exit cleanly, so err is ignored
 }
 
-// in returns a command line that runs args in a named namespace, or in the host's if ns is empty.
-func in(ns string, args ...string) []string {
+// inNetns returns a command line that runs args in a named namespace, or in the host's if ns is
+// empty.
+func inNetns(ns string, args ...string) []string {
 	if ns == "" {
 		return args
 	}
@@ -69,8 +70,8 @@ func in(ns string, args ...string) []string {
 
 var ownNamespace = regexp.MustCompile(`^heddle-([0-9a-f]{12}|wg)$`)
 
-// overlays returns the names of heddle's network namespaces on a host.
-func overlays(h *lab.Host) (names []string, err error) {
+// heddleNamespaces returns the names of heddle's network namespaces on a host.
+func heddleNamespaces(h *lab.Host) (names []string, err error) {
 	files, err := os.ReadDir(h.Path("/run/netns"))
 	for _, f := range files {
 		if ownNamespace.MatchString(f.Name()) {

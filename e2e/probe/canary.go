@@ -20,17 +20,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Cage describes where a canary runs: an interface in a workload's namespace, its network, and the
-// addresses to send to.
-type Cage struct {
+// CanaryWorkload describes where a canary runs: an interface in a workload's namespace, its
+// network, and the addresses to send to.
+type CanaryWorkload struct {
 	NS, Dev, Network string
 	To               []netip.Addr
 }
 
-// Sung is the result for one Cage. Own counts received frames marked with the cage's own network,
-// and Foreign those marked with other networks, by network.
-type Sung struct {
-	Cage
+// CanaryResult is the result for one Cage. Own counts received frames marked with the cage's own
+// network, and Foreign those marked with other networks, by network.
+type CanaryResult struct {
+	CanaryWorkload
 	Own     int
 	Foreign map[string]int
 }
@@ -49,17 +49,17 @@ func canary(args []string) error {
 	if len(args) != 1 {
 		return errors.New("usage: canary CAGES")
 	}
-	var cages []Cage
+	var cages []CanaryWorkload
 	if err := json.Unmarshal([]byte(args[0]), &cages); err != nil {
 		return err
 	}
 	stop, cancel := signal.NotifyContext(context.Background(), unix.SIGINT, unix.SIGTERM)
 	defer cancel()
-	results := make([]Sung, len(cages))
+	results := make([]CanaryResult, len(cages))
 	errs := make([]error, len(cages))
 	var all sync.WaitGroup
 	for i, c := range cages {
-		results[i] = Sung{Cage: c, Foreign: map[string]int{}}
+		results[i] = CanaryResult{CanaryWorkload: c, Foreign: map[string]int{}}
 		sock, senders, err := c.open()
 		if err != nil {
 			return fmt.Errorf("canary in %s: %w", c.NS, err)
@@ -79,7 +79,7 @@ func canary(args []string) error {
 }
 
 // count records the network marks in a frame.
-func (s *Sung) count(frame []byte) {
+func (s *CanaryResult) count(frame []byte) {
 	for _, m := range canaryText.FindAllSubmatch(frame, -1) {
 		if name := string(m[1]); name != s.Network {
 			s.Foreign[name]++
@@ -91,7 +91,7 @@ func (s *Sung) count(frame []byte) {
 
 // open opens a packet socket and one UDP socket per address family in the cage's namespace. The key
 // of senders is true for IPv4.
-func (c Cage) open() (sock packets, senders map[bool]net.PacketConn, err error) {
+func (c CanaryWorkload) open() (sock packets, senders map[bool]net.PacketConn, err error) {
 	senders = map[bool]net.PacketConn{}
 	done := make(chan struct{})
 	go func() {
@@ -124,7 +124,7 @@ func (c Cage) open() (sock packets, senders map[bool]net.PacketConn, err error) 
 	return sock, senders, err
 }
 
-func sendCanaries(stop context.Context, c Cage, senders map[bool]net.PacketConn) {
+func sendCanaries(stop context.Context, c CanaryWorkload, senders map[bool]net.PacketConn) {
 	text := []byte("heddle-canary<" + c.Network + ">")
 	tick := time.NewTicker(canaryEvery)
 	defer tick.Stop()

@@ -17,10 +17,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Captured is the output of capture. It counts all frames sent and received on a link, those that
-// contain the text, those that are IP fragments of tunnel packets, and those that the socket
+// CaptureResult is the output of capture. It counts all frames sent and received on a link, those
+// that contain the text, those that are IP fragments of tunnel packets, and those that the socket
 // dropped.
-type Captured struct {
+type CaptureResult struct {
 	Frames, Found, Fragments, Missed int
 }
 
@@ -38,7 +38,7 @@ func capture(args []string) error {
 		return err
 	}
 	fmt.Println("capturing")
-	var c Captured
+	var c CaptureResult
 	if err := s.each(stop, func(frame []byte, _ bool) {
 		c.Frames++
 		if *text != "" && bytes.Contains(frame, []byte(*text)) {

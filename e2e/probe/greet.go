@@ -62,9 +62,9 @@ func answer(args []string) error {
 	}
 }
 
-// Greeted is the output of greet: reply counts by server name and by the client address that the
-// server saw, the errors, and the longest response time.
-type Greeted struct {
+// GreetResult is the output of greet: reply counts by server name and by the client address that
+// the server saw, the errors, and the longest response time.
+type GreetResult struct {
 	By, From map[string]int
 	Errors   []string
 	Longest  time.Duration
@@ -84,7 +84,7 @@ func greet(args []string) error {
 	_ = f.Parse(args)
 	stop, cancel := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer cancel()
-	out := Greeted{By: map[string]int{}, From: map[string]int{}}
+	out := GreetResult{By: map[string]int{}, From: map[string]int{}}
 	var c net.Conn
 	for i := 0; (*count == 0 || i < *count) && stop.Err() == nil && out.By[*until] == 0; i++ {
 		begin := time.Now()

@@ -23,7 +23,7 @@ func TestNodeLocalDrivers(t *testing.T) {
 	if testing.Short() {
 		families = families[2:] // dual stack only
 	}
-	m := matrix.New(w.one, vm.Program, slices.Concat(matrix.Drivers, matrix.Modern), families)
+	m := matrix.New(w.one, vm.Program, slices.Concat(matrix.Drivers, matrix.ModuleDrivers), families)
 	do := func(what string, steps ...func(context.Context) error) {
 		t.Helper()
 		begin := time.Now()
@@ -38,7 +38,7 @@ func TestNodeLocalDrivers(t *testing.T) {
 		w.soon(3*time.Minute, "packets pass as they should", m.Check)
 		return nil
 	}
-	do("attach", m.Wire, m.Attach, works)
+	do("attach", m.CreateParents, m.Attach, works)
 	w.ok(w.one, "heddle", "attach", "shares", "--network", "host")
 	w.ok(w.one, "heddle", "attach", "lonely", "--network", "none")
 	before := w.workloads(w.one)
@@ -46,7 +46,7 @@ func TestNodeLocalDrivers(t *testing.T) {
 	do("drift while the daemon is killed", func(ctx context.Context) error {
 		return w.one.Run(ctx, "systemctl", "kill", "--signal=KILL", "heddle")
 	}, m.Drift, works)
-	do("reboot", w.one.Reboot, m.Wire, works)
+	do("reboot", w.one.Reboot, m.CreateParents, works)
 	if after := w.workloads(w.one); after != before {
 		t.Errorf("the workloads were\n%s\nand are\n%s", before, after)
 	}
@@ -64,7 +64,7 @@ func TestNodeLocalDrivers(t *testing.T) {
 		}
 		return err
 	})
-	do("unwire", m.Unwire)
+	do("unwire", m.RemoveParents)
 }
 
 // workloads lists a host's workloads with their networks and addresses.

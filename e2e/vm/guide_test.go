@@ -26,7 +26,7 @@ func TestGuide(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !guide.Machines(string(page)) {
+		if !guide.NeedsVM(string(page)) {
 			continue
 		}
 		tried++
@@ -49,7 +49,7 @@ func TestGuide(t *testing.T) {
 				t.Fatal(err)
 			}
 		default:
-			t.Errorf("the output of the commands in %s has changed (to update the page, run go test ./e2e/vm -run TestGuide -update-guide):\n%s", file, guide.Difference(string(page), got))
+			t.Errorf("the output of the commands in %s has changed (to update the page, run go test ./e2e/vm -run TestGuide -update-guide):\n%s", file, guide.Diff(string(page), got))
 		}
 	}
 	if tried == 0 {

@@ -19,21 +19,21 @@ import (
 // unlock key. Its workloads and the rest of the cluster keep running.
 func TestAutolock(t *testing.T) {
 	t.Parallel()
-	w := startHosts(t, cluster.Config{Managers: 3})
-	a, b, late := w.Host(1), w.Host(2), w.Host(3)
-	key := unlockKey(w.ok(a, "init", "--autolock", "--advertise-addr", a.Addr().String()))
+	env := startHosts(t, cluster.Config{Managers: 3})
+	a, b, late := env.Host(1), env.Host(2), env.Host(3)
+	key := unlockKey(env.heddle(a, "init", "--autolock", "--advertise-addr", a.Addr().String()))
 	for _, h := range []*lab.Host{b, late} {
-		w.ok(h, "join", a.Addr().String(), "--token", w.ok(a, "token", "create", "manager", "-q"))
+		env.heddle(h, "join", a.Addr().String(), "--token", env.heddle(a, "token", "create", "manager", "-q"))
 	}
-	for _, h := range w.Hosts() {
-		w.role(a, h.Name(), "manager")
+	for _, h := range env.Hosts() {
+		env.awaitRole(a, h.Name(), "manager")
 	}
-	w.ok(a, "network", "create", "a-network-of-secret-name")
-	e := w.attach(b, "b", "a-network-of-secret-name")
-	w.attach(a, "a", "a-network-of-secret-name")
-	done := w.stream(a, "a", e.IPv4.Addr())
-	for _, h := range w.Hosts() {
-		w.soon(testenv.Timeout, h.Name()+"'s disk is encrypted", func(ctx context.Context) error {
+	env.heddle(a, "network", "create", "a-network-of-secret-name")
+	e := env.attach(b, "b", "a-network-of-secret-name")
+	env.attach(a, "a", "a-network-of-secret-name")
+	done := env.startPing(a, "a", e.IPv4.Addr())
+	for _, h := range env.Hosts() {
+		env.waitFor(testenv.Timeout, h.Name()+"'s disk is encrypted", func(ctx context.Context) error {
 			out, _ := h.Output(ctx, "grep", "-rlaE", "a-network-of-secret-name|caKey", stateDir+"/raft", stateDir+"/identity.json")
 			identity, err := os.ReadFile(h.Path(stateDir + "/identity.json"))
 			if err == nil && (out != "" || !strings.Contains(string(identity), "sealed")) {
@@ -45,35 +45,35 @@ func TestAutolock(t *testing.T) {
 	if err := errors.Join(b.KillDaemon(), b.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	if out := w.ok(b, "status"); !strings.Contains(out, "heddle unlock") {
+	if out := env.heddle(b, "status"); !strings.Contains(out, "heddle unlock") {
 		t.Errorf("the status of a locked manager does not suggest unlocking it: %s", out)
 	}
-	w.refused(b, 1, []string{"locked", "heddle unlock"}, "attach", "c", "--network", "a-network-of-secret-name")
-	w.refused(b, 1, []string{"locked", "heddle unlock"}, "leave")
-	w.ok(a, "network", "create", "meanwhile")
+	env.heddleFails(b, 1, []string{"locked", "heddle unlock"}, "attach", "c", "--network", "a-network-of-secret-name")
+	env.heddleFails(b, 1, []string{"locked", "heddle unlock"}, "leave")
+	env.heddle(a, "network", "create", "meanwhile")
 	unlock := func(h *lab.Host, key string) error {
 		_, err := h.Output(t.Context(), "sh", "-c", `printf '%s\n' "$1" | heddle unlock`, "sh", key)
 		return err
 	}
-	w.isRefusal(unlock(b, "HDLKEY-1-"+strings.Repeat("A", 52)), 1, []string{"wrong unlock key"})
+	env.checkFailure(unlock(b, "HDLKEY-1-"+strings.Repeat("A", 52)), 1, []string{"wrong unlock key"})
 	if err := unlock(b, key); err != nil {
 		t.Fatal(err)
 	}
-	w.soon(testenv.Timeout, "the unlocked manager catches up", func(ctx context.Context) error {
-		out, err := w.Do(ctx, b, "network", "ls", "--format", "{{.Name}}")
+	env.waitFor(testenv.Timeout, "the unlocked manager catches up", func(ctx context.Context) error {
+		out, err := env.Do(ctx, b, "network", "ls", "--format", "{{.Name}}")
 		if err == nil && !strings.Contains(out, "meanwhile") {
 			err = errors.New(out)
 		}
 		return err
 	})
-	w.attach(b, "c", "a-network-of-secret-name")
+	env.attach(b, "c", "a-network-of-secret-name")
 	done()
 
-	if next := unlockKey(w.ok(a, "unlock-key", "--rotate")); next == key || w.ok(b, "unlock-key", "-q") != next {
+	if next := unlockKey(env.heddle(a, "unlock-key", "--rotate")); next == key || env.heddle(b, "unlock-key", "-q") != next {
 		t.Errorf("the unlock key is unchanged or differs between managers: %s", next)
 	}
-	w.ok(a, "update", "--autolock=false")
-	w.soon(testenv.Timeout, "the state is decrypted", func(ctx context.Context) error {
+	env.heddle(a, "update", "--autolock=false")
+	env.waitFor(testenv.Timeout, "the state is decrypted", func(ctx context.Context) error {
 		identity, err := os.ReadFile(b.Path(stateDir + "/identity.json"))
 		if err == nil && strings.Contains(string(identity), "sealed") {
 			err = errors.New("still encrypted")
@@ -83,7 +83,7 @@ func TestAutolock(t *testing.T) {
 	if err := errors.Join(b.KillDaemon(), b.StartDaemon()); err != nil {
 		t.Fatal(err)
 	}
-	w.ok(b, "network", "ls")
+	env.heddle(b, "network", "ls")
 }
 
 // unlockKey extracts the unlock key from a command's output.

@@ -13,16 +13,16 @@ import (
 
 const faultsPage = "../docs/failure-modes.md"
 
-var faults = flag.Bool("faults", false, "write the measurements to "+faultsPage)
+var updateFaultsPage = flag.Bool("faults", false, "write the measurements to "+faultsPage)
 
-// after formats a measurement: an event and the time since begun.
-func after(begun time.Time, what string) string {
-	return fmt.Sprintf("%s after %.1f s", what, time.Since(begun).Seconds())
+// formatElapsed formats a measurement: an event and the time since start.
+func formatElapsed(start time.Time, what string) string {
+	return fmt.Sprintf("%s after %.1f s", what, time.Since(start).Seconds())
 }
 
-// measured logs a measurement and checks that faultsPage has a row for the test. With -faults, it
-// writes the measurement to that row.
-func measured(t *testing.T, figure string) {
+// recordMeasurement logs a measurement and checks that faultsPage has a row for the test. With
+// -faults, it writes the measurement to that row.
+func recordMeasurement(t *testing.T, figure string) {
 	t.Helper()
 	t.Log(figure)
 	page, err := os.ReadFile(faultsPage)
@@ -39,7 +39,7 @@ func measured(t *testing.T, figure string) {
 		t.Errorf("%s has no line for %s", faultsPage, t.Name())
 		return
 	}
-	if !*faults {
+	if !*updateFaultsPage {
 		return
 	}
 	cells := strings.Split(lines[row], "|")

@@ -27,12 +27,12 @@ import (
 // three managers and two workers of that commit, killed at the same time. To regenerate it, run `go
 // test ./e2e -run TestStoredFormat -store`.
 const (
-	format1    = "88a9634ffd8edb67f6174ce803359cfcfd57db42"
-	storedFile = "testdata/format1.tar.gz"
-	saidFile   = "said.json" // in the archive: the output of listCommands before shutdown
+	format1      = "88a9634ffd8edb67f6174ce803359cfcfd57db42"
+	storedFile   = "testdata/format1.tar.gz"
+	listingsFile = "said.json" // in the archive: the output of listCommands before shutdown
 )
 
-var store = flag.Bool("store", false, "regenerate "+storedFile+" with a build of commit "+format1[:7])
+var regenerateStored = flag.Bool("store", false, "regenerate "+storedFile+" with a build of commit "+format1[:7])
 
 // listCommands show the state that must survive.
 var listCommands = []string{"node ls", "network ls", "service ls", "token ls", "endpoint ls"}
@@ -46,44 +46,44 @@ var volatileFields = map[string]bool{
 // A cluster that was shut down with data in format 1 resumes on this build with nothing lost.
 func TestStoredFormat(t *testing.T) {
 	t.Parallel()
-	if *store {
-		makeStored(t)
+	if *regenerateStored {
+		writeStoredFile(t)
 	}
 	dir := t.TempDir() // must outlive the hosts, which run programs from it
-	w := startHosts(t, cluster.Config{Managers: 3, Workers: 2})
-	for _, h := range w.Hosts() {
+	env := startHosts(t, cluster.Config{Managers: 3, Workers: 2})
+	for _, h := range env.Hosts() {
 		if err := h.StopDaemon(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	said := w.unpack(storedFile)
+	listings := env.unpackState(storedFile)
 	// Tokens, certificates and keys expire, so set the clocks to an hour after the data was stored.
-	stored, err := time.Parse(time.RFC3339, fmt.Sprint(said["token ls"][0]["Created"]))
+	stored, err := time.Parse(time.RFC3339, fmt.Sprint(listings["token ls"][0]["Created"]))
 	if err != nil {
 		t.Fatal(err)
 	}
-	w.setClock(dir, time.Until(stored.Add(time.Hour)), w.Hosts()...)
-	for _, h := range w.Hosts() {
-		w.sh(h, "echo 5bca2e8e-0000-4000-8000-000000000001 > /run/boot && mount --bind /run/boot /proc/sys/kernel/random/boot_id")
+	env.setClock(dir, time.Until(stored.Add(time.Hour)), env.Hosts()...)
+	for _, h := range env.Hosts() {
+		env.sh(h, "echo 5bca2e8e-0000-4000-8000-000000000001 > /run/boot && mount --bind /run/boot /proc/sys/kernel/random/boot_id")
 		if err := h.StartDaemon(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	w.soon(2*patience, "a write", func(ctx context.Context) error {
-		_, err := w.Do(ctx, w.Host(4), "network", "create", "after")
+	env.waitFor(2*slowTimeout, "a write", func(ctx context.Context) error {
+		_, err := env.Do(ctx, env.Host(4), "network", "create", "after")
 		return err
 	})
-	for line, before := range said {
-		w.soon(testenv.Timeout, line+" shows all stored rows", func(ctx context.Context) error {
+	for line, before := range listings {
+		env.waitFor(testenv.Timeout, line+" shows all stored rows", func(ctx context.Context) error {
 			var now []map[string]any
-			if err := w.JSON(ctx, w.Host(1), &now, append(strings.Fields(line), "--format", "json")...); err != nil {
+			if err := env.JSON(ctx, env.Host(1), &now, append(strings.Fields(line), "--format", "json")...); err != nil {
 				return err
 			}
 			return containsRows(now, before)
 		})
 	}
-	for _, h := range w.Hosts()[1:] {
-		w.reaches(h, "web-"+h.Name(), w.endpoint(w.Host(1), "web-n1"))
+	for _, h := range env.Hosts()[1:] {
+		env.checkReachable(h, "web-"+h.Name(), env.endpoint(env.Host(1), "web-n1"))
 	}
 }
 
@@ -96,52 +96,52 @@ func containsRows(now, before []map[string]any) error {
 	var errs []error
 	for _, row := range before {
 		for field, value := range row {
-			if is := byID[row["ID"]][field]; !volatileFields[field] && fmt.Sprint(is) != fmt.Sprint(value) {
-				errs = append(errs, fmt.Errorf("%v: %s is %v, want %v", row["Name"], field, is, value))
+			if got := byID[row["ID"]][field]; !volatileFields[field] && fmt.Sprint(got) != fmt.Sprint(value) {
+				errs = append(errs, fmt.Errorf("%v: %s is %v, want %v", row["Name"], field, got, value))
 			}
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// makeStored creates one object of each kind in a format 1 cluster and writes storedFile.
-func makeStored(t *testing.T) {
-	w := start(t, cluster.Config{Managers: 3, Workers: 2, Lab: lab.Config{Bin: filepath.Dir(build(t, format1))}})
-	m := w.Host(1)
-	w.ok(m, "network", "create", "front", "--ipv6", "--label", "tier=front")
-	w.ok(m, "network", "create", "back", "--internal", "--subnet", "10.99.0.0/24")
-	w.ok(m, "network", "create", "sealed", "--encrypted")
-	w.ok(m, "network", "create", "gone")
-	w.ok(m, "network", "rm", "gone")
-	w.ok(m, "service", "create", "shop", "--network", "front", "--port", "80:8080", "--publish", "8080:8080")
-	w.ok(m, "token", "create", "worker", "--uses", "3")
-	for _, h := range w.Hosts() {
-		w.ok(h, "attach", "web-"+h.Name(), "--network", "front", "--alias", "web", "--label", "app=shop")
-		w.ok(h, "attach", "db-"+h.Name(), "--network", "back")
+// writeStoredFile creates one object of each kind in a format 1 cluster and writes storedFile.
+func writeStoredFile(t *testing.T) {
+	env := startCluster(t, cluster.Config{Managers: 3, Workers: 2, Lab: lab.Config{Bin: filepath.Dir(buildCommit(t, format1))}})
+	m := env.Host(1)
+	env.heddle(m, "network", "create", "front", "--ipv6", "--label", "tier=front")
+	env.heddle(m, "network", "create", "back", "--internal", "--subnet", "10.99.0.0/24")
+	env.heddle(m, "network", "create", "sealed", "--encrypted")
+	env.heddle(m, "network", "create", "gone")
+	env.heddle(m, "network", "rm", "gone")
+	env.heddle(m, "service", "create", "shop", "--network", "front", "--port", "80:8080", "--publish", "8080:8080")
+	env.heddle(m, "token", "create", "worker", "--uses", "3")
+	for _, h := range env.Hosts() {
+		env.heddle(h, "attach", "web-"+h.Name(), "--network", "front", "--alias", "web", "--label", "app=shop")
+		env.heddle(h, "attach", "db-"+h.Name(), "--network", "back")
 	}
-	said := map[string][]map[string]any{}
+	listings := map[string][]map[string]any{}
 	for _, line := range listCommands {
 		var rows []map[string]any
-		w.decode(m, &rows, append(strings.Fields(line), "--format", "json")...)
+		env.heddleJSON(m, &rows, append(strings.Fields(line), "--format", "json")...)
 		if len(rows) == 0 {
 			t.Errorf("%s lists nothing", line)
 		}
-		said[line] = rows
+		listings[line] = rows
 	}
-	for _, h := range w.Hosts() {
+	for _, h := range env.Hosts() {
 		if err := h.KillDaemon(); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if err := w.pack(storedFile, said); err != nil {
+	if err := env.packState(storedFile, listings); err != nil {
 		t.Fatal(err)
 	}
 }
 
 const stateDir = "/var/lib/heddle"
 
-// pack archives the hosts' data directories together with the command output in said.
-func (w world) pack(file string, said any) (err error) {
+// packState archives the hosts' data directories together with the output of listCommands.
+func (env testEnv) packState(file string, listings any) (err error) {
 	f, err := os.Create(file)
 	if err != nil {
 		return err
@@ -156,11 +156,11 @@ func (w world) pack(file string, said any) (err error) {
 		}
 		return err
 	}
-	b, err := json.MarshalIndent(said, "", " ")
+	b, err := json.MarshalIndent(listings, "", " ")
 	if err == nil {
-		err = add(saidFile, b)
+		err = add(listingsFile, b)
 	}
-	for _, h := range w.Hosts() {
+	for _, h := range env.Hosts() {
 		dir := os.DirFS(h.Path(stateDir))
 		err = errors.Join(err, fs.WalkDir(dir, ".", func(path string, d fs.DirEntry, err error) error {
 			if err != nil || !d.Type().IsRegular() {
@@ -176,38 +176,39 @@ func (w world) pack(file string, said any) (err error) {
 	return err
 }
 
-// unpack extracts an archive into the hosts' data directories and returns the saved command output.
-func (w world) unpack(file string) (said map[string][]map[string]any) {
-	w.t.Helper()
+// unpackState extracts an archive into the hosts' data directories and returns the saved command
+// output.
+func (env testEnv) unpackState(file string) (listings map[string][]map[string]any) {
+	env.t.Helper()
 	f, err := os.Open(file)
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	defer f.Close()
 	z, err := gzip.NewReader(f)
 	if err != nil {
-		w.t.Fatal(err)
+		env.t.Fatal(err)
 	}
 	for in := tar.NewReader(z); ; {
 		head, err := in.Next()
 		if errors.Is(err, io.EOF) {
-			return said
+			return listings
 		}
 		if err != nil {
-			w.t.Fatal(err)
+			env.t.Fatal(err)
 		}
 		b, err := io.ReadAll(in)
-		if err == nil && head.Name == saidFile {
-			err = json.Unmarshal(b, &said)
+		if err == nil && head.Name == listingsFile {
+			err = json.Unmarshal(b, &listings)
 		} else if err == nil {
 			host, path, _ := strings.Cut(head.Name, "/")
 			var n int
 			_, err = fmt.Sscanf(host, "n%d", &n)
-			path = w.Host(n).Path(filepath.Join(stateDir, path))
+			path = env.Host(n).Path(filepath.Join(stateDir, path))
 			err = errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, b, 0o600))
 		}
 		if err != nil {
-			w.t.Fatal(err)
+			env.t.Fatal(err)
 		}
 	}
 }

@@ -17,11 +17,11 @@ import (
 )
 
 func TestFiveHostsJoin(t *testing.T) {
-	w := start(t, cluster.Config{Managers: 3, Workers: 2})
-	for _, h := range w.Hosts() {
+	env := startCluster(t, cluster.Config{Managers: 3, Workers: 2})
+	for _, h := range env.Hosts() {
 		var nodes []cluster.Node
-		w.soon(testenv.Timeout, h.Name()+" sees all nodes ready", func(ctx context.Context) error {
-			if err := w.JSON(ctx, h, &nodes, "node", "ls", "--format", "json"); err != nil {
+		env.waitFor(testenv.Timeout, h.Name()+" sees all nodes ready", func(ctx context.Context) error {
+			if err := env.JSON(ctx, h, &nodes, "node", "ls", "--format", "json"); err != nil {
 				return err
 			}
 			ready := 0
@@ -43,15 +43,15 @@ func TestFiveHostsJoin(t *testing.T) {
 
 func TestHTTPFromEveryHostDualStack(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	net := w.network(w.Host(1), "--ipv6")
-	web := w.attach(w.Host(4), "web", net)
+	env := sharedCluster(t)
+	net := env.createNetwork(env.Host(1), "--ipv6")
+	web := env.attach(env.Host(4), "web", net)
 	r, out, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	p, err := w.Host(4).Start(lab.Command{Args: in("web", probe.Args("serve", "-text", "it works")), Stdout: out})
+	p, err := env.Host(4).Start(lab.Command{Args: inNetns("web", probe.Args("serve", "-text", "it works")), Stdout: out})
 	out.Close()
 	if err != nil {
 		t.Fatal(err)
@@ -60,7 +60,7 @@ func TestHTTPFromEveryHostDualStack(t *testing.T) {
 	if _, err := r.Read(make([]byte, 80)); err != nil {
 		t.Fatal("the server did not start:", err)
 	}
-	for _, h := range w.Hosts() {
+	for _, h := range env.Hosts() {
 		for _, url := range []string{"http://" + web.IPv4.Addr().String(), "http://[" + web.IPv6.Addr().String() + "]"} {
 			got, err := h.Output(t.Context(), append([]string{"heddle", "run", "--network", net, "--"}, probe.Args("fetch", url)...)...)
 			if err != nil || !strings.Contains(got, "it works") {
@@ -72,27 +72,27 @@ func TestHTTPFromEveryHostDualStack(t *testing.T) {
 
 // A workload is reachable as soon as attach returns: the first packet passes in both directions.
 func TestFirstPacketsPass(t *testing.T) {
-	w := common(t)
-	net := w.network(w.Host(1), "--ipv6")
-	observers := []*lab.Host{w.Host(2), w.Host(5)}
+	env := sharedCluster(t)
+	net := env.createNetwork(env.Host(1), "--ipv6")
+	observers := []*lab.Host{env.Host(2), env.Host(5)}
 	seen := map[*lab.Host]cluster.Endpoint{}
 	for _, h := range observers {
-		seen[h] = w.attach(h, "observer", net)
+		seen[h] = env.attach(h, "observer", net)
 	}
 	lost, sent := 0, 0
 	try := func(h *lab.Host, workload string, to cluster.Endpoint) {
-		for _, a := range addrs(to) {
+		for _, a := range endpointAddrs(to) {
 			sent++
-			if err := w.ping(h, workload, a); err != nil {
+			if err := env.ping(h, workload, a); err != nil {
 				lost++
 				t.Log(err)
 			}
 		}
 	}
 	for i := range 15 {
-		h := w.Hosts()[i%5]
+		h := env.Hosts()[i%5]
 		name := fmt.Sprintf("w%d", i)
-		e := w.attach(h, name, net)
+		e := env.attach(h, name, net)
 		for _, o := range observers {
 			if o != h {
 				try(o, "observer", e)
@@ -107,26 +107,26 @@ func TestFirstPacketsPass(t *testing.T) {
 
 func TestNothingIsLearnedOrFlooded(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	net := w.network(w.Host(1), "--ipv6")
-	a := w.attach(w.Host(1), "a", net)
-	w.attach(w.Host(2), "b", net)
+	env := sharedCluster(t)
+	net := env.createNetwork(env.Host(1), "--ipv6")
+	a := env.attach(env.Host(1), "a", net)
+	env.attach(env.Host(2), "b", net)
 	var rows []cluster.Network
-	w.decode(w.Host(2), &rows, "network", "inspect", net)
+	env.heddleJSON(env.Host(2), &rows, "network", "inspect", net)
 	if len(rows) != 1 || rows[0].Namespace == "" || rows[0].Device == "" || rows[0].Bridge == "" {
 		t.Fatalf("network inspect on a participant returned %+v", rows)
 	}
 	n := rows[0]
 	show := func(args ...string) string {
 		t.Helper()
-		out, err := w.Host(2).Output(t.Context(), in(n.Namespace, args)...)
+		out, err := env.Host(2).Output(t.Context(), inNetns(n.Namespace, args)...)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return out
 	}
 	fdb := show("bridge", "fdb", "show", "dev", n.Device)
-	self := fmt.Sprintf("%s dst %s", a.MAC, w.Host(1).Addr())
+	self := fmt.Sprintf("%s dst %s", a.MAC, env.Host(1).Addr())
 	if !strings.Contains(fdb, self) || !strings.Contains(fdb, "permanent") || strings.Count(fdb, a.MAC) != 2 {
 		t.Errorf("want FDB entries %q for both self and master, got:\n%s", self, fdb)
 	}
@@ -134,19 +134,19 @@ func TestNothingIsLearnedOrFlooded(t *testing.T) {
 		t.Errorf("the FDB has a flood list:\n%s", fdb)
 	}
 	link := show("ip", "-d", "link", "show", n.Device)
-	for _, want := range []string{"nolearning", "learning off", "flood off", "neigh_suppress on", fmt.Sprintf("local %s", w.Host(2).Addr())} {
+	for _, want := range []string{"nolearning", "learning off", "flood off", "neigh_suppress on", fmt.Sprintf("local %s", env.Host(2).Addr())} {
 		if !strings.Contains(link, want) {
 			t.Errorf("the VXLAN device does not have %q:\n%s", want, link)
 		}
 	}
 	neigh := show("ip", "neigh", "show", "nud", "permanent")
-	for _, addr := range addrs(a) {
+	for _, addr := range endpointAddrs(a) {
 		if !strings.Contains(neigh, fmt.Sprintf("%s dev %s lladdr %s", addr, n.Bridge, a.MAC)) {
 			t.Errorf("no permanent neighbor entry for %s:\n%s", addr, neigh)
 		}
 	}
-	w.ok(w.Host(1), "detach", "a")
-	w.soon(testenv.Timeout, "the FDB entries are removed with the workload", func(ctx context.Context) error {
+	env.heddle(env.Host(1), "detach", "a")
+	env.waitFor(testenv.Timeout, "the FDB entries are removed with the workload", func(ctx context.Context) error {
 		if fdb := show("bridge", "fdb", "show", "dev", n.Device); strings.Contains(fdb, a.MAC) {
 			return fmt.Errorf("%s", fdb)
 		}
@@ -156,56 +156,56 @@ func TestNothingIsLearnedOrFlooded(t *testing.T) {
 
 func TestAttachExistingNamespace(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	h := w.Host(3)
-	net := w.network(h, "--ipv6")
-	peer := w.attach(w.Host(4), "peer", net)
+	env := sharedCluster(t)
+	h := env.Host(3)
+	net := env.createNetwork(h, "--ipv6")
+	peer := env.attach(env.Host(4), "peer", net)
 	if err := h.Run(t.Context(), "ip", "netns", "add", "theirs"); err != nil {
 		t.Fatal(err)
 	}
 	defer h.Run(context.Background(), "ip", "netns", "del", "theirs")
-	w.attach(h, "by-path", net, "--netns", "/run/netns/theirs")
-	w.reaches(h, "theirs", peer)
+	env.attach(h, "by-path", net, "--netns", "/run/netns/theirs")
+	env.checkReachable(h, "theirs", peer)
 
-	p, err := h.Start(lab.Command{Args: in("theirs", []string{"sleep", "100"})})
+	p, err := h.Start(lab.Command{Args: inNetns("theirs", []string{"sleep", "100"})})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer p.Kill()
-	net2 := w.network(h)
-	e := w.attach(h, "by-pid", net2, "--pid", fmt.Sprint(p.PID()))
+	net2 := env.createNetwork(h)
+	e := env.attach(h, "by-pid", net2, "--pid", fmt.Sprint(p.PID()))
 	if e.Interface != "eth1" {
 		t.Errorf("the second interface in the namespace is %q, want eth1", e.Interface)
 	}
-	w.ok(h, "detach", "by-path")
-	w.ok(h, "detach", "by-pid")
+	env.heddle(h, "detach", "by-path")
+	env.heddle(h, "detach", "by-pid")
 	if err := h.Run(t.Context(), "ip", "netns", "exec", "theirs", "true"); err != nil {
 		t.Error("detach removed a namespace that heddle did not create:", err)
 	}
-	if out, _ := h.Output(t.Context(), in("theirs", []string{"ls", "/sys/class/net"})...); strings.TrimSpace(out) != "lo" {
+	if out, _ := h.Output(t.Context(), inNetns("theirs", []string{"ls", "/sys/class/net"})...); strings.TrimSpace(out) != "lo" {
 		t.Errorf("interfaces after detach: %q, want only lo", out)
 	}
 }
 
 func TestAttachIsIdempotent(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	net := w.network(w.Host(1))
-	first := w.attach(w.Host(4), "web", net)
-	if again := w.attach(w.Host(4), "web", net); again != first {
+	env := sharedCluster(t)
+	net := env.createNetwork(env.Host(1))
+	first := env.attach(env.Host(4), "web", net)
+	if again := env.attach(env.Host(4), "web", net); again != first {
 		t.Errorf("the second attach returned %+v, want %+v", again, first)
 	}
 }
 
 func TestRunCleansUp(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	h := w.Host(5)
-	net := w.network(h)
+	env := sharedCluster(t)
+	h := env.Host(5)
+	net := env.createNetwork(h)
 	if out, err := h.Output(t.Context(), "heddle", "run", "--network", net, "--name", "short", "--", "ip", "-o", "-4", "addr", "show", "dev", "eth0"); err != nil || !strings.Contains(out, "inet ") {
 		t.Errorf("the command printed %q, %v; want an IPv4 address", out, err)
 	}
-	w.isGone(h, "short")
+	env.awaitWorkloadRemoved(h, "short")
 	err := h.Run(t.Context(), "heddle", "run", "--network", net, "--", "sh", "-c", "exit 7")
 	if e, ok := err.(*lab.ExitError); !ok || e.Code != 7 {
 		t.Errorf("got %v, want exit code 7", err)
@@ -221,8 +221,8 @@ func TestRunCleansUp(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		w.soon(testenv.Timeout, c.name+" is attached", func(context.Context) error {
-			if w.endpoint(h, c.name).State != "ready" {
+		env.waitFor(testenv.Timeout, c.name+" is attached", func(context.Context) error {
+			if env.endpoint(h, c.name).State != "ready" {
 				return fmt.Errorf("not ready")
 			}
 			return nil
@@ -231,15 +231,15 @@ func TestRunCleansUp(t *testing.T) {
 			t.Fatal(err)
 		}
 		_ = p.Wait(t.Context())
-		w.isGone(h, c.name)
+		env.awaitWorkloadRemoved(h, c.name)
 	}
 }
 
-// isGone waits until a workload and its namespace have been removed.
-func (w world) isGone(h *lab.Host, name string) {
-	w.t.Helper()
-	w.soon(testenv.Timeout, name+" is gone", func(context.Context) error {
-		if e := w.endpoint(h, name); e.Name != "" {
+// awaitWorkloadRemoved waits until a workload and its namespace have been removed.
+func (env testEnv) awaitWorkloadRemoved(h *lab.Host, name string) {
+	env.t.Helper()
+	env.waitFor(testenv.Timeout, name+" is gone", func(context.Context) error {
+		if e := env.endpoint(h, name); e.Name != "" {
 			return fmt.Errorf("the endpoint still exists: %+v", e)
 		}
 		if _, err := os.Stat(h.Path("/run/netns/" + name)); err == nil {
@@ -251,32 +251,32 @@ func (w world) isGone(h *lab.Host, name string) {
 
 func TestStaticAddresses(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	h := w.Host(4)
-	net := w.network(h, "--ipv6", "--subnet", "10.20.0.0/24")
-	first := w.attach(h, "first", net)
+	env := sharedCluster(t)
+	h := env.Host(4)
+	net := env.createNetwork(h, "--ipv6", "--subnet", "10.20.0.0/24")
+	first := env.attach(h, "first", net)
 	if !strings.HasPrefix(first.IPv4.String(), "10.20.0.") {
 		t.Errorf("address %s is not in the requested subnet", first.IPv4)
 	}
-	w.ok(h, "detach", "first")
-	again := w.attach(h, "asked", net, "--ip", first.IPv4.Addr().String(), "--mac", "02:00:00:00:be:ef", "--ifname", "net7")
+	env.heddle(h, "detach", "first")
+	again := env.attach(h, "asked", net, "--ip", first.IPv4.Addr().String(), "--mac", "02:00:00:00:be:ef", "--ifname", "net7")
 	if again.IPv4 != first.IPv4 || again.MAC != "02:00:00:00:be:ef" || again.Interface != "net7" {
 		t.Errorf("asked for %s 02:00:00:00:be:ef net7, got %+v", first.IPv4, again)
 	}
-	w.refused(h, 1, []string{first.IPv4.Addr().String()}, "attach", "late", "--network", net, "--ip", first.IPv4.Addr().String())
+	env.heddleFails(h, 1, []string{first.IPv4.Addr().String()}, "attach", "late", "--network", net, "--ip", first.IPv4.Addr().String())
 }
 
 func TestSocketAndDataDirAreRootOnly(t *testing.T) {
 	t.Parallel()
-	w := common(t)
-	st, err := os.Stat(w.Host(1).Path("/run/heddle/heddle.sock"))
+	env := sharedCluster(t)
+	st, err := os.Stat(env.Host(1).Path("/run/heddle/heddle.sock"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	if st.Mode().Perm() != 0o600 {
-		t.Errorf("the socket has mode %o", st.Mode().Perm())
+		t.Errorf("the socket has mode %o, want 600", st.Mode().Perm())
 	}
-	st, err = os.Stat(filepath.Dir(w.Host(1).Path("/var/lib/heddle/x")))
+	st, err = os.Stat(filepath.Dir(env.Host(1).Path("/var/lib/heddle/x")))
 	if err != nil || st.Mode().Perm() != 0o700 {
 		t.Errorf("the data directory has mode %v (%v), want 0700", st.Mode(), err)
 	}
@@ -284,9 +284,9 @@ func TestSocketAndDataDirAreRootOnly(t *testing.T) {
 
 func TestStatusShowsPeersPortsAndProbes(t *testing.T) {
 	t.Parallel()
-	w := common(t)
+	env := sharedCluster(t)
 	var s cluster.Status
-	w.decode(w.Host(5), &s, "status", "--format", "json")
+	env.heddleJSON(env.Host(5), &s, "status", "--format", "json")
 	if !s.Member || s.Role != "worker" || len(s.Peers) != 4 || len(s.Managers) != 3 {
 		t.Fatalf("unexpected status: %+v", s)
 	}
@@ -296,8 +296,8 @@ func TestStatusShowsPeersPortsAndProbes(t *testing.T) {
 			t.Errorf("status does not list port %s: %s", p, ports)
 		}
 	}
-	w.soon(testenv.Timeout, "each peer has been probed", func(ctx context.Context) error {
-		if err := w.JSON(ctx, w.Host(5), &s, "status", "--format", "json"); err != nil {
+	env.waitFor(testenv.Timeout, "each peer has been probed", func(ctx context.Context) error {
+		if err := env.JSON(ctx, env.Host(5), &s, "status", "--format", "json"); err != nil {
 			return err
 		}
 		for _, p := range s.Peers {

@@ -22,15 +22,15 @@ type node struct {
 	namespaces map[string]namespace        // as read from its kernel
 }
 
-// Truth is the expected kernel state, according to the endpoints' owners and the managers.
-type Truth struct{ clusters [][]*node }
+// Expected is the expected kernel state, according to the endpoints' owners and the managers.
+type Expected struct{ clusters [][]*node }
 
-// Map returns the differences between each member's kernel state and what the endpoints' owners and
-// the managers report. It checks links, FDB entries (self and master) and neighbours in the
-// networks' namespaces, and interfaces and addresses in the workloads'. Hosts without a running
-// daemon are not checked, and their endpoints are taken from the managers.
-func Map(ctx context.Context, c *cluster.Cluster) (differences []string, err error) {
-	t, differences, err := Ask(ctx, c)
+// CheckKernelState returns the differences between each member's kernel state and what the
+// endpoints' owners and the managers report. It checks links, FDB entries (self and master) and
+// neighbours in the networks' namespaces, and interfaces and addresses in the workloads'. Hosts
+// without a running daemon are not checked, and their endpoints are taken from the managers.
+func CheckKernelState(ctx context.Context, c *cluster.Cluster) (differences []string, err error) {
+	t, differences, err := QueryExpected(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -38,9 +38,9 @@ func Map(ctx context.Context, c *cluster.Cluster) (differences []string, err err
 	return append(differences, more...), err
 }
 
-// Ask queries the owners and the managers, and returns the expected state and any disagreements
-// between them.
-func Ask(ctx context.Context, c *cluster.Cluster) (t Truth, differences []string, err error) {
+// QueryExpected queries the owners and the managers, and returns the expected state and any
+// disagreements between them.
+func QueryExpected(ctx context.Context, c *cluster.Cluster) (t Expected, differences []string, err error) {
 	clusters := map[string][]*node{}
 	for _, h := range c.Hosts() {
 		if h.Daemon() == nil {
@@ -61,7 +61,7 @@ func Ask(ctx context.Context, c *cluster.Cluster) (t Truth, differences []string
 		}
 		live := map[string]cluster.Endpoint{} // by ID
 		known := map[string]*node{}           // by ID
-		var own, theirs []string
+		var reported, listed []string
 		for _, n := range members {
 			known[n.Node] = n
 			n.live, n.known = live, known
@@ -75,7 +75,7 @@ func Ask(ctx context.Context, c *cluster.Cluster) (t Truth, differences []string
 				}
 				live[e.ID] = e
 				if e.Scope == "cluster" {
-					own = append(own, n.Name+"/"+e.Name+" in "+e.Network)
+					reported = append(reported, n.Name+"/"+e.Name+" in "+e.Network)
 				}
 			}
 		}
@@ -84,12 +84,12 @@ func Ask(ctx context.Context, c *cluster.Cluster) (t Truth, differences []string
 			case known[e.NodeID] == nil:
 				live[e.ID] = e // its daemon is not running
 			case e.Scope == "cluster":
-				theirs = append(theirs, e.Node+"/"+e.Name+" in "+e.Network)
+				listed = append(listed, e.Node+"/"+e.Name+" in "+e.Network)
 			}
 		}
 		if ok {
 			differences = append(differences,
-				compare("the managers' list of endpoints", own, theirs)...)
+				compare("the managers' list of endpoints", reported, listed)...)
 		}
 		t.clusters = append(t.clusters, members)
 	}
@@ -97,7 +97,7 @@ func Ask(ctx context.Context, c *cluster.Cluster) (t Truth, differences []string
 }
 
 // Compare reads the hosts' kernel state and returns how it differs from t.
-func (t Truth) Compare(ctx context.Context) (differences []string, err error) {
+func (t Expected) Compare(ctx context.Context) (differences []string, err error) {
 	for _, members := range t.clusters {
 		for _, n := range members {
 			if n.namespaces, err = readNamespaces(ctx, n.host, n.Endpoints); err != nil {

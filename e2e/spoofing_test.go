@@ -1,0 +1,86 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"strings"
+	"testing"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/probe"
+	"github.com/heddle-net/heddle/internal/testenv"
+)
+
+// Spoofed frames are dropped, and counted by kind, on the sender's node. Legitimate frames are not,
+// however the workload obtained its addresses.
+func TestSpoofedFramesAreDropped(t *testing.T) {
+	t.Parallel()
+	env := sharedCluster(t)
+	a, b := env.Host(4), env.Host(5)
+	net, second := env.createNetwork(a, "--subnet", "10.31.0.0/24", "--subnet", "fd00:31::/64"), env.createNetwork(a, "--ipv6")
+	forger := env.attach(a, "forger", net)
+	beside, far := env.attach(a, "beside", net), env.attach(b, "far", net)
+	env.heddle(a, "attach", "forger", "--network", second)
+	checkConnectivity := func() {
+		t.Helper()
+		env.checkReachable(a, "forger", beside)
+		env.checkReachable(a, "forger", far)
+		env.checkReachable(a, "beside", forger)
+		env.checkReachable(b, "far", forger)
+	}
+	checkConnectivity()
+	env.sh(a, "ip -n forger link set eth0 down && ip -n forger addr del "+forger.IPv6.String()+" dev eth0 2>/dev/null; ip -n forger link set eth0 up")
+	env.waitFor(testenv.Timeout, "the workload's addresses are restored", func(context.Context) (err error) {
+		for _, ip := range endpointAddrs(forger) {
+			err = errors.Join(err, env.ping(b, "far", ip))
+		}
+		return err
+	})
+	checkConnectivity() // after duplicate address detection for the link-local address
+	for _, h := range []*lab.Host{a, b} {
+		if got := env.spoofCounters(h); len(got) > 0 {
+			t.Fatalf("%s counted legitimate frames as spoofed: %v", h.Name(), got)
+		}
+	}
+
+	identity := func(e cluster.Endpoint) string {
+		return fmt.Sprintf("%s,%s,%s", e.MAC, e.IPv4.Addr(), e.IPv6.Addr())
+	}
+	out, err := a.Output(t.Context(), inNetns("forger", probe.Args("spoof", "-me", identity(forger), "-other", identity(beside),
+		"-gateway", "02:68:65:64:00:01,10.31.0.1,fd00:31::1"))...)
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := map[string]uint64{}
+	if err := json.Unmarshal([]byte(out), &want); err != nil {
+		t.Fatal(err)
+	}
+	delete(want, "") // legitimate frames
+	if len(want) < 8 {
+		t.Errorf("the probe spoofed too few kinds of frames: %v", want)
+	}
+	if got := env.spoofCounters(a); !maps.Equal(got, want) {
+		t.Errorf("spoofed frame counters = %v, want %v", got, want)
+	}
+	checkConnectivity()
+}
+
+// spoofCounters returns a host's counters of spoofed frames, by kind.
+func (env testEnv) spoofCounters(h *lab.Host) map[string]uint64 {
+	env.t.Helper()
+	var s cluster.Status
+	env.heddleJSON(h, &s, "status", "--format", "json")
+	out := map[string]uint64{}
+	for name, n := range s.Counters {
+		if _, kind, ok := strings.Cut(name, "forged by "); ok {
+			out[kind[strings.LastIndexByte(kind, '(')+1:len(kind)-1]] += n
+		}
+	}
+	return out
+}

@@ -1,0 +1,307 @@
+//go:build linux
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/heddle-net/heddle/e2e/cluster"
+	"github.com/heddle-net/heddle/e2e/lab"
+	"github.com/heddle-net/heddle/e2e/released"
+	"github.com/heddle-net/heddle/internal/testenv"
+	"github.com/heddle-net/heddle/overlay"
+)
+
+// release is a released commit and the highest feature level that it supports.
+type release struct {
+	commit string
+	level  int
+}
+
+// releases are the versions from which a rolling upgrade must work.
+var releases = []release{{format1, 5}, {released.Commit, released.Level}}
+
+// buildCommit compiles heddle at a commit and returns the path of the binary.
+func buildCommit(t *testing.T, commit string) string {
+	t.Helper()
+	dir := t.TempDir()
+	run := func(where, line string, args ...string) {
+		t.Helper()
+		c := exec.CommandContext(t.Context(), "sh", append([]string{"-c", line, "sh"}, args...)...)
+		c.Dir = where
+		if out, err := c.CombinedOutput(); err != nil {
+			t.Fatalf("%s: %v\n%s", line, err, out)
+		}
+	}
+	if exec.Command("git", "cat-file", "-e", commit+"^{commit}").Run() != nil {
+		t.Skipf("requires commit %s; run `git fetch --unshallow`", commit)
+	}
+	src, file := filepath.Join(dir, "src"), filepath.Join(dir, "bin", "heddle")
+	run("..", `mkdir "$2" && git archive "$1" | tar -x -C "$2"`, commit, src)
+	run(src, `CGO_ENABLED=0 go build -trimpath -tags hashicorpmetrics -ldflags "-s -w -X main.version=$1" -o "$2" ./cmd/heddle`, commit[:7], file)
+	return file
+}
+
+// upgradeEnv is a cluster whose hosts are upgraded to this build one at a time, while they all
+// create networks and attach workloads.
+type upgradeEnv struct {
+	testEnv
+	from      release
+	binary    string
+	busy      map[*lab.Host]*sync.Mutex // held while the host's daemon is stopped
+	done      map[*lab.Host]int         // completed rounds of churn
+	stopChurn func()
+	stage     int
+}
+
+// During a rolling upgrade (workers, then followers, then the leader) everything that worked
+// before keeps working, and afterwards the new features work.
+func TestMixedVersions(t *testing.T) {
+	t.Parallel()
+	needRoot(t)
+	for _, from := range releases {
+		t.Run(from.commit[:7], func(t *testing.T) {
+			t.Parallel()
+			rollingUpgrade(t, from)
+		})
+	}
+}
+
+func rollingUpgrade(t *testing.T, from release) {
+	dir, err := cluster.Bin()
+	if err != nil {
+		t.Fatal(err)
+	}
+	old := buildCommit(t, from.commit)
+	env := &upgradeEnv{
+		testEnv: startCluster(t, cluster.Config{Managers: 3, Workers: 1, Spare: 2, Lab: lab.Config{Bin: filepath.Dir(old)}}),
+		from:    from,
+		binary:  filepath.Join(dir, "heddle"), busy: map[*lab.Host]*sync.Mutex{}, done: map[*lab.Host]int{},
+	}
+	worker, late, last := env.Host(4), env.Host(5), env.Host(6)
+	env.heddle(env.Host(1), "network", "create", "blue")
+	for _, h := range env.Hosts()[:4] {
+		env.heddle(h, "attach", "w-"+h.Name(), "--network", "blue")
+	}
+	stopPing := env.startPing(worker, "w-n4", env.endpoint(env.Host(1), "w-n1").IPv4.Addr())
+	env.churn(env.Hosts()[:4])
+
+	env.upgrade(worker)
+	env.checkConnectivity("new worker, old managers", env.Hosts()[:4])
+	env.upgrade(late)
+	env.heddle(late, "join", env.Host(1).Addr().String(), "--token", env.heddle(env.Host(1), "token", "create", "worker", "-q"))
+	env.heddle(late, "attach", "w-n5", "--network", "blue", "--alias", strings.Repeat("long.", 20)+"example") // old versions cannot read an alias this long
+	env.checkConnectivity("new node joined through old managers", env.Hosts()[:5])
+
+	leader, followers := env.leaderAndFollowers()
+	env.upgrade(followers[0])
+	env.checkConnectivity("one new manager of three", env.Hosts()[:5])
+	env.checkLevelBlockedBy(late, leader.Name(), followers[1].Name())
+	env.upgrade(followers[1])
+	env.checkConnectivity("two new managers, old leader", env.Hosts()[:5])
+	env.checkLevelBlockedBy(followers[0], leader.Name())
+	env.restart(leader) // without upgrading it
+	if now, _ := env.leaderAndFollowers(); now == leader {
+		t.Error("the old manager is the leader again")
+	}
+	env.checkConnectivity("one old manager, new leader", env.Hosts()[:5])
+	env.checkLevelBlockedBy(followers[1], leader.Name())
+
+	env.upgrade(leader)
+	env.waitFor(testenv.Timeout, "the feature level rises automatically", func(ctx context.Context) error {
+		_, err := env.Do(ctx, worker, "network", "create", "sealed", "--encrypted")
+		return err
+	})
+	for _, h := range env.Hosts()[:5] {
+		env.waitFor(testenv.Timeout, h.Name()+" reports no problems", func(ctx context.Context) error {
+			var s cluster.Status
+			if err := env.JSON(ctx, h, &s, "status", "--format", "json"); err != nil || len(s.Problems) == 0 {
+				return err
+			}
+			return errors.New(strings.Join(s.Problems, "; "))
+		})
+	}
+	env.checkConnectivity("all nodes upgraded", env.Hosts()[:5])
+	env.waitFor(testenv.Timeout, "the CA is rotated before an old worker joins", func(ctx context.Context) error {
+		_, err := env.Do(ctx, env.Host(1), "ca", "rotate")
+		return err
+	})
+
+	via := env.Host(1).Addr().String()
+	tooOld := []string{fmt.Sprintf("n6 .*supports level %d", from.level), "upgrade heddle on (it|n6)"}
+	if from.level < overlay.Level {
+		env.heddleFails(last, 1, tooOld, "join", via, "--token", env.heddle(env.Host(1), "token", "create", "manager", "-q"))
+	}
+	env.heddle(last, "join", via, "--token", env.heddle(env.Host(1), "token", "create", "worker", "-q"))
+	env.heddle(last, "attach", "w-n6", "--network", "blue")
+	env.checkConnectivity("old worker, new managers", env.Hosts())
+	env.waitFor(testenv.Timeout, "the managers know n6's version", func(ctx context.Context) error {
+		version, err := env.Do(ctx, worker, "node", "ls", "--filter", "name=n6", "--format", "{{.Version}}")
+		if err == nil && version != from.commit[:7] {
+			err = fmt.Errorf("n6 runs %q", version)
+		}
+		return err
+	})
+	if from.level < overlay.Level {
+		env.heddleFails(env.Host(1), 1, tooOld, "node", "promote", "n6")
+	}
+	if from.level < overlay.KeysLevel {
+		env.heddleFails(env.Host(1), 1, tooOld, "ca", "rotate")
+	}
+	env.upgrade(last)
+	env.checkConnectivity("last worker upgraded", env.Hosts())
+	env.stopChurn()
+	stopPing()
+}
+
+// churn repeatedly creates networks and attaches workloads on each host.
+func (env *upgradeEnv) churn(hosts []*lab.Host) {
+	ctx, cancel := context.WithCancel(env.t.Context())
+	var all sync.WaitGroup
+	var mu sync.Mutex
+	for _, h := range hosts {
+		busy := &sync.Mutex{}
+		env.busy[h] = busy
+		all.Go(func() {
+			tick := time.NewTicker(4 * time.Second) // a round is the most expensive part of the test
+			defer tick.Stop()
+			for i := 0; ctx.Err() == nil; i++ {
+				busy.Lock()
+				err := env.churnRound(h, fmt.Sprintf("%s-%d", h.Name(), i))
+				busy.Unlock()
+				if err != nil {
+					if env.t.Context().Err() == nil {
+						env.t.Errorf("round %d: %v", i, err)
+					}
+					return
+				}
+				mu.Lock()
+				env.done[h]++
+				mu.Unlock()
+				<-tick.C
+			}
+		})
+	}
+	env.stopChurn = sync.OnceFunc(func() {
+		cancel()
+		all.Wait()
+		env.t.Logf("rounds of churn: %v", slices.Sorted(maps.Values(env.done)))
+	})
+	env.t.Cleanup(env.stopChurn)
+}
+
+// churnRound creates a network, attaches and detaches one workload there and one in the shared
+// network, and removes the network.
+func (env *upgradeEnv) churnRound(h *lab.Host, name string) error {
+	ctx := env.t.Context()
+	for _, args := range [][]string{
+		{"network", "create", name}, {"attach", name, "--network", name}, {"attach", name + "b", "--network", "blue"}, {"detach", name}, {"detach", name + "b"},
+	} {
+		if _, err := env.Do(ctx, h, args...); err != nil {
+			return err
+		}
+	}
+	return eventually(ctx, testenv.Timeout, func(ctx context.Context) error { // the managers may not know yet that it is empty
+		_, err := env.Do(ctx, h, "network", "rm", name)
+		return err
+	})
+}
+
+// restart stops a host's daemon, calls the before functions, and starts it again.
+func (env *upgradeEnv) restart(h *lab.Host, before ...func()) {
+	env.t.Helper()
+	if busy := env.busy[h]; busy != nil {
+		busy.Lock()
+		defer busy.Unlock()
+	}
+	if err := h.StopDaemon(); err != nil {
+		env.t.Fatal(err)
+	}
+	for _, f := range before {
+		f()
+	}
+	if err := h.StartDaemon(); err != nil {
+		env.t.Fatal(err)
+	}
+}
+
+func (env *upgradeEnv) upgrade(h *lab.Host) {
+	env.t.Helper()
+	env.restart(h, func() { h.Install(env.binary) })
+}
+
+// leaderAndFollowers returns the leader and the followers.
+func (env *upgradeEnv) leaderAndFollowers() (leader *lab.Host, followers []*lab.Host) {
+	env.t.Helper()
+	env.waitFor(testenv.Timeout, "a leader", func(ctx context.Context) (err error) {
+		leader, err = env.Leader(ctx, env.Host(4))
+		return err
+	})
+	return leader, slices.DeleteFunc(slices.Clone(env.Managers()), func(h *lab.Host) bool { return h == leader })
+}
+
+// checkConnectivity attaches a new workload on each host and checks that it can exchange pings with
+// the original workloads on all hosts. The workload stays attached, because peers that cached its
+// address are not notified if the address is reused some time later.
+func (env *upgradeEnv) checkConnectivity(stage string, hosts []*lab.Host) {
+	env.t.Helper()
+	start := time.Now()
+	env.stage++
+	original := map[*lab.Host]cluster.Endpoint{}
+	var all []netip.Addr
+	for _, h := range hosts {
+		original[h] = env.endpoint(h, "w-"+h.Name())
+		all = append(all, original[h].IPv4.Addr())
+	}
+	for _, h := range hosts {
+		name := fmt.Sprintf("s%d-%s", env.stage, h.Name())
+		env.heddle(h, "attach", name, "--network", "blue")
+		e := env.endpoint(h, name)
+		env.waitFor(testenv.Timeout, stage, func(context.Context) error { // a node that was too busy to acknowledge the attach catches up later
+			err := env.ping(h, e.Name, all...)
+			for _, other := range hosts {
+				err = errors.Join(err, env.ping(other, original[other].Name, e.IPv4.Addr()))
+			}
+			return err
+		})
+	}
+	var rows []cluster.Node
+	env.heddleJSON(hosts[0], &rows, "node", "ls", "--format", "json")
+	var nodes []string
+	for _, r := range rows {
+		nodes = append(nodes, r.Name+" "+r.Version+" "+r.ManagerStatus)
+	}
+	env.t.Logf("%s: %s (%s)", stage, strings.Join(nodes, ", "), time.Since(start).Round(time.Millisecond))
+}
+
+// checkLevelBlockedBy fails the test unless a host's status reports that these managers hold back
+// the new feature level.
+func (env *upgradeEnv) checkLevelBlockedBy(h *lab.Host, managers ...string) {
+	env.t.Helper()
+	if env.from.level == overlay.Level {
+		return
+	}
+	words := []string{"upgrade heddle there"}
+	for _, name := range managers {
+		words = append(words, fmt.Sprintf(`%s \(heddle %s, supports level %d\)`, name, env.from.commit[:7], env.from.level))
+	}
+	var s cluster.Status
+	env.heddleJSON(h, &s, "status", "--format", "json")
+	for _, word := range append(words, fmt.Sprint("feature level ", overlay.Level)) {
+		if output := strings.Join(s.Problems, "\n"); !regexp.MustCompile(word).MatchString(output) {
+			env.t.Errorf("the status of %s does not match %q: %s", h.Name(), word, output)
+		}
+	}
+}
