@@ -42,9 +42,9 @@ func (o SetAddress) String() string { return "set address " + o.text() }
 
 func (o SetAddress) apply(s *State) { s.Addresses[o.Key()] = o.Address }
 
-func (o SetAddress) found(s *State) string {
-	_, there := s.Addresses[o.Key()]
-	return describeRow(there, true, "")
+func (o SetAddress) describeObserved(s *State) string {
+	_, exists := s.Addresses[o.Key()]
+	return describeRow(exists, true, "")
 }
 
 // DelAddress removes an address.
@@ -67,14 +67,14 @@ func (o DelAddress) apply(s *State) {
 	s.dropRoutes(LinkKey{o.NS, o.Link}, true)
 }
 
-func (DelAddress) found(*State) string { return notWanted }
+func (DelAddress) describeObserved(*State) string { return notWanted }
 
 // addAddresses adds the missing addresses, after the removals that must come first.
 func (d *differ) addAddresses() {
 	d.delAddressesFirst()
 	for _, a := range d.want.Addresses {
 		if _, ok := d.have.Addresses[a.Key()]; !ok || d.isNewLink(a.At()) {
-			d.do(SetAddress{a})
+			d.emit(SetAddress{a})
 		}
 	}
 }
@@ -104,9 +104,9 @@ func (d *differ) delAddressesFirst() {
 		case !d.survives(link):
 		case a.Prefix.Addr().Is4() && !wanted[slot{link: link}]:
 			d.flushed[link] = true
-			d.do(DelAddress{a})
+			d.emit(DelAddress{a})
 		case a.Prefix.Addr().Is6() && wanted[slot{link, a.Prefix.Addr()}]:
-			d.do(DelAddress{a})
+			d.emit(DelAddress{a})
 		default:
 			d.oldAddresses = append(d.oldAddresses, a)
 		}
@@ -115,7 +115,7 @@ func (d *differ) delAddressesFirst() {
 
 func (d *differ) delAddresses() {
 	for _, a := range d.oldAddresses {
-		d.do(DelAddress{a})
+		d.emit(DelAddress{a})
 	}
 }
 
@@ -133,6 +133,6 @@ type AddressEvent struct {
 func (n AddressEvent) Key() any { return n.Address.Key() }
 
 func (n AddressEvent) matches(b *indexedState) bool {
-	_, there := b.Addresses[n.Address.Key()]
-	return there != n.Gone || !there && !b.ownsNamespace(n.NS)
+	_, exists := b.Addresses[n.Address.Key()]
+	return exists != n.Gone || !exists && !b.ownsNamespace(n.NS)
 }

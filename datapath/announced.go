@@ -6,7 +6,7 @@ import "net/netip"
 type Announced struct {
 	IP  netip.Addr
 	MAC MAC
-	// Unasked is set for a gratuitous ARP or an unsolicited neighbour advertisement, which a
+	// Unsolicited is set for a gratuitous ARP or an unsolicited neighbour advertisement, which a
 	// machine sends when it takes over an address.
 	Unasked bool
 }

@@ -11,8 +11,8 @@ import (
 // Balancer load-balances connections to virtual IPs inside the client's namespace, before the
 // packets leave it. Key: NS.
 type Balancer struct {
-	NS     NS
-	Served []Served // if two networks have the same VIP, the first takes precedence
+	NS       NS
+	Networks []NetworkVIPs // if two networks have the same VIP, the first takes precedence
 	// PerPacket disables socket-level balancing: nftables rules translate TCP as well.
 	PerPacket bool
 }
@@ -20,24 +20,24 @@ type Balancer struct {
 // Equal reports whether two balancers have the same namespace, mode and VIP pointers.
 func (b Balancer) Equal(o Balancer) bool {
 	return b.NS == o.NS && b.PerPacket == o.PerPacket &&
-		slices.EqualFunc(b.Served, o.Served, func(x, y Served) bool {
+		slices.EqualFunc(b.Networks, o.Networks, func(x, y NetworkVIPs) bool {
 			return x.Network == y.Network && slices.Equal(x.VIPs, y.VIPs)
 		})
 }
 
-// Served lists the VIPs that the workloads of a network can use.
-type Served struct {
+// NetworkVIPs lists the VIPs that the workloads of a network can use.
+type NetworkVIPs struct {
 	Network string // network ID, or endpoint ID if the VIPs are for one endpoint only
 	VIPs    []*VIP // sorted by service, with unique addresses
 }
 
 // VIPs returns the effective VIPs, sorted by service and with unique addresses.
 func (b Balancer) VIPs() (out []*VIP) {
-	if len(b.Served) == 1 {
-		return b.Served[0].VIPs
+	if len(b.Networks) == 1 {
+		return b.Networks[0].VIPs
 	}
 	taken := map[netip.Addr]bool{}
-	for _, s := range b.Served {
+	for _, s := range b.Networks {
 		for _, v := range s.VIPs {
 			if slices.ContainsFunc(v.Addrs, func(a netip.Addr) bool { return taken[a] }) {
 				continue
@@ -89,7 +89,7 @@ func WithoutTCP(vips []*VIP) (out []*VIP) {
 
 // VIPPort is a port of a VIP. A new connection or UDP flow goes to a random entry of Backends in
 // its address family. If there is none, it is rejected immediately, as is traffic to a port that
-// the VIP does not have. Established flows continue while their backend is in Backends or Kept, and
+// the VIP does not have. Established flows continue while their backend is in Backends or Draining, and
 // are terminated otherwise.
 //
 // Port 0 matches every port of the protocol that has no VIPPort of its own. Its backends have port
@@ -98,18 +98,18 @@ type VIPPort struct {
 	Proto    string // "tcp", "udp" or "sctp"
 	Port     uint16
 	Backends []netip.AddrPort // sorted; a backend is repeated according to its weight
-	Kept     []netip.AddrPort // draining backends, sorted
+	Draining []netip.AddrPort // draining backends, sorted
 }
 
-// Front is a load balancer frontend: one address, protocol and port of a VIP.
-type Front struct {
+// Frontend is a load balancer frontend: one address, protocol and port of a VIP.
+type Frontend struct {
 	Addr  netip.Addr
 	Proto string
 	Port  uint16
 }
 
-// VIPChange is a change to one VIP. Was is nil for an addition, and Now for a removal.
-type VIPChange struct{ Was, Now *VIP }
+// VIPChange is a change to one VIP. Old is nil for an addition, and New for a removal.
+type VIPChange struct{ Old, New *VIP }
 
 // ErrOtherGeneration means that a namespace's ruleset no longer has the generation that a change
 // was computed for, because another process has modified it.
@@ -126,8 +126,8 @@ type Traffic struct {
 // BalancerState is the observed state of a Balancer.
 type BalancerState struct {
 	Generation uint32 // of the namespace's ruleset; changes with any rule
-	There      bool   // some of heddle's balancer state exists
-	Sound      bool   // the parts shared by all VIPs are intact; if not, everything is rebuilt
+	Exists     bool   // some of heddle's balancer state exists
+	Intact     bool   // the parts shared by all VIPs are intact; if not, everything is rebuilt
 	// VIPs is sorted. A VIP that differs from the desired one lists its observed backends, and has
 	// a synthetic ID if no desired VIP has its address.
 	VIPs []*VIP
@@ -149,21 +149,21 @@ func (v *VIP) Addresses() []netip.Addr {
 	return v.Addrs
 }
 
-// Fronts returns every combination of the VIP's addresses and ports, or nil if v is nil.
-func (v *VIP) Fronts() (out []Front) {
+// Frontends returns every combination of the VIP's addresses and ports, or nil if v is nil.
+func (v *VIP) Frontends() (out []Frontend) {
 	if v == nil {
 		return nil
 	}
 	for _, a := range v.Addrs {
 		for _, p := range v.Ports {
-			out = append(out, Front{a, p.Proto, p.Port})
+			out = append(out, Frontend{a, p.Proto, p.Port})
 		}
 	}
 	return out
 }
 
-// At returns the port that serves f, and whether the VIP has one.
-func (v *VIP) At(f Front) (p VIPPort, ok bool) {
+// PortFor returns the port that serves f, and whether the VIP has one.
+func (v *VIP) PortFor(f Frontend) (p VIPPort, ok bool) {
 	if !v.Has(f.Addr) {
 		return p, false
 	}
@@ -175,17 +175,17 @@ func (v *VIP) At(f Front) (p VIPPort, ok bool) {
 	return p, false
 }
 
-// Keeps reports whether a flow from a front of the VIP to a backend may continue.
-func (v *VIP) Keeps(f Front, backend netip.AddrPort) bool {
-	if p, ok := v.At(f); ok {
+// Keeps reports whether a flow from a frontend of the VIP to a backend may continue.
+func (v *VIP) Keeps(f Frontend, backend netip.AddrPort) bool {
+	if p, ok := v.PortFor(f); ok {
 		return p.Keeps(backend)
 	}
-	p, _ := v.At(Front{Addr: f.Addr, Proto: f.Proto})
+	p, _ := v.PortFor(Frontend{Addr: f.Addr, Proto: f.Proto})
 	return backend.Port() == f.Port && p.Keeps(netip.AddrPortFrom(backend.Addr(), 0))
 }
 
 // BackendsFor returns the backends in the address family of f.
-func (p VIPPort) BackendsFor(f Front) (out []netip.AddrPort) {
+func (p VIPPort) BackendsFor(f Frontend) (out []netip.AddrPort) {
 	for _, b := range p.Backends {
 		if b.Addr().Is4() == f.Addr.Is4() {
 			out = append(out, b)
@@ -199,26 +199,26 @@ func (v *VIP) Equal(o *VIP) bool {
 	return v.Service == o.Service && slices.Equal(v.Addrs, o.Addrs) &&
 		slices.EqualFunc(v.Ports, o.Ports, func(a, b VIPPort) bool {
 			return a.Proto == b.Proto && a.Port == b.Port && slices.Equal(a.Backends, b.Backends) &&
-				slices.Equal(a.Kept, b.Kept)
+				slices.Equal(a.Draining, b.Draining)
 		})
 }
 
 // Keeps reports whether an established flow to b may continue.
 func (p VIPPort) Keeps(b netip.AddrPort) bool {
-	return slices.Contains(p.Backends, b) || slices.Contains(p.Kept, b)
+	return slices.Contains(p.Backends, b) || slices.Contains(p.Draining, b)
 }
 
-// Ends reports whether the change may terminate flows of the given protocols, because it removes a
+// EndsFlows reports whether the change may terminate flows of the given protocols, because it removes a
 // backend that was active or draining.
-func (c VIPChange) Ends(protos ...string) bool {
-	for _, f := range c.Was.Fronts() {
+func (c VIPChange) EndsFlows(protos ...string) bool {
+	for _, f := range c.Old.Frontends() {
 		if !slices.Contains(protos, f.Proto) {
 			continue
 		}
-		was, _ := c.Was.At(f)
-		now, _ := c.Now.At(f)
-		for _, b := range slices.Concat(was.Backends, was.Kept) {
-			if b.Addr().Is4() == f.Addr.Is4() && !now.Keeps(b) {
+		prev, _ := c.Old.PortFor(f)
+		next, _ := c.New.PortFor(f)
+		for _, b := range slices.Concat(prev.Backends, prev.Draining) {
+			if b.Addr().Is4() == f.Addr.Is4() && !next.Keeps(b) {
 				return true
 			}
 		}
@@ -229,22 +229,22 @@ func (c VIPChange) Ends(protos ...string) bool {
 // ChangedVIPs returns the changes between two lists of VIPs: removals, then updates, then
 // additions. A VIP whose addresses changed is removed and added again, because the new addresses
 // may have belonged to another VIP.
-func ChangedVIPs(was, now []*VIP) []VIPChange {
-	for len(was) > 0 && len(now) > 0 && was[0] == now[0] {
-		was, now = was[1:], now[1:]
+func ChangedVIPs(prev, next []*VIP) []VIPChange {
+	for len(prev) > 0 && len(next) > 0 && prev[0] == next[0] {
+		prev, next = prev[1:], next[1:]
 	}
-	for len(was) > 0 && len(now) > 0 && was[len(was)-1] == now[len(now)-1] {
-		was, now = was[:len(was)-1], now[:len(now)-1]
+	for len(prev) > 0 && len(next) > 0 && prev[len(prev)-1] == next[len(next)-1] {
+		prev, next = prev[:len(prev)-1], next[:len(next)-1]
 	}
-	if len(was) == 0 && len(now) == 0 {
+	if len(prev) == 0 && len(next) == 0 {
 		return nil
 	}
-	before := make(map[string]*VIP, len(was))
-	for _, v := range was {
+	before := make(map[string]*VIP, len(prev))
+	for _, v := range prev {
 		before[v.Service] = v
 	}
-	var gone, changed, fresh []VIPChange
-	for _, v := range now {
+	var removed, changed, added []VIPChange
+	for _, v := range next {
 		switch b := before[v.Service]; {
 		case b == v:
 			delete(before, v.Service)
@@ -252,31 +252,31 @@ func ChangedVIPs(was, now []*VIP) []VIPChange {
 			changed = append(changed, VIPChange{b, v})
 			delete(before, v.Service)
 		default:
-			fresh = append(fresh, VIPChange{Now: v})
+			added = append(added, VIPChange{New: v})
 		}
 	}
-	for _, v := range was {
+	for _, v := range prev {
 		if before[v.Service] == v {
-			gone = append(gone, VIPChange{Was: v})
+			removed = append(removed, VIPChange{Old: v})
 		}
 	}
-	return slices.Concat(gone, changed, fresh)
+	return slices.Concat(removed, changed, added)
 }
 
 // WithChanges returns vips with the changes applied, sorted by service.
 func WithChanges(vips []*VIP, changes []VIPChange) []*VIP {
-	is := make(map[string]*VIP, len(vips))
+	byService := make(map[string]*VIP, len(vips))
 	for _, v := range vips {
-		is[v.Service] = v
+		byService[v.Service] = v
 	}
 	for _, c := range changes {
-		if c.Now == nil {
-			delete(is, c.Was.Service)
+		if c.New == nil {
+			delete(byService, c.Old.Service)
 		} else {
-			is[c.Now.Service] = c.Now
+			byService[c.New.Service] = c.New
 		}
 	}
-	return slices.SortedFunc(maps.Values(is), func(a, b *VIP) int {
+	return slices.SortedFunc(maps.Values(byService), func(a, b *VIP) int {
 		return strings.Compare(a.Service, b.Service)
 	})
 }

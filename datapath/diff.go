@@ -95,7 +95,7 @@ type differ struct {
 	oldNamespaces []Namespace
 }
 
-func (d *differ) do(op Op) { d.ops = append(d.ops, op) }
+func (d *differ) emit(op Op) { d.ops = append(d.ops, op) }
 
 // survives reports whether a link or veth peer exists both before and after the operations. Objects
 // on any other link disappear with it.

@@ -50,7 +50,7 @@ func drawConfig(t *rapid.T, k *datapathtest.Kernel) datapath.Config {
 		if n == 0 && rapid.Bool().Draw(t, "sealed") {
 			one = o.Encrypted()
 		}
-		alter(t, &one)
+		randomizeAttrs(t, &one)
 		c.Namespaces = append(c.Namespaces, one.Namespaces...)
 		c.Links = append(c.Links, one.Links...)
 		c.Addresses = append(c.Addresses, one.Addresses...)
@@ -77,8 +77,8 @@ func workload(i int) datapath.NS {
 	return datapath.NS{Path: fmt.Sprintf("/proc/%d/ns/net", i), Inode: uint64(i + 1)}
 }
 
-// alter randomizes the mutable attributes of a network's objects.
-func alter(t *rapid.T, c *datapath.Config) {
+// randomizeAttrs randomizes the mutable attributes of a network's objects.
+func randomizeAttrs(t *rapid.T, c *datapath.Config) {
 	mtu := rapid.SampledFrom([]int{1450, 1400}).Draw(t, "mtu")
 	for i := range c.Links {
 		c.Links[i].MTU = mtu
@@ -105,17 +105,17 @@ func apply(t *rapid.T, k *datapathtest.Kernel, want datapath.Config) {
 		}
 	}
 	if got, want := k.String(), datapathtest.StateOf(want).String(); got != want {
-		t.Fatalf("the kernel holds\n%swant\n%s", got, want)
+		t.Fatalf("kernel state:\n%swant:\n%s", got, want)
 	}
 	seen, _ := k.Read(t.Context(), &want)
 	if got := have.String(); got != seen.String() {
-		t.Fatalf("the cache holds\n%sthe kernel\n%s", got, seen)
+		t.Fatalf("cached state:\n%sdiffers from kernel state:\n%s", got, seen)
 	}
 	if d := datapath.Drift(have, seen); len(d) > 0 {
-		t.Fatalf("drift %v", d)
+		t.Fatalf("Drift = %v, want none", d)
 	}
 	if ops := datapath.Diff(seen, &want); len(ops) > 0 {
-		t.Fatalf("still to do: %v", ops)
+		t.Fatalf("Diff after applying = %v, want no operations", ops)
 	}
 }
 
@@ -139,7 +139,7 @@ func TestNoteAppliedDoesNotChangeDiff(t *testing.T) {
 		k, have := datapathtest.NewKernel(), datapath.NewState()
 		var want datapath.Config
 		for range 5 {
-			if want = nudged(t, want); rapid.Bool().Draw(t, "all new") {
+			if want = mutated(t, want); rapid.Bool().Draw(t, "all new") {
 				want = drawConfig(t, k)
 			}
 			ops := datapath.Diff(have, &want)
@@ -156,8 +156,8 @@ func TestNoteAppliedDoesNotChangeDiff(t *testing.T) {
 	})
 }
 
-// nudged returns c with small changes, so that most of its entries are the same.
-func nudged(t *rapid.T, c datapath.Config) datapath.Config {
+// mutated returns c with small changes, so that most of its entries are the same.
+func mutated(t *rapid.T, c datapath.Config) datapath.Config {
 	rarely := func(what string) bool { return rapid.IntRange(0, 5).Draw(t, what) == 0 }
 	c.Links, c.Namespaces = slices.Clone(c.Links), slices.Clone(c.Namespaces)
 	for i := range c.Links {
@@ -212,7 +212,7 @@ func damage(t *rapid.T, k *datapathtest.Kernel) {
 	})
 }
 
-func TestDiffGrowsWithTheChange(t *testing.T) {
+func TestDiffIsProportionalToChange(t *testing.T) {
 	o := datapathtest.Overlay{
 		ID: "n1", VNI: datapathtest.MinVNI, Local: netip.MustParseAddr("192.0.2.1"),
 		Members: []netip.Addr{netip.MustParseAddr("192.0.2.2")},
@@ -225,15 +225,15 @@ func TestDiffGrowsWithTheChange(t *testing.T) {
 	more.Endpoints = append(more.Endpoints, datapathtest.Endpoint{N: 2000, VTEP: o.Members[0]})
 	want := more.Config()
 	if ops := datapath.Diff(have, &want); len(ops) != 3 {
-		t.Errorf("one remote endpoint more: %v, want one FDB and two neighbours", ops)
+		t.Errorf("adding a remote endpoint takes %v, want one FDB and two neighbour operations", ops)
 	}
 	want = o.Config()
 	if ops := datapath.Diff(datapathtest.StateOf(more.Config()), &want); len(ops) != 3 {
-		t.Errorf("one remote endpoint less: %v", ops)
+		t.Errorf("removing a remote endpoint takes %v, want three operations", ops)
 	}
 }
 
-// TestGolden shows the state that a small network makes, and the operations in their order.
+// TestGolden records the state of a small network, and the operations that create and remove it.
 func TestGolden(t *testing.T) {
 	c := datapathtest.Overlay{
 		ID: "n1", VNI: datapathtest.MinVNI, Local: netip.MustParseAddr("192.0.2.1"),
@@ -280,7 +280,7 @@ func BenchmarkDiff(b *testing.B) {
 			want := o.Config()
 			for b.Loop() {
 				if len(datapath.Diff(have, &want)) != 3 {
-					b.Fatal("not three operations")
+					b.Fatal("Diff did not return three operations")
 				}
 			}
 		})
@@ -347,7 +347,7 @@ func TestDiffOfPartialConfig(t *testing.T) {
 		have.Apply(op)
 	}
 	partial := config(true)
-	// one moved, one more
+	// One entry has moved, and one is new.
 	partial.FDB = []datapath.FDBEntry{entry(2, "192.0.2.3"), entry(3, "192.0.2.3")}
 	for _, op := range datapath.Diff(have, partial) {
 		switch op.(type) {
@@ -358,10 +358,10 @@ func TestDiffOfPartialConfig(t *testing.T) {
 	}
 	if len(have.FDB) != 3 ||
 		have.FDB[entry(2, "192.0.2.3").Key()].VTEP != netip.MustParseAddr("192.0.2.3") {
-		t.Errorf("entries: %v", have.FDB)
+		t.Errorf("FDB = %v, want three entries with the second one moved", have.FDB)
 	}
 	if ops := datapath.Diff(have, partial); len(ops) > 0 {
-		t.Errorf("a second time there is still %v to do", ops)
+		t.Errorf("second Diff = %v, want no operations", ops)
 	}
 	partial.Namespaces[0].Partial, partial.Filters[0].Partial = false, false
 	for _, op := range datapath.Diff(have, partial) {
@@ -396,22 +396,22 @@ func TestDiffAnnounces(t *testing.T) {
 	for _, tt := range []struct {
 		name    string
 		inherit bool
-		moves   bool // Neighbor.Moves
+		moves   bool // Neighbor.Movable
 		before  []*datapath.Config
 		want    int
 	}{
-		{"a new address", false, false, []*datapath.Config{none}, 0},
-		{"a new address that moves", false, true, []*datapath.Config{none}, 1},
-		{"one that moves, and stays", false, true, []*datapath.Config{with(entry)}, 0},
-		{"another MAC", false, false, []*datapath.Config{with(other)}, 1},
-		{"another MAC, gone since", false, false, []*datapath.Config{with(other), none}, 1},
-		{"the same, gone since", false, false, []*datapath.Config{with(entry), none}, 0},
-		{"new since the start", true, false, nil, 1},
-		{"new since the start, gone since", true, false, []*datapath.Config{with(entry), none}, 0},
+		{"new address", false, false, []*datapath.Config{none}, 0},
+		{"new movable address", false, true, []*datapath.Config{none}, 1},
+		{"unchanged movable address", false, true, []*datapath.Config{with(entry)}, 0},
+		{"changed MAC", false, false, []*datapath.Config{with(other)}, 1},
+		{"removed and added with another MAC", false, false, []*datapath.Config{with(other), none}, 1},
+		{"removed and added with the same MAC", false, false, []*datapath.Config{with(entry), none}, 0},
+		{"new address in an inherited namespace", true, false, nil, 1},
+		{"added again in an inherited namespace", true, false, []*datapath.Config{with(entry), none}, 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			entry := entry
-			entry.Moves = tt.moves
+			entry.Movable = tt.moves
 			have := datapath.NewState()
 			have.Apply(datapath.SetNamespace{Namespace: ns})
 			if tt.inherit {
@@ -423,7 +423,7 @@ func TestDiffAnnounces(t *testing.T) {
 				}
 			}
 			seen := have.Clone()
-			seen.Behind, seen.Served = map[datapath.NeighborKey]datapath.MAC{},
+			seen.LastMAC, seen.Inherited = map[datapath.NeighborKey]datapath.MAC{},
 				map[datapath.NS]bool{}
 			seen.KeepUnreadable(have) // as after a read
 			got := 0
@@ -463,6 +463,6 @@ func TestDiffKeepsHandedOverLink(t *testing.T) {
 	if want := []datapath.Op{
 		datapath.SetLink{Link: port}, datapath.SetAddress{Address: address},
 	}; !slices.Equal(ops, want) {
-		t.Errorf("the difference is %v, want %v", ops, want)
+		t.Errorf("Diff = %v, want %v", ops, want)
 	}
 }

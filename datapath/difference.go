@@ -12,16 +12,16 @@ type Difference struct {
 // Differences explains the operations that Diff returned. It omits objects on a missing link or in
 // a missing namespace, and objects that are rewritten only as a side effect of another change.
 func Differences(have *State, ops []Op) (out []Difference) {
-	without, sets := map[LinkKey]bool{}, map[FDBKey]bool{}
+	missing, setFDB := map[LinkKey]bool{}, map[FDBKey]bool{}
 	for _, op := range ops {
 		switch op := op.(type) {
 		case AddLink:
-			without[op.Key()], without[op.Peer.Key()] = true, true
+			missing[op.Key()], missing[op.Peer.Key()] = true, true
 		case SetNamespace:
-			_, there := have.Namespaces[op.Name]
-			without[op.At()] = !there
+			_, exists := have.Namespaces[op.Name]
+			missing[op.At()] = !exists
 		case SetFDB:
-			sets[op.Key()] = true
+			setFDB[op.Key()] = true
 		}
 	}
 	for _, op := range ops {
@@ -29,19 +29,19 @@ func Differences(have *State, ops []Op) (out []Difference) {
 		switch op := op.(type) {
 		case SetNamespace:
 		case AddLink:
-			if without[LinkKey{NS: at.NS}] {
+			if missing[LinkKey{NS: at.NS}] {
 				continue
 			}
 		case DelFDB:
-			if sets[op.Key()] {
+			if setFDB[op.Key()] {
 				continue
 			}
 		default:
-			if at != (LinkKey{}) && without[at] {
+			if at != (LinkKey{}) && missing[at] {
 				continue
 			}
 		}
-		found := op.found(have)
+		found := op.describeObserved(have)
 		if found == "" {
 			continue
 		}
@@ -60,11 +60,11 @@ const notWanted = "not wanted"
 
 // describeRow describes the observed state of a row that is about to be set. It returns "" if the
 // row is correct and is only rewritten because its link is recreated.
-func describeRow(there, right bool, text string) string {
+func describeRow(exists, correct bool, text string) string {
 	switch {
-	case !there:
+	case !exists:
 		return "missing"
-	case right:
+	case correct:
 		return ""
 	}
 	return text

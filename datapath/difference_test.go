@@ -43,7 +43,7 @@ func TestDifferences(t *testing.T) {
 		want   []string // kind, where and what was found
 	}{
 		{"nothing", func(*datapath.State) {}, nil},
-		{"an entry leads elsewhere", func(s *datapath.State) {
+		{"FDB entry with the wrong VTEP", func(s *datapath.State) {
 			k := fdb(s)
 			f := s.FDB[k]
 			f.VTEP = other
@@ -51,28 +51,28 @@ func TestDifferences(t *testing.T) {
 		}, []string{
 			"fdb heddle-n1/vx0: heddle-n1/vx0 " + remote.MAC().String() + " dst 192.0.2.9",
 		}},
-		{"half an entry", func(s *datapath.State) {
+		{"incomplete FDB entry", func(s *datapath.State) {
 			k := fdb(s)
 			f := s.FDB[k]
 			f.VTEP = datapath.IncompleteVTEP
 			s.FDB[k] = f
 		}, []string{"fdb heddle-n1/vx0: incomplete: only in the bridge or only in the device"}},
-		{"a device is gone, and with it its entries", func(s *datapath.State) {
+		{"missing device hides its entries", func(s *datapath.State) {
 			s.Apply(datapath.DelLink{Link: s.Links[link(s, datapath.VXLAN)].Link})
 		}, []string{"link heddle-n1/vx0: missing"}},
-		{"a namespace is gone, and all that was in it", func(s *datapath.State) {
+		{"missing namespace hides its contents", func(s *datapath.State) {
 			s.Apply(datapath.DelNamespace{Namespace: s.Namespaces["heddle-n1"]})
 		}, []string{"namespace heddle-n1: missing"}},
-		{"a device is down", func(s *datapath.State) {
+		{"device down", func(s *datapath.State) {
 			k := link(s, datapath.VXLAN)
 			l := s.Links[k]
 			l.Up = false
 			s.Links[k] = l
 		}, []string{"link heddle-n1/vx0: down"}},
-		{"a member is missing", func(s *datapath.State) {
+		{"VTEP missing from the allowlist", func(s *datapath.State) {
 			clear(s.Filters[datapath.NS{}].Allowed)
 		}, []string{"filter host: 1 members missing"}},
-		{"a stranger is a member", func(s *datapath.State) {
+		{"unknown VTEP on the allowlist", func(s *datapath.State) {
 			s.Filters[datapath.NS{}].Allowed[datapath.Allow{Source: other, VNI: 1}] = true
 		}, []string{"filter host: 1 unexpected members"}},
 		{"settings differ", func(s *datapath.State) {
@@ -80,10 +80,10 @@ func TestDifferences(t *testing.T) {
 			n.Owner = ""
 			s.Namespaces["heddle-n1"] = n
 		}, []string{"namespace heddle-n1: mark, settings or the rules of its uplink differ"}},
-		{"a port is not guarded", func(s *datapath.State) {
+		{"missing source guard", func(s *datapath.State) {
 			clear(s.SourceGuards)
 		}, []string{"lock heddle-n1/" + guarded + ": missing"}},
-		{"a strange link", func(s *datapath.State) {
+		{"unexpected link", func(s *datapath.State) {
 			s.Apply(datapath.AddLink{
 				Link: datapath.Link{
 					NS: datapath.NS{Path: "/run/netns/heddle-n1"}, Name: "odd",

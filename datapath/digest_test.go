@@ -10,12 +10,12 @@ func TestDigestsMatchEarlierReleases(t *testing.T) {
 	a, p := netip.MustParseAddr("10.0.0.1"), []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}
 	e := PublishedPorts{
 		From: "uplink", Bridge: "br0",
-		Workloads: PortForwards{Sources: []Source{{a, a.Next()}}},
+		Workloads: PortForwards{Sources: []SNAT{{a, a.Next()}}},
 		Services: PortForwards{Kept: []Port{{Proto: "tcp", Port: 22}}, Ports: []PortForward{
 			{Proto: "tcp", Port: 80, To: []Backend{{At: netip.AddrPortFrom(a, 81), Weight: 2}}},
-			{Proto: "udp", At: a, Port: 90, Count: 5, Hides: true, Allow: AllowFrom{"web", p}},
+			{Proto: "udp", At: a, Port: 90, Count: 5, ForceSNAT: true, Allow: AllowFrom{"web", p}},
 		}},
-		Callers: Callers{"vxlan0", []netip.Addr{a}, p, []Caller{{MAC{2}, 3, []netip.Addr{a.Next()}}}},
+		Callers: IngressNodes{"vxlan0", []netip.Addr{a}, p, []IngressNode{{MAC{2}, 3, []netip.Addr{a.Next()}}}},
 	}
 	want := PublishedPortsState{"eba767b2ac917e80", "2f4a43e809883f40", "04f1cc699bc3a170"}
 	if got := e.State(); got != want {

@@ -14,9 +14,9 @@ type Egress struct {
 	Pool4   netip.Prefix // the pool of uplink addresses
 	Pool6   netip.Prefix
 
-	// Inside lists the links that attach the host itself to networks. Traffic from one network is
+	// HostLinks lists the links that attach the host itself to networks. Traffic from one network is
 	// never forwarded through them into another.
-	Inside List[string]
+	HostLinks List[string]
 
 	// Sources lists the SNAT addresses of individual uplinks. Other uplinks use the source address
 	// that the host would choose.
@@ -30,11 +30,11 @@ type Egress struct {
 
 // UplinkSource is the SNAT address of one uplink.
 type UplinkSource struct {
-	Near   netip.Addr // the uplink's address in the network's namespace
+	Inner  netip.Addr // the uplink's address in the network's namespace
 	Source netip.Addr
 }
 
-func (u UplinkSource) String() string { return u.Near.String() + "=" + u.Source.String() }
+func (u UplinkSource) String() string { return u.Inner.String() + "=" + u.Source.String() }
 
 // HasIPv6 reports whether any network with an uplink has an IPv6 subnet.
 func (e Egress) HasIPv6() bool {
@@ -75,7 +75,7 @@ func (o SetEgress) String() string { return "set egress for " + o.Uplinks + "*" 
 
 func (o SetEgress) apply(s *State) { s.Egress = o.Egress }
 
-func (SetEgress) found(*State) string {
+func (SetEgress) describeObserved(*State) string {
 	return "missing rules, forwarding or accept rule in a third-party chain"
 }
 
@@ -84,17 +84,17 @@ type DelEgress struct{ Egress }
 
 func (DelEgress) String() string { return "delete egress" }
 
-func (DelEgress) apply(s *State)      { s.Egress = Egress{} }
-func (DelEgress) found(*State) string { return notWanted }
+func (DelEgress) apply(s *State)                 { s.Egress = Egress{} }
+func (DelEgress) describeObserved(*State) string { return notWanted }
 
 func (d *differ) addEgress() {
 	if d.want.Egress != (Egress{}) && d.have.Egress != d.want.Egress {
-		d.do(SetEgress{d.want.Egress})
+		d.emit(SetEgress{d.want.Egress})
 	}
 }
 
 func (d *differ) delEgress() {
 	if d.want.Egress == (Egress{}) && d.have.Egress != (Egress{}) {
-		d.do(DelEgress{})
+		d.emit(DelEgress{})
 	}
 }

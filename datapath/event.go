@@ -34,16 +34,16 @@ func UnexpectedEvents(s *State, events []Event) (out []Event) {
 // indexedState is a State with lazily built lookup tables.
 type indexedState struct {
 	*State
-	owned  map[NS]bool           // namespaces in which heddle owns everything
-	byPeer map[LinkKey]LinkState // veths, by the key of their peer
-	handed map[Owner]bool        // owners whose link a runtime is moving into a workload's namespace
+	owned      map[NS]bool           // namespaces in which heddle owns everything
+	byPeer     map[LinkKey]LinkState // veths, by the key of their peer
+	handedOver map[Owner]bool        // owners whose link a runtime is moving into a workload's namespace
 }
 
 func (b *indexedState) index() {
 	if b.owned != nil {
 		return
 	}
-	b.owned, b.byPeer, b.handed = map[NS]bool{}, map[LinkKey]LinkState{}, map[Owner]bool{}
+	b.owned, b.byPeer, b.handedOver = map[NS]bool{}, map[LinkKey]LinkState{}, map[Owner]bool{}
 	for k, l := range b.Links {
 		if k.NS != (NS{}) && !l.InWorkload() {
 			b.owned[k.NS] = true
@@ -51,8 +51,8 @@ func (b *indexedState) index() {
 		if l.Kind == Veth && l.Peer.Name != "" {
 			b.byPeer[l.Peer.Key()] = l
 		}
-		if l.Peer.Handed || !l.Handed.IsEmpty() {
-			b.handed[l.Owner] = true
+		if l.Peer.Handed || !l.HandoverAddrs.IsEmpty() {
+			b.handedOver[l.Owner] = true
 		}
 	}
 }

@@ -56,12 +56,12 @@ func (o SetFDB) String() string { return "set fdb " + o.text() }
 
 func (o SetFDB) apply(s *State) { s.FDB[o.Key()] = o.FDBEntry }
 
-func (o SetFDB) found(s *State) string {
-	f, there := s.FDB[o.Key()]
+func (o SetFDB) describeObserved(s *State) string {
+	f, exists := s.FDB[o.Key()]
 	if f.VTEP == IncompleteVTEP {
 		return "incomplete: only in the bridge or only in the device"
 	}
-	return describeRow(there, f.same(o.FDBEntry), f.text())
+	return describeRow(exists, f.same(o.FDBEntry), f.text())
 }
 
 // DelFDB removes an FDB entry.
@@ -69,21 +69,21 @@ type DelFDB struct{ FDBEntry }
 
 func (o DelFDB) String() string { return "delete fdb " + o.text() }
 
-func (o DelFDB) apply(s *State)    { delete(s.FDB, o.Key()) }
-func (DelFDB) found(*State) string { return notWanted }
+func (o DelFDB) apply(s *State)               { delete(s.FDB, o.Key()) }
+func (DelFDB) describeObserved(*State) string { return notWanted }
 
 func (d *differ) addFDB() {
 	for _, f := range d.want.FDB {
 		have, ok := d.have.FDB[f.Key()]
 		switch {
 		case !ok, d.isNewLink(f.At()), d.moved[f.At()]:
-			d.do(SetFDB{f})
+			d.emit(SetFDB{f})
 		case have.same(f):
 		case have.VTEP == IncompleteVTEP:
-			d.do(DelFDB{have})
-			d.do(SetFDB{f})
+			d.emit(DelFDB{have})
+			d.emit(SetFDB{f})
 		default:
-			d.do(SetFDB{f})
+			d.emit(SetFDB{f})
 		}
 	}
 }
@@ -91,7 +91,7 @@ func (d *differ) addFDB() {
 func (d *differ) delFDB() {
 	for _, f := range stale(d.have.FDB, d.want.FDB, FDBEntry.Key, compareFDB) {
 		if d.survives(f.At()) && !d.partial[f.NS] {
-			d.do(DelFDB{f})
+			d.emit(DelFDB{f})
 		}
 	}
 }
@@ -117,9 +117,9 @@ func (n FDBEvent) Key() any {
 }
 
 func (n FDBEvent) matches(b *indexedState) bool {
-	have, there := b.FDB[n.FDBEntry.Key()]
+	have, exists := b.FDB[n.FDBEntry.Key()]
 	switch {
-	case !there:
+	case !exists:
 		return n.Gone || !b.ownsNamespace(n.NS)
 	case have.VTEP == IncompleteVTEP:
 		return true // it will be set anyway

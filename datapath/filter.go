@@ -84,7 +84,7 @@ func (o SetFilter) apply(s *State) {
 	AddAllow(o).apply(s)
 }
 
-func (o SetFilter) found(s *State) string {
+func (o SetFilter) describeObserved(s *State) string {
 	f := s.Filters[o.NS]
 	return describeRow(f.Port != 0, false, fmt.Sprintf("port %d vni %d-", f.Port, f.MinVNI))
 }
@@ -96,7 +96,7 @@ func (o DelFilter) String() string { return fmt.Sprintf("delete filter of %s", o
 
 func (o DelFilter) apply(s *State) { delete(s.Filters, o.NS) }
 
-func (DelFilter) found(*State) string { return notWanted }
+func (DelFilter) describeObserved(*State) string { return notWanted }
 
 // AddAllow adds the members in Allowed to the allowlist.
 type AddAllow struct{ Filter }
@@ -109,7 +109,9 @@ func (o AddAllow) apply(s *State) {
 	}
 }
 
-func (o AddAllow) found(*State) string { return fmt.Sprintf("%d members missing", len(o.Allowed)) }
+func (o AddAllow) describeObserved(*State) string {
+	return fmt.Sprintf("%d members missing", len(o.Allowed))
+}
 
 // DelAllow removes the members in Allowed from the allowlist.
 type DelAllow struct{ Filter }
@@ -122,7 +124,7 @@ func (o DelAllow) apply(s *State) {
 	}
 }
 
-func (o DelAllow) found(*State) string {
+func (o DelAllow) describeObserved(*State) string {
 	return fmt.Sprintf("%d unexpected members", len(o.Allowed))
 }
 
@@ -134,7 +136,7 @@ func (d *differ) addFilters(inner bool) {
 		}
 		have := d.have.Filters[want.NS]
 		if have.Port != want.Port || have.MinVNI != want.MinVNI {
-			d.do(SetFilter{want})
+			d.emit(SetFilter{want})
 			continue
 		}
 		add := want
@@ -145,7 +147,7 @@ func (d *differ) addFilters(inner bool) {
 			}
 		}
 		if len(add.Allowed) > 0 {
-			d.do(AddAllow{add})
+			d.emit(AddAllow{add})
 		}
 	}
 }
@@ -164,7 +166,7 @@ func (d *differ) delFilters() {
 	}
 	for _, ns := range slices.SortedFunc(maps.Keys(d.have.Filters), compareNS) {
 		if !wanted[ns] && !d.removedNS[ns] {
-			d.do(DelFilter{Filter{NS: ns}})
+			d.emit(DelFilter{Filter{NS: ns}})
 		}
 	}
 }
@@ -185,7 +187,7 @@ func (d *differ) disallow(have FilterState, want Filter) {
 		slices.SortFunc(want.Allowed, func(a, b Allow) int {
 			return cmp.Or(cmp.Compare(a.VNI, b.VNI), a.Source.Compare(b.Source))
 		})
-		d.do(DelAllow{want})
+		d.emit(DelAllow{want})
 	}
 }
 

@@ -6,17 +6,17 @@ import "net/netip"
 type Floating struct {
 	Address netip.Addr
 	Segment
-	// Former, if set, is the host on the segment to which packets of unknown TCP connections are
+	// Previous, if set, is the host on the segment to which packets of unknown TCP connections are
 	// forwarded.
-	Former netip.Addr
+	Previous netip.Addr
 }
 
 // Segment describes this host's interface on the network of a floating IP.
 type Segment struct {
-	Link  string
-	Index int32
-	MAC   MAC
-	Own   netip.Addr // the link's address in the floating IP's family
+	Link     string
+	Index    int32
+	MAC      MAC
+	LinkAddr netip.Addr // the link's address in the floating IP's family
 }
 
 // Responder answers ARP or neighbour discovery for one address on a segment.
@@ -25,7 +25,7 @@ type Responder interface {
 	Probe() error
 	// Announce advertises that this host has the address.
 	Announce() error
-	// Rival returns the MAC of a machine that has claimed the address since the last call, if any.
-	Rival() (MAC, bool)
+	// Conflict returns the MAC of a machine that has claimed the address since the last call, if any.
+	Conflict() (MAC, bool)
 	Close()
 }

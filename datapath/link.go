@@ -24,11 +24,11 @@ type Link struct {
 	Tap       TapAttr       // Kind Tap
 	Child     Child         // Kinds VLAN, Macvlan and IPvlan
 
-	// Handed is set for a macvlan or ipvlan link that a runtime such as Docker moves into the
+	// HandoverAddrs is set for a macvlan or ipvlan link that a runtime such as Docker moves into the
 	// workload's namespace, and lists the addresses that the runtime assigns. The link is left down
-	// and is not checked afterwards. If it is later desired at its destination without Handed, it
+	// and is not checked afterwards. If it is later desired at its destination without this field, it
 	// is kept as it is.
-	Handed List[netip.Addr]
+	HandoverAddrs List[netip.Addr]
 }
 
 func (l Link) text() string {
@@ -176,9 +176,9 @@ func (o AddLink) String() string { return "add link " + o.text() }
 
 func (o AddLink) apply(s *State) { s.Links[o.Key()] = LinkState{Link: o.Link} }
 
-func (o AddLink) found(s *State) string {
-	l, there := s.Links[o.Key()]
-	return describeRow(there, false, l.String())
+func (o AddLink) describeObserved(s *State) string {
+	l, exists := s.Links[o.Key()]
+	return describeRow(exists, false, l.String())
 }
 
 // SetLink updates a link's mutable attributes: MAC, MTU, master, port flags and ownership mark.
@@ -198,7 +198,7 @@ func (o SetLink) apply(s *State) {
 	s.Links[o.Key()] = have
 }
 
-func (o SetLink) found(s *State) string { return s.Links[o.Key()].String() }
+func (o SetLink) describeObserved(s *State) string { return s.Links[o.Key()].String() }
 
 // UpLink brings up a link and its peer, and returns once they can carry frames.
 type UpLink struct{ Link }
@@ -207,7 +207,7 @@ func (o UpLink) String() string { return "set up link " + o.text() }
 
 func (o UpLink) apply(s *State) { s.Links[o.Key()] = LinkState{Link: o.Link, Up: true} }
 
-func (UpLink) found(*State) string { return "down" }
+func (UpLink) describeObserved(*State) string { return "down" }
 
 // DelLink removes a link, its peer and everything configured on them.
 type DelLink struct{ Link }
@@ -237,7 +237,7 @@ func (o DelLink) apply(s *State) {
 	}
 }
 
-func (DelLink) found(*State) string { return notWanted }
+func (DelLink) describeObserved(*State) string { return notWanted }
 
 var kindOrder = []Kind{WireGuard, Bridge, VXLAN, Veth, Tap, VLAN, Macvlan, IPvlan}
 
@@ -277,10 +277,10 @@ func (d *differ) addLinks() {
 	}
 	d.freeNames(add)
 	for _, l := range add {
-		d.do(AddLink{*l})
+		d.emit(AddLink{*l})
 	}
 	for _, l := range set {
-		d.do(SetLink{*l})
+		d.emit(SetLink{*l})
 	}
 }
 
@@ -295,7 +295,7 @@ func mustReplace(have, want *Link) bool {
 }
 
 func (d *differ) deleteLink(l Link) {
-	d.do(DelLink{l})
+	d.emit(DelLink{l})
 	d.deleted[l.Key()] = true
 	if l.Kind == Veth && l.Peer.Name != "" {
 		d.deleted[l.Peer.Key()] = true
@@ -345,7 +345,7 @@ func (d *differ) upLinks() {
 			l := &d.want.Links[i]
 			if l.Kind == kind && !d.isExternalVLAN(l) &&
 				(d.added[l.Key()] || !d.have.Links[l.Key()].Up) {
-				d.do(UpLink{*l})
+				d.emit(UpLink{*l})
 			}
 		}
 	}
@@ -364,9 +364,9 @@ func (d *differ) delLinks() {
 		}
 	}
 	sortBy(del, Link.Key, compareLinks)
-	for _, kind := range []bool{true, false} { // ports before their bridges
+	for _, ports := range []bool{true, false} { // ports before their bridges
 		for _, l := range del {
-			if (l.Kind != Bridge) == kind {
+			if (l.Kind != Bridge) == ports {
 				d.deleteLink(l)
 			}
 		}
@@ -395,22 +395,22 @@ func (n LinkEvent) matches(b *indexedState) bool {
 	if p, is := b.Parents[key]; is && !p.matches(n) {
 		return false
 	}
-	have, there := b.Links[key]
-	if !there {
+	have, exists := b.Links[key]
+	if !exists {
 		b.index()
-		near, far := b.byPeer[key]
-		if !far {
-			return n.Gone || !b.owned[key.NS] && n.Link.Owner == "" || b.handed[n.Link.Owner]
+		port, isPeer := b.byPeer[key]
+		if !isPeer {
+			return n.Gone || !b.owned[key.NS] && n.Link.Owner == "" || b.handedOver[n.Link.Owner]
 		}
-		if near.Peer.Handed {
+		if port.Peer.Handed {
 			return true
 		}
 		have = LinkState{
-			Link: Link{Kind: Veth, MAC: near.Peer.MAC, MTU: near.Peer.MTU, Owner: near.Peer.Owner},
-			Up:   near.Up,
+			Link: Link{Kind: Veth, MAC: port.Peer.MAC, MTU: port.Peer.MTU, Owner: port.Peer.Owner},
+			Up:   port.Up,
 		}
 	}
-	if !have.Handed.IsEmpty() {
+	if !have.HandoverAddrs.IsEmpty() {
 		return true
 	}
 	l := n.Link
@@ -446,6 +446,6 @@ type PortEvent struct {
 func (n PortEvent) Key() any { return struct{ port LinkKey }{n.Link} }
 
 func (n PortEvent) matches(b *indexedState) bool {
-	have, there := b.Links[n.Link]
-	return !there || have.Master == "" || have.Port == n.Port && !n.Altered
+	have, exists := b.Links[n.Link]
+	return !exists || have.Master == "" || have.Port == n.Port && !n.Altered
 }

@@ -64,8 +64,8 @@ func (l List[T]) All() []T {
 		case *netip.Prefix:
 			*v = netip.MustParsePrefix(s)
 		case *UplinkSource:
-			near, source, _ := strings.Cut(s, "=")
-			*v = UplinkSource{netip.MustParseAddr(near), netip.MustParseAddr(source)}
+			inner, source, _ := strings.Cut(s, "=")
+			*v = UplinkSource{netip.MustParseAddr(inner), netip.MustParseAddr(source)}
 		}
 	}
 	return all

@@ -21,9 +21,9 @@ type Namespace struct {
 	// workloads cannot reach each other through their gateway.
 	Isolated bool
 
-	// Names lists the addresses on which the namespace serves DNS. Queries are rate-limited per
+	// DNSAddrs lists the addresses on which the namespace serves DNS. Queries are rate-limited per
 	// workload, and bypass the connection tracking that an uplink enables.
-	Names List[netip.Addr]
+	DNSAddrs List[netip.Addr]
 
 	Guests Guests
 
@@ -57,8 +57,8 @@ func (n Namespace) line() string {
 	if n.Isolated {
 		s += " isolated"
 	}
-	if !n.Names.IsEmpty() {
-		s += " names " + n.Names.String()
+	if !n.DNSAddrs.IsEmpty() {
+		s += " names " + n.DNSAddrs.String()
 	}
 	if !n.Guests.Addrs.IsEmpty() {
 		s += " guests " + n.Guests.Addrs.String()
@@ -73,9 +73,9 @@ func (o SetNamespace) String() string { return "set namespace " + o.Name }
 
 func (o SetNamespace) apply(s *State) { s.Namespaces[o.Name] = o.Namespace }
 
-func (o SetNamespace) found(s *State) string {
-	_, there := s.Namespaces[o.Name]
-	return describeRow(there, false, "mark, settings or the rules of its uplink differ")
+func (o SetNamespace) describeObserved(s *State) string {
+	_, exists := s.Namespaces[o.Name]
+	return describeRow(exists, false, "mark, settings or the rules of its uplink differ")
 }
 
 // DelNamespace removes the namespace and everything in it.
@@ -87,12 +87,12 @@ func (o DelNamespace) apply(s *State) {
 	delete(s.Namespaces, o.Name)
 	delete(s.Filters, o.NS())
 	delete(s.PublishedPorts, o.NS())
-	delete(s.Served, o.NS())
+	delete(s.Inherited, o.NS())
 	s.dropRoutes(LinkKey{o.NS(), UnreachableLink}, false)
 	maps.DeleteFunc(s.Rules, func(k RuleKey, _ Rule) bool { return k.NS == o.NS() })
-	for k := range s.Behind {
+	for k := range s.LastMAC {
 		if k.NS == o.NS() {
-			delete(s.Behind, k)
+			delete(s.LastMAC, k)
 		}
 	}
 	for k := range s.SourceGuards {
@@ -108,20 +108,20 @@ func (o DelNamespace) apply(s *State) {
 	}
 }
 
-func (DelNamespace) found(*State) string { return notWanted }
+func (DelNamespace) describeObserved(*State) string { return notWanted }
 
 func (d *differ) addNamespaces() {
 	for _, n := range d.want.Namespaces {
 		n.Partial = false // describes the Config, so it is not part of the kernel state
 		if d.have.Namespaces[n.Name] != n {
-			d.do(SetNamespace{n})
+			d.emit(SetNamespace{n})
 		}
 	}
 }
 
 func (d *differ) delNamespaces() {
 	for _, n := range d.oldNamespaces {
-		d.do(DelNamespace{n})
+		d.emit(DelNamespace{n})
 	}
 }
 
@@ -131,6 +131,6 @@ type NamespaceEvent struct{ Name string }
 func (n NamespaceEvent) Key() any { return n }
 
 func (n NamespaceEvent) matches(b *indexedState) bool {
-	_, there := b.Namespaces[n.Name]
-	return !there
+	_, exists := b.Namespaces[n.Name]
+	return !exists
 }

@@ -51,8 +51,8 @@ func (d *differ) changesOtherRows() bool {
 }
 
 func anyTrue(links map[LinkKey]bool) bool {
-	for _, is := range links {
-		if is {
+	for _, set := range links {
+		if set {
 			return true
 		}
 	}

@@ -13,9 +13,9 @@ type Neighbor struct {
 	IP    netip.Addr
 	MAC   MAC
 	Owner Owner
-	// Moves marks an address that moves between workloads on its own. Other workloads may have just
+	// Movable marks an address that moves between workloads on its own. Other workloads may have just
 	// resolved it, so it is announced even when the entry is new.
-	Moves bool
+	Movable bool
 }
 
 // Key returns the entry's key.
@@ -47,12 +47,12 @@ func (o SetNeighbor) String() string { return "set neighbor " + o.text() }
 
 func (o SetNeighbor) apply(s *State) {
 	s.Neighbors[o.Key()] = o.Neighbor
-	s.Behind[o.Key()] = o.MAC
+	s.LastMAC[o.Key()] = o.MAC
 }
 
-func (o SetNeighbor) found(s *State) string {
-	n, there := s.Neighbors[o.Key()]
-	return describeRow(there, n.same(o.Neighbor), n.MAC.String())
+func (o SetNeighbor) describeObserved(s *State) string {
+	n, exists := s.Neighbors[o.Key()]
+	return describeRow(exists, n.same(o.Neighbor), n.MAC.String())
 }
 
 // DelNeighbor removes a neighbour entry.
@@ -62,24 +62,24 @@ func (o DelNeighbor) String() string {
 	return fmt.Sprintf("delete neighbor %s/%s %s", o.NS, o.Link, o.IP)
 }
 
-func (o DelNeighbor) apply(s *State)    { delete(s.Neighbors, o.Key()) }
-func (DelNeighbor) found(*State) string { return notWanted }
+func (o DelNeighbor) apply(s *State)               { delete(s.Neighbors, o.Key()) }
+func (DelNeighbor) describeObserved(*State) string { return notWanted }
 
 // Announce advertises the entry's MAC to the workloads on its bridge, by gratuitous ARP (RFC 5227,
 // section 3) or an unsolicited neighbour advertisement (RFC 4861, section 7.2.6).
 type Announce struct{ Neighbor }
 
-func (o Announce) String() string    { return "announce " + o.text() }
-func (Announce) apply(*State)        {}
-func (Announce) found(*State) string { return "" }
+func (o Announce) String() string               { return "announce " + o.text() }
+func (Announce) apply(*State)                   {}
+func (Announce) describeObserved(*State) string { return "" }
 
 func (d *differ) addNeighbors() {
 	for _, n := range d.want.Neighbors {
 		have, ok := d.have.Neighbors[n.Key()]
 		if !ok || !have.same(n) || d.neighborGone(n) {
-			d.do(SetNeighbor{n})
-			mac, known := d.have.Behind[n.Key()]
-			if known && mac != n.MAC || !known && (n.Moves || d.have.Served[n.NS]) {
+			d.emit(SetNeighbor{n})
+			mac, known := d.have.LastMAC[n.Key()]
+			if known && mac != n.MAC || !known && (n.Movable || d.have.Inherited[n.NS]) {
 				d.changed = append(d.changed, n)
 			}
 		}
@@ -89,7 +89,7 @@ func (d *differ) addNeighbors() {
 func (d *differ) delNeighbors() {
 	for _, n := range stale(d.have.Neighbors, d.want.Neighbors, Neighbor.Key, compareNeighbors) {
 		if d.survives(n.At()) && !d.partial[n.NS] && !d.neighborGone(n) {
-			d.do(DelNeighbor{n})
+			d.emit(DelNeighbor{n})
 		}
 	}
 }
@@ -97,7 +97,7 @@ func (d *differ) delNeighbors() {
 // announce advertises the addresses whose MAC has changed.
 func (d *differ) announce() {
 	for _, n := range d.changed {
-		d.do(Announce{n})
+		d.emit(Announce{n})
 	}
 }
 
@@ -121,11 +121,11 @@ type NeighborEvent struct {
 func (n NeighborEvent) Key() any { return n.Neighbor.Key() }
 
 func (n NeighborEvent) matches(b *indexedState) bool {
-	have, there := b.Neighbors[n.Neighbor.Key()]
+	have, exists := b.Neighbors[n.Neighbor.Key()]
 	if n.Gone {
-		return !there
+		return !exists
 	}
-	return have.MAC == n.MAC && there || !there && !b.ownsNamespace(n.NS)
+	return have.MAC == n.MAC && exists || !exists && !b.ownsNamespace(n.NS)
 }
 
 // dropNeighbors removes the entries that the kernel flushes when a link's MAC changes or, with

@@ -4,7 +4,7 @@ import "testing"
 
 func TestOnlyAdds(t *testing.T) {
 	ports := func(proto string, weights ...int) PublishedPorts {
-		return PublishedPorts{Services: PortForwards{Ports: []PortForward{{Proto: proto, Port: 80, To: weighing(weights...)}}}}
+		return PublishedPorts{Services: PortForwards{Ports: []PortForward{{Proto: proto, Port: 80, To: backendsWithWeights(weights...)}}}}
 	}
 	partial := ports("tcp", 1)
 	partial.Partial = true
@@ -12,16 +12,16 @@ func TestOnlyAdds(t *testing.T) {
 		was, now PublishedPorts
 		want     bool
 	}{
-		"a port of TCP":  {PublishedPorts{}, ports("tcp", 1), true},
-		"a port of UDP":  {PublishedPorts{}, ports("udp", 1), false},
-		"a backend more": {ports("tcp", 1), ports("tcp", 1, 1), true},
-		"a backend less": {ports("tcp", 1, 1), ports("tcp", 1), false},
-		"another weight": {ports("udp", 1, 1), ports("udp", 1, 2), true},
-		"a repair":       {ports("udp", 1), ports("udp", 1), false},
-		"after a start":  {partial, ports("tcp", 1, 1), false},
+		"TCP port added":            {PublishedPorts{}, ports("tcp", 1), true},
+		"UDP port added":            {PublishedPorts{}, ports("udp", 1), false},
+		"backend added":             {ports("tcp", 1), ports("tcp", 1, 1), true},
+		"backend removed":           {ports("tcp", 1, 1), ports("tcp", 1), false},
+		"weight changed":            {ports("udp", 1, 1), ports("udp", 1, 2), true},
+		"unchanged, as in a repair": {ports("udp", 1), ports("udp", 1), false},
+		"previously partial":        {partial, ports("tcp", 1, 1), false},
 	} {
 		if got := c.now.OnlyAdds(c.was); got != c.want {
-			t.Errorf("%s: %v", name, got)
+			t.Errorf("%s: OnlyAdds = %v", name, got)
 		}
 	}
 }

@@ -8,8 +8,8 @@ type Op interface {
 	At() LinkKey // the affected link, or the namespace if Name is empty
 	String() string
 
-	object() string           // the kind of the affected object
-	found(have *State) string // describes its observed state; "" if that is correct
+	object() string                      // the kind of the affected object
+	describeObserved(have *State) string // describes its observed state; "" if that is correct
 	apply(*State)
 }
 
@@ -17,14 +17,14 @@ type Op interface {
 // neighbour entries, possibly tens of thousands, form one batch; every other operation is a batch
 // of its own. If ops come from Diff, the operations in a batch affect distinct entries and are
 // independent.
-func Batches(ops []Op) (runs [][]Op) {
+func Batches(ops []Op) (batches [][]Op) {
 	for start, i := 0, 1; start < len(ops); i++ {
 		if i == len(ops) || !onEntry(ops[i-1]) || !onEntry(ops[i]) {
-			runs = append(runs, ops[start:i])
+			batches = append(batches, ops[start:i])
 			start = i
 		}
 	}
-	return runs
+	return batches
 }
 
 func onEntry(op Op) bool {
@@ -56,7 +56,7 @@ func (s *State) dropRows(l LinkKey) {
 	for k := range s.WGPeers {
 		if k.NS == l.NS && k.Link == l.Name {
 			delete(s.WGPeers, k)
-			delete(s.Asked, k)
+			delete(s.WrittenEndpoints, k)
 		}
 	}
 }

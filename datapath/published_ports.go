@@ -20,11 +20,11 @@ type PublishedPorts struct {
 	// From is the input interface. "" matches any interface, and locally generated traffic.
 	From string
 	// Bridge is the output interface on which Sources apply, or "" if there are none.
-	Bridge    string
-	Within    []netip.Prefix // covers every possible backend
-	Workloads PortForwards   // ports of workloads of this node
-	Services  PortForwards   // ports of services
-	Callers   Callers
+	Bridge          string
+	BackendPrefixes []netip.Prefix // covers every possible backend
+	Workloads       PortForwards   // ports of workloads of this node
+	Services        PortForwards   // ports of services
+	Callers         IngressNodes
 
 	// Partial means that Services may be incomplete, so the existing service rules are kept.
 	Partial bool
@@ -40,7 +40,7 @@ func (PublishedPorts) object() string { return "entrance" }
 // PortForwards is a set of forwarded ports.
 type PortForwards struct {
 	Ports   []PortForward
-	Sources []Source
+	Sources []SNAT
 	Kept    []Port // ports of local processes, which take precedence over Ports for new flows
 }
 
@@ -54,10 +54,11 @@ type PortForward struct {
 	// backend's port, which must be the same for all backends.
 	Count uint16
 	To    []Backend
-	// Hides applies Sources even to backends on nodes that could be given the client's source IP.
-	Hides    bool
-	ByClient bool      // choose the backend by client address; see AffinityList
-	Allow    AllowFrom // only for a forward on the host, which has one backend
+	// ForceSNAT applies Sources even to backends on nodes that could be given the client's source
+	// IP.
+	ForceSNAT bool
+	ByClient  bool      // choose the backend by client address; see AffinityList
+	Allow     AllowFrom // only for a forward on the host, which has one backend
 }
 
 // AllowFrom is the source allowlist of a host port. Local processes are always allowed.
@@ -75,7 +76,7 @@ type AllowCounts struct {
 // Equal reports whether two port forwards are the same.
 func (p PortForward) Equal(o PortForward) bool {
 	return p.Proto == o.Proto && p.At == o.At && p.Port == o.Port && p.Count == o.Count &&
-		p.Hides == o.Hides && p.ByClient == o.ByClient && slices.Equal(p.To, o.To) &&
+		p.ForceSNAT == o.ForceSNAT && p.ByClient == o.ByClient && slices.Equal(p.To, o.To) &&
 		p.Allow.Service == o.Allow.Service && slices.Equal(p.Allow.From, o.Allow.From)
 }
 
@@ -85,19 +86,19 @@ func (p PortForward) last() uint16 { return p.Port + max(1, p.Count) - 1 }
 // Backend is a destination of a port forward, chosen at random for each flow.
 type Backend struct {
 	At     netip.AddrPort
-	Leaves bool // draining: keeps established flows, and gets no new ones
+	Leaves bool // keeps established flows, and gets no new ones
 	Weight int  // relative share of new flows; 0 means 1
 }
 
-// Source is an SNAT rule: connections to the backend Of get the source address As, because the
-// backend would otherwise route its replies elsewhere.
-type Source struct {
+// SNAT is a source NAT rule: connections to Backend get the address Source, because the backend
+// would otherwise route its replies elsewhere.
+type SNAT struct {
 	Of netip.Addr
 	As netip.Addr
 }
 
 // PublishedPortsState holds the digests of the installed port forwards. "" means none.
-type PublishedPortsState struct{ Workloads, Services, Callers string }
+type PublishedPortsState struct{ Workloads, Services, Ingress string }
 
 // publishedPorts is the object kind for State.PublishedPorts.
 var publishedPorts = object{
@@ -111,8 +112,8 @@ var publishedPorts = object{
 		for ns, e := range s.PublishedPorts {
 			out = append(out,
 				fmt.Sprintf("entrance %s workloads %s services %s", ns, e.Workloads, e.Services))
-			if e.Callers != "" {
-				out = append(out, fmt.Sprintf("entrance %s callers %s", ns, e.Callers))
+			if e.Ingress != "" {
+				out = append(out, fmt.Sprintf("entrance %s callers %s", ns, e.Ingress))
 			}
 		}
 		return out
@@ -142,8 +143,8 @@ func (e PublishedPorts) digest(p PortForwards) string {
 		if row.Count > 1 {
 			b = fmt.Appendln(b, row.Count)
 		}
-		if row.Hides || row.ByClient || len(row.Allow.From) > 0 {
-			b = fmt.Appendln(b, row.Hides, row.ByClient, row.Allow)
+		if row.ForceSNAT || row.ByClient || len(row.Allow.From) > 0 {
+			b = fmt.Appendln(b, row.ForceSNAT, row.ByClient, row.Allow)
 		}
 		h.Write(b)
 		b = b[:0]
@@ -169,7 +170,7 @@ func appendAddr(b []byte, a netip.Addr) []byte {
 // Equal reports whether two namespaces have the same port forwards, in the same order.
 func (e PublishedPorts) Equal(o PublishedPorts) bool {
 	return e.NS == o.NS && e.Owner == o.Owner && e.From == o.From && e.Bridge == o.Bridge &&
-		e.Partial == o.Partial && slices.Equal(e.Within, o.Within) &&
+		e.Partial == o.Partial && slices.Equal(e.BackendPrefixes, o.BackendPrefixes) &&
 		e.Workloads.equal(o.Workloads) && e.Services.equal(o.Services) && e.Callers.equal(o.Callers)
 }
 
@@ -200,16 +201,16 @@ func (e PublishedPorts) BackendsFor(proto string, to netip.AddrPort) (backends [
 	return backends
 }
 
-// OnlyAdds reports whether e differs from was, but only in ways that cannot terminate a flow:
+// OnlyAdds reports whether e differs from prev, but only in ways that cannot terminate a flow:
 // additional ports or backends other than for UDP, or a different distribution of new flows.
-func (e PublishedPorts) OnlyAdds(was PublishedPorts) bool {
-	return !was.Partial && !e.Partial && !e.Equal(was) &&
-		e.Workloads.onlyAdds(was.Workloads) && e.Services.onlyAdds(was.Services)
+func (e PublishedPorts) OnlyAdds(prev PublishedPorts) bool {
+	return !prev.Partial && !e.Partial && !e.Equal(prev) &&
+		e.Workloads.onlyAdds(prev.Workloads) && e.Services.onlyAdds(prev.Services)
 }
 
-func (p PortForwards) onlyAdds(was PortForwards) bool {
+func (p PortForwards) onlyAdds(prev PortForwards) bool {
 	type mapping struct {
-		front Front
+		front Frontend
 		count uint16
 		to    netip.AddrPort
 	}
@@ -217,25 +218,25 @@ func (p PortForwards) onlyAdds(was PortForwards) bool {
 		all = map[mapping]bool{}
 		for _, f := range of {
 			for _, b := range f.To {
-				w := mapping{Front{f.At, f.Proto, f.Port}, f.Count, b.At}
+				w := mapping{Frontend{f.At, f.Proto, f.Port}, f.Count, b.At}
 				all[w] = f.Proto == "udp" && !b.Leaves
 			}
 		}
 		return all
 	}
-	before, now := withoutCommon(was.Ports, p.Ports, PortForward.Equal)
+	before, next := withoutCommon(prev.Ports, p.Ports, PortForward.Equal)
 	old := mappings(before)
-	for w, udp := range mappings(now) {
+	for w, udp := range mappings(next) {
 		if udp && !old[w] {
 			return false
 		}
 		delete(old, w)
 	}
-	return len(old) == 0 && slices.Equal(p.Kept, was.Kept)
+	return len(old) == 0 && slices.Equal(p.Kept, prev.Kept)
 }
 
-// Keeps reports whether new flows to the destination go to a local process.
-func (e PublishedPorts) Keeps(proto string, to netip.AddrPort) bool {
+// IsReserved reports whether new flows to the destination go to a local process.
+func (e PublishedPorts) IsReserved(proto string, to netip.AddrPort) bool {
 	return slices.ContainsFunc(e.Services.Kept, func(p Port) bool {
 		return p.Proto == proto && p.Port == to.Port() && PortForward{At: p.At}.matches(to.Addr())
 	})
@@ -256,12 +257,12 @@ func (e PublishedPorts) String() string {
 func (d *differ) addPublishedPorts() {
 	for _, e := range d.want.PublishedPorts {
 		have, want := d.have.PublishedPorts[e.NS], e.State()
-		keeps := e.Partial && have.Services != "" && have.Services != Altered
+		keepServices := e.Partial && have.Services != "" && have.Services != Altered
 		if op := (SetPublishedPorts{
-			e, have.Workloads != want.Workloads, have.Services != want.Services && !keeps,
-			have.Callers != want.Callers,
-		}); op.Workload || op.Service || op.Caller {
-			d.do(op)
+			e, have.Workloads != want.Workloads, have.Services != want.Services && !keepServices,
+			have.Ingress != want.Ingress,
+		}); op.Workload || op.Service || op.Ingress {
+			d.emit(op)
 		}
 	}
 }
@@ -277,7 +278,7 @@ func (d *differ) delPublishedPorts() {
 	}
 	for _, ns := range stale(have, want, func(ns NS) NS { return ns }, compareNS) {
 		if !d.removedNS[ns] {
-			d.do(DelPublishedPorts{PublishedPorts{NS: ns}})
+			d.emit(DelPublishedPorts{PublishedPorts{NS: ns}})
 		}
 	}
 }
@@ -297,7 +298,7 @@ type Port struct {
 // and the rules for ingress nodes. It terminates flows to backends that are no longer listed.
 type SetPublishedPorts struct {
 	PublishedPorts
-	Workload, Service, Caller bool
+	Workload, Service, Ingress bool
 }
 
 func (o SetPublishedPorts) String() string { return "set " + o.PublishedPorts.String() }
@@ -310,8 +311,8 @@ func (o SetPublishedPorts) apply(s *State) {
 	if o.Service {
 		have.Services = want.Services
 	}
-	if o.Caller {
-		have.Callers = want.Callers
+	if o.Ingress {
+		have.Ingress = want.Ingress
 	}
 	s.PublishedPorts[o.NS] = have
 	if have == (PublishedPortsState{}) {
@@ -319,9 +320,9 @@ func (o SetPublishedPorts) apply(s *State) {
 	}
 }
 
-func (o SetPublishedPorts) found(s *State) string {
-	_, there := s.PublishedPorts[o.NS]
-	return describeRow(there, false, "rules of published ports differ")
+func (o SetPublishedPorts) describeObserved(s *State) string {
+	_, exists := s.PublishedPorts[o.NS]
+	return describeRow(exists, false, "rules of published ports differ")
 }
 
 // DelPublishedPorts removes all port forwards of a namespace.
@@ -329,5 +330,5 @@ type DelPublishedPorts struct{ PublishedPorts }
 
 func (o DelPublishedPorts) String() string { return fmt.Sprintf("delete entrance of %s", o.NS) }
 
-func (o DelPublishedPorts) apply(s *State)    { delete(s.PublishedPorts, o.NS) }
-func (DelPublishedPorts) found(*State) string { return notWanted }
+func (o DelPublishedPorts) apply(s *State)               { delete(s.PublishedPorts, o.NS) }
+func (DelPublishedPorts) describeObserved(*State) string { return notWanted }

@@ -18,7 +18,7 @@ func TestPartialPublishedPorts(t *testing.T) {
 	ops := datapath.Diff(have, &datapath.Config{PublishedPorts: []datapath.PublishedPorts{now}})
 	if len(ops) != 1 || !ops[0].(datapath.SetPublishedPorts).Workload ||
 		ops[0].(datapath.SetPublishedPorts).Service {
-		t.Errorf("got %v", ops)
+		t.Errorf("Diff = %v, want one operation that writes only the workload ports", ops)
 	}
 	now.Services = port(4)
 	have.PublishedPorts[datapath.NS{}] = datapath.PublishedPortsState{
@@ -34,6 +34,6 @@ func TestPartialPublishedPorts(t *testing.T) {
 		PublishedPorts: []datapath.PublishedPorts{now},
 	}); len(ops) != 1 || !ops[0].(datapath.SetPublishedPorts).Service ||
 		!ops[0].(datapath.SetPublishedPorts).Workload {
-		t.Errorf("without Partial: %v", ops)
+		t.Errorf("without Partial, Diff = %v, want one operation that writes both tables", ops)
 	}
 }

@@ -82,9 +82,9 @@ func (o SetRoute) apply(s *State) {
 	s.Routes[o.Key()] = o.Route
 }
 
-func (o SetRoute) found(s *State) string {
-	r, there := s.Routes[o.Key()]
-	return describeRow(there, r.same(o.Route), r.text())
+func (o SetRoute) describeObserved(s *State) string {
+	r, exists := s.Routes[o.Key()]
+	return describeRow(exists, r.same(o.Route), r.text())
 }
 
 // DelRoute removes a route.
@@ -92,8 +92,8 @@ type DelRoute struct{ Route }
 
 func (o DelRoute) String() string { return "delete route " + o.text() }
 
-func (o DelRoute) apply(s *State)    { delete(s.Routes, o.Key()) }
-func (DelRoute) found(*State) string { return notWanted }
+func (o DelRoute) apply(s *State)               { delete(s.Routes, o.Key()) }
+func (DelRoute) describeObserved(*State) string { return notWanted }
 
 // addRoutes runs after links are brought up, because the kernel accepts routes only on a link that
 // is up, and drops them when it goes down.
@@ -109,7 +109,7 @@ func (d *differ) addRoutes() {
 		have, ok := d.have.Routes[r.Key()]
 		if !ok && !r.WithLink || ok && !have.same(r) || d.isNewLink(link) || down[link] ||
 			r.Prefix.Addr().Is4() && d.flushed[link] {
-			d.do(SetRoute{r})
+			d.emit(SetRoute{r})
 		}
 	}
 }
@@ -136,7 +136,7 @@ func (d *differ) delRoutes() {
 		pending := d.partial[r.NS] && r.Mark == 0 && d.allLinks[r.At()].Kind == VXLAN
 		if d.survives(r.At()) && !flushed && !pending &&
 			!taken[slot{r.NS, r.Prefix, r.Metric, r.Mark}] {
-			d.do(DelRoute{r})
+			d.emit(DelRoute{r})
 		}
 	}
 }
@@ -156,11 +156,11 @@ type RouteEvent struct {
 func (n RouteEvent) Key() any { return n.Route.Key() }
 
 func (n RouteEvent) matches(b *indexedState) bool {
-	have, there := b.Routes[n.Route.Key()]
+	have, exists := b.Routes[n.Route.Key()]
 	if n.Gone {
-		return !there
+		return !exists
 	}
-	return there && have.Via == n.Via
+	return exists && have.Via == n.Via
 }
 
 // dropRoutes removes the routes that the kernel flushes when a link is deleted or, with only4, when

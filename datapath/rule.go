@@ -45,22 +45,22 @@ type SetRule struct{ Rule }
 func (o SetRule) String() string { return "set rule " + o.text() }
 func (o SetRule) apply(s *State) { s.Rules[o.Key()] = o.Rule }
 
-func (o SetRule) found(s *State) string {
-	_, there := s.Rules[o.Key()]
-	return describeRow(there, true, "")
+func (o SetRule) describeObserved(s *State) string {
+	_, exists := s.Rules[o.Key()]
+	return describeRow(exists, true, "")
 }
 
 // DelRule removes a routing rule.
 type DelRule struct{ Rule }
 
-func (o DelRule) String() string    { return "delete rule " + o.text() }
-func (o DelRule) apply(s *State)    { delete(s.Rules, o.Key()) }
-func (DelRule) found(*State) string { return notWanted }
+func (o DelRule) String() string               { return "delete rule " + o.text() }
+func (o DelRule) apply(s *State)               { delete(s.Rules, o.Key()) }
+func (DelRule) describeObserved(*State) string { return notWanted }
 
 func (d *differ) addRules() {
 	for _, r := range d.want.Rules {
-		if _, there := d.have.Rules[r.Key()]; !there {
-			d.do(SetRule{r})
+		if _, exists := d.have.Rules[r.Key()]; !exists {
+			d.emit(SetRule{r})
 		}
 	}
 }
@@ -68,7 +68,7 @@ func (d *differ) addRules() {
 func (d *differ) delRules() {
 	for _, r := range stale(d.have.Rules, d.want.Rules, Rule.Key, compareRules) {
 		if !d.removedNS[r.NS] {
-			d.do(DelRule{r})
+			d.emit(DelRule{r})
 		}
 	}
 }
@@ -86,6 +86,6 @@ type RuleEvent struct {
 func (n RuleEvent) Key() any { return n.RuleKey }
 
 func (n RuleEvent) matches(b *indexedState) bool {
-	_, there := b.Rules[n.RuleKey]
-	return there != n.Gone
+	_, exists := b.Rules[n.RuleKey]
+	return exists != n.Gone
 }

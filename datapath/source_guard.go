@@ -13,12 +13,12 @@ import (
 // dropped as it enters the port, and counted by kind. Key: (NS, Link).
 type SourceGuard struct {
 	NS   NS
-	Link string // the bridge port or, with Out, the workload's own link
-	// Out filters on egress, for a link that has no peer under heddle's control. It has no effect
+	Link string // the bridge port or, with Egress, the workload's own link
+	// Egress filters on egress, for a link that has no peer under heddle's control. It has no effect
 	// before Linux 5.16.
-	Out bool
-	MAC MAC // with Out, zero means the link's own MAC
-	IPs []netip.Addr
+	Egress bool
+	MAC    MAC // with Egress, zero means the link's own MAC
+	IPs    []netip.Addr
 	// Host means that the workload is the host itself, whose processes may send VXLAN only through
 	// this port.
 	Host bool
@@ -33,21 +33,21 @@ type SourceGuard struct {
 	Sources, Except []netip.Prefix
 }
 
-// Forgery is the reason why a source guard dropped a frame.
-type Forgery string
+// SpoofKind is the reason why a source guard dropped a frame.
+type SpoofKind string
 
 const (
-	ForgedMAC Forgery = "mac" // source MAC
-	ForgedIP  Forgery = "ip"  // source address
-	ForgedARP Forgery = "arp" // sender in ARP
+	SpoofedMAC SpoofKind = "mac" // source MAC
+	SpoofedIP  SpoofKind = "ip"  // source address
+	SpoofedARP SpoofKind = "arp" // sender in ARP
 	// sender, target or link-layer address in neighbour or router solicitations and neighbour
 	// advertisements
-	ForgedND    Forgery = "nd"
-	ForgedRA    Forgery = "ra"    // router advertisements and redirects
-	ForgedDHCP  Forgery = "dhcp"  // DHCP and DHCPv6 server replies
-	ForgedVLAN  Forgery = "vlan"  // IEEE 802.1Q or 802.1ad tagged frames
-	ForgedOther Forgery = "other" // neither IPv4 nor ARP nor IPv6
-	Flooded     Forgery = "flood" // a virtual machine's ARP or neighbour discovery over the rate limit
+	SpoofedND    SpoofKind = "nd"
+	SpoofedRA    SpoofKind = "ra"    // router advertisements and redirects
+	SpoofedDHCP  SpoofKind = "dhcp"  // DHCP and DHCPv6 server replies
+	SpoofedVLAN  SpoofKind = "vlan"  // IEEE 802.1Q or 802.1ad tagged frames
+	SpoofedOther SpoofKind = "other" // neither IPv4 nor ARP nor IPv6
+	Flooded      SpoofKind = "flood" // a virtual machine's ARP or neighbour discovery over the rate limit
 )
 
 // Key returns the port's key.
@@ -61,7 +61,7 @@ func (l SourceGuard) For() Owner   { return l.Owner }
 func (SourceGuard) object() string { return "lock" }
 func (l SourceGuard) line() string { return "lock " + l.String() }
 func (l SourceGuard) same(o SourceGuard) bool {
-	return l.MAC == o.MAC && l.Host == o.Host && l.Out == o.Out && l.VM == o.VM &&
+	return l.MAC == o.MAC && l.Host == o.Host && l.Egress == o.Egress && l.VM == o.VM &&
 		slices.Equal(l.IPs, o.IPs) &&
 		slices.Equal(l.Sources, o.Sources) && slices.Equal(l.Except, o.Except) ||
 		l.Allows() == o.Allows() // slower, but ignores the order of addresses
@@ -87,7 +87,7 @@ func (l SourceGuard) Allows() string {
 	if l.VM {
 		out += " vm"
 	}
-	if l.Out {
+	if l.Egress {
 		out += " out"
 	}
 	return out
@@ -99,7 +99,7 @@ func (l SourceGuard) String() string { return fmt.Sprintf("%s/%s %s", l.NS, l.Li
 func (d *differ) addSourceGuards() {
 	for _, l := range d.want.SourceGuards {
 		if have, ok := d.have.SourceGuards[l.Key()]; !ok || !have.same(l) || d.isNewLink(l.Key()) {
-			d.do(SetSourceGuard{l})
+			d.emit(SetSourceGuard{l})
 		}
 	}
 }
@@ -109,7 +109,7 @@ func (d *differ) delSourceGuards() {
 	for _, l := range stale(d.have.SourceGuards, d.want.SourceGuards, SourceGuard.Key,
 		compareLinks) {
 		if !d.removedNS[l.NS] {
-			d.do(DelSourceGuard{l})
+			d.emit(DelSourceGuard{l})
 		}
 	}
 }
@@ -121,9 +121,9 @@ func (o SetSourceGuard) String() string { return "set source guard " + o.SourceG
 
 func (o SetSourceGuard) apply(s *State) { s.SourceGuards[o.Key()] = o.SourceGuard }
 
-func (o SetSourceGuard) found(s *State) string {
-	l, there := s.SourceGuards[o.Key()]
-	return describeRow(there, l.same(o.SourceGuard), l.String())
+func (o SetSourceGuard) describeObserved(s *State) string {
+	l, exists := s.SourceGuards[o.Key()]
+	return describeRow(exists, l.same(o.SourceGuard), l.String())
 }
 
 // DelSourceGuard removes a port's guard.
@@ -131,5 +131,5 @@ type DelSourceGuard struct{ SourceGuard }
 
 func (o DelSourceGuard) String() string { return "delete source guard " + o.SourceGuard.String() }
 
-func (o DelSourceGuard) apply(s *State)    { delete(s.SourceGuards, o.Key()) }
-func (DelSourceGuard) found(*State) string { return notWanted }
+func (o DelSourceGuard) apply(s *State)               { delete(s.SourceGuards, o.Key()) }
+func (DelSourceGuard) describeObserved(*State) string { return notWanted }

@@ -24,15 +24,15 @@ type State struct {
 	PublishedPorts map[NS]PublishedPortsState
 	Parents        map[LinkKey]Parent // parents of desired links, except those that only heddle creates
 
-	// Behind holds the last MAC of each address, even if its entry is gone, because workloads may
+	// LastMAC holds the last MAC of each address, even if its entry is gone, because workloads may
 	// have cached it. It cannot be read from the kernel; see KeepUnreadable.
-	Behind map[NeighborKey]MAC
-	// Served holds the namespaces inherited from a previous run of the daemon, for which Behind is
+	LastMAC map[NeighborKey]MAC
+	// Inherited holds the namespaces from a previous run of the daemon, for which LastMAC is
 	// incomplete. See MarkFirstRead.
-	Served map[NS]bool
-	// Asked holds the Endpoint that was last written for each peer. The kernel reports only the
+	Inherited map[NS]bool
+	// WrittenEndpoints holds the Endpoint that was last written for each peer. The kernel reports only the
 	// endpoint that the peer has since roamed to; see KeepUnreadable.
-	Asked map[WGPeerKey]netip.AddrPort
+	WrittenEndpoints map[WGPeerKey]netip.AddrPort
 
 	applied *Config // see NoteApplied; nil if unknown
 }
@@ -45,23 +45,23 @@ func NewState() *State {
 // KeepUnreadable copies from old the information that cannot be read from the kernel.
 func (s *State) KeepUnreadable(old *State) {
 	for _, n := range s.Namespaces {
-		if old.Served[n.NS()] {
-			s.Served[n.NS()] = true
+		if old.Inherited[n.NS()] {
+			s.Inherited[n.NS()] = true
 		}
 	}
-	for k, mac := range old.Behind {
-		if _, known := s.Behind[k]; !known {
-			s.Behind[k] = mac
+	for k, mac := range old.LastMAC {
+		if _, known := s.LastMAC[k]; !known {
+			s.LastMAC[k] = mac
 		}
 	}
 	for k, l := range old.Links {
-		if _, here := s.Links[k]; !l.Handed.IsEmpty() && !here { // the runtime has moved it
+		if _, exists := s.Links[k]; !l.HandoverAddrs.IsEmpty() && !exists { // the runtime has moved it
 			s.Links[k] = l
 		}
 	}
-	for k, at := range old.Asked {
-		if _, there := s.WGPeers[k]; there {
-			s.Asked[k] = at
+	for k, endpoint := range old.WrittenEndpoints {
+		if _, exists := s.WGPeers[k]; exists {
+			s.WrittenEndpoints[k] = endpoint
 		}
 	}
 }
@@ -69,15 +69,15 @@ func (s *State) KeepUnreadable(old *State) {
 // MarkFirstRead marks s as the first state read since startup, whose history is unknown.
 func (s *State) MarkFirstRead() {
 	for _, n := range s.Namespaces {
-		s.Served[n.NS()] = true
+		s.Inherited[n.NS()] = true
 	}
 }
 
 // Clone returns a deep copy of s.
 func (s *State) Clone() *State {
 	c := &State{
-		Parents: cloneMap(s.Parents), Behind: cloneMap(s.Behind), Served: cloneMap(s.Served),
-		Asked: cloneMap(s.Asked),
+		Parents: cloneMap(s.Parents), LastMAC: cloneMap(s.LastMAC), Inherited: cloneMap(s.Inherited),
+		WrittenEndpoints: cloneMap(s.WrittenEndpoints),
 	}
 	for _, o := range objects {
 		o.clone(c, s)

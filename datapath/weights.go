@@ -17,8 +17,8 @@ func Weighted(backends []Backend) (list []netip.AddrPort) {
 			unit, w = w, unit%w
 		}
 	}
-	most := max(256, 16*len(backends))
-	unit = max(unit, (sum+most-1)/most)
+	limit := max(256, 16*len(backends))
+	unit = max(unit, (sum+limit-1)/limit)
 	for _, b := range backends {
 		for range max(1, (b.weight()+unit/2)/unit) {
 			list = append(list, b.At)

@@ -101,18 +101,18 @@ func (o SetWGPeer) apply(s *State) {
 		}
 	}
 	p := s.WGPeers[o.ID()]
-	at := p.Endpoint
+	endpoint := p.Endpoint
 	p.WGPeer = o.WGPeer
 	if o.Endpoint.IsValid() {
-		at, s.Asked[o.ID()] = o.Endpoint, o.Endpoint
+		endpoint, s.WrittenEndpoints[o.ID()] = o.Endpoint, o.Endpoint
 	}
-	p.Endpoint = at
+	p.Endpoint = endpoint
 	s.WGPeers[o.ID()] = p
 }
 
-func (o SetWGPeer) found(s *State) string {
-	_, there := s.WGPeers[o.ID()]
-	return describeRow(there, false, "another endpoint, address or keepalive")
+func (o SetWGPeer) describeObserved(s *State) string {
+	_, exists := s.WGPeers[o.ID()]
+	return describeRow(exists, false, "another endpoint, address or keepalive")
 }
 
 // DelWGPeer removes a WireGuard peer, with its session.
@@ -122,27 +122,27 @@ func (o DelWGPeer) String() string { return "delete wireguard peer " + o.text() 
 
 func (o DelWGPeer) apply(s *State) {
 	delete(s.WGPeers, o.ID())
-	delete(s.Asked, o.ID())
+	delete(s.WrittenEndpoints, o.ID())
 }
 
-func (DelWGPeer) found(*State) string { return notWanted }
+func (DelWGPeer) describeObserved(*State) string { return notWanted }
 
 // addWGPeers adds and updates WireGuard peers. A roamed endpoint is overwritten only if the desired
 // one has changed or the peer has no session.
 func (d *differ) addWGPeers() {
 	for _, p := range d.want.WGPeers {
 		have, ok := d.have.WGPeers[p.ID()]
-		asked, known := d.have.Asked[p.ID()]
+		written, known := d.have.WrittenEndpoints[p.ID()]
 		switch {
 		case !ok || d.isNewLink(p.At()):
 		case p.Endpoint.IsValid() && have.Endpoint != p.Endpoint &&
-			(!have.Live || known && asked != p.Endpoint):
+			(!have.Live || known && written != p.Endpoint):
 		case have.Address != p.Address || have.Keepalive != p.Keepalive:
 			p.Endpoint = netip.AddrPort{}
 		default:
 			continue
 		}
-		d.do(SetWGPeer{p})
+		d.emit(SetWGPeer{p})
 	}
 }
 
@@ -153,7 +153,7 @@ func (d *differ) delWGPeers() {
 	}
 	for _, p := range stale(have, d.want.WGPeers, WGPeer.ID, compareWGPeers) {
 		if d.survives(p.At()) {
-			d.do(DelWGPeer{p})
+			d.emit(DelWGPeer{p})
 		}
 	}
 }
@@ -174,8 +174,8 @@ type WGEvent struct {
 func (n WGEvent) Key() any { return struct{ wireguard LinkKey }{n.Link} }
 
 func (n WGEvent) matches(b *indexedState) bool {
-	have, there := b.Links[n.Link]
-	if !there || have.Kind != WireGuard {
+	have, exists := b.Links[n.Link]
+	if !exists || have.Kind != WireGuard {
 		return true // a LinkEvent covers this case
 	}
 	peers := 0
@@ -185,7 +185,7 @@ func (n WGEvent) matches(b *indexedState) bool {
 		}
 	}
 	for _, p := range n.Peers {
-		if have, there := b.WGPeers[p.ID()]; !there || have.Address != p.Address ||
+		if have, exists := b.WGPeers[p.ID()]; !exists || have.Address != p.Address ||
 			have.Keepalive != p.Keepalive {
 			return false
 		}

@@ -50,7 +50,7 @@ func (Host) Locate(a netip.Addr, name string) (s datapath.Segment, err error) {
 		(a == p.Masked().Addr() || !p.Contains(a.Next())):
 		return s, fmt.Errorf("it is the first or the last address of %s", p.Masked())
 	}
-	return datapath.Segment{Link: l.Name, Index: l.Index, MAC: l.MAC, Own: own.Prefix.Addr()}, nil
+	return datapath.Segment{Link: l.Name, Index: l.Index, MAC: l.MAC, LinkAddr: own.Prefix.Addr()}, nil
 }
 
 // ownAddress returns the host's address in the subnet of the floating IP a. If an interface is
@@ -106,7 +106,7 @@ func (h Host) Accept(all []datapath.Floating) error {
 	if err != nil {
 		return err
 	}
-	if err := h.SilenceARP(all); err != nil {
+	if err := h.SuppressARP(all); err != nil {
 		return err
 	}
 	for _, f := range all {
@@ -118,7 +118,7 @@ func (h Host) Accept(all []datapath.Floating) error {
 }
 
 // Clear removes all floating IP state from the host.
-func (h Host) Clear() error { return errors.Join(h.Accept(nil), h.PassOn(nil)) }
+func (h Host) Clear() error { return errors.Join(h.Accept(nil), h.ForwardToPrevious(nil)) }
 
 // Accepted returns the floating IPs for which the host accepts packets.
 func (Host) Accepted() ([]netip.Addr, error) {

@@ -103,7 +103,7 @@ func (r *responder) Announce() error {
 	return r.send(frame)
 }
 
-func (r *responder) Rival() (mac datapath.MAC, heard bool) {
+func (r *responder) Conflict() (mac datapath.MAC, heard bool) {
 	if m := r.rival.Swap(nil); m != nil {
 		return *m, true
 	}

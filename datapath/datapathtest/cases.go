@@ -379,8 +379,8 @@ func uplinks(t *testing.T, e Env) []step {
 		other.Routes[i].Metric++
 	}
 	closed, other53 := open.Namespaces[0], open.Namespaces[0]
-	closed.Uplink, closed.Names = "", datapath.List[netip.Addr]{}
-	other53.Names = datapath.ListOf(netip.MustParseAddr("10.64.255.253"))
+	closed.Uplink, closed.DNSAddrs = "", datapath.List[netip.Addr]{}
+	other53.DNSAddrs = datapath.ListOf(netip.MustParseAddr("10.64.255.253"))
 	steps := []step{
 		{name: "closed", want: o.Config()},
 		{name: "open", want: open},

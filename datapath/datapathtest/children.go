@@ -36,7 +36,7 @@ func child(c *datapath.Config, e Endpoint, parent datapath.LinkKey, mode string)
 	}
 	c.Links = append(c.Links, l)
 	c.SourceGuards = append(c.SourceGuards, datapath.SourceGuard{
-		NS: ns, Link: "eth0", Out: true, MAC: l.MAC, IPs: []netip.Addr{e.IPv4(), e.IPv6()},
+		NS: ns, Link: "eth0", Egress: true, MAC: l.MAC, IPs: []netip.Addr{e.IPv4(), e.IPv6()},
 		Owner: owner,
 	})
 	for _, a := range []struct {

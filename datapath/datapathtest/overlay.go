@@ -130,7 +130,7 @@ func (e Endpoint) add(c *datapath.Config, ns datapath.NS) {
 func (o Overlay) WithEgress() datapath.Config {
 	c, owner, ns := o.Config(), datapath.Owner(o.ID), o.NS()
 	c.Namespaces[0].Uplink = "up0"
-	c.Namespaces[0].Names = datapath.ListOf(netip.MustParseAddr("10.64.255.254"),
+	c.Namespaces[0].DNSAddrs = datapath.ListOf(netip.MustParseAddr("10.64.255.254"),
 		netip.MustParseAddr("fd00:64::ffff"))
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: "up0", Owner: owner, Kind: datapath.Veth,

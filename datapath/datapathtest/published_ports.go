@@ -13,12 +13,12 @@ func (o Overlay) Publish(ports ...Published) datapath.Config {
 	c := o.WithEgress()
 	inner := datapath.PublishedPorts{
 		NS: o.NS(), Owner: datapath.Owner(o.ID), From: "up0", Bridge: "br0",
-		Within: []netip.Prefix{
+		BackendPrefixes: []netip.Prefix{
 			netip.MustParsePrefix("10.64.0.0/16"), netip.MustParsePrefix("fd00:64::/64"),
 		},
 	}
 	host := datapath.PublishedPorts{
-		Owner: "publish", Within: []netip.Prefix{c.Egress.Pool4, c.Egress.Pool6},
+		Owner: "publish", BackendPrefixes: []netip.Prefix{c.Egress.Pool4, c.Egress.Pool6},
 	}
 	for _, p := range ports {
 		for _, near := range []netip.Addr{
@@ -37,7 +37,7 @@ func (o Overlay) Publish(ports ...Published) datapath.Config {
 				in.To = append(in.To, datapath.Backend{At: netip.AddrPortFrom(ip, p.Target)})
 				if p.Hide {
 					inner.Workloads.Sources = append(inner.Workloads.Sources,
-						datapath.Source{Of: ip, As: gateway})
+						datapath.SNAT{Of: ip, As: gateway})
 				}
 			}
 			inner.Workloads.Ports = append(inner.Workloads.Ports, in)

@@ -216,7 +216,7 @@ func (w firewall) condition(
 				return no, 2
 			}
 			return equal(p.Link != "", func(d []byte) bool {
-				return strings.HasPrefix(nft.WholeName(p.Link), string(d))
+				return strings.HasPrefix(nft.ExactName(p.Link), string(d))
 			})
 		}
 	case *expr.Payload:

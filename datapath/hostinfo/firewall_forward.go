@@ -151,7 +151,7 @@ func (f forwardedFlow) matchesLink(key expr.MetaKey, with *expr.Cmp) matchResult
 	name, isUplink := string(with.Data), (key == expr.MetaKeyOIFNAME) == f.inbound
 	switch {
 	case !isUplink:
-		return equalIf(strings.HasPrefix(nft.WholeName(f.outside.Name), name), with)
+		return equalIf(strings.HasPrefix(nft.ExactName(f.outside.Name), name), with)
 	case len(name) > len(f.uplinks) && strings.HasPrefix(name, f.uplinks):
 		return maybe // the uplink of one network
 	}

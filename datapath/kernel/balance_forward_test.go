@@ -133,7 +133,7 @@ func TestVIPsForForwardedTraffic(t *testing.T) {
 			}
 			first()
 			vips := []*datapath.VIP{newVIP(100, 1), anyPortVIP(101, 1)}
-			s.balanceWithSockets(t, datapath.Balancer{NS: s.ns[0], Served: []datapath.Served{{Network: "blue", VIPs: vips}}})
+			s.balanceWithSockets(t, datapath.Balancer{NS: s.ns[0], Networks: []datapath.NetworkVIPs{{Network: "blue", VIPs: vips}}})
 			if !s.hasVIPs(t, s.ns[0], datapath.WithoutTCP(vips)) {
 				t.Errorf("a workload that does not route has rules for TCP:\n%s", s.rules(t))
 			}
@@ -171,7 +171,7 @@ func TestPerPacketBalancing(t *testing.T) {
 	}
 	s.balanceWithSockets(t, datapath.Balancer{
 		NS: s.ns[0], PerPacket: true,
-		Served: []datapath.Served{{Network: "blue", VIPs: []*datapath.VIP{newVIP(100, 1), newVIP(101, 1)}}},
+		Networks: []datapath.NetworkVIPs{{Network: "blue", VIPs: []*datapath.VIP{newVIP(100, 1), newVIP(101, 1)}}},
 	})
 	for n, want := range map[int]string{100: "0 ", 101: "1 "} {
 		if got, err := s.once(t, "tcp", segmentAddr(n, false), frontPort); !strings.HasPrefix(got, want) {

@@ -75,7 +75,7 @@ func TestBalancersAreAdoptedAndRepaired(t *testing.T) {
 	s.serve(t, 1)
 	s.serve(t, 2)
 	all := []*datapath.VIP{newVIP(100, 1, 2), newVIP(101, 1)}
-	wanted := []datapath.Balancer{{Served: []datapath.Served{{VIPs: all}}}, {NS: s.ns[0], Served: []datapath.Served{{VIPs: all}}}}
+	wanted := []datapath.Balancer{{Networks: []datapath.NetworkVIPs{{VIPs: all}}}, {NS: s.ns[0], Networks: []datapath.NetworkVIPs{{VIPs: all}}}}
 	l, stop := startBalance(t, s.host)
 	l.Set(wanted)
 	must(t, l.Wait(t.Context(), datapath.NS{}, s.ns[0]))
@@ -123,14 +123,14 @@ func (s *segment) hasVIPs(t testing.TB, ns datapath.NS, all []*datapath.VIP) boo
 	defer b.Close()
 	st, err := b.Read(all)
 	must(t, err)
-	return st.Sound && len(datapath.ChangedVIPs(st.VIPs, all)) == 0
+	return st.Intact && len(datapath.ChangedVIPs(st.VIPs, all)) == 0
 }
 
 // Reading and watching a workload's namespace does not keep it alive.
 func TestBalancersKeepNothingAlive(t *testing.T) {
 	s := newSegment(t, newHost(t), 2)
 	l, _ := startBalance(t, s.host)
-	l.Set([]datapath.Balancer{{NS: s.ns[1], Served: []datapath.Served{{VIPs: []*datapath.VIP{newVIP(100, 1)}}}}})
+	l.Set([]datapath.Balancer{{NS: s.ns[1], Networks: []datapath.NetworkVIPs{{VIPs: []*datapath.VIP{newVIP(100, 1)}}}}})
 	must(t, l.Wait(t.Context(), s.ns[1]))
 	must(t, s.lab.Remove("at1"))
 	at := s.lab.Path("host")
@@ -156,7 +156,7 @@ func BenchmarkBalancers(b *testing.B) {
 			all := manyVIPs(services, 10)
 			wanted := func() (out []datapath.Balancer) {
 				for _, ns := range s.ns {
-					out = append(out, datapath.Balancer{NS: ns, Served: []datapath.Served{{VIPs: all}}})
+					out = append(out, datapath.Balancer{NS: ns, Networks: []datapath.NetworkVIPs{{VIPs: all}}})
 				}
 				return out
 			}

@@ -78,7 +78,7 @@ func newVIP(n int, backends ...int) *datapath.VIP { return newKeepingVIP(n, nil,
 func newKeepingVIP(n int, kept []netip.AddrPort, backends ...int) *datapath.VIP {
 	var ports []datapath.VIPPort
 	for _, proto := range []string{"tcp", "udp"} {
-		ports = append(ports, datapath.VIPPort{Proto: proto, Port: frontPort, Backends: at(backends...), Kept: kept})
+		ports = append(ports, datapath.VIPPort{Proto: proto, Port: frontPort, Backends: at(backends...), Draining: kept})
 	}
 	return datapath.NewVIP(fmt.Sprint("s", n), []netip.Addr{segmentAddr(n, false), segmentAddr(n, true)}, ports)
 }
@@ -165,7 +165,7 @@ func (s *segment) once(t testing.TB, proto string, to netip.Addr, port uint16) (
 func (s *segment) setVIPs(t testing.TB, was, now []*datapath.VIP) {
 	t.Helper()
 	if s.sockets != nil {
-		s.setSockets(t, datapath.Balancer{NS: s.ns[0], Served: []datapath.Served{{Network: "blue", VIPs: now}}})
+		s.setSockets(t, datapath.Balancer{NS: s.ns[0], Networks: []datapath.NetworkVIPs{{Network: "blue", VIPs: now}}})
 		was, now = datapath.WithoutTCP(was), datapath.WithoutTCP(now)
 	}
 	b, err := s.OpenBalancer(s.ns[0])
@@ -173,16 +173,16 @@ func (s *segment) setVIPs(t testing.TB, was, now []*datapath.VIP) {
 	defer b.Close()
 	st, err := b.Read(was)
 	must(t, err)
-	if len(was) > 0 && (!st.Sound || len(datapath.ChangedVIPs(st.VIPs, was)) > 0) {
-		t.Fatalf("before the write: intact %v, VIPs %v", st.Sound, st.VIPs)
+	if len(was) > 0 && (!st.Intact || len(datapath.ChangedVIPs(st.VIPs, was)) > 0) {
+		t.Fatalf("before the write: intact %v, VIPs %v", st.Intact, st.VIPs)
 	}
 	changes := datapath.ChangedVIPs(was, now)
-	_, err = b.Write(st.Generation, !st.Sound, changes)
+	_, err = b.Write(st.Generation, !st.Intact, changes)
 	must(t, err)
 	st, err = b.Read(now)
 	must(t, err)
-	if !st.Sound || len(datapath.ChangedVIPs(st.VIPs, now)) > 0 {
-		t.Fatalf("after the write: intact %v, VIPs %v\n%s", st.Sound, st.VIPs, run(t, s.ns[0].Path, "nft", "list", "ruleset"))
+	if !st.Intact || len(datapath.ChangedVIPs(st.VIPs, now)) > 0 {
+		t.Fatalf("after the write: intact %v, VIPs %v\n%s", st.Intact, st.VIPs, run(t, s.ns[0].Path, "nft", "list", "ruleset"))
 	}
 	must(t, b.Flush(now, nil))
 }
@@ -439,12 +439,12 @@ func TestDamagedBalancer(t *testing.T) {
 			defer b.Close()
 			st, err := b.Read(all)
 			must(t, err)
-			if st.Sound && len(datapath.ChangedVIPs(st.VIPs, all)) == 0 {
+			if st.Intact && len(datapath.ChangedVIPs(st.VIPs, all)) == 0 {
 				t.Fatal("the damage was not detected")
 			}
-			_, err = b.Write(st.Generation, !st.Sound, datapath.ChangedVIPs(st.VIPs, all))
+			_, err = b.Write(st.Generation, !st.Intact, datapath.ChangedVIPs(st.VIPs, all))
 			must(t, err)
-			if st, err = b.Read(all); err != nil || !st.Sound || len(datapath.ChangedVIPs(st.VIPs, all)) > 0 {
+			if st, err = b.Read(all); err != nil || !st.Intact || len(datapath.ChangedVIPs(st.VIPs, all)) > 0 {
 				t.Errorf("after the repair: %+v, %v", st, err)
 			}
 			must(t, b.Remove())
@@ -466,7 +466,7 @@ func TestBalancerRejectsStaleGeneration(t *testing.T) {
 		t.Errorf("generation %d, %v; want %d", now, err, g)
 	}
 	before := s.rules(t)
-	if _, err := b.Write(st.Generation, false, []datapath.VIPChange{{Now: newVIP(100, 1)}}); !errors.Is(err, datapath.ErrOtherGeneration) {
+	if _, err := b.Write(st.Generation, false, []datapath.VIPChange{{New: newVIP(100, 1)}}); !errors.Is(err, datapath.ErrOtherGeneration) {
 		t.Errorf("Write() = %v, want ErrOtherGeneration", err)
 	}
 	if s.rules(t) != before {

@@ -157,7 +157,7 @@ func TestLinkMovedByRuntimeIsAdopted(t *testing.T) {
 	root, one := h.lab.Path("host"), datapathtest.Endpoint{N: 1, NS: h.Workload(t, "w1")}
 	there := datapathtest.OnWire("bridge", one)
 	l := there.Links[0]
-	l.NS, l.Name, l.Handed = datapath.NS{}, "heddle-e1", datapath.ListOf(one.IPv4(), one.IPv6())
+	l.NS, l.Name, l.HandoverAddrs = datapath.NS{}, "heddle-e1", datapath.ListOf(one.IPv4(), one.IPv6())
 	handed := datapath.Config{Links: []datapath.Link{l}}
 	h.converge(t, handed)
 	if said := ip(t, root, "-o", "link", "show", l.Name); strings.Contains(said, "UP") {

@@ -242,7 +242,7 @@ func TestFastPathForgeries(t *testing.T) {
 				must(t, err)
 				switch to := at[bytes.Equal(f.Bytes[:6], other.MAC)]; {
 				case f.Kind != "":
-					if want[datapath.Forgery(f.Kind)]++; sees(to, f.Bytes, 0) {
+					if want[datapath.SpoofKind(f.Kind)]++; sees(to, f.Bytes, 0) {
 						t.Errorf("%s has passed", f.Name)
 					}
 				case ends[0] == l.beside || strings.HasPrefix(f.Name, "IPv"): // the bridge answers ARP and ND for far

@@ -178,7 +178,7 @@ func (k *Kernel) apply(op datapath.Op) error {
 	case datapath.DelPublishedPorts:
 		none := datapath.PublishedPorts{NS: op.NS}
 		return rtnl.IgnoreNotFound(k.setPublishedPorts(datapath.SetPublishedPorts{
-			PublishedPorts: none, Workload: true, Service: true, Caller: true,
+			PublishedPorts: none, Workload: true, Service: true, Ingress: true,
 		}))
 	case datapath.SetNamespace:
 		return k.setNamespace(op.Namespace)

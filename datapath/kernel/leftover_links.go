@@ -30,7 +30,7 @@ func (r *reader) findLeftoverLinks() {
 	wanted, handed := map[place]bool{}, map[datapath.Owner]datapath.Link{}
 	for key, l := range r.want.links {
 		wanted[place{key.NS.Inode, key.Name}] = true
-		if !l.Handed.IsEmpty() {
+		if !l.HandoverAddrs.IsEmpty() {
 			handed[l.Owner] = *l
 		}
 	}

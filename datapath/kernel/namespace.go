@@ -80,7 +80,7 @@ func (k *Kernel) setNamespace(n datapath.Namespace) error {
 	if h.Workload = n.IsWorkload(); !h.Workload {
 		k.settings.watch(n.NS(), watchedSettings{h.File, settings(n)})
 	}
-	if made && n.Uplink == "" && n.Names.IsEmpty() {
+	if made && n.Uplink == "" && n.DNSAddrs.IsEmpty() {
 		return nil
 	}
 	return k.Tables.SetNamespaceRules(h.File, n)
@@ -246,7 +246,7 @@ func (k *Kernel) namespace(
 	h *rtnl.Conn, name string, lo rtnl.Link, want datapath.Namespace,
 ) (datapath.Namespace, error) {
 	n := datapath.Namespace{
-		Name: name, Owner: lo.Owner(), Uplink: want.Uplink, Isolated: want.Isolated, Names: want.Names,
+		Name: name, Owner: lo.Owner(), Uplink: want.Uplink, Isolated: want.Isolated, DNSAddrs: want.DNSAddrs,
 		Guests: want.Guests,
 	}
 	h.Workload = n.IsWorkload()

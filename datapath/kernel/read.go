@@ -232,7 +232,7 @@ func (r *reader) readNeighbors(
 		}
 	})
 	for _, n := range rows {
-		r.s.Neighbors[n.Key()], r.s.Behind[n.Key()] = n, n.MAC
+		r.s.Neighbors[n.Key()], r.s.LastMAC[n.Key()] = n, n.MAC
 	}
 	return err
 }

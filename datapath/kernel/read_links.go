@@ -28,7 +28,7 @@ func (r *reader) addLink(
 	switch row.Kind {
 	case datapath.VLAN, datapath.Macvlan, datapath.IPvlan:
 		r.readChild(&row.Link, l)
-		row.Up = row.Up || !row.Handed.IsEmpty()
+		row.Up = row.Up || !row.HandoverAddrs.IsEmpty()
 	case datapath.VXLAN:
 		if err := r.findUnderlay(h, l, &row.Link); err != nil {
 			return err

@@ -56,7 +56,7 @@ func (r *reader) readWorkloadLinks() error {
 		}
 	}
 	for key, want := range r.want.guards {
-		if want.Out && r.k.noEgressHook { // this kernel cannot have the guard, so it is not drift
+		if want.Egress && r.k.noEgressHook { // this kernel cannot have the guard, so it is not drift
 			r.s.SourceGuards[key] = *want
 		}
 	}
@@ -95,7 +95,7 @@ func (r *reader) readChild(row *datapath.Link, l rtnl.Link) {
 	if want == nil {
 		return
 	}
-	row.Handed = want.Handed
+	row.HandoverAddrs = want.HandoverAddrs
 	parent := r.parents[want.Child.Parent]
 	if parent.Index == 0 || parent.Index == l.Peer {
 		row.Child.Parent = want.Child.Parent

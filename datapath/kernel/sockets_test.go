@@ -56,20 +56,20 @@ func TestSocketsSeeVIPs(t *testing.T) {
 	for i := range 3 {
 		s.serve(t, i)
 	}
-	blue := datapath.Served{Network: "blue", VIPs: []*datapath.VIP{newVIP(100, 1)}}
-	green := datapath.Served{Network: "green", VIPs: []*datapath.VIP{newVIP(100, 2), newVIP(101, 2)}}
+	blue := datapath.NetworkVIPs{Network: "blue", VIPs: []*datapath.VIP{newVIP(100, 1)}}
+	green := datapath.NetworkVIPs{Network: "green", VIPs: []*datapath.VIP{newVIP(100, 2), newVIP(101, 2)}}
 	for _, tc := range []struct {
-		served   []datapath.Served
+		served   []datapath.NetworkVIPs
 		vip      int
 		by, kind string
 	}{
-		{[]datapath.Served{blue}, 100, "1", "tcp4"},
-		{[]datapath.Served{green}, 100, "2", "tcp4"},
-		{[]datapath.Served{blue, green}, 100, "1", "tcp6"},
-		{[]datapath.Served{green, blue}, 100, "2", "tcp4"},
-		{[]datapath.Served{blue, green}, 101, "2", "tcp4"},
+		{[]datapath.NetworkVIPs{blue}, 100, "1", "tcp4"},
+		{[]datapath.NetworkVIPs{green}, 100, "2", "tcp4"},
+		{[]datapath.NetworkVIPs{blue, green}, 100, "1", "tcp6"},
+		{[]datapath.NetworkVIPs{green, blue}, 100, "2", "tcp4"},
+		{[]datapath.NetworkVIPs{blue, green}, 101, "2", "tcp4"},
 	} {
-		s.setSockets(t, datapath.Balancer{NS: s.ns[0], Served: tc.served}, datapath.Balancer{NS: s.ns[1], Served: []datapath.Served{green}})
+		s.setSockets(t, datapath.Balancer{NS: s.ns[0], Networks: tc.served}, datapath.Balancer{NS: s.ns[1], Networks: []datapath.NetworkVIPs{green}})
 		for _, to := range []string{segmentAddr(tc.vip, false).String(), segmentAddr(tc.vip, true).String(), "::ffff:" + segmentAddr(tc.vip, false).String()} {
 			got := ""
 			inside(t, s.ns[0].Path, func() (err error) { got, err = askAs(netip.MustParseAddr(to)); return err })
@@ -122,7 +122,7 @@ func TestSocketsOutliveTheDaemon(t *testing.T) {
 	s.sockets = socketlb.New(s.Kernel, dir)
 	s.serve(t, 1)
 	vips := []*datapath.VIP{newVIP(100, 1)}
-	wanted := datapath.Balancer{NS: s.ns[0], Served: []datapath.Served{{Network: "blue", VIPs: vips}}}
+	wanted := datapath.Balancer{NS: s.ns[0], Networks: []datapath.NetworkVIPs{{Network: "blue", VIPs: vips}}}
 	asked := uint64(0)
 	works := func(when string) {
 		t.Helper()
@@ -175,7 +175,7 @@ func TestSocketBalancingDuringChanges(t *testing.T) {
 		s.serve(t, i)
 	}
 	lead := func(backends ...int) error {
-		_, err := s.sockets.Set([]datapath.Balancer{{NS: s.ns[0], Served: []datapath.Served{{Network: "blue", VIPs: []*datapath.VIP{newVIP(100, backends...), newVIP(101, 0)}}}}})
+		_, err := s.sockets.Set([]datapath.Balancer{{NS: s.ns[0], Networks: []datapath.NetworkVIPs{{Network: "blue", VIPs: []*datapath.VIP{newVIP(100, backends...), newVIP(101, 0)}}}}})
 		return err
 	}
 	must(t, lead(1))

@@ -70,7 +70,7 @@ func pair(t *testing.T) (n *node, one, two datapathtest.Endpoint) {
 	return n, one, two
 }
 
-func (n *node) dropped(t *testing.T, port string) map[datapath.Forgery]uint64 {
+func (n *node) dropped(t *testing.T, port string) map[datapath.SpoofKind]uint64 {
 	t.Helper()
 	all, err := n.Tables.Dropped(n.o.NS())
 	must(t, err)
@@ -103,7 +103,7 @@ func TestForgeries(t *testing.T) {
 			t.Errorf("%s (%q): passed is %v", f.Name, f.Kind, !honest)
 		}
 		if !honest {
-			want[datapath.Forgery(f.Kind)]++
+			want[datapath.SpoofKind(f.Kind)]++
 		}
 		if got := n.dropped(t, "e1"); !maps.Equal(got, want) {
 			t.Errorf("%s: counters %v, want %v", f.Name, got, want)
@@ -116,14 +116,14 @@ func TestForgeries(t *testing.T) {
 		}
 	}
 	t.Logf("frames by kind: %v", kinds)
-	strangers, err := n.Tables.Strangers(n.o.NS(), "e1")
+	strangers, err := n.Tables.SpoofedAddrs(n.o.NS(), "e1")
 	must(t, err)
 	for _, a := range []netip.Addr{two.IPv4(), two.IPv6(), gateway.IP4, gateway.IP6} {
 		if !slices.Contains(strangers, a) {
 			t.Errorf("spoofed address %s was not recorded: %v", a, strangers)
 		}
 	}
-	if others := n.dropped(t, "e2"); fmt.Sprint(others) != fmt.Sprint(map[datapath.Forgery]uint64{"mac": 0, "ip": 0, "arp": 0, "nd": 0, "ra": 0, "dhcp": 0, "vlan": 0, "other": 0}) {
+	if others := n.dropped(t, "e2"); fmt.Sprint(others) != fmt.Sprint(map[datapath.SpoofKind]uint64{"mac": 0, "ip": 0, "arp": 0, "nd": 0, "ra": 0, "dhcp": 0, "vlan": 0, "other": 0}) {
 		t.Errorf("the other port's counters are %v, want zero", others)
 	}
 }

@@ -117,7 +117,7 @@ func (p *fakeNS) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.reads++
-	return datapath.BalancerState{Generation: p.generation, There: p.there, Sound: p.there, VIPs: p.vips}, p.fail
+	return datapath.BalancerState{Generation: p.generation, Exists: p.there, Intact: p.there, VIPs: p.vips}, p.fail
 }
 
 func (p *fakeNS) Write(g uint32, recreate bool, changes []datapath.VIPChange) (uint32, error) {
@@ -220,7 +220,7 @@ func (s *sockets) Forget(datapath.NS) {}
 func (s *sockets) Close()             {}
 
 func balancer(ns datapath.NS, vips []*datapath.VIP) datapath.Balancer {
-	return datapath.Balancer{NS: ns, Served: []datapath.Served{{VIPs: vips}}}
+	return datapath.Balancer{NS: ns, Networks: []datapath.NetworkVIPs{{VIPs: vips}}}
 }
 
 // bubble runs a loop with virtual time.
@@ -277,7 +277,7 @@ func TestWritesOnlyChanges(t *testing.T) {
 		synctest.Wait()
 		w.expectVIPs(t, a, next)
 		w.look(a, func(p *fakeNS) {
-			if len(p.writes) != 1 || len(p.writes[0]) != 1 || p.writes[0][0] != (datapath.VIPChange{Was: all[1], Now: next[1]}) {
+			if len(p.writes) != 1 || len(p.writes[0]) != 1 || p.writes[0][0] != (datapath.VIPChange{Old: all[1], New: next[1]}) {
 				t.Errorf("written: %v", p.writes)
 			}
 			if len(p.flushed) != 2 || len(p.flushed[1]) != 1 || p.flushed[1][0] != next[1] {

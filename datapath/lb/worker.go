@@ -326,8 +326,8 @@ func freeSlot(slots chan struct{}) { <-slots }
 func firstChunk(todo []datapath.VIPChange) []datapath.VIPChange {
 	size := 0
 	for i, c := range todo {
-		if c.Now != nil {
-			for _, p := range c.Now.Ports {
+		if c.New != nil {
+			for _, p := range c.New.Ports {
 				size += len(p.Backends)
 			}
 		}
@@ -394,8 +394,8 @@ func (k *worker) read(want []*datapath.VIP) error {
 	if err != nil {
 		return err
 	}
-	k.installed, k.hasBase = s.VIPs, s.Sound
-	if len(want) == 0 && s.There {
+	k.installed, k.hasBase = s.VIPs, s.Intact
+	if len(want) == 0 && s.Exists {
 		return k.remove()
 	}
 	for _, v := range want {
@@ -435,7 +435,7 @@ func (k *worker) write(want []*datapath.VIP, changes []datapath.VIPChange, last 
 		k.installed = datapath.WithChanges(k.installed, changes)
 	}
 	for _, c := range changes {
-		if c.Ends("tcp", "udp", "sctp") {
+		if c.EndsFlows("tcp", "udp", "sctp") {
 			k.scheduleFlush(c)
 		}
 	}
@@ -443,12 +443,12 @@ func (k *worker) write(want []*datapath.VIP, changes []datapath.VIPChange, last 
 }
 
 func (k *worker) scheduleFlush(c datapath.VIPChange) {
-	delete(k.ending, c.Was.Service)
-	for _, a := range c.Was.Addrs {
+	delete(k.ending, c.Old.Service)
+	for _, a := range c.Old.Addrs {
 		k.gone[a] = true
 	}
-	if c.Now != nil {
-		k.ending[c.Now.Service] = c.Now
+	if c.New != nil {
+		k.ending[c.New.Service] = c.New
 	}
 }
 

@@ -83,7 +83,7 @@ func (d *Daemon) countFlows(
 	}
 	served := map[string][]*datapath.VIP{}
 	for _, b := range want.Balancers {
-		for _, s := range b.Served {
+		for _, s := range b.Networks {
 			served[s.Network] = ofAsked(s.VIPs)
 		}
 		vips := ofAsked(b.VIPs())

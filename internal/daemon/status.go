@@ -107,7 +107,7 @@ func (c *core) addCounters(m *member, eps []overlay.Endpoint, into map[string]ui
 
 // addSpoofCounters adds the number of spoofed frames dropped for each workload to into.
 func (c *core) addSpoofCounters(eps []overlay.Endpoint, into map[string]uint64) {
-	dropped := map[datapath.NS]map[string]map[datapath.Forgery]uint64{}
+	dropped := map[datapath.NS]map[string]map[datapath.SpoofKind]uint64{}
 	for _, e := range eps {
 		ns := datapath.Namespace{Name: overlay.Network{ID: e.NetworkID}.NamespaceName()}.NS()
 		if _, asked := dropped[ns]; !asked {

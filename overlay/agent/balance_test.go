@@ -15,7 +15,7 @@ func (w *world) backends(netns string) (used, kept []netip.AddrPort) {
 	w.set(func() {
 		for _, b := range w.config.Balancers {
 			if b.NS.Path == netns && len(b.VIPs()) > 0 {
-				used, kept = b.VIPs()[0].Ports[0].Backends, b.VIPs()[0].Ports[0].Kept
+				used, kept = b.VIPs()[0].Ports[0].Backends, b.VIPs()[0].Ports[0].Draining
 			}
 		}
 	})

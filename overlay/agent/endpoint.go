@@ -43,8 +43,8 @@ func (e *endpoint) hasExternalNamespace() bool {
 func (e *endpoint) planned() plan.Endpoint {
 	return plan.Endpoint{
 		ID: e.ID, Network: e.Network, MAC: e.MAC, IPs: e.IPs, Allow: e.Allow, Taken: e.Taken,
-		Namespace: e.Namespace, Make: e.Make, Host: e.Host, IfName: e.IfName, Handed: e.HostIfName,
-		Priority: e.Priority, Publish: e.Publish, Leaves: e.Leaving != 0, Tap: e.Tap,
+		Namespace: e.Namespace, NetnsName: e.Make, Host: e.Host, IfName: e.IfName, HandoverName: e.HostIfName,
+		Priority: e.Priority, Publish: e.Publish, Detaching: e.Leaving != 0, Tap: e.Tap,
 		Labels: e.Labels, EngineRoutes: e.AddressesNotKept,
 	}
 }

@@ -119,7 +119,7 @@ func (st *state) planNetwork(
 	next.Services = st.findBackends(n, local, next.Remote)
 	next.VIPs = n.services.vips(next.Services)
 	n.services.affine = n.services.affine.Update(next.Services, v.Local)
-	next.Affine = n.services.affine
+	next.AffinityVIPs = n.services.affine
 	return next
 }
 

@@ -136,7 +136,7 @@ func (a *address) probe() {
 		}
 		a.phase, a.since, a.responder = probing, time.Now(), r
 	}
-	if mac, is := a.responder.Rival(); is {
+	if mac, is := a.responder.Conflict(); is {
 		a.last = false
 		a.fail(conflict(mac))
 	} else if time.Since(a.since) >= probeTime {
@@ -168,7 +168,7 @@ func (a *address) announce() {
 	if first {
 		a.logEvent("acquired floating IP", "taken", "interface", a.segment.Link)
 	}
-	if mac, is := a.responder.Rival(); is {
+	if mac, is := a.responder.Conflict(); is {
 		a.recordError(conflict(mac))
 	}
 }
@@ -218,12 +218,12 @@ func (a *address) logEvent(sentence, action, key, value string) {
 	}))
 }
 
-func (a *address) accepts() bool { return !a.held.IsZero() && a.segment.Own.IsValid() }
+func (a *address) accepts() bool { return !a.held.IsZero() && a.segment.LinkAddr.IsValid() }
 
 func (a *address) inKernel() datapath.Floating {
 	f := datapath.Floating{Address: a.Address, Segment: a.segment}
 	if a.phase >= taking {
-		f.Former = a.vote.Former
+		f.Previous = a.vote.Former
 	}
 	return f
 }
@@ -232,7 +232,7 @@ func (a *address) bid(self overlay.Node) election.Bid {
 	why := a.ineligible(self)
 	b := election.Bid{Stands: why == "", Holds: a.phase == holding, Last: a.last, Problem: why}
 	if a.accepts() {
-		b.Own, b.Ago = a.segment.Own, time.Since(a.held)
+		b.Own, b.Ago = a.segment.LinkAddr, time.Since(a.held)
 	}
 	if a.lastErr != nil {
 		b.Problem = a.lastErr.Error()

@@ -23,7 +23,7 @@ type Host interface {
 	Respond(a netip.Addr, on datapath.Segment, may func() bool) (datapath.Responder, error)
 	Accept([]datapath.Floating) error
 	Accepted() ([]netip.Addr, error)
-	PassOn([]datapath.Floating) error
+	ForwardToPrevious([]datapath.Floating) error
 	HasFlows(netip.Addr) (bool, error)
 }
 
@@ -72,7 +72,7 @@ func (k *Keeper) Run(ctx context.Context) error {
 	if len(k.written) == 0 {
 		return nil
 	}
-	return k.Host.PassOn(nil)
+	return k.Host.ForwardToPrevious(nil)
 }
 
 // Problems returns the problems with this node's floating IPs that need an operator's attention.
@@ -163,7 +163,7 @@ func (k *Keeper) write(all []datapath.Floating) error {
 	if fresh && slices.Equal(all, k.written) {
 		return nil
 	}
-	if err := k.Host.PassOn(all); err != nil {
+	if err := k.Host.ForwardToPrevious(all); err != nil {
 		k.Log.Warn("failed to set up forwarding to the previous node; connections will break when a floating IP moves here", "err", err)
 	}
 	if err := k.Host.Accept(all); err != nil {

@@ -53,7 +53,7 @@ type host struct {
 }
 
 func (h *host) Locate(netip.Addr, string) (datapath.Segment, error) {
-	return datapath.Segment{Own: h.own}, locked(h.site, func() error { return h.absent })
+	return datapath.Segment{LinkAddr: h.own}, locked(h.site, func() error { return h.absent })
 }
 
 func (h *host) Respond(_ netip.Addr, _ datapath.Segment, may func() bool) (datapath.Responder, error) {
@@ -68,11 +68,11 @@ func (h *host) HasFlows(netip.Addr) (bool, error) {
 	return locked(h.site, func() bool { return h.flows }), nil
 }
 
-func (h *host) Rival() (datapath.MAC, bool) {
+func (h *host) Conflict() (datapath.MAC, bool) {
 	return datapath.MAC{2, 5: 7}, locked(h.site, func() bool { return h.rival })
 }
 func (*host) Accepted() ([]netip.Addr, error)  { return nil, nil }
-func (*host) PassOn([]datapath.Floating) error { return nil }
+func (*host) ForwardToPrevious([]datapath.Floating) error { return nil }
 func (*host) Probe() error                     { return nil }
 func (*host) Announce() error                  { return nil }
 func (*host) Close()                           {}
@@ -151,11 +151,11 @@ func TestDrainWaitsForStandbyAndConnections(t *testing.T) {
 		s.set("b", overlay.Active)
 		s.a.flows = true
 		s.after(time.Second, "b")
-		if s.after(time.Minute, "b"); len(s.a.accepted) != 1 || s.b.accepted[0].Former != s.a.own {
+		if s.after(time.Minute, "b"); len(s.a.accepted) != 1 || s.b.accepted[0].Previous != s.a.own {
 			s.t.Errorf("accepted addresses with connections: %v, %v", s.a.accepted, s.b.accepted)
 		}
 		s.a.flows = false
-		if s.after(2*finishEvery, "b"); len(s.a.accepted) != 0 || s.b.accepted[0].Former.IsValid() {
+		if s.after(2*finishEvery, "b"); len(s.a.accepted) != 0 || s.b.accepted[0].Previous.IsValid() {
 			s.t.Errorf("accepted addresses without connections: %v, %v", s.a.accepted, s.b.accepted)
 		}
 	})

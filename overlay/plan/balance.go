@@ -12,35 +12,35 @@ import (
 
 // VIPSet holds the VIPs of a network's services. The zero value is empty.
 type VIPSet struct {
-	of   []*services.Service // sorted by ID
-	each []*datapath.VIP     // parallel to of; nil for a service without a VIP
-	VIPs []*datapath.VIP     // the non-nil elements of each
+	services   []*services.Service // sorted by ID
+	perService []*datapath.VIP     // parallel to services; nil for a service without a VIP
+	VIPs       []*datapath.VIP     // the non-nil elements of perService
 
 	client netip.Addr // the only workload that the set is for; zero if it is shared
 }
 
 // Update returns the set for the given services, which are sorted by ID. A VIP whose targets are
 // unchanged keeps its pointer.
-func (b VIPSet) Update(now []*services.Service) VIPSet {
+func (b VIPSet) Update(current []*services.Service) VIPSet {
 	next := VIPSet{
-		of: now, each: make([]*datapath.VIP, len(now)), client: b.client,
-		VIPs: make([]*datapath.VIP, 0, len(now)),
+		services: current, perService: make([]*datapath.VIP, len(current)), client: b.client,
+		VIPs: make([]*datapath.VIP, 0, len(current)),
 	}
 	i := 0
-	for n, s := range now {
-		for i < len(b.of) && b.of[i].ID < s.ID {
+	for n, s := range current {
+		for i < len(b.services) && b.services[i].ID < s.ID {
 			i++
 		}
 		var v *datapath.VIP
-		if i < len(b.of) && b.of[i].ID == s.ID {
-			v = b.each[i]
+		if i < len(b.services) && b.services[i].ID == s.ID {
+			v = b.perService[i]
 		}
-		if i == len(b.of) || b.of[i] != s {
-			if is := vip(s, b.client); v == nil || is == nil || !v.Equal(is) {
-				v = is
+		if i == len(b.services) || b.services[i] != s {
+			if fresh := serviceVIP(s, b.client); v == nil || fresh == nil || !v.Equal(fresh) {
+				v = fresh
 			}
 		}
-		if next.each[n] = v; v != nil {
+		if next.perService[n] = v; v != nil {
 			next.VIPs = append(next.VIPs, v)
 		}
 	}
@@ -55,21 +55,21 @@ func (b VIPSet) Update(now []*services.Service) VIPSet {
 type AffinityVIPs map[overlay.EndpointID]VIPSet
 
 // Update is like [VIPSet.Update], for each local endpoint in the services' network.
-func (a AffinityVIPs) Update(now []*services.Service, local []Endpoint) AffinityVIPs {
-	var with []*services.Service
-	for _, s := range now {
+func (a AffinityVIPs) Update(current []*services.Service, local []Endpoint) AffinityVIPs {
+	var withAffinity []*services.Service
+	for _, s := range current {
 		if s.Policy.Affinity != "" {
-			with = append(with, s)
+			withAffinity = append(withAffinity, s)
 		}
 	}
-	if len(with) == 0 {
+	if len(withAffinity) == 0 {
 		return nil
 	}
 	next := AffinityVIPs{}
 	for _, e := range local {
-		if b := a[e.ID]; e.Network == with[0].Network && len(e.IPs) > 0 {
+		if b := a[e.ID]; e.Network == withAffinity[0].Network && len(e.IPs) > 0 {
 			b.client = e.IPs[0]
-			next[e.ID] = b.Update(with)
+			next[e.ID] = b.Update(withAffinity)
 		}
 	}
 	return next
@@ -77,14 +77,14 @@ func (a AffinityVIPs) Update(now []*services.Service, local []Endpoint) Affinity
 
 // pinBackend zeroes the weights of all backends but the one that affinity selects for client.
 func pinBackend(client netip.Addr, all []services.Backend, weights []int) {
-	var used []datapath.Backend
+	var active []datapath.Backend
 	for i, b := range all {
 		if weights[i] > 0 {
-			used = append(used,
+			active = append(active,
 				datapath.Backend{At: netip.AddrPortFrom(b.IPs[0], 0), Weight: weights[i]})
 		}
 	}
-	chosen := datapath.BackendOf(client, used).Addr()
+	chosen := datapath.BackendOf(client, active).Addr()
 	for i, b := range all {
 		if b.IPs[0] != chosen {
 			weights[i] = 0
@@ -92,9 +92,9 @@ func pinBackend(client netip.Addr, all []services.Backend, weights []int) {
 	}
 }
 
-// vip returns a service's VIP, or nil. TCP and SCTP connections are kept for as long as their
+// serviceVIP returns a service's VIP, or nil. TCP and SCTP connections are kept for as long as their
 // backend exists, because the backend closes them itself.
-func vip(s *services.Service, client netip.Addr) *datapath.VIP {
+func serviceVIP(s *services.Service, client netip.Addr) *datapath.VIP {
 	if s.Mode != overlay.ModeVIP || len(s.VIPs) == 0 {
 		return nil
 	}
@@ -105,43 +105,43 @@ func vip(s *services.Service, client netip.Addr) *datapath.VIP {
 	var ports []datapath.VIPPort
 	for _, port := range s.VirtualPorts() {
 		p := datapath.VIPPort{Proto: port.Proto, Port: port.Port}
-		var used []datapath.Backend
+		var active []datapath.Backend
 		for i, b := range s.Backends {
 			for _, ip := range b.IPs {
 				switch at := netip.AddrPortFrom(ip, port.Target); {
 				case weights[i] > 0:
-					used = append(used, datapath.Backend{At: at, Weight: weights[i]})
+					active = append(active, datapath.Backend{At: at, Weight: weights[i]})
 				case port.Proto != "udp" || b.Keeps():
-					p.Kept = append(p.Kept, at)
+					p.Draining = append(p.Draining, at)
 				}
 			}
 		}
-		p.Backends = datapath.Weighted(used)
+		p.Backends = datapath.Weighted(active)
 		slices.SortFunc(p.Backends, netip.AddrPort.Compare)
-		slices.SortFunc(p.Kept, netip.AddrPort.Compare)
+		slices.SortFunc(p.Draining, netip.AddrPort.Compare)
 		ports = append(ports, p)
 	}
 	return datapath.NewVIP(string(s.ID), s.VIPs, ports)
 }
 
-// balance adds a balancer to each workload namespace, with the VIPs of all its networks. If two
+// addBalancers adds a balancer to each workload namespace, with the VIPs of all its networks. If two
 // networks have the same VIP, the one with the default route wins.
-func balance(c *datapath.Config, v View, workloads [][]*Endpoint) {
+func addBalancers(c *datapath.Config, v View, workloads [][]*Endpoint) {
 	c.Balancers = slices.Grow(c.Balancers, len(workloads))
 	for _, eps := range workloads {
 		b := datapath.Balancer{NS: eps[0].Namespace}
 		for _, e := range eps {
 			n, known := v.Networks[e.Network]
-			if known && !b.NS.IsVM() && (e.Handed == "" || b.NS.Inode != 0) {
+			if known && !b.NS.IsVM() && (e.HandoverName == "" || b.NS.Inode != 0) {
 				b.PerPacket = b.PerPacket || !overlay.SocketBalancing(e.Labels, n.Labels)
-				b.Served = n.appendVIPs(b.Served, e)
+				b.Networks = n.appendVIPs(b.Networks, e)
 			}
 		}
-		if len(b.Served) > 0 {
+		if len(b.Networks) > 0 {
 			c.Balancers = append(c.Balancers, b)
 		}
 	}
-	balanceForGuests(c, v)
+	addGuestBalancers(c, v)
 	slices.SortFunc(c.Balancers, func(a, b datapath.Balancer) int {
 		return strings.Compare(a.NS.Path, b.NS.Path)
 	})
@@ -149,9 +149,9 @@ func balance(c *datapath.Config, v View, workloads [][]*Endpoint) {
 
 // appendVIPs appends the network's VIPs for an endpoint: its own for services with affinity, then
 // those that all endpoints share.
-func (n Network) appendVIPs(all []datapath.Served, e *Endpoint) []datapath.Served {
-	if own := n.Affine[e.ID].VIPs; len(own) > 0 {
-		all = append(all, datapath.Served{Network: string(e.ID), VIPs: own})
+func (n Network) appendVIPs(all []datapath.NetworkVIPs, e *Endpoint) []datapath.NetworkVIPs {
+	if own := n.AffinityVIPs[e.ID].VIPs; len(own) > 0 {
+		all = append(all, datapath.NetworkVIPs{Network: string(e.ID), VIPs: own})
 	}
-	return append(all, datapath.Served{Network: string(e.Network), VIPs: n.VIPs})
+	return append(all, datapath.NetworkVIPs{Network: string(e.Network), VIPs: n.VIPs})
 }

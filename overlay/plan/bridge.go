@@ -7,21 +7,21 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// bridge adds a node-local network: a namespace with a bridge that has the gateway addresses, a
+// addBridge adds a node-local network: a namespace with a bridge that has the gateway addresses, a
 // port for each local endpoint, and a masqueraded uplink unless the network is internal. Bridge
 // networks are therefore isolated from each other, and their subnets may overlap. An overlay
 // network has all of this too.
-func bridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns datapath.NS, mtu int) {
+func addBridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns datapath.NS, mtu int) {
 	owner := datapath.Owner(n.ID)
-	space := datapath.Namespace{
-		Name: n.NamespaceName(), Owner: owner, Names: gateways(n),
+	namespace := datapath.Namespace{
+		Name: n.NamespaceName(), Owner: owner, DNSAddrs: gateways(n),
 		Partial: n.Partial,
 	}
 	if !n.Internal {
-		space.Uplink, space.Isolated = UplinkName, !n.Mingles()
+		namespace.Uplink, namespace.Isolated = UplinkName, !n.Mingles()
 	}
-	c.Namespaces = append(c.Namespaces, space)
-	ns, mtu = space.NS(), cmp.Or(n.MTU, MTU(n, v))
+	c.Namespaces = append(c.Namespaces, namespace)
+	ns, mtu = namespace.NS(), cmp.Or(n.MTU, MTU(n, v))
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: BridgeName, Owner: owner,
 		Kind: datapath.Bridge, MAC: GatewayMAC, MTU: mtu,
@@ -33,12 +33,12 @@ func bridge(c *datapath.Config, v View, n Network, local []Endpoint) (ns datapat
 		})
 	}
 	if !n.Internal {
-		uplink(c, ns, mtu, n, v)
+		addUplink(c, ns, mtu, n, v)
 	}
 	for _, e := range local {
-		port(c, ns, mtu, n, e)
+		addPort(c, ns, mtu, n, e)
 	}
-	sharedAddrs(c, ns, n, local)
+	addSharedAddrs(c, ns, n, local)
 	return ns, mtu
 }
 
@@ -50,22 +50,22 @@ func gateways(n Network) (all datapath.List[netip.Addr]) {
 	return all
 }
 
-// port adds a local endpoint: a veth pair created directly in its two namespaces, a source guard,
+// addPort adds a local endpoint: a veth pair created directly in its two namespaces, a source guard,
 // and static neighbor and FDB entries. Broadcasts are flooded to the port, because neighbor
 // suppression answers only for addresses behind the VXLAN device, and local endpoints must be able
 // to resolve each other.
-func port(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint) {
+func addPort(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint) {
 	owner, name := datapath.Owner(e.ID), PortName(e.ID)
-	far := datapath.Peer{
+	peer := datapath.Peer{
 		NS: e.Namespace, Name: e.IfName, MAC: datapath.MAC(e.MAC), MTU: mtu,
 		Owner: owner,
 	}
 	vm := e.Namespace.IsVM() // its frames come from a process on the host
 	if vm {
-		far = tap(c, ns, e, far)
+		peer = addTap(c, ns, e, peer)
 	}
-	if e.Handed != "" {
-		far.NS, far.Name, far.Handed = datapath.NS{}, e.Handed, true
+	if e.HandoverName != "" {
+		peer.NS, peer.Name, peer.Handed = datapath.NS{}, e.HandoverName, true
 	}
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: name, Owner: owner, Kind: datapath.Veth, MAC: portMAC(e), MTU: mtu,
@@ -73,10 +73,10 @@ func port(c *datapath.Config, ns datapath.NS, mtu int, n Network, e Endpoint) {
 			BroadcastFlood: true, MulticastFlood: true,
 			Isolated: !n.Mingles(),
 		},
-		Peer: far,
+		Peer: peer,
 	})
 	for _, ip := range e.IPs {
-		if s, ok := n.SubnetOf(ip); ok && !far.Handed && !vm {
+		if s, ok := n.SubnetOf(ip); ok && !peer.Handed && !vm {
 			c.Addresses = append(c.Addresses, datapath.Address{
 				NS: e.Namespace, Link: e.IfName,
 				Prefix: netip.PrefixFrom(ip, s.Prefix.Bits()), Owner: owner,

@@ -8,8 +8,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// bridged returns view's network as a bridge network on a node that is in no cluster.
-func bridged() View {
+// bridgeView returns view's network as a bridge network on a node that is in no cluster.
+func bridgeView() View {
 	v := view()
 	n := v.Networks[blue]
 	n.Driver, n.VNI, n.Participants, n.Remote = overlay.DriverBridge, 0, nil, nil
@@ -18,7 +18,7 @@ func bridged() View {
 	return v
 }
 
-func TestBridgeGolden(t *testing.T) { golden(t, "bridge.txt", bridged()) }
+func TestBridgeGolden(t *testing.T) { checkGolden(t, "bridge.txt", bridgeView()) }
 
 func TestBuildBridge(t *testing.T) {
 	cases := []struct {
@@ -56,14 +56,16 @@ func TestBuildBridge(t *testing.T) {
 			"the none driver creates only a namespace", func(v *View, n *Network) {
 				n.Driver, n.Subnets, v.Local[0].IPs, v.Local[0].IfName = overlay.DriverNone, nil, nil, ""
 			},
-			func(c datapath.Config) bool { return text(c) == "namespace web owner=workload/web partial=false\n" },
+			func(c datapath.Config) bool {
+				return formatConfig(c) == "namespace web owner=workload/web partial=false\n"
+			},
 		},
 		{
 			"the host driver creates nothing", func(v *View, n *Network) {
 				n.Driver, n.Subnets = overlay.DriverHost, nil
 				v.Local[0] = Endpoint{ID: web, Network: blue, Host: true}
 			},
-			func(c datapath.Config) bool { return text(c) == "\n" },
+			func(c datapath.Config) bool { return formatConfig(c) == "\n" },
 		},
 		{
 			"each uplink has its own addresses", func(v *View, n *Network) { // the IDs have the same prefix
@@ -88,12 +90,12 @@ func TestBuildBridge(t *testing.T) {
 	}
 	for _, c := range cases {
 		t.Run(c.name, func(t *testing.T) {
-			v := bridged()
+			v := bridgeView()
 			n := v.Networks[blue]
 			c.change(&v, &n)
 			v.Networks[blue] = n
 			if got := Build(v); !c.check(got) {
-				t.Errorf("wanted:\n%s", text(got))
+				t.Errorf("wanted:\n%s", formatConfig(got))
 			}
 		})
 	}

@@ -11,45 +11,45 @@ import (
 // network that has none.
 const SegmentName = "segment0"
 
-// parent returns the parent interface of a macvlan or ipvlan network. It must already exist on the
+// addParent returns the parent interface of a macvlan or ipvlan network. It must already exist on the
 // host, unless it is a VLAN. A network without a parent gets a node-local segment.
-func parent(c *datapath.Config, v View, n Network) datapath.LinkKey {
+func addParent(c *datapath.Config, v View, n Network) datapath.LinkKey {
 	if n.Parent() == "" {
-		return segment(c, v, n)
+		return addSegment(c, v, n)
 	}
-	at := datapath.LinkKey{Name: n.Parent()}
+	key := datapath.LinkKey{Name: n.Parent()}
 	if link, tag, ok := n.VLAN(); ok {
 		c.Links = append(c.Links, datapath.Link{
-			Name: at.Name, Owner: datapath.Owner("parent/" + at.Name), Kind: datapath.VLAN,
+			Name: key.Name, Owner: datapath.Owner("parent/" + key.Name), Kind: datapath.VLAN,
 			Child: datapath.Child{Parent: datapath.LinkKey{Name: link}, VLAN: tag},
 		})
 	}
-	return at
+	return key
 }
 
-// segment adds an unconnected veth pair to use as a parent. Every kernel supports veth, and unlike
+// addSegment adds an unconnected veth pair to use as a parent. Every kernel supports veth, and unlike
 // a bridge without ports it has a carrier.
-func segment(c *datapath.Config, v View, n Network) datapath.LinkKey {
+func addSegment(c *datapath.Config, v View, n Network) datapath.LinkKey {
 	owner := datapath.Owner(n.ID)
-	space := datapath.Namespace{Name: n.NamespaceName(), Owner: owner}
-	c.Namespaces = append(c.Namespaces, space)
-	near, far, mtu := macFromID(string(n.ID)), macFromID(string(n.ID)), cmp.Or(n.MTU, MTU(n, v))
-	far[0] = 0xfa
+	namespace := datapath.Namespace{Name: n.NamespaceName(), Owner: owner}
+	c.Namespaces = append(c.Namespaces, namespace)
+	mac, peerMAC, mtu := macFromID(string(n.ID)), macFromID(string(n.ID)), cmp.Or(n.MTU, MTU(n, v))
+	peerMAC[0] = 0xfa
 	c.Links = append(c.Links, datapath.Link{
-		NS: space.NS(), Name: SegmentName, Owner: owner, Kind: datapath.Veth, MAC: near, MTU: mtu,
-		Peer: datapath.Peer{NS: space.NS(), Name: "end0", MAC: far, MTU: mtu, Owner: owner},
+		NS: namespace.NS(), Name: SegmentName, Owner: owner, Kind: datapath.Veth, MAC: mac, MTU: mtu,
+		Peer: datapath.Peer{NS: namespace.NS(), Name: "end0", MAC: peerMAC, MTU: mtu, Owner: owner},
 	})
-	return datapath.LinkKey{NS: space.NS(), Name: SegmentName}
+	return datapath.LinkKey{NS: namespace.NS(), Name: SegmentName}
 }
 
-// child adds a workload's interface on a parent, with its addresses and source guard. The host
+// addChild adds a workload's interface on a parent, with its addresses and source guard. The host
 // already has a subnet route through the parent, which cannot reach the parent's children. If the
 // workload is the host, it therefore gets only its own address, and host routes to the local
 // endpoints.
-func child(c *datapath.Config, n Network, e Endpoint, l datapath.Link, local []Endpoint) {
+func addChild(c *datapath.Config, n Network, e Endpoint, l datapath.Link, local []Endpoint) {
 	l.NS, l.Name, l.Owner, l.MTU = e.Namespace, e.IfName, datapath.Owner(e.ID), n.NetworkSpec.MTU()
-	if e.Handed != "" {
-		l.NS, l.Name, l.Handed = datapath.NS{}, e.Handed, datapath.ListOf(e.IPs...)
+	if e.HandoverName != "" {
+		l.NS, l.Name, l.HandoverAddrs = datapath.NS{}, e.HandoverName, datapath.ListOf(e.IPs...)
 		c.Links = append(c.Links, l)
 		return
 	}
@@ -71,7 +71,7 @@ func child(c *datapath.Config, n Network, e Endpoint, l datapath.Link, local []E
 	if !e.Host {
 		c.SourceGuards = append(c.SourceGuards, sourceGuard(n, e, datapath.SourceGuard{
 			NS:   l.NS,
-			Link: l.Name, Out: true, MAC: l.MAC, Owner: l.Owner,
+			Link: l.Name, Egress: true, MAC: l.MAC, Owner: l.Owner,
 		}))
 		return
 	}

@@ -10,9 +10,9 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// balanceForGuests adds a balancer to the namespace of each network that has virtual IPs and local
+// addGuestBalancers adds a balancer to the namespace of each network that has virtual IPs and local
 // virtual machines, which have no namespace of their own (decision 44).
-func balanceForGuests(c *datapath.Config, v View) {
+func addGuestBalancers(c *datapath.Config, v View) {
 	guests := map[overlay.NetworkID][]Endpoint{}
 	for i := range v.Local {
 		if e := &v.Local[i]; e.Namespace.IsVM() && len(v.Networks[e.Network].VIPs) > 0 {
@@ -20,26 +20,26 @@ func balanceForGuests(c *datapath.Config, v View) {
 		}
 	}
 	for i := range c.Namespaces {
-		space := &c.Namespaces[i]
-		id := overlay.NetworkID(space.Owner)
+		namespace := &c.Namespaces[i]
+		id := overlay.NetworkID(namespace.Owner)
 		if len(guests[id]) == 0 {
 			continue
 		}
 		slices.SortFunc(guests[id], func(a, b Endpoint) int { return cmp.Compare(a.ID, b.ID) })
-		space.Guests.GatewayMAC = GatewayMAC
+		namespace.Guests.GatewayMAC = GatewayMAC
 		for _, e := range guests[id] {
-			space.Guests.Addrs = space.Guests.Addrs.With(e.IPs...)
+			namespace.Guests.Addrs = namespace.Guests.Addrs.With(e.IPs...)
 		}
 		// The guests share the rules, and so the backend that affinity picks for the first.
 		c.Balancers = append(c.Balancers, datapath.Balancer{
-			NS: space.NS(), PerPacket: true, Served: v.Networks[id].appendVIPs(nil, &guests[id][0]),
+			NS: namespace.NS(), PerPacket: true, Networks: v.Networks[id].appendVIPs(nil, &guests[id][0]),
 		})
-		routeGuests(c, space.NS(), v.Networks[id])
+		routeGuests(c, namespace.NS(), v.Networks[id])
 	}
 }
 
-// routeGuests adds what brings the guests' packets for virtual IPs to the network's namespace, and
-// from there onto its bridge.
+// routeGuests adds the addresses that attract the guests' packets for virtual IPs to the network's
+// namespace, and the routes from there onto its bridge.
 func routeGuests(c *datapath.Config, ns datapath.NS, n Network) {
 	owner := datapath.Owner(n.ID)
 	for _, vip := range n.VIPs {

@@ -11,7 +11,7 @@ import (
 
 // A network's namespace balances only while the network has both a local guest and a virtual IP.
 func TestBalanceForGuests(t *testing.T) {
-	vips := VIPSet{}.Update([]*services.Service{served("100", both, backend(2, ""))}).VIPs
+	vips := VIPSet{}.Update([]*services.Service{testService("100", testPorts, backend(2, ""))}).VIPs
 	ip := netip.MustParseAddr("10.20.0.7")
 	for name, c := range map[string]struct {
 		ns   datapath.NS
@@ -23,7 +23,7 @@ func TestBalanceForGuests(t *testing.T) {
 		"container": {datapath.NS{Path: "/run/netns/web"}, vips, false},
 	} {
 		config := datapath.Config{Namespaces: []datapath.Namespace{{Name: "blue", Owner: "blue"}}}
-		balanceForGuests(&config, View{
+		addGuestBalancers(&config, View{
 			Networks: map[overlay.NetworkID]Network{"blue": {VIPs: c.vips}},
 			Local:    []Endpoint{{Network: "blue", Namespace: c.ns, IPs: []netip.Addr{ip}}},
 		})

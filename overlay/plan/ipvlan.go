@@ -4,13 +4,13 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// ipvlan adds workloads that share their parent's MAC and are distinguished by IP address. They are
+// addIPvlan adds workloads that share their parent's MAC and are distinguished by IP address. They are
 // either on the parent's segment or routed through this host, in which case the external router
 // needs a route to them.
-func ipvlan(c *datapath.Config, v View, n Network, local []Endpoint) {
-	at := parent(c, v, n)
+func addIPvlan(c *datapath.Config, v View, n Network, local []Endpoint) {
+	at := addParent(c, v, n)
 	for _, e := range local {
-		child(c, n, e, datapath.Link{
+		addChild(c, n, e, datapath.Link{
 			Kind:  datapath.IPvlan,
 			Child: datapath.Child{Parent: at, Mode: n.Mode(), Flag: n.Flag()},
 		}, local)

@@ -4,12 +4,12 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// macvlan adds workloads to a segment of the host, each with its own MAC. In passthru mode, a
+// addMacvlan adds workloads to a segment of the host, each with its own MAC. In passthru mode, a
 // single workload takes over the parent and its MAC.
-func macvlan(c *datapath.Config, v View, n Network, local []Endpoint) {
-	at := parent(c, v, n)
+func addMacvlan(c *datapath.Config, v View, n Network, local []Endpoint) {
+	at := addParent(c, v, n)
 	for _, e := range local {
-		child(c, n, e, datapath.Link{
+		addChild(c, n, e, datapath.Link{
 			Kind: datapath.Macvlan, MAC: datapath.MAC(e.MAC),
 			Child: datapath.Child{Parent: at, Mode: n.Mode()},
 		}, local)

@@ -5,30 +5,30 @@ import (
 	"time"
 )
 
-// growTime is how long all participants must support a larger MTU before it is used. Otherwise a
+// mtuIncreaseDelay is how long all participants must support a larger MTU before it is used. Otherwise a
 // node that has not seen the change would be sent frames that are too large for it.
-const growTime = time.Minute
+const mtuIncreaseDelay = time.Minute
 
 // MTUTracker tracks a network's effective MTU. It decreases immediately, but increases only after
-// growTime.
+// mtuIncreaseDelay.
 type MTUTracker struct {
-	now   int // in use; 0 initially
-	next  int // pending increase, or 0
-	since time.Time
+	current int // in use; 0 initially
+	pending int // pending increase, or 0
+	since   time.Time
 }
 
 // Update takes the largest MTU that all participants support, and returns the MTU to use.
-func (h *MTUTracker) Update(least int, at time.Time) int {
+func (t *MTUTracker) Update(supported int, now time.Time) int {
 	switch {
-	case h.now == 0 || least <= h.now:
-		*h = MTUTracker{now: least}
-	case h.next == 0 || least < h.next:
-		h.next, h.since = least, cmp.Or(h.since, at)
-	case least > h.next:
-		h.next, h.since = least, at
+	case t.current == 0 || supported <= t.current:
+		*t = MTUTracker{current: supported}
+	case t.pending == 0 || supported < t.pending:
+		t.pending, t.since = supported, cmp.Or(t.since, now)
+	case supported > t.pending:
+		t.pending, t.since = supported, now
 	}
-	if h.next != 0 && at.Sub(h.since) >= growTime {
-		*h = MTUTracker{now: h.next}
+	if t.pending != 0 && now.Sub(t.since) >= mtuIncreaseDelay {
+		*t = MTUTracker{current: t.pending}
 	}
-	return h.now
+	return t.current
 }

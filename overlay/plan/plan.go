@@ -35,7 +35,7 @@ type Network struct {
 	Remote       []*overlay.Claim    // other nodes' live endpoints
 	Services     []*services.Service // with their backends
 	VIPs         []*datapath.VIP     // from a VIPSet
-	Affine       AffinityVIPs
+	AffinityVIPs AffinityVIPs
 	MTU          int // in bytes; if not zero, it overrides [MTU]
 
 	Partial bool // Remote is not yet known to be complete
@@ -57,26 +57,26 @@ type Endpoint struct {
 	MAC       overlay.MAC
 	IPs       []netip.Addr
 	Namespace datapath.NS
-	// Make is the name under /run/netns if heddle creates the namespace, and otherwise "".
-	Make     string
-	IfName   string
-	Host     bool // Namespace is the host's, which keeps its default route
-	Priority int  // of this endpoint's default route; the highest wins
-	Publish  []overlay.Publish
-	// Handed is the interface's name on the host until a runtime moves it into Namespace, and then
-	// "".
-	Handed string
-	Leaves bool // it is being detached, so its published ports accept no new flows
-	Allow  overlay.Allowance
-	Taken  []overlay.Taken
-	Tap    overlay.Tap // of a virtual machine
-	Labels map[string]string
+	// NetnsName is the name under /run/netns if heddle creates the namespace, and otherwise "".
+	NetnsName string
+	IfName    string
+	Host      bool // Namespace is the host's, which keeps its default route
+	Priority  int  // of this endpoint's default route; the highest wins
+	Publish   []overlay.Publish
+	// HandoverName is the interface's name on the host until a runtime moves it into Namespace, and
+	// then "".
+	HandoverName string
+	Detaching    bool // it is being detached, so its published ports accept no new flows
+	Allow        overlay.Allowance
+	Taken        []overlay.Taken
+	Tap          overlay.Tap // of a virtual machine
+	Labels       map[string]string
 
 	EngineRoutes bool // its container engine adds the default route
 
 	// Build sets these from the other endpoints in Namespace.
-	rank  int     // the order of its default route; the lowest is in effect
-	exits [2]bool // whether it provides the default route for IPv4, and for IPv6
+	rank      int     // the order of its default route; the lowest is in effect
+	isDefault [2]bool // whether it provides the default route for IPv4, and for IPv6
 }
 
 // NamespaceOwner returns the owner of a namespace that heddle creates for a workload. No endpoint
@@ -85,18 +85,18 @@ func NamespaceOwner(workload string) datapath.Owner {
 	return datapath.Owner(datapath.WorkloadOwnerPrefix + workload)
 }
 
-// links adds a network's objects according to its driver, and reports whether it receives VXLAN
+// addNetwork adds a network's objects according to its driver, and reports whether it receives VXLAN
 // traffic from other nodes.
-func links(c *datapath.Config, v View, n Network, local []Endpoint) (spans bool) {
+func addNetwork(c *datapath.Config, v View, n Network, local []Endpoint) (usesVXLAN bool) {
 	switch n.Driver {
 	case overlay.DriverBridge:
-		bridge(c, v, n, local)
+		addBridge(c, v, n, local)
 	case overlay.DriverMacvlan:
-		macvlan(c, v, n, local)
+		addMacvlan(c, v, n, local)
 	case overlay.DriverIPvlan:
-		ipvlan(c, v, n, local)
+		addIPvlan(c, v, n, local)
 	default:
-		vxlan(c, v, n, local)
+		addOverlay(c, v, n, local)
 		return true
 	}
 	return false

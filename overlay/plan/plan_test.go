@@ -45,7 +45,7 @@ func view() View {
 			}}},
 		}},
 		Local: []Endpoint{{
-			ID: web, Network: blue, MAC: overlay.MAC{2, 0, 0, 0, 0, 1}, IfName: "eth0", Make: "web",
+			ID: web, Network: blue, MAC: overlay.MAC{2, 0, 0, 0, 0, 1}, IfName: "eth0", NetnsName: "web",
 			Namespace: datapath.NS{Path: "/run/netns/web"},
 			IPs:       []netip.Addr{netip.MustParseAddr("10.20.0.2"), netip.MustParseAddr("fd00:20::2")},
 		}},
@@ -60,8 +60,8 @@ func (v View) with(id overlay.NetworkID, change func(*Network)) {
 	v.Networks[id] = n
 }
 
-// text formats a configuration for golden files, as one sorted line per object.
-func text(c datapath.Config) string {
+// formatConfig formats a configuration for golden files, as one sorted line per object.
+func formatConfig(c datapath.Config) string {
 	var lines []string
 	add := func(format string, args ...any) { lines = append(lines, fmt.Sprintf(format, args...)) }
 	for _, n := range c.Namespaces {
@@ -105,11 +105,11 @@ func text(c datapath.Config) string {
 	return strings.Join(lines, "\n") + "\n"
 }
 
-func TestBuildGolden(t *testing.T) { golden(t, "overlay.txt", view()) }
+func TestBuildGolden(t *testing.T) { checkGolden(t, "overlay.txt", view()) }
 
-func golden(t *testing.T, name string, v View) {
+func checkGolden(t *testing.T, name string, v View) {
 	t.Helper()
-	got, file := text(Build(v)), "testdata/"+name
+	got, file := formatConfig(Build(v)), "testdata/"+name
 	if os.Getenv("UPDATE") != "" {
 		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
 			t.Fatal(err)
@@ -132,7 +132,7 @@ func TestBuild(t *testing.T) {
 	}{
 		{
 			"nothing without local endpoints", func(v *View) { v.Local = nil },
-			func(c datapath.Config) bool { return text(c) == "\n" },
+			func(c datapath.Config) bool { return formatConfig(c) == "\n" },
 		},
 		{
 			"no entry for the zero MAC", func(v *View) { v.Networks[blue].Remote[0].Record.MAC = overlay.MAC{} },
@@ -173,7 +173,7 @@ func TestBuild(t *testing.T) {
 			},
 		},
 		{
-			"an existing namespace is not created", func(v *View) { v.Local[0].Make = "" },
+			"an existing namespace is not created", func(v *View) { v.Local[0].NetnsName = "" },
 			func(c datapath.Config) bool { return len(c.Namespaces) == 1 },
 		},
 	}
@@ -182,7 +182,7 @@ func TestBuild(t *testing.T) {
 			v := view()
 			tc.change(&v)
 			if c := Build(v); !tc.check(c) {
-				t.Errorf("got\n%s", text(c))
+				t.Errorf("got\n%s", formatConfig(c))
 			}
 		})
 	}

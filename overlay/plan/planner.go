@@ -32,9 +32,9 @@ type part struct {
 
 	// config has no workload namespaces or balancers. Its filter and egress are the network's part
 	// of the host's.
-	config datapath.Config
-	host   datapath.PublishedPorts // the network's part of the host's ports
-	spans  bool                    // the network receives VXLAN traffic from other nodes
+	config    datapath.Config
+	host      datapath.PublishedPorts // the network's part of the host's ports
+	usesVXLAN bool                    // the network receives VXLAN traffic from other nodes
 }
 
 // Build returns the complete desired configuration. A network has kernel objects on a node while it
@@ -74,7 +74,7 @@ func (p *Planner) Build(v View) datapath.Config {
 		p.parts[id], parts = next, append(parts, next)
 	}
 	c := p.join(v, parts)
-	balance(&c, v, workloads)
+	addBalancers(&c, v, workloads)
 	return c
 }
 
@@ -89,12 +89,12 @@ func newPart(v View, n Network, local []*Endpoint) *part {
 	}
 	c := &p.config
 	c.Filters = []datapath.Filter{{}}
-	p.spans = links(c, v, n, p.local)
+	p.usesVXLAN = addNetwork(c, v, n, p.local)
 	for _, e := range p.local {
-		defaultRoutes(c, n, e)
+		addDefaultRoutes(c, n, e)
 	}
 	if !n.Internal && !n.IsOnHostSegment() {
-		c.PublishedPorts = []datapath.PublishedPorts{publish(c, &p.host, v, n, p.local)}
+		c.PublishedPorts = []datapath.PublishedPorts{publishPorts(c, &p.host, v, n, p.local)}
 	}
 	return p
 }
@@ -116,7 +116,7 @@ func (p *part) isFor(n *Network, local []*Endpoint) bool {
 }
 
 // equal reports whether two networks have the same part. Claims and services are immutable, so
-// their pointers are compared. Only balancers depend on VIPs and Affine.
+// their pointers are compared. Only balancers depend on VIPs and AffinityVIPs.
 func (n *Network) equal(o *Network) bool {
 	return n.MTU == o.MTU && n.Partial == o.Partial && n.Unsettled == o.Unsettled &&
 		n.uplink == o.uplink && n.transit == o.transit &&
@@ -128,9 +128,9 @@ func (n *Network) equal(o *Network) bool {
 // depend.
 func (e *Endpoint) equal(o *Endpoint) bool {
 	return e.ID == o.ID && e.Network == o.Network && e.MAC == o.MAC && e.Namespace == o.Namespace &&
-		e.Make == o.Make && e.IfName == o.IfName && e.Host == o.Host && e.Priority == o.Priority &&
-		e.Handed == o.Handed && e.Leaves == o.Leaves && e.Tap == o.Tap &&
-		e.EngineRoutes == o.EngineRoutes && e.rank == o.rank && e.exits == o.exits &&
+		e.NetnsName == o.NetnsName && e.IfName == o.IfName && e.Host == o.Host && e.Priority == o.Priority &&
+		e.HandoverName == o.HandoverName && e.Detaching == o.Detaching && e.Tap == o.Tap &&
+		e.EngineRoutes == o.EngineRoutes && e.rank == o.rank && e.isDefault == o.isDefault &&
 		slices.Equal(e.IPs, o.IPs) && slices.Equal(e.Publish, o.Publish) &&
 		slices.Equal(e.Allow.Addresses, o.Allow.Addresses) &&
 		slices.Equal(e.Allow.Sources, o.Allow.Sources) && slices.Equal(e.Taken, o.Taken)
@@ -162,12 +162,12 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 	filter := datapath.Filter{Port: v.DataPathPort, MinVNI: overlay.MinVNI}
 	var encrypted []Network
 	var uplinks []datapath.Egress
-	spans := false
+	usesVXLAN := false
 	for _, n := range parts {
 		if !n.hasLinks() {
 			continue
 		}
-		spans = spans || n.spans
+		usesVXLAN = usesVXLAN || n.usesVXLAN
 		filter.Allowed = append(filter.Allowed, n.config.Filters[0].Allowed...)
 		filter.Partial = filter.Partial || n.network.Partial
 		if n.network.Encrypted {
@@ -183,9 +183,9 @@ func (p *Planner) join(v View, parts []*part) datapath.Config {
 	}
 	c.Filters = []datapath.Filter{filter}
 	if len(encrypted) > 0 {
-		tunnels(&c, v, encrypted)
+		addTunnels(&c, v, encrypted)
 	}
-	if !spans {
+	if !usesVXLAN {
 		c.Filters = nil
 	}
 	return c
@@ -197,11 +197,11 @@ func namespaces(parts []*part, workloads int) (all []datapath.Namespace) {
 	if len(parts) > 0 {
 		all = make([]datapath.Namespace, 0, len(parts)+workloads)
 	}
-	made := make(map[string]bool, workloads)
+	seen := make(map[string]bool, workloads)
 	for _, p := range parts {
 		for i := range p.local {
-			if name := p.local[i].Make; name != "" && !made[name] {
-				made[name] = true
+			if name := p.local[i].NetnsName; name != "" && !seen[name] {
+				seen[name] = true
 				all = append(all, datapath.Namespace{Name: name, Owner: NamespaceOwner(name)})
 			}
 		}
@@ -256,7 +256,7 @@ func endpointsByNetwork(v View) map[overlay.NetworkID][]*Endpoint {
 		slices.SortFunc(local, func(a, b *Endpoint) int { return cmp.Compare(a.ID, b.ID) })
 	}
 	for id := range v.Networks {
-		if _, busy := all[id]; !busy && v.Networks[id].Linger {
+		if _, hasEndpoints := all[id]; !hasEndpoints && v.Networks[id].Linger {
 			all[id] = nil
 		}
 	}

@@ -36,8 +36,8 @@ func denseView(networks int) View {
 		v.Networks[n.ID] = n
 		for j := range 6 {
 			e.ID, e.Network = overlay.EndpointID(fmt.Sprintf("%02x%02x%028d", i, j, 0)), n.ID
-			e.Make, e.MAC[5] = fmt.Sprint("w", i, "-", j), byte(10+j)
-			e.Namespace = datapath.Namespace{Name: e.Make}.NS()
+			e.NetnsName, e.MAC[5] = fmt.Sprint("w", i, "-", j), byte(10+j)
+			e.Namespace = datapath.Namespace{Name: e.NetnsName}.NS()
 			e.IPs = []netip.Addr{netip.AddrFrom4([4]byte{10, 20, 0, byte(10 + j)})}
 			v.Local = append(v.Local, e)
 		}
@@ -45,21 +45,21 @@ func denseView(networks int) View {
 	return v
 }
 
-// change returns v with one random change. It does not modify v.
-func change(r *rand.Rand, v View) View {
+// mutateView returns v with one random change. It does not modify v.
+func mutateView(r *rand.Rand, v View) View {
 	v.Local, v.Networks, v.Nodes = slices.Clone(v.Local), maps.Clone(v.Networks), maps.Clone(v.Nodes)
 	e, other := &v.Local[r.IntN(len(v.Local))], v.Local[r.IntN(len(v.Local))]
 	n, node := v.Networks[e.Network], v.Nodes[nodeB]
 	ip := netip.AddrFrom4([4]byte{10, 20, 0, byte(100 + r.IntN(3))})
 	changes := []func(){
-		func() { e.Namespace, e.Make = other.Namespace, other.Make },
+		func() { e.Namespace, e.NetnsName = other.Namespace, other.NetnsName },
 		func() { e.Priority = r.IntN(3) },
 		func() { e.MAC[4]++ },
 		func() { e.IPs = []netip.Addr{ip} },
 		func() { e.IfName = fmt.Sprint("eth", r.IntN(3)) },
 		func() { e.Host = !e.Host },
-		func() { e.Handed = []string{"", "veth"}[r.IntN(2)] },
-		func() { e.Leaves = !e.Leaves },
+		func() { e.HandoverName = []string{"", "veth"}[r.IntN(2)] },
+		func() { e.Detaching = !e.Detaching },
 		func() { e.EngineRoutes = !e.EngineRoutes },
 		func() { e.Publish = []overlay.Publish{{Proto: "tcp", Port: uint16(1 + r.IntN(9)), Target: 1}} },
 		func() { e.Allow.Addresses, n.Allow.Addresses = []netip.Addr{ip}, []netip.Addr{ip} },
@@ -93,7 +93,7 @@ func TestPlannerMatchesBuild(t *testing.T) {
 		var lastGot, lastWant datapath.Config
 		v := denseView(1 + r.IntN(3))
 		for step := range 100 {
-			v = change(r, v)
+			v = mutateView(r, v)
 			got, want := p.Build(v), Build(v)
 			if !reflect.DeepEqual(got, want) || !reflect.DeepEqual(lastGot, lastWant) {
 				t.Fatalf("step %d: got\n%+v\nwant\n%+v", step, got, want)

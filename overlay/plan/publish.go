@@ -13,81 +13,81 @@ import (
 // PublishOwner owns the host's side of published ports.
 const PublishOwner datapath.Owner = "publish"
 
-// publish returns the published ports of a network's workloads and services, and adds the host's
+// publishPorts returns the published ports of a network's workloads and services, and adds the host's
 // side of them to host. The host DNATs each to the inner end of the uplink, and the network's
 // namespace DNATs it to a local or remote workload.
-func publish(
+func publishPorts(
 	c *datapath.Config, host *datapath.PublishedPorts, v View, n Network, local []Endpoint,
 ) datapath.PublishedPorts {
 	ns := datapath.Namespace{Name: n.NamespaceName()}.NS()
-	e := datapath.PublishedPorts{
+	published := datapath.PublishedPorts{
 		NS: ns, Owner: datapath.Owner(n.ID), From: UplinkName,
 		Bridge: BridgeName, Partial: n.Unsettled,
 	}
-	host.Partial = e.Partial
+	host.Partial = published.Partial
 	for _, s := range n.Subnets {
-		e.Within = append(e.Within, s.Prefix)
+		published.BackendPrefixes = append(published.BackendPrefixes, s.Prefix)
 	}
 	var ports []portMapping
 	for _, l := range local {
 		for _, port := range l.Publish {
-			o := portMapping{Publish: port}
+			m := portMapping{Publish: port}
 			for _, ip := range l.IPs {
-				o.to = append(o.to, datapath.Backend{
+				m.backends = append(m.backends, datapath.Backend{
 					At:     netip.AddrPortFrom(ip, port.Target),
-					Leaves: l.Leaves,
+					Leaves: l.Detaching,
 				})
 			}
-			ports = append(ports, o)
+			ports = append(ports, m)
 		}
 	}
 	for _, s := range n.Services {
 		ports = append(ports, v.servicePorts(s)...)
 	}
-	assignSlots(ports)
-	near := uplinkInner(n)
-	for _, o := range ports {
-		for _, at := range near {
-			if o.service {
-				o.open(&host.Services, &e.Services, at)
+	assignUplinkPorts(ports)
+	innerAddr := uplinkInner(n)
+	for _, m := range ports {
+		for _, addr := range innerAddr {
+			if m.service {
+				m.addForwards(&host.Services, &published.Services, addr)
 			} else {
-				o.open(&host.Workloads, &e.Workloads, at)
+				m.addForwards(&host.Workloads, &published.Workloads, addr)
 			}
 		}
 	}
-	e.Workloads.Sources = gatewaySNAT(n, local)
-	e.Callers = v.returnPaths(c, ns, n)
-	e.Services.Sources = v.remoteBackends(c, ns, e.Owner, n, local)
-	return e
+	published.Workloads.Sources = gatewaySNAT(n, local)
+	published.Callers = v.addReturnPaths(c, ns, n)
+	published.Services.Sources = v.routeRemoteBackends(c, ns, published.Owner, n, local)
+	return published
 }
 
 // hostPorts returns the host's published ports. If two services with local backends publish the
 // same port, the first wins. Ports that host processes listen on are not intercepted.
 func hostPorts(v View, parts []*part) datapath.PublishedPorts {
-	type front struct {
+	type frontend struct {
 		proto       string
 		at          netip.Addr
 		port, count uint16
 	}
-	e := datapath.PublishedPorts{Owner: PublishOwner, Within: []netip.Prefix{uplinkPool4, uplinkPool6}}
+	e := datapath.PublishedPorts{Owner: PublishOwner, BackendPrefixes: []netip.Prefix{uplinkPool4, uplinkPool6}}
 	e.Workloads.Ports = concat(parts,
 		func(p *part) []datapath.PortForward { return p.host.Workloads.Ports })
 	for _, p := range parts {
 		e.Partial = e.Partial || p.host.Partial
 		e.Services.Ports = append(e.Services.Ports, p.host.Services.Ports...)
 	}
-	by := make(map[front]netip.AddrPort, len(e.Services.Ports))
+	winners := make(map[frontend]netip.AddrPort, len(e.Services.Ports))
 	e.Services.Ports = slices.DeleteFunc(e.Services.Ports, func(port datapath.PortForward) bool {
-		at, to := front{port.Proto, port.At, port.Port, port.Count}, port.To[0].At
-		if _, taken := by[at]; !taken {
-			by[at] = to
+		at, to := frontend{port.Proto, port.At, port.Port, port.Count}, port.To[0].At
+		if _, taken := winners[at]; !taken {
+			winners[at] = to
 		}
-		return by[at] != to
+		return winners[at] != to
 	})
 	for _, l := range v.Listening {
-		own := overlay.Publish{Proto: l.Proto, Addr: l.At, Port: l.Port}
+		listener := overlay.Publish{Proto: l.Proto, Addr: l.At, Port: l.Port}
 		if slices.ContainsFunc(e.Services.Ports, func(port datapath.PortForward) bool {
-			return own.Clashes(overlay.Publish{
+			return listener.Clashes(overlay.Publish{
 				Proto: port.Proto, Addr: port.At, Port: port.Port,
 				Count: port.Count,
 			})
@@ -101,48 +101,48 @@ func hostPorts(v View, parts []*part) datapath.PublishedPorts {
 // portMapping is a published port with the uplink port that carries it.
 type portMapping struct {
 	overlay.Publish
-	slot    uint16 // the uplink port; 0 if none is free
-	service bool
-	of      overlay.ServiceID
-	policy  overlay.Policy
-	to      []datapath.Backend
+	uplinkPort uint16 // the uplink port; 0 if none is free
+	service    bool
+	serviceID  overlay.ServiceID
+	policy     overlay.Policy
+	backends   []datapath.Backend
 }
 
-// open adds the forwarding rules for the address family of near, which is the uplink's inner
-// address.
-func (o portMapping) open(host, inner *datapath.PortForwards, near netip.Addr) {
-	if o.Addr.IsValid() && o.Addr.Is4() != near.Is4() {
+// addForwards adds the forwarding rules for the address family of innerAddr, which is the uplink's
+// address in the network's namespace.
+func (m portMapping) addForwards(host, inner *datapath.PortForwards, innerAddr netip.Addr) {
+	if m.Addr.IsValid() && m.Addr.Is4() != innerAddr.Is4() {
 		return
 	}
 	var to []datapath.Backend
-	leaves := true
-	for _, b := range o.to {
-		if b.At.Addr().Is4() == near.Is4() {
+	draining := true
+	for _, b := range m.backends {
+		if b.At.Addr().Is4() == innerAddr.Is4() {
 			to = append(to, b)
-			leaves = leaves && b.Leaves
+			draining = draining && b.Leaves
 		}
 	}
-	if len(to) == 0 || o.slot == 0 {
+	if len(to) == 0 || m.uplinkPort == 0 {
 		return
 	}
 	inner.Ports = append(inner.Ports, datapath.PortForward{
-		Proto: o.Proto, At: near, Port: o.slot,
-		Count: o.Count, To: to, Hides: o.policy.HideClient, ByClient: o.policy.Affinity != "",
+		Proto: m.Proto, At: innerAddr, Port: m.uplinkPort,
+		Count: m.Count, To: to, ForceSNAT: m.policy.HideClient, ByClient: m.policy.Affinity != "",
 	})
 	host.Ports = append(host.Ports, datapath.PortForward{
-		Proto: o.Proto, At: cmp.Or(o.Addr, anyOf(near)), Port: o.Port, Count: o.Count,
-		To:    []datapath.Backend{{At: netip.AddrPortFrom(near, o.slot), Leaves: leaves}},
-		Allow: datapath.AllowFrom{Service: string(o.of), From: o.policy.AllowFrom},
+		Proto: m.Proto, At: cmp.Or(m.Addr, unspecifiedAddr(innerAddr)), Port: m.Port, Count: m.Count,
+		To:    []datapath.Backend{{At: netip.AddrPortFrom(innerAddr, m.uplinkPort), Leaves: draining}},
+		Allow: datapath.AllowFrom{Service: string(m.serviceID), From: m.policy.AllowFrom},
 	})
 }
 
-// anyOf returns the unspecified address of a's family.
-func anyOf(a netip.Addr) netip.Addr { return defaultPrefix(a).Addr() }
+// unspecifiedAddr returns the unspecified address of a's family.
+func unspecifiedAddr(a netip.Addr) netip.Addr { return defaultPrefix(a).Addr() }
 
-// assignSlots assigns an uplink port to each published port. It is the published port itself, or a
+// assignUplinkPorts assigns an uplink port to each published port. It is the published port itself, or a
 // hash of address and port for a port that is bound to one host address. Except for rare collisions
 // it does not depend on other ports, because established flows rely on it.
-func assignSlots(ports []portMapping) {
+func assignUplinkPorts(ports []portMapping) {
 	slices.SortFunc(ports, func(a, b portMapping) int {
 		return cmp.Or(boolToInt(a.Addr.IsValid())-boolToInt(b.Addr.IsValid()), b.Size()-a.Size(),
 			a.Addr.Compare(b.Addr), boolToInt(a.service)-boolToInt(b.service), cmp.Compare(a.Port,
@@ -150,27 +150,27 @@ func assignSlots(ports []portMapping) {
 	})
 	taken := map[string]*portSet{}
 	for i := range ports { // wildcard addresses and ranges come first
-		o := &ports[i]
-		if taken[o.Proto] == nil {
-			taken[o.Proto] = &portSet{}
+		m := &ports[i]
+		if taken[m.Proto] == nil {
+			taken[m.Proto] = &portSet{}
 		}
-		start := o.Port
-		if o.Addr.IsValid() && o.Size() == 1 {
+		start := m.Port
+		if m.Addr.IsValid() && m.Size() == 1 {
 			h := fnv.New32a()
-			h.Write(o.Addr.AsSlice())
-			h.Write([]byte{byte(o.Port >> 8), byte(o.Port)})
+			h.Write(m.Addr.AsSlice())
+			h.Write([]byte{byte(m.Port >> 8), byte(m.Port)})
 			start = uint16(h.Sum32()%65535) + 1
 		}
-		o.slot = taken[o.Proto].take(start, o.Size())
+		m.uplinkPort = taken[m.Proto].reserve(start, m.Size())
 	}
 }
 
 // portSet is a bitmap of used ports.
 type portSet [1 << 10]uint64
 
-// take reserves size consecutive free ports, searching from start and then from 1. It returns the
+// reserve reserves size consecutive free ports, searching from start and then from 1. It returns the
 // first, or 0 if there is no room.
-func (s *portSet) take(start uint16, size int) uint16 {
+func (s *portSet) reserve(start uint16, size int) uint16 {
 	for _, first := range []int{int(start), 1} {
 		for port := first; port < 1<<16; port++ {
 			if s[port/64]&(1<<(port%64)) != 0 {
@@ -191,11 +191,11 @@ func (s *portSet) take(start uint16, size int) uint16 {
 
 // gatewaySNAT returns SNAT rules for the local endpoints whose default route uses another network.
 // External clients must appear to them as the gateway, so that replies take the same path.
-func gatewaySNAT(n Network, local []Endpoint) (out []datapath.Source) {
+func gatewaySNAT(n Network, local []Endpoint) (out []datapath.SNAT) {
 	for _, e := range local {
 		for _, ip := range e.IPs {
-			if s, ok := n.SubnetOf(ip); ok && (e.Host || !e.exits[boolToInt(ip.Is6())]) {
-				out = append(out, datapath.Source{Of: ip, As: s.Gateway})
+			if s, ok := n.SubnetOf(ip); ok && (e.Host || !e.isDefault[boolToInt(ip.Is6())]) {
+				out = append(out, datapath.SNAT{Of: ip, As: s.Gateway})
 			}
 		}
 	}

@@ -14,8 +14,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// portForwards formats forwarding and SNAT rules, one per line.
-func portForwards(p datapath.PortForwards) string {
+// formatForwards formats forwarding and SNAT rules, one per line.
+func formatForwards(p datapath.PortForwards) string {
 	var out []string
 	for _, port := range p.Ports {
 		at := port.At.String()
@@ -37,12 +37,12 @@ func publishedPortsOf(t *testing.T, v View) (inner, host datapath.PublishedPorts
 	t.Helper()
 	c := Build(v)
 	if len(c.PublishedPorts) != 2 || c.PublishedPorts[1].NS != (datapath.NS{}) {
-		t.Fatalf("published ports: %v", c.PublishedPorts)
+		t.Fatalf("published ports = %v, want the network's and then the host's", c.PublishedPorts)
 	}
 	return c.PublishedPorts[0], c.PublishedPorts[1]
 }
 
-func same(t *testing.T, what, got, want string) {
+func checkLines(t *testing.T, what, got, want string) {
 	t.Helper()
 	if want = strings.ReplaceAll(strings.TrimSpace(want), "\t", ""); got != want {
 		t.Errorf("%s:\n%s\nwant\n%s", what, got, want)
@@ -57,18 +57,18 @@ func TestPublishedPortsOfWorkloads(t *testing.T) {
 		{Addr: netip.MustParseAddr("::"), Port: 53, Target: 53, Proto: "udp"},
 	}
 	inner, host := publishedPortsOf(t, v)
-	same(t, "inside", portForwards(inner.Workloads), `
+	checkLines(t, "inside", formatForwards(inner.Workloads), `
 		tcp 169.254.128.15 8080 [{10.20.0.2:80 false}]
 		tcp fd68:6564:646c:65::f 8080 [{[fd00:20::2]:80 false}]
 		tcp 169.254.128.15 50853 [{10.20.0.2:443 false}]
 		udp fd68:6564:646c:65::f 881 [{[fd00:20::2]:53 false}]`)
-	same(t, "on the host", portForwards(host.Workloads), `
+	checkLines(t, "on the host", formatForwards(host.Workloads), `
 		tcp 0.0.0.0 8080 [{169.254.128.15:8080 false}]
 		tcp :: 8080 [{[fd68:6564:646c:65::f]:8080 false}]
 		tcp 192.0.2.1 8443 [{169.254.128.15:50853 false}]
 		udp :: 53 [{[fd68:6564:646c:65::f]:881 false}]`)
 
-	v.Local[0].Leaves = true
+	v.Local[0].Detaching = true
 	if inner, host := publishedPortsOf(t, v); !inner.Workloads.Ports[0].To[0].Leaves || !host.Workloads.Ports[0].To[0].Leaves {
 		t.Error("a detaching workload still gets new flows")
 	}
@@ -84,34 +84,34 @@ func TestSNATWithoutDefaultRoute(t *testing.T) {
 	e := v.Local[0]
 	e.ID, e.Network, e.IfName, e.Priority = db, red, "eth1", 1
 	v.Local = append(v.Local, e)
-	seen := func(id overlay.NetworkID) string {
+	snatOf := func(id overlay.NetworkID) string {
 		for _, e := range Build(v).PublishedPorts {
 			if e.Owner == datapath.Owner(id) {
-				return portForwards(e.Workloads)
+				return formatForwards(e.Workloads)
 			}
 		}
 		return "no published ports"
 	}
 	gateways := n.Subnets
 	want := fmt.Sprintf("10.20.0.2 sees %s\nfd00:20::2 sees %s", gateways[0].Gateway, gateways[1].Gateway)
-	if got := seen(blue); got != want {
-		t.Errorf("in the network without the default route: %s, want %s", got, want)
+	if got := snatOf(blue); got != want {
+		t.Errorf("SNAT in the network without the default route = %s, want %s", got, want)
 	}
-	if got := seen(red); got != "" {
-		t.Errorf("in the network with the default route: %s", got)
+	if got := snatOf(red); got != "" {
+		t.Errorf("SNAT in the network with the default route = %s, want none", got)
 	}
 	n.Internal = true
 	v.Networks[red] = n
-	if got := seen(blue); got != "" {
+	if got := snatOf(blue); got != "" {
 		t.Errorf("an internal network takes the default route: %s", got)
 	}
-	if got := seen(red); got != "no published ports" {
-		t.Errorf("an internal network: %s", got)
+	if got := snatOf(red); got != "no published ports" {
+		t.Errorf("an internal network has published ports: %s", got)
 	}
 }
 
-// ingress returns a view in which a service has one local backend and one on node B.
-func ingress(mode overlay.PublishMode) View {
+// ingressView returns a view in which a service has one local backend and one on node B.
+func ingressView(mode overlay.PublishMode) View {
 	v := view()
 	v.Numbers = map[overlay.NodeID]uint32{nodeA: 1, nodeB: 300}
 	backend := func(id overlay.EndpointID, node overlay.NodeID, ips []netip.Addr) services.Backend {
@@ -129,14 +129,14 @@ func ingress(mode overlay.PublishMode) View {
 }
 
 func TestPublishedPortsOfServices(t *testing.T) {
-	v := ingress(overlay.PublishIngress)
+	v := ingressView(overlay.PublishIngress)
 	inner, host := publishedPortsOf(t, v)
-	same(t, "ingress", portForwards(inner.Services), `
+	checkLines(t, "ingress", formatForwards(inner.Services), `
 		tcp 169.254.128.15 80 [{10.20.0.2:8080 false} {10.20.0.9:8080 false}]
 		tcp fd68:6564:646c:65::f 80 [{[fd00:20::2]:8080 false} {[fd00:20::9]:8080 false}]
 		10.20.0.9 sees 100.64.0.1
 		fd00:20::9 sees fd68:6564:646c:74::1`)
-	same(t, "ingress on the host", portForwards(host.Services), `
+	checkLines(t, "ingress on the host", formatForwards(host.Services), `
 		tcp 0.0.0.0 80 [{169.254.128.15:80 false}]
 		tcp :: 80 [{[fd68:6564:646c:65::f]:80 false}]`)
 	c := Build(v)
@@ -154,32 +154,32 @@ func TestPublishedPortsOfServices(t *testing.T) {
 		t.Errorf("no FDB entry for the peer's router MAC in %v", c.FDB)
 	}
 
-	inner, _ = publishedPortsOf(t, ingress(overlay.PublishLocal))
-	same(t, "local", portForwards(inner.Services), `
+	inner, _ = publishedPortsOf(t, ingressView(overlay.PublishLocal))
+	checkLines(t, "local", formatForwards(inner.Services), `
 		tcp 169.254.128.15 80 [{10.20.0.2:8080 false}]
 		tcp fd68:6564:646c:65::f 80 [{[fd00:20::2]:8080 false}]`)
 
 	v.Networks[blue].Services[0].Backends[0].Used, v.Networks[blue].Services[0].Backends[0].Out = false, services.Leaving
 	v.Networks[blue].Services[0].Backends[1].Used, v.Networks[blue].Services[0].Backends[1].Out = false, services.Unhealthy
 	inner, host = publishedPortsOf(t, v)
-	same(t, "one backend is leaving, the other unhealthy", portForwards(inner.Services), `
+	checkLines(t, "one backend is leaving, the other unhealthy", formatForwards(inner.Services), `
 		tcp 169.254.128.15 80 [{10.20.0.2:8080 true}]
 		tcp fd68:6564:646c:65::f 80 [{[fd00:20::2]:8080 true}]`)
 	if to := host.Services.Ports[0].To; len(to) != 1 || !to[0].Leaves {
-		t.Errorf("the host forwards to %v", to)
+		t.Errorf("the host forwards to %v, want one draining backend", to)
 	}
 
-	v = ingress(overlay.PublishIngress) // on a node without an endpoint
+	v = ingressView(overlay.PublishIngress) // on a node without an endpoint
 	v.Local = nil
 	v.with(blue, func(n *Network) { n.Linger = true })
 	if inner, _ := publishedPortsOf(t, v); len(inner.Services.Ports) != 2 {
-		t.Errorf("without an endpoint: %s", portForwards(inner.Services))
+		t.Errorf("without an endpoint, got ports %s, want one for each family", formatForwards(inner.Services))
 	}
 }
 
 // A range stays one entry, except for a port whose target is remapped by the service's own ports.
 func TestPublishedRangesOfServices(t *testing.T) {
-	v := ingress(overlay.PublishLocal)
+	v := ingressView(overlay.PublishLocal)
 	s := &v.Networks[blue].Services[0].ServiceSpec
 	s.Ports = []overlay.ServicePort{{Proto: "tcp", Port: 80, Target: 8080}, {Proto: "sctp", Port: 80, Target: 81}}
 	s.Publish = []overlay.Publish{
@@ -187,13 +187,13 @@ func TestPublishedRangesOfServices(t *testing.T) {
 		{Addr: netip.IPv4Unspecified(), Port: 8088, Target: 80, Count: 3, Proto: "tcp", Mode: overlay.PublishLocal},
 	}
 	_, host := publishedPortsOf(t, v)
-	same(t, "on the host", portForwards(host.Services), `
+	checkLines(t, "on the host", formatForwards(host.Services), `
 		udp 0.0.0.0 30000-39999 [{169.254.128.15:30000 false}]
 		udp :: 30000-39999 [{[fd68:6564:646c:65::f]:30000 false}]
 		tcp 0.0.0.0 8089-8090 [{169.254.128.15:8089 false}]
 		tcp 0.0.0.0 8088 [{169.254.128.15:39726 false}]`)
 	inner, _ := publishedPortsOf(t, v)
-	same(t, "inside", portForwards(inner.Services), `
+	checkLines(t, "inside", formatForwards(inner.Services), `
 		udp 169.254.128.15 30000-39999 [{10.20.0.2:30000 false}]
 		udp fd68:6564:646c:65::f 30000-39999 [{[fd00:20::2]:30000 false}]
 		tcp 169.254.128.15 8089-8090 [{10.20.0.2:81 false}]
@@ -203,26 +203,26 @@ func TestPublishedRangesOfServices(t *testing.T) {
 // Host processes keep their listening ports. This applies only to services, because a workload's
 // port was free when it was published. Two services with the same port and local backends do not
 // break each other or any other port.
-func TestHostsOwnPorts(t *testing.T) {
-	v := ingress(overlay.PublishLocal)
+func TestHostListenersKeepTheirPorts(t *testing.T) {
+	v := ingressView(overlay.PublishLocal)
 	v.Local[0].Publish = []overlay.Publish{{Port: 81, Target: 81, Proto: "tcp"}}
 	sshd, other := datapath.Port{Proto: "tcp", Port: 80, At: netip.MustParseAddr("127.0.0.1")}, datapath.Port{Proto: "udp", Port: 80}
 	v.Listening = []datapath.Port{sshd, other, {Proto: "tcp", Port: 81}}
-	twin := *v.Networks[blue].Services[0]
-	twin.ID = "s2"
-	v.with(blue, func(n *Network) { n.Services = append(n.Services, &twin) })
+	duplicate := *v.Networks[blue].Services[0]
+	duplicate.ID = "s2"
+	v.with(blue, func(n *Network) { n.Services = append(n.Services, &duplicate) })
 	_, host := publishedPortsOf(t, v)
 	if !slices.Equal(host.Services.Kept, []datapath.Port{sshd}) || host.Workloads.Kept != nil {
-		t.Errorf("the host keeps %v", host.Services.Kept)
+		t.Errorf("ports reserved for host processes = %v, want only sshd's", host.Services.Kept)
 	}
-	same(t, "on the host", portForwards(host.Services), `
+	checkLines(t, "on the host", formatForwards(host.Services), `
 		tcp 0.0.0.0 80 [{169.254.128.15:80 false}]
 		tcp :: 80 [{[fd68:6564:646c:65::f]:80 false}]`)
 }
 
 // Each published port gets a distinct uplink port, whichever host addresses it is bound to and
 // regardless of order.
-func TestSlots(t *testing.T) {
+func TestAssignUplinkPorts(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		addr := rapid.SampledFrom([]netip.Addr{{}, netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2"), netip.MustParseAddr("2001:db8::1")})
 		ports := rapid.SliceOfNDistinct(rapid.Custom(func(t *rapid.T) overlay.Publish {
@@ -232,57 +232,57 @@ func TestSlots(t *testing.T) {
 			}
 			return p
 		}), 1, 60, func(p overlay.Publish) overlay.Publish { return p }).Draw(t, "ports")
-		of := func(ports []overlay.Publish) map[overlay.Publish]uint16 {
+		assign := func(ports []overlay.Publish) map[overlay.Publish]uint16 {
 			var all []portMapping
 			for _, p := range ports {
 				all = append(all, portMapping{Publish: p})
 			}
-			assignSlots(all)
+			assignUplinkPorts(all)
 			out := map[overlay.Publish]uint16{}
 			for _, o := range all {
-				out[o.Publish] = o.slot
+				out[o.Publish] = o.uplinkPort
 			}
 			return out
 		}
-		got, taken := of(ports), map[overlay.ProtoPort]bool{}
+		got, taken := assign(ports), map[overlay.ProtoPort]bool{}
 		for p, slot := range got {
 			for i := range p.Size() {
 				key := overlay.ProtoPort{Proto: p.Proto, Port: slot + uint16(i)}
 				if key.Port == 0 || taken[key] || !p.Addr.IsValid() && slot != p.Port {
-					t.Fatalf("%s uses the uplink port %d", p, slot)
+					t.Fatalf("%s has uplink port %d, which is zero, a duplicate or needlessly remapped", p, slot)
 				}
 				taken[key] = true
 			}
 		}
 		slices.Reverse(ports)
-		if again := of(ports); fmt.Sprint(again) != fmt.Sprint(got) {
-			t.Fatalf("in another order: %v, %v", got, again)
+		if again := assign(ports); fmt.Sprint(again) != fmt.Sprint(got) {
+			t.Fatalf("uplink ports depend on the order of the input: %v, reversed %v", got, again)
 		}
 	})
 }
 
 // Connections that preserve the client's address depend on the routes to their backend and back.
 func TestBackendRoutesSurviveRestart(t *testing.T) {
-	v := ingress(overlay.PublishIngress)
+	v := ingressView(overlay.PublishIngress)
 	other := v.Nodes[nodeB]
 	other.Hello.Reads = map[string]overlay.Range{"level": {Min: 1, Max: overlay.IngressLevel}}
 	v.Nodes[nodeB] = other
 	have := datapath.NewState()
-	holds := func(line string) bool {
+	appliedStateHas := func(line string) bool {
 		for _, op := range datapath.Diff(have, new(Build(v))) {
 			have.Apply(op)
 		}
 		return strings.Contains(have.String(), line)
 	}
-	const there, back = "vxlan0 10.20.0.9/32 via fe80:", "IPv4 mark 300"
-	if !holds(there) || !holds(back) {
-		t.Fatalf("at first:\n%s", have)
+	const forwardRoute, returnRule = "vxlan0 10.20.0.9/32 via fe80:", "IPv4 mark 300"
+	if !appliedStateHas(forwardRoute) || !appliedStateHas(returnRule) {
+		t.Fatalf("the initial state lacks the forward or return route:\n%s", have)
 	}
 	n := v.Networks[blue]
 	delete(v.Nodes, nodeB)
 	n.Remote, n.Services[0].Backends = nil, nil
 	for _, n.Partial = range []bool{true, false} {
-		if v.Networks[blue] = n; holds(there) != n.Partial || !holds(back) {
+		if v.Networks[blue] = n; appliedStateHas(forwardRoute) != n.Partial || !appliedStateHas(returnRule) {
 			t.Errorf("without the backend, partial %v:\n%s", n.Partial, have)
 		}
 	}

@@ -9,17 +9,17 @@ import (
 	"github.com/heddle-net/heddle/overlay/services"
 )
 
-// returnPaths adds the routes that take replies back to the ingress node, if the network has an
+// addReturnPaths adds the routes that take replies back to the ingress node, if the network has an
 // ingress port. They depend only on the cluster state, so a restarted daemon plans the same routes
 // that are already installed.
-func (v View) returnPaths(c *datapath.Config, ns datapath.NS, n Network) (out datapath.Callers) {
+func (v View) addReturnPaths(c *datapath.Config, ns datapath.NS, n Network) (out datapath.IngressNodes) {
 	ingress := slices.ContainsFunc(n.Services,
 		func(s *services.Service) bool { return s.Ingress() })
 	if !ingress || v.mark(v.Self) == 0 {
 		return out
 	}
 	owner := datapath.Owner(n.ID)
-	out = datapath.Callers{
+	out = datapath.IngressNodes{
 		Device: DeviceName, Self: v.transitAddrs(v.Self),
 		Local: []netip.Prefix{uplinkPool4, uplinkPool6},
 	}
@@ -37,7 +37,7 @@ func (v View) returnPaths(c *datapath.Config, ns datapath.NS, n Network) (out da
 			continue
 		}
 		out.Nodes = append(out.Nodes,
-			datapath.Caller{MAC: routerMAC(id), Mark: mark, Transit: v.transitAddrs(id)})
+			datapath.IngressNode{MAC: routerMAC(id), Mark: mark, Transit: v.transitAddrs(id)})
 		c.Neighbors = append(c.Neighbors, datapath.Neighbor{
 			NS: ns, Link: DeviceName, IP: nextHop(id), MAC: routerMAC(id), Owner: owner,
 		})

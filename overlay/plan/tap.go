@@ -7,13 +7,13 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// tap adds a virtual machine's tap. It returns the workload side of the port's veth pair, which
+// addTap adds a virtual machine's tap. It returns the workload side of the port's veth pair, which
 // stays on the host next to the tap (decision 36).
-func tap(c *datapath.Config, ns datapath.NS, e Endpoint, far datapath.Peer) datapath.Peer {
-	far.NS, far.Name = datapath.NS{}, "heddlev"+string(e.ID)[:min(len(e.ID), 8)]
+func addTap(c *datapath.Config, ns datapath.NS, e Endpoint, peer datapath.Peer) datapath.Peer {
+	peer.NS, peer.Name = datapath.NS{}, "heddlev"+string(e.ID)[:min(len(e.ID), 8)]
 	c.Links = append(c.Links, datapath.Link{
-		Name: e.Tap.Name, Owner: far.Owner, Kind: datapath.Tap, MAC: portMAC(e), MTU: far.MTU,
-		Tap: datapath.TapAttr{Redirect: far.Name, SingleQueue: e.Tap.SingleQueue, User: e.Tap.User},
+		Name: e.Tap.Name, Owner: peer.Owner, Kind: datapath.Tap, MAC: portMAC(e), MTU: peer.MTU,
+		Tap: datapath.TapAttr{Redirect: peer.Name, SingleQueue: e.Tap.SingleQueue, User: e.Tap.User},
 	})
 	// Router advertisements must come from a link-local address (RFC 4861, section 4.2).
 	router := datapath.Address{
@@ -23,5 +23,5 @@ func tap(c *datapath.Config, ns datapath.NS, e Endpoint, far datapath.Peer) data
 	if slices.ContainsFunc(e.IPs, netip.Addr.Is6) && !slices.Contains(c.Addresses, router) {
 		c.Addresses = append(c.Addresses, router)
 	}
-	return far
+	return peer
 }

@@ -17,21 +17,20 @@ func (v View) transitSubnet() netip.Prefix {
 }
 
 // transitAddrs returns a node's IPv4 and IPv6 transit addresses, or nil if it has none. They belong
-// to the network's namespace on that node, which uses them as the source of what it sends on behalf
-// of others.
+// to the network's namespace on that node, which uses them as the source address for SNAT.
 func (v View) transitAddrs(id overlay.NodeID) []netip.Addr {
 	n, known := v.Numbers[id]
-	four, fits := overlay.TransitAddr(v.transitSubnet(), n)
+	addr4, fits := overlay.TransitAddr(v.transitSubnet(), n)
 	if !known || !fits {
 		return nil
 	}
-	six, _ := overlay.TransitAddr(overlay.TransitSubnet6, n)
-	return []netip.Addr{four, six}
+	addr6, _ := overlay.TransitAddr(overlay.TransitSubnet6, n)
+	return []netip.Addr{addr4, addr6}
 }
 
-// transit adds the routes to the other participants' transit addresses. It uses host routes, so
+// addTransitRoutes adds the routes to the other participants' transit addresses. It uses host routes, so
 // that no more external addresses are shadowed than there are nodes.
-func transit(
+func addTransitRoutes(
 	c *datapath.Config, ns datapath.NS, owner datapath.Owner, v View,
 	vteps map[overlay.NodeID]netip.Addr,
 ) {
@@ -68,34 +67,34 @@ func transit(
 func (v View) servicePorts(s *services.Service) (ports []portMapping) {
 	weights := s.Weights()
 	for _, p := range s.Follow() {
-		o := portMapping{Publish: p, service: true, of: s.ID, policy: s.Policy}
+		m := portMapping{Publish: p, service: true, serviceID: s.ID, policy: s.Policy}
 		for i, b := range s.Backends {
 			if !b.Keeps() || p.Mode == overlay.PublishLocal && b.Node != v.Self {
 				continue
 			}
 			for _, ip := range b.IPs {
-				o.to = append(o.to, datapath.Backend{
+				m.backends = append(m.backends, datapath.Backend{
 					At:     netip.AddrPortFrom(ip, p.Target),
 					Leaves: weights[i] == 0, Weight: weights[i],
 				})
 			}
 		}
-		ports = append(ports, o)
+		ports = append(ports, m)
 	}
 	return ports
 }
 
-// remoteBackends adds routes to the remote backends of ingress ports. They go through the network's
+// routeRemoteBackends adds routes to the remote backends of ingress ports. They go through the network's
 // namespace on the backend's node, which handles the return path. It returns the SNAT sources to
 // use if the client's address is not preserved.
-func (v View) remoteBackends(
+func (v View) routeRemoteBackends(
 	c *datapath.Config, ns datapath.NS, owner datapath.Owner, n Network, local []Endpoint,
-) (out []datapath.Source) {
+) (out []datapath.SNAT) {
 	self := v.transitAddrs(v.Self)
-	own := map[netip.Addr]bool{}
+	seen := map[netip.Addr]bool{}
 	for _, e := range local {
 		for _, ip := range e.IPs {
-			own[ip] = true
+			seen[ip] = true
 		}
 	}
 	for _, s := range n.Services {
@@ -108,25 +107,25 @@ func (v View) remoteBackends(
 				continue
 			}
 			for _, ip := range b.IPs {
-				if own[ip] {
+				if seen[ip] {
 					continue
 				}
-				own[ip] = true // add it once, even if it backs several services
-				six := boolToInt(ip.Is6())
+				seen[ip] = true // add it once, even if it backs several services
+				family := boolToInt(ip.Is6())
 				route := datapath.Route{
 					NS: ns, Link: BridgeName,
-					Prefix: netip.PrefixFrom(ip, ip.BitLen()), Via: via[six], Metric: routeMetric,
+					Prefix: netip.PrefixFrom(ip, ip.BitLen()), Via: via[family], Metric: routeMetric,
 					Owner: owner,
 				}
 				if v.repliesViaIngress(b.Node) {
 					route.Link, route.Via = DeviceName, nextHop(b.Node)
 				}
 				c.Routes = append(c.Routes, route)
-				out = append(out, datapath.Source{Of: ip, As: self[six]})
+				out = append(out, datapath.SNAT{Of: ip, As: self[family]})
 			}
 		}
 	}
-	slices.SortFunc(out, func(a, b datapath.Source) int { return a.Of.Compare(b.Of) })
+	slices.SortFunc(out, func(a, b datapath.SNAT) int { return a.Of.Compare(b.Of) })
 	return out
 }
 

@@ -16,8 +16,8 @@ const (
 	TunnelsName  = "heddle-wg" // the namespace of the WireGuard devices
 	TunnelsOwner = datapath.Owner("wireguard")
 
-	innerPort   = 5380 // UDP port of VXLAN inside WireGuard
-	tunnelRoute = 1024 // metric
+	innerPort         = 5380 // UDP port of VXLAN inside WireGuard
+	tunnelRouteMetric = 1024 // metric
 )
 
 // deviceNames differ from the names of the interfaces that attach the host as a workload.
@@ -51,11 +51,11 @@ func (v View) vtep(n Network, id overlay.NodeID) netip.Addr {
 	return overlay.InnerAddr(r.Cluster, id)
 }
 
-// tunnels adds the WireGuard devices, with the other participants of the local encrypted networks
+// addTunnels adds the WireGuard devices, with the other participants of the local encrypted networks
 // as peers. Their namespace has no other interface, so nothing can leave it unencrypted.
-func tunnels(c *datapath.Config, v View, encrypted []Network) {
-	space := datapath.Namespace{Name: TunnelsName, Owner: TunnelsOwner}
-	ns, self := space.NS(), v.Nodes[v.Self]
+func addTunnels(c *datapath.Config, v View, encrypted []Network) {
+	namespace := datapath.Namespace{Name: TunnelsName, Owner: TunnelsOwner}
+	ns, self := namespace.NS(), v.Nodes[v.Self]
 	filter := datapath.Filter{NS: ns, Owner: TunnelsOwner, Port: innerPort, MinVNI: overlay.MinVNI}
 	peers := map[overlay.NodeID]bool{}
 	for _, n := range encrypted {
@@ -67,7 +67,7 @@ func tunnels(c *datapath.Config, v View, encrypted []Network) {
 			}
 		}
 	}
-	c.Namespaces = append(c.Namespaces, space)
+	c.Namespaces = append(c.Namespaces, namespace)
 	c.Filters = append(c.Filters, filter)
 	for i, name := range deviceNames {
 		c.Links = append(c.Links, datapath.Link{
@@ -83,27 +83,27 @@ func tunnels(c *datapath.Config, v View, encrypted []Network) {
 			v.Self), 128), Owner: TunnelsOwner,
 	})
 	for _, id := range slices.Sorted(maps.Keys(peers)) {
-		v.peer(c, ns, id)
+		v.addWGPeer(c, ns, id)
 	}
 }
 
-// peer adds a node as a peer of both devices, with a route over one of them. Only one of two nodes
+// addWGPeer adds a node as a peer of both devices, with a route over one of them. Only one of two nodes
 // initiates the handshake for a switch: if both did, WireGuard might drop both handshakes, and
 // wireguard-go might report a session to one side.
-func (v View) peer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
-	r, seen := v.Nodes[id], v.Tunnels.Seen[id]
+func (v View) addWGPeer(c *datapath.Config, ns datapath.NS, id overlay.NodeID) {
+	r, session := v.Nodes[id], v.Tunnels.Seen[id]
 	inner := overlay.InnerAddr(r.Cluster, id)
-	by, wanted := tunnel.Choose(v.Tunnels.Says, *r.WireGuard, seen)
+	device, target := tunnel.Choose(v.Tunnels.Says, *r.WireGuard, session)
 	for i, t := range r.WireGuard.Tunnels {
 		c.WGPeers = append(c.WGPeers, datapath.WGPeer{
 			NS: ns, Link: deviceNames[i], Key: datapath.PublicKey(t.Key), Owner: TunnelsOwner,
 			Endpoint: netip.AddrPortFrom(r.DataPath(), t.Port), Address: inner,
-			Keepalive: i == wanted && by != wanted && v.Self < id,
+			Keepalive: i == target && device != target && v.Self < id,
 		})
 	}
 	c.Routes = append(c.Routes, datapath.Route{
-		NS: ns, Link: deviceNames[by],
-		Prefix: netip.PrefixFrom(inner, 128), Metric: tunnelRoute, Owner: TunnelsOwner,
+		NS: ns, Link: deviceNames[device],
+		Prefix: netip.PrefixFrom(inner, 128), Metric: tunnelRouteMetric, Owner: TunnelsOwner,
 	})
 }
 

@@ -28,7 +28,7 @@ func encryptedView() View {
 	return v
 }
 
-func TestBuildEncryptedGolden(t *testing.T) { golden(t, "encrypted.txt", encryptedView()) }
+func TestBuildEncryptedGolden(t *testing.T) { checkGolden(t, "encrypted.txt", encryptedView()) }
 
 func TestEncrypted(t *testing.T) {
 	c := Build(encryptedView())
@@ -38,7 +38,7 @@ func TestEncrypted(t *testing.T) {
 		}
 	}
 	if len(c.Filters) != 2 || len(c.Filters[0].Allowed) != 0 || len(c.Filters[1].Allowed) != 2 {
-		t.Errorf("filters %+v", c.Filters)
+		t.Errorf("filters = %+v, want an empty one for the host and one with two VTEPs for the tunnels", c.Filters)
 	}
 	for _, tt := range []struct {
 		name   string
@@ -68,7 +68,7 @@ func TestEncrypted(t *testing.T) {
 		}},
 		{"a leaving device keeps its traffic until the other has a session", func(v *View) {
 			v.Nodes[nodeB].WireGuard.Tunnels[0].Leaving = true
-			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Made: made(v, 0)}}
+			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Made: sessionKeys(v, 0)}}
 		}, func(c datapath.Config) bool {
 			return routedVia(c, nodeB) == "heddle-wg0" && keepaliveOn(c, nodeB) == "heddle-wg1"
 		}},
@@ -81,7 +81,7 @@ func TestEncrypted(t *testing.T) {
 		}},
 		{"traffic then uses the other device", func(v *View) {
 			v.Nodes[nodeB].WireGuard.Tunnels[0].Leaving = true
-			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Made: made(v, 0, 1)}}
+			v.Tunnels.Seen = map[overlay.NodeID]tunnel.Session{nodeB: {Routed: true, Made: sessionKeys(v, 0, 1)}}
 		}, func(c datapath.Config) bool {
 			return routedVia(c, nodeB) == "heddle-wg1" && keepaliveOn(c, nodeB) == ""
 		}},
@@ -90,14 +90,14 @@ func TestEncrypted(t *testing.T) {
 			v := encryptedView()
 			tt.change(&v)
 			if c := Build(v); !tt.check(c) {
-				t.Errorf("got\n%s", text(c))
+				t.Errorf("got\n%s", formatConfig(c))
 			}
 		})
 	}
 }
 
-// made returns sessions with node B that use the current keys.
-func made(v *View, devices ...int) (m [2]tunnel.Pair) {
+// sessionKeys returns sessions with node B that use the current keys.
+func sessionKeys(v *View, devices ...int) (m [2]tunnel.Pair) {
 	for _, i := range devices {
 		m[i] = tunnel.Between(v.Tunnels.Says, *v.Nodes[nodeB].WireGuard, i)
 	}

@@ -34,7 +34,7 @@ func hostEgress(v View, uplinks []datapath.Egress) datapath.Egress {
 		sources[i], subnets[i] = u.Sources, u.Subnets
 	}
 	e := Egress()
-	e.Inside = hostLinks(v)
+	e.HostLinks = hostLinks(v)
 	e.Sources, e.Subnets = datapath.ConcatLists(sources...), datapath.ConcatLists(subnets...)
 	return e
 }
@@ -56,21 +56,21 @@ func UplinkHostName(id overlay.NetworkID) string {
 	return UplinkPrefix + string(id)[:min(len(id), 10)]
 }
 
-// uplink adds a network's egress: a veth pair to the host, and the default route over it.
-func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
-	owner, far := datapath.Owner(n.ID), UplinkHostName(n.ID)
-	near, host := macFromID(string(n.ID)), macFromID(string(n.ID))
-	host[0] = 0xfa
+// addUplink adds a network's egress: a veth pair to the host, and the default route over it.
+func addUplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
+	owner, hostName := datapath.Owner(n.ID), UplinkHostName(n.ID)
+	near, hostMAC := macFromID(string(n.ID)), macFromID(string(n.ID))
+	hostMAC[0] = 0xfa
 	c.Links = append(c.Links, datapath.Link{
 		NS: ns, Name: UplinkName, Owner: owner, Kind: datapath.Veth, MAC: near, MTU: mtu,
-		Peer: datapath.Peer{Name: far, MAC: host, MTU: mtu, Owner: owner},
+		Peer: datapath.Peer{Name: hostName, MAC: hostMAC, MTU: mtu, Owner: owner},
 	})
 	index := n.uplink
 	for _, pool := range []netip.Prefix{uplinkPool4, uplinkPool6} {
 		bits := pool.Addr().BitLen() - 1
-		first := nth(pool, 2*index)
+		first := nthAddr(pool, 2*index)
 		c.Addresses = append(c.Addresses,
-			datapath.Address{Link: far, Prefix: netip.PrefixFrom(first, bits), Owner: owner},
+			datapath.Address{Link: hostName, Prefix: netip.PrefixFrom(first, bits), Owner: owner},
 			datapath.Address{
 				NS: ns, Link: UplinkName, Prefix: netip.PrefixFrom(first.Next(), bits),
 				Owner: owner,
@@ -78,13 +78,13 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 		// Use static entries, because IPv6 has no usable source address for neighbor discovery in
 		// the first seconds.
 		c.Neighbors = append(c.Neighbors,
-			datapath.Neighbor{Link: far, IP: first.Next(), MAC: near, Owner: owner},
-			datapath.Neighbor{NS: ns, Link: UplinkName, IP: first, MAC: host, Owner: owner})
+			datapath.Neighbor{Link: hostName, IP: first.Next(), MAC: near, Owner: owner},
+			datapath.Neighbor{NS: ns, Link: UplinkName, IP: first, MAC: hostMAC, Owner: owner})
 		c.Routes = append(c.Routes, datapath.Route{
 			NS: ns, Link: UplinkName,
 			Prefix: defaultPrefix(pool.Addr()), Via: first, Metric: routeMetric, Owner: owner,
 		}, datapath.Route{
-			Link: far, Prefix: netip.PrefixFrom(first.Next(), first.BitLen()), Pinned: true,
+			Link: hostName, Prefix: netip.PrefixFrom(first.Next(), first.BitLen()), Pinned: true,
 			Metric: routeMetric, Owner: owner,
 		})
 	}
@@ -92,7 +92,7 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 	// own metric.
 	c.Routes = append(c.Routes,
 		datapath.Route{
-			Link: far, Prefix: netip.PrefixFrom(netip.IPv6Loopback(), 128),
+			Link: hostName, Prefix: netip.PrefixFrom(netip.IPv6Loopback(), 128),
 			Metric: routeMetric + index, Owner: owner,
 		})
 	// Keep traffic for the network's subnets inside it, even if the bridge loses its address.
@@ -104,8 +104,8 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 	}
 	out := Egress()
 	for i, near := range uplinkInner(n) {
-		if as := n.Source(i == 0); as.IsValid() {
-			out.Sources = out.Sources.With(datapath.UplinkSource{Near: near, Source: as})
+		if source := n.Source(i == 0); source.IsValid() {
+			out.Sources = out.Sources.With(datapath.UplinkSource{Inner: near, Source: source})
 		}
 	}
 	for _, s := range n.Subnets {
@@ -114,9 +114,9 @@ func uplink(c *datapath.Config, ns datapath.NS, mtu int, n Network, v View) {
 	c.Egress = out
 }
 
-// defaultRoutes adds an endpoint's default routes through its network's gateway.
-func defaultRoutes(c *datapath.Config, n Network, e Endpoint) {
-	if n.Internal || e.Host || e.Handed != "" || e.Namespace.IsVM() {
+// addDefaultRoutes adds an endpoint's default routes through its network's gateway.
+func addDefaultRoutes(c *datapath.Config, n Network, e Endpoint) {
+	if n.Internal || e.Host || e.HandoverName != "" || e.Namespace.IsVM() {
 		return
 	}
 	for _, ip := range e.IPs {
@@ -139,8 +139,8 @@ func defaultPrefix(a netip.Addr) netip.Prefix {
 	return netip.PrefixFrom(netip.IPv6Unspecified(), 0)
 }
 
-// rankEndpoints groups the endpoints in v.Local by namespace, and sets their rank and exits. The
-// groups are sorted by namespace, and each group by rank.
+// rankEndpoints groups the endpoints in v.Local by namespace, and sets their rank and isDefault.
+// The groups are sorted by namespace, and each group by rank.
 func rankEndpoints(v View) (workloads [][]*Endpoint) {
 	all := make([]*Endpoint, len(v.Local))
 	for i := range v.Local {
@@ -165,14 +165,14 @@ func rankEndpoints(v View) (workloads [][]*Endpoint) {
 // rankWorkload orders the endpoints of one namespace by priority, then by network name. The first
 // provides the effective default route.
 func rankWorkload(v View, eps []*Endpoint) {
-	place := func(e *Endpoint) overlay.RouteRank {
+	rankOf := func(e *Endpoint) overlay.RouteRank {
 		return overlay.RouteRank{
 			Priority: e.Priority, Network: v.Networks[e.Network].Name, Endpoint: e.ID,
 		}
 	}
-	slices.SortFunc(eps, func(a, b *Endpoint) int { return place(a).Compare(place(b)) })
+	slices.SortFunc(eps, func(a, b *Endpoint) int { return rankOf(a).Compare(rankOf(b)) })
 	for i, e := range eps {
-		e.rank, e.exits = i, [2]bool{}
+		e.rank, e.isDefault = i, [2]bool{}
 		if slices.ContainsFunc(eps, func(o *Endpoint) bool {
 			return o.Priority > e.Priority && v.Networks[o.Network].HasPluginDriver()
 		}) {
@@ -187,7 +187,7 @@ func rankWorkload(v View, eps []*Endpoint) {
 		}
 		for _, ip := range e.IPs {
 			if family := boolToInt(ip.Is6()); !taken[family] {
-				taken[family], e.exits[family] = true, true
+				taken[family], e.isDefault[family] = true, true
 			}
 		}
 	}

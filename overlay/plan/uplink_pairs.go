@@ -33,7 +33,7 @@ var reservedRanges = []netip.Prefix{
 // displacing another network.
 func uplinkPairs(networks map[overlay.NetworkID]Network) map[overlay.NetworkID]int {
 	pairs, taken := map[overlay.NetworkID]int{}, map[int]bool{}
-	place := func(id overlay.NetworkID, from int, free func(int) bool) {
+	assign := func(id overlay.NetworkID, from int, free func(int) bool) {
 		for range maxUplinks {
 			if free(from) {
 				break
@@ -55,11 +55,11 @@ func uplinkPairs(networks map[overlay.NetworkID]Network) map[overlay.NetworkID]i
 		return cmp.Or(cmp.Compare(a.VNI, b.VNI), cmp.Compare(a.ID, b.ID))
 	})
 	for _, n := range all {
-		place(n.ID, n.pair, func(i int) bool { return !taken[i] })
+		assign(n.ID, n.pair, func(i int) bool { return !taken[i] })
 	}
 	for _, n := range all {
 		if i := pairs[n.ID]; isReserved(i) {
-			place(n.ID, (i+maxUplinks/2)%maxUplinks, func(i int) bool {
+			assign(n.ID, (i+maxUplinks/2)%maxUplinks, func(i int) bool {
 				return !taken[i] && !isReserved(i)
 			})
 		}
@@ -68,7 +68,7 @@ func uplinkPairs(networks map[overlay.NetworkID]Network) map[overlay.NetworkID]i
 }
 
 func isReserved(pair int) bool {
-	first := nth(uplinkPool4, 2*pair)
+	first := nthAddr(uplinkPool4, 2*pair)
 	return slices.ContainsFunc(reservedRanges, func(p netip.Prefix) bool { return p.Contains(first) })
 }
 
@@ -82,15 +82,15 @@ func uplinkStart(n Network) int {
 }
 
 // uplinkInner returns the addresses of the uplink's end in the network's namespace.
-func uplinkInner(n Network) (near [2]netip.Addr) {
+func uplinkInner(n Network) (addrs [2]netip.Addr) {
 	for i, pool := range []netip.Prefix{uplinkPool4, uplinkPool6} {
-		near[i] = nth(pool, 2*n.uplink+1)
+		addrs[i] = nthAddr(pool, 2*n.uplink+1)
 	}
-	return near
+	return addrs
 }
 
-// nth returns the nth address of a pool.
-func nth(pool netip.Prefix, n int) netip.Addr {
+// nthAddr returns the nth address of a pool.
+func nthAddr(pool netip.Prefix, n int) netip.Addr {
 	b := pool.Addr().As16()
 	binary.BigEndian.PutUint32(b[12:], binary.BigEndian.Uint32(b[12:])+uint32(n))
 	a := netip.AddrFrom16(b)

@@ -37,7 +37,7 @@ func uplinkAddrs(vnis ...uint32) map[uint32][]netip.Addr {
 func TestUplinksAvoidReservedAddresses(t *testing.T) {
 	for i := range uint32(maxUplinks) {
 		v := map[overlay.NetworkID]Network{blue: {Network: overlay.Network{ID: blue, VNI: overlay.MinVNI + i}}}
-		first := nth(uplinkPool4, 2*uplinkPairs(v)[blue])
+		first := nthAddr(uplinkPool4, 2*uplinkPairs(v)[blue])
 		for _, a := range []netip.Addr{first, first.Next()} {
 			for _, p := range []string{"169.254.0.0/24", "169.254.169.0/24", "169.254.170.0/24", "169.254.255.0/24"} {
 				if netip.MustParsePrefix(p).Contains(a) || !uplinkPool4.Contains(a) {

@@ -45,6 +45,6 @@ func TestEgressListsSubnets(t *testing.T) {
 	all := strings.Split(Build(v).Egress.Subnets.String(), ",")
 	slices.Sort(all)
 	if want := []string{"10.20.0.0/24", "192.168.1.0/24", "fd00:20::/64"}; !slices.Equal(all, want) {
-		t.Errorf("%q, want %q", all, want)
+		t.Errorf("egress subnets = %q, want %q", all, want)
 	}
 }

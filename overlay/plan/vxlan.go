@@ -23,11 +23,11 @@ var GatewayMAC = datapath.MAC{0x02, 0x68, 0x65, 0x64, 0x00, 0x01}
 // PortName returns the name of an endpoint's bridge port.
 func PortName(id overlay.EndpointID) string { return "ep-" + string(id)[:min(len(id), 12)] }
 
-// vxlan adds an overlay network: everything in a bridge network, a VXLAN device, and FDB and
+// addOverlay adds an overlay network: everything in a bridge network, a VXLAN device, and FDB and
 // neighbor entries for each remote endpoint.
-func vxlan(c *datapath.Config, v View, n Network, local []Endpoint) {
+func addOverlay(c *datapath.Config, v View, n Network, local []Endpoint) {
 	owner := datapath.Owner(n.ID)
-	ns, mtu := bridge(c, v, n, local)
+	ns, mtu := addBridge(c, v, n, local)
 	device := datapath.VXLANAttr{VNI: n.VNI, Port: v.DataPathPort, Local: v.underlay()}
 	if n.Encrypted {
 		device.Port, device.Local, device.Underlay = innerPort, overlay.InnerAddr(
@@ -69,7 +69,7 @@ func addRemoteEndpoints(
 		}
 	}
 	if !n.Internal {
-		transit(c, ns, owner, v, vteps)
+		addTransitRoutes(c, ns, owner, v, vteps)
 	}
 	claims := n.Remote
 	c.FDB, c.Neighbors = slices.Grow(c.FDB, len(claims)), slices.Grow(c.Neighbors, 2*len(claims))

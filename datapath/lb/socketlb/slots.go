@@ -52,11 +52,11 @@ func (s slots) add(network [8]byte, v *datapath.VIP) {
 	for _, a := range v.Addresses() {
 		s[key{Bits: keyBits, Network: network, Addr: a.As16()}] = slot{}
 	}
-	for _, f := range v.Fronts() {
+	for _, f := range v.Frontends() {
 		if f.Proto != "tcp" {
 			continue
 		}
-		p, _ := v.At(f)
+		p, _ := v.PortFor(f)
 		backends := p.BackendsFor(f)
 		k := key{Bits: keyBits, Network: network, Addr: f.Addr.As16(), Port: port(f.Port)}
 		s[k] = slot{}
@@ -108,7 +108,7 @@ func address(a [16]byte, p uint32) netip.AddrPort {
 }
 
 // frontOf decodes a value of the peers map.
-func frontOf(value []byte) datapath.Front {
+func frontOf(value []byte) datapath.Frontend {
 	a := address([16]byte(value), binary.NativeEndian.Uint32(value[16:]))
-	return datapath.Front{Addr: a.Addr(), Proto: "tcp", Port: a.Port()}
+	return datapath.Frontend{Addr: a.Addr(), Proto: "tcp", Port: a.Port()}
 }

@@ -96,7 +96,7 @@ func (s *Sockets) set(all []datapath.Balancer) (absent []datapath.NS, err error)
 			continue
 		}
 		in, n := space{}, 0
-		for _, of := range b.Served {
+		for _, of := range b.Networks {
 			if len(of.VIPs) == 0 {
 				continue
 			}
@@ -160,9 +160,9 @@ func (s *Sockets) write(
 	maps.Copy(networks, s.served)
 	for n := range networks {
 		for _, c := range datapath.ChangedVIPs(s.served[n], served[n]) {
-			was.add(n, c.Was)
-			now.add(n, c.Now)
-			ends[n] = ends[n] || s.served == nil || c.Ends("tcp")
+			was.add(n, c.Old)
+			now.add(n, c.New)
+			ends[n] = ends[n] || s.served == nil || c.EndsFlows("tcp")
 		}
 	}
 	if err := write(s.tables.slots, was, now); err != nil {

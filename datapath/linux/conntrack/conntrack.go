@@ -15,11 +15,11 @@ import (
 
 // Flow is a tracked TCP, UDP or SCTP connection.
 type Flow struct {
-	Front   datapath.Front // original destination
-	Backend netip.AddrPort // reply source: the destination after DNAT
-	From    netip.AddrPort // original source
-	Answers netip.AddrPort // reply destination: the source after SNAT
-	orig    []byte         // encoded CTA_TUPLE_ORIG
+	Front   datapath.Frontend // original destination
+	Backend netip.AddrPort    // reply source: the destination after DNAT
+	From    netip.AddrPort    // original source
+	Answers netip.AddrPort    // reply destination: the source after SNAT
+	orig    []byte            // encoded CTA_TUPLE_ORIG
 	id      []byte
 }
 
@@ -91,7 +91,7 @@ func parseFlow(b []byte) (f Flow, ok bool) {
 	f.From = from
 	f.Backend, f.Answers, _ = parseTuple(netlink.Attribute(b[netlink.NetfilterSize:],
 		nl.CTA_TUPLE_REPLY))
-	f.Front = datapath.Front{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
+	f.Front = datapath.Frontend{Addr: to.Addr(), Proto: Protocols[proto], Port: to.Port()}
 	return f, f.Front.Proto != "" && to.IsValid() && f.Backend.IsValid()
 }
 

@@ -18,7 +18,7 @@ const (
 	ctStatusConfirmed = 1 << 3 // IPS_CONFIRMED, which the first packet of a flow lacks
 )
 
-// allowFrom adds the chains that enforce source allowlists on the host's published ports. They check
+// addAllowlists adds the chains that enforce source allowlists on the host's published ports. They check
 // every forwarded packet, including those of established connections, but not packets from the
 // host's own processes. As nft would print them, for one port and family:
 //
@@ -31,30 +31,30 @@ const (
 //		ct status != dnat accept
 //		ip daddr 169.254.128.1 meta l4proto tcp th dport 8080 goto from4-SERVICE
 //	}
-func (w *portForwardWriter) allowFrom(ports []datapath.PortForward) {
+func (w *portForwardWriter) addAllowlists(ports []datapath.PortForward) {
 	accept := verdict(expr.VerdictAccept)
 	forward := filterChain("forward", nftables.ChainHookForward, forwardPriority,
-		slices.Concat(direction(expr.CtDirReply), accept), slices.Concat(unpublished, accept))
-	made := map[string]bool{}
+		slices.Concat(directionIs(expr.CtDirReply), accept), slices.Concat(isNotDNAT, accept))
+	added := map[string]bool{}
 	for _, p := range ports {
 		if len(p.Allow.From) == 0 {
 			continue
 		}
 		to := p.To[0].At
 		f := familyOf(to.Addr())
-		name := "from" + f.number + "-" + p.Allow.Service
-		if !made[name] {
-			made[name] = true
+		name := "from" + f.suffix + "-" + p.Allow.Service
+		if !added[name] {
+			added[name] = true
 			rules := w.allowlistRules(f, p.Allow)
 			w.t.chains = append(w.t.chains, chain{name: name, rules: rules})
 		}
-		forward.rules = append(forward.rules, slices.Concat(proto(f.proto),
-			is(atNetwork, f.at, to.Addr().AsSlice()), carries(protoNumber(p.Proto)), []expr.Any{
-				portTo(1), among(to.Port(), p.Count),
+		forward.rules = append(forward.rules, slices.Concat(familyIs(f.proto),
+			payloadIs(atNetwork, f.dstOffset, to.Addr().AsSlice()), protocolIs(protoNumber(p.Proto)), []expr.Any{
+				loadDestPort(1), portInRange(to.Port(), p.Count),
 				&expr.Verdict{Kind: expr.VerdictGoto, Chain: name},
 			}))
 	}
-	if len(made) > 0 {
+	if len(added) > 0 {
 		w.t.chains = append(w.t.chains, forward)
 	}
 }
@@ -64,12 +64,12 @@ func (w *portForwardWriter) allowlistRules(f inetFamily, a datapath.AllowFrom) [
 		w.t.counters = append(w.t.counters, name)
 		return &expr.Objref{Type: unix.NFT_OBJECT_COUNTER, Name: name}
 	}
-	others := w.t.comesFrom(f, a.From) // nil, which matches everything, if no prefix is of this family
-	if others != nil {
-		others[len(others)-1].(*expr.Lookup).Invert = true
+	notAllowed := w.t.sourceInSet(f, a.From) // nil, which matches everything, if no prefix is of this family
+	if notAllowed != nil {
+		notAllowed[len(notAllowed)-1].(*expr.Lookup).Invert = true
 	}
 	return [][]expr.Any{
-		append(others, count(deniedCounter+a.Service), &expr.Verdict{Kind: expr.VerdictDrop}),
+		append(notAllowed, count(deniedCounter+a.Service), &expr.Verdict{Kind: expr.VerdictDrop}),
 		append(ctBits(expr.CtKeySTATUS, ctStatusConfirmed, expr.CmpOpEq),
 			count(allowedCounter+a.Service)),
 	}
@@ -83,7 +83,7 @@ func (t table) counterValues(c *nftables.Conn) (map[string]uint64, error) {
 	}
 	packets := map[string]uint64{}
 	for _, o := range all {
-		if o, is := o.(*nftables.CounterObj); is {
+		if o, ok := o.(*nftables.CounterObj); ok {
 			packets[o.Name] = o.Packets
 		}
 	}
@@ -96,7 +96,7 @@ func (t *Tables) AllowCounts() (map[string]datapath.AllowCounts, error) {
 	return all, t.In(nil, func(c *nftables.Conn) error {
 		packets, err := table{name: servicesTable}.counterValues(c)
 		for name, n := range packets {
-			if service, is := strings.CutPrefix(name, allowedCounter); is {
+			if service, ok := strings.CutPrefix(name, allowedCounter); ok {
 				denied := packets[deniedCounter+service]
 				all[service] = datapath.AllowCounts{Allowed: n, Denied: denied}
 			}

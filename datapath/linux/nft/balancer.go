@@ -26,7 +26,7 @@ type Balancer struct {
 
 // OpenBalancer opens the balancer of a namespace.
 func (t *Tables) OpenBalancer(ns datapath.NS) (*Balancer, error) {
-	f, err := t.places.Open(ns)
+	f, err := t.namespaces.Open(ns)
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +70,7 @@ func (b *Balancer) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
 		if err != nil {
 			return s, fmt.Errorf("failed to read the service rules in %s: %w", b.ns, err)
 		}
-		if now, err := b.c.generation(); err != nil || now != s.Generation {
+		if current, err := b.c.generation(); err != nil || current != s.Generation {
 			continue
 		}
 		if t.foreign() {
@@ -90,7 +90,7 @@ func (b *Balancer) Read(want []*datapath.VIP) (datapath.BalancerState, error) {
 func (b *Balancer) Write(
 	generation uint32, recreate bool, changes []datapath.VIPChange,
 ) (uint32, error) {
-	w := newFrontWriter()
+	w := newChangeWriter()
 	for _, c := range changes {
 		w.change(c)
 	}
@@ -120,7 +120,7 @@ func (b *Balancer) Write(
 		return 0, fmt.Errorf("failed to write the service rules in %s: %w", b.ns,
 			datapath.ErrOtherGeneration)
 	} else if err != nil {
-		return 0, explainNFT(fmt.Errorf("failed to write the service rules in %s: %w", b.ns, err))
+		return 0, explainUnsupported(fmt.Errorf("failed to write the service rules in %s: %w", b.ns, err))
 	}
 	return nextGeneration(generation), nil
 }
@@ -143,35 +143,35 @@ func withLowPriority(call func() error) error {
 
 // create returns the messages that create the table, replacing an existing one.
 func (b *Balancer) create() (all []*netlink.Message, err error) {
-	there, err := b.tableExists()
+	exists, err := b.tableExists()
 	if err != nil {
 		return nil, err
 	}
 	shared, err := sharedMessages()
-	if there {
-		all = append(all, inet(unix.NFT_MSG_DELTABLE, 0))
+	if exists {
+		all = append(all, balancerMessage(unix.NFT_MSG_DELTABLE, 0))
 	}
 	return append(all, shared...), err
 }
 
 // Remove deletes the table if it exists.
 func (b *Balancer) Remove() error {
-	there, err := b.tableExists()
-	if err != nil || !there {
+	exists, err := b.tableExists()
+	if err != nil || !exists {
 		return err
 	}
 	if _, err := b.Read(nil); err != nil { // fails if the table is not heddle's
 		return err
 	}
-	return ignoreNotFound(b.c.transact(inet(unix.NFT_MSG_DELTABLE, 0)))
+	return ignoreNotFound(b.c.transact(balancerMessage(unix.NFT_MSG_DELTABLE, 0)))
 }
 
 func (b *Balancer) tableExists() (bool, error) {
-	err := b.c.Get(inet(unix.NFT_MSG_GETTABLE, 0), func([]byte) {})
+	err := b.c.Get(balancerMessage(unix.NFT_MSG_GETTABLE, 0), func([]byte) {})
 	if errors.Is(err, unix.ENOENT) {
 		return false, nil
 	}
-	return err == nil, explainNFT(err)
+	return err == nil, explainUnsupported(err)
 }
 
 // nextGeneration returns the generation after the given one. The kernel skips 0.
@@ -185,20 +185,20 @@ func nextGeneration(generation uint32) uint32 {
 // Flush deletes the conntrack entries of flows to the given VIPs whose backends are neither active
 // nor draining. The next UDP packet then starts a new flow, and the next TCP segment reaches a
 // backend that resets the connection.
-func (b *Balancer) Flush(now []*datapath.VIP, gone []netip.Addr) error {
-	at, without := map[netip.Addr]*datapath.VIP{}, map[netip.Addr]bool{}
-	for _, v := range now {
+func (b *Balancer) Flush(current []*datapath.VIP, gone []netip.Addr) error {
+	byAddr, removed := map[netip.Addr]*datapath.VIP{}, map[netip.Addr]bool{}
+	for _, v := range current {
 		for _, a := range v.Addrs {
-			at[a] = v
+			byAddr[a] = v
 		}
 	}
 	for _, a := range gone {
-		without[a] = at[a] == nil
+		removed[a] = byAddr[a] == nil
 	}
 	return conntrack.Delete(b.c.Conn, b.ns, func(f conntrack.Flow) bool {
-		if at[f.Front.Addr] == nil && !without[f.Front.Addr] {
+		if byAddr[f.Front.Addr] == nil && !removed[f.Front.Addr] {
 			return false
 		}
-		return !at[f.Front.Addr].Keeps(f.Front, f.Backend)
+		return !byAddr[f.Front.Addr].Keeps(f.Front, f.Backend)
 	})
 }

@@ -15,98 +15,100 @@ import (
 // attribute.
 const maxElementsPerMessage = 500
 
-// frontWriter collects the changes to a balancer's sets.
-type frontWriter struct {
+// changeWriter collects the changes to a balancer's sets.
+type changeWriter struct {
 	deleted, added map[string][]setElement // by set
-	spreads        map[string]spreadSpec   // the chains that new elements refer to
+	pickChains     map[string]pickSpec     // the chains that new elements refer to
 }
 
-// spreadSpec describes a chain that picks one of a number of backends.
-type spreadSpec struct {
+// pickSpec describes a chain that picks one of a number of backends.
+type pickSpec struct {
 	family   inetFamily
 	backends int
 }
 
-func newFrontWriter() *frontWriter {
-	return &frontWriter{
-		map[string][]setElement{}, map[string][]setElement{}, map[string]spreadSpec{},
+func newChangeWriter() *changeWriter {
+	return &changeWriter{
+		map[string][]setElement{}, map[string][]setElement{}, map[string]pickSpec{},
 	}
 }
 
 // change collects the changes to one VIP.
-func (w *frontWriter) change(c datapath.VIPChange) {
-	fronts := c.Now.Fronts()
-	for _, f := range c.Was.Fronts() {
-		if _, stays := c.Now.At(f); !stays {
-			fronts = append(fronts, f)
+func (w *changeWriter) change(c datapath.VIPChange) {
+	frontends := c.New.Frontends()
+	for _, f := range c.Old.Frontends() {
+		if _, stays := c.New.PortFor(f); !stays {
+			frontends = append(frontends, f)
 		}
 	}
-	for _, f := range fronts {
-		was, before := c.Was.At(f)
-		now, after := c.Now.At(f)
-		w.changeFront(f, before, was.BackendsFor(f), after, now.BackendsFor(f))
+	for _, f := range frontends {
+		prev, before := c.Old.PortFor(f)
+		next, after := c.New.PortFor(f)
+		w.changeFrontend(f, before, prev.BackendsFor(f), after, next.BackendsFor(f))
 	}
-	for _, a := range c.Was.Addresses() {
-		if !c.Now.Has(a) {
-			put(w.deleted, familyOf(a).vips, setElement{key: a.AsSlice()})
+	for _, a := range c.Old.Addresses() {
+		if !c.New.Has(a) {
+			appendElement(w.deleted, familyOf(a).vips, setElement{key: a.AsSlice()})
 		}
 	}
-	for _, a := range c.Now.Addresses() {
-		if !c.Was.Has(a) {
-			put(w.added, familyOf(a).vips, setElement{key: a.AsSlice()})
+	for _, a := range c.New.Addresses() {
+		if !c.Old.Has(a) {
+			appendElement(w.added, familyOf(a).vips, setElement{key: a.AsSlice()})
 		}
 	}
 }
 
-func put(to map[string][]setElement, set string, e setElement) { to[set] = append(to[set], e) }
+func appendElement(to map[string][]setElement, set string, e setElement) {
+	to[set] = append(to[set], e)
+}
 
-// changeFront collects the changes to one front. before and after say whether it exists in the old
-// and the new state.
-func (w *frontWriter) changeFront(
-	f datapath.Front, before bool, was []netip.AddrPort, after bool, now []netip.AddrPort,
+// changeFrontend collects the changes to one frontend. before and after say whether it exists in the
+// old and the new state.
+func (w *changeWriter) changeFrontend(
+	f datapath.Frontend, before bool, prev []netip.AddrPort, after bool, next []netip.AddrPort,
 ) {
-	in := familyOf(f.Addr)
-	for i := range max(len(was), len(now)) {
-		if i < len(was) && i < len(now) && was[i] == now[i] {
+	family := familyOf(f.Addr)
+	for i := range max(len(prev), len(next)) {
+		if i < len(prev) && i < len(next) && prev[i] == next[i] {
 			continue
 		}
-		if i < len(was) {
-			put(w.deleted, in.backends, setElement{key: slotKey(f, i)})
+		if i < len(prev) {
+			appendElement(w.deleted, family.backends, setElement{key: slotKey(f, i)})
 		}
-		if i < len(now) {
-			put(w.added, in.backends, setElement{key: slotKey(f, i), data: target(now[i])})
+		if i < len(next) {
+			appendElement(w.added, family.backends, setElement{key: slotKey(f, i), data: encodeBackend(next[i])})
 		}
 	}
-	if before && after && len(was) == len(now) {
+	if before && after && len(prev) == len(next) {
 		return
 	}
 	if before {
-		put(w.deleted, in.ports, setElement{key: frontKey(f)})
+		appendElement(w.deleted, family.ports, setElement{key: frontendKey(f)})
 	}
 	if after {
-		chain := backendChain(in, len(now))
-		put(w.added, in.ports, setElement{key: frontKey(f), chain: chain})
-		if len(now) > 0 {
-			w.spreads[chain] = spreadSpec{in, len(now)}
+		chain := backendChain(family, len(next))
+		appendElement(w.added, family.ports, setElement{key: frontendKey(f), chain: chain})
+		if len(next) > 0 {
+			w.pickChains[chain] = pickSpec{family, len(next)}
 		}
 	}
 }
 
 // messages returns the messages of the transaction, omitting chains that already exist. Deletions
-// come first, because most of them make way for an element with the same key.
-func (w *frontWriter) messages(
-	there func(chain string) (bool, error),
+// come first, because most of them are replaced by an element with the same key.
+func (w *changeWriter) messages(
+	exists func(chain string) (bool, error),
 ) (all []*netlink.Message, err error) {
-	for name, s := range w.spreads {
-		is, err := there(name)
+	for name, s := range w.pickChains {
+		found, err := exists(name)
 		if err != nil {
 			return nil, err
 		}
-		if is {
+		if found {
 			continue
 		}
 		all = append(all, newChain(name))
-		for _, r := range spreadRules(s.family, s.backends) {
+		for _, r := range pickRules(s.family, s.backends) {
 			rule, err := newRule(name, r.exprs, r.comment)
 			if err != nil {
 				return nil, err
@@ -121,9 +123,9 @@ func (w *frontWriter) messages(
 
 // hasChain reports whether the balancer's table has a chain.
 func (b *Balancer) hasChain(name string) (bool, error) {
-	err := b.c.Get(inet(unix.NFT_MSG_GETCHAIN, 0).Str(unix.NFTA_CHAIN_NAME, name), func([]byte) {})
+	err := b.c.Get(balancerMessage(unix.NFT_MSG_GETCHAIN, 0).Str(unix.NFTA_CHAIN_NAME, name), func([]byte) {})
 	if errors.Is(err, unix.ENOENT) {
 		return false, nil
 	}
-	return err == nil, explainNFT(err)
+	return err == nil, explainUnsupported(err)
 }

@@ -16,36 +16,36 @@ import (
 
 // balancerState is the observed state of a balancer's table.
 type balancerState struct {
-	table     bool                // the table exists
+	exists    bool                // the table exists
 	ours      bool                // it has a rule that heddle wrote
 	malformed bool                // it has a malformed element, or lacks a set
 	hooked    int                 // base chains with the correct hook
 	rules     map[string][]string // comments, by chain
-	fronts    map[datapath.Front]int
-	slots     map[datapath.Front]map[int]netip.AddrPort
+	frontends map[datapath.Frontend]int
+	slots     map[datapath.Frontend]map[int]netip.AddrPort
 	vips      map[netip.Addr]bool
 }
 
 // readBalancer reads the table, which may be missing.
 func (c *Conn) readBalancer() (*balancerState, error) {
 	t := &balancerState{
-		rules: map[string][]string{}, fronts: map[datapath.Front]int{},
-		slots: map[datapath.Front]map[int]netip.AddrPort{}, vips: map[netip.Addr]bool{},
+		rules: map[string][]string{}, frontends: map[datapath.Frontend]int{},
+		slots: map[datapath.Frontend]map[int]netip.AddrPort{}, vips: map[netip.Addr]bool{},
 	}
-	err := c.Get(inet(unix.NFT_MSG_GETTABLE, 0), func([]byte) {})
+	err := c.Get(balancerMessage(unix.NFT_MSG_GETTABLE, 0), func([]byte) {})
 	if errors.Is(err, unix.ENOENT) {
 		return t, nil
 	}
 	if err != nil {
-		return nil, explainNFT(err)
+		return nil, explainUnsupported(err)
 	}
-	t.table = true
-	list := func(m *netlink.Message, row func(b []byte)) error {
+	t.exists = true
+	list := func(m *netlink.Message, handle func(b []byte)) error {
 		err := c.Dump(m, func() {}, func(b []byte) {
 			if len(b) > netlink.NetfilterSize && netlink.Text(
 				netlink.Attribute(b[netlink.NetfilterSize:],
 					unix.NFTA_TABLE_NAME)) == balancerTable {
-				row(b[netlink.NetfilterSize:])
+				handle(b[netlink.NetfilterSize:])
 			}
 		})
 		if errors.Is(err, unix.ENOENT) { // a set is missing
@@ -53,17 +53,17 @@ func (c *Conn) readBalancer() (*balancerState, error) {
 		}
 		return err
 	}
-	if err := list(inet(unix.NFT_MSG_GETCHAIN, 0), t.addChain); err != nil {
+	if err := list(balancerMessage(unix.NFT_MSG_GETCHAIN, 0), t.addChain); err != nil {
 		return nil, err
 	}
-	if err := list(inet(unix.NFT_MSG_GETRULE, 0), t.addRule); err != nil {
+	if err := list(balancerMessage(unix.NFT_MSG_GETRULE, 0), t.addRule); err != nil {
 		return nil, err
 	}
 	for _, f := range families {
 		for set, add := range map[string]func(f inetFamily, key, data []byte) bool{
-			f.ports: t.addFront, f.backends: t.addSlot, f.vips: t.addVIP,
+			f.ports: t.addFrontend, f.backends: t.addSlot, f.vips: t.addVIP,
 		} {
-			err := list(inet(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_SET, set),
+			err := list(balancerMessage(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_SET, set),
 				func(b []byte) {
 					for _, e := range netlink.Attributes(
 						netlink.Attribute(b, unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
@@ -111,22 +111,22 @@ func (t *balancerState) addRule(b []byte) {
 	t.ours = t.ours || strings.HasPrefix(comment, "heddle ")
 }
 
-func (t *balancerState) addFront(f inetFamily, key, data []byte) bool {
+func (t *balancerState) addFrontend(f inetFamily, key, data []byte) bool {
 	verdict := netlink.Attribute(data, unix.NFTA_DATA_VERDICT)
-	front, ok := frontOf(f, key)
-	n, known := backendsOf(f, netlink.Text(netlink.Attribute(verdict, unix.NFTA_VERDICT_CHAIN)))
-	t.fronts[front] = n
+	frontend, ok := parseFrontendKey(f, key)
+	n, known := parseBackendChain(f, netlink.Text(netlink.Attribute(verdict, unix.NFTA_VERDICT_CHAIN)))
+	t.frontends[frontend] = n
 	return ok && known && netlink.BE32(
 		netlink.Attribute(verdict, unix.NFTA_VERDICT_CODE)) == verdictGoto
 }
 
 func (t *balancerState) addSlot(f inetFamily, key, data []byte) bool {
-	front, n, ok := slotOf(f, key)
-	backend, known := targetOf(f, netlink.Attribute(data, unix.NFTA_DATA_VALUE))
-	if t.slots[front] == nil {
-		t.slots[front] = map[int]netip.AddrPort{}
+	frontend, n, ok := parseSlotKey(f, key)
+	backend, known := parseBackend(f, netlink.Attribute(data, unix.NFTA_DATA_VALUE))
+	if t.slots[frontend] == nil {
+		t.slots[frontend] = map[int]netip.AddrPort{}
 	}
-	t.slots[front][n] = backend
+	t.slots[frontend][n] = backend
 	return ok && known
 }
 
@@ -139,16 +139,16 @@ func (t *balancerState) addVIP(_ inetFamily, key, _ []byte) bool {
 // compare fills in s with the installed VIPs. Anything that heddle would not have written, such as
 // a backend without a port, marks the whole table as damaged.
 func (t *balancerState) compare(want []*datapath.VIP, s *datapath.BalancerState) {
-	s.There, s.Sound = t.table, t.isIntact()
-	at := map[netip.Addr][]datapath.Front{}
-	for f := range t.fronts {
-		at[f.Addr] = append(at[f.Addr], f)
+	s.Exists, s.Intact = t.exists, t.isIntact()
+	byAddr := map[netip.Addr][]datapath.Frontend{}
+	for f := range t.frontends {
+		byAddr[f.Addr] = append(byAddr[f.Addr], f)
 	}
 	for _, v := range want {
-		was, ok := t.vipAt(v.Service, v.Addrs, at)
-		s.Sound = s.Sound && ok
+		was, ok := t.vipAt(v.Service, v.Addrs, byAddr)
+		s.Intact = s.Intact && ok
 		switch {
-		case !s.Sound:
+		case !s.Intact:
 		case sameVIP(v, was):
 			s.VIPs = append(s.VIPs, v)
 		case was != nil:
@@ -159,10 +159,10 @@ func (t *balancerState) compare(want []*datapath.VIP, s *datapath.BalancerState)
 		}
 	}
 	for a := range t.vips {
-		was, _ := t.vipAt("surplus "+a.String(), []netip.Addr{a}, at)
+		was, _ := t.vipAt("surplus "+a.String(), []netip.Addr{a}, byAddr)
 		s.VIPs = append(s.VIPs, was)
 	}
-	if !s.Sound {
+	if !s.Intact {
 		s.VIPs = nil
 	}
 	slices.SortFunc(s.VIPs, func(a, b *datapath.VIP) int {
@@ -170,19 +170,19 @@ func (t *balancerState) compare(want []*datapath.VIP, s *datapath.BalancerState)
 	})
 }
 
-// isIntact reports whether all chains are as heddle writes them, and each front has its VIP and all
-// of its backends.
+// isIntact reports whether all chains are as heddle writes them, and each frontend has its VIP and
+// all of its backends.
 func (t *balancerState) isIntact() bool {
-	want := map[string][]string{balancerChain: nil, refuseChain: nil}
+	want := map[string][]string{balancerChain: nil, rejectChain: nil}
 	for _, r := range sharedRules() {
 		want[r.chain] = append(want[r.chain], r.comment)
 	}
 	for chain, comments := range t.rules {
-		right, shared := want[chain]
+		expected, shared := want[chain]
 		if !shared {
-			right = spreadComments(chain)
+			expected = pickComments(chain)
 		}
-		if !slices.Equal(comments, right) {
+		if !slices.Equal(comments, expected) {
 			return false
 		}
 		delete(want, chain)
@@ -191,13 +191,13 @@ func (t *balancerState) isIntact() bool {
 		return false
 	}
 	backends := 0
-	for f, n := range t.fronts {
-		if _, there := t.rules[backendChain(familyOf(f.Addr), n)]; !there || !t.vips[f.Addr] ||
+	for f, n := range t.frontends {
+		if _, exists := t.rules[backendChain(familyOf(f.Addr), n)]; !exists || !t.vips[f.Addr] ||
 			len(t.slots[f]) != n {
 			return false
 		}
 		for i := range n {
-			if _, there := t.slots[f][i]; !there {
+			if _, exists := t.slots[f][i]; !exists {
 				return false
 			}
 		}
@@ -212,7 +212,7 @@ func (t *balancerState) isIntact() bool {
 // vipAt returns the VIP that is installed at addrs, or nil. All addresses of a service must have
 // the same ports; ok is false if they do not.
 func (t *balancerState) vipAt(
-	service string, addrs []netip.Addr, at map[netip.Addr][]datapath.Front,
+	service string, addrs []netip.Addr, byAddr map[netip.Addr][]datapath.Frontend,
 ) (v *datapath.VIP, ok bool) {
 	v = &datapath.VIP{Service: service}
 	for _, a := range addrs {
@@ -223,18 +223,18 @@ func (t *balancerState) vipAt(
 	if len(v.Addrs) == 0 {
 		return nil, true
 	}
-	for _, f := range at[v.Addrs[0]] {
+	for _, f := range byAddr[v.Addrs[0]] {
 		v.Ports = append(v.Ports, datapath.VIPPort{Proto: f.Proto, Port: f.Port})
 	}
 	for _, a := range v.Addrs {
-		if len(at[a]) != len(v.Ports) {
+		if len(byAddr[a]) != len(v.Ports) {
 			return nil, false
 		}
 		for i := range v.Ports {
 			p := &v.Ports[i]
-			f := datapath.Front{Addr: a, Proto: p.Proto, Port: p.Port}
-			n, there := t.fronts[f]
-			if !there {
+			f := datapath.Frontend{Addr: a, Proto: p.Proto, Port: p.Port}
+			n, exists := t.frontends[f]
+			if !exists {
 				return nil, false
 			}
 			for slot := range n {
@@ -250,10 +250,10 @@ func sameVIP(v, was *datapath.VIP) bool {
 	if was == nil || len(was.Addrs) != len(v.Addrs) || len(was.Ports) != len(v.Ports) {
 		return false
 	}
-	for _, f := range v.Fronts() {
-		p, _ := v.At(f)
-		is, there := was.At(f)
-		if !there || !slices.Equal(is.BackendsFor(f), p.BackendsFor(f)) {
+	for _, f := range v.Frontends() {
+		p, _ := v.PortFor(f)
+		installed, exists := was.PortFor(f)
+		if !exists || !slices.Equal(installed.BackendsFor(f), p.BackendsFor(f)) {
 			return false
 		}
 	}

@@ -49,10 +49,10 @@ import (
 // Only the first packet of a flow traverses these rules; conntrack translates the rest. DNAT happens
 // before address resolution and the packet is routed again, so a workload can be its own backend.
 const (
-	balancerTable = tableName + "-services"
-	balancerChain = "services"
-	refuseChain   = "refuse"
-	spreadChain   = "spread" // prefix of the chains that pick a backend
+	balancerTable   = tableName + "-services"
+	balancerChain   = "services"
+	rejectChain     = "refuse"
+	pickChainPrefix = "spread" // prefix of the chains that pick a backend
 	// Increase balancerVersion when the rules change, so that existing tables are rewritten.
 	balancerVersion = 2
 
@@ -71,11 +71,11 @@ var balancerHooks = []struct {
 type inetFamily struct {
 	ports, backends, vips string // set names
 
-	number    string // "4" or "6", a suffix for names
-	proto     byte   // NFPROTO_*
-	at, bytes uint32 // offset and length of the destination address
-	kind      uint32 // nft's data type for an address
-	next      uint32 // the first free register after an address in register 1
+	suffix             string // "4" or "6", a suffix for names
+	proto              byte   // NFPROTO_*
+	dstOffset, addrLen uint32 // offset and length of the destination address
+	addrTypeID         uint32 // nft's data type for an address
+	nextReg            uint32 // the first free register after an address in register 1
 }
 
 var families = [2]inetFamily{
@@ -94,8 +94,8 @@ func familyOf(a netip.Addr) inetFamily {
 // backend's index is typed as a mark, a 32-bit number, because nft cannot list a map whose key
 // contains an integer of unspecified size.
 const (
-	kindProto, kindPort, kindMark = 12, 13, 19
-	kindBits                      = 6
+	typeIDProto, typeIDPort, typeIDMark = 12, 13, 19
+	typeIDBits                          = 6
 
 	setMap        = 8
 	setExpression = 17 // NFTA_SET_EXPR
@@ -113,14 +113,14 @@ func protoNumber(proto string) byte {
 	return unix.IPPROTO_TCP
 }
 
-// frontKey encodes a front as a map key. Each field is padded to four bytes.
-func frontKey(f datapath.Front) []byte {
-	return be(f.Addr.AsSlice(), protoNumber(f.Proto), make([]byte, 3), f.Port, uint16(0))
+// frontendKey encodes a frontend as a map key. Each field is padded to four bytes.
+func frontendKey(f datapath.Frontend) []byte {
+	return bigEndian(f.Addr.AsSlice(), protoNumber(f.Proto), make([]byte, 3), f.Port, uint16(0))
 }
 
-// frontOf decodes the front at the start of a key.
-func frontOf(f inetFamily, key []byte) (out datapath.Front, ok bool) {
-	n := int(f.bytes)
+// parseFrontendKey decodes the frontend at the start of a key.
+func parseFrontendKey(f inetFamily, key []byte) (out datapath.Frontend, ok bool) {
+	n := int(f.addrLen)
 	if len(key) < n+8 {
 		return out, false
 	}
@@ -130,96 +130,98 @@ func frontOf(f inetFamily, key []byte) (out datapath.Front, ok bool) {
 	return out, out.Proto != ""
 }
 
-// slotKey returns the map key for backend n of a front. The index is in host byte order, as numgen
-// produces it.
-func slotKey(f datapath.Front, n int) []byte {
-	return binary.NativeEndian.AppendUint32(frontKey(f), uint32(n))
+// slotKey returns the map key for backend n of a frontend. The index is in host byte order, as
+// numgen produces it.
+func slotKey(f datapath.Frontend, n int) []byte {
+	return binary.NativeEndian.AppendUint32(frontendKey(f), uint32(n))
 }
 
-// slotOf is the inverse of slotKey.
-func slotOf(f inetFamily, key []byte) (out datapath.Front, n int, ok bool) {
-	if len(key) != int(f.bytes)+12 {
+// parseSlotKey is the inverse of slotKey.
+func parseSlotKey(f inetFamily, key []byte) (out datapath.Frontend, n int, ok bool) {
+	if len(key) != int(f.addrLen)+12 {
 		return out, 0, false
 	}
-	out, ok = frontOf(f, key)
-	return out, int(netlink.U32(key[f.bytes+8:])), ok
+	out, ok = parseFrontendKey(f, key)
+	return out, int(netlink.U32(key[f.addrLen+8:])), ok
 }
 
-// target encodes a backend as a map value, and targetOf decodes it.
-func target(b netip.AddrPort) []byte { return be(b.Addr().AsSlice(), b.Port(), uint16(0)) }
+// encodeBackend encodes a backend as a map value, and parseBackend decodes it.
+func encodeBackend(b netip.AddrPort) []byte {
+	return bigEndian(b.Addr().AsSlice(), b.Port(), uint16(0))
+}
 
-func targetOf(f inetFamily, data []byte) (b netip.AddrPort, ok bool) {
-	if len(data) < int(f.bytes)+2 {
+func parseBackend(f inetFamily, data []byte) (b netip.AddrPort, ok bool) {
+	if len(data) < int(f.addrLen)+2 {
 		return b, false
 	}
-	a, ok := netip.AddrFromSlice(data[:f.bytes])
-	return netip.AddrPortFrom(a, binary.BigEndian.Uint16(data[f.bytes:])), ok
+	a, ok := netip.AddrFromSlice(data[:f.addrLen])
+	return netip.AddrPortFrom(a, binary.BigEndian.Uint16(data[f.addrLen:])), ok
 }
 
 // backendChain returns the name of the chain for a number of backends.
 func backendChain(f inetFamily, backends int) string {
 	if backends == 0 {
-		return refuseChain
+		return rejectChain
 	}
-	return fmt.Sprintf("%s%s-%d", spreadChain, f.number, backends)
+	return fmt.Sprintf("%s%s-%d", pickChainPrefix, f.suffix, backends)
 }
 
-// backendsOf is the inverse of backendChain.
-func backendsOf(f inetFamily, chain string) (n int, ok bool) {
-	if chain == refuseChain {
+// parseBackendChain is the inverse of backendChain.
+func parseBackendChain(f inetFamily, chain string) (n int, ok bool) {
+	if chain == rejectChain {
 		return 0, true
 	}
-	number, ok := strings.CutPrefix(chain, spreadChain+f.number+"-")
+	number, ok := strings.CutPrefix(chain, pickChainPrefix+f.suffix+"-")
 	n, err := strconv.Atoi(number)
 	return n, ok && err == nil && chain == backendChain(f, n)
 }
 
-// spreadRules returns the rules of the chain that picks one of a number of backends: the first for
+// pickRules returns the rules of the chain that picks one of a number of backends: the first for
 // a port that has its own entry, the second for all other ports, which it does not translate.
-func spreadRules(f inetFamily, backends int) []balancerRule {
+func pickRules(f inetFamily, backends int) []balancerRule {
 	chain := backendChain(f, backends)
 	pick := []expr.Any{
-		&expr.Numgen{Register: f.next + 2, Modulus: uint32(backends), Type: unix.NFT_NG_RANDOM},
+		&expr.Numgen{Register: f.nextReg + 2, Modulus: uint32(backends), Type: unix.NFT_NG_RANDOM},
 		&expr.Lookup{SourceRegister: 1, DestRegister: 1, IsDestRegSet: true, SetName: f.backends},
 	}
 	address := expr.NAT{
 		Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegAddrMax: 1,
 	}
 	port := address
-	port.RegProtoMin, port.RegProtoMax, port.Specified = f.next, f.next, true
-	comments := spreadComments(chain)
+	port.RegProtoMin, port.RegProtoMax, port.Specified = f.nextReg, f.nextReg, true
+	comments := pickComments(chain)
 	return []balancerRule{
-		{chain, slices.Concat(f.front(), pick, []expr.Any{&port}), comments[0]},
-		{chain, slices.Concat(f.anyPortFront(), pick, []expr.Any{&address}), comments[1]},
+		{chain, slices.Concat(f.loadFrontend(), pick, []expr.Any{&port}), comments[0]},
+		{chain, slices.Concat(f.loadAnyPortFrontend(), pick, []expr.Any{&address}), comments[1]},
 	}
 }
 
-// spreadComments returns the comments of the rules that spreadRules returns for a chain.
-func spreadComments(chain string) []string {
+// pickComments returns the comments of the rules that pickRules returns for a chain.
+func pickComments(chain string) []string {
 	comment := fmt.Sprintf("heddle services %d.%s", balancerVersion, chain)
 	return []string{comment, comment + " any port"}
 }
 
-// destination loads a packet's destination address into register 1. front also loads its protocol
-// and port.
-func (f inetFamily) destination() []expr.Any {
+// loadDestAddr loads a packet's destination address into register 1. loadFrontend also loads its
+// protocol and port.
+func (f inetFamily) loadDestAddr() []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1},
 		&expr.Cmp{Register: 1, Data: []byte{f.proto}},
-		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.at, Len: f.bytes},
+		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.dstOffset, Len: f.addrLen},
 	}
 }
 
-func (f inetFamily) front() []expr.Any {
-	return append(f.destination(), &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: f.next},
-		&expr.Payload{DestRegister: f.next + 1, Base: atTransport, Offset: 2, Len: 2})
+func (f inetFamily) loadFrontend() []expr.Any {
+	return append(f.loadDestAddr(), &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: f.nextReg},
+		&expr.Payload{DestRegister: f.nextReg + 1, Base: atTransport, Offset: 2, Len: 2})
 }
 
-// anyPortFront is front with port 0. It masks the port because nft cannot list a constant in a
-// concatenation.
-func (f inetFamily) anyPortFront() []expr.Any {
-	return append(f.front(), &expr.Bitwise{
-		SourceRegister: f.next + 1, DestRegister: f.next + 1, Len: 2,
+// loadAnyPortFrontend is like loadFrontend, but with port 0. It masks the port because nft cannot list a
+// constant in a concatenation.
+func (f inetFamily) loadAnyPortFrontend() []expr.Any {
+	return append(f.loadFrontend(), &expr.Bitwise{
+		SourceRegister: f.nextReg + 1, DestRegister: f.nextReg + 1, Len: 2,
 		Mask: make([]byte, 2), Xor: make([]byte, 2),
 	})
 }
@@ -238,23 +240,23 @@ func sharedRules() (rules []balancerRule) {
 			chain, exprs, fmt.Sprintf("heddle services %d.%d", balancerVersion, len(rules)),
 		})
 	}
-	add(refuseChain, append(carries(unix.IPPROTO_TCP),
+	add(rejectChain, append(protocolIs(unix.IPPROTO_TCP),
 		&expr.Reject{Type: unix.NFT_REJECT_TCP_RST})...)
-	add(refuseChain, &expr.Reject{
+	add(rejectChain, &expr.Reject{
 		Type: unix.NFT_REJECT_ICMPX_UNREACH, Code: unix.NFT_REJECT_ICMPX_PORT_UNREACH,
 	})
 	// Without a NAT rule the kernel tracks no connections, and untracked packets skip NAT chains.
 	for _, f := range families {
-		rules = append(rules, spreadRules(f, 1)...)
+		rules = append(rules, pickRules(f, 1)...)
 	}
 	for _, f := range families {
 		ports := &expr.Lookup{SourceRegister: 1, IsDestRegSet: true, SetName: f.ports}
-		add(balancerChain, append(f.front(), ports)...)
-		add(balancerChain, append(f.anyPortFront(), ports)...)
+		add(balancerChain, append(f.loadFrontend(), ports)...)
+		add(balancerChain, append(f.loadAnyPortFrontend(), ports)...)
 	}
 	for _, f := range families {
-		add(balancerChain, append(f.destination(), &expr.Lookup{SourceRegister: 1, SetName: f.vips},
-			&expr.Verdict{Kind: expr.VerdictGoto, Chain: refuseChain})...)
+		add(balancerChain, append(f.loadDestAddr(), &expr.Lookup{SourceRegister: 1, SetName: f.vips},
+			&expr.Verdict{Kind: expr.VerdictGoto, Chain: rejectChain})...)
 	}
 	for _, h := range balancerHooks {
 		add(h.chain, &expr.Verdict{Kind: expr.VerdictJump, Chain: balancerChain})
@@ -266,9 +268,9 @@ func isShared(chain string) bool {
 	return slices.ContainsFunc(sharedRules(), func(r balancerRule) bool { return r.chain == chain })
 }
 
-// inet starts a message about the balancer's table. The first attribute is the table name in every
+// balancerMessage starts a message about the balancer's table. The first attribute is the table name in every
 // type of message.
-func inet(typ, flags uint16) *netlink.Message {
+func balancerMessage(typ, flags uint16) *netlink.Message {
 	return netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|typ, flags,
 		netlink.Netfilter(unix.NFPROTO_INET, 0)).
 		Str(unix.NFTA_TABLE_NAME, balancerTable)
@@ -277,17 +279,17 @@ func inet(typ, flags uint16) *netlink.Message {
 // sharedMessages returns the messages that create the table with the sets and chains that all VIPs
 // share.
 func sharedMessages() (all []*netlink.Message, err error) {
-	all = append(all, inet(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE))
+	all = append(all, balancerMessage(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE))
 	for i, f := range families {
-		key := f.kind<<(2*kindBits) | kindProto<<kindBits | kindPort
+		key := f.addrTypeID<<(2*typeIDBits) | typeIDProto<<typeIDBits | typeIDPort
 		all = append(all,
-			newSet(f.ports, 3*i, setMap, key, f.bytes+8).BE32(unix.NFTA_SET_DATA_TYPE, dataVerdict),
-			withCounter(newSet(f.backends, 3*i+1, setMap, key<<kindBits|kindMark, f.bytes+12).
-				BE32(unix.NFTA_SET_DATA_TYPE, f.kind<<kindBits|kindPort).
-				BE32(unix.NFTA_SET_DATA_LEN, f.bytes+4)),
-			newSet(f.vips, 3*i+2, 0, f.kind, f.bytes))
+			newSet(f.ports, 3*i, setMap, key, f.addrLen+8).BE32(unix.NFTA_SET_DATA_TYPE, dataVerdict),
+			withCounter(newSet(f.backends, 3*i+1, setMap, key<<typeIDBits|typeIDMark, f.addrLen+12).
+				BE32(unix.NFTA_SET_DATA_TYPE, f.addrTypeID<<typeIDBits|typeIDPort).
+				BE32(unix.NFTA_SET_DATA_LEN, f.addrLen+4)),
+			newSet(f.vips, 3*i+2, 0, f.addrTypeID, f.addrLen))
 	}
-	all = append(all, newChain(refuseChain), newChain(backendChain(families[0], 1)),
+	all = append(all, newChain(rejectChain), newChain(backendChain(families[0], 1)),
 		newChain(backendChain(families[1], 1)), newChain(balancerChain))
 	for _, h := range balancerHooks {
 		m := newChain(h.chain).Str(unix.NFTA_CHAIN_TYPE, "nat")
@@ -307,11 +309,11 @@ func sharedMessages() (all []*netlink.Message, err error) {
 }
 
 func newChain(name string) *netlink.Message {
-	return inet(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE).Str(unix.NFTA_CHAIN_NAME, name)
+	return balancerMessage(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE).Str(unix.NFTA_CHAIN_NAME, name)
 }
 
 func newRule(chain string, exprs []expr.Any, comment string) (*netlink.Message, error) {
-	m := inet(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
+	m := balancerMessage(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
 		Str(unix.NFTA_RULE_CHAIN, chain)
 	if err := addRule(m, unix.NFPROTO_INET, exprs, comment); err != nil {
 		return nil, fmt.Errorf("failed to encode a rule of chain %s: %w", chain, err)
@@ -321,7 +323,7 @@ func newRule(chain string, exprs []expr.Any, comment string) (*netlink.Message, 
 
 // newSet starts a message that creates a set. index must be unique within the transaction.
 func newSet(name string, index int, flags, kind, length uint32) *netlink.Message {
-	return inet(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_NAME, name).
+	return balancerMessage(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_NAME, name).
 		BE32(unix.NFTA_SET_FLAGS, flags).
 		BE32(unix.NFTA_SET_KEY_TYPE, kind).BE32(unix.NFTA_SET_KEY_LEN, length).
 		BE32(unix.NFTA_SET_ID, uint32(index+1))

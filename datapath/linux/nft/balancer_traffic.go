@@ -31,19 +31,19 @@ func (t *Tables) Traffic(ns datapath.NS, vips []*datapath.VIP) ([]datapath.Traff
 	}
 	for _, f := range families {
 		sums := map[backend]uint64{}
-		err := b.c.Dump(inet(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_SET,
+		err := b.c.Dump(balancerMessage(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_SET,
 			f.backends), func() { clear(sums) }, func(m []byte) {
 			if len(m) <= netlink.NetfilterSize {
 				return
 			}
 			for _, e := range netlink.Attributes(
 				netlink.Attribute(m[netlink.NetfilterSize:], unix.NFTA_SET_ELEM_LIST_ELEMENTS)) {
-				front, _, is := slotOf(f,
+				frontend, _, keyOK := parseSlotKey(f,
 					netlink.Attribute(netlink.Attribute(e, unix.NFTA_SET_ELEM_KEY),
 						unix.NFTA_DATA_VALUE))
-				to, leads := targetOf(f, netlink.Attribute(
+				to, valueOK := parseBackend(f, netlink.Attribute(
 					netlink.Attribute(e, unix.NFTA_SET_ELEM_DATA), unix.NFTA_DATA_VALUE))
-				if service := services[front.Addr]; is && leads && service != "" {
+				if service := services[frontend.Addr]; keyOK && valueOK && service != "" {
 					sums[backend{service, to.Addr()}] += elementPackets(e)
 				}
 			}

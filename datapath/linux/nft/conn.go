@@ -18,11 +18,11 @@ import (
 // for concurrent use.
 type Conn struct {
 	*netlink.Conn
-	own *portIDs
-	id  uint32
-	// guards caches the source guards as of generation guardsAt. It is nil before the first read.
-	guards   map[string]*GuardTable
-	guardsAt uint32
+	ownPorts *portIDs
+	id       uint32
+	// guards caches the source guards as of generation guardsGeneration. It is nil before the first read.
+	guards           map[string]*GuardTable
+	guardsGeneration uint32
 	// installed holds the tables of published ports as they were last written, by name.
 	installed map[string]*elementTable
 	// flowsMatch holds the published ports that all flows are known to match, or nil.
@@ -31,7 +31,7 @@ type Conn struct {
 
 // Open opens a connection in a namespace. Changes made through it are recognised as heddle's own.
 func (t *Tables) Open(ns *os.File) (*Conn, error) {
-	c := &Conn{own: &t.own, installed: map[string]*elementTable{}}
+	c := &Conn{ownPorts: &t.ownPorts, installed: map[string]*elementTable{}}
 	err := netns.Visit(ns, func() (err error) {
 		c.Conn, err = netlink.Dial(unix.NETLINK_NETFILTER)
 		return err
@@ -43,13 +43,13 @@ func (t *Tables) Open(ns *os.File) (*Conn, error) {
 		c.Conn.Close()
 		return nil, fmt.Errorf("failed to connect to nftables: %w", err)
 	}
-	c.own.opened(c.id)
+	c.ownPorts.opened(c.id)
 	return c, nil
 }
 
 // openAt opens a connection in ns. The caller must close it.
 func (t *Tables) openAt(ns datapath.NS) (*Conn, error) {
-	f, err := t.places.Open(ns)
+	f, err := t.namespaces.Open(ns)
 	if err != nil {
 		return nil, err
 	}
@@ -61,12 +61,12 @@ func (t *Tables) openAt(ns datapath.NS) (*Conn, error) {
 func (c *Conn) Close() {
 	if c.FD() >= 0 {
 		c.Conn.Close()
-		c.own.closed(c.id)
+		c.ownPorts.closed(c.id)
 	}
 }
 
-// netdev starts a message about the netdev family.
-func netdev(typ, flags uint16) *netlink.Message {
+// netdevMessage starts a message about the netdev family.
+func netdevMessage(typ, flags uint16) *netlink.Message {
 	return netlink.Request(unix.NFNL_SUBSYS_NFTABLES<<8|typ, flags,
 		netlink.Netfilter(unix.NFPROTO_NETDEV, 0))
 }

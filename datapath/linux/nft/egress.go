@@ -44,7 +44,7 @@ import (
 //			# no other inbound connections
 //			oifname "hd-*" ct state != established,related ct status != dnat drop
 //		}
-//		# chain output, chain resets: see keepConnections
+//		# chain output, chain resets: see resetFilterChains
 //		# chain route, chain routed: see replyRoutingChains
 //		# chain guard, chain guard-forward, chain guard-bridges: see ForwardingGuards
 //	}
@@ -56,7 +56,7 @@ import (
 //	}
 const (
 	egressTable     = "heddle-egress"
-	masquerading    = "postrouting"
+	masqueradeChain = "postrouting"
 	forwardPriority = -10
 	ctStatusDNAT    = 1 << 5 // IPS_DST_NAT
 )
@@ -67,21 +67,21 @@ func egressRules(e datapath.Egress, g ForwardingGuards) table {
 		version += sentinelMark
 	}
 	t := table{name: egressTable, text: fmt.Sprintf("egress %s/%s %s %s %s guards %s %v %s%s",
-		e.Uplinks, e.Inside, e.Pool4, e.Pool6, version,
+		e.Uplinks, e.HostLinks, e.Pool4, e.Pool6, version,
 		strings.Join(g.Links, ","), g.All6, raMark, strings.Join(g.RA, ","))}
 	nat := t.egressNAT(e)
 	t.chains = slices.Concat([]chain{
-		natChain(masquerading, nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource,
+		natChain(masqueradeChain, nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource,
 			nat...),
 		filterChain("forward", nftables.ChainHookForward, forwardPriority, forwardRules(e)...),
-	}, keepConnections(), replyRoutingChains(e), g.chains(e.Uplinks))
+	}, resetFilterChains(), replyRoutingChains(e), g.chains(e.Uplinks))
 	return t
 }
 
-// published matches connections to a published port, and unpublished matches all others.
+// isDNAT matches connections to a published port, and isNotDNAT matches all others.
 var (
-	published   = ctBits(expr.CtKeySTATUS, ctStatusDNAT, expr.CmpOpNeq)
-	unpublished = ctBits(expr.CtKeySTATUS, ctStatusDNAT, expr.CmpOpEq)
+	isDNAT    = ctBits(expr.CtKeySTATUS, ctStatusDNAT, expr.CmpOpNeq)
+	isNotDNAT = ctBits(expr.CtKeySTATUS, ctStatusDNAT, expr.CmpOpEq)
 )
 
 // egressNAT returns the SNAT and masquerade rules.
@@ -89,24 +89,24 @@ func (t *table) egressNAT(e datapath.Egress) (rules [][]expr.Any) {
 	add := func(match ...[]expr.Any) { rules = append(rules, slices.Concat(match...)) }
 	const out = expr.MetaKeyOIFNAME
 	masquerade := []expr.Any{&expr.Masq{}}
-	inside, outside := linkIs(out, e.Uplinks), linkBegins(out, e.Uplinks, expr.CmpOpNeq)
+	toUplink, notToUplink := linkIs(out, e.Uplinks), compareLink(out, e.Uplinks, expr.CmpOpNeq)
 	for _, f := range families {
-		if within := t.comesFrom(f, e.Subnets.All()); within != nil {
-			add(inside, within, masquerade)
+		if inSubnets := t.sourceInSet(f, e.Subnets.All()); inSubnets != nil {
+			add(toUplink, inSubnets, masquerade)
 		}
 	}
 	for _, s := range e.Sources.All() {
 		if rule, ok := sourceNAT(s); ok {
-			add(rule[0], outside, rule[1])
+			add(rule[0], notToUplink, rule[1])
 		}
 	}
 	for _, pool := range []netip.Prefix{e.Pool4, e.Pool6} {
 		// The IPv4 pool is link-local, so other links may use the same addresses.
-		add(linkIs(expr.MetaKeyIIFNAME, e.Uplinks), from(pool), outside, masquerade)
-		add(from(pool), inside, published, masquerade)
+		add(linkIs(expr.MetaKeyIIFNAME, e.Uplinks), sourceIn(pool), notToUplink, masquerade)
+		add(sourceIn(pool), toUplink, isDNAT, masquerade)
 	}
-	for _, own := range loopbacks {
-		add(from(own), inside, masquerade)
+	for _, loopback := range loopbacks {
+		add(sourceIn(loopback), toUplink, masquerade)
 	}
 	return rules
 }
@@ -117,14 +117,14 @@ func forwardRules(e datapath.Egress) (rules [][]expr.Any) {
 		rules = append(rules, slices.Concat(append(match, verdict(expr.VerdictDrop))...))
 	}
 	const in, out = expr.MetaKeyIIFNAME, expr.MetaKeyOIFNAME
-	comes, goes := linkIs(in, e.Uplinks), linkIs(out, e.Uplinks)
-	drop(comes, untracked())
-	drop(goes, untracked())
-	drop(comes, goes, unpublished)
+	fromUplink, toUplink := linkIs(in, e.Uplinks), linkIs(out, e.Uplinks)
+	drop(fromUplink, untracked())
+	drop(toUplink, untracked())
+	drop(fromUplink, toUplink, isNotDNAT)
 	known := uint32(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED)
-	drop(goes, ctBits(expr.CtKeySTATE, known, expr.CmpOpEq), unpublished)
-	for _, name := range e.Inside.All() {
-		drop(comes, linkIs(out, WholeName(name)))
+	drop(toUplink, ctBits(expr.CtKeySTATE, known, expr.CmpOpEq), isNotDNAT)
+	for _, name := range e.HostLinks.All() {
+		drop(fromUplink, linkIs(out, ExactName(name)))
 	}
 	return rules
 }
@@ -132,10 +132,10 @@ func forwardRules(e datapath.Egress) (rules [][]expr.Any) {
 // sourceNAT returns the match and the SNAT statement for an uplink with a fixed source address.
 func sourceNAT(s datapath.UplinkSource) (rule [2][]expr.Any, ok bool) {
 	to := s.Source
-	if s.Near.Is4() != to.Is4() {
+	if s.Inner.Is4() != to.Is4() {
 		return rule, false
 	}
-	rule[0] = from(netip.PrefixFrom(s.Near, s.Near.BitLen()))
+	rule[0] = sourceIn(netip.PrefixFrom(s.Inner, s.Inner.BitLen()))
 	rule[1] = []expr.Any{
 		&expr.Immediate{Register: 1, Data: to.AsSlice()},
 		&expr.NAT{
@@ -161,7 +161,7 @@ func localnetRules() table {
 		name: "prerouting", kind: nftables.ChainTypeFilter, hook: nftables.ChainHookPrerouting,
 		priority: *nftables.ChainPriorityRaw,
 		rules: [][]expr.Any{
-			slices.Concat(within(loopbacks[0], 16), linkBegins(expr.MetaKeyIIFNAME, WholeName("lo"),
+			slices.Concat(addrIn(loopbacks[0], 16), compareLink(expr.MetaKeyIIFNAME, ExactName("lo"),
 				expr.CmpOpNeq), verdict(expr.VerdictDrop)),
 		},
 	}}}
@@ -169,19 +169,19 @@ func localnetRules() table {
 
 // ForwardingGuards returns the guards that are recorded in the egress table's rule comments, by
 // this or an earlier version, and whether the table exists.
-func (t *Tables) ForwardingGuards() (g ForwardingGuards, there bool, err error) {
+func (t *Tables) ForwardingGuards() (g ForwardingGuards, exists bool, err error) {
 	err = t.In(nil, func(c *nftables.Conn) (err error) {
-		if there, err = (table{name: egressTable}).exists(c); err == nil && there {
+		if exists, err = (table{name: egressTable}).exists(c); err == nil && exists {
 			g, err = readForwardingGuards(c)
 		}
 		return err
 	})
-	return g, there, err
+	return g, exists, err
 }
 
 func readForwardingGuards(c *nftables.Conn) (g ForwardingGuards, err error) {
 	t := table{name: egressTable}
-	rules, err := c.GetRules(t.nft(), &nftables.Chain{Name: masquerading, Table: t.nft()})
+	rules, err := c.GetRules(t.nft(), &nftables.Chain{Name: masqueradeChain, Table: t.nft()})
 	if err != nil && !errors.Is(err, unix.ENOENT) {
 		return g, fmt.Errorf("failed to list the egress rules: %w", err)
 	}
@@ -197,7 +197,7 @@ func readForwardingGuards(c *nftables.Conn) (g ForwardingGuards, err error) {
 	}
 	g.Sentinel6 = strings.HasSuffix(words[at-1], sentinelMark)
 	words = words[at+1 : len(words)-1]
-	if ra, is := strings.CutPrefix(words[len(words)-1], raMark); is { // absent in the earliest builds
+	if ra, ok := strings.CutPrefix(words[len(words)-1], raMark); ok { // absent in the earliest builds
 		g.RA, words = strings.Split(ra, ","), words[:len(words)-1]
 	}
 	if len(words) == 2 {

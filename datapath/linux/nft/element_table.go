@@ -48,7 +48,7 @@ type namedElement struct{ set, key, data, chain string }
 type elementGroup struct {
 	elements []namedElement
 	checksum uint64
-	from     datapath.PortForward // the port that the elements were computed from, if any
+	port     datapath.PortForward // the port that the elements were computed from, if any
 }
 
 func newElementTable(name, digest string) *elementTable {
@@ -117,33 +117,33 @@ func (t *elementTable) stateRule() (*netlink.Message, error) {
 }
 
 // replacement returns the messages that replace any table of the same name, or delete it if t has
-// no chains. counted holds the initial values of counters.
-func (t *elementTable) replacement(counted map[string]uint64) ([]*netlink.Message, error) {
+// no chains. counts holds the initial values of counters.
+func (t *elementTable) replacement(counts map[string]uint64) ([]*netlink.Message, error) {
 	create := t.message(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE)
 	all := []*netlink.Message{create, t.message(unix.NFT_MSG_DELTABLE, 0)}
 	if len(t.chains) == 0 {
 		return all, nil
 	}
-	contents, err := t.update(newElementTable(t.name, ""), counted)
+	contents, err := t.update(newElementTable(t.name, ""), counts)
 	return append(append(all, create), contents...), err
 }
 
-// update returns the messages that turn the installed table was into t.
+// update returns the messages that turn the installed table prev into t.
 func (t *elementTable) update(
-	was *elementTable, counted map[string]uint64,
+	prev *elementTable, counts map[string]uint64,
 ) ([]*netlink.Message, error) {
-	deleted, added := t.changedElements(was)
+	deleted, added := t.changedElements(prev)
 	flush := t.message(unix.NFT_MSG_DELRULE, 0)
 	var objects []*netlink.Message
-	if reflect.DeepEqual(t.table, was.table) && maps.Equal(t.named, was.named) &&
-		slices.Equal(t.counters, was.counters) {
+	if reflect.DeepEqual(t.table, prev.table) && maps.Equal(t.named, prev.named) &&
+		slices.Equal(t.counters, prev.counters) {
 		flush.Str(unix.NFTA_RULE_CHAIN, stateChain)
 	} else {
 		rules, err := t.ruleMessages()
 		if err != nil {
 			return nil, err
 		}
-		objects = slices.Concat(was.deletions(t), t.additions(was, counted), rules)
+		objects = slices.Concat(prev.deletions(t), t.additions(prev, counts), rules)
 	}
 	state, err := t.stateRule()
 	// An object can be deleted only after the rules and elements that refer to it.
@@ -152,18 +152,18 @@ func (t *elementTable) update(
 		t.elementMessages(unix.NFT_MSG_NEWSETELEM, added), []*netlink.Message{state}), err
 }
 
-// changedElements returns the elements to delete from was and to add to it, by set.
-func (t *elementTable) changedElements(was *elementTable) (deleted, added map[string][]setElement) {
+// changedElements returns the elements to delete from prev and to add to it, by set.
+func (t *elementTable) changedElements(prev *elementTable) (deleted, added map[string][]setElement) {
 	deleted, added = map[string][]setElement{}, map[string][]setElement{}
-	for e := range was.elementsNotIn(t) {
-		put(deleted, e.set, setElement{key: []byte(e.key)})
+	for e := range prev.elementsNotIn(t) {
+		appendElement(deleted, e.set, setElement{key: []byte(e.key)})
 	}
-	for e := range t.elementsNotIn(was) {
-		now := setElement{key: []byte(e.key), chain: e.chain}
+	for e := range t.elementsNotIn(prev) {
+		element := setElement{key: []byte(e.key), chain: e.chain}
 		if e.data != "" {
-			now.data = []byte(e.data)
+			element.data = []byte(e.data)
 		}
-		put(added, e.set, now)
+		appendElement(added, e.set, element)
 	}
 	return deleted, added
 }
@@ -210,24 +210,24 @@ func (t *elementTable) deletions(next *elementTable) (all []*netlink.Message) {
 	return all
 }
 
-// additions returns the messages that create the named sets, chains and counters that was lacks.
+// additions returns the messages that create the named sets, chains and counters that prev lacks.
 func (t *elementTable) additions(
-	was *elementTable, counted map[string]uint64,
+	prev *elementTable, counts map[string]uint64,
 ) (all []*netlink.Message) {
 	for i, name := range slices.Sorted(maps.Keys(t.named)) {
-		if !was.hasSet(name) {
+		if !prev.hasSet(name) {
 			id := uint32(len(t.sets) + 1 + i) // after those of the anonymous sets
 			all = append(all, t.setMessage(name, id, 0, t.named[name]))
 		}
 	}
 	for _, ch := range t.chains {
-		if !was.hasChain(ch.name) {
+		if !prev.hasChain(ch.name) {
 			all = append(all, t.chainMessage(ch))
 		}
 	}
 	for _, name := range t.counters {
-		if !slices.Contains(was.counters, name) {
-			all = append(all, t.newCounterMessage(name, counted[name]))
+		if !slices.Contains(prev.counters, name) {
+			all = append(all, t.newCounterMessage(name, counts[name]))
 		}
 	}
 	return all
@@ -254,13 +254,13 @@ func (t *elementTable) ruleMessages() (all []*netlink.Message, err error) {
 // install writes t in one transaction, or deletes the table if t has no chains. If shared is set,
 // other programs use the namespace too, and it fails if the installed table is not heddle's.
 func (c *Conn) install(t *elementTable, shared bool) error {
-	was := c.installed[t.name]
+	prev := c.installed[t.name]
 	delete(c.installed, t.name)
 	if len(t.chains) == 0 {
 		return c.replace(t, shared)
 	}
 	// If an update fails, another process has changed the table since it was last read.
-	if was == nil || c.update(t, was) != nil {
+	if prev == nil || c.update(t, prev) != nil {
 		if err := c.replace(t, shared); err != nil {
 			return err
 		}
@@ -269,8 +269,8 @@ func (c *Conn) install(t *elementTable, shared bool) error {
 	return nil
 }
 
-func (c *Conn) update(t, was *elementTable) error {
-	all, err := t.update(was, nil)
+func (c *Conn) update(t, prev *elementTable) error {
+	all, err := t.update(prev, nil)
 	if err != nil {
 		return err
 	}
@@ -279,14 +279,14 @@ func (c *Conn) update(t, was *elementTable) error {
 
 // replace is like install, but assumes nothing about the installed table.
 func (c *Conn) replace(t *elementTable, shared bool) error {
-	var counted map[string]uint64
+	var counts map[string]uint64
 	if shared {
 		if err := c.withLibrary(func(lib *nftables.Conn) error {
-			there, err := t.exists(lib)
-			if err == nil && there && len(t.counters) > 0 {
-				counted, err = t.counterValues(lib)
+			exists, err := t.exists(lib)
+			if err == nil && exists && len(t.counters) > 0 {
+				counts, err = t.counterValues(lib)
 			}
-			if err != nil || !there {
+			if err != nil || !exists {
 				return err
 			}
 			return t.checkOwned(lib)
@@ -294,12 +294,12 @@ func (c *Conn) replace(t *elementTable, shared bool) error {
 			return err
 		}
 	}
-	all, err := t.replacement(counted)
+	all, err := t.replacement(counts)
 	if err != nil {
 		return err
 	}
 	if err := c.transact(all...); err != nil {
-		return explainNFT(fmt.Errorf("failed to write table %s: %w", t.name, err))
+		return explainUnsupported(fmt.Errorf("failed to write table %s: %w", t.name, err))
 	}
 	return nil
 }

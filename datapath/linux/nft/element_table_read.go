@@ -17,7 +17,7 @@ import (
 // process has changed its rules or elements. In both cases the next write replaces the table.
 func (c *Conn) installedDigest(name string) (digest string, err error) {
 	digest, err = c.readDigest(table{name: name})
-	if was := c.installed[name]; was != nil && was.digest != digest {
+	if cached := c.installed[name]; cached != nil && cached.digest != digest {
 		delete(c.installed, name)
 	}
 	return digest, err
@@ -28,7 +28,7 @@ func (c *Conn) readDigest(t table) (string, error) {
 		if errors.Is(err, unix.ENOENT) {
 			return "", nil
 		}
-		return "", explainNFT(fmt.Errorf("failed to look up table %s: %w", t.name, err))
+		return "", explainUnsupported(fmt.Errorf("failed to look up table %s: %w", t.name, err))
 	}
 	rules, err := c.list(t, t.message(unix.NFT_MSG_GETRULE, 0))
 	if err != nil {
@@ -40,10 +40,10 @@ func (c *Conn) readDigest(t table) (string, error) {
 		comment, _ := userdata.GetString(netlink.Attribute(r, unix.NFTA_RULE_USERDATA),
 			userdata.TypeComment)
 		var l string
-		var of, chain, rule int
+		var total, chain, rule int
 		// Only the comment in the state chain has the last two fields.
-		if n, _ := fmt.Sscanf(comment, "heddle entrance %s of %d %d.%d %s %x", &l, &of, &chain,
-			&rule, &digest, &checksum); n < 4 || i > 0 && l != layout || of != len(rules) {
+		if n, _ := fmt.Sscanf(comment, "heddle entrance %s of %d %d.%d %s %x", &l, &total, &chain,
+			&rule, &digest, &checksum); n < 4 || i > 0 && l != layout || total != len(rules) {
 			return datapath.Altered, nil
 		}
 		layout = l

@@ -37,7 +37,7 @@ func newPortsNamespace(t *testing.T) portsNamespace {
 func (n portsNamespace) set(e datapath.PublishedPorts) {
 	n.t.Helper()
 	mustDo(n.t, n.SetPublishedPorts(datapath.SetPublishedPorts{
-		PublishedPorts: e, Workload: true, Service: true, Caller: true,
+		PublishedPorts: e, Workload: true, Service: true, Ingress: true,
 	}))
 	if got := n.state(); got != e.State() {
 		n.t.Fatalf("installed state = %v, want %v", got, e.State())
@@ -121,7 +121,7 @@ func randomPort(r *rand.Rand, port uint16, onHost bool) datapath.PortForward {
 			}
 		}
 	} else {
-		backends, p.Hides, p.ByClient = 1+r.IntN(4), rarely(), r.IntN(30) == 0
+		backends, p.ForceSNAT, p.ByClient = 1+r.IntN(4), rarely(), r.IntN(30) == 0
 	}
 	for _, n := range r.Perm(6)[:backends] {
 		p.To = append(p.To, datapath.Backend{
@@ -151,8 +151,8 @@ func mutate(r *rand.Rand, e datapath.PublishedPorts) datapath.PublishedPorts {
 		for _, n := range r.Perm(5)[:r.IntN(4)] {
 			v4 := n%2 == 0
 			e.Services.Sources = append(e.Services.Sources,
-				datapath.Source{Of: testAddr(v4, 2, n), As: testAddr(v4, 4, r.IntN(2))})
-			e.Callers.Nodes = append(e.Callers.Nodes, datapath.Caller{
+				datapath.SNAT{Of: testAddr(v4, 2, n), As: testAddr(v4, 4, r.IntN(2))})
+			e.Callers.Nodes = append(e.Callers.Nodes, datapath.IngressNode{
 				MAC: datapath.MAC{0xfe, 5: byte(n)}, Mark: uint16(1 + n + 5*r.IntN(2)),
 				Transit: []netip.Addr{testAddr(v4, 5, n)},
 			})
@@ -164,7 +164,7 @@ func mutate(r *rand.Rand, e datapath.PublishedPorts) datapath.PublishedPorts {
 func networkPorts() datapath.PublishedPorts {
 	return datapath.PublishedPorts{
 		NS: datapath.NS{Path: "network"}, From: "uplink", Bridge: "br0",
-		Callers: datapath.Callers{Device: "vxlan0", Self: []netip.Addr{testAddr(true, 5, 99)}},
+		Callers: datapath.IngressNodes{Device: "vxlan0", Self: []netip.Addr{testAddr(true, 5, 99)}},
 	}
 }
 
@@ -277,9 +277,9 @@ func TestTablesOfEarlierReleases(t *testing.T) {
 	}
 	for _, c := range comments {
 		var digest string
-		var of, chain, rule int
-		if _, err := fmt.Sscanf(c, "heddle entrance %s of %d %d.%d", &digest, &of, &chain,
-			&rule); err != nil || digest != elementLayout || of != len(comments) {
+		var total, chain, rule int
+		if _, err := fmt.Sscanf(c, "heddle entrance %s of %d %d.%d", &digest, &total, &chain,
+			&rule); err != nil || digest != elementLayout || total != len(comments) {
 			t.Errorf("earlier releases would reject the comment %q", c)
 		}
 	}

@@ -52,32 +52,32 @@ import (
 // address, the only four-byte type in network byte order. With a type of unspecified length, such
 // as integer, nft aborts when it lists the host's rules.
 const (
-	tableName   = "heddle"
-	deniedName  = "denied"
-	forgedName  = "forged"
-	setMark     = "heddle"
-	vniOffset   = 12 // from the UDP header; after the VXLAN flags and a reserved field
-	vniBytes    = 4  // including the reserved byte after it
-	maxComment  = 128
-	judgeChain  = "judge"
-	leaveChain  = "leave"
-	registerKey = 1
+	tableName          = "heddle"
+	unknownVTEPCounter = "denied"
+	spoofedCounter     = "forged"
+	setComment         = "heddle"
+	vniOffset          = 12 // from the UDP header; after the VXLAN flags and a reserved field
+	vniBytes           = 4  // including the reserved byte after it
+	maxComment         = 128
+	inboundChain       = "judge"
+	outboundChain      = "leave"
+	registerKey        = 1
 )
 
-// ruleset is the table for one port and VNI range.
-type ruleset struct {
+// filterRuleset is the table for one port and VNI range.
+type filterRuleset struct {
 	table  *nftables.Table
 	sets   [2]*nftables.Set // IPv4, IPv6
 	chains []*nftables.Chain
 	rules  []*nftables.Rule
 }
 
-func newRuleset(port uint16, minVNI uint32) ruleset {
-	r := ruleset{table: &nftables.Table{Name: tableName, Family: nftables.TableFamilyINet}}
+func newFilterRuleset(port uint16, minVNI uint32) filterRuleset {
+	r := filterRuleset{table: &nftables.Table{Name: tableName, Family: nftables.TableFamilyINet}}
 	for i, ip := range []nftables.SetDatatype{nftables.TypeIPAddr, nftables.TypeIP6Addr} {
 		r.sets[i] = &nftables.Set{
 			Table: r.table, Name: []string{"members4", "members6"}[i], Concatenation: true,
-			Comment:      setMark,
+			Comment:      setComment,
 			KeyType:      nftables.MustConcatSetType(ip, nftables.TypeIPAddr),
 			KeyByteOrder: binaryutil.BigEndian,
 		}
@@ -88,20 +88,20 @@ func newRuleset(port uint16, minVNI uint32) ruleset {
 			Priority: nftables.ChainPriorityRaw,
 		}
 	}
-	judge, leave := &nftables.Chain{Name: judgeChain, Table: r.table},
-		&nftables.Chain{Name: leaveChain, Table: r.table}
+	inbound, outbound := &nftables.Chain{Name: inboundChain, Table: r.table},
+		&nftables.Chain{Name: outboundChain, Table: r.table}
 	pre, in, out := base("prerouting", nftables.ChainHookPrerouting),
 		base("input", nftables.ChainHookInput), base("output", nftables.ChainHookOutput)
-	r.chains = []*nftables.Chain{judge, leave, pre, in, out}
-	ours := func() []expr.Any { return matchOurs(port, minVNI) }
+	r.chains = []*nftables.Chain{inbound, outbound, pre, in, out}
+	ours := func() []expr.Any { return matchVXLAN(port, minVNI) }
 	for i, rule := range []struct {
 		chain *nftables.Chain
 		exprs []expr.Any
 	}{
-		{judge, accept(unix.NFPROTO_IPV4, 12, 4, registerKey+8, r.sets[0])},
-		{judge, accept(unix.NFPROTO_IPV6, 8, 16, registerKey+1, r.sets[1])},
-		{judge, dropAs(deniedName)},
-		{leave, append([]expr.Any{
+		{inbound, acceptAllowed(unix.NFPROTO_IPV4, 12, 4, registerKey+8, r.sets[0])},
+		{inbound, acceptAllowed(unix.NFPROTO_IPV6, 8, 16, registerKey+1, r.sets[1])},
+		{inbound, dropAs(unknownVTEPCounter)},
+		{outbound, append([]expr.Any{
 			&expr.Meta{Key: expr.MetaKeySKUID, Register: registerKey},
 			&expr.Cmp{Op: expr.CmpOpGte, Register: registerKey, Data: make([]byte, 4)},
 			&expr.Meta{Key: expr.MetaKeyPRIORITY, Register: registerKey},
@@ -109,11 +109,11 @@ func newRuleset(port uint16, minVNI uint32) ruleset {
 				Op: expr.CmpOpNeq, Register: registerKey, Data: binary.NativeEndian.AppendUint32(
 					nil, hostPriority),
 			},
-		}, dropAs(forgedName)...)},
-		{leave, []expr.Any{&expr.Notrack{}}},
+		}, dropAs(spoofedCounter)...)},
+		{outbound, []expr.Any{&expr.Notrack{}}},
 		{pre, append(ours(), &expr.Notrack{})},
-		{in, append(ours(), &expr.Verdict{Kind: expr.VerdictGoto, Chain: judgeChain})},
-		{out, append(ours(), &expr.Verdict{Kind: expr.VerdictGoto, Chain: leaveChain})},
+		{in, append(ours(), &expr.Verdict{Kind: expr.VerdictGoto, Chain: inboundChain})},
+		{out, append(ours(), &expr.Verdict{Kind: expr.VerdictGoto, Chain: outboundChain})},
 	} {
 		// The 2 forces a rewrite of tables from builds whose sets nft cannot list.
 		comment := fmt.Sprintf("heddle port %d vni %d- 2 rule %d", port, minVNI, i)
@@ -132,9 +132,9 @@ func dropAs(counter string) []expr.Any {
 	}
 }
 
-// matchOurs matches VXLAN packets to port with a VNI of at least minVNI, which must be a power of
+// matchVXLAN matches VXLAN packets to port with a VNI of at least minVNI, which must be a power of
 // two.
-func matchOurs(port uint16, minVNI uint32) []expr.Any {
+func matchVXLAN(port uint16, minVNI uint32) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: registerKey},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: registerKey, Data: []byte{unix.IPPROTO_UDP}},
@@ -156,9 +156,9 @@ func matchOurs(port uint16, minVNI uint32) []expr.Any {
 	}
 }
 
-// accept accepts a packet whose source address and VNI are in set. The VNI is loaded into the
+// acceptAllowed accepts a packet whose source address and VNI are in set. The VNI is loaded into the
 // register after the address.
-func accept(proto byte, offset, length, vniRegister uint32, set *nftables.Set) []expr.Any {
+func acceptAllowed(proto byte, offset, length, vniRegister uint32, set *nftables.Set) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: registerKey},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: registerKey, Data: []byte{proto}},
@@ -175,9 +175,9 @@ func accept(proto byte, offset, length, vniRegister uint32, set *nftables.Set) [
 	}
 }
 
-// elements encodes the allowlist entries of one family: the address, the 24-bit VNI and a reserved
+// allowlistElements encodes the allowlist entries of one family: the address, the 24-bit VNI and a reserved
 // byte.
-func elements(allowed []datapath.Allow, v4 bool) []nftables.SetElement {
+func allowlistElements(allowed []datapath.Allow, v4 bool) []nftables.SetElement {
 	var out []nftables.SetElement
 	for _, a := range allowed {
 		if a.Source.Is4() == v4 {
@@ -200,21 +200,21 @@ func parseElement(key []byte) (datapath.Allow, bool) {
 // SetFilter atomically replaces the VTEP allowlist of a namespace.
 func (t *Tables) SetFilter(ns *os.File, f datapath.Filter) error {
 	return t.In(ns, func(c *nftables.Conn) error {
-		r := newRuleset(f.Port, f.MinVNI)
+		r := newFilterRuleset(f.Port, f.MinVNI)
 		if _, err := findTable(c, r); err != nil {
 			return err
 		}
 		c.AddTable(r.table)
 		c.DelTable(r.table)
 		c.AddTable(r.table)
-		for _, name := range []string{deniedName, forgedName} {
+		for _, name := range []string{unknownVTEPCounter, spoofedCounter} {
 			c.AddObj(&nftables.CounterObj{Table: r.table, Name: name})
 		}
 		for i, set := range r.sets {
 			if err := c.AddSet(set, nil); err != nil {
 				return fmt.Errorf("failed to add set %s: %w", set.Name, err)
 			}
-			if e := elements(f.Allowed, i == 0); len(e) > 0 {
+			if e := allowlistElements(f.Allowed, i == 0); len(e) > 0 {
 				if err := c.SetAddElements(set, e); err != nil {
 					return fmt.Errorf("failed to add elements to set %s: %w", set.Name, err)
 				}
@@ -226,11 +226,11 @@ func (t *Tables) SetFilter(ns *os.File, f datapath.Filter) error {
 		for _, rule := range r.rules {
 			c.AddRule(rule)
 		}
-		return explainNFT(c.Flush())
+		return explainUnsupported(c.Flush())
 	})
 }
 
-func explainNFT(err error) error {
+func explainUnsupported(err error) error {
 	if errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EPROTONOSUPPORT) ||
 		errors.Is(err, unix.EAFNOSUPPORT) {
 		return datapath.Errorf(datapath.Unsupported,
@@ -241,10 +241,10 @@ func explainNFT(err error) error {
 
 // findTable reports whether the allowlist's table exists. It fails if a table of that name is not
 // heddle's.
-func findTable(c *nftables.Conn, r ruleset) (bool, error) {
+func findTable(c *nftables.Conn, r filterRuleset) (bool, error) {
 	tables, err := c.ListTablesOfFamily(nftables.TableFamilyINet)
 	if err != nil {
-		return false, explainNFT(fmt.Errorf("failed to list tables: %w", err))
+		return false, explainUnsupported(fmt.Errorf("failed to list tables: %w", err))
 	}
 	for _, t := range tables {
 		if t.Name != tableName {
@@ -255,7 +255,7 @@ func findTable(c *nftables.Conn, r ruleset) (bool, error) {
 			return false, fmt.Errorf("failed to list sets: %w", err)
 		}
 		for _, s := range sets {
-			if s.Comment == setMark {
+			if s.Comment == setComment {
 				return true, nil
 			}
 		}
@@ -268,8 +268,8 @@ func findTable(c *nftables.Conn, r ruleset) (bool, error) {
 // DelFilter deletes the VTEP allowlist of a namespace.
 func (t *Tables) DelFilter(ns *os.File) error {
 	return t.In(ns, func(c *nftables.Conn) error {
-		r := newRuleset(0, 0)
-		if there, err := findTable(c, r); err != nil || !there {
+		r := newFilterRuleset(0, 0)
+		if exists, err := findTable(c, r); err != nil || !exists {
 			return err
 		}
 		c.DelTable(r.table)
@@ -284,8 +284,8 @@ func (t *Tables) Allow(ns *os.File, f datapath.Filter, add bool) error {
 		if add {
 			change = c.SetAddElements
 		}
-		for i, set := range newRuleset(0, 0).sets {
-			if e := elements(f.Allowed, i == 0); len(e) > 0 {
+		for i, set := range newFilterRuleset(0, 0).sets {
+			if e := allowlistElements(f.Allowed, i == 0); len(e) > 0 {
 				if err := change(set, e); err != nil {
 					return err
 				}
@@ -297,11 +297,11 @@ func (t *Tables) Allow(ns *os.File, f datapath.Filter, add bool) error {
 
 // Filter reads the VTEP allowlist of a namespace, if it has one. If its chains or rules have been
 // altered, the result has port 0, so that it is rewritten.
-func (t *Tables) Filter(ns *os.File) (f datapath.FilterState, there bool, err error) {
+func (t *Tables) Filter(ns *os.File) (f datapath.FilterState, exists bool, err error) {
 	f.Allowed = map[datapath.Allow]bool{}
 	err = t.In(ns, func(c *nftables.Conn) (err error) {
-		there, err = findTable(c, newRuleset(0, 0))
-		if !there || err != nil {
+		exists, err = findTable(c, newFilterRuleset(0, 0))
+		if !exists || err != nil {
 			if fault := datapath.FaultOf(err); fault == datapath.Foreign ||
 				fault == datapath.Unsupported {
 				err = nil // SetFilter reports it
@@ -317,7 +317,7 @@ func (t *Tables) Filter(ns *os.File) (f datapath.FilterState, there bool, err er
 		if len(comments) > 0 {
 			fmt.Sscanf(comments[0], "heddle port %d vni %d-", &port, &min)
 		}
-		want := newRuleset(port, min)
+		want := newFilterRuleset(port, min)
 		if len(comments) == len(want.rules) {
 			f.Port, f.MinVNI = port, min
 		}
@@ -341,30 +341,30 @@ func (t *Tables) Filter(ns *os.File) (f datapath.FilterState, there bool, err er
 		}
 		return nil
 	})
-	return f, there, err
+	return f, exists, err
 }
 
 // readComments returns the comments of all rules, in the order in which heddle writes them, or nil
 // if the chains are not as expected. The comments identify heddle's rules, because a replaced rule
 // loses its comment.
 func readComments(c *nftables.Conn) ([]string, error) {
-	want := newRuleset(0, 0)
+	want := newFilterRuleset(0, 0)
 	chains, err := c.ListChainsOfTableFamily(nftables.TableFamilyINet)
 	if err != nil {
 		return nil, fmt.Errorf("failed to list chains: %w", err)
 	}
-	there := map[string]*nftables.Chain{}
+	exists := map[string]*nftables.Chain{}
 	for _, ch := range chains {
 		if ch.Table.Name == tableName {
-			there[ch.Name] = ch
+			exists[ch.Name] = ch
 		}
 	}
-	if len(there) != len(want.chains) {
+	if len(exists) != len(want.chains) {
 		return nil, nil
 	}
 	var out []string
 	for _, w := range want.chains {
-		ch := there[w.Name]
+		ch := exists[w.Name]
 		if ch == nil || w.Hooknum != nil && (ch.Hooknum == nil || *ch.Hooknum != *w.Hooknum ||
 			ch.Priority == nil || *ch.Priority != *w.Priority) {
 			return nil, nil
@@ -386,11 +386,11 @@ func readComments(c *nftables.Conn) ([]string, error) {
 // processes tried to send.
 func (t *Tables) Denied(underlays ...datapath.NS) (received, sent uint64, err error) {
 	add := func(c *nftables.Conn) error {
-		r := newRuleset(0, 0)
-		if there, err := findTable(c, r); err != nil || !there {
+		r := newFilterRuleset(0, 0)
+		if exists, err := findTable(c, r); err != nil || !exists {
 			return err
 		}
-		for name, n := range map[string]*uint64{deniedName: &received, forgedName: &sent} {
+		for name, n := range map[string]*uint64{unknownVTEPCounter: &received, spoofedCounter: &sent} {
 			o, err := c.GetObject(&nftables.CounterObj{Table: r.table, Name: name})
 			if err != nil {
 				return fmt.Errorf("failed to read counter %s: %w", name, err)
@@ -405,7 +405,7 @@ func (t *Tables) Denied(underlays ...datapath.NS) (received, sent uint64, err er
 		return 0, 0, err
 	}
 	for _, ns := range underlays {
-		f, err := t.places.Open(ns)
+		f, err := t.namespaces.Open(ns)
 		if datapath.FaultOf(err) == datapath.NoNamespace {
 			continue
 		}

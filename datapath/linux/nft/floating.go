@@ -32,20 +32,20 @@ import (
 //	}
 const floatingTable = tableName + "-floating"
 
-// SilenceARP stops the kernel from claiming floating IPs in ARP, which it does for all of the
+// SuppressARP stops the kernel from claiming floating IPs in ARP, which it does for all of the
 // host's addresses on every link. IPv6 needs no rules, because the kernel answers only for the
 // addresses of the receiving link.
-func (t *Tables) SilenceARP(all []datapath.Floating) error {
+func (t *Tables) SuppressARP(all []datapath.Floating) error {
 	const operation, sender, reply, output = 6, 14, uint16(2), 1 // RFC 826; NF_ARP_OUT
 	var rules [][]expr.Any
 	for _, f := range all {
 		if !f.Address.Is4() {
 			continue
 		}
-		fromFloatingIP := is(atNetwork, sender, f.Address.AsSlice())
+		fromFloatingIP := payloadIs(atNetwork, sender, f.Address.AsSlice())
 		rules = append(rules,
-			slices.Concat(fromFloatingIP, is(atNetwork, operation, be(reply)), verdict(expr.VerdictDrop)),
-			append(fromFloatingIP, &expr.Immediate{Register: 1, Data: f.Own.AsSlice()}, &expr.Payload{
+			slices.Concat(fromFloatingIP, payloadIs(atNetwork, operation, bigEndian(reply)), verdict(expr.VerdictDrop)),
+			append(fromFloatingIP, &expr.Immediate{Register: 1, Data: f.LinkAddr.AsSlice()}, &expr.Payload{
 				OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atNetwork,
 				Offset: sender, Len: 4,
 			}))
@@ -54,14 +54,14 @@ func (t *Tables) SilenceARP(all []datapath.Floating) error {
 		filterChain("rules", nftables.ChainHookRef(output), 0, rules...))
 }
 
-// PassOn forwards the packets of TCP connections that began on a floating IP's previous active node
+// ForwardToPrevious forwards the packets of TCP connections that began on a floating IP's previous active node
 // to that node, which replies to the client directly.
-func (t *Tables) PassOn(all []datapath.Floating) (err error) {
+func (t *Tables) ForwardToPrevious(all []datapath.Floating) (err error) {
 	for _, family := range families {
 		var rules [][]expr.Any
 		for _, f := range all {
-			if f.Address.Is4() == family.is4() && f.Former.BitLen() == f.Address.BitLen() {
-				rules = append(rules, forwardToPreviousRule(f.Address, f.Former, f.Index))
+			if f.Address.Is4() == family.is4() && f.Previous.BitLen() == f.Address.BitLen() {
+				rules = append(rules, forwardToPreviousRule(f.Address, f.Previous, f.Index))
 			}
 		}
 		err = errors.Join(err, t.setFloating(nftables.TableFamily(family.proto), filterChain(
@@ -77,7 +77,7 @@ func forwardToPreviousRule(a, previous netip.Addr, index int32) []expr.Any {
 		hops = 8
 	}
 	link := binary.NativeEndian.AppendUint32(nil, uint32(index))
-	return slices.Concat(is(atNetwork, familyOf(a).at, a.AsSlice()), carries(unix.IPPROTO_TCP),
+	return slices.Concat(payloadIs(atNetwork, familyOf(a).dstOffset, a.AsSlice()), protocolIs(unix.IPPROTO_TCP),
 		ctBits(expr.CtKeySTATE, expr.CtStateBitNEW|expr.CtStateBitINVALID, expr.CmpOpNeq),
 		[]expr.Any{
 			&expr.Payload{DestRegister: 1, Base: atTransport, Offset: flags, Len: 1},
@@ -127,7 +127,7 @@ func (t *Tables) setFloating(family nftables.TableFamily, ch chain) error {
 			c.AddRule(&nftables.Rule{Table: nt, Chain: nc, Exprs: exprs, UserData: comment})
 		}
 		if err := c.Flush(); err != nil {
-			return fmt.Errorf("failed to write table %s: %w", floatingTable, explainNFT(err))
+			return fmt.Errorf("failed to write table %s: %w", floatingTable, explainUnsupported(err))
 		}
 		return nil
 	})

@@ -55,17 +55,17 @@ func (g ForwardingGuards) chains(uplinks string) []chain {
 	add(linkIs(expr.MetaKeyOIFNAME, uplinks), accept)
 	for _, multicast := range []string{"224.0.0.0/4", "ff00::/8"} {
 		p := netip.MustParsePrefix(multicast)
-		add(within(p, familyOf(p.Addr()).at), accept)
+		add(addrIn(p, familyOf(p.Addr()).dstOffset), accept)
 	}
 	add(ctBits(expr.CtKeySTATE, expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED, expr.CmpOpNeq), accept)
 	for _, name := range g.Links {
-		add(proto(unix.NFPROTO_IPV4), linkIs(expr.MetaKeyIIFNAME, WholeName(name)), drop)
+		add(familyIs(unix.NFPROTO_IPV4), linkIs(expr.MetaKeyIIFNAME, ExactName(name)), drop)
 	}
 	if g.All6 {
 		// A container engine that finds forwarding enabled may never write the setting itself.
-		add(proto(unix.NFPROTO_IPV6), unpublished, drop)
+		add(familyIs(unix.NFPROTO_IPV6), isNotDNAT, drop)
 	}
-	bridge := WholeName("bridge")
+	bridge := ExactName("bridge")
 	bridges := slices.Concat(linkIs(metaInKind, bridge), linkIs(metaOutKind, bridge))
 	tracked := ctBits(expr.CtKeySTATE, expr.CtStateBitUNTRACKED, expr.CmpOpEq)
 	toGuard := []expr.Any{&expr.Verdict{Kind: expr.VerdictGoto, Chain: guard.name}}

@@ -44,17 +44,17 @@ func guestChains(g datapath.Guests) []chain {
 	requests := filterChain("guests", nftables.ChainHookPrerouting, afterDestinationNAT)
 	sources := natChain("guest-sources", nftables.ChainHookPostrouting, beforeSourceNAT)
 	for _, ip := range g.Addrs.All() {
-		sent := from(netip.PrefixFrom(ip, ip.BitLen()))
-		requests.rules = append(requests.rules, slices.Concat(sent,
-			ctBits(expr.CtKeySTATUS, dnatStatus, expr.CmpOpNeq), direction(expr.CtDirOriginal),
+		fromGuest := sourceIn(netip.PrefixFrom(ip, ip.BitLen()))
+		requests.rules = append(requests.rules, slices.Concat(fromGuest,
+			ctBits(expr.CtKeySTATUS, dnatStatus, expr.CmpOpNeq), directionIs(expr.CtDirOriginal),
 			setPacketMark(datapath.GuestMark)))
-		sources.rules = append(sources.rules, slices.Concat(sent,
-			is(atNetwork, familyOf(ip).at, ip.AsSlice()), []expr.Any{&expr.Masq{}}))
+		sources.rules = append(sources.rules, slices.Concat(fromGuest,
+			payloadIs(atNetwork, familyOf(ip).dstOffset, ip.AsSlice()), []expr.Any{&expr.Masq{}}))
 	}
 	for _, f := range families {
 		for _, mark := range []uint32{datapath.GuestMark, divertedMark} {
-			sources.rules = append(sources.rules, slices.Concat(proto(f.proto), hasPacketMark(mark),
-				[]expr.Any{f.source(), &expr.NAT{
+			sources.rules = append(sources.rules, slices.Concat(familyIs(f.proto), hasPacketMark(mark),
+				[]expr.Any{f.loadSourceAddr(), &expr.NAT{
 					Type: expr.NATTypeSourceNAT, Family: uint32(f.proto), RegAddrMin: 1,
 				}}))
 		}
@@ -62,8 +62,8 @@ func guestChains(g datapath.Guests) []chain {
 	drop := verdict(expr.VerdictDrop)
 	return []chain{requests, sources, filterChain("redirects", nftables.ChainHookOutput,
 		forwardPriority,
-		slices.Concat(carries(unix.IPPROTO_ICMP), is(atTransport, 0, []byte{icmpRedirect}), drop),
-		slices.Concat(carries(unix.IPPROTO_ICMPV6), is(atTransport, 0, []byte{ndRedirect}), drop))}
+		slices.Concat(protocolIs(unix.IPPROTO_ICMP), payloadIs(atTransport, 0, []byte{icmpRedirect}), drop),
+		slices.Concat(protocolIs(unix.IPPROTO_ICMPV6), payloadIs(atTransport, 0, []byte{ndRedirect}), drop))}
 }
 
 // guestReplyRules returns the table that diverts replies. A backend sends them straight to the
@@ -88,7 +88,7 @@ func guestReplyRules(g datapath.Guests) table {
 	t := table{name: guestsTable, bridge: true, text: "1 guests " + g.GatewayMAC.String()}
 	requests := filterChain("requests", nftables.ChainHookOutput, bridgePriority)
 	replies := filterChain("replies", nftables.ChainHookPrerouting, bridgePriority,
-		slices.Concat(carries(unix.IPPROTO_ICMPV6), []expr.Any{
+		slices.Concat(protocolIs(unix.IPPROTO_ICMPV6), []expr.Any{
 			&expr.Payload{DestRegister: 1, Base: atTransport, Len: 1},
 			&expr.Range{
 				Op: expr.CmpOpEq, Register: 1,
@@ -96,23 +96,23 @@ func guestReplyRules(g datapath.Guests) table {
 			},
 		}, verdict(expr.VerdictAccept)))
 	for _, f := range families {
-		set, etherType := "pairs"+f.number, uint16(unix.ETH_P_IPV6)
+		set, etherType := "pairs"+f.suffix, uint16(unix.ETH_P_IPV6)
 		if f.is4() {
 			etherType = unix.ETH_P_IP
 		}
 		t.sets = append(t.sets, tableSet{set: &nftables.Set{
-			Name: set, KeyType: nftables.MustConcatSetType(f.address(), f.address()),
+			Name: set, KeyType: nftables.MustConcatSetType(f.addrType(), f.addrType()),
 			Dynamic: true, HasTimeout: true, Timeout: pairTimeout, Size: maxPairs,
 		}})
 		pair := func(first, second uint32) []expr.Any {
 			return []expr.Any{
 				&expr.Meta{Key: expr.MetaKeyPROTOCOL, Register: 1},
-				&expr.Cmp{Register: 1, Data: be(etherType)},
-				&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: first, Len: f.bytes},
-				&expr.Payload{DestRegister: f.next, Base: atNetwork, Offset: second, Len: f.bytes},
+				&expr.Cmp{Register: 1, Data: bigEndian(etherType)},
+				&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: first, Len: f.addrLen},
+				&expr.Payload{DestRegister: f.nextReg, Base: atNetwork, Offset: second, Len: f.addrLen},
 			}
 		}
-		source, destination := f.at-f.bytes, f.at
+		source, destination := f.dstOffset-f.addrLen, f.dstOffset
 		requests.rules = append(requests.rules, slices.Concat(hasPacketMark(datapath.GuestMark),
 			pair(destination, source), []expr.Any{&expr.Dynset{
 				SrcRegKey: 1, SetName: set, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE),

@@ -11,7 +11,7 @@ import (
 
 func verdict(k expr.VerdictKind) []expr.Any { return []expr.Any{&expr.Verdict{Kind: k}} }
 
-func proto(p byte) []expr.Any {
+func familyIs(p byte) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1}, &expr.Cmp{
 			Op: expr.CmpOpEq, Register: 1, Data: []byte{p},
@@ -19,32 +19,32 @@ func proto(p byte) []expr.Any {
 	}
 }
 
-// linkBegins compares the name of a packet's interface with a prefix. Use WholeName for an exact
+// compareLink compares the name of a packet's interface with a prefix. Use ExactName for an exact
 // comparison.
-func linkBegins(key expr.MetaKey, name string, op expr.CmpOp) []expr.Any {
+func compareLink(key expr.MetaKey, name string, op expr.CmpOp) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: key, Register: 1}, &expr.Cmp{Op: op, Register: 1, Data: []byte(name)},
 	}
 }
 
-// linkIs matches packets whose interface name starts with begin.
-func linkIs(key expr.MetaKey, begin string) []expr.Any {
-	return linkBegins(key, begin, expr.CmpOpEq)
+// linkIs matches packets whose interface name starts with prefix.
+func linkIs(key expr.MetaKey, prefix string) []expr.Any {
+	return compareLink(key, prefix, expr.CmpOpEq)
 }
 
-// WholeName pads an interface name with NULs, so that a prefix comparison matches only that name.
-func WholeName(name string) string { return name + strings.Repeat("\x00", unix.IFNAMSIZ-len(name)) }
+// ExactName pads an interface name with NULs, so that a prefix comparison matches only that name.
+func ExactName(name string) string { return name + strings.Repeat("\x00", unix.IFNAMSIZ-len(name)) }
 
-// from matches a source address.
-func from(p netip.Prefix) []expr.Any {
+// sourceIn matches packets whose source address is in p.
+func sourceIn(p netip.Prefix) []expr.Any {
 	if p.Addr().Is6() {
-		return within(p, 8)
+		return addrIn(p, 8)
 	}
-	return within(p, 12)
+	return addrIn(p, 12)
 }
 
-// within matches packets whose address at offset in the IP header is in p.
-func within(p netip.Prefix, offset uint32) []expr.Any {
+// addrIn matches packets whose address at offset in the IP header is in p.
+func addrIn(p netip.Prefix, offset uint32) []expr.Any {
 	family := byte(unix.NFPROTO_IPV4)
 	if p.Addr().Is6() {
 		family = unix.NFPROTO_IPV6
@@ -53,7 +53,7 @@ func within(p netip.Prefix, offset uint32) []expr.Any {
 	address := &expr.Payload{
 		DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: size,
 	}
-	return append(append(proto(family), address), inPrefix(p, expr.CmpOpEq)...)
+	return append(append(familyIs(family), address), inPrefix(p, expr.CmpOpEq)...)
 }
 
 // inPrefix compares the address in register 1 with p.

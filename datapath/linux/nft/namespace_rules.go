@@ -39,7 +39,7 @@ const (
 //		chain isolate { type filter hook forward priority -10  # only if Isolated
 //			iifname != UPLINK oifname != UPLINK drop
 //		}
-//		# chain output, chain resets: see keepConnections
+//		# chain output, chain resets: see resetFilterChains
 //		chain asked { type filter hook prerouting priority raw
 //			ip daddr GATEWAY th dport 53
 //				update @askers4 { ip saddr limit rate over 22000/second burst 2200 packets } drop
@@ -53,32 +53,32 @@ const (
 func namespaceRules(n datapath.Namespace) table {
 	t := table{name: tableName, text: "2 uplink " + n.Uplink}
 	if n.Uplink != "" {
-		leaves := linkIs(expr.MetaKeyOIFNAME, WholeName(n.Uplink))
+		toUplink := linkIs(expr.MetaKeyOIFNAME, ExactName(n.Uplink))
 		t.chains = append([]chain{
 			natChain("postrouting", nftables.ChainHookPostrouting, *nftables.ChainPriorityNATSource,
-				slices.Concat(leaves, []expr.Any{&expr.Masq{}})),
+				slices.Concat(toUplink, []expr.Any{&expr.Masq{}})),
 			filterChain("forward", nftables.ChainHookForward, forwardPriority,
-				slices.Concat(leaves, untracked(), verdict(expr.VerdictDrop))),
-		}, keepConnections()...)
+				slices.Concat(toUplink, untracked(), verdict(expr.VerdictDrop))),
+		}, resetFilterChains()...)
 	}
 	if !n.Guests.Addrs.IsEmpty() {
 		t.text += fmt.Sprintf(" guests %.8x", sha256.Sum256([]byte(n.Guests.Addrs.String())))
 		t.chains = append(t.chains, guestChains(n.Guests)...)
 		if n.Uplink == "" {
-			t.chains = append(t.chains, keepConnections()...)
+			t.chains = append(t.chains, resetFilterChains()...)
 		}
 	}
 	if n.Isolated {
 		t.text += " isolated"
 		t.chains = append(t.chains, filterChain("isolate", nftables.ChainHookForward, forwardPriority,
-			slices.Concat(linkBegins(expr.MetaKeyIIFNAME, WholeName(n.Uplink), expr.CmpOpNeq),
-				linkBegins(expr.MetaKeyOIFNAME, WholeName(n.Uplink), expr.CmpOpNeq),
+			slices.Concat(compareLink(expr.MetaKeyIIFNAME, ExactName(n.Uplink), expr.CmpOpNeq),
+				compareLink(expr.MetaKeyOIFNAME, ExactName(n.Uplink), expr.CmpOpNeq),
 				verdict(expr.VerdictDrop))))
 	}
-	if n.Names.IsEmpty() {
+	if n.DNSAddrs.IsEmpty() {
 		return t
 	}
-	names := fmt.Sprintf("%x", sha256.Sum256([]byte(n.Names.String())))
+	names := fmt.Sprintf("%x", sha256.Sum256([]byte(n.DNSAddrs.String())))
 	t.text += " names " + names[:16] // shortened to fit in a comment
 	for _, f := range dnsFamilies {
 		t.sets = append(t.sets, tableSet{set: &nftables.Set{
@@ -94,29 +94,29 @@ func namespaceRules(n datapath.Namespace) table {
 // forwards, exempt them from connection tracking.
 func dnsChains(n datapath.Namespace) []chain {
 	raw := *nftables.ChainPriorityRaw
-	asked := filterChain("asked", nftables.ChainHookPrerouting, raw)
-	told := filterChain("told", nftables.ChainHookOutput, raw)
-	port, notrack := be(uint16(dnsPort)), []expr.Any{&expr.Notrack{}}
-	for _, ip := range n.Names.All() {
-		f, at := dnsFamilies[ip.Is4()], ip.AsSlice()
-		question := slices.Concat(proto(f.proto), is(atNetwork, f.to, at), is(atTransport, 2, port))
-		asked.rules = append(asked.rules, slices.Concat(question, f.rateLimit()))
+	queries := filterChain("asked", nftables.ChainHookPrerouting, raw)
+	replies := filterChain("told", nftables.ChainHookOutput, raw)
+	port, notrack := bigEndian(uint16(dnsPort)), []expr.Any{&expr.Notrack{}}
+	for _, ip := range n.DNSAddrs.All() {
+		f, addr := dnsFamilies[ip.Is4()], ip.AsSlice()
+		query := slices.Concat(familyIs(f.proto), payloadIs(atNetwork, f.dstOffset, addr), payloadIs(atTransport, 2, port))
+		queries.rules = append(queries.rules, slices.Concat(query, f.rateLimit()))
 		if n.Forwards() {
-			answer := slices.Concat(proto(f.proto), is(atNetwork, f.from, at),
-				is(atTransport, 0, port))
-			asked.rules = append(asked.rules, slices.Concat(question, notrack))
-			told.rules = append(told.rules, slices.Concat(answer, notrack))
+			reply := slices.Concat(familyIs(f.proto), payloadIs(atNetwork, f.srcOffset, addr),
+				payloadIs(atTransport, 0, port))
+			queries.rules = append(queries.rules, slices.Concat(query, notrack))
+			replies.rules = append(replies.rules, slices.Concat(reply, notrack))
 		}
 	}
 	if !n.Forwards() {
-		return []chain{asked}
+		return []chain{queries}
 	}
-	return []chain{asked, told}
+	return []chain{queries, replies}
 }
 
 // SetNamespaceRules writes the rules of a network's namespace, or deletes them if it needs none.
 func (t *Tables) SetNamespaceRules(ns *os.File, n datapath.Namespace) error {
-	if n.Uplink == "" && n.Names.IsEmpty() {
+	if n.Uplink == "" && n.DNSAddrs.IsEmpty() {
 		return t.In(ns, removeNamespaceRules)
 	}
 	return t.In(ns, func(c *nftables.Conn) error {
@@ -132,10 +132,10 @@ func (t *Tables) SetNamespaceRules(ns *os.File, n datapath.Namespace) error {
 func removeNamespaceRules(c *nftables.Conn) error {
 	chains, err := c.ListChainsOfTableFamily(nftables.TableFamilyINet)
 	if err != nil {
-		return explainNFT(fmt.Errorf("failed to list chains: %w", err))
+		return explainUnsupported(fmt.Errorf("failed to list chains: %w", err))
 	}
 	if slices.ContainsFunc(chains, func(ch *nftables.Chain) bool {
-		return ch.Table.Name == tableName && ch.Name == judgeChain
+		return ch.Table.Name == tableName && ch.Name == inboundChain
 	}) {
 		return nil
 	}
@@ -144,7 +144,7 @@ func removeNamespaceRules(c *nftables.Conn) error {
 
 // AreNamespaceRulesCurrent reports whether the rules of a network's namespace are up to date.
 func (t *Tables) AreNamespaceRulesCurrent(ns *os.File, n datapath.Namespace) (current bool, err error) {
-	if n.Uplink == "" && n.Names.IsEmpty() {
+	if n.Uplink == "" && n.DNSAddrs.IsEmpty() {
 		return true, nil
 	}
 	err = t.In(ns, func(c *nftables.Conn) (err error) {
@@ -159,11 +159,11 @@ func (t *Tables) AreNamespaceRulesCurrent(ns *os.File, n datapath.Namespace) (cu
 
 // dnsFamily holds the address offsets of an IP family, and its set of DNS clients.
 type dnsFamily struct {
-	proto    byte
-	from, to uint32 // offsets
-	size     uint32 // address length
-	set      string
-	key      nftables.SetDatatype
+	proto                byte
+	srcOffset, dstOffset uint32 // offsets
+	size                 uint32 // address length
+	set                  string
+	key                  nftables.SetDatatype
 }
 
 var dnsFamilies = map[bool]dnsFamily{ // true for IPv4
@@ -174,7 +174,7 @@ var dnsFamilies = map[bool]dnsFamily{ // true for IPv4
 // rateLimit drops the packets that a source address sends above dnsRate.
 func (f dnsFamily) rateLimit() []expr.Any {
 	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.from, Len: f.size},
+		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.srcOffset, Len: f.size},
 		&expr.Dynset{
 			SrcRegKey: 1, SetName: f.set, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE),
 			Exprs: []expr.Any{

@@ -37,7 +37,7 @@ func TestBalancerVersion(t *testing.T) {
 		put(r.exprs)
 	}
 	for _, f := range families {
-		for _, r := range spreadRules(f, 7) {
+		for _, r := range pickRules(f, 7) {
 			put(r.exprs)
 		}
 	}
@@ -86,12 +86,12 @@ func TestIntervals(t *testing.T) {
 		for i, e := range intervals(all) {
 			a, _ := netip.AddrFromSlice(e.Key)
 			if e.IntervalEnd != (i%2 == 1) {
-				t.Errorf("%s: element %d is an end: %v", list, i, e.IntervalEnd)
+				t.Errorf("%s: element %d has IntervalEnd = %v, want it set on every second element", list, i, e.IntervalEnd)
 			}
 			got += []string{" ", "-"}[i%2] + a.String()
 		}
 		if got = strings.TrimPrefix(got, " "); got != want {
-			t.Errorf("%s becomes %s, want %s", list, got, want)
+			t.Errorf("intervals(%s) = %s, want %s", list, got, want)
 		}
 	}
 }

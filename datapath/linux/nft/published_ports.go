@@ -72,20 +72,20 @@ const (
 )
 
 // portForwardTable builds one table. A table without chains should not exist. order is added to its
-// chain priorities, so the table with the lower order takes precedence. was is the previous version
-// of the table, or nil.
+// chain priorities, so the table with the lower order takes precedence. prev is the previous
+// version of the table, or nil.
 func portForwardTable(
 	e datapath.PublishedPorts, name, digest string, p datapath.PortForwards,
-	order nftables.ChainPriority, was *elementTable,
+	order nftables.ChainPriority, prev *elementTable,
 ) *elementTable {
 	w := portForwardWriter{t: newElementTable(name, digest)}
-	if was != nil {
-		w.reusable = was.groups
+	if prev != nil {
+		w.reusable = prev.groups
 	}
 	if digest == "" {
 		return w.t
 	}
-	at := func(name string, hook *nftables.ChainHook, priority *nftables.ChainPriority,
+	addNATChain := func(name string, hook *nftables.ChainHook, priority *nftables.ChainPriority,
 		rules ...[]expr.Any,
 	) {
 		w.t.chains = append(w.t.chains, chain{
@@ -93,23 +93,23 @@ func portForwardTable(
 			rules: rules,
 		})
 	}
-	rules := append(w.kept(p.Kept), w.ports(p.Ports)...)
+	rules := append(w.reservedPortRules(p.Kept), w.dnatRules(p.Ports)...)
 	w.t.chains = append(w.t.chains, chain{name: portsChain, rules: rules})
 	jump := []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: portsChain}}
 	if e.From == "" {
-		at("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest, jump)
-		at("output", nftables.ChainHookOutput, nftables.ChainPriorityNATDest, jump)
+		addNATChain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest, jump)
+		addNATChain("output", nftables.ChainHookOutput, nftables.ChainPriorityNATDest, jump)
 	} else {
-		at("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest,
-			append(linkIs(expr.MetaKeyIIFNAME, WholeName(e.From)), jump...))
+		addNATChain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityNATDest,
+			append(linkIs(expr.MetaKeyIIFNAME, ExactName(e.From)), jump...))
 	}
 	if len(p.Sources) > 0 {
 		w.t.chains = append(w.t.chains,
-			chain{name: sourcesChain, rules: w.sources(e.From, p.Sources)})
-		at("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
+			chain{name: sourcesChain, rules: w.snatRules(e.From, p.Sources)})
+		addNATChain("postrouting", nftables.ChainHookPostrouting, nftables.ChainPriorityNATSource,
 			w.snatSelectors(e.Callers, p.Ports)...)
 	}
-	w.allowFrom(p.Ports)
+	w.addAllowlists(p.Ports)
 	return w.t.finish()
 }
 
@@ -121,20 +121,20 @@ type portForwardWriter struct {
 
 func (f inetFamily) is4() bool { return f.proto == unix.NFPROTO_IPV4 }
 
-// address returns the data type of the family's addresses.
-func (f inetFamily) address() nftables.SetDatatype {
+// addrType returns the data type of the family's addresses.
+func (f inetFamily) addrType() nftables.SetDatatype {
 	if f.is4() {
 		return nftables.TypeIPAddr
 	}
 	return nftables.TypeIP6Addr
 }
 
-// ports returns the DNAT rules. Single ports on a specific address come first.
-func (w *portForwardWriter) ports(ports []datapath.PortForward) (rules [][]expr.Any) {
+// dnatRules returns the DNAT rules. Single ports on a specific address come first.
+func (w *portForwardWriter) dnatRules(ports []datapath.PortForward) (rules [][]expr.Any) {
 	for _, f := range families {
-		addressed, wildcard := "addressed"+f.number, "wildcard"+f.number
-		front := f.addressedKey()
-		backend := nftables.MustConcatSetType(f.address(), nftables.TypeInetService)
+		addressed, wildcard := "addressed"+f.suffix, "wildcard"+f.suffix
+		keyType := f.addrPortKey()
+		backend := nftables.MustConcatSetType(f.addrType(), nftables.TypeInetService)
 		var ranges [][]expr.Any
 		pickers := map[picker]bool{}
 		for _, p := range ports {
@@ -146,31 +146,31 @@ func (w *portForwardWriter) ports(ports []datapath.PortForward) (rules [][]expr.
 			switch {
 			case active == 0:
 			case p.Count > 1 || active > 1 && !specific:
-				ranges = append(ranges, w.ranged(f, p, activeBackends(p, f.is4())))
+				ranges = append(ranges, w.rangeRule(f, p, activeBackends(p, f.is4())))
 			case active > 1:
 				pickers[w.balance(f, p)] = true
 			case specific:
-				w.t.put(addressed, namedSet{front, backend}, portKey(p.At, p), target(only))
+				w.t.put(addressed, namedSet{keyType, backend}, portKey(p.At, p), encodeBackend(only))
 			default:
 				w.t.put(wildcard, namedSet{protoPortKey, backend}, portKey(netip.Addr{}, p),
-					target(only))
+					encodeBackend(only))
 			}
 		}
 		if w.t.hasSet(addressed) {
-			rules = append(rules, slices.Concat(proto(f.proto), f.addressed(), f.dnat(addressed)))
+			rules = append(rules, slices.Concat(familyIs(f.proto), f.loadAddrPort(), f.dnat(addressed)))
 		}
 		if len(pickers) > 0 {
-			w.t.named[f.ports] = namedSet{front, nftables.TypeVerdict}
-			w.t.named[f.backends] = namedSet{nftables.MustConcatSetType(f.address(),
+			w.t.named[f.ports] = namedSet{keyType, nftables.TypeVerdict}
+			w.t.named[f.backends] = namedSet{nftables.MustConcatSetType(f.addrType(),
 				nftables.TypeInetProto, nftables.TypeInetService, nftables.TypeMark), backend}
 			w.addPickers(f, pickers)
-			rules = append(rules, slices.Concat(proto(f.proto), f.addressed(),
+			rules = append(rules, slices.Concat(familyIs(f.proto), f.loadAddrPort(),
 				[]expr.Any{&expr.Lookup{SourceRegister: 1, IsDestRegSet: true, SetName: f.ports}}))
 		}
 		rules = append(rules, ranges...)
 		if w.t.hasSet(wildcard) {
-			rules = append(rules, slices.Concat(proto(f.proto), toLocalAddress(),
-				protoPort(firstRegister), f.dnat(wildcard)))
+			rules = append(rules, slices.Concat(familyIs(f.proto), toLocalAddress(),
+				loadProtoPort(firstRegister), f.dnat(wildcard)))
 		}
 	}
 	return rules
@@ -184,7 +184,7 @@ func portKey(at netip.Addr, p datapath.PortForward) []byte {
 // dnat translates a packet to the address and port that a map has for the key in register 1.
 func (f inetFamily) dnat(set string) []expr.Any {
 	return []expr.Any{fromMap(set), &expr.NAT{
-		Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegProtoMin: f.next,
+		Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1, RegProtoMin: f.nextReg,
 		Specified: true,
 	}}
 }
@@ -201,73 +201,73 @@ const firstRegister = 8 // the first 4-byte register; register 1 overlaps it and
 
 var protoPortKey = nftables.MustConcatSetType(nftables.TypeInetProto, nftables.TypeInetService)
 
-// protoPort loads a packet's protocol and destination port in the layout of protoPortKey.
-func protoPort(register uint32) []expr.Any {
+// loadProtoPort loads a packet's protocol and destination port in the layout of protoPortKey.
+func loadProtoPort(register uint32) []expr.Any {
 	return []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: register}, portTo(register + 1),
+		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: register}, loadDestPort(register + 1),
 	}
 }
 
-func portTo(register uint32) expr.Any {
+func loadDestPort(register uint32) expr.Any {
 	return &expr.Payload{
 		DestRegister: register, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2,
 	}
 }
 
-// addressed loads the destination address into register 1, followed by protoPort.
-func (f inetFamily) addressed() []expr.Any {
+// loadAddrPort loads the destination address into register 1, followed by loadProtoPort.
+func (f inetFamily) loadAddrPort() []expr.Any {
 	address := &expr.Payload{
-		DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: f.at, Len: f.bytes,
+		DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: f.dstOffset, Len: f.addrLen,
 	}
-	return append([]expr.Any{address}, protoPort(f.next)...)
+	return append([]expr.Any{address}, loadProtoPort(f.nextReg)...)
 }
 
-func (f inetFamily) addressedKey() nftables.SetDatatype {
-	return nftables.MustConcatSetType(f.address(), nftables.TypeInetProto, nftables.TypeInetService)
+func (f inetFamily) addrPortKey() nftables.SetDatatype {
+	return nftables.MustConcatSetType(f.addrType(), nftables.TypeInetProto, nftables.TypeInetService)
 }
 
-// kept returns the rules that exempt the ports on which local processes listen.
-func (w *portForwardWriter) kept(ports []datapath.Port) (rules [][]expr.Any) {
-	var anywhere []nftables.SetElement
-	at := map[inetFamily][]nftables.SetElement{}
+// reservedPortRules returns the rules that exempt the ports on which local processes listen.
+func (w *portForwardWriter) reservedPortRules(ports []datapath.Port) (rules [][]expr.Any) {
+	var wildcard []nftables.SetElement
+	byFamily := map[inetFamily][]nftables.SetElement{}
 	for _, p := range ports {
-		key := be([]byte{protoNumber(p.Proto), 0, 0, 0}, p.Port, uint16(0))
+		key := bigEndian([]byte{protoNumber(p.Proto), 0, 0, 0}, p.Port, uint16(0))
 		if !p.At.IsValid() {
-			anywhere = append(anywhere, nftables.SetElement{Key: key})
+			wildcard = append(wildcard, nftables.SetElement{Key: key})
 			continue
 		}
 		f := familyOf(p.At)
-		at[f] = append(at[f], nftables.SetElement{Key: append(p.At.AsSlice(), key...)})
+		byFamily[f] = append(byFamily[f], nftables.SetElement{Key: append(p.At.AsSlice(), key...)})
 	}
-	leave := &expr.Verdict{Kind: expr.VerdictReturn}
-	if len(anywhere) > 0 {
-		rules = append(rules, append(protoPort(firstRegister), w.has(protoPortKey, anywhere),
-			leave))
+	skip := &expr.Verdict{Kind: expr.VerdictReturn}
+	if len(wildcard) > 0 {
+		rules = append(rules, append(loadProtoPort(firstRegister), w.anonymousSet(protoPortKey, wildcard),
+			skip))
 	}
 	for _, f := range families {
-		if len(at[f]) > 0 {
-			rules = append(rules, slices.Concat(proto(f.proto), f.addressed(),
-				[]expr.Any{w.has(f.addressedKey(), at[f]), leave}))
+		if len(byFamily[f]) > 0 {
+			rules = append(rules, slices.Concat(familyIs(f.proto), f.loadAddrPort(),
+				[]expr.Any{w.anonymousSet(f.addrPortKey(), byFamily[f]), skip}))
 		}
 	}
 	return rules
 }
 
-// here matches packets to the address of a port forward.
-func (f inetFamily) here(p datapath.PortForward) []expr.Any {
+// matchListenAddr matches packets to the address of a port forward.
+func (f inetFamily) matchListenAddr(p datapath.PortForward) []expr.Any {
 	if p.At.IsValid() && !p.At.IsUnspecified() {
-		return is(atNetwork, f.at, p.At.AsSlice())
+		return payloadIs(atNetwork, f.dstOffset, p.At.AsSlice())
 	}
 	return toLocalAddress()
 }
 
-// ranged returns the DNAT rule for a port range. nftables cannot add an offset to a port, so a map
+// rangeRule returns the DNAT rule for a port range. nftables cannot add an offset to a port, so a map
 // is used if the backends' ports differ from the published ones. All backends have the same port.
-func (w *portForwardWriter) ranged(
+func (w *portForwardWriter) rangeRule(
 	f inetFamily, p datapath.PortForward, to []netip.AddrPort,
 ) []expr.Any {
-	rule := slices.Concat(proto(f.proto), f.here(p), carries(protoNumber(p.Proto)),
-		[]expr.Any{portTo(1), among(p.Port, p.Count)})
+	rule := slices.Concat(familyIs(f.proto), f.matchListenAddr(p), protocolIs(protoNumber(p.Proto)),
+		[]expr.Any{loadDestPort(1), portInRange(p.Port, p.Count)})
 	if len(to) == 1 {
 		rule = append(rule, &expr.Immediate{Register: 1, Data: to[0].Addr().AsSlice()})
 	} else {
@@ -278,20 +278,20 @@ func (w *portForwardWriter) ranged(
 			}
 		}
 		rule = append(rule, f.pickBackend(picker{p.ByClient, len(to)}, 1)...)
-		rule = append(rule, w.lookup(nftables.TypeInteger, f.address(), elements))
+		rule = append(rule, w.anonymousMap(nftables.TypeInteger, f.addrType(), elements))
 	}
 	nat := &expr.NAT{Type: expr.NATTypeDestNAT, Family: uint32(f.proto), RegAddrMin: 1}
 	if to[0].Port() != p.Port {
 		elements := make([]nftables.SetElement, max(1, p.Count))
 		for i := range elements {
 			elements[i] = nftables.SetElement{
-				Key: be(p.Port + uint16(i)), Val: be(to[0].Port() + uint16(i)),
+				Key: bigEndian(p.Port + uint16(i)), Val: bigEndian(to[0].Port() + uint16(i)),
 			}
 		}
-		ports := w.lookup(nftables.TypeInetService, nftables.TypeInetService, elements)
-		ports.SourceRegister, ports.DestRegister = f.next, f.next
-		rule = append(rule, portTo(f.next), ports)
-		nat.RegProtoMin, nat.Specified = f.next, true
+		ports := w.anonymousMap(nftables.TypeInetService, nftables.TypeInetService, elements)
+		ports.SourceRegister, ports.DestRegister = f.nextReg, f.nextReg
+		rule = append(rule, loadDestPort(f.nextReg), ports)
+		nat.RegProtoMin, nat.Specified = f.nextReg, true
 	}
 	return append(rule, nat)
 }
@@ -304,9 +304,9 @@ type picker struct {
 
 func (p picker) chain(f inetFamily) string {
 	if p.byClient {
-		return fmt.Sprintf("hash%s-%d", f.number, p.backends)
+		return fmt.Sprintf("hash%s-%d", f.suffix, p.backends)
 	}
-	return fmt.Sprintf("random%s-%d", f.number, p.backends)
+	return fmt.Sprintf("random%s-%d", f.suffix, p.backends)
 }
 
 // balance adds the elements of a port with several backends, and returns the chain that they need.
@@ -314,8 +314,8 @@ func (w *portForwardWriter) balance(f inetFamily, p datapath.PortForward) picker
 	key := string(portKey(p.At, p))
 	id := f.ports + key
 	g := w.t.groups[id] // the first of two equal ports takes precedence
-	if was := w.reusable[id]; g == nil && was != nil && was.from.Equal(p) {
-		g = was
+	if prev := w.reusable[id]; g == nil && prev != nil && prev.port.Equal(p) {
+		g = prev
 	}
 	if g == nil {
 		to := activeBackends(p, f.is4())
@@ -323,14 +323,14 @@ func (w *portForwardWriter) balance(f inetFamily, p datapath.PortForward) picker
 		for i, b := range to {
 			all = append(all, namedElement{
 				set: f.backends, key: string(binary.NativeEndian.AppendUint32([]byte(key), uint32(i))),
-				data: string(target(b)),
+				data: string(encodeBackend(b)),
 			})
 		}
 		g = newGroup(all...)
-		g.from, g.from.To = p, slices.Clone(p.To)
+		g.port, g.port.To = p, slices.Clone(p.To)
 	}
 	w.t.groups[id] = g
-	return picker{g.from.ByClient, len(g.elements) - 1}
+	return picker{g.port.ByClient, len(g.elements) - 1}
 }
 
 // addPickers adds the chains that pick a backend.
@@ -339,7 +339,7 @@ func (w *portForwardWriter) addPickers(f inetFamily, pickers map[picker]bool) {
 		return strings.Compare(a.chain(f), b.chain(f))
 	}) {
 		w.t.chains = append(w.t.chains, chain{name: p.chain(f), rules: [][]expr.Any{
-			slices.Concat(proto(f.proto), f.addressed(), f.pickBackend(p, f.next+2),
+			slices.Concat(familyIs(f.proto), f.loadAddrPort(), f.pickBackend(p, f.nextReg+2),
 				f.dnat(f.backends)),
 		}})
 	}
@@ -348,32 +348,32 @@ func (w *portForwardWriter) addPickers(f inetFamily, pickers map[picker]bool) {
 // snatSelectors returns the rules that send a flow to the SNAT chain unless its source IP is
 // preserved.
 func (w *portForwardWriter) snatSelectors(
-	c datapath.Callers, ports []datapath.PortForward,
+	c datapath.IngressNodes, ports []datapath.PortForward,
 ) (rules [][]expr.Any) {
-	hide := &expr.Verdict{Kind: expr.VerdictGoto, Chain: sourcesChain}
+	toSNAT := &expr.Verdict{Kind: expr.VerdictGoto, Chain: sourcesChain}
 	if c.Device == "" {
-		return [][]expr.Any{{hide}}
+		return [][]expr.Any{{toSNAT}}
 	}
 	for _, p := range c.Local {
-		rules = append(rules, append(from(p), hide))
+		rules = append(rules, append(sourceIn(p), toSNAT))
 	}
 	bySet := map[string][]expr.Any{}
 	for _, p := range ports {
-		if !p.Hides {
+		if !p.ForceSNAT {
 			continue
 		}
 		f := familyOf(p.At)
 		rule := func(match expr.Any) []expr.Any {
-			called := &expr.Ct{Key: expr.CtKeyPROTODST, Register: 1, Direction: expr.CtDirOriginal}
-			return slices.Concat(proto(f.proto), carries(protoNumber(p.Proto)),
-				[]expr.Any{called, match, hide})
+			originalPort := &expr.Ct{Key: expr.CtKeyPROTODST, Register: 1, Direction: expr.CtDirOriginal}
+			return slices.Concat(familyIs(f.proto), protocolIs(protoNumber(p.Proto)),
+				[]expr.Any{originalPort, match, toSNAT})
 		}
 		if p.Count > 1 {
-			rules = append(rules, rule(among(p.Port, p.Count)))
+			rules = append(rules, rule(portInRange(p.Port, p.Count)))
 			continue
 		}
-		set := "masqueraded" + f.number + "-" + p.Proto
-		w.t.put(set, namedSet{key: nftables.TypeInetService}, be(p.Port), nil)
+		set := "masqueraded" + f.suffix + "-" + p.Proto
+		w.t.put(set, namedSet{key: nftables.TypeInetService}, bigEndian(p.Port), nil)
 		if bySet[set] == nil {
 			bySet[set] = rule(inSet(set))
 		}
@@ -381,32 +381,32 @@ func (w *portForwardWriter) snatSelectors(
 	for _, set := range slices.Sorted(maps.Keys(bySet)) {
 		rules = append(rules, bySet[set])
 	}
-	return append(rules, slices.Concat(linkIs(expr.MetaKeyOIFNAME, WholeName(c.Device)), published,
-		verdict(expr.VerdictAccept)), []expr.Any{hide})
+	return append(rules, slices.Concat(linkIs(expr.MetaKeyOIFNAME, ExactName(c.Device)), isDNAT,
+		verdict(expr.VerdictAccept)), []expr.Any{toSNAT})
 }
 
-// among matches if the port in register 1 is in a range. A count of 0 means one port.
-func among(first, count uint16) expr.Any {
+// portInRange matches if the port in register 1 is in a range. A count of 0 means one port.
+func portInRange(first, count uint16) expr.Any {
 	return &expr.Range{
-		Op: expr.CmpOpEq, Register: 1, FromData: be(first), ToData: be(first + max(1, count) - 1),
+		Op: expr.CmpOpEq, Register: 1, FromData: bigEndian(first), ToData: bigEndian(first + max(1, count) - 1),
 	}
 }
 
-// sources returns the SNAT rules.
-func (w *portForwardWriter) sources(uplink string, sources []datapath.Source) (rules [][]expr.Any) {
-	inward := linkBegins(expr.MetaKeyOIFNAME, WholeName(uplink), expr.CmpOpNeq)
+// snatRules returns the SNAT rules.
+func (w *portForwardWriter) snatRules(uplink string, sources []datapath.SNAT) (rules [][]expr.Any) {
+	inward := compareLink(expr.MetaKeyOIFNAME, ExactName(uplink), expr.CmpOpNeq)
 	for _, f := range families {
-		set := sourcesChain + f.number
+		set := sourcesChain + f.suffix
 		for _, s := range sources {
 			if s.Of.Is4() == f.is4() {
-				w.t.put(set, namedSet{f.address(), f.address()}, s.Of.AsSlice(), s.As.AsSlice())
+				w.t.put(set, namedSet{f.addrType(), f.addrType()}, s.Of.AsSlice(), s.As.AsSlice())
 			}
 		}
 		if w.t.hasSet(set) {
-			rules = append(rules, slices.Concat(inward, proto(f.proto), []expr.Any{
+			rules = append(rules, slices.Concat(inward, familyIs(f.proto), []expr.Any{
 				&expr.Payload{
-					DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: f.at,
-					Len: f.bytes,
+					DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: f.dstOffset,
+					Len: f.addrLen,
 				},
 				fromMap(set),
 				&expr.NAT{Type: expr.NATTypeSourceNAT, Family: uint32(f.proto), RegAddrMin: 1},
@@ -416,20 +416,20 @@ func (w *portForwardWriter) sources(uplink string, sources []datapath.Source) (r
 	return rules
 }
 
-// lookup adds an anonymous map, and returns an expression that replaces the key in register 1 with
+// anonymousMap adds an anonymous map, and returns an expression that replaces the key in register 1 with
 // its value.
-func (w *portForwardWriter) lookup(
+func (w *portForwardWriter) anonymousMap(
 	key, data nftables.SetDatatype, elements []nftables.SetElement,
 ) *expr.Lookup {
-	look := w.has(key, elements)
+	lookup := w.anonymousSet(key, elements)
 	set := w.t.sets[len(w.t.sets)-1].set
 	set.Name, set.IsMap, set.DataType = "__map%d", true, data
-	look.SetName, look.DestRegister, look.IsDestRegSet = set.Name, 1, true
-	return look
+	lookup.SetName, lookup.DestRegister, lookup.IsDestRegSet = set.Name, 1, true
+	return lookup
 }
 
-// has adds an anonymous set, and returns an expression that matches if register 1 is in it.
-func (w *portForwardWriter) has(
+// anonymousSet adds an anonymous set, and returns an expression that matches if register 1 is in it.
+func (w *portForwardWriter) anonymousSet(
 	key nftables.SetDatatype, elements []nftables.SetElement,
 ) *expr.Lookup {
 	set := &nftables.Set{
@@ -483,9 +483,9 @@ func (f inetFamily) pickBackend(p picker, register uint32) []expr.Any {
 	const seed = 0x68656464      // the same on all nodes
 	const spare = unix.NFT_REG_4 // no key reaches it
 	return []expr.Any{
-		&expr.Payload{DestRegister: spare, Base: atNetwork, Offset: f.at - f.bytes, Len: f.bytes},
+		&expr.Payload{DestRegister: spare, Base: atNetwork, Offset: f.dstOffset - f.addrLen, Len: f.addrLen},
 		&expr.Hash{
-			SourceRegister: spare, DestRegister: register, Length: f.bytes, Modulus: n, Seed: seed,
+			SourceRegister: spare, DestRegister: register, Length: f.addrLen, Modulus: n, Seed: seed,
 			Type: expr.HashTypeJenkins,
 		},
 	}
@@ -495,8 +495,8 @@ func (f inetFamily) pickBackend(p picker, register uint32) []expr.Any {
 // that are empty.
 func (c *Conn) SetPublishedPorts(op datapath.SetPublishedPorts) (err error) {
 	e, want, onHost := op.PublishedPorts, op.State(), op.NS == datapath.NS{}
-	if op.Caller {
-		err = c.install(callersRules(e, want.Callers), onHost)
+	if op.Ingress {
+		err = c.install(ingressNodeRules(e, want.Ingress), onHost)
 	}
 	if op.Workload && err == nil {
 		err = c.install(portForwardTable(e, workloadsTable, want.Workloads, e.Workloads, -1,
@@ -521,26 +521,26 @@ func (c *Conn) DeleteStaleFlows(e datapath.PublishedPorts) (err error) {
 	return err
 }
 
-// isStale reports whether a flow's conntrack entry must be deleted: either no port forward leads to
-// its backend any more, or it is a UDP flow from before the port was published. The next packet
-// starts a new flow. For TCP, that gets the client a reset instead of a timeout.
+// isStale reports whether a flow's conntrack entry must be deleted: either its backend is no longer
+// the target of a port forward, or it is a UDP flow from before the port was published. The next
+// packet starts a new flow. For TCP, that gets the client a reset instead of a timeout.
 func isStale(f conntrack.Flow, e datapath.PublishedPorts) bool {
-	within := func(a netip.Addr) bool {
-		return slices.ContainsFunc(e.Within, func(p netip.Prefix) bool { return p.Contains(a) })
+	isBackendAddr := func(a netip.Addr) bool {
+		return slices.ContainsFunc(e.BackendPrefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 	}
 	to := netip.AddrPortFrom(f.Front.Addr, f.Front.Port)
-	leads := e.BackendsFor(f.Front.Proto, to)
+	backends := e.BackendsFor(f.Front.Proto, to)
 	switch {
-	case within(f.Backend.Addr()) && !within(to.Addr()): // translated
-		if e.Partial && len(leads) == 0 {
+	case isBackendAddr(f.Backend.Addr()) && !isBackendAddr(to.Addr()): // translated
+		if e.Partial && len(backends) == 0 {
 			return false
 		}
-		return !slices.ContainsFunc(leads, func(b datapath.Backend) bool {
+		return !slices.ContainsFunc(backends, func(b datapath.Backend) bool {
 			return b.At == f.Backend
 		})
 	case f.Backend == to && f.Answers == f.From: // not translated
-		return f.Front.Proto == "udp" && !e.Keeps(f.Front.Proto, to) &&
-			slices.ContainsFunc(leads, func(b datapath.Backend) bool {
+		return f.Front.Proto == "udp" && !e.IsReserved(f.Front.Proto, to) &&
+			slices.ContainsFunc(backends, func(b datapath.Backend) bool {
 				return !b.Leaves && b.At.Addr().Is4() == to.Addr().Is4()
 			})
 	}
@@ -548,12 +548,12 @@ func isStale(f conntrack.Flow, e datapath.PublishedPorts) bool {
 }
 
 // PublishedPorts returns the digests of the namespace's installed tables.
-func (c *Conn) PublishedPorts() (is datapath.PublishedPortsState, err error) {
-	if is.Workloads, err = c.installedDigest(workloadsTable); err == nil {
-		is.Services, err = c.installedDigest(servicesTable)
+func (c *Conn) PublishedPorts() (state datapath.PublishedPortsState, err error) {
+	if state.Workloads, err = c.installedDigest(workloadsTable); err == nil {
+		state.Services, err = c.installedDigest(servicesTable)
 	}
 	if err == nil {
-		is.Callers, err = c.installedDigest(callersTable)
+		state.Ingress, err = c.installedDigest(ingressNodesTable)
 	}
-	return is, err
+	return state, err
 }

@@ -36,16 +36,16 @@ func replyRoutingChains(e datapath.Egress) []chain {
 			true: {expr.CtKeySRCIP, expr.CtKeyDSTIP}, false: {expr.CtKeySRCIP6, expr.CtKeyDSTIP6},
 		}[f.is4()]
 		backend := &expr.Ct{Key: keys[0], Register: 1, Direction: expr.CtDirReply}
-		called := &expr.Ct{Key: keys[1], Register: 1, Direction: expr.CtDirOriginal}
-		answer := slices.Concat(linkIs(expr.MetaKeyIIFNAME, e.Uplinks), proto(f.proto),
-			direction(expr.CtDirReply), []expr.Any{backend}, inPrefix(pool, expr.CmpOpEq))
+		publishedAddr := &expr.Ct{Key: keys[1], Register: 1, Direction: expr.CtDirOriginal}
+		reply := slices.Concat(linkIs(expr.MetaKeyIIFNAME, e.Uplinks), familyIs(f.proto),
+			directionIs(expr.CtDirReply), []expr.Any{backend}, inPrefix(pool, expr.CmpOpEq))
 		outside := append([]expr.Any{
-			&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.at, Len: f.bytes},
+			&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.dstOffset, Len: f.addrLen},
 		}, inPrefix(pool, expr.CmpOpNeq)...)
-		route.rules = append(route.rules, slices.Concat(answer, outside, notLocal(),
-			[]expr.Any{called, f.setSource()}))
+		route.rules = append(route.rules, slices.Concat(reply, outside, notLocal(),
+			[]expr.Any{publishedAddr, f.setSource()}))
 		routed.rules = append(routed.rules,
-			slices.Concat(answer, []expr.Any{backend, f.setSource()}))
+			slices.Concat(reply, []expr.Any{backend, f.setSource()}))
 	}
 	return []chain{route, routed}
 }
@@ -55,7 +55,7 @@ func (f inetFamily) setSource() *expr.Payload {
 	const checksum = 10 // offset in the IPv4 header; IPv6 has no header checksum
 	w := &expr.Payload{
 		OperationType: expr.PayloadWrite, SourceRegister: 1, Base: atNetwork,
-		Offset: f.at - f.bytes, Len: f.bytes,
+		Offset: f.dstOffset - f.addrLen, Len: f.addrLen,
 	}
 	if f.is4() {
 		w.CsumType, w.CsumOffset = expr.CsumTypeInet, checksum

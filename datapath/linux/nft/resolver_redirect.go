@@ -58,7 +58,7 @@ func (t *Tables) RemoveResolverRedirect(ns datapath.NS, from netip.AddrPort) err
 func (t *Tables) changeRedirect(
 	ns datapath.NS, r ResolverRedirect, change func(*nftables.Conn) (changed bool, err error),
 ) error {
-	f, err := t.places.Open(ns)
+	f, err := t.namespaces.Open(ns)
 	if err != nil {
 		return err
 	}
@@ -79,9 +79,9 @@ func (t *Tables) changeRedirect(
 		return err
 	}
 	defer c.Close()
-	front := datapath.Front{Addr: r.From.Addr(), Proto: "udp", Port: r.From.Port()}
+	frontend := datapath.Frontend{Addr: r.From.Addr(), Proto: "udp", Port: r.From.Port()}
 	err = conntrack.Delete(c.Conn, ns, func(f conntrack.Flow) bool {
-		return f.Front == front && f.Backend.Port() != r.UDP
+		return f.Front == frontend && f.Backend.Port() != r.UDP
 	})
 	if datapath.FaultOf(err) == datapath.Unsupported {
 		return nil // the flows time out instead
@@ -91,28 +91,28 @@ func (t *Tables) changeRedirect(
 
 func (r ResolverRedirect) table() table {
 	resolver, ports := r.From, map[string]uint16{"udp": r.UDP, "tcp": r.TCP}
-	here := familyOf(resolver.Addr())
+	family := familyOf(resolver.Addr())
 	ch := natChain("output", nftables.ChainHookOutput, *nftables.ChainPriorityNATDest-1)
 	for _, p := range []string{"udp", "tcp"} {
 		ch.rules = append(ch.rules,
-			slices.Concat(proto(here.proto), is(atNetwork, here.at, resolver.Addr().AsSlice()),
-				carries(protoNumber(p)), is(atTransport, 2, be(resolver.Port())), []expr.Any{
+			slices.Concat(familyIs(family.proto), payloadIs(atNetwork, family.dstOffset, resolver.Addr().AsSlice()),
+				protocolIs(protoNumber(p)), payloadIs(atTransport, 2, bigEndian(resolver.Port())), []expr.Any{
 					&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
 					&expr.Cmp{
 						Op: expr.CmpOpNeq, Register: 1, Data: binary.NativeEndian.AppendUint32(
 							nil, EngineMark),
 					},
 					&expr.Immediate{Register: 1, Data: resolver.Addr().AsSlice()},
-					&expr.Immediate{Register: 2, Data: be(ports[p])},
+					&expr.Immediate{Register: 2, Data: bigEndian(ports[p])},
 					&expr.NAT{
-						Type: expr.NATTypeDestNAT, Family: uint32(here.proto), RegAddrMin: 1,
+						Type: expr.NATTypeDestNAT, Family: uint32(family.proto), RegAddrMin: 1,
 						RegProtoMin: 2, Specified: true,
 					},
 				}))
 	}
 	drain := filterChain("drain", nftables.ChainHookOutput, *nftables.ChainPriorityRaw,
-		slices.Concat(from(netip.PrefixFrom(resolver.Addr(), resolver.Addr().BitLen())),
-			carries(protoNumber("udp")), is(atTransport, 0, be(resolver.Port())), []expr.Any{&expr.Notrack{}}))
+		slices.Concat(sourceIn(netip.PrefixFrom(resolver.Addr(), resolver.Addr().BitLen())),
+			protocolIs(protoNumber("udp")), payloadIs(atTransport, 0, bigEndian(resolver.Port())), []expr.Any{&expr.Notrack{}}))
 	text := fmt.Sprintf("names 2 %s udp %d tcp %d", resolver, r.UDP, r.TCP)
 	return table{name: tableName + "-names", text: text, chains: []chain{ch, drain}}
 }

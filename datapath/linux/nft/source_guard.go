@@ -21,12 +21,12 @@ var ErrNoEgressHook = errors.New("the kernel lacks the nftables netdev egress ho
 // SetSourceGuard writes a source guard, replacing an existing one.
 func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 	hook := uint32(unix.NF_NETDEV_INGRESS)
-	if g.Out {
+	if g.Egress {
 		hook = unix.NF_NETDEV_EGRESS
 	}
 	name := guardPrefix + g.Link
 	table := func(typ, flags uint16) *netlink.Message {
-		return netdev(typ, flags).Str(unix.NFTA_TABLE_NAME, name)
+		return netdevMessage(typ, flags).Str(unix.NFTA_TABLE_NAME, name)
 	}
 	var all []*netlink.Message
 	switch err := c.Get(table(unix.NFT_MSG_GETTABLE, 0), func([]byte) {}); {
@@ -35,7 +35,7 @@ func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 	case !errors.Is(err, unix.ENOENT):
 		return explainGuard(err)
 	}
-	chain := netdev(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE).Str(unix.NFTA_CHAIN_TABLE, name).
+	chain := netdevMessage(unix.NFT_MSG_NEWCHAIN, unix.NLM_F_CREATE).Str(unix.NFTA_CHAIN_TABLE, name).
 		Str(unix.NFTA_CHAIN_NAME, guardChain).Str(unix.NFTA_CHAIN_TYPE, "filter")
 	chain.Nest(unix.NFTA_CHAIN_HOOK|unix.NLA_F_NESTED, func() {
 		chain.BE32(unix.NFTA_HOOK_HOOKNUM, hook).BE32(unix.NFTA_HOOK_PRIORITY, 0).
@@ -44,7 +44,7 @@ func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 	all = append(all, table(unix.NFT_MSG_NEWTABLE, unix.NLM_F_CREATE), newSpoofedSet(name), chain)
 	rules := guardRules(g)
 	for i, comment := range guardComments(g, rules) {
-		m := netdev(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
+		m := netdevMessage(unix.NFT_MSG_NEWRULE, unix.NLM_F_CREATE|unix.NLM_F_APPEND).
 			Str(unix.NFTA_RULE_TABLE, name).Str(unix.NFTA_RULE_CHAIN, guardChain)
 		if err := addRule(m, unix.NFPROTO_NETDEV, rules[i].exprs(), comment); err != nil {
 			return fmt.Errorf("failed to encode rule %d: %w", i, err)
@@ -52,7 +52,7 @@ func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 		all = append(all, m)
 	}
 	err := c.transact(all...)
-	if g.Out && errors.Is(err, unix.EOPNOTSUPP) {
+	if g.Egress && errors.Is(err, unix.EOPNOTSUPP) {
 		return ErrNoEgressHook
 	}
 	return explainGuard(err)
@@ -62,7 +62,7 @@ func (c *Conn) SetSourceGuard(g datapath.SourceGuard) error {
 // addresses.
 func newSpoofedSet(table string) *netlink.Message {
 	const ipv6 = 8 // nft's data type, so that it can list the set
-	set := netdev(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_TABLE, table).
+	set := netdevMessage(unix.NFT_MSG_NEWSET, unix.NLM_F_CREATE).Str(unix.NFTA_SET_TABLE, table).
 		Str(unix.NFTA_SET_NAME, spoofedSet).
 		BE32(unix.NFTA_SET_FLAGS, unix.NFT_SET_EVAL).BE32(unix.NFTA_SET_KEY_TYPE, ipv6).
 		BE32(unix.NFTA_SET_KEY_LEN, 16).BE32(unix.NFTA_SET_ID, 1)
@@ -74,7 +74,7 @@ func newSpoofedSet(table string) *netlink.Message {
 
 // DelSourceGuard deletes the guard of a link.
 func (c *Conn) DelSourceGuard(link string) error {
-	return c.transact(netdev(unix.NFT_MSG_DELTABLE, 0).Str(unix.NFTA_TABLE_NAME, guardPrefix+link))
+	return c.transact(netdevMessage(unix.NFT_MSG_DELTABLE, 0).Str(unix.NFTA_TABLE_NAME, guardPrefix+link))
 }
 
 func explainGuard(err error) error {
@@ -88,29 +88,29 @@ func explainGuard(err error) error {
 
 // Dropped returns how many frames the source guards of a namespace have dropped since they were
 // written, by port and kind. It is safe for concurrent use.
-func (t *Tables) Dropped(ns datapath.NS) (map[string]map[datapath.Forgery]uint64, error) {
+func (t *Tables) Dropped(ns datapath.NS) (map[string]map[datapath.SpoofKind]uint64, error) {
 	c, err := t.openAt(ns)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
 	guards, err := c.readGuards()
-	out := map[string]map[datapath.Forgery]uint64{}
+	out := map[string]map[datapath.SpoofKind]uint64{}
 	for port, g := range guards {
 		out[port] = g.dropped
 	}
 	return out, err
 }
 
-// Strangers returns the first few addresses that a port's workload has spoofed since its guard was
+// SpoofedAddrs returns the first few addresses that a port's workload has spoofed since its guard was
 // written. It is safe for concurrent use.
-func (t *Tables) Strangers(ns datapath.NS, port string) (all []netip.Addr, err error) {
+func (t *Tables) SpoofedAddrs(ns datapath.NS, port string) (all []netip.Addr, err error) {
 	c, err := t.openAt(ns)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	list := netdev(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_TABLE, guardPrefix+port).
+	list := netdevMessage(unix.NFT_MSG_GETSETELEM, 0).Str(unix.NFTA_SET_ELEM_LIST_TABLE, guardPrefix+port).
 		Str(unix.NFTA_SET_ELEM_LIST_SET, spoofedSet)
 	err = c.Dump(list, func() { all = nil }, func(b []byte) {
 		if len(b) <= netlink.NetfilterSize {
@@ -137,7 +137,7 @@ func (t *Tables) Strangers(ns datapath.NS, port string) (all []netip.Addr, err e
 type GuardTable struct {
 	device   string   // the device that its chain is attached to
 	comments []string // of its rules
-	dropped  map[datapath.Forgery]uint64
+	dropped  map[datapath.SpoofKind]uint64
 	matched  string // the Allows string that it last matched
 }
 
@@ -157,9 +157,9 @@ func (g *GuardTable) Matches(want datapath.SourceGuard) bool {
 // If the kernel lacks netdev tables, the result is empty; SetSourceGuard reports the error.
 func (c *Conn) SourceGuards() (all map[string]*GuardTable, err error) {
 	generation, err := c.generation()
-	if err == nil && (c.guards == nil || c.guardsAt != generation) {
+	if err == nil && (c.guards == nil || c.guardsGeneration != generation) {
 		if all, err = c.readGuards(); err == nil {
-			c.guards, c.guardsAt = all, generation
+			c.guards, c.guardsGeneration = all, generation
 		}
 	}
 	if datapath.FaultOf(explainGuard(err)) == datapath.Unsupported {
@@ -170,7 +170,7 @@ func (c *Conn) SourceGuards() (all map[string]*GuardTable, err error) {
 
 // generation returns the namespace's nftables generation, which changes with every transaction.
 func (c *Conn) generation() (g uint32, err error) {
-	err = c.Get(netdev(unix.NFT_MSG_GETGEN, 0), func(b []byte) {
+	err = c.Get(netdevMessage(unix.NFT_MSG_GETGEN, 0), func(b []byte) {
 		if len(b) > netlink.NetfilterSize {
 			g = netlink.BE32(netlink.Attribute(b[netlink.NetfilterSize:], unix.NFTA_GEN_ID))
 		}
@@ -181,10 +181,10 @@ func (c *Conn) generation() (g uint32, err error) {
 // readGuards reads the source guards, by port.
 func (c *Conn) readGuards() (map[string]*GuardTable, error) {
 	all := map[string]*GuardTable{}
-	list := func(typ uint16, begin func(g *GuardTable), row func(g *GuardTable, b []byte)) error {
-		err := c.Dump(netdev(typ, 0), func() {
+	list := func(typ uint16, reset func(g *GuardTable), handle func(g *GuardTable, b []byte)) error {
+		err := c.Dump(netdevMessage(typ, 0), func() {
 			for _, g := range all {
-				begin(g)
+				reset(g)
 			}
 		}, func(b []byte) {
 			if len(b) < netlink.NetfilterSize {
@@ -198,9 +198,9 @@ func (c *Conn) readGuards() (map[string]*GuardTable, error) {
 				return
 			}
 			if all[port] == nil {
-				all[port] = &GuardTable{dropped: map[datapath.Forgery]uint64{}}
+				all[port] = &GuardTable{dropped: map[datapath.SpoofKind]uint64{}}
 			}
-			row(all[port], b[netlink.NetfilterSize:])
+			handle(all[port], b[netlink.NetfilterSize:])
 		})
 		if err != nil {
 			return fmt.Errorf("failed to list source guards: %w", err)
@@ -230,7 +230,7 @@ func (g *GuardTable) addRule(b []byte) {
 	comment, _ := userdata.GetString(netlink.Attribute(b, unix.NFTA_RULE_USERDATA),
 		userdata.TypeComment)
 	g.comments = append(g.comments, comment)
-	kind := datapath.Forgery(comment[strings.LastIndexByte(comment, ' ')+1:])
+	kind := datapath.SpoofKind(comment[strings.LastIndexByte(comment, ' ')+1:])
 	if kind == "" {
 		return
 	}

@@ -41,7 +41,7 @@ const (
 
 // guardRule accepts the frames that it matches or, if it has a kind, counts and drops them.
 type guardRule struct {
-	kind      datapath.Forgery
+	kind      datapath.SpoofKind
 	match     []expr.Any
 	continues bool // no verdict is added
 }
@@ -61,14 +61,14 @@ const (
 		134, 135, 136, 137, 143
 )
 
-func guardRules(l datapath.SourceGuard) (rules []guardRule) {
-	add := func(kind datapath.Forgery, match ...[]expr.Any) {
+func guardRules(g datapath.SourceGuard) (rules []guardRule) {
+	add := func(kind datapath.SpoofKind, match ...[]expr.Any) {
 		rules = append(rules, guardRule{kind: kind, match: slices.Concat(match...)})
 	}
-	const accept datapath.Forgery = ""
-	frame := func(etherType uint16) []expr.Any { return is(atLink, 6, be(l.MAC[:], etherType)) }
+	const accept datapath.SpoofKind = ""
+	frame := func(etherType uint16) []expr.Any { return payloadIs(atLink, 6, bigEndian(g.MAC[:], etherType)) }
 	var ip4, ip6 []netip.Addr
-	for _, ip := range l.IPs {
+	for _, ip := range g.IPs {
 		if ip.Is4() {
 			ip4 = append(ip4, ip)
 		} else {
@@ -76,45 +76,45 @@ func guardRules(l datapath.SourceGuard) (rules []guardRule) {
 		}
 	}
 
-	if l.VM {
-		rules = vmRules(l.MAC)
+	if g.VM {
+		rules = vmRules(g.MAC)
 	}
-	if l.Host {
+	if g.Host {
 		rules = append(rules, guardRule{continues: true, match: []expr.Any{
 			&expr.Immediate{Register: 1, Data: binary.NativeEndian.AppendUint32(nil, hostPriority)},
 			&expr.Meta{Key: expr.MetaKeyPRIORITY, SourceRegister: true, Register: 1},
 		}})
 	}
-	add(datapath.ForgedDHCP, to(68), is(atLink, 12, be(uint16(typeIPv4))), firstFragment4())
+	add(datapath.SpoofedDHCP, udpPortIs(68), payloadIs(atLink, 12, bigEndian(uint16(typeIPv4))), firstFragment4())
 	for _, ip := range ip4 {
-		add(accept, frame(typeIPv4), is(atNetwork, 12, ip.AsSlice()))
+		add(accept, frame(typeIPv4), payloadIs(atNetwork, 12, ip.AsSlice()))
 	}
-	add(datapath.ForgedDHCP, to(546), unfragmented6())
-	add(datapath.ForgedDHCP, to(546), firstFragment6())
+	add(datapath.SpoofedDHCP, udpPortIs(546), unfragmented6())
+	add(datapath.SpoofedDHCP, udpPortIs(546), firstFragment6())
 	for _, ip := range ip6 {
-		add(accept, frame(typeIPv6), carriesNo(unix.IPPROTO_ICMPV6), from6(ip))
+		add(accept, frame(typeIPv6), protocolIsNot(unix.IPPROTO_ICMPV6), source6Is(ip))
 	}
 	for _, ip := range ip4 {
-		add(accept, frame(typeARP), is(atNetwork, 8, be(l.MAC[:], ip.AsSlice())))
-		// A probe for an address that nobody claims yet (RFC 5227).
-		add(accept, frame(typeARP), is(atNetwork, 6, be(uint16(1), l.MAC[:], make([]byte, 4))))
+		add(accept, frame(typeARP), payloadIs(atNetwork, 8, bigEndian(g.MAC[:], ip.AsSlice())))
+		// An ARP probe for an address that is not in use yet (RFC 5227).
+		add(accept, frame(typeARP), payloadIs(atNetwork, 6, bigEndian(uint16(1), g.MAC[:], make([]byte, 4))))
 	}
-	for _, s := range routed(l, 4, 12) {
+	for _, s := range routedSources(g, 4, 12) {
 		add(accept, frame(typeIPv4), s)
 	}
 	// A router may also send ARP requests from an address on its other side.
-	for _, s := range routed(l, 4, 14) {
-		add(accept, frame(typeARP), is(atNetwork, 6, be(uint16(1), l.MAC[:])), s)
+	for _, s := range routedSources(g, 4, 14) {
+		add(accept, frame(typeARP), payloadIs(atNetwork, 6, bigEndian(uint16(1), g.MAC[:])), s)
 	}
-	add(datapath.ForgedVLAN, is(atLink, 12, be(uint16(typeVLAN))))
-	add(datapath.ForgedVLAN, is(atLink, 12, be(uint16(typeOuterVLAN))))
-	add(datapath.ForgedMAC, isNot(atLink, 6, l.MAC[:]))
-	rules = append(rules, recordSpoofed(is(atLink, 12, be(uint16(typeARP))), atNetwork, 14, 4))
-	add(datapath.ForgedARP, is(atLink, 12, be(uint16(typeARP))))
-	rules = append(rules, recordSpoofed(is(atLink, 12, be(uint16(typeIPv4))), atNetwork, 12, 4))
-	add(datapath.ForgedIP, is(atLink, 12, be(uint16(typeIPv4))))
-	add(datapath.ForgedOther, isNot(atLink, 12, be(uint16(typeIPv6))))
-	return append(rules, guardRules6(l.MAC, append(ip6, l.MAC.LinkLocal()), routed(l, 6, 8))...)
+	add(datapath.SpoofedVLAN, payloadIs(atLink, 12, bigEndian(uint16(typeVLAN))))
+	add(datapath.SpoofedVLAN, payloadIs(atLink, 12, bigEndian(uint16(typeOuterVLAN))))
+	add(datapath.SpoofedMAC, payloadIsNot(atLink, 6, g.MAC[:]))
+	rules = append(rules, recordSpoofed(payloadIs(atLink, 12, bigEndian(uint16(typeARP))), atNetwork, 14, 4))
+	add(datapath.SpoofedARP, payloadIs(atLink, 12, bigEndian(uint16(typeARP))))
+	rules = append(rules, recordSpoofed(payloadIs(atLink, 12, bigEndian(uint16(typeIPv4))), atNetwork, 12, 4))
+	add(datapath.SpoofedIP, payloadIs(atLink, 12, bigEndian(uint16(typeIPv4))))
+	add(datapath.SpoofedOther, payloadIsNot(atLink, 12, bigEndian(uint16(typeIPv6))))
+	return append(rules, guardRules6(g.MAC, append(ip6, g.MAC.LinkLocal()), routedSources(g, 6, 8))...)
 }
 
 // The rate limit for a virtual machine's ARP frames, and separately for its neighbour discovery.
@@ -122,45 +122,45 @@ const resolveRate, resolveBurst = 200, 1000 // frames per second, and burst size
 
 // vmRules returns the rules that come first for a virtual machine.
 func vmRules(mac datapath.MAC) []guardRule {
-	answered := func(etherType uint16, match ...[]expr.Any) guardRule { // heddle answers these, so the drop is not counted
+	dropSilently := func(etherType uint16, match ...[]expr.Any) guardRule { // heddle answers these, so the drop is not counted
 		return guardRule{continues: true, match: slices.Concat(slices.Concat(match...),
-			is(atLink, 6, be(mac[:], etherType)), verdict(expr.VerdictDrop))}
+			payloadIs(atLink, 6, bigEndian(mac[:], etherType)), verdict(expr.VerdictDrop))}
 	}
-	bounded := func(match ...[]expr.Any) guardRule {
+	rateLimited := func(match ...[]expr.Any) guardRule {
 		return guardRule{kind: datapath.Flooded, match: append(slices.Concat(match...), &expr.Limit{
 			Type: expr.LimitTypePkts, Rate: resolveRate, Unit: expr.LimitTimeSecond, Over: true,
 			Burst: resolveBurst,
 		})}
 	}
-	icmp := carries(unix.IPPROTO_ICMPV6)
+	icmp := protocolIs(unix.IPPROTO_ICMPV6)
 	return []guardRule{
-		answered(typeIPv4, to(67), firstFragment4()),
-		answered(typeIPv6, to(547), unfragmented6()),
-		answered(typeIPv6, icmp, icmpTypes(routerSolicit, routerSolicit), unfragmented6()),
-		bounded(is(atLink, 12, be(uint16(typeARP)))),
-		bounded(icmp, icmpTypes(neighborSolicit, neighborAdvert)),
+		dropSilently(typeIPv4, udpPortIs(67), firstFragment4()),
+		dropSilently(typeIPv6, udpPortIs(547), unfragmented6()),
+		dropSilently(typeIPv6, icmp, icmpTypes(routerSolicit, routerSolicit), unfragmented6()),
+		rateLimited(payloadIs(atLink, 12, bigEndian(uint16(typeARP)))),
+		rateLimited(icmp, icmpTypes(neighborSolicit, neighborAdvert)),
 	}
 }
 
-// routed returns one match for each prefix of an IP version that a workload may route for. offset
+// routedSources returns one match for each prefix of an IP version that a workload may route for. offset
 // locates the address in the network header.
-func routed(l datapath.SourceGuard, version int, offset uint32) (out [][]expr.Any) {
-	of := func(p netip.Prefix) bool { return p.Addr().Is4() == (version == 4) }
-	var not []expr.Any
-	for _, p := range l.Except {
-		if of(p) {
-			not = append(not, matchPrefix(expr.CmpOpNeq, offset, p)...)
+func routedSources(g datapath.SourceGuard, version int, offset uint32) (out [][]expr.Any) {
+	inFamily := func(p netip.Prefix) bool { return p.Addr().Is4() == (version == 4) }
+	var exceptions []expr.Any
+	for _, p := range g.Except {
+		if inFamily(p) {
+			exceptions = append(exceptions, matchPrefix(expr.CmpOpNeq, offset, p)...)
 		}
 	}
-	for _, p := range l.Sources {
-		if of(p) {
-			out = append(out, append(matchPrefix(expr.CmpOpEq, offset, p), not...))
+	for _, p := range g.Sources {
+		if inFamily(p) {
+			out = append(out, append(matchPrefix(expr.CmpOpEq, offset, p), exceptions...))
 		}
 	}
 	return out
 }
 
-// matchPrefix compares the address at offset with a prefix. Unlike within, it does not check the
+// matchPrefix compares the address at offset with a prefix. Unlike addrIn, it does not check the
 // family, which a netdev table does not know.
 func matchPrefix(op expr.CmpOp, offset uint32, p netip.Prefix) []expr.Any {
 	n := uint32(p.Addr().BitLen() / 8)
@@ -177,23 +177,23 @@ func matchPrefix(op expr.CmpOp, offset uint32, p netip.Prefix) []expr.Any {
 // guardRules6 returns the rules for IPv6 frames from the correct MAC, other than ordinary traffic
 // from the workload's addresses. routed matches the prefixes that the workload routes for.
 func guardRules6(mac datapath.MAC, own []netip.Addr, routed [][]expr.Any) (rules []guardRule) {
-	add := func(kind datapath.Forgery, match ...[]expr.Any) {
+	add := func(kind datapath.SpoofKind, match ...[]expr.Any) {
 		rules = append(rules, guardRule{kind: kind, match: slices.Concat(match...)})
 	}
-	const accept datapath.Forgery = ""
-	message := func(t byte) []expr.Any { return is(atTransport, 0, []byte{t}) }
-	nowhere := netip.IPv6Unspecified()
+	const accept datapath.SpoofKind = ""
+	message := func(t byte) []expr.Any { return payloadIs(atTransport, 0, []byte{t}) }
+	unspecified := netip.IPv6Unspecified()
 
-	add(accept, carriesNo(unix.IPPROTO_ICMPV6), from6(mac.LinkLocal()))
+	add(accept, protocolIsNot(unix.IPPROTO_ICMPV6), source6Is(mac.LinkLocal()))
 	for _, s := range routed {
-		add(accept, carriesNo(unix.IPPROTO_ICMPV6), s)
+		add(accept, protocolIsNot(unix.IPPROTO_ICMPV6), s)
 	}
-	rules = append(rules, recordSpoofed(carriesNo(unix.IPPROTO_ICMPV6), atNetwork, 8, 16))
-	add(datapath.ForgedIP, carriesNo(unix.IPPROTO_ICMPV6))
-	add(datapath.ForgedRA, message(routerAdvert))
-	add(datapath.ForgedRA, message(redirect))
+	rules = append(rules, recordSpoofed(protocolIsNot(unix.IPPROTO_ICMPV6), atNetwork, 8, 16))
+	add(datapath.SpoofedIP, protocolIsNot(unix.IPPROTO_ICMPV6))
+	add(datapath.SpoofedRA, message(routerAdvert))
+	add(datapath.SpoofedRA, message(redirect))
 	for _, ip := range own { // duplicate address detection, whose options receivers ignore
-		add(accept, message(neighborSolicit), from6(nowhere), is(atTransport, 8, ip.AsSlice()))
+		add(accept, message(neighborSolicit), source6Is(unspecified), payloadIs(atTransport, 8, ip.AsSlice()))
 	}
 	for _, m := range []struct {
 		first, last byte
@@ -202,32 +202,32 @@ func guardRules6(mac datapath.MAC, own []netip.Addr, routed [][]expr.Any) (rules
 		// Allow no option, or a single one with the workload's MAC, because nftables cannot look
 		// past it. There must be no extension header, and the hop limit must be 255 (RFC 4861, RFC
 		// 6980).
-		length := func(n uint16) []byte { return be(n, []byte{unix.IPPROTO_ICMPV6, 255}) }
-		with := m.bare + 8
-		add(datapath.ForgedND, icmpTypes(m.first, m.last), isNot(atNetwork, 4, length(m.bare)),
-			isNot(atNetwork, 4, length(with)))
-		add(datapath.ForgedND, icmpTypes(m.first, m.last), is(atNetwork, 4, length(with)),
-			isNot(atTransport, uint32(m.bare)+2, mac[:]))
+		length := func(n uint16) []byte { return bigEndian(n, []byte{unix.IPPROTO_ICMPV6, 255}) }
+		withOption := m.bare + 8
+		add(datapath.SpoofedND, icmpTypes(m.first, m.last), payloadIsNot(atNetwork, 4, length(m.bare)),
+			payloadIsNot(atNetwork, 4, length(withOption)))
+		add(datapath.SpoofedND, icmpTypes(m.first, m.last), payloadIs(atNetwork, 4, length(withOption)),
+			payloadIsNot(atTransport, uint32(m.bare)+2, mac[:]))
 	}
 	for _, ip := range own {
-		add(accept, message(neighborAdvert), from6(ip), is(atTransport, 8, ip.AsSlice()))
+		add(accept, message(neighborAdvert), source6Is(ip), payloadIs(atTransport, 8, ip.AsSlice()))
 	}
 	rules = append(rules, recordSpoofed(message(neighborAdvert), atTransport, 8, 16))
-	add(datapath.ForgedND, message(neighborAdvert))
+	add(datapath.SpoofedND, message(neighborAdvert))
 	// MLD reports are sent before the first address is usable (RFC 3590).
-	add(accept, message(listenerReport), from6(nowhere))
+	add(accept, message(listenerReport), source6Is(unspecified))
 	for _, ip := range own {
-		add(accept, carries(unix.IPPROTO_ICMPV6), from6(ip))
+		add(accept, protocolIs(unix.IPPROTO_ICMPV6), source6Is(ip))
 	}
 	for _, s := range routed {
 		add(accept, message(neighborSolicit), s)
 	}
-	add(datapath.ForgedND, icmpTypes(routerSolicit, neighborSolicit))
+	add(datapath.SpoofedND, icmpTypes(routerSolicit, neighborSolicit))
 	for _, s := range routed {
 		add(accept, s)
 	}
 	rules = append(rules, recordSpoofed(nil, atNetwork, 8, 16))
-	add(datapath.ForgedIP)
+	add(datapath.SpoofedIP)
 	return rules
 }
 
@@ -248,23 +248,23 @@ const (
 	atTransport = expr.PayloadBaseTransportHeader
 )
 
-// be concatenates numbers and bytes in network byte order.
-func be(parts ...any) (out []byte) {
+// bigEndian concatenates numbers and bytes in network byte order.
+func bigEndian(parts ...any) (out []byte) {
 	for _, p := range parts {
 		out, _ = binary.Append(out, binary.BigEndian, p)
 	}
 	return out
 }
 
-func is(base expr.PayloadBase, offset uint32, data []byte) []expr.Any {
-	return compare(base, offset, expr.CmpOpEq, data)
+func payloadIs(base expr.PayloadBase, offset uint32, data []byte) []expr.Any {
+	return comparePayload(base, offset, expr.CmpOpEq, data)
 }
 
-func isNot(base expr.PayloadBase, offset uint32, data []byte) []expr.Any {
-	return compare(base, offset, expr.CmpOpNeq, data)
+func payloadIsNot(base expr.PayloadBase, offset uint32, data []byte) []expr.Any {
+	return comparePayload(base, offset, expr.CmpOpNeq, data)
 }
 
-func compare(base expr.PayloadBase, offset uint32, op expr.CmpOp, data []byte) []expr.Any {
+func comparePayload(base expr.PayloadBase, offset uint32, op expr.CmpOp, data []byte) []expr.Any {
 	return []expr.Any{
 		&expr.Payload{DestRegister: 1, Base: base, Offset: offset, Len: uint32(len(data))},
 		&expr.Cmp{Op: op, Register: 1, Data: data},
@@ -279,15 +279,15 @@ func icmpTypes(first, last byte) []expr.Any {
 	}
 }
 
-// to matches UDP packets to a port. A non-first fragment may match by accident.
-func to(port uint16) []expr.Any {
-	return append(is(atTransport, 2, be(port)), carries(unix.IPPROTO_UDP)...)
+// udpPortIs matches UDP packets to a port. A non-first fragment may match by accident.
+func udpPortIs(port uint16) []expr.Any {
+	return append(payloadIs(atTransport, 2, bigEndian(port)), protocolIs(unix.IPPROTO_UDP)...)
 }
 
 // firstFragment4 matches IPv4 packets with a fragment offset of 0.
 func firstFragment4() []expr.Any {
 	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: 6, Len: 2}, bits(0x1fff),
+		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: 6, Len: 2}, mask16(0x1fff),
 		&expr.Cmp{Register: 1, Data: make([]byte, 2)},
 	}
 }
@@ -296,7 +296,7 @@ func firstFragment4() []expr.Any {
 // without a fragment header.
 func firstFragment6() []expr.Any {
 	return []expr.Any{
-		&expr.Exthdr{DestRegister: 1, Type: unix.IPPROTO_FRAGMENT, Offset: 2, Len: 2}, bits(0xfff8),
+		&expr.Exthdr{DestRegister: 1, Type: unix.IPPROTO_FRAGMENT, Offset: 2, Len: 2}, mask16(0xfff8),
 		&expr.Cmp{Register: 1, Data: make([]byte, 2)},
 	}
 }
@@ -309,19 +309,19 @@ func unfragmented6() []expr.Any {
 	}
 }
 
-func bits(mask uint16) *expr.Bitwise {
+func mask16(mask uint16) *expr.Bitwise {
 	return &expr.Bitwise{
-		SourceRegister: 1, DestRegister: 1, Len: 2, Mask: be(mask), Xor: make([]byte, 2),
+		SourceRegister: 1, DestRegister: 1, Len: 2, Mask: bigEndian(mask), Xor: make([]byte, 2),
 	}
 }
 
-func from6(ip netip.Addr) []expr.Any { return is(atNetwork, 8, ip.AsSlice()) }
+func source6Is(ip netip.Addr) []expr.Any { return payloadIs(atNetwork, 8, ip.AsSlice()) }
 
-func carries(proto byte) []expr.Any { return carry(expr.CmpOpEq, proto) }
+func protocolIs(proto byte) []expr.Any { return compareProtocol(expr.CmpOpEq, proto) }
 
-func carriesNo(proto byte) []expr.Any { return carry(expr.CmpOpNeq, proto) }
+func protocolIsNot(proto byte) []expr.Any { return compareProtocol(expr.CmpOpNeq, proto) }
 
-func carry(op expr.CmpOp, proto byte) []expr.Any {
+func compareProtocol(op expr.CmpOp, proto byte) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
 		&expr.Cmp{Op: op, Register: 1, Data: []byte{proto}},
@@ -341,8 +341,8 @@ func (r guardRule) exprs() []expr.Any {
 
 // guardComments returns the comments that identify a guard's rules. A replaced rule loses its
 // comment.
-func guardComments(l datapath.SourceGuard, rules []guardRule) []string {
-	sum := sha256.Sum256(fmt.Append(nil, guardVersion, l.Allows()))
+func guardComments(g datapath.SourceGuard, rules []guardRule) []string {
+	sum := sha256.Sum256(fmt.Append(nil, guardVersion, g.Allows()))
 	out := make([]string, len(rules))
 	for i, r := range rules {
 		out[i] = fmt.Sprintf("heddle lock %x.%d %s", sum[:8], i, r.kind)

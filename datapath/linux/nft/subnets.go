@@ -9,9 +9,9 @@ import (
 	"github.com/google/nftables/expr"
 )
 
-// comesFrom adds a set of the prefixes of one family to the table, and returns a match for sources
+// sourceInSet adds a set of the prefixes of one family to the table, and returns a match for sources
 // in it. It returns nil if there are no such prefixes.
-func (t *table) comesFrom(f inetFamily, all []netip.Prefix) []expr.Any {
+func (t *table) sourceInSet(f inetFamily, all []netip.Prefix) []expr.Any {
 	all = slices.DeleteFunc(slices.Clone(all), func(p netip.Prefix) bool {
 		return p.Addr().Is4() != f.is4()
 	})
@@ -20,11 +20,11 @@ func (t *table) comesFrom(f inetFamily, all []netip.Prefix) []expr.Any {
 	}
 	set := &nftables.Set{
 		ID: uint32(len(t.sets) + 1), Name: "__set%d", Anonymous: true, Constant: true,
-		Interval: true, KeyType: f.address(),
+		Interval: true, KeyType: f.addrType(),
 	}
 	t.sets = append(t.sets, tableSet{set, intervals(all)})
-	return append(proto(f.proto),
-		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.at - f.bytes, Len: f.bytes},
+	return append(familyIs(f.proto),
+		&expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.dstOffset - f.addrLen, Len: f.addrLen},
 		&expr.Lookup{SourceRegister: 1, SetID: set.ID, SetName: set.Name})
 }
 

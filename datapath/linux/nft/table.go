@@ -63,12 +63,12 @@ func (t table) nft() *nftables.Table {
 
 // write replaces the table in one transaction.
 func (t table) write(c *nftables.Conn) error {
-	there, err := t.exists(c)
+	exists, err := t.exists(c)
 	if err != nil {
 		return err
 	}
 	nt := t.nft()
-	if there { // avoid a needless deletion, which delays closing the socket by about 10 ms
+	if exists { // avoid a needless deletion, which delays closing the socket by about 10 ms
 		if err := t.checkOwned(c); err != nil {
 			return err
 		}
@@ -94,7 +94,7 @@ func (t table) write(c *nftables.Conn) error {
 			})
 		}
 	}
-	return explainNFT(c.Flush())
+	return explainUnsupported(c.Flush())
 }
 
 // comments returns the comments of the installed rules in chain order, or nil if the chains are not
@@ -102,25 +102,25 @@ func (t table) write(c *nftables.Conn) error {
 func (t table) comments(c *nftables.Conn) ([]string, error) {
 	all, err := c.ListChainsOfTableFamily(t.nft().Family)
 	if err != nil {
-		return nil, explainNFT(fmt.Errorf("failed to list chains: %w", err))
+		return nil, explainUnsupported(fmt.Errorf("failed to list chains: %w", err))
 	}
-	there := map[string]*nftables.Chain{}
+	exists := map[string]*nftables.Chain{}
 	for _, ch := range all {
 		if ch.Table.Name == t.name {
-			there[ch.Name] = ch
+			exists[ch.Name] = ch
 		}
 	}
-	if len(there) != len(t.chains) {
+	if len(exists) != len(t.chains) {
 		return nil, nil
 	}
 	out := []string{}
 	for _, ch := range t.chains {
-		is := there[ch.name]
-		if is == nil || ch.hook != nil && (is.Hooknum == nil || *is.Hooknum != *ch.hook ||
-			is.Priority == nil || *is.Priority != ch.priority) {
+		installed := exists[ch.name]
+		if installed == nil || ch.hook != nil && (installed.Hooknum == nil || *installed.Hooknum != *ch.hook ||
+			installed.Priority == nil || *installed.Priority != ch.priority) {
 			return nil, nil
 		}
-		rules, err := c.GetRules(t.nft(), is)
+		rules, err := c.GetRules(t.nft(), installed)
 		if err != nil {
 			return nil, fmt.Errorf("failed to list rules: %w", err)
 		}
@@ -153,7 +153,7 @@ func (t table) isCurrent(c *nftables.Conn) (bool, error) {
 func (t table) exists(c *nftables.Conn) (bool, error) {
 	tables, err := c.ListTablesOfFamily(t.nft().Family)
 	if err != nil {
-		return false, explainNFT(fmt.Errorf("failed to list tables: %w", err))
+		return false, explainUnsupported(fmt.Errorf("failed to list tables: %w", err))
 	}
 	for _, o := range tables {
 		if o.Name == t.name {
@@ -165,8 +165,8 @@ func (t table) exists(c *nftables.Conn) (bool, error) {
 
 // checkOwned returns an error if the installed table has rules, but none that heddle wrote.
 func (t table) checkOwned(c *nftables.Conn) error {
-	there, err := t.exists(c)
-	if err != nil || !there {
+	exists, err := t.exists(c)
+	if err != nil || !exists {
 		return err
 	}
 	chains, err := c.ListChainsOfTableFamily(t.nft().Family)
@@ -198,8 +198,8 @@ func (t table) checkOwned(c *nftables.Conn) error {
 
 // remove deletes the table if it exists. It fails if the table is not heddle's.
 func (t table) remove(c *nftables.Conn) error {
-	there, err := t.exists(c)
-	if err != nil || !there {
+	exists, err := t.exists(c)
+	if err != nil || !exists {
 		return err
 	}
 	if err := t.checkOwned(c); err != nil {

@@ -114,7 +114,7 @@ func (t table) ruleMessage(
 		Bytes(unix.NFTA_RULE_USERDATA, userdata.AppendString(nil, userdata.TypeComment, comment))
 	m.Nest(unix.NFTA_RULE_EXPRESSIONS|unix.NLA_F_NESTED, func() {
 		for _, e := range exprs {
-			if z, is := e.(setOriginalZone); is {
+			if z, ok := e.(setOriginalZone); ok {
 				m.Nest(unix.NFTA_LIST_ELEM|unix.NLA_F_NESTED, func() { z.addTo(m) })
 				continue
 			}

@@ -24,15 +24,15 @@ import (
 // Tables manages this node's tables. Methods that take a namespace as an *os.File, with nil for the
 // host's, must be called from one goroutine. The others are safe for concurrent use.
 type Tables struct {
-	places netns.Resolver
-	own    portIDs
+	namespaces netns.Resolver
+	ownPorts   portIDs
 
 	mu   sync.Mutex // guards host
 	host *Conn      // nil until needed, and after an error
 }
 
 // NewTables returns a Tables. Connections are opened on first use.
-func NewTables(places netns.Resolver) *Tables { return &Tables{places: places} }
+func NewTables(namespaces netns.Resolver) *Tables { return &Tables{namespaces: namespaces} }
 
 // Close closes the host's connection. It leaves the tables in place.
 func (t *Tables) Close() {
@@ -44,7 +44,7 @@ func (t *Tables) Close() {
 // closeHost closes the host's connection, if it is open. t.mu must be held.
 func (t *Tables) closeHost() {
 	if t.host != nil {
-		t.own.remember(t.host.id)
+		t.ownPorts.remember(t.host.id)
 		t.host.Close()
 		t.host = nil
 	}
@@ -59,7 +59,7 @@ func (t *Tables) In(ns *os.File, fn func(*nftables.Conn) error) (err error) {
 			return err
 		}
 		defer c.Close()
-		defer t.own.remember(c.id)
+		defer t.ownPorts.remember(c.id)
 		return c.withLibrary(fn)
 	}
 	t.mu.Lock()
@@ -80,7 +80,7 @@ func IsOurs(table string) bool { return strings.HasPrefix(table, tableName) }
 
 // IsOwnPortID reports whether a netlink port ID belongs to one of heddle's connections, and so
 // whether heddle made the change that a notification describes.
-func (t *Tables) IsOwnPortID(portID uint32) bool { return t.own.has(portID) }
+func (t *Tables) IsOwnPortID(portID uint32) bool { return t.ownPorts.has(portID) }
 
 // TableOf returns the name of the table that a notification is about, or "".
 func TableOf(m syscall.NetlinkMessage) string {

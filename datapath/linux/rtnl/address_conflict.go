@@ -58,8 +58,8 @@ func (h *Conn) Claimant(
 
 // ipsOf returns the addresses that a link has or will get, except link-local ones.
 func (h *Conn) ipsOf(l datapath.Link) (ips []netip.Addr, err error) {
-	if !l.Handed.IsEmpty() {
-		return l.Handed.All(), nil
+	if !l.HandoverAddrs.IsEmpty() {
+		return l.HandoverAddrs.All(), nil
 	}
 	i, err := h.indexOf(l.Name)
 	if err != nil {

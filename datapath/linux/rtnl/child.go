@@ -220,7 +220,7 @@ func (w *Writer) upChild(h *Conn, l datapath.Link) error {
 			return err
 		}
 	}
-	if !l.Handed.IsEmpty() {
+	if !l.HandoverAddrs.IsEmpty() {
 		return nil
 	}
 	if err := h.setUp(l.Name); err != nil || parent.oper != netlink.OperUp {

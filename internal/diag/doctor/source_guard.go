@@ -33,17 +33,17 @@ func (l workloadReader) forged() (out []Forged) {
 		dropped := all[port]
 		f := Forged{
 			Workload: e.Name, Network: e.NetworkName, Allow: e.Allow,
-			MACs: dropped[datapath.ForgedMAC],
+			MACs: dropped[datapath.SpoofedMAC],
 		}
 		if e.VM {
 			f.CardMAC = e.MAC
 		}
-		f.Frames = dropped[datapath.ForgedIP] + dropped[datapath.ForgedARP] +
-			dropped[datapath.ForgedND]
+		f.Frames = dropped[datapath.SpoofedIP] + dropped[datapath.SpoofedARP] +
+			dropped[datapath.SpoofedND]
 		if f.Frames+f.MACs == 0 {
 			continue
 		}
-		f.Addrs, _ = l.kernel.Strangers(ns, port)
+		f.Addrs, _ = l.kernel.SpoofedAddrs(ns, port)
 		f.Addrs = slices.DeleteFunc(f.Addrs, func(a netip.Addr) bool {
 			return a.IsLinkLocalUnicast() || l.inUse(a)
 		})

@@ -31,7 +31,7 @@ import (
 // fake implements the daemon's components.
 type fake struct {
 	links    map[datapath.NS]map[string]datapath.LinkTraffic
-	forged   map[datapath.NS]map[string]map[datapath.Forgery]uint64
+	forged   map[datapath.NS]map[string]map[datapath.SpoofKind]uint64
 	err      error // returned by the kernel methods
 	networks []agent.Counts
 	flows    []datapath.Traffic
@@ -43,7 +43,7 @@ func (f *fake) LinkTraffic(ns datapath.NS) (map[string]datapath.LinkTraffic, err
 	return f.links[ns], f.err
 }
 
-func (f *fake) Dropped(ns datapath.NS) (map[string]map[datapath.Forgery]uint64, error) {
+func (f *fake) Dropped(ns datapath.NS) (map[string]map[datapath.SpoofKind]uint64, error) {
 	return f.forged[ns], f.err
 }
 func (f *fake) Denied() (received, sent uint64, err error) { return 7, 1, nil }
@@ -126,16 +126,16 @@ func (f *fake) network(name string, endpoints int, n uint64) {
 	ns := datapath.Namespace{Name: def.NamespaceName()}.NS()
 	if f.links == nil {
 		f.links = map[datapath.NS]map[string]datapath.LinkTraffic{}
-		f.forged = map[datapath.NS]map[string]map[datapath.Forgery]uint64{}
+		f.forged = map[datapath.NS]map[string]map[datapath.SpoofKind]uint64{}
 	}
 	has := datapath.LinkTraffic{ReceivedBytes: n, ReceivedPackets: 1, SentBytes: n, SentPackets: 1}
 	f.links[ns] = map[string]datapath.LinkTraffic{
 		plan.DeviceName: has, plan.UplinkName: has, plan.BridgeName: has, "lo": has,
 	}
-	f.forged[ns] = map[string]map[datapath.Forgery]uint64{}
+	f.forged[ns] = map[string]map[datapath.SpoofKind]uint64{}
 	for i := range endpoints {
 		port := plan.PortName(overlay.EndpointID(fmt.Sprintf("%012d", i)))
-		f.links[ns][port], f.forged[ns][port] = has, map[datapath.Forgery]uint64{datapath.ForgedIP: 1}
+		f.links[ns][port], f.forged[ns][port] = has, map[datapath.SpoofKind]uint64{datapath.SpoofedIP: 1}
 	}
 	f.networks = append(f.networks, agent.Counts{
 		Network: def, Leased: 8, Endpoints: map[overlay.EndpointState]int{overlay.EndpointReady: endpoints},

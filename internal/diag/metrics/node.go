@@ -31,7 +31,7 @@ type Node struct {
 // Kernel provides the kernel's counters.
 type Kernel interface {
 	LinkTraffic(datapath.NS) (map[string]datapath.LinkTraffic, error)
-	Dropped(datapath.NS) (map[string]map[datapath.Forgery]uint64, error)
+	Dropped(datapath.NS) (map[string]map[datapath.SpoofKind]uint64, error)
 	AllowCounts() (map[string]datapath.AllowCounts, error)
 	Denied() (received, sent uint64, err error)
 }

@@ -42,60 +42,60 @@ func (s Session) Equivalent(o Session) bool {
 
 // Choose returns the device to use for a peer now, and the one to switch to once it has a session.
 // The target is the first device, unless either node is leaving it.
-func Choose(self, peer overlay.WireGuard, s Session) (now, wanted int) {
+func Choose(self, peer overlay.WireGuard, s Session) (current, target int) {
 	if self.Tunnels[0].Leaving || peer.Tunnels[0].Leaving {
-		wanted = 1
+		target = 1
 	}
-	stands := s.established(wanted) && s.Made[wanted] == Between(self, peer, wanted)
-	if s.Routed && s.By != wanted && !stands {
-		return s.By, wanted
+	ready := s.established(target) && s.Made[target] == Between(self, peer, target)
+	if s.Routed && s.By != target && !ready {
+		return s.By, target
 	}
-	return wanted, wanted
+	return target, target
 }
 
 const (
-	// Age is the age at which a key is rotated.
-	Age = 7 * 24 * time.Hour
-	// settle is how long a device must be idle before its key is replaced. Peers learn of the new
-	// key within milliseconds. What they send until then is accepted for at least a minute, because
-	// a session outlives its key.
-	settle = 5 * time.Second
+	// MaxKeyAge is the age at which a key is rotated.
+	MaxKeyAge = 7 * 24 * time.Hour
+	// idleTime is how long a device must be idle before its key is replaced. Peers learn of the new
+	// key within milliseconds. Packets that they send until then are accepted for at least a
+	// minute, because a session outlives its key.
+	idleTime = 5 * time.Second
 	// drainTimeout limits the wait for peers that keep using a device.
 	drainTimeout = 2 * time.Minute
 )
 
 // Keys holds a node's WireGuard keys and the progress of their rotation.
 type Keys struct {
-	Private [2][32]byte  `json:"private"`
-	Made    [2]time.Time `json:"made"`
-	Renew   time.Time    `json:"renew,omitzero"` // keys made at or before this time must be replaced
-	Leaving [2]bool      `json:"leaving"`
+	Private     [2][32]byte  `json:"private"`
+	Made        [2]time.Time `json:"made"`
+	RenewBefore time.Time    `json:"renew,omitzero"` // keys made at or before this time must be replaced
+	Leaving     [2]bool      `json:"leaving"`
 }
 
-// New returns two new keys. draw must return a clamped Curve25519 private key.
-func New(now time.Time, draw func() [32]byte) Keys {
-	return Keys{Private: [2][32]byte{draw(), draw()}, Made: [2]time.Time{now, now}}
+// New returns two new keys. generate must return a clamped Curve25519 private key.
+func New(now time.Time, generate func() [32]byte) Keys {
+	return Keys{Private: [2][32]byte{generate(), generate()}, Made: [2]time.Time{now, now}}
 }
 
 // Begin requests the rotation of both keys.
 func (k *Keys) Begin(now time.Time) {
-	for _, made := range k.Made {
-		if now.Before(made) {
-			now = made // the clock was set back
+	for _, created := range k.Made {
+		if now.Before(created) {
+			now = created // the clock was set back
 		}
 	}
-	k.Renew = now
+	k.RenewBefore = now
 }
 
 // Due reports whether a key is old enough to be rotated.
 func (k Keys) Due(now time.Time) bool {
-	return slices.ContainsFunc(k.Made[:], func(made time.Time) bool { return now.Sub(made) >= Age })
+	return slices.ContainsFunc(k.Made[:], func(created time.Time) bool { return now.Sub(created) >= MaxKeyAge })
 }
 
 // Renewing returns the device whose key is to be replaced next, if any.
 func (k Keys) Renewing() (device int, ok bool) {
-	for i, made := range k.Made {
-		if !made.After(k.Renew) {
+	for i, created := range k.Made {
+		if !created.After(k.RenewBefore) {
 			return i, true
 		}
 	}
@@ -105,15 +105,15 @@ func (k Keys) Renewing() (device int, ok bool) {
 // Rotation is the state of a rotation in progress. The zero value starts a rotation, or resumes one
 // after a restart.
 type Rotation struct {
-	device int
-	since  time.Time // when the device was marked as leaving
-	busy   time.Time // when it last carried traffic
+	device   int
+	since    time.Time // when the device was marked as leaving
+	lastBusy time.Time // when it last carried traffic
 }
 
 // Step advances the rotation. It returns the updated keys, or false if nothing changed. late lists
 // the peers that were still using a device when its key was replaced.
 func (r *Rotation) Step(
-	k Keys, now time.Time, sessions map[overlay.NodeID]Session, draw func() [32]byte,
+	k Keys, now time.Time, sessions map[overlay.NodeID]Session, generate func() [32]byte,
 ) (next Keys, late []overlay.NodeID, ok bool) {
 	device, renewing := k.Renewing()
 	if !renewing {
@@ -127,16 +127,16 @@ func (r *Rotation) Step(
 	}
 	late = peersOn(device, sessions)
 	if len(late) > 0 {
-		r.busy = now
+		r.lastBusy = now
 	}
-	if now.Sub(r.busy) < settle && now.Sub(r.since) < drainTimeout {
+	if now.Sub(r.lastBusy) < idleTime && now.Sub(r.since) < drainTimeout {
 		return k, nil, false
 	}
 	*r = Rotation{}
 	k.Leaving[device] = false
-	k.Private[device], k.Made[device] = draw(), now
-	if !k.Made[device].After(k.Renew) {
-		k.Made[device] = k.Renew.Add(1)
+	k.Private[device], k.Made[device] = generate(), now
+	if !k.Made[device].After(k.RenewBefore) {
+		k.Made[device] = k.RenewBefore.Add(1)
 	}
 	return k, late, true
 }

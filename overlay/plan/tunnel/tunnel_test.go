@@ -24,7 +24,7 @@ func TestChoose(t *testing.T) {
 		name        string
 		self, peer  overlay.WireGuard
 		s           Session
-		now, wanted int
+		now, target int
 	}{
 		{"a new peer", steady, steady, Session{}, 0, 0},
 		{"a new peer that is leaving a device", steady, leaves0, Session{}, 1, 1},
@@ -37,11 +37,11 @@ func TestChoose(t *testing.T) {
 		{"no switch back on a session with an old key", steady, renewed, Session{Routed: true, By: 1, Made: both}, 1, 0},
 		{"the nodes leave different devices", leaves0, leaves1, Session{Routed: true, Made: both}, 1, 1},
 	} {
-		if now, wanted := Choose(tt.self, tt.peer, tt.s); now != tt.now || wanted != tt.wanted {
-			t.Errorf("%s: got device %d and target %d; want %d and %d", tt.name, now, wanted, tt.now, tt.wanted)
+		if now, target := Choose(tt.self, tt.peer, tt.s); now != tt.now || target != tt.target {
+			t.Errorf("%s: got device %d and target %d; want %d and %d", tt.name, now, target, tt.now, tt.target)
 		}
-		if now, wanted := Choose(tt.peer, tt.self, tt.s); now != tt.now || wanted != tt.wanted {
-			t.Errorf("%s: the other side chooses %d, %d", tt.name, now, wanted)
+		if now, target := Choose(tt.peer, tt.self, tt.s); now != tt.now || target != tt.target {
+			t.Errorf("%s: the other side chooses %d, %d", tt.name, now, target)
 		}
 	}
 }
@@ -49,39 +49,39 @@ func TestChoose(t *testing.T) {
 func TestDueAndBegin(t *testing.T) {
 	n := byte(0)
 	k := New(start, func() [32]byte { n++; return [32]byte{n} })
-	if _, renewing := k.Renewing(); renewing || k.Due(start.Add(Age-1)) || !k.Due(start.Add(Age)) || k.Private[0] == k.Private[1] {
-		t.Errorf("new keys: %+v", k)
+	if _, renewing := k.Renewing(); renewing || k.Due(start.Add(MaxKeyAge-1)) || !k.Due(start.Add(MaxKeyAge)) || k.Private[0] == k.Private[1] {
+		t.Errorf("new keys = %+v, want two distinct keys that are due after exactly Age", k)
 	}
 	k.Begin(start.Add(-time.Hour)) // the clock was set back
 	if d, renewing := k.Renewing(); !renewing || d != 0 {
-		t.Errorf("device %d, %v", d, renewing)
+		t.Errorf("Renewing() = %d, %v; want 0, true", d, renewing)
 	}
 }
 
 // node is one of two simulated nodes that receive each other's records with a delay.
 type node struct {
-	keys  Keys
-	rot   Rotation
-	last  byte
-	heard []overlay.WireGuard // the peer's records; the first is in effect
-	late  int                 // seconds since it last received one
-	by    int                 // the device that it sends on
-	seen  Session             // at the last poll
-	odd   int                 // seconds for which that device has had no session
+	keys           Keys
+	rot            Rotation
+	lastKey        byte
+	peerRecords    []overlay.WireGuard // the peer's records; the first is in effect
+	sinceRecord    int                 // seconds since it last received one
+	device         int                 // the device that it sends on
+	polled         Session             // at the last poll
+	withoutSession int                 // seconds for which that device has had no session
 }
 
-func (n *node) draw() [32]byte { n.last++; return [32]byte{n.last} }
+func (n *node) generateKey() [32]byte { n.lastKey++; return [32]byte{n.lastKey} }
 
-func (n *node) says() (w overlay.WireGuard) {
+func (n *node) record() (w overlay.WireGuard) {
 	for i := range w.Tunnels {
 		w.Tunnels[i] = overlay.Tunnel{Key: n.keys.Private[i], Leaving: n.keys.Leaving[i]}
 	}
 	return w
 }
 
-// session reports whether both nodes know each other's current key for a device.
-func session(a, b *node, device int) bool {
-	return a.heard[0].Tunnels[device].Key == b.keys.Private[device] && b.heard[0].Tunnels[device].Key == a.keys.Private[device]
+// hasSession reports whether both nodes know each other's current key for a device.
+func hasSession(a, b *node, device int) bool {
+	return a.peerRecords[0].Tunnels[device].Key == b.keys.Private[device] && b.peerRecords[0].Tunnels[device].Key == a.keys.Private[device]
 }
 
 // Two nodes rotate their keys at random times, and learn of each other's changes up to three
@@ -90,11 +90,11 @@ func session(a, b *node, device int) bool {
 // accepted.
 func TestRotationLosesNoPackets(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		nodes := [2]*node{{}, {last: 100}}
+		nodes := [2]*node{{}, {lastKey: 100}}
 		for _, n := range nodes {
-			n.keys = New(start, n.draw)
+			n.keys = New(start, n.generateKey)
 		}
-		nodes[0].heard, nodes[1].heard = []overlay.WireGuard{nodes[1].says()}, []overlay.WireGuard{nodes[0].says()}
+		nodes[0].peerRecords, nodes[1].peerRecords = []overlay.WireGuard{nodes[1].record()}, []overlay.WireGuard{nodes[0].record()}
 		for second := range 400 {
 			now := start.Add(time.Duration(second+1) * time.Second)
 			for i, n := range nodes {
@@ -102,72 +102,72 @@ func TestRotationLosesNoPackets(t *testing.T) {
 				if second < 100 && rapid.IntRange(0, 30).Draw(t, "rotate") == 0 {
 					n.keys.Begin(now)
 				}
-				n.hear(t)
+				n.receiveRecord(t)
 				n.choose(t, other) // using the previous poll
-				n.look(other)
+				n.poll(other)
 				n.choose(t, other)
-				if n.odd++; session(n, other, n.by) {
-					n.odd = 0
+				if n.withoutSession++; hasSession(n, other, n.device) {
+					n.withoutSession = 0
 				}
-				if n.odd > 15 {
-					t.Fatalf("second %d: node %d has had no session on device %d for %d s", second, i, n.by, n.odd)
+				if n.withoutSession > 15 {
+					t.Fatalf("second %d: node %d has had no session on device %d for %d s", second, i, n.device, n.withoutSession)
 				}
 				before := n.keys
-				next, late, ok := n.rot.Step(n.keys, now, map[overlay.NodeID]Session{"other": n.seen}, n.draw)
+				next, late, ok := n.rot.Step(n.keys, now, map[overlay.NodeID]Session{"other": n.polled}, n.generateKey)
 				if !ok {
 					continue
 				}
 				n.keys = next
 				n.choose(t, other)
-				other.heard = append(other.heard, n.says())
+				other.peerRecords = append(other.peerRecords, n.record())
 				_, both := other.keys.Renewing()
 				for d := range next.Private {
-					if next.Private[d] != before.Private[d] && !both && (other.by == d || n.by == d || len(late) > 0) {
-						t.Fatalf("second %d: node %d replaced the key of device %d while it sends on %d and the peer on %d; late peers: %v", second, i, d, n.by, other.by, late)
+					if next.Private[d] != before.Private[d] && !both && (other.device == d || n.device == d || len(late) > 0) {
+						t.Fatalf("second %d: node %d replaced the key of device %d while it sends on %d and the peer on %d; late peers: %v", second, i, d, n.device, other.device, late)
 					}
 				}
 			}
 		}
 		for i, n := range nodes {
-			if d, renewing := n.keys.Renewing(); renewing || slices.Contains(n.keys.Leaving[:], true) || n.by != 0 {
+			if d, renewing := n.keys.Renewing(); renewing || slices.Contains(n.keys.Leaving[:], true) || n.device != 0 {
 				t.Errorf("node %d is not done: device %d of %+v", i, d, n.keys)
 			}
 		}
 	})
 }
 
-func (n *node) look(other *node) {
-	n.seen = Session{Routed: true, By: n.by}
-	for i := range n.seen.Made {
-		if session(n, other, i) {
-			n.seen.Made[i] = Between(n.says(), n.heard[0], i)
+func (n *node) poll(other *node) {
+	n.polled = Session{Routed: true, By: n.device}
+	for i := range n.polled.Made {
+		if hasSession(n, other, i) {
+			n.polled.Made[i] = Between(n.record(), n.peerRecords[0], i)
 		}
 	}
 }
 
-// choose switches to the target device if the node believes that it has a session there. Its last
-// poll may be a second old, and either key may have changed since.
+// choose switches to the target device if the node's last poll showed a session there. That poll
+// may be a second old, and either key may have changed since.
 func (n *node) choose(t *rapid.T, other *node) {
-	was := n.by
-	n.by, _ = Choose(n.says(), n.heard[0], n.seen)
-	if n.seen.By = n.by; n.by != was && n.heard[0].Tunnels[n.by].Key == other.keys.Private[n.by] && !session(n, other, n.by) {
-		t.Fatalf("switched to device %d, which has no session", n.by)
+	was := n.device
+	n.device, _ = Choose(n.record(), n.peerRecords[0], n.polled)
+	if n.polled.By = n.device; n.device != was && n.peerRecords[0].Tunnels[n.device].Key == other.keys.Private[n.device] && !hasSession(n, other, n.device) {
+		t.Fatalf("switched to device %d, which has no session", n.device)
 	}
 }
 
-func (n *node) hear(t *rapid.T) {
-	if n.late++; len(n.heard) > 1 && (n.late >= 3 || rapid.Bool().Draw(t, "hears")) {
-		n.heard, n.late = n.heard[len(n.heard)-1:], 0
+func (n *node) receiveRecord(t *rapid.T) {
+	if n.sinceRecord++; len(n.peerRecords) > 1 && (n.sinceRecord >= 3 || rapid.Bool().Draw(t, "hears")) {
+		n.peerRecords, n.sinceRecord = n.peerRecords[len(n.peerRecords)-1:], 0
 	}
 }
 
 func TestRotationTimesOutOnStuckPeer(t *testing.T) {
 	var r Rotation
-	k := New(start, (&node{}).draw)
+	k := New(start, (&node{}).generateKey)
 	k.Begin(start)
 	stuck := map[overlay.NodeID]Session{"b": {Routed: true, Made: [2]Pair{{overlay.WireGuardKey{1}, overlay.WireGuardKey{2}}}}}
 	for now, steps := start, 0; ; now = now.Add(time.Second) {
-		next, late, ok := r.Step(k, now, stuck, (&node{last: 9}).draw)
+		next, late, ok := r.Step(k, now, stuck, (&node{lastKey: 9}).generateKey)
 		if !ok {
 			continue
 		}
@@ -176,7 +176,7 @@ func TestRotationTimesOutOnStuckPeer(t *testing.T) {
 			continue // the first step only marks the device as leaving
 		}
 		if waited := now.Sub(start); waited != drainTimeout || !slices.Equal(late, []overlay.NodeID{"b"}) || k.Private[0][0] != 10 {
-			t.Errorf("after %v: late %v, key %v", waited, late, k.Private[0])
+			t.Errorf("rekeyed after %v with late peers %v and key %v; want drainTimeout, peer b and a new key", waited, late, k.Private[0])
 		}
 		return
 	}

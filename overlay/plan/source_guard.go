@@ -18,27 +18,27 @@ var notRouted = []netip.Prefix{
 	netip.MustParsePrefix("ff00::/8"), netip.MustParsePrefix("fd68:6564:646c::/48"),
 }
 
-// sourceGuard completes l with the endpoint's addresses and the additional ones that its network
+// sourceGuard completes guard with the endpoint's addresses and the additional ones that its network
 // allows it.
-func sourceGuard(n Network, e Endpoint, l datapath.SourceGuard) datapath.SourceGuard {
+func sourceGuard(n Network, e Endpoint, guard datapath.SourceGuard) datapath.SourceGuard {
 	allowed := e.Allow.Within(n.Allow)
-	l.IPs = slices.Concat(e.IPs, allowed.Addresses)
-	if l.Sources = allowed.Sources; len(l.Sources) > 0 {
+	guard.IPs = slices.Concat(e.IPs, allowed.Addresses)
+	if guard.Sources = allowed.Sources; len(guard.Sources) > 0 {
 		for _, s := range n.Subnets {
-			l.Except = append(l.Except, s.Prefix)
+			guard.Except = append(guard.Except, s.Prefix)
 		}
-		l.Except = append(l.Except, notRouted...)
+		guard.Except = append(guard.Except, notRouted...)
 		if !slices.ContainsFunc(notRouted, n.transit.Overlaps) {
-			l.Except = append(l.Except, n.transit)
+			guard.Except = append(guard.Except, n.transit)
 		}
 	}
-	return l
+	return guard
 }
 
 // Holder is the endpoint that currently has a shared address.
 type Holder struct {
 	overlay.Taken
-	Owner    overlay.NodeID // "" for this node
+	Node     overlay.NodeID // "" for this node
 	Endpoint overlay.EndpointID
 	MAC      overlay.MAC
 }
@@ -51,16 +51,16 @@ func Holders(n overlay.Network, local []Endpoint, remote []*overlay.Claim) map[n
 	}
 	out := map[netip.Addr]Holder{}
 	add := func(h Holder) {
-		is, held := out[h.IP]
+		current, exists := out[h.IP]
 		if slices.Contains(n.Allow.Addresses, h.IP) &&
-			(!held || cmp.Or(cmp.Compare(h.Turn, is.Turn),
-				cmp.Compare(h.Endpoint, is.Endpoint)) > 0) {
+			(!exists || cmp.Or(cmp.Compare(h.Turn, current.Turn),
+				cmp.Compare(h.Endpoint, current.Endpoint)) > 0) {
 			out[h.IP] = h
 		}
 	}
-	own := map[overlay.EndpointID]bool{}
+	isLocal := map[overlay.EndpointID]bool{}
 	for _, e := range local {
-		own[e.ID] = true
+		isLocal[e.ID] = true
 		for _, t := range e.Taken {
 			if slices.Contains(e.Allow.Addresses, t.IP) {
 				add(Holder{t, "", e.ID, e.MAC})
@@ -69,7 +69,7 @@ func Holders(n overlay.Network, local []Endpoint, remote []*overlay.Claim) map[n
 	}
 	for _, c := range remote {
 		for _, t := range c.Record.Taken {
-			if !own[c.Record.Endpoint] {
+			if !isLocal[c.Record.Endpoint] {
 				add(Holder{t, c.Record.Owner, c.Record.Endpoint, c.Record.MAC})
 			}
 		}
@@ -77,17 +77,17 @@ func Holders(n overlay.Network, local []Endpoint, remote []*overlay.Claim) map[n
 	return out
 }
 
-// sharedAddrs adds a neighbor entry that points each shared address at its current holder.
-func sharedAddrs(c *datapath.Config, ns datapath.NS, n Network, local []Endpoint) {
+// addSharedAddrs adds a neighbor entry that points each shared address at its current holder.
+func addSharedAddrs(c *datapath.Config, ns datapath.NS, n Network, local []Endpoint) {
 	if n.Driver != overlay.DriverOverlay {
 		return // the bridge resolves it dynamically
 	}
 	holders := Holders(n.Network, local, n.Remote)
 	for _, ip := range n.Allow.Addresses {
-		if h, held := holders[ip]; held {
+		if h, exists := holders[ip]; exists {
 			c.Neighbors = append(c.Neighbors, datapath.Neighbor{
 				NS: ns, Link: BridgeName, IP: ip,
-				MAC: datapath.MAC(h.MAC), Owner: datapath.Owner(h.Endpoint), Moves: true,
+				MAC: datapath.MAC(h.MAC), Owner: datapath.Owner(h.Endpoint), Movable: true,
 			})
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/heddle-net/heddle/datapath"
 )
 
-// callersTable makes a network's namespace send replies back through the ingress node that the
+// ingressNodesTable makes a network's namespace send replies back through the ingress node that the
 // client connected to (docs/decisions/0033). As nft would print it, for one family:
 //
 //	table inet heddle-callers {
@@ -36,10 +36,10 @@ import (
 //			meta mark set 0        # or the host's own rules would route the VXLAN packet by it
 //		}
 //	}
-const callersTable = tableName + "-callers"
+const ingressNodesTable = tableName + "-callers"
 
-func callersRules(e datapath.PublishedPorts, digest string) *elementTable {
-	w := portForwardWriter{t: newElementTable(callersTable, digest)}
+func ingressNodeRules(e datapath.PublishedPorts, digest string) *elementTable {
+	w := portForwardWriter{t: newElementTable(ingressNodesTable, digest)}
 	if digest == "" {
 		return w.t
 	}
@@ -48,47 +48,47 @@ func callersRules(e datapath.PublishedPorts, digest string) *elementTable {
 		return []expr.Any{zone, &expr.Cmp{Op: op, Register: 1, Data: make([]byte, 2)}}
 	}
 	mark := &expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1}
-	answer := slices.Concat(zoned(expr.CmpOpNeq), direction(expr.CtDirReply),
+	reply := slices.Concat(zoned(expr.CmpOpNeq), directionIs(expr.CtDirReply),
 		[]expr.Any{zone, mark})
 	mangle := *nftables.ChainPriorityMangle
-	own := chain{"errors", nftables.ChainTypeRoute, nftables.ChainHookOutput, mangle, nil}
+	icmpErrors := chain{"errors", nftables.ChainTypeRoute, nftables.ChainHookOutput, mangle, nil}
 	for _, a := range e.Callers.Self {
-		own.rules = append(own.rules, slices.Concat(proto(familyOf(a).proto), answer, rewriteSource(a)))
+		icmpErrors.rules = append(icmpErrors.rules, slices.Concat(familyIs(familyOf(a).proto), reply, rewriteSource(a)))
 	}
-	zones := w.zones(e)
+	zones := w.zoneRules(e)
 	w.t.chains = []chain{
 		filterChain("zone", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw, zones...),
-		filterChain("answers", nftables.ChainHookPrerouting, mangle, answer),
-		own,
+		filterChain("answers", nftables.ChainHookPrerouting, mangle, reply),
+		icmpErrors,
 		filterChain("routed", nftables.ChainHookPostrouting, mangle,
 			append(zoned(expr.CmpOpEq), verdict(expr.VerdictAccept)...),
-			append(linkIs(expr.MetaKeyOIFNAME, WholeName(e.From)), verdict(expr.VerdictDrop)...),
+			append(linkIs(expr.MetaKeyOIFNAME, ExactName(e.From)), verdict(expr.VerdictDrop)...),
 			[]expr.Any{&expr.Immediate{Register: 1, Data: make([]byte, 4)}, mark}),
 	}
 	return w.t.finish()
 }
 
-// zones returns the rules that put the connections from each ingress node in their own conntrack
+// zoneRules returns the rules that put the connections from each ingress node in their own conntrack
 // zone.
-func (w *portForwardWriter) zones(e datapath.PublishedPorts) (rules [][]expr.Any) {
+func (w *portForwardWriter) zoneRules(e datapath.PublishedPorts) (rules [][]expr.Any) {
 	accept := verdict(expr.VerdictAccept)
 	rules = append(rules,
-		append(linkBegins(expr.MetaKeyIIFNAME, WholeName(e.Bridge), expr.CmpOpNeq), accept...))
+		append(compareLink(expr.MetaKeyIIFNAME, ExactName(e.Bridge), expr.CmpOpNeq), accept...))
 	const zones, transit = "zones", "transit"
-	short := nftables.TypeInteger
-	short.Bytes = 2
+	zoneType := nftables.TypeInteger
+	zoneType.Bytes = 2
 	for _, n := range e.Callers.Nodes {
-		w.t.put(zones, namedSet{nftables.TypeEtherAddr, short}, n.MAC[:],
+		w.t.put(zones, namedSet{nftables.TypeEtherAddr, zoneType}, n.MAC[:],
 			binary.NativeEndian.AppendUint16(nil, n.Mark))
 		for _, a := range n.Transit {
 			f := familyOf(a)
-			w.t.put(transit+f.number, namedSet{key: f.address()}, a.AsSlice(), nil)
+			w.t.put(transit+f.suffix, namedSet{key: f.addrType()}, a.AsSlice(), nil)
 		}
 	}
 	for _, f := range families {
-		if set := transit + f.number; w.t.hasSet(set) {
-			rules = append(rules, slices.Concat(proto(f.proto),
-				[]expr.Any{f.source(), inSet(set)}, accept))
+		if set := transit + f.suffix; w.t.hasSet(set) {
+			rules = append(rules, slices.Concat(familyIs(f.proto),
+				[]expr.Any{f.loadSourceAddr(), inSet(set)}, accept))
 		}
 	}
 	return append(rules, []expr.Any{
@@ -97,9 +97,9 @@ func (w *portForwardWriter) zones(e datapath.PublishedPorts) (rules [][]expr.Any
 	})
 }
 
-// source loads a packet's source address into register 1.
-func (f inetFamily) source() expr.Any {
-	return &expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.at - f.bytes, Len: f.bytes}
+// loadSourceAddr loads a packet's source address into register 1.
+func (f inetFamily) loadSourceAddr() expr.Any {
+	return &expr.Payload{DestRegister: 1, Base: atNetwork, Offset: f.dstOffset - f.addrLen, Len: f.addrLen}
 }
 
 // rewriteSource sets a packet's source address.
@@ -109,8 +109,8 @@ func rewriteSource(a netip.Addr) []expr.Any {
 	return []expr.Any{&expr.Immediate{Register: 1, Data: a.AsSlice()}, write}
 }
 
-// direction matches packets of one direction of their connection.
-func direction(d byte) []expr.Any {
+// directionIs matches packets of one direction of their connection.
+func directionIs(d byte) []expr.Any {
 	return []expr.Any{
 		&expr.Ct{Key: expr.CtKeyDIRECTION, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{d}},

@@ -7,33 +7,33 @@ import (
 	"slices"
 )
 
-// Callers describes the ingress nodes that forward client connections into a network's namespace
+// IngressNodes describes the ingress nodes that forward client connections into a network's namespace
 // with the source IP preserved. While a reply is routed, it carries the mark of its ingress node.
-type Callers struct {
+type IngressNodes struct {
 	Device string       // the device through which this node forwards its own clients to other nodes
 	Self   []netip.Addr // this node's transit addresses
 	// Local lists source prefixes that are meaningless on another node, and so are never preserved.
 	Local []netip.Prefix
-	Nodes []Caller
+	Nodes []IngressNode
 }
 
-// Caller is one ingress node.
-type Caller struct {
+// IngressNode is one ingress node.
+type IngressNode struct {
 	MAC     MAC          // source MAC of its frames
 	Mark    uint16       // nonzero
 	Transit []netip.Addr // replies to these addresses are routed without a mark
 }
 
-func (c Callers) equal(o Callers) bool {
+func (c IngressNodes) equal(o IngressNodes) bool {
 	return c.Device == o.Device && slices.Equal(c.Self, o.Self) && slices.Equal(c.Local, o.Local) &&
-		slices.EqualFunc(c.Nodes, o.Nodes, func(a, b Caller) bool {
+		slices.EqualFunc(c.Nodes, o.Nodes, func(a, b IngressNode) bool {
 			return a.MAC == b.MAC && a.Mark == b.Mark && slices.Equal(a.Transit, b.Transit)
 		})
 }
 
 // digest returns a hash of everything that the rules for ingress nodes depend on, or "" if there
 // are no such nodes.
-func (c Callers) digest() string {
+func (c IngressNodes) digest() string {
 	if len(c.Nodes) == 0 {
 		return ""
 	}

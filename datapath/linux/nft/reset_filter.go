@@ -16,7 +16,7 @@ func untracked() []expr.Any {
 	return ctBits(expr.CtKeySTATE, expr.CtStateBitINVALID|expr.CtStateBitUNTRACKED, expr.CmpOpNeq)
 }
 
-// keepConnections returns chains for a namespace that translates other hosts' connections. An
+// resetFilterChains returns chains for a namespace that translates other hosts' connections. An
 // out-of-window TCP segment is not translated, so it is delivered locally, where no socket matches.
 // The kernel's reset in reply would end the real connection, so it is dropped. Resets from local
 // sockets pass. As nft would print them:
@@ -25,23 +25,23 @@ func untracked() []expr.Any {
 //		ct state invalid tcp flags rst / rst goto resets
 //	}
 //	chain resets { meta skuid >= 0 accept;  drop }
-func keepConnections() []chain {
+func resetFilterChains() []chain {
 	const resets = "resets"
-	reset := append(carries(unix.IPPROTO_TCP),
+	reset := append(protocolIs(unix.IPPROTO_TCP),
 		&expr.Payload{DestRegister: 1, Base: atTransport, Offset: tcpFlagsOffset, Len: 1},
 		&expr.Bitwise{
 			SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{flagRST}, Xor: []byte{0},
 		},
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: []byte{0}},
 		&expr.Verdict{Kind: expr.VerdictGoto, Chain: resets})
-	sent := []expr.Any{
+	hasSocket := []expr.Any{
 		&expr.Meta{Key: expr.MetaKeySKUID, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: make([]byte, 4)},
 	}
 	invalid := ctBits(expr.CtKeySTATE, expr.CtStateBitINVALID, expr.CmpOpNeq)
 	return []chain{
 		{name: resets, rules: [][]expr.Any{
-			append(sent, verdict(expr.VerdictAccept)...), verdict(expr.VerdictDrop),
+			append(hasSocket, verdict(expr.VerdictAccept)...), verdict(expr.VerdictDrop),
 		}},
 		filterChain("output", nftables.ChainHookOutput, forwardPriority, append(invalid, reset...)),
 	}
