@@ -71,11 +71,11 @@ func (h *host) HasFlows(netip.Addr) (bool, error) {
 func (h *host) Conflict() (datapath.MAC, bool) {
 	return datapath.MAC{2, 5: 7}, locked(h.site, func() bool { return h.rival })
 }
-func (*host) Accepted() ([]netip.Addr, error)  { return nil, nil }
+func (*host) Accepted() ([]netip.Addr, error)             { return nil, nil }
 func (*host) ForwardToPrevious([]datapath.Floating) error { return nil }
-func (*host) Probe() error                     { return nil }
-func (*host) Announce() error                  { return nil }
-func (*host) Close()                           {}
+func (*host) Probe() error                                { return nil }
+func (*host) Announce() error                             { return nil }
+func (*host) Close()                                      {}
 
 // onSite runs test once a is the active node. The test holds the mutex, except while time passes.
 func onSite(t *testing.T, test func(s *site)) {
