@@ -9,23 +9,23 @@ import (
 	"github.com/heddle-net/heddle/cluster/rpc"
 )
 
-// clockEvery is the interval between comparisons with the other managers' clocks.
-const clockEvery = 10 * time.Second
+// clockCheckInterval is the interval between comparisons with the other managers' clocks.
+const clockCheckInterval = 10 * time.Second
 
 // clockMonitor keeps a manager with a skewed clock from leading, because the leader sets the
 // validity period of certificates.
 type clockMonitor struct {
 	*voters
-	looked time.Time
+	lastCheck time.Time
 }
 
-// yield transfers leadership if a majority of managers disagree with this one's clock.
-func (c *clockMonitor) yield(ctx context.Context) error {
-	since := c.Now().Sub(c.looked)
-	if since >= 0 && since < clockEvery {
+// stepDownIfSkewed transfers leadership if a majority of managers disagree with this one's clock.
+func (c *clockMonitor) stepDownIfSkewed(ctx context.Context) error {
+	since := c.Now().Sub(c.lastCheck)
+	if since >= 0 && since < clockCheckInterval {
 		return nil
 	}
-	c.looked = c.Now()
+	c.lastCheck = c.Now()
 	managers := c.state.View().Managers()
 	if len(managers) < 3 { // with two, there is no telling which is right
 		return nil
@@ -49,10 +49,10 @@ func (c *clockMonitor) yield(ctx context.Context) error {
 		})
 	}
 	wg.Wait()
-	off, is := pki.OffClock(ahead, len(managers), pki.Skew)
-	if !is {
+	offset, skewed := pki.OffClock(ahead, len(managers), pki.Skew)
+	if !skewed {
 		return nil
 	}
-	c.Log.Error("this host's clock is skewed, so it is giving up leadership; synchronize it, for example with `timedatectl set-ntp true`", "ahead", -off.Round(time.Second))
+	c.Log.Error("this host's clock is skewed, so it is giving up leadership; synchronize it, for example with `timedatectl set-ntp true`", "ahead", -offset.Round(time.Second))
 	return c.raft.Transfer(ctx)
 }

@@ -9,15 +9,15 @@ import (
 
 const day = 24 * time.Hour
 
-// asksOnly makes a host use only one manager, on new connections.
-func (h *host) asksOnly(m *host) {
+// useOnly makes a host use only one manager, on new connections.
+func (h *host) useOnly(m *host) {
 	h.client.SetManagers([]rpc.Manager{{ID: m.id.Node, Control: m.port.Addr()}})
 	h.client.Close()
 }
 
 // A cluster whose certificates all expired while it was down accepts writes and renews them.
 func TestAllCertificatesHaveExpired(t *testing.T) {
-	hosts := three(t)
+	hosts := threeManagers(t)
 	l := leader(t, hosts)
 	// The leader's clock jumps last, because that makes it compare the clocks.
 	for _, h := range hosts {
@@ -37,7 +37,7 @@ func TestAllCertificatesHaveExpired(t *testing.T) {
 		if !h.cred.NeedsRenewal() {
 			t.Errorf("%s: an expired certificate is not due for renewal", h.name)
 		}
-		h.asksOnly(hosts[(i+1)%3]) // most of these are forwarded
+		h.useOnly(hosts[(i+1)%3]) // most of these are forwarded
 		if err := h.do("POST", "/v1/networks", spec("of-"+h.name), nil); err != nil {
 			t.Errorf("%s: write: %v", h.name, err)
 		}
@@ -54,7 +54,7 @@ func TestAllCertificatesHaveExpired(t *testing.T) {
 // A leader whose clock was briefly far ahead issues certificates that are not valid yet. They lock
 // nobody out and are renewed.
 func TestNotYetValidCertificatesAreRenewed(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
 	a.clock.Store(int64(200 * day))
 	renew(a)
@@ -78,7 +78,7 @@ func TestNotYetValidCertificatesAreRenewed(t *testing.T) {
 
 // A leader whose clock is skewed gives up leadership.
 func TestLeaderWithSkewedClockStepsDown(t *testing.T) {
-	hosts := three(t)
+	hosts := threeManagers(t)
 	l := leader(t, hosts)
 	l.clock.Store(int64(200 * day))
 	eventually(t, "leader whose clock is right", func() bool {

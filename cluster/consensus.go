@@ -42,18 +42,18 @@ func (s machine) Snapshot() (raftnode.SnapshotWriter, error) {
 	return s.State.Snapshot().Write, nil
 }
 
-// requestOf returns the ID for one step of the request in ctx, or "" if the request has no ID.
-func requestOf(ctx context.Context, step string) string {
+// stepID returns the ID for one step of the request in ctx, or "" if the request has no ID.
+func stepID(ctx context.Context, step string) string {
 	if req := rpc.RequestOf(ctx); req != "" {
 		return req + " " + step
 	}
 	return ""
 }
 
-// answered reports whether a step has already been applied, and returns its error. Removals check
-// this first, because a retry after a lost response would no longer find the object.
-func (c *consensus) answered(ctx context.Context, step string) (bool, error) {
-	return c.state.Answered(requestOf(ctx, step))
+// alreadyApplied reports whether a step has already been applied, and returns its error. Removals
+// check this first, because a retry after a lost response would no longer find the object.
+func (c *consensus) alreadyApplied(ctx context.Context, step string) (bool, error) {
+	return c.state.Answered(stepID(ctx, step))
 }
 
 // propose commits a command and returns its result. step distinguishes the commands of one request,
@@ -61,9 +61,9 @@ func (c *consensus) answered(ctx context.Context, step string) (bool, error) {
 func propose[R any](
 	ctx context.Context, c *consensus, step string, cmd state.Command,
 ) (result R, err error) {
-	b, err := state.Encode(c.state.Level(), requestOf(ctx, step), cmd)
-	if early, ok := errors.AsType[*state.TooNew](err); ok {
-		return result, c.explainTooNew(early)
+	b, err := state.Encode(c.state.Level(), stepID(ctx, step), cmd)
+	if tooNew, ok := errors.AsType[*state.TooNew](err); ok {
+		return result, c.explainTooNew(tooNew)
 	}
 	if err != nil {
 		return result, err
@@ -85,33 +85,33 @@ func propose[R any](
 
 // address returns a node's control address.
 func (c *consensus) address(id overlay.NodeID) (netip.AddrPort, bool) {
-	// Prefer gossip: a node moves before its row is updated, and a starting manager has no rows
+	// Prefer gossip: a node moves before its entry is updated, and a starting manager has no state
 	// until a leader is elected.
 	if r, known := c.Observer.Record(id); known && r.Control.IsValid() {
 		return r.Control, true
 	}
-	row, ok := c.state.View().Nodes[id]
-	return row.Control, ok
+	node, ok := c.state.View().Nodes[id]
+	return node.Control, ok
 }
 
-// behind returns the names of the managers that are not known to support a feature level.
-func (c *consensus) behind(level int) []string {
+// managersBelow returns the names of the managers that are not known to support a feature level.
+func (c *consensus) managersBelow(level int) []string {
 	return overlay.Behind(level, c.state.View().Managers(), c.Observer.Record)
 }
 
 // explainTooNew returns an error that names the managers that must be upgraded first.
-func (c *consensus) explainTooNew(early *state.TooNew) error {
-	if behind := c.behind(early.Level); len(behind) > 0 {
-		return overlay.Waits(early.Doing, early.Level, behind)
+func (c *consensus) explainTooNew(tooNew *state.TooNew) error {
+	if behind := c.managersBelow(tooNew.Level); len(behind) > 0 {
+		return overlay.Waits(tooNew.Doing, tooNew.Level, behind)
 	}
 	return overlay.Errorf(overlay.Unavailable,
-		"%w, which the managers are about to enable; try again", early)
+		"%w, which the managers are about to enable; try again", tooNew)
 }
 
 // findNode looks up a node by name, ID or ID prefix.
 func (c *consensus) findNode(ref string) (overlay.Node, error) {
-	rows := slices.Collect(maps.Values(c.state.View().Nodes))
-	return overlay.Find("node", ref, rows, func(n overlay.Node) (string, string) {
+	nodes := slices.Collect(maps.Values(c.state.View().Nodes))
+	return overlay.Find("node", ref, nodes, func(n overlay.Node) (string, string) {
 		return string(n.ID), n.Name
 	})
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/heddle-net/heddle/cluster/state"
 )
 
-// alone returns a cluster of one node, n1, that applies commands directly without Raft, and its
-// fake Observer. It is enough to test one component.
-func alone(t *testing.T) (*consensus, *view) {
+// newLocalConsensus returns a cluster of one node, n1, that applies commands directly without Raft,
+// and its fake Observer. It is enough to test one component.
+func newLocalConsensus(t *testing.T) (*consensus, *fakeObserver) {
 	t.Helper()
 	id, err := pki.NewIdentity()
 	if err != nil {
@@ -23,9 +23,9 @@ func alone(t *testing.T) (*consensus, *view) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	seen, index := &view{}, uint64(0)
+	observer, index := &fakeObserver{}, uint64(0)
 	c := &consensus{
-		Config: Config{Self: id.Node, Observer: seen, Hello: hello, Now: time.Now, Log: logger()},
+		Config: Config{Self: id.Node, Observer: observer, Hello: hello, Now: time.Now, Log: logger()},
 		state:  state.New(),
 	}
 	c.commit = func(_ context.Context, entry []byte) (any, error) {
@@ -35,5 +35,5 @@ func alone(t *testing.T) (*consensus, *view) {
 	if _, err := propose[state.NodeResult](t.Context(), c, "init", f.init); err != nil {
 		t.Fatal(err)
 	}
-	return c, seen
+	return c, observer
 }

@@ -16,19 +16,19 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// mock is a TCP and UDP server that counts connections and packets.
-type mock struct {
+// countingServer is a TCP and UDP server that counts connections and packets.
+type countingServer struct {
 	at    netip.AddrPort
-	asked atomic.Int32
+	dials atomic.Int32
 }
 
-func serveMock(t *testing.T, at string) *mock {
+func newCountingServer(t *testing.T, at string) *countingServer {
 	t.Helper()
 	tcp, err := net.Listen("tcp", at)
 	if err != nil {
 		t.Fatal(err)
 	}
-	m := &mock{at: tcp.Addr().(*net.TCPAddr).AddrPort()}
+	m := &countingServer{at: tcp.Addr().(*net.TCPAddr).AddrPort()}
 	udp, err := net.ListenPacket("udp", m.at.String())
 	if err != nil {
 		t.Fatal(err)
@@ -40,7 +40,7 @@ func serveMock(t *testing.T, at string) *mock {
 			if err != nil {
 				return
 			}
-			m.asked.Add(1)
+			m.dials.Add(1)
 			c.Close()
 		}
 	})
@@ -49,7 +49,7 @@ func serveMock(t *testing.T, at string) *mock {
 			if _, _, err := udp.ReadFrom(make([]byte, 64)); err != nil {
 				return
 			}
-			m.asked.Add(1)
+			m.dials.Add(1)
 		}
 	})
 	t.Cleanup(func() { tcp.Close(); udp.Close(); all.Wait() })
@@ -57,12 +57,12 @@ func serveMock(t *testing.T, at string) *mock {
 }
 
 // A token holder can make a manager dial only its own addresses, and only heddle's ports.
-func TestDialBackReachesOnlyTheCaller(t *testing.T) {
-	a, tok := found(t)
-	own, other := serveMock(t, "127.0.0.1:0"), serveMock(t, "127.0.0.1:0")
-	foreign := serveMock(t,
+func TestDialBackReachesOnlyTheJoiningNode(t *testing.T) {
+	a, tok := newCluster(t)
+	own, other := newCountingServer(t, "127.0.0.1:0"), newCountingServer(t, "127.0.0.1:0")
+	foreign := newCountingServer(t,
 		netip.AddrPortFrom(netip.MustParseAddr("127.0.0.2"), own.at.Port()).String())
-	asks := func(name string, gossip, dataPath netip.AddrPort) {
+	joinWith := func(name string, gossip, dataPath netip.AddrPort) {
 		t.Helper()
 		h := newHost(t, name)
 		r := h.request(netip.MustParseAddrPort("127.0.0.1:4000"))
@@ -71,26 +71,26 @@ func TestDialBackReachesOnlyTheCaller(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	asks("first", own.at, netip.AddrPort{})
-	if own.asked.Load() > 0 {
+	joinWith("first", own.at, netip.AddrPort{})
+	if own.dials.Load() > 0 {
 		t.Error("dialed a port that is no node's gossip port")
 	}
 	for _, tc := range []struct {
 		name             string
 		gossip, dataPath netip.AddrPort
-		dials            *mock
+		dials            *countingServer
 	}{
 		{"its-own", own.at, netip.AddrPort{}, own}, // a gossip port now that the first node uses it
 		{"another-port", other.at, other.at, nil},
 		{"another-host", foreign.at, foreign.at, nil},
 	} {
-		for _, m := range []*mock{own, other, foreign} {
-			m.asked.Store(0)
+		for _, m := range []*countingServer{own, other, foreign} {
+			m.dials.Store(0)
 		}
-		asks(tc.name, tc.gossip, tc.dataPath)
-		for _, m := range []*mock{own, other, foreign} {
-			if n := m.asked.Load(); (n > 0) != (m == tc.dials) {
-				t.Errorf("%s: %s was dialled %d times", tc.name, m.at, n)
+		joinWith(tc.name, tc.gossip, tc.dataPath)
+		for _, m := range []*countingServer{own, other, foreign} {
+			if n := m.dials.Load(); (n > 0) != (m == tc.dials) {
+				t.Errorf("%s: %s was dialed %d times", tc.name, m.at, n)
 			}
 		}
 	}
@@ -102,14 +102,14 @@ func TestDialBackReachesOnlyTheCaller(t *testing.T) {
 	if err := c.Show(ctx(t), foreign.at.Addr()); err != nil {
 		t.Fatal(err)
 	}
-	if asks("another-address", foreign.at, netip.AddrPort{}); foreign.asked.Load() == 0 {
+	if joinWith("another-address", foreign.at, netip.AddrPort{}); foreign.dials.Load() == 0 {
 		t.Error("an address that presented the token was not dialed")
 	}
 }
 
 // Refused tokens are logged with their source, and rate-limited.
 func TestWrongTokensAreLogged(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	var log bytes.Buffer
 	own := *a.manager.consensus
 	m := &tokens{consensus: &own}
@@ -139,6 +139,6 @@ func TestWrongTokensAreLogged(t *testing.T) {
 		}
 	}
 	refuse("others-since-the-last-line=0")
-	now = now.Add(refuseEvery)
+	now = now.Add(refusalLogInterval)
 	refuse("others-since-the-last-line=19")
 }

@@ -16,30 +16,30 @@ import (
 // them.
 type fences struct {
 	*consensus
-	holders *rpc.NodeClient
-	seen    map[overlay.NodeID]*fence // by removed node
+	nodeClient *rpc.NodeClient
+	progress   map[overlay.NodeID]*fence // by removed node
 }
 
 // fence is the leader's progress on one fence.
 type fence struct {
-	since time.Time               // when this leader first saw it; the removal's timestamp may be skewed
-	known map[overlay.NodeID]bool // participants that have applied the removal
+	since   time.Time               // when this leader first saw it; the removal's timestamp may be skewed
+	applied map[overlay.NodeID]bool // participants that have applied the removal
 }
 
 // lift frees the addresses of removed nodes once every participant of their networks has applied
 // the removal, or a forced removal has timed out.
 func (fs *fences) lift(ctx context.Context) error {
 	for _, f := range fs.state.View().Fences() {
-		seen := fs.seen[f.Node]
-		if seen == nil {
-			if fs.seen == nil {
-				fs.seen = map[overlay.NodeID]*fence{}
+		progress := fs.progress[f.Node]
+		if progress == nil {
+			if fs.progress == nil {
+				fs.progress = map[overlay.NodeID]*fence{}
 			}
-			seen = &fence{fs.Now(), map[overlay.NodeID]bool{}}
-			fs.seen[f.Node] = seen
+			progress = &fence{fs.Now(), map[overlay.NodeID]bool{}}
+			fs.progress[f.Node] = progress
 		}
-		if !(f.Forced && fs.Now().Sub(seen.since) > fenceMax) &&
-			!fs.removalApplied(ctx, f, seen.known) {
+		if !(f.Forced && fs.Now().Sub(progress.since) > forcedFenceTimeout) &&
+			!fs.removalApplied(ctx, f, progress.applied) {
 			continue
 		}
 		if _, err := propose[state.RemovalResult](ctx, fs.consensus, "", state.Unfence{
@@ -47,34 +47,34 @@ func (fs *fences) lift(ctx context.Context) error {
 		}); err != nil {
 			return err
 		}
-		delete(fs.seen, f.Node)
+		delete(fs.progress, f.Node)
 		fs.Log.Info("the addresses of a removed node can be leased again", "node", f.Node)
 	}
 	return nil
 }
 
 // removalApplied reports whether all participants have applied the removal. It queries those that
-// are not in known.
+// are not in applied.
 func (fs *fences) removalApplied(
-	ctx context.Context, f state.Fence, known map[overlay.NodeID]bool,
+	ctx context.Context, f state.Fence, applied map[overlay.NodeID]bool,
 ) bool {
 	var g errgroup.Group
 	g.SetLimit(nodeConcurrency)
 	var mu sync.Mutex
 	for _, id := range f.Participants {
 		mu.Lock()
-		is := known[id]
+		done := applied[id]
 		mu.Unlock()
-		if is {
+		if done {
 			continue
 		}
 		g.Go(func() error {
-			wait, cancel := context.WithTimeout(ctx, nodeTimeout)
+			nodeCtx, cancel := context.WithTimeout(ctx, nodeTimeout)
 			defer cancel()
-			err := fs.holders.Of(id).Forgot(wait, f.Node)
+			err := fs.nodeClient.Of(id).Forgot(nodeCtx, f.Node)
 			if err == nil {
 				mu.Lock()
-				known[id] = true
+				applied[id] = true
 				mu.Unlock()
 			}
 			return err

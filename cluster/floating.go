@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/floatingip/election"
 )
 
-// addresses manages floating IPs and this manager's votes on their active nodes.
-type addresses struct {
+// floatingIPs manages floating IPs and this manager's votes on their active nodes.
+type floatingIPs struct {
 	*consensus
 	voter election.Voter
 }
@@ -20,15 +20,15 @@ type addresses struct {
 var _ rpc.Voter = (*Manager)(nil)
 
 // Vote votes on the calling node's bids.
-func (as *addresses) Vote(ctx context.Context, r election.Request) (election.Votes, error) {
-	return as.voter.Vote(as.state.Floating(), rpc.CallerOf(ctx).Node, r), nil
+func (fs *floatingIPs) Vote(ctx context.Context, r election.Request) (election.Votes, error) {
+	return fs.voter.Vote(fs.state.Floating(), rpc.CallerOf(ctx).Node, r), nil
 }
 
 // Addresses returns the floating IPs with the status that nodes have reported to this manager.
-func (as *addresses) Addresses(context.Context) ([]overlay.FloatingRow, error) {
-	f, rows := as.state.Floating(), []overlay.FloatingRow{}
+func (fs *floatingIPs) Addresses(context.Context) ([]overlay.FloatingRow, error) {
+	f, rows := fs.state.Floating(), []overlay.FloatingRow{}
 	for _, a := range f.Floating {
-		rows = append(rows, as.voter.Row(f, a))
+		rows = append(rows, fs.voter.Row(f, a))
 	}
 	return rows, nil
 }
@@ -39,24 +39,24 @@ const activeNodeTimeout = 2 * time.Second
 
 // CreateAddress creates a floating IP. If another machine already uses the address, it is removed
 // again, because a node would otherwise take it over when that machine restarts.
-func (as *addresses) CreateAddress(
+func (fs *floatingIPs) CreateAddress(
 	ctx context.Context, a overlay.FloatingAddress,
 ) (row overlay.FloatingRow, err error) {
 	end := time.Now().Add(activeNodeTimeout)
-	if _, err := propose[state.FloatingResult](ctx, as.consensus, "create address",
+	if _, err := propose[state.FloatingResult](ctx, fs.consensus, "create address",
 		state.CreateFloating{FloatingAddress: a}); err != nil {
 		return row, err
 	}
 	for {
 		time.Sleep(election.Tick)
-		row = as.voter.Row(as.state.Floating(), a)
+		row = fs.voter.Row(fs.state.Floating(), a)
 		if row.Node != "" || ctx.Err() != nil || time.Now().After(end) {
 			return row, nil
 		}
 		if row.InUseBy == "" {
 			continue
 		}
-		if err := as.RemoveAddress(ctx, a.Address.String()); err != nil {
+		if err := fs.RemoveAddress(ctx, a.Address.String()); err != nil {
 			return row, err
 		}
 		return row, overlay.Errorf(overlay.InUse, "%s is in use by the machine with MAC address %s; remove it there or use another address", a.Address, row.InUseBy)
@@ -64,16 +64,16 @@ func (as *addresses) CreateAddress(
 }
 
 // RemoveAddress removes a floating IP.
-func (as *addresses) RemoveAddress(ctx context.Context, ref string) error {
+func (fs *floatingIPs) RemoveAddress(ctx context.Context, ref string) error {
 	a, err := netip.ParseAddr(ref)
 	if err != nil {
 		return overlay.Errorf(overlay.Invalid,
 			"invalid address %.60q; run `heddle address ls` to list floating IPs", ref)
 	}
-	_, err = propose[state.FloatingResult](ctx, as.consensus, "remove address",
+	_, err = propose[state.FloatingResult](ctx, fs.consensus, "remove address",
 		state.RemoveFloating{Address: a})
 	if err == nil {
-		as.voter.Forget(a)
+		fs.voter.Forget(a)
 	}
 	return err
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// compareEvery is the interval between comparisons of the managers' history digests.
-const compareEvery = 10 * time.Second
+// digestCheckInterval is the interval between comparisons of the managers' history digests.
+const digestCheckInterval = 10 * time.Second
 
 // mergeTimeout limits how long a returning node waits for the cluster state while its own is
 // merged.
@@ -26,12 +26,12 @@ const mergeTimeout = 2 * time.Second
 // nodes.
 type histories struct {
 	*voters
-	holders *rpc.NodeClient
+	nodeClient *rpc.NodeClient
 
-	setBack atomic.Bool
+	rolledBack atomic.Bool
 
 	mu    sync.Mutex
-	later map[overlay.NodeID]uint64 // nodes' revisions that were ahead of this manager
+	ahead map[overlay.NodeID]uint64 // nodes' revisions that were ahead of this manager
 }
 
 // History implements rpc.Source.
@@ -40,9 +40,9 @@ func (h *histories) History(entry uint64) rpc.History {
 	return rpc.History{Entry: at, Digest: digest}
 }
 
-// compare periodically checks for divergence from the other managers, until ctx is done.
-func (h *histories) compare(ctx context.Context) error {
-	tick := time.NewTicker(compareEvery)
+// watchDivergence periodically checks for divergence from the other managers, until ctx is done.
+func (h *histories) watchDivergence(ctx context.Context) error {
+	tick := time.NewTicker(digestCheckInterval)
 	defer tick.Stop()
 	for {
 		leader := h.raft.LeaderChanged()
@@ -90,8 +90,8 @@ func (h *histories) checkDivergence(ctx context.Context) error {
 // checkRollback compares the only manager with its own node's cached state, to detect a Raft log
 // that was rolled back.
 func (h *histories) checkRollback(ctx context.Context) {
-	w, is := h.Holder.(rpc.StateCache)
-	if !is || h.WasSetBack() {
+	w, ok := h.Holder.(rpc.StateCache)
+	if !ok || h.WasSetBack() {
 		return
 	}
 	if held, err := w.Held(ctx, math.MaxUint64); err == nil { // fails while the node is starting
@@ -113,7 +113,7 @@ func (h *histories) fetchDigests(
 		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 			defer cancel()
-			if s, err := h.holders.History(ctx, m.ID, entry); err == nil {
+			if s, err := h.nodeClient.History(ctx, m.ID, entry); err == nil {
 				mu.Lock()
 				defer mu.Unlock()
 				digests[m.ID] = s
@@ -144,43 +144,43 @@ func outvoted(
 
 // Meet implements rpc.Source. If this is the only manager, a node with a newer or different history
 // means that the manager's disk was rolled back.
-func (h *histories) Meet(ctx context.Context, node overlay.NodeID, has rpc.History) error {
+func (h *histories) Meet(ctx context.Context, node overlay.NodeID, theirs rpc.History) error {
 	v := h.state.View()
-	if has.Entry == 0 || overlay.EpochOf(has.Entry) != overlay.EpochOf(v.Revision) {
-		h.mergeLateNode(ctx, node, has.Entry)
+	if theirs.Entry == 0 || overlay.EpochOf(theirs.Entry) != overlay.EpochOf(v.Revision) {
+		h.mergeLateNode(ctx, node, theirs.Entry)
 		return nil // the node gets the full state
 	}
-	mine, only := h.History(has.Entry), len(v.Managers()) == 1
-	if only && mine.Entry < has.Entry { // the log may not be fully applied yet
+	own, sole := h.History(theirs.Entry), len(v.Managers()) == 1
+	if sole && own.Entry < theirs.Entry { // the log may not be fully applied yet
 		ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 		defer cancel()
 		if err := h.Led(ctx); err != nil {
 			return err
 		}
-		mine = h.History(has.Entry)
+		own = h.History(theirs.Entry)
 	}
 	switch {
-	case mine.Entry == has.Entry && !mine.Differs(has):
+	case own.Entry == theirs.Entry && !own.Differs(theirs):
 		return nil
-	case only && (mine.Entry == has.Entry || h.raft.Stats().Last < has.Entry):
-		h.setBack.Store(true)
+	case sole && (own.Entry == theirs.Entry || h.raft.Stats().Last < theirs.Entry):
+		h.rolledBack.Store(true)
 		return overlay.Errorf(overlay.Unavailable, "node %s has newer cluster state than this manager, which must recover it first", node.Short())
-	case mine.Entry == has.Entry:
-		h.Log.Warn("a node's cluster state has diverged from the managers'; sending it the full state", "node", node, "revision", has.Entry)
+	case own.Entry == theirs.Entry:
+		h.Log.Warn("a node's cluster state has diverged from the managers'; sending it the full state", "node", node, "revision", theirs.Entry)
 		return nil
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.later == nil {
-		h.later = map[overlay.NodeID]uint64{}
+	if h.ahead == nil {
+		h.ahead = map[overlay.NodeID]uint64{}
 	}
-	h.later[node] = has.Entry
+	h.ahead[node] = theirs.Entry
 	return nil
 }
 
 // WasSetBack reports whether this is the only manager and a node has shown that its disk was rolled
 // back. Recover repairs that.
-func (h *histories) WasSetBack() bool { return h.setBack.Load() }
+func (h *histories) WasSetBack() bool { return h.rolledBack.Load() }
 
 // mergeLateNode merges state from an earlier epoch that a node holds and this history lacks,
 // because the node was unreachable during a recovery.
@@ -191,13 +191,13 @@ func (h *histories) mergeLateNode(ctx context.Context, node overlay.NodeID, entr
 	}
 	ctx, cancel := context.WithTimeout(ctx, mergeTimeout)
 	defer cancel()
-	held, err := h.holders.Held(ctx, node, end)
+	held, err := h.nodeClient.Held(ctx, node, end)
 	if err == nil && held.Revision == 0 {
 		err = errors.New("its version does not report its state")
 	}
 	var revision uint64
 	if err == nil {
-		addUpdates(ctx, h.holders, node, end, &held)
+		addUpdates(ctx, h.nodeClient, node, end, &held)
 		revision, err = h.Client.Learn(ctx, rpc.LateState{Node: node, Held: held})
 	}
 	if err != nil {
@@ -242,11 +242,11 @@ func (h *histories) Ahead() (nodes []overlay.NodeID) {
 	newest := h.raft.Stats().Last
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for id, revision := range h.later {
+	for id, revision := range h.ahead {
 		if revision > newest {
 			nodes = append(nodes, id)
 		} else {
-			delete(h.later, id)
+			delete(h.ahead, id)
 		}
 	}
 	return nodes

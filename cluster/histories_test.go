@@ -14,35 +14,35 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// wrong is a faulty state machine that changes a network's name.
-type wrong struct{ machine }
+// divergingMachine is a faulty state machine that changes a network's name.
+type divergingMachine struct{ machine }
 
-func (w wrong) Apply(index uint64, entry []byte) (any, error) {
+func (w divergingMachine) Apply(index uint64, entry []byte) (any, error) {
 	return w.machine.Apply(index, bytes.ReplaceAll(entry, []byte(`"blue"`), []byte(`"blur"`)))
 }
 
 // One of three managers diverges despite the same log. It is detected and halts, even across
 // restarts, until it has replicated the others' state.
 func TestDivergedManagerHalts(t *testing.T) {
-	hosts := three(t)
+	hosts := threeManagers(t)
 	f := hosts[0]
 	if f == leader(t, hosts) {
 		f = hosts[1]
 	}
-	f.quit()
-	f.quit = nil
+	f.stopRole()
+	f.stopRole = nil
 	var err error
-	if f.manager, err = open(f.config(), func(s *state.State) raftnode.State { return wrong{machine{s}} }); err != nil {
+	if f.manager, err = open(f.config(), func(s *state.State) raftnode.State { return divergingMachine{machine{s}} }); err != nil {
 		t.Fatal(err)
 	}
 	ended := make(chan error, 1)
-	f.role(func(ctx context.Context) { ended <- f.manager.Run(ctx) })
+	f.runRole(func(ctx context.Context) { ended <- f.manager.Run(ctx) })
 	if err := hosts[2].do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "the network under another name", func() bool {
-		_, is := f.manager.state.NetworkNamed("blur")
-		return is
+		_, ok := f.manager.state.NetworkNamed("blur")
+		return ok
 	})
 	for _, h := range hosts {
 		if err := h.manager.checkDivergence(ctx(t)); err != nil {
@@ -67,15 +67,15 @@ func TestDivergedManagerHalts(t *testing.T) {
 	}
 	f.runManager()
 	eventually(t, "the others' state", func() bool {
-		_, is := f.manager.state.NetworkNamed("blue")
-		return is && f.manager.Voter()
+		_, ok := f.manager.state.NetworkNamed("blue")
+		return ok && f.manager.Voter()
 	})
 }
 
 // A node is ahead of the managers. A sole manager must recover its state; with several managers,
 // the node is reported until they catch up.
 func TestNodeAheadOfManagers(t *testing.T) {
-	a, _ := found(t)
+	a, _ := newCluster(t)
 	at := a.manager.History(math.MaxUint64)
 	if err := a.manager.Meet(ctx(t), "w", at); err != nil || a.manager.WasSetBack() {
 		t.Errorf("a node at the same revision: %v", err)
@@ -83,12 +83,12 @@ func TestNodeAheadOfManagers(t *testing.T) {
 	if err := a.manager.Meet(ctx(t), "w", rpc.History{Entry: at.Entry, Digest: "other"}); err == nil || !a.manager.WasSetBack() {
 		t.Error("a node with a different history was accepted")
 	}
-	a.manager.setBack.Store(false)
+	a.manager.rolledBack.Store(false)
 	later := a.manager.raft.Stats().Last + 9
 	if err := a.manager.Meet(ctx(t), "w", rpc.History{Entry: later}); err == nil || !a.manager.WasSetBack() {
 		t.Error("a node that is ahead was accepted")
 	}
-	a.manager.setBack.Store(false)
+	a.manager.rolledBack.Store(false)
 	var tok overlay.TokenReply
 	if err := a.do("POST", "/v1/tokens", overlay.TokenRequest{Role: overlay.Manager}, &tok); err != nil {
 		t.Fatal(err)
@@ -112,7 +112,7 @@ func TestNodeAheadOfManagers(t *testing.T) {
 }
 
 func TestOutvoted(t *testing.T) {
-	said := func(digests ...string) map[overlay.NodeID]rpc.History {
+	digestsOf := func(digests ...string) map[overlay.NodeID]rpc.History {
 		all := map[overlay.NodeID]rpc.History{}
 		for i, d := range digests {
 			all[overlay.NodeID(rune('a'+i))] = rpc.History{Entry: 7, Digest: d}
@@ -120,25 +120,25 @@ func TestOutvoted(t *testing.T) {
 		return all
 	}
 	for _, tc := range []struct {
-		name   string
-		said   map[overlay.NodeID]rpc.History
-		leader overlay.NodeID
-		all    int
-		want   bool
+		name    string
+		digests map[overlay.NodeID]rpc.History
+		leader  overlay.NodeID
+		all     int
+		want    bool
 	}{
-		{"all agree", said("x", "x"), "a", 3, false},
-		{"the two others agree", said("y", "y"), "me", 3, true},
-		{"one of the others is wrong", said("x", "y"), "b", 3, false},
-		{"one is unreachable", said("y"), "a", 3, false},
-		{"all differ", said("y", "z"), "a", 3, false},
-		{"two against two", said("x", "y", "y"), "b", 4, false},
-		{"of two the leader is right", said("y"), "a", 2, true},
-		{"and this one leads", said("y"), "me", 2, false},
-		{"older builds have no digest", said("", ""), "a", 3, false},
+		{"all agree", digestsOf("x", "x"), "a", 3, false},
+		{"the two others agree", digestsOf("y", "y"), "me", 3, true},
+		{"one of the others is wrong", digestsOf("x", "y"), "b", 3, false},
+		{"one is unreachable", digestsOf("y"), "a", 3, false},
+		{"all differ", digestsOf("y", "z"), "a", 3, false},
+		{"two against two", digestsOf("x", "y", "y"), "b", 4, false},
+		{"two managers, the other leads", digestsOf("y"), "a", 2, true},
+		{"two managers, this one leads", digestsOf("y"), "me", 2, false},
+		{"older builds have no digest", digestsOf("", ""), "a", 3, false},
 		{"a lagging manager is ignored", map[overlay.NodeID]rpc.History{"a": {Entry: 5, Digest: "y"}}, "a", 2, false},
 	} {
-		if got := outvoted(rpc.History{Entry: 7, Digest: "x"}, tc.said, tc.leader, tc.all); got != tc.want {
-			t.Errorf("%s: %v", tc.name, got)
+		if got := outvoted(rpc.History{Entry: 7, Digest: "x"}, tc.digests, tc.leader, tc.all); got != tc.want {
+			t.Errorf("%s: outvoted = %v, want %v", tc.name, got, tc.want)
 		}
 	}
 }

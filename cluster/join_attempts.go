@@ -16,10 +16,10 @@ import (
 )
 
 const (
-	tokenWait       = 500 * time.Millisecond // for a token created on another manager to replicate
-	joinAttemptTTL  = 10 * time.Second       // from presenting a token to joining
-	maxJoinAttempts = 4096
-	refuseEvery     = 10 * time.Second // minimum interval between logged refusals
+	tokenWait          = 500 * time.Millisecond // for a token created on another manager to replicate
+	joinAttemptTTL     = 10 * time.Second       // from presenting a token to joining
+	maxJoinAttempts    = 4096
+	refusalLogInterval = 10 * time.Second // minimum interval between logged refusals
 )
 
 // roleOf returns the role that a token grants, or "" if it is not valid.
@@ -36,9 +36,9 @@ func (ts *tokens) roleOf(t pki.Token) overlay.Role {
 func (ts *tokens) presentToken(ctx context.Context, secret []byte, source netip.Addr) error {
 	err := ts.checkToken(ctx, secret)
 	if err == nil {
-		ts.attempts.note(secret, source, ts.Now())
-	} else if more, due := ts.attempts.refuse(ts.Now()); due {
-		ts.Log.Warn("refused a join request", "others-since-the-last-line", more,
+		ts.attempts.record(secret, source, ts.Now())
+	} else if suppressed, due := ts.attempts.refuse(ts.Now()); due {
+		ts.Log.Warn("refused a join request", "others-since-the-last-line", suppressed,
 			journal.Event(event.Event{
 				Kind: event.Node, Action: "refused",
 				Attributes: map[string]string{"from": source.String(), "reason": err.Error()},
@@ -85,10 +85,10 @@ func (ts *tokens) Terms(
 // joinAttempts records which addresses have recently presented a valid token. The zero value is
 // ready to use.
 type joinAttempts struct {
-	mu      sync.Mutex
-	at      map[joinAttempt]time.Time
-	refused time.Time // when a refusal was last logged
-	more    int       // refusals not logged since
+	mu         sync.Mutex
+	at         map[joinAttempt]time.Time
+	lastLogged time.Time // when a refusal was last logged
+	suppressed int       // refusals not logged since
 }
 
 type joinAttempt struct {
@@ -96,7 +96,7 @@ type joinAttempt struct {
 	addr  netip.Addr
 }
 
-func (g *joinAttempts) note(secret []byte, addr netip.Addr, now time.Time) {
+func (g *joinAttempts) record(secret []byte, addr netip.Addr, now time.Time) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	for old, at := range g.at {
@@ -122,13 +122,13 @@ func (g *joinAttempts) seen(secret []byte, addr netip.Addr, now time.Time) bool 
 
 // refuse counts a refusal. It reports whether to log it, and how many were suppressed since the
 // last one logged.
-func (g *joinAttempts) refuse(now time.Time) (more int, due bool) {
+func (g *joinAttempts) refuse(now time.Time) (suppressed int, due bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if now.Sub(g.refused) < refuseEvery {
-		g.more++
+	if now.Sub(g.lastLogged) < refusalLogInterval {
+		g.suppressed++
 		return 0, false
 	}
-	more, g.more, g.refused = g.more, 0, now
-	return more, true
+	suppressed, g.suppressed, g.lastLogged = g.suppressed, 0, now
+	return suppressed, true
 }

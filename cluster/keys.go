@@ -21,19 +21,19 @@ import (
 )
 
 const (
-	keyLevel          = 6                // first level at which nodes confirm new keys
-	keyTime           = 10 * time.Second // time allowed for older builds, which do not confirm
-	keyConfirmTimeout = time.Minute      // how long to wait for confirmations
+	keyLevel            = 6                // first level at which nodes confirm new keys
+	unconfirmedKeyDelay = 10 * time.Second // time allowed for older builds, which do not confirm
+	keyConfirmTimeout   = time.Minute      // how long to wait for confirmations
 )
 
 // keys rotates the cluster's keys when they are due or on request, and the gossip key when a
 // removed node knows it. Each step waits until all live members have the keys that it depends on.
 type keys struct {
 	*consensus
-	holders *rpc.NodeClient
+	nodeClient *rpc.NodeClient
 
-	mu   sync.Mutex
-	have keyConfirmations
+	mu            sync.Mutex
+	confirmations keyConfirmations
 }
 
 // keyConfirmations tracks which members have the keys of one revision.
@@ -141,42 +141,42 @@ func (ks *keys) newGossipKey() state.Command {
 // get them from a manager when they return.
 func (ks *keys) confirmed(ctx context.Context, v *state.View, step state.KeyStep) bool {
 	ks.mu.Lock()
-	if ks.have.since != step.Since {
-		ks.have = keyConfirmations{step.Since, ks.Now(), map[overlay.NodeID]bool{}, nil}
+	if ks.confirmations.since != step.Since {
+		ks.confirmations = keyConfirmations{step.Since, ks.Now(), map[overlay.NodeID]bool{}, nil}
 	}
-	waited, are := ks.Now().Sub(ks.have.begun), maps.Clone(ks.have.confirmed)
+	waited, confirmed := ks.Now().Sub(ks.confirmations.begun), maps.Clone(ks.confirmations.confirmed)
 	ks.mu.Unlock()
-	away := ks.Observer.Suspended()
-	asked := slices.DeleteFunc(slices.Sorted(maps.Keys(v.Nodes)), func(id overlay.NodeID) bool {
-		_, is := away[id]
-		return is || are[id]
+	suspended := ks.Observer.Suspended()
+	pending := slices.DeleteFunc(slices.Sorted(maps.Keys(v.Nodes)), func(id overlay.NodeID) bool {
+		_, down := suspended[id]
+		return down || confirmed[id]
 	})
 	var mu sync.Mutex
-	var lack []string
+	var missing []string
 	var g errgroup.Group
 	g.SetLimit(nodeConcurrency)
-	for _, id := range asked {
+	for _, id := range pending {
 		g.Go(func() error {
 			has := ks.hasKeys(ctx, id, step.Since, waited)
 			mu.Lock()
 			defer mu.Unlock()
-			if are[id] = has; !has {
-				lack = append(lack, v.Nodes[id].Name)
+			if confirmed[id] = has; !has {
+				missing = append(missing, v.Nodes[id].Name)
 			}
 			return nil
 		})
 	}
 	_ = g.Wait()
-	slices.Sort(lack)
+	slices.Sort(missing)
 	ks.mu.Lock()
-	ks.have.confirmed, ks.have.missing = are, lack
+	ks.confirmations.confirmed, ks.confirmations.missing = confirmed, missing
 	ks.mu.Unlock()
-	if len(lack) > 0 && waited > keyConfirmTimeout && ctx.Err() == nil {
+	if len(missing) > 0 && waited > keyConfirmTimeout && ctx.Err() == nil {
 		ks.Log.Warn("rotating the "+step.Key+" without waiting for unreachable nodes; they will get it from a manager",
-			"nodes", lack)
+			"nodes", missing)
 		return true
 	}
-	return len(lack) == 0
+	return len(missing) == 0
 }
 
 // hasKeys reports whether a node has the keys, or is down and will get them when it returns.
@@ -184,11 +184,11 @@ func (ks *keys) hasKeys(
 	ctx context.Context, id overlay.NodeID, since uint64, waited time.Duration,
 ) bool {
 	if r, known := ks.Observer.Record(id); known && r.Hello.Level() < keyLevel {
-		return waited > keyTime
+		return waited > unconfirmedKeyDelay
 	}
 	ctx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	err := ks.holders.Of(id).TakeKeys(ctx, since)
+	err := ks.nodeClient.Of(id).TakeKeys(ctx, since)
 	return err == nil || errors.Is(err, syscall.ECONNREFUSED) // its daemon is not running
 }
 
@@ -204,8 +204,8 @@ func (ks *keys) Keys(context.Context) ([]overlay.KeyRow, error) {
 	for i := range rows {
 		k := &rows[i]
 		k.Replacing = v.Replacing(k.Key)
-		if k.Key == step.Key && step.Since == ks.have.since {
-			k.Waits = ks.have.missing
+		if k.Key == step.Key && step.Since == ks.confirmations.since {
+			k.Waits = ks.confirmations.missing
 		}
 	}
 	return rows, nil
@@ -215,14 +215,14 @@ func (ks *keys) Keys(context.Context) ([]overlay.KeyRow, error) {
 // current leader, and any later one, completes the rotation in the background.
 func (ks *keys) ReplaceKeys(ctx context.Context, c overlay.KeyChange) ([]overlay.KeyRow, error) {
 	v := ks.state.View()
-	if unable := ks.outdatedNodes(v); len(unable) > 0 {
-		return nil, overlay.Waits("rotating the cluster's keys", overlay.KeysLevel, unable)
+	if outdated := ks.outdatedNodes(v); len(outdated) > 0 {
+		return nil, overlay.Waits("rotating the cluster's keys", overlay.KeysLevel, outdated)
 	}
 	for _, k := range []struct {
-		key   string
-		asked bool
+		key       string
+		requested bool
 	}{{overlay.KeyCA, c.CA}, {overlay.KeySigning, c.Keys}, {overlay.KeyGossip, c.Keys}} {
-		if !k.asked || v.Replacing(k.key) {
+		if !k.requested || v.Replacing(k.key) {
 			continue
 		}
 		next, err := ks.newKey(k.key)

@@ -10,7 +10,7 @@ import (
 
 // Labels are updated together with a node's other settings, and listed.
 func TestNodeLabels(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
 	var row overlay.NodeRow
 	if err := a.do("PATCH", "/v1/nodes/n2", overlay.NodeUpdate{
@@ -28,7 +28,7 @@ func TestNodeLabels(t *testing.T) {
 	err := a.do("PATCH", "/v1/nodes/n2", overlay.NodeUpdate{
 		Availability: overlay.Active, Labels: map[string]string{strings.Repeat("k", 129): ""},
 	}, nil)
-	if now := a.facts().Nodes[b.id.Node].Availability; overlay.KindOf(err) != overlay.Invalid || now != overlay.Pause {
+	if now := a.clusterState().Nodes[b.id.Node].Availability; overlay.KindOf(err) != overlay.Invalid || now != overlay.Pause {
 		t.Errorf("a label that is too long: %v; availability = %s", err, now)
 	}
 }

@@ -18,11 +18,11 @@ const (
 func (m *Manager) runLeaderTasks(ctx context.Context) error {
 	tick := time.NewTicker(leaderTaskInterval)
 	defer tick.Stop()
-	duties := []struct {
+	tasks := []struct {
 		what string
 		do   func(context.Context) error
 	}{
-		{"transfer leadership because of clock skew", m.clock.yield},
+		{"transfer leadership because of clock skew", m.clock.stepDownIfSkewed},
 		{"remove demoted managers from Raft", m.dropDemoted},
 		{"raise the cluster's feature level", m.levels.raise},
 		{"free the addresses of removed nodes", m.fences.lift},
@@ -34,12 +34,12 @@ func (m *Manager) runLeaderTasks(ctx context.Context) error {
 		changed := m.state.Changed(m.state.View().Revision)
 		leader := m.raft.LeaderChanged()
 		m.raft.DropRevoked()
-		for _, d := range duties {
+		for _, task := range tasks {
 			if !m.raft.Leads() {
 				break
 			}
-			if err := d.do(ctx); err != nil && ctx.Err() == nil {
-				m.Log.Warn("failed to "+d.what+"; retrying", "err", err)
+			if err := task.do(ctx); err != nil && ctx.Err() == nil {
+				m.Log.Warn("failed to "+task.what+"; retrying", "err", err)
 			}
 		}
 		select {

@@ -21,16 +21,16 @@ import (
 )
 
 const (
-	nodeTimeout     = time.Second // for one request to another node
-	nodeConcurrency = 16          // concurrent requests to other nodes
-	tries           = 3           // another node may take the reclaimed addresses first
-	fenceMax        = 10 * time.Minute
+	nodeTimeout        = time.Second // for one request to another node
+	nodeConcurrency    = 16          // concurrent requests to other nodes
+	maxLeaseAttempts   = 3           // another node may take the reclaimed addresses first
+	forcedFenceTimeout = 10 * time.Minute
 )
 
 // leases allocates addresses to nodes and reclaims them.
 type leases struct {
 	*consensus
-	holders *rpc.NodeClient
+	nodeClient *rpc.NodeClient
 }
 
 // Grant leases addresses to the calling node. If none are left, or a requested one is leased to
@@ -46,22 +46,22 @@ func (ls *leases) Grant(
 	if err := ls.checkSupported(node, n); err != nil {
 		return reply, err
 	}
-	for try := range tries {
+	for attempt := range maxLeaseAttempts {
 		g := state.GrantLease{
 			Network: n.ID, Node: node, Want: r.Want, Addrs: r.Addrs, Spare: r.Spare, Bare: r.Bare,
 			Now: ls.Now().Unix(),
 		}
-		res, err := propose[state.GrantResult](ctx, ls.consensus, fmt.Sprint("grant ", try), g)
+		res, err := propose[state.GrantResult](ctx, ls.consensus, fmt.Sprint("grant ", attempt), g)
 		if err == nil {
 			return rpc.GrantReply{
 				Network: res.Network, Leases: res.Leases, Revision: res.Revision,
 			}, nil
 		}
-		if kind := overlay.KindOf(err); try == tries-1 || r.Spare || r.Bare ||
+		if kind := overlay.KindOf(err); attempt == maxLeaseAttempts-1 || r.Spare || r.Bare ||
 			(kind != overlay.Exhausted && kind != overlay.Exists) {
 			return reply, err
 		}
-		p := leaseReclaimer{leases: ls, network: n, try: try, refused: err}
+		p := leaseReclaimer{leases: ls, network: n, attempt: attempt, cause: err}
 		if err := p.reclaim(ctx, node, r); err != nil {
 			return reply, err
 		}
@@ -75,21 +75,21 @@ func (ls *leases) checkSupported(node overlay.NodeID, n overlay.Network) error {
 	if !ok {
 		return nil
 	}
-	refused := func(what string, args ...any) error {
+	unsupported := func(what string, args ...any) error {
 		return overlay.Errorf(overlay.Unsupported,
 			what+", which heddle %s on this node does not support; upgrade it",
 			append(args, record.Hello.Version)...)
 	}
 	switch level := record.Hello.Level(); {
 	case n.Encrypted && level < 3:
-		return refused("network %s is encrypted", n.Name)
+		return unsupported("network %s is encrypted", n.Name)
 	case n.Shared && level < 5:
-		return refused("network %s is a %s network for all nodes", n.Name, n.Driver)
+		return unsupported("network %s is a %s network for all nodes", n.Name, n.Driver)
 	// An older node would treat SCTP as TCP.
 	case level < overlay.PortsLevel && usesSCTP(ls.state.View(), n.ID):
-		return refused("a service in network %s has an SCTP port", n.Name)
+		return unsupported("a service in network %s has an SCTP port", n.Name)
 	case level < overlay.IngressLevel && usesAllowFrom(ls.state.View(), n.ID):
-		return refused("a service in network %s uses --allow-from", n.Name)
+		return unsupported("a service in network %s uses --allow-from", n.Name)
 	}
 	return nil
 }
@@ -116,8 +116,8 @@ func (ls *leases) Release(
 type leaseReclaimer struct {
 	leases  *leases
 	network overlay.Network
-	try     int
-	refused error // the error that made reclaiming necessary
+	attempt int
+	cause   error // the error that made reclaiming necessary
 
 	mu          sync.Mutex
 	freed       bool
@@ -126,9 +126,9 @@ type leaseReclaimer struct {
 }
 
 // reclaim returns nil once some addresses are freed, or an error that explains why none could be.
-func (p *leaseReclaimer) reclaim(ctx context.Context, asker overlay.NodeID, r rpc.GrantRequest) error {
+func (p *leaseReclaimer) reclaim(ctx context.Context, requester overlay.NodeID, r rpc.GrantRequest) error {
 	p.used = map[netip.Addr]string{}
-	for batch := range slices.Chunk(p.candidates(asker, r.Addrs), nodeConcurrency) {
+	for batch := range slices.Chunk(p.candidates(requester, r.Addrs), nodeConcurrency) {
 		var g errgroup.Group
 		for _, id := range batch {
 			g.Go(func() error {
@@ -154,11 +154,11 @@ func (p *leaseReclaimer) reclaim(ctx context.Context, asker overlay.NodeID, r rp
 	}
 	switch {
 	case len(p.unreachable) == 0:
-		return p.refused
+		return p.cause
 	case len(r.Addrs) > 0:
 		return overlay.Errorf(overlay.Exists,
 			"%w; node %s is unreachable: wait for it, or run `heddle node rm %s` if it is gone",
-			p.refused, holder, p.unreachable[0])
+			p.cause, holder, p.unreachable[0])
 	}
 	return overlay.Errorf(overlay.Exhausted,
 		"network %s has no free addresses, and node %s, which holds some, is unreachable; wait for it, run `heddle node rm %s` if it is gone, or add a subnet with `heddle network update %s --subnet CIDR`",
@@ -167,7 +167,7 @@ func (p *leaseReclaimer) reclaim(ctx context.Context, asker overlay.NodeID, r rp
 
 // candidates returns the other nodes that hold any of addrs, or any addresses if addrs is empty.
 // Nodes with the most idle addresses come first.
-func (p *leaseReclaimer) candidates(asker overlay.NodeID, addrs []netip.Addr) []overlay.NodeID {
+func (p *leaseReclaimer) candidates(requester overlay.NodeID, addrs []netip.Addr) []overlay.NodeID {
 	v := p.leases.state.View()
 	idle := map[overlay.NodeID]int{}
 	for id, s := range v.Leases(p.network.ID) {
@@ -176,7 +176,7 @@ func (p *leaseReclaimer) candidates(asker overlay.NodeID, addrs []netip.Addr) []
 			continue // its version cannot release addresses
 		}
 		var l overlay.Lease
-		if id == asker || s.Decode(overlay.DomainLease, &l) != nil || len(l.Grants) == 0 {
+		if id == requester || s.Decode(overlay.DomainLease, &l) != nil || len(l.Grants) == 0 {
 			continue
 		}
 		named := slices.ContainsFunc(addrs, func(a netip.Addr) bool {
@@ -210,12 +210,12 @@ func leaseSize(l overlay.Lease) (n int) {
 // reclaimFrom asks one node to release addresses and commits the release.
 func (p *leaseReclaimer) reclaimFrom(ctx context.Context, id overlay.NodeID, r overlay.ReleaseRequest) {
 	ls, name := p.leases, p.leases.state.View().Nodes[id].Name
-	wait, cancel := context.WithTimeout(ctx, nodeTimeout)
+	nodeCtx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	reply, err := ls.holders.Of(id).Release(wait, r)
+	reply, err := ls.nodeClient.Of(id).Release(nodeCtx, r)
 	if err == nil && reply.Release != nil {
 		_, err = propose[state.GrantResult](ctx, ls.consensus,
-			fmt.Sprint("release ", id.Short(), p.try), state.ReleaseAddresses{
+			fmt.Sprint("release ", id.Short(), p.attempt), state.ReleaseAddresses{
 				Release: *reply.Release, Now: ls.Now().Unix(),
 			})
 	}

@@ -16,26 +16,26 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// keeper is a fake node backend that releases the addresses that the test marks as idle.
-type keeper struct {
+// fakeNode is a fake node backend that releases the addresses that the test marks as idle.
+type fakeNode struct {
 	key ed25519.PrivateKey
 
-	mu      sync.Mutex
-	lease   overlay.Lease
-	idle    []netip.Addr
-	used    map[netip.Addr]string
-	silent  bool
-	forgets bool
-	asked   int
+	mu              sync.Mutex
+	lease           overlay.Lease
+	idle            []netip.Addr
+	used            map[netip.Addr]string
+	hung            bool
+	removalApplied  bool
+	releaseRequests int
 
-	lacksKeys bool
-	askedKeys int
-	takeKeys  func(context.Context, uint64) error
+	lacksKeys   bool
+	keyRequests int
+	takeKeys    func(context.Context, uint64) error
 
 	listening []overlay.KeptPort // ports of local processes
 }
 
-func (k *keeper) Keeps(
+func (k *fakeNode) Keeps(
 	_ context.Context, ports []overlay.Publish,
 ) (kept []overlay.KeptPort, _ error) {
 	k.mu.Lock()
@@ -50,9 +50,9 @@ func (k *keeper) Keeps(
 	return kept, nil
 }
 
-func (k *keeper) TakeKeys(ctx context.Context, revision uint64) error {
+func (k *fakeNode) TakeKeys(ctx context.Context, revision uint64) error {
 	k.mu.Lock()
-	k.askedKeys++
+	k.keyRequests++
 	lacks := k.lacksKeys
 	k.mu.Unlock()
 	if lacks {
@@ -61,63 +61,63 @@ func (k *keeper) TakeKeys(ctx context.Context, revision uint64) error {
 	return k.takeKeys(ctx, revision)
 }
 
-// keepKeys sets whether the node fails to confirm new keys.
-func (k *keeper) keepKeys(on bool) {
+// withholdKeyConfirmation sets whether the node fails to confirm new keys.
+func (k *fakeNode) withholdKeyConfirmation(on bool) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.lacksKeys = on
 }
 
-func (k *keeper) keysAsked() int {
+func (k *fakeNode) keyRequestCount() int {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.askedKeys
+	return k.keyRequests
 }
 
-func (k *keeper) Release(
+func (k *fakeNode) Release(
 	ctx context.Context, r overlay.ReleaseRequest,
 ) (reply overlay.ReleaseReply, err error) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.asked++
-	if k.silent {
+	k.releaseRequests++
+	if k.hung {
 		<-ctx.Done()
 		return reply, ctx.Err()
 	}
 	reply.InUse = k.used
-	gone := overlay.Release{V: 1, Place: k.lease.Place, Network: r.Network, Node: k.lease.Node}
+	release := overlay.Release{V: 1, Place: k.lease.Place, Network: r.Network, Node: k.lease.Node}
 	for _, a := range k.idle {
 		named := len(r.Addrs) == 0 || slices.Contains(r.Addrs, a)
 		if index, ok := k.lease.Granted(a); ok && named &&
-			len(gone.Grants) < max(r.Want, len(r.Addrs)) {
-			gone.Grants = append(gone.Grants, overlay.GrantedRange{First: a, Last: a, Index: index})
+			len(release.Grants) < max(r.Want, len(r.Addrs)) {
+			release.Grants = append(release.Grants, overlay.GrantedRange{First: a, Last: a, Index: index})
 		}
 	}
-	if len(gone.Grants) == 0 {
+	if len(release.Grants) == 0 {
 		return reply, nil
 	}
-	s, err := overlay.Sign(overlay.DomainRelease, k.key, gone)
+	s, err := overlay.Sign(overlay.DomainRelease, k.key, release)
 	reply.Release = &s
 	return reply, err
 }
 
-func (k *keeper) Forgot(context.Context, overlay.NodeID) error {
+func (k *fakeNode) Forgot(context.Context, overlay.NodeID) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.forgets {
+	if k.removalApplied {
 		return nil
 	}
 	return overlay.Errorf(overlay.Unavailable, "not yet")
 }
 
-func (k *keeper) set(f func(*keeper)) {
+func (k *fakeNode) set(f func(*fakeNode)) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	f(k)
 }
 
-// leases leases addresses to the host in the network small, a /29 with five usable addresses.
-func (h *host) leases(want int) (l overlay.Lease) {
+// lease requests addresses for the host in the network small, a /29 with five usable addresses.
+func (h *host) lease(want int) (l overlay.Lease) {
 	h.t.Helper()
 	g, err := h.client.Grant(ctx(h.t), rpc.GrantRequest{Network: "small", Want: want})
 	if err != nil {
@@ -126,11 +126,11 @@ func (h *host) leases(want int) (l overlay.Lease) {
 	if err := g.Leases[h.id.Node].Decode(overlay.DomainLease, &l); err != nil {
 		h.t.Fatal(err)
 	}
-	h.holder.set(func(k *keeper) { k.lease = l })
+	h.node.set(func(k *fakeNode) { k.lease = l })
 	return l
 }
 
-func small(h *host) {
+func createSmallNetwork(h *host) {
 	h.t.Helper()
 	s := overlay.NetworkSpec{
 		Name: "small", Driver: overlay.DriverOverlay, IPv4: true,
@@ -142,13 +142,13 @@ func small(h *host) {
 }
 
 func TestIdleAddressesAreReclaimed(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b, c := join(t, a, "n2", tok.Token), join(t, a, "n3", tok.Token)
-	small(a)
-	a.leases(1) // .2
-	b.leases(4) // .3 to .6
+	createSmallNetwork(a)
+	a.lease(1) // .2
+	b.lease(4) // .3 to .6
 	at := func(i byte) netip.Addr { return netip.AddrFrom4([4]byte{10, 9, 0, i}) }
-	ask := func(r rpc.GrantRequest) (string, error) {
+	grant := func(r rpc.GrantRequest) (string, error) {
 		r.Network = "small"
 		g, err := c.client.Grant(ctx(t), r)
 		if err != nil {
@@ -160,9 +160,9 @@ func TestIdleAddressesAreReclaimed(t *testing.T) {
 		}
 		return fmt.Sprint(l.Grants[len(l.Grants)-1].First), nil
 	}
-	refused := func(what string, r rpc.GrantRequest, parts ...string) {
+	expectRefusal := func(what string, r rpc.GrantRequest, parts ...string) {
 		t.Helper()
-		_, err := ask(r)
+		_, err := grant(r)
 		if err == nil {
 			t.Fatalf("%s: granted, want a refusal", what)
 		}
@@ -172,41 +172,41 @@ func TestIdleAddressesAreReclaimed(t *testing.T) {
 			}
 		}
 	}
-	if _, err := ask(rpc.GrantRequest{Spare: true}); overlay.KindOf(err) != overlay.NotFound ||
-		b.holder.asked > 0 {
-		t.Errorf("a spare request asked b %d times: %v", b.holder.asked, err)
+	if _, err := grant(rpc.GrantRequest{Spare: true}); overlay.KindOf(err) != overlay.NotFound ||
+		b.node.releaseRequests > 0 {
+		t.Errorf("a spare request asked b %d times: %v", b.node.releaseRequests, err)
 	}
-	refused("everything is in use", rpc.GrantRequest{Want: 1}, "all are leased")
+	expectRefusal("everything is in use", rpc.GrantRequest{Want: 1}, "all are leased")
 
-	b.holder.set(func(k *keeper) { k.idle = []netip.Addr{at(5)} })
-	if got, err := ask(rpc.GrantRequest{Want: 1}); err != nil || got != "10.9.0.5" {
+	b.node.set(func(k *fakeNode) { k.idle = []netip.Addr{at(5)} })
+	if got, err := grant(rpc.GrantRequest{Want: 1}); err != nil || got != "10.9.0.5" {
 		t.Errorf("idle address of b: %s, %v", got, err)
 	}
-	refused("in use, by name", rpc.GrantRequest{Addrs: []netip.Addr{at(4)}}, "leased to node n2")
-	b.holder.set(func(k *keeper) { k.used = map[netip.Addr]string{at(4): "web"} })
-	refused("in use, by name", rpc.GrantRequest{Addrs: []netip.Addr{at(4)}}, "10.9.0.4",
+	expectRefusal("in use, by name", rpc.GrantRequest{Addrs: []netip.Addr{at(4)}}, "leased to node n2")
+	b.node.set(func(k *fakeNode) { k.used = map[netip.Addr]string{at(4): "web"} })
+	expectRefusal("in use, by name", rpc.GrantRequest{Addrs: []netip.Addr{at(4)}}, "10.9.0.4",
 		"in use by web on node n2")
-	b.holder.set(func(k *keeper) { k.idle = []netip.Addr{at(6)} })
-	if got, err := ask(rpc.GrantRequest{Addrs: []netip.Addr{at(6)}}); err != nil ||
+	b.node.set(func(k *fakeNode) { k.idle = []netip.Addr{at(6)} })
+	if got, err := grant(rpc.GrantRequest{Addrs: []netip.Addr{at(6)}}); err != nil ||
 		got != "10.9.0.6" {
 		t.Errorf("requested idle address of b: %s, %v", got, err)
 	}
-	a.holder.set(func(k *keeper) { k.idle = []netip.Addr{at(2)} })
-	if got, err := ask(rpc.GrantRequest{}); err != nil || got != "10.9.0.2" {
+	a.node.set(func(k *fakeNode) { k.idle = []netip.Addr{at(2)} })
+	if got, err := grant(rpc.GrantRequest{}); err != nil || got != "10.9.0.2" {
 		t.Errorf("idle address of the manager itself: %s, %v", got, err)
 	}
-	b.end()
-	refused("b is stopped", rpc.GrantRequest{Want: 1}, "n2", "is unreachable", "heddle node rm n2")
-	refused("b is stopped", rpc.GrantRequest{Addrs: []netip.Addr{at(3)}}, "10.9.0.3", "n2",
+	b.shutdown()
+	expectRefusal("b is stopped", rpc.GrantRequest{Want: 1}, "n2", "is unreachable", "heddle node rm n2")
+	expectRefusal("b is stopped", rpc.GrantRequest{Addrs: []netip.Addr{at(3)}}, "10.9.0.3", "n2",
 		"is unreachable", "heddle node rm n2")
 }
 
 func TestReclaimFromHungNode(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
-	small(a)
-	b.leases(5)
-	b.holder.set(func(k *keeper) { k.silent = true })
+	createSmallNetwork(a)
+	b.lease(5)
+	b.node.set(func(k *fakeNode) { k.hung = true })
 	_, err := a.client.Grant(ctx(t), rpc.GrantRequest{Network: "small", Want: 1})
 	if err == nil || !strings.Contains(err.Error(), "heddle node rm n2") {
 		t.Errorf("got %v, want the manager's refusal before the client times out", err)
@@ -215,18 +215,18 @@ func TestReclaimFromHungNode(t *testing.T) {
 
 // An address that workloads are to be allowed is reclaimed if it is idle in a node's lease.
 func TestAllowedAddressesAreReclaimed(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
-	small(a)
-	b.leases(5)
+	createSmallNetwork(a)
+	b.lease(5)
 	at := netip.MustParseAddr("10.9.0.5")
 	u := overlay.NetworkUpdate{Allow: overlay.Allowance{Addresses: []netip.Addr{at}}}
-	b.holder.set(func(k *keeper) { k.used = map[netip.Addr]string{at: "web"} })
+	b.node.set(func(k *fakeNode) { k.used = map[netip.Addr]string{at: "web"} })
 	if err := a.do("PATCH", "/v1/networks/small", u, nil); err == nil ||
 		!strings.Contains(err.Error(), "in use by web on node n2") {
 		t.Errorf("an address in use: %v", err)
 	}
-	b.holder.set(func(k *keeper) { k.used, k.idle = nil, []netip.Addr{at} })
+	b.node.set(func(k *fakeNode) { k.used, k.idle = nil, []netip.Addr{at} })
 	var row overlay.NetworkRow
 	if err := a.do("PATCH", "/v1/networks/small", u, &row); err != nil ||
 		len(row.IPAM.Config) != 1 || row.IPAM.Config[0].Leased != 4 {
@@ -234,11 +234,11 @@ func TestAllowedAddressesAreReclaimed(t *testing.T) {
 	}
 }
 
-func TestANodeReleasesAddresses(t *testing.T) {
-	a, tok := found(t)
+func TestNodeReleasesAddresses(t *testing.T) {
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
-	small(a)
-	l := b.leases(5)
+	createSmallNetwork(a)
+	l := b.lease(5)
 	r := overlay.Release{V: 1, Place: l.Place, Network: l.Network, Node: l.Node, Grants: l.Grants}
 	forged, _ := overlay.Sign(overlay.DomainRelease, a.id.Key, r)
 	if _, err := b.client.Release(ctx(t), forged); overlay.KindOf(err) != overlay.Denied {
@@ -249,7 +249,7 @@ func TestANodeReleasesAddresses(t *testing.T) {
 	var left overlay.Lease
 	if err != nil || g.Leases[b.id.Node].Decode(overlay.DomainLease, &left) != nil ||
 		len(left.Grants) > 0 {
-		t.Errorf("%+v, %v", left, err)
+		t.Errorf("lease after releasing everything = %+v, %v; want it empty", left, err)
 	}
 }
 
@@ -258,38 +258,38 @@ func TestANodeReleasesAddresses(t *testing.T) {
 func TestFencesAreLifted(t *testing.T) {
 	for _, force := range []bool{false, true} {
 		t.Run(fmt.Sprintf("force %v", force), func(t *testing.T) {
-			a, tok := found(t)
+			a, tok := newCluster(t)
 			b, c := join(t, a, "n2", tok.Token), join(t, a, "n3", tok.Token)
-			small(a)
-			b.leases(4)
-			c.leases(1)
+			createSmallNetwork(a)
+			b.lease(4)
+			c.lease(1)
 			path := "/v1/nodes/n2"
 			if force {
 				path += "?force=1"
 			} else {
-				a.view.mu.Lock()
-				a.view.down[b.id.Node] = true
-				a.view.mu.Unlock()
+				a.fakeObserver.mu.Lock()
+				a.fakeObserver.down[b.id.Node] = true
+				a.fakeObserver.mu.Unlock()
 			}
-			b.end()
+			b.shutdown()
 			if err := a.do("DELETE", path, nil, nil); err != nil {
 				t.Fatal(err)
 			}
-			own := fences{consensus: a.manager.consensus, holders: a.manager.holders}
+			own := fences{consensus: a.manager.consensus, nodeClient: a.manager.nodeClient}
 			fences := func() []state.Fence { return a.manager.state.View().Fences() }
 			if err := own.lift(ctx(t)); err != nil || len(fences()) != 1 {
 				t.Fatalf("the fence was lifted too early: %v, %v", fences(), err)
 			}
 			if force {
-				a.clock.Store(int64(fenceMax + time.Minute))
+				a.clock.Store(int64(forcedFenceTimeout + time.Minute))
 			} else {
-				c.holder.set(func(k *keeper) { k.forgets = true })
+				c.node.set(func(k *fakeNode) { k.removalApplied = true })
 			}
 			eventually(t, "the fence to be lifted", func() bool {
 				return own.lift(ctx(t)) == nil && len(fences()) == 0
 			})
 			for range 4 {
-				a.leases(1)
+				a.lease(1)
 			}
 		})
 	}

@@ -22,7 +22,7 @@ func (ls *levels) raise(ctx context.Context) error {
 	}
 	ls.admitting.Lock()
 	defer ls.admitting.Unlock()
-	if !ls.state.View().Ready() || len(ls.behind(next)) > 0 {
+	if !ls.state.View().Ready() || len(ls.managersBelow(next)) > 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaderTaskTimeout)

@@ -11,10 +11,10 @@ const (
 
 // checkLimit returns an error if the limit has been reached. Concurrent requests may exceed it
 // slightly, which is harmless.
-func checkLimit(what string, have, most int) error {
-	if have < most {
+func checkLimit(what string, have, limit int) error {
+	if have < limit {
 		return nil
 	}
 	return overlay.Errorf(overlay.Exhausted,
-		"the cluster has %d %ss and the limit is %d; remove some with `heddle %s rm`, or create another cluster", have, what, most, what)
+		"the cluster has %d %ss and the limit is %d; remove some with `heddle %s rm`, or create another cluster", have, what, limit, what)
 }

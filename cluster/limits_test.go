@@ -12,7 +12,7 @@ func TestObjectLimits(t *testing.T) {
 	} {
 		if err := checkLimit("network", have, maxNetworks); err == nil != (want == "") ||
 			err != nil && overlay.KindOf(err) != want {
-			t.Errorf("one more than %d: %v", have, err)
+			t.Errorf("checkLimit with %d networks = %v, want kind %q", have, err, want)
 		}
 	}
 }

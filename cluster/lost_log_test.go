@@ -7,7 +7,7 @@ import (
 
 // A manager that has lost its log is a non-voter until it has caught up.
 func TestManagerWithLostLogIsNonVoter(t *testing.T) {
-	hosts := three(t)
+	hosts := threeManagers(t)
 	if err := hosts[1].do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
 	}
@@ -16,8 +16,8 @@ func TestManagerWithLostLogIsNonVoter(t *testing.T) {
 	if f == l {
 		f = hosts[1]
 	}
-	f.quit()
-	f.quit = nil
+	f.stopRole()
+	f.stopRole = nil
 	if err := os.RemoveAll(f.dir); err != nil {
 		t.Fatal(err)
 	}
@@ -36,7 +36,7 @@ func TestManagerWithLostLogIsNonVoter(t *testing.T) {
 	if n := countVoters(l); n != 3 {
 		t.Errorf("%d managers have a vote, want 3", n)
 	}
-	if facts := f.manager.FactsFor(f.id.Node); facts == nil || len(facts.Nodes) != 3 {
-		t.Errorf("became a voter without the cluster state: %+v", facts)
+	if clusterState := f.manager.FactsFor(f.id.Node); clusterState == nil || len(clusterState.Nodes) != 3 {
+		t.Errorf("became a voter without the cluster state: %+v", clusterState)
 	}
 }

@@ -67,11 +67,11 @@ type Manager struct {
 	*services
 	*keys
 	*locks
-	*addresses
-	levels  *levels
-	fences  *fences
-	clock   *clockMonitor
-	holders *rpc.NodeClient
+	*floatingIPs
+	levels     *levels
+	fences     *fences
+	clock      *clockMonitor
+	nodeClient *rpc.NodeClient
 	*histories
 }
 
@@ -95,22 +95,22 @@ func open(c Config, applied func(*state.State) raftnode.State) (*Manager, error)
 	}
 	all.commit = raft.Propose
 	m := &Manager{
-		consensus: all,
-		voters:    &voters{consensus: all, raft: raft},
-		tokens:    &tokens{consensus: all},
-		levels:    &levels{consensus: all},
-		holders:   rpc.NewNodeClient(c.Credentials, c.Holder, all.address),
+		consensus:  all,
+		voters:     &voters{consensus: all, raft: raft},
+		tokens:     &tokens{consensus: all},
+		levels:     &levels{consensus: all},
+		nodeClient: rpc.NewNodeClient(c.Credentials, c.Holder, all.address),
 	}
 	m.nodes = &nodes{all, m.voters, m.tokens, m.levels}
-	m.leases = &leases{all, m.holders}
+	m.leases = &leases{all, m.nodeClient}
 	m.networks = &networks{all, m.leases}
-	m.services = &services{all, m.holders}
-	m.fences = &fences{consensus: all, holders: m.holders}
+	m.services = &services{all, m.nodeClient}
+	m.fences = &fences{consensus: all, nodeClient: m.nodeClient}
 	m.clock = &clockMonitor{voters: m.voters}
-	m.addresses = &addresses{consensus: all}
+	m.floatingIPs = &floatingIPs{consensus: all}
 	m.locks = &locks{m.voters}
-	m.keys = &keys{consensus: all, holders: m.holders}
-	m.histories = &histories{voters: m.voters, holders: m.holders}
+	m.keys = &keys{consensus: all, nodeClient: m.nodeClient}
+	m.histories = &histories{voters: m.voters, nodeClient: m.nodeClient}
 	return m, nil
 }
 
@@ -205,7 +205,7 @@ func (m *Manager) Run(ctx context.Context) error {
 		Address: m.address,
 	})
 	defer h.Close()
-	defer m.holders.Close()
+	defer m.nodeClient.Close()
 	m.Client.SetOwn(h)
 	defer m.Client.SetOwn(nil)
 	g, gctx := errgroup.WithContext(serveCtx)
@@ -213,7 +213,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	g.Go(func() error { return rpc.ServeJoin(gctx, joins, h, m.Log) })
 	g.Go(func() error { return m.announce(gctx) })
 	g.Go(func() error { return m.runLeaderTasks(gctx) })
-	g.Go(func() error { return m.compare(gctx) })
+	g.Go(func() error { return m.watchDivergence(gctx) })
 	err := g.Wait()
 	stopRaft() // last, so that leadership is transferred with no requests in flight
 	return errors.Join(err, <-raftDone)

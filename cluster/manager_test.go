@@ -29,37 +29,37 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 var hello = overlay.Hello{Version: "test", Reads: overlay.Reads()}
 
-// memory is a Store.
-type memory struct {
+// memoryStore is an in-memory rpc.Store.
+type memoryStore struct {
 	mu sync.Mutex
 	f  *overlay.ClusterState
 }
 
-func (m *memory) LoadFacts() (*overlay.ClusterState, error) {
+func (m *memoryStore) LoadFacts() (*overlay.ClusterState, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.f, nil
 }
 
-func (m *memory) SaveFacts(f *overlay.ClusterState) error {
+func (m *memoryStore) SaveFacts(f *overlay.ClusterState) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.f = f
 	return nil
 }
 
-// view is a fake Observer.
-type view struct {
-	mu     sync.Mutex
-	down   map[overlay.NodeID]bool
-	claims map[overlay.NetworkID][]*overlay.Claim
-	routes map[overlay.NodeID][]netip.Prefix
-	old    map[overlay.NodeID]overlay.Hello       // of nodes that run another build
-	unread map[overlay.NetworkID][]*overlay.Claim // become claims when their owner is refreshed
+// fakeObserver is a fake Observer.
+type fakeObserver struct {
+	mu        sync.Mutex
+	down      map[overlay.NodeID]bool
+	claims    map[overlay.NetworkID][]*overlay.Claim
+	routes    map[overlay.NodeID][]netip.Prefix
+	old       map[overlay.NodeID]overlay.Hello       // of nodes that run another build
+	unfetched map[overlay.NetworkID][]*overlay.Claim // become claims when their owner is refreshed
 }
 
 // Suspended returns the nodes that are down, all since the start of 2001.
-func (v *view) Suspended() map[overlay.NodeID]time.Time {
+func (v *fakeObserver) Suspended() map[overlay.NodeID]time.Time {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	out := map[overlay.NodeID]time.Time{}
@@ -71,13 +71,13 @@ func (v *view) Suspended() map[overlay.NodeID]time.Time {
 	return out
 }
 
-func (v *view) Refresh(_ context.Context, nodes []overlay.NodeID) error {
+func (v *fakeObserver) Refresh(_ context.Context, nodes []overlay.NodeID) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	for id, claims := range v.unread {
+	for id, claims := range v.unfetched {
 		for _, c := range claims {
 			if v.down[c.Record.Owner] {
-				return errors.New("no answer")
+				return errors.New("no response")
 			}
 			if slices.Contains(nodes, c.Record.Owner) {
 				v.claims[id] = append(v.claims[id], c)
@@ -87,7 +87,7 @@ func (v *view) Refresh(_ context.Context, nodes []overlay.NodeID) error {
 	return nil
 }
 
-func (v *view) Record(n overlay.NodeID) (overlay.NodeRecord, bool) {
+func (v *fakeObserver) Record(n overlay.NodeID) (overlay.NodeRecord, bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	r := overlay.NodeRecord{
@@ -100,14 +100,14 @@ func (v *view) Record(n overlay.NodeID) (overlay.NodeRecord, bool) {
 	return r, true
 }
 
-// says sets the hello that a node announces.
-func (v *view) says(h *host, hello overlay.Hello) {
+// setHello sets the hello that a node announces.
+func (v *fakeObserver) setHello(h *host, hello overlay.Hello) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.old[h.id.Node] = hello
 }
 
-func (v *view) Peer(n overlay.NodeID) (string, string) {
+func (v *fakeObserver) Peer(n overlay.NodeID) (string, string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if v.down[n] {
@@ -116,7 +116,7 @@ func (v *view) Peer(n overlay.NodeID) (string, string) {
 	return "ready", "test"
 }
 
-func (v *view) Claims(n overlay.NetworkID) []*overlay.Claim {
+func (v *fakeObserver) Claims(n overlay.NetworkID) []*overlay.Claim {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.claims[n]
@@ -124,25 +124,25 @@ func (v *view) Claims(n overlay.NetworkID) []*overlay.Claim {
 
 // host is the part of a daemon that deals with managers.
 type host struct {
-	t       *testing.T
-	name    string
-	dir     string
-	id      pki.Identity
-	cred    *pki.Credentials
-	port    *control.Port
-	client  *rpc.Client
-	watcher *rpc.Watcher
-	view    *view
-	manager *Manager
-	holder  *keeper
-	clock   atomic.Int64 // clock offset in nanoseconds
+	t            *testing.T
+	name         string
+	dir          string
+	id           pki.Identity
+	cred         *pki.Credentials
+	port         *control.Port
+	client       *rpc.Client
+	watcher      *rpc.Watcher
+	fakeObserver *fakeObserver
+	manager      *Manager
+	node         *fakeNode
+	clock        atomic.Int64 // clock offset in nanoseconds
 
 	watching atomic.Bool // set once watcher is, which TLS handshakes read concurrently
 
-	ctx     context.Context
-	stop    context.CancelFunc
-	running sync.WaitGroup
-	quit    func() // stops the manager or the worker's API
+	ctx      context.Context
+	stop     context.CancelFunc
+	running  sync.WaitGroup
+	stopRole func() // stops the manager or the worker's API
 }
 
 func logger() *slog.Logger {
@@ -159,17 +159,17 @@ func newHost(t *testing.T, name string) *host {
 		t.Fatal(err)
 	}
 	h := &host{
-		t: t, name: name, dir: t.TempDir(), id: id, holder: &keeper{key: id.Key},
-		view: &view{
+		t: t, name: name, dir: t.TempDir(), id: id, node: &fakeNode{key: id.Key},
+		fakeObserver: &fakeObserver{
 			old: map[overlay.NodeID]overlay.Hello{}, down: map[overlay.NodeID]bool{},
 			claims: map[overlay.NetworkID][]*overlay.Claim{},
 		},
 	}
-	h.holder.takeKeys = h.takeKeys
+	h.node.takeKeys = h.takeKeys
 	return h
 }
 
-func (h *host) facts() *overlay.ClusterState {
+func (h *host) clusterState() *overlay.ClusterState {
 	if !h.watching.Load() {
 		return nil
 	}
@@ -179,12 +179,12 @@ func (h *host) facts() *overlay.ClusterState {
 // now returns the time on the host's clock.
 func (h *host) now() time.Time { return time.Now().Add(time.Duration(h.clock.Load())) }
 
-// enter opens the control port of a member and starts what every node runs.
-func (h *host) enter(id pki.Identity, at netip.AddrPort, managers []rpc.Manager) {
+// listen opens the control port of a member and starts what every node runs.
+func (h *host) listen(id pki.Identity, at netip.AddrPort, managers []rpc.Manager) {
 	h.id = id
 	var err error
 	if h.cred, err = pki.NewCredentials(id,
-		pki.RevokedBy(h.facts, func(revision uint64) bool { return h.watching.Load() && h.watcher.Lacks(revision) }),
+		pki.RevokedBy(h.clusterState, func(revision uint64) bool { return h.watching.Load() && h.watcher.Lacks(revision) }),
 		h.now); err != nil {
 		h.t.Fatal(err)
 	}
@@ -194,13 +194,13 @@ func (h *host) enter(id pki.Identity, at netip.AddrPort, managers []rpc.Manager)
 	h.client = rpc.NewClient(h.cred.Identity().Node, h.cred, managers)
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.running.Go(func() { _ = h.port.Run(h.ctx) })
-	h.t.Cleanup(h.end)
+	h.t.Cleanup(h.shutdown)
 }
 
-func (h *host) end() {
-	if h.quit != nil {
-		h.quit()
-		h.quit = nil
+func (h *host) shutdown() {
+	if h.stopRole != nil {
+		h.stopRole()
+		h.stopRole = nil
 	}
 	h.stop()
 	h.running.Wait()
@@ -210,7 +210,7 @@ func (h *host) end() {
 func (h *host) watch(first *overlay.ClusterState) {
 	var err error
 	h.watcher, err = rpc.NewWatcher(rpc.WatcherConfig{
-		Self: h.id.Node, Client: h.client, Store: &memory{}, First: first, Log: logger(),
+		Self: h.id.Node, Client: h.client, Store: &memoryStore{}, First: first, Log: logger(),
 	})
 	if err != nil {
 		h.t.Fatal(err)
@@ -219,21 +219,21 @@ func (h *host) watch(first *overlay.ClusterState) {
 	h.running.Go(func() { _ = h.watcher.Run(h.ctx) })
 }
 
-// role replaces the running manager or worker with run.
-func (h *host) role(run func(context.Context)) {
-	if h.quit != nil {
-		h.quit()
+// runRole replaces the running manager or worker with run.
+func (h *host) runRole(run func(context.Context)) {
+	if h.stopRole != nil {
+		h.stopRole()
 	}
 	ctx, cancel := context.WithCancel(h.ctx)
 	done := make(chan struct{})
 	go func() { defer close(done); run(ctx) }()
-	h.quit = func() { cancel(); <-done }
+	h.stopRole = func() { cancel(); <-done }
 }
 
 func (h *host) config() Config {
 	return Config{
 		Self: h.id.Node, Dir: h.dir, Credentials: h.cred, Port: h.port, Client: h.client,
-		Observer: h.view, Holder: h.holder, Hello: hello, Now: h.now, Log: logger(),
+		Observer: h.fakeObserver, Holder: h.node, Hello: hello, Now: h.now, Log: logger(),
 	}
 }
 
@@ -246,7 +246,7 @@ func (h *host) openManager() {
 
 func (h *host) runManager() {
 	m := h.manager
-	h.role(func(ctx context.Context) {
+	h.runRole(func(ctx context.Context) {
 		if err := m.Run(ctx); err != nil {
 			h.t.Errorf("%s: Run: %v", h.name, err)
 		}
@@ -255,11 +255,11 @@ func (h *host) runManager() {
 
 // runWorker starts the worker's API. The port accepts its connections when runWorker returns.
 func (h *host) runWorker() {
-	if h.quit != nil {
-		h.quit()
+	if h.stopRole != nil {
+		h.stopRole()
 	}
 	l := h.port.Listener(pki.ALPNAPI)
-	h.role(func(ctx context.Context) { _ = ServeWorker(ctx, l, h.cred, hello, h.holder, logger()) })
+	h.runRole(func(ctx context.Context) { _ = ServeWorker(ctx, l, h.cred, hello, h.node, logger()) })
 }
 
 var params = overlay.Params{
@@ -271,15 +271,15 @@ var params = overlay.Params{
 
 var anyPort = netip.MustParseAddrPort("127.0.0.1:0")
 
-// found creates a cluster with one manager.
-func found(t *testing.T) (*host, overlay.TokenReply) {
-	return foundAt(t, state.Level, hello)
+// newCluster creates a cluster with one manager.
+func newCluster(t *testing.T) (*host, overlay.TokenReply) {
+	return newClusterAtLevel(t, state.Level, hello)
 }
 
-// foundAt is like found, with the given feature level and hello.
-func foundAt(t *testing.T, level int, says overlay.Hello) (*host, overlay.TokenReply) {
+// newClusterAtLevel is like newCluster, with the given feature level and hello.
+func newClusterAtLevel(t *testing.T, level int, announced overlay.Hello) (*host, overlay.TokenReply) {
 	h := newHost(t, "n1")
-	h.view.says(h, says)
+	h.fakeObserver.setHello(h, announced)
 	// The cluster needs the port before the host listens, so pick a free one first.
 	probe, err := control.Listen(anyPort, mustCredentials(t), logger())
 	if err != nil {
@@ -295,7 +295,7 @@ func foundAt(t *testing.T, level int, says overlay.Hello) (*host, overlay.TokenR
 		t.Fatal(err)
 	}
 	f.init.Level = level
-	h.enter(f.Identity, at, []rpc.Manager{{ID: h.id.Node, Control: at}})
+	h.listen(f.Identity, at, []rpc.Manager{{ID: h.id.Node, Control: at}})
 	h.openManager()
 	if err := h.manager.Bootstrap(f); err != nil {
 		t.Fatal(err)
@@ -359,7 +359,7 @@ func join(t *testing.T, via *host, name, tok string) *host {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.enter(id, at, rpc.Managers(&reply.Facts))
+	h.listen(id, at, rpc.Managers(&reply.Facts))
 	h.watch(&reply.Facts)
 	if reply.Node.Role == overlay.Manager {
 		h.openManager()
@@ -394,17 +394,17 @@ func (h *host) do(method, path string, in, out any) error {
 
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	for end := time.Now().Add(15 * time.Second); !ok(); time.Sleep(2 * time.Millisecond) {
-		if time.Now().After(end) {
+	for shutdown := time.Now().Add(15 * time.Second); !ok(); time.Sleep(2 * time.Millisecond) {
+		if time.Now().After(shutdown) {
 			t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-// three creates a cluster with three managers.
-func three(t *testing.T) []*host {
+// threeManagers creates a cluster with three managers.
+func threeManagers(t *testing.T) []*host {
 	t.Helper()
-	a, _ := found(t)
+	a, _ := newCluster(t)
 	var tok overlay.TokenReply
 	uses := 0
 	if err := a.do("POST", "/v1/tokens", overlay.TokenRequest{Role: overlay.Manager, Uses: &uses},
@@ -446,7 +446,7 @@ func spec(name string) overlay.NetworkSpec {
 }
 
 func TestInitJoinGrant(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	if want := "heddle join " + a.port.Addr().String() +
 		" --token HDL1-"; !strings.HasPrefix(tok.Join, want) {
 		t.Errorf("join line %q", tok.Join)
@@ -460,16 +460,16 @@ func TestInitJoinGrant(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	trust := b.facts().Trust()
+	trust := b.clusterState().Trust()
 	l, err := trust.CheckLease(g.Leases[b.id.Node])
 	if err != nil || l.Node != b.id.Node || len(l.Grants) == 0 {
-		t.Fatalf("%+v %v", l, err)
+		t.Fatalf("granted lease = %+v, %v; want addresses for n2", l, err)
 	}
 	eventually(t, "lease in the cluster state", func() bool {
-		return b.facts().Revision >= g.Revision && len(b.facts().Leases[net.ID]) == 1
+		return b.clusterState().Revision >= g.Revision && len(b.clusterState().Leases[net.ID]) == 1
 	})
 	eventually(t, "lease in the manager's cluster state", func() bool {
-		return len(a.facts().Leases[net.ID]) == 1
+		return len(a.clusterState().Leases[net.ID]) == 1
 	})
 	if id, _ := a.watcher.Source(); id != a.id.Node {
 		t.Errorf("the manager's node watches %q, want itself", id)
@@ -478,12 +478,12 @@ func TestInitJoinGrant(t *testing.T) {
 	if err := b.do("GET", "/v1/networks/blue", nil,
 		&row); err != nil || len(row.Participants) != 1 || row.Participants[0].Leased == 0 ||
 		row.Participants[0].Name != "n2" {
-		t.Errorf("%+v %v", row, err)
+		t.Errorf("network = %+v, %v; want n2 as its only participant", row, err)
 	}
 
 	// A network with endpoints is not removed, even if the manager has not seen them yet.
-	a.view.mu.Lock()
-	a.view.unread = map[overlay.NetworkID][]*overlay.Claim{
+	a.fakeObserver.mu.Lock()
+	a.fakeObserver.unfetched = map[overlay.NetworkID][]*overlay.Claim{
 		net.ID: {
 			{
 				Record: overlay.Record{
@@ -492,42 +492,41 @@ func TestInitJoinGrant(t *testing.T) {
 			},
 		},
 	}
-	a.view.down[b.id.Node] = true
-	a.view.mu.Unlock()
+	a.fakeObserver.down[b.id.Node] = true
+	a.fakeObserver.mu.Unlock()
 	if err := b.do("DELETE", "/v1/networks/blue", nil,
 		nil); overlay.KindOf(err) != overlay.InUse ||
-		!strings.Contains(err.Error(), "no answer") || !strings.Contains(err.Error(), "start it") {
-		t.Errorf("%v", err)
+		!strings.Contains(err.Error(), "no response") || !strings.Contains(err.Error(), "start it") {
+		t.Errorf("removing a network with an unreachable participant: got %v, want in use", err)
 	}
-	a.view.mu.Lock()
-	a.view.down[b.id.Node] = false
-	a.view.mu.Unlock()
+	a.fakeObserver.mu.Lock()
+	a.fakeObserver.down[b.id.Node] = false
+	a.fakeObserver.mu.Unlock()
 	if err := b.do("DELETE", "/v1/networks/blue", nil,
 		nil); overlay.KindOf(err) != overlay.InUse || !strings.Contains(err.Error(), "n2/web") {
-		t.Errorf("%v", err)
+		t.Errorf("removing a network with an endpoint: got %v, want in use by n2/web", err)
 	}
-	var ends []overlay.Endpoint
-	if err := b.do("GET", "/v1/endpoints", nil, &ends); err != nil || len(ends) != 1 ||
-		ends[0].NodeName != "n2" {
-		t.Errorf("%+v %v", ends, err)
+	var endpoints []overlay.Endpoint
+	if err := b.do("GET", "/v1/endpoints", nil, &endpoints); err != nil || len(endpoints) != 1 ||
+		endpoints[0].NodeName != "n2" {
+		t.Errorf("endpoints = %+v, %v; want one on n2", endpoints, err)
 	}
-	a.view.mu.Lock()
-	clear(a.view.claims)
-	a.view.unread = nil
-	a.view.mu.Unlock()
+	a.fakeObserver.mu.Lock()
+	clear(a.fakeObserver.claims)
+	a.fakeObserver.unfetched = nil
+	a.fakeObserver.mu.Unlock()
 	if err := b.do("DELETE", "/v1/networks/blue", nil, nil); err != nil {
 		t.Error(err)
 	}
-	eventually(t, "removal of the network", func() bool { return b.facts().Networks.Len() == 0 })
+	eventually(t, "removal of the network", func() bool { return b.clusterState().Networks.Len() == 0 })
 	if err := b.do("GET", "/v1/networks/blue", nil, nil); overlay.KindOf(err) != overlay.NotFound {
-		t.Errorf("%v", err)
+		t.Errorf("inspecting a removed network: got %v, want not found", err)
 	}
 }
 
 func TestJoinRefused(t *testing.T) {
-	a, tok := found(t)
-	other, foreign := found(t)
-	_ = other
+	a, tok := newCluster(t)
+	_, foreign := newCluster(t)
 	one, ttl := 1, time.Second
 	var single, short overlay.TokenReply
 	if err := a.do("POST", "/v1/tokens", overlay.TokenRequest{Role: overlay.Worker, Uses: &one},
@@ -541,7 +540,7 @@ func TestJoinRefused(t *testing.T) {
 	w := join(t, a, "n2", single.Token)
 	wrong := token(t, tok.Token)
 	wrong.Secret[0]++
-	closed := newHost(t, "x")
+	joiner := newHost(t, "x")
 	at := netip.MustParseAddrPort("127.0.0.9:4000")
 	for _, tc := range []struct {
 		name, at, token, node string
@@ -552,8 +551,8 @@ func TestJoinRefused(t *testing.T) {
 		{"used up", a.port.Addr().String(), single.Token, "n3", overlay.Denied, "token"},
 		{"token of another cluster", a.port.Addr().String(), foreign.Token, "n3", overlay.Denied, "another cluster"},
 		{"name taken", a.port.Addr().String(), tok.Token, "n1", overlay.Exists, "n1"},
-		{"nobody there", "127.0.0.1:1", tok.Token, "n3", overlay.Unavailable, "cannot reach"},
-		{"a worker", w.port.Addr().String(), tok.Token, "n3", overlay.Denied, "not a manager"},
+		{"connection refused", "127.0.0.1:1", tok.Token, "n3", overlay.Unavailable, "cannot reach"},
+		{"join through a worker", w.port.Addr().String(), tok.Token, "n3", overlay.Denied, "not a manager"},
 		{"no port", "127.0.0.1", tok.Token, "n3", overlay.Invalid, "invalid manager address"},
 		{"expired", a.port.Addr().String(), short.Token, "n3", overlay.Denied, "expired"},
 	} {
@@ -561,10 +560,10 @@ func TestJoinRefused(t *testing.T) {
 			if tc.name == "expired" {
 				a.clock.Store(int64(time.Minute))
 			}
-			closed.name = tc.node
-			_, err := joinAt(ctx(t), tc.at, token(t, tc.token), closed.request(at))
+			joiner.name = tc.node
+			_, err := joinAt(ctx(t), tc.at, token(t, tc.token), joiner.request(at))
 			if overlay.KindOf(err) != tc.kind || !strings.Contains(err.Error(), tc.want) {
-				t.Errorf("%s: %v", overlay.KindOf(err), err)
+				t.Errorf("got %s error %q, want %s containing %q", overlay.KindOf(err), err, tc.kind, tc.want)
 			}
 			t.Log(err)
 		})
@@ -572,17 +571,17 @@ func TestJoinRefused(t *testing.T) {
 	// Idempotent by ID and key; the ID with another key is refused.
 	r := w.request(netip.MustParseAddrPort("127.0.0.1:4001"))
 	again, err := joinAt(ctx(t), a.port.Addr().String(), token(t, single.Token), r)
-	if err != nil || again.Node.Number != a.facts().Nodes[w.id.Node].Number {
-		t.Errorf("%+v %v", again.Node, err)
+	if err != nil || again.Node.Number != a.clusterState().Nodes[w.id.Node].Number {
+		t.Errorf("repeated join = %+v, %v; want the same node number", again.Node, err)
 	}
-	r.Key = closed.id.Public()
+	r.Key = joiner.id.Public()
 	if _, err := joinAt(ctx(t), a.port.Addr().String(), token(t, tok.Token), r); err == nil {
 		t.Error("an ID was given to another key")
 	}
 }
 
-func TestFollowersForward(t *testing.T) {
-	hosts := three(t)
+func TestFollowersForwardToLeader(t *testing.T) {
+	hosts := threeManagers(t)
 	l := leader(t, hosts)
 	for i, h := range hosts {
 		if h == l {
@@ -604,43 +603,43 @@ func TestFollowersForward(t *testing.T) {
 			t.Fatal(err)
 		}
 		if w := join(t, h, fmt.Sprintf("w%d", i),
-			tok.Token); w.facts().Nodes[w.id.Node].Role != overlay.Worker {
-			t.Errorf("node joined through a follower = %+v", w.facts().Nodes[w.id.Node])
+			tok.Token); w.clusterState().Nodes[w.id.Node].Role != overlay.Worker {
+			t.Errorf("node joined through a follower = %+v", w.clusterState().Nodes[w.id.Node])
 		}
 	}
 	var nodes []overlay.NodeRow
 	if err := l.do("GET", "/v1/nodes", nil, &nodes); err != nil || len(nodes) != 5 {
-		t.Fatalf("%v %v", nodes, err)
+		t.Fatalf("nodes = %v, %v; want 5", nodes, err)
 	}
 	status := map[string]int{}
 	for _, n := range nodes {
 		status[n.ManagerStatus]++
 	}
 	if status["Leader"] != 1 || status["Reachable"] != 2 {
-		t.Errorf("%v", status)
+		t.Errorf("manager statuses = %v, want one leader and two reachable", status)
 	}
 }
 
 // Writes continue after the leader stops.
-func TestLeaderStops(t *testing.T) {
-	hosts := three(t)
+func TestWritesContinueAfterLeaderStops(t *testing.T) {
+	hosts := threeManagers(t)
 	l := leader(t, hosts)
 	i := slices.Index(hosts, l)
 	other := hosts[(i+1)%3]
-	l.quit()
-	l.quit = nil
+	l.stopRole()
+	l.stopRole = nil
 	begin := time.Now()
 	if err := other.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
 	}
 	t.Logf("write after %v", time.Since(begin))
 	eventually(t, "the write to reach the other host", func() bool {
-		return other.facts().Networks.Len() == 1
+		return other.clusterState().Networks.Len() == 1
 	})
 }
 
 func TestPromoteDemoteLeave(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
 	if err := b.do("PATCH", "/v1/nodes/n2", overlay.NodeUpdate{Role: overlay.Manager},
 		nil); overlay.KindOf(err) != overlay.Denied {
@@ -655,7 +654,7 @@ func TestPromoteDemoteLeave(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "promotion in the cluster state", func() bool {
-		return b.facts().Nodes[b.id.Node].Role == overlay.Manager
+		return b.clusterState().Nodes[b.id.Node].Role == overlay.Manager
 	})
 	renew(b)
 	b.openManager()
@@ -676,7 +675,7 @@ func TestPromoteDemoteLeave(t *testing.T) {
 		return b.manager.raft.Leads() && countVoters(b) == 1
 	})
 	eventually(t, "demotion in the cluster state", func() bool {
-		return a.facts().Nodes[a.id.Node].Role == overlay.Worker
+		return a.clusterState().Nodes[a.id.Node].Role == overlay.Worker
 	})
 	a.watcher.SetLocal(nil)
 	renew(a)
@@ -694,12 +693,12 @@ func TestPromoteDemoteLeave(t *testing.T) {
 		t.Fatal(err)
 	}
 	eventually(t, "the removed node to see its removal", func() bool {
-		_, ok := a.facts().Removals[a.id.Node]
+		_, ok := a.clusterState().Removals[a.id.Node]
 		return ok
 	})
 	// A manager authorizes callers by its watcher's copy of the cluster state, which can receive the
 	// removal later than the removed node does.
-	eventually(t, "the manager to see the removal", func() bool { return b.facts().Removed(a.id.Node) })
+	eventually(t, "the manager to see the removal", func() bool { return b.clusterState().Removed(a.id.Node) })
 	if err := a.do("GET", "/v1/networks", nil, nil); overlay.KindOf(err) != overlay.Denied ||
 		!strings.Contains(err.Error(), "removed") {
 		t.Errorf("request from a removed node: got %v, want it denied", err)
@@ -736,12 +735,12 @@ func renew(h *host) {
 
 // Without a quorum, reads and writes fail promptly, and reads suggest --stale.
 func TestNoQuorum(t *testing.T) {
-	hosts := three(t)
+	hosts := threeManagers(t)
 	l := leader(t, hosts)
 	for _, h := range hosts {
 		if h != l {
-			h.quit()
-			h.quit = nil
+			h.stopRole()
+			h.stopRole = nil
 		}
 	}
 	var both sync.WaitGroup
@@ -764,7 +763,7 @@ func TestNoQuorum(t *testing.T) {
 
 // A retried removal gets the first attempt's result, although the object is gone.
 func TestRemovalIsIdempotent(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	join(t, a, "n2", tok.Token)
 	leaver := join(t, a, "n3", tok.Token)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
@@ -795,7 +794,7 @@ func TestRemovalIsIdempotent(t *testing.T) {
 }
 
 func TestRemoveNode(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
 	if err := a.do("DELETE", "/v1/nodes/n2", nil, nil); overlay.KindOf(err) != overlay.InUse {
 		t.Errorf("a node that is up was removed: %v", err)
@@ -806,10 +805,10 @@ func TestRemoveNode(t *testing.T) {
 	if err := a.do("DELETE", "/v1/nodes/n2?force=1", nil, nil); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "removal", func() bool { _, ok := b.facts().Removals[b.id.Node]; return ok })
-	trust := b.facts().Trust()
-	if r, err := trust.CheckRemoval(b.facts().Removals[b.id.Node]); err != nil ||
+	eventually(t, "removal", func() bool { _, ok := b.clusterState().Removals[b.id.Node]; return ok })
+	trust := b.clusterState().Trust()
+	if r, err := trust.CheckRemoval(b.clusterState().Removals[b.id.Node]); err != nil ||
 		r.Node != b.id.Node {
-		t.Errorf("%v %v", r, err)
+		t.Errorf("CheckRemoval = %v, %v; want the removal of n2", r, err)
 	}
 }

@@ -58,13 +58,13 @@ func (ns *networks) CreateNetwork(
 	if err := ns.checkSharedParent(s, ""); err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	if err := ns.avoidsTransit(s.Subnets); err != nil {
+	if err := ns.checkTransitOverlap(s.Subnets); err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	if err := overlay.ValidateReserve(s.Labels); err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	if done, _ := ns.answered(ctx, "network"); !done {
+	if done, _ := ns.alreadyApplied(ctx, "network"); !done {
 		if err := checkLimit("network", ns.state.View().CountNetworks(), maxNetworks); err != nil {
 			return overlay.NetworkRow{}, err
 		}
@@ -127,7 +127,7 @@ func (ns *networks) UpdateNetwork(
 	if err := overlay.ValidateReserve(u.Labels); err != nil {
 		return overlay.NetworkRow{}, err
 	}
-	if err := ns.avoidsTransit(u.Subnets); err != nil {
+	if err := ns.checkTransitOverlap(u.Subnets); err != nil {
 		return overlay.NetworkRow{}, err
 	}
 	n, err := ns.findNetwork(ref)
@@ -148,16 +148,16 @@ func (ns *networks) UpdateNetwork(
 		ID: n.ID, Name: u.Name, Labels: u.Labels, DropLabels: u.DropLabels, Subnets: u.Subnets,
 		Parents: u.Parents, Allow: u.Allow, Disallow: u.Disallow,
 	}
-	for try := range tries {
-		res, err := propose[state.NetworkResult](ctx, ns.consensus, fmt.Sprint("network ", try), c)
+	for attempt := range maxLeaseAttempts {
+		res, err := propose[state.NetworkResult](ctx, ns.consensus, fmt.Sprint("network ", attempt), c)
 		if err == nil {
 			return ns.rowWithNotes(res.Network), nil
 		}
-		if try == tries-1 || len(u.Allow.Addresses) == 0 || overlay.KindOf(err) != overlay.Exists {
+		if attempt == maxLeaseAttempts-1 || len(u.Allow.Addresses) == 0 || overlay.KindOf(err) != overlay.Exists {
 			return overlay.NetworkRow{}, err
 		}
 		// The address may be idle in a node's lease.
-		p := leaseReclaimer{leases: ns.leases, network: n, try: try, refused: err}
+		p := leaseReclaimer{leases: ns.leases, network: n, attempt: attempt, cause: err}
 		if err := p.reclaim(ctx, "", rpc.GrantRequest{Addrs: u.Allow.Addresses}); err != nil {
 			return overlay.NetworkRow{}, err
 		}
@@ -170,7 +170,7 @@ func (ns *networks) UpdateCluster(
 	ctx context.Context, u overlay.ClusterUpdate,
 ) (overlay.Params, error) {
 	if u.TransitSubnet.IsValid() {
-		if err := ns.mayChangeTransit(); err != nil {
+		if err := ns.checkTransitSupported(); err != nil {
 			return overlay.Params{}, err
 		}
 	}
@@ -184,7 +184,7 @@ func (ns *networks) UpdateCluster(
 // RemoveNetwork removes a network, unless it has endpoints. It asks the participants first, because
 // a manager that has just started or is partitioned may not know all endpoints.
 func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
-	if done, err := ns.answered(ctx, "network"); done {
+	if done, err := ns.alreadyApplied(ctx, "network"); done {
 		return err
 	}
 	n, err := ns.findNetwork(ref)
@@ -192,16 +192,16 @@ func (ns *networks) RemoveNetwork(ctx context.Context, ref string) error {
 		return err
 	}
 	v := ns.state.View()
-	wait, cancel := context.WithTimeout(ctx, nodeTimeout)
+	nodeCtx, cancel := context.WithTimeout(ctx, nodeTimeout)
 	defer cancel()
-	if err := ns.Observer.Refresh(wait, slices.Collect(maps.Keys(v.Leases(n.ID)))); err != nil {
+	if err := ns.Observer.Refresh(nodeCtx, slices.Collect(maps.Keys(v.Leases(n.ID)))); err != nil {
 		return overlay.Errorf(overlay.InUse,
 			"cannot check whether network %s has endpoints because a participant is unreachable (%w); start it, or remove it with `heddle node rm` if it is gone",
 			n.Name, err)
 	}
-	if ends := ns.endpoints(v, n); len(ends) > 0 {
+	if endpoints := ns.endpoints(v, n); len(endpoints) > 0 {
 		var names []string
-		for _, e := range ends {
+		for _, e := range endpoints {
 			names = append(names, e.NodeName+"/"+e.Name)
 		}
 		return overlay.Errorf(overlay.InUse, "network %s is in use by %s; detach them first",

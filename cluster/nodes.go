@@ -29,7 +29,7 @@ func (ns *nodes) Join(ctx context.Context, r rpc.JoinRequest) (reply rpc.JoinRep
 		return reply, overlay.Errorf(overlay.Invalid, "join request has no token")
 	}
 	nodes := ns.state.View().Nodes
-	if _, again := nodes[r.Node]; !again {
+	if _, exists := nodes[r.Node]; !exists {
 		if err := checkLimit("node", len(nodes), maxNodes); err != nil {
 			return reply, err
 		}
@@ -113,7 +113,7 @@ func (ns *nodes) Leave(ctx context.Context) error {
 
 // RemoveNode permanently removes another node. A node that is up is removed only with force.
 func (ns *nodes) RemoveNode(ctx context.Context, ref string, force bool) error {
-	if done, err := ns.answered(ctx, "remove"); done {
+	if done, err := ns.alreadyApplied(ctx, "remove"); done {
 		return err
 	}
 	row, err := ns.findNode(ref)
@@ -177,7 +177,7 @@ func (ns *nodes) UpdateNode(
 	if err != nil {
 		return overlay.NodeRow{}, err
 	}
-	return ns.nodeRow(ns.state.View().Nodes[row.ID], ns.voters.votes()), nil
+	return ns.nodeRow(ns.state.View().Nodes[row.ID], ns.voters.voterStatus()), nil
 }
 
 func (ns *nodes) promote(ctx context.Context, row overlay.Node) error {
@@ -191,7 +191,7 @@ func (ns *nodes) promote(ctx context.Context, row overlay.Node) error {
 
 // Nodes returns all nodes, sorted by name.
 func (ns *nodes) Nodes(context.Context) ([]overlay.NodeRow, error) {
-	votes := ns.voters.votes()
+	votes := ns.voters.voterStatus()
 	rows := []overlay.NodeRow{}
 	for _, n := range ns.state.View().Nodes {
 		rows = append(rows, ns.nodeRow(n, votes))

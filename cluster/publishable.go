@@ -7,9 +7,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// mayPublish returns an error if a worker publishes ports outside the cluster's allowlist, because
-// a service opens them on other nodes too. Managers may publish any port.
-func (ss *services) mayPublish(ctx context.Context, ports []overlay.Publish) error {
+// checkPublishable returns an error if a worker publishes ports outside the cluster's allowlist,
+// because a service opens them on other nodes too. Managers may publish any port.
+func (ss *services) checkPublishable(ctx context.Context, ports []overlay.Publish) error {
 	if rpc.CallerOf(ctx).Role == overlay.Manager {
 		return nil
 	}

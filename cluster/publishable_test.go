@@ -10,8 +10,8 @@ import (
 
 // A worker may publish only ports on the allowlist. Ports that are already published are not
 // affected.
-func TestWorkersPublishWhatIsListed(t *testing.T) {
-	a, tok := found(t)
+func TestWorkersPublishOnlyAllowedPorts(t *testing.T) {
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
@@ -70,7 +70,7 @@ func TestWorkersPublishWhatIsListed(t *testing.T) {
 
 // A worker may update networks, but not their allowances.
 func TestOnlyManagersChangeAllowances(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)

@@ -22,11 +22,11 @@ var ErrCurrent = state.ErrCurrent
 // CollectState fetches cached cluster state newer than since from all other nodes in f, and from
 // the nodes that those know of. Nodes that do not respond in time are omitted.
 func CollectState(
-	ctx context.Context, all *rpc.NodeClient, f *overlay.ClusterState, since uint64,
+	ctx context.Context, client *rpc.NodeClient, f *overlay.ClusterState, since uint64,
 ) map[overlay.NodeID]overlay.Held {
 	held, nodes := map[overlay.NodeID]overlay.Held{}, maps.Clone(f.Nodes)
-	asked := map[overlay.NodeID]bool{all.Self(): true}
-	delete(nodes, all.Self())
+	asked := map[overlay.NodeID]bool{client.Self(): true}
+	delete(nodes, client.Self())
 	var complete uint64 // the highest revision at which a node has returned all its networks
 	for len(nodes) > 0 {
 		for id := range nodes {
@@ -35,34 +35,34 @@ func CollectState(
 		var g errgroup.Group
 		g.SetLimit(nodeConcurrency)
 		var mu sync.Mutex
-		named := map[overlay.NodeID]overlay.Node{}
+		discovered := map[overlay.NodeID]overlay.Node{}
 		for id := range nodes {
 			g.Go(func() error {
-				wait, cancel := context.WithTimeout(ctx, nodeTimeout)
+				nodeCtx, cancel := context.WithTimeout(ctx, nodeTimeout)
 				defer cancel()
-				h, err := all.Held(wait, id, since)
+				h, err := client.Held(nodeCtx, id, since)
 				if err != nil {
 					return nil
 				}
 				mu.Lock()
-				more := since > 0 && h.Told != nil && (h.Settings == nil || h.Told.Revision > complete)
+				hasUpdates := since > 0 && h.Told != nil && (h.Settings == nil || h.Told.Revision > complete)
 				mu.Unlock()
-				more = more && addUpdates(wait, all, id, since, &h)
+				hasUpdates = hasUpdates && addUpdates(nodeCtx, client, id, since, &h)
 				mu.Lock()
 				defer mu.Unlock()
-				if held[id] = h; more {
+				if held[id] = h; hasUpdates {
 					complete = max(complete, h.Told.Revision)
 				}
 				for other, n := range h.Nodes {
 					if !asked[other] {
-						named[other] = n
+						discovered[other] = n
 					}
 				}
 				return nil
 			})
 		}
 		_ = g.Wait()
-		nodes = named
+		nodes = discovered
 	}
 	return held
 }
@@ -71,16 +71,16 @@ func CollectState(
 // node returned them. A network does not record its last change, and older versions return only
 // newly created services, so this takes a request for the node's whole state.
 func addUpdates(
-	ctx context.Context, all *rpc.NodeClient, id overlay.NodeID, since uint64, h *overlay.Held,
+	ctx context.Context, client *rpc.NodeClient, id overlay.NodeID, since uint64, h *overlay.Held,
 ) bool {
-	whole, err := all.Held(ctx, id, 0)
+	full, err := client.Held(ctx, id, 0)
 	if err != nil {
 		return false
 	}
-	maps.DeleteFunc(whole.Services, func(_ overlay.ServiceID, s overlay.Service) bool {
+	maps.DeleteFunc(full.Services, func(_ overlay.ServiceID, s overlay.Service) bool {
 		return max(s.Created, s.Updated) <= since
 	})
-	h.Networks, h.Services = whole.Networks, whole.Services
+	h.Networks, h.Services = full.Networks, full.Services
 	return true
 }
 

@@ -14,7 +14,7 @@ import (
 // A new host restores the backup of a cluster whose only host is gone. A manager produces the same
 // backup with a leader and, from its log, without one.
 func TestRestore(t *testing.T) {
-	old, token := found(t)
+	old, token := newCluster(t)
 	if _, err := old.manager.CreateNetwork(ctx(t), overlay.NetworkSpec{Name: "net", Driver: overlay.DriverOverlay, IPv4: true}); err != nil {
 		t.Fatal(err)
 	}
@@ -22,17 +22,17 @@ func TestRestore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	old.quit()
-	old.quit = nil
+	old.stopRole()
+	old.stopRole = nil
 	old.openManager()
-	alone, err := old.manager.BackupLocal()
-	if err != nil || string(alone.State) != string(b.State) || !alone.Alone || alone.Age >= 0 {
-		t.Errorf("backup without a leader: %d bytes, age %v, %v", len(alone.State), alone.Age, err)
+	local, err := old.manager.BackupLocal()
+	if err != nil || string(local.State) != string(b.State) || !local.Alone || local.Age >= 0 {
+		t.Errorf("backup without a leader: %d bytes, age %v, %v", len(local.State), local.Age, err)
 	}
 	if err := old.manager.Close(); err != nil {
 		t.Fatal(err)
 	}
-	old.end()
+	old.shutdown()
 
 	saved, err := NewSaved(b.State)
 	if err != nil {
@@ -55,7 +55,7 @@ func TestRestore(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.enter(id, at, []rpc.Manager{{ID: id.Node, Control: at}})
+	h.listen(id, at, []rpc.Manager{{ID: id.Node, Control: at}})
 	h.openManager()
 	r, err := h.manager.Restore(saved, self, a)
 	if err != nil || r.Epoch != 2 || strings.Join(r.Removed, " ") != "n1" {

@@ -11,8 +11,8 @@ import (
 	"github.com/heddle-net/heddle/overlay/calls/rows"
 )
 
-// maxAvoid limits the routes in one command. Most nodes have the same routes.
-const maxAvoid = 1024
+// maxAvoidedRoutes limits the routes in one command. Most nodes have the same routes.
+const maxAvoidedRoutes = 1024
 
 // routesToAvoid returns the nodes' routes that overlap the address pools. Automatic subnets must
 // not overlap them.
@@ -28,7 +28,7 @@ func (ns *networks) routesToAvoid(v *state.View) []netip.Prefix {
 	}
 	// Keep the widest.
 	slices.SortFunc(out, func(a, b netip.Prefix) int { return a.Bits() - b.Bits() })
-	return out[:min(len(out), maxAvoid)]
+	return out[:min(len(out), maxAvoidedRoutes)]
 }
 
 // shadowedRoutes returns a warning for each node route that a subnet makes unreachable for

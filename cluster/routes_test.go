@@ -11,9 +11,9 @@ import (
 // Automatic subnets avoid the nodes' routes, and an explicit subnet that shadows a route gets a
 // warning.
 func TestSubnetsAvoidNodeRoutes(t *testing.T) {
-	all, seen := alone(t)
-	ns := networks{consensus: all}
-	seen.routes = map[overlay.NodeID][]netip.Prefix{all.Self: {
+	c, observer := newLocalConsensus(t)
+	ns := networks{consensus: c}
+	observer.routes = map[overlay.NodeID][]netip.Prefix{c.Self: {
 		netip.MustParsePrefix("10.64.0.0/24"), netip.MustParsePrefix("172.16.0.0/12"),
 		netip.MustParsePrefix("10.64.1.128/25"),
 	}}
@@ -52,18 +52,18 @@ func TestSubnetsAvoidNodeRoutes(t *testing.T) {
 // A shared macvlan network uses the nodes' own subnet, so it gets no shadowing warning, only the
 // note about host access.
 func TestMacvlanShadowsNoRoute(t *testing.T) {
-	all, seen := alone(t)
-	ns := networks{consensus: all}
-	seen.routes = map[overlay.NodeID][]netip.Prefix{
-		all.Self: {netip.MustParsePrefix("192.168.1.0/24")},
+	c, observer := newLocalConsensus(t)
+	ns := networks{consensus: c}
+	observer.routes = map[overlay.NodeID][]netip.Prefix{
+		c.Self: {netip.MustParsePrefix("192.168.1.0/24")},
 	}
 	row, err := ns.CreateNetwork(t.Context(), overlay.NetworkSpec{
 		Name: "lan", Driver: overlay.DriverMacvlan, Shared: true, IPv4: true,
 		Parents: overlay.Parents{overlay.OtherNodes: "eth0"},
 		Subnets: []overlay.Subnet{{Prefix: netip.MustParsePrefix("192.168.1.0/24")}},
 	})
-	if said := strings.Join(row.Notes, "\n"); err != nil || strings.Contains(said, "shadows") ||
-		!strings.Contains(said, "heddle attach this-host --network lan --host") {
+	if notes := strings.Join(row.Notes, "\n"); err != nil || strings.Contains(notes, "shadows") ||
+		!strings.Contains(notes, "heddle attach this-host --network lan --host") {
 		t.Errorf("the notes are %q, %v", row.Notes, err)
 	}
 }

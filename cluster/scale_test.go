@@ -13,8 +13,8 @@ import (
 
 // A change costs a manager and its node's watcher about the same with 6,000 networks as with 100.
 // The test compares allocation counts, which do not depend on the machine's load; `make bench` has the time.
-func TestAChangeAmongManyNetworks(t *testing.T) {
-	h, _ := found(t)
+func TestChangeCostIsIndependentOfNetworkCount(t *testing.T) {
+	h, _ := newCluster(t)
 	fill(t, h, 0, 100)
 	few := costOfChange(t, h)
 	fill(t, h, 100, 6000)
@@ -63,7 +63,7 @@ func costOfChange(t *testing.T, h *host) uint64 {
 			t.Fatal(err)
 		}
 		eventually(t, "the change to reach the node", func() bool {
-			return h.facts().Revision >= h.manager.state.View().Revision
+			return h.clusterState().Revision >= h.manager.state.View().Revision
 		})
 		costs = append(costs, allocated()-begin)
 	}

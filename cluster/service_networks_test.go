@@ -11,7 +11,7 @@ import (
 // A service is moved using network names, and its own name works even while it is in several
 // networks.
 func TestServiceChangesNetworks(t *testing.T) {
-	a, _ := found(t)
+	a, _ := newCluster(t)
 	if err := errors.Join(a.do("POST", "/v1/networks", spec("blue"), nil), a.do("POST", "/v1/networks", spec("red"), nil),
 		a.do("POST", "/v1/services", web("blue"), nil)); err != nil {
 		t.Fatal(err)

@@ -20,7 +20,7 @@ import (
 // services creates, updates, removes and lists services.
 type services struct {
 	*consensus
-	holders *rpc.NodeClient
+	nodeClient *rpc.NodeClient
 }
 
 func (ss *services) findService(ref string) (*overlay.Service, error) {
@@ -37,12 +37,12 @@ func (ss *services) findService(ref string) (*overlay.Service, error) {
 // Services returns all services, sorted by network and name.
 func (ss *services) Services(context.Context) ([]overlay.ServiceRow, error) {
 	v, all := ss.state.View(), []overlay.ServiceRow{}
-	of := map[overlay.NetworkID][]overlay.Service{}
+	byNetwork := map[overlay.NetworkID][]overlay.Service{}
 	for _, s := range v.Services() {
-		of[s.Network] = append(of[s.Network], *s)
+		byNetwork[s.Network] = append(byNetwork[s.Network], *s)
 	}
-	for id, some := range of {
-		all = append(all, ss.serviceRows(v, id, some)...)
+	for id, services := range byNetwork {
+		all = append(all, ss.serviceRows(v, id, services)...)
 	}
 	rows.SortServices(all)
 	return all, nil
@@ -61,7 +61,7 @@ func (ss *services) Service(_ context.Context, ref string) (overlay.ServiceRow, 
 func (ss *services) CreateService(
 	ctx context.Context, r overlay.ServiceRequest,
 ) (overlay.ServiceRow, error) {
-	if err := ss.mayPublish(ctx, r.Publish); err != nil {
+	if err := ss.checkPublishable(ctx, r.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	r.ServiceSpec = r.WithProbePort()
@@ -82,7 +82,7 @@ func (ss *services) CreateService(
 	if err != nil {
 		return overlay.ServiceRow{}, err
 	}
-	if done, _ := ss.answered(ctx, "service"); !done {
+	if done, _ := ss.alreadyApplied(ctx, "service"); !done {
 		if err := checkLimit("service", len(ss.state.View().Services()), maxServices); err != nil {
 			return overlay.ServiceRow{}, err
 		}
@@ -138,8 +138,8 @@ func (ss *services) resolveUpdate(ref string, u overlay.ServiceUpdate) (
 	}
 	s, err := ss.findService(ref)
 	if err != nil && len(drop) > 0 {
-		if there, _ := ss.findService(string(u.DropNetworks[0]) + "/" + ref); there != nil {
-			return there, u, nil
+		if found, _ := ss.findService(string(u.DropNetworks[0]) + "/" + ref); found != nil {
+			return found, u, nil
 		}
 	}
 	return s, u, err
@@ -149,7 +149,7 @@ func (ss *services) resolveUpdate(ref string, u overlay.ServiceUpdate) (
 func (ss *services) UpdateService(
 	ctx context.Context, ref string, u overlay.ServiceUpdate,
 ) (overlay.ServiceRow, error) {
-	if err := ss.mayPublish(ctx, u.Publish); err != nil {
+	if err := ss.checkPublishable(ctx, u.Publish); err != nil {
 		return overlay.ServiceRow{}, err
 	}
 	if err := u.Validate(); err != nil {
@@ -222,7 +222,7 @@ func (ss *services) compatiblePorts(
 		return overlay.Ranges(published), nil
 	}
 	published = overlay.Singly(published)
-	if doing, is := overlay.NewPorts(own, published); is && len(old) > 0 {
+	if doing, isNew := overlay.NewPorts(own, published); isNew && len(old) > 0 {
 		return nil, overlay.Waits(doing, overlay.PortsLevel,
 			overlay.Behind(overlay.PortsLevel, old, ss.Observer.Record))
 	}
@@ -289,24 +289,24 @@ func (ss *services) rowWithPortConflicts(
 	var mu sync.Mutex
 	down := ss.Observer.Suspended()
 	for id, n := range ss.state.View().Nodes {
-		here := slices.DeleteFunc(slices.Clone(s.Publish), func(p overlay.Publish) bool {
+		opened := slices.DeleteFunc(slices.Clone(s.Publish), func(p overlay.Publish) bool {
 			return p.Mode != overlay.PublishIngress &&
 				!slices.ContainsFunc(row.Backends, func(b overlay.BackendRow) bool {
 					return b.NodeID == id
 				})
 		})
-		if _, suspended := down[id]; suspended || len(here) == 0 {
+		if _, suspended := down[id]; suspended || len(opened) == 0 {
 			continue
 		}
 		g.Go(func() error {
-			kept, err := ss.holders.Of(id).Keeps(ctx, here)
+			conflicts, err := ss.nodeClient.Of(id).Keeps(ctx, opened)
 			if err != nil { // older versions lack this request
 				ss.Log.Debug("failed to check a node for port conflicts",
 					"node", n.Name, "err", err)
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			for _, k := range kept {
+			for _, k := range conflicts {
 				k.Node = n.Name
 				row.Kept = append(row.Kept, k)
 			}
@@ -323,7 +323,7 @@ func (ss *services) rowWithPortConflicts(
 
 // RemoveService removes a service. Its endpoints are not affected.
 func (ss *services) RemoveService(ctx context.Context, ref string) error {
-	if done, err := ss.answered(ctx, "service"); done {
+	if done, err := ss.alreadyApplied(ctx, "service"); done {
 		return err
 	}
 	s, err := ss.findService(ref)
@@ -341,8 +341,8 @@ func (ss *services) serviceRow(s overlay.Service) overlay.ServiceRow {
 
 // serviceRows returns the rows for services of one network.
 func (ss *services) serviceRows(
-	v *state.View, id overlay.NetworkID, some []overlay.Service,
+	v *state.View, id overlay.NetworkID, services []overlay.Service,
 ) []overlay.ServiceRow {
 	n, _ := v.Network(id)
-	return rows.Services(n, some, v.Nodes, ss.Observer.Claims(id), ss.Observer.Suspended())
+	return rows.Services(n, services, v.Nodes, ss.Observer.Claims(id), ss.Observer.Suspended())
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// behind adds a backend of a service to the fake gossip view.
-func (v *view) behind(
+// addBackend adds a backend of a service to the fake gossip view.
+func (v *fakeObserver) addBackend(
 	network overlay.NetworkID, service string, node overlay.NodeID, n byte, health string,
 ) {
 	v.mu.Lock()
@@ -36,7 +36,7 @@ func web(network string) overlay.ServiceRequest {
 }
 
 func TestServices(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
 	c := join(t, a, "n3", tok.Token)
 	var blue, red overlay.NetworkRow
@@ -47,14 +47,14 @@ func TestServices(t *testing.T) {
 	if _, err := b.client.Grant(ctx(t), rpc.GrantRequest{Network: "blue"}); err != nil {
 		t.Fatal(err)
 	}
-	a.view.behind(blue.ID, "web", b.id.Node, 2, "healthy")
-	a.view.behind(blue.ID, "web", c.id.Node, 3, "unhealthy: connection refused")
-	a.view.behind(blue.ID, "other", b.id.Node, 4, "")
+	a.fakeObserver.addBackend(blue.ID, "web", b.id.Node, 2, "healthy")
+	a.fakeObserver.addBackend(blue.ID, "web", c.id.Node, 3, "unhealthy: connection refused")
+	a.fakeObserver.addBackend(blue.ID, "other", b.id.Node, 4, "")
 	// This one is on a removed node.
-	a.view.behind(blue.ID, "web", overlay.NodeID(strings.Repeat("f", 32)), 5, "")
+	a.fakeObserver.addBackend(blue.ID, "web", overlay.NodeID(strings.Repeat("f", 32)), 5, "")
 
-	var made overlay.ServiceRow
-	if err := b.do("POST", "/v1/services", web("blue"), &made); err != nil {
+	var created overlay.ServiceRow
+	if err := b.do("POST", "/v1/services", web("blue"), &created); err != nil {
 		t.Fatal(err)
 	}
 	text := func(r overlay.ServiceRow) (out []string) {
@@ -69,17 +69,17 @@ func TestServices(t *testing.T) {
 		"n2/w2 [10.64.0.2] true   1000000000",
 		"n3/w3 [10.64.0.3] false unhealthy connection refused 1000000000",
 	}
-	if len(made.VIPs) != 2 || made.Network != "blue" || made.NetworkID != blue.ID ||
-		made.Publish[0].Port != overlay.FirstDynamicPort || made.Created == 0 ||
-		!slices.Equal(text(made), want) {
-		t.Errorf("%+v", made)
+	if len(created.VIPs) != 2 || created.Network != "blue" || created.NetworkID != blue.ID ||
+		created.Publish[0].Port != overlay.FirstDynamicPort || created.Created == 0 ||
+		!slices.Equal(text(created), want) {
+		t.Errorf("created service = %+v, want two VIPs, a dynamic port and backends %q", created, want)
 	}
 	eventually(t, "service at a participant", func() bool {
-		return b.facts().Services.At(made.ID).VIPs != nil
+		return b.clusterState().Services.At(created.ID).VIPs != nil
 	})
 	eventually(t, "published service elsewhere, with its network", func() bool {
-		return c.facts().Services.At(made.ID).Name == "web" &&
-			c.facts().Networks.At(blue.ID).Name == "blue" && len(c.facts().Leases[blue.ID]) == 0
+		return c.clusterState().Services.At(created.ID).Name == "web" &&
+			c.clusterState().Networks.At(blue.ID).Name == "blue" && len(c.clusterState().Leases[blue.ID]) == 0
 	})
 
 	// Another network has a service of that name.
@@ -96,9 +96,9 @@ func TestServices(t *testing.T) {
 		t.Errorf("a name that exists in two networks: %v", err)
 	}
 	for _, ref := range []string{
-		"blue/web", string(made.ID), made.ID.Short(), string(blue.ID) + "/web",
+		"blue/web", string(created.ID), created.ID.Short(), string(blue.ID) + "/web",
 	} {
-		if r, err := get(b, ref); err != nil || r.ID != made.ID {
+		if r, err := get(b, ref); err != nil || r.ID != created.ID {
 			t.Errorf("%s: %+v %v", ref, r, err)
 		}
 	}
@@ -106,11 +106,11 @@ func TestServices(t *testing.T) {
 	if err := c.do("GET", "/v1/services?stale=1", nil,
 		&all); err != nil || len(all) != 2 || all[0].Network != "blue" ||
 		len(all[0].Backends) != 2 || all[1].Backends == nil {
-		t.Errorf("%+v %v", all, err)
+		t.Errorf("services = %+v, %v; want blue/web with two backends, then red/web", all, err)
 	}
-	a.view.mu.Lock()
-	a.view.down[b.id.Node] = true
-	a.view.mu.Unlock()
+	a.fakeObserver.mu.Lock()
+	a.fakeObserver.down[b.id.Node] = true
+	a.fakeObserver.mu.Unlock()
 	if r, err := get(c, "blue/web"); err != nil || r.Backends[0].Out != "suspended" ||
 		!r.Backends[0].Used || r.Backends[0].Since.Unix() != 978307200 {
 		t.Errorf("with its only healthy node down: %+v %v", r, err)
@@ -121,12 +121,12 @@ func TestServices(t *testing.T) {
 		DropPublish: []overlay.ProtoPort{{Proto: "tcp", Port: overlay.FirstDynamicPort}},
 	}
 	if err := b.do("PATCH", "/v1/services/blue%2Fweb", u,
-		&updated); err != nil || updated.Labels["a"] != "b" || updated.Updated <= made.Updated ||
+		&updated); err != nil || updated.Labels["a"] != "b" || updated.Updated <= created.Updated ||
 		len(updated.Publish) != 0 {
-		t.Errorf("%+v %v", updated, err)
+		t.Errorf("updated service = %+v, %v; want the label and no published port", updated, err)
 	}
 	eventually(t, "the unpublished service to vanish from a non-participant", func() bool {
-		return c.facts().Services.Len()+c.facts().Networks.Len() == 0
+		return c.clusterState().Services.Len()+c.clusterState().Networks.Len() == 0
 	})
 	if err := b.do("DELETE", "/v1/networks/red", nil, nil); overlay.KindOf(err) != overlay.InUse ||
 		!strings.Contains(err.Error(), "has the services web") {
@@ -135,26 +135,26 @@ func TestServices(t *testing.T) {
 	if err := b.do("DELETE", "/v1/services/blue%2Fweb", nil, nil); err != nil {
 		t.Error(err)
 	}
-	eventually(t, "removal of the service", func() bool { return b.facts().Services.Len() == 0 })
+	eventually(t, "removal of the service", func() bool { return b.clusterState().Services.Len() == 0 })
 	if _, err := get(b, "blue/web"); overlay.KindOf(err) != overlay.NotFound ||
 		!strings.Contains(err.Error(), "heddle service ls") {
-		t.Errorf("%v", err)
+		t.Errorf("inspecting a removed service: got %v, want not found", err)
 	}
 	if err := b.do("POST", "/v1/services", web("none"),
 		nil); overlay.KindOf(err) != overlay.NotFound ||
 		!strings.Contains(err.Error(), `network "none" not found`) {
-		t.Errorf("%v", err)
+		t.Errorf("a service in an unknown network: got %v, want not found", err)
 	}
-	sealed := overlay.Publish{Port: 5379, Target: 8080, Proto: "udp", Mode: overlay.PublishIngress}
+	wireGuardPort := overlay.Publish{Port: 5379, Target: 8080, Proto: "udp", Mode: overlay.PublishIngress}
 	for what, do := range map[string]func() error{
 		"create": func() error {
 			r := web("red")
-			r.Name, r.Ports, r.Publish = "tunnel", nil, []overlay.Publish{sealed}
+			r.Name, r.Ports, r.Publish = "tunnel", nil, []overlay.Publish{wireGuardPort}
 			return b.do("POST", "/v1/services", r, nil)
 		},
 		"update": func() error {
 			return b.do("PATCH", "/v1/services/web",
-				overlay.ServiceUpdate{Publish: []overlay.Publish{sealed}}, nil)
+				overlay.ServiceUpdate{Publish: []overlay.Publish{wireGuardPort}}, nil)
 		},
 	} {
 		if err := do(); overlay.KindOf(err) != overlay.Exists ||
@@ -164,14 +164,14 @@ func TestServices(t *testing.T) {
 	}
 	if err := b.do("PATCH", "/v1/services/web", overlay.ServiceUpdate{},
 		nil); overlay.KindOf(err) != overlay.Invalid {
-		t.Errorf("%v", err)
+		t.Errorf("an empty update: got %v, want invalid", err)
 	}
 }
 
 // A port range is one entry if all nodes support that, and single ports otherwise. Anything that an
 // old node cannot represent is rejected.
 func TestPublishedPortsWaitForOldNodes(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
@@ -186,7 +186,7 @@ func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 	}
 	few := overlay.Publish{Port: 8000, Target: 80, Count: 3, Proto: "tcp"}
 	many := overlay.Publish{Port: 30000, Target: 30000, Count: 10000, Proto: "udp"}
-	a.view.says(b, before())
+	a.fakeObserver.setHello(b, preLevelHello())
 	if r, err := create("few", few); err != nil || len(r.Publish) != 3 {
 		t.Errorf("with an old node: %v, %v", r.Publish, err)
 	}
@@ -199,7 +199,7 @@ func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 			t.Errorf("%s with an old node: %v", name, err)
 		}
 	}
-	a.view.says(b, hello)
+	a.fakeObserver.setHello(b, hello)
 	few.Port = 9000
 	if r, err := create("some", few); err != nil || len(r.Publish) != 1 || r.Publish[0].Count != 3 {
 		t.Errorf("with only new nodes: %v, %v", r.Publish, err)
@@ -212,9 +212,9 @@ func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 	}); err != nil {
 		t.Error(err)
 	}
-	a.view.says(b, before())
-	asks := rpc.WithCaller(ctx(t), rpc.Caller{Node: b.id.Node})
-	_, err := a.manager.Grant(asks, rpc.GrantRequest{Network: "blue"})
+	a.fakeObserver.setHello(b, preLevelHello())
+	asNode := rpc.WithCaller(ctx(t), rpc.Caller{Node: b.id.Node})
+	_, err := a.manager.Grant(asNode, rpc.GrantRequest{Network: "blue"})
 	if overlay.KindOf(err) != overlay.Unsupported {
 		t.Errorf("an old node joined a network with SCTP: %v", err)
 	}
@@ -222,7 +222,7 @@ func TestPublishedPortsWaitForOldNodes(t *testing.T) {
 
 // A published target is a port of the service, also for its health check.
 func TestPublishedTargetIsServicePort(t *testing.T) {
-	a, _ := found(t)
+	a, _ := newCluster(t)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
 	}
@@ -252,26 +252,26 @@ func TestPublishedTargetIsServicePort(t *testing.T) {
 
 // Publishing a service reports the ports on which nodes' own processes are listening.
 func TestPublishReportsHostPortConflicts(t *testing.T) {
-	a, tok := found(t)
+	a, tok := newCluster(t)
 	b := join(t, a, "n2", tok.Token)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
 	}
 	sshd := overlay.KeptPort{Proto: "tcp", Port: 22, Program: "sshd (PID 812)"}
-	b.holder.mu.Lock()
-	b.holder.listening = []overlay.KeptPort{sshd, {Proto: "udp", Port: 22}}
-	b.holder.mu.Unlock()
+	b.node.mu.Lock()
+	b.node.listening = []overlay.KeptPort{sshd, {Proto: "udp", Port: 22}}
+	b.node.mu.Unlock()
 	r := web("blue")
 	r.Publish = []overlay.Publish{
 		{Port: 22, Target: 80, Proto: "tcp", Mode: overlay.PublishIngress},
 	}
-	var made, updated overlay.ServiceRow
-	if err := a.do("POST", "/v1/services", r, &made); err != nil {
+	var created, updated overlay.ServiceRow
+	if err := a.do("POST", "/v1/services", r, &created); err != nil {
 		t.Fatal(err)
 	}
 	sshd.Node = "n2"
-	if !slices.Equal(made.Kept, []overlay.KeptPort{sshd}) {
-		t.Errorf("%+v", made.Kept)
+	if !slices.Equal(created.Kept, []overlay.KeptPort{sshd}) {
+		t.Errorf("conflicts = %+v, want only %+v", created.Kept, sshd)
 	}
 	u := overlay.ServiceUpdate{
 		Publish: []overlay.Publish{
@@ -279,13 +279,13 @@ func TestPublishReportsHostPortConflicts(t *testing.T) {
 		},
 	}
 	if err := a.do("PATCH", "/v1/services/web", u, &updated); err != nil || len(updated.Kept) != 1 {
-		t.Errorf("%+v %v", updated.Kept, err)
+		t.Errorf("conflicts after the update = %+v, %v; want one", updated.Kept, err)
 	}
 }
 
 // A retried request gets the first attempt's result.
 func TestServiceRequestsAreIdempotent(t *testing.T) {
-	a, _ := found(t)
+	a, _ := newCluster(t)
 	if err := a.do("POST", "/v1/networks", spec("blue"), nil); err != nil {
 		t.Fatal(err)
 	}
@@ -301,7 +301,7 @@ func TestServiceRequestsAreIdempotent(t *testing.T) {
 		}
 		if r, err = a.manager.UpdateService(rpc.WithRequest(ctx(t), "update"), "web",
 			u); err != nil || len(r.Ports) != 2 {
-			t.Fatalf("%+v %v", r, err)
+			t.Fatalf("UpdateService = %+v, %v; want two ports", r, err)
 		}
 	}
 	if ids[0] != ids[1] {

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	workerTokenLife  = 24 * time.Hour
-	managerTokenLife = time.Hour
+	workerTokenTTL  = 24 * time.Hour
+	managerTokenTTL = time.Hour
 )
 
 // tokens creates, revokes and lists join tokens, and checks those that joining nodes present.
@@ -83,24 +83,24 @@ func (ts *tokens) RevokeToken(ctx context.Context, ref string) error {
 func (ts *tokens) newToken(
 	ctx context.Context, r overlay.TokenRequest,
 ) (state.NewToken, string, error) {
-	life, uses := workerTokenLife, 0
+	ttl, uses := workerTokenTTL, 0
 	switch r.Role {
 	case overlay.Worker:
 	case overlay.Manager:
-		life, uses = managerTokenLife, 1
+		ttl, uses = managerTokenTTL, 1
 	default:
 		return state.NewToken{}, "", overlay.Errorf(overlay.Invalid,
 			"invalid role %q; use worker or manager", r.Role)
 	}
 	if r.TTL != nil {
-		life = *r.TTL
+		ttl = *r.TTL
 	}
 	if r.Uses != nil {
 		uses = *r.Uses
 	}
-	if life < 0 || (life > 0 && life < time.Second) {
+	if ttl < 0 || (ttl > 0 && ttl < time.Second) {
 		return state.NewToken{}, "", overlay.Errorf(overlay.Invalid,
-			"--ttl %v is too short; use at least 1s, or 0 for no expiry", life)
+			"--ttl %v is too short; use at least 1s, or 0 for no expiry", ttl)
 	}
 	if uses < 0 {
 		return state.NewToken{}, "", overlay.Errorf(overlay.Invalid,
@@ -121,8 +121,8 @@ func (ts *tokens) newToken(
 		ID: hex.EncodeToString(id[:]), Hash: tok.Hash(), Role: r.Role, Created: now.Unix(),
 		Uses: uses,
 	}
-	if life > 0 {
-		t.Expires = now.Add(life).Unix()
+	if ttl > 0 {
+		t.Expires = now.Add(ttl).Unix()
 	}
 	return t, tok.Text(), nil
 }

@@ -9,7 +9,7 @@ import (
 
 // A retried token request returns the same, working token.
 func TestCreateTokenIsIdempotent(t *testing.T) {
-	a, _ := found(t)
+	a, _ := newCluster(t)
 	first, err := a.manager.CreateToken(rpc.WithRequest(ctx(t), "one"),
 		overlay.TokenRequest{Role: overlay.Worker})
 	if err != nil {

@@ -7,9 +7,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// mayChangeTransit returns an error while any node, workers included, runs a version that would
-// ignore a new transit subnet.
-func (ns *networks) mayChangeTransit() error {
+// checkTransitSupported returns an error while any node, workers included, runs a version that
+// would ignore a new transit subnet.
+func (ns *networks) checkTransitSupported() error {
 	nodes := slices.Collect(maps.Values(ns.state.View().Nodes))
 	behind := overlay.Behind(overlay.CoexistenceLevel, nodes, ns.Observer.Record)
 	if len(behind) == 0 {
@@ -19,8 +19,8 @@ func (ns *networks) mayChangeTransit() error {
 	return overlay.Waits(overlay.ChangingTransit, overlay.CoexistenceLevel, behind)
 }
 
-// avoidsTransit returns an error if a subnet overlaps the configured transit subnet.
-func (ns *networks) avoidsTransit(subnets []overlay.Subnet) error {
+// checkTransitOverlap returns an error if a subnet overlaps the configured transit subnet.
+func (ns *networks) checkTransitOverlap(subnets []overlay.Subnet) error {
 	transit := ns.state.View().Params.TransitSubnet
 	for _, s := range subnets {
 		if s.Prefix.Overlaps(transit) {

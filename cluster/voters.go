@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	announceEvery       = 100 * time.Millisecond
+	announceInterval    = 100 * time.Millisecond
 	leaderCheckInterval = time.Second // how often a voter checks that it has a leader
 	maxVoterLag         = 64          // log entries that a manager may lack when it becomes a voter
 )
@@ -68,7 +68,7 @@ func (vs *voters) Admit(ctx context.Context) error {
 			vs.Log.Warn("this manager has no Raft log and is waiting for the leader; retrying", "err", err)
 		}
 		select {
-		case <-time.After(announceEvery):
+		case <-time.After(announceInterval):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -104,19 +104,19 @@ func (vs *voters) ManagerForgot(ctx context.Context) (rpc.Learner, error) {
 func (vs *voters) announce(ctx context.Context) error {
 	warned := false
 	for {
-		votes := vs.raft.Votes()
+		isVoter := vs.raft.Votes()
 		_, err := vs.raft.Servers()
-		if err == nil && (!votes || vs.raft.Leader() == "") {
+		if err == nil && (!isVoter || vs.raft.Leader() == "") {
 			if err = failpoint.At("promote/ready"); err == nil {
 				err = vs.Client.ManagerReady(ctx, rpc.Ready{Last: vs.raft.Stats().Last})
 			}
-			if err != nil && ctx.Err() == nil && !votes && !warned {
+			if err != nil && ctx.Err() == nil && !isVoter && !warned {
 				warned = true
 				vs.Log.Warn("the leader has not accepted this manager yet; retrying", "err", err)
 			}
 		}
-		pause := announceEvery
-		if votes {
+		pause := announceInterval
+		if isVoter {
 			pause = leaderCheckInterval
 		}
 		select {
@@ -193,8 +193,8 @@ func (vs *voters) demote(ctx context.Context, row overlay.Node, verb string) err
 	if err != nil {
 		return err
 	}
-	votes := slices.ContainsFunc(servers, func(s raftnode.Server) bool { return s.ID == row.ID })
-	if votes && row.ID == vs.Self {
+	isVoter := slices.ContainsFunc(servers, func(s raftnode.Server) bool { return s.ID == row.ID })
+	if isVoter && row.ID == vs.Self {
 		if err := vs.raft.Transfer(ctx); err != nil {
 			return err
 		}
@@ -208,14 +208,14 @@ func (vs *voters) demote(ctx context.Context, row overlay.Node, verb string) err
 			return err
 		}
 	}
-	if votes {
+	if isVoter {
 		return vs.raft.Remove(ctx, row.ID)
 	}
 	return nil
 }
 
-// votes returns the servers in the Raft configuration and whether each is a voter.
-func (vs *voters) votes() map[overlay.NodeID]bool {
+// voterStatus returns the servers in the Raft configuration and whether each is a voter.
+func (vs *voters) voterStatus() map[overlay.NodeID]bool {
 	out := map[overlay.NodeID]bool{}
 	servers, _ := vs.raft.Servers()
 	for _, s := range servers {

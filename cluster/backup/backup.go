@@ -68,15 +68,15 @@ func Write(
 	if _, err := w.Write(line); err != nil {
 		return h, err
 	}
-	sealed := io.WriteCloser(nopCloser{w})
+	encrypted := io.WriteCloser(nopCloser{w})
 	if len(to) > 0 {
-		if sealed, err = age.Encrypt(w, to...); err != nil {
+		if encrypted, err = age.Encrypt(w, to...); err != nil {
 			return h, fmt.Errorf("failed to encrypt backup: %w", err)
 		}
 	}
-	packed := gzip.NewWriter(sealed)
-	_, err = packed.Write(append(line, snapshot...))
-	return h, errors.Join(err, packed.Close(), sealed.Close())
+	compressed := gzip.NewWriter(encrypted)
+	_, err = compressed.Write(append(line, snapshot...))
+	return h, errors.Join(err, compressed.Close(), encrypted.Close())
 }
 
 type nopCloser struct{ io.Writer }
@@ -87,7 +87,7 @@ func lock(to []age.Recipient) Lock {
 	if len(to) == 0 {
 		return Open
 	}
-	if _, is := to[0].(*age.ScryptRecipient); is {
+	if _, ok := to[0].(*age.ScryptRecipient); ok {
 		return Passphrase
 	}
 	return Keys
@@ -158,7 +158,7 @@ func (f *File) Snapshot(keys ...age.Identity) ([]byte, *state.View, error) {
 	if f.Lock != Open {
 		var err error
 		r, err = age.Decrypt(r, keys...)
-		if _, no := errors.AsType[*age.NoIdentityMatchError](err); no {
+		if _, mismatch := errors.AsType[*age.NoIdentityMatchError](err); mismatch {
 			if f.Lock == Passphrase {
 				return nil, nil, overlay.Errorf(overlay.Denied, "incorrect passphrase")
 			}
@@ -168,16 +168,16 @@ func (f *File) Snapshot(keys ...age.Identity) ([]byte, *state.View, error) {
 			return nil, nil, errCorrupt(err)
 		}
 	}
-	packed, err := gzip.NewReader(r)
+	compressed, err := gzip.NewReader(r)
 	if err != nil {
 		return nil, nil, errCorrupt(err)
 	}
-	all, err := io.ReadAll(packed)
+	all, err := io.ReadAll(compressed)
 	if err != nil {
 		return nil, nil, errCorrupt(err)
 	}
-	snapshot, whole := bytes.CutPrefix(all, f.line)
-	if !whole {
+	snapshot, intact := bytes.CutPrefix(all, f.line)
+	if !intact {
 		return nil, nil, errCorrupt(errors.New("header was modified"))
 	}
 	v, err := read(snapshot)

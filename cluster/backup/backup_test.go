@@ -55,11 +55,11 @@ func passphrase(t *testing.T, s string) (age.Recipient, age.Identity) {
 		t.Fatal(err)
 	}
 	to.SetWorkFactor(4)
-	by, err := age.NewScryptIdentity(s)
+	identities, err := age.NewScryptIdentity(s)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return to, by
+	return to, identities
 }
 
 func keyPair(t *testing.T) *age.X25519Identity {
@@ -77,12 +77,12 @@ func TestGolden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	to, by := passphrase(t, "correct horse battery staple")
+	to, identities := passphrase(t, "correct horse battery staple")
 	for lock, c := range map[Lock]struct {
-		to []age.Recipient
-		by []age.Identity
+		to         []age.Recipient
+		identities []age.Identity
 	}{
-		Open: {}, Keys: {[]age.Recipient{key.Recipient()}, []age.Identity{key}}, Passphrase: {[]age.Recipient{to}, []age.Identity{by}},
+		Open: {}, Keys: {[]age.Recipient{key.Recipient()}, []age.Identity{key}}, Passphrase: {[]age.Recipient{to}, []age.Identity{identities}},
 	} {
 		path := filepath.Join("testdata", "backup-v1-"+string(lock))
 		if *update {
@@ -94,7 +94,7 @@ func TestGolden(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		h, s, err := open(b, c.by...)
+		h, s, err := open(b, c.identities...)
 		if err != nil || !bytes.Equal(s, snapshot(t)) {
 			t.Errorf("%s: %d bytes, %v", path, len(s), err)
 		}
@@ -112,7 +112,7 @@ func TestBadFiles(t *testing.T) {
 	key := keyPair(t)
 	to, _ := passphrase(t, "right")
 	_, wrong := passphrase(t, "wrong")
-	plain, locked, phrased := write(t), write(t, key.Recipient()), write(t, to)
+	plain, withKey, withPassphrase := write(t), write(t, key.Recipient()), write(t, to)
 	changed := func(old, new string) []byte { return bytes.Replace(plain, []byte(old), []byte(new), 1) }
 	var foreign bytes.Buffer
 	w, err := age.Encrypt(&foreign, key.Recipient())
@@ -123,28 +123,28 @@ func TestBadFiles(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
-		name string
-		file []byte
-		by   age.Identity
-		says string
+		name       string
+		file       []byte
+		identities age.Identity
+		wantErr    string
 	}{
-		{"wrong passphrase", phrased, wrong, "incorrect passphrase"},
-		{"other key", locked, keyPair(t), "other keys"},
+		{"wrong passphrase", withPassphrase, wrong, "incorrect passphrase"},
+		{"other key", withKey, keyPair(t), "other keys"},
 		{"empty", nil, key, "not a heddle backup"},
-		{"a text", []byte("hello\nworld\n"), key, "not a heddle backup"},
+		{"text file", []byte("hello\nworld\n"), key, "not a heddle backup"},
 		{"long binary", bytes.Repeat([]byte{7}, 10000), key, "not a heddle backup"},
-		{"another file of age", foreign.Bytes(), key, "encrypted with age but is not a heddle backup"},
-		{"its form behind our first line", append(bytes.SplitAfter(locked, []byte("\n"))[0], foreign.Bytes()...), key, "corrupt"},
+		{"another age file", foreign.Bytes(), key, "encrypted with age but is not a heddle backup"},
+		{"another age file after a valid header", append(bytes.SplitAfter(withKey, []byte("\n"))[0], foreign.Bytes()...), key, "corrupt"},
 		{"later format", changed(`"v":1`, `"v":2`), key, "format backup version 2 is unknown here"},
 		{"later level", changed(`"level":5`, `"level":99`), key, "feature level 99, but this build supports 1 to"},
-		{"changed first line", changed(`"epoch":1`, `"epoch":7`), key, "header was modified"},
-		{"cut in the first line", plain[:40], key, "truncated"},
-		{"cut behind it", plain[:bytes.IndexByte(plain, '\n')+1], key, "truncated"},
-		{"more than all", append(bytes.Clone(plain), "more"...), key, "corrupt"},
+		{"modified header", changed(`"epoch":1`, `"epoch":7`), key, "header was modified"},
+		{"truncated in the header", plain[:40], key, "truncated"},
+		{"truncated after the header", plain[:bytes.IndexByte(plain, '\n')+1], key, "truncated"},
+		{"trailing data", append(bytes.Clone(plain), "more"...), key, "corrupt"},
 	} {
-		_, s, err := open(c.file, c.by)
-		if s != nil || err == nil || !strings.Contains(err.Error(), c.says) || overlay.KindOf(err) == overlay.Internal {
-			t.Errorf("%s: %d bytes, %v; want an error containing %q", c.name, len(s), err, c.says)
+		_, s, err := open(c.file, c.identities)
+		if s != nil || err == nil || !strings.Contains(err.Error(), c.wantErr) || overlay.KindOf(err) == overlay.Internal {
+			t.Errorf("%s: %d bytes, %v; want an error containing %q", c.name, len(s), err, c.wantErr)
 		}
 	}
 	if _, err := Write(io.Discard, []byte(`{"v":1,"level":1}`), "", time.Now()); err == nil {

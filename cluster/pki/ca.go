@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	caLife   = 20 * 365 * 24 * time.Hour
-	certLife = 90 * 24 * time.Hour
+	caLifetime   = 20 * 365 * 24 * time.Hour
+	certLifetime = 90 * 24 * time.Hour
 
 	// Skew is the clock difference that is tolerated when certificate dates are checked.
 	Skew = time.Hour
@@ -98,7 +98,7 @@ func template(cluster string, now time.Time) *x509.Certificate {
 		SerialNumber:          serial(),
 		Subject:               pkix.Name{CommonName: "heddle " + cluster},
 		NotBefore:             now.Add(-Skew),
-		NotAfter:              now.Add(caLife),
+		NotAfter:              now.Add(caLifetime),
 		IsCA:                  true,
 		BasicConstraintsValid: true,
 		MaxPathLenZero:        true,
@@ -141,7 +141,7 @@ func (c CA) Sign(s Subject, pub ed25519.PublicKey, now time.Time) ([]byte, error
 	t := &x509.Certificate{
 		SerialNumber: serial(),
 		NotBefore:    now.Add(-Skew),
-		NotAfter:     now.Add(certLife),
+		NotAfter:     now.Add(certLifetime),
 		URIs:         []*url.URL{s.uri()},
 		KeyUsage:     x509.KeyUsageDigitalSignature,
 		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},

@@ -13,7 +13,7 @@ func TestOffClock(t *testing.T) {
 		all   int
 		by    time.Duration
 	}{
-		{"alone", nil, 1, 0},
+		{"single host", nil, 1, 0},
 		{"two hosts are inconclusive", []time.Duration{5 * h}, 2, 0},
 		{"all agree", []time.Duration{0, time.Second}, 3, 0},
 		{"another one is off", []time.Duration{0, 5 * h}, 3, 0},
@@ -24,7 +24,7 @@ func TestOffClock(t *testing.T) {
 		{"all disagree", []time.Duration{5 * h, 10 * h, 15 * h}, 4, 0},
 	} {
 		if by, off := OffClock(tc.ahead, tc.all, h); by != tc.by || off != (tc.by != 0) {
-			t.Errorf("%s: %v, %v", tc.name, by, off)
+			t.Errorf("%s: offset %v, skewed %v; want offset %v", tc.name, by, off, tc.by)
 		}
 	}
 }

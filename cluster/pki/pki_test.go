@@ -91,13 +91,13 @@ func TestTLSAuthorization(t *testing.T) {
 	c, other := newCluster(t, "c1"), newCluster(t, "c2")
 	impostor := newCluster(t, "c1") // same name, different CA
 	m, m2 := c.node(overlay.Manager, 1, now), c.node(overlay.Manager, 1, now)
-	w, gone := c.node(overlay.Worker, 1, now), c.node(overlay.Manager, 1, now)
-	c.revoked[gone.Identity().Node] = true
-	past := c.node(overlay.Manager, 1, now.Add(-certLife-2*time.Hour))
-	barely := c.node(overlay.Manager, 1, now.Add(-certLife-30*time.Minute))
+	w, removedManager := c.node(overlay.Worker, 1, now), c.node(overlay.Manager, 1, now)
+	c.revoked[removedManager.Identity().Node] = true
+	expired := c.node(overlay.Manager, 1, now.Add(-certLifetime-2*time.Hour))
+	justExpired := c.node(overlay.Manager, 1, now.Add(-certLifetime-30*time.Minute))
 	future := c.node(overlay.Manager, 1, now.Add(3*time.Hour))
-	knowing := c.node(overlay.Worker, 1, now) // its cluster state lists all of them
-	knowing.revoked = func(Subject) bool { return false }
+	informed := c.node(overlay.Worker, 1, now) // its cluster state lists all of them
+	informed.revoked = func(Subject) bool { return false }
 	oldEpoch := c.node(overlay.Manager, 0, now)
 	foreign, forged := other.node(overlay.Manager, 1, now), impostor.node(overlay.Manager, 1, now)
 	all := func(string) bool { return true }
@@ -110,28 +110,28 @@ func TestTLSAuthorization(t *testing.T) {
 		wantServer     string // part of the error; "" is success
 		wantClient     string
 	}{
-		{"worker asks a manager", m.Control(all), w.ForManager(""), "", ""},
-		{"manager asks a manager by ID", m.Control(all), m2.ForManager(id(m)), "", ""},
-		{"another manager answers", m.Control(all), w.ForManager(id(m2)), "bad certificate", "but expected"},
-		{"a worker answers as manager", w.Control(all), m.ForManager(""), "bad certificate", "not a manager"},
-		{"a worker answers its hello", w.Control(all), m.ForNode(id(w)), "", ""},
-		{"manager of another cluster answers", foreign.Control(all), w.ForManager(""), "bad certificate", "another cluster"},
-		{"node of another cluster asks", m.Control(all), foreign.ForManager(""), "bad certificate", "another cluster"},
+		{"worker connects to a manager", m.Control(all), w.ForManager(""), "", ""},
+		{"manager connects to a manager by ID", m.Control(all), m2.ForManager(id(m)), "", ""},
+		{"wrong manager responds", m.Control(all), w.ForManager(id(m2)), "bad certificate", "but expected"},
+		{"worker responds as a manager", w.Control(all), m.ForManager(""), "bad certificate", "not a manager"},
+		{"manager connects to a worker", w.Control(all), m.ForNode(id(w)), "", ""},
+		{"manager of another cluster responds", foreign.Control(all), w.ForManager(""), "bad certificate", "another cluster"},
+		{"node of another cluster connects", m.Control(all), foreign.ForManager(""), "bad certificate", "another cluster"},
 		{"same name, other CA", forged.PeerServer("x/1"), w.PeerClient("", "x/1"), "bad certificate", "another cluster"},
-		{"expired manager", past.Control(all), w.ForManager(""), "bad certificate", "expired"},
-		{"expired within the skew", barely.Control(all), w.ForManager(""), "", ""},
+		{"expired manager", expired.Control(all), w.ForManager(""), "bad certificate", "expired"},
+		{"expired within the skew", justExpired.Control(all), w.ForManager(""), "", ""},
 		{"manager from the future", future.Control(all), w.ForManager(""), "bad certificate", "not valid before"},
-		{"expired manager in the cluster state", past.Control(all), knowing.ForManager(""), "", ""},
-		{"not yet valid manager in the cluster state", future.Control(all), knowing.ForManager(""), "", ""},
-		{"expired node asks a manager", m.Control(all), past.ForManager(""), "", ""},
-		{"removed node reaches the API", m.Control(all), gone.ForManager(""), "", ""},
+		{"expired manager in the cluster state", expired.Control(all), informed.ForManager(""), "", ""},
+		{"not yet valid manager in the cluster state", future.Control(all), informed.ForManager(""), "", ""},
+		{"expired node connects to a manager", m.Control(all), expired.ForManager(""), "", ""},
+		{"removed node reaches the API", m.Control(all), removedManager.ForManager(""), "", ""},
 		{"raft between managers", m.Control(all), m2.ForRaft(id(m)), "", ""},
-		{"raft with expired managers", past.Control(all), past.ForRaft(""), "", ""},
+		{"raft with expired managers", expired.Control(all), expired.ForRaft(""), "", ""},
 		{"a worker opens raft", m.Control(all), w.ForRaft(id(m)), "not a manager", ""},
-		{"a removed manager opens raft", m.Control(all), gone.ForRaft(id(m)), "revoked", ""},
+		{"a removed manager opens raft", m.Control(all), removedManager.ForRaft(id(m)), "revoked", ""},
 		{"raft of an old epoch", m.Control(all), oldEpoch.ForRaft(id(m)), "epoch", "epoch"},
 		{"raft to a worker", w.Control(all), m.ForRaft(id(w)), "", "not a manager"},
-		{"nobody serves raft here", m.Control(func(p string) bool { return p != ALPNRaft }), m2.ForRaft(""), "protocol", "protocol"},
+		{"raft is not served", m.Control(func(p string) bool { return p != ALPNRaft }), m2.ForRaft(""), "protocol", "protocol"},
 		{"join", m.Control(all), ForJoin(digest, clock), "", ""},
 		{"join with a token of another cluster", foreign.Control(all), ForJoin(digest, clock), "bad certificate", "token is for another cluster"},
 		{"join at a worker", w.Control(all), ForJoin(digest, clock), "bad certificate", "not a manager"},
@@ -139,9 +139,9 @@ func TestTLSAuthorization(t *testing.T) {
 		{"no protocol named", m.Control(all), &tls.Config{InsecureSkipVerify: true}, "certificate", ""},
 		{"TLS 1.2", m.Control(all), &tls.Config{InsecureSkipVerify: true, NextProtos: []string{ALPNJoin}, MaxVersion: tls.VersionTLS12}, "version", "version"},
 		{"peers", w.PeerServer("g/1"), m.PeerClient(id(w), "g/1"), "", ""},
-		{"peers with expired certificates", past.PeerServer("g/1"), past.PeerClient(id(past), "g/1"), "", ""},
-		{"a removed peer", w.PeerServer("g/1"), gone.PeerClient(id(w), "g/1"), "revoked", ""},
-		{"to a removed peer", gone.PeerServer("g/1"), w.PeerClient(id(gone), "g/1"), "", "revoked"},
+		{"peers with expired certificates", expired.PeerServer("g/1"), expired.PeerClient(id(expired), "g/1"), "", ""},
+		{"a removed peer", w.PeerServer("g/1"), removedManager.PeerClient(id(w), "g/1"), "revoked", ""},
+		{"to a removed peer", removedManager.PeerServer("g/1"), w.PeerClient(id(removedManager), "g/1"), "", "revoked"},
 		{"a peer with another's address", w.PeerServer("g/1"), w.PeerClient(id(m), "g/1"), "", "but expected"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -153,7 +153,7 @@ func TestTLSAuthorization(t *testing.T) {
 				t.Errorf("server: %v, want %q", s, tc.wantServer)
 			}
 			if (tc.wantClient != "" || tc.wantServer != "") && s == nil && c == nil {
-				t.Error("connected")
+				t.Error("the handshake succeeded, want an error")
 			}
 			if s == nil && c == nil && tc.client.GetClientCertificate != nil && seen.Node == "" {
 				t.Error("the server saw no client subject")
@@ -181,9 +181,9 @@ func TestRevokedBy(t *testing.T) {
 	next.Nodes[late] = overlay.Node{Key: key("d"), Role: overlay.Manager}
 	next.Nodes[worker] = overlay.Node{Key: key("a"), Role: overlay.Manager}
 	const (
-		inTime  = "the new state arrives"
-		behind  = "the new state does not arrive"
-		noReach = "no manager is reachable"
+		inTime      = "the new state arrives"
+		behind      = "the new state does not arrive"
+		unreachable = "no manager is reachable"
 	)
 	for _, tc := range []struct {
 		name     string
@@ -191,39 +191,39 @@ func TestRevokedBy(t *testing.T) {
 		key      string
 		role     overlay.Role
 		revision uint64
-		news     string
+		update   string
 		want     bool
 	}{
 		{"a worker", worker, "a", overlay.Worker, 9, behind, false},
-		{"a worker with another key", worker, "x", overlay.Worker, 1 << 60, noReach, true},
-		{"a worker that claims to be a manager", worker, "a", overlay.Manager, 9, noReach, true},
+		{"a worker with another key", worker, "x", overlay.Worker, 1 << 60, unreachable, true},
+		{"a worker that claims to be a manager", worker, "a", overlay.Manager, 9, unreachable, true},
 		{"a worker that was promoted", worker, "a", overlay.Manager, 11, inTime, false},
 		{"a worker that claims a promotion", worker, "a", overlay.Manager, 1 << 60, behind, true},
 		{"a manager", manager, "b", overlay.Manager, 0, behind, false},
 		{"a manager as a member", manager, "b", overlay.Worker, 0, behind, false},
-		{"a removed node", removed, "c", overlay.Worker, 1 << 60, noReach, true},
-		{"a node that never joined", late, "d", overlay.Manager, 10, noReach, true},
+		{"a removed node", removed, "c", overlay.Worker, 1 << 60, unreachable, true},
+		{"a node that never joined", late, "d", overlay.Manager, 10, unreachable, true},
 		{"a node that has just joined", late, "d", overlay.Manager, 11, inTime, false},
 		{"a node that claims to have just joined", named("e"), "e", overlay.Manager, 11, inTime, true},
 		{"a node that claims a future revision", late, "d", overlay.Manager, 1 << 60, behind, true},
-		{"a manager that joined while this node was offline", late, "d", overlay.Manager, 11, noReach, false},
+		{"a manager that joined while this node was offline", late, "d", overlay.Manager, 11, unreachable, false},
 	} {
 		f := old
 		revoked := RevokedBy(func() *overlay.ClusterState { return f }, func(uint64) bool {
-			if tc.news == inTime {
+			if tc.update == inTime {
 				f = next
 			}
-			return tc.news == noReach
+			return tc.update == unreachable
 		})
 		if got := revoked(Subject{Node: tc.node, Key: overlay.KeyIDOf(key(tc.key)), Role: tc.role, Revision: tc.revision}); got != tc.want {
-			t.Errorf("%s, %s: revoked is %v", tc.name, tc.news, got)
+			t.Errorf("%s, %s: revoked = %v, want %v", tc.name, tc.update, got, tc.want)
 		}
 	}
-	alone := RevokedBy(func() *overlay.ClusterState { return old }, func(uint64) bool { return true })
-	if alone(Subject{Node: manager, Key: overlay.KeyIDOf(key("b")), Role: overlay.Manager, Outdated: true}) {
+	isolated := RevokedBy(func() *overlay.ClusterState { return old }, func(uint64) bool { return true })
+	if isolated(Subject{Node: manager, Key: overlay.KeyIDOf(key("b")), Role: overlay.Manager, Outdated: true}) {
 		t.Error("a manager in the cluster state was rejected for its dates")
 	}
-	if !alone(Subject{Node: late, Key: overlay.KeyIDOf(key("d")), Role: overlay.Manager, Revision: 11, Outdated: true}) {
+	if !isolated(Subject{Node: late, Key: overlay.KeyIDOf(key("d")), Role: overlay.Manager, Revision: 11, Outdated: true}) {
 		t.Error("an unknown manager with an expired certificate was trusted")
 	}
 	if RevokedBy(func() *overlay.ClusterState { return nil }, nil)(Subject{}) {
@@ -236,7 +236,7 @@ func TestRenewal(t *testing.T) {
 	cert, _ := x509.ParseCertificate(c.node(overlay.Worker, 1, now).Identity().Cert)
 	for after, want := range map[time.Duration]bool{-200 * 24 * time.Hour: true, 0: false, 44 * 24 * time.Hour: false, 46 * 24 * time.Hour: true, 100 * 24 * time.Hour: true} {
 		if got := NeedsRenewal(cert, now.Add(after)); got != want {
-			t.Errorf("after %v: %v", after, got)
+			t.Errorf("NeedsRenewal after %v = %v, want %v", after, got, want)
 		}
 	}
 	if d := now.Sub(cert.NotBefore); d != time.Hour {
@@ -244,7 +244,7 @@ func TestRenewal(t *testing.T) {
 	}
 }
 
-func TestReload(t *testing.T) {
+func TestSetReplacesCertificate(t *testing.T) {
 	c := newCluster(t, "c1")
 	m, w := c.node(overlay.Manager, 1, now), c.node(overlay.Worker, 1, now)
 	serve := w.Control(func(string) bool { return true })
@@ -281,24 +281,24 @@ func TestIdentityFile(t *testing.T) {
 	}
 	got, err := LoadIdentity(path)
 	if err != nil || got.Node != id.Node || got.Place != id.Place || !got.Key.Equal(id.Key) || got.Subject().Role != overlay.Worker {
-		t.Fatalf("%v %v", got.Node, err)
+		t.Fatalf("LoadIdentity = node %v, %v; want the saved identity", got.Node, err)
 	}
 	if st, _ := os.Stat(path); st.Mode().Perm() != 0o600 {
-		t.Errorf("mode %v", st.Mode())
+		t.Errorf("identity file has mode %v, want 0600", st.Mode())
 	}
 	swapped := id
 	swapped.Cert = c.node(overlay.Worker, 1, now).Identity().Cert
 	for _, tc := range []struct {
 		name, want string
-		spoil      func() error
+		corrupt    func() error
 	}{
-		{"wide mode", "chmod 600", func() error { return os.Chmod(path, 0o640) }},
+		{"readable by the group", "chmod 600", func() error { return os.Chmod(path, 0o640) }},
 		{"another's certificate", "another node", func() error { return swapped.Save(path) }},
-		{"cut short", "cannot be parsed", func() error { return os.WriteFile(path, []byte(`{"v":1,"no`), 0o600) }},
+		{"truncated", "cannot be parsed", func() error { return os.WriteFile(path, []byte(`{"v":1,"no`), 0o600) }},
 		{"later version", "unknown here", func() error { return os.WriteFile(path, []byte(`{"v":9}`), 0o600) }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			if err := tc.spoil(); err != nil {
+			if err := tc.corrupt(); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := LoadIdentity(path); !matches(err, tc.want) {
@@ -317,7 +317,7 @@ func TestParseToken(t *testing.T) {
 		{"upper case and space", " " + strings.ToUpper(text) + "\n", ""},
 		{"empty", "", "must start with"},
 		{"Swarm's", "SWMTKN-1-abc-def", "must start with"},
-		{"cut short", text[:len(text)-1], "characters, expected"},
+		{"truncated", text[:len(text)-1], "characters, expected"},
 		{"too long", text + "a", "characters, expected"},
 		{"without the secret", text[:len("HDL1-")+caLen], "characters, expected"},
 		{"not in base 32", text[:len(text)-2] + "1a", "invalid character"},

@@ -9,7 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-func TestOnlyVotersConfirmARead(t *testing.T) {
+func TestOnlyVotersConfirmReads(t *testing.T) {
 	servers := []raft.Server{{ID: "leader"}, {ID: "a"}, {ID: "b"}, {ID: "learner", Suffrage: raft.Nonvoter}}
 	var a acks
 	earlier, read := a.beginRead(), a.beginRead()
@@ -28,9 +28,9 @@ func TestOnlyVotersConfirmARead(t *testing.T) {
 // A reply that was already in flight when a read began says nothing about who leads now.
 func TestDelayedRepliesDoNotConfirmLeadership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		w := newWorld(t, 1)
+		w := newSim(t, 1)
 		defer w.stop()
-		w.found()
+		w.bootstrap()
 		leader := w.managers[0].leader()
 		if err := leader.VerifyLeader(t.Context()); err != nil {
 			t.Fatal(err)

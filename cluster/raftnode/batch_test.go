@@ -8,7 +8,7 @@ import (
 func TestProposalsShareWrites(t *testing.T) {
 	const clients, each = 64, 10
 	g := newGroup(t, 1)
-	g.up()
+	g.startAll()
 	m, ctx := g.leader(), g.ctx()
 	var all sync.WaitGroup
 	for range clients {

@@ -24,23 +24,23 @@ var faults = []fault{
 		time.Sleep(d / 2)
 		m.start(false)
 	}},
-	{"forgets", (*manager).forget},
-	{"cut off", func(m *manager, d time.Duration) { m.cutOff(d, true, true) }},
-	{"mute", func(m *manager, d time.Duration) { m.cutOff(d, true, false) }},
-	{"deaf", func(m *manager, d time.Duration) { m.cutOff(d, false, true) }},
+	{"loses its log", (*manager).loseLog},
+	{"partitioned", func(m *manager, d time.Duration) { m.partition(d, true, true) }},
+	{"cannot send", func(m *manager, d time.Duration) { m.partition(d, true, false) }},
+	{"cannot receive", func(m *manager, d time.Duration) { m.partition(d, false, true) }},
 	{"disk full", func(m *manager, d time.Duration) { m.disk.fail(d, func(k *memoryDisk, on bool) { k.full = on }) }},
 	{"disk hangs", func(m *manager, d time.Duration) { m.disk.fail(2*d, func(k *memoryDisk, on bool) { k.hangs = on }) }},
 	// A leader in this state does not notice that it has lost its followers.
-	{"disk hangs and cut off", func(m *manager, d time.Duration) {
+	{"disk hangs while partitioned", func(m *manager, d time.Duration) {
 		var both sync.WaitGroup
-		both.Go(func() { m.cutOff(d, true, true) })
+		both.Go(func() { m.partition(d, true, true) })
 		m.disk.fail(d, func(k *memoryDisk, on bool) { k.hangs = on })
 		both.Wait()
 	}},
 	{"disk slow", func(m *manager, d time.Duration) { m.disk.fail(d, func(k *memoryDisk, on bool) { k.slow = on }) }},
-	{"hands over", func(m *manager, _ time.Duration) {
+	{"transfers leadership", func(m *manager, _ time.Duration) {
 		if n, _ := m.running(); n != nil && n.Leads() {
-			ctx, cancel := context.WithTimeout(context.Background(), callTime)
+			ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 			defer cancel()
 			_ = n.Transfer(ctx)
 		}
@@ -59,12 +59,12 @@ var faults = []fault{
 	}},
 }
 
-// disturb injects faults one after another until the clients are done.
-func (w *world) disturb(r *rand.Rand, over <-chan struct{}) {
+// injectFaults injects faults one after another until the clients are done.
+func (w *sim) injectFaults(r *rand.Rand, done <-chan struct{}) {
 	for {
 		select {
 		case <-time.After(time.Duration(r.IntN(2000)) * time.Millisecond):
-		case <-over:
+		case <-done:
 			return
 		}
 		m, f := w.managers[r.IntN(len(w.managers))], faults[r.IntN(len(faults))]
@@ -80,25 +80,25 @@ func (w *world) disturb(r *rand.Rand, over <-chan struct{}) {
 	}
 }
 
-// forget deletes the manager's log. Only one manager does so at a time, because an entry may exist
+// loseLog deletes the manager's log. Only one manager does so at a time, because an entry may exist
 // on only two.
-func (m *manager) forget(time.Duration) {
-	if !m.forgetting.TryLock() {
+func (m *manager) loseLog(time.Duration) {
+	if !m.losingLog.TryLock() {
 		return
 	}
-	defer m.forgetting.Unlock()
+	defer m.losingLog.Unlock()
 	m.kill()
 	m.disk, m.dir, m.lost = newMemoryDisk(), m.t.TempDir(), true
 	m.start(false)
 	m.eventually("vote for the manager that lost its log", func() bool { n, _ := m.running(); return n != nil && n.Votes() })
 }
 
-func (m *manager) cutOff(d time.Duration, mute, deaf bool) {
+func (m *manager) partition(d time.Duration, outbound, inbound bool) {
 	set := func(cut bool) {
 		for _, o := range m.managers {
 			if o != m {
-				m.lan.set(raft.ServerID(m.id), raft.ServerID(o.id), cut && mute)
-				m.lan.set(raft.ServerID(o.id), raft.ServerID(m.id), cut && deaf)
+				m.lan.set(raft.ServerID(m.id), raft.ServerID(o.id), cut && outbound)
+				m.lan.set(raft.ServerID(o.id), raft.ServerID(m.id), cut && inbound)
 			}
 		}
 	}
@@ -128,8 +128,8 @@ func (d *memoryDisk) fail(long time.Duration, set func(d *memoryDisk, on bool)) 
 	}
 }
 
-// works reports whether the disk accepts writes.
-func (d *memoryDisk) works() bool {
+// writable reports whether the disk accepts writes.
+func (d *memoryDisk) writable() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return !d.full && !d.hangs
@@ -140,22 +140,22 @@ func (d *memoryDisk) open() *openLog { return &openLog{InmemStore: d.log, disk: 
 // openLog is one process's handle on the log.
 type openLog struct {
 	*raft.InmemStore
-	disk *memoryDisk
-	shut atomic.Bool
-	bad  atomic.Bool // a write has failed, or hung
+	disk   *memoryDisk
+	closed atomic.Bool
+	failed atomic.Bool // a write has failed, or hung
 }
 
-func (l *openLog) close()       { l.shut.Store(true) }
+func (l *openLog) close()       { l.closed.Store(true) }
 func (l *openLog) Close() error { l.close(); return nil }
 
 // write blocks or fails as the disk's current fault dictates.
 func (l *openLog) write() error {
-	for slept := false; !l.shut.Load(); time.Sleep(50 * time.Millisecond) {
+	for slept := false; !l.closed.Load(); time.Sleep(50 * time.Millisecond) {
 		l.disk.mu.Lock()
 		full, hangs, slow := l.disk.full, l.disk.hangs, l.disk.slow && !slept
 		l.disk.mu.Unlock()
 		if full {
-			l.bad.Store(true)
+			l.failed.Store(true)
 			return errors.New("no space left on device")
 		}
 		if !hangs && !slow {
@@ -165,7 +165,7 @@ func (l *openLog) write() error {
 			time.Sleep(time.Duration(rand.IntN(300)) * time.Millisecond)
 			slept = true
 		}
-		l.bad.Store(l.bad.Load() || hangs)
+		l.failed.Store(l.failed.Load() || hangs)
 	}
 	return errors.New("the process has ended")
 }

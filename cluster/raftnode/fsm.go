@@ -26,49 +26,49 @@ type State interface {
 
 // fsm adapts a State to raft.FSM.
 type fsm struct {
-	state   State
-	applied atomic.Uint64
-	moved   *signal // after each Apply and Restore
+	state         State
+	applied       atomic.Uint64
+	appliedSignal *signal // after each Apply and Restore
 
-	once sync.Once
-	bad  chan struct{} // closed on a fatal error
-	err  error         // valid once bad is closed
+	once   sync.Once
+	failed chan struct{} // closed on a fatal error
+	err    error         // valid once bad is closed
 }
 
-func newFSM(s State, moved *signal) *fsm {
-	return &fsm{state: s, moved: moved, bad: make(chan struct{})}
+func newFSM(s State, appliedSignal *signal) *fsm {
+	return &fsm{state: s, appliedSignal: appliedSignal, failed: make(chan struct{})}
 }
 
 func (f *fsm) fail(err error) {
 	f.once.Do(func() {
 		f.err = err
-		close(f.bad)
+		close(f.failed)
 	})
 }
 
-func (f *fsm) broken() bool {
+func (f *fsm) hasFailed() bool {
 	select {
-	case <-f.bad:
+	case <-f.failed:
 		return true
 	default:
 		return false
 	}
 }
 
-// failed is the result of Apply after a fatal error.
-type failed struct{ err error }
+// applyFailure is the result of Apply after a fatal error.
+type applyFailure struct{ err error }
 
 func (f *fsm) Apply(l *raft.Log) any {
-	if f.broken() {
-		return failed{f.err}
+	if f.hasFailed() {
+		return applyFailure{f.err}
 	}
 	result, err := f.apply(l)
 	if err != nil {
 		f.fail(err)
-		return failed{err}
+		return applyFailure{err}
 	}
 	f.applied.Store(l.Index)
-	f.moved.broadcast()
+	f.appliedSignal.broadcast()
 	return result
 }
 
@@ -84,7 +84,7 @@ func (f *fsm) apply(l *raft.Log) (any, error) {
 }
 
 func (f *fsm) Snapshot() (raft.FSMSnapshot, error) {
-	if f.broken() {
+	if f.hasFailed() {
 		return nil, f.err
 	}
 	if err := failpoint.At("snapshot/take"); err != nil {
@@ -100,7 +100,7 @@ func (f *fsm) Restore(r io.ReadCloser) error {
 		f.fail(err)
 		return err
 	}
-	f.moved.broadcast()
+	f.appliedSignal.broadcast()
 	return nil
 }
 

@@ -36,7 +36,7 @@ func (l *lan) heal() {
 	clear(l.cut)
 }
 
-func (l *lan) passes(from, to raft.ServerID) bool {
+func (l *lan) connected(from, to raft.ServerID) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return !l.cut[[2]raft.ServerID{from, to}]
@@ -45,14 +45,14 @@ func (l *lan) passes(from, to raft.ServerID) bool {
 // wire is a running manager's connection to a lan. It implements transport.
 type wire struct {
 	*lan
-	self raft.ServerID
-	in   chan raft.RPC
-	beat atomic.Pointer[func(raft.RPC)] // handles heartbeats, even while the disk hangs
-	down chan struct{}
-	once sync.Once
+	self      raft.ServerID
+	in        chan raft.RPC
+	heartbeat atomic.Pointer[func(raft.RPC)] // handles heartbeats, even while the disk hangs
+	down      chan struct{}
+	once      sync.Once
 }
 
-func (l *lan) plug(self raft.ServerID) *wire {
+func (l *lan) connect(self raft.ServerID) *wire {
 	w := &wire{lan: l, self: self, in: make(chan raft.RPC), down: make(chan struct{})}
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -65,10 +65,10 @@ var (
 	errTimeout = errors.New("i/o timeout")
 )
 
-// travel waits until a message has been delivered.
-func (w *wire) travel(from, to raft.ServerID, end time.Time) error {
+// deliver waits until a message has been delivered.
+func (w *wire) deliver(from, to raft.ServerID, end time.Time) error {
 	time.Sleep(time.Duration(rand.Int64N(int64(time.Millisecond))))
-	for !w.passes(from, to) {
+	for !w.connected(from, to) {
 		if time.Now().After(end) {
 			return errTimeout
 		}
@@ -77,9 +77,9 @@ func (w *wire) travel(from, to raft.ServerID, end time.Time) error {
 	return nil
 }
 
-func (w *wire) ask(id raft.ServerID, command any, data io.Reader) (any, error) {
+func (w *wire) call(id raft.ServerID, command any, data io.Reader) (any, error) {
 	end := time.Now().Add(rpcTimeout)
-	if err := w.travel(w.self, id, end); err != nil {
+	if err := w.deliver(w.self, id, end); err != nil {
 		return nil, err
 	}
 	w.mu.Lock()
@@ -88,16 +88,16 @@ func (w *wire) ask(id raft.ServerID, command any, data io.Reader) (any, error) {
 	if to == nil {
 		return nil, errRefused
 	}
-	answer, late := make(chan raft.RPCResponse, 1), time.NewTimer(time.Until(end))
-	defer late.Stop()
-	rpc := raft.RPC{Command: command, Reader: data, RespChan: answer}
-	a, is := command.(*raft.AppendEntriesRequest)
-	if beat := to.beat.Load(); beat != nil && is && a.PrevLogEntry == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0 {
+	response, timeout := make(chan raft.RPCResponse, 1), time.NewTimer(time.Until(end))
+	defer timeout.Stop()
+	rpc := raft.RPC{Command: command, Reader: data, RespChan: response}
+	a, isAppend := command.(*raft.AppendEntriesRequest)
+	if heartbeat := to.heartbeat.Load(); heartbeat != nil && isAppend && a.PrevLogEntry == 0 && len(a.Entries) == 0 && a.LeaderCommitIndex == 0 {
 		select {
 		case <-to.down:
 			return nil, errRefused
 		default:
-			(*beat)(rpc)
+			(*heartbeat)(rpc)
 		}
 	} else {
 		select {
@@ -106,13 +106,13 @@ func (w *wire) ask(id raft.ServerID, command any, data io.Reader) (any, error) {
 			return nil, errRefused
 		case <-w.down:
 			return nil, errRefused
-		case <-late.C:
+		case <-timeout.C:
 			return nil, errTimeout
 		}
 	}
 	select {
-	case r := <-answer:
-		if err := w.travel(id, w.self, end); err != nil {
+	case r := <-response:
+		if err := w.deliver(id, w.self, end); err != nil {
 			return nil, err
 		}
 		return r.Response, r.Error
@@ -120,13 +120,13 @@ func (w *wire) ask(id raft.ServerID, command any, data io.Reader) (any, error) {
 		return nil, errRefused
 	case <-w.down:
 		return nil, errRefused
-	case <-late.C:
+	case <-timeout.C:
 		return nil, errTimeout
 	}
 }
 
 func send[R any](w *wire, to raft.ServerID, command any, data io.Reader, resp *R) error {
-	r, err := w.ask(to, command, data)
+	r, err := w.call(to, command, data)
 	if err == nil {
 		*resp = *r.(*R)
 	}
@@ -163,7 +163,7 @@ func (w *wire) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.Ap
 	return nil, raft.ErrPipelineReplicationNotSupported
 }
 
-func (w *wire) SetHeartbeatHandler(f func(raft.RPC))                    { w.beat.Store(&f) }
+func (w *wire) SetHeartbeatHandler(f func(raft.RPC))                    { w.heartbeat.Store(&f) }
 func (w *wire) Consumer() <-chan raft.RPC                               { return w.in }
 func (w *wire) LocalAddr() raft.ServerAddress                           { return raft.ServerAddress(w.self) } // voters record whom they voted for by this address
 func (w *wire) EncodePeer(_ raft.ServerID, a raft.ServerAddress) []byte { return []byte(a) }

@@ -17,8 +17,8 @@ import (
 // makes it a non-voter. It then catches up, and considers itself a voter only on the basis of a
 // later entry, because the older entries that it replays also list it as one.
 
-// keyLearns stores that entry's index in the log file.
-var keyLearns = []byte("heddle/learns-after")
+// keyVoteAfter stores that entry's index in the log file.
+var keyVoteAfter = []byte("heddle/learns-after")
 
 // never is the election timeout of a manager that must not become a candidate.
 const never = 365 * 24 * time.Hour
@@ -28,7 +28,7 @@ var errNonVoter = errors.New("this manager has lost its Raft log and is a non-vo
 // Forgot reports whether this manager has no log. If so, call LearnAfter before Run, unless it is
 // bootstrapping a cluster or the other managers are too old to support that.
 func (n *Node) Forgot() bool {
-	if n.learns.Load() > 0 {
+	if n.voteAfter.Load() > 0 {
 		return false
 	}
 	used, err := n.Used()
@@ -38,22 +38,22 @@ func (n *Node) Forgot() bool {
 // LearnAfter makes a manager without a log act as a non-voter until an entry after the given one
 // makes it a voter. Call it before Run.
 func (n *Node) LearnAfter(entry uint64) error {
-	if err := n.store.store.SetUint64(keyLearns, entry); err != nil {
+	if err := n.store.store.SetUint64(keyVoteAfter, entry); err != nil {
 		return fmt.Errorf("failed to write Raft log: %w", err)
 	}
-	n.learns.Store(entry)
+	n.voteAfter.Store(entry)
 	return nil
 }
 
 // awaitVote waits until this manager may vote again or ctx is done.
 func (n *Node) awaitVote(ctx context.Context, r *raft.Raft) {
-	for n.learns.Load() > 0 {
+	for n.voteAfter.Load() > 0 {
 		servers, last, err := n.Configured(ctx)
-		if err == nil && last >= n.learns.Load() &&
+		if err == nil && last >= n.voteAfter.Load() &&
 			slices.Contains(servers, Server{n.Self, true}) &&
 			failpoint.At("return/vote") == nil &&
-			n.store.store.SetUint64(keyLearns, 0) == nil {
-			n.learns.Store(0)
+			n.store.store.SetUint64(keyVoteAfter, 0) == nil {
+			n.voteAfter.Store(0)
 			_ = n.applyTimeouts(r) // fails only for timeouts that would have been rejected at startup
 			n.changed.broadcast()
 			return
@@ -68,7 +68,7 @@ func (n *Node) awaitVote(ctx context.Context, r *raft.Raft) {
 
 // filterVotes passes on incoming RPCs, but rejects election RPCs while this manager may not vote.
 func (n *Node) filterVotes(in <-chan raft.RPC, done <-chan struct{}) <-chan raft.RPC {
-	if n.learns.Load() == 0 {
+	if n.voteAfter.Load() == 0 {
 		return in
 	}
 	out := make(chan raft.RPC)
@@ -78,7 +78,7 @@ func (n *Node) filterVotes(in <-chan raft.RPC, done <-chan struct{}) <-chan raft
 			case <-done:
 				return
 			case rpc := <-in:
-				if n.learns.Load() > 0 && rejectElection(rpc) {
+				if n.voteAfter.Load() > 0 && rejectElection(rpc) {
 					continue
 				}
 				select {

@@ -26,34 +26,34 @@ type mark struct {
 	file  *os.File
 }
 
-const markID = 16 // bytes
+const markIDSize = 16 // bytes
 
-func markPath(dir string) string  { return dir + ".acknowledged" }
-func innerMark(dir string) string { return filepath.Join(dir, "acknowledged") }
+func markPath(dir string) string      { return dir + ".acknowledged" }
+func innerMarkPath(dir string) string { return filepath.Join(dir, "acknowledged") }
 
 // openMark opens the mark for the existing log in dir. It returns nil on failure, and the node then
 // runs without one.
 func openMark(dir string) *mark {
-	tx, id := readMark(innerMark(dir))
+	tx, id := readMark(innerMarkPath(dir))
 	known := tx > 0 && id != nil
 	if id == nil { // a new log, or one from an older version
-		id = make([]byte, markID)
+		id = make([]byte, markIDSize)
 		_, _ = rand.Read(id) // never fails
 	}
 	f, err := os.OpenFile(markPath(dir), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil
 	}
-	m := &mark{filepath.Join(dir, logFile), innerMark(dir), id, f}
+	m := &mark{filepath.Join(dir, logFile), innerMarkPath(dir), id, f}
 	m.set()
 	if tx, err := disk.Tx(m.log); err == nil && !known {
-		_ = os.WriteFile(m.inner, m.text(tx), 0o600) // on failure, the mark is ignored
+		_ = os.WriteFile(m.inner, m.encode(tx), 0o600) // on failure, the mark is ignored
 	}
 	return m
 }
 
-// text returns the contents of a mark file. The number is written twice to detect torn writes.
-func (m *mark) text(tx uint64) []byte {
+// encode returns the contents of a mark file. The number is written twice to detect torn writes.
+func (m *mark) encode(tx uint64) []byte {
 	b := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, tx), tx)
 	return append(b, m.id...)
 }
@@ -63,15 +63,15 @@ func (m *mark) set() {
 		return
 	}
 	if tx, err := disk.Tx(m.log); err == nil {
-		_, _ = m.file.WriteAt(m.text(tx), 0) // on failure, the mark is merely older
+		_, _ = m.file.WriteAt(m.encode(tx), 0) // on failure, the mark is merely older
 	}
 }
 
 // clear disables rollback detection until the next set.
 func (m *mark) clear() {
 	if m != nil {
-		_, _ = m.file.WriteAt(m.text(0), 0)
-		_ = os.WriteFile(m.inner, m.text(0), 0o600)
+		_, _ = m.file.WriteAt(m.encode(0), 0)
+		_ = os.WriteFile(m.inner, m.encode(0), 0o600)
 	}
 }
 
@@ -88,16 +88,16 @@ func readMark(path string) (tx uint64, id []byte) {
 	if err != nil || len(b) < 16 || !bytes.Equal(b[:8], b[8:16]) {
 		return 0, nil
 	}
-	if len(b) == 16+markID {
+	if len(b) == 16+markIDSize {
 		id = b[16:]
 	}
 	return binary.BigEndian.Uint64(b), id
 }
 
-// marked returns the newest acknowledged transaction of the log in dir, or 0.
-func marked(dir string) uint64 {
-	tx, id := readMark(innerMark(dir))
-	if newer, of := readMark(markPath(dir)); id != nil && bytes.Equal(of, id) {
+// acknowledgedTx returns the newest acknowledged transaction of the log in dir, or 0.
+func acknowledgedTx(dir string) uint64 {
+	tx, id := readMark(innerMarkPath(dir))
+	if newer, otherID := readMark(markPath(dir)); id != nil && bytes.Equal(otherID, id) {
 		return max(tx, newer)
 	}
 	return tx
@@ -114,7 +114,7 @@ func Forget(dir string) error {
 
 // AcceptRollback makes the next Open accept a log that was rolled back.
 func AcceptRollback(dir string) error {
-	if err := os.Remove(innerMark(dir)); !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(innerMarkPath(dir)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil

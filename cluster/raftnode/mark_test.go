@@ -18,14 +18,14 @@ func replace(t *testing.T, from, to string) {
 
 // A rollback of the whole directory is detected, and a new log is not mistaken for one.
 func TestDirectoryRollbackIsDetected(t *testing.T) {
-	m := written(t, "a")
+	m := stoppedManagerWith(t, "a")
 	image := t.TempDir()
 	replace(t, m.dir, image)
 	m.open()
 	m.run()
 	m.wait("leader", m.Leads)
 	m.c.propose("b")
-	m.end()
+	m.shutdown()
 	replace(t, image, m.dir)
 	if _, err := Open(m.config()); !errors.Is(err, ErrRolledBack) {
 		t.Errorf("rolled-back directory: got %v, want a rollback error", err)
@@ -33,7 +33,7 @@ func TestDirectoryRollbackIsDetected(t *testing.T) {
 	if err := AcceptRollback(m.dir); err != nil {
 		t.Fatal(err)
 	}
-	opens := func(what string) {
+	mustOpen := func(what string) {
 		t.Helper()
 		n, err := Open(m.config())
 		if err != nil {
@@ -41,19 +41,19 @@ func TestDirectoryRollbackIsDetected(t *testing.T) {
 		}
 		n.Close()
 	}
-	opens("an accepted rollback")
-	opens("the same again")
+	mustOpen("an accepted rollback")
+	mustOpen("the same again")
 	if err := os.RemoveAll(m.dir); err != nil {
 		t.Fatal(err)
 	}
-	opens("a new log")
+	mustOpen("a new log")
 	// Older versions kept the mark in the directory, without an ID.
 	tx, err := disk.Tx(m.dir + "/" + logFile)
 	if err != nil {
 		t.Fatal(err)
 	}
-	old := (&mark{log: m.dir + "/" + logFile}).text(tx + 5)
-	if err := os.WriteFile(innerMark(m.dir), old, 0o600); err != nil {
+	old := (&mark{log: m.dir + "/" + logFile}).encode(tx + 5)
+	if err := os.WriteFile(innerMarkPath(m.dir), old, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := Open(m.config()); !errors.Is(err, ErrRolledBack) {

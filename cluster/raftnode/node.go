@@ -58,14 +58,14 @@ var DefaultTiming = Timing{
 }
 
 const (
-	rpcTimeout     = 5 * time.Second // for one Raft RPC
-	enqueueTimeout = 5 * time.Second // for the library to accept a command
-	stopTimeout    = 3 * time.Second // for transferring leadership at shutdown
-	snapshotsKept  = 2
-	snapshotAfter  = 1024            // log entries
-	snapshotEvery  = 5 * time.Second // the threshold is checked every 1 to 2 intervals
-	trailingLogs   = 2048            // entries kept behind a snapshot for slow followers
-	cachedLogs     = 256
+	rpcTimeout        = 5 * time.Second // for one Raft RPC
+	enqueueTimeout    = 5 * time.Second // for the library to accept a command
+	stopTimeout       = 3 * time.Second // for transferring leadership at shutdown
+	snapshotsKept     = 2
+	snapshotThreshold = 1024            // log entries
+	snapshotInterval  = 5 * time.Second // the threshold is checked every 1 to 2 intervals
+	trailingLogs      = 2048            // entries kept behind a snapshot for slow followers
+	cachedLogs        = 256
 )
 
 // ErrNotLeader means that a command was not applied because this manager is not the leader.
@@ -79,18 +79,18 @@ var ErrUnknown = errors.New("the change may or may not have been applied")
 type Node struct {
 	Config
 	Times *Times
-	store *guard
-	log   *lockedLog // wrapped by store
-	snaps *lockedSnapshots
+	store *guardedStore
+	log   *encryptedLog // wrapped by store
+	snaps *encryptedSnapshots
 	fsm   *fsm
 	acks  acks
 
-	raft    atomic.Pointer[raft.Raft] // nil before Run
-	stream  atomic.Pointer[stream]
-	dead    chan struct{} // closed when Run ends
-	changed *signal       // broadcast when the leader changes
-	ready   atomic.Uint64 // the term in which this leader has applied all earlier entries
-	learns  atomic.Uint64 // the entry after which it may become a voter again, or 0; see learner.go
+	raft      atomic.Pointer[raft.Raft] // nil before Run
+	stream    atomic.Pointer[stream]
+	stopped   chan struct{} // closed when Run ends
+	changed   *signal       // broadcast when the leader changes
+	ready     atomic.Uint64 // the term in which this leader has applied all earlier entries
+	voteAfter atomic.Uint64 // the entry after which it may become a voter again, or 0; see learner.go
 }
 
 // Times holds latency histograms.
@@ -114,7 +114,7 @@ func Open(c Config) (*Node, error) {
 	path := filepath.Join(c.Dir, logFile)
 	s, err := openStore(c.Dir)
 	if errors.Is(err, disk.ErrDamaged) {
-		return nil, lost(path, err)
+		return nil, errLogLost(path, err)
 	}
 	if err != nil {
 		return nil, err
@@ -124,7 +124,7 @@ func Open(c Config) (*Node, error) {
 		return nil, err
 	}
 	if err := n.checkStorage(); err != nil {
-		return nil, errors.Join(lost(path, err), n.Close())
+		return nil, errors.Join(errLogLost(path, err), n.Close())
 	}
 	return n, nil
 }
@@ -135,17 +135,17 @@ func open(c Config, s store) (*Node, error) {
 		s.Close()
 		return nil, fmt.Errorf("failed to open Raft snapshots: %w", err)
 	}
-	log := &lockedLog{path: filepath.Join(c.Dir, logFile), file: s, lock: c.Lock}
+	log := &encryptedLog{path: filepath.Join(c.Dir, logFile), file: s, lock: c.Lock}
 	took := &Times{}
 	n := &Node{
 		Config: c, Times: took, log: log,
-		store: newGuard(log, c.Timing.Write, openMark(c.Dir), &took.Writes),
-		snaps: &lockedSnapshots{SnapshotStore: snaps, dir: c.Dir, lock: c.Lock},
-		dead:  make(chan struct{}), changed: newSignal(),
+		store:   newGuardedStore(log, c.Timing.Write, openMark(c.Dir), &took.Writes),
+		snaps:   &encryptedSnapshots{SnapshotStore: snaps, dir: c.Dir, lock: c.Lock},
+		stopped: make(chan struct{}), changed: newSignal(),
 	}
 	n.fsm = newFSM(c.State, newSignal())
-	if after, err := s.GetUint64(keyLearns); err == nil {
-		n.learns.Store(after)
+	if after, err := s.GetUint64(keyVoteAfter); err == nil {
+		n.voteAfter.Store(after)
 	}
 	return n, nil
 }
@@ -158,7 +158,7 @@ func (n *Node) raftConfig() *raft.Config {
 	c.LocalID = raft.ServerID(n.Self)
 	c.HeartbeatTimeout, c.ElectionTimeout = n.Timing.Heartbeat, n.Timing.Election
 	c.LeaderLeaseTimeout, c.CommitTimeout = n.Timing.Lease, idleReplication
-	c.SnapshotThreshold, c.SnapshotInterval = snapshotAfter, snapshotEvery
+	c.SnapshotThreshold, c.SnapshotInterval = snapshotThreshold, snapshotInterval
 	c.TrailingLogs = trailingLogs
 	if failpoint.Enabled { // snapshot often, so that tests reach those failpoints
 		c.SnapshotInterval, c.SnapshotThreshold, c.TrailingLogs = 100*time.Millisecond, 4, 2
@@ -176,7 +176,7 @@ func (n *Node) Bootstrap(control netip.AddrPort) error {
 			{ID: raft.ServerID(n.Self), Address: serverAddress(n.Self, control.String())},
 		},
 	}
-	logs := n.store.store // bypass the guard: a failed write is an ordinary error here
+	logs := n.store.store // bypass guardedStore: a failed write is an ordinary error here
 	if err := raft.BootstrapCluster(n.raftConfig(), logs, logs, n.snaps, nil, one); err != nil {
 		return fmt.Errorf("failed to bootstrap Raft: %w", err)
 	}
@@ -214,14 +214,14 @@ type transport interface {
 }
 
 func (n *Node) run(ctx context.Context, trans transport) error {
-	defer close(n.dead)
+	defer close(n.stopped)
 	done, stop := context.WithCancel(context.Background())
 	defer stop()
 	notifier := &commitNotifier{
 		transport: trans, delay: n.Timing.Commit, committed: n.committedIn,
 		pending: map[raft.ServerID]*notice{},
 	}
-	r, gained, err := n.start(stallAwareTransport{ackingTransport{notifier, &n.acks}, n.store, n.filterVotes(trans.Consumer(), done.Done())})
+	r, leadership, err := n.start(stallAwareTransport{ackingTransport{notifier, &n.acks}, n.store, n.filterVotes(trans.Consumer(), done.Done())})
 	if err != nil {
 		stop()
 		trans.Close()
@@ -230,25 +230,25 @@ func (n *Node) run(ctx context.Context, trans transport) error {
 	}
 	n.raft.Store(r)
 	n.changed.broadcast()
-	var following sync.WaitGroup
-	following.Go(func() { n.awaitVote(done, r) })
-	following.Go(func() { n.watch(r, gained, done.Done()) })
+	var background sync.WaitGroup
+	background.Go(func() { n.awaitVote(done, r) })
+	background.Go(func() { n.watch(r, leadership, done.Done()) })
 	select {
 	case <-ctx.Done():
-		n.handOver(r)
-	case <-n.store.bad:
+		n.transferLeadership(r)
+	case <-n.store.failed:
 		err = fmt.Errorf("the manager on this node stopped: %w; it restarts when the disk accepts writes again", n.store.err)
-	case <-n.fsm.bad:
+	case <-n.fsm.failed:
 		err = fmt.Errorf("the manager on this node stopped: %w", n.fsm.err)
 	}
 	stop()
-	stopped := r.Shutdown()
+	shutdown := r.Shutdown()
 	trans.Close()
 	trans.CloseStreams()
 	down := make(chan struct{})
 	go func() { // outlives Run only when the disk hangs
-		_ = stopped.Error()
-		following.Wait()
+		_ = shutdown.Error()
+		background.Wait()
 		n.store.Close()
 		close(down)
 	}()
@@ -267,30 +267,30 @@ func (n *Node) run(ctx context.Context, trans transport) error {
 // followers elect a new leader. hashicorp/raft would otherwise keep sending them.
 type stallAwareTransport struct {
 	transport
-	disk     *guard
+	disk     *guardedStore
 	incoming <-chan raft.RPC
 }
 
-func (v stallAwareTransport) Consumer() <-chan raft.RPC { return v.incoming }
+func (t stallAwareTransport) Consumer() <-chan raft.RPC { return t.incoming }
 
-func (v stallAwareTransport) AppendEntries(
+func (t stallAwareTransport) AppendEntries(
 	id raft.ServerID, to raft.ServerAddress, r *raft.AppendEntriesRequest,
 	reply *raft.AppendEntriesResponse,
 ) error {
-	if v.disk.hangs() {
-		return fmt.Errorf("a Raft log write has been stalled for more than %v; yielding leadership", stall)
+	if t.disk.isStalled() {
+		return fmt.Errorf("a Raft log write has been stalled for more than %v; yielding leadership", stallThreshold)
 	}
-	return v.transport.AppendEntries(id, to, r, reply)
+	return t.transport.AppendEntries(id, to, r, reply)
 }
 
 // start starts the library. The returned channel reports leadership gained and lost.
 func (n *Node) start(trans raft.Transport) (*raft.Raft, chan bool, error) {
 	c := n.raftConfig()
-	gained := make(chan bool, 64) // the library blocks if it is full
-	c.NotifyCh = gained
+	leadership := make(chan bool, 64) // the library blocks if it is full
+	c.NotifyCh = leadership
 	c.HeartbeatTimeout += time.Millisecond // so that the reload below shortens it
 	c.ElectionTimeout += time.Millisecond
-	if n.learns.Load() > 0 {
+	if n.voteAfter.Load() > 0 {
 		c.HeartbeatTimeout, c.ElectionTimeout = never, never
 	}
 	cache, err := raft.NewLogCache(cachedLogs, n.store)
@@ -301,7 +301,7 @@ func (n *Node) start(trans raft.Transport) (*raft.Raft, chan bool, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("failed to start Raft: %w", err)
 	}
-	if n.learns.Load() == 0 && n.alone(r) {
+	if n.voteAfter.Load() == 0 && n.isOnlyServer(r) {
 		// Shortening the heartbeat timeout makes the library check it immediately, so a sole voter
 		// does not wait for a leader that cannot exist.
 		if err := n.applyTimeouts(r); err != nil {
@@ -309,7 +309,7 @@ func (n *Node) start(trans raft.Transport) (*raft.Raft, chan bool, error) {
 			return nil, nil, fmt.Errorf("failed to start Raft: %w", err)
 		}
 	}
-	return r, gained, nil
+	return r, leadership, nil
 }
 
 // applyTimeouts makes the library use the configured timeouts.
@@ -319,8 +319,8 @@ func (n *Node) applyTimeouts(r *raft.Raft) error {
 	return r.ReloadConfig(rc)
 }
 
-// alone reports whether this node is the only server.
-func (n *Node) alone(r *raft.Raft) bool {
+// isOnlyServer reports whether this node is the only server.
+func (n *Node) isOnlyServer(r *raft.Raft) bool {
 	f := r.GetConfiguration()
 	if f.Error() != nil {
 		return false
@@ -330,9 +330,9 @@ func (n *Node) alone(r *raft.Raft) bool {
 }
 
 // watch tracks leadership changes until done is closed.
-func (n *Node) watch(r *raft.Raft, gained <-chan bool, done <-chan struct{}) {
-	seen := make(chan raft.Observation, 16)
-	o := raft.NewObserver(seen, false, func(o *raft.Observation) bool {
+func (n *Node) watch(r *raft.Raft, leadership <-chan bool, done <-chan struct{}) {
+	observations := make(chan raft.Observation, 16)
+	o := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
 		_, ok := o.Data.(raft.LeaderObservation)
 		return ok
 	})
@@ -340,11 +340,11 @@ func (n *Node) watch(r *raft.Raft, gained <-chan bool, done <-chan struct{}) {
 	defer r.DeregisterObserver(o)
 	for {
 		select {
-		case leads := <-gained:
+		case leads := <-leadership:
 			if leads {
 				n.awaitBarrier(r, done)
 			}
-		case <-seen:
+		case <-observations:
 		case <-done:
 			return
 		}
@@ -369,9 +369,10 @@ func (n *Node) awaitBarrier(r *raft.Raft, done <-chan struct{}) {
 	}
 }
 
-// handOver transfers leadership before stopping, so that followers need not wait for a timeout.
-func (n *Node) handOver(r *raft.Raft) {
-	if r.State() != raft.Leader || n.alone(r) {
+// transferLeadership transfers leadership before stopping, so that followers need not wait for a
+// timeout.
+func (n *Node) transferLeadership(r *raft.Raft) {
+	if r.State() != raft.Leader || n.isOnlyServer(r) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), stopTimeout)

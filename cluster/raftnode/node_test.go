@@ -30,13 +30,13 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// journal is a State that remembers its commands.
-type journal struct {
+// commandLog is a State that remembers its commands.
+type commandLog struct {
 	mu   sync.Mutex
 	list []string
 }
 
-func (j *journal) Apply(_ uint64, c []byte) (any, error) {
+func (j *commandLog) Apply(_ uint64, c []byte) (any, error) {
 	if string(c) == "unknown" {
 		return nil, errors.New("command of version 9 is unknown here")
 	}
@@ -46,7 +46,7 @@ func (j *journal) Apply(_ uint64, c []byte) (any, error) {
 	return len(j.list), nil
 }
 
-func (j *journal) Snapshot() (SnapshotWriter, error) {
+func (j *commandLog) Snapshot() (SnapshotWriter, error) {
 	list := j.all()
 	return func(w io.Writer) error {
 		for _, s := range list {
@@ -61,7 +61,7 @@ func (j *journal) Snapshot() (SnapshotWriter, error) {
 	}, nil
 }
 
-func (j *journal) Restore(r io.Reader) error {
+func (j *commandLog) Restore(r io.Reader) error {
 	b, err := io.ReadAll(r)
 	var list []string
 	for in := bytes.NewReader(b); in.Len() > 0 && err == nil; {
@@ -77,7 +77,7 @@ func (j *journal) Restore(r io.Reader) error {
 	return err
 }
 
-func (j *journal) all() []string {
+func (j *commandLog) all() []string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return slices.Clone(j.list)
@@ -90,7 +90,7 @@ type member struct {
 	cred  *pki.Credentials
 	dir   string
 	port  *control.Port
-	state *journal
+	state *commandLog
 	hung  chan struct{} // while open, the disk hangs
 	full  atomic.Pointer[error]
 	lock  *autolock.Lock
@@ -116,7 +116,7 @@ func newGroup(t *testing.T, size int) *group {
 	}
 	t.Cleanup(func() {
 		for _, m := range g.members {
-			m.end()
+			m.shutdown()
 		}
 	})
 	return g
@@ -184,7 +184,7 @@ func (m *member) open() {
 }
 
 func (m *member) config() Config {
-	m.state = &journal{}
+	m.state = &commandLog{}
 	return Config{
 		Self: m.cred.Identity().Node, Dir: m.dir, State: m.state, Credentials: m.cred,
 		Listen:  func() net.Listener { return m.port.Listener(pki.ALPNRaft) },
@@ -208,7 +208,7 @@ func (m *member) run() {
 	m.stop = func() error { cancel(); return <-ended }
 }
 
-func (m *member) end() {
+func (m *member) shutdown() {
 	if m.stop != nil {
 		if err := m.stop(); err != nil {
 			m.c.t.Errorf("Run: %v", err)
@@ -226,8 +226,8 @@ func (m *member) wait(what string, ok func() bool) {
 	}
 }
 
-// up starts all members as one cluster.
-func (g *group) up() {
+// startAll starts all members as one cluster.
+func (g *group) startAll() {
 	g.t.Helper()
 	for i, m := range g.members {
 		m.open()
@@ -278,7 +278,7 @@ func (g *group) propose(s string) {
 	})
 }
 
-func (g *group) agree(want []string) {
+func (g *group) expectCommands(want []string) {
 	g.t.Helper()
 	for _, m := range g.members {
 		if m.stop != nil {
@@ -290,11 +290,11 @@ func (g *group) agree(want []string) {
 func TestThreeManagers(t *testing.T) {
 	g := newGroup(t, 3)
 	begin := time.Now()
-	g.up()
+	g.startAll()
 	t.Logf("three managers after %v", time.Since(begin))
 	l := g.leader()
 	if r, err := l.Propose(g.ctx(), []byte("a")); err != nil || r != 1 {
-		t.Fatalf("%v %v", r, err)
+		t.Fatalf("Propose = %v, %v; want 1", r, err)
 	}
 	if err := l.VerifyLeader(g.ctx()); err != nil {
 		t.Error(err)
@@ -311,10 +311,10 @@ func TestThreeManagers(t *testing.T) {
 		}
 		m.wait("known leader", func() bool { return m.Leader() == l.Self })
 	}
-	g.agree([]string{"a"})
+	g.expectCommands([]string{"a"})
 
 	// Stopping transfers leadership, so the next write does not wait for an election.
-	l.end()
+	l.shutdown()
 	begin = time.Now()
 	g.propose("b")
 	if d := time.Since(begin); d >= g.timing.Heartbeat {
@@ -322,7 +322,7 @@ func TestThreeManagers(t *testing.T) {
 	}
 	l.open()
 	l.run()
-	g.agree([]string{"a", "b"})
+	g.expectCommands([]string{"a", "b"})
 
 	// Remove a manager.
 	l = g.leader()
@@ -331,36 +331,36 @@ func TestThreeManagers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if s, err := l.Servers(); err != nil || len(s) != 2 {
-		t.Errorf("%v %v", s, err)
+		t.Errorf("Servers after a removal = %v, %v; want 2", s, err)
 	}
 }
 
 func TestSnapshot(t *testing.T) {
 	g := newGroup(t, 1)
-	g.up()
+	g.startAll()
 	m := g.members[0]
 	g.propose("a")
 	if err := m.raft.Load().Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}
 	g.propose("b")
-	m.end()
+	m.shutdown()
 	begin := time.Now()
 	m.open()
 	if used, err := m.Used(); err != nil || !used {
-		t.Errorf("%v %v", used, err)
+		t.Errorf("state exists after a restart = %v, %v; want true", used, err)
 	}
 	m.run()
 	m.wait("leader", m.Leads)
 	if d := time.Since(begin); d >= m.c.timing.Heartbeat {
 		t.Errorf("a single manager waited %v for an election timeout", d)
 	}
-	g.agree([]string{"a", "b"})
+	g.expectCommands([]string{"a", "b"})
 }
 
 func TestWorkerCannotOpenRaftStream(t *testing.T) {
 	g := newGroup(t, 1)
-	g.up()
+	g.startAll()
 	w := &stream{Listener: g.members[0].port.Listener("unused/1"), cred: g.credentials(overlay.Worker), open: map[*streamConn]bool{}}
 	defer w.Close()
 	c, err := w.Dial(serverAddress(g.members[0].Self, g.members[0].port.Addr().String()), time.Second)
@@ -378,19 +378,19 @@ func TestWorkerCannotOpenRaftStream(t *testing.T) {
 }
 
 // A leader whose disk hangs stops with an error, and another manager takes over.
-func TestHungDisk(t *testing.T) {
+func TestLeaderWithHungDiskStops(t *testing.T) {
 	g := newGroup(t, 3)
 	g.timing.Write = time.Second
-	g.up()
+	g.startAll()
 	g.propose("a")
-	g.agree([]string{"a"})
+	g.expectCommands([]string{"a"})
 	l := g.leader()
 	l.hung = make(chan struct{})
 	begin := time.Now()
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
 	if _, err := l.Propose(ctx, []byte("lost")); !errors.Is(err, ErrUnknown) {
-		t.Errorf("%v", err)
+		t.Errorf("Propose on a hung disk = %v, want ErrUnknown", err)
 	}
 	err := <-l.ended
 	l.stop = nil
@@ -399,7 +399,7 @@ func TestHungDisk(t *testing.T) {
 	}
 	g.propose("b")
 	t.Logf("next write %v after the disk hung (deadline %v)", time.Since(begin), g.timing.Write)
-	g.agree([]string{"a", "b"})
+	g.expectCommands([]string{"a", "b"})
 	close(l.hung)
 }
 
@@ -407,9 +407,9 @@ func TestHungDisk(t *testing.T) {
 // recovers.
 func TestFailoverWhileLeaderDiskHangs(t *testing.T) {
 	g := newGroup(t, 3)
-	g.up()
+	g.startAll()
 	g.propose("a")
-	g.agree([]string{"a"})
+	g.expectCommands([]string{"a"})
 	l := g.leader()
 	l.hung = make(chan struct{})
 	begin := time.Now()
@@ -431,11 +431,11 @@ func TestFailoverWhileLeaderDiskHangs(t *testing.T) {
 	cancel()
 	asking.Wait()
 	close(l.hung)
-	g.agree([]string{"a", "b"})
+	g.expectCommands([]string{"a", "b"})
 }
 
 // A manager whose disk stalls just after its election becomes ready when the disk recovers.
-func TestSlowDiskAtTheElection(t *testing.T) {
+func TestSlowDiskAfterElection(t *testing.T) {
 	g := newGroup(t, 1)
 	m := g.members[0]
 	m.open()
@@ -451,10 +451,10 @@ func TestSlowDiskAtTheElection(t *testing.T) {
 
 func TestUnknownCommandStops(t *testing.T) {
 	g := newGroup(t, 1)
-	g.up()
+	g.startAll()
 	m := g.members[0]
 	if _, err := m.Propose(g.ctx(), []byte("unknown")); overlay.KindOf(err) != overlay.Internal {
-		t.Errorf("%v", err)
+		t.Errorf("Propose of an unknown command = %v, want an internal error", err)
 	}
 	if err := <-m.ended; err == nil || !strings.Contains(err.Error(), "version 9 is unknown") {
 		t.Errorf("Run: %v", err)
@@ -474,7 +474,7 @@ func TestFailover(t *testing.T) {
 		rounds = 2
 	}
 	g := newGroup(t, 3)
-	g.up()
+	g.startAll()
 	var want []string
 	g.propose("begin")
 	want = append(want, "begin")
@@ -495,7 +495,7 @@ func TestFailover(t *testing.T) {
 	}
 	var took []time.Duration
 	for i := range rounds {
-		g.agree(want)
+		g.expectCommands(want)
 		l := g.leader()
 		begin := time.Now()
 		l.store.fail(errors.New("killed by the test"))
@@ -515,12 +515,12 @@ func TestFailover(t *testing.T) {
 		l.open()
 		l.run()
 	}
-	g.agree(want)
+	g.expectCommands(want)
 	slices.Sort(took)
 	at := func(q float64) time.Duration {
 		return took[min(len(took)-1, int(q*float64(len(took))))].Round(time.Millisecond)
 	}
-	t.Logf("%d leaders lost, %d burning processes: next write p50 %v p90 %v p99 %v max %v", rounds, load, at(.5), at(.9), at(.99), at(1))
+	t.Logf("%d leaders lost, %d busy processes: next write p50 %v p90 %v p99 %v max %v", rounds, load, at(.5), at(.9), at(.99), at(1))
 	if at(.99) > 3*time.Second {
 		t.Error("p99 failover time exceeds 3s")
 	}

@@ -21,7 +21,7 @@ var errStarting = overlay.Errorf(overlay.Unavailable,
 
 func (n *Node) running() (*raft.Raft, error) {
 	select {
-	case <-n.dead:
+	case <-n.stopped:
 		return nil, errStarting
 	default:
 	}
@@ -33,7 +33,7 @@ func (n *Node) running() (*raft.Raft, error) {
 
 // await waits for a future, or until ctx is done.
 func (n *Node) await(ctx context.Context, f raft.Future) error {
-	endWith(f, n.dead)
+	failOnShutdown(f, n.stopped)
 	done := make(chan error, 1)
 	go func() { done <- f.Error() }() // returns at the latest when the node stops
 	select {
@@ -41,18 +41,18 @@ func (n *Node) await(ctx context.Context, f raft.Future) error {
 		return err
 	case <-ctx.Done():
 		return context.Cause(ctx)
-	case <-n.store.bad:
+	case <-n.store.failed:
 		return raft.ErrRaftShutdown
 	}
 }
 
-// endWith makes a future fail when the node stops. Futures that are still queued at shutdown never
-// complete, and would keep the whole Raft instance in memory. The library has a field for this but
-// sets it on only some futures.
-func endWith(f raft.Future, dead chan struct{}) {
+// failOnShutdown makes a future fail when the node stops. Futures that are still queued at shutdown
+// never complete, and would keep the whole Raft instance in memory. The library has a field for
+// this but sets it on only some futures.
+func failOnShutdown(f raft.Future, stopped chan struct{}) {
 	if v := reflect.ValueOf(f); v.Kind() == reflect.Pointer {
 		if end := v.Elem().FieldByName("ShutdownCh"); end.IsValid() && end.IsNil() {
-			end.Set(reflect.ValueOf(dead))
+			end.Set(reflect.ValueOf(stopped))
 		}
 	}
 }
@@ -76,8 +76,8 @@ func (n *Node) Propose(ctx context.Context, command []byte) (any, error) {
 	if err != nil {
 		return nil, proposeError(err)
 	}
-	if bad, ok := f.Response().(failed); ok {
-		return nil, overlay.Errorf(overlay.Internal, "failed to apply the Raft log: %w", bad.err)
+	if failure, ok := f.Response().(applyFailure); ok {
+		return nil, overlay.Errorf(overlay.Internal, "failed to apply the Raft log: %w", failure.err)
 	}
 	return f.Response(), nil
 }
@@ -150,7 +150,7 @@ func (n *Node) Leads() bool {
 func (n *Node) LeaderChanged() <-chan struct{} { return n.changed.wait() }
 
 // Applied returns a channel that is closed when the state has changed.
-func (n *Node) Applied() <-chan struct{} { return n.fsm.moved.wait() }
+func (n *Node) Applied() <-chan struct{} { return n.fsm.appliedSignal.wait() }
 
 // Stats is a node's Raft status.
 type Stats struct {
@@ -224,7 +224,7 @@ func (n *Node) Configured(ctx context.Context) (out []Server, entry uint64, err 
 // Votes reports whether this manager is a voter.
 func (n *Node) Votes() bool {
 	servers, err := n.Servers()
-	return err == nil && n.learns.Load() == 0 && slices.Contains(servers, Server{n.Self, true})
+	return err == nil && n.voteAfter.Load() == 0 && slices.Contains(servers, Server{n.Self, true})
 }
 
 // change changes the configuration and waits for the commit.

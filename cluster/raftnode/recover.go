@@ -13,11 +13,11 @@ import (
 // Recover permanently makes this node the only manager, based on its log and snapshots. Call it
 // between Open and Run.
 //
-// alone is called once the whole log has been applied. It adapts the State to a single-manager
+// rewrite is called once the whole log has been applied. It adapts the State to a single-manager
 // cluster and returns the index at which the log continues, which must be higher than any that
 // another manager has used. A crash leaves the node either unchanged or fully recovered.
-func (n *Node) Recover(control netip.AddrPort, alone func() (index uint64, err error)) error {
-	return n.recover(n.fsm, serverAddress(n.Self, control.String()), alone)
+func (n *Node) Recover(control netip.AddrPort, rewrite func() (index uint64, err error)) error {
+	return n.recover(n.fsm, serverAddress(n.Self, control.String()), rewrite)
 }
 
 var errReplayed = errors.New("replayed")
@@ -28,7 +28,7 @@ func (n *Node) Replay(s State) error {
 	f := newFSM(s, newSignal())
 	err := n.recover(f, "nowhere", func() (uint64, error) { return 0, errReplayed })
 	switch {
-	case f.broken():
+	case f.hasFailed():
 		return f.err
 	case errors.Is(err, errReplayed):
 		return nil
@@ -36,12 +36,12 @@ func (n *Node) Replay(s State) error {
 	return err
 }
 
-func (n *Node) recover(f *fsm, at raft.ServerAddress, alone func() (uint64, error)) error {
+func (n *Node) recover(f *fsm, at raft.ServerAddress, rewrite func() (uint64, error)) error {
 	one := raft.Configuration{Servers: []raft.Server{{ID: raft.ServerID(n.Self), Address: at}}}
-	r := &recovery{FSM: f, SnapshotStore: n.snaps, alone: alone}
-	_, nowhere := raft.NewInmemTransport("")
-	logs := n.store.store // bypass the guard: a failed write is an ordinary error here
-	err := raft.RecoverCluster(n.raftConfig(), r, logs, logs, r, nowhere, one)
+	r := &recovery{FSM: f, SnapshotStore: n.snaps, rewrite: rewrite}
+	_, noTransport := raft.NewInmemTransport("")
+	logs := n.store.store // bypass guardedStore: a failed write is an ordinary error here
+	err := raft.RecoverCluster(n.raftConfig(), r, logs, logs, r, noTransport, one)
 	if r.err != nil { // the library does not wrap errors
 		return r.err
 	}
@@ -56,13 +56,13 @@ func (n *Node) recover(f *fsm, at raft.ServerAddress, alone func() (uint64, erro
 type recovery struct {
 	raft.FSM
 	raft.SnapshotStore
-	alone func() (uint64, error)
-	index uint64
-	err   error // from alone
+	rewrite func() (uint64, error)
+	index   uint64
+	err     error // from rewrite
 }
 
 func (r *recovery) Snapshot() (raft.FSMSnapshot, error) {
-	if r.index, r.err = r.alone(); r.err != nil {
+	if r.index, r.err = r.rewrite(); r.err != nil {
 		return nil, r.err
 	}
 	if r.err = failpoint.At("recover/alone"); r.err != nil {

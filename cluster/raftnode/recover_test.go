@@ -10,22 +10,22 @@ import (
 // index, survives a restart and accepts new managers.
 func TestRecover(t *testing.T) {
 	g := newGroup(t, 3)
-	g.up()
+	g.startAll()
 	for _, s := range []string{"a", "b", "c"} {
 		g.propose(s)
 	}
 	last := g.members[2]
 	last.wait("all entries", func() bool { return len(last.state.all()) == 3 })
 	for _, m := range g.members {
-		m.end()
+		m.shutdown()
 	}
 	last.open()
 	last.run() // without a quorum, it cannot tell which entries are committed
-	var read journal
+	var read commandLog
 	if err := last.Replay(&read); err != nil || !slices.Equal(read.all(), []string{"a", "b", "c"}) {
 		t.Errorf("Replay = %v, %v", read.all(), err)
 	}
-	last.end()
+	last.shutdown()
 	last.open()
 	failed := errors.New("no")
 	if err := last.Recover(last.port.Addr(), func() (uint64, error) { return 0, failed }); !errors.Is(err, failed) {
@@ -54,7 +54,7 @@ func TestRecover(t *testing.T) {
 		if at := last.Stats().Commit; at <= next {
 			t.Errorf("commit index after recovery = %d", at)
 		}
-		last.end()
+		last.shutdown()
 		last.open()
 		last.run()
 	}

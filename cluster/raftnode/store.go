@@ -36,56 +36,56 @@ func openFile(path string) (store, error) {
 	return failpointStore{s}, nil
 }
 
-// guard puts a deadline on a store's writes. The Raft library waits for its disk indefinitely while
-// it keeps sending heartbeats, so nobody would replace a leader whose disk hangs. A failed write is
-// also fatal, because nothing may be acknowledged after it.
-type guard struct {
+// guardedStore puts a deadline on a store's writes. The Raft library waits for its disk
+// indefinitely while it keeps sending heartbeats, so nobody would replace a leader whose disk
+// hangs. A failed write is also fatal, because nothing may be acknowledged after it.
+type guardedStore struct {
 	store
-	limit time.Duration
-	mark  *mark // nil in some tests
-	once  sync.Once
-	bad   chan struct{} // closed when a write fails or times out
-	err   error         // valid once bad is closed
+	limit  time.Duration
+	mark   *mark // nil in some tests
+	once   sync.Once
+	failed chan struct{} // closed when a write fails or times out
+	err    error         // valid once bad is closed
 
-	stalled atomic.Int32 // writes in progress for longer than stall
+	stalled atomic.Int32 // writes in progress for longer than stallThreshold
 	took    *histogram.Durations
 }
 
-// stall is how long a leader's write may take before it yields leadership.
-const stall = 750 * time.Millisecond
+// stallThreshold is how long a leader's write may take before it yields leadership.
+const stallThreshold = 750 * time.Millisecond
 
-func newGuard(
+func newGuardedStore(
 	s store, limit time.Duration, m *mark, took *histogram.Durations,
-) *guard {
-	return &guard{store: s, limit: limit, mark: m, took: took, bad: make(chan struct{})}
+) *guardedStore {
+	return &guardedStore{store: s, limit: limit, mark: m, took: took, failed: make(chan struct{})}
 }
 
-func (g *guard) Close() error { return errors.Join(g.store.Close(), g.mark.close()) }
+func (g *guardedStore) Close() error { return errors.Join(g.store.Close(), g.mark.close()) }
 
-func (g *guard) fail(err error) {
+func (g *guardedStore) fail(err error) {
 	g.once.Do(func() {
 		g.err = err
-		close(g.bad)
+		close(g.failed)
 	})
 }
 
 // write performs one write. It cannot interrupt a hung write, but it signals the failure and never
 // reports a late write as successful.
-func (g *guard) write(what string, f func() error) error {
-	late := time.AfterFunc(g.limit, func() {
+func (g *guardedStore) write(what string, f func() error) error {
+	timeout := time.AfterFunc(g.limit, func() {
 		g.fail(overlay.Errorf(overlay.Internal,
 			"write to Raft log (%s) did not finish within %v", what, g.limit))
 	})
-	long := time.AfterFunc(stall, func() { g.stalled.Add(1) })
+	stall := time.AfterFunc(stallThreshold, func() { g.stalled.Add(1) })
 	begun := time.Now()
 	err := f()
 	g.took.Add(time.Since(begun))
-	if !long.Stop() {
+	if !stall.Stop() {
 		g.stalled.Add(-1)
 	}
-	late.Stop()
+	timeout.Stop()
 	select {
-	case <-g.bad:
+	case <-g.failed:
 		return g.err
 	default:
 	}
@@ -98,33 +98,33 @@ func (g *guard) write(what string, f func() error) error {
 	return nil
 }
 
-// hangs reports whether a write has been in progress for longer than stall.
-func (g *guard) hangs() bool { return g.stalled.Load() > 0 }
+// isStalled reports whether a write has been in progress for longer than stallThreshold.
+func (g *guardedStore) isStalled() bool { return g.stalled.Load() > 0 }
 
-func (g *guard) StoreLog(l *raft.Log) error {
+func (g *guardedStore) StoreLog(l *raft.Log) error {
 	l.Extensions = checksum(l)
 	return g.write("log", func() error { return g.store.StoreLog(l) })
 }
 
-func (g *guard) StoreLogs(l []*raft.Log) error {
+func (g *guardedStore) StoreLogs(l []*raft.Log) error {
 	for _, one := range l {
 		one.Extensions = checksum(one)
 	}
 	return g.write("log", func() error { return g.store.StoreLogs(l) })
 }
 
-func (g *guard) DeleteRange(lo, hi uint64) error {
+func (g *guardedStore) DeleteRange(lo, hi uint64) error {
 	return g.write("trim", func() error { return g.store.DeleteRange(lo, hi) })
 }
 
 // The library panics if it cannot store its term or vote, which would also stop the agent. These
 // methods end its goroutine cleanly instead, and Run returns the error.
 
-func (g *guard) Set(k, v []byte) error {
+func (g *guardedStore) Set(k, v []byte) error {
 	return exitOnError(g.write("vote", func() error { return g.store.Set(k, v) }))
 }
 
-func (g *guard) SetUint64(k []byte, v uint64) error {
+func (g *guardedStore) SetUint64(k []byte, v uint64) error {
 	return exitOnError(g.write("term", func() error { return g.store.SetUint64(k, v) }))
 }
 

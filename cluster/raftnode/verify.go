@@ -24,7 +24,7 @@ var ErrLost = errors.New("this manager's Raft log is unusable")
 // use the log; see AcceptRollback.
 var ErrRolledBack = errors.New("it is older than what this manager has acknowledged")
 
-func lost(path string, err error) error { return fmt.Errorf("%w: %s: %w", ErrLost, path, err) }
+func errLogLost(path string, err error) error { return fmt.Errorf("%w: %s: %w", ErrLost, path, err) }
 
 // checksum returns a log entry's checksum. It is stored in the entry's Extensions field.
 func checksum(l *raft.Log) []byte {
@@ -64,25 +64,32 @@ func verifyLog(s store, snaps raft.SnapshotStore, self overlay.NodeID) error {
 			return fmt.Errorf("entry %d is corrupt", i)
 		}
 	}
-	all, err := snaps.List()
-	if err != nil {
+	newest, total, err := newestReadableSnapshot(snaps)
+	switch {
+	case err != nil:
 		return err
-	}
-	for _, m := range all {
-		_, r, err := snaps.Open(m.ID) // verifies its checksum
-		if err != nil {
-			continue // the library also falls back to the next one
-		}
-		r.Close()
-		if first > m.Index+1 {
-			return fmt.Errorf("it starts at entry %d, but the newest readable snapshot ends at %d", first, m.Index)
-		}
-		return nil
-	}
-	if first > 1 || len(all) > 0 {
+	case newest == nil && (first > 1 || total > 0):
 		return errors.New("no snapshot is readable")
+	case newest != nil && first > newest.Index+1:
+		return fmt.Errorf("it starts at entry %d, but the newest readable snapshot ends at %d", first, newest.Index)
 	}
 	return nil
+}
+
+// newestReadableSnapshot returns the snapshot that the library would restore, or nil if none is
+// readable, and the total number of snapshots.
+func newestReadableSnapshot(snaps raft.SnapshotStore) (newest *raft.SnapshotMeta, total int, err error) {
+	all, err := snaps.List()
+	if err != nil {
+		return nil, 0, err
+	}
+	for _, m := range all {
+		if _, r, err := snaps.Open(m.ID); err == nil { // verifies its checksum
+			r.Close()
+			return m, len(all), nil
+		}
+	}
+	return nil, len(all), nil
 }
 
 // checkLogFile checks, before the log is opened, that it exists and was not rolled back. A
@@ -95,19 +102,19 @@ func checkLogFile(dir string) error {
 	tx, err := disk.Tx(path)
 	if errors.Is(err, fs.ErrNotExist) || (err == nil && tx == 0) {
 		kept, _ := os.ReadDir(filepath.Join(dir, "snapshots"))
-		if len(kept) > 0 || marked(dir) > 0 {
-			return lost(path, errors.New("the file is missing or empty"))
+		if len(kept) > 0 || acknowledgedTx(dir) > 0 {
+			return errLogLost(path, errors.New("the file is missing or empty"))
 		}
 		return nil
 	}
 	if errors.Is(err, disk.ErrDamaged) {
-		return lost(path, err)
+		return errLogLost(path, err)
 	}
 	if err != nil {
 		return err
 	}
-	if want := marked(dir); tx < want {
-		return lost(path, fmt.Errorf("%w (transaction %d of %d)", ErrRolledBack, tx, want))
+	if want := acknowledgedTx(dir); tx < want {
+		return errLogLost(path, fmt.Errorf("%w (transaction %d of %d)", ErrRolledBack, tx, want))
 	}
 	return nil
 }

@@ -7,9 +7,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// large is 1,000 networks with 10 participants each.
-func large(b *testing.B) *world {
-	w := newWorld(b)
+// manyNetworks is 1,000 networks with 10 participants each.
+func manyNetworks(b *testing.B) *harness {
+	w := newHarness(b)
 	w.do(initCmd(), CreateToken{token("wt", "worker")})
 	for i := range 10 {
 		w.do(join(fmt.Sprint("w", i), "wt"))
@@ -25,9 +25,9 @@ func large(b *testing.B) *world {
 	return w
 }
 
-// crowded is a network with 1,000 services, half of them with an ingress port.
-func crowded(b *testing.B) *world {
-	w := newWorld(b)
+// manyServices is a network with 1,000 services, half of them with an ingress port.
+func manyServices(b *testing.B) *harness {
+	w := newHarness(b)
 	w.do(initCmd(), CreateToken{token("wt", "worker")}, join("w1", "wt"), network4("blue", "10.0.0.0/12"), GrantLease{Network: netID("blue"), Node: nid("w1")})
 	for i := range 1000 {
 		w.do(published(fmt.Sprint("s", i), make([]uint16, i%2)...))
@@ -37,8 +37,8 @@ func crowded(b *testing.B) *world {
 }
 
 // bench applies commands, optionally reading the state after each.
-func bench(b *testing.B, readers bool, world func(*testing.B) *world, command func(i int) Command) {
-	w := world(b)
+func bench(b *testing.B, readers bool, harness func(*testing.B) *harness, command func(i int) Command) {
+	w := harness(b)
 	var entries [][]byte
 	for i := range 7000 { // the pool has 8,192 subnets
 		e, err := Encode(Level, fmt.Sprint("r", i), command(i))
@@ -51,7 +51,7 @@ func bench(b *testing.B, readers bool, world func(*testing.B) *world, command fu
 	for b.Loop() {
 		if i == len(entries) {
 			b.StopTimer()
-			w, i = world(b), 0
+			w, i = harness(b), 0
 			b.StartTimer()
 		}
 		w.index++
@@ -70,18 +70,18 @@ func BenchmarkApply(b *testing.B) {
 	for _, readers := range []bool{false, true} {
 		name := map[bool]string{false: "", true: "+readers"}[readers]
 		b.Run("CreateNetwork"+name, func(b *testing.B) {
-			bench(b, readers, large, func(i int) Command { return network46(fmt.Sprint("new", i)) })
+			bench(b, readers, manyNetworks, func(i int) Command { return network46(fmt.Sprint("new", i)) })
 		})
 		b.Run("CreateService"+name, func(b *testing.B) {
-			bench(b, readers, crowded, func(i int) Command { return service(fmt.Sprint("new", i)) })
+			bench(b, readers, manyServices, func(i int) Command { return service(fmt.Sprint("new", i)) })
 		})
 		b.Run("UpdateService"+name, func(b *testing.B) {
-			bench(b, readers, crowded, func(i int) Command {
+			bench(b, readers, manyServices, func(i int) Command {
 				return UpdateService{servID(fmt.Sprint("s", i%1000)), overlay.ServiceUpdate{Labels: map[string]string{"a": fmt.Sprint(i)}}}
 			})
 		})
 		b.Run("Grant"+name, func(b *testing.B) {
-			bench(b, readers, large, func(i int) Command {
+			bench(b, readers, manyNetworks, func(i int) Command {
 				return GrantLease{Network: netID(fmt.Sprint("net", i%1000)), Node: nid(fmt.Sprint("w", i/1000%10)), Want: 1}
 			})
 		})
@@ -89,7 +89,7 @@ func BenchmarkApply(b *testing.B) {
 }
 
 func BenchmarkSnapshot(b *testing.B) {
-	w := large(b)
+	w := manyNetworks(b)
 	b.Run("capture", func(b *testing.B) {
 		for b.Loop() {
 			w.s.Snapshot()

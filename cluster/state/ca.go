@@ -23,20 +23,20 @@ type RotateCA struct {
 func (c RotateCA) apply(t *tables, index uint64) (ref, error) {
 	next := t.cluster
 	switch {
-	case (len(c.CA) > 0) != (t.Renewing == 0) || c.Since != t.Renewing:
+	case (len(c.CA) > 0) != (t.CARotation == 0) || c.Since != t.CARotation:
 		return ref{}, nil // stale step
 	case len(c.CA) > 0:
 		if err := checkCA(c.CA, c.Key); err != nil {
 			return ref{}, err
 		}
-		next.CA, next.CAKey, next.Former, next.Renewing = c.CA, c.Key, c.Former, index
-		next.Made = t.made()
+		next.CA, next.CAKey, next.Former, next.CARotation = c.CA, c.Key, c.Former, index
+		next.Made = t.keyTimes()
 		next.Made.CA = c.Now
 		if err := next.certify(); err != nil {
 			return ref{}, err
 		}
 	default:
-		next.Renewing = 0
+		next.CARotation = 0
 	}
 	t.setCluster(next)
 	t.changed(key{table: tKeys})
@@ -55,12 +55,12 @@ func checkCA(der []byte, k ed25519.PrivateKey) error {
 	return nil
 }
 
-// madeLevel is the first feature level at which nodes receive key creation times.
-const madeLevel = 7
+// keyTimesLevel is the first feature level at which nodes receive key creation times.
+const keyTimesLevel = 7
 
-// made returns the creation times of the keys. A cluster's initial keys are as old as its CA.
-func (t *tables) made() overlay.KeyTimes {
-	if t.Made != (overlay.KeyTimes{}) || t.level < madeLevel {
+// keyTimes returns the creation times of the keys. A cluster's initial keys are as old as its CA.
+func (t *tables) keyTimes() overlay.KeyTimes {
+	if t.Made != (overlay.KeyTimes{}) || t.level < keyTimesLevel {
 		return t.Made
 	}
 	cert, err := x509.ParseCertificate(t.CA)

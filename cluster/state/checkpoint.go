@@ -10,7 +10,7 @@ import (
 const maxCheckpointTokens = 256
 
 // inCheckpoint reports whether a change of the row can change the checkpoint or its signature.
-func (k key) inCheckpoint() bool { return k.table != tLease && k.table != tEntered }
+func (k key) inCheckpoint() bool { return k.table != tLease && k.table != tJoined }
 
 // renewCheckpoint makes the entry being applied the checkpoint's index.
 func (t *tables) renewCheckpoint() {

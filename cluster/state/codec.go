@@ -19,16 +19,16 @@ type envelope struct {
 	Body  json.RawMessage `json:"body"`
 }
 
-// maxReq is the maximum length of a request ID in bytes.
-const maxReq = 64
+// maxRequestID is the maximum length of a request ID in bytes.
+const maxRequestID = 64
 
 // Encode returns a Raft log entry that every build at the given feature level can read, or a
 // [*TooNew] error. req identifies the request and is at most 64 bytes long. A retry with the same
 // ID gets the result of the first attempt; an empty ID is never deduplicated.
 func Encode(level int, req string, c Command) ([]byte, error) {
-	if len(req) > maxReq {
+	if len(req) > maxRequestID {
 		return nil, overlay.Errorf(overlay.Invalid,
-			"request ID of %d bytes is too long; use at most %d", len(req), maxReq)
+			"request ID of %d bytes is too long; use at most %d", len(req), maxRequestID)
 	}
 	k := kindOf(c)
 	level, err := k.entryLevel(c, level)
@@ -65,8 +65,8 @@ func fatalf(format string, args ...any) error {
 // decode parses a Raft log entry. Any unknown command or field is a fatal error.
 func decode(entry []byte) (envelope, Command, error) {
 	var e envelope
-	bad := decodeStrict(entry, &e)
-	if bad != nil { // possibly a newer version with other fields
+	strictErr := decodeStrict(entry, &e)
+	if strictErr != nil { // possibly a newer version with other fields
 		e = envelope{}
 		if err := json.Unmarshal(entry, &e); err != nil {
 			return e, nil, fatalf("log entry is not a command: %w", err)
@@ -75,8 +75,8 @@ func decode(entry []byte) (envelope, Command, error) {
 	if err := checkReadable("command", e.V, e.Level); err != nil {
 		return e, nil, err
 	}
-	if bad != nil || len(e.Req) > maxReq {
-		return e, nil, fatalf("failed to decode command %.32q: %v", e.Kind, bad)
+	if strictErr != nil || len(e.Req) > maxRequestID {
+		return e, nil, fatalf("failed to decode command %.32q: %v", e.Kind, strictErr)
 	}
 	k, known := kindNamed(e.Kind)
 	if !known {

@@ -15,11 +15,11 @@ type Command interface {
 
 // kind describes one type of command.
 type kind struct {
-	name   string // stored in the log; part of the "command" format
-	body   Command
-	result func(*tables, ref) (any, error) // builds Apply's result from the current rows
-	level  int                             // feature level that introduced it (see [Level])
-	doing  string                          // the operation, for error messages
+	name      string // stored in the log; part of the "command" format
+	body      Command
+	result    func(*tables, ref) (any, error) // builds Apply's result from the current rows
+	level     int                             // feature level that introduced it (see [Level])
+	operation string                          // the operation, for error messages
 }
 
 // commands lists all command types. To add one, define its type with an apply method and add a row

@@ -17,7 +17,7 @@ import (
 func changed[T any](c T, f func(*T)) T { f(&c); return c }
 
 // Every command type appears once in the table, has a unique name and survives a round trip.
-func TestEachCommandIsInTheTableOnce(t *testing.T) {
+func TestCommandTableIsComplete(t *testing.T) {
 	rows, names := map[string]int{}, map[string]bool{}
 	for _, k := range commands {
 		rows[reflect.TypeOf(k.body).Name()]++
@@ -38,7 +38,7 @@ func TestEachCommandIsInTheTableOnce(t *testing.T) {
 			t.Errorf("%s has %d rows in the table", name, rows[name])
 		}
 	}
-	told := map[string]bool{}
+	got := map[string]bool{}
 	for _, c := range sampleLog() {
 		entry, err := Encode(Level, "", c)
 		if err != nil {
@@ -48,10 +48,10 @@ func TestEachCommandIsInTheTableOnce(t *testing.T) {
 		if err != nil || !reflect.DeepEqual(again, c) {
 			t.Errorf("%s: %+v was decoded as %+v (%v)", e.Kind, c, again, err)
 		}
-		told[e.Kind] = true
+		got[e.Kind] = true
 	}
 	for name := range names {
-		if !told[name] {
+		if !got[name] {
 			t.Errorf("sampleLog has no %s command, so its round trip is untested", name)
 		}
 	}
@@ -75,8 +75,9 @@ func source(t *testing.T) string {
 	return string(all)
 }
 
-// TestRefused checks what each command rejects, and that a rejection changes no row.
-func TestRefused(t *testing.T) {
+// TestInvalidCommandsAreRejected checks what each command rejects, and that a rejection changes no
+// row.
+func TestInvalidCommandsAreRejected(t *testing.T) {
 	blue := network4("blue", "10.1.0.0/29")
 	for _, tc := range []struct {
 		name  string
@@ -92,27 +93,27 @@ func TestRefused(t *testing.T) {
 		{"rotated token", []Command{RotateTokens{token("wt2", overlay.Worker)}}, join("x", "wt"), overlay.Denied, "revoked"},
 		{"used-up token", []Command{CreateToken{changed(token("one", overlay.Worker), func(n *NewToken) { n.Uses = 1 })}, join("x", "one")}, join("y", "one"), overlay.Denied, "used up (1 of 1 uses)"},
 		{"same ID, other key", nil, changed(join("w1", "wt"), func(j *Join) { j.Node.Key = node("w2").Key }), overlay.Denied, "another key"},
-		{"a known pair without its token", []Command{CreateToken{changed(token("old", overlay.Worker), func(n *NewToken) { n.Expires = now + 1 })}}, join("w1", "old"), overlay.Denied, "expired"},
-		{"a known pair with its token revoked", []Command{RevokeToken{"wt"}}, join("w1", "wt"), overlay.Denied, "revoked"},
+		{"rejoin with another, expired token", []Command{CreateToken{changed(token("old", overlay.Worker), func(n *NewToken) { n.Expires = now + 1 })}}, join("w1", "old"), overlay.Denied, "expired"},
+		{"rejoin with a revoked token", []Command{RevokeToken{"wt"}}, join("w1", "wt"), overlay.Denied, "revoked"},
 		{"same name, other node", nil, changed(join("x", "wt"), func(j *Join) { j.Node.Name = "w1" }), overlay.Exists, "another name"},
 		{"bad name", nil, changed(join("x", "wt"), func(j *Join) { j.Node.Name = "a b" }), overlay.Invalid, "not valid"},
 		{"bad ID", nil, changed(join("x", "wt"), func(j *Join) { j.Node.ID = "x" }), overlay.Invalid, "malformed"},
 		{"no address", nil, changed(join("x", "wt"), func(j *Join) { j.Node.Gossip = netip.AddrPort{} }), overlay.Invalid, "no address"},
-		{"a removed node comes back", []Command{RemoveNode{Node: nid("w1")}}, join("w1", "wt"), overlay.Denied, "was removed"},
+		{"a removed node rejoins", []Command{RemoveNode{Node: nid("w1")}}, join("w1", "wt"), overlay.Denied, "was removed"},
 		{"demote the last manager", nil, SetRole{nid("m1"), overlay.Worker}, overlay.InUse, "last manager"},
-		{"no role", nil, SetRole{nid("w1"), "king"}, overlay.Invalid, "no role"},
-		{"role of nobody", nil, SetRole{nid("x"), overlay.Worker}, overlay.NotFound, "no node"},
-		{"no availability", nil, SetAvailability{nid("w1"), "off"}, overlay.Invalid, "no availability"},
+		{"invalid role", nil, SetRole{nid("w1"), "king"}, overlay.Invalid, "no role"},
+		{"role of an unknown node", nil, SetRole{nid("x"), overlay.Worker}, overlay.NotFound, "no node"},
+		{"invalid availability", nil, SetAvailability{nid("w1"), "off"}, overlay.Invalid, "no availability"},
 		{"address without port", nil, UpdateNode{Node: nid("w1"), Control: netip.MustParseAddrPort("192.0.2.1:0")}, overlay.Invalid, "no port"},
 		{"label without key", nil, UpdateNode{Node: nid("w1"), Labels: map[string]string{"": "x"}}, overlay.Invalid, "invalid label"},
-		{"a label too many", nil, UpdateNode{Node: nid("w1"), Labels: numbered(overlay.MaxLabels + 1)}, overlay.Invalid, "too many"},
-		{"a label too many with those that are", []Command{UpdateNode{Node: nid("w1"), Labels: numbered(overlay.MaxLabels)}}, UpdateNode{Node: nid("w1"), Labels: map[string]string{"x": ""}}, overlay.Invalid, "too many"},
+		{"too many labels", nil, UpdateNode{Node: nid("w1"), Labels: numbered(overlay.MaxLabels + 1)}, overlay.Invalid, "too many"},
+		{"too many labels with the existing ones", []Command{UpdateNode{Node: nid("w1"), Labels: numbered(overlay.MaxLabels)}}, UpdateNode{Node: nid("w1"), Labels: map[string]string{"x": ""}}, overlay.Invalid, "too many"},
 		{"remove the last manager", nil, RemoveNode{Node: nid("m1")}, overlay.InUse, "last manager"},
-		{"remove nobody", nil, RemoveNode{Node: nid("x")}, overlay.NotFound, "no node"},
+		{"remove an unknown ID", nil, RemoveNode{Node: nid("x")}, overlay.NotFound, "no node"},
 		{"token ID twice", nil, CreateToken{token("wt", overlay.Worker)}, overlay.Exists, "secret"},
-		{"token that is dead at birth", nil, CreateToken{changed(token("n", overlay.Worker), func(n *NewToken) { n.Expires = now })}, overlay.Invalid, "--ttl"},
+		{"token that has already expired", nil, CreateToken{changed(token("n", overlay.Worker), func(n *NewToken) { n.Expires = now })}, overlay.Invalid, "--ttl"},
 		{"token without hash", nil, CreateToken{changed(token("n", overlay.Worker), func(n *NewToken) { n.Hash = nil })}, overlay.Invalid, "hash"},
-		{"revoke nothing", nil, RevokeToken{"n"}, overlay.NotFound, "no join token"},
+		{"revoke an unknown token", nil, RevokeToken{"n"}, overlay.NotFound, "no join token"},
 		{"network name taken", []Command{blue}, changed(blue, func(c *CreateNetwork) { c.ID = netID("other") }), overlay.Exists, `network "blue" exists`},
 		{"network ID taken", []Command{blue}, changed(network4("red"), func(c *CreateNetwork) { c.ID = blue.ID }), overlay.Exists, "taken"},
 		{"network ID malformed", nil, changed(network4("red"), func(c *CreateNetwork) { c.ID = "1" }), overlay.Invalid, "no network ID"},
@@ -121,9 +122,9 @@ func TestRefused(t *testing.T) {
 			c.Spec.Subnets[0].Aux = map[string]netip.Addr{"a": addr("10.1.0.1"), "b": addr("10.1.0.2")}
 		}), overlay.Invalid, "no address left for its gateway"},
 		{"everything is avoided", nil, changed(network4("red"), func(c *CreateNetwork) { c.Avoid = []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")} }), overlay.Exhausted, "--subnet"},
-		{"remove no network", nil, RemoveNetwork{netID("x")}, overlay.NotFound, "no network"},
-		{"grant in nothing", nil, GrantLease{Network: netID("x"), Node: nid("w1")}, overlay.NotFound, "no network"},
-		{"grant to nobody", []Command{blue}, GrantLease{Network: blue.ID, Node: nid("x")}, overlay.NotFound, "no node"},
+		{"remove an unknown network", nil, RemoveNetwork{netID("x")}, overlay.NotFound, "no network"},
+		{"grant in an unknown network", nil, GrantLease{Network: netID("x"), Node: nid("w1")}, overlay.NotFound, "no network"},
+		{"grant to an unknown node", []Command{blue}, GrantLease{Network: blue.ID, Node: nid("x")}, overlay.NotFound, "no node"},
 		{"grant to a removed node", []Command{blue, RemoveNode{Node: nid("w1")}}, GrantLease{Network: blue.ID, Node: nid("w1")}, overlay.NotFound, "no node"},
 		{"grant to a drained node", []Command{blue, SetAvailability{nid("w1"), overlay.Drain}}, GrantLease{Network: blue.ID, Node: nid("w1")}, overlay.Denied, "availability drain"},
 		{"want too much", []Command{blue}, GrantLease{Network: blue.ID, Node: nid("w1"), Want: MaxWant + 1}, overlay.Invalid, "at a time"},
@@ -131,12 +132,12 @@ func TestRefused(t *testing.T) {
 		{"no address at all", []Command{blue}, GrantLease{Network: blue.ID, Node: nid("w1"), Addrs: []netip.Addr{{}}}, overlay.Invalid, "no subnet"},
 		{"the gateway", []Command{blue}, GrantLease{Network: blue.ID, Node: nid("w1"), Addrs: []netip.Addr{addr("10.1.0.1")}}, overlay.Invalid, "gateway"},
 		{"broadcast", []Command{blue}, GrantLease{Network: blue.ID, Node: nid("w1"), Addrs: []netip.Addr{addr("10.1.0.7")}}, overlay.Invalid, "own"},
-		{"another's address", []Command{blue, GrantLease{Network: blue.ID, Node: nid("w2")}}, GrantLease{Network: blue.ID, Node: nid("w1"), Addrs: []netip.Addr{addr("10.1.0.2")}}, overlay.Exists, "leased to node w2"},
+		{"another node's address", []Command{blue, GrantLease{Network: blue.ID, Node: nid("w2")}}, GrantLease{Network: blue.ID, Node: nid("w1"), Addrs: []netip.Addr{addr("10.1.0.2")}}, overlay.Exists, "leased to node w2"},
 		{"a removed node's address", []Command{blue, GrantLease{Network: blue.ID, Node: nid("w2")}, RemoveNode{Node: nid("w2")}}, GrantLease{Network: blue.ID, Node: nid("w1"), Addrs: []netip.Addr{addr("10.1.0.2")}}, overlay.Exists, "leased to node w2, which was removed"},
 		{"full", []Command{blue, GrantLease{Network: blue.ID, Node: nid("w2"), Want: 100}}, GrantLease{Network: blue.ID, Node: nid("w1")}, overlay.Exhausted, "heddle network update blue --subnet"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			w := cluster3(t)
+			w := threeNodes(t)
 			w.do(tc.setup...)
 			before := asJSON(t, w.s.FactsFor(nid("m1")))
 			_, err := w.try(tc.cmd)
@@ -171,7 +172,7 @@ func TestInitRefused(t *testing.T) {
 		{"node without a name", func(c *Init) { c.Node.Name = "" }, "name"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			w := newWorld(t)
+			w := newHarness(t)
 			_, err := w.try(changed(initCmd(), tc.f))
 			wantErr(t, err, overlay.Invalid, tc.part)
 			if w.s.View().Ready() {
@@ -180,16 +181,16 @@ func TestInitRefused(t *testing.T) {
 			w.do(initCmd())
 		})
 	}
-	_, err := newWorld(t).try(network4("blue"))
+	_, err := newHarness(t).try(network4("blue"))
 	wantErr(t, err, overlay.NotMember, "heddle init")
 }
 
 func TestInit(t *testing.T) {
-	w := newWorld(t)
+	w := newHarness(t)
 	res := w.do(initCmd()).(NodeResult)
 	v := w.s.View()
 	if res.Node.Role != overlay.Manager || res.Node.Number != 1 || res.Revision != 1 || v.Revision != 1 || len(v.Managers()) != 1 {
-		t.Errorf("%+v", res)
+		t.Errorf("Init = %+v, want manager number 1 at revision 1", res)
 	}
 	if err := trust(w).CheckRing(); err != nil {
 		t.Error(err)
@@ -201,15 +202,15 @@ func TestInit(t *testing.T) {
 }
 
 func TestJoin(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(CreateToken{changed(token("two", overlay.Manager), func(n *NewToken) { n.Uses = 2 })})
 	first := w.do(join("m2", "two")).(NodeResult)
 	again := w.do(changed(join("m2", "two"), func(j *Join) { j.Now = now + 99999 })).(NodeResult)
 	if first.Node.Role != overlay.Manager || first.Node.Number != 4 || asJSON(t, first) != asJSON(t, again) {
-		t.Errorf("%+v, then %+v", first, again)
+		t.Errorf("Join = %+v, then %+v; want manager number 4 both times", first, again)
 	}
 	if used := w.s.View().Tokens["two"].Used; used != 1 {
-		t.Errorf("%d uses", used)
+		t.Errorf("the token was used %d times, want 1", used)
 	}
 	w.do(join("m3", "two"), join("m2", "two")) // used up, and known
 	if _, err := w.try(join("m4", "two")); err == nil {
@@ -217,7 +218,7 @@ func TestJoin(t *testing.T) {
 	}
 	row := w.s.View().Tokens["two"].Row()
 	if row.Uses != 0 || row.Expires.Unix() != now+3600 || w.s.View().Tokens["wt"].Row().Uses != -1 {
-		t.Errorf("%+v", row)
+		t.Errorf("token row = %+v, want no uses left", row)
 	}
 	w.do(RemoveNode{Node: nid("w2"), Consent: true})
 	if n := w.do(changed(join("w9", "wt"), func(j *Join) { j.Node.Name = "w2" })).(NodeResult); n.Node.Number != 6 {
@@ -226,10 +227,10 @@ func TestJoin(t *testing.T) {
 }
 
 func TestNodes(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	up := w.do(SetRole{nid("w1"), overlay.Manager}).(NodeResult)
 	if up.Node.Role != overlay.Manager || up.Node.Index != w.index {
-		t.Errorf("%+v", up)
+		t.Errorf("SetRole = %+v, want a manager at the latest index", up)
 	}
 	rev := w.s.View().Revision
 	w.do(SetRole{nid("w1"), overlay.Manager}, UpdateNode{Node: nid("w1")})
@@ -239,13 +240,13 @@ func TestNodes(t *testing.T) {
 	w.do(SetRole{nid("m1"), overlay.Worker}, RemoveNode{Node: nid("m1"), Consent: true})
 	n := w.do(SetAvailability{nid("w2"), overlay.Pause}, UpdateNode{Node: nid("w2"), Gossip: netip.MustParseAddrPort("[2001:db8::1]:7")}).(NodeResult).Node
 	if n.Availability != overlay.Pause || n.Gossip.Port() != 7 || n.Control != node("w2").Control {
-		t.Errorf("%+v", n)
+		t.Errorf("node = %+v, want it paused, with only its gossip address changed", n)
 	}
 	first := w.do(RemoveNode{Node: nid("w2")}).(RemovalResult)
 	again := w.do(RemoveNode{Node: nid("w2")}).(RemovalResult)
 	r, err := w.s.FactsFor(nid("w1")).Trust().CheckRemoval(first.Removal)
 	if err != nil || r.Node != nid("w2") || first.Removal.Digest() != again.Removal.Digest() {
-		t.Errorf("%+v %v", r, err)
+		t.Errorf("CheckRemoval = %+v, %v; want the same removal of w2 both times", r, err)
 	}
 }
 
@@ -261,7 +262,7 @@ func numbered(n int) map[string]string {
 // All nodes see a node's labels. Changing one label affects neither the others nor rows that
 // readers already hold.
 func TestNodeLabels(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	was := w.do(UpdateNode{Node: nid("w1"), Labels: map[string]string{"rack": "a4", "ssd": ""}}).(NodeResult).Node
 	seen := w.s.FactsFor(nid("w2"))
 	w.do(UpdateNode{Node: nid("w1"), DropLabels: []string{"ssd", "none"}, Labels: map[string]string{"rack": "a5", "zone": "b"}})
@@ -283,7 +284,7 @@ func TestNodeLabels(t *testing.T) {
 }
 
 func TestUnusableTokensArePruned(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	for i := range maxDeadTokens + 10 {
 		name := "t" + strings.Repeat("x", i%7) + string(rune('a'+i%26)) + strings.Repeat("y", i/26)
 		n := token(name, overlay.Worker)
@@ -292,13 +293,13 @@ func TestUnusableTokensArePruned(t *testing.T) {
 	}
 	w.do(CreateToken{token("last", overlay.Worker)})
 	if n := len(w.s.View().Tokens); n != maxDeadTokens+3 {
-		t.Errorf("%d tokens", n)
+		t.Errorf("%d tokens are kept, want %d", n, maxDeadTokens+3)
 	}
 	w.do(join("w7", "wt"), join("w8", "last"))
 }
 
 func TestCreateNetwork(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	create := func(c CreateNetwork) overlay.Network { return w.do(c).(NetworkResult).Network }
 	for _, tc := range []struct {
 		name string
@@ -327,7 +328,7 @@ func TestCreateNetwork(t *testing.T) {
 	}
 	w.do(RemoveNetwork{netID("a")}) // c has the same subnet
 	if n := create(network4("j")); n.Subnets[0].Prefix.String() != "10.64.5.0/24" || n.VNI != overlay.MinVNI+9 {
-		t.Errorf("%+v", n)
+		t.Errorf("network = %+v, want the next subnet and VNI", n)
 	}
 	w.do(RemoveNetwork{netID("c")})
 	if n := create(network4("k")); n.Subnets[0].Prefix.String() != "10.64.0.0/24" {
@@ -337,7 +338,7 @@ func TestCreateNetwork(t *testing.T) {
 
 // TestVNIsRotate checks that VNI allocation wraps around and delays reuse.
 func TestVNIsRotate(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("a"), network4("b"), RemoveNetwork{netID("a")})
 	w.s.t.NextVNI = overlay.MaxVNI
 	for i, want := range []uint32{overlay.MaxVNI, overlay.MinVNI, overlay.MinVNI + 2} { // b has MinVNI+1
@@ -356,11 +357,11 @@ func TestVNIsRotate(t *testing.T) {
 func addr(s string) netip.Addr { return netip.MustParseAddr(s) }
 
 func TestGrant(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network46("blue"))
 	g := w.do(GrantLease{Network: netID("blue"), Node: nid("w1")}).(GrantResult)
 	if g.Network.Name != "blue" || len(g.Leases) != 1 || g.Lease.Digest() != g.Leases[nid("w1")].Digest() || g.Revision != w.index {
-		t.Errorf("%+v", g)
+		t.Errorf("GrantLease = %+v, want one lease in blue at the latest revision", g)
 	}
 	want := func(node, text string) {
 		t.Helper()
@@ -404,7 +405,7 @@ func TestGrant(t *testing.T) {
 // TestSmallSubnet uses a /29 to its last address: 8 less network, gateway and broadcast.
 func TestSmallSubnet(t *testing.T) {
 	for _, consent := range []bool{true, false} {
-		w := cluster3(t)
+		w := threeNodes(t)
 		w.do(network4("blue", "10.1.0.0/29"))
 		for i, node := range []string{"w1", "w2", "w1", "m1", "w2"} { // each gets one address, because grants are an eighth of what is free
 			w.do(GrantLease{Network: netID("blue"), Node: nid(node)})
@@ -431,7 +432,7 @@ func TestSmallSubnet(t *testing.T) {
 
 // TestManyAddresses leases 4,000 addresses, then as many separate ranges as fit in a lease.
 func TestManyAddresses(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	c := network4("blue", "10.1.0.0/16", "fd12:3456:789a:bcde:1234:5678:9abc:0/112")
 	w.do(c)
 	for w.s.t.pools[c.ID].held[nid("w1")] == nil || count(w.s.t.pools[c.ID].held[nid("w1")], true) < 4000 {
@@ -452,7 +453,7 @@ func TestManyAddresses(t *testing.T) {
 
 // A node can participate without addresses, even while it is drained, and lease addresses later.
 func TestBareGrant(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network46("blue"))
 	w.do(SetAvailability{nid("w1"), overlay.Drain})
 	bare := GrantLease{Network: netID("blue"), Node: nid("w1"), Bare: true}

@@ -10,7 +10,7 @@ import (
 // States with the same history have the same digest, even if one was restored from a snapshot. Once
 // they diverge, their digests stay different.
 func TestDigest(t *testing.T) {
-	w := newWorld(t)
+	w := newHarness(t)
 	old := initCmd()
 	old.Level = digestLevel - 1
 	w.do(old, CreateToken{token("t", overlay.Worker)}, join("w1", "t"))
@@ -19,7 +19,7 @@ func TestDigest(t *testing.T) {
 	}
 	w.do(SetLevel{digestLevel}, network4("net", "10.1.0.0/24"))
 	fork := w.index
-	other := &world{tb: t, s: New(), index: fork}
+	other := &harness{tb: t, s: New(), index: fork}
 	if err := other.s.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
 		t.Fatal(err)
 	}

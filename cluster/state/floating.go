@@ -15,8 +15,8 @@ func (c CreateFloating) apply(t *tables, _ uint64) (ref, error) {
 	if err := c.Validate(); err != nil {
 		return ref{}, err
 	}
-	at, there := findFloating(t.Floating, c.Address)
-	if there {
+	at, ok := findFloating(t.Floating, c.Address)
+	if ok {
 		return ref{}, overlay.Errorf(overlay.Exists,
 			"%s is a floating address already; `heddle address ls` shows it", c.Address)
 	}
@@ -40,8 +40,8 @@ type RemoveFloating struct {
 }
 
 func (c RemoveFloating) apply(t *tables, _ uint64) (ref, error) {
-	at, there := findFloating(t.Floating, c.Address)
-	if !there {
+	at, ok := findFloating(t.Floating, c.Address)
+	if !ok {
 		return ref{}, overlay.Errorf(overlay.NotFound,
 			"%s is no floating address; `heddle address ls` lists them", c.Address)
 	}
@@ -50,7 +50,7 @@ func (c RemoveFloating) apply(t *tables, _ uint64) (ref, error) {
 	return ref{}, nil
 }
 
-func findFloating(all []overlay.FloatingAddress, a netip.Addr) (at int, there bool) {
+func findFloating(all []overlay.FloatingAddress, a netip.Addr) (at int, ok bool) {
 	return slices.BinarySearchFunc(all, a,
 		func(f overlay.FloatingAddress, a netip.Addr) int { return f.Address.Compare(a) })
 }

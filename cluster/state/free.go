@@ -18,22 +18,22 @@ type FreeIPv4 struct {
 // freeBatchSize is the number of networks examined per hold of the lock, which blocks Apply.
 const freeBatchSize = 100
 
-// FreeIPv4 returns up to most networks with the fewest free addresses, fewest first. now is in Unix
-// seconds.
-func (s *State) FreeIPv4(most int, now int64) (all []FreeIPv4) {
-	for some := range slices.Chunk(slices.Collect(maps.Keys(s.View().networks)), freeBatchSize) {
-		all = s.appendFree(all, some, now)
+// FreeIPv4 returns up to limit networks with the fewest free addresses, fewest first. now is in
+// Unix seconds.
+func (s *State) FreeIPv4(limit int, now int64) (all []FreeIPv4) {
+	for batch := range slices.Chunk(slices.Collect(maps.Keys(s.View().networks)), freeBatchSize) {
+		all = s.appendFree(all, batch, now)
 	}
 	slices.SortFunc(all, func(a, b FreeIPv4) int {
 		return cmp.Or(cmp.Compare(a.Free, b.Free), cmp.Compare(a.Network, b.Network))
 	})
-	return all[:min(len(all), most)]
+	return all[:min(len(all), limit)]
 }
 
-func (s *State) appendFree(to []FreeIPv4, some []overlay.NetworkID, now int64) []FreeIPv4 {
+func (s *State) appendFree(to []FreeIPv4, batch []overlay.NetworkID, now int64) []FreeIPv4 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, id := range some {
+	for _, id := range batch {
 		n, p := s.t.networks.m[id], s.t.pools[id]
 		if n == nil || p == nil || n.def.HasRemoteIPAM() {
 			continue // just removed, or managed by a third-party IPAM driver

@@ -43,8 +43,8 @@ func sampleLog() []Command {
 			Aux: map[string]netip.Addr{"printer": addr("10.1.0.130")},
 		}},
 	}}
-	sealed := network4("red")
-	sealed.Spec.Encrypted = true
+	encrypted := network4("red")
+	encrypted.Spec.Encrypted = true
 	shared := network4("lan")
 	shared.Spec.Driver, shared.Spec.Shared, shared.Spec.Parents = overlay.DriverMacvlan, true, overlay.Parents{string(nid("w1")): "eth0", overlay.OtherNodes: "en*.10"}
 	limited := token("mt", overlay.Manager)
@@ -62,7 +62,7 @@ func sampleLog() []Command {
 		SetAvailability{nid("w1"), overlay.Active},
 		UpdateNode{Node: nid("w1"), Control: netip.MustParseAddrPort("192.0.2.9:5377"), Gossip: netip.MustParseAddrPort("[2001:db8::9]:5378")},
 		full,
-		sealed,
+		encrypted,
 		GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 2, Addrs: []netip.Addr{addr("10.1.0.7")}},
 		GrantLease{Network: netID("blue"), Node: nid("m2")},
 		GrantLease{Network: netID("blue"), Node: nid("gone"), Spare: true, Now: now + 4},
@@ -158,7 +158,7 @@ func TestGolden(t *testing.T) {
 	}
 	golden(t, "commands-level10.jsonl", log.Bytes())
 	golden(t, "snapshot-level10.json", snapshot(t, s))
-	golden(t, "facts-level10.json", factsText(t, s.FactsFor(nid("w1"))))
+	golden(t, "facts-level10.json", stateJSON(t, s.FactsFor(nid("w1"))))
 	if got := snapshot(t, replay(t, "commands-level10.jsonl")); !bytes.Equal(got, snapshot(t, s)) {
 		t.Errorf("replaying the golden log gives %s", got)
 	}
@@ -168,7 +168,7 @@ func TestGolden(t *testing.T) {
 func replay(t *testing.T, name string) *State {
 	t.Helper()
 	s := New()
-	for i, e := range kept(t, name) {
+	for i, e := range goldenLines(t, name) {
 		if _, err := s.Apply(uint64(i+1), e); Fatal(err) {
 			t.Fatal(err)
 		}
@@ -176,7 +176,7 @@ func replay(t *testing.T, name string) *State {
 	return s
 }
 
-func kept(t *testing.T, name string) [][]byte {
+func goldenLines(t *testing.T, name string) [][]byte {
 	t.Helper()
 	b, err := os.ReadFile(filepath.Join("testdata", name))
 	if err != nil {
@@ -185,7 +185,7 @@ func kept(t *testing.T, name string) [][]byte {
 	return bytes.Split(bytes.TrimSpace(b), []byte("\n"))
 }
 
-func factsText(t *testing.T, f *overlay.ClusterState) []byte {
+func stateJSON(t *testing.T, f *overlay.ClusterState) []byte {
 	t.Helper()
 	b, err := json.MarshalIndent(f, "", " ")
 	if err != nil {
@@ -219,7 +219,7 @@ func FuzzApply(f *testing.F) {
 				resA, errA := a.Apply(uint64(100+i), entry)
 				resB, errB := b.Apply(uint64(100+i), entry)
 				if asJSON(t, resA) != asJSON(t, resB) || (errA == nil) != (errB == nil) {
-					t.Fatalf("%v %v, %v %v", resA, errA, resB, errB)
+					t.Fatalf("the original state returned %v, %v, but the restored one %v, %v", resA, errA, resB, errB)
 				}
 				if Fatal(errA) {
 					return
@@ -238,7 +238,7 @@ func FuzzApply(f *testing.F) {
 // FuzzRestore restores arbitrary bytes. Any state that loads must survive a snapshot round trip and
 // then apply commands identically.
 func FuzzRestore(f *testing.F) {
-	w := &world{tb: f, s: New()}
+	w := &harness{tb: f, s: New()}
 	f.Add(snapshot(f, w.s))
 	for _, c := range sampleLog() {
 		w.try(c)

@@ -11,10 +11,10 @@ import (
 // encrypts with it, and a key is dropped only when no node uses it. The zero value describes the
 // key from Init.
 type gossipRotation struct {
-	// Drawn is the index at which the newest key was added. Nodes removed earlier do not know it.
-	Drawn uint64 `json:"drawn"`
-	Since uint64 `json:"since"` // index of the last change to the keys
-	Used  bool   `json:"used"`  // the newest key encrypts and is first; otherwise it is last
+	// AddedAt is the index at which the newest key was added. Nodes removed earlier do not know it.
+	AddedAt uint64 `json:"drawn"`
+	Since   uint64 `json:"since"` // index of the last change to the keys
+	Used    bool   `json:"used"`  // the newest key encrypts and is first; otherwise it is last
 }
 
 // RotateGossipKey rotates the gossip key in three steps: add the new key, encrypt with it, and drop
@@ -30,8 +30,8 @@ func (c RotateGossipKey) requirements() []requirement {
 }
 
 func (c RotateGossipKey) apply(t *tables, index uint64) (ref, error) {
-	keys, k := slices.Clone(t.GossipKeys), t.Keying
-	waits := k.Since > 0 && !k.Used // the last key is not used for encryption yet
+	keys, k := slices.Clone(t.GossipKeys), t.GossipRotation
+	pending := k.Since > 0 && !k.Used // the last key is not used for encryption yet
 	switch {
 	case len(c.Key) > 0:
 		if len(c.Key) != gossipKeySize ||
@@ -39,23 +39,23 @@ func (c RotateGossipKey) apply(t *tables, index uint64) (ref, error) {
 			return ref{}, overlay.Errorf(overlay.Invalid,
 				"the gossip key is no new one of %d bytes", gossipKeySize)
 		}
-		if waits {
+		if pending {
 			keys = keys[:len(keys)-1]
 		}
-		keys, k = append(keys, c.Key), gossipRotation{Drawn: index}
+		keys, k = append(keys, c.Key), gossipRotation{AddedAt: index}
 		if c.Now != 0 {
-			t.Made = t.made()
+			t.Made = t.keyTimes()
 			t.Made.Gossip = c.Now
 		}
 	case len(keys) == 1 || c.Since != k.Since: // finished, or a stale step
 		return ref{}, nil
-	case waits:
+	case pending:
 		keys, k.Used = [][]byte{keys[len(keys)-1], keys[0]}, true
 	default:
 		keys = keys[:1]
 	}
 	k.Since = index
-	t.GossipKeys, t.Keying = keys, k
+	t.GossipKeys, t.GossipRotation = keys, k
 	t.changed(key{table: tKeys})
 	return ref{}, nil
 }
@@ -63,7 +63,7 @@ func (c RotateGossipKey) apply(t *tables, index uint64) (ref, error) {
 const gossipKeySize = 32 // AES-256
 
 // GossipKeyIsKnown reports whether a removed node knows the newest gossip key.
-func (v *View) GossipKeyIsKnown() bool { return v.removed > v.keying.Drawn }
+func (v *View) GossipKeyIsKnown() bool { return v.removed > v.gossipRotation.AddedAt }
 
 // KeysSince returns the revision that all members must reach before the gossip key rotation
 // continues, or 0 if no rotation is in progress.
@@ -71,5 +71,5 @@ func (v *View) KeysSince() uint64 {
 	if len(v.GossipKeys) == 1 {
 		return 0
 	}
-	return v.keying.Since
+	return v.gossipRotation.Since
 }

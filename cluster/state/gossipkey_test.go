@@ -16,7 +16,7 @@ import (
 // removed node has seen.
 func TestGossipKeyRotationKeepsNodesConnected(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := cluster3(t)
+		w := threeNodes(t)
 		type taken struct {
 			keys [][]byte
 			at   uint64
@@ -101,8 +101,8 @@ func TestGossipKeyRotationKeepsNodesConnected(t *testing.T) {
 }
 
 func TestInvalidGossipKeyIsRejected(t *testing.T) {
-	w := cluster3(t)
-	for name, k := range map[string][]byte{"short": seed("x")[:16], "there already": seed("gossip")} {
+	w := threeNodes(t)
+	for name, k := range map[string][]byte{"short": seed("x")[:16], "already in use": seed("gossip")} {
 		if _, err := w.try(RotateGossipKey{Key: k}); overlay.KindOf(err) != overlay.Invalid {
 			t.Errorf("a key that is %s: %v", name, err)
 		}

@@ -54,7 +54,7 @@ func (c GrantLease) apply(t *tables, index uint64) (ref, error) {
 			MaxWant)
 	}
 	p := t.pools[c.Network]
-	_, was := n.leases[c.Node]
+	_, hadLease := n.leases[c.Node]
 	var picked []ipam.Range
 	if !c.Bare {
 		var err error
@@ -62,7 +62,7 @@ func (c GrantLease) apply(t *tables, index uint64) (ref, error) {
 			return ref{}, err
 		}
 	}
-	if len(picked) == 0 && (was || !c.Bare) { // the node already has everything it requested
+	if len(picked) == 0 && (hadLease || !c.Bare) { // the node already has everything it requested
 		return out, nil
 	}
 	held := p.held[c.Node]
@@ -77,10 +77,10 @@ func (c GrantLease) apply(t *tables, index uint64) (ref, error) {
 	next.cooling = p.endCooldown(n.cooling, picked, c.Now)
 	p.hold(grants)
 	t.networks.edit()[c.Network] = next
-	if !was {
-		t.changed(key{table: tEntered, node: c.Node, network: c.Network})
+	if !hadLease {
+		t.changed(key{table: tJoined, node: c.Node, network: c.Network})
 	}
-	t.enter(c.Node, c.Network)
+	t.addParticipant(c.Node, c.Network)
 	return out, nil
 }
 
@@ -104,7 +104,7 @@ func (t *tables) lease(
 	return &next, nil
 }
 
-func (t *tables) enter(node overlay.NodeID, network overlay.NetworkID) {
+func (t *tables) addParticipant(node overlay.NodeID, network overlay.NetworkID) {
 	if t.leased[node] == nil {
 		t.leased[node] = map[overlay.NetworkID]bool{}
 	}
@@ -132,21 +132,21 @@ func (t *tables) pick(c GrantLease, n *network, p *pool) ([]ipam.Range, error) {
 			continue
 		}
 		used := p.usedAt(n.cooling, c.Now)
-		named := false
+		requested := false
 		for _, r := range picked.Ranges() {
 			used.Add(r)
-			named = named || r.First.Is4() == v4
+			requested = requested || r.First.Is4() == v4
 		}
 		runs := ipam.Pick(subnets, used,
 			c.want(ipam.Free(subnets, used), count(p.held[c.Node], v4)))
 		for _, r := range n.cooling { // oldest first
-			if len(runs) > 0 || named || c.Spare {
+			if len(runs) > 0 || requested || c.Spare {
 				break
 			}
 			used.Remove(r.run())
 			runs = ipam.Pick(subnets, used, 1)
 		}
-		if len(runs) == 0 && !named && !c.Spare {
+		if len(runs) == 0 && !requested && !c.Spare {
 			return nil, errExhausted(n.def, v4)
 		}
 		for _, r := range runs {
@@ -183,9 +183,9 @@ func (p *pool) usedAt(cooling []cooldown, now int64) *ipam.Set {
 // endCooldown ends the cooldowns that have expired and those of the picked addresses, and returns
 // the remaining ones. Picked addresses stay marked as used.
 func (p *pool) endCooldown(cooling []cooldown, picked []ipam.Range, now int64) []cooldown {
-	var gone ipam.Set
+	var taken ipam.Set
 	for _, r := range picked {
-		gone.Add(r)
+		taken.Add(r)
 	}
 	var left []cooldown
 	for _, r := range cooling {
@@ -193,7 +193,7 @@ func (p *pool) endCooldown(cooling []cooldown, picked []ipam.Range, now int64) [
 			p.used.Remove(r.run())
 			continue
 		}
-		for _, part := range gone.Lowest(r.run(), math.MaxUint64) {
+		for _, part := range taken.Lowest(r.run(), math.MaxUint64) {
 			left = append(left, cooldown{part.First, part.Last, r.Until})
 		}
 	}
@@ -270,9 +270,9 @@ func count(grants []overlay.GrantedRange, v4 bool) (n uint64) {
 	return n
 }
 
-// vacate removes the lease of a departing node. If the node consented, its addresses start their
-// cooldown; otherwise they are fenced.
-func (t *tables) vacate(id overlay.NetworkID, node overlay.NodeID, consent bool, now int64) {
+// revokeLease removes the lease of a departing node. If the node consented, its addresses start
+// their cooldown; otherwise they are fenced.
+func (t *tables) revokeLease(id overlay.NetworkID, node overlay.NodeID, consent bool, now int64) {
 	n, p := t.networks.m[id], t.pools[id]
 	next := *n
 	next.leases = clonedWith(n.leases, node, overlay.Signed{}, false)

@@ -44,7 +44,7 @@ func anyCommand(t *rapid.T) Command {
 	case 8:
 		return UpdateNode{Node: nid(node), Control: netip.AddrPortFrom(addr("192.0.2.1"), rapid.Uint16Range(1, 3).Draw(t, "port"))}
 	case 9:
-		return RemoveNode{Node: nid(node), Consent: rapid.Bool().Draw(t, "consent"), Force: rapid.Bool().Draw(t, "force"), Now: sometime(t)}
+		return RemoveNode{Node: nid(node), Consent: rapid.Bool().Draw(t, "consent"), Force: rapid.Bool().Draw(t, "force"), Now: anyTime(t)}
 	case 10, 11, 12:
 		c := network4(network)
 		if rapid.Bool().Draw(t, "small") {
@@ -55,9 +55,9 @@ func anyCommand(t *rapid.T) Command {
 	case 13:
 		return RemoveNetwork{netID(network)}
 	case 14, 15, 16, 17:
-		return ReleaseAddresses{anyRelease(t, node, network), sometime(t)}
+		return ReleaseAddresses{anyRelease(t, node, network), anyTime(t)}
 	case 18:
-		return Unfence{nid(node), sometime(t)}
+		return Unfence{nid(node), anyTime(t)}
 	case 19, 20:
 		u := UpdateNetwork{ID: netID(network), Name: rapid.SampledFrom([]string{"", "", "", "other", network}).Draw(t, "new name"), Labels: map[string]string{tok: node}, DropLabels: []string{tok}}
 		if more := rapid.SampledFrom([]string{"", "10.2.0.0/29", "10.1.0.8/29", "10.64.0.0/24", "fd00:9::/64"}).Draw(t, "subnet"); more != "" {
@@ -104,7 +104,7 @@ func anyCommand(t *rapid.T) Command {
 	case 37, 38, 39, 40:
 		return anyKeyStep(t)
 	default:
-		g := GrantLease{Network: netID(network), Node: nid(node), Want: rapid.IntRange(0, 3).Draw(t, "want"), Spare: rapid.Bool().Draw(t, "spare"), Now: sometime(t)}
+		g := GrantLease{Network: netID(network), Node: nid(node), Want: rapid.IntRange(0, 3).Draw(t, "want"), Spare: rapid.Bool().Draw(t, "spare"), Now: anyTime(t)}
 		for range rapid.IntRange(0, 2).Draw(t, "named") {
 			g.Addrs = append(g.Addrs, netip.AddrFrom4([4]byte{10, 1, 0, byte(rapid.IntRange(0, 8).Draw(t, "host"))}))
 		}
@@ -117,9 +117,9 @@ func anyKeyStep(t *rapid.T) Command {
 	since := rapid.Uint64Range(1, 60).Draw(t, "since")
 	switch rapid.IntRange(0, 3).Draw(t, "key step") {
 	case 0:
-		return RotateSigningKey{Seed: seed(fmt.Sprint("signing ", rapid.IntRange(0, 9).Draw(t, "key"))), Now: sometime(t)}
+		return RotateSigningKey{Seed: seed(fmt.Sprint("signing ", rapid.IntRange(0, 9).Draw(t, "key"))), Now: anyTime(t)}
 	case 1:
-		return RotateCA{CA: caCert(), Key: key32("ca"), Now: sometime(t)}
+		return RotateCA{CA: caCert(), Key: key32("ca"), Now: anyTime(t)}
 	case 2:
 		return RotateCA{Since: since}
 	}
@@ -128,7 +128,7 @@ func anyKeyStep(t *rapid.T) Command {
 
 func anyService(t *rapid.T, network string) CreateService {
 	name := rapid.SampledFrom(someServices).Draw(t, "service")
-	c := CreateService{servID(name), netID(network), overlay.ServiceSpec{Name: rapid.SampledFrom(someServices).Draw(t, "name"), Mode: overlay.ModeVIP, Publish: anyPublish(t)}, sometime(t)}
+	c := CreateService{servID(name), netID(network), overlay.ServiceSpec{Name: rapid.SampledFrom(someServices).Draw(t, "name"), Mode: overlay.ModeVIP, Publish: anyPublish(t)}, anyTime(t)}
 	if rapid.IntRange(0, 3).Draw(t, "dnsrr") == 0 {
 		c.Spec.Mode = overlay.ModeDNSRR
 	} else if rapid.Bool().Draw(t, "asked") {
@@ -147,8 +147,8 @@ func anyPublish(t *rapid.T) (out []overlay.Publish) {
 	return out
 }
 
-// sometime draws a manager's clock reading, which may go backwards.
-func sometime(t *rapid.T) int64 {
+// anyTime draws a manager's clock reading, which may go backwards.
+func anyTime(t *rapid.T) int64 {
 	return now + int64(rapid.IntRange(0, 3).Draw(t, "time"))*cooldownSeconds/2
 }
 
@@ -175,7 +175,7 @@ func anyRelease(t *rapid.T, node, network string) overlay.Signed {
 // node's deltas add up to the state that it may see.
 func TestAnyHistory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := newWorld(t)
+		w := newHarness(t)
 		begin := initCmd()
 		begin.Level = rapid.IntRange(1, Level).Draw(t, "begins at level")
 		w.do(begin, CreateToken{token("t1", overlay.Worker)}, join("n1", "t1"), join("n2", "t1"), network4("a", "10.1.0.0/28"))
@@ -270,7 +270,7 @@ func catchUp(t *rapid.T, s *State, name string, had seen) seen {
 
 // checkInvariants checks that no address is allocated twice, whether leased, fenced, cooling down
 // or a virtual IP, and that names, numbers and VNIs are unique.
-func checkInvariants(t *rapid.T, w *world) {
+func checkInvariants(t *rapid.T, w *harness) {
 	v := w.s.View()
 	tr := trust(w)
 	vnis, names, numbers := map[uint32]bool{}, map[string]bool{}, map[uint32]bool{}
@@ -350,10 +350,10 @@ func checkServiceInvariants(t *rapid.T, s *State) {
 			if p.Port == 0 {
 				t.Fatalf("service %s has an unallocated port", row.Name)
 			}
-			if ports[at(p)] == nil {
-				ports[at(p)] = map[overlay.ServiceID]overlay.PublishMode{}
+			if ports[protoPort(p)] == nil {
+				ports[protoPort(p)] = map[overlay.ServiceID]overlay.PublishMode{}
 			}
-			ports[at(p)][row.ID] = p.Mode
+			ports[protoPort(p)][row.ID] = p.Mode
 		}
 	}
 	for p, by := range ports {
@@ -363,7 +363,7 @@ func checkServiceInvariants(t *rapid.T, s *State) {
 			}
 		}
 	}
-	if !reflect.DeepEqual(ports, s.t.ports) || !reflect.DeepEqual(ingress, s.t.ingress) || len(names) != len(s.t.servName) {
-		t.Fatalf("lookup tables = %v, %v, %v; want %v, %v, %v", s.t.ports, s.t.ingress, s.t.servName, ports, ingress, names)
+	if !reflect.DeepEqual(ports, s.t.ports) || !reflect.DeepEqual(ingress, s.t.ingress) || len(names) != len(s.t.servicesByName) {
+		t.Fatalf("lookup tables = %v, %v, %v; want %v, %v, %v", s.t.ports, s.t.ingress, s.t.servicesByName, ports, ingress, names)
 	}
 }

@@ -18,10 +18,10 @@ const (
 	tRemoval       // a node's removal
 	tNetwork
 	tLease
-	tEntered // the first lease of a node in a network
-	tKeys    // signing key ring and gossip keys
-	tToken   // not visible to nodes
-	tLock    // the unlock key; not visible to nodes
+	tJoined // the first lease of a node in a network
+	tKeys   // signing key ring and gossip keys
+	tToken  // not visible to nodes
+	tLock   // the unlock key; not visible to nodes
 	tParams
 	tLevel
 	tService

@@ -14,15 +14,15 @@ type KeyStep struct {
 // key, which removed nodes know. Applying a stale or repeated step has no effect.
 func (v *View) KeyStep() KeyStep {
 	gossip := v.KeysSince()
-	switch r := v.resigning; {
+	switch r := v.signingRotation; {
 	case gossip > 0:
 		return KeyStep{overlay.KeyGossip, gossip, RotateGossipKey{Since: gossip}}
 	case r.Since > 0 && r.Left:
 		return KeyStep{overlay.KeySigning, 0, RotateSigningKey{Since: r.Since}}
 	case r.Since > 0:
 		return KeyStep{overlay.KeySigning, r.Since, RotateSigningKey{Since: r.Since}}
-	case v.renewing > 0:
-		return KeyStep{overlay.KeyCA, v.renewing, RotateCA{Since: v.renewing}}
+	case v.caRotation > 0:
+		return KeyStep{overlay.KeyCA, v.caRotation, RotateCA{Since: v.caRotation}}
 	}
 	return KeyStep{}
 }
@@ -30,7 +30,7 @@ func (v *View) KeyStep() KeyStep {
 // Replacing reports whether the given key is being rotated.
 func (v *View) Replacing(key string) bool {
 	return map[string]bool{
-		overlay.KeyCA: v.renewing > 0, overlay.KeySigning: v.resigning.Since > 0,
+		overlay.KeyCA: v.caRotation > 0, overlay.KeySigning: v.signingRotation.Since > 0,
 		overlay.KeyGossip: v.KeysSince() > 0,
 	}[key]
 }

@@ -36,32 +36,32 @@ func (c Learn) apply(t *tables, index uint64) (ref, error) {
 // learned returns the merged state without modifying the current one.
 func (c Learn) learned(f snapshotFile, index uint64) (*merger, *tables, error) {
 	f.Applied = index
-	l := &merger{snapshotFile: &f, late: c.Node}
+	m := &merger{snapshotFile: &f, late: c.Node}
 	// Managers of every version must apply an entry identically.
-	l.enabled, l.unattended = f.Level >= overlay.CoexistenceLevel, true
-	l.examineLate(c.Node, c.Held)
-	l.learn(map[overlay.NodeID]overlay.Held{c.Node: l.lacked(c.Held)})
+	m.enabled, m.unattended = f.Level >= overlay.CoexistenceLevel, true
+	m.findLateWitness(c.Node, c.Held)
+	m.learn(map[overlay.NodeID]overlay.Held{c.Node: m.missingPart(c.Held)})
 	next, err := f.tables()
 	if err != nil {
 		return nil, nil, overlay.Errorf(overlay.Invalid, "take over what node %s holds: %w",
 			c.Node.Short(), err)
 	}
-	l.updateServices(next)
-	l.adoptServices(next)
-	l.listUnverified(next)
-	return l, next, nil
+	m.updateServices(next)
+	m.adoptServices(next)
+	m.listUnverified(next)
+	return m, next, nil
 }
 
 // TryLearn is a dry run of c. It returns what would be merged and whether anything would change.
 func (s *State) TryLearn(c Learn) (overlay.Recovery, bool, error) {
 	f := s.Snapshot().f
-	l, next, err := c.learned(f, f.Applied+1)
+	m, next, err := c.learned(f, f.Applied+1)
 	if err != nil {
 		return overlay.Recovery{}, false, err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return l.Recovery, len(changedRows(s.t, next)) > 0, nil
+	return m.Recovery, len(changedRows(s.t, next)) > 0, nil
 }
 
 // Ended returns the last log index of an earlier epoch that this history includes, if it is known.
@@ -73,30 +73,30 @@ func (s *State) Ended(epoch uint64) (entry uint64, known bool) {
 }
 
 // lacks reports whether the log index belongs to an earlier epoch and is missing from this history.
-func (l *merger) lacks(entry uint64) bool {
-	end, ended := l.Ends[overlay.EpochOf(entry)]
+func (m *merger) lacks(entry uint64) bool {
+	end, ended := m.Ends[overlay.EpochOf(entry)]
 	return ended && entry > end
 }
 
-// lacked returns the part of a node's state that is missing from this history.
-func (l *merger) lacked(h overlay.Held) overlay.Held {
+// missingPart returns the part of a node's state that is missing from this history.
+func (m *merger) missingPart(h overlay.Held) overlay.Held {
 	out := overlay.Held{
 		Revision: h.Revision, Nodes: maps.Clone(h.Nodes), Networks: maps.Clone(h.Networks),
 		Services: maps.Clone(h.Services),
 	}
 	maps.DeleteFunc(out.Nodes, func(_ overlay.NodeID, n overlay.Node) bool {
-		return !l.lacks(n.Index)
+		return !m.lacks(n.Index)
 	})
 	maps.DeleteFunc(out.Networks, func(_ overlay.NetworkID, n overlay.Network) bool {
-		return !l.lacks(n.Created)
+		return !m.lacks(n.Created)
 	})
 	maps.DeleteFunc(out.Services, func(_ overlay.ServiceID, s overlay.Service) bool {
-		_, known := l.Services[s.ID]
-		return !l.lacks(s.Created) && !(l.enabled && known && l.lacks(s.Updated))
+		_, known := m.Services[s.ID]
+		return !m.lacks(s.Created) && !(m.enabled && known && m.lacks(s.Updated))
 	})
 	for _, s := range h.Leases {
-		var of overlay.Lease
-		if s.Decode(overlay.DomainLease, &of) == nil && l.lacks(of.Index) {
+		var l overlay.Lease
+		if s.Decode(overlay.DomainLease, &l) == nil && m.lacks(l.Index) {
 			out.Leases = append(out.Leases, s)
 		}
 	}
@@ -105,40 +105,40 @@ func (l *merger) lacked(h overlay.Held) overlay.Held {
 
 // mergeEarlierLease adds to a node's current lease the addresses that it held in an earlier epoch
 // and that are still free. It reports whether it added any.
-func (l *merger) mergeEarlierLease(
-	n snapshotNetwork, all map[overlay.NodeID]lease, here *lease, earlier lease,
+func (m *merger) mergeEarlierLease(
+	n snapshotNetwork, all map[overlay.NodeID]lease, current *lease, earlier lease,
 ) bool {
 	if checkGrants(n.Network, earlier.Grants) != nil {
 		return false
 	}
-	own, taken := &ipam.Set{}, l.unleasable(n)
-	takeFree(own, here.Grants)
-	for _, of := range all {
-		takeFree(taken, of.Grants)
+	own, taken := &ipam.Set{}, m.unleasable(n)
+	takeFree(own, current.Grants)
+	for _, l := range all {
+		takeFree(taken, l.Grants)
 	}
 	lacks := takeFree(own, earlier.Grants)
 	more := takeFree(taken, lacks)
 	if !slices.Equal(lacks, more) {
-		l.loseAddresses(n.Network, here.Node)
+		m.noteLostAddresses(n.Network, current.Node)
 	}
-	here.Grants = append(slices.Clip(here.Grants), more...)
-	here.signed = l.sign(*here)
+	current.Grants = append(slices.Clip(current.Grants), more...)
+	current.signed = m.sign(*current)
 	return len(more) > 0
 }
 
 // changedRows returns the rows of next that are missing from t or differ from it.
 func changedRows(t, next *tables) (keys []key) {
 	for id := range next.nodes.m {
-		if _, there := t.nodes.m[id]; !there {
+		if _, ok := t.nodes.m[id]; !ok {
 			keys = append(keys, key{table: tNode, node: id})
 		}
 	}
 	for id, s := range next.services.m {
-		old, there := t.services.m[id]
-		if !there || old.Updated != s.Updated {
+		old, ok := t.services.m[id]
+		if !ok || old.Updated != s.Updated {
 			keys = append(keys, key{table: tService, service: id, network: s.Network})
 		}
-		if there && old.Ingress() && !s.Ingress() {
+		if ok && old.Ingress() && !s.Ingress() {
 			keys = append(keys, key{table: tUnpublished, service: id})
 		}
 	}
@@ -153,8 +153,8 @@ func changedRows(t, next *tables) (keys []key) {
 		}
 	}
 	for id, n := range next.networks.m {
-		old, there := t.networks.m[id]
-		if !there {
+		old, ok := t.networks.m[id]
+		if !ok {
 			old = &network{}
 		}
 		if old.def.VNI != n.def.VNI {
@@ -163,7 +163,7 @@ func changedRows(t, next *tables) (keys []key) {
 		for node, lease := range n.leases {
 			was, had := old.leases[node]
 			if !had {
-				keys = append(keys, key{table: tEntered, node: node, network: id})
+				keys = append(keys, key{table: tJoined, node: node, network: id})
 			}
 			if !bytes.Equal(was.Body, lease.Body) {
 				keys = append(keys, key{table: tLease, node: node, network: id})

@@ -26,9 +26,9 @@ type extended interface{ requirements() []requirement }
 
 // requirement is a feature level that a command needs if it uses a certain field.
 type requirement struct {
-	level   int
-	applies bool
-	doing   string // the operation, for error messages
+	level     int
+	applies   bool
+	operation string // the operation, for error messages
 }
 
 // entryLevel returns the level of a command's log entry in a cluster at the given feature level, or
@@ -45,9 +45,9 @@ func (k kind) entryLevel(c Command, level int) (int, error) {
 	if c, ok := c.(extended); ok {
 		needs = c.requirements()
 	}
-	for _, n := range append(needs, requirement{k.level, true, k.doing}) {
+	for _, n := range append(needs, requirement{k.level, true, k.operation}) {
 		if n.applies && level < n.level {
-			return 0, &TooNew{n.level, n.doing}
+			return 0, &TooNew{n.level, n.operation}
 		}
 	}
 	return level, nil

@@ -13,9 +13,9 @@ import (
 // build writes the same bytes at that level.
 func TestLevel1Golden(t *testing.T) {
 	s := replay(t, "commands-v1.jsonl")
-	want := append(kept(t, "snapshot-v1.json")[0], '\n')
+	want := append(goldenLines(t, "snapshot-v1.json")[0], '\n')
 	if got := snapshot(t, s); !bytes.Equal(got, want) {
-		t.Errorf("the log of the first level gives\n%s\nwant\n%s", got, want)
+		t.Errorf("the log at level 1 gives\n%s\nwant\n%s", got, want)
 	}
 	restored := New()
 	if err := restored.Restore(bytes.NewReader(want)); err != nil {
@@ -29,10 +29,10 @@ func TestLevel1Golden(t *testing.T) {
 		t.Errorf("cluster state has level %d, want 1", f.Level)
 	}
 	f.Level = 0 // level 1 builds had no such field
-	if got, want := factsText(t, f), append(bytes.Join(kept(t, "facts-v1.json"), []byte("\n")), '\n'); !bytes.Equal(got, want) {
+	if got, want := stateJSON(t, f), append(bytes.Join(goldenLines(t, "facts-v1.json"), []byte("\n")), '\n'); !bytes.Equal(got, want) {
 		t.Errorf("cluster state =\n%s\nwant\n%s", got, want)
 	}
-	for _, e := range kept(t, "commands-v1.jsonl") {
+	for _, e := range goldenLines(t, "commands-v1.jsonl") {
 		env, c, err := decode(e)
 		if err != nil {
 			t.Fatal(err)
@@ -44,12 +44,13 @@ func TestLevel1Golden(t *testing.T) {
 	}
 }
 
-// TestLaterLevels checks the golden logs, snapshots and cluster states of all intermediate levels.
-func TestLaterLevels(t *testing.T) {
+// TestIntermediateLevelsGolden checks the golden logs, snapshots and cluster states of all
+// intermediate levels.
+func TestIntermediateLevelsGolden(t *testing.T) {
 	for _, level := range []string{"level2", "level3", "level4", "level5", "level6", "level7", "level8", "level9"} {
 		s := replay(t, "commands-"+level+".jsonl")
-		for name, got := range map[string][]byte{"snapshot-" + level + ".json": snapshot(t, s), "facts-" + level + ".json": factsText(t, s.FactsFor(nid("w1")))} {
-			if want := append(bytes.Join(kept(t, name), []byte("\n")), '\n'); !bytes.Equal(bytes.TrimSpace(got), bytes.TrimSpace(want)) {
+		for name, got := range map[string][]byte{"snapshot-" + level + ".json": snapshot(t, s), "facts-" + level + ".json": stateJSON(t, s.FactsFor(nid("w1")))} {
+			if want := append(bytes.Join(goldenLines(t, name), []byte("\n")), '\n'); !bytes.Equal(bytes.TrimSpace(got), bytes.TrimSpace(want)) {
 				t.Errorf("%s:\n%s\nwant\n%s", name, got, want)
 			}
 		}
@@ -59,33 +60,33 @@ func TestLaterLevels(t *testing.T) {
 		t.Error(err)
 	}
 	red.Spec.Encrypted = true
-	var early *TooNew
-	if _, err := Encode(2, "", red); !errors.As(err, &early) || early.Level != 3 {
-		t.Errorf("an encrypted network at the second level: %v", err)
+	var tooNew *TooNew
+	if _, err := Encode(2, "", red); !errors.As(err, &tooNew) || tooNew.Level != 3 {
+		t.Errorf("an encrypted network at level 2: %v", err)
 	}
 	for _, c := range []Command{service("web"), UpdateService{ID: servID("web")}, RemoveService{servID("web")}} {
-		if _, err := Encode(3, "", c); !errors.As(err, &early) || early.Level != 4 || early.Doing == "" {
-			t.Errorf("%s at the third level: %v", kindOf(c).name, err)
+		if _, err := Encode(3, "", c); !errors.As(err, &tooNew) || tooNew.Level != 4 || tooNew.Doing == "" {
+			t.Errorf("%s at level 3: %v", kindOf(c).name, err)
 		}
 		if _, err := Encode(4, "", c); err != nil {
 			t.Error(err)
 		}
 	}
-	if _, err := Encode(4, "", UpdateNetwork{ID: netID("blue"), Name: "green"}); !errors.As(err, &early) || early.Level != 5 {
-		t.Errorf("a new name at the fourth level: %v", err)
+	if _, err := Encode(4, "", UpdateNetwork{ID: netID("blue"), Name: "green"}); !errors.As(err, &tooNew) || tooNew.Level != 5 {
+		t.Errorf("a new name at level 4: %v", err)
 	}
 	media := published("media", 30000)
 	media.Spec.Publish[0].Count = 10000
-	if _, err := Encode(6, "", SetUnlockKey{}); !errors.As(err, &early) || early.Level != 7 {
-		t.Errorf("an unlock key at the sixth level: %v", err)
+	if _, err := Encode(6, "", SetUnlockKey{}); !errors.As(err, &tooNew) || tooNew.Level != 7 {
+		t.Errorf("an unlock key at level 6: %v", err)
 	}
 	for _, c := range []Command{
 		UpdateNode{Node: nid("w1"), Labels: map[string]string{"a": ""}},
 		UpdateNode{Node: nid("w1"), DropLabels: []string{"a"}},
 		UpdateService{ID: servID("web"), Update: overlay.ServiceUpdate{Networks: []overlay.NetworkID{netID("red")}}},
 	} {
-		if _, err := Encode(7, "", c); !errors.As(err, &early) || early.Level != 8 {
-			t.Errorf("%+v at the seventh level: %v", c, err)
+		if _, err := Encode(7, "", c); !errors.As(err, &tooNew) || tooNew.Level != 8 {
+			t.Errorf("%+v at level 7: %v", c, err)
 		}
 	}
 	for _, c := range []Command{
@@ -93,19 +94,19 @@ func TestLaterLevels(t *testing.T) {
 		UpdateService{ID: servID("web"), Update: overlay.ServiceUpdate{Ports: []overlay.ServicePort{{Proto: "sctp", Port: 1, Target: 1}}}},
 		UpdateService{ID: servID("web"), Update: overlay.ServiceUpdate{DropPublish: []overlay.ProtoPort{{Proto: "tcp", Port: 1, Count: 300}}}},
 	} {
-		if _, err := Encode(5, "", c); !errors.As(err, &early) || early.Level != 6 {
-			t.Errorf("%+v at the fifth level: %v", c, err)
+		if _, err := Encode(5, "", c); !errors.As(err, &tooNew) || tooNew.Level != 6 {
+			t.Errorf("%+v at level 5: %v", c, err)
 		}
 	}
 }
 
 func TestSetLevel(t *testing.T) {
-	w := newWorld(t)
+	w := newHarness(t)
 	begin := initCmd()
 	begin.Level = 1
 	w.do(begin, CreateToken{token("wt", overlay.Worker)}, join("w1", "wt"), network4("blue"))
 	if slices.ContainsFunc(w.log, func(e []byte) bool { return !bytes.Contains(e, []byte(`"level":1,`)) }) {
-		t.Fatalf("a log of the first level is %s", w.log)
+		t.Fatalf("a log at level 1 is %s", w.log)
 	}
 	before := w.s.FactsFor(nid("w1"))
 	if res := w.do(SetLevel{2}).(LevelResult); res.Level != 2 {

@@ -12,8 +12,9 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// TestUnreadable checks that unreadable entries are fatal rather than rejected or skipped.
-func TestUnreadable(t *testing.T) {
+// TestUnreadableEntriesAreFatal checks that unreadable entries are fatal rather than rejected or
+// skipped.
+func TestUnreadableEntriesAreFatal(t *testing.T) {
 	for _, tc := range []struct{ name, entry, part string }{
 		{"nothing", ``, "not a command"},
 		{"no JSON", `{`, "not a command"},
@@ -31,7 +32,7 @@ func TestUnreadable(t *testing.T) {
 		{"long request ID", `{"v":1,"level":1,"kind":"grant","body":{},"req":"` + strings.Repeat("x", 65) + `"}`, "failed to decode command"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			w := cluster3(t)
+			w := threeNodes(t)
 			before := snapshot(t, w.s)
 			_, err := w.s.Apply(w.index+1, []byte(tc.entry))
 			if !Fatal(err) || overlay.KindOf(err) != overlay.Unread || !strings.Contains(err.Error(), tc.part) {
@@ -42,7 +43,7 @@ func TestUnreadable(t *testing.T) {
 			}
 		})
 	}
-	w := cluster3(t)
+	w := threeNodes(t)
 	if _, err := w.s.Apply(w.index, w.log[0]); !Fatal(err) {
 		t.Errorf("an index twice: %v", err)
 	}
@@ -52,7 +53,7 @@ func TestUnreadable(t *testing.T) {
 }
 
 func TestBadSnapshots(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue", "10.1.0.0/29"), network4("red"), GrantLease{Network: netID("blue"), Node: nid("w1")}, GrantLease{Network: netID("blue"), Node: nid("w2")}, RemoveNode{Node: nid("w2")})
 	good := string(snapshot(t, w.s))
 	replaced := func(old, new string) string {
@@ -63,7 +64,7 @@ func TestBadSnapshots(t *testing.T) {
 	}
 	for _, tc := range []struct{ name, file, part string }{
 		{"nothing", "", "failed to decode snapshot"},
-		{"cut short", good[:len(good)/2], "failed to decode snapshot"},
+		{"truncated", good[:len(good)/2], "failed to decode snapshot"},
 		{"later version", replaced(`{"v":1`, `{"v":2`), "snapshot version 2"},
 		{"higher level", replaced(`"level":10`, `"level":99`), "feature level 99"},
 		{"unknown field", replaced(`"applied"`, `"x":1,"applied"`), "failed to decode snapshot"},
@@ -89,13 +90,13 @@ func TestBadSnapshots(t *testing.T) {
 	}
 	gone := errors.New("disk gone")
 	if err := New().Restore(iotest.ErrReader(gone)); !errors.Is(err, gone) || Fatal(err) {
-		t.Errorf("%v", err)
+		t.Errorf("Restore from a failing reader = %v, want its error, not fatal", err)
 	}
 }
 
 // TestRetry checks that a repeated request gets the first result and is not applied again.
 func TestRetry(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	for _, tc := range []struct {
 		req string
 		cmd Command
@@ -118,7 +119,7 @@ func TestRetry(t *testing.T) {
 				e, _ := Encode(Level, tc.req, tc.cmd)
 				again, err2 := s.Apply(w.index+1, e)
 				if asJSON(t, first) != asJSON(t, again) || fmt.Sprint(err1) != fmt.Sprint(err2) || overlay.KindOf(err1) != overlay.KindOf(err2) {
-					t.Errorf("%v %v, then %v %v", first, err1, again, err2)
+					t.Errorf("the first attempt returned %v, %v, but the retry %v, %v", first, err1, again, err2)
 				}
 			}
 			w.index++
@@ -157,7 +158,7 @@ func isClosed(c <-chan struct{}) bool {
 }
 
 func TestChanged(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	rev := w.s.View().Revision
 	past, here, ahead := w.s.Changed(rev-1), w.s.Changed(rev), w.s.Changed(rev+1)
 	if !isClosed(past) || isClosed(here) || isClosed(ahead) || w.s.Changed(rev) != here {
@@ -175,14 +176,14 @@ func TestChanged(t *testing.T) {
 	}
 	w.do(network4("blue")) // three entries later
 	if !isClosed(here) || !isClosed(ahead) || len(w.s.waiting) != 0 {
-		t.Fatal("not closed")
+		t.Fatal("a change did not close all waiting channels")
 	}
 }
 
 // TestDeltaVisibility checks the deltas of a participant, a non-participant, a manager and a
 // removed node.
 func TestDeltaVisibility(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue"), GrantLease{Network: netID("blue"), Node: nid("m1")})
 	rev := w.s.View().Revision
 	w.do(GrantLease{Network: netID("blue"), Node: nid("w1")})
@@ -203,13 +204,13 @@ func TestDeltaVisibility(t *testing.T) {
 		t.Errorf("a refill gives %+v", d)
 	}
 	if d := since(rev, "w2"); len(d.Networks)+len(d.Leases)+len(d.GoneLeases)+len(d.GoneNets) != 0 {
-		t.Errorf("a bystander gets %+v", d)
+		t.Errorf("a non-participant gets %+v", d)
 	}
 	if d := since(rev, "m1"); len(d.Networks) != 0 || len(d.Leases) != 1 {
 		t.Errorf("a participant gets %+v", d)
 	}
 	if f := w.s.FactsFor(nid("w2")); f.Networks.Len()+len(f.Leases) != 0 || len(f.Nodes) != 3 || len(f.GossipKeys) != 1 {
-		t.Errorf("a bystander sees %+v", f)
+		t.Errorf("a non-participant sees %+v", f)
 	}
 	rev = w.s.View().Revision
 	w.do(RemoveNetwork{netID("blue")}, RemoveNode{Node: nid("w2")})
@@ -246,7 +247,7 @@ func TestDeltaVisibility(t *testing.T) {
 }
 
 func TestJournalIsBounded(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	rev := w.s.View().Revision
 	for i := range maxJournal * 3 / 2 {
 		w.do(UpdateNode{Node: nid("w2"), Control: netip.AddrPortFrom(addr("192.0.2.1"), uint16(1+i%2))})
@@ -256,9 +257,9 @@ func TestJournalIsBounded(t *testing.T) {
 	}
 	d, ok := w.s.Since(w.s.View().Revision-maxJournal+1, nid("w1"))
 	if !ok || len(d.Nodes) != 1 {
-		t.Errorf("%v %d nodes", ok, len(d.Nodes))
+		t.Errorf("Since within the journal: ok = %v with %d nodes, want one node", ok, len(d.Nodes))
 	}
 	if n := len(w.s.journal.list); n > maxJournal*3/2 {
-		t.Errorf("%d entries", n)
+		t.Errorf("the journal has %d entries, want at most %d", n, maxJournal*3/2)
 	}
 }

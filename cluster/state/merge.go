@@ -82,80 +82,81 @@ func (t *tables) newestShared(h overlay.Held) (index uint64) {
 		}
 	}
 	for _, s := range h.Leases {
-		var l overlay.Lease
-		if s.Decode(overlay.DomainLease, &l) != nil {
+		var m overlay.Lease
+		if s.Decode(overlay.DomainLease, &m) != nil {
 			continue
 		}
-		if n := t.networks.m[l.Network]; n != nil && bytes.Equal(n.leases[l.Node].Body, s.Body) {
-			index = max(index, l.Index)
+		if n := t.networks.m[m.Network]; n != nil && bytes.Equal(n.leases[m.Node].Body, s.Body) {
+			index = max(index, m.Index)
 		}
 	}
 	return index
 }
 
-// examine records the nodes that are ahead, and finds the newest settings that can be verified.
-func (l *merger) examine(held map[overlay.NodeID]overlay.Held, ahead []overlay.NodeID) {
-	l.trusted = map[overlay.NodeID]bool{}
+// findWitnesses records the nodes that are ahead, and finds the newest settings that can be
+// verified.
+func (m *merger) findWitnesses(held map[overlay.NodeID]overlay.Held, ahead []overlay.NodeID) {
+	m.trusted = map[overlay.NodeID]bool{}
 	for id := range held {
-		l.trusted[id] = l.Nodes[id].Role == overlay.Manager
+		m.trusted[id] = m.Nodes[id].Role == overlay.Manager
 	}
-	trust := overlay.Trust{Place: l.Place, Ring: l.Ring}
+	trust := overlay.Trust{Place: m.Place, Ring: m.Ring}
 	for _, h := range held {
 		for _, s := range h.Removals {
 			if r, err := trust.CheckRemoval(s); err == nil {
-				delete(l.trusted, r.Node)
+				delete(m.trusted, r.Node)
 			}
 		}
 	}
 	for _, id := range ahead {
-		l.witnesses = append(l.witnesses, witness{held[id], id})
+		m.witnesses = append(m.witnesses, witness{held[id], id})
 	}
-	slices.SortFunc(l.witnesses, func(a, b witness) int {
-		return cmp.Or(cmp.Compare(b.factsRevision(), a.factsRevision()), cmp.Compare(a.node, b.node))
+	slices.SortFunc(m.witnesses, func(a, b witness) int {
+		return cmp.Or(cmp.Compare(b.stateRevision(), a.stateRevision()), cmp.Compare(a.node, b.node))
 	})
-	newest := l.base
-	for _, w := range l.witnesses {
+	newest := m.base
+	for _, w := range m.witnesses {
 		c, err := trust.CheckCheckpoint(w.Checkpoint)
-		if err == nil && (l.checkpoint == nil || c.Index > l.checkpoint.Index) {
-			l.checkpoint = &c
+		if err == nil && (m.checkpoint == nil || c.Index > m.checkpoint.Index) {
+			m.checkpoint = &c
 		}
 		switch {
 		case w.Settings == nil:
 		case err == nil && c.Settings == w.Settings.Digest():
 			if c.Index > newest {
-				l.settings, newest = w.Settings, c.Index
+				m.settings, newest = w.Settings, c.Index
 			}
-		case l.trusted[w.node] && w.factsRevision() > newest:
-			l.settings, newest = w.Settings, w.factsRevision()
+		case m.trusted[w.node] && w.stateRevision() > newest:
+			m.settings, newest = w.Settings, w.stateRevision()
 		}
 	}
 }
 
-// examineLate is examine for a node that returns after the recovery has finished.
-func (l *merger) examineLate(id overlay.NodeID, h overlay.Held) {
-	if l.enabled {
-		l.examine(map[overlay.NodeID]overlay.Held{id: h}, []overlay.NodeID{id})
+// findLateWitness is examine for a node that returns after the recovery has finished.
+func (m *merger) findLateWitness(id overlay.NodeID, h overlay.Held) {
+	if m.enabled {
+		m.findWitnesses(map[overlay.NodeID]overlay.Held{id: h}, []overlay.NodeID{id})
 	}
 }
 
-// factsRevision returns the revision of the node's copy of the cluster state. Held.Revision may be
+// stateRevision returns the revision of the node's copy of the cluster state. Held.Revision may be
 // higher, because it includes leases that were granted directly.
-func (w witness) factsRevision() uint64 {
+func (w witness) stateRevision() uint64 {
 	if w.Told != nil {
 		return w.Told.Revision
 	}
 	return w.Revision
 }
 
-func (l *merger) update(what string) {
-	if !slices.Contains(l.Updated, what) {
-		l.Updated = append(l.Updated, what)
+func (m *merger) noteUpdated(what string) {
+	if !slices.Contains(m.Updated, what) {
+		m.Updated = append(m.Updated, what)
 	}
 }
 
-func (l *merger) revert(format string, args ...any) {
-	if s := fmt.Sprintf(format, args...); !slices.Contains(l.Reverted, s) {
-		l.Reverted = append(l.Reverted, s)
+func (m *merger) noteReverted(format string, args ...any) {
+	if s := fmt.Sprintf(format, args...); !slices.Contains(m.Reverted, s) {
+		m.Reverted = append(m.Reverted, s)
 	}
 }
 

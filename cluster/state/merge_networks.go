@@ -9,44 +9,44 @@ import (
 )
 
 // updateNetworks applies later changes to the networks that this state has.
-func (l *merger) updateNetworks() {
-	if !l.enabled {
+func (m *merger) updateNetworks() {
+	if !m.enabled {
 		return
 	}
-	l.reshaped = map[overlay.NetworkID]bool{}
+	m.reshaped = map[overlay.NetworkID]bool{}
 	specs, claimed := map[overlay.NetworkID]overlay.NetworkSpec{}, map[overlay.NetworkID]overlay.NetworkSpec{}
-	for _, n := range sorted(l.Networks) {
+	for _, n := range sortedValues(m.Networks) {
 		id, old := n.Network.ID, n.Network.NetworkSpec
 		specs[id] = old
-		if l.forked && len(l.witnesses) > 0 && n.Network.Created <= l.base &&
-			l.witnesses[0].Told.Lacks(id, n.Network.Created) {
-			l.revert("the removal of network %s; run `heddle network rm %[1]s`", old.Name)
+		if m.forked && len(m.witnesses) > 0 && n.Network.Created <= m.base &&
+			m.witnesses[0].Told.Lacks(id, n.Network.Created) {
+			m.noteReverted("the removal of network %s; run `heddle network rm %[1]s`", old.Name)
 		}
-		i := slices.IndexFunc(l.witnesses, func(w witness) bool { return w.Networks[id].ID == id })
+		i := slices.IndexFunc(m.witnesses, func(w witness) bool { return w.Networks[id].ID == id })
 		if i < 0 {
 			continue
 		}
-		w := l.witnesses[i]
+		w := m.witnesses[i]
 		claimed[id] = w.Networks[id].NetworkSpec
 		// A network does not record its last change, so a late node's version may be the older one.
-		if l.late != "" || l.edited[key{table: tNetwork, network: id}] {
+		if m.late != "" || m.edited[key{table: tNetwork, network: id}] {
 			continue
 		}
-		if next, err := ipam.Update(old, l.networkUpdate(n.Network, w)); err == nil {
+		if next, err := ipam.Update(old, m.networkUpdate(n.Network, w)); err == nil {
 			specs[id] = next
 		}
 	}
-	l.undoClashingRenames(specs)
-	for _, n := range sorted(l.Networks) {
+	m.undoClashingRenames(specs)
+	for _, n := range sortedValues(m.Networks) {
 		id := n.Network.ID
 		if !sameJSON(n.Network.NetworkSpec, specs[id]) {
 			n.Network.NetworkSpec = specs[id]
-			l.Networks[id], l.reshaped[id] = n, true
-			l.update("network " + n.Network.Name)
+			m.Networks[id], m.reshaped[id] = n, true
+			m.noteUpdated("network " + n.Network.Name)
 		}
 		if want, held := claimed[id]; held {
 			if diff := changedFields(withoutAux(specs[id]), withoutAux(want)); diff != "" {
-				l.revert("network %s: %s; set it again with `heddle network update`", n.Network.Name, diff)
+				m.noteReverted("network %s: %s; set it again with `heddle network update`", n.Network.Name, diff)
 			}
 		}
 	}
@@ -54,7 +54,7 @@ func (l *merger) updateNetworks() {
 
 // networkUpdate returns the update that leads from old to the node's version. Going through an
 // update limits the node to what `network update` can do.
-func (l *merger) networkUpdate(old overlay.Network, w witness) overlay.NetworkUpdate {
+func (m *merger) networkUpdate(old overlay.Network, w witness) overlay.NetworkUpdate {
 	next := w.Networks[old.ID]
 	u := overlay.NetworkUpdate{Name: next.Name, Labels: next.Labels, Parents: next.Parents}
 	for _, label := range slices.Sorted(maps.Keys(old.Labels)) {
@@ -67,10 +67,10 @@ func (l *merger) networkUpdate(old overlay.Network, w witness) overlay.NetworkUp
 	}
 	// A worker may withdraw an allowance, but only a manager may grant one.
 	u.Disallow, u.Allow = old.Allow.Without(next.Allow), next.Allow.Without(old.Allow)
-	if !l.trusted[w.node] {
+	if !m.trusted[w.node] {
 		var verified overlay.Allowance
-		if l.settings != nil {
-			verified = l.settings.Allow[old.ID]
+		if m.settings != nil {
+			verified = m.settings.Allow[old.ID]
 		}
 		u.Allow = u.Allow.Within(verified)
 	}
@@ -79,7 +79,7 @@ func (l *merger) networkUpdate(old overlay.Network, w witness) overlay.NetworkUp
 
 // undoClashingRenames restores old names until all names are unique. Names may have been swapped,
 // so renames cannot be checked one at a time.
-func (l *merger) undoClashingRenames(specs map[overlay.NetworkID]overlay.NetworkSpec) {
+func (m *merger) undoClashingRenames(specs map[overlay.NetworkID]overlay.NetworkSpec) {
 	for clash := true; clash; {
 		clash = false
 		uses := map[string]int{}
@@ -87,7 +87,7 @@ func (l *merger) undoClashingRenames(specs map[overlay.NetworkID]overlay.Network
 			uses[s.Name]++
 		}
 		for id, s := range specs {
-			if old := l.Networks[id].Network.Name; uses[s.Name] > 1 && s.Name != old {
+			if old := m.Networks[id].Network.Name; uses[s.Name] > 1 && s.Name != old {
 				s.Name, clash = old, true
 				specs[id] = s
 			}

@@ -15,14 +15,15 @@ func ingress(port uint16) []overlay.Publish {
 	return []overlay.Publish{{Port: port, Target: 80, Proto: "tcp", Mode: overlay.PublishIngress}}
 }
 
-// backedUp returns a cluster in which only w1 participates in network blue, and a copy of it.
-func backedUp(t *testing.T) (live, backup *world) {
-	live = cluster3(t)
+// clusterAndBackup returns a cluster in which only w1 participates in network blue, and a copy of
+// it.
+func clusterAndBackup(t *testing.T) (live, backup *harness) {
+	live = threeNodes(t)
 	live.do(network4("blue", "10.1.0.0/24"), network4("red", "10.2.0.0/24"),
 		published("shop", 8080), published("api", 9000), service("db"),
 		CreateFloating{overlay.FloatingAddress{Address: addr("198.51.100.1")}},
 		GrantLease{Network: netID("blue"), Node: nid("w1")})
-	backup = &world{tb: t, s: New(), index: live.index}
+	backup = &harness{tb: t, s: New(), index: live.index}
 	if err := backup.s.Restore(bytes.NewReader(snapshot(t, live.s))); err != nil {
 		t.Fatal(err)
 	}
@@ -30,7 +31,7 @@ func backedUp(t *testing.T) (live, backup *world) {
 }
 
 // changeEverything changes one object of every kind.
-func changeEverything(w *world) {
+func changeEverything(w *harness) {
 	w.do(
 		UpdateService{servID("api"), overlay.ServiceUpdate{DropPublish: []overlay.ProtoPort{{Proto: "tcp", Port: 9000}}}},
 		UpdateService{servID("shop"), overlay.ServiceUpdate{
@@ -57,7 +58,7 @@ func changeEverything(w *world) {
 }
 
 // heldBy returns the whole state of the nodes, as cluster.CollectState collects it.
-func heldBy(w *world, nodes ...string) map[overlay.NodeID]overlay.Held {
+func heldBy(w *harness, nodes ...string) map[overlay.NodeID]overlay.Held {
 	held := map[overlay.NodeID]overlay.Held{}
 	for _, n := range nodes {
 		held[nid(n)] = w.s.FactsFor(nid(n)).HeldSince(0)
@@ -66,7 +67,7 @@ func heldBy(w *world, nodes ...string) map[overlay.NodeID]overlay.Held {
 }
 
 // recoverWith recovers m1 and checks that the result is a valid snapshot.
-func recoverWith(t *testing.T, w *world, a RecoveryInput) overlay.Recovery {
+func recoverWith(t *testing.T, w *harness, a RecoveryInput) overlay.Recovery {
 	t.Helper()
 	a.Self, a.Now = nid("m1"), now
 	r, err := w.s.Recover(a)
@@ -96,7 +97,7 @@ func wantReverted(t *testing.T, r overlay.Recovery, parts ...string) {
 func TestRecoverAdoptsEveryKindOfChange(t *testing.T) {
 	for name, a := range map[string]RecoveryInput{"restore": {}, "old disk": {SetBack: true}, "fork": {Forked: true}} {
 		t.Run(name, func(t *testing.T) {
-			live, backup := backedUp(t)
+			live, backup := clusterAndBackup(t)
 			live.do(RotateSigningKey{Seed: seed("next"), Now: now})
 			for live.step(func(uint64) bool { return true }) {
 			}
@@ -161,7 +162,7 @@ func TestRecoverListsUnverifiedChanges(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			live, backup := backedUp(t)
+			live, backup := clusterAndBackup(t)
 			before, old := backup.s.t.settings().Digest(), live.s.FactsFor(nid("w1")).Checkpoint
 			changeEverything(live)
 			held := heldBy(live, "w1")
@@ -182,19 +183,19 @@ func TestRecoverListsUnverifiedChanges(t *testing.T) {
 // A node that was promoted after the backup could lead a cluster of its own, and one that was
 // demoted could not.
 func TestRecoverUsesTheNewerRoles(t *testing.T) {
-	live, backup := backedUp(t)
+	live, backup := clusterAndBackup(t)
 	live.do(join("m2", "mt"))
 	backup.do(join("m2", "mt"))
 	live.do(SetRole{nid("w2"), overlay.Manager}, SetRole{nid("m2"), overlay.Worker})
 	r := recoverWith(t, backup, RecoveryInput{Held: heldBy(live, "w1")})
 	if !slices.Equal(r.Removed, []string{"w2"}) || !slices.Equal(r.Silent, []string{"m2"}) {
-		t.Errorf("the result is %+v", r)
+		t.Errorf("recovery = %+v", r)
 	}
 	wantReverted(t, r)
 }
 
 func TestRecoverClosesPortsOfVanishedServices(t *testing.T) {
-	live, backup := backedUp(t)
+	live, backup := clusterAndBackup(t)
 	live.do(RemoveService{servID("shop")})
 	wantReverted(t, recoverWith(t, backup, RecoveryInput{Held: heldBy(live, "w2")}), "service blue/shop")
 	if backup.s.View().Services()[servID("shop")].Ingress() {
@@ -203,18 +204,18 @@ func TestRecoverClosesPortsOfVanishedServices(t *testing.T) {
 }
 
 func TestRecoverAsksParticipantsAboutRemovedServices(t *testing.T) {
-	live, backup := backedUp(t)
+	live, backup := clusterAndBackup(t)
 	live.do(RemoveService{servID("db")})
 	held := heldBy(live, "w1")
 	live.do(network4("later"))
 	maps.Copy(held, heldBy(live, "w2"))
 	if r := recoverWith(t, backup, RecoveryInput{Held: held}); !slices.Equal(r.Gone, []string{"service db"}) {
-		t.Errorf("the result is %+v", r)
+		t.Errorf("recovery = %+v", r)
 	}
 }
 
-func TestRecoverKeepsOwnChangeAfterAFork(t *testing.T) {
-	live, backup := backedUp(t)
+func TestRecoverKeepsOwnChangeAfterFork(t *testing.T) {
+	live, backup := clusterAndBackup(t)
 	changeEverything(live)
 	backup.do(UpdateService{servID("shop"), overlay.ServiceUpdate{Publish: ingress(8088)}})
 	wantReverted(t, recoverWith(t, backup, RecoveryInput{Forked: true, Held: heldBy(live, "w1")}), "allowFrom", "service red/db")
@@ -224,7 +225,7 @@ func TestRecoverKeepsOwnChangeAfterAFork(t *testing.T) {
 }
 
 func TestLearnAdoptsServiceUpdates(t *testing.T) {
-	live, backup := backedUp(t)
+	live, backup := clusterAndBackup(t)
 	changeEverything(live)
 	recoverWith(t, backup, RecoveryInput{})
 	before, facts := backup.s.View().Revision, backup.s.FactsFor(nid("w2"))
@@ -233,7 +234,7 @@ func TestLearnAdoptsServiceUpdates(t *testing.T) {
 	r, _, err := backup.s.TryLearn(learn)
 	all := strings.Join(r.Reverted, "\n")
 	if err != nil || !strings.Contains(all, "node w1: labels=") || !strings.Contains(all, `network red: name="green"`) {
-		t.Errorf("the result is %+v, %v", r, err)
+		t.Errorf("recovery = %+v, %v", r, err)
 	}
 	backup.do(learn)
 	if got, want := backup.s.View().Services()[servID("shop")], live.s.View().Services()[servID("shop")]; !sameJSON(got, want) {

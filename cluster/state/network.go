@@ -22,12 +22,12 @@ func (c CreateNetwork) requirements() []requirement {
 	return []requirement{
 		{3, c.Spec.Encrypted, "creating an encrypted network"},
 		{5, c.Spec.Shared, "creating a node-local network on every node"},
-		{6, !c.Spec.Allow.IsZero(), allowing},
+		{6, !c.Spec.Allow.IsZero(), allowOperation},
 	}
 }
 
-// allowing describes NetworkSpec.Allow and changes to it in error messages.
-const allowing = "allowing workloads to use additional addresses"
+// allowOperation describes NetworkSpec.Allow and changes to it in error messages.
+const allowOperation = "allowing workloads to use additional addresses"
 
 func (c CreateNetwork) apply(t *tables, index uint64) (ref, error) {
 	if !overlay.ValidID(string(c.ID)) {
@@ -37,7 +37,7 @@ func (c CreateNetwork) apply(t *tables, index uint64) (ref, error) {
 	if err != nil {
 		return ref{}, err
 	}
-	if other, taken := t.netName[spec.Name]; taken {
+	if other, taken := t.networksByName[spec.Name]; taken {
 		return ref{}, overlay.Errorf(overlay.Exists,
 			"network %q exists already (%s); take another name, or remove that one with `heddle network rm %s`",
 			spec.Name, other.Short(), spec.Name)
@@ -105,7 +105,7 @@ func (t *tables) nextVNI() (uint32, bool) {
 // index adds a network to the lookup tables.
 func (t *tables) index(id overlay.NetworkID) {
 	n := t.networks.m[id]
-	t.netName[n.def.Name] = id
+	t.networksByName[n.def.Name] = id
 	t.vnis[n.def.VNI] = true
 	p := &pool{
 		held: map[overlay.NodeID][]overlay.GrantedRange{},
@@ -152,7 +152,7 @@ func (c RemoveNetwork) apply(t *tables, _ uint64) (ref, error) {
 		t.changed(key{table: tLease, node: node, network: c.ID})
 	}
 	delete(t.networks.edit(), c.ID)
-	delete(t.netName, n.def.Name)
+	delete(t.networksByName, n.def.Name)
 	delete(t.vnis, n.def.VNI)
 	delete(t.pools, c.ID)
 	for _, s := range n.def.Subnets {
@@ -179,7 +179,7 @@ func (c UpdateNetwork) requirements() []requirement {
 	return []requirement{
 		{5, c.Name != "", "renaming a network"},
 		{5, len(c.Parents) > 0, "setting a network's parent interfaces"},
-		{6, !c.Allow.IsZero() || !c.Disallow.IsZero(), allowing},
+		{6, !c.Allow.IsZero() || !c.Disallow.IsZero(), allowOperation},
 	}
 }
 
@@ -188,7 +188,7 @@ func (c UpdateNetwork) apply(t *tables, _ uint64) (ref, error) {
 	if !ok {
 		return ref{}, noNetwork(c.ID)
 	}
-	if other, taken := t.netName[c.Name]; taken && other != c.ID {
+	if other, taken := t.networksByName[c.Name]; taken && other != c.ID {
 		return ref{}, overlay.Errorf(overlay.Exists,
 			"network %s can't be renamed: there is a network %q already (%s); take another name",
 			n.def.Name, c.Name, other.Short())
@@ -207,8 +207,8 @@ func (c UpdateNetwork) apply(t *tables, _ uint64) (ref, error) {
 	next := *n
 	next.cooling = t.pools[c.ID].endCooldown(n.cooling, kept, 0)
 	next.def.NetworkSpec = spec
-	delete(t.netName, n.def.Name)
-	t.netName[spec.Name] = c.ID
+	delete(t.networksByName, n.def.Name)
+	t.networksByName[spec.Name] = c.ID
 	t.networks.edit()[c.ID] = &next
 	for _, s := range spec.Subnets[len(n.def.Subnets):] {
 		t.subnets.add(s.Prefix, c.ID)
@@ -224,8 +224,8 @@ func (c UpdateNetwork) apply(t *tables, _ uint64) (ref, error) {
 // leased. It fails if one is already in use.
 func (t *tables) reserveAllowed(n *network, addrs []netip.Addr) (kept []ipam.Range, err error) {
 	for _, a := range addrs {
-		s, there := n.def.SubnetOf(a)
-		if !there || ipam.Reserved(s).Has(a) { // a subnet added by this update has no leases yet
+		s, ok := n.def.SubnetOf(a)
+		if !ok || ipam.Reserved(s).Has(a) { // a subnet added by this update has no leases yet
 			continue
 		}
 		if _, err := t.checkRequested("", n, a); err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 func TestUpdateNetwork(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	blue := network4("blue", "10.1.0.0/30")
 	blue.Spec.Labels = map[string]string{"team": "a", "old": ""}
 	w.do(blue, network4("red"), GrantLease{Network: blue.ID, Node: nid("w1")}, UpdateNetwork{
@@ -59,7 +59,7 @@ func TestUpdateNetwork(t *testing.T) {
 
 // Network names stay unique, and every node sees a rename.
 func TestRenameNetwork(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue"), network4("red"))
 	before := w.s.FactsFor(nid("w2"))
 	w.do(UpdateNetwork{ID: netID("blue"), Name: "green"}, UpdateNetwork{ID: netID("blue"), Name: "green"})
@@ -81,7 +81,7 @@ func TestRenameNetwork(t *testing.T) {
 }
 
 // grantOf applies a grant and returns the ranges of the resulting lease.
-func grantOf(t *testing.T, w *world, g GrantLease) []overlay.GrantedRange {
+func grantOf(t *testing.T, w *harness, g GrantLease) []overlay.GrantedRange {
 	t.Helper()
 	res, err := w.try(g)
 	if err != nil {
@@ -96,7 +96,7 @@ func grantOf(t *testing.T, w *world, g GrantLease) []overlay.GrantedRange {
 
 // When a pool is exhausted, allocation continues in the next.
 func TestFullPool(t *testing.T) {
-	w := newWorld(t)
+	w := newHarness(t)
 	first := initCmd()
 	first.Params.Pools = []netip.Prefix{netip.MustParsePrefix("10.64.0.0/23")}
 	w.do(first, network4("a"), network4("b"))
@@ -110,7 +110,7 @@ func TestFullPool(t *testing.T) {
 
 // An allowed address is never leased, and a leased address cannot be allowed until it is released.
 func TestAllowances(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	blue := network4("blue", "10.1.0.0/28")
 	blue.Spec.Allow = overlay.Allowance{Addresses: []netip.Addr{addr("10.1.0.2")}, Sources: []netip.Prefix{netip.MustParsePrefix("192.168.50.0/24")}}
 	w.do(blue, GrantLease{Network: blue.ID, Node: nid("w1"), Addrs: []netip.Addr{addr("10.1.0.9")}})

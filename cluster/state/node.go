@@ -31,7 +31,7 @@ func (t *tables) addNode(n NewNode, role overlay.Role, token string, index uint6
 	if err := overlay.ValidateName("node", n.Name); err != nil {
 		return err
 	}
-	if other, taken := t.byName[n.Name]; taken {
+	if other, taken := t.nodesByName[n.Name]; taken {
 		return overlay.Errorf(overlay.Exists,
 			"a node named %q is in the cluster already (%s); give this host another name (`hostnamectl set-hostname`), or `heddle node rm %s` if the other is gone",
 			n.Name, other.Short(), n.Name)
@@ -48,7 +48,7 @@ func (t *tables) addNode(n NewNode, role overlay.Role, token string, index uint6
 		Control:      n.Control, Gossip: n.Gossip, Identity: id, Index: index,
 	}
 	t.members.edit()[n.ID] = member{Name: n.Name, Token: token}
-	t.byName[n.Name] = n.ID
+	t.nodesByName[n.Name] = n.ID
 	t.NextNumber++
 	t.changed(key{table: tNode, node: n.ID}, key{table: tRole, node: n.ID})
 	return nil
@@ -64,29 +64,29 @@ type Join struct {
 }
 
 func (c Join) apply(t *tables, index uint64) (ref, error) {
-	tok, known := t.tokens.m[t.byHash[string(c.Token)]]
+	tok, known := t.tokens.m[t.tokensByHash[string(c.Token)]]
 	if !known {
 		return ref{}, overlay.Errorf(overlay.Denied,
 			"the join token is unknown here; make one with `heddle token create worker` on a manager")
 	}
-	if _, out := t.removals.m[c.Node.ID]; out {
+	if _, removed := t.removals.m[c.Node.ID]; removed {
 		return ref{}, overlay.Errorf(overlay.Denied,
 			"node %s was removed from the cluster and can't come back as it is; run `heddle leave --force` on it and join again",
 			c.Node.ID.Short())
 	}
-	row, again := t.nodes.m[c.Node.ID]
-	if again && !row.Key.Equal(c.Node.Key) {
+	row, exists := t.nodes.m[c.Node.ID]
+	if exists && !row.Key.Equal(c.Node.Key) {
 		return ref{}, overlay.Errorf(overlay.Denied,
 			"node %s is in the cluster with another key; if this host was copied from that one, run `heddle leave --force` here and join again",
 			c.Node.ID.Short())
 	}
-	if again && t.members.m[row.ID].Token == tok.ID && !tok.Revoked { // a retry, however late
+	if exists && t.members.m[row.ID].Token == tok.ID && !tok.Revoked { // a retry, however late
 		return ref{Node: row.ID}, nil
 	}
 	if err := tok.check(c.Now); err != nil {
 		return ref{}, err
 	}
-	if again {
+	if exists {
 		return ref{Node: row.ID}, nil
 	}
 	if err := t.checkTransitRoom(); err != nil {
@@ -222,7 +222,7 @@ type RemoveNode struct {
 }
 
 func (c RemoveNode) apply(t *tables, index uint64) (ref, error) {
-	if _, out := t.removals.m[c.Node]; out {
+	if _, removed := t.removals.m[c.Node]; removed {
 		return ref{Node: c.Node}, nil
 	}
 	row, ok := t.nodes.m[c.Node]
@@ -240,16 +240,16 @@ func (c RemoveNode) apply(t *tables, index uint64) (ref, error) {
 		return ref{}, err
 	}
 	if !c.Consent {
-		was := t.members.m[c.Node]
-		was.Removed, was.Forced = c.Now, c.Force
-		t.members.edit()[c.Node] = was
+		m := t.members.m[c.Node]
+		m.Removed, m.Forced = c.Now, c.Force
+		t.members.edit()[c.Node] = m
 	}
 	t.removals.edit()[c.Node], t.removed = s, index
 	delete(t.nodes.edit(), c.Node)
-	delete(t.byName, row.Name)
+	delete(t.nodesByName, row.Name)
 	t.changed(key{table: tNode, node: c.Node}, key{table: tRemoval, node: c.Node})
 	for _, id := range slices.Sorted(maps.Keys(t.leased[c.Node])) {
-		t.vacate(id, c.Node, c.Consent, c.Now)
+		t.revokeLease(id, c.Node, c.Consent, c.Now)
 	}
 	return ref{Node: c.Node}, nil
 }

@@ -79,14 +79,14 @@ func checkPools(params overlay.Params) error {
 			len(params.Pools))
 	}
 	for _, p := range params.Pools {
-		bits, most := params.PoolBits4, 30
+		bits, limit := params.PoolBits4, 30
 		if p.Addr().Is6() {
-			bits, most = params.PoolBits6, 126
+			bits, limit = params.PoolBits6, 126
 		}
-		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() || bits < p.Bits() || bits > most {
+		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() || bits < p.Bits() || bits > limit {
 			return overlay.Errorf(overlay.Invalid,
 				"address pool %s can't be cut into /%d subnets; use a mask length from the pool's to %d",
-				p, bits, most)
+				p, bits, limit)
 		}
 		first := overlay.NetworkSpec{
 			Name: "pool", Driver: overlay.DriverOverlay, IPv4: true, IPv6: true,

@@ -9,7 +9,7 @@ import (
 )
 
 func TestUpdateParams(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	before := w.s.FactsFor(nid("w1"))
 	w.do(UpdateParams{AddPools: []netip.Prefix{netip.MustParsePrefix("172.20.0.0/22"), netip.MustParsePrefix("fd77::/48")}})
 	d, ok := w.s.Since(before.Revision, nid("w1"))
@@ -32,11 +32,11 @@ func TestUpdateParams(t *testing.T) {
 
 // A new list replaces the old one, even if it is empty.
 func TestPublishablePorts(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	for _, l := range []overlay.PortList{{{First: 53, Last: 53}}, {}} {
 		w.do(UpdateParams{Publishable: l}, UpdateParams{AddPools: []netip.Prefix{netip.PrefixFrom(netip.AddrFrom4([4]byte{172, byte(20 + len(l)), 0, 0}), 16)}})
 		if got := w.s.FactsFor(nid("w1")).Params.Publishable; got == nil || !slices.Equal(got, l) {
-			t.Errorf("%v is %v", l, got)
+			t.Errorf("publishable ports = %v, want %v", got, l)
 		}
 	}
 	_, err := w.try(UpdateParams{Publishable: overlay.PortList{{First: 2, Last: 1}}})

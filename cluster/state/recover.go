@@ -51,7 +51,7 @@ func (s *State) Recover(a RecoveryInput) (overlay.Recovery, error) {
 	}
 	f.Applied = overlay.NextEpoch(newest)
 	f.Revision, f.Digest = f.Applied, "" // a new history starts
-	l := &merger{
+	m := &merger{
 		snapshotFile: &f, Recovery: overlay.Recovery{Epoch: overlay.EpochOf(f.Applied)},
 		forked: a.Forked, changed: s.changed(),
 		merging: merging{
@@ -59,17 +59,17 @@ func (s *State) Recover(a RecoveryInput) (overlay.Recovery, error) {
 			unattended: a.SetBack || a.Forked,
 		},
 	}
-	held := l.resigned(a.Held)
-	l.examine(held, witnesses)
-	l.learn(held)
+	held := m.resigned(a.Held)
+	m.findWitnesses(held, witnesses)
+	m.learn(held)
 	t, err := f.tables()
 	if err != nil {
 		return overlay.Recovery{}, fmt.Errorf("failed to merge the state of other nodes: %w", err)
 	}
-	l.updateServices(t)
-	l.adoptServices(t)
-	l.listUnverified(t)
-	if err := l.makeSoleManager(t, a); err != nil {
+	m.updateServices(t)
+	m.adoptServices(t)
+	m.listUnverified(t)
+	if err := m.makeSoleManager(t, a); err != nil {
 		return overlay.Recovery{}, err
 	}
 	t.changes = nil
@@ -79,7 +79,7 @@ func (s *State) Recover(a RecoveryInput) (overlay.Recovery, error) {
 	defer s.mu.Unlock()
 	s.t, s.journal = t, journal{floor: t.revision, base: t.digest}
 	s.announce()
-	return l.Recovery, nil
+	return m.Recovery, nil
 }
 
 // merger merges newer state held by other nodes into a snapshot. Leases and removals are signed.
@@ -116,18 +116,18 @@ func (s *State) changed() map[key]bool {
 	return keys
 }
 
-func (l *merger) learn(held map[overlay.NodeID]overlay.Held) {
-	l.Nodes, l.Members = maps.Clone(l.Nodes), maps.Clone(l.Members)
+func (m *merger) learn(held map[overlay.NodeID]overlay.Held) {
+	m.Nodes, m.Members = maps.Clone(m.Nodes), maps.Clone(m.Members)
 	names := map[string]bool{}
-	for _, n := range l.Nodes {
+	for _, n := range m.Nodes {
 		names[n.Name] = true
 	}
-	l.dropRemoved(held)
-	l.adoptSettings()
-	l.updateNetworks()
-	trust := overlay.Trust{Place: l.Place, Ring: l.Ring}
+	m.dropRemoved(held)
+	m.adoptSettings()
+	m.updateNetworks()
+	trust := overlay.Trust{Place: m.Place, Ring: m.Ring}
 	newest := map[overlay.NetworkID]map[overlay.NodeID]lease{}
-	for id := range l.reshaped { // their leases may contain addresses that are now reserved
+	for id := range m.reshaped { // their leases may contain addresses that are now reserved
 		newest[id] = map[overlay.NodeID]lease{}
 	}
 	// The newest state comes first and takes precedence.
@@ -136,159 +136,159 @@ func (l *merger) learn(held map[overlay.NodeID]overlay.Held) {
 	}) {
 		h := held[id]
 		for _, s := range h.Removals {
-			if r, err := trust.CheckRemoval(s); err == nil && l.Removals[r.Node].Body == nil {
-				l.removed = append(l.removed, r.Node)
+			if r, err := trust.CheckRemoval(s); err == nil && m.Removals[r.Node].Body == nil {
+				m.removed = append(m.removed, r.Node)
 			}
 		}
-		for _, n := range sorted(h.Nodes) {
-			l.node(l.verifiedNode(n, id), names)
+		for _, n := range sortedValues(h.Nodes) {
+			m.adoptNode(m.verifiedNode(n, id), names)
 		}
-		for _, n := range sorted(h.Networks) {
-			l.network(n)
+		for _, n := range sortedValues(h.Networks) {
+			m.adoptNetwork(n)
 		}
-		for _, s := range sorted(h.Services) {
-			_, known := l.Services[s.ID]
-			if known || !l.changed[key{table: tService, service: s.ID, network: s.Network}] {
-				l.services = append(l.services, heldService{s, id})
+		for _, s := range sortedValues(h.Services) {
+			_, known := m.Services[s.ID]
+			if known || !m.changed[key{table: tService, service: s.ID, network: s.Network}] {
+				m.services = append(m.services, heldService{s, id})
 			}
 		}
 		for _, s := range h.Leases {
-			if of, err := trust.CheckLease(s); err == nil {
-				if newest[of.Network] == nil {
-					newest[of.Network] = map[overlay.NodeID]lease{}
+			if l, err := trust.CheckLease(s); err == nil {
+				if newest[l.Network] == nil {
+					newest[l.Network] = map[overlay.NodeID]lease{}
 				}
-				if of.Index > newest[of.Network][of.Node].Index {
-					newest[of.Network][of.Node] = lease{of, s}
+				if l.Index > newest[l.Network][l.Node].Index {
+					newest[l.Network][l.Node] = lease{l, s}
 				}
 			}
 		}
 	}
 	for _, id := range slices.Sorted(maps.Keys(newest)) {
-		l.leases(id, newest[id])
+		m.adoptLeases(id, newest[id])
 	}
 }
 
 // dropRemoved deletes the services and networks that other nodes know to have been removed. It does
 // nothing after a fork, when it would also delete what this manager has created since.
-func (l *merger) dropRemoved(held map[overlay.NodeID]overlay.Held) {
-	for _, h := range sorted(held) {
-		if h.Told == nil || l.forked {
+func (m *merger) dropRemoved(held map[overlay.NodeID]overlay.Held) {
+	for _, h := range sortedValues(held) {
+		if h.Told == nil || m.forked {
 			continue
 		}
-		l.summaries = append(l.summaries, h.Told)
-		if h.Told.Revision > l.newestSummary.Revision {
-			l.newestSummary = *h.Told
+		m.summaries = append(m.summaries, h.Told)
+		if h.Told.Revision > m.newestSummary.Revision {
+			m.newestSummary = *h.Told
 		}
 	}
-	l.Services = maps.Clone(l.Services)
-	for _, s := range sorted(l.Services) {
-		if !l.stillExists(*s) {
-			delete(l.Services, s.ID)
-			l.Gone = append(l.Gone, "service "+s.Name)
+	m.Services = maps.Clone(m.Services)
+	for _, s := range sortedValues(m.Services) {
+		if !m.stillExists(*s) {
+			delete(m.Services, s.ID)
+			m.Gone = append(m.Gone, "service "+s.Name)
 		}
 	}
-	for _, n := range sorted(l.Networks) {
-		if l.newestSummary.Lacks(n.Network.ID, n.Network.Created) {
-			delete(l.Networks, n.Network.ID)
-			l.Gone = append(l.Gone, "network "+n.Network.Name)
+	for _, n := range sortedValues(m.Networks) {
+		if m.newestSummary.Lacks(n.Network.ID, n.Network.Created) {
+			delete(m.Networks, n.Network.ID)
+			m.Gone = append(m.Gone, "network "+n.Network.Name)
 		}
 	}
 }
 
-func sorted[K cmp.Ordered, V any](m map[K]V) (out []V) {
+func sortedValues[K cmp.Ordered, V any](m map[K]V) (out []V) {
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		out = append(out, m[k])
 	}
 	return out
 }
 
-func (l *merger) lose(format string, args ...any) {
-	if s := fmt.Sprintf(format, args...); !slices.Contains(l.Lost, s) {
-		l.Lost = append(l.Lost, s)
+func (m *merger) noteLost(format string, args ...any) {
+	if s := fmt.Sprintf(format, args...); !slices.Contains(m.Lost, s) {
+		m.Lost = append(m.Lost, s)
 	}
 }
 
-// node adopts a node that joined after the snapshot.
-func (l *merger) node(n overlay.Node, names map[string]bool) {
-	_, known := l.Nodes[n.ID]
-	_, out := l.Removals[n.ID]
-	id, err := (overlay.Trust{Place: l.Place, Ring: l.Ring}).CheckIdentity(n.Identity)
+// adoptNode adopts a node that joined after the snapshot.
+func (m *merger) adoptNode(n overlay.Node, names map[string]bool) {
+	_, known := m.Nodes[n.ID]
+	_, out := m.Removals[n.ID]
+	id, err := (overlay.Trust{Place: m.Place, Ring: m.Ring}).CheckIdentity(n.Identity)
 	switch {
-	case known, out, slices.Contains(l.removed, n.ID):
+	case known, out, slices.Contains(m.removed, n.ID):
 		return
 	case err != nil || id.Node != n.ID || !id.Key.Equal(n.Key) || names[n.Name]:
-		l.lose("node %s: run `heddle leave --force` on it, then join again", n.Name)
+		m.noteLost("node %s: run `heddle leave --force` on it, then join again", n.Name)
 		return
 	}
-	if n.Index = l.Applied; !l.enabled {
+	if n.Index = m.Applied; !m.enabled {
 		n.Role = overlay.Worker
 	}
-	l.Nodes[n.ID], l.Members[n.ID], names[n.Name] = n, member{Name: n.Name}, true
-	l.NextNumber = max(l.NextNumber, n.Number+1)
-	l.Learned.Nodes++
+	m.Nodes[n.ID], m.Members[n.ID], names[n.Name] = n, member{Name: n.Name}, true
+	m.NextNumber = max(m.NextNumber, n.Number+1)
+	m.Learned.Nodes++
 }
 
-// network adopts a network created after the snapshot. If its name is taken, it is renamed. If its
-// VNI is taken, the existing network gets a new VNI unless it has participants, in which case this
-// one does.
-func (l *merger) network(n overlay.Network) {
-	if _, known := l.Networks[n.ID]; known || n.Scope() == overlay.ScopeNode ||
-		l.changed[key{table: tNetwork, network: n.ID}] || l.newestSummary.Lacks(n.ID, n.Created) {
+// adoptNetwork adopts a network created after the snapshot. If its name is taken, it is renamed. If
+// its VNI is taken, the existing network gets a new VNI unless it has participants, in which case
+// this one does.
+func (m *merger) adoptNetwork(n overlay.Network) {
+	if _, known := m.Networks[n.ID]; known || n.Scope() == overlay.ScopeNode ||
+		m.changed[key{table: tNetwork, network: n.ID}] || m.newestSummary.Lacks(n.ID, n.Created) {
 		return
 	}
 	vnis, name := map[uint32]bool{n.VNI: true}, n.Name
 	var other snapshotNetwork
-	for _, o := range l.Networks {
+	for _, o := range m.Networks {
 		vnis[o.Network.VNI] = true
 		if o.Network.VNI == n.VNI {
 			other = o
 		}
 		if o.Network.Name == name {
 			n.Name = fmt.Sprintf("%s-%.6s", name, n.ID)
-			l.lose("the name of network %s: it is in use, so the network was renamed to %s", name,
+			m.noteLost("the name of network %s: it is in use, so the network was renamed to %s", name,
 				n.Name)
 		}
 	}
 	switch {
 	case other.Network.ID == "":
 	case len(other.Leases) > 0:
-		n.VNI = l.freeVNI(vnis)
+		n.VNI = m.freeVNI(vnis)
 	default:
-		other.Network.VNI = l.freeVNI(vnis)
-		l.Networks[other.Network.ID] = other
+		other.Network.VNI = m.freeVNI(vnis)
+		m.Networks[other.Network.ID] = other
 	}
 	if err := n.Validate(); err != nil {
-		l.lose("network %s: %v", n.Name, err)
+		m.noteLost("network %s: %v", n.Name, err)
 		return
 	}
-	l.Networks[n.ID] = snapshotNetwork{Network: n}
-	l.Learned.Networks++
+	m.Networks[n.ID] = snapshotNetwork{Network: n}
+	m.Learned.Networks++
 }
 
-func (l *merger) freeVNI(taken map[uint32]bool) uint32 {
-	for taken[l.NextVNI] || l.NextVNI < overlay.MinVNI {
-		l.NextVNI = (l.NextVNI + 1) % (overlay.MaxVNI + 1)
+func (m *merger) freeVNI(taken map[uint32]bool) uint32 {
+	for taken[m.NextVNI] || m.NextVNI < overlay.MinVNI {
+		m.NextVNI = (m.NextVNI + 1) % (overlay.MaxVNI + 1)
 	}
-	return l.NextVNI
+	return m.NextVNI
 }
 
 // adoptServices adopts services created after the snapshot.
-func (l *merger) adoptServices(t *tables) {
-	for _, s := range l.newestServices() {
-		if _, known := l.Services[s.ID]; known || t.services.m[s.ID] != nil || !l.stillExists(s.Service) {
+func (m *merger) adoptServices(t *tables) {
+	for _, s := range m.newestServices() {
+		if _, known := m.Services[s.ID]; known || t.services.m[s.ID] != nil || !m.stillExists(s.Service) {
 			continue
 		}
-		if err := t.restoreService(s.ID, l.verifiedService(t, s, nil)); err != nil {
-			l.lose("service %s (%v): recreate it with `heddle service create`", s.Name, err)
+		if err := t.restoreService(s.ID, m.verifiedService(t, s, nil)); err != nil {
+			m.noteLost("service %s (%v): recreate it with `heddle service create`", s.Name, err)
 			continue
 		}
-		l.Learned.Services++
+		m.Learned.Services++
 	}
 }
 
 // stillExists reports whether no node knows the service to have been removed.
-func (l *merger) stillExists(s overlay.Service) bool {
-	return !slices.ContainsFunc(l.summaries, func(t *overlay.Told) bool { return removedAt(t, s) })
+func (m *merger) stillExists(s overlay.Service) bool {
+	return !slices.ContainsFunc(m.summaries, func(t *overlay.Told) bool { return removedAt(t, s) })
 }
 
 // removedAt reports whether a node's state shows that the service was removed.
@@ -303,51 +303,51 @@ type lease struct {
 	signed overlay.Signed
 }
 
-// leases adopts those leases of a network that are newer than the local ones. If two leases contain
-// the same address, the newer one keeps it.
-func (l *merger) leases(id overlay.NetworkID, newer map[overlay.NodeID]lease) {
-	n, known := l.Networks[id]
+// adoptLeases adopts those leases of a network that are newer than the local ones. If two leases
+// contain the same address, the newer one keeps it.
+func (m *merger) adoptLeases(id overlay.NetworkID, newer map[overlay.NodeID]lease) {
+	n, known := m.Networks[id]
 	if !known {
 		return
 	}
 	all, learned := map[overlay.NodeID]lease{}, 0
 	for node, s := range n.Leases {
-		var of overlay.Lease
-		if s.Decode(overlay.DomainLease, &of) == nil {
-			all[node] = lease{of, s}
+		var l overlay.Lease
+		if s.Decode(overlay.DomainLease, &l) == nil {
+			all[node] = lease{l, s}
 		}
 	}
-	for node, of := range newer {
-		row, member := l.Nodes[node]
-		if !member || of.Index <= all[node].Index || !of.Key.Equal(row.Key) {
+	for node, l := range newer {
+		row, member := m.Nodes[node]
+		if !member || l.Index <= all[node].Index || !l.Key.Equal(row.Key) {
 			continue
 		}
-		if err := checkGrants(n.Network, of.Grants); err != nil {
-			l.lose("addresses of node %s in network %s: %v; add its subnet with `heddle network update %s --subnet CIDR`", row.Name, n.Network.Name, err,
+		if err := checkGrants(n.Network, l.Grants); err != nil {
+			m.noteLost("addresses of node %s in network %s: %v; add its subnet with `heddle network update %s --subnet CIDR`", row.Name, n.Network.Name, err,
 				n.Network.Name)
 			continue
 		}
-		all[node] = of
+		all[node] = l
 		learned++
 	}
-	if here, of := all[l.late], newer[l.late]; of.Index < here.Index && l.mergeEarlierLease(n, all, &here, of) {
-		all[l.late] = here
+	if current, l := all[m.late], newer[m.late]; l.Index < current.Index && m.mergeEarlierLease(n, all, &current, l) {
+		all[m.late] = current
 		learned++
 	}
-	if learned == 0 && !l.reshaped[id] {
+	if learned == 0 && !m.reshaped[id] {
 		return
 	}
-	l.Learned.Leases += learned
-	taken, had := l.unleasable(n), n.Leases
+	m.Learned.Leases += learned
+	taken, had := m.unleasable(n), n.Leases
 	n.Leases = map[overlay.NodeID]overlay.Signed{}
-	for _, of := range slices.SortedFunc(maps.Values(all), func(a, b lease) int {
+	for _, l := range slices.SortedFunc(maps.Values(all), func(a, b lease) int {
 		return cmp.Or(cmp.Compare(b.Index, a.Index), cmp.Compare(a.Node, b.Node))
 	}) {
-		n.Leases[of.Node] = l.trimLease(taken, of, n.Network)
+		n.Leases[l.Node] = m.trimLease(taken, l, n.Network)
 	}
-	if l.forked {
-		l.keepLocalGrants(taken, had, n.Leases)
+	if m.forked {
+		m.keepLocalGrants(taken, had, n.Leases)
 	}
-	n.Resting = trimCooldown(taken, n.Resting)
-	l.Networks[id] = n
+	n.Cooling = trimCooldown(taken, n.Cooling)
+	m.Networks[id] = n
 }

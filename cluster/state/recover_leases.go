@@ -11,14 +11,14 @@ import (
 )
 
 // unleasable returns the addresses of a network that no lease may contain.
-func (l *merger) unleasable(n snapshotNetwork) *ipam.Set {
+func (m *merger) unleasable(n snapshotNetwork) *ipam.Set {
 	taken := &ipam.Set{}
 	for _, s := range n.Network.Subnets {
 		for _, r := range ipam.Reserved(s).Ranges() {
 			taken.Add(r)
 		}
 	}
-	for _, s := range l.Services {
+	for _, s := range m.Services {
 		if s.Network == n.Network.ID {
 			for _, a := range s.VIPs {
 				taken.Add(ipam.Range{First: a, Last: a})
@@ -34,44 +34,44 @@ func (l *merger) unleasable(n snapshotNetwork) *ipam.Set {
 }
 
 // trimLease removes the taken addresses from a lease and adds the remaining ones to taken.
-func (l *merger) trimLease(taken *ipam.Set, of lease, n overlay.Network) overlay.Signed {
-	left := takeFree(taken, of.Grants)
-	if slices.Equal(left, of.Grants) {
-		return of.signed
+func (m *merger) trimLease(taken *ipam.Set, l lease, n overlay.Network) overlay.Signed {
+	left := takeFree(taken, l.Grants)
+	if slices.Equal(left, l.Grants) {
+		return l.signed
 	}
-	l.loseAddresses(n, of.Node)
-	of.Grants = left
-	return l.sign(of)
+	m.noteLostAddresses(n, l.Node)
+	l.Grants = left
+	return m.sign(l)
 }
 
-func (l *merger) loseAddresses(n overlay.Network, node overlay.NodeID) {
-	l.lose("addresses of node %s in network %s: they are also assigned elsewhere; restart its workloads in that network",
-		l.Nodes[node].Name, n.Name)
+func (m *merger) noteLostAddresses(n overlay.Network, node overlay.NodeID) {
+	m.noteLost("addresses of node %s in network %s: they are also assigned elsewhere; restart its workloads in that network",
+		m.Nodes[node].Name, n.Name)
 }
 
 // sign re-signs a lease whose grants have changed.
-func (l *merger) sign(of lease) overlay.Signed {
-	of.Index = l.Applied
-	s, err := overlay.Sign(overlay.DomainLease, ed25519.NewKeyFromSeed(l.Signing[0]), of.Lease)
+func (m *merger) sign(l lease) overlay.Signed {
+	l.Index = m.Applied
+	s, err := overlay.Sign(overlay.DomainLease, ed25519.NewKeyFromSeed(m.Signing[0]), l.Lease)
 	if err != nil { // too many ranges for one signed statement
-		return of.signed
+		return l.signed
 	}
 	return s
 }
 
 // keepLocalGrants gives each node back the addresses that it had in this manager's history, if they
 // are still free.
-func (l *merger) keepLocalGrants(taken *ipam.Set, had, leases map[overlay.NodeID]overlay.Signed) {
+func (m *merger) keepLocalGrants(taken *ipam.Set, had, leases map[overlay.NodeID]overlay.Signed) {
 	for _, node := range slices.Sorted(maps.Keys(had)) {
 		var old overlay.Lease
-		of := lease{signed: leases[node]}
+		l := lease{signed: leases[node]}
 		if had[node].Decode(overlay.DomainLease, &old) != nil ||
-			of.signed.Decode(overlay.DomainLease, &of.Lease) != nil {
+			l.signed.Decode(overlay.DomainLease, &l.Lease) != nil {
 			continue
 		}
 		if left := takeFree(taken, old.Grants); len(left) > 0 {
-			of.Grants = append(of.Grants, left...)
-			leases[node] = l.sign(of)
+			l.Grants = append(l.Grants, left...)
+			leases[node] = m.sign(l)
 		}
 	}
 }
@@ -101,39 +101,39 @@ func trimCooldown(taken *ipam.Set, cooling []cooldown) (left []cooldown) {
 
 // makeSoleManager leaves this node as the only manager. Reachable managers are demoted. Unreachable
 // ones are removed, because nothing else could stop them from leading a cluster of their own.
-func (l *merger) makeSoleManager(t *tables, a RecoveryInput) error {
-	if slices.Contains(l.removed, a.Self) || t.nodes.m[a.Self].ID == "" {
+func (m *merger) makeSoleManager(t *tables, a RecoveryInput) error {
+	if slices.Contains(m.removed, a.Self) || t.nodes.m[a.Self].ID == "" {
 		return overlay.Errorf(overlay.Denied,
 			"this node was removed from the cluster; recover another manager, then run `heddle leave --force` here, and join again")
 	}
 	do := func(c Command) error {
-		_, err := c.apply(t, l.Applied)
+		_, err := c.apply(t, m.Applied)
 		return err
 	}
 	if err := do(SetRole{Node: a.Self, Role: overlay.Manager}); err != nil {
 		return err
 	}
-	for _, n := range sorted(t.nodes.share()) {
-		_, answers := a.Held[n.ID]
+	for _, n := range sortedValues(t.nodes.share()) {
+		_, reachable := a.Held[n.ID]
 		var err error
 		switch {
 		case n.ID == a.Self:
-		case slices.Contains(l.removed, n.ID):
+		case slices.Contains(m.removed, n.ID):
 			err = do(RemoveNode{Node: n.ID, Force: true, Now: a.Now})
-		case n.Role == overlay.Manager && answers:
-			l.Demoted = append(l.Demoted, n.Name)
+		case n.Role == overlay.Manager && reachable:
+			m.Demoted = append(m.Demoted, n.Name)
 			err = do(SetRole{Node: n.ID, Role: overlay.Worker})
 		case n.Role == overlay.Manager:
-			l.Recovery.Removed = append(l.Recovery.Removed, n.Name)
+			m.Recovery.Removed = append(m.Recovery.Removed, n.Name)
 			err = do(RemoveNode{Node: n.ID, Force: true, Now: a.Now})
-		case !answers:
-			l.Silent = append(l.Silent, n.Name)
+		case !reachable:
+			m.Silent = append(m.Silent, n.Name)
 		}
 		if err != nil {
 			return err
 		}
 	}
-	for _, names := range [][]string{l.Recovery.Removed, l.Demoted, l.Silent} {
+	for _, names := range [][]string{m.Recovery.Removed, m.Demoted, m.Silent} {
 		slices.Sort(names)
 	}
 	return nil

@@ -13,12 +13,12 @@ import (
 // A manager that lacks the latest entries recovers. It adopts what other nodes know, and no address
 // is leased twice.
 func TestRecover(t *testing.T) {
-	w := newWorld(t)
+	w := newHarness(t)
 	w.do(initCmd(), CreateToken{token("m", overlay.Manager)}, CreateToken{token("t", overlay.Worker)},
 		join("n2", "m"), join("n3", "m"), join("w1", "t"), join("w2", "t"), network4("old", "10.1.0.0/24"),
 		GrantLease{Network: netID("old"), Node: nid("w1")})
 	since := w.s.View().Revision
-	survivor := &world{tb: t, s: New(), index: w.index}
+	survivor := &harness{tb: t, s: New(), index: w.index}
 	if err := survivor.s.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
 		t.Fatal(err)
 	}
@@ -53,11 +53,11 @@ func TestRecover(t *testing.T) {
 	if err := New().Restore(bytes.NewReader(snapshot(t, survivor.s))); err != nil {
 		t.Error(err)
 	}
-	leasedOnce(t, survivor.s)
+	checkNoDuplicateLeases(t, survivor.s)
 }
 
-// leasedOnce fails the test when two nodes have one address.
-func leasedOnce(t *testing.T, s *State) {
+// checkNoDuplicateLeases fails the test when two nodes have one address.
+func checkNoDuplicateLeases(t *testing.T, s *State) {
 	t.Helper()
 	for _, n := range s.View().Networks() {
 		seen := map[netip.Addr]overlay.NodeID{}
@@ -80,7 +80,7 @@ func leasedOnce(t *testing.T, s *State) {
 
 // Objects removed after the survivor's last entry stay removed if any node saw the removal.
 func TestRecoverKeepsRemovals(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	service := func(name, network string) Command {
 		return CreateService{servID(name), netID(network), overlay.ServiceSpec{Name: name, Mode: overlay.ModeVIP}, now}
 	}
@@ -111,8 +111,8 @@ func TestRecoverKeepsRemovals(t *testing.T) {
 }
 
 // A manager that was removed after its last entry cannot recover the cluster.
-func TestARemovedManagerDoesNotRecover(t *testing.T) {
-	w := newWorld(t)
+func TestRemovedManagerCannotRecover(t *testing.T) {
+	w := newHarness(t)
 	w.do(initCmd(), CreateToken{token("m", overlay.Manager)}, join("n2", "m"), join("n3", "m"))
 	old := New()
 	if err := old.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
@@ -130,54 +130,54 @@ func TestARemovedManagerDoesNotRecover(t *testing.T) {
 
 // A node that was unreachable during a recovery returns. Its networks and addresses are adopted,
 // and addresses that were reassigned in the meantime are reported.
-func TestLearn(t *testing.T) {
-	w := cluster3(t)
+func TestLearnMergesLateNode(t *testing.T) {
+	w := threeNodes(t)
 	w.do(network4("old", "10.1.0.0/24"), network4("gone"), GrantLease{Network: netID("old"), Node: nid("w1")})
-	left := &world{tb: t, s: New()}
-	if err := left.s.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
+	survivor := &harness{tb: t, s: New()}
+	if err := survivor.s.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
 		t.Fatal(err)
 	}
 	w.do(network4("late"), GrantLease{Network: netID("late"), Node: nid("w1")}, CreateService{servID("s"), netID("late"), overlay.ServiceSpec{
 		Name: "s", Mode: overlay.ModeVIP, Publish: []overlay.Publish{{Port: 80, Target: 80, Proto: "tcp", Mode: overlay.PublishIngress}},
 	}, now}, GrantLease{Network: netID("old"), Node: nid("w1"), Addrs: []netip.Addr{addr("10.1.0.100"), addr("10.1.0.101")}})
 	held := w.s.FactsFor(nid("w1")).HeldSince(0)
-	if _, err := left.s.Recover(RecoveryInput{Self: nid("m1")}); err != nil {
+	if _, err := survivor.s.Recover(RecoveryInput{Self: nid("m1")}); err != nil {
 		t.Fatal(err)
 	}
-	if end, known := left.s.Ended(1); !known || end >= held.Revision {
+	if end, known := survivor.s.Ended(1); !known || end >= held.Revision {
 		t.Errorf("the first epoch ended at %d, and the node is at %d", end, held.Revision)
 	}
-	left.index = left.s.View().Revision
-	left.do(RemoveNetwork{netID("gone")}, GrantLease{Network: netID("old"), Node: nid("w2"), Addrs: []netip.Addr{addr("10.1.0.101")}})
-	before := left.s.View().Revision
+	survivor.index = survivor.s.View().Revision
+	survivor.do(RemoveNetwork{netID("gone")}, GrantLease{Network: netID("old"), Node: nid("w2"), Addrs: []netip.Addr{addr("10.1.0.101")}})
+	before := survivor.s.View().Revision
 	learn := Learn{nid("w1"), held}
-	said, news, err := left.s.TryLearn(learn)
-	if err != nil || !news || len(said.Lost) != 1 || !strings.Contains(said.Lost[0], "addresses of node w1 in network old") {
-		t.Errorf("TryLearn = %+v, %v, %v", said, news, err)
+	report, hasChanges, err := survivor.s.TryLearn(learn)
+	if err != nil || !hasChanges || len(report.Lost) != 1 || !strings.Contains(report.Lost[0], "addresses of node w1 in network old") {
+		t.Errorf("TryLearn = %+v, %v, %v", report, hasChanges, err)
 	}
-	left.do(learn)
-	leasedOnce(t, left.s)
-	lease := left.leaseOf("old", "w1")
+	survivor.do(learn)
+	checkNoDuplicateLeases(t, survivor.s)
+	lease := survivor.leaseOf("old", "w1")
 	for _, a := range []string{"10.1.0.2", "10.1.0.100"} {
 		if _, has := lease.Granted(addr(a)); !has {
 			t.Errorf("the node has lost %s", a)
 		}
 	}
-	if _, gone := left.s.NetworkNamed("gone"); gone {
+	if _, gone := survivor.s.NetworkNamed("gone"); gone {
 		t.Error("a network that was removed is back")
 	}
-	d, ok := left.s.Since(before, nid("m1"))
+	d, ok := survivor.s.Since(before, nid("m1"))
 	if !ok || len(d.Networks) != 1 || d.Networks[0].Name != "late" || len(d.Leases) != 2 || len(d.Services) != 1 {
 		t.Errorf("manager's delta = %+v", d)
 	}
-	if d, ok := left.s.Since(before, nid("w2")); !ok || len(d.Networks) != 1 || len(d.Services) != 1 {
+	if d, ok := survivor.s.Since(before, nid("w2")); !ok || len(d.Networks) != 1 || len(d.Services) != 1 {
 		t.Errorf("worker's delta = %+v, want the ingress service", d)
 	}
-	if _, news, err := left.s.TryLearn(learn); news || err != nil {
+	if _, hasChanges, err := survivor.s.TryLearn(learn); hasChanges || err != nil {
 		t.Errorf("a second TryLearn reports changes: %v", err)
 	}
 	again := New()
-	if err := again.Restore(bytes.NewReader(snapshot(t, left.s))); err != nil {
+	if err := again.Restore(bytes.NewReader(snapshot(t, survivor.s))); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -185,22 +185,22 @@ func TestLearn(t *testing.T) {
 // A manager whose disk was not rolled back is left unchanged. One that was adopts the other nodes'
 // state.
 func TestRecoverRolledBackManager(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	old, since := New(), w.s.View().Revision
 	if err := old.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
 		t.Fatal(err)
 	}
-	alone := func() RecoveryInput {
+	input := func() RecoveryInput {
 		return RecoveryInput{Self: nid("m1"), SetBack: true, Held: map[overlay.NodeID]overlay.Held{
 			nid("w1"): w.s.FactsFor(nid("w1")).HeldSince(since), nid("w2"): w.s.FactsFor(nid("w2")).HeldSince(since),
 		}}
 	}
 	before := snapshot(t, old)
-	if _, err := old.Recover(alone()); err != ErrCurrent || !bytes.Equal(snapshot(t, old), before) {
+	if _, err := old.Recover(input()); err != ErrCurrent || !bytes.Equal(snapshot(t, old), before) {
 		t.Errorf("Recover with nothing new = %v, want ErrCurrent", err)
 	}
 	w.do(network4("late", "10.3.0.0/24"), GrantLease{Network: netID("late"), Node: nid("w1")})
-	r, err := old.Recover(alone())
+	r, err := old.Recover(input())
 	if err != nil || r.Epoch != 2 || r.Learned != (overlay.Learned{Networks: 1, Leases: 1}) || len(r.Silent) > 0 {
 		t.Errorf("Recover = %+v, %v", r, err)
 	}
@@ -209,25 +209,25 @@ func TestRecoverRolledBackManager(t *testing.T) {
 // A rolled-back manager wrote new entries before the rollback was detected. Recovery keeps as much
 // of both histories as it can.
 func TestRecoverMergesDivergedHistories(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("old", "10.1.0.0/24"), network4("gone"))
-	back := &world{tb: t, s: New(), index: w.index}
-	if err := back.s.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
+	rolledBack := &harness{tb: t, s: New(), index: w.index}
+	if err := rolledBack.s.Restore(bytes.NewReader(snapshot(t, w.s))); err != nil {
 		t.Fatal(err)
 	}
 	w.do(network4("late"), network4("twice"), GrantLease{Network: netID("old"), Node: nid("w1"), Want: 9}, GrantLease{Network: netID("late"), Node: nid("w1")})
-	back.do(network4("idle"), GrantLease{Network: netID("old"), Node: nid("m1"), Addrs: []netip.Addr{addr("10.1.0.2"), addr("10.1.0.200")}}, RemoveNetwork{netID("gone")})
+	rolledBack.do(network4("idle"), GrantLease{Network: netID("old"), Node: nid("m1"), Addrs: []netip.Addr{addr("10.1.0.2"), addr("10.1.0.200")}}, RemoveNetwork{netID("gone")})
 	again := network4("twice")
 	again.ID = netID("another")
-	back.do(again)
+	rolledBack.do(again)
 	held := w.s.FactsFor(nid("w1")).HeldSince(0)
-	r, err := back.s.Recover(RecoveryInput{Self: nid("m1"), Forked: true, Held: map[overlay.NodeID]overlay.Held{nid("w1"): held}})
+	r, err := rolledBack.s.Recover(RecoveryInput{Self: nid("m1"), Forked: true, Held: map[overlay.NodeID]overlay.Held{nid("w1"): held}})
 	if err != nil {
 		t.Fatal(err)
 	}
 	var names []string
 	vnis := map[uint32]bool{}
-	for _, n := range back.s.View().Networks() {
+	for _, n := range rolledBack.s.View().Networks() {
 		names = append(names, n.Name)
 		if vnis[n.VNI] {
 			t.Errorf("network %s has the VNI of another", n.Name)
@@ -238,14 +238,14 @@ func TestRecoverMergesDivergedHistories(t *testing.T) {
 	if !slices.Equal(names, want) {
 		t.Errorf("networks = %v, want %v; lost: %v", names, want, r.Lost)
 	}
-	if n, _ := back.s.NetworkNamed("late"); n.VNI != held.Networks[n.ID].VNI {
+	if n, _ := rolledBack.s.NetworkNamed("late"); n.VNI != held.Networks[n.ID].VNI {
 		t.Error("a network in use got a new VNI")
 	}
-	leasedOnce(t, back.s)
+	checkNoDuplicateLeases(t, rolledBack.s)
 	has := func(node string, network string, g overlay.GrantedRange) {
 		t.Helper()
 		var l overlay.Lease
-		_ = back.s.View().Leases(netID(network))[nid(node)].Decode(overlay.DomainLease, &l)
+		_ = rolledBack.s.View().Leases(netID(network))[nid(node)].Decode(overlay.DomainLease, &l)
 		for a := g.First; !g.Last.Less(a); a = a.Next() {
 			if _, ok := l.Granted(a); !ok {
 				t.Fatalf("%s has lost %s", node, a)
@@ -260,7 +260,7 @@ func TestRecoverMergesDivergedHistories(t *testing.T) {
 		}
 	}
 	has("m1", "old", overlay.GrantedRange{First: addr("10.1.0.200"), Last: addr("10.1.0.200")})
-	if said := strings.Join(r.Lost, "\n"); !strings.Contains(said, "addresses of node m1 in network old") {
-		t.Errorf("the lost address is not reported: %s", said)
+	if report := strings.Join(r.Lost, "\n"); !strings.Contains(report, "addresses of node m1 in network old") {
+		t.Errorf("the lost address is not reported: %s", report)
 	}
 }

@@ -89,22 +89,22 @@ func (v *View) Fences() []Fence {
 	if len(v.Removals) == 0 {
 		return nil
 	}
-	takesPart := map[overlay.NodeID]map[overlay.NodeID]bool{}
+	participants := map[overlay.NodeID]map[overlay.NodeID]bool{}
 	for _, n := range v.networks {
 		for id := range n.fenced {
-			if takesPart[id] == nil {
-				takesPart[id] = map[overlay.NodeID]bool{}
+			if participants[id] == nil {
+				participants[id] = map[overlay.NodeID]bool{}
 			}
 			for node := range n.leases {
-				takesPart[id][node] = true
+				participants[id][node] = true
 			}
 		}
 	}
 	var out []Fence
-	for _, id := range slices.Sorted(maps.Keys(takesPart)) {
+	for _, id := range slices.Sorted(maps.Keys(participants)) {
 		out = append(out, Fence{
 			id, v.members[id].Removed, v.members[id].Forced,
-			slices.Sorted(maps.Keys(takesPart[id])),
+			slices.Sorted(maps.Keys(participants[id])),
 		})
 	}
 	return out

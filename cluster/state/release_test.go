@@ -10,7 +10,7 @@ import (
 )
 
 // next returns the addresses that a node is granted at the given time.
-func (w *world) next(node string, at int64, g GrantLease) (string, error) {
+func (w *harness) next(node string, at int64, g GrantLease) (string, error) {
 	w.Helper()
 	before := w.s.t.pools[netID("blue")].held[nid(node)]
 	g.Network, g.Node, g.Now = netID("blue"), nid(node), at
@@ -21,7 +21,7 @@ func (w *world) next(node string, at int64, g GrantLease) (string, error) {
 }
 
 func TestReleasedAddressCooldown(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue", "10.1.0.0/29")) // .2 to .6
 	w.do(GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 3, Now: now})
 	old := w.leaseOf("blue", "w1").Grants[0]
@@ -73,7 +73,7 @@ func TestReleasedAddressCooldown(t *testing.T) {
 }
 
 func TestReleaseRefused(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue", "10.1.0.0/29"), GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 3})
 	g := w.leaseOf("blue", "w1").Grants[0]
 	forged := signedRelease("w1", g)
@@ -89,13 +89,13 @@ func TestReleaseRefused(t *testing.T) {
 
 // A fence holds until Unfence. The addresses are then freed after their cooldown.
 func TestFence(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue", "10.1.0.0/29"),
 		GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 4}, GrantLease{Network: netID("blue"), Node: nid("w2")},
 		RemoveNode{Node: nid("w1"), Force: true, Now: now})
 	f := w.s.View().Fences()
 	if len(f) != 1 || f[0].Node != nid("w1") || f[0].Removed != now || !f[0].Forced || !slices.Equal(f[0].Participants, []overlay.NodeID{nid("w2")}) {
-		t.Fatalf("%+v", f)
+		t.Fatalf("Fences() = %+v, want a forced fence for w1 that waits for w2", f)
 	}
 	_, err := w.next("w2", now+3600, GrantLease{})
 	wantErr(t, err, overlay.Exhausted, "")
@@ -106,7 +106,7 @@ func TestFence(t *testing.T) {
 		t.Errorf("after Unfence: %+v", f)
 	}
 	if got, err := w.next("w2", now+71, GrantLease{Want: 4}); err != nil || got != "10.1.0.2-10.1.0.5" {
-		t.Errorf("%q, %v", got, err)
+		t.Errorf("grant after the cooldown = %q, %v; want the fenced addresses", got, err)
 	}
 	_, err = w.try(Unfence{nid("w2"), now})
 	wantErr(t, err, overlay.NotFound, "was not removed")

@@ -15,14 +15,14 @@ import (
 func TestFirstDigestIsStable(t *testing.T) {
 	for _, tt := range []struct {
 		level   int
-		failing func(*world) []Command
+		failing func(*harness) []Command
 		want    string
 	}{
 		{5, failingAtLevel5, "dcd42647bcc30851d935b4cdbeb304fb"},
 		{6, failingAtLevel6, "0923bc3d36d619e6773f1894b9ca1158"},
 	} {
 		t.Run(fmt.Sprint("level ", tt.level), func(t *testing.T) {
-			w := newWorld(t)
+			w := newHarness(t)
 			first := initCmd()
 			first.Level = tt.level
 			// The IPv6 prefix length is invalid, which is noticed only when an IPv6 pool is added.
@@ -44,7 +44,7 @@ func TestFirstDigestIsStable(t *testing.T) {
 }
 
 // failingAtLevel5 prepares w and returns commands that fail with errors from other packages.
-func failingAtLevel5(w *world) []Command {
+func failingAtLevel5(w *harness) []Command {
 	probed := published("web", 8000)
 	probed.Spec.Health = overlay.Health{Kind: overlay.HealthTCP}
 	w.do(probed)
@@ -120,7 +120,7 @@ func failingAtLevel5(w *world) []Command {
 }
 
 // failingAtLevel6 is like failingAtLevel5 for the fields that level 6 added.
-func failingAtLevel6(*world) []Command {
+func failingAtLevel6(*harness) []Command {
 	allow := func(subnet, addr string, sources ...netip.Prefix) Command {
 		c := network4("green", subnet)
 		c.Spec.Allow = overlay.Allowance{Addresses: []netip.Addr{netip.MustParseAddr(addr)}, Sources: sources}

@@ -22,8 +22,8 @@ func (s *State) Admit(n NewNode, a RecoveryInput) error {
 			t.NextNumber = max(t.NextNumber, late.Number+1)
 		}
 	}
-	if other, taken := t.byName[n.Name]; taken {
-		if _, answers := a.Held[other]; !answers {
+	if other, taken := t.nodesByName[n.Name]; taken {
+		if _, reachable := a.Held[other]; !reachable {
 			t.rename(other, n.Name+"-old")
 		}
 	}
@@ -32,13 +32,13 @@ func (s *State) Admit(n NewNode, a RecoveryInput) error {
 
 // rename renames a node, first renaming any node that already has the name.
 func (t *tables) rename(id overlay.NodeID, name string) {
-	if other, taken := t.byName[name]; taken {
+	if other, taken := t.nodesByName[name]; taken {
 		t.rename(other, name+"-old")
 	}
 	row, was := t.nodes.m[id], t.members.m[id]
-	delete(t.byName, row.Name)
+	delete(t.nodesByName, row.Name)
 	row.Name, was.Name = name, name
-	t.nodes.edit()[id], t.members.edit()[id], t.byName[name] = row, was, id
+	t.nodes.edit()[id], t.members.edit()[id], t.nodesByName[name] = row, was, id
 }
 
 // Overview summarizes a state for display.

@@ -14,25 +14,25 @@ import (
 // node number or address is assigned twice, even though the signing key was rotated after the
 // backup.
 func TestRestore(t *testing.T) {
-	w := newWorld(t)
+	w := newHarness(t)
 	w.do(initCmd(), CreateToken{token("t", overlay.Worker)}, join("w1", "t"), join("w2", "t"), network4("old", "10.1.0.0/24"),
 		GrantLease{Network: netID("old"), Node: nid("w1")})
-	since, kept := w.s.View().Revision, snapshot(t, w.s)
-	gone := w.s.View().Managers()[0]
+	since, backup := w.s.View().Revision, snapshot(t, w.s)
+	lost := w.s.View().Managers()[0]
 	w.do(RotateSigningKey{Seed: seed("next"), Now: now})
 	for w.step(func(uint64) bool { return true }) {
 	}
 	w.do(join("late", "t"), GrantLease{Network: netID("old"), Node: nid("late")})
 
-	restored := func(n NewNode, silent ...overlay.NodeID) (*State, overlay.Recovery, error) {
+	restored := func(n NewNode, unreachable ...overlay.NodeID) (*State, overlay.Recovery, error) {
 		t.Helper()
 		s := New()
-		if err := s.Restore(bytes.NewReader(kept)); err != nil {
+		if err := s.Restore(bytes.NewReader(backup)); err != nil {
 			t.Fatal(err)
 		}
 		a := RecoveryInput{Self: n.ID, Now: 1000, Held: map[overlay.NodeID]overlay.Held{n.ID: {Revision: since}}}
 		for _, id := range []overlay.NodeID{nid("w1"), nid("w2"), nid("late")} {
-			if !slices.Contains(silent, id) {
+			if !slices.Contains(unreachable, id) {
 				a.Held[id] = w.s.FactsFor(id).HeldSince(since)
 			}
 		}
@@ -43,12 +43,12 @@ func TestRestore(t *testing.T) {
 		return s, r, err
 	}
 	fresh := join("new", "t").Node
-	fresh.Name = gone.Name
+	fresh.Name = lost.Name
 	s, r, err := restored(fresh)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if r.Epoch != 2 || !slices.Equal(r.Removed, []string{gone.Name + "-old"}) || r.Learned != (overlay.Learned{Nodes: 1, Leases: 1}) || len(r.Silent)+len(r.Lost) > 0 {
+	if r.Epoch != 2 || !slices.Equal(r.Removed, []string{lost.Name + "-old"}) || r.Learned != (overlay.Learned{Nodes: 1, Leases: 1}) || len(r.Silent)+len(r.Lost) > 0 {
 		t.Errorf("Recover = %+v", r)
 	}
 	f := s.FactsFor(fresh.ID)
@@ -62,7 +62,7 @@ func TestRestore(t *testing.T) {
 		}
 		numbers[n.Number] = n.Name
 	}
-	if all := s.View().Managers(); len(all) != 1 || all[0].ID != fresh.ID || all[0].Name != gone.Name || overlay.EpochOf(all[0].Index) != 2 {
+	if all := s.View().Managers(); len(all) != 1 || all[0].ID != fresh.ID || all[0].Name != lost.Name || overlay.EpochOf(all[0].Index) != 2 {
 		t.Errorf("the managers are %+v", all)
 	}
 	if err := New().Restore(bytes.NewReader(snapshot(t, s))); err != nil {
@@ -77,12 +77,12 @@ func TestRestore(t *testing.T) {
 		t.Errorf("an unreachable worker was not renamed: %+v, %v", r, err)
 	}
 
-	back := NewNode{ID: gone.ID, Key: gone.Key, Name: "other", Control: netip.MustParseAddrPort("192.0.2.77:5377"), Gossip: netip.MustParseAddrPort("192.0.2.77:5378")}
+	back := NewNode{ID: lost.ID, Key: lost.Key, Name: "other", Control: netip.MustParseAddrPort("192.0.2.77:5377"), Gossip: netip.MustParseAddrPort("192.0.2.77:5378")}
 	s, r, err = restored(back)
-	if row := s.View().Nodes[gone.ID]; err != nil || len(r.Removed) > 0 || row.Name != gone.Name || row.Control != back.Control || row.Role != overlay.Manager {
+	if row := s.View().Nodes[lost.ID]; err != nil || len(r.Removed) > 0 || row.Name != lost.Name || row.Control != back.Control || row.Role != overlay.Manager {
 		t.Errorf("a manager that still has its key comes back as %+v, %v", row, err)
 	}
-	if o := s.View().Overview(now); !reflect.DeepEqual(o, Overview{Networks: 1, Tokens: 1, Managers: []string{gone.Name}, Workers: []string{"late", "w1", "w2"}}) {
+	if o := s.View().Overview(now); !reflect.DeepEqual(o, Overview{Networks: 1, Tokens: 1, Managers: []string{lost.Name}, Workers: []string{"late", "w1", "w2"}}) {
 		t.Errorf("Overview = %+v", o)
 	}
 }

@@ -27,9 +27,9 @@ type CreateService struct {
 }
 
 func (c CreateService) requirements() []requirement {
-	doing, is := overlay.NewPorts(c.Spec.Ports, c.Spec.Publish)
+	operation, needed := overlay.NewPorts(c.Spec.Ports, c.Spec.Publish)
 	return []requirement{
-		{overlay.PortsLevel, is, doing},
+		{overlay.PortsLevel, needed, operation},
 		{overlay.IngressLevel, !c.Spec.Policy.IsZero(), overlay.SettingPolicy},
 	}
 }
@@ -61,7 +61,7 @@ func (c CreateService) row(t *tables, index uint64) (*overlay.Service, error) {
 	if err := spec.Validate(); err != nil {
 		return nil, err
 	}
-	if other, taken := t.servName[serviceName{c.Network, spec.Name}]; taken {
+	if other, taken := t.servicesByName[serviceName{c.Network, spec.Name}]; taken {
 		return nil, overlay.Errorf(overlay.Exists,
 			"service %q exists in network %s already (%s); take another name, or remove that one with `heddle service rm %s`",
 			spec.Name, n.def.Name, other.Short(), t.qualifiedName(other))
@@ -99,13 +99,13 @@ type UpdateService struct {
 }
 
 func (c UpdateService) requirements() []requirement {
-	doing, is := overlay.NewPorts(c.Update.Ports, c.Update.Publish)
-	is = is ||
+	operation, needed := overlay.NewPorts(c.Update.Ports, c.Update.Publish)
+	needed = needed ||
 		slices.ContainsFunc(c.Update.DropPublish, func(p overlay.ProtoPort) bool {
 			return p.Count > 1
 		})
 	return []requirement{
-		{overlay.PortsLevel, is, doing},
+		{overlay.PortsLevel, needed, operation},
 		{8, c.Update.Moves(), "changing a service's networks"},
 		{overlay.IngressLevel, !c.Update.Policy.IsZero(), overlay.SettingPolicy},
 	}
@@ -173,18 +173,18 @@ func (t *tables) replaceService(old, next *overlay.Service) {
 	if t.ingress[row.Network] > 0 != ingress {
 		t.changed(key{table: tIngress, network: row.Network})
 	}
-	if ingress && t.ingress[row.Network] == 0 && t.level >= dismissLevel {
-		t.dismiss(row.Network)
+	if ingress && t.ingress[row.Network] == 0 && t.level >= dropBareLevel {
+		t.dropBareLeases(row.Network)
 	}
 }
 
-// dismissLevel is the first feature level at which nodes leave a network that they joined only for
+// dropBareLevel is the first feature level at which nodes leave a network that they joined only for
 // an ingress port.
-const dismissLevel = 5
+const dropBareLevel = 5
 
-// dismiss removes the participants that hold no addresses in a network. They joined it only to
-// serve an ingress port.
-func (t *tables) dismiss(id overlay.NetworkID) {
+// dropBareLeases removes the participants that hold no addresses in a network. They joined it only
+// to serve an ingress port.
+func (t *tables) dropBareLeases(id overlay.NetworkID) {
 	n, p := t.networks.m[id], t.pools[id]
 	next := *n
 	next.leases = maps.Clone(n.leases)
@@ -202,7 +202,7 @@ func (t *tables) dismiss(id overlay.NetworkID) {
 
 // indexService adds a service to the lookup tables.
 func (t *tables) indexService(s *overlay.Service) {
-	t.servName[serviceName{s.Network, s.Name}] = s.ID
+	t.servicesByName[serviceName{s.Network, s.Name}] = s.ID
 	p := t.pools[s.Network]
 	p.services[s.ID] = true
 	for _, r := range runs(s.VIPs) {
@@ -214,10 +214,10 @@ func (t *tables) indexService(s *overlay.Service) {
 			t.ranges[s.ID] = true
 			continue
 		}
-		if t.ports[at(pub)] == nil {
-			t.ports[at(pub)] = map[overlay.ServiceID]overlay.PublishMode{}
+		if t.ports[protoPort(pub)] == nil {
+			t.ports[protoPort(pub)] = map[overlay.ServiceID]overlay.PublishMode{}
 		}
-		t.ports[at(pub)][s.ID] = pub.Mode
+		t.ports[protoPort(pub)][s.ID] = pub.Mode
 	}
 	if s.Ingress() {
 		t.ingress[s.Network]++
@@ -226,7 +226,7 @@ func (t *tables) indexService(s *overlay.Service) {
 
 // unindexService removes a service from the lookup tables.
 func (t *tables) unindexService(s *overlay.Service) {
-	delete(t.servName, serviceName{s.Network, s.Name})
+	delete(t.servicesByName, serviceName{s.Network, s.Name})
 	p := t.pools[s.Network]
 	delete(p.services, s.ID)
 	for _, r := range runs(s.VIPs) {
@@ -235,8 +235,8 @@ func (t *tables) unindexService(s *overlay.Service) {
 	}
 	delete(t.ranges, s.ID)
 	for _, pub := range s.Publish {
-		if delete(t.ports[at(pub)], s.ID); len(t.ports[at(pub)]) == 0 {
-			delete(t.ports, at(pub))
+		if delete(t.ports[protoPort(pub)], s.ID); len(t.ports[protoPort(pub)]) == 0 {
+			delete(t.ports, protoPort(pub))
 		}
 	}
 	if !s.Ingress() {
@@ -247,7 +247,7 @@ func (t *tables) unindexService(s *overlay.Service) {
 	}
 }
 
-func at(p overlay.Publish) overlay.ProtoPort {
+func protoPort(p overlay.Publish) overlay.ProtoPort {
 	return overlay.ProtoPort{Proto: p.Proto, Port: p.Port}
 }
 
@@ -276,7 +276,7 @@ func (t *tables) vips(
 			}
 			out = append(out, spec.VIPs[i])
 		case len(subnets) > 0:
-			a, ok := p.top(subnets, n.cooling, now)
+			a, ok := p.highestFree(subnets, n.cooling, now)
 			if !ok {
 				return nil, errExhausted(n.def, v4)
 			}
@@ -302,9 +302,9 @@ func (t *tables) checkRequestedVIP(n *network, a netip.Addr, now int64) error {
 	return nil
 }
 
-// top returns the highest free address of the subnets. If there is none, it takes one from the
-// oldest cooldown.
-func (p *pool) top(subnets []overlay.Subnet, cooling []cooldown, now int64) (netip.Addr, bool) {
+// highestFree returns the highest free address of the subnets. If there is none, it takes one from
+// the oldest cooldown.
+func (p *pool) highestFree(subnets []overlay.Subnet, cooling []cooldown, now int64) (netip.Addr, bool) {
 	used := p.usedAt(cooling, now)
 	for i := -1; i < len(cooling); i++ {
 		if i >= 0 {
@@ -336,12 +336,12 @@ func (t *tables) choosePorts(
 		if p.Port == 0 {
 			continue
 		}
-		if at, by := t.publisher(id, p, false); by != "" {
+		if at, by := t.findPortConflict(id, p, false); by != "" {
 			return nil, overlay.Errorf(overlay.Exists,
 				"port %d/%s is published by service %s already; take another, or leave it open for a free one",
 				at, p.Proto, by)
 		}
-		if at, by := t.listener(p); by != "" {
+		if at, by := t.nodeListener(p); by != "" {
 			return nil, overlay.Errorf(overlay.Exists,
 				"port %d/%s is where %s; take another, or leave it open for a free one",
 				at, p.Proto, by)
@@ -368,33 +368,33 @@ func (t *tables) freePort(
 ) (uint16, bool) {
 	for port := overlay.FirstDynamicPort; port+p.Size()-1 <= overlay.LastDynamicPort; port++ {
 		p.Port = uint16(port)
-		if _, by := t.publisher(id, p, true); by != "" || slices.ContainsFunc(own, p.Clashes) {
+		if _, by := t.findPortConflict(id, p, true); by != "" || slices.ContainsFunc(own, p.Clashes) {
 			continue
 		}
-		if _, by := t.listener(p); by == "" {
+		if _, by := t.nodeListener(p); by == "" {
 			return p.Port, true
 		}
 	}
 	return 0, false
 }
 
-// publisher returns a conflicting port and the service that publishes it, or "" if there is none.
-// An ingress port is open on every node and conflicts with any other. Two node-local ports conflict
-// only on nodes that run backends of both, so they count only if anybody is true.
-func (t *tables) publisher(
-	id overlay.ServiceID, p overlay.Publish, anybody bool,
-) (port uint16, title string) {
+// findPortConflict returns a conflicting port and the service that publishes it, or "" if there is
+// none. An ingress port is open on every node and conflicts with any other. Two node-local ports
+// conflict only on nodes that run backends of both, so they count only if includeLocal is true.
+func (t *tables) findPortConflict(
+	id overlay.ServiceID, p overlay.Publish, includeLocal bool,
+) (port uint16, service string) {
 	note := func(other overlay.ServiceID, mode overlay.PublishMode, at uint16) {
 		if other == id ||
-			!anybody && p.Mode != overlay.PublishIngress && mode != overlay.PublishIngress {
+			!includeLocal && p.Mode != overlay.PublishIngress && mode != overlay.PublishIngress {
 			return
 		}
-		if by := t.qualifiedName(other); title == "" || by < title || by == title && at < port {
-			port, title = at, by
+		if by := t.qualifiedName(other); service == "" || by < service || by == service && at < port {
+			port, service = at, by
 		}
 	}
 	for i := range p.Size() {
-		one := at(p.Part(i, 1))
+		one := protoPort(p.Part(i, 1))
 		for other, mode := range t.ports[one] {
 			note(other, mode, one.Port)
 		}
@@ -406,12 +406,12 @@ func (t *tables) publisher(
 			}
 		}
 	}
-	return port, title
+	return port, service
 }
 
-// listener returns a port of p that the nodes themselves listen on and a description of its use, or
-// "" if there is none.
-func (t *tables) listener(p overlay.Publish) (port uint16, who string) {
+// nodeListener returns a port of p that the nodes themselves listen on and a description of its
+// use, or "" if there is none.
+func (t *tables) nodeListener(p overlay.Publish) (port uint16, use string) {
 	if p.Proto == "udp" && p.Has(t.Params.DataPathPort) {
 		return t.Params.DataPathPort, "nodes receive VXLAN"
 	}
@@ -420,13 +420,13 @@ func (t *tables) listener(p overlay.Publish) (port uint16, who string) {
 			if !p.Has(at) || at != n.Gossip.Port() && p.Proto != "tcp" {
 				continue
 			}
-			if by := fmt.Sprintf("node %s answers other nodes", n.Name); who == "" || by < who ||
-				by == who && at < port {
-				port, who = at, by
+			if by := fmt.Sprintf("node %s answers other nodes", n.Name); use == "" || by < use ||
+				by == use && at < port {
+				port, use = at, by
 			}
 		}
 	}
-	return port, who
+	return port, use
 }
 
 // checkNoServices returns an error if the network has services.
@@ -448,7 +448,7 @@ func (t *tables) checkNoServices(n *network) error {
 // restoreService validates and adds a service from a snapshot.
 func (t *tables) restoreService(id overlay.ServiceID, s overlay.Service) error {
 	n, ok := t.networks.m[s.Network]
-	if _, twice := t.servName[serviceName{s.Network, s.Name}]; twice || !ok || s.ID != id {
+	if _, duplicate := t.servicesByName[serviceName{s.Network, s.Name}]; duplicate || !ok || s.ID != id {
 		return fmt.Errorf("it is there twice, in no network, or under another ID")
 	}
 	if err := s.Validate(); err != nil {
@@ -461,7 +461,7 @@ func (t *tables) restoreService(id overlay.ServiceID, s overlay.Service) error {
 		}
 	}
 	for _, pub := range s.Publish {
-		if _, by := t.publisher(id, pub, false); pub.Port == 0 || by != "" {
+		if _, by := t.findPortConflict(id, pub, false); pub.Port == 0 || by != "" {
 			return fmt.Errorf("port %d/%s is open, or another's", pub.Port, pub.Proto)
 		}
 	}

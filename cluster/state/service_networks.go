@@ -62,12 +62,12 @@ func (c UpdateService) move(t *tables, next *overlay.Service) (ref, error) {
 		return ref{}, overlay.Errorf(overlay.InUse,
 			"service %q is in no other network; name one with --network-add, or remove the service with `heddle service rm`", next.Name)
 	}
-	heir, err := all.inheritPorts(next, ports)
+	target, err := all.inheritPorts(next, ports)
 	if err != nil {
 		return ref{}, err
 	}
 	all.replace(t, old)
-	return ref{Service: heir}, nil
+	return ref{Service: target}, nil
 }
 
 // inheritPorts gives ports to the row being updated or, if that was dropped, to the newest row.

@@ -12,10 +12,10 @@ import (
 // A service is added to networks and removed from others. It has an address in each, and its
 // published ports move with it.
 func TestServiceMoves(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue"), network4("red"), network4("green"), service("other"), published("web", 80))
 	update := func(from, add, drop string) error {
-		_, err := w.try(UpdateService{w.s.t.servName[serviceName{netID(from), "web"}], overlay.ServiceUpdate{
+		_, err := w.try(UpdateService{w.s.t.servicesByName[serviceName{netID(from), "web"}], overlay.ServiceUpdate{
 			Networks: ids(add), DropNetworks: ids(drop),
 		}})
 		return err

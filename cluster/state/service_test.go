@@ -11,7 +11,7 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-func asking(c CreateService, vips ...string) CreateService {
+func withVIPs(c CreateService, vips ...string) CreateService {
 	for _, a := range vips {
 		c.Spec.VIPs = append(c.Spec.VIPs, addr(a))
 	}
@@ -19,7 +19,7 @@ func asking(c CreateService, vips ...string) CreateService {
 }
 
 func TestServiceAddresses(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	both := network46("blue")
 	both.Spec.Subnets = []overlay.Subnet{{Prefix: netip.MustParsePrefix("10.1.0.0/24"), Range: netip.MustParsePrefix("10.1.0.0/25")}, {Prefix: netip.MustParsePrefix("fd00::/64")}}
 	w.do(both)
@@ -31,8 +31,8 @@ func TestServiceAddresses(t *testing.T) {
 	}{
 		{"the top of the range", service("a"), "[10.1.0.127 fd00::ffff:ffff:ffff:ffff]"},
 		{"the next", service("b"), "[10.1.0.126 fd00::ffff:ffff:ffff:fffe]"},
-		{"as asked", asking(service("c"), "fd00::5", "10.1.0.200"), "[10.1.0.200 fd00::5]"},
-		{"one family asked", asking(service("d"), "10.1.0.125"), "[10.1.0.125 fd00::ffff:ffff:ffff:fffd]"},
+		{"as asked", withVIPs(service("c"), "fd00::5", "10.1.0.200"), "[10.1.0.200 fd00::5]"},
+		{"one family asked", withVIPs(service("d"), "10.1.0.125"), "[10.1.0.125 fd00::ffff:ffff:ffff:fffd]"},
 		{"none with DNS round robin", named, "[]"},
 	} {
 		s := w.do(tc.c).(ServiceResult).Service
@@ -55,21 +55,21 @@ func TestServiceAddresses(t *testing.T) {
 }
 
 func TestServiceAddressCooldown(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue", "10.1.0.0/29"), GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 5, Now: now}) // .2 to .6
 	grant := w.leaseOf("blue", "w1").Grants[0]
 	release := func(first, last string) ReleaseAddresses {
 		return ReleaseAddresses{signedRelease("w1", overlay.GrantedRange{First: addr(first), Last: addr(last), Index: grant.Index}), now}
 	}
 	w.do(release("10.1.0.4", "10.1.0.5"))
-	_, err := w.try(asking(service("a"), "10.1.0.5"))
+	_, err := w.try(withVIPs(service("a"), "10.1.0.5"))
 	wantErr(t, err, overlay.Exists, "10.1.0.5 of network blue was an endpoint's a moment ago, and others may still take it for that; take another, or try again in 60 s")
-	_, err = w.try(asking(service("a"), "10.1.0.2"))
+	_, err = w.try(withVIPs(service("a"), "10.1.0.2"))
 	wantErr(t, err, overlay.Exists, "leased to node w1")
 	if s := w.do(service("a")).(ServiceResult).Service; s.VIPs[0] != addr("10.1.0.5") { // nothing else is left
-		t.Errorf("it got %v", s.VIPs)
+		t.Errorf("VIPs = %v, want 10.1.0.5", s.VIPs)
 	}
-	later := asking(service("b"), "10.1.0.4")
+	later := withVIPs(service("b"), "10.1.0.4")
 	later.Now = now + 60
 	w.do(later)
 	_, err = w.try(GrantLease{Network: netID("blue"), Node: nid("w2"), Now: now + 500}) // the cooled-down addresses are now virtual IPs
@@ -77,7 +77,7 @@ func TestServiceAddressCooldown(t *testing.T) {
 }
 
 func TestPublishedPorts(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue"), network4("red"))
 	ports := func(c Command) string {
 		t.Helper()
@@ -145,7 +145,7 @@ func TestPublishedPorts(t *testing.T) {
 }
 
 func TestDynamicPortsExhausted(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue", "10.0.0.0/16"))
 	n := overlay.LastDynamicPort - overlay.FirstDynamicPort + 1
 	for i := 0; n > 0; i++ {
@@ -157,8 +157,8 @@ func TestDynamicPortsExhausted(t *testing.T) {
 	wantErr(t, err, overlay.Exhausted, "all tcp ports from 30000 to 32767 are published; name another one")
 }
 
-func TestServicesRefused(t *testing.T) {
-	w := cluster3(t)
+func TestInvalidServiceCommandsAreRejected(t *testing.T) {
+	w := threeNodes(t)
 	w.do(network4("blue", "10.1.0.0/29"), network4("red"), GrantLease{Network: netID("blue"), Node: nid("w2")}, service("web"))
 	w.do(changed(service("other"), func(c *CreateService) { c.Network = netID("red"); c.Spec.Name = "web" })) // one name, two networks
 	for _, tc := range []struct {
@@ -172,16 +172,16 @@ func TestServicesRefused(t *testing.T) {
 		{"no network", changed(service("x"), func(c *CreateService) { c.Network = netID("x") }), overlay.NotFound, "no network"},
 		{"name taken", changed(service("x"), func(c *CreateService) { c.Spec.Name = "web" }), overlay.Exists, "`heddle service rm blue/web`"},
 		{"malformed", changed(service("x"), func(c *CreateService) { c.Spec.Mode = "" }), overlay.Invalid, "endpoint mode"},
-		{"address outside", asking(service("x"), "10.2.0.1"), overlay.Invalid, "in no subnet of network blue"},
-		{"a family that the network has not", asking(service("x"), "fd00::1"), overlay.Invalid, "in no subnet"},
-		{"the gateway", asking(service("x"), "10.1.0.1"), overlay.Invalid, "gateway"},
-		{"broadcast", asking(service("x"), "10.1.0.7"), overlay.Invalid, "own"},
-		{"another service's", asking(service("x"), "10.1.0.6"), overlay.Exists, "that of service web"},
-		{"leased", asking(service("x"), "10.1.0.2"), overlay.Exists, "leased to node w2; take another, or `heddle node rm w2`"},
-		{"update nobody", UpdateService{servID("x"), overlay.ServiceUpdate{DropLabels: []string{"a"}}}, overlay.NotFound, "no service"},
-		{"update nothing", UpdateService{ID: servID("web")}, overlay.Invalid, "changes nothing"},
-		{"update to nonsense", UpdateService{servID("web"), overlay.ServiceUpdate{DropPorts: []overlay.ProtoPort{{Proto: "tcp", Port: 1}}}}, overlay.NotFound, "no port 1/tcp"},
-		{"remove nobody", RemoveService{servID("x")}, overlay.NotFound, "no service"},
+		{"address outside", withVIPs(service("x"), "10.2.0.1"), overlay.Invalid, "in no subnet of network blue"},
+		{"a family that the network lacks", withVIPs(service("x"), "fd00::1"), overlay.Invalid, "in no subnet"},
+		{"the gateway", withVIPs(service("x"), "10.1.0.1"), overlay.Invalid, "gateway"},
+		{"broadcast", withVIPs(service("x"), "10.1.0.7"), overlay.Invalid, "own"},
+		{"another service's", withVIPs(service("x"), "10.1.0.6"), overlay.Exists, "that of service web"},
+		{"leased", withVIPs(service("x"), "10.1.0.2"), overlay.Exists, "leased to node w2; take another, or `heddle node rm w2`"},
+		{"update an unknown ID", UpdateService{servID("x"), overlay.ServiceUpdate{DropLabels: []string{"a"}}}, overlay.NotFound, "no service"},
+		{"empty update", UpdateService{ID: servID("web")}, overlay.Invalid, "changes nothing"},
+		{"drop a missing port", UpdateService{servID("web"), overlay.ServiceUpdate{DropPorts: []overlay.ProtoPort{{Proto: "tcp", Port: 1}}}}, overlay.NotFound, "no port 1/tcp"},
+		{"remove an unknown ID", RemoveService{servID("x")}, overlay.NotFound, "no service"},
 		{"remove its network", RemoveNetwork{netID("blue")}, overlay.InUse, "network blue has the services web; remove them first with `heddle service rm`"},
 	} {
 		before := asJSON(t, w.s.FactsFor(nid("m1")))
@@ -200,7 +200,7 @@ func TestServicesRefused(t *testing.T) {
 // TestServiceDeltaVisibility checks the service deltas of participants and non-participants, and
 // that they add up to the state that each may see.
 func TestServiceDeltaVisibility(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue"), GrantLease{Network: netID("blue"), Node: nid("w1")})
 	for i := range 20 {
 		w.do(service(fmt.Sprint("s", i)))
@@ -213,19 +213,19 @@ func TestServiceDeltaVisibility(t *testing.T) {
 	step := func(what string, want string, cs ...Command) {
 		t.Helper()
 		w.do(cs...)
-		var told []string
+		var got []string
 		for _, node := range []string{"m1", "w1", "w2"} {
 			d, ok := w.s.Since(have[node].Revision, nid(node))
 			if !ok {
 				t.Fatal(what)
 			}
-			told = append(told, fmt.Sprintf("%d-%d,%d-%d", len(d.Services), len(d.GoneServs), len(d.Networks), len(d.GoneNets)))
+			got = append(got, fmt.Sprintf("%d-%d,%d-%d", len(d.Services), len(d.GoneServs), len(d.Networks), len(d.GoneNets)))
 			have[node] = d.Apply(have[node])
 			if got, want := asJSON(t, have[node]), asJSON(t, w.s.FactsFor(nid(node))); got != want {
 				t.Errorf("%s: %s has\n%s\nbut may see\n%s", what, node, got, want)
 			}
 		}
-		if got := strings.Join(told, " "); got != want {
+		if got := strings.Join(got, " "); got != want {
 			t.Errorf("%s: %s, want %s", what, got, want)
 		}
 	}
@@ -254,15 +254,15 @@ func TestServiceDeltaVisibility(t *testing.T) {
 	step("the network is recreated", "1-0,1-0 1-0,1-0 1-0,1-0", network4("blue"), published("e", 80))
 }
 
-func TestServicesInASnapshot(t *testing.T) {
-	w := cluster3(t)
-	w.do(network4("blue", "10.1.0.0/29"), network4("red"), GrantLease{Network: netID("blue"), Node: nid("w1")}, asking(published("web", 80, 0), "10.1.0.6"))
+func TestServicesInSnapshot(t *testing.T) {
+	w := threeNodes(t)
+	w.do(network4("blue", "10.1.0.0/29"), network4("red"), GrantLease{Network: netID("blue"), Node: nid("w1")}, withVIPs(published("web", 80, 0), "10.1.0.6"))
 	good := string(snapshot(t, w.s))
 	restored := New()
 	if err := restored.Restore(strings.NewReader(good)); err != nil || string(snapshot(t, restored)) != good {
 		t.Fatalf("%v: %s", err, snapshot(t, restored))
 	}
-	_, err := restored.Apply(w.index+1, mustEncode(t, asking(published("x", 443), "10.1.0.6")))
+	_, err := restored.Apply(w.index+1, mustEncode(t, withVIPs(published("x", 443), "10.1.0.6")))
 	wantErr(t, err, overlay.Exists, "service web")
 	_, err = restored.Apply(w.index+2, mustEncode(t, published("x", 30000)))
 	wantErr(t, err, overlay.Exists, "blue/web")
@@ -296,7 +296,7 @@ func mustEncode(t *testing.T, c Command) []byte {
 
 // TestManyServicesInOneNetwork checks that one more service stays cheap among many.
 func TestManyServicesInOneNetwork(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue", "10.1.0.0/16"), GrantLease{Network: netID("blue"), Node: nid("w1")})
 	for i := range 1000 {
 		w.do(published(fmt.Sprint("s", i), 0))
@@ -311,15 +311,15 @@ func TestManyServicesInOneNetwork(t *testing.T) {
 		t.Errorf("delta for one added and one removed service = %+v", d)
 	}
 	if !slices.Equal(d.Services[0].VIPs[:1], []netip.Addr{addr("10.1.255.247")}) || bytes.Contains(snapshot(t, w.s), []byte(`"name":"s7"`)) {
-		t.Errorf("it has %v", d.Services[0].VIPs)
+		t.Errorf("VIPs = %v, want the address of the removed service", d.Services[0].VIPs)
 	}
 }
 
 // A node that joined a network only for ingress ports leaves it with the last one, from
-// dismissLevel on. Nodes with addresses stay.
+// dropBareLevel on. Nodes with addresses stay.
 func TestBareLeasesEndWithLastIngressPort(t *testing.T) {
-	for _, level := range []int{dismissLevel - 1, dismissLevel} {
-		w, begin := newWorld(t), initCmd()
+	for _, level := range []int{dropBareLevel - 1, dropBareLevel} {
+		w, begin := newHarness(t), initCmd()
 		begin.Level = level
 		w.do(begin, CreateToken{token("wt", overlay.Worker)}, join("w1", "wt"), join("w2", "wt"), network46("blue"), published("a", 80), published("b", 81))
 		w.do(GrantLease{Network: netID("blue"), Node: nid("w1"), Want: 1}, GrantLease{Network: netID("blue"), Node: nid("w2"), Bare: true})
@@ -329,7 +329,7 @@ func TestBareLeasesEndWithLastIngressPort(t *testing.T) {
 		}
 		w.do(UpdateService{servID("b"), overlay.ServiceUpdate{DropPublish: []overlay.ProtoPort{{Proto: "tcp", Port: 81}}}})
 		in := w.s.View().Leases(netID("blue"))
-		if _, stays := in[nid("w1")]; !stays || len(in) != 1+dismissLevel-level {
+		if _, stays := in[nid("w1")]; !stays || len(in) != 1+dropBareLevel-level {
 			t.Errorf("level %d: %d participants without a port", level, len(in))
 		}
 	}

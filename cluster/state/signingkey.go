@@ -26,7 +26,7 @@ type RotateSigningKey struct {
 }
 
 func (c RotateSigningKey) apply(t *tables, index uint64) (ref, error) {
-	next, r := t.cluster, t.Resigning
+	next, r := t.cluster, t.SigningRotation
 	switch {
 	case (len(c.Seed) > 0) != (r.Since == 0) || c.Since != r.Since:
 		return ref{}, nil // stale step
@@ -37,20 +37,20 @@ func (c RotateSigningKey) apply(t *tables, index uint64) (ref, error) {
 				"the signing key is no new seed of %d bytes", ed25519.SeedSize)
 		}
 		next.Signing = append(slices.Clip(next.Signing), c.Seed)
-		next.Made = t.made()
+		next.Made = t.keyTimes()
 		next.Made.Signing = c.Now
-		next.Resigning = signingRotation{}
+		next.SigningRotation = signingRotation{}
 	case !r.Used:
 		last := len(t.Signing) - 1
 		next.Signing = append([][]byte{t.Signing[last]}, t.Signing[:last]...)
-		next.Resigning = signingRotation{Used: true, Left: true}
+		next.SigningRotation = signingRotation{Used: true, Left: true}
 	case r.Left:
-		next.Resigning.Left = t.resign(resignBatchSize)
+		next.SigningRotation.Left = t.resign(resignBatchSize)
 	default:
-		next.Signing, next.Resigning = t.Signing[:1], signingRotation{}
+		next.Signing, next.SigningRotation = t.Signing[:1], signingRotation{}
 	}
 	if len(next.Signing) > 1 {
-		next.Resigning.Since = index
+		next.SigningRotation.Since = index
 	}
 	if err := next.certify(); err != nil {
 		return ref{}, err
@@ -78,15 +78,15 @@ func (c *cluster) certify() error {
 	return nil
 }
 
-// resign re-signs up to most statements that an old key has signed, and reports whether more may
+// resign re-signs up to limit statements that an old key has signed, and reports whether more may
 // remain.
-func (t *tables) resign(most int) (more bool) {
+func (t *tables) resign(limit int) (more bool) {
 	by := t.Ring[0].ID
 	old := func(s overlay.Signed) bool {
 		if s.Key != by {
-			most--
+			limit--
 		}
-		return s.Key != by && most >= 0
+		return s.Key != by && limit >= 0
 	}
 	for _, id := range slices.Sorted(maps.Keys(t.removals.m)) {
 		if s := t.removals.m[id]; old(s) {
@@ -111,10 +111,10 @@ func (t *tables) resign(most int) (more bool) {
 		}
 		if len(leases) > 0 {
 			next := *n
-			next.leases = clonedAll(n.leases)
+			next.leases = cloneNonNil(n.leases)
 			maps.Copy(next.leases, leases)
 			t.networks.edit()[id] = &next
 		}
 	}
-	return most < 0
+	return limit < 0
 }

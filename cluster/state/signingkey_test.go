@@ -11,7 +11,7 @@ import (
 
 // step applies the next rotation step if all nodes are ready, as the leader does. It reports
 // whether a rotation is in progress.
-func (w *world) step(all func(since uint64) bool) bool {
+func (w *harness) step(all func(since uint64) bool) bool {
 	s := w.s.View().KeyStep()
 	if s.Next != nil && all(s.Since) {
 		w.do(s.Next)
@@ -24,7 +24,7 @@ func (w *world) step(all func(since uint64) bool) bool {
 // the first key is rejected.
 func TestStatementsStayValidDuringKeyRotation(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		w := cluster3(t)
+		w := threeNodes(t)
 		w.do(join("gone", "wt"), RemoveNode{Node: nid("gone"), Now: now}, network4("a", "10.1.0.0/24"))
 		names := []string{"m1", "w1", "w2"}
 		first := map[string]overlay.Signed{}
@@ -32,22 +32,22 @@ func TestStatementsStayValidDuringKeyRotation(t *testing.T) {
 			w.do(GrantLease{Network: netID("a"), Node: nid(n), Want: 1})
 			first[n] = w.s.View().Leases(netID("a"))[nid(n)]
 		}
-		has := map[string]*overlay.ClusterState{}
-		take := func(n string) { has[n] = w.s.FactsFor(nid(n)) }
+		states := map[string]*overlay.ClusterState{}
+		sync := func(n string) { states[n] = w.s.FactsFor(nid(n)) }
 		for _, n := range names {
-			take(n)
+			sync(n)
 		}
-		away := has["w2"]
-		delete(has, "w2")
+		offline := states["w2"]
+		delete(states, "w2")
 		all := func(since uint64) bool {
-			for _, f := range has {
+			for _, f := range states {
 				if f.Revision < since {
 					return false
 				}
 			}
 			return true
 		}
-		told := func(from, to string, a, b overlay.Trust) {
+		checkAccepted := func(from, to string, a, b overlay.Trust) {
 			if _, err := b.CheckLease(a.CurrentLease(first[from], netID("a"), nid(from))); err != nil {
 				t.Fatalf("the lease of %s is rejected by %s: %v", from, to, err)
 			}
@@ -60,7 +60,7 @@ func TestStatementsStayValidDuringKeyRotation(t *testing.T) {
 		for n := 0; n < changes; {
 			switch rapid.IntRange(0, 3).Draw(t, "event") {
 			case 0:
-				take(rapid.SampledFrom(names[:2]).Draw(t, "node"))
+				sync(rapid.SampledFrom(names[:2]).Draw(t, "node"))
 			case 1:
 				w.do(GrantLease{Network: netID("a"), Node: nid("m1"), Want: 1})
 			default:
@@ -69,9 +69,9 @@ func TestStatementsStayValidDuringKeyRotation(t *testing.T) {
 					n++
 				}
 			}
-			for from, a := range has {
-				for to, b := range has {
-					told(from, to, a.Trust(), b.Trust())
+			for from, a := range states {
+				for to, b := range states {
+					checkAccepted(from, to, a.Trust(), b.Trust())
 				}
 			}
 		}
@@ -80,18 +80,18 @@ func TestStatementsStayValidDuringKeyRotation(t *testing.T) {
 				t.Fatal("the rotation does not finish")
 			}
 		}
-		take("w1")
-		take("w2")
-		told("w1", "w2", has["w1"].Trust(), has["w2"].Trust())
-		told("w2", "w1", has["w2"].Trust(), has["w1"].Trust())
-		now := has["w1"].Trust()
+		sync("w1")
+		sync("w2")
+		checkAccepted("w1", "w2", states["w1"].Trust(), states["w2"].Trust())
+		checkAccepted("w2", "w1", states["w2"].Trust(), states["w1"].Trust())
+		now := states["w1"].Trust()
 		if _, err := now.CheckLease(first["w1"]); err == nil || len(now.Ring) != 1 {
 			t.Fatalf("the first key is still valid in a ring of %d", len(now.Ring))
 		}
-		if _, err := now.CheckIdentity(away.Nodes[nid("w2")].Identity); err == nil {
+		if _, err := now.CheckIdentity(offline.Nodes[nid("w2")].Identity); err == nil {
 			t.Fatal("an identity signed by the first key is still valid")
 		}
-		for _, s := range has["w1"].Removals {
+		for _, s := range states["w1"].Removals {
 			if _, err := now.CheckRemoval(s); err != nil {
 				t.Fatal(err)
 			}
@@ -101,7 +101,7 @@ func TestStatementsStayValidDuringKeyRotation(t *testing.T) {
 
 // Statements are re-signed in batches until none is left.
 func TestResignInBatches(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	for i := range 5 {
 		w.do(network4(fmt.Sprint("n", i)), GrantLease{Network: netID(fmt.Sprint("n", i)), Node: nid("w1")})
 	}
@@ -132,7 +132,7 @@ func TestResignInBatches(t *testing.T) {
 
 // Stale, repeated and concurrent rotation steps have no effect, and invalid keys are rejected.
 func TestKeyStepsAreIdempotent(t *testing.T) {
-	w := cluster3(t)
+	w := threeNodes(t)
 	for name, c := range map[string]Command{
 		"a short seed":        RotateSigningKey{Seed: seed("x")[:31]},
 		"the seed that signs": RotateSigningKey{Seed: seed("signing")},

@@ -36,7 +36,7 @@ type snapshotNetwork struct {
 	Network overlay.Network                           `json:"network"`
 	Leases  map[overlay.NodeID]overlay.Signed         `json:"leases"`
 	Fenced  map[overlay.NodeID][]overlay.GrantedRange `json:"fenced,omitempty"`
-	Resting []cooldown                                `json:"resting,omitempty"`
+	Cooling []cooldown                                `json:"resting,omitempty"`
 }
 
 // Snapshot captures the state. The snapshot can be written while further commands are applied.
@@ -78,9 +78,9 @@ func (s *State) Restore(r io.Reader) error {
 		return fmt.Errorf("failed to read snapshot: %w", err)
 	}
 	var f snapshotFile
-	bad := decodeStrict(b, &f)
+	strictErr := decodeStrict(b, &f)
 	head := struct{ V, Level int }{f.V, f.Level}
-	if bad != nil { // possibly a newer version
+	if strictErr != nil { // possibly a newer version
 		if err := json.Unmarshal(b, &head); err != nil {
 			return fatalf("failed to decode snapshot: %w", err)
 		}
@@ -88,8 +88,8 @@ func (s *State) Restore(r io.Reader) error {
 	if err := checkReadable("snapshot", head.V, head.Level); err != nil {
 		return err
 	}
-	if bad != nil {
-		return fatalf("failed to decode snapshot: %w", bad)
+	if strictErr != nil {
+		return fatalf("failed to decode snapshot: %w", strictErr)
 	}
 	t, err := f.tables()
 	if err != nil {
@@ -112,10 +112,10 @@ func (f *snapshotFile) tables() (*tables, error) {
 	t.applied, t.revision, t.digest, t.level = f.Applied, f.Revision, f.Digest, f.Level
 	t.setCluster(f.cluster)
 	for id, row := range f.Nodes {
-		if _, twice := t.byName[row.Name]; twice || row.ID != id {
+		if _, duplicate := t.nodesByName[row.Name]; duplicate || row.ID != id {
 			return nil, fmt.Errorf("node %s is there twice, or under another ID", row.Name)
 		}
-		t.nodes.m[id], t.byName[row.Name] = row, id
+		t.nodes.m[id], t.nodesByName[row.Name] = row, id
 	}
 	maps.Copy(t.members.m, f.Members)
 	for id, s := range f.Removals {
@@ -126,10 +126,10 @@ func (f *snapshotFile) tables() (*tables, error) {
 		t.removals.m[id], t.removed = s, max(t.removed, r.Index)
 	}
 	for id, tok := range f.Tokens {
-		if _, twice := t.byHash[string(tok.Hash)]; twice || tok.ID != id {
+		if _, duplicate := t.tokensByHash[string(tok.Hash)]; duplicate || tok.ID != id {
 			return nil, fmt.Errorf("token %s is there twice, or under another ID", id)
 		}
-		t.tokens.m[id], t.byHash[string(tok.Hash)] = tok, id
+		t.tokens.m[id], t.tokensByHash[string(tok.Hash)] = tok, id
 	}
 	for id, n := range f.Networks {
 		if err := t.restoreNetwork(id, n); err != nil {
@@ -170,13 +170,13 @@ func (f *snapshotFile) check() error {
 
 func (t *tables) restoreNetwork(id overlay.NetworkID, f snapshotNetwork) error {
 	n := &network{
-		def: f.Network, leases: clonedAll(f.Leases), fenced: clonedAll(f.Fenced),
-		cooling: f.Resting,
+		def: f.Network, leases: cloneNonNil(f.Leases), fenced: cloneNonNil(f.Fenced),
+		cooling: f.Cooling,
 	}
 	if err := n.def.Validate(); err != nil {
 		return err
 	}
-	if _, twice := t.netName[n.def.Name]; twice || t.vnis[n.def.VNI] || n.def.ID != id {
+	if _, duplicate := t.networksByName[n.def.Name]; duplicate || t.vnis[n.def.VNI] || n.def.ID != id {
 		return fmt.Errorf("its name or VNI is there twice, or it is under another ID")
 	}
 	for _, grants := range n.fenced {
@@ -214,7 +214,7 @@ func (t *tables) restoreNetwork(id overlay.NetworkID, f snapshotNetwork) error {
 			p.hold([]overlay.GrantedRange{g})
 		}
 		p.held[node] = l.Grants
-		t.enter(node, id)
+		t.addParticipant(node, id)
 	}
 	return nil
 }
@@ -229,8 +229,8 @@ func checkGrants(n overlay.Network, grants []overlay.GrantedRange) error {
 	return nil
 }
 
-// clonedAll returns a non-nil copy of m.
-func clonedAll[K comparable, V any](m map[K]V) map[K]V {
+// cloneNonNil returns a non-nil copy of m.
+func cloneNonNil[K comparable, V any](m map[K]V) map[K]V {
 	out := make(map[K]V, len(m))
 	maps.Copy(out, m)
 	return out

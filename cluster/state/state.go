@@ -120,7 +120,7 @@ func (s *State) Level() int {
 func (s *State) NetworkNamed(ref string) (overlay.Network, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	id, ok := s.t.netName[ref]
+	id, ok := s.t.networksByName[ref]
 	if !ok {
 		id = overlay.NetworkID(ref)
 	}
@@ -142,8 +142,8 @@ func (s *State) View() *View {
 			CAKey: t.CAKey, Ring: t.Ring, GossipKeys: t.GossipKeys, UnlockKey: t.UnlockKey,
 			Nodes: t.nodes.share(), Removals: t.removals.share(), Tokens: t.tokens.share(),
 			networks: t.networks.share(), services: t.services.share(), members: t.members.share(),
-			keying: t.Keying, removed: t.removed,
-			Former: t.Former, Made: t.made(), resigning: t.Resigning, renewing: t.Renewing,
+			gossipRotation: t.GossipRotation, removed: t.removed,
+			Former: t.Former, Made: t.keyTimes(), signingRotation: t.SigningRotation, caRotation: t.CARotation,
 		}
 	}
 	return s.view

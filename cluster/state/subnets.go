@@ -60,7 +60,7 @@ func (s *subnets) overlapping(p netip.Prefix) iter.Seq2[netip.Prefix, map[overla
 			}
 			if l.bits <= p.Bits() { // at most one of this length contains p
 				around, _ := p.Addr().Prefix(l.bits)
-				if owners, there := all[around]; there && !yield(around, owners) {
+				if owners, ok := all[around]; ok && !yield(around, owners) {
 					return
 				}
 				continue

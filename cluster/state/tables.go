@@ -25,17 +25,17 @@ type tables struct {
 	done     outcomes
 
 	// Lookup tables derived from the rows above.
-	signer  ed25519.PrivateKey // derived from Signing[0]
-	removed uint64             // index of the newest removal
-	byName  map[string]overlay.NodeID
-	byHash  map[string]string // token hash to ID
-	netName map[string]overlay.NetworkID
-	vnis    map[uint32]bool
-	subnets subnets
-	leased  map[overlay.NodeID]map[overlay.NetworkID]bool
-	pools   map[overlay.NetworkID]*pool
+	signer         ed25519.PrivateKey // derived from Signing[0]
+	removed        uint64             // index of the newest removal
+	nodesByName    map[string]overlay.NodeID
+	tokensByHash   map[string]string // token hash to ID
+	networksByName map[string]overlay.NetworkID
+	vnis           map[uint32]bool
+	subnets        subnets
+	leased         map[overlay.NodeID]map[overlay.NetworkID]bool
+	pools          map[overlay.NetworkID]*pool
 
-	servName map[serviceName]overlay.ServiceID
+	servicesByName map[serviceName]overlay.ServiceID
 	// ports holds the published ports, excluding ranges.
 	ports map[overlay.ProtoPort]map[overlay.ServiceID]overlay.PublishMode
 	// ranges holds the services that publish a port range.
@@ -51,24 +51,24 @@ type tables struct {
 // cluster holds the cluster-wide values.
 type cluster struct {
 	overlay.Place
-	Params     overlay.Params     `json:"params"`
-	CA         []byte             `json:"ca"`
-	CAKey      ed25519.PrivateKey `json:"caKey"`
-	Signing    [][]byte           `json:"signingKeys"` // seeds; the first signs
-	Ring       []overlay.RingKey  `json:"ring"`
-	GossipKeys [][]byte           `json:"gossipKeys"`
-	Keying     gossipRotation     `json:"keying,omitzero"`     // level 6
-	UnlockKey  []byte             `json:"unlockKey,omitempty"` // for encryption at rest; level 7
-	NextNumber uint32             `json:"nextNumber"`          // number of the next node
-	NextVNI    uint32             `json:"nextVNI"`             // where the search for a free VNI starts
+	Params         overlay.Params     `json:"params"`
+	CA             []byte             `json:"ca"`
+	CAKey          ed25519.PrivateKey `json:"caKey"`
+	Signing        [][]byte           `json:"signingKeys"` // seeds; the first signs
+	Ring           []overlay.RingKey  `json:"ring"`
+	GossipKeys     [][]byte           `json:"gossipKeys"`
+	GossipRotation gossipRotation     `json:"keying,omitzero"`     // level 6
+	UnlockKey      []byte             `json:"unlockKey,omitempty"` // for encryption at rest; level 7
+	NextNumber     uint32             `json:"nextNumber"`          // number of the next node
+	NextVNI        uint32             `json:"nextVNI"`             // where the search for a free VNI starts
 
 	// Added in level 7.
 
-	Resigning signingRotation `json:"resigning,omitzero"`
-	// Renewing is the index of the CA rotation, until every node has a new certificate.
-	Renewing uint64           `json:"renewing,omitempty"`
-	Former   [][]byte         `json:"formerCAs,omitempty"` // see [RotateCA]
-	Made     overlay.KeyTimes `json:"made,omitzero"`       // see made
+	SigningRotation signingRotation `json:"resigning,omitzero"`
+	// CARotation is the index of the CA rotation, until every node has a new certificate.
+	CARotation uint64           `json:"renewing,omitempty"`
+	Former     [][]byte         `json:"formerCAs,omitempty"` // see [RotateCA]
+	Made       overlay.KeyTimes `json:"made,omitzero"`       // see keyTimes
 	// Ends maps each finished epoch to its last log index in this history.
 	Ends map[uint64]uint64 `json:"ends,omitempty"`
 
@@ -133,14 +133,14 @@ func newTables() *tables {
 		removals: newCow[overlay.NodeID, overlay.Signed](),
 		networks: newCow[overlay.NetworkID, *network](), tokens: newCow[string, Token](),
 		members: newCow[overlay.NodeID, member](), done: outcomes{byReq: map[string]int{}},
-		byName: map[string]overlay.NodeID{}, byHash: map[string]string{},
-		netName: map[string]overlay.NetworkID{},
-		vnis:    map[uint32]bool{}, leased: map[overlay.NodeID]map[overlay.NetworkID]bool{},
-		pools:    map[overlay.NetworkID]*pool{},
-		services: newCow[overlay.ServiceID, *overlay.Service](),
-		servName: map[serviceName]overlay.ServiceID{},
-		ports:    map[overlay.ProtoPort]map[overlay.ServiceID]overlay.PublishMode{},
-		ranges:   map[overlay.ServiceID]bool{}, ingress: map[overlay.NetworkID]int{},
+		nodesByName: map[string]overlay.NodeID{}, tokensByHash: map[string]string{},
+		networksByName: map[string]overlay.NetworkID{},
+		vnis:           map[uint32]bool{}, leased: map[overlay.NodeID]map[overlay.NetworkID]bool{},
+		pools:          map[overlay.NetworkID]*pool{},
+		services:       newCow[overlay.ServiceID, *overlay.Service](),
+		servicesByName: map[serviceName]overlay.ServiceID{},
+		ports:          map[overlay.ProtoPort]map[overlay.ServiceID]overlay.PublishMode{},
+		ranges:         map[overlay.ServiceID]bool{}, ingress: map[overlay.NetworkID]int{},
 	}
 }
 

@@ -73,7 +73,7 @@ func (n NewToken) validate(t *tables) error {
 	case n.Uses < 0 || n.Expires < 0 || (n.Expires != 0 && n.Expires <= n.Created):
 		return overlay.Errorf(overlay.Invalid,
 			"join token %s could never be used; give it a longer --ttl and more --uses", n.ID)
-	case t.byHash[string(n.Hash)] != "":
+	case t.tokensByHash[string(n.Hash)] != "":
 		return overlay.Errorf(overlay.Exists,
 			"the secret of join token %s is in use; draw another", n.ID)
 	}
@@ -141,7 +141,7 @@ func (t *tables) revoke(tok Token) {
 func (t *tables) addToken(n NewToken) {
 	all := t.tokens.edit()
 	all[n.ID] = Token{NewToken: n}
-	t.byHash[string(n.Hash)] = n.ID
+	t.tokensByHash[string(n.Hash)] = n.ID
 	t.changed(key{table: tToken})
 	if len(all) <= maxDeadTokens {
 		return
@@ -157,6 +157,6 @@ func (t *tables) addToken(n NewToken) {
 	})
 	for _, tok := range dead[:max(0, len(dead)-maxDeadTokens)] {
 		delete(all, tok.ID)
-		delete(t.byHash, string(tok.Hash))
+		delete(t.tokensByHash, string(tok.Hash))
 	}
 }

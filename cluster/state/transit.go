@@ -22,7 +22,7 @@ func checkTransit(params overlay.Params) error {
 
 // checkNewTransit checks a transit subnet against the nodes and networks that exist.
 func (t *tables) checkNewTransit(p netip.Prefix) error {
-	for _, n := range sorted(t.nodes.m) {
+	for _, n := range sortedValues(t.nodes.m) {
 		if _, fits := overlay.TransitAddr(p, n.Number); !fits {
 			return overlay.Errorf(overlay.Invalid, "transit subnet %s is too small for node %s, which has number %d; use a larger subnet", p, n.Name, n.Number)
 		}
@@ -30,7 +30,7 @@ func (t *tables) checkNewTransit(p netip.Prefix) error {
 			return overlay.Errorf(overlay.Invalid, "transit subnet %s contains %s, the address of node %s; use an unused range", p, n.Control.Addr(), n.Name)
 		}
 	}
-	for _, n := range sorted(t.networks.m) {
+	for _, n := range sortedValues(t.networks.m) {
 		for _, s := range n.def.Subnets {
 			if s.Prefix.Overlaps(p) {
 				return overlay.Errorf(overlay.Invalid, "transit subnet %s overlaps %s of network %s; use an unused range", p, s.Prefix, n.def.Name)

@@ -10,7 +10,7 @@ import (
 
 func TestTransitSubnet(t *testing.T) {
 	set := func(p string) UpdateParams { return UpdateParams{TransitSubnet: netip.MustParsePrefix(p)} }
-	w := cluster3(t)
+	w := threeNodes(t)
 	w.do(network4("blue", "172.30.0.0/24"))
 	for subnet, why := range map[string]string{
 		"10.64.0.0/16": "address pool", "172.30.0.0/16": "network blue", "192.0.2.0/24": "address of node",

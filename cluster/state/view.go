@@ -27,14 +27,14 @@ type View struct {
 	Removals   map[overlay.NodeID]overlay.Signed
 	Tokens     map[string]Token // by ID, including revoked and used-up tokens
 
-	networks map[overlay.NetworkID]*network
-	services map[overlay.ServiceID]*overlay.Service
-	members  map[overlay.NodeID]member
-	keying   gossipRotation
-	removed  uint64 // index of the newest removal
+	networks       map[overlay.NetworkID]*network
+	services       map[overlay.ServiceID]*overlay.Service
+	members        map[overlay.NodeID]member
+	gossipRotation gossipRotation
+	removed        uint64 // index of the newest removal
 
-	resigning signingRotation
-	renewing  uint64
+	signingRotation signingRotation
+	caRotation      uint64
 }
 
 // Ready reports whether the cluster has been initialized.

@@ -23,8 +23,8 @@ var mutants = []mutant{
 	},
 	{
 		"a manager that lost its log votes", "cluster/raftnode/learner.go",
-		[]string{"if n.learns.Load() > 0 && rejectElection(rpc) {", "if false && rejectElection(rpc) {"},
-		"./cluster/raftnode TestALearnerRefusesVotes",
+		[]string{"if n.voteAfter.Load() > 0 && rejectElection(rpc) {", "if false && rejectElection(rpc) {"},
+		"./cluster/raftnode TestLearnerRefusesVotes",
 	},
 	{
 		"a rolled-back log is accepted", "cluster/raftnode/verify.go",
@@ -43,7 +43,7 @@ var mutants = []mutant{
 	},
 	{
 		"a leader with a hung disk keeps leading", "cluster/raftnode/node.go",
-		[]string{"if v.disk.hangs() {", "if false {"},
+		[]string{"if t.disk.isStalled() {", "if false {"},
 		"./cluster/raftnode TestFailoverWhileLeaderDiskHangs",
 	},
 	{
@@ -153,7 +153,7 @@ var mutants = []mutant{
 	},
 	{
 		"a gossip key is used before all members have it", "cluster/keys.go",
-		[]string{"return len(lack) == 0", "return true"},
+		[]string{"return len(missing) == 0", "return true"},
 		"./cluster TestGossipKeyRotationTimesOutOnMembers",
 	},
 }

@@ -35,14 +35,14 @@ func TestLinearizableUnderFaults(t *testing.T) {
 	for i := range uint64(n) {
 		t.Run(fmt.Sprint(first+i), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				w := newWorld(t, first+i)
+				w := newSim(t, first+i)
 				defer w.stop()
-				w.found()
+				w.bootstrap()
 				var clients, faults sync.WaitGroup
-				over := make(chan struct{})
+				done := make(chan struct{})
 				for range 2 {
 					r := rand.New(rand.NewPCG(w.rand.Uint64(), 0))
-					faults.Go(func() { w.disturb(r, over) })
+					faults.Go(func() { w.injectFaults(r, done) })
 				}
 				for i := range 5 {
 					c := w.client(i, w.managers...)
@@ -50,15 +50,15 @@ func TestLinearizableUnderFaults(t *testing.T) {
 				}
 				for i, m := range w.managers { // also read from deposed leaders
 					c := w.client(10+i, m)
-					faults.Go(func() { c.read(over) })
+					faults.Go(func() { c.read(done) })
 				}
 				clients.Wait()
-				close(over)
+				close(done)
 				faults.Wait()
 				w.lan.heal()
-				w.calm()
+				w.checkRecovery()
 				all, answered := w.Len()
-				t.Logf("%d calls, %d answered, in %v, amid:\n%s", all, answered, w.now().Round(time.Second), strings.Join(w.faults, "\n"))
+				t.Logf("%d calls, %d answered, in %v, with these faults:\n%s", all, answered, w.now().Round(time.Second), strings.Join(w.faults, "\n"))
 				if answered < all/2 {
 					t.Errorf("only %d of %d calls were answered", answered, all)
 				}
@@ -72,28 +72,28 @@ func TestLinearizableUnderFaults(t *testing.T) {
 
 // client is a user of the cluster.
 type client struct {
-	*world
-	number int
-	asks   []*manager
-	rand   *rand.Rand
-	asked  int // commands sent
+	*sim
+	number  int
+	targets []*manager
+	rand    *rand.Rand
+	sent    int // commands sent
 }
 
-func (w *world) client(number int, asks ...*manager) *client {
-	return &client{world: w, number: number, asks: asks, rand: rand.New(rand.NewPCG(w.rand.Uint64(), 0))}
+func (w *sim) client(number int, targets ...*manager) *client {
+	return &client{sim: w, number: number, targets: targets, rand: rand.New(rand.NewPCG(w.rand.Uint64(), 0))}
 }
 
 const (
-	callTime = 4500 * time.Millisecond // same as rpc.RequestTimeout
-	tryTime  = time.Second             // for one manager
+	callTimeout    = 4500 * time.Millisecond // same as rpc.RequestTimeout
+	attemptTimeout = time.Second             // for one manager
 )
 
-// patience returns how long the client waits for a response. Some clients give up early.
-func (c *client) patience() time.Duration {
-	if c.number%3 == 0 || len(c.asks) == 1 {
-		return time.Duration(c.rand.Int64N(int64(callTime / 10)))
+// timeout returns how long the client waits for a response. Some clients give up early.
+func (c *client) timeout() time.Duration {
+	if c.number%3 == 0 || len(c.targets) == 1 {
+		return time.Duration(c.rand.Int64N(int64(callTimeout / 10)))
 	}
-	return callTime
+	return callTimeout
 }
 
 var names = []string{"blue", "red", "green"}
@@ -101,24 +101,24 @@ var names = []string{"blue", "red", "green"}
 func (c *client) work() {
 	for range 40 {
 		time.Sleep(time.Duration(c.rand.Int64N(int64(300 * time.Millisecond))))
-		c.any()
+		c.randomCall()
 	}
 }
 
-// read keeps reading until over is closed.
-func (c *client) read(over <-chan struct{}) {
+// read keeps reading until done is closed.
+func (c *client) read(done <-chan struct{}) {
 	for {
 		select {
 		case <-time.After(time.Duration(c.rand.Int64N(int64(200 * time.Millisecond)))):
 			c.inspect(c.rand.IntN(2) == 0, names[c.rand.IntN(len(names))])
-		case <-over:
+		case <-done:
 			return
 		}
 	}
 }
 
-// any makes a random call.
-func (c *client) any() {
+// randomCall makes a random call.
+func (c *client) randomCall() {
 	name, n := names[c.rand.IntN(len(names))], c.rand.IntN(100)
 	switch service := n%2 == 0; {
 	case n < 45:
@@ -134,7 +134,7 @@ func (c *client) any() {
 	}
 }
 
-func title(service bool, name string) string {
+func objectName(service bool, name string) string {
 	if service {
 		return "service " + name
 	}
@@ -146,7 +146,7 @@ func (c *client) id() string {
 }
 
 func (c *client) create(service bool, name string) {
-	call := linear.Call{Do: linear.Create, Name: title(service, name), ID: c.id()}
+	call := linear.Call{Do: linear.Create, Name: objectName(service, name), ID: c.id()}
 	var command state.Command = state.CreateNetwork{
 		ID: overlay.NetworkID(call.ID), Spec: overlay.NetworkSpec{Name: name, Driver: overlay.DriverOverlay, IPv4: true},
 	}
@@ -160,7 +160,7 @@ func (c *client) create(service bool, name string) {
 }
 
 func (c *client) remove(service bool, name, id string) {
-	call := linear.Call{Do: linear.Remove, Name: title(service, name), ID: id}
+	call := linear.Call{Do: linear.Remove, Name: objectName(service, name), ID: id}
 	if service {
 		c.write(call, state.RemoveService{ID: overlay.ServiceID(id)})
 	} else {
@@ -174,31 +174,31 @@ func (c *client) lease(node overlay.NodeID) {
 
 // write submits a command, to be applied at most once, and records the result.
 func (c *client) write(call linear.Call, command state.Command) {
-	c.asked++
-	entry, err := state.Encode(state.Level, fmt.Sprint(c.number, " ", c.asked), command)
+	c.sent++
+	entry, err := state.Encode(state.Level, fmt.Sprint(c.number, " ", c.sent), command)
 	if err != nil {
 		c.t.Error(err)
 		return
 	}
 	call.Client, call.Begin = c.number, c.now()
-	maybe := false
-	said, err := c.try(func(ctx context.Context, m *Node, _ *state.State) (any, error) {
+	uncertain := false
+	response, err := c.try(func(ctx context.Context, m *Node, _ *state.State) (any, error) {
 		v, err := m.Propose(ctx, entry)
-		maybe = maybe || (err != nil && !errors.Is(err, ErrNotLeader))
+		uncertain = uncertain || (err != nil && !errors.Is(err, ErrNotLeader))
 		return v, err
 	})
 	call.End = c.now()
 	if err != nil {
-		if call.Answer = linear.Unknown; maybe {
+		if call.Answer = linear.Unknown; uncertain {
 			c.Add(call)
 		}
 		return
 	}
-	o := said.(outcome)
+	o := response.(outcome)
 	switch kind := overlay.KindOf(o.err); {
 	case o.err == nil:
 		call.Answer = linear.Done
-		call.Got, call.Has = has(call, o.result)
+		call.Got, call.Has = resourcesOf(call, o.result)
 	case kind == overlay.NotFound && call.Do == linear.Create: // created, then removed before the response
 		call.Answer, call.Got = linear.Done, call.ID
 	case kind == overlay.Exists || kind == overlay.NotFound:
@@ -209,20 +209,20 @@ func (c *client) write(call linear.Call, command state.Command) {
 	c.Add(call)
 }
 
-// has returns the ID in a result and the resources allocated to that object.
-func has(call linear.Call, result any) (id string, things []string) {
+// resourcesOf returns the ID in a result and the resources allocated to that object.
+func resourcesOf(call linear.Call, result any) (id string, resources []string) {
 	if call.Do == linear.Remove {
 		return "", nil
 	}
 	switch r := result.(type) {
 	case state.NetworkResult:
-		things = append(things, fmt.Sprint("VNI ", r.Network.VNI))
+		resources = append(resources, fmt.Sprint("VNI ", r.Network.VNI))
 		for _, s := range r.Network.Subnets {
-			things = append(things, s.Prefix.String())
+			resources = append(resources, s.Prefix.String())
 		}
 	case state.ServiceResult:
 		for _, a := range r.Service.VIPs {
-			things = append(things, a.String())
+			resources = append(resources, a.String())
 		}
 	case state.GrantResult:
 		var l overlay.Lease
@@ -231,16 +231,16 @@ func has(call linear.Call, result any) (id string, things []string) {
 		}
 		for _, g := range l.Grants {
 			for a := g.First; g.Has(a); a = a.Next() {
-				things = append(things, a.String())
+				resources = append(resources, a.String())
 			}
 		}
 	}
-	return call.ID, things
+	return call.ID, resources
 }
 
 // inspect looks up a name with a linearizable read.
 func (c *client) inspect(service bool, name string) string {
-	call := linear.Call{Client: c.number, Do: linear.Inspect, Name: title(service, name), Answer: linear.Done, Begin: c.now()}
+	call := linear.Call{Client: c.number, Do: linear.Inspect, Name: objectName(service, name), Answer: linear.Done, Begin: c.now()}
 	_, err := c.try(func(ctx context.Context, m *Node, s *state.State) (any, error) {
 		if err := m.VerifyLeader(ctx); err != nil {
 			return nil, err
@@ -266,13 +266,13 @@ func (c *client) inspect(service bool, name string) string {
 // try tries the managers in turn until the client's timeout.
 func (c *client) try(ask func(context.Context, *Node, *state.State) (any, error)) (v any, err error) {
 	err = errors.New("no manager runs")
-	for end := time.Now().Add(c.patience()); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		for i := range c.asks {
-			m, s := c.asks[(c.number+i)%len(c.asks)].running()
+	for end := time.Now().Add(c.timeout()); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
+		for i := range c.targets {
+			m, s := c.targets[(c.number+i)%len(c.targets)].running()
 			if m == nil {
 				continue
 			}
-			ctx, cancel := context.WithTimeout(context.Background(), min(tryTime, time.Until(end)))
+			ctx, cancel := context.WithTimeout(context.Background(), min(attemptTimeout, time.Until(end)))
 			v, err = ask(ctx, m, s)
 			cancel()
 			if err == nil {
@@ -283,8 +283,8 @@ func (c *client) try(ask func(context.Context, *Node, *state.State) (any, error)
 	return nil, err
 }
 
-// found creates a cluster of three managers, with a permanent network and nodes for leases.
-func (w *world) found() {
+// bootstrap creates a cluster of three managers, with a permanent network and nodes for leases.
+func (w *sim) bootstrap() {
 	first := w.managers[0]
 	first.start(true)
 	for _, m := range w.managers[1:] {
@@ -292,8 +292,8 @@ func (w *world) found() {
 	}
 	c := w.client(98, w.managers...)
 	do := func(command state.Command) any {
-		c.asked++
-		entry, err := state.Encode(state.Level, fmt.Sprint("found ", c.asked), command)
+		c.sent++
+		entry, err := state.Encode(state.Level, fmt.Sprint("found ", c.sent), command)
 		if err != nil {
 			w.t.Fatal(err)
 		}
@@ -337,8 +337,8 @@ func (w *world) found() {
 	})
 }
 
-// calm waits until the cluster works again, then reads all objects.
-func (w *world) calm() {
+// checkRecovery waits until the cluster works again, then reads all objects.
+func (w *sim) checkRecovery() {
 	c := w.client(97, w.managers...)
 	begun := w.now()
 	for _, name := range names {

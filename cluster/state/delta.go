@@ -23,7 +23,7 @@ func (s *State) FactsFor(node overlay.NodeID) *overlay.ClusterState {
 	t := s.t
 	f := &overlay.ClusterState{
 		V: 1, Revision: t.revision, Digest: t.digest, Place: t.Place, Level: t.level,
-		Params: t.Params, CA: t.CA, Ring: t.Ring, Made: t.made(),
+		Params: t.Params, CA: t.CA, Ring: t.Ring, Made: t.keyTimes(),
 		Nodes: map[overlay.NodeID]overlay.Node{}, Removals: t.removals.share(),
 		Networks: immutable.Of(map[overlay.NetworkID]overlay.Network{}),
 		Leases:   map[overlay.NetworkID]map[overlay.NodeID]overlay.Signed{},
@@ -35,10 +35,10 @@ func (s *State) FactsFor(node overlay.NodeID) *overlay.ClusterState {
 	}
 	f.GossipKeys, f.Nodes, f.Floating = t.GossipKeys, t.nodes.share(), t.Floating
 	f.Checkpoint = t.signedCheckpoint()
-	seen := map[overlay.NetworkID]overlay.Network{}
+	visible := map[overlay.NetworkID]overlay.Network{}
 	put := func(id overlay.NetworkID) {
 		n := t.networks.m[id]
-		seen[id] = n.def
+		visible[id] = n.def
 		if len(n.leases) > 0 {
 			f.Leases[id] = n.leases
 		}
@@ -59,26 +59,26 @@ func (s *State) FactsFor(node overlay.NodeID) *overlay.ClusterState {
 			f.Catalog = immutable.Of(catalog)
 		}
 	}
-	t.putServices(f, seen)
-	f.Networks = immutable.Of(seen)
+	t.putServices(f, visible)
+	f.Networks = immutable.Of(visible)
 	return f
 }
 
 // catalogLevel is the first feature level at which workers see all networks.
 const catalogLevel = 5
 
-// putServices adds to f the services of the networks in seen, and all ingress services. It adds the
-// networks of the latter to seen.
-func (t *tables) putServices(f *overlay.ClusterState, seen map[overlay.NetworkID]overlay.Network) {
+// putServices adds to f the services of the networks in visible, and all ingress services. It adds
+// the networks of the latter to visible.
+func (t *tables) putServices(f *overlay.ClusterState, visible map[overlay.NetworkID]overlay.Network) {
 	services := map[overlay.ServiceID]overlay.Service{}
 	put := func(id overlay.ServiceID) { services[id] = *t.services.m[id] }
-	for id := range seen {
+	for id := range visible {
 		for s := range t.pools[id].services {
 			put(s)
 		}
 	}
 	for id := range t.ingress {
-		seen[id] = t.networks.m[id].def
+		visible[id] = t.networks.m[id].def
 		for s := range t.pools[id].services {
 			if t.services.m[s].Ingress() {
 				put(s)
@@ -170,8 +170,8 @@ func (w *deltaBuilder) row(k key) {
 func (w *deltaBuilder) keys() {
 	t := w.t
 	w.d.Ring, w.d.GossipKeys = t.Ring, t.GossipKeys
-	if t.level >= madeLevel {
-		w.d.CA, w.d.CAKey, w.d.Made = t.CA, t.publicCAKey(), t.made()
+	if t.level >= keyTimesLevel {
+		w.d.CA, w.d.CAKey, w.d.Made = t.CA, t.publicCAKey(), t.keyTimes()
 	}
 }
 
@@ -214,9 +214,9 @@ func (w *deltaBuilder) service(id overlay.ServiceID, network overlay.NetworkID) 
 	if w.added[id] {
 		return
 	}
-	s, there := w.t.services.m[id]
+	s, ok := w.t.services.m[id]
 	switch {
-	case there && (w.participates(s.Network) || s.Ingress()):
+	case ok && (w.participates(s.Network) || s.Ingress()):
 		w.d.Services = append(w.d.Services, *s)
 	case w.participates(network), w.changes[key{table: tLease, node: w.node, network: network}],
 		w.changes[key{table: tUnpublished, service: id}]:
@@ -229,7 +229,7 @@ func (w *deltaBuilder) service(id overlay.ServiceID, network overlay.NetworkID) 
 
 // services adds all services of a network that the node has joined or left.
 func (w *deltaBuilder) services(id overlay.NetworkID) {
-	if p, there := w.t.pools[id]; there {
+	if p, ok := w.t.pools[id]; ok {
 		for s := range p.services {
 			w.service(s, id)
 		}
@@ -238,22 +238,22 @@ func (w *deltaBuilder) services(id overlay.NetworkID) {
 
 // lease adds a changed lease. The node's own lease determines whether it sees the network at all.
 func (w *deltaBuilder) lease(k key) {
-	n, there := w.t.networks.m[k.network]
+	n, ok := w.t.networks.m[k.network]
 	if w.all {
-		if there {
-			w.one(n, k)
+		if ok {
+			w.addLease(n, k)
 		}
 		return
 	}
-	if !there || !w.t.leased[w.node][k.network] {
+	if !ok || !w.t.leased[w.node][k.network] {
 		if k.node == w.node {
 			w.d.GoneNets = append(w.d.GoneNets, k.network)
 			w.services(k.network)
 		}
 		return
 	}
-	entered := w.changes[key{table: tEntered, node: w.node, network: k.network}]
-	if entered && k.node == w.node {
+	joined := w.changes[key{table: tJoined, node: w.node, network: k.network}]
+	if joined && k.node == w.node {
 		w.d.Networks = append(w.d.Networks, n.def)
 		for node, lease := range n.leases {
 			w.d.Leases = append(w.d.Leases, overlay.LeaseRow{
@@ -263,12 +263,12 @@ func (w *deltaBuilder) lease(k key) {
 		w.services(k.network)
 		return
 	}
-	if _, is := n.leases[k.node]; !entered || !is { // on joining, all current leases are added above
-		w.one(n, k)
+	if _, hasLease := n.leases[k.node]; !joined || !hasLease { // on joining, all current leases are added above
+		w.addLease(n, k)
 	}
 }
 
-func (w *deltaBuilder) one(n *network, k key) {
+func (w *deltaBuilder) addLease(n *network, k key) {
 	row := overlay.LeaseRow{Network: k.network, Node: k.node}
 	if lease, ok := n.leases[k.node]; ok {
 		row.Lease = lease

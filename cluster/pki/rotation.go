@@ -45,17 +45,17 @@ func Former(ca, cross, next []byte, former [][]byte) ([][]byte, error) {
 
 // Leads reports whether the CA with digest from is ca or one of its predecessors.
 func Leads(from [sha256.Size]byte, ca []byte, former [][]byte) bool {
-	shown := parseAll(append([][]byte{ca}, former...))
-	i := slices.IndexFunc(shown, func(c *x509.Certificate) bool { return Digest(c.Raw) == from })
-	return i >= 0 && hasKey(successors(shown[i], shown), shown[0])
+	presented := parseAll(append([][]byte{ca}, former...))
+	i := slices.IndexFunc(presented, func(c *x509.Certificate) bool { return Digest(c.Raw) == from })
+	return i >= 0 && hasKey(successors(presented[i], presented), presented[0])
 }
 
 // successors returns ca and the CAs in shown that succeed it through cross-signatures.
-func successors(ca *x509.Certificate, shown []*x509.Certificate) []*x509.Certificate {
+func successors(ca *x509.Certificate, presented []*x509.Certificate) []*x509.Certificate {
 	all := []*x509.Certificate{ca}
-	shown = shown[:min(len(shown), MaxFormer+1)]
+	presented = presented[:min(len(presented), MaxFormer+1)]
 	for i := 0; i < len(all); i++ {
-		for _, c := range shown {
+		for _, c := range presented {
 			if c.IsCA && !hasKey(all, c) && signs(all[i], c) {
 				all = append(all, c)
 			}

@@ -24,20 +24,20 @@ type tb interface {
 	Fatal(args ...any)
 }
 
-// world is a state and the log that made it.
-type world struct {
+// harness is a state and the log that made it.
+type harness struct {
 	tb
 	s     *State
 	index uint64
 	log   [][]byte
 }
 
-func newWorld(t tb) *world { return &world{tb: t, s: New()} }
+func newHarness(t tb) *harness { return &harness{tb: t, s: New()} }
 
 // try applies a command at the next index.
-func (w *world) try(c Command) (any, error) { return w.tryReq("", c) }
+func (w *harness) try(c Command) (any, error) { return w.tryReq("", c) }
 
-func (w *world) tryReq(req string, c Command) (any, error) {
+func (w *harness) tryReq(req string, c Command) (any, error) {
 	w.Helper()
 	e, err := Encode(w.s.View().Level, req, c)
 	if err != nil {
@@ -53,7 +53,7 @@ func (w *world) tryReq(req string, c Command) (any, error) {
 }
 
 // do applies commands that must succeed and returns the last one's result.
-func (w *world) do(cs ...Command) (res any) {
+func (w *harness) do(cs ...Command) (res any) {
 	w.Helper()
 	for _, c := range cs {
 		var err error
@@ -165,20 +165,20 @@ func network46(name string) CreateNetwork {
 	return c
 }
 
-// cluster3 is a manager m1, workers w1 and w2, and both kinds of token.
-func cluster3(t tb) *world {
-	w := newWorld(t)
+// threeNodes is a manager m1, workers w1 and w2, and both kinds of token.
+func threeNodes(t tb) *harness {
+	w := newHarness(t)
 	w.do(initCmd(), CreateToken{token("wt", overlay.Worker)}, CreateToken{token("mt", overlay.Manager)}, join("w1", "wt"), join("w2", "wt"))
 	return w
 }
 
-func trust(w *world) overlay.Trust {
+func trust(w *harness) overlay.Trust {
 	f := w.s.FactsFor(nid("m1"))
 	return f.Trust()
 }
 
 // leaseOf returns the node's lease in a network, verified as a receiver would.
-func (w *world) leaseOf(network, node string) overlay.Lease {
+func (w *harness) leaseOf(network, node string) overlay.Lease {
 	w.Helper()
 	l, err := trust(w).CheckLease(w.s.View().Leases(netID(network))[nid(node)])
 	if err != nil {

@@ -11,15 +11,15 @@ import (
 // snapshot. The log is still valid.
 func TestLogWithGapBeforeSnapshot(t *testing.T) {
 	g := newGroup(t, 3)
-	g.up()
+	g.startAll()
 	g.propose("a")
-	g.agree([]string{"a"})
+	g.expectCommands([]string{"a"})
 	l := g.leader()
 	late := g.members[0]
 	if late == l {
 		late = g.members[1]
 	}
-	late.end()
+	late.shutdown()
 	for _, s := range []string{"b", "c", "d"} {
 		g.propose(s)
 	}
@@ -34,8 +34,8 @@ func TestLogWithGapBeforeSnapshot(t *testing.T) {
 	late.open()
 	late.run()
 	g.propose("e")
-	g.agree([]string{"a", "b", "c", "d", "e"})
-	late.end()
+	g.expectCommands([]string{"a", "b", "c", "d", "e"})
+	late.shutdown()
 	for range 2 { // before and after the cleanup
 		n, err := Open(late.config())
 		if err != nil {
@@ -45,19 +45,19 @@ func TestLogWithGapBeforeSnapshot(t *testing.T) {
 	}
 	late.open()
 	late.run()
-	g.agree([]string{"a", "b", "c", "d", "e"})
+	g.expectCommands([]string{"a", "b", "c", "d", "e"})
 }
 
 // A partly written snapshot is removed at the next start, and a complete one is kept.
 func TestUnfinishedSnapshotsAreRemoved(t *testing.T) {
-	m := written(t, "a")
+	m := stoppedManagerWith(t, "a")
 	m.open()
 	m.run()
 	m.wait("leader", m.Leads)
 	if err := m.Node.raft.Load().Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}
-	m.end()
+	m.shutdown()
 	dir := filepath.Join(m.dir, "snapshots")
 	err := errors.Join(os.MkdirAll(filepath.Join(dir, "9-9-9.tmp"), 0o700), os.MkdirAll(filepath.Join(dir, "8-8-8"), 0o700),
 		os.WriteFile(filepath.Join(dir, "9-9-9.tmp", "meta.json"), []byte("{}"), 0o600))

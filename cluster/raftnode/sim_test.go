@@ -19,8 +19,8 @@ import (
 	"github.com/heddle-net/heddle/overlay"
 )
 
-// world is a cluster of three managers in virtual time, and what its clients see.
-type world struct {
+// sim is a cluster of three managers in virtual time, and what its clients see.
+type sim struct {
 	linear.History
 	t        *testing.T
 	rand     *rand.Rand
@@ -31,15 +31,15 @@ type world struct {
 	nodes    []overlay.NodeID // that lease addresses
 	base     overlay.NetworkID
 
-	forgetting sync.Mutex // held until a manager that lost its log votes again
+	losingLog sync.Mutex // held until a manager that lost its log votes again
 
 	mu      sync.Mutex
 	faults  []string // in the order in which they ended
 	applied map[uint64]string
 }
 
-func newWorld(t *testing.T, seed uint64) *world {
-	w := &world{
+func newSim(t *testing.T, seed uint64) *sim {
+	w := &sim{
 		t: t, rand: rand.New(rand.NewPCG(seed, 0)), begun: time.Now(), lan: newLAN(), applied: map[uint64]string{},
 	}
 	var err error
@@ -48,23 +48,23 @@ func newWorld(t *testing.T, seed uint64) *world {
 	}
 	for i := range 3 {
 		w.managers = append(w.managers, &manager{
-			world: w, id: overlay.NodeID(fmt.Sprintf("%032x", i+1)), dir: t.TempDir(), disk: newMemoryDisk(),
+			sim: w, id: overlay.NodeID(fmt.Sprintf("%032x", i+1)), dir: t.TempDir(), disk: newMemoryDisk(),
 		})
 	}
 	return w
 }
 
-func (w *world) now() time.Duration { return time.Since(w.begun) }
+func (w *sim) now() time.Duration { return time.Since(w.begun) }
 
-func (w *world) eventually(what string, ok func() bool) {
+func (w *sim) eventually(what string, ok func() bool) {
 	for end := time.Now().Add(time.Minute); !ok(); time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
-			w.t.Fatalf("no %s in time", what)
+			w.t.Fatalf("timed out waiting for %s", what)
 		}
 	}
 }
 
-func (w *world) stop() {
+func (w *sim) stop() {
 	for _, m := range w.managers {
 		m.kill()
 	}
@@ -83,7 +83,7 @@ type machine struct {
 }
 
 func (s machine) Apply(index uint64, entry []byte) (any, error) {
-	s.m.agree(index, entry)
+	s.m.checkSameCommand(index, entry)
 	r, err := s.State.Apply(index, entry)
 	if state.Fatal(err) {
 		return nil, err
@@ -91,10 +91,10 @@ func (s machine) Apply(index uint64, entry []byte) (any, error) {
 	return outcome{r, err}, nil
 }
 
-// agree fails the test if two managers apply different commands at the same index.
-func (m *manager) agree(index uint64, entry []byte) {
-	m.world.mu.Lock()
-	defer m.world.mu.Unlock()
+// checkSameCommand fails the test if two managers apply different commands at the same index.
+func (m *manager) checkSameCommand(index uint64, entry []byte) {
+	m.sim.mu.Lock()
+	defer m.sim.mu.Unlock()
 	if was, known := m.applied[index]; known && was != string(entry) {
 		m.t.Errorf("%v: manager %s executes %s at index %d, another %s", m.now(), m.id[31:], entry, index, was)
 	}
@@ -105,7 +105,7 @@ func (s machine) Snapshot() (SnapshotWriter, error) { return s.State.Snapshot().
 
 // manager is a host that runs a manager and restarts it when it stops.
 type manager struct {
-	*world
+	*sim
 	id   overlay.NodeID
 	busy sync.Mutex // held during a fault
 
@@ -116,8 +116,8 @@ type manager struct {
 	node  *Node  // nil while not running
 	state *state.State
 
-	over  context.CancelFunc
-	ended chan struct{}
+	cancel context.CancelFunc
+	ended  chan struct{}
 }
 
 // running returns the running node and its state, or nil.
@@ -127,7 +127,7 @@ func (m *manager) running() (*Node, *state.State) {
 	return m.node, m.state
 }
 
-func (m *manager) has(n *Node, s *state.State) {
+func (m *manager) setRunning(n *Node, s *state.State) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.node, m.state = n, s
@@ -136,11 +136,11 @@ func (m *manager) has(n *Node, s *state.State) {
 // start runs the manager until kill. Like the daemon, it restarts it after a disk failure.
 func (m *manager) start(first bool) {
 	ctx, cancel := context.WithCancel(context.Background())
-	m.over, m.ended = cancel, make(chan struct{})
+	m.cancel, m.ended = cancel, make(chan struct{})
 	go func() {
 		defer close(m.ended)
 		for ctx.Err() == nil {
-			if m.disk.works() {
+			if m.disk.writable() {
 				m.run(ctx, first)
 				first = false
 			}
@@ -154,7 +154,7 @@ func (m *manager) start(first bool) {
 
 // kill stops the manager like SIGKILL: it sends and writes nothing more.
 func (m *manager) kill() {
-	m.over()
+	m.cancel()
 	<-m.ended
 }
 
@@ -172,26 +172,26 @@ func (m *manager) run(ctx context.Context, first bool) {
 		err = m.admit(ctx, n)
 	}
 	if err != nil {
-		if ctx.Err() == nil && !log.bad.Load() {
+		if ctx.Err() == nil && !log.failed.Load() {
 			m.t.Errorf("%v: manager %s: %v", m.now(), m.id, err)
 		}
 		return
 	}
-	wire := m.lan.plug(raft.ServerID(m.id))
-	m.has(n, s)
-	enough, stop := context.WithCancel(ctx)
+	wire := m.lan.connect(raft.ServerID(m.id))
+	m.setRunning(n, s)
+	stopCtx, stop := context.WithCancel(ctx)
 	var all sync.WaitGroup
-	all.Go(func() { m.announce(enough, n) })
+	all.Go(func() { m.announce(stopCtx, n) })
 	all.Go(func() {
-		<-enough.Done()
+		<-stopCtx.Done()
 		log.close()
 		wire.Close()
 		n.store.fail(errors.New("killed"))
 	})
 	err = n.run(context.Background(), wire)
 	stop()
-	m.has(nil, nil)
-	if ctx.Err() == nil && !log.bad.Load() {
+	m.setRunning(nil, nil)
+	if ctx.Err() == nil && !log.failed.Load() {
 		m.t.Errorf("%v: manager %s ended: %v", m.now(), m.id, err)
 	}
 	all.Wait()
@@ -200,7 +200,7 @@ func (m *manager) run(ctx context.Context, first bool) {
 // leader returns the leader, if this manager can reach it.
 func (m *manager) leader() *Node {
 	for _, l := range m.managers {
-		if n, _ := l.running(); n != nil && n.Leads() && m.lan.passes(raft.ServerID(m.id), raft.ServerID(l.id)) && m.lan.passes(raft.ServerID(l.id), raft.ServerID(m.id)) {
+		if n, _ := l.running(); n != nil && n.Leads() && m.lan.connected(raft.ServerID(m.id), raft.ServerID(l.id)) && m.lan.connected(raft.ServerID(l.id), raft.ServerID(m.id)) {
 			return n
 		}
 	}
@@ -214,7 +214,7 @@ func (m *manager) admit(ctx context.Context, n *Node) error {
 		if l == nil {
 			continue
 		}
-		ctx, cancel := context.WithTimeout(ctx, callTime)
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
 		servers, err := l.Servers()
 		if err == nil && slices.Contains(servers, Server{m.id, true}) {
 			err = l.Demote(ctx, m.id)
@@ -235,7 +235,7 @@ func (m *manager) admit(ctx context.Context, n *Node) error {
 func (m *manager) announce(ctx context.Context, n *Node) {
 	for ctx.Err() == nil {
 		if l := m.leader(); l != nil && !n.Votes() {
-			ctx, cancel := context.WithTimeout(ctx, callTime)
+			ctx, cancel := context.WithTimeout(ctx, callTimeout)
 			servers, err := l.Servers()
 			i := slices.IndexFunc(servers, func(s Server) bool { return s.ID == m.id })
 			at := netip.MustParseAddrPort("192.0.2.1:1")

@@ -16,53 +16,53 @@ import (
 	"github.com/heddle-net/heddle/internal/disk/autolock"
 )
 
-// lockedLog is a log store that encrypts commands if it has a lock, which can be set while it is in
-// use. Other data, such as the term and vote, is not secret.
-type lockedLog struct {
+// encryptedLog is a log store that encrypts commands if it has a lock, which can be set while it is
+// in use. Other data, such as the term and vote, is not secret.
+type encryptedLog struct {
 	path string
 	mu   sync.RWMutex // write-locked to replace the file
 	file store
 	lock *autolock.Lock
 }
 
-func (s *lockedLog) FirstIndex() (uint64, error) { return read(s, store.FirstIndex) }
-func (s *lockedLog) LastIndex() (uint64, error)  { return read(s, store.LastIndex) }
+func (s *encryptedLog) FirstIndex() (uint64, error) { return read(s, store.FirstIndex) }
+func (s *encryptedLog) LastIndex() (uint64, error)  { return read(s, store.LastIndex) }
 
-func (s *lockedLog) Get(k []byte) ([]byte, error) {
+func (s *encryptedLog) Get(k []byte) ([]byte, error) {
 	return read(s, func(f store) ([]byte, error) { return f.Get(k) })
 }
 
-func (s *lockedLog) GetUint64(k []byte) (uint64, error) {
+func (s *encryptedLog) GetUint64(k []byte) (uint64, error) {
 	return read(s, func(f store) (uint64, error) { return f.GetUint64(k) })
 }
 
-func read[T any](s *lockedLog, get func(store) (T, error)) (T, error) {
+func read[T any](s *encryptedLog, get func(store) (T, error)) (T, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return get(s.file)
 }
 
-func (s *lockedLog) Set(k, v []byte) error {
+func (s *encryptedLog) Set(k, v []byte) error {
 	return s.use(func(f store) error { return f.Set(k, v) })
 }
 
-func (s *lockedLog) SetUint64(k []byte, v uint64) error {
+func (s *encryptedLog) SetUint64(k []byte, v uint64) error {
 	return s.use(func(f store) error { return f.SetUint64(k, v) })
 }
 
-func (s *lockedLog) DeleteRange(lo, hi uint64) error {
+func (s *encryptedLog) DeleteRange(lo, hi uint64) error {
 	return s.use(func(f store) error { return f.DeleteRange(lo, hi) })
 }
 
-func (s *lockedLog) Close() error { return s.use(store.Close) }
+func (s *encryptedLog) Close() error { return s.use(store.Close) }
 
-func (s *lockedLog) use(do func(store) error) error {
+func (s *encryptedLog) use(do func(store) error) error {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return do(s.file)
 }
 
-func (s *lockedLog) GetLog(i uint64, l *raft.Log) error {
+func (s *encryptedLog) GetLog(i uint64, l *raft.Log) error {
 	return s.use(func(f store) error {
 		err := f.GetLog(i, l)
 		if err == nil {
@@ -72,9 +72,9 @@ func (s *lockedLog) GetLog(i uint64, l *raft.Log) error {
 	})
 }
 
-func (s *lockedLog) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
+func (s *encryptedLog) StoreLog(l *raft.Log) error { return s.StoreLogs([]*raft.Log{l}) }
 
-func (s *lockedLog) StoreLogs(all []*raft.Log) error {
+func (s *encryptedLog) StoreLogs(all []*raft.Log) error {
 	return s.use(func(f store) error { return f.StoreLogs(sealed(all, s.lock)) })
 }
 
@@ -94,7 +94,7 @@ func sealed(all []*raft.Log, lock *autolock.Lock) []*raft.Log {
 
 // setLock rewrites the log into a new encrypted file, so that no plaintext remains. m is the log's
 // mark.
-func (s *lockedLog) setLock(lock *autolock.Lock, m *mark) error {
+func (s *encryptedLog) setLock(lock *autolock.Lock, m *mark) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	next := s.path + ".new"
@@ -104,7 +104,7 @@ func (s *lockedLog) setLock(lock *autolock.Lock, m *mark) error {
 	if err := s.file.Close(); err != nil {
 		return err
 	}
-	err := copySettings(s.path, next)
+	err := copyStableStore(s.path, next)
 	if err == nil {
 		m.clear() // the new file has lower transaction numbers
 		err = os.Rename(next, s.path)
@@ -120,7 +120,7 @@ func (s *lockedLog) setLock(lock *autolock.Lock, m *mark) error {
 
 const copyBatchSize = 256 // entries
 
-func (s *lockedLog) copyTo(path string, lock *autolock.Lock) error {
+func (s *encryptedLog) copyTo(path string, lock *autolock.Lock) error {
 	_ = os.Remove(path) // left by an interrupted copy
 	to, err := openFile(path)
 	if err != nil {
@@ -145,8 +145,8 @@ func (s *lockedLog) copyTo(path string, lock *autolock.Lock) error {
 	return errors.Join(err, to.Close())
 }
 
-// copySettings copies the stable store, which holds the term and vote, between log files.
-func copySettings(from, to string) error {
+// copyStableStore copies the stable store, which holds the term and vote, between log files.
+func copyStableStore(from, to string) error {
 	settings := []byte("conf") // the library's bucket name
 	return withFile(from, func(old *bbolt.DB) error {
 		return withFile(to, func(next *bbolt.DB) error {
@@ -167,21 +167,21 @@ func withFile(path string, do func(*bbolt.DB) error) error {
 	return errors.Join(do(db), db.Close())
 }
 
-// lockedSnapshots is a snapshot store that encrypts snapshots if it has a lock.
-type lockedSnapshots struct {
+// encryptedSnapshots is a snapshot store that encrypts snapshots if it has a lock.
+type encryptedSnapshots struct {
 	raft.SnapshotStore
 	dir  string
 	mu   sync.Mutex
 	lock *autolock.Lock
 }
 
-func (s *lockedSnapshots) locked() *autolock.Lock {
+func (s *encryptedSnapshots) locked() *autolock.Lock {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.lock
 }
 
-func (s *lockedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
+func (s *encryptedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	m, r, err := s.SnapshotStore.Open(id)
 	if err != nil {
 		return nil, nil, err
@@ -197,27 +197,27 @@ func (s *lockedSnapshots) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, er
 	return m, io.NopCloser(bytes.NewReader(b)), nil
 }
 
-func (s *lockedSnapshots) Create(
+func (s *encryptedSnapshots) Create(
 	version raft.SnapshotVersion, index, term uint64, c raft.Configuration, at uint64,
 	t raft.Transport,
 ) (raft.SnapshotSink, error) {
 	sink, err := s.SnapshotStore.Create(version, index, term, c, at, t)
 	if lock := s.locked(); lock != nil && err == nil {
-		return &lockedSink{SnapshotSink: sink, lock: lock}, nil
+		return &encryptingSink{SnapshotSink: sink, lock: lock}, nil
 	}
 	return sink, err
 }
 
-// lockedSink buffers a snapshot and encrypts it on Close.
-type lockedSink struct {
+// encryptingSink buffers a snapshot and encrypts it on Close.
+type encryptingSink struct {
 	raft.SnapshotSink
 	lock  *autolock.Lock
 	plain bytes.Buffer
 }
 
-func (s *lockedSink) Write(b []byte) (int, error) { return s.plain.Write(b) }
+func (s *encryptingSink) Write(b []byte) (int, error) { return s.plain.Write(b) }
 
-func (s *lockedSink) Close() error {
+func (s *encryptingSink) Close() error {
 	if _, err := s.SnapshotSink.Write(s.lock.Seal(s.plain.Bytes())); err != nil {
 		return errors.Join(err, s.Cancel())
 	}
@@ -225,7 +225,7 @@ func (s *lockedSink) Close() error {
 }
 
 // setLock rewrites the newest snapshot with encryption and removes the others.
-func (s *lockedSnapshots) setLock(lock *autolock.Lock) error {
+func (s *encryptedSnapshots) setLock(lock *autolock.Lock) error {
 	old, err := s.List()
 	if err != nil || len(old) == 0 {
 		s.mu.Lock()
@@ -240,9 +240,9 @@ func (s *lockedSnapshots) setLock(lock *autolock.Lock) error {
 	s.mu.Lock()
 	s.lock = lock
 	s.mu.Unlock()
-	_, nowhere := raft.NewInmemTransport("")
+	_, noTransport := raft.NewInmemTransport("")
 	sink, err := s.Create(m.Version, m.Index, m.Term, m.Configuration, m.ConfigurationIndex,
-		nowhere)
+		noTransport)
 	if err != nil {
 		return err
 	}

@@ -15,7 +15,7 @@ func TestLockedIdentityRoundTrip(t *testing.T) {
 	lock, key := autolock.New(), autolock.NewKey()
 	of := func(key autolock.Key) DiskLock { return DiskLock{lock, key, 7} }
 	path := filepath.Join(t.TempDir(), "identity.json")
-	kept := func(id Identity) Identity {
+	roundTrip := func(id Identity) Identity {
 		t.Helper()
 		if err := id.Save(path); err != nil {
 			t.Fatal(err)
@@ -27,7 +27,7 @@ func TestLockedIdentityRoundTrip(t *testing.T) {
 		return got
 	}
 	for name, key := range map[string]autolock.Key{"locked": key, "open": nil} {
-		got := kept(id.Under(of(key)))
+		got := roundTrip(id.Under(of(key)))
 		if !got.Member() || got.Node != id.Node || got.Cluster != id.Cluster || got.Locked() != (key != nil) {
 			t.Errorf("%s: loaded identity = %+v", name, got)
 		}

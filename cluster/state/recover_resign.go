@@ -13,22 +13,22 @@ import (
 //
 // It is only safe if the other managers are gone. In a running cluster, an unknown key may be one
 // that was rotated out.
-func (l *merger) resigned(
+func (m *merger) resigned(
 	held map[overlay.NodeID]overlay.Held,
 ) map[overlay.NodeID]overlay.Held {
 	out := maps.Clone(held)
 	for id, h := range out {
-		trust := overlay.Trust{Place: l.Place, CA: publicOf(l.CAKey)}
+		trust := overlay.Trust{Place: m.Place, CA: publicOf(m.CAKey)}
 		for _, k := range h.Ring {
 			one := trust
 			one.Ring = []overlay.RingKey{k}
 			known := func(own overlay.RingKey) bool { return own.ID == k.ID }
-			if !slices.ContainsFunc(l.Ring, known) && one.CheckRing() == nil {
+			if !slices.ContainsFunc(m.Ring, known) && one.CheckRing() == nil {
 				trust.Ring = append(trust.Ring, k)
 			}
 		}
 		if len(trust.Ring) > 0 {
-			out[id] = resigned(h, trust, ed25519.NewKeyFromSeed(l.Signing[0]))
+			out[id] = resigned(h, trust, ed25519.NewKeyFromSeed(m.Signing[0]))
 		}
 	}
 	return out

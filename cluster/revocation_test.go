@@ -14,25 +14,25 @@ import (
 // A removed manager still knows the CA key. No certificate that it signs makes it a manager or a
 // member, or lets it impersonate another node.
 func TestRemovedManagerCannotForgeCertificates(t *testing.T) {
-	hosts := three(t)
+	hosts := threeManagers(t)
 	l := leader(t, hosts)
-	gone, victim := hosts[0], hosts[1]
-	if gone == l {
-		gone = hosts[2]
+	removed, victim := hosts[0], hosts[1]
+	if removed == l {
+		removed = hosts[2]
 	}
 	if victim == l {
 		victim = hosts[2]
 	}
-	v := gone.manager.state.View()
+	v := removed.manager.state.View()
 	ca, err := pki.LoadCA(v.CA, v.CAKey)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := l.do("DELETE", "/v1/nodes/"+string(gone.id.Node)+"?force=1", nil, nil); err != nil {
+	if err := l.do("DELETE", "/v1/nodes/"+string(removed.id.Node)+"?force=1", nil, nil); err != nil {
 		t.Fatal(err)
 	}
 	for _, h := range []*host{l, victim} {
-		eventually(t, "removal", func() bool { return h.facts().Removed(gone.id.Node) })
+		eventually(t, "removal", func() bool { return h.clusterState().Removed(removed.id.Node) })
 	}
 	fresh, err := pki.NewIdentity()
 	if err != nil {
@@ -43,10 +43,10 @@ func TestRemovedManagerCannotForgeCertificates(t *testing.T) {
 		node overlay.NodeID
 		key  pki.Identity
 	}{
-		{"its own", gone.id.Node, gone.id},
-		{"its key under another ID", fresh.Node, gone.id},
+		{"its own", removed.id.Node, removed.id},
+		{"its key under another ID", fresh.Node, removed.id},
 		{"a new key under another ID", fresh.Node, fresh},
-		{"another node's ID", victim.id.Node, gone.id},
+		{"another node's ID", victim.id.Node, removed.id},
 	} {
 		for _, role := range []overlay.Role{overlay.Manager, overlay.Worker} {
 			t.Run(tc.name+" as "+string(role), func(t *testing.T) {
@@ -59,17 +59,17 @@ func TestRemovedManagerCannotForgeCertificates(t *testing.T) {
 				if id, err = id.Joined(v.Place, der, v.CA); err != nil {
 					t.Fatal(err)
 				}
-				isRefused(t, l, id)
+				checkRejected(t, l, id)
 			})
 		}
 	}
-	if len(l.facts().Managers()) != 2 {
-		t.Errorf("the managers are %v", l.facts().Managers())
+	if len(l.clusterState().Managers()) != 2 {
+		t.Errorf("the managers are %v", l.clusterState().Managers())
 	}
 }
 
-// isRefused fails the test if a manager accepts the identity on its API or on Raft.
-func isRefused(t *testing.T, m *host, id pki.Identity) {
+// checkRejected fails the test if a manager accepts the identity on its API or on Raft.
+func checkRejected(t *testing.T, m *host, id pki.Identity) {
 	t.Helper()
 	cred, err := pki.NewCredentials(id, func(pki.Subject) bool { return false }, time.Now)
 	if err != nil {
@@ -77,14 +77,14 @@ func isRefused(t *testing.T, m *host, id pki.Identity) {
 	}
 	client := rpc.NewClient(id.Node, cred, []rpc.Manager{{ID: m.id.Node, Control: m.port.Addr()}})
 	defer client.Close()
-	stranger := &host{t: t, client: client}
+	impostor := &host{t: t, client: client}
 	for _, r := range []struct{ method, path string }{
 		{"POST", "/v1/tokens"},
 		{"GET", "/v1/networks"},
 		{"POST", "/v1/leave"},
 		{"POST", "/v1/manager-ready"},
 	} {
-		err := stranger.do(r.method, r.path, nil, nil)
+		err := impostor.do(r.method, r.path, nil, nil)
 		if kind := overlay.KindOf(err); kind != overlay.Denied &&
 			(r.path != "/v1/leave" || err != nil) {
 			t.Errorf("%s %s: %v", r.method, r.path, err)

@@ -13,13 +13,13 @@ import (
 
 // After SetLock, neither old nor new data is readable without the lock, and the manager keeps
 // working.
-func TestLock(t *testing.T) {
+func TestSetLockEncryptsLogAndSnapshots(t *testing.T) {
 	g := newGroup(t, 3)
-	g.up()
+	g.startAll()
 	const secret = "the secret key of a CA"
 	g.propose(secret)
 	m, lock := g.leader(), autolock.New()
-	holds := func() bool {
+	secretOnDisk := func() bool {
 		t.Helper()
 		found := false
 		if err := filepath.WalkDir(m.dir, func(path string, d fs.DirEntry, err error) error {
@@ -37,7 +37,7 @@ func TestLock(t *testing.T) {
 	if err := m.raft.Load().Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}
-	if !holds() {
+	if !secretOnDisk() {
 		t.Fatal("secret not found on the unencrypted disk")
 	}
 	for range 2 { // the second call does nothing
@@ -45,17 +45,17 @@ func TestLock(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if holds() {
+	if secretOnDisk() {
 		t.Error("the secret is still on disk in plaintext")
 	}
 	g.propose(secret + "'s successor")
 	if err := m.raft.Load().Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}
-	if holds() {
+	if secretOnDisk() {
 		t.Error("a later entry is on disk in plaintext")
 	}
-	m.end()
+	m.shutdown()
 	if _, err := Open(m.config()); err == nil {
 		t.Error("Open succeeded without the lock")
 	}
@@ -65,5 +65,5 @@ func TestLock(t *testing.T) {
 	g.propose("last")
 	want := []string{secret, secret + "'s successor", "last"}
 	m.wait("all entries", func() bool { return slices.Equal(m.state.all(), want) })
-	g.agree(want)
+	g.expectCommands(want)
 }

@@ -44,7 +44,7 @@ func TestCARotation(t *testing.T) {
 	c := newCluster(t, "c1")
 	first := *c
 	m, w := c.node(overlay.Manager, 1, now), c.node(overlay.Worker, 1, now)
-	knows := func(n *Credentials) *Credentials { // its cluster state lists all nodes
+	withFullState := func(n *Credentials) *Credentials { // its cluster state lists all nodes
 		out := *c
 		k := out.renewed(n, n.Identity().Former)
 		k.revoked = func(Subject) bool { return false }
@@ -65,8 +65,8 @@ func TestCARotation(t *testing.T) {
 		wantServer     string
 		wantClient     string
 	}{
-		{"stale node connects to a manager", knows(m3).PeerServer("g/1"), w.PeerClient("", "g/1"), "", ""},
-		{"manager connects to a stale node", w.Control(all), knows(m3).ForNode(w.Identity().Node), "", ""},
+		{"stale node connects to a manager", withFullState(m3).PeerServer("g/1"), w.PeerClient("", "g/1"), "", ""},
+		{"manager connects to a stale node", w.Control(all), withFullState(m3).ForNode(w.Identity().Node), "", ""},
 		{"stale node connects to an unknown manager", m3.Control(all), w.ForManager(""), "", ""},
 		{"a joining node has a token of the first CA", m3.Control(all), ForJoin(token, clock), "", ""},
 		{"a joining node has a token of the current CA", m3.Control(all), ForJoin(Digest(c.ca.Cert.Raw), clock), "", ""},

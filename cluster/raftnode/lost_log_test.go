@@ -16,16 +16,16 @@ import (
 	"github.com/heddle-net/heddle/internal/disk/disktest"
 )
 
-// written returns a stopped single manager that has committed the commands.
-func written(t *testing.T, commands ...string) *member {
+// stoppedManagerWith returns a stopped single manager that has committed the commands.
+func stoppedManagerWith(t *testing.T, commands ...string) *member {
 	t.Helper()
 	g := newGroup(t, 1)
-	g.up()
+	g.startAll()
 	for _, c := range commands {
 		g.propose(c)
 	}
 	m := g.members[0]
-	m.end()
+	m.shutdown()
 	n, err := Open(m.config()) // records the log's owner
 	if err != nil {
 		t.Fatal(err)
@@ -36,7 +36,7 @@ func written(t *testing.T, commands ...string) *member {
 
 // Any corruption of the log is detected before it causes a panic or is acted on.
 func TestLogCorruptionIsDetected(t *testing.T) {
-	m, other := written(t, "first"), written(t, strings.Split(strings.Repeat("x", 20), "")...)
+	m, other := stoppedManagerWith(t, "first"), stoppedManagerWith(t, strings.Split(strings.Repeat("x", 20), "")...)
 	path := filepath.Join(m.dir, logFile)
 	old := disktest.Read(t, path)
 	m.open()
@@ -44,7 +44,7 @@ func TestLogCorruptionIsDetected(t *testing.T) {
 	m.wait("leader", m.Leads)
 	m.c.propose("second")
 	m.c.propose("the last command")
-	m.end()
+	m.shutdown()
 	now, mark := disktest.Read(t, path), disktest.Read(t, markPath(m.dir))
 	cases := append(disktest.Damages, disktest.Damage{
 		Name: "one byte flipped",
@@ -86,14 +86,14 @@ func TestLogCorruptionIsDetected(t *testing.T) {
 
 // A corrupt snapshot makes Open fail with ErrLost.
 func TestCorruptSnapshotIsDetected(t *testing.T) {
-	m := written(t, "a", "b")
+	m := stoppedManagerWith(t, "a", "b")
 	m.open()
 	m.run()
 	m.wait("leader", m.Leads)
 	if err := m.Node.raft.Load().Snapshot().Error(); err != nil {
 		t.Fatal(err)
 	}
-	m.end()
+	m.shutdown()
 	found, err := filepath.Glob(filepath.Join(m.dir, "snapshots", "*", "state.bin"))
 	if err != nil || len(found) != 1 {
 		t.Fatal(found, err)
@@ -109,9 +109,9 @@ func TestCorruptSnapshotIsDetected(t *testing.T) {
 // which lacks the write. It regains its vote only after catching up.
 func TestManagerWithLostLogCannotVote(t *testing.T) {
 	g := newGroup(t, 3)
-	g.up()
+	g.startAll()
 	g.propose("a")
-	g.agree([]string{"a"})
+	g.expectCommands([]string{"a"})
 	l := g.leader()
 	var rest []*member
 	for _, m := range g.members {
@@ -119,19 +119,19 @@ func TestManagerWithLostLogCannotVote(t *testing.T) {
 			rest = append(rest, m)
 		}
 	}
-	forgetful, late := rest[0], rest[1]
-	late.end()
+	wiped, late := rest[0], rest[1]
+	late.shutdown()
 	g.propose("b")
-	g.agree([]string{"a", "b"})
-	forgetful.end()
-	if _, err := disk.Quarantine(forgetful.dir, time.Now()); err != nil {
+	g.expectCommands([]string{"a", "b"})
+	wiped.shutdown()
+	if _, err := disk.Quarantine(wiped.dir, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	n, err := Open(forgetful.config())
+	n, err := Open(wiped.config())
 	if err != nil {
 		t.Fatal(err)
 	}
-	if forgetful.Node = n; !n.Forgot() {
+	if wiped.Node = n; !n.Forgot() {
 		t.Fatal("Forgot() = false for a manager without a log")
 	}
 	late.open()
@@ -148,27 +148,27 @@ func TestManagerWithLostLogCannotVote(t *testing.T) {
 	if err := n.LearnAfter(after); err != nil {
 		t.Fatal(err)
 	}
-	forgetful.run()
-	g.agree([]string{"a", "b"})
+	wiped.run()
+	g.expectCommands([]string{"a", "b"})
 	if n.Votes() {
 		t.Error("the manager votes before it was made a voter again")
 	}
-	if err := l.AddVoter(g.ctx(), n.Self, forgetful.port.Addr()); err != nil {
+	if err := l.AddVoter(g.ctx(), n.Self, wiped.port.Addr()); err != nil {
 		t.Fatal(err)
 	}
-	forgetful.wait("vote", n.Votes)
-	l.end() // the other two keep a quorum
+	wiped.wait("vote", n.Votes)
+	l.shutdown() // the other two keep a quorum
 	g.propose("c")
-	g.agree([]string{"a", "b", "c"})
+	g.expectCommands([]string{"a", "b", "c"})
 }
 
 // A manager that is catching up after losing its log rejects all election RPCs.
-func TestALearnerRefusesVotes(t *testing.T) {
+func TestLearnerRefusesVotes(t *testing.T) {
 	n := &Node{}
-	n.learns.Store(7)
-	in, enough := make(chan raft.RPC), make(chan struct{})
-	defer close(enough)
-	out := n.filterVotes(in, enough)
+	n.voteAfter.Store(7)
+	in, stopCtx := make(chan raft.RPC), make(chan struct{})
+	defer close(stopCtx)
+	out := n.filterVotes(in, stopCtx)
 	for _, ask := range []any{&raft.RequestVoteRequest{}, &raft.RequestPreVoteRequest{}, &raft.TimeoutNowRequest{}} {
 		answer := make(chan raft.RPCResponse, 1)
 		in <- raft.RPC{Command: ask, RespChan: answer}
@@ -189,7 +189,7 @@ func TestALearnerRefusesVotes(t *testing.T) {
 	}
 	in <- raft.RPC{Command: &raft.AppendEntriesRequest{}}
 	<-out
-	n.learns.Store(0)
+	n.voteAfter.Store(0)
 	in <- raft.RPC{Command: &raft.RequestVoteRequest{}}
 	<-out
 }
@@ -197,7 +197,7 @@ func TestALearnerRefusesVotes(t *testing.T) {
 // A manager whose disk was full restarts on the same log, in the same process.
 func TestRestartAfterFullDisk(t *testing.T) {
 	g := newGroup(t, 1)
-	g.up()
+	g.startAll()
 	g.propose("a")
 	m := g.members[0]
 	full := errors.New("no space left on device")
@@ -227,7 +227,7 @@ func TestRestartAfterFullDisk(t *testing.T) {
 
 // A log from an older version has no checksums and still opens.
 func TestLogWithoutChecksumsOpens(t *testing.T) {
-	m := written(t)
+	m := stoppedManagerWith(t)
 	s, err := openStore(m.dir)
 	if err != nil {
 		t.Fatal(err)
